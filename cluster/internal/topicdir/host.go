@@ -21,18 +21,19 @@ import (
 // Config describes the node that a Directory runs on.
 type Config struct {
 	Self    wiring.TopicInstance
-	Context context.Context // is cancelled when the node stops
+	Context context.Context // cancelled when the node stops
 	Mu      *sync.RWMutex   // guards Table and the Directory
-	Table   *roster.Table   // has the node's own record before the Directory is first used
+	Table   *roster.Table   // must contain the node's own record before the Directory is first used
 	Host    Host
 }
 
-// Host reports the state of the node that is not in its table.
+// Host provides the node's state that is not in its table.
 type Host interface {
 	// MayBeHome reports whether the cluster's policy allows an instance to be a home.
 	MayBeHome(*roster.Record) bool
 
-	// MayOffer reports whether an instance offers a service, or may do so in a list that has not been fetched.
+	// MayOffer reports whether an instance offers a service, or might offer it among services that have not been
+	// fetched.
 	MayOffer(r *roster.Record, service string) bool
 
 	// VouchesForLocked reports whether the leaf with the given key has chosen this node as a home.
@@ -47,7 +48,7 @@ type Host interface {
 	// IsIsolatedFormerLeafLocked reports whether this node was a leaf before it restarted, and has reached no member since.
 	IsIsolatedFormerLeafLocked() bool
 
-	// ViewChangedLocked announces a change of the result of [Directory.ViewLocked].
+	// ViewChangedLocked is called when the result of [Directory.ViewLocked] changes.
 	ViewChangedLocked()
 }
 
@@ -60,7 +61,7 @@ type Home interface {
 	// Send queues a frame without blocking. If the queue is full, it closes the connection.
 	Send(kind byte, body []byte)
 
-	// Check starts a test of whether the home still responds.
+	// Check starts testing whether the home is still responsive.
 	Check()
 
 	// HasListedLocked reports whether the home has sent its whole member list.
@@ -72,7 +73,7 @@ type Home interface {
 
 // Client is a control connection that this node has accepted as a home. Its values are compared with ==.
 type Client interface {
-	Record() *roster.Record // as of the time when it connected
+	Record() *roster.Record // the record at the time of connecting
 	Level() byte            // see wire.LevelCurrent
 
 	// Wake requests a call of [Directory.AppendForClient] when the connection can be written.

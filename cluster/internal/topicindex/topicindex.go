@@ -117,7 +117,7 @@ func (e entry) hasStar() bool { return len(e.head) < len(e.text) }
 // texts is a set of entries, sorted by their heads.
 type texts struct {
 	tree    *btree.BTreeG[entry]
-	starred map[int]int // how many entries with a star have a head of each length
+	starred map[int]int // number of entries with a star, by head length
 }
 
 func newTexts() texts {

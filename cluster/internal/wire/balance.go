@@ -2,13 +2,15 @@ package wire
 
 import "time"
 
-// The frames with which a home spreads the load of its leaves. They need LevelFleet, and a leaf may ignore them.
+// A home uses these frames to spread the load of its leaves. They require LevelFleet, and a leaf may ignore them.
 const (
-	// FrameRehome asks a leaf to connect to another member, and then to leave the sender: that member's short name.
+	// FrameRehome asks a leaf to connect to another member, and then to disconnect from the sender. The body is that
+	// member's short name.
 	FrameRehome = 56
 
-	// FrameRedialWindow gives the time over which the sender's leaves should spread their search for a replacement if
-	// they lose the sender and still have another home: milliseconds (2). It is 0 until the first such frame.
+	// FrameRedialWindow announces the period over which the sender's leaves should spread their redials, if they lose
+	// the sender but still have another home. The body is that period in milliseconds (2). The period is 0 until the
+	// first such frame.
 	FrameRedialWindow = 57
 )
 

@@ -5,12 +5,14 @@ import (
 	"slices"
 )
 
-// Numbers are those above From, up to To. An origin numbers its changes of a state without gaps, so a receiver knows
-// what it has missed. The zero value stands for changes that are not counted.
+// Numbers is the range of sequence numbers above From, up to and including To. An origin numbers its changes to a
+// state without gaps, so a receiver can tell what it has missed. The zero value means that the changes are not
+// numbered.
 type Numbers struct{ From, To uint64 }
 
-// Batch is Changes with Numbers, and in fewer bytes: Origin (8), Span (8), From, To minus From, and each change behind
-// its length. The numbers without a size are varints. A Batch travels in Parts, which name its state.
+// Batch is a more compact form of Changes that also has Numbers. It is encoded as Origin (8), Span (8), From, To
+// minus From, and each change preceded by its length. Numbers without a size are varints. A Batch is sent in Parts,
+// which carry the state's name.
 type Batch struct {
 	State        string
 	Origin, Span uint64
@@ -43,7 +45,7 @@ func (b Batch) Encode() (segments [][]byte) {
 // MaxChanges limits the changes in a Batch.
 const MaxChanges = 1024
 
-// ParseBatch decodes the joined Parts of a state. The result aliases them.
+// ParseBatch decodes the concatenated Parts of a batch. The result aliases body.
 func ParseBatch(state string, body []byte) (Batch, error) {
 	r := &reader{b: body}
 	b := Batch{State: state, Origin: r.number(8), Span: r.number(8)}
@@ -66,7 +68,7 @@ func (r *reader) varint() uint64 {
 	return value
 }
 
-// AsChanges returns the form for an acceptor that knows no Batch.
+// AsChanges converts b for a peer whose release does not support Batch.
 func (b Batch) AsChanges() Changes {
 	c := Changes{State: b.State, Origin: b.Origin, Span: b.Span}
 	for _, change := range b.Changes {
@@ -75,15 +77,15 @@ func (b Batch) AsChanges() Changes {
 	return c
 }
 
-// Part has the next bytes of a state's Batch: short name, 1 if more follow or else 0 (1), Bytes.
-// The Parts of several states may alternate.
+// Part carries the next bytes of a state's Batch. It is encoded as the state's short name, More (1), and Bytes. Parts
+// of different states may be interleaved.
 type Part struct {
 	State string
 	More  bool
 	Bytes []byte
 }
 
-// Head returns the encoding of all that precedes the Bytes.
+// Head returns the encoding of everything before Bytes.
 func (p Part) Head() []byte { return appendFlag(appendShort(nil, p.State), p.More) }
 
 // ParsePart decodes the body of a FramePart. The result aliases it.

@@ -1,5 +1,5 @@
 package wire
 
-// FrameCharter carries the messages with which a leaf or an observer follows the charter, in both directions. It needs
-// LevelFleet. Package trust defines the body (link.go). A home sends none before the client has.
+// FrameCharter carries charter updates between a home and a leaf or observer, in both directions. It requires
+// LevelFleet. Package trust defines the body (link.go). A home sends none until it has received one from the client.
 const FrameCharter = 48

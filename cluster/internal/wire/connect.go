@@ -7,7 +7,7 @@ import (
 	"time"
 )
 
-// Token pairs a connection with the request that has asked for it.
+// Token matches a connection to the request that asked for it.
 type Token [16]byte
 
 // NewToken returns an unpredictable Token.
@@ -16,8 +16,8 @@ func NewToken() (t Token) {
 	return t
 }
 
-// Proof returns the body of the PreambleToken that answers t. It is a hash, so whoever asks for a connection
-// cannot choose a byte of what is written to it.
+// Proof returns the body of the PreambleToken that answers t. It is a hash, so that the requester cannot choose the
+// bytes that are written to the connection.
 func (t Token) Proof() Token {
 	sum := sha256.Sum256(t[:])
 	return Token(sum[:len(t)])
@@ -28,31 +28,33 @@ func (r *reader) token() (t Token) {
 	return t
 }
 
-// ConnectRequest asks a leaf to connect: the leaf's short name, a Port, the short names of From and Meet, token, time
-// in Unix milliseconds (8), and a sized seal. It names no address. The leaf dials the one in Meet's signed record.
+// ConnectRequest asks a leaf to open a connection. It is encoded as the leaf's short name, a Port, the short names
+// From and Meet, the token, the time in Unix milliseconds (8), and a sized seal. It contains no address, because the
+// leaf dials the one in Meet's signed record.
 //
-// A byte of Wishes may follow. A ConnectRequest whose Meet equals its Leaf names a member instead, and asks whichever
-// node gets it for a connection there.
+// A Flags byte may follow. If Meet equals Leaf, the target is a member instead, and the request asks its receiver to
+// relay a connection to that member.
 type ConnectRequest struct {
 	Leaf  string
-	Port  Port   // number 0 is gossip
-	From  string // the caller, which has sealed the connect request
-	Meet  string // the caller if it can be dialed, else the home that splices
+	Port  Port   // port number 0 means gossip
+	From  string // the caller, which signed the request
+	Meet  string // the node to dial: the caller if it is reachable, and otherwise the relaying home
 	Token Token
 	Time  time.Time
-	Seal  []byte // over Signed
+	Seal  []byte // signature over Signed
 
-	// Flags are not sealed, since a home clears those that it does not grant. One of an earlier release clears all.
+	// Flags is not signed, because a home clears the flags that it does not grant. A home of an earlier release
+	// clears all of them.
 	Flags byte
 }
 
-// The bits of ConnectRequest.Flags.
+// These are the bits of ConnectRequest.Flags.
 const (
-	FlagDetails   = 1 << iota // the caller knows the answers from Through on
+	FlagDetails   = 1 << iota // the caller supports Through and the later answers
 	FlagHolePunch             // see Introduction
 )
 
-// Signed returns the bytes in front of the seal.
+// Signed returns the bytes that the seal covers.
 func (c ConnectRequest) Signed() []byte {
 	b := c.Port.Append(appendShort(nil, c.Leaf))
 	b = append(appendShort(appendShort(b, c.From), c.Meet), c.Token[:]...)

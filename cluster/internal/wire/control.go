@@ -9,20 +9,20 @@ import (
 	"github.com/parley-mesh/parley/codec"
 )
 
-// A control connection is a gossip stream that stays open: from a leaf to a home, or from a member that watches a
-// home's leaves. Shared states use the same framing (share.go).
+// A control connection is a long-lived gossip stream to a home, from a leaf or from a member that watches the home's
+// leaves. Shared states use the same framing (share.go).
 //
-// It begins with ControlOpening. Frames follow in both directions: length (4 bytes), kind, body.
+// It starts with ControlOpening. Both sides then send frames, each with a length (4 bytes), a kind and a body.
 //
 //	dialer                                home
 //	FrameHello                            FrameWelcome, or FrameRefusal
 //	FrameHomeList (a leaf), FrameFollow   FrameEntry …, FrameListed, and a FrameEntry for each later change
 //
-// A stream that begins with FrameCheck instead gets FrameChecked, and ends. Readers ignore unknown kinds, and bytes
-// behind the fields they know. A "short" field has its length in front, in 1 byte.
+// A stream that starts with FrameCheck instead receives FrameChecked and is closed. Readers ignore unknown kinds, and
+// any bytes after the fields that they know. A "short" field is preceded by a 1-byte length.
 const (
-	FrameHeartbeat = 1  // the dialer's round trip in milliseconds (2)
-	FrameEcho      = 2  // empty; answers a beat
+	FrameHeartbeat = 1  // the dialer's round-trip time in milliseconds (2)
+	FrameEcho      = 2  // empty; answers a heartbeat
 	FrameCheck     = 3  // a Check
 	FrameChecked   = 4  // a Checked
 	FrameHello     = 5  // a Hello
@@ -31,19 +31,19 @@ const (
 	FrameHomeList  = 8  // a HomeList
 	FrameFollow    = 9  // a Follow
 	FrameEntry     = 10 // an Entry
-	FrameListed    = 11 // the buckets whose records the client had right, a bit each (8)
+	FrameListed    = 11 // bitmap of the buckets in which the client's records matched (8)
 	FrameRecord    = 12 // the leaf's new record
-	FrameMsg       = 13 // the short key of the receiver, then a user message
+	FrameMsg       = 13 // the receiver's short key, then a user message
 	FrameState     = 14 // the state of the gossip consumer
-	FrameKey       = 15 // the ID of the gossip key that the home uses now
+	FrameKey       = 15 // the ID of the home's current primary gossip key
 )
 
-// The levels of a control connection. Each end announces its own in the Hello or the Welcome, and sends a frame only
-// if the other end has reached that frame's level.
+// These are the protocol levels of a control connection. Each end announces its level in the Hello or the Welcome,
+// and sends a frame only if the other end's level supports it.
 const (
-	LevelBase  = 0 // the frames above
-	LevelFleet = 1 // the frames from FirstFleetFrame on
-	LevelDown  = 2 // Entry.Down, and entries about the nodes that are down or have other homes for observers
+	LevelBase  = 0 // supports the frames above
+	LevelFleet = 1 // adds FirstFleetFrame and higher
+	LevelDown  = 2 // adds Entry.Down, and entries for observers about nodes that are down or have other homes
 
 	LevelCurrent = LevelDown
 )
@@ -54,15 +54,15 @@ const FirstFleetFrame = 32
 // MaxFrame limits the body of a frame.
 const MaxFrame = maxState
 
-// ControlOpening returns the first bytes of a control connection. It is a probe for a node that cannot exist, so an earlier
-// release hangs up without a warning. The name in it is part of the wire format.
+// ControlOpening returns the first bytes of a control connection. They form a probe for a node that cannot exist, so
+// an earlier release closes the connection without a warning. The node name is part of the wire format.
 func ControlOpening(label string) []byte {
 	return Labeled(label, Message(KindPing, "Node", "parley/tether"))
 }
 
 var errFrame = errors.New("the frame is malformed")
 
-// result returns what r has read, unless it was malformed.
+// result returns value, or an error if r's input was truncated or malformed.
 func result[T any](r *reader, value T) (T, error) {
 	if r.truncated || r.malformed {
 		return *new(T), errFrame
@@ -78,7 +78,7 @@ func (r *reader) name() string {
 	return name
 }
 
-// MaxHomes limits a list of homes. A leaf has more than two only while it changes them.
+// MaxHomes limits a list of homes. A leaf has more than two only while it is changing homes.
 const MaxHomes = 8
 
 func appendHomes(b []byte, homes []string) []byte {
@@ -98,7 +98,7 @@ func (r *reader) homes() (homes []string) {
 	return homes
 }
 
-// An address is a short IP address, empty if there is none, and the port (2).
+// appendAddr appends a short IP address, which is empty if there is none, and the port (2).
 func appendAddr(b []byte, addr netip.AddrPort) []byte {
 	return binary.BigEndian.AppendUint16(appendShort(b, string(addr.Addr().AsSlice())), addr.Port())
 }
@@ -120,14 +120,14 @@ func Heartbeat(roundTrip time.Duration) []byte { return appendMillis(nil, roundT
 // ParseHeartbeat returns the round trip in a FrameHeartbeat, or 0.
 func ParseHeartbeat(b []byte) time.Duration { return (&reader{b: b}).millis() }
 
-// Check asks a member to dial an address and write a PreambleToken: address, token, patience in milliseconds (2).
-// Without an address, a short key may follow.
+// Check asks a member to dial an address and write a PreambleToken. It is encoded as the address, the token, and the
+// timeout in milliseconds (2). If there is no address, a short key may follow.
 type Check struct {
-	Addr    netip.AddrPort // none: only Checked.SeenAs is wanted
+	Addr    netip.AddrPort // zero to request only Checked.SeenAs
 	Token   Token
-	Timeout time.Duration // for the connection
+	Timeout time.Duration // dial timeout
 
-	// Key names an instance to reach by any way, in place of Addr. An earlier release answers NoAnswer.
+	// Key, instead of Addr, identifies an instance to reach by any route. An earlier release responds with NoAnswer.
 	Key string
 }
 
@@ -150,19 +150,19 @@ func ParseCheck(b []byte) (Check, error) {
 	return result(r, c)
 }
 
-// Checked is the result of a Check: the member's short name, an address, and the outcome.
+// Checked is the result of a Check. It is encoded as the member's short name, an address, and the outcome.
 type Checked struct {
 	Member  string
-	SeenAs  netip.AddrPort // the source of the stream that has brought the Check
+	SeenAs  netip.AddrPort // source address of the stream that carried the Check
 	Outcome byte
 }
 
-// The outcomes of a Check.
+// These are the outcomes of a Check.
 const (
 	Connected       = 1
 	NoAnswer        = 2
 	PortRefused     = 3
-	NoIndirectRoute = 4 // no way leads to Check.Key
+	NoIndirectRoute = 4 // there is no route to Check.Key
 )
 
 // Append appends the encoding of c.
@@ -176,11 +176,11 @@ func ParseChecked(b []byte) (Checked, error) {
 	return result(r, Checked{Member: r.name(), SeenAs: r.addr(), Outcome: byte(r.number(1))})
 }
 
-// Hello begins a control connection: the time between beats in milliseconds (2), the dialer's sized record, and its
-// level (1), which LevelBase omits.
+// Hello is the first frame of a control connection to a home. It is encoded as the heartbeat interval in milliseconds
+// (2), the dialer's sized record, and its level (1), which is omitted for LevelBase.
 type Hello struct {
 	HeartbeatInterval time.Duration
-	Record            []byte // that of a leaf asks for a home, any other for the home's leaves
+	Record            []byte // a leaf's record requests a home, and any other requests the home's leaves
 	Level             byte
 }
 
@@ -209,8 +209,8 @@ func ParseHello(b []byte) (Hello, error) {
 	return result(r, Hello{HeartbeatInterval: r.millis(), Record: r.sized(2), Level: r.level()})
 }
 
-// Welcome accepts a Hello: an address, the time in Unix milliseconds (8), the short ID of the gossip key in use, and
-// the home's level (1), which LevelBase omits.
+// Welcome accepts a Hello. It is encoded as an address, the time in Unix milliseconds (8), the short ID of the
+// primary gossip key, and the home's level (1), which is omitted for LevelBase.
 type Welcome struct {
 	SeenAs netip.AddrPort
 	Time   time.Time
@@ -230,24 +230,24 @@ func ParseWelcome(b []byte) (Welcome, error) {
 	return result(r, Welcome{SeenAs: r.addr(), Time: time.UnixMilli(int64(r.number(8))), KeyID: string(r.sized(1)), Level: r.level()})
 }
 
-// Refusal rejects a Hello or a Check: the cause, a sized text, a count (1), and that many addresses.
+// Refusal rejects a Hello or a Check. It is encoded as the cause, a sized text, a count (1), and that many addresses.
 type Refusal struct {
 	Cause  byte
-	Text   string           // with RefusedForRelease the name of the member, else the reason
-	Others []netip.AddrPort // of members to try instead
+	Text   string           // the reason, or the outdated member's name for RefusedForRelease
+	Others []netip.AddrPort // addresses of members to try instead
 }
 
-// The causes of a Refusal.
+// These are the causes of a Refusal.
 const (
 	RefusedTemporarily = 1 // a limit is reached, or the node is leaving
-	RefusedPermanently = 2 // by this node's configuration or policy
-	RefusedForRelease  = 3 // a member does not know leaves
+	RefusedPermanently = 2 // the node's configuration or policy forbids it
+	RefusedForRelease  = 3 // a member's release does not support leaves
 )
 
 // MaxOthers limits Refusal.Others.
 const MaxOthers = 8
 
-// Append appends the encoding of c.
+// Append appends the encoding of f.
 func (f Refusal) Append(b []byte) []byte {
 	b = append(append(b, f.Cause), Sized([]byte(f.Text))...)
 	b = append(b, byte(len(f.Others)))
@@ -267,16 +267,17 @@ func ParseRefusal(b []byte) (Refusal, error) {
 	return result(r, f)
 }
 
-// HomeList is what a leaf signs about its homes: number (8), moves (4), count (1) and short names, sized seal.
-// It is no part of the record, so that a change of homes is not copied to every other leaf in full.
+// HomeList is a leaf's signed list of its homes. It is encoded as Number (8), Moves (4), a count (1), that many short
+// names, and a sized seal. It is separate from the record, so that a change of homes does not send the full record to
+// every other leaf.
 type HomeList struct {
-	Number uint64 // grows with each HomeList of an instance
-	Moves  uint32 // grows when the leaf's connections have become useless
+	Number uint64 // increases with each of an instance's HomeLists
+	Moves  uint32 // increases when an address change has broken the leaf's connections
 	Homes  []string
-	Seal   []byte // over Signed and the leaf's key
+	Seal   []byte // signature over the leaf's key and Signed
 }
 
-// Signed returns the bytes in front of the seal.
+// Signed returns the encoded fields that the seal covers.
 func (l HomeList) Signed() []byte {
 	b := binary.BigEndian.AppendUint64(nil, l.Number)
 	return appendHomes(binary.BigEndian.AppendUint32(b, l.Moves), l.Homes)
@@ -291,24 +292,25 @@ func ParseHomeList(b []byte) (HomeList, error) {
 	return result(r, HomeList{Number: r.number(8), Moves: uint32(r.number(4)), Homes: r.homes(), Seal: r.sized(2)})
 }
 
-// Buckets is into how many parts a Follow divides the member list. An instance is in the one of its number
-// modulo half of them; a leaf in the upper half.
+// Buckets is the number of parts into which a Follow divides the member list. An instance's bucket is its ID modulo
+// Buckets/2, offset into the upper half for a leaf.
 const Buckets = 64
 
-// Sum describes the instances of one bucket, whether they are alive or failed.
+// Sum is the digest of the live and failed instances in one bucket.
 type Sum struct {
 	Records uint64
 	Homes   uint32
 }
 
-// Follow asks for the member list and its changes. An empty body means that the client knows nothing. Else it has
-// a Sum (8 and 4 bytes) for each bucket, a count (2), and that many instances (8 each).
+// Follow requests the member list and subsequent changes. An empty body means that the client knows nothing.
+// Otherwise, it is encoded as a Sum (8 and 4 bytes) for each bucket, a count (2), and that many instance IDs (8
+// each).
 type Follow struct {
 	Sums   [Buckets]Sum
-	Failed []uint64 // the instances in Sums that the client was told have failed
+	Failed []uint64 // the instances in Sums that the client lists as failed
 }
 
-// Append appends the encoding of c.
+// Append appends the encoding of f.
 func (f *Follow) Append(b []byte) []byte {
 	if f.Sums == [Buckets]Sum{} {
 		return b
@@ -338,21 +340,21 @@ func ParseFollow(b []byte) (*Follow, error) {
 	return result(r, f)
 }
 
-// Entry is a home's word about an instance: short key, 1 if alive, homes as in a HomeList, and three sized fields.
-// Down (1) and the age in milliseconds (4) follow, unless Down is 0.
+// Entry is a home's report about an instance. It is encoded as the short key, Alive (1), the homes as in a HomeList,
+// and three sized fields. Down (1) and the age in milliseconds (4) follow unless Down is 0.
 type Entry struct {
 	Key         string
 	Alive       bool
-	Homes       []string // of a leaf; only to leaves, and to observers unless Alive is set
-	Record      []byte   // empty: unchanged
-	Certificate []byte   // in DER, if the record's seal only names it
-	HomeList    []byte   // only to members
+	Homes       []string // a leaf's homes; sent only to leaves, and to observers if Alive is false
+	Record      []byte   // empty if unchanged
+	Certificate []byte   // in DER; set if the record's seal has only the fingerprint
+	HomeList    []byte   // sent only to members
 
 	Down byte          // 0 if the home lists the instance as alive, has no record of it, or is below LevelDown
-	Age  time.Duration // since the instance left or failed
+	Age  time.Duration // time since the instance left or failed
 }
 
-// The values of Entry.Down.
+// These are the values of Entry.Down.
 const (
 	DownListed    = 1 // the home lists the instance as left or failed
 	DownForgotten = 2 // the home has removed it from its list

@@ -1,15 +1,15 @@
 package wire
 
-// Releases that take all traffic at the gossip port say so in their instance: its last 24 bits are a checksum of
-// the first 40. That is signed with the record, takes none of the 512 bytes that tags may fill, and shows in no
-// list of tags. One run in 16 million of an earlier release has such a number by chance.
+// Releases that accept all traffic at the gossip port advertise that in their instance ID, whose last 24 bits are a
+// checksum of the first 40. The ID is signed with the record, uses none of the 512 bytes of metadata, and is not
+// visible as a tag. One in 16 million runs of an earlier release gets such an ID by chance.
 
 const checkBits = 24
 
-// NewInstance returns a random instance for which HasOnePort is true.
+// NewInstance returns a random instance ID for which HasOnePort is true.
 func NewInstance() uint64 { return withCheck(max(1, RandomID()>>checkBits)) }
 
-// HasOnePort reports whether an instance takes all traffic at its gossip port, and knows leaves.
+// HasOnePort reports whether an instance accepts all traffic at its gossip port, and supports leaves.
 func HasOnePort(instance uint64) bool { return instance == withCheck(instance>>checkBits) }
 
 func withCheck(random uint64) uint64 {

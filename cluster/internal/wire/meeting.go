@@ -2,7 +2,8 @@ package wire
 
 import "net/netip"
 
-// A meeting begins as a splice whose ConnectRequest has FlagHolePunch:
+// A meeting is the hole punching handshake between two leaves. It starts as a relayed connection whose ConnectRequest
+// has FlagHolePunch:
 //
 //	leaf to home      Meets, in place of Accepted
 //	home to both      Meets, and a sized Introduction that is encrypted with the gossip key
@@ -11,14 +12,15 @@ import "net/netip"
 //	leaf to caller    on that connection: Accepted
 //	caller to leaf    Accepted, on the one of the two connections that it goes on with
 
-// Introduction tells two nodes where their home sees them: two addresses, 1 if Copies, and a sized seal.
+// Introduction tells two leaves the addresses at which their home sees them. It is encoded as two addresses, Copies
+// (1), and a sized seal.
 type Introduction struct {
 	Caller, Leaf netip.AddrPort
-	Copies       bool   // the home copies if they do not get through
-	Seal         []byte // of the home, over the ConnectRequest's token and Signed
+	Copies       bool   // the home will relay if hole punching fails
+	Seal         []byte // the home's signature over the ConnectRequest's token and Signed
 }
 
-// Signed returns the bytes in front of the seal.
+// Signed returns the encoded fields that the seal covers.
 func (i Introduction) Signed() []byte {
 	return appendBool(appendAddr(appendAddr(nil, i.Caller), i.Leaf), i.Copies)
 }

@@ -9,7 +9,7 @@ import (
 	"slices"
 )
 
-// The first byte of memberlist's messages. A map in msgpack follows most of them.
+// These constants are the first byte of memberlist's messages. Most are followed by a msgpack map.
 const (
 	KindPing     = 0
 	KindAck      = 2
@@ -25,12 +25,12 @@ const (
 	KindError    = 13
 	KindLabel    = 244
 
-	// memberlist uses neither of these.
+	// These two are not used by memberlist.
 	KindTLS       = 22
 	KindEncrypted = 0xa1
 )
 
-// Labeled puts the name of the cluster, if it has one, in front of a packet or stream.
+// Labeled prefixes a packet or stream with the cluster name, if there is one.
 func Labeled(label string, b []byte) []byte {
 	if label == "" {
 		return b
@@ -38,7 +38,7 @@ func Labeled(label string, b []byte) []byte {
 	return slices.Concat([]byte{KindLabel, byte(len(label))}, []byte(label), b)
 }
 
-// afterLabel returns a reader of a packet or stream that has skipped what Labeled adds.
+// afterLabel returns a reader for a packet or stream, positioned after any label.
 func afterLabel(b []byte) reader {
 	r := reader{b: b}
 	if r.skip(KindLabel) {
@@ -47,7 +47,7 @@ func afterLabel(b []byte) reader {
 	return r
 }
 
-// Message encodes a message of memberlist. The fields alternate between names and values, which are strings or uint32.
+// Message encodes a memberlist message. The fields alternate between names and values, which are strings or uint32s.
 func Message(kind byte, fields ...any) []byte {
 	b := []byte{kind, 0x80 | byte(len(fields)/2)}
 	for _, field := range fields {
@@ -62,11 +62,11 @@ func Message(kind byte, fields ...any) []byte {
 	return b
 }
 
-// ErrorText returns the text in a message of KindError, or as much of it as b has.
+// ErrorText returns the text of a KindError message, which may be truncated.
 func ErrorText(b []byte) string {
 	r := reader{b: b}
-	r.bytes(2) // the kind, and the head of the map
-	r.value()  // the name of the field
+	r.bytes(2) // the kind and the map header
+	r.value()  // the field name
 	if r.number(1) == 0xda {
 		r.bytes(2)
 	}
@@ -94,19 +94,20 @@ func Messages(packet []byte) iter.Seq[[]byte] {
 	}
 }
 
-// ProbeNumber returns the sequence number of the ping or ack that a packet begins with, if it is of that kind.
+// ProbeNumber returns the sequence number of a packet's first message, if that message is a ping or ack of the given
+// kind.
 func ProbeNumber(packet []byte, kind byte) (number uint32, ok bool) {
 	_, value, ok := firstField(packet, kind, "SeqNo")
 	return uint32(value), ok
 }
 
-// AckPayload returns the payload of the ack that a packet begins with, or nil.
+// AckPayload returns the payload of a packet's first message if it is an ack, and nil otherwise.
 func AckPayload(packet []byte) []byte {
 	payload, _, _ := firstField(packet, KindAck, "Payload")
 	return payload
 }
 
-// firstField returns a field of the message that a packet begins with, if that is of the kind.
+// firstField returns a field of a packet's first message, if that message has the given kind.
 func firstField(packet []byte, kind byte, name string) (text []byte, number uint64, ok bool) {
 	var r reader
 	Messages(packet)(func(first []byte) bool {
@@ -125,8 +126,8 @@ func firstField(packet []byte, kind byte, name string) (text []byte, number uint
 	return nil, 0, false
 }
 
-// Without returns a packet without the messages that drop selects, or nil if none is left. A packet with a wrong
-// checksum stays as it is, for memberlist to reject.
+// Without returns packet without the messages that drop selects, or nil if none remain. A packet with a wrong
+// checksum is returned unchanged, for memberlist to reject.
 func Without(packet []byte, drop func(message []byte) bool) []byte {
 	kept, dropped := make([][]byte, 0, 32), false
 	for m := range Messages(packet) {
@@ -147,7 +148,7 @@ func Without(packet []byte, drop func(message []byte) bool) []byte {
 	return compound(label, kept)
 }
 
-// Packet returns up to 255 messages as memberlist gossips them, with a checksum.
+// Packet encodes up to 255 messages as a memberlist gossip packet, with a checksum.
 func Packet(label string, messages [][]byte) []byte {
 	body := messages[0]
 	if len(messages) > 1 {
@@ -157,7 +158,7 @@ func Packet(label string, messages [][]byte) []byte {
 	return append(Labeled(label, head), body...)
 }
 
-// compound returns a copy of prefix, followed by the messages as one.
+// compound returns a copy of prefix, followed by a compound message that contains messages.
 func compound(prefix []byte, messages [][]byte) []byte {
 	head := append(slices.Clone(prefix), KindCompound, byte(len(messages)))
 	for _, m := range messages {
@@ -166,7 +167,7 @@ func compound(prefix []byte, messages [][]byte) []byte {
 	return slices.Concat(append([][]byte{head}, messages...)...)
 }
 
-// skip takes the next byte if it is kind.
+// skip consumes the next byte if it equals kind, and reports whether it did.
 func (r *reader) skip(kind byte) bool { return len(r.b) > 0 && r.b[0] == kind && r.bytes(1) != nil }
 
 var (
@@ -178,10 +179,11 @@ var (
 	errTooLarge   = errors.New("the announced size exceeds the limit")
 )
 
-// MaxPacket has room for the largest certificate. Each message in memberlist's queues keeps its whole packet.
+// MaxPacket is the maximum packet size, which fits the largest certificate. The limit matters because each message in
+// memberlist's queues pins its whole packet.
 const MaxPacket = 8 << 10
 
-// CheckPacket rejects packets that no node sends and that would cost memberlist much memory.
+// CheckPacket rejects packets that no Parley node sends, and that could make memberlist allocate much memory.
 func CheckPacket(packet []byte) error {
 	if len(packet) == 0 {
 		return errEmpty
@@ -200,15 +202,15 @@ func CheckPacket(packet []byte) error {
 	return nil
 }
 
-// Sizes of a stream, in bytes.
+// These stream sizes are in bytes.
 const (
 	MaxStream  = 20 << 20 // memberlist's own limit
-	nodeMemory = 160      // about what memberlist allocates for each announced node, before it arrives
-	nodeSize   = 768      // more than any node takes in a state
+	nodeMemory = 160      // approximate memory that memberlist preallocates for each announced node
+	nodeSize   = 768      // upper bound on one node's size in a state exchange
 )
 
-// StreamSize reads the header at the start of a stream. It returns the memory that memberlist will allocate, and the
-// bytes that follow the header at most. The error is io.ErrUnexpectedEOF if b ends within the header.
+// StreamSize parses the header at the start of a stream. It returns the memory that memberlist will allocate, and the
+// maximum number of bytes after the header. The error is io.ErrUnexpectedEOF if b ends within the header.
 func StreamSize(b []byte) (memory, size int, err error) {
 	r := afterLabel(b)
 	var nodes, bytes uint64
@@ -230,7 +232,8 @@ func StreamSize(b []byte) (memory, size int, err error) {
 	return int(bytes + nodes*nodeMemory), int(bytes), nil
 }
 
-// header reads a msgpack map of short names and numbers. Every number but that of the nodes counts as bytes.
+// header reads a msgpack map of short names and numbers. Every number except the node count is treated as a byte
+// count.
 func (r *reader) header() (nodes, bytes uint64, err error) {
 	fields := r.number(1) ^ 0x80
 	if fields > 15 {

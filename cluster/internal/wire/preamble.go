@@ -6,26 +6,26 @@ import (
 	"io"
 )
 
-// A connection to the gossip port that is not for gossip begins with a preamble: a kind, which neither TLS nor
-// memberlist uses, and a sized body. Bare bytes follow, so TLS runs from end to end.
+// A non-gossip connection to the gossip port starts with a preamble: a kind byte that neither TLS nor memberlist
+// uses, and a sized body. Raw bytes follow, so TLS runs end to end.
 const (
-	PreamblePort   = 0xb0 // a Port; behind it perhaps an encrypted ConnectRequest, for any other node that answers
-	PreambleToken  = 0xb1 // a token: this is the connection that the receiver has asked for
-	PreambleSplice = 0xb2 // a ConnectRequest, encrypted with the gossip key: connect me to that leaf
+	PreamblePort   = 0xb0 // a Port, optionally followed by an encrypted ConnectRequest in case another node answers
+	PreambleToken  = 0xb1 // a token's proof, which identifies a connection that the receiver requested
+	PreambleSplice = 0xb2 // a ConnectRequest, encrypted with the gossip key, that asks a home to relay to a leaf
 )
 
-// maxPreamble has room for the seal of the largest certificate.
+// maxPreamble is the maximum size of a preamble's body, which fits the seal of the largest certificate.
 const maxPreamble = 8 << 10
 
 var errPreamble = errors.New("the preamble is malformed")
 
-// IsPreamble reports whether a connection's first byte begins a preamble.
+// IsPreamble reports whether a connection's first byte starts a preamble.
 func IsPreamble(first byte) bool { return first >= PreamblePort && first <= PreambleSplice }
 
-// Preamble returns a whole preamble.
+// Preamble encodes a complete preamble.
 func Preamble(kind byte, body []byte) []byte { return append([]byte{kind}, Sized(body)...) }
 
-// ReadPreamble reads the body that follows the kind, and no byte more. It is never empty.
+// ReadPreamble reads the body that follows the kind byte, without reading past it. The body is never empty.
 func ReadPreamble(r io.Reader) ([]byte, error) {
 	var size uint16
 	if err := binary.Read(r, binary.BigEndian, &size); err != nil {
@@ -39,28 +39,28 @@ func ReadPreamble(r io.Reader) ([]byte, error) {
 	return body, err
 }
 
-// Port asks for one of a node's other ports: instance (8 bytes), port (2), and 1 if Confirm.
+// Port requests one of a node's shared ports. It is encoded as Instance (8 bytes), Number (2), and Confirm (1).
 type Port struct {
-	Instance uint64 // tells nodes apart that advertise one address; without the gossip key it cannot be known
-	Number   uint16 // as advertised, whatever number it is published under
-	Confirm  bool   // the node first sends Accepted or NotShared
+	Instance uint64 // distinguishes nodes that advertise the same address; unguessable without the gossip key
+	Number   uint16 // the advertised port, regardless of any port mapping
+	Confirm  bool   // asks the node to send Accepted or NotShared first
 }
 
 // PortSize is the length of an encoded Port.
 const PortSize = 11
 
-// The answers to a Port or a ConnectRequest.
+// These are the answers to a Port or a ConnectRequest.
 const (
 	Accepted  = 1
 	NotShared = 2
-	NoRoute   = 3 // the third node does not reach the instance
-	HomeBusy  = 4 // the third node refuses
+	NoRoute   = 3 // the relay cannot reach the instance
+	HomeBusy  = 4 // the relay refuses the request
 
-	// Only after FlagDetails.
-	Through   = 5 // a sized and encrypted short name of the node that copies, empty for a proxy; then another answer
+	// The following answers are sent only if the request has FlagDetails.
+	Through   = 5 // followed by the relay's short name (sized and encrypted; empty for a proxy), and then another answer
 	Meets     = 6 // see Introduction
-	RelayFull = 7 // the third node copies as many connections as it may
-	RelayOff  = 8 // the third node copies for nobody
+	RelayFull = 7 // the relay has reached its connection limit
+	RelayOff  = 8 // relaying is disabled on the node
 )
 
 // Append appends the encoding of p.

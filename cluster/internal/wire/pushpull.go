@@ -9,23 +9,24 @@ import (
 	"slices"
 )
 
-// memberlist's state exchange carries the whole member list both ways. Between members of a large cluster the
-// request carries only the sender's entry, with one more field, "Digests". That field divides the live members
-// into buckets by the CRC-32 of their names, and has the sum of the CRC-32s of each bucket's entries (4 bytes, big
-// endian). The reply has the entries of the buckets that differ.
+// memberlist's state exchange carries the whole member list in both directions. Between members of a large cluster,
+// Parley reduces the request to the sender's entry with an additional field, "Digests". That field divides the live
+// members into buckets by the CRC-32 of their names, and holds the sum of the CRC-32s of each bucket's entries (4
+// bytes, big-endian). The reply contains only the entries in the buckets that differ.
 //
 // A node of the first release ignores the field and replies with its whole list.
 const (
-	minDigested = 32 // entries; a shorter list is sent whole
-	bucketSize  = 4  // entries, on average
+	minDigested = 32 // minimum number of entries; a shorter list is sent in full
+	bucketSize  = 4  // average entries per bucket
 	maxBuckets  = 1024
 
 	// RequestHead is how much of a request [ShortenReply] needs, in bytes.
 	RequestHead = 4*maxBuckets + 2*nodeSize
 )
 
-// ShortenRequest replaces the member list in a request of the instance self by digests. It returns any other
-// message unchanged. So it does if no live member is at peer, since that node may lack the whole list.
+// ShortenRequest replaces the member list in a state exchange request from the instance self with digests. It returns
+// other messages unchanged. It also leaves the request unchanged if peer is not a live member, since that node may
+// need the whole list.
 func ShortenRequest(request []byte, self string, peer netip.AddrPort) []byte {
 	entries, state := parseExchange(request)
 	own := slices.IndexFunc(entries, func(e entry) bool { return string(e.name) == self })
@@ -38,8 +39,8 @@ func ShortenRequest(request []byte, self string, peer netip.AddrPort) []byte {
 	return encodeExchange([]entry{{raw: extended}}, state)
 }
 
-// ShortenReply removes the entries that the request's digests show to be known. It returns the reply to any
-// other request unchanged.
+// ShortenReply removes the entries that the requester already has, according to its digests. If the request has no
+// digests, it returns reply unchanged.
 func ShortenReply(reply, requestHead []byte) []byte {
 	sender, _ := parseExchange(requestHead)
 	if len(sender) != 1 || len(sender[0].digests) < 4 {
@@ -57,7 +58,7 @@ func ShortenReply(reply, requestHead []byte) []byte {
 	}), state)
 }
 
-// digests leaves out the dead, which nodes forget at different times.
+// digests returns the bucket sums of the live entries. It omits dead ones, which nodes forget at different times.
 func digests(entries []entry, buckets int) []byte {
 	sums := make([]byte, 4*buckets)
 	for _, e := range entries {
@@ -68,15 +69,15 @@ func digests(entries []entry, buckets int) []byte {
 	return sums
 }
 
-// entry is one node of a state exchange. Its slices alias the message.
+// entry is one node in a state exchange. Its slices alias the message.
 type entry struct {
 	raw, name, digests []byte
 	addr               netip.AddrPort
-	state              uint64 // 0: alive
-	versions           int    // bytes of its field Vsn
+	state              uint64 // 0 means alive
+	versions           int    // length of the Vsn field
 }
 
-// offset returns where the entry's bucket is in the digests.
+// offset returns the byte offset of the entry's bucket in the digests.
 func (e *entry) offset(buckets int) uint32 { return 4 * (crc32.ChecksumIEEE(e.name) % uint32(buckets)) }
 
 func encodeExchange(entries []entry, state []byte) []byte {
@@ -87,9 +88,9 @@ func encodeExchange(entries []entry, state []byte) []byte {
 	return append(b, state...)
 }
 
-// parseExchange returns the entries of a state exchange and the bytes behind them, or nil for anything else.
+// parseExchange returns the entries of a state exchange and the bytes after them, or nil for any other message.
 func parseExchange(b []byte) (entries []entry, state []byte) {
-	const minEntry = 56 // bytes; no entry is shorter
+	const minEntry = 56 // minimum size of an entry in bytes
 	r := afterLabel(b)
 	if !r.skip(KindPushPull) {
 		return nil, nil
@@ -108,14 +109,14 @@ func parseExchange(b []byte) (entries []entry, state []byte) {
 	return entries, r.b
 }
 
-// versionBytes is the length of an entry's protocol versions. memberlist before v0.7.0 and its forks index
-// them unchecked, and a program that embeds Parley may be built with one of those.
+// versionBytes is the required length of an entry's protocol versions. memberlist before v0.7.0 and its forks index
+// them without a bounds check, and a program that embeds Parley may be built with one of those.
 const versionBytes = 6
 
 var errEntry = errors.New("an entry of the state exchange is malformed")
 
-// ExchangeHeader returns the length of a stream's header and the number of entries that follow it.
-// Only a state exchange has entries. b has passed [StreamSize].
+// ExchangeHeader returns the length of a stream's header and the number of entries that follow it. Only a state
+// exchange has entries. b must have been validated by [StreamSize].
 func ExchangeHeader(b []byte) (length, entries int) {
 	r := afterLabel(b)
 	if !r.skip(KindPushPull) {
@@ -168,7 +169,7 @@ func (r *reader) entry() (e entry) {
 	return e
 }
 
-// value reads a string, a number or nil in the forms of msgpack that memberlist writes.
+// value reads a string, a number or nil in the msgpack forms that memberlist writes.
 func (r *reader) value() (text []byte, number uint64) {
 	switch c := r.number(1); {
 	case c < 0x80:

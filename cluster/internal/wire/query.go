@@ -7,15 +7,15 @@ import (
 	"time"
 )
 
-// A Query asks a member about its cluster without joining it. It travels in a FrameCheck, behind the fields of a Check
-// that requests nothing, so an earlier release answers with FrameChecked and hangs up. A release that knows queries
-// follows FrameChecked with these frames.
+// A Query asks a member about its cluster without joining it. It is sent in a FrameCheck, after the fields of an
+// empty Check, so an earlier release responds with FrameChecked and closes the connection. A release that supports
+// queries sends these frames after FrameChecked.
 const (
 	FrameView     = 64 // a View
-	FrameDeparted = 65 // a Departed, View.Departed times
+	FrameDeparted = 65 // a Departed; sent View.Departed times
 )
 
-// Query has the asker's short name, and 1 if it wants the departed members.
+// Query is encoded as the requester's short name, and WantDeparted (1).
 type Query struct {
 	Asker        string
 	WantDeparted bool
@@ -39,14 +39,14 @@ func ParseQuery(b []byte) (Query, error) {
 // MaxViewEntries limits View.Members and View.Seeds.
 const MaxViewEntries = 64
 
-// View answers a Query: two flags (1 each), a count (1) and that many ViewMembers, a count (1) and that many
-// addresses, and a count (4).
+// View answers a Query. It is encoded as two flags (1 each), a count (1) and that many ViewMembers, a count (1) and
+// that many addresses, and a count (4).
 type View struct {
-	KnowsAsker bool             // a node with the asker's name is or was in this cluster
-	HasJoined  bool             // the answering node has joined one of its seeds, or is just doing so
-	Members    []ViewMember     // the first live members by name
-	Seeds      []netip.AddrPort // of the answering node
-	Departed   uint32           // frames that follow
+	KnowsAsker bool             // a node with the requester's name is or was in this cluster
+	HasJoined  bool             // the responding node has joined one of its seeds, or is doing so
+	Members    []ViewMember     // the first live members, sorted by name
+	Seeds      []netip.AddrPort // the responding node's seeds
+	Departed   uint32           // number of FrameDeparted frames that follow
 }
 
 // ViewMember is an Instance and an address.
@@ -87,22 +87,22 @@ func ParseView(b []byte) (View, error) {
 	return result(r, v)
 }
 
-// Departed is a node that is not alive: its short name, a status (1), the age in milliseconds (4), an address, and two
-// sized fields.
+// Departed describes a node that is not alive. It is encoded as the short name, Status (1), the age in milliseconds
+// (4), an address, and two sized fields.
 type Departed struct {
 	Name        string
 	Status      byte
-	Age         time.Duration  // since it departed, so that the clocks need not agree
-	Addr        netip.AddrPort // an unsigned record has none
-	Record      []byte         // empty if it left too long ago to be listed
-	Certificate []byte         // in DER, if the record's seal only names it
+	Age         time.Duration  // time since the departure; relative, so that clocks need not agree
+	Addr        netip.AddrPort // needed because an unsigned record has no address
+	Record      []byte         // empty if the node left too long ago to be listed
+	Certificate []byte         // in DER; set if the record's seal has only the fingerprint
 }
 
-// The values of Departed.Status.
+// These are the values of Departed.Status.
 const (
 	DepartedLeft     = 1
 	DepartedFailed   = 2
-	DepartedPresumed = 3 // it was alive before some node restarted, and has not been found since
+	DepartedPresumed = 3 // the node was alive before some other node restarted, and has not been found since
 )
 
 // Append appends the encoding of d.

@@ -10,7 +10,7 @@ import (
 	"github.com/parley-mesh/parley/codec"
 )
 
-// Shared states travel over control connections that begin with FrameShare. Both ends beat.
+// Shared states use control connections that start with FrameShare. Both ends send heartbeats.
 //
 //	dialer                   acceptor
 //	                         FrameShare
@@ -18,35 +18,36 @@ import (
 //	FrameTerms, FrameAsk     FrameTerms, FrameSlice …, FrameTell
 //	FrameTerms, FrameOffer   FrameVerdict; or first it asks, and the dialer tells
 //
-// An acceptor of an earlier release begins with a beat. It takes FrameChanges in place of FramePart, and ignores the
-// kinds from FramePart on.
+// An acceptor of an earlier release starts with a heartbeat instead. It expects FrameChanges rather than FramePart,
+// and ignores FramePart and all higher kinds.
 //
-// A long body is cut up. All pieces but the last are FramePieces, and the last has the kind of the whole.
+// A long body is split into pieces. All but the last are sent as FramePiece, and the last has the kind of the whole
+// frame.
 const (
 	FrameShare   = 16 // empty
 	FramePiece   = 17 // a piece of the next frame of another kind
 	FrameChanges = 18 // Changes
-	FrameTaken   = 19 // 1 if the changes were taken, 0 if the policy forbids them (1)
+	FrameTaken   = 19 // 1 if the changes were accepted, or 0 if the policy forbids them (1)
 	FrameAsk     = 20 // an Ask
 	FrameTell    = 21 // a Tell
 	FramePart    = 22 // a Part
 	FrameTerms   = 23 // Terms
-	FrameOffer   = 24 // an Ask without a Summary: its sender leaves, and wants the acceptor to have its state
+	FrameOffer   = 24 // an Ask without a Summary; the sender is leaving, and offers its state
 	FrameVerdict = 25 // one of the Verdict values (1), and for VerdictFailed the reason
-	FrameSlice   = 26 // a share of what the asker lacks, which it can merge alone; only for one that has sent Terms
+	FrameSlice   = 26 // an independently mergeable part of the response; only for a requester that sent Terms
 )
 
-// The answers to an offer.
+// These are the answers to an offer.
 const (
-	VerdictKept     = 1 // the acceptor has all of the state, and stays
-	VerdictDeclined = 2 // it leaves too, or does not share the state
+	VerdictKept     = 1 // the acceptor has the whole state, and is staying
+	VerdictDeclined = 2 // the acceptor is also leaving, or does not share the state
 	VerdictFailed   = 3
 )
 
-// MsgDigests is the kind of user message that has Digests. Only instances with HasOnePort get it.
+// MsgDigests is the kind of user message that carries Digests. It is sent only to instances with HasOnePort.
 const MsgDigests = 13
 
-// ReservedState begins the names of Parley's own states, which all nodes with a certificate share.
+// ReservedState is the name prefix of Parley's internal states, which all nodes with a certificate share.
 const ReservedState = "$"
 
 // stateName reads the name of a shared state.
@@ -60,20 +61,20 @@ func (r *reader) stateName() string {
 	return name
 }
 
-// Changes are some changes of one state: short name, Origin (8), Span (8), List.
+// Changes carries changes to one state. It is encoded as the state's short name, Origin (8), Span (8), and List.
 type Changes struct {
 	State  string
-	Origin uint64 // the instance that made them
-	Span   uint64 // the receiver passes them on to the instances whose number is up to so much above its own, modulo 2^64
-	List   []byte // each change has its length in front, in 4 bytes
+	Origin uint64 // the instance that made the changes
+	Span   uint64 // the receiver forwards the changes to instances whose ID is up to Span above its own, modulo 2^64
+	List   []byte // each change is preceded by a 4-byte length
 }
 
-// AppendChange adds a change to the List of Changes.
+// AppendChange appends a change to a Changes.List.
 func AppendChange(list, change []byte) []byte {
 	return append(binary.BigEndian.AppendUint32(list, uint32(len(change))), change...)
 }
 
-// Head returns the encoding of all that precedes the List.
+// Head returns the encoding of everything before List.
 func (c Changes) Head() []byte {
 	b := appendShort(nil, c.State)
 	b = binary.BigEndian.AppendUint64(b, c.Origin)
@@ -104,16 +105,17 @@ func (c Changes) All() iter.Seq[[]byte] {
 	}
 }
 
-// Ask is a request for what the asker lacks of a state: short name, From (8), Others (4), Digest (8), Summary.
+// Ask requests the data that the sender lacks from a state. It is encoded as the state's short name, From (8), Others
+// (4), Digest (8), and Summary.
 type Ask struct {
 	State   string
-	From    uint64 // the asker's instance
-	Others  uint32 // the writers that it knows besides itself and the teller
+	From    uint64 // the requester's instance
+	Others  uint32 // number of writers that the requester knows, excluding itself and the responder
 	Digest  uint64
-	Summary []byte // empty: the asker wants a snapshot
+	Summary []byte // empty to request a snapshot
 }
 
-// Head returns the encoding of all that precedes the Summary.
+// Head returns the encoding of everything before Summary.
 func (a Ask) Head() []byte {
 	b := binary.BigEndian.AppendUint64(appendShort(nil, a.State), a.From)
 	b = binary.BigEndian.AppendUint32(b, a.Others)
@@ -128,24 +130,25 @@ func ParseAsk(body []byte) (Ask, error) {
 	return result(r, a)
 }
 
-// Tell answers an Ask: Status (1), Digest (8), Lacking.
+// Tell is the response to an Ask. It is encoded as Status (1), Digest (8), and Lacking, the data that the requester
+// lacks.
 type Tell struct {
 	Status  byte
-	Digest  uint64 // of the teller's state, before it made Lacking
+	Digest  uint64 // digest of the responder's state, taken before Lacking was produced
 	Lacking []byte
 }
 
-// The values of Tell.Status.
+// These are the values of Tell.Status.
 const (
-	TellSynced    = 1 // the teller has caught up with the cluster
-	TellUnsynced  = 2 // it is still catching up, or has been alone
+	TellSynced    = 1 // the responder has caught up with the cluster
+	TellUnsynced  = 2 // the responder is still catching up, or has been alone
 	TellNotShared = 3
-	TellBusy      = 4 // its memory for answers is used up, or it is amid its first copy
+	TellBusy      = 4 // the responder has no memory for the response, or is still receiving its initial copy
 	TellTooLarge  = 5
-	TellMoreToAsk = 6 // it is unsynced, and is still joining or knows more writers than the asker
+	TellMoreToAsk = 6 // the responder is unsynced, and is still joining or knows more writers than the requester
 )
 
-// Head returns the encoding of all that precedes Lacking.
+// Head returns the encoding of everything before Lacking.
 func (t Tell) Head() []byte { return binary.BigEndian.AppendUint64([]byte{t.Status}, t.Digest) }
 
 // ParseTell decodes the body of a FrameTell. The result aliases it.
@@ -157,17 +160,17 @@ func ParseTell(body []byte) (Tell, error) {
 	return result(r, t)
 }
 
-// Terms precede an Ask or a Tell: short Kind, and for each Count its Origin (8), its Number (8) and its Age in
-// milliseconds (4).
+// Terms precedes an Ask or a Tell. It is encoded as the short Kind, and for each Count its Origin (8), Number (8) and
+// Age in milliseconds (4).
 type Terms struct {
-	Kind   string  // of the sender's state; empty for one without options
-	Counts []Count // that the Tell includes
+	Kind   string  // kind of the sender's state; empty for a state without options
+	Counts []Count // the changes that the Tell includes
 }
 
-// Count says that a state includes all changes of an origin up to a number.
+// Count means that a state includes all changes from Origin up to the sequence number Number.
 type Count struct {
 	Origin, Number uint64
-	Age            time.Duration // of the last of them; only Terms carry it
+	Age            time.Duration // age of the last such change; sent only in Terms
 }
 
 // MaxCounts limits Terms.Counts.
@@ -190,7 +193,7 @@ func ParseTerms(body []byte) (Terms, error) {
 	for len(r.b) > 0 && len(t.Counts) < MaxCounts {
 		t.Counts = append(t.Counts, Count{Origin: r.number(8), Number: r.number(8), Age: time.Duration(r.number(4)) * time.Millisecond})
 	}
-	r.malformed = strings.ContainsFunc(t.Kind, func(c rune) bool { return c < ' ' || c > '~' }) // errors show it
+	r.malformed = strings.ContainsFunc(t.Kind, func(c rune) bool { return c < ' ' || c > '~' }) // Kind appears in error messages
 	return result(r, t)
 }
 
@@ -198,9 +201,9 @@ func appendPair(b []byte, first, second uint64) []byte {
 	return binary.BigEndian.AppendUint64(binary.BigEndian.AppendUint64(b, first), second)
 }
 
-// Digests describe some states of an instance: its short name, its number (8), Purpose (1), and
-// pairs of numbers (8, 8). A Digest is one pair. A Tally is the pair of the number of its Counts and its ID, and then
-// a pair for each Count. Earlier releases take those for the digests of states that they do not share.
+// Digests describes some of an instance's states. It is encoded as the instance's short name, its ID (8), Purpose
+// (1), and pairs of numbers (8, 8). A Digest is one pair. A Tally is a pair with the number of its Counts and its ID,
+// followed by one pair per Count. Earlier releases read a Tally as digests of states that they do not share.
 type Digests struct {
 	From    Instance
 	Purpose Purpose
@@ -208,22 +211,22 @@ type Digests struct {
 	Tallies []Tally
 }
 
-// Purpose says why Digests are sent. Earlier releases take all but Regular for a Reply.
+// Purpose is the reason for sending Digests. Earlier releases treat every value except Regular as Reply.
 type Purpose byte
 
 const (
 	Regular Purpose = iota
 	Reply
-	Farewell // the sender is about to leave these states
+	Farewell // the sender is about to stop sharing these states
 
-	// The answers to a Farewell repeat its digests.
-	Keeps    // the sender stays, and includes the state
-	Covers   // it stays, has caught up, and has what the Tally counts
-	Lacks    // it stays
-	Declines // it leaves too, or does not share the state
+	// The following are answers to a Farewell, and repeat its digests.
+	Keeps    // the sender is staying, and includes the whole state
+	Covers   // the sender is staying, is synced, and has the changes that the Tally counts
+	Lacks    // the sender is staying, but lacks data
+	Declines // the sender is also leaving, or does not share the state
 )
 
-// Tally describes a state whose digest would say nothing, since changes are on their way.
+// Tally describes a state by its change counts, for use while changes in transit make digests incomparable.
 type Tally struct {
 	ID     uint64
 	Counts []Count
@@ -240,14 +243,14 @@ func (d Digests) Pairs() int {
 
 // Digest describes one state.
 type Digest struct {
-	ID  uint64 // DigestOf its name
-	Sum uint64 // DigestOf its summary, or else of its snapshot
+	ID  uint64 // DigestOf the state's name
+	Sum uint64 // DigestOf the state's summary or, if it has none, its snapshot
 }
 
 // MaxDigests limits Digests.Pairs, so that the user message fits the smallest packet.
 const MaxDigests = 20
 
-// DigestOf returns the first 8 bytes of b's SHA-256, or 0 for no bytes.
+// DigestOf returns the first 8 bytes of b's SHA-256, or 0 if b is empty.
 func DigestOf(b []byte) uint64 {
 	if len(b) == 0 {
 		return 0
@@ -279,7 +282,7 @@ func ParseDigests(payload []byte) (Digests, error) {
 	r.b = r.b[:min(len(r.b), 16*MaxDigests)]
 	for len(r.b) > 0 {
 		first, second := r.number(8), r.number(8)
-		if first >= MaxDigests { // as good as every hash
+		if first >= MaxDigests { // a hash is practically never small enough to be mistaken for a count
 			d.States = append(d.States, Digest{ID: first, Sum: second})
 			continue
 		}

@@ -9,7 +9,7 @@ import (
 	"github.com/parley-mesh/parley/codec"
 )
 
-// Limits of a State.
+// These constants limit a State.
 const (
 	MaxRecords  = 64
 	MaxDeparted = 512
@@ -22,7 +22,7 @@ const (
 	stateSigned = 2
 )
 
-// State is Parley's part of a state exchange:
+// State is Parley's part of a state exchange. Its encoding is:
 //
 //	version   1 byte: 1, or 2 with certificates
 //	sender    an Instance
@@ -31,12 +31,12 @@ const (
 type State struct {
 	From     Instance
 	Signed   bool
-	Departed []Instance // the latest that said goodbye
-	Records  [][]byte   // the sender's, those that memberlist lacks, and the latest goodbyes
+	Departed []Instance // the instances that left most recently
+	Records  [][]byte   // the sender's record, records that memberlist lacks, and recent goodbyes
 	Consumer []byte
 }
 
-// Instance is one run of a node: 8 bytes of ID, 1 byte length, name.
+// Instance identifies one run of a node. It is encoded as an 8-byte ID, a 1-byte length, and the name.
 type Instance struct {
 	Name string
 	ID   uint64
@@ -69,7 +69,7 @@ func (s *State) Append(b []byte) []byte {
 
 var errState = errors.New("malformed state")
 
-// ParseState accepts only what Append could have written. The result aliases b.
+// ParseState decodes a State, accepting only what Append could have written. The result aliases b.
 func ParseState(b []byte) (*State, error) {
 	if len(b) > maxState {
 		return nil, &codec.LimitError{What: "state", Size: len(b), Limit: maxState}
