@@ -78,30 +78,6 @@ func (n *Node) ReloadIdentity() error {
 	return err
 }
 
-// AllowsMember reports whether name is a live member, and this node's policy allows that member to send the
-// given kind of message on topic.
-//
-// Deprecated:
-// Internal to Parley. Use [identity.Identity.Allows] to evaluate the policy.
-func (n *Node) AllowsMember(name, kind, topic string) bool {
-	r := n.current(name)
-	if !r.Alive() {
-		return false
-	}
-	if n.identity == nil {
-		return true
-	}
-	p, err := n.identity.Sealer(r.Seal)
-	return err == nil && n.identity.Allows(p, kind, topic)
-}
-
-// ForeignPackets returns [Strangers.ForeignPackets]. A rising count may mean that this node missed a key
-// rotation.
-//
-// Deprecated:
-// Internal to Parley. Use [Node.Stats].
-func (n *Node) ForeignPackets() uint64 { return n.counts().Strangers.ForeignPackets }
-
 const adviceIdentity = "give the node an identity (parley.Config.Identity, cluster.Config.Security or --identity)"
 
 // Warnings returns security settings that probably do not work as intended: those from
@@ -133,18 +109,6 @@ func (n *Node) Rejections() (all []Rejection) {
 		}
 	}
 	return append(all, n.verifier.latestRejections()...)
-}
-
-// Revocations returns the number of revocations in effect and their digest; see
-// [identity.Identity.Revocations]. The digest is empty if the node has no identity.
-//
-// Deprecated:
-// Internal to Parley. Use [identity.Identity.Revocations].
-func (n *Node) Revocations() (entries int, digest string) {
-	if n.identity == nil {
-		return 0, ""
-	}
-	return n.identity.Revocations()
 }
 
 var errNoIdentity = errors.New("this node has no identity, so it does not check certificates")

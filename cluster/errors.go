@@ -174,18 +174,6 @@ type LookupError struct {
 func (e *LookupError) Error() string { return "cluster: lookup " + e.Node + ": " + e.Reason() }
 func (e *LookupError) Unwrap() error { return e.Err }
 
-// GoneSince returns the time at which the node left or failed, and reports whether that time is set.
-//
-// Deprecated:
-// Internal to Parley. Use the Since field.
-func (e *LookupError) GoneSince() (time.Time, bool) { return e.Since, !e.Since.IsZero() }
-
-// NodeInstance returns the instance ID of the node that the error refers to, or 0 if it is not set.
-//
-// Deprecated:
-// Internal to Parley. Use the Instance field.
-func (e *LookupError) NodeInstance() uint64 { return e.Instance }
-
 // Reason returns the text of Error without the operation, such as "unknown node (did you mean node2?)".
 func (e *LookupError) Reason() string {
 	switch {

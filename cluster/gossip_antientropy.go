@@ -67,14 +67,6 @@ func contextErr(ctx context.Context) error {
 	return context.Cause(ctx)
 }
 
-// MaxGossipState is the maximum size in bytes of the state that the consumer registered with
-// [Node.AttachGossip] can add to a state exchange. A larger state is omitted and counted in
-// Stats.StateTooLarge.
-//
-// Deprecated:
-// Internal to Parley. Use package broadcast, or [Node.Share] for state.
-const MaxGossipState = 192 << 10
-
 // localState returns the data that this node adds to a state exchange.
 func (j *joiner) localState() []byte {
 	n := j.node

@@ -108,20 +108,6 @@ func (n *Node) forwardToLeaves(msg []byte) {
 	}
 }
 
-// MaxGossip returns the maximum payload size of [Node.Gossip] in bytes. A payload of that size fills one
-// packet.
-//
-// Deprecated:
-// Internal to Parley. Use package broadcast, or [Node.Share] for state.
-func (n *Node) MaxGossip() int { return n.gossip.limit() }
-
-// MaxReliable is the maximum payload size of [Node.SendReliable] in bytes. It allows for the largest message
-// body plus its envelope.
-//
-// Deprecated:
-// Internal to Parley. Use package broadcast, or [Node.Share] for state.
-const MaxReliable = 16<<20 + codec.EnvelopeOverhead
-
 // reliableTimeout is the timeout of SendReliable if its context has no deadline.
 const reliableTimeout = 30 * time.Second
 

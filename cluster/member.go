@@ -15,7 +15,6 @@ import (
 	"github.com/parley-mesh/parley/cluster/internal/seeds"
 	"github.com/parley-mesh/parley/cluster/internal/wire"
 	"github.com/parley-mesh/parley/codec"
-	"github.com/parley-mesh/parley/internal/auth/access"
 )
 
 // Status is the state of a member.
@@ -157,54 +156,6 @@ func (n *Node) isForgotten(name string) bool {
 		return r.Forgotten
 	}
 	return n.joiner.wasForgottenLocked(name)
-}
-
-// Recipients returns the live members, excluding this node and observers, keyed by name. The value is true if
-// the member offers service, or might offer it among services that have not been fetched yet.
-//
-// Deprecated:
-// Internal to Parley. Use [Node.Members] or [Node.Providers].
-func (n *Node) Recipients(service string) map[string]bool {
-	if service == access.ProbeName && n.identity != nil {
-		return map[string]bool{access.ProbeName: true}
-	}
-	out := make(map[string]bool)
-	n.mu.RLock()
-	defer n.mu.RUnlock()
-	for r := range n.table.Listed() {
-		if r.Alive() && (r.Name != n.name || n.settings.Observer) {
-			out[r.Name] = service != "" && (!n.catalog.demandLocked(r, service).IsZero() || r.Offer(service) != "")
-		}
-	}
-	return out
-}
-
-// Expected returns the members, other than this node, that a message to group should reach. An empty group
-// means the whole cluster. The result includes live members, failed members, and members that left within
-// leftWithin and may be restarting.
-//
-// The value is nil for a live member, and the error from [Node.Lookup] otherwise. A node is also included if
-// it might be in the group but its services have not been fetched yet. If such a node is alive, its value
-// matches [ErrNotFetched].
-//
-// Deprecated:
-// Internal to Parley. Use [Node.Members] or [Node.GroupMembers].
-func (n *Node) Expected(group string, leftWithin time.Duration) map[string]error {
-	expected := make(map[string]error)
-	service := groupService(group)
-	for _, r := range n.collect(n.table.Listed) {
-		unsure := group != "" && service != "" && n.catalog.unfetched(r, service) && !claimsGroup(r, group)
-		inGroup := group == "" || (unsure || claimsGroup(r, group)) && n.mayEnter(r, group)
-		if inGroup && r.Key != n.key && (r.Status != roster.Left || time.Since(r.Since) <= leftWithin) {
-			n.mu.RLock()
-			expected[r.Name] = n.listedErrorLocked(r.Name)
-			if unsure && expected[r.Name] == nil {
-				expected[r.Name] = notFetchedError(r)
-			}
-			n.mu.RUnlock()
-		}
-	}
-	return expected
 }
 
 // IsLeaf reports whether the named node is a leaf, that is, a node that cannot accept inbound connections.

@@ -93,12 +93,6 @@ func (n *Node) DialService(ctx context.Context, node, service string) (net.Conn,
 // This bypasses any firewall that protects the port, so share only services that authenticate their clients.
 func (n *Node) SharePort(port uint16) (stop func()) { return n.dialer.shareForeign(port) }
 
-// Router returns the router that finds routes to the services of other nodes and connects to them.
-//
-// Deprecated:
-// Internal to Parley. Use parley.Node.Dial and parley.Node.Listen, or [Node.DialService].
-func (n *Node) Router() underlay.Router { return n.dialer }
-
 // The code below stores this node's own services: in the metadata while they fit, and otherwise in the set that peers
 // fetch.
 

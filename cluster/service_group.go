@@ -77,17 +77,6 @@ func (n *Node) InGroup(group string) bool {
 	return claimsGroup(n.record(n.key), group)
 }
 
-// MayEnter reports whether this node's policy allows node to be a member of group.
-//
-// Deprecated:
-// Internal to Parley. Use [Node.GroupMembers], which applies the policy.
-func (n *Node) MayEnter(node, group string) bool {
-	n.mu.RLock()
-	r := n.findLocked(node)
-	n.mu.RUnlock()
-	return r != nil && n.mayEnter(r, group)
-}
-
 // mayEnter reports whether the policy allows r in group. It may verify a certificate, so n.mu is not held.
 func (n *Node) mayEnter(r *roster.Record, group string) bool {
 	if n.identity == nil {
@@ -212,10 +201,3 @@ func (n *Node) enteredGroups(r *roster.Record) (groups []string) {
 	}
 	return groups
 }
-
-// GroupsChanged returns a channel that is closed the next time a member or the policy changes, or when the
-// node stops. To avoid missing a change, call it before [Node.GroupMembers].
-//
-// Deprecated:
-// Internal to Parley. Use parley.Node.Watch or [Node.Events].
-func (n *Node) GroupsChanged() <-chan struct{} { return n.view.nextChange() }

@@ -8,7 +8,6 @@ import (
 	"iter"
 	"maps"
 	"slices"
-	"sync/atomic"
 	"time"
 
 	"github.com/parley-mesh/parley/cluster/internal/pace"
@@ -52,20 +51,6 @@ func (n *Node) liveMember(name string, services ...string) (r *roster.Record, er
 	}
 	n.mu.RUnlock()
 	return r, n.withSuggestions(err)
-}
-
-// Generation returns a counter that increases whenever a result of [Node.Lookup] may have changed, so that
-// callers can cache those results. The caller must not modify the counter.
-//
-// It returns nil unless directory is n itself, because a type that embeds a Node may override Lookup.
-//
-// Deprecated:
-// Internal to Parley. Use [Node.Providers] to watch a service.
-func (n *Node) Generation(directory any) *atomic.Uint64 {
-	if directory != any(n) {
-		return nil
-	}
-	return n.view.counter()
 }
 
 // cheapSuggestions is the table size above which searches for similar names are rate-limited. Each search visits

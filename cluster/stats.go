@@ -3,9 +3,7 @@ package cluster
 import (
 	"sync"
 
-	"github.com/parley-mesh/parley/cluster/internal/mlnet"
 	"github.com/parley-mesh/parley/cluster/internal/roster"
-	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/monitor/meter"
 )
 
@@ -213,38 +211,4 @@ func (n *Node) Stats() Stats {
 	s.Left = n.table.CountListed(roster.Left)
 	s.Failed = n.table.CountListed(roster.Failed)
 	return s
-}
-
-// GossipAges returns a histogram of gossip propagation delay: the age of each update to a member's record when
-// it arrived. Only signed records carry a timestamp, which comes from the member's clock.
-//
-// Deprecated:
-// Internal to Parley. Use package metrics.
-func (n *Node) GossipAges() meter.Reading { return n.gossipAges.Read() }
-
-// Usage returns the limits at which the node rejects or drops work, with their current usage.
-//
-// Deprecated:
-// Internal to Parley. Use parley.Node.Limits.
-func (n *Node) Usage() []meter.Limit {
-	n.mu.RLock()
-	members := n.table.Used()
-	services := n.publisher.furtherServicesLocked().Len()
-	fetched := n.table.Weight
-	leaves := n.homeServer.countLocked()
-	allLeaves := n.table.Leaves
-	spliced, maxSpliced := n.dialer.RelayLoad()
-	n.mu.RUnlock()
-	return []meter.Limit{
-		meter.Count("members", members, n.settings.MaxMembers, "Config.Cluster.MaxMembers"),
-		meter.Count("leaves", leaves, max(n.settings.MaxLeaves, 1), "Config.Cluster.MaxLeaves"),
-		meter.Count("cluster_leaves", allLeaves, roster.MaxLeaves, ""),
-		meter.Count("leaf_splices", spliced, maxSpliced, ""),
-		meter.Count("services", services, codec.MaxServices, ""),
-		meter.Bytes("fetched_service_bytes", fetched, roster.MaxWeight, ""),
-		meter.Bytes("state_bytes", n.sharing.Largest(), MaxState, ""),
-		meter.Count("gossip_queue", n.gossip.queued(), gossipQueue, ""),
-		meter.Count("gossip_inbound_queue", n.inbox.queued(), inboxMessages, ""),
-		meter.Count("gossip_handshakes", n.transport.Handshakes.Used(), mlnet.MaxHandshakes, ""),
-	}
 }

@@ -86,27 +86,3 @@ func (s *state) inTime(from, until, now time.Time) error {
 	}
 	return nil
 }
-
-// Known returns the peer of an established connection, given the text that [Peer.String] returned for it. It
-// fails if the peer has since been revoked. Known is fast enough to call for every message. It does not check
-// whether the certificate has expired, so the connection's owner must do that.
-//
-// Errors: *PeerError.
-//
-// Deprecated:
-// Internal to Parley. Use [Identity.Peer].
-func (id *Identity) Known(text string) (*Peer, error) {
-	s := id.current.Load()
-	p, ok := s.peers.Get(text, cacheSize)
-	if !ok {
-		var err error
-		if p, err = ParsePeer(text); err != nil {
-			return nil, &PeerError{Err: err}
-		}
-		s.peers.Put(text, p, cacheSize)
-	}
-	if s.isRevoked(s.charter.State(), p) {
-		return nil, &PeerError{Name: p.Name, Err: ErrRevoked}
-	}
-	return p, nil
-}

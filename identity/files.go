@@ -55,19 +55,6 @@ func (id *Identity) readList(name string, existed bool) ([]byte, error) {
 	return b, nil
 }
 
-// ReadSecret reads a file that must be accessible only to its owner and group. If other users have access, the
-// error includes the command that fixes the mode. Permissions are not checked on Windows. The file may be a
-// pipe, and is limited to 1 MiB.
-//
-// Deprecated:
-// Internal to Parley. Use [Load] to read the files of an identity.
-func ReadSecret(path string) ([]byte, error) {
-	if err := checkSecret(path); err != nil {
-		return nil, err
-	}
-	return fsutil.Read(path, maxFile)
-}
-
 func checkSecret(path string) error {
 	info, err := os.Stat(path)
 	if err != nil {

@@ -2,12 +2,10 @@ package identity
 
 import (
 	"crypto/x509"
-	"fmt"
 	"maps"
 	"slices"
 	"strings"
 
-	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/auth/charter"
 )
 
@@ -30,26 +28,6 @@ func (p *Peer) String() string {
 		b.WriteString(" " + key + "=" + p.Tags[key])
 	}
 	return b.String()
-}
-
-// ParsePeer parses the format that [Peer.String] returns.
-//
-// Deprecated:
-// Internal to Parley. Use [Identity.Peer].
-func ParsePeer(s string) (*Peer, error) {
-	fields := strings.Split(s, " ")
-	if len(fields) < 2 || codec.ValidName(fields[0]) != nil {
-		return nil, fmt.Errorf("%.80q does not describe a certified peer", s)
-	}
-	p := &Peer{Name: fields[0], Serial: fields[1]}
-	for _, tag := range fields[2:] {
-		key, value, _ := strings.Cut(tag, "=")
-		if p.Tags == nil {
-			p.Tags = make(map[string]string)
-		}
-		p.Tags[key] = value
-	}
-	return p, nil
 }
 
 // PeerOf returns the cluster and node identified by a certificate. It does not verify the certificate.

@@ -68,34 +68,8 @@ func (id *Identity) Open(seal []byte, purpose string, message ...[]byte) (*Peer,
 	return c.peer, nil
 }
 
-// SealSize returns the maximum size in bytes of a full seal made with the current certificate.
-//
-// Deprecated:
-// Internal to Parley. Use the length of the seal that [Identity.Seal] returns.
-func (id *Identity) SealSize() int {
-	s := id.current.Load()
-	signature := ed25519.SignatureSize
-	if _, ec := s.leaf.PublicKey.(*ecdsa.PublicKey); ec {
-		signature = maxECDSA
-	}
-	return sealHead + len(s.compact) + signature
-}
-
 // maxECDSA is the maximum size of an ASN.1-encoded P-256 signature.
 const maxECDSA = 72
-
-// Sealer verifies the certificate in a seal and returns the node that it identifies. It does not verify the
-// signature. Use it to check cheaply that a seal that [Identity.Open] accepted earlier is still valid.
-//
-// Errors: [*PeerError].
-//
-// Deprecated:
-// Internal to Parley. Use [Identity.Open].
-func (id *Identity) Sealer(seal []byte) (*Peer, error) {
-	s := id.current.Load()
-	c, _, err := id.sealer(s, seal)
-	return c.peer, err
-}
 
 func (id *Identity) sealer(s *state, seal []byte) (c checked, signature []byte, err error) {
 	if isShort(seal) {

@@ -9,7 +9,6 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/codec"
-	"github.com/parley-mesh/parley/internal/monitor/meter"
 	"github.com/parley-mesh/parley/outbox/internal/inbox"
 )
 
@@ -208,14 +207,6 @@ type InboxStats struct {
 // Stats returns a snapshot.
 func (b *Inbox) Stats() InboxStats {
 	return InboxStats(b.impl.Stats())
-}
-
-// Usage returns the limits at which the Inbox makes senders wait, with their current usage.
-//
-// Deprecated:
-// Internal to Parley. Use parley.Node.Limits.
-func (b *Inbox) Usage() []meter.Limit {
-	return b.impl.Usage()
 }
 
 // Tx is a transaction on the application's key-value buckets, which are stored in the Inbox's file. Its writes

@@ -1,12 +1,10 @@
 package pubsub
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"maps"
 	"slices"
-	"sync"
 
 	"github.com/parley-mesh/parley/cluster"
 	"github.com/parley-mesh/parley/codec"
@@ -17,38 +15,6 @@ import (
 
 // maxCensusCalls is how many members Census queries concurrently.
 const maxCensusCalls = 128
-
-// Census queries the given nodes for their subscriptions, or all members if none are given. A topic restricts
-// the result to the subscriptions that match it. The result is sorted, and includes an entry with Err for each
-// node that may have subscriptions and did not respond before ctx was done.
-//
-// Deprecated:
-// Internal to Parley. A [Receipt] describes the recipients of a message, and "parley
-// subscriptions" lists the cluster's subscriptions.
-func (t *Topics) Census(ctx context.Context, topic string, nodes ...string) []census.Entry {
-	if len(nodes) == 0 {
-		// A leaf that tracks other leaves on demand must fetch all of them first. Without a home, it uses the leaves
-		// that it already knows.
-		_ = t.deps.fetcher.FetchServices(ctx, "", "")
-		nodes = t.possibleSubscribers()
-	}
-	results := make([][]census.Entry, len(nodes))
-	var asking sync.WaitGroup
-	slots := make(chan struct{}, maxCensusCalls)
-	for i, node := range nodes {
-		slots <- struct{}{}
-		asking.Go(func() {
-			defer func() { <-slots }()
-			results[i] = t.censusOf(ctx, node, topic)
-		})
-	}
-	asking.Wait()
-	all := slices.Concat(results...)
-	slices.SortFunc(all, func(a, b census.Entry) int {
-		return cmp.Or(cmp.Compare(a.Pattern, b.Pattern), cmp.Compare(a.Group, b.Group), cmp.Compare(a.Node, b.Node))
-	})
-	return all
-}
 
 // possibleSubscribers returns the members that advertise Service, including failed ones, followed by all other live
 // members, because a new subscriber's advertisement may not have arrived yet.

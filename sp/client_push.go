@@ -142,12 +142,6 @@ func (p *PushConn) Lost() (messages, bytes uint64) {
 // Done returns a channel that is closed when the connection is closed or lost, even if nothing is queued.
 func (p *PushConn) Done() <-chan struct{} { return p.c.done }
 
-// Renew returns the time at which the caller should replace the connection; see [RequestConn.Renew].
-//
-// Deprecated:
-// Internal to Parley. Use a [Pusher], which replaces its connections automatically.
-func (p *PushConn) Renew() time.Time { return p.c.pipe.peer.renew }
-
 // Shutdown rejects new messages, writes the queued ones, and waits for the peer to close the connection. A
 // Puller closes it after handling the last message. Other SP peers close it after reading the last message, or
 // earlier.

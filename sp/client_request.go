@@ -479,13 +479,6 @@ func (r *RequestConn) InFlight() int {
 // out and nothing was read since it began, the peer is probably unreachable.
 func (r *RequestConn) LastRead() time.Time { return r.c.pipe.in.LastRead() }
 
-// Renew returns the time at which the caller should replace the connection, because the connection is closed
-// when either side's certificate expires. It returns the zero time if Config.Identity is not set.
-//
-// Deprecated:
-// Internal to Parley. Use a [Requester], which replaces its connections automatically.
-func (r *RequestConn) Renew() time.Time { return r.c.pipe.peer.renew }
-
 // Close closes the connection and fails all outstanding calls. It always returns nil and may be called more
 // than once.
 func (r *RequestConn) Close() error {

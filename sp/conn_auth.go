@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"net"
-	"strings"
 	"time"
 
 	"github.com/parley-mesh/parley/identity"
@@ -133,29 +132,6 @@ func (set *settings) checkPolicy(p *identity.Peer) error {
 		return &identity.PeerError{Name: p.Name, Err: fmt.Errorf("%w: offer %s", errForbidden, set.followed)}
 	}
 	return nil
-}
-
-// Advertised returns the endpoint to advertise in dir for a listener's bound address. The result is ":PORT" if
-// the address uses the cluster's default scheme, which is tls+tcp in a secured cluster and tcp otherwise. For
-// any other scheme, the result is a full URL.
-//
-// Deprecated:
-// Internal to Parley. Use [Socket.Offer].
-func Advertised(dir Directory, bound string) string {
-	scheme, hostport, _ := strings.Cut(bound, "://")
-	host, port, err := net.SplitHostPort(hostport)
-	if err != nil {
-		return bound
-	}
-	if secured := dir != nil && access.IsSecured(dir); secured == (scheme == schemeTLSTCP) {
-		return ":" + port
-	}
-	if node := resolveDeps(dir).address; node != nil { // use the host at which other nodes reach this one
-		if own, _, err := net.SplitHostPort(node.Addr()); err == nil {
-			host = own
-		}
-	}
-	return scheme + "://" + net.JoinHostPort(host, port)
 }
 
 // checkTrust returns an error if the peer of an established connection is no longer trusted.

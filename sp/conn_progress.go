@@ -8,41 +8,8 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/internal/net/tcp"
-	"github.com/parley-mesh/parley/internal/net/underlay"
 	"github.com/parley-mesh/parley/sp/internal/stream"
 )
-
-// Progress reports how much of a connection's outgoing data has been transferred.
-//
-// Its Acknowledged field counts the bytes that the peer's kernel has acknowledged or, if that information is
-// unavailable, the bytes that the local kernel has accepted. Its Pending field counts the bytes that are
-// queued but not yet acknowledged.
-//
-// Deprecated:
-// Internal to Parley. Use the Stats method of a socket or connection.
-type Progress = underlay.Progress
-
-// Progress reports how much of the request data has been transferred to the peer.
-//
-// Deprecated:
-// Internal to Parley. Use [RequestConn.Stats].
-func (r *RequestConn) Progress() Progress { return r.c.pipe.progress() }
-
-// Progress reports how much of the message data has been transferred to the peer.
-//
-// Deprecated:
-// Internal to Parley. Use [PushConn.Stats].
-func (p *PushConn) Progress() Progress { return p.c.pipe.progress() }
-
-// ProgressOf reports how much of the data written to a TCP connection has been transferred. It returns the
-// zero value if that information is unavailable.
-//
-// Deprecated:
-// Internal to Parley. Use the Stats method of a socket or connection.
-func ProgressOf(conn net.Conn) Progress {
-	progress, _ := tcp.Progress(conn)
-	return progress
-}
 
 func (p *pipe) progress() Progress {
 	progress, _ := p.progressAndEnd()

@@ -7,50 +7,14 @@ import (
 	"io"
 	"net"
 	"os"
-	"sync/atomic"
 	"time"
 
 	"github.com/parley-mesh/parley/internal/limit/budget"
 	"github.com/parley-mesh/parley/internal/net/flush"
 	"github.com/parley-mesh/parley/internal/net/tcp"
-	"github.com/parley-mesh/parley/internal/net/underlay"
 	"github.com/parley-mesh/parley/sp/internal/stream"
 	"github.com/parley-mesh/parley/sp/internal/wire"
 )
-
-// Offer queues head followed by body as one message, provided that the message is small and can be queued
-// without blocking. Otherwise, it queues nothing and returns false. The caller should then use Send, which
-// either blocks or returns the error.
-//
-// Deprecated:
-// Internal to Parley. Use [PushConn.Send].
-func (p *PushConn) Offer(head [2]byte, body []byte) bool {
-	return len(head)+len(body) <= p.c.cfg.MaxMessage && p.c.pipe.out.OfferSmall(head, body, true)
-}
-
-// Offered returns the number of messages that [PushConn.Offer] has queued, and the total size of their bodies.
-//
-// Deprecated:
-// Internal to Parley. Use [PushConn.Stats].
-func (p *PushConn) Offered() (messages, bytes uint64) { return p.c.pipe.out.Offered() }
-
-// Shut makes the connection reject new messages. Messages that are already queued are still written.
-//
-// Deprecated:
-// Internal to Parley. Use [PushConn.Shutdown].
-func (p *PushConn) Shut() { p.c.pipe.out.StopAccepting() }
-
-// Session returns a variable in which a handler can keep per-connection state. It returns nil if the message
-// did not arrive on a connection.
-//
-// Deprecated:
-// Internal to Parley. Use the fields of [Inbound], and keep other state in the handler.
-func (in *Inbound) Session() *atomic.Value {
-	if in.run == nil {
-		return nil
-	}
-	return &in.run.link.session
-}
 
 // connStates implements socketAPI.ConnStates.
 func (s *Socket) connStates(yield func(any, time.Time) bool) {
@@ -58,56 +22,6 @@ func (s *Socket) connStates(yield func(any, time.Time) bool) {
 		if !l.pipe.hasEnded() && !yield(l.session.Load(), l.in.LastRead()) {
 			return
 		}
-	}
-}
-
-// Next lets a Puller's handler process several messages in one call. If the next message has already arrived,
-// is small and begins with head, Next stores it in Body and returns true, and the handler must then handle it.
-// Otherwise, Next returns false and leaves Body unchanged.
-//
-// Deprecated:
-// Internal to Parley. Return from the handler, which is then called with the next message.
-func (in *Inbound) Next(head [2]byte) bool {
-	if in.Done == nil || in.run == nil || in.run.own || in.run.link.s.isClosing() || in.run.link.s.backlog.isAwaited.Load() {
-		return false
-	}
-	return in.run.link.in.NextIf(head, &in.Body)
-}
-
-// Attach arranges for tail to be sent after the reply that a Replier's handler is about to return, which
-// avoids copying tail. If Attach returns false, the handler must append tail to the reply itself.
-//
-// Deprecated:
-// Internal to Parley. Return the whole reply from the handler.
-func (in *Inbound) Attach(tail []byte) bool {
-	if in.IsInline() {
-		in.run.tail = tail
-	}
-	return in.IsInline()
-}
-
-// IsInline reports whether a Replier's handler is running on the goroutine that read the request. Inline
-// handlers for the same connection never run concurrently, even if one of them is slow.
-//
-// Deprecated:
-// Internal to Parley. A handler may simply block; another goroutine then reads the connection.
-func (in *Inbound) IsInline() bool { return in.run != nil && in.run.turn != 0 }
-
-// ReadAt returns the time at which the request was read, without the cost of reading the clock. It is valid
-// only in an inline handler (see [Inbound.IsInline]) or in Overlay.Intake.
-//
-// Deprecated:
-// Internal to Parley. Use time.Now.
-func (in *Inbound) ReadAt() time.Time { return in.run.readAt }
-
-// Detach announces that a Replier's handler is about to block, so that another goroutine takes over reading
-// the connection immediately. Only the handler's goroutine may call it.
-//
-// Deprecated:
-// Internal to Parley. A handler may simply block; another goroutine then reads the connection.
-func (in *Inbound) Detach() {
-	if in.IsInline() {
-		in.run.link.takeOver(in.run.turn)
 	}
 }
 
@@ -142,26 +56,6 @@ type Overlay struct {
 	// goroutine that reads the connection. It returns true if it has taken over the request with
 	// [Inbound.Later], in which case the handler is not called. Intake must not block or retain the Inbound.
 	Intake func(in *Inbound, b *flush.Batch) bool
-}
-
-// WithOverlay returns a copy of cfg that includes the settings in o.
-//
-// Deprecated:
-// Internal to Parley. Use the fields of [Config].
-func (cfg Config) WithOverlay(o Overlay) Config {
-	cfg.overlay = o
-	return cfg
-}
-
-// WithRouter returns a copy of cfg that uses router. A listener then also accepts connections through the
-// router, and a dialer uses the router to reach the given service on cfg.Node. If router is nil, connections
-// use only the address.
-//
-// Deprecated:
-// Internal to Parley. Use [Socket.Offer] and [Socket.Follow], which find a route automatically.
-func (cfg Config) WithRouter(router underlay.Router, service string) Config {
-	cfg.router, cfg.service = router, service
-	return cfg
 }
 
 // With Overlay.Early, a RequestConn sends requests before the listener's SP header has arrived, which saves one of
@@ -227,13 +121,6 @@ func (l rejectionReader) Read(b []byte) (int, error) {
 		return n, err
 	}
 }
-
-// Admitted reports whether the listener has completed the handshake and accepted the connection. It always
-// returns true unless Overlay.Early is set.
-//
-// Deprecated:
-// Internal to Parley. Use [DialRequestConn], which returns once the listener has accepted the connection.
-func (r *RequestConn) Admitted() bool { return r.c.pipe.peer.headerDue.IsZero() || r.admitted.Load() }
 
 // SP has no messages for "busy" or "failed". A Replier sends these as notices, but only to a Requester that has
 // announced its support for them.

@@ -3,7 +3,6 @@ package sp
 import (
 	"context"
 	"fmt"
-	"slices"
 	"time"
 
 	"github.com/parley-mesh/parley/internal/await"
@@ -66,36 +65,8 @@ func (s *Socket) stopReceiving() {
 	s.closeListeners()
 }
 
-// StopListening closes the TCP and TLS listeners. Existing connections stay open, so a server can wait for its
-// last clients.
-//
-// Deprecated:
-// Internal to Parley. Use [Socket.Shutdown] or [Socket.Unlisten].
-func (s *Socket) StopListening() {
-	for _, l := range s.listening() {
-		if !l.foreign {
-			l.stopAccepting()
-		}
-	}
-}
-
 // withdrawalTimeout is how long to wait for followers to learn of a withdrawal. Gossip takes about a second.
 const withdrawalTimeout = 2 * time.Second
-
-// LetGo calls [Socket.StopListening] and waits for the accepted connections to close. It waits for at most two
-// seconds or half of the time remaining in ctx, and returns early if the socket is closed.
-//
-// Deprecated:
-// Internal to Parley. Use [Socket.Shutdown] or [Socket.Unlisten].
-func (s *Socket) LetGo(ctx context.Context) {
-	ctx, cancel := await.Share(ctx, 0.5)
-	defer cancel()
-	ctx, cancel = context.WithTimeout(ctx, withdrawalTimeout)
-	defer cancel()
-	for s.StopListening(); slices.ContainsFunc(s.listening(), (*listener).isUsed) && ctx.Err() == nil && !s.isClosing(); {
-		queue.Wait(ctx, s.closing, withdrawalTimeout/200)
-	}
-}
 
 // goUnlessDraining starts a goroutine that Close waits for. It returns false instead if the shutdown has started.
 func (s *Socket) goUnlessDraining(f func()) bool {

@@ -29,3 +29,13 @@ func backlogOfOlderNode(r *Report) *backlog.Report {
 	}
 	return new(backlog.Report)
 }
+
+// SetMaps sets the function that lists the node's maps. The function may be called concurrently.
+//
+// Deprecated:
+// Internal to Parley. Use [cluster.Map.Synced] to detect conflicting map options.
+func (r *Reporter) SetMaps(list func() []Map) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.listMaps = list
+}

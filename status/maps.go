@@ -13,16 +13,6 @@ type Map struct {
 	WriteError string `json:"-"`
 }
 
-// SetMaps sets the function that lists the node's maps. The function may be called concurrently.
-//
-// Deprecated:
-// Internal to Parley. Use [cluster.Map.Synced] to detect conflicting map options.
-func (r *Reporter) SetMaps(list func() []Map) {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	r.listMaps = list
-}
-
 func (r *Reporter) allMaps() []Map {
 	r.mu.Lock()
 	list := r.listMaps

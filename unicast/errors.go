@@ -261,31 +261,6 @@ func handlerError(node, topic, text string) *RemoteError {
 	return e
 }
 
-// EncodeHandlerError converts a handler's error to the status and text that represent it in a reply. A
-// rejection (see [IsRejection]) is encoded as an ordinary handler error.
-//
-// Deprecated:
-// Internal to Parley. Return a [*Failure] from the handler, and retrieve it on the sender with errors.As.
-func EncodeHandlerError(err error) (codec.Status, string) {
-	if IsRejection(err) || !errors.Is(err, ErrNoResult) {
-		return codec.StatusHandlerError, errorText(err)
-	}
-	return statusOf(context.Background(), new(codec.Envelope), err), errorText(err)
-}
-
-// DecodeHandlerError converts a status and text from [EncodeHandlerError] back to an outcome and an error. The
-// node and topic identify the handler that failed.
-//
-// Deprecated:
-// Internal to Parley. Return a [*Failure] from the handler, and retrieve it on the sender with errors.As.
-func DecodeHandlerError(node, topic string, status codec.Status, text string) (Outcome, error) {
-	if status != codec.StatusHandlerError && status != codec.StatusTimeout {
-		status = codec.StatusForgotten // the handler received the message, so the outcome must not be NotDelivered
-	}
-	_, e := outcome(&codec.Envelope{To: node, Topic: topic}, &codec.Reply{Status: status, Text: text})
-	return e.Outcome, e.Err
-}
-
 // printable replaces the control characters that package codec forbids in text, and truncates s to limit bytes.
 func printable(s string, limit int) string {
 	s = strings.Map(func(r rune) rune {

@@ -147,42 +147,6 @@ func (m *Messenger) GroupStatsOf(ctx context.Context, node string) (map[string]G
 	return all, nil
 }
 
-// Slots returns the slots that limit the Handler's concurrency for messages with the given group and topic. It
-// returns nil if there is no limit.
-//
-// Deprecated:
-// Internal to Parley. Use [Limit], or a [Limiter] as the Handler.
-func (m *Messenger) Slots(group, topic string) *Slots {
-	for h := m.handler; ; {
-		if l, ok := h.(Limiter); ok {
-			if s := l.Slots(group, topic); s != nil {
-				return s
-			}
-		}
-		switch x := h.(type) {
-		case *Mux:
-			h = x.handlers.find(topic)
-		case wrapper:
-			h = x.Unwrap()
-		default:
-			return nil
-		}
-	}
-}
-
-// ReserveSlots makes jobs that are sent to a reserved topic use the slots of l instead of the Handler's slots.
-// Passing nil restores the default.
-//
-// Deprecated:
-// Internal to Parley. Use [Limit], or a [Limiter] as the Handler.
-func (m *Messenger) ReserveSlots(topic string, l Limiter) {
-	if l == nil {
-		m.groups.limiters.Delete(topic)
-	} else {
-		m.groups.limiters.Store(topic, l)
-	}
-}
-
 // Job is a request on a reserved topic that is sent to one group member with a free slot; see
 // [Messenger.Dispatch].
 //

@@ -41,20 +41,6 @@ func jobOf(ctx context.Context) runningJob {
 	return runningJob{}
 }
 
-// GroupOf returns the group to which a message was sent, given the context of its handler. It returns "" if
-// the message was not sent to a group.
-//
-// Deprecated:
-// Internal to Parley. Use [Message].Group.
-func GroupOf(ctx context.Context) string { return jobOf(ctx).group }
-
-// RoundTripOf returns the round-trip time to the sender of a message, given the context of its handler. It
-// returns 0 if the message was not sent to a group.
-//
-// Deprecated:
-// Internal to Parley. Use [Messenger.Ping].
-func RoundTripOf(ctx context.Context) time.Duration { return jobOf(ctx).roundTrip }
-
 // slotsFor returns the slots that limit job j, or nil if there is no limit. topic is the topic of its envelope.
 func (g *groups) slotsFor(j *codec.Job, topic string) *jobs.Slots {
 	if !protocol.IsReserved(topic) {

@@ -83,29 +83,6 @@ func (m *Messenger) policyChanged() <-chan struct{} {
 	return m.cfg.identity.Changed()
 }
 
-// Allows reports whether this node's policy permits a sender to send the given kind of message, such as
-// "broadcast" or "outbox", on topic. ctx must be the context passed to a [ReservedFunc], which identifies the
-// sender. Without a policy, everything is allowed.
-//
-// Deprecated:
-// Internal to Parley. A [Handler] does not need to check, because it receives only messages that the policy
-// allows.
-func (m *Messenger) Allows(ctx context.Context, kind, topic string) bool {
-	if access.Answer(ctx, m.cfg.identity) {
-		return false
-	}
-	return access.Receiver{}.Allows(ctx, kind, topic) // a context without a caller belongs to a call from this node
-}
-
-// AllowsSome reports whether [Messenger.Allows] returns true for at least one topic.
-//
-// Deprecated:
-// Internal to Parley. A [Handler] does not need to check, because it receives only messages that the policy
-// allows.
-func (m *Messenger) AllowsSome(ctx context.Context, kind string) bool {
-	return access.Receiver{}.AllowsSome(ctx, kind)
-}
-
 // withCaller adds the sender of a message to the context of a ReservedFunc. in is nil for this node's own message.
 func (m *Messenger) withCaller(ctx context.Context, in *sp.Inbound) context.Context {
 	if m.cfg.identity == nil {

@@ -7,36 +7,9 @@ import (
 
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/auth/access"
-	"github.com/parley-mesh/parley/internal/limit/budget"
 	"github.com/parley-mesh/parley/internal/protocol"
 	"github.com/parley-mesh/parley/sp"
 )
-
-// ReservedFunc handles the messages on a reserved topic. It takes ownership of body. If the returned error has
-// a method ReplyStatus() codec.Status that returns a known failure status, the reply carries that status.
-//
-// Deprecated:
-// Internal to Parley. Use a [Mux] and an ordinary topic.
-type ReservedFunc = func(ctx context.Context, from string, body []byte) ([]byte, error)
-
-// Reserve routes messages on topic, which must begin with '$', to fn instead of the Handler. Passing a nil fn
-// removes the route without waiting for running calls. Reserve returns an error if the topic is invalid or
-// already reserved.
-//
-// Deprecated:
-// Internal to Parley. Use a [Mux] and an ordinary topic.
-func (m *Messenger) Reserve(topic string, fn func(ctx context.Context, from string, body []byte) ([]byte, error)) error {
-	return m.reserve(topic, reservation{fn: fn})
-}
-
-// ReserveBorrowing is like [Messenger.Reserve], but does not copy the body. fn must not retain body or return
-// it as the reply.
-//
-// Deprecated:
-// Internal to Parley. Use a [Mux] and an ordinary topic.
-func (m *Messenger) ReserveBorrowing(topic string, fn ReservedFunc) error {
-	return m.reserve(topic, reservation{fn: fn, borrows: true})
-}
 
 type reservation struct {
 	fn      ReservedFunc
@@ -57,63 +30,6 @@ func (m *Messenger) reserve(topic string, r reservation) error {
 	}
 	return nil
 }
-
-// SendReserved is like [Messenger.Send], but sends to a reserved topic. It does not wait for a node that is
-// gone, and the body may be up to [Messenger.MaxReserved] bytes.
-//
-// Deprecated:
-// Internal to Parley. Use [Messenger.Send].
-func (m *Messenger) SendReserved(ctx context.Context, node, topic string, body []byte) error {
-	if err := checkReserved(topic); err != nil {
-		_, err := m.counters.addCall(codec.KindSend, node, body, nil, notDelivered("", err))
-		return err
-	}
-	_, err := m.callAnyTopic(ctx, codec.KindSend, node, topic, body, nil, m.cfg.maxReserved(), 0, nil)
-	return err
-}
-
-// RequestReserved is like [Messenger.SendReserved], but also returns the reply from the peer's [ReservedFunc].
-//
-// Deprecated:
-// Internal to Parley. Use [Messenger.Request].
-func (m *Messenger) RequestReserved(ctx context.Context, node, topic string, body []byte) ([]byte, error) {
-	if err := checkReserved(topic); err != nil {
-		return m.counters.addCall(codec.KindRequest, node, body, nil, notDelivered("", err))
-	}
-	return m.callAnyTopic(ctx, codec.KindRequest, node, topic, body, nil, m.cfg.maxReserved(), 0, nil)
-}
-
-// MaxReserved returns the maximum body size for a reserved topic, in bytes. It is Config.MaxMessage plus about
-// 2 KiB, up to 16 MiB.
-//
-// Deprecated:
-// Internal to Parley. Use Config.MaxMessage, which is the limit for ordinary topics.
-func (m *Messenger) MaxReserved() int { return m.cfg.maxReserved() }
-
-// ReadsHeaders reports whether node runs a version that supports headers. It queries each instance of the node
-// only once.
-//
-// Deprecated:
-// Internal to Parley. [WithHeaders] works with any node: a node without header support receives the message
-// without its headers.
-func (m *Messenger) ReadsHeaders(ctx context.Context, node string) (bool, error) {
-	if node == m.name {
-		return true, nil
-	}
-	c := m.newCallState(ctx)
-	defer m.releaseCallState(c)
-	level, failure := m.pool.Protocol(c.ctx, node)
-	if failure != nil {
-		return false, &Error{Op: "ping", Node: node, URL: failure.URL, Outcome: NotDelivered, Err: failure.Err}
-	}
-	return level >= protocol.LevelHeaders, nil
-}
-
-// Budget returns the node's memory budget, whose size is Config.MemoryBytes.
-//
-// Deprecated:
-// Internal to Parley. Use parley.Node.Limits.
-func (m *Messenger) Budget() *budget.Budget { return m.budget }
 
 func checkReserved(topic string) error {
 	if !protocol.IsReserved(topic) {

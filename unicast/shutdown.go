@@ -141,33 +141,6 @@ func (m *Messenger) handlerRuns() bool {
 	return m.handlers.Count() > 0 || m.handling.Load()+m.streams.handling.Load() > 0 || m.handedOff.open() > 0 || m.lingering.isRunning()
 }
 
-// Hold registers an operation that consists of several calls, so that a graceful shutdown does not interrupt
-// it. Until release is called, Shutdown waits and the Messenger keeps accepting calls. ok is false if the
-// Messenger no longer accepts new work.
-//
-// Deprecated:
-// Internal to Parley. Finish your calls before calling [Messenger.Shutdown], for example in the function
-// passed to parley.Node.Run.
-func (m *Messenger) Hold() (release func(), ok bool) {
-	if m.calls.IsClosed() && !m.handlerRuns() || !m.holds.Enter() {
-		return nil, false
-	}
-	return func() { m.holds.Leave() }, true
-}
-
-// Linger registers l, which Shutdown drains before it withdraws the Messenger's endpoints. Passing nil removes
-// the registration.
-//
-// Deprecated:
-// Internal to Parley. Use a [Handler]; [Messenger.Shutdown] waits for running handlers.
-func (m *Messenger) Linger(l Lingerer) {
-	if l == nil {
-		m.lingering.lingerer.Store(nil)
-	} else {
-		m.lingering.lingerer.Store(&l)
-	}
-}
-
 // isIdle implements wiring.MailboxIsIdle. It checks the stages in the order in which a message passes through them,
 // so that it cannot miss a message in transit.
 func (m *Messenger) isIdle() bool {
@@ -281,24 +254,6 @@ func (m *Messenger) startClose() {
 			m.pool.FlushLog()
 		}()
 	})
-}
-
-// Lingerer is a component whose handlers keep running after the calls that started them have returned. During
-// a graceful shutdown, the node must stay reachable so that the senders can collect the results. See
-// [Messenger.Linger].
-//
-// Deprecated:
-// Internal to Parley. Use a [Handler]; [Messenger.Shutdown] waits for running handlers.
-type Lingerer interface {
-	// Topics returns the reserved topics that the Messenger keeps serving until Drain returns.
-	Topics() []string
-
-	// Running reports whether any handler is running. It must not block.
-	Running() bool
-
-	// Drain blocks until all handlers have returned and their senders have been notified, or until ctx is
-	// done. It returns the number of handlers that it interrupted.
-	Drain(ctx context.Context) int
 }
 
 // lingering tracks what a Messenger still serves during its shutdown: the inbox, through Lingerer, and the calls of the

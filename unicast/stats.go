@@ -7,7 +7,6 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/codec"
-	"github.com/parley-mesh/parley/internal/monitor/meter"
 	"github.com/parley-mesh/parley/sp"
 	"github.com/parley-mesh/parley/unicast/internal/peer"
 )
@@ -253,48 +252,4 @@ func (m *Messenger) relayStats() RelayStats {
 	}
 	s.Refused += c.relayRefused.Load()
 	return s
-}
-
-// Timings returns latency histograms of the outgoing calls and the handlers for one kind of message. Reserved
-// topics and calls to Push are excluded. Measurement starts with the first call to Timings.
-//
-// Deprecated:
-// Internal to Parley. Use package metrics.
-func (m *Messenger) Timings(kind codec.Kind) (calls, handlers meter.Reading) {
-	return m.timings.calls[kind].Read(), m.timings.handlers[kind].Read()
-}
-
-// Usage returns the limits at which the Messenger blocks callers or rejects work, with their current usage.
-// For a limit that applies per peer or per endpoint, it reports the highest usage.
-//
-// Deprecated:
-// Internal to Parley. Use parley.Node.Limits.
-func (m *Messenger) Usage() []meter.Limit {
-	u := m.pool.Usage()
-	var incoming, handshakes int
-	for _, e := range m.listeners {
-		s := e.Stats()
-		incoming, handshakes = max(incoming, s.Pipes), max(handshakes, s.Pending)
-	}
-	var relayed, maxRelayed int
-	if paths := m.pool.Paths; paths != nil {
-		relayed, maxRelayed = paths.RelayLoad()
-	}
-	_, accepted := m.accepted.queued()
-	m.streams.mu.Lock()
-	streams, windows := len(m.streams.live), m.streams.granted
-	m.streams.mu.Unlock()
-	return []meter.Limit{
-		meter.Bytes("memory_bytes", m.budget.Used(), m.budget.Limit(), "Config.Mail.MemoryBytes"),
-		meter.Count("outgoing_connections", u.Connections, m.cfg.MaxConnections, "Config.Mail.MaxConnections"),
-		meter.Count("incoming_connections", incoming, m.cfg.maxIncoming, ""),
-		meter.Count("relayed_connections", relayed, maxRelayed, ""),
-		meter.Count("handshakes", handshakes, maxHandshakes, ""),
-		meter.Count("calls_per_peer", min(u.MostCalls, m.cfg.concurrentCalls()), m.cfg.concurrentCalls(), "Config.Mail.InFlight"),
-		meter.Bytes("push_queue_bytes", u.MostBytes, m.cfg.QueueBytes, "Config.Mail.QueueBytes"),
-		meter.Bytes("accepted_bytes", int64(accepted), totalBacklogFactor*int64(m.cfg.QueueBytes), "Config.Mail.QueueBytes"),
-		meter.Count("plain_messages", max(len(m.plain.requests), len(m.plain.pushes)), m.cfg.InFlight, "Config.Mail.InFlight"),
-		meter.Count("streams", streams, m.cfg.MaxStreams, "Config.Mail.MaxStreams"),
-		meter.Bytes("stream_window_bytes", windows, m.cfg.StreamBytes-m.streams.messageMemory.Limit(), "Config.Mail.StreamBytes"),
-	}
 }

@@ -11,7 +11,6 @@ import (
 
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/limit/lru"
-	"github.com/parley-mesh/parley/internal/monitor/failing"
 	"github.com/parley-mesh/parley/internal/monitor/meter"
 	"github.com/parley-mesh/parley/internal/protocol"
 	"github.com/parley-mesh/parley/unicast/internal/peer"
@@ -167,55 +166,9 @@ func (m *Messenger) reportUnawaited(env *codec.Envelope, s codec.Status, text st
 	}
 }
 
-// OnNoListener sets a function that is called whenever a message from a node has no listener for its topic.
-// The function must not block or retain its arguments.
-//
-// Deprecated:
-// Internal to Parley. Use [Messenger.Stats], which counts such messages.
-func (m *Messenger) OnNoListener(f func(from, topic string)) { m.onNoListener.Store(&f) }
-
 func (m *Messenger) noteNoListener(env *codec.Envelope) {
 	if f := m.onNoListener.Load(); f != nil && env.From != "" && !protocol.IsReserved(env.Topic) {
 		(*f)(env.From, env.Topic)
-	}
-}
-
-// OnForbidden sets a function that is called whenever the policy rejects a message. The function must not
-// block or retain its arguments.
-//
-// Deprecated:
-// Internal to Parley. Use [Messenger.Stats], which counts such messages.
-func (m *Messenger) OnForbidden(f func(from, kind, topic string)) { m.onForbidden.Store(&f) }
-
-// NoteForbidden reports a message that another package rejected because of the policy. It calls the function
-// that was set with OnForbidden, if any.
-//
-// Deprecated:
-// Internal to Parley. Use [Messenger.Stats], which counts such messages.
-func (m *Messenger) NoteForbidden(from, kind, topic string) {
-	if f := m.onForbidden.Load(); f != nil {
-		(*f)(from, kind, topic)
-	}
-}
-
-// Failing returns the table that tracks failing handlers. All components of the node record their handlers'
-// results in it.
-//
-// Deprecated:
-// Internal to Parley. Use [Mux.Use] to observe the results of handlers.
-func (m *Messenger) Failing() *failing.Table { return &m.failing }
-
-// NoteHandled records the result of a handler that another package called. Rejections (see [IsRejection]) are
-// not recorded.
-//
-// Deprecated:
-// Internal to Parley. Use [Mux.Use] to observe the results of handlers.
-func (m *Messenger) NoteHandled(topic string, err error) {
-	switch {
-	case err == nil:
-		m.failing.Handled(topic)
-	case !IsRejection(err):
-		m.noteResult(topic, codec.StatusHandlerError, err)
 	}
 }
 
