@@ -110,7 +110,7 @@ func (cfg Config) checkNode() error {
 		cfg.Cluster.Proxy = ""
 		cfg.Cluster.SavePower = false
 	} else if cfg.Cluster.Security == nil && !cfg.Insecure {
-		if err := checkClosed(cfg.Cluster); err != nil {
+		if err := checkLoopbackOnly(cfg.Cluster); err != nil {
 			return err
 		}
 	}
@@ -157,7 +157,7 @@ func (cfg Config) Warnings() (all []string) {
 		}
 		return all
 	}
-	if open, ok := errors.AsType[*OpenError](checkClosed(cfg.Cluster)); ok && !cfg.Invited {
+	if open, ok := errors.AsType[*OpenError](checkLoopbackOnly(cfg.Cluster)); ok && !cfg.Invited {
 		all = append(all, fmt.Sprintf(`%v. To create a secured cluster, run "parley init %s"`, open, open.Name))
 	}
 	return all

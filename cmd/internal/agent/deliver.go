@@ -59,7 +59,7 @@ func (n *Node) deliverToOne(ctx context.Context, d api.Delivery) (r api.Result, 
 	if d.Trace {
 		trace = n.startTrace(ctx, d.SendOptions)
 	}
-	err = n.untilListened(ctx, d.Kind, d.SendOptions, begun, func(to api.SendOptions) (err error) {
+	err = n.retryUntilListening(ctx, d.Kind, d.SendOptions, begun, func(to api.SendOptions) (err error) {
 		options := append(callOptions(to, &r.Member), trace.options()...)
 		switch {
 		case d.First != nil:

@@ -122,7 +122,7 @@ func startFault(what string, err error) *api.Fault {
 	case errors.Is(err, cluster.ErrMayNotEnter):
 		return api.NewFault(api.CodeRefused, "", what+err.Error(), err)
 	case errors.As(err, &open):
-		return api.NewFault(api.CodeRefused, "", what+open.Error()+"; "+open.next(), err)
+		return api.NewFault(api.CodeRefused, "", what+open.Error()+"; "+open.advice(), err)
 	case part == parley.PartInbox, part == parley.PartOutbox:
 		return boxStartFault(what, part, err)
 	case errors.As(err, &live):

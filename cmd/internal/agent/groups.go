@@ -18,8 +18,8 @@ import (
 	"github.com/parley-mesh/parley/unicast"
 )
 
-// groupQueries is how many members Groups asks at a time.
-const groupQueries = 64
+// maxGroupQueries is how many members Groups asks at a time.
+const maxGroupQueries = 64
 
 // Groups lists the members of one group, or of all that nodes have entered if group is empty.
 // A member that does not report its figures has an Error. So has a node that may be a member
@@ -55,12 +55,12 @@ func (n *Node) Groups(ctx context.Context, group string) ([]api.GroupMember, err
 	if end, ok := ctx.Deadline(); ok {
 		timeout = time.Until(end) / 2
 	}
-	var asking sync.WaitGroup
-	turns := make(chan struct{}, groupQueries)
+	var wg sync.WaitGroup
+	slots := make(chan struct{}, maxGroupQueries)
 	for node, own := range rows {
-		turns <- struct{}{}
-		asking.Go(func() {
-			defer func() { <-turns }()
+		slots <- struct{}{}
+		wg.Go(func() {
+			defer func() { <-slots }()
 			ctx, cancel := context.WithTimeout(ctx, timeout)
 			defer cancel()
 			stats, err := n.Mail.GroupStatsOf(ctx, node)
@@ -74,7 +74,7 @@ func (n *Node) Groups(ctx context.Context, group string) ([]api.GroupMember, err
 			}
 		})
 	}
-	asking.Wait()
+	wg.Wait()
 	for _, node := range unknown {
 		all = append(all, api.GroupMember{Group: cmp.Or(group, "?"), Node: node, Error: "it has not sent its services yet, so its groups are unknown"})
 	}

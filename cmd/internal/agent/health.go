@@ -10,8 +10,8 @@ import (
 	"github.com/parley-mesh/parley/internal/text/display"
 )
 
-// liveTime is how long an agent has to answer itself.
-const liveTime = 4 * time.Second
+// livenessTimeout is how long an agent has to answer itself.
+const livenessTimeout = 4 * time.Second
 
 // CheckLive returns nil if the agent's own mailbox answers a call, and the locks of members,
 // connections and listeners can be taken. Neither peers nor busy handlers affect it. An agent
@@ -96,8 +96,8 @@ func (s *selfCheck) run(ctx context.Context, check func() error) error {
 	select {
 	case <-r.done:
 		return r.err
-	case <-time.After(liveTime):
-		return fmt.Errorf("the agent did not respond to its own liveness check within %v; send SIGQUIT to stop it and dump its goroutines", liveTime)
+	case <-time.After(livenessTimeout):
+		return fmt.Errorf("the agent did not respond to its own liveness check within %v; send SIGQUIT to stop it and dump its goroutines", livenessTimeout)
 	case <-ctx.Done():
 		return ctx.Err()
 	}

@@ -20,8 +20,8 @@ type hintLimiter struct {
 	next      time.Time
 }
 
-// spend calls search, unless another search is under way or its pause has not ended.
-func (b *hintLimiter) spend(search func()) {
+// try calls search, unless another search is under way or its pause has not ended.
+func (b *hintLimiter) try(search func()) {
 	b.mu.Lock()
 	begun := time.Now()
 	if b.searching || begun.Before(b.next) {

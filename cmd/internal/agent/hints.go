@@ -27,7 +27,7 @@ const (
 	maxNearbyNodes  = 32 // that are asked about one Miss
 	maxNearbyTopics = 16 // in a reply
 
-	trustNoQuery = time.Hour // an instance that does not know the query is asked once in this time
+	unsupportedQueryTTL = time.Hour // an instance that does not know the query is asked once in this time
 )
 
 // Nearby looks for the receivers that a message without one may have been meant for. A command calls it
@@ -37,7 +37,7 @@ func (n *Node) Nearby(ctx context.Context, miss api.Miss) (near api.Nearby, _ er
 	case !miss.Accepted:
 		near = n.findNearby(ctx, miss)
 	case !n.Cluster.IsObserver(): // a command with --join cannot know that it runs in a loop
-		n.looks.spend(func() { near = n.findNearby(ctx, miss) })
+		n.hintSearches.try(func() { near = n.findNearby(ctx, miss) })
 	}
 	return near, nil
 }
@@ -183,7 +183,7 @@ func (n *Node) queryTopics(ctx context.Context, node string, body []byte) []byte
 	}
 	reply, err := n.Mail.RequestReserved(ctx, node, topicsQueryTopic, body)
 	if errors.Is(err, unicast.ErrNoListener) {
-		n.routes.set(r, routeState{instance: peer.Instance, until: time.Now().Add(trustNoQuery)})
+		n.routes.set(r, routeState{instance: peer.Instance, until: time.Now().Add(unsupportedQueryTTL)})
 	}
 	return reply
 }

@@ -20,9 +20,9 @@ func TestALoopOfPublishesSeldomLooks(t *testing.T) {
 			var budget hintLimiter
 			looks := 0
 			for begun := time.Now(); time.Since(begun) < time.Minute; time.Sleep(10 * time.Millisecond) {
-				budget.spend(func() {
+				budget.try(func() {
 					looks++
-					budget.spend(func() { t.Error("two looks at a time") })
+					budget.try(func() { t.Error("two looks at a time") })
 					time.Sleep(c.duration)
 				})
 			}

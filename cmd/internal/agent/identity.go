@@ -37,4 +37,4 @@ func (a *Agent) identity() *api.Identity {
 }
 
 // insecure reports whether other machines can reach this node without authentication.
-func (a *Agent) insecure() bool { return !a.HasIdentity() && checkClosed(a.cfg.Cluster) != nil }
+func (a *Agent) insecure() bool { return !a.HasIdentity() && checkLoopbackOnly(a.cfg.Cluster) != nil }

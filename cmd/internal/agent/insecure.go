@@ -32,8 +32,8 @@ func (e *OpenError) Error() string {
 	return s
 }
 
-// next returns the advice for the user.
-func (e *OpenError) next() string {
+// advice returns the advice for the user.
+func (e *OpenError) advice() string {
 	const otherwise = ". If you trust the whole network, you can pass --insecure instead"
 	if e.Short {
 		return `use an --identity, or a --context created with "parley context add NAME --join INVITATION"` + otherwise
@@ -41,10 +41,10 @@ func (e *OpenError) next() string {
 	return fmt.Sprintf(`create a secured cluster with "parley init %s %s", or join one with an invitation from "parley ca invite %[1]s" or with an --identity`, e.Name, e.Flag) + otherwise
 }
 
-// checkClosed returns an *OpenError if other machines could reach the node. An
+// checkLoopbackOnly returns an *OpenError if other machines could reach the node. An
 // address that is mistyped or does not resolve is a *cluster.ConfigError instead:
 // an identity would not help there.
-func checkClosed(cfg cluster.Config) error {
+func checkLoopbackOnly(cfg cluster.Config) error {
 	var open error
 	for _, a := range []struct {
 		field, addr string
@@ -71,8 +71,8 @@ func checkClosed(cfg cluster.Config) error {
 	return open
 }
 
-// lookupTime bounds the lookup of a host name.
-const lookupTime = 5 * time.Second
+// lookupTimeout bounds the lookup of a host name.
+const lookupTimeout = 5 * time.Second
 
 // resolver looks up host names. Tests replace it.
 var resolver = net.DefaultResolver
@@ -86,7 +86,7 @@ func onlyLoopback(addr string) (bool, error) {
 	if host == "" {
 		return false, nil // all interfaces
 	}
-	ctx, cancel := context.WithTimeout(context.Background(), lookupTime)
+	ctx, cancel := context.WithTimeout(context.Background(), lookupTimeout)
 	defer cancel()
 	ips, err := resolver.LookupNetIP(ctx, "ip", host)
 	if err != nil {

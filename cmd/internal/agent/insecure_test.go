@@ -23,7 +23,7 @@ func TestMistypedAddressIsNoOpenDoor(t *testing.T) {
 	withoutDNS(t)
 	for _, addr := range []string{"eth0", "30110", "tcp://127.0.0.1:1", "127.0.0.0/8", "127.0.0.1::1", `"127.0.0.1:1"`, "127.0.0.1,127.0.0.2", "lcoalhost"} {
 		for flag, cfg := range map[string]cluster.Config{"--bind": {Bind: addr}, "--advertise": {Bind: ":0", Advertise: addr}} {
-			if f := StartFault(cfg, checkClosed(cfg)); f.Exit != 1 || !strings.Contains(f.Message, flag) || strings.Contains(f.Message, "insecure") {
+			if f := StartFault(cfg, checkLoopbackOnly(cfg)); f.Exit != 1 || !strings.Contains(f.Message, flag) || strings.Contains(f.Message, "insecure") {
 				t.Errorf("%s %s: exit code %d, %v", flag, addr, f.Exit, f)
 			}
 		}
@@ -43,11 +43,11 @@ func TestOpenNodeNeedsAnIdentity(t *testing.T) {
 		"parley init a --advertise 10.0.0.4": {Name: "a", Bind: "127.0.0.1", Advertise: "10.0.0.4"},
 		"use an --identity":                  {Observer: true, Bind: "0.0.0.0:0"},
 	} {
-		if f := StartFault(cfg, checkClosed(cfg)); f.Exit != 8 || !strings.Contains(f.Message, want) {
+		if f := StartFault(cfg, checkLoopbackOnly(cfg)); f.Exit != 8 || !strings.Contains(f.Message, want) {
 			t.Errorf("exit code %d, %v; want %s", f.Exit, f, want)
 		}
 	}
-	if err := checkClosed(cluster.Config{Bind: "[::1]:0", Advertise: "::1"}); err != nil {
+	if err := checkLoopbackOnly(cluster.Config{Bind: "[::1]:0", Advertise: "::1"}); err != nil {
 		t.Error(err)
 	}
 }

@@ -94,7 +94,7 @@ func keysFault(change api.KeyChange, nodes rekey.Report, err error) *api.Fault {
 		return api.NewFault(api.CodeRefused, "", what+copyRevoked+", then rotate again", err)
 	}
 	if lockout, ok := errors.AsType[*rekey.LockoutError](err); ok {
-		apart := false // the nodes disagree about which nodes are members
+		membersDiffer := false // the nodes disagree about which nodes are members
 		for _, name := range lockout.Nodes {
 			if cause := nodes[name].Err; cause != nil {
 				why := reason(cause)
@@ -102,10 +102,10 @@ func keysFault(change api.KeyChange, nodes rekey.Report, err error) *api.Fault {
 					why = "its program embeds the library, and does not serve key requests (see rekey.Open)"
 				}
 				what += " (" + name + ": " + why + ")"
-				apart = apart || peerCountsOtherMembers(why)
+				membersDiffer = membersDiffer || peerCountsOtherMembers(why)
 			}
 		}
-		if apart {
+		if membersDiffer {
 			what += `. Check that the "revoked" file is the same on every node`
 		}
 		return api.NewFault(api.CodeRefused, "", what+"; \"parley keys list\" shows what each node has", err)

@@ -52,12 +52,12 @@ func parseQuery(body []byte) (kind, topic, group string, ok bool) {
 }
 
 const (
-	queryTimeout = 2 * time.Second
-	queryTrips   = 4                      // a far peer gets so many round trips, enough for a new connection
-	queryPause   = 100 * time.Millisecond // between the queries of a call that waits for a listener
-	trustYes     = time.Second            // a stream of pushes costs one query in this time
-	trustSilence = 30 * time.Second       // a peer that does not say delays one call in this time
-	maxRoutes    = 4096
+	queryTimeout    = 2 * time.Second
+	queryRoundTrips = 4                      // a far peer gets so many round trips, enough for a new connection
+	queryInterval   = 100 * time.Millisecond // between the queries of a call that waits for a listener
+	yesTTL          = time.Second            // a stream of pushes costs one query in this time
+	noAnswerTTL     = 30 * time.Second       // a peer that does not say delays one call in this time
+	maxRoutes       = 4096
 )
 
 // answerQuery answers a listener query. A peer learns only of topics that its policy allows it.
@@ -140,7 +140,7 @@ func (n *Node) queryListener(ctx context.Context, kind string, to api.SendOption
 	if !to.Wait && state.instance == peer.Instance && time.Now().Before(state.until) {
 		return state.missing
 	}
-	full := max(queryTimeout, queryTrips*n.Mail.RoundTrip(to.Node))
+	full := max(queryTimeout, queryRoundTrips*n.Mail.RoundTrip(to.Node))
 	timeout := full
 	if end, ok := ctx.Deadline(); ok {
 		timeout = min(timeout, time.Until(end)/2)
@@ -154,25 +154,25 @@ func (n *Node) queryListener(ctx context.Context, kind string, to api.SendOption
 			missing.Near = nil // the peer has restarted and forgotten the topic
 		}
 		if kind == api.KindOutbox && len(missing.Near) == 0 { // it only warns, and must not cost each message a round trip
-			n.routes.set(r, routeState{peer.Instance, time.Now().Add(min(time.Since(begun), trustYes)), state.listened, missing})
+			n.routes.set(r, routeState{peer.Instance, time.Now().Add(min(time.Since(begun), yesTTL)), state.listened, missing})
 		}
 		return missing
 	}
 	switch {
 	case string(reply) == "yes":
-		n.routes.set(r, routeState{peer.Instance, time.Now().Add(trustYes), true, nil})
+		n.routes.set(r, routeState{peer.Instance, time.Now().Add(yesTTL), true, nil})
 	case errors.Is(err, context.Canceled), ctx.Err() != nil && timeout < full:
 		// One caller's haste says nothing about the peer.
 	default:
-		n.routes.set(r, routeState{peer.Instance, time.Now().Add(trustSilence), state.listened, nil})
+		n.routes.set(r, routeState{peer.Instance, time.Now().Add(noAnswerTTL), state.listened, nil})
 	}
 	return nil
 }
 
-// untilListened makes a call. With to.Wait it repeats a call that found no listener or member, or a node
+// retryUntilListening makes a call. With to.Wait it repeats a call that found no listener or member, or a node
 // that is stopping, once there may be one.
 // It waits for three quarters of the time of ctx or of the time to live, counted from begun, and then returns the rejection.
-func (n *Node) untilListened(ctx context.Context, kind string, to api.SendOptions, begun time.Time, call func(api.SendOptions) error) error {
+func (n *Node) retryUntilListening(ctx context.Context, kind string, to api.SendOptions, begun time.Time, call func(api.SendOptions) error) error {
 	if !to.Wait {
 		return call(to)
 	}
@@ -212,7 +212,7 @@ func isStopping(err error) bool {
 func (n *Node) awaitListener(ctx context.Context, kind string, to api.SendOptions) bool {
 	for {
 		select {
-		case <-time.After(queryPause):
+		case <-time.After(queryInterval):
 		case <-ctx.Done():
 			return false
 		}

@@ -89,7 +89,7 @@ func TestWaitOutlastsAStoppingNode(t *testing.T) {
 	a := startAgent(t)
 	a.Listen(t.Context(), api.ListenOptions{Topics: []string{"t"}})
 	steps := []error{unicast.ErrClosing, cluster.ErrNoService, cluster.ErrLeft}
-	err := a.untilListened(t.Context(), api.KindSend, api.SendOptions{Node: "agent", Topic: "t", Wait: true}, time.Now(), func(api.SendOptions) error {
+	err := a.retryUntilListening(t.Context(), api.KindSend, api.SendOptions{Node: "agent", Topic: "t", Wait: true}, time.Now(), func(api.SendOptions) error {
 		if len(steps) == 0 {
 			return nil
 		}

@@ -66,7 +66,7 @@ func (n *Node) Ping(ctx context.Context, to api.SendOptions) (pong api.Pong, err
 	}
 	options := append(callOptions(to, &pong.Member), unicast.ReportVia(&pong.Via))
 	pong.Took, err = n.Mail.Ping(ctx, to.Node, options...)
-	for to.Wait && isStopping(err) && await.Sleep(ctx, queryPause) {
+	for to.Wait && isStopping(err) && await.Sleep(ctx, queryInterval) {
 		pong.Took, err = n.Mail.Ping(ctx, to.Node, options...)
 	}
 	if err != nil {

@@ -20,10 +20,10 @@ type Node struct {
 	Mail    *unicast.Messenger     // messages to one node
 	Cast    *broadcast.Broadcaster // messages to all nodes
 
-	parts    *parley.Node
-	routes   routeCache
-	looks    hintLimiter
-	examiner *doctor.Examiner
+	parts        *parley.Node
+	routes       routeCache
+	hintSearches hintLimiter
+	examiner     *doctor.Examiner
 }
 
 var _ api.Sender = (*Node)(nil)
@@ -42,7 +42,7 @@ func StartNode(cfg NodeConfig) (*Node, error) {
 // startNode starts a node with the settings of the program.
 func startNode(cfg parley.Config, insecure bool) (*Node, error) {
 	if cfg.Cluster.Security == nil && !insecure {
-		if err := checkClosed(cfg.Cluster); err != nil {
+		if err := checkLoopbackOnly(cfg.Cluster); err != nil {
 			return nil, err
 		}
 	}

@@ -92,7 +92,7 @@ func explainBox(ctx context.Context, id string, err error) (code api.Code, why s
 			next = api.Advise("try again when older keys have expired, or send without %s", api.OptionKey)
 		}
 	case errors.Is(err, outbox.ErrDiskFull):
-		code, why, next = api.CodeDiskFull, "the disk is full"+where(err), api.Advise("free some disk space and try again (messages that are already stored are safe)")
+		code, why, next = api.CodeDiskFull, "the disk is full"+atPath(err), api.Advise("free some disk space and try again (messages that are already stored are safe)")
 	case errors.As(err, &draining):
 		code, why, next = api.CodeUnreachable, draining.Error(), api.Advise("store the message on a node that uses another outbox")
 	case errors.Is(err, outbox.ErrClosed):
@@ -114,8 +114,8 @@ func explainBox(ctx context.Context, id string, err error) (code api.Code, why s
 	return code, why, next
 }
 
-// where names the file of a *outbox.StoreError.
-func where(err error) string {
+// atPath names the file of a *outbox.StoreError.
+func atPath(err error) string {
 	var store *outbox.StoreError
 	if errors.As(err, &store) {
 		return " at " + store.Path
@@ -130,11 +130,11 @@ func boxStartFault(what string, part parley.Part, box error) *api.Fault {
 	code, why, next := api.CodeStorage, box.Error(), "check the --data-dir directory"
 	switch {
 	case errors.Is(box, outbox.ErrInUse):
-		code, why, next = api.CodeUsage, "another process is using its "+string(part)+where(box), "give each agent a separate --data-dir"
+		code, why, next = api.CodeUsage, "another process is using its "+string(part)+atPath(box), "give each agent a separate --data-dir"
 	case errors.Is(box, outbox.ErrOtherNode):
 		code, why, next = api.CodeUsage, box.Error(), "start it with that --name, or give it another --data-dir"
 	case errors.Is(box, outbox.ErrDiskFull):
-		code, why, next = api.CodeDiskFull, "there is no disk space for its "+string(part)+where(box), "free some disk space"
+		code, why, next = api.CodeDiskFull, "there is no disk space for its "+string(part)+atPath(box), "free some disk space"
 	case errors.As(box, &store):
 		code, why = api.CodeUsage, fmt.Sprintf("its %s could not be opened: %v", part, store)
 	}

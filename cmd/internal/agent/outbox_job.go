@@ -123,7 +123,7 @@ func (d diskOutbox) describeJob(j *outbox.Job) api.Job {
 	case j.State == outbox.JobFailed:
 		out.Reason = j.Reason.String()
 	case j.State == outbox.JobWaiting && out.Why == "":
-		out.Why = d.agent.absence(j.ID.Node)
+		out.Why = d.agent.unavailableReason(j.ID.Node)
 	}
 	return out
 }

@@ -20,7 +20,7 @@ func (d diskOutbox) Counts(ctx context.Context) ([]api.OutboxCount, error) {
 	}
 	why := make(map[string]string)
 	for _, r := range d.box.Receivers() {
-		why[r.Node] = cmp.Or(d.agent.absence(r.Node), r.Problem)
+		why[r.Node] = cmp.Or(d.agent.unavailableReason(r.Node), r.Problem)
 	}
 	all := make([]api.OutboxCount, len(counts))
 	for i, c := range counts {
@@ -85,7 +85,7 @@ func (d diskOutbox) entry(e *outbox.Entry, absent map[string]string) api.OutboxE
 	if out.Why == "" && out.RunningSince == nil {
 		why, asked := absent[e.ID.Node]
 		if !asked {
-			why = d.agent.absence(e.ID.Node)
+			why = d.agent.unavailableReason(e.ID.Node)
 			absent[e.ID.Node] = why
 		}
 		out.Why = why
@@ -93,9 +93,9 @@ func (d diskOutbox) entry(e *outbox.Entry, absent map[string]string) api.OutboxE
 	return out
 }
 
-// absence returns why node cannot receive messages, or "" if it can.
-func (a *Agent) absence(node string) string {
-	err := a.findReceiver(node)
+// unavailableReason returns why node cannot receive messages, or "" if it can.
+func (a *Agent) unavailableReason(node string) string {
+	err := a.checkReceiver(node)
 	switch obstacle, _ := explainIsolation(err); {
 	case obstacle != "" && errors.Is(err, cluster.ErrUnknownNode): // the name may be misspelt all the same
 		return whyUnknown + "; " + obstacle

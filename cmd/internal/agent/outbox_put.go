@@ -63,7 +63,7 @@ func (a *Agent) putForNode(ctx context.Context, to api.SendOptions, body []byte,
 // describeStored reports the state of a stored message's receiver. missing is nil unless the topic has no listener.
 func (a *Agent) describeStored(id string, to api.SendOptions, missing *hub.NoListenerError) api.Stored {
 	s := api.Stored{ID: id}
-	absence := a.findReceiver(to.Node)
+	absence := a.checkReceiver(to.Node)
 	s.Receiver, s.Similar = receiverStatus(absence)
 	switch why, next := explainIsolation(absence); {
 	case why != "":
@@ -89,8 +89,8 @@ func describeWait(to api.SendOptions) string {
 	return fmt.Sprintf(": this message and later ones for %s wait until there is one", display.Word(to.Node))
 }
 
-// findReceiver returns why a node or group cannot receive messages, or nil.
-func (a *Agent) findReceiver(name string) error {
+// checkReceiver returns why a node or group cannot receive messages, or nil.
+func (a *Agent) checkReceiver(name string) error {
 	if !codec.IsGroup(name) {
 		_, err := a.Cluster.Lookup(name, unicast.ServiceRep)
 		return err
@@ -102,7 +102,7 @@ func (a *Agent) findReceiver(name string) error {
 	return err
 }
 
-// receiverStatus returns the status of a receiver for which findReceiver gave err, and similar names if it is unknown.
+// receiverStatus returns the status of a receiver for which checkReceiver gave err, and similar names if it is unknown.
 func receiverStatus(err error) (status string, similar []string) {
 	var lookup *cluster.LookupError
 	switch {

@@ -53,7 +53,7 @@ func (n *Node) addSubscribersPolicies(ctx context.Context, topic string, all []a
 		}
 	}
 	var asking sync.WaitGroup
-	turns := make(chan struct{}, groupQueries)
+	turns := make(chan struct{}, maxGroupQueries)
 	for node, own := range rows {
 		turns <- struct{}{}
 		asking.Go(func() {
