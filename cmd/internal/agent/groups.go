@@ -18,13 +18,14 @@ import (
 	"github.com/parley-mesh/parley/unicast"
 )
 
-// maxGroupQueries is how many members Groups asks at a time.
+// maxGroupQueries limits the number of members that Groups queries concurrently.
 const maxGroupQueries = 64
 
-// Groups lists the members of one group, or of all that nodes have entered if group is empty.
-// A member that does not report its figures has an Error. So has a node that may be a member
-// and whose services are overdue; in the list of all groups its Group is "?". A node with a partial view adds such a row
-// with the Node "*" for the members that it cannot look up.
+// Groups lists the members of one group, or of all joined groups if group is empty.
+//
+// A row has an Error if the member did not report its load, or if the node has not sent its services and so may or
+// may not be a member. When all groups are listed, the Group of such a node is "?". If this node has only a partial
+// view of the cluster, an extra row with the Node "*" represents the members that it cannot look up.
 func (n *Node) Groups(ctx context.Context, group string) ([]api.GroupMember, error) {
 	if group == "" {
 		release, err := n.trackAll(ctx)
@@ -44,7 +45,7 @@ func (n *Node) Groups(ctx context.Context, group string) ([]api.GroupMember, err
 		groups = map[string][]string{group: names}
 	}
 	var all []api.GroupMember
-	rows := make(map[string][]int) // by node
+	rows := make(map[string][]int) // indexes into all, by node
 	for _, group := range slices.Sorted(maps.Keys(groups)) {
 		for _, node := range groups[group] {
 			rows[node] = append(rows[node], len(all))
@@ -84,14 +85,14 @@ func (n *Node) Groups(ctx context.Context, group string) ([]api.GroupMember, err
 	return all, nil
 }
 
-// Backlog counts the jobs that all nodes store for one group, or for each if group is empty.
+// Backlog counts the jobs stored across all nodes for one group, or for every group if group is empty.
 func (n *Node) Backlog(ctx context.Context, group string) (backlog.Summary, error) {
 	release, err := n.trackAll(ctx)
 	defer release()
 	if err != nil {
 		return backlog.Summary{}, err
 	}
-	ctx, cancel := await.Share(ctx, 0.5) // a silent node must not use up the caller's time
+	ctx, cancel := await.Share(ctx, 0.5) // an unresponsive node must not use up the caller's timeout
 	defer cancel()
 	return n.examiner.Backlog(ctx, group), nil
 }
@@ -103,13 +104,14 @@ func (n *Node) fetchMembership(ctx context.Context, group string) (unknown []str
 	defer cancel()
 	err := n.Cluster.FetchServices(ctx, group, "")
 	unknown = slices.Sorted(maps.Keys(n.Cluster.Overdue(group)))
-	if late, ok := errors.AsType[*cluster.LookupError](err); ok && !late.NoHome && ctx.Err() != nil && len(unknown) == 0 { // no fetch is due yet
+	if late, ok := errors.AsType[*cluster.LookupError](err); ok && !late.NoHome && ctx.Err() != nil && len(unknown) == 0 { // timed out before any fetch became overdue
 		return []string{late.Node}
 	}
 	return unknown
 }
 
-// resolveOwner replaces a group by the owner of to.Owner, for the calls that take no options.
+// resolveOwner replaces the group in to.Node with the member that owns the key to.Owner. It is for library calls that
+// accept no options.
 func (n *Node) resolveOwner(ctx context.Context, to api.SendOptions) (_ api.SendOptions, err error) {
 	if to.Owner != "" {
 		to.Node, err = await.Fetched(ctx, n.Cluster, to.Node, func() (string, error) { return n.Mail.OwnerOf(to.Node, to.Owner) })

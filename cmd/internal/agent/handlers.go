@@ -13,28 +13,29 @@ import (
 	"github.com/parley-mesh/parley/internal/control/api"
 )
 
-// EnvToken is the variable with the gateway's token. There is no such flag, because all users can read command lines.
+// EnvToken is the environment variable that holds the gateway's token. There is no equivalent flag, because all users
+// can read command lines.
 const EnvToken = "PARLEY_HTTP_TOKEN"
 
-// handlerSet runs the [[handler]] tables of an agent, each by a runner that is attached to the hub.
+// handlerSet runs the [[handler]] tables of an agent. Each has a runner that is attached to the hub.
 type handlerSet struct {
 	agent *Agent
 	log   *slog.Logger
 	env   []string
 
-	ctx    context.Context // ends with close
+	ctx    context.Context // cancelled by close
 	cancel context.CancelFunc
 	tasks  sync.WaitGroup
 
 	mu      sync.Mutex
-	current []*handler // in the order of the file; replaced, never changed
-	running int        // also those that a reload has removed, and that still finish their messages
+	current []*handler // in configuration file order; copy-on-write
+	running int        // includes handlers that a reload removed but that are still draining
 }
 
 type handler struct {
 	*runner.Runner
 	retire context.CancelCauseFunc
-	tried  chan struct{} // closed when it has attached, or failed to
+	tried  chan struct{} // closed after the first attempt to attach
 }
 
 // init prepares the set. Parley commands within handlers use this agent, and do not inherit its secrets.
@@ -44,7 +45,7 @@ func (s *handlerSet) init(a *Agent, log *slog.Logger, socket string) {
 	s.ctx, s.cancel = context.WithCancel(context.Background())
 }
 
-// listenedScopes returns the scope of each handler that is no subscription.
+// listenedScopes returns the scopes of the handlers that are not subscriptions.
 func listenedScopes(specs []runner.Spec) (all []hub.Scope) {
 	for _, spec := range specs {
 		if !spec.Subscribes {
@@ -54,9 +55,9 @@ func listenedScopes(specs []runner.Spec) (all []hub.Scope) {
 	return all
 }
 
-// apply makes specs the agent's handlers, and returns those that are not in service yet. A handler
-// whose scope stays keeps its subscription or its place in groups, and at most its command changes.
-// New handlers attach before removed ones drain, so no message meets a gap. Calls do not overlap.
+// apply replaces the agent's handlers with specs, and returns the handlers that are not in service yet. A handler
+// whose scope is unchanged keeps its subscription or group membership, even if its command changes. New handlers
+// attach before removed ones drain, so that no message goes without a handler. Calls must not overlap.
 func (s *handlerSet) apply(ctx context.Context, specs []runner.Spec, freshWorkers bool) (result api.Reload, started []*handler) {
 	next, removed := match(s.list(), specs)
 	for i, spec := range specs {
@@ -97,8 +98,8 @@ func (s *handlerSet) apply(ctx context.Context, specs []runner.Spec, freshWorker
 	return result, started
 }
 
-// match returns for each spec the handler with the same scope, or nil, and the remaining handlers.
-// Of several with one scope, a spec gets the one that runs its command.
+// match pairs each spec with the handler that has the same scope, or nil, and returns the unmatched handlers in rest.
+// If several handlers share a scope, it prefers the one with the spec's command.
 func match(handlers []*handler, specs []runner.Spec) (matched, rest []*handler) {
 	matched, rest = make([]*handler, len(specs)), slices.Clone(handlers)
 	for _, anyCommand := range []bool{false, true} {
@@ -171,8 +172,8 @@ func (s *handlerSet) start(spec runner.Spec) *handler {
 	return h
 }
 
-// keepAttached serves h until ctx ends or the agent stops. It tries again after a rejection,
-// such as that of a group which the policy may allow later.
+// keepAttached serves h until ctx is done or the agent shuts down. It retries after a rejection, because the policy
+// may later allow a group that it now forbids.
 func (s *handlerSet) keepAttached(ctx context.Context, h *handler, rejected func(err error, pause time.Duration)) {
 	backoff := await.Backoff{Min: 100 * time.Millisecond, Max: 30 * time.Second}
 	for {
@@ -194,14 +195,13 @@ func (s *handlerSet) list() []*handler {
 	return s.current
 }
 
-// anyRunning reports whether a handler runs.
 func (s *handlerSet) anyRunning() bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.running > 0
 }
 
-// close ends all commands. The hub is closed.
+// close terminates all commands. The hub must already be closed.
 func (s *handlerSet) close() {
 	s.mu.Lock()
 	s.cancel()

@@ -10,7 +10,7 @@ import (
 	"github.com/parley-mesh/parley/internal/text/display"
 )
 
-// livenessTimeout is how long an agent has to answer itself.
+// livenessTimeout limits the agent's liveness check.
 const livenessTimeout = 4 * time.Second
 
 // CheckLive returns nil if the agent's own mailbox answers a call, and the locks of members,
@@ -28,8 +28,8 @@ func (a *Agent) CheckLive(ctx context.Context) error {
 	return err
 }
 
-// checkReady is the readiness test of /readyz and "parley info --ready". It returns why the agent should get no
-// work, or nil. With handlers set, every configured handler must also have started once.
+// checkReady is the readiness test of /readyz and "parley info --ready". It returns an error if the agent should not
+// be given work. If handlers is set, every configured handler must also have started once.
 //
 // The test is local to the node. Once the agent has joined, unreachable peers do not make it unready, and neither
 // does a failing store, because the agent still serves everything else. The exception is replica.Server.CheckReady.
@@ -67,7 +67,8 @@ func (a *Agent) checkReady(ctx context.Context, handlers bool) error {
 	return a.CheckLive(ctx)
 }
 
-// selfCheck runs a check that may hang. Callers share the one in progress, so a deadlock costs one goroutine.
+// selfCheck runs a check that may hang. Concurrent callers share the check in progress, so a deadlock leaks only one
+// goroutine.
 type selfCheck struct {
 	mu      sync.Mutex
 	running *checkResult

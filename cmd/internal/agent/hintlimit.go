@@ -5,8 +5,9 @@ import (
 	"time"
 )
 
-// A search is followed by a pause of searchPauseFactor times its duration, and at least of minSearchPause.
-// A loop of commands thus loses a twentieth of its time at most, even if a silent node delays each search.
+// After a search, no other search starts for searchPauseFactor times its duration, or minSearchPause if that is
+// longer. A script that runs commands in a loop therefore loses at most 5% of its time, even if an unresponsive node
+// delays each search.
 const (
 	searchPauseFactor = 20
 	minSearchPause    = time.Second
@@ -20,7 +21,7 @@ type hintLimiter struct {
 	next      time.Time
 }
 
-// try calls search, unless another search is under way or its pause has not ended.
+// try calls search, unless another search is in progress or finished too recently.
 func (b *hintLimiter) try(search func()) {
 	b.mu.Lock()
 	begun := time.Now()

@@ -19,24 +19,24 @@ import (
 	"github.com/parley-mesh/parley/unicast"
 )
 
-// topicsQueryTopic asks an agent which topics it listens to. The request is that of a listener query.
-// The reply is patterns, each before a zero byte.
+// topicsQueryTopic asks an agent which topics it listens to. The request has the format of a listener query. The
+// reply is a list of patterns, each terminated by a zero byte.
 const topicsQueryTopic = protocol.TopicListenerTopics
 
 const (
-	maxNearbyNodes  = 32 // that are asked about one Miss
-	maxNearbyTopics = 16 // in a reply
+	maxNearbyNodes  = 32 // nodes queried for one Miss
+	maxNearbyTopics = 16 // patterns in one reply
 
-	unsupportedQueryTTL = time.Hour // an instance that does not know the query is asked once in this time
+	unsupportedQueryTTL = time.Hour // how long to remember that a peer does not support the query
 )
 
-// Nearby looks for the receivers that a message without one may have been meant for. A command calls it
-// after the failure, so that no delivery pays for it.
+// Nearby searches for likely intended receivers of a message that found none. Commands call it only after the miss,
+// so that successful deliveries are not slowed down.
 func (n *Node) Nearby(ctx context.Context, miss api.Miss) (near api.Nearby, _ error) {
 	switch {
 	case !miss.Accepted:
 		near = n.findNearby(ctx, miss)
-	case !n.Cluster.IsObserver(): // a command with --join cannot know that it runs in a loop
+	case !n.Cluster.IsObserver(): // a temporary node cannot rate-limit across commands, so it does not search
 		n.hintSearches.try(func() { near = n.findNearby(ctx, miss) })
 	}
 	return near, nil
@@ -62,7 +62,7 @@ func (n *Node) findNearby(ctx context.Context, miss api.Miss) (near api.Nearby) 
 
 	topics := n.listenedAt(ctx, receivers, miss)
 	if slices.ContainsFunc(topics, func(p string) bool { return pattern.Match(p, miss.Topic) }) {
-		return near // the topic is right, and the error says what its listener lacks
+		return near // the topic is correct, and the error already explains the listener's problem
 	}
 	if codec.IsGroup(miss.Node) {
 		near.Topics = topics
@@ -73,7 +73,8 @@ func (n *Node) findNearby(ctx context.Context, miss api.Miss) (near api.Nearby) 
 	return near
 }
 
-// sample returns up to maxNearbyNodes live members: the preferred ones, this node, those that offer service, and others.
+// sample returns up to maxNearbyNodes live members, in this order: preferred, this node, nodes that offer service,
+// and the rest.
 func (n *Node) sample(service string, preferred ...string) []string {
 	nodes := slices.Clone(preferred)
 	add := func(node string) {
@@ -85,7 +86,7 @@ func (n *Node) sample(service string, preferred ...string) []string {
 		add(n.Cluster.Name())
 	}
 	offers := n.Cluster.Recipients(service)
-	if len(offers) > maxNearbyNodes { // a few arbitrary devices of a fleet are unlikely to help, and each would pay for it
+	if len(offers) > maxNearbyNodes { // querying a few arbitrary leaves of a large fleet would cost them traffic and rarely help
 		maps.DeleteFunc(offers, func(node string, _ bool) bool { return n.Cluster.IsLeaf(node) })
 	}
 	names := slices.Sorted(maps.Keys(offers))
@@ -100,7 +101,7 @@ func (n *Node) sample(service string, preferred ...string) []string {
 	return nodes
 }
 
-// findListener returns the first node to say that a listener would get a send of this node on topic, or "".
+// findListener returns the first node that reports a listener for a send from this node on topic, or "".
 func (n *Node) findListener(ctx context.Context, topic string) string {
 	ctx, cancel := await.Share(ctx, 0.75)
 	defer cancel()
@@ -170,8 +171,9 @@ func (n *Node) listenedAt(ctx context.Context, nodes []string, miss api.Miss) []
 	return slices.Compact(slices.Sorted(slices.Values(slices.Concat(replies...))))
 }
 
-// queryTopics returns the reply of a node to a topics query, or nil. Older agents and services that embed Parley
-// count each query as a message without a listener, on which alerts rest. They are therefore not asked again.
+// queryTopics returns a node's reply to a topics query, or nil. Older agents and services that embed Parley count
+// each query as a message without a listener, which can trigger alerts, so they are not asked again for
+// unsupportedQueryTTL.
 func (n *Node) queryTopics(ctx context.Context, node string, body []byte) []byte {
 	peer, err := n.Cluster.Lookup(node, unicast.ServiceRep)
 	if err != nil {
@@ -188,8 +190,8 @@ func (n *Node) queryTopics(ctx context.Context, node string, body []byte) []byte
 	return reply
 }
 
-// answerTopicsQuery names the topic of the query if it has a listener, and else the patterns of all listeners.
-// A peer learns only of topics that the policy allows it.
+// answerTopicsQuery replies with the queried topic if it has a listener, and otherwise with the patterns of all
+// listeners. It reveals only topics that the policy allows the peer to use.
 func (a *Agent) answerTopicsQuery(ctx context.Context, _ string, body []byte) (reply []byte, _ error) {
 	kind, topic, group, ok := parseQuery(body)
 	if !ok {

@@ -7,7 +7,7 @@ import (
 	"github.com/parley-mesh/parley/internal/control/api"
 )
 
-// HasIdentity reports whether the node's name is proven.
+// HasIdentity reports whether the node has a certificate that proves its name.
 func (a *Agent) HasIdentity() bool { return a.cfg.Cluster.Security != nil }
 
 func serial(id *identity.Identity) string { return id.Certificate().SerialNumber.Text(16) }
@@ -19,7 +19,7 @@ func (a *Agent) identity() *api.Identity {
 	}
 	id := a.cfg.Cluster.Security.Identity
 	cert := id.Certificate()
-	dir, err := filepath.Abs(id.Dir()) // processes in other directories read it, too
+	dir, err := filepath.Abs(id.Dir()) // clients may have a different working directory
 	if err != nil {
 		dir = id.Dir()
 	}

@@ -14,8 +14,8 @@ import (
 
 // OpenError reports that a node without an identity would be open to other machines.
 type OpenError struct {
-	Name  string // the node's name
-	Flag  string // the flag and value that open the node; empty for a temporary node
+	Name  string
+	Flag  string // the flag and value that expose the node; empty for a temporary node
 	Keyed bool   // the node has a gossip key
 	Short bool   // the node is temporary
 }
@@ -32,7 +32,6 @@ func (e *OpenError) Error() string {
 	return s
 }
 
-// advice returns the advice for the user.
 func (e *OpenError) advice() string {
 	const otherwise = ". If you trust the whole network, you can pass --insecure instead"
 	if e.Short {
@@ -41,9 +40,8 @@ func (e *OpenError) advice() string {
 	return fmt.Sprintf(`create a secured cluster with "parley init %s %s", or join one with an invitation from "parley ca invite %[1]s" or with an --identity`, e.Name, e.Flag) + otherwise
 }
 
-// checkLoopbackOnly returns an *OpenError if other machines could reach the node. An
-// address that is mistyped or does not resolve is a *cluster.ConfigError instead:
-// an identity would not help there.
+// checkLoopbackOnly returns an *OpenError if other machines could reach the node. For a malformed or unresolvable
+// address it returns a *cluster.ConfigError instead, because an identity would not fix that.
 func checkLoopbackOnly(cfg cluster.Config) error {
 	var open error
 	for _, a := range []struct {
@@ -71,7 +69,6 @@ func checkLoopbackOnly(cfg cluster.Config) error {
 	return open
 }
 
-// lookupTimeout bounds the lookup of a host name.
 const lookupTimeout = 5 * time.Second
 
 // resolver looks up host names. Tests replace it.

@@ -23,7 +23,7 @@ func (a *Agent) Keys(ctx context.Context, change api.KeyChange) (r api.KeyReport
 	if err != nil {
 		return r, err
 	}
-	if change.Do != api.KeysList && a.tracker().IsCutOff() { // the nodes that it cannot look up would miss the change
+	if change.Do != api.KeysList && a.tracker().IsCutOff() { // nodes that this leaf cannot look up would miss the change
 		return r, api.Explain(api.CodeNodeFailed, "", "keys "+change.Do+" failed: "+whyCutOff, adviseCutOff(), nil)
 	}
 	var nodes rekey.Report
@@ -42,7 +42,7 @@ func (a *Agent) Keys(ctx context.Context, change api.KeyChange) (r api.KeyReport
 		return r, api.NewFault(api.CodeUsage, "", "the key operations are list, add, use, remove and rotate, not "+display.Word(change.Do), nil)
 	}
 	hasCharter := senderOf(a.Cluster).hasCharter
-	if err != nil && hasCharter { // the error says what replaces the key there
+	if err != nil && hasCharter { // the error explains how keys are replaced under a charter
 		return r, api.NewFault(api.CodeUsage, "", "keys "+change.Do+" failed: "+err.Error(), err)
 	}
 	if err != nil {
@@ -61,13 +61,13 @@ func (a *Agent) Keys(ctx context.Context, change api.KeyChange) (r api.KeyReport
 		}
 	}
 	slices.SortFunc(r.Nodes, func(a, b api.NodeKeys) int { return strings.Compare(a.Node, b.Node) })
-	if !hasCharter { // with one, nobody has the key without the revocations
+	if !hasCharter { // a charter delivers the key and the revocations together
 		r.Warnings = revocationWarnings(nodes.Revocations(), r.Nodes)
 	}
 	return r, nil
 }
 
-// revocationWarnings names the nodes through which a revoked node could get the gossip keys.
+// revocationWarnings warns about nodes through which a revoked node could get the gossip keys.
 func revocationWarnings(lists rekey.Revocations, nodes []api.NodeKeys) (warnings []string) {
 	if len(lists.Differing) > 0 {
 		warnings = append(warnings, (&rekey.RevocationError{Revocations: lists}).Error()+copyRevoked)
@@ -87,14 +87,14 @@ func revocationWarnings(lists rekey.Revocations, nodes []api.NodeKeys) (warnings
 
 const copyRevoked = `; check that the "revoked" file is the same on every node. Publish the CA's list with "parley ca revoke --agent NODE", or copy it to each identity directory`
 
-// keysFault explains why the keys were not changed, or not everywhere.
+// keysFault explains why a key change failed on some or all nodes.
 func keysFault(change api.KeyChange, nodes rekey.Report, err error) *api.Fault {
 	what := "keys " + change.Do + " failed: " + err.Error()
 	if _, ok := errors.AsType[*rekey.RevocationError](err); ok {
 		return api.NewFault(api.CodeRefused, "", what+copyRevoked+", then rotate again", err)
 	}
 	if lockout, ok := errors.AsType[*rekey.LockoutError](err); ok {
-		membersDiffer := false // the nodes disagree about which nodes are members
+		membersDiffer := false
 		for _, name := range lockout.Nodes {
 			if cause := nodes[name].Err; cause != nil {
 				why := reason(cause)

@@ -12,7 +12,7 @@ import (
 	"github.com/parley-mesh/parley/internal/text/display"
 )
 
-// describeLeaf returns nil for a member.
+// describeLeaf returns nil if the node is not a leaf.
 func describeLeaf(r cluster.Reach) *api.Leaf {
 	if !r.Leaf {
 		return nil
@@ -24,7 +24,7 @@ func describeLeaf(r cluster.Reach) *api.Leaf {
 	return leaf
 }
 
-// explainDialBack says why a seed could not dial this node, and which flags let it join.
+// explainDialBack explains why a seed could not dial this node, and suggests flags that would let it join.
 func explainDialBack(e *cluster.DialBackError) (why, next string) {
 	why = fmt.Sprintf("%s cannot dial this node at %v (%v)", cmp.Or(display.Line(e.Member), "the seed"), e.Addr, e.Cause)
 	asMember := fmt.Sprintf("open or publish TCP port %d (use --advertise HOST:PORT if the public port differs)", e.Addr.Port())

@@ -17,16 +17,16 @@ import (
 	"github.com/parley-mesh/parley/unicast"
 )
 
-// A listener query asks an agent whether a topic has a listener. It serves the calls that get
-// no answer of their own: a push, and storing a message in the outbox.
+// A listener query asks an agent whether a topic has a listener. It is used for calls that get no response from the
+// receiver: pushes, and messages stored in the outbox.
 //
-// The request is "KIND TOPIC". The reply is "yes", or "no" followed by the near topics, each
-// after a zero byte. Any other reply, and any error, means that the peer does not say:
-// services that embed Parley and older agents do not know the query.
+// The request is "KIND TOPIC". The reply is "yes", or "no" followed by similar topics, each preceded by a zero byte.
+// Any other reply, or an error, means that the answer is unknown: older agents and services that embed Parley do not
+// support the query.
 const queryTopic = protocol.TopicListener
 
-// groupQueryTopic is queryTopic for a message to a group, whose name follows the topic after a zero byte.
-// It is a topic of its own, so that an older agent rejects the query and does not answer for the whole node.
+// groupQueryTopic is the listener query for a message to a group, whose name follows the topic after a zero byte. It
+// has a separate topic so that an older agent rejects the query instead of answering for the whole node.
 const groupQueryTopic = protocol.TopicListenerGroup
 
 // queryFor returns the topic of the listener query for a message to group, which may be empty.
@@ -53,14 +53,14 @@ func parseQuery(body []byte) (kind, topic, group string, ok bool) {
 
 const (
 	queryTimeout    = 2 * time.Second
-	queryRoundTrips = 4                      // a far peer gets so many round trips, enough for a new connection
-	queryInterval   = 100 * time.Millisecond // between the queries of a call that waits for a listener
-	yesTTL          = time.Second            // a stream of pushes costs one query in this time
-	noAnswerTTL     = 30 * time.Second       // a peer that does not say delays one call in this time
+	queryRoundTrips = 4                      // timeout in round trips for a high-latency peer; enough to open a connection
+	queryInterval   = 100 * time.Millisecond // polling interval of a call that waits for a listener
+	yesTTL          = time.Second            // how long "yes" is cached, so that a stream of pushes needs few queries
+	noAnswerTTL     = 30 * time.Second       // how long the lack of an answer is cached, so that it delays few calls
 	maxRoutes       = 4096
 )
 
-// answerQuery answers a listener query. A peer learns only of topics that its policy allows it.
+// answerQuery answers a listener query. It reveals only topics that the policy allows the peer to use.
 func (a *Agent) answerQuery(ctx context.Context, from string, body []byte) ([]byte, error) {
 	kind, topic, group, ok := parseQuery(body)
 	if !ok || !a.Mail.Allows(ctx, kind, topic) {
@@ -70,7 +70,7 @@ func (a *Agent) answerQuery(ctx context.Context, from string, body []byte) ([]by
 	if missing == nil {
 		return []byte("yes"), nil
 	}
-	if kind == api.KindPush || kind == api.KindOutbox { // the mailbox will not see these under their topic
+	if kind == api.KindPush || kind == api.KindOutbox { // count the miss here, because the mailbox will not see these messages under their topic
 		a.parts.Status.NoListener(from, topic)
 	}
 	reply := "no"
@@ -107,10 +107,10 @@ type route struct{ node, kind, topic string }
 
 type routeState struct {
 	instance uint64
-	until    time.Time // that instance is not asked again before
-	listened bool      // some instance had a listener
+	until    time.Time // expiry of the entry for this instance
+	listened bool      // the topic had a listener at this or an earlier instance
 
-	missing *hub.NoListenerError // the answer until then; nil unless it was "no"
+	missing *hub.NoListenerError // the cached answer if it was "no", else nil
 }
 
 func (c *routeCache) get(r route) routeState {
@@ -128,12 +128,12 @@ func (c *routeCache) set(r route, s routeState) {
 	c.routes[r] = s
 }
 
-// queryListener returns an error if the target says that the topic has no listener. It takes
-// at most half of the time that ctx has left. A call that waits does not rely on earlier results.
+// queryListener returns an error if the target reports that the topic has no listener. It uses at most half of the
+// time left in ctx. With to.Wait it bypasses the cache.
 func (n *Node) queryListener(ctx context.Context, kind string, to api.SendOptions) *hub.NoListenerError {
 	peer, err := n.Cluster.Lookup(to.Node, unicast.ServiceRep)
 	if err != nil || protocol.IsReserved(to.Topic) {
-		return nil // the call itself reports these
+		return nil // the call itself will report these errors
 	}
 	r := route{to.Node, kind, to.Topic}
 	state := n.routes.get(r)
@@ -151,9 +151,9 @@ func (n *Node) queryListener(ctx context.Context, kind string, to api.SendOption
 	reply, err := n.Mail.RequestReserved(ctx, to.Node, queryTopic, queryBody(kind, to.Topic, ""))
 	if missing := parseQueryReply(to.Topic, reply); missing != nil {
 		if state.listened {
-			missing.Near = nil // the peer has restarted and forgotten the topic
+			missing.Near = nil // not a typo: the peer has restarted and forgotten the topic
 		}
-		if kind == api.KindOutbox && len(missing.Near) == 0 { // it only warns, and must not cost each message a round trip
+		if kind == api.KindOutbox && len(missing.Near) == 0 { // this only causes a warning, so cache it to avoid a round trip per message
 			n.routes.set(r, routeState{peer.Instance, time.Now().Add(min(time.Since(begun), yesTTL)), state.listened, missing})
 		}
 		return missing
@@ -162,16 +162,16 @@ func (n *Node) queryListener(ctx context.Context, kind string, to api.SendOption
 	case string(reply) == "yes":
 		n.routes.set(r, routeState{peer.Instance, time.Now().Add(yesTTL), true, nil})
 	case errors.Is(err, context.Canceled), ctx.Err() != nil && timeout < full:
-		// One caller's haste says nothing about the peer.
+		// A cancelled call or a shortened timeout proves nothing about the peer, so cache nothing.
 	default:
 		n.routes.set(r, routeState{peer.Instance, time.Now().Add(noAnswerTTL), state.listened, nil})
 	}
 	return nil
 }
 
-// retryUntilListening makes a call. With to.Wait it repeats a call that found no listener or member, or a node
-// that is stopping, once there may be one.
-// It waits for three quarters of the time of ctx or of the time to live, counted from begun, and then returns the rejection.
+// retryUntilListening makes a call. With to.Wait, if the call finds no listener, an empty group or a node that is
+// shutting down, it waits for a listener and retries. It returns the last rejection after three quarters of the
+// timeout of ctx or of the time to live, whichever is shorter, measured from begun.
 func (n *Node) retryUntilListening(ctx context.Context, kind string, to api.SendOptions, begun time.Time, call func(api.SendOptions) error) error {
 	if !to.Wait {
 		return call(to)
@@ -190,7 +190,7 @@ func (n *Node) retryUntilListening(ctx context.Context, kind string, to api.Send
 			return err
 		}
 		if !n.awaitListener(ctx, kind, to) {
-			if ctx.Err() == context.Canceled { // the caller gave up, and its time was not over
+			if ctx.Err() == context.Canceled { // cancelled by the caller rather than timed out
 				return ctx.Err()
 			}
 			return err
@@ -201,14 +201,14 @@ func (n *Node) retryUntilListening(ctx context.Context, kind string, to api.Send
 	}
 }
 
-// isStopping reports whether a call has failed at one of the steps of a node's stop: the node rejects
-// calls while its stored jobs finish, then withdraws its mailbox, and then leaves.
+// isStopping reports whether a call failed because the receiver is in some phase of its shutdown: rejecting calls
+// while its stored jobs finish, withdrawing its mailbox, or leaving.
 func isStopping(err error) bool {
 	return errors.Is(err, unicast.ErrClosing) || errors.Is(err, cluster.ErrNoService) || errors.Is(err, cluster.ErrLeft)
 }
 
-// awaitListener waits while the target is away or says that the topic has no listener.
-// It returns false when ctx ends first.
+// awaitListener polls until the target is available and no longer reports that the topic lacks a listener. It returns
+// false if ctx is done first.
 func (n *Node) awaitListener(ctx context.Context, kind string, to api.SendOptions) bool {
 	for {
 		select {

@@ -42,8 +42,8 @@ func mapsExcept(all, except []mapset.Spec) (names []string) {
 	return names
 }
 
-// FetchMap returns a copy of a map that has caught up within ctx, and follows the others until the node ends.
-// It is only for reading: members take no state from a temporary node.
+// FetchMap returns a replica of a map once it has synchronized. The replica receives updates until the node closes.
+// It is read-only, because members accept no state from a temporary node.
 func (c *Temporary) FetchMap(ctx context.Context, spec mapset.Spec) (*mapset.Map, error) {
 	set := mapset.New(c.Cluster, c.Mail.Budget(), slog.New(slog.DiscardHandler))
 	if err := set.Add([]mapset.Spec{spec}); err != nil {

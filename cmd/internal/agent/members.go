@@ -14,7 +14,7 @@ import (
 	"github.com/parley-mesh/parley/unicast"
 )
 
-// Members lists the nodes of the cluster, by name.
+// Members lists the nodes of the cluster, sorted by name.
 func (n *Node) Members(ctx context.Context) ([]api.Member, error) {
 	release, err := n.trackAll(ctx)
 	defer release()
@@ -25,7 +25,7 @@ func (n *Node) Members(ctx context.Context) ([]api.Member, error) {
 	return n.knownMembers(), nil
 }
 
-// knownMembers is Members without fetching the services that have changed.
+// knownMembers is like Members, but does not refresh stale services.
 func (n *Node) knownMembers() []api.Member {
 	all := n.Cluster.Members()
 	members := make([]api.Member, len(all))
@@ -51,8 +51,8 @@ func (n *Node) event(e cluster.Event) api.Event {
 
 func (n *Node) awayLeaves() map[string]bool { return underlay.InspectorOf(n.Cluster.Router()).Away() }
 
-// fetchServices brings the services of a node, a group or, for "", all members up to date. It takes at most half of
-// the time that ctx has left. A member that does not answer keeps its last known services.
+// fetchServices refreshes the services of a node, a group or, if target is empty, all members. It uses at most half
+// of the time left in ctx. A member that does not respond keeps its last known services.
 func (n *Node) fetchServices(ctx context.Context, target string) {
 	ctx, cancel := await.Share(ctx, 0.5)
 	defer cancel()

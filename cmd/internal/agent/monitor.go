@@ -53,7 +53,7 @@ func healthHandler(state string, check func(context.Context) error) http.Handler
 	}
 }
 
-// collectors returns those of the node, of the process, and of what only an agent has.
+// collectors returns the collectors for the node, the process and the agent.
 func (a *Agent) collectors() []prometheus.Collector {
 	version, _, _ := strings.Cut(a.cfg.Version, " ")
 	all := []prometheus.Collector{
@@ -96,10 +96,10 @@ func (a *Agent) countRestarts() (n float64) {
 	return n
 }
 
-// goCollector is client_golang's collector of the Go runtime, but valid OpenMetrics.
+// goCollector is client_golang's Go runtime collector, adjusted to produce valid OpenMetrics.
 //
-// There a counter's family lacks "_total", so go_memstats_alloc_bytes_total would clash with the
-// gauge go_memstats_alloc_bytes. Without a type the series keeps its name and has its own family.
+// OpenMetrics strips "_total" from a counter's family name, so go_memstats_alloc_bytes_total would clash with the
+// gauge go_memstats_alloc_bytes. An untyped series keeps its full name as its family name.
 func goCollector() prometheus.Collector {
 	const name = "go_memstats_alloc_bytes_total"
 	allocated := prometheus.NewUntypedFunc(prometheus.UntypedOpts{Name: name, Help: "Total bytes allocated on the heap, including freed memory."}, func() float64 {
@@ -110,7 +110,7 @@ func goCollector() prometheus.Collector {
 	original := collectors.NewGoCollector()
 	return prometheus.CollectorFunc(func(ch chan<- prometheus.Metric) {
 		all := make(chan prometheus.Metric)
-		go func() { // the loop below waits for its end
+		go func() {
 			defer close(all)
 			original.Collect(all)
 		}()
@@ -123,7 +123,7 @@ func goCollector() prometheus.Collector {
 	})
 }
 
-// limits returns the bounds that only an agent has.
+// limits returns the limits of the gateway and the hub.
 func (a *Agent) limits() (all []status.Limit) {
 	if a.gateway != nil {
 		all = a.gateway.Usage()

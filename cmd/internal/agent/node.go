@@ -16,9 +16,9 @@ import (
 // Node adapts the library to api.Sender, and converts the library's errors into *api.Fault values. Both [Agent] and
 // [Temporary] embed it.
 type Node struct {
-	Cluster *cluster.Node          // members and services
-	Mail    *unicast.Messenger     // messages to one node
-	Cast    *broadcast.Broadcaster // messages to all nodes
+	Cluster *cluster.Node
+	Mail    *unicast.Messenger
+	Cast    *broadcast.Broadcaster
 
 	parts        *parley.Node
 	routes       routeCache
@@ -30,8 +30,8 @@ var _ api.Sender = (*Node)(nil)
 
 // NodeConfig describes a node that only sends.
 type NodeConfig struct {
-	Cluster  cluster.Config // its membership
-	Insecure bool           // allow other machines to reach it without an identity
+	Cluster  cluster.Config
+	Insecure bool // allow other machines to reach it without an identity
 }
 
 // StartNode starts a node that only sends. Other nodes do not see it until it joins.
@@ -39,7 +39,7 @@ func StartNode(cfg NodeConfig) (*Node, error) {
 	return startNode(parley.Config{Cluster: cfg.Cluster}, cfg.Insecure)
 }
 
-// startNode starts a node with the settings of the program.
+// startNode starts a node with the parley program's preset.
 func startNode(cfg parley.Config, insecure bool) (*Node, error) {
 	if cfg.Cluster.Security == nil && !insecure {
 		if err := checkLoopbackOnly(cfg.Cluster); err != nil {
@@ -54,13 +54,12 @@ func startNode(cfg parley.Config, insecure bool) (*Node, error) {
 	return &Node{Cluster: n.Cluster, Mail: n.Mail, Cast: n.Broadcast, parts: n, examiner: doctor.NewExaminer(n, cfg.Cluster.Cluster)}, nil
 }
 
-// gossipPortInUse reports whether a node failed to start because its gossip port is in use.
 func gossipPortInUse(err error) bool {
 	start, ok := errors.AsType[*parley.StartError](err)
 	return ok && start.Part == parley.PartCluster && sockerr.InUse(err)
 }
 
-// Close ends the node at once. Other nodes will list it as failed.
+// Close stops the node immediately, without leaving the cluster. Other nodes will list it as failed.
 func (n *Node) Close() error {
 	n.examiner.Close()
 	return n.parts.Close()

@@ -13,7 +13,7 @@ func (c *Temporary) Directory() *ObserverDirectory { return &ObserverDirectory{c
 // ObserverDirectory is the sp.Directory of a temporary node.
 type ObserverDirectory struct{ *cluster.Node }
 
-// Advertise always fails, and names the alternative.
+// Advertise always fails, with advice to start an agent.
 func (*ObserverDirectory) Advertise(service, _ string) error {
 	return api.NewFault(api.CodeUsage, "", "offering "+display.Word(service)+" failed: --join creates a temporary node, which other nodes do not see; "+
 		`offering a name requires a running agent, so start one with "parley agent --join ADDRESS"`, nil)

@@ -21,7 +21,6 @@ func (a *Agent) dataDir() string {
 	return dir
 }
 
-// Logger returns the agent's log.
 func (a *Agent) Logger() *slog.Logger { return a.log }
 
 // outboxes returns the outboxes on this agent's disk.
@@ -58,7 +57,7 @@ func (a *Agent) boxStats(stats map[string]any) {
 	}
 }
 
-// storeStats returns the Stats of a store for JSON. The texts about faults appear only while there is one.
+// storeStats converts a store's Stats for JSON. It omits the fault descriptions that are empty.
 func storeStats(stats any) map[string]any {
 	fields := snake(stats).(map[string]any)
 	maps.DeleteFunc(fields, func(_ string, value any) bool { return value == "" })

@@ -35,7 +35,7 @@ func (cfg Config) checkOutboxAt() error {
 	return nil
 }
 
-// checkServerNames validates a sorted list.
+// checkServerNames requires servers to be sorted.
 func checkServerNames(servers []string) error {
 	for i, name := range servers {
 		if err := codec.ValidName(name); err != nil {

@@ -35,13 +35,13 @@ func putFault(ctx context.Context, receiver string, err error) *api.Fault {
 	return api.Explain(code, outcome, fmt.Sprintf("the message for %s %s (%s): %s", display.Word(receiver), state, outcome, why), next, err)
 }
 
-// boxFault explains an error of the outbox about the message id. what begins its sentence.
+// boxFault explains an outbox error about the message id, with what as the prefix.
 func boxFault(ctx context.Context, what, id string, err error) *api.Fault {
 	code, why, next := explainBox(ctx, id, err)
 	return api.Explain(code, "", what+": "+why, next, err)
 }
 
-// messageFault is boxFault for one message. It says what has become of one that is gone.
+// messageFault is like boxFault, but if the message no longer exists, it reports what happened to it.
 func (d diskOutbox) messageFault(ctx context.Context, what string, id outbox.ID, err error) *api.Fault {
 	what = id.String() + " " + what
 	if errors.Is(err, outbox.ErrNotFound) {
@@ -101,7 +101,7 @@ func explainBox(ctx context.Context, id string, err error) (code api.Code, why s
 		code, why, next = api.CodeStorage, damaged.Error(), api.Advise("remove it with %s, or restart the outbox's agent if that fails", api.Command("outbox rm"))
 		if id == "" && errors.As(err, &store) {
 			next = api.Advise("restart the outbox's agent, which then repairs the file or reports how to replace it")
-		} else if id == "" { // one record, such as an idempotency key, which a restart does not repair
+		} else if id == "" { // a single record is damaged, such as an idempotency key, and a restart would not repair it
 			next = api.Advise("see the agent's log for details")
 		}
 	case errors.As(err, &store):
@@ -114,7 +114,7 @@ func explainBox(ctx context.Context, id string, err error) (code api.Code, why s
 	return code, why, next
 }
 
-// atPath names the file of a *outbox.StoreError.
+// atPath returns " at PATH" if err is an *outbox.StoreError, and "" otherwise.
 func atPath(err error) string {
 	var store *outbox.StoreError
 	if errors.As(err, &store) {
@@ -123,8 +123,8 @@ func atPath(err error) string {
 	return ""
 }
 
-// boxStartFault explains why the agent could not start with its data directory. An existing file that is unusable
-// does not get here: it only disables its store.
+// boxStartFault explains why the agent could not start with its data directory. An existing but unusable file does
+// not prevent the start; it only disables its store.
 func boxStartFault(what string, part parley.Part, box error) *api.Fault {
 	var store *outbox.StoreError
 	code, why, next := api.CodeStorage, box.Error(), "check the --data-dir directory"

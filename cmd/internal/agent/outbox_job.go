@@ -12,7 +12,7 @@ import (
 	"github.com/parley-mesh/parley/outbox"
 )
 
-// Job returns the state of a stored message, after the action or the wait of call.
+// Job performs the action or wait that call specifies, and returns the job's resulting state.
 func (d diskOutbox) Job(ctx context.Context, call api.JobCall) (api.Job, error) {
 	id, err := parseJobID(call.ID)
 	if err != nil {
@@ -38,7 +38,8 @@ func (d diskOutbox) Job(ctx context.Context, call api.JobCall) (api.Job, error) 
 	return d.describeJob(&job), nil
 }
 
-// parseJobID is parseMessageID for which a malformed ID is an unknown one. Programs take IDs from their users, and cannot check them.
+// parseJobID is like parseMessageID, but reports a malformed ID as an unknown job, because client programs pass on
+// IDs from their users and cannot validate them.
 func parseJobID(text string) (outbox.ID, error) {
 	id, err := outbox.ParseID(text)
 	if err != nil {
@@ -49,7 +50,7 @@ func parseJobID(text string) (outbox.ID, error) {
 
 func (d diskOutbox) cancelJob(ctx context.Context, id outbox.ID) (outbox.Job, error) {
 	removed, err := d.box.Remove(ctx, id)
-	if errors.Is(err, outbox.ErrNotFound) { // it has ended already
+	if errors.Is(err, outbox.ErrNotFound) { // the job has already finished
 		return d.box.Job(id)
 	}
 	if err != nil {
@@ -58,7 +59,7 @@ func (d diskOutbox) cancelJob(ctx context.Context, id outbox.ID) (outbox.Job, er
 	if job, err := d.box.Job(id); err == nil && job.State == outbox.JobCancelled {
 		return job, nil
 	}
-	return outbox.Job{Entry: removed, State: outbox.JobCancelled}, nil // the outbox had no room to keep its end
+	return outbox.Job{Entry: removed, State: outbox.JobCancelled}, nil // the outbox had no space to record the result
 }
 
 func (d diskOutbox) retryJob(ctx context.Context, id outbox.ID) (outbox.Job, error) {
@@ -70,14 +71,14 @@ func (d diskOutbox) retryJob(ctx context.Context, id outbox.ID) (outbox.Job, err
 		return outbox.Job{}, err
 	}
 	job, err := d.box.Job(id)
-	if err != nil || !(api.Job{State: string(job.State)}).HasFinished() { // another caller's retry was first
+	if err != nil || !(api.Job{State: string(job.State)}).HasFinished() { // another caller has already retried the job
 		return job, err
 	}
 	reason := fmt.Sprintf("cannot retry the job %s: its state is %s, and its body has been deleted", display.Word(id.String()), job.State)
 	return job, api.Explain(api.CodeRefused, "", reason, api.Advise("send it again"), nil)
 }
 
-// awaitJob waits for the end of a job. At the deadline of ctx it returns the present state.
+// awaitJob waits for a job to finish. If ctx times out, it returns the job's current state.
 func (d diskOutbox) awaitJob(ctx context.Context, id outbox.ID) (outbox.Job, error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()

@@ -54,7 +54,7 @@ func (d diskOutbox) messagePage(node string, after outbox.ID) (entries []outbox.
 	return entries, next, err
 }
 
-// entry describes e. absent caches the results of absence.
+// entry converts e for the API. absent caches the results of unavailableReason by node.
 func (d diskOutbox) entry(e *outbox.Entry, absent map[string]string) api.OutboxEntry {
 	out := api.OutboxEntry{
 		ID: e.ID.String(), Node: e.ID.Node, Member: e.Member, State: api.StateWaiting, Topic: e.Topic, Key: e.Key, Size: e.Size,
@@ -97,7 +97,7 @@ func (d diskOutbox) entry(e *outbox.Entry, absent map[string]string) api.OutboxE
 func (a *Agent) unavailableReason(node string) string {
 	err := a.checkReceiver(node)
 	switch obstacle, _ := explainIsolation(err); {
-	case obstacle != "" && errors.Is(err, cluster.ErrUnknownNode): // the name may be misspelt all the same
+	case obstacle != "" && errors.Is(err, cluster.ErrUnknownNode): // the name may still be misspelled
 		return whyUnknown + "; " + obstacle
 	case obstacle != "":
 		return obstacle

@@ -43,8 +43,8 @@ func (a *Agent) repeatsLocalJob(to api.SendOptions, extra wiring.PutOptions) boo
 	return a.parts.Outbox != nil && friend.Of(a.parts.Outbox).HasKey(to.Node, to.Topic, to.Key, extra)
 }
 
-// putForNode rejects a topic that looks misspelled unless to.Force is set, because the message would block all later
-// ones for that node.
+// putForNode stores a message for one node. Unless to.Force is set, it rejects a topic that looks misspelled, because
+// the message would block all later ones for that node.
 func (a *Agent) putForNode(ctx context.Context, to api.SendOptions, body []byte, extra wiring.PutOptions) (api.Stored, error) {
 	a.peekAtTarget(ctx, to.Node)
 	missing := a.queryListener(ctx, api.KindOutbox, to)
@@ -89,7 +89,7 @@ func describeWait(to api.SendOptions) string {
 	return fmt.Sprintf(": this message and later ones for %s wait until there is one", display.Word(to.Node))
 }
 
-// checkReceiver returns why a node or group cannot receive messages, or nil.
+// checkReceiver returns an error if a node or group cannot receive messages.
 func (a *Agent) checkReceiver(name string) error {
 	if !codec.IsGroup(name) {
 		_, err := a.Cluster.Lookup(name, unicast.ServiceRep)
@@ -102,7 +102,8 @@ func (a *Agent) checkReceiver(name string) error {
 	return err
 }
 
-// receiverStatus returns the status of a receiver for which checkReceiver gave err, and similar names if it is unknown.
+// receiverStatus converts an error from checkReceiver to a status. For an unknown receiver, it also returns similar
+// names.
 func receiverStatus(err error) (status string, similar []string) {
 	var lookup *cluster.LookupError
 	switch {
