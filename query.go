@@ -17,7 +17,7 @@ import (
 
 // AllNodes makes [AskAll] address the whole cluster. An empty target is an error, so that an unset variable cannot
 // address every node by accident.
-const AllNodes = queries.AllNodes
+const AllNodes = "*"
 
 // ErrSkipped is the cause of the error that [AskAll] yields for a node that it did not send to, because
 // QueryOptions.FailFast, QueryOptions.Parallel or the context had stopped the query.

@@ -19,12 +19,12 @@ type JobState string
 
 // The states of a job. The last three are final, unless a failed job is retried.
 const (
-	JobDelayed  JobState = api.StateDelayed   // its start time has not come yet
-	JobWaiting  JobState = api.StateWaiting   // it is waiting for a receiver, or for its next attempt
-	JobRunning  JobState = api.StateRunning   // a handler is running
-	JobDone     JobState = api.StateDone      // a handler has succeeded
-	JobFailed   JobState = api.StateFailed    // it is a dead letter
-	JobCanceled JobState = api.StateCancelled // it was canceled
+	JobDelayed  JobState = "delayed"   // its start time has not come yet
+	JobWaiting  JobState = "waiting"   // it is waiting for a receiver, or for its next attempt
+	JobRunning  JobState = "running"   // a handler is running
+	JobDone     JobState = "done"      // a handler has succeeded
+	JobFailed   JobState = "failed"    // it is a dead letter
+	JobCanceled JobState = "cancelled" // it was canceled
 )
 
 // Job is the status of a message in the agent's outbox.

@@ -15,7 +15,7 @@ import (
 
 // AllNodes makes [Client.RequestAll] address the whole cluster. An empty target is an error, so that an unset
 // variable cannot address every node by accident.
-const AllNodes = queries.AllNodes
+const AllNodes = "*"
 
 // Reply is one node's answer to [Client.RequestAll].
 type Reply struct {

@@ -20,7 +20,7 @@ import (
 )
 
 // MaxState is the maximum size of a shared state's snapshot, in bytes.
-const MaxState = share.MaxState
+const MaxState = 16 << 20
 
 var (
 	// ErrShared means that the node already shares a state with that name.

@@ -39,7 +39,7 @@ const (
 	purposePublished = "revocation list"
 
 	// MaxPublished limits the total size of the published lists of all CAs, in bytes.
-	MaxPublished = 8 * fsutil.MiB
+	MaxPublished = 8 << 20
 )
 
 // ErrNotSigned means that a published list was not signed for this cluster by any CA in ca.crt.

@@ -17,7 +17,7 @@ const (
 )
 
 // MaxShortSeal is the size of the largest short seal, in bytes.
-const MaxShortSeal = shortHead + maxECDSA
+const MaxShortSeal = 105
 
 // Fingerprint is the SHA-256 hash of a certificate in DER.
 type Fingerprint = [sha256.Size]byte

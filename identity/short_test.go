@@ -42,3 +42,9 @@ func FuzzShortSeal(f *testing.F) {
 		}
 	})
 }
+
+func TestMaxShortSealMatchesTheFormat(t *testing.T) {
+	if want := shortHead + maxECDSA; MaxShortSeal != want {
+		t.Errorf("got MaxShortSeal %d, want %d", MaxShortSeal, want)
+	}
+}
