@@ -183,7 +183,7 @@ func (e *Envelope) check() error {
 			Err: fmt.Errorf("%w %d, known are 1 to %d", ErrKind, uint8(e.Kind), uint8(KindBroadcast))}
 	}
 	to := e.To
-	if to == "" && e.Kind.forAll() {
+	if to == "" && e.Kind.isBroadcast() {
 		to = e.From // a broadcast needs no receiver
 	}
 	return cmp.Or(ValidName(e.From), ValidName(to), ValidTopic(e.Topic), e.checkContent())

@@ -22,8 +22,8 @@ var kindNames = [...]string{
 
 func (k Kind) known() bool { return k >= KindPush && k <= KindBroadcast }
 
-// forAll tells the kinds that need not name a receiver.
-func (k Kind) forAll() bool { return k == KindGossip || k == KindBroadcast }
+// isBroadcast tells the kinds that need not name a receiver.
+func (k Kind) isBroadcast() bool { return k == KindGossip || k == KindBroadcast }
 
 // String returns the kind's name in lower case, such as "send".
 func (k Kind) String() string { return nameOf(k, kindNames[:], "kind(%d)") }

@@ -84,7 +84,7 @@ func (m *Metadata) Append(dst []byte) ([]byte, error) {
 			tags[filterTag] = m.Filter.tagValue()
 		}
 	}
-	if err := cmp.Or(m.putPlace(tags), m.putAlso(tags), m.putStates(tags)); err != nil {
+	if err := cmp.Or(m.putLocation(tags), m.putAlso(tags), m.putStates(tags)); err != nil {
 		return dst, err
 	}
 	if size := len(tags[filterTag]); size > MaxTagValue {
@@ -140,7 +140,7 @@ func ParseMetadata(b []byte) (Metadata, error) {
 	m.Tags = r.msgpackMap("tags", r.tagValue)
 	m.takeStates()
 	m.takeAlso()
-	m.takePlace()
+	m.takeLocation()
 	r.check("revision", m.takeRevision())
 	m.Services = r.msgpackMap("services", r.serviceValue)
 	return parsed(&r, m)

@@ -15,17 +15,17 @@ func parseAt(value string) (netip.Addr, bool) {
 	return ip, err == nil && ip.Zone() == "" && ip.Unmap().String() == value
 }
 
-// putPlace adds Home and At to the tags that are written.
-func (m *Metadata) putPlace(tags map[string]string) error {
-	inTheWay := func(key string) error {
+// putLocation adds Home and At to the tags that are written.
+func (m *Metadata) putLocation(tags map[string]string) error {
+	conflict := func(key string) error {
 		return &NameError{What: "tag", Value: key + "=" + tags[key], Reason: "uses a key that Parley reserves", Allowed: "any other key"}
 	}
 	if value, taken := tags[homeTag]; value == homeValue || taken && m.Home {
-		return inTheWay(homeTag)
+		return conflict(homeTag)
 	}
 	value, taken := tags[atTag]
 	if _, isAddr := parseAt(value); isAddr || taken && m.At.IsValid() {
-		return inTheWay(atTag)
+		return conflict(atTag)
 	}
 	if m.Home {
 		tags[homeTag] = homeValue
@@ -36,8 +36,8 @@ func (m *Metadata) putPlace(tags map[string]string) error {
 	return nil
 }
 
-// takePlace moves Home and At from the tags to their fields.
-func (m *Metadata) takePlace() {
+// takeLocation moves Home and At from the tags to their fields.
+func (m *Metadata) takeLocation() {
 	if m.Tags[homeTag] == homeValue {
 		m.Home = true
 		delete(m.Tags, homeTag)

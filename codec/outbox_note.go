@@ -20,15 +20,15 @@ const (
 var notePrefixes = [...]string{NoteNever: "[never] ", NoteStopped: "[stopped] ", NoteNoListener: "[unheard] "}
 
 // A pause travels like a note: "[for 1m30s] ".
-const pauseBegin, pauseEnd = "[for ", "] "
+const delayPrefix, delaySuffix = "[for ", "] "
 
 // notedText returns the text on the wire. A handler's own text cannot pass for a note or a pause.
-func notedText(note OutboxNote, pause time.Duration, text string) string {
+func notedText(note OutboxNote, delay time.Duration, text string) string {
 	if note != NoteNone && int(note) < len(notePrefixes) {
 		return wireText(notePrefixes[note] + text)
 	}
-	if pause > 0 {
-		return wireText(pauseBegin + pause.String() + pauseEnd + text)
+	if delay > 0 {
+		return wireText(delayPrefix + delay.String() + delaySuffix + text)
 	}
 	if _, _, rest := cutNote(text); rest != text {
 		text = " " + text
@@ -42,10 +42,10 @@ func cutNote(text string) (OutboxNote, time.Duration, string) {
 			return note, 0, rest
 		}
 	}
-	if rest, found := strings.CutPrefix(text, pauseBegin); found {
-		written, rest, closed := strings.Cut(rest, pauseEnd)
-		if pause, _ := time.ParseDuration(written); closed && pause > 0 && pause.String() == written {
-			return NoteNone, pause, rest
+	if rest, found := strings.CutPrefix(text, delayPrefix); found {
+		written, rest, closed := strings.Cut(rest, delaySuffix)
+		if delay, _ := time.ParseDuration(written); closed && delay > 0 && delay.String() == written {
+			return NoteNone, delay, rest
 		}
 	}
 	return NoteNone, 0, text
