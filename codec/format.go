@@ -463,12 +463,12 @@ const (
 const (
 	envelopeMagic  = 'P'
 	replyMagic     = 'R'
-	versionEnd     = 0x20 // versions stay below; see Version
+	versionEnd     = 0x20 // versions stay below this; see Version
 	envelopeHeader = 40
 	replyHeader    = 28
 )
 
-// append64 appends numbers of eight bytes each.
+// append64 appends each number as 8 big-endian bytes.
 func append64(dst []byte, numbers ...uint64) []byte {
 	for _, n := range numbers {
 		dst = binary.BigEndian.AppendUint64(dst, n)
@@ -476,7 +476,6 @@ func append64(dst []byte, numbers ...uint64) []byte {
 	return dst
 }
 
-// flagIf returns flag if set is true, and else 0.
 func flagIf(set bool, flag byte) byte {
 	if set {
 		return flag

@@ -31,7 +31,7 @@ const headersVersion = 4
 // values are comparable, and modifying one never affects its copies. The zero value is empty.
 //
 // *Headers implements OpenTelemetry's TextMapCarrier.
-type Headers struct{ entries string } // as on the wire
+type Headers struct{ entries string } // the wire encoding of the entries
 
 // NewHeaders builds headers from alternating names and values.
 //
@@ -209,7 +209,7 @@ func (r *reader) headers() Headers {
 	return h
 }
 
-// prefixSize is what the headers add to an envelope.
+// prefixSize returns the number of bytes that the headers add to an envelope.
 func (h Headers) prefixSize() int {
 	if h.IsZero() {
 		return 0
@@ -219,7 +219,7 @@ func (h Headers) prefixSize() int {
 
 func hasHeaders(b []byte) bool { return len(b) >= 2 && b[0] == envelopeMagic && b[1] == headersVersion }
 
-// parseWithHeaders decodes an envelope of headersVersion.
+// parseWithHeaders decodes an envelope that has a header block (headersVersion).
 func parseWithHeaders(b []byte, maxBody int) (Envelope, error) {
 	h, rest, err := CutHeaders(b[2:])
 	if err != nil {

@@ -43,12 +43,12 @@ type Job struct {
 const (
 	jobVersion  = 3
 	jobHeader   = 12
-	roomVersion = 2 // of a reply
+	roomVersion = 2 // the version of a reply that has Room
 
 	flagUnlisted = 1
 )
 
-// size is what j adds to an envelope of version 2, in bytes.
+// size returns the number of bytes that j adds to a version 2 envelope.
 func (j *Job) size() int {
 	if j.Group == "" {
 		return 0
@@ -72,7 +72,7 @@ func (j *Job) appendHeader(b []byte) []byte {
 	return append(b, byte(len(j.Group)), byte(len(j.Topic)), flagIf(j.Unlisted, flagUnlisted), j.Place)
 }
 
-// parseHeader reads what appendHeader wrote, and returns the lengths of the two texts.
+// parseHeader decodes the fields that appendHeader wrote, and returns the lengths of the group and the topic.
 func (j *Job) parseHeader(r *reader) (group, topic uint64) {
 	j.Ticket, j.RTT = uint32(r.uint(4)), time.Duration(r.uint(4))*time.Microsecond
 	if group, topic = r.uint(1), r.uint(1); group == 0 {

@@ -22,7 +22,7 @@ var kindNames = [...]string{
 
 func (k Kind) known() bool { return k >= KindPush && k <= KindBroadcast }
 
-// isBroadcast tells the kinds that need not name a receiver.
+// isBroadcast reports whether k is a broadcast kind, which needs no receiver.
 func (k Kind) isBroadcast() bool { return k == KindGossip || k == KindBroadcast }
 
 // String returns the kind's name in lower case, such as "send".
@@ -60,7 +60,7 @@ func (s Status) known() bool { return s <= StatusForbidden }
 // String returns the status in words, in lower case, such as "no handler".
 func (s Status) String() string { return nameOf(s, statusNames[:], "status(%d)") }
 
-// nameOf returns the name of the constant n, or else formats n by unknown.
+// nameOf returns the name of the constant n. If n has no name, it is formatted with the format string unknown.
 func nameOf[T ~uint8](n T, names []string, unknown string) string {
 	if int(n) < len(names) && names[n] != "" {
 		return names[n]

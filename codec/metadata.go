@@ -35,7 +35,7 @@ type Metadata struct {
 	States ServiceFilter // a filter of the names of the node's shared states; empty if it has none
 }
 
-// revisionTag carries Revision; format.go has the layout.
+// revisionTag is the tag that encodes Metadata.Revision; see Version.
 const revisionTag = "parley/services"
 
 const (
@@ -65,7 +65,7 @@ func (m *Metadata) Append(dst []byte) ([]byte, error) {
 	if m.Instance == 0 {
 		return dst, &FormatError{What: "metadata", Field: "instance", Err: errZero}
 	}
-	tags := make(map[string]string, len(m.Tags)) // never nil: it would become a msgpack nil
+	tags := make(map[string]string, len(m.Tags)) // must not be nil, which would be encoded as a msgpack nil
 	for key, value := range m.Tags {
 		if err := ValidTag(key, value); err != nil {
 			return dst, err
@@ -76,7 +76,7 @@ func (m *Metadata) Append(dst []byte) ([]byte, error) {
 		tags[key] = value
 	}
 	if m.Revision != 0 {
-		if value := tags[filterTag]; parseFilter(value) != "" { // peers would miss the services that it excludes
+		if value := tags[filterTag]; parseFilter(value) != "" { // peers would treat the tag as a filter, and miss the services that it excludes
 			return dst, &NameError{What: "tag", Value: filterTag + "=" + value, Reason: "would be read as the filter of this node's services", Allowed: "any other key"}
 		}
 		tags[revisionTag] = fmt.Sprintf("%016x", m.Revision)

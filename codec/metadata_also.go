@@ -5,7 +5,7 @@ import (
 	"strings"
 )
 
-// alsoTag carries Metadata.Also; format.go has the layout.
+// alsoTag is the tag that encodes Metadata.Also; see Version.
 const alsoTag = "parley/also"
 
 // maxAlso limits Metadata.Also, since peers dial each address.
@@ -23,7 +23,7 @@ func parseAlso(value string) (ips []netip.Addr) {
 	return ips
 }
 
-// putAlso adds Also to the tags that are written.
+// putAlso encodes Also into tags.
 func (m *Metadata) putAlso(tags map[string]string) error {
 	value, taken := tags[alsoTag]
 	if parseAlso(value) != nil {

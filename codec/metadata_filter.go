@@ -17,15 +17,15 @@ const (
 	filterVersion = "1."
 
 	filterHashes = 4
-	maxFilter    = 32 // bytes that SetFilter takes; at a byte a name, one in 40 other names passes
-	namesPerByte = 4  // beyond that, more than half of all other names would pass
+	maxFilter    = 32 // size limit in bytes; at one byte per name, the false positive rate is 1 in 40
+	namesPerByte = 4  // beyond this, the false positive rate would exceed one half
 )
 
 // SetFilter sets Filter from the count services that all yields. The filter uses about one byte per name, up
 // to 32 bytes, and shrinks if necessary to keep the encoding of m within room bytes. If that leaves too little
 // space for the number of names, the filter is empty.
 func (m *Metadata) SetFilter(all iter.Seq[Service], count, room int) {
-	const overhead = 1 + len(filterTag) + 2 + len(filterVersion) + 2 // the last for a map of 16 tags
+	const overhead = 1 + len(filterTag) + 2 + len(filterVersion) + 2 // the last 2 bytes allow for the larger header of a map with 16 or more tags
 	m.Filter = ""
 	without, err := m.Append(nil)
 	size := min(count+4, maxFilter, base64.RawURLEncoding.DecodedLen(room-len(without)-overhead))
@@ -69,7 +69,8 @@ func (f ServiceFilter) tagValue() string {
 	return filterVersion + base64.RawURLEncoding.EncodeToString([]byte(f))
 }
 
-// takeFilter moves the filter from the tags to its field. Any other value of that tag is an operator's, and stays.
+// takeFilter moves the filter from the tags to its field. A value that is not a valid filter stays as an ordinary
+// tag.
 func (m *Metadata) takeFilter() {
 	if f := parseFilter(m.Tags[filterTag]); f != "" {
 		m.Filter = f

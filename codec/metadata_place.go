@@ -2,20 +2,20 @@ package codec
 
 import "net/netip"
 
-// The tags that carry Metadata.Home and Metadata.At; format.go has the layout.
+// These tags encode Metadata.Home and Metadata.At; see Version.
 const (
 	homeTag   = "parley/home"
 	homeValue = "leaves"
 	atTag     = "parley/at"
 )
 
-// parseAt returns the address in a value of atTag, if it is one in its usual form.
+// parseAt parses a value of atTag, which must be an IP address in canonical form.
 func parseAt(value string) (netip.Addr, bool) {
 	ip, err := netip.ParseAddr(value)
 	return ip, err == nil && ip.Zone() == "" && ip.Unmap().String() == value
 }
 
-// putLocation adds Home and At to the tags that are written.
+// putLocation encodes Home and At into tags.
 func (m *Metadata) putLocation(tags map[string]string) error {
 	conflict := func(key string) error {
 		return &NameError{What: "tag", Value: key + "=" + tags[key], Reason: "uses a key that Parley reserves", Allowed: "any other key"}

@@ -5,10 +5,10 @@ import (
 	"slices"
 )
 
-// statesTag carries Metadata.States; format.go has the layout.
+// statesTag is the tag that encodes Metadata.States; see Version.
 const statesTag = "parley/states"
 
-// minStatesFilter is the size of a filter of up to four names, in bytes.
+// minStatesFilter is the minimum filter size in bytes, which suits up to four names.
 const minStatesFilter = 8
 
 // SetStates sets States from the names of the shared states. The filter uses two bytes per name, up to 32
@@ -20,7 +20,7 @@ func (m *Metadata) SetStates(names []string, room int) {
 	if len(names) == 0 {
 		return
 	}
-	without, _ := m.Append(nil) // the caller's Append fails likewise
+	without, _ := m.Append(nil) // any error recurs when the caller calls Append
 	size := min(2*len(names), maxFilter, base64.RawURLEncoding.DecodedLen(room-len(without)-overhead))
 	services := make([]Service, len(names))
 	for i, name := range names {
@@ -29,7 +29,7 @@ func (m *Metadata) SetStates(names []string, room int) {
 	m.States = newServiceFilter(slices.Values(services), max(size, minStatesFilter))
 }
 
-// putStates adds States to the tags that are written.
+// putStates encodes States into tags.
 func (m *Metadata) putStates(tags map[string]string) error {
 	if value, taken := tags[statesTag]; parseFilter(value) != "" || taken && m.States != "" {
 		return &NameError{What: "tag", Value: statesTag + "=" + value, Reason: "uses a key that Parley reserves", Allowed: "any other key"}

@@ -61,17 +61,16 @@ func marshalMsgpack(v any) ([]byte, error) {
 	return b, nil
 }
 
-// msgpackHandle is set up once and then only read; the library's cache of types
-// inside it has a lock of its own.
+// msgpackHandle is read-only after initialization. The library's type cache inside it has its own lock.
 var msgpackHandle = func() *msgpack.MsgpackHandle {
 	h := new(msgpack.MsgpackHandle)
-	h.WriteExt = true // the current specification: str, bin and ext are different things
+	h.WriteExt = true // use the current specification, which distinguishes str, bin and ext
 	h.RawToString = false
-	h.PositiveIntUnsigned = true // the shortest form
+	h.PositiveIntUnsigned = true // use the shortest form
 	h.Canonical = true
 	h.CheckCircularRef = true
 	h.MapType = reflect.TypeFor[map[string]any]()
-	// What the target held before has no say in what is decoded.
+	// Ignore the previous contents of the target when decoding.
 	h.MapValueReset = true
 	h.SliceElementReset = true
 	h.InterfaceReset = true

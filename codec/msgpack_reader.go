@@ -2,7 +2,7 @@ package codec
 
 import "fmt"
 
-// msgpackType is a family of msgpack's formats.
+// A msgpackType is a family of msgpack formats.
 type msgpackType string
 
 const (
@@ -14,8 +14,8 @@ const (
 	mpOther    msgpackType = "another type"
 )
 
-// msgpackHead reads the head of a msgpack value. n is the value of an integer, the length of an
-// array or map, or else the number of bytes that follow.
+// msgpackHead reads the header of a msgpack value. n is the value of an integer, the length of an array or map, or
+// otherwise the number of bytes that follow.
 func (r *reader) msgpackHead() (_ msgpackType, n uint64) {
 	switch c := r.uint(1); {
 	case c <= 0x7f:
@@ -55,7 +55,7 @@ func (r *reader) msgpackHead() (_ msgpackType, n uint64) {
 	return mpNegative, 0
 }
 
-// timestamp rejects an extension of size bytes that is no timestamp. It returns size.
+// timestamp reads the type of an extension of size bytes, and rejects anything but a timestamp. It returns size.
 func (r *reader) timestamp(size uint64) uint64 {
 	if c := int8(r.uint(1)); c != -1 || size != 4 && size != 8 && size != 12 {
 		r.check("", fmt.Errorf("%w: extension %d of %d bytes, only timestamps are known", ErrType, c, size))
@@ -63,7 +63,7 @@ func (r *reader) timestamp(size uint64) uint64 {
 	return size
 }
 
-// msgpack is msgpackHead for a field of one type. Nothing is converted.
+// msgpack reads the header of a field, which must have the type want.
 func (r *reader) msgpack(field string, want msgpackType) uint64 {
 	r.field = field
 	got, n := r.msgpackHead()
@@ -77,11 +77,11 @@ func (r *reader) msgpackString(field string) string {
 	return string(r.bytes(r.msgpack(field, mpString)))
 }
 
-// msgpackMap reads a map whose keys are strings. value reads a value and validates the entry.
-// An empty map is nil.
+// msgpackMap reads a map with string keys, calling value to read and validate each value. It returns nil for an empty
+// map.
 func (r *reader) msgpackMap(field string, value func(key string) string) map[string]string {
 	n := r.msgpack(field, mpMap)
-	if !r.has(n, "entries", 2) { // each key and value takes a byte at least
+	if !r.has(n, "entries", 2) { // each key and value takes at least one byte
 		return nil
 	}
 	m := make(map[string]string, n)
@@ -98,8 +98,8 @@ func (r *reader) msgpackMap(field string, value func(key string) string) map[str
 // maxMsgpackDepth bounds the nesting of arrays and maps in a msgpack value.
 const maxMsgpackDepth = 100
 
-// scanMsgpack checks that b is exactly one value, without building it. After that a decoder can
-// believe the lengths in b.
+// scanMsgpack checks that b is exactly one well-formed value, without decoding it. A decoder can then trust the
+// lengths in b.
 func scanMsgpack(b []byte) error {
 	r := reader{b: b, what: "msgpack"}
 	r.skipMsgpack(1, 0)

@@ -25,7 +25,7 @@ const (
 
 const (
 	streamedVersion = 2
-	outputVersion   = 2 // of a reply or a result with outputs
+	outputVersion   = 2 // the version of a reply or result that has outputs
 
 	outboxMessageHeader = 19
 	outboxAttemptSize   = 9
@@ -235,7 +235,7 @@ func (o *OutboxBatch) checkHead(items int) (field string, err error) {
 	return "", nil
 }
 
-// check moves next beyond the item.
+// check validates the item, and advances *next past its sequence numbers.
 func (it *OutboxItem) check(next *uint64) error {
 	if it.Skip > 0 {
 		if it.Reason < SkipGone || it.Reason > SkipLost {

@@ -22,7 +22,7 @@ type OutboxJob struct {
 	outboxJobFriend
 }
 
-// The flags in the byte that counts an OutboxJob's acknowledgments.
+// These flags share a byte with the number of an OutboxJob's acknowledgments.
 const (
 	jobIsolated = 0x80
 	jobStrict   = 0x40

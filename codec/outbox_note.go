@@ -19,10 +19,11 @@ const (
 
 var notePrefixes = [...]string{NoteNever: "[never] ", NoteStopped: "[stopped] ", NoteNoListener: "[unheard] "}
 
-// A pause travels like a note: "[for 1m30s] ".
+// A requested delay is encoded as a prefix, like a note: "[for 1m30s] ".
 const delayPrefix, delaySuffix = "[for ", "] "
 
-// notedText returns the text on the wire. A handler's own text cannot pass for a note or a pause.
+// notedText returns the wire form of text, prefixed with the note or the delay. It escapes text that would be
+// mistaken for either.
 func notedText(note OutboxNote, delay time.Duration, text string) string {
 	if note != NoteNone && int(note) < len(notePrefixes) {
 		return wireText(notePrefixes[note] + text)

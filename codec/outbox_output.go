@@ -30,7 +30,8 @@ func (r *reader) outboxOutput() OutboxOutput {
 	return o
 }
 
-// versionWithOutput returns the version of an answer. One without an output is readable for every release.
+// versionWithOutput returns the format version for a reply or result. Without outputs, it is the base version, which
+// every release can read.
 func versionWithOutput(hasOutput bool) byte {
 	if hasOutput {
 		return outputVersion
@@ -38,7 +39,7 @@ func versionWithOutput(hasOutput bool) byte {
 	return Version
 }
 
-// newOutputReader is newReader for the answers of versionWithOutput.
+// newOutputReader is like newReader, but also accepts outputVersion, and reports whether b has that version.
 func newOutputReader(what string, b []byte) (r reader, hasOutput bool) {
 	if len(b) > 0 && b[0] == outputVersion {
 		return reader{b: b[1:], what: what}, true
