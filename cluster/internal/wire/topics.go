@@ -10,8 +10,8 @@ import (
 	"github.com/parley-mesh/parley/internal/wiring"
 )
 
-// The frames of the topic directory, which need LevelFleet. A list is a count (2) and that many items. An instance is a
-// short name and a number (8).
+// These frame types belong to the topic directory, and require LevelFleet. In their payloads, a list is a count (2)
+// followed by that many items, and an instance is a short name followed by its ID (8).
 //
 //	client                         home
 //	FrameDeclare, on each change   FrameTopicStatus, when it matters
@@ -25,27 +25,29 @@ const (
 	FrameDeclare     = 40 // a Declaration
 	FrameSubscribers = 41 // Subscribers
 	FrameFind        = 42 // a Find
-	FrameFindResult  = 43 // a Found
+	FrameFindResult  = 43 // a FindResult
 	FrameBarrier     = 44 // a Barrier
 	FrameTopicStatus = 45 // a TopicStatus
 )
 
-// MaxTopicBatch limits the instances in one frame, and the names in each list of a Found.
+// MaxTopicBatch limits the number of instances in one frame, and the number of names in each list of a FindResult.
 const MaxTopicBatch = 128
 
-// Declaration summarizes what an instance subscribes to and publishes on: the instance, version (8), 1 if opaque,
-// lease in milliseconds (2), revision (8), a list of short patterns with a revision each (8), and a list of short topics.
+// Declaration summarizes the patterns that an instance subscribes to and the topics that it publishes on. It is
+// encoded as the instance, Version (8), IsOpaque (1), Lease in milliseconds (2), Revision (8), a list of short
+// patterns, each followed by its revision (8), and a list of short topics.
 type Declaration struct {
 	Node    wiring.TopicInstance
 	Version uint64 // orders the declarations of one instance
 
-	// IsOpaque means that the instance cannot declare, as with an older release. It may match anything.
+	// IsOpaque means that the instance cannot declare its topics, for example because it runs an older release. It
+	// must be assumed to match every topic.
 	IsOpaque bool
 
-	Lease    time.Duration     // how long an observer relies on a Found; 0 for other nodes
-	Revision uint64            // of the latest change to the subscriptions
-	Patterns map[string]uint64 // with the revision of the latest subscription to each
-	Topics   []string          // sorted; a final star makes one a prefix
+	Lease    time.Duration     // how long an observer may rely on a FindResult; 0 for other nodes
+	Revision uint64            // the revision of the latest change to the subscriptions
+	Patterns map[string]uint64 // maps each pattern to the revision of its latest subscription
+	Topics   []string          // sorted; a trailing star marks a prefix
 }
 
 // Append appends the encoding of d.
@@ -81,10 +83,10 @@ func ParseDeclaration(b []byte) (Declaration, error) {
 // Subscriber is an instance whose patterns may match a client's topics.
 type Subscriber struct {
 	wiring.TopicInstance
-	Revision uint64 // that the client needs; 0 if the instance is opaque
+	Revision uint64 // the subscription revision that the client needs; 0 if the instance is opaque
 }
 
-// Subscribers is a list of instances with a revision each (8).
+// Subscribers is encoded as a list of instances, each followed by its revision (8).
 type Subscribers []Subscriber
 
 // Append appends the encoding of all.
@@ -105,8 +107,8 @@ func ParseSubscribers(b []byte) (all Subscribers, _ error) {
 	return result(r, all)
 }
 
-// Find asks a home for publishers: number (8), patience in milliseconds (2), 1 for the opaque leaves too, and a list of
-// short patterns.
+// Find asks a home for the publishers that match a query. It is encoded as Number (8), Timeout in milliseconds (2),
+// Undeclared (1), and a list of short patterns.
 type Find struct {
 	Number uint64
 	wiring.TopicQuery
@@ -128,12 +130,12 @@ func ParseFind(b []byte) (Find, error) {
 	return result(r, f)
 }
 
-// FindResult is one part of the answer to a Find: number (8), 1 if it is the last, lease in milliseconds (2), a list of
-// instances, and two lists of short names.
+// FindResult is one part of the response to a Find. It is encoded as Number (8), IsLast (1), Lease in milliseconds
+// (2), a list of instances, and two lists of short names.
 type FindResult struct {
 	Number     uint64
 	IsLast     bool
-	Lease      time.Duration // the longest of the matching observers
+	Lease      time.Duration // the longest lease among the matching observers
 	Publishers []wiring.TopicInstance
 	Included   []string // the homes whose declarations the answer includes
 	Missing    []string // the homes and members whose declarations may be missing
@@ -149,7 +151,7 @@ func (f FindResult) Append(b []byte) []byte {
 	return appendTexts(appendTexts(b, f.Included), f.Missing)
 }
 
-// ParseFindResult decodes a Found.
+// ParseFindResult decodes a FindResult.
 func ParseFindResult(b []byte) (FindResult, error) {
 	r := &reader{b: b}
 	f := FindResult{Number: r.number(8), IsLast: r.number(1) == 1, Lease: r.millis()}
@@ -164,7 +166,8 @@ func ParseFindResult(b []byte) (FindResult, error) {
 	return result(r, f)
 }
 
-// Barrier is a number (8) that a home returns once it has sent everything that it knew when the number arrived.
+// Barrier is a number (8) that a home echoes once it has sent all the updates that were pending when the number
+// arrived.
 type Barrier uint64
 
 // Append appends the encoding of n.
@@ -176,8 +179,8 @@ func ParseBarrier(b []byte) (Barrier, error) {
 	return result(r, Barrier(r.number(8)))
 }
 
-// TopicStatus reports which live instances are opaque: 1 if a member is, and 1 if any node is. A connection starts with
-// the zero value.
+// TopicStatus reports whether any live instances are opaque (see Declaration.IsOpaque). It is encoded as one byte for
+// each field. The status of a new connection is the zero value.
 type TopicStatus struct{ HasOldMembers, HasOldNodes bool }
 
 // Append appends the encoding of s.
@@ -218,7 +221,7 @@ func appendTexts(b []byte, texts []string) []byte {
 	return b
 }
 
-// topicPattern reads a pattern or a topic, and adds its length to the size of its list.
+// topicPattern reads a pattern or a topic, and adds its length to listBytes, the running size of the list.
 func (r *reader) topicPattern(listBytes *int) string {
 	p := string(r.sized(1))
 	*listBytes += len(p)

@@ -1,7 +1,8 @@
-// Package wire has the bytes that nodes exchange at the gossip port: Parley's user messages, its part of a state exchange,
-// and the few messages of memberlist that Parley reads or writes itself.
+// Package wire encodes and decodes the data that nodes exchange on the gossip port: Parley's user messages and
+// control frames, its part of a state exchange, and the few memberlist messages that Parley reads or writes itself.
 //
-// Numbers are big endian. A "sized" field has its length in front, in 2 bytes.
+// Numbers are big endian. In the descriptions of encodings, a number in parentheses is a size in bytes. A "sized"
+// field has a 2-byte length prefix, and a "short" field has a 1-byte length prefix.
 package wire
 
 import (
@@ -10,30 +11,31 @@ import (
 	"slices"
 )
 
-// A user message is what memberlist carries for Parley: version, kind and payload. The two bytes also protect
-// memberlist, which counts the messages of a packet in one byte: fewer than 255 of them fit.
+// A user message is a Parley message that memberlist delivers. It consists of a version byte, a kind byte and the
+// payload. The header also keeps messages large enough that fewer than 255 fit into a packet, which matters because
+// memberlist stores their count in one byte.
 const (
 	MsgVersion = 1
 	MsgHeader  = 2
 )
 
-// The kinds of user message, and their payloads.
+// These are the kinds of user message. The comment on each describes its payload.
 const (
 	MsgGossip          = 1  // the payload of Node.Gossip
-	MsgDirect          = 2  // for the gossip consumer, but not to be relayed: Node.SendReliable, and direct broadcasts
+	MsgDirect          = 2  // like MsgGossip, but not relayed; used by Node.SendReliable and direct broadcasts
 	MsgGoodbye         = 3  // instance (8 bytes), name
-	MsgQuery           = 4  // a codec.ServiceQuery; with certificates, inside a Request
-	MsgAnswer          = 5  // a codec.ServiceAnswer; with certificates, behind a sized seal
+	MsgQuery           = 4  // a codec.ServiceQuery, wrapped in a Request if certificates are in use
+	MsgAnswer          = 5  // a codec.ServiceAnswer, preceded by a sized seal if certificates are in use
 	MsgRecord          = 6  // a codec.Record
-	MsgCheck           = 7  // from the first release only: a Request of token (8), target instance (8), sender's record
+	MsgCheck           = 7  // a Request with a token (8), the target instance (8) and the sender's record; only the first release sends it
 	MsgCheckReply      = 8  // token (8), sized seal, the target's record
 	MsgFull            = 9  // FullCluster or FullName
 	MsgQueryWithRecord = 10 // the sender's record, sized, then the payload of a MsgQuery
 	MsgCertificate     = 11 // a full seal, which includes the certificate
-	MsgConnect         = 12 // a ConnectRequest; only to leaves
+	MsgConnect         = 12 // a ConnectRequest; sent only to leaves
 )
 
-// The limits that a MsgFull names.
+// These values are the payload of a MsgFull. They identify the limit that was reached.
 const (
 	FullCluster = 1
 	FullName    = 2
@@ -59,17 +61,17 @@ func RandomID() uint64 {
 // Sized returns b as a sized field.
 func Sized(b []byte) []byte { return append(binary.BigEndian.AppendUint16(nil, uint16(len(b))), b...) }
 
-// CutSized splits b behind its leading sized field. Both results are nil if b is too short.
+// CutSized returns the sized field at the start of b, and the bytes after it. Both results are nil if b is too short.
 func CutSized(b []byte) (field, after []byte) {
 	r := reader{b: b}
 	field = r.sized(2)
 	return field, r.b
 }
 
-// Request is a signed request: number (8 bytes), sized seal, body.
+// Request is a signed request. It is encoded as Number (8), the sized Seal, and Body.
 type Request struct {
-	Kind   byte   // of the user message
-	Number uint64 // grows with each request of an instance, which exposes replays
+	Kind   byte   // the kind of the enclosing user message
+	Number uint64 // increases with each request from an instance, so that replays can be detected
 	Seal   []byte
 	Body   []byte
 }
@@ -92,11 +94,11 @@ func ParseRequest(kind byte, payload []byte) Request {
 	return q
 }
 
-// reader takes fields from the front of b. After the first truncated field it returns zero values.
+// reader consumes fields from the front of b. After the first truncated field it returns zero values.
 type reader struct {
 	b         []byte
 	truncated bool
-	malformed bool // an entry of a state exchange has a form that memberlist does not write
+	malformed bool // a field has an invalid value
 }
 
 func (r *reader) bytes(n uint64) (field []byte) {

@@ -5,8 +5,9 @@ import (
 	"iter"
 )
 
-// A client that sends a FrameWant before its FrameFollow is told only of the members, and of the leaves that match its
-// selectors. It may change them at any time.
+// These frame types let a client subscribe to a subset of the leaves. A client that sends a FrameWant before its
+// FrameFollow receives entries only for the members, and for the leaves that match its selectors. It may change its
+// selectors at any time.
 //
 //	client                       home
 //	FrameWant, FrameFollow       FrameEntry …, FrameListed, FrameAnswer
@@ -19,19 +20,19 @@ const (
 	FrameNeighbors = 35 // Neighbors
 )
 
-// Selector describes a set of leaves: its kind (1), and a sized text.
+// Selector describes a set of leaves. It is encoded as Kind (1) and the sized Text.
 type Selector struct {
 	Kind byte
 	Text string
 }
 
-// The kinds of Selector. A home matches no leaf for a kind that it does not know.
+// These are the kinds of Selector. If a home does not know a selector's kind, the selector matches no leaves.
 const (
 	SelectAll     = 1
 	SelectName    = 2
 	SelectService = 3 // the leaves that may offer the service, which includes groups
 	SelectTag     = 4 // the leaves with the tag "key=value"
-	SelectState   = 5 // the leaves that may share the state
+	SelectState   = 5 // the leaves that may have the named shared state
 )
 
 // IsSearch reports whether a home has to examine every leaf to find the matches of s.
@@ -48,18 +49,19 @@ func CountSearches(selectors iter.Seq[Selector]) (count int) {
 }
 
 const (
-	// MaxSelectors limits the selectors of one client, and MaxSearches those among them for which IsSearch is true.
+	// MaxSelectors limits the number of selectors per client. MaxSearches limits how many of them may be searches
+	// (see Selector.IsSearch).
 	MaxSelectors = 2048
 	MaxSearches  = 256
 
-	// MaxSelectorText limits the text of a selector. Half of MaxSelectors then fit into one frame.
+	// MaxSelectorText limits the length of a selector's text, so that MaxSelectors/2 selectors fit into one frame.
 	MaxSelectorText = 240
 )
 
-// Want changes the selectors of a client: a number (8), then the added and the dropped selectors, each list with a
-// count (2). The additions apply first.
+// Want changes the selectors of a client. Additions are applied before removals. It is encoded as Number (8) followed
+// by the lists Add and Drop, each of which starts with a count (2).
 type Want struct {
-	Number uint64 // grows with each Want of an instance
+	Number uint64 // increases with each Want from an instance
 	Add    []Selector
 	Drop   []Selector
 }
@@ -93,12 +95,12 @@ func (r *reader) selectors() (list []Selector) {
 	return list
 }
 
-// Answer follows the last entry that a Want has caused, and also answers all earlier ones: the Want's number (8), and
-// three counts (4 each).
+// Answer acknowledges a Want and all earlier ones. The home sends it after the last entry that the Want triggered. It
+// is encoded as the Want's Number (8) and three counts (4 each).
 type Answer struct {
 	Number uint64
 
-	Alive, Left, Failed uint32 // the nodes that the home lists, by status
+	Alive, Left, Failed uint32 // the number of nodes that the home lists with each status
 }
 
 // Append appends the encoding of a.
@@ -116,10 +118,11 @@ func ParseAnswer(b []byte) (Answer, error) {
 	return result(r, Answer{Number: r.number(8), Alive: uint32(r.number(4)), Left: uint32(r.number(4)), Failed: uint32(r.number(4))})
 }
 
-// Site says in which local network a leaf is: its short name, and an ID (8) that all leaves of that network share.
+// Site identifies the local network that a leaf is in. It is encoded as the leaf's short name and an ID (8) that all
+// leaves in that network share.
 type Site struct {
 	Leaf string
-	ID   uint64 // 0: none
+	ID   uint64 // 0 if the leaf has no site
 }
 
 // Append appends the encoding of s.
@@ -133,10 +136,10 @@ func ParseSite(b []byte) (Site, error) {
 	return result(r, Site{Leaf: r.name(), ID: r.number(8)})
 }
 
-// MaxNeighbors limits Neighbors.
+// MaxNeighbors limits the length of Neighbors.
 const MaxNeighbors = 128
 
-// Neighbors are the leaves at one site: a count (1), and that many short names.
+// Neighbors lists the leaves at one site. It is encoded as a count (1) followed by that many short names.
 type Neighbors []string
 
 // Append appends the encoding of n.
