@@ -15,11 +15,11 @@ import (
 // A new entry replaces the one in its slot.
 type Parser struct {
 	seed  maphash.Seed // a stranger cannot know which texts share a slot
-	slots [256]atomic.Pointer[known]
+	slots [256]atomic.Pointer[cachedHead]
 }
 
-// known is an envelope that was accepted.
-type known struct {
+// cachedHead is an envelope that was accepted.
+type cachedHead struct {
 	Template
 	from, to, topic string
 }
@@ -43,7 +43,7 @@ func (p *Parser) Envelope(e *Envelope, b []byte, maxBody int) (err error) {
 		}
 	}
 	if *e, err = ParseEnvelope(b, maxBody); err == nil {
-		slot.Store(&known{Template{slices.Clone(head)}, e.From, e.To, e.Topic})
+		slot.Store(&cachedHead{Template{slices.Clone(head)}, e.From, e.To, e.Topic})
 	}
 	return err
 }

@@ -57,9 +57,9 @@ func (r *reader) bytes(n uint64) (b []byte) {
 
 // has reports whether n things of at least size bytes follow, and fails r if they cannot.
 // A count passes it before memory is allocated for it.
-func (r *reader) has(n uint64, things string, size uint64) bool {
+func (r *reader) has(n uint64, unit string, size uint64) bool {
 	if n*size > uint64(len(r.b)) && r.err == nil {
-		r.check("", fmt.Errorf("%w: %d %s in %d bytes", ErrTruncated, n, things, len(r.b)))
+		r.check("", fmt.Errorf("%w: %d %s in %d bytes", ErrTruncated, n, unit, len(r.b)))
 	}
 	return n > 0 && r.err == nil
 }
@@ -116,7 +116,7 @@ func (r *reader) text(n uint64) string {
 		r.check("text", &LimitError{What: "text", Size: int(n), Limit: MaxText})
 	}
 	s := string(r.bytes(n))
-	if !isFit(s) {
+	if !isCleanText(s) {
 		r.check("text", errText)
 	}
 	return s

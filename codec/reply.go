@@ -110,20 +110,20 @@ func (r *Reply) checkStatus() error {
 
 // wireText returns s as it travels. It allocates only when s must be cleaned.
 func wireText(s string) string {
-	s = cut(s, MaxText)
-	if isFit(s) {
+	s = truncate(s, MaxText)
+	if isCleanText(s) {
 		return s
 	}
-	return cut(strings.Map(func(c rune) rune {
-		if isUnfit(c) {
+	return truncate(strings.Map(func(c rune) rune {
+		if isForbiddenRune(c) {
 			return utf8.RuneError
 		}
 		return c // Map hands out RuneError for what is not UTF-8
 	}, s), MaxText)
 }
 
-// cut shortens s to at most n bytes, on a rune boundary where s is UTF-8.
-func cut(s string, n int) string {
+// truncate shortens s to at most n bytes, on a rune boundary where s is UTF-8.
+func truncate(s string, n int) string {
 	if len(s) <= n {
 		return s
 	}
@@ -136,7 +136,9 @@ func cut(s string, n int) string {
 	return s[:n]
 }
 
-func isUnfit(c rune) bool { return unicode.IsControl(c) && c != '\t' && c != '\n' }
+func isForbiddenRune(c rune) bool { return unicode.IsControl(c) && c != '\t' && c != '\n' }
 
-// isFit reports whether s may travel as text.
-func isFit(s string) bool { return utf8.ValidString(s) && !strings.ContainsFunc(s, isUnfit) }
+// isCleanText reports whether s may travel as text.
+func isCleanText(s string) bool {
+	return utf8.ValidString(s) && !strings.ContainsFunc(s, isForbiddenRune)
+}

@@ -37,7 +37,7 @@ type ServiceAnswer struct {
 
 const (
 	serviceAnswerHeader = 44
-	serviceEntryLeast   = 1 + 1 + 2 // bytes
+	minServiceEntry     = 1 + 1 + 2 // bytes
 
 	queryStream = 1 << 0
 )
@@ -164,9 +164,9 @@ func (a *ServiceAnswer) Append(dst []byte) ([]byte, error) {
 // ServiceSize returns the bytes that a service counts towards MaxServiceSet. The endpoint must be valid.
 func ServiceSize(name, endpoint string) int {
 	if _, own := ownPort(endpoint); own {
-		return serviceEntryLeast - 1 + len(name)
+		return minServiceEntry - 1 + len(name)
 	}
-	return serviceEntryLeast + len(name) + len(endpoint)
+	return minServiceEntry + len(name) + len(endpoint)
 }
 
 // ServiceAnswerToken returns the token of an answer without parsing the rest.
@@ -191,7 +191,7 @@ func ParseServiceAnswer(b []byte) (ServiceAnswer, error) {
 	if r.field = "services"; len(r.b) > MaxServiceSet {
 		r.check("", &LimitError{What: "set of services", Size: len(r.b), Limit: MaxServiceSet})
 	}
-	if r.has(entries, "entries", serviceEntryLeast) {
+	if r.has(entries, "entries", minServiceEntry) {
 		a.Services = make([]Service, entries)
 	}
 	for i := 0; i < len(a.Services) && r.err == nil; i++ {

@@ -54,7 +54,7 @@ func TestGoldenServices(t *testing.T) {
 			if s.Endpoint != "" {
 				size += ServiceSize(s.Name, s.Endpoint)
 			} else {
-				size += len(s.Name) + serviceEntryLeast
+				size += len(s.Name) + minServiceEntry
 			}
 		}
 		if size != len(b)-1-serviceAnswerHeader {

@@ -119,11 +119,11 @@ const (
 
 // append appends as many instances as keep dst within limit bytes.
 func (list TopicInstances) append(dst []byte, limit int) []byte {
-	doubtsAt := len(dst)
+	flagsAt := len(dst)
 	dst = append(dst, flagIf(list.Cut, topicCut)|flagIf(list.Unsteady, topicUnsteady))
 	for n, i := range list.Named {
 		if n == MaxTopicInstances || len(dst)+1+len(i.Name)+8 > limit {
-			dst[doubtsAt] |= topicCut
+			dst[flagsAt] |= topicCut
 			break
 		}
 		dst = append64(appendShortText(dst, i.Name), i.ID)
@@ -133,8 +133,8 @@ func (list TopicInstances) append(dst []byte, limit int) []byte {
 
 // topicInstances reads to the end of the input.
 func (r *reader) topicInstances() TopicInstances {
-	doubts := r.flags("doubts", r.uint(1), topicCut|topicUnsteady)
-	list := TopicInstances{Cut: doubts&topicCut != 0, Unsteady: doubts&topicUnsteady != 0}
+	flags := r.flags("doubts", r.uint(1), topicCut|topicUnsteady)
+	list := TopicInstances{Cut: flags&topicCut != 0, Unsteady: flags&topicUnsteady != 0}
 	for len(r.b) > 0 {
 		i := TopicInstance{Name: r.shortText(), ID: r.uint(8)}
 		r.check("name", ValidName(i.Name))
