@@ -14,11 +14,11 @@ import (
 // The cache has 256 slots, each for one kind, sender, receiver and topic.
 // A new entry replaces the one in its slot.
 type Parser struct {
-	seed  maphash.Seed // a stranger cannot know which texts share a slot
+	seed  maphash.Seed // random, so that an attacker cannot predict which entries collide
 	slots [256]atomic.Pointer[cachedHead]
 }
 
-// cachedHead is an envelope that was accepted.
+// A cachedHead holds the head and the decoded strings of an envelope that passed validation.
 type cachedHead struct {
 	Template
 	from, to, topic string

@@ -6,22 +6,22 @@ import (
 	"fmt"
 )
 
-// reader decodes untrusted bytes field by field. Its first error stays, and all reads after that
-// return zero, so a parser asks once, with parsed.
+// A reader decodes untrusted bytes field by field. Its first error is sticky: all later reads return zero, so a
+// parser checks for errors only once, by calling parsed at the end.
 type reader struct {
-	b           []byte // what is left
-	what, field string // for a FormatError
+	b           []byte // the unread input
+	what, field string // the format and the current field, for a FormatError
 	err         error
 }
 
-// newReader returns a reader behind the version byte that b begins with.
+// newReader returns a reader for b that has already read and checked the leading version byte.
 func newReader(what string, b []byte) reader {
 	r := reader{b: b, what: what}
 	r.version(r.uint(1))
 	return r
 }
 
-// parsed returns v, unless r has failed or has bytes left.
+// parsed returns v, or an error if r has failed or has unread input.
 func parsed[T any](r *reader, v T) (zero T, _ error) {
 	if r.field = ""; len(r.b) > 0 {
 		r.check("", fmt.Errorf("%w: %d after the end", ErrTrailing, len(r.b)))
@@ -32,7 +32,7 @@ func parsed[T any](r *reader, v T) (zero T, _ error) {
 	return v, nil
 }
 
-// check fails r if err is not nil. An empty field stands for r.field.
+// check records err as r's error, unless err is nil or r has already failed. An empty field defaults to r.field.
 func (r *reader) check(field string, err error) {
 	if err != nil && r.err == nil {
 		r.b, r.err = nil, &FormatError{What: r.what, Field: cmp.Or(field, r.field), Err: err}
@@ -45,7 +45,7 @@ func (r *reader) version(v uint64) {
 	}
 }
 
-// bytes returns the next n bytes of the input, without spare capacity. It returns nil for none.
+// bytes returns the next n bytes of the input, without spare capacity. It returns nil if n is 0 or r has failed.
 func (r *reader) bytes(n uint64) (b []byte) {
 	if n > uint64(len(r.b)) && r.err == nil {
 		r.check("", fmt.Errorf("%w: %d bytes left of %d", ErrTruncated, len(r.b), n))
@@ -55,8 +55,8 @@ func (r *reader) bytes(n uint64) (b []byte) {
 	return b
 }
 
-// has reports whether n things of at least size bytes follow, and fails r if they cannot.
-// A count passes it before memory is allocated for it.
+// has reports whether n is nonzero and the remaining input can hold n items of at least size bytes each. It records
+// an error if the input is too short. Parsers call it before they allocate memory for an untrusted count.
 func (r *reader) has(n uint64, unit string, size uint64) bool {
 	if n*size > uint64(len(r.b)) && r.err == nil {
 		r.check("", fmt.Errorf("%w: %d %s in %d bytes", ErrTruncated, n, unit, len(r.b)))
@@ -74,7 +74,7 @@ func (r *reader) uint(size uint64) (n uint64) {
 	return n
 }
 
-// uvarint reads an integer in the form of binary.AppendUvarint.
+// uvarint reads an integer written by binary.AppendUvarint.
 func (r *reader) uvarint() uint64 {
 	n, size := binary.Uvarint(r.b)
 	if size <= 0 {
@@ -85,10 +85,10 @@ func (r *reader) uvarint() uint64 {
 	return n
 }
 
-// shortText reads one byte of length and that many bytes, which the caller validates.
+// shortText reads a string with a 1-byte length prefix. The caller validates it.
 func (r *reader) shortText() string { return string(r.bytes(r.uint(1))) }
 
-// atMost fails r if the count or size n is over limit.
+// atMost records an error if the count or size n exceeds limit.
 func (r *reader) atMost(field string, n uint64, limit int) {
 	if n > uint64(limit) {
 		r.check(field, fmt.Errorf("%d is over the limit of %d", n, limit))
@@ -100,7 +100,7 @@ func (r *reader) id() (id [16]byte) {
 	return id
 }
 
-// flags rejects the bits of value that are not known. Reserved bytes have no known bits.
+// flags returns value, and records an error if it has any bits outside the mask known.
 func (r *reader) flags(field string, value, known uint64) uint64 {
 	if value&^known != 0 {
 		r.check(field, fmt.Errorf("%w %#x", ErrFlags, value))
@@ -110,7 +110,7 @@ func (r *reader) flags(field string, value, known uint64) uint64 {
 
 func (r *reader) reserved(size uint64) { r.flags("reserved", r.uint(size), 0) }
 
-// text reads n bytes that wireText could have returned.
+// text reads a text of n bytes, and rejects it if wireText would have changed it.
 func (r *reader) text(n uint64) string {
 	if n > MaxText {
 		r.check("text", &LimitError{What: "text", Size: int(n), Limit: MaxText})

@@ -16,10 +16,10 @@ type Record struct {
 	Seal     []byte         // the signature over the bytes that Signed returns
 }
 
-// recordMagic is in no msgpack, so no metadata begins with it.
+// recordMagic is a byte that msgpack never uses, so bare metadata cannot begin with it.
 const recordMagic = 0xc1
 
-// recordHeader is all but the address, the metadata and the seal.
+// recordHeader is the size of a record without its IP address, metadata and seal.
 const recordHeader = 1 + 1 + 1 + 2 + 8 + 2
 
 var errRecordAddr = errors.New("not a node address")

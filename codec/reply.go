@@ -46,7 +46,7 @@ func (r *Reply) Append(dst []byte) ([]byte, error) {
 // body forms the reply.
 func (r *Reply) AppendHead(dst []byte) ([]byte, error) { return r.appendHead(dst, 0) }
 
-// appendHead leaves room for n more bytes.
+// appendHead appends the head, and reserves capacity for n more bytes.
 func (r *Reply) appendHead(dst []byte, n int) ([]byte, error) {
 	if err := r.checkStatus(); err != nil {
 		return dst, err
@@ -91,7 +91,7 @@ func ParseReply(b []byte, maxBody int) (Reply, error) {
 	if r.Room = binary.BigEndian.Uint16(b[22:]); !hasRoom {
 		in.flags("reserved bytes", uint64(r.Room), 0)
 	}
-	if text <= MaxText { // else that is the error
+	if text <= MaxText { // otherwise in.text reports the oversized text, which takes precedence
 		in.err = cmp.Or(in.err, checkBody(body, maxBody), checkLength("reply", len(b), replyHeader+text+uint64(body)))
 	}
 	r.Text, r.Body = in.text(text), in.rest()
@@ -108,7 +108,7 @@ func (r *Reply) checkStatus() error {
 		Err: fmt.Errorf("%w %d, known are 0 to %d", ErrStatus, uint8(r.Status), uint8(StatusForbidden))}
 }
 
-// wireText returns s as it travels. It allocates only when s must be cleaned.
+// wireText sanitizes s and truncates it to MaxText. It allocates only if s has invalid characters.
 func wireText(s string) string {
 	s = truncate(s, MaxText)
 	if isCleanText(s) {
@@ -118,16 +118,16 @@ func wireText(s string) string {
 		if isForbiddenRune(c) {
 			return utf8.RuneError
 		}
-		return c // Map hands out RuneError for what is not UTF-8
+		return c // Map passes RuneError for invalid UTF-8
 	}, s), MaxText)
 }
 
-// truncate shortens s to at most n bytes, on a rune boundary where s is UTF-8.
+// truncate shortens s to at most n bytes, on a rune boundary if s is valid UTF-8.
 func truncate(s string, n int) string {
 	if len(s) <= n {
 		return s
 	}
-	// A rune has four bytes at most: look back three, else s is no UTF-8 here.
+	// A rune has at most four bytes, so valid UTF-8 has a rune boundary within three bytes of n.
 	for i := n; i > n-utf8.UTFMax; i-- {
 		if utf8.RuneStart(s[i]) {
 			return s[:i]
@@ -138,7 +138,7 @@ func truncate(s string, n int) string {
 
 func isForbiddenRune(c rune) bool { return unicode.IsControl(c) && c != '\t' && c != '\n' }
 
-// isCleanText reports whether s may travel as text.
+// isCleanText reports whether s can be sent without sanitizing.
 func isCleanText(s string) bool {
 	return utf8.ValidString(s) && !strings.ContainsFunc(s, isForbiddenRune)
 }

@@ -37,7 +37,7 @@ type ServiceAnswer struct {
 
 const (
 	serviceAnswerHeader = 44
-	minServiceEntry     = 1 + 1 + 2 // bytes
+	minServiceEntry     = 1 + 1 + 2 // the size of the smallest entry, in bytes
 
 	queryStream = 1 << 0
 )
@@ -61,7 +61,7 @@ func (q *ServiceQuery) Append(dst []byte) ([]byte, error) {
 	return append(dst, q.From...), nil
 }
 
-// check returns the field at fault beside the error.
+// check validates q, and returns the name of the invalid field with the error.
 func (q *ServiceQuery) check() (field string, err error) {
 	switch {
 	case q.Token == 0:
@@ -99,8 +99,7 @@ func (a *ServiceAnswer) AppendHead(dst []byte) ([]byte, error) {
 	return binary.BigEndian.AppendUint32(dst, uint32(len(a.Services))), nil
 }
 
-// check looks at everything but the services themselves, of which there are
-// entries.
+// check validates the head of an answer that has the given number of entries.
 func (a *ServiceAnswer) check(entries int) (field string, err error) {
 	switch {
 	case a.Token == 0:
@@ -208,7 +207,7 @@ func ParseServiceAnswer(b []byte) (ServiceAnswer, error) {
 	return parsed(&r, a)
 }
 
-// checkEntry checks how service i fits into the answer.
+// checkEntry checks that service i is in sorted order, and that it has an endpoint if the answer is a whole set.
 func (a *ServiceAnswer) checkEntry(i int) error {
 	switch s := a.Services[i]; {
 	case i > 0 && s.Name <= a.Services[i-1].Name:

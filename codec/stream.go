@@ -88,7 +88,7 @@ const (
 	streamOpener  = 1 << 0
 	streamOpen    = 1 << 1
 	streamFin     = 1 << 2
-	streamStopped = 1 << 3 // of an ack, too
+	streamStopped = 1 << 3 // also used in acks
 	streamFetch   = 1 << 4
 	streamFlags   = streamFetch | streamOpener | streamOpen | streamFin | streamStopped
 )
@@ -117,7 +117,7 @@ func (f *StreamFrame) Append(dst []byte) ([]byte, error) {
 	return append(b, f.Data...), nil
 }
 
-// check validates a frame for both encoding and decoding. It returns the field at fault.
+// check validates a frame for both encoding and decoding. It returns the name of the invalid field with the error.
 func (f *StreamFrame) check() (field string, err error) {
 	switch {
 	case f.ToInstance == 0:
@@ -206,7 +206,7 @@ func ParseStreamAck(b []byte) (StreamAck, error) {
 	return parsed(&r, a)
 }
 
-// appendStreamTail appends the fields with which an ack and the head of a frame both end.
+// appendStreamTail appends the trailing fields that an ack and the head of a frame have in common.
 func appendStreamTail(dst []byte, c StreamCredit, text string) []byte {
 	text = wireText(text)
 	dst = binary.BigEndian.AppendUint16(append64(dst, c.Consumed, c.Limit, c.Bytes, c.Messages), uint16(len(text)))

@@ -19,7 +19,7 @@ const (
 	// TopicLease is like TopicFetch, but is sent by an observer, which cannot receive notifications.
 	TopicLease
 
-	// TopicIntroduce tells a witness of a new subscriber. The reply is a [TopicPublishers].
+	// TopicIntroduce announces a new subscriber to a witness. The reply is a [TopicPublishers].
 	TopicIntroduce
 
 	// TopicNotify notifies a publisher of the revision Number. The publisher sends an empty reply once it has
@@ -71,8 +71,8 @@ const (
 	TopicCallSize = 26      // the size in bytes of a call's header, up to and including Number
 	MaxTopicCount = 1 << 30 // the maximum number of messages in one run or gap
 
-	topicRunOverhead = 2 + 4*binary.MaxVarintLen64 + 8 + 4 // beside topic, headers and the first body
-	topicStamped     = 0x80                                // in the kind of a run
+	topicRunOverhead = 2 + 4*binary.MaxVarintLen64 + 8 + 4 // excludes the topic, the headers and the first body
+	topicStamped     = 0x80                                // a flag in the kind byte of a run
 )
 
 // TopicCall is a request sent by package pubsub. Fixed-size numbers are big-endian, v is a uvarint, and text
@@ -245,7 +245,7 @@ func CutTopicBody(bodies []byte) (body, rest []byte) {
 	return bodies[n:end:end], bodies[end:]
 }
 
-// appendShortText appends a text of at most 255 bytes.
+// appendShortText appends s, which has at most 255 bytes, with a 1-byte length prefix.
 func appendShortText(dst []byte, s string) []byte { return append(append(dst, byte(len(s))), s...) }
 
 func appendUvarints(dst []byte, numbers ...uint64) []byte {

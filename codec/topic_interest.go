@@ -111,13 +111,14 @@ type TopicInstance struct {
 	ID   uint64
 }
 
-// The bits of doubts.
+// These are the bits of the flags byte ("doubts") of a TopicInstances.
 const (
 	topicCut = 1 << iota
 	topicUnsteady
 )
 
-// append appends as many instances as keep dst within limit bytes.
+// append encodes list. It truncates the list, and marks it as Cut, if dst would exceed limit bytes or the list
+// exceeds MaxTopicInstances.
 func (list TopicInstances) append(dst []byte, limit int) []byte {
 	flagsAt := len(dst)
 	dst = append(dst, flagIf(list.Cut, topicCut)|flagIf(list.Unsteady, topicUnsteady))
@@ -131,7 +132,7 @@ func (list TopicInstances) append(dst []byte, limit int) []byte {
 	return dst
 }
 
-// topicInstances reads to the end of the input.
+// topicInstances decodes a list of instances, which extends to the end of the input.
 func (r *reader) topicInstances() TopicInstances {
 	flags := r.flags("doubts", r.uint(1), topicCut|topicUnsteady)
 	list := TopicInstances{Cut: flags&topicCut != 0, Unsteady: flags&topicUnsteady != 0}
