@@ -41,8 +41,8 @@ func peerRejectsBroadcasts(err error) bool {
 	return strings.Contains(err.Error(), wiretext.NoBroadcasts)
 }
 
-// isCalledRevoked reports whether the last peer that rejected this node's certificate gave revocation as the reason.
-func isCalledRevoked(s cluster.Stats) bool {
+// peerReportsRevoked reports whether the last peer that rejected this node's certificate gave revocation as the reason.
+func peerReportsRevoked(s cluster.Stats) bool {
 	return strings.Contains(s.Refusal.Reason, wiretext.Revoked)
 }
 

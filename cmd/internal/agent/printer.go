@@ -33,13 +33,13 @@ func newPrinter(write func(api.Message) error, log *slog.Logger) *printer {
 
 func (p *printer) run() {
 	defer close(p.done)
-	var told time.Time // at most once a minute
+	var lastLogged time.Time // at most once a minute
 	for {
 		select {
 		case l := <-p.lines:
 			err := p.write(l.msg)
-			if err != nil && time.Since(told) > time.Minute {
-				told = time.Now()
+			if err != nil && time.Since(lastLogged) > time.Minute {
+				lastLogged = time.Now()
 				p.log.Error("cannot print messages; their senders get an error", "err", err)
 			}
 			l.err <- err

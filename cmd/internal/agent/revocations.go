@@ -41,7 +41,7 @@ func (n *Node) Revocations(ctx context.Context, p api.Publication) (r api.Public
 	var asking sync.WaitGroup
 	defer asking.Wait()
 	if n.Cluster.IsObserver() {
-		asking.Go(func() { failed = n.failedElsewhere(ctx) })
+		asking.Go(func() { failed = n.failedBeforeJoin(ctx) })
 	}
 	results, err := n.Cluster.PublishRevocations(ctx, []byte(p.Signed))
 	if errors.Is(err, identity.ErrNotSigned) {
@@ -58,7 +58,7 @@ func (n *Node) Revocations(ctx context.Context, p api.Publication) (r api.Public
 			r.Unasked = append(r.Unasked, m.Name)
 			continue
 		case errors.Is(err, cluster.ErrFailed):
-			row.Error = isAway
+			row.Error = whyAway
 		case err != nil:
 			row.Error = reason(err)
 		}
@@ -66,16 +66,16 @@ func (n *Node) Revocations(ctx context.Context, p api.Publication) (r api.Public
 	}
 	asking.Wait()
 	for _, name := range failed {
-		r.Nodes = append(r.Nodes, api.NodeList{Node: name, Status: string(cluster.Failed), Error: isAway})
+		r.Nodes = append(r.Nodes, api.NodeList{Node: name, Status: string(cluster.Failed), Error: whyAway})
 	}
 	slices.SortFunc(r.Nodes, func(a, b api.NodeList) int { return strings.Compare(a.Node, b.Node) })
 	return r, nil
 }
 
-const isAway = "it is down or unreachable, and fetches the list when it returns"
+const whyAway = "it is down or unreachable, and fetches the list when it returns"
 
-// failedElsewhere returns the nodes that had failed before this one joined, as far as the oldest member reports them.
-func (n *Node) failedElsewhere(ctx context.Context) (names []string) {
+// failedBeforeJoin returns the nodes that had failed before this one joined, as far as the oldest member reports them.
+func (n *Node) failedBeforeJoin(ctx context.Context) (names []string) {
 	members := slices.DeleteFunc(n.Cluster.Members(), func(m cluster.Member) bool { return m.Status != cluster.Alive || m.Observer })
 	slices.SortFunc(members, func(a, b cluster.Member) int { return cmp.Compare(a.Epoch, b.Epoch) })
 	for _, m := range members[:min(len(members), 3)] {

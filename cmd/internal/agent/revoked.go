@@ -14,14 +14,14 @@ import (
 // running, logs the rejection, and reports that it is not ready while no member accepts it, or half of them reject it.
 
 const (
-	revokedInterval = time.Second // at least, between the checks for the log
-	hearsayInterval = time.Hour   // between the warnings while members still answer
+	revokedInterval            = time.Second // at least, between the checks for the log
+	unconfirmedWarningInterval = time.Hour   // between the warnings while members still answer
 )
 
 // isRevoked reports whether a peer calls this node revoked, and no member answers it. The neighbors of a leaf do not
 // count, because they have no home to learn of the revocation from if they were revoked too.
 func isRevoked(s cluster.Stats, isLeaf bool) bool {
-	return (s.Alive <= 1 || isLeaf && s.Leaves.Homes == 0) && isCalledRevoked(s)
+	return (s.Alive <= 1 || isLeaf && s.Leaves.Homes == 0) && peerReportsRevoked(s)
 }
 
 // whyRevoked returns the cause and its remedy, or "".
@@ -31,7 +31,7 @@ func (a *Agent) whyRevoked() string {
 	if !isRevoked(s, a.Cluster.Reach().Leaf) {
 		// Members that were revoked together still accept each other.
 		s.Refusal, evidence = friend.Of(a.Cluster).MajorityRefusal(), "at least half of the members that respond agree"
-		if !isCalledRevoked(s) {
+		if !peerReportsRevoked(s) {
 			return ""
 		}
 	}
@@ -47,12 +47,12 @@ func (a *Agent) watchRevoked() {
 	wasRevoked := false
 	var warned time.Time
 	var checked time.Time
-	for changed := a.Cluster.GroupsChanged(); a.awaitRevokedNews(changed, checked); {
+	for changed := a.Cluster.GroupsChanged(); a.awaitRevokedCheck(changed, checked); {
 		changed = a.Cluster.GroupsChanged()
 		checked = time.Now()
 
 		why := a.whyRevoked()
-		if s := a.Cluster.Stats(); isCalledRevoked(s) && why == "" && time.Since(warned) > hearsayInterval {
+		if s := a.Cluster.Stats(); peerReportsRevoked(s) && why == "" && time.Since(warned) > unconfirmedWarningInterval {
 			a.log.Warn(`a peer reports that this node is revoked; check with "parley ca list"`, "peer", s.Refusal.Node)
 			warned = time.Now()
 		}
@@ -69,9 +69,9 @@ func (a *Agent) watchRevoked() {
 	}
 }
 
-// awaitRevokedNews waits until a check is due after the one at checked. It returns false when a.ctx ends.
+// awaitRevokedCheck waits until a check is due after the one at checked. It returns false when a.ctx ends.
 // The cluster closes changed for a refusal too.
-func (a *Agent) awaitRevokedNews(changed <-chan struct{}, checked time.Time) bool {
+func (a *Agent) awaitRevokedCheck(changed <-chan struct{}, checked time.Time) bool {
 	if !checked.IsZero() {
 		select {
 		case <-changed:

@@ -29,7 +29,7 @@ const (
 // the agent when ctx ends, after Leave, or when another node takes its name. Errors are faults.
 func (a *Agent) Run(ctx context.Context, reloads <-chan os.Signal) error {
 	err := a.runUntilStop(ctx, reloads)
-	limit := a.grace() + countingOvertime
+	limit := a.grace() + shutdownOvertime
 	go a.stop() // if it hangs, it exits with the process
 	if err := awaitStop(a.done, limit, a.disabledStore); err != nil {
 		return err
@@ -168,9 +168,9 @@ func describeStop(err error) string {
 	return text
 }
 
-// countingOvertime is how long a stop waits beyond its grace for the counts of its last line.
+// shutdownOvertime is how long a stop waits beyond its grace for the counts of its last line.
 // With defaultGrace it stays below the 10 s that "docker stop" waits.
-const countingOvertime = 3 * time.Second
+const shutdownOvertime = 3 * time.Second
 
 // shutDownNode ends the node in order. To cut off jobs after the grace is part of that order, since their
 // senders learn of it. To drop pushes or published messages is an error, since their senders do not.
@@ -179,7 +179,7 @@ func (a *Agent) shutDownNode(ctx context.Context, grace time.Duration) error {
 	err := friend.Of(a.parts).Shutdown(ctx, wiring.ShutdownHooks{
 		Drop:     a.hub.Close,
 		Drain:    func(working context.Context) { a.drainTunnels(working, begun) },
-		Overtime: countingOvertime,
+		Overtime: shutdownOvertime,
 	})
 	cut, ok := errors.AsType[*parley.ShutdownError](err)
 	if !ok {
@@ -243,7 +243,7 @@ func (a *Agent) Leave(ctx context.Context) error {
 	select {
 	case <-a.left:
 	case <-ctx.Done():
-		return api.StillLeaving(a.grace()+countingOvertime, ctx.Err())
+		return api.StillLeaving(a.grace()+shutdownOvertime, ctx.Err())
 	}
 	return a.leaveFault()
 }

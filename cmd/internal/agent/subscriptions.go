@@ -53,11 +53,11 @@ func (n *Node) addSubscribersPolicies(ctx context.Context, topic string, all []a
 		}
 	}
 	var asking sync.WaitGroup
-	turns := make(chan struct{}, maxGroupQueries)
+	slots := make(chan struct{}, maxGroupQueries)
 	for node, own := range rows {
-		turns <- struct{}{}
+		slots <- struct{}{}
 		asking.Go(func() {
-			defer func() { <-turns }()
+			defer func() { <-slots }()
 			// An agent's reply to the listener query is empty if its policy rejects the kind and topic.
 			reply, err := n.Mail.RequestReserved(ctx, node, queryTopic, queryBody(api.KindPublish, topic, ""))
 			for _, i := range own {

@@ -47,9 +47,9 @@ type TemporaryConfig struct {
 
 // Limits on the steps around the call.
 const (
-	knowTime  = 500 * time.Millisecond // until the target is known, without SendOptions.Wait
-	flushTime = 2 * time.Second        // for a best-effort broadcast to be gossiped
-	leaveFast = 500 * time.Millisecond // to announce the leave
+	newTargetTimeout = 500 * time.Millisecond // until the target is known, without SendOptions.Wait
+	flushTimeout     = 2 * time.Second        // for a best-effort broadcast to be gossiped
+	leaveTimeout     = 500 * time.Millisecond // to announce the leave
 )
 
 // Dial makes a temporary node and joins, within ctx. Its errors are *api.Faults.
@@ -154,7 +154,7 @@ func sourceAddr(ctx context.Context, seed string) (netip.Addr, error) {
 func (c *Temporary) Close(ctx context.Context) error {
 	c.examiner.Close()
 	err := c.Mail.Shutdown(ctx)
-	fast, cancel := context.WithTimeout(ctx, leaveFast)
+	fast, cancel := context.WithTimeout(ctx, leaveTimeout)
 	defer cancel()
 	// Members also forget an observer whose leave they miss.
 	_ = c.Cluster.Leave(fast)
@@ -182,9 +182,9 @@ func (c *Temporary) Deliver(ctx context.Context, d api.Delivery) (api.Result, er
 	return r, err
 }
 
-// flushGossip waits until the gossip queue is empty. After flushTime some members have the message, and pass it on.
+// flushGossip waits until the gossip queue is empty. After flushTimeout some members have the message, and pass it on.
 func (c *Temporary) flushGossip(ctx context.Context) {
-	ctx, cancel := context.WithTimeout(ctx, flushTime)
+	ctx, cancel := context.WithTimeout(ctx, flushTimeout)
 	defer cancel()
 	for c.Cluster.Stats().GossipQueued > 0 {
 		if !await.Sleep(ctx, 10*time.Millisecond) {
@@ -222,7 +222,7 @@ func (c *Temporary) awaitNewTarget(ctx context.Context, to api.SendOptions) {
 	if m, _ := c.Cluster.Member(to.Node); m.Status == cluster.Alive || to.Wait {
 		return
 	}
-	ctx, cancel := context.WithTimeout(ctx, knowTime)
+	ctx, cancel := context.WithTimeout(ctx, newTargetTimeout)
 	defer cancel()
 	_ = c.Cluster.WaitForNode(ctx, to.Node)
 }

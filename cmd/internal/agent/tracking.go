@@ -13,8 +13,8 @@ import (
 // A leaf lists only the leaves that it uses; see cluster.Config.LeavesOnDemand. This file has what the agent's
 // operations call before they read the member list.
 
-// peekTime bounds the wait for a lookup that only improves a message.
-const peekTime = time.Second
+// peekTimeout bounds the wait for a lookup that only improves a message.
+const peekTimeout = time.Second
 
 func (n *Node) tracker() wiring.LeafTracker { return wiring.LeafTrackerOf(n.Cluster) }
 
@@ -48,7 +48,7 @@ func (n *Node) awaitTarget(ctx context.Context, target string) {
 
 // peekAtTarget is awaitTarget for an operation that must not depend on the homes.
 func (n *Node) peekAtTarget(ctx context.Context, target string) {
-	ctx, cancel := context.WithTimeout(ctx, peekTime)
+	ctx, cancel := context.WithTimeout(ctx, peekTimeout)
 	defer cancel()
 	n.awaitTarget(ctx, target)
 }
@@ -57,7 +57,7 @@ func (n *Node) peekAtTarget(ctx context.Context, target string) {
 func (n *Node) countNodes(ctx context.Context) api.MemberCounts {
 	stats := n.Cluster.Stats()
 	listed := api.MemberCounts{Alive: stats.Alive, Left: stats.Left, Failed: stats.Failed, Away: min(len(n.awayLeaves()), stats.Failed)}
-	ctx, cancel := context.WithTimeout(ctx, peekTime)
+	ctx, cancel := context.WithTimeout(ctx, peekTimeout)
 	defer cancel()
 	all, ok := n.tracker().CountAtHome(ctx)
 	if !ok {
