@@ -27,7 +27,8 @@ func electionTimeout(profile cluster.Profile) time.Duration {
 	return 600 * time.Millisecond
 }
 
-// startReplica makes this agent a server of the replicated outbox. Its own clients reach the leader like any other's.
+// startReplica makes this agent a server of the replicated outbox. Its local clients reach the leader the same way as
+// those of any other agent.
 func (a *Agent) startReplica(servers []string) (err error) {
 	host := &sharedoutbox.ReplicatedHost{
 		Transport: a.Mail,
@@ -51,7 +52,7 @@ func (a *Agent) startReplica(servers []string) (err error) {
 	return host.Serve(a.replica)
 }
 
-// leadOutbox serves the outbox for one term.
+// leadOutbox opens and serves the outbox for one term as the leader.
 func (a *Agent) leadOutbox(host *sharedoutbox.ReplicatedHost, journal wiring.Journal) (stop func(), err error) {
 	cfg := a.sharedOutboxConfig()
 	friend.Of(&cfg).Journal = journal
@@ -68,7 +69,7 @@ func (a *Agent) leadOutbox(host *sharedoutbox.ReplicatedHost, journal wiring.Jou
 	}, nil
 }
 
-// exportHostedOutbox reads the outbox that this agent had as a single host.
+// exportHostedOutbox returns the contents of the outbox that this agent stored while it was the single host.
 func (a *Agent) exportHostedOutbox() (contents *memkv.Map, err error) {
 	cfg := a.sharedOutboxConfig()
 	friend.Of(&cfg).MayDisableStore = false
@@ -82,7 +83,8 @@ func (a *Agent) exportHostedOutbox() (contents *memkv.Map, err error) {
 	return contents, errors.Join(err, box.Close())
 }
 
-// noReceivers is the outbox.Directory of the named node for an outbox that must not deliver anything.
+// noReceivers is an outbox.Directory that lists no nodes, so that the outbox delivers nothing. Its value is this
+// node's name.
 type noReceivers string
 
 func (n noReceivers) Name() string { return string(n) }

@@ -16,9 +16,9 @@ import (
 	"github.com/parley-mesh/parley/outbox"
 )
 
-// This file routes the calls on stored messages to the local outbox, the shared outbox, or both.
+// This file routes operations on stored messages to the local outbox, the shared outbox, or both.
 
-// Job returns the state of a stored message, after the action or the wait of call.
+// Job performs the action or wait that call specifies, and returns the job's resulting state.
 func (a *Agent) Job(ctx context.Context, call api.JobCall) (api.Job, error) {
 	store, err := a.outboxOf(call.ID, parseJobID)
 	if err != nil {
@@ -56,7 +56,7 @@ func (a *Agent) OutboxRetry(ctx context.Context, id string) (string, error) {
 	return store.Retry(ctx, id)
 }
 
-// outboxOf returns the outbox that issues IDs such as text.
+// outboxOf returns the outbox that the ID in text belongs to.
 func (a *Agent) outboxOf(text string, parse func(string) (outbox.ID, error)) (sharedoutbox.Store, error) {
 	id, err := parse(text)
 	isShared := protocol.IsSharedJob(id.Seq) && codec.IsGroup(id.Node)
@@ -119,8 +119,8 @@ func (a *Agent) OutboxCounts(ctx context.Context) ([]api.OutboxCount, error) {
 	return all, nil
 }
 
-// OutboxList yields the messages for node, or for all nodes; with dead, only the dead letters. The local messages come
-// first, so they are listed even if the shared outbox is unavailable.
+// OutboxList yields the messages for node, or for all receivers if node is empty. With dead, it yields only dead
+// letters. Local messages come first, so they are listed even if the shared outbox is unavailable.
 func (a *Agent) OutboxList(ctx context.Context, node string, dead bool) iter.Seq2[api.OutboxEntry, error] {
 	return func(yield func(api.OutboxEntry, error) bool) {
 		stores, err := a.outboxesFor(node)

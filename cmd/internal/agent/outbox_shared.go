@@ -22,7 +22,7 @@ import (
 // sharedEngine is the shared outbox on its single host or its leader.
 type sharedEngine struct{ diskOutbox }
 
-// Put adds the origin to a job of this agent's own clients, for which there is no peer certificate.
+// Put records this node as the origin of jobs from local clients, which have no peer certificate.
 func (e sharedEngine) Put(ctx context.Context, m sharedoutbox.Message, body []byte, extra wiring.PutOptions) (string, error) {
 	node := e.agent.Cluster
 	if extra.Origin == "" {
@@ -61,7 +61,7 @@ func isEmpty(box *outbox.Outbox) bool {
 	return s.Pending+s.Delayed+s.Dead+s.Results+s.Keys == 0
 }
 
-// openOutboxes sets up the stores behind the agent's outbox API.
+// openOutboxes sets up the local and shared outboxes.
 func (a *Agent) openOutboxes() (err error) {
 	if a.parts.Outbox != nil {
 		a.localOutbox = diskOutbox{a, a.parts.Outbox}
@@ -72,7 +72,7 @@ func (a *Agent) openOutboxes() (err error) {
 		return nil
 	}
 	if a.parts.Outbox != nil {
-		friend.Of(a.parts.Outbox).OnGroupPut = nil // a group job reaches the local outbox only as a repeat of an earlier one
+		friend.Of(a.parts.Outbox).OnGroupPut = nil // only repeats of earlier group jobs reach the local outbox
 	}
 	if isListed {
 		a.advertiseOutbox()
@@ -122,7 +122,7 @@ func (a *Agent) hostOutbox() error {
 	return h.polls.AnswerPolls(a.Mail, a.Cluster.Name())
 }
 
-// stopSharedDelivery must precede the node's shutdown, which would otherwise wait for running jobs.
+// stopSharedDelivery must be called before the node shuts down, or the shutdown would wait for running jobs.
 func (a *Agent) stopSharedDelivery() {
 	if a.replica != nil {
 		a.replica.Close()
@@ -133,7 +133,7 @@ func (a *Agent) stopSharedDelivery() {
 	}
 }
 
-// closeSharedOutbox follows the node's shutdown, during which handlers can still store jobs.
+// closeSharedOutbox must be called after the node has shut down, because handlers can store jobs until then.
 func (a *Agent) closeSharedOutbox() error {
 	a.stopSharedDelivery()
 	if a.outboxClient != nil {

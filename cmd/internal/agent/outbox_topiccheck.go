@@ -15,13 +15,14 @@ import (
 // A topic check asks the members of a group whether any of them listens to a topic. Its only purpose is a warning, so
 // it runs in the background, and a job is stored without waiting for it.
 const (
-	maxTopicChecks    = 64 // running concurrently; further jobs get no warning
+	maxTopicChecks    = 64 // limit on concurrent checks; further jobs get no warning
 	maxCheckedMembers = 16 // larger groups are not checked
 	topicCheckTimeout = 10 * time.Second
 	topicCheckValid   = time.Second // how long a result is reused
 
-	// topicCheckGrace is how long after the start of a check an acknowledgment may be held for its result. Without it,
-	// the first job with a misspelled topic would get no warning. It does not apply to a topic that had a listener.
+	// topicCheckGrace is how long, from the start of a check, a job's acknowledgment may wait for the result. Without
+	// it, the first job with a misspelled topic would get no warning. It does not apply to a topic that had a
+	// listener at the last check.
 	topicCheckGrace = 50 * time.Millisecond
 )
 
@@ -40,10 +41,10 @@ type topicChecks struct {
 
 type topicCheck struct {
 	graceEnd time.Time
-	previous *hub.NoListenerError // the result of the preceding check, if that is recent
+	previous *hub.NoListenerError // the result of the previous check, if recent
 	done     chan struct{}
 
-	// Set before done is closed, with topicChecks.mu held.
+	// These fields are set before done is closed, with topicChecks.mu held.
 	finished time.Time
 	missing  *hub.NoListenerError
 }

@@ -9,39 +9,39 @@ import (
 	"github.com/parley-mesh/parley/unicast"
 )
 
-// This file is the only place in the agent that reads the text of an error.
+// This file is the only place in the agent that inspects the text of errors.
 //
-// A node rejects a message with a status and a text. The released format has no field for the finer
-// causes below, so they are recognised by the words that released nodes send. Those words are
-// part of the wire format: package wiretext pins them.
+// A node rejects a message with a status and a text. The wire format has no field for the finer distinctions below,
+// so they are recognized by phrases in the text. Those phrases are therefore part of the wire format, and package
+// wiretext defines them.
 
-// peerCouldNotStart reports whether a rejection for lack of a listener means that its command could not start.
+// peerCouldNotStart reports whether a "no listener" rejection means that the listener's command could not start.
 func peerCouldNotStart(err error) bool {
 	text := causeOf(err).Error()
 	return strings.Contains(text, wiretext.CommandNotStarted) || strings.Contains(text, wiretext.HandlerCannotRun)
 }
 
-// peerHadNoFreeListener reports whether a rejection as busy means that the message's time ended in the queue.
+// peerHadNoFreeListener reports whether a "busy" rejection means that the message timed out in the queue.
 func peerHadNoFreeListener(err error) bool {
 	return strings.Contains(causeOf(err).Error(), wiretext.NoFreeListener)
 }
 
-// peerNamesTopic reports whether the text of a rejection for lack of a listener names the topic, or near ones.
+// peerNamesTopic reports whether the text of a "no listener" rejection mentions the topic or suggests similar ones.
 func peerNamesTopic(text string) bool {
 	return strings.HasPrefix(text, wiretext.NoListenerForTopic) || strings.Contains(text, wiretext.DidYouMean)
 }
 
-// peerCountsOtherMembers reports whether a node has refused a change of keys because too few of the
-// members that it knows agree.
+// peerCountsOtherMembers reports whether a node refused a key change because too few of the members that it knows
+// agree.
 func peerCountsOtherMembers(text string) bool { return strings.Contains(text, wiretext.OtherNodes) }
 
-// peerRejectsBroadcasts reports whether a rejection for lack of a listener means that the node has not opened
-// package broadcast.
+// peerRejectsBroadcasts reports whether a "no listener" rejection means that the node has not called broadcast.Open.
 func peerRejectsBroadcasts(err error) bool {
 	return strings.Contains(err.Error(), wiretext.NoBroadcasts)
 }
 
-// peerReportsRevoked reports whether the last peer that rejected this node's certificate gave revocation as the reason.
+// peerReportsRevoked reports whether the last peer that rejected this node's certificate gave revocation as the
+// reason.
 func peerReportsRevoked(s cluster.Stats) bool {
 	return strings.Contains(s.Refusal.Reason, wiretext.Revoked)
 }
@@ -51,8 +51,8 @@ func peerDroppedOutput(remote *unicast.RemoteError) bool {
 	return remote.ExitCode == 0 && strings.Contains(remote.Text, wiretext.OnlyOutputFailed)
 }
 
-// explainPeerText is api.Explain for a cause that may end with a receiver's suggestion, which it moves to its own
-// field. The text of a handler stays intact.
+// explainPeerText is like api.Explain, but moves a receiver's suggestion from the end of cause to a separate field.
+// It leaves a handler's error text intact.
 func explainPeerText(code api.Code, cause string, advice api.Advice, err error) *api.Fault {
 	aside := ""
 	if code != api.CodeHandlerFailed {
@@ -61,8 +61,8 @@ func explainPeerText(code api.Code, cause string, advice api.Advice, err error) 
 	return api.Explain(code, "", cause, advice, err).WithAside(aside)
 }
 
-// plainWhy returns the text of a stored message's last attempt without the receiver's suggestion, or "" if it has none.
-// An outbox keeps that text as it has arrived.
+// plainWhy strips the receiver's suggestion from the error text that an outbox stored for a message's last attempt.
+// It returns "" if the text has no suggestion.
 func plainWhy(why string) string {
 	if before, aside := wiretext.CutSuggestion(why); aside != "" {
 		return before

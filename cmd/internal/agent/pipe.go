@@ -16,9 +16,8 @@ import (
 	"github.com/parley-mesh/parley/unicast"
 )
 
-// Pipe connects in and out to a stream, and returns when both directions have ended. With
-// to.Node it opens the stream. Without, it waits for the next incoming stream on the topic
-// until ctx ends.
+// Pipe connects in and out to a stream, and returns when both directions are closed. If to.Node is set, it opens the
+// stream. Otherwise it waits for the next incoming stream on the topic until ctx is done.
 func (a *Agent) Pipe(ctx context.Context, to api.SendOptions, within time.Duration, in io.ReadCloser, out io.Writer, begun func(node string)) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
@@ -43,8 +42,7 @@ func (a *Agent) Pipe(ctx context.Context, to api.SendOptions, within time.Durati
 	return a.pipeError(ctx, to, copyBothWays(ctx, s, in, out))
 }
 
-// openStream opens a stream. With to.Wait it also waits for a pipe to be started there, and for the
-// next instance of a node that is stopping.
+// openStream opens a stream. With to.Wait, it retries while the receiver has no waiting pipe or is shutting down.
 func (a *Agent) openStream(ctx context.Context, to api.SendOptions) (*unicast.Stream, error) {
 	for {
 		to, err := a.resolveOwner(ctx, to)
@@ -110,7 +108,7 @@ func (a *Agent) awaitPipe(ctx context.Context, to api.SendOptions, in io.ReadClo
 	return a.pipeError(ctx, to, err)
 }
 
-// pipeError returns the fault for the end of a pipe, or nil.
+// pipeError converts the result of copyBothWays to a fault, or nil.
 func (a *Agent) pipeError(ctx context.Context, to api.SendOptions, err error) error {
 	switch {
 	case err == nil:
@@ -121,12 +119,12 @@ func (a *Agent) pipeError(ctx context.Context, to api.SendOptions, err error) er
 	return pipeFault(ctx, senderOf(a.Cluster), to, err)
 }
 
-// copyBothWays connects s to in and out. It returns when both directions have ended, or one has failed.
+// copyBothWays connects s to in and out. It returns when both directions are closed or either fails.
 func copyBothWays(ctx context.Context, s *unicast.Stream, in io.ReadCloser, out io.Writer) error {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 	up := make(chan error, 1)
-	go func() { // waited for below
+	go func() {
 		_, err := io.CopyBuffer(s.Writer(ctx), in, make([]byte, 128<<10))
 		if err == nil {
 			err = s.CloseWrite(ctx)
@@ -141,7 +139,7 @@ func copyBothWays(ctx context.Context, s *unicast.Stream, in io.ReadCloser, out 
 	_, err := io.Copy(out, s.Reader(ctx))
 	if err != nil {
 		cancel(err)
-		_ = in.Close() // ends a Read of it
+		_ = in.Close() // unblocks a pending Read
 	}
 	sent := <-up
 	if cause := context.Cause(ctx); cause != nil {
@@ -155,7 +153,7 @@ func copyBothWays(ctx context.Context, s *unicast.Stream, in io.ReadCloser, out 
 	return err
 }
 
-// pipeCommand returns the command that has opened the stream.
+// pipeCommand returns the name of the command that opened the stream.
 func pipeCommand(to api.SendOptions) string {
 	if to.Topic == files.Topic {
 		return "cp"
@@ -167,7 +165,6 @@ var anotherTopic = api.Advise("choose another %s", api.OptionTopic)
 
 var errInput = errors.New("the input was interrupted")
 
-// pipeFault turns the error of a stream into a sentence with an exit code.
 func pipeFault(ctx context.Context, own sender, to api.SendOptions, err error) *api.Fault {
 	failed, isStream := errors.AsType[*unicast.StreamError](err)
 	var remote *unicast.RemoteError

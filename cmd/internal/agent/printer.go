@@ -10,8 +10,8 @@ import (
 	"github.com/parley-mesh/parley/internal/control/api"
 )
 
-// printer prints messages one at a time. When its output blocks, as a stopped
-// terminal does, callers wait no longer than their contexts.
+// printer prints messages one at a time. If the output blocks, for example on a stopped terminal, callers return when
+// their contexts are done.
 type printer struct {
 	write func(api.Message) error
 	log   *slog.Logger
@@ -22,18 +22,18 @@ type printer struct {
 
 type line struct {
 	msg api.Message
-	err chan error // has room
+	err chan error // buffered
 }
 
 func newPrinter(write func(api.Message) error, log *slog.Logger) *printer {
 	p := &printer{write: write, log: log, lines: make(chan line), quit: make(chan struct{}), done: make(chan struct{})}
-	go p.run() // ended by close
+	go p.run() // stopped by close
 	return p
 }
 
 func (p *printer) run() {
 	defer close(p.done)
-	var lastLogged time.Time // at most once a minute
+	var lastLogged time.Time // errors are logged at most once a minute
 	for {
 		select {
 		case l := <-p.lines:
@@ -49,7 +49,7 @@ func (p *printer) run() {
 	}
 }
 
-// print returns nil when the line of m is written.
+// print returns nil once m has been written.
 func (p *printer) print(ctx context.Context, m api.Message) error {
 	l := line{msg: m, err: make(chan error, 1)}
 	select {
@@ -70,8 +70,7 @@ func (p *printer) print(ctx context.Context, m api.Message) error {
 	}
 }
 
-// close ends the printer. A write that is blocked keeps its goroutine until the
-// process ends; close does not wait for that for longer than a second.
+// close stops the printer. It waits up to a second for a blocked write, and then abandons that goroutine.
 func (p *printer) close() {
 	close(p.quit)
 	select {

@@ -2,8 +2,8 @@ package agent
 
 import "os"
 
-// ProxyHint returns a clause for the error of a join that no seed has answered, if the environment names a web proxy.
-// Such a variable is never used: it would send a server's cluster traffic there.
+// ProxyHint returns a hint to append to the error of an unanswered join if the environment configures a web proxy.
+// Parley ignores those variables, because they would route a server's cluster traffic through the proxy.
 func ProxyHint() string {
 	for _, variable := range []string{"HTTPS_PROXY", "https_proxy"} {
 		if os.Getenv(variable) != "" {

@@ -13,7 +13,6 @@ import (
 	"github.com/parley-mesh/parley/pubsub"
 )
 
-// publish sends to the subscribers of the topic.
 func (n *Node) publish(ctx context.Context, d api.Delivery) (api.Published, error) {
 	var options pubsub.PublishOption
 	if d.Acked {
@@ -50,7 +49,7 @@ func (n *Node) receiptOf(ctx context.Context, to api.SendOptions, r pubsub.Recei
 			f = api.NewFault(api.CodeNoListener, "", reason(err), err)
 		}
 		failure := failureOf(f, outcomeOf(err))
-		if f.Denied { // a receipt has no other place for the rule that is missing
+		if f.Denied { // only the full message includes the missing policy rule
 			failure.Error = f.Message
 		}
 		p.Failed[name] = failure
@@ -59,7 +58,7 @@ func (n *Node) receiptOf(ctx context.Context, to api.SendOptions, r pubsub.Recei
 		return p, droppedWhileStopping(p, err)
 	}
 	if r.Nodes+r.Groups == 0 {
-		// A pattern can match already: its subscriber may be denied, or have just come.
+		// The topic itself may be in the list, if its subscriber is denied or has just subscribed.
 		if near := hub.NearTopics(topic, n.parts.Topics.Patterns()); len(near) > 0 && !slices.Contains(near, topic) {
 			p.Similar = near[0]
 		}
@@ -67,7 +66,8 @@ func (n *Node) receiptOf(ctx context.Context, to api.SendOptions, r pubsub.Recei
 	return p, nil
 }
 
-// droppedWhileStopping is the fault of a publish without Acked that a stopping node could not deliver.
+// droppedWhileStopping returns the fault for an unacknowledged publish that was dropped because the agent is shutting
+// down.
 func droppedWhileStopping(p api.Published, err error) *api.Fault {
 	reachedNone := len(p.Failed) == p.Nodes+p.Groups
 	for _, failure := range p.Failed {

@@ -8,21 +8,20 @@ import (
 	"github.com/parley-mesh/parley/internal/storage/fsutil"
 )
 
-// maxReadyFile bounds what is read of a ready file.
 const maxReadyFile = 4 * fsutil.KiB
 
-// readyFile is the file of --ready-file. It has the node's name, address and process id, one a line.
+// readyFile is the file of --ready-file. It contains the node's name, address and process ID, one per line.
 type readyFile struct {
-	path string // empty: there is none
+	path string // empty if not configured
 
 	mu      sync.Mutex
 	written bool
-	content string // as written
+	content string // the text that was written
 	removed bool
 }
 
-// write creates the file atomically. It does nothing after remove. On a full disk the file stays
-// empty, which takes no block and still tells that the agent is ready.
+// write creates the file atomically. It does nothing after remove. If the disk is full, it creates an empty file,
+// which needs no data block and still signals readiness.
 func (r *readyFile) write(a *Agent) error {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -49,6 +48,6 @@ func (r *readyFile) remove() {
 		return
 	}
 	if now, err := fsutil.ReadRegular(r.path, maxReadyFile); err == nil && string(now) == r.content {
-		_ = os.Remove(r.path) // the next agent removes it, or says why it cannot
+		_ = os.Remove(r.path) // the next agent removes a stale file or reports the error
 	}
 }

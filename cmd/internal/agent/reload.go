@@ -13,8 +13,8 @@ import (
 	"github.com/parley-mesh/parley/internal/control/api"
 )
 
-// Reload reads the identity, the tokens and the configuration file again, and waits until the handlers that it
-// has started are in service. They go on starting if ctx ends first.
+// Reload rereads the identity, the tokens and the configuration file, and waits until the handlers that it started
+// are in service. If ctx is done first, they continue starting in the background.
 func (a *Agent) Reload(ctx context.Context, opts api.ReloadOptions) (api.Reload, error) {
 	if a.stopped.Load() {
 		return api.Reload{}, api.Stopping("", hub.ErrStopping)
@@ -45,8 +45,8 @@ func (a *Agent) Reload(ctx context.Context, opts api.ReloadOptions) (api.Reload,
 	return result, nil
 }
 
-// lastReload returns the result of the latest reload, or nil. Its Error does not cover commands that
-// cannot run, which the states of the handlers show for as long as that lasts.
+// lastReload returns the result of the latest reload, or nil. Its Error does not include commands that cannot run;
+// the handler states report those.
 func (a *Agent) lastReload() *api.Reload { return a.reloaded.Load() }
 
 // reload applies the files, and returns the handlers that it has started or replaced.
@@ -63,7 +63,7 @@ func (a *Agent) reload(ctx context.Context, opts api.ReloadOptions) (result api.
 		if err == nil {
 			return nil
 		}
-		// The error may quote a file, and goes to systemd and into the report that other nodes read.
+		// The error may quote a file, and it is sent to systemd and included in status reports for other nodes.
 		result.Error = redact.Invitations(strings.ReplaceAll(err.Error(), "\n", "; "))
 		return errors.New(result.Error)
 	})
@@ -75,7 +75,8 @@ func (a *Agent) reload(ctx context.Context, opts api.ReloadOptions) (result api.
 	return result, started
 }
 
-// reloadIdentity reads the node's identity files now. The node also does so every ten seconds.
+// reloadIdentity rereads the node's identity files without waiting for the node's own check, which runs every ten
+// seconds.
 func (a *Agent) reloadIdentity() error {
 	if !a.HasIdentity() {
 		return nil
@@ -89,10 +90,11 @@ func (a *Agent) reloadIdentity() error {
 	return nil
 }
 
-// ErrTokenFileGone is an error of Config.RereadTokens that fails no reload, since a secret may be there only for the start.
+// ErrTokenFileGone is returned by Config.RereadTokens if the file is no longer readable. It does not fail the reload,
+// because a secret may be provided only at startup.
 var ErrTokenFileGone = errors.New("the token file is missing, or could be read only once")
 
-// reloadTokensLocked applies the gateway's token file. A file that is wrong anywhere changes nothing.
+// reloadTokensLocked applies the gateway's token file. If any part of the file is invalid, nothing changes.
 func (a *Agent) reloadTokensLocked() (*api.TokenChange, error) {
 	if a.cfg.RereadTokens == nil {
 		return nil, nil
@@ -116,7 +118,7 @@ func (a *Agent) reloadTokensLocked() (*api.TokenChange, error) {
 	return &change, nil
 }
 
-// reloadFileLocked applies the configuration file. A file that is wrong anywhere changes nothing.
+// reloadFileLocked applies the configuration file. If any part of the file is invalid, nothing changes.
 func (a *Agent) reloadFileLocked(ctx context.Context, opts api.ReloadOptions) (api.Reload, []*handler, error) {
 	log := a.cfg.Cluster.Logger
 	if a.cfg.Reread == nil {

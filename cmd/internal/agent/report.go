@@ -9,7 +9,7 @@ import (
 	"github.com/parley-mesh/parley/status"
 )
 
-// feedReports adds to the node's status reports what only the agent knows.
+// feedReports adds the agent's handlers, maps and reload state to the node's status reports.
 func (a *Agent) feedReports() {
 	a.parts.Status.SetListening(a.listensTo)
 	friend.Of(a.parts.Status).SetAgentGroups(a.cfg.Groups)
@@ -29,7 +29,7 @@ func (a *Agent) feedReports() {
 	})
 }
 
-// reportedHandler describes h for other nodes, which do not learn its command line.
+// reportedHandler describes h for other nodes, omitting its command line.
 func reportedHandler(h api.Handler) status.Handler {
 	topics := h.Topics
 	if len(topics) == 0 {
@@ -51,7 +51,8 @@ func reportedHandler(h api.Handler) status.Handler {
 	return reported
 }
 
-// withoutCommand removes a command line with arguments from an error that quotes it, as a shell's may.
+// withoutCommand redacts command from an error text if the command has arguments. Shell errors may quote the command
+// line.
 func withoutCommand(text, command string) string {
 	if !strings.Contains(command, " ") {
 		return text

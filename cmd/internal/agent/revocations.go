@@ -16,13 +16,13 @@ import (
 	"github.com/parley-mesh/parley/status"
 )
 
-// Revocations publishes a signed revocation list. Without one it returns those that the cluster has.
+// Revocations publishes the signed revocation list in p. If p has none, it returns the cluster's current lists.
 func (n *Node) Revocations(ctx context.Context, p api.Publication) (r api.PublicationReport, err error) {
 	if n.Cluster.Identity() == nil {
 		return r, api.NewFault(api.CodeUsage, "", "revocation requires identities, but the node that would publish the list has none; give it --identity", nil)
 	}
 	if p.Signed == "" {
-		ctx, cancel := await.Share(ctx, 0.5) // the rest is for the publication that follows
+		ctx, cancel := await.Share(ctx, 0.5) // reserve time for the caller's subsequent publication
 		defer cancel()
 		signed, err := n.Cluster.PublishedRevocations(ctx)
 		if err != nil {
@@ -30,7 +30,7 @@ func (n *Node) Revocations(ctx context.Context, p api.Publication) (r api.Public
 		}
 		return api.PublicationReport{Signed: string(signed)}, nil
 	}
-	ctx, cancel := await.Share(ctx, 0.9) // the rest is for the report
+	ctx, cancel := await.Share(ctx, 0.9) // reserve time for sending the report
 	defer cancel()
 	release, err := n.trackAll(ctx)
 	defer release()
@@ -74,7 +74,7 @@ func (n *Node) Revocations(ctx context.Context, p api.Publication) (r api.Public
 
 const whyAway = "it is down or unreachable, and fetches the list when it returns"
 
-// failedBeforeJoin returns the nodes that had failed before this one joined, as far as the oldest member reports them.
+// failedBeforeJoin asks the oldest members for the nodes that failed before this node joined.
 func (n *Node) failedBeforeJoin(ctx context.Context) (names []string) {
 	members := slices.DeleteFunc(n.Cluster.Members(), func(m cluster.Member) bool { return m.Status != cluster.Alive || m.Observer })
 	slices.SortFunc(members, func(a, b cluster.Member) int { return cmp.Compare(a.Epoch, b.Epoch) })

@@ -11,20 +11,21 @@ import (
 )
 
 // A node learns of its revocation only from a peer's rejection, which it cannot verify. The agent therefore keeps
-// running, logs the rejection, and reports that it is not ready while no member accepts it, or half of them reject it.
+// running and logs the rejection. It reports that it is not ready while no member accepts it, or at least half of the
+// responding members reject it.
 
 const (
-	revokedInterval            = time.Second // at least, between the checks for the log
-	unconfirmedWarningInterval = time.Hour   // between the warnings while members still answer
+	revokedInterval            = time.Second // minimum interval between the checks of watchRevoked
+	unconfirmedWarningInterval = time.Hour   // minimum interval between warnings while some members still accept this node
 )
 
-// isRevoked reports whether a peer calls this node revoked, and no member answers it. The neighbors of a leaf do not
-// count, because they have no home to learn of the revocation from if they were revoked too.
+// isRevoked reports whether a peer has rejected this node as revoked and no member responds to it. A leaf's neighbors
+// do not count: if they were revoked too, they have no home to learn of the revocation from.
 func isRevoked(s cluster.Stats, isLeaf bool) bool {
 	return (s.Alive <= 1 || isLeaf && s.Leaves.Homes == 0) && peerReportsRevoked(s)
 }
 
-// whyRevoked returns the cause and its remedy, or "".
+// whyRevoked returns the evidence that this node is revoked and the remedy, or "" if it is not considered revoked.
 func (a *Agent) whyRevoked() string {
 	s := a.Cluster.Stats()
 	evidence := "no member accepts it"
@@ -42,7 +43,8 @@ func (a *Agent) whyRevoked() string {
 	return fmt.Sprintf("%s reports that this node is revoked, and %s; %s", display.Word(s.Refusal.Node), evidence, remedy)
 }
 
-// watchRevoked tells the log and systemd when that state begins and ends, until a.ctx ends.
+// watchRevoked logs and notifies systemd when the node becomes or ceases to be considered revoked. It runs until the
+// agent shuts down.
 func (a *Agent) watchRevoked() {
 	wasRevoked := false
 	var warned time.Time
@@ -69,8 +71,8 @@ func (a *Agent) watchRevoked() {
 	}
 }
 
-// awaitRevokedCheck waits until a check is due after the one at checked. It returns false when a.ctx ends.
-// The cluster closes changed for a refusal too.
+// awaitRevokedCheck waits until changed is closed, which also happens on a rejection, and revokedInterval has passed
+// since checked. The first check does not wait. It returns false if the agent is shutting down.
 func (a *Agent) awaitRevokedCheck(changed <-chan struct{}, checked time.Time) bool {
 	if !checked.IsZero() {
 		select {

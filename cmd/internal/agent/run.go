@@ -25,12 +25,12 @@ const (
 	handlersGrace = 40 * time.Second
 )
 
-// Run joins the cluster, declares the agent ready, and reloads it for each signal on reloads. It stops
-// the agent when ctx ends, after Leave, or when another node takes its name. Errors are faults.
+// Run joins the cluster, reports readiness, and reloads the agent for each signal on reloads. The agent shuts down
+// when ctx is done, Leave is called, or another node takes its name. Errors are *api.Fault values.
 func (a *Agent) Run(ctx context.Context, reloads <-chan os.Signal) error {
 	err := a.runUntilStop(ctx, reloads)
 	limit := a.grace() + shutdownOvertime
-	go a.stop() // if it hangs, it exits with the process
+	go a.stop() // if the shutdown hangs, the process exits without it
 	if err := awaitStop(a.done, limit, a.disabledStore); err != nil {
 		return err
 	}
@@ -62,13 +62,13 @@ func (a *Agent) runUntilStop(ctx context.Context, reloads <-chan os.Signal) erro
 			a.reload(ctx, api.ReloadOptions{})
 		case err := <-joined:
 			if ctx.Err() != nil || errors.Is(err, cluster.ErrClosed) {
-				continue // told to stop while it joined
+				continue // shutdown began during the join
 			}
 			if err != nil {
 				return err
 			}
 			if a.cfg.Joined != nil {
-				info, _ := a.Info(ctx) // it cannot fail
+				info, _ := a.Info(ctx) // Info never fails
 				a.cfg.Joined(info)
 			}
 			close(a.ready)
@@ -88,13 +88,13 @@ func (a *Agent) runUntilStop(ctx context.Context, reloads <-chan os.Signal) erro
 
 func (a *Agent) nameConflict(err error) error {
 	var how string
-	if a.Cluster.Identity() == nil { // otherwise the certificate sets the name, and err has the advice
+	if a.Cluster.Identity() == nil { // with an identity, the certificate sets the name and err includes the advice
 		how = " (--name)"
 	}
 	return api.NewFault(api.CodeNameConflict, "", fmt.Sprintf("the agent %s stopped: %v%s", a.Cluster.Name(), err, how), err)
 }
 
-// grace returns the time that a stop has now.
+// grace returns the shutdown timeout, whose default depends on whether handlers are running.
 func (a *Agent) grace() time.Duration {
 	if a.handlers.anyRunning() {
 		return cmp.Or(a.cfg.Grace, handlersGrace)
@@ -102,8 +102,8 @@ func (a *Agent) grace() time.Duration {
 	return cmp.Or(a.cfg.Grace, defaultGrace)
 }
 
-// stop rejects new messages, lets listeners answer those under way, leaves the cluster and ends the
-// agent. Work that outlasts the grace is cut off. A second call returns at once.
+// stop rejects new messages, lets listeners finish those in progress, leaves the cluster and closes the agent. Work
+// that exceeds the grace period is interrupted. Later calls return immediately.
 func (a *Agent) stop() {
 	if a.stopped.Swap(true) {
 		return
@@ -113,10 +113,10 @@ func (a *Agent) stop() {
 	grace := a.grace()
 	ctx, cancel := context.WithTimeout(context.Background(), grace)
 	defer cancel()
-	// The control socket is still held, so no later agent can have written the ready file.
+	// This agent still holds the control socket, so the ready file cannot belong to a successor.
 	a.systemd.report(stateStopping)
 	a.readyFile.remove()
-	a.eventHandlers.drain() // before the node leaves, so that no run starts with the view of a departed node
+	a.eventHandlers.drain() // before leaving, so that no run sees the member list of a node that has left
 	a.stopSharedDelivery()
 	a.cancel()
 	a.watchers.Wait()
@@ -135,8 +135,8 @@ func (a *Agent) stop() {
 		}
 	}
 	a.ports.monitor.Close()
-	a.eventHandlers.wait() // a command that could not reach the agent might take the cluster for empty
-	// The control socket goes last: the next agent may start as soon as it is free.
+	a.eventHandlers.wait() // before closing the socket, or a command might conclude that the cluster is empty
+	// Close the control socket last, because the next agent may start as soon as it is free.
 	if err := a.server.Close(); err != nil {
 		a.log.Warn("control socket not closed cleanly", "err", err)
 	}
@@ -144,8 +144,8 @@ func (a *Agent) stop() {
 	a.printer.close()
 }
 
-// awaitStop returns nil when done is closed. A file that is truncated during a transaction can leave calls of its
-// store blocked forever, so after limit awaitStop gives up if disabledStore reports such a file.
+// awaitStop waits until done is closed. Truncating a store's file during a transaction can block calls to that store
+// forever, so once limit has passed, awaitStop returns an error if disabledStore reports a disabled store.
 func awaitStop(done <-chan struct{}, limit time.Duration, disabledStore func() string) error {
 	for wait := limit; ; wait = time.Second {
 		select {
@@ -159,7 +159,7 @@ func awaitStop(done <-chan struct{}, limit time.Duration, disabledStore func() s
 	}
 }
 
-// describeStop returns the error of a stop as one line, so that the agent's last line has all counts.
+// describeStop formats a shutdown error as one line, so that the agent's last line of output includes all counts.
 func describeStop(err error) string {
 	text := strings.ReplaceAll(err.Error(), "\n", "; ")
 	if errors.Is(err, context.DeadlineExceeded) {
@@ -168,12 +168,12 @@ func describeStop(err error) string {
 	return text
 }
 
-// shutdownOvertime is how long a stop waits beyond its grace for the counts of its last line.
-// With defaultGrace it stays below the 10 s that "docker stop" waits.
+// shutdownOvertime is how long a shutdown may exceed the grace period in order to count the lost work. Together with
+// defaultGrace it stays below the 10 s timeout of "docker stop".
 const shutdownOvertime = 3 * time.Second
 
-// shutDownNode ends the node in order. To cut off jobs after the grace is part of that order, since their
-// senders learn of it. To drop pushes or published messages is an error, since their senders do not.
+// shutDownNode shuts the node down gracefully. Interrupting jobs after the grace period is not an error, because
+// their senders are notified. Dropping pushes or published messages is an error, because their senders are not.
 func (a *Agent) shutDownNode(ctx context.Context, grace time.Duration) error {
 	begun := time.Now()
 	err := friend.Of(a.parts).Shutdown(ctx, wiring.ShutdownHooks{
@@ -197,8 +197,8 @@ func (a *Agent) shutDownNode(ctx context.Context, grace time.Duration) error {
 // joinedError is the result of errors.Join.
 type joinedError interface{ Unwrap() []error }
 
-// describeUnfinished returns the text of a shutdown's joined errors. It reports the mailbox's timeout in terms of the
-// agent's flag instead of Go's context, and every other error as it is.
+// describeUnfinished formats the joined errors of a shutdown. It describes the mailbox's timeout in terms of --grace
+// instead of a context deadline.
 func describeUnfinished(err error) string {
 	unfinished, ok := errors.AsType[*wiring.UnfinishedError](err)
 	if !ok || unfinished.Cause != context.DeadlineExceeded {
@@ -227,7 +227,7 @@ func (a *Agent) awaitReaders(ctx context.Context, grace time.Duration) error {
 		display.Count(n, "subscriber"), display.Duration(grace), messages)
 }
 
-// lostAtListeners counts the acknowledged messages that the stop has dropped, since no listener was there for them.
+// lostAtListeners returns an error if the shutdown dropped acknowledged messages for lack of a listener.
 func (a *Agent) lostAtListeners() error {
 	n := a.hub.Lost()
 	if n == 0 {
@@ -236,8 +236,8 @@ func (a *Agent) lostAtListeners() error {
 	return fmt.Errorf("it lost %s whose listener had exited or could not run; stop an agent before its listeners", display.Count(n, "received message"))
 }
 
-// Leave stops the agent for a caller at the control socket. It returns when the node has left,
-// and the agent ends soon after.
+// Leave shuts the agent down at a client's request. It returns when the node has left the cluster, and the agent
+// exits soon after.
 func (a *Agent) Leave(ctx context.Context) error {
 	go a.stop() // Run waits for it
 	select {

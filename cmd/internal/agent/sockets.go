@@ -9,14 +9,14 @@ import (
 	"github.com/parley-mesh/parley/internal/control/socket"
 )
 
-// ports are where programs call the agent.
+// ports holds the agent's listening sockets for clients.
 type ports struct {
 	control *socket.Socket
 	gateway *server.HTTPListener // may be nil
 	monitor *server.Monitor      // may be nil
 }
 
-// openPorts binds the ports of cfg. The control socket is first, since it excludes a second agent.
+// openPorts binds the ports of cfg. It binds the control socket first, because that locks out a second agent.
 func openPorts(cfg Config) (p ports, err error) {
 	p.control, err = socket.ListenFor(cfg.socketPath(), cfg.SocketGroup)
 	if err != nil {
@@ -40,7 +40,7 @@ func openPorts(cfg Config) (p ports, err error) {
 	return p, nil
 }
 
-// close closes ports that are not served yet.
+// close is only for ports that are not being served yet.
 func (p ports) close() {
 	p.monitor.Close()
 	if p.gateway != nil {

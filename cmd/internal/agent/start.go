@@ -20,14 +20,15 @@ import (
 	"github.com/parley-mesh/parley/unicast"
 )
 
-// Start starts the node and its handlers, and serves the control socket, the gateway and the monitor.
-// Other nodes do not see the node before [Agent.Run], which must follow. Errors are faults.
+// Start starts the node and its handlers, and serves the control socket, the gateway and the monitor. The caller must
+// then call [Agent.Run], which makes the node visible to other nodes. Errors are *api.Fault values.
 func Start(cfg Config) (*Agent, error) {
 	if err := cfg.Check(); err != nil {
 		return nil, err
 	}
 	a, err := open(cfg)
-	// An agent that is named after its host keeps the short name if its data directory belongs to that.
+	// If the name defaulted to a fully qualified host name but the data directory belongs to the short name, use the
+	// short name.
 	short := cfg
 	short.Cluster.Name, _, _ = strings.Cut(cfg.Cluster.Name, ".")
 	if errors.Is(err, outbox.ErrOtherNode) && cfg.HostNamed && short.Cluster.Name != cfg.Cluster.Name {
@@ -43,14 +44,15 @@ func Start(cfg Config) (*Agent, error) {
 	return a, nil
 }
 
-// open binds the ports and starts the node. Without an address for gossip it takes a free port when
-// the default one is in use or belongs to the seed, so that several agents can be tried on one machine.
+// open binds the ports and starts the node. If no gossip address is configured and the default port is in use or
+// belongs to the seed, it picks a free port, so that several agents can run on one machine.
 func open(cfg Config) (*Agent, error) {
 	ports, err := openPorts(cfg)
 	if err != nil {
 		return nil, err
 	}
-	// An agent that was killed left its ready file behind. It is dead, since the socket is ours.
+	// Remove the ready file of a killed agent. That agent cannot be running, because this one holds the control
+	// socket.
 	if cfg.ReadyFile != "" {
 		if err := os.Remove(cfg.ReadyFile); err != nil && !errors.Is(err, fs.ErrNotExist) {
 			ports.close()
@@ -178,7 +180,7 @@ func (a *Agent) serve() {
 		a.watchers.Go(a.watchRevoked)
 	}
 	if a.cfg.Started != nil {
-		info, _ := a.Info(a.ctx) // it cannot fail
+		info, _ := a.Info(a.ctx) // Info never fails
 		a.cfg.Started(info)
 	}
 	a.handlers.apply(a.ctx, a.cfg.Handlers, false)

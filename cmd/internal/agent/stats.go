@@ -7,7 +7,7 @@ import (
 	"unicode"
 )
 
-// snake returns a struct as a map with keys in snake_case, for JSON.
+// snake recursively converts a struct to a map with snake_case keys, for JSON.
 func snake(v any) any {
 	rv := reflect.ValueOf(v)
 	if at, ok := v.(time.Time); ok {

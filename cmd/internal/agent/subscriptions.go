@@ -10,7 +10,8 @@ import (
 	"github.com/parley-mesh/parley/pubsub"
 )
 
-// Subscriptions asks all members for their subscriptions. A topic selects those that match it.
+// Subscriptions asks all members for their subscriptions. If topic is set, it returns only the subscriptions that
+// match it.
 func (n *Node) Subscriptions(ctx context.Context, topic string) ([]api.Subscription, error) {
 	if err := pubsub.CheckTopic(topic); topic != "" && err != nil {
 		return nil, api.NewFault(api.CodeUsage, "", "the "+err.Error(), err)
@@ -18,7 +19,8 @@ func (n *Node) Subscriptions(ctx context.Context, topic string) ([]api.Subscript
 	return n.subscriptionsAt(ctx, topic), nil
 }
 
-// subscriptionsAt asks the given nodes, or all. Silent nodes take half of the time that ctx has left.
+// subscriptionsAt queries the given nodes, or all nodes if none are given. It waits for responses for up to half of
+// the time left in ctx.
 func (n *Node) subscriptionsAt(ctx context.Context, topic string, nodes ...string) (all []api.Subscription) {
 	asking, cancel := await.Share(ctx, 0.5)
 	defer cancel()
@@ -41,11 +43,11 @@ func (n *Node) subscriptionsAt(ctx context.Context, topic string, nodes ...strin
 	return append(all, silent...)
 }
 
-// addSubscribersPolicies marks the subscriptions whose nodes would not accept a publish of this node on topic.
+// addSubscribersPolicies marks the subscriptions whose nodes would reject a publish from this node on topic.
 func (n *Node) addSubscribersPolicies(ctx context.Context, topic string, all []api.Subscription) {
 	ctx, cancel := await.Share(ctx, 0.75)
 	defer cancel()
-	rows := make(map[string][]int) // by node
+	rows := make(map[string][]int) // indexes into all, by node
 	for i, s := range all {
 		isOwn := s.Node == n.Cluster.Name() && !n.Cluster.IsObserver()
 		if s.Policy == "" && !isOwn {

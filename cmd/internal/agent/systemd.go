@@ -17,11 +17,11 @@ import (
 // NOTIFY_SOCKET its methods do nothing.
 type supervisor struct {
 	socket   string
-	watchdog time.Duration // 0: none
+	watchdog time.Duration // 0 if disabled
 	log      *slog.Logger
 
 	mu    sync.Mutex
-	state string // the latest one reported
+	state string // the last state reported
 }
 
 const (
@@ -30,8 +30,8 @@ const (
 	stateStopping  = "STOPPING=1"
 )
 
-// newSupervisor takes systemd's variables out of the process's environment, so that no command
-// inherits them and reports in the agent's name.
+// newSupervisor reads systemd's variables and removes them from the environment, so that child processes cannot send
+// notifications on the agent's behalf.
 func newSupervisor(env func(string) (string, bool), log *slog.Logger) *supervisor {
 	s := &supervisor{log: log}
 	s.socket, _ = env("NOTIFY_SOCKET")
@@ -46,8 +46,8 @@ func newSupervisor(env func(string) (string, bool), log *slog.Logger) *superviso
 	return s
 }
 
-// FailureReporter returns a function that makes "systemctl status" show why the agent has ended.
-// Call it before [Start], which takes systemd's variables out of the environment.
+// FailureReporter returns a function that makes "systemctl status" show why the agent exited. Call it before [Start],
+// which removes systemd's variables from the environment.
 func FailureReporter() func(error) {
 	s := &supervisor{socket: os.Getenv("NOTIFY_SOCKET"), log: slog.New(slog.DiscardHandler)}
 	return func(err error) {
@@ -57,14 +57,15 @@ func FailureReporter() func(error) {
 	}
 }
 
-// statusLine sets the text that "systemctl status" shows. An empty text clears it. systemd ignores
-// a message of over 4096 bytes, with the state in it.
+// statusLine returns the assignment that sets the text in "systemctl status", or clears it if text is empty. It
+// truncates the text, because systemd discards a whole notification that exceeds 4096 bytes.
 func statusLine(text string) string { return fmt.Sprintf("STATUS=%.900s", display.Line(text)) }
 
-// report reports a state and returns true, unless it cannot follow the present one.
+// report notifies systemd of a new state. It returns false if that state is not a valid transition from the current
+// one.
 func (s *supervisor) report(state string) bool { return s.reportWith(state, statusLine("")) }
 
-// reportWith is report with one more assignment.
+// reportWith is like report, but sends assignment along with the state.
 func (s *supervisor) reportWith(state, assignment string) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -76,9 +77,10 @@ func (s *supervisor) reportWith(state, assignment string) bool {
 	return true
 }
 
-// reloading runs reload. An agent that is still joining does not become ready by it.
+// reloading calls reload and notifies systemd before and after. It does not mark an agent that is still joining as
+// ready.
 func (s *supervisor) reloading(reload func() error) {
-	// By the time, a unit of Type=notify-reload tells this reload from an earlier one.
+	// A unit of Type=notify-reload uses the timestamp to distinguish this reload from earlier ones.
 	wasReady := s.reportWith(stateReloading, fmt.Sprintf("MONOTONIC_USEC=%d", monotonicTime().Microseconds()))
 	status := ""
 	if err := reload(); err != nil {
@@ -89,7 +91,7 @@ func (s *supervisor) reloading(reload func() error) {
 	}
 }
 
-// feedWatchdog runs check three times in each period of the watchdog, and reports each success, until ctx ends.
+// feedWatchdog runs check three times per watchdog period, and notifies systemd of each success, until ctx is done.
 func (s *supervisor) feedWatchdog(ctx context.Context, check func(context.Context) error) {
 	if s.watchdog == 0 {
 		return

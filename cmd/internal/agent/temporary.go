@@ -29,37 +29,37 @@ type Temporary struct {
 
 var _ api.Sender = (*Temporary)(nil)
 
-// TemporaryConfig says how a temporary node joins.
+// TemporaryConfig configures [Dial].
 type TemporaryConfig struct {
 	Seeds    []string
 	Cluster  string
 	Key      []byte
-	Security *cluster.Security // nil: peers are not authenticated
+	Security *cluster.Security // nil disables authentication
 	Insecure bool              // as in NodeConfig
 	Profile  cluster.Profile
 	Logger   *slog.Logger
 
-	// These are as in cluster.Config.
+	// See cluster.Config for these fields.
 	Proxy        string
 	NoLeafDirect bool
 	SeedCommand  func(ctx context.Context, command string) ([]byte, error)
 }
 
-// Limits on the steps around the call.
+// Timeouts of a temporary node.
 const (
-	newTargetTimeout = 500 * time.Millisecond // until the target is known, without SendOptions.Wait
+	newTargetTimeout = 500 * time.Millisecond // for the target to appear, without SendOptions.Wait
 	flushTimeout     = 2 * time.Second        // for a best-effort broadcast to be gossiped
-	leaveTimeout     = 500 * time.Millisecond // to announce the leave
+	leaveTimeout     = 500 * time.Millisecond // for announcing that the node leaves
 )
 
-// Dial makes a temporary node and joins, within ctx. Its errors are *api.Faults.
+// Dial starts a temporary node and joins the cluster. Errors are *api.Fault values.
 func Dial(ctx context.Context, cfg TemporaryConfig) (*Temporary, error) {
 	seeds, bind, advertise, noSeed := cfg.locate(ctx)
 	if noSeed != nil {
 		if cfg.Security == nil {
 			return nil, dialFault(ctx, cfg.Seeds, noSeed)
 		}
-		bind = "0.0.0.0:0" // for the members that the identity remembers
+		bind = "0.0.0.0:0" // the join can still try the members remembered with the identity
 	}
 	member := cluster.Config{
 		Name:    "cli-" + strings.ToLower(rand.Text()[:10]),
@@ -80,15 +80,15 @@ func Dial(ctx context.Context, cfg TemporaryConfig) (*Temporary, error) {
 	return &Temporary{Node: n, seeds: cfg.Seeds}, nil
 }
 
-// locate returns the seeds, and the addresses from which they are reached.
+// locate returns the seeds, and the local addresses to bind and advertise in order to reach them.
 func (cfg TemporaryConfig) locate(ctx context.Context) (seeds []string, bind, advertise string, err error) {
 	if seeds, err = cfg.discover(ctx); err != nil {
 		return nil, "", "", err
 	}
-	if cfg.Proxy != "" { // the host may have neither the addresses of the seeds nor a route to them
+	if cfg.Proxy != "" { // behind a proxy, the host may be unable to resolve or route to the seeds
 		return seeds, "0.0.0.0:0", "", nil
 	}
-	if cfg.Security != nil { // a silent name server must leave time for the remembered members. The join asks it again
+	if cfg.Security != nil { // a DNS timeout must leave time for the remembered members; the join resolves the seeds again
 		var cancel context.CancelFunc
 		ctx, cancel = await.Share(ctx, 0.3)
 		defer cancel()
@@ -100,7 +100,8 @@ func (cfg TemporaryConfig) locate(ctx context.Context) (seeds []string, bind, ad
 // maxDiscovered is how many addresses of one seed a temporary node tries.
 const maxDiscovered = 8
 
-// discover replaces the seeds that list addresses by some of those. A temporary node needs them to choose its own address.
+// discover expands each discovery source among the seeds to at most maxDiscovered addresses. A temporary node needs
+// them in order to choose its local address.
 func (cfg TemporaryConfig) discover(ctx context.Context) (seeds []string, err error) {
 	for _, seed := range cfg.Seeds {
 		found := []string{seed}
@@ -115,9 +116,8 @@ func (cfg TemporaryConfig) discover(ctx context.Context) (seeds []string, err er
 	return seeds, nil
 }
 
-// localAddr returns the addresses of a temporary node, from the first seed that has a route.
-// It binds to loopback for a seed there. Otherwise it binds to all interfaces and
-// advertises the source address of the route.
+// localAddr chooses a temporary node's addresses from the first seed that has a route. For a seed on loopback, it
+// binds to loopback. Otherwise it binds to all interfaces and advertises the route's source address.
 func localAddr(ctx context.Context, seeds []string) (bind, advertise string, err error) {
 	for _, seed := range seeds {
 		var ip netip.Addr
@@ -141,7 +141,7 @@ func sourceAddr(ctx context.Context, seed string) (netip.Addr, error) {
 	}
 	conn, err := (&net.Dialer{Resolver: resolver}).DialContext(ctx, "udp", seed)
 	if op, ok := errors.AsType[*net.OpError](err); ok {
-		err = op.Err // without "dial udp"
+		err = op.Err // drop the "dial udp" prefix
 	}
 	if err != nil {
 		return netip.Addr{}, err
@@ -150,19 +150,19 @@ func sourceAddr(ctx context.Context, seed string) (netip.Addr, error) {
 	return conn.LocalAddr().(*net.UDPAddr).AddrPort().Addr().Unmap(), nil
 }
 
-// Close writes the queued pushes and leaves the cluster.
+// Close flushes queued pushes and leaves the cluster.
 func (c *Temporary) Close(ctx context.Context) error {
 	c.examiner.Close()
 	err := c.Mail.Shutdown(ctx)
 	fast, cancel := context.WithTimeout(ctx, leaveTimeout)
 	defer cancel()
-	// Members also forget an observer whose leave they miss.
+	// A failed Leave is harmless, because members forget an observer anyway.
 	_ = c.Cluster.Leave(fast)
 	return errors.Join(err, c.Node.Close())
 }
 
-// Deliver is Node.Deliver for a node that has just joined and ends after the call. It waits
-// briefly for an unknown receiver, and until an unacknowledged broadcast or publish has left.
+// Deliver is like Node.Deliver, for a node that has just joined and will close after the call. It waits briefly for
+// an unknown receiver to appear, and flushes an unacknowledged broadcast or publish.
 func (c *Temporary) Deliver(ctx context.Context, d api.Delivery) (api.Result, error) {
 	if d.Keep {
 		return api.Result{}, api.NewFault(api.CodeUsage, api.NotDelivered, "--keep requires a local agent, because the temporary node of --join exits with this command", nil)
@@ -182,7 +182,8 @@ func (c *Temporary) Deliver(ctx context.Context, d api.Delivery) (api.Result, er
 	return r, err
 }
 
-// flushGossip waits until the gossip queue is empty. After flushTimeout some members have the message, and pass it on.
+// flushGossip waits until the gossip queue is empty, for up to flushTimeout. By then some members have the message
+// and will forward it.
 func (c *Temporary) flushGossip(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, flushTimeout)
 	defer cancel()
@@ -193,7 +194,8 @@ func (c *Temporary) flushGossip(ctx context.Context) {
 	}
 }
 
-// flushPublished waits until a published message has left. dropped is the count of dropped messages before it.
+// flushPublished waits until a published message has been sent. dropped is the count of dropped messages from before
+// the publish.
 func (c *Temporary) flushPublished(ctx context.Context, topic string, dropped uint64) error {
 	err := c.parts.Topics.Flush(ctx)
 	if err == nil && friend.Of(c.parts.Topics).DroppedForLive() == dropped {
@@ -215,8 +217,8 @@ func (c *Temporary) Ping(ctx context.Context, to api.SendOptions) (api.Pong, err
 	return c.Node.Ping(ctx, to)
 }
 
-// awaitNewTarget waits briefly for a target that is unknown or down, because a seed that has just
-// started may still learn of it. The call itself reports a target that does not appear.
+// awaitNewTarget waits briefly for a target that is unknown or down, because a seed that has just started may not
+// know it yet. If the target does not appear, the subsequent call reports that.
 func (c *Temporary) awaitNewTarget(ctx context.Context, to api.SendOptions) {
 	c.awaitTarget(ctx, to.Node)
 	if m, _ := c.Cluster.Member(to.Node); m.Status == cluster.Alive || to.Wait {

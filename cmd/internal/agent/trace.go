@@ -36,7 +36,7 @@ func (t *tracer) step(name, detail string, err error) {
 		detail = "no direct connection, relayed through " + detail
 	case "connect":
 		detail, err = hostOf(detail), causeOf(err)
-	case "way": // it says more than the advertised address in the step before
+	case "way": // the route is more informative than the previous step's advertised address
 		t.steps[len(t.steps)-1].Detail = detail
 		return
 	}
@@ -73,7 +73,6 @@ func (n *Node) describeReceiver(to api.SendOptions) (string, error) {
 	return "alive", nil
 }
 
-// options returns the call options that report steps to t.
 func (t *tracer) options() []unicast.CallOption {
 	if t == nil {
 		return nil
@@ -105,8 +104,8 @@ func (t *tracer) succeeded(dryRun bool, member string) []api.Step {
 	return t.steps
 }
 
-// dryRun takes the steps of a send with a ping, and then makes a listener query. As a send does, it goes
-// on to the other members of a group if one rejects the topic. It returns the member that would accept it.
+// dryRun simulates a send with a ping followed by a listener query. Like a send, it tries the other members of a
+// group if one rejects the topic. It returns the member that would accept the message.
 func (n *Node) dryRun(ctx context.Context, to api.SendOptions, t *tracer) (member string, err error) {
 	if protocol.IsReserved(to.Topic) {
 		return "", unicast.ErrReservedTopic
@@ -119,7 +118,7 @@ func (n *Node) dryRun(ctx context.Context, to api.SendOptions, t *tracer) (membe
 	}
 	candidates := []string{member}
 	if to.Owner == "" {
-		all, _ := n.Cluster.GroupMembers(to.Node) // the ping has found one
+		all, _ := n.Cluster.GroupMembers(to.Node) // cannot fail, because the ping found a member
 		candidates = append(candidates, slices.DeleteFunc(slices.Clone(all), func(name string) bool { return name == member })...)
 	}
 	for _, candidate := range candidates {
@@ -165,7 +164,7 @@ func (n *Node) traceListener(ctx context.Context, node string, to api.SendOption
 		return &unicast.Error{Op: api.KindSend, Node: node, Group: to.Group(), Outcome: unicast.NotDelivered, Err: rejection}
 	}
 	if call, ok := errors.AsType[*unicast.Error](err); ok {
-		call.Outcome = unicast.NotDelivered // whatever became of the query
+		call.Outcome = unicast.NotDelivered // a dry run delivers nothing, whatever the query's outcome
 	}
 	return err
 }

@@ -10,16 +10,17 @@ import (
 	"github.com/parley-mesh/parley/internal/wiring"
 )
 
-// A leaf lists only the leaves that it uses; see cluster.Config.LeavesOnDemand. This file has what the agent's
-// operations call before they read the member list.
+// A leaf lists only the other leaves that it uses; see cluster.Config.LeavesOnDemand. Operations call the functions
+// in this file to fetch the nodes they need before reading the member list.
 
-// peekTimeout bounds the wait for a lookup that only improves a message.
+// peekTimeout limits a lookup whose result only improves the output.
 const peekTimeout = time.Second
 
 func (n *Node) tracker() wiring.LeafTracker { return wiring.LeafTrackerOf(n.Cluster) }
 
-// trackAll lists all nodes of the cluster until release is called, which is necessary even after an error. A leaf
-// without a home lists the nodes that it knows, which is no error; see wiring.LeafTracker.IsCutOff.
+// trackAll makes the member list include all nodes until release is called. The caller must call release even after
+// an error. It is not an error if a leaf without a home lists only the nodes it already knows; see
+// wiring.LeafTracker.IsCutOff.
 func (n *Node) trackAll(ctx context.Context) (release func(), err error) {
 	release = n.tracker().Track("")
 	err = n.tracker().AwaitTracked(ctx, "")
@@ -33,20 +34,21 @@ func (n *Node) trackAll(ctx context.Context) (release func(), err error) {
 	return release, api.Explain(api.CodeTimeout, "", why, next, err)
 }
 
-// explainFleetFetch describes a timeout while the leaf self was fetching the whole member list.
+// explainFleetFetch describes a timeout while the leaf named self was fetching the whole member list.
 func explainFleetFetch(self string) (why string, next api.Advice) {
 	return self + " is still fetching the list of all leaves from its homes",
 		api.Advise("try again, increase %s, or run the command on a member", api.OptionTimeout)
 }
 
-// awaitTarget waits until this node knows whether a node or group exists. The caller's own lookup reports a failure.
+// awaitTarget waits until this node knows whether a node or group exists. It ignores errors, which the caller's
+// subsequent lookup reports.
 func (n *Node) awaitTarget(ctx context.Context, target string) {
 	if target != "" {
 		_ = n.tracker().AwaitTracked(ctx, target)
 	}
 }
 
-// peekAtTarget is awaitTarget for an operation that must not depend on the homes.
+// peekAtTarget is like awaitTarget with a short timeout, for operations that must work without the homes.
 func (n *Node) peekAtTarget(ctx context.Context, target string) {
 	ctx, cancel := context.WithTimeout(ctx, peekTimeout)
 	defer cancel()
@@ -63,7 +65,7 @@ func (n *Node) countNodes(ctx context.Context) api.MemberCounts {
 	if !ok {
 		return listed
 	}
-	// The home may not have heard of this node yet. The failed nodes that this node does not list are leaves.
+	// The home may not know this node yet. Any failed nodes that only the home lists are leaves.
 	failed := max(all.Failed, listed.Failed)
 	return api.MemberCounts{Alive: max(all.Alive, listed.Alive), Left: all.Left, Failed: failed, Away: listed.Away + failed - listed.Failed}
 }
