@@ -209,7 +209,7 @@ func (j *joiner) compareAck(payload []byte) {
 	if isSettledAck(payload) && bytes.Equal(payload[:settledSize], j.ackPayload()) {
 		j.node.agreement.note(allAgree)
 	} else {
-		j.node.agreement.note(inDoubt)
+		j.node.agreement.note(mayDiffer)
 	}
 }
 
@@ -303,7 +303,7 @@ type evidence uint8
 const (
 	noAcks evidence = iota
 	allAgree
-	inDoubt
+	mayDiffer
 )
 
 // noteChange records that the member list changed. Any lock may be held.
@@ -321,7 +321,7 @@ func (a *agreement) isSettled() bool {
 	return time.Since(a.changed) > settleExchanges*t.exchangeInterval()
 }
 
-func (a *agreement) noteMissedAck() { a.note(inDoubt) }
+func (a *agreement) noteMissedAck() { a.note(mayDiffer) }
 
 func (a *agreement) note(e evidence) {
 	a.mu.Lock()

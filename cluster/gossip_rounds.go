@@ -18,10 +18,11 @@ import (
 //
 // memberlist does not signal when it queues an update, so every event that can queue one calls wake:
 //
-//	an alive message, also this node's own   NotifyAlive
-//	a verdict, or this node's leaving        NotifyLeave
-//	a peer's suspicion, or its refutation    the packet or the state exchange that brings it
-//	this node's suspicion                    memberlist's log line
+//	event                                           detected through
+//	an alive message, including this node's own     NotifyAlive
+//	a member is declared dead, or this node leaves  NotifyLeave
+//	a peer's suspicion, or its refutation           the packet or state exchange that carries it
+//	this node suspects a member                     memberlist's log line
 //
 // An update with any other cause is sent with the next probe, which also wakes the rounds.
 type rounds struct {

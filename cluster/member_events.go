@@ -186,7 +186,7 @@ func (v *view) countMembersLocked() {
 // version returns a number that increases whenever the table changes.
 func (v *view) version() uint64 { return v.generation.Load() }
 
-// counter returns the counter behind version, for Node.Generation.
+// counter returns the counter that underlies version, for Node.Generation.
 func (v *view) counter() *atomic.Uint64 { return &v.generation }
 
 // advance increments the version.

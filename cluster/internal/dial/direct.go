@@ -24,7 +24,7 @@ func (d *Dialer) dialDirect(ctx context.Context, q Request) (found, error) {
 	r := q.To
 	d.mu.Lock()
 	addr, level := d.chooseLocked(r)
-	doubted := d.pathOfLocked(r).suspected && q.use != forProbe
+	isSuspected := d.pathOfLocked(r).suspected && q.use != forProbe
 	isOnly := !r.Leaf && len(d.candidatesLocked(r)) == 1
 	if level == likely {
 		// Use the known address now. The search may find a better one for the next dial.
@@ -32,7 +32,7 @@ func (d *Dialer) dialDirect(ctx context.Context, q Request) (found, error) {
 	}
 	d.mu.Unlock()
 	switch {
-	case level == unknown || doubted:
+	case level == unknown || isSuspected:
 		// No address is reliable, so verify one before sending application data there.
 		winner, err := d.awaitSearch(ctx, r)
 		if err != nil {

@@ -22,7 +22,7 @@ const (
 // are:
 //
 //	2  K, the length of the key, plus hasTTL in an aged map
-//	   only then: the life, as a uvarint
+//	   the TTL as a uvarint, present only if hasTTL is set
 //	K  the key
 //	8  the stamp
 //	4  V+1, where V is the length of the value; 0 for a deleted key

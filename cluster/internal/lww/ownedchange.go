@@ -8,8 +8,8 @@ import "encoding/binary"
 //	1  formatOwnedChange
 //	8  the owner's instance
 //	8  the stamp of the write
-//	8  the sum of the hashes of the owner's entries after it
-//	   the owner's opening, as a uvarint
+//	8  the sum of the hashes of the owner's entries after the write
+//	   the owner's Opening, as a uvarint
 //	   2*K, plus 1 for a deletion, as a uvarint
 //	K  the key
 //	   the value, up to the end

@@ -10,11 +10,11 @@ import (
 // these fields, with their sizes in bytes:
 //
 //	8  the owner's instance
-//	8  its opening
-//	8  the stamp of its last write that the sender knows of
-//	8  the sum of the hashes of its entries after that write
-//	1  1 if the part is exact: it has just those of these entries that are in the set's buckets; otherwise 0
-//	4  L
+//	8  the owner's Opening
+//	8  the stamp of the owner's latest write known to the sender
+//	8  the sum of the hashes of the owner's entries after that write
+//	1  1 if the part contains exactly the owner's entries in the bucketSet's buckets; otherwise 0
+//	4  L, the size of the entries
 //	L  entries in any order
 const partHead = 4*8 + 1 + 4
 

@@ -24,7 +24,7 @@ type Entry struct {
 // uvarints:
 //
 //	the key's length, the body's length, the key
-//	the body: 2*Owner + Deleted, Ahead, Round, Life, Stamp, Value
+//	the body: 2*Owner + Deleted, Ahead, Round, TTL, Stamp, Value
 func appendRecord(b []byte, e Entry) []byte {
 	flagged := e.Owner << 1
 	if e.Deleted {

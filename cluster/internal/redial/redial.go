@@ -8,7 +8,7 @@
 //	urgent    see [Target.Urgent]                          in every round, by this node
 //	recent    missing for under 75 s, or failed under 10m  in every round, by about five nodes of the cluster
 //	failed    other failed members                         three of them in every round, by about three nodes each
-//	routine   seeds, and members that left                 one in each Cluster.Interval; seeds get every other turn
+//	routine   seeds, and members that left                 one in each Cluster.Interval; every second one is a seed
 //
 // Each priority has a fixed budget, so the traffic is independent of both the cluster size and the number of targets.
 package redial

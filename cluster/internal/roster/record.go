@@ -2,9 +2,9 @@
 //
 // These numbers identify and order instances and their data:
 //
-//	Instance     random; tells the runs of a node apart
+//	Instance     random; distinguishes the runs of a node
 //	Epoch        orders the instances of a name
-//	incarnation  memberlist's own and unsigned; orders its messages about one instance
+//	incarnation  maintained by memberlist, and not signed; orders its messages about one instance
 //	Stamp        orders the signed records of one instance
 //	Revision     orders the sets of services of one instance
 package roster

@@ -65,9 +65,9 @@ func (sh *Shared) tallyFor(peer uint64) *wire.Tally {
 	peers := sh.peers()
 	counts := sh.ledger.sample(func(origin uint64) bool { return origin == sh.sharer.self.ID || peers.hasWriter(origin) })
 	counts = slices.DeleteFunc(counts, func(c wire.Count) bool { return c.Origin == peer })
-	underWay := sh.sharer.spreader.inTransit(sh.name, peer)
+	inTransit := sh.sharer.spreader.inTransit(sh.name, peer)
 	for i, c := range counts {
-		if before, ok := underWay[c.Origin]; ok {
+		if before, ok := inTransit[c.Origin]; ok {
 			counts[i].Number = min(c.Number, before)
 		}
 	}

@@ -5,12 +5,12 @@ import "net/netip"
 // A meeting is the hole punching handshake between two leaves. It starts as a relayed connection whose ConnectRequest
 // has FlagHolePunch:
 //
-//	leaf to home      Meets, in place of Accepted
+//	leaf to home      Meets, instead of Accepted
 //	home to both      Meets, and a sized Introduction that is encrypted with the gossip key
 //	                  both dial each other, from the ports that the home has seen
 //	caller to leaf    on that connection: a PreambleToken
 //	leaf to caller    on that connection: Accepted
-//	caller to leaf    Accepted, on the one of the two connections that it goes on with
+//	caller to leaf    Accepted, on whichever of the two connections the caller keeps
 
 // Introduction tells two leaves the addresses at which their home sees them. It is encoded as two addresses, Copies
 // (1), and a sized seal.

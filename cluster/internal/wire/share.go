@@ -16,7 +16,7 @@ import (
 //	                         FrameShare
 //	FramePart …              a FrameTaken for each, in order
 //	FrameTerms, FrameAsk     FrameTerms, FrameSlice …, FrameTell
-//	FrameTerms, FrameOffer   FrameVerdict; or first it asks, and the dialer tells
+//	FrameTerms, FrameOffer   FrameVerdict, possibly after fetching the dialer's state with a FrameAsk
 //
 // An acceptor of an earlier release starts with a heartbeat instead. It expects FrameChanges rather than FramePart,
 // and ignores FramePart and all higher kinds.

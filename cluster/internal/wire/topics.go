@@ -14,13 +14,13 @@ import (
 // followed by that many items, and an instance is a short name followed by its ID (8).
 //
 //	client                         home
-//	FrameDeclare, on each change   FrameTopicStatus, when it matters
+//	FrameDeclare, on each change   FrameTopicStatus, when a change affects the client
 //	                               FrameSubscribers, whenever there are new matches
-//	FrameFind                      FrameFindResult …, behind the FrameSubscribers that are due
+//	FrameFind                      FrameFindResult …, after any pending FrameSubscribers
 //
 //	watching member                home
 //	                               FrameDeclare, for each of its leaves and observers
-//	FrameBarrier                   FrameBarrier, behind the FrameDeclares and FrameEntries that are due
+//	FrameBarrier                   FrameBarrier, after any pending FrameDeclare and FrameEntry
 const (
 	FrameDeclare     = 40 // a Declaration
 	FrameSubscribers = 41 // Subscribers
