@@ -33,7 +33,7 @@ func callsWithTopic(ctx context.Context, n *parley.Node, topic string) map[strin
 	}
 }
 
-func TestErrorsMatchAcrossParts(t *testing.T) {
+func TestSentinelErrorsMatchAcrossPackages(t *testing.T) {
 	simulate(t, func(t *testing.T, c *parleytest.Cluster) {
 		ctx := t.Context()
 		a := c.Start(parley.Config{Name: "a", DataDir: t.TempDir()})
@@ -61,7 +61,7 @@ func TestErrorsMatchAcrossParts(t *testing.T) {
 	})
 }
 
-func TestErrorsOfConnectionsMatchTheRootsNames(t *testing.T) {
+func TestDialErrorsMatchTheRootSentinels(t *testing.T) {
 	simulate(t, func(t *testing.T, c *parleytest.Cluster) {
 		a := c.Start(parley.Config{Name: "a"})
 		b := c.Start(parley.Config{Name: "b", Net: netconn.Config{Backlog: 1}})

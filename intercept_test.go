@@ -14,20 +14,20 @@ import (
 	"github.com/parley-mesh/parley/parleytest"
 )
 
-// notes collects lines from several goroutines.
-type notes struct {
+// lineLog collects lines from several goroutines.
+type lineLog struct {
 	mu    sync.Mutex
 	lines []string
 }
 
-func (n *notes) add(format string, args ...any) {
+func (n *lineLog) add(format string, args ...any) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	n.lines = append(n.lines, fmt.Sprintf(format, args...))
 }
 
 // want compares the lines, in any order.
-func (n *notes) want(t *testing.T, lines ...string) {
+func (n *lineLog) want(t *testing.T, lines ...string) {
 	t.Helper()
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -39,8 +39,8 @@ func (n *notes) want(t *testing.T, lines ...string) {
 }
 
 // startReceiver starts the node "a" in the group "all". It notes the headers of whatever arrives.
-func startReceiver(t *testing.T, c *parleytest.Cluster) *notes {
-	arrived := new(notes)
+func startReceiver(t *testing.T, c *parleytest.Cluster) *lineLog {
+	arrived := new(lineLog)
 	mux := parley.NewMux()
 	parley.Receive(mux, "t", func(_ context.Context, m parley.Message, _ any) error {
 		arrived.add("%s/%s", m.Headers.Get("op"), m.Headers.Get("user"))
@@ -63,7 +63,7 @@ func startReceiver(t *testing.T, c *parleytest.Cluster) *notes {
 func TestInterceptSeesEachCallOnce(t *testing.T) {
 	simulate(t, func(t *testing.T, c *parleytest.Cluster) {
 		arrived := startReceiver(t, c)
-		var seen notes
+		var seen lineLog
 		b := c.Start(parley.Config{Name: "b", DataDir: t.TempDir(),
 			Intercept: func(ctx context.Context, call *parley.Call, next func(context.Context) error) error {
 				seen.add("%s to %q on %s", call.Op, call.To, call.Topic)
@@ -86,7 +86,7 @@ func TestInterceptSeesEachCallOnce(t *testing.T) {
 	})
 }
 
-func TestInterceptSeesTheFastWay(t *testing.T) {
+func TestInterceptSeesFastPathCalls(t *testing.T) {
 	simulate(t, func(t *testing.T, c *parleytest.Cluster) {
 		acceptAll := parley.HandlerFunc(func(context.Context, parley.Message) ([]byte, error) { return nil, nil })
 		c.Start(parley.Config{Name: "a", Handler: acceptAll})
@@ -106,7 +106,7 @@ func TestInterceptSeesTheFastWay(t *testing.T) {
 	})
 }
 
-func TestInterceptRejects(t *testing.T) {
+func TestInterceptCanRejectCalls(t *testing.T) {
 	for _, reason := range []error{errors.New("over budget"), nil} {
 		simulate(t, func(t *testing.T, c *parleytest.Cluster) {
 			arrived := startReceiver(t, c)
@@ -153,10 +153,10 @@ func TestInterceptCannotFalsifyAnOutcome(t *testing.T) {
 	})
 }
 
-func TestMiddlewareOfSubscriptions(t *testing.T) {
+func TestMiddlewareWrapsSubscriptions(t *testing.T) {
 	simulate(t, func(t *testing.T, c *parleytest.Cluster) {
 		a, b := c.Start(parley.Config{Name: "a"}), c.Start(parley.Config{Name: "b"})
-		var arrived notes
+		var arrived lineLog
 		subscribe := func(pattern string, opts ...parley.SubscribeOption) {
 			s, err := parley.Subscribe(a, pattern, func(_ context.Context, m parley.Published, _ any) error {
 				arrived.add("%s kept=%v", m.Topic, m.Kept)

@@ -25,7 +25,7 @@ func runInBackground(ctx context.Context, n *parley.Node, ready func(context.Con
 	return result
 }
 
-func TestNodeWorksUntilRunsFunctionReturns(t *testing.T) {
+func TestNodeWorksUntilMainLoopReturns(t *testing.T) {
 	for _, way := range []string{"context", "Shutdown", "Shutdown with the function's context", "parleytest.Stop"} {
 		t.Run(way, func(t *testing.T) {
 			simulate(t, func(t *testing.T, c *parleytest.Cluster) {
@@ -61,7 +61,7 @@ func TestNodeWorksUntilRunsFunctionReturns(t *testing.T) {
 	}
 }
 
-func TestRunsFunctionMayCallShutdown(t *testing.T) {
+func TestMainLoopMayCallShutdown(t *testing.T) {
 	afterwards := errors.New("returned after the shutdown")
 	for name, shutdown := range map[string]func(ctx context.Context, n *parley.Node, signal func()) error{
 		"with its context":   func(ctx context.Context, n *parley.Node, _ func()) error { return n.Shutdown(ctx) },
@@ -94,7 +94,7 @@ func TestRunsFunctionMayCallShutdown(t *testing.T) {
 	}
 }
 
-func TestShutdownOutlastsAStuckFunction(t *testing.T) {
+func TestShutdownTimesOutOnAStuckMainLoop(t *testing.T) {
 	for timeout, want := range map[time.Duration]string{0: "within 8s", time.Minute: "within 58.5s"} {
 		simulate(t, func(t *testing.T, c *parleytest.Cluster) {
 			a := c.Start(parley.Config{Name: "a"})

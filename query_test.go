@@ -120,7 +120,7 @@ func TestAskAllReportsNodesThatAreDown(t *testing.T) {
 	})
 }
 
-func TestAskAllGivesEachNodeItsOwnTime(t *testing.T) {
+func TestAskAllTimesOutEachNodeSeparately(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := startFleet(t, "hung1", "hung2", "web")
 		start := time.Now()

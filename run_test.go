@@ -16,7 +16,7 @@ import (
 	"github.com/parley-mesh/parley/unicast"
 )
 
-func TestRunEnds(t *testing.T) {
+func TestRunLeavesTheClusterWhenItEnds(t *testing.T) {
 	broken := errors.New("no database")
 	for name, tt := range map[string]struct {
 		ready func(ctx context.Context, n *parley.Node) error
@@ -66,7 +66,7 @@ func TestRunEndsWhenTheNameIsTaken(t *testing.T) {
 	})
 }
 
-func TestRunKeepsItsGraceTime(t *testing.T) {
+func TestRunReturnsWithinGrace(t *testing.T) {
 	simulate(t, func(t *testing.T, c *parleytest.Cluster) {
 		stuck := make(chan struct{})
 		defer close(stuck)
@@ -142,7 +142,7 @@ func TestRestartsFailNoCall(t *testing.T) {
 	})
 }
 
-func TestShutdownMayOutlastTheGraceTime(t *testing.T) {
+func TestShutdownMayTakeLongerThanGrace(t *testing.T) {
 	simulate(t, func(t *testing.T, c *parleytest.Cluster) {
 		var a *parley.Node
 		var callers sync.WaitGroup

@@ -22,7 +22,7 @@ func (c stallingContext) Deadline() (time.Time, bool) {
 	return c.Context.Deadline()
 }
 
-func TestOwnerGetsTheCountsOfAStalledShutdown(t *testing.T) {
+func TestStalledShutdownReportsUnhandledMessages(t *testing.T) {
 	simulate(t, func(t *testing.T, c *parleytest.Cluster) {
 		n := open(t, c.Config(parley.Config{Name: "a"}))
 		_, err := n.Topics.Subscribe("t", func(ctx context.Context, _ pubsub.Message) error {

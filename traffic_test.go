@@ -16,7 +16,7 @@ import (
 	"github.com/parley-mesh/parley/unicast"
 )
 
-func TestOnlyMessagesOfTheUserAreCounted(t *testing.T) {
+func TestStatsCountOnlyUserMessages(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		ctx, c := t.Context(), parleytest.New(t)
 		handler := unicast.HandlerFunc(func(context.Context, unicast.Message) ([]byte, error) { return nil, nil })

@@ -26,9 +26,9 @@ func typedCalls(ctx context.Context, n *parley.Node, v any) map[string]error {
 	}
 }
 
-func TestTypedForms(t *testing.T) {
+func TestTypedFunctionsEncodeAndDecode(t *testing.T) {
 	simulate(t, func(t *testing.T, c *parleytest.Cluster) {
-		var arrived notes
+		var arrived lineLog
 		mux := parley.NewMux()
 		parley.Receive(mux, "*", func(_ context.Context, m parley.Message, p parcel) error {
 			arrived.add("%s %d", m.Topic, p.Weight)

@@ -26,7 +26,7 @@ func TestExposeC(t *testing.T) {
 		}
 		t.Fatalf("cc: %v\n%s", err, out)
 	}
-	answers(t, ex, strings.ToUpper, bin)
+	checkExposed(t, ex, strings.ToUpper, bin)
 }
 
 func TestExposePython(t *testing.T) {
@@ -39,7 +39,7 @@ func TestExposePython(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	answers(t, ex, strings.ToUpper, "python3", script)
+	checkExposed(t, ex, strings.ToUpper, "python3", script)
 }
 
 func TestExposeNngcat(t *testing.T) {
@@ -48,13 +48,13 @@ func TestExposeNngcat(t *testing.T) {
 	if _, err := exec.LookPath("nngcat"); err != nil {
 		t.Skip("no nngcat here; Debian has it in nng-utils")
 	}
-	answers(t, ex, func(string) string { return "I am nngcat" }, "nngcat", "--rep", "--data", "I am nngcat", "--listen")
+	checkExposed(t, ex, func(string) string { return "I am nngcat" }, "nngcat", "--rep", "--data", "I am nngcat", "--listen")
 }
 
-// answers runs a program, whose last argument is where it is to listen, exposes it as
+// checkExposed runs a program, whose last argument is where it is to listen, exposes it as
 // shout, and asks it by that name, from the command line and with an example that is written for
 // another server.
-func answers(t *testing.T, ex *example, want func(string) string, program string, args ...string) {
+func checkExposed(t *testing.T, ex *example, want func(string) string, program string, args ...string) {
 	url := "tcp://" + freeport.Addr(t)
 	args = append(args, url)
 	shout := ex.Start(program, args...)

@@ -13,7 +13,7 @@ import (
 
 // In each role that is a member, an example fails when a later instance takes its
 // name, and ends well on SIGTERM.
-func TestEndings(t *testing.T) {
+func TestExamplesExitOnSignalAndOnNameConflict(t *testing.T) {
 	testwait.LongOnly(t)
 	t.Parallel()
 	for _, command := range []string{
