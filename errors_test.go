@@ -41,7 +41,7 @@ func TestSentinelErrorsMatchAcrossPackages(t *testing.T) {
 		for call, err := range callsWithTopic(ctx, a, "$mine") {
 			for _, want := range []error{unicast.ErrReservedTopic, broadcast.ErrReservedTopic, outbox.ErrReservedTopic} {
 				if !errors.Is(err, want) {
-					t.Errorf("%s with a reserved topic: %v", call, err)
+					t.Errorf("%s with a reserved topic: got %v, want %v", call, err, want)
 				}
 			}
 		}
@@ -55,7 +55,7 @@ func TestSentinelErrorsMatchAcrossPackages(t *testing.T) {
 		closed["OwnerOf"] = errorOf(a.Mail.OwnerOf("@all", "key"))
 		for call, err := range closed {
 			if !errors.Is(err, net.ErrClosed) {
-				t.Errorf("%s after Close: %v", call, err)
+				t.Errorf("%s after Close: got %v, want net.ErrClosed", call, err)
 			}
 		}
 	})
@@ -71,19 +71,19 @@ func TestDialErrorsMatchTheRootSentinels(t *testing.T) {
 		must(t, err)
 		defer conn.Close()
 		if peer := conn.(*parley.Conn).RemoteAddr().(*parley.Addr); peer.Node != "b" {
-			t.Errorf("the peer is %v", peer)
+			t.Errorf("got the peer %v, want b", peer)
 		}
 
 		for listener, want := range map[string]error{"none": parley.ErrNoListener, "slow": parley.ErrBusy} {
 			_, err := a.Dial(t.Context(), "b", listener)
 			if !errors.Is(err, want) || !errors.As(err, new(*parley.DialError)) {
-				t.Errorf("a dial of %s: %v does not match %q", listener, err, want)
+				t.Errorf("dial of %s: got %v, want a DialError that matches %q", listener, err, want)
 			}
 		}
 
 		c.Cut("b")
 		if _, err := conn.Read(make([]byte, 1)); !errors.Is(err, parley.ErrLost) {
-			t.Errorf("a read from a node that is cut off: %v", err)
+			t.Errorf("read from a partitioned node: got %v, want ErrLost", err)
 		}
 	})
 	for err, want := range map[error]error{netconn.ErrForbidden: parley.ErrForbidden, netconn.ErrClosing: unicast.ErrClosing} {

@@ -101,7 +101,7 @@ func TestInterceptSeesFastPathCalls(t *testing.T) {
 			must(t, errorOf(b.Mail.RequestInto(t.Context(), "a", "t", []byte("1"), nil)))
 		}
 		if bytes != 15 {
-			t.Errorf("it saw %d of 15 bytes", bytes)
+			t.Errorf("the interceptor saw %d bytes, want 15", bytes)
 		}
 	})
 }
@@ -121,14 +121,14 @@ func TestInterceptCanRejectCalls(t *testing.T) {
 			delete(calls, "Subscribe")
 			for call, err := range calls {
 				if err == nil || !strings.Contains(err.Error(), "rejected by Config.Intercept") || reason != nil && !errors.Is(err, reason) {
-					t.Errorf("%s: %v", call, err)
+					t.Errorf("%s: got %v, want a rejection by Config.Intercept", call, err)
 				}
 			}
 			if failure, ok := calls["Send"].(*parley.Error); !ok || failure.Outcome != parley.NotDelivered {
-				t.Errorf("Send: %v", calls["Send"])
+				t.Errorf("Send: got %v, want NotDelivered", calls["Send"])
 			}
 			if late(t.Context()) == nil {
-				t.Error("next has worked after its call was rejected")
+				t.Error("next succeeded after its call was rejected")
 			}
 			time.Sleep(time.Minute)
 			arrived.want(t)
@@ -193,7 +193,7 @@ func TestMiddlewareWrapsSubscriptions(t *testing.T) {
 		must(t, publish("job", parley.Acked))
 		for topic, want := range map[string]string{"early.rejected": "not for this node", "early.unrelated": "unrelated context"} {
 			if err := publish(topic, parley.Acked); err == nil || !strings.Contains(err.Error(), want) {
-				t.Errorf("%s: %v", topic, err)
+				t.Errorf("%s: got %v, want %q", topic, err, want)
 			}
 		}
 		time.Sleep(time.Second)

@@ -54,7 +54,7 @@ func TestNodeWorksUntilMainLoopReturns(t *testing.T) {
 				}
 				must(t, <-result)
 				if got := status(a, "b"); got != cluster.Left {
-					t.Errorf("b is %s", got)
+					t.Errorf("b is %s, want left", got)
 				}
 			})
 		})
@@ -87,7 +87,7 @@ func TestMainLoopMayCallShutdown(t *testing.T) {
 					return afterwards
 				})
 				if err == nil || err.Error() != afterwards.Error() || time.Since(start) > time.Minute || status(a, "b") != cluster.Left {
-					t.Errorf("after %v: %v, and b is %s", time.Since(start), err, status(a, "b"))
+					t.Errorf("after %v: got %v and b is %s, want the function's error within a minute and b left", time.Since(start), err, status(a, "b"))
 				}
 			})
 		})
@@ -115,7 +115,7 @@ func TestShutdownTimesOutOnAStuckMainLoop(t *testing.T) {
 				}
 			}
 			if got := status(a, "b"); got != cluster.Left {
-				t.Errorf("b is %s", got)
+				t.Errorf("b is %s, want left", got)
 			}
 		})
 	}

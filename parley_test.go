@@ -97,7 +97,7 @@ func TestHandlerGetsBroadcasts(t *testing.T) {
 		_, err := a.Broadcast.Reliable(t.Context(), "news", []byte("noon"))
 		must(t, err)
 		if m := <-got; m.Kind != codec.KindBroadcast || m.From != "a" || m.Topic != "news" || string(m.Body) != "noon" {
-			t.Errorf("%+v", m)
+			t.Errorf("got %+v, want the broadcast noon from a on news", m)
 		}
 	})
 }
@@ -111,7 +111,7 @@ func TestDurableMessageWaitsForItsRoute(t *testing.T) {
 		must(t, err)
 		time.Sleep(30 * time.Second)
 		if s := a.Outbox.Stats(); s.Pending != 1 {
-			t.Fatalf("without a route: %+v", s)
+			t.Fatalf("without a route: got %+v, want 1 pending", s)
 		}
 		ids := make(chan codec.ID, 2)
 		parley.Handle(mux, "order", func(ctx context.Context, m unicast.Message, item string) (any, error) {
@@ -122,11 +122,11 @@ func TestDurableMessageWaitsForItsRoute(t *testing.T) {
 		})
 		must(t, a.Outbox.Flush(t.Context()))
 		if first, second := <-ids, <-ids; first != second {
-			t.Errorf("one message has the ids %v and %v", first, second)
+			t.Errorf("the two attempts have the IDs %v and %v, want the same", first, second)
 		}
 		must(t, b.Inbox.View(func(tx *outbox.Tx) error {
 			if got := tx.Get("orders", []byte("last")); string(got) != "tea" {
-				t.Errorf("stored %q", got)
+				t.Errorf("stored %q, want tea", got)
 			}
 			return nil
 		}))
@@ -145,7 +145,7 @@ func TestTypedMessages(t *testing.T) {
 		a := c.Start(parley.Config{Name: "a"})
 		c.Start(parley.Config{Name: "b", Handler: mux})
 		if price, err := parley.Ask[int](t.Context(), a, "b", "price", "tea"); err != nil || price != 3 {
-			t.Errorf("%d, %v", price, err)
+			t.Errorf("got %d, %v; want 3", price, err)
 		}
 		for _, tt := range []struct {
 			req        any
@@ -163,7 +163,7 @@ func TestTypedMessages(t *testing.T) {
 				code = f.Code
 			}
 			if e, ok := errors.AsType[*unicast.Error](err); !ok || e.Outcome != tt.outcome || code != tt.code || !strings.Contains(e.Error(), tt.text) {
-				t.Errorf("%T: %v with code %q", tt.req, err, code)
+				t.Errorf("%T: got %v with code %q, want %+v", tt.req, err, code, tt)
 			}
 		}
 	})
@@ -182,7 +182,7 @@ func TestStartWithoutTemporaryDirectory(t *testing.T) {
 		invalid.Inbox.MaxWaiting = -1
 		_, err := parley.Start(invalid)
 		if e, ok := errors.AsType[*parley.StartError](err); !ok || e.Part != parley.PartInbox {
-			t.Errorf("with an invalid Config.Inbox: %v", err)
+			t.Errorf("with an invalid Config.Inbox: got %v, want a StartError for the inbox", err)
 		}
 	})
 }

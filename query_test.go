@@ -88,7 +88,7 @@ func TestAskAllReachesExactlyItsAudience(t *testing.T) {
 		f := startFleet(t, "web1", "web2")
 		wantResults(t, f.ask(t, "@role=web", parley.QueryOptions{Parallel: 1}), map[string]error{"web1": nil, "web2": nil})
 		if !slices.Equal(f.asked, []string{"web1", "web2"}) {
-			t.Errorf("the handlers of %v ran", f.asked)
+			t.Errorf("the handlers of %v ran, want web1 and web2", f.asked)
 		}
 		wantResults(t, f.ask(t, parley.AllNodes, parley.QueryOptions{}), map[string]error{"asker": nil, "web1": nil, "web2": nil})
 		wantResults(t, f.ask(t, "@role=db", parley.QueryOptions{}), map[string]error{"": cluster.ErrEmptyGroup})
@@ -96,7 +96,7 @@ func TestAskAllReachesExactlyItsAudience(t *testing.T) {
 		f.asked = nil
 		for group, opts := range map[string]parley.QueryOptions{"": {}, "role=web": {}, "@role=web": {Parallel: -1}, parley.AllNodes: {Codec: codec.Raw{}}} {
 			if got := f.ask(t, group, opts); len(got) != 1 || got[""] == nil || len(f.asked) > 0 {
-				t.Errorf("the invalid query to %q gave %v, and reached %v", group, got, f.asked)
+				t.Errorf("the invalid query to %q returned %v and reached %v, want one error and no node", group, got, f.asked)
 			}
 		}
 	})
@@ -127,7 +127,7 @@ func TestAskAllTimesOutEachNodeSeparately(t *testing.T) {
 		got := f.ask(t, "@role=web", parley.QueryOptions{Parallel: 1, Timeout: time.Minute})
 		wantResults(t, got, map[string]error{"hung1": context.DeadlineExceeded, "hung2": context.DeadlineExceeded, "web": nil})
 		if took := time.Since(start).Round(time.Second); took < 2*time.Minute || took > 2*time.Minute+time.Second {
-			t.Errorf("the query took %v", took)
+			t.Errorf("the query took %v, want 2m", took)
 		}
 	})
 }
@@ -167,10 +167,10 @@ func TestAskAllStopsAtAFailedCommand(t *testing.T) {
 		got := f.ask(t, "@role=web", parley.QueryOptions{Parallel: 1, FailFast: true})
 		remote, _ := errors.AsType[*unicast.RemoteError](got["bad"])
 		if remote == nil || remote.ExitCode != 3 || remote.Output != "so far" || remote.Text != "exit status 3" {
-			t.Errorf("the failure is %#v", remote)
+			t.Errorf("got %#v, want exit code 3 with its output", remote)
 		}
 		if !errors.Is(got["c"], parley.ErrSkipped) || !slices.Equal(f.asked, []string{"a", "bad"}) {
-			t.Errorf("got %v, and the handlers of %v ran", got, f.asked)
+			t.Errorf("got %v, and the handlers of %v ran; want c skipped", got, f.asked)
 		}
 	})
 }
@@ -192,7 +192,7 @@ func TestHungMembersDoNotUseUpABroadcastsDeadline(t *testing.T) {
 		ctx, cancel := context.WithTimeout(t.Context(), 5*time.Second)
 		defer cancel()
 		if receipt, _ := parley.Broadcast(ctx, sender, "t", 1); !slices.Equal(receipt.Handled, []string{"live"}) || len(receipt.Failed) != 32 {
-			t.Errorf("handled by %v; the live node has the error %v", receipt.Handled, receipt.Failed["live"])
+			t.Errorf("handled by %v, want only live, whose error is %v", receipt.Handled, receipt.Failed["live"])
 		}
 	})
 }

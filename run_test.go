@@ -42,10 +42,10 @@ func TestRunLeavesTheClusterWhenItEnds(t *testing.T) {
 				defer cancel()
 				err := b.Run(ctx, func(ctx context.Context) error { return tt.ready(ctx, b) })
 				if !errors.Is(err, tt.want) || status(a, "b") != cluster.Left {
-					t.Errorf("%v, and b is %s", err, status(a, "b"))
+					t.Errorf("got %v and b is %s, want %v and left", err, status(a, "b"), tt.want)
 				}
 				if early := ctx.Err() == nil; early != strings.HasPrefix(name, "by ") {
-					t.Errorf("ended before its context: %v", early)
+					t.Errorf("ended before its context: got %v, want the opposite", early)
 				}
 			})
 		})
@@ -81,10 +81,10 @@ func TestRunReturnsWithinGrace(t *testing.T) {
 		start := time.Now()
 		err := b.Run(ctx, func(context.Context) error { return a.Mail.Send(t.Context(), "b", "t", nil) })
 		if took := time.Since(start); took > 8500*time.Millisecond || !errors.Is(err, context.DeadlineExceeded) || !strings.Contains(err.Error(), "1 handler") {
-			t.Errorf("after %v: %v", took, err)
+			t.Errorf("after %v: got %v, want a deadline error for 1 handler within 8.5s", took, err)
 		}
 		if got := status(a, "b"); got != cluster.Left {
-			t.Errorf("b is %s", got)
+			t.Errorf("b is %s, want left", got)
 		}
 	})
 }

@@ -76,11 +76,11 @@ func TestMissingListenerIsAFaultOnlyForASingleReceiver(t *testing.T) {
 			for _, n := range []*parley.Node{f.asker, db} {
 				failed := slices.DeleteFunc(n.Status.Flows(), func(flow report.Flow) bool { return flow.Outcome == "ok" })
 				if len(failed) != wantFaults {
-					t.Errorf("after %s, %s has the failed flows %v", what, n.Cluster.Name(), failed)
+					t.Errorf("after %s, %s has the failed flows %v, want %d", what, n.Cluster.Name(), failed, wantFaults)
 				}
 			}
 			if r, err := db.Status.Report(ctx, report.Query{}); err != nil || len(r.Unheard) != wantFaults {
-				t.Errorf("after %s, the report is %+v, %v", what, r, err)
+				t.Errorf("after %s: got the report %+v, %v; want %d unheard topics", what, r, err, wantFaults)
 			}
 		}
 		expect("a query of all nodes", f.ask(t, parley.AllNodes, parley.QueryOptions{})["db"], 0)

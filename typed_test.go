@@ -50,20 +50,20 @@ func TestTypedFunctionsEncodeAndDecode(t *testing.T) {
 		}
 		for call, err := range typedCalls(t.Context(), b, func() {}) {
 			if err == nil || !strings.Contains(err.Error(), "unsupported type") {
-				t.Errorf("%s of a function: %v", call, err)
+				t.Errorf("%s of a function: got %v, want an unsupported type error", call, err)
 			}
 		}
 		wrong := typedCalls(t.Context(), b, "no parcel")
 		for _, call := range []string{"send", "ask", "broadcast", "to", "publish"} {
 			if err := wrong[call]; err == nil || !strings.Contains(err.Error(), parley.CodeBadRequest) {
-				t.Errorf("%s of another type: %v", call, err)
+				t.Errorf("%s of the wrong type: got %v, want CodeBadRequest", call, err)
 			}
 		}
 		time.Sleep(time.Second)
 		arrived.want(t, "send 7", "ask 7", "push 7", "broadcast 7", "to 7", "publish 7", "put 7")
 
 		if _, err := parley.Put(t.Context(), a, "b", "put", parcel{}, parley.PutOptions{}); !errors.Is(err, parley.ErrNoOutbox) {
-			t.Errorf("without a data directory: %v", err)
+			t.Errorf("without a data directory: got %v, want ErrNoOutbox", err)
 		}
 	})
 }

@@ -30,7 +30,7 @@ func TestChat(t *testing.T) {
 	eve.Type("bye\n")
 	eve.EndOfInput()
 	if got := eve.End(0); strings.Contains(got, "eve: ") {
-		t.Errorf("eve hears herself: %s", got)
+		t.Errorf("eve received her own message: %s", got)
 	}
 	for _, p := range all[:2] {
 		p.Await(`^eve: bye$`)

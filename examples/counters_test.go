@@ -66,7 +66,7 @@ func TestCounters(t *testing.T) {
 			step := harness.Paced(func() bool { return int64(hit(key)) == counts[i].Add(1) })
 			for !over.Load() && !t.Failed() {
 				if !step() {
-					t.Errorf("hit %d of %s got another count", counts[i].Load(), key)
+					t.Errorf("hit %d of %s returned the wrong count", counts[i].Load(), key)
 				}
 			}
 		})
@@ -81,7 +81,7 @@ func TestCounters(t *testing.T) {
 	settle(b, "b", "c")
 	endLoad()
 	if got := ex.Parley("request", "--join", client.Addr(), "--profile", "lan", "--cluster", "", "--owner", "tea", "--topic", "hit", "@counters", `"tea"`).End(0); got != "1" {
-		t.Errorf("the command line got %q", got)
+		t.Errorf("the command line got %q, want 1", got)
 	}
 
 	before := client.Group("counters")
@@ -90,7 +90,7 @@ func TestCounters(t *testing.T) {
 	for i, key := range keys {
 		got, all := int64(hit(key)), counts[i].Load()+1
 		if owner, _ := before.Owner(key); got > all || (got == all) != (owner == "b") {
-			t.Errorf("after the kill of c, hit %d of %s, which was at %s, got the count %d", all, key, owner, got)
+			t.Errorf("after c was killed, hit %d of %s (owned by %s) returned %d; want only the counts of c to be lost", all, key, owner, got)
 		}
 	}
 }

@@ -62,11 +62,11 @@ func checkExposed(t *testing.T, ex *example, want func(string) string, program s
 	expose := ex.Parley("expose", "shout", "--pattern", "rep", "--listen", url, "--interval", "100ms")
 	expose.Await(`offering shout/rep`)
 	if got := ex.Parley("sp", "req", "--dial", "shout", "-D", "hello").End(0); got != want("hello")+"\n" {
-		t.Errorf("parley sp req prints %q", got)
+		t.Errorf("parley sp req printed %q, want %q", got, want("hello"))
 	}
 	send := ex.Run("send", "--join", addr, "first", "second")
 	if got := send.End(0); got != "first: "+want("first")+"\nsecond: "+want("second")+"\n" {
-		t.Errorf("reqrep send prints %q", got)
+		t.Errorf("reqrep send printed %q, want both replies", got)
 	}
 
 	// Without the program there is no name, and with it again there is.
@@ -76,7 +76,7 @@ func checkExposed(t *testing.T, ex *example, want func(string) string, program s
 	waits.Await(`waiting for 1 peer`)
 	ex.Start(program, args...)
 	if got := waits.End(0); got != want("hello")+"\n" {
-		t.Errorf("parley sp req, which has waited, prints %q", got)
+		t.Errorf("the waiting parley sp req printed %q, want %q", got, want("hello"))
 	}
 	expose.Interrupt()
 	expose.End(0)

@@ -26,7 +26,7 @@ func TestPingpong(t *testing.T) {
 
 	out := ex.Run("node3", "--cluster", filepath.Base(ex.Dir), "--join", addr, "--interval", "50ms", "--count", "3").End(0)
 	if strings.Count(out, "pong") != 3 || !strings.HasSuffix(out, "node3 left\n") {
-		t.Errorf("with --count 3 it printed\n%s", out)
+		t.Errorf("with --count 3: got\n%s\nwant 3 pongs and a leave", out)
 	}
 }
 

@@ -38,11 +38,11 @@ func TestWorkersComeAndGo(t *testing.T) {
 	}
 	for n := 1; n <= sent; n++ {
 		if did := strings.Count(outs, fmt.Sprintf("did job %d\n", n)); did != 1 {
-			t.Errorf("job %d was done %d times", n, did)
+			t.Errorf("job %d was done %d times, want once", n, did)
 		}
 	}
 	if total := regexp.MustCompile(`(?m)^node\d did \d+ jobs$`).FindAllString(outs, -1); len(total) != 3 {
-		t.Errorf("they counted %q", total)
+		t.Errorf("got the totals %q, want 3", total)
 	}
 }
 
@@ -55,7 +55,7 @@ func TestPipelineWithCommandLine(t *testing.T) {
 	pull.Await(`offering jobs`)
 	ex.Run("produce", "node2", "--join", addr, "--count", "3", "--interval", "1ms").End(0)
 	if got := pull.End(0); got != "job 1\njob 2\njob 3\n" {
-		t.Errorf("parley sp pull printed %q", got)
+		t.Errorf("parley sp pull printed %q, want jobs 1 to 3", got)
 	}
 
 	worker := ex.Run("work", "node3", "--join", addr, "--effort", "1ms")
@@ -66,6 +66,6 @@ func TestPipelineWithCommandLine(t *testing.T) {
 	push.End(0)
 	worker.Interrupt()
 	if got := worker.End(0); got != "node3 waits for jobs\ndid 1\ndid 2\ndid 3\nnode3 did 3 jobs\n" {
-		t.Errorf("the worker printed %q", got)
+		t.Errorf("the worker printed %q, want jobs 1 to 3", got)
 	}
 }

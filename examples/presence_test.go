@@ -25,7 +25,7 @@ func TestPresenceEndsWithItsProcess(t *testing.T) {
 	ada.Await(`"eve" online: true`)
 	eve.Interrupt()
 	if out := eve.End(0); strings.Contains(out, "bob") {
-		t.Errorf("a later node has heard of the killed one:\n%s", out)
+		t.Errorf("a node that joined later lists the killed one:\n%s", out)
 	}
 	ada.Await(`"eve" online: false`)
 }
