@@ -26,7 +26,7 @@ func (n *lineLog) add(format string, args ...any) {
 	n.lines = append(n.lines, fmt.Sprintf(format, args...))
 }
 
-// want compares the lines, in any order.
+// want checks that the log has exactly these lines, in any order.
 func (n *lineLog) want(t *testing.T, lines ...string) {
 	t.Helper()
 	n.mu.Lock()
@@ -38,7 +38,7 @@ func (n *lineLog) want(t *testing.T, lines ...string) {
 	}
 }
 
-// startReceiver starts the node "a" in the group "all". It notes the headers of whatever arrives.
+// startReceiver starts node "a" in group "all". It records the headers of every message that the node receives.
 func startReceiver(t *testing.T, c *parleytest.Cluster) *lineLog {
 	arrived := new(lineLog)
 	mux := parley.NewMux()

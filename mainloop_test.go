@@ -12,7 +12,7 @@ import (
 	"github.com/parley-mesh/parley/parleytest"
 )
 
-// runInBackground calls Run, and returns once ready has begun.
+// runInBackground calls Run in a goroutine, and returns once ready has been called.
 func runInBackground(ctx context.Context, n *parley.Node, ready func(context.Context) error) <-chan error {
 	begun, result := make(chan struct{}), make(chan error, 1)
 	go func() {

@@ -18,7 +18,7 @@ import (
 	"github.com/parley-mesh/parley/unicast"
 )
 
-// simulate runs f in a bubble, which also fails for a goroutine that is left over.
+// simulate runs f in a synctest bubble, which also detects leaked goroutines.
 func simulate(t *testing.T, f func(*testing.T, *parleytest.Cluster)) {
 	synctest.Test(t, func(t *testing.T) { f(t, parleytest.New(t)) })
 }
@@ -44,7 +44,7 @@ func status(viewer *parley.Node, name string) cluster.Status {
 	return m.Status
 }
 
-// Also to members that keep dialling the address of an earlier instance.
+// This includes members that keep dialing the address of an earlier instance.
 func TestInvisibleUntilJoin(t *testing.T) {
 	simulate(t, func(t *testing.T, c *parleytest.Cluster) {
 		a := c.Start(parley.Config{Name: "a"})
@@ -82,7 +82,7 @@ func TestFailedStartLeavesNothingOpen(t *testing.T) {
 			t.Fatal(err)
 		}
 		must(t, os.Remove(obstacle))
-		open(t, cfg) // the same port, the same inbox
+		open(t, cfg) // reuses the port and the inbox
 	})
 }
 
@@ -169,7 +169,7 @@ func TestTypedMessages(t *testing.T) {
 	})
 }
 
-// As in a container with a read-only file system.
+// A container with a read-only file system has no temporary directory.
 func TestStartWithoutTemporaryDirectory(t *testing.T) {
 	missing := filepath.Join(t.TempDir(), "missing")
 	t.Setenv("TMPDIR", missing)

@@ -89,7 +89,8 @@ func TestRunReturnsWithinGrace(t *testing.T) {
 	})
 }
 
-// In a chain front, middle, back, no kind of handler is cut off from the next node or from its outbox.
+// Calls pass from front through middle to back while middle restarts. Every running handler must still reach back and
+// its own outbox.
 func TestRestartsFailNoCall(t *testing.T) {
 	simulate(t, func(t *testing.T, c *parleytest.Cluster) {
 		front := c.Start(parley.Config{Name: "front", DataDir: t.TempDir()})

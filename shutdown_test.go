@@ -14,7 +14,7 @@ import (
 	"github.com/parley-mesh/parley/pubsub"
 )
 
-// stallingContext stands for a machine that stalls: whoever plans by its deadline loses a second.
+// stallingContext simulates a stalling machine: each call of Deadline takes a second.
 type stallingContext struct{ context.Context }
 
 func (c stallingContext) Deadline() (time.Time, bool) {
@@ -44,6 +44,6 @@ func TestStalledShutdownReportsUnhandledMessages(t *testing.T) {
 		if !strings.Contains(fmt.Sprint(err), "5 published messages not handled") {
 			t.Error(err)
 		}
-		time.Sleep(time.Minute) // for the steps that Shutdown has not waited for
+		time.Sleep(time.Minute) // let the steps that Shutdown abandoned finish
 	})
 }

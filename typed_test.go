@@ -13,7 +13,7 @@ import (
 
 type parcel struct{ Weight int }
 
-// typedCalls sends v by each typed form, on a topic with the form's name.
+// typedCalls sends v with each typed function, on a topic named after that function.
 func typedCalls(ctx context.Context, n *parley.Node, v any) map[string]error {
 	return map[string]error{
 		"send":      parley.Send(ctx, n, "a", "send", v),

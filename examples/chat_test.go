@@ -26,7 +26,7 @@ func TestChat(t *testing.T) {
 	ann.Await(`^eve: hi ann$`)
 	bob.Await(`^eve: hi ann$`)
 
-	// What was typed last arrives, and the others see her go.
+	// The last line is delivered, and the others see eve leave.
 	eve.Type("bye\n")
 	eve.EndOfInput()
 	if got := eve.End(0); strings.Contains(got, "eve: ") {
@@ -42,7 +42,7 @@ func TestChat(t *testing.T) {
 	}
 }
 
-// Each side works with the command line's, too.
+// The example interoperates with "parley sp bus".
 func TestChatWithCommandLine(t *testing.T) {
 	testwait.LongOnly(t)
 	ex := newExample(t, "chat")

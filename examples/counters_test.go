@@ -15,7 +15,7 @@ import (
 	"github.com/parley-mesh/parley/test/tools/harness"
 )
 
-// Under load, joins and SIGTERM lose no count. kill -9 loses only the counts of that member.
+// Under load, a join or SIGTERM loses no counts, and SIGKILL loses only the counts of the killed member.
 func TestCounters(t *testing.T) {
 	testwait.LongOnly(t)
 	ex := newExample(t, "counters")
@@ -42,7 +42,7 @@ func TestCounters(t *testing.T) {
 	}
 	counts := make([]atomic.Int64, len(keys))
 
-	// settle waits until the group has these members, and each key was counted since.
+	// settle waits until the group has these members and each key has been counted again.
 	settle := func(p *harness.Process, members ...string) {
 		p.Until("its group", func() bool { return slices.Equal(client.Group("counters").Members(), members) })
 		for i := range counts {

@@ -11,8 +11,7 @@ import (
 	"github.com/parley-mesh/parley/internal/testutil/testwait"
 )
 
-// In each role that is a member, an example fails when a later instance takes its
-// name, and ends well on SIGTERM.
+// Every example exits with an error when a newer instance takes its name, and exits cleanly on SIGTERM.
 func TestExamplesExitOnSignalAndOnNameConflict(t *testing.T) {
 	testwait.LongOnly(t)
 	t.Parallel()

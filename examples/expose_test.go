@@ -51,9 +51,8 @@ func TestExposeNngcat(t *testing.T) {
 	checkExposed(t, ex, func(string) string { return "I am nngcat" }, "nngcat", "--rep", "--data", "I am nngcat", "--listen")
 }
 
-// checkExposed runs a program, whose last argument is where it is to listen, exposes it as
-// shout, and asks it by that name, from the command line and with an example that is written for
-// another server.
+// checkExposed starts a program with a listen URL as its last argument, and exposes it as "shout". It then sends
+// requests to that name with the command line and with the reqrep example.
 func checkExposed(t *testing.T, ex *example, want func(string) string, program string, args ...string) {
 	url := "tcp://" + freeport.Addr(t)
 	args = append(args, url)
@@ -69,7 +68,7 @@ func checkExposed(t *testing.T, ex *example, want func(string) string, program s
 		t.Errorf("reqrep send printed %q, want both replies", got)
 	}
 
-	// Without the program there is no name, and with it again there is.
+	// The name is withdrawn while the program is down, and offered again when it restarts.
 	shout.Kill()
 	expose.Await(`withdrew shout/rep`)
 	waits := ex.Parley("sp", "req", "--dial", "shout", "-D", "hello")

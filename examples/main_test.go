@@ -1,5 +1,5 @@
-// Package examples tests the programs below this directory as processes, alone and
-// beside the parley command. The tests are one package so that their waits overlap.
+// Package examples runs the programs below this directory as processes, alone and together with the parley command.
+// The tests share one package so that they run in parallel.
 package examples
 
 import (
@@ -19,7 +19,7 @@ import (
 
 func TestMain(m *testing.M) { os.Exit(harness.Main(m)) }
 
-// example runs one of the programs on a machine of its own.
+// example runs one of the programs on its own simulated machine.
 type example struct {
 	*harness.Machine
 	path, dir string
@@ -33,11 +33,10 @@ func newExample(t *testing.T, dir string) *example {
 	}
 	t.Parallel()
 	m := harness.NewMachine(t)
-	m.Env = append(m.Env, "PARLEY_PROFILE=local") // as most examples have it
+	m.Env = append(m.Env, "PARLEY_PROFILE=local") // the profile that most examples use
 	return &example{m, build(t), dir}
 }
 
-// Run starts the example.
 func (e *example) Run(args ...string) *harness.Process {
 	return e.Start(e.path, append([]string{e.dir}, args...)...)
 }
@@ -49,9 +48,8 @@ var built struct {
 	path string
 }
 
-// build links all examples into one program, whose first argument chooses among them.
-// Linking each alone takes longer than all the tests. The program has the race
-// detector if the test has it.
+// build links all examples into one program, whose first argument selects the example. Linking each separately would
+// take longer than all the tests. The program uses the race detector if the test does.
 func build(t *testing.T) string {
 	t.Helper()
 	built.Lock()

@@ -9,11 +9,11 @@ import (
 	"github.com/parley-mesh/parley/test/tools/harness"
 )
 
-// The receiver comes later, both are killed on the way, and each deposit is there once.
+// The receiver starts late, and both sides are killed repeatedly. Each deposit must be applied exactly once.
 func TestExactlyOnce(t *testing.T) {
 	ex := newExample(t, "outbox")
 	dir := t.TempDir()
-	// The nodes find each other by one that stays.
+	// node0 is the seed, and is never killed.
 	node0 := ex.Agent("node0")
 	addr := node0.Addr
 	sender := func() *harness.Process {
@@ -37,7 +37,7 @@ func TestExactlyOnce(t *testing.T) {
 	node2 = receiver()
 	node1.Await(`^node2 has all 100$`)
 	node1.End(0)
-	// An earlier instance may have taken the last deposit. This one catches signals before it joins.
+	// An earlier instance may have handled the last deposit. Once this one has joined, it is ready for the signal.
 	node2.Until("it has joined", harness.Paced(func() bool {
 		return node0.Parley("ping", "node2", "-c", "1", "--timeout", "1s").Wait() == 0
 	}))

@@ -13,7 +13,7 @@ import (
 	"github.com/parley-mesh/parley/test/tools/harness"
 )
 
-// Workers come, and go in good order: every job is done, and done once.
+// While workers join and leave gracefully, every job is done exactly once.
 func TestWorkersComeAndGo(t *testing.T) {
 	ex := newExample(t, "pipeline")
 	producer := ex.Run("produce", "node1", "--bind", "127.0.0.1:0", "--count", "1000000", "--interval", "25ms")
@@ -46,7 +46,7 @@ func TestWorkersComeAndGo(t *testing.T) {
 	}
 }
 
-// Each side works with the command line's, too.
+// The example interoperates with "parley sp push" and "parley sp pull".
 func TestPipelineWithCommandLine(t *testing.T) {
 	testwait.LongOnly(t)
 	ex := newExample(t, "pipeline")
