@@ -21,7 +21,7 @@ import (
 
 // dialPort connects to a port of a node or group, within ctx. Its errors are faults.
 func (n *Node) dialPort(ctx context.Context, to api.PortTarget) (tunnel.End, error) {
-	pause := await.Backoff{Min: 50 * time.Millisecond, Max: time.Second}
+	backoff := await.Backoff{Min: 50 * time.Millisecond, Max: time.Second}
 	var last *api.Fault
 	for {
 		conn, err := n.parts.Net.Dial(ctx, to.Node, to.Name)
@@ -33,7 +33,7 @@ func (n *Node) dialPort(ctx context.Context, to api.PortTarget) (tunnel.End, err
 			last = explainDial(ctx, senderOf(n.Cluster), to, errors.Unwrap(err)).Prefixed(what)
 		}
 		isFinal := last.Code == api.CodeUsage || last.Code == api.CodeRefused || last.Code == api.CodeUnreachable
-		if !to.Wait || isFinal || !pause.Sleep(ctx) {
+		if !to.Wait || isFinal || !backoff.Sleep(ctx) {
 			return nil, last
 		}
 	}

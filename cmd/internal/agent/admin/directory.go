@@ -18,9 +18,9 @@ import (
 )
 
 const (
-	offerTime  = 5 * time.Second  // for the agent to accept an offer
-	lookupTime = 1 * time.Second  // for the agent to answer a lookup
-	rejoinTime = 10 * time.Second // for a restarted agent to find its cluster again
+	offerTimeout  = 5 * time.Second  // for the agent to accept an offer
+	lookupTimeout = 1 * time.Second  // for the agent to answer a lookup
+	rejoinGrace   = 10 * time.Second // for a restarted agent to find its cluster again
 )
 
 // Directory is the sp.Node of a process that is not a node: it looks up and advertises
@@ -35,7 +35,7 @@ type Directory struct {
 	identity *identity.Identity // the agent's; nil when it has none
 	session  string
 	report   func(string)
-	rejoin   time.Duration // rejoinTime, shorter in tests
+	rejoin   time.Duration // rejoinGrace, shorter in tests
 
 	ctx     context.Context // ends with Close
 	cancel  context.CancelFunc
@@ -68,7 +68,7 @@ func OpenDirectory(ctx context.Context, c *Client, report func(string)) (*Direct
 		const text = "permission denied: an SP socket uses the node's key and ports, which only the agent's user and root may do; repeat the command with sudo"
 		return nil, api.NewFault(api.CodeForbidden, "", text, nil)
 	}
-	d := &Directory{client: c, name: info.Name, bindHost: info.BindHost, session: rand.Text(), report: report, rejoin: rejoinTime, offers: make(map[string]*offering)}
+	d := &Directory{client: c, name: info.Name, bindHost: info.BindHost, session: rand.Text(), report: report, rejoin: rejoinGrace, offers: make(map[string]*offering)}
 	d.overdue = make(map[string][]string)
 	if info.Identity != nil {
 		if err := d.loadIdentity(ctx, info.Identity.Dir); err != nil {
@@ -129,7 +129,7 @@ func (d *Directory) Advertise(service, endpoint string) error {
 		default:
 		}
 	}()
-	timer := time.NewTimer(offerTime)
+	timer := time.NewTimer(offerTimeout)
 	defer timer.Stop()
 	var err error
 	select {
@@ -201,7 +201,7 @@ func (d *Directory) Providers(ctx context.Context, service string) iter.Seq[map[
 		done := make(chan struct{})
 		go func() { // ended by the cancel below, and waited for
 			defer close(done)
-			d.follow(ctx, service, sets)
+			d.watchProviders(ctx, service, sets)
 		}()
 		defer func() { cancel(); <-done }()
 		var shown, known, kept map[string]codec.Endpoint
@@ -257,7 +257,7 @@ func (d *Directory) setOverdue(service string, nodes []string) {
 // reports whether the node died. An agent that does not answer within a second is
 // CodeUnreachable.
 func (d *Directory) Lookup(node, service string) (codec.Endpoint, error) {
-	ctx, cancel := context.WithTimeout(d.ctx, lookupTime)
+	ctx, cancel := context.WithTimeout(d.ctx, lookupTimeout)
 	defer cancel()
 	at, err := d.client.Lookup(ctx, node, service)
 	if err != nil {
@@ -280,8 +280,8 @@ func endpointOf(p api.Provider) (codec.Endpoint, error) {
 	return codec.Endpoint{URL: p.URL, Instance: instance}, nil
 }
 
-// follow sends the sets of providers to sets, across restarts of the agent.
-func (d *Directory) follow(ctx context.Context, service string, sets chan<- view) {
+// watchProviders sends the sets of providers to sets, across restarts of the agent.
+func (d *Directory) watchProviders(ctx context.Context, service string, sets chan<- view) {
 	d.keepConnected(ctx, func(connected func()) (bool, error) {
 		first := true
 		for p, err := range d.client.Providers(ctx, service) {

@@ -18,8 +18,8 @@ import (
 // A Directory uses the identity of its agent. It reads the files itself, and gets from the agent what the cluster has
 // published. After a sleep its sockets wait until the agent has answered anew.
 
-// identityEvery is how often the identity is reloaded.
-const identityEvery = 10 * time.Second
+// identityReloadInterval is how often the identity is reloaded.
+const identityReloadInterval = 10 * time.Second
 
 func (c *Client) identityFeed(ctx context.Context) iter.Seq2[api.IdentityFeed, error] {
 	return agentconn.StreamOf[api.IdentityFeed](ctx, c.Client, http.MethodGet, api.PathIdentityFeed, nil)
@@ -74,7 +74,7 @@ func (d *Directory) keepIdentity() {
 		})
 	})
 	d.running.Go(func() {
-		for await.Sleep(d.ctx, identityEvery) {
+		for await.Sleep(d.ctx, identityReloadInterval) {
 			d.reloadIdentity()
 		}
 	})
@@ -106,7 +106,7 @@ func (d *Directory) followFeed(g *gate.Gate, connected func()) {
 		}
 		g.Open(mark) // after an error too: sockets outlast their agent, and there is nobody else to ask
 		if lacksFeed(err) {
-			await.Sleep(ctx, identityEvery) // it may be upgraded
+			await.Sleep(ctx, identityReloadInterval) // it may be upgraded
 		}
 	}
 }

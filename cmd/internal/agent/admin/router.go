@@ -67,15 +67,15 @@ func (d *Directory) dialService(ctx context.Context, q url.Values, protocol stri
 	return conn, nil
 }
 
-// closedEvery is how often a passed connection is checked for its end. It is not wrapped, so nothing reports that.
-const closedEvery = 2 * time.Second
+// closedPollInterval is how often a passed connection is checked for its end. It is not wrapped, so nothing reports that.
+const closedPollInterval = 2 * time.Second
 
 // closeWhenLost closes conn if the agent says that its way is lost. It ends with conn, the agent or the Directory.
 func (d *Directory) closeWhenLost(conn, control net.Conn) {
 	defer control.Close()
 	defer context.AfterFunc(d.ctx, func() { _ = control.Close() })()
 	for !underlay.IsClosed(conn) {
-		_ = control.SetReadDeadline(time.Now().Add(closedEvery))
+		_ = control.SetReadDeadline(time.Now().Add(closedPollInterval))
 		_, err := control.Read(make([]byte, 1))
 		if err == nil {
 			_ = conn.Close()

@@ -16,8 +16,8 @@ import (
 	"github.com/parley-mesh/parley/internal/net/underlay"
 )
 
-// shareTime is how long Share waits for the agent. Until that has answered, it copies the bytes of connections.
-const shareTime = time.Second
+// shareTimeout is how long Share waits for the agent. Until that has answered, it copies the bytes of connections.
+const shareTimeout = time.Second
 
 // Share makes the offers at ln's port reachable through the agent's gossip port. Where the system can, the agent
 // passes those connections to the result. Otherwise it connects to ln and copies their bytes.
@@ -31,7 +31,7 @@ func (r router) Share(ln net.Listener) net.Listener {
 		l.running.Go(func() { l.acceptPassed(sync.OnceFunc(func() { close(answered) })) })
 		select {
 		case <-answered:
-		case <-time.After(shareTime):
+		case <-time.After(shareTimeout):
 		}
 	}
 	return l

@@ -56,7 +56,7 @@ func retryOfAbandoned(a *audience, m *message) (r result, hangs bool) {
 		return result{}, false // it can wait in the queue of the other listener
 	}
 	d := l.abandoned[job]
-	if hasAlternative || time.Since(d.chargedAt) < cmp.Or(l.answerLimit(), timeout.Default)+stopTime {
+	if hasAlternative || time.Since(d.chargedAt) < cmp.Or(l.answerLimit(), timeout.Default)+stopTimeout {
 		return result{err: errStillRunning}, true
 	}
 	d.chargedAt = time.Now()

@@ -61,8 +61,8 @@ func (a *activity) setFrozen(frozen bool) {
 	}
 }
 
-// commandTime is how long after its command's timeout a listener has to stop the command and say so.
-const commandTime = 10 * time.Second
+// commandStopMargin is how long after its command's timeout a listener has to stop the command and say so.
+const commandStopMargin = 10 * time.Second
 
 // answerLimit returns after what time the work on a message is stopped, or 0. A listener that runs commands
 // applies its own timeout, so the hub steps in only if that listener's process may be suspended.
@@ -71,7 +71,7 @@ func (a *activity) answerLimit() time.Duration {
 	case a.command.Configured:
 		return 0
 	case a.command.Timeout > 0:
-		return a.command.Timeout + commandTime
+		return a.command.Timeout + commandStopMargin
 	}
 	return a.timeout
 }

@@ -25,7 +25,7 @@ func (h *Hub) attach(opts api.ListenOptions) (*listener, error) {
 		return nil, err
 	}
 	l := newListener(opts, h.memory)
-	l.hasMoved = true
+	l.presenceChanged = true
 	h.joinProcessLocked(l)
 	h.roster.add(l)
 	h.rememberPatternsLocked(l)

@@ -42,7 +42,7 @@ func (h *Hub) decideLocked(a *audience, kind string, c claim) decider {
 		return byNobody
 	case hasPrinter && c == unclaimed:
 		return byPrinters
-	case h.meansNode(a.group) && h.mode.covers(kind, a.topic):
+	case h.isNodeWide(a.group) && h.mode.covers(kind, a.topic):
 		return byAgent
 	}
 	return byNobody
@@ -68,11 +68,11 @@ func (h *Hub) Reserve(scopes []Scope) {
 
 // reaches reports whether a message to group, which may be empty, is for a listener that has entered those groups.
 func (h *Hub) reaches(group string, entered []string) bool {
-	return h.meansNode(group) || slices.Contains(entered, group)
+	return h.isNodeWide(group) || slices.Contains(entered, group)
 }
 
-// meansNode reports whether messages to group are delivered as if they named the node.
+// isNodeWide reports whether messages to group are delivered as if they named the node.
 // That holds for tags and for the agent's own groups.
-func (h *Hub) meansNode(group string) bool {
+func (h *Hub) isNodeWide(group string) bool {
 	return group == "" || strings.Contains(group, "=") || slices.Contains(h.groups, group)
 }

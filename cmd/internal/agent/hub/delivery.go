@@ -23,22 +23,22 @@ type delivery struct {
 	decides bool  // of a copy: its confirmation counts
 	pool    *pool // of which a group's message holds a slot
 
-	begun     time.Time // when it took a slot
-	due       time.Time // of its answer; zero: never
-	stopped   *stop     // nil unless the listener was told to stop the work
-	stuckAt   time.Time // when its time to stop the work ended; zero: it has not
-	chargedAt time.Time // when a stored job that was told to stop last used up an attempt
+	begun     time.Time  // when it took a slot
+	due       time.Time  // of its answer; zero: never
+	stopped   *stopOrder // nil unless the listener was told to stop the work
+	stuckAt   time.Time  // when its time to stop the work ended; zero: it has not
+	chargedAt time.Time  // when a stored job that was told to stop last used up an attempt
 }
 
-// stop has the results of a message whose work was told to stop, unless the work still succeeds.
-type stop struct {
+// stopOrder has the results of a message whose work was told to stop, unless the work still succeeds.
+type stopOrder struct {
 	answered error // if the listener answers
-	silent   error // if it does not within stopTime
+	silent   error // if it does not within stopTimeout
 }
 
-// stopTime is how long a message whose work was told to stop waits for its end, so that its next attempt
+// stopTimeout is how long a message whose work was told to stop waits for its end, so that its next attempt
 // does not run beside it. A command is killed sooner.
-const stopTime = shell.KillAfter + time.Second
+const stopTimeout = shell.KillAfter + time.Second
 
 var errListenerStuck = fmt.Errorf("%w: the listener did not reply within its timeout, and its process may be suspended", unicast.ErrNoResult)
 
@@ -132,7 +132,7 @@ func (h *Hub) cancelLocked(d *delivery, cause error) {
 	case d.isResumable() && errors.Is(cause, outbox.ErrClosed): // the agent stops, and the client goes on for the next one
 		h.settleLocked(m, result{err: cause, attempted: true})
 	case m.Kind == api.KindOutbox:
-		h.stopWorkLocked(d, stop{answered: cause, silent: cause})
+		h.stopWorkLocked(d, stopOrder{answered: cause, silent: cause})
 	case m.isQuery:
 		// A command that is stopped halfway may leave a service down, so only its own timeout stops it. A client's handler
 		// is notified and decides for itself. In both cases, the message is settled only when the work has ended.
@@ -152,18 +152,18 @@ func (h *Hub) noteOverdueLocked(d *delivery, a api.Answer) {
 	switch {
 	case m.at != d || d.stopped != nil || !a.Verdict.HasRun() || d.to.command.Command != "":
 	case !d.due.IsZero() && !now.Before(d.due):
-		d.stopped = &stop{answered: d.to.timeoutError()}
+		d.stopped = &stopOrder{answered: d.to.timeoutError()}
 	case !m.Deadline.IsZero() && !now.Before(m.Deadline):
 		h.settleLocked(m, result{err: context.DeadlineExceeded, attempted: true})
 	}
 }
 
 // stopWorkLocked tells the listener to stop the work on d at once.
-func (h *Hub) stopWorkLocked(d *delivery, s stop) {
+func (h *Hub) stopWorkLocked(d *delivery, s stopOrder) {
 	d.stopped = &s
 	d.to.noteAbandoned(d)
 	d.to.sendCancel(d, s.answered.Error())
-	h.expectAnswerLocked(d, time.Now().Add(stopTime))
+	h.expectAnswerLocked(d, time.Now().Add(stopTimeout))
 }
 
 func (l *listener) sendCancel(d *delivery, reason string) {
@@ -234,11 +234,11 @@ func (h *Hub) expectAnswerLocked(d *delivery, due time.Time) {
 		return
 	}
 	t.stop()
-	t.due, t.timer = due, time.AfterFunc(time.Until(due), func() { h.endOverdue(l) })
+	t.due, t.timer = due, time.AfterFunc(time.Until(due), func() { h.handleOverdue(l) })
 }
 
-// endOverdue stops the work of l that has had its time, and settles the messages whose work has not stopped.
-func (h *Hub) endOverdue(l *listener) {
+// handleOverdue stops the work of l that has had its time, and settles the messages whose work has not stopped.
+func (h *Hub) handleOverdue(l *listener) {
 	h.mu.Lock()
 	defer h.unlock(nil)
 	l.overdue.stop()
@@ -250,7 +250,7 @@ func (h *Hub) endOverdue(l *listener) {
 		case d.stopped == nil && l.given[d.seq] == nil: // its client does not even read
 			h.cancelLocked(d, errListenerSilent)
 		case d.stopped == nil:
-			h.stopWorkLocked(d, stop{answered: l.timeoutError(), silent: errListenerStuck})
+			h.stopWorkLocked(d, stopOrder{answered: l.timeoutError(), silent: errListenerStuck})
 		default:
 			d.due, d.stuckAt = time.Time{}, d.due
 			d.leavePool()

@@ -167,7 +167,7 @@ func (h *Hub) Hold(groups []string) (exit func(), _ error) {
 // keeps its groups, so that a broadcast to them names it as missing.
 func (h *Hub) exitUnservedLocked(groups []string) {
 	for _, group := range groups {
-		if h.state == running && !h.meansNode(group) && !h.isServedLocked(group) && !slices.Contains(h.held, group) {
+		if h.state == running && !h.isNodeWide(group) && !h.isServedLocked(group) && !slices.Contains(h.held, group) {
 			_ = h.member.Exit(group) // fails only when the node has ended
 		}
 	}

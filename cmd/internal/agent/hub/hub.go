@@ -37,19 +37,19 @@ type Hub struct {
 	memory         *budget.Budget
 	roster         roster
 	bySecret       map[string]*listener // those that can be resumed; see resume.go
-	strays         map[string]string    // by ID, the secret of the lost remote client that may still run a job
+	orphans        map[string]string    // by ID, the secret of the lost remote client that may still run a job
 	isolated       map[string]*listener // by ID, the listener that is reserved for a job; see isolation.go
 	output         output
 	held           []string // groups of Hold, once for each holder
 	patterns       []string // that listeners have had, the latest last
 
-	arrivals uint64         // numbers the messages
-	turns    uint64         // numbers the assignments
-	waiting  list.List      // of *message, the oldest first: those that a change of listeners may move
-	touched  []*listener    // changed since mu was locked
-	settled  *message       // those whose senders are still to be told, linked by nextSettled
-	room     await.Notifier // notified when a push that waits for room may have got it
-	lost     int            // acknowledged messages that were dropped since Drain
+	arrivals    uint64         // numbers the messages
+	assignments uint64         // numbers the assignments
+	waiting     list.List      // of *message, the oldest first: those that a change of listeners may move
+	touched     []*listener    // changed since mu was locked
+	settled     *message       // those whose senders are still to be told, linked by nextSettled
+	queueSpace  await.Notifier // notified when a push that waits for room may have got it
+	lost        int            // acknowledged messages that were dropped since Drain
 
 	copyMemory budget.Account    // of unconfirmed copies
 	shown      map[string]*shown // by retryKey
@@ -91,7 +91,7 @@ type Config struct {
 func New(cfg Config) *Hub {
 	h := &Hub{
 		node: cfg.Node, mode: cfg.Mode, print: cfg.Print, proven: cfg.Proven, groups: cfg.Groups,
-		roster: newRoster(), bySecret: make(map[string]*listener), strays: make(map[string]string), shown: make(map[string]*shown),
+		roster: newRoster(), bySecret: make(map[string]*listener), orphans: make(map[string]string), shown: make(map[string]*shown),
 		isolated: make(map[string]*listener),
 	}
 	h.output.listener = newListener(api.ListenOptions{Answer: true}, nil)
@@ -112,7 +112,7 @@ func (h *Hub) Bind(member Membership, topics *pubsub.Topics, memory *budget.Budg
 // touchLocked notes a change of l. Its presence is up to date at once, and unlock draws the consequences.
 func (h *Hub) touchLocked(l *listener) {
 	if now := l.judge(h.state); now != l.presence {
-		l.presence, l.hasMoved = now, true
+		l.presence, l.presenceChanged = now, true
 	}
 	if !l.isTouched {
 		l.isTouched = true
@@ -125,7 +125,7 @@ func (h *Hub) touchLocked(l *listener) {
 func (h *Hub) unlock(b *flush.Batch) {
 	h.batch = b
 	for i := 0; i < len(h.touched); i++ { // follow may touch further ones
-		h.followLocked(h.touched[i])
+		h.applyChangeLocked(h.touched[i])
 	}
 	h.batch = nil
 	clear(h.touched)
@@ -134,24 +134,24 @@ func (h *Hub) unlock(b *flush.Batch) {
 	h.settled = nil
 	h.mu.Unlock()
 	for m != nil {
-		next := m.nextSettled // tellSender may give m away
-		m.tellSender(b)
+		next := m.nextSettled // notifySender may give m away
+		m.notifySender(b)
 		m = next
 	}
 }
 
-// followLocked draws the consequences of a change of l.
-func (h *Hub) followLocked(l *listener) {
+// applyChangeLocked draws the consequences of a change of l.
+func (h *Hub) applyChangeLocked(l *listener) {
 	l.isTouched = false
 	if l.process.reservedBy != nil {
 		l.process.changed.Notify()
 	}
-	if l.hasMoved || l.blocked > 0 {
-		h.room.Notify()
+	if l.presenceChanged || l.blocked > 0 {
+		h.queueSpace.Notify()
 	}
-	if l.hasMoved {
-		l.hasMoved = false
-		h.followPresenceLocked(l)
+	if l.presenceChanged {
+		l.presenceChanged = false
+		h.applyPresenceChangeLocked(l)
 	}
 	h.dispatchLocked(l)
 	l.resizePools()
@@ -163,8 +163,8 @@ func (h *Hub) followLocked(l *listener) {
 	}
 }
 
-// followPresenceLocked draws the consequences of a new presence of l.
-func (h *Hub) followPresenceLocked(l *listener) {
+// applyPresenceChangeLocked draws the consequences of a new presence of l.
+func (h *Hub) applyPresenceChangeLocked(l *listener) {
 	if l.presence != serving {
 		l.discardPools()
 	}

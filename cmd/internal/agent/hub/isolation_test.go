@@ -74,7 +74,7 @@ func TestHungJobTakesOneSlot(t *testing.T) {
 			for range 2 { // it uses up one attempt per timeout
 				w.expect(w.bring(group, "t", retry), errStillRunning)
 				w.expect(w.bring(group, "t", retry), outbox.ErrNotNow)
-				time.Sleep(time.Minute + stopTime)
+				time.Sleep(time.Minute + stopTimeout)
 				w.expect(w.bring(group, "t", retry), unicast.ErrNoResult)
 			}
 			good := w.bring(group, "t", storedID(2, 0))

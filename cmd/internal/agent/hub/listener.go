@@ -52,10 +52,10 @@ type listener struct {
 	endedAt  time.Time // when it detached
 	absence  *time.Timer
 
-	waiting queue
-	blocked int    // senders that wait for room here
-	turn    uint64 // Hub.turns at its latest message
-	pools   []*pool
+	waiting      queue
+	blocked      int    // senders that wait for room here
+	lastAssigned uint64 // Hub.assignments at its latest message
+	pools        []*pool
 
 	seq        uint64
 	unsent     []*delivery          // that its client has not been sent yet
@@ -70,8 +70,8 @@ type listener struct {
 	lost       int                 // messages missed since the last ListenerLagged
 	wake       chan struct{}       // has an element when there may be a new event
 
-	isTouched, hasMoved bool // see Hub.touchLocked
-	isSwept             bool // it is in Hub.swept
+	isTouched, presenceChanged bool // see Hub.touchLocked
+	isSwept                    bool // it is in Hub.swept
 }
 
 // drain is a listener's request for no further messages.

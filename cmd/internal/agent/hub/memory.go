@@ -124,7 +124,7 @@ func (h *Hub) awaitChangeOfLocked(ctx context.Context, listeners ...*listener) {
 	for _, l := range listeners {
 		l.blocked++
 	}
-	changed := h.room.Next()
+	changed := h.queueSpace.Next()
 	h.mu.Unlock()
 	select {
 	case <-changed:

@@ -165,8 +165,8 @@ func (m *message) isLostBy(r result) bool {
 		r.err != nil && (!r.attempted || errors.Is(r.err, unicast.ErrNoResult))
 }
 
-// tellSender passes on the result of m. No lock is held.
-func (m *message) tellSender(b *flush.Batch) {
+// notifySender passes on the result of m. No lock is held.
+func (m *message) notifySender(b *flush.Batch) {
 	if m.pending != nil {
 		m.pending.Finish(m.result.reply, m.result.err, b)
 	} else {

@@ -66,7 +66,7 @@ func TestSuspendedListenerDoesNotKeepAStoredJob(t *testing.T) {
 		report(1, api.CommandState{Timeout: time.Hour})
 		began := time.Now()
 		err := w.HandleOutbox(t.Context(), nil, outbox.Message{Topic: "t"})
-		if took := time.Since(began); !errors.Is(err, errListenerStuck) || took < time.Hour+stopTime || took > 61*time.Minute {
+		if took := time.Since(began); !errors.Is(err, errListenerStuck) || took < time.Hour+stopTimeout || took > 61*time.Minute {
 			t.Errorf("got %v after %v", err, took)
 		}
 	})

@@ -86,7 +86,7 @@ func (h *Hub) rememberEndedLocked(l *listener) {
 	}
 	if i := slices.IndexFunc(r.ended, func(old *listener) bool { return old != l && old.waiting.len == 0 }); i >= 0 {
 		old := r.ended[i]
-		old.presence, old.hasMoved = forgotten, true
+		old.presence, old.presenceChanged = forgotten, true
 		h.touchLocked(old)
 	}
 }

@@ -377,7 +377,7 @@ func TestTimeoutOfAClient(t *testing.T) {
 	}{
 		"it stops":          {&api.Answer{Err: "cancelled"}, time.Minute, "exceeded its listener's timeout of 1m0s"},
 		"it still finishes": {&api.Answer{}, time.Minute, "<nil>"},
-		"it is frozen":      {nil, time.Minute + stopTime, errListenerStuck.Error()},
+		"it is frozen":      {nil, time.Minute + stopTimeout, errListenerStuck.Error()},
 	} {
 		simulate(t, func(t *testing.T, w *world) {
 			l, _ := w.Hub.attach(api.ListenOptions{Answer: true, Timeout: time.Minute})

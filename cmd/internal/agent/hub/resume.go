@@ -21,8 +21,8 @@ import (
 // gatherTime is how long the clients of an agent take to return, after the first. They pause for a second at most.
 const gatherTime = 2 * time.Second
 
-// maxStrays bounds Hub.strays. Beyond it any one is forgotten.
-const maxStrays = 4096
+// maxOrphans bounds Hub.orphans. Beyond it any one is forgotten.
+const maxOrphans = 4096
 
 // resumption is the part of a listener that this file uses.
 type resumption struct {
@@ -62,27 +62,27 @@ func (d *delivery) isRemoteJob() bool {
 // endRemoteJobLocked notes whether a job may go on after d has ended with err.
 func (h *Hub) endRemoteJobLocked(d *delivery, err error) {
 	id, secret := d.msg.ID, d.to.opts.Resume
-	switch holder := h.strays[id]; {
+	switch holder := h.orphans[id]; {
 	case err == errUnseen:
 	case err == errListenerGone || err == ErrStopping:
-		for other := range h.strays {
-			if len(h.strays) < maxStrays {
+		for other := range h.orphans {
+			if len(h.orphans) < maxOrphans {
 				break
 			}
-			delete(h.strays, other)
+			delete(h.orphans, other)
 		}
-		h.strays[id] = cmp.Or(holder, secret)
+		h.orphans[id] = cmp.Or(holder, secret)
 	case holder == secret:
-		delete(h.strays, id)
+		delete(h.orphans, id)
 	}
-	timeout.SetRemote(d.msg.ctx, h.strays[id] != "")
+	timeout.SetRemote(d.msg.ctx, h.orphans[id] != "")
 }
 
 // isStray reports whether an earlier attempt of a job may still run at a remote client.
 func (h *Hub) isStray(id string) bool {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	return h.strays[id] != ""
+	return h.orphans[id] != ""
 }
 
 // releaseJobsLocked fails the jobs that are held for the ended listener l, and forgets its secret.

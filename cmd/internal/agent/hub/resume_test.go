@@ -98,11 +98,11 @@ func TestStoredJobOfAReturningClient(t *testing.T) {
 		"the job keeps its time limit": func(w *resumeWorld) {
 			time.Sleep(time.Hour - time.Minute)
 			w.gets(w.listen("t", "mine"), "1")
-			w.ends(errListenerStuck, time.Minute+stopTime)
+			w.ends(errListenerStuck, time.Minute+stopTimeout)
 		},
 		"it has missed the removal of its job": func(w *resumeWorld) {
 			w.cancel(context.Canceled)
-			w.ends(context.Canceled, stopTime)
+			w.ends(context.Canceled, stopTimeout)
 			w.lose(w.first)
 			l := w.listen("t", "mine", "1")
 			seq := w.gets(l, "1")

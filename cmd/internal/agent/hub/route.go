@@ -99,7 +99,7 @@ func (l *listener) admits(m *message) bool {
 // nextFree returns the answering listener whose turn it is to get m now, or nil.
 func nextFree(listeners []*listener, m *message) (next *listener) {
 	for _, l := range listeners {
-		if m.fits(l) && l.hasSlot() && (next == nil || l.turn < next.turn) && l.waiting.isTurnOf(m) {
+		if m.fits(l) && l.hasSlot() && (next == nil || l.lastAssigned < next.lastAssigned) && l.waiting.isTurnOf(m) {
 			next = l
 		}
 	}
@@ -174,8 +174,8 @@ func (h *Hub) occupyLocked(d *delivery, now time.Time) {
 	m.stage, m.at = assigned, d
 	d.begun = now
 	l.waiting.begin(m)
-	h.turns++
-	l.turn = h.turns
+	h.assignments++
+	l.lastAssigned = h.assignments
 	h.takePoolSlotLocked(d)
 	h.limitAnswerLocked(d, now)
 	h.touchLocked(l)

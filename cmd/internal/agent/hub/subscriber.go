@@ -300,7 +300,7 @@ func (s *subscriber) offer(ctx context.Context, id string, m pubsub.Message) (ap
 	case <-ctx.Done():
 	}
 	// The command keeps its slot until it has ended, unless the agent stops.
-	brief, cancel := context.WithTimeout(s.ctx, stopTime)
+	brief, cancel := context.WithTimeout(s.ctx, stopTimeout)
 	defer cancel()
 	s.emit(brief, api.ListenerEvent{Type: api.ListenerCancel, Seq: seq, Reason: reason})
 	select {

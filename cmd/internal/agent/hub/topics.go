@@ -139,7 +139,7 @@ func (h *Hub) noListenerLocked(a *audience, kind string) *NoListenerError {
 		e.detail = h.cannotRun()
 	case kind == api.KindRequest && h.decideLocked(a, api.KindSend, unclaimed) == byPrinters:
 		e.detail = " (its listeners only print)"
-	case !h.meansNode(a.group) && (nodeDecider == byHandlers || nodeDecider == byPrinters):
+	case !h.isNodeWide(a.group) && (nodeDecider == byHandlers || nodeDecider == byPrinters):
 		e.detail = " (its listeners have not entered the group)"
 	case matchAny(h.patterns, a.topic):
 		e.detail = " (its listener has exited)"
