@@ -19,7 +19,7 @@ import (
 	"github.com/parley-mesh/parley/netconn"
 )
 
-// dialPort connects to a port of a node or group, within ctx. Its errors are faults.
+// dialPort connects to a port of a node or group. Errors are *api.Fault values.
 func (n *Node) dialPort(ctx context.Context, to api.PortTarget) (tunnel.End, error) {
 	backoff := await.Backoff{Min: 50 * time.Millisecond, Max: time.Second}
 	var last *api.Fault
@@ -28,7 +28,7 @@ func (n *Node) dialPort(ctx context.Context, to api.PortTarget) (tunnel.End, err
 		if err == nil {
 			return tunnel.Remote(conn), nil
 		}
-		if last == nil || ctx.Err() == nil { // the reason for a wait says more than its end
+		if last == nil || ctx.Err() == nil { // prefer the previous attempt's error to a bare timeout
 			what := fmt.Sprintf("connect to %s of %s failed: ", display.Word(to.Name), display.Word(to.Node))
 			last = explainDial(ctx, senderOf(n.Cluster), to, errors.Unwrap(err)).Prefixed(what)
 		}
@@ -39,9 +39,9 @@ func (n *Node) dialPort(ctx context.Context, to api.PortTarget) (tunnel.End, err
 	}
 }
 
-// explainDial is explain for the cause of a *netconn.DialError.
+// explainDial classifies the cause of a *netconn.DialError.
 func explainDial(ctx context.Context, own sender, to api.PortTarget, err error) *api.Fault {
-	// The error of a group names each member with its own reason.
+	// For a group, keep the original text, which lists the reason for each member.
 	ofNode := func(why string) string {
 		if codec.IsGroup(to.Node) {
 			return err.Error()
@@ -52,7 +52,7 @@ func explainDial(ctx context.Context, own sender, to api.PortTarget, err error) 
 	c := failedCall{own, "connect", target, err}
 	reserved, isReserved := errors.AsType[*wiring.ReservedListenerError](err)
 	switch {
-	case isReserved && codec.IsGroup(to.Node): // not final, since a member that may offer the port can still appear
+	case isReserved && codec.IsGroup(to.Node): // retryable, because a member that is allowed to offer the port may still appear
 		return c.because(api.CodeEmptyGroup, "no member may offer that port: "+reserved.Error(), own.adviseOffer(reserved))
 	case isReserved:
 		return c.because(api.CodeRefused, reserved.Error(), own.adviseOffer(reserved))
@@ -100,7 +100,8 @@ func (c *Temporary) Connector(to api.PortTarget) tunnel.Connect {
 	}
 }
 
-// FlushConnections waits until the peers have the last bytes of closed connections, for as long as those move.
+// FlushConnections waits until peers have received the remaining data of closed connections, as long as the transfer
+// makes progress.
 func (c *Temporary) FlushConnections(ctx context.Context) error {
 	if err := c.parts.Net.Shutdown(ctx); err != nil {
 		return api.NewFault(api.CodeNoReply, "", err.Error(), err)

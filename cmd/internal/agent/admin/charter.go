@@ -11,33 +11,34 @@ import (
 // MaxCharterCall is the largest JSON body of a CharterCall, in bytes.
 const MaxCharterCall = charter.MaxBundle/3*4 + 1024
 
-// CharterStep is what an authority wants of a node.
+// CharterStep identifies what a "parley ca" command asks a node to do.
 type CharterStep string
 
-// The steps, in their order.
+// The steps, in the order in which a command performs them.
 const (
-	StepIdentify CharterStep = "identify" // prove your name, and tell what you know without asking anybody
-	StepRead     CharterStep = "read"     // ask the issuers
-	StepPublish  CharterStep = "publish"  // bring the charter to all members; without one, only ask them
+	StepIdentify CharterStep = "identify" // the node proves its name and returns its local charter, without contacting others
+	StepRead     CharterStep = "read"     // the node queries the issuers
+	StepPublish  CharterStep = "publish"  // the node distributes the charter to all members, or only surveys them if the call has none
 )
 
-// CharterCall is one step of a command of the authority.
+// CharterCall is one step of a "parley ca" command.
 type CharterCall struct {
 	Step   CharterStep `json:"step"`
-	Nonce  string      `json:"nonce,omitempty"`  // of StepIdentify
-	Signed []byte      `json:"signed,omitempty"` // of StepPublish; a secret
+	Nonce  string      `json:"nonce,omitempty"`  // for StepIdentify
+	Signed []byte      `json:"signed,omitempty"` // for StepPublish; contains secrets
 }
 
-// Challenge returns what the node signs at StepIdentify. It can pass for nothing else that a node's key signs.
+// Challenge returns the message that the node signs in StepIdentify. Its prefix distinguishes it from everything else
+// that a node's key signs.
 func (c CharterCall) Challenge() []byte {
 	return fmt.Appendf(nil, "parley publisher 1\n%x", sha256.Sum256([]byte(c.Nonce)))
 }
 
-// CharterAnswer answers a CharterCall. It has no secret.
+// CharterAnswer is the response to a CharterCall. It contains no secrets.
 type CharterAnswer struct {
 	trust.Survey
 	Proof   []byte `json:"proof,omitempty"`   // the signature of the challenge
 	Revoked []byte `json:"revoked,omitempty"` // the published revocation lists
 
-	OutboxAt string `json:"outbox_at,omitempty"` // of StepRead: the host or the servers of the cluster's shared outbox
+	OutboxAt string `json:"outbox_at,omitempty"` // for StepRead: the host or the servers of the cluster's shared outbox
 }

@@ -2,8 +2,8 @@ package admin
 
 import "github.com/parley-mesh/parley/internal/control/agentconn"
 
-// Client is the commands' client of an agent. It adds the calls of this package to an [agentconn.Client], and is safe
-// for concurrent use.
+// Client is the agent client that parley's commands use. It adds the calls of this package to an [agentconn.Client],
+// and is safe for concurrent use.
 type Client struct{ *agentconn.Client }
 
 // New returns a client of the agent whose socket is at path. It does not connect until the first call.

@@ -7,7 +7,7 @@ import (
 	"github.com/parley-mesh/parley/sp"
 )
 
-// The library detects these capabilities at run time, so only the assertions catch a changed method.
+// The library detects these interfaces at run time, so only these assertions would catch a changed method signature.
 var (
 	_ sp.Node              = (*Directory)(nil)
 	_ wiring.Routed        = (*Directory)(nil)

@@ -10,47 +10,42 @@ import (
 	"github.com/parley-mesh/parley/status"
 )
 
-// Cluster has the calls that work through a Client as well as through a temporary node.
+// Cluster is the set of calls that both a Client and a temporary node support.
 type Cluster interface {
 	api.Sender
 
 	// Examine asks the nodes for their reports and diagnoses them.
 	Examine(ctx context.Context, q doctor.Query) (doctor.View, error)
-	// Backlog counts the jobs that all nodes store for one group, or for each if group is empty.
+	// Backlog counts the jobs stored across all nodes for one group, or for every group if group is empty.
 	Backlog(ctx context.Context, group string) (backlog.Summary, error)
 	// RoundTrip returns what the probes between two nodes have measured.
 	RoundTrip(ctx context.Context, between api.Pair) (status.Link, error)
 	// Subscriptions lists the subscriptions of all nodes, or those that match topic.
 	Subscriptions(ctx context.Context, topic string) ([]api.Subscription, error)
-	// Nearby looks for the receivers that a message without one may have been meant for.
+	// Nearby searches for likely intended receivers of a message that found none.
 	Nearby(ctx context.Context, miss api.Miss) (api.Nearby, error)
 	// Revocations publishes a signed revocation list, or returns the published ones.
 	Revocations(ctx context.Context, p api.Publication) (api.PublicationReport, error)
-	// Charter takes a step of a command of the authority.
+	// Charter executes one step of a "parley ca" command.
 	Charter(ctx context.Context, call CharterCall) (CharterAnswer, error)
 }
 
-// Examine returns the agent's diagnosis of the cluster.
 func (c *Client) Examine(ctx context.Context, q doctor.Query) (doctor.View, error) {
 	return agentconn.PostJSON[doctor.View](ctx, c.Client, api.PathExamine, q)
 }
 
-// RoundTrip returns the measured round trip between two nodes.
 func (c *Client) RoundTrip(ctx context.Context, between api.Pair) (status.Link, error) {
 	return agentconn.PostJSON[status.Link](ctx, c.Client, api.PathRoundTrip, between)
 }
 
-// Subscriptions lists the subscriptions of all nodes, or those that match topic.
 func (c *Client) Subscriptions(ctx context.Context, topic string) ([]api.Subscription, error) {
 	return agentconn.PostJSON[[]api.Subscription](ctx, c.Client, api.PathSubscriptions, topic)
 }
 
-// Nearby looks for the receivers that a message without one may have been meant for.
 func (c *Client) Nearby(ctx context.Context, miss api.Miss) (api.Nearby, error) {
 	return agentconn.PostJSON[api.Nearby](ctx, c.Client, api.PathNearby, miss)
 }
 
-// Charter takes a step of a command of the authority.
 func (c *Client) Charter(ctx context.Context, call CharterCall) (CharterAnswer, error) {
 	return agentconn.PostJSON[CharterAnswer](ctx, c.Client, api.PathCharter, call)
 }

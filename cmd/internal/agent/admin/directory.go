@@ -26,18 +26,18 @@ const (
 // Directory is the sp.Node of a process that is not a node: it looks up and advertises
 // services through an agent. Its methods may be called concurrently.
 //
-// A Directory survives a restart of the agent and then advertises its services again. It keeps
-// the known providers meanwhile, and for ten more seconds while the new instance rejoins.
+// A Directory survives a restart of the agent and then advertises its services again. It keeps the known providers
+// during the outage, and for ten more seconds while the new instance rejoins.
 type Directory struct {
 	client   *Client
 	name     string
 	bindHost string
-	identity *identity.Identity // the agent's; nil when it has none
+	identity *identity.Identity // the agent's identity, or nil
 	session  string
 	report   func(string)
 	rejoin   time.Duration // rejoinGrace, shorter in tests
 
-	ctx     context.Context // ends with Close
+	ctx     context.Context // cancelled by Close
 	cancel  context.CancelFunc
 	running sync.WaitGroup
 
@@ -46,10 +46,10 @@ type Directory struct {
 	mu      sync.Mutex
 	offers  map[string]*offering
 	overdue map[string][]string // by service, from the latest set of providers
-	outage  bool                // an outage of the agent was reported, and its end was not
+	outage  bool                // an outage has been reported, and the recovery has not
 }
 
-// offering is an advertised service and the goroutine that holds it.
+// An offering is a handle to the goroutine that keeps a service advertised.
 type offering struct {
 	cancel context.CancelFunc
 	done   chan struct{}
@@ -57,8 +57,8 @@ type offering struct {
 
 // OpenDirectory returns the Directory of the agent behind c, or a *Fault. c must outlive it.
 //
-// report receives a sentence when the agent is lost, is back, or rejects a service that it
-// accepted before. report must not block.
+// report is called with a message for the user when the agent becomes unreachable, is reachable again, or rejects a
+// service that it previously accepted. It must not block.
 func OpenDirectory(ctx context.Context, c *Client, report func(string)) (*Directory, error) {
 	info, err := c.Info(ctx)
 	if err != nil {
@@ -85,10 +85,10 @@ func OpenDirectory(ctx context.Context, c *Client, report func(string)) (*Direct
 // Identity returns the identity of the agent's node, or nil if it has none.
 func (d *Directory) Identity() *identity.Identity { return d.identity }
 
-// Close withdraws all services and ends the sequences of Providers. It returns nil and
-// may be called again.
+// Close withdraws all services and stops all Providers iterations. It always returns nil, and may be called more than
+// once.
 func (d *Directory) Close() error {
-	d.mu.Lock() // orders additions to running
+	d.mu.Lock() // no goroutine may be added to running after the cancellation
 	d.cancel()
 	d.mu.Unlock()
 	d.running.Wait()
@@ -101,11 +101,11 @@ func (d *Directory) Name() string { return d.name }
 // BindHost is the IP address, or wildcard, that services of the agent's node listen on.
 func (d *Directory) BindHost() string { return d.bindHost }
 
-// Advertise offers service until Withdraw, Close or the end of this process. endpoint is a URL,
-// or ":PORT" on the agent's host. It replaces this Directory's earlier offer of service.
+// Advertise offers service until Withdraw or Close is called or this process exits. endpoint is a URL, or ":PORT" on
+// the agent's host. The offer replaces any earlier offer of service by this Directory.
 //
-// The error is a *Fault: CodeTaken if another process offers service on this node,
-// CodeUnreachable without an agent.
+// The error is a *Fault, with CodeTaken if another process offers service on this node, or CodeUnreachable if the
+// agent is down.
 func (d *Directory) Advertise(service, endpoint string) error {
 	_ = d.Withdraw(service)
 	ctx, cancel := context.WithCancel(d.ctx)
@@ -120,12 +120,12 @@ func (d *Directory) Advertise(service, endpoint string) error {
 	first := make(chan error, 1)
 	d.running.Add(1)
 	d.mu.Unlock()
-	go func() { // ended by Withdraw and Close
+	go func() { // stopped by Withdraw or Close
 		defer d.running.Done()
 		defer close(o.done)
 		d.hold(ctx, api.Offer{Session: d.session, Service: service, Endpoint: endpoint, Shared: d.isShared(endpoint)}, first)
 		select {
-		case first <- withdrawn(service): // before the agent had answered
+		case first <- withdrawn(service): // withdrawn before the agent responded
 		default:
 		}
 	}()
@@ -148,7 +148,7 @@ func withdrawn(service string) *api.Fault {
 	return api.NewFault(api.CodeCanceled, "", "offering "+strconv.Quote(service)+" failed: it was withdrawn or offered again concurrently", nil)
 }
 
-// Withdraw ends the offer of service, if there is one. It does not wait for the agent.
+// Withdraw cancels the offer of service, if there is one. It does not wait for the agent.
 func (d *Directory) Withdraw(service string) error {
 	d.mu.Lock()
 	o := d.offers[service]
@@ -169,8 +169,8 @@ func (d *Directory) forget(service string, o *offering) {
 	}
 }
 
-// hold keeps o advertised until ctx ends. first receives the result of the first attempt;
-// if that fails, hold returns.
+// hold keeps o advertised until ctx is done. It sends the result of the first attempt to first, and returns if that
+// attempt fails.
 func (d *Directory) hold(ctx context.Context, o api.Offer, first chan<- error) {
 	accepted := false
 	d.keepConnected(ctx, func(connected func()) (bool, error) {
@@ -191,15 +191,15 @@ func (d *Directory) hold(ctx context.Context, o api.Offer, first chan<- error) {
 	})
 }
 
-// Providers yields all nodes that offer service, now and after each change, until ctx or
-// the Directory ends. The last set stays valid while the agent is away.
+// Providers yields the set of nodes that offer service, initially and after each change, until ctx is done or the
+// Directory is closed. The last set stays valid while the agent is unreachable.
 func (d *Directory) Providers(ctx context.Context, service string) iter.Seq[map[string]codec.Endpoint] {
 	return func(yield func(map[string]codec.Endpoint) bool) {
 		ctx, cancel := context.WithCancel(ctx)
 		defer context.AfterFunc(d.ctx, cancel)()
 		sets := make(chan view)
 		done := make(chan struct{})
-		go func() { // ended by the cancel below, and waited for
+		go func() { // stopped by the deferred cancel below
 			defer close(done)
 			d.watchProviders(ctx, service, sets)
 		}()
@@ -232,7 +232,8 @@ func (d *Directory) Providers(ctx context.Context, service string) iter.Seq[map[
 	}
 }
 
-// Overdue returns the nodes that the latest set of Providers lacks because the agent could not fetch their services.
+// Overdue returns the nodes that are missing from the latest set of Providers because the agent could not fetch their
+// services.
 func (d *Directory) Overdue(service string) map[string]error {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -253,9 +254,8 @@ func (d *Directory) setOverdue(service string, nodes []string) {
 	}
 }
 
-// Lookup says where node offers service. The error is a *Fault; its method NodeFailed
-// reports whether the node died. An agent that does not answer within a second is
-// CodeUnreachable.
+// Lookup returns the endpoint at which node offers service. The error is a *Fault, whose NodeFailed method reports
+// whether the node has failed. If the agent does not respond within a second, the code is CodeUnreachable.
 func (d *Directory) Lookup(node, service string) (codec.Endpoint, error) {
 	ctx, cancel := context.WithTimeout(d.ctx, lookupTimeout)
 	defer cancel()
@@ -280,7 +280,7 @@ func endpointOf(p api.Provider) (codec.Endpoint, error) {
 	return codec.Endpoint{URL: p.URL, Instance: instance}, nil
 }
 
-// watchProviders sends the sets of providers to sets, across restarts of the agent.
+// watchProviders sends each set of providers to sets, reconnecting when the agent restarts.
 func (d *Directory) watchProviders(ctx context.Context, service string, sets chan<- view) {
 	d.keepConnected(ctx, func(connected func()) (bool, error) {
 		first := true
@@ -309,10 +309,10 @@ func (d *Directory) watchProviders(ctx context.Context, service string, sets cha
 	})
 }
 
-// keepConnected is Reconnect that reports each outage of the agent, and each rejection, once.
+// keepConnected wraps agentconn.Reconnect, and reports each outage of the agent and each rejection once.
 func (d *Directory) keepConnected(ctx context.Context, try func(connected func()) (again bool, err error)) {
 	rejectionReported := false
-	_ = agentconn.Reconnect(ctx, func(connected func()) (bool, error) { // its errors are reported here
+	_ = agentconn.Reconnect(ctx, func(connected func()) (bool, error) { // errors are reported inside the callback
 		again, err := try(func() {
 			connected()
 			rejectionReported = false

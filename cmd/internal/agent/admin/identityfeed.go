@@ -15,17 +15,18 @@ import (
 	"github.com/parley-mesh/parley/internal/friend"
 )
 
-// A Directory uses the identity of its agent. It reads the files itself, and gets from the agent what the cluster has
-// published. After a sleep its sockets wait until the agent has answered anew.
+// A Directory uses its agent's identity. It reads the identity files directly, and receives the published revocations
+// and charter from the agent. After the machine resumes from a suspend, the Directory's sockets wait until the agent
+// has sent a fresh feed.
 
-// identityReloadInterval is how often the identity is reloaded.
 const identityReloadInterval = 10 * time.Second
 
 func (c *Client) identityFeed(ctx context.Context) iter.Seq2[api.IdentityFeed, error] {
 	return agentconn.StreamOf[api.IdentityFeed](ctx, c.Client, http.MethodGet, api.PathIdentityFeed, nil)
 }
 
-// firstFeed returns the present feed. That of an earlier release, which lacks the route, is empty.
+// firstFeed returns the current feed. It returns an empty feed if the agent is of an older release that lacks the
+// endpoint.
 func (c *Client) firstFeed(ctx context.Context) (api.IdentityFeed, error) {
 	for feed, err := range c.identityFeed(ctx) {
 		if lacksFeed(err) {
@@ -68,7 +69,7 @@ func (d *Directory) keepIdentity() {
 	d.running.Go(func() { g.Watch(d.ctx, await.NewAlignedTicker()) })
 	d.running.Go(func() {
 		defer g.Stop()
-		_ = agentconn.Reconnect(d.ctx, func(connected func()) (bool, error) { // offers and followers report an outage
+		_ = agentconn.Reconnect(d.ctx, func(connected func()) (bool, error) { // outages are reported by hold and watchProviders
 			d.followFeed(g, connected)
 			return true, nil
 		})
@@ -80,10 +81,10 @@ func (d *Directory) keepIdentity() {
 	})
 }
 
-// reloadIdentity reports no error: the agent reads the same files, and logs it.
+// reloadIdentity ignores errors, because the agent reads the same files and logs them.
 func (d *Directory) reloadIdentity() { _, _ = d.identity.Reload() }
 
-// followFeed applies one stream of feeds, until it ends or the gate is shut.
+// followFeed applies the updates from one feed stream, until the stream closes or the gate pauses.
 func (d *Directory) followFeed(g *gate.Gate, connected func()) {
 	ctx, cancel := context.WithCancel(d.ctx)
 	watched := make(chan struct{})
@@ -104,9 +105,9 @@ func (d *Directory) followFeed(g *gate.Gate, connected func()) {
 			d.reloadIdentity()
 			d.applyFeed(feed)
 		}
-		g.Open(mark) // after an error too: sockets outlast their agent, and there is nobody else to ask
+		g.Open(mark) // even after an error, because sockets must keep working without the agent
 		if lacksFeed(err) {
-			await.Sleep(ctx, identityReloadInterval) // it may be upgraded
+			await.Sleep(ctx, identityReloadInterval) // retry later, in case the agent is upgraded
 		}
 	}
 }

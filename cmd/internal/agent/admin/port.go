@@ -43,18 +43,18 @@ func (c *Client) dialPort(ctx context.Context, to api.PortTarget) (control *net.
 	return control, err
 }
 
-// Exposure is a local program that a command offers.
+// Exposure describes a local program to offer as a named port.
 type Exposure struct {
 	Name    string
 	Groups  []string
 	Address tunnel.Address
 
-	Offered func()      // also after each restart of the agent
-	Lost    func(error) // the agent has gone
-	Refused func(error) // a connection has not reached the program; it is called concurrently
+	Offered func()      // called when the port is offered, and again after each restart of the agent
+	Lost    func(error) // called when the connection to the agent is lost
+	Refused func(error) // called, possibly concurrently, when a connection does not reach the program
 }
 
-// Expose offers a program until ctx ends, which ends its connections too. It outlasts a restart of the agent.
+// Expose offers a program until ctx is done, and then closes its connections. It survives restarts of the agent.
 func (c *Client) Expose(ctx context.Context, x Exposure) error {
 	var connections sync.WaitGroup
 	defer connections.Wait()
@@ -87,8 +87,8 @@ func (c *Client) Expose(ctx context.Context, x Exposure) error {
 	return err
 }
 
-// answerPortCall dials the program, and lends the connection to the agent. The agent and the two programs
-// report what goes wrong with that.
+// answerPortCall dials the program and lends the connection to the agent. Later errors on the connection are left for
+// the agent and the two programs to report.
 func (c *Client) answerPortCall(ctx context.Context, x Exposure, path string) {
 	dialing, cancel := context.WithTimeout(ctx, tunnel.ReachTime)
 	defer cancel()

@@ -15,13 +15,14 @@ import (
 	"github.com/parley-mesh/parley/internal/net/underlay"
 )
 
-// Router lets the sockets of this process reach, and be reached by, leaves and nodes with one open port.
-// The agent makes and accepts those connections, and passes them on.
+// Router returns a router that connects this process's sockets, in both directions, with leaves and with nodes that
+// have only one open port. The agent dials and accepts those connections, and passes them to this process.
 func (d *Directory) Router() underlay.Router { return router{d} }
 
 type router struct{ d *Directory }
 
-// Dial returns underlay.ErrDirect also if the agent is away, or is of a release that does not dial for others.
+// Dial also returns underlay.ErrDirect if the agent is unreachable, or is of an older release that does not dial for
+// other processes.
 func (r router) Dial(ctx context.Context, node, service, address string) (net.Conn, error) {
 	q := url.Values{api.ParamNode: {node}, api.ParamService: {service}, api.ParamEndpoint: {address}}
 	if deadline, ok := ctx.Deadline(); ok {
@@ -40,7 +41,7 @@ func (r router) Dial(ctx context.Context, node, service, address string) (net.Co
 func (d *Directory) dialService(ctx context.Context, q url.Values, protocol string) (net.Conn, error) {
 	control, header, err := d.client.Upgrade(ctx, api.PathDial, q, protocol)
 	if f, ok := errors.AsType[*api.Fault](err); ok && f.Code == api.CodeNoReply {
-		return nil, errors.New(f.Message) // the provider's fault, not the agent's
+		return nil, errors.New(f.Message) // the provider failed, not the agent
 	}
 	switch {
 	case err != nil && ctx.Err() != nil:
@@ -67,10 +68,12 @@ func (d *Directory) dialService(ctx context.Context, q url.Values, protocol stri
 	return conn, nil
 }
 
-// closedPollInterval is how often a passed connection is checked for its end. It is not wrapped, so nothing reports that.
+// closedPollInterval is how often a connection passed by the agent is checked for having been closed. The connection
+// is not wrapped, so its Close cannot be intercepted.
 const closedPollInterval = 2 * time.Second
 
-// closeWhenLost closes conn if the agent says that its way is lost. It ends with conn, the agent or the Directory.
+// closeWhenLost closes conn if the agent signals on control that the route is lost. It also returns when conn,
+// control or the Directory is closed.
 func (d *Directory) closeWhenLost(conn, control net.Conn) {
 	defer control.Close()
 	defer context.AfterFunc(d.ctx, func() { _ = control.Close() })()
@@ -86,7 +89,7 @@ func (d *Directory) closeWhenLost(conn, control net.Conn) {
 	}
 }
 
-// copiedConn is a connection to a peer whose bytes the agent copies.
+// copiedConn is a connection to a peer that is proxied through the agent.
 type copiedConn struct {
 	*net.UnixConn
 	remote net.Addr

@@ -16,11 +16,13 @@ import (
 	"github.com/parley-mesh/parley/internal/net/underlay"
 )
 
-// shareTimeout is how long Share waits for the agent. Until that has answered, it copies the bytes of connections.
+// shareTimeout is how long Share waits for the agent to start passing connections. Until then, the agent proxies
+// them.
 const shareTimeout = time.Second
 
-// Share makes the offers at ln's port reachable through the agent's gossip port. Where the system can, the agent
-// passes those connections to the result. Otherwise it connects to ln and copies their bytes.
+// Share makes the services on ln's port reachable through the agent's gossip port. If the system can pass file
+// descriptors, the agent passes those connections to the returned listener. Otherwise the agent connects to ln and
+// proxies them.
 func (r router) Share(ln net.Listener) net.Listener {
 	l := &sharedListener{d: r.d, port: strconv.Itoa(ln.Addr().(*net.TCPAddr).Port)}
 	l.ctx, l.cancel = context.WithCancel(context.Background())
@@ -43,20 +45,21 @@ func (d *Directory) isShared(endpoint string) bool {
 	return shared
 }
 
-// sharedListener accepts the connections of its own port, and those that the agent passes.
+// sharedListener accepts both direct connections and connections that the agent passes to it.
 type sharedListener struct {
 	*underlay.Shared
 	d    *Directory
 	port string
 
-	ctx     context.Context // ends with Close
+	ctx     context.Context // cancelled by Close
 	cancel  context.CancelFunc
 	running sync.WaitGroup
 }
 
-// acceptPassed takes connections from the agent, across its restarts. It returns at Close, or if the agent passes none.
+// acceptPassed receives connections from the agent, reconnecting when the agent restarts. It returns on Close, or if
+// the agent cannot pass connections.
 func (l *sharedListener) acceptPassed(answered func()) {
-	_ = agentconn.Reconnect(l.ctx, func(connected func()) (again bool, _ error) { // the offer reports an agent that is away
+	_ = agentconn.Reconnect(l.ctx, func(connected func()) (again bool, _ error) { // Directory.hold reports an unreachable agent
 		control, _, err := l.d.client.Upgrade(l.ctx, api.PathAccept, url.Values{api.ParamPort: {l.port}}, api.UpgradeDescriptors)
 		answered()
 		if err != nil {
@@ -76,7 +79,7 @@ func (l *sharedListener) acceptPassed(answered func()) {
 	})
 }
 
-// stop is the part of Close that ends the sharing.
+// stop is called by Close.
 func (l *sharedListener) stop() {
 	l.d.shared.CompareAndDelete(l.port, l)
 	l.cancel()

@@ -21,15 +21,15 @@ import (
 	"github.com/parley-mesh/parley/status"
 )
 
-// Scripted is an Agent that returns what its fields say, and records its latest call.
+// Scripted is a fake Agent that returns the values in its fields and records its latest call.
 type Scripted struct {
-	api.Agent      // nil: the methods that these tests do not call
+	api.Agent      // nil, so methods that Scripted does not implement panic
 	Err            error
 	Delivery       api.Delivery
 	Asked          string
 	Body           []byte
-	Time           time.Duration // that the call was given
-	Block          bool          // until the context ends
+	Time           time.Duration // timeout of the latest call
+	Block          bool          // calls block until their context is done
 	Blocked        func()        // called when a call blocks
 	EventList      []api.Event
 	ListenerEvents []api.ListenerEvent
@@ -184,7 +184,7 @@ func (s *Scripted) Pipe(ctx context.Context, to api.SendOptions, within time.Dur
 	}
 	begun("n2")
 	fmt.Fprintf(out, "to %s on %s: ", to.Node, to.Topic)
-	if _, err := io.Copy(out, in); err != nil { // back and forth at the same time
+	if _, err := io.Copy(out, in); err != nil { // echo while the input is still open
 		return err
 	}
 	return s.note(ctx, "pipe %+v %v", to, within)
@@ -271,7 +271,6 @@ func (*Scripted) FastPath() session.FastPath     { return nil }
 func (*Scripted) SessionMemory() *session.Memory { return nil }
 func (*Scripted) Maps() *mapset.Set              { return nil }
 
-// Charter returns an empty answer.
 func (*Scripted) Charter(context.Context, admin.CharterCall) (admin.CharterAnswer, error) {
 	return admin.CharterAnswer{}, nil
 }

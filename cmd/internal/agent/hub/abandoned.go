@@ -17,7 +17,8 @@ import (
 
 var errStillRunning = errors.New("an earlier attempt timed out and is still running; restart its worker if it does not finish")
 
-// lineage identifies a stored job across its attempts. For a group, that includes the retries of its dead letter.
+// lineage returns an ID that is the same for all attempts of a stored job. For a group job, that includes retries of
+// its dead letter.
 func (m *message) lineage() string {
 	if m.Group == "" {
 		return m.ID
@@ -38,10 +39,12 @@ func (l *listener) forgetAbandoned(d *delivery) {
 	}
 }
 
-// retryOfAbandoned returns the result for m, which has found no free listener, if a listener is still running it.
+// retryOfAbandoned is called when m has found no free listener. If a listener is still running an earlier attempt of
+// m, it returns the result to reject m with.
 //
-// The job goes back to its sender, which lists the reason and tries other members. If every listener here is running
-// the job, it also uses up one attempt per timeout, as if it had run again, so that it does not wait forever.
+// The job goes back to its sender, which records the reason and tries other members. If every listener here is
+// running the job, the job also uses up one attempt per timeout period, as if it had run again, so that it does not
+// wait forever.
 func retryOfAbandoned(a *audience, m *message) (r result, hangs bool) {
 	if m.Kind != api.KindOutbox {
 		return result{}, false
@@ -53,7 +56,7 @@ func retryOfAbandoned(a *audience, m *message) (r result, hangs bool) {
 	}
 	hasAlternative := a.find(func(l *listener) bool { return l.isServingHandler() && l.abandoned[job] == nil }) != nil
 	if hasAlternative && !m.canGoElsewhere() {
-		return result{}, false // it can wait in the queue of the other listener
+		return result{}, false // m can wait in the other listener's queue
 	}
 	d := l.abandoned[job]
 	if hasAlternative || time.Since(d.chargedAt) < cmp.Or(l.answerLimit(), timeout.Default)+stopTimeout {

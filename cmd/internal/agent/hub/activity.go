@@ -11,16 +11,16 @@ import (
 	"github.com/parley-mesh/parley/internal/protocol/wiretext"
 )
 
-// activity is what the hub knows of the work of a listener or subscriber.
+// activity tracks the capacity, state and statistics of a listener or subscriber.
 type activity struct {
 	attached time.Time
-	slots    int              // messages that it can have now
+	slots    int              // current limit on concurrent messages
 	command  api.CommandState // as last reported
-	timeout  time.Duration    // for an answer, of a client that does not report
+	timeout  time.Duration    // answer timeout, for a client that sends no reports
 	counts   api.HandlerCounts
 
-	outageBegan time.Time    // when the command went down, unless it has worked since
-	failedJobs  failing.Jobs // among the failures in a row
+	outageBegan time.Time    // when the command went down; zero once it works again
+	failedJobs  failing.Jobs // the jobs among the consecutive failures
 }
 
 func newActivity(opts api.ListenOptions) activity {
@@ -42,7 +42,6 @@ func (a *activity) apply(r api.ListenerReport) {
 	}
 }
 
-// capacity returns how many messages it can have now.
 func (a *activity) capacity() int {
 	if a.isFrozen() {
 		return 0
@@ -61,11 +60,12 @@ func (a *activity) setFrozen(frozen bool) {
 	}
 }
 
-// commandStopMargin is how long after its command's timeout a listener has to stop the command and say so.
+// commandStopMargin is the time, after a command's timeout, that its listener has to stop the command and answer.
 const commandStopMargin = 10 * time.Second
 
-// answerLimit returns after what time the work on a message is stopped, or 0. A listener that runs commands
-// applies its own timeout, so the hub steps in only if that listener's process may be suspended.
+// answerLimit returns the time after which the hub cancels the work on a message, or 0 for no limit. A listener that
+// runs commands enforces its own timeout, so the hub's limit only covers the case that the listener's process is
+// suspended.
 func (a *activity) answerLimit() time.Duration {
 	switch {
 	case a.command.Configured:
@@ -76,19 +76,19 @@ func (a *activity) answerLimit() time.Duration {
 	return a.timeout
 }
 
-// timeoutError is the failure of a message whose work was stopped at the answerLimit.
+// timeoutError returns the error for a message that was cancelled at answerLimit.
 func (a *activity) timeoutError() error {
 	return fmt.Errorf(wiretext.ListenerTimeout+"%v", cmp.Or(a.command.Timeout, a.timeout))
 }
 
-// count records the answer to m.
+// count updates the statistics with the answer to m.
 func (a *activity) count(m *api.Message, answer api.Answer) {
 	c := &a.counts
-	never := answer.Verdict == api.Never && m.Kind == api.KindOutbox // it shows as a dead letter
+	never := answer.Verdict == api.Never && m.Kind == api.KindOutbox // visible as a dead letter instead
 	switch {
 	case answer.Verdict >= api.Returned:
 		return
-	case answer.Delay > 0 && jobID(m) != "": // the handler has scheduled the job, which holds up nothing
+	case answer.Delay > 0 && jobID(m) != "": // the handler rescheduled the job, which blocks nothing
 		return
 	case answer.Err == "":
 		c.Handled++
@@ -133,8 +133,8 @@ func (a *activity) describe(listenerID string, opts api.ListenOptions, running i
 	return Handler{ListenerID: listenerID, Handler: h, attached: a.attached}
 }
 
-// Handlers describes the listeners and subscribers that answer messages, and others that hold messages up.
-// The oldest come first.
+// Handlers describes the listeners and subscribers that answer messages, and any others that are blocking messages,
+// oldest first.
 func (h *Hub) Handlers() (all []Handler) {
 	for _, value := range h.subscribers.Range {
 		s := value.(*subscriber)

@@ -14,7 +14,7 @@ import (
 	"github.com/parley-mesh/parley/status"
 )
 
-// attach adds a listener and enters its groups. Its errors are *api.Faults.
+// attach adds a listener and joins its groups. Errors are *api.Fault values.
 func (h *Hub) attach(opts api.ListenOptions) (*listener, error) {
 	h.mu.Lock()
 	defer h.unlock(nil)
@@ -34,14 +34,13 @@ func (h *Hub) attach(opts api.ListenOptions) (*listener, error) {
 	return l, nil
 }
 
-// detach ends a listener whose client has gone.
 func (h *Hub) detach(l *listener) {
 	h.mu.Lock()
 	defer h.unlock(nil)
 	h.detachLocked(l)
 }
 
-// disconnect ends a listener whose events nobody reads any more. ctx is that of Listen.
+// disconnect detaches a listener whose events are no longer being read. ctx is the context passed to Listen.
 func (h *Hub) disconnect(ctx context.Context, l *listener) {
 	if errors.Is(context.Cause(ctx), api.ErrListenerCancelled) {
 		h.detach(l)
@@ -61,7 +60,7 @@ func (h *Hub) detachLocked(l *listener) {
 	}
 }
 
-// Listen attaches a listener and yields its events, until ctx or the loop ends.
+// Listen attaches a listener and yields its events until ctx is done or the caller stops iterating.
 func (h *Hub) Listen(ctx context.Context, agent string, opts api.ListenOptions) iter.Seq2[api.ListenerEvent, error] {
 	l, err := h.attach(opts)
 	if err == nil {
@@ -121,7 +120,7 @@ func (h *Hub) isClosed() bool {
 	return h.state == closed
 }
 
-// NotStartedText begins the detail of a NoListenerError whose command could not start.
+// NotStartedText is the prefix of the detail in a NoListenerError for a command that could not start.
 const NotStartedText = wiretext.CommandNotStarted
 
 // verdictError is a listener's failure that tells an outbox what to do next.
@@ -133,7 +132,7 @@ type verdictError struct {
 func (e verdictError) Error() string { return e.text }
 func (e verdictError) Unwrap() error { return e.verdict }
 
-// errorOf returns the error that a listener's answer to a message on topic stands for, or nil.
+// errorOf converts a listener's answer to an error, or nil for success.
 func errorOf(a api.Answer, topic string) error {
 	switch a.Verdict {
 	case api.Finished:
@@ -158,16 +157,17 @@ func errorOf(a api.Answer, topic string) error {
 	return errors.New(a.Err)
 }
 
-// Answer records the answer of a listener or subscriber. An answer that comes too late is ignored.
-// An answer to api.SeqDrain says that the listener wants no further messages.
+// Answer records the answer of a listener or subscriber. A late answer is ignored. An answer to api.SeqDrain means
+// that the listener wants no further messages.
 func (h *Hub) Answer(listenerID string, seq uint64, a api.Answer) {
 	h.AnswerNow(listenerID, seq, a, nil)
 }
 
-// AnswerNow is Answer on a goroutine that reads a connection. It does not keep a.Reply.
+// AnswerNow is like Answer, for the goroutine that reads a client's connection. Fast-path replies are sent when b is
+// flushed. It does not retain a.Reply.
 func (h *Hub) AnswerNow(listenerID string, seq uint64, a api.Answer, b *flush.Batch) {
 	if s := h.findSubscriber(listenerID); s != nil {
-		a.Reply = nil // a published message has none
+		a.Reply = nil // published messages have no reply
 		s.answer(seq, a)
 		return
 	}
@@ -205,14 +205,14 @@ func (h *Hub) AnswerNow(listenerID string, seq uint64, a api.Answer, b *flush.Ba
 		r.reply = bytes.Clone(r.reply)
 	}
 	if r.err != nil && r.attempted && d.wasCutShort() {
-		l.counts.Failed++ // the handler is not at fault, so it must not be reported as failing
+		l.counts.Failed++ // count the failure, but do not report the handler as failing, because it had too little time
 	} else {
 		l.count(&d.msg.Message, a)
 	}
 	h.finishLocked(d, r)
 }
 
-// beginDrainLocked lets l get no further messages, except the acknowledged ones up to the number last.
+// beginDrainLocked stops giving l messages, except for acknowledged ones whose number is at most last.
 func (h *Hub) beginDrainLocked(l *listener, last uint64) {
 	if l.drain == nil || last < l.drain.last {
 		l.drain = &drain{last}
@@ -221,14 +221,15 @@ func (h *Hub) beginDrainLocked(l *listener, last uint64) {
 	h.exitUnservedLocked(l.opts.Groups)
 }
 
-// dismissLocked ends a listener whose time to drain is over. It is told how many messages it leaves without a successor.
+// dismissLocked detaches a listener whose drain has timed out. It adds the acknowledged messages that no other
+// listener can take to l.lost, which is reported to the client.
 func (h *Hub) dismissLocked(l *listener) {
 	h.detachLocked(l)
 	l.lost += l.waiting.count(func(m *message) bool { return m.acknowledged && !m.hasSuccessor() })
 }
 
-// Report changes the slots and the state of a listener or subscriber. While the command of a
-// listener is down, the node is out of its groups. The error says that it cannot enter them again.
+// Report updates the slots and the state of a listener or subscriber. While a listener's command is down, the node
+// leaves that listener's groups. Report returns an error if it cannot rejoin them.
 func (h *Hub) Report(listenerID string, r api.ListenerReport) error {
 	if s := h.findSubscriber(listenerID); s != nil {
 		s.change(func() { s.apply(r) })
@@ -253,7 +254,8 @@ func (h *Hub) Report(listenerID string, r api.ListenerReport) error {
 	return nil
 }
 
-// SetFrozen says whether the client of a listener or subscriber has stopped working. A frozen one has no free slots.
+// SetFrozen records whether the client of a listener or subscriber has stopped responding. A frozen client has no
+// free slots.
 func (h *Hub) SetFrozen(listenerID string, frozen bool) {
 	if s := h.findSubscriber(listenerID); s != nil {
 		s.change(func() { s.setFrozen(frozen) })
@@ -267,7 +269,6 @@ func (h *Hub) SetFrozen(listenerID string, frozen bool) {
 	}
 }
 
-// findLocked returns the attached listener with an ID, or nil.
 func (h *Hub) findLocked(listenerID string) *listener {
 	if l := h.roster.byID[listenerID]; l != nil && l.presence.isAttached() {
 		return l

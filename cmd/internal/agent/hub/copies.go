@@ -6,19 +6,20 @@ import (
 	"github.com/parley-mesh/parley/internal/control/api"
 )
 
-// This file gives copies to the listeners that print or watch. One that is too far behind misses messages,
-// and is told how many.
+// This file sends copies of messages to listeners that print or watch. A listener that falls too far behind misses
+// messages, and is told how many.
 
-// maxShown bounds Hub.shown: a sender may never come back.
+// maxShown bounds Hub.shown, because a sender may never retry.
 const maxShown = 1024
 
-// shown has the listeners that have seen a message of an outbox, so that its retries are not shown again.
+// shown records the listeners that have seen a stored message, so that they do not see its retries.
 type shown struct {
 	id string
 	to []*listener
 }
 
-// retryKey returns m's key in Hub.shown. An outbox has one message under way to a node, and several to a group.
+// retryKey returns m's key in Hub.shown. An outbox has at most one message in flight to a node, but several to a
+// group.
 func retryKey(m *message) string {
 	if m.Group == "" {
 		return m.From
@@ -26,7 +27,7 @@ func retryKey(m *message) string {
 	return m.From + " " + m.ID
 }
 
-// showLocked gives the new message m to the listeners that only watch it.
+// showLocked sends copies of the new message m to the listeners whose confirmation does not affect its result.
 func (h *Hub) showLocked(m *message) {
 	a := h.audienceOfLocked(m.Group, m.Topic)
 	printersDecide := h.decideLocked(a, m.Kind, m.claim) == byPrinters
@@ -63,8 +64,8 @@ func (h *Hub) forgetShown(m *message) {
 	delete(h.shown, retryKey(m))
 }
 
-// offerToPrintersLocked gives m to those of its printing listeners that do not have it yet. Their confirmations count for
-// this attempt alone.
+// offerToPrintersLocked sends m to the printing listeners in a that do not have it yet. Their confirmations count
+// only for this attempt.
 func (h *Hub) offerToPrintersLocked(m *message, a *audience) {
 	wasQueued := m.stage == queued
 	for _, l := range a.listeners {
@@ -72,7 +73,7 @@ func (h *Hub) offerToPrintersLocked(m *message, a *audience) {
 			continue
 		}
 		m.printers = append(m.printers, l)
-		if wasQueued { // its memory is counted already, and it must not be dropped for having waited
+		if wasQueued { // its memory is already accounted for, and having waited must not cause it to be dropped
 			h.addCopyLocked(l, m, true)
 		} else if !h.copyToLocked(l, m, true) {
 			m.failure = errLagging
@@ -85,15 +86,15 @@ func (h *Hub) offerToPrintersLocked(m *message, a *audience) {
 	}
 	h.leaveQueuesLocked(m)
 	m.stage = atPrinters
-	if m.Kind == api.KindOutbox { // it has no deadline, so a listener that comes later must be able to take it
+	if m.Kind == api.KindOutbox { // a stored message has no deadline, so keep it available to a listener that attaches later
 		h.listLocked(m)
 	} else {
 		h.unlistLocked(m)
 	}
 }
 
-// copyToLocked queues a copy of m unless l is too far behind. When the copies of all listeners fill their memory,
-// one unconfirmed copy is too far.
+// copyToLocked queues a copy of m for l, and returns false if l is too far behind. Once the memory for all copies is
+// exhausted, a listener with any unconfirmed copy is too far behind.
 func (h *Hub) copyToLocked(l *listener, m *message, decides bool) bool {
 	needed := messageBytes
 	if m.copies == 0 {
@@ -121,7 +122,7 @@ func (h *Hub) addCopyLocked(l *listener, m *message, decides bool) {
 	h.touchLocked(l)
 }
 
-// finishCopyLocked records what a listener has made of its copy.
+// finishCopyLocked records a listener's answer to a copy.
 func (h *Hub) finishCopyLocked(d *delivery, err error) {
 	m := d.msg
 	m.copies--
@@ -143,7 +144,7 @@ func (h *Hub) finishCopyLocked(d *delivery, err error) {
 	if m.unconfirmed > 0 {
 		return
 	}
-	if m.failure != nil { // it may have been printed, so no successor gets it
+	if m.failure != nil { // it may have been printed, so do not offer it to another printer
 		m.claim = pastPrinters
 	}
 	h.routeLocked(m)

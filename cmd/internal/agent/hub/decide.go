@@ -7,22 +7,22 @@ import (
 	"github.com/parley-mesh/parley/internal/control/api"
 )
 
-// decider says whose result becomes the result of a message.
+// A decider identifies whose answer becomes the result of a message.
 type decider uint8
 
 const (
 	byNobody      decider = iota // the topic has no listener
-	byHandlers                   // answering listeners take turns; one gets the message
+	byHandlers                   // one of the answering listeners, in rotation
 	byAwayHandler                // the topic belongs to a handler that cannot take the message now
 	byPrinters                   // printing listeners each get a copy; the first confirmation counts
 	byAgent                      // the agent prints the message itself
 )
 
-// decideLocked says who decides a message of that kind for a. All other listeners that print or watch get copies
-// that do not count. c is unclaimed for a new message.
+// decideLocked returns the decider for a message of the given kind with audience a. All other listeners that print or
+// watch get copies that do not affect the result. For a new message, c is unclaimed.
 //
-// A handler owns its topics also while it is down, drains, or is configured and not attached. Otherwise an operator
-// who looks at what arrives would consume its jobs, just when something is wrong.
+// A handler owns its topics even while it is down, draining, or configured but not attached. Otherwise an operator
+// who attaches a listener to debug the handler would consume its jobs.
 func (h *Hub) decideLocked(a *audience, kind string, c claim) decider {
 	isOwned, hasPrinter := a.isConfigured, false
 	for _, l := range a.listeners {
@@ -38,7 +38,7 @@ func (h *Hub) decideLocked(a *audience, kind string, c claim) decider {
 	switch {
 	case isOwned:
 		return byAwayHandler
-	case kind == api.KindRequest: // printing is no answer
+	case kind == api.KindRequest: // printing cannot produce a reply
 		return byNobody
 	case hasPrinter && c == unclaimed:
 		return byPrinters
@@ -48,7 +48,7 @@ func (h *Hub) decideLocked(a *audience, kind string, c claim) decider {
 	return byNobody
 }
 
-// delivers reports whether a message with this decider is taken now.
+// delivers reports whether a message with this decider can be delivered now.
 func (d decider) delivers() bool { return d != byNobody && d != byAwayHandler }
 
 // Scope is what a configured handler listens to.
@@ -57,8 +57,8 @@ type Scope struct {
 	Groups []string
 }
 
-// Reserve names the scope of each configured handler. Nothing prints a message in place of one, so a handler
-// that is not attached loses nothing.
+// Reserve sets the scopes of the configured handlers. A message in one of these scopes is never consumed by printing,
+// so a handler loses no messages while it is not attached.
 func (h *Hub) Reserve(scopes []Scope) {
 	h.mu.Lock()
 	defer h.unlock(nil)
@@ -66,13 +66,14 @@ func (h *Hub) Reserve(scopes []Scope) {
 	h.rerouteLocked(func(*message) bool { return true })
 }
 
-// reaches reports whether a message to group, which may be empty, is for a listener that has entered those groups.
+// reaches reports whether a message to group, which may be empty, can go to a listener that has joined the groups in
+// entered.
 func (h *Hub) reaches(group string, entered []string) bool {
 	return h.isNodeWide(group) || slices.Contains(entered, group)
 }
 
-// isNodeWide reports whether messages to group are delivered as if they named the node.
-// That holds for tags and for the agent's own groups.
+// isNodeWide reports whether messages to group are delivered as if they were addressed to the node. That is true for
+// tags and for the agent's own groups.
 func (h *Hub) isNodeWide(group string) bool {
 	return group == "" || strings.Contains(group, "=") || slices.Contains(h.groups, group)
 }

@@ -14,30 +14,31 @@ import (
 	"github.com/parley-mesh/parley/unicast"
 )
 
-// delivery is one message at one listener. It holds a slot until it is answered, which may be long after its
-// message is settled.
+// A delivery is the assignment of one message to one listener. It holds a slot until the listener answers, which may
+// be long after the message is settled.
 type delivery struct {
 	to      *listener
 	seq     uint64
 	msg     *message
-	decides bool  // of a copy: its confirmation counts
-	pool    *pool // of which a group's message holds a slot
+	decides bool  // a copy whose confirmation settles the message
+	pool    *pool // for a group message, the pool in which it holds a slot
 
 	begun     time.Time  // when it took a slot
-	due       time.Time  // of its answer; zero: never
+	due       time.Time  // deadline for the answer; zero if none
 	stopped   *stopOrder // nil unless the listener was told to stop the work
-	stuckAt   time.Time  // when its time to stop the work ended; zero: it has not
+	stuckAt   time.Time  // when stopTimeout expired without an answer, or zero
 	chargedAt time.Time  // when a stored job that was told to stop last used up an attempt
 }
 
-// stopOrder has the results of a message whose work was told to stop, unless the work still succeeds.
+// A stopOrder holds the errors to report for a message whose listener was told to stop the work. They do not apply if
+// the work still succeeds.
 type stopOrder struct {
 	answered error // if the listener answers
-	silent   error // if it does not within stopTimeout
+	silent   error // if it does not answer within stopTimeout
 }
 
-// stopTimeout is how long a message whose work was told to stop waits for its end, so that its next attempt
-// does not run beside it. A command is killed sooner.
+// stopTimeout is how long the hub waits for cancelled work to finish, so that the next attempt does not run
+// concurrently with it. A command is killed before this timeout.
 const stopTimeout = shell.KillAfter + time.Second
 
 var errListenerStuck = fmt.Errorf("%w: the listener did not reply within its timeout, and its process may be suspended", unicast.ErrNoResult)
@@ -48,11 +49,11 @@ func (d *delivery) event() api.ListenerEvent {
 	return api.ListenerEvent{Type: api.ListenerMessage, Seq: d.seq, Message: new(d.msg.Message)}
 }
 
-// maxOffered is the size of the largest body that send lets a Sink encode under the Hub's mutex, in bytes.
+// maxOffered is the largest body, in bytes, that a Sink is allowed to encode while Hub.mu is locked.
 const maxOffered = 4 << 10
 
-// sendLocked passes d to the client of its listener: straight to the connection if no event is ahead of it, and
-// otherwise by the goroutine of Listen.
+// sendLocked passes d to its listener's client. It writes directly to the connection if no event is ahead of d, and
+// otherwise queues d for the goroutine of Listen.
 func (h *Hub) sendLocked(d *delivery) {
 	l, m := d.to, &d.msg.Message
 	l.enter(d)
@@ -65,7 +66,7 @@ func (h *Hub) sendLocked(d *delivery) {
 	l.signal()
 }
 
-// finishLocked frees the slot of d, and passes r on to its message. With errUnseen the message goes elsewhere.
+// finishLocked frees the slot of d and applies r to its message. If r.err is errUnseen, the message is routed again.
 func (h *Hub) finishLocked(d *delivery, r result) {
 	l, m := d.to, d.msg
 	delete(l.given, d.seq)
@@ -87,13 +88,13 @@ func (h *Hub) finishLocked(d *delivery, r result) {
 	switch {
 	case l.role != answers:
 		h.finishCopyLocked(d, r.err)
-	case m.at != d: // its sender has given up
+	case m.at != d: // the sender has given up
 	case d.stopped != nil && r.err != nil:
 		h.settleLocked(m, result{err: d.stopped.answered, attempted: r.attempted, cutoff: byStopOrder})
 	case r.err != errUnseen:
 		h.settleLocked(m, r)
 		m.isReusable = m.pending != nil
-	case m.pending != nil: // the fast path has not kept its body
+	case m.pending != nil: // the fast path does not keep the body, so the message cannot be rerouted
 		h.settleLocked(m, result{err: errGivenBack})
 	default:
 		m.at = nil
@@ -102,7 +103,7 @@ func (h *Hub) finishLocked(d *delivery, r result) {
 	}
 }
 
-// reportServiceTime tells the overload rule how long a call has held its slot.
+// reportServiceTime reports how long a call held its slot to the overload rule.
 func (d *delivery) reportServiceTime() {
 	m := d.msg
 	if m.wait != nil {
@@ -112,7 +113,8 @@ func (d *delivery) reportServiceTime() {
 	}
 }
 
-// wasCutShort reports whether the sender gave up before the handler had had its usual time, as after a long wait.
+// wasCutShort reports whether the sender gave up before the handler had run for its usual time, for example after a
+// long wait in the queue.
 func (d *delivery) wasCutShort() bool {
 	usual := d.to.waiting.rule.Usual(d.msg.Topic)
 	return d.msg.at != d && time.Since(d.begun) < usual+usual/8
@@ -128,14 +130,15 @@ func (h *Hub) cancelLocked(d *delivery, cause error) {
 		l.unsent = slices.Delete(l.unsent, i, i+1)
 		h.settleLocked(m, result{err: m.notBegun(cause)})
 		h.finishLocked(d, result{err: errUnseen})
-	case d.stopped != nil: // its result is due soon
-	case d.isResumable() && errors.Is(cause, outbox.ErrClosed): // the agent stops, and the client goes on for the next one
+	case d.stopped != nil: // already told to stop, so its result will follow soon
+	case d.isResumable() && errors.Is(cause, outbox.ErrClosed): // the agent is shutting down; the client continues the job and resumes it with the next agent
 		h.settleLocked(m, result{err: cause, attempted: true})
 	case m.Kind == api.KindOutbox:
 		h.stopWorkLocked(d, stopOrder{answered: cause, silent: cause})
 	case m.isQuery:
-		// A command that is stopped halfway may leave a service down, so only its own timeout stops it. A client's handler
-		// is notified and decides for itself. In both cases, the message is settled only when the work has ended.
+		// Interrupting a command may leave a service down, so only its own timeout stops it. A client's handler is
+		// notified and decides whether to stop. In both cases, the message is settled only when the work has
+		// finished.
 		if l.command.Command == "" {
 			l.sendCancel(d, "")
 		}
@@ -158,7 +161,7 @@ func (h *Hub) noteOverdueLocked(d *delivery, a api.Answer) {
 	}
 }
 
-// stopWorkLocked tells the listener to stop the work on d at once.
+// stopWorkLocked tells the listener to stop the work on d immediately.
 func (h *Hub) stopWorkLocked(d *delivery, s stopOrder) {
 	d.stopped = &s
 	d.to.noteAbandoned(d)
@@ -171,7 +174,8 @@ func (l *listener) sendCancel(d *delivery, reason string) {
 	l.signal()
 }
 
-// endLocked detaches l. The messages that it has been sent fail with err, unless they are held, and the others go elsewhere.
+// endLocked detaches l. Messages that it has been sent fail with err, unless they are held for a resume. Unsent
+// messages are routed again.
 func (h *Hub) endLocked(l *listener, err error) {
 	if !l.endedAt.IsZero() {
 		return
@@ -206,10 +210,10 @@ func (h *Hub) failGivenLocked(l *listener, err error) {
 	}
 }
 
-// overdueTimer is the one timer for the answers of a listener, so that a message needs none of its own.
+// overdueTimer fires at the earliest answer deadline of a listener, which avoids a timer per message.
 type overdueTimer struct {
 	timer *time.Timer
-	due   time.Time // zero while it does not run
+	due   time.Time // zero while the timer is stopped
 }
 
 func (t *overdueTimer) stop() {
@@ -219,7 +223,7 @@ func (t *overdueTimer) stop() {
 	t.due = time.Time{}
 }
 
-// limitAnswerLocked sets the time for the answer to a message that a listener gets now.
+// limitAnswerLocked sets the answer deadline of a new delivery.
 func (h *Hub) limitAnswerLocked(d *delivery, now time.Time) {
 	if limit := d.to.answerLimit(); limit > 0 {
 		h.expectAnswerLocked(d, now.Add(limit))
@@ -237,7 +241,8 @@ func (h *Hub) expectAnswerLocked(d *delivery, due time.Time) {
 	t.due, t.timer = due, time.AfterFunc(time.Until(due), func() { h.handleOverdue(l) })
 }
 
-// handleOverdue stops the work of l that has had its time, and settles the messages whose work has not stopped.
+// handleOverdue cancels the deliveries of l that have passed their deadline, and settles the messages whose cancelled
+// work has not stopped in time.
 func (h *Hub) handleOverdue(l *listener) {
 	h.mu.Lock()
 	defer h.unlock(nil)
@@ -247,7 +252,7 @@ func (h *Hub) handleOverdue(l *listener) {
 		case d.due.IsZero():
 		case time.Now().Before(d.due):
 			h.expectAnswerLocked(d, d.due)
-		case d.stopped == nil && l.given[d.seq] == nil: // its client does not even read
+		case d.stopped == nil && l.given[d.seq] == nil: // the client has not even read the message
 			h.cancelLocked(d, errListenerSilent)
 		case d.stopped == nil:
 			h.stopWorkLocked(d, stopOrder{answered: l.timeoutError(), silent: errListenerStuck})

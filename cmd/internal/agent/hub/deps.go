@@ -6,7 +6,7 @@ import (
 	"github.com/parley-mesh/parley/unicast"
 )
 
-// The library detects these capabilities at run time, so only the assertions catch a changed method.
+// The library detects these interfaces at run time, so only these assertions would catch a changed method signature.
 var (
 	_ unicast.Starter                          = (*Hub)(nil)
 	_ unicast.Limiter                          = (*Hub)(nil)

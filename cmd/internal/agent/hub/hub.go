@@ -15,12 +15,12 @@ import (
 
 // Hub delivers an agent's messages to its listeners. All methods may be called concurrently.
 //
-// Each listener gets a sender's pushes in order and one at a time, and likewise all broadcasts. Different
-// listeners do not wait for each other. When a listener detaches, the messages that it has not been sent go to
-// another. Those already sent to it end without a result, since it may have acted on them.
+// Each listener gets a sender's pushes in order and one at a time, and likewise all broadcasts. Different listeners
+// do not wait for each other. When a listener detaches, the messages that it has not been sent go to another
+// listener. Messages that it has been sent fail without a result, because it may have acted on them.
 //
-// The node is a member of the groups of its listeners. A message to such a group goes only to
-// the listeners that entered it. It is rejected where it would wait, since another member may be free.
+// The node is a member of its listeners' groups. A message to such a group goes only to the listeners that joined it.
+// If none is free, the message is rejected instead of queued, because another member may be free.
 type Hub struct {
 	node   string
 	mode   Print
@@ -28,45 +28,44 @@ type Hub struct {
 	proven bool // certificates prove the names of senders
 	member Membership
 	pubsub *pubsub.Topics
-	groups []string // that the agent itself has entered
+	groups []string // groups that the agent itself has joined
 
-	// Whoever changes a listener or a message under mu releases it by unlock.
+	// Code that changes a listener or a message must release mu by calling h.unlock.
 	mu             sync.Mutex
 	state          state
 	isShuttingDown bool // see ExpectShutdown
 	memory         *budget.Budget
 	roster         roster
-	bySecret       map[string]*listener // those that can be resumed; see resume.go
-	orphans        map[string]string    // by ID, the secret of the lost remote client that may still run a job
-	isolated       map[string]*listener // by ID, the listener that is reserved for a job; see isolation.go
+	bySecret       map[string]*listener // listeners that can be resumed; see resume.go
+	orphans        map[string]string    // by job ID, the secret of a disconnected remote client that may still be running the job
+	isolated       map[string]*listener // by job ID, the listener that is reserved for the job; see isolation.go
 	output         output
-	held           []string // groups of Hold, once for each holder
-	patterns       []string // that listeners have had, the latest last
+	held           []string // groups joined through Hold, once per call
+	patterns       []string // topic patterns of current and past listeners, most recent last
 
-	arrivals    uint64         // numbers the messages
-	assignments uint64         // numbers the assignments
-	waiting     list.List      // of *message, the oldest first: those that a change of listeners may move
-	touched     []*listener    // changed since mu was locked
-	settled     *message       // those whose senders are still to be told, linked by nextSettled
-	queueSpace  await.Notifier // notified when a push that waits for room may have got it
+	arrivals    uint64         // counter for message.number
+	assignments uint64         // counter for listener.lastAssigned
+	waiting     list.List      // *message values that a change of listeners may reroute, oldest first
+	touched     []*listener    // listeners changed since mu was locked
+	settled     *message       // messages whose senders unlock must notify, linked by nextSettled
+	queueSpace  await.Notifier // notified when a blocked push may have queue space
 	lost        int            // acknowledged messages that were dropped since Drain
 
-	copyMemory budget.Account    // of unconfirmed copies
+	copyMemory budget.Account    // memory held by unconfirmed copies
 	shown      map[string]*shown // by retryKey
 
-	// Of the fast path.
-	offered api.Message  // here so that it is not allocated each time
-	batch   *flush.Batch // that of unlock, while it moves messages on
+	// State of the fast path.
+	offered api.Message  // reused to avoid an allocation per message
+	batch   *flush.Batch // the argument of unlock, while unlock runs
 	remote  addrText
-	swept   []*listener // that may have such messages; a sweep is due while there are any
+	swept   []*listener // listeners that may have fast-path messages; a sweep is scheduled while this is not empty
 
 	subscribers sync.Map // *subscriber by listenerID
 
-	draining context.Context // ends with Drain
+	draining context.Context // cancelled by Drain
 	drain    context.CancelFunc
 }
 
-// state is the part of its life that a Hub is in.
 type state uint8
 
 const (
@@ -75,16 +74,15 @@ const (
 	closed
 )
 
-// ErrStopping rejects a message or a listener because the agent stops.
+// ErrStopping rejects a message or a listener because the agent is shutting down.
 var ErrStopping = errors.New("the node is shutting down")
 
-// Config describes a Hub.
 type Config struct {
-	Node   string                                   // the name of this node, for advice to senders
+	Node   string                                   // this node's name, used in advice to senders
 	Mode   Print                                    // which messages go to Print
 	Print  func(context.Context, api.Message) error // handles a message that has no listener
 	Proven bool                                     // certificates prove the names of senders
-	Groups []string                                 // that the agent itself is in
+	Groups []string                                 // groups that the agent itself joins
 }
 
 // New returns a Hub without listeners.
@@ -99,8 +97,8 @@ func New(cfg Config) *Hub {
 	return h
 }
 
-// Bind gives the hub its node, which needs the hub as its handler to start. It enters Config.Groups.
-// No listener attaches before.
+// Bind connects the hub to its node and joins Config.Groups. It is separate from New because the node needs the hub
+// as its handler in order to start. No listener may attach before Bind.
 func (h *Hub) Bind(member Membership, topics *pubsub.Topics, memory *budget.Budget) error {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -109,7 +107,8 @@ func (h *Hub) Bind(member Membership, topics *pubsub.Topics, memory *budget.Budg
 	return h.enterLocked(h.groups)
 }
 
-// touchLocked notes a change of l. Its presence is up to date at once, and unlock draws the consequences.
+// touchLocked records that l has changed. It updates l's presence immediately, and defers the rest of the work to
+// unlock.
 func (h *Hub) touchLocked(l *listener) {
 	if now := l.judge(h.state); now != l.presence {
 		l.presence, l.presenceChanged = now, true
@@ -120,11 +119,11 @@ func (h *Hub) touchLocked(l *listener) {
 	}
 }
 
-// unlock moves the messages of the touched listeners on, releases h.mu, and tells the senders of the settled
-// messages. Replies on the fast path leave when b is flushed, or at once if it is nil.
+// unlock reroutes and dispatches the messages of the touched listeners, releases h.mu, and notifies the senders of
+// settled messages. Fast-path replies are sent when b is flushed, or immediately if b is nil.
 func (h *Hub) unlock(b *flush.Batch) {
 	h.batch = b
-	for i := 0; i < len(h.touched); i++ { // follow may touch further ones
+	for i := 0; i < len(h.touched); i++ { // the slice may grow during the loop
 		h.applyChangeLocked(h.touched[i])
 	}
 	h.batch = nil
@@ -134,13 +133,13 @@ func (h *Hub) unlock(b *flush.Batch) {
 	h.settled = nil
 	h.mu.Unlock()
 	for m != nil {
-		next := m.nextSettled // notifySender may give m away
+		next := m.nextSettled // notifySender may recycle m
 		m.notifySender(b)
 		m = next
 	}
 }
 
-// applyChangeLocked draws the consequences of a change of l.
+// applyChangeLocked wakes waiters and dispatches messages after l was touched.
 func (h *Hub) applyChangeLocked(l *listener) {
 	l.isTouched = false
 	if l.process.reservedBy != nil {
@@ -163,7 +162,6 @@ func (h *Hub) applyChangeLocked(l *listener) {
 	}
 }
 
-// applyPresenceChangeLocked draws the consequences of a new presence of l.
 func (h *Hub) applyPresenceChangeLocked(l *listener) {
 	if l.presence != serving {
 		l.discardPools()
@@ -183,8 +181,8 @@ func (h *Hub) ExpectShutdown() {
 	h.isShuttingDown = true
 }
 
-// Drain rejects further messages of outboxes. Their senders keep them, so they need not delay the end of the agent.
-// From then on no message waits for a listener that is away.
+// Drain rejects further messages from outboxes. Their senders keep them, so they need not delay the shutdown. From
+// then on, no message waits for an absent listener.
 func (h *Hub) Drain() {
 	h.drain()
 	h.mu.Lock()
@@ -196,8 +194,8 @@ func (h *Hub) Drain() {
 	h.rerouteLocked(func(m *message) bool { return m.Kind == api.KindOutbox })
 }
 
-// Lost returns how many acknowledged messages were dropped since Drain, because their listeners were away or went
-// away. Those that the hub still has are not among them.
+// Lost returns how many acknowledged messages have been dropped since Drain because their listeners were absent or
+// detached. It does not count messages that the hub still holds.
 func (h *Hub) Lost() int {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -211,7 +209,7 @@ func (h *Hub) Close() {
 	h.state = closed
 	for l := range h.roster.all() {
 		h.endLocked(l, ErrStopping)
-		h.touchLocked(l) // also one that had ended before
+		h.touchLocked(l) // endLocked skips a listener that has already detached
 	}
 	for _, l := range h.bySecret {
 		h.releaseJobsLocked(l, ErrStopping)
