@@ -10,8 +10,8 @@ import (
 	"github.com/parley-mesh/parley/test/tools/harness"
 )
 
-// only fails when out has a message of another topic.
-func only(t *testing.T, out string, topics ...string) {
+// wantOnlyTopics fails when out has a message of another topic.
+func wantOnlyTopics(t *testing.T, out string, topics ...string) {
 	t.Helper()
 	for line := range strings.Lines(out) {
 		asked := strings.Contains(line, " is at ")
@@ -47,7 +47,7 @@ func TestPrices(t *testing.T) {
 		p.Interrupt()
 		p.End(0)
 	}
-	only(t, metals.Out(), "gold", "silver")
+	wantOnlyTopics(t, metals.Out(), "gold", "silver")
 }
 
 // Each side works with the command line's, too.
@@ -64,7 +64,7 @@ func TestPricesWithCommandLine(t *testing.T) {
 
 	ex.Run("publish", "node3", "--join", addr, "--interval", "20ms").Await(`node3 is at`)
 	sub := ex.Parley("sp", "sub", "--dial", "prices", "--subscribe", "silver ", "--count", "3")
-	only(t, sub.End(0), "silver")
+	wantOnlyTopics(t, sub.End(0), "silver")
 	watcher.Interrupt()
 	watcher.End(0)
 }

@@ -13,14 +13,14 @@ import (
 
 const answered = "first: FIRST\nsecond: SECOND\nthird: THIRD\n"
 
-func threeOf(ex *example, addr string) *harness.Process {
+func sendThree(ex *example, addr string) *harness.Process {
 	return ex.Run("send", "--join", addr, "first", "second", "third")
 }
 
 func TestReqrepClientFirst(t *testing.T) {
 	ex := newExample(t, "reqrep")
 	addr := freeport.Addr(t)
-	client := threeOf(ex, addr)
+	client := sendThree(ex, addr)
 	client.Await(`waiting for a server`)
 	server := ex.Run("serve", "node1", "--bind", addr)
 	if got := client.End(0); got != answered {
@@ -39,9 +39,9 @@ func TestReqrepServerDies(t *testing.T) {
 	server1.Await(`node1 answers on`)
 	server2 := ex.Run("serve", "node2", "--join", server1.Await(`node1 answers on (\S+)`)[1])
 	addr := server2.Await(`node2 answers on (\S+)`)[1]
-	threeOf(ex, addr).End(0)
+	sendThree(ex, addr).End(0)
 	server1.Kill()
-	if got := threeOf(ex, addr).End(0); got != answered {
+	if got := sendThree(ex, addr).End(0); got != answered {
 		t.Errorf("the client printed %q", got)
 	}
 }
@@ -53,7 +53,7 @@ func TestReqrepWithoutServer(t *testing.T) {
 	if got := client.Err(); !strings.HasPrefix(got, "reqrep: ") || !strings.Contains(got, "shout") {
 		t.Errorf("it says %q", got)
 	}
-	client = threeOf(ex, freeport.Addr(t))
+	client = sendThree(ex, freeport.Addr(t))
 	client.Await(`waiting for a server`)
 	client.Interrupt()
 	client.End(1)
@@ -66,7 +66,7 @@ func TestReqrepWithCommandLine(t *testing.T) {
 	addr := ex.Agent("node1").Addr
 	rep := ex.Parley("sp", "rep", "--listen", "shout", "--exec", "tr a-z A-Z")
 	rep.Await(`offering shout`)
-	if got := threeOf(ex, addr).End(0); got != answered {
+	if got := sendThree(ex, addr).End(0); got != answered {
 		t.Errorf("with parley sp rep the client printed %q", got)
 	}
 	rep.Interrupt()

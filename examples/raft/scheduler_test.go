@@ -146,7 +146,7 @@ func TestAnotherNodeTakesOver(t *testing.T) {
 	})
 }
 
-func TestLeaderThatIsCutOffDoesNoRun(t *testing.T) {
+func TestPartitionedLeaderRunsNothing(t *testing.T) {
 	simulate(t, func(c *cluster) {
 		leader := c.leader()
 		c.approachRun()

@@ -40,8 +40,8 @@ func must[T any](value T, err error) T {
 	return value
 }
 
-// founded returns the editor of a new cluster, and its first node.
-func founded(t *testing.T) (*Editor, *identity.Identity) {
+// newCluster returns the editor of a new cluster, and its first node.
+func newCluster(t *testing.T) (*Editor, *identity.Identity) {
 	dir, node := t.TempDir(), t.TempDir()
 	if err := issued.Begin(dir); err != nil {
 		t.Fatal(err)
@@ -54,9 +54,9 @@ func founded(t *testing.T) (*Editor, *identity.Identity) {
 	return o, must(identity.Load(node))
 }
 
-func TestCharterGoesOnlyToAProvenNodeThatStays(t *testing.T) {
-	o, host1 := founded(t)
-	_, stranger := founded(t)
+func TestCharterIsSentOnlyToAuthenticatedUnrevokedNodes(t *testing.T) {
+	o, host1 := newCluster(t)
+	_, stranger := newCluster(t)
 	dir := t.TempDir()
 	must(o.signer.Issue(dir, "stolen", identity.Leaf{}))
 	stolen := must(identity.Load(dir))
@@ -76,7 +76,7 @@ func TestCharterGoesOnlyToAProvenNodeThatStays(t *testing.T) {
 
 func TestNewAuthorityTrustsOnlyThePKIsOfItsFile(t *testing.T) {
 	newAuthority := func() *identity.Authority { return must(identity.NewAuthority("shop", identity.AuthorityConfig{})) }
-	o, _ := founded(t)
+	o, _ := newCluster(t)
 	kept, dropped := newAuthority().Certificate(), newAuthority().Certificate()
 	o.draft.Trust(kept)
 	o.draft.Trust(dropped)
@@ -93,8 +93,8 @@ func TestNewAuthorityTrustsOnlyThePKIsOfItsFile(t *testing.T) {
 	}
 }
 
-func TestSeedsOfAnInvitation(t *testing.T) {
-	o, _ := founded(t)
+func TestInvitationListsReachableSeeds(t *testing.T) {
+	o, _ := newCluster(t)
 	o.cluster.Nodes = []trust.Report{
 		{Name: "a", Status: stateAlive, Addr: "10.0.0.2:1"}, {Name: "down", Status: stateFailed, Addr: "10.0.0.3:1"},
 		{Name: "host1", Status: stateAlive, Addr: "10.0.0.1:1"}, {Name: "leaf", Status: stateAlive},

@@ -30,7 +30,7 @@ type fakeCluster struct {
 
 // newFakeCluster also returns the directory of the CA.
 func newFakeCluster(t *testing.T) (*fakeCluster, string) {
-	o, host1 := founded(t)
+	o, host1 := newCluster(t)
 	o.Close()
 	o.lock = nil
 	return &fakeCluster{fakeAgent: fakeAgent{shown: host1, own: host1}, t: t, signer: o.signer}, o.dir

@@ -101,7 +101,7 @@ func pick[T any](rnd *rand.Rand, all []T) T { return all[rnd.IntN(len(all))] }
 
 func newGame(w *world) *game {
 	g := &game{world: w, rnd: testwait.Rand(w.t.Name())}
-	first := w.found("first")
+	first := w.startFirst("first")
 	g.seed = first.ip
 	g.takeBackups()
 	for i := range g.rnd.IntN(3) {

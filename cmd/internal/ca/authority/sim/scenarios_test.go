@@ -32,7 +32,7 @@ func TestOutdatedServerLearnsFromALeaf(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			simulate(t, func(w *world) {
-				server := w.found("server")
+				server := w.startFirst("server")
 				thief := w.add(server, "stolen", false, true)
 				thief.off()
 				early := server.disk()
@@ -49,7 +49,7 @@ func TestOutdatedServerLearnsFromALeaf(t *testing.T) {
 
 func TestServerThatWasOffLearnsFromALeaf(t *testing.T) {
 	simulate(t, func(w *world) {
-		first := w.found("first")
+		first := w.startFirst("first")
 		second := w.add(first, "second", true, false)
 		second.off()
 		laptop := w.add(first, "laptop", false, true)
@@ -69,7 +69,7 @@ func TestServerThatWasOffLearnsFromALeaf(t *testing.T) {
 
 func TestOnlyServerIsRebuiltFromAnOldBackupOfTheCA(t *testing.T) {
 	simulate(t, func(w *world) {
-		server := w.found("server")
+		server := w.startFirst("server")
 		ca := backUp(w.t, w.ca)
 		w.add(server, "laptop", false, true)
 		w.add(server, "member", false, false)
@@ -87,7 +87,7 @@ func TestOnlyServerIsRebuiltFromAnOldBackupOfTheCA(t *testing.T) {
 // The trust file has the only copy of the introduction, with which newer nodes come to accept the rebuilt server.
 func TestRebuiltServerThatLosesItsTrustFileCanBeRebuiltAgain(t *testing.T) {
 	simulate(t, func(w *world) {
-		server := w.found("server")
+		server := w.startFirst("server")
 		ca := backUp(w.t, w.ca)
 		laptop := w.add(server, "laptop", false, true)
 		laptop.off()
@@ -109,7 +109,7 @@ func TestRebuiltServerThatLosesItsTrustFileCanBeRebuiltAgain(t *testing.T) {
 // The laptop also remembers no members, so only its invitation has the server's address.
 func TestNodeThatLostItsTrustFileFindsTheRebuiltServer(t *testing.T) {
 	simulate(t, func(w *world) {
-		server := w.found("server")
+		server := w.startFirst("server")
 		laptop := w.add(server, "laptop", false, true)
 		laptop.off()
 		laptop.replaceDisk(laptop.disk().without(fileTrust).without("members").without("roster"))
@@ -123,7 +123,7 @@ func TestNodeThatLostItsTrustFileFindsTheRebuiltServer(t *testing.T) {
 // meanwhile looks valid to its owner, and the other nodes will not send their charter to the owner of such a certificate.
 func TestNodeThatARevokedIssuerEnrolledGetsAnotherCertificate(t *testing.T) {
 	simulate(t, func(w *world) {
-		first := w.found("first")
+		first := w.startFirst("first")
 		server, issuer := w.add(first, "server", false, false), w.add(first, "issuer", true, false)
 		laptop := w.add(first, "laptop", false, true)
 		ca, firstDisk, serverDisk := backUp(w.t, w.ca), first.disk(), server.disk()
@@ -148,7 +148,7 @@ func TestNodeThatARevokedIssuerEnrolledGetsAnotherCertificate(t *testing.T) {
 // The last node to join is in no edition, so only the register of the restored server knew of it.
 func TestRestoreDoesNotCloseTheInvitationOfAnAbsentNode(t *testing.T) {
 	simulate(t, func(w *world) {
-		server := w.found("server")
+		server := w.startFirst("server")
 		invitation := w.mustInvite(server, "laptop")
 		early := server.disk()
 		laptop, err := w.enroll("laptop", w.newAddress(), true, invitation)
@@ -167,7 +167,7 @@ func TestRestoreDoesNotCloseTheInvitationOfAnAbsentNode(t *testing.T) {
 
 func TestInvitationThatWorksAgainAfterARestoreIsContested(t *testing.T) {
 	simulate(t, func(w *world) {
-		server := w.found("server")
+		server := w.startFirst("server")
 		invitation := w.mustInvite(server, "laptop")
 		early := server.disk()
 		laptop, err := w.enroll("laptop", w.newAddress(), true, invitation)
@@ -186,7 +186,7 @@ func TestInvitationThatWorksAgainAfterARestoreIsContested(t *testing.T) {
 
 func TestEnrollingAgainKeepsTheLastCopyOfARevocation(t *testing.T) {
 	simulate(t, func(w *world) {
-		server := w.found("server")
+		server := w.startFirst("server")
 		disk, ca := server.disk(), backUp(w.t, w.ca)
 		laptop := w.add(server, "laptop", false, true)
 		thief := w.revokedLeaf(server)
@@ -208,7 +208,7 @@ func TestEnrollingAgainKeepsTheLastCopyOfARevocation(t *testing.T) {
 // The CA and the server are both restored, so neither knows the node whose name is invited again.
 func TestPublishedInvitationEvictsNoReturningNode(t *testing.T) {
 	simulate(t, func(w *world) {
-		server := w.found("server")
+		server := w.startFirst("server")
 		disk, ca := server.disk(), backUp(w.t, w.ca)
 		laptop := w.add(server, "laptop", false, true)
 		laptop.off()
@@ -226,9 +226,9 @@ func TestPublishedInvitationEvictsNoReturningNode(t *testing.T) {
 }
 
 // An expired certificate of an invited node is renewed at its next join, so it is no free slot.
-func TestInvitationDoesNotReplaceAnExpiredIdentityInVain(t *testing.T) {
+func TestInvitationDoesNotOverwriteAnExpiredIdentity(t *testing.T) {
 	simulate(t, func(w *world) {
-		server := w.found("server")
+		server := w.startFirst("server")
 		laptop := w.add(server, "laptop", false, true)
 		worker, err := w.enroll("worker-1", w.newAddress(), true, w.mustInvite(server, "worker-*"))
 		must(w.t, err)
@@ -257,7 +257,7 @@ func TestInvitationDoesNotReplaceAnExpiredIdentityInVain(t *testing.T) {
 // "parley init" publishes the CA's pending changes before it has a member list.
 func TestInvitationByNameEvictsNoRunningNodeOfAPattern(t *testing.T) {
 	simulate(t, func(w *world) {
-		server := w.found("server")
+		server := w.startFirst("server")
 		_, err := w.enroll("worker-1", w.newAddress(), true, w.mustInvite(server, "worker-*"))
 		must(w.t, err)
 		offline, _ := w.invite(nil, "worker-1", false)
@@ -273,9 +273,9 @@ func TestInvitationByNameEvictsNoRunningNodeOfAPattern(t *testing.T) {
 }
 
 // The home's entries arrive before the edition that the leaf needs to verify them.
-func TestLeafListsANodeThatItHeardOfBeforeItsInvitation(t *testing.T) {
+func TestLeafListsANodeAnnouncedBeforeItsInvitation(t *testing.T) {
 	simulate(t, func(w *world) {
-		server := w.found("server")
+		server := w.startFirst("server")
 		laptop := w.add(server, "laptop", false, true)
 
 		// The laptop needs a round trip to request the edition, while the entry is already on its way.

@@ -21,7 +21,7 @@ func (w *world) withdraw(through *machine, subject string) error {
 
 func TestWithdrawalAfterARestoreEvictsNobody(t *testing.T) {
 	simulate(t, func(w *world) {
-		server := w.found("server")
+		server := w.startFirst("server")
 		invitation := w.mustInvite(server, "laptop")
 		early := server.disk()
 		laptop, err := w.enroll("laptop", w.newAddress(), true, invitation)
@@ -39,7 +39,7 @@ func TestWithdrawalAfterARestoreEvictsNobody(t *testing.T) {
 
 func TestWithdrawalEndsAllInvitationsOfAName(t *testing.T) {
 	simulate(t, func(w *world) {
-		server := w.found("server")
+		server := w.startFirst("server")
 		w.mustInvite(server, "laptop")
 		w.mustInvite(server, "laptop")
 		key := server.charter().GossipKey()
@@ -55,7 +55,7 @@ func TestWithdrawalEndsAllInvitationsOfAName(t *testing.T) {
 
 func TestWithdrawnPatternKeepsItsNodes(t *testing.T) {
 	simulate(t, func(w *world) {
-		server := w.found("server")
+		server := w.startFirst("server")
 		invitation := w.mustInvite(server, "worker-*")
 		worker, err := w.enroll("worker-1", w.newAddress(), true, invitation)
 		must(w.t, err)

@@ -186,8 +186,8 @@ func (w *world) command(through *machine, work func(context.Context, *authority.
 	return work(ctx, editor)
 }
 
-// found starts the first server.
-func (w *world) found(name string) *machine {
+// startFirst starts the first server.
+func (w *world) startFirst(name string) *machine {
 	m := w.newMachine(name, w.newAddress())
 	must(w.t, w.command(nil, func(_ context.Context, o *authority.Editor) error {
 		return o.Create(m.cfg.Identity, name, []string{m.ip.String()})
