@@ -19,7 +19,7 @@ func wantOnlyTopics(t *testing.T, out string, topics ...string) {
 			asked = asked || strings.HasPrefix(line, topic+" ")
 		}
 		if !asked {
-			t.Errorf("%q is not of %q", line, topics)
+			t.Errorf("got %q, want only the topics %q", line, topics)
 		}
 	}
 }

@@ -24,11 +24,11 @@ func TestReqrepClientFirst(t *testing.T) {
 	client.Await(`waiting for a server`)
 	server := ex.Run("serve", "node1", "--bind", addr)
 	if got := client.End(0); got != answered {
-		t.Errorf("the client printed %q", got)
+		t.Errorf("the client printed %q, want %q", got, answered)
 	}
 	server.Interrupt()
 	if got := server.End(0); strings.Count(got, "asks") != 3 {
-		t.Errorf("the server printed %q", got)
+		t.Errorf("the server printed %q, want 3 requests", got)
 	}
 }
 
@@ -42,7 +42,7 @@ func TestReqrepServerDies(t *testing.T) {
 	sendThree(ex, addr).End(0)
 	server1.Kill()
 	if got := sendThree(ex, addr).End(0); got != answered {
-		t.Errorf("the client printed %q", got)
+		t.Errorf("the client printed %q, want %q", got, answered)
 	}
 }
 
@@ -51,7 +51,7 @@ func TestReqrepWithoutServer(t *testing.T) {
 	client := ex.Run("send", "--join", freeport.Addr(t), "--timeout", "10ms", "hello")
 	client.End(1)
 	if got := client.Err(); !strings.HasPrefix(got, "reqrep: ") || !strings.Contains(got, "shout") {
-		t.Errorf("it says %q", got)
+		t.Errorf("got the error %q, want one that names the service", got)
 	}
 	client = sendThree(ex, freeport.Addr(t))
 	client.Await(`waiting for a server`)
@@ -67,11 +67,11 @@ func TestReqrepWithCommandLine(t *testing.T) {
 	rep := ex.Parley("sp", "rep", "--listen", "shout", "--exec", "tr a-z A-Z")
 	rep.Await(`offering shout`)
 	if got := sendThree(ex, addr).End(0); got != answered {
-		t.Errorf("with parley sp rep the client printed %q", got)
+		t.Errorf("with parley sp rep, the client printed %q, want %q", got, answered)
 	}
 	rep.Interrupt()
 	if got := rep.End(0); got != "first\nsecond\nthird\n" {
-		t.Errorf("parley sp rep printed %q", got)
+		t.Errorf("parley sp rep printed %q, want the three requests", got)
 	}
 
 	ex.Run("serve", "node2", "--join", addr).Await(`node2 answers on`)
@@ -79,6 +79,6 @@ func TestReqrepWithCommandLine(t *testing.T) {
 	req.Type("first\nsecond\nthird\n")
 	req.EndOfInput()
 	if got := req.End(0); got != "FIRST\nSECOND\nTHIRD\n" {
-		t.Errorf("parley sp req printed %q", got)
+		t.Errorf("parley sp req printed %q, want the three replies", got)
 	}
 }

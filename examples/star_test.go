@@ -25,7 +25,7 @@ func TestStar(t *testing.T) {
 	for i, p := range []*harness.Process{node3, node2, node1} {
 		p.Interrupt()
 		if name := []string{"node3", "node2", "node1"}[i]; strings.Contains(p.End(0), name+": ") {
-			t.Errorf("%s hears itself: %s", name, p.Out())
+			t.Errorf("%s received its own message: %s", name, p.Out())
 		}
 	}
 }

@@ -37,7 +37,7 @@ func TestSurvey(t *testing.T) {
 	// A node that has left is not asked.
 	node2.Interrupt()
 	node2.End(0)
-	testwait.For(t, "node2 is not asked, once node1 has heard its goodbye", func() bool {
+	testwait.For(t, "node2 is not asked, once node1 knows that it left", func() bool {
 		rest := ask("1h")
 		return rest.Wait() == 0 && !strings.Contains(rest.Out(), "node2")
 	})
@@ -77,7 +77,7 @@ func TestSurveyWithCommandLine(t *testing.T) {
 	rep := ex.Parley("sp", "respondent", "--listen", "load", "--exec", "echo 3 jobs")
 	rep.Await(`offering load`)
 	if got := ex.Run("ask", "how busy?", "--join", addr, "--timeout", "1m").End(0); !strings.HasPrefix(got, "node1, after ") || !strings.HasSuffix(got, ": 3 jobs\n\n") {
-		t.Errorf("of parley sp respondent it prints %q", got)
+		t.Errorf("with parley sp respondent: got %q, want the answer of node1", got)
 	}
 
 	node2 := ex.Run("answer", "node2", "--join", addr)

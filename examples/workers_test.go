@@ -12,7 +12,7 @@ func TestWorkers(t *testing.T) {
 		t.Helper()
 		request := ex.Parley("request", "--wait", "@workers", "hello")
 		if got := request.End(0); got != "HELLO" {
-			t.Errorf("the reply is %q", got)
+			t.Errorf("got the reply %q, want HELLO", got)
 		}
 		request.Await("handled by " + member)
 	}

@@ -76,7 +76,7 @@ func (s *shop) underLoad(change func()) {
 			for ; load.Err() == nil && !s.t.Failed(); time.Sleep(50 * time.Millisecond) {
 				s.last[key]++
 				if got := s.hit(key); got != s.last[key] {
-					s.t.Errorf("hit %d of key %d got the answer %d", s.last[key], key, got)
+					s.t.Errorf("hit %d of key %d returned %d", s.last[key], key, got)
 				}
 			}
 		})
@@ -161,7 +161,7 @@ func TestTheLastMembersReportTheLoss(t *testing.T) {
 		s.interrupt("b")
 		for name, ended := range s.ended {
 			if err := <-ended; err == nil || !strings.Contains(err.Error(), "counts may be lost") {
-				s.t.Errorf("%s ended with %v", name, err)
+				s.t.Errorf("%s ended with %v, want a report of lost counts", name, err)
 			}
 		}
 	})
@@ -187,7 +187,7 @@ func TestKillLosesOnlyTheCountsOfThatMember(t *testing.T) {
 			}
 		}
 		if lost == 0 || lost == keys {
-			s.t.Errorf("b owned %d of %d keys", lost, keys)
+			s.t.Errorf("b owned %d of %d keys, want some but not all", lost, keys)
 		}
 	})
 }

@@ -40,7 +40,7 @@ func (s *terminal) want(t *testing.T, lines ...string) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if got, want := s.printed.String(), strings.Join(lines, "\n")+"\n"; got != want {
-		t.Errorf("it has printed\n%swant\n%s", got, want)
+		t.Errorf("got:\n%swant:\n%s", got, want)
 	}
 	s.printed.Reset()
 }

@@ -63,10 +63,10 @@ func TestCallByName(t *testing.T) {
 		defer conn.Close()
 		answer, err := healthpb.NewHealthClient(conn).Check(t.Context(), &healthpb.HealthCheckRequest{})
 		if err != nil || answer.Status != healthpb.HealthCheckResponse_SERVING {
-			t.Fatalf("got %v, %v", answer, err)
+			t.Fatalf("got %v, %v; want SERVING", answer, err)
 		}
 		if a.String() != "" || b.String() != "client checks\n" {
-			t.Errorf("a has printed %q, and b %q", a, b)
+			t.Errorf("a printed %q and b printed %q, want a check only on b", a, b)
 		}
 	})
 }

@@ -86,7 +86,7 @@ func (c *cluster) expectNoRun(why string) {
 	runners := c.record()
 	time.Sleep(20 * time.Second)
 	if got := runners(); len(got) > 0 {
-		c.t.Errorf("%s, and the runners are %q", why, got)
+		c.t.Errorf("%s: got runs on %q, want none", why, got)
 	}
 }
 
@@ -155,7 +155,7 @@ func TestPartitionedLeaderRunsNothing(t *testing.T) {
 		c.leader()
 		time.Sleep(20 * time.Second)
 		if slices.Contains(runners(), leader) {
-			c.t.Errorf("%s is cut off, and the runners are %q", leader, runners())
+			c.t.Errorf("%s is partitioned, but is among the runners %q", leader, runners())
 		}
 
 		// The next majority needs the node that returns.
@@ -218,7 +218,7 @@ func TestOnlyTheFirstClaimWins(t *testing.T) {
 	wantClaim := func(state *claims, run int64, want bool) {
 		t.Helper()
 		if got := state.Apply(&raft.Log{Data: encodeRun(run)}); got != want {
-			t.Errorf("the claim of run %d got %v", run, got)
+			t.Errorf("the claim of run %d got %v, want %v", run, got, want)
 		}
 	}
 	must := func(err error) {
@@ -251,7 +251,7 @@ func TestNodeMustBeAVoter(t *testing.T) {
 		s := scheduler{voters: voters, dir: t.TempDir(), log: io.Discard}
 		err := s.serve(parleytest.New(t).Config(parley.Config{Name: "d"}))
 		if err == nil || !strings.Contains(err.Error(), "not one of the voters") {
-			t.Errorf("got %v", err)
+			t.Errorf("got %v, want an error about the voters", err)
 		}
 	})
 }

@@ -72,7 +72,7 @@ func TestOneTraceThroughAllKindsOfMessage(t *testing.T) {
 	}
 	ended := spans.Ended()
 	if got := chainOf(ended); !slices.Equal(got, want) || len(ended) != len(want) {
-		t.Errorf("of %d spans these form a chain: %q", len(ended), got)
+		t.Errorf("got %d spans with the chain %q, want %q", len(ended), got, want)
 	}
 }
 

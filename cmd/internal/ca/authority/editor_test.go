@@ -70,7 +70,7 @@ func TestCharterIsSentOnlyToAuthenticatedUnrevokedNodes(t *testing.T) {
 	}
 	must(o.Revoke(t.Context(), []string{"node:stolen"}))
 	if got := []int{posing.charters, foreign.charters, revoked.charters, honest.charters}; !slices.Equal(got, []int{0, 0, 0, 1}) {
-		t.Errorf("the agents got %v charters", got)
+		t.Errorf("the agents received %v charters, want [0 0 0 1]", got)
 	}
 }
 
@@ -89,7 +89,7 @@ func TestNewAuthorityTrustsOnlyThePKIsOfItsFile(t *testing.T) {
 	must(o.handOver(next))
 	trusted, _ := o.draft.State().Authorities(nil)
 	if !slices.ContainsFunc(trusted, kept.Equal) || slices.ContainsFunc(trusted, dropped.Equal) || len(next.extraCAs()) != 1 {
-		t.Errorf("the charter trusts %d authorities, and the new file has %d further ones", len(trusted), len(next.extraCAs()))
+		t.Errorf("the charter trusts %d CAs and the new file has %d extra CAs, want only the kept one", len(trusted), len(next.extraCAs()))
 	}
 }
 

@@ -16,7 +16,7 @@ func TestRepeatedInvitationKeepsItsTerms(t *testing.T) {
 		c.online(dir, func(o *Editor) {
 			c.invite(o, r)
 			if row := rowOf(o, "db1"); !maps.Equal(row.Tags, tags) || row.Issuer != issuer {
-				t.Errorf("got %+v", row)
+				t.Errorf("got %+v, want the tags %v and issuer=%v", row, tags, issuer)
 			}
 		})
 		c.noted(notes...)
@@ -50,7 +50,7 @@ func TestRevokedPatternListsWhatItSpares(t *testing.T) {
 	c.online(dir, c.revoke("w-gpu-*"))
 	c.online(dir, func(o *Editor) {
 		if row := rowOf(o, "w-gpu-1"); row.State != stateRevoked {
-			t.Errorf("got %+v", row)
+			t.Errorf("got %+v, want a revoked node", row)
 		}
 	})
 }
@@ -65,7 +65,7 @@ func TestFailedNodesOfAPatternAreNotCounted(t *testing.T) {
 	c.online(dir, func(o *Editor) {
 		outcome := must(o.Revoke(t.Context(), nil))
 		if !slices.Equal(outcome.Unconfirmed(), []string{"db1"}) || !slices.Equal(outcome.Departed, []string{"w-1"}) {
-			t.Errorf("got %+v", outcome)
+			t.Errorf("got %+v, want db1 unconfirmed and w-1 departed", outcome)
 		}
 	})
 }
@@ -85,14 +85,14 @@ func TestWithdrawalListsTheIssuersThatDoNotEnforceIt(t *testing.T) {
 	c.offline(dir, func(o *Editor) { must(o.Withdraw(t.Context(), []string{"w-*"})) })
 	c.online(dir, func(o *Editor) {
 		if row := rowOf(o, "w-*"); !row.Pending {
-			t.Errorf("got %+v", row)
+			t.Errorf("got %+v, want a pending change", row)
 		}
 	})
 
 	c.nodes[1].Confirmed = false
 	err := withdraw()
 	if err == nil || !strings.Contains(err.Error(), `"parley ca issuer --dismiss outdated"`) || !strings.Contains(err.Error(), "reconnect: silent;") {
-		t.Errorf("got %v", err)
+		t.Errorf("got %v, want advice for both issuers", err)
 	}
 	c.online(dir, func(o *Editor) { must(o.SetIssuers(t.Context(), []string{"outdated"}, false)) })
 	c.nodes[1].Confirmed, c.nodes[1].Started = true, time.Now()

@@ -136,7 +136,7 @@ func TestPendingInvitationNeverTakesAUsedName(t *testing.T) {
 			_, hasConflicting := inForce.Grants[conflicting.Grant()]
 			_, hasHarmless := inForce.Grants[harmless.Grant()]
 			if hasConflicting || !hasHarmless || inForce.Revoked["thief"] == 0 || c.state().Forked() || c.state().LacksGossipKey() {
-				t.Errorf("the cluster has %+v", inForce)
+				t.Errorf("got the charter %+v, want the harmless invitation and the revocation only", inForce)
 			}
 			must(c.state().Check(nodeCert))
 		})
@@ -166,12 +166,12 @@ func TestReadingPublishesNothingAndStoresWhatItLearns(t *testing.T) {
 	c.online(stale, func(o *Editor) {
 		for name, want := range map[string]bool{"db1": true, "w-*": true, "w-1": true, "host1": false} {
 			if row := rowOf(o, name); row.Pending != want {
-				t.Errorf("got %+v", row)
+				t.Errorf("got %+v, want Pending=%v", row, want)
 			}
 		}
 	})
 	if c.state().Digest() != before {
-		t.Error("reading has published")
+		t.Error("a read-only command published changes")
 	}
 	c.online(stale, func(o *Editor) { c.invite(o, request("other")) })
 	c.noted("published the pending", "the revocation of db1")
@@ -184,13 +184,13 @@ func TestSyncSignsOnlyIfNeeded(t *testing.T) {
 	digest, key := c.state().Digest(), c.state().GossipKey()
 	c.online(copyOf(t, second), c.sync) // that copy lacks the gossip key, but the cluster has it
 	if c.state().Digest() != digest || !bytes.Equal(c.state().GossipKey(), key) {
-		t.Error("a sync without news has changed the charter")
+		t.Error("a sync without changes modified the charter")
 	}
 
 	c.offline(second, c.revoke("node:b"))
 	c.online(second, c.sync)
 	if revoked := c.state().Charter().Revoked; c.state().Forked() || len(revoked) != 2 {
-		t.Errorf("after a fork the cluster revokes %v", revoked)
+		t.Errorf("after a fork, the cluster revokes %v, want both nodes", revoked)
 	}
 
 	c.offline(second, func(o *Editor) {
@@ -256,6 +256,6 @@ func TestSyncAddsTheKeysOfAMassEnrollment(t *testing.T) {
 	}
 	digest := c.state().Digest()
 	if c.online(dir, c.sync); c.state().Digest() != digest {
-		t.Error("a repeated command has signed another edition")
+		t.Error("a repeated sync signed another edition")
 	}
 }

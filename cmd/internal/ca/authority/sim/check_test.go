@@ -94,7 +94,7 @@ func (w *world) list(through *machine) (rows []authority.Row) {
 func (w *world) expectHonestList(through *machine) {
 	for _, row := range w.list(through) {
 		if row.State == "revoked" && !row.Pending && through.charter().Charter().Revoked[row.Name] == 0 {
-			w.t.Errorf("the list calls %s revoked, and %s does not know that", row.Name, through.name)
+			w.t.Errorf("the list shows %s as revoked, but %s does not enforce that", row.Name, through.name)
 		}
 	}
 }
@@ -112,7 +112,7 @@ func (w *world) expectExactList(through *machine) {
 		state, exists := want[row.Name]
 		awaitsReplacement := state == "revoked" && (row.State == "invited" || row.State == "ended")
 		if row.Pending || exists && row.State != state && !awaitsReplacement {
-			w.t.Errorf("the list has %+v, and the machine is %q", row, state)
+			w.t.Errorf("got the row %+v, want the state %q", row, state)
 		}
 		delete(want, row.Name)
 	}

@@ -179,7 +179,7 @@ func TestInvitationThatWorksAgainAfterARestoreIsContested(t *testing.T) {
 
 		must(w.t, laptop.on())
 		if row := w.list(server)[0]; row.State != "contested" {
-			w.t.Errorf("the list has %+v", row)
+			w.t.Errorf("got the row %+v, want contested", row)
 		}
 	})
 }
@@ -220,7 +220,7 @@ func TestPublishedInvitationEvictsNoReturningNode(t *testing.T) {
 		w.expectRecovery()
 		_, err := w.enroll("laptop", w.newAddress(), true, unused)
 		if err == nil || !strings.Contains(err.Error(), "parley ca revoke laptop") {
-			w.t.Errorf("a second machine: %v", err)
+			w.t.Errorf("a second machine: got %v, want advice to revoke", err)
 		}
 	})
 }
@@ -246,7 +246,7 @@ func TestInvitationDoesNotOverwriteAnExpiredIdentity(t *testing.T) {
 		must(w.t, err)
 		laptop.cfg.Invitation = foreign.Reveal()
 		if err := laptop.on(); err == nil || !strings.Contains(err.Error(), "--data-dir") {
-			w.t.Errorf("with the invitation of another CA: %v", err)
+			w.t.Errorf("with another CA's invitation: got %v, want advice about --data-dir", err)
 		}
 		laptop.cfg.Invitation = ""
 		must(w.t, laptop.on())
@@ -265,7 +265,7 @@ func TestInvitationByNameEvictsNoRunningNodeOfAPattern(t *testing.T) {
 			return o.SyncWithNode(server.node.Cluster.Identity())
 		}))
 		if _, err := w.enroll("worker-1", w.newAddress(), true, offline); err == nil || !strings.Contains(err.Error(), "has that name already") {
-			w.t.Errorf("a second machine: %v", err)
+			w.t.Errorf("a second machine: got %v, want a name conflict", err)
 		}
 		w.expectRecovery()
 		w.expectExactList(server)

@@ -30,7 +30,7 @@ func TestWithdrawalAfterARestoreEvictsNobody(t *testing.T) {
 		time.Sleep(time.Minute)
 		server.replaceDisk(early)
 		if err := w.withdraw(server, "laptop"); err == nil || !strings.Contains(err.Error(), "has restarted") {
-			w.t.Errorf("the withdrawal: %v", err)
+			w.t.Errorf("withdrawal: got %v, want an error about the restart", err)
 		}
 		must(w.t, laptop.on())
 		w.expectRecovery()
@@ -61,7 +61,7 @@ func TestWithdrawnPatternKeepsItsNodes(t *testing.T) {
 		must(w.t, err)
 		must(w.t, w.withdraw(server, "worker-*"))
 		if _, err := w.enroll("worker-2", w.newAddress(), true, invitation); err == nil || !strings.Contains(err.Error(), "withdrawn") {
-			w.t.Errorf("a new node: %v", err)
+			w.t.Errorf("a new node: got %v, want a withdrawn invitation", err)
 		}
 
 		// Its certificate expires, and it loses its charter too.
