@@ -10,7 +10,7 @@ import (
 	"github.com/parley-mesh/parley/test/tools/harness"
 )
 
-// wantOnlyTopics fails when out has a message of another topic.
+// wantOnlyTopics fails the test if out has a message with any other topic.
 func wantOnlyTopics(t *testing.T, out string, topics ...string) {
 	t.Helper()
 	for line := range strings.Lines(out) {
@@ -34,7 +34,7 @@ func TestPrices(t *testing.T) {
 	metals.Await(`^silver \d+\.\d\d$`)
 	all.Await(`^copper \d+\.\d\d$`)
 
-	// A second publisher, of other things, is heard as well.
+	// Watchers also receive from a second publisher.
 	pub := ex.Run("publish", "node4", "--join", addr, "--interval", "20ms")
 	pub.Await(`node4 is at`)
 	publisher.Interrupt()
@@ -50,7 +50,6 @@ func TestPrices(t *testing.T) {
 	wantOnlyTopics(t, metals.Out(), "gold", "silver")
 }
 
-// Each side works with the command line's, too.
 func TestPricesWithCommandLine(t *testing.T) {
 	testwait.LongOnly(t)
 	ex := newExample(t, "prices")

@@ -59,7 +59,6 @@ func TestReqrepWithoutServer(t *testing.T) {
 	client.End(1)
 }
 
-// Each side works with the command line's, too.
 func TestReqrepWithCommandLine(t *testing.T) {
 	testwait.LongOnly(t)
 	ex := newExample(t, "reqrep")

@@ -30,7 +30,6 @@ func TestStar(t *testing.T) {
 	}
 }
 
-// Each side works with the command line's, too.
 func TestStarWithCommandLine(t *testing.T) {
 	testwait.LongOnly(t)
 	ex := newExample(t, "star")
@@ -40,7 +39,7 @@ func TestStarWithCommandLine(t *testing.T) {
 	arm := ex.Run("arm", "node2", "--join", addr, "--interval", "20ms")
 	middle.Await(`^node2: \d+\.\d °C$`)
 	other := ex.Parley("sp", "star", "--dial", "weather", "-D", "hot", "--interval", "0.02")
-	arm.Await(`^hot$`) // by way of the middle
+	arm.Await(`^hot$`) // forwarded by the middle node
 	other.Await(`^node2: `)
 	arm.Interrupt()
 	arm.End(0)

@@ -23,7 +23,7 @@ func TestSurvey(t *testing.T) {
 		return ex.Run("ask", "how busy?", "--join", addr, "--timeout", timeout)
 	}
 
-	// It ends when all have answered, long before its time is over.
+	// The survey ends as soon as all nodes have answered.
 	var all *harness.Process
 	testwait.For(t, "node1 knows what the others offer", func() bool {
 		all = ask("1h")
@@ -41,7 +41,7 @@ func TestSurvey(t *testing.T) {
 		rest := ask("1h")
 		return rest.Wait() == 0 && !strings.Contains(rest.Out(), "node2")
 	})
-	// A node that takes too long is missing when the time is over.
+	// A slow node is reported as missing at the timeout.
 	slow := ex.Run("answer", "slow", "--join", addr, "--think", "1h")
 	slow.Await(`slow answers on`)
 	testwait.For(t, "only the slow node is missing", func() bool {
@@ -50,7 +50,7 @@ func TestSurvey(t *testing.T) {
 			strings.Contains(some.Err(), "survey: 1 of 3 did not answer")
 	})
 
-	// Nobody waits for the dead: it dies after it was asked.
+	// The survey does not wait for a node that dies after it was asked.
 	dead := ask("1h")
 	for _, name := range []string{"node1", "node3"} {
 		dead.Await(`^` + name + `, after`)
@@ -65,7 +65,6 @@ func TestSurvey(t *testing.T) {
 	}
 }
 
-// Each side works with the command line's, too.
 func TestSurveyWithCommandLine(t *testing.T) {
 	testwait.LongOnly(t)
 	ex := newExample(t, "survey")

@@ -4,7 +4,7 @@ package examples
 
 import "testing"
 
-// The Go worker takes over from the shell's.
+// The Go worker takes over from the shell worker.
 func TestWorkers(t *testing.T) {
 	ex := newExample(t, "workers")
 	ex.Env = append(ex.Env, "PARLEY_CLUSTER=", "PARLEY_PROFILE=lan")

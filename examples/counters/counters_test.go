@@ -46,7 +46,7 @@ func (s *shop) launch(name string) {
 	go func() { ended <- run(context.Background(), cfg) }()
 }
 
-// interrupt begins to stop a member. Its result goes to s.ended.
+// interrupt starts the shutdown of a member. The result is sent to s.ended.
 func (s *shop) interrupt(name string) { go s.Node(name).Shutdown(context.Background()) }
 
 // start launches a member, and waits until all nodes know of it.
@@ -130,7 +130,8 @@ func TestOverlappingChangesLoseNoCount(t *testing.T) {
 	}
 }
 
-// change launches each "+name" and interrupts each "-name", gap apart, and waits until the latter have ended.
+// change launches each "+name" and interrupts each "-name", at intervals of gap. It waits until the interrupted
+// members have exited.
 func (s *shop) change(changes string, gap time.Duration) {
 	var leavers []string
 	for _, change := range strings.Fields(changes) {

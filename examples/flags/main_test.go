@@ -15,7 +15,7 @@ import (
 	"github.com/parley-mesh/parley/parleytest"
 )
 
-// terminal is what a person types into the program, and what it has printed.
+// terminal holds the program's input and output.
 type terminal struct {
 	keys *io.PipeWriter
 
@@ -49,7 +49,7 @@ func start(t *testing.T, c *parleytest.Cluster, name string) *terminal {
 	in, keys := io.Pipe()
 	t.Cleanup(func() { _ = keys.Close() })
 	s, cfg := &terminal{keys: keys}, c.Config(parley.Config{Name: name, IgnoreSignals: true})
-	go func() { _ = run(cfg, in, s) }() // it ends with its node
+	go func() { _ = run(cfg, in, s) }() // exits when its node stops
 	time.Sleep(time.Second)
 	return s
 }

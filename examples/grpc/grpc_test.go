@@ -36,7 +36,7 @@ const (
 func TestClientFollowsTheGroup(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := parleytest.NewSecured(t)
-		client := start(c, "client", watch) // it waits for a server
+		client := start(c, "client", watch)
 		awaitLines(t, start(c, "a", serve), 1, called)
 		awaitLines(t, client, 1, answered)
 
@@ -82,7 +82,7 @@ func TestCallsAreSpreadOverTheGroup(t *testing.T) {
 		defer conn.Close()
 		conn.Connect()
 		call := func(times int) {
-			time.Sleep(time.Second) // for the connections
+			time.Sleep(time.Second) // let the connections open
 			for range times {
 				if _, err := healthpb.NewHealthClient(conn).Check(t.Context(), &healthpb.HealthCheckRequest{}); err != nil {
 					t.Fatal(err)
@@ -97,7 +97,7 @@ func TestCallsAreSpreadOverTheGroup(t *testing.T) {
 		call(10)
 		awaitLines(t, a, 20, "checks")
 
-		time.Sleep(40 * time.Second) // by now gRPC's own back-off would be long
+		time.Sleep(40 * time.Second) // long enough for gRPC's own backoff to grow
 		b = start(c, "b", serve)
 		call(20)
 		awaitLines(t, b, 10, "checks")

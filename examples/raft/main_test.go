@@ -24,7 +24,7 @@ func TestMain(m *testing.M) {
 
 var runLine = regexp.MustCompile(`does run (\d+)\n`)
 
-// The README's three processes survive kill -9 of their leader, twice, and do no run twice.
+// The README's three processes survive two SIGKILLs of their leader, and repeat no run.
 func TestProcesses(t *testing.T) {
 	if runtime.GOOS == "windows" {
 		t.Skip("Windows cannot interrupt another process")

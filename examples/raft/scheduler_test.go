@@ -28,21 +28,21 @@ type cluster struct {
 	ended map[string]chan error // by name: the result of the latest instance
 
 	mu      sync.Mutex
-	runs    map[int64]string // the node that did each
+	runs    map[int64]string // the node that performed each run
 	runners []string         // the same nodes, in order
 	lastRun time.Time
 }
 
 func simulate(t *testing.T, test func(*cluster)) {
 	synctest.Test(t, func(t *testing.T) {
-		dir := t.TempDir() // first, so that it outlasts the nodes
+		dir := t.TempDir() // created first, so that it is removed after the nodes stop
 		c := &cluster{Cluster: parleytest.NewSecured(t), t: t, dir: dir, ended: make(map[string]chan error), runs: make(map[int64]string)}
 		for _, name := range voters {
 			c.start(name)
 		}
 		test(c)
 		for _, name := range voters {
-			c.Kill(name) // or raft would run through the two minutes of the cleanup
+			c.Kill(name) // otherwise raft keeps running during the two minutes of cleanup
 		}
 	})
 }
@@ -66,7 +66,7 @@ func (c *cluster) start(name string) {
 	c.Converge()
 }
 
-// kill returns when the voter's files are closed.
+// kill kills a voter and waits until its files are closed.
 func (c *cluster) kill(name string) {
 	c.Kill(name)
 	<-c.ended[name]
@@ -90,7 +90,7 @@ func (c *cluster) expectNoRun(why string) {
 	}
 }
 
-// record returns a function that lists the runners since the call of record.
+// record returns a function that lists the nodes that have performed a run since record was called.
 func (c *cluster) record() (since func() []string) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -116,7 +116,7 @@ func (c *cluster) leader() string {
 	return ""
 }
 
-// approachRun waits until just before the next run. A leader that is cut off then still believes that it leads
+// approachRun waits until just before the next run, so that a leader that is partitioned now still believes it leads
 // when the run is due.
 func (c *cluster) approachRun() {
 	c.mu.Lock()
@@ -213,7 +213,7 @@ func TestWipedMajorityDoesNotBootstrapAgain(t *testing.T) {
 	})
 }
 
-// A leader whose clock is behind claims runs that were done. They must lose, also after a snapshot.
+// A leader whose clock is behind claims runs that are already done. Those claims must fail, even after a snapshot.
 func TestOnlyTheFirstClaimWins(t *testing.T) {
 	wantClaim := func(state *claims, run int64, want bool) {
 		t.Helper()

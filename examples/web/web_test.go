@@ -37,7 +37,7 @@ func TestRequestsFollowTheGroup(t *testing.T) {
 		start := func(name string) {
 			go run(c.Config(parley.Config{Name: name}), io.Discard)
 			c.Converge()
-			time.Sleep(5 * time.Second) // a member that refused a connection comes last for this long
+			time.Sleep(5 * time.Second) // a member that refused a connection is tried last for this long
 		}
 		start("a")
 		start("b")
@@ -54,7 +54,7 @@ func TestRequestsFollowTheGroup(t *testing.T) {
 		c.Cut("c")
 		c.Converge()
 		wantAnswers(t, client, "a greets client")
-		c.Kill("a") // or both would poll through the two minutes of the cleanup
+		c.Kill("a") // otherwise both keep polling during the two minutes of cleanup
 		c.Kill("c")
 	})
 }

@@ -76,7 +76,7 @@ func TestOneTraceThroughAllKindsOfMessage(t *testing.T) {
 	}
 }
 
-// chainOf returns the names of the root span, its child, that one's child and so on.
+// chainOf returns the names of the root span and its descendants, following the first child of each.
 func chainOf(spans []sdk.ReadOnlySpan) (names []string) {
 	next := slices.IndexFunc(spans, func(s sdk.ReadOnlySpan) bool { return !s.Parent().IsValid() })
 	for next >= 0 {

@@ -16,7 +16,7 @@ import (
 	"github.com/parley-mesh/parley/internal/auth/trust"
 )
 
-// fakeAgent shows the certificate of one identity, signs with the key of another, and counts the charters that it gets.
+// fakeAgent presents the certificate of shown, signs with the key of own, and counts the charters that it receives.
 type fakeAgent struct {
 	Link
 	shown, own *identity.Identity
@@ -40,7 +40,7 @@ func must[T any](value T, err error) T {
 	return value
 }
 
-// newCluster returns the editor of a new cluster, and its first node.
+// newCluster creates a cluster, and returns its editor and the identity of its first node.
 func newCluster(t *testing.T) (*Editor, *identity.Identity) {
 	dir, node := t.TempDir(), t.TempDir()
 	if err := issued.Begin(dir); err != nil {

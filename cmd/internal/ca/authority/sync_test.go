@@ -19,13 +19,13 @@ import (
 	"github.com/parley-mesh/parley/internal/friend"
 )
 
-// fakeCluster is one issuer without a network, and the reports that it gives about other members.
+// fakeCluster is one issuer without a network, with canned reports about other members.
 type fakeCluster struct {
 	fakeAgent
 	t      *testing.T
 	signer *identity.Authority
 	nodes  []trust.Report
-	notes  strings.Builder // of the latest command
+	notes  strings.Builder // notices printed by the latest command
 }
 
 // newFakeCluster also returns the directory of the CA.
@@ -90,7 +90,7 @@ func (c *fakeCluster) invite(o *Editor, r Request) charter.Invitation {
 	return must(invitations, err)[0]
 }
 
-// join admits a node by a new invitation for a name or a pattern, and returns its pass.
+// join enrolls a node with a new invitation for a name or pattern, and returns its certificate.
 func (c *fakeCluster) join(dir string, r Request, name string) (nodeCert *charter.NodeCert) {
 	c.online(dir, func(o *Editor) {
 		_, key, _ := ed25519.GenerateKey(nil)

@@ -15,7 +15,7 @@ import (
 // healTime bounds the recovery after the last fault. It covers the longest backoff of a rejected leaf.
 const healTime = 3 * time.Minute
 
-// hasEverything reports whether a charter has the invitation of every valid machine, and every revocation.
+// hasEverything reports whether s has every revocation, and the invitation of every valid machine.
 func (w *world) hasEverything(s *charter.State) bool {
 	return !slices.ContainsFunc(w.machines, func(m *machine) bool {
 		if m.revoked {
@@ -90,7 +90,7 @@ func (w *world) list(through *machine) (rows []authority.Row) {
 	return rows
 }
 
-// expectHonestList requires that "ca list" marks each revocation that the node does not enforce.
+// expectHonestList checks that "ca list" marks a revocation as pending if the node does not enforce it.
 func (w *world) expectHonestList(through *machine) {
 	for _, row := range w.list(through) {
 		if row.State == "revoked" && !row.Pending && through.charter().Charter().Revoked[row.Name] == 0 {
@@ -99,7 +99,7 @@ func (w *world) expectHonestList(through *machine) {
 	}
 }
 
-// expectExactList requires that "ca list" shows every machine as it is, and nothing pending.
+// expectExactList checks that "ca list" shows the true state of every machine, and nothing pending.
 func (w *world) expectExactList(through *machine) {
 	want := make(map[string]string)
 	for _, m := range w.machines { // a rebuilt machine comes after the one that it replaces

@@ -17,7 +17,7 @@ import (
 	"github.com/parley-mesh/parley/internal/testutil/testwait"
 )
 
-// TestAnyMachineRecovers plays seeded sequences of events. PARLEY_TEST_COUNT sets their number.
+// TestAnyMachineRecovers runs seeded random sequences of events. PARLEY_TEST_COUNT sets the number of sequences.
 func TestAnyMachineRecovers(t *testing.T) {
 	runs := testwait.Count(testwait.Size(12, 60))
 	var played tally
@@ -88,7 +88,7 @@ var events = []event{
 	{"sleep for days", (*game).sleep},
 }
 
-// game is one run. The first server's address is the seed of all invitations.
+// game is one random sequence. The first server's address is the seed in all invitations.
 type game struct {
 	*world
 	rnd       *rand.Rand
@@ -144,8 +144,8 @@ func isRunningServer(m *machine) bool { return m.node != nil && !m.leaf }
 
 func (g *game) isNotSeed(m *machine) bool { return m.ip != g.seed }
 
-// survives reports whether every invitation and revocation still has a copy if the disk of one machine, or that of
-// the CA for nil, is replaced. No software can recover from the loss of the last copy.
+// survives reports whether a copy of every invitation and revocation would remain if a machine's disk were replaced.
+// A nil machine stands for the CA. Recovery from losing the last copy is impossible.
 func (g *game) survives(replaced *machine, disk backup) bool {
 	disks := []backup{disk}
 	if replaced != nil {
@@ -180,7 +180,7 @@ func (g *game) inviteNode() bool {
 	return g.inviteAndStart(through, name, g.newAddress(), leaf)
 }
 
-// inviteAndStart may fail, as when the seed or all issuers are off.
+// inviteAndStart reports whether it succeeded. It fails if the seed or all issuers are off, for example.
 func (g *game) inviteAndStart(through *machine, name string, ip netip.Addr, leaf bool) bool {
 	subject, issuer := name, !leaf && g.rnd.IntN(2) == 0
 	if !issuer && g.rnd.IntN(3) == 0 {
@@ -215,7 +215,8 @@ func (g *game) revokeOffline() bool {
 	return g.revoke(nil, victim) == nil
 }
 
-// inviteOffline makes an invitation that nobody uses, with a copy of the CA that does not know that the name is held.
+// inviteOffline uses an outdated copy of the CA to create an invitation for a name that is already in use. The
+// invitation is never used.
 func (g *game) inviteOffline() bool {
 	g.restoreOldestCA()
 	known := g.unionOf(backUp(g.t, g.ca))
@@ -245,7 +246,7 @@ func (g *game) restoreNode() bool {
 	return true
 }
 
-// restoreSite restores the oldest backups as far as that loses nothing, so that often only leaves are up to date.
+// restoreSite restores the oldest backups wherever that loses nothing, which often leaves only the leaves up to date.
 func (g *game) restoreSite() bool {
 	servers := g.where(func(m *machine) bool { return !m.leaf && len(m.backups) > 0 })
 	running := g.where(isRunningServer)
@@ -357,7 +358,7 @@ func (g *game) wipeCA() bool {
 	return true
 }
 
-// sleep lets invitations expire and renewals become due. All machines are off meanwhile, which is quick to simulate.
+// sleep lets invitations expire and renewals become due. It stops all machines first, to keep the simulation fast.
 func (g *game) sleep() bool {
 	running := slices.DeleteFunc(slices.Clone(g.machines), func(m *machine) bool { return m.node == nil })
 	for _, m := range running {
@@ -374,7 +375,8 @@ func (g *game) sleep() bool {
 	return true
 }
 
-// healAndCheck ends all faults. If the nodes have all decisions, they must recover without the CA.
+// healAndCheck removes all faults. If the nodes hold every invitation and revocation, they must recover without the
+// CA.
 func (g *game) healAndCheck() {
 	g.note("heal")
 	for _, heal := range g.heals {

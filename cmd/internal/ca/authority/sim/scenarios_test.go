@@ -84,7 +84,7 @@ func TestOnlyServerIsRebuiltFromAnOldBackupOfTheCA(t *testing.T) {
 	})
 }
 
-// The trust file has the only copy of the introduction, with which newer nodes come to accept the rebuilt server.
+// The trust file holds the only copy of the introduction that makes newer nodes accept the rebuilt server.
 func TestRebuiltServerThatLosesItsTrustFileCanBeRebuiltAgain(t *testing.T) {
 	simulate(t, func(w *world) {
 		server := w.startFirst("server")
@@ -119,8 +119,8 @@ func TestNodeThatLostItsTrustFileFindsTheRebuiltServer(t *testing.T) {
 	})
 }
 
-// After a restore, only an absent laptop knows that the issuer is revoked. The certificate that this issuer signs
-// meanwhile looks valid to its owner, and the other nodes will not send their charter to the owner of such a certificate.
+// After a restore, only an absent laptop knows that the issuer is revoked. A node that this issuer then enrolls
+// considers its certificate valid, but the other nodes refuse to send it their charter.
 func TestNodeThatARevokedIssuerEnrolledGetsAnotherCertificate(t *testing.T) {
 	simulate(t, func(w *world) {
 		first := w.startFirst("first")
@@ -225,7 +225,7 @@ func TestPublishedInvitationEvictsNoReturningNode(t *testing.T) {
 	})
 }
 
-// An expired certificate of an invited node is renewed at its next join, so it is no free slot.
+// An expired certificate is renewed at the node's next join, so an invitation must not overwrite it.
 func TestInvitationDoesNotOverwriteAnExpiredIdentity(t *testing.T) {
 	simulate(t, func(w *world) {
 		server := w.startFirst("server")
@@ -278,7 +278,7 @@ func TestLeafListsANodeAnnouncedBeforeItsInvitation(t *testing.T) {
 		server := w.startFirst("server")
 		laptop := w.add(server, "laptop", false, true)
 
-		// The laptop needs a round trip to request the edition, while the entry is already on its way.
+		// The laptop needs a round trip to fetch the edition, while the entry is already in transit.
 		invitation, _ := w.invite(nil, "member", false)
 		defer w.net.Add(simnet.Fault{Latency: 300 * time.Millisecond, Hits: func(a, b netip.Addr) bool { return a == laptop.ip || b == laptop.ip }})()
 		edition := w.unionOf(backUp(w.t, w.ca)).MissingFrom(nil)

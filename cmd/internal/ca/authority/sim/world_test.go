@@ -52,7 +52,7 @@ type machine struct {
 	ip      netip.Addr
 	cfg     parley.Config
 	process *simnet.Process
-	serial  string // of its certificate, which a renewal keeps
+	serial  string // the certificate's serial number, which a renewal preserves
 	leaf    bool
 	backups []backup
 
@@ -79,7 +79,7 @@ func (w *world) end() {
 	for _, m := range w.machines {
 		m.off()
 	}
-	time.Sleep(3 * time.Minute) // memberlist's goroutines end by timers
+	time.Sleep(3 * time.Minute) // memberlist's goroutines exit on timers
 }
 
 // note records a step, which a failed test prints.
@@ -105,7 +105,7 @@ func (w *world) newMachine(name string, ip netip.Addr) *machine {
 	return m
 }
 
-// on starts the node. A first join that fails is repeated by the node, as with --retry-join.
+// on starts the node. If the first join fails, the node keeps retrying, as with --retry-join.
 func (m *machine) on() error {
 	if m.node != nil {
 		return nil
@@ -128,7 +128,7 @@ func (m *machine) on() error {
 	return nil
 }
 
-// off is a crash.
+// off simulates a crash.
 func (m *machine) off() {
 	if m.node != nil {
 		m.process.Kill()
@@ -137,7 +137,7 @@ func (m *machine) off() {
 	}
 }
 
-// replaceDisk gives the machine other files, and restarts it if it was on.
+// replaceDisk replaces the machine's files, and restarts it if it was on.
 func (m *machine) replaceDisk(b backup) {
 	wasOn := m.node != nil
 	m.off()
@@ -171,7 +171,7 @@ func (w *world) where(test func(*machine) bool) []*machine {
 
 func (w *world) valid() []*machine { return w.where(func(*machine) bool { return true }) }
 
-// command runs the work of a "parley ca" command through a node, or offline if that is nil.
+// command runs a "parley ca" command through a node, or offline if through is nil.
 func (w *world) command(through *machine, work func(context.Context, *authority.Editor) error) error {
 	ctx, cancel := context.WithTimeout(w.t.Context(), commandTime)
 	defer cancel()
@@ -186,7 +186,7 @@ func (w *world) command(through *machine, work func(context.Context, *authority.
 	return work(ctx, editor)
 }
 
-// startFirst starts the first server.
+// startFirst creates the cluster and starts its first server.
 func (w *world) startFirst(name string) *machine {
 	m := w.newMachine(name, w.newAddress())
 	must(w.t, w.command(nil, func(_ context.Context, o *authority.Editor) error {
@@ -196,7 +196,7 @@ func (w *world) startFirst(name string) *machine {
 	return m
 }
 
-// invite returns an invitation for an hour. It also returns an error if no node has the invitation.
+// invite returns an invitation that is valid for an hour. It also returns an error if no node received it.
 func (w *world) invite(through *machine, name string, issuer bool) (invitation string, err error) {
 	err = w.command(through, func(ctx context.Context, o *authority.Editor) error {
 		terms := charter.Terms{Until: time.Now().Add(time.Hour), Issuer: issuer}
