@@ -456,8 +456,8 @@ const (
 	// EnvelopeOverhead and ReplyOverhead are the maximum number of bytes that an envelope and a reply add to
 	// their body. A transport that carries bodies of n bytes must accept messages of n bytes plus the
 	// overhead.
-	EnvelopeOverhead = envelopeHeader + extrasHeader + 2*MaxName + MaxTopic + MaxKey
-	ReplyOverhead    = replyHeader + MaxText
+	EnvelopeOverhead = 48 + 2*MaxName + MaxTopic + MaxKey
+	ReplyOverhead    = 28 + MaxText
 )
 
 const (

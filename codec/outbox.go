@@ -20,7 +20,7 @@ const (
 	OutboxBatchSize = 40
 	// OutboxOverhead is the maximum number of bytes that a batch of one message adds to the message's body and
 	// headers.
-	OutboxOverhead = OutboxBatchSize + outboxMessageHeader + MaxTopic + MaxOutboxKey
+	OutboxOverhead = OutboxBatchSize + 19 + MaxTopic + MaxOutboxKey
 )
 
 const (
