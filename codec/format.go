@@ -375,13 +375,17 @@ import (
 //	1     4  attempt, not 0
 //	5     4  the largest output that the sender wants, bytes; 0: none
 //
+// For a receiver that supports job IDs, the byte 5 and the 8-byte number in the job's ID, which is not 0, may come
+// directly before the message.
+//
 // # Outbox job
 //
 // The body of a request to "$outbox.job" or, without the message, to "$outbox.result".
 //
 //	offset  size  field
 //	     0     1  version, 1
-//	     1     1  A, number of acknowledgements, at most 32
+//	     1     1  low six bits: A, number of acknowledgements, at most 32
+//	              0x80: run the job in isolation; 0x40: do so without a time limit
 //	     2    16  id of the message
 //	    18     8  its number in the outbox
 //	    26     8  attempt
