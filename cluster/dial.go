@@ -294,7 +294,7 @@ func (h dialHost) VerifySeal(name string, seal []byte, purpose string, message .
 	return h.n.verifier.verifySeal(name, seal, purpose, message...)
 }
 
-func (h dialHost) CheckCopy(request wire.ConnectRequest, to *roster.Record) error {
+func (h dialHost) CheckRelay(request wire.ConnectRequest, to *roster.Record) error {
 	n := h.n
 	if n.identity == nil {
 		return nil

@@ -549,7 +549,7 @@ func TestSplicesOfOneNameAreLimited(t *testing.T) {
 			}
 			return err
 		}
-		for range dial.MaxCopiesOfName {
+		for range dial.MaxRelayedPerName {
 			must(t, splice(s.b))
 		}
 		if err := splice(s.b); !errors.Is(err, underlay.ErrRelayFull) {

@@ -549,7 +549,7 @@ func (pr *presence) stopListeningLocked(key string) {
 // detection is not delayed.
 func (pr *presence) listenFor(ctx context.Context, r *roster.Record, cutOff bool) {
 	n := pr.node
-	isNeighbour := func() bool { return r.Leaf && n.isLeaf() && n.dialer.IsNeighbour(ctx, r) }
+	isNeighbour := func() bool { return r.Leaf && n.isLeaf() && n.dialer.IsNeighbor(ctx, r) }
 	isHeard := func() bool { return n.dialer.hasHeard(r, silentHeartbeats*n.settings.heartbeatInterval()) }
 	alive := n.dialer.hasHeard(r, pr.grace()) || cutOff && isNeighbour()
 	for {

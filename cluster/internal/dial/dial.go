@@ -50,8 +50,8 @@ type Cluster interface {
 	VerifySeal(name string, seal []byte, purpose string, message ...[]byte) error
 	MayBeHome(r *roster.Record) bool
 
-	// CheckCopy returns an error if certificates or the policy forbid this node to relay the request.
-	CheckCopy(request wire.ConnectRequest, to *roster.Record) error
+	// CheckRelay returns an error if certificates or the policy forbid this node to relay the request.
+	CheckRelay(request wire.ConnectRequest, to *roster.Record) error
 
 	// Guard calls end if check fails after an identity change, until release is called.
 	Guard(end func(), check func() error) (release func())
@@ -136,7 +136,7 @@ func (d *Dialer) RelayCounts() (relayed, refused uint64) {
 }
 
 // RelayLoad implements underlay.Paths.
-func (d *Dialer) RelayLoad() (copying, limit int) { return d.relaySlots.count(), MaxCopies }
+func (d *Dialer) RelayLoad() (copying, limit int) { return d.relaySlots.count(), MaxRelayed }
 
 // Gossip is the port number that denotes the gossip port itself.
 const Gossip = 0

@@ -257,7 +257,7 @@ func (n *testNode) VerifySeal(_ string, seal []byte, _ string, _ ...[]byte) erro
 	return nil
 }
 
-func (n *testNode) CheckCopy(wire.ConnectRequest, *roster.Record) error {
+func (n *testNode) CheckRelay(wire.ConnectRequest, *roster.Record) error {
 	if n.forbidsRelaying.Load() {
 		return errors.New("the policy forbids it")
 	}

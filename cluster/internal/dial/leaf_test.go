@@ -66,7 +66,7 @@ func TestLeavesWithoutAHomeReachOnlyTheirOwnSite(t *testing.T) {
 		a, near, far := c.leaf("a", site), c.leaf("near", site), c.leaf("far", c.site(simnet.NATDrops))
 		a.wantPath(near, underlay.RouteDirect, "")
 		a.wantFailure(far, underlay.DialOptions{}, ErrNoHome)
-		if !a.dialer.IsNeighbour(c.Context(), near.record) || a.dialer.IsNeighbour(c.Context(), far.record) {
+		if !a.dialer.IsNeighbor(c.Context(), near.record) || a.dialer.IsNeighbor(c.Context(), far.record) {
 			c.Error("IsNeighbour must report exactly the leaf at the same site")
 		}
 	})

@@ -15,8 +15,8 @@ import (
 
 // These constants limit the connections that a node relays concurrently.
 const (
-	MaxCopies         = 4096
-	MaxCopiesOfName   = 256
+	MaxRelayed        = 4096
+	MaxRelayedPerName = 256
 	mailboxRelaySlots = 32 // extra allowance for a caller's mailbox and gossip, so that other connections cannot starve messages
 )
 
@@ -38,7 +38,7 @@ func (c *relaySlots) take(name string, limit int) (_ *callerUsage, release func(
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	share := cmp.Or(c.byName[name], new(callerUsage))
-	if c.all >= MaxCopies || share.count >= limit {
+	if c.all >= MaxRelayed || share.count >= limit {
 		return nil, nil, fmt.Errorf("%w: %d, and %d for all nodes", underlay.ErrRelayFull, share.count, c.all)
 	}
 	c.byName[name] = share

@@ -89,7 +89,7 @@ func (d *Dialer) relayFor(ctx context.Context, end func(), caller net.Conn, requ
 		return err
 	}
 	isPushes := isPortOf(to, underlay.ServicePushes, request.Port.Number)
-	limit := MaxCopiesOfName
+	limit := MaxRelayedPerName
 	if isPushes || isPortOf(to, underlay.ServiceCalls, request.Port.Number) || request.Port.Number == Gossip {
 		limit += mailboxRelaySlots
 	}
@@ -98,7 +98,7 @@ func (d *Dialer) relayFor(ctx context.Context, end func(), caller net.Conn, requ
 		return err
 	}
 	defer release()
-	defer d.Cluster.Guard(end, func() error { return d.Cluster.CheckCopy(request, to) })()
+	defer d.Cluster.Guard(end, func() error { return d.Cluster.CheckRelay(request, to) })()
 	join := underlay.Splice
 	if isPushes {
 		if d.pushes.IsDraining() { // the caller will try another node
@@ -167,7 +167,7 @@ func (d *Dialer) admitRelay(request wire.ConnectRequest) (*roster.Record, error)
 		// A member relays only to a live member, and a home only to a leaf.
 		return nil, underlay.ErrNoRoute
 	}
-	return to, d.Cluster.CheckCopy(request, to)
+	return to, d.Cluster.CheckRelay(request, to)
 }
 
 // dialOnward opens the connection to the target, and returns the first byte of the answer for the caller.

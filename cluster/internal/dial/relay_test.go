@@ -102,7 +102,7 @@ func TestRelayLimitsEachCallerAndFreesClosedConnections(t *testing.T) {
 			c.check(err)
 			open = append(open, conn)
 		}
-		for range MaxCopiesOfName {
+		for range MaxRelayedPerName {
 			connect(a, b)
 		}
 		a.wantFailure(b, viaRelay, underlay.ErrRelayFull)

@@ -208,8 +208,8 @@ func (d *Dialer) ping(ctx context.Context, r *roster.Record, timeout time.Durati
 	return err
 }
 
-// IsNeighbour reports whether the leaf r is currently reachable at this node's own site.
-func (d *Dialer) IsNeighbour(ctx context.Context, r *roster.Record) bool {
+// IsNeighbor reports whether the leaf r is currently reachable at this node's own site.
+func (d *Dialer) IsNeighbor(ctx context.Context, r *roster.Record) bool {
 	if winner := d.known(r).winner; winner.IsValid() && d.proveAt(ctx, r, winner) == nil {
 		return true
 	}
