@@ -144,7 +144,7 @@ func (h *Hub) Handlers() (all []Handler) {
 	}
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	for l := range h.roster.all() {
+	for l := range h.index.all() {
 		isAtWork := l.presence.isAttached() && (l.role == answers || l.role == prints && l.isFrozen())
 		isFull := l.blocked > 0 && l.waiting.len > 0
 		if isAtWork || isFull {

@@ -27,7 +27,7 @@ func (h *Hub) attach(opts api.ListenOptions) (*listener, error) {
 	l := newListener(opts, h.memory)
 	l.presenceChanged = true
 	h.joinProcessLocked(l)
-	h.roster.add(l)
+	h.index.add(l)
 	h.rememberPatternsLocked(l)
 	h.resumeLocked(l)
 	h.touchLocked(l)
@@ -270,7 +270,7 @@ func (h *Hub) SetFrozen(listenerID string, frozen bool) {
 }
 
 func (h *Hub) findLocked(listenerID string) *listener {
-	if l := h.roster.byID[listenerID]; l != nil && l.presence.isAttached() {
+	if l := h.index.byID[listenerID]; l != nil && l.presence.isAttached() {
 		return l
 	}
 	return nil
@@ -286,7 +286,7 @@ func (h *Hub) findSubscriber(listenerID string) *subscriber {
 func (h *Hub) Size() int {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	return len(h.roster.byID) - len(h.roster.ended)
+	return len(h.index.byID) - len(h.index.ended)
 }
 
 // Limits returns how full the queues of listeners are.
@@ -294,7 +294,7 @@ func (h *Hub) Limits() []status.Limit {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	var fullest int
-	for l := range h.roster.all() {
+	for l := range h.index.all() {
 		fullest = max(fullest, l.waiting.memory.Held())
 		if l.role != answers {
 			fullest = max(fullest, l.bytes)

@@ -62,7 +62,7 @@ type Scope struct {
 func (h *Hub) Reserve(scopes []Scope) {
 	h.mu.Lock()
 	defer h.unlock(nil)
-	h.roster.reserve(scopes)
+	h.index.reserve(scopes)
 	h.rerouteLocked(func(*message) bool { return true })
 }
 

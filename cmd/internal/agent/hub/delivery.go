@@ -128,7 +128,7 @@ func (h *Hub) cancelLocked(d *delivery, cause error) {
 	switch i := slices.Index(l.unsent, d); {
 	case i >= 0:
 		l.unsent = slices.Delete(l.unsent, i, i+1)
-		h.settleLocked(m, result{err: m.notBegun(cause)})
+		h.settleLocked(m, result{err: m.notStartedError(cause)})
 		h.finishLocked(d, result{err: errUnseen})
 	case d.stopped != nil: // already told to stop, so its result will follow soon
 	case d.isResumable() && errors.Is(cause, outbox.ErrClosed): // the agent is shutting down; the client continues the job and resumes it with the next agent

@@ -37,7 +37,7 @@ func (h *Hub) Take(ctx context.Context, um unicast.Message, done wiring.HandoffD
 	m.done = func(r result) { done(r.err) }
 	h.mu.Lock()
 	defer h.unlock(nil)
-	if err := h.awaitRoomLocked(ctx, m); err != nil {
+	if err := h.awaitCapacityLocked(ctx, m); err != nil {
 		h.settleLocked(m, result{err: err})
 		return
 	}
@@ -85,12 +85,12 @@ func (h *Hub) HandleOutbox(ctx context.Context, tx *outbox.Tx, om outbox.Message
 	if om.JobID != (outbox.ID{}) {
 		m.JobID = om.JobID.String()
 	}
-	if pause := h.timeToGather(m); pause > 0 {
+	if pause := h.timeToAwaitHolder(m); pause > 0 {
 		timeout.SetRemote(ctx, true) // its holder may be on the way
 		await.Sleep(ctx, pause)      // deliver sees the end of ctx
 	}
 	if ctx.Err() == nil {
-		timeout.SetRemote(ctx, h.isStray(m.ID))
+		timeout.SetRemote(ctx, h.isOrphan(m.ID))
 	}
 	r := h.deliver(m)
 	switch {

@@ -15,8 +15,8 @@ import (
 // This file is the fast path of a send or request: from the goroutine that reads a peer straight to the
 // connection of a listener, and back. No goroutine waits for the answer, and no timer runs for it.
 
-// sweepTime is how often the hub looks for such messages whose senders have given up.
-const sweepTime = 25 * time.Millisecond
+// sweepInterval is how often the hub looks for such messages whose senders have given up.
+const sweepInterval = 25 * time.Millisecond
 
 var errGivenBack = fmt.Errorf("%w: %w", unicast.ErrBusy, errUnseen)
 
@@ -52,7 +52,7 @@ func (h *Hub) Start(p *unicast.Pending, um *unicast.Message, b *flush.Batch) boo
 	l.enter(d)
 	l.given[d.seq] = d
 	h.occupyLocked(d, now)
-	h.sweepSoonLocked(l)
+	h.scheduleSweepLocked(l)
 	return true
 }
 
@@ -62,15 +62,15 @@ func (l *listener) takesFastPath() bool {
 	return l.opts.Sink != nil && !l.opts.Paused && len(l.unsent) == 0
 }
 
-// sweepSoonLocked makes sure that a sweep of l is due.
-func (h *Hub) sweepSoonLocked(l *listener) {
+// scheduleSweepLocked makes sure that a sweep of l is due.
+func (h *Hub) scheduleSweepLocked(l *listener) {
 	if l.isSwept {
 		return
 	}
 	l.isSwept = true
 	h.swept = append(h.swept, l)
 	if len(h.swept) == 1 {
-		time.AfterFunc(sweepTime, h.sweep)
+		time.AfterFunc(sweepInterval, h.sweep)
 	}
 }
 
@@ -91,7 +91,7 @@ func (h *Hub) sweep() {
 			if err := d.msg.pending.Err(); err != nil {
 				h.cancelLocked(d, err)
 			} else {
-				h.sweepSoonLocked(l)
+				h.scheduleSweepLocked(l)
 			}
 		}
 	}

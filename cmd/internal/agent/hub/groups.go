@@ -114,7 +114,7 @@ func (l *listener) discardPools() {
 func (h *Hub) GroupLoad(group string) (slots, running int, lines []*unicast.Slots) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	for l := range h.roster.all() {
+	for l := range h.index.all() {
 		if l.role != answers || l.presence != serving || !h.reaches(group, l.opts.Groups) {
 			continue
 		}
@@ -176,7 +176,7 @@ func (h *Hub) exitUnservedLocked(groups []string) {
 // isServedLocked reports whether a listener keeps the node in group. One that has had its limit does until it ends,
 // since it may give a message back.
 func (h *Hub) isServedLocked(group string) bool {
-	for l := range h.roster.all() {
+	for l := range h.index.all() {
 		if (l.presence == serving || l.presence == spent && l.drain == nil) && slices.Contains(l.opts.Groups, group) {
 			return true
 		}

@@ -35,7 +35,7 @@ type Hub struct {
 	state          state
 	isShuttingDown bool // see ExpectShutdown
 	memory         *budget.Budget
-	roster         roster
+	index          listenerIndex
 	bySecret       map[string]*listener // listeners that can be resumed; see resume.go
 	orphans        map[string]string    // by job ID, the secret of a disconnected remote client that may still be running the job
 	isolated       map[string]*listener // by job ID, the listener that is reserved for the job; see isolation.go
@@ -89,7 +89,7 @@ type Config struct {
 func New(cfg Config) *Hub {
 	h := &Hub{
 		node: cfg.Node, mode: cfg.Mode, print: cfg.Print, proven: cfg.Proven, groups: cfg.Groups,
-		roster: newRoster(), bySecret: make(map[string]*listener), orphans: make(map[string]string), shown: make(map[string]*shown),
+		index: newListenerIndex(), bySecret: make(map[string]*listener), orphans: make(map[string]string), shown: make(map[string]*shown),
 		isolated: make(map[string]*listener),
 	}
 	h.output.listener = newListener(api.ListenOptions{Answer: true}, nil)
@@ -110,7 +110,7 @@ func (h *Hub) Bind(member Membership, topics *pubsub.Topics, memory *budget.Budg
 // touchLocked records that l has changed. It updates l's presence immediately, and defers the rest of the work to
 // unlock.
 func (h *Hub) touchLocked(l *listener) {
-	if now := l.judge(h.state); now != l.presence {
+	if now := l.computePresence(h.state); now != l.presence {
 		l.presence, l.presenceChanged = now, true
 	}
 	if !l.isTouched {
@@ -167,7 +167,7 @@ func (h *Hub) applyPresenceChangeLocked(l *listener) {
 		l.discardPools()
 	}
 	if l.presence == forgotten {
-		h.roster.remove(l)
+		h.index.remove(l)
 	}
 	h.watchAbsence(l)
 	h.rerouteLocked(l.matches)
@@ -188,7 +188,7 @@ func (h *Hub) Drain() {
 	h.mu.Lock()
 	defer h.unlock(nil)
 	h.state = max(h.state, stopping)
-	for l := range h.roster.all() {
+	for l := range h.index.all() {
 		h.touchLocked(l)
 	}
 	h.rerouteLocked(func(m *message) bool { return m.Kind == api.KindOutbox })
@@ -207,7 +207,7 @@ func (h *Hub) Close() {
 	h.mu.Lock()
 	defer h.unlock(nil)
 	h.state = closed
-	for l := range h.roster.all() {
+	for l := range h.index.all() {
 		h.endLocked(l, ErrStopping)
 		h.touchLocked(l) // endLocked skips a listener that has already detached
 	}

@@ -11,8 +11,8 @@ import (
 	"github.com/parley-mesh/parley/internal/messaging/pattern"
 )
 
-// roster finds the listeners of a message, at a cost that does not grow with the number of other listeners.
-type roster struct {
+// listenerIndex finds the listeners of a message, at a cost that does not grow with the number of other listeners.
+type listenerIndex struct {
 	byID      map[string]*listener // also those that have ended and are not forgotten
 	byPattern pattern.Index[*listener]
 	attached  uint64      // numbers the listeners
@@ -36,13 +36,13 @@ type audience struct {
 	isConfigured bool        // a configured handler has the address
 }
 
-func newRoster() roster {
-	return roster{byID: make(map[string]*listener), audiences: make(map[address]*audience)}
+func newListenerIndex() listenerIndex {
+	return listenerIndex{byID: make(map[string]*listener), audiences: make(map[address]*audience)}
 }
 
-func (r *roster) all() iter.Seq[*listener] { return maps.Values(r.byID) }
+func (r *listenerIndex) all() iter.Seq[*listener] { return maps.Values(r.byID) }
 
-func (r *roster) add(l *listener) {
+func (r *listenerIndex) add(l *listener) {
 	r.attached++
 	l.number = r.attached
 	r.byID[l.listenerID] = l
@@ -52,7 +52,7 @@ func (r *roster) add(l *listener) {
 	r.forgetAudiences()
 }
 
-func (r *roster) remove(l *listener) {
+func (r *listenerIndex) remove(l *listener) {
 	if r.byID[l.listenerID] != l {
 		return
 	}
@@ -75,19 +75,19 @@ func indexable(patterns []string) iter.Seq[string] {
 	}
 }
 
-func (r *roster) reserve(scopes []Scope) {
+func (r *listenerIndex) reserve(scopes []Scope) {
 	r.reserved = scopes
 	r.forgetAudiences()
 }
 
-func (r *roster) forgetAudiences() {
+func (r *listenerIndex) forgetAudiences() {
 	clear(r.audiences)
 	r.cached = 0
 }
 
 // audienceOfLocked returns the audience of messages to group on topic. The caller must not change it.
 func (h *Hub) audienceOfLocked(group, topic string) *audience {
-	r, to := &h.roster, address{group, topic}
+	r, to := &h.index, address{group, topic}
 	if a := r.audiences[to]; a != nil {
 		return a
 	}

@@ -25,7 +25,7 @@ func (h *Hub) joinProcessLocked(l *listener) {
 	if l.opts.Process == nil {
 		return
 	}
-	for other := range h.roster.all() {
+	for other := range h.index.all() {
 		if other.opts.Process == l.opts.Process {
 			l.process = other.process
 			return
@@ -48,7 +48,7 @@ func (h *Hub) IsReserved(group, topic string) bool {
 // Isolate implements wiring.Isolator.
 func (h *Hub) Isolate(ctx context.Context, id, group, topic string) (release func(), err error) {
 	m := newMessage(ctx, api.Message{Kind: api.KindOutbox, ID: id, Group: group, Topic: topic})
-	if pause := h.timeToGather(m); pause > 0 && !await.Sleep(ctx, pause) {
+	if pause := h.timeToAwaitHolder(m); pause > 0 && !await.Sleep(ctx, pause) {
 		return nil, context.Cause(ctx)
 	}
 	l, err := h.reserve(m)
@@ -121,7 +121,7 @@ func (h *Hub) jobsInLocked(p *process) (n int) {
 			n++
 		}
 	}
-	for l := range h.roster.all() {
+	for l := range h.index.all() {
 		if l.process != p {
 			continue
 		}
@@ -136,7 +136,7 @@ func (h *Hub) jobsInLocked(p *process) (n int) {
 }
 
 func (h *Hub) touchProcessLocked(p *process) {
-	for l := range h.roster.all() {
+	for l := range h.index.all() {
 		if l.process == p {
 			h.touchLocked(l)
 		}

@@ -256,7 +256,7 @@ func TestStoppedListenerHoldsUpNobody(t *testing.T) {
 				w.TakeBroadcast(t.Context(), broadcast.Message{From: "n2"}, func(error) {})
 			}
 		}()
-		time.Sleep(stallTime)
+		time.Sleep(stallTimeout)
 		synctest.Wait()
 		select {
 		case <-returned:
@@ -279,7 +279,7 @@ func TestPushesWaitForListenerThatWorks(t *testing.T) {
 		gone := w.attach(ctx, api.ListenOptions{}, func(r api.ListenerEvent) *api.Answer {
 			if r.Type == api.ListenerMessage {
 				got++
-				time.Sleep(stallTime / 2)
+				time.Sleep(stallTimeout / 2)
 			}
 			return &api.Answer{}
 		})

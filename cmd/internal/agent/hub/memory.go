@@ -10,19 +10,19 @@ import (
 // This file bounds the memory of the messages that have a lane. Others hold memory of their connections while
 // they wait, and copies.go bounds the copies.
 
-// stallTime is how long a push waits for a printing listener that is full and confirms nothing.
-const stallTime = time.Second
+// stallTimeout is how long a push waits for a printing listener that is full and confirms nothing.
+const stallTimeout = time.Second
 
 // cost returns the memory of m while it waits in so many queues.
-func (m *message) cost(queues int) int { return len(m.Body) + messageBytes + queues*placeBytes }
+func (m *message) cost(queues int) int { return len(m.Body) + messageBytes + queues*entryBytes }
 
 // charge charges the memory of a queued message to one of its listeners, if possible to one that has room.
 func (m *message) charge() {
 	if !m.lane.isOrdered() {
 		return
 	}
-	m.payer, m.charged = &m.places[0].at.waiting.memory, m.cost(len(m.places))
-	for _, p := range m.places {
+	m.payer, m.charged = &m.queueEntries[0].at.waiting.memory, m.cost(len(m.queueEntries))
+	for _, p := range m.queueEntries {
 		if p.at.waiting.memory.Fits(m.charged) {
 			m.payer = &p.at.waiting.memory
 			break
@@ -38,9 +38,9 @@ func (m *message) refund() {
 	}
 }
 
-// hasRoom reports whether m may join q, among so many queues. A full queue still takes one message of each
+// canAccept reports whether m may join q, among so many queues. A full queue still takes one message of each
 // further sender, up to twice its size, so that a flood of small messages does not keep a large one out.
-func (q *queue) hasRoom(m *message, queues int) bool {
+func (q *queue) canAccept(m *message, queues int) bool {
 	return q.memory.Fits(m.cost(queues)) || q.lanes[m.lane] == nil && q.memory.Held() < 2*queueBytes
 }
 
@@ -59,10 +59,10 @@ func (h *Hub) fullQueuesLocked(m *message) (full []*listener) {
 		return nil
 	}
 	for _, l := range listeners {
-		if !l.holds(m) {
+		if !l.mayQueue(m) {
 			continue
 		}
-		if l.waiting.hasRoom(m, len(listeners)) {
+		if l.waiting.canAccept(m, len(listeners)) {
 			return nil
 		}
 		full = append(full, l)
@@ -81,11 +81,11 @@ func (h *Hub) fullPrinterLocked(m *message) *listener {
 	})
 }
 
-// awaitRoomLocked releases h.mu until there is room for the new message m. Its error rejects m.
-func (h *Hub) awaitRoomLocked(ctx context.Context, m *message) error {
+// awaitCapacityLocked releases h.mu until there is room for the new message m. Its error rejects m.
+func (h *Hub) awaitCapacityLocked(ctx context.Context, m *message) error {
 	for h.state != closed {
 		if full := h.fullQueuesLocked(m); len(full) > 0 {
-			if !slices.ContainsFunc(full, (*listener).holdsUpSenders) {
+			if !slices.ContainsFunc(full, (*listener).blocksSenders) {
 				return h.noListenerLocked(h.audienceOfLocked(m.Group, m.Topic), m.Kind)
 			}
 			h.awaitChangeOfLocked(ctx, full...)
@@ -95,20 +95,20 @@ func (h *Hub) awaitRoomLocked(ctx context.Context, m *message) error {
 			break
 		}
 		if ctx.Err() != nil {
-			return m.notBegun(context.Cause(ctx))
+			return m.notStartedError(context.Cause(ctx))
 		}
 	}
 	return nil
 }
 
-// holdsUpSenders reports whether senders wait while the queue of l is full. A printing listener that has ended was
+// blocksSenders reports whether senders wait while the queue of l is full. A printing listener that has ended was
 // probably somebody's look and gets no successor, so it must not stop their pushes for other listeners.
-func (l *listener) holdsUpSenders() bool { return l.role == answers || l.presence.isAttached() }
+func (l *listener) blocksSenders() bool { return l.role == answers || l.presence.isAttached() }
 
 // awaitProgressLocked releases h.mu until the printing listener l has confirmed a copy or no longer serves. One that does
 // neither is passed over until it confirms again, since it may be a terminal that somebody has suspended.
 func (h *Hub) awaitProgressLocked(ctx context.Context, l *listener) {
-	ctx, cancel := context.WithTimeoutCause(ctx, stallTime, errLagging)
+	ctx, cancel := context.WithTimeoutCause(ctx, stallTimeout, errLagging)
 	defer cancel()
 	for before := l.answered; l.answered == before && l.presence == serving; {
 		if ctx.Err() != nil {

@@ -33,12 +33,12 @@ type message struct {
 	stage  stage
 	claim  claim
 
-	entry   *list.Element   // in Hub.waiting, or nil
-	places  []place         // while it is queued
-	payer   *budget.Account // of its memory while it is queued, if it has a lane
-	charged int             // bytes, to payer
-	resume  func()          // starts its handler's clock again; nil unless it is queued
-	wait    *overload.Wait  // nil unless it is a call that has been queued
+	entry        *list.Element   // in Hub.waiting, or nil
+	queueEntries []queueEntry    // while it is queued
+	payer        *budget.Account // of its memory while it is queued, if it has a lane
+	charged      int             // bytes, to payer
+	resume       func()          // starts its handler's clock again; nil unless it is queued
+	wait         *overload.Wait  // nil unless it is a call that has been queued
 
 	at         *delivery // while it is assigned
 	isolatedAt *listener // the only listener that may get it, or nil
@@ -107,9 +107,9 @@ var ErrNotStarted = fmt.Errorf("%w: "+wiretext.NoFreeListener, unicast.ErrBusy)
 // errCancelled rejects a message that still had time: its sender has cancelled it or is listed as failed, or the node closes.
 var errCancelled = fmt.Errorf("%w: the message was canceled before a listener received it", unicast.ErrBusy)
 
-// notBegun rejects m, whose context was done before an answering listener had it. A retry with the same
+// notStartedError rejects m, whose context was done before an answering listener had it. A retry with the same
 // idempotency key is then handled. An outbox retries in any case.
-func (m *message) notBegun(cause error) error {
+func (m *message) notStartedError(cause error) error {
 	cause = m.wait.Leave(cause)
 	switch {
 	case m.Kind == api.KindOutbox:
@@ -124,7 +124,7 @@ func (m *message) notBegun(cause error) error {
 
 // awaitedSlots returns the number of slots of the listeners for which m is queued.
 func (m *message) awaitedSlots() (n int) {
-	for _, p := range m.places {
+	for _, p := range m.queueEntries {
 		n += p.at.command.Parallel
 	}
 	return n
@@ -134,7 +134,7 @@ func (m *message) awaitedSlots() (n int) {
 func (m *message) tooLate() error {
 	switch {
 	case m.ctx.Err() != nil:
-		return m.notBegun(context.Cause(m.ctx))
+		return m.notStartedError(context.Cause(m.ctx))
 	case !m.expires.IsZero() && time.Now().After(m.expires):
 		return unicast.ErrExpired
 	}

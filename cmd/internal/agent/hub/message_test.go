@@ -14,7 +14,7 @@ func TestOnlyATimeoutIsBlamedOnTheListeners(t *testing.T) {
 		context.DeadlineExceeded: true, unicast.ErrExpired: true,
 		context.Canceled: false, unicast.ErrClosed: false,
 	} {
-		err := new(message).notBegun(cause)
+		err := new(message).notStartedError(cause)
 		if errors.Is(err, ErrNotStarted) != isTimeout || !unicast.IsRejection(err) || !errors.Is(err, cause) {
 			t.Errorf("%v becomes %v", cause, err)
 		}

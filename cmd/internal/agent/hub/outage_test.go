@@ -36,7 +36,7 @@ func TestPushWaitsForACommandThatIsDown(t *testing.T) {
 	}{
 		"short outage":  {state: down, outage: 30 * time.Second, waits: 30 * time.Second},
 		"slow restart":  {state: restarting, outage: time.Hour, waits: time.Hour},
-		"long outage":   {state: down, outage: time.Hour, waits: recoveryTime, rejected: true},
+		"long outage":   {state: down, outage: time.Hour, waits: recoveryTimeout, rejected: true},
 		"never came up": {state: api.CommandState{Down: true}, outage: time.Second, rejected: true},
 	} {
 		synctest.Test(t, func(t *testing.T) {

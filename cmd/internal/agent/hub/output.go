@@ -5,8 +5,8 @@ import "github.com/parley-mesh/parley/internal/control/api"
 // output is the agent's own printing, as an answering listener that no audience has. So a terminal that is
 // stopped holds up only the messages for it.
 type output struct {
-	listener *listener
-	isAtWork bool // a goroutine prints
+	listener   *listener
+	isPrinting bool // a goroutine prints
 }
 
 func (h *Hub) offerToOutputLocked(m *message) {
@@ -20,8 +20,8 @@ func (h *Hub) offerToOutputLocked(m *message) {
 
 // startOutputLocked makes sure that the assigned messages are printed.
 func (h *Hub) startOutputLocked() {
-	if o := &h.output; !o.isAtWork && len(o.listener.unsent) > 0 {
-		o.isAtWork = true
+	if o := &h.output; !o.isPrinting && len(o.listener.unsent) > 0 {
+		o.isPrinting = true
 		go h.printAssigned() // ends when none is left; Config.Print returns once the agent has stopped
 	}
 }
@@ -32,7 +32,7 @@ func (h *Hub) printAssigned() {
 		h.mu.Lock()
 		ev, ok := l.pop()
 		d := l.given[ev.Seq]
-		h.output.isAtWork = ok
+		h.output.isPrinting = ok
 		h.mu.Unlock()
 		if !ok {
 			return

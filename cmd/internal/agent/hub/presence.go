@@ -5,9 +5,9 @@ import (
 	"time"
 )
 
-// recoveryTime is how long acknowledged messages wait for a command that has gone down, or for the successor of a
+// recoveryTimeout is how long acknowledged messages wait for a command that has gone down, or for the successor of a
 // listener that has ended. It is bounded, since a full queue holds up its senders.
-const recoveryTime = time.Minute
+const recoveryTimeout = time.Minute
 
 // maxEnded is how many ended listeners are remembered although no message waits for them.
 const maxEnded = 64
@@ -34,13 +34,13 @@ func (p presence) isAttached() bool { return p < ended }
 // isAwaited reports whether acknowledged messages wait for a listener that does not serve.
 func (p presence) isAwaited() bool { return p != serving && p != down && p != forgotten }
 
-// judge returns the presence that l has now. It is the only reader that combines these facts.
-func (l *listener) judge(hub state) presence {
-	isPatient := func(since time.Time) bool { return hub == running && time.Since(since) < recoveryTime }
+// computePresence returns the presence that l has now. It is the only reader that combines these facts.
+func (l *listener) computePresence(hub state) presence {
+	withinRecovery := func(since time.Time) bool { return hub == running && time.Since(since) < recoveryTimeout }
 	switch {
 	case l.presence == forgotten:
 		return forgotten
-	case !l.endedAt.IsZero() && l.role != watches && isPatient(l.endedAt):
+	case !l.endedAt.IsZero() && l.role != watches && withinRecovery(l.endedAt):
 		return ended
 	case !l.endedAt.IsZero():
 		return forgotten
@@ -50,7 +50,7 @@ func (l *listener) judge(hub state) presence {
 		return draining
 	case !l.command.Down:
 		return serving
-	case l.command.CameUp && (isPatient(l.outageBegan) || hub == running && l.command.Starting > 0):
+	case l.command.CameUp && (withinRecovery(l.outageBegan) || hub == running && l.command.Starting > 0):
 		return recovering
 	}
 	return down
@@ -70,7 +70,7 @@ func (h *Hub) watchAbsence(l *listener) {
 	default:
 		return
 	}
-	l.absence = time.AfterFunc(recoveryTime-time.Since(since), func() {
+	l.absence = time.AfterFunc(recoveryTimeout-time.Since(since), func() {
 		h.mu.Lock()
 		defer h.unlock(nil)
 		h.touchLocked(l)
@@ -79,7 +79,7 @@ func (h *Hub) watchAbsence(l *listener) {
 
 // rememberEndedLocked keeps l for its successor. Listeners that come and go quickly displace those for which nothing waits.
 func (h *Hub) rememberEndedLocked(l *listener) {
-	r := &h.roster
+	r := &h.index
 	r.ended = append(r.ended, l)
 	if len(r.ended) <= maxEnded {
 		return

@@ -7,8 +7,8 @@ import (
 	"github.com/parley-mesh/parley/internal/limit/overload"
 )
 
-// placeBytes is the memory of one place in a queue.
-const placeBytes = 80
+// entryBytes is the memory of one place in a queue.
+const entryBytes = 80
 
 // maxOrders bounds queue.latest, since each sender adds to it.
 const maxOrders = 4096
@@ -34,8 +34,8 @@ type queue struct {
 	latest map[laneKey]uint64 // the number of the latest message that it got of each
 }
 
-// place is where a message waits.
-type place struct {
+// queueEntry is where a message waits.
+type queueEntry struct {
 	at      *listener
 	element *list.Element
 }
@@ -93,8 +93,8 @@ func (q *queue) next(last uint64) (next *message) {
 	return next
 }
 
-// isTurnOf reports whether m may begin, as far as its lane is concerned.
-func (q *queue) isTurnOf(m *message) bool {
+// isNextInLane reports whether m may begin, as far as its lane is concerned.
+func (q *queue) isNextInLane(m *message) bool {
 	if lane := q.lanes[m.lane]; lane != nil && lane.Front().Value.(*message).number < m.number {
 		return false
 	}

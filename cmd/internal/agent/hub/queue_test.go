@@ -255,7 +255,7 @@ func TestDrainGetsWhatHadArrived(t *testing.T) {
 		expect(t, "the draining listener", w.workOff(l), "1 2 3 end")
 		w.detach(l)
 		looker, _ := w.Hub.attach(api.ListenOptions{})
-		time.Sleep(recoveryTime - time.Second)
+		time.Sleep(recoveryTimeout - time.Second)
 		expect(t, "a look", w.workOff(looker), "")
 		expect(t, "its successor", w.workOff(w.withSlots(1, "t")), "4")
 		expect(t, "the result", <-late, nil)
@@ -320,7 +320,7 @@ func TestEndOfADrainCountsWhatIsLeft(t *testing.T) {
 		expect(t, "the push that ran", <-results[0], errListenerGone)
 		expect(t, "listeners", w.Size(), 0)
 		began := time.Now()
-		if err := <-results[2]; !errors.Is(err, unicast.ErrNoListener) || time.Since(began) != recoveryTime {
+		if err := <-results[2]; !errors.Is(err, unicast.ErrNoListener) || time.Since(began) != recoveryTimeout {
 			t.Errorf("without a successor: %v after %v", err, time.Since(began))
 		}
 	})
@@ -361,11 +361,11 @@ func TestEndedListenersAreForgotten(t *testing.T) {
 		for i := range 10 * maxEnded {
 			w.detach(w.withSlots(1, fmt.Sprint("reply", i)))
 		}
-		expect(t, "remembered", len(w.roster.byID), maxEnded)
+		expect(t, "remembered", len(w.index.byID), maxEnded)
 		expect(t, "the successor of the first", w.workOff(w.withSlots(1, "t")), "1")
-		time.Sleep(recoveryTime)
+		time.Sleep(recoveryTimeout)
 		synctest.Wait()
-		expect(t, "remembered later", len(w.roster.byID), 1)
+		expect(t, "remembered later", len(w.index.byID), 1)
 	})
 }
 

@@ -18,17 +18,17 @@ import (
 //   - After a restart, or at another agent, the senders bring the jobs again. A listener names those that it holds, and is
 //     preferred for them. That takes no job from anybody, so it needs no secret.
 
-// gatherTime is how long the clients of an agent take to return, after the first. They pause for a second at most.
-const gatherTime = 2 * time.Second
+// reconnectWindow is how long the clients of an agent take to return, after the first. They pause for a second at most.
+const reconnectWindow = 2 * time.Second
 
 // maxOrphans bounds Hub.orphans. Beyond it any one is forgotten.
 const maxOrphans = 4096
 
 // resumption is the part of a listener that this file uses.
 type resumption struct {
-	expected   map[string]bool // IDs of the jobs that its client holds, until they come
-	gatherEnds time.Time       // zero unless it has returned and found no predecessor
-	release    *time.Timer     // of its jobs; nil unless they are held
+	expected          map[string]bool // IDs of the jobs that its client holds, until they come
+	reconnectDeadline time.Time       // zero unless it has returned and found no predecessor
+	release           *time.Timer     // of its jobs; nil unless they are held
 }
 
 // lose is detach for a listener whose client may return.
@@ -78,8 +78,8 @@ func (h *Hub) endRemoteJobLocked(d *delivery, err error) {
 	timeout.SetRemote(d.msg.ctx, h.orphans[id] != "")
 }
 
-// isStray reports whether an earlier attempt of a job may still run at a remote client.
-func (h *Hub) isStray(id string) bool {
+// isOrphan reports whether an earlier attempt of a job may still run at a remote client.
+func (h *Hub) isOrphan(id string) bool {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	return h.orphans[id] != ""
@@ -118,7 +118,7 @@ func (h *Hub) resumeLocked(l *listener) {
 		h.detachLocked(old) // a client may know of a broken connection before the agent does
 		h.releaseJobsLocked(old, errListenerGone)
 	} else if l.opts.Held != nil {
-		l.gatherEnds = time.Now().Add(gatherTime)
+		l.reconnectDeadline = time.Now().Add(reconnectWindow)
 	}
 	h.bySecret[l.opts.Resume] = l
 }
@@ -160,9 +160,9 @@ func holderOf(a *audience, m *message) *listener {
 	return a.find(func(l *listener) bool { return l.expected[m.ID] && l.presence == serving })
 }
 
-// timeToGather returns how long the job m should wait for its holder, because all its listeners have only just returned.
+// timeToAwaitHolder returns how long the job m should wait for its holder, because all its listeners have only just returned.
 // The first to return would otherwise get the jobs of the others.
-func (h *Hub) timeToGather(m *message) time.Duration {
+func (h *Hub) timeToAwaitHolder(m *message) time.Duration {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	a := h.audienceOfLocked(m.Group, m.Topic)
@@ -170,5 +170,5 @@ func (h *Hub) timeToGather(m *message) time.Duration {
 	if oldest == nil || holderOf(a, m) != nil {
 		return 0
 	}
-	return time.Until(oldest.gatherEnds)
+	return time.Until(oldest.reconnectDeadline)
 }

@@ -139,7 +139,7 @@ func TestStoredJobOfAReturningClient(t *testing.T) {
 			w.bring(w.Context(), "u", "3")
 			time.Sleep(time.Second)
 			late := w.listen("u", "late", "3")
-			time.Sleep(gatherTime)
+			time.Sleep(reconnectWindow)
 			w.gets(late, "3")
 			w.bring(w.Context(), "u", "4")
 			w.gets(early, "4")

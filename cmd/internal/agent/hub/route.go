@@ -99,7 +99,7 @@ func (l *listener) admits(m *message) bool {
 // nextFree returns the answering listener whose turn it is to get m now, or nil.
 func nextFree(listeners []*listener, m *message) (next *listener) {
 	for _, l := range listeners {
-		if m.fits(l) && l.hasSlot() && (next == nil || l.lastAssigned < next.lastAssigned) && l.waiting.isTurnOf(m) {
+		if m.fits(l) && l.hasSlot() && (next == nil || l.lastAssigned < next.lastAssigned) && l.waiting.isNextInLane(m) {
 			next = l
 		}
 	}
@@ -141,7 +141,7 @@ func (l *listener) takesUpTo() (last uint64, takes bool) {
 
 // hasSuccessor reports whether m also waits for a listener that is at work, so a draining one can leave it to that.
 func (m *message) hasSuccessor() bool {
-	return slices.ContainsFunc(m.places, func(p place) bool {
+	return slices.ContainsFunc(m.queueEntries, func(p queueEntry) bool {
 		l := p.at
 		return l.presence == serving && l.opts.Limit == 0 && l.capacity() > 0
 	})
@@ -155,7 +155,7 @@ func (h *Hub) assignLocked(m *message, l *listener) {
 	}
 	now := time.Now()
 	if !m.wait.Start(now) {
-		h.settleLocked(m, result{err: m.notBegun(overload.ErrShed)})
+		h.settleLocked(m, result{err: m.notStartedError(overload.ErrShed)})
 		return
 	}
 	h.leaveQueuesLocked(m)
@@ -181,8 +181,8 @@ func (h *Hub) occupyLocked(d *delivery, now time.Time) {
 	h.touchLocked(l)
 }
 
-// holds reports whether m may wait in the queue of l.
-func (l *listener) holds(m *message) bool {
+// mayQueue reports whether m may wait in the queue of l.
+func (l *listener) mayQueue(m *message) bool {
 	switch {
 	case l.role == watches, l.role == prints && m.claim != unclaimed, l.waiting.hasOvertaken(m), !l.admits(m):
 		return false
@@ -194,17 +194,17 @@ func (l *listener) holds(m *message) bool {
 
 // enqueueLocked lets m wait in the queues of those listeners that hold it, and in no others. It reports whether there are any.
 func (h *Hub) enqueueLocked(m *message, listeners []*listener) bool {
-	if slices.ContainsFunc(listeners, func(l *listener) bool { return l.role == answers && l != h.output.listener && l.holds(m) }) {
+	if slices.ContainsFunc(listeners, func(l *listener) bool { return l.role == answers && l != h.output.listener && l.mayQueue(m) }) {
 		m.claim = forHandlers
 	}
-	if !slices.ContainsFunc(listeners, func(l *listener) bool { return l.holds(m) }) {
+	if !slices.ContainsFunc(listeners, func(l *listener) bool { return l.mayQueue(m) }) {
 		return false
 	}
 	// Both lists are in the order of the listeners' numbers.
-	old := m.places
-	m.places = nil
+	old := m.queueEntries
+	m.queueEntries = nil
 	for _, l := range listeners {
-		if !l.holds(m) {
+		if !l.mayQueue(m) {
 			continue
 		}
 		for len(old) > 0 && old[0].at.number < l.number {
@@ -212,10 +212,10 @@ func (h *Hub) enqueueLocked(m *message, listeners []*listener) bool {
 			old = old[1:]
 		}
 		if len(old) > 0 && old[0].at == l {
-			m.places, old = append(m.places, old[0]), old[1:]
+			m.queueEntries, old = append(m.queueEntries, old[0]), old[1:]
 			continue
 		}
-		m.places = append(m.places, place{l, l.waiting.add(m)})
+		m.queueEntries = append(m.queueEntries, queueEntry{l, l.waiting.add(m)})
 		h.touchLocked(l)
 	}
 	for _, p := range old {
@@ -225,7 +225,7 @@ func (h *Hub) enqueueLocked(m *message, listeners []*listener) bool {
 		m.stage = queued
 		m.resume = timeout.Pause(m.ctx) // it counts as waiting, not as running
 		// Listeners that share a message share their load, so the rule of the first stands for all.
-		m.wait = m.places[0].at.waiting.rule.Enqueue(m.Topic, m.Time, overload.DeadlineOf(m.ctx), func(wait *overload.Wait) { h.shed(m, wait) })
+		m.wait = m.queueEntries[0].at.waiting.rule.Enqueue(m.Topic, m.Time, overload.DeadlineOf(m.ctx), func(wait *overload.Wait) { h.shed(m, wait) })
 		m.charge()
 		h.listLocked(m)
 	}
@@ -245,7 +245,7 @@ func (h *Hub) leaveQueuesLocked(m *message) {
 }
 
 func (h *Hub) leaveQueuesIfLocked(m *message, match func(*listener) bool) {
-	m.places = slices.DeleteFunc(m.places, func(p place) bool {
+	m.queueEntries = slices.DeleteFunc(m.queueEntries, func(p queueEntry) bool {
 		leaves := match(p.at)
 		if leaves {
 			h.leaveLocked(m, p)
@@ -254,7 +254,7 @@ func (h *Hub) leaveQueuesIfLocked(m *message, match func(*listener) bool) {
 	})
 }
 
-func (h *Hub) leaveLocked(m *message, p place) {
+func (h *Hub) leaveLocked(m *message, p queueEntry) {
 	p.at.waiting.remove(m.lane, p.element)
 	h.touchLocked(p.at)
 }
@@ -278,7 +278,7 @@ func (h *Hub) shed(m *message, wait *overload.Wait) {
 	h.mu.Lock()
 	defer h.unlock(nil)
 	if wait.IsWaiting() {
-		h.settleLocked(m, result{err: m.notBegun(overload.ErrShed)})
+		h.settleLocked(m, result{err: m.notStartedError(overload.ErrShed)})
 	}
 }
 
@@ -289,7 +289,7 @@ func (h *Hub) giveUp(m *message) {
 	cause := context.Cause(m.ctx)
 	switch m.stage {
 	case queued:
-		h.settleLocked(m, result{err: m.notBegun(cause)})
+		h.settleLocked(m, result{err: m.notStartedError(cause)})
 	case atPrinters:
 		h.settleLocked(m, result{err: cause})
 	case assigned:

@@ -60,8 +60,8 @@ func (s *subscriber) streamOptions(topics *pubsub.Topics) []pubsub.SubscribeOpti
 	return options
 }
 
-// pass is handle for a stream. It waits for the answer only if the publisher does.
-func (s *subscriber) pass(ctx context.Context, m pubsub.Message) error {
+// handleStreamed is handle for a stream. It waits for the answer only if the publisher does.
+func (s *subscriber) handleStreamed(ctx context.Context, m pubsub.Message) error {
 	if m.Acked {
 		return s.handle(ctx, m)
 	}

@@ -18,8 +18,8 @@ import (
 	"github.com/parley-mesh/parley/pubsub"
 )
 
-// knownTime is how long a subscriber waits for publishers before it starts with a warning.
-const knownTime = 10 * time.Second
+// knownTimeout is how long a subscriber waits for publishers before it starts with a warning.
+const knownTimeout = 10 * time.Second
 
 // subscriber passes the messages of a subscription to a client, as the events of a listener.
 // The subscription lasts as long as the client's session, whatever becomes of its commands.
@@ -46,17 +46,17 @@ type subscriber struct {
 	seq     uint64
 	taken   int // messages that count toward opts.Limit
 	pending map[uint64]chan api.Answer
-	ending  ending
-	left    int // messages of its queue that it did not get
+	state   subscriberState
+	missed  int // messages of its queue that it did not get
 }
 
-// ending says how far the client has brought its subscription to an end.
-type ending uint8
+// subscriberState says how far the client has brought its subscription to an end.
+type subscriberState uint8
 
 const (
-	subscribed ending = iota
-	retired           // by the client or its limit; it still gets its queue
-	dismissed         // its time to drain is over: it does not get its queue, and is told how many messages that had
+	subscribed subscriberState = iota
+	retired                    // by the client or its limit; it still gets its queue
+	dismissed                  // its time to drain is over: it does not get its queue, and is told how many messages that had
 )
 
 // Subscribe yields the events of a subscription to the patterns of opts, or to one pattern in one group.
@@ -74,7 +74,7 @@ func (h *Hub) Subscribe(ctx context.Context, agent string, opts api.ListenOption
 		defer h.subscribers.Delete(s.listenerID)
 
 		ev := api.ListenerEvent{Type: api.ListenerAttached, ListenerID: s.listenerID, Agent: agent, Reports: true}
-		brief, stop := context.WithTimeout(ctx, knownTime)
+		brief, stop := context.WithTimeout(ctx, knownTimeout)
 		defer stop()
 		if err := s.sub.Known(brief); errors.Is(err, context.DeadlineExceeded) {
 			ev.Warning = fmt.Sprintf(`messages may be missed: %v; run "parley doctor"`, err)
@@ -89,7 +89,7 @@ func (h *Hub) Subscribe(ctx context.Context, agent string, opts api.ListenOption
 				if isStream(opts) && !opts.Sink.AwaitWritten(ctx) { // AwaitStreams must find it until then
 					return
 				}
-				ending, left := s.end()
+				ending, left := s.finalState()
 				if left > 0 && !yield(api.ListenerEvent{Type: api.ListenerLagged, Lost: left}, nil) {
 					return
 				}
@@ -123,10 +123,10 @@ func (h *Hub) newSubscriber(ctx context.Context, opts api.ListenOptions) (s *sub
 	handle := s.handle
 	options := []pubsub.SubscribeOption{
 		pubsub.Group(s.group), pubsub.Parallel(parallel), friend.Of(h.pubsub).AlsoMatch(opts.Topics[1:]),
-		pubsub.OnLagged(func(n int) { s.tellLagged(h.draining, n) }),
+		pubsub.OnLagged(func(n int) { s.notifyLagged(h.draining, n) }),
 	}
 	if isStream(opts) {
-		handle, options = s.pass, append(options, s.streamOptions(h.pubsub)...)
+		handle, options = s.handleStreamed, append(options, s.streamOptions(h.pubsub)...)
 	}
 	s.mu.Lock() // a handler may run at once
 	defer s.mu.Unlock()
@@ -162,21 +162,21 @@ func (s *subscriber) emit(ctx context.Context, ev api.ListenerEvent) bool {
 	return false
 }
 
-// lastNoteTime is how long a stopping agent waits to tell a client what it has missed.
-const lastNoteTime = 10 * time.Millisecond
+// lastNoticeTimeout is how long a stopping agent waits to tell a client what it has missed.
+const lastNoticeTimeout = 10 * time.Millisecond
 
-// tellLagged tells the client of missed messages. Once stopping has ended, a client that does not read delays nothing.
-func (s *subscriber) tellLagged(stopping context.Context, missed int) {
+// notifyLagged tells the client of missed messages. Once stopping has ended, a client that does not read delays nothing.
+func (s *subscriber) notifyLagged(stopping context.Context, missed int) {
 	ev := api.ListenerEvent{Type: api.ListenerLagged, Lost: missed}
 	if s.emit(stopping, ev) {
 		return
 	}
-	brief, cancel := context.WithTimeout(s.ctx, lastNoteTime)
+	brief, cancel := context.WithTimeout(s.ctx, lastNoticeTimeout)
 	defer cancel()
 	if !s.emit(brief, ev) { // the last events of the subscription tell it
 		s.mu.Lock()
 		defer s.mu.Unlock()
-		s.left += missed
+		s.missed += missed
 	}
 }
 
@@ -245,11 +245,11 @@ func (s *subscriber) awaitSlot(ctx context.Context) error {
 	for {
 		changed := s.changed.Next()
 		s.mu.Lock()
-		free, command, ending := s.capacity() > 0 || s.group != "", s.command, s.ending
+		free, command, ending := s.capacity() > 0 || s.group != "", s.command, s.state
 		isLeft := ending == dismissed || !free && command.Down && (ending == retired || stopped)
 		isLost := isLeft && s.group == "" // a group's message goes to another member
 		if isLost {
-			s.left++
+			s.missed++
 		}
 		s.mu.Unlock()
 		if isLost {
@@ -360,7 +360,7 @@ func (s *subscriber) answer(seq uint64, a api.Answer) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	switch declines := a.Verdict == api.Declined; {
-	case seq == api.SeqDrain && declines && s.ending != dismissed:
+	case seq == api.SeqDrain && declines && s.state != dismissed:
 		close(s.dismissed)
 		s.retireLocked(dismissed)
 	case seq == api.SeqDrain, declines:
@@ -401,17 +401,17 @@ func (s *subscriber) resizeLocked() {
 }
 
 // retireLocked stops new messages. s.mu is held.
-func (s *subscriber) retireLocked(to ending) {
-	s.ending = max(s.ending, to)
+func (s *subscriber) retireLocked(to subscriberState) {
+	s.state = max(s.state, to)
 	s.sub.Unsubscribe()
 	s.changed.Notify()
 }
 
-// end returns who has ended the subscription, and how many queued messages its client did not get.
-func (s *subscriber) end() (_ ending, left int) {
+// finalState returns who has ended the subscription, and how many queued messages its client did not get.
+func (s *subscriber) finalState() (_ subscriberState, left int) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return s.ending, s.left
+	return s.state, s.missed
 }
 
 func (s *subscriber) describe() Handler {

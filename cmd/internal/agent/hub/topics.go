@@ -73,7 +73,7 @@ func (h *Hub) Topics() []string {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	all := []string{}
-	for l := range h.roster.all() {
+	for l := range h.index.all() {
 		if l.isListed() {
 			all = append(all, l.opts.Topics...)
 		}
@@ -87,12 +87,12 @@ func (h *Hub) Topics() []string {
 func (h *Hub) Served(group string) (all []string) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	for l := range h.roster.all() {
+	for l := range h.index.all() {
 		if l.isListed() && h.reaches(group, l.opts.Groups) {
 			all = append(all, l.opts.Topics...)
 		}
 	}
-	for _, s := range h.roster.reserved {
+	for _, s := range h.index.reserved {
 		if h.reaches(group, s.Groups) {
 			all = append(all, s.Topics...)
 		}
