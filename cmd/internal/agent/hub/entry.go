@@ -16,7 +16,7 @@ import (
 	"github.com/parley-mesh/parley/unicast"
 )
 
-// This file has the methods by which the node's parts bring their messages.
+// This file contains the entry points through which the node passes messages to the hub.
 
 // Handle delivers a send, a request or a push to a group, and waits for the result.
 func (h *Hub) Handle(ctx context.Context, m unicast.Message) ([]byte, error) {
@@ -26,8 +26,8 @@ func (h *Hub) Handle(ctx context.Context, m unicast.Message) ([]byte, error) {
 	return r.reply, r.err
 }
 
-// Take delivers a push or an Accepted send in its sender's order. It waits only while the queues of its listeners
-// are full, which slows that sender down.
+// Take delivers a push or an Accepted send, preserving its sender's order. It blocks only while the listeners' queues
+// are full, which applies backpressure to that sender.
 func (h *Hub) Take(ctx context.Context, um unicast.Message, done wiring.HandoffDone) {
 	m := newMessage(context.Background(), fromMailbox(&um))
 	m.lane, m.expires = laneKey{kind: m.Kind, from: m.From, plain: m.Plain}, um.Expires
@@ -51,8 +51,8 @@ func (h *Hub) HandleBroadcast(ctx context.Context, m broadcast.Message) error {
 	return <-done
 }
 
-// TakeBroadcast delivers a broadcast in the order of all. It rejects one that finds the queues of its listeners full,
-// since waiting would hold up the broadcasts of other listeners.
+// TakeBroadcast delivers a broadcast, preserving the order of all broadcasts. If the listeners' queues are full, it
+// rejects the broadcast, because waiting would block broadcasts for other listeners.
 func (h *Hub) TakeBroadcast(ctx context.Context, b broadcast.Message, done wiring.HandoffDone) {
 	m := newMessage(ctx, api.Message{
 		Time: time.Now(), Kind: api.KindBroadcast, ID: b.ID.String(), From: b.From, Proven: b.Proven, Topic: b.Topic, Body: b.Body, Headers: b.Headers,
@@ -72,8 +72,8 @@ func (h *Hub) TakeBroadcast(ctx context.Context, b broadcast.Message, done wirin
 	}
 }
 
-// HandleOutbox delivers a message of an outbox. Listeners work outside the transaction,
-// so they may see a message twice; the repeat has the same ID.
+// HandleOutbox delivers a message from an outbox. Listeners work outside the transaction, so they may see a message
+// twice; the duplicate has the same ID.
 //
 // Only the failure of an answering listener counts as an attempt, unless it says "not now" or is shutting down.
 // If no listener has had the message, the error matches outbox.ErrNotNow, and the message waits in the sender's outbox.
@@ -86,8 +86,8 @@ func (h *Hub) HandleOutbox(ctx context.Context, tx *outbox.Tx, om outbox.Message
 		m.JobID = om.JobID.String()
 	}
 	if pause := h.timeToAwaitHolder(m); pause > 0 {
-		timeout.SetRemote(ctx, true) // its holder may be on the way
-		await.Sleep(ctx, pause)      // deliver sees the end of ctx
+		timeout.SetRemote(ctx, true) // the client that is running the job may be about to reconnect
+		await.Sleep(ctx, pause)      // deliver handles a cancelled ctx
 	}
 	if ctx.Err() == nil {
 		timeout.SetRemote(ctx, h.isOrphan(m.ID))
@@ -100,7 +100,7 @@ func (h *Hub) HandleOutbox(ctx context.Context, tx *outbox.Tx, om outbox.Message
 			tx.SetResult(r.reply)
 		}
 	case errors.Is(r.err, outbox.ErrNotNow):
-	case !r.attempted || errors.Is(r.err, ErrStopping) && m.Group == "": // the sender to a group must know that it ran
+	case !r.attempted || errors.Is(r.err, ErrStopping) && m.Group == "": // a sender to a group must learn that the job was started
 		return fmt.Errorf("%w: %w", outbox.ErrNotNow, r.err)
 	case r.cutoff == byCrash:
 		return wiring.CrashError{Err: r.err}
@@ -129,7 +129,7 @@ func (h *Hub) deliver(m *message) result {
 }
 
 func newMessage(ctx context.Context, m api.Message) *message {
-	// Of sends and broadcasts, the Accepted ones and those by gossip have no deadline.
+	// A send or broadcast without a deadline was sent as Accepted or by gossip, so its sender is not waiting.
 	deadline, awaited := ctx.Deadline()
 	acknowledged := m.Kind == api.KindPush || !awaited && (m.Kind == api.KindSend || m.Kind == api.KindBroadcast)
 	if !acknowledged && m.Kind != api.KindOutbox {

@@ -12,18 +12,19 @@ import (
 	"github.com/parley-mesh/parley/unicast"
 )
 
-// This file is the fast path of a send or request: from the goroutine that reads a peer straight to the
-// connection of a listener, and back. No goroutine waits for the answer, and no timer runs for it.
+// This file is the fast path for sends and requests. The goroutine that reads from a peer writes the message directly
+// to a listener's connection, and the answer returns the same way. No goroutine or timer is started per message.
 
-// sweepInterval is how often the hub looks for such messages whose senders have given up.
+// sweepInterval is how often the hub looks for fast-path messages whose senders have given up.
 const sweepInterval = 25 * time.Millisecond
 
 var errGivenBack = fmt.Errorf("%w: %w", unicast.ErrBusy, errUnseen)
 
-// fastMessages has zeroed messages for the fast path, whose garbage would otherwise cost a twentieth of its speed.
+// fastMessages pools zeroed messages for the fast path. Allocating them would cost 5% of its throughput.
 var fastMessages = sync.Pool{New: func() any { return new(message) }}
 
-// Start implements unicast.Starter. It takes a message only if nothing speaks against giving it to a listener at once.
+// Start implements unicast.Starter. It accepts a message only if a listener can take it immediately and no other
+// listener needs a copy.
 func (h *Hub) Start(p *unicast.Pending, um *unicast.Message, b *flush.Batch) bool {
 	id, now := um.ID.String(), time.Now()
 	m := fastMessages.Get().(*message)
@@ -56,13 +57,13 @@ func (h *Hub) Start(p *unicast.Pending, um *unicast.Message, b *flush.Batch) boo
 	return true
 }
 
-// takesFastPath reports whether l may be given a message whose body the hub does not keep. A listener that
-// runs commands may give one back, and then another needs the body.
+// takesFastPath reports whether l may be given a message whose body the hub does not keep. A listener that runs
+// commands may not, because it can return a message, and the next listener would need the body.
 func (l *listener) takesFastPath() bool {
 	return l.opts.Sink != nil && !l.opts.Paused && len(l.unsent) == 0
 }
 
-// scheduleSweepLocked makes sure that a sweep of l is due.
+// scheduleSweepLocked ensures that the next sweep includes l.
 func (h *Hub) scheduleSweepLocked(l *listener) {
 	if l.isSwept {
 		return
@@ -97,7 +98,7 @@ func (h *Hub) sweep() {
 	}
 }
 
-// addrText remembers the text of the latest address, since a peer's messages come in a row.
+// addrText caches the string form of the last address, because consecutive messages usually come from the same peer.
 type addrText struct {
 	addr *net.TCPAddr
 	last string

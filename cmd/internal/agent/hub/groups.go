@@ -12,15 +12,15 @@ import (
 	"github.com/parley-mesh/parley/unicast"
 )
 
-// Membership enters and exits groups; *cluster.Node is one.
+// Membership joins and leaves groups. *cluster.Node implements it.
 type Membership interface {
 	Enter(group string) error
 	Exit(group string) error
 }
 
-// pool is the capacity of one set of answering listeners, as the mailbox offers it to the senders
-// of groups. A listener can be in several pools, and also gets messages that name the node. So the
-// size of a pool is the slots of its listeners, less those that other messages use.
+// A pool is the capacity of one set of answering listeners, which the mailbox offers to senders of group messages. A
+// listener can be in several pools, and also gets messages addressed to the node. The size of a pool is therefore the
+// total slots of its listeners, minus the slots that other messages occupy.
 type pool struct {
 	listeners []*listener
 	slots     *unicast.Slots
@@ -54,7 +54,7 @@ func (h *Hub) Slots(group, topic string) *unicast.Slots {
 
 // poolForLocked returns the pool of a group's messages on topic, or nil if no listener answers them.
 func (h *Hub) poolForLocked(group, topic string) *pool {
-	set := make([]*listener, 0, 8) // seldom leaves the stack
+	set := make([]*listener, 0, 8) // usually stays on the stack
 	for _, l := range h.audienceOfLocked(group, topic).listeners {
 		if l.role == answers && l.presence == serving {
 			set = append(set, l)
@@ -76,7 +76,7 @@ func (h *Hub) poolForLocked(group, topic string) *pool {
 	return p
 }
 
-// takePoolSlotLocked records that the mailbox counts d, if its message names a group.
+// takePoolSlotLocked records that d holds a slot in the mailbox, if its message is for a group.
 func (h *Hub) takePoolSlotLocked(d *delivery) {
 	if d.msg.Group == "" {
 		return
@@ -101,7 +101,8 @@ func (l *listener) resizePools() {
 	}
 }
 
-// discardPools ends the pools of l, which no longer serves. The remaining listeners get new ones.
+// discardPools drops the pools that include l, which no longer serves. poolForLocked creates new pools for the
+// remaining listeners.
 func (l *listener) discardPools() {
 	for _, p := range slices.Clone(l.pools) {
 		for _, member := range p.listeners {
@@ -110,7 +111,7 @@ func (l *listener) discardPools() {
 	}
 }
 
-// GroupLoad supplies the figures of unicast.GroupStats.
+// GroupLoad returns the data for unicast.GroupStats.
 func (h *Hub) GroupLoad(group string) (slots, running int, lines []*unicast.Slots) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -129,7 +130,7 @@ func (h *Hub) GroupLoad(group string) (slots, running int, lines []*unicast.Slot
 	return slots, running, lines
 }
 
-// enterLocked enters all the groups, or none.
+// enterLocked joins all the groups, or none.
 func (h *Hub) enterLocked(groups []string) error {
 	for i, group := range groups {
 		err := codec.ValidGroup(group)
@@ -144,7 +145,7 @@ func (h *Hub) enterLocked(groups []string) error {
 	return nil
 }
 
-// Hold keeps the node in groups for something other than a listener, until exit is called once.
+// Hold keeps the node in groups without a listener, until exit is called. exit must be called only once.
 func (h *Hub) Hold(groups []string) (exit func(), _ error) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -163,18 +164,18 @@ func (h *Hub) Hold(groups []string) (exit func(), _ error) {
 	}, nil
 }
 
-// exitUnservedLocked exits those of the groups that no listener needs any more. A stopping agent
-// keeps its groups, so that a broadcast to them names it as missing.
+// exitUnservedLocked leaves each of the groups that is no longer needed. An agent that is shutting down keeps its
+// groups, so that a broadcast to them reports it as missing.
 func (h *Hub) exitUnservedLocked(groups []string) {
 	for _, group := range groups {
 		if h.state == running && !h.isNodeWide(group) && !h.isServedLocked(group) && !slices.Contains(h.held, group) {
-			_ = h.member.Exit(group) // fails only when the node has ended
+			_ = h.member.Exit(group) // fails only if the node has shut down
 		}
 	}
 }
 
-// isServedLocked reports whether a listener keeps the node in group. One that has had its limit does until it ends,
-// since it may give a message back.
+// isServedLocked reports whether some listener keeps the node in group. A listener that has reached its limit counts
+// until it detaches, because it may return a message and accept another.
 func (h *Hub) isServedLocked(group string) bool {
 	for l := range h.index.all() {
 		if (l.presence == serving || l.presence == spent && l.drain == nil) && slices.Contains(l.opts.Groups, group) {

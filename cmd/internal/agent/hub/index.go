@@ -11,29 +11,30 @@ import (
 	"github.com/parley-mesh/parley/internal/messaging/pattern"
 )
 
-// listenerIndex finds the listeners of a message, at a cost that does not grow with the number of other listeners.
+// listenerIndex finds the listeners for a message, at a cost that does not grow with the number of unrelated
+// listeners.
 type listenerIndex struct {
-	byID      map[string]*listener // also those that have ended and are not forgotten
+	byID      map[string]*listener // includes detached listeners until they are forgotten
 	byPattern pattern.Index[*listener]
-	attached  uint64      // numbers the listeners
-	ended     []*listener // the oldest first
+	attached  uint64      // counter for listener.number
+	ended     []*listener // detached listeners, oldest first
 	reserved  []Scope
 
-	audiences map[address]*audience // emptied at each change
-	cached    int                   // their size, in entries and listeners
+	audiences map[address]*audience // cache, cleared on every change
+	cached    int                   // size of the cache: its entries plus their listeners
 }
 
-// maxCached bounds roster.cached, since senders choose the topics.
+// maxCached bounds the audience cache, because senders control the topics.
 const maxCached = 1 << 14
 
-// address is where a message was sent to. group may be empty.
+// An address is the destination of a message. group may be empty.
 type address struct{ group, topic string }
 
-// audience is all who have to do with the messages of an address.
+// An audience is the set of listeners that match an address.
 type audience struct {
 	address
-	listeners    []*listener // of any role and presence, the oldest first
-	isConfigured bool        // a configured handler has the address
+	listeners    []*listener // in any role and presence, oldest first
+	isConfigured bool        // the address is in the scope of a configured handler
 }
 
 func newListenerIndex() listenerIndex {
@@ -64,7 +65,7 @@ func (r *listenerIndex) remove(l *listener) {
 	r.forgetAudiences()
 }
 
-// indexable yields each pattern once, without those that are too long to match a topic.
+// indexable yields each distinct pattern, skipping those that are too long to match any topic.
 func indexable(patterns []string) iter.Seq[string] {
 	return func(yield func(string) bool) {
 		for _, p := range slices.Compact(slices.Sorted(slices.Values(patterns))) {
@@ -110,7 +111,6 @@ func (h *Hub) audienceOfLocked(group, topic string) *audience {
 	return a
 }
 
-// find returns a listener of a that matches, or nil.
 func (a *audience) find(match func(*listener) bool) *listener {
 	if i := slices.IndexFunc(a.listeners, match); i >= 0 {
 		return a.listeners[i]

@@ -8,20 +8,19 @@ import (
 	"github.com/parley-mesh/parley/internal/limit/budget"
 )
 
-// Bounds on memory.
+// Memory limits.
 const (
-	queueBytes   = 8 << 20  // of one listener: its waiting pushes and broadcasts, or its unconfirmed copies
-	copiesBytes  = 64 << 20 // of the copies of all listeners; a shared body counts once
-	messageBytes = 512      // charged for each message or copy beside its body
+	queueBytes   = 8 << 20  // per listener, for its queued pushes and broadcasts or its unconfirmed copies
+	copiesBytes  = 64 << 20 // for the copies of all listeners; a shared body counts once
+	messageBytes = 512      // overhead charged per message or copy, in addition to its body
 )
 
-// role says what a listener does with messages.
 type role uint8
 
 const (
-	answers role = iota // it handles them, in turns with the others of this role
-	prints              // it gets copies, which count where the topic has no handler
-	watches             // it gets copies, which never count
+	answers role = iota // handles messages, in rotation with the other answering listeners
+	prints              // gets copies; its confirmation settles a message if the topic has no handler
+	watches             // gets copies, and never affects the result
 )
 
 func roleOf(opts api.ListenOptions) role {
@@ -34,10 +33,10 @@ func roleOf(opts api.ListenOptions) role {
 	return prints
 }
 
-// listener is the Hub's side of a listener. The Hub's mutex guards it.
+// listener is the Hub's state for one listener. The Hub's mutex guards it.
 type listener struct {
 	listenerID string
-	number     uint64 // counts the listeners of the Hub
+	number     uint64 // increases in the order of attachment
 	opts       api.ListenOptions
 	role       role
 	activity
@@ -45,38 +44,38 @@ type listener struct {
 	process    *process
 	hasCrashed bool // its client disconnected without draining or canceling it
 
-	// judge makes the presence from the activity and these three.
+	// computePresence derives presence from the activity and from taken, drain and endedAt.
 	presence presence
 	taken    int       // messages that count toward opts.Limit
-	drain    *drain    // nil until it asks for no further messages
+	drain    *drain    // nil until the client asks to drain
 	endedAt  time.Time // when it detached
 	absence  *time.Timer
 
 	waiting      queue
-	blocked      int    // senders that wait for room here
-	lastAssigned uint64 // Hub.assignments at its latest message
+	blocked      int    // number of senders waiting for space in its queue
+	lastAssigned uint64 // value of Hub.assignments when it last got a message
 	pools        []*pool
 
 	seq        uint64
-	unsent     []*delivery          // that its client has not been sent yet
+	unsent     []*delivery          // not yet sent to the client
 	given      map[uint64]*delivery // sent, not answered
 	abandoned  map[string]*delivery // by lineage, the stored jobs in given that were told to stop
-	bytes      int                  // of unsent and given
-	answered   uint64               // deliveries, ever
-	isStalled  bool                 // a push has waited for it in vain, and it has confirmed nothing since
-	isYielding bool                 // Listen has taken an event that may not be at the Sink yet
+	bytes      int                  // size of unsent and given
+	answered   uint64               // total number of finished deliveries
+	isStalled  bool                 // a push timed out waiting for it, and it has confirmed nothing since
+	isYielding bool                 // Listen has popped an event that may not have reached the Sink yet
 	overdue    overdueTimer
-	notes      []api.ListenerEvent // about given messages: cancels, and the jobs that were handed over
+	notes      []api.ListenerEvent // pending events about given messages: cancellations and resumed jobs
 	lost       int                 // messages missed since the last ListenerLagged
-	wake       chan struct{}       // has an element when there may be a new event
+	wake       chan struct{}       // signalled when there may be a new event
 
 	isTouched, presenceChanged bool // see Hub.touchLocked
 	isSwept                    bool // it is in Hub.swept
 }
 
-// drain is a listener's request for no further messages.
+// A drain is a listener's request to receive no new messages.
 type drain struct {
-	last uint64 // the number of the last queued message that it still takes
+	last uint64 // the highest message.number that the listener still accepts from its queue
 }
 
 func newListener(opts api.ListenOptions, memory *budget.Budget) *listener {
@@ -90,10 +89,9 @@ func newListener(opts api.ListenOptions, memory *budget.Budget) *listener {
 	}
 }
 
-// matches reports whether l has the topic of m.
 func (l *listener) matches(m *message) bool { return matchAny(l.opts.Topics, m.Topic) }
 
-// getsCopies reports whether l prints or watches new messages.
+// getsCopies reports whether l receives copies of new messages.
 func (l *listener) getsCopies() bool { return l.role != answers && l.presence == serving }
 
 // load returns the number of unanswered messages.
@@ -101,8 +99,8 @@ func (l *listener) load() int { return len(l.unsent) + len(l.given) }
 
 func (l *listener) hasSlot() bool { return l.load() < l.capacity() }
 
-// stuckSince returns since when all slots of l are held by work that was told to stop and goes on, or zero.
-// Its client may still answer pings, but it gets no more messages than a frozen one.
+// stuckSince returns the time since which all slots of l have been held by cancelled work that has not stopped, or
+// zero. Such a client may still answer pings, but like a frozen one it gets no messages.
 func (l *listener) stuckSince() (since time.Time) {
 	if l.hasSlot() {
 		return time.Time{}
@@ -118,7 +116,7 @@ func (l *listener) stuckSince() (since time.Time) {
 	return since
 }
 
-// isFull reports whether the listener has no room for a copy of m.
+// isFull reports whether a copy of m would exceed the listener's memory limit.
 func (l *listener) isFull(m *message) bool {
 	return l.bytes > 0 && l.bytes+len(m.Body)+messageBytes > queueBytes
 }
@@ -132,7 +130,7 @@ func (l *listener) isFinished() bool {
 	return !takes || l.waiting.next(last) == nil
 }
 
-// enter makes d the listener's next message.
+// enter gives d the listener's next sequence number and accounts for it.
 func (l *listener) enter(d *delivery) {
 	l.seq++
 	l.taken++
@@ -140,7 +138,6 @@ func (l *listener) enter(d *delivery) {
 	l.bytes += d.size()
 }
 
-// pop removes and returns the listener's next event.
 func (l *listener) pop() (ev api.ListenerEvent, ok bool) {
 	if len(l.notes) > 0 {
 		ev = l.notes[0]

@@ -7,16 +7,16 @@ import (
 	"time"
 )
 
-// This file bounds the memory of the messages that have a lane. Others hold memory of their connections while
-// they wait, and copies.go bounds the copies.
+// This file limits the memory of queued messages in ordered lanes. Other queued messages are charged to their
+// connections, and copies.go limits the copies.
 
 // stallTimeout is how long a push waits for a printing listener that is full and confirms nothing.
 const stallTimeout = time.Second
 
-// cost returns the memory of m while it waits in so many queues.
+// cost returns the memory that m uses while it waits in the given number of queues.
 func (m *message) cost(queues int) int { return len(m.Body) + messageBytes + queues*entryBytes }
 
-// charge charges the memory of a queued message to one of its listeners, if possible to one that has room.
+// charge charges the memory of a queued message to one of its listeners, preferring one that is within its limit.
 func (m *message) charge() {
 	if !m.lane.isOrdered() {
 		return
@@ -38,15 +38,17 @@ func (m *message) refund() {
 	}
 }
 
-// canAccept reports whether m may join q, among so many queues. A full queue still takes one message of each
-// further sender, up to twice its size, so that a flood of small messages does not keep a large one out.
+// canAccept reports whether m, which would wait in the given number of queues, fits into q. A full queue still
+// accepts one message from each new sender, up to twice its limit, so that a flood of small messages cannot starve a
+// large one.
 func (q *queue) canAccept(m *message, queues int) bool {
 	return q.memory.Fits(m.cost(queues)) || q.lanes[m.lane] == nil && q.memory.Held() < 2*queueBytes
 }
 
-// fullQueuesLocked returns the listeners for which the new message m would wait, if none of them has room for it.
+// fullQueuesLocked returns the listeners for which the new message m would be queued, if all of their queues are
+// full.
 func (h *Hub) fullQueuesLocked(m *message) (full []*listener) {
-	m.number = h.arrivals + 1 // it stands behind all that wait
+	m.number = h.arrivals + 1 // order m after all queued messages
 	a := h.audienceOfLocked(m.Group, m.Topic)
 	listeners := a.listeners
 	switch h.decideLocked(a, m.Kind, m.claim) {
@@ -70,7 +72,8 @@ func (h *Hub) fullQueuesLocked(m *message) (full []*listener) {
 	return full
 }
 
-// fullPrinterLocked returns a printing listener that would decide the new message m, is full, and works off its copies.
+// fullPrinterLocked returns a printing listener that could settle the new message m and is full but not stalled, or
+// nil.
 func (h *Hub) fullPrinterLocked(m *message) *listener {
 	a := h.audienceOfLocked(m.Group, m.Topic)
 	if h.decideLocked(a, m.Kind, m.claim) != byPrinters {
@@ -81,7 +84,8 @@ func (h *Hub) fullPrinterLocked(m *message) *listener {
 	})
 }
 
-// awaitCapacityLocked releases h.mu until there is room for the new message m. Its error rejects m.
+// awaitCapacityLocked waits until the new message m fits into a queue, releasing h.mu while it waits. If it returns
+// an error, m must be rejected.
 func (h *Hub) awaitCapacityLocked(ctx context.Context, m *message) error {
 	for h.state != closed {
 		if full := h.fullQueuesLocked(m); len(full) > 0 {
@@ -101,12 +105,12 @@ func (h *Hub) awaitCapacityLocked(ctx context.Context, m *message) error {
 	return nil
 }
 
-// blocksSenders reports whether senders wait while the queue of l is full. A printing listener that has ended was
-// probably somebody's look and gets no successor, so it must not stop their pushes for other listeners.
+// blocksSenders reports whether senders wait while the queue of l is full. A detached printing listener was probably
+// interactive and will not be replaced, so it must not block pushes that are meant for other listeners.
 func (l *listener) blocksSenders() bool { return l.role == answers || l.presence.isAttached() }
 
-// awaitProgressLocked releases h.mu until the printing listener l has confirmed a copy or no longer serves. One that does
-// neither is passed over until it confirms again, since it may be a terminal that somebody has suspended.
+// awaitProgressLocked releases h.mu until the printing listener l confirms a copy or stops serving. If it does
+// neither within stallTimeout, it is skipped until its next confirmation, because it may be a suspended terminal.
 func (h *Hub) awaitProgressLocked(ctx context.Context, l *listener) {
 	ctx, cancel := context.WithTimeoutCause(ctx, stallTimeout, errLagging)
 	defer cancel()
@@ -119,7 +123,8 @@ func (h *Hub) awaitProgressLocked(ctx context.Context, l *listener) {
 	}
 }
 
-// awaitChangeOfLocked releases h.mu until one of the listeners changes, any listener comes or goes, or ctx ends.
+// awaitChangeOfLocked releases h.mu until one of the listeners changes, any listener attaches or detaches, or ctx is
+// done.
 func (h *Hub) awaitChangeOfLocked(ctx context.Context, listeners ...*listener) {
 	for _, l := range listeners {
 		l.blocked++

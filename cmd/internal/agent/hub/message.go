@@ -16,73 +16,72 @@ import (
 	"github.com/parley-mesh/parley/unicast"
 )
 
-// message is a message from its arrival until its sender is told the result. The Hub's mutex guards it.
+// message is the hub's state for a message, from its arrival until its sender is notified of the result. The Hub's
+// mutex guards it.
 type message struct {
 	api.Message
-	ctx          context.Context // ends when its sender gives up
-	expires      time.Time       // after which it is not begun; zero: never
+	ctx          context.Context // cancelled when the sender gives up
+	expires      time.Time       // latest time at which handling may start; zero if unlimited
 	acknowledged bool            // its sender has stopped waiting, so a rejection would lose it
 	isQuery      bool            // see wiring.IsQuery
 	lane         laneKey
 
-	// One of these gets the result. On the fast path the message has no body.
+	// Exactly one of these receives the result. pending is set on the fast path, where the message has no body.
 	done    func(result)
 	pending *unicast.Pending
 
-	number uint64 // of its arrival
+	number uint64 // arrival order
 	stage  stage
 	claim  claim
 
 	entry        *list.Element   // in Hub.waiting, or nil
-	queueEntries []queueEntry    // while it is queued
-	payer        *budget.Account // of its memory while it is queued, if it has a lane
-	charged      int             // bytes, to payer
-	resume       func()          // starts its handler's clock again; nil unless it is queued
+	queueEntries []queueEntry    // its entries in listeners' queues
+	payer        *budget.Account // account charged while it is queued in an ordered lane
+	charged      int             // bytes charged to payer
+	resume       func()          // resumes the handler's timeout; nil unless it is queued
 	wait         *overload.Wait  // nil unless it is a call that has been queued
 
-	at         *delivery // while it is assigned
+	at         *delivery // set while it is assigned
 	isolatedAt *listener // the only listener that may get it, or nil
 
-	copies      int         // unanswered ones, which share its body
-	printers    []*listener // whose copies can decide it
-	unconfirmed int         // how many of these have not answered
-	failure     error       // why one of them did not confirm
+	copies      int         // number of unanswered copies, which share its body
+	printers    []*listener // listeners whose confirmation can settle it
+	unconfirmed int         // number of printers that have not answered
+	failure     error       // why a printer did not confirm
 
 	result      result
 	nextSettled *message
-	isReusable  bool // it took the fast path and was answered, so nothing refers to it once its sender is told
+	isReusable  bool // answered on the fast path, so nothing refers to it once its sender is notified
 }
 
-// stage says where a message is.
 type stage uint8
 
 const (
 	arriving   stage = iota
-	queued           // it waits for a slot, or for a listener that is away
-	assigned         // an answering listener has it
-	atPrinters       // it waits for the first confirmation of a copy
-	settled          // it has its result
+	queued           // waiting for a slot, or for an absent listener
+	assigned         // given to an answering listener
+	atPrinters       // waiting for the first confirmation of a copy
+	settled          // has a result
 )
 
-// claim says who may still decide a message.
+// A claim restricts which listeners may still settle a message.
 type claim uint8
 
 const (
 	unclaimed    claim = iota
-	forHandlers        // it was meant for a handler, so no printer takes it in the handler's place
-	pastPrinters       // its printers have failed it
+	forHandlers        // meant for a handler, so printers cannot consume it
+	pastPrinters       // its printers have failed
 )
 
-// result is what became of a message.
 type result struct {
 	reply     []byte
-	isResult  bool // reply is that of a handler, even if it is empty
+	isResult  bool // reply came from a handler, even if it is empty
 	err       error
 	attempted bool // an answering listener had the message
 	cutoff    cutoff
 }
 
-// cutoff is the reason why the error of a result is not the handler's own outcome.
+// A cutoff identifies what interrupted a handler, if the error of a result is not the handler's own.
 type cutoff uint8
 
 const (
@@ -97,18 +96,19 @@ var (
 	errLagging      = fmt.Errorf("%w: the listeners of the topic are too far behind", unicast.ErrBusy)
 	errNoSlot       = fmt.Errorf("%w: all slots of the topic's listeners are in use", unicast.ErrBusy)
 
-	// errUnseen is the result of a delivery whose message can go elsewhere.
+	// errUnseen is the result of a delivery that was not handled, so that its message can be routed again.
 	errUnseen = errors.New("the listener returned the message unhandled")
 )
 
-// ErrNotStarted rejects a message whose time ended before a listener was free.
+// ErrNotStarted rejects a message that timed out before a listener was free.
 var ErrNotStarted = fmt.Errorf("%w: "+wiretext.NoFreeListener, unicast.ErrBusy)
 
-// errCancelled rejects a message that still had time: its sender has cancelled it or is listed as failed, or the node closes.
+// errCancelled rejects a message before its deadline, because its sender cancelled it or is listed as failed, or
+// because the node is closing.
 var errCancelled = fmt.Errorf("%w: the message was canceled before a listener received it", unicast.ErrBusy)
 
-// notStartedError rejects m, whose context was done before an answering listener had it. A retry with the same
-// idempotency key is then handled. An outbox retries in any case.
+// notStartedError returns the error that rejects m if no answering listener got it in time. The error lets a retry
+// with the same idempotency key be handled. A stored message gets the bare cause, because an outbox retries anyway.
 func (m *message) notStartedError(cause error) error {
 	cause = m.wait.Leave(cause)
 	switch {
@@ -130,7 +130,7 @@ func (m *message) awaitedSlots() (n int) {
 	return n
 }
 
-// tooLate returns why m may no longer begin, or nil.
+// tooLate returns an error if it is too late to start handling m.
 func (m *message) tooLate() error {
 	switch {
 	case m.ctx.Err() != nil:
@@ -144,7 +144,7 @@ func (m *message) tooLate() error {
 // canGoElsewhere reports whether the sender of m would give it to another member of its group.
 func (m *message) canGoElsewhere() bool { return m.Group != "" && !m.acknowledged }
 
-// settleLocked gives m its result. Its sender is told when h.mu is released.
+// settleLocked sets the result of m. Hub.unlock notifies the sender.
 func (h *Hub) settleLocked(m *message, r result) {
 	if h.state == stopping && m.isLostBy(r) {
 		h.lost++
@@ -159,13 +159,13 @@ func (h *Hub) settleLocked(m *message, r result) {
 	m.nextSettled, h.settled = h.settled, m
 }
 
-// isLostBy reports whether r loses a message that a listener was to get, as opposed to a handler's own failure.
+// isLostBy reports whether r means that the acknowledged message m was dropped, as opposed to failing in a handler.
 func (m *message) isLostBy(r result) bool {
 	return m.acknowledged && m.stage != arriving && m.ctx.Err() == nil &&
 		r.err != nil && (!r.attempted || errors.Is(r.err, unicast.ErrNoResult))
 }
 
-// notifySender passes on the result of m. No lock is held.
+// notifySender passes the result of m to its sender. It must be called without locks.
 func (m *message) notifySender(b *flush.Batch) {
 	if m.pending != nil {
 		m.pending.Finish(m.result.reply, m.result.err, b)

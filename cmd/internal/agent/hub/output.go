@@ -2,27 +2,27 @@ package hub
 
 import "github.com/parley-mesh/parley/internal/control/api"
 
-// output is the agent's own printing, as an answering listener that no audience has. So a terminal that is
-// stopped holds up only the messages for it.
+// output models the agent's own printing as an answering listener that is in no audience. A stopped terminal
+// therefore blocks only the messages that are to be printed.
 type output struct {
 	listener   *listener
-	isPrinting bool // a goroutine prints
+	isPrinting bool // printAssigned is running
 }
 
 func (h *Hub) offerToOutputLocked(m *message) {
 	only := []*listener{h.output.listener}
 	if l := nextFree(only, m); l != nil {
 		h.assignLocked(m, l)
-	} else if !h.enqueueLocked(m, only) { // a later message of its lane is printed already
+	} else if !h.enqueueLocked(m, only) { // a later message in its lane has already been printed
 		h.settleLocked(m, result{err: h.noListenerLocked(h.audienceOfLocked(m.Group, m.Topic), m.Kind)})
 	}
 }
 
-// startOutputLocked makes sure that the assigned messages are printed.
+// startOutputLocked starts the printing goroutine if it is needed and not running.
 func (h *Hub) startOutputLocked() {
 	if o := &h.output; !o.isPrinting && len(o.listener.unsent) > 0 {
 		o.isPrinting = true
-		go h.printAssigned() // ends when none is left; Config.Print returns once the agent has stopped
+		go h.printAssigned() // exits when no message is left; Config.Print stops blocking at shutdown
 	}
 }
 

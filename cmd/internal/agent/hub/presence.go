@@ -5,36 +5,37 @@ import (
 	"time"
 )
 
-// recoveryTimeout is how long acknowledged messages wait for a command that has gone down, or for the successor of a
-// listener that has ended. It is bounded, since a full queue holds up its senders.
+// recoveryTimeout is how long acknowledged messages wait for a command that is down, or for a replacement for a
+// detached listener. The wait is limited because a full queue blocks senders.
 const recoveryTimeout = time.Minute
 
-// maxEnded is how many ended listeners are remembered although no message waits for them.
+// maxEnded is the number of detached listeners beyond which those with an empty queue are forgotten.
 const maxEnded = 64
 
-// presence says which messages a listener is there for.
+// presence is the availability of a listener, which determines the messages that it gets or that wait for it.
 type presence uint8
 
 const (
 	serving    presence = iota // it gets new messages when it has a slot
 	recovering                 // its command is down, and acknowledged messages wait for it
 	down                       // its command is down, and nothing waits for it
-	draining                   // it gets only the acknowledged messages that had arrived before
-	spent                      // it has had all messages of its limit
+	draining                   // it gets only the acknowledged messages that arrived before the drain
+	spent                      // it has reached its message limit
 	ended                      // it has detached, and acknowledged messages wait for a successor
 	forgotten
 )
 
-// ownsTopics reports whether a handler with this presence keeps printers from deciding its messages.
+// ownsTopics reports whether a handler with this presence prevents printers from consuming its messages.
 func (p presence) ownsTopics() bool { return p <= draining }
 
 // isAttached reports whether the listener's client is connected.
 func (p presence) isAttached() bool { return p < ended }
 
-// isAwaited reports whether acknowledged messages wait for a listener that does not serve.
+// isAwaited reports whether acknowledged messages wait for a listener with this presence although it is not serving.
 func (p presence) isAwaited() bool { return p != serving && p != down && p != forgotten }
 
-// computePresence returns the presence that l has now. It is the only reader that combines these facts.
+// computePresence derives the current presence of l. Other code must use the presence instead of combining these
+// fields itself.
 func (l *listener) computePresence(hub state) presence {
 	withinRecovery := func(since time.Time) bool { return hub == running && time.Since(since) < recoveryTimeout }
 	switch {
@@ -56,7 +57,7 @@ func (l *listener) computePresence(hub state) presence {
 	return down
 }
 
-// watchAbsence has l judged again when messages have waited long enough for it.
+// watchAbsence schedules a recomputation of l's presence for when recoveryTimeout expires.
 func (h *Hub) watchAbsence(l *listener) {
 	if l.absence != nil {
 		l.absence.Stop()
@@ -77,7 +78,8 @@ func (h *Hub) watchAbsence(l *listener) {
 	})
 }
 
-// rememberEndedLocked keeps l for its successor. Listeners that come and go quickly displace those for which nothing waits.
+// rememberEndedLocked keeps the detached listener l so that messages can wait for its successor. Beyond maxEnded, it
+// forgets the oldest detached listener whose queue is empty.
 func (h *Hub) rememberEndedLocked(l *listener) {
 	r := &h.index
 	r.ended = append(r.ended, l)

@@ -7,34 +7,35 @@ import (
 	"github.com/parley-mesh/parley/internal/limit/overload"
 )
 
-// entryBytes is the memory of one place in a queue.
+// entryBytes is the memory used by one queue entry.
 const entryBytes = 80
 
-// maxOrders bounds queue.latest, since each sender adds to it.
+// maxOrders bounds queue.latest, which grows with the number of senders.
 const maxOrders = 4096
 
-// laneKey names the messages that keep their order at a listener: one sender's pushes, its Accepted sends, or all
-// broadcasts. Without a kind it stands for the messages that may run side by side.
+// A laneKey identifies a lane: a sequence of messages that a listener gets in order, one at a time. There are lanes
+// for each sender's pushes, each sender's Accepted sends, and all broadcasts. A key without a kind identifies the
+// unordered messages, which may run concurrently.
 type laneKey struct {
 	kind, from string
-	plain      bool // the senders are no nodes
+	plain      bool // the senders are not Parley nodes
 }
 
 func (k laneKey) isOrdered() bool { return k.kind != "" }
 
-// queue has the messages that wait for one listener. A message waits in the queues of all listeners that
-// could take it, and leaves them when one does.
+// A queue holds the messages that wait for one listener. A message waits in the queues of all listeners that could
+// take it, and leaves them all when one listener does.
 type queue struct {
-	lanes  map[laneKey]*list.List // of *message, the oldest first; none is empty
+	lanes  map[laneKey]*list.List // non-empty lists of *message, oldest first
 	len    int
 	memory budget.Account
 	rule   overload.Rule
 
-	busy   map[laneKey]bool   // ordered lanes of which the listener has a message
-	latest map[laneKey]uint64 // the number of the latest message that it got of each
+	busy   map[laneKey]bool   // ordered lanes with a message in progress at the listener
+	latest map[laneKey]uint64 // per lane, the number of the last message that the listener got
 }
 
-// queueEntry is where a message waits.
+// A queueEntry is a message's position in one listener's queue.
 type queueEntry struct {
 	at      *listener
 	element *list.Element
@@ -58,7 +59,8 @@ func (q *queue) add(m *message) *list.Element {
 	return insertInOrder(lane, m)
 }
 
-// insertInOrder is quick for the usual two: a new message, and one that was given back.
+// insertInOrder inserts m by number. It takes constant time in the two common cases: a new message, and one that a
+// listener has returned.
 func insertInOrder(messages *list.List, m *message) *list.Element {
 	if first := messages.Front(); first == nil || m.number < first.Value.(*message).number {
 		return messages.PushFront(m)
@@ -79,8 +81,8 @@ func (q *queue) remove(key laneKey, e *list.Element) {
 	}
 }
 
-// next returns the message whose turn it is among those up to the number last, or nil. That is the oldest that
-// may begin, but those of nodes go before plain ones.
+// next returns the oldest message that may start and whose number is at most last, or nil. Messages from nodes take
+// priority over plain ones.
 func (q *queue) next(last uint64) (next *message) {
 	for key, lane := range q.lanes {
 		m := lane.Front().Value.(*message)
@@ -93,7 +95,7 @@ func (q *queue) next(last uint64) (next *message) {
 	return next
 }
 
-// isNextInLane reports whether m may begin, as far as its lane is concerned.
+// isNextInLane reports whether the order of m's lane allows m to start.
 func (q *queue) isNextInLane(m *message) bool {
 	if lane := q.lanes[m.lane]; lane != nil && lane.Front().Value.(*message).number < m.number {
 		return false
@@ -101,13 +103,13 @@ func (q *queue) isNextInLane(m *message) bool {
 	return !m.lane.isOrdered() || !q.busy[m.lane] && !q.hasOvertaken(m)
 }
 
-// hasOvertaken reports whether the listener has had a later message of m's lane. That can be so when another
-// listener has given m back.
+// hasOvertaken reports whether the listener has already had a later message in m's lane. That can happen when another
+// listener has returned m.
 func (q *queue) hasOvertaken(m *message) bool {
 	return m.lane.isOrdered() && q.latest[m.lane] > m.number
 }
 
-// begin records that the listener has m.
+// begin records that the listener has started m.
 func (q *queue) begin(m *message) {
 	if !m.lane.isOrdered() {
 		return
@@ -125,7 +127,6 @@ func (q *queue) release(key laneKey) {
 	}
 }
 
-// count returns how many of the messages match.
 func (q *queue) count(match func(*message) bool) (n int) {
 	for _, lane := range q.lanes {
 		for e := lane.Front(); e != nil; e = e.Next() {

@@ -10,28 +10,30 @@ import (
 	"github.com/parley-mesh/parley/internal/limit/timeout"
 )
 
-// This file brings stored jobs back to a client that has lost its connection and still works on them. The client
-// recognizes a job by its ID, and does not run it again. There are two ways:
+// This file returns stored jobs to a client that lost its connection but is still working on them. The client
+// recognizes a job by its ID and does not run it again. There are two mechanisms:
 //
-//   - The hub holds the jobs of a lost listener for a moment, and hands them over to the one with the same secret.
-//     Their senders notice nothing.
-//   - After a restart, or at another agent, the senders bring the jobs again. A listener names those that it holds, and is
-//     preferred for them. That takes no job from anybody, so it needs no secret.
+//   - The hub briefly holds the jobs of a disconnected listener, and transfers them to a new listener with the same
+//     secret. Their senders notice nothing.
+//   - After a restart, or at another agent, the senders deliver the jobs again. A listener lists the jobs that it
+//     holds, and the hub prefers that listener for them. This takes no job away from another listener, so it needs no
+//     secret.
 
-// reconnectWindow is how long the clients of an agent take to return, after the first. They pause for a second at most.
+// reconnectWindow is how long after the first client the others are expected to reconnect. Their backoff is at most a
+// second.
 const reconnectWindow = 2 * time.Second
 
-// maxOrphans bounds Hub.orphans. Beyond it any one is forgotten.
+// maxOrphans bounds Hub.orphans. Beyond it, an arbitrary entry is dropped.
 const maxOrphans = 4096
 
-// resumption is the part of a listener that this file uses.
+// resumption is a listener's state for resuming jobs.
 type resumption struct {
-	expected          map[string]bool // IDs of the jobs that its client holds, until they come
-	reconnectDeadline time.Time       // zero unless it has returned and found no predecessor
-	release           *time.Timer     // of its jobs; nil unless they are held
+	expected          map[string]bool // IDs of the jobs that its client holds and that have not been redelivered yet
+	reconnectDeadline time.Time       // zero unless it has reconnected and found no predecessor
+	release           *time.Timer     // fails its held jobs; nil unless it holds any
 }
 
-// lose is detach for a listener whose client may return.
+// lose is like detach for a listener whose client may reconnect.
 func (h *Hub) lose(l *listener) {
 	h.mu.Lock()
 	defer h.unlock(nil)
@@ -48,18 +50,18 @@ func (h *Hub) lose(l *listener) {
 	h.detachLocked(l)
 }
 
-// isResumable reports whether d is a stored job that is still wanted or was told to stop, at a client that keeps such jobs.
+// isResumable reports whether d is a stored job, still awaited or told to stop, at a client that supports resuming.
 func (d *delivery) isResumable() bool {
 	return d.to.opts.Resume != "" && d.msg.Kind == api.KindOutbox && (d.msg.at == d || d.stopped != nil)
 }
 
-// isRemoteJob reports whether d is a stored job that goes on when the network loses its cancel. Its sender hears
-// that it was cancelled only once the client has answered.
+// isRemoteJob reports whether d is a stored job at a remote client, which keeps running if the network loses its
+// cancellation. Its sender is told that it was cancelled only once the client has answered.
 func (d *delivery) isRemoteJob() bool {
 	return d.to.opts.Resume != "" && d.to.opts.ReturnTime > 0 && d.to.role == answers && d.msg.Kind == api.KindOutbox
 }
 
-// endRemoteJobLocked notes whether a job may go on after d has ended with err.
+// endRemoteJobLocked records whether the job may still be running after d finished with err.
 func (h *Hub) endRemoteJobLocked(d *delivery, err error) {
 	id, secret := d.msg.ID, d.to.opts.Resume
 	switch holder := h.orphans[id]; {
@@ -78,14 +80,14 @@ func (h *Hub) endRemoteJobLocked(d *delivery, err error) {
 	timeout.SetRemote(d.msg.ctx, h.orphans[id] != "")
 }
 
-// isOrphan reports whether an earlier attempt of a job may still run at a remote client.
+// isOrphan reports whether an earlier attempt of a job may still be running at a remote client.
 func (h *Hub) isOrphan(id string) bool {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	return h.orphans[id] != ""
 }
 
-// releaseJobsLocked fails the jobs that are held for the ended listener l, and forgets its secret.
+// releaseJobsLocked fails the jobs that are held for the detached listener l, and forgets its secret.
 func (h *Hub) releaseJobsLocked(l *listener, err error) {
 	if l.release != nil {
 		l.release.Stop()
@@ -98,7 +100,7 @@ func (h *Hub) releaseJobsLocked(l *listener, err error) {
 	l.overdue.stop()
 }
 
-// resumeLocked gives the new listener l the jobs of its predecessor, and notes those that it expects.
+// resumeLocked transfers the jobs of its predecessor to the new listener l, and records the jobs that l expects.
 func (h *Hub) resumeLocked(l *listener) {
 	if l.opts.Resume == "" {
 		return
@@ -108,7 +110,7 @@ func (h *Hub) resumeLocked(l *listener) {
 		l.expected[id] = true
 	}
 	if old := h.bySecret[l.opts.Resume]; old != nil {
-		latest := make(map[string]uint64) // attempt of each job
+		latest := make(map[string]uint64) // sequence number of each job's latest attempt
 		for seq, d := range old.given {
 			latest[d.msg.ID] = max(latest[d.msg.ID], seq)
 		}
@@ -123,9 +125,9 @@ func (h *Hub) resumeLocked(l *listener) {
 	h.bySecret[l.opts.Resume] = l
 }
 
-// handOverLocked moves d to l, if l could have got it anyway. The job keeps its time limit. It counts as sent
-// from the start, since the client may have run it. A job that was told to stop moves only to a client that
-// still holds it, and so has missed that.
+// handOverLocked moves d to l if l's topics and groups match. The job keeps its deadline, and counts as already sent
+// because the client may have run it. A job that was told to stop is moved only if the client still holds it, which
+// means that the client missed the cancellation.
 func (h *Hub) handOverLocked(d *delivery, l *listener) {
 	old, m := d.to, d.msg
 	if !d.isResumable() || !l.matches(m) || !h.reaches(m.Group, l.opts.Groups) {
@@ -152,7 +154,8 @@ func (h *Hub) handOverLocked(d *delivery, l *listener) {
 	}
 }
 
-// holderOf returns the listener whose client holds the job m, or nil. It needs no free slot, since nothing new runs.
+// holderOf returns the listener whose client holds the job m, or nil. That listener needs no free slot, because the
+// job is already running.
 func holderOf(a *audience, m *message) *listener {
 	if m.Kind != api.KindOutbox {
 		return nil
@@ -160,8 +163,8 @@ func holderOf(a *audience, m *message) *listener {
 	return a.find(func(l *listener) bool { return l.expected[m.ID] && l.presence == serving })
 }
 
-// timeToAwaitHolder returns how long the job m should wait for its holder, because all its listeners have only just returned.
-// The first to return would otherwise get the jobs of the others.
+// timeToAwaitHolder returns how long the job m should wait for the client that holds it, if all of its listeners have
+// only just reconnected. Otherwise the first client to reconnect would get the jobs of the others.
 func (h *Hub) timeToAwaitHolder(m *message) time.Duration {
 	h.mu.Lock()
 	defer h.mu.Unlock()

@@ -11,7 +11,7 @@ import (
 	"github.com/parley-mesh/parley/internal/limit/timeout"
 )
 
-// acceptLocked begins the way of a new message.
+// acceptLocked numbers, copies and routes a new message.
 func (h *Hub) acceptLocked(m *message) {
 	h.arrivals++
 	m.number = h.arrivals
@@ -22,12 +22,12 @@ func (h *Hub) acceptLocked(m *message) {
 	h.routeLocked(m)
 }
 
-// isRefusedLocked reports whether m may wait no longer, because the agent stops.
+// isRefusedLocked reports whether m must be rejected because the agent is shutting down.
 func (h *Hub) isRefusedLocked(m *message) bool {
 	return h.state == closed || h.state == stopping && m.Kind == api.KindOutbox
 }
 
-// routeLocked puts m where it belongs now, or settles it. It is called again whenever that may have changed.
+// routeLocked assigns, queues or settles m. It is called again for a waiting message whenever its listeners change.
 func (h *Hub) routeLocked(m *message) {
 	if h.isRefusedLocked(m) {
 		h.settleLocked(m, result{err: ErrStopping})
@@ -55,13 +55,13 @@ func (h *Hub) routeLocked(m *message) {
 	case decider == byHandlers && (m.canGoElsewhere() || a.find(m.fits) == nil):
 		h.settleLocked(m, result{err: errNoSlot})
 	case m.claim == forHandlers && h.enqueueLocked(m, a.listeners):
-		// It waits for a slot, or for its handler to return.
+		// m waits for a slot, or for its handler to return.
 	case decider == byPrinters, m.claim == unclaimed && m.unconfirmed > 0:
 		h.offerToPrintersLocked(m, a)
 	case decider == byAgent:
 		h.offerToOutputLocked(m)
 	case m.claim == unclaimed && h.enqueueLocked(m, a.listeners):
-		// It waits for the successor of a listener.
+		// m waits for the successor of a detached listener.
 	case m.failure != nil:
 		h.settleLocked(m, result{err: m.failure})
 	default:
@@ -69,11 +69,11 @@ func (h *Hub) routeLocked(m *message) {
 	}
 }
 
-// rerouteLocked routes the waiting messages that match again, the oldest first.
+// rerouteLocked routes each matching waiting message again, oldest first.
 func (h *Hub) rerouteLocked(match func(*message) bool) {
 	for e := h.waiting.Front(); e != nil; {
 		m := e.Value.(*message)
-		e = e.Next() // route changes the entry of m alone
+		e = e.Next() // routeLocked removes no list element other than that of m
 		if match(m) {
 			h.routeLocked(m)
 		}
@@ -96,7 +96,7 @@ func (l *listener) admits(m *message) bool {
 	return l.process.reservedBy == nil && l.abandoned[m.lineage()] == nil
 }
 
-// nextFree returns the answering listener whose turn it is to get m now, or nil.
+// nextFree returns the least recently used answering listener that can start m now, or nil.
 func nextFree(listeners []*listener, m *message) (next *listener) {
 	for _, l := range listeners {
 		if m.fits(l) && l.hasSlot() && (next == nil || l.lastAssigned < next.lastAssigned) && l.waiting.isNextInLane(m) {
@@ -127,7 +127,7 @@ func (h *Hub) dispatchLocked(l *listener) {
 	}
 }
 
-// takesUpTo returns the number of the last queued message that l is still to get.
+// takesUpTo returns the highest message number that l accepts from its queue. takes is false if it accepts none.
 func (l *listener) takesUpTo() (last uint64, takes bool) {
 	switch {
 	case l.role != answers:
@@ -139,7 +139,7 @@ func (l *listener) takesUpTo() (last uint64, takes bool) {
 	return 0, false
 }
 
-// hasSuccessor reports whether m also waits for a listener that is at work, so a draining one can leave it to that.
+// hasSuccessor reports whether m is also queued for a serving listener, so that a draining one need not take it.
 func (m *message) hasSuccessor() bool {
 	return slices.ContainsFunc(m.queueEntries, func(p queueEntry) bool {
 		l := p.at
@@ -168,7 +168,7 @@ func (h *Hub) assignLocked(m *message, l *listener) {
 	h.occupyLocked(d, now)
 }
 
-// occupyLocked records that d holds a slot of its listener, whose turn is then the last.
+// occupyLocked records that d holds a slot of its listener, and moves that listener to the end of the rotation.
 func (h *Hub) occupyLocked(d *delivery, now time.Time) {
 	l, m := d.to, d.msg
 	m.stage, m.at = assigned, d
@@ -192,7 +192,8 @@ func (l *listener) mayQueue(m *message) bool {
 	return m.acknowledged && l.presence.isAwaited()
 }
 
-// enqueueLocked lets m wait in the queues of those listeners that hold it, and in no others. It reports whether there are any.
+// enqueueLocked puts m in the queues of exactly those listeners that may queue it. If there are none, it returns
+// false and leaves the queues unchanged.
 func (h *Hub) enqueueLocked(m *message, listeners []*listener) bool {
 	if slices.ContainsFunc(listeners, func(l *listener) bool { return l.role == answers && l != h.output.listener && l.mayQueue(m) }) {
 		m.claim = forHandlers
@@ -200,7 +201,7 @@ func (h *Hub) enqueueLocked(m *message, listeners []*listener) bool {
 	if !slices.ContainsFunc(listeners, func(l *listener) bool { return l.mayQueue(m) }) {
 		return false
 	}
-	// Both lists are in the order of the listeners' numbers.
+	// Merge the two lists, which are both sorted by listener number.
 	old := m.queueEntries
 	m.queueEntries = nil
 	for _, l := range listeners {
@@ -223,8 +224,8 @@ func (h *Hub) enqueueLocked(m *message, listeners []*listener) bool {
 	}
 	if m.stage != queued {
 		m.stage = queued
-		m.resume = timeout.Pause(m.ctx) // it counts as waiting, not as running
-		// Listeners that share a message share their load, so the rule of the first stands for all.
+		m.resume = timeout.Pause(m.ctx) // time in the queue does not count toward the handler's timeout
+		// Listeners that share a message share their load, so the first listener's overload rule serves for all.
 		m.wait = m.queueEntries[0].at.waiting.rule.Enqueue(m.Topic, m.Time, overload.DeadlineOf(m.ctx), func(wait *overload.Wait) { h.shed(m, wait) })
 		m.charge()
 		h.listLocked(m)
@@ -232,7 +233,7 @@ func (h *Hub) enqueueLocked(m *message, listeners []*listener) bool {
 	return true
 }
 
-// leaveQueuesLocked ends the wait of m, if it is queued.
+// leaveQueuesLocked removes m from all queues.
 func (h *Hub) leaveQueuesLocked(m *message) {
 	if m.resume == nil {
 		return
@@ -259,7 +260,7 @@ func (h *Hub) leaveLocked(m *message, p queueEntry) {
 	h.touchLocked(p.at)
 }
 
-// listLocked adds m to the messages that reroute looks at.
+// listLocked adds m to the messages that rerouteLocked considers.
 func (h *Hub) listLocked(m *message) {
 	if m.entry == nil {
 		m.entry = insertInOrder(&h.waiting, m)
@@ -273,7 +274,7 @@ func (h *Hub) unlistLocked(m *message) {
 	}
 }
 
-// shed rejects m at the cutoff of its wait.
+// shed rejects m because the overload rule has cut its wait short.
 func (h *Hub) shed(m *message, wait *overload.Wait) {
 	h.mu.Lock()
 	defer h.unlock(nil)
@@ -282,7 +283,7 @@ func (h *Hub) shed(m *message, wait *overload.Wait) {
 	}
 }
 
-// giveUp ends m, whose sender no longer waits.
+// giveUp cancels m, whose sender is no longer waiting.
 func (h *Hub) giveUp(m *message) {
 	h.mu.Lock()
 	defer h.unlock(nil)

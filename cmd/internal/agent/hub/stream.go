@@ -9,8 +9,9 @@ import (
 	"github.com/parley-mesh/parley/pubsub"
 )
 
-// A stream asks for an answer after so many messages or bytes. Such a message is a mark. It stops
-// while maxMarks are unanswered, or their messages have streamBytes, so a slow client holds up its subscription as a slow handler would.
+// Streams use windowed flow control. After markMessages messages or markBytes bytes, a stream sends a mark: a message
+// that the client must answer. The stream pauses while maxMarks marks or streamBytes bytes are unanswered, so a slow
+// client applies backpressure to its subscription as a slow handler would.
 const (
 	markMessages = 256
 	markBytes    = 64 << 10
@@ -29,7 +30,7 @@ type stream struct {
 	message         api.Message
 }
 
-// mark stands for itself and the messages since the one before.
+// A mark covers its own message and all messages since the previous mark.
 type mark struct {
 	seq   uint64
 	bytes int
@@ -46,12 +47,11 @@ func (s *stream) releaseLocked(seq uint64) bool {
 	return true
 }
 
-// isStream reports whether a subscriber with these options streams.
 func isStream(opts api.ListenOptions) bool {
 	return opts.Sink != nil && !opts.Answer && len(opts.Groups) == 0
 }
 
-// streamOptions returns the options that the subscription of a stream has beside the usual ones.
+// streamOptions returns the additional subscription options for a stream.
 func (s *subscriber) streamOptions(topics *pubsub.Topics) []pubsub.SubscribeOption {
 	options := []pubsub.SubscribeOption{pubsub.Borrow()}
 	if s.opts.Sink.AnswersMarks() {
@@ -60,7 +60,8 @@ func (s *subscriber) streamOptions(topics *pubsub.Topics) []pubsub.SubscribeOpti
 	return options
 }
 
-// handleStreamed is handle for a stream. It waits for the answer only if the publisher does.
+// handleStreamed is the subscription handler of a stream. It waits for the client's answer only if the publisher
+// wants an acknowledgment.
 func (s *subscriber) handleStreamed(ctx context.Context, m pubsub.Message) error {
 	if m.Acked {
 		return s.handle(ctx, m)
@@ -99,7 +100,8 @@ func (s *subscriber) countToLimit() bool {
 	return true
 }
 
-// mark numbers a mark as soon as another is allowed. It returns 0 if ctx ends first.
+// mark waits until the window allows another mark, and returns its sequence number. It returns 0 if ctx is done
+// first.
 func (s *subscriber) mark(ctx context.Context) (seq uint64) {
 	for {
 		changed := s.changed.Next()
@@ -122,8 +124,8 @@ func (s *subscriber) mark(ctx context.Context) (seq uint64) {
 	}
 }
 
-// awaitHandled waits until the client has handled the messages that were streamed so far, or has ended, or ctx ends.
-// It sends a mark without a message.
+// awaitHandled sends a mark without a message, and waits until the client has handled all messages streamed so far,
+// the subscription closes, or ctx is done.
 func (s *subscriber) awaitHandled(ctx context.Context) {
 	s.mu.Lock()
 	s.seq++
@@ -131,7 +133,7 @@ func (s *subscriber) awaitHandled(ctx context.Context) {
 	s.stream.marks = append(s.stream.marks, last)
 	s.mu.Unlock()
 	if !s.emit(ctx, api.ListenerEvent{Type: api.ListenerMark, Seq: last.seq}) {
-		s.answer(last.seq, api.Answer{}) // or it would keep its place in the window
+		s.answer(last.seq, api.Answer{}) // otherwise the mark would occupy the window forever
 		return
 	}
 	for {
@@ -152,11 +154,11 @@ func (s *subscriber) awaitHandled(ctx context.Context) {
 	}
 }
 
-// AwaitStreams waits until the messages of all streams have left the agent. A subscription regards them as handled
-// once they are queued for the client. When ctx ends it disconnects the remaining clients, and returns how many
-// streams have lost how many messages.
+// AwaitStreams waits until the messages of all streams have been written to their clients. A subscription regards
+// them as handled as soon as they are queued. If ctx is done first, AwaitStreams disconnects the remaining clients,
+// and returns the number of streams and messages affected.
 func (h *Hub) AwaitStreams(ctx context.Context) (unfinished, messages int) {
-	var stuck []api.Sink // all are found first, since several may end with one connection
+	var stuck []api.Sink // collect first, because abandoning one connection may close several streams
 	for _, value := range h.subscribers.Range {
 		if s := value.(*subscriber); isStream(s.opts) && !s.opts.Sink.AwaitWritten(ctx) {
 			stuck = append(stuck, s.opts.Sink)

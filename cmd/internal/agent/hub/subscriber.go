@@ -18,27 +18,27 @@ import (
 	"github.com/parley-mesh/parley/pubsub"
 )
 
-// knownTimeout is how long a subscriber waits for publishers before it starts with a warning.
+// knownTimeout is how long a subscriber waits for publishers to learn of it before it starts with a warning.
 const knownTimeout = 10 * time.Second
 
-// subscriber passes the messages of a subscription to a client, as the events of a listener.
-// The subscription lasts as long as the client's session, whatever becomes of its commands.
+// subscriber passes the messages of a subscription to a client as listener events. The subscription lasts as long as
+// the client's session, even if its commands fail.
 type subscriber struct {
-	ctx        context.Context // of the client
-	stopping   <-chan struct{} // closed when the agent begins to stop
-	countLost  func()          // counts a message for the error of a stopping agent
+	ctx        context.Context // the client's context
+	stopping   <-chan struct{} // closed when the agent begins to shut down
+	countLost  func()          // adds a message to Hub.Lost
 	listenerID string
 	group      string
 	proven     bool
 	opts       api.ListenOptions
 	events     chan api.ListenerEvent
 	announced  chan struct{}  // closed when the client has the first event
-	dismissed  chan struct{}  // closed when the client's time to drain is over
-	changed    await.Notifier // notified after a report, after retire, and when a mark is answered
+	dismissed  chan struct{}  // closed when the client's drain has timed out
+	changed    await.Notifier // notified after a report, after retireLocked, and when a mark is answered
 	stream     stream
-	messages   atomic.Uint64 // numbers their IDs
+	messages   atomic.Uint64 // counter for message IDs
 
-	isAnnounced atomic.Bool // a quicker look at announced
+	isAnnounced atomic.Bool // caches that announced is closed
 
 	mu sync.Mutex
 	activity
@@ -47,16 +47,16 @@ type subscriber struct {
 	taken   int // messages that count toward opts.Limit
 	pending map[uint64]chan api.Answer
 	state   subscriberState
-	missed  int // messages of its queue that it did not get
+	missed  int // queued messages that the client did not get
 }
 
-// subscriberState says how far the client has brought its subscription to an end.
+// subscriberState tracks how far the client has gone in closing its subscription.
 type subscriberState uint8
 
 const (
 	subscribed subscriberState = iota
-	retired                    // by the client or its limit; it still gets its queue
-	dismissed                  // its time to drain is over: it does not get its queue, and is told how many messages that had
+	retired                    // unsubscribed by the client or by its limit; queued messages are still delivered
+	dismissed                  // the drain timed out; queued messages are dropped, and the client is told how many
 )
 
 // Subscribe yields the events of a subscription to the patterns of opts, or to one pattern in one group.
@@ -86,7 +86,7 @@ func (h *Hub) Subscribe(ctx context.Context, agent string, opts api.ListenOption
 			select {
 			case ev = <-s.events:
 			case <-s.sub.Done():
-				if isStream(opts) && !opts.Sink.AwaitWritten(ctx) { // AwaitStreams must find it until then
+				if isStream(opts) && !opts.Sink.AwaitWritten(ctx) { // stay registered for AwaitStreams until the queue is written
 					return
 				}
 				ending, left := s.finalState()
@@ -118,7 +118,7 @@ func (h *Hub) newSubscriber(ctx context.Context, opts api.ListenOptions) (s *sub
 	}
 	parallel := s.slots
 	if s.group == "" {
-		parallel = max(parallel, 1) // it waits for its slot in handle
+		parallel = max(parallel, 1) // handle waits for the slot
 	}
 	handle := s.handle
 	options := []pubsub.SubscribeOption{
@@ -128,7 +128,7 @@ func (h *Hub) newSubscriber(ctx context.Context, opts api.ListenOptions) (s *sub
 	if isStream(opts) {
 		handle, options = s.handleStreamed, append(options, s.streamOptions(h.pubsub)...)
 	}
-	s.mu.Lock() // a handler may run at once
+	s.mu.Lock() // a handler may run before Subscribe returns
 	defer s.mu.Unlock()
 	s.sub, err = h.pubsub.Subscribe(opts.Topics[0], handle, options...)
 	if err != nil {
@@ -148,7 +148,7 @@ func subscribeFault(err error) *api.Fault {
 	return api.NewFault(code, "", fmt.Sprintf("cannot subscribe: %v", cmp.Or(errors.Unwrap(err), err)), err)
 }
 
-// emit passes an event to the client, and reports whether that was done before ctx ended.
+// emit passes an event to the client, and reports whether it succeeded before ctx was done.
 func (s *subscriber) emit(ctx context.Context, ev api.ListenerEvent) bool {
 	if s.opts.Sink != nil {
 		return s.awaitAnnounced(ctx) && s.opts.Sink.Put(ctx, ev)
@@ -162,10 +162,11 @@ func (s *subscriber) emit(ctx context.Context, ev api.ListenerEvent) bool {
 	return false
 }
 
-// lastNoticeTimeout is how long a stopping agent waits to tell a client what it has missed.
+// lastNoticeTimeout is how long an agent that is shutting down waits to tell a client about missed messages.
 const lastNoticeTimeout = 10 * time.Millisecond
 
-// notifyLagged tells the client of missed messages. Once stopping has ended, a client that does not read delays nothing.
+// notifyLagged tells the client about missed messages. Once stopping is done, it waits only briefly for a client that
+// does not read.
 func (s *subscriber) notifyLagged(stopping context.Context, missed int) {
 	ev := api.ListenerEvent{Type: api.ListenerLagged, Lost: missed}
 	if s.emit(stopping, ev) {
@@ -173,14 +174,15 @@ func (s *subscriber) notifyLagged(stopping context.Context, missed int) {
 	}
 	brief, cancel := context.WithTimeout(s.ctx, lastNoticeTimeout)
 	defer cancel()
-	if !s.emit(brief, ev) { // the last events of the subscription tell it
+	if !s.emit(brief, ev) { // report them with the subscription's final events instead
 		s.mu.Lock()
 		defer s.mu.Unlock()
 		s.missed += missed
 	}
 }
 
-// close ends the subscription of a client that has gone. Once stopping has ended, the agent's error counts its queue.
+// close closes the subscription of a client that has disconnected. During a shutdown it drains the queue first, so
+// that those messages are counted as lost.
 func (s *subscriber) close(stopping context.Context) {
 	if stopping.Err() != nil {
 		_ = s.sub.Drain(stopping)
@@ -221,8 +223,8 @@ func (s *subscriber) fill(msg *api.Message, m *pubsub.Message) {
 	msg.Topic, msg.Headers, msg.Body = m.Topic, m.Headers, m.Body
 }
 
-// handle gives a message to the client and waits for its answer. A message that the client returns
-// goes to another member of the group. Without a group it waits here, which keeps the order.
+// handle gives a message to the client and waits for its answer. If the client returns the message, it goes to
+// another member of the group. Without a group, handle offers it again, which preserves the order.
 func (s *subscriber) handle(ctx context.Context, m pubsub.Message) error {
 	for id := fmt.Sprint(s.listenerID[:8], "-", s.messages.Add(1)); ; {
 		if err := s.awaitSlot(ctx); err != nil {
@@ -238,8 +240,8 @@ func (s *subscriber) handle(ctx context.Context, m pubsub.Message) error {
 	}
 }
 
-// awaitSlot waits until a subscriber without a group has its slot. A subscription that is to end
-// does not wait for a command that is down.
+// awaitSlot waits until a subscriber without a group has a free slot. A subscription that is closing does not wait
+// for a command that is down.
 func (s *subscriber) awaitSlot(ctx context.Context) error {
 	stopping, stopped := s.stopping, false
 	for {
@@ -299,7 +301,7 @@ func (s *subscriber) offer(ctx context.Context, id string, m pubsub.Message) (ap
 		reason = errListenerStuck.Error()
 	case <-ctx.Done():
 	}
-	// The command keeps its slot until it has ended, unless the agent stops.
+	// Wait for the command to exit, so that it keeps its slot, unless the agent is shutting down.
 	brief, cancel := context.WithTimeout(s.ctx, stopTimeout)
 	defer cancel()
 	s.emit(brief, api.ListenerEvent{Type: api.ListenerCancel, Seq: seq, Reason: reason})
@@ -330,7 +332,8 @@ func (s *subscriber) result(a api.Answer) error {
 	return fmt.Errorf("%w: %s", pubsub.ErrUnseen, a.Err)
 }
 
-// begin numbers a message, and returns the time for its answer. answered is nil beyond the limit.
+// begin assigns the next sequence number and returns the answer timeout. answered is nil if the message limit has
+// been reached.
 func (s *subscriber) begin() (seq uint64, limit time.Duration, answered chan api.Answer) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -346,7 +349,7 @@ func (s *subscriber) begin() (seq uint64, limit time.Duration, answered chan api
 	return s.seq, s.answerLimit(), s.pending[s.seq]
 }
 
-// forget ends the wait for the answer to seq, and the subscription after its last message.
+// forget stops waiting for the answer to seq, and unsubscribes after the last message of the limit.
 func (s *subscriber) forget(seq uint64) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -382,7 +385,7 @@ func (s *subscriber) answer(seq uint64, a api.Answer) {
 	answered <- a
 }
 
-// change changes the activity, and offers the new capacity.
+// change calls do to modify the activity, and then applies the new capacity.
 func (s *subscriber) change(do func()) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -391,7 +394,8 @@ func (s *subscriber) change(do func()) {
 	s.changed.Notify()
 }
 
-// resizeLocked offers the client's slots to its group, until it has all messages of its limit. s.mu is held.
+// resizeLocked offers the client's slots to its group, or no slots once it has reached its message limit. s.mu is
+// held.
 func (s *subscriber) resizeLocked() {
 	if s.opts.Limit > 0 && s.taken == s.opts.Limit {
 		s.sub.Resize(0)
@@ -407,7 +411,8 @@ func (s *subscriber) retireLocked(to subscriberState) {
 	s.changed.Notify()
 }
 
-// finalState returns who has ended the subscription, and how many queued messages its client did not get.
+// finalState returns the state of a closed subscription, and the number of queued messages that its client did not
+// get.
 func (s *subscriber) finalState() (_ subscriberState, left int) {
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -12,13 +12,13 @@ import (
 	"github.com/parley-mesh/parley/unicast"
 )
 
-// Print says which messages an agent prints and acknowledges when no listener handles them.
-// Requests are never among them.
+// Print selects the messages that an agent prints and acknowledges when no listener handles them. Requests are never
+// printed.
 type Print int
 
 // The modes of printing.
 const (
-	PrintLog      Print = iota // messages without a topic, except those of outboxes
+	PrintLog      Print = iota // messages without a topic, except those from outboxes
 	PrintTerminal              // messages without a topic
 	PrintOn                    // all messages
 	PrintOff                   // no messages
@@ -49,14 +49,14 @@ const maxPatterns = 256
 // MaxNear bounds the topics that one error suggests.
 const MaxNear = 3
 
-// rememberPatternsLocked records the topics of l, so that a worker that restarts is not taken for a typo.
+// rememberPatternsLocked records the topics of l, so that they are not reported as typos while a worker restarts.
 func (h *Hub) rememberPatternsLocked(l *listener) {
 	if l.role == watches {
 		return
 	}
 	for _, p := range l.opts.Topics {
 		if p == "*" {
-			continue // says nothing about which topics exist
+			continue // "*" does not show which topics exist
 		}
 		h.patterns = append(slices.DeleteFunc(h.patterns, func(old string) bool { return old == p }), p)
 		if len(h.patterns) > maxPatterns {
@@ -65,7 +65,7 @@ func (h *Hub) rememberPatternsLocked(l *listener) {
 	}
 }
 
-// isListed reports whether l is there to handle messages, even if its command is down.
+// isListed reports whether l is a listener that handles messages, even if its command is down.
 func (l *listener) isListed() bool { return l.role != watches && l.presence < draining }
 
 // Topics returns the sorted patterns of the listeners that handle messages.
@@ -101,8 +101,8 @@ func (h *Hub) Served(group string) (all []string) {
 	return slices.Compact(all)
 }
 
-// CheckTopic returns the error that a send to topic would meet for lack of a listener.
-// The mailbox calls it before it acknowledges a message sent as unicast.Accepted.
+// CheckTopic returns the error that a send to topic would get for lack of a listener. The mailbox calls it before it
+// acknowledges a message sent as unicast.Accepted.
 func (h *Hub) CheckTopic(topic string) error { return h.CheckGroupTopic("", topic) }
 
 // CheckGroupTopic is CheckTopic for a message to a group.
@@ -124,14 +124,14 @@ func (h *Hub) Check(kind, group, topic string) *NoListenerError {
 	return h.noListenerLocked(a, kind)
 }
 
-// noListenerLocked explains why nobody takes a message of that kind for a.
+// noListenerLocked explains why no listener in a accepts a message of the given kind.
 func (h *Hub) noListenerLocked(a *audience, kind string) *NoListenerError {
 	e := &NoListenerError{Topic: a.topic}
 	broken := a.find(func(l *listener) bool { return l.presence == recovering || l.presence == down })
 	ofNode := h.audienceOfLocked("", a.topic)
 	nodeDecider := h.decideLocked(ofNode, kind, unclaimed)
 	switch {
-	case broken != nil && !broken.command.AtStart: // a traceback may quote the message of another sender
+	case broken != nil && !broken.command.AtStart: // omit the error, because a traceback may quote another sender's message
 		e.detail = h.cannotRun()
 	case broken != nil:
 		e.detail = " " + wiretext.HandlerCannotRun + ": " + broken.command.Error + ")"
@@ -149,7 +149,8 @@ func (h *Hub) noListenerLocked(a *audience, kind string) *NoListenerError {
 	return e
 }
 
-// cannotRun is the detail of a rejection that leaves the error to a status report, where the policy applies.
+// cannotRun returns a rejection detail that refers to the status report instead of quoting the error, because the
+// policy controls who may read the report.
 func (h *Hub) cannotRun() string {
 	return " " + wiretext.HandlerCannotRun + `, see "parley info ` + h.node + `")`
 }
@@ -194,10 +195,10 @@ var withoutSeparators = strings.NewReplacer(".", "", "/", "", "-", "", "_", "", 
 type NoListenerError struct {
 	Topic  string
 	detail string
-	Near   []string // only if the topic never had a listener
+	Near   []string // similar topics; set only if the topic never had a listener
 }
 
-// NoListenerText begins the text of a NoListenerError.
+// NoListenerText is the prefix of a NoListenerError's text.
 const NoListenerText = wiretext.NoListenerForTopic
 
 func (e *NoListenerError) Error() string { return e.Cause() + e.Aside() }
