@@ -83,7 +83,7 @@ $ parley agent --bind 0.0.0.0:7946 --identity node3 --retry-join 10.0.0.5:7946 #
 type agentOptions struct {
 	command.GossipOptions
 	httpOptions
-	origin
+	identitySource
 
 	name, bind, advertise      string
 	join, retryJoin, endpoints []string

@@ -35,10 +35,10 @@ func (o *agentOptions) agentConfig(ctx context.Context, c *command.Invocation) (
 	if err := o.takeInvitation(c); err != nil {
 		return cfg, err
 	}
-	if o.setup && !o.makesIdentity() {
+	if o.setup && !o.canCreateIdentity() {
 		return cfg, o.explainSetupWithoutInvitation()
 	}
-	if err := o.choosePlaces(); err != nil {
+	if err := o.setDefaultDirs(); err != nil {
 		return cfg, err
 	}
 	if !o.lacksIdentity() {

@@ -35,8 +35,8 @@ func (o *handlerOptions) timeoutFlag(f *command.Flags) {
 		Default(runner.DefaultTimeout).Source(&o.timeoutFrom)
 }
 
-// limitsNoCommand reports whether --timeout was typed without a command, probably to end the listener.
-func (o *handlerOptions) limitsNoCommand() bool {
+// hasTimeoutWithoutCommand reports whether --timeout was typed without a command, probably to end the listener.
+func (o *handlerOptions) hasTimeoutWithoutCommand() bool {
 	return o.timeoutFrom == command.FromFlag && o.exec == "" && o.worker == ""
 }
 

@@ -29,18 +29,18 @@ import (
 	"github.com/parley-mesh/parley/internal/text/display"
 )
 
-// origin is how an agent comes by its identity, beyond what the flags say.
-type origin struct {
-	founder    *initOptions        // of "parley init"
-	invitation *charter.Invitation // of --join or --retry-join
-	waits      bool                // for a seed or the clock, without a limit
-	slot       statedir.Slot       // if the invitation is for a pattern, and no flag names a place
+// identitySource is how an agent comes by its identity, beyond what the flags say.
+type identitySource struct {
+	founder      *initOptions        // of "parley init"
+	invitation   *charter.Invitation // of --join or --retry-join
+	waitsForever bool                // for a seed or the clock, without a limit
+	slot         statedir.Slot       // if the invitation is for a pattern, and no flag names a place
 }
 
-// makesIdentity reports whether the agent can begin without one.
-func (o *origin) makesIdentity() bool { return o.founder != nil || o.invitation != nil }
+// canCreateIdentity reports whether the agent can begin without one.
+func (o *identitySource) canCreateIdentity() bool { return o.founder != nil || o.invitation != nil }
 
-func (o *origin) release() {
+func (o *identitySource) release() {
 	if o.slot.Lock != nil {
 		o.slot.Release()
 	}
@@ -48,7 +48,7 @@ func (o *origin) release() {
 
 // takeInvitation removes the invitation from the seeds, which are shown. The others then need not answer at a restart.
 func (o *agentOptions) takeInvitation(c *command.Invocation) (err error) {
-	o.waits = len(o.retryJoin) > 0 && len(o.join) == 0 || slices.ContainsFunc(o.retryJoin, command.IsInvitation)
+	o.waitsForever = len(o.retryJoin) > 0 && len(o.join) == 0 || slices.ContainsFunc(o.retryJoin, command.IsInvitation)
 	values := slices.Concat(o.join, o.retryJoin)
 	if !slices.ContainsFunc(values, command.IsInvitation) {
 		return nil
@@ -82,12 +82,12 @@ func (o *agentOptions) givenIdentity() string {
 	return filepath.Join(o.dataDir, statedir.Identity)
 }
 
-// choosePlaces gives --identity and --data-dir their defaults.
-func (o *agentOptions) choosePlaces() (err error) {
+// setDefaultDirs gives --identity and --data-dir their defaults.
+func (o *agentOptions) setDefaultDirs() (err error) {
 	switch {
 	case o.Identity != "":
 		o.dataDir = cmp.Or(o.dataDir, statedir.DataOf(o.Identity))
-	case !o.makesIdentity() && !isInvited(o.givenIdentity()):
+	case !o.canCreateIdentity() && !isInvited(o.givenIdentity()):
 		return nil
 	case o.dataDir != "":
 	case o.setup && statedir.HasService():
@@ -171,8 +171,8 @@ func (o *agentOptions) openMembership(ctx context.Context, c *command.Invocation
 			return m, err
 		}
 	}
-	if !o.waits {
-		return whileSeedsAreBusy(ctx, func(ctx context.Context) (membership, error) {
+	if !o.waitsForever {
+		return retryWhileSeedsBusy(ctx, func(ctx context.Context) (membership, error) {
 			return openMembership(ctx, c, o.GossipOptions, o.invitation, node)
 		})
 	}
@@ -193,9 +193,9 @@ func (o *agentOptions) openMembership(ctx context.Context, c *command.Invocation
 // busyMinutes is how long an agent with --join waits for seeds that accept its connections but do not serve them.
 const busyMinutes = 10
 
-// whileSeedsAreBusy gives open agent.JoinTime, and then one further minute at a time while the seeds are busy. So an
+// retryWhileSeedsBusy gives open agent.JoinTime, and then one further minute at a time while the seeds are busy. So an
 // agent outlasts a mass start, but fails quickly if no seed is running or its invitation is unusable.
-func whileSeedsAreBusy(ctx context.Context, open func(context.Context) (membership, error)) (membership, error) {
+func retryWhileSeedsBusy(ctx context.Context, open func(context.Context) (membership, error)) (membership, error) {
 	limit := agent.JoinTime
 	for minutes := 0; ; minutes++ {
 		attempt, cancel := context.WithTimeout(ctx, limit)
@@ -210,7 +210,7 @@ func whileSeedsAreBusy(ctx context.Context, open func(context.Context) (membersh
 
 func (o *agentOptions) lacksIdentity() bool {
 	_, err := os.Stat(filepath.Join(o.Identity, identity.FileCertificate))
-	return o.makesIdentity() && errors.Is(err, fs.ErrNotExist)
+	return o.canCreateIdentity() && errors.Is(err, fs.ErrNotExist)
 }
 
 // hasFile reports whether dir is named, and has that file.

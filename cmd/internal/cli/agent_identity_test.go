@@ -92,7 +92,7 @@ func TestJoinOutlastsBusySeeds(t *testing.T) {
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			begun := time.Now()
-			_, err := whileSeedsAreBusy(t.Context(), func(ctx context.Context) (membership, error) {
+			_, err := retryWhileSeedsBusy(t.Context(), func(ctx context.Context) (membership, error) {
 				<-ctx.Done()
 				if time.Since(begun) < c.busy {
 					return membership{}, invitationFault(errors.Join(trust.ErrNoSeed, trust.ErrSeedsBusy))

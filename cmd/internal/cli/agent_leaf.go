@@ -51,13 +51,13 @@ func (o *agentOptions) readLeaves(cfg *cluster.Config) (err error) {
 	switch {
 	case err != nil:
 		return err
-	case cfg.Leaf == cluster.LeafAlways && cfg.Security == nil && !o.makesIdentity():
+	case cfg.Leaf == cluster.LeafAlways && cfg.Security == nil && !o.canCreateIdentity():
 		return usage(`--leaf requires an --identity, or an invitation from "parley ca invite NAME" as --join`)
 	case cfg.Leaf == cluster.LeafNever && o.Proxy != "":
 		return usage("--proxy makes this node a leaf, but --leaf is off; omit one of them")
 	case o.savePower && cfg.Leaf == cluster.LeafNever:
 		return usage("--save-power applies only to a leaf, but --leaf is off; omit one of them")
-	case o.savePower && cfg.Security == nil && !o.makesIdentity():
+	case o.savePower && cfg.Security == nil && !o.canCreateIdentity():
 		return usage(`--save-power applies only to a leaf, which requires an --identity, or an invitation from "parley ca invite NAME" as --join`)
 	case o.maxLeaves < 0:
 		return usage("--max-leaves is %d; use a positive number, or 0 to accept no leaves", o.maxLeaves)

@@ -66,7 +66,7 @@ func (o *reloadOptions) Run(ctx context.Context, c *command.Invocation) error {
 			c.Notice("in effect: certificate %s until %s; policy %s", id.Serial, id.Until.Format(time.DateOnly), policiesText((*status.Trust)(id.Trust)))
 		}
 		if result.Tokens != nil {
-			sayTokenChange(c, *result.Tokens)
+			printTokenChange(c, *result.Tokens)
 		}
 		if m := result.Maps; m != nil {
 			c.Notice("maps: added %s; removed %s", cmp.Or(strings.Join(m.Added, ", "), "none"), cmp.Or(strings.Join(m.Removed, ", "), "none"))
@@ -96,7 +96,7 @@ func (o *reloadOptions) reload(ctx context.Context, c *command.Invocation, a *ad
 	return result, err
 }
 
-func sayTokenChange(c *command.Invocation, t api.TokenChange) {
+func printTokenChange(c *command.Invocation, t api.TokenChange) {
 	wasRead := t != api.TokenChange{Warning: t.Warning}
 	if wasRead {
 		c.Notice("tokens: %d added, %d removed, %d narrowed, %d widened, %d unchanged", t.Added, t.Removed, t.Narrowed, t.Widened, t.Unchanged)

@@ -20,16 +20,16 @@ type signals struct {
 	stop   func()
 }
 
-// catchSignals handles the agent's signals. SIGHUP ends it if hangupEnds is set, and reloads otherwise.
+// catchSignals handles the agent's signals. SIGHUP ends it if exitOnHangup is set, and reloads otherwise.
 // An agent that reloads at a terminal still ends if that terminal closes after a SIGHUP.
-func catchSignals(ctx context.Context, c *command.Invocation, hangupEnds bool, stderr io.Writer) signals {
+func catchSignals(ctx context.Context, c *command.Invocation, exitOnHangup bool, stderr io.Writer) signals {
 	ctx, cancel := context.WithCancel(ctx)
 	ends, reloads := make(chan os.Signal, 2), make(chan os.Signal, 1)
 	signal.Notify(ends, os.Interrupt, syscall.SIGTERM)
 	hangups := make(chan os.Signal, 1)
 	switch {
 	case reloadSignal == nil:
-	case hangupEnds && !signal.Ignored(reloadSignal): // nohup ignores it
+	case exitOnHangup && !signal.Ignored(reloadSignal): // nohup ignores it
 		signal.Notify(ends, reloadSignal)
 	default:
 		if !signal.Ignored(reloadSignal) && terminal.IsTerminal(stderr) {
@@ -60,7 +60,7 @@ func catchSignals(ctx context.Context, c *command.Invocation, hangupEnds bool, s
 				case s == reloadSignal: // both the shell and the kernel send it when a terminal closes
 				default:
 					c.Notice("exiting immediately")
-					exitAtOnce(s)
+					exitImmediately(s)
 				}
 			case <-quit:
 				return
@@ -76,8 +76,8 @@ func catchSignals(ctx context.Context, c *command.Invocation, hangupEnds bool, s
 	}}
 }
 
-// exitAtOnce ends the process for a second signal. No job may run on, since its sender will repeat it.
-func exitAtOnce(s os.Signal) {
+// exitImmediately ends the process for a second signal. No job may run on, since its sender will repeat it.
+func exitImmediately(s os.Signal) {
 	shell.KillAll()
 	os.Exit((&command.SignalError{Signal: s}).ExitCode())
 }

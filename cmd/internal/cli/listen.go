@@ -117,7 +117,7 @@ func (o *listenOptions) Run(ctx context.Context, c *command.Invocation) error {
 	if err != nil {
 		return usage("--%v", err)
 	}
-	if o.limitsNoCommand() {
+	if o.hasTimeoutWithoutCommand() {
 		return usage(`--timeout applies only to the command of --exec or --worker; to stop listening after a while, use "timeout 5s parley listen"`)
 	}
 	spec.Watch = o.watch

@@ -131,7 +131,7 @@ func drainOnSIGTERM(ctx context.Context) (context.Context, func()) {
 	}
 }
 
-// exitAtSecondSignal calls exitAtOnce for a signal after the one that has ended ctx, until stop is called.
+// exitAtSecondSignal calls exitImmediately for a signal after the one that has ended ctx, until stop is called.
 func exitAtSecondSignal(ctx context.Context) (stop func()) {
 	done := make(chan struct{})
 	unwatch := context.AfterFunc(ctx, func() {
@@ -145,7 +145,7 @@ func exitAtSecondSignal(ctx context.Context) (stop func()) {
 		command.SkipEchoes(first.Signal, signals, done)
 		select {
 		case s := <-signals:
-			exitAtOnce(s)
+			exitImmediately(s)
 		case <-done:
 		}
 	})

@@ -70,7 +70,7 @@ func (o *subscribeOptions) Run(ctx context.Context, c *command.Invocation) error
 	switch {
 	case len(c.Args) > 1 && o.wait && slices.ContainsFunc(c.Args, isDuration):
 		return usage("--wait waits for the agent and does not accept a duration; %s", endAfter)
-	case o.limitsNoCommand():
+	case o.hasTimeoutWithoutCommand():
 		return usage("--timeout applies only to the command of --exec or --worker; %s", endAfter)
 	}
 	spec, err := o.spec()
