@@ -174,7 +174,7 @@ func (o *agentOptions) Flags(f *command.Flags) {
 	f.Config().Heading("Process")
 }
 
-// Run runs a node until it is told to stop.
+// Run runs a node until it is shut down.
 func (o *agentOptions) Run(ctx context.Context, c *command.Invocation) error {
 	report := agent.FailureReporter()
 	err := o.run(ctx, c)
@@ -183,7 +183,7 @@ func (o *agentOptions) Run(ctx context.Context, c *command.Invocation) error {
 }
 
 func (o *agentOptions) run(ctx context.Context, c *command.Invocation) (err error) {
-	stderr := c.Stderr // agentConfig may replace it
+	stderr := c.Stderr // agentConfig may replace c.Stderr
 	defer o.release()
 	cfg, err := o.agentConfig(ctx, c)
 	if err != nil {
@@ -193,7 +193,7 @@ func (o *agentOptions) run(ctx context.Context, c *command.Invocation) (err erro
 	if hint := o.hintWithoutIdentity(); hint != "" {
 		c.Notice("warning: this agent has no identity, so it cannot join a secured cluster; %s", hint)
 		defer func() {
-			if err != nil { // the error's own advice would create a second cluster
+			if err != nil { // without the hint, the error's advice would lead to a second cluster
 				err = fmt.Errorf("%w; however, %s", err, hint)
 			}
 		}()
@@ -222,7 +222,7 @@ func (o *agentOptions) run(ctx context.Context, c *command.Invocation) (err erro
 	return a.Run(s.ctx, s.reload)
 }
 
-// hintWithoutIdentity is storedIdentityHint for an agent that was given neither an identity nor another way to secure it.
+// hintWithoutIdentity returns storedIdentityHint, or "" if the agent has an identity, a key or --insecure.
 func (o *agentOptions) hintWithoutIdentity() string {
 	if o.Identity != "" || o.Insecure || o.Key != "" || o.KeyFile != "" {
 		return ""
@@ -230,8 +230,9 @@ func (o *agentOptions) hintWithoutIdentity() string {
 	return o.storedIdentityHint()
 }
 
-// checkAgent makes the checks of a start, and checks the tables of other commands and the commands
-// of handlers too. It binds and writes nothing, so it works beside the running agent.
+// checkAgent implements --check. It runs the startup checks, and also validates other commands' tables in the
+// configuration file and the handlers' shell commands. It binds no port and writes no file, so it is safe while the
+// agent runs.
 func checkAgent(ctx context.Context, c *command.Invocation, cfg agent.Config) error {
 	if err := c.CheckConfig(); err != nil {
 		return err

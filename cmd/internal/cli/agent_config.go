@@ -24,8 +24,8 @@ import (
 	"github.com/parley-mesh/parley/unicast"
 )
 
-// agentConfig checks the flags and the handlers of the configuration file, and gives the node its credentials.
-// An identity is made only after all else has passed.
+// agentConfig validates the flags and the configuration file, and loads the node's credentials. A missing identity is
+// created only after all other checks have passed.
 func (o *agentOptions) agentConfig(ctx context.Context, c *command.Invocation) (cfg agent.Config, err error) {
 	level := new(slog.LevelVar)
 	log, err := o.agentLog(c, level)
@@ -131,7 +131,6 @@ func (o *agentOptions) outboxServers() string {
 	return replication.Normalize(strings.Join(o.outboxAt, ","))
 }
 
-// readCluster sets the node's name, credentials and membership.
 func (o *agentOptions) readCluster(member membership, cfg *agent.Config, log *slog.Logger) error {
 	name, err := o.nodeName(member)
 	if err != nil {
@@ -163,7 +162,7 @@ func (o *agentOptions) readCluster(member membership, cfg *agent.Config, log *sl
 	return o.readLeaves(&cfg.Cluster)
 }
 
-// nodeName returns the name of the identity, of --name, or of the host.
+// nodeName returns the name in the identity, or else --name, or else the host name.
 func (o *agentOptions) nodeName(member membership) (string, error) {
 	name := o.name
 	switch {
@@ -194,7 +193,7 @@ func (o *agentOptions) nodeName(member membership) (string, error) {
 	return name, nil
 }
 
-// readMail sets the mailbox. cfg has its credentials.
+// readMail sets cfg.Mail. The credentials in cfg.Cluster must already be set.
 func (o *agentOptions) readMail(cfg *agent.Config) error {
 	plain, err := plainMessages(o.plain, cfg.Cluster.Key != nil || o.Identity != "")
 	if err != nil {
@@ -223,8 +222,8 @@ func checkPort(flag string, port int) error {
 	return nil
 }
 
-// cleanName turns a host's name into a valid node name. The domain stays:
-// web.fra.example.com and web.nyc.example.com are two nodes.
+// cleanName turns a host name into a valid node name. It keeps the domain, so that web.fra.example.com and
+// web.nyc.example.com remain distinct.
 func cleanName(host string) string {
 	host = strings.TrimSuffix(host, ".")
 	name := strings.TrimLeft(strings.Map(func(r rune) rune {
@@ -237,7 +236,7 @@ func cleanName(host string) string {
 	return name[:min(len(name), codec.MaxName)]
 }
 
-// rereadConfig reads the configuration file of the agent that c has started. Flags and variables win as before.
+// rereadConfig rereads the configuration file for a reload. Flags and environment variables still override the file.
 func rereadConfig(c *command.Invocation) (s agent.Settings, err error) {
 	var fresh agentOptions
 	again, err := c.Reload(&fresh)
@@ -264,7 +263,7 @@ func rereadConfig(c *command.Invocation) (s agent.Settings, err error) {
 	if err != nil {
 		return s, err
 	}
-	if fresh.tagFrom <= command.FromFile { // otherwise those of "parley tags" stay
+	if fresh.tagFrom <= command.FromFile { // otherwise keep the current tags, which "parley tags" may have changed
 		tags, err := parseTags(fresh.tag)
 		if err != nil {
 			return s, err
@@ -283,7 +282,8 @@ func rereadConfig(c *command.Invocation) (s agent.Settings, err error) {
 	return s, nil
 }
 
-// plainMessages reads --plain. Plain messages are not authenticated, so a cluster with a key rejects them by default.
+// plainMessages parses --plain. Plain messages are not authenticated, so a cluster with a key or identities rejects
+// them by default.
 func plainMessages(flag string, keyed bool) (unicast.Plain, error) {
 	switch on, ok := command.ParseSwitch(flag); {
 	case on, flag == "" && !keyed:
@@ -294,7 +294,6 @@ func plainMessages(flag string, keyed bool) (unicast.Plain, error) {
 	return unicast.PlainOff, usage("--plain is %s; use on or off", quote(flag))
 }
 
-// printMode reads --print.
 func printMode(flag string, terminal bool) (hub.Print, error) {
 	switch on, ok := command.ParseSwitch(flag); {
 	case on:

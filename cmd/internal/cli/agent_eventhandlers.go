@@ -8,7 +8,6 @@ import (
 	"github.com/parley-mesh/parley/cmd/internal/handler/eventhandler"
 )
 
-// eventHandlerKeys are the keys of an [[event-handler]].
 type eventHandlerKeys struct {
 	exec    string
 	timeout time.Duration
@@ -19,15 +18,14 @@ func (k *eventHandlerKeys) Flags(f *command.Flags) {
 	f.Duration(&k.timeout, "timeout", "stop a run that takes longer than `TIME`; 0: no limit").Default(eventhandler.DefaultTimeout)
 }
 
-// eventHandlerTables describes the [[event-handler]] tables of the configuration file. They cannot be named after the
-// command, because [events] holds the defaults of its flags.
+// eventHandlerTables describes the [[event-handler]] tables of the configuration file. The name "events" is taken,
+// because [events] holds the flag defaults of "parley events".
 var eventHandlerTables = command.Table{
 	Name:    "event-handler",
 	Keys:    func() command.FlagSet { return new(eventHandlerKeys) },
 	Guesses: []string{"event", "events", "events.exec"},
 }
 
-// configuredEventHandlers returns the event handlers of --config.
 func configuredEventHandlers(c *command.Invocation) (specs []eventhandler.Spec, _ error) {
 	tables, err := command.Tables[eventHandlerKeys](c, eventHandlerTables.Name)
 	if err != nil {

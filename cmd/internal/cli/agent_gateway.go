@@ -42,7 +42,8 @@ func (o *httpOptions) Flags(f *command.Flags) {
 		Heading(heading).Source(&o.monitorHostsFrom)
 }
 
-// readHTTP sets the gateway and the monitor. A file or a variable may have their settings while they are off.
+// readHTTP configures the gateway and the monitor. If either is off, its settings are an error as flags, but are
+// ignored in the configuration file and the environment.
 func (o *httpOptions) readHTTP(c *command.Invocation, cfg *agent.Config) error {
 	const noGateway = "--%s requires the HTTP gateway; enable it with --http 127.0.0.1:8080"
 	switch {
@@ -72,7 +73,7 @@ func (o *httpOptions) readHTTP(c *command.Invocation, cfg *agent.Config) error {
 	return nil
 }
 
-// readTokens sets the gateway's tokens if the flags or the environment name any.
+// readTokens loads the gateway's tokens from the token file or the environment, if either is set.
 func (o *httpOptions) readTokens(c *command.Invocation, cfg *agent.Config) (err error) {
 	file, inline := o.tokenFile, c.Getenv(agent.EnvToken)
 	if file != "" && inline != "" {
@@ -101,7 +102,7 @@ func (o *httpOptions) readTokens(c *command.Invocation, cfg *agent.Config) (err 
 
 func rereadTokenFile(c *command.Invocation, file string) (_ server.Tokens, warnings []string, _ error) {
 	info, err := os.Stat(file)
-	isDescriptor := file == "/dev/stdin" || strings.HasPrefix(file, "/dev/fd/") // on some systems it stays at its end
+	isDescriptor := file == "/dev/stdin" || strings.HasPrefix(file, "/dev/fd/") // on some systems, reopening it does not rewind it
 	if isDescriptor || errors.Is(err, fs.ErrNotExist) || err == nil && !info.Mode().IsRegular() {
 		return nil, nil, fmt.Errorf("%w (%s)", agent.ErrTokenFileGone, file)
 	}
@@ -133,7 +134,7 @@ func parseTokens(source, text string) (_ server.Tokens, warnings []string, _ err
 	return tokens, warnings, nil
 }
 
-// httpText says where a gateway is, and its token.
+// httpText formats the gateway's address and token file for display.
 func httpText(g api.Gateway) string {
 	s := g.URL
 	if s != "http://"+g.Addr {

@@ -19,7 +19,7 @@ const (
 // stacks of all running calls. An idle agent keeps the default, and the memory limit always applies.
 type gcPacer struct {
 	since     time.Time // the start of the current measurement
-	allocated uint64    // bytes, at that time
+	allocated uint64    // total bytes allocated when the measurement started
 	isBusy    bool
 	percent   int
 }
@@ -38,12 +38,12 @@ func (p *gcPacer) afterCollection() {
 		p.percent = percent
 		debug.SetGCPercent(percent)
 	}
-	runtime.AddCleanup(new(*byte), (*gcPacer).afterCollection, p) // the next collection frees that object
+	runtime.AddCleanup(new(*byte), (*gcPacer).afterCollection, p) // runs again when the next collection frees the object
 }
 
-// percentAt returns the value for GOGC, given the bytes that were ever allocated and those that are live.
+// percentAt returns the value for GOGC, given the total bytes allocated so far and the size of the live heap.
 func (p *gcPacer) percentAt(now time.Time, allocated, live uint64) int {
-	if elapsed := now.Sub(p.since); elapsed >= time.Second { // a shorter burst, such as the start, does not count
+	if elapsed := now.Sub(p.since); elapsed >= time.Second { // ignore shorter bursts, such as startup
 		p.isBusy = float64(allocated-p.allocated) > busyAllocations*elapsed.Seconds()
 		p.since, p.allocated = now, allocated
 	}

@@ -15,11 +15,11 @@ import (
 	"github.com/parley-mesh/parley/pubsub"
 )
 
-// execGuesses are the names that other programs have for exec.
+// execGuesses are likely wrong names for the exec key. The error for one of them suggests exec.
 var execGuesses = []string{"command", "cmd", "run", "script"}
 
-// handlerOptions say which messages a listener, a subscriber or a [[handler]] gets, and how it handles them.
-// Each of the three declares the flags in its own words.
+// handlerOptions select the messages for "parley listen", "parley subscribe" or a [[handler]], and the command that
+// handles them. Each of the three declares the flags with its own help text.
 type handlerOptions struct {
 	topics, groups []string
 	exec, worker   string
@@ -29,18 +29,19 @@ type handlerOptions struct {
 	timeoutFrom    command.Source
 }
 
-// timeoutFlag declares the limit of one message. It is not the global --timeout, which limits a caller.
+// timeoutFlag declares the per-message --timeout, which differs from the global --timeout for calls.
 func (o *handlerOptions) timeoutFlag(f *command.Flags) {
 	f.Duration(&o.timeout, "timeout", "stop a command that runs longer than `TIME` for one message; 0: no limit").
 		Default(runner.DefaultTimeout).Source(&o.timeoutFrom)
 }
 
-// hasTimeoutWithoutCommand reports whether --timeout was typed without a command, probably to end the listener.
+// hasTimeoutWithoutCommand reports whether the --timeout flag was given without --exec or --worker. The user probably
+// expects it to stop the listener.
 func (o *handlerOptions) hasTimeoutWithoutCommand() bool {
 	return o.timeoutFrom == command.FromFlag && o.exec == "" && o.worker == ""
 }
 
-// spec checks the options. Its errors begin with the name of a flag.
+// spec validates the options. Each error begins with a flag name, so that the caller can add a prefix.
 func (o *handlerOptions) spec() (s runner.Spec, err error) {
 	s.Topics = o.topics
 	s.Command = runner.Command{
@@ -68,7 +69,6 @@ func (o *handlerOptions) spec() (s runner.Spec, err error) {
 	return s, err
 }
 
-// subscribeTo makes s a subscription.
 func (o *handlerOptions) subscribeTo(s *runner.Spec, pattern string) error {
 	switch {
 	case len(s.Topics) > 0:
@@ -84,7 +84,7 @@ func (o *handlerOptions) subscribeTo(s *runner.Spec, pattern string) error {
 	return pubsub.CheckPattern(pattern)
 }
 
-// parseGroups returns groups to enter, sorted and with their '@'.
+// parseGroups validates group names, and returns them sorted, deduplicated and prefixed with '@'.
 func parseGroups(names []string) (groups []string, err error) {
 	for _, name := range names {
 		name = strings.TrimPrefix(name, "@")
@@ -100,7 +100,6 @@ func parseGroups(names []string) (groups []string, err error) {
 	return slices.Compact(groups), nil
 }
 
-// handlerKeys are the keys of a [[handler]].
 type handlerKeys struct {
 	handlerOptions
 	subscribe     string
@@ -117,7 +116,6 @@ func (k *handlerKeys) Flags(f *command.Flags) {
 	f.String(&k.subscribe, "subscribe", "`PATTERN` to subscribe to, instead of topic").Source(&k.subscribeFrom)
 }
 
-// handlerTables describes the [[handler]] tables of the configuration file.
 var handlerTables = command.Table{
 	Name: "handler",
 	Keys: func() command.FlagSet { return new(handlerKeys) },
@@ -129,7 +127,6 @@ var handlerTables = command.Table{
 	},
 }
 
-// configuredHandlers returns the handlers of --config.
 func configuredHandlers(c *command.Invocation) ([]runner.Spec, error) {
 	tables, err := command.Tables[handlerKeys](c, handlerTables.Name)
 	if err != nil {
@@ -146,7 +143,7 @@ func configuredHandlers(c *command.Invocation) ([]runner.Spec, error) {
 	return specs, nil
 }
 
-// tableSpec is spec for a [[handler]], which errors call label.
+// tableSpec validates a [[handler]] table. Errors refer to the table as label.
 func (k *handlerKeys) tableSpec(label string) (runner.Spec, error) {
 	spec, err := k.spec()
 	if err != nil {

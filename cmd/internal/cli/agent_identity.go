@@ -29,15 +29,14 @@ import (
 	"github.com/parley-mesh/parley/internal/text/display"
 )
 
-// identitySource is how an agent comes by its identity, beyond what the flags say.
+// identitySource describes how an agent obtains an identity if it has none yet.
 type identitySource struct {
-	founder      *initOptions        // of "parley init"
-	invitation   *charter.Invitation // of --join or --retry-join
-	waitsForever bool                // for a seed or the clock, without a limit
-	slot         statedir.Slot       // if the invitation is for a pattern, and no flag names a place
+	founder      *initOptions        // set by "parley init"
+	invitation   *charter.Invitation // from --join or --retry-join
+	waitsForever bool                // wait indefinitely for a seed or for a valid clock
+	slot         statedir.Slot       // the locked data directory, if the invitation is for a name pattern and no flag sets a directory
 }
 
-// canCreateIdentity reports whether the agent can begin without one.
 func (o *identitySource) canCreateIdentity() bool { return o.founder != nil || o.invitation != nil }
 
 func (o *identitySource) release() {
@@ -46,7 +45,8 @@ func (o *identitySource) release() {
 	}
 }
 
-// takeInvitation removes the invitation from the seeds, which are shown. The others then need not answer at a restart.
+// takeInvitation moves the invitation from the seed lists, which are displayed, to o.invitation. The remaining seeds
+// become --retry-join seeds, so that a restart succeeds even if they are down.
 func (o *agentOptions) takeInvitation(c *command.Invocation) (err error) {
 	o.waitsForever = len(o.retryJoin) > 0 && len(o.join) == 0 || slices.ContainsFunc(o.retryJoin, command.IsInvitation)
 	values := slices.Concat(o.join, o.retryJoin)
@@ -65,16 +65,16 @@ func (o *agentOptions) takeInvitation(c *command.Invocation) (err error) {
 	case !errors.Is(err, fs.ErrNotExist):
 		return err
 	case hasFile(o.givenIdentity(), identity.FileCertificate):
-		return nil // it was deleted after its use
+		return nil // the invitation file was deleted after use
 	}
 	if hint := o.storedIdentityHint(); hint != "" {
 		return usage("%v; %s. If the node's files are elsewhere, specify their directory with --data-dir", err, hint)
 	}
-	place, _ := statedir.Node("CLUSTER", "NAME") // without a home directory, the end of the path is still a hint
+	place, _ := statedir.Node("CLUSTER", "NAME") // without a home directory, the rest of the path is still a useful hint
 	return usage("%v; a node that has already joined starts without the invitation if --data-dir is its directory (default: %s)", err, place)
 }
 
-// givenIdentity returns the place that the flags name for an identity, or "".
+// givenIdentity returns the identity directory that --identity or --data-dir specifies, or "".
 func (o *agentOptions) givenIdentity() string {
 	if o.Identity != "" || o.dataDir == "" {
 		return o.Identity
@@ -82,7 +82,7 @@ func (o *agentOptions) givenIdentity() string {
 	return filepath.Join(o.dataDir, statedir.Identity)
 }
 
-// setDefaultDirs gives --identity and --data-dir their defaults.
+// setDefaultDirs fills in the defaults for --identity and --data-dir.
 func (o *agentOptions) setDefaultDirs() (err error) {
 	switch {
 	case o.Identity != "":
@@ -124,7 +124,8 @@ func (o *agentOptions) defaultDataDir() (dir string, err error) {
 	}
 }
 
-// newName returns the name that the node takes if it has no identity yet. Only one agent gets that of the host.
+// newName returns the name that the node takes if it has no identity yet. With an invitation for a pattern, only the
+// first agent on a machine derives its name from the host name, and the others get random names.
 func (o *agentOptions) newName() (string, error) {
 	if o.invitation == nil {
 		return o.name, nil
@@ -139,12 +140,12 @@ func (o *agentOptions) newName() (string, error) {
 	return name, nil
 }
 
-// randomName returns a name of a pattern. A single name stays as it is.
+// randomName replaces each * in pattern with a random string.
 func randomName(pattern string) string {
 	return strings.ReplaceAll(pattern, "*", strings.ToLower(rand.Text()[:8]))
 }
 
-// planMembership returns what the node will be, and neither writes nor dials.
+// planMembership predicts the node's name and cluster without writing files or opening connections.
 func (o *agentOptions) planMembership() (m membership, err error) {
 	m = membership{cluster: cmp.Or(o.Cluster, defaultCluster), planned: true}
 	if m.name, err = o.newName(); err != nil {
@@ -153,7 +154,7 @@ func (o *agentOptions) planMembership() (m membership, err error) {
 	return m, checkCredentials(o.GossipOptions, o.invitation)
 }
 
-// openMembership loads the node's credentials, after it has made them if that is needed.
+// openMembership loads the node's credentials, creating them first if necessary.
 func (o *agentOptions) openMembership(ctx context.Context, c *command.Invocation, log *slog.Logger) (m membership, err error) {
 	seeds := slices.Concat(o.join, o.retryJoin)
 	node := cluster.Config{DataDir: o.dataDir, RetryJoin: seeds, SeedCommand: seedCommands(seeds), Logger: log}
@@ -193,8 +194,9 @@ func (o *agentOptions) openMembership(ctx context.Context, c *command.Invocation
 // busyMinutes is how long an agent with --join waits for seeds that accept its connections but do not serve them.
 const busyMinutes = 10
 
-// retryWhileSeedsBusy gives open agent.JoinTime, and then one further minute at a time while the seeds are busy. So an
-// agent outlasts a mass start, but fails quickly if no seed is running or its invitation is unusable.
+// retryWhileSeedsBusy calls open with a timeout of agent.JoinTime, and retries with a timeout of one minute while the
+// seeds are busy. An agent therefore survives a mass start, but fails quickly if no seed is running or its invitation
+// is unusable.
 func retryWhileSeedsBusy(ctx context.Context, open func(context.Context) (membership, error)) (membership, error) {
 	limit := agent.JoinTime
 	for minutes := 0; ; minutes++ {
@@ -213,14 +215,14 @@ func (o *agentOptions) lacksIdentity() bool {
 	return o.canCreateIdentity() && errors.Is(err, fs.ErrNotExist)
 }
 
-// hasFile reports whether dir is named, and has that file.
+// hasFile reports whether dir contains the named file. It returns false if dir is "".
 func hasFile(dir, name string) bool {
 	_, err := os.Stat(filepath.Join(dir, name))
 	return dir != "" && err == nil
 }
 
-// isInvited reports whether an identity has come from an invitation or from "parley init". An adopted one keeps its
-// node.crt, and with it the defaults that it has had.
+// isInvited reports whether the identity in dir was created by an invitation or by "parley init". An adopted identity
+// keeps its node.crt, so it does not count and its defaults do not change.
 func isInvited(dir string) bool {
 	if dir == "" {
 		return false
@@ -228,10 +230,11 @@ func isInvited(dir string) bool {
 	if cert := certificateIn(dir); cert != nil {
 		return charter.IsNodeCert(cert)
 	}
-	return hasFile(dir, charter.FileTrust) // a damaged identity must not count as none
+	return hasFile(dir, charter.FileTrust) // a damaged identity must not be mistaken for a missing one
 }
 
-// certificateIn returns the certificate of the identity in dir, or nil. Loading the identity reports what is wrong.
+// certificateIn returns the certificate of the identity in dir, or nil. Errors are reported later, when the identity
+// is loaded.
 func certificateIn(dir string) *x509.Certificate {
 	text, _ := readIdentityFile(filepath.Join(dir, identity.FileCertificate))
 	block, _ := pem.Decode(bytes.TrimPrefix(text, []byte("\ufeff")))
@@ -242,7 +245,7 @@ func certificateIn(dir string) *x509.Certificate {
 	return cert
 }
 
-// finishSetup says how the node is started.
+// finishSetup completes --setup by printing the command that starts the node.
 func (o *agentOptions) finishSetup(ctx context.Context, c *command.Invocation, cfg agent.Config) error {
 	if o.founder != nil {
 		addr, err := cfg.ExpectedAddr()
@@ -269,7 +272,8 @@ func (o *agentOptions) finishSetup(ctx context.Context, c *command.Invocation, c
 	return nil
 }
 
-// flagsToRepeat returns the flags of a setup that say how the node and its cluster reach each other.
+// flagsToRepeat returns the network and cluster flags given with --setup. The identity does not store them, so they
+// must be repeated when the node starts.
 func (o *agentOptions) flagsToRepeat() (flags string) {
 	add := func(name, value string) {
 		if value != "" {

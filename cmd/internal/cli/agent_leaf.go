@@ -32,7 +32,6 @@ func bareLeaf(args []string, _ map[string]bool) []string {
 	return args
 }
 
-// leafMode reads --leaf.
 func leafMode(flag string) (cluster.LeafMode, error) {
 	switch on, ok := command.ParseSwitch(flag); {
 	case on:
@@ -45,7 +44,7 @@ func leafMode(flag string) (cluster.LeafMode, error) {
 	return cluster.LeafAuto, nil
 }
 
-// readLeaves sets whether the node is a leaf, and its limits as a home.
+// readLeaves configures the node's leaf mode and its limits as a home.
 func (o *agentOptions) readLeaves(cfg *cluster.Config) (err error) {
 	cfg.Leaf, err = leafMode(o.leaf)
 	switch {
@@ -78,7 +77,7 @@ func (o *agentOptions) readLeaves(cfg *cluster.Config) (err error) {
 
 var sizeUnits = map[string]float64{"": 1, "B": 1, "kB": 1e3, "KB": 1e3, "MB": 1e6, "GB": 1e9, "KiB": 1 << 10, "MiB": 1 << 20, "GiB": 1 << 30}
 
-// parseSize reads a number of bytes with an optional unit. A size that is not zero is at least one byte.
+// parseSize parses a number of bytes with an optional unit. It rounds fractions up.
 func parseSize(text string) (bytes int, ok bool) {
 	digits := strings.TrimRightFunc(text, unicode.IsLetter)
 	number, err := strconv.ParseFloat(strings.TrimSpace(digits), 64)

@@ -59,7 +59,8 @@ func (w recordWriter) Write(p []byte) (int, error) {
 	return len(p), w.handler.Handle(context.Background(), slog.NewRecord(time.Now(), w.level, text, 0))
 }
 
-// banner shows the node's name and addresses, and if that is known by now, how another node joins it.
+// banner prints the node's name and addresses. It also prints how to join the node, unless the node may still become
+// a leaf.
 func (o *agentOptions) banner(c *command.Invocation, info api.Info, log *slog.Logger) {
 	if o.logsJSON() {
 		info.Stats = nil
@@ -111,22 +112,22 @@ func (o *agentOptions) banner(c *command.Invocation, info api.Info, log *slog.Lo
 	fmt.Fprint(c.Stderr, b.String())
 }
 
-// mayBecomeLeaf reports whether only the join will show if other nodes can dial the agent.
+// mayBecomeLeaf reports whether the agent must join before it knows if other nodes can dial it.
 func (o *agentOptions) mayBecomeLeaf(info api.Info) bool {
 	return info.Identity != nil && len(o.join)+len(o.retryJoin) > 0
 }
 
-// bannerAfterJoin adds what banner could not know yet.
+// bannerAfterJoin prints the join instructions that banner had to omit.
 func (o *agentOptions) bannerAfterJoin(c *command.Invocation, info api.Info) {
 	if !o.logsJSON() && o.mayBecomeLeaf(info) {
 		fmt.Fprint(c.Stderr, o.howToJoin(c, info))
 	}
 }
 
-// howToJoin says how another node joins the agent.
+// howToJoin returns the instructions for joining another node to this agent.
 func (o *agentOptions) howToJoin(c *command.Invocation, info api.Info) string {
 	if o.founder != nil && len(c.Args) > 1 {
-		return "" // their lines follow
+		return "" // init prints a join command for each invited node
 	}
 	if isInvited(o.Identity) {
 		return "To add a node, run \"parley ca invite NAME\" on the machine that has the CA.\n"
@@ -151,7 +152,7 @@ func (o *agentOptions) howToJoin(c *command.Invocation, info api.Info) string {
 		flag += " --outbox-at " + info.OutboxAt
 	}
 	local := net.ParseIP(info.BindHost).IsLoopback()
-	if !local { // it has to be reached, too
+	if !local { // the new node must be reachable too
 		flag += " --bind 0.0.0.0:7946"
 	}
 	if info.Insecure {

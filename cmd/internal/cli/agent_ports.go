@@ -14,7 +14,7 @@ import (
 	"github.com/parley-mesh/parley/internal/control/api"
 )
 
-// portKeys are the keys of a [[port]]: those of "parley expose", or those of "parley connect --listen".
+// portKeys are the keys of a [[port]] table, which mirror the flags of "parley expose" or "parley connect --listen".
 type portKeys struct {
 	name string
 
@@ -35,19 +35,18 @@ func (k *portKeys) Flags(f *command.Flags) {
 	dialFlags(f, &k.wait, &k.timeout)
 }
 
-// connectTime is longer than the usual --timeout, so that a slow way or a slow program can give its own reason.
+// connectTime is longer than the usual --timeout, so that a slow route or program has time to report a more specific
+// error.
 const connectTime = 30 * time.Second
 
-// dialFlags declares --wait, and returns --timeout.
+// dialFlags declares --wait and --timeout, and returns the latter.
 func dialFlags(f *command.Flags, wait *bool, timeout *time.Duration) command.Flag[time.Duration] {
 	f.Bool(wait, "wait", "wait up to --timeout for the local agent, the node, its port and its program").Alias("w")
 	return f.Duration(timeout, "timeout", "give up on a connection that is not established within `TIME`").Alias("T").Default(connectTime)
 }
 
-// portTables describes the [[port]] tables of the configuration file.
 var portTables = command.Table{Name: "port", Keys: func() command.FlagSet { return new(portKeys) }}
 
-// configuredPorts returns the ports of --config.
 func configuredPorts(c *command.Invocation) (specs []tunnel.Spec, _ error) {
 	tables, err := command.Tables[portKeys](c, portTables.Name)
 	if err != nil {

@@ -66,7 +66,7 @@ func (n storedNode) adviseMove() string {
 	data := shellWord(n.dataDir)
 	commands := []string{
 		sprintf("mv -T %s %s", shellWord(n.identityDir()), statedir.ServiceIdentity),
-		sprintf("cp -RT %s %s", data, statedir.ServiceData), // mv fails if that is a mount point
+		sprintf("cp -RT %s %s", data, statedir.ServiceData), // mv fails if the destination is a mount point
 		sprintf("rm -r %s", data),
 		sprintf("chown -R %s: %s %s", statedir.ServiceUser, statedir.ServiceIdentity, statedir.ServiceData),
 	}

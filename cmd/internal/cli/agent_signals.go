@@ -13,15 +13,15 @@ import (
 	"github.com/parley-mesh/parley/cmd/internal/handler/shell"
 )
 
-// signals of an agent. The first interrupt ends ctx, the second the process.
+// signals holds an agent's signal handling. The first interrupt cancels ctx, and the second exits the process.
 type signals struct {
 	ctx    context.Context
 	reload chan os.Signal
 	stop   func()
 }
 
-// catchSignals handles the agent's signals. SIGHUP ends it if exitOnHangup is set, and reloads otherwise.
-// An agent that reloads at a terminal still ends if that terminal closes after a SIGHUP.
+// catchSignals installs the agent's signal handlers. SIGHUP shuts the agent down if exitOnHangup is set, and reloads
+// it otherwise. In the second case, an agent in a terminal still shuts down if the terminal closes after a SIGHUP.
 func catchSignals(ctx context.Context, c *command.Invocation, exitOnHangup bool, stderr io.Writer) signals {
 	ctx, cancel := context.WithCancel(ctx)
 	ends, reloads := make(chan os.Signal, 2), make(chan os.Signal, 1)
@@ -37,10 +37,10 @@ func catchSignals(ctx context.Context, c *command.Invocation, exitOnHangup bool,
 		}
 		signal.Notify(reloads, reloadSignal)
 	}
-	// The agent outlives the reader of its output.
+	// The agent must keep running if the reader of its output exits.
 	ignoreBrokenPipe()
 	quit := make(chan struct{})
-	go func() { // ended by stop
+	go func() { // exits when stop is called
 		leaving := false
 		var poll <-chan time.Time
 		for {
@@ -76,7 +76,8 @@ func catchSignals(ctx context.Context, c *command.Invocation, exitOnHangup bool,
 	}}
 }
 
-// exitImmediately ends the process for a second signal. No job may run on, since its sender will repeat it.
+// exitImmediately exits the process after a second signal. It kills running jobs first, because their senders will
+// retry them.
 func exitImmediately(s os.Signal) {
 	shell.KillAll()
 	os.Exit((&command.SignalError{Signal: s}).ExitCode())

@@ -18,8 +18,8 @@ type Streams struct {
 	Stdout, Stderr io.Writer
 }
 
-// Run runs the program and returns its exit code. args begins with the program's
-// name. The end of ctx acts like an interrupt.
+// Run runs the program and returns its exit code. args begins with the program's name. Cancelling ctx acts like an
+// interrupt.
 func Run(ctx context.Context, args []string, std Streams) int {
 	console := &command.Console{Stdin: std.Stdin, Stdout: std.Stdout, Stderr: std.Stderr, LookupEnv: os.LookupEnv}
 	err := newProgram().Run(ctx, console, args)
@@ -63,9 +63,9 @@ func Main() {
 	os.Exit(Run(context.Background(), os.Args, Streams{Stdin: os.Stdin, Stdout: os.Stdout, Stderr: os.Stderr}))
 }
 
-// The limits of the files that the program reads whole. docs/reference/limits.md lists them.
+// These are the size limits for files that the program reads into memory. docs/reference/limits.md lists them.
 const (
 	maxTokenFile    = 64 * fsutil.KiB
 	maxIdentityFile = 1 * fsutil.MiB // as in package identity
-	maxPEMFile      = 4 * fsutil.MiB // a system's bundle of authorities has about 250 KiB
+	maxPEMFile      = 4 * fsutil.MiB // a system CA bundle is about 250 KiB
 )

@@ -16,12 +16,11 @@ func (o *clusterOptions) completeNodes(ctx context.Context, c *command.Invocatio
 	return o.fromMembers(ctx, c, targetsOf)
 }
 
-// completeNodes is the same for a command that has no --join.
+// completeNodes is clusterOptions.completeNodes for commands without --join.
 func (o *localOptions) completeNodes(ctx context.Context, c *command.Invocation) []string {
 	return (&clusterOptions{localOptions: *o}).completeNodes(ctx, c)
 }
 
-// completeGroups is a Completer for a group.
 func (o *clusterOptions) completeGroups(ctx context.Context, c *command.Invocation) []string {
 	return o.fromMembers(ctx, c, groupsOf)
 }
@@ -31,10 +30,9 @@ func (o *clusterOptions) completeTargets(ctx context.Context, c *command.Invocat
 	return o.fromMembers(ctx, c, targetsOf)
 }
 
-// targetsOf returns the names by which a message can reach m.
 func targetsOf(m api.Member) []string { return append(groupsOf(m), m.Name) }
 
-// fromMembers returns the candidates that pick finds in the members of the cluster.
+// fromMembers returns the completions that pick extracts from each cluster member.
 func (o *clusterOptions) fromMembers(ctx context.Context, c *command.Invocation, pick func(api.Member) []string) (all []string) {
 	for _, m := range o.membersToComplete(ctx, c) {
 		all = append(all, pick(m)...)
@@ -42,7 +40,7 @@ func (o *clusterOptions) fromMembers(ctx context.Context, c *command.Invocation,
 	return all
 }
 
-// membersToComplete returns the members of the cluster, or none if that fails.
+// membersToComplete returns the members of the cluster, or nil on error.
 func (o *clusterOptions) membersToComplete(ctx context.Context, c *command.Invocation) (members []api.Member) {
 	if ctx.Err() != nil {
 		return nil
@@ -54,12 +52,11 @@ func (o *clusterOptions) membersToComplete(ctx context.Context, c *command.Invoc
 	return members
 }
 
-// fromMembers is the same for a command that has no --join.
 func (o *localOptions) fromMembers(ctx context.Context, c *command.Invocation, pick func(api.Member) []string) []string {
 	return (&clusterOptions{localOptions: *o}).fromMembers(ctx, c, pick)
 }
 
-// fromAgent returns the candidates that ask gets from the local agent.
+// fromAgent returns the completions that ask fetches from the local agent.
 func (o *localOptions) fromAgent(ctx context.Context, c *command.Invocation, ask func(*admin.Client) []string) []string {
 	if ctx.Err() != nil {
 		return nil

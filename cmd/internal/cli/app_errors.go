@@ -19,7 +19,7 @@ func refused(cause error, format string, args ...any) *api.Fault {
 	return api.NewFault(api.CodeRefused, "", sprintf(format, args...), cause)
 }
 
-// faultOf returns the fault that err is or wraps, or makes one.
+// faultOf returns the Fault in err's chain, or wraps err in a new one.
 func faultOf(err error) *api.Fault {
 	if f, ok := errors.AsType[*api.Fault](err); ok {
 		return f
@@ -30,20 +30,19 @@ func faultOf(err error) *api.Fault {
 	return api.NewFault(api.CodeInternal, "", err.Error(), err)
 }
 
-// reportJSON writes err to standard output as {"error": FAULT} if the call has
-// --json and has written no record. Records that were written tell the result
-// themselves, and their reader expects no line of another shape after them.
+// reportJSON writes err to standard output as {"error": FAULT} if --json is set and no record has been written.
+// Otherwise the records already report the result, and their reader does not expect a line of a different shape.
 func reportJSON(c *command.Console, err error, exit int) {
 	if err == nil || !c.AwaitsJSON() {
 		return
 	}
 	f := faultOf(err)
 	out := api.Fault{Code: f.Code, Exit: exit, Message: command.Redact(err.Error()), Outcome: f.Outcome, Denied: f.Denied, ExitCode: f.ExitCode, Output: f.Output}
-	_ = c.PrintJSON(map[string]api.FaultWithOutput{"error": out.WithOutput()}) // standard error has it too
+	_ = c.PrintJSON(map[string]api.FaultWithOutput{"error": out.WithOutput()}) // the error is also on standard error
 	_ = c.Flush()
 }
 
-// exitCodes explains the exit codes, by index.
+// exitCodes maps each exit code to its description.
 var exitCodes = []string{
 	0:  "success",
 	1:  "invalid usage, or an internal error",
@@ -77,7 +76,7 @@ func report(c *command.Console, err error) int {
 	return 1
 }
 
-// silentError only sets the exit code.
+// silentError sets the exit code without printing a message.
 type silentError struct{ error }
 
 func (e silentError) Unwrap() error { return e.error }
