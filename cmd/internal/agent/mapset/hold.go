@@ -20,8 +20,8 @@ const (
 	// holdOverhead is what a client's hold takes here and in its session, beside its key and value.
 	holdOverhead = 1 << 10
 
-	// rewriteTime is the pause between the attempts to write the entries of stale keys.
-	rewriteTime = time.Second
+	// rewriteInterval is the pause between the attempts to write the entries of stale keys.
+	rewriteInterval = time.Second
 )
 
 // holds share the node's one entry for each key of an owned map. The entry has the value of the key's latest hold.
@@ -33,18 +33,18 @@ type holds struct {
 
 // hold is one reason for the node to have a key.
 type hold struct {
-	value    json.RawMessage
-	isAgents bool // it is from Map.Set, and a key has at most one such
+	value   json.RawMessage
+	fromSet bool // it is from Map.Set, and a key has at most one such
 }
 
-func isAgents(h *hold) bool { return h.isAgents }
+func isFromSet(h *hold) bool { return h.fromSet }
 
 // Hold gives a key a value until release is called, which must happen once. The key stays while it has other holds.
 func (m *Map) Hold(key string, value []byte) (release func(), err error) {
 	if !m.spec.Owned {
 		return nil, fault(api.CodeUsage, "cannot hold a key in the map %s, because the key would remain if the agent were killed; use an owned map, which the agents share with --map NAME:owned", m.spec)
 	}
-	value, err = stored(value)
+	value, err = normalize(value)
 	if err != nil {
 		return nil, err
 	}
@@ -72,8 +72,8 @@ func (m *Map) addHold(key string, h *hold) error {
 		return m.explain("set", key, err)
 	}
 	earlier := m.holds.byKey[key]
-	if h.isAgents {
-		earlier = slices.DeleteFunc(earlier, isAgents)
+	if h.fromSet {
+		earlier = slices.DeleteFunc(earlier, isFromSet)
 	}
 	m.holds.byKey[key] = append(earlier, h)
 	return nil
@@ -98,7 +98,7 @@ func (m *Map) noteWriteLocked(key string, err error) {
 	}
 	if m.holds.stale == nil {
 		m.holds.stale = make(map[string]bool)
-		time.AfterFunc(rewriteTime, m.rewriteStale)
+		time.AfterFunc(rewriteInterval, m.rewriteStale)
 	}
 	m.holds.stale[key] = true
 }
@@ -124,7 +124,7 @@ func (m *Map) deleteOwned(key string) error {
 	if len(all) == 0 { // the error names the node that owns the key, if there is one
 		return m.explain("delete", key, m.shared.Delete(key))
 	}
-	i := slices.IndexFunc(all, isAgents)
+	i := slices.IndexFunc(all, isFromSet)
 	if i < 0 {
 		return fault(api.CodeRefused, "cannot delete %.80q in the map %s, because a client of this agent holds it; it is deleted when that client releases it or disconnects", key, m.spec.Name)
 	}

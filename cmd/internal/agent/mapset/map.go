@@ -73,12 +73,12 @@ func (m *Map) CheckPolicy(verb, key string) error {
 
 // Set gives a key a value. In an owned map the key then lasts as long as the agent.
 func (m *Map) Set(key string, value []byte) error {
-	value, err := stored(value)
+	value, err := normalize(value)
 	if err != nil {
 		return err
 	}
 	if m.spec.Owned {
-		return m.addHold(key, &hold{value: value, isAgents: true})
+		return m.addHold(key, &hold{value: value, fromSet: true})
 	}
 	return m.explain("set", key, m.shared.Set(key, value))
 }
@@ -88,15 +88,15 @@ func (m *Map) SetDefault(key string, value []byte) error {
 	if m.spec.MapOptions != (cluster.MapOptions{}) {
 		return fault(api.CodeUsage, "the map %s has owned keys or a maximum age, so it does not support defaults; set the key, or use a map without options", m.spec)
 	}
-	value, err := stored(value)
+	value, err := normalize(value)
 	if err != nil {
 		return err
 	}
 	return m.explain("set", key, m.shared.SetDefault(key, value))
 }
 
-// stored checks a value, and returns a copy in the form that the map keeps.
-func stored(value []byte) (json.RawMessage, error) {
+// normalize checks a value, and returns a copy in the form that the map keeps.
+func normalize(value []byte) (json.RawMessage, error) {
 	if !utf8.Valid(value) || !json.Valid(value) {
 		return nil, fault(api.CodeUsage, "the value %.40q is not valid UTF-8 JSON; put a string in double quotes", value)
 	}

@@ -13,8 +13,8 @@ import (
 	"github.com/parley-mesh/parley/internal/control/api"
 )
 
-// settleCheck is how often a watch looks at a copy that has not settled. No event tells of all that this depends on.
-const settleCheck = 100 * time.Millisecond
+// settlePollInterval is how often a watch looks at a copy that has not settled. No event tells of all that this depends on.
+const settlePollInterval = 100 * time.Millisecond
 
 // WatchAgain is Watch for a client that knows keys from an earlier watch, and takes those as deleted that do not come
 // before the mark. So the mark waits until the copy has settled. Changes do not wait, unless the copy is behind.
@@ -102,7 +102,7 @@ func (m *Map) watchUntil(ctx context.Context, prefix string, done func() bool) i
 func pollUntil(ctx context.Context, done func() bool) {
 	for !done() {
 		select {
-		case <-time.After(settleCheck):
+		case <-time.After(settlePollInterval):
 		case <-ctx.Done():
 			return
 		}

@@ -8,9 +8,9 @@ import (
 )
 
 const (
-	// stallTime is how long a list or watch may wait for its client before that costs memory. It shares its view with
+	// stallTimeout is how long a list or watch may wait for its client before that costs memory. It shares its view with
 	// the map, and is left with a copy of its own only as the map changes.
-	stallTime = 5 * time.Second
+	stallTimeout = 5 * time.Second
 
 	// stallOverhead covers a watch's value in hand, and its queue of keys for a small map, in bytes.
 	stallOverhead = 2 << 20
@@ -22,7 +22,7 @@ const (
 // AwaitClient runs wait for a loop over List or Watch whose client is behind, and returns its error. It fails with
 // api.CodeBusy if the wait lasts, and other stalled clients have filled the memory for them. The loop must end then.
 func (m *Map) AwaitClient(ctx context.Context, wait func(context.Context) error) error {
-	free, cancel := context.WithTimeout(ctx, stallTime)
+	free, cancel := context.WithTimeout(ctx, stallTimeout)
 	defer cancel()
 	if err := wait(free); err == nil || free.Err() != context.DeadlineExceeded {
 		return err

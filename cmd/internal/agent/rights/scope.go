@@ -66,7 +66,7 @@ func ParseScope(line string) (Scope, error) {
 			return Scope{}, err
 		}
 		// In "subscribe orders members *" the star would allow every subscription.
-		if i < len(words)-1 && s.takesForKind(word) {
+		if i < len(words)-1 && s.looksLikeKind(word) {
 			return Scope{}, fmt.Errorf("%.80q appears among the topics; separate kinds with commas, start another scope, or write a topic of that name last", word)
 		}
 		s.names = append(s.names, strings.TrimPrefix(word, "@"))
@@ -74,9 +74,9 @@ func ParseScope(line string) (Scope, error) {
 	return s, nil
 }
 
-// takesForKind reports whether a word among the names is probably a misplaced kind. In a scope that is not about
+// looksLikeKind reports whether a word among the names is probably a misplaced kind. In a scope that is not about
 // maps, "read" and "write" are ordinary topics, which token files in use may have.
-func (s Scope) takesForKind(word string) bool {
+func (s Scope) looksLikeKind(word string) bool {
 	if isMapKind(word) {
 		return slices.ContainsFunc(s.kinds, isMapKind)
 	}

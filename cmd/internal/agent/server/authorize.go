@@ -2,8 +2,8 @@ package server
 
 import "github.com/parley-mesh/parley/internal/control/api"
 
-// need checks the caller's rights for a route, once the parameters are parsed.
-type need func(*apiCall) error
+// authorizer checks the caller's rights for a route, once the parameters are parsed.
+type authorizer func(*apiCall) error
 
 // authorize applies the route's need. A route without one is only for the agent's owner.
 func (c *apiCall) authorize() error {

@@ -66,15 +66,15 @@ func (c *apiCall) awaitBodyMemory(size int) (err error) {
 		key.destination.node = "" // a store waits for the disk, not for the receiver
 		size *= storeCopies
 	}
-	start, patience := time.Now(), c.timeout-min(c.timeout/4, callTime)
-	ctx, cancel := context.WithTimeout(c.r.Context(), patience)
+	start, maxWait := time.Now(), c.timeout-min(c.timeout/4, callTime)
+	ctx, cancel := context.WithTimeout(c.r.Context(), maxWait)
 	defer cancel()
 	c.releaseBody, err = c.localBodies.reserve(ctx, key, size)
 	c.timeout -= time.Since(start)
 	switch {
 	case errors.Is(err, context.DeadlineExceeded):
 		return api.Explain(api.CodeTimeout, api.NotDelivered,
-			"the message waited "+patience.Round(time.Millisecond).String()+" behind other large messages for the agent's memory ("+api.NotDelivered+")",
+			"the message waited "+maxWait.Round(time.Millisecond).String()+" behind other large messages for the agent's memory ("+api.NotDelivered+")",
 			api.Advise("send fewer large messages concurrently, or use a longer %s", api.OptionTimeout), err)
 	case err != nil:
 		return api.Stopping(api.NotDelivered, err)

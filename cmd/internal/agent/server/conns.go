@@ -17,14 +17,14 @@ type connLimiter struct {
 
 	mu     sync.Mutex
 	conns  map[*conn]struct{}
-	places fairlimit.Limiter
+	slots  fairlimit.Limiter
 	closed bool
 }
 
 func newConnLimiter(l *net.TCPListener, most int, stats *counters) *connLimiter {
 	return &connLimiter{
 		TCPListener: l, stats: stats,
-		conns: make(map[*conn]struct{}), places: fairlimit.New(most),
+		conns: make(map[*conn]struct{}), slots: fairlimit.New(most),
 	}
 }
 
@@ -47,23 +47,23 @@ func (l *connLimiter) Accept() (net.Conn, error) {
 func (l *connLimiter) take(tcp *net.TCPConn, from netip.Prefix) *conn {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if l.closed || !l.places.Fits(from, 1) {
+	if l.closed || !l.slots.Fits(from, 1) {
 		return nil
 	}
 	c := &conn{TCPConn: tcp, from: from, in: l}
 	l.conns[c] = struct{}{}
-	l.places.Take(from, 1)
+	l.slots.Take(from, 1)
 	return c
 }
 
-func (l *connLimiter) give(c *conn) {
+func (l *connLimiter) release(c *conn) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if _, ok := l.conns[c]; !ok {
 		return
 	}
 	delete(l.conns, c)
-	l.places.Release(c.from, 1)
+	l.slots.Release(c.from, 1)
 }
 
 func (l *connLimiter) count() int {
@@ -91,6 +91,6 @@ type conn struct {
 }
 
 func (c *conn) Close() error {
-	c.in.give(c)
+	c.in.release(c)
 	return c.TCPConn.Close()
 }

@@ -72,7 +72,7 @@ func withCaller(ctx context.Context, conn net.Conn) context.Context {
 // keepSocket restores the socket until Close. A logout or a cleaner of /tmp may remove it.
 func (s *Server) keepSocket() {
 	failing := false
-	for s.pause(s.limits.restore, nil) { // whoever removes a tree gets the time to finish
+	for s.sleep(s.limits.restore, nil) { // whoever removes a tree gets the time to finish
 		// The watch precedes the look. It is made anew each time, since the directory may have been replaced.
 		watch := oswatch.Directory(filepath.Dir(s.socket.Path))
 		l, err := s.socket.Restore()
@@ -85,17 +85,17 @@ func (s *Server) keepSocket() {
 		}
 		failing = err != nil
 		if watch.IsLive() && !failing && s.socket.Current() == s.socket.Path {
-			s.pause(watchedRestores*s.limits.restore, watch.Changes())
+			s.sleep(watchedIntervalFactor*s.limits.restore, watch.Changes())
 		}
 		watch.Close()
 	}
 }
 
-// watchedRestores is how many times rarer the checks of a watched socket are. They find what a watch misses, such as a mount.
-const watchedRestores = 60
+// watchedIntervalFactor is how many times rarer the checks of a watched socket are. They find what a watch misses, such as a mount.
+const watchedIntervalFactor = 60
 
-// pause waits for d or for wake. It returns false at Close.
-func (s *Server) pause(d time.Duration, wake <-chan struct{}) bool {
+// sleep waits for d or for wake. It returns false at Close.
+func (s *Server) sleep(d time.Duration, wake <-chan struct{}) bool {
 	select {
 	case <-time.After(d):
 	case <-wake:

@@ -51,7 +51,7 @@ func (c *apiCall) deliverBody(ctx context.Context) (any, error) {
 	d := c.message(c.route.kind)
 	start := time.Now()
 	r, err := c.deliverFor(ctx, c.rights, d)
-	c.nameMember(r.Member)
+	c.reportMember(r.Member)
 	if err != nil {
 		return nil, err
 	}
@@ -95,7 +95,7 @@ func (c *apiCall) traceSend(ctx context.Context, dryRun bool) (any, error) {
 	d := c.message(api.KindSend)
 	d.Trace, d.DryRun = true, dryRun
 	r, err := c.deliverFor(ctx, c.rights, d)
-	c.nameMember(r.Member)
+	c.reportMember(r.Member)
 	if f, ok := errors.AsType[*api.Fault](err); ok {
 		return api.Trace{Steps: r.Steps, Fault: c.fault(f, false, api.CommandLine)}, nil
 	}
@@ -104,12 +104,12 @@ func (c *apiCall) traceSend(ctx context.Context, dryRun bool) (any, error) {
 
 func (c *apiCall) ping(ctx context.Context) (any, error) {
 	pong, err := c.agent.Ping(ctx, c.to)
-	c.nameMember(pong.Member)
+	c.reportMember(pong.Member)
 	return pong, err
 }
 
-// nameMember tells the client which member of a group was chosen, if one was.
-func (c *apiCall) nameMember(member string) {
+// reportMember tells the client which member of a group was chosen, if one was.
+func (c *apiCall) reportMember(member string) {
 	if member != "" {
 		c.w.Header().Set(api.HeaderNode, member)
 	}

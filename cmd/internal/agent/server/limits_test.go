@@ -179,11 +179,11 @@ func TestPlaces(t *testing.T) {
 		t.Errorf("there are %d in all", l.count())
 	}
 	for c := range l.conns {
-		l.give(c)
-		l.give(c)
+		l.release(c)
+		l.release(c)
 	}
-	if l.count() != 0 || l.places.Owners() != 0 {
-		t.Errorf("left over: %d, %v", l.count(), l.places.Owners())
+	if l.count() != 0 || l.slots.Owners() != 0 {
+		t.Errorf("left over: %d, %v", l.count(), l.slots.Owners())
 	}
 }
 

@@ -15,13 +15,13 @@ const pathTopic = "/v1/topics/{topic}"
 // route is one call of the API. A segment "{name}" of a path is the parameter name.
 type route struct {
 	method string
-	local  string   // path at the control socket; empty: not served there
-	public string   // path at the gateway; empty: not served there
-	query  []string // parameters that the gateway accepts
-	kind   string   // of the message that is its body, if it has one; faults then report its outcome
-	joined bool     // it needs the member list, so it waits for an agent that is joining; see also deliver
-	stream bool     // runs without a timeout; the gateway accepts a ticket for it
-	needs  need     // the rights for it; nil: only the agent's user and root have them
+	local  string     // path at the control socket; empty: not served there
+	public string     // path at the gateway; empty: not served there
+	query  []string   // parameters that the gateway accepts
+	kind   string     // of the message that is its body, if it has one; faults then report its outcome
+	joined bool       // it needs the member list, so it waits for an agent that is joining; see also deliver
+	stream bool       // runs without a timeout; the gateway accepts a ticket for it
+	needs  authorizer // the rights for it; nil: only the agent's user and root have them
 
 	localQuery []string // parameters that the control socket accepts, beside the timeout
 
