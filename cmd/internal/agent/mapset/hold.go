@@ -14,32 +14,35 @@ import (
 )
 
 const (
-	// maxHoldBytes bounds the holds of all clients. The map's own limit does not, since many can have one key.
+	// maxHoldBytes limits the memory of all clients' holds. The map's own limit is not enough, because many holds can
+	// share one key.
 	maxHoldBytes = 64 << 20
 
-	// holdOverhead is what a client's hold takes here and in its session, beside its key and value.
+	// holdOverhead is the memory that a hold uses here and in its session, in addition to its key and value.
 	holdOverhead = 1 << 10
 
-	// rewriteInterval is the pause between the attempts to write the entries of stale keys.
+	// rewriteInterval is the delay between attempts to write the entries of stale keys.
 	rewriteInterval = time.Second
 )
 
-// holds share the node's one entry for each key of an owned map. The entry has the value of the key's latest hold.
+// holds lets several local clients share the node's single entry for a key of an owned map. The entry has the value
+// of the key's most recent hold, and is deleted with the last hold.
 type holds struct {
-	mu    await.Mutex        // held during the write, so that the entry follows byKey
-	byKey map[string][]*hold // the oldest first; never empty
+	mu    await.Mutex        // held while writing to the map, so that entries stay consistent with byKey
+	byKey map[string][]*hold // oldest first; never empty
 	stale map[string]bool    // keys whose entry a release could not write; nil unless a timer will call rewriteStale
 }
 
-// hold is one reason for the node to have a key.
+// A hold is one claim on a key.
 type hold struct {
 	value   json.RawMessage
-	fromSet bool // it is from Map.Set, and a key has at most one such
+	fromSet bool // created by Map.Set; at most one per key
 }
 
 func isFromSet(h *hold) bool { return h.fromSet }
 
-// Hold gives a key a value until release is called, which must happen once. The key stays while it has other holds.
+// Hold sets a key until release is called, which must happen exactly once. After that, the key remains only if it has
+// other holds.
 func (m *Map) Hold(key string, value []byte) (release func(), err error) {
 	if !m.spec.Owned {
 		return nil, fault(api.CodeUsage, "cannot hold a key in the map %s, because the key would remain if the agent were killed; use an owned map, which the agents share with --map NAME:owned", m.spec)
@@ -79,7 +82,7 @@ func (m *Map) addHold(key string, h *hold) error {
 	return nil
 }
 
-// release ends a client's hold, also if the write fails. The entry then follows later.
+// release removes a client's hold even if the write fails. In that case the entry is updated later.
 func (m *Map) release(key string, h *hold) error {
 	m.holds.mu.Lock()
 	defer m.holds.mu.Unlock()
@@ -90,7 +93,8 @@ func (m *Map) release(key string, h *hold) error {
 	return err
 }
 
-// noteWriteLocked plans another attempt at a key whose write has failed. The attempts end with the map.
+// noteWriteLocked schedules a retry if writing key failed because of a size limit or the policy. Retries stop when
+// the map is closed.
 func (m *Map) noteWriteLocked(key string, err error) {
 	_, isFull := errors.AsType[*codec.LimitError](err)
 	if !isFull && !errors.Is(err, cluster.ErrMayNotWrite) {
@@ -121,7 +125,7 @@ func (m *Map) deleteOwned(key string) error {
 	m.holds.mu.Lock()
 	defer m.holds.mu.Unlock()
 	all := m.holds.byKey[key]
-	if len(all) == 0 { // the error names the node that owns the key, if there is one
+	if len(all) == 0 { // Delete's error identifies the node that owns the key, if any
 		return m.explain("delete", key, m.shared.Delete(key))
 	}
 	i := slices.IndexFunc(all, isFromSet)
@@ -135,7 +139,7 @@ func (m *Map) deleteOwned(key string) error {
 	return nil
 }
 
-// writeWithoutLocked gives the node's entry the state that it has without the key's hold at index i.
+// writeWithoutLocked updates the node's entry for key as if the hold at index i were removed.
 func (m *Map) writeWithoutLocked(key string, i int) error {
 	all := m.holds.byKey[key]
 	if len(all) == 1 {

@@ -26,7 +26,7 @@ type Map struct {
 
 	wasUsed atomic.Bool // see AwaitStart
 
-	inSet  context.Context // ends when the Set drops the map, with the fault that says so
+	inSet  context.Context // cancelled, with a fault as the cause, when the Set removes the map
 	cancel context.CancelCauseFunc
 }
 
@@ -47,7 +47,8 @@ func (m *Map) remove() {
 	}
 }
 
-// AfterRemoval calls f with the fault for that event, in the manner of context.AfterFunc.
+// AfterRemoval is like context.AfterFunc: it calls f when the map is removed from its Set, with a fault that explains
+// why.
 func (m *Map) AfterRemoval(f func(why error)) (stop func() bool) {
 	return context.AfterFunc(m.inSet, func() { f(context.Cause(m.inSet)) })
 }
@@ -58,20 +59,21 @@ func (m *Map) Get(key string) json.RawMessage {
 	return value
 }
 
-// CheckPolicy returns the fault of a write that the policy forbids, so that it need not wait for the copy to catch up.
+// CheckPolicy returns a fault if the policy forbids this node to write the map. It lets a write fail without first
+// waiting for the replica to catch up.
 func (m *Map) CheckPolicy(verb, key string) error {
 	id := m.set.node.Identity()
 	if id == nil {
 		return nil
 	}
 	self, err := id.Peer(&tls.ConnectionState{PeerCertificates: []*x509.Certificate{id.Certificate()}})
-	if err != nil || id.Allows(self, "write", m.spec.Name) { // the write has the last word
+	if err != nil || id.Allows(self, "write", m.spec.Name) { // if in doubt, let the write itself decide
 		return nil
 	}
 	return m.explain(verb, key, cluster.ErrMayNotWrite)
 }
 
-// Set gives a key a value. In an owned map the key then lasts as long as the agent.
+// Set sets a key. In an owned map, the key then lasts as long as the agent.
 func (m *Map) Set(key string, value []byte) error {
 	value, err := normalize(value)
 	if err != nil {
@@ -83,7 +85,7 @@ func (m *Map) Set(key string, value []byte) error {
 	return m.explain("set", key, m.shared.Set(key, value))
 }
 
-// SetDefault gives a key a value that loses to every other write.
+// SetDefault sets a key to a value that any other write overrides.
 func (m *Map) SetDefault(key string, value []byte) error {
 	if m.spec.MapOptions != (cluster.MapOptions{}) {
 		return fault(api.CodeUsage, "the map %s has owned keys or a maximum age, so it does not support defaults; set the key, or use a map without options", m.spec)
@@ -95,7 +97,7 @@ func (m *Map) SetDefault(key string, value []byte) error {
 	return m.explain("set", key, m.shared.SetDefault(key, value))
 }
 
-// normalize checks a value, and returns a copy in the form that the map keeps.
+// normalize validates a JSON value and returns a copy in the form that the map stores.
 func normalize(value []byte) (json.RawMessage, error) {
 	if !utf8.Valid(value) || !json.Valid(value) {
 		return nil, fault(api.CodeUsage, "the value %.40q is not valid UTF-8 JSON; put a string in double quotes", value)
@@ -107,7 +109,7 @@ func normalize(value []byte) (json.RawMessage, error) {
 	return text, err
 }
 
-// Delete deletes a key. In an owned map it takes back only what Set has written.
+// Delete deletes a key. In an owned map, it undoes only Set, and does not affect clients' holds.
 func (m *Map) Delete(key string) error {
 	if m.spec.Owned {
 		return m.deleteOwned(key)
@@ -115,7 +117,7 @@ func (m *Map) Delete(key string) error {
 	return m.explain("delete", key, m.shared.Delete(key))
 }
 
-// List yields the keys that begin with prefix, sorted. The last error is the cause of ctx, if that ends first.
+// List yields the keys that begin with prefix, sorted. If ctx is done first, it yields the context's cause and stops.
 func (m *Map) List(ctx context.Context, prefix string) iter.Seq2[api.MapEntry, error] {
 	return func(yield func(api.MapEntry, error) bool) {
 		for key, value := range m.shared.Prefix(prefix) {
@@ -127,8 +129,8 @@ func (m *Map) List(ctx context.Context, prefix string) iter.Seq2[api.MapEntry, e
 	}
 }
 
-// Watch yields the keys that begin with prefix, the mark, and then their changes. It ends with the cause of ctx, or
-// with the fault for the end of the map.
+// Watch yields the keys that begin with prefix, then a marker entry with Ready set, and then all changes. Its final
+// error is the cause of ctx, or a fault if the map was closed.
 func (m *Map) Watch(ctx context.Context, prefix string) iter.Seq2[api.MapEntry, error] {
 	return func(yield func(api.MapEntry, error) bool) {
 		for change := range m.shared.WatchPrefix(ctx, prefix) {
@@ -151,7 +153,7 @@ func (m *Map) whyClosed() error {
 	return api.Stopping("", cluster.ErrClosed)
 }
 
-// explain returns the fault for the error of a write, or nil for nil.
+// explain converts the error of a write to a fault. It returns nil if err is nil.
 func (m *Map) explain(verb, key string, err error) error {
 	const failed = "cannot %s %.80q in the map %s: "
 	name := m.spec.Name
@@ -173,7 +175,7 @@ func (m *Map) explain(verb, key string, err error) error {
 	return fault(api.CodeRefused, failed+"%v", verb, key, name, reason(err))
 }
 
-// reason returns an error of package cluster without the name of its call.
+// reason strips the operation's name from an error of package cluster.
 func reason(err error) error {
 	if inner := errors.Unwrap(err); inner != nil {
 		return inner

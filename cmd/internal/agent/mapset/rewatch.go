@@ -13,18 +13,20 @@ import (
 	"github.com/parley-mesh/parley/internal/control/api"
 )
 
-// settlePollInterval is how often a watch looks at a copy that has not settled. No event tells of all that this depends on.
+// settlePollInterval is how often a watch checks whether the replica has settled. It polls because not every
+// condition has an event.
 const settlePollInterval = 100 * time.Millisecond
 
-// WatchAgain is Watch for a client that knows keys from an earlier watch, and takes those as deleted that do not come
-// before the mark. So the mark waits until the copy has settled. Changes do not wait, unless the copy is behind.
+// WatchAgain is like Watch, for a client that resumes an earlier watch. Such a client treats any known key that does
+// not arrive before the Ready marker as deleted, so WatchAgain delays the marker until the replica has settled.
+// Changes are not delayed unless the replica is behind.
 //
-// grace is the time that other nodes get to find this one, from when it began to hold the map.
+// grace is how long other nodes are given to find this one, measured from when it opened the map.
 func (m *Map) WatchAgain(ctx context.Context, prefix string, grace time.Duration) iter.Seq2[api.MapEntry, error] {
 	hasSettled := func() bool { return m.hasSettled(grace) }
 	return func(yield func(api.MapEntry, error) bool) {
 		pollUntil(ctx, func() bool { return m.stateNow().Sync != api.SyncBehind || hasSettled() })
-		seed, early := maphash.MakeSeed(), make(map[string]uint64) // the values that the client has got, as hashes
+		seed, early := maphash.MakeSeed(), make(map[string]uint64) // hashes of the values sent to the client so far
 		for e := range m.watchUntil(ctx, prefix, hasSettled) {
 			if e.Value == nil {
 				delete(early, e.Key)
@@ -35,10 +37,10 @@ func (m *Map) WatchAgain(ctx context.Context, prefix string, grace time.Duration
 				return
 			}
 		}
-		// Only a new pass has all that the copy has fetched before its mark.
+		// Start a new watch, because only that lists everything that the replica has fetched before its marker.
 		for e, err := range m.Watch(ctx, prefix) {
 			if e.Ready {
-				for key := range early { // these went between the two watches
+				for key := range early { // deleted between the two watches
 					if !yield(api.MapEntry{Key: key}, nil) {
 						return
 					}
@@ -55,28 +57,28 @@ func (m *Map) WatchAgain(ctx context.Context, prefix string, grace time.Duration
 	}
 }
 
-// hasSettled reports whether a key that the copy lacks counts as gone.
+// hasSettled reports whether a key that the replica lacks can be considered deleted.
 func (m *Map) hasSettled(grace time.Duration) bool {
-	missesSeeds := m.set.missesSeeds() // first, so that a join in between shows in the state
+	missesSeeds := m.set.missesSeeds() // read first, so that a concurrent join shows in the state
 	state := m.stateNow().Sync
 	switch {
 	case state == api.SyncCaughtUp:
 		return true
 	case time.Since(m.opened) < grace: // the first node of a cluster has no seeds, and the others dial it
 		return false
-	case m.spec.MapOptions != cluster.MapOptions{}: // presence and sessions must end, also at a node that is cut off
+	case m.spec.MapOptions != cluster.MapOptions{}: // owned and expiring keys must disappear even on a partitioned node
 		return true
 	}
 	return state != api.SyncBehind && !missesSeeds
 }
 
-// missesSeeds reports whether the node has seeds besides itself, and knows no other node.
+// missesSeeds reports whether a seed other than the node itself has failed to respond, and no other node is alive.
 func (s *Set) missesSeeds() bool {
 	isSilent := func(seed cluster.SeedStatus) bool { return seed.Err != nil && !errors.Is(seed.Err, cluster.ErrSelf) }
 	return slices.ContainsFunc(s.node.Seeds(), isSilent) && s.node.Stats().Alive <= 1
 }
 
-// watchUntil is Watch without the mark and the error. It also ends when done reports true.
+// watchUntil is like Watch, but omits the Ready marker and the error, and also stops when done returns true.
 func (m *Map) watchUntil(ctx context.Context, prefix string, done func() bool) iter.Seq[api.MapEntry] {
 	return func(yield func(api.MapEntry) bool) {
 		if done() {
@@ -98,7 +100,6 @@ func (m *Map) watchUntil(ctx context.Context, prefix string, done func() bool) i
 	}
 }
 
-// pollUntil returns when done reports true, or ctx ends.
 func pollUntil(ctx context.Context, done func() bool) {
 	for !done() {
 		select {

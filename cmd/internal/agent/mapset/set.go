@@ -20,7 +20,8 @@ import (
 	"github.com/parley-mesh/parley/internal/text/suggest"
 )
 
-// Set is the maps of one node. They end with the node. The zero value has none, and takes none.
+// Set holds the maps of one node, which close when the node does. The zero value is empty, and maps cannot be added
+// to it.
 //
 // Add and Retain must not run concurrently with each other. The other methods may be called at any time.
 type Set struct {
@@ -33,7 +34,7 @@ type Set struct {
 	byName map[string]*Map
 }
 
-// New returns an empty Set, whose holds and stalled clients count in the node's memory.
+// New returns an empty Set. Its holds and stalled clients are charged to memory.
 func New(node *cluster.Node, memory *budget.Budget, log *slog.Logger) *Set {
 	return &Set{
 		node: node, log: log, byName: make(map[string]*Map),
@@ -41,7 +42,7 @@ func New(node *cluster.Node, memory *budget.Budget, log *slog.Logger) *Set {
 	}
 }
 
-// Add shares the maps whose names the Set lacks. After an error it may have some of them.
+// Add opens the maps that the Set does not have yet. After an error, some of them may be open.
 func (s *Set) Add(specs []Spec) error {
 	present := s.Specs()
 	for _, spec := range specs {
@@ -59,8 +60,8 @@ func (s *Set) Add(specs []Spec) error {
 	return nil
 }
 
-// Retain ends the maps that specs does not name. A map keeps its option, since it would lose its keys with it:
-// Retain reports whether specs has another.
+// Retain closes the maps that are not in specs. It does not change the options of a map, which would lose its keys,
+// but reports whether specs asks for different ones.
 func (s *Set) Retain(specs []Spec) (optionsDiffer bool) {
 	for _, m := range s.sorted() {
 		if wanted, ok := specOf(specs, m.spec.Name); ok {
@@ -90,7 +91,7 @@ func (s *Set) Specs() (all []Spec) {
 	return all
 }
 
-// Describe returns the maps as they are now, sorted.
+// Describe returns the current state of the maps, sorted by name.
 func (s *Set) Describe() (all []api.MapInfo) {
 	for _, m := range s.sorted() {
 		all = append(all, m.describe())

@@ -19,7 +19,7 @@ type Spec struct {
 	cluster.MapOptions
 }
 
-// ParseSpec reads one Spec.
+// ParseSpec parses a Spec.
 func ParseSpec(text string) (Spec, error) {
 	name, option, hasOption := strings.Cut(text, ":")
 	if codec.ValidService(name) != nil {
@@ -37,7 +37,7 @@ func ParseSpec(text string) (Spec, error) {
 	return s, nil
 }
 
-// ParseSpecs reads the maps of an agent. A map may be repeated with the same option.
+// ParseSpecs parses a list of Specs. A map may be repeated with the same option.
 func ParseSpecs(texts []string) (all []Spec, err error) {
 	for _, text := range texts {
 		s, err := ParseSpec(text)
@@ -73,7 +73,7 @@ func (s Spec) String() string {
 	return s.Name
 }
 
-// age returns MaxAge as people write it: 24h, and not 24h0m0s. It is empty for 0.
+// age formats MaxAge compactly, as 24h instead of 24h0m0s. It returns "" for 0.
 func (s Spec) age() string {
 	switch {
 	case s.MaxAge == 0:

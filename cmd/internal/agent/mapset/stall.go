@@ -8,19 +8,20 @@ import (
 )
 
 const (
-	// stallTimeout is how long a list or watch may wait for its client before that costs memory. It shares its view with
-	// the map, and is left with a copy of its own only as the map changes.
+	// stallTimeout is how long a list or watch may wait for its client before it is charged memory. Its snapshot
+	// initially shares memory with the map, and diverges only as the map changes.
 	stallTimeout = 5 * time.Second
 
-	// stallOverhead covers a watch's value in hand, and its queue of keys for a small map, in bytes.
+	// stallOverhead is the bytes charged for a watch's current value and, for a small map, its queue of keys.
 	stallOverhead = 2 << 20
 
-	// maxStalledBytes bounds the lists and watches of all clients that have waited for longer.
+	// maxStalledBytes limits the memory of all lists and watches that have waited longer than stallTimeout.
 	maxStalledBytes = 128 << 20
 )
 
-// AwaitClient runs wait for a loop over List or Watch whose client is behind, and returns its error. It fails with
-// api.CodeBusy if the wait lasts, and other stalled clients have filled the memory for them. The loop must end then.
+// AwaitClient calls wait, which blocks until a slow client of List or Watch catches up, and returns its error. If the
+// wait exceeds stallTimeout and the memory for stalled clients is exhausted, it fails with api.CodeBusy, and the
+// caller must stop iterating.
 func (m *Map) AwaitClient(ctx context.Context, wait func(context.Context) error) error {
 	free, cancel := context.WithTimeout(ctx, stallTimeout)
 	defer cancel()
@@ -36,7 +37,7 @@ func (m *Map) AwaitClient(ctx context.Context, wait func(context.Context) error)
 	return wait(ctx)
 }
 
-// largestState returns a bound on the bytes of each map.
+// largestState returns an upper bound on the size of any one map, in bytes.
 func (s *Set) largestState() int {
 	for _, u := range s.node.Usage() {
 		if u.Name == "state_bytes" {

@@ -12,7 +12,7 @@ import (
 	"github.com/parley-mesh/parley/internal/wiring"
 )
 
-// AwaitSync waits until the copy has caught up or has found nobody, and fails if ctx ends first.
+// AwaitSync waits until the replica has caught up or has found no other replica. It fails if ctx is done first.
 func (m *Map) AwaitSync(ctx context.Context) (api.MapState, error) {
 	state, err := m.stateAfter(ctx)
 	if state.Sync == api.SyncBehind {
@@ -21,7 +21,8 @@ func (m *Map) AwaitSync(ctx context.Context) (api.MapState, error) {
 	return m.reported(state), err
 }
 
-// reported returns the state that clients see. A leaf without a home has nothing to wait for, but may lack changes.
+// reported adjusts state for clients. A leaf without a home has nothing to wait for, but is reported as behind
+// because it may lack changes.
 func (m *Map) reported(state api.MapState) api.MapState {
 	if state.Warning != "" || !wiring.LeafTrackerOf(m.set.node).IsCutOff() {
 		return state
@@ -29,10 +30,12 @@ func (m *Map) reported(state api.MapState) api.MapState {
 	return api.MapState{Sync: api.SyncBehind, Warning: "this node's copy of the map " + m.spec.Name + " may be out of date: this node is a leaf that cannot reach any home"}
 }
 
-// AwaitStart is AwaitSync that accepts a copy which is behind, once the map has been held for so long or most of the
-// time of ctx has passed. So a node that cannot catch up, such as a reader without a writer, stays usable.
+// AwaitStart is like AwaitSync, but accepts a replica that is behind once the map has been open for the duration
+// held, or 75% of the timeout of ctx has passed. A node that cannot catch up, such as a reader without a writer, thus
+// stays usable.
 //
-// It also accepts a conflict if the copy has keys or has been used, so that a wrong setting elsewhere stops no client here.
+// It also accepts a conflict if the replica has keys or has been used, so that a misconfigured node elsewhere does
+// not stop local clients.
 func (m *Map) AwaitStart(ctx context.Context, held time.Duration) (api.MapState, error) {
 	ctx, cancelShare := await.Share(ctx, 0.75)
 	defer cancelShare()
@@ -48,7 +51,8 @@ func (m *Map) AwaitStart(ctx context.Context, held time.Duration) (api.MapState,
 	return m.reported(state), err
 }
 
-// stateAfter waits within ctx while the copy is behind. The error is that of a conflict, or of the map's end.
+// stateAfter waits until the replica is no longer behind or ctx is done. It returns an error for a conflict or a
+// closed map.
 func (m *Map) stateAfter(ctx context.Context) (api.MapState, error) {
 	err := m.shared.Synced(ctx)
 	switch {
@@ -72,7 +76,7 @@ func (m *Map) stateAfter(ctx context.Context) (api.MapState, error) {
 func (m *Map) stateNow() api.MapState {
 	noWait, expire := context.WithCancel(context.Background())
 	expire()
-	state, _ := m.stateAfter(noWait) // the state has the reason
+	state, _ := m.stateAfter(noWait) // the state includes the reason
 	return state
 }
 

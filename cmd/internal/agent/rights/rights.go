@@ -15,10 +15,11 @@ import (
 	"github.com/parley-mesh/parley/internal/protocol"
 )
 
-// Rights are what one caller may do. The zero value allows nothing. Errors of its methods are faults with api.CodeForbidden.
+// Rights describes what one caller may do. The zero value allows nothing. Its methods return faults with
+// api.CodeForbidden.
 type Rights struct {
 	level  level
-	scopes []Scope // of the level restricted
+	scopes []Scope // used only at the level restricted
 }
 
 type level int
@@ -45,7 +46,7 @@ func (r Rights) IsOwner() bool { return r.level == owner }
 // IsScoped reports whether scopes limit r.
 func (r Rights) IsScoped() bool { return r.level == restricted }
 
-// CheckOwner requires the rights of the Owner for the call that what names.
+// CheckOwner requires the rights of [Owner]. what describes the call in the error.
 func (r Rights) CheckOwner(what string) error {
 	if r.IsOwner() {
 		return nil
@@ -53,7 +54,7 @@ func (r Rights) CheckOwner(what string) error {
 	return forbidden("permission denied: %s is only for the agent's user and root, and this user may only send and receive; repeat the command with sudo", what)
 }
 
-// CheckProgram requires the rights of a Program, for a call that no scope can name.
+// CheckProgram requires at least the rights of [Program]. It is for calls that no scope can allow.
 func (r Rights) CheckProgram(what string) error {
 	if r.IsScoped() {
 		return forbidden("no scope allows %s; use a token without scopes", what)
@@ -61,9 +62,10 @@ func (r Rights) CheckProgram(what string) error {
 	return nil
 }
 
-// Check requires the right to do kind on name. If name is a pattern, one word of a scope must cover all that it matches.
+// Check requires the right to perform kind on name. If name is a pattern, a single pattern of one scope must cover
+// everything that it matches.
 func (r Rights) Check(kind, name string) error {
-	if kind == api.KindRequest && name == protocol.TopicQuery { // every caller that may run a query needs it
+	if kind == api.KindRequest && name == protocol.TopicQuery { // every caller that may run a query needs this topic
 		kind, name = kindMembers, all
 	}
 	if !r.IsScoped() || slices.ContainsFunc(r.scopes, func(s Scope) bool { return s.allows(kind, name) }) {
@@ -117,7 +119,7 @@ func (r Rights) checkAttachment(kind string, o api.ListenOptions) error {
 	return nil
 }
 
-// CheckCovers requires all that other may do.
+// CheckCovers requires r to allow everything that other allows.
 func (r Rights) CheckCovers(other Rights) error {
 	if r.level < other.level {
 		return forbidden("this token cannot grant more than it has")

@@ -12,7 +12,7 @@ import (
 	"github.com/parley-mesh/parley/internal/text/suggest"
 )
 
-// Kinds of a scope, beside those of messages. A policy lacks the last four.
+// Kinds that a scope can have in addition to the message kinds. The last four do not exist in policies.
 const (
 	kindSubscribe = "subscribe"
 	kindEnter     = "enter"
@@ -26,14 +26,15 @@ const (
 const all = "*"
 
 var (
-	// starKinds are what the kind * stands for. As in a policy, it gives no right to take the messages of others.
-	// It gives none for maps either: its names were chosen as topics.
+	// starKinds is the expansion of the kind *. As in a policy, it excludes the kinds that consume messages meant for
+	// others. It also excludes maps, because the names in such a scope were written as topics.
 	starKinds = []string{api.KindPush, api.KindSend, api.KindRequest, api.KindBroadcast, api.KindOutbox, api.KindPublish, kindSubscribe}
 	mapKinds  = []string{kindRead, kindWrite}
 	kinds     = slices.Concat(starKinds, []string{kindListen, kindWatch, kindEnter, kindMembers}, mapKinds)
 )
 
-// Scope is a line of a policy without its sender: kinds that commas join, and then topics, groups or maps.
+// A Scope has the syntax of a policy line without the sender: comma-separated kinds, followed by topics, groups or
+// maps.
 //
 //	subscribe     orders.*
 //	send,request  prices invoices.*
@@ -45,7 +46,7 @@ type Scope struct {
 	names []string // patterns of policysyntax.Match
 }
 
-// ParseScope reads one scope. It rejects what a policy only warns of.
+// ParseScope parses one scope. It rejects constructs that would only cause a warning in a policy.
 func ParseScope(line string) (Scope, error) {
 	fields := strings.Fields(line)
 	if len(fields) < 2 || strings.ContainsAny(line, "\r\n") {
@@ -56,7 +57,7 @@ func ParseScope(line string) (Scope, error) {
 		s.kinds = slices.Compact(slices.Sorted(strings.SplitSeq(fields[0], ",")))
 	}
 	for _, kind := range s.kinds {
-		if !slices.Contains(kinds, kind) { // it is not quoted, since it may be a misplaced token
+		if !slices.Contains(kinds, kind) { // do not quote it, because it may be a misplaced token
 			return Scope{}, errors.New("the scope has an unknown kind" + suggest.Hint(kind, kinds, "the kinds are "+strings.Join(kinds, ", ")))
 		}
 	}
@@ -75,7 +76,7 @@ func ParseScope(line string) (Scope, error) {
 }
 
 // looksLikeKind reports whether a word among the names is probably a misplaced kind. In a scope that is not about
-// maps, "read" and "write" are ordinary topics, which token files in use may have.
+// maps, "read" and "write" are ordinary topics, which existing token files may contain.
 func (s Scope) looksLikeKind(word string) bool {
 	if isMapKind(word) {
 		return slices.ContainsFunc(s.kinds, isMapKind)
@@ -97,7 +98,8 @@ func (s Scope) checkName(word string) error {
 	return nil
 }
 
-// allows takes a star of name for an ordinary byte. Only a star of the scope matches that, and so whatever it stands for.
+// allows treats a star in name as a literal byte. Only a star in the scope matches it, so the scope also covers every
+// topic that name matches.
 func (s Scope) allows(kind, name string) bool {
 	hasKind := slices.Contains(s.kinds, kind) || kind == kindWatch && slices.Contains(s.kinds, kindListen)
 	return hasKind && slices.ContainsFunc(s.names, func(pattern string) bool { return policysyntax.Match(pattern, name) })

@@ -2,10 +2,10 @@ package server
 
 import "github.com/parley-mesh/parley/internal/control/api"
 
-// authorizer checks the caller's rights for a route, once the parameters are parsed.
+// An authorizer checks the caller's rights for a route, after the parameters are parsed.
 type authorizer func(*apiCall) error
 
-// authorize applies the route's need. A route without one is only for the agent's owner.
+// authorize calls the route's authorizer. A route without one is restricted to the agent's owner.
 func (c *apiCall) authorize() error {
 	check := c.route.needs
 	if check == nil {
@@ -24,10 +24,10 @@ func isOwner(c *apiCall) error { return c.rights.CheckOwner(c.name()) }
 // isProgram admits the members of the socket's group.
 func isProgram(c *apiCall) error { return c.rights.CheckProgram(c.name()) }
 
-// anyCaller is for a route that grants nothing by itself.
+// anyCaller is for a route that any authenticated caller may use.
 func anyCaller(*apiCall) error { return nil }
 
-// byJob is for a route whose rights depend on the job. jobFor checks them.
+// byJob is for a route whose required rights depend on the job. jobFor checks them.
 func byJob(*apiCall) error { return nil }
 
 func mayDeliver(c *apiCall) error { return c.rights.Check(c.route.kind, c.to.Topic) }

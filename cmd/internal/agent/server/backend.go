@@ -20,10 +20,10 @@ import (
 	"github.com/parley-mesh/parley/status"
 )
 
-// Backend is an Agent as the control socket and the gateway serve it.
+// Backend is the agent behind the control socket and the gateway.
 //
-// An agent answers calls from its start, but until it has joined it knows no other node. Its member
-// list then proves nothing: neither that a node does not exist, nor that a message has no receivers.
+// An agent serves calls as soon as it starts, but knows no other node until it has joined. Until then, its member
+// list cannot show that a node does not exist or that a message has no receivers.
 type Backend interface {
 	api.Agent
 
@@ -31,21 +31,21 @@ type Backend interface {
 	Self() (name, instance string)
 	// SharedOutbox returns a string that is equal on agents that use the same shared outbox, or "" without one.
 	SharedOutbox() string
-	// LinkIsFull reports whether bytes for node wait for a link that carries them.
+	// LinkIsFull reports whether data for node is queued behind a link that is working but saturated.
 	LinkIsFull(node string) bool
 	// Charter serves one step of a CA command.
 	Charter(ctx context.Context, call admin.CharterCall) (admin.CharterAnswer, error)
 	// Examine asks the nodes for their reports and diagnoses them.
 	Examine(ctx context.Context, q doctor.Query) (doctor.View, error)
-	// Backlog counts the jobs that all nodes store for one group, or for each if group is empty.
+	// Backlog counts the jobs stored across all nodes for one group, or for every group if group is empty.
 	Backlog(ctx context.Context, group string) (backlog.Summary, error)
 	// RoundTrip returns what the probes between two nodes have measured.
 	RoundTrip(ctx context.Context, between api.Pair) (status.Link, error)
 	// Subscriptions lists the subscriptions of all nodes, or those that match topic.
 	Subscriptions(ctx context.Context, topic string) ([]api.Subscription, error)
-	// Nearby looks for the receivers that a message without one may have been meant for.
+	// Nearby searches for likely intended receivers of a message that found none.
 	Nearby(ctx context.Context, miss api.Miss) (api.Nearby, error)
-	// Job returns the state of a stored message. A wait fails as soon as the agent begins to stop.
+	// Job returns the state of a stored message. A wait fails as soon as the agent begins to shut down.
 	Job(ctx context.Context, call api.JobCall) (api.Job, error)
 	// OutboxCounts counts the stored messages of each receiver without reading them, sorted by name.
 	OutboxCounts(ctx context.Context) ([]api.OutboxCount, error)
@@ -69,16 +69,16 @@ type Backend interface {
 	SessionMemory() *session.Memory
 	Maps() *mapset.Set
 
-	// AwaitJoin waits until the agent has tried its seeds. If ctx ends first, or the agent stops,
-	// the fault says so.
+	// AwaitJoin waits until the agent has tried its seeds. It returns a fault if ctx is done or the agent shuts down
+	// first.
 	AwaitJoin(ctx context.Context) error
 	// CheckJoined returns a fault if the agent has not seen its cluster yet: it is still joining,
 	// or it is alone because none of its seeds has answered.
 	CheckJoined() error
 }
 
-// awaitJoin holds back a call that needs the member list, for most of the time of ctx. If the agent
-// is still joining then, only a call to one named receiver goes on, which may be the agent's own node.
+// awaitJoin delays a call that needs the member list until the agent has joined, for up to 75% of the timeout of ctx.
+// After that it fails, unless the call is to a single named receiver, which may be the agent's own node.
 func (b *base) awaitJoin(ctx context.Context, toOne bool) error {
 	ctx, cancel := await.Share(ctx, 0.75)
 	defer cancel()
@@ -88,7 +88,7 @@ func (b *base) awaitJoin(ctx context.Context, toOne bool) error {
 	return nil
 }
 
-// deniesReceiver reports whether err says that a node or group does not exist, or that a node from before a restart
+// deniesReceiver reports whether err claims that a node or group does not exist, or that a node from before a restart
 // has failed. An agent cannot know that before it has joined.
 func deniesReceiver(err error) bool {
 	f, ok := errors.AsType[*api.Fault](err)

@@ -9,7 +9,7 @@ import (
 	"sync"
 )
 
-// base is what the servers of the control socket, the gateway and the monitor have in common.
+// base holds the state common to the servers of the control socket, the gateway and the monitor.
 type base struct {
 	agent   Backend
 	log     *slog.Logger
@@ -21,12 +21,12 @@ type base struct {
 	closing chan struct{}      // closed when Close begins
 	serving sync.WaitGroup
 
-	sessions    sync.WaitGroup // at the control socket
-	localBodies *bodyQueue     // for the messages at the control socket
-	unread      budget         // for the responses that are being written there
+	sessions    sync.WaitGroup // sessions on the control socket
+	localBodies *bodyQueue     // memory for request bodies on the control socket
+	unread      budget         // memory for responses being written to the control socket
 	resultTurns chan struct{}  // a semaphore; see respondInTurn
-	abandoned   budget         // for messages with a key whose callers have gone
-	waits       budget         // for the calls that wait for a job
+	abandoned   budget         // limits keyed messages whose callers have disconnected
+	waits       budget         // limits calls that wait for a job
 }
 
 func newBase(h http.Handler, a Backend, log *slog.Logger, lim limits, headerBytes int) *base {
@@ -34,7 +34,7 @@ func newBase(h http.Handler, a Backend, log *slog.Logger, lim limits, headerByte
 	server := &http.Server{
 		Handler:                      h,
 		DisableGeneralOptionsHandler: true,
-		ReadHeaderTimeout:            lim.header, // streams have no end, so each call sets the other deadlines
+		ReadHeaderTimeout:            lim.header, // streams are unbounded, so each call sets its other deadlines
 		IdleTimeout:                  lim.idle,
 		MaxHeaderBytes:               headerBytes,
 		BaseContext:                  func(net.Listener) context.Context { return ctx },

@@ -14,12 +14,12 @@ import (
 	"github.com/parley-mesh/parley/internal/control/api"
 )
 
-// smallBody is the size up to which a body or a response at the control socket is not counted. Its connection costs
-// more than that.
+// smallBody is the size up to which a body or response on the control socket is not charged, because the connection
+// itself costs more.
 const smallBody = 16 << 10
 
-// storeCopies is how often the body of a stored message is counted. The outbox copies it into a record and into pages,
-// and rewrites its neighbors with it.
+// storeCopies is the factor by which the body of a stored message is charged. The outbox copies it into a record and
+// into pages, and rewrites adjacent records too.
 const storeCopies = 8
 
 // readMessage reads the body of a message into c.body, within the server's budget. The caller must call c.dropBody,
@@ -57,13 +57,13 @@ func (c *apiCall) readLocalMessage() error {
 	return c.readBody(body, c.r.ContentLength)
 }
 
-// awaitBodyMemory reserves memory for the body, and deducts the wait from the call's timeout. The wait ends before the
-// timeout does, because a delivery that starts at the last moment would end as UNKNOWN.
+// awaitBodyMemory reserves memory for the body, and deducts the wait from the call's timeout. It gives up before the
+// timeout expires, because a delivery that starts at the last moment would have the outcome UNKNOWN.
 func (c *apiCall) awaitBodyMemory(size int) (err error) {
 	node := cmp.Or(c.group, c.to.Node)
 	key := flowKey{destination{c.route.kind, node}, node, c.to.Topic}
 	if c.route.kind == api.KindOutbox {
-		key.destination.node = "" // a store waits for the disk, not for the receiver
+		key.destination.node = "" // storing waits for the disk, not for the receiver
 		size *= storeCopies
 	}
 	start, maxWait := time.Now(), c.timeout-min(c.timeout/4, callTime)
@@ -104,7 +104,7 @@ func (c *apiCall) readBody(body io.Reader, size int64) (err error) {
 		c.body, err = io.ReadAll(http.MaxBytesReader(c.w, io.NopCloser(body), api.MaxMessage))
 	}
 	if err == nil {
-		_ = http.NewResponseController(c.w).SetReadDeadline(time.Time{}) // its expiry would cancel the call
+		_ = http.NewResponseController(c.w).SetReadDeadline(time.Time{}) // an expiring read deadline would cancel the call
 	}
 	return c.bodyError(err)
 }

@@ -9,9 +9,9 @@ import (
 // bodyQueue bounds the memory of large message bodies at the control socket. A call that does not fit waits before
 // its body is read.
 //
-// As in package budget, a destination may hold no more than what is still free, so a frozen one takes at most half of
-// the limit. The first body of each flow is measured against twice the limit. It therefore passes slow destinations,
-// and the call of a handler passes the requests that are waiting for that handler.
+// As in package budget, a destination may hold no more than is still free, so a frozen destination takes at most half
+// of the limit. The first body of each flow is checked against twice the limit. It can therefore overtake slow
+// destinations, and a call made by a handler can overtake the requests that are waiting for that handler.
 type bodyQueue struct {
 	limit int
 
@@ -21,10 +21,10 @@ type bodyQueue struct {
 	flows map[flowKey]*flow
 }
 
-// destination identifies the calls that become slow together.
+// A destination groups the calls that would all be slowed by the same receiver.
 type destination struct{ kind, node string }
 
-// flowKey identifies the calls that are admitted in the order of their arrival.
+// A flowKey groups the calls that are admitted in arrival order.
 type flowKey struct {
 	destination destination
 	node, topic string
@@ -79,7 +79,7 @@ func (q *bodyQueue) release(f *flow, size int) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	q.chargeLocked(f, -size)
-	for _, other := range q.flows { // the map's random order shares the memory among the flows
+	for _, other := range q.flows { // random iteration order gives the flows a fair share
 		q.admitLocked(other)
 	}
 }

@@ -28,13 +28,13 @@ type apiCall struct {
 	w       http.ResponseWriter
 	r       *http.Request
 
-	grant  // of the caller; it has no term at the control socket
+	grant  // the caller's rights; on the control socket they never expire
 	route  route
 	params url.Values // from path, query and headers
 	args
-	body        []byte // of a message
+	body        []byte // the message body
 	releaseBody func() // see dropBody
-	status      int    // of a successful response
+	status      int    // HTTP status of a successful response
 
 	ticketUse *ticketUse // if a ticket has authenticated the call
 	resumable bool       // the client may have that ticket's pass
@@ -69,7 +69,7 @@ func (c *apiCall) run() (err error) {
 		defer cancel()
 	}
 	if c.route.joined {
-		waiting, cancel := context.WithTimeout(ctx, c.timeout) // a stream has no deadline of its own
+		waiting, cancel := context.WithTimeout(ctx, c.timeout) // a stream's context has no deadline
 		defer cancel()
 		if err := c.awaitJoin(waiting, c.to.Node != ""); err != nil {
 			return err
@@ -88,8 +88,8 @@ func (c *apiCall) run() (err error) {
 	return c.respond(c.status, response)
 }
 
-// respond writes a []byte as it is and any other value as JSON. It flushes, because a
-// closing gateway drops its connections as soon as the last handler returns.
+// respond writes a []byte unchanged and any other value as JSON. It flushes, because a closing gateway drops its
+// connections as soon as the last handler returns.
 func (c *apiCall) respond(status int, v any) error {
 	var body []byte
 	kind := typeJSON
@@ -109,7 +109,7 @@ func (c *apiCall) respond(status int, v any) error {
 	if c.gateway == nil && len(body) > smallBody {
 		if c.unread.take(len(body)) {
 			defer c.unread.give(len(body))
-		} else { // a reply cannot wait at its sender, so a frozen client must lose it
+		} else { // the reply is already in memory, so a frozen client must lose it
 			c.hurryReader()
 		}
 	}
@@ -123,8 +123,8 @@ func (c *apiCall) respond(status int, v any) error {
 
 func (c *apiCall) flush() error { return http.NewResponseController(c.w).Flush() }
 
-// extendWriteDeadline gives a client of the gateway its time to read what follows. The
-// control socket has no such limit, because a command may be suspended at its terminal; but see hurryReader.
+// extendWriteDeadline restarts the write timeout of a gateway client. The control socket has no such timeout, because
+// a command may be suspended at its terminal; but see hurryReader.
 func (c *apiCall) extendWriteDeadline() {
 	if c.gateway != nil {
 		_ = http.NewResponseController(c.w).SetWriteDeadline(time.Now().Add(c.limits.write))
@@ -140,7 +140,7 @@ func (c *apiCall) hurryReader() {
 // streamLines writes each value of seq as a line of JSON, until seq ends or the client is gone.
 func streamLines[T any](c *apiCall, seq iter.Seq2[T, error]) (any, error) {
 	c.w.Header().Set("Content-Type", typeStream)
-	_ = c.flush() // the first line reports a client that is gone
+	_ = c.flush() // writing the first line detects a disconnected client
 	enc := json.NewEncoder(c.w)
 	for v, err := range seq {
 		var line any = v

@@ -43,7 +43,7 @@ func (l *connLimiter) Accept() (net.Conn, error) {
 	}
 }
 
-// take gives a slot to a connection from that network, or returns nil.
+// take assigns a slot to a connection from the network from, or returns nil if none is free.
 func (l *connLimiter) take(tcp *net.TCPConn, from netip.Prefix) *conn {
 	l.mu.Lock()
 	defer l.mu.Unlock()

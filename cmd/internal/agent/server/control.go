@@ -72,8 +72,9 @@ func withCaller(ctx context.Context, conn net.Conn) context.Context {
 // keepSocket restores the socket until Close. A logout or a cleaner of /tmp may remove it.
 func (s *Server) keepSocket() {
 	failing := false
-	for s.sleep(s.limits.restore, nil) { // whoever removes a tree gets the time to finish
-		// The watch precedes the look. It is made anew each time, since the directory may have been replaced.
+	for s.sleep(s.limits.restore, nil) { // give a process that is removing the directory tree time to finish
+		// Start watching before checking. The watch is recreated each time, because the directory may have been
+		// replaced.
 		watch := oswatch.Directory(filepath.Dir(s.socket.Path))
 		l, err := s.socket.Restore()
 		if l != nil {
@@ -91,10 +92,11 @@ func (s *Server) keepSocket() {
 	}
 }
 
-// watchedIntervalFactor is how many times rarer the checks of a watched socket are. They find what a watch misses, such as a mount.
+// watchedIntervalFactor lengthens the check interval while the socket is being watched. The checks catch changes that
+// a watch misses, such as a mount.
 const watchedIntervalFactor = 60
 
-// sleep waits for d or for wake. It returns false at Close.
+// sleep waits for d or for wake. It returns false if the server is closing.
 func (s *Server) sleep(d time.Duration, wake <-chan struct{}) bool {
 	select {
 	case <-time.After(d):
@@ -135,7 +137,7 @@ func (s *Server) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	}
 }
 
-// Close gives calls in progress a second to finish, ends the streams and removes the socket.
+// Close gives calls in progress a second to finish, closes the streams and removes the socket.
 func (s *Server) Close() error {
 	s.once.Do(func() { close(s.closing) })
 	defer time.AfterFunc(s.limits.drain, s.stop).Stop()
@@ -145,7 +147,7 @@ func (s *Server) Close() error {
 	if err != nil {
 		err = s.http.Close()
 	}
-	s.sessions.Wait() // within the same time
+	s.sessions.Wait() // bounded by the same drain timeout
 	s.stop()
 	s.serving.Wait()
 	return errors.Join(err, s.socket.Close())

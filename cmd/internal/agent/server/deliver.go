@@ -36,7 +36,7 @@ func (b *base) deliverWhenJoined(ctx context.Context, d api.Delivery) (api.Resul
 	return r, err
 }
 
-// message returns the message of a request.
+// message builds the Delivery for this request.
 func (c *apiCall) message(kind string) api.Delivery {
 	d := c.delivery(kind, c.body)
 	if !d.IsGossip() {
@@ -55,7 +55,8 @@ func (c *apiCall) deliverBody(ctx context.Context) (any, error) {
 	if err != nil {
 		return nil, err
 	}
-	// The control socket returns every receipt as a success: the commands of all releases call Check themselves.
+	// The control socket returns every receipt as a success, because the commands of all releases call Check
+	// themselves.
 	if c.gateway != nil {
 		if err := d.Check(r); err != nil {
 			return nil, err
@@ -90,7 +91,7 @@ func responseTo(d api.Delivery, r api.Result, took time.Duration) any {
 func (c *apiCall) trace(ctx context.Context) (any, error)  { return c.traceSend(ctx, false) }
 func (c *apiCall) dryRun(ctx context.Context) (any, error) { return c.traceSend(ctx, true) }
 
-// traceSend responds with the steps of a send. Its fault is a part of that response.
+// traceSend responds with the steps of a send. If the send fails, the fault is included in a successful response.
 func (c *apiCall) traceSend(ctx context.Context, dryRun bool) (any, error) {
 	d := c.message(api.KindSend)
 	d.Trace, d.DryRun = true, dryRun
@@ -108,7 +109,7 @@ func (c *apiCall) ping(ctx context.Context) (any, error) {
 	return pong, err
 }
 
-// reportMember tells the client which member of a group was chosen, if one was.
+// reportMember tells the client which member of a group was chosen, if any.
 func (c *apiCall) reportMember(member string) {
 	if member != "" {
 		c.w.Header().Set(api.HeaderNode, member)

@@ -20,7 +20,7 @@ type feed struct {
 	cancel      context.CancelFunc
 	clients     chan feedClient
 	done        chan struct{}
-	err         error // why it ended; set before done is closed
+	err         error // why the feed closed; set before done is closed
 
 	// guarded by feeds.mu
 	users int
@@ -30,18 +30,18 @@ type feed struct {
 	client    *feedClient
 	history   []feedEvent
 	bytes     int
-	forgotten int // the number of the last message that has left the history
-	count     int // of all messages, missed ones included; it numbers the events
+	forgotten int // number of the last message dropped from the history
+	count     int // total messages, including missed ones; used to number the events
 }
 
 type feedClient struct {
 	*sse
 	ctx      context.Context
-	lost     bool // it asked for a feed that has ended
+	lost     bool // the client asked to resume a feed that no longer exists
 	released chan struct{}
 }
 
-// feedEvent is one event. It covers the messages after those of the event before, up to the number through.
+// A feedEvent covers the messages after the previous event, up to and including the number through.
 type feedEvent struct {
 	through int
 	name    string
@@ -49,7 +49,7 @@ type feedEvent struct {
 	size    int
 }
 
-// feeds are the feeds of a gateway, by id. There are no more of them than streams are allowed.
+// feeds holds the feeds of a gateway by ID. Their number is limited to the number of allowed streams.
 type feeds struct {
 	mu  sync.Mutex
 	all map[string]*feed
@@ -88,7 +88,7 @@ func (c *apiCall) follow(ctx context.Context) (any, error) {
 	}
 }
 
-// acquireFeed returns the feed id if it is for pattern, and otherwise a new one.
+// acquireFeed returns the feed with the given ID if it is for pattern, and otherwise a new feed.
 func (g *HTTPServer) acquireFeed(id, pattern string) *feed {
 	g.feeds.mu.Lock()
 	defer g.feeds.mu.Unlock()
@@ -96,7 +96,7 @@ func (g *HTTPServer) acquireFeed(id, pattern string) *feed {
 		f.users++
 		return f
 	}
-	if len(g.feeds.all) >= g.limits.streams { // the caller's stream has no feed, so one is idle
+	if len(g.feeds.all) >= g.limits.streams { // the caller holds a stream slot but no feed, so at least one feed is idle
 		g.feeds.endOldestLocked()
 	}
 	ctx, cancel := context.WithCancel(context.Background())
@@ -120,7 +120,7 @@ func (g *HTTPServer) acquireFeed(id, pattern string) *feed {
 	return f
 }
 
-// endOldestLocked ends the feed that has been idle for longest.
+// endOldestLocked closes the feed that has been idle longest.
 func (x *feeds) endOldestLocked() {
 	var oldest *feed
 	for _, f := range x.all {
@@ -145,7 +145,7 @@ func (x *feeds) release(f *feed) {
 	f.idle = time.Now()
 }
 
-// expire ends f if it has been without a client for that long.
+// expire closes f if it has had no client for the duration after.
 func (x *feeds) expire(f *feed, after time.Duration) {
 	x.mu.Lock()
 	defer x.mu.Unlock()
@@ -160,7 +160,7 @@ func (f *feed) run(ctx context.Context, g *HTTPServer, records <-chan api.Listen
 	defer f.end(g)
 	tick := time.NewTicker(g.limits.alive)
 	defer tick.Stop()
-	var clients chan feedClient // nil until the subscription is known
+	var clients chan feedClient // nil until publishers know of the subscription
 	var attached api.ListenerEvent
 	for closing := g.closing; ; {
 		var gone <-chan struct{}
@@ -182,7 +182,7 @@ func (f *feed) run(ctx context.Context, g *HTTPServer, records <-chan api.Listen
 				if f.client == nil {
 					answer.Verdict = api.Deferred
 				}
-				_ = g.agent.Answer(ctx, attached.ListenerID, rec.Seq, answer) // it cannot fail in this process
+				_ = g.agent.Answer(ctx, attached.ListenerID, rec.Seq, answer) // a local Answer never fails
 			}
 		case client := <-clients:
 			client.lost = client.lost || attached.Warning != "" && client.n == 0
@@ -242,7 +242,7 @@ func (f *feed) detach() {
 	}
 }
 
-// add records and writes an event that stands for n messages.
+// add records and writes an event that covers n messages.
 func (f *feed) add(g *HTTPServer, n int, e feedEvent) {
 	e.through = f.count + n
 	f.history, f.count, f.bytes = append(f.history, e), e.through, f.bytes+e.size

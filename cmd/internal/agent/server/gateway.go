@@ -24,14 +24,14 @@ import (
 type HTTPConfig struct {
 	Addr string // HOST:PORT; port 0 is any free one
 
-	// Tokens authenticate callers. Without any, Addr must be on loopback: a random token
-	// is then kept in NAME.token beside Socket, readable by this user only.
+	// Tokens authenticate callers. If there are none, Addr must be on loopback, and a random token is written to
+	// NAME.token next to Socket, readable only by this user.
 	Tokens Tokens
 	Socket *socket.Socket
 
-	Clients int // websockets and event streams at a time; 0: DefaultClients
+	Clients int // limit on concurrent websockets and event streams; 0 means DefaultClients
 
-	Hosts   []string // accepted host names, beside "localhost" and IP addresses
+	Hosts   []string // accepted host names, in addition to "localhost" and IP addresses
 	Origins []string // accepted origins of web pages, such as https://app.example.org
 }
 
@@ -49,7 +49,7 @@ type HTTPListener struct {
 	origins []string
 }
 
-// ListenHTTP checks cfg and binds its address. Connections wait for ServeHTTP.
+// ListenHTTP validates cfg and binds its address. Connections are not accepted until ServeHTTP is called.
 func ListenHTTP(cfg HTTPConfig) (*HTTPListener, error) {
 	host, _, err := net.SplitHostPort(cfg.Addr)
 	if err != nil {
@@ -70,7 +70,7 @@ func ListenHTTP(cfg HTTPConfig) (*HTTPListener, error) {
 	}
 	l.tcp = bound.(*net.TCPListener)
 	if _, err := cleanHosts([]string{host}); err == nil {
-		l.hosts = append(l.hosts, strings.ToLower(host)) // the name that it is bound by
+		l.hosts = append(l.hosts, strings.ToLower(host)) // accept the host name used for binding
 	}
 	if err := l.setTokens(cfg); err != nil {
 		_ = l.tcp.Close()
@@ -79,7 +79,8 @@ func ListenHTTP(cfg HTTPConfig) (*HTTPListener, error) {
 	return l, nil
 }
 
-// family keeps 0.0.0.0 to IPv4. With "tcp" it would include IPv6, which a firewall may not cover.
+// family returns the network to listen on. It restricts 0.0.0.0 to IPv4, because "tcp" would include IPv6, which a
+// firewall may not cover.
 func family(host string) string {
 	if ip, err := netip.ParseAddr(host); err == nil && ip.Is4() {
 		return "tcp4"
@@ -109,7 +110,7 @@ func (l *HTTPListener) Loopback() bool { return l.tcp.Addr().(*net.TCPAddr).IP.I
 func (l *HTTPListener) Info() api.Gateway {
 	addr := l.tcp.Addr().(*net.TCPAddr).AddrPort()
 	near := addr
-	if addr.Addr().IsUnspecified() { // no address to connect to
+	if addr.Addr().IsUnspecified() { // clients cannot connect to a wildcard address
 		near = netip.AddrPortFrom(netip.AddrFrom4([4]byte{127, 0, 0, 1}), addr.Port())
 	}
 	info := api.Gateway{URL: "http://" + near.String(), Addr: addr.String()}
@@ -135,7 +136,7 @@ type HTTPServer struct {
 
 	once  sync.Once
 	mu    sync.Mutex     // orders calls.Add before the start of Close
-	calls sync.WaitGroup // in progress
+	calls sync.WaitGroup // calls in progress
 }
 
 // ServeHTTP starts serving a on l. The HTTPServer owns l.
@@ -194,7 +195,7 @@ func (g *HTTPServer) writeFault(c *apiCall, err error) {
 	_ = c.respond(status, f.WithOutput())
 }
 
-// noteFault counts CodeBusy, and returns f with the shutdown as its cause if that has canceled the call.
+// noteFault counts CodeBusy faults. If the shutdown cancelled the call, it returns f rewritten to say so.
 func (g *HTTPServer) noteFault(f *api.Fault) *api.Fault {
 	if f.Code == api.CodeBusy {
 		g.stats.busy.Add(1)
@@ -206,8 +207,8 @@ func (g *HTTPServer) noteFault(f *api.Fault) *api.Fault {
 	return f
 }
 
-// Close rejects new calls, gives those in progress a second to finish and ends the streams.
-// It returns when all have ended, and may be called again.
+// Close rejects new calls, gives those in progress a second to finish, and closes the streams. It returns when all
+// calls have returned, and may be called more than once.
 func (g *HTTPServer) Close() (err error) {
 	g.once.Do(func() {
 		g.mu.Lock()
@@ -215,7 +216,7 @@ func (g *HTTPServer) Close() (err error) {
 		g.mu.Unlock()
 		defer time.AfterFunc(g.limits.drain, g.stop).Stop()
 		ctx, cancel := context.WithTimeout(context.Background(), g.limits.drain+g.limits.closeGrace)
-		// Shutdown alone would wait for connections without a request, and not for websockets.
+		// Shutdown alone would wait for connections that never send a request, and would not wait for websockets.
 		g.serving.Go(func() {
 			g.calls.Wait()
 			cancel()
@@ -252,7 +253,7 @@ func (g *HTTPServer) enter() bool {
 	return true
 }
 
-// Check finds the wrong settings that ListenHTTP would reject, without binding the address.
+// Check returns an error for settings that ListenHTTP would reject, without binding the address.
 func (cfg HTTPConfig) Check() error {
 	addr, err := net.ResolveTCPAddr("tcp", cfg.Addr)
 	if err != nil {

@@ -44,7 +44,7 @@ func (g *HTTPServer) guard(c *apiCall) error {
 	return c.run()
 }
 
-// maxOrigin is more bytes than a scheme, a DNS name and a port can have.
+// maxOrigin is an upper bound on the length of a scheme, a DNS name and a port.
 const maxOrigin = 300
 
 // checkHost rejects DNS rebinding. A page that points its own name at this machine is
@@ -102,7 +102,7 @@ func (g *HTTPServer) checkOrigin(w http.ResponseWriter, r *http.Request) error {
 		h.Set("Vary", "Origin")
 		return nil
 	} else if len(origins) == 1 && (site == "same-origin" || site == "" && sameOrigin(origins[0], r.Host)) {
-		return nil // a browser's verdict also holds behind a proxy that rewrites Host
+		return nil // Sec-Fetch-Site is valid even behind a proxy that rewrites Host
 	}
 	g.stats.originRefused.Add(1)
 	return reject(api.CodeForbidden,
@@ -144,7 +144,8 @@ func preflight(w http.ResponseWriter, r *http.Request) bool {
 	return true
 }
 
-// authenticate sets c.grant. It requires a token, which no browser adds by itself, or a ticket for a stream.
+// authenticate sets c.grant. It requires a bearer token, which browsers never add automatically, or a ticket for a
+// stream.
 func (g *HTTPServer) authenticate(c *apiCall) error {
 	w, r := c.w, c.r
 	switch values := r.Header["Authorization"]; {
@@ -170,7 +171,7 @@ func (g *HTTPServer) authenticate(c *apiCall) error {
 	return reject(api.CodeUnauthorized, `%s; "parley info" on its machine shows where the token is`, problem)
 }
 
-// cleanHosts checks names for HTTPConfig.Hosts.
+// cleanHosts validates and normalizes HTTPConfig.Hosts.
 func cleanHosts(names []string) ([]string, error) {
 	out := make([]string, len(names))
 	for i, name := range names {
@@ -184,7 +185,7 @@ func cleanHosts(names []string) ([]string, error) {
 	return out, nil
 }
 
-// cleanOrigins checks origins for HTTPConfig.Origins.
+// cleanOrigins validates and normalizes HTTPConfig.Origins.
 func cleanOrigins(origins []string) ([]string, error) {
 	out := make([]string, len(origins))
 	for i, o := range origins {
