@@ -27,7 +27,7 @@ func (w *pki) startLarge(t testing.TB, name string, options ...option) *Node {
 	return start(t, name, append(options, withSecurity(w.security(t, name, largeLeaf())))...)
 }
 
-func TestLargeCertificates(t *testing.T) {
+func TestClusterWorksWithLargeCertificates(t *testing.T) {
 	simulated(t, func(t *testing.T) {
 		w := newPKI(t)
 		var log recorder
@@ -80,7 +80,7 @@ func TestRenewalWithLargeCertificate(t *testing.T) {
 }
 
 // A member that cannot reach the owner of a certificate fetches it from another member.
-func TestCertificateFromThirdNode(t *testing.T) {
+func TestCertificateOfUnreachableMemberIsFetchedFromAnother(t *testing.T) {
 	simulated(t, func(t *testing.T) {
 		w, cut := newPKI(t), newWall()
 		cut.set(true)

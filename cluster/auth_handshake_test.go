@@ -64,9 +64,9 @@ func revoke(t testing.TB, s *Security, name string) {
 }
 
 // On the real clock, a busy machine can time out the handshake of a probe, which then counts as a mute stranger.
-func TestCertifiedNodes(t *testing.T) { simulated(t, testCertifiedNodes) }
+func TestOnlyNodesWithCertificatesJoin(t *testing.T) { simulated(t, testOnlyNodesWithCertificatesJoin) }
 
-func testCertifiedNodes(t *testing.T) {
+func testOnlyNodesWithCertificatesJoin(t *testing.T) {
 	authority := newAuthority(t, testCluster(t))
 	a := start(t, "", withSecurity(certify(t, authority, "node1", identity.Leaf{})))
 	b := start(t, "", withSecurity(certify(t, authority, "node2", identity.Leaf{Key: identity.P256})))
@@ -85,7 +85,7 @@ func testCertifiedNodes(t *testing.T) {
 	}
 }
 
-func TestSecurityAndConfigAgree(t *testing.T) {
+func TestConfigMustMatchSecurity(t *testing.T) {
 	s := certify(t, newAuthority(t, "shop"), "node1", identity.Leaf{})
 	for _, c := range []struct {
 		field, text string
@@ -113,7 +113,7 @@ func TestSecurityAndConfigAgree(t *testing.T) {
 }
 
 // The error names a wrong clock, on either side.
-func TestClocksThatDiffer(t *testing.T) {
+func TestErrorReportsClockSkewOnBothSides(t *testing.T) {
 	early := &identity.PeerError{Name: "node2", Err: fmt.Errorf("%w: it begins tomorrow", identity.ErrNotYetValid)}
 	for _, err := range []error{
 		explainHandshake(nil, &mlnet.HandshakeError{Err: early}),
@@ -126,7 +126,7 @@ func TestClocksThatDiffer(t *testing.T) {
 }
 
 // Each of two nodes that cannot authenticate each other gets the reason when it joins.
-func TestWhyTheyDoNotTalk(t *testing.T) {
+func TestJoinExplainsAuthenticationFailure(t *testing.T) {
 	t.Parallel()
 	cluster := testCluster(t)
 	var authority, other *identity.Authority
@@ -194,7 +194,7 @@ func TestWhyTheyDoNotTalk(t *testing.T) {
 }
 
 // A rejected peer writes its whole state before it reads the reason.
-func TestRejectedWithALargeState(t *testing.T) {
+func TestRejectedPeerWithLargeStateReadsReason(t *testing.T) {
 	n := start(t, "", withSecurity(certify(t, newAuthority(t, testCluster(t)), "a", identity.Leaf{})))
 	c, err := net.Dial("tcp", n.Addr())
 	if err != nil {

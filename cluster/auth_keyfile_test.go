@@ -12,7 +12,7 @@ import (
 	"github.com/parley-mesh/parley/identity"
 )
 
-func TestReadOnlyKeyFileBlocksNoRotation(t *testing.T) {
+func TestReadOnlyKeyFileDoesNotBlockRotation(t *testing.T) {
 	key := func(b byte) []byte { return bytes.Repeat([]byte{b}, 32) }
 	rotated := time.Unix(1000, 0)
 	for name, c := range map[string]struct {

@@ -21,7 +21,7 @@ func countGossip(t *testing.T, n *Node) *atomic.Int64 {
 	return heard
 }
 
-func TestInvalidCertificateHearsNoGossip(t *testing.T) {
+func TestNodeWithInvalidCertificateReceivesNoGossip(t *testing.T) {
 	testwait.Heavy(t)
 	for why, lifetime := range map[string]time.Duration{"revoked": time.Hour, "expired": 10 * time.Second} {
 		t.Run(why, func(t *testing.T) {

@@ -26,7 +26,7 @@ func ring(t testing.TB, keys ...string) *Keyring {
 	return k
 }
 
-func TestSeal(t *testing.T) {
+func TestPacketEncryption(t *testing.T) {
 	const older, newer, other = "0123456789abcdef", "0123456789abcdef01234567", "0123456789abcdef0123456789abcdef"
 	message := []byte("to all")
 	both := ring(t, older, newer)
@@ -116,7 +116,7 @@ func BenchmarkSeal(b *testing.B) {
 	}
 }
 
-func TestSealDuringKeyChange(t *testing.T) {
+func TestKeyChangeDoesNotBlockEncryption(t *testing.T) {
 	k := ring(t, testKey)
 	must(t, k.change(func(*keyState) error { // as slow as a disk
 		done := make(chan error, 1)

@@ -63,7 +63,7 @@ func (w *pki) start(t testing.TB, name string, options ...option) *Node {
 	return start(t, name, append([]option{func(c *Config) { c.Security = s }}, options...)...)
 }
 
-func TestProvenCluster(t *testing.T) {
+func TestSignedRecordsAdvertiseTLSEndpoints(t *testing.T) {
 	simulated(t, func(t *testing.T) {
 		w := newPKI(t)
 		a, b := w.start(t, "a"), w.start(t, "b")
@@ -85,7 +85,7 @@ func recordOf(n *Node) []byte { return n.record(n.key).Raw }
 
 // A forged verdict cannot be refuted in memberlist. The node passes liveness checks and stays a member, also for
 // nodes that join later.
-func TestForgedDead(t *testing.T) {
+func TestMemberSurvivesForgedVerdict(t *testing.T) {
 	t.Parallel()
 	for _, c := range []struct {
 		what string
@@ -133,7 +133,7 @@ func TestForgedDead(t *testing.T) {
 }
 
 // Forged and replayed requests in a node's name do not use up its rate of replies.
-func TestForgedRequests(t *testing.T) {
+func TestForgedRequestsDoNotStarveReplies(t *testing.T) {
 	simulated(t, func(t *testing.T) {
 		w := newPKI(t)
 		a, b, evil := w.start(t, "a", func(c *Config) {
@@ -182,23 +182,23 @@ func TestForgedRequests(t *testing.T) {
 	})
 }
 
-// TestForgedDeadDuringCut: the same while the node cannot answer. It comes back all the same.
-func TestForgedDeadDuringCut(t *testing.T) {
+// TestMemberReturnsAfterForgedVerdictDuringPartition: the same while the node cannot answer. It comes back all the same.
+func TestMemberReturnsAfterForgedVerdictDuringPartition(t *testing.T) {
 	simulated(t, func(t *testing.T) {
-		w, cut := newPKI(t), newWall()
+		w, partition := newPKI(t), newWall()
 		proven := func(name string, side int) *Node {
 			s := w.security(t, name, identity.Leaf{})
-			return cut.start(t, name, side, func(c *Config) { c.Security = s })
+			return partition.start(t, name, side, func(c *Config) { c.Security = s })
 		}
 		a, evil, b := proven("a", 0), proven("evil", 0), proven("b", 1)
 		join(t, b, a)
 		join(t, evil, a)
 		converge(t, a, b, evil)
-		cut.set(true)
+		partition.set(true)
 		f := &forger{t, evil}
 		f.gone(a, wire.KindDead, b.key, "somebody", lastIncarnation)
 		waitStatus(t, a, "b", Failed)
-		cut.set(false)
+		partition.set(false)
 		waitStatus(t, a, "b", Alive)
 		if a.ml.NumMembers() != 2 {
 			t.Log("memberlist had forgotten the forgery already")
@@ -208,7 +208,7 @@ func TestForgedDeadDuringCut(t *testing.T) {
 }
 
 // A holder of the gossip key can neither move a node nor bring back its old record.
-func TestForgedAlive(t *testing.T) {
+func TestForgedAliveMessagesAreRejected(t *testing.T) {
 	simulated(t, func(t *testing.T) {
 		w := newPKI(t)
 		a, b, evil := w.start(t, "a"), w.start(t, "b"), w.start(t, "evil")
@@ -268,7 +268,7 @@ func TestForgedAlive(t *testing.T) {
 }
 
 // In signed metadata, services give way to tags and are never rejected.
-func TestSignedRoom(t *testing.T) {
+func TestTagsDisplaceServicesFromSignedMetadata(t *testing.T) {
 	simulated(t, func(t *testing.T) {
 		w := newPKI(t)
 		a, b := w.start(t, "a"), w.start(t, "a-node-with-quite-a-long-name")
@@ -313,7 +313,7 @@ func TestSignedRoom(t *testing.T) {
 }
 
 // The replayed record of an earlier instance is rejected.
-func TestEarlierInstance(t *testing.T) {
+func TestReplayedRecordOfEarlierInstanceIsRejected(t *testing.T) {
 	simulated(t, func(t *testing.T) {
 		w := newPKI(t)
 		a, evil := w.start(t, "a"), w.start(t, "evil")
@@ -348,7 +348,7 @@ func TestEarlierInstance(t *testing.T) {
 }
 
 // Replayed records use up a name's rate of new instances. The real instance is listed all the same.
-func TestReplayedInstances(t *testing.T) {
+func TestReplayedInstancesDoNotHideRealInstance(t *testing.T) {
 	t.Parallel()
 	for _, goes := range []bool{false, true} {
 		t.Run(fmt.Sprint("come and go ", goes), func(t *testing.T) {
@@ -357,7 +357,7 @@ func TestReplayedInstances(t *testing.T) {
 				a, s, addr := w.start(t, "a"), w.security(t, "b", identity.Leaf{}), netip.MustParseAddrPort("127.0.0.1:1")
 				last := uint64(1) // of those that are repeated
 				repeat := func() {
-					for ; say(t, a, s, codec.Metadata{Instance: last}, addr) == nil; last++ {
+					for ; announceSigned(t, a, s, codec.Metadata{Instance: last}, addr) == nil; last++ {
 						if goes {
 							callbacks(a).NotifyLeave(&memberlist.Node{Name: roster.Key("b", last)})
 						}
@@ -389,9 +389,9 @@ func TestReplayedInstances(t *testing.T) {
 	}
 }
 
-// TestClockADayOff: a node whose clock was a day ahead is killed, and starts again at once with the right
+// TestRejoinAfterClockIsSetBack: a node whose clock was a day ahead is killed, and starts again at once with the right
 // time. The others still have it alive, with a higher epoch.
-func TestClockADayOff(t *testing.T) {
+func TestRejoinAfterClockIsSetBack(t *testing.T) {
 	simulated(t, func(t *testing.T) {
 		w := newPKI(t)
 		a, c := w.start(t, "a"), w.start(t, "c")
@@ -413,7 +413,7 @@ func TestClockADayOff(t *testing.T) {
 }
 
 // Of two nodes with one certificate, the one with the lower epoch stops.
-func TestProvenNameTaken(t *testing.T) {
+func TestLowerEpochStopsWhenNodesShareCertificate(t *testing.T) {
 	simulated(t, func(t *testing.T) {
 		for _, epochs := range [][2]uint64{{1000, 2000}, {2000, 1000}} {
 			w := newPKI(t)
@@ -436,7 +436,7 @@ func TestProvenNameTaken(t *testing.T) {
 }
 
 // A member fails when its certificate is revoked or expires.
-func TestRevoked(t *testing.T) {
+func TestRevokedOrExpiredMemberIsRejected(t *testing.T) {
 	simulated(t, func(t *testing.T) {
 		w := newPKI(t)
 		a, b := w.start(t, "a"), w.start(t, "b")
@@ -474,7 +474,7 @@ func TestRevoked(t *testing.T) {
 }
 
 // A node reports that peers reject its certificate, until they accept it or it is renewed.
-func TestRefusalIsKnown(t *testing.T) {
+func TestNodeReportsRejectionOfItsCertificate(t *testing.T) {
 	simulated(t, func(t *testing.T) {
 		w := newPKI(t)
 		a, b := w.start(t, "a"), w.start(t, "b")
@@ -537,8 +537,8 @@ func TestRefusalIsKnown(t *testing.T) {
 	})
 }
 
-// TestRevokedMeanwhile: a node is revoked after its news was accepted and before it was taken over.
-func TestRevokedMeanwhile(t *testing.T) {
+// TestRevocationBetweenAcceptingAndApplyingRecord: a node is revoked after its news was accepted and before it was taken over.
+func TestRevocationBetweenAcceptingAndApplyingRecord(t *testing.T) {
 	simulated(t, func(t *testing.T) {
 		w := newPKI(t)
 		a, b := w.start(t, "a"), w.start(t, "b")
@@ -562,7 +562,7 @@ func TestRevokedMeanwhile(t *testing.T) {
 }
 
 // A stolen certificate gossips the highest epoch. Once it is revoked, the node joins with a new one.
-func TestAfterAThief(t *testing.T) {
+func TestRejoinAfterStolenCertificateIsRevoked(t *testing.T) {
 	simulated(t, func(t *testing.T) {
 		w := newPKI(t)
 		a, stolen, renewed := w.start(t, "a"), w.security(t, "b", identity.Leaf{}), w.security(t, "b", identity.Leaf{})
@@ -601,8 +601,8 @@ func signed(t testing.TB, s *Security, md codec.Metadata, addr netip.AddrPort) [
 	return meta
 }
 
-// say has n hear of an instance, as memberlist tells it.
-func say(t testing.TB, n *Node, s *Security, md codec.Metadata, addr netip.AddrPort) error {
+// announceSigned has n hear of an instance, as memberlist tells it.
+func announceSigned(t testing.TB, n *Node, s *Security, md codec.Metadata, addr netip.AddrPort) error {
 	t.Helper()
 	peer := &memberlist.Node{Name: roster.Key(s.Identity.Name(), md.Instance), Addr: addr.Addr().AsSlice(), Port: addr.Port(), PMin: 1, PMax: 5, PCur: 2}
 	peer.Meta = signed(t, s, md, addr)
@@ -610,7 +610,7 @@ func say(t testing.TB, n *Node, s *Security, md codec.Metadata, addr netip.AddrP
 }
 
 // A compromised node announces and ends instances as fast as it can. Only its own name reaches the rate limit.
-func TestShortLivedInstances(t *testing.T) {
+func TestNewInstancesAreRateLimitedPerName(t *testing.T) {
 	simulated(t, func(t *testing.T) {
 		w := newPKI(t)
 		a, addr := w.start(t, "a"), netip.MustParseAddrPort("127.0.0.1:1")
@@ -618,7 +618,7 @@ func TestShortLivedInstances(t *testing.T) {
 		var taken [2]int
 		for i := range uint64(6 * instanceRate.Burst) {
 			md := codec.Metadata{Instance: i + 1, Observer: i%2 == 1}
-			if err := say(t, a, mallory, md, addr); err == nil {
+			if err := announceSigned(t, a, mallory, md, addr); err == nil {
 				taken[i%2]++
 			} else if !errors.Is(err, errInstances) {
 				t.Fatal(err)
@@ -639,14 +639,14 @@ func TestShortLivedInstances(t *testing.T) {
 			t.Errorf("%d starts wait to be checked whether they live", checked)
 		}
 		a.mu.RUnlock()
-		if err := say(t, a, w.security(t, "b", identity.Leaf{}), codec.Metadata{Instance: 1}, addr); err != nil {
+		if err := announceSigned(t, a, w.security(t, "b", identity.Leaf{}), codec.Metadata{Instance: 1}, addr); err != nil {
 			t.Error(err)
 		}
 	})
 }
 
 // More verdicts arrive than checks run at a time. Live members stay listed while they wait.
-func TestForgedDeaths(t *testing.T) {
+func TestLiveMemberSurvivesFloodOfVerdicts(t *testing.T) {
 	simulated(t, func(t *testing.T) {
 		w := newPKI(t)
 		patient := func(c *Config) { c.Profile = WAN } // on a busy machine b takes its time to answer

@@ -6,7 +6,7 @@ import (
 )
 
 // A gossip key does not protect what a node offers to other hosts.
-func TestKeyAloneIsWarnedOf(t *testing.T) {
+func TestWarnsOfServicesWithOnlyGossipKey(t *testing.T) {
 	for bind, warn := range map[string]bool{"0.0.0.0:0": true, "127.0.0.1:0": false} {
 		log := &recorder{}
 		n := start(t, "node1", withBind(bind), func(cfg *Config) {

@@ -125,7 +125,7 @@ func TestBindAndAdvertise(t *testing.T) {
 }
 
 // A node without a key logs a warning if it listens beyond loopback.
-func TestOpenGossipIsLoud(t *testing.T) {
+func TestWarnsOfUnauthenticatedGossipBeyondLoopback(t *testing.T) {
 	for _, c := range []struct {
 		bind string
 		key  []byte
@@ -143,8 +143,8 @@ func TestOpenGossipIsLoud(t *testing.T) {
 	}
 }
 
-// TestWildcard: what a node that listens everywhere tells others must work for them.
-func TestWildcard(t *testing.T) {
+// TestWildcardBindAdvertisesReachableAddress: what a node that listens everywhere tells others must work for them.
+func TestWildcardBindAdvertisesReachableAddress(t *testing.T) {
 	for _, bind := range []string{"0.0.0.0:0", "[::]:0"} {
 		t.Run(bind, func(t *testing.T) {
 			t.Parallel()
@@ -246,8 +246,8 @@ func TestEpochFile(t *testing.T) {
 	}
 }
 
-// TestEpochGrows holds what an operator sees of it.
-func TestEpochGrows(t *testing.T) {
+// TestEpochGrowsAcrossRestartWhenClockGoesBack holds what an operator sees of it.
+func TestEpochGrowsAcrossRestartWhenClockGoesBack(t *testing.T) {
 	dir := t.TempDir()
 	data := withConfig(func(c *Config) { c.DataDir = dir })
 	a := start(t, "node1", withEpoch(5000), data)

@@ -50,7 +50,7 @@ func TestRelayLeadsOnlyToSharedPortsOfLiveMembers(t *testing.T) {
 	})
 }
 
-func TestSearchesAtAFurtherAddressBackOff(t *testing.T) {
+func TestProbesOfAdditionalAddressBackOff(t *testing.T) {
 	withGuardSite(t, func(t *testing.T, s *guardSite) {
 		const further = "10.0.9.9:7946"
 		received := s.bystander(further, s.home1)

@@ -8,7 +8,7 @@ import (
 	"github.com/parley-mesh/parley/internal/testutil/fuzzing"
 )
 
-func TestKeyringNamesTheLine(t *testing.T) {
+func TestKeyringErrorReportsLineNumber(t *testing.T) {
 	if _, err := parseKeyring("\ufeff# keys\n\nMDEyMzQ1Njc4OWFiY2RlZg==\nnonsense!\n"); err == nil || !strings.Contains(err.Error(), "line 4") {
 		t.Error(err)
 	}

@@ -13,7 +13,7 @@ import (
 	"github.com/parley-mesh/parley/internal/testutil/testwait"
 )
 
-func TestComparison(t *testing.T) {
+func TestRepairIsDelayedAndBacksOff(t *testing.T) {
 	c := &comparison{agreed: time.Now()}
 	now := time.Now()
 	const delay, most = 2 * time.Second, 20 * time.Second
@@ -70,9 +70,9 @@ func TestComparison(t *testing.T) {
 	}
 }
 
-// missedNews starts three nodes of which a has not heard that late joined hub;
+// missedJoin starts three nodes of which a has not heard that late joined hub;
 // memberlist itself would never mend that.
-func missedNews(t *testing.T) (a, hub, late *Node) {
+func missedJoin(t *testing.T) (a, hub, late *Node) {
 	t.Helper()
 	w := newWall()
 	never := func(c *Config) {
@@ -93,9 +93,9 @@ func missedNews(t *testing.T) (a, hub, late *Node) {
 	return a, hub, late
 }
 
-func TestRepair(t *testing.T) {
+func TestRepairRecoversMissedJoin(t *testing.T) {
 	simulated(t, func(t *testing.T) {
-		a, hub, late := missedNews(t)
+		a, hub, late := missedJoin(t)
 		converge(t, a, hub, late)
 		if a.Stats().Repairs+hub.Stats().Repairs+late.Stats().Repairs == 0 {
 			t.Error("it was not a repair that helped")
@@ -103,10 +103,10 @@ func TestRepair(t *testing.T) {
 	})
 }
 
-// TestRepairAmongChanges: the same while somebody's tags never stop changing.
-func TestRepairAmongChanges(t *testing.T) {
+// TestRepairRecoversMissedJoinWhileTagsKeepChanging: the same while somebody's tags never stop changing.
+func TestRepairRecoversMissedJoinWhileTagsKeepChanging(t *testing.T) {
 	simulated(t, func(t *testing.T) {
-		a, hub, late := missedNews(t)
+		a, hub, late := missedJoin(t)
 		stop := make(chan struct{})
 		var wg sync.WaitGroup
 		wg.Go(func() {

@@ -2,7 +2,7 @@ package cluster
 
 import "testing"
 
-func TestGossipThatIsHeldAtTheEndCountsAsDropped(t *testing.T) {
+func TestGossipHeldAtCloseCountsAsDropped(t *testing.T) {
 	simulated(t, func(t *testing.T) {
 		n := newPKI(t).start(t, "a", withBind("10.0.0.1:7946"))
 		n.gate.Pause()

@@ -144,7 +144,7 @@ func TestRestartInFullCluster(t *testing.T) {
 		waitStatus(t, a, "b", Failed)
 		operator := w.security(t, "operator", identity.Leaf{})
 		for i := range uint64(4) { // replayed observers
-			if err := say(t, a, operator, codec.Metadata{Instance: i + 1, Observer: true}, netip.AddrPortFrom(loopback, 9)); (err == errFull) != (i == 3) {
+			if err := announceSigned(t, a, operator, codec.Metadata{Instance: i + 1, Observer: true}, netip.AddrPortFrom(loopback, 9)); (err == errFull) != (i == 3) {
 				t.Fatalf("observer %d: %v", i, err)
 			}
 		}

@@ -128,7 +128,7 @@ var securityClaims = map[string][]string{
 		"unicast.TestWithAndWithout",
 	},
 	"TLS": {
-		"identity.TestNamesAreProven", "cluster.TestCertifiedNodes",
+		"identity.TestNamesAreProven", "cluster.TestOnlyNodesWithCertificatesJoin",
 	},
 	"Policy": {
 		"test/attack.TestCertificates", "unicast.TestPolicy", "broadcast.TestBroadcastPolicy",
@@ -148,21 +148,21 @@ var securityClaims = map[string][]string{
 	},
 	"An old gossip key": {"cmd/parley.TestGossipKeys"},
 	"On the network path": {
-		"identity.TestNamesAreProven", "cluster.TestSeal", "cluster.TestForgedPackets",
-		"unicast.TestWrongNode", "cluster.TestForgedAlive", "test/attack.TestReplay",
+		"identity.TestNamesAreProven", "cluster.TestPacketEncryption", "cluster.TestGossipKeyBlocksForgedPackets",
+		"unicast.TestWrongNode", "cluster.TestForgedAliveMessagesAreRejected", "test/attack.TestReplay",
 		"broadcast.TestKeptGossip",
 	},
 	"With access to the ports": {
-		"cluster.TestMuteStrangers", "test/attack.TestMuteConnectionsTLS", "cluster.TestStrangersAnnounce",
+		"cluster.TestMuteStrangers", "test/attack.TestMuteConnectionsTLS", "cluster.TestUnauthenticatedPeerCannotForceAllocation",
 		"test/attack.TestEndlessHandshakeTLS", "test/attack.TestCrowd", "cluster.TestTransportLimitsStreams",
 		"netconn.TestMuteAndMalformedDialersAreDropped", "netconn.TestHandshakesAreBounded",
 		"internal/auth/trust.TestStrangerLearnsAndChangesNothing", "internal/auth/trust.TestStrangersUpdateIsBounded",
 		"internal/auth/trust.TestCharterIsNotSentToAStrangerThatAsksForIt", "internal/auth/charter.TestIntroductionHasOnlyOneGrant",
 	},
 	"With the gossip key": {
-		"cluster.TestCertifiedNodes", "cluster.TestForgedAlive", "cluster.TestForgedDead",
-		"cluster.TestForgedDeaths", "cluster.TestRestartInFullCluster", "cluster.TestCheckProvesNameAndInstance",
-		"cluster.TestReplayedInstances", "test/attack.TestReflection",
+		"cluster.TestOnlyNodesWithCertificatesJoin", "cluster.TestForgedAliveMessagesAreRejected", "cluster.TestMemberSurvivesForgedVerdict",
+		"cluster.TestLiveMemberSurvivesFloodOfVerdicts", "cluster.TestRestartInFullCluster", "cluster.TestCheckProvesNameAndInstance",
+		"cluster.TestReplayedInstancesDoNotHideRealInstance", "test/attack.TestReflection",
 		"broadcast.TestForgedGossip", "cmd/parley.TestGossipKeys",
 	},
 	"Impersonation": {
@@ -171,7 +171,7 @@ var securityClaims = map[string][]string{
 	},
 	"Groups": {"test/scenarios.TestGroupPolicy"},
 	"Fair shares": {
-		"cluster.TestShortLivedInstances", "cluster.TestChecksOfOneNameAreLimited",
+		"cluster.TestNewInstancesAreRateLimitedPerName", "cluster.TestChecksOfOneNameAreLimited",
 		"cluster.TestInstancesShareLimits", "cluster.TestMemberThatComesAndGoes", "unicast/internal/once.TestKeysOfOthers",
 		"unicast/internal/once.TestStartsOfOthers", "broadcast.TestOneSenderLeavesRoom", "outbox/internal/inbox.TestStreamsOfOneSender",
 		"outbox.TestForbiddenSender",
@@ -208,7 +208,7 @@ var securityClaims = map[string][]string{
 		"test/sim/state.TestMemberCannotForgeARevocation", "cmd/parley.TestRevokePublishesTheList",
 		"cmd/parley.TestRotateNamesDifferingLists",
 		"unicast.TestRevoked", "cluster.TestRevoked", "cmd/parley.TestGossipKeys",
-		"cluster.TestInvalidCertificateHearsNoGossip", "internal/auth/trust.TestRevokedNodeNeverGetsTheNewKey",
+		"cluster.TestNodeWithInvalidCertificateReceivesNoGossip", "internal/auth/trust.TestRevokedNodeNeverGetsTheNewKey",
 	},
 	"Nodes that were offline": {
 		"test/sim/trust.TestNodeWhoseOnlySeedIsStolen",
@@ -307,7 +307,7 @@ var securityClaims = map[string][]string{
 		"cluster/internal/dial.TestBystanderOfAMeetingGetsOnlyTheGreeting",
 	},
 	"A leaf's address":     {"test/sim/paths.TestOneSettingKeepsLeavesApart"},
-	"Additional addresses": {"cluster.TestSearchesAtAFurtherAddressBackOff"},
+	"Additional addresses": {"cluster.TestProbesOfAdditionalAddressBackOff"},
 	"Probers": {
 		"test/sim/reach.TestPublicWitnessCannotNameAnInnerAddress", "test/sim/reach.TestLiarCannotChangeAConfirmedAddress",
 		"test/sim/reach.TestSecondWitnessEndsALie", "test/sim/reach.TestOneWitnessMakesNoLeafOfAHome",

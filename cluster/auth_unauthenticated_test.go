@@ -45,7 +45,7 @@ func forgedAlive(t testing.TB, n *Node, name string) []byte {
 }
 
 // One packet is enough to claim anything where there is no key, and does nothing where there is one.
-func TestForgedPackets(t *testing.T) {
+func TestGossipKeyBlocksForgedPackets(t *testing.T) {
 	open, keyed := start(t, "node1"), start(t, "node1", withKey(testKey))
 	send := func(n *Node, b []byte) {
 		conn, err := net.Dial("udp", n.Addr())
@@ -84,7 +84,7 @@ func TestForgedPackets(t *testing.T) {
 }
 
 // A peer without the key gets no memory for the gigabytes that it announces.
-func TestStrangersAnnounce(t *testing.T) {
+func TestUnauthenticatedPeerCannotForceAllocation(t *testing.T) {
 	n := start(t, "node1", withKey(testKey))
 	before := heap()
 	var conns []net.Conn
@@ -127,11 +127,11 @@ type zeros struct{}
 func (zeros) Read(b []byte) (int, error) { clear(b); return len(b), nil }
 
 // Unfinished handshakes hold a bounded number of slots for some seconds. Members exchange states meanwhile.
-func TestMuteStrangers(t *testing.T) {
-	simulatedAlone(t, testMuteStrangers)
+func TestStalledHandshakesDoNotBlockMembers(t *testing.T) {
+	simulatedAlone(t, testStalledHandshakesDoNotBlockMembers)
 }
 
-func testMuteStrangers(t *testing.T) {
+func testStalledHandshakesDoNotBlockMembers(t *testing.T) {
 	const crowd = 3000
 	n, other := start(t, "node1", withKey(testKey)), start(t, "node2", withKey(testKey))
 	join(t, other, n)
