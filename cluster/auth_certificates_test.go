@@ -39,7 +39,7 @@ func TestClusterWorksWithLargeCertificates(t *testing.T) {
 			join(t, n, seed)
 			nodes = append(nodes, n)
 			if len(n.Members()) != len(nodes) || status(seed, n.Name()) != Alive {
-				t.Fatalf("after Join the node lists %v, the seed %v", n.Members(), seed.Members())
+				t.Fatalf("after Join the node lists %v and the seed lists %v, want all nodes on both", n.Members(), seed.Members())
 			}
 		}
 		converge(t, nodes...)
@@ -49,12 +49,12 @@ func TestClusterWorksWithLargeCertificates(t *testing.T) {
 		must(t, c.Leave(t.Context()))
 		waitStatus(t, a, c.Name(), Left)
 		if log.has("WARN") {
-			t.Errorf("%q", log.lines)
+			t.Errorf("got log %q, want no warning", log.lines)
 		}
 		writeRevoked(t, a.identity, "node:"+b.Name())
 		must(t, a.ReloadIdentity())
 		if _, err := a.Lookup(b.Name(), "x"); !errors.Is(err, identity.ErrRevoked) || status(a, "large3") != Alive {
-			t.Errorf("after a revocation: %v, %v", err, a.Members())
+			t.Errorf("after a revocation: got error %v and members %v, want ErrRevoked and large3 alive", err, a.Members())
 		}
 	})
 }

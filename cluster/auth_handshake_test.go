@@ -73,15 +73,15 @@ func testOnlyNodesWithCertificatesJoin(t *testing.T) {
 	join(t, b, a)
 	converge(t, a, b)
 	if a.Name() != "node1" || a.Identity().Name() != "node1" || a.Keys() == nil {
-		t.Errorf("%s, %v, %v", a.Name(), a.Identity(), a.Keys())
+		t.Errorf("got name %s, identity %v, keys %v; want node1 with its identity and keys", a.Name(), a.Identity(), a.Keys())
 	}
 	if err := b.SendReliable(testContext(t), "node1", []byte("x")); err != nil {
 		t.Error(err)
 	}
-	testwait.For(t, "no stranger is there or was", func() bool { return a.Stats().Strangers == Strangers{} })
+	testwait.For(t, "all Strangers counters are zero", func() bool { return a.Stats().Strangers == Strangers{} })
 	// The gossip key alone gets nobody into a stream.
 	if _, err := start(t, "node3", withKey(testKey), func(c *Config) { c.Cluster = testCluster(t) }).Join(testContext(t), a.Addr()); err == nil {
-		t.Error("a node without a certificate got in")
+		t.Error("a node without a certificate joined")
 	}
 }
 
@@ -100,15 +100,15 @@ func TestConfigMustMatchSecurity(t *testing.T) {
 		_, err := tryStart(t, "", withSecurity(s), c.change)
 		var fault *ConfigError
 		if !errors.As(err, &fault) || fault.Field != c.field || !strings.Contains(err.Error(), c.text) {
-			t.Errorf("%s: %v", c.field, err)
+			t.Errorf("got error %v, want a ConfigError for %s containing %q", err, c.field, c.text)
 		}
 	}
 	n := start(t, "node1", withSecurity(s), func(c *Config) { c.Name, c.Cluster = "node1", "shop" })
 	if n.Name() != "node1" || n.Identity() != s.Identity || n.Keys() != s.Keys {
-		t.Error("it is another one")
+		t.Error("the node's name, identity or keys differ from those configured")
 	}
 	if n := start(t, "node1"); n.Identity() != nil || n.Keys() != nil {
-		t.Error("a node without security has some")
+		t.Error("a node without Security has an identity or keys")
 	}
 }
 
@@ -179,14 +179,14 @@ func TestJoinExplainsAuthenticationFailure(t *testing.T) {
 					_, err := way.from.Join(testContext(t), way.to.Addr())
 					var certificate *CertificateError
 					if c.is != nil && !errors.Is(err, c.is) || c.is != ErrKeyMismatch && !errors.As(err, &certificate) {
-						t.Errorf("%s asks: %v", way.from.Name(), err)
+						t.Errorf("%s joins: got error %v, want %v (a CertificateError unless the keys mismatch)", way.from.Name(), err, c.is)
 					}
 					if text := fmt.Sprint(err); !strings.Contains(text, way.want) || !strings.Contains(text, "seed "+way.to.Addr()+" ") {
-						t.Errorf("%s is told: %v", way.from.Name(), err)
+						t.Errorf("%s joins: got error %v, want the seed's address and %q", way.from.Name(), err, way.want)
 					}
 				}
 				if len(a.Members()) != 1 || len(b.Members()) != 1 {
-					t.Error("they know each other all the same")
+					t.Error("the nodes list each other despite the failed join")
 				}
 			})
 		})
@@ -207,7 +207,7 @@ func TestRejectedPeerWithLargeStateReadsReason(t *testing.T) {
 	}
 	said := make([]byte, 1<<10)
 	if size, err := c.Read(said); !strings.Contains(string(said[:size]), mlnet.TextCertified) {
-		t.Errorf("it is told %q, %v", said[:size], err)
+		t.Errorf("got reply %q, %v; want %q", said[:size], err, mlnet.TextCertified)
 	}
 }
 
@@ -241,7 +241,7 @@ func TestKeysAreReplacedUnderTraffic(t *testing.T) {
 					default:
 					}
 					if err := n.joiner.exchange(testContext(t), next.transport.Advertise); err != nil {
-						t.Errorf("%s and %s: %v", n.Name(), next.Name(), err)
+						t.Errorf("state exchange between %s and %s: %v", n.Name(), next.Name(), err)
 						return
 					}
 					_ = n.Gossip([]byte("x"), false) // as much as there is room for
@@ -275,14 +275,14 @@ func TestKeysAreReplacedUnderTraffic(t *testing.T) {
 		for i, n := range nodes {
 			for _, other := range nodes {
 				if news := logs[i].of(other.Name()); strings.Contains(news, string(EventFailed)) {
-					t.Errorf("%s saw %s: %s", n.Name(), other.Name(), news)
+					t.Errorf("%s got events for %s: %s; want no failure", n.Name(), other.Name(), news)
 				}
 			}
 			if s := n.Stats().Strangers; s.ForeignStreams != 0 || s.PlainPackets != 0 || s.PlainStreams != 0 {
-				t.Errorf("%s: %+v", n.Name(), s)
+				t.Errorf("%s: got %+v, want no foreign or plain traffic", n.Name(), s)
 			}
 			if ids := n.Keys().IDs(); len(ids) != 1 || ids[0] != KeyID(last) {
-				t.Errorf("%s has the keys %v", n.Name(), ids)
+				t.Errorf("%s: got keys %v, want only the newest", n.Name(), ids)
 			}
 		}
 		converge(t, nodes...)

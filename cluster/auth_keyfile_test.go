@@ -48,7 +48,7 @@ func TestReadOnlyKeyFileDoesNotBlockRotation(t *testing.T) {
 				a := run(key(1), time.Time{})
 				must(t, a.Keys().Replace(rotated, key(2)))
 				if warned := strings.Contains(fmt.Sprint(a.Warnings()), "cannot store the gossip keys"); warned == c.hasData {
-					t.Errorf("the warnings are %v", a.Warnings())
+					t.Errorf("got warnings %v, want a storage warning only without a data directory", a.Warnings())
 				}
 				must(t, a.Close())
 				if got := run(key(c.file), c.since).Keys().Secrets()[0][0]; got != c.want {

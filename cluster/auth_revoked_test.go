@@ -49,10 +49,10 @@ func TestNodeWithInvalidCertificateReceivesNoGossip(t *testing.T) {
 					}
 				}
 				if leaked.Load() > 0 || heard.Load() == 0 {
-					t.Errorf("the rejected node has heard %d messages, and a member %d", leaked.Load(), heard.Load())
+					t.Errorf("the rejected node received %d messages and a member %d, want none and some", leaked.Load(), heard.Load())
 				}
 				if held := a.ml.NumMembers(); held != 2 {
-					t.Errorf("state exchanges have %d live nodes", held)
+					t.Errorf("memberlist has %d live nodes, want 2", held)
 				}
 
 				renew(t, w, out)
@@ -91,11 +91,11 @@ func TestRevokedMemberLeavesTheList(t *testing.T) {
 
 		time.Sleep(2 * revokedRetention)
 		if members := a.Members(); len(members) != 1 || len(a.Expected("", 0)) > 0 {
-			t.Errorf("the list is %v", members)
+			t.Errorf("got members %v, want only the node itself and no expected members", members)
 		}
 		for _, name := range []string{"running", "off"} {
 			if _, err := a.Lookup(name, "mail"); !errors.Is(err, identity.ErrRevoked) {
-				t.Errorf("the lookup of %s says %v", name, err)
+				t.Errorf("Lookup of %s: got %v, want ErrRevoked", name, err)
 			}
 			_, err := a.Forget(name)
 			must(t, err)
@@ -140,11 +140,11 @@ func TestConnectionsAreCheckedOnlyWhenTheirVerdictCanChange(t *testing.T) {
 
 		time.Sleep(time.Minute)
 		if checks.Load() != 1 || closed.Load() {
-			t.Errorf("while nothing changed, the connection was checked %d times", checks.Load())
+			t.Errorf("got %d checks while nothing changed, want 1 and an open connection", checks.Load())
 		}
 		time.Sleep(time.Until(brief.NotAfter) + reloadInterval + time.Second)
 		if !closed.Load() {
-			t.Error("the connection has outlasted its certificate")
+			t.Error("the connection is still open after its certificate expired")
 		}
 	})
 }

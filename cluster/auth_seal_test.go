@@ -47,32 +47,32 @@ func TestPacketEncryption(t *testing.T) {
 		b := message
 		if c.from != nil {
 			if b = c.from.all().Encrypt(message); len(b) != len(message)+mlnet.EncryptionOverhead || bytes.Contains(b, message) {
-				t.Errorf("%s: %d bytes became %d", c.name, len(message), len(b))
+				t.Errorf("%s: encrypting %d bytes gave %d, want ciphertext that is EncryptionOverhead longer", c.name, len(message), len(b))
 			}
 		}
 		got, err := c.to.all().Decrypt(b)
 		if err != c.err || err == nil && !bytes.Equal(got, message) {
-			t.Errorf("%s: %q, %v", c.name, got, err)
+			t.Errorf("%s: got %q, %v; want error %v", c.name, got, err, c.err)
 		}
 	}
 	if err := both.Use(KeyID([]byte(newer)), time.Now()); err != nil {
 		t.Fatal(err)
 	}
 	if _, err := ring(t, newer).all().Decrypt(both.all().Encrypt(message)); err != nil {
-		t.Errorf("the next packet is sealed with the old key: %v", err)
+		t.Errorf("the packet after Use is not encrypted with the new key: %v", err)
 	}
 	twice := ring(t, newer, older, older)
 	if err := twice.Remove(KeyID([]byte(older))); err != nil {
 		t.Fatal(err)
 	}
 	if _, err := twice.all().Decrypt(ring(t, older).all().Encrypt(message)); err != mlnet.ErrForeignPacket {
-		t.Errorf("a key that was removed is still good: %v", err)
+		t.Errorf("decrypting with a removed key: got %v, want ErrForeignPacket", err)
 	}
 	sealed := both.all().Encrypt(message)
 	for i := range sealed {
 		sealed[i] ^= 1
 		if _, err := both.all().Decrypt(sealed); err == nil {
-			t.Errorf("byte %d was changed, and nobody saw it", i)
+			t.Errorf("a change to byte %d went undetected", i)
 		}
 		sealed[i] ^= 1
 	}
@@ -95,7 +95,7 @@ func FuzzPacket(f *testing.F) {
 		before := bytes.Clone(b)
 		plain, err := keys.all().Decrypt(b)
 		if !bytes.Equal(b, before) || (err == nil) && len(plain) != len(b)-mlnet.EncryptionOverhead || member && err != nil {
-			t.Errorf("%v, %v", plain, err)
+			t.Errorf("Decrypt returned %v, %v; want unmodified input, the right length, and no error for a member's packet", plain, err)
 		}
 		fuzzing.Allocs(t, len(b), func() {
 			if plain, err := keys.all().Decrypt(b); err == nil {

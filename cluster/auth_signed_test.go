@@ -108,14 +108,14 @@ func TestMemberSurvivesForgedVerdict(t *testing.T) {
 				for _, n := range []*Node{a, evil} {
 					f.gone(n, c.kind, b.key, from, lastIncarnation)
 				}
-				testwait.For(t, "memberlist believes it", func() bool { return a.ml.NumMembers() == 2 })
+				testwait.For(t, "memberlist accepts the forgery", func() bool { return a.ml.NumMembers() == 2 })
 				testwait.For(t, "b is checked", func() bool { return a.Stats().Asked > 0 })
 				f.alive(a, b.key, evil.transport.Advertise, recordOf(b), lastIncarnation)
-				testwait.For(t, "that it is elsewhere is refused", func() bool { return a.Stats().Rejected.Address > 0 })
+				testwait.For(t, "the forged address is rejected", func() bool { return a.Stats().Rejected.Address > 0 })
 				if err := b.Advertise("mail", ":1234"); err != nil {
 					t.Fatal(err)
 				}
-				testwait.For(t, "a hears news of b", func() bool { _, err := a.Lookup("b", "mail"); return err == nil })
+				testwait.For(t, "a learns of b's new service", func() bool { _, err := a.Lookup("b", "mail"); return err == nil })
 				late := w.start(t, "late")
 				join(t, late, a)
 				testwait.For(t, "late finds b", func() bool { _, err := late.Lookup("b", "mail"); return err == nil })
@@ -175,7 +175,7 @@ func TestForgedRequestsDoNotStarveReplies(t *testing.T) {
 			}
 		}
 		testwait.For(t, "a learns what b offers", func() bool { _, err := a.Lookup("b", last); return err == nil })
-		testwait.For(t, "b answers again and again", func() bool { return a.Stats().Asked > 4 })
+		testwait.For(t, "b answers repeated checks", func() bool { return a.Stats().Asked > 4 })
 		if words := events.of("b"); strings.Contains(words, "failed") {
 			t.Errorf("a saw b %s", words)
 		}
@@ -223,7 +223,7 @@ func TestForgedAliveMessagesAreRejected(t *testing.T) {
 		good := func() {
 			t.Helper()
 			if e, err := a.Lookup("b", "mail"); err != nil || e.URL != "tls+tcp://127.0.0.1:1234" {
-				t.Errorf("b's mail is at %v, %v", e, err)
+				t.Errorf("Lookup of b's mail: got %v, %v; want tls+tcp://127.0.0.1:1234", e, err)
 			}
 		}
 		elsewhere := evil.transport.Advertise
@@ -237,7 +237,7 @@ func TestForgedAliveMessagesAreRejected(t *testing.T) {
 			t.Fatal(err)
 		}
 		f.alive(a, b.key, b.transport.Advertise, meta, lastIncarnation)
-		testwait.For(t, "what is not signed is refused", func() bool { return a.Stats().Rejected.Unsigned > 0 })
+		testwait.For(t, "unsigned metadata is rejected", func() bool { return a.Stats().Rejected.Unsigned > 0 })
 		good()
 
 		r := codec.Record{Addr: elsewhere, Stamp: 1 << 50, Metadata: meta}
@@ -248,12 +248,12 @@ func TestForgedAliveMessagesAreRejected(t *testing.T) {
 			t.Fatal(err)
 		}
 		f.alive(a, b.key, elsewhere, meta, lastIncarnation)
-		testwait.For(t, "another's signature is refused", func() bool { return a.Stats().Rejected.Proof > 0 })
+		testwait.For(t, "another node's signature is rejected", func() bool { return a.Stats().Rejected.Proof > 0 })
 		good()
 
 		// The old record is good, so that memberlist takes it and hears nothing any more.
 		f.alive(a, b.key, b.transport.Advertise, old, lastIncarnation)
-		testwait.For(t, "memberlist takes the old one", func() bool {
+		testwait.For(t, "memberlist accepts the old record", func() bool {
 			a.mu.RLock()
 			defer a.mu.RUnlock()
 			return a.table.InMemberlist[b.key] < a.table.Get(b.key).Stamp
@@ -262,7 +262,7 @@ func TestForgedAliveMessagesAreRejected(t *testing.T) {
 		if err := b.Advertise("more", ":4321"); err != nil {
 			t.Fatal(err)
 		}
-		testwait.For(t, "a hears news of b", func() bool { _, err := a.Lookup("b", "more"); return err == nil })
+		testwait.For(t, "a learns of b's new service", func() bool { _, err := a.Lookup("b", "more"); return err == nil })
 		good()
 	})
 }
@@ -284,7 +284,7 @@ func TestTagsDisplaceServicesFromSignedMetadata(t *testing.T) {
 		}
 		advertise(0)
 		if len(b.publisher.metadata.Services) == 0 {
-			t.Error("nothing is in the metadata")
+			t.Error("the metadata contains no services")
 		}
 		tags, length := map[string]string{}, 0
 		var limit *codec.LimitError
@@ -298,7 +298,7 @@ func TestTagsDisplaceServicesFromSignedMetadata(t *testing.T) {
 			}
 		}
 		if length < 80 {
-			t.Errorf("there is room for tags of %d bytes only", length)
+			t.Errorf("tags of only %d bytes fit, want at least 80", length)
 		}
 		services = append(services, "one/more", "another")
 		advertise(4)
@@ -329,9 +329,9 @@ func TestReplayedRecordOfEarlierInstanceIsRejected(t *testing.T) {
 		join(t, second, a)
 		converge(t, a, evil, second)
 		(&forger{t, evil}).alive(a, key, addr, record, lastIncarnation)
-		testwait.For(t, "it is refused", func() bool { return a.Stats().Rejected.Stale > 0 })
+		testwait.For(t, "the stale record is rejected", func() bool { return a.Stats().Rejected.Stale > 0 })
 		if m, _ := a.Member("b"); m.Instance != second.Instance() || a.liveInstances("b") != 1 {
-			t.Errorf("b is %+v", m)
+			t.Errorf("got member %+v, want the second instance as the only live one", m)
 		}
 		if err := second.Close(); err != nil {
 			t.Fatal(err)
@@ -342,7 +342,7 @@ func TestReplayedRecordOfEarlierInstanceIsRejected(t *testing.T) {
 		join(t, third, a)
 		converge(t, a, evil, third)
 		if third.Epoch() <= 2000 {
-			t.Errorf("its epoch is %d", third.Epoch())
+			t.Errorf("got epoch %d, want more than 2000", third.Epoch())
 		}
 	})
 }
@@ -375,11 +375,11 @@ func TestReplayedInstancesDoNotHideRealInstance(t *testing.T) {
 						m, _ := a.Member("b")
 						return m.Instance == b.Instance() && m.Status == Alive
 					}
-					testwait.For(t, "b is there", there)
+					testwait.For(t, "b is listed as alive", there)
 					last--
 					callbacks(a).NotifyLeave(&memberlist.Node{Name: roster.Key("b", last)})
 					if !there() {
-						t.Error("an earlier instance replaces it")
+						t.Error("an earlier instance replaced the real one")
 					}
 					_ = b.Close()
 					testwait.For(t, "b is gone", func() bool { return !there() })
@@ -457,7 +457,7 @@ func TestRevokedOrExpiredMemberIsRejected(t *testing.T) {
 			t.Fatal(err)
 		}
 		if _, err := a.Lookup("b", "mail"); !errors.Is(err, identity.ErrRevoked) || len(a.Recipients("mail")) > 1 {
-			t.Errorf("b was refused a moment ago, and is there: %v", err)
+			t.Errorf("Lookup right after the revocation: got %v, want ErrRevoked and b not among the recipients", err)
 		}
 		refused("b", identity.ErrRevoked)
 		writeRevoked(t, a.identity, "# nobody") // which the node finds by itself
@@ -505,7 +505,7 @@ func TestNodeReportsRejectionOfItsCertificate(t *testing.T) {
 		known(true)
 
 		if r := a.Stats().Refusal; r != (Refusal{}) {
-			t.Errorf("a, which refuses b, says that it is refused itself: %+v", r)
+			t.Errorf("the rejecting node reports refusal %+v, want none", r)
 		}
 
 		if err := a.Close(); err != nil {
@@ -514,15 +514,15 @@ func TestNodeReportsRejectionOfItsCertificate(t *testing.T) {
 		waitStatus(t, b, "a", Failed)
 		_, err := b.Lookup("a", "mail")
 		if lookup, ok := errors.AsType[*LookupError](err); !ok || lookup.Refusal.Node != "a" || !errors.Is(err, ErrFailed) || !strings.Contains(err.Error(), "a rejects this node's certificate") {
-			t.Errorf("the lookup of a says %v", err)
+			t.Errorf("Lookup of a: got %v, want ErrFailed with a's refusal", err)
 		}
 		_, err = b.GroupMembers("@workers")
 		if !errors.Is(err, ErrEmptyGroup) || !strings.Contains(err.Error(), "a rejects this node's certificate") {
-			t.Errorf("the lookup of a group says %v", err)
+			t.Errorf("GroupMembers: got %v, want ErrEmptyGroup with a's refusal", err)
 		}
 		_, err = b.Lookup("c", "mail")
 		if !errors.Is(err, ErrUnknownNode) || !strings.Contains(err.Error(), "a rejects this node's certificate") {
-			t.Errorf("the lookup of an unknown node says %v", err)
+			t.Errorf("Lookup of an unknown node: got %v, want ErrUnknownNode with a's refusal", err)
 		}
 
 		if _, err := w.authority.Issue(b.identity.Dir(), "b", identity.Leaf{}); err != nil {
@@ -532,7 +532,7 @@ func TestNodeReportsRejectionOfItsCertificate(t *testing.T) {
 			t.Fatal(err)
 		}
 		if r := b.Stats().Refusal; r != (Refusal{}) {
-			t.Errorf("the new certificate is refused: %+v", r)
+			t.Errorf("got refusal %+v after the renewal, want none", r)
 		}
 	})
 }
@@ -546,7 +546,7 @@ func TestRevocationBetweenAcceptingAndApplyingRecord(t *testing.T) {
 		converge(t, a, b)
 		i := slices.IndexFunc(a.ml.Members(), func(m *memberlist.Node) bool { return m.Name == b.key })
 		if i < 0 {
-			t.Fatal("b is no member")
+			t.Fatal("b is not in memberlist")
 		}
 		peer, d := *a.ml.Members()[i], callbacks(a)
 		must(t, d.NotifyAlive(&peer))
@@ -556,7 +556,7 @@ func TestRevocationBetweenAcceptingAndApplyingRecord(t *testing.T) {
 		}
 		d.NotifyUpdate(&peer)
 		if _, err := a.Lookup("b", "mail"); !errors.Is(err, identity.ErrRevoked) || len(a.Recipients("mail")) > 0 {
-			t.Errorf("it is there: %v", err)
+			t.Errorf("Lookup: got %v, want ErrRevoked and no recipients", err)
 		}
 	})
 }
@@ -629,14 +629,14 @@ func TestNewInstancesAreRateLimitedPerName(t *testing.T) {
 		}
 		most := instanceRate.Burst + int(time.Since(began)/instanceRate.Every) + 1
 		if min(taken[0], taken[1]) < instanceRate.Burst || max(taken[0], taken[1]) > most {
-			t.Errorf("memberlist has %d starts, not %d to %d of each kind", taken, instanceRate.Burst, most)
+			t.Errorf("accepted %d instances, want %d to %d of each kind", taken, instanceRate.Burst, most)
 		}
 		if a.Stats().Rejected.Members == 0 {
-			t.Error("nothing is counted")
+			t.Error("got Rejected.Members 0, want more")
 		}
 		a.mu.RLock()
 		if checked := len(a.liveness.checks); checked > 1 {
-			t.Errorf("%d starts wait to be checked whether they live", checked)
+			t.Errorf("got %d pending liveness checks, want at most 1", checked)
 		}
 		a.mu.RUnlock()
 		if err := announceSigned(t, a, w.security(t, "b", identity.Leaf{}), codec.Metadata{Instance: 1}, addr); err != nil {
@@ -667,7 +667,7 @@ func TestLiveMemberSurvivesFloodOfVerdicts(t *testing.T) {
 			callbacks(a).NotifyLeave(node)
 		}
 		(&forger{t, b}).gone(a, wire.KindDead, b.key, "somebody", lastIncarnation)
-		testwait.For(t, "memberlist believes it", func() bool { return a.ml.NumMembers() == 1 })
+		testwait.For(t, "memberlist accepts the forgery", func() bool { return a.ml.NumMembers() == 1 })
 		for _, node := range gone {
 			waitStatus(t, a, strings.Split(node.Name, "~")[0], Failed)
 		}
@@ -732,7 +732,7 @@ func TestRestartBelowDepartedEpoch(t *testing.T) {
 			time.Sleep(5 * time.Second)
 			join(t, b, a)
 			if time.Sleep(15 * time.Second); status(a, "b") != Alive {
-				t.Errorf("after epoch %d, b is %s", epoch, status(a, "b"))
+				t.Errorf("after epoch %d: b is %s, want alive", epoch, status(a, "b"))
 			}
 		}
 	})
@@ -752,7 +752,7 @@ func TestInstanceCannotMove(t *testing.T) {
 		peer.Addr, peer.Port, peer.Meta = r.Addr.Addr().AsSlice(), r.Addr.Port(), append(r.Signed(nil), seal...)
 		a.mergeRecord(peer.Meta)
 		if m, _ := a.Member("b"); m.Addr != b.Addr() || hear(a, peer) == nil {
-			t.Errorf("b is at %s, or memberlist may move it", m.Addr)
+			t.Errorf("b is at %s; want its original address and the moved record rejected", m.Addr)
 		}
 	})
 }

@@ -79,7 +79,7 @@ func TestGossipKeyBlocksForgedPackets(t *testing.T) {
 	after := keyed.Stats()
 	after.Strangers, after.Sleeps = before.Strangers, before.Sleeps // the machine may stall
 	if _, found := keyed.Member("ghost"); found || after != before {
-		t.Errorf("more than counters of strangers moved: %+v, %+v", before, after)
+		t.Errorf("stats changed from %+v to %+v, want changes only in Strangers", before, after)
 	}
 }
 
@@ -111,13 +111,13 @@ func TestUnauthenticatedPeerCannotForceAllocation(t *testing.T) {
 	join(t, start(t, "node2", withKey(testKey)), n)
 	sent.Wait()
 	if grown := heap() - before; grown > 8<<20 {
-		t.Errorf("%d MiB more are held", grown>>20)
+		t.Errorf("the heap grew by %d MiB, want at most 8", grown>>20)
 	}
 	for _, conn := range conns {
 		_ = conn.Close()
 	}
 	testwait.For(t, "all are refused", func() bool { s := n.Stats().Strangers; return s.PlainStreams+s.ForeignStreams+s.MuteStreams == 20 })
-	testwait.For(t, "all is given back", func() bool {
+	testwait.For(t, "all budgets are released", func() bool {
 		return n.transport.Memory.Used()+n.transport.Streams.Used()+n.transport.Handshakes.Used() == 0
 	})
 }
@@ -150,24 +150,24 @@ func testStalledHandshakesDoNotBlockMembers(t *testing.T) {
 		most = max(most, n.Stats().Strangers.Pending)
 		if i%1000 == 999 {
 			if err := other.joiner.exchange(testContext(t), n.transport.Advertise); err != nil {
-				t.Errorf("a node does not get in: %v", err)
+				t.Errorf("a member's state exchange failed: %v", err)
 			}
 		}
 	}
 	if most > mlnet.MaxHandshakes/2+1 {
-		t.Errorf("%d handshakes were pending", most)
+		t.Errorf("got %d pending handshakes, want at most %d", most, mlnet.MaxHandshakes/2+1)
 	}
 	if grown := heap() - before; grown > 16<<20 {
-		t.Errorf("%d MiB more are held", grown>>20)
+		t.Errorf("the heap grew by %d MiB, want at most 16", grown>>20)
 	}
 	began := time.Now()
-	testwait.For(t, "all are sent away", func() bool {
+	testwait.For(t, "all stalled connections are closed", func() bool {
 		s := n.Stats().Strangers
 		return s.MuteStreams+s.SurplusStreams >= crowd && s.Pending == 0
 	})
 	testwait.For(t, "their goroutines are gone", func() bool { return runtime.NumGoroutine() < base+20 })
-	t.Logf("after %v", time.Since(began))
+	t.Logf("the connections were closed after %v", time.Since(began))
 	if status(n, "node2") != Alive || status(other, "node1") != Alive {
-		t.Error("they lost each other")
+		t.Error("the members no longer list each other as alive")
 	}
 }

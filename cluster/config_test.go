@@ -54,13 +54,13 @@ func TestBadConfig(t *testing.T) {
 			}
 			var fault *ConfigError
 			if !errors.As(err, &fault) || fault.Field != c.field || !strings.Contains(err.Error(), c.text) {
-				t.Errorf("error is %v", err)
+				t.Errorf("got error %v, want a ConfigError for %s containing %q", err, c.field, c.text)
 			}
 		})
 	}
 	var limit *codec.LimitError
 	if _, err := Start(Config{Name: "a", Tags: tags}); !errors.As(err, &limit) || limit.Limit != codec.MaxMetadata {
-		t.Errorf("tags that do not fit: %v", err)
+		t.Errorf("oversized tags: got %v, want a LimitError for MaxMetadata", err)
 	}
 }
 
@@ -69,7 +69,7 @@ func TestPortInUse(t *testing.T) {
 	first := start(t, "node1")
 	_, err := tryStart(t, "node2", withBind(first.Addr()))
 	if !errors.Is(err, syscall.EADDRINUSE) || !strings.Contains(err.Error(), first.Addr()) || !strings.Contains(err.Error(), "another port") {
-		t.Errorf("error is %v", err)
+		t.Errorf("got error %v, want EADDRINUSE with the address and a hint", err)
 	}
 	// A port that only UDP has in use is as bad, and nothing stays open of it.
 	addr := freeport.Addr(t)
@@ -78,12 +78,12 @@ func TestPortInUse(t *testing.T) {
 		t.Fatal(err)
 	}
 	if _, err = tryStart(t, "node2", withBind(addr)); !errors.Is(err, syscall.EADDRINUSE) || !strings.Contains(err.Error(), "UDP port") {
-		t.Errorf("error is %v", err)
+		t.Errorf("got error %v, want EADDRINUSE for the UDP port", err)
 	}
 	_ = udp.Close()
 	start(t, "node2", withBind(addr))
 	if _, err = tryStart(t, "node3", withBind("192.0.2.77:0")); !errors.Is(err, syscall.EADDRNOTAVAIL) || !strings.Contains(err.Error(), "not an address of this machine") {
-		t.Errorf("error is %v", err)
+		t.Errorf("got error %v, want EADDRNOTAVAIL with an explanation", err)
 	}
 }
 
@@ -112,13 +112,13 @@ func TestBindAndAdvertise(t *testing.T) {
 				port = n.transport.Bound.Port()
 			}
 			if n.BindHost() != c.bindHost || addr.Addr().String() != c.host || addr.Port() != port || port == 0 {
-				t.Errorf("bound to %s, advertises %s", n.BindHost(), addr)
+				t.Errorf("got bind host %s and address %s, want %s and host %s, port %d", n.BindHost(), addr, c.bindHost, c.host, port)
 			}
 			if err := n.Advertise("mail", ":1234"); err != nil {
 				t.Fatal(err)
 			}
 			if e, err := n.Lookup("node1", "mail"); err != nil || e.URL != "tcp://"+net.JoinHostPort(c.host, "1234") {
-				t.Errorf("endpoint is %v, %v", e, err)
+				t.Errorf("got endpoint %v, %v; want port 1234 of %s", e, err, c.host)
 			}
 		})
 	}
@@ -138,7 +138,7 @@ func TestWarnsOfUnauthenticatedGossipBeyondLoopback(t *testing.T) {
 		log := &recorder{}
 		start(t, "node1", withBind(c.bind), func(cfg *Config) { cfg.Key, cfg.Logger = c.key, log.logger(slog.LevelInfo) })
 		if log.has("WARN", "gossip is not authenticated") != c.warn {
-			t.Errorf("%s, with a key of %d bytes: warned is %t", c.bind, len(c.key), !c.warn)
+			t.Errorf("%s with a key of %d bytes: got warning %t, want %t", c.bind, len(c.key), !c.warn, c.warn)
 		}
 	}
 }
@@ -155,11 +155,11 @@ func TestWildcardBindAdvertisesReachableAddress(t *testing.T) {
 			}
 			addr := netip.MustParseAddrPort(a.Addr())
 			if seeds.CheckHost(addr.Addr()) != nil || addr.Port() == 0 {
-				t.Fatalf("advertises %s", addr)
+				t.Fatalf("advertises %s, want a usable host and port", addr)
 			}
 			if addr.Addr().IsLoopback() {
 				if !log.has("WARN", "other hosts cannot reach this node") {
-					t.Error("nobody was warned of the loopback address")
+					t.Error("no warning about the loopback address was logged")
 				}
 				t.Skip("this machine has no address but loopback")
 			}
@@ -173,7 +173,7 @@ func TestWildcardBindAdvertisesReachableAddress(t *testing.T) {
 				t.Fatal(err)
 			}
 			if e, _ := b.Lookup("node1", "mail"); e.URL != "tcp://"+netip.AddrPortFrom(addr.Addr(), 1234).String() {
-				t.Errorf("endpoint is %v", e)
+				t.Errorf("got endpoint %v, want port 1234 of %v", e, addr.Addr())
 			}
 		})
 	}
@@ -188,7 +188,7 @@ func TestIPv6(t *testing.T) {
 	join(t, b, a)
 	converge(t, a, b)
 	if !strings.HasPrefix(a.Addr(), "[::1]:") || a.BindHost() != "::1" {
-		t.Errorf("advertises %s, bound to %s", a.Addr(), a.BindHost())
+		t.Errorf("got address %s and bind host %s, want ::1 in both", a.Addr(), a.BindHost())
 	}
 }
 
@@ -220,19 +220,19 @@ func TestEpochFile(t *testing.T) {
 			t.Fatal(err)
 		}
 		if got := next(4000); got != 4000 {
-			t.Errorf("%q: epoch is %d", damage, got)
+			t.Errorf("%q: got epoch %d, want 4000", damage, got)
 		}
 		if got := next(1); got != 4001 {
-			t.Errorf("%q: the file did not heal: epoch is %d", damage, got)
+			t.Errorf("%q: got epoch %d from the rewritten file, want 4001", damage, got)
 		}
 	}
 	if !log.has("WARN", "damaged epoch file aside", path) {
-		t.Error("nobody was warned")
+		t.Error("no warning about the damaged file was logged")
 	}
 	aside, _ := filepath.Glob(path + ".damaged-*")
 	temporary, _ := filepath.Glob(filepath.Join(dir, ".*"))
 	if len(aside) == 0 || len(temporary) != 0 {
-		t.Errorf("set aside: %v, left over: %v", aside, temporary)
+		t.Errorf("got set-aside files %v and temporary files %v, want some and none", aside, temporary)
 	}
 
 	if err := os.Remove(path); err != nil {
@@ -242,7 +242,7 @@ func TestEpochFile(t *testing.T) {
 		t.Fatal(err)
 	}
 	if _, err := tryStart(t, "node1", withConfig(func(c *Config) { c.DataDir = dir })); err == nil || !strings.Contains(err.Error(), path) {
-		t.Errorf("a directory in the place of the file: %v", err)
+		t.Errorf("the epoch file is a directory: got %v, want an error with its path", err)
 	}
 }
 
@@ -254,6 +254,6 @@ func TestEpochGrowsAcrossRestartWhenClockGoesBack(t *testing.T) {
 	_ = a.Close()
 	b := start(t, "node1", withEpoch(100), data)
 	if a.Epoch() != 5000 || b.Epoch() != 5001 {
-		t.Errorf("epochs are %d and %d", a.Epoch(), b.Epoch())
+		t.Errorf("got epochs %d and %d, want 5000 and 5001", a.Epoch(), b.Epoch())
 	}
 }

@@ -37,8 +37,8 @@ func TestRelayLeadsOnlyToSharedPortsOfLiveMembers(t *testing.T) {
 		}
 		good := request(s.server, 7001)
 		want("a good request", ask(s.home1, good), nil)
-		want("its copy", ask(s.home1, good), dial.ErrRefused)
-		want("the seal of another", ask(s.home1, s.sealedBy(s.a, request(s.server, 7001))), dial.ErrRefused)
+		want("a replayed request", ask(s.home1, good), dial.ErrRefused)
+		want("another node's signature", ask(s.home1, s.sealedBy(s.a, request(s.server, 7001))), dial.ErrRefused)
 		want("another port", ask(s.home1, request(s.server, 22)), underlay.ErrDirect)
 		want("the address of a leaf", ask(s.home1, request(s.a, 0)), underlay.ErrNoRoute)
 		want("a leaf as the relay", ask(s.join("c", forcedLeaf), request(s.server, 7001)), underlay.ErrNoRoute)
@@ -59,14 +59,14 @@ func TestProbesOfAdditionalAddressBackOff(t *testing.T) {
 		must(t, s.server.Close())
 		for begun := time.Now(); time.Since(begun) < 3*time.Minute; time.Sleep(200 * time.Millisecond) {
 			if _, err := s.home1.dialer.Probe(t.Context(), &r); err == nil {
-				t.Fatal("an address without a proof has got a connection")
+				t.Fatal("Probe connected to an address that did not authenticate")
 			}
 			if to := s.home1.dialer.PacketAddr(&r); to != r.Addr {
-				t.Fatalf("packets go to %v", to)
+				t.Fatalf("packets go to %v, want %v", to, r.Addr)
 			}
 		}
 		if got := len(received()); got == 0 || got > 16 {
-			t.Errorf("the further address has got %d handshakes", got)
+			t.Errorf("the additional address received %d handshakes, want 1 to 16", got)
 		}
 	})
 }

@@ -26,11 +26,11 @@ func FuzzKeyring(f *testing.F) {
 			return
 		}
 		if n := len(k.Secrets()); n == 0 || n > maxKeys {
-			t.Errorf("%q has %d keys", text, n)
+			t.Errorf("%q has %d keys, want 1 to %d", text, n, maxKeys)
 		}
 		again, err := parseKeyring(string(encodeKeyring(k.all(), k.Since())))
 		if err != nil || !slices.Equal(again.IDs(), k.IDs()) || !again.Since().Equal(k.Since()) {
-			t.Errorf("%q has the keys %v since %v, and then %v (%v)", text, k.IDs(), k.Since(), again, err)
+			t.Errorf("%q: parsed keys %v since %v, but the round trip gave %v, %v", text, k.IDs(), k.Since(), again, err)
 		}
 	})
 }

@@ -20,7 +20,7 @@ func TestRepairIsDelayedAndBacksOff(t *testing.T) {
 	met := func(same bool) bool { return c.repairDue(same, now, delay, most) }
 	for range 5 {
 		if met(false) {
-			t.Fatal("repaired while gossip was under way")
+			t.Fatal("repaired before gossip had time to spread")
 		}
 	}
 	now = now.Add(delay)
@@ -29,7 +29,7 @@ func TestRepairIsDelayedAndBacksOff(t *testing.T) {
 	}
 	now = now.Add(delay)
 	if !met(false) {
-		t.Fatal("not repaired after two differences, of which one came while gossip had its time")
+		t.Fatal("not repaired after two differences that were a full delay apart")
 	}
 	c = &comparison{agreed: time.Now()}
 	now = time.Now().Add(delay)
@@ -48,7 +48,7 @@ func TestRepairIsDelayedAndBacksOff(t *testing.T) {
 		}
 	}
 	if repairs < 4 || repairs > 12 {
-		t.Errorf("%d repairs in two minutes", repairs)
+		t.Errorf("got %d repairs in two minutes, want 4 to 12", repairs)
 	}
 	// Now and then somebody agrees, which changes nothing about that.
 	repairs = 0
@@ -59,7 +59,7 @@ func TestRepairIsDelayedAndBacksOff(t *testing.T) {
 		}
 	}
 	if repairs < 10 || repairs > 40 {
-		t.Errorf("%d repairs in ten minutes among neighbours of whom some agree", repairs)
+		t.Errorf("got %d repairs in ten minutes with some matching digests, want 10 to 40", repairs)
 	}
 	// After a time without a difference a new one is repaired at once.
 	now = now.Add(most * 2)
@@ -88,7 +88,7 @@ func missedJoin(t *testing.T) (a, hub, late *Node) {
 	time.Sleep(time.Second)
 	w.set(false)
 	if status(a, "hub") != Alive || status(a, "late") != "" {
-		t.Fatalf("hub is %q, late is %q", status(a, "hub"), status(a, "late"))
+		t.Fatalf("hub is %q and late is %q, want alive and unknown", status(a, "hub"), status(a, "late"))
 	}
 	return a, hub, late
 }
@@ -98,7 +98,7 @@ func TestRepairRecoversMissedJoin(t *testing.T) {
 		a, hub, late := missedJoin(t)
 		converge(t, a, hub, late)
 		if a.Stats().Repairs+hub.Stats().Repairs+late.Stats().Repairs == 0 {
-			t.Error("it was not a repair that helped")
+			t.Error("the nodes converged without a repair")
 		}
 	})
 }
@@ -135,10 +135,10 @@ func TestClustersStayApart(t *testing.T) {
 			n := start(t, "node1", in(other))
 			_, err := n.Join(testContext(t), blue.Addr())
 			if err == nil || len(n.Members()) != 1 || len(blue.Members()) != 1 {
-				t.Fatalf("%q joined blue: %v", other, err)
+				t.Fatalf("cluster %q joining blue: got error %v, want a failure and no new members", other, err)
 			}
 			if want := "seed " + blue.Addr() + " closed the connection: it belongs to another cluster"; !errors.Is(err, ErrHungUp) || !strings.Contains(err.Error(), want) {
-				t.Errorf("%q: error is %v", other, err)
+				t.Errorf("%q: got error %v, want ErrHungUp with %q", other, err, want)
 			}
 		}
 		second := start(t, "node2", in("blue"), withKey("0123456789abcdef"))
@@ -146,7 +146,7 @@ func TestClustersStayApart(t *testing.T) {
 		join(t, third, second)
 		converge(t, second, third)
 		if largest := second.MaxGossip(); largest != 1400-2-29-(2+4)-3-2 {
-			t.Errorf("the largest gossip is %d bytes", largest)
+			t.Errorf("got MaxGossip %d, want %d", largest, 1400-2-29-(2+4)-3-2)
 		}
 		bag := attach(t, third, nil)
 		if err := second.Gossip(make([]byte, second.MaxGossip()), false); err != nil {
