@@ -13,7 +13,7 @@ import (
 	"github.com/parley-mesh/parley/identity"
 )
 
-// largeLeaf makes a certificate as large as one from an RSA authority with the usual extensions.
+// largeLeaf returns options for a certificate as large as one from an RSA CA with the usual extensions.
 func largeLeaf() identity.Leaf {
 	tags := make(map[string]string)
 	for i := range 8 {
@@ -79,7 +79,6 @@ func TestRenewalWithLargeCertificate(t *testing.T) {
 	})
 }
 
-// A member that cannot reach the owner of a certificate fetches it from another member.
 func TestCertificateOfUnreachableMemberIsFetchedFromAnother(t *testing.T) {
 	simulated(t, func(t *testing.T) {
 		w, cut := newPKI(t), newWall()

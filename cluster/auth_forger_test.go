@@ -14,16 +14,16 @@ import (
 	"github.com/parley-mesh/parley/cluster/internal/wire"
 )
 
-// forger holds the gossip key and forges memberlist's messages.
+// A forger forges memberlist messages, using the socket and gossip key of a node.
 type forger struct {
 	t    testing.TB
-	node *Node // whose socket and key it uses
+	node *Node
 }
 
-// lastIncarnation is one that nothing can follow.
+// lastIncarnation is the highest incarnation number, so no refutation can exceed it.
 const lastIncarnation = math.MaxUint32
 
-// field is one of a message. Their encoding is msgpack, with the longest form of everything.
+// A field is one field of a memberlist message. send encodes it in the longest msgpack form.
 type field struct {
 	name  string
 	value any
@@ -49,7 +49,7 @@ func (f *forger) send(to *Node, kind byte, fields ...field) {
 	}
 }
 
-// flood sends messages of this package again and again until stop is called.
+// flood repeatedly sends msgs as user messages until stop is called.
 func (f *forger) flood(to *Node, msgs ...[]byte) (stop func()) {
 	ctx, cancel := context.WithCancel(context.Background())
 	var wg sync.WaitGroup
@@ -64,14 +64,14 @@ func (f *forger) flood(to *Node, msgs ...[]byte) (stop func()) {
 	return func() { cancel(); wg.Wait() }
 }
 
-// alive says that an instance is alive at addr and has that metadata.
+// alive forges an alive message for the instance with the given key.
 func (f *forger) alive(to *Node, key string, addr netip.AddrPort, meta []byte, incarnation int) {
 	f.t.Helper()
 	f.send(to, wire.KindAlive, field{"Incarnation", incarnation}, field{"Node", key}, field{"Addr", addr.Addr().AsSlice()},
 		field{"Port", int(addr.Port())}, field{"Meta", meta}, field{"Vsn", []byte{1, 5, 2, 0, 0, 0}})
 }
 
-// gone says that an instance is suspected or dead, or that it left when it says so itself.
+// gone forges a suspect or dead message. A dead message whose from equals key means that the instance left.
 func (f *forger) gone(to *Node, kind byte, key, from string, incarnation int) {
 	f.t.Helper()
 	f.send(to, kind, field{"Incarnation", incarnation}, field{"Node", key}, field{"From", from})

@@ -28,7 +28,7 @@ func newAuthority(t testing.TB, cluster string) *identity.Authority {
 	return a
 }
 
-// certify makes what a node needs, which has the gossip keys that all in these tests have.
+// certify issues a certificate for name and pairs it with testKey.
 func certify(t testing.TB, a *identity.Authority, name string, leaf identity.Leaf) *Security {
 	t.Helper()
 	dir := filepath.Join(t.TempDir(), name)
@@ -46,7 +46,7 @@ func withSecurity(s *Security) option {
 	return func(c *Config) { c.Name, c.Cluster, c.Security = "", "", s }
 }
 
-// writeRevoked writes the revocation list, which counts once id is reloaded.
+// writeRevoked writes the revocation list, which takes effect when id is reloaded.
 func writeRevoked(t testing.TB, id *identity.Identity, lines string) {
 	t.Helper()
 	if err := identity.Replace(filepath.Join(id.Dir(), identity.FileRevoked), 0o600, []byte(lines)); err != nil {
@@ -54,16 +54,16 @@ func writeRevoked(t testing.TB, id *identity.Identity, lines string) {
 	}
 }
 
-// revoke makes a node reject another.
 func revoke(t testing.TB, s *Security, name string) {
 	t.Helper()
 	writeRevoked(t, s.Identity, "node:"+name+"\n")
-	if _, err := s.Identity.Reload(); err != nil { // or the node was quicker
+	if _, err := s.Identity.Reload(); err != nil { // the node may have reloaded first
 		t.Fatal(err)
 	}
 }
 
-// On the real clock, a busy machine can time out the handshake of a probe, which then counts as a mute stranger.
+// The test uses simulated time because a busy machine can time out a probe's handshake, which then counts in
+// Strangers.MuteStreams.
 func TestOnlyNodesWithCertificatesJoin(t *testing.T) { simulated(t, testOnlyNodesWithCertificatesJoin) }
 
 func testOnlyNodesWithCertificatesJoin(t *testing.T) {
@@ -79,7 +79,7 @@ func testOnlyNodesWithCertificatesJoin(t *testing.T) {
 		t.Error(err)
 	}
 	testwait.For(t, "all Strangers counters are zero", func() bool { return a.Stats().Strangers == Strangers{} })
-	// The gossip key alone gets nobody into a stream.
+	// The gossip key alone is not enough to open a stream.
 	if _, err := start(t, "node3", withKey(testKey), func(c *Config) { c.Cluster = testCluster(t) }).Join(testContext(t), a.Addr()); err == nil {
 		t.Error("a node without a certificate joined")
 	}
@@ -112,7 +112,6 @@ func TestConfigMustMatchSecurity(t *testing.T) {
 	}
 }
 
-// The error names a wrong clock, on either side.
 func TestErrorReportsClockSkewOnBothSides(t *testing.T) {
 	early := &identity.PeerError{Name: "node2", Err: fmt.Errorf("%w: it begins tomorrow", identity.ErrNotYetValid)}
 	for _, err := range []error{
@@ -125,7 +124,7 @@ func TestErrorReportsClockSkewOnBothSides(t *testing.T) {
 	}
 }
 
-// Each of two nodes that cannot authenticate each other gets the reason when it joins.
+// When two nodes cannot authenticate each other, Join reports the reason on either node.
 func TestJoinExplainsAuthenticationFailure(t *testing.T) {
 	t.Parallel()
 	cluster := testCluster(t)
@@ -137,7 +136,7 @@ func TestJoinExplainsAuthenticationFailure(t *testing.T) {
 	for _, c := range []struct {
 		name string
 		make func(t *testing.T) pair
-		is   error  // both get it
+		is   error  // expected on both nodes
 		ab   string // a's error when it joins b
 		ba   string
 	}{
@@ -202,7 +201,7 @@ func TestRejectedPeerWithLargeStateReadsReason(t *testing.T) {
 	}
 	defer c.Close()
 	_ = c.SetDeadline(time.Now().Add(testwait.Limit))
-	if _, err := c.Write(append([]byte{wire.KindPushPull}, make([]byte, 8<<20)...)); err != nil { // more than the system keeps
+	if _, err := c.Write(append([]byte{wire.KindPushPull}, make([]byte, 8<<20)...)); err != nil { // more than the socket buffers hold
 		t.Fatal(err)
 	}
 	said := make([]byte, 1<<10)
@@ -211,7 +210,7 @@ func TestRejectedPeerWithLargeStateReadsReason(t *testing.T) {
 	}
 }
 
-// Rotations under traffic fail no stream and no member.
+// Key rotation under traffic must not fail any stream or member.
 func TestKeysAreReplacedUnderTraffic(t *testing.T) {
 	simulated(t, func(t *testing.T) {
 		var nodes []*Node
@@ -244,12 +243,12 @@ func TestKeysAreReplacedUnderTraffic(t *testing.T) {
 						t.Errorf("state exchange between %s and %s: %v", n.Name(), next.Name(), err)
 						return
 					}
-					_ = n.Gossip([]byte("x"), false) // as much as there is room for
+					_ = n.Gossip([]byte("x"), false) // fails when the queue is full
 					exchanged[i].Add(1)
 				}
 			})
 		}
-		// step does the same everywhere, and then waits until what had begun before is over.
+		// step applies do to every node's keyring, and then waits for the exchanges in progress to finish.
 		step := func(what string, do func(*Keyring) error) {
 			for _, n := range nodes {
 				if err := do(n.Keys()); err != nil {

@@ -42,7 +42,7 @@ func TestReadOnlyKeyFileDoesNotBlockRotation(t *testing.T) {
 					security.Keys, err = LoadKeyring(path)
 					must(t, err)
 					must(t, os.Remove(path))
-					must(t, os.MkdirAll(filepath.Join(path, "in the way"), 0o700)) // also for root
+					must(t, os.MkdirAll(filepath.Join(path, "in the way"), 0o700)) // makes writes fail even for root
 					return start(t, "a", withSecurity(security), func(c *Config) { c.DataDir = data })
 				}
 				a := run(key(1), time.Time{})

@@ -62,7 +62,7 @@ func TestNodeWithInvalidCertificateReceivesNoGossip(t *testing.T) {
 	}
 }
 
-// probeAs sends a probe that names another sender.
+// probeAs sends a probe that claims name as its sender.
 func probeAs(t *testing.T, from *Node, name string, to *Node) {
 	source := netip.MustParseAddrPort(from.Addr())
 	ping := wire.Message(wire.KindPing, "SeqNo", uint32(1), "Node", to.key,

@@ -78,7 +78,7 @@ func TestPacketEncryption(t *testing.T) {
 	}
 }
 
-// FuzzPacket sends packets without the key, and with it.
+// FuzzPacket decrypts arbitrary packets from senders with and without the key.
 func FuzzPacket(f *testing.F) {
 	keys := ring(f, testKey, testKey+testKey)
 	fuzzing.Add(f, []byte{wire.KindEncrypted}, false)
@@ -118,7 +118,7 @@ func BenchmarkSeal(b *testing.B) {
 
 func TestKeyChangeDoesNotBlockEncryption(t *testing.T) {
 	k := ring(t, testKey)
-	must(t, k.change(func(*keyState) error { // as slow as a disk
+	must(t, k.change(func(*keyState) error { // stands in for a slow disk write
 		done := make(chan error, 1)
 		go func() { _, err := k.all().Decrypt(k.all().Encrypt([]byte("x"))); k.Since(); done <- err }()
 		return testwait.Receive(t, "a packet", done)

@@ -23,7 +23,7 @@ import (
 	"github.com/parley-mesh/parley/internal/testutil/testwait"
 )
 
-// pki is an authority, and the gossip key that its nodes share.
+// A pki is a CA and the gossip key that its nodes share.
 type pki struct {
 	authority *identity.Authority
 	keys      *Keyring
@@ -42,7 +42,6 @@ func newPKI(t testing.TB) *pki {
 	return &pki{a, keys}
 }
 
-// security makes a certificate for name.
 func (w *pki) security(t testing.TB, name string, leaf identity.Leaf) *Security {
 	t.Helper()
 	dir := filepath.Join(t.TempDir(), name)
@@ -56,7 +55,6 @@ func (w *pki) security(t testing.TB, name string, leaf identity.Leaf) *Security 
 	return &Security{Identity: id, Keys: w.keys}
 }
 
-// start runs a node with a certificate.
 func (w *pki) start(t testing.TB, name string, options ...option) *Node {
 	t.Helper()
 	s := w.security(t, name, identity.Leaf{})
@@ -80,17 +78,17 @@ func TestSignedRecordsAdvertiseTLSEndpoints(t *testing.T) {
 	})
 }
 
-// recordOf returns what n gossips of itself now.
+// recordOf returns the signed record that n currently gossips about itself.
 func recordOf(n *Node) []byte { return n.record(n.key).Raw }
 
-// A forged verdict cannot be refuted in memberlist. The node passes liveness checks and stays a member, also for
-// nodes that join later.
+// A forged verdict with the highest incarnation cannot be refuted in memberlist. The victim passes liveness checks
+// and stays a member, even for nodes that join later.
 func TestMemberSurvivesForgedVerdict(t *testing.T) {
 	t.Parallel()
 	for _, c := range []struct {
 		what string
 		kind byte
-		from string // "": the node itself
+		from string // empty means the victim itself
 	}{{"suspect", wire.KindSuspect, "somebody"}, {"dead", wire.KindDead, "somebody"}, {"left", wire.KindDead, ""}} {
 		t.Run(c.what, func(t *testing.T) {
 			simulated(t, func(t *testing.T) {
@@ -132,13 +130,13 @@ func TestMemberSurvivesForgedVerdict(t *testing.T) {
 	}
 }
 
-// Forged and replayed requests in a node's name do not use up its rate of replies.
+// Forged and replayed requests in a node's name do not use up its reply rate limit.
 func TestForgedRequestsDoNotStarveReplies(t *testing.T) {
 	simulated(t, func(t *testing.T) {
 		w := newPKI(t)
 		a, b, evil := w.start(t, "a", func(c *Config) {
-			c.Profile = LAN                                                          // whose patience is longer
-			c.hooks.memberlist = func(c *memberlist.Config) { c.ProbeInterval /= 4 } // and so it checks more often
+			c.Profile = LAN                                                          // for its longer timeouts
+			c.hooks.memberlist = func(c *memberlist.Config) { c.ProbeInterval /= 4 } // so that checks are more frequent
 		}), w.start(t, "b"), w.start(t, "evil")
 		join(t, b, a)
 		join(t, evil, a)
@@ -182,7 +180,6 @@ func TestForgedRequestsDoNotStarveReplies(t *testing.T) {
 	})
 }
 
-// TestMemberReturnsAfterForgedVerdictDuringPartition: the same while the node cannot answer. It comes back all the same.
 func TestMemberReturnsAfterForgedVerdictDuringPartition(t *testing.T) {
 	simulated(t, func(t *testing.T) {
 		w, partition := newPKI(t), newWall()
@@ -251,7 +248,7 @@ func TestForgedAliveMessagesAreRejected(t *testing.T) {
 		testwait.For(t, "another node's signature is rejected", func() bool { return a.Stats().Rejected.Proof > 0 })
 		good()
 
-		// The old record is good, so that memberlist takes it and hears nothing any more.
+		// The old record is validly signed, so memberlist accepts it and then ignores later updates.
 		f.alive(a, b.key, b.transport.Advertise, old, lastIncarnation)
 		testwait.For(t, "memberlist accepts the old record", func() bool {
 			a.mu.RLock()
@@ -267,7 +264,8 @@ func TestForgedAliveMessagesAreRejected(t *testing.T) {
 	})
 }
 
-// In signed metadata, services give way to tags and are never rejected.
+// When signed metadata is full, services are moved out to make space for tags. Advertise never fails for lack of
+// space.
 func TestTagsDisplaceServicesFromSignedMetadata(t *testing.T) {
 	simulated(t, func(t *testing.T) {
 		w := newPKI(t)
@@ -312,7 +310,6 @@ func TestTagsDisplaceServicesFromSignedMetadata(t *testing.T) {
 	})
 }
 
-// The replayed record of an earlier instance is rejected.
 func TestReplayedRecordOfEarlierInstanceIsRejected(t *testing.T) {
 	simulated(t, func(t *testing.T) {
 		w := newPKI(t)
@@ -337,7 +334,7 @@ func TestReplayedRecordOfEarlierInstanceIsRejected(t *testing.T) {
 			t.Fatal(err)
 		}
 		waitStatus(t, a, "b", Failed)
-		// A start whose clock went back is told, and raises its epoch.
+		// An instance whose clock went backwards learns of the higher epoch and raises its own.
 		third := start(t, "b", secured, withEpoch(1500))
 		join(t, third, a)
 		converge(t, a, evil, third)
@@ -347,7 +344,7 @@ func TestReplayedRecordOfEarlierInstanceIsRejected(t *testing.T) {
 	})
 }
 
-// Replayed records use up a name's rate of new instances. The real instance is listed all the same.
+// Replayed records exhaust a name's rate limit for new instances. The real instance must still be listed.
 func TestReplayedInstancesDoNotHideRealInstance(t *testing.T) {
 	t.Parallel()
 	for _, goes := range []bool{false, true} {
@@ -355,7 +352,7 @@ func TestReplayedInstancesDoNotHideRealInstance(t *testing.T) {
 			simulated(t, func(t *testing.T) {
 				w := newPKI(t)
 				a, s, addr := w.start(t, "a"), w.security(t, "b", identity.Leaf{}), netip.MustParseAddrPort("127.0.0.1:1")
-				last := uint64(1) // of those that are repeated
+				last := uint64(1) // the next instance to replay
 				repeat := func() {
 					for ; announceSigned(t, a, s, codec.Metadata{Instance: last}, addr) == nil; last++ {
 						if goes {
@@ -389,8 +386,8 @@ func TestReplayedInstancesDoNotHideRealInstance(t *testing.T) {
 	}
 }
 
-// TestRejoinAfterClockIsSetBack: a node whose clock was a day ahead is killed, and starts again at once with the right
-// time. The others still have it alive, with a higher epoch.
+// A node whose clock was a day ahead is killed and immediately restarts with the right time. The other nodes still
+// list it as alive, with a higher epoch.
 func TestRejoinAfterClockIsSetBack(t *testing.T) {
 	simulated(t, func(t *testing.T) {
 		w := newPKI(t)
@@ -412,7 +409,6 @@ func TestRejoinAfterClockIsSetBack(t *testing.T) {
 	})
 }
 
-// Of two nodes with one certificate, the one with the lower epoch stops.
 func TestLowerEpochStopsWhenNodesShareCertificate(t *testing.T) {
 	simulated(t, func(t *testing.T) {
 		for _, epochs := range [][2]uint64{{1000, 2000}, {2000, 1000}} {
@@ -422,7 +418,7 @@ func TestLowerEpochStopsWhenNodesShareCertificate(t *testing.T) {
 			var nodes []*Node
 			for _, epoch := range epochs {
 				n := start(t, "b", func(c *Config) { c.Security = s }, withEpoch(epoch))
-				_, _ = n.Join(testContext(t), a.Addr()) // which may end with the loss of the name
+				_, _ = n.Join(testContext(t), a.Addr()) // may fail because the name is taken
 				nodes = append(nodes, n)
 			}
 			loser, winner := nodes[0], nodes[1]
@@ -435,7 +431,6 @@ func TestLowerEpochStopsWhenNodesShareCertificate(t *testing.T) {
 	})
 }
 
-// A member fails when its certificate is revoked or expires.
 func TestRevokedOrExpiredMemberIsRejected(t *testing.T) {
 	simulated(t, func(t *testing.T) {
 		w := newPKI(t)
@@ -460,7 +455,7 @@ func TestRevokedOrExpiredMemberIsRejected(t *testing.T) {
 			t.Errorf("Lookup right after the revocation: got %v, want ErrRevoked and b not among the recipients", err)
 		}
 		refused("b", identity.ErrRevoked)
-		writeRevoked(t, a.identity, "# nobody") // which the node finds by itself
+		writeRevoked(t, a.identity, "# nobody") // the node reloads the file automatically
 		waitStatus(t, a, "b", Alive)
 		refused("brief", identity.ErrExpired)
 		if _, err := w.authority.Issue(brief.Identity.Dir(), "brief", identity.Leaf{Tags: map[string]string{"role": "guest"}}); err != nil {
@@ -537,7 +532,7 @@ func TestNodeReportsRejectionOfItsCertificate(t *testing.T) {
 	})
 }
 
-// TestRevocationBetweenAcceptingAndApplyingRecord: a node is revoked after its news was accepted and before it was taken over.
+// A node is revoked after NotifyAlive accepts its record and before NotifyUpdate applies it.
 func TestRevocationBetweenAcceptingAndApplyingRecord(t *testing.T) {
 	simulated(t, func(t *testing.T) {
 		w := newPKI(t)
@@ -561,7 +556,8 @@ func TestRevocationBetweenAcceptingAndApplyingRecord(t *testing.T) {
 	})
 }
 
-// A stolen certificate gossips the highest epoch. Once it is revoked, the node joins with a new one.
+// A thief with a stolen certificate gossips the highest epoch. Once that certificate is revoked, the real node joins
+// with a new one.
 func TestRejoinAfterStolenCertificateIsRevoked(t *testing.T) {
 	simulated(t, func(t *testing.T) {
 		w := newPKI(t)
@@ -582,7 +578,7 @@ func TestRejoinAfterStolenCertificateIsRevoked(t *testing.T) {
 	})
 }
 
-// signed returns what an instance gossips of itself.
+// signed returns the signed record that an instance would gossip about itself.
 func signed(t testing.TB, s *Security, md codec.Metadata, addr netip.AddrPort) []byte {
 	t.Helper()
 	md.Name, md.Epoch = s.Identity.Name(), md.Instance
@@ -601,7 +597,7 @@ func signed(t testing.TB, s *Security, md codec.Metadata, addr netip.AddrPort) [
 	return meta
 }
 
-// announceSigned has n hear of an instance, as memberlist tells it.
+// announceSigned delivers a signed record to n through the memberlist callbacks.
 func announceSigned(t testing.TB, n *Node, s *Security, md codec.Metadata, addr netip.AddrPort) error {
 	t.Helper()
 	peer := &memberlist.Node{Name: roster.Key(s.Identity.Name(), md.Instance), Addr: addr.Addr().AsSlice(), Port: addr.Port(), PMin: 1, PMax: 5, PCur: 2}
@@ -609,7 +605,7 @@ func announceSigned(t testing.TB, n *Node, s *Security, md codec.Metadata, addr 
 	return hear(n, peer)
 }
 
-// A compromised node announces and ends instances as fast as it can. Only its own name reaches the rate limit.
+// A compromised node announces and removes instances as fast as it can. Only its own name reaches the rate limit.
 func TestNewInstancesAreRateLimitedPerName(t *testing.T) {
 	simulated(t, func(t *testing.T) {
 		w := newPKI(t)
@@ -645,11 +641,11 @@ func TestNewInstancesAreRateLimitedPerName(t *testing.T) {
 	})
 }
 
-// More verdicts arrive than checks run at a time. Live members stay listed while they wait.
+// More verdicts arrive than can be checked concurrently. Live members stay listed while their checks are queued.
 func TestLiveMemberSurvivesFloodOfVerdicts(t *testing.T) {
 	simulated(t, func(t *testing.T) {
 		w := newPKI(t)
-		patient := func(c *Config) { c.Profile = WAN } // on a busy machine b takes its time to answer
+		patient := func(c *Config) { c.Profile = WAN } // b may answer slowly on a busy machine
 		a, b := w.start(t, "a", patient), w.start(t, "b")
 		join(t, b, a)
 		converge(t, a, b)
@@ -677,7 +673,7 @@ func TestLiveMemberSurvivesFloodOfVerdicts(t *testing.T) {
 	})
 }
 
-// BenchmarkForty: forty nodes start and join one of them, all at once; until all know all.
+// BenchmarkForty measures how long forty nodes that join concurrently take to converge.
 func BenchmarkForty(b *testing.B) {
 	const nodes = 40
 	w := newPKI(b)
@@ -715,7 +711,8 @@ func BenchmarkForty(b *testing.B) {
 	}
 }
 
-// An instance with a higher epoch has left: the clock was set back since, or it was a thief's and is now revoked.
+// An instance with a higher epoch has left. Either the clock has since been set back, or the instance used a stolen
+// certificate that has been revoked.
 func TestRestartBelowDepartedEpoch(t *testing.T) {
 	simulated(t, func(t *testing.T) {
 		for _, epoch := range []uint64{1 << 50, maxEpoch} {

@@ -18,7 +18,7 @@ import (
 	"github.com/parley-mesh/parley/internal/testutil/testwait"
 )
 
-// forgedAlive is what memberlist gossips of a node that has just come, in the clear.
+// forgedAlive returns an unencrypted memberlist alive message for a new node.
 func forgedAlive(t testing.TB, n *Node, name string) []byte {
 	t.Helper()
 	md := codec.Metadata{Name: name, Instance: 9, Epoch: 1}
@@ -44,7 +44,7 @@ func forgedAlive(t testing.TB, n *Node, name string) []byte {
 	return labeled(n, b)
 }
 
-// One packet is enough to claim anything where there is no key, and does nothing where there is one.
+// Without a gossip key, one packet can forge a member. With a key, the packet has no effect.
 func TestGossipKeyBlocksForgedPackets(t *testing.T) {
 	open, keyed := start(t, "node1"), start(t, "node1", withKey(testKey))
 	send := func(n *Node, b []byte) {
@@ -83,7 +83,7 @@ func TestGossipKeyBlocksForgedPackets(t *testing.T) {
 	}
 }
 
-// A peer without the key gets no memory for the gigabytes that it announces.
+// A peer without the key announces gigabytes of data. The node must not allocate memory for it.
 func TestUnauthenticatedPeerCannotForceAllocation(t *testing.T) {
 	n := start(t, "node1", withKey(testKey))
 	before := heap()
@@ -97,10 +97,10 @@ func TestUnauthenticatedPeerCannotForceAllocation(t *testing.T) {
 		defer conn.Close()
 		conns = append(conns, conn)
 		message := [][]byte{
-			{10, 0x7f, 0xff, 0xff, 0xff, 1}, // as memberlist announces something encrypted
+			{10, 0x7f, 0xff, 0xff, 0xff, 1}, // memberlist's header for an encrypted stream
 			slices.Concat([]byte{wire.KindPushPull, 0x81, 0xa5}, []byte("Nodes"), []byte{0xce, 0x7f, 0, 0, 0}),
 			{wire.KindTLS, 3, 1, 0x40, 0, 1, 0xff, 0xff, 0xff}, // a ClientHello of 16 MiB
-			{wire.KindTLS, 3, 1, 0x40, 0, 1, 0, 0xff, 0xff},    // and one that seems possible
+			{wire.KindTLS, 3, 1, 0x40, 0, 1, 0, 0xff, 0xff},    // a ClientHello of plausible size
 		}[i%4]
 		sent.Go(func() {
 			if _, err := conn.Write(message); err == nil {
@@ -126,7 +126,8 @@ type zeros struct{}
 
 func (zeros) Read(b []byte) (int, error) { clear(b); return len(b), nil }
 
-// Unfinished handshakes hold a bounded number of slots for some seconds. Members exchange states meanwhile.
+// Unfinished handshakes hold a bounded number of slots for a few seconds. Members can still exchange state during
+// that time.
 func TestStalledHandshakesDoNotBlockMembers(t *testing.T) {
 	simulatedAlone(t, testStalledHandshakesDoNotBlockMembers)
 }

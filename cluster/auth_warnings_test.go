@@ -5,7 +5,7 @@ import (
 	"testing"
 )
 
-// A gossip key does not protect what a node offers to other hosts.
+// A gossip key does not protect the services that a node offers to other hosts.
 func TestWarnsOfServicesWithOnlyGossipKey(t *testing.T) {
 	for bind, warn := range map[string]bool{"0.0.0.0:0": true, "127.0.0.1:0": false} {
 		log := &recorder{}

@@ -64,14 +64,14 @@ func TestBadConfig(t *testing.T) {
 	}
 }
 
-// Not parallel: a child of another test would keep a closed port until its exec.
+// This test is not parallel, because another test's child process would keep a closed port open until it calls exec.
 func TestPortInUse(t *testing.T) {
 	first := start(t, "node1")
 	_, err := tryStart(t, "node2", withBind(first.Addr()))
 	if !errors.Is(err, syscall.EADDRINUSE) || !strings.Contains(err.Error(), first.Addr()) || !strings.Contains(err.Error(), "another port") {
 		t.Errorf("got error %v, want EADDRINUSE with the address and a hint", err)
 	}
-	// A port that only UDP has in use is as bad, and nothing stays open of it.
+	// Start also fails if only the UDP port is in use, and it leaves no socket open.
 	addr := freeport.Addr(t)
 	udp, err := net.ListenPacket("udp", addr)
 	if err != nil {
@@ -92,8 +92,8 @@ func TestBindAndAdvertise(t *testing.T) {
 		name            string
 		bind, advertise string
 		bindHost        string
-		host            string // that others are told
-		port            uint16 // 0: the one that is bound
+		host            string // the advertised host
+		port            uint16 // the advertised port; 0 means the bound port
 	}{
 		{"loopback", "127.0.0.1:0", "", "127.0.0.1", "127.0.0.1", 0},
 		{"localhost", "localhost:0", "", "127.0.0.1", "127.0.0.1", 0},
@@ -124,7 +124,6 @@ func TestBindAndAdvertise(t *testing.T) {
 	}
 }
 
-// A node without a key logs a warning if it listens beyond loopback.
 func TestWarnsOfUnauthenticatedGossipBeyondLoopback(t *testing.T) {
 	for _, c := range []struct {
 		bind string
@@ -143,7 +142,6 @@ func TestWarnsOfUnauthenticatedGossipBeyondLoopback(t *testing.T) {
 	}
 }
 
-// TestWildcardBindAdvertisesReachableAddress: what a node that listens everywhere tells others must work for them.
 func TestWildcardBindAdvertisesReachableAddress(t *testing.T) {
 	for _, bind := range []string{"0.0.0.0:0", "[::]:0"} {
 		t.Run(bind, func(t *testing.T) {
@@ -207,7 +205,7 @@ func TestEpochFile(t *testing.T) {
 	for i, c := range []struct{ now, want uint64 }{
 		{1000, 1000},
 		{2000, 2000},
-		{2000, 2001}, // started again within the millisecond
+		{2000, 2001}, // restart within the same millisecond
 		{500, 2002},  // the clock went backwards
 		{3000, 3000},
 	} {
@@ -246,7 +244,6 @@ func TestEpochFile(t *testing.T) {
 	}
 }
 
-// TestEpochGrowsAcrossRestartWhenClockGoesBack holds what an operator sees of it.
 func TestEpochGrowsAcrossRestartWhenClockGoesBack(t *testing.T) {
 	dir := t.TempDir()
 	data := withConfig(func(c *Config) { c.DataDir = dir })

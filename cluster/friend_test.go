@@ -8,7 +8,7 @@ import (
 	"github.com/parley-mesh/parley/internal/wiring"
 )
 
-// A type that embeds a Node must use the node's network, or it would leave a simulation. It may override the gossip
+// A type that embeds a Node must use the node's network, or it would escape a simulation. It may override the gossip
 // methods, though, so the shortcut that skips state exchanges must not apply to it.
 func TestEmbeddingTypeInheritsOnlyTheNetwork(t *testing.T) {
 	n := &Node{settings: new(settings)}

@@ -14,7 +14,7 @@ func TestKeyringErrorReportsLineNumber(t *testing.T) {
 	}
 }
 
-// FuzzKeyring: a file with keys is read as it was written, or not at all.
+// FuzzKeyring checks that any key file that parses also survives a round trip.
 func FuzzKeyring(f *testing.F) {
 	fuzzing.Add(f, "MDEyMzQ1Njc4OWFiY2RlZg==\n# the old one\n\nMDEyMzQ1Njc4OWFiY2RlZjAxMjM0NTY3ODlhYmNkZWY=")
 	fuzzing.Add(f, "MDEyMzQ1Njc4OWFiY2RlZg\r\n")

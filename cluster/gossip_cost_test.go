@@ -2,7 +2,7 @@ package cluster
 
 import "testing"
 
-// BenchmarkExchange is what a stream costs: both nodes are in this process.
+// BenchmarkExchange measures one state exchange, including the work of both nodes.
 func BenchmarkExchange(b *testing.B) {
 	for name, with := range map[string]option{
 		"plain": func(*Config) {},

@@ -39,7 +39,7 @@ func TestRepairIsDelayedAndBacksOff(t *testing.T) {
 	if !met(false) {
 		t.Fatal("not repaired after two differences")
 	}
-	// It does not help: the repairs come less and less often.
+	// If repairs do not remove the difference, they back off.
 	repairs := 0
 	for range 120 {
 		now = now.Add(time.Second)
@@ -50,7 +50,7 @@ func TestRepairIsDelayedAndBacksOff(t *testing.T) {
 	if repairs < 4 || repairs > 12 {
 		t.Errorf("got %d repairs in two minutes, want 4 to 12", repairs)
 	}
-	// Now and then somebody agrees, which changes nothing about that.
+	// An occasional matching digest does not reset the backoff.
 	repairs = 0
 	for i := range 600 {
 		now = now.Add(time.Second)
@@ -61,7 +61,7 @@ func TestRepairIsDelayedAndBacksOff(t *testing.T) {
 	if repairs < 10 || repairs > 40 {
 		t.Errorf("got %d repairs in ten minutes with some matching digests, want 10 to 40", repairs)
 	}
-	// After a time without a difference a new one is repaired at once.
+	// After a quiet period, a new difference is repaired without backoff.
 	now = now.Add(most * 2)
 	met(true)
 	now = now.Add(delay)
@@ -70,8 +70,8 @@ func TestRepairIsDelayedAndBacksOff(t *testing.T) {
 	}
 }
 
-// missedJoin starts three nodes of which a has not heard that late joined hub;
-// memberlist itself would never mend that.
+// missedJoin starts three nodes such that a has missed the join of late. Periodic state exchanges are off, so
+// memberlist never repairs that.
 func missedJoin(t *testing.T) (a, hub, late *Node) {
 	t.Helper()
 	w := newWall()
@@ -84,7 +84,7 @@ func missedJoin(t *testing.T) (a, hub, late *Node) {
 	w.set(true)
 	late = w.start(t, "late", 1, never)
 	join(t, late, hub)
-	// memberlist transmits the news four times, every 100 ms to two nodes.
+	// memberlist transmits the update four times, to two nodes every 100 ms.
 	time.Sleep(time.Second)
 	w.set(false)
 	if status(a, "hub") != Alive || status(a, "late") != "" {
@@ -103,7 +103,6 @@ func TestRepairRecoversMissedJoin(t *testing.T) {
 	})
 }
 
-// TestRepairRecoversMissedJoinWhileTagsKeepChanging: the same while somebody's tags never stop changing.
 func TestRepairRecoversMissedJoinWhileTagsKeepChanging(t *testing.T) {
 	simulated(t, func(t *testing.T) {
 		a, hub, late := missedJoin(t)

@@ -58,7 +58,7 @@ func TestBroadcastsAreDirectOnlyIfAllMembersCanReceiveThem(t *testing.T) {
 	}
 }
 
-// transportOf relies on this: earlier releases accept a higher maximum, and NotifyJoin reports it.
+// transportOf relies on this behavior: older releases accept a higher maximum version, and NotifyJoin reports it.
 func TestMemberlistReportsTheDelegateVersionOfAPeer(t *testing.T) {
 	simulated(t, func(t *testing.T) {
 		current := start(t, "node1")
