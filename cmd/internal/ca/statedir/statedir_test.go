@@ -5,7 +5,7 @@ import (
 	"testing"
 )
 
-func TestSlotsAreExclusiveAndTakenAgain(t *testing.T) {
+func TestSlotsAreExclusiveAndReusable(t *testing.T) {
 	t.Setenv(variable, t.TempDir())
 	take := func(want int) Slot {
 		s, err := TakeSlot("shop", "worker-*")

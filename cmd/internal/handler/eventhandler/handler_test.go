@@ -329,7 +329,7 @@ func TestWhichEventsCauseARun(t *testing.T) {
 	}
 }
 
-func TestFailingState(t *testing.T) {
+func TestFailingSinceIsSetAfterRecoveryTime(t *testing.T) {
 	broken := errors.New("no disk")
 	for name, c := range map[string]struct {
 		timeout, duration time.Duration
@@ -450,7 +450,7 @@ func TestSuccessDoesNotRemoveALaterSnapshot(t *testing.T) {
 	})
 }
 
-func TestAgentRestart(t *testing.T) {
+func TestEventsSurviveAnAgentRestart(t *testing.T) {
 	simulate(t, func(t *testing.T, f *fixture) {
 		a, result := f.start()
 		f.behave(time.Minute, nil)
@@ -482,7 +482,7 @@ func TestNoRunForAnAgentThatExitsRightAfterTheSnapshot(t *testing.T) {
 	})
 }
 
-func TestShutdown(t *testing.T) {
+func TestShutdownStopsOrDrainsTheRun(t *testing.T) {
 	for name, c := range map[string]struct {
 		cause           error
 		duration, takes time.Duration

@@ -27,14 +27,14 @@ func describe(line string) string {
 	return "reply: " + string(a.reply)
 }
 
-func TestReplyThatWasCutOffFailsOnlyItsMessage(t *testing.T) {
+func TestTruncatedReplyFailsOnlyItsMessage(t *testing.T) {
 	line := `{"id":"7","body":"` + strings.Repeat("x", maxAnswerLine)
 	if got, want := describe(line[:maxAnswerLine]), "error: "+errReplyTooLarge.Error(); got != want {
 		t.Errorf("got %.80q, want %q", got, want)
 	}
 }
 
-func TestLinesOfWorkers(t *testing.T) {
+func TestParseAnswer(t *testing.T) {
 	for line, want := range map[string]string{
 		`{"id":"7"}`:                                 "reply: ",
 		` {"id":"7","body":"x"}`:                     "reply: x",

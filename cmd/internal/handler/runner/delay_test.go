@@ -9,7 +9,7 @@ import (
 	"github.com/parley-mesh/parley/internal/testutil/fuzzing"
 )
 
-func TestPutOff(t *testing.T) {
+func TestRequestedDelay(t *testing.T) {
 	for _, c := range []struct {
 		output  string
 		attempt int

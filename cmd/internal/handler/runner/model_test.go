@@ -37,14 +37,14 @@ type model struct {
 
 	listeners []*modelListener // that have not been told to end
 	all       []*modelListener
-	well      *modelListener
+	healthy   *modelListener
 
-	mu    sync.Mutex
-	notes []*note
+	mu     sync.Mutex
+	traces []*trace
 }
 
-// note is the life of one message, whose body is its index in model.notes.
-type note struct {
+// trace is the life of one message, whose body is its index in model.traces.
+type trace struct {
 	index             int
 	kind, from, topic string
 	work              time.Duration
@@ -89,7 +89,7 @@ func (l *modelListener) Listen(ctx context.Context, opts api.ListenOptions) iter
 	return func(yield func(api.ListenerEvent, error) bool) {
 		for rec, err := range records {
 			if rec.Message != nil && opts.Answer {
-				l.model.change(rec.Message, func(n *note) { n.sentTo = l })
+				l.model.change(rec.Message, func(n *trace) { n.sentTo = l })
 			}
 			l.awaitThaw(ctx)
 			if !yield(rec, err) {
@@ -117,8 +117,8 @@ func (w modelWorker) run(ctx context.Context, j job) ([]byte, error) {
 		return nil, errUnseen
 	}
 	w.read++
-	var n note
-	m.change(&j.Message, func(own *note) {
+	var n trace
+	m.change(&j.Message, func(own *trace) {
 		own.begun = append(own.begun, w.listener)
 		n = *own
 		if own.kind != api.KindPush {
@@ -139,16 +139,16 @@ func (w modelWorker) run(ctx context.Context, j job) ([]byte, error) {
 	case <-ctx.Done():
 		return nil, context.Cause(ctx)
 	}
-	m.change(&j.Message, func(own *note) { own.succeeded++ })
+	m.change(&j.Message, func(own *trace) { own.succeeded++ })
 	return nil, nil
 }
 
-func (m *model) change(msg *api.Message, do func(*note)) {
+func (m *model) change(msg *api.Message, do func(*trace)) {
 	var i int
 	_, _ = fmt.Sscan(string(msg.Body), &i)
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	do(m.notes[i])
+	do(m.traces[i])
 }
 
 // start starts a listener. Without a command it only prints.
@@ -158,7 +158,7 @@ func (m *model) start(topics []string, command Command, f *farm) *modelListener 
 	l.runner = newRunner(Spec{Scope{Topics: topics}, command}, Config{
 		Attached: func(string) { close(attached) },
 		Print: func(msg api.Message) error {
-			m.change(&msg, func(n *note) { n.printed = n.printed || command.Line == "" })
+			m.change(&msg, func(n *trace) { n.printed = n.printed || command.Line == "" })
 			return nil
 		},
 		Output: func(string) {}, Warn: func(string) {}, Failed: func(error, time.Duration) {},
@@ -239,7 +239,7 @@ func (m *model) act() {
 
 func (m *model) sendSome() {
 	for range m.rand.IntN(8) {
-		n := &note{
+		n := &trace{
 			kind:  []string{api.KindPush, api.KindPush, api.KindPush, api.KindSend, api.KindOutbox}[m.rand.IntN(5)],
 			topic: []string{configuredTopic, freeTopic, sharedTopic, calmTopic}[m.rand.IntN(4)],
 			from:  fmt.Sprint("n", m.rand.IntN(2)), sent: time.Now(),
@@ -252,11 +252,11 @@ func (m *model) sendSome() {
 	}
 }
 
-func (m *model) send(n *note) {
+func (m *model) send(n *trace) {
 	m.mu.Lock()
-	n.index = len(m.notes)
+	n.index = len(m.traces)
 	body := []byte(fmt.Sprint(n.index))
-	m.notes = append(m.notes, n)
+	m.traces = append(m.traces, n)
 	m.mu.Unlock()
 	end := func(err error) {
 		m.mu.Lock()
@@ -296,15 +296,15 @@ func (m *model) pass(most time.Duration) {
 	time.Sleep(time.Duration(m.rand.Int64N(int64(most))))
 	synctest.Wait()
 	for _, h := range m.agent.hub.Handlers() {
-		if h.ListenerID == m.well.runner.ListenerID() && h.Waiting > 0 {
+		if h.ListenerID == m.healthy.runner.ListenerID() && h.Waiting > 0 {
 			m.Errorf("P18: %d messages wait for a listener that is well and idle", h.Waiting)
 		}
 	}
 }
 
-// judge checks the promises for each message, and returns how many were handled by a worker.
-func (m *model) judge() (handled int) {
-	for i, n := range m.notes {
+// checkPromises checks the promises for each message, and returns how many were handled by a worker.
+func (m *model) checkPromises() (handled int) {
+	for i, n := range m.traces {
 		fail := func(promise, what string) {
 			m.Errorf("%s: %s %d on %s %s: %v; begun %d times", promise, n.kind, i, n.topic, what, n.err, len(n.begun))
 		}
@@ -343,7 +343,7 @@ func TestModelOfHubAndRunners(t *testing.T) {
 
 func playModel(m *model) {
 	m.agent.hub.Reserve([]hub.Scope{{Topics: []string{configuredTopic}}})
-	m.well = m.start([]string{sharedTopic, calmTopic}, workers("well", 1), new(farm))
+	m.healthy = m.start([]string{sharedTopic, calmTopic}, workers("well", 1), new(farm))
 	m.attach([]string{configuredTopic})
 	m.attach([]string{sharedTopic, freeTopic})
 	for range 40 {
@@ -356,8 +356,8 @@ func playModel(m *model) {
 		l.stop(ErrDrain)
 	}
 	m.tasks.Wait()
-	if handled := m.judge(); handled < len(m.notes)/2 {
-		m.Errorf("only %d of %d messages were handled", handled, len(m.notes))
+	if handled := m.checkPromises(); handled < len(m.traces)/2 {
+		m.Errorf("only %d of %d messages were handled", handled, len(m.traces))
 	}
 	time.Sleep(time.Hour) // the ended listeners are forgotten
 	for _, limit := range m.agent.hub.Limits() {

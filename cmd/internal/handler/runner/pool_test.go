@@ -439,7 +439,7 @@ func TestEndOfGraceCountsThePushes(t *testing.T) {
 	}
 }
 
-func TestEndOfGraceIsNoErrorWhereSendersLearnOfIt(t *testing.T) {
+func TestEndOfGraceIsNotAnErrorIfSendersAreNotified(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		a, result := newTestAgent(), make(chan error, 1)
 		_, err := serveUntilGraceEnds(t, a, Scope{}, func() {
@@ -515,7 +515,7 @@ func TestReturnedMessageDoesNotCountTowardTheLimit(t *testing.T) {
 	})
 }
 
-func TestSuccessEndsARowOfFailures(t *testing.T) {
+func TestSuccessResetsConsecutiveFailures(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		a := newTestAgent()
 		r := a.serve(t, Spec{Command: workers("v1", 1)}, new(farm).start)
@@ -547,13 +547,13 @@ func TestRejectedRunnerIsDown(t *testing.T) {
 	})
 }
 
-// deafAgent fails the first two answers.
-type deafAgent struct {
+// flakyAgent fails the first two answers.
+type flakyAgent struct {
 	Source
 	answers int
 }
 
-func (a *deafAgent) Answer(context.Context, string, uint64, api.Answer) error {
+func (a *flakyAgent) Answer(context.Context, string, uint64, api.Answer) error {
 	a.answers++
 	if a.answers <= 2 {
 		return errors.New("too many open files")
@@ -563,7 +563,7 @@ func (a *deafAgent) Answer(context.Context, string, uint64, api.Answer) error {
 
 func TestAnswerIsRetried(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		agent := new(deafAgent)
+		agent := new(flakyAgent)
 		newListener(Start(Spec{}, Config{Warn: func(string) {}}), agent).answer(t.Context(), 1, api.Answer{})
 		if agent.answers != 3 {
 			t.Errorf("%d attempts", agent.answers)

@@ -16,9 +16,9 @@ import (
 	"github.com/parley-mesh/parley/internal/testutil/testwait"
 )
 
-func quietWorker(t *testing.T, line string, patience time.Duration) *worker {
+func quietWorker(t *testing.T, line string, answerTimeout time.Duration) *worker {
 	t.Helper()
-	w, err := startWorker(Command{Line: line, AnswerTimeout: patience}, nil, true, func(string) {}, func(string) {})
+	w, err := startWorker(Command{Line: line, AnswerTimeout: answerTimeout}, nil, true, func(string) {}, func(string) {})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -123,7 +123,7 @@ func TestWorkerThatParsesEachRead(t *testing.T) {
 	}
 }
 
-func TestCancellationIsNoFailureOfTheWorker(t *testing.T) {
+func TestCancellationIsNotAWorkerFailure(t *testing.T) {
 	t.Parallel()
 	cancelled, cancel := context.WithCancel(t.Context())
 	cancel()

@@ -7,7 +7,7 @@ import (
 	"github.com/parley-mesh/parley/internal/testutil/fuzzing"
 )
 
-func TestValuesAreNoSyntaxForCmd(t *testing.T) {
+func TestCheckExpansionsRejectsCmdSyntax(t *testing.T) {
 	const runs, quote, read = "", "double quotes", "its environment"
 	for _, c := range []struct{ line, value, advice string }{
 		{`job %V%`, `orders.eu-1/größe`, runs},

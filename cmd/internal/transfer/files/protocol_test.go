@@ -43,7 +43,7 @@ func TestNamesThatOnlyWindowsRejects(t *testing.T) {
 	}
 }
 
-func TestLines(t *testing.T) {
+func TestLinesRoundTrip(t *testing.T) {
 	var b bytes.Buffer
 	want := Header{Name: "a\nb", Size: 7, Modified: time.Date(2026, 1, 2, 3, 4, 5, 6, time.UTC)}
 	if err := WriteLine(&b, want); err != nil {
@@ -65,7 +65,7 @@ func TestLines(t *testing.T) {
 	}
 }
 
-func TestContextReader(t *testing.T) {
+func TestContextReaderFailsAfterCancel(t *testing.T) {
 	over := errors.New("over")
 	ctx, cancel := context.WithCancelCause(t.Context())
 	r := contextReader{ctx, strings.NewReader("ab")}

@@ -17,7 +17,7 @@ import (
 )
 
 // Expired partial files are removed at the start and before a transfer. Other files stay.
-func TestOldParts(t *testing.T) {
+func TestExpiredPartialFilesAreRemoved(t *testing.T) {
 	dir := t.TempDir()
 	make := func(name string, age time.Duration) {
 		t.Helper()
@@ -71,7 +71,7 @@ func TestOldParts(t *testing.T) {
 }
 
 // A partial file is kept by its size, also when the attempt ended before it had hashed the existing bytes.
-func TestPartIsKept(t *testing.T) {
+func TestOnlyLargePartialFilesAreKept(t *testing.T) {
 	dir := t.TempDir()
 	r, err := NewReceiver(dir, slog.New(slog.DiscardHandler))
 	if err != nil {
@@ -93,7 +93,7 @@ func TestPartIsKept(t *testing.T) {
 	}
 }
 
-func TestFileIsFoundAgainAndKeepsItsMode(t *testing.T) {
+func TestRepeatedTransferReusesTheFileAndSetsItsMode(t *testing.T) {
 	dir := t.TempDir()
 	r, err := NewReceiver(dir, slog.New(slog.DiscardHandler))
 	if err != nil {

@@ -21,7 +21,7 @@ func (a distantAgent) Answer(ctx context.Context, listenerID string, seq uint64,
 	return a.testAgent.Answer(ctx, listenerID, seq, answer)
 }
 
-func TestCommandsGoOnUntilTheAgentLearnsThatTheGraceIsOver(t *testing.T) {
+func TestCommandsKeepRunningUntilTheAgentSeesGraceExpire(t *testing.T) {
 	for name, c := range map[string]struct {
 		jobs []string
 		want string
