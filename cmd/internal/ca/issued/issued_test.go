@@ -37,7 +37,7 @@ func TestOnlyAnUnbrokenRecordIsComplete(t *testing.T) {
 		"without a head": {begun + one[100:] + one, false},
 	} {
 		if r := parse([]byte(c.text)); r.Complete != c.complete || len(r.Of("node1")) != 1 {
-			t.Errorf("%s: %+v", name, r)
+			t.Errorf("%s: got %+v, want one certificate and Complete=%v", name, r, c.complete)
 		}
 	}
 }
@@ -57,7 +57,7 @@ func TestConcurrentCommandsLoseNothing(t *testing.T) {
 	}
 	wg.Wait()
 	if r, err := Read(dir); err != nil || !r.Complete || len(r.Of("node1")) != 8 {
-		t.Errorf("%+v, %v", r, err)
+		t.Errorf("got %+v, %v; want a complete record of 8 certificates", r, err)
 	}
 }
 

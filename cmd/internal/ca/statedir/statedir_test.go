@@ -19,6 +19,6 @@ func TestSlotsAreExclusiveAndReusable(t *testing.T) {
 	first.Release()
 	take(1).Release()
 	if dir := DataOf(ServiceIdentity); dir != "" {
-		t.Errorf("an identity elsewhere has the data directory %s", dir)
+		t.Errorf("got the data directory %s for an identity outside a slot, want none", dir)
 	}
 }

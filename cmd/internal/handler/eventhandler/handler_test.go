@@ -352,7 +352,7 @@ func TestFailingSinceIsSetAfterRecoveryTime(t *testing.T) {
 				started := time.Now().Add(quietPeriod)
 				f.runsWithin(c.after)
 				if s := f.State(); !s.FailingSince.IsZero() {
-					t.Errorf("it is failing too early: %+v", s)
+					t.Errorf("got %+v, want it not to be failing yet", s)
 				}
 				f.runsWithin(time.Second)
 				if s := f.State(); !s.FailingSince.Equal(started) {
@@ -361,7 +361,7 @@ func TestFailingSinceIsSetAfterRecoveryTime(t *testing.T) {
 				f.behave(0, nil)
 				f.runsWithin(2 * time.Hour)
 				if s := f.State(); s != (api.EventHandlerState{Runs: 2}) {
-					t.Errorf("after a success the state is %+v", s)
+					t.Errorf("after a success: got %+v, want 2 runs and no failure", s)
 				}
 			})
 		})
@@ -375,16 +375,16 @@ func TestFailedRunIsRetriedWithItsEvents(t *testing.T) {
 		a.emit("joined", "b", nil)
 		runs := f.runsWithin(5 * time.Minute)
 		if n := len(runs); n < 15 || n > 25 || !slices.Equal(slices.Compact(runs), []string{"joined:b"}) {
-			t.Errorf("%d runs received %q", n, runs)
+			t.Errorf("%d runs received %q, want 15 to 25 runs with the same event", n, runs)
 		}
 		if s := f.State(); s.FailedInARow != len(runs) || s.Error != "no disk" || s.Runs != 1 {
-			t.Errorf("after %d failures the state is %+v", len(runs), s)
+			t.Errorf("after %d failures: got %+v, want them all counted", len(runs), s)
 		}
 		a.emit("left", "a", nil)
 		f.behave(0, nil)
 		f.expect("joined:b left:a")
 		if s := f.State(); s != (api.EventHandlerState{Runs: 2}) {
-			t.Errorf("after a success the state is %+v", s)
+			t.Errorf("after a success: got %+v, want 2 runs and no failure", s)
 		}
 
 		f.behave(0, errors.New("again"))
@@ -393,7 +393,7 @@ func TestFailedRunIsRetriedWithItsEvents(t *testing.T) {
 		f.mu.Lock()
 		defer f.mu.Unlock()
 		if longest, last := slices.Max(f.pauses), f.pauses[len(f.pauses)-1]; longest > 30*time.Second || last > 100*time.Millisecond {
-			t.Errorf("the pauses are %v", f.pauses)
+			t.Errorf("got the delays %v, want at most 30s and a reset after success", f.pauses)
 		}
 	})
 }
@@ -458,7 +458,7 @@ func TestEventsSurviveAnAgentRestart(t *testing.T) {
 		f.expectWithin(time.Second, "failed:b")
 		close(a.events)
 		if err := <-result; err != errAgentGone || f.stopped != 1 || len(f.pauses) > 0 {
-			t.Fatalf("Serve returned %v after %d stopped and %d failed runs", err, f.stopped, len(f.pauses))
+			t.Fatalf("Serve returned %v after %d stopped and %d failed runs, want errAgentGone, 1 and 0", err, f.stopped, len(f.pauses))
 		}
 
 		next := newJoiningAgent("a")
@@ -503,7 +503,7 @@ func TestShutdownStopsOrDrainsTheRun(t *testing.T) {
 				start := time.Now()
 				f.cancel(c.cause)
 				if err := <-result; err != nil || time.Since(start) != c.takes || f.stopped != c.stopped {
-					t.Errorf("Serve returned %v after %v and %d stopped runs", err, time.Since(start), f.stopped)
+					t.Errorf("Serve returned %v after %v and %d stopped runs, want nil, %v and %d", err, time.Since(start), f.stopped, c.takes, c.stopped)
 				}
 				f.expect()
 			})
@@ -518,11 +518,11 @@ func TestLimitCountsSuccessfulRuns(t *testing.T) {
 		f.behave(0, errors.New("not yet"))
 		a.emit("joined", "b", nil)
 		if f.runsWithin(time.Minute); f.Done() {
-			t.Error("failed runs count")
+			t.Error("failed runs counted toward the limit")
 		}
 		f.behave(0, nil)
 		if err := <-result; err != nil || !f.Done() {
-			t.Errorf("Serve returned %v", err)
+			t.Errorf("Serve returned %v, want nil with the limit reached", err)
 		}
 	})
 }

@@ -71,7 +71,7 @@ func TestParseAnswer(t *testing.T) {
 		}
 	}
 	if got := describe(`{"id":"7","body":"` + strings.Repeat("x", api.MaxMessage+1) + `"}`); got != "bad reply" {
-		t.Errorf("a reply over the limit: %.40q", got)
+		t.Errorf("a reply over the limit: got %.40q, want a bad reply", got)
 	}
 }
 
@@ -81,7 +81,7 @@ func FuzzWorkerAnswer(f *testing.F) {
 	f.Fuzz(func(t *testing.T, line []byte) {
 		a, err := parseAnswer(line, "1")
 		if len(a.reply) > api.MaxMessage || a.reply != nil && errors.Join(err, a.err, a.badReply) != nil || a.err != nil && a.err.Error() == "" {
-			t.Errorf("%+v, %v", a, err)
+			t.Errorf("got the inconsistent answer %+v, %v", a, err)
 		}
 	})
 }

@@ -25,7 +25,7 @@ func TestRequestedDelay(t *testing.T) {
 	} {
 		delay, log := requestedDelay(api.Message{Attempt: c.attempt}, &exitError{delay: delayIn(c.output)})
 		if delay != c.delay || !strings.Contains(log, c.log) {
-			t.Errorf("%+v: %v, %q", c, delay, log)
+			t.Errorf("%+v: got %v, %q", c, delay, log)
 		}
 	}
 }

@@ -45,7 +45,7 @@ func TestCommandsKeepRunningUntilTheAgentSeesGraceExpire(t *testing.T) {
 				defer r.Close()
 				err := r.Serve(ctx, distantAgent{a})
 				if handled := f.handled(); len(handled) != 1 || !strings.Contains(fmt.Sprint(err), c.want) {
-					t.Errorf("it has handled %v of %v, and says %v", handled, c.jobs, err)
+					t.Errorf("handled %v of %v with the error %v, want 1 job and %s", handled, c.jobs, err, c.want)
 				}
 			})
 		})

@@ -32,11 +32,11 @@ func TestExitCodesOfStoredJobs(t *testing.T) {
 	} {
 		err := a.hub.HandleOutbox(t.Context(), nil, outbox.Message{Body: []byte(script)})
 		if (err != nil) != want.failed || errors.Is(err, outbox.ErrNotNow) != want.notNow || errors.Is(err, outbox.ErrNever) != want.never {
-			t.Errorf("%s: got %v", script, err)
+			t.Errorf("%s: got %v, want %+v", script, err, want)
 		}
 	}
 	if counts := a.hub.Handlers()[0].HandlerCounts; counts.Handled != 1 || counts.Failed != 2 {
-		t.Errorf("%+v", counts)
+		t.Errorf("got %+v, want 1 handled and 2 failed", counts)
 	}
 }
 
@@ -44,11 +44,11 @@ func TestOutputOfCommandsIsLogged(t *testing.T) {
 	t.Parallel()
 	a, _ := serveScripts(t)
 	if reply, err := a.request(t.Context(), "echo nearly full >&2; echo reply"); reply != "reply\n" || !a.hasLogged("nearly full") || a.hasLogged("reply") {
-		t.Errorf("got %q, %v and the log %q", reply, err, a.lines)
+		t.Errorf("got %q, %v and the log %q; want the reply, and only standard error logged", reply, err, a.lines)
 	}
 	_, err := a.request(t.Context(), "seq 1000 >&2; echo the cause >&2; echo table missing; exit 3")
 	if err == nil || !strings.HasSuffix(err.Error(), "the cause (exit status 3)") || !a.hasLogged("table missing") {
-		t.Errorf("got %v", err)
+		t.Errorf("got %v, want the end of standard error, and standard output logged", err)
 	}
 }
 
@@ -63,10 +63,10 @@ func TestMissingToolDoesNotWaitForOtherJobs(t *testing.T) {
 	}()
 	testwait.For(t, "the long job", func() bool { return a.hasLogged("begun") })
 	if _, err := a.request(t.Context(), "./no-such-tool"); err == nil {
-		t.Error("a missing tool is no failure")
+		t.Error("a missing tool did not cause an error")
 	}
 	if reply, err := a.request(t.Context(), "echo next"); reply != "next\n" || r.State().Failures != 1 {
-		t.Errorf("got %q, %v in the state %+v", reply, err, r.State())
+		t.Errorf("got %q, %v in the state %+v; want a reply and 1 failure", reply, err, r.State())
 	}
 	if err := errors.Join(os.WriteFile(release, nil, 0o600), <-long); err != nil {
 		t.Error(err)
@@ -82,12 +82,12 @@ func TestRetriesOfOneBadJobLeaveAnyCommandInService(t *testing.T) {
 			const attempts = downAfter + 1
 			for i := range attempts {
 				if err := a.hub.HandleOutbox(t.Context(), nil, outbox.Message{ID: "bad"}); err == nil || errors.Is(err, outbox.ErrNotNow) {
-					t.Fatalf("attempt %d: %v", i+1, err)
+					t.Fatalf("attempt %d: got %v, want an ordinary failure", i+1, err)
 				}
 			}
 			testwait.For(t, "the last failure", func() bool { return r.State().Failures == attempts })
 			if s := r.State(); s.Down || s.FailuresInARow != 1 {
-				t.Errorf("%+v", s)
+				t.Errorf("got %+v, want it up with 1 failure in a row", s)
 			}
 		})
 	}
@@ -107,7 +107,7 @@ func TestKilledCommandsReportNoResult(t *testing.T) {
 		a.serve(t, Spec{Command: command}, nil)
 		err := a.hub.HandleOutbox(t.Context(), nil, outbox.Message{ID: "n2/s/1"})
 		if err == nil || strings.HasPrefix(err.Error(), wiretext.NoResult) != want {
-			t.Errorf("%s: got %v", command.Line, err)
+			t.Errorf("%s: got %v, want NoResult=%v", command.Line, err, want)
 		}
 	}
 }

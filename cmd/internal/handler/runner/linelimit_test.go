@@ -17,7 +17,7 @@ func TestFloodOfLinesIsCounted(t *testing.T) {
 		l.write("later")
 		l.reportDropped()
 		if len(got) != linesPerPeriod+3 || got[len(got)-2] != "dropped 500 lines of the command's output" || got[len(got)-1] != "later" {
-			t.Errorf("%d lines, the last are %q", len(got), got[len(got)-3:])
+			t.Errorf("got %d lines ending in %q, want the limit plus 3, with a count of 500", len(got), got[len(got)-3:])
 		}
 	})
 }

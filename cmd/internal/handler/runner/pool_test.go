@@ -132,18 +132,18 @@ func TestSlowStartIsWaitedFor(t *testing.T) {
 			a.old = old
 			r := a.serve(t, Spec{Command: workers("v1", 1)}, f.start)
 			if s := r.State(); s.Starting != 1 || s.CameUp || s.Down {
-				t.Errorf("while it starts: %+v", s)
+				t.Errorf("during the start: got %+v, want 1 starting", s)
 			}
 			for range 2 { // the second meets a worker that has ended
 				if reply, err := a.request(t.Context(), "59m"); reply != "v1" || err != nil {
-					t.Errorf("with an old agent %v: got %q, %v", old, reply, err)
+					t.Errorf("old agent %v: got %q, %v; want v1", old, reply, err)
 				}
 			}
 			if n := a.printed.Load(); n != 2 {
-				t.Errorf("two messages were printed %d times", n)
+				t.Errorf("printed %d messages, want 2", n)
 			}
 			if s := r.State(); s.Failures != 0 {
-				t.Errorf("an orderly end counts as a failure: %+v", s)
+				t.Errorf("a clean exit counted as a failure: %+v", s)
 			}
 		})
 	}
@@ -156,7 +156,7 @@ func TestStartingWorkerTakesNoMessageFromAReadyOne(t *testing.T) {
 		a.serve(t, Spec{Command: workers("warm", 1)}, new(farm).start)
 		for range 4 {
 			if reply, err := a.request(t.Context(), "1s"); reply != "warm" {
-				t.Errorf("got %q, %v", reply, err)
+				t.Errorf("got %q, %v; want warm", reply, err)
 			}
 		}
 	})
@@ -176,7 +176,7 @@ func TestTimeoutCountsOnlyTheWork(t *testing.T) {
 		}
 		senders.Wait()
 		if _, err := a.request(t.Context(), "61m"); err == nil || !strings.Contains(err.Error(), "timeout of 1h0m0s, which is set by --timeout") {
-			t.Errorf("got %v", err)
+			t.Errorf("got %v, want a timeout that names --timeout", err)
 		}
 	})
 }
@@ -191,7 +191,7 @@ func TestCancelledJobIsStopped(t *testing.T) {
 		began := time.Now()
 		err := a.hub.HandleOutbox(ctx, nil, outbox.Message{Body: []byte("30m")})
 		if !errors.Is(err, removed) || !a.hasLogged("it was removed") || time.Since(began) != time.Minute {
-			t.Errorf("got %v after %v, and the log %q", err, time.Since(began), a.lines)
+			t.Errorf("got %v after %v and the log %q, want the cancellation cause after 1m", err, time.Since(began), a.lines)
 		}
 	})
 }
@@ -203,13 +203,13 @@ func TestBrokenCommandBacksOffAndRejects(t *testing.T) {
 		time.Sleep(2 * time.Minute)
 		synctest.Wait()
 		if got := fmt.Sprint(a.pauses); got != "[100ms 200ms 400ms 800ms 1.6s 3.2s 6.4s 12.8s 25.6s 30s 30s 30s]" {
-			t.Errorf("pauses %s", got)
+			t.Errorf("got the delays %s, want them to double from 100ms to 30s", got)
 		}
 		if _, err := a.request(t.Context(), ""); !errors.Is(err, unicast.ErrNoListener) || !strings.Contains(err.Error(), "no such module") {
-			t.Errorf("got %v", err)
+			t.Errorf("got %v, want ErrNoListener with the command's error", err)
 		}
 		if s := r.State(); s.CameUp || !s.Down || s.FailuresInARow != 12 {
-			t.Errorf("%+v", s)
+			t.Errorf("got %+v, want it down with 12 failures in a row", s)
 		}
 	})
 }
@@ -237,16 +237,16 @@ func TestWorkersAreReplacedOneByOne(t *testing.T) {
 			}
 		}
 		if err := r.Settled(t.Context()); err != nil || time.Since(began) > 70*time.Second {
-			t.Errorf("the long job held up the replacement for %v: %v", time.Since(began), err)
+			t.Errorf("the long job delayed the replacement for %v: %v", time.Since(began), err)
 		}
 		if reply, _ := a.request(t.Context(), ""); reply != "v2" {
-			t.Errorf("afterwards %q answers", reply)
+			t.Errorf("after the replacement: got %q, want v2", reply)
 		}
 		if reply := <-long; reply != "v1" {
-			t.Errorf("the running job got %q", reply)
+			t.Errorf("the running job got %q, want v1", reply)
 		}
 		if synctest.Wait(); f.most != 4 || f.live != 3 {
-			t.Errorf("%d workers ran at once, and %d are left", f.most, f.live)
+			t.Errorf("got at most %d workers and %d left, want 4 and 3", f.most, f.live)
 		}
 	})
 }
@@ -258,16 +258,16 @@ func TestOldCommandServesWhileTheNewOneCannotRun(t *testing.T) {
 		_ = r.Settled(t.Context())
 		r.Update(workers("broken", 2), false)
 		if err := r.Settled(t.Context()); err == nil || !strings.Contains(err.Error(), "no such module; the previous command keeps serving") {
-			t.Errorf("got %v", err)
+			t.Errorf("got %v, want the new command's error", err)
 		}
 		time.Sleep(time.Hour)
 		if reply, err := a.request(t.Context(), ""); reply != "v1" || r.State().Outdated != 2 {
-			t.Errorf("got %q, %v in the state %+v", reply, err, r.State())
+			t.Errorf("got %q, %v in the state %+v; want v1 from 2 outdated workers", reply, err, r.State())
 		}
 		r.Update(workers("v3", 2), false)
 		err := r.Settled(t.Context())
 		if reply, _ := a.request(t.Context(), ""); reply != "v3" || err != nil {
-			t.Errorf("after the mend: %q, %v", reply, err)
+			t.Errorf("after the fix: got %q, %v; want v3", reply, err)
 		}
 	})
 }
@@ -284,13 +284,13 @@ func TestOldWorkerIsRestartedWhileTheNewOneCannotRun(t *testing.T) {
 			}
 			for range 3 {
 				if reply, err := a.request(t.Context(), "crash"); errors.Is(err, unicast.ErrNoListener) {
-					t.Errorf("beside the %s command: got %q, %v", line, reply, err)
+					t.Errorf("while the %s command fails: got %q, %v; want the old one to serve", line, reply, err)
 				}
 			}
 			r.Update(workers("v3", 1), false)
 			err := r.Settled(t.Context())
 			if synctest.Wait(); err != nil || f.live != 1 || f.most != 2 {
-				t.Errorf("after the mend: %v; %d workers are left of %d", err, f.live, f.most)
+				t.Errorf("after the fix: got %v and %d workers of at most %d, want nil, 1 and 2", err, f.live, f.most)
 			}
 		})
 	}
@@ -302,7 +302,7 @@ func TestWorkerThatDiesOfTheProbeComesUp(t *testing.T) {
 		r := newTestAgent().serve(t, Spec{Command: workers("picky", 1)}, (&farm{startTime: time.Second}).start)
 		err := r.Settled(t.Context())
 		if s := r.State(); err != nil || s.Failures != 0 || time.Since(began) > 5*time.Second {
-			t.Errorf("got %v after %v in the state %+v", err, time.Since(began), s)
+			t.Errorf("got %v after %v in the state %+v, want it up within 5s without failures", err, time.Since(began), s)
 		}
 	})
 }
@@ -312,7 +312,7 @@ func TestIdleWorkerMayExit(t *testing.T) {
 		r := newTestAgent().serve(t, Spec{Command: workers("idle", 1)}, new(farm).start)
 		time.Sleep(time.Hour)
 		if s := r.State(); s.Failures != 0 {
-			t.Errorf("%+v", s)
+			t.Errorf("got %+v, want no failures", s)
 		}
 	})
 }
@@ -359,13 +359,13 @@ func TestSubscriptionOutlivesItsWorkers(t *testing.T) {
 			time.Sleep(5 * time.Minute)
 			got := f.handled()
 			if n := a.printed.Load(); groups == nil && n != 20 {
-				t.Errorf("20 messages were printed %d times", n)
+				t.Errorf("printed %d messages, want 20", n)
 			}
 			if groups != nil {
 				slices.Sort(got)
 			}
 			if !slices.Equal(got, want) {
-				t.Errorf("in the groups %q it handled %q", groups, got)
+				t.Errorf("groups %q: handled %q, want %q", groups, got, want)
 			}
 		})
 	}
@@ -402,7 +402,7 @@ func TestEndOfGraceCountsTheLostQueue(t *testing.T) {
 				}
 			})
 			if handled != 2 || !strings.Contains(fmt.Sprint(err), want) {
-				t.Errorf("it has handled %d of %d, and says %v", handled, messages, err)
+				t.Errorf("handled %d of %d with the error %v, want 2 and %s", handled, messages, err, want)
 			}
 		})
 	}
@@ -433,7 +433,7 @@ func TestEndOfGraceCountsThePushes(t *testing.T) {
 				}
 			})
 			if handled != 2 || !strings.Contains(fmt.Sprint(err), want) {
-				t.Errorf("it has handled %d of %d, and says %v", handled, messages, err)
+				t.Errorf("handled %d of %d with the error %v, want 2 and %s", handled, messages, err, want)
 			}
 		})
 	}
@@ -449,7 +449,7 @@ func TestEndOfGraceIsNotAnErrorIfSendersAreNotified(t *testing.T) {
 			}()
 		})
 		if sender := <-result; err != nil || !errors.Is(sender, unicast.ErrNoResult) {
-			t.Errorf("the listener says %v, and the sender gets %v", err, sender)
+			t.Errorf("the listener returned %v and the sender got %v, want nil and ErrNoResult", err, sender)
 		}
 	})
 }
@@ -488,11 +488,11 @@ func TestSubscriptionWithSeveralPatterns(t *testing.T) {
 			publish(topic, fmt.Sprint(9-i, "s"))
 		}
 		if handlers := a.hub.Handlers(); len(handlers) != 1 || handlers[0].Command != "v1" {
-			t.Errorf("the agent knows %+v", handlers)
+			t.Errorf("got the handlers %+v, want only v1", handlers)
 		}
 		time.Sleep(time.Minute)
 		if got := fmt.Sprint(f.handled()); got != "[1s 9s 8s 6s 5s]" || !r.Done() || len(node.Topics.Patterns()) > 0 {
-			t.Errorf("it has handled %s, and the patterns %q are left", got, node.Topics.Patterns())
+			t.Errorf("handled %s with the patterns %q left, want [1s 9s 8s 6s 5s] and none", got, node.Topics.Patterns())
 		}
 	})
 }
@@ -503,14 +503,14 @@ func TestReturnedMessageDoesNotCountTowardTheLimit(t *testing.T) {
 		r := a.serve(t, Spec{Scope{Limit: 3}, workers("v1", 1)}, (&farm{lifetime: 1}).start)
 		for i := range 3 { // each but the first meets a worker that has ended
 			if r.Done() {
-				t.Errorf("it is done after %d messages", i)
+				t.Errorf("Done after %d messages, want 3", i)
 			}
 			if _, err := a.request(t.Context(), ""); err != nil {
 				t.Error(err)
 			}
 		}
 		if !r.Done() {
-			t.Error("it is not done")
+			t.Error("not Done after 3 messages")
 		}
 	})
 }
@@ -522,7 +522,7 @@ func TestSuccessResetsConsecutiveFailures(t *testing.T) {
 		for i := range 2 * downAfter {
 			_, _ = a.request(t.Context(), "crash")
 			if _, err := a.request(t.Context(), ""); err != nil || r.State().FailuresInARow != 0 {
-				t.Fatalf("after crash %d: %v in the state %+v", i+1, err, r.State())
+				t.Fatalf("after crash %d: got %v in the state %+v, want no failures in a row", i+1, err, r.State())
 			}
 		}
 	})
@@ -542,7 +542,7 @@ func TestRejectedRunnerIsDown(t *testing.T) {
 		err := r.Serve(t.Context(), refusingAgent{})
 		time.Sleep(time.Minute)
 		if s := r.State(); !s.Down || s.CameUp || s.Ready != 0 || s.Error != "forbidden" || s.Command != "v1" || r.Settled(t.Context()) != err {
-			t.Errorf("%+v", s)
+			t.Errorf("got %+v, want it down with the agent's error", s)
 		}
 	})
 }
@@ -566,7 +566,7 @@ func TestAnswerIsRetried(t *testing.T) {
 		agent := new(flakyAgent)
 		newListener(Start(Spec{}, Config{Warn: func(string) {}}), agent).answer(t.Context(), 1, api.Answer{})
 		if agent.answers != 3 {
-			t.Errorf("%d attempts", agent.answers)
+			t.Errorf("got %d attempts, want 3", agent.answers)
 		}
 	})
 }
@@ -578,7 +578,7 @@ func TestRetriesOfOneFatalJobLeaveTheWorkerInService(t *testing.T) {
 		crash := func(id string) {
 			time.Sleep(2 * time.Second)
 			if err := a.hub.HandleOutbox(t.Context(), nil, outbox.Message{ID: id, Topic: "t", Body: []byte("crash")}); err == nil {
-				t.Errorf("job %s is handled", id)
+				t.Errorf("job %s succeeded, want a crash", id)
 			}
 			synctest.Wait()
 		}
@@ -586,13 +586,13 @@ func TestRetriesOfOneFatalJobLeaveTheWorkerInService(t *testing.T) {
 			crash("bad")
 		}
 		if s := r.State(); s.Down || s.FailuresInARow != 1 || s.Failures != 10 {
-			t.Errorf("after one job: %+v", s)
+			t.Errorf("after one job: got %+v, want it up with 1 failure in a row", s)
 		}
 		for i := range downAfter - 1 {
 			crash(fmt.Sprint(i))
 		}
 		if s := r.State(); !s.Down || s.AtStart {
-			t.Errorf("after %d jobs: %+v", downAfter, s)
+			t.Errorf("after %d jobs: got %+v, want it down", downAfter, s)
 		}
 	})
 }

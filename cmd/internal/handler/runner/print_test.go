@@ -62,7 +62,7 @@ func TestPrintedMessagesAreAnsweredAfterTheFlush(t *testing.T) {
 			Flush:    func() error { return step("flush", failure) },
 		})
 		if err := r.Serve(t.Context(), s); err != failure || !slices.Equal(s.steps, want) {
-			t.Errorf("%v after %q, want %q", err, s.steps, want)
+			t.Errorf("got %v after %q, want %q", err, s.steps, want)
 		}
 	}
 }
@@ -83,11 +83,11 @@ func TestRejectedReportIsSentAgain(t *testing.T) {
 			_ = l.handleEvent(ctx, rec)
 			time.Sleep(time.Minute)
 			if got := source.reports.Load(); int(got) != i+1 {
-				t.Errorf("%d reports after record %d", got, i)
+				t.Errorf("got %d reports after event %d, want one for each event", got, i)
 			}
 		}
 		if warnings.Load() != 1 {
-			t.Errorf("%d warnings", warnings.Load())
+			t.Errorf("got %d warnings, want 1", warnings.Load())
 		}
 	})
 }

@@ -15,7 +15,7 @@ func TestScriptNeedNotReadItsInput(t *testing.T) {
 	s := Script{Line: `echo "out $A"; printf err >&2`, Env: []string{"A=1"}, Log: a.log}
 	largerThanAPipe := bytes.Repeat([]byte("{}\n"), 1<<20)
 	if err := s.Run(t.Context(), largerThanAPipe); err != nil || !a.hasLogged("out 1") || !a.hasLogged("err") {
-		t.Errorf("got %v, and the log %q", err, a.lines)
+		t.Errorf("got %v and the log %q, want both outputs logged", err, a.lines)
 	}
 }
 

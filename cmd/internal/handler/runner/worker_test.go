@@ -46,7 +46,7 @@ func TestWorkerAnswers(t *testing.T) {
 	} {
 		reply, err := quietWorker(t, c.command, time.Hour).run(t.Context(), request(t.Context(), c.body))
 		if string(reply) != c.reply || (err == nil) != (c.err == "") || err != nil && !strings.Contains(err.Error(), c.err) {
-			t.Errorf("%s: got %.40q, %v", c.command, reply, err)
+			t.Errorf("%s: got %.40q, %v; want %.40q, %q", c.command, reply, err, c.reply, c.err)
 		}
 	}
 }
@@ -70,7 +70,7 @@ func TestUnreadMessageIsReturned(t *testing.T) {
 			t.Fatal(err)
 		}
 		if err := <-result; !errors.Is(err, errUnseen) {
-			t.Errorf("%d bytes: got %v", len(body), err)
+			t.Errorf("%d bytes: got %v, want errUnseen", len(body), err)
 		}
 	}
 }
@@ -105,7 +105,7 @@ func TestWorkerIsStartingUntilItReads(t *testing.T) {
 	r := a.serve(t, Spec{Command: workers("echo loading; until [ -e "+release+" ]; do sleep 0.01; done; cat", 1)}, nil)
 	testwait.For(t, "its banner", func() bool { return a.hasLogged("loading") })
 	if s := r.State(); s.Starting != 1 || s.Ready != 0 {
-		t.Errorf("%+v", s)
+		t.Errorf("got %+v, want 1 starting and none ready", s)
 	}
 	if err := os.WriteFile(release, nil, 0o600); err != nil {
 		t.Fatal(err)
@@ -119,7 +119,7 @@ func TestWorkerThatParsesEachRead(t *testing.T) {
 	a.serve(t, Spec{Command: workers(`m=$(dd bs=4096 count=1 2>/dev/null); case $m in {*) echo "$m"; cat;; *) exit 1; esac`, 1)}, nil)
 	testwait.For(t, "its second start", func() bool { return a.hasLogged("restarting it without") })
 	if reply, err := a.request(t.Context(), "x"); reply != "x" {
-		t.Errorf("got %q, %v", reply, err)
+		t.Errorf("got %q, %v; want x", reply, err)
 	}
 }
 
@@ -133,7 +133,7 @@ func TestCancellationIsNotAWorkerFailure(t *testing.T) {
 		w := quietWorker(t, "cat >/dev/null", time.Hour)
 		_, _ = w.run(ctx, request(t.Context(), ""))
 		if err := w.close().err; (err != nil) != fails {
-			t.Errorf("after %q: got %v", ctx.Err(), err)
+			t.Errorf("after %q: got %v, want failure=%v", ctx.Err(), err, fails)
 		}
 	}
 }

@@ -28,7 +28,7 @@ func TestWorkerIsSeenToRead(t *testing.T) {
 	testwait.For(t, "it is ready without a message", func() bool { return r.State().Ready == 1 })
 	for range 3 {
 		if reply, err := a.request(t.Context(), "x"); reply != "x" {
-			t.Errorf("got %q, %v", reply, err)
+			t.Errorf("got %q, %v; want x", reply, err)
 		}
 	}
 }
@@ -37,6 +37,6 @@ func TestWorkerThatNeverReadsIsDown(t *testing.T) {
 	r := newTestAgent().serve(t, Spec{Command: workers("exit 3", 1)}, nil)
 	testwait.For(t, "two failures", func() bool { return r.State().Failures >= 2 })
 	if s := r.State(); s.CameUp || !s.Down {
-		t.Errorf("%+v", s)
+		t.Errorf("got %+v, want it down", s)
 	}
 }

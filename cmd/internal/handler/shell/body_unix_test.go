@@ -42,7 +42,7 @@ func TestBodyIsWholeAfterTheParentIsKilled(t *testing.T) {
 			t.Fatalf("the parent ended with %v: %s", err, out)
 		}
 		if got := bytes.TrimSpace(mustRun(t, "echo >ended; cat count", nil)); string(got) != want {
-			t.Errorf("the command read %s bytes of %s", got, want)
+			t.Errorf("the command read %s bytes, want %s", got, want)
 		}
 	}
 }

@@ -27,7 +27,7 @@ func TestOnlyMissingProgramsNeverStarted(t *testing.T) {
 	} {
 		err := Command{Line: command, Env: []string{"PARLEY_TOPIC=orders"}}.Run(t.Context())
 		if err == nil || errors.As(err, new(*StartError)) != unstarted {
-			t.Errorf("%s: got %T: %v", command, err, err)
+			t.Errorf("%s: got %T: %v, want StartError=%v", command, err, err, unstarted)
 		}
 	}
 }

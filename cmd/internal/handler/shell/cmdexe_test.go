@@ -32,7 +32,7 @@ func TestCheckExpansionsRejectsCmdSyntax(t *testing.T) {
 	} {
 		err := checkExpansions(c.line, []string{"W=&", "V=" + c.value})
 		if (err == nil) != (c.advice == runs) || err != nil && !strings.Contains(err.Error(), c.advice) {
-			t.Errorf("%s with %q: %v", c.line, c.value, err)
+			t.Errorf("%s with %q: got %v, want the advice %q", c.line, c.value, err, c.advice)
 		}
 	}
 }
@@ -41,7 +41,7 @@ func FuzzExpansions(f *testing.F) {
 	fuzzing.Add(f, `call "a^" 5% !`, ` | more`)
 	f.Fuzz(func(t *testing.T, before, after string) {
 		if checkExpansions(before+"%V%"+after, []string{"V=a&b"}) == nil {
-			t.Error("the variable is overlooked")
+			t.Error("the expansion was not detected")
 		}
 	})
 }

@@ -26,7 +26,7 @@ func TestTailKeepsTheEnd(t *testing.T) {
 		}
 		got := tail.String()
 		if !strings.HasPrefix(got, "…one more step\n") || !strings.HasSuffix(got, "\nthe cause") || len(got) > TailBytes+len("…") {
-			t.Errorf("got %q", got)
+			t.Errorf("got %q, want whole lines up to the cause", got)
 		}
 	}
 }

@@ -36,7 +36,7 @@ func TestCancelEndsTheWholeCommand(t *testing.T) {
 	started := writerFunc(func([]byte) { cancel() })
 	err = Command{Line: `cmd /C "echo started& findstr never"`, Stdin: in, Stdout: started}.Run(ctx)
 	if !errors.Is(err, context.Canceled) {
-		t.Errorf("got %v", err)
+		t.Errorf("got %v, want context.Canceled", err)
 	}
 	in.Close()
 	testwait.For(t, "the program ends", func() bool {

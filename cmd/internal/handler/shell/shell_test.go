@@ -51,13 +51,13 @@ func TestProgramInTheBackgroundCanStillWrite(t *testing.T) {
 		LateStderr: writerFunc(func(p []byte) { late <- string(p) }),
 	}.Output(t.Context(), 100)
 	if string(out) != "reply\n" || err != nil {
-		t.Errorf("got %q, %v", out, err)
+		t.Errorf("got %q, %v; want the reply", out, err)
 	}
 	if err := os.WriteFile(release, nil, 0o600); err != nil {
 		t.Fatal(err)
 	}
 	if got := testwait.Receive(t, "its standard error", late); got != "late\n" {
-		t.Errorf("got %q", got)
+		t.Errorf("got %q, want late", got)
 	}
 }
 
@@ -71,7 +71,7 @@ func TestOutput(t *testing.T) {
 	} {
 		out, err := Output(t.Context(), c.line, []byte("input"), 100)
 		if string(out) != c.out || (err == nil) != (c.err == "") || err != nil && !strings.HasSuffix(err.Error(), c.err) {
-			t.Errorf("%s: got %q, %v", c.line, out, err)
+			t.Errorf("%s: got %q, %v; want %q, %q", c.line, out, err, c.out, c.err)
 		}
 	}
 }
@@ -90,7 +90,7 @@ func TestScriptWithoutInterpreterNeverStarted(t *testing.T) {
 		}
 		err := Command{Line: "./script"}.Run(t.Context())
 		if err == nil || errors.As(err, new(*StartError)) != unstarted {
-			t.Errorf("%s: got %T: %v", firstLine, err, err)
+			t.Errorf("%s: got %T: %v, want StartError=%v", firstLine, err, err, unstarted)
 		}
 	}
 }

@@ -24,21 +24,21 @@ func TestFileCheck(t *testing.T) {
 	} {
 		f := Header{Name: name, Size: 1}
 		if err := f.Check(); (err == nil) != ok {
-			t.Errorf("%q: %v", name, err)
+			t.Errorf("%q: got %v, want valid=%v", name, err, ok)
 		}
 	}
 	if f := (Header{Name: "a", Size: -1}); f.Check() == nil {
-		t.Error("a file of less than nothing")
+		t.Error("a negative size was accepted")
 	}
 }
 
 func TestNamesThatOnlyWindowsRejects(t *testing.T) {
 	for name, rule := range map[string]string{"c:x": ":", `a\..\..\b`: `\`, "what?": "?", "etc.": "dot or space"} {
 		if why := brokenNameRule(name, true); !strings.Contains(why, rule) {
-			t.Errorf("%q on Windows: %q, want a word on %s", name, why, rule)
+			t.Errorf("%q on Windows: got %q, want it to mention %s", name, why, rule)
 		}
 		if why := brokenNameRule(name, false); why != "" && runtime.GOOS != "windows" {
-			t.Errorf("%q: %s", name, why)
+			t.Errorf("%q: got %s, want it to be valid", name, why)
 		}
 	}
 }
@@ -53,14 +53,14 @@ func TestLinesRoundTrip(t *testing.T) {
 	r := bufio.NewReader(&b)
 	var got Header
 	if err := ReadLine(r, &got); err != nil || got != want {
-		t.Errorf("%+v, %v", got, err)
+		t.Errorf("got %+v, %v; want %+v", got, err, want)
 	}
 	if rest, _ := r.ReadString(0); rest != "the bytes" {
-		t.Errorf("%q is left", rest)
+		t.Errorf("got the rest %q, want the bytes after the line", rest)
 	}
 	for _, bad := range []string{"", `{"name":"a"`, "{}x\n", strings.Repeat("x", 5000) + "\n"} {
 		if err := ReadLine(bufio.NewReader(strings.NewReader(bad)), &got); err == nil {
-			t.Errorf("%.20q is a line", bad)
+			t.Errorf("the invalid line %.20q was accepted", bad)
 		}
 	}
 }
@@ -74,7 +74,7 @@ func TestContextReaderFailsAfterCancel(t *testing.T) {
 	}
 	cancel(over)
 	if n, err := r.Read(make([]byte, 1)); n != 0 || err != over {
-		t.Errorf("%d bytes, %v", n, err)
+		t.Errorf("got %d bytes, %v; want 0 and the cancellation cause", n, err)
 	}
 }
 
@@ -108,7 +108,7 @@ func FuzzFile(f *testing.F) {
 			t.Fatal(err)
 		}
 		if err := ReadLine(bufio.NewReader(&line), &again); err != nil || again.Name != file.Name || again.Size != file.Size || !again.Modified.Equal(file.Modified) {
-			t.Errorf("%+v, and then %+v, %v", file, again, err)
+			t.Errorf("%+v became %+v, %v after a round trip", file, again, err)
 		}
 	})
 }

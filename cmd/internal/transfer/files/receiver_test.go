@@ -40,7 +40,7 @@ func TestExpiredPartialFilesAreRemoved(t *testing.T) {
 			got = append(got, e.Name())
 		}
 		if !slices.Equal(got, want) {
-			t.Errorf("there are %q, want %q", got, want)
+			t.Errorf("got the files %q, want %q", got, want)
 		}
 	}
 	const ancient, old, recent = ".a.0123456789abcdef.part", ".b.0123456789abcdef.part", ".c.0123456789abcdef.part"
@@ -88,7 +88,7 @@ func TestOnlyLargePartialFilesAreKept(t *testing.T) {
 		}
 		r.discard(w, part, context.Canceled)
 		if _, err := os.Stat(part); (err == nil) != (size >= minPartSize) {
-			t.Errorf("of %d bytes: %v", size, err)
+			t.Errorf("a partial file of %d bytes: got %v, want it kept only from minPartSize", size, err)
 		}
 	}
 }
@@ -120,7 +120,7 @@ func TestRepeatedTransferReusesTheFileAndSetsItsMode(t *testing.T) {
 		}
 		path := filepath.Join(dir, "f")
 		if got, err := os.ReadFile(path); string(got) != step.want {
-			t.Fatalf("%s: %.8q, %v", step.name, got, err)
+			t.Fatalf("%s: got %.8q, %v; want %.8q", step.name, got, err, step.want)
 		}
 		if info, _ := os.Stat(path); info.Mode() != step.wantMode && runtime.GOOS != "windows" {
 			t.Errorf("%s: mode %v, want %v", step.name, info.Mode(), step.wantMode)
