@@ -127,10 +127,10 @@ type fixture struct {
 	cancel context.CancelCauseFunc
 
 	mu       sync.Mutex
-	duration time.Duration // of a run
-	err      error         // of a run
+	duration time.Duration // how long each run takes
+	err      error         // what each run returns
 	running  bool
-	inputs   []string // of each run, as "joined:a failed:b"
+	inputs   []string // the input of each run, as "joined:a failed:b"
 	stopped  int      // runs that were cancelled
 	pauses   []time.Duration
 }

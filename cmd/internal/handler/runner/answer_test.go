@@ -9,7 +9,7 @@ import (
 	"github.com/parley-mesh/parley/internal/testutil/fuzzing"
 )
 
-// describe returns what a line of a worker with the message "7" amounts to.
+// describe classifies a line from a worker whose pending message is "7".
 func describe(line string) string {
 	a, err := parseAnswer([]byte(line), "7")
 	switch {

@@ -13,7 +13,7 @@ import (
 	"github.com/parley-mesh/parley/unicast"
 )
 
-// distantAgent gets each answer after 400 ms.
+// distantAgent receives each answer after 400 ms.
 type distantAgent struct{ *testAgent }
 
 func (a distantAgent) Answer(ctx context.Context, listenerID string, seq uint64, answer api.Answer) error {

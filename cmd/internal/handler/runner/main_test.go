@@ -20,7 +20,7 @@ import (
 
 func TestMain(m *testing.M) { os.Exit(testwait.Main(m)) }
 
-// testAgent is a hub as the Source of a runner, with the log of that runner.
+// testAgent is a Source backed by a hub. It also collects the runner's log.
 type testAgent struct {
 	hub *hub.Hub
 	old bool // it predates reports
@@ -71,7 +71,7 @@ func (a *testAgent) hasLogged(text string) bool {
 	return slices.ContainsFunc(a.lines, func(line string) bool { return strings.Contains(line, text) })
 }
 
-// serve runs spec until the test ends. With start it starts no processes.
+// serve runs spec until the test ends. If start is not nil, it replaces real processes.
 func (a *testAgent) serve(t *testing.T, spec Spec, start startFunc) *Runner {
 	attached := make(chan struct{})
 	r := newRunner(spec, Config{

@@ -22,13 +22,13 @@ import (
 
 // The topics of the model.
 const (
-	configuredTopic = "configured" // has a [[handler]], which may be away
-	freeTopic       = "free"       // has listeners that come and go
-	sharedTopic     = "shared"     // has those too, and a listener that is always well
-	calmTopic       = "calm"       // has only that listener
+	configuredTopic = "configured" // has a [[handler]], which may be detached
+	freeTopic       = "free"       // has listeners that attach and detach
+	sharedTopic     = "shared"     // like freeTopic, plus one listener that is always healthy
+	calmTopic       = "calm"       // has only the healthy listener
 )
 
-// model is a hub with runners, to which random things happen while messages arrive.
+// model is a hub with runners that suffer random faults while messages arrive.
 type model struct {
 	*testing.T
 	rand  *rand.Rand
@@ -43,12 +43,12 @@ type model struct {
 	traces []*trace
 }
 
-// trace is the life of one message, whose body is its index in model.traces.
+// trace records what happened to one message, whose body is its index in model.traces.
 type trace struct {
 	index             int
 	kind, from, topic string
 	work              time.Duration
-	crashes           bool // the first worker that begins it
+	crashes           bool // it crashes the first worker that starts it
 
 	sent, ended time.Time
 	err         error
@@ -66,7 +66,7 @@ type modelListener struct {
 	runner *Runner
 	stop   context.CancelCauseFunc
 	killed bool
-	latest map[string]int // the latest push that it has begun of each sender; guarded by model.mu
+	latest map[string]int // the latest push started, by sender; guarded by model.mu
 
 	mu     sync.Mutex
 	thawed chan struct{} // nil unless it is frozen
@@ -104,7 +104,7 @@ func (l *modelListener) Answer(ctx context.Context, listenerID string, seq uint6
 	return l.testAgent.Answer(ctx, listenerID, seq, a)
 }
 
-// modelWorker takes a second to start, and ends by itself after some messages.
+// modelWorker takes a second to start, and exits after a number of messages.
 type modelWorker struct {
 	*fakeWorker
 	listener *modelListener
@@ -184,7 +184,7 @@ func (m *model) attach(topics []string) {
 	m.listeners = append(m.listeners, m.start(topics, workers("v", 1+m.rand.IntN(3)), f))
 }
 
-// replace ends a listener, and starts its successor after up to half a minute, in which messages go on.
+// replace stops a listener and starts its successor up to 30 seconds later. Messages keep arriving in between.
 func (m *model) replace(l *modelListener, how error) {
 	m.listeners = slices.DeleteFunc(m.listeners, func(other *modelListener) bool { return other == l })
 	l.killed = how != ErrDrain
@@ -205,7 +205,7 @@ func (m *model) freeze(l *modelListener) {
 	thawed, listenerID, frozenFor := make(chan struct{}), l.runner.ListenerID(), time.Duration(m.rand.IntN(300))*time.Second
 	l.thawed = thawed
 	m.tasks.Go(func() {
-		time.Sleep(10 * time.Second) // until its listenerID notices
+		time.Sleep(10 * time.Second) // the time until the agent notices
 		m.agent.hub.SetFrozen(listenerID, true)
 		time.Sleep(frozenFor)
 		m.agent.hub.SetFrozen(listenerID, false)
@@ -302,7 +302,7 @@ func (m *model) pass(most time.Duration) {
 	}
 }
 
-// checkPromises checks the promises for each message, and returns how many were handled by a worker.
+// checkPromises checks the delivery guarantees for each message, and returns the number that a worker handled.
 func (m *model) checkPromises() (handled int) {
 	for i, n := range m.traces {
 		fail := func(promise, what string) {
@@ -359,7 +359,7 @@ func playModel(m *model) {
 	if handled := m.checkPromises(); handled < len(m.traces)/2 {
 		m.Errorf("only %d of %d messages were handled", handled, len(m.traces))
 	}
-	time.Sleep(time.Hour) // the ended listeners are forgotten
+	time.Sleep(time.Hour) // let the hub forget the stopped listeners
 	for _, limit := range m.agent.hub.Limits() {
 		if limit.Used != 0 {
 			m.Errorf("P8: %d of %s stay in use", limit.Used, limit.Name)

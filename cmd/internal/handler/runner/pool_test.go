@@ -22,16 +22,18 @@ import (
 	"github.com/parley-mesh/parley/unicast"
 )
 
-// farm starts workers in simulated time. A worker replies with its command line. A body is the
-// time that its job takes, or "crash". The line "broken" ends before it reads, "picky" dies of the probe,
-// "doomed" fails soon after it has read, and "idle" exits when it has waited for ten seconds.
+// farm starts fake workers in simulated time. A worker replies with its command line. A message's body is the
+// duration of its job, or "crash".
+//
+// Some command lines misbehave: "broken" exits before it reads, "picky" crashes on the probe, "doomed" fails soon
+// after it reads, and "idle" exits after ten seconds.
 type farm struct {
 	startTime time.Duration
-	lifetime  int // messages, after which a worker ends; 0: no limit
+	lifetime  int // a worker exits after this many messages; 0 means no limit
 
 	mu         sync.Mutex
 	live, most int
-	done       []string // topic and body of each handled message
+	done       []string // the body of each handled message
 }
 
 type fakeWorker struct {
@@ -87,7 +89,7 @@ func (w *fakeWorker) run(ctx context.Context, j job) ([]byte, error) {
 	w.read++
 	over := w.lifetime > 0 && w.read > w.lifetime
 	w.mu.Unlock()
-	if over { // the runner learns of its end only when it has written the next message
+	if over { // the runner notices the exit only after writing the next message
 		w.end(errExited)
 		return nil, errUnseen
 	}
@@ -134,7 +136,7 @@ func TestSlowStartIsWaitedFor(t *testing.T) {
 			if s := r.State(); s.Starting != 1 || s.CameUp || s.Down {
 				t.Errorf("during the start: got %+v, want 1 starting", s)
 			}
-			for range 2 { // the second meets a worker that has ended
+			for range 2 { // the second request finds that the worker has exited
 				if reply, err := a.request(t.Context(), "59m"); reply != "v1" || err != nil {
 					t.Errorf("old agent %v: got %q, %v; want v1", old, reply, err)
 				}
@@ -331,7 +333,7 @@ func TestOnlyAChangedCommandIsReplaced(t *testing.T) {
 	})
 }
 
-// Workers end after five messages, one crashes, and the command is replaced, all with a backlog.
+// With a backlog waiting, workers exit after five messages, one crashes, and the command is replaced.
 func TestSubscriptionOutlivesItsWorkers(t *testing.T) {
 	for _, groups := range [][]string{nil, {"@g"}} {
 		synctest.Test(t, func(t *testing.T) {
@@ -371,7 +373,7 @@ func TestSubscriptionOutlivesItsWorkers(t *testing.T) {
 	}
 }
 
-// serveUntilGraceEnds lets a worker of ten-second jobs get the messages of send, and drains it within 25 s.
+// serveUntilGraceEnds starts a worker, calls send, and drains the worker with a grace period of 25 seconds.
 func serveUntilGraceEnds(t *testing.T, a *testAgent, scope Scope, send func()) (handled int, _ error) {
 	f := new(farm)
 	ctx, stop := context.WithCancelCause(t.Context())
@@ -501,7 +503,7 @@ func TestReturnedMessageDoesNotCountTowardTheLimit(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		a := newTestAgent()
 		r := a.serve(t, Spec{Scope{Limit: 3}, workers("v1", 1)}, (&farm{lifetime: 1}).start)
-		for i := range 3 { // each but the first meets a worker that has ended
+		for i := range 3 { // all but the first find that the worker has exited
 			if r.Done() {
 				t.Errorf("Done after %d messages, want 3", i)
 			}

@@ -14,7 +14,7 @@ import (
 	"github.com/parley-mesh/parley/internal/control/api"
 )
 
-// script is a Source that yields fixed records, and notes the answers.
+// script is a Source that yields fixed events and records the answers.
 type script struct {
 	Source
 	records []api.ListenerEvent

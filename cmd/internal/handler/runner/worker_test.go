@@ -51,7 +51,7 @@ func TestWorkerAnswers(t *testing.T) {
 	}
 }
 
-// The worker ends only when the next message is in its pipe.
+// The worker exits only after the next message is in its pipe.
 func TestUnreadMessageIsReturned(t *testing.T) {
 	t.Parallel()
 	for _, body := range []string{"x", strings.Repeat("x", 100<<10)} {
@@ -138,7 +138,7 @@ func TestCancellationIsNotAWorkerFailure(t *testing.T) {
 	}
 }
 
-// The limit holds across restarts, or a worker that crashes would flood the log all the same.
+// The limit must hold across restarts, or a crashing worker could still flood the log.
 func TestRestartedWorkerCannotFloodTheLog(t *testing.T) {
 	t.Parallel()
 	a, began := newTestAgent(), time.Now()

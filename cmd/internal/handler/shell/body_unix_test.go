@@ -17,7 +17,8 @@ import (
 // beyondAnyPipe is a size that resizePipe never asks for.
 const beyondAnyPipe = 3 << 20
 
-// The test runs itself as the parent. The command kills it, and reads only when the test has seen it end.
+// The test runs itself as the parent process. The command kills that parent, and reads its input only after the test
+// has seen the parent exit.
 func TestBodyIsWholeAfterTheParentIsKilled(t *testing.T) {
 	const line = `exec 3<&0; (kill -9 $PPID; read go <ended; wc -c <&3 >count) & wait`
 	if size, isParent := strings.CutPrefix(os.Args[len(os.Args)-1], "body="); isParent {

@@ -13,7 +13,7 @@ import (
 	"github.com/parley-mesh/parley/internal/testutil/testwait"
 )
 
-// cancelAtOutput runs line in a directory of its own, and ends it at its first output.
+// cancelAtOutput runs line in a new directory, and cancels it at its first output.
 func cancelAtOutput(t *testing.T, line string) (dir string) {
 	t.Helper()
 	dir = t.TempDir()
@@ -26,7 +26,7 @@ func cancelAtOutput(t *testing.T, line string) (dir string) {
 	return dir
 }
 
-// The outer shell dies of SIGTERM at once. The inner one holds none of its pipes.
+// The outer shell exits immediately on SIGTERM. The inner one holds none of its pipes.
 func TestProgramsOfACommandCanCleanUp(t *testing.T) {
 	t.Parallel()
 	dir := cancelAtOutput(t, `sh -c 'trap "sleep 0.1; : >clean; exit 0" TERM; echo started; exec >/dev/null 2>&1; while :; do sleep 0.05; done'; true`)

@@ -15,7 +15,7 @@ import (
 	"github.com/parley-mesh/parley/internal/testutil/fuzzing"
 )
 
-// What a stranger calls a file stays in the directory, and is seen there.
+// A name from another node must not leave the directory or create a hidden file.
 func TestFileCheck(t *testing.T) {
 	for name, ok := range map[string]bool{
 		"a": true, "report 2.tar.gz": true, "ünïcode": true, strings.Repeat("x", 180): true,
@@ -78,7 +78,7 @@ func TestContextReaderFailsAfterCancel(t *testing.T) {
 	}
 }
 
-// FuzzFile: what another node says of a file keeps it in its directory.
+// FuzzFile checks that no header can place a file outside the directory.
 func FuzzFile(f *testing.F) {
 	fuzzing.Add(f, []byte(`{"name":"a","size":7,"modified":"2026-01-02T03:04:05.000000006Z"}`+"\n"))
 	fuzzing.Add(f, []byte(`{"name":"../a","size":-1}`+"\n"))

@@ -16,7 +16,7 @@ import (
 	"time"
 )
 
-// Expired partial files are removed at the start and before a transfer. Other files stay.
+// Expired partial files are removed at startup and before a transfer. Other files are kept.
 func TestExpiredPartialFilesAreRemoved(t *testing.T) {
 	dir := t.TempDir()
 	make := func(name string, age time.Duration) {
@@ -70,7 +70,7 @@ func TestExpiredPartialFilesAreRemoved(t *testing.T) {
 	is(recent, ".theirs.part", "file")
 }
 
-// A partial file is kept by its size, also when the attempt ended before it had hashed the existing bytes.
+// The file's size decides, even if the attempt ended before it had hashed the existing bytes.
 func TestOnlyLargePartialFilesAreKept(t *testing.T) {
 	dir := t.TempDir()
 	r, err := NewReceiver(dir, slog.New(slog.DiscardHandler))
