@@ -117,7 +117,7 @@ func readTokenFile(c *command.Invocation, file string) (_ server.Tokens, warning
 	if err != nil {
 		return nil, nil, usage("cannot read the HTTP token: %v; --http-token-file must be a readable file that contains only tokens and their scopes", err)
 	}
-	if openToAll(file) {
+	if isWorldReadable(file) {
 		c.Notice(`all users of this machine can read the HTTP token in %s; run "chmod 600 %s"`, file, file)
 	}
 	return parseTokens(file, string(b))

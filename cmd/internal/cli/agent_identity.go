@@ -54,7 +54,7 @@ func (o *agentOptions) takeInvitation(c *command.Invocation) (err error) {
 		return nil
 	}
 	for _, key := range []string{"join", "retry-join"} {
-		if s := c.Settings()[key]; s.From == command.FromFile && slices.ContainsFunc(s.Values, charter.HasInvitation) && openToAll(c.ConfigPath) {
+		if s := c.Settings()[key]; s.From == command.FromFile && slices.ContainsFunc(s.Values, charter.HasInvitation) && isWorldReadable(c.ConfigPath) {
 			c.Notice(`warning: all users can read the invitation in %s; move it to a file that only the agent's user can read, and set %s = "file:PATH"`, c.ConfigPath, key)
 		}
 	}

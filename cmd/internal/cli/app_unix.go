@@ -15,8 +15,8 @@ var reloadSignal os.Signal = syscall.SIGHUP
 // an error of the write. The signal is caught, since commands would inherit an ignored one.
 func ignoreBrokenPipe() { signal.Notify(make(chan os.Signal, 1), syscall.SIGPIPE) }
 
-// openToAll reports whether every user of this machine may read a file.
-func openToAll(path string) bool {
+// isWorldReadable reports whether every user of this machine may read a file.
+func isWorldReadable(path string) bool {
 	info, err := os.Stat(path)
 	return err == nil && info.Mode().IsRegular() && info.Mode().Perm()&0o004 != 0
 }

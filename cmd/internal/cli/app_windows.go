@@ -7,6 +7,6 @@ var reloadSignal os.Signal
 
 func ignoreBrokenPipe() {}
 
-// openToAll reports whether every user of this machine may read a file: permissions do
+// isWorldReadable reports whether every user of this machine may read a file: permissions do
 // not tell here.
-func openToAll(string) bool { return false }
+func isWorldReadable(string) bool { return false }

@@ -35,8 +35,10 @@ func (o *editorOptions) Flags(f *command.Flags) {
 	o.JoinOptions.Flags(f)
 }
 
-// way returns who has named a way to the cluster. An agent that merely runs on this machine is none.
-func (o *editorOptions) way() command.Source { return max(o.AgentFrom, o.SocketFrom, o.JoinFrom) }
+// targetSource returns who has named a way to the cluster. An agent that merely runs on this machine is none.
+func (o *editorOptions) targetSource() command.Source {
+	return max(o.AgentFrom, o.SocketFrom, o.JoinFrom)
+}
 
 // withEditor runs do with the authority, which knows what the cluster knows unless it is offline.
 func (o *editorOptions) withEditor(ctx context.Context, c *command.Invocation, do func(context.Context, *authority.Editor) error) error {
@@ -93,7 +95,7 @@ func (o *editorOptions) links(ctx context.Context, c *command.Invocation) (links
 		return []authority.Link{node}, func() { leaveQuietly(ctx, node) }, err
 	}
 	var agents []*admin.Client
-	if !o.way().Given() {
+	if !o.targetSource().Given() {
 		found, _ := socket.Agents() // without any, the search below says why
 		for _, a := range found {
 			agents = append(agents, admin.New(a.Path))

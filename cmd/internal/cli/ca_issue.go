@@ -156,7 +156,7 @@ func (r *issuing) issue(name string, leaf identity.Leaf) error {
 	}
 	until := cert.NotAfter.Format(time.DateOnly)
 	r.call.Notice("%s is the identity of %s until %s: parley agent --identity %s", dir, name, until, dir)
-	if r.endsWithAuthority(cert) {
+	if r.expiresWithCA(cert) {
 		r.call.Notice("warning: the CA expires on %s, and no certificate is valid beyond that date; replace the CA before then", until)
 	}
 	return nil
@@ -169,7 +169,7 @@ func (r *issuing) warnUnrecorded(name string, err error) {
 	}
 }
 
-func (r *issuing) endsWithAuthority(cert *x509.Certificate) bool {
+func (r *issuing) expiresWithCA(cert *x509.Certificate) bool {
 	return cert.NotAfter.Equal(r.authority.Certificate().NotAfter)
 }
 
@@ -217,7 +217,7 @@ func (r *issuing) renewal(last issued.Certificate, leaf identity.Leaf) identity.
 	}
 	if !r.daysFrom.Given() {
 		lasted := max(day, last.X509.NotAfter.Sub(last.X509.NotBefore).Round(day))
-		if r.endsWithAuthority(last.X509) {
+		if r.expiresWithCA(last.X509) {
 			lasted += day // it was cut short, and rounding must not shorten it further
 		}
 		leaf.Lifetime = lasted
@@ -256,19 +256,19 @@ func (r *issuing) readCharter() error {
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil
 	}
-	desk := charter.NewEditor(friend.Of(r.authority).Signer())
+	editor := charter.NewEditor(friend.Of(r.authority).Signer())
 	if err == nil {
-		err = desk.Merge(signed)
+		err = editor.Merge(signed)
 	}
 	switch {
 	case errors.Is(err, charter.ErrReplaced):
 		return usage("the CA in %s was replaced, so nodes reject its certificates; specify its successor with --ca", r.ca)
 	case err != nil:
 		return usage(`cannot use %s: %v; restore it from a backup, or delete it and run "parley ca sync"`, path, err)
-	case !desk.State().Exists():
+	case !editor.State().Exists():
 		return usage(`%s is empty; fetch the cluster's copy with "parley ca sync"`, path)
 	}
-	r.charter = desk.State()
+	r.charter = editor.State()
 	return nil
 }
 

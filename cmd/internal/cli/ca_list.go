@@ -46,7 +46,7 @@ func (o *caListOptions) Run(ctx context.Context, c *command.Invocation) error {
 // checkRead fails if a way to the cluster was named, and has failed. Without one, the directory is enough for reading.
 func (o *editorOptions) checkRead(c *command.Invocation, editor *authority.Editor) error {
 	err := editor.Offline()
-	if err != nil && o.way().Given() {
+	if err != nil && o.targetSource().Given() {
 		return err
 	}
 	if err != nil {

@@ -72,7 +72,7 @@ func (o *caRevokeOptions) file(name string) string { return filepath.Join(o.ca, 
 
 // revokeByList is "ca revoke" in a cluster without a charter.
 func (o *caRevokeOptions) revokeByList(ctx context.Context, c *command.Invocation) error {
-	if len(c.Args) == 0 && !o.way().Given() {
+	if len(c.Args) == 0 && !o.targetSource().Given() {
 		return usage("nothing to revoke; specify a NAME or serial:SERIAL, or use --agent or --join to publish the current list")
 	}
 	if _, err := os.Stat(o.file(identity.FileAuthority)); errors.Is(err, fs.ErrNotExist) {
@@ -95,7 +95,7 @@ func (o *caRevokeOptions) revokeByList(ctx context.Context, c *command.Invocatio
 	if _, err := o.addToList(lines); err != nil {
 		return usage("nothing was revoked: %v", err)
 	}
-	if !o.way().Given() {
+	if !o.targetSource().Given() {
 		o.signForCopying(c)
 		return nil
 	}
@@ -103,9 +103,9 @@ func (o *caRevokeOptions) revokeByList(ctx context.Context, c *command.Invocatio
 	if err == errAdopted {
 		return o.revokeByCharter(ctx, c)
 	}
-	if err != nil && len(c.Args) > 0 && o.way() != command.FromFlag { // scripts that copy the file go on
+	if err != nil && len(c.Args) > 0 && o.targetSource() != command.FromFlag { // scripts that copy the file go on
 		c.Notice("warning: %s", display.Line(err.Error()))
-		o.sayHowToCopy(c)
+		o.printCopyAdvice(c)
 		return nil
 	}
 	return err
@@ -143,8 +143,8 @@ func (o *caRevokeOptions) lostEntries(c *command.Invocation) []string {
 	return lines
 }
 
-// sayLifted names the entries of an earlier list that the signed one lacks. An old copy of the file lifts them too.
-func (o *caRevokeOptions) sayLifted(c *command.Invocation, signer *identity.Authority, earlier, signed []byte) {
+// reportLifted names the entries of an earlier list that the signed one lacks. An old copy of the file lifts them too.
+func (o *caRevokeOptions) reportLifted(c *command.Invocation, signer *identity.Authority, earlier, signed []byte) {
 	kept := signer.Revoked(signed)
 	lifted := slices.DeleteFunc(signer.Revoked(earlier), func(line string) bool {
 		_, found := slices.BinarySearch(kept, line)
@@ -177,14 +177,14 @@ func (o *caRevokeOptions) sign(signer *identity.Authority, more []string, ofClus
 // signForCopying signs the list if the authority's key is here, and says how the list gets to the nodes.
 func (o *caRevokeOptions) signForCopying(c *command.Invocation) {
 	c.Notice("no node has the list yet; to publish it, repeat the command with --agent NAME, or with --join HOST:PORT --identity DIRECTORY")
-	o.sayHowToCopy(c)
+	o.printCopyAdvice(c)
 	signer, err := identity.OpenAuthority(o.ca, o.Cluster)
 	if err != nil {
 		return
 	}
 	signed, err := o.sign(signer, nil, nil)
 	if err == nil {
-		o.sayLifted(c, signer, o.lastSigned(), signed)
+		o.reportLifted(c, signer, o.lastSigned(), signed)
 		err = identity.Replace(o.file(identity.FilePublished), 0o644, signed)
 	}
 	if err != nil {
@@ -194,7 +194,7 @@ func (o *caRevokeOptions) signForCopying(c *command.Invocation) {
 	c.Notice("or copy %s to one node in the same way, and that node distributes it", o.file(identity.FilePublished))
 }
 
-func (o *caRevokeOptions) sayHowToCopy(c *command.Invocation) {
+func (o *caRevokeOptions) printCopyAdvice(c *command.Invocation) {
 	c.Notice("or copy %s to every node's identity directory under a temporary name, then rename it to %s; agents reload it within ten seconds",
 		o.file(identity.FileRevoked), identity.FileRevoked)
 }
@@ -229,7 +229,7 @@ func (o *caRevokeOptions) publish(ctx context.Context, c *command.Invocation) er
 		if err != nil {
 			return err
 		}
-		o.sayLifted(c, signer, []byte(present.Signed), signed)
+		o.reportLifted(c, signer, []byte(present.Signed), signed)
 		report, err := nodes.Revocations(ctx, api.Publication{Signed: string(signed)})
 		if err != nil {
 			return err

@@ -18,7 +18,7 @@ func checkProxy(c *command.Invocation, o command.GossipOptions) error {
 	case !address.HasPassword():
 	case from == command.FromFlag:
 		c.Notice("other users can see the --proxy password in the process list; prefer PARLEY_PROXY")
-	case from == command.FromFile && openToAll(c.ConfigPath):
+	case from == command.FromFile && isWorldReadable(c.ConfigPath):
 		c.Notice("other users can read the proxy's password in %s; run: chmod o-r %[1]s", c.ConfigPath)
 	}
 	return nil

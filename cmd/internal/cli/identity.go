@@ -237,7 +237,7 @@ func decodeKey(what, encoded string) ([]byte, error) {
 // warnOfOpenInvitations warns of each file:PATH among the values of --join that all users can read.
 func warnOfOpenInvitations(c *command.Invocation, values []string) {
 	for _, path := range command.InvitationFiles(values) {
-		if openToAll(path) {
+		if isWorldReadable(path) {
 			c.Notice(`warning: all users of this machine can read the invitation in %s; run "chmod o-r %[1]s"`, path)
 		}
 	}
