@@ -8,9 +8,9 @@ import (
 	"github.com/parley-mesh/parley/cmd/internal/cli/command"
 )
 
-// This file has what to type in place of the commands of Serf, Consul, NATS, mosquitto and scp.
+// This file suggests Parley equivalents for the commands and flags of Serf, Consul, NATS, mosquitto and scp.
 
-// foreignCommands maps their commands to the closest one here.
+// foreignCommands maps other tools' commands to the closest Parley command.
 var foreignCommands = map[string]string{
 	"reply": "listen --exec COMMAND --topic SUBJECT --group GROUP", "req": "request --topic SUBJECT @GROUP BODY",
 	"stream": "outbox", "consumer": "outbox", "kv": "map", "object": "cp",
@@ -24,7 +24,8 @@ var foreignCommands = map[string]string{
 
 const noServer = "Parley has no server: select a local agent with --agent, or connect to any node with --join ADDRESS"
 
-// foreignFlags has advice for flags that a command lacks. The first match counts, and no commands mean all.
+// foreignFlags holds advice for flags from other tools. The first match wins, and an empty commands field matches
+// every command.
 var foreignFlags = []struct{ commands, flags, advice string }{
 	{"subscribe listen", "server", `Parley has no server: start a local agent with "parley agent --join ADDRESS"`},
 	{"agent context", "server", "Parley has no server: pass --join the address of any node"},
@@ -53,7 +54,7 @@ var foreignFlags = []struct{ commands, flags, advice string }{
 	{"listen", "command echo", "use --exec COMMAND, such as --exec cat"},
 }
 
-// foreignFlagAdvice says what replaces a flag of another system, or returns "".
+// foreignFlagAdvice returns the advice for another tool's flag, or "".
 func foreignFlagAdvice(name, flag string) string {
 	has := func(words, word string) bool { return strings.Contains(" "+words+" ", " "+word+" ") }
 	for _, f := range foreignFlags {
@@ -66,7 +67,7 @@ func foreignFlagAdvice(name, flag string) string {
 
 var serverAddress = regexp.MustCompile(`://|^[^/\\]*:[0-9]+$`)
 
-// rejectServer rejects the "-s SERVER" of NATS, which would be taken for --socket.
+// rejectServer rejects the NATS flag "-s SERVER", which would otherwise be parsed as --socket.
 func rejectServer(c *command.Invocation, socket string) error {
 	if !serverAddress.MatchString(socket) {
 		return nil

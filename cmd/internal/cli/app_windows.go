@@ -2,11 +2,10 @@ package cli
 
 import "os"
 
-// There is no signal for it on Windows.
+// Windows has no reload signal.
 var reloadSignal os.Signal
 
 func ignoreBrokenPipe() {}
 
-// isWorldReadable reports whether every user of this machine may read a file: permissions do
-// not tell here.
+// isWorldReadable returns false, because file modes do not show who can read a file on Windows.
 func isWorldReadable(string) bool { return false }

@@ -76,13 +76,12 @@ func (*caOptions) Run(context.Context, *command.Invocation) error {
 	return usage(`missing subcommand; "parley help ca" lists them`)
 }
 
-// defaultAuthority is the default directory of the authority.
 const defaultAuthority = "ca"
 
-// defaultCluster is the name of a new authority's cluster.
 const defaultCluster = "parley"
 
-// findAuthority returns dir, unless that is only the default and has no authority, while "parley init" has made one.
+// findAuthority returns the CA directory to use. That is dir, unless dir is the default, contains no CA, and "parley
+// init" has created a CA elsewhere.
 func findAuthority(c *command.Invocation, dir string) string {
 	if dir != defaultAuthority || c.Settings()["ca"].From.Given() || hasFile(dir, identity.FileAuthority) {
 		return dir
@@ -91,12 +90,11 @@ func findAuthority(c *command.Invocation, dir string) string {
 		return own
 	}
 	if _, err := os.ReadDir(statedir.SystemAuthority); errors.Is(err, fs.ErrPermission) {
-		return statedir.SystemAuthority // so that the error names it
+		return statedir.SystemAuthority // so that the permission error mentions this directory
 	}
 	return dir
 }
 
-// authorityFlag declares --ca.
 func authorityFlag(f *command.Flags, dir *string) {
 	f.String(dir, "ca", "`DIRECTORY` of the CA (default: ./ca if it contains a CA, or else where \"parley init\" created one)").Alias("dir").Default(defaultAuthority)
 }
@@ -114,7 +112,6 @@ func (o *certificateOptions) keyTypeFlag(f *command.Flags) {
 
 var keyTypes = []string{string(identity.Ed25519), string(identity.P256)}
 
-// read checks --key-type and --days.
 func (o *certificateOptions) read() (kind identity.KeyType, lifetime time.Duration, err error) {
 	if o.days < 1 || o.days > 36500 {
 		return "", 0, usage("--days is %d; use 1 to 36500", o.days)
@@ -155,7 +152,7 @@ func (o *caInitOptions) Run(_ context.Context, c *command.Invocation) error {
 	return nil
 }
 
-// caFlag returns the --ca flag for dir, or nothing for the default.
+// caFlag returns the --ca flag for dir, or "" for the default directory.
 func caFlag(dir string) string {
 	if dir == defaultAuthority {
 		return ""
@@ -163,8 +160,8 @@ func caFlag(dir string) string {
 	return " --ca " + dir
 }
 
-// makeAuthority makes an authority in dir, and the first gossip key. It adopts another
-// PKI's authority that has no gossip key yet, and returns fs.ErrExist for any other.
+// makeAuthority creates a CA and the first gossip key in dir. If dir has a CA from an external PKI, only the gossip
+// key is created. The error is fs.ErrExist if dir already has a gossip key.
 func makeAuthority(dir, cluster string, cfg identity.AuthorityConfig) (*identity.Authority, error) {
 	keys := filepath.Join(dir, identity.FileGossipKeys)
 	if _, err := os.Lstat(keys); err == nil {
@@ -193,14 +190,15 @@ func makeAuthority(dir, cluster string, cfg identity.AuthorityConfig) (*identity
 	return a, nil
 }
 
-// saveAuthority leaves no part of a new authority after a failure, since that would fail each later attempt.
+// saveAuthority writes a new CA to dir. It removes partial files on failure, because they would make every retry
+// fail.
 func saveAuthority(a *identity.Authority, dir string) error {
 	isNew := isAbsent(dir, identity.FileAuthorityKey) && isAbsent(dir, identity.FileAuthority)
 	err := a.Save(dir)
 	if err == nil {
 		err = issued.Begin(dir)
 	}
-	if err != nil && isNew && !errors.Is(err, fs.ErrExist) { // or another command has made them
+	if err != nil && isNew && !errors.Is(err, fs.ErrExist) { // ErrExist means that a concurrent command created the files
 		_ = os.Remove(filepath.Join(dir, identity.FileAuthority))
 		_ = os.Remove(filepath.Join(dir, identity.FileAuthorityKey))
 	}
@@ -212,7 +210,6 @@ func isAbsent(dir, name string) bool {
 	return errors.Is(err, fs.ErrNotExist)
 }
 
-// noAuthority explains that dir contains no CA.
 func noAuthority(dir string) string {
 	if abs, err := filepath.Abs(dir); err == nil {
 		dir = abs
@@ -220,7 +217,7 @@ func noAuthority(dir string) string {
 	return "no CA found in " + dir + "; run this command on the machine that has the CA, or specify its directory or a backup with --ca"
 }
 
-// openAuthority opens the authority in dir. Its errors name the next step.
+// openAuthority opens the CA in dir, and adds advice to errors.
 func openAuthority(dir, cluster string) (*identity.Authority, error) {
 	a, err := identity.OpenAuthority(dir, cluster)
 	switch {

@@ -24,15 +24,17 @@ import (
 // credentialLifetime allows for a cluster whose clocks are ahead of this machine's.
 const credentialLifetime = time.Hour
 
-// authenticatesAsCA reports whether the command joins the cluster without credentials of its own.
+// authenticatesAsCA reports whether --join was given without credentials, so that the command must issue itself a
+// certificate.
 func (o *editorOptions) authenticatesAsCA() bool {
 	return len(o.Join) > 0 && o.Identity == "" && o.KeyFile == "" && o.Key == ""
 }
 
-// dialAsCA joins the cluster with a temporary certificate of the CA. The caller must call disconnect.
+// dialAsCA joins the cluster with a temporary certificate signed by the CA. The caller must call disconnect.
 func (o *editorOptions) dialAsCA(ctx context.Context, c *command.Invocation) (node *agent.Temporary, disconnect func(), err error) {
-	// A node that has the CA's charter passes it on at its first greeting, before the editor has compared the two.
-	// So the node gets it only if the seed has no charter by which its own certificate could be verified.
+	// A temporary node that has the CA's charter would publish it in its first handshake, before the editor has
+	// compared it with the cluster's. So try without the charter first, and include it only if the seed's certificate
+	// cannot be verified otherwise.
 	node, disconnect, err = o.dialWithCredential(ctx, c, false)
 	if errors.Is(err, charter.ErrUnknownGrant) && authority.HasCharter(o.ca) {
 		node, disconnect, err = o.dialWithCredential(ctx, c, true)
@@ -50,7 +52,7 @@ func (o *editorOptions) dialWithCredential(ctx context.Context, c *command.Invoc
 		remove()
 		return nil, nil, err
 	}
-	// The node has loaded its key, and a command that is killed must not leave it behind.
+	// The node has loaded its key. Delete the file now, in case the command is killed.
 	_ = os.Remove(filepath.Join(options.Identity, identity.FileKey))
 	return node, func() {
 		leaveQuietly(ctx, node)
@@ -58,7 +60,8 @@ func (o *editorOptions) dialWithCredential(ctx context.Context, c *command.Invoc
 	}, nil
 }
 
-// explainRejection replaces the advice about identities, since the user has given none.
+// explainRejection replaces a certificate error's advice about identities with advice about the CA, because the user
+// gave no identity.
 func (o *editorOptions) explainRejection(err error) error {
 	rejection, isRejection := errors.AsType[*cluster.CertificateError](err)
 	if !isRejection {
@@ -67,7 +70,7 @@ func (o *editorOptions) explainRejection(err error) error {
 	return refused(err, "cannot authenticate with the CA in %s: %v; if that CA has been replaced or belongs to another cluster, specify the right one with --ca", o.ca, rejection)
 }
 
-// withCredential returns the command's options with a new, short-lived identity that the CA has signed and not recorded.
+// withCredential returns the command's options with a new, short-lived identity that the CA signs but does not log.
 // remove deletes that identity.
 func (o *editorOptions) withCredential(withCharter bool) (options clusterOptions, remove func(), err error) {
 	signer, err := openAuthority(o.ca, o.Cluster)
@@ -75,7 +78,7 @@ func (o *editorOptions) withCredential(withCharter bool) (options clusterOptions
 		return options, nil, err
 	}
 	dir, err := os.MkdirTemp("", issued.CredentialPrefix)
-	if err != nil { // as in a container with a read-only root file system
+	if err != nil { // for example, in a container with a read-only root file system
 		dir, err = os.MkdirTemp(o.ca, issued.CredentialPrefix)
 	}
 	if err != nil {
@@ -115,7 +118,8 @@ func (o *editorOptions) writeCredential(signer *identity.Authority, dir string, 
 	return err
 }
 
-// rejectsCA reports whether a failed join shows that the CA is the wrong one. Its change must then not be kept for later.
+// rejectsCA reports whether a failed join shows that the CA is the wrong one for the cluster. In that case, the
+// change must not be saved as pending.
 func (o *editorOptions) rejectsCA(err error) bool {
 	return o.authenticatesAsCA() && faultOf(err).Code == api.CodeRefused
 }

@@ -24,7 +24,8 @@ type editorOptions struct {
 	json bool
 }
 
-// editorTime lets a publication outlast the members that do not answer.
+// editorTime is the default timeout. It is long enough for a publication to finish even if some members do not
+// respond.
 const editorTime = 30 * time.Second
 
 func (o *editorOptions) Flags(f *command.Flags) {
@@ -35,12 +36,14 @@ func (o *editorOptions) Flags(f *command.Flags) {
 	o.JoinOptions.Flags(f)
 }
 
-// targetSource returns who has named a way to the cluster. An agent that merely runs on this machine is none.
+// targetSource returns the source of --agent, --socket or --join. If none is given, the user has not selected a
+// cluster, even if an agent runs on this machine.
 func (o *editorOptions) targetSource() command.Source {
 	return max(o.AgentFrom, o.SocketFrom, o.JoinFrom)
 }
 
-// withEditor runs do with the authority, which knows what the cluster knows unless it is offline.
+// withEditor opens the CA, synchronizes it with the cluster, and calls do. If the cluster is unreachable, do gets an
+// offline editor.
 func (o *editorOptions) withEditor(ctx context.Context, c *command.Invocation, do func(context.Context, *authority.Editor) error) error {
 	o.ca = findAuthority(c, o.ca)
 	return command.Timed(ctx, o.timeout, func(ctx context.Context) error {
@@ -76,7 +79,7 @@ func openEditor(ctx context.Context, c *command.Invocation, dir, cluster string)
 	return authority.Open(ctx, dir, signer, c.Notice)
 }
 
-// newEditor makes an authority in dir, unless an earlier attempt has.
+// newEditor creates a CA in dir, unless an earlier attempt already did, and opens it.
 func newEditor(ctx context.Context, c *command.Invocation, dir, cluster string, cfg identity.AuthorityConfig) (*authority.Editor, error) {
 	if _, err := makeAuthority(dir, cluster, cfg); err != nil && !errors.Is(err, fs.ErrExist) {
 		return nil, err
@@ -84,7 +87,7 @@ func newEditor(ctx context.Context, c *command.Invocation, dir, cluster string, 
 	return openEditor(ctx, c, dir, cluster)
 }
 
-// links returns the way to the cluster that the flags name, or else all local agents.
+// links connects to the agent or seed that the flags select, or else to all local agents.
 func (o *editorOptions) links(ctx context.Context, c *command.Invocation) (links []authority.Link, disconnect func(), err error) {
 	if o.authenticatesAsCA() {
 		node, disconnect, err := o.dialAsCA(ctx, c)
@@ -96,7 +99,7 @@ func (o *editorOptions) links(ctx context.Context, c *command.Invocation) (links
 	}
 	var agents []*admin.Client
 	if !o.targetSource().Given() {
-		found, _ := socket.Agents() // without any, the search below says why
+		found, _ := socket.Agents() // if there are none, o.agent below reports why
 		for _, a := range found {
 			agents = append(agents, admin.New(a.Path))
 		}
@@ -118,7 +121,7 @@ func (o *editorOptions) links(ctx context.Context, c *command.Invocation) (links
 	}, nil
 }
 
-// confirm reports at how many nodes something is so, and fails unless that is all members.
+// confirm prints how many nodes have applied a change, and returns an error unless all members have.
 func (o *editorOptions) confirm(c *command.Invocation, r authority.Outcome, what, also string) error {
 	if r.Unpublished != nil {
 		return r.Unpublished
@@ -147,11 +150,11 @@ func (o *editorOptions) confirm(c *command.Invocation, r authority.Outcome, what
 	return nil
 }
 
-// maxUnconfirmedRows limits the table of the nodes that have not confirmed. JSON output has all of them.
+// maxUnconfirmedRows limits the table of unconfirmed nodes. JSON output lists all of them.
 const maxUnconfirmedRows = 20
 
-// unconfirmedRows has a row for each node that has not confirmed. If those are many, nodes with the same reason share
-// a row, and the most frequent reasons come first.
+// unconfirmedRows returns a table of the nodes that have not confirmed. Above maxUnconfirmedRows, nodes with the same
+// reason share a row, and the most frequent reasons come first.
 func unconfirmedRows(nodes []api.NodeList) [][]cell {
 	nodes = slices.DeleteFunc(slices.Clone(nodes), func(n api.NodeList) bool { return n.Error == "" })
 	var groups [][]api.NodeList
@@ -182,7 +185,6 @@ func unconfirmedRows(nodes []api.NodeList) [][]cell {
 	return rows
 }
 
-// namesAre returns "a is" or "a, b are".
 func namesAre(names []string) string {
 	if len(names) == 1 {
 		return names[0] + " is"

@@ -13,8 +13,8 @@ import (
 	"github.com/parley-mesh/parley/internal/storage/fsutil"
 )
 
-// copyClusterFiles copies gossip keys, revocations and policy from the authority to a
-// node's directory. It keeps what the node has: rotated keys, its own policy, its revocations.
+// copyClusterFiles copies the gossip keys, revocations and policy from the CA to a node's directory. It keeps the
+// node's existing gossip keys and policy, and merges the revocations.
 func copyClusterFiles(c *command.Invocation, ca, dir string) error {
 	for _, f := range []struct {
 		name string
@@ -48,12 +48,12 @@ func copyClusterFiles(c *command.Invocation, ca, dir string) error {
 	return nil
 }
 
-// readIdentityFile reads a file of an authority or an identity, within the limits of a node.
+// readIdentityFile reads a file in a CA or identity directory, with the size limit that nodes apply.
 func readIdentityFile(path string) ([]byte, error) {
 	return fsutil.ReadRegular(path, maxIdentityFile)
 }
 
-// writeIdentityFile replaces such a file, unless nodes would reject its size.
+// writeIdentityFile replaces a file in a CA or identity directory, unless nodes would reject its size.
 func writeIdentityFile(path string, mode fs.FileMode, b []byte) error {
 	if len(b) > maxIdentityFile {
 		return fmt.Errorf("%s would exceed 1 MiB, which nodes reject; delete the entries for expired certificates", path)
@@ -61,12 +61,12 @@ func writeIdentityFile(path string, mode fs.FileMode, b []byte) error {
 	return identity.Replace(path, mode, b)
 }
 
-// revokedLines yields the lines of a file "revoked". They may end with CR alone.
+// revokedLines yields the lines of a "revoked" file. A bare CR also ends a line.
 func revokedLines(b []byte) iter.Seq[[]byte] {
 	return bytes.FieldsFuncSeq(b, func(c rune) bool { return c == '\r' || c == '\n' })
 }
 
-// withRevoked returns b, a file "revoked", with the entries of more that it lacks.
+// withRevoked appends to the "revoked" file b the entries of more that it lacks.
 func withRevoked(b, more []byte) []byte {
 	known := revokedIn(b)
 	for line := range revokedLines(more) {
@@ -81,7 +81,7 @@ func withRevoked(b, more []byte) []byte {
 	return b
 }
 
-// revokedIn returns the entries of a file "revoked", in the form of identity.RevokedLine.
+// revokedIn returns the entries of a "revoked" file, in the format of identity.RevokedLine.
 func revokedIn(b []byte) map[string]bool {
 	all := make(map[string]bool)
 	for line := range revokedLines(b) {

@@ -30,7 +30,6 @@ $ parley ca invite --tag role=worker --for 365d 'worker-*' > invitation`,
 	}
 }
 
-// invitationTime is how long an invitation works by default.
 const invitationTime = time.Hour
 
 type caInviteOptions struct {
@@ -53,7 +52,7 @@ func seedFlag(f *command.Flags, seeds *[]string) command.Flag[[]string] {
 	return f.Seeds(seeds, "seed", "`HOST:PORT` at which invited nodes reach a member, such as its public address; repeatable")
 }
 
-// invited is an invitation in JSON.
+// invited is the JSON record of "ca invite".
 type invited struct {
 	Name       string    `json:"name"`
 	Invitation string    `json:"invitation"`
@@ -93,7 +92,7 @@ func (o *caInviteOptions) Run(ctx context.Context, c *command.Invocation) error 
 	})
 }
 
-// maxInvitationNotes is the number of invitations beyond which only those for patterns get a note of their own.
+// Above maxInvitationNotes invitations, only those for patterns get an individual notice.
 const maxInvitationNotes = 20
 
 func (o *caInviteOptions) print(c *command.Invocation, i invited, isBulk bool) error {

@@ -107,18 +107,18 @@ func (o *caIssueOptions) Run(_ context.Context, c *command.Invocation) error {
 // noTags is the value of --tag that renews a certificate without its tags.
 const noTags = "none"
 
-// issuing is one run of "ca issue".
+// issuing holds the state of one run of "ca issue".
 type issuing struct {
 	*caIssueOptions
 	call      *command.Invocation
 	authority *identity.Authority
 	record    *issued.Record
-	charter   *charter.State // nil if the authority has none
+	charter   *charter.State // nil if the CA has no charter
 }
 
 func (r *issuing) dir(name string) string { return filepath.Join(r.out, name) }
 
-// check returns why a name can get no certificate.
+// check returns an error if no certificate can be issued for name.
 func (r *issuing) check(name string) error {
 	if err := codec.ValidName(name); err != nil {
 		return usage("%s is not a valid node name: %v", quote(name), err)
@@ -162,7 +162,8 @@ func (r *issuing) issue(name string, leaf identity.Leaf) error {
 	return nil
 }
 
-// warnUnrecorded reports a failure to write the record. An authority on a read-only medium still issues.
+// warnUnrecorded warns of a failure to log a certificate. It is not an error, so that a CA on a read-only medium can
+// still issue.
 func (r *issuing) warnUnrecorded(name string, err error) {
 	if err != nil {
 		r.call.Notice("warning: the CA cannot log the certificate of %s: %v; if it is stolen, revoke node:%[1]s and never reuse the name", name, err)
@@ -177,7 +178,7 @@ func (r *issuing) hasSigned(cert issued.Certificate) bool {
 	return cert.X509.CheckSignatureFrom(r.authority.Certificate()) == nil
 }
 
-// replaced returns the certificate in the directory of a name, if it is readable and has that name.
+// replaced returns the existing certificate in name's directory, if it is readable and was issued for name.
 func (r *issuing) replaced(name string) (cert issued.Certificate, found bool) {
 	text, err := readIdentityFile(filepath.Join(r.dir(name), identity.FileCertificate))
 	block, _ := pem.Decode([]byte(strings.TrimPrefix(string(text), "\ufeff")))
@@ -188,8 +189,8 @@ func (r *issuing) replaced(name string) (cert issued.Certificate, found bool) {
 	return cert, err == nil && cert.Name == name
 }
 
-// last returns the latest certificate of a name. That of its directory counts, and is recorded, only if this authority
-// has signed it: a node must not choose its own tags.
+// last returns the latest certificate for name. A certificate found only in the node's directory is used, and added
+// to the log, only if this CA signed it. Otherwise a node could choose its own tags.
 func (r *issuing) last(name string) (last issued.Certificate, found bool) {
 	last, found = r.record.Latest(name)
 	switch cert, exists := r.replaced(name); {
@@ -205,7 +206,7 @@ func (r *issuing) last(name string) (last issued.Certificate, found bool) {
 	return last, found
 }
 
-// renewal returns leaf with the settings of the last certificate, where the user has chosen none.
+// renewal copies into leaf the settings of the last certificate that no flag overrides.
 func (r *issuing) renewal(last issued.Certificate, leaf identity.Leaf) identity.Leaf {
 	switch had, gets := tagText(last.Tags), tagText(leaf.Tags); {
 	case len(last.Tags) == 0:
@@ -218,7 +219,7 @@ func (r *issuing) renewal(last issued.Certificate, leaf identity.Leaf) identity.
 	if !r.daysFrom.Given() {
 		lasted := max(day, last.X509.NotAfter.Sub(last.X509.NotBefore).Round(day))
 		if r.expiresWithCA(last.X509) {
-			lasted += day // it was cut short, and rounding must not shorten it further
+			lasted += day // the CA's expiry shortened it, and rounding must not shorten it further
 		}
 		leaf.Lifetime = lasted
 	}
@@ -249,7 +250,7 @@ func sameFile(a, b string) bool {
 	return err == nil && os.SameFile(first, second)
 }
 
-// readCharter reads the one that was last signed in the authority's directory, if there is one.
+// readCharter loads the last signed charter from the CA directory, if there is one.
 func (r *issuing) readCharter() error {
 	path := filepath.Join(r.ca, charter.FileSigned)
 	signed, err := fsutil.ReadRegular(path, charter.MaxBundle)
@@ -272,7 +273,7 @@ func (r *issuing) readCharter() error {
 	return nil
 }
 
-// checkCharter fails for a name whose certificate nodes would reject, and warns of one that a node has.
+// checkCharter returns an error if name is revoked, and warns if it is already invited or admitted.
 func (r *issuing) checkCharter(name string) error {
 	if r.charter.Charter().Revoked[name] != 0 {
 		return usage("%s has been revoked, and only an invitation can readmit that name: parley ca invite%s %[1]s", name, caFlag(r.ca))
@@ -286,8 +287,8 @@ func (r *issuing) checkCharter(name string) error {
 	return nil
 }
 
-// writeClusterFiles gives an identity what all nodes share. A charter has policy, revocations and gossip key, and
-// copies of those would go stale.
+// writeClusterFiles adds the cluster-wide files to an identity directory. With a charter it writes only the charter,
+// because separate copies of the policy, revocations and gossip key would go stale.
 func (r *issuing) writeClusterFiles(dir string) error {
 	if r.charter == nil {
 		return copyClusterFiles(r.call, r.ca, dir)

@@ -43,7 +43,8 @@ func (o *caListOptions) Run(ctx context.Context, c *command.Invocation) error {
 	})
 }
 
-// checkRead fails if a way to the cluster was named, and has failed. Without one, the directory is enough for reading.
+// checkRead returns an error if the user selected a cluster and it is unreachable. Otherwise a read-only command can
+// use the CA directory alone.
 func (o *editorOptions) checkRead(c *command.Invocation, editor *authority.Editor) error {
 	err := editor.Offline()
 	if err != nil && o.targetSource().Given() {
@@ -69,7 +70,7 @@ func endText(end time.Time) string {
 	}
 }
 
-// roughly returns a time in one unit.
+// roughly formats d rounded to a single unit.
 func roughly(d time.Duration) string {
 	in := func(unit time.Duration, noun string) string { return counted(int(d.Round(unit)/unit), noun) }
 	switch {

@@ -57,7 +57,7 @@ func (o *caReplaceOptions) replace(ctx context.Context, c *command.Invocation, d
 	return outcome, err
 }
 
-// finish follows an attempt that has ended after the handover.
+// finish completes an earlier attempt that was interrupted after the handover to the new CA.
 func (o *caReplaceOptions) finish(ctx context.Context, c *command.Invocation, dir string) (outcome authority.Outcome, err error) {
 	old, err := openAuthority(o.ca, o.Cluster)
 	if err != nil {

@@ -43,7 +43,7 @@ $ parley ca revoke serial:4f2ac10b93d5e677`,
 
 type caRevokeOptions struct {
 	editorOptions
-	record *issued.Record // read by revokeByList
+	record *issued.Record
 }
 
 func (o *caRevokeOptions) Run(ctx context.Context, c *command.Invocation) error {
@@ -70,7 +70,7 @@ func (o *caRevokeOptions) revokeByCharter(ctx context.Context, c *command.Invoca
 
 func (o *caRevokeOptions) file(name string) string { return filepath.Join(o.ca, name) }
 
-// revokeByList is "ca revoke" in a cluster without a charter.
+// revokeByList implements "ca revoke" for a cluster without a charter.
 func (o *caRevokeOptions) revokeByList(ctx context.Context, c *command.Invocation) error {
 	if len(c.Args) == 0 && !o.targetSource().Given() {
 		return usage("nothing to revoke; specify a NAME or serial:SERIAL, or use --agent or --join to publish the current list")
@@ -82,7 +82,7 @@ func (o *caRevokeOptions) revokeByList(ctx context.Context, c *command.Invocatio
 	}
 	var err error
 	if o.record, err = issued.Read(o.ca); err != nil {
-		c.Notice("warning: %v", err) // that must not stop a revocation
+		c.Notice("warning: %v", err) // an unreadable log must not prevent a revocation
 		o.record = new(issued.Record)
 	}
 	lines, err := revocationLines(c, o.ca, o.record)
@@ -103,7 +103,7 @@ func (o *caRevokeOptions) revokeByList(ctx context.Context, c *command.Invocatio
 	if err == errAdopted {
 		return o.revokeByCharter(ctx, c)
 	}
-	if err != nil && len(c.Args) > 0 && o.targetSource() != command.FromFlag { // scripts that copy the file go on
+	if err != nil && len(c.Args) > 0 && o.targetSource() != command.FromFlag { // do not break scripts that copy the file themselves
 		c.Notice("warning: %s", display.Line(err.Error()))
 		o.printCopyAdvice(c)
 		return nil
@@ -111,7 +111,7 @@ func (o *caRevokeOptions) revokeByList(ctx context.Context, c *command.Invocatio
 	return err
 }
 
-// addToList adds the missing lines to the authority's file "revoked", and returns its text.
+// addToList adds the missing lines to the CA's "revoked" file, and returns its contents.
 func (o *caRevokeOptions) addToList(lines []string) ([]byte, error) {
 	path := o.file(identity.FileRevoked)
 	text, err := readIdentityFile(path)
@@ -125,8 +125,8 @@ func (o *caRevokeOptions) addToList(lines []string) ([]byte, error) {
 	return text, writeIdentityFile(path, 0o644, text)
 }
 
-// lostEntries returns those of the last signed list if the file "revoked" is missing or empty. A new file with only
-// the present names would lift them all.
+// lostEntries returns the entries of the last signed list if the "revoked" file is missing or empty. A new file
+// without them would undo those revocations.
 func (o *caRevokeOptions) lostEntries(c *command.Invocation) []string {
 	path := o.file(identity.FileRevoked)
 	if text, err := readIdentityFile(path); len(text) > 0 || err != nil && !errors.Is(err, fs.ErrNotExist) {
@@ -134,7 +134,7 @@ func (o *caRevokeOptions) lostEntries(c *command.Invocation) []string {
 	}
 	signer, err := identity.OpenAuthority(o.ca, o.Cluster)
 	if err != nil {
-		return nil // nothing is signed without it
+		return nil // without the CA's key, no list can be signed anyway
 	}
 	lines := signer.Revoked(o.lastSigned())
 	if len(lines) > 0 {
@@ -143,7 +143,8 @@ func (o *caRevokeOptions) lostEntries(c *command.Invocation) []string {
 	return lines
 }
 
-// reportLifted names the entries of an earlier list that the signed one lacks. An old copy of the file lifts them too.
+// reportLifted prints the entries that the earlier list has and the newly signed one lacks, because restoring an old
+// copy of the file can undo revocations by accident.
 func (o *caRevokeOptions) reportLifted(c *command.Invocation, signer *identity.Authority, earlier, signed []byte) {
 	kept := signer.Revoked(signed)
 	lifted := slices.DeleteFunc(signer.Revoked(earlier), func(line string) bool {
@@ -157,11 +158,11 @@ func (o *caRevokeOptions) reportLifted(c *command.Invocation, signer *identity.A
 
 // lastSigned returns the list that was last signed in this directory, or nil.
 func (o *caRevokeOptions) lastSigned() []byte {
-	signed, _ := fsutil.ReadRegular(o.file(identity.FilePublished), identity.MaxPublished) // as if there were none
+	signed, _ := fsutil.ReadRegular(o.file(identity.FilePublished), identity.MaxPublished) // treat an unreadable list as missing
 	return signed
 }
 
-// sign signs the authority's list with more lines, so that it replaces the last one and that of the cluster.
+// sign adds more to the CA's list, and signs it so that it supersedes both the last signed list and the cluster's.
 func (o *caRevokeOptions) sign(signer *identity.Authority, more []string, ofCluster []byte) ([]byte, error) {
 	text, err := o.addToList(more)
 	if err != nil {
@@ -174,7 +175,7 @@ func (o *caRevokeOptions) sign(signer *identity.Authority, more []string, ofClus
 	return signed, nil
 }
 
-// signForCopying signs the list if the authority's key is here, and says how the list gets to the nodes.
+// signForCopying signs the list if the CA's key is available, and prints how to distribute it.
 func (o *caRevokeOptions) signForCopying(c *command.Invocation) {
 	c.Notice("no node has the list yet; to publish it, repeat the command with --agent NAME, or with --join HOST:PORT --identity DIRECTORY")
 	o.printCopyAdvice(c)
@@ -201,7 +202,7 @@ func (o *caRevokeOptions) printCopyAdvice(c *command.Invocation) {
 
 var errAdopted = errors.New("another copy of the CA has given the cluster a charter")
 
-// publish signs the list, hands it to the cluster, and reports on each node.
+// publish signs the list, sends it to the cluster, and reports the result for each node.
 func (o *caRevokeOptions) publish(ctx context.Context, c *command.Invocation) error {
 	signer, err := openAuthority(o.ca, o.Cluster)
 	if err != nil {
@@ -247,7 +248,7 @@ func (o *caRevokeOptions) publish(ctx context.Context, c *command.Invocation) er
 }
 
 // publishedElsewhere returns the entries of the cluster's list that this directory has never had. Another copy of the
-// authority has published them, and they must not be lifted unseen.
+// CA published them, and they must not be dropped silently.
 func (o *caRevokeOptions) publishedElsewhere(c *command.Invocation, signer *identity.Authority, ofCluster []byte) []string {
 	text, _ := readIdentityFile(o.file(identity.FileRevoked)) // sign reports a failure
 	known := revokedIn(text)
@@ -261,7 +262,6 @@ func (o *caRevokeOptions) publishedElsewhere(c *command.Invocation, signer *iden
 	return lines
 }
 
-// membersIn returns the names of the members in a report.
 func membersIn(r api.PublicationReport) []string {
 	names := slices.Clone(r.Unasked)
 	for _, n := range r.Nodes {
@@ -273,7 +273,7 @@ func membersIn(r api.PublicationReport) []string {
 func (o *caRevokeOptions) report(c *command.Invocation, r api.PublicationReport, entries []string) error {
 	rows := [][]cell{{{"NODE", faint}, {"STATUS", faint}, {"LACKS THE LIST BECAUSE", faint}}}
 	var lacking []string
-	// A temporary node hears of failed members by hearsay, which includes the revoked ones.
+	// A temporary node learns of failed members through gossip, and those include the revoked nodes.
 	nodes := slices.DeleteFunc(slices.Clone(r.Nodes), func(n api.NodeList) bool { return slices.Contains(entries, "node:"+n.Node) })
 	for _, n := range nodes {
 		if o.json {

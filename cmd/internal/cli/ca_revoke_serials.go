@@ -14,8 +14,9 @@ import (
 	"github.com/parley-mesh/parley/internal/text/suggest"
 )
 
-// revocationLines returns the lines of the file "revoked" for the arguments of "ca revoke". With a complete record a
-// name must be known, and the serials of its certificates follow it: they stay when a new machine gets the name.
+// revocationLines converts the arguments of "ca revoke" into lines for the "revoked" file. If the CA's log is
+// complete, each name must be in it and is followed by the serials of its certificates. The serials stay revoked if
+// the name is later reused.
 func revocationLines(c *command.Invocation, ca string, record *issued.Record) (lines []string, err error) {
 	listed, err := readRevoked(ca)
 	if err != nil {
@@ -49,20 +50,21 @@ func revocationLines(c *command.Invocation, ca string, record *issued.Record) (l
 	return lines, nil
 }
 
-// serialLines returns the entries that reject all unexpired certificates of a name, or none if the record cannot tell.
+// serialLines returns the entries that revoke all unexpired certificates of name, or nil if the CA's log is
+// incomplete.
 func serialLines(record *issued.Record, name string) (lines []string) {
 	if !record.Complete {
 		return nil
 	}
 	for _, cert := range record.Of(name) {
-		if time.Since(cert.X509.NotAfter) < day { // clocks differ
+		if time.Since(cert.X509.NotAfter) < day { // allow for clock skew
 			lines = append(lines, "serial:"+cert.Serial)
 		}
 	}
 	return lines
 }
 
-// countRevocations counts the entries of a list, a name and its serials as one.
+// countRevocations counts the entries of a list, treating a name and its serials as one.
 func countRevocations(record *issued.Record, entries []string) int {
 	count := len(entries)
 	for _, entry := range entries {
@@ -75,8 +77,8 @@ func countRevocations(record *issued.Record, entries []string) int {
 	return count
 }
 
-// checkNotRevoked fails if the file "revoked" in dir has the name. It advises lifting that only if the authority's list
-// rejects the name's certificates without it.
+// checkNotRevoked returns an error if the "revoked" file in dir lists name. The error suggests deleting that entry
+// only if the CA's list also revokes the name's certificates by serial.
 func checkNotRevoked(ca, dir, name string, record *issued.Record) error {
 	listed, err := readRevoked(dir)
 	if err != nil {
@@ -100,7 +102,7 @@ func checkNotRevoked(ca, dir, name string, record *issued.Record) error {
 		name, file, caFlag(ca), filepath.Join(ca, issued.File))
 }
 
-// readRevoked returns the entries of the file "revoked" in dir, which may be missing.
+// readRevoked returns the entries of the "revoked" file in dir. A missing file counts as empty.
 func readRevoked(dir string) (map[string]bool, error) {
 	b, err := readIdentityFile(filepath.Join(dir, identity.FileRevoked))
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {

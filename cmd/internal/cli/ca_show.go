@@ -95,7 +95,7 @@ func lifeLeft(from, until time.Time) (text, colour string) {
 	return counted(int(left/day), "day"), colour
 }
 
-// renewedIn returns the certificate that has taken the place of node.crt in an identity's directory, or nil.
+// renewedIn returns the renewed certificate that supersedes node.crt in an identity directory, or nil.
 func renewedIn(dir string) *x509.Certificate {
 	loaded, _, err := trust.LoadUnchecked(dir)
 	if err != nil || friend.Of(loaded).Charter.NodeCert() == nil {
@@ -104,7 +104,8 @@ func renewedIn(dir string) *x509.Certificate {
 	return loaded.Certificate()
 }
 
-// certificatesAt is readCertificates, with the certificate in use if path is an identity's directory.
+// certificatesAt is like readCertificates, but for an identity directory it reports the certificate in use, which may
+// be newer than node.crt.
 func certificatesAt(c *command.Invocation, path string) ([]certificate, error) {
 	all, err := readCertificates(path)
 	if err != nil || all[0].Kind != "node" {
@@ -118,7 +119,7 @@ func certificatesAt(c *command.Invocation, path string) ([]certificate, error) {
 	return all, nil
 }
 
-// readCertificates reads a file in PEM, or those of a directory.
+// readCertificates reads a PEM file, or node.crt and ca.crt if path is a directory.
 func readCertificates(path string) (all []certificate, err error) {
 	info, err := os.Stat(path)
 	if err != nil {

@@ -36,12 +36,12 @@ func (o *caSyncOptions) Run(ctx context.Context, c *command.Invocation) error {
 	})
 }
 
-// syncCommand returns "parley ca sync" with the flags by which this command has selected the CA and the cluster.
+// syncCommand returns a "parley ca sync" command line that selects the same CA and cluster as this command.
 func (o *editorOptions) syncCommand(c *command.Invocation) string {
 	line := "parley ca sync"
 	flags := []string{"ca", "agent", "socket", "join", "identity"}
 	if c.Settings()["context"].From == command.FromFlag {
-		flags = []string{"ca", "context"} // the values of a context count as flags too
+		flags = []string{"ca", "context"} // settings from a context also appear as flags, and must not be repeated
 	}
 	for _, flag := range flags {
 		setting := c.Settings()[flag]

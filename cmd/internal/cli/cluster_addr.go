@@ -133,23 +133,23 @@ func (o *addrOptions) printEndpoints(c *command.Invocation, member api.Member) e
 	return nil
 }
 
-// endpoint is where a node offers a service, in JSON.
+// endpoint is the JSON record of "parley addr".
 type endpoint struct {
 	Node    string `json:"node"`
-	Name    string `json:"name"`           // as addr takes it
+	Name    string `json:"name"`           // the NAME argument of "parley addr"
 	Role    string `json:"role,omitempty"` // SP role; empty if plain SP programs cannot use it
-	Service string `json:"service"`        // in the directory
+	Service string `json:"service"`        // the name in the service directory
 	URL     string `json:"url"`
 }
 
-// endpoints lists a node's plain endpoints, then its offered names, then the rest.
+// endpoints returns a node's plain endpoints, then its named SP services, then all other services.
 func endpoints(m api.Member) []endpoint {
 	var own, named, rest []endpoint
 	for _, service := range slices.Sorted(maps.Keys(m.Services)) {
 		e := endpoint{Node: m.Name, Name: service, Service: service, URL: m.Services[service]}
 		offered, role, _ := strings.Cut(service, "/")
 		switch {
-		case strings.HasPrefix(service, cluster.GroupService) && !slices.Contains(spRoles, role): // has no endpoint
+		case strings.HasPrefix(service, cluster.GroupService) && !slices.Contains(spRoles, role): // a group has no endpoint
 		case !slices.Contains(spRoles, role):
 			rest = append(rest, e)
 		case offered == role:
@@ -170,7 +170,7 @@ var spRoles = []string{"bus", "pair", "pair1", "pub", "pull", "push", "rep", "re
 func findEndpoint(m api.Member, name string) (endpoint, error) {
 	e, err := findListedEndpoint(m, name)
 	mailbox := []string{unicast.ServiceRep, unicast.ServicePull, unicast.ServicePlainRep, unicast.ServicePlainPull}
-	if m.Stale && !slices.Contains(mailbox, e.Service) { // a mailbox never moves
+	if m.Stale && !slices.Contains(mailbox, e.Service) { // messaging endpoints never change, so a stale record is still right
 		return endpoint{}, api.NewFault(api.CodeNoReply, "", sprintf(
 			`%s has not sent its services yet; try again, or check its gossip port with "parley doctor"`, m.Name), nil)
 	}
@@ -203,7 +203,6 @@ func findListedEndpoint(m api.Member, name string) (endpoint, error) {
 	return endpoint{}, usage("%s offers %s in several roles; specify one of: %s", m.Name, name, strings.Join(which, ", "))
 }
 
-// findMember returns the member of that name.
 func findMember(ctx context.Context, m admin.Cluster, name string) (api.Member, error) {
 	all, err := m.Members(ctx)
 	if err != nil {
@@ -220,14 +219,14 @@ func findMember(ctx context.Context, m admin.Cluster, name string) (api.Member, 
 		quote(name), suggest.Hint(name, names, "\"parley members\" lists the nodes")), errors.New("unknown node"))
 }
 
-// findMemberAfterJoin is findMember for an agent that may still be joining. Its list of members comes
-// at once, while a ping waits for the join or says that the agent is not ready.
+// findMemberAfterJoin is findMember for an agent that may still be joining. Members returns immediately, so it pings
+// first: a ping waits for the join, or reports that the agent is not ready.
 func findMemberAfterJoin(ctx context.Context, m admin.Cluster, node string) (api.Member, error) {
 	_, pingErr := m.Ping(ctx, api.SendOptions{Node: node})
 	member, err := findMember(ctx, m, node)
 	f, isFault := errors.AsType[*api.Fault](pingErr)
 	isDenied := isFault && (f.Code == api.CodeUnknownNode || f.Code == api.CodeUsage)
-	if err != nil && pingErr != nil && !isDenied { // the list proves nothing yet
+	if err != nil && pingErr != nil && !isDenied { // the member list may still be incomplete
 		return api.Member{}, pingErr
 	}
 	return member, err

@@ -56,7 +56,8 @@ type eventsOptions struct {
 
 func (o *eventsOptions) Flags(f *command.Flags) {
 	o.AgentOptions.Flags(f)
-	// A key in the table [events] would look like a setting of the agent, which would ignore it.
+	// --exec has no configuration key, because a key in [events] would look like an agent setting, and the agent
+	// would ignore it.
 	f.String(&o.exec, "exec", "run the shell `COMMAND` for each batch of events instead of printing them").SuggestFor(execGuesses...).
 		Alias("e").Verbatim().CommandLineOnly().Source(&o.execFrom)
 	f.Duration(&o.runTimeout, "timeout", "with --exec: stop a run that takes longer than `TIME`; 0: no limit").
