@@ -24,7 +24,7 @@ type base struct {
 	sessions    sync.WaitGroup // sessions on the control socket
 	localBodies *bodyQueue     // memory for request bodies on the control socket
 	unread      budget         // memory for responses being written to the control socket
-	resultTurns chan struct{}  // a semaphore; see respondInTurn
+	resultTurns chan struct{}  // semaphore; see respondThrottled
 	abandoned   budget         // limits keyed messages whose callers have disconnected
 	waits       budget         // limits calls that wait for a job
 }

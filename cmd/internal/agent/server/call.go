@@ -37,7 +37,7 @@ type apiCall struct {
 	status      int    // HTTP status of a successful response
 
 	ticketUse *ticketUse // if a ticket has authenticated the call
-	resumable bool       // the client may have that ticket's pass
+	resumable bool       // the client may have received that ticket's resume key
 }
 
 // run parses an authenticated request, calls its handler and writes the response.
