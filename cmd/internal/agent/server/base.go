@@ -24,7 +24,7 @@ type base struct {
 	sessions    sync.WaitGroup // sessions on the control socket
 	localBodies *bodyQueue     // memory for request bodies on the control socket
 	unread      budget         // memory for responses being written to the control socket
-	resultTurns chan struct{}  // semaphore; see respondThrottled
+	resultSlots chan struct{}  // semaphore; see respondThrottled
 	abandoned   budget         // limits keyed messages whose callers have disconnected
 	waits       budget         // limits calls that wait for a job
 }
@@ -42,7 +42,7 @@ func newBase(h http.Handler, a Backend, log *slog.Logger, lim limits, headerByte
 	}
 	return &base{
 		agent: a, log: log, limits: lim, http: server, ctx: ctx, stop: cancel, closing: make(chan struct{}),
-		localBodies: newBodyQueue(lim.bodies), unread: budget{left: lim.unread}, resultTurns: make(chan struct{}, maxResultTurns),
+		localBodies: newBodyQueue(lim.bodies), unread: budget{left: lim.unread}, resultSlots: make(chan struct{}, maxResultWrites),
 		abandoned: budget{left: lim.abandoned}, waits: budget{left: lim.waits},
 	}
 }

@@ -66,7 +66,7 @@ func (c *apiCall) awaitBodyMemory(size int) (err error) {
 		key.destination.node = "" // storing waits for the disk, not for the receiver
 		size *= storeCopies
 	}
-	start, maxWait := time.Now(), c.timeout-min(c.timeout/4, callTime)
+	start, maxWait := time.Now(), c.timeout-min(c.timeout/4, defaultCallTimeout)
 	ctx, cancel := context.WithTimeout(c.r.Context(), maxWait)
 	defer cancel()
 	c.releaseBody, err = c.localBodies.reserve(ctx, key, size)

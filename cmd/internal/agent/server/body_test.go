@@ -227,10 +227,10 @@ func TestUnreadLocalResponsesAreBounded(t *testing.T) {
 func TestLargeJobResultWaitsForItsTurn(t *testing.T) {
 	r := newLocalRig(t, slog.New(slog.DiscardHandler), func(l *limits) { l.unread, l.unreadTime = 0, time.Hour })
 	var conns []net.Conn
-	for range maxResultTurns + 4 {
+	for range maxResultWrites + 4 {
 		conns = append(conns, r.write("GET "+api.PathJobs+"/@g/1/result HTTP/1.1\r\nHost: parley\r\n\r\n"))
 	}
-	testwait.For(t, "all turns are taken", func() bool { return len(r.resultTurns) == maxResultTurns })
+	testwait.For(t, "all turns are taken", func() bool { return len(r.resultSlots) == maxResultWrites })
 	sizes := make(chan int64, len(conns))
 	for _, conn := range conns {
 		go func() {

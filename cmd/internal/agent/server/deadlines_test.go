@@ -153,9 +153,9 @@ func TestCallWithKeyOutlivesItsClient(t *testing.T) {
 		runs           time.Duration
 	}{
 		{post + "\r\n", "", 0},
-		{post + "Idempotency-Key: k\r\n\r\n", "", callTime},
+		{post + "Idempotency-Key: k\r\n\r\n", "", defaultCallTimeout},
 		{openWebsocket, `{"type":"send","node":"n"}`, 0},
-		{openWebsocket, `{"type":"send","node":"n","key":"k"}`, callTime},
+		{openWebsocket, `{"type":"send","node":"n","key":"k"}`, defaultCallTimeout},
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			a := newPuppet()

@@ -38,7 +38,7 @@ func (g *HTTPServer) guard(c *apiCall) error {
 	if c.route.stream {
 		ctx, cancel := context.WithCancel(c.r.Context())
 		defer cancel()
-		defer context.AfterFunc(c.term, cancel)()
+		defer context.AfterFunc(c.validity, cancel)()
 		c.r = c.r.WithContext(ctx)
 	}
 	return c.run()

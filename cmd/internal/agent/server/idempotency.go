@@ -35,7 +35,7 @@ func (b *base) deliverKeyed(caller context.Context, d api.Delivery) (api.Result,
 		// At the deadline the delivery explains itself. Beyond the budget the message keeps the place of its call.
 		if errors.Is(caller.Err(), context.Canceled) && b.ctx.Err() == nil && b.abandoned.take(cost) {
 			abandoned <- true
-			return api.Result{}, goesOn(d, caller.Err())
+			return api.Result{}, abandonedFault(d, caller.Err())
 		}
 		<-done
 	}
@@ -63,7 +63,7 @@ func (b *base) deliverDetached(caller context.Context, d api.Delivery) (_ api.Re
 	return b.deliverWhenJoined(ctx, d)
 }
 
-func goesOn(d api.Delivery, cause error) error {
+func abandonedFault(d api.Delivery, cause error) error {
 	reason := fmt.Sprintf("%s to %s was abandoned (%s): it has an idempotency key, so delivery continues until its timeout", d.Kind, d.Node, api.Unknown)
 	return api.Explain(api.CodeCanceled, api.Unknown, reason, api.Advise("repeat it with the same %s to get its result", api.OptionKey), cause)
 }

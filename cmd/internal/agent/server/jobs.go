@@ -57,21 +57,21 @@ func (c *apiCall) jobResult(ctx context.Context) (any, error) {
 		}
 		defer memory.Release(len(job.Result))
 	} else if len(job.Result) > smallBody && !c.unread.has(len(job.Result)) {
-		return nil, c.respondInTurn(job.ID)
+		return nil, c.respondThrottled(job.ID)
 	}
 	return nil, c.respond(c.status, job.Result)
 }
 
-// respondInTurn reads a large result again once few others are being written. The wait does not count against the
+// respondThrottled reads a large result again once few others are being written. The wait does not count against the
 // call's timeout, because the job has finished and every turn is short.
-func (c *apiCall) respondInTurn(id string) error {
+func (c *apiCall) respondThrottled(id string) error {
 	select {
-	case c.resultTurns <- struct{}{}:
-		defer func() { <-c.resultTurns }()
+	case c.resultSlots <- struct{}{}:
+		defer func() { <-c.resultSlots }()
 	case <-c.r.Context().Done():
 		return api.Stopping("", nil) // or else the client has gone
 	}
-	ctx, cancel := context.WithTimeout(c.r.Context(), max(c.timeout, callTime))
+	ctx, cancel := context.WithTimeout(c.r.Context(), max(c.timeout, defaultCallTimeout))
 	defer cancel()
 	job, err := c.jobFor(ctx, c.rights, api.JobCall{ID: id})
 	if err := cmp.Or(err, job.CheckResult()); err != nil {

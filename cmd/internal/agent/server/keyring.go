@@ -10,8 +10,8 @@ import (
 
 // grant is what a token or ticket gives its holder.
 type grant struct {
-	rights rights.Rights
-	term   context.Context // ends when the token is removed or narrowed
+	rights   rights.Rights
+	validity context.Context // ends when the token is removed or narrowed
 }
 
 // keyring has the tokens in force. They are looked up by their hash, so the timing reveals nothing about them.
@@ -22,7 +22,7 @@ type keyring struct {
 
 type heldToken struct {
 	grant
-	withdraw context.CancelFunc // ends the term
+	invalidate context.CancelFunc // ends the term
 }
 
 func (k *keyring) find(token string) (_ grant, ok bool) {
@@ -44,11 +44,11 @@ func (k *keyring) replace(tokens Tokens) (change api.TokenChange) {
 		switch {
 		case !isKnown:
 			change.Added++
-			held = newTerm()
+			held = newHeldToken()
 		case now.CheckCovers(held.rights) != nil:
 			change.Narrowed++
-			held.withdraw()
-			held = newTerm()
+			held.invalidate()
+			held = newHeldToken()
 		case held.rights.CheckCovers(now) != nil:
 			change.Widened++
 		default:
@@ -60,13 +60,13 @@ func (k *keyring) replace(tokens Tokens) (change api.TokenChange) {
 	}
 	for _, held := range before {
 		change.Removed++
-		held.withdraw()
+		held.invalidate()
 	}
 	return change
 }
 
-func newTerm() (held heldToken) {
-	held.term, held.withdraw = context.WithCancel(context.Background())
+func newHeldToken() (held heldToken) {
+	held.validity, held.invalidate = context.WithCancel(context.Background())
 	return held
 }
 

@@ -68,12 +68,12 @@ func (l limits) withClients(n int) limits {
 func clientsWithin(files int) int { return max(files/4-callConns, defaultLimits().streams) }
 
 const (
-	maxLocalHeader = 64 << 10        // bytes of a header at the control socket
-	maxHeader      = 16 << 10        // bytes of a header at the gateway
-	maxTimeout     = 24 * time.Hour  // the longest timeout that a call may ask for
-	callTime       = 5 * time.Second // the default timeout of a call
-	maxResultTurns = 16              // large job results that are written beyond limits.unread
-	bodyCost       = 1 << 10         // bytes of overhead that each body is charged
+	maxLocalHeader     = 64 << 10        // bytes of a header at the control socket
+	maxHeader          = 16 << 10        // bytes of a header at the gateway
+	maxTimeout         = 24 * time.Hour  // the longest timeout that a call may ask for
+	defaultCallTimeout = 5 * time.Second // the default timeout of a call
+	maxResultWrites    = 16              // large job results that are written beyond limits.unread
+	bodyCost           = 1 << 10         // bytes of overhead that each body is charged
 )
 
 // budget is a counting semaphore that never waits. The zero value is empty.

@@ -14,8 +14,8 @@ import (
 )
 
 const (
-	maxSurplus  = 8           // surplus connections that are open at one time; further ones wait in the kernel
-	surplusTime = time.Second // for a surplus connection to send its request
+	maxSurplus     = 8           // surplus connections that are open at one time; further ones wait in the kernel
+	surplusTimeout = time.Second // for a surplus connection to send its request
 )
 
 // localListener keeps the clients of the control socket from taking the file descriptors that the node needs for its
@@ -45,7 +45,7 @@ func (l *localListener) Accept() (net.Conn, error) {
 		return nil, net.ErrClosed
 	}
 	c := &surplusConn{UnixConn: conn.(*net.UnixConn), limit: limit, release: sync.OnceFunc(func() { <-l.surplus })}
-	c.expiry = time.AfterFunc(surplusTime, func() { _ = c.Close() })
+	c.expiry = time.AfterFunc(surplusTimeout, func() { _ = c.Close() })
 	return c, nil
 }
 

@@ -17,8 +17,8 @@ const (
 	PathReady = "/readyz"
 )
 
-// monitorTime bounds one request to a Monitor.
-const monitorTime = 30 * time.Second
+// monitorTimeout bounds one request to a Monitor.
+const monitorTimeout = 30 * time.Second
 
 // Monitor is an agent's read-only HTTP port. It has no token.
 type Monitor struct {
@@ -80,7 +80,7 @@ func (m *Monitor) URL() string {
 func (m *Monitor) Serve(h http.Handler, log *slog.Logger) {
 	m.handler = h
 	m.base = newBase(http.HandlerFunc(m.guard), nil, log, defaultLimits(), maxHeader)
-	m.base.http.ReadTimeout, m.base.http.WriteTimeout = monitorTime, monitorTime
+	m.base.http.ReadTimeout, m.base.http.WriteTimeout = monitorTimeout, monitorTimeout
 	m.base.accept(newConnLimiter(m.listener.tcp, m.base.limits.conns, &m.base.stats))
 	if !m.listener.Loopback() {
 		log.Info("other machines can read the monitor: names, addresses, topics and counters", "addr", m.listener.tcp.Addr().String())

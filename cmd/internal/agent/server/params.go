@@ -59,7 +59,7 @@ func (c *apiCall) checkTo() error {
 func parseArgs(p url.Values) (args, error) {
 	a := args{
 		group:    p.Get(api.ParamTo),
-		timeout:  callTime,
+		timeout:  defaultCallTimeout,
 		listener: api.ListenOptions{Topics: p[api.ParamTopic], Groups: p[api.ParamGroup]},
 	}
 	var err error

@@ -19,8 +19,8 @@ import (
 // These calls lend the node's underlay.Router to the SP sockets of other processes. The agent neither sees their keys nor
 // reads their messages. api.PathDial has the protocol.
 
-// passTime is how long a process may leave its control connection full before a connection for it is dropped.
-const passTime = 10 * time.Second
+// passTimeout is how long a process may leave its control connection full before a connection for it is dropped.
+const passTimeout = 10 * time.Second
 
 // maxInTransit is how many connections may await the receipt of one process. Further ones are dropped.
 const maxInTransit = 1024
@@ -120,7 +120,7 @@ func (c *apiCall) passAll(control net.Conn, shared net.Listener, inTransit chan<
 		if err != nil {
 			return
 		}
-		_ = control.SetWriteDeadline(time.Now().Add(passTime))
+		_ = control.SetWriteDeadline(time.Now().Add(passTimeout))
 		if len(inTransit) < maxInTransit {
 			err = socket.Pass(control, conn)
 		} else {
@@ -143,7 +143,7 @@ func (c *apiCall) passAll(control net.Conn, shared net.Listener, inTransit chan<
 func (c *apiCall) upgrade(ctx context.Context, header http.Header, use func(control net.Conn)) error {
 	c.serving.Add(1) // package http does not wait for a hijacked connection
 	defer c.serving.Done()
-	control, err := c.leaveHTTP(ctx, header)
+	control, err := c.switchProtocols(ctx, header)
 	if err == errCallerGone {
 		return nil
 	}
@@ -158,8 +158,8 @@ func (c *apiCall) upgrade(ctx context.Context, header http.Header, use func(cont
 
 var errCallerGone = errors.New("the caller disconnected")
 
-// leaveHTTP answers 101, and returns the connection once the caller has read that.
-func (c *apiCall) leaveHTTP(ctx context.Context, header http.Header) (net.Conn, error) {
+// switchProtocols answers 101, and returns the connection once the caller has read that.
+func (c *apiCall) switchProtocols(ctx context.Context, header http.Header) (net.Conn, error) {
 	control, buffered, err := http.NewResponseController(c.w).Hijack()
 	if err != nil {
 		return nil, fmt.Errorf("cannot upgrade the HTTP connection: %w", err)

@@ -56,7 +56,7 @@ func (c *apiCall) answerPortCall(ctx context.Context, ports *tunnel.Set) (any, e
 func (c *apiCall) borrow(ctx context.Context) (tunnel.End, error) {
 	c.serving.Add(1) // package http does not wait for a hijacked connection
 	defer c.serving.Done()
-	control, err := c.leaveHTTP(ctx, http.Header{"Upgrade": {api.UpgradePort}})
+	control, err := c.switchProtocols(ctx, http.Header{"Upgrade": {api.UpgradePort}})
 	if err != nil {
 		return nil, err
 	}

@@ -69,7 +69,7 @@ func (c *apiCall) requestAll(ctx context.Context) (any, error) {
 	// The timeout of ctx applies to each node instead. A query can take long, so it stops if its token is removed.
 	ctx, cancel := context.WithCancel(c.r.Context())
 	defer cancel()
-	defer context.AfterFunc(c.term, cancel)()
+	defer context.AfterFunc(c.validity, cancel)()
 
 	c.w.Header().Set("Content-Type", typeStream)
 	c.w.Header().Set("X-Accel-Buffering", "no") // proxies must not buffer the lines

@@ -54,7 +54,7 @@ func (b *base) sessionConfig(caller rights.Rights) session.Config {
 	return session.Config{
 		Agent: joinedAgent{b.agent, b, caller}, Log: b.log, Rights: caller,
 		FastPath: b.agent.FastPath(), Memory: b.agent.SessionMemory(), Maps: b.agent.Maps(),
-		Calls: b.limits.inFlight, Window: b.limits.window, Timeout: callTime, HandlerTimeout: runner.DefaultTimeout,
+		Calls: b.limits.inFlight, Window: b.limits.window, Timeout: defaultCallTimeout, HandlerTimeout: runner.DefaultTimeout,
 		Waits: waitBudget{b}, Detached: b.ctx, Closing: b.closing,
 	}
 }

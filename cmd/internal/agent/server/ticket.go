@@ -32,8 +32,8 @@ type tickets struct {
 	used   map[secret]*usedTicket
 }
 
-// passLife is how long after its last connection a ticket can resume its stream.
-const passLife = time.Hour
+// resumeKeyLife is how long after its last connection a ticket can resume its stream.
+const resumeKeyLife = time.Hour
 
 // maxScopeBytes bounds the scopes of one ticket.
 const maxScopeBytes = 4 << 10
@@ -43,24 +43,26 @@ type unusedTicket struct {
 	until time.Time
 }
 
-func (u unusedTicket) isValid(now time.Time) bool { return now.Before(u.until) && u.term.Err() == nil }
+func (u unusedTicket) isValid(now time.Time) bool {
+	return now.Before(u.until) && u.validity.Err() == nil
+}
 
 // usedTicket is the stream that a ticket has opened.
 type usedTicket struct {
 	grant
-	url     string
-	pass    string
-	hashed  secret     // the pass
-	current *ticketUse // nil between connections
-	idle    time.Time  // when the last connection ended
+	url       string
+	resumeKey string
+	hashed    secret     // the pass
+	current   *ticketUse // nil between connections
+	idle      time.Time  // when the last connection ended
 }
 
 // ticketUse is one connection that a ticket has authenticated.
 type ticketUse struct {
 	grant
-	ticket secret
-	pass   string
-	cancel context.CancelFunc
+	ticket    secret
+	resumeKey string
+	cancel    context.CancelFunc
 }
 
 func newTickets(most int, life time.Duration) *tickets {
@@ -84,7 +86,7 @@ func (t *tickets) issue(g grant, now time.Time) (ticket string, until time.Time,
 
 // redeem admits the first connection of a ticket, or a later one to the same url that has its pass.
 // A later one ends the earlier, by the cancel that came with it. release must follow, unless the result is nil.
-func (t *tickets) redeem(ticket, url, pass string, now time.Time, cancel context.CancelFunc) *ticketUse {
+func (t *tickets) redeem(ticket, url, resumeKey string, now time.Time, cancel context.CancelFunc) *ticketUse {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	s := newSecret(ticket)
@@ -93,17 +95,17 @@ func (t *tickets) redeem(ticket, url, pass string, now time.Time, cancel context
 	stream := t.used[s]
 	switch {
 	case unused && issued.isValid(now):
-		stream = &usedTicket{grant: issued.grant, url: url, pass: rand.Text()}
-		stream.hashed = newSecret(stream.pass)
+		stream = &usedTicket{grant: issued.grant, url: url, resumeKey: rand.Text()}
+		stream.hashed = newSecret(stream.resumeKey)
 		t.used[s] = stream
-	case stream == nil || stream.url != url || !stream.hashed.is(pass) || stream.term.Err() != nil:
+	case stream == nil || stream.url != url || !stream.hashed.is(resumeKey) || stream.validity.Err() != nil:
 		return nil
 	case stream.current != nil:
 		stream.current.cancel()
-	case now.Sub(stream.idle) >= passLife:
+	case now.Sub(stream.idle) >= resumeKeyLife:
 		return nil
 	}
-	stream.current = &ticketUse{stream.grant, s, stream.pass, cancel}
+	stream.current = &ticketUse{stream.grant, s, stream.resumeKey, cancel}
 	return stream.current
 }
 
@@ -139,17 +141,17 @@ func (t *tickets) release(use *ticketUse, resumable bool, now time.Time) {
 }
 
 // revoke forgets the ticket of a pass that has appeared in a URL.
-func (t *tickets) revoke(pass string) {
+func (t *tickets) revoke(resumeKey string) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	hashed := newSecret(pass)
+	hashed := newSecret(resumeKey)
 	maps.DeleteFunc(t.used, func(_ secret, stream *usedTicket) bool { return stream.hashed == hashed })
 }
 
-// cutPass splits an event id into the pass, which is empty for a client with the token, and the position in the stream.
-func cutPass(eventID string) (pass, position string) {
-	if pass, position, found := strings.Cut(eventID, "."); found {
-		return pass, position
+// cutResumeKey splits an event id into the pass, which is empty for a client with the token, and the position in the stream.
+func cutResumeKey(eventID string) (resumeKey, position string) {
+	if resumeKey, position, found := strings.Cut(eventID, "."); found {
+		return resumeKey, position
 	}
 	return "", eventID
 }
@@ -160,7 +162,7 @@ func (c *apiCall) ticket(context.Context) (any, error) {
 	if err != nil {
 		return nil, err
 	}
-	ticket, expires, ok := c.gateway.tickets.issue(grant{granted, c.term}, time.Now())
+	ticket, expires, ok := c.gateway.tickets.issue(grant{granted, c.validity}, time.Now())
 	if !ok {
 		return nil, reject(api.CodeBusy, "%d tickets are unused; request a ticket only to open a stream", c.limits.tickets)
 	}
@@ -194,15 +196,15 @@ func (c *apiCall) ticketRights() (none rights.Rights, err error) {
 
 // redeemTicket authenticates c by the ticket in its URL.
 func (c *apiCall) redeemTicket() bool {
-	pass, _ := cutPass(c.r.Header.Get(headerLastEventID))
+	resumeKey, _ := cutResumeKey(c.r.Header.Get(headerLastEventID))
 	ctx, cancel := context.WithCancel(c.r.Context())
-	c.ticketUse = c.gateway.tickets.redeem(c.r.URL.Query().Get(paramTicket), c.r.URL.RequestURI(), pass, time.Now(), cancel)
+	c.ticketUse = c.gateway.tickets.redeem(c.r.URL.Query().Get(paramTicket), c.r.URL.RequestURI(), resumeKey, time.Now(), cancel)
 	if c.ticketUse == nil {
 		cancel()
 		return false
 	}
 	c.r, c.grant = c.r.WithContext(ctx), c.ticketUse.grant
-	c.resumable = pass == c.ticketUse.pass
+	c.resumable = resumeKey == c.ticketUse.resumeKey
 	return true
 }
 
@@ -216,12 +218,12 @@ func (c *apiCall) releaseTicket() {
 // lastPosition returns where the client left its stream, or "". A page that opens a new EventSource
 // cannot set the header, and names the event in the query. Its reconnects then have both.
 func (c *apiCall) lastPosition() string {
-	pass, position := cutPass(c.params.Get(paramLastEventID))
-	if pass != "" {
-		c.gateway.tickets.revoke(pass)
+	resumeKey, position := cutResumeKey(c.params.Get(paramLastEventID))
+	if resumeKey != "" {
+		c.gateway.tickets.revoke(resumeKey)
 	}
 	if id := c.r.Header.Get(headerLastEventID); id != "" {
-		_, position = cutPass(id)
+		_, position = cutResumeKey(id)
 	}
 	return position
 }
@@ -232,5 +234,5 @@ func (c *apiCall) eventPrefix(stream string) string {
 		return stream
 	}
 	c.resumable = true
-	return c.ticketUse.pass + "." + stream
+	return c.ticketUse.resumeKey + "." + stream
 }

@@ -36,7 +36,7 @@ func TestTicketResumesItsStream(t *testing.T) {
 			t.Errorf("%s: %d %s", what, got.status, got.body)
 		}
 	}
-	_, position := cutPass(id)
+	_, position := cutResumeKey(id)
 	refused("a reader of the logs", path, "")
 	refused("an id of a client with the token", path, position)
 	refused("another pass", path, "A"+id)
@@ -65,15 +65,15 @@ func TestUsedTicketsAreBounded(t *testing.T) {
 		ticket, _, _ := all.issue(lasting, now)
 		use := all.redeem(ticket, "/", "", now, nil)
 		all.release(use, true, now)
-		tickets, passes = append(tickets, ticket), append(passes, use.pass)
+		tickets, passes = append(tickets, ticket), append(passes, use.resumeKey)
 	}
 	if all.redeem(tickets[0], "/", passes[0], now, nil) != nil {
 		t.Error("the oldest of three still resumes")
 	}
-	if all.redeem(tickets[1], "/", passes[1], now.Add(passLife), nil) != nil {
+	if all.redeem(tickets[1], "/", passes[1], now.Add(resumeKeyLife), nil) != nil {
 		t.Error("an expired ticket resumes")
 	}
-	if all.redeem(tickets[2], "/", passes[2], now.Add(passLife-1), nil) == nil {
+	if all.redeem(tickets[2], "/", passes[2], now.Add(resumeKeyLife-1), nil) == nil {
 		t.Error("a ticket does not resume within its time")
 	}
 }

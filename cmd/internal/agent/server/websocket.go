@@ -35,7 +35,7 @@ func (c *apiCall) websocket(ctx context.Context) (any, error) {
 	}
 	conn := newWebsocketConn(ws, g.limits, func() { g.stats.streamsCutOff.Add(1) })
 	defer sp.WatchHost(up.socket, conn.giveUp)()
-	defer context.AfterFunc(c.term, func() { _ = conn.Close() })()
+	defer context.AfterFunc(c.validity, func() { _ = conn.Close() })()
 	var pinging sync.WaitGroup
 	defer pinging.Wait()
 	pinging.Go(conn.keepAlive) // ends when Serve closes conn
