@@ -13,7 +13,7 @@ import (
 	"github.com/parley-mesh/parley/internal/limit/jsonlimit"
 )
 
-// withJSON makes a handler of a method whose argument is the request's JSON body.
+// withJSON adapts a Backend method whose argument is the request's JSON body.
 func withJSON[In, Out any](method func(Backend, context.Context, In) (Out, error)) func(*apiCall, context.Context) (any, error) {
 	return withJSONUpTo(api.MaxJSON, method)
 }
@@ -43,7 +43,7 @@ func decodeStrictly(r io.Reader, v any) error {
 	return dec.Decode(v)
 }
 
-// withID makes a handler of a method whose argument is the ID of an outbox message.
+// withID adapts a method whose argument is the ID of an outbox message.
 func withID[Out any](method func(api.Agent, context.Context, string) (Out, error)) func(*apiCall, context.Context) (any, error) {
 	return func(c *apiCall, ctx context.Context) (any, error) {
 		return method(c.agent, ctx, c.to.Node+"/"+c.params.Get(api.ParamSeq))
@@ -100,7 +100,8 @@ func (c *apiCall) offer(ctx context.Context) (any, error) {
 	return streamLines(c, c.agent.Offer(ctx, o))
 }
 
-// outboxList is streamLines that writes many lines at once, since a list may have millions and never pauses.
+// outboxList is like streamLines, but buffers its output, because a list can have millions of entries and never waits
+// for more.
 func (c *apiCall) outboxList(ctx context.Context) (any, error) {
 	c.w.Header().Set("Content-Type", typeStream)
 	out := bufio.NewWriterSize(c.w, 32<<10)

@@ -9,19 +9,20 @@ import (
 	"github.com/parley-mesh/parley/internal/control/api"
 )
 
-// abandonedCost is what a message without a caller is charged beside its body, in bytes.
+// abandonedCost is the overhead in bytes charged for a message whose caller has disconnected, in addition to its
+// body.
 const abandonedCost = 16 << 10
 
-// deliverKeyed delivers a message with an idempotency key. Such a message goes on until its deadline when its caller
-// is killed, loses its connection or cancels. Otherwise the handler would be cancelled, and every repeat would find
-// that failure under the key.
+// deliverKeyed delivers a message with an idempotency key. Delivery continues until the deadline even if the caller
+// is killed, disconnects or cancels. Otherwise the handler would be cancelled, and every retry with that key would
+// get the stored failure.
 func (b *base) deliverKeyed(caller context.Context, d api.Delivery) (api.Result, error) {
 	var result api.Result
 	var err error
 	done := make(chan struct{})
 	abandoned := make(chan bool, 1)
 	cost := len(d.Body) + abandonedCost
-	b.serving.Go(func() { // ends at the deadline, or when the server closes
+	b.serving.Go(func() { // exits at the deadline, or when the server closes
 		result, err = b.deliverDetached(caller, d)
 		close(done)
 		if <-abandoned {
@@ -32,7 +33,8 @@ func (b *base) deliverKeyed(caller context.Context, d api.Delivery) (api.Result,
 	select {
 	case <-done:
 	case <-caller.Done():
-		// At the deadline the delivery explains itself. Beyond the budget the message keeps the place of its call.
+		// Return early only on a cancellation. After a timeout, the delivery's own error is more informative. If the
+		// budget is exhausted, keep the call open, so that its limits still apply.
 		if errors.Is(caller.Err(), context.Canceled) && b.ctx.Err() == nil && b.abandoned.take(cost) {
 			abandoned <- true
 			return api.Result{}, abandonedFault(d, caller.Err())

@@ -20,8 +20,8 @@ const (
 
 var jobQuery = []string{api.OptionWait.Name, api.ParamTimeout}
 
-// joinJobID makes one segment of the ID in a path below api.PathJobs, so its slashes need no escape.
-// An ID ends with a number, which no word behind it can be taken for.
+// joinJobID merges the path segments of a job ID into one, so that its slashes need no escaping. An ID ends with a
+// number, so a trailing "result" or "retry" is never part of it.
 func joinJobID(segments []string) []string {
 	first, end := strings.Count(pathJob, "/"), len(segments)
 	if last := pathJob + "/" + segments[end-1]; last == pathJobResult || last == pathJobRetry {
@@ -50,7 +50,7 @@ func (c *apiCall) jobResult(ctx context.Context) (any, error) {
 	if err := job.CheckResult(); err != nil {
 		return nil, err
 	}
-	if c.gateway != nil { // a client that reads slowly holds the result meanwhile
+	if c.gateway != nil { // the result stays in memory while a slow client reads it
 		memory := bodyBudget{c.gateway}
 		if err := memory.Take(len(job.Result)); err != nil {
 			return nil, err
@@ -62,14 +62,14 @@ func (c *apiCall) jobResult(ctx context.Context) (any, error) {
 	return nil, c.respond(c.status, job.Result)
 }
 
-// respondThrottled reads a large result again once few others are being written. The wait does not count against the
-// call's timeout, because the job has finished and every turn is short.
+// respondThrottled waits until few other large results are being written, and then rereads and writes this one. The
+// wait does not count against the call's timeout, because the job has finished and each write has a short deadline.
 func (c *apiCall) respondThrottled(id string) error {
 	select {
 	case c.resultSlots <- struct{}{}:
 		defer func() { <-c.resultSlots }()
 	case <-c.r.Context().Done():
-		return api.Stopping("", nil) // or else the client has gone
+		return api.Stopping("", nil) // or the client has disconnected, and nobody reads this error
 	}
 	ctx, cancel := context.WithTimeout(c.r.Context(), max(c.timeout, defaultCallTimeout))
 	defer cancel()
@@ -81,7 +81,7 @@ func (c *apiCall) respondThrottled(id string) error {
 	return c.respond(c.status, job.Result)
 }
 
-// job makes a call on the job of the request's path.
+// job performs a call on the job in the request's path.
 func (c *apiCall) job(ctx context.Context, asked api.JobCall) (api.Job, error) {
 	if c.gateway != nil {
 		if err := checkTimeout(c.timeout); err != nil {
@@ -99,8 +99,8 @@ func (c *apiCall) job(ctx context.Context, asked api.JobCall) (api.Job, error) {
 	return c.jobFor(ctx, c.rights, asked)
 }
 
-// enterWait reserves a place for a request that waits for a job. At the gateway it counts as a stream,
-// so that waits leave connections for other calls.
+// enterWait reserves a slot for a request that waits for a job. At the gateway, a wait counts as a stream, so that
+// waits cannot use up all connections.
 func (c *apiCall) enterWait() (leave func(), err error) {
 	if c.gateway != nil {
 		return c.gateway.enterStream()

@@ -8,13 +8,13 @@ import (
 	"github.com/parley-mesh/parley/internal/control/api"
 )
 
-// grant is what a token or ticket gives its holder.
+// A grant is the authorization that a token or ticket gives its holder.
 type grant struct {
 	rights   rights.Rights
-	validity context.Context // ends when the token is removed or narrowed
+	validity context.Context // cancelled when the token is removed or loses a right
 }
 
-// keyring has the tokens in force. They are looked up by their hash, so the timing reveals nothing about them.
+// keyring holds the valid tokens. They are looked up by hash, so timing reveals nothing about them.
 type keyring struct {
 	mu     sync.Mutex
 	tokens map[secret]heldToken
@@ -22,7 +22,7 @@ type keyring struct {
 
 type heldToken struct {
 	grant
-	invalidate context.CancelFunc // ends the term
+	invalidate context.CancelFunc // cancels validity
 }
 
 func (k *keyring) find(token string) (_ grant, ok bool) {
@@ -33,7 +33,7 @@ func (k *keyring) find(token string) (_ grant, ok bool) {
 	return held.grant, ok
 }
 
-// replace puts tokens in force. A token that keeps all its rights keeps its term.
+// replace replaces the valid tokens. Existing grants stay valid for each token that keeps all its rights.
 func (k *keyring) replace(tokens Tokens) (change api.TokenChange) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
@@ -70,6 +70,6 @@ func newHeldToken() (held heldToken) {
 	return held
 }
 
-// ReplaceTokens puts tokens in force, and ends the streams, websockets and tickets of each token that has lost a right.
-// Its other calls that are under way may finish.
+// ReplaceTokens replaces the valid tokens, and closes the streams, websockets and tickets of each token that has lost
+// a right. Other calls in progress may finish.
 func (g *HTTPServer) ReplaceTokens(tokens Tokens) api.TokenChange { return g.keyring.replace(tokens) }

@@ -9,34 +9,35 @@ import (
 	"github.com/parley-mesh/parley/internal/control/api"
 )
 
-// limits of a server. The control socket has only bodies, header, body, idle, and those from inFlight on.
+// limits holds a server's limits. The control socket uses only bodies, header, body, idle, and the fields from
+// inFlight on.
 type limits struct {
-	conns     int           // connections
+	conns     int
 	streams   int           // event streams and websockets
 	bodies    int           // bytes of bodies in memory
 	tickets   int           // unused tickets
 	queries   int           // concurrent requests of all queries, each of which may hold a reply
-	header    time.Duration // for a request's header
-	body      time.Duration // for its body
-	write     time.Duration // for a response, or one event
-	idle      time.Duration // between requests
-	alive     time.Duration // between keepalives of a stream
-	ticket    time.Duration // until an unused ticket expires
+	header    time.Duration // timeout for reading a request's header
+	body      time.Duration // timeout for reading its body
+	write     time.Duration // timeout for writing a response or one event
+	idle      time.Duration // timeout between requests
+	alive     time.Duration // keepalive interval of a stream
+	ticket    time.Duration // lifetime of an unused ticket
 	resume    time.Duration // how long a feed outlives its connection
-	histories int           // bytes of the latest events of all feeds
-	history   int           // bytes of a feed's latest events
+	histories int           // bytes of event history, for all feeds
+	history   int           // bytes of event history, per feed
 
-	inFlight  int // calls of one session
-	window    int // bytes of their bodies
-	abandoned int // bytes of the messages with a key that go on without their callers
-	waits     int // for jobs, of all callers; each has a goroutine, and takes about 18 KiB
+	inFlight  int // concurrent calls per session
+	window    int // bytes of those calls' bodies
+	abandoned int // bytes of keyed messages whose callers have disconnected
+	waits     int // concurrent waits for jobs; each has a goroutine and takes about 18 KiB
 
-	unread     int           // bytes of large responses that local clients may take any time to read
-	unreadTime time.Duration // for reading each further one
+	unread     int           // bytes of large responses that local clients may read without a timeout
+	unreadTime time.Duration // timeout for reading a response beyond unread
 
-	drain      time.Duration // for calls in progress when a server closes
-	closeGrace time.Duration // for canceled calls to write their error
-	restore    time.Duration // between checks of the control socket's files
+	drain      time.Duration // time for calls in progress when a server closes
+	closeGrace time.Duration // time for canceled calls to write their error
+	restore    time.Duration // interval between checks of the control socket's files
 }
 
 func defaultLimits() limits {
@@ -54,29 +55,30 @@ func defaultLimits() limits {
 // DefaultClients is the default of HTTPConfig.Clients.
 const DefaultClients = 4096
 
-// callConns is how many connections one address has for its calls, beside those of all streams.
+// callConns is the number of connections that one address can use for calls, in addition to streams.
 const callConns = 64
 
-// withClients returns the limits of a gateway for so many streams. They may all come from one proxy, and one address
-// gets half of the connections. They may all ask for a ticket at once, as after a restart.
+// withClients scales the limits of a gateway to n streams. All streams may come from one proxy, and one address gets
+// only half of the connections. All clients may also request a ticket at the same time, for example after a restart.
 func (l limits) withClients(n int) limits {
 	l.streams, l.conns, l.tickets = n, max(l.conns, 2*(n+callConns)), max(l.tickets, n)
 	return l
 }
 
-// clientsWithin returns the most clients whose connections leave half of so many descriptors to the node.
+// clientsWithin returns the largest number of clients whose connections leave half of the given file descriptors to
+// the node.
 func clientsWithin(files int) int { return max(files/4-callConns, defaultLimits().streams) }
 
 const (
-	maxLocalHeader     = 64 << 10        // bytes of a header at the control socket
-	maxHeader          = 16 << 10        // bytes of a header at the gateway
-	maxTimeout         = 24 * time.Hour  // the longest timeout that a call may ask for
-	defaultCallTimeout = 5 * time.Second // the default timeout of a call
-	maxResultWrites    = 16              // large job results that are written beyond limits.unread
-	bodyCost           = 1 << 10         // bytes of overhead that each body is charged
+	maxLocalHeader     = 64 << 10       // bytes of a header at the control socket
+	maxHeader          = 16 << 10       // bytes of a header at the gateway
+	maxTimeout         = 24 * time.Hour // the longest timeout that a call may ask for
+	defaultCallTimeout = 5 * time.Second
+	maxResultWrites    = 16      // concurrent writes of large job results beyond limits.unread
+	bodyCost           = 1 << 10 // bytes of overhead that each body is charged
 )
 
-// budget is a counting semaphore that never waits. The zero value is empty.
+// budget is a counting semaphore that never blocks. The zero value has no capacity.
 type budget struct {
 	mu   sync.Mutex
 	left int
@@ -108,14 +110,16 @@ func (b *budget) give(n int) {
 	b.left += n
 }
 
-// chargedBody is a request's body that takes the gateway's memory as it arrives, so a slow one holds no more than it has.
+// chargedBody charges a request's body to the gateway's memory as it is read, so that a slow client reserves only
+// what it has sent.
 type chargedBody struct {
 	io.ReadCloser
 	g    *HTTPServer
 	read int
 }
 
-// chargeBody refuses at once a body whose size does not fit now. A negative size is unknown. release must follow.
+// chargeBody wraps body, or rejects it immediately if size bytes do not fit now. A negative size means unknown. The
+// caller must call release on the result.
 func (g *HTTPServer) chargeBody(body io.ReadCloser, size int64) (*chargedBody, error) {
 	if size < 0 || size > api.MaxMessage {
 		size = api.MaxMessage

@@ -27,7 +27,7 @@ func (c *apiCall) answer(ctx context.Context) (any, error) {
 	if err := c.readBody(c.r.Body, 0); err != nil {
 		return nil, err
 	}
-	a := api.Answer{Reply: c.body, NoResult: len(c.body) == 0} // the commands that answer here know no results
+	a := api.Answer{Reply: c.body, NoResult: len(c.body) == 0} // the commands that use this route cannot distinguish an empty result from none
 	if c.failed {
 		a = api.Answer{Err: cmp.Or(string(c.body[:min(len(c.body), api.MaxReason)]), "failed without a reason")}
 		for v := range api.FlaggedVerdicts() {

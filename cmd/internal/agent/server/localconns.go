@@ -14,18 +14,18 @@ import (
 )
 
 const (
-	maxSurplus     = 8           // surplus connections that are open at one time; further ones wait in the kernel
+	maxSurplus     = 8           // limit on open surplus connections; further ones wait in the kernel's backlog
 	surplusTimeout = time.Second // for a surplus connection to send its request
 )
 
-// localListener keeps the clients of the control socket from taking the file descriptors that the node needs for its
-// peers and its files. Beyond their share, it returns each connection as a *surplusConn.
+// localListener prevents clients of the control socket from using up the file descriptors that the node needs for its
+// peers and files. Once clients exceed their share, Accept returns a *surplusConn.
 type localListener struct {
 	net.Listener
 	log     *ratelog.Log
 	closing <-chan struct{}
 	surplus chan struct{} // a semaphore
-	high    []net.Conn    // admitted with a descriptor in the last quarter; some may be closed by now
+	high    []net.Conn    // connections with a descriptor in the top quarter; some may have been closed
 }
 
 func (l *localListener) Accept() (net.Conn, error) {
@@ -49,9 +49,9 @@ func (l *localListener) Accept() (net.Conn, error) {
 	return c, nil
 }
 
-// admit reports whether conn is within the share of local clients. The kernel assigns the lowest free descriptor, so a
-// high one means that all lower ones are in use. Clients get a sixteenth of the limit from the last quarter, so that
-// they still work when peers use the rest, and they get nothing from the last thirty-second.
+// admit reports whether conn is within the share of local clients. The kernel assigns the lowest free descriptor, so
+// a high one means that all lower ones are in use. Within the top quarter of the descriptors, clients may use 1/16 of
+// the limit, so that they still work when peers use the rest. They never get the top 1/32.
 func (l *localListener) admit(conn net.Conn, limit int) bool {
 	descriptor, _ := openfiles.Descriptor(conn)
 	if descriptor < limit-limit/4 {
@@ -72,7 +72,7 @@ func (l *localListener) admit(conn net.Conn, limit int) bool {
 // members and doctor still work, and so that other callers learn why they are rejected.
 type surplusConn struct {
 	*net.UnixConn
-	limit   int // of the process's open files
+	limit   int // the process's open file limit
 	release func()
 	expiry  *time.Timer
 }

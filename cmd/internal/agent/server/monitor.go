@@ -17,7 +17,7 @@ const (
 	PathReady = "/readyz"
 )
 
-// monitorTimeout bounds one request to a Monitor.
+// monitorTimeout limits one request to a Monitor.
 const monitorTimeout = 30 * time.Second
 
 // Monitor is an agent's read-only HTTP port. It has no token.
@@ -48,7 +48,7 @@ func ListenMonitor(addr string, hosts []string) (*Monitor, error) {
 	return &Monitor{listener: HTTPListener{tcp: bound.(*net.TCPListener), hosts: append(hosts, strings.ToLower(host))}}, nil
 }
 
-// CheckMonitor finds the wrong settings that ListenMonitor would reject, without binding the address.
+// CheckMonitor returns an error for settings that ListenMonitor would reject, without binding the address.
 func CheckMonitor(addr string, hosts []string) error {
 	_, _, err := monitorAddr(addr)
 	if err == nil {
@@ -68,7 +68,7 @@ func monitorAddr(addr string) (host, port string, err error) {
 	return cmp.Or(host, "127.0.0.1"), port, nil
 }
 
-// URL returns the address of the page for this machine, or "" for a nil Monitor.
+// URL returns the URL at which this machine can open the page, or "" for a nil Monitor.
 func (m *Monitor) URL() string {
 	if m == nil {
 		return ""
@@ -76,7 +76,7 @@ func (m *Monitor) URL() string {
 	return m.listener.Info().URL
 }
 
-// Serve starts passing the requests that only read to h.
+// Serve starts passing GET and HEAD requests to h.
 func (m *Monitor) Serve(h http.Handler, log *slog.Logger) {
 	m.handler = h
 	m.base = newBase(http.HandlerFunc(m.guard), nil, log, defaultLimits(), maxHeader)
@@ -117,7 +117,7 @@ func (m *Monitor) Close() {
 	_ = m.listener.Close()
 	if m.base != nil {
 		m.base.stop()
-		_ = m.base.http.Close() // it only reports that the listener is closed
+		_ = m.base.http.Close() // it would only report that the listener is already closed
 		m.base.serving.Wait()
 	}
 }

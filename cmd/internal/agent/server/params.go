@@ -26,7 +26,7 @@ const (
 // args are the typed parameters of a request.
 type args struct {
 	to       api.SendOptions
-	group    string // of a broadcast or query
+	group    string // the target of a broadcast or query
 	headers  codec.Headers
 	timeout  time.Duration
 	listener api.ListenOptions
@@ -34,7 +34,7 @@ type args struct {
 	failed, dead bool
 }
 
-// delivery returns the message of that kind which a describes.
+// delivery builds a Delivery of the given kind from a.
 func (a args) delivery(kind string, body []byte) api.Delivery {
 	d := api.Delivery{Kind: kind, SendOptions: a.to, Headers: a.headers, Body: body}
 	if kind == api.KindBroadcast {
@@ -55,7 +55,7 @@ func (c *apiCall) checkTo() error {
 	return nil
 }
 
-// parseArgs converts the parameters that checkQuery has let pass.
+// parseArgs converts the parameters that checkQuery has accepted.
 func parseArgs(p url.Values) (args, error) {
 	a := args{
 		group:    p.Get(api.ParamTo),
@@ -84,7 +84,7 @@ func parseArgs(p url.Values) (args, error) {
 	return a, err
 }
 
-// parseParam is api.ParseParam that rejects the call.
+// parseParam is like api.ParseParam, but returns a usage rejection.
 func parseParam[T bool | int | time.Duration](p url.Values, name string, into *T) error {
 	if err := api.ParseParam(p, name, into); err != nil {
 		return usage("%v", err)
@@ -92,8 +92,8 @@ func parseParam[T bool | int | time.Duration](p url.Values, name string, into *T
 	return nil
 }
 
-// checkMessage rejects a message of a program that names no valid topic or receiver, and shortens its key.
-// The commands check theirs before they call.
+// checkMessage rejects a client library's message that has an invalid topic or receiver, and shortens its key. The
+// parley commands validate their own messages.
 func checkMessage(d *api.Delivery, _ time.Duration) error {
 	toAll := d.Kind == api.KindBroadcast || d.Kind == api.KindPublish
 	if err := codec.ValidTopic(d.Topic); err != nil {
@@ -133,14 +133,14 @@ func (c *apiCall) parse() error {
 	}
 	d := c.delivery(c.route.kind, nil)
 	if c.route.public == pathRequestAll {
-		d.Kind = api.KindBroadcast // like a broadcast, a query names no node
+		d.Kind = api.KindBroadcast // like a broadcast, a query has no single receiver to validate
 	}
 	err = checkPublicMessage(&d, c.timeout)
 	c.to.Key = d.Key
 	return err
 }
 
-// addHeaders adds the parameters that a message carries in headers to query.
+// addHeaders copies the parameters that were sent as HTTP headers into query.
 func (c *apiCall) addHeaders(query url.Values) error {
 	for _, topic := range c.r.Header.Values(headerTopic) {
 		query.Add(api.ParamTopic, topic)
@@ -168,7 +168,7 @@ func (c *apiCall) checkQuery(query url.Values) error {
 	return c.route.checkLocalQuery(query)
 }
 
-// checkLocalQuery rejects unknown parameters, so that the call of a newer command is not taken for another.
+// checkLocalQuery rejects unknown parameters, so that an option of a newer command is not silently ignored.
 func (rt route) checkLocalQuery(query url.Values) error {
 	for name := range query {
 		if name != api.ParamTimeout && !slices.Contains(rt.localQuery, name) {

@@ -16,13 +16,15 @@ import (
 	"github.com/parley-mesh/parley/internal/net/underlay"
 )
 
-// These calls lend the node's underlay.Router to the SP sockets of other processes. The agent neither sees their keys nor
-// reads their messages. api.PathDial has the protocol.
+// These calls let the SP sockets of other processes use the node's underlay.Router. The agent neither sees their keys
+// nor reads their messages. api.PathDial documents the protocol.
 
-// passTimeout is how long a process may leave its control connection full before a connection for it is dropped.
+// passTimeout is how long the agent waits for a process's full control connection before it drops a connection meant
+// for that process.
 const passTimeout = 10 * time.Second
 
-// maxInTransit is how many connections may await the receipt of one process. Further ones are dropped.
+// maxInTransit limits the connections passed to one process that it has not acknowledged yet. Further connections are
+// dropped.
 const maxInTransit = 1024
 
 // dial connects the caller to a service of another node.
@@ -51,14 +53,14 @@ func (c *apiCall) dial(ctx context.Context) (any, error) {
 	return nil, c.upgrade(ctx, header, func(control net.Conn) { underlay.Splice(control, conn, io.Copy) })
 }
 
-// passDialed passes conn, and returns when the caller hangs up or the node has lost the way of conn.
+// passDialed passes conn to the caller, and returns when the caller disconnects or the node loses the route of conn.
 func (c *apiCall) passDialed(control, conn net.Conn) {
 	if socket.Pass(control, conn) != nil { // the caller sees a failure
 		return
 	}
 	c.agent.Substitute(conn, &passedConn{control.(*net.UnixConn)})
 	if c.sendsReceipts() {
-		_ = socket.AwaitReceipt(control) // fails if the caller has gone
+		_ = socket.AwaitReceipt(control) // fails if the caller has disconnected
 	}
 	_ = conn.Close()
 	_, _ = io.Copy(io.Discard, control)
@@ -66,16 +68,19 @@ func (c *apiCall) passDialed(control, conn net.Conn) {
 
 func (c *apiCall) sendsReceipts() bool { return c.r.Header.Get(socket.HeaderReceipts) != "" }
 
-// passedConn stands for a connection of another process, which is at the other end of the embedded one.
+// passedConn represents a connection that was passed to another process. It embeds the control connection to that
+// process.
 type passedConn struct{ *net.UnixConn }
 
-// Close tells that process to close its connection. Without the byte it would take the end for the agent's.
+// Close tells the process to close the passed connection. It writes a byte first, because a bare EOF would mean that
+// the agent has exited.
 func (p *passedConn) Close() error {
-	_, _ = p.Write([]byte{0}) // fails if it has gone
+	_, _ = p.Write([]byte{0}) // fails if the process has exited
 	return p.UnixConn.Close()
 }
 
-// acceptFor passes the caller the connections that come to the gossip port for a port of the caller's, until it hangs up.
+// acceptFor passes the caller each connection that arrives at the gossip port for the caller's port, until the caller
+// disconnects.
 func (c *apiCall) acceptFor(ctx context.Context) (any, error) {
 	router := c.agent.Router()
 	if router == nil || !socket.PassesDescriptors {
@@ -91,7 +96,7 @@ func (c *apiCall) acceptFor(ctx context.Context) (any, error) {
 		inTransit := make(chan net.Conn, maxInTransit)
 		defer close(inTransit)
 		defer context.AfterFunc(ctx, func() { _ = shared.Close() })()
-		c.serving.Go(func() { // ends with control, which upgrade closes
+		c.serving.Go(func() { // exits when upgrade closes control
 			closeReceived(control, inTransit)
 			_ = shared.Close()
 			for conn := range inTransit {
@@ -102,7 +107,7 @@ func (c *apiCall) acceptFor(ctx context.Context) (any, error) {
 	})
 }
 
-// closeReceived closes the oldest connection in transit for each receipt, until control or inTransit ends.
+// closeReceived closes the oldest connection in transit for each receipt, until control or inTransit is closed.
 func closeReceived(control net.Conn, inTransit <-chan net.Conn) {
 	for socket.AwaitReceipt(control) == nil {
 		conn, ok := <-inTransit
@@ -138,8 +143,8 @@ func (c *apiCall) passAll(control net.Conn, shared net.Listener, inTransit chan<
 	}
 }
 
-// upgrade leaves HTTP, and calls use once the caller has read the response. It closes the connection when use
-// returns or ctx ends.
+// upgrade switches protocols, and calls use once the caller has read the response. It closes the connection when use
+// returns or ctx is done.
 func (c *apiCall) upgrade(ctx context.Context, header http.Header, use func(control net.Conn)) error {
 	c.serving.Add(1) // package http does not wait for a hijacked connection
 	defer c.serving.Done()
@@ -158,7 +163,8 @@ func (c *apiCall) upgrade(ctx context.Context, header http.Header, use func(cont
 
 var errCallerGone = errors.New("the caller disconnected")
 
-// switchProtocols answers 101, and returns the connection once the caller has read that.
+// switchProtocols hijacks the connection, responds with status 101, and returns the connection once the caller has
+// acknowledged that.
 func (c *apiCall) switchProtocols(ctx context.Context, header http.Header) (net.Conn, error) {
 	control, buffered, err := http.NewResponseController(c.w).Hijack()
 	if err != nil {
@@ -174,7 +180,7 @@ func (c *apiCall) switchProtocols(ctx context.Context, header http.Header) (net.
 	return control, nil
 }
 
-// foreignPort stands for the listener of another process. It accepts nothing.
+// foreignPort is a placeholder for the listener of another process. It accepts nothing.
 type foreignPort struct {
 	port   int
 	once   sync.Once

@@ -26,7 +26,7 @@ func (c *apiCall) pipe(ctx context.Context) (any, error) {
 		w.Header().Set("Trailer", api.HeaderFault)
 		w.Header().Set(api.HeaderNode, node)
 		w.WriteHeader(http.StatusOK)
-		_ = rc.Flush() // the first write reports a client that is gone
+		_ = rc.Flush() // the first write detects a disconnected client
 	})
 	if err == nil || !begun {
 		return nil, err

@@ -12,9 +12,9 @@ import (
 	"github.com/parley-mesh/parley/internal/net/sockerr"
 )
 
-// These calls serve "parley connect" and "parley expose". api.PathConnect has the protocol.
+// These calls serve "parley connect" and "parley expose". api.PathConnect documents the protocol.
 
-// withPorts makes a handler of a call that needs the agent's ports.
+// withPorts adapts a handler that needs the agent's ports.
 func withPorts(handle func(*apiCall, context.Context, *tunnel.Set) (any, error)) func(*apiCall, context.Context) (any, error) {
 	return func(c *apiCall, ctx context.Context) (any, error) {
 		ports := c.agent.Ports()
@@ -31,7 +31,7 @@ func (c *apiCall) connect(ctx context.Context, ports *tunnel.Set) (any, error) {
 }
 
 func (c *apiCall) expose(ctx context.Context, ports *tunnel.Set) (any, error) {
-	label := fmt.Sprintf("%.300s", c.params.Get(api.ParamEndpoint)) // it is only shown
+	label := fmt.Sprintf("%.300s", c.params.Get(api.ParamEndpoint)) // only for display
 	return streamLines(c, ports.Expose(ctx, api.Port{Name: c.params.Get(api.ParamPort), Groups: c.params[api.ParamGroup], To: label}))
 }
 
@@ -52,7 +52,7 @@ func (c *apiCall) answerPortCall(ctx context.Context, ports *tunnel.Set) (any, e
 	return nil, nil
 }
 
-// borrow leaves HTTP, and returns the caller's end of a connection. That outlasts the call.
+// borrow switches protocols and receives the caller's end of a connection, which outlives the call.
 func (c *apiCall) borrow(ctx context.Context) (tunnel.End, error) {
 	c.serving.Add(1) // package http does not wait for a hijacked connection
 	defer c.serving.Done()

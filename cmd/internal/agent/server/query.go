@@ -28,8 +28,8 @@ func requestAllQuery() []string {
 	return names
 }
 
-// audience lists the nodes that a query is for. An agent that has not seen its cluster knows only itself, so it refuses,
-// unless it remembers the members that are missing and can report them.
+// audience lists the nodes that a query addresses. It fails if the agent has not seen its cluster yet and knows only
+// itself. It succeeds if the agent remembers the missing members, because it can then report them.
 func (b *base) audience(ctx context.Context, to api.SendOptions) (api.Audience, error) {
 	if err := b.awaitJoin(ctx, false); err != nil {
 		return api.Audience{}, err
@@ -66,7 +66,8 @@ func (c *apiCall) requestAll(ctx context.Context) (any, error) {
 	}
 	defer c.gateway.queries.give(slots)
 
-	// The timeout of ctx applies to each node instead. A query can take long, so it stops if its token is removed.
+	// Replace ctx, because its timeout applies to each node rather than to the whole query. A query can take long, so
+	// it stops if its token is invalidated.
 	ctx, cancel := context.WithCancel(c.r.Context())
 	defer cancel()
 	defer context.AfterFunc(c.validity, cancel)()
@@ -76,7 +77,7 @@ func (c *apiCall) requestAll(ctx context.Context) (any, error) {
 	c.w.Header().Set(headerNodes, strconv.Itoa(audience.Size()))
 	c.extendWriteDeadline()
 	c.w.WriteHeader(http.StatusOK)
-	_ = c.flush() // the first line reports a client that is gone
+	_ = c.flush() // writing the first line detects a disconnected client
 	deliver := func(ctx context.Context, d api.Delivery) (api.Result, error) { return c.deliverFor(ctx, c.rights, d) }
 	lines := json.NewEncoder(c.w)
 	for reply := range q.Run(ctx, audience, deliver) {
@@ -100,7 +101,7 @@ func (c *apiCall) query() (api.Query, error) {
 	if err := cmp.Or(parseParam(c.params, parallel, &q.Parallel), parseParam(c.params, failFast, &q.FailFast)); err != nil {
 		return q, err
 	}
-	// An unset variable must not remove the safeguards of a rolling restart.
+	// Reject empty values, so that an unset variable cannot disable the safeguards of a rolling restart.
 	if c.params.Has(parallel) && q.Parallel == 0 {
 		return q, usage("%s is %.40q; use a number from 1 to %d", parallel, c.params.Get(parallel), api.MaxParallel)
 	}

@@ -36,7 +36,8 @@ func httpStatus(err error, f *api.Fault) int {
 	return f.HTTPStatus()
 }
 
-// asFault returns the Fault in err, or else an internal one. The result is not for a caller; see apiCall.fault.
+// asFault returns the Fault in err, or wraps err in an internal one. Do not send the result to a caller; use
+// apiCall.fault for that.
 func asFault(err error) *api.Fault {
 	if f, ok := errors.AsType[*api.Fault](err); ok {
 		return f
@@ -44,8 +45,8 @@ func asFault(err error) *api.Fault {
 	return api.NewFault(api.CodeInternal, "", err.Error(), err)
 }
 
-// fault returns a new Fault that reports err to the caller in the words of w. Every error of a route, a stream or a
-// session passes through it, so it is the one place where a caller with scopes loses the suggestion.
+// fault returns a new Fault that reports err to the caller in the wording w. Every error of a route, stream or
+// session passes through it, so it is the one place that removes suggestions for callers with scopes.
 //
 // If the call carried a message, a rejection is NOT DELIVERED and an unexpected error is UNKNOWN.
 func (c *apiCall) fault(err error, isMessage bool, w api.Wording) *api.Fault {

@@ -12,21 +12,21 @@ import (
 // pathTopic is served at the gateway only.
 const pathTopic = "/v1/topics/{topic}"
 
-// route is one call of the API. A segment "{name}" of a path is the parameter name.
+// A route is one call of the API. A path segment "{name}" sets the parameter name.
 type route struct {
 	method string
-	local  string     // path at the control socket; empty: not served there
-	public string     // path at the gateway; empty: not served there
+	local  string     // path on the control socket; empty if not served there
+	public string     // path on the gateway; empty if not served there
 	query  []string   // parameters that the gateway accepts
-	kind   string     // of the message that is its body, if it has one; faults then report its outcome
-	joined bool       // it needs the member list, so it waits for an agent that is joining; see also deliver
+	kind   string     // message kind, if the body is a message; faults then report its outcome
+	joined bool       // needs the member list, so it waits for the agent to join; see also deliver
 	stream bool       // runs without a timeout; the gateway accepts a ticket for it
-	needs  authorizer // the rights for it; nil: only the agent's user and root have them
+	needs  authorizer // nil restricts the route to the agent's user and root
 
-	localQuery []string // parameters that the control socket accepts, beside the timeout
+	localQuery []string // parameters that the control socket accepts, in addition to the timeout
 
-	// handle returns the response: a []byte as it is, nil if it has written the
-	// response itself, and any other value as JSON.
+	// handle returns the response. A []byte is written unchanged, and any other value as JSON. nil means that handle
+	// has written the response itself.
 	handle func(*apiCall, context.Context) (any, error)
 }
 
@@ -67,9 +67,8 @@ func answerQuery() []string {
 	return names
 }
 
-// routes is the whole API. A public path exposes a call to holders of a token
-// on any machine: it must also be listed in TestPublicRoutes and in openapi.json.
-// The {session} of a listener is a secret that only its own caller is told.
+// routes is the whole API. A public path exposes a call to token holders on any machine, and must also be listed in
+// TestPublicRoutes and in openapi.json. A listener's {session} is a secret that only the listener's own client knows.
 var routes = []route{
 	// The control socket and the gateway.
 	{method: "POST", local: api.PathSend, public: "/v1/nodes/{node}/send", kind: api.KindSend, localQuery: deliveryQuery, needs: mayDeliver, handle: (*apiCall).deliverBody,
@@ -152,8 +151,8 @@ var routes = []route{
 // maxPath exceeds the length of every valid path, in bytes.
 const maxPath = 1 << 10
 
-// findRoute sets c.route and c.params from the method and the path. Without a match it
-// returns the methods that the path has at this server.
+// findRoute sets c.route and c.params from the method and the path. If no route matches, it returns the methods that
+// this server allows for the path.
 func (c *apiCall) findRoute() (allowed []string) {
 	if len(c.r.URL.Path) > maxPath {
 		return nil
@@ -176,9 +175,9 @@ func (c *apiCall) findRoute() (allowed []string) {
 	return allowed
 }
 
-// matchPath compares segments as they were written and unescapes only parameters. Unlike
-// with http.ServeMux, no escape, dot or doubled slash leads to a route or a redirect.
-// A topic at the end of a path may contain slashes, since proxies decode %2F. So may the ID of a job.
+// matchPath compares segments verbatim and unescapes only parameters. Unlike with http.ServeMux, no escape, dot or
+// doubled slash leads to a route or a redirect. A job ID, or a topic at the end of a path, may contain slashes,
+// because proxies decode %2F.
 func matchPath(pattern string, segments []string) (url.Values, bool) {
 	last := strings.Count(pattern, "/")
 	if strings.HasSuffix(pattern, "/{"+api.ParamTopic+"}") && len(segments) > last {

@@ -10,13 +10,14 @@ import (
 	"github.com/parley-mesh/parley/internal/protocol"
 )
 
-// deliverFor is deliver for a caller that may send d. It closes two side ways out of a caller's scopes: an idempotency
-// key could block or stand in for a message on another topic, and suggestions name other topics, groups and nodes.
+// deliverFor delivers d, which the caller is authorized to send. For a caller with scopes, it closes two side
+// channels. It binds the idempotency key to the kind and topic, because the key could otherwise block or impersonate
+// a message on another topic. It also removes suggestions, which reveal other topics, groups and nodes.
 func (b *base) deliverFor(ctx context.Context, caller rights.Rights, d api.Delivery) (api.Result, error) {
 	if !caller.IsScoped() {
 		return b.deliver(ctx, d)
 	}
-	if d.Key != "" { // not by token, since a retry may come with a new one
+	if d.Key != "" { // not bound to the token, because a retry may use a new one
 		d.Put.PlainKey = d.Key
 		d.Key = protocol.BindKey(d.Kind, d.Topic, d.Key)
 	}
@@ -32,12 +33,14 @@ func (b *base) deliverFor(ctx context.Context, caller rights.Rights, d api.Deliv
 	return r, err
 }
 
-// errJobHidden is what a caller with scopes learns of a job that it may not see, and of one that does not exist.
+// errJobHidden is returned to a caller with scopes both for a job that it may not see and for one that does not
+// exist.
 var errJobHidden = api.Explain(api.CodeNoMessage, "", "no such job is visible to this token or ticket", api.Advise(
 	`it needs the scope "outbox" for the job's topic, and can see only jobs that were stored with a start time, %s or %s`, api.OptionAttempts, api.OptionResult), nil)
 
-// jobFor makes a call on a job within the caller's rights. Scopes do not reach a message without api.JobOptions:
-// its number is easy to guess, and a token that was issued only to store such messages must not cancel those of others.
+// jobFor performs a call on a job, subject to the caller's rights. A caller with scopes cannot access a message
+// without api.JobOptions: its number is easy to guess, and a token that was issued only to store such messages must
+// not cancel those of others.
 func (b *base) jobFor(ctx context.Context, caller rights.Rights, call api.JobCall) (api.Job, error) {
 	if !caller.IsScoped() {
 		return b.agent.Job(ctx, call)
@@ -56,9 +59,9 @@ func (b *base) jobFor(ctx context.Context, caller rights.Rights, call api.JobCal
 		job, err = b.agent.Job(ctx, call)
 	}
 	switch {
-	case job.IsBehind: // that message may have another topic
+	case job.IsBehind: // the earlier message may have another topic
 		job.Why = "behind an earlier message"
-	case job.Attempts == 0 && job.Reason != api.StateFailed: // the text is not its handler's
+	case job.Attempts == 0 && job.Reason != api.StateFailed: // the text did not come from the job's handler
 		job.Why = cmp.Or(job.PlainWhy, job.Why)
 	}
 	return job, err

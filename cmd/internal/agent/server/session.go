@@ -44,12 +44,13 @@ func (c *apiCall) session(ctx context.Context) (any, error) {
 		return c.fault(err, isMessage, sessionWording(wording))
 	}
 	cfg.Lost = func(int) {}
-	// Not ctx: it ends as soon as a client that has written its frames closes the connection.
+	// Do not use ctx, which is cancelled as soon as a client closes the connection, even if its frames are still
+	// unread.
 	session.Serve(c.base.ctx, session.NewSocketConn(conn, early), cfg)
 	return nil, nil
 }
 
-// sessionConfig returns what the sessions of the control socket and the gateway have in common.
+// sessionConfig returns the settings common to sessions on the control socket and the gateway.
 func (b *base) sessionConfig(caller rights.Rights) session.Config {
 	return session.Config{
 		Agent: joinedAgent{b.agent, b, caller}, Log: b.log, Rights: caller,
@@ -59,7 +60,7 @@ func (b *base) sessionConfig(caller rights.Rights) session.Config {
 	}
 }
 
-// joinedAgent is a Backend whose calls wait for its join, as the routes do.
+// joinedAgent wraps a Backend so that a session's calls wait for the join, as the routes do.
 type joinedAgent struct {
 	Backend
 	base   *base

@@ -16,14 +16,14 @@ import (
 	"github.com/parley-mesh/parley/internal/control/api"
 )
 
-// lagged reports missed events to a stream.
+// lagged is the event that tells a client that it has missed events.
 type lagged struct {
 	Type string    `json:"type"`
 	Time time.Time `json:"time"`
-	Lost int       `json:"lost,omitempty"` // how many; 0 if that is unknown because the stream was resumed
+	Lost int       `json:"lost,omitempty"` // 0 if the number is unknown because the stream was resumed
 }
 
-// missed counts n events that a stream was too slow for.
+// missed records that a slow stream lost n events, and returns the event that reports it.
 func (g *HTTPServer) missed(n int) lagged {
 	g.stats.streamsLost.Add(uint64(n))
 	return lagged{Type: api.ListenerLagged, Time: time.Now(), Lost: n}
@@ -60,8 +60,8 @@ func (c *apiCall) messages(ctx context.Context) (any, error) {
 	})
 }
 
-// streamEvents writes server-sent events until the source ends or the client leaves or stops
-// reading. It subscribes before it responds, so the client misses nothing after the response.
+// streamEvents writes server-sent events until the source is exhausted or the client disconnects or stops reading. It
+// subscribes before it responds, so the client misses nothing after the response.
 func streamEvents[T any](ctx context.Context, c *apiCall, subscribe func(context.Context) iter.Seq2[T, error], write func(*sse, T) error) error {
 	leave, err := c.gateway.enterStream()
 	if err != nil {
@@ -107,8 +107,8 @@ type sse struct {
 	stream string // prefix of the event IDs
 	n      int    // number of the last event
 
-	mu  sync.Mutex // one write at a time
-	err error      // of the first write that failed
+	mu  sync.Mutex // serializes writes
+	err error      // the first write error
 }
 
 // begin writes the header. A stream that is resumed without a replay starts with "lagged".

@@ -25,7 +25,6 @@ func (g *HTTPServer) Usage() []status.Limit {
 	}
 }
 
-// Stats returns what the gateway has counted.
 func (g *HTTPServer) Stats() api.HTTPStats {
 	c := &g.stats
 	return api.HTTPStats{

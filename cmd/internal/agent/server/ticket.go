@@ -15,16 +15,16 @@ import (
 	"github.com/parley-mesh/parley/internal/control/api"
 )
 
-// tickets each authenticate one stream. Browsers cannot add a header to an EventSource or a
-// WebSocket, and the token must stay out of URLs, which are logged.
+// tickets manages tickets, each of which authenticates one stream. They exist because browsers cannot add a header to
+// an EventSource or a WebSocket, and the token must stay out of URLs, which are logged.
 //
-// An EventSource reconnects to the same URL, so a used ticket must be able to resume its stream, yet be
-// worthless to a reader of the logs. Its event ids therefore begin with a second secret, the pass, which
-// the browser returns in the header Last-Event-ID.
+// An EventSource reconnects to the same URL, so a used ticket must be able to resume its stream, yet be worthless to
+// a reader of the logs. Its event IDs therefore begin with a second secret, the resume key, which the browser returns
+// in the Last-Event-ID header.
 //
 // Tickets are looked up by their hash, so the timing of a lookup reveals nothing about valid tickets.
 type tickets struct {
-	max  int // of each: unused tickets, and used ones without a connection
+	max  int // limit on unused tickets, and separately on used ones without a connection
 	life time.Duration
 
 	mu     sync.Mutex
@@ -52,9 +52,9 @@ type usedTicket struct {
 	grant
 	url       string
 	resumeKey string
-	hashed    secret     // the pass
+	hashed    secret     // hash of resumeKey
 	current   *ticketUse // nil between connections
-	idle      time.Time  // when the last connection ended
+	idle      time.Time  // when the last connection closed
 }
 
 // ticketUse is one connection that a ticket has authenticated.
@@ -84,8 +84,8 @@ func (t *tickets) issue(g grant, now time.Time) (ticket string, until time.Time,
 	return ticket, until, true
 }
 
-// redeem admits the first connection of a ticket, or a later one to the same url that has its pass.
-// A later one ends the earlier, by the cancel that came with it. release must follow, unless the result is nil.
+// redeem admits the first connection of a ticket, or a later connection to the same url with the right resume key. A
+// later connection cancels the earlier one. Unless the result is nil, the caller must call release.
 func (t *tickets) redeem(ticket, url, resumeKey string, now time.Time, cancel context.CancelFunc) *ticketUse {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -109,7 +109,7 @@ func (t *tickets) redeem(ticket, url, resumeKey string, now time.Time, cancel co
 	return stream.current
 }
 
-// release records the end of a connection. Its ticket is forgotten unless the client may have the pass.
+// release records that a connection has closed. It forgets the ticket unless the client may have the resume key.
 func (t *tickets) release(use *ticketUse, resumable bool, now time.Time) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -140,7 +140,7 @@ func (t *tickets) release(use *ticketUse, resumable bool, now time.Time) {
 	}
 }
 
-// revoke forgets the ticket of a pass that has appeared in a URL.
+// revoke forgets the ticket whose resume key has appeared in a URL.
 func (t *tickets) revoke(resumeKey string) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -148,7 +148,8 @@ func (t *tickets) revoke(resumeKey string) {
 	maps.DeleteFunc(t.used, func(_ secret, stream *usedTicket) bool { return stream.hashed == hashed })
 }
 
-// cutResumeKey splits an event id into the pass, which is empty for a client with the token, and the position in the stream.
+// cutResumeKey splits an event ID into the resume key, which is empty for a client that uses the token, and the
+// position in the stream.
 func cutResumeKey(eventID string) (resumeKey, position string) {
 	if resumeKey, position, found := strings.Cut(eventID, "."); found {
 		return resumeKey, position
@@ -156,7 +157,7 @@ func cutResumeKey(eventID string) (resumeKey, position string) {
 	return "", eventID
 }
 
-// ticket issues a ticket, which ends with the term of the caller's token.
+// ticket issues a ticket, which is invalidated together with the caller's token.
 func (c *apiCall) ticket(context.Context) (any, error) {
 	granted, err := c.ticketRights()
 	if err != nil {
@@ -170,9 +171,9 @@ func (c *apiCall) ticket(context.Context) (any, error) {
 	return map[string]any{"ticket": ticket, "expires": expires.UTC()}, nil
 }
 
-// ticketRights returns the rights of the scopes in the query, or without any those of the caller.
+// ticketRights returns the rights of the scopes in the query, or the caller's own rights if there are no scopes.
 func (c *apiCall) ticketRights() (none rights.Rights, err error) {
-	// A body has no meaning here. To ignore one with scopes would grant more than was asked for.
+	// The body is unused, but ignoring one that contains scopes would grant more than was requested.
 	body, _ := io.ReadAll(io.LimitReader(c.r.Body, maxScopeBytes))
 	if bytes.Contains(body, []byte(paramScope)) {
 		return none, usage("put scopes in the query, not the body, as in /v1/tickets?scope=subscribe+orders.*")
@@ -215,8 +216,8 @@ func (c *apiCall) releaseTicket() {
 	}
 }
 
-// lastPosition returns where the client left its stream, or "". A page that opens a new EventSource
-// cannot set the header, and names the event in the query. Its reconnects then have both.
+// lastPosition returns where the client left its stream, or "". A page that opens a new EventSource cannot set the
+// header, so it passes the event ID in the query. Its automatic reconnects then have both, and the header wins.
 func (c *apiCall) lastPosition() string {
 	resumeKey, position := cutResumeKey(c.params.Get(paramLastEventID))
 	if resumeKey != "" {
@@ -228,7 +229,7 @@ func (c *apiCall) lastPosition() string {
 	return position
 }
 
-// eventPrefix returns what the event ids of a stream begin with.
+// eventPrefix returns the prefix of a stream's event IDs.
 func (c *apiCall) eventPrefix(stream string) string {
 	if c.ticketUse == nil {
 		return stream

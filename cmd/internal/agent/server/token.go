@@ -20,10 +20,11 @@ const (
 // Tokens are the tokens of a gateway, each with its rights.
 type Tokens map[secret]rights.Rights
 
-// ParseTokens reads a token file. It is a policy with tokens in place of senders: each line has a token and one of its
-// scopes. A token that stands alone has all rights of a program. So no line that is deleted widens a token.
+// ParseTokens parses a token file. The format is that of a policy with tokens instead of senders: each line has a
+// token and one of its scopes. A token without a scope has all rights of a program, and may not appear on any other
+// line. Deleting a line therefore never widens a token's rights.
 //
-// It ignores what editors, secrets and env files put around a token: a byte order mark, white space and quotes.
+// It ignores what editors, secret stores and env files add around a token: a byte order mark, white space and quotes.
 // Lines may end with LF, CRLF or CR.
 //
 // The warnings list the lines whose token has all rights and does not look random. Neither they nor the error contain a token.
@@ -63,7 +64,7 @@ const (
 	maxTokenWarnings = 16
 )
 
-// addTokenLine adds a line to scopes, in which a token that stands alone has nil. It returns such a token, and otherwise "".
+// addTokenLine adds a line to scopes. For a token without a scope, it stores nil and returns the token.
 func addTokenLine(scopes map[secret][]rights.Scope, line string) (unscoped string, _ error) {
 	words := strings.Fields(line)
 	if comment := slices.IndexFunc(words, func(word string) bool { return word[0] == '#' }); comment >= 0 {
@@ -108,7 +109,7 @@ func inToken(r rune) bool {
 	return 'a' <= r && r <= 'z' || 'A' <= r && r <= 'Z' || '0' <= r && r <= '9' || strings.ContainsRune("-._~+/=", r)
 }
 
-// secret is a token that can be compared and not printed.
+// A secret is the hash of a token. It can be compared, but not printed.
 type secret [sha256.Size]byte
 
 func newSecret(token string) secret { return sha256.Sum256([]byte(token)) }

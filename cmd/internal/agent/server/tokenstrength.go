@@ -5,12 +5,13 @@ import (
 	"strings"
 )
 
-// A token that stands alone has all rights, so a heading, an underline or a placeholder in a token file opens the
-// gateway to anybody who guesses it. Such tokens stay valid, because earlier releases accepted them, and draw a warning.
+// A token without a scope has all rights, so a heading, an underline or a placeholder in a token file opens the
+// gateway to anybody who guesses it. Such tokens cause a warning but stay valid, because earlier releases accepted
+// them.
 
 const (
-	minUnpredictable = 10 // characters of a random token, of which a word counts as one
-	minDistinct      = 5  // different characters of a random token
+	minUnpredictable = 10 // minimum length of a random token, counting a word as one character
+	minDistinct      = 5  // minimum number of distinct characters in a random token
 )
 
 var (
