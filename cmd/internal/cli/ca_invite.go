@@ -92,7 +92,7 @@ func (o *caInviteOptions) Run(ctx context.Context, c *command.Invocation) error 
 	})
 }
 
-// Above maxInvitationNotes invitations, only those for patterns get an individual notice.
+// maxInvitationNotes is the number of invitations above which only those for patterns get an individual notice.
 const maxInvitationNotes = 20
 
 func (o *caInviteOptions) print(c *command.Invocation, i invited, isBulk bool) error {
