@@ -111,7 +111,7 @@ func (o *membersOptions) Run(ctx context.Context, c *command.Invocation) error {
 
 // partialViewWarning explains why the list of members that m returned may be incomplete, or returns "".
 func partialViewWarning(ctx context.Context, m admin.Cluster, members []api.Member) string {
-	if slices.ContainsFunc(members, isCutOff) {
+	if slices.ContainsFunc(members, isLeafWithoutHome) {
 		return "this node is a leaf that cannot reach any home, so nodes may be missing, and failed ones may be alive"
 	}
 	// A temporary node is not in its own list, so no entry can mark the list as partial.
@@ -121,8 +121,8 @@ func partialViewWarning(ctx context.Context, m admin.Cluster, members []api.Memb
 	return ""
 }
 
-// isCutOff reports whether m is the agent itself, and a leaf without a home.
-func isCutOff(m api.Member) bool { return m.Self && m.Leaf && len(m.Homes) == 0 }
+// isLeafWithoutHome reports whether m is the agent itself, and a leaf without a home.
+func isLeafWithoutHome(m api.Member) bool { return m.Self && m.Leaf && len(m.Homes) == 0 }
 
 // forgetMembers makes the agent forget the matching members that are not alive.
 func (o *membersOptions) forgetMembers(ctx context.Context, c *command.Invocation, match func(api.Member) bool) error {

@@ -98,7 +98,7 @@ func (o *contextAddOptions) Run(ctx context.Context, c *command.Invocation) erro
 	if err := o.saved.Resolve("."); err != nil {
 		return usage("the context %s was not saved: %v", name, err)
 	}
-	err = command.Timed(ctx, agent.JoinTime, func(ctx context.Context) error { return o.open(ctx, c, credentials, invitation) })
+	err = command.Timed(ctx, agent.JoinTime, func(ctx context.Context) error { return o.openCredentials(ctx, c, credentials, invitation) })
 	if err != nil {
 		return err
 	}
@@ -243,8 +243,8 @@ func (o *contextAddOptions) takeInvitation(c *command.Invocation) (i *charter.In
 	return i, nil
 }
 
-// open checks the credentials, or makes them. An invited identity joins once, so that it remembers members.
-func (o *contextAddOptions) open(ctx context.Context, c *command.Invocation, credentials command.GossipOptions, i *charter.Invitation) error {
+// openCredentials checks the credentials, or makes them. An invited identity joins once, so that it remembers members.
+func (o *contextAddOptions) openCredentials(ctx context.Context, c *command.Invocation, credentials command.GossipOptions, i *charter.Invitation) error {
 	node := cluster.Config{RetryJoin: o.saved.Join, SeedCommand: seedCommands(o.saved.Join), Logger: warningLog(c)}
 	if i != nil {
 		node.Name = randomName(i.Name)

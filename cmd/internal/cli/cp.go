@@ -106,7 +106,7 @@ func (o *cpOptions) Run(ctx context.Context, c *command.Invocation) error {
 	for _, s := range senders {
 		s.Agent = a
 	}
-	run := &copying{cpOptions: o, call: c, node: node, several: len(senders) > 1}
+	run := &copyRun{cpOptions: o, call: c, node: node, several: len(senders) > 1}
 	return command.Interruptible(ctx, func(ctx context.Context) error { return run.copyAll(ctx, senders) })
 }
 

@@ -74,11 +74,11 @@ func (l *progressLine) textLocked(p files.Progress) string {
 	share := float64(done) / float64(max(total, 1))
 	full := int(share * barWidth)
 	return fmt.Sprintf("%s [%s%s] %3d%% of %s  %s", l.name, strings.Repeat("#", full), strings.Repeat(".", barWidth-full),
-		int(100*share), amount(total), l.outlookLocked(p, total-done))
+		int(100*share), formatBytes(total), l.etaLocked(p, total-done))
 }
 
-// outlookLocked says how long the missing bytes will take, or why that is not known.
-func (l *progressLine) outlookLocked(p files.Progress, missing int64) string {
+// etaLocked says how long the missing bytes will take, or why that is not known.
+func (l *progressLine) etaLocked(p files.Progress, missing int64) string {
 	if l.nodes == 1 {
 		switch {
 		case p.Step == files.StepWaiting, missing == 0:
@@ -86,7 +86,7 @@ func (l *progressLine) outlookLocked(p files.Progress, missing int64) string {
 		case p.Idle >= idleShown && !p.Unconfirmed:
 			return fmt.Sprintf("no progress for %v", p.Idle.Truncate(time.Second))
 		case p.Step == files.StepChecking:
-			return "verifying the partial copy: " + amount(p.Bytes)
+			return "verifying the partial copy: " + formatBytes(p.Bytes)
 		}
 	}
 	first, last := l.samples[0], l.samples[len(l.samples)-1]
@@ -95,11 +95,11 @@ func (l *progressLine) outlookLocked(p files.Progress, missing int64) string {
 	}
 	rate := float64(last.copied-first.copied) / last.at.Sub(first.at).Seconds()
 	left := time.Duration(min(float64(missing)/rate+1, 1e9)) * time.Second
-	return fmt.Sprintf("%s/s  %v left", amount(int64(rate)), left)
+	return fmt.Sprintf("%s/s  %v left", formatBytes(int64(rate)), left)
 }
 
-// without erases the line and calls print, which may write to the terminal.
-func (l *progressLine) without(print func()) {
+// whileErased erases the line and calls print, which may write to the terminal.
+func (l *progressLine) whileErased(print func()) {
 	if l != nil {
 		l.mu.Lock()
 		defer l.mu.Unlock()
@@ -108,10 +108,10 @@ func (l *progressLine) without(print func()) {
 	print()
 }
 
-func (l *progressLine) erase() { l.without(func() {}) }
+func (l *progressLine) erase() { l.whileErased(func() {}) }
 
-// amount formats a number of bytes.
-func amount(n int64) string {
+// formatBytes formats a number of bytes.
+func formatBytes(n int64) string {
 	for _, unit := range []string{"B", "KiB", "MiB", "GiB"} {
 		if n < 10000 {
 			return fmt.Sprintf("%d %s", n, unit)

@@ -16,8 +16,8 @@ import (
 	"github.com/parley-mesh/parley/internal/text/display"
 )
 
-// copying is one run of cp.
-type copying struct {
+// copyRun is one run of cp.
+type copyRun struct {
 	*cpOptions
 	call    *command.Invocation
 	node    string // or group
@@ -28,7 +28,7 @@ type copying struct {
 }
 
 // copyAll sends the files in turn. It stops at a failure that the later files would meet too.
-func (r *copying) copyAll(ctx context.Context, senders []*files.Sender) error {
+func (r *copyRun) copyAll(ctx context.Context, senders []*files.Sender) error {
 	var missing []string
 	var first, stop error
 	for _, s := range senders {
@@ -71,7 +71,7 @@ func concernsOneFile(err error) bool {
 }
 
 // timeFault returns the fault for copies that lack the time of their original, or nil.
-func (r *copying) timeFault() error {
+func (r *copyRun) timeFault() error {
 	if len(r.withoutTime) == 0 {
 		return nil
 	}
@@ -82,7 +82,7 @@ func (r *copying) timeFault() error {
 }
 
 // noteCopy records that node has a file. It returns whether the time was kept, or nil without --preserve.
-func (r *copying) noteCopy(node string, done files.Done) (timeKept *bool) {
+func (r *copyRun) noteCopy(node string, done files.Done) (timeKept *bool) {
 	r.arrived = true
 	if !r.preserve {
 		return nil
@@ -94,13 +94,13 @@ func (r *copying) noteCopy(node string, done files.Done) (timeKept *bool) {
 }
 
 // printFailure gives a failed file its record among those of the others.
-func (r *copying) printFailure(s *files.Sender, f api.Failure) {
+func (r *copyRun) printFailure(s *files.Sender, f api.Failure) {
 	if r.json && r.several {
 		_ = r.call.PrintJSON(receiptLine{File: s.Path, Node: r.node, Outcome: f.Outcome, Code: f.Code, Error: f.Error}) // standard error has it too
 	}
 }
 
-func (r *copying) copyOne(ctx context.Context, s *files.Sender) error {
+func (r *copyRun) copyOne(ctx context.Context, s *files.Sender) error {
 	line := r.showProgress(s)
 	if codec.IsGroup(r.node) {
 		return r.copyToGroup(ctx, s, line)
@@ -109,20 +109,20 @@ func (r *copying) copyOne(ctx context.Context, s *files.Sender) error {
 }
 
 // showProgress makes s say why it waits or retries. It returns the line that a terminal also gets, or nil.
-func (r *copying) showProgress(s *files.Sender) (line *progressLine) {
+func (r *copyRun) showProgress(s *files.Sender) (line *progressLine) {
 	c := r.call
 	if terminal.IsTerminal(c.Stderr) && !r.json {
 		line = newProgressLine(c.Stderr, s.Header.Name, s.Header.Size)
 		s.Progress = line.update
 	}
 	s.Retrying = func(reason string, left time.Duration) {
-		line.without(func() { c.Notice("%s; retrying for up to %v", display.Line(reason), left.Round(time.Second)) })
+		line.whileErased(func() { c.Notice("%s; retrying for up to %v", display.Line(reason), left.Round(time.Second)) })
 	}
-	s.Waiting = func(reason string) { line.without(func() { c.Notice("%s; still waiting", display.Line(reason)) }) }
+	s.Waiting = func(reason string) { line.whileErased(func() { c.Notice("%s; still waiting", display.Line(reason)) }) }
 	return line
 }
 
-func (r *copying) copyToNode(ctx context.Context, s *files.Sender, line *progressLine) error {
+func (r *copyRun) copyToNode(ctx context.Context, s *files.Sender, line *progressLine) error {
 	start := time.Now()
 	result, err := s.Send(ctx, r.node)
 	line.erase()
@@ -137,12 +137,12 @@ func (r *copying) copyToNode(ctx context.Context, s *files.Sender, line *progres
 			SHA256: result.SHA256, TimeKept: timeKept, Resumed: result.Resumed, Millis: millis(took),
 		})
 	}
-	r.call.Notice("%s is at %s: %s, verified, in %s", s.Header.Name, r.node, amount(s.Header.Size), short(took))
+	r.call.Notice("%s is at %s: %s, verified, in %s", s.Header.Name, r.node, formatBytes(s.Header.Size), short(took))
 	return nil
 }
 
 // copyToGroup prints a line for each member.
-func (r *copying) copyToGroup(ctx context.Context, s *files.Sender, line *progressLine) error {
+func (r *copyRun) copyToGroup(ctx context.Context, s *files.Sender, line *progressLine) error {
 	start := time.Now()
 	result, err := s.SendToGroup(ctx, r.node)
 	line.erase()
@@ -170,7 +170,7 @@ func (r *copying) copyToGroup(ctx context.Context, s *files.Sender, line *progre
 		return api.Explain(api.CodePartial, "", sprintf("cp failed for %d of %s", missed, members), advice, nil)
 	}
 	if !r.json {
-		r.call.Notice("%s is at %s: %s, verified, in %s", s.Header.Name, members, amount(s.Header.Size), short(time.Since(start)))
+		r.call.Notice("%s is at %s: %s, verified, in %s", s.Header.Name, members, formatBytes(s.Header.Size), short(time.Since(start)))
 	}
 	return nil
 }

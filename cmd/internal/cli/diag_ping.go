@@ -98,7 +98,7 @@ func (o *pingOptions) pingAll(ctx context.Context, c *command.Invocation, m admi
 	if !o.json {
 		c.Notice("PING %s", to.Node)
 	}
-	var stats pings
+	var stats pingStats
 	start := time.Now()
 	tick := time.NewTicker(o.interval)
 	defer tick.Stop()
@@ -127,7 +127,7 @@ func (o *pingOptions) pingAll(ctx context.Context, c *command.Invocation, m admi
 }
 
 // pingOnce sends one ping. It returns only errors that end the run.
-func (o *pingOptions) pingOnce(ctx context.Context, c *command.Invocation, m admin.Cluster, to api.SendOptions, stats *pings) error {
+func (o *pingOptions) pingOnce(ctx context.Context, c *command.Invocation, m admin.Cluster, to api.SendOptions, stats *pingStats) error {
 	seq := stats.sent + 1
 	one, cancel := context.WithTimeout(ctx, o.timeout)
 	defer cancel()
@@ -162,15 +162,15 @@ func (o *pingOptions) pingOnce(ctx context.Context, c *command.Invocation, m adm
 	return nil
 }
 
-// pings holds the statistics of a run.
-type pings struct {
+// pingStats holds the statistics of a run.
+type pingStats struct {
 	sent, received int
 	min, max, sum  time.Duration
 	squares        float64
 	last           error
 }
 
-func (s *pings) add(rtt time.Duration, err error) {
+func (s *pingStats) add(rtt time.Duration, err error) {
 	s.sent++
 	if err != nil {
 		s.last = err
@@ -186,7 +186,7 @@ func (s *pings) add(rtt time.Duration, err error) {
 }
 
 // String is the summary, as ping(8) has it.
-func (s *pings) String() string {
+func (s *pingStats) String() string {
 	lost := 0.0
 	if s.sent > 0 {
 		lost = 100 * float64(s.sent-s.received) / float64(s.sent)

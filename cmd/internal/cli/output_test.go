@@ -95,7 +95,7 @@ func TestMemberFilter(t *testing.T) {
 }
 
 func TestPingStatistics(t *testing.T) {
-	var s pings
+	var s pingStats
 	if got := s.String(); got != "0 sent, 0 received, 0% lost" {
 		t.Error(got)
 	}

@@ -118,7 +118,7 @@ func awaitOtherNode(ctx context.Context, m admin.Cluster) error {
 			return nil
 		}
 		if !pauseBeforeRepeat(ctx) {
-			if slices.ContainsFunc(members, isCutOff) {
+			if slices.ContainsFunc(members, isLeafWithoutHome) {
 				return api.NewFault(api.CodeNodeFailed, api.NotDelivered, `broadcast failed (NOT DELIVERED): this node is a leaf that cannot reach any home; check this machine's network and the members`, nil)
 			}
 			return api.NewFault(api.CodeEmptyGroup, api.NotDelivered, `broadcast failed (NOT DELIVERED): no other node is alive; see "parley members"`, nil)
