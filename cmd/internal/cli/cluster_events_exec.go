@@ -16,7 +16,8 @@ import (
 	"github.com/parley-mesh/parley/internal/text/display"
 )
 
-// runCommand runs --exec for the events of each instance of the local agent, until a signal or the end of --count.
+// runCommand runs --exec for membership events until a signal arrives or --count is reached. It reconnects if the
+// local agent restarts.
 func (o *eventsOptions) runCommand(ctx context.Context, c *command.Invocation) error {
 	if strings.TrimSpace(o.exec) == "" {
 		return usage("--exec is empty; specify a shell command, or omit --exec to print the events")
@@ -47,13 +48,13 @@ func (o *eventsOptions) runCommand(ctx context.Context, c *command.Invocation) e
 	})
 }
 
-// eventSource is the agent behind a control socket as an eventhandler.Source.
+// eventSource adapts an agent's control socket to eventhandler.Source.
 type eventSource struct {
 	*admin.Client
 	follower *follower
 }
 
-// AwaitJoin waits for the agent, and explains a long wait.
+// AwaitJoin waits until the agent is ready, and prints the reason if that takes long.
 func (s eventSource) AwaitJoin(ctx context.Context) error {
 	f := s.follower
 	explainAt, explained := time.Now().Add(time.Second), false // an ordinary restart needs no explanation

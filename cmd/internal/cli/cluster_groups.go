@@ -82,7 +82,7 @@ func (o *groupsOptions) Run(ctx context.Context, c *command.Invocation) error {
 	})
 }
 
-// print writes the members and the stored jobs. storedErr is why the jobs could not be counted.
+// print writes the members and the stored jobs. storedErr is the error from counting the jobs, if any.
 func (o *groupsOptions) print(c *command.Invocation, members []api.GroupMember, stored backlog.Summary, storedErr error) error {
 	if storedErr != nil {
 		c.Notice("warning: stored jobs are not shown: %s", display.Line(storedErr.Error()))
@@ -115,7 +115,8 @@ func (o *groupsOptions) print(c *command.Invocation, members []api.GroupMember, 
 	return nil
 }
 
-// noGroupsText explains an empty list. s may be a subscription in a group.
+// noGroupsText explains an empty list of groups. If s belongs to a subscription group, the text points out the
+// difference.
 func noGroupsText(s api.Subscription) string {
 	text := `no reachable node is in a group; start a worker with "parley listen --group NAME --exec COMMAND"`
 	if s.Group != "" {
@@ -145,7 +146,7 @@ func groupRows(members []api.GroupMember) [][]cell {
 	return rows
 }
 
-// groupsOf returns the groups of a live member, including those of its tags.
+// groupsOf returns the groups of a live member, including its tag groups.
 func groupsOf(m api.Member) (groups []string) {
 	if m.Status != "alive" {
 		return nil
@@ -161,7 +162,8 @@ func groupsOf(m api.Member) (groups []string) {
 	return groups
 }
 
-// serviceText returns the label and value that show a service. A group's URL means nothing.
+// serviceText returns the label and value to display for a service. A group's URL is meaningless, so its name is
+// shown instead.
 func serviceText(service, url string) (label, value string) {
 	if name, ok := strings.CutPrefix(service, cluster.GroupService); ok {
 		return "group", "@" + name
@@ -169,8 +171,8 @@ func serviceText(service, url string) (label, value string) {
 	return service, url
 }
 
-// oneNode returns target if it is a node, and a member that answers if it is a group.
-// It serves the commands that look at a single node.
+// oneNode resolves target for commands that inspect a single node. A group resolves to the member that answers a
+// ping.
 func oneNode(ctx context.Context, c *command.Invocation, m admin.Cluster, target string) (string, error) {
 	if !codec.IsGroup(target) {
 		return target, nil

@@ -13,7 +13,7 @@ import (
 type groupLine struct {
 	Group string `json:"group"`
 	*api.GroupMember
-	Jobs groupJobs `json:"jobs"` // of the whole group
+	Jobs groupJobs `json:"jobs"` // totals for the whole group
 }
 
 type groupJobs struct {
@@ -46,7 +46,6 @@ func isolationNote(g backlog.Group) string {
 		display.Word(g.Name), display.Count(int(g.Isolated), "job"))
 }
 
-// backlogRows returns the table of the groups that have stored jobs.
 func backlogRows(members []api.GroupMember, groups []backlog.Group) [][]cell {
 	size := make(map[string]int)
 	for _, m := range members {

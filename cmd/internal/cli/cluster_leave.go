@@ -57,8 +57,8 @@ func (o *leaveOptions) Run(ctx context.Context, c *command.Invocation) error {
 	})
 }
 
-// leaveWithinGrace applies the default timeout to each step, so that an unresponsive agent is still noticed, and
-// extends it once if the agent reports that its shutdown takes longer.
+// leaveWithinGrace applies the default timeout to each step separately, so that an unresponsive agent is still
+// detected. It extends the timeout once if the agent reports that its shutdown needs longer.
 func (o *leaveOptions) leaveWithinGrace(ctx context.Context, c *command.Invocation) error {
 	within := func(timeout time.Duration, do func(context.Context) error) error {
 		ctx, cancel := context.WithTimeout(ctx, timeout)
@@ -80,7 +80,7 @@ func (o *leaveOptions) leaveWithinGrace(ctx context.Context, c *command.Invocati
 		c.Notice("the agent is still finishing its work; waiting up to %s", longest)
 		err = within(longest, leave)
 		if err != nil && faultOf(err).Code == api.CodeUnreachable {
-			err = nil // it exited between the two calls
+			err = nil // the agent exited between the two calls
 		}
 	}
 	if err != nil {
@@ -89,7 +89,7 @@ func (o *leaveOptions) leaveWithinGrace(ctx context.Context, c *command.Invocati
 	return within(o.timeout, func(ctx context.Context) error { return finishLeave(ctx, c, a, remains) })
 }
 
-// finishLeave reports what an agent has left on disk, and waits until the next agent can use its socket.
+// finishLeave reports what remains in the agent's outbox, and waits until a new agent can use the socket.
 func finishLeave(ctx context.Context, c *command.Invocation, a *admin.Client, remains api.OutboxContents) error {
 	if warning := remains.Warning(); warning != "" {
 		c.Notice("%s", display.Line(warning))

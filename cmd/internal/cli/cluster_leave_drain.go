@@ -59,7 +59,7 @@ func followDrain(ctx context.Context, c *command.Invocation, a *admin.Client, ti
 			return p.OutboxContents, err
 		}
 		watchdog.Reset(drainSilence)
-		p.Results = 0 // the drain does not wait for them
+		p.Results = 0 // the drain does not wait for results
 		latest = p
 		switch {
 		case p == shown:
@@ -74,7 +74,7 @@ func followDrain(ctx context.Context, c *command.Invocation, a *admin.Client, ti
 	return api.OutboxContents{}, abandonedDrain(ctx, a, latest)
 }
 
-// abandonedDrain returns the error for a drain that this command has stopped following.
+// abandonedDrain returns the error for a drain that was interrupted, or whose agent stopped reporting progress.
 func abandonedDrain(ctx context.Context, a *admin.Client, latest api.DrainProgress) error {
 	code, message := api.CodeCanceled, `interrupted; check whether the agent is still running with "parley info"`
 	switch {

@@ -114,17 +114,16 @@ func partialViewWarning(ctx context.Context, m admin.Cluster, members []api.Memb
 	if slices.ContainsFunc(members, isLeafWithoutHome) {
 		return "this node is a leaf that cannot reach any home, so nodes may be missing, and failed ones may be alive"
 	}
-	// A temporary node is not in its own list, so no entry can mark the list as partial.
+	// A temporary node does not list itself, so isLeafWithoutHome cannot detect its partial view.
 	if node, ok := m.(*agent.Temporary); ok && errors.Is(wiring.LeafTrackerOf(node.Cluster).AwaitTracked(ctx, "*"), wiring.ErrPartialView) {
 		return "nodes may be missing, because this command cannot reach the members that list the leaves and the nodes that are down"
 	}
 	return ""
 }
 
-// isLeafWithoutHome reports whether m is the agent itself, and a leaf without a home.
+// isLeafWithoutHome reports whether m is the local agent, and is a leaf with no home.
 func isLeafWithoutHome(m api.Member) bool { return m.Self && m.Leaf && len(m.Homes) == 0 }
 
-// forgetMembers makes the agent forget the matching members that are not alive.
 func (o *membersOptions) forgetMembers(ctx context.Context, c *command.Invocation, match func(api.Member) bool) error {
 	if len(o.Join) > 0 {
 		return usage("--forget cannot be combined with --join, because each agent has its own list; run it on the agent's machine")
@@ -176,7 +175,7 @@ func (o *membersOptions) rows(members []api.Member) [][]cell {
 	for _, m := range members {
 		since := age(m.Since)
 		if len(o.Join) > 0 && m.Status == "alive" {
-			since = "-" // a node that came a moment ago has not seen it
+			since = "-" // a temporary node has just joined, so it does not know
 		}
 		addr := m.Addr
 		if m.Leaf {
@@ -194,7 +193,7 @@ func (o *membersOptions) rows(members []api.Member) [][]cell {
 	return rows
 }
 
-// memberSummary counts the leaves that are away apart from the failed nodes.
+// memberSummary formats the member counts. Leaves that are away are not counted as failed.
 func memberSummary(n api.MemberCounts) string {
 	summary := sprintf("%d alive, %d left, %d failed", n.Alive, n.Left, n.Failed-n.Away)
 	if n.Away > 0 {
@@ -223,7 +222,6 @@ func statusColour(status string) string {
 	return plain
 }
 
-// memberFilter makes a filter of the flags' values.
 func memberFilter(name string, status, tags []string) (func(api.Member) bool, error) {
 	matchName, err := nameFilter(name)
 	if err != nil {

@@ -54,7 +54,6 @@ func setTags(args []string) (api.TagChange, error) {
 
 func deleteTags(keys []string) (api.TagChange, error) { return api.TagChange{Delete: keys}, nil }
 
-// parseTags reads KEY=VALUE.
 func parseTags(args []string) (map[string]string, error) {
 	tags := make(map[string]string, len(args))
 	for _, arg := range args {
@@ -67,11 +66,11 @@ func parseTags(args []string) (map[string]string, error) {
 	return tags, nil
 }
 
-// fromArguments is the source of tags that are not the values of a flag.
+// fromArguments is the Source for tags that are given as positional arguments.
 const fromArguments = command.FromDefault
 
-// tagWarnings returns a warning for each KEY=VALUE that looks like several tags. It is not an error, because
-// gossip tags may have such values. The advice uses the syntax of the place where the tags were written.
+// tagWarnings returns a warning for each KEY=VALUE that looks like several tags. It is not an error, because such
+// values are valid. The advice uses the syntax of the tags' source, such as a flag or a file.
 func tagWarnings(tags []string, from command.Source) (warnings []string) {
 	for _, tag := range tags {
 		meant := suggest.Tags(tag)
@@ -102,7 +101,6 @@ func tagWarnings(tags []string, from command.Source) (warnings []string) {
 	return warnings
 }
 
-// warnOfTagFlag prints the tagWarnings for the command's --tag.
 func warnOfTagFlag(c *command.Invocation) {
 	tag := c.Settings()["tag"]
 	warn(c, tagWarnings(tag.Values, tag.From))
@@ -118,7 +116,7 @@ type tagsOptions struct {
 	localOptions
 	json bool
 
-	change func(args []string) (api.TagChange, error) // of the subcommand
+	change func(args []string) (api.TagChange, error)
 }
 
 func tagsCall(change func(args []string) (api.TagChange, error)) func() command.Options {

@@ -68,7 +68,7 @@ identity, and saves its path and the seeds.`,
 type contextAddOptions struct {
 	saved command.Context
 	force bool
-	dial  command.DialOptions // for this call only
+	dial  command.DialOptions // used for this call only, and not saved
 }
 
 func (o *contextAddOptions) Flags(f *command.Flags) {
@@ -112,7 +112,6 @@ func (o *contextAddOptions) Run(ctx context.Context, c *command.Invocation) erro
 	return nil
 }
 
-// currentContext returns the value of PARLEY_CONTEXT.
 func currentContext(c *command.Invocation) string { return command.Unquote(c.Getenv("PARLEY_CONTEXT")) }
 
 // completeContext is a Completer for a first argument that names a context.
@@ -214,7 +213,7 @@ func (*contextRemoveOptions) Run(_ context.Context, c *command.Invocation) error
 	return nil
 }
 
-// takeInvitation replaces the invitation among the flags by its seeds, and by a place for the identity.
+// takeInvitation replaces an invitation in --join with its seeds, and chooses a directory for the identity.
 func (o *contextAddOptions) takeInvitation(c *command.Invocation) (i *charter.Invitation, err error) {
 	s := &o.saved
 	if value := command.Unquote(c.Getenv("PARLEY_JOIN")); len(s.Join) == 0 && s.Agent+s.Socket == "" && command.IsInvitation(value) {
@@ -232,7 +231,7 @@ func (o *contextAddOptions) takeInvitation(c *command.Invocation) (i *charter.In
 	if s.Identity != "" {
 		return i, nil
 	}
-	dir, err := statedir.Node(i.Cluster, i.Name) // an agent with the same invitation shares it
+	dir, err := statedir.Node(i.Cluster, i.Name) // shared with an agent that uses the same invitation
 	if charter.IsPattern(i.Name) {
 		dir, err = statedir.OfPattern(i.Cluster, i.Name, "context-"+c.Arg(0))
 	}
@@ -243,7 +242,8 @@ func (o *contextAddOptions) takeInvitation(c *command.Invocation) (i *charter.In
 	return i, nil
 }
 
-// openCredentials checks the credentials, or makes them. An invited identity joins once, so that it remembers members.
+// openCredentials validates the credentials, or creates them from the invitation. With a charter it also joins once,
+// so that the identity remembers the members.
 func (o *contextAddOptions) openCredentials(ctx context.Context, c *command.Invocation, credentials command.GossipOptions, i *charter.Invitation) error {
 	node := cluster.Config{RetryJoin: o.saved.Join, SeedCommand: seedCommands(o.saved.Join), Logger: warningLog(c)}
 	if i != nil {

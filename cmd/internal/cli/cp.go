@@ -73,7 +73,7 @@ type copied struct {
 	Outcome  string  `json:"outcome"`
 	Path     string  `json:"path"` // at the receiver
 	Size     int64   `json:"size"`
-	Bytes    int64   `json:"bytes"` // the released name of Size
+	Bytes    int64   `json:"bytes"` // same as Size, kept for compatibility
 	SHA256   string  `json:"sha256"`
 	TimeKept *bool   `json:"time_kept,omitempty"` // with --preserve
 	Resumed  int     `json:"resumed"`             // attempts after the first
@@ -110,12 +110,12 @@ func (o *cpOptions) Run(ctx context.Context, c *command.Invocation) error {
 	return command.Interruptible(ctx, func(ctx context.Context) error { return run.copyAll(ctx, senders) })
 }
 
-// senders checks all files before the first is sent.
+// senders returns a Sender for each path. It validates all files before any is sent.
 func (o *cpOptions) senders(paths []string, node, name string) (all []*files.Sender, err error) {
 	if len(paths) > 1 && name != "" {
 		return nil, usage("%d files cannot all be named %s; use %s: without a name", len(paths), quote(name), node)
 	}
-	pathOf := make(map[string]string) // by the name at the receiver
+	pathOf := make(map[string]string) // keyed by the name at the receiver
 	for _, path := range paths {
 		info, err := regularFile(path, node)
 		if err != nil {

@@ -12,22 +12,22 @@ import (
 )
 
 const (
-	rateSpan  = 5 * time.Second // the rate is that of this time
-	idleShown = 3 * time.Second // without progress, until the line says so
+	rateSpan  = 5 * time.Second // window for the transfer rate
+	idleShown = 3 * time.Second // time without progress before the line reports a stall
 )
 
 // progressLine keeps one line of a terminal up to date with the transfers of a file.
 // Its methods may be called concurrently. A nil progressLine shows nothing.
 type progressLine struct {
 	name string
-	size int64 // of the file
+	size int64
 
 	mu      sync.Mutex
-	nodes   int                       // that get the file
+	nodes   int                       // number of receivers
 	latest  map[string]files.Progress // by node
-	has     map[string]int64          // bytes, by node
-	copied  int64                     // bytes in this run, without those that were resumed
-	samples []progressSample          // of the last rateSpan
+	has     map[string]int64          // bytes that each node has
+	copied  int64                     // bytes sent in this run, excluding resumed data
+	samples []progressSample          // samples within the last rateSpan
 	status  statusLine
 }
 
@@ -43,7 +43,6 @@ func newProgressLine(terminal io.Writer, name string, size int64) *progressLine 
 	}
 }
 
-// update shows the progress of one transfer.
 func (l *progressLine) update(p files.Progress) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -77,7 +76,7 @@ func (l *progressLine) textLocked(p files.Progress) string {
 		int(100*share), formatBytes(total), l.etaLocked(p, total-done))
 }
 
-// etaLocked says how long the missing bytes will take, or why that is not known.
+// etaLocked returns the rate and the estimated time remaining, or the reason why there is no estimate.
 func (l *progressLine) etaLocked(p files.Progress, missing int64) string {
 	if l.nodes == 1 {
 		switch {
@@ -110,7 +109,6 @@ func (l *progressLine) whileErased(print func()) {
 
 func (l *progressLine) erase() { l.whileErased(func() {}) }
 
-// formatBytes formats a number of bytes.
 func formatBytes(n int64) string {
 	for _, unit := range []string{"B", "KiB", "MiB", "GiB"} {
 		if n < 10000 {

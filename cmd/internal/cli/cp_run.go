@@ -16,18 +16,17 @@ import (
 	"github.com/parley-mesh/parley/internal/text/display"
 )
 
-// copyRun is one run of cp.
 type copyRun struct {
 	*cpOptions
 	call    *command.Invocation
-	node    string // or group
-	several bool   // files
+	node    string // the destination node or group
+	several bool   // there is more than one file
 
-	arrived     bool     // some node has got some file
-	withoutTime []string // nodes that have not kept the time of a file
+	arrived     bool     // at least one file reached at least one node
+	withoutTime []string // nodes that did not preserve a modification time
 }
 
-// copyAll sends the files in turn. It stops at a failure that the later files would meet too.
+// copyAll sends the files sequentially. It stops after an error that would also affect the remaining files.
 func (r *copyRun) copyAll(ctx context.Context, senders []*files.Sender) error {
 	var missing []string
 	var first, stop error
@@ -70,7 +69,7 @@ func concernsOneFile(err error) bool {
 	return ok && (f.Code == api.CodeHandlerFailed || f.Code == api.CodeUsage || f.Code == api.CodePartial)
 }
 
-// timeFault returns the fault for copies that lack the time of their original, or nil.
+// timeFault returns an error if any node did not preserve a modification time.
 func (r *copyRun) timeFault() error {
 	if len(r.withoutTime) == 0 {
 		return nil
@@ -93,10 +92,10 @@ func (r *copyRun) noteCopy(node string, done files.Done) (timeKept *bool) {
 	return &done.TimeKept
 }
 
-// printFailure gives a failed file its record among those of the others.
+// printFailure prints a JSON record for a failed file, if several files are sent with --json.
 func (r *copyRun) printFailure(s *files.Sender, f api.Failure) {
 	if r.json && r.several {
-		_ = r.call.PrintJSON(receiptLine{File: s.Path, Node: r.node, Outcome: f.Outcome, Code: f.Code, Error: f.Error}) // standard error has it too
+		_ = r.call.PrintJSON(receiptLine{File: s.Path, Node: r.node, Outcome: f.Outcome, Code: f.Code, Error: f.Error}) // the error is also on standard error
 	}
 }
 
@@ -108,7 +107,8 @@ func (r *copyRun) copyOne(ctx context.Context, s *files.Sender) error {
 	return r.copyToNode(ctx, s, line)
 }
 
-// showProgress makes s say why it waits or retries. It returns the line that a terminal also gets, or nil.
+// showProgress makes s report its waits and retries. On a terminal it also returns a progress line, and otherwise
+// nil.
 func (r *copyRun) showProgress(s *files.Sender) (line *progressLine) {
 	c := r.call
 	if terminal.IsTerminal(c.Stderr) && !r.json {
@@ -141,7 +141,7 @@ func (r *copyRun) copyToNode(ctx context.Context, s *files.Sender, line *progres
 	return nil
 }
 
-// copyToGroup prints a line for each member.
+// copyToGroup sends a file to every member of the group, and prints a line for each.
 func (r *copyRun) copyToGroup(ctx context.Context, s *files.Sender, line *progressLine) error {
 	start := time.Now()
 	result, err := s.SendToGroup(ctx, r.node)
@@ -161,7 +161,7 @@ func (r *copyRun) copyToGroup(ctx context.Context, s *files.Sender, line *progre
 	if err := cmp.Or(printReceipt(r.call, lines, r.json), context.Cause(ctx)); err != nil {
 		return err
 	}
-	if f := api.PartialView("cp", result.Unreached, missed-1, len(lines)-1); f != nil { // one line is not a node
+	if f := api.PartialView("cp", result.Unreached, missed-1, len(lines)-1); f != nil { // one line describes the partial view rather than a node
 		return f
 	}
 	members := counted(len(lines), "member") + " of " + r.node

@@ -94,8 +94,8 @@ func (o *doctorOptions) Run(ctx context.Context, c *command.Invocation) error {
 
 var resultColours = map[doctor.Result]string{doctor.Fail: red, doctor.Warn: yellow, doctor.Note: plain, doctor.Pass: green, doctor.Skip: faint}
 
-// printDiagnosis prints the notes and then the findings. A terminal gets a count of the other checks after them, and a
-// pipe or file gets a row for each before them.
+// printDiagnosis prints the notes and then the findings. On a terminal, a count of the passed checks follows. In a
+// pipe or file, each passed check gets a row at the top.
 func (o *doctorOptions) printDiagnosis(c *command.Invocation, view doctor.View) error {
 	if o.json {
 		for _, f := range slices.Concat(view.Findings, view.Notes, view.Passed) {
@@ -106,7 +106,7 @@ func (o *doctorOptions) printDiagnosis(c *command.Invocation, view doctor.View) 
 		}
 		return nil
 	}
-	const indent = 27 // of the third column
+	const indent = 27 // offset of the third column
 	width := max(40, min(cmp.Or(terminal.Columns(c.Stdout), 100), 120)-indent)
 	var rows [][]cell
 	brief := terminal.IsTerminal(c.Stdout)
@@ -155,7 +155,8 @@ func findingRow(f doctor.Finding, colour string) []cell {
 	return []cell{{string(f.Result), resultColours[f.Result]}, {f.Code, colour}, {doctor.Plain(f.Title), colour}}
 }
 
-// bugReport is the file of --gather. It takes single fields of api.Info, since others may hold secrets.
+// bugReport is the file that --gather writes. It copies only selected fields of api.Info, because the others may hold
+// secrets.
 type bugReport struct {
 	Program build     `json:"program"`
 	Profile string    `json:"profile,omitempty"`

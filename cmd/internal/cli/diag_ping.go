@@ -55,7 +55,7 @@ func (o *pingOptions) Flags(f *command.Flags) {
 	f.CompleteArgs(o.completeNodes)
 }
 
-// pong is one ping, in JSON.
+// pong is the JSON record of one ping.
 type pong struct {
 	Node   string    `json:"node"`
 	Seq    int       `json:"seq"`
@@ -126,7 +126,7 @@ func (o *pingOptions) pingAll(ctx context.Context, c *command.Invocation, m admi
 	return nil
 }
 
-// pingOnce sends one ping. It returns only errors that end the run.
+// pingOnce sends one ping. It returns an error only if pinging should stop.
 func (o *pingOptions) pingOnce(ctx context.Context, c *command.Invocation, m admin.Cluster, to api.SendOptions, stats *pingStats) error {
 	seq := stats.sent + 1
 	one, cancel := context.WithTimeout(ctx, o.timeout)
@@ -162,7 +162,6 @@ func (o *pingOptions) pingOnce(ctx context.Context, c *command.Invocation, m adm
 	return nil
 }
 
-// pingStats holds the statistics of a run.
 type pingStats struct {
 	sent, received int
 	min, max, sum  time.Duration
@@ -185,7 +184,7 @@ func (s *pingStats) add(rtt time.Duration, err error) {
 	s.squares += float64(rtt) * float64(rtt)
 }
 
-// String is the summary, as ping(8) has it.
+// String returns a summary in the format of ping(8).
 func (s *pingStats) String() string {
 	lost := 0.0
 	if s.sent > 0 {

@@ -30,7 +30,7 @@ type roundTrip struct {
 	Last   float64 `json:"rtt_ms"`
 	Probes int     `json:"probes"`
 
-	// To and Last again, under the names that the other commands have.
+	// Node and Millis repeat To and Last under the names that other commands use.
 	Node   string  `json:"node"`
 	Millis float64 `json:"time_ms"`
 }

@@ -69,7 +69,7 @@ func (o *traceOptions) Run(ctx context.Context, c *command.Invocation) error {
 	})
 }
 
-// tracedStep is one step in JSON.
+// tracedStep is the JSON record of one step.
 type tracedStep struct {
 	Step   string  `json:"step"`
 	Took   float64 `json:"time_ms"`

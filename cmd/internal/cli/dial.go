@@ -21,8 +21,8 @@ const closeTime = time.Second
 
 // localOptions are the flags of a command that calls the local agent.
 //
-// A command with another --timeout, or none, declares the flags of AgentOptions itself.
-// A command that has --wait binds it to wait.
+// A command with a different --timeout, or none, declares the flags of AgentOptions itself. A command with --wait
+// stores that flag in wait.
 type localOptions struct {
 	command.AgentOptions
 	timeout time.Duration
@@ -45,7 +45,7 @@ func (o *clusterOptions) Flags(f *command.Flags) {
 	o.JoinOptions.Flags(f)
 }
 
-// withAgent runs do with the local agent, within --timeout or until an interrupt.
+// withAgent calls do with the local agent. The context is cancelled after --timeout or on an interrupt.
 func (o *localOptions) withAgent(ctx context.Context, c *command.Invocation, do func(context.Context, *admin.Client) error) error {
 	return command.Timed(ctx, o.timeout, func(ctx context.Context) error {
 		a, err := o.agent(ctx, c)
@@ -57,7 +57,7 @@ func (o *localOptions) withAgent(ctx context.Context, c *command.Invocation, do 
 	})
 }
 
-// withCluster is connect within --timeout or until an interrupt.
+// withCluster is like connect, but cancels the context after --timeout or on an interrupt.
 func (o *clusterOptions) withCluster(ctx context.Context, c *command.Invocation, do func(context.Context, admin.Cluster) error) error {
 	return command.Timed(ctx, o.timeout, func(ctx context.Context) error { return o.connect(ctx, c, do) })
 }
@@ -104,7 +104,7 @@ func (o *clusterOptions) connect(ctx context.Context, c *command.Invocation, do 
 		return err
 	}
 	done := do(ctx, node)
-	// The node leaves in good order after an interrupt, too.
+	// Leave gracefully even after an interrupt.
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), max(closeTime, remaining(ctx)))
 	defer cancel()
 	if err := node.Close(ctx); done == nil && err != nil {
@@ -113,7 +113,7 @@ func (o *clusterOptions) connect(ctx context.Context, c *command.Invocation, do 
 	return done
 }
 
-// leaveFault is the fault for a temporary node that could not end in good order.
+// leaveFault returns the error for a temporary node that could not shut down gracefully.
 func leaveFault(err error) error {
 	return api.NewFault(api.CodeNoReply, api.Unknown, "leaving the cluster failed, so some messages may be lost (UNKNOWN): "+err.Error(), err)
 }
@@ -134,9 +134,9 @@ func (o *clusterOptions) dial(ctx context.Context, c *command.Invocation) (*agen
 	})
 }
 
-// directory runs do with the service directory of the local agent or, with --join,
-// of a temporary node. The agent offers what do advertises until do returns.
-// Connecting may take agent.JoinTime; do runs until ctx ends.
+// directory calls do with the service directory of the local agent or, with --join, of a temporary node. Services
+// that do advertises stay registered until it returns. Connecting is limited to agent.JoinTime, but do is limited
+// only by ctx.
 func (o *clusterOptions) directory(ctx context.Context, c *command.Invocation, do func(context.Context, sp.Node) error) error {
 	first, cancel := context.WithTimeout(ctx, agent.JoinTime)
 	defer cancel()
@@ -161,7 +161,7 @@ func (o *clusterOptions) directory(ctx context.Context, c *command.Invocation, d
 	return do(ctx, dir)
 }
 
-// leaveQuietly ends a temporary node through which no message was sent.
+// leaveQuietly closes a temporary node and ignores errors. Use it only if the node has sent no messages.
 func leaveQuietly(ctx context.Context, node *agent.Temporary) {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), closeTime)
 	defer cancel()
@@ -176,7 +176,7 @@ func remaining(ctx context.Context) time.Duration {
 	return time.Until(deadline)
 }
 
-// verboseLog is for what runs in this program for one call: it speaks with --verbose only.
+// verboseLog returns the logger for in-process nodes. It discards everything unless verbose is set.
 func verboseLog(c *command.Invocation, verbose bool) *slog.Logger {
 	if verbose {
 		return slog.New(slog.NewTextHandler(c.Stderr, &slog.HandlerOptions{Level: slog.LevelDebug}))

@@ -13,7 +13,7 @@ func checkProxy(c *command.Invocation, o command.GossipOptions) error {
 	if o.Identity == "" {
 		return usage(`--proxy makes this node a leaf, which requires an --identity; create one with "parley ca invite NAME" or "parley ca issue NAME"`)
 	}
-	address, _ := proxy.Parse(o.Proxy) // the flag has checked it
+	address, _ := proxy.Parse(o.Proxy) // already validated by the flag
 	switch from := c.Settings()["proxy"].From; {
 	case !address.HasPassword():
 	case from == command.FromFlag:
@@ -24,7 +24,7 @@ func checkProxy(c *command.Invocation, o command.GossipOptions) error {
 	return nil
 }
 
-// proxyToRepeat returns the value of --proxy for a command line that is printed, or "".
+// proxyToRepeat returns the --proxy value for a printed command line, with any password masked.
 func proxyToRepeat(text string) string {
 	address, _ := proxy.Parse(text)
 	if address.HasPassword() {
