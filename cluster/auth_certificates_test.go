@@ -81,7 +81,7 @@ func TestRenewalWithLargeCertificate(t *testing.T) {
 
 func TestCertificateOfUnreachableMemberIsFetchedFromAnother(t *testing.T) {
 	simulated(t, func(t *testing.T) {
-		w, cut := newPKI(t), newWall()
+		w, cut := newPKI(t), newPartition()
 		cut.set(true)
 		hub := w.start(t, "hub")
 		a := cut.start(t, "a", 0, withSecurity(w.security(t, "a", largeLeaf())))

@@ -182,7 +182,7 @@ func TestForgedRequestsDoNotStarveReplies(t *testing.T) {
 
 func TestMemberReturnsAfterForgedVerdictDuringPartition(t *testing.T) {
 	simulated(t, func(t *testing.T) {
-		w, partition := newPKI(t), newWall()
+		w, partition := newPKI(t), newPartition()
 		proven := func(name string, side int) *Node {
 			s := w.security(t, name, identity.Leaf{})
 			return partition.start(t, name, side, func(c *Config) { c.Security = s })
@@ -602,7 +602,7 @@ func announceSigned(t testing.TB, n *Node, s *Security, md codec.Metadata, addr 
 	t.Helper()
 	peer := &memberlist.Node{Name: roster.Key(s.Identity.Name(), md.Instance), Addr: addr.Addr().AsSlice(), Port: addr.Port(), PMin: 1, PMax: 5, PCur: 2}
 	peer.Meta = signed(t, s, md, addr)
-	return hear(n, peer)
+	return deliverAlive(n, peer)
 }
 
 // A compromised node announces and removes instances as fast as it can. Only its own name reaches the rate limit.
@@ -748,7 +748,7 @@ func TestInstanceCannotMove(t *testing.T) {
 		peer := aliveOf(t, &b.publisher.metadata)
 		peer.Addr, peer.Port, peer.Meta = r.Addr.Addr().AsSlice(), r.Addr.Port(), append(r.Signed(nil), seal...)
 		a.mergeRecord(peer.Meta)
-		if m, _ := a.Member("b"); m.Addr != b.Addr() || hear(a, peer) == nil {
+		if m, _ := a.Member("b"); m.Addr != b.Addr() || deliverAlive(a, peer) == nil {
 			t.Errorf("b is at %s; want its original address and the moved record rejected", m.Addr)
 		}
 	})

@@ -74,7 +74,7 @@ func TestRepairIsDelayedAndBacksOff(t *testing.T) {
 // memberlist never repairs that.
 func missedJoin(t *testing.T) (a, hub, late *Node) {
 	t.Helper()
-	w := newWall()
+	w := newPartition()
 	never := func(c *Config) {
 		c.hooks.memberlist = func(m *memberlist.Config) { m.PushPullInterval = 0 }
 	}

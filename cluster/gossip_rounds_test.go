@@ -10,9 +10,9 @@ import (
 	"github.com/parley-mesh/parley/cluster/internal/wire"
 )
 
-func TestDrawsEmptyTheQueueOfMemberlist(t *testing.T) {
+func TestTakeBroadcastsDrainsMemberlistQueue(t *testing.T) {
 	simulated(t, func(t *testing.T) {
-		n := newWall().start(t, "alone", 0)
+		n := newPartition().start(t, "alone", 0)
 		time.Sleep(time.Minute)
 		for range n.settings.untuned.RetransmitMult {
 			if news := n.transport.TakeBroadcasts(n.ml); len(news) != 1 || news[0][0] != wire.KindAlive {
@@ -27,7 +27,7 @@ func TestDrawsEmptyTheQueueOfMemberlist(t *testing.T) {
 
 func TestGossipGoesToTheDeadForAWhile(t *testing.T) {
 	simulated(t, func(t *testing.T) {
-		n := newWall().start(t, "self", 0)
+		n := newPartition().start(t, "self", 0)
 		ro := newRounds(n)
 		want := func(want ...string) {
 			t.Helper()

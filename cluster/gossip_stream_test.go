@@ -21,7 +21,7 @@ import (
 func labeled(n *Node, b []byte) []byte { return wire.Labeled(n.settings.Cluster, b) }
 
 // Announced sizes are checked for authenticated peers too.
-func TestAnnouncedSizes(t *testing.T) {
+func TestOversizedAndMalformedMessagesAreRefused(t *testing.T) {
 	state := func(nodes byte) []byte { // so many times 2^24
 		return slices.Concat([]byte{wire.KindPushPull, 0x83, 0xa5}, []byte("Nodes"), []byte{0xce, nodes, 0, 0, 0, 0xac},
 			[]byte("UserStateLen"), []byte{0}, []byte{0xa4}, []byte("Join"), []byte{0xc2})
@@ -39,14 +39,14 @@ func TestAnnouncedSizes(t *testing.T) {
 				{wire.KindPushPull, 0x81, 0xa1, 'x', 0xdd, 1},      // a value that is no number
 				{wire.KindUser, 0x81, 0xd9, 200, 1, 2, 3, 4, 5, 6}, // a long name
 			} {
-				hungUpOn(t, n, labeled(n, message))
+				sendAndAwaitClose(t, n, labeled(n, message))
 				if got := n.Stats().StreamsRefused; got != uint64(i+1) {
 					t.Errorf("%d streams are refused after %d", got, i+1)
 				}
 			}
 			// Each of these ended the process when memberlist opened what was sealed.
-			hungUpOn(t, n, labeled(n, []byte{10, 0, 0, 0, 29, 1}))
-			hungUpOn(t, n, labeled(n, append([]byte{10, 0, 0, 0, 0}, make([]byte, 64)...)))
+			sendAndAwaitClose(t, n, labeled(n, []byte{10, 0, 0, 0, 29, 1}))
+			sendAndAwaitClose(t, n, labeled(n, append([]byte{10, 0, 0, 0, 0}, make([]byte, 64)...)))
 			for i, message := range [][]byte{{}, labeled(n, []byte{wire.KindCompress, 1}), {wire.KindCompound, 1, 0, 2, wire.KindCompound, 0}} {
 				if len(message) == 0 && n.Keys() == nil {
 					message = []byte{wire.KindCompress} // an empty datagram is none
@@ -73,7 +73,7 @@ func TestShortVersionsAreRefused(t *testing.T) {
 		wire.Message(0, "Name", "b")[1:],
 		{0x81, 0xa3, 'V', 's', 'n', 0x91, 1}, // as an array
 	} {
-		hungUpOn(t, n, labeled(n, slices.Concat(wire.Message(wire.KindPushPull, "Nodes", uint32(2)), good, bad)))
+		sendAndAwaitClose(t, n, labeled(n, slices.Concat(wire.Message(wire.KindPushPull, "Nodes", uint32(2)), good, bad)))
 		if got := n.Stats().StreamsRefused; got != uint64(i+1) {
 			t.Errorf("%d streams are refused after %d", got, i+1)
 		}
@@ -81,8 +81,8 @@ func TestShortVersionsAreRefused(t *testing.T) {
 	join(t, start(t, "node2"), n)
 }
 
-// hungUpOn sends message, as a member does, and waits until the node ends the stream.
-func hungUpOn(t *testing.T, n *Node, message []byte) {
+// sendAndAwaitClose sends message, as a member does, and waits until the node ends the stream.
+func sendAndAwaitClose(t *testing.T, n *Node, message []byte) {
 	t.Helper()
 	conn, err := net.Dial("tcp", n.Addr())
 	if err == nil {
@@ -135,7 +135,7 @@ func TestOpenPlainStreamIsNotMute(t *testing.T) {
 }
 
 // On a full link TCP loses segments, and repeats them only after several round trips.
-func TestHandshakeTimeFollowsTheRoundTrip(t *testing.T) {
+func TestHandshakeTimeoutGrowsWithRoundTripTime(t *testing.T) {
 	simulated(t, func(t *testing.T) {
 		a := start(t, "a", withKey(testKey))
 		b := start(t, "b", withKey(testKey), withBind("127.0.0.2:0"))

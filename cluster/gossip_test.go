@@ -91,8 +91,8 @@ func TestGossip(t *testing.T) {
 	}
 }
 
-// TestGossipLaw compares the budget with the capacities that were measured.
-func TestGossipLaw(t *testing.T) {
+// TestGossipBudgetMatchesMeasuredCapacity compares the budget with the capacities that were measured.
+func TestGossipBudgetMatchesMeasuredCapacity(t *testing.T) {
 	for _, c := range []struct {
 		nodes, interval, udp, members int
 		want                          float64
@@ -180,8 +180,8 @@ func TestGossipQueueIsBounded(t *testing.T) {
 	}
 }
 
-// TestTinyGossip: memberlist corrupts a packet of more than 255 messages.
-func TestTinyGossip(t *testing.T) {
+// TestTinyMessagesDoNotOverfillPacket: memberlist corrupts a packet of more than 255 messages.
+func TestTinyMessagesDoNotOverfillPacket(t *testing.T) {
 	simulated(t, func(t *testing.T) {
 		nodes := startCluster(t, "node1", "node2")
 		bag := attach(t, nodes[1], nil)
@@ -281,7 +281,7 @@ func TestInboxIsBounded(t *testing.T) {
 	})
 }
 
-func TestStates(t *testing.T) {
+func TestStateExchangeCarriesConsumerState(t *testing.T) {
 	simulated(t, func(t *testing.T) {
 		a, b := start(t, "node1"), start(t, "node2")
 		atA := attach(t, a, func() []byte { return []byte("from a") })
@@ -369,8 +369,8 @@ func TestSendReliable(t *testing.T) {
 	})
 }
 
-// TestSendReliableToMutePeer: the peer takes no bytes; memberlist has no write deadline.
-func TestSendReliableToMutePeer(t *testing.T) {
+// TestSendReliableToStalledPeerCanBeInterrupted: the peer takes no bytes; memberlist has no write deadline.
+func TestSendReliableToStalledPeerCanBeInterrupted(t *testing.T) {
 	simulated(t, func(t *testing.T) {
 		a := start(t, "node1")
 		mute := muteListener(t)
@@ -380,7 +380,7 @@ func TestSendReliableToMutePeer(t *testing.T) {
 		}
 		peer := aliveOf(t, &codec.Metadata{Name: "mute", Instance: 7, Epoch: 1})
 		peer.Port = uint16(h.Port)
-		must(t, hear(a, peer))
+		must(t, deliverAlive(a, peer))
 		cause := errors.New("enough")
 		ctx, cancel := context.WithTimeoutCause(context.Background(), 50*time.Millisecond, cause)
 		defer cancel()

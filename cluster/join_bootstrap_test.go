@@ -78,7 +78,7 @@ func TestJoinWait(t *testing.T) {
 	})
 }
 
-func TestHidden(t *testing.T) {
+func TestHiddenNodeStaysOutUntilRetryJoin(t *testing.T) {
 	simulated(t, func(t *testing.T) {
 		nodes := startCluster(t, "a", "b")
 		a, old := nodes[0], nodes[1]
@@ -161,7 +161,7 @@ func TestJoinAfterMeetingItself(t *testing.T) {
 	})
 }
 
-func TestOwnSeedIsNotUrgent(t *testing.T) {
+func TestSeedThatIsSelfIsRarelyResolved(t *testing.T) {
 	simulated(t, func(t *testing.T) {
 		var lookups atomic.Int32
 		a := start(t, "a", onLAN, withBind("127.0.0.1:7946"), func(c *Config) {
@@ -181,7 +181,7 @@ func TestOwnSeedIsNotUrgent(t *testing.T) {
 
 func TestForget(t *testing.T) {
 	simulated(t, func(t *testing.T) {
-		w := newWall()
+		w := newPartition()
 		a, b, left, cut := w.start(t, "a", 0), w.start(t, "b", 0), w.start(t, "left", 0), w.start(t, "cut", 1)
 		for _, n := range []*Node{b, left, cut} {
 			join(t, n, a)

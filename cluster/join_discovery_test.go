@@ -18,7 +18,7 @@ import (
 )
 
 // Four nodes start at once, and for 30 s a DNS cache shows each only its own pair.
-func TestPairsMeetWhenTheNameIsComplete(t *testing.T) {
+func TestClustersMergeOnceDNSListsAllNodes(t *testing.T) {
 	simulated(t, func(t *testing.T) {
 		var ips []netip.Addr
 		for i := range byte(4) {
@@ -102,7 +102,7 @@ func TestSeedCommandWithMalformedWords(t *testing.T) {
 	})
 }
 
-func TestFormsOfSeeds(t *testing.T) {
+func TestCheckSeedSchemes(t *testing.T) {
 	for text, valid := range map[string]bool{
 		"dns+srv://_gossip._tcp.a.test": true, "mdns://shop": true, `exec:list --tag "a,b"`: true,
 		"dns+srv://": false, "dns+srv://a.test:1": false, "mdns://": false, "mdns://a b": false, "exec: ": false, "exec://list": false, "srv://a.test": false,
@@ -116,7 +116,7 @@ func TestFormsOfSeeds(t *testing.T) {
 	}
 }
 
-func TestAddressSlips(t *testing.T) {
+func TestAddressErrorsExplainCommonMistakes(t *testing.T) {
 	for addr, want := range map[string]string{
 		"tcp://127.0.0.1:1": "scheme", `"127.0.0.1:1"`: "quotes", "127.0.0.1:1,127.0.0.1:2": "list", "30110": "host:30110",
 		"127.0.0.0/8": "slash", "127.0.0.1::1": "more than one colon", "--join": "flag", "127.0.0.1:1\r": "whitespace",

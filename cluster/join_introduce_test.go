@@ -10,8 +10,8 @@ import (
 	"github.com/hashicorp/memberlist"
 )
 
-// starters runs test with each kind of node that a join has to introduce.
-func starters(t *testing.T, test func(t *testing.T, start func(name string, options ...option) *Node)) {
+// forEachSecurityMode runs test with each kind of node that a join has to introduce.
+func forEachSecurityMode(t *testing.T, test func(t *testing.T, start func(name string, options ...option) *Node)) {
 	t.Run("unsecured", func(t *testing.T) {
 		simulated(t, func(t *testing.T) {
 			test(t, func(name string, options ...option) *Node { return start(t, name, options...) })
@@ -54,7 +54,7 @@ func checkListed(t *testing.T, n *Node, others ...*Node) {
 }
 
 func TestJoinWaitsUntilMembersListTheNode(t *testing.T) {
-	starters(t, func(t *testing.T, start func(string, ...option) *Node) {
+	forEachSecurityMode(t, func(t *testing.T, start func(string, ...option) *Node) {
 		members := settledCluster(t, 8, start)
 		seed := members[0].Addr()
 		for name, join := range map[string]func(*Node) error{
@@ -84,7 +84,7 @@ func TestJoinWaitsUntilMembersListTheNode(t *testing.T) {
 }
 
 func TestConcurrentJoinsWaitForEachOther(t *testing.T) {
-	starters(t, func(t *testing.T, start func(string, ...option) *Node) {
+	forEachSecurityMode(t, func(t *testing.T, start func(string, ...option) *Node) {
 		joined := settledCluster(t, 4, start)
 		var mu sync.Mutex
 		var joins []func()

@@ -13,8 +13,8 @@ import (
 	"github.com/parley-mesh/parley/internal/testutil/testwait"
 )
 
-// TestRejoinUnderNews: news of failures hasten the next round and never put it off.
-func TestRejoinUnderNews(t *testing.T) {
+// TestRepeatedWakeupsDoNotPostponeRejoin: news of failures hasten the next round and never put it off.
+func TestRepeatedWakeupsDoNotPostponeRejoin(t *testing.T) {
 	simulated(t, func(t *testing.T) {
 		n := start(t, "a", func(c *Config) { c.RetryJoin = []string{"127.0.0.1:1"} })
 		tick := time.NewTicker(20 * time.Millisecond)

@@ -203,7 +203,7 @@ func TestKeys(t *testing.T) {
 // memberlist gossips to the dead for some seconds, which ends before most cuts do.
 func TestCutAndHeal(t *testing.T) {
 	simulated(t, func(t *testing.T) {
-		w := newWall()
+		w := newPartition()
 		mute := func(c *Config) {
 			c.hooks.memberlist = func(m *memberlist.Config) { m.GossipToTheDeadTime = time.Nanosecond }
 		}

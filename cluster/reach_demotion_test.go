@@ -11,7 +11,7 @@ func (s *guardSite) joinUnableToDial(name string, target *Node) *Node {
 	s.t.Helper()
 	addr := target.address()
 	return s.join(name, func(c *Config) {
-		c.wired().Network = &cutNetwork{cut: func(to netip.AddrPort) bool { return to == addr }}
+		c.wired().Network = &partitionedNetwork{blocked: func(to netip.AddrPort) bool { return to == addr }}
 	})
 }
 

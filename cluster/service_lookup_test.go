@@ -19,7 +19,7 @@ import (
 
 func TestLookup(t *testing.T) {
 	simulated(t, func(t *testing.T) {
-		a := start(t, "node1", anywhere)
+		a := start(t, "node1", allowAnyEndpoint)
 		b := start(t, "node2")
 		nodes := []*Node{a, b}
 		join(t, b, a)

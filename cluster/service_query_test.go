@@ -72,7 +72,7 @@ func TestManyServices(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			simulated(t, func(t *testing.T) {
-				a, b := start(t, "node1", with), start(t, "node2", with, anywhere)
+				a, b := start(t, "node1", with), start(t, "node2", with, allowAnyEndpoint)
 				advertise(t, a, "unicast-rep", ":4000")
 				advertiseMany(t, a, 1000)
 				advertise(t, a, "unicast-pull", ":4001") // late, and still in the metadata
@@ -311,7 +311,7 @@ func expectNoQueries(t *testing.T, n *Node) {
 // names, one by more than the log of changes holds.
 func TestServicesAfterPartition(t *testing.T) {
 	simulated(t, func(t *testing.T) {
-		w := newWall()
+		w := newPartition()
 		a, b, c := w.start(t, "node1", 0), w.start(t, "node2", 1), w.start(t, "node3", 1)
 		join(t, b, a)
 		join(t, c, a)
@@ -352,7 +352,7 @@ func TestOwnerDiesDuringQuery(t *testing.T) {
 		peer := aliveOf(t, &md)
 		peer.Port = uint16(h.Port)
 		d := callbacks(n)
-		must(t, hear(n, peer))
+		must(t, deliverAlive(n, peer))
 		testwait.For(t, "it is queried again and again", func() bool { s := n.Stats().Services; return s.Asked >= 3 && s.Lost >= 2 })
 		if got := offers(n, "mute"); len(got) != 1 {
 			t.Errorf("meanwhile it offers %v", got)
@@ -368,7 +368,7 @@ func TestOwnerDiesDuringQuery(t *testing.T) {
 // TestQueriesGetLost: nothing gets through for a while.
 func TestQueriesGetLost(t *testing.T) {
 	simulated(t, func(t *testing.T) {
-		w := newWall()
+		w := newPartition()
 		owner, n := w.start(t, "node1", 0), w.start(t, "node2", 1)
 		join(t, n, owner)
 		converge(t, n, owner)
@@ -388,7 +388,7 @@ func TestQueriesGetLost(t *testing.T) {
 		owner.mu.RUnlock()
 		peer := aliveOf(t, &md) // gossip comes by another way
 		peer.Port = owner.transport.Advertise.Port()
-		must(t, hear(n, peer))
+		must(t, deliverAlive(n, peer))
 		lost := n.Stats().Services.Lost
 		testwait.For(t, "a query gets lost", func() bool { return n.Stats().Services.Lost > lost })
 		if !maps.Equal(offers(n, "node1"), before) {
@@ -416,7 +416,7 @@ func tapQueries(n *Node) <-chan codec.ServiceQuery {
 // peerOf gives n a member with a revision. answer waits for a query, replies with a changed answer and returns the query.
 func peerOf(t testing.TB, n *Node, md *codec.Metadata) (answer func(change func(*codec.ServiceAnswer)) codec.ServiceQuery) {
 	queries := tapQueries(n)
-	must(t, hear(n, aliveOf(t, md)))
+	must(t, deliverAlive(n, aliveOf(t, md)))
 	return func(change func(*codec.ServiceAnswer)) codec.ServiceQuery {
 		t.Helper()
 		q := testwait.Receive(t, "a query", queries)
@@ -457,7 +457,7 @@ func TestBrokenAnswers(t *testing.T) {
 		}
 		// Changes that do not add up: what was known stays, and all is requested.
 		md.Revision = 6
-		must(t, hear(n, aliveOf(t, md)))
+		must(t, deliverAlive(n, aliveOf(t, md)))
 		answer(func(a *codec.ServiceAnswer) { a.Base, a.Total, a.Services[0].Name = 5, 3, "b" })
 		if got := offers(n, "node2"); len(got) != 1 {
 			t.Errorf("after a wrong total: %v", got)
@@ -470,7 +470,7 @@ func TestBrokenAnswers(t *testing.T) {
 		}
 		// One that is no answer at all, under the right token.
 		md.Revision = 7
-		must(t, hear(n, aliveOf(t, md)))
+		must(t, deliverAlive(n, aliveOf(t, md)))
 		rejected := n.Stats().Services.Rejected
 		answer(func(a *codec.ServiceAnswer) {
 			b, err := a.Append([]byte{wire.MsgVersion, wire.MsgAnswer})
@@ -491,7 +491,7 @@ func TestBrokenAnswers(t *testing.T) {
 		}
 		// Nothing of it is wanted any more.
 		md.Revision = 0
-		must(t, hear(n, aliveOf(t, md)))
+		must(t, deliverAlive(n, aliveOf(t, md)))
 		if got := offers(n, "node2"); len(got) != 0 {
 			t.Errorf("without a revision there are %v", got)
 		}
@@ -566,7 +566,7 @@ func TestServicesLimit(t *testing.T) {
 			break
 		}
 		// All of it gets across.
-		b := start(t, "node2", anywhere)
+		b := start(t, "node2", allowAnyEndpoint)
 		join(t, b, n)
 		agree(t, n, b)
 		if err := n.Withdraw("name-0000/pub"); err != nil {
@@ -585,7 +585,7 @@ func TestInstancesShareLimits(t *testing.T) {
 		d, peers := callbacks(n), make([]*memberlist.Node, instances)
 		for i := range peers {
 			peers[i] = aliveOf(t, &codec.Metadata{Name: "node2", Instance: uint64(i + 1), Epoch: uint64(i + 1), Revision: 1})
-			must(t, hear(n, peers[i]))
+			must(t, deliverAlive(n, peers[i]))
 		}
 		began, answers := time.Now(), 0
 		for range 20 {
@@ -637,7 +637,7 @@ func TestServing(t *testing.T) {
 		n := start(t, "node1")
 		advertiseMany(t, n, 1000)
 		peer := aliveOf(t, &codec.Metadata{Name: "node2", Instance: 7, Epoch: 1})
-		must(t, hear(n, peer))
+		must(t, deliverAlive(n, peer))
 		query := func(q codec.ServiceQuery) {
 			t.Helper()
 			msg, err := q.Append([]byte{wire.MsgVersion, wire.MsgQuery})
@@ -676,7 +676,7 @@ func TestSlowReaders(t *testing.T) {
 	simulated(t, func(t *testing.T) {
 		slow := netip.MustParseAddr("127.0.0.9")
 		a := start(t, "node1", func(c *Config) {
-			c.wired().Network = &cutNetwork{cut: func(to netip.AddrPort) bool { return to.Addr() == slow }}
+			c.wired().Network = &partitionedNetwork{blocked: func(to netip.AddrPort) bool { return to.Addr() == slow }}
 		})
 		advertiseMany(t, a, 1000)
 		const names = 250
@@ -684,7 +684,7 @@ func TestSlowReaders(t *testing.T) {
 			q := codec.ServiceQuery{Token: 1, Owner: a.Instance(), From: fmt.Sprint("slow", i), FromInstance: 7, Stream: true}
 			peer := aliveOf(t, &codec.Metadata{Name: q.From, Instance: 7, Epoch: 1})
 			peer.Addr = slow.AsSlice()
-			must(t, hear(a, peer))
+			must(t, deliverAlive(a, peer))
 			msg, err := q.Append([]byte{wire.MsgVersion, wire.MsgQuery})
 			if err != nil {
 				t.Fatal(err)
@@ -708,14 +708,14 @@ func TestSlowReaders(t *testing.T) {
 func TestInstancesShareTheirAnswers(t *testing.T) {
 	simulated(t, func(t *testing.T) {
 		a := start(t, "node1", func(c *Config) {
-			c.wired().Network = &cutNetwork{cut: func(to netip.AddrPort) bool { return to.Addr() != loopback }}
+			c.wired().Network = &partitionedNetwork{blocked: func(to netip.AddrPort) bool { return to.Addr() != loopback }}
 		})
 		advertiseMany(t, a, 1000)
 		for i := range uint64(60) {
 			q := codec.ServiceQuery{Token: 1, Owner: a.Instance(), From: "slow", FromInstance: i + 1, Stream: true}
 			peer := aliveOf(t, &codec.Metadata{Name: q.From, Instance: q.FromInstance, Epoch: 1})
 			peer.Addr = []byte{127, 0, 1, byte(i + 1)}
-			must(t, hear(a, peer))
+			must(t, deliverAlive(a, peer))
 			msg, err := q.Append([]byte{wire.MsgVersion, wire.MsgQuery})
 			must(t, err)
 			a.handleMsg(msg)
