@@ -118,7 +118,7 @@ func TestMemberSurvivesForgedVerdict(t *testing.T) {
 				join(t, late, a)
 				testwait.For(t, "late finds b", func() bool { _, err := late.Lookup("b", "mail"); return err == nil })
 				if words := events.of("b"); words != "updated" {
-					t.Errorf("a saw b %s", words)
+					t.Errorf("got unexpected events %q for b", words)
 				}
 				if err := b.Leave(testContext(t)); err != nil {
 					t.Fatal(err)
@@ -175,7 +175,7 @@ func TestForgedRequestsDoNotStarveReplies(t *testing.T) {
 		testwait.For(t, "a learns what b offers", func() bool { _, err := a.Lookup("b", last); return err == nil })
 		testwait.For(t, "b answers repeated checks", func() bool { return a.Stats().Asked > 4 })
 		if words := events.of("b"); strings.Contains(words, "failed") {
-			t.Errorf("a saw b %s", words)
+			t.Errorf("got unexpected events %q for b", words)
 		}
 	})
 }
@@ -668,7 +668,7 @@ func TestLiveMemberSurvivesFloodOfVerdicts(t *testing.T) {
 			waitStatus(t, a, strings.Split(node.Name, "~")[0], Failed)
 		}
 		if words := events.of("b"); words != "" || status(a, "b") != Alive {
-			t.Errorf("a saw b %s", words)
+			t.Errorf("got unexpected events %q for b", words)
 		}
 	})
 }

@@ -222,7 +222,7 @@ func TestMemberlistCallbacks(t *testing.T) {
 		r.expect("same metadata", r.receive(aliveMessage("a", 2, "x")), "Alive!")
 		r.expect("new metadata", r.receive(aliveMessage("a", 3, "y")), "Alive! Update!")
 		r.expect("incarnation 0", r.receive(aliveMessage("zero", 0, "")), "Alive!")
-		r.expect("is stored all the same", bytes.Contains(r.call(wire.Message(wire.KindPushPull)), []byte("zero")), true)
+		r.expect("incarnation 0 is still stored", bytes.Contains(r.call(wire.Message(wire.KindPushPull)), []byte("zero")), true)
 		r.expect("crash", r.receive(verdict(wire.KindDead, "a", "b", 4)), "Leave0!")
 		r.expect("late goodbye", r.receive(aliveMessage("a", 4, "goodbye")), "Alive!")
 		r.expect("return", r.receive(aliveMessage("a", 5, "y")), "Alive! Join!")
@@ -265,7 +265,10 @@ func TestMemberlistVerdicts(t *testing.T) {
 func TestMemberlistKeepsButNeverDialsTheDead(t *testing.T) {
 	withRig(t, func(r *rig) {
 		r.receive(aliveMessage("gone", 1, ""), verdict(wire.KindDead, "gone", "x", 1))
-		r.onDial(func(memberlist.Address, time.Duration) (net.Conn, error) { r.t.Error("dialled"); return nil, io.EOF })
+		r.onDial(func(memberlist.Address, time.Duration) (net.Conn, error) {
+			r.t.Error("memberlist dialed a dead node")
+			return nil, io.EOF
+		})
 		for _, kept := range []bool{true, false} {
 			time.Sleep(r.config.GossipToTheDeadTime - time.Second)
 			r.expect("in exchanges", bytes.Contains(r.call(wire.Message(wire.KindPushPull)), []byte("gone")), kept)
@@ -450,7 +453,7 @@ func TestMemberlistConfirmations(t *testing.T) {
 		time.Sleep(2 * time.Millisecond)
 		r.expect("only the node with two confirmations has failed", r.takeCalls(), "Leave0!")
 		r.expect("the last confirmation is gossiped", r.count("", wire.KindSuspect, "third") > 0, true)
-		r.expect("a further one", r.count("", wire.KindSuspect, "surplus"), 0)
+		r.expect("a surplus confirmation is gossiped", r.count("", wire.KindSuspect, "surplus"), 0)
 	}, probing)
 }
 

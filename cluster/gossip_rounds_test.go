@@ -16,11 +16,11 @@ func TestTakeBroadcastsDrainsMemberlistQueue(t *testing.T) {
 		time.Sleep(time.Minute)
 		for range n.settings.untuned.RetransmitMult {
 			if news := n.transport.TakeBroadcasts(n.ml); len(news) != 1 || news[0][0] != wire.KindAlive {
-				t.Fatalf("drew %x, want the node's own alive message", news)
+				t.Fatalf("took %x from the queue, want the node's own alive message", news)
 			}
 		}
 		if packet := n.rounds.nextPacket(); packet != nil {
-			t.Errorf("drew %x after the last transmission", packet)
+			t.Errorf("got packet %x after the last transmission, want none", packet)
 		}
 	})
 }

@@ -46,7 +46,7 @@ func FuzzReceive(f *testing.F) {
 			t.Errorf("%x was delivered as %x", b, payload)
 		}
 		if malformed := n.counts().Malformed != before; malformed && delivered {
-			t.Errorf("%x was delivered and refused", b)
+			t.Errorf("%x was both delivered and counted as malformed", b)
 		}
 	})
 }

@@ -41,7 +41,7 @@ func TestOversizedAndMalformedMessagesAreRefused(t *testing.T) {
 			} {
 				sendAndAwaitClose(t, n, labeled(n, message))
 				if got := n.Stats().StreamsRefused; got != uint64(i+1) {
-					t.Errorf("%d streams are refused after %d", got, i+1)
+					t.Errorf("got StreamsRefused %d, want %d", got, i+1)
 				}
 			}
 			// Each of these ended the process when memberlist opened what was sealed.
@@ -75,7 +75,7 @@ func TestShortVersionsAreRefused(t *testing.T) {
 	} {
 		sendAndAwaitClose(t, n, labeled(n, slices.Concat(wire.Message(wire.KindPushPull, "Nodes", uint32(2)), good, bad)))
 		if got := n.Stats().StreamsRefused; got != uint64(i+1) {
-			t.Errorf("%d streams are refused after %d", got, i+1)
+			t.Errorf("got StreamsRefused %d, want %d", got, i+1)
 		}
 	}
 	join(t, start(t, "node2"), n)
@@ -97,7 +97,7 @@ func sendAndAwaitClose(t *testing.T, n *Node, message []byte) {
 		t.Fatal(err)
 	}
 	if _, err := io.Copy(io.Discard, conn); errors.Is(err, net.ErrClosed) || err != nil && strings.Contains(err.Error(), "timeout") {
-		t.Fatalf("it does not hang up: %v", err)
+		t.Fatalf("the node did not close the stream: %v", err)
 	}
 }
 
@@ -129,7 +129,7 @@ func TestOpenPlainStreamIsNotMute(t *testing.T) {
 		must(t, err)
 		time.Sleep(2 * mlnet.HandshakeTime)
 		if s := n.Stats().Strangers; s != (Strangers{PlainStreams: 1}) {
-			t.Errorf("%+v", s)
+			t.Errorf("got %+v, want only PlainStreams 1", s)
 		}
 	})
 }
@@ -155,7 +155,7 @@ func TestHandshakeTimeoutGrowsWithRoundTripTime(t *testing.T) {
 		must(t, err)
 		time.Sleep(time.Second)
 		if a.Stats().Strangers.MuteStreams > 0 {
-			t.Error("a member counts as mute")
+			t.Error("a member's slow handshake was counted in MuteStreams")
 		}
 
 		for from, limit := range map[string]time.Duration{
@@ -165,11 +165,11 @@ func TestHandshakeTimeoutGrowsWithRoundTripTime(t *testing.T) {
 			conn, begun := dial(from), time.Now()
 			_, _ = conn.Read(make([]byte, 1))
 			if took := time.Since(begun); took < limit || took > limit+1500*time.Millisecond {
-				t.Errorf("a mute stream from %s was dropped after %v, want %v", from, took, limit)
+				t.Errorf("a silent stream from %s was dropped after %v, want %v", from, took, limit)
 			}
 		}
 		if mute := a.Stats().Strangers.MuteStreams; mute != 2 {
-			t.Errorf("%d mute streams were counted", mute)
+			t.Errorf("got MuteStreams %d, want 2", mute)
 		}
 	})
 }
@@ -185,7 +185,7 @@ func TestEmptyStreamIsNotForeign(t *testing.T) {
 		must(t, conn.Close())
 		time.Sleep(time.Second)
 		if log.has("WARN") {
-			t.Error("it warns of a stream without a message")
+			t.Error("a stream without a message caused a warning")
 		}
 	})
 }
@@ -205,6 +205,6 @@ func TestTransportLimitsStreams(t *testing.T) {
 		t.Error("a stream over the limit stayed open")
 	}
 	if n := n.Stats().StreamsRefused; n != 1 {
-		t.Errorf("%d refused streams were counted", n)
+		t.Errorf("got StreamsRefused %d, want 1", n)
 	}
 }

@@ -62,7 +62,7 @@ func TestGossip(t *testing.T) {
 				a, b := start(t, "node1", withKey(key)), start(t, "node2", withKey(key))
 				bag := attach(t, b, nil)
 				if err := a.Gossip([]byte("nobody is there"), false); err != nil || a.Stats().GossipAlone != 1 {
-					t.Errorf("alone: %v", err)
+					t.Errorf("Gossip without peers: got %v, want nil and GossipAlone 1", err)
 				}
 				join(t, b, a)
 				converge(t, a, b)
@@ -77,14 +77,14 @@ func TestGossip(t *testing.T) {
 				}
 				var limit *codec.LimitError
 				if err := a.Gossip(append(largest, 'x'), true); !errors.As(err, &limit) || limit.Size != limit.Limit+1 || limit.Limit != a.MaxGossip() {
-					t.Errorf("too large: %v", err)
+					t.Errorf("oversized payload: got %v, want a LimitError for MaxGossip", err)
 				}
 				if err := a.Gossip(nil, false); !errors.Is(err, ErrEmpty) {
-					t.Errorf("empty: %v", err)
+					t.Errorf("empty payload: got %v, want ErrEmpty", err)
 				}
 				_ = a.Close()
 				if err := a.Gossip([]byte("x"), false); !errors.Is(err, ErrClosed) {
-					t.Errorf("closed: %v", err)
+					t.Errorf("after Close: got %v, want ErrClosed", err)
 				}
 			})
 		})
@@ -107,7 +107,7 @@ func TestGossipBudgetMatchesMeasuredCapacity(t *testing.T) {
 		members.Store(int64(c.members))
 		g := newGossip(cfg, members.Load)
 		if got := g.rate(c.members) * float64(g.perPacket(200-wire.MsgHeader)); math.Abs(got-c.want) > 0.02*c.want {
-			t.Errorf("%+v: %.2f a second", c, got)
+			t.Errorf("%+v: got %.2f messages a second, want %.2f", c, got, c.want)
 		}
 	}
 }
@@ -127,15 +127,15 @@ func TestGossipBudget(t *testing.T) {
 		burst++
 	}
 	if burst < gossipBurstPackets || burst > 60 {
-		t.Errorf("a burst is %d messages", burst)
+		t.Errorf("got a burst of %d messages, want %d to 60", burst, gossipBurstPackets)
 	}
 	busy := send(false)
 	if busy == nil || !errors.Is(busy, ErrGossipBusy) || math.Abs(busy.Rate-11.25) > 0.1 || busy.Members != 50 || busy.RetryAfter <= 0 || busy.RetryAfter > time.Second {
-		t.Fatalf("refused with %+v", busy)
+		t.Fatalf("got %+v, want ErrGossipBusy with rate 11.25, 50 members and RetryAfter up to 1s", busy)
 	}
 	now = now.Add(busy.RetryAfter + time.Millisecond)
 	if err := send(false); err != nil {
-		t.Errorf("refused after the time it gave: %v", err)
+		t.Errorf("still refused after RetryAfter: %v", err)
 	}
 	// In ten seconds there is room for ten seconds' worth.
 	accepted := 0
@@ -146,7 +146,7 @@ func TestGossipBudget(t *testing.T) {
 		}
 	}
 	if accepted < 105 || accepted > 120 {
-		t.Errorf("%d messages in ten seconds", accepted)
+		t.Errorf("accepted %d messages in ten seconds, want 105 to 120", accepted)
 	}
 	// Relays are taken, and leave nothing for own messages.
 	for range 500 {
@@ -156,7 +156,7 @@ func TestGossipBudget(t *testing.T) {
 		}
 	}
 	if send(false) == nil {
-		t.Error("an own message was taken with the budget gone to relays")
+		t.Error("the node's own message was accepted although relays had used up the budget")
 	}
 }
 
@@ -172,11 +172,11 @@ func TestGossipQueueIsBounded(t *testing.T) {
 		}
 	}
 	if queued := g.queue.NumQueued(); queued != gossipQueue || dropped != 100 {
-		t.Errorf("%d queued, %d dropped", queued, dropped)
+		t.Errorf("got %d queued and %d dropped, want %d and 100", queued, dropped, gossipQueue)
 	}
 	now = now.Add(time.Hour)
 	if _, busy := g.enqueue([]byte("own"), false, true, now); busy == nil || busy.RetryAfter <= 0 {
-		t.Errorf("an own message in a full queue: %v", busy)
+		t.Errorf("own message with a full queue: got %v, want a busy error with RetryAfter", busy)
 	}
 }
 
@@ -198,7 +198,7 @@ func TestTinyMessagesDoNotOverfillPacket(t *testing.T) {
 			q.QueueBroadcast(queuedMsg(wire.UserMsg(wire.MsgGossip, []byte{1})))
 		}
 		if n := len(q.GetBroadcasts(messageHeader, nodes[0].gossip.packet)); n > 240 {
-			t.Errorf("%d messages in a packet", n)
+			t.Errorf("got %d messages in a packet, want at most 240", n)
 		}
 	})
 }
@@ -217,7 +217,7 @@ func TestAttach(t *testing.T) {
 			t.Fatal(err)
 		}
 		if _, err := b.AttachGossip(func([]byte) {}, nil, nil); !errors.Is(err, ErrAttached) {
-			t.Errorf("a second consumer: %v", err)
+			t.Errorf("second consumer: got %v, want ErrAttached", err)
 		}
 		if err := a.SendReliable(testContext(t), "node2", []byte("x")); err != nil {
 			t.Fatal(err)
@@ -245,7 +245,7 @@ func TestAttach(t *testing.T) {
 		_ = b.Close()
 		detach()
 		if _, err := b.AttachGossip(func([]byte) {}, nil, nil); !errors.Is(err, ErrClosed) {
-			t.Errorf("closed: %v", err)
+			t.Errorf("after Close: got %v, want ErrClosed", err)
 		}
 	})
 }
@@ -264,7 +264,7 @@ func TestInboxIsBounded(t *testing.T) {
 			n.handleMsg(message)
 		}
 		if s := n.Stats(); s.InboundQueued != inboxMessages || s.InboundDropped != 10 {
-			t.Errorf("%d queued, %d dropped", s.InboundQueued, s.InboundDropped)
+			t.Errorf("got %d queued and %d dropped, want %d and 10", s.InboundQueued, s.InboundDropped, inboxMessages)
 		}
 		close(leave)
 		testwait.For(t, "the queue is empty", func() bool { return n.Stats().InboundQueued == 0 })
@@ -276,7 +276,7 @@ func TestInboxIsBounded(t *testing.T) {
 		n.inbox.deliver(make([]byte, 1), false)
 		m, _ := c.next(t.Context())
 		if size := len(m.payload); size != inboxBytes+1 || c.bytes != 0 || n.Stats().InboundDropped != 1 {
-			t.Errorf("got %d bytes, %d are still counted", size, c.bytes)
+			t.Errorf("got a payload of %d bytes with %d still counted, want %d with 0 and one dropped message", size, c.bytes, inboxBytes+1)
 		}
 	})
 }
@@ -296,16 +296,16 @@ func TestStateExchangeCarriesConsumerState(t *testing.T) {
 		join(t, b, a)
 		testwait.For(t, "the second exchange", func() bool { return len(states(atA)) > 1 && len(states(atB)) > 1 })
 		if got := states(atA)[:2]; !slices.Equal(got, []string{"from b true", "from b false"}) {
-			t.Errorf("a got %q", got)
+			t.Errorf("a got %q, want b's state as fresh and then as not fresh", got)
 		}
 		if got := states(atB)[:2]; !slices.Equal(got, []string{"from a true", "from a false"}) {
-			t.Errorf("b got %q", got)
+			t.Errorf("b got %q, want a's state as fresh and then as not fresh", got)
 		}
 		big := start(t, "big")
 		attach(t, big, func() []byte { return make([]byte, MaxGossipState+1) })
 		join(t, big, a)
 		if big.Stats().StateTooLarge == 0 || a.Stats().Malformed != 0 {
-			t.Error("a state that is too large was not held back")
+			t.Error("an oversized state was sent")
 		}
 	})
 }
@@ -318,7 +318,7 @@ func TestReceiveMalformed(t *testing.T) {
 			n.handleMsg(b)
 		}
 		if got := n.Stats().Malformed; got != uint64(len(bad)) {
-			t.Errorf("%d of %d were counted", got, len(bad))
+			t.Errorf("got Malformed %d, want %d", got, len(bad))
 		}
 	})
 }
@@ -342,29 +342,29 @@ func TestSendReliable(t *testing.T) {
 		testwait.For(t, "it arrives", func() bool { return slices.Contains(own.got(), "to myself") })
 		var limit *codec.LimitError
 		if err := a.SendReliable(ctx, "node2", make([]byte, MaxReliable+1)); !errors.As(err, &limit) {
-			t.Errorf("too large: %v", err)
+			t.Errorf("oversized payload: got %v, want a LimitError", err)
 		}
 		if err := a.SendReliable(ctx, "node2", nil); !errors.Is(err, ErrEmpty) {
-			t.Errorf("empty: %v", err)
+			t.Errorf("empty payload: got %v, want ErrEmpty", err)
 		}
 		if err := a.SendReliable(ctx, "node9", []byte("x")); !errors.Is(err, ErrUnknownNode) {
-			t.Errorf("unknown: %v", err)
+			t.Errorf("unknown node: got %v, want ErrUnknownNode", err)
 		}
 		cancelled, cancel := context.WithCancel(ctx)
 		cancel()
 		if err := a.SendReliable(cancelled, "node2", []byte("x")); !errors.Is(err, context.Canceled) {
-			t.Errorf("cancelled: %v", err)
+			t.Errorf("cancelled context: got %v, want context.Canceled", err)
 		}
 		_ = nodes[1].Close()
 		if err := a.SendReliable(ctx, "node2", []byte("x")); err == nil {
-			t.Error("written to a node that is gone")
+			t.Error("SendReliable to a closed node succeeded")
 		}
 		waitStatus(t, a, "node2", Failed)
 		if err := a.SendReliable(ctx, "node2", []byte("x")); !errors.Is(err, ErrFailed) {
-			t.Errorf("failed: %v", err)
+			t.Errorf("failed node: got %v, want ErrFailed", err)
 		}
 		if s := a.Stats(); s.ReliableSent != 3 || s.ReliableFailed != 1 {
-			t.Errorf("%d sent, %d failed", s.ReliableSent, s.ReliableFailed)
+			t.Errorf("got %d sent and %d failed, want 3 and 1", s.ReliableSent, s.ReliableFailed)
 		}
 	})
 }
@@ -385,11 +385,11 @@ func TestSendReliableToStalledPeerCanBeInterrupted(t *testing.T) {
 		ctx, cancel := context.WithTimeoutCause(context.Background(), 50*time.Millisecond, cause)
 		defer cancel()
 		if err := a.SendReliable(ctx, "mute", make([]byte, 16<<20)); !errors.Is(err, cause) {
-			t.Errorf("time is up: %v", err)
+			t.Errorf("after the deadline: got %v, want the context's cause", err)
 		}
 		time.AfterFunc(50*time.Millisecond, func() { _ = a.Close() })
 		if err := a.SendReliable(context.Background(), "mute", make([]byte, 16<<20)); !errors.Is(err, ErrClosed) {
-			t.Errorf("closed: %v", err)
+			t.Errorf("after Close: got %v, want ErrClosed", err)
 		}
 	})
 }

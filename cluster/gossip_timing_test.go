@@ -70,7 +70,7 @@ func TestSuspicionFollowsClusterSize(t *testing.T) {
 			}
 			n.timing.tuneLocked()
 			if got := [3]int{n.timing.config.SuspicionMult, n.timing.config.SuspicionMaxTimeoutMult, n.timing.config.GossipNodes}; got != want {
-				t.Errorf("%d nodes, overloaded %v: %v, want %v", nodes, overloaded, got, want)
+				t.Errorf("%d nodes, overloaded %v: got %v, want %v", nodes, overloaded, got, want)
 			}
 		}
 	}
@@ -87,7 +87,7 @@ func TestWrongVerdictIsChecked(t *testing.T) {
 		}
 		time.Sleep(time.Minute)
 		if got := events.of("b"); got != "" || a.ml.NumMembers() != 2 || b.ml.NumMembers() != 2 {
-			t.Errorf("events %q; memberlist holds %d and %d", got, a.ml.NumMembers(), b.ml.NumMembers())
+			t.Errorf("got events %q and memberlist sizes %d and %d, want no events and 2 each", got, a.ml.NumMembers(), b.ml.NumMembers())
 		}
 	})
 }
@@ -103,11 +103,11 @@ func TestStarvedNodeIsNotSuspected(t *testing.T) {
 		starved.Stall(8 * time.Second)
 		time.Sleep(time.Minute)
 		if a.Stats().Asked+b.Stats().Asked > 0 {
-			t.Error("there was a verdict")
+			t.Error("a node was declared dead and needed a liveness check")
 		}
 		b.transport.Leaf.Store(true) // a stopped process sends no packets, unlike a stalled one in the simulation
 		if starved.Stall(30 * time.Second); status(a, "b") != Failed {
-			t.Error("a process that stays stopped is not found")
+			t.Error("a process that stayed stopped was not detected as failed")
 		}
 	})
 }
@@ -119,7 +119,7 @@ func TestMemberlistSuspectsNobodyAfterALocalError(t *testing.T) {
 		alive := wire.Message(wire.KindAlive, "Node", "peer", "Addr", "\x7f\x00\x00\x01", "Port", uint32(1), "Incarnation", uint32(1), "Vsn", "\x01\x05\x02\x00\x00\x00")
 		r.packets <- &memberlist.Packet{Buf: alive}
 		if time.Sleep(time.Minute); r.NumMembers() != 2 || r.GetHealthScore() != 0 {
-			r.t.Errorf("%d members, health score %d", r.NumMembers(), r.GetHealthScore())
+			r.t.Errorf("got %d members and health score %d, want 2 and 0", r.NumMembers(), r.GetHealthScore())
 		}
 	}, probing)
 }
@@ -138,7 +138,7 @@ func TestSlowSeedsAreTriedInWaves(t *testing.T) {
 			return nil
 		})
 		if early.Load() != 2*firstAddresses || time.Since(began) != 2*slow {
-			t.Errorf("%d attempts began before the first answer, and all had ended after %v", early.Load(), time.Since(began))
+			t.Errorf("%d attempts started before the first answer and all finished after %v, want %d and %v", early.Load(), time.Since(began), 2*firstAddresses, 2*slow)
 		}
 	})
 }
@@ -164,7 +164,7 @@ func TestManySeedsSendFewLists(t *testing.T) {
 			join(t, n, nodes[0])
 		}
 		if thirty, one := cost(nodes[:30]...), cost(nodes[0]); thirty > 15*one {
-			t.Errorf("a join costs %d bytes with one seed and %d with thirty", one, thirty)
+			t.Errorf("a join costs %d bytes with one seed and %d with thirty, want at most 15 times as much", one, thirty)
 		}
 	})
 }

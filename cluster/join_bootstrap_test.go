@@ -35,19 +35,19 @@ func TestBootstrap(t *testing.T) {
 		a := start(t, "a", withBind(seeds[0]))
 		for _, seeds := range [][]string{nil, seeds} {
 			if joined, err := a.Bootstrap(t.Context(), seeds...); joined != 0 || err != nil {
-				t.Fatalf("first node: %d, %v", joined, err)
+				t.Fatalf("first node: Bootstrap = %d, %v; want 0, nil", joined, err)
 			}
 		}
 		if s := a.Seeds(); len(s) != 2 || !errors.Is(s[0].Err, ErrSelf) || !errors.Is(s[1].Err, syscall.ECONNREFUSED) || s[1].Tried.IsZero() {
-			t.Errorf("seeds: %v", s)
+			t.Errorf("got seeds %v, want one with ErrSelf and one tried with ECONNREFUSED", s)
 		}
 		b := start(t, "b", withBind(seeds[1]))
 		if joined, err := b.Bootstrap(t.Context(), seeds...); joined != 1 || err != nil || status(a, "b") != Alive || status(b, "a") != Alive {
-			t.Fatalf("second node: %d, %v", joined, err)
+			t.Fatalf("second node: Bootstrap = %d, %v; want 1, nil and both nodes alive", joined, err)
 		}
 		testwait.For(t, "the seed's error is cleared", func() bool { return a.Seeds()[1].Err == nil })
 		if _, err := start(t, "c", withKey(testKey)).Bootstrap(t.Context(), seeds...); !errors.Is(err, ErrKeyMismatch) {
-			t.Errorf("wrong key: %v", err)
+			t.Errorf("wrong key: got %v, want ErrKeyMismatch", err)
 		}
 	})
 }
@@ -58,7 +58,7 @@ func TestJoinWait(t *testing.T) {
 		ctx, cancel := context.WithTimeout(t.Context(), 3*time.Second)
 		defer cancel()
 		if err := n.JoinWait(ctx, n.Addr(), podAddr(1)); !errors.Is(err, context.DeadlineExceeded) || !errors.Is(err, syscall.ECONNREFUSED) {
-			t.Errorf("no seed runs: %v", err)
+			t.Errorf("no seed is running: got %v, want DeadlineExceeded and ECONNREFUSED", err)
 		}
 		done := make(chan error, 1)
 		go func() { done <- n.JoinWait(t.Context(), podAddr(1)) }()
@@ -69,11 +69,11 @@ func TestJoinWait(t *testing.T) {
 
 		began := time.Now()
 		if err := start(t, "b", withKey(testKey)).JoinWait(testContext(t), podAddr(1), podAddr(2)); !errors.Is(err, ErrKeyMismatch) || time.Since(began) > time.Second {
-			t.Errorf("wrong key, after %v: %v", time.Since(began), err)
+			t.Errorf("wrong key: after %v got %v, want ErrKeyMismatch within 1s", time.Since(began), err)
 		}
 		time.AfterFunc(time.Second, func() { _ = n.Close() })
 		if err := n.JoinWait(testContext(t), podAddr(2)); !errors.Is(err, ErrClosed) {
-			t.Errorf("closed: %v", err)
+			t.Errorf("after Close: got %v, want ErrClosed", err)
 		}
 	})
 }
@@ -86,7 +86,7 @@ func TestHiddenNodeStaysOutUntilRetryJoin(t *testing.T) {
 		b := start(t, "b", withBind(old.Addr()), func(c *Config) { c.Hidden, c.RetryJoin = true, []string{a.Addr()} })
 		time.Sleep(time.Minute)
 		if status(a, "b") != Failed || len(b.Members()) != 1 {
-			t.Fatalf("a lists %v, b lists %v", a.Members(), b.Members())
+			t.Fatalf("a lists %v and b lists %v, want b failed on a and alone on b", a.Members(), b.Members())
 		}
 		must(t, b.RetryJoin())
 		converge(t, a, b)
@@ -113,7 +113,7 @@ func TestJoinIgnoresStaleAddresses(t *testing.T) {
 		seed, n := start(t, "seed", withBind(podAddr(6))), start(t, "a", onLAN, resolving(6))
 		began := time.Now()
 		if _, err := n.Join(t.Context(), "pods.test"); err != nil || time.Since(began) > time.Second {
-			t.Errorf("after %v: %v", time.Since(began), err)
+			t.Errorf("Join took %v and returned %v, want nil within 1s", time.Since(began), err)
 		}
 		converge(t, seed, n)
 	})
@@ -133,7 +133,7 @@ func TestJoinSkipsKnownAddresses(t *testing.T) {
 		_, err := n.Join(t.Context(), "pods.test")
 		must(t, err)
 		if dialled := n.transport.Tickets.Load(); dialled != firstAddresses+1 || status(n, "pod10") != Alive {
-			t.Errorf("%d exchanges; the node outside the cluster is %q", dialled, status(n, "pod10"))
+			t.Errorf("got %d exchanges and status %q for the node outside the cluster, want %d and alive", dialled, status(n, "pod10"), firstAddresses+1)
 		}
 	})
 }
@@ -152,11 +152,11 @@ func TestJoinAfterMeetingItself(t *testing.T) {
 	simulated(t, func(t *testing.T) {
 		n := start(t, "a")
 		if err := n.joiner.exchange(t.Context(), n.transport.Bound); !errors.Is(err, ErrSelf) { // as through an alias
-			t.Errorf("itself: %v", err)
+			t.Errorf("exchange with itself: got %v, want ErrSelf", err)
 		}
 		unfit := start(t, "b", withEpoch(maxEpoch+1))
 		if _, err := n.Join(t.Context(), unfit.Addr()); !errors.Is(err, ErrRefused) {
-			t.Errorf("a seed that is rejected: %v", err)
+			t.Errorf("joining an invalid seed: got %v, want ErrRefused", err)
 		}
 	})
 }
@@ -174,7 +174,7 @@ func TestSeedThatIsSelfIsRarelyResolved(t *testing.T) {
 		join(t, start(t, "b", onLAN), a)
 		time.Sleep(3 * time.Minute)
 		if lookups.Load() > 5 {
-			t.Errorf("%d lookups in three minutes", lookups.Load())
+			t.Errorf("got %d lookups in three minutes, want at most 5", lookups.Load())
 		}
 	})
 }
@@ -192,17 +192,17 @@ func TestForget(t *testing.T) {
 		waitStatus(t, a, "cut", Failed)
 		for name, want := range map[string]error{"a": ErrAlive, "b": ErrAlive, "x": ErrUnknownNode} {
 			if _, err := a.Forget("left", name); !errors.Is(err, want) {
-				t.Errorf("%s: %v", name, err)
+				t.Errorf("Forget of %s: got %v, want %v", name, err, want)
 			}
 		}
 		if names, err := a.Forget(); err != nil || !slices.Equal(names, []string{"cut", "left"}) {
-			t.Errorf("%v, %v", names, err)
+			t.Errorf("Forget() = %v, %v; want [cut left], nil", names, err)
 		}
 		time.Sleep(10 * time.Second)
 		before := a.Stats().RejoinAttempts
 		time.Sleep(30 * time.Second)
 		if _, err := a.Lookup("left", "x"); !errors.Is(err, ErrUnknownNode) || len(a.Members()) != 2 || a.Stats().RejoinAttempts != before {
-			t.Errorf("%v, %v, %+v", err, a.Members(), a.Stats())
+			t.Errorf("got %v, members %v, stats %+v; want ErrUnknownNode, 2 members and no more rejoin attempts", err, a.Members(), a.Stats())
 		}
 		w.set(false)
 		converge(t, a, b, cut)

@@ -50,7 +50,7 @@ func TestClustersMergeOnceDNSListsAllNodes(t *testing.T) {
 			}
 		}
 		if n := lookups.Load(); n > 60 {
-			t.Errorf("%d lookups in a minute", n)
+			t.Errorf("got %d lookups in a minute, want at most 60", n)
 		}
 	})
 }
@@ -59,10 +59,10 @@ func TestSeedCommand(t *testing.T) {
 	simulated(t, func(t *testing.T) {
 		a := start(t, "a")
 		if _, err := a.Join(t.Context(), "exec:list"); !errors.As(err, new(*AddressError)) {
-			t.Errorf("a command without Config.SeedCommand: %v", err)
+			t.Errorf("Join without Config.SeedCommand: got %v, want an AddressError", err)
 		}
 		if _, err := tryStart(t, "c", func(c *Config) { c.RetryJoin = []string{"exec:list"} }); !errors.As(err, new(*ConfigError)) {
-			t.Errorf("a command without Config.SeedCommand: %v", err)
+			t.Errorf("RetryJoin without Config.SeedCommand: got %v, want a ConfigError", err)
 		}
 		outputs := map[string]string{"list": "\ufeff# nodes\r\ngone.test\t\"" + a.Addr() + "\",\r\n", "json": "{}", "nested": "exec:list"}
 		b := start(t, "b", func(c *Config) {
@@ -76,7 +76,7 @@ func TestSeedCommand(t *testing.T) {
 		})
 		for command, want := range map[string]string{"list": "<nil>", "empty": "printed no address", "json": "malformed", "nested": "malformed", "hang": "within 10s"} {
 			if _, err := b.Join(t.Context(), "exec:"+command); !strings.Contains(fmt.Sprint(err), want) {
-				t.Errorf("%s: %v, want %s", command, err, want)
+				t.Errorf("%s: got %v, want %s", command, err, want)
 			}
 		}
 	})
@@ -97,7 +97,7 @@ func TestSeedCommandWithMalformedWords(t *testing.T) {
 		}
 		time.Sleep(time.Second)
 		if !log.has("WARN", "skipped malformed addresses") {
-			t.Error("the words were skipped in silence")
+			t.Error("no warning about the malformed addresses was logged")
 		}
 	})
 }
@@ -108,11 +108,11 @@ func TestCheckSeedSchemes(t *testing.T) {
 		"dns+srv://": false, "dns+srv://a.test:1": false, "mdns://": false, "mdns://a b": false, "exec: ": false, "exec://list": false, "srv://a.test": false,
 	} {
 		if err := CheckSeed(text); (err == nil) != valid {
-			t.Errorf("%s: %v", text, err)
+			t.Errorf("CheckSeed(%q) = %v, want valid %t", text, err, valid)
 		}
 	}
 	if s, err := seeds.Parse("exec:7000", DefaultPort); err != nil || s.Host != "exec" {
-		t.Errorf("a host named exec: %+v, %v", s, err)
+		t.Errorf("Parse(exec:7000) = %+v, %v; want the host exec", s, err)
 	}
 }
 
@@ -123,13 +123,13 @@ func TestAddressErrorsExplainCommonMistakes(t *testing.T) {
 	} {
 		for _, check := range []func(string) error{CheckBind, CheckAdvertise, CheckSeed} {
 			if fault, ok := errors.AsType[*AddressError](check(addr)); !ok || !strings.Contains(fault.Reason, want) {
-				t.Errorf("%q: %v", addr, fault)
+				t.Errorf("%q: got %v, want a reason containing %q", addr, fault, want)
 			}
 		}
 	}
 	must(t, errors.Join(CheckBind(""), CheckBind(":0"), CheckAdvertise(""), CheckSeed("seed.test")))
 	if err := CheckBind("lo:7946"); runtime.GOOS == "linux" && !strings.Contains(fmt.Sprint(err), "network interface") {
-		t.Errorf("an interface: %v", err)
+		t.Errorf("interface name: got %v, want an error about a network interface", err)
 	}
 }
 
@@ -137,16 +137,16 @@ func TestParseSeeds(t *testing.T) {
 	var c Config
 	parsed, err := c.parseSeeds([]string{"a", "10.0.0.1:1", "::1", "a"})
 	if err != nil || len(parsed) != 3 || parsed[0].Port != DefaultPort || parsed[1].Port != 1 || parsed[2].Port != DefaultPort {
-		t.Errorf("%+v, %v", parsed, err)
+		t.Errorf("got %+v, %v; want 3 seeds, with the default port where none is given", parsed, err)
 	}
 	for _, bad := range []string{"", ":1", "a:0", "0.0.0.0:1", "[::]:1", "224.0.0.1", "255.255.255.255:1", "a b", "http://a"} {
 		var fault *AddressError
 		if _, err := c.parseSeeds([]string{"good", bad}); !errors.As(err, &fault) || fault.Addr != bad {
-			t.Errorf("%q: %v", bad, err)
+			t.Errorf("%q: got %v, want an AddressError for that address", bad, err)
 		}
 	}
 	if _, err := c.parseSeeds(slices.Repeat([]string{"a"}, 65)); err == nil {
-		t.Error("there is no bound")
+		t.Error("65 seeds were accepted")
 	}
 }
 
@@ -167,7 +167,7 @@ func TestAddressErrorNamesTheAddress(t *testing.T) {
 	for i, err := range []error{CheckSeed(bad), CheckBind(bad), CheckAdvertise(bad),
 		Config{Name: "a", Bind: bad}.Check(), Config{Name: "a", Advertise: bad}.Check(), Config{Name: "a", RetryJoin: []string{bad}}.Check()} {
 		if fault, ok := errors.AsType[*AddressError](err); !ok || fault.Addr != bad || !strings.Contains(err.Error(), `address "`+bad+`" has no port number`) {
-			t.Errorf("%d: %v", i, err)
+			t.Errorf("case %d: got %v, want an AddressError with the address and the missing port number", i, err)
 		}
 	}
 }

@@ -48,7 +48,7 @@ func checkListed(t *testing.T, n *Node, others ...*Node) {
 	lists := func(a, b *Node) bool { r := a.current(b.name); return r.Alive() && r.Key == b.key }
 	for _, other := range others {
 		if !lists(other, n) || !lists(n, other) {
-			t.Errorf("%s lists %s: %v; the reverse: %v", other.name, n.name, lists(other, n), lists(n, other))
+			t.Errorf("%s lists %s: %v; the reverse: %v; want both true", other.name, n.name, lists(other, n), lists(n, other))
 		}
 	}
 }
@@ -69,7 +69,7 @@ func TestJoinWaitsUntilMembersListTheNode(t *testing.T) {
 				must(t, join(n))
 				checkListed(t, n, members...)
 				if took := time.Since(begun); took > 90*time.Millisecond {
-					t.Errorf("%s of instance %d took %v, so it has waited for gossip", name, run, took)
+					t.Errorf("%s of instance %d took %v, want at most 90ms (no wait for gossip)", name, run, took)
 				}
 				if run == 1 {
 					must(t, n.Close())
@@ -131,14 +131,14 @@ func TestDeadMemberDelaysAJoinByLessThanASecond(t *testing.T) {
 		n, begun := start(t, "new", wan), time.Now()
 		join(t, n, members[0])
 		if took := time.Since(begun); took > time.Second {
-			t.Errorf("Join took %v", took)
+			t.Errorf("Join took %v, want at most 1s", took)
 		}
 
 		hurried := start(t, "hurried", wan)
 		ctx, cancel := context.WithTimeout(t.Context(), 50*time.Millisecond)
 		defer cancel()
 		if _, err := hurried.Join(ctx, members[0].Addr()); err != nil {
-			t.Errorf("the seed has accepted the node, but the deadline fails the join: %v", err)
+			t.Errorf("Join failed at the deadline although the seed had accepted the node: %v", err)
 		}
 		checkListed(t, hurried, members[:4]...)
 
@@ -146,7 +146,7 @@ func TestDeadMemberDelaysAJoinByLessThanASecond(t *testing.T) {
 		begun = time.Now()
 		join(t, observer, members[0])
 		if took := time.Since(begun); took > 50*time.Millisecond {
-			t.Errorf("an observer's Join took %v", took)
+			t.Errorf("an observer's Join took %v, want at most 50ms", took)
 		}
 	})
 }
@@ -163,7 +163,7 @@ func TestIntroductionHasMemberlistVersions(t *testing.T) {
 		for _, member := range members {
 			for _, peer := range member.ml.Members() {
 				if peer.Name == n.key && peer.DMax != 77 {
-					t.Errorf("%s has the delegate version %d", member.name, peer.DMax)
+					t.Errorf("%s has delegate version %d, want 77", member.name, peer.DMax)
 				}
 			}
 		}

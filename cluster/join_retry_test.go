@@ -44,7 +44,7 @@ func TestOldFailuresAreSeldomDialled(t *testing.T) {
 		n.mu.Unlock()
 		time.Sleep(5 * time.Minute)
 		if dials := n.Stats().RejoinAttempts; dials > 10 {
-			t.Errorf("%d dials in five minutes", dials)
+			t.Errorf("got %d dials in five minutes, want at most 10", dials)
 		}
 	})
 }
@@ -59,7 +59,7 @@ func TestExpiredMemberIsNotDialled(t *testing.T) {
 		time.Sleep(30 * time.Second)
 		before := n.Stats().RejoinAttempts
 		if time.Sleep(30 * time.Second); before == 0 || n.Stats().RejoinAttempts != before {
-			t.Errorf("%d dials until it expired, %d in all", before, n.Stats().RejoinAttempts)
+			t.Errorf("got %d dials before the member expired and %d in all, want some before and none after", before, n.Stats().RejoinAttempts)
 		}
 	})
 }
@@ -76,7 +76,7 @@ func TestMissingSeedsAreLoggedHourly(t *testing.T) {
 		must(t, n.Close())
 		for _, msg := range []string{"cannot reach a node", "cannot use a seed"} {
 			if lines := strings.Count(strings.Join(log.lines, ""), msg); lines != 2 {
-				t.Errorf("%q was logged %d times", msg, lines)
+				t.Errorf("%q was logged %d times, want 2", msg, lines)
 			}
 		}
 	})
