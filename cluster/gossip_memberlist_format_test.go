@@ -18,10 +18,10 @@ import (
 	"github.com/parley-mesh/parley/cluster/internal/wire"
 )
 
-// These tests continue gossip_memberlist_test.go, for the packets and log lines of memberlist that Parley reads or
-// writes itself.
+// These tests continue gossip_memberlist_test.go. They cover the memberlist packets and log lines that Parley reads
+// or writes itself.
 
-// rounds builds gossip packets with wire.Packet, and wire.Without leaves a wrong checksum for memberlist to reject.
+// rounds builds gossip packets with wire.Packet, and wire.Without relies on memberlist rejecting a wrong checksum.
 func TestMemberlistReadsOurPackets(t *testing.T) {
 	withRig(t, func(r *rig) {
 		packet := wire.Packet("", [][]byte{aliveMessage("a", 1, ""), aliveMessage("b", 1, "")})
@@ -53,7 +53,7 @@ func TestMemberlistAcksOurPings(t *testing.T) {
 	}, func(c *memberlist.Config) { c.Ping = ackingRig{c.Ping.(*rig)} })
 }
 
-// mlnet numbers its own pings with high bits, which memberlist's numbers must not have.
+// mlnet sets the high bits in the sequence numbers of its own pings, so memberlist's numbers must stay low.
 func TestMemberlistNumbersProbesFromOne(t *testing.T) {
 	withRig(t, func(r *rig) {
 		_, _ = r.Ping("a", &net.UDPAddr{IP: rigPeer.Addr, Port: 1}) // it times out
@@ -62,7 +62,7 @@ func TestMemberlistNumbersProbesFromOne(t *testing.T) {
 	})
 }
 
-// dialer.locate translates the first address of a node that has moved.
+// dialer.locate relies on this: it translates the first address of a node that has moved.
 func TestMemberlistKeepsTheFirstAddress(t *testing.T) {
 	withRig(t, func(r *rig) {
 		r.receive(aliveMessage("a", 1, "first"))
@@ -87,7 +87,7 @@ func TestMemberlistJoinReportsAHangUp(t *testing.T) {
 	})
 }
 
-// rounds learns of this node's own suspicion only from the log.
+// rounds can learn that this node suspects a peer only from memberlist's log.
 func TestMemberlistLogsItsSuspicion(t *testing.T) {
 	var suspected atomic.Bool
 	withRig(t, func(r *rig) {
@@ -102,7 +102,6 @@ func TestMemberlistLogsItsSuspicion(t *testing.T) {
 	})
 }
 
-// lineCounter counts the lines of a log.
 type lineCounter struct{ atomic.Int64 }
 
 func (c *lineCounter) Write(line []byte) (int, error) {
@@ -110,7 +109,8 @@ func (c *lineCounter) Write(line []byte) (int, error) {
 	return len(line), nil
 }
 
-// logAdapter drops the line about a skipped state exchange, which must end with the transport's error.
+// logAdapter drops the log line about a skipped state exchange. It recognizes the line by the transport's error at
+// the end.
 func TestMemberlistLogsTheTransportErrorLast(t *testing.T) {
 	var lines lineCounter
 	withRig(t, func(r *rig) {

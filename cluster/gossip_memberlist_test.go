@@ -27,10 +27,10 @@ import (
 	"github.com/parley-mesh/parley/codec"
 )
 
-// Each test here states a rule about memberlist that this package rests on, and names the code that does.
-// They run memberlist alone, so after an update of it a failure shows what has changed.
+// Each test in this file checks an assumption that this package makes about memberlist, and its comment names the
+// code that relies on it. The tests run memberlist alone, so a failure after an upgrade shows what changed.
 
-// rig is the transport and the delegate of a bare memberlist named "self".
+// A rig is the transport and delegate of a bare memberlist node named "self".
 type rig struct {
 	*memberlist.Memberlist
 	t       *testing.T
@@ -40,9 +40,9 @@ type rig struct {
 
 	mu    sync.Mutex
 	meta  string
-	calls []string // callbacks; a "!" marks those under the node lock
+	calls []string // callbacks made; "!" marks a call under the node lock
 	sent  []sentMessage
-	hooks map[string]func() error // run within the callback of that name
+	hooks map[string]func() error // each runs inside the callback of the same name
 	dial  func(memberlist.Address, time.Duration) (net.Conn, error)
 }
 
@@ -165,7 +165,8 @@ func (r *rig) takeCalls() (calls string) {
 	return calls
 }
 
-// count returns how many messages of a kind that contain text were sent to a node, or to any for "".
+// count returns the number of messages of the given kind containing text that were sent to node to, or to any node if
+// to is empty.
 func (r *rig) count(to string, kind byte, text string) (n int) {
 	r.set(func() {
 		for _, s := range r.sent {
@@ -185,7 +186,7 @@ func (r *rig) open(request []byte) net.Conn {
 	return client
 }
 
-// call returns the reply to a request, once memberlist has closed the stream.
+// call sends a request on a stream and returns the reply once memberlist has closed the stream.
 func (r *rig) call(request []byte) []byte {
 	reply, _ := io.ReadAll(r.open(request))
 	return reply
@@ -207,14 +208,14 @@ func verdict(kind byte, name, from string, incarnation uint32) []byte {
 	return wire.Message(kind, "Node", name, "From", from, "Incarnation", incarnation)
 }
 
-// exchangeOf returns a state exchange with the node of an aliveMessage.
+// exchangeOf returns a state exchange request that lists the node of an aliveMessage.
 func exchangeOf(alive []byte) []byte {
 	return slices.Concat(wire.Message(wire.KindPushPull, "Nodes", uint32(1), "UserStateLen", uint32(1)), alive[1:], []byte{0})
 }
 
 var rigPeer = &memberlist.Node{Name: "a", Addr: loopback.AsSlice(), Port: 1}
 
-// delegate: the order of the callbacks, and which hold the node lock.
+// delegate relies on the order of the callbacks, and on which of them hold the node lock.
 func TestMemberlistCallbacks(t *testing.T) {
 	withRig(t, func(r *rig) {
 		r.expect("new node", r.receive(aliveMessage("a", 1, "x")), "Alive! Join!")
@@ -234,7 +235,7 @@ func TestMemberlistCallbacks(t *testing.T) {
 	})
 }
 
-// NotifyAlive, sendRejection, and mlnet's echoes.
+// NotifyAlive, sendRejection and mlnet's echoes rely on this.
 func TestMemberlistGossipsOnlyWhatItAccepts(t *testing.T) {
 	withRig(t, func(r *rig) {
 		r.receive(aliveMessage("a", 1, "accepted"), aliveMessage("a", 1, "ignored"))
@@ -247,7 +248,7 @@ func TestMemberlistGossipsOnlyWhatItAccepts(t *testing.T) {
 	})
 }
 
-// liveness.start and declareLeft.
+// liveness.startLocked and declareLeft rely on this.
 func TestMemberlistVerdicts(t *testing.T) {
 	withRig(t, func(r *rig) {
 		r.receive(aliveMessage("dead", 1, ""), aliveMessage("left", 1, ""), verdict(wire.KindDead, "dead", "x", lastIncarnation), verdict(wire.KindDead, "left", "left", 1<<30))
@@ -261,7 +262,7 @@ func TestMemberlistVerdicts(t *testing.T) {
 	})
 }
 
-// rejoin and instanceRate.
+// rejoin and instanceRate rely on this.
 func TestMemberlistKeepsButNeverDialsTheDead(t *testing.T) {
 	withRig(t, func(r *rig) {
 		r.receive(aliveMessage("gone", 1, ""), verdict(wire.KindDead, "gone", "x", 1))
@@ -277,7 +278,7 @@ func TestMemberlistKeepsButNeverDialsTheDead(t *testing.T) {
 	}, probing, func(c *memberlist.Config) { c.PushPullInterval = time.Second })
 }
 
-// flush and sayGoodbye.
+// publisher.flush and sayGoodbye rely on this.
 func TestMemberlistUpdateAndLeave(t *testing.T) {
 	withRig(t, func(r *rig) {
 		r.meta = "dropped"
@@ -299,17 +300,17 @@ func TestMemberlistUpdateAndLeave(t *testing.T) {
 	})
 }
 
-// mlnet.Transport.Ping.
+// mlnet.Transport.Ping relies on this.
 func TestMemberlistAcksOnlyItsOwnName(t *testing.T) {
 	withRig(t, func(r *rig) {
-		nodeLock(r.Memberlist).Lock() // not needed on a stream
+		nodeLock(r.Memberlist).Lock() // a ping on a stream must not need the lock
 		defer nodeLock(r.Memberlist).Unlock()
 		r.expect("own name", r.call(wire.Message(wire.KindPing, "Node", "self"))[0], byte(wire.KindAck))
 		r.expect("other name", len(r.call(wire.Message(wire.KindPing, "Node", "earlier"))), 0)
 	})
 }
 
-// mlnet's checkProbe.
+// mlnet's checkProbe relies on this.
 func TestMemberlistAcksBeforeTheNextPacket(t *testing.T) {
 	withRig(t, func(r *rig) {
 		r.on("Write", func() error { time.Sleep(time.Second); return nil })
@@ -320,7 +321,7 @@ func TestMemberlistAcksBeforeTheNextPacket(t *testing.T) {
 	})
 }
 
-// AttachGossip promises no order, and handleMsg must not block.
+// This is why AttachGossip promises no order and handleMsg must not block.
 func TestMemberlistDeliversNewestFirst(t *testing.T) {
 	withRig(t, func(r *rig) {
 		r.on("Msg1", func() error { time.Sleep(time.Second); return nil })
@@ -330,7 +331,7 @@ func TestMemberlistDeliversNewestFirst(t *testing.T) {
 	})
 }
 
-// gossip: the size of a packet, and the transmissions of a message.
+// The gossip budget relies on the packet size and on the number of transmissions per message.
 func TestMemberlistGossipBudget(t *testing.T) {
 	withRig(t, func(r *rig) {
 		var members atomic.Int64
@@ -352,7 +353,7 @@ func TestMemberlistGossipBudget(t *testing.T) {
 	}, func(c *memberlist.Config) { c.Label = "shop" })
 }
 
-// mlnet.Call, sendRejection, wire.StreamSize and explainExchange.
+// mlnet's dialing code, sendRejection, wire.StreamSize and explainExchange rely on this.
 func TestMemberlistOutboundStreams(t *testing.T) {
 	withRig(t, func(r *rig) {
 		r.meta = strings.Repeat("x", codec.MaxMetadata)
@@ -376,7 +377,7 @@ func TestMemberlistOutboundStreams(t *testing.T) {
 	})
 }
 
-// mlnet's stream.Write.
+// mlnet's stream.Write works around this leak.
 func TestMemberlistLeaksStreamWithoutLabel(t *testing.T) {
 	withRig(t, func(r *rig) {
 		client, _ := net.Pipe()
@@ -387,7 +388,7 @@ func TestMemberlistLeaksStreamWithoutLabel(t *testing.T) {
 	}, func(c *memberlist.Config) { c.Label = "shop" })
 }
 
-// pushPull waits for the close, hangUpRetries, and mlnet's renewAfter.
+// pushPull, which waits for the stream to close, hangUpRetries and mlnet's renewAfter rely on this.
 func TestMemberlistInboundStreams(t *testing.T) {
 	withRig(t, func(r *rig) {
 		r.on("Merge", func() error { time.Sleep(time.Second); return nil })
@@ -412,7 +413,7 @@ func TestMemberlistInboundStreams(t *testing.T) {
 	})
 }
 
-// parseAlive rejects other protocol versions.
+// This is why parseAlive rejects other protocol versions.
 func TestMemberlistFailsExchangesAfterOtherProtocol(t *testing.T) {
 	withRig(t, func(r *rig) {
 		r.receive(bytes.Replace(aliveMessage("a", 1, ""), []byte{1, 5, 2}, []byte{3, 5, 3}, 1))
@@ -421,7 +422,8 @@ func TestMemberlistFailsExchangesAfterOtherProtocol(t *testing.T) {
 	})
 }
 
-// tune: memberlist counts departed nodes as confirmers, and reads the setting for each suspicion.
+// tuneLocked relies on memberlist counting departed nodes as possible confirmers, and rereading the setting for each
+// suspicion.
 func TestMemberlistSuspicion(t *testing.T) {
 	withRig(t, func(r *rig) {
 		r.receive(aliveMessage("b", 1, ""), aliveMessage("c", 1, ""), verdict(wire.KindDead, "b", "b", 1), verdict(wire.KindDead, "c", "c", 1))
@@ -436,13 +438,14 @@ func TestMemberlistSuspicion(t *testing.T) {
 	}, probing)
 }
 
-// tune: a suspicion takes SuspicionMult-2 confirmations, each of them is gossiped, and its length grows with log10.
+// tuneLocked relies on three facts: a suspicion takes SuspicionMult-2 confirmations, each confirmation is gossiped,
+// and the timeout grows with log10 of the cluster size.
 func TestMemberlistConfirmations(t *testing.T) {
 	withRig(t, func(r *rig) {
 		for i := range 99 {
 			r.receive(aliveMessage(fmt.Sprint("n", i), 1, ""))
 		}
-		r.on("Write", func() error { return errors.New("local") }) // no suspicion of its own
+		r.on("Write", func() error { return errors.New("local") }) // keeps this node from raising suspicions
 		time.Sleep(time.Minute)
 		r.receive(verdict(wire.KindSuspect, "n0", "first", 1), verdict(wire.KindSuspect, "n1", "first", 1), verdict(wire.KindSuspect, "n1", "second", 1))
 		for _, from := range []string{"second", "third", "surplus"} {
@@ -457,7 +460,8 @@ func TestMemberlistConfirmations(t *testing.T) {
 	}, probing)
 }
 
-// gossip_antientropy.go: above 32 members, each doubling adds an interval between two state exchanges.
+// Above 32 members, each doubling adds one interval to the time between state exchanges. gossip_antientropy.go relies
+// on this.
 func TestMemberlistExchangesLessOftenInLargeClusters(t *testing.T) {
 	withRig(t, func(r *rig) {
 		dialed := make(chan time.Time, 64)
@@ -477,7 +481,7 @@ func TestMemberlistExchangesLessOftenInLargeClusters(t *testing.T) {
 	}, func(c *memberlist.Config) { c.PushPullInterval = 5 * time.Second })
 }
 
-// wire.MaxStream: memberlist waits for a message of that size, and hangs up on a larger one.
+// memberlist waits for a message of wire.MaxStream bytes, and closes the stream for a larger one.
 func TestMemberlistStreamLimit(t *testing.T) {
 	withRig(t, func(r *rig) {
 		for size, want := range map[uint32]time.Duration{wire.MaxStream: r.config.TCPTimeout, wire.MaxStream + 1: 0} {
@@ -488,7 +492,7 @@ func TestMemberlistStreamLimit(t *testing.T) {
 	})
 }
 
-// mlnet's openProbe, and noteGoodbyeLocked: a silent node costs this one its health.
+// mlnet's openProbe and noteGoodbyeLocked rely on this. A failed probe also worsens the prober's own health score.
 func TestMemberlistSuspectsAfterTheStreamProbe(t *testing.T) {
 	withRig(t, func(r *rig) {
 		r.onDial(func(_ memberlist.Address, timeout time.Duration) (net.Conn, error) {
@@ -505,7 +509,8 @@ func TestMemberlistSuspectsAfterTheStreamProbe(t *testing.T) {
 	}, probing)
 }
 
-// tune: the race detector fails this test if memberlist reads these settings outside the node lock.
+// tuneLocked relies on this. The race detector fails the test if memberlist reads these settings outside the node
+// lock.
 func TestMemberlistReadsTunedSettingsUnderItsLock(t *testing.T) {
 	withRig(t, func(r *rig) {
 		r.on("Alive", func() error {
@@ -521,7 +526,7 @@ func TestMemberlistReadsTunedSettingsUnderItsLock(t *testing.T) {
 	}, probing)
 }
 
-// mlnet's skipsProbe.
+// mlnet's skipsProbe relies on this.
 func TestMemberlistSuspectsNoNodeAfterLocalError(t *testing.T) {
 	withRig(t, func(r *rig) {
 		r.on("Write", func() error { return errors.New("local") })
@@ -555,7 +560,7 @@ func TestMemberlistLogTexts(t *testing.T) {
 	}
 }
 
-// Start: memberlist handles packets before Create returns.
+// Start must allow for memberlist handling packets before Create returns.
 func TestMemberlistCallsBackDuringCreate(t *testing.T) {
 	joined := false
 	withRig(t, func(r *rig) { r.expect("a peer joined", joined, true) }, func(c *memberlist.Config) {

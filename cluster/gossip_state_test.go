@@ -10,7 +10,8 @@ import (
 	"github.com/parley-mesh/parley/internal/testutil/fuzzing"
 )
 
-// FuzzReceive: whatever arrives is counted or delivered, and no more.
+// FuzzReceive checks that a message is delivered unchanged or not at all, and never both delivered and counted as
+// malformed.
 func FuzzReceive(f *testing.F) {
 	fuzzing.Add(f, wire.UserMsg(wire.MsgGossip, []byte("x")))
 	fuzzing.Add(f, wire.Goodbye("node2", 7))

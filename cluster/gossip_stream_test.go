@@ -17,12 +17,12 @@ import (
 	"github.com/parley-mesh/parley/internal/testutil/testwait"
 )
 
-// labeled puts a cluster's name before what a stream or a packet begins with.
+// labeled prefixes a stream or packet with the label of n's cluster.
 func labeled(n *Node, b []byte) []byte { return wire.Labeled(n.settings.Cluster, b) }
 
-// Announced sizes are checked for authenticated peers too.
+// The limits apply to authenticated peers too.
 func TestOversizedAndMalformedMessagesAreRefused(t *testing.T) {
-	state := func(nodes byte) []byte { // so many times 2^24
+	state := func(nodes byte) []byte { // announces nodes<<24 nodes
 		return slices.Concat([]byte{wire.KindPushPull, 0x83, 0xa5}, []byte("Nodes"), []byte{0xce, nodes, 0, 0, 0, 0xac},
 			[]byte("UserStateLen"), []byte{0}, []byte{0xa4}, []byte("Join"), []byte{0xc2})
 	}
@@ -35,8 +35,8 @@ func TestOversizedAndMalformedMessagesAreRefused(t *testing.T) {
 				state(0x7f),
 				slices.Concat([]byte{wire.KindUser, 0x81, 0xaa}, []byte("UserMsgLen"), []byte{0xd3, 0, 0, 0, 0, 0x7f, 0, 0, 0}),
 				{wire.KindCompress, 0x82},
-				{wire.KindPushPull, 0xde, 0, 1},                    // a map of another form
-				{wire.KindPushPull, 0x81, 0xa1, 'x', 0xdd, 1},      // a value that is no number
+				{wire.KindPushPull, 0xde, 0, 1},                    // another map encoding
+				{wire.KindPushPull, 0x81, 0xa1, 'x', 0xdd, 1},      // a value that is not a number
 				{wire.KindUser, 0x81, 0xd9, 200, 1, 2, 3, 4, 5, 6}, // a long name
 			} {
 				sendAndAwaitClose(t, n, labeled(n, message))
@@ -44,15 +44,15 @@ func TestOversizedAndMalformedMessagesAreRefused(t *testing.T) {
 					t.Errorf("got StreamsRefused %d, want %d", got, i+1)
 				}
 			}
-			// Each of these ended the process when memberlist opened what was sealed.
+			// Each of these would crash the process if memberlist decrypted it.
 			sendAndAwaitClose(t, n, labeled(n, []byte{10, 0, 0, 0, 29, 1}))
 			sendAndAwaitClose(t, n, labeled(n, append([]byte{10, 0, 0, 0, 0}, make([]byte, 64)...)))
 			for i, message := range [][]byte{{}, labeled(n, []byte{wire.KindCompress, 1}), {wire.KindCompound, 1, 0, 2, wire.KindCompound, 0}} {
 				if len(message) == 0 && n.Keys() == nil {
-					message = []byte{wire.KindCompress} // an empty datagram is none
+					message = []byte{wire.KindCompress} // an empty datagram is not delivered
 				}
 				testwait.For(t, "a packet is refused", func() bool {
-					if _, err := n.transport.WriteTo(message, n.Addr()); err != nil { // sealed, as a member does it
+					if _, err := n.transport.WriteTo(message, n.Addr()); err != nil { // encrypted, as a member would send it
 						t.Fatal(err)
 					}
 					return n.Stats().PacketsRefused > uint64(i)
@@ -63,7 +63,7 @@ func TestOversizedAndMalformedMessagesAreRefused(t *testing.T) {
 	}
 }
 
-// Forks of memberlist index the versions of an entry unchecked, so they never see too few.
+// Forks of memberlist index an entry's version list without a bounds check, so a short list must never reach them.
 func TestShortVersionsAreRefused(t *testing.T) {
 	n := start(t, "node1")
 	good := wire.Message(0, "Name", "a", "Vsn", "\x01\x05\x02\x00\x00\x00")[1:]
@@ -81,7 +81,7 @@ func TestShortVersionsAreRefused(t *testing.T) {
 	join(t, start(t, "node2"), n)
 }
 
-// sendAndAwaitClose sends message, as a member does, and waits until the node ends the stream.
+// sendAndAwaitClose sends message as a member would, and waits until the node closes the stream.
 func sendAndAwaitClose(t *testing.T, n *Node, message []byte) {
 	t.Helper()
 	conn, err := net.Dial("tcp", n.Addr())
@@ -134,7 +134,7 @@ func TestOpenPlainStreamIsNotMute(t *testing.T) {
 	})
 }
 
-// On a full link TCP loses segments, and repeats them only after several round trips.
+// On a saturated link, TCP loses segments and retransmits them only after several round trips.
 func TestHandshakeTimeoutGrowsWithRoundTripTime(t *testing.T) {
 	simulated(t, func(t *testing.T) {
 		a := start(t, "a", withKey(testKey))
@@ -159,7 +159,7 @@ func TestHandshakeTimeoutGrowsWithRoundTripTime(t *testing.T) {
 		}
 
 		for from, limit := range map[string]time.Duration{
-			"127.0.0.3:0": mlnet.HandshakeTime, // a stranger, as far away as the member
+			"127.0.0.3:0": mlnet.HandshakeTime, // an unknown peer with the same latency as the member
 			b.Addr():      mlnet.HandshakeTime + 10*time.Second,
 		} {
 			conn, begun := dial(from), time.Now()
@@ -174,7 +174,7 @@ func TestHandshakeTimeoutGrowsWithRoundTripTime(t *testing.T) {
 	})
 }
 
-// A member whose probe has run out of time hangs up after the handshake.
+// A member whose probe has timed out closes the stream right after the handshake.
 func TestEmptyStreamIsNotForeign(t *testing.T) {
 	simulated(t, func(t *testing.T) {
 		var log recorder

@@ -20,7 +20,7 @@ import (
 	"github.com/parley-mesh/parley/internal/testutil/testwait"
 )
 
-// mailbag is a consumer of gossip.
+// A mailbag is a gossip consumer that records what it receives.
 type mailbag struct {
 	mu       sync.Mutex
 	payloads []string
@@ -91,7 +91,6 @@ func TestGossip(t *testing.T) {
 	}
 }
 
-// TestGossipBudgetMatchesMeasuredCapacity compares the budget with the capacities that were measured.
 func TestGossipBudgetMatchesMeasuredCapacity(t *testing.T) {
 	for _, c := range []struct {
 		nodes, interval, udp, members int
@@ -137,7 +136,7 @@ func TestGossipBudget(t *testing.T) {
 	if err := send(false); err != nil {
 		t.Errorf("still refused after RetryAfter: %v", err)
 	}
-	// In ten seconds there is room for ten seconds' worth.
+	// Over ten seconds, the budget admits ten times the rate.
 	accepted := 0
 	for range 1000 {
 		now = now.Add(10 * time.Millisecond)
@@ -148,7 +147,7 @@ func TestGossipBudget(t *testing.T) {
 	if accepted < 105 || accepted > 120 {
 		t.Errorf("accepted %d messages in ten seconds, want 105 to 120", accepted)
 	}
-	// Relays are taken, and leave nothing for own messages.
+	// Relayed messages are always accepted, and use up the budget for the node's own messages.
 	for range 500 {
 		now = now.Add(20 * time.Millisecond)
 		if busy := send(true); busy != nil {
@@ -180,7 +179,7 @@ func TestGossipQueueIsBounded(t *testing.T) {
 	}
 }
 
-// TestTinyMessagesDoNotOverfillPacket: memberlist corrupts a packet of more than 255 messages.
+// memberlist corrupts a packet that has more than 255 messages.
 func TestTinyMessagesDoNotOverfillPacket(t *testing.T) {
 	simulated(t, func(t *testing.T) {
 		nodes := startCluster(t, "node1", "node2")
@@ -232,7 +231,7 @@ func TestAttach(t *testing.T) {
 		}
 		close(leave)
 		<-detached
-		detach() // again
+		detach() // a second call is harmless
 		bag := &mailbag{}
 		detach, err = b.AttachGossip(bag.receive, nil, nil)
 		if err != nil {
@@ -369,7 +368,7 @@ func TestSendReliable(t *testing.T) {
 	})
 }
 
-// TestSendReliableToStalledPeerCanBeInterrupted: the peer takes no bytes; memberlist has no write deadline.
+// The peer reads nothing, and memberlist sets no write deadline.
 func TestSendReliableToStalledPeerCanBeInterrupted(t *testing.T) {
 	simulated(t, func(t *testing.T) {
 		a := start(t, "node1")

@@ -76,7 +76,7 @@ func TestSuspicionFollowsClusterSize(t *testing.T) {
 	}
 }
 
-// A peer that was cut off spreads its verdicts when the cut heals.
+// A partitioned peer spreads its stale verdicts when the partition heals.
 func TestWrongVerdictIsChecked(t *testing.T) {
 	simulated(t, func(t *testing.T) {
 		nodes := startCluster(t, "a", "b")
@@ -92,7 +92,7 @@ func TestWrongVerdictIsChecked(t *testing.T) {
 	})
 }
 
-// This rests on memberlist waiting for its TCP probe beyond the probe interval.
+// This relies on memberlist waiting for its TCP probe beyond the probe interval.
 func TestStarvedNodeIsNotSuspected(t *testing.T) {
 	simulated(t, func(t *testing.T) {
 		a, b := start(t, "a", onLAN), start(t, "b", onLAN)
@@ -112,7 +112,7 @@ func TestStarvedNodeIsNotSuspected(t *testing.T) {
 	})
 }
 
-// mlnet.Transport.Late rests on this.
+// mlnet.Transport.Late relies on this.
 func TestMemberlistSuspectsNobodyAfterALocalError(t *testing.T) {
 	withRig(t, func(r *rig) {
 		r.on("Write", func() error { return errors.New("skipped") })
@@ -124,7 +124,7 @@ func TestMemberlistSuspectsNobodyAfterALocalError(t *testing.T) {
 	}, probing)
 }
 
-// Seeds that are slow, as in a busy cluster, are not all asked for the whole list.
+// When seeds are slow, as in a busy cluster, a node must not request the member list from all of them.
 func TestSlowSeedsAreTriedInWaves(t *testing.T) {
 	simulated(t, func(t *testing.T) {
 		n := start(t, "node1")

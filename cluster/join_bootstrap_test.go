@@ -15,7 +15,7 @@ import (
 	"github.com/parley-mesh/parley/internal/testutil/testwait"
 )
 
-// resolving makes every host name stand for 127.0.1.1 to 127.0.1.count.
+// resolving makes every host name resolve to 127.0.1.1 through 127.0.1.count.
 func resolving(count byte) option {
 	return func(c *Config) {
 		c.hooks.lookup = func(context.Context, string, string) (ips []netip.Addr, _ error) {
@@ -64,7 +64,7 @@ func TestJoinWait(t *testing.T) {
 		go func() { done <- n.JoinWait(t.Context(), podAddr(1)) }()
 		time.Sleep(time.Minute)
 		seed := start(t, "seed", withBind(podAddr(1)))
-		must(t, seed.JoinWait(testContext(t), podAddr(1))) // its own only seed
+		must(t, seed.JoinWait(testContext(t), podAddr(1))) // the node is its own only seed
 		must(t, testwait.Receive(t, "the join", done))
 
 		began := time.Now()
@@ -93,7 +93,7 @@ func TestHiddenNodeStaysOutUntilRetryJoin(t *testing.T) {
 	})
 }
 
-// The seed merges after it has replied. Real sockets are fast enough to show that.
+// The seed merges the state after it has replied. Real sockets are fast enough to expose that race.
 func TestSeedListsNodeAfterJoin(t *testing.T) {
 	for range 30 {
 		a, b := start(t, "a"), start(t, "b", func(c *Config) { c.Profile = WAN })
@@ -151,7 +151,7 @@ func TestJoinRetriesAfterHangUp(t *testing.T) {
 func TestJoinAfterMeetingItself(t *testing.T) {
 	simulated(t, func(t *testing.T) {
 		n := start(t, "a")
-		if err := n.joiner.exchange(t.Context(), n.transport.Bound); !errors.Is(err, ErrSelf) { // as through an alias
+		if err := n.joiner.exchange(t.Context(), n.transport.Bound); !errors.Is(err, ErrSelf) { // as if dialed through an alias
 			t.Errorf("exchange with itself: got %v, want ErrSelf", err)
 		}
 		unfit := start(t, "b", withEpoch(maxEpoch+1))

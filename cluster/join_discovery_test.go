@@ -17,7 +17,7 @@ import (
 	"github.com/parley-mesh/parley/internal/await"
 )
 
-// Four nodes start at once, and for 30 s a DNS cache shows each only its own pair.
+// Four nodes start concurrently, and for 30 s a DNS cache shows each node only its own pair.
 func TestClustersMergeOnceDNSListsAllNodes(t *testing.T) {
 	simulated(t, func(t *testing.T) {
 		var ips []netip.Addr
@@ -68,7 +68,7 @@ func TestSeedCommand(t *testing.T) {
 		b := start(t, "b", func(c *Config) {
 			c.hooks.lookup = lookupNothing
 			c.SeedCommand = func(ctx context.Context, command string) ([]byte, error) {
-				if await.Sleep(ctx, 7*time.Second); command == "hang" { // longer than a seed has to answer
+				if await.Sleep(ctx, 7*time.Second); command == "hang" { // longer than a seed's timeout
 					<-ctx.Done()
 				}
 				return []byte(outputs[command]), ctx.Err()

@@ -10,7 +10,7 @@ import (
 	"github.com/hashicorp/memberlist"
 )
 
-// forEachSecurityMode runs test with each kind of node that a join has to introduce.
+// forEachSecurityMode runs test with unsecured nodes, secured nodes, and nodes with large certificates.
 func forEachSecurityMode(t *testing.T, test func(t *testing.T, start func(name string, options ...option) *Node)) {
 	t.Run("unsecured", func(t *testing.T) {
 		simulated(t, func(t *testing.T) {

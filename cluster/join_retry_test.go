@@ -13,7 +13,6 @@ import (
 	"github.com/parley-mesh/parley/internal/testutil/testwait"
 )
 
-// TestRepeatedWakeupsDoNotPostponeRejoin: news of failures hasten the next round and never put it off.
 func TestRepeatedWakeupsDoNotPostponeRejoin(t *testing.T) {
 	simulated(t, func(t *testing.T) {
 		n := start(t, "a", func(c *Config) { c.RetryJoin = []string{"127.0.0.1:1"} })
