@@ -14,8 +14,8 @@ import (
 	"github.com/parley-mesh/parley/internal/control/frame"
 )
 
-// websocketPiece is the most that one read or write moves, in bytes. Each is a sign of life.
-const websocketPiece = 32 << 10
+// websocketChunk is the most that one read or write moves, in bytes. Each is a sign of life.
+const websocketChunk = 32 << 10
 
 var errWebsocketForm = errors.New("the client sent an unsupported WebSocket message")
 
@@ -28,10 +28,10 @@ type websocketConn struct {
 	ctx    context.Context // of keepAlive
 	cancel context.CancelFunc
 
-	isBinary atomic.Bool
-	waiting  atomic.Bool // the session waits for the client's bytes, so it would see the answer to a ping
-	writing  atomic.Bool
-	moved    atomic.Bool // the client has sent bytes, or taken some that had to wait, since keepAlive last looked
+	isBinary   atomic.Bool
+	waiting    atomic.Bool // the session waits for the client's bytes, so it would see the answer to a ping
+	writing    atomic.Bool
+	progressed atomic.Bool // the client has sent bytes, or taken some that had to wait, since keepAlive last looked
 
 	// Only the reading goroutine uses these.
 	idle    func()
@@ -93,12 +93,12 @@ func (c *websocketConn) nextMessage() error {
 	return nil
 }
 
-// readPiece reads from the present message, and sets c.message to nil at its end.
-func (c *websocketConn) readPiece(b []byte) (int, error) {
+// readChunk reads from the present message, and sets c.message to nil at its end.
+func (c *websocketConn) readChunk(b []byte) (int, error) {
 	c.waiting.Store(true)
-	n, err := c.message.Read(b[:min(len(b), websocketPiece)])
+	n, err := c.message.Read(b[:min(len(b), websocketChunk)])
 	c.waiting.Store(false)
-	c.moved.Store(true)
+	c.progressed.Store(true)
 	if err == io.EOF {
 		c.message, err = nil, nil
 	}
@@ -115,7 +115,7 @@ func (c *websocketConn) readText() (text []byte, err error) {
 			size := min(max(2*len(text), 512), max(allowed, frame.SmallFrame))
 			text = append(make([]byte, 0, size), text...)
 		}
-		n, err := c.readPiece(text[len(text):cap(text)])
+		n, err := c.readChunk(text[len(text):cap(text)])
 		if err != nil {
 			return nil, err
 		}
@@ -135,7 +135,7 @@ func (c *websocketConn) Read(b []byte) (n int, err error) {
 		if c.message == nil {
 			err = c.nextMessage()
 		} else {
-			n, err = c.readPiece(b)
+			n, err = c.readChunk(b)
 		}
 	}
 	return n, err
@@ -145,7 +145,7 @@ func (c *websocketConn) TryWrite([]byte) int { return 0 }
 
 // Write writes one piece from the start of b. It has no time limit; see keepAlive.
 func (c *websocketConn) Write(b []byte) (n int, err error) {
-	piece := b[:min(len(b), websocketPiece)]
+	piece := b[:min(len(b), websocketChunk)]
 	if c.isBinary.Load() {
 		err = c.watch(func() error { return c.ws.Write(context.Background(), websocket.MessageBinary, piece) })
 	} else {
@@ -186,7 +186,7 @@ func (c *websocketConn) watch(write func() error) error {
 	err := write()
 	c.writing.Store(false)
 	if time.Since(begun) > waited {
-		c.moved.Store(true)
+		c.progressed.Store(true)
 	}
 	return err
 }
@@ -196,11 +196,11 @@ func (c *websocketConn) watch(write func() error) error {
 // or AllowSilence.
 func (c *websocketConn) keepAlive() {
 	for await.Sleep(c.ctx, c.limits.alive) {
-		if c.moved.Swap(false) || c.answersPing() {
+		if c.progressed.Swap(false) || c.answersPing() {
 			continue
 		}
 		isAtFault := c.waiting.Load() || c.writing.Load() // or else the session is busy, and has not looked
-		if isAtFault && !c.moved.Load() && c.ctx.Err() == nil {
+		if isAtFault && !c.progressed.Load() && c.ctx.Err() == nil {
 			c.giveUp()
 		}
 	}

@@ -9,7 +9,7 @@ import (
 )
 
 // This file implements admission control for large frames. While many remote clients are connected, each large frame
-// must reserve memory in a largeRoom. Small frames need no reservation, so one client cannot block those of another.
+// must reserve memory in a largePool. Small frames need no reservation, so one client cannot block those of another.
 
 const (
 	// fewClients is how many remote clients may each have buffers for the largest frames, which saves a third of the CPU time.
@@ -19,16 +19,18 @@ const (
 	largeBody = 16 << 10
 )
 
-// isInCrowd reports whether the client is remote, and one of more than fewClients.
-func (s *session) isInCrowd() bool { return !s.IsLocal && s.Memory.remote.Load() > fewClients }
+// mustConserveMemory reports whether the client is remote, and one of more than fewClients.
+func (s *session) mustConserveMemory() bool { return !s.IsLocal && s.Memory.remote.Load() > fewClients }
 
-func (s *session) needsPlace(body []byte) bool { return len(body) > largeBody && s.isInCrowd() }
+func (s *session) needsReservation(body []byte) bool {
+	return len(body) > largeBody && s.mustConserveMemory()
+}
 
 // largeFrame is a frame in an output whose body stays outside of the buffer.
 type largeFrame struct {
-	before []byte // the whole frames that were queued earlier, until they are taken
-	pieces frame.Pieces
-	place  *place
+	before      []byte // the whole frames that were queued earlier, until they are taken
+	pieces      frame.Pieces
+	reservation *reservation
 
 	ref        frame.Ref
 	isReply    bool
@@ -39,16 +41,16 @@ type largeFrame struct {
 // queueLarge is queueWhenRoom for a message that needs a place.
 func (a *attachment) queueLarge(ctx context.Context, seq uint64, m api.Message) bool {
 	room := a.Memory.largeMessages
-	p := room.take(ctx, a.holder, room.loadOf(m.Body))
+	p := room.take(ctx, a.holder, room.allocationFor(m.Body))
 	if p == nil {
 		return false
 	}
 	m.Body = p.body
-	f := &largeFrame{pieces: frame.MessagePieces(a.ref, seq, &m, a.raw), place: p, ref: a.ref, isStreamed: m.ID == ""}
+	f := &largeFrame{pieces: frame.MessagePieces(a.ref, seq, &m, a.raw), reservation: p, ref: a.ref, isStreamed: m.ID == ""}
 	a.out.lock()
 	if a.out.closed || !a.isAnnounced.Load() {
 		a.out.unlock()
-		p.leave()
+		p.release()
 		return false
 	}
 	a.out.addLargeLocked(f)
@@ -58,27 +60,27 @@ func (a *attachment) queueLarge(ctx context.Context, seq uint64, m api.Message) 
 // offerLargeValue is offerValue for a value that needs a place. It waits for that within ctx.
 func (s *session) offerLargeValue(ctx context.Context, f *frame.FromAgent, value []byte) bool {
 	room := s.Memory.largeMessages
-	p := room.take(ctx, s.holder, room.loadOf(value))
+	p := room.take(ctx, s.holder, room.allocationFor(value))
 	if p == nil {
 		return false
 	}
 	if !s.out.lockIfRoom(messageBacklog) {
-		p.leave()
+		p.release()
 		return false
 	}
-	s.out.addLargeLocked(&largeFrame{pieces: f.ValuePieces(p.body, s.raw), place: p, ref: f.Ref})
+	s.out.addLargeLocked(&largeFrame{pieces: f.ValuePieces(p.body, s.raw), reservation: p, ref: f.Ref})
 	s.out.unlockAndFlushSoon()
 	return true
 }
 
 // unparkLargeLocked queues a reply that needs a place, or else the fault for its loss.
 func (o *output) unparkLargeLocked(r parkedReply) {
-	p := o.replyBuffer.large.takeNow(r.to.holder, load{size: len(r.body)})
+	p := o.replyBuffer.large.takeNow(r.to.holder, allocation{size: len(r.body)})
 	if p == nil {
 		o.buf = r.loss("large replies for other clients are using the agent's memory; try again later").Append(o.buf)
 		return
 	}
-	o.addLargeLocked(&largeFrame{pieces: r.pieces(), place: p, isReply: true})
+	o.addLargeLocked(&largeFrame{pieces: r.pieces(), reservation: p, isReply: true})
 }
 
 func (o *output) hasLargeReplyLocked() bool {
@@ -91,7 +93,7 @@ func (o *output) addLargeLocked(f *largeFrame) {
 	}
 	o.large = append(o.large, f)
 	o.beforeLarge += len(f.before)
-	o.largeBytes += f.place.size
+	o.largeBytes += f.reservation.size
 }
 
 // takeLargeLocked returns the frames before the first large one, or else its next piece.
@@ -109,7 +111,7 @@ func (o *output) takeLargeLocked() (b []byte) {
 // advanceLargeLocked records that the client has taken bytes on the way to the end of the first large frame.
 func (o *output) advanceLargeLocked() {
 	f := o.large[0]
-	f.place.holder.noteMove()
+	f.reservation.holder.noteProgress()
 	if len(o.rest) == 0 && f.pieces.HasFinished() {
 		f.isWritten = true
 		o.popLargeLocked()
@@ -120,6 +122,6 @@ func (o *output) popLargeLocked() {
 	f := o.large[0]
 	o.large = slices.Delete(o.large, 0, 1)
 	o.beforeLarge -= len(f.before)
-	o.largeBytes -= f.place.size
-	f.place.leave()
+	o.largeBytes -= f.reservation.size
+	f.reservation.release()
 }

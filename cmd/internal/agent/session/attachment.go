@@ -15,8 +15,8 @@ import (
 	"github.com/parley-mesh/parley/internal/net/flush"
 )
 
-// returnTime is how long stored jobs wait for a remote client. The socket of a local one ends only with its process.
-const returnTime = 10 * time.Second
+// reconnectTimeout is how long stored jobs wait for a remote client. The socket of a local one ends only with its process.
+const reconnectTimeout = 10 * time.Second
 
 // Bounds on the fields resume and held of a listener.
 const (
@@ -67,7 +67,7 @@ func (s *session) attach(f *frame.FromClient) error {
 		opts.Timeout = cmp.Or(opts.Timeout, s.HandlerTimeout)
 	}
 	if !s.IsLocal {
-		opts.ReturnTime = returnTime
+		opts.ReturnTime = reconnectTimeout
 	}
 	if opts.Answer {
 		s.holder.hasJobs.Store(true)
@@ -230,7 +230,7 @@ func (a *attachment) Offer(seq uint64, m *api.Message, b *flush.Batch) bool {
 	if a.confirmsItself || a.life.Err() != nil { // the agent learns of a cancel only a moment later
 		return false
 	}
-	if a.needsPlace(m.Body) || !a.out.lockIfRoom(messageBacklog) || !a.queueLocked(seq, m) {
+	if a.needsReservation(m.Body) || !a.out.lockIfRoom(messageBacklog) || !a.queueLocked(seq, m) {
 		return false
 	}
 	if b == nil {
@@ -271,7 +271,7 @@ func (a *attachment) queueWhenRoom(ctx context.Context, seq uint64, m *api.Messa
 	if a.out.lockWhenRoom(ctx, messageBacklog) != nil {
 		return false
 	}
-	if a.needsPlace(m.Body) {
+	if a.needsReservation(m.Body) {
 		a.out.unlockAndFlushSoon()
 		return a.queueLarge(ctx, seq, *m)
 	}

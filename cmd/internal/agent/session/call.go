@@ -58,7 +58,7 @@ func (s *session) deliver(f *frame.FromClient) error {
 	case s.isUnordered:
 		c.runInPool(ctx, cancel, d)
 	default:
-		c.awaitTurn(ctx, cancel, d)
+		c.runInLane(ctx, cancel, d)
 	}
 	return nil
 }
@@ -67,12 +67,12 @@ func (c *clientCall) runInPool(ctx context.Context, cancel context.CancelFunc, d
 	c.goroutinePool.run(func() { c.run(ctx, cancel, d) }) // ends with ctx
 }
 
-// awaitTurn runs the call when the earlier messages of its lane have left.
-func (c *clientCall) awaitTurn(ctx context.Context, cancel context.CancelFunc, d api.Delivery) {
+// runInLane runs the call when the earlier messages of its lane have left.
+func (c *clientCall) runInLane(ctx context.Context, cancel context.CancelFunc, d api.Delivery) {
 	waiting := &d
 	claim := context.AfterFunc(ctx, func() {
 		waiting.Body = nil // the lane holds the rest until its turn
-		c.fail("", notBegun(ctx.Err(), d.Kind))
+		c.fail("", notStartedFault(ctx.Err(), d.Kind))
 	})
 	c.lanes.addJob(laneOf(d.Kind, d.Node), 0, func(*lane) {
 		switch {
@@ -99,8 +99,8 @@ func (c *clientCall) store(ctx context.Context, cancel context.CancelFunc, d api
 	<-placed
 }
 
-// notBegun is the fault of a message whose context ended with err while it waited in its lane.
-func notBegun(err error, kind string) error {
+// notStartedFault is the fault of a message whose context ended with err while it waited in its lane.
+func notStartedFault(err error, kind string) error {
 	code, why := api.CodeCanceled, "it was canceled"
 	if err == context.DeadlineExceeded {
 		code, why = api.CodeTimeout, "it timed out"
@@ -149,7 +149,7 @@ func (c *clientCall) handled(member string, reply []byte, b *flush.Batch) {
 	s.calls.remove(c) // before the client can see the result, and use its place
 	if !isRequest || len(reply) <= smallReply {
 		s.out.lock()
-	} else if s.needsPlace(reply) || !s.out.lockIfRoom(messageBacklog) {
+	} else if s.needsReservation(reply) || !s.out.lockIfRoom(messageBacklog) {
 		s.out.park(parkedReply{to: s, ref: ref, member: member, body: reply})
 		return
 	}

@@ -9,12 +9,12 @@ import (
 	"github.com/parley-mesh/parley/internal/control/frame"
 )
 
-// A client that is silent for one beat gets a ping, and is frozen after frozenBeats. Silence is counted in beats and
+// A client that is silent for one beat gets a ping, and is frozen after frozenTicks. Silence is counted in beats and
 // not by the clock, so the time in which the agent itself was suspended counts as one beat at most.
 const (
-	beat        = 3 * time.Second
-	frozenBeats = 3
-	pingBeats   = 5 // between further pings, which keep a proxy from closing the connection, and show it a vanished host
+	heartbeatInterval = 3 * time.Second
+	frozenTicks       = 3
+	pingTicks         = 5 // between further pings, which keep a proxy from closing the connection, and show it a vanished host
 )
 
 // readerState says what the goroutine that reads the client's frames waits for.
@@ -23,7 +23,7 @@ type readerState = int32
 const (
 	awaitsFrames readerState = iota
 	awaitsOutput             // the client has too much to read
-	awaitsRoom               // in the lanes or for a large frame, which is not the client's doing
+	awaitsMemory             // in the lanes or for a large frame, which is not the client's doing
 )
 
 // heartbeat detects a frozen client, so that the hub stops routing messages to it. It applies to clients that have
@@ -33,10 +33,10 @@ type heartbeat struct {
 	wanted chan struct{} // has an element once the client is to be watched; buffered
 
 	reader   atomic.Int32 // a readerState
-	isHeard  atomic.Bool  // since the latest beat
+	sawInput atomic.Bool  // since the latest beat
 	isFrozen atomic.Bool
 
-	telling sync.Mutex // keeps the calls of SetFrozen in order
+	setFrozenMu sync.Mutex // keeps the calls of SetFrozen in order
 }
 
 // wantHeartbeat has the client watched from now on, if it answers pings. A local client needs that only when it receives.
@@ -55,37 +55,37 @@ func (s *session) watchHeartbeat() {
 	case <-s.ctx.Done():
 		return
 	}
-	var silentBeats int
+	var silentTicks int
 	var written, pingedAt uint64 // bytes of output
-	for beats := 1; await.Sleep(s.ctx, beat); beats++ {
+	for ticks := 1; await.Sleep(s.ctx, heartbeatInterval); ticks++ {
 		writtenBefore := written
 		written = s.out.writtenBytes()
-		isHeard, reader := s.heartbeat.isHeard.Swap(false), s.heartbeat.reader.Load()
-		if reader == awaitsRoom && !s.IsLocal && beats%pingBeats == 0 && written > pingedAt { // or it takes the agent for dead
+		sawInput, reader := s.heartbeat.sawInput.Swap(false), s.heartbeat.reader.Load()
+		if reader == awaitsMemory && !s.IsLocal && ticks%pingTicks == 0 && written > pingedAt { // or it takes the agent for dead
 			pingedAt = written
 			s.send(frame.FromAgent{Type: frame.TypePing})
 		}
 		// While the session does not read, the client's answer may wait in the connection.
-		if isHeard || reader == awaitsRoom || reader == awaitsOutput && written > writtenBefore {
-			silentBeats = 0
+		if sawInput || reader == awaitsMemory || reader == awaitsOutput && written > writtenBefore {
+			silentTicks = 0
 			s.thaw()
 			continue
 		}
-		silentBeats++
-		isPingDue := !s.IsLocal && silentBeats%pingBeats == 0 && written > pingedAt // none pile up in the output
-		if silentBeats == 1 || isPingDue {
+		silentTicks++
+		isPingDue := !s.IsLocal && silentTicks%pingTicks == 0 && written > pingedAt // none pile up in the output
+		if silentTicks == 1 || isPingDue {
 			pingedAt = written
 			s.send(frame.FromAgent{Type: frame.TypePing})
 		}
-		if silentBeats >= frozenBeats && s.FastPath != nil { // at each beat, since a subscription may have been attached meanwhile
+		if silentTicks >= frozenTicks && s.FastPath != nil { // at each beat, since a subscription may have been attached meanwhile
 			s.setFrozen(true)
 		}
 	}
 }
 
-// heard records that bytes have come from the client.
-func (s *session) heard() {
-	s.heartbeat.isHeard.Store(true)
+// noteInput records that bytes have come from the client.
+func (s *session) noteInput() {
+	s.heartbeat.sawInput.Store(true)
 	s.thaw()
 }
 
@@ -96,8 +96,8 @@ func (s *session) thaw() {
 }
 
 func (s *session) setFrozen(frozen bool) {
-	s.heartbeat.telling.Lock()
-	defer s.heartbeat.telling.Unlock()
+	s.heartbeat.setFrozenMu.Lock()
+	defer s.heartbeat.setFrozenMu.Unlock()
 	s.heartbeat.isFrozen.Store(frozen)
 	for _, id := range s.attachments.listenerIDs() {
 		s.FastPath.SetFrozen(id, frozen)

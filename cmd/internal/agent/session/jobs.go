@@ -15,8 +15,8 @@ type jobs struct {
 	mu    sync.Mutex
 	waits map[frame.Ref]context.CancelFunc
 
-	// largeTurn has an element while a call holds a large result. So a client that does not read costs the memory of one.
-	largeTurn chan struct{}
+	// largeSlot has an element while a call holds a large result. So a client that does not read costs the memory of one.
+	largeSlot chan struct{}
 }
 
 // callJob begins the call of a job frame.
@@ -139,8 +139,8 @@ func (c *jobCall) run(ctx context.Context, asked api.JobCall) (err error) {
 
 // sendLarge reads a result again when the client has room for it.
 func (c *jobCall) sendLarge(id string) error {
-	c.jobs.largeTurn <- struct{}{} // its holder ends with the session
-	defer func() { <-c.jobs.largeTurn }()
+	c.jobs.largeSlot <- struct{}{} // its holder ends with the session
+	defer func() { <-c.jobs.largeSlot }()
 	c.release()
 	for c.awaitValueRoom(c.ctx) == nil {
 		job, err := c.Agent.Job(c.ctx, api.JobCall{ID: id})

@@ -21,7 +21,7 @@ type lanes struct {
 	s *session
 
 	mu     sync.Mutex
-	room   sync.Cond // on mu
+	freed  sync.Cond // on mu
 	all    map[laneKey]*lane
 	bytes  int
 	memory share // for bytes
@@ -43,7 +43,7 @@ type lane struct {
 	key laneKey
 
 	// Guarded by lanes.mu.
-	waiting, spare turns
+	waiting, spare laneBatch
 	state          laneState
 
 	// stuckSince is when the turn of a quiet push began that has used up its time, if no later one has got through.
@@ -61,14 +61,14 @@ const (
 	laneRunning           // its goroutine runs
 )
 
-// turns are the items that a lane takes on at once.
-type turns struct {
+// laneBatch are the items that a lane takes on at once.
+type laneBatch struct {
 	items  []item
 	bodies []byte // of the items without a job, one after the other
 }
 
 // capacity returns the size of t's buffers, in bytes.
-func (t turns) capacity() int {
+func (t laneBatch) capacity() int {
 	const itemBytes = 56
 	return cap(t.items)*itemBytes + cap(t.bodies)
 }
@@ -85,7 +85,7 @@ type item struct {
 func (ls *lanes) init(s *session) {
 	ls.s = s
 	ls.memory = newShare(s.Memory.bodies)
-	ls.room.L = &ls.mu
+	ls.freed.L = &ls.mu
 	ls.publishes = &lane{lanes: ls, key: laneOf(api.KindPublish, "")}
 	ls.kept = trimmer{mu: &ls.mu, trim: ls.publishes.trimLocked}
 	ls.all = map[laneKey]*lane{ls.publishes.key: ls.publishes}
@@ -139,7 +139,7 @@ func (ls *lanes) coveredLocked(flush *frame.FromClient) []*lane {
 func (ls *lanes) addJob(key laneKey, size int, job func(*lane)) {
 	ls.mu.Lock()
 	defer ls.mu.Unlock()
-	for !ls.hasRoomLocked() || ls.all[key] == nil && len(ls.all) > ls.s.Calls {
+	for !ls.hasSpaceLocked() || ls.all[key] == nil && len(ls.all) > ls.s.Calls {
 		ls.awaitLocked()
 	}
 	l := ls.all[key]
@@ -158,7 +158,7 @@ func (ls *lanes) addJob(key laneKey, size int, job func(*lane)) {
 func (ls *lanes) addPublish(f *frame.FromClient, number uint64) error {
 	ls.mu.Lock()
 	defer ls.mu.Unlock()
-	for !ls.hasRoomLocked() {
+	for !ls.hasSpaceLocked() {
 		ls.awaitLocked()
 	}
 	l := ls.publishes
@@ -173,7 +173,7 @@ func (ls *lanes) addPublish(f *frame.FromClient, number uint64) error {
 	return nil
 }
 
-func (ls *lanes) hasRoomLocked() bool {
+func (ls *lanes) hasSpaceLocked() bool {
 	return ls.bytes < ls.s.Window && ls.memory.allows(ls.bytes+assuredBytes)
 }
 
@@ -193,8 +193,8 @@ func (ls *lanes) awaitLocked() {
 	ls.s.batch.Flush()
 	ls.mu.Lock()
 	if ls.bytes == bytes && len(ls.all) == count {
-		ls.s.heartbeat.reader.Store(awaitsRoom)
-		ls.room.Wait()
+		ls.s.heartbeat.reader.Store(awaitsMemory)
+		ls.freed.Wait()
 		ls.s.heartbeat.reader.Store(awaitsFrames)
 	}
 }
@@ -221,7 +221,7 @@ func (l *lane) Flush() {
 
 func (l *lane) run() {
 	defer l.s.work.done()
-	for t, ok := l.next(turns{}); ok; t, ok = l.next(t) {
+	for t, ok := l.next(laneBatch{}); ok; t, ok = l.next(t) {
 		bodies, finished := t.bodies, 0
 		for i, it := range t.items {
 			finished += it.size + frame.Overhead
@@ -241,27 +241,27 @@ func (l *lane) run() {
 }
 
 // next exchanges the turns that are done for those that wait. Without any, the lane is idle.
-func (l *lane) next(done turns) (t turns, ok bool) {
+func (l *lane) next(done laneBatch) (t laneBatch, ok bool) {
 	const keptItems = 32 << 10
 	clear(done.items)
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	keptBodies := 2 * keptBuffer
-	if l.s.isInCrowd() {
+	if l.s.mustConserveMemory() {
 		keptBodies = assuredBytes
 	}
 	if cap(done.items) > 0 && cap(done.items) <= keptItems && cap(done.bodies) <= keptBodies {
-		l.spare = turns{done.items[:0], done.bodies[:0]}
+		l.spare = laneBatch{done.items[:0], done.bodies[:0]}
 		l.kept.keep(l.spare.capacity())
 	}
 	if len(l.waiting.items) > 0 {
-		t, l.waiting, l.spare = l.waiting, l.spare, turns{}
+		t, l.waiting, l.spare = l.waiting, l.spare, laneBatch{}
 		return t, true
 	}
 	l.state = laneIdle
 	if l != l.publishes {
 		delete(l.all, l.key)
-		l.room.Signal()
+		l.freed.Signal()
 	}
 	return t, false
 }
@@ -271,12 +271,12 @@ func (ls *lanes) free(bytes int) {
 	defer ls.mu.Unlock()
 	ls.bytes -= bytes
 	ls.memory.set(ls.bytes)
-	ls.room.Signal()
+	ls.freed.Signal()
 }
 
 func (l *lane) trimLocked() {
-	l.spare = turns{}
+	l.spare = laneBatch{}
 	if len(l.waiting.items) == 0 {
-		l.waiting = turns{}
+		l.waiting = laneBatch{}
 	}
 }

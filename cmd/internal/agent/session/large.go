@@ -15,92 +15,92 @@ import (
 )
 
 const (
-	// stallTime is how long a client may move no bytes before it counts as stalled.
-	stallTime = 30 * time.Second
+	// stallTimeout is how long a client may move no bytes before it counts as stalled.
+	stallTimeout = 30 * time.Second
 
-	// reviewTime is how often a full largeRoom looks for stalled clients.
-	reviewTime = time.Second
+	// reviewInterval is how often a full largePool looks for stalled clients.
+	reviewInterval = time.Second
 )
 
-// largeRoom bounds the large frames of one use, for a crowd of remote clients. A budget never refuses an empty account,
+// largePool bounds the large frames of one use, for a crowd of remote clients. A budget never refuses an empty account,
 // so by itself it would allow a megabyte for each of thousands.
 //
 // Frames wait for their places in the order of their arrival. Stalled clients may keep half of the room for any time.
 // Those beyond it are evicted when a frame finds no place.
-type largeRoom struct {
+type largePool struct {
 	limit int
 	seed  maphash.Seed
 	first chan struct{} // has an element while a frame is the first in line
 	freed chan struct{} // wakes that one; buffered
 
-	mu       sync.Mutex // comes after output.mu and replyBuffer.mu
-	memory   budget.Account
-	places   map[*place]struct{}
-	byHash   map[uint64]*load // those with a body
-	growing  []*growth        // those that wait, the oldest first
-	reviewed time.Time
+	mu           sync.Mutex // comes after output.mu and replyBuffer.mu
+	memory       budget.Account
+	reservations map[*reservation]struct{}
+	byHash       map[uint64]*allocation // those with a body
+	growing      []*growth              // those that wait, the oldest first
+	reviewed     time.Time
 }
 
-// load is what takes up room. Places for equal bodies share one.
-type load struct {
-	size   int
-	body   []byte // nil if the holder has the memory
-	hash   uint64
-	places int
+// allocation is what takes up room. Places for equal bodies share one.
+type allocation struct {
+	size int
+	body []byte // nil if the holder has the memory
+	hash uint64
+	refs int
 }
 
-// place is one frame's claim on a load.
-type place struct {
-	*load
-	room   *largeRoom
+// reservation is one frame's claim on a load.
+type reservation struct {
+	*allocation
+	pool   *largePool
 	holder *holder
 	taken  time.Time
 }
 
 // holder is what the rooms know of a session.
 type holder struct {
-	heartbeat *heartbeat
-	began     time.Time
-	moved     atomic.Int64  // the time.Duration after began at which the client last moved bytes
-	hasJobs   atomic.Bool   // it has had a listener or subscription that answers
-	evicted   chan struct{} // has an element once the session is to end; buffered
+	heartbeat    *heartbeat
+	began        time.Time
+	lastProgress atomic.Int64  // the time.Duration after began at which the client last moved bytes
+	hasJobs      atomic.Bool   // it has had a listener or subscription that answers
+	evicted      chan struct{} // has an element once the session is to end; buffered
 }
 
 func newHolder(p *heartbeat) *holder {
 	return &holder{heartbeat: p, began: time.Now(), evicted: make(chan struct{}, 1)}
 }
 
-func (h *holder) noteMove() { h.moved.Store(int64(time.Since(h.began))) }
+func (h *holder) noteProgress() { h.lastProgress.Store(int64(time.Since(h.began))) }
 
 // stalledFor returns how long the client has kept p without moving bytes.
-func (p *place) stalledFor() time.Duration {
+func (p *reservation) stalledFor() time.Duration {
 	h := p.holder
-	if h.heartbeat.reader.Load() == awaitsRoom {
+	if h.heartbeat.reader.Load() == awaitsMemory {
 		return 0
 	}
-	return min(time.Since(p.taken), time.Since(h.began)-time.Duration(h.moved.Load()))
+	return min(time.Since(p.taken), time.Since(h.began)-time.Duration(h.lastProgress.Load()))
 }
 
-func newLargeRoom(in *budget.Budget, limit int) *largeRoom {
-	return &largeRoom{
+func newLargePool(in *budget.Budget, limit int) *largePool {
+	return &largePool{
 		limit: limit, seed: maphash.MakeSeed(), first: make(chan struct{}, 1), freed: make(chan struct{}, 1),
-		memory: in.Account(0), places: make(map[*place]struct{}), byHash: make(map[uint64]*load),
+		memory: in.Account(0), reservations: make(map[*reservation]struct{}), byHash: make(map[uint64]*allocation),
 	}
 }
 
-// loadOf returns the load for a body that is only lent. The place for it has a copy.
-func (r *largeRoom) loadOf(body []byte) load {
-	return load{size: len(body), body: body, hash: maphash.Bytes(r.seed, body)}
+// allocationFor returns the load for a body that is only lent. The place for it has a copy.
+func (r *largePool) allocationFor(body []byte) allocation {
+	return allocation{size: len(body), body: body, hash: maphash.Bytes(r.seed, body)}
 }
 
-func (r *largeRoom) used() int {
+func (r *largePool) used() int {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	return r.memory.Held()
 }
 
 // take waits for a place. It returns nil if ctx ends first.
-func (r *largeRoom) take(ctx context.Context, h *holder, wanted load) *place {
+func (r *largePool) take(ctx context.Context, h *holder, wanted allocation) *reservation {
 	select {
 	case r.first <- struct{}{}:
 		defer func() { <-r.first }()
@@ -113,7 +113,7 @@ func (r *largeRoom) take(ctx context.Context, h *holder, wanted load) *place {
 		}
 		select {
 		case <-r.freed:
-		case <-time.After(reviewTime):
+		case <-time.After(reviewInterval):
 		case <-ctx.Done():
 			return nil
 		}
@@ -121,16 +121,16 @@ func (r *largeRoom) take(ctx context.Context, h *holder, wanted load) *place {
 }
 
 // takeNow returns a place without regard to the line, or nil if the room is full.
-func (r *largeRoom) takeNow(h *holder, wanted load) *place {
+func (r *largePool) takeNow(h *holder, wanted allocation) *reservation {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	l := r.byHash[wanted.hash]
 	if l == nil || !bytes.Equal(l.body, wanted.body) {
-		if !r.makeRoomLocked(wanted.size) {
+		if !r.makeSpaceLocked(wanted.size) {
 			return nil
 		}
 		r.memory.Force(wanted.size)
-		l = &load{size: wanted.size, body: bytes.Clone(wanted.body), hash: wanted.hash}
+		l = &allocation{size: wanted.size, body: bytes.Clone(wanted.body), hash: wanted.hash}
 		if l.body != nil {
 			r.byHash[l.hash] = l
 		}
@@ -138,16 +138,16 @@ func (r *largeRoom) takeNow(h *holder, wanted load) *place {
 	return r.addLocked(h, l)
 }
 
-func (r *largeRoom) addLocked(h *holder, l *load) *place {
-	l.places++
-	p := &place{load: l, room: r, holder: h, taken: time.Now()}
-	r.places[p] = struct{}{}
+func (r *largePool) addLocked(h *holder, l *allocation) *reservation {
+	l.refs++
+	p := &reservation{allocation: l, pool: r, holder: h, taken: time.Now()}
+	r.reservations[p] = struct{}{}
 	return p
 }
 
-func (r *largeRoom) makeRoomLocked(size int) bool {
+func (r *largePool) makeSpaceLocked(size int) bool {
 	fits := func() bool { return r.memory.Held() == 0 || r.memory.Held()+size <= r.limit }
-	if !fits() && time.Since(r.reviewed) >= reviewTime {
+	if !fits() && time.Since(r.reviewed) >= reviewInterval {
 		r.reviewed = time.Now()
 		r.evictLocked(min(r.limit/2, r.limit-size))
 	}
@@ -155,16 +155,16 @@ func (r *largeRoom) makeRoomLocked(size int) bool {
 }
 
 // evictLocked ends the stalled sessions that do not fit into so many bytes.
-func (r *largeRoom) evictLocked(allowed int) {
-	spared := make(map[*load]bool)
+func (r *largePool) evictLocked(allowed int) {
+	spared := make(map[*allocation]bool)
 	for _, p := range r.stalledLocked() {
 		switch {
-		case spared[p.load]: // it costs nothing more
+		case spared[p.allocation]: // it costs nothing more
 		case p.size <= allowed:
 			allowed -= p.size
-			spared[p.load] = true
+			spared[p.allocation] = true
 		default:
-			p.leaveLocked()
+			p.releaseLocked()
 			notify(p.holder.evicted)
 		}
 	}
@@ -172,38 +172,38 @@ func (r *largeRoom) evictLocked(allowed int) {
 
 // stalledLocked returns the places of stalled clients: first those of workers, whose jobs may be what keeps them
 // from reading, and then the others, each with the latest to stall first.
-func (r *largeRoom) stalledLocked() []*place {
-	workers, others := make(map[*place]time.Duration), make(map[*place]time.Duration)
-	for p := range r.places {
+func (r *largePool) stalledLocked() []*reservation {
+	workers, others := make(map[*reservation]time.Duration), make(map[*reservation]time.Duration)
+	for p := range r.reservations {
 		switch stalled := p.stalledFor(); {
-		case stalled < stallTime:
+		case stalled < stallTimeout:
 		case p.holder.hasJobs.Load():
 			workers[p] = stalled
 		default:
 			others[p] = stalled
 		}
 	}
-	sorted := func(stalled map[*place]time.Duration) []*place {
-		return slices.SortedFunc(maps.Keys(stalled), func(a, b *place) int { return cmp.Compare(stalled[a], stalled[b]) })
+	sorted := func(stalled map[*reservation]time.Duration) []*reservation {
+		return slices.SortedFunc(maps.Keys(stalled), func(a, b *reservation) int { return cmp.Compare(stalled[a], stalled[b]) })
 	}
 	return append(sorted(workers), sorted(others)...)
 }
 
-// leave frees p, unless an eviction has.
-func (p *place) leave() {
-	p.room.mu.Lock()
-	defer p.room.mu.Unlock()
-	p.leaveLocked()
+// release frees p, unless an eviction has.
+func (p *reservation) release() {
+	p.pool.mu.Lock()
+	defer p.pool.mu.Unlock()
+	p.releaseLocked()
 }
 
-func (p *place) leaveLocked() {
-	r := p.room
-	if _, isHeld := r.places[p]; !isHeld {
+func (p *reservation) releaseLocked() {
+	r := p.pool
+	if _, isHeld := r.reservations[p]; !isHeld {
 		return
 	}
-	delete(r.places, p)
-	p.places--
-	if p.places == 0 {
+	delete(r.reservations, p)
+	p.refs--
+	if p.refs == 0 {
 		delete(r.byHash, p.hash)
 		r.memory.Release(p.size)
 		r.growing = slices.DeleteFunc(r.growing, (*growth).tryLocked)

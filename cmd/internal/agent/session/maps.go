@@ -175,7 +175,7 @@ func (s *session) offerValue(ctx context.Context, f *frame.FromAgent, value []by
 	if !s.out.lockIfRoom(messageBacklog) {
 		return false
 	}
-	if s.needsPlace(value) {
+	if s.needsReservation(value) {
 		s.out.unlock()
 		return s.offerLargeValue(ctx, f, value)
 	}

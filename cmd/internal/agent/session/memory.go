@@ -17,9 +17,9 @@ type Memory struct {
 	replies replyBuffer
 
 	remote        atomic.Int64 // sessions; see admission.go
-	arriving      *largeRoom   // within bodies; see upload.go
-	reserved      *largeRoom   // likewise
-	largeMessages *largeRoom   // within frames
+	arriving      *largePool   // within bodies; see upload.go
+	reserved      *largePool   // likewise
+	largeMessages *largePool   // within frames
 }
 
 // NewMemory returns the Memory within a node's budget.
@@ -29,10 +29,10 @@ func NewMemory(node *budget.Budget) *Memory {
 	return &Memory{
 		bodies:        bodies,
 		frames:        frames,
-		replies:       replyBuffer{memory: node.Account(2 * eighth), large: newLargeRoom(node, eighth/2*3), lastRead: make(map[*output]uint64)},
-		arriving:      newLargeRoom(bodies, eighth),
-		reserved:      newLargeRoom(bodies, eighth),
-		largeMessages: newLargeRoom(frames, eighth/4*3),
+		replies:       replyBuffer{memory: node.Account(2 * eighth), large: newLargePool(node, eighth/2*3), lastRead: make(map[*output]uint64)},
+		arriving:      newLargePool(bodies, eighth),
+		reserved:      newLargePool(bodies, eighth),
+		largeMessages: newLargePool(frames, eighth/4*3),
 	}
 }
 

@@ -44,7 +44,7 @@ func (l *lane) push(d *api.Delivery, read time.Time, timeout time.Duration, numb
 		timeout -= min(turn.Sub(read), turn.Sub(l.stuckSince))
 	}
 	if timeout <= 0 {
-		l.s.failQuiet(number, notBegun(context.DeadlineExceeded, d.Kind))
+		l.s.failQuiet(number, notStartedFault(context.DeadlineExceeded, d.Kind))
 		return
 	}
 	if timedOut := l.sendQuiet(d, turn, timeout, number); !timedOut {

@@ -17,7 +17,7 @@ const smallReply = 256
 // Unlike a message, a reply cannot wait at its sender. When the buffer is full, the client that has gone longest
 // without reading loses its replies, so frozen clients do not affect the others.
 type replyBuffer struct {
-	large *largeRoom // of those that have left for a crowd; they count against the limit of memory
+	large *largePool // of those that have left for a crowd; they count against the limit of memory
 
 	mu       sync.Mutex // comes after output.mu
 	memory   budget.Account
@@ -101,7 +101,7 @@ func (o *output) unparkLocked() {
 	for moved := 0; len(o.parked) > 0 && moved < assuredBytes && !o.hasLargeReplyLocked(); {
 		o.replyBuffer.noteRead(o)
 		r := o.popParkedLocked()
-		if r.to.needsPlace(r.body) {
+		if r.to.needsReservation(r.body) {
 			o.unparkLargeLocked(r)
 		} else {
 			o.buf = r.append(o.buf)

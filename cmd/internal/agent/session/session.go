@@ -80,7 +80,7 @@ func Serve(ctx context.Context, conn Conn, cfg Config) {
 	s.heartbeat.wanted = make(chan struct{}, 1)
 	s.goroutinePool.tasks = make(chan func())
 	s.lanes.init(s)
-	s.jobs = jobs{waits: make(map[frame.Ref]context.CancelFunc), largeTurn: make(chan struct{}, 1)}
+	s.jobs = jobs{waits: make(map[frame.Ref]context.CancelFunc), largeSlot: make(chan struct{}, 1)}
 
 	var helpers sync.WaitGroup
 	defer helpers.Wait()
@@ -144,7 +144,7 @@ func (s *session) read() (broken error) {
 			s.reject(&f, err)
 		}
 		s.begun = true
-		if s.isInCrowd() {
+		if s.mustConserveMemory() {
 			f = frame.FromClient{} // its body is a part of the buffer
 			source.Trim()
 		}
@@ -163,7 +163,7 @@ func (s *session) recoverPanic(err *error) {
 // idle is called when the bytes of the latest read are used up.
 func (s *session) idle() {
 	s.batch.Flush()
-	s.heard()
+	s.noteInput()
 	s.heartbeat.reader.Store(awaitsOutput)
 	_ = s.out.awaitRoom(readBacklog) // a client that has gone may have left frames to read
 	s.heartbeat.reader.Store(awaitsFrames)
@@ -278,22 +278,22 @@ func (s *session) stop() {
 	s.attachments.endAll(api.Stopping("", nil))
 	s.work.await()
 	if s.wantsGoodbye.Load() {
-		s.sayGoodbye()
+		s.sendGoodbye()
 	}
 	s.end(true)
 }
 
-// goodbyeTime is how long a client has to read its goodbye and close the connection.
-const goodbyeTime = time.Second
+// goodbyeTimeout is how long a client has to read its goodbye and close the connection.
+const goodbyeTimeout = time.Second
 
-// sayGoodbye tells the client that no unanswered call was started. Every call must have queued its response.
-func (s *session) sayGoodbye() {
+// sendGoodbye tells the client that no unanswered call was started. Every call must have queued its response.
+func (s *session) sendGoodbye() {
 	if s.out.awaitRoom(1) != nil { // the goodbye must not overtake a parked reply
 		return
 	}
 	s.send(frame.FromAgent{Type: frame.TypeGoodbye})
 	// Some runtimes discard their unread input when a write fails, so the connection stays open for a moment.
-	await.Sleep(s.ctx, goodbyeTime)
+	await.Sleep(s.ctx, goodbyeTimeout)
 }
 
 // end closes the connection when the client has been sent all frames.

@@ -24,7 +24,7 @@ func TestIdleSessionKeepsNoLargeBuffers(t *testing.T) {
 				o.buf = append(o.buf, make([]byte, 1<<20)...)
 				o.unlock()
 				o.Flush()
-				l.next(turns{make([]item, 1), make([]byte, 1<<20)})
+				l.next(laneBatch{make([]item, 1), make([]byte, 1<<20)})
 			}
 			time.Sleep(2 * keptTime)
 			synctest.Wait()

@@ -32,14 +32,14 @@ func quartersFor(has int, took time.Duration) int {
 
 // upload is the frame that a session reads.
 type upload struct {
-	place    *place    // nil if it needs none
-	began    time.Time // moved by its waits for room; zero before its first bytes
-	quarters int       // the least that quartersFor has said, since the bytes that pile up in a wait look quick
+	place    *reservation // nil if it needs none
+	began    time.Time    // moved by its waits for room; zero before its first bytes
+	quarters int          // the least that quartersFor has said, since the bytes that pile up in a wait look quick
 }
 
 // admit is the frame.Gate of a remote client.
 func (s *session) admit(has, most int) (allowed int, err error) {
-	s.holder.noteMove()
+	s.holder.noteProgress()
 	u := &s.upload
 	switch {
 	case u.place == nil && most <= 1: // between frames
@@ -48,7 +48,7 @@ func (s *session) admit(has, most int) (allowed int, err error) {
 		u.began, u.quarters = time.Now(), 4
 	}
 	switch {
-	case most <= frame.SmallFrame || !s.isInCrowd():
+	case most <= frame.SmallFrame || !s.mustConserveMemory():
 		return most, nil
 	case has < frame.SmallFrame:
 		return frame.SmallFrame, nil
@@ -69,7 +69,7 @@ func (s *session) admit(has, most int) (allowed int, err error) {
 func (s *session) growUpload(has, size, most int) {
 	s.batch.Flush()
 	u, asked := &s.upload, time.Now()
-	s.heartbeat.reader.Store(awaitsRoom)
+	s.heartbeat.reader.Store(awaitsMemory)
 	defer s.heartbeat.reader.Store(awaitsFrames)
 
 	waiting, done := context.WithCancel(s.ctx)
@@ -79,46 +79,46 @@ func (s *session) growUpload(has, size, most int) {
 	if g.begin() {
 		return
 	}
-	whole := s.Memory.reserved.take(waiting, s.holder, load{size: most})
+	whole := s.Memory.reserved.take(waiting, s.holder, allocation{size: most})
 	g.withdraw()
 	if whole != nil {
-		u.place.leave()
+		u.place.release()
 		u.place = whole
 	}
 	u.began = u.began.Add(time.Since(asked))
-	s.holder.noteMove()
+	s.holder.noteProgress()
 }
 
 // endUpload frees the place of the frame that was read last.
 func (s *session) endUpload() {
 	if p := s.upload.place; p != nil {
 		s.lanes.awaitBudget() // empty lanes take any message, so its place must stand for it
-		p.leave()
+		p.release()
 	}
 	s.upload = upload{}
 }
 
 // growth is the wish of a place to have size bytes, for a frame that needs so many at most.
 type growth struct {
-	place      *place
+	place      *reservation
 	size, most int
 	quarters   int                // of the room, that it may fill
 	done       context.CancelFunc // ends the wait when it has grown
 }
 
 // takeEmpty returns a place that can grow.
-func (r *largeRoom) takeEmpty(h *holder) *place {
+func (r *largePool) takeEmpty(h *holder) *reservation {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	return r.addLocked(h, new(load))
+	return r.addLocked(h, new(allocation))
 }
 
 // begin reports whether the place has grown at once. Otherwise it grows as soon as it can, until withdraw.
 func (g *growth) begin() bool {
-	r := g.place.room
+	r := g.place.pool
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if r.makeRoomLocked(g.most-g.place.size) && g.tryLocked() {
+	if r.makeSpaceLocked(g.most-g.place.size) && g.tryLocked() {
 		return true
 	}
 	r.growing = append(r.growing, g)
@@ -126,7 +126,7 @@ func (g *growth) begin() bool {
 }
 
 func (g *growth) withdraw() {
-	r := g.place.room
+	r := g.place.pool
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.growing = slices.DeleteFunc(r.growing, func(other *growth) bool { return other == g })
@@ -134,8 +134,8 @@ func (g *growth) withdraw() {
 
 // tryLocked lets a place grow only if its whole frame would fit, so the latest quick one can always finish.
 func (g *growth) tryLocked() bool {
-	p, r := g.place, g.place.room
-	others, isEvicted := r.memory.Held()-p.size, p.places == 0
+	p, r := g.place, g.place.pool
+	others, isEvicted := r.memory.Held()-p.size, p.refs == 0
 	if isEvicted || others+g.most > r.limit || others+g.size > r.limit/4*g.quarters {
 		return false
 	}
