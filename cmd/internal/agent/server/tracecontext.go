@@ -9,7 +9,7 @@ import (
 	"github.com/parley-mesh/parley/internal/control/api"
 )
 
-// traceParent is the form of W3C Trace Context, section 3.2. Later versions may add fields.
+// traceParent matches the format in W3C Trace Context, section 3.2. Later versions may add fields.
 var traceParent = regexp.MustCompile(`^([0-9a-f]{2})-([0-9a-f]{32})-([0-9a-f]{16})-[0-9a-f]{2}(-.*)?$`)
 
 func isTraceParent(value string) bool {
@@ -21,9 +21,9 @@ func isTraceParent(value string) bool {
 	return version != "ff" && (version != "00" || more == "") && strings.Trim(trace, "0") != "" && strings.Trim(parent, "0") != ""
 }
 
-// withTraceContext adds the W3C trace context of r to h. A proxy may have set it without the client's
-// knowledge, so it never fails a call. A traceparent that is malformed, repeated or already in h is
-// left out, and tracestate with it. So is a tracestate that is too large.
+// withTraceContext adds the W3C trace context of r to h. A proxy may have set it without the client's knowledge, so
+// it never fails a call. If traceparent is malformed, repeated or already in h, both it and tracestate are omitted. A
+// tracestate that is too large is also omitted.
 func withTraceContext(h codec.Headers, r *http.Request) codec.Headers {
 	if parents := r.Header.Values("traceparent"); len(parents) != 1 || !isTraceParent(parents[0]) {
 		return h

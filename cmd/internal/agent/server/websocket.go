@@ -38,7 +38,7 @@ func (c *apiCall) websocket(ctx context.Context) (any, error) {
 	defer context.AfterFunc(c.validity, func() { _ = conn.Close() })()
 	var pinging sync.WaitGroup
 	defer pinging.Wait()
-	pinging.Go(conn.keepAlive) // ends when Serve closes conn
+	pinging.Go(conn.keepAlive) // exits when Serve closes conn
 
 	cfg := g.sessionConfig(c.rights)
 	cfg.Bodies = bodyBudget{g}
@@ -51,7 +51,7 @@ func (c *apiCall) websocket(ctx context.Context) (any, error) {
 	return nil, nil
 }
 
-// checkPublicMessage is checkMessage with the gateway's limit on time.
+// checkPublicMessage is like checkMessage, but also applies the gateway's limit on the timeout.
 func checkPublicMessage(d *api.Delivery, timeout time.Duration) error {
 	if err := checkTimeout(timeout); err != nil {
 		return err
@@ -69,8 +69,8 @@ func checkTimeout(timeout time.Duration) error {
 // upgrade suppresses the library's error response, so that a Fault can be written instead.
 type upgrade struct {
 	http.ResponseWriter
-	status int      // of the refusal
-	socket net.Conn // after the upgrade
+	status int      // status of a rejected handshake
+	socket net.Conn // set after the upgrade
 }
 
 func (u *upgrade) Hijack() (net.Conn, *bufio.ReadWriter, error) {

@@ -14,24 +14,25 @@ import (
 	"github.com/parley-mesh/parley/internal/control/frame"
 )
 
-// websocketChunk is the most that one read or write moves, in bytes. Each is a sign of life.
+// websocketChunk is the most bytes that one read or write transfers. Each completed chunk shows that the client is
+// alive.
 const websocketChunk = 32 << 10
 
 var errWebsocketForm = errors.New("the client sent an unsupported WebSocket message")
 
-// websocketConn is a session.Conn. The client's first message says whether all are binary, and carry a
-// stream of bytes, or text, with one frame each.
+// websocketConn implements session.Conn. The client's first message determines the type of all messages: binary
+// messages carry a byte stream, and text messages carry one frame each.
 type websocketConn struct {
 	ws     *websocket.Conn
 	limits limits
-	cutOff func()          // counts a client that does not read or answer
-	ctx    context.Context // of keepAlive
+	cutOff func()          // called when an unresponsive client is disconnected
+	ctx    context.Context // stops keepAlive
 	cancel context.CancelFunc
 
 	isBinary   atomic.Bool
-	waiting    atomic.Bool // the session waits for the client's bytes, so it would see the answer to a ping
+	waiting    atomic.Bool // the session is blocked reading, so it would see a pong
 	writing    atomic.Bool
-	progressed atomic.Bool // the client has sent bytes, or taken some that had to wait, since keepAlive last looked
+	progressed atomic.Bool // since keepAlive's last check, the client has sent bytes or unblocked a write
 
 	// Only the reading goroutine uses these.
 	idle    func()
@@ -79,7 +80,7 @@ func (c *websocketConn) Trim() { c.stream.Trim() }
 
 func (c *websocketConn) nextMessage() error {
 	c.waiting.Store(true)
-	form, message, err := c.ws.Reader(context.Background()) // Close ends it
+	form, message, err := c.ws.Reader(context.Background()) // interrupted by Close
 	c.waiting.Store(false)
 	if err != nil {
 		return err
@@ -93,7 +94,7 @@ func (c *websocketConn) nextMessage() error {
 	return nil
 }
 
-// readChunk reads from the present message, and sets c.message to nil at its end.
+// readChunk reads from the current message, and sets c.message to nil at its end.
 func (c *websocketConn) readChunk(b []byte) (int, error) {
 	c.waiting.Store(true)
 	n, err := c.message.Read(b[:min(len(b), websocketChunk)])
@@ -128,7 +129,7 @@ func (c *websocketConn) readText() (text []byte, err error) {
 	return text, nil
 }
 
-// Read reads the stream of the binary messages.
+// Read reads the byte stream that the binary messages carry.
 func (c *websocketConn) Read(b []byte) (n int, err error) {
 	c.idle()
 	for n == 0 && err == nil {
@@ -143,7 +144,7 @@ func (c *websocketConn) Read(b []byte) (n int, err error) {
 
 func (c *websocketConn) TryWrite([]byte) int { return 0 }
 
-// Write writes one piece from the start of b. It has no time limit; see keepAlive.
+// Write writes one chunk from the start of b. It has no timeout; see keepAlive.
 func (c *websocketConn) Write(b []byte) (n int, err error) {
 	piece := b[:min(len(b), websocketChunk)]
 	if c.isBinary.Load() {
@@ -153,13 +154,13 @@ func (c *websocketConn) Write(b []byte) (n int, err error) {
 		piece = piece[:len(piece)-len(rest)]
 		err = c.watch(func() error { return c.writeText(text, isLast) })
 	}
-	if err != nil { // a client gets no part of a message
+	if err != nil { // clients never receive a partial message
 		return 0, err
 	}
 	return len(piece), nil
 }
 
-// writeText writes a piece of a line. Each line is one message.
+// writeText writes part of a line. Each line is one message.
 func (c *websocketConn) writeText(text []byte, isLast bool) (err error) {
 	if c.line == nil && isLast {
 		return c.ws.Write(context.Background(), websocket.MessageText, text)
@@ -178,7 +179,7 @@ func (c *websocketConn) writeText(text []byte, isLast bool) (err error) {
 	return err
 }
 
-// watch writes one piece. A write that had to wait shows that the client reads.
+// watch calls write and records progress if it blocked, which shows that the client is reading.
 func (c *websocketConn) watch(write func() error) error {
 	const waited = 100 * time.Millisecond
 	begun := time.Now()
@@ -191,15 +192,15 @@ func (c *websocketConn) watch(write func() error) error {
 	return err
 }
 
-// keepAlive closes the websocket of a client that shows no sign of life. On a thin link a ping or a write may wait
-// long behind buffered bytes, so whatever the client sends or takes counts as a sign. It runs until Close
-// or AllowSilence.
+// keepAlive closes the websocket of an unresponsive client. On a low-bandwidth link a ping or a write may wait long
+// behind buffered data, so any data that the client sends or reads counts as a response. It runs until Close or
+// AllowSilence.
 func (c *websocketConn) keepAlive() {
 	for await.Sleep(c.ctx, c.limits.alive) {
 		if c.progressed.Swap(false) || c.answersPing() {
 			continue
 		}
-		isAtFault := c.waiting.Load() || c.writing.Load() // or else the session is busy, and has not looked
+		isAtFault := c.waiting.Load() || c.writing.Load() // otherwise the session is busy and would not have seen the pong
 		if isAtFault && !c.progressed.Load() && c.ctx.Err() == nil {
 			c.giveUp()
 		}
@@ -211,7 +212,8 @@ func (c *websocketConn) giveUp() {
 	_ = c.Close()
 }
 
-// answersPing gives the client its whole time, also if the ping could not be written.
+// answersPing reports whether the client answers a ping. On failure it waits out the whole timeout, even if the ping
+// could not be written.
 func (c *websocketConn) answersPing() bool {
 	ctx, cancel := context.WithTimeout(c.ctx, c.limits.write)
 	defer cancel()

@@ -7,7 +7,7 @@ import (
 	"github.com/parley-mesh/parley/internal/control/api"
 )
 
-// queryWording words advice for an HTTP request to the gateway.
+// queryWording phrases advice for an HTTP request to the gateway.
 var queryWording = publicWording(routeOrCommand, func(o api.Option) string {
 	switch {
 	case o.Header != "":
@@ -18,7 +18,7 @@ var queryWording = publicWording(routeOrCommand, func(o api.Option) string {
 	return o.Name
 })
 
-// frameWording words advice for a frame of a session.
+// frameWording phrases advice for a session's frames.
 var frameWording = publicWording(api.CommandLine.Command, func(o api.Option) string {
 	if o.IsSwitch() {
 		return strconv.Quote(o.Name) + ":true"
@@ -26,7 +26,7 @@ var frameWording = publicWording(api.CommandLine.Command, func(o api.Option) str
 	return strconv.Quote(o.Name)
 })
 
-// sessionWording returns the words of the client for a language, or else those of frames.
+// sessionWording returns the wording for the client library in language, or frameWording if there is none.
 func sessionWording(language string) api.Wording {
 	switch language {
 	case api.LanguageGo:
@@ -39,7 +39,7 @@ func sessionWording(language string) api.Wording {
 	return frameWording
 }
 
-// clientWording words advice for a client in which on follows the name of an option to switch it on.
+// clientWording phrases advice for a client library. on is the suffix that sets a boolean option, such as "=True".
 func clientWording(on string) api.Wording {
 	w := publicWording(methodOrCommand, func(o api.Option) string {
 		if o.IsSwitch() {
@@ -61,7 +61,7 @@ func publicWording(command func(api.Command) string, option func(api.Option) str
 	}
 }
 
-// routeOrCommand names the gateway's route for a command, if it has one.
+// routeOrCommand returns the gateway's route for a command if there is one, and otherwise the command line.
 func routeOrCommand(c api.Command) string {
 	switch c {
 	case "members":
@@ -72,7 +72,7 @@ func routeOrCommand(c api.Command) string {
 	return api.CommandLine.Command(c)
 }
 
-// methodOrCommand names the clients' method for a command, if they have one.
+// methodOrCommand returns the client libraries' method for a command if there is one, and otherwise the command line.
 func methodOrCommand(c api.Command) string {
 	name, flags, _ := strings.Cut(string(c), " ")
 	switch {

@@ -13,12 +13,12 @@ func (a *attachment) Abandon() (unwritten int) {
 	return a.unwritten[a.ref]
 }
 
-// abandon closes the connection, and counts the streamed messages that were not wholly written.
+// abandon closes the connection, and counts the streamed messages that were not completely written.
 func (o *output) abandon() map[frame.Ref]int {
 	o.mu.Lock()
 	large := slices.Clone(o.large)
 	var frames []byte
-	if len(large) == 0 || !large[0].pieces.HasStarted() { // or else a piece is being written
+	if len(large) == 0 || !large[0].pieces.HasStarted() { // otherwise taken holds a piece of a large frame
 		frames = slices.Clone(o.taken)
 	}
 	taken := uint64(len(frames))
@@ -27,10 +27,10 @@ func (o *output) abandon() map[frame.Ref]int {
 	}
 	frames = append(frames, o.buf...)
 	start := o.written - uint64(len(o.taken)-len(o.rest))
-	o.closed = true // no further write begins
+	o.closed = true // prevents further writes
 	o.mu.Unlock()
 
-	// Only the end of a blocked write tells how far it has come.
+	// A blocked write reports its progress only when it returns, so interrupt it.
 	_ = o.conn.Close()
 	o.mu.Lock()
 	for o.inWrite {
@@ -52,7 +52,7 @@ func (o *output) abandon() map[frame.Ref]int {
 	return unwritten
 }
 
-// countStreamed counts the whole messages of each stream in frames, except those whose publishers await a result.
+// countStreamed counts the complete messages of each stream in frames, except those whose publishers await a result.
 func countStreamed(frames []byte) map[frame.Ref]int {
 	counts := make(map[frame.Ref]int)
 	r := frame.NewReader(bytes.NewReader(frames))

@@ -12,23 +12,24 @@ import (
 // must reserve memory in a largePool. Small frames need no reservation, so one client cannot block those of another.
 
 const (
-	// fewClients is how many remote clients may each have buffers for the largest frames, which saves a third of the CPU time.
+	// fewClients is the number of remote clients up to which each may keep buffers for the largest frames. That saves
+	// a third of the CPU time.
 	fewClients = 64
 
-	// largeBody is the size above which a body on its way to a client is large.
+	// largeBody is the size above which a body sent to a client counts as large.
 	largeBody = 16 << 10
 )
 
-// mustConserveMemory reports whether the client is remote, and one of more than fewClients.
+// mustConserveMemory reports whether the client is one of more than fewClients remote clients.
 func (s *session) mustConserveMemory() bool { return !s.IsLocal && s.Memory.remote.Load() > fewClients }
 
 func (s *session) needsReservation(body []byte) bool {
 	return len(body) > largeBody && s.mustConserveMemory()
 }
 
-// largeFrame is a frame in an output whose body stays outside of the buffer.
+// A largeFrame is a queued frame whose body is not copied into the output buffer.
 type largeFrame struct {
-	before      []byte // the whole frames that were queued earlier, until they are taken
+	before      []byte // frames queued before this one, until the writer takes them
 	pieces      frame.Pieces
 	reservation *reservation
 
@@ -38,7 +39,7 @@ type largeFrame struct {
 	isWritten  bool
 }
 
-// queueLarge is queueWhenRoom for a message that needs a place.
+// queueLarge is like queueWhenRoom for a message that needs a reservation.
 func (a *attachment) queueLarge(ctx context.Context, seq uint64, m api.Message) bool {
 	room := a.Memory.largeMessages
 	p := room.take(ctx, a.holder, room.allocationFor(m.Body))
@@ -57,7 +58,8 @@ func (a *attachment) queueLarge(ctx context.Context, seq uint64, m api.Message) 
 	return true
 }
 
-// offerLargeValue is offerValue for a value that needs a place. It waits for that within ctx.
+// offerLargeValue is like offerValue for a value that needs a reservation. It waits for the reservation until ctx is
+// done.
 func (s *session) offerLargeValue(ctx context.Context, f *frame.FromAgent, value []byte) bool {
 	room := s.Memory.largeMessages
 	p := room.take(ctx, s.holder, room.allocationFor(value))
@@ -73,7 +75,7 @@ func (s *session) offerLargeValue(ctx context.Context, f *frame.FromAgent, value
 	return true
 }
 
-// unparkLargeLocked queues a reply that needs a place, or else the fault for its loss.
+// unparkLargeLocked queues a reply that needs a reservation. If none is available, it queues a fault instead.
 func (o *output) unparkLargeLocked(r parkedReply) {
 	p := o.replyBuffer.large.takeNow(r.to.holder, allocation{size: len(r.body)})
 	if p == nil {
@@ -96,7 +98,7 @@ func (o *output) addLargeLocked(f *largeFrame) {
 	o.largeBytes += f.reservation.size
 }
 
-// takeLargeLocked returns the frames before the first large one, or else its next piece.
+// takeLargeLocked returns the frames before the first large frame, or if there are none, that frame's next piece.
 func (o *output) takeLargeLocked() (b []byte) {
 	f := o.large[0]
 	if f.before != nil {
@@ -108,7 +110,8 @@ func (o *output) takeLargeLocked() (b []byte) {
 	return f.pieces.AppendNext(b)
 }
 
-// advanceLargeLocked records that the client has taken bytes on the way to the end of the first large frame.
+// advanceLargeLocked records write progress for the first large frame, and removes the frame once it is completely
+// written.
 func (o *output) advanceLargeLocked() {
 	f := o.large[0]
 	f.reservation.holder.noteProgress()

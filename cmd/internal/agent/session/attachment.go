@@ -15,39 +15,38 @@ import (
 	"github.com/parley-mesh/parley/internal/net/flush"
 )
 
-// reconnectTimeout is how long stored jobs wait for a remote client. The socket of a local one ends only with its process.
+// reconnectTimeout is how long stored jobs wait for a remote client to reconnect. Local clients need none, because
+// their socket closes only when the process exits.
 const reconnectTimeout = 10 * time.Second
 
-// Bounds on the fields resume and held of a listener.
+// Limits on a listener's resume and held fields, in bytes.
 const (
-	minSecret = 16  // bytes
-	maxID     = 256 // bytes of the secret, and of a job's ID
+	minSecret = 16
+	maxID     = 256 // for the secret and for each job ID
 )
 
-// attachment is a listener or subscription of a session, and the api.Sink of its messages.
-// Or it is a list, watch or hold of a map, which has no listener ID.
+// An attachment is a long-lived operation of a session. For a listener or subscription, it is the api.Sink for the
+// messages. A map's list, watch or hold is also an attachment, but has no listener ID.
 type attachment struct {
 	*session
 	ref    frame.Ref
 	cancel context.CancelCauseFunc
-	life   context.Context // ends with cancel; only of a listener or subscription
+	life   context.Context // cancelled by cancel; set only for a listener or subscription
 
 	confirmsItself bool                   // the client does not answer: a message is handled once it is queued
-	listenerID     atomic.Pointer[string] // at the agent; set once it is attached
-	isAnnounced    atomic.Bool            // the frame "attached" is queued
+	listenerID     atomic.Pointer[string] // the hub's ID; set once attached
+	isAnnounced    atomic.Bool            // the "attached" frame has been queued
 
-	entries *entryWindow // only of a list or watch
+	entries *entryWindow // set only for a list or watch
 	isHold  bool
 }
 
-// attachments are those of one session.
 type attachments struct {
 	mu    sync.Mutex
 	byRef map[frame.Ref]*attachment
-	holds int // among them
+	holds int // how many of them are holds
 }
 
-// attach begins a listener or subscription.
 func (s *session) attach(f *frame.FromClient) error {
 	opts, isSubscription := f.Listener, f.Type == frame.TypeSubscribe
 	if err := checkAttachment(&opts, isSubscription); err != nil {
@@ -78,7 +77,7 @@ func (s *session) attach(f *frame.FromClient) error {
 		open = s.Agent.Subscribe
 	}
 	events := open(ctx, opts)
-	go func() { // ends with ctx, as a piece of the session's work
+	go func() { // stopped by ctx; counted in s.work
 		defer s.work.done()
 		var failure error
 		for ev, err := range events {
@@ -96,7 +95,7 @@ func (s *session) attach(f *frame.FromClient) error {
 	return nil
 }
 
-// checkAttachment rejects options that do not go together, and completes the others.
+// checkAttachment rejects incompatible options, and fills in implied ones.
 func checkAttachment(o *api.ListenOptions, isSubscription bool) error {
 	hasGroup := len(o.Groups) > 0
 	switch {
@@ -125,7 +124,7 @@ func checkAttachment(o *api.ListenOptions, isSubscription bool) error {
 	return api.CheckTopics(o.Topics)
 }
 
-// add registers a, as a piece of its session's work.
+// add registers a and counts it in its session's work.
 func (as *attachments) add(a *attachment) error {
 	as.mu.Lock()
 	defer as.mu.Unlock()
@@ -167,14 +166,13 @@ func (s *session) key(ref frame.Ref) frame.Ref {
 	return ref
 }
 
-// find returns the attachment of ref, or nil.
 func (s *session) find(ref frame.Ref) *attachment {
 	s.attachments.mu.Lock()
 	defer s.attachments.mu.Unlock()
 	return s.attachments.byRef[s.key(ref)]
 }
 
-// findAttached returns the listener ID of the attachment of ref, unless it has ended or is still to be attached.
+// findAttached returns the attachment of ref and its listener ID, or nil if it has finished or is not attached yet.
 func (s *session) findAttached(ref frame.Ref) (a *attachment, id string) {
 	a = s.find(ref)
 	if a != nil {
@@ -185,7 +183,7 @@ func (s *session) findAttached(ref frame.Ref) (a *attachment, id string) {
 	return nil, ""
 }
 
-// listenerIDs returns the agent's names for those that are attached.
+// listenerIDs returns the IDs of the attached listeners and subscriptions.
 func (as *attachments) listenerIDs() (ids []string) {
 	as.mu.Lock()
 	defer as.mu.Unlock()
@@ -205,7 +203,7 @@ func (as *attachments) endAll(why error) {
 	}
 }
 
-// finish sends the last frame of a. err is nil if it has reached its limit or was drained.
+// finish sends the last frame of a. err is nil if a has reached its limit or was drained.
 func (a *attachment) finish(err error) {
 	wasAnnounced := a.isAnnounced.Swap(false)
 	last := frame.FromAgent{Type: frame.TypeEnd, Ref: a.ref}
@@ -220,14 +218,14 @@ func (a *attachment) finish(err error) {
 		last.Type, last.Ref = frame.TypeFault, frame.Ref{}
 	}
 	a.attachments.remove(a)
-	if err != context.Canceled { // which is the end of the whole session
+	if err != context.Canceled { // Canceled means that the whole session is closing
 		a.send(last)
 	}
 }
 
 // Offer implements api.Sink.
 func (a *attachment) Offer(seq uint64, m *api.Message, b *flush.Batch) bool {
-	if a.confirmsItself || a.life.Err() != nil { // the agent learns of a cancel only a moment later
+	if a.confirmsItself || a.life.Err() != nil { // the hub learns of a cancellation with a delay
 		return false
 	}
 	if a.needsReservation(m.Body) || !a.out.lockIfRoom(messageBacklog) || !a.queueLocked(seq, m) {
@@ -242,7 +240,7 @@ func (a *attachment) Offer(seq uint64, m *api.Message, b *flush.Batch) bool {
 	return true
 }
 
-// Put implements api.Sink. It also takes the events that the agent yields.
+// Put implements api.Sink. attach also calls it with the events that the agent yields.
 func (a *attachment) Put(ctx context.Context, ev api.ListenerEvent) bool {
 	if ev.Type != api.ListenerMessage {
 		return a.putNote(ctx, ev)
@@ -250,7 +248,7 @@ func (a *attachment) Put(ctx context.Context, ev api.ListenerEvent) bool {
 	if !a.queueWhenRoom(ctx, ev.Seq, ev.Message) {
 		return false
 	}
-	if ev.Message.ID == "" { // it streams, so more are likely to follow
+	if ev.Message.ID == "" { // a streamed message, so more are likely to follow
 		a.out.unlockAndFlushSoon()
 		return true
 	}
@@ -266,7 +264,7 @@ func (a *attachment) Put(ctx context.Context, ev api.ListenerEvent) bool {
 	return true
 }
 
-// queueWhenRoom adds a message of a to the output, and waits for that within ctx. On success the output is locked.
+// queueWhenRoom waits for space in the output and adds a message of a. On success, it leaves the output locked.
 func (a *attachment) queueWhenRoom(ctx context.Context, seq uint64, m *api.Message) bool {
 	if a.out.lockWhenRoom(ctx, messageBacklog) != nil {
 		return false
@@ -278,9 +276,9 @@ func (a *attachment) queueWhenRoom(ctx context.Context, seq uint64, m *api.Messa
 	return a.queueLocked(seq, m)
 }
 
-// queueLocked appends a message. If a has ended, it unlocks the output instead.
+// queueLocked appends a message. If a has finished, it unlocks the output and returns false instead.
 func (a *attachment) queueLocked(seq uint64, m *api.Message) bool {
-	if !a.isAnnounced.Load() { // judged under the lock, so that no message follows "end"
+	if !a.isAnnounced.Load() { // checked under the lock, so that no message follows "end"
 		a.out.unlock()
 		return false
 	}
@@ -294,7 +292,7 @@ func (a *attachment) AwaitWritten(ctx context.Context) bool { return a.out.await
 // AnswersMarks implements api.Sink.
 func (a *attachment) AnswersMarks() bool { return a.answersMarks }
 
-// putNote is Put for an event without a message.
+// putNote is like Put for an event without a message.
 func (a *attachment) putNote(ctx context.Context, ev api.ListenerEvent) bool {
 	if a.out.lockWhenRoom(ctx, readBacklog) != nil {
 		return false
@@ -314,7 +312,8 @@ func (a *attachment) putNote(ctx context.Context, ev api.ListenerEvent) bool {
 	return true
 }
 
-// answer passes the client's answer to the agent. With hello, one for a listener that has ended is merely late.
+// answer passes the client's answer to the agent. In a session that began with hello, an answer for a finished
+// listener is ignored as late.
 func (s *session) answer(f *frame.FromClient) error {
 	a, id := s.findAttached(f.Ref)
 	switch {
@@ -341,7 +340,7 @@ func (s *session) answer(f *frame.FromClient) error {
 	}
 	if s.FastPath != nil {
 		end := s.FastPath.ProlongHandler()
-		if end != nil { // the node stops, and the answer overtakes what its handler has pushed or published
+		if end != nil { // during a shutdown, keep accepting messages until the handler's queued pushes and publishes are sent
 			s.lanes.afterFlush(new(frame.FromClient), end)
 		}
 		s.FastPath.AnswerNow(id, f.Seq, answer, &s.batch)
@@ -351,8 +350,8 @@ func (s *session) answer(f *frame.FromClient) error {
 	return s.Agent.Answer(s.ctx, id, f.Seq, answer)
 }
 
-// failAnswer fails the message whose answer was rejected, since its client will not answer again.
-// A client without hello may.
+// failAnswer fails the message whose answer was rejected, because its client will not answer again. It does nothing
+// for a client without hello, which may.
 func (s *session) failAnswer(f *frame.FromClient, why error) {
 	if a, id := s.findAttached(f.Ref); a != nil && s.greeted && f.Seq != 0 {
 		failure := api.Answer{Err: "its answer was rejected: " + why.Error()}
@@ -372,7 +371,7 @@ func (s *session) report(f *frame.FromClient) error {
 	return s.Agent.Report(s.ctx, id, *f.Report)
 }
 
-// drain ends a listener or subscription after its accepted messages.
+// drain closes a listener or subscription after the messages that it has accepted.
 func (s *session) drain(ref frame.Ref, how api.Answer) error {
 	if a, id := s.findAttached(ref); a != nil {
 		return s.Agent.Answer(s.ctx, id, api.SeqDrain, how)

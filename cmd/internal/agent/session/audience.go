@@ -7,7 +7,7 @@ import (
 	"github.com/parley-mesh/parley/internal/control/frame"
 )
 
-// listAudience answers with the nodes that a query is for. The client then sends an ordinary request to each.
+// listAudience responds with the nodes that a query addresses. The client then sends an ordinary request to each.
 func (s *session) listAudience(f *frame.FromClient) error {
 	c, err := s.openCall(f.Ref, f.Type, 0)
 	if err != nil {
@@ -16,7 +16,7 @@ func (s *session) listAudience(f *frame.FromClient) error {
 	ctx, cancel := context.WithTimeout(s.ctx, cmp.Or(f.Timeout, s.Timeout))
 	c.cancel = cancel
 	to := f.SendOptions
-	go func() { // ends with ctx, as a piece of the session's work
+	go func() { // stopped by ctx; counted in s.work
 		defer cancel()
 		audience, err := s.Agent.Audience(ctx, to)
 		if err != nil {

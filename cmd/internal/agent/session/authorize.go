@@ -2,8 +2,8 @@ package session
 
 import "github.com/parley-mesh/parley/internal/control/frame"
 
-// authorize checks the client's rights for a frame, before it takes either way. A type that is not named here is only for
-// the agent's owner.
+// authorize checks the client's rights for a frame, for both the fast and the slow path. A frame type that is not
+// listed here is restricted to the agent's owner.
 func (s *session) authorize(f *frame.FromClient) error {
 	if f.IsMessage() {
 		return s.Rights.Check(f.Type, f.Topic)
@@ -26,7 +26,7 @@ func (s *session) authorize(f *frame.FromClient) error {
 	case frame.TypeMaps:
 		return nil // its result has only the maps that the client may read
 	case frame.TypeHello, frame.TypeFlush, frame.TypeAnswer, frame.TypeReport, frame.TypeDrain, frame.TypeCancel:
-		return nil // they reach only what this session has begun
+		return nil // these affect only this session's own operations
 	}
 	return s.Rights.CheckOwner("a frame of type " + f.Type)
 }

@@ -11,21 +11,21 @@ import (
 	"github.com/parley-mesh/parley/internal/net/flush"
 )
 
-// clientCall is a frame that awaits its result.
+// A clientCall is a client's frame that awaits its result.
 type clientCall struct {
 	*session
 	ref   frame.Ref
 	kind  string
-	size  int // of its body
+	size  int // body size
 	index int // in calls.open
 
-	// How it is given up. Only the reading goroutine uses these.
+	// These fields are for cancellation. Only the reading goroutine uses them.
 	cancel    context.CancelFunc
 	isStarted bool
-	attempt   *attempt // that of this call if isStarted, and otherwise only memory
+	attempt   *attempt // this call's attempt if isStarted; otherwise kept for reuse
 }
 
-// deliver passes on a message. The error says that it was rejected.
+// deliver starts sending a message. It returns an error if the message is rejected.
 func (s *session) deliver(f *frame.FromClient) error {
 	if f.IsQuiet() {
 		return s.deliverQuiet(f)
@@ -46,7 +46,7 @@ func (s *session) deliver(f *frame.FromClient) error {
 	}
 	d.Body = bytes.Clone(d.Body)
 	parent := s.ctx
-	if d.Kind == api.KindOutbox { // what was read is stored, so the end of the connection leaves no holes in the order
+	if d.Kind == api.KindOutbox { // store every message that was read, so that a disconnect leaves no gaps in the order
 		parent = s.Detached
 	}
 	ctx, cancel := context.WithTimeout(parent, timeout)
@@ -54,7 +54,7 @@ func (s *session) deliver(f *frame.FromClient) error {
 	d.Put.UniqueID = !c.IsLocal || !c.forCommand
 	switch {
 	case d.Kind != api.KindPublish && d.Kind != api.KindPush && d.Kind != api.KindOutbox:
-		go c.run(ctx, cancel, d) // ends with ctx
+		go c.run(ctx, cancel, d)
 	case s.isUnordered:
 		c.runInPool(ctx, cancel, d)
 	default:
@@ -64,20 +64,20 @@ func (s *session) deliver(f *frame.FromClient) error {
 }
 
 func (c *clientCall) runInPool(ctx context.Context, cancel context.CancelFunc, d api.Delivery) {
-	c.goroutinePool.run(func() { c.run(ctx, cancel, d) }) // ends with ctx
+	c.goroutinePool.run(func() { c.run(ctx, cancel, d) })
 }
 
-// runInLane runs the call when the earlier messages of its lane have left.
+// runInLane runs the call after the earlier messages in its lane have been sent.
 func (c *clientCall) runInLane(ctx context.Context, cancel context.CancelFunc, d api.Delivery) {
 	waiting := &d
 	claim := context.AfterFunc(ctx, func() {
-		waiting.Body = nil // the lane holds the rest until its turn
+		waiting.Body = nil // free the body, because the entry stays in the lane until it is reached
 		c.fail("", notStartedFault(ctx.Err(), d.Kind))
 	})
 	c.lanes.addJob(laneOf(d.Kind, d.Node), 0, func(*lane) {
 		switch {
 		case !claim():
-		case waiting.Acked: // it waits for handlers, which must not hold up the lane
+		case waiting.Acked: // it waits for handlers, which must not block the lane
 			go c.run(ctx, cancel, *waiting)
 		case waiting.Kind == api.KindOutbox:
 			c.store(ctx, cancel, *waiting)
@@ -87,19 +87,20 @@ func (c *clientCall) runInLane(ctx context.Context, cancel context.CancelFunc, d
 	})
 }
 
-// store runs the call, and returns as soon as its message has its place in the outbox. So many share one write to disk.
+// store runs the call, but returns as soon as the message's position in the outbox is fixed. That lets many messages
+// share one disk write.
 func (c *clientCall) store(ctx context.Context, cancel context.CancelFunc, d api.Delivery) {
 	placed := make(chan struct{})
 	place := sync.OnceFunc(func() { close(placed) })
 	d.Put.OnQueued = place
-	c.goroutinePool.run(func() { // ends with ctx
+	c.goroutinePool.run(func() {
 		defer place()
 		c.run(ctx, cancel, d)
 	})
 	<-placed
 }
 
-// notStartedFault is the fault of a message whose context ended with err while it waited in its lane.
+// notStartedFault returns the fault for a message whose context was done while it waited in its lane.
 func notStartedFault(err error, kind string) error {
 	code, why := api.CodeCanceled, "it was canceled"
 	if err == context.DeadlineExceeded {
@@ -132,7 +133,7 @@ func (c *clientCall) run(ctx context.Context, cancel context.CancelFunc, d api.D
 	c.finish(result)
 }
 
-// deliverNow sends a message and judges its receipt.
+// deliverNow sends a message and checks its receipt.
 func (s *session) deliverNow(ctx context.Context, d api.Delivery) (r api.Result, err error) {
 	defer s.recoverPanic(&err)
 	r, err = s.Agent.Deliver(ctx, d)
@@ -142,11 +143,11 @@ func (s *session) deliverNow(ctx context.Context, d api.Delivery) (r api.Result,
 	return r, d.Check(r)
 }
 
-// handled ends a send or request that has succeeded.
+// handled completes a successful send or request.
 func (c *clientCall) handled(member string, reply []byte, b *flush.Batch) {
 	s, ref, isRequest := c.session, c.ref, c.kind == api.KindRequest
 	defer s.work.done()
-	s.calls.remove(c) // before the client can see the result, and use its place
+	s.calls.remove(c) // before the client can see the result and reuse the slot
 	if !isRequest || len(reply) <= smallReply {
 		s.out.lock()
 	} else if s.needsReservation(reply) || !s.out.lockIfRoom(messageBacklog) {
@@ -162,7 +163,7 @@ func (c *clientCall) handled(member string, reply []byte, b *flush.Batch) {
 	b.Add(s.out)
 }
 
-// stored ends a call whose message is in the outbox.
+// stored completes a call whose message is in the outbox.
 func (c *clientCall) stored(stored api.Stored) {
 	s, ref := c.session, c.ref
 	defer s.work.done()
@@ -172,8 +173,8 @@ func (c *clientCall) stored(stored api.Stored) {
 	s.unlockAfterResult(isLast)
 }
 
-// unlockAfterResult unlocks the output, and has it written. While other calls are open, the write is left to the output's
-// goroutine, because the calls of a lane or of one write to disk end together, and their results can share it.
+// unlockAfterResult unlocks and flushes the output. While other calls are open, it leaves the write to the output's
+// goroutine, because calls that share a lane or a disk write finish together, and their results can share one write.
 func (s *session) unlockAfterResult(isLast bool) {
 	if !isLast {
 		s.out.unlockAndFlushSoon()
@@ -197,7 +198,7 @@ func (c *clientCall) fail(member string, err error) {
 	s.out.park(failure)
 }
 
-// finish ends the call with a frame that has no body.
+// finish completes the call with a frame that has no body.
 func (c *clientCall) finish(f frame.FromAgent) {
 	s := c.session
 	defer s.work.done()

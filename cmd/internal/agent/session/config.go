@@ -16,33 +16,33 @@ import (
 	"github.com/parley-mesh/parley/unicast"
 )
 
-// Config is what a session needs of its server. All fields must be set, unless they say otherwise.
+// Config configures a session. All fields are required unless noted otherwise.
 type Config struct {
 	Agent    Agent
-	FastPath FastPath    // nil: all takes the slow path
-	Memory   *Memory     // nil: only the bounds of one session apply
-	Maps     *mapset.Set // nil: the agent holds none
+	FastPath FastPath    // if nil, everything takes the slow path
+	Memory   *Memory     // if nil, only the per-session limits apply
+	Maps     *mapset.Set // nil if the agent has no maps
 	Log      *slog.Logger
 
-	Calls          int           // at a time
-	Window         int           // bytes of calls, and again of the messages in lanes
-	Timeout        time.Duration // of a message that names none
-	HandlerTimeout time.Duration // of an answering listener that names none
+	Calls          int           // limit on concurrent calls
+	Window         int           // limit on the bytes of calls, and separately on those in lanes
+	Timeout        time.Duration // default timeout of a message
+	HandlerTimeout time.Duration // default timeout of an answering listener
 
-	Rights  rights.Rights // of the client
-	IsLocal bool          // the client may use what only the commands do
-	Bodies  Budget        // that the bodies of calls share with other sessions; may be nil
-	Waits   Budget        // that the waits for jobs share with other sessions, at 1 each
+	Rights  rights.Rights // the client's rights
+	IsLocal bool          // the client may use the features reserved for parley's commands
+	Bodies  Budget        // budget for call bodies, shared among sessions; may be nil
+	Waits   Budget        // budget for job waits, shared among sessions; each wait takes 1
 
-	// Check completes a message, or rejects it.
+	// Check validates and normalizes a message.
 	Check func(d *api.Delivery, timeout time.Duration) error
-	// Fault words an error for the client. isMessage says that the fault needs an outcome.
-	// wording is frame.WordingCommand, or else the language that the client has named.
+	// Fault converts an error for the client. If isMessage is set, the fault needs an outcome. wording is
+	// frame.WordingCommand, or the language that the client has specified.
 	Fault func(err error, isMessage bool, wording string) *api.Fault
 	// Lost counts messages that a listener has missed.
 	Lost func(n int)
 
-	Detached context.Context // of the messages that outlive their session
+	Detached context.Context // parent context of messages that outlive their session
 	Closing  <-chan struct{} // closed when the server begins to close
 }
 
@@ -63,34 +63,34 @@ type Agent interface {
 	Self() (name, instance string)
 	// SharedOutbox returns a string that is equal on agents that use the same shared outbox, or "" without one.
 	SharedOutbox() string
-	// LinkIsFull reports whether bytes for node wait for a link that carries them.
+	// LinkIsFull reports whether data for node is queued behind a link that is working but saturated.
 	LinkIsFull(node string) bool
 }
 
 // FastPath is the interface through which a session sends and answers messages without a goroutine or timer for each.
 // agent.Agent implements it. If it declines a message, or a call fails, the session falls back to [Agent].
 type FastPath interface {
-	// StartCall begins a send or request as unicast.Messenger.Start does. False means that it has done nothing.
+	// StartCall starts a send or request as unicast.Messenger.Start does. If it returns false, it has done nothing.
 	StartCall(ctx context.Context, c *unicast.Call, d *api.Delivery, timeout time.Duration, then unicast.Completion, b *flush.Batch) bool
 
-	// PublishQuiet and PushQuiet are Deliver for a message without options, whose result nobody reads.
-	// They do not keep body. False means that nothing was done.
+	// PublishQuiet and PushQuiet are like Deliver, for a message without options whose result is not needed. They do
+	// not retain body. If done is false, they have done nothing.
 	PublishQuiet(ctx context.Context, topic string, h codec.Headers, body []byte) (done bool, err error)
 	PushQuiet(ctx context.Context, node, topic string, h codec.Headers, body []byte) (done bool, err error)
 
-	// AnswerNow is Answer that does not keep a.Reply. The reply leaves when b is flushed.
+	// AnswerNow is like Answer, but does not retain a.Reply. The reply is sent when b is flushed.
 	AnswerNow(listenerID string, seq uint64, a api.Answer, b *flush.Batch)
 
-	// ProlongHandler makes a stopping node accept messages until end is called, as it does while a handler runs.
-	// It returns nil if the node does not stop, or accepts none any more.
+	// ProlongHandler makes a node that is shutting down accept messages until end is called, as it does while a
+	// handler runs. It returns nil if the node is not shutting down, or has already stopped accepting messages.
 	ProlongHandler() (end func())
 
-	// SetFrozen says whether the client of a listener or subscriber has stopped working. A frozen one gets no new
-	// messages, and keeps those that it has.
+	// SetFrozen records whether the client of a listener or subscriber has stopped responding. A frozen client gets
+	// no new messages, and keeps those that it has.
 	SetFrozen(listenerID string, frozen bool)
 }
 
-// Budget bounds what sessions hold together.
+// A Budget limits a resource that sessions share.
 type Budget interface {
 	Take(size int) error
 	Release(size int)
@@ -101,19 +101,21 @@ type Conn interface {
 	// Frames returns the source of the client's frames, which calls idle before it waits for more.
 	// gate is nil for a local client.
 	Frames(idle func(), gate frame.Gate) Source
-	// CarriesRaw reports whether raw bodies can be sent. It is known once a frame was read.
+	// CarriesRaw reports whether raw bodies can be sent. It is valid only after a frame has been read.
 	CarriesRaw() bool
-	// AllowSilence says that the session watches the client itself, so the connection lasts as long as the client's host.
+	// AllowSilence disables the connection's own keepalive, because the session monitors the client. The connection
+	// then stays open as long as the client's host is up.
 	AllowSilence()
 
-	// Write waits until it has written some of b, and returns how much, also with an error.
+	// Write blocks until it has written some of b, and returns the count even with an error.
 	Write(b []byte) (int, error)
-	// TryWrite writes what the connection takes without waiting, which may be nothing.
+	// TryWrite writes as much as possible without blocking, which may be nothing.
 	TryWrite(b []byte) int
 
-	// End closes the connection after the last Write, because the agent stops or the client's frames are broken.
+	// End closes the connection gracefully after the last Write, because the agent is shutting down or the client
+	// sent a malformed frame.
 	End(stopping bool)
-	// Close ends the connection at once. It interrupts reading and writing.
+	// Close closes the connection immediately, interrupting reads and writes.
 	io.Closer
 }
 

@@ -12,29 +12,29 @@ import (
 	"github.com/parley-mesh/parley/unicast"
 )
 
-// attempt is a send or request on the fast path, which decides only about success. When it fails or the client
-// gives up, the slow path takes it over as its own first attempt. So the rules for waiting, for keys and for
-// the wording of faults exist once.
+// An attempt is a send or request on the fast path, which handles only success. If the attempt fails or the client
+// cancels it, the slow path adopts it as its own first attempt. The rules for waiting, for keys and for the wording
+// of faults are thus implemented only once.
 type attempt struct {
 	call     *clientCall
 	fast     unicast.Call
 	delivery api.Delivery
-	body     *[]byte // from bodies
+	body     *[]byte // from the bodies pool
 	begun    time.Time
 	timeout  time.Duration
 
 	mu      sync.Mutex
 	state   attemptState
-	cancel  context.CancelFunc // of the slow path
-	outcome chan outcome       // for the slow path; it has room for the only one
+	cancel  context.CancelFunc // cancels the slow path
+	outcome chan outcome       // passes the single outcome to the slow path; buffered
 }
 
 type attemptState int
 
 const (
-	attemptIdle attemptState = iota // it has not begun, or has succeeded
+	attemptIdle attemptState = iota // not started, or succeeded
 	attemptRunning
-	attemptHandedOver // it may outlive its call, so it is not used again
+	attemptHandedOver // it may outlive its call, so it is not reused
 )
 
 type outcome struct {
@@ -42,10 +42,10 @@ type outcome struct {
 	err    error
 }
 
-// bodies has the memory for the bodies of attempts.
+// bodies pools the buffers for the bodies of attempts.
 var bodies = sync.Pool{New: func() any { return new([]byte) }}
 
-// mayStart reports whether f is a send or request that the server would pass to the agent as it is.
+// mayStart reports whether f is a send or request that the server would pass to the agent unchanged.
 func (s *session) mayStart(f *frame.FromClient, timeout time.Duration) bool {
 	switch {
 	case s.FastPath == nil, f.Type != api.KindRequest && f.Type != api.KindSend:
@@ -55,10 +55,10 @@ func (s *session) mayStart(f *frame.FromClient, timeout time.Duration) bool {
 	case f.CheckOptions(f.Type) != nil: // the slow path reports the error
 		return false
 	}
-	return timeout <= time.Hour // Check limits a long one
+	return timeout <= time.Hour // longer timeouts must go through Check
 }
 
-// start begins the call on the fast path, if the agent takes it there.
+// start tries to start the call on the fast path, and reports whether it did.
 func (c *clientCall) start(f *frame.FromClient, timeout time.Duration) bool {
 	if c.attempt == nil || c.attempt.state == attemptHandedOver {
 		c.attempt = &attempt{call: c}
@@ -72,7 +72,7 @@ func (c *clientCall) start(f *frame.FromClient, timeout time.Duration) bool {
 	a.state = attemptRunning
 
 	ctx := c.ctx
-	if f.Key != "" { // it goes on without its client, so that a repeat gets its result
+	if f.Key != "" { // continue even if the client disconnects, so that a retry gets the result
 		ctx = c.Detached
 	}
 	c.isStarted = c.FastPath.StartCall(ctx, &a.fast, &a.delivery, timeout, a, &c.batch)
@@ -125,8 +125,8 @@ func (a *attempt) handOverLocked() {
 
 	d := a.delivery
 	d.First = a
-	a.takeBody()                  // d keeps it
-	go a.call.run(ctx, cancel, d) // ends with ctx
+	a.takeBody() // d now owns the body
+	go a.call.run(ctx, cancel, d)
 }
 
 // Started implements api.Attempt.

@@ -9,37 +9,38 @@ import (
 	"github.com/parley-mesh/parley/internal/control/frame"
 )
 
-// A client that is silent for one beat gets a ping, and is frozen after frozenTicks. Silence is counted in beats and
-// not by the clock, so the time in which the agent itself was suspended counts as one beat at most.
+// A client that is silent for one heartbeatInterval gets a ping, and is considered frozen after frozenTicks. Silence
+// is counted in ticks rather than by the clock, so a suspension of the agent itself counts as one tick at most.
 const (
 	heartbeatInterval = 3 * time.Second
 	frozenTicks       = 3
-	pingTicks         = 5 // between further pings, which keep a proxy from closing the connection, and show it a vanished host
+	pingTicks         = 5 // between further pings, which keep a proxy from closing the connection and let it detect a vanished host
 )
 
-// readerState says what the goroutine that reads the client's frames waits for.
+// readerState is what the goroutine that reads the client's frames is waiting for.
 type readerState = int32
 
 const (
 	awaitsFrames readerState = iota
-	awaitsOutput             // the client has too much to read
-	awaitsMemory             // in the lanes or for a large frame, which is not the client's doing
+	awaitsOutput             // the client has too much unread output
+	awaitsMemory             // for the lanes or a large frame, which is not the client's fault
 )
 
 // heartbeat detects a frozen client, so that the hub stops routing messages to it. It applies to clients that have
 // agreed to answer pings, and any byte counts as an answer. A frozen client always has an unread ping, so its
 // recovery is noticed immediately.
 type heartbeat struct {
-	wanted chan struct{} // has an element once the client is to be watched; buffered
+	wanted chan struct{} // signalled to start monitoring; buffered
 
 	reader   atomic.Int32 // a readerState
-	sawInput atomic.Bool  // since the latest beat
+	sawInput atomic.Bool  // input has arrived since the last tick
 	isFrozen atomic.Bool
 
 	setFrozenMu sync.Mutex // keeps the calls of SetFrozen in order
 }
 
-// wantHeartbeat has the client watched from now on, if it answers pings. A local client needs that only when it receives.
+// wantHeartbeat starts monitoring the client if it answers pings. A local client is monitored only once it receives
+// messages.
 func (s *session) wantHeartbeat() {
 	if !s.answersPings {
 		return
@@ -48,7 +49,6 @@ func (s *session) wantHeartbeat() {
 	notify(s.heartbeat.wanted)
 }
 
-// watchHeartbeat runs until the session ends.
 func (s *session) watchHeartbeat() {
 	select {
 	case <-s.heartbeat.wanted:
@@ -56,34 +56,33 @@ func (s *session) watchHeartbeat() {
 		return
 	}
 	var silentTicks int
-	var written, pingedAt uint64 // bytes of output
+	var written, pingedAt uint64 // output offsets in bytes
 	for ticks := 1; await.Sleep(s.ctx, heartbeatInterval); ticks++ {
 		writtenBefore := written
 		written = s.out.writtenBytes()
 		sawInput, reader := s.heartbeat.sawInput.Swap(false), s.heartbeat.reader.Load()
-		if reader == awaitsMemory && !s.IsLocal && ticks%pingTicks == 0 && written > pingedAt { // or it takes the agent for dead
+		if reader == awaitsMemory && !s.IsLocal && ticks%pingTicks == 0 && written > pingedAt { // otherwise the client would consider the agent dead
 			pingedAt = written
 			s.send(frame.FromAgent{Type: frame.TypePing})
 		}
-		// While the session does not read, the client's answer may wait in the connection.
+		// While the session is not reading, the client's answer may be waiting in the connection.
 		if sawInput || reader == awaitsMemory || reader == awaitsOutput && written > writtenBefore {
 			silentTicks = 0
 			s.thaw()
 			continue
 		}
 		silentTicks++
-		isPingDue := !s.IsLocal && silentTicks%pingTicks == 0 && written > pingedAt // none pile up in the output
+		isPingDue := !s.IsLocal && silentTicks%pingTicks == 0 && written > pingedAt // do not let pings pile up in the output
 		if silentTicks == 1 || isPingDue {
 			pingedAt = written
 			s.send(frame.FromAgent{Type: frame.TypePing})
 		}
-		if silentTicks >= frozenTicks && s.FastPath != nil { // at each beat, since a subscription may have been attached meanwhile
+		if silentTicks >= frozenTicks && s.FastPath != nil { // repeated on every tick, because a subscription may have attached since
 			s.setFrozen(true)
 		}
 	}
 }
 
-// noteInput records that bytes have come from the client.
 func (s *session) noteInput() {
 	s.heartbeat.sawInput.Store(true)
 	s.thaw()

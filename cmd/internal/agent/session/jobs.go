@@ -9,17 +9,17 @@ import (
 	"github.com/parley-mesh/parley/internal/control/frame"
 )
 
-// jobs is what a session keeps for its job frames. Those that wait are outside of the window of calls,
-// which they would fill for hours.
+// jobs is a session's state for job frames. Waits do not count against the limit on calls, which they could fill for
+// hours.
 type jobs struct {
 	mu    sync.Mutex
 	waits map[frame.Ref]context.CancelFunc
 
-	// largeSlot has an element while a call holds a large result. So a client that does not read costs the memory of one.
+	// largeSlot is a semaphore that allows one large result at a time, which limits the memory that a client that
+	// does not read can use.
 	largeSlot chan struct{}
 }
 
-// callJob begins the call of a job frame.
 func (s *session) callJob(f *frame.FromClient) error {
 	if err := checkJobCall(f); err != nil {
 		return err
@@ -36,7 +36,7 @@ func (s *session) callJob(f *frame.FromClient) error {
 	}
 	c := jobCall{session: s, ref: f.Ref, withResult: f.WithResult, release: sync.OnceFunc(release)}
 	asked := f.Job
-	go func() { // ends with the session, as a piece of its work
+	go func() { // stopped when the session closes; counted in s.work
 		defer s.work.done()
 		defer cancel()
 		if err := c.run(ctx, asked); err != nil {
@@ -47,7 +47,7 @@ func (s *session) callJob(f *frame.FromClient) error {
 }
 
 func checkJobCall(f *frame.FromClient) error {
-	const maxJobID = 1 << 10 // bytes; beyond any valid one
+	const maxJobID = 1 << 10 // bytes; longer than any valid ID
 	switch action := f.Job.Action; {
 	case len(f.Job.ID) > maxJobID:
 		return api.NewFault(api.CodeNoMessage, "", "the job ID is too long", nil)
@@ -63,7 +63,7 @@ func checkJobCall(f *frame.FromClient) error {
 	return nil
 }
 
-// openJobCall begins a piece of work, with a place in the window until release.
+// openJobCall registers a call in s.work. It holds one of the session's call slots until release is called.
 func (s *session) openJobCall(ref frame.Ref, cancel context.CancelFunc) (release func(), err error) {
 	c, err := s.openCall(ref, frame.TypeJob, 0)
 	if err != nil {
@@ -73,7 +73,7 @@ func (s *session) openJobCall(ref frame.Ref, cancel context.CancelFunc) (release
 	return func() { s.calls.remove(c) }, nil
 }
 
-// openWait begins a piece of work, with a place among the server's waits until release.
+// openWait registers a wait in s.work. It holds one of the server's wait slots until release is called.
 func (s *session) openWait(ref frame.Ref, cancel context.CancelFunc) (release func(), err error) {
 	j := &s.jobs
 	j.mu.Lock()
@@ -110,7 +110,7 @@ type jobCall struct {
 	*session
 	ref        frame.Ref
 	withResult bool
-	release    func() // frees its place, before the client can see its end; it may be called again
+	release    func() // frees its slot; idempotent; must precede the response
 }
 
 // run makes the call and sends its result. The caller sends the error.
@@ -137,9 +137,9 @@ func (c *jobCall) run(ctx context.Context, asked api.JobCall) (err error) {
 	return nil
 }
 
-// sendLarge reads a result again when the client has room for it.
+// sendLarge waits until the output has space, and then rereads and sends the result.
 func (c *jobCall) sendLarge(id string) error {
-	c.jobs.largeSlot <- struct{}{} // its holder ends with the session
+	c.jobs.largeSlot <- struct{}{} // the current holder returns when the session closes
 	defer func() { <-c.jobs.largeSlot }()
 	c.release()
 	for c.awaitValueRoom(c.ctx) == nil {
@@ -151,5 +151,5 @@ func (c *jobCall) sendLarge(id string) error {
 			return nil
 		}
 	}
-	return api.Stopping("", nil) // or else the client has gone
+	return api.Stopping("", nil) // or the client has disconnected, and nobody reads this error
 }

@@ -12,24 +12,25 @@ import (
 	"github.com/parley-mesh/parley/internal/control/frame"
 )
 
-// lanes keep the order of a session's messages where that is promised. A lane has the publishes, or the pushes to
-// one node, or the stored messages for one node, or the frames for one map. So a node that is slow holds up no other.
+// lanes preserves the order of a session's messages where the protocol promises it. There is one lane for all
+// publishes, one per node for pushes, one per node for stored messages, and one per map. A slow node therefore blocks
+// no other.
 //
-// Only the reading goroutine adds to them. It waits while they hold a window of bytes or their share of the Memory,
-// or are as many as calls may be.
+// Only the reading goroutine adds to the lanes. It blocks while they hold Config.Window bytes or their share of the
+// Memory, or while there are more lanes than Config.Calls.
 type lanes struct {
 	s *session
 
 	mu     sync.Mutex
-	freed  sync.Cond // on mu
+	freed  sync.Cond // uses mu
 	all    map[laneKey]*lane
 	bytes  int
-	memory share // for bytes
+	memory share // accounts for bytes
 
-	publishes *lane   // it stays in all, with its memory
-	kept      trimmer // for that memory
+	publishes *lane   // never removed from all, so its buffers are reused
+	kept      trimmer // trims the buffers of publishes
 
-	lost      int // quiet messages that failed when the client had gone
+	lost      int // quiet messages that failed after the client disconnected
 	firstLoss error
 }
 
@@ -37,7 +38,7 @@ type laneKey struct{ kind, node string }
 
 func laneOf(kind, node string) laneKey { return laneKey{kind, node} }
 
-// lane is messages that leave one after the other. Its goroutine runs only while it has some.
+// A lane is a queue of messages that are sent one at a time. Its goroutine runs only while it is not empty.
 type lane struct {
 	*lanes
 	key laneKey
@@ -46,25 +47,25 @@ type lane struct {
 	waiting, spare laneBatch
 	state          laneState
 
-	// stuckSince is when the turn of a quiet push began that has used up its time, if no later one has got through.
-	// Only the lane's goroutine uses it.
+	// stuckSince is the start time of a quiet push that timed out, if no later push has succeeded. Only the lane's
+	// goroutine uses it.
 	stuckSince time.Time
 
-	limit sharedLimit // likewise
+	limit sharedLimit // also used only by the lane's goroutine
 }
 
 type laneState int
 
 const (
 	laneIdle    laneState = iota
-	laneDue               // it is in the reader's batch
-	laneRunning           // its goroutine runs
+	laneDue               // starts when the reader flushes its batch
+	laneRunning           // its goroutine is running
 )
 
-// laneBatch are the items that a lane takes on at once.
+// A laneBatch is the items that a lane's goroutine takes in one step.
 type laneBatch struct {
 	items  []item
-	bodies []byte // of the items without a job, one after the other
+	bodies []byte // concatenated bodies of the items that have no job
 }
 
 // capacity returns the size of t's buffers, in bytes.
@@ -73,7 +74,7 @@ func (t laneBatch) capacity() int {
 	return cap(t.items)*itemBytes + cap(t.bodies)
 }
 
-// item is a job, or else a quiet publish without options.
+// An item is a job to call, or if job is nil, a quiet publish without options.
 type item struct {
 	job     func(*lane)
 	topic   string
@@ -91,7 +92,7 @@ func (ls *lanes) init(s *session) {
 	ls.all = map[laneKey]*lane{ls.publishes.key: ls.publishes}
 }
 
-// flush gets its result when each lane that it covers has reached its present end.
+// flush responds once the lanes that f covers have sent everything that is queued now.
 func (s *session) flush(f *frame.FromClient) error {
 	if f.Kind != api.KindPush && (f.Node != "" || f.Kind != "" && f.Kind != api.KindPublish) {
 		return usage(`a flush must have the kind "push" and a node, the kind "publish", or neither`)
@@ -104,7 +105,8 @@ func (s *session) flush(f *frame.FromClient) error {
 	return nil
 }
 
-// afterFlush calls then when the lanes that flush names have reached their present ends. An empty one names all.
+// afterFlush calls then once the lanes that flush covers have sent everything that is queued now. An empty frame
+// covers all push and publish lanes.
 func (ls *lanes) afterFlush(flush *frame.FromClient, then func()) {
 	var left atomic.Int64
 	arrive := func(*lane) {
@@ -124,7 +126,7 @@ func (ls *lanes) afterFlush(flush *frame.FromClient, then func()) {
 	arrive(nil)
 }
 
-// coveredLocked returns the lanes that a flush names. One for pushes without a node covers all.
+// coveredLocked returns the lanes that a flush applies to. A flush of pushes without a node covers all lanes.
 func (ls *lanes) coveredLocked(flush *frame.FromClient) []*lane {
 	if flush.Kind != api.KindPublish && flush.Node == "" {
 		return slices.Collect(maps.Values(ls.all))
@@ -135,7 +137,7 @@ func (ls *lanes) coveredLocked(flush *frame.FromClient) []*lane {
 	return nil
 }
 
-// addJob queues a job that holds size bytes. The caller has begun a piece of work.
+// addJob queues a job that holds size bytes. The caller must have called work.begin.
 func (ls *lanes) addJob(key laneKey, size int, job func(*lane)) {
 	ls.mu.Lock()
 	defer ls.mu.Unlock()
@@ -177,7 +179,7 @@ func (ls *lanes) hasSpaceLocked() bool {
 	return ls.bytes < ls.s.Window && ls.memory.allows(ls.bytes+assuredBytes)
 }
 
-// awaitBudget waits while the lanes hold more than their share of a budget that is overdrawn.
+// awaitBudget blocks while the shared budget is overdrawn and the lanes hold more than assuredBytes.
 func (ls *lanes) awaitBudget() {
 	ls.mu.Lock()
 	defer ls.mu.Unlock()
@@ -186,7 +188,7 @@ func (ls *lanes) awaitBudget() {
 	}
 }
 
-// awaitLocked releases ls.mu until a lane has made room.
+// awaitLocked releases ls.mu until a lane has freed memory or exited.
 func (ls *lanes) awaitLocked() {
 	bytes, count := ls.bytes, len(ls.all)
 	ls.mu.Unlock()
@@ -199,7 +201,8 @@ func (ls *lanes) awaitLocked() {
 	}
 }
 
-// setDueLocked makes an idle lane begin when the reader's input has run dry, so it takes on all that has come together.
+// setDueLocked schedules an idle lane to start when the reader has consumed its buffered input, so that frames that
+// arrived together are handled as one batch.
 func (l *lane) setDueLocked() {
 	l.state = laneDue
 	l.s.batch.Add(l)
@@ -216,7 +219,7 @@ func (l *lane) Flush() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.state = laneRunning
-	go l.run() // ends when the lane is empty, as a piece of the session's work
+	go l.run() // exits when the lane is empty; counted in s.work
 }
 
 func (l *lane) run() {
@@ -230,9 +233,9 @@ func (l *lane) run() {
 				bodies = bodies[it.size:]
 				continue
 			}
-			l.free(finished - it.size) // before the result of a flush can tell the client so
+			l.free(finished - it.size) // before the job, which may tell the client that a flush has finished
 			finished = it.size
-			t.items[i].job = nil // its body is counted only until it has run
+			t.items[i].job = nil // drop the body, which is accounted for only until the job has run
 			it.job(l)
 		}
 		l.free(finished)
@@ -240,7 +243,7 @@ func (l *lane) run() {
 	}
 }
 
-// next exchanges the turns that are done for those that wait. Without any, the lane is idle.
+// next recycles the finished batch and returns the waiting one. If nothing is waiting, the lane becomes idle.
 func (l *lane) next(done laneBatch) (t laneBatch, ok bool) {
 	const keptItems = 32 << 10
 	clear(done.items)

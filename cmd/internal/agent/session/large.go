@@ -15,41 +15,42 @@ import (
 )
 
 const (
-	// stallTimeout is how long a client may move no bytes before it counts as stalled.
+	// stallTimeout is how long a client may transfer no bytes before it counts as stalled.
 	stallTimeout = 30 * time.Second
 
 	// reviewInterval is how often a full largePool looks for stalled clients.
 	reviewInterval = time.Second
 )
 
-// largePool bounds the large frames of one use, for a crowd of remote clients. A budget never refuses an empty account,
-// so by itself it would allow a megabyte for each of thousands.
+// A largePool limits the total memory of one kind of large frame when there are many remote clients. A budget alone
+// is not enough, because it never refuses an empty account, and so would allow a megabyte for each of thousands of
+// clients.
 //
-// Frames wait for their places in the order of their arrival. Stalled clients may keep half of the room for any time.
-// Those beyond it are evicted when a frame finds no place.
+// Frames get their reservations in arrival order. Stalled clients may keep half of the pool indefinitely. Stalled
+// clients beyond that are evicted when a frame cannot get a reservation.
 type largePool struct {
 	limit int
 	seed  maphash.Seed
-	first chan struct{} // has an element while a frame is the first in line
-	freed chan struct{} // wakes that one; buffered
+	first chan struct{} // semaphore held by the frame at the head of the queue
+	freed chan struct{} // wakes that frame; buffered
 
-	mu           sync.Mutex // comes after output.mu and replyBuffer.mu
+	mu           sync.Mutex // acquired after output.mu and replyBuffer.mu
 	memory       budget.Account
 	reservations map[*reservation]struct{}
-	byHash       map[uint64]*allocation // those with a body
-	growing      []*growth              // those that wait, the oldest first
+	byHash       map[uint64]*allocation // allocations that have a body
+	growing      []*growth              // pending requests to grow, oldest first
 	reviewed     time.Time
 }
 
-// allocation is what takes up room. Places for equal bodies share one.
+// An allocation is memory charged to a pool. Reservations for equal bodies share one allocation.
 type allocation struct {
 	size int
-	body []byte // nil if the holder has the memory
+	body []byte // nil if the holder owns the memory
 	hash uint64
 	refs int
 }
 
-// reservation is one frame's claim on a load.
+// A reservation is one frame's reference to an allocation.
 type reservation struct {
 	*allocation
 	pool   *largePool
@@ -57,13 +58,13 @@ type reservation struct {
 	taken  time.Time
 }
 
-// holder is what the rooms know of a session.
+// A holder is the state of a session that the pools need for eviction.
 type holder struct {
 	heartbeat    *heartbeat
 	began        time.Time
-	lastProgress atomic.Int64  // the time.Duration after began at which the client last moved bytes
+	lastProgress atomic.Int64  // when the client last transferred bytes, as a time.Duration since began
 	hasJobs      atomic.Bool   // it has had a listener or subscription that answers
-	evicted      chan struct{} // has an element once the session is to end; buffered
+	evicted      chan struct{} // signalled when the session must close; buffered
 }
 
 func newHolder(p *heartbeat) *holder {
@@ -72,7 +73,7 @@ func newHolder(p *heartbeat) *holder {
 
 func (h *holder) noteProgress() { h.lastProgress.Store(int64(time.Since(h.began))) }
 
-// stalledFor returns how long the client has kept p without moving bytes.
+// stalledFor returns how long the client has held p without transferring bytes.
 func (p *reservation) stalledFor() time.Duration {
 	h := p.holder
 	if h.heartbeat.reader.Load() == awaitsMemory {
@@ -88,7 +89,7 @@ func newLargePool(in *budget.Budget, limit int) *largePool {
 	}
 }
 
-// allocationFor returns the load for a body that is only lent. The place for it has a copy.
+// allocationFor describes the allocation for a borrowed body. The reservation will hold a copy.
 func (r *largePool) allocationFor(body []byte) allocation {
 	return allocation{size: len(body), body: body, hash: maphash.Bytes(r.seed, body)}
 }
@@ -99,7 +100,7 @@ func (r *largePool) used() int {
 	return r.memory.Held()
 }
 
-// take waits for a place. It returns nil if ctx ends first.
+// take waits for a reservation. It returns nil if ctx is done first.
 func (r *largePool) take(ctx context.Context, h *holder, wanted allocation) *reservation {
 	select {
 	case r.first <- struct{}{}:
@@ -120,7 +121,7 @@ func (r *largePool) take(ctx context.Context, h *holder, wanted allocation) *res
 	}
 }
 
-// takeNow returns a place without regard to the line, or nil if the room is full.
+// takeNow returns a reservation without queueing, or nil if the pool is full.
 func (r *largePool) takeNow(h *holder, wanted allocation) *reservation {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -154,12 +155,12 @@ func (r *largePool) makeSpaceLocked(size int) bool {
 	return fits()
 }
 
-// evictLocked ends the stalled sessions that do not fit into so many bytes.
+// evictLocked evicts stalled sessions until the remaining ones hold at most allowed bytes.
 func (r *largePool) evictLocked(allowed int) {
 	spared := make(map[*allocation]bool)
 	for _, p := range r.stalledLocked() {
 		switch {
-		case spared[p.allocation]: // it costs nothing more
+		case spared[p.allocation]: // shares an allocation that is already counted
 		case p.size <= allowed:
 			allowed -= p.size
 			spared[p.allocation] = true
@@ -170,8 +171,8 @@ func (r *largePool) evictLocked(allowed int) {
 	}
 }
 
-// stalledLocked returns the places of stalled clients: first those of workers, whose jobs may be what keeps them
-// from reading, and then the others, each with the latest to stall first.
+// stalledLocked returns the reservations of stalled clients, in the order in which to spare them. Workers come first,
+// because their jobs may be what keeps them from reading. Within each class, the most recently stalled come first.
 func (r *largePool) stalledLocked() []*reservation {
 	workers, others := make(map[*reservation]time.Duration), make(map[*reservation]time.Duration)
 	for p := range r.reservations {
@@ -189,7 +190,7 @@ func (r *largePool) stalledLocked() []*reservation {
 	return append(sorted(workers), sorted(others)...)
 }
 
-// release frees p, unless an eviction has.
+// release frees p, unless an eviction has already done so.
 func (p *reservation) release() {
 	p.pool.mu.Lock()
 	defer p.pool.mu.Unlock()
@@ -211,7 +212,7 @@ func (p *reservation) releaseLocked() {
 	}
 }
 
-// notify puts an element into a buffered channel, unless it has one.
+// notify signals a buffered channel without blocking.
 func notify(c chan<- struct{}) {
 	select {
 	case c <- struct{}{}:

@@ -11,16 +11,16 @@ import (
 	"github.com/parley-mesh/parley/internal/control/frame"
 )
 
-// The window of a list or watch: an entry has a seq after each entryStep bytes, and entrySteps may be unanswered.
+// Flow control of a list or watch: after every entryStep bytes, an entry carries a seq that the client must answer.
+// At most entrySteps of those may be unanswered.
 const (
 	entryStep  = 256 << 10
 	entrySteps = 4
 )
 
-// maxGrace bounds the wait of a resumed watch for nodes that may dial this one. It suffices with every profile.
+// maxGrace limits how long a resumed watch waits for other nodes to dial this one. It is enough for every profile.
 const maxGrace = 30 * time.Second
 
-// attachMap begins a list, watch or hold.
 func (s *session) attachMap(f *frame.FromClient) error {
 	if !s.greeted || f.Ref.IsZero() {
 		return usage("a frame of type %s requires a ref, and a connection that started with hello", f.Type)
@@ -45,7 +45,7 @@ func (s *session) attachMap(f *frame.FromClient) error {
 		cancel(nil)
 		a.finish(err)
 	}
-	const waitingBytes = 1 << 10 // of the attachment and its contexts
+	const waitingBytes = 1 << 10 // overhead of the attachment and its contexts
 	s.awaitMap(ctx, u, waitingBytes+len(u.key)+len(u.prefix)+len(u.value), func(state api.MapState, err error) {
 		switch {
 		case err != nil:
@@ -54,7 +54,7 @@ func (s *session) attachMap(f *frame.FromClient) error {
 			a.hold(ctx, u, state, end)
 		default:
 			a.announceMap(state)
-			go func() { end(a.sendEntries(ctx, u)) }() // ends with ctx, as a piece of the session's work
+			go func() { end(a.sendEntries(ctx, u)) }() // stopped by ctx; counted in s.work
 		}
 	})
 	return nil
@@ -66,7 +66,8 @@ func (a *attachment) announceMap(state api.MapState) {
 	a.send(frame.FromAgent{Type: frame.TypeAttached, Ref: a.ref, Node: node, Sync: state.Sync, Warning: state.Warning})
 }
 
-// hold sets the key until ctx ends. It needs no goroutine meanwhile, so a client can hold a key for each of its users.
+// hold sets the key until ctx is done. It uses no goroutine while it waits, so a client can hold a key for each of
+// its users.
 func (a *attachment) hold(ctx context.Context, u *mapUse, state api.MapState, end func(error)) {
 	release, err := u.Hold(u.key, u.value)
 	if err != nil {
@@ -97,13 +98,13 @@ func (u *mapUse) entries(ctx context.Context) iter.Seq2[api.MapEntry, error] {
 	switch {
 	case u.kind == frame.TypeMapList:
 		return u.List(ctx, u.prefix)
-	case u.isAgain: // by default 15 s, since the nodes of a LAN take up to 10 s to dial one that they miss
+	case u.isAgain: // 15 s by default, because nodes on a LAN take up to 10 s to redial a missing node
 		return u.WatchAgain(ctx, u.prefix, 3*min(u.timeout, maxGrace/3))
 	}
 	return u.Watch(ctx, u.prefix)
 }
 
-// putEntry queues an entry, and waits until the window has room for the next.
+// putEntry queues an entry, and waits until the window allows another.
 func (a *attachment) putEntry(ctx context.Context, u *mapUse, e api.MapEntry) error {
 	if e.Ready {
 		a.send(frame.FromAgent{Type: frame.TypeReady, Ref: a.ref})
@@ -125,17 +126,17 @@ func (a *attachment) putEntry(ctx context.Context, u *mapUse, e api.MapEntry) er
 	return nil
 }
 
-// entryWindow bounds the entries that a client has read and its program has not taken.
+// entryWindow limits the entries that have been sent to a client but not yet consumed by its program.
 type entryWindow struct {
 	answers atomic.Uint64
-	opened  chan struct{} // has an element after an answer; buffered
+	opened  chan struct{} // signalled after an answer; buffered
 
 	// Only the sending goroutine uses these.
-	seq   uint64 // the latest
-	bytes int    // since then
+	seq   uint64 // last seq sent
+	bytes int    // bytes sent since that seq
 }
 
-// add counts an entry, and returns its seq, or 0 if it has none.
+// add counts an entry, and returns its seq, or 0 if it needs no answer.
 func (w *entryWindow) add(size int) uint64 {
 	w.bytes += size
 	if w.bytes < entryStep {

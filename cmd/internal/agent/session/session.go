@@ -22,12 +22,12 @@ import (
 // session is the state of one client connection: its calls in flight, ordered queues, listeners and output buffer.
 type session struct {
 	Config
-	ctx  context.Context // ends with the connection
+	ctx  context.Context // cancelled when the connection closes
 	conn Conn
 	out  *output
 
 	// The first frame sets these.
-	greeted      bool // it was hello
+	greeted      bool // the first frame was hello
 	raw          bool
 	forCommand   bool
 	wording      string // see Config.Fault
@@ -39,7 +39,7 @@ type session struct {
 	wantsGoodbye atomic.Bool // stop reads it while the first frame may be arriving
 
 	// Only the reading goroutine uses these.
-	begun  bool // a frame was read
+	begun  bool // a frame has been read
 	batch  flush.Batch
 	quiet  uint64 // the number of the latest quiet message
 	upload upload
@@ -58,8 +58,8 @@ type session struct {
 	goroutinePool goroutinePool
 }
 
-// Serve speaks the protocol on conn until the client leaves or the server closes, and closes conn.
-// It returns when the session's calls have ended. The end of ctx cancels them.
+// Serve runs the protocol on conn until the client disconnects or the server closes, and then closes conn. It returns
+// when all of the session's calls have finished. Cancelling ctx cancels them.
 func Serve(ctx context.Context, conn Conn, cfg Config) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
@@ -72,7 +72,7 @@ func Serve(ctx context.Context, conn Conn, cfg Config) {
 	s := &session{Config: cfg, ctx: ctx, conn: conn, out: newOutput(conn, cfg.Memory)}
 	s.calls.memory = newShare(cfg.Memory.bodies)
 	if !cfg.IsLocal {
-		s.out.memory.free = 0 // it may be one of thousands
+		s.out.memory.free = 0 // there may be thousands of remote sessions
 		cfg.Memory.remote.Add(1)
 		defer cfg.Memory.remote.Add(-1)
 	}
@@ -85,8 +85,8 @@ func Serve(ctx context.Context, conn Conn, cfg Config) {
 	var helpers sync.WaitGroup
 	defer helpers.Wait()
 	ended := make(chan struct{})
-	helpers.Go(s.out.run)        // ends with s.out.close
-	helpers.Go(s.watchHeartbeat) // ends with ctx
+	helpers.Go(s.out.run)        // stopped by s.out.close
+	helpers.Go(s.watchHeartbeat) // stopped by ctx
 	helpers.Go(func() {
 		select {
 		case <-s.Closing:
@@ -117,7 +117,7 @@ func Serve(ctx context.Context, conn Conn, cfg Config) {
 	s.lanes.logLosses()
 }
 
-// read dispatches frames until the connection ends. The error is that of a broken frame.
+// read dispatches frames until the connection closes. It returns an error only for a malformed frame or a panic.
 func (s *session) read() (broken error) {
 	defer s.recoverPanic(&broken)
 	var gate frame.Gate
@@ -145,14 +145,14 @@ func (s *session) read() (broken error) {
 		}
 		s.begun = true
 		if s.mustConserveMemory() {
-			f = frame.FromClient{} // its body is a part of the buffer
+			f = frame.FromClient{} // its body refers to the buffer
 			source.Trim()
 		}
 		s.endUpload()
 	}
 }
 
-// recoverPanic keeps a fault of one session from ending the agent.
+// recoverPanic prevents a panic in one session from crashing the agent.
 func (s *session) recoverPanic(err *error) {
 	if p := recover(); p != nil {
 		s.Log.Error("a session panicked", "panic", p, "stack", string(debug.Stack()))
@@ -160,12 +160,12 @@ func (s *session) recoverPanic(err *error) {
 	}
 }
 
-// idle is called when the bytes of the latest read are used up.
+// idle is called when all buffered input has been consumed.
 func (s *session) idle() {
 	s.batch.Flush()
 	s.noteInput()
 	s.heartbeat.reader.Store(awaitsOutput)
-	_ = s.out.awaitRoom(readBacklog) // a client that has gone may have left frames to read
+	_ = s.out.awaitRoom(readBacklog) // ignore errors, because a disconnected client may have left frames to read
 	s.heartbeat.reader.Store(awaitsFrames)
 }
 
@@ -212,7 +212,7 @@ func (s *session) dispatch(f *frame.FromClient) error {
 	return nil
 }
 
-// hello answers with welcome. Only as the first frame does it change the session.
+// hello responds with welcome. It applies the client's options only if it is the first frame.
 func (s *session) hello(f *frame.FromClient) error {
 	if !s.begun {
 		s.greeted, s.raw, s.forCommand = true, f.Raw && s.conn.CarriesRaw(), f.Wording == frame.WordingCommand
@@ -235,7 +235,7 @@ func (s *session) hello(f *frame.FromClient) error {
 	return nil
 }
 
-// reject reports a frame that was not carried out.
+// reject sends the fault for a frame that was not executed.
 func (s *session) reject(f *frame.FromClient, err error) {
 	if f.Type == frame.TypeAnswer {
 		s.failAnswer(f, err)
@@ -271,8 +271,8 @@ func (s *session) send(f frame.FromAgent) {
 	s.out.Flush()
 }
 
-// stop ends the session because the agent stops. The server ends the context and the connection
-// if that takes too long.
+// stop closes the session because the agent is shutting down. If that takes too long, the server cancels the context
+// and closes the connection.
 func (s *session) stop() {
 	s.work.close()
 	s.attachments.endAll(api.Stopping("", nil))
@@ -283,10 +283,11 @@ func (s *session) stop() {
 	s.end(true)
 }
 
-// goodbyeTimeout is how long a client has to read its goodbye and close the connection.
+// goodbyeTimeout is how long a client has to read the goodbye frame and close the connection.
 const goodbyeTimeout = time.Second
 
-// sendGoodbye tells the client that no unanswered call was started. Every call must have queued its response.
+// sendGoodbye sends the goodbye frame, which tells the client that none of its unanswered calls was started. Every
+// started call must have queued its response.
 func (s *session) sendGoodbye() {
 	if s.out.awaitRoom(1) != nil { // the goodbye must not overtake a parked reply
 		return
@@ -296,7 +297,7 @@ func (s *session) sendGoodbye() {
 	await.Sleep(s.ctx, goodbyeTimeout)
 }
 
-// end closes the connection when the client has been sent all frames.
+// end closes the connection once all frames have been written.
 func (s *session) end(stopping bool) {
 	if s.out.awaitRoom(1) == nil {
 		s.conn.End(stopping)
