@@ -55,7 +55,7 @@ func TestVersionComesFromTheTag(t *testing.T) {
 	}
 }
 
-func TestPlatforms(t *testing.T) {
+func TestParsePlatforms(t *testing.T) {
 	for list, want := range map[string]int{"": 7, "linux/arm64": 1, "linux/amd64,windows/arm64 darwin/arm64": 3, "linux": 0} {
 		got, err := parsePlatforms(list)
 		if len(got) != want || (err != nil) != (want == 0) {

@@ -243,7 +243,7 @@ var securityClaims = map[string][]string{
 		"test/sim/trust.TestStolenIssuerIsRevokedAndReplaced",
 	},
 	"An issuer stolen together with an invitation": {
-		"internal/auth/charter.TestFormerIssuer",
+		"internal/auth/charter.TestRevokedIssuerCannotExtendOrAdmit",
 		"internal/auth/charter.TestInvitationOlderThanTheIssuersIsNotClosed",
 		"internal/auth/charter.TestSmallCharterListsAllKeys",
 		"internal/auth/charter.TestDecisionsThatNeedAllKeys",
@@ -256,16 +256,16 @@ var securityClaims = map[string][]string{
 	"The CA as a client": {"cmd/parley.TestCAAuthenticatesItself"},
 	"The CA's clock": {
 		"internal/auth/charter.TestAuthorityWhoseClockIsAhead",
-		"internal/auth/charter.TestRevocationGoesByNoClock",
+		"internal/auth/charter.TestRevocationDoesNotDependOnTheClock",
 	},
 	"Copies of the CA": {
 		"internal/auth/charter.TestForksNeedBothSecrets",
 		"internal/auth/charter.TestUnusedInvitationEvictsNobody",
 		"internal/auth/charter.TestLaterInvitationWinsOnceItIsUsed",
-		"internal/auth/charter.TestAnyOrderLosesNoRevocationAndAdmitsNoStranger",
+		"internal/auth/charter.TestAnyOrderLosesNoRevocationAndAcceptsNoForgery",
 	},
 	"A stolen CA": {
-		"internal/auth/charter.TestFirstHandoverStays",
+		"internal/auth/charter.TestFirstHandoverWins",
 		"internal/auth/charter.TestSuccessorInheritsAThiefsDecisions",
 		"test/sim/trust.TestNewAuthority",
 	},

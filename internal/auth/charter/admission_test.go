@@ -45,7 +45,7 @@ func TestStolenIssuerAdmitsNobody(t *testing.T) {
 	}
 }
 
-func TestRevocationGoesByNoClock(t *testing.T) {
+func TestRevocationDoesNotDependOnTheClock(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) { // all within one millisecond
 		w := newTown(t)
 		stolen, _ := w.admit(w.invite("laptop", false), "laptop")
@@ -62,7 +62,7 @@ func TestRevocationGoesByNoClock(t *testing.T) {
 	})
 }
 
-func TestFormerIssuer(t *testing.T) {
+func TestRevokedIssuerCannotExtendOrAdmit(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newTown(t)
 		spent, unused := w.invite("alice", false), w.invite("bob", false)
@@ -105,7 +105,7 @@ func TestForksNeedBothSecrets(t *testing.T) {
 	}
 }
 
-func TestFirstHandoverStays(t *testing.T) {
+func TestFirstHandoverWins(t *testing.T) {
 	w := newTown(t)
 	thief, racer := w.copy(), w.copy()
 	check(w.editor.HandOver(newAuthority()))

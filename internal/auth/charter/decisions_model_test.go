@@ -122,7 +122,7 @@ func (l *ledger) obstacles(g *ledgerGrant, name string) (reasons []error) {
 	return reasons
 }
 
-func (l *ledger) isInOffice(n *ledgerNode) bool { return n.grant.isIssuer && l.verdict(n) == nil }
+func (l *ledger) isActiveIssuer(n *ledgerNode) bool { return n.grant.isIssuer && l.verdict(n) == nil }
 
 // entry returns the line of State.List for a grant, without its tags and its start.
 func (g *ledgerGrant) entry() Entry {

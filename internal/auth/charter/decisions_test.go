@@ -186,10 +186,10 @@ func (m *decisionMachine) compareNodes(t *rapid.T) {
 		}
 		n.proof = proof
 		wantEqual(t, name+" is unregistered", s.IsUnregistered(n.cert), false)
-		wantEqual(t, name+" issues", s.Issues(n.cert.Key), m.isInOffice(n))
+		wantEqual(t, name+" issues", s.Issues(n.cert.Key), m.isActiveIssuer(n))
 		onlyName := IsPattern(g.Name) && g.revokedNames[name] && !g.isRevoked() && !g.isWithdrawn()
 		wantEqual(t, "only the name "+name+" is revoked", s.RevokesOnlyName(n.cert), onlyName)
-		if m.isInOffice(n) {
+		if m.isActiveIssuer(n) {
 			issuers = append(issuers, name)
 		}
 	}
@@ -251,8 +251,8 @@ func TestNodesHaveExactlyTheAccessThatTheCADecided(t *testing.T) {
 		for _, n := range m.nodes() {
 			_, err := m.published.Check(n.cert)
 			wantEqual(t, "certificate of "+n.cert.Name, err, m.verdict(n))
-			if _, err = m.published.Issue(n.cert, n.key, time.Now()); (err == nil) != m.isInOffice(n) {
-				t.Fatalf("%s issues a certificate: got %v, want success = %v", n.cert.Name, err, m.isInOffice(n))
+			if _, err = m.published.Issue(n.cert, n.key, time.Now()); (err == nil) != m.isActiveIssuer(n) {
+				t.Fatalf("%s issues a certificate: got %v, want success = %v", n.cert.Name, err, m.isActiveIssuer(n))
 			}
 		}
 	})

@@ -117,7 +117,7 @@ func TestStoredHistoryMustBeCompleteAndWithinItsLimits(t *testing.T) {
 
 var fixedHistory = history{{base: Digest{1}, parts: partPolicy, grants: []ID{{2}}, revoked: []string{"a"}}}
 
-func TestDeltaFormatsStay(t *testing.T) {
+func TestDeltaFormatsAreStable(t *testing.T) {
 	stored := "01" + "01" + strings.Repeat("00", 31) + "01" + "00000001" + "0200000000000000" + "00000001" + "0161"
 	if got := hex.EncodeToString(fixedHistory.encode()); got != stored || !reflect.DeepEqual(parseHistory(fixedHistory.encode()), fixedHistory) {
 		t.Errorf("the history is %s", got)

@@ -87,7 +87,7 @@ func TestDecisionsThatNeedAllKeys(t *testing.T) {
 	}
 }
 
-func TestEssentialKeysDoNotWait(t *testing.T) {
+func TestEssentialKeysAreListedImmediately(t *testing.T) {
 	w, _, _ := enrolledFleet(t)
 	issuer, _ := w.admit(w.invite("issuer", true), "issuer")
 	twice := w.invite("twice", false)

@@ -20,7 +20,7 @@ func fixedInvitation() Invitation {
 	return Invitation{Cluster: "shop", Name: "node1", Seeds: []string{"192.0.2.1:7946"}, secret: &[secretSize]byte{0xab, 0xcd, 0xef}}
 }
 
-func fixedPass() (*NodeCert, ed25519.PrivateKey) {
+func fixedCert() (*NodeCert, ed25519.PrivateKey) {
 	key := ed25519.NewKeyFromSeed(make([]byte, ed25519.SeedSize))
 	return forge(*fixedInvitation().Apply("node1", KeyOf(key.Public())), key, func(p *NodeCert) {
 		p.until, p.Tags = 1_800_000_000, []string{"role=db"}
@@ -28,8 +28,8 @@ func fixedPass() (*NodeCert, ed25519.PrivateKey) {
 }
 
 // Signatures cover these bytes, so no release may change them.
-func TestFormatsStay(t *testing.T) {
-	p, key := fixedPass()
+func TestFormatsAreStable(t *testing.T) {
+	p, key := fixedCert()
 	got := fmt.Sprintf("%.8x %.8x %.8x", sha256.Sum256(p.DER()), sha256.Sum256(p.Bytes()), sha256.Sum256([]byte(fixedInvitation().Reveal())))
 	if want := "14ab16996ca5cd9c 023092e3367643e5 cdba51f05e900348"; got != want {
 		t.Errorf("the hashes are %q, and were %q", got, want)
@@ -44,7 +44,7 @@ func TestFormatsStay(t *testing.T) {
 	}
 }
 
-func TestInvitationAsPeopleSendIt(t *testing.T) {
+func TestInvitationSurvivesQuotingAndLineWrapping(t *testing.T) {
 	i := fixedInvitation()
 	text := i.Reveal()
 	for _, sent := range []string{
@@ -83,7 +83,7 @@ func FuzzInvitation(f *testing.F) {
 }
 
 func FuzzPass(f *testing.F) {
-	p, _ := fixedPass()
+	p, _ := fixedCert()
 	fuzzing.Add(f, p.Bytes())
 	fuzzing.Add(f, p.DER())
 	f.Fuzz(func(t *testing.T, b []byte) {

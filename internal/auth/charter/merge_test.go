@@ -109,7 +109,7 @@ func editionBy(d *Editor, c *Charter) Bundle {
 	return Bundle{Editions: []SignedCharter{must(d.signCharter(c))}}
 }
 
-func TestUnitedChartersKeepEveryDecisionInAnyOrder(t *testing.T) {
+func TestMergedChartersKeepEveryDecisionInAnyOrder(t *testing.T) {
 	checkProperty(t, 200, func(t *rapid.T) {
 		a, b, c := drawCharter(t, 12), drawCharter(t, 12), drawCharter(t, 12)
 		inputs := jsonOf([]*Charter{a, b, c})

@@ -18,7 +18,7 @@ import (
 type model struct {
 	*town
 	rnd       *rand.Rand
-	desks     []*Editor
+	editors   []*Editor
 	nodes     []*State
 	documents []Bundle
 
@@ -33,7 +33,7 @@ type model struct {
 func anyOf[T any](rnd *rand.Rand, all []T) T { return all[rnd.IntN(len(all))] }
 
 func (m *model) decide() {
-	d, name := anyOf(m.rnd, m.desks), anyOf(m.rnd, []string{"a", "b", "c", "w-*"})
+	d, name := anyOf(m.rnd, m.editors), anyOf(m.rnd, []string{"a", "b", "c", "w-*"})
 	switch m.rnd.IntN(6) {
 	case 0:
 		check(d.Revoke(name))
@@ -75,13 +75,13 @@ func (m *model) deliver() {
 		b.Editions = b.Editions[m.rnd.IntN(len(b.Editions)):]
 	}
 	if m.rnd.IntN(4) == 0 {
-		_ = anyOf(m.rnd, m.desks).Merge(b.Encode())
+		_ = anyOf(m.rnd, m.editors).Merge(b.Encode())
 		return
 	}
 	n := m.rnd.IntN(len(m.nodes))
 	before := m.nodes[n]
 	m.nodes[n] = merged(before, b)
-	m.expectRulingForEachRejection(before, m.nodes[n])
+	m.expectRestrictionForEachRejection(before, m.nodes[n])
 	for _, p := range m.genuine {
 		revoked := m.nodes[n].Revokes(p.Name, p.Serial())
 		if _, known := m.nodes[n].GrantOf(p.Serial()); known {
@@ -93,8 +93,8 @@ func (m *model) deliver() {
 	}
 }
 
-// expectRulingForEachRejection checks that a node learns when it must check its open connections again.
-func (m *model) expectRulingForEachRejection(before, after *State) {
+// expectRestrictionForEachRejection checks that a node learns when it must check its open connections again.
+func (m *model) expectRestrictionForEachRejection(before, after *State) {
 	if before == after || after.Restrictions() > before.Restrictions() {
 		return
 	}
@@ -135,8 +135,8 @@ func (m *model) expectNoForgery() {
 // heal gives each node the editions in an order of its own, and lets the nodes compare.
 func (m *model) heal() {
 	for n := range m.nodes {
-		for _, i := range m.rnd.Perm(len(m.desks)) {
-			m.nodes[n] = merged(m.nodes[n], m.desks[i].State().MissingFrom(nil))
+		for _, i := range m.rnd.Perm(len(m.editors)) {
+			m.nodes[n] = merged(m.nodes[n], m.editors[i].State().MissingFrom(nil))
 		}
 		for _, b := range m.documents {
 			m.nodes[n] = merged(m.nodes[n], Bundle{Secrets: b.Secrets})
@@ -186,7 +186,7 @@ func (m *model) expectAgreement() (admitted, revoked int) {
 	return admitted, revoked
 }
 
-func TestAnyOrderLosesNoRevocationAndAdmitsNoStranger(t *testing.T) {
+func TestAnyOrderLosesNoRevocationAndAcceptsNoForgery(t *testing.T) {
 	var admitted, revoked, forks int
 	for run := range testwait.Size(15, 40) {
 		synctest.Test(t, func(t *testing.T) {
@@ -194,7 +194,7 @@ func TestAnyOrderLosesNoRevocationAndAdmitsNoStranger(t *testing.T) {
 			m.keys, m.invitations = []ed25519.PrivateKey{m.host}, []Invitation{m.invite("a", true)}
 			m.documents = []Bundle{signed(m.editor)}
 			for range 3 {
-				m.desks, m.nodes = append(m.desks, m.copy()), append(m.nodes, m.node(m.documents...))
+				m.editors, m.nodes = append(m.editors, m.copy()), append(m.nodes, m.node(m.documents...))
 				m.rejected = append(m.rejected, make(map[*NodeCert]bool))
 			}
 			for range 120 {

@@ -109,7 +109,7 @@ func TestOnlyAWellFormedCertificateSurvivesItsEncodings(t *testing.T) {
 }
 
 func TestCertificateWithFurtherContentsIsRejected(t *testing.T) {
-	p, _ := fixedPass()
+	p, _ := fixedCert()
 	extended := must(x509.ParseCertificate(p.DER()))
 	extended.Raw = append(slices.Clone(extended.Raw), 0)
 	for name, cert := range map[string]*x509.Certificate{"extended": extended, "manually issued": manualCert(newAuthority(), "parley://shop/a", 1)} {

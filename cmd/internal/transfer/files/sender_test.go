@@ -129,7 +129,7 @@ func TestSendResumes(t *testing.T) {
 }
 
 // At 200 kbit/s the agent's buffer holds 40 s of the file. Progress is what the receiver has.
-func TestSlowTransferShowsProgressAndGoesOn(t *testing.T) {
+func TestSlowTransferReportsProgressAndCompletes(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		l := &link{rate: 25_000}
 		s := newSender(t, l)
@@ -148,7 +148,7 @@ func TestSlowTransferShowsProgressAndGoesOn(t *testing.T) {
 	})
 }
 
-func TestReceiverWithoutReportsIsNotTakenForStalled(t *testing.T) {
+func TestReceiverWithoutReportsIsNotConsideredStalled(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		l := &link{rate: 10_000, earlier: true}
 		s := newSender(t, l)
@@ -194,7 +194,7 @@ func TestSendGivesUpWithoutProgress(t *testing.T) {
 }
 
 // The sender's own sleep is not the receiver's silence. A callback that blocks stands for the suspension.
-func TestSleepOfTheSenderDoesNotCount(t *testing.T) {
+func TestSuspendedTimeDoesNotCountTowardRetry(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		l := &link{breaks: []int64{300_000, -1}}
 		s := newSender(t, l)
@@ -260,7 +260,7 @@ func TestSendToGroup(t *testing.T) {
 	}
 }
 
-func TestTimeIsKeptOnlyIfTheReceiverSaysSo(t *testing.T) {
+func TestTimeKeptIsSetOnlyIfTheReceiverConfirms(t *testing.T) {
 	past := time.Date(1999, 2, 3, 4, 5, 6, 0, time.UTC)
 	for name, c := range map[string]struct {
 		modified             time.Time

@@ -11,7 +11,7 @@ import (
 	"github.com/parley-mesh/parley/internal/testutil/testwait"
 )
 
-func TestResetThatAWriteHasSeenIsNoOrderlyEnd(t *testing.T) {
+func TestResetSeenByWriteIsNotEOF(t *testing.T) {
 	for _, want := range []error{syscall.ECONNRESET, io.EOF} {
 		program, end := programAndEnd(t)
 		defer end.finish(t.Context(), nil)
@@ -43,7 +43,7 @@ func unixPair(t *testing.T) (left, right net.Conn) {
 	return left, right
 }
 
-func TestHalfClosedEndThatGoesAway(t *testing.T) {
+func TestJoinEndsWhenAHalfClosedEndDisconnects(t *testing.T) {
 	client, a := programAndEnd(t)
 	silent, b := programAndEnd(t)
 	left, right := unixPair(t)

@@ -63,7 +63,7 @@ func (goneEnd) closeWrite() error                 { return nil }
 func (goneEnd) interrupt()                        {}
 func (goneEnd) finish(context.Context, error)     {}
 
-func TestNoSizeWaitsForMore(t *testing.T) {
+func TestWritesOfAnySizeAreForwardedImmediately(t *testing.T) {
 	client, a := programAndEnd(t)
 	server, b := programAndEnd(t)
 	left, right := net.Pipe()
