@@ -50,7 +50,7 @@ func TestVersionComesFromTheTag(t *testing.T) {
 
 	for _, bad := range []string{"0.3", "latest", "0.3.0 x", "../0.3.0"} {
 		if _, err := describeSource(dir, bad); err == nil || !strings.Contains(err.Error(), "VERSION=0.3.0") {
-			t.Errorf("version %q: %v", bad, err)
+			t.Errorf("version %q: got %v, want an error with an example", bad, err)
 		}
 	}
 }
@@ -59,7 +59,7 @@ func TestParsePlatforms(t *testing.T) {
 	for list, want := range map[string]int{"": 7, "linux/arm64": 1, "linux/amd64,windows/arm64 darwin/arm64": 3, "linux": 0} {
 		got, err := parsePlatforms(list)
 		if len(got) != want || (err != nil) != (want == 0) {
-			t.Errorf("%q: %v, %v", list, got, err)
+			t.Errorf("%q: got %v, %v; want %d platforms", list, got, err, want)
 		}
 	}
 }

@@ -41,7 +41,7 @@ func TestStolenIssuerAdmitsNobody(t *testing.T) {
 	asAuthority := w.copy()
 	asAuthority.authority.Key = w.host
 	if _, err := asAuthority.Sign(); err != ErrNotSigned {
-		t.Errorf("an issuer's charter: %v", err)
+		t.Errorf("a charter signed by an issuer: got %v, want ErrNotSigned", err)
 	}
 }
 
@@ -57,7 +57,7 @@ func TestRevocationDoesNotDependOnTheClock(t *testing.T) {
 		w.expect(s, renewed, ErrRevoked)
 		w.expect(s, replacement, nil)
 		if !s.Revokes("laptop", renewed.Serial()) || s.Revokes("laptop", replacement.Serial()) || !s.Revokes("laptop", "4f2a") {
-			t.Error("an open connection is judged otherwise than its certificate")
+			t.Error("Revokes and Check disagree about a certificate")
 		}
 	})
 }
@@ -76,7 +76,7 @@ func TestRevokedIssuerCannotExtendOrAdmit(t *testing.T) {
 
 		until := must(s.Check(forge(*alice, w.host, func(p *NodeCert) { p.until += 1e9 })))
 		if time.Until(until) > Lifetime+time.Second || !s.RenewAt(alice).IsZero() {
-			t.Errorf("its passes last until %v, and are renewed at %v", until, s.RenewAt(alice))
+			t.Errorf("its certificates last until %v and are renewed at %v, want at most Lifetime and no renewal", until, s.RenewAt(alice))
 		}
 		for want, i := range map[error]Invitation{ErrUsed: spent, ErrExpired: unused, ErrUnknownIssuer: later} {
 			w.expect(s, forge(*i.Apply(i.Name, KeyOf(newKey().Public())), w.host, func(p *NodeCert) { p.Tags = alice.Tags }), want)
@@ -101,7 +101,7 @@ func TestForksNeedBothSecrets(t *testing.T) {
 	}
 	check(other.Merge(one.Public().Encode()))
 	if s := w.node(one, two, signed(other)); s.Forked() || s.GossipKey() == nil || bytes.Equal(s.GossipKey(), w.node(two).GossipKey()) {
-		t.Error("the edition that unites them has no key of its own")
+		t.Error("the edition that merges the forks has no new key")
 	}
 }
 
@@ -114,11 +114,11 @@ func TestFirstHandoverWins(t *testing.T) {
 	s := w.node(signed(w.editor))
 	for _, d := range []*Editor{thief, racer} {
 		if next, _, err := s.Merge(signed(d)); next != s || err != ErrReplaced {
-			t.Errorf("got %v", err)
+			t.Errorf("got %v, want ErrReplaced", err)
 		}
 	}
 	if err := racer.Merge(s.MissingFrom(nil).Encode()); !errors.Is(err, ErrReplaced) {
-		t.Errorf("a copy of the old authority is told %v", err)
+		t.Errorf("a copy of the old CA: got %v, want ErrReplaced", err)
 	}
 }
 
@@ -138,12 +138,12 @@ func TestRenewalIsASmallChange(t *testing.T) {
 	next := merged(s, entry(must(s.Issue(p, w.host, time.Now().Add(Lifetime/10)))))
 	diff := next.MissingFrom(s.Summary())
 	if len(diff.Editions) > 0 || len(diff.NodeCerts) > nodes/8 || next.Restrictions() != s.Restrictions() || len(next.Essentials(nil).NodeCerts) > 0 {
-		t.Errorf("it takes %d editions and %d passes, or empties the caches", len(diff.Editions), len(diff.NodeCerts))
+		t.Errorf("the renewal needs %d editions and %d certificates, or invalidates the caches; want a small change", len(diff.Editions), len(diff.NodeCerts))
 	}
 	if next == s || !bytes.Equal(merged(s, diff).Summary(), next.Summary()) {
 		t.Error("the difference lacks the renewal")
 	}
 	if again := must(s.Issue(p, w.host, time.Now().Add(time.Minute))); merged(s, entry(again)) != s {
-		t.Error("a node that keeps asking keeps the cluster busy")
+		t.Error("an immediate second renewal changed the register")
 	}
 }

@@ -74,7 +74,7 @@ func TestForksAndHandoversNeedWholeEditions(t *testing.T) {
 	united := merged(forked, signed(w.editor))
 	for _, leaf := range []*State{first, forked} {
 		if merged(leaf, Bundle{Delta: united.DeltaFrom(leaf.Digest())}).Digest() != united.Digest() {
-			t.Error("no delta leads to the edition that unites the fork")
+			t.Error("no delta leads to the edition that merges the forks")
 		}
 	}
 	check(w.editor.HandOver(newAuthority()))
@@ -89,11 +89,11 @@ func TestHistoryIsBounded(t *testing.T) {
 	next := signed(w.editor)
 	s.history = make(history, maxSteps)
 	if h := merged(s, next).history; len(h) != maxSteps || h[len(h)-1].base != s.Digest() {
-		t.Errorf("it has %d steps", len(h))
+		t.Errorf("got %d steps, want maxSteps ending at the previous state", len(h))
 	}
 	s.history = history{{grants: make([]ID, maxEntries)}, {revoked: []string{"a"}}}
 	if h := merged(s, next).history; len(h) != 2 {
-		t.Errorf("it has %d steps", len(h))
+		t.Errorf("got %d steps, want 2", len(h))
 	}
 }
 
@@ -120,11 +120,11 @@ var fixedHistory = history{{base: Digest{1}, parts: partPolicy, grants: []ID{{2}
 func TestDeltaFormatsAreStable(t *testing.T) {
 	stored := "01" + "01" + strings.Repeat("00", 31) + "01" + "00000001" + "0200000000000000" + "00000001" + "0161"
 	if got := hex.EncodeToString(fixedHistory.encode()); got != stored || !reflect.DeepEqual(parseHistory(fixedHistory.encode()), fixedHistory) {
-		t.Errorf("the history is %s", got)
+		t.Errorf("got the history %s, want %s", got, stored)
 	}
 	sent := `{"delta":{"to":"01` + strings.Repeat("00", 31) + `","entries":"e30=","signature":"Ag=="}}`
 	if got := (Bundle{Delta: &Delta{To: Digest{1}, Entries: []byte("{}"), Signature: []byte{2}}}).Encode(); string(got) != sent {
-		t.Errorf("the delta is %s", got)
+		t.Errorf("got the delta %s, want %s", got, sent)
 	}
 
 	// A receiver must encode a charter exactly as the CA did, whichever releases the two run.
@@ -136,7 +136,7 @@ func TestDeltaFormatsAreStable(t *testing.T) {
 		`"serial":"e","keys":["Aw=="],"appointed":4,"dismissed":5}},"revoked":{"a":1,"b":2},"serials":["f"],"policy":{"stamp":3,"text":"cA=="},` +
 		`"trusted":["BA=="],"gossip_key":{"stamp":0,"digest":"` + strings.Repeat("00", 32) + `"}}`
 	if got := must(json.Marshal(&c)); string(got) != text {
-		t.Errorf("the charter is %s", got)
+		t.Errorf("got the charter %s, want %s", got, text)
 	}
 }
 
@@ -144,7 +144,7 @@ func FuzzHistory(f *testing.F) {
 	fuzzing.Add(f, fixedHistory.encode())
 	f.Fuzz(func(t *testing.T, b []byte) {
 		if h := parseHistory(b); h != nil && string(h.encode()) != string(b) {
-			t.Errorf("%x is read as %v", b, h)
+			t.Errorf("%x was parsed as %v, which encodes differently", b, h)
 		}
 	})
 }

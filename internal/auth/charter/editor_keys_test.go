@@ -32,7 +32,7 @@ func TestChangeAfterAMassEnrollmentIsSmall(t *testing.T) {
 		update := w.editor.State().Essentials(nil)
 		update.Editions, update.Delta = nil, w.editor.State().DeltaFrom(before.Digest())
 		if size := len(update.Encode()); size > 4000 {
-			t.Errorf("the %s costs a leaf %d bytes", name, size)
+			t.Errorf("the %s costs a leaf %d bytes, want at most 4000", name, size)
 		}
 		if w.editor.KeyBacklog() >= backlog {
 			t.Errorf("the %s lists no key", name)
@@ -46,14 +46,14 @@ func TestInvitationWithAnUnlistedKeyStaysUsed(t *testing.T) {
 		stored := must(w.editor.Sign())
 		second := invitation.Apply("last", KeyOf(newKey().Public()))
 		if _, err := w.node(must(ParseBundle(stored))).Issue(second, w.host, time.Now()); err != ErrUsed {
-			t.Errorf("an issuer that has only the CA's file answers a second use with %v", err)
+			t.Errorf("a second use at an issuer that has only the CA's file: got %v, want ErrUsed", err)
 		}
 
 		time.Sleep(2 * closeAfter)
 		later := NewEditor(w.authority)
 		check(later.Merge(stored))
 		if _, err := later.Invite(Terms{Name: "last"}); err != ErrAdmitted {
-			t.Errorf("a second invitation: %v", err)
+			t.Errorf("a second invitation: got %v, want ErrAdmitted", err)
 		}
 		later.CloseUnused(time.Time{})
 		w.expect(w.node(Bundle{Editions: signed(later).Editions}), cert, nil)
@@ -111,6 +111,6 @@ func TestSmallCharterListsAllKeys(t *testing.T) {
 	check(w.editor.Merge(w.issueAll(w.inviteFleet(smallCharter - 1)).Encode()))
 	must(w.editor.Sign())
 	if unlisted := len(w.editor.unlisted()); unlisted > 0 {
-		t.Errorf("%d keys are not listed", unlisted)
+		t.Errorf("got %d unlisted keys, want 0", unlisted)
 	}
 }

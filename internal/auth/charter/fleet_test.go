@@ -68,7 +68,7 @@ func TestLargestFleetFitsTheLimits(t *testing.T) {
 
 	must(w.editor.Invite(Terms{Name: "one-more"}))
 	if _, err := w.editor.Sign(); err == nil || !strings.Contains(err.Error(), "more than 20000 invitations") {
-		t.Errorf("one more invitation: %v", err)
+		t.Errorf("one more invitation: got %v, want the limit of 20000", err)
 	}
 }
 
@@ -78,7 +78,7 @@ func TestOversizedCharterIsRefusedWithItsLimit(t *testing.T) {
 		tags[fmt.Sprint("tag", n)] = strings.Repeat("x", 60)
 	}
 	if _, err := newTown(t).fleetEdition(10_000, tags); err == nil || !strings.Contains(err.Error(), "the limit is 12582912; use fewer tags") {
-		t.Errorf("got %v", err)
+		t.Errorf("got %v, want the size limit with advice", err)
 	}
 }
 

@@ -32,15 +32,15 @@ func TestFormatsAreStable(t *testing.T) {
 	p, key := fixedCert()
 	got := fmt.Sprintf("%.8x %.8x %.8x", sha256.Sum256(p.DER()), sha256.Sum256(p.Bytes()), sha256.Sum256([]byte(fixedInvitation().Reveal())))
 	if want := "14ab16996ca5cd9c 023092e3367643e5 cdba51f05e900348"; got != want {
-		t.Errorf("the hashes are %q, and were %q", got, want)
+		t.Errorf("got the hashes %q, want %q", got, want)
 	}
 	cert := must(x509.ParseCertificate(p.DER()))
 	check((&x509.Certificate{PublicKey: key.Public()}).CheckSignature(cert.SignatureAlgorithm, cert.RawTBSCertificate, cert.Signature))
 	if cert.SerialNumber.Text(16) != p.Serial() || grantOfSerial(p.Serial()) != p.Grant {
-		t.Errorf("its serial is %x", cert.SerialNumber)
+		t.Errorf("got the serial %x, want %s", cert.SerialNumber, p.Serial())
 	}
 	if size := len(p.Bytes()); size > 200 {
-		t.Errorf("%d bytes take the room of tags and services in gossip", size)
+		t.Errorf("got %d bytes, want at most 200 to leave space for tags and services in gossip", size)
 	}
 }
 
@@ -52,16 +52,16 @@ func TestInvitationSurvivesQuotingAndLineWrapping(t *testing.T) {
 		"host2: parley agent --join " + text, "> " + text[:40] + "\r\n> " + text[40:], text[:40] + "=\n" + text[40:], text[:9] + "\u200b" + text[9:],
 	} {
 		if got, err := ParseInvitation(sent); err != nil || got.Reveal() != text || !HasInvitation(sent) {
-			t.Errorf("%q: %v", sent, err)
+			t.Errorf("%q: got %v, want the invitation", sent, err)
 		}
 	}
 	for end := len(invitationPrefix); end < len(text); end++ {
 		if _, err := ParseInvitation(text[:end]); err != ErrDamaged {
-			t.Errorf("cut at %d: %v", end, err)
+			t.Errorf("truncated at %d: got %v, want ErrDamaged", end, err)
 		}
 	}
 	if presented := fmt.Sprintf("%v %+v %#v", i, &i, i); strings.Contains(presented, "0xab, 0xcd") || HasInvitation(presented) {
-		t.Errorf("fmt shows %s", presented)
+		t.Errorf("fmt reveals the secret: %s", presented)
 	}
 	i.Seeds = []string{"exec:reboot"}
 	if _, err := ParseInvitation(i.Reveal()); err == nil {
@@ -76,7 +76,7 @@ func FuzzInvitation(f *testing.F) {
 		for _, text := range []string{text, invitationPrefix + base64.RawURLEncoding.EncodeToString(summed)} {
 			i, err := ParseInvitation(text)
 			if err == nil && must(ParseInvitation(i.Reveal())).Grant() != i.Grant() || err != nil && HasInvitation(err.Error()) {
-				t.Errorf("%v, %v", i, err)
+				t.Errorf("got %v, %v; want a round trip, or an error that hides the text", i, err)
 			}
 		}
 	})
@@ -111,14 +111,14 @@ func FuzzBundle(f *testing.F) {
 	s := w.editor.State()
 	f.Fuzz(func(t *testing.T, text []byte) {
 		if b, err := ParseBundle(text); err == nil && merged(s, b) != s {
-			t.Error("a stranger's bundle has changed the state")
+			t.Error("another cluster's bundle changed the state")
 		}
 		e := SignedCharter{Handovers: w.editor.handovers, Charter: text}
 		digest := e.digest("shop")
 		e.Signature = must(sign(w.authority.Key, digest[:]))
 		next := merged(s, Bundle{Editions: []SignedCharter{e}}, entry(p))
 		if len(next.List(time.Now())) == 0 || merged(next, next.MissingFrom(text)) != next {
-			t.Error("the state has lost its first node, or is news to itself")
+			t.Error("the state lost its first node, or changed when merged with itself")
 		}
 	})
 }

@@ -151,7 +151,7 @@ func TestNodesKeepTheSameEditionsInAnyOrder(t *testing.T) {
 			before := snapshotOf(one)
 			next, added, err := one.Merge(b)
 			if isNew := next.Digest() != one.Digest(); err != nil || added.IsZero() == isNew || (next.Restrictions() > one.Restrictions()) != isNew {
-				t.Fatalf("got %d new editions, rulings %d after %d and %v, want news = %v", len(added.Editions), next.Restrictions(), one.Restrictions(), err, isNew)
+				t.Fatalf("got %d new editions, restrictions %d after %d and %v, want changed = %v", len(added.Editions), next.Restrictions(), one.Restrictions(), err, isNew)
 			}
 			wantEqual(t, "the earlier state", snapshotOf(one), before)
 			one = next
@@ -168,7 +168,7 @@ func TestNodesKeepTheSameEditionsInAnyOrder(t *testing.T) {
 		if one.editions.has(bundles[0].Editions[0].digest("shop")) {
 			shared = first.editions()
 		}
-		wantEqual(t, "summary for a stranger", one.SummaryForUnknown(first), slices.Concat(make(Summary, sumsSize), shared))
+		wantEqual(t, "summary for an unknown peer", one.SummaryForUnknown(first), slices.Concat(make(Summary, sumsSize), shared))
 	})
 }
 

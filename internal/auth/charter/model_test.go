@@ -105,7 +105,7 @@ func (m *model) expectRestrictionForEachRejection(before, after *State) {
 			continue
 		}
 		if _, err := before.Check(p); err == nil {
-			m.t.Errorf("%s: got %v, want a new ruling with it", p.Name, rejection)
+			m.t.Errorf("%s: got %v without an increase of Restrictions", p.Name, rejection)
 		}
 	}
 }
@@ -127,7 +127,7 @@ func (m *model) expectEssentialsSuffice() {
 func (m *model) expectNoForgery() {
 	for _, p := range m.forged {
 		if _, err := anyOf(m.rnd, m.nodes).Check(p); err == nil {
-			m.t.Errorf("a forged pass for %s is accepted", p.Name)
+			m.t.Errorf("a forged certificate for %s was accepted", p.Name)
 		}
 	}
 }
@@ -172,7 +172,7 @@ func (m *model) expectAgreement() (admitted, revoked int) {
 		_, err := s.Check(p)
 		switch ended := m.ended[p.Grant]; {
 		case ended && err == nil, !ended && err == ErrRevoked:
-			m.t.Errorf("%s: revoked is %v, and the check says %v", p.Name, ended, err)
+			m.t.Errorf("%s: revoked is %v, but Check returned %v", p.Name, ended, err)
 		case ended:
 			revoked++
 		case err == nil && p.Name != "w-1":
@@ -210,6 +210,6 @@ func TestAnyOrderLosesNoRevocationAndAcceptsNoForgery(t *testing.T) {
 		})
 	}
 	if min(admitted, revoked, forks) == 0 {
-		t.Errorf("the runs have shown too little: %d admitted, %d revoked, %d forks", admitted, revoked, forks)
+		t.Errorf("the runs covered too few cases: %d admitted, %d revoked, %d forks", admitted, revoked, forks)
 	}
 }

@@ -109,7 +109,7 @@ func newSender(t *testing.T, l *link) *Sender {
 func wantCopy(t *testing.T, done Done) {
 	t.Helper()
 	if got, err := os.ReadFile(done.Path); string(got) != contents {
-		t.Errorf("%q has %d bytes of %d: %v", done.Path, len(got), len(contents), err)
+		t.Errorf("%q has %d bytes, want %d: %v", done.Path, len(got), len(contents), err)
 	}
 }
 
@@ -119,11 +119,11 @@ func TestSendResumes(t *testing.T) {
 		l := &link{breaks: []int64{300_000, 300_000}, rate: 10_000, delay: 40 * time.Second}
 		r, err := newSender(t, l).Send(t.Context(), "b")
 		if err != nil || r.Resumed != 2 {
-			t.Fatalf("%+v, %v", r, err)
+			t.Fatalf("got %+v, %v; want success after 2 resumptions", r, err)
 		}
 		wantCopy(t, r.Done)
 		if l.carried > int64(len(contents))+20_000 {
-			t.Errorf("%d bytes were sent for %d", l.carried, len(contents))
+			t.Errorf("sent %d bytes, want about %d", l.carried, len(contents))
 		}
 	})
 }
@@ -136,13 +136,13 @@ func TestSlowTransferReportsProgressAndCompletes(t *testing.T) {
 		s.Retry = 2 * time.Second
 		r, err := s.Send(t.Context(), "b")
 		if err != nil || r.Resumed != 0 || len(l.notices) != 0 {
-			t.Fatalf("%+v, %v, %q", r, err, l.notices)
+			t.Fatalf("got %+v, %v and the notices %q, want success without retries or notices", r, err, l.notices)
 		}
 		wantCopy(t, r.Done)
 		for i, p := range l.progress {
 			arrived := int64(i+1) * int64(l.rate) / int64(time.Second/progressInterval)
 			if p.Bytes > arrived+1000 || p.Bytes < arrived-int64(l.rate) || p.Idle > time.Second {
-				t.Fatalf("%+v when %d bytes had arrived", p, arrived)
+				t.Fatalf("got %+v, want about %d bytes", p, arrived)
 			}
 		}
 	})
@@ -155,7 +155,7 @@ func TestReceiverWithoutReportsIsNotConsideredStalled(t *testing.T) {
 		s.Retry = 2 * time.Second
 		r, err := s.Send(t.Context(), "b")
 		if err != nil || len(l.notices) == 0 || !strings.Contains(l.notices[0], "b runs an older release") {
-			t.Fatalf("%v, %q", err, l.notices)
+			t.Fatalf("got %v and the notices %q, want success with a notice about the older release", err, l.notices)
 		}
 		wantCopy(t, r.Done)
 	})
@@ -170,7 +170,7 @@ func TestRetryBoundsAnAttemptWithoutProgress(t *testing.T) {
 			s, start := newSender(t, l), time.Now()
 			_, err := s.Send(t.Context(), "b")
 			if took := time.Since(start); err == nil || !strings.Contains(err.Error(), reason+" 1m0s") || took > s.Retry+2*time.Second {
-				t.Errorf("after %v: %v", took, err)
+				t.Errorf("after %v: got %v, want %q within Retry", took, err, reason)
 			}
 			if want := []string{reason + " 10s"}; !slices.Equal(l.notices, want) {
 				t.Errorf("the notices are %q, want %q", l.notices, want)
@@ -185,7 +185,7 @@ func TestSendGivesUpWithoutProgress(t *testing.T) {
 		s, start := newSender(t, l), time.Now()
 		r, err := s.Send(t.Context(), "b")
 		if took := time.Since(start); err != errAway || !r.Started || took < s.Retry || took > s.Retry+maxBackoff {
-			t.Errorf("after %v: %+v, %v", took, r, err)
+			t.Errorf("after %v: got %+v, %v; want errAway after Retry", took, r, err)
 		}
 		if want := []string{errAway.Reason, errAway.Reason}; !slices.Equal(l.reasons, want) {
 			t.Errorf("reported %q, want %q", l.reasons, want)
@@ -209,7 +209,7 @@ func TestSuspendedTimeDoesNotCountTowardRetry(t *testing.T) {
 		}
 		r, err := s.Send(t.Context(), "b")
 		if err != nil || !slept {
-			t.Fatalf("%+v, %v", r, err)
+			t.Fatalf("got %+v, %v; want success after the suspension", r, err)
 		}
 		wantCopy(t, r.Done)
 	})
@@ -230,7 +230,7 @@ func TestStoppedAgentEndsTheTransfer(t *testing.T) {
 		s.Agent, s.Timeout = stoppedAgent{}, 5*time.Second
 		_, err := s.Send(t.Context(), "b")
 		if took := time.Since(start); err == nil || !strings.Contains(err.Error(), "the local agent does not respond, and may be stopped or overloaded") || took > 16*time.Second {
-			t.Errorf("after %v: %v", took, err)
+			t.Errorf("after %v: got %v, want an unresponsive agent within 16s", took, err)
 		}
 		if want := []string{"no stream to b has opened for 10s"}; !slices.Equal(l.notices, want) {
 			t.Errorf("the notices are %q, want %q", l.notices, want)
@@ -244,7 +244,7 @@ func TestFileThatShrinksIsNotRetried(t *testing.T) {
 		t.Fatal(err)
 	}
 	if r, err := s.Send(t.Context(), "b"); err == nil || !strings.Contains(err.Error(), "truncated") || r.Resumed != 0 {
-		t.Errorf("%+v, %v", r, err)
+		t.Errorf("got %+v, %v; want a truncation error without a retry", r, err)
 	}
 }
 
@@ -252,11 +252,11 @@ func TestSendToGroup(t *testing.T) {
 	l := &link{}
 	r, err := newSender(t, l).SendToGroup(t.Context(), "@g")
 	if err != nil || len(r.Copied) != 1 || len(r.Unreached) != 1 || l.progress[0].Nodes != 2 {
-		t.Fatalf("%+v, %v; progress %v", r, err, l.progress)
+		t.Fatalf("got %+v, %v and the progress %v, want 1 copied and 1 unreached", r, err, l.progress)
 	}
 	wantCopy(t, r.Copied["b"])
 	if f := r.Failed["away"]; f.Outcome != api.NotDelivered || f.Code != api.CodeNodeFailed {
-		t.Errorf("a member that accepts no stream: %+v", f)
+		t.Errorf("a member that refuses the stream: got %+v, want NotDelivered", f)
 	}
 }
 
@@ -277,7 +277,7 @@ func TestTimeKeptIsSetOnlyIfTheReceiverConfirms(t *testing.T) {
 			for range 2 { // the second time the receiver finds the file
 				r, err := s.Send(t.Context(), "b")
 				if err != nil || r.TimeKept != c.kept || hasTime(r.Path, c.modified) != c.kept {
-					t.Fatalf("%+v, %v", r, err)
+					t.Fatalf("got %+v, %v; want TimeKept=%v", r, err, c.kept)
 				}
 				wantCopy(t, r.Done)
 			}

@@ -37,7 +37,7 @@ func TestWritebackStaysCloseToTheDisk(t *testing.T) {
 				t.Fatal(err)
 			}
 			if ahead := disk.written.Load() - disk.synced.Load(); ahead > 2*maxUnsynced {
-				t.Fatalf("%d bytes are not synced", ahead)
+				t.Fatalf("got %d unsynced bytes, want at most twice maxUnsynced", ahead)
 			}
 		}
 		if err := w.wait(); err != nil {
@@ -55,7 +55,7 @@ func TestWritebackKeepsTheErrorOfASync(t *testing.T) {
 			time.Sleep(2 * time.Second)
 		}
 		if err := w.wait(); err != broken {
-			t.Errorf("wait returns %v", err)
+			t.Errorf("got %v, want the sync error", err)
 		}
 	})
 }

@@ -49,7 +49,7 @@ func TestPortMeansBothLoopbacks(t *testing.T) {
 	end.finish(t.Context(), nil)
 	if l, err := Listen(a); err == nil {
 		l.Close()
-		t.Error("it listens although localhost leads to another program")
+		t.Error("Listen succeeded although another program has the IPv6 port")
 	}
 }
 
@@ -61,7 +61,7 @@ func TestOnlyAStaleSocketIsReplaced(t *testing.T) {
 	}
 	other.(*net.UnixListener).SetUnlinkOnClose(false)
 	if _, err := Listen(Address{Path: "s"}); err == nil {
-		t.Fatal("it has taken the socket of a running program")
+		t.Fatal("Listen replaced the socket of a running program")
 	}
 	other.Close()
 	l, err := Listen(Address{Path: "s"})

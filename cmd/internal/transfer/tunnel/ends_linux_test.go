@@ -53,7 +53,7 @@ func TestJoinEndsWhenAHalfClosedEndDisconnects(t *testing.T) {
 	client.Write([]byte("request"))
 	client.CloseWrite()
 	if got, err := io.ReadAll(silent); string(got) != "request" || err != nil {
-		t.Fatalf("read %q, %v", got, err)
+		t.Fatalf("read %q, %v; want request", got, err)
 	}
 	client.SetLinger(0)
 	client.Close()

@@ -103,7 +103,7 @@ func TestWriterThatNeverReadsLearnsOfTheEnd(t *testing.T) {
 		startJoin(t, Socket(end), goneEnd{strings.NewReader("answer"), make(chan struct{})})
 		begun := time.Now()
 		if _, err := client.Write(make([]byte, 1<<20)); err == nil || time.Since(begun) != stallTime {
-			t.Errorf("the write ends with %v after %v", err, time.Since(begun))
+			t.Errorf("the write returned %v after %v, want an error after stallTime", err, time.Since(begun))
 		}
 	})
 }
@@ -116,7 +116,7 @@ func FuzzFrames(f *testing.F) {
 		end.in.Reset(bytes.NewReader(frames))
 		got, err := io.ReadAll(end)
 		if err == nil && (len(got)+frameHead > len(frames) || !bytes.Contains(frames, []byte{frameEnd})) {
-			t.Errorf("%q ends in order after %q", frames, got)
+			t.Errorf("%q ended cleanly after %q, want an error", frames, got)
 		}
 	})
 }

@@ -42,6 +42,6 @@ func TestLastBytesWaitForAReaderThatPauses(t *testing.T) {
 	startJoin(t, end, Remote(accepted))
 	time.Sleep(20 * linger)
 	if got, err := io.Copy(io.Discard, reader); int(got) != sent || err != nil {
-		t.Errorf("read %d of %d bytes: %v", got, sent, err)
+		t.Errorf("read %d bytes, want %d: %v", got, sent, err)
 	}
 }
