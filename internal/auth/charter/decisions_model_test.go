@@ -89,7 +89,7 @@ func (l *ledger) revoke(name string) {
 	}
 }
 
-// verdict returns why the certificate of a node is rejected, or nil.
+// verdict returns the reason for rejecting a node's certificate, or nil.
 func (l *ledger) verdict(n *ledgerNode) error {
 	switch holder := l.latest(n.cert.Name, (*ledgerGrant).isUsed); {
 	case n.grant.isRevoked() || n.grant.revokedNames[n.cert.Name] || n.isSerialRevoked:

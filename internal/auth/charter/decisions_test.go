@@ -11,17 +11,17 @@ import (
 	"pgregory.net/rapid"
 )
 
-// The names that the CA decides about, sorted. The pattern covers the first and the third.
+// decidedNames are the names that the CA decides about, sorted. The pattern covers the first and the third.
 var decidedNames = []string{"a", "a*", "a1", "b"}
 
-// decisionMachine applies each action to the town's CA and to a ledger.
+// decisionMachine applies each action to both the real CA and the ledger.
 type decisionMachine struct {
 	*town
 	ledger
 
-	published   *State        // what the cluster has
-	oldGrants   []ledgerGrant // at that time
-	revocations []Change      // since then
+	published   *State        // the state that the cluster has
+	oldGrants   []ledgerGrant // the grants at the last publication
+	revocations []Change      // revocations since the last publication
 	needsNewKey bool
 }
 

@@ -7,8 +7,8 @@ import (
 	"time"
 )
 
-// enrolledFleet returns a town whose CA has just learnt that all devices of a large charter have enrolled. It also
-// returns the invitation and the pass of the device whose key is listed last.
+// enrolledFleet returns a cluster whose CA has just learned that all devices of a large charter have enrolled. It
+// also returns the invitation and certificate of the device whose key is listed last.
 func enrolledFleet(t *testing.T) (*town, Invitation, *NodeCert) {
 	w := newTown(t)
 	applications := w.inviteFleet(smallCharter)

@@ -57,7 +57,7 @@ func TestLargestFleetFitsTheLimits(t *testing.T) {
 	tags := map[string]string{"role": "sensor", "site": "warehouse-12"}
 	b := must(ParseBundle(must(w.fleetEdition(MaxGrants-1, tags))))
 
-	// The register has one pass from each issuer that has renewed a node.
+	// The register has one certificate from each issuer that has renewed a node.
 	const issuers = 3
 	signature := make([]byte, ed25519.SignatureSize)
 	cert := NodeCert{Name: "device-00000", Tags: tagList(tags), Key: KeyOf(w.host.Public()), admission: signature, signature: signature}
@@ -87,7 +87,7 @@ func BenchmarkLeafWithNamedFleet(b *testing.B) {
 	heap := func() float64 {
 		var stats runtime.MemStats
 		runtime.GC()
-		runtime.GC() // the first one leaves the buffers of sync.Pool
+		runtime.GC() // the first GC does not empty sync.Pool
 		runtime.ReadMemStats(&stats)
 		return float64(stats.HeapAlloc)
 	}

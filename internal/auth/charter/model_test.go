@@ -14,7 +14,7 @@ import (
 	"github.com/parley-mesh/parley/internal/testutil/testwait"
 )
 
-// model has three copies of an authority and three nodes, between which documents are lost, repeated and cut up.
+// model has three copies of a CA and three nodes. Documents between them are lost, repeated and split.
 type model struct {
 	*town
 	rnd       *rand.Rand
@@ -27,7 +27,7 @@ type model struct {
 	genuine     []*NodeCert
 	forged      []*NodeCert
 	ended       map[ID]bool          // the invitations that were made before a revocation of their name
-	rejected    []map[*NodeCert]bool // as revoked, by each node
+	rejected    []map[*NodeCert]bool // for each node, the certificates that it has rejected as revoked
 }
 
 func anyOf[T any](rnd *rand.Rand, all []T) T { return all[rnd.IntN(len(all))] }
@@ -50,7 +50,7 @@ func (m *model) decide() {
 	m.documents = append(m.documents, signed(d))
 }
 
-// issue admits or renews a node, and forges a pass with the same issuer's key.
+// issue admits or renews a node, and forges a certificate with the same issuer's key.
 func (m *model) issue() {
 	i, key, n := anyOf(m.rnd, m.invitations), newKey(), m.rnd.IntN(len(m.nodes))
 	presented := i.Apply(strings.ReplaceAll(i.Name, "*", "1"), KeyOf(key.Public()))
@@ -93,7 +93,8 @@ func (m *model) deliver() {
 	}
 }
 
-// expectRestrictionForEachRejection checks that a node learns when it must check its open connections again.
+// expectRestrictionForEachRejection checks that Restrictions increases whenever a node must recheck its open
+// connections.
 func (m *model) expectRestrictionForEachRejection(before, after *State) {
 	if before == after || after.Restrictions() > before.Restrictions() {
 		return
@@ -132,7 +133,7 @@ func (m *model) expectNoForgery() {
 	}
 }
 
-// heal gives each node the editions in an order of its own, and lets the nodes compare.
+// heal gives each node the editions in a different order, and then synchronizes the nodes.
 func (m *model) heal() {
 	for n := range m.nodes {
 		for _, i := range m.rnd.Perm(len(m.editors)) {

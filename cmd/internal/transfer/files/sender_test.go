@@ -22,13 +22,13 @@ var errAway = api.Explain(api.CodeNodeFailed, "", "b has failed; it is gone", ap
 // link is an Agent whose streams end at a Receiver in this process. The node "away" accepts none.
 type link struct {
 	receiver *Receiver
-	breaks   []int64       // each stream in turn breaks after so many bytes; -1: it is not accepted
+	breaks   []int64       // successive streams break after this many bytes; -1 refuses the stream
 	delay    time.Duration // before a break is noticed
-	rate     int           // bytes a second; 0: no limit
-	stallAt  int64         // not 0: nothing moves after so many bytes
-	earlier  bool          // the receiver is of a release without Reports and KeepTime
-	mute     bool          // nothing of the receiver arrives
-	carried  int64         // bytes, in all streams
+	rate     int           // bytes per second; 0 means no limit
+	stallAt  int64         // if not 0, the link stalls after this many bytes
+	earlier  bool          // the receiver runs an older release, without Reports and KeepTime
+	mute     bool          // the receiver's output is dropped
+	carried  int64         // total bytes in all streams
 	progress []Progress    // given to Progress
 	notices  []string      // given to Waiting
 	reasons  []string      // given to Retrying
@@ -57,7 +57,7 @@ func (l *link) Pipe(ctx context.Context, to api.SendOptions, _ time.Duration, in
 	return errAway
 }
 
-// linkReader is the way to the receiver.
+// linkReader applies the link's faults to the data that the receiver reads.
 type linkReader struct {
 	*link
 	ctx context.Context
@@ -128,7 +128,7 @@ func TestSendResumes(t *testing.T) {
 	})
 }
 
-// At 200 kbit/s the agent's buffer holds 40 s of the file. Progress is what the receiver has.
+// At 200 kbit/s, the agent's buffer holds 40 s of the file. Progress must count the bytes that the receiver has.
 func TestSlowTransferReportsProgressAndCompletes(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		l := &link{rate: 25_000}
@@ -193,7 +193,7 @@ func TestSendGivesUpWithoutProgress(t *testing.T) {
 	})
 }
 
-// The sender's own sleep is not the receiver's silence. A callback that blocks stands for the suspension.
+// A blocking callback simulates a suspension of the sender.
 func TestSuspendedTimeDoesNotCountTowardRetry(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		l := &link{breaks: []int64{300_000, -1}}

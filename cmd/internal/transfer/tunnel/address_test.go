@@ -8,7 +8,7 @@ import (
 	"github.com/parley-mesh/parley/internal/testutil/fuzzing"
 )
 
-var spellings = map[string]string{ // "": an error
+var spellings = map[string]string{ // "" means an error
 	"22": "localhost:22", " :22": "localhost:22", "localhost:22": "localhost:22", "tcp://127.0.0.1:22": "127.0.0.1:22",
 	"[::1]:22": "[::1]:22", "*:22": "0.0.0.0:22", "db.internal:5432": "db.internal:5432",
 	"./a.sock": "./a.sock", "unix:a.sock": "a.sock", "unix:///run/a.sock": "/run/a.sock",

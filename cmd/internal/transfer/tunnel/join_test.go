@@ -46,7 +46,7 @@ func startJoin(t *testing.T, a, b End) {
 
 var errGone = errors.New("gone")
 
-// goneEnd takes no bytes, and has some left to read.
+// goneEnd fails every write, but still has data to read.
 type goneEnd struct {
 	io.Reader
 	rejected chan struct{}
