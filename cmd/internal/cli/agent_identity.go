@@ -168,7 +168,7 @@ func (o *agentOptions) openMembership(ctx context.Context, c *command.Invocation
 		return openMembership(ctx, c, o.GossipOptions, nil, cluster.Config{DataDir: o.dataDir})
 	}
 	if o.founder != nil && o.lacksIdentity() {
-		if err := o.founder.found(ctx, c); err != nil {
+		if err := o.founder.createCluster(ctx, c); err != nil {
 			return m, err
 		}
 	}

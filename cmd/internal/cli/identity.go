@@ -89,7 +89,7 @@ func invitationFault(err error) error {
 
 // identityFault says what is wrong with an identity, and what to run.
 func identityFault(dir string, err error) error {
-	issue := issueAgain(dir)
+	issue := reissueCommand(dir)
 	next := sprintf(`create a new one with "%s"`, issue)
 	file := fileerr.File(err)
 	_, noCertificate := os.Stat(filepath.Join(dir, identity.FileCertificate))
@@ -98,9 +98,9 @@ func identityFault(dir string, err error) error {
 		next = sprintf("run the agent as the user that owns the files, or change their owner: chown -R USER: %s", dir)
 	case fileerr.HasRemedy(err):
 		return refused(err, "the identity in %s cannot be used: %v", dir, err)
-	case file != identity.FileRevoked && file != identity.FilePolicy && renewsItself(dir):
+	case file != identity.FileRevoked && file != identity.FilePolicy && renewsAutomatically(dir):
 		next = adviseInvited(dir, err)
-	case errors.Is(err, charter.ErrCAExpired), errors.Is(err, identity.ErrExpired) && authoritiesHaveEnded(dir):
+	case errors.Is(err, charter.ErrCAExpired), errors.Is(err, identity.ErrExpired) && allCAsExpired(dir):
 		next = `its CA has expired, so correct the clock, or create a new CA with "parley ca init --dir DIRECTORY" and reissue all identities`
 	case errors.Is(err, identity.ErrStranger):
 		next = sprintf(`ca.crt must contain the certificate that signed node.crt, even if that is an intermediate ("parley ca issue %s" writes both)`, nodeOf(dir))
@@ -123,8 +123,8 @@ func identityFault(dir string, err error) error {
 	return refused(err, "the identity in %s cannot be used: %v; %s", dir, err, next)
 }
 
-// renewsItself reports whether the identity in dir has come from an invitation, or was adopted and renewed.
-func renewsItself(dir string) bool {
+// renewsAutomatically reports whether the identity in dir has come from an invitation, or was adopted and renewed.
+func renewsAutomatically(dir string) bool {
 	return isInvited(dir) || renewedIn(dir) != nil
 }
 
@@ -143,14 +143,14 @@ func adviseInvited(dir string, err error) string {
 	return sprintf(`restore the directory, or delete it, revoke the old identity, and join with a new invitation from "parley ca invite %s"`, name)
 }
 
-func authoritiesHaveEnded(dir string) bool {
+func allCAsExpired(dir string) bool {
 	certs, err := readCertificates(filepath.Join(dir, identity.FileAuthority))
 	return err == nil && !slices.ContainsFunc(certs, func(c certificate) bool { return time.Now().Before(c.Until) })
 }
 
-// issueAgain returns the command that renews the identity in dir. "parley ca issue"
+// reissueCommand returns the command that renews the identity in dir. "parley ca issue"
 // writes to a directory of the node's name, so any other directory needs a copy.
-func issueAgain(dir string) string {
+func reissueCommand(dir string) string {
 	name, parent := nodeOf(dir), filepath.Join(dir, "..")
 	switch {
 	case name != baseOf(dir):

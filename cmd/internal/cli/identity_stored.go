@@ -26,25 +26,25 @@ type storedNode struct {
 func storedNodes() (all []storedNode) {
 	for _, user := range statedir.Users() {
 		for _, dir := range user.Nodes() {
-			if pass := passIn(filepath.Join(dir, statedir.Identity)); pass != nil {
-				all = append(all, storedNode{NodeCert: pass, user: user, dataDir: dir})
+			if cert := nodeCertIn(filepath.Join(dir, statedir.Identity)); cert != nil {
+				all = append(all, storedNode{NodeCert: cert, user: user, dataDir: dir})
 			}
 		}
 	}
 	return all
 }
 
-// passIn returns the unverified certificate of an invited identity, or nil.
-func passIn(dir string) *charter.NodeCert {
+// nodeCertIn returns the unverified certificate of an invited identity, or nil.
+func nodeCertIn(dir string) *charter.NodeCert {
 	cert := certificateIn(dir)
 	if cert == nil {
 		return nil
 	}
-	pass, err := charter.NodeCertOf(cert)
+	nodeCert, err := charter.NodeCertOf(cert)
 	if err != nil {
 		return nil
 	}
-	return pass
+	return nodeCert
 }
 
 func (n storedNode) identityDir() string { return filepath.Join(n.dataDir, statedir.Identity) }
@@ -75,15 +75,15 @@ func (o *agentOptions) storedIdentityHint() string {
 	if len(nodes) == 0 {
 		return ""
 	}
-	var ways []string
+	var hints []string
 	for _, n := range nodes[:min(len(nodes), maxHintedNodes)] {
 		start := "parley agent --identity " + shellWord(n.identityDir())
 		if statedir.DataOf(n.identityDir()) == "" {
 			start += " --data-dir " + shellWord(n.dataDir)
 		}
-		ways = append(ways, sprintf(`to start %s of cluster %s, run "%s"`, n.Name, n.Cluster, start))
+		hints = append(hints, sprintf(`to start %s of cluster %s, run "%s"`, n.Name, n.Cluster, start))
 	}
-	return "this machine has a stored identity, which needs no invitation: " + strings.Join(ways, "; ")
+	return "this machine has a stored identity, which needs no invitation: " + strings.Join(hints, "; ")
 }
 
 var plainPath = regexp.MustCompile(`^[\w./+@-]+$`)
@@ -125,7 +125,7 @@ func freeDataDir(base string) string {
 
 // sharesCA reports whether the identity in dir, even an expired one, belongs to the cluster that made the invitation.
 func sharesCA(dir string, i *charter.Invitation) bool {
-	if pass := passIn(dir); pass != nil && pass.Grant == i.Grant() {
+	if cert := nodeCertIn(dir); cert != nil && cert.Grant == i.Grant() {
 		return true
 	}
 	loaded, _, err := trust.LoadUnchecked(dir)

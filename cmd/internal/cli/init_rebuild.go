@@ -58,12 +58,12 @@ func (o *initOptions) connectToRebuild(ctx context.Context, c *command.Invocatio
 		editor.GoOffline(errNoSeed)
 		return func() {}, nil
 	}
-	way := o.wayAsCA(dir, seeds)
+	options := o.optionsAsCA(dir, seeds)
 	joining, cancel := context.WithTimeout(ctx, agent.JoinTime)
 	defer cancel()
-	node, disconnect, err := way.dialAsCA(joining, c)
+	node, disconnect, err := options.dialAsCA(joining, c)
 	if err != nil {
-		if len(o.join) > 0 || way.rejectsCA(err) || ctx.Err() != nil {
+		if len(o.join) > 0 || options.rejectsCA(err) || ctx.Err() != nil {
 			return nil, fmt.Errorf("cannot rebuild %s: %w", o.name, err)
 		}
 		editor.GoOffline(err)
@@ -76,11 +76,11 @@ func (o *initOptions) connectToRebuild(ctx context.Context, c *command.Invocatio
 	return disconnect, nil
 }
 
-// wayAsCA returns the options with which the CA in dir connects to the seeds.
-func (o *initOptions) wayAsCA(dir string, seeds []string) *editorOptions {
-	way := &editorOptions{ca: dir}
-	way.Join, way.Cluster, way.Profile, way.DialOptions = seeds, o.Cluster, o.Profile, o.DialOptions
-	return way
+// optionsAsCA returns the options with which the CA in dir connects to the seeds.
+func (o *initOptions) optionsAsCA(dir string, seeds []string) *editorOptions {
+	options := &editorOptions{ca: dir}
+	options.Join, options.Cluster, options.Profile, options.DialOptions = seeds, o.Cluster, o.Profile, o.DialOptions
+	return options
 }
 
 // explainRebuild is the error for a CA with a cluster, on a machine without an identity. It has both recipes.

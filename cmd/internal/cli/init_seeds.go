@@ -62,7 +62,7 @@ func (o *initOptions) probeSeeds(ctx context.Context, c *command.Invocation, dir
 	}
 	ctx, cancel := context.WithTimeout(ctx, agent.JoinTime)
 	defer cancel()
-	_, disconnect, err := o.wayAsCA(dir, o.join).dialAsCA(ctx, c)
+	_, disconnect, err := o.optionsAsCA(dir, o.join).dialAsCA(ctx, c)
 	if err == nil {
 		disconnect()
 	}
