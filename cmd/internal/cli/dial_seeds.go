@@ -13,8 +13,8 @@ import (
 // maxSeedOutput bounds the output of a seed's command, in bytes.
 const maxSeedOutput = 1 << 20
 
-// seedCommands returns a cluster.Config.SeedCommand that runs the commands among seeds and no
-// others. So a caller at the control socket cannot make the agent run one.
+// seedCommands returns a cluster.Config.SeedCommand that runs only the exec: commands listed in seeds, so that a
+// client of the control socket cannot make the agent run arbitrary commands.
 func seedCommands(seeds []string) func(context.Context, string) ([]byte, error) {
 	return func(ctx context.Context, command string) ([]byte, error) {
 		if !slices.Contains(seeds, discover.Exec+command) {
@@ -29,7 +29,7 @@ func seedCommands(seeds []string) func(context.Context, string) ([]byte, error) 
 	}
 }
 
-// invitationDetector is a writer that notes whether an invitation was written, even across writes.
+// invitationDetector is a writer that detects an invitation in its input, even one that is split across writes.
 type invitationDetector struct {
 	found bool
 	last  string // the end of what was written

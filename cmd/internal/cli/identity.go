@@ -22,18 +22,18 @@ import (
 	"github.com/parley-mesh/parley/internal/control/api"
 )
 
-// membership holds the cluster and the credentials that the flags name.
+// membership holds a node's cluster name and credentials.
 type membership struct {
-	name     string // authenticated; "" without an identity
+	name     string // from the certificate; "" without an identity
 	cluster  string
-	key      []byte            // of gossip, without an identity
+	key      []byte            // gossip key, if there is no identity
 	security *cluster.Security // nil: names are not authenticated
 	insecure bool
-	planned  bool // the identity is still to be made
+	planned  bool // the identity has not been created yet
 }
 
-// openMembership reads the cluster and the credentials that the flags name, for a node as cluster.OpenSecurity takes it.
-// The invitation may be nil.
+// openMembership loads the credentials that the flags specify. If i is not nil, it uses that invitation to create a
+// missing identity. node is passed to cluster.OpenSecurity.
 func openMembership(ctx context.Context, c *command.Invocation, o command.GossipOptions, i *charter.Invitation, node cluster.Config) (membership, error) {
 	m := membership{cluster: o.Cluster, insecure: o.Insecure || c.Selected.Insecure}
 	dir := o.Identity
@@ -66,7 +66,7 @@ func openMembership(ctx context.Context, c *command.Invocation, o command.Gossip
 	return m, nil
 }
 
-// checkCredentials rejects the flags that contradict an identity, or its invitation if there is one.
+// checkCredentials rejects flags that conflict with an identity, or with the invitation i if it is not nil.
 func checkCredentials(o command.GossipOptions, i *charter.Invitation) error {
 	hasKeyFile := o.KeyFileFrom.Given() && o.KeyFileFrom >= o.IdentityFrom
 	hasKey := o.Key != "" && o.KeyFrom >= o.IdentityFrom
@@ -79,7 +79,7 @@ func checkCredentials(o command.GossipOptions, i *charter.Invitation) error {
 	return nil
 }
 
-// invitationFault is the fault for an invitation that has given no identity.
+// invitationFault returns the error for a failed enrollment with an invitation.
 func invitationFault(err error) error {
 	if errors.Is(err, trust.ErrNoSeed) {
 		return api.NewFault(api.CodeNoReply, "", err.Error()+"; add another seed, such as a member's public address, with --join HOST:PORT, or use --retry-join to make an agent keep trying"+agent.ProxyHint(), err)
@@ -87,7 +87,7 @@ func invitationFault(err error) error {
 	return refused(err, "%v", err)
 }
 
-// identityFault says what is wrong with an identity, and what to run.
+// identityFault wraps an error from loading the identity in dir with advice on how to fix it.
 func identityFault(dir string, err error) error {
 	issue := reissueCommand(dir)
 	next := sprintf(`create a new one with "%s"`, issue)
@@ -104,9 +104,9 @@ func identityFault(dir string, err error) error {
 		next = `its CA has expired, so correct the clock, or create a new CA with "parley ca init --dir DIRECTORY" and reissue all identities`
 	case errors.Is(err, identity.ErrStranger):
 		next = sprintf(`ca.crt must contain the certificate that signed node.crt, even if that is an intermediate ("parley ca issue %s" writes both)`, nodeOf(dir))
-	case file == identity.FileGossipKeys, file == identity.FileAuthority && noCertificate == nil: // "parley ca issue" leaves them as they are
+	case file == identity.FileGossipKeys, file == identity.FileAuthority && noCertificate == nil: // "parley ca issue" does not replace these files
 		next = "the file is the same on all nodes, so copy it from another node"
-	case errors.Is(err, fs.ErrNotExist) && noCertificate != nil && baseOf(dir) == "identity": // the place of a service, not a node's name
+	case errors.Is(err, fs.ErrNotExist) && noCertificate != nil && baseOf(dir) == "identity": // a service's directory, which is not named after its node
 		next = sprintf(`create a cluster with "parley init --setup NAME", or join one with "parley agent --setup --join INVITATION" (use sudo for the packaged service). `+
 			`Alternatively, copy the directory from "parley ca issue NAME" to %s, and make the agent's user its owner`, dir)
 	case errors.Is(err, fs.ErrNotExist):
@@ -123,12 +123,12 @@ func identityFault(dir string, err error) error {
 	return refused(err, "the identity in %s cannot be used: %v; %s", dir, err, next)
 }
 
-// renewsAutomatically reports whether the identity in dir has come from an invitation, or was adopted and renewed.
+// renewsAutomatically reports whether the identity in dir was created by an invitation, or was adopted and renewed.
 func renewsAutomatically(dir string) bool {
 	return isInvited(dir) || renewedIn(dir) != nil
 }
 
-// adviseInvited says what to do about such an identity that does not load.
+// adviseInvited returns the advice for an automatically renewed identity that fails to load.
 func adviseInvited(dir string, err error) string {
 	if errors.Is(err, identity.ErrExpired) {
 		return "check the clock. An agent renews this identity when it joins"
@@ -148,8 +148,8 @@ func allCAsExpired(dir string) bool {
 	return err == nil && !slices.ContainsFunc(certs, func(c certificate) bool { return time.Now().Before(c.Until) })
 }
 
-// reissueCommand returns the command that renews the identity in dir. "parley ca issue"
-// writes to a directory of the node's name, so any other directory needs a copy.
+// reissueCommand returns the command that renews the identity in dir. "parley ca issue" writes to a directory named
+// after the node, so any other directory needs an extra copy step.
 func reissueCommand(dir string) string {
 	name, parent := nodeOf(dir), filepath.Join(dir, "..")
 	switch {
@@ -170,7 +170,7 @@ func nodeOf(dir string) string {
 	return certs[0].Name
 }
 
-// baseOf returns the name of a directory, also of ".".
+// baseOf returns the last element of dir's absolute path, so that "." has a name too.
 func baseOf(dir string) string {
 	if abs, err := filepath.Abs(dir); err == nil {
 		dir = abs
@@ -178,8 +178,7 @@ func baseOf(dir string) string {
 	return filepath.Base(dir)
 }
 
-// gossipKey returns the key of --key-file or --key, whichever has the stronger
-// source, or nil if there is neither.
+// gossipKey returns the key from --key-file or --key, whichever source takes precedence, or nil if neither is set.
 func gossipKey(c *command.Invocation, o command.GossipOptions) ([]byte, error) {
 	switch {
 	case o.KeyFile != "" && (o.Key == "" || o.KeyFileFrom > o.KeyFrom):
@@ -190,7 +189,7 @@ func gossipKey(c *command.Invocation, o command.GossipOptions) ([]byte, error) {
 		return nil, nil
 	case o.KeyFrom == command.FromFlag:
 		c.Notice("other users can see --key in the process list; prefer --key-file or PARLEY_KEY")
-	case o.KeyFrom == command.FromFile && !c.ConfigIsPipe(): // a pipe stores nothing
+	case o.KeyFrom == command.FromFile && !c.ConfigIsPipe(): // a pipe leaves no key on disk
 		if _, err := identity.ReadSecret(c.ConfigPath); err != nil {
 			return nil, usage("the configuration file contains a gossip key: %v", err)
 		}
@@ -234,7 +233,7 @@ func decodeKey(what, encoded string) ([]byte, error) {
 	return key, nil
 }
 
-// warnOfOpenInvitations warns of each file:PATH among the values of --join that all users can read.
+// warnOfOpenInvitations warns about each file:PATH in the --join values that is world-readable.
 func warnOfOpenInvitations(c *command.Invocation, values []string) {
 	for _, path := range command.InvitationFiles(values) {
 		if isWorldReadable(path) {

@@ -34,7 +34,7 @@ func storedNodes() (all []storedNode) {
 	return all
 }
 
-// nodeCertIn returns the unverified certificate of an invited identity, or nil.
+// nodeCertIn returns the unverified certificate of the invited identity in dir, or nil.
 func nodeCertIn(dir string) *charter.NodeCert {
 	cert := certificateIn(dir)
 	if cert == nil {
@@ -49,13 +49,13 @@ func nodeCertIn(dir string) *charter.NodeCert {
 
 func (n storedNode) identityDir() string { return filepath.Join(n.dataDir, statedir.Identity) }
 
-// hasRunAgent tells the directory of an agent from that of a context, which holds only the identity.
+// hasRunAgent reports whether an agent has used the directory. A context's directory holds only the identity.
 func (n storedNode) hasRunAgent() bool {
 	entries, _ := os.ReadDir(n.dataDir)
 	return len(entries) > 1
 }
 
-// candidateNodes returns the stored nodes that an agent without an invitation may be meant to run.
+// candidateNodes returns the stored nodes that the user may have meant to start.
 func (o *agentOptions) candidateNodes() []storedNode {
 	return slices.DeleteFunc(storedNodes(), func(n storedNode) bool {
 		if o.name != "" {
@@ -68,8 +68,8 @@ func (o *agentOptions) candidateNodes() []storedNode {
 // maxHintedNodes limits the nodes in a hint, since a pattern invitation can leave many behind.
 const maxHintedNodes = 3
 
-// storedIdentityHint tells the user of an agent without an identity how to start the nodes that this machine has.
-// It returns "" if there are none.
+// storedIdentityHint returns advice on starting the nodes whose identities are stored on this machine, or "" if there
+// are none.
 func (o *agentOptions) storedIdentityHint() string {
 	nodes := o.candidateNodes()
 	if len(nodes) == 0 {
@@ -123,7 +123,7 @@ func freeDataDir(base string) string {
 	return dir
 }
 
-// sharesCA reports whether the identity in dir, even an expired one, belongs to the cluster that made the invitation.
+// sharesCA reports whether the identity in dir, even if expired, belongs to the cluster that issued the invitation.
 func sharesCA(dir string, i *charter.Invitation) bool {
 	if cert := nodeCertIn(dir); cert != nil && cert.Grant == i.Grant() {
 		return true

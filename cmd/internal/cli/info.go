@@ -73,7 +73,7 @@ func (o *infoOptions) Run(ctx context.Context, c *command.Invocation) error {
 	})
 }
 
-// checkReady fails only with exit code 1, since Docker reserves 2 in a health check.
+// checkReady implements --ready. It always fails with exit code 1, because Docker reserves 2 in health checks.
 func (o *infoOptions) checkReady(ctx context.Context, c *command.Invocation) error {
 	err := o.withAgent(ctx, c, func(ctx context.Context, a *admin.Client) error {
 		info, err := a.Info(ctx)
@@ -99,7 +99,7 @@ func (o *infoOptions) checkReady(ctx context.Context, c *command.Invocation) err
 	return err
 }
 
-// encryptedText says what is encrypted. A gossip key does not cover messages.
+// encryptedText describes what is encrypted. A gossip key does not cover messages.
 func encryptedText(info api.Info) string {
 	switch {
 	case info.Identity != nil:
@@ -110,7 +110,8 @@ func encryptedText(info api.Info) string {
 	return "no"
 }
 
-// infoWithMembers returns the agent's info. If the agent predates Info.Members, it counts them by a further call.
+// infoWithMembers returns the agent's info. If the agent is too old to set Info.Members, it fetches the member list
+// and counts.
 func infoWithMembers(ctx context.Context, a *admin.Client) (api.Info, error) {
 	info, err := a.Info(ctx)
 	if err != nil || info.Members != nil {
@@ -192,7 +193,7 @@ func infoRows(info api.Info) [][]cell {
 		{"encrypted", encryptedText(info)},
 		{"profile", info.Profile},
 		{"listeners", listenersText(info)},
-		{"print", cmp.Or(info.Print, "on")}, // an agent without the flag prints everything
+		{"print", cmp.Or(info.Print, "on")}, // an agent too old to have --print prints everything
 		{"limits", sprintf("message %d bytes, best-effort broadcast %d bytes", info.Limits.Message, info.Limits.Gossip)},
 		{"instance", info.Instance},
 		{"socket", info.Socket},
@@ -243,7 +244,7 @@ func listenersText(info api.Info) string {
 	return text
 }
 
-// portRow describes a port for "parley info". That of another node has no address.
+// portRow describes a port for "parley info". The ports of remote nodes have no address.
 func portRow(p api.Port) []cell {
 	text := p.Name
 	switch {

@@ -7,7 +7,6 @@ import (
 	"github.com/parley-mesh/parley/internal/control/api"
 )
 
-// handlerCell describes a handler for "parley info".
 func handlerCell(h api.Handler) cell {
 	name := "a program"
 	if h.Command != "" {
@@ -40,7 +39,6 @@ func handlerCell(h api.Handler) cell {
 	return cell{text, plain}
 }
 
-// eventHandlerCell describes an event handler for "parley info".
 func eventHandlerCell(h api.EventHandler) cell {
 	text := sprintf("%s, %s", quote(h.Command), counted(h.Runs, "successful run"))
 	if !h.RunningSince.IsZero() {
@@ -50,7 +48,7 @@ func eventHandlerCell(h api.EventHandler) cell {
 	if h.FailedInARow > 0 {
 		colour = yellow
 	}
-	if !h.FailingSince.IsZero() { // doctor reports it
+	if !h.FailingSince.IsZero() { // "parley doctor" reports this too
 		text, colour = text+"; no success for "+age(h.FailingSince), red
 	}
 	if h.FailedInARow > 0 {
@@ -62,14 +60,15 @@ func eventHandlerCell(h api.EventHandler) cell {
 // checkHandlersUp returns a fault if a configured handler has never been in service.
 func checkHandlersUp(info api.Info) error {
 	for _, h := range info.Handlers {
-		if h.Configured && !h.CameUp { // an agent that predates Configured does not tell
+		if h.Configured && !h.CameUp { // older agents do not set Configured
 			return api.NewFault(api.CodeUnreachable, "", sprintf("%s is not ready: a handler has not started: %s", info.Name, handlerCell(h).text), nil)
 		}
 	}
 	return nil
 }
 
-// labelUnlessSubscriber returns the label of a handler's row. That of a subscriber must not suggest that a send reaches it.
+// labelUnlessSubscriber returns the label for a handler's row. Subscribers get a different label, because they do not
+// receive direct sends.
 func labelUnlessSubscriber(label string, subscribes bool) string {
 	if subscribes {
 		return "subscriber"

@@ -20,7 +20,7 @@ import (
 	"github.com/parley-mesh/parley/status"
 )
 
-// nodeInfo is what "parley info NODE" shows.
+// nodeInfo is the output of "parley info NODE".
 type nodeInfo struct {
 	Name string            `json:"name"`
 	Addr string            `json:"addr"`
@@ -54,10 +54,10 @@ func (o *infoOptions) showNode(ctx context.Context, c *command.Invocation, targe
 	})
 }
 
-// askNode returns the report of a node with a valid name.
+// askNode fetches a node's status report. The name must be valid.
 func askNode(ctx context.Context, a *admin.Client, node string) (nodeInfo, error) {
 	view, err := a.Examine(ctx, doctor.Query{Node: node, Report: true})
-	// An agent of an earlier release rejects the field Report.
+	// An older agent rejects the Report field with a usage error.
 	if f, ok := errors.AsType[*api.Fault](err); err != nil && (!ok || f.Code != api.CodeUsage) {
 		return nodeInfo{}, err
 	}
@@ -71,7 +71,7 @@ func askNode(ctx context.Context, a *admin.Client, node string) (nodeInfo, error
 	return info, nil
 }
 
-// nodeRows describes a node. printTable escapes the texts of its report.
+// nodeRows describes a remote node. printTable escapes the text that comes from its report.
 func nodeRows(n nodeInfo) (rows [][]cell) {
 	add := func(label, colour, format string, args ...any) {
 		rows = append(rows, []cell{{label, faint}, {sprintf(format, args...), colour}})

@@ -9,7 +9,8 @@ import (
 	"github.com/parley-mesh/parley/status"
 )
 
-// certificateLeft is lifeLeft for the certificate of a running node. t is nil for an earlier release.
+// certificateLeft is like lifeLeft, but does not highlight a certificate that is being renewed on schedule. t is nil
+// for an older release.
 func certificateLeft(from, until time.Time, t *status.Trust) (text, colour string) {
 	text, colour = lifeLeft(from, until)
 	if t != nil && t.Renews && !t.Overdue && time.Now().Before(until) {
@@ -45,7 +46,7 @@ func trustRows(t *status.Trust) (rows [][]cell) {
 	return rows
 }
 
-// policiesText names the policies in force by their digests.
+// policiesText lists the digests of the active policies.
 func policiesText(t *status.Trust) string {
 	var all []string
 	if t.PublishedPolicy != "" {

@@ -18,7 +18,7 @@ import (
 )
 
 const (
-	// rebuildTime outlasts the detection of a crash with the profile wan.
+	// rebuildTime is longer than failure detection takes with the wan profile.
 	rebuildTime = 2 * time.Minute
 
 	// startSyncTime limits how long another "ca" command can delay the start of the agent.
@@ -52,7 +52,8 @@ func (o *initOptions) rebuild(ctx context.Context, c *command.Invocation, dir st
 	return nil
 }
 
-// connectToRebuild leaves the editor offline if there are no seeds, or if only those of --retry-join are silent.
+// connectToRebuild connects the editor to the seeds. It leaves the editor offline if there are no seeds, or if there
+// are only --retry-join seeds and none responds.
 func (o *initOptions) connectToRebuild(ctx context.Context, c *command.Invocation, editor *authority.Editor, dir string, seeds []string) (disconnect func(), err error) {
 	if len(seeds) == 0 {
 		editor.GoOffline(errNoSeed)
@@ -76,14 +77,15 @@ func (o *initOptions) connectToRebuild(ctx context.Context, c *command.Invocatio
 	return disconnect, nil
 }
 
-// optionsAsCA returns the options with which the CA in dir connects to the seeds.
+// optionsAsCA returns the options for connecting to the seeds with the CA in dir.
 func (o *initOptions) optionsAsCA(dir string, seeds []string) *editorOptions {
 	options := &editorOptions{ca: dir}
 	options.Join, options.Cluster, options.Profile, options.DialOptions = seeds, o.Cluster, o.Profile, o.DialOptions
 	return options
 }
 
-// explainRebuild is the error for a CA with a cluster, on a machine without an identity. It has both recipes.
+// explainRebuild returns the error for a machine that has a CA with a cluster, but no identity. It explains how to
+// rebuild the node with and without another running server.
 func (o *initOptions) explainRebuild(dir string, lost []string, offline error) error {
 	revoke := "parley ca revoke"
 	if o.ca != "" {
@@ -100,7 +102,8 @@ func (o *initOptions) explainRebuild(dir string, lost []string, offline error) e
 		"To create a separate cluster, set --cluster and --ca", dir, o.Identity, cause, o.name, revoke)
 }
 
-// syncAtStart gives the node the changes that only the CA has, so that a restored server does not serve a revoked node.
+// syncAtStart copies the CA's unpublished changes to the node, so that a restored server does not serve a revoked
+// node.
 func (o *initOptions) syncAtStart(ctx context.Context, c *command.Invocation, id *identity.Identity) {
 	dir, err := o.authorityDir(c)
 	if err != nil || !authority.HasCharter(dir) {
@@ -111,7 +114,7 @@ func (o *initOptions) syncAtStart(ctx context.Context, c *command.Invocation, id
 		if other, err := identity.OpenAuthority(dir, ""); err == nil && other.Cluster() != id.Cluster() {
 			o.warnOfForeignIdentity(c, dir)
 		}
-		return // otherwise its key is kept elsewhere
+		return // the CA's key may be stored elsewhere
 	}
 	ctx, cancel := context.WithTimeout(ctx, startSyncTime)
 	defer cancel()

@@ -50,7 +50,7 @@ type keysOptions struct {
 	localOptions
 	json bool
 
-	action string // of the subcommand
+	action string
 }
 
 func keysCall(action string) func() command.Options {

@@ -63,7 +63,7 @@ func writeKey(path string) error {
 	}
 	_, err = f.Write(newKey())
 	if err = errors.Join(err, f.Close()); err != nil {
-		_ = os.Remove(path) // an empty file would count as a key
+		_ = os.Remove(path) // an empty file would be mistaken for a key
 	}
 	return err
 }

@@ -100,11 +100,11 @@ func (o *listenOptions) Flags(f *command.Flags) {
 	o.followOptions.Flags(f)
 }
 
-// enteredGroups completes the name of a group that a node can enter.
+// enteredGroups completes the names of the groups that a node can enter.
 func (o *listenOptions) enteredGroups(ctx context.Context, c *command.Invocation) []string {
 	cluster := clusterOptions{localOptions: localOptions{AgentOptions: o.AgentOptions}}
 	return cluster.fromMembers(ctx, c, func(m api.Member) (all []string) {
-		m.Tags = nil // they cannot be entered
+		m.Tags = nil // tag groups cannot be entered
 		for _, group := range groupsOf(m) {
 			all = append(all, group[1:])
 		}

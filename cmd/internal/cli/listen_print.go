@@ -22,8 +22,8 @@ func messagePrinter(c *command.Invocation, asJSON bool) func(api.Message) error 
 	}
 }
 
-// appendPlainJSON appends the line that PrintJSON prints for m.JSON(), several times as fast.
-// It gives up at headers, and at any byte that is not printable ASCII.
+// appendPlainJSON appends the same line as PrintJSON(m.JSON()), but is several times faster. ok is false if m has
+// headers, is a plain SP message, or contains anything but printable ASCII.
 func appendPlainJSON(b []byte, m *api.Message) (_ []byte, ok bool) {
 	if !m.Headers.IsZero() || m.Plain || !isPrintableASCII(m.Body) {
 		return b, false
@@ -70,7 +70,7 @@ func isPrintableASCII[T string | []byte](text T) bool {
 	return true
 }
 
-// appendQuoted appends printable ASCII as a string of JSON.
+// appendQuoted appends printable ASCII text as a JSON string.
 func appendQuoted[T string | []byte](b []byte, text T) []byte {
 	b = append(b, '"')
 	start := 0

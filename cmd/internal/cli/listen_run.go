@@ -23,7 +23,7 @@ import (
 // defaultGrace is the default --grace of a listener. "docker stop" allows 10 s.
 const defaultGrace = 8 * time.Second
 
-// followOptions are what "listen" and "subscribe" have in common.
+// followOptions are the options that "listen" and "subscribe" share.
 type followOptions struct {
 	handlerOptions
 	command.AgentOptions
@@ -34,7 +34,7 @@ type followOptions struct {
 	jsonFrom, rawFrom command.Source
 }
 
-// Flags declares the flags that both commands word alike.
+// Flags declares the flags that have the same help text in both commands.
 func (o *followOptions) Flags(f *command.Flags) {
 	f.Bool(&o.wait, "wait", "wait for the agent if it is not running yet").Alias("w")
 	f.Bool(&o.raw, "raw", "print only the bodies, each followed by a newline").Alias("r").Source(&o.rawFrom)
@@ -42,7 +42,8 @@ func (o *followOptions) Flags(f *command.Flags) {
 	o.AgentOptions.Flags(f)
 }
 
-// printer returns a function that writes a message to standard output. Of --raw and --json the stronger source wins.
+// printer returns a function that writes a message to standard output. If both --raw and --json are set, the source
+// with higher precedence wins.
 func (o *followOptions) printer(c *command.Invocation) (func(api.Message) error, error) {
 	switch {
 	case o.raw && o.json && o.rawFrom == o.jsonFrom:
@@ -53,7 +54,8 @@ func (o *followOptions) printer(c *command.Invocation) (func(api.Message) error,
 	return messagePrinter(c, o.json), nil
 }
 
-// follow runs spec at each instance of the local agent, until a signal or the end of --count.
+// follow runs spec on the local agent until a signal arrives or --count is reached. It reconnects if the agent
+// restarts.
 func (o *followOptions) follow(ctx context.Context, c *command.Invocation, spec runner.Spec, announce func(agent string)) error {
 	if o.count < 0 {
 		return usage("--count must be at least 0")
@@ -100,8 +102,8 @@ func (o *followOptions) follow(ctx context.Context, c *command.Invocation, spec 
 	})
 }
 
-// agentVariables makes a Parley command within a handler use the listener's agent, unless the
-// environment selects one.
+// agentVariables returns the environment variables that make parley commands inside a handler use the listener's
+// agent. It returns nil if the environment already selects an agent.
 func (o *followOptions) agentVariables(c *command.Invocation) []string {
 	switch {
 	case c.Getenv("PARLEY_AGENT") != "", c.Getenv("PARLEY_SOCKET") != "", c.Getenv("PARLEY_CONTEXT") != "":
@@ -115,7 +117,8 @@ func (o *followOptions) agentVariables(c *command.Invocation) []string {
 	return nil
 }
 
-// drainOnSIGTERM returns a context that ends with ctx. After SIGTERM its cause is runner.ErrDrain.
+// drainOnSIGTERM returns a context that is cancelled with ctx. If SIGTERM cancelled ctx, the cause is
+// runner.ErrDrain.
 func drainOnSIGTERM(ctx context.Context) (context.Context, func()) {
 	draining, cancel := context.WithCancelCause(context.WithoutCancel(ctx))
 	stop := context.AfterFunc(ctx, func() {
@@ -131,7 +134,8 @@ func drainOnSIGTERM(ctx context.Context) (context.Context, func()) {
 	}
 }
 
-// exitAtSecondSignal calls exitImmediately for a signal after the one that has ended ctx, until stop is called.
+// exitAtSecondSignal exits the process if another signal arrives after the one that cancelled ctx. stop removes the
+// handler.
 func exitAtSecondSignal(ctx context.Context) (stop func()) {
 	done := make(chan struct{})
 	unwatch := context.AfterFunc(ctx, func() {
@@ -155,17 +159,18 @@ func exitAtSecondSignal(ctx context.Context) (stop func()) {
 	}
 }
 
-// follower attaches to each instance of the local agent.
+// A follower stays attached to the local agent across agent restarts.
 type follower struct {
 	command.AgentOptions
-	wait     bool // for an agent that has not started yet
+	wait     bool // wait for an agent that has not started yet
 	call     *command.Invocation
-	path     string // of the agent's socket at the latest attempt
-	name     string // of the agent, once attached
-	attached bool   // in the latest attempt
+	path     string // socket path of the latest attempt
+	name     string // the agent's name, once attached
+	attached bool   // whether the latest attempt attached
 }
 
-// serveFunc uses one instance of the agent. It sets the follower's name and attached once the agent has accepted it.
+// A serveFunc runs against one instance of the agent. It must set follower.name and follower.attached once it is
+// attached.
 type serveFunc func(context.Context, *admin.Client) error
 
 // stayAttached calls serve for each instance of the agent, until ctx is cancelled or done returns true.
@@ -194,7 +199,6 @@ func (f *follower) stayAttached(ctx context.Context, done func() bool, serve ser
 	return result
 }
 
-// attach calls serve for one instance of the agent.
 func (f *follower) attach(ctx context.Context, serve serveFunc) error {
 	agent, err := f.findAgent(ctx)
 	if err != nil {
@@ -205,14 +209,14 @@ func (f *follower) attach(ctx context.Context, serve serveFunc) error {
 	return serve(ctx, agent)
 }
 
-// findAgent returns the agent to attach to. After the first time that is the agent of the
-// same name, whose socket is in another directory if it was restarted from another session.
+// findAgent returns the agent to attach to. After the first attachment it searches by name, because an agent that is
+// restarted from another login session has its socket in a different directory.
 func (f *follower) findAgent(ctx context.Context) (*admin.Client, error) {
 	if f.name == "" {
 		return (&localOptions{AgentOptions: f.AgentOptions}).agent(ctx, f.call)
 	}
 	if f.Socket == "" {
-		if path, err := socket.Choose("", cmp.Or(f.Agent, f.name)); err == nil { // its socket may not be named after it
+		if path, err := socket.Choose("", cmp.Or(f.Agent, f.name)); err == nil { // can fail if the socket is not named after the agent
 			return admin.New(path), nil
 		}
 	}

@@ -46,7 +46,7 @@ $ parley subscribe orders.new --group billing --exec 'cat >> orders.log' &`,
 
 type subscribeOptions struct {
 	followOptions
-	patterns []string // of --topic
+	patterns []string
 }
 
 func (o *subscribeOptions) Flags(f *command.Flags) {
@@ -82,7 +82,7 @@ func (o *subscribeOptions) Run(ctx context.Context, c *command.Invocation) error
 	}
 	return o.follow(ctx, c, spec, func(agent string) {
 		note := ""
-		if slices.ContainsFunc(spec.Topics, func(p string) bool { return strings.HasSuffix(p, "*") }) { // in NATS it is one token
+		if slices.ContainsFunc(spec.Topics, func(p string) bool { return strings.HasSuffix(p, "*") }) { // in NATS, * matches a single token
 			note = " (the final * matches dots too)"
 		}
 		c.Notice("subscribed at %s to %s%s", agent, spec.Scope, note)

@@ -82,13 +82,13 @@ $ parley map watch flags beta/ --json # until Ctrl-C`,
 	}
 }
 
-// mapOptions are the flags of all subcommands. Their own flags have no keys in the configuration file, where the
-// table [map] would collide with the agent's key of that name.
+// mapOptions are the flags that all map subcommands share. Map-specific flags have no configuration keys, because a
+// [map] table would collide with the agent's "map" key.
 type mapOptions struct {
 	clusterOptions
 	json bool
 
-	state api.MapState // of the agent's copy, once it has answered
+	state api.MapState // state of the agent's copy, once it has answered
 }
 
 func (o *mapOptions) Flags(f *command.Flags) {
@@ -108,7 +108,7 @@ func (o *mapOptions) completeMaps(ctx context.Context, c *command.Invocation) (n
 	if len(c.Args) > 0 || c.Command.MaxArgs == 0 {
 		return nil
 	}
-	maps, _ := o.heldMaps(ctx, c) // none if that fails
+	maps, _ := o.heldMaps(ctx, c)
 	for _, m := range maps {
 		names = append(names, m.Name)
 	}
@@ -133,7 +133,8 @@ func (o *mapOptions) check(c *command.Invocation) error {
 	return nil
 }
 
-// withAgentsMap runs do with the local agent's map that the first argument names, until an interrupt.
+// withAgentsMap calls do with the local agent's copy of the map named by the first argument. An interrupt cancels the
+// context.
 func (o *mapOptions) withAgentsMap(ctx context.Context, c *command.Invocation, do func(context.Context, agentconn.Map) error) error {
 	if err := o.check(c); err != nil {
 		return err
