@@ -30,7 +30,7 @@ func (e *evidence) hasLostCharter(name string) bool {
 	return n != nil && n.trust().Renews && n.trust().Charter == ""
 }
 
-func isRunByFiles(e *evidence) bool { return hasCertificates(e) && !hasCharter(e) }
+func usesManualCertificates(e *evidence) bool { return hasCertificates(e) && !hasCharter(e) }
 
 // latestCharter returns the trust of a node that has the latest one.
 func (e *evidence) latestCharter() (latest status.Trust) {

@@ -14,16 +14,16 @@ func resultOf(stage expiry.Stage) Result {
 	return Warn
 }
 
-// ends says when something ends or has ended.
-func (e *evidence) ends(until time.Time) string {
+// describeExpiry says when something ends or has ended.
+func (e *evidence) describeExpiry(until time.Time) string {
 	if until.Before(e.now) {
 		return "expired " + span(e.now.Sub(until)) + " ago"
 	}
 	return "expires in " + span(until.Sub(e.now))
 }
 
-// endingAuthorities has one finding for each authority. After its end all other findings about its nodes are symptoms.
-func endingAuthorities(e *evidence) (found []Finding) {
+// expiringCAs has one finding for each authority. After its end all other findings about its nodes are symptoms.
+func expiringCAs(e *evidence) (found []Finding) {
 	byEnd := make(map[int64][]string)
 	for n := range e.reporters {
 		if end := n.trust().AuthorityEnd; expiry.OfCA(end, e.now) != expiry.Far {
@@ -34,7 +34,7 @@ func endingAuthorities(e *evidence) (found []Finding) {
 		end := time.Unix(seconds, 0)
 		stage := expiry.OfCA(end, e.now)
 		f := Finding{
-			Result: resultOf(stage), Nodes: nodes, Title: "The CA of " + names(nodes) + " " + e.ends(end),
+			Result: resultOf(stage), Nodes: nodes, Title: "The CA of " + names(nodes) + " " + e.describeExpiry(end),
 			Why:     "From " + date(end) + " on, all its certificates are rejected. Renewing them does not help.",
 			Do:      "If the clock is correct, replace the CA: add a new CA to each `ca.crt`, then give each node a certificate from it. Start with:",
 			Command: "parley ca init --cluster NAME --dir DIRECTORY",
@@ -57,19 +57,19 @@ func endingAuthorities(e *evidence) (found []Finding) {
 	return found
 }
 
-func endingCertificates(e *evidence) (found []Finding) {
+func expiringCertificates(e *evidence) (found []Finding) {
 	for n := range e.reporters {
 		t, stage := n.trust(), expiry.Of(n.ValidFrom, n.Expires, e.now)
 		f := Finding{Result: resultOf(stage), Nodes: []string{n.Name}}
-		switch endsWithAuthority := !t.AuthorityEnd.IsZero() && !t.AuthorityEnd.After(n.Expires); {
+		switch expiresWithCA := !t.AuthorityEnd.IsZero() && !t.AuthorityEnd.After(n.Expires); {
 		case t.Overdue:
 			f.Title = "The certificate renewal of " + name(n.Name) + " is overdue"
-			f.Why = "Its certificate " + e.ends(n.Expires) + ". The last attempt: " + text(t.RenewalError) + "."
+			f.Why = "Its certificate " + e.describeExpiry(n.Expires) + ". The last attempt: " + text(t.RenewalError) + "."
 			f.Do, f.Command = "Check the clocks, and that the node can reach an issuer. It keeps retrying. To appoint another issuer:", "parley ca issuer NAME"
-		case n.Expires.IsZero(), t.Renews, stage == expiry.Far, endsWithAuthority:
+		case n.Expires.IsZero(), t.Renews, stage == expiry.Far, expiresWithCA:
 			continue
 		default:
-			f.Title = "The certificate of " + name(n.Name) + " " + e.ends(n.Expires)
+			f.Title = "The certificate of " + name(n.Name) + " " + e.describeExpiry(n.Expires)
 			f.Why = "From " + date(n.Expires) + " on, all other nodes reject it."
 			f.Do, f.Command = "Issue a new one and copy it to the node's identity directory. The node reloads it without a restart:", command("parley ca issue %s", n.Name)
 			if len(t.Issuers) > 0 {
@@ -90,10 +90,10 @@ func (e *evidence) certificatesOfStoppedNodes() (found []Finding) {
 		switch {
 		case n.hasExpired && !e.explained[n.Name]:
 			when = "has expired"
-		case cert == nil, expiry.Of(cert.NotBefore, cert.NotAfter, e.now) == expiry.Far, e.endsWithAuthority(cert.NotAfter):
+		case cert == nil, expiry.Of(cert.NotBefore, cert.NotAfter, e.now) == expiry.Far, e.expiresWithCA(cert.NotAfter):
 			continue
 		default:
-			when = e.ends(cert.NotAfter)
+			when = e.describeExpiry(cert.NotAfter)
 		}
 		found = append(found, Finding{
 			Result: Warn, Nodes: []string{n.Name}, Title: "The certificate of " + name(n.Name) + ", which is not running, " + when,
@@ -106,7 +106,7 @@ func (e *evidence) certificatesOfStoppedNodes() (found []Finding) {
 	return found
 }
 
-// endsWithAuthority reports whether a certificate lasts as long as its CA, of which endingAuthorities warns.
-func (e *evidence) endsWithAuthority(expires time.Time) bool {
+// expiresWithCA reports whether a certificate lasts as long as its CA, of which expiringCAs warns.
+func (e *evidence) expiresWithCA(expires time.Time) bool {
 	return slices.ContainsFunc(e.nodes, func(n *node) bool { return n.trust().AuthorityEnd.Equal(expires) })
 }

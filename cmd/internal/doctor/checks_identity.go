@@ -8,7 +8,7 @@ import (
 	"github.com/parley-mesh/parley/identity"
 )
 
-func otherKeys(e *evidence) (found []Finding) {
+func gossipKeyMismatches(e *evidence) (found []Finding) {
 	do, compare := "If it belongs to this cluster, give it the same --key-file as the other nodes and restart it. To compare the files, run this on each machine:", "sha256sum KEY-FILE"
 	if hasCertificates(e) {
 		do, compare = "If it belongs to this cluster, copy the file "+name(identity.FileGossipKeys)+" from another node's identity directory, and restart it. This shows the keys of each node:", "parley keys list"
@@ -70,7 +70,7 @@ func (e *evidence) explainedAt(addr string) bool {
 	return len(e.byAddr[addr]) == 1 && e.explained[e.byAddr[addr][0].Name]
 }
 
-func namesTwice(e *evidence) (found []Finding) {
+func duplicateNames(e *evidence) (found []Finding) {
 	for n := range e.reporters {
 		c := n.Conflict
 		if c.Addr == "" {

@@ -23,8 +23,8 @@ func (n *node) homes() []string {
 	return n.Homes
 }
 
-// membersBeforeLeaves finds members whose release does not know leaves.
-func membersBeforeLeaves(e *evidence) []Finding {
+// membersWithoutLeafSupport finds members whose release does not know leaves.
+func membersWithoutLeafSupport(e *evidence) []Finding {
 	f := Finding{Result: Fail}
 	for _, n := range e.nodes {
 		switch {

@@ -251,7 +251,7 @@ func (b blockage) withoutDirectWay(cause string) Finding {
 	return f
 }
 
-func cutLinks(e *evidence) (found []Finding) {
+func partitionedLinks(e *evidence) (found []Finding) {
 	for _, b := range e.blameWays(link.cut) {
 		found = append(found, b.withoutDirectWay("The gossip port does not respond: a firewall drops the traffic, or a route is missing."))
 	}
@@ -313,7 +313,7 @@ func missingReports(e *evidence) (found []Finding) {
 	return found
 }
 
-func silentSeeds(e *evidence) (found []Finding) {
+func unresponsiveSeeds(e *evidence) (found []Finding) {
 	seeds := make(map[string]dispute)
 	for n := range e.reporters {
 		for _, s := range n.Seeds {

@@ -7,7 +7,7 @@ import (
 	"time"
 )
 
-func unheardTopics(e *evidence) (found []Finding) {
+func topicsWithoutListeners(e *evidence) (found []Finding) {
 	topics := make(map[string]Finding)
 	messages, last := make(map[string]uint64), make(map[string]time.Time)
 	for n := range e.reporters {
@@ -42,8 +42,8 @@ func unheardTopics(e *evidence) (found []Finding) {
 
 const clockTolerance = 5 * time.Second
 
-// clocksApart compares each clock with the median, since the examining node's own may be the wrong one.
-func clocksApart(e *evidence) (found []Finding) {
+// skewedClocks compares each clock with the median, since the examining node's own may be the wrong one.
+func skewedClocks(e *evidence) (found []Finding) {
 	nodes := slices.SortedStableFunc(e.reporters, func(a, b *node) int { return e.now.Add(a.Ahead).Compare(e.now.Add(b.Ahead)) })
 	median := nodes[len(nodes)/2]
 	if lower := nodes[(len(nodes)-1)/2]; lower.Ahead.Abs() < median.Ahead.Abs() {
@@ -120,7 +120,7 @@ const (
 	filesBase    = 256
 )
 
-func fewFiles(e *evidence) (found []Finding) {
+func lowFileDescriptors(e *evidence) (found []Finding) {
 	members := 0
 	for _, n := range e.nodes {
 		if n.alive() && !n.Leaf {

@@ -58,8 +58,8 @@ const (
 // distance is the round trip of a link. One slow probe does not make it long.
 func (l link) distance() time.Duration { return min(l.RTT, l.Median) }
 
-// longLinks notes far nodes. Nodes adapt to them, but the timeouts of callers do not.
-func longLinks(e *evidence) []Finding {
+// highLatencyLinks notes far nodes. Nodes adapt to them, but the timeouts of callers do not.
+func highLatencyLinks(e *evidence) []Finding {
 	var longest time.Duration
 	f := Finding{Result: Note}
 	note := func(far *node, peers []*node, links []link) {

@@ -6,8 +6,8 @@ import (
 	"github.com/parley-mesh/parley/rekey"
 )
 
-// idleProtections lists the warnings of the nodes. Nodes often share a policy, so equal warnings are one finding.
-func idleProtections(e *evidence) (found []Finding) {
+// ineffectiveProtections lists the warnings of the nodes. Nodes often share a policy, so equal warnings are one finding.
+func ineffectiveProtections(e *evidence) (found []Finding) {
 	nodes := make(map[string][]string)
 	for n := range e.reporters {
 		if e.explained[n.Name] && !n.isTimely() {

@@ -34,7 +34,7 @@ func (o *output) abandon() map[frame.Ref]int {
 	_ = o.conn.Close()
 	o.mu.Lock()
 	for o.inWrite {
-		o.room.Wait()
+		o.drained.Wait()
 	}
 	written := frames[:min(o.written-start, taken)]
 	o.mu.Unlock()

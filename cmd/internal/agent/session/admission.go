@@ -39,7 +39,7 @@ type largeFrame struct {
 	isWritten  bool
 }
 
-// queueLarge is like queueWhenRoom for a message that needs a reservation.
+// queueLarge is like queueWhenSpace for a message that needs a reservation.
 func (a *attachment) queueLarge(ctx context.Context, seq uint64, m api.Message) bool {
 	room := a.Memory.largeMessages
 	p := room.take(ctx, a.holder, room.allocationFor(m.Body))
@@ -66,7 +66,7 @@ func (s *session) offerLargeValue(ctx context.Context, f *frame.FromAgent, value
 	if p == nil {
 		return false
 	}
-	if !s.out.lockIfRoom(messageBacklog) {
+	if !s.out.lockIfSpace(messageBacklog) {
 		p.release()
 		return false
 	}

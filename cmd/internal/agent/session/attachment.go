@@ -228,7 +228,7 @@ func (a *attachment) Offer(seq uint64, m *api.Message, b *flush.Batch) bool {
 	if a.confirmsItself || a.life.Err() != nil { // the hub learns of a cancellation with a delay
 		return false
 	}
-	if a.needsReservation(m.Body) || !a.out.lockIfRoom(messageBacklog) || !a.queueLocked(seq, m) {
+	if a.needsReservation(m.Body) || !a.out.lockIfSpace(messageBacklog) || !a.queueLocked(seq, m) {
 		return false
 	}
 	if b == nil {
@@ -245,7 +245,7 @@ func (a *attachment) Put(ctx context.Context, ev api.ListenerEvent) bool {
 	if ev.Type != api.ListenerMessage {
 		return a.putNote(ctx, ev)
 	}
-	if !a.queueWhenRoom(ctx, ev.Seq, ev.Message) {
+	if !a.queueWhenSpace(ctx, ev.Seq, ev.Message) {
 		return false
 	}
 	if ev.Message.ID == "" { // a streamed message, so more are likely to follow
@@ -257,16 +257,16 @@ func (a *attachment) Put(ctx context.Context, ev api.ListenerEvent) bool {
 	if !a.confirmsItself {
 		return true
 	}
-	if a.out.awaitRoom(1) != nil {
+	if a.out.awaitSpace(1) != nil {
 		return false
 	}
 	_ = a.Agent.Answer(ctx, *a.listenerID.Load(), ev.Seq, api.Answer{}) // the sender may have given up
 	return true
 }
 
-// queueWhenRoom waits for space in the output and adds a message of a. On success, it leaves the output locked.
-func (a *attachment) queueWhenRoom(ctx context.Context, seq uint64, m *api.Message) bool {
-	if a.out.lockWhenRoom(ctx, messageBacklog) != nil {
+// queueWhenSpace waits for space in the output and adds a message of a. On success, it leaves the output locked.
+func (a *attachment) queueWhenSpace(ctx context.Context, seq uint64, m *api.Message) bool {
+	if a.out.lockWhenSpace(ctx, messageBacklog) != nil {
 		return false
 	}
 	if a.needsReservation(m.Body) {
@@ -294,7 +294,7 @@ func (a *attachment) AnswersMarks() bool { return a.answersMarks }
 
 // putNote is like Put for an event without a message.
 func (a *attachment) putNote(ctx context.Context, ev api.ListenerEvent) bool {
-	if a.out.lockWhenRoom(ctx, readBacklog) != nil {
+	if a.out.lockWhenSpace(ctx, readBacklog) != nil {
 		return false
 	}
 	defer a.out.Flush()

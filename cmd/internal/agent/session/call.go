@@ -150,7 +150,7 @@ func (c *clientCall) handled(member string, reply []byte, b *flush.Batch) {
 	s.calls.remove(c) // before the client can see the result and reuse the slot
 	if !isRequest || len(reply) <= smallReply {
 		s.out.lock()
-	} else if s.needsReservation(reply) || !s.out.lockIfRoom(messageBacklog) {
+	} else if s.needsReservation(reply) || !s.out.lockIfSpace(messageBacklog) {
 		s.out.park(parkedReply{to: s, ref: ref, member: member, body: reply})
 		return
 	}

@@ -142,7 +142,7 @@ func (c *jobCall) sendLarge(id string) error {
 	c.jobs.largeSlot <- struct{}{} // the current holder returns when the session closes
 	defer func() { <-c.jobs.largeSlot }()
 	c.release()
-	for c.awaitValueRoom(c.ctx) == nil {
+	for c.awaitValueSpace(c.ctx) == nil {
 		job, err := c.Agent.Job(c.ctx, api.JobCall{ID: id})
 		if err != nil {
 			return err

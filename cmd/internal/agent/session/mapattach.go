@@ -116,7 +116,7 @@ func (a *attachment) putEntry(ctx context.Context, u *mapUse, e api.MapEntry) er
 	}
 	f.Seq = a.entries.add(len(e.Key) + len(e.Value) + frame.Overhead)
 	for !a.offerValue(ctx, &f, e.Value) {
-		if err := u.AwaitClient(ctx, a.awaitValueRoom); err != nil {
+		if err := u.AwaitClient(ctx, a.awaitValueSpace); err != nil {
 			return err
 		}
 	}

@@ -139,7 +139,7 @@ func (c *clientCall) finishGet(u *mapUse, result frame.FromAgent) {
 	s := c.session
 	defer s.work.done()
 	s.calls.remove(c)
-	for s.awaitValueRoom(s.ctx) == nil {
+	for s.awaitValueSpace(s.ctx) == nil {
 		value := u.Get(u.key)
 		if tooLarge := s.checkValue(u.key, value); tooLarge != nil {
 			s.send(frame.FromAgent{Type: frame.TypeFault, Ref: result.Ref, Error: tooLarge})
@@ -161,9 +161,9 @@ func (s *session) checkValue(key string, value []byte) *api.Fault {
 	return s.fault(api.NewFault(api.CodeTooLarge, "", why, nil), false)
 }
 
-// awaitValueRoom waits until offerValue is worth a try. It fails if ctx or the session has ended.
-func (s *session) awaitValueRoom(ctx context.Context) error {
-	if err := s.out.lockWhenRoom(ctx, messageBacklog); err != nil {
+// awaitValueSpace waits until offerValue is worth a try. It fails if ctx or the session has ended.
+func (s *session) awaitValueSpace(ctx context.Context) error {
+	if err := s.out.lockWhenSpace(ctx, messageBacklog); err != nil {
 		return err
 	}
 	s.out.unlock()
@@ -172,7 +172,7 @@ func (s *session) awaitValueRoom(ctx context.Context) error {
 
 // offerValue queues f with a value or nil, unless the client has too much to read.
 func (s *session) offerValue(ctx context.Context, f *frame.FromAgent, value []byte) bool {
-	if !s.out.lockIfRoom(messageBacklog) {
+	if !s.out.lockIfSpace(messageBacklog) {
 		return false
 	}
 	if s.needsReservation(value) {

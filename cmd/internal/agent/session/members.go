@@ -18,7 +18,7 @@ func (s *session) listMembers(f *frame.FromClient) error {
 	// In a lane, since the list may be long, and may have to wait for the services of other nodes.
 	s.lanes.addJob(laneOf(f.Type, ""), 0, func(*lane) {
 		defer cancel()
-		_ = s.awaitValueRoom(s.ctx) // it fails only when nobody reads the result
+		_ = s.awaitValueSpace(s.ctx) // it fails only when nobody reads the result
 		members, err := s.Agent.Members(ctx)
 		if err != nil {
 			c.finish(frame.FromAgent{Type: frame.TypeFault, Error: s.fault(err, false)})

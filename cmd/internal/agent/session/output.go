@@ -27,7 +27,7 @@ type output struct {
 	wake        chan struct{} // for run; buffered
 
 	mu      sync.Mutex
-	room    sync.Cond // on mu: unread has fallen, or closed is set
+	drained sync.Cond // on mu: unread has fallen, or closed is set
 	buf     []byte
 	spare   []byte
 	taken   []byte // the buffer that is being written
@@ -49,7 +49,7 @@ type output struct {
 
 func newOutput(conn Conn, m *Memory) *output {
 	o := &output{conn: conn, replyBuffer: &m.replies, memory: newShare(m.frames), wake: make(chan struct{}, 1)}
-	o.room.L = &o.mu
+	o.drained.L = &o.mu
 	o.kept = trimmer{mu: &o.mu, trim: o.trimLocked}
 	return o
 }
@@ -58,8 +58,8 @@ func (o *output) bufferedLocked() int { return len(o.buf) + len(o.rest) + o.befo
 
 func (o *output) unreadLocked() int { return o.bufferedLocked() + o.parkedBytes + o.largeBytes }
 
-// hasRoomLocked reports whether fewer than limit bytes are unread, and the Memory allows more.
-func (o *output) hasRoomLocked(limit int) bool {
+// hasSpaceLocked reports whether fewer than limit bytes are unread, and the Memory allows more.
+func (o *output) hasSpaceLocked(limit int) bool {
 	return o.unreadLocked() < limit && o.memory.allows(o.bufferedLocked()+assuredBytes)
 }
 
@@ -85,26 +85,26 @@ func (o *output) chargeLocked() {
 	}
 }
 
-// lockIfRoom locks o if fewer than limit bytes are unread.
-func (o *output) lockIfRoom(limit int) bool {
+// lockIfSpace locks o if fewer than limit bytes are unread.
+func (o *output) lockIfSpace(limit int) bool {
 	o.mu.Lock()
-	if o.closed || !o.hasRoomLocked(limit) {
+	if o.closed || !o.hasSpaceLocked(limit) {
 		o.mu.Unlock()
 		return false
 	}
 	return true
 }
 
-// lockWhenRoom locks o as soon as fewer than limit bytes are unread. With an error o is not locked.
-func (o *output) lockWhenRoom(ctx context.Context, limit int) error {
-	if o.lockIfRoom(limit) {
+// lockWhenSpace locks o as soon as fewer than limit bytes are unread. With an error o is not locked.
+func (o *output) lockWhenSpace(ctx context.Context, limit int) error {
+	if o.lockIfSpace(limit) {
 		return nil
 	}
-	defer context.AfterFunc(ctx, o.ring)()
+	defer context.AfterFunc(ctx, o.wakeWaiters)()
 	o.flushSoon()
 	o.mu.Lock()
-	for !o.closed && !o.hasRoomLocked(limit) && ctx.Err() == nil {
-		o.room.Wait()
+	for !o.closed && !o.hasSpaceLocked(limit) && ctx.Err() == nil {
+		o.drained.Wait()
 	}
 	err := ctx.Err()
 	if o.closed {
@@ -116,9 +116,9 @@ func (o *output) lockWhenRoom(ctx context.Context, limit int) error {
 	return err
 }
 
-// awaitRoom waits until fewer than limit bytes are unread.
-func (o *output) awaitRoom(limit int) error {
-	if err := o.lockWhenRoom(context.Background(), limit); err != nil {
+// awaitSpace waits until fewer than limit bytes are unread.
+func (o *output) awaitSpace(limit int) error {
+	if err := o.lockWhenSpace(context.Background(), limit); err != nil {
 		return err
 	}
 	o.unlock()
@@ -127,7 +127,7 @@ func (o *output) awaitRoom(limit int) error {
 
 // awaitWritten waits until the frames that are queued now are written or discarded. It returns false if ctx ends first.
 func (o *output) awaitWritten(ctx context.Context) bool {
-	defer context.AfterFunc(ctx, o.ring)()
+	defer context.AfterFunc(ctx, o.wakeWaiters)()
 	o.flushSoon()
 	o.mu.Lock()
 	defer o.mu.Unlock()
@@ -142,7 +142,7 @@ func (o *output) awaitWritten(ctx context.Context) bool {
 }
 
 func (o *output) awaitLocked(ctx context.Context, isDone func() bool) bool {
-	for ; !o.closed && !isDone(); o.room.Wait() {
+	for ; !o.closed && !isDone(); o.drained.Wait() {
 		if ctx.Err() != nil {
 			return false
 		}
@@ -150,10 +150,10 @@ func (o *output) awaitLocked(ctx context.Context, isDone func() bool) bool {
 	return true
 }
 
-func (o *output) ring() {
+func (o *output) wakeWaiters() {
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	o.room.Broadcast()
+	o.drained.Broadcast()
 }
 
 // Flush writes what the connection takes now, and leaves the rest to run.
@@ -174,7 +174,7 @@ func (o *output) Flush() {
 		o.writing = false
 		return
 	}
-	o.handOver()
+	o.wakeWriter()
 }
 
 // flushSoon leaves the writing to run, which finds more to write if the caller is quick.
@@ -186,12 +186,12 @@ func (o *output) flushSoon() {
 func (o *output) unlockAndFlushSoon() {
 	if !o.writing && o.unreadLocked() > 0 {
 		o.writing = true
-		o.handOver()
+		o.wakeWriter()
 	}
 	o.unlock()
 }
 
-func (o *output) handOver() { notify(o.wake) }
+func (o *output) wakeWriter() { notify(o.wake) }
 
 // takeLocked begins the writing of the next bytes.
 func (o *output) takeLocked() {
@@ -221,7 +221,7 @@ func (o *output) advanceLocked(n int) {
 		o.advanceLargeLocked()
 	}
 	o.chargeLocked()
-	o.room.Broadcast()
+	o.drained.Broadcast()
 }
 
 func (o *output) trimLocked() {
@@ -274,6 +274,6 @@ func (o *output) close() {
 	for len(o.parked) > 0 {
 		o.popParkedLocked()
 	}
-	o.room.Broadcast()
-	o.handOver()
+	o.drained.Broadcast()
+	o.wakeWriter()
 }

@@ -39,18 +39,18 @@ func (s *session) deliverQuiet(f *frame.FromClient) error {
 // push sends a quiet push. Its time counts from its turn, but also while it waits in a lane that is stuck.
 // Otherwise a window of pushes for a node that takes none would fail one by one, for hours.
 func (l *lane) push(d *api.Delivery, read time.Time, timeout time.Duration, number uint64) {
-	turn := time.Now()
+	start := time.Now()
 	if !l.stuckSince.IsZero() {
-		timeout -= min(turn.Sub(read), turn.Sub(l.stuckSince))
+		timeout -= min(start.Sub(read), start.Sub(l.stuckSince))
 	}
 	if timeout <= 0 {
 		l.s.failQuiet(number, notStartedFault(context.DeadlineExceeded, d.Kind))
 		return
 	}
-	if timedOut := l.sendQuiet(d, turn, timeout, number); !timedOut {
+	if timedOut := l.sendQuiet(d, start, timeout, number); !timedOut {
 		l.stuckSince = time.Time{}
 	} else if l.stuckSince.IsZero() {
-		l.stuckSince = turn
+		l.stuckSince = start
 	}
 }
 
@@ -135,7 +135,7 @@ func (l *lane) publish(it *item, body []byte) {
 // failQuiet reports the failure of a quiet message to the client, or else for the log.
 func (s *session) failQuiet(number uint64, err error) {
 	fault := frame.FromAgent{Type: frame.TypeFault, Number: number, Error: s.fault(err, true)}
-	if s.out.lockWhenRoom(s.ctx, readBacklog) == nil {
+	if s.out.lockWhenSpace(s.ctx, readBacklog) == nil {
 		s.out.buf = fault.Append(s.out.buf)
 		s.out.unlockAndFlushSoon()
 		return

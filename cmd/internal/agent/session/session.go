@@ -165,7 +165,7 @@ func (s *session) idle() {
 	s.batch.Flush()
 	s.noteInput()
 	s.heartbeat.reader.Store(awaitsOutput)
-	_ = s.out.awaitRoom(readBacklog) // ignore errors, because a disconnected client may have left frames to read
+	_ = s.out.awaitSpace(readBacklog) // ignore errors, because a disconnected client may have left frames to read
 	s.heartbeat.reader.Store(awaitsFrames)
 }
 
@@ -289,7 +289,7 @@ const goodbyeTimeout = time.Second
 // sendGoodbye sends the goodbye frame, which tells the client that none of its unanswered calls was started. Every
 // started call must have queued its response.
 func (s *session) sendGoodbye() {
-	if s.out.awaitRoom(1) != nil { // the goodbye must not overtake a parked reply
+	if s.out.awaitSpace(1) != nil { // the goodbye must not overtake a parked reply
 		return
 	}
 	s.send(frame.FromAgent{Type: frame.TypeGoodbye})
@@ -299,7 +299,7 @@ func (s *session) sendGoodbye() {
 
 // end closes the connection once all frames have been written.
 func (s *session) end(stopping bool) {
-	if s.out.awaitRoom(1) == nil {
+	if s.out.awaitSpace(1) == nil {
 		s.conn.End(stopping)
 	}
 	_ = s.conn.Close()

@@ -5,9 +5,9 @@ import (
 	"time"
 )
 
-// keptTime is how long a session keeps large buffers for reuse. The Memory counts only the contents of
+// trimDelay is how long a session keeps large buffers for reuse. The Memory counts only the contents of
 // buffers, so without it each idle session would hold the megabytes of its largest burst.
-const keptTime = time.Second
+const trimDelay = time.Second
 
 // trimmer frees the large buffers of its owner, whose lock guards it.
 type trimmer struct {
@@ -22,7 +22,7 @@ func (t *trimmer) keep(capacity int) {
 		return
 	}
 	t.isDue = true
-	time.AfterFunc(keptTime, func() {
+	time.AfterFunc(trimDelay, func() {
 		t.mu.Lock()
 		defer t.mu.Unlock()
 		t.isDue = false

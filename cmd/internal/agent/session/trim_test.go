@@ -26,7 +26,7 @@ func TestIdleSessionKeepsNoLargeBuffers(t *testing.T) {
 				o.Flush()
 				l.next(laneBatch{make([]item, 1), make([]byte, 1<<20)})
 			}
-			time.Sleep(2 * keptTime)
+			time.Sleep(2 * trimDelay)
 			synctest.Wait()
 			frames, publishes := cap(o.buf)+cap(o.spare), l.waiting.capacity()+l.spare.capacity()
 			if frames > assuredBytes || publishes > assuredBytes {

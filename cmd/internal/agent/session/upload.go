@@ -32,9 +32,9 @@ func quartersFor(has int, took time.Duration) int {
 
 // upload is the frame that a session reads.
 type upload struct {
-	place    *reservation // nil if it needs none
-	began    time.Time    // moved by its waits for room; zero before its first bytes
-	quarters int          // the least that quartersFor has said, since the bytes that pile up in a wait look quick
+	reservation *reservation // nil if it needs none
+	began       time.Time    // moved by its waits for room; zero before its first bytes
+	quarters    int          // the least that quartersFor has said, since the bytes that pile up in a wait look quick
 }
 
 // admit is the frame.Gate of a remote client.
@@ -42,7 +42,7 @@ func (s *session) admit(has, most int) (allowed int, err error) {
 	s.holder.noteProgress()
 	u := &s.upload
 	switch {
-	case u.place == nil && most <= 1: // between frames
+	case u.reservation == nil && most <= 1: // between frames
 		u.began = time.Time{}
 	case u.began.IsZero():
 		u.began, u.quarters = time.Now(), 4
@@ -52,10 +52,10 @@ func (s *session) admit(has, most int) (allowed int, err error) {
 		return most, nil
 	case has < frame.SmallFrame:
 		return frame.SmallFrame, nil
-	case u.place == nil:
-		u.place = s.Memory.arriving.takeEmpty(s.holder)
-	case has < u.place.size:
-		return u.place.size, nil
+	case u.reservation == nil:
+		u.reservation = s.Memory.arriving.takeEmpty(s.holder)
+	case has < u.reservation.size:
+		return u.reservation.size, nil
 	}
 	size := 2 * has
 	if size+has/2 > most { // no further copy for a small rest
@@ -75,15 +75,15 @@ func (s *session) growUpload(has, size, most int) {
 	waiting, done := context.WithCancel(s.ctx)
 	defer done()
 	u.quarters = min(u.quarters, quartersFor(has, asked.Sub(u.began)))
-	g := &growth{place: u.place, size: size, most: most, quarters: u.quarters, done: done}
+	g := &growth{reservation: u.reservation, size: size, most: most, quarters: u.quarters, done: done}
 	if g.begin() {
 		return
 	}
 	whole := s.Memory.reserved.take(waiting, s.holder, allocation{size: most})
 	g.withdraw()
 	if whole != nil {
-		u.place.release()
-		u.place = whole
+		u.reservation.release()
+		u.reservation = whole
 	}
 	u.began = u.began.Add(time.Since(asked))
 	s.holder.noteProgress()
@@ -91,7 +91,7 @@ func (s *session) growUpload(has, size, most int) {
 
 // endUpload frees the place of the frame that was read last.
 func (s *session) endUpload() {
-	if p := s.upload.place; p != nil {
+	if p := s.upload.reservation; p != nil {
 		s.lanes.awaitBudget() // empty lanes take any message, so its place must stand for it
 		p.release()
 	}
@@ -100,10 +100,10 @@ func (s *session) endUpload() {
 
 // growth is the wish of a place to have size bytes, for a frame that needs so many at most.
 type growth struct {
-	place      *reservation
-	size, most int
-	quarters   int                // of the room, that it may fill
-	done       context.CancelFunc // ends the wait when it has grown
+	reservation *reservation
+	size, most  int
+	quarters    int                // of the room, that it may fill
+	done        context.CancelFunc // ends the wait when it has grown
 }
 
 // takeEmpty returns a place that can grow.
@@ -115,10 +115,10 @@ func (r *largePool) takeEmpty(h *holder) *reservation {
 
 // begin reports whether the place has grown at once. Otherwise it grows as soon as it can, until withdraw.
 func (g *growth) begin() bool {
-	r := g.place.pool
+	r := g.reservation.pool
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if r.makeSpaceLocked(g.most-g.place.size) && g.tryLocked() {
+	if r.makeSpaceLocked(g.most-g.reservation.size) && g.tryLocked() {
 		return true
 	}
 	r.growing = append(r.growing, g)
@@ -126,7 +126,7 @@ func (g *growth) begin() bool {
 }
 
 func (g *growth) withdraw() {
-	r := g.place.pool
+	r := g.reservation.pool
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.growing = slices.DeleteFunc(r.growing, func(other *growth) bool { return other == g })
@@ -134,7 +134,7 @@ func (g *growth) withdraw() {
 
 // tryLocked lets a place grow only if its whole frame would fit, so the latest quick one can always finish.
 func (g *growth) tryLocked() bool {
-	p, r := g.place, g.place.pool
+	p, r := g.reservation, g.reservation.pool
 	others, isEvicted := r.memory.Held()-p.size, p.refs == 0
 	if isEvicted || others+g.most > r.limit || others+g.size > r.limit/4*g.quarters {
 		return false
