@@ -6,15 +6,15 @@ import (
 	"strings"
 )
 
-// syncCharter brings the charter and its gossip key to all members.
+// syncCharter is the command that distributes the charter and its gossip key to all members.
 const syncCharter = "parley ca sync"
 
-// adviceForNewAddress is for members that the retries of their last known address cannot find.
+// adviceForNewAddress is for members that may no longer be at their last known address.
 const adviceForNewAddress = "If a node runs at a new address, connect to it with `parley join HOST:PORT`."
 
 // adviceForGone explains how to remove failed nodes from the diagnosis. It returns the end of a Finding.Do and its command.
 func (e *evidence) adviceForGone(nodes []string) (do, cmd string) {
-	// Revoking a node of a pattern would bar the next machine that gets its host name.
+	// Revoking a node that joined with a pattern invitation would also reject the next machine with that host name.
 	revocable := slices.DeleteFunc(slices.Clone(nodes), e.isOfPattern)
 	switch {
 	case !hasCharter(e), len(revocable) == 0:
@@ -47,7 +47,8 @@ func forgetCommand(nodes []string) string {
 	return "parley members --forget --name '/^(" + strings.Join(alternatives, "|") + ")$/'"
 }
 
-// usesInvitations is false for a charter that holds only a policy and revocations, as with an external PKI.
+// usesInvitations reports whether nodes join by invitation. It is false for a charter that holds only a policy and
+// revocations, as with an external PKI.
 func (e *evidence) usesInvitations() bool {
 	return len(e.latestCharter().Issuers) > 0 || slices.ContainsFunc(e.nodes, func(n *node) bool { return n.trust().Renews })
 }
@@ -76,12 +77,12 @@ func (e *evidence) adviceForRejected(owner string, d dispute) (do, cmd string) {
 	return "Check the clocks. If the node belongs to this cluster, issue a new certificate and copy it to its identity directory:", e.newIdentity(owner)
 }
 
-// adviceForForbidden says where a rule belongs that the policy of n lacks.
+// adviceForForbidden explains where to add a rule that the policy of n lacks.
 func adviceForForbidden(n *node, rule string) (do, cmd string) {
 	return adviceForRule(n, "Stop the sender. Or, if these messages are intended, add the line "+rule)
 }
 
-// adviceForRule completes an instruction to add a rule with the policies that apply to n.
+// adviceForRule completes the instruction add with the policies that apply to n.
 func adviceForRule(n *node, add string) (do, cmd string) {
 	do = add
 	switch t := n.trust(); {

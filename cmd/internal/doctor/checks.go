@@ -16,30 +16,30 @@ type Result string
 const (
 	Fail Result = "FAIL" // messages or nodes are affected now
 	Warn Result = "WARN" // needs attention soon
-	Note Result = "NOTE" // worth knowing, and no fault
+	Note Result = "NOTE" // informational, not a fault
 	Pass Result = "PASS" // nothing was found
-	Skip Result = "SKIP" // the check had nothing to look at
+	Skip Result = "SKIP" // the check does not apply
 )
 
-// Finding is one row of a diagnosis. A check that passed or was skipped has only the first three fields.
+// Finding is one row of a diagnosis. For a check that passed or was skipped, only Code, Result and Title are set.
 type Finding struct {
 	Code    string    `json:"code"` // stable; scripts may rely on it
 	Result  Result    `json:"result"`
 	Title   string    `json:"title"`             // what is wrong
 	Why     string    `json:"why,omitempty"`     // the evidence and the consequence
 	Do      string    `json:"do,omitempty"`      // the remedy
-	Command string    `json:"command,omitempty"` // for a shell
-	Nodes   []string  `json:"nodes,omitempty"`   // where the fault is; an address for a peer without a name
-	Peers   []string  `json:"peers,omitempty"`   // other nodes that it involves
+	Command string    `json:"command,omitempty"` // a shell command for the remedy
+	Nodes   []string  `json:"nodes,omitempty"`   // the nodes at fault; an address for a peer without a name
+	Peers   []string  `json:"peers,omitempty"`   // other nodes involved
 	Since   time.Time `json:"since,omitzero"`
 }
 
-// check is a row of the doctor's table.
+// A check is one diagnostic test.
 type check struct {
 	code    string
 	passed  string
 	find    func(*evidence) []Finding
-	applies func(*evidence) bool // nil: always
+	applies func(*evidence) bool // if nil, the check always applies
 }
 
 // checks run in this order, causes before their symptoms. docs/reference/findings.md lists the codes.
@@ -113,7 +113,7 @@ func hasCertificates(e *evidence) bool {
 // maxFindings bounds the rows of one check.
 const maxFindings = 8
 
-// diagnose runs all checks. If only is a name, it keeps the findings that involve that node.
+// diagnose runs all checks. If only is set, it keeps just the findings that involve that node.
 func (e *evidence) diagnose(only string) (findings, notes, passed []Finding) {
 	for _, c := range checks {
 		if c.applies != nil && !c.applies(e) {
@@ -139,10 +139,10 @@ func (e *evidence) diagnose(only string) (findings, notes, passed []Finding) {
 	return findings, notes, passed
 }
 
-// bySeverity puts FAIL before WARN, as the alphabet does.
+// bySeverity puts FAIL before WARN, which happens to be alphabetical order.
 func bySeverity(a, b Finding) int { return cmp.Compare(a.Result, b.Result) }
 
-// bounded replaces the findings beyond maxFindings by one that counts them.
+// bounded truncates found to maxFindings rows, the last of which summarizes the rest.
 func bounded(found []Finding) []Finding {
 	if len(found) <= maxFindings {
 		return found
@@ -157,7 +157,7 @@ func bounded(found []Finding) []Finding {
 	return append(found, rest)
 }
 
-// sorted yields the entries of m in the order of their keys, so that rows keep their places.
+// sorted yields the entries of m in key order, so that the order of rows is stable.
 func sorted[K cmp.Ordered, V any](m map[K]V) iter.Seq2[K, V] {
 	return func(yield func(K, V) bool) {
 		for _, k := range slices.Sorted(maps.Keys(m)) {

@@ -11,7 +11,7 @@ import (
 	"github.com/parley-mesh/parley/status"
 )
 
-// trust returns what a node has reported of it, or the zero value.
+// trust returns the node's reported trust state, or the zero value.
 func (n *node) trust() status.Trust {
 	if n.Report == nil || n.Trust == nil {
 		return status.Trust{}
@@ -32,7 +32,7 @@ func (e *evidence) hasLostCharter(name string) bool {
 
 func usesManualCertificates(e *evidence) bool { return hasCertificates(e) && !hasCharter(e) }
 
-// latestCharter returns the trust of a node that has the latest one.
+// latestCharter returns the trust state of a node that has the latest charter.
 func (e *evidence) latestCharter() (latest status.Trust) {
 	for _, n := range e.nodes {
 		if t := n.trust(); t.Signed.After(latest.Signed) || t.Signed.Equal(latest.Signed) && t.Forked {
@@ -42,7 +42,7 @@ func (e *evidence) latestCharter() (latest status.Trust) {
 	return latest
 }
 
-// spreadTime is how long a new charter may be on its way before its absence is a finding.
+// spreadTime is how long a new charter may take to propagate before its absence is a finding.
 const spreadTime = 15 * time.Second
 
 func charterFaults(e *evidence) (found []Finding) {
@@ -66,7 +66,7 @@ func charterFaults(e *evidence) (found []Finding) {
 	return found
 }
 
-// lostCharter is the finding if no reporting node has a charter.
+// lostCharter returns the finding for a cluster in which no reporting node has the charter.
 func (e *evidence) lostCharter() []Finding {
 	lost := slices.DeleteFunc(namesOf(e.nodes), func(name string) bool { return !e.hasLostCharter(name) })
 	return []Finding{{
@@ -84,7 +84,7 @@ func contestedNames(all []string) Finding {
 	}
 }
 
-// behindCharter names the nodes that lack the latest charter or its gossip key.
+// behindCharter finds the nodes that lack the latest charter or its gossip key.
 func (e *evidence) behindCharter(latest status.Trust) (found []Finding) {
 	var current, behind, keyless []string
 	consequence := "A node without it may serve revoked nodes and reject new ones."
@@ -129,7 +129,8 @@ func issuerFaults(e *evidence) []Finding {
 	return soleIssuer(e)
 }
 
-// soleIssuer is a note, because a cluster works with one issuer, and its certificates outlast that node by weeks.
+// soleIssuer notes that there is only one issuer. That is not a warning, because certificates stay valid for weeks
+// after the issuer fails.
 func soleIssuer(e *evidence) []Finding {
 	issuers := e.latestCharter().Issuers
 	if len(issuers) != 1 {
@@ -163,7 +164,7 @@ func missingIssuers(e *evidence) []Finding {
 			renewing = append(renewing, n.Name)
 		}
 	}
-	if len(renewing) == 0 || slices.ContainsFunc(e.nodes, isIssuer) || e.explained[e.self] { // then it sees nobody
+	if len(renewing) == 0 || slices.ContainsFunc(e.nodes, isIssuer) || e.explained[e.self] { // if this node is at fault, it cannot see any issuer
 		return nil
 	}
 	f := Finding{
@@ -191,7 +192,7 @@ func (e *evidence) isStopped(name string) bool {
 	return n != nil && (n.Status == cluster.Left || n.down() && n.gossipPort() == status.Refused)
 }
 
-// differingPolicies is a note, since a node may be meant to have a policy of its own.
+// differingPolicies notes that nodes have different policies. That is not a warning, because it may be intended.
 func differingPolicies(e *evidence) []Finding {
 	byDigest := make(map[string][]string)
 	for n := range e.reporters {

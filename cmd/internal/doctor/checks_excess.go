@@ -1,6 +1,7 @@
 package doctor
 
-// excessivePolicies lists those rules. Nodes often share a policy, so equal warnings are one finding.
+// excessivePolicies finds overly broad policy rules. Nodes often share a policy, so equal warnings become one
+// finding.
 func excessivePolicies(e *evidence) (found []Finding) {
 	nodes := make(map[string][]string)
 	for n := range e.reporters {

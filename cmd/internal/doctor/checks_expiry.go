@@ -14,7 +14,7 @@ func resultOf(stage expiry.Stage) Result {
 	return Warn
 }
 
-// describeExpiry says when something ends or has ended.
+// describeExpiry returns a phrase such as "expires in 3d" or "expired 2h ago".
 func (e *evidence) describeExpiry(until time.Time) string {
 	if until.Before(e.now) {
 		return "expired " + span(e.now.Sub(until)) + " ago"
@@ -22,7 +22,8 @@ func (e *evidence) describeExpiry(until time.Time) string {
 	return "expires in " + span(until.Sub(e.now))
 }
 
-// expiringCAs has one finding for each authority. After its end all other findings about its nodes are symptoms.
+// expiringCAs returns one finding for each CA that expires soon. Once a CA has expired, all other findings about its
+// nodes are treated as symptoms.
 func expiringCAs(e *evidence) (found []Finding) {
 	byEnd := make(map[int64][]string)
 	for n := range e.reporters {
@@ -81,8 +82,8 @@ func expiringCertificates(e *evidence) (found []Finding) {
 	return append(found, e.certificatesOfStoppedNodes()...)
 }
 
-// certificatesOfStoppedNodes warns of the certificates that will keep a node from returning. Such a node sends no
-// report, but the member list has the certificate with which it last ran.
+// certificatesOfStoppedNodes warns about certificates that would keep a stopped node from rejoining. Such a node
+// sends no report, but the member list has its last certificate.
 func (e *evidence) certificatesOfStoppedNodes() (found []Finding) {
 	for _, n := range e.nodes {
 		cert := n.lastCertificate
@@ -106,7 +107,7 @@ func (e *evidence) certificatesOfStoppedNodes() (found []Finding) {
 	return found
 }
 
-// expiresWithCA reports whether a certificate lasts as long as its CA, of which expiringCAs warns.
+// expiresWithCA reports whether a certificate expires together with its CA, which expiringCAs already warns about.
 func (e *evidence) expiresWithCA(expires time.Time) bool {
 	return slices.ContainsFunc(e.nodes, func(n *node) bool { return n.trust().AuthorityEnd.Equal(expires) })
 }

@@ -19,7 +19,7 @@ func gossipKeyMismatches(e *evidence) (found []Finding) {
 	disputes := e.disputes(cluster.CauseOtherKey)
 	for peer, d := range sorted(disputes) {
 		if hasCertificates(e) && (e.byName[peer] == nil || e.explained[peer]) {
-			continue // with a valid certificate it fetches the key, and without one the key is not the cause
+			continue // a peer with a valid certificate will fetch the key, and for any other peer the key is not the cause
 		}
 		// Rejection is mutual. The side that more nodes reject is at fault.
 		if !slices.ContainsFunc(d.by, func(n string) bool { return len(distinct(disputes[n].by)) <= len(distinct(d.by)) }) {
@@ -45,13 +45,13 @@ func gossipKeyMismatches(e *evidence) (found []Finding) {
 	return append(found, e.rejectingSeeds(cluster.CauseOtherKey, "have different gossip keys", do, compare)...)
 }
 
-// rejectingSeeds is the view from outside: a node that cannot join knows only the errors of its seeds.
+// rejectingSeeds diagnoses from the side of a node that cannot join, which knows only the errors of its seeds.
 func (e *evidence) rejectingSeeds(cause cluster.RejectionCause, problem, do, cmd string) (found []Finding) {
 	for n := range e.reporters {
 		for _, s := range n.Seeds {
 			switch {
 			case s.Cause != cause, e.explained[n.Name], e.explainedAt(s.Addr):
-			case slices.ContainsFunc(e.byAddr[s.Addr], func(m *node) bool { return m.Addr == s.Addr && e.talk(n, m) }): // the error is old
+			case slices.ContainsFunc(e.byAddr[s.Addr], func(m *node) bool { return m.Addr == s.Addr && e.talk(n, m) }): // the error is outdated
 			case isRevokedSeed(s.Error):
 				found = append(found, e.revokedSeed(n, s.Addr))
 			default:

@@ -12,10 +12,10 @@ func hasLeaves(e *evidence) bool {
 	return slices.ContainsFunc(e.nodes, func(n *node) bool { return n.Leaf && n.Status != cluster.Left })
 }
 
-// reportsLeaf reports whether n says that it is a leaf.
+// reportsLeaf reports whether n describes itself as a leaf.
 func (n *node) reportsLeaf() bool { return n.Report != nil && n.Reach != nil && n.Reach.Leaf }
 
-// homes returns those that a leaf is connected to, or without its report those that its record names.
+// homes returns the homes that a leaf reports being connected to, or without a report, those in its member record.
 func (n *node) homes() []string {
 	if n.reportsLeaf() {
 		return n.Reach.Homes
@@ -23,7 +23,6 @@ func (n *node) homes() []string {
 	return n.Homes
 }
 
-// membersWithoutLeafSupport finds members whose release does not know leaves.
 func membersWithoutLeafSupport(e *evidence) []Finding {
 	f := Finding{Result: Fail}
 	for _, n := range e.nodes {
@@ -50,13 +49,13 @@ func membersWithoutLeafSupport(e *evidence) []Finding {
 // leavesShortOfHomes finds the leaves that have one home, or none.
 func leavesShortOfHomes(e *evidence) (found []Finding) {
 	var members []string
-	single := make(map[string][]string) // the leaves of each home that is their only one
+	single := make(map[string][]string) // by home, the leaves that have no other home
 	for _, n := range e.nodes {
 		switch {
 		case n.alive() && !n.Leaf && n.OnePort:
 			members = append(members, n.Name)
 		case !n.reportsLeaf():
-		case e.explained[n.Name]: // as by a rejected certificate
+		case e.explained[n.Name]: // for example by a rejected certificate
 		case len(n.Reach.Homes) == 0:
 			found = append(found, e.homeless(n))
 		case len(n.Reach.Homes) == 1:
@@ -74,7 +73,7 @@ func leavesShortOfHomes(e *evidence) (found []Finding) {
 			f.Command = command("parley agent --identity DIRECTORY --bind 0.0.0.0:7946 --join %s", m.dialedAt())
 		}
 		switch others := slices.DeleteFunc(slices.Clone(members), func(m string) bool { return m == home }); {
-		case len(others) == 0: // as described above
+		case len(others) == 0: // keep the finding as it is
 		case e.haveOneDoor(leaves, home):
 			f.Why = "The other members have private addresses, and are reached through that home. If it goes down, its leaves are disconnected."
 			f.Do, f.Command = "No action is required. For a second home, set up a tunnel or forward a port to another member, and add it as a seed:", "parley agent --retry-join HOST:PORT"
@@ -103,7 +102,8 @@ func (e *evidence) haveOneDoor(leaves []string, home string) bool {
 	return checked
 }
 
-// homeless describes a leaf without a home. Such a leaf lists all others as failed, which is no further finding.
+// homeless describes a leaf without a home. Such a leaf lists all other nodes as failed, so those failures are marked
+// as explained.
 func (e *evidence) homeless(leaf *node) Finding {
 	f := Finding{
 		Result: Fail, Nodes: []string{leaf.Name}, Title: "The leaf " + name(leaf.Name) + " has no home",
@@ -134,9 +134,9 @@ func (e *evidence) homeless(leaf *node) Finding {
 	return f
 }
 
-// homelessCause returns "PEER: ERROR" of a leaf's latest attempt to find a home, or "".
+// homelessCause returns "PEER: ERROR" for a leaf's latest attempt to find a home, or "".
 func (e *evidence) homelessCause(leaf *node) string {
-	for _, l := range e.links { // these are fresher than attempts that back off
+	for _, l := range e.links { // link checks are more recent than join attempts, which back off
 		if l.from == leaf && portal.isIn(l.Error) {
 			return l.to.Name + ": " + l.Error
 		}
@@ -150,7 +150,8 @@ func (e *evidence) homelessCause(leaf *node) string {
 	return ""
 }
 
-// awayLeaves notes the leaves that no home hears from. Laptops do that every day, and have no port that could tell more.
+// awayLeaves notes the leaves that no home is in contact with. That is routine for laptops, and a leaf has no port to
+// probe for details.
 func awayLeaves(e *evidence) []Finding {
 	f := Finding{Result: Note}
 	for _, n := range e.nodes {
@@ -170,10 +171,11 @@ func awayLeaves(e *evidence) []Finding {
 	return []Finding{f}
 }
 
-// fewLeaves is how many leaves with one obstacle get a row each.
+// fewLeaves is the number of leaves with the same obstacle up to which each gets its own row.
 const fewLeaves = 3
 
-// mayDescribeLeaves is false if all leaves have findings of other checks. No note is due then, and a pass would be untrue.
+// mayDescribeLeaves returns false if other checks have findings for all leaves. There is no note to give then, and
+// PASS would be wrong.
 func mayDescribeLeaves(e *evidence) bool {
 	explained := false
 	for n := range e.reporters {
@@ -185,7 +187,7 @@ func mayDescribeLeaves(e *evidence) bool {
 	return !explained
 }
 
-// describeLeaves notes why each leaf is one, and what would make it a member.
+// describeLeaves notes why each leaf is a leaf, and what would make it a member.
 func describeLeaves(e *evidence) (found []Finding) {
 	alike := make(map[string][]*node)
 	for n := range e.reporters {
@@ -234,7 +236,7 @@ func undialableMembers(e *evidence) (found []Finding) {
 			continue
 		}
 		if slices.ContainsFunc(n.seen, link.works) {
-			continue // only some links are blocked, and other checks name them
+			continue // only some links are blocked, which other checks report
 		}
 		e.explained[n.Name] = true
 		o := obstacleOf(n)

@@ -15,10 +15,10 @@ func hasMaps(e *evidence) bool {
 	return false
 }
 
-// mapHolders is what the agents report of one map.
+// mapHolders collects the agents' reports about one map.
 type mapHolders struct {
 	byOption map[string][]string
-	conflict string // of any of them. Only this shows the options of a Go program
+	conflict string // a conflict from any agent; the only evidence of a Go program's options
 }
 
 func conflictingMaps(e *evidence) (found []Finding) {
@@ -49,7 +49,7 @@ func (h *mapHolders) finding(mapName string) Finding {
 	var sentences []string
 	for option, nodes := range sorted(h.byOption) {
 		sentences = append(sentences, subject(nodes, "holds", "hold")+" it "+option+".")
-		if f.Nodes == nil || len(nodes) <= len(f.Nodes) { // the fewest are probably wrong
+		if f.Nodes == nil || len(nodes) <= len(f.Nodes) { // the minority is probably wrong
 			f.Nodes = nodes
 		}
 	}

@@ -13,10 +13,10 @@ import (
 	"github.com/parley-mesh/parley/internal/control/frame"
 )
 
-// mapLane is the kind of the lanes that keep the order of the frames for one map.
+// mapLane is the lane kind that orders the frames for one map.
 const mapLane = "map"
 
-// mapUse is a frame about one map that has passed its checks.
+// A mapUse is a validated frame that operates on one map.
 type mapUse struct {
 	*mapset.Map
 	kind, name  string
@@ -30,7 +30,7 @@ type mapUse struct {
 
 func (s *session) mayReadMap(name string) bool { return s.Rights.CheckReadMap(name) == nil }
 
-// describeMaps answers with the maps that the client may read.
+// describeMaps responds with the maps that the client may read.
 func (s *session) describeMaps(f *frame.FromClient) error {
 	visible := slices.DeleteFunc(s.Maps.Describe(), func(m api.MapInfo) bool { return !s.mayReadMap(m.Name) })
 	s.send(frame.FromAgent{Type: frame.TypeResult, Ref: f.Ref, Maps: visible})
@@ -64,8 +64,8 @@ func (s *session) checkMapUse(f *frame.FromClient) (*mapUse, error) {
 	return u, err
 }
 
-// awaitMap calls then once: in the map's lane when the map can be used, or with the reason why it cannot.
-// size is what the frame holds meanwhile, beyond what the window of calls has counted.
+// awaitMap calls then exactly once: in the map's lane when the map is ready, or with an error on a timeout or
+// cancellation. size is the memory that the waiting frame holds beyond what s.calls has already counted.
 func (s *session) awaitMap(ctx context.Context, u *mapUse, size int, then func(api.MapState, error)) {
 	waiting, cancel := context.WithTimeout(ctx, u.timeout)
 	late := func() error {
@@ -73,7 +73,7 @@ func (s *session) awaitMap(ctx context.Context, u *mapUse, size int, then func(a
 			api.Advise("try again, with a longer %s", api.OptionTimeout), nil)
 	}
 	claim := context.AfterFunc(waiting, func() {
-		u.value = nil // the lane holds the rest until its turn
+		u.value = nil // free the value, because the entry stays in the lane until it is reached
 		then(api.MapState{}, cmp.Or(context.Cause(ctx), late()))
 	})
 	s.lanes.addJob(laneOf(mapLane, u.name), size, func(*lane) {
@@ -92,7 +92,7 @@ func (u *mapUse) await(ctx context.Context) (api.MapState, error) {
 	return u.AwaitStart(ctx, u.timeout)
 }
 
-// callMap begins a get, set or delete.
+// callMap starts a get, set or delete.
 func (s *session) callMap(f *frame.FromClient) error {
 	u, err := s.checkMapUse(f)
 	if err != nil {
@@ -134,7 +134,8 @@ func (u *mapUse) write() error {
 	return u.Set(u.key, u.value)
 }
 
-// finishGet ends the call with the key's value. It keeps no value while it waits for the client to read.
+// finishGet completes the call with the key's value. It does not hold the value while it waits for the client to
+// read.
 func (c *clientCall) finishGet(u *mapUse, result frame.FromAgent) {
 	s := c.session
 	defer s.work.done()
@@ -152,7 +153,7 @@ func (c *clientCall) finishGet(u *mapUse, result frame.FromAgent) {
 	}
 }
 
-// checkValue returns the fault for a value that no frame can carry, or nil.
+// checkValue returns a fault if the value is too large for a frame.
 func (s *session) checkValue(key string, value []byte) *api.Fault {
 	if len(value) <= api.MaxMessage {
 		return nil
@@ -161,7 +162,7 @@ func (s *session) checkValue(key string, value []byte) *api.Fault {
 	return s.fault(api.NewFault(api.CodeTooLarge, "", why, nil), false)
 }
 
-// awaitValueSpace waits until offerValue is worth a try. It fails if ctx or the session has ended.
+// awaitValueSpace waits until offerValue is likely to succeed. It fails if ctx is done or the session has closed.
 func (s *session) awaitValueSpace(ctx context.Context) error {
 	if err := s.out.lockWhenSpace(ctx, messageBacklog); err != nil {
 		return err
@@ -170,7 +171,7 @@ func (s *session) awaitValueSpace(ctx context.Context) error {
 	return ctx.Err()
 }
 
-// offerValue queues f with a value or nil, unless the client has too much to read.
+// offerValue queues f with value, which may be nil. It returns false if the client has too much unread output.
 func (s *session) offerValue(ctx context.Context, f *frame.FromAgent, value []byte) bool {
 	if !s.out.lockIfSpace(messageBacklog) {
 		return false

@@ -7,7 +7,6 @@ import (
 	"github.com/parley-mesh/parley/internal/control/frame"
 )
 
-// listMembers answers with the nodes of the cluster.
 func (s *session) listMembers(f *frame.FromClient) error {
 	c, err := s.openCall(f.Ref, f.Type, 0)
 	if err != nil {
@@ -15,10 +14,10 @@ func (s *session) listMembers(f *frame.FromClient) error {
 	}
 	ctx, cancel := context.WithTimeout(s.ctx, cmp.Or(f.Timeout, s.Timeout))
 	c.cancel = cancel
-	// In a lane, since the list may be long, and may have to wait for the services of other nodes.
+	// Use a lane, because the list may be long, and may have to wait for the services of other nodes.
 	s.lanes.addJob(laneOf(f.Type, ""), 0, func(*lane) {
 		defer cancel()
-		_ = s.awaitValueSpace(s.ctx) // it fails only when nobody reads the result
+		_ = s.awaitValueSpace(s.ctx) // fails only if the client has disconnected
 		members, err := s.Agent.Members(ctx)
 		if err != nil {
 			c.finish(frame.FromAgent{Type: frame.TypeFault, Error: s.fault(err, false)})

@@ -6,23 +6,24 @@ import (
 	"github.com/parley-mesh/parley/internal/limit/budget"
 )
 
-// assuredBytes is what each buffer of a session may hold whatever the other sessions do.
+// assuredBytes is the size that each buffer of a session may reach regardless of other sessions.
 const assuredBytes = 64 << 10
 
-// Memory is what all sessions of an agent share: three quarters of the node's budget at most, so the node's own
-// queues always have room. It has a part for each use, so clients that do not read leave room for the calls of others.
+// Memory is the budget that all sessions of an agent share. It is at most three quarters of the node's budget, so
+// that the node's own queues always have capacity. It is partitioned by use, so that clients that do not read cannot
+// block the calls of others.
 type Memory struct {
-	bodies  *budget.Budget // of calls and quiet messages; beyond it a call is refused, and a quiet message is not read
-	frames  *budget.Budget // on their way to clients; beyond it messages wait in their queues, and replies are parked
+	bodies  *budget.Budget // for calls and quiet messages; when exhausted, calls are refused and quiet messages are not read
+	frames  *budget.Budget // for output to clients; when exhausted, messages wait in their queues and replies are parked
 	replies replyBuffer
 
-	remote        atomic.Int64 // sessions; see admission.go
-	arriving      *largePool   // within bodies; see upload.go
-	reserved      *largePool   // likewise
-	largeMessages *largePool   // within frames
+	remote        atomic.Int64 // number of remote sessions; see admission.go
+	arriving      *largePool   // part of bodies; see upload.go
+	reserved      *largePool   // part of bodies; see upload.go
+	largeMessages *largePool   // part of frames
 }
 
-// NewMemory returns the Memory within a node's budget.
+// NewMemory returns a Memory that draws from a node's budget.
 func NewMemory(node *budget.Budget) *Memory {
 	eighth := node.Limit() / 8
 	bodies, frames := node.Part(3*eighth), node.Part(eighth)
@@ -36,8 +37,8 @@ func NewMemory(node *budget.Budget) *Memory {
 	}
 }
 
-// share is the charge for one buffer of a session. Its first bytes may be free, which also keeps
-// a client that keeps up away from the shared counters. The buffer's lock guards it.
+// A share charges one buffer of a session to a budget. The first free bytes are not charged, so a client that keeps
+// up never touches the shared counters. The buffer's lock guards the share.
 type share struct {
 	account budget.Account
 	free    int

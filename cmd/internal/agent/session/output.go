@@ -6,45 +6,45 @@ import (
 	"sync"
 )
 
-// Bounds on the bytes that a client has not read. They are lower while the Memory is short.
+// Limits on the bytes that a client has not read. The effective limits are lower while Memory is nearly exhausted.
 const (
 	messageBacklog = 1 << 20  // beyond it, messages wait in the queues of their listeners, and replies are parked
 	readBacklog    = 8 << 20  // beyond it, the client's frames wait in the connection
 	replyBacklog   = 64 << 20 // beyond it, replies are dropped
 )
 
-// keptBuffer is the capacity up to which a buffer is used again, in bytes.
+// keptBuffer is the largest capacity, in bytes, of a buffer that is reused.
 const keptBuffer = 2 << 20
 
 var errOutputClosed = errors.New("the connection to the client is closed")
 
-// output is the frames on their way to a client. Those that queue during one write leave together in the next.
+// output buffers the frames for a client. Frames that are queued during one write are sent together in the next.
 //
 // To queue frames, call lock or one of its variants, append to buf, and call unlock. Then call Flush or flushSoon.
 type output struct {
 	conn        Conn
 	replyBuffer *replyBuffer
-	wake        chan struct{} // for run; buffered
+	wake        chan struct{} // wakes run; buffered
 
 	mu      sync.Mutex
-	drained sync.Cond // on mu: unread has fallen, or closed is set
+	drained sync.Cond // uses mu; signalled when unread output shrinks or closed is set
 	buf     []byte
 	spare   []byte
 	taken   []byte // the buffer that is being written
-	rest    []byte // what is left of it
-	written uint64 // bytes, ever
-	writing bool   // a goroutine has taken on buf
-	inWrite bool   // it is in a write of conn
+	rest    []byte // the unwritten part of taken
+	written uint64 // total bytes written
+	writing bool   // a goroutine is responsible for writing buf
+	inWrite bool   // that goroutine is inside a write on conn
 	closed  bool
-	memory  share   // for buf and rest
-	kept    trimmer // for buf and spare
+	memory  share   // accounts for buf and rest
+	kept    trimmer // trims buf and spare
 
-	parked      []parkedReply // the oldest first
+	parked      []parkedReply // oldest first
 	parkedBytes int
 
-	large       []*largeFrame // they leave before buf, the oldest first
-	largeBytes  int           // of their bodies
-	beforeLarge int           // bytes of the other frames between them
+	large       []*largeFrame // written before buf, oldest first
+	largeBytes  int           // size of the bodies in large
+	beforeLarge int           // size of the other frames queued between them
 }
 
 func newOutput(conn Conn, m *Memory) *output {
@@ -95,7 +95,7 @@ func (o *output) lockIfSpace(limit int) bool {
 	return true
 }
 
-// lockWhenSpace locks o as soon as fewer than limit bytes are unread. With an error o is not locked.
+// lockWhenSpace locks o as soon as fewer than limit bytes are unread. If it returns an error, o is not locked.
 func (o *output) lockWhenSpace(ctx context.Context, limit int) error {
 	if o.lockIfSpace(limit) {
 		return nil
@@ -125,13 +125,14 @@ func (o *output) awaitSpace(limit int) error {
 	return nil
 }
 
-// awaitWritten waits until the frames that are queued now are written or discarded. It returns false if ctx ends first.
+// awaitWritten waits until the frames that are queued now are written or discarded. It returns false if ctx is done
+// first.
 func (o *output) awaitWritten(ctx context.Context) bool {
 	defer context.AfterFunc(ctx, o.wakeWaiters)()
 	o.flushSoon()
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	if len(o.large) > 0 { // the size of its frame is not known yet
+	if len(o.large) > 0 { // the encoded size of a large frame is not known in advance
 		last := o.large[len(o.large)-1]
 		if !o.awaitLocked(ctx, func() bool { return last.isWritten }) {
 			return false
@@ -156,7 +157,7 @@ func (o *output) wakeWaiters() {
 	o.drained.Broadcast()
 }
 
-// Flush writes what the connection takes now, and leaves the rest to run.
+// Flush writes as much as possible without blocking, and leaves the rest to run.
 func (o *output) Flush() {
 	o.mu.Lock()
 	defer o.mu.Unlock()
@@ -177,7 +178,7 @@ func (o *output) Flush() {
 	o.wakeWriter()
 }
 
-// flushSoon leaves the writing to run, which finds more to write if the caller is quick.
+// flushSoon leaves the write to run, which lets frames that follow closely share it.
 func (o *output) flushSoon() {
 	o.mu.Lock()
 	o.unlockAndFlushSoon()
@@ -193,7 +194,7 @@ func (o *output) unlockAndFlushSoon() {
 
 func (o *output) wakeWriter() { notify(o.wake) }
 
-// takeLocked begins the writing of the next bytes.
+// takeLocked moves the next bytes to write into o.taken.
 func (o *output) takeLocked() {
 	o.unparkLocked()
 	if len(o.large) > 0 {
@@ -205,7 +206,7 @@ func (o *output) takeLocked() {
 	o.chargeLocked()
 }
 
-// advanceLocked records that a write has ended after n bytes.
+// advanceLocked records that a write has returned after n bytes.
 func (o *output) advanceLocked(n int) {
 	o.inWrite = false
 	o.rest = o.rest[n:]
@@ -231,7 +232,7 @@ func (o *output) trimLocked() {
 	}
 }
 
-// run writes what was handed over, until close or a failed write.
+// run is the writer goroutine. It exits on close or when a write fails.
 func (o *output) run() {
 	for range o.wake {
 		if !o.writeAll() {
@@ -261,7 +262,7 @@ func (o *output) writeAll() (ok bool) {
 	return !o.closed
 }
 
-// close discards all later frames, and ends run.
+// close discards all queued and future frames, and stops run.
 func (o *output) close() {
 	o.mu.Lock()
 	defer o.mu.Unlock()

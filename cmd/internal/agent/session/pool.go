@@ -8,14 +8,14 @@ import (
 // poolIdleTime is how long a goroutine of a pool waits for another task.
 const poolIdleTime = time.Second
 
-// goroutinePool runs tasks side by side on goroutines that it uses again. Storing a message needs a deep stack, which a new
-// goroutine would have to grow each time. The session's window of calls bounds the tasks.
+// goroutinePool runs tasks concurrently on reused goroutines. Storing a message needs a deep stack, which a new
+// goroutine would have to grow each time. The session's limit on calls bounds the number of tasks.
 type goroutinePool struct {
 	tasks   chan func() // unbuffered, so only an idle goroutine takes one
 	members sync.WaitGroup
 }
 
-// run begins task at once.
+// run starts task immediately.
 func (p *goroutinePool) run(task func()) {
 	select {
 	case p.tasks <- task:
@@ -25,7 +25,7 @@ func (p *goroutinePool) run(task func()) {
 	}
 }
 
-// serve runs task and further ones, until none has come for poolIdleTime or the pool is closed.
+// serve runs task and then further tasks, until it has been idle for poolIdleTime or the pool is closed.
 func (p *goroutinePool) serve(task func()) {
 	defer p.members.Done()
 	idle := time.NewTimer(poolIdleTime)
@@ -41,7 +41,7 @@ func (p *goroutinePool) serve(task func()) {
 	}
 }
 
-// close waits for the goroutines. No run may follow.
+// close waits for the goroutines. run must not be called afterwards.
 func (p *goroutinePool) close() {
 	close(p.tasks)
 	p.members.Wait()

@@ -11,7 +11,7 @@ import (
 	"github.com/parley-mesh/parley/internal/control/frame"
 )
 
-// deliverQuiet queues a message that gets no result.
+// deliverQuiet queues a quiet message: one for which the client gets a response only on failure.
 func (s *session) deliverQuiet(f *frame.FromClient) error {
 	if f.Type == api.KindPublish && f.Timeout == 0 && !f.HasOptions() {
 		return s.lanes.addPublish(f, s.quiet)
@@ -23,7 +23,7 @@ func (s *session) deliverQuiet(f *frame.FromClient) error {
 	if err := s.work.begin(); err != nil {
 		return err
 	}
-	defer s.work.done() // the lane is counted by then
+	defer s.work.done() // by then the lane itself is counted
 	d.Body = bytes.Clone(d.Body)
 	read := time.Now()
 	s.lanes.addJob(laneOf(d.Kind, d.Node), len(d.Body), func(l *lane) {
@@ -36,8 +36,8 @@ func (s *session) deliverQuiet(f *frame.FromClient) error {
 	return nil
 }
 
-// push sends a quiet push. Its time counts from its turn, but also while it waits in a lane that is stuck.
-// Otherwise a window of pushes for a node that takes none would fail one by one, for hours.
+// push sends a quiet push. Its timeout normally starts when it reaches the head of the lane, but time spent in a
+// stuck lane counts too. Otherwise a window of pushes for an unresponsive node would time out one by one, for hours.
 func (l *lane) push(d *api.Delivery, read time.Time, timeout time.Duration, number uint64) {
 	start := time.Now()
 	if !l.stuckSince.IsZero() {
@@ -54,7 +54,7 @@ func (l *lane) push(d *api.Delivery, read time.Time, timeout time.Duration, numb
 	}
 }
 
-// sendQuiet sends a quiet message whose turn has begun now.
+// sendQuiet sends a quiet message whose timeout starts at now.
 func (l *lane) sendQuiet(d *api.Delivery, now time.Time, timeout time.Duration, number uint64) (timedOut bool) {
 	s := l.s
 	for {
@@ -71,7 +71,7 @@ func (l *lane) sendQuiet(d *api.Delivery, now time.Time, timeout time.Duration, 
 	}
 }
 
-// tryQuiet gives a quiet message to the agent once.
+// tryQuiet makes one attempt to send a quiet message.
 func (s *session) tryQuiet(ctx context.Context, d *api.Delivery) (err error) {
 	defer s.recoverPanic(&err)
 	if s.FastPath != nil && d.Kind == api.KindPush && !d.HasOptions() {
@@ -83,14 +83,16 @@ func (s *session) tryQuiet(ctx context.Context, d *api.Delivery) (err error) {
 	return err
 }
 
-// sharedLimit lets the messages that follow each other closely share a context, whose timer costs more than a push.
+// sharedLimit lets messages that follow each other closely share one timeout context, because creating a timer costs
+// more than a push.
 type sharedLimit struct {
-	ctx      context.Context // nil: there is none
+	ctx      context.Context // nil if there is none
 	cancel   context.CancelFunc
 	deadline time.Time
 }
 
-// context returns a context that ends after timeout, or up to a thousandth of it sooner. It is valid until the next call, or stop.
+// context returns a context that expires after timeout, or up to 0.1% sooner. It is valid until the next call of
+// context or stop.
 func (l *sharedLimit) context(parent context.Context, now time.Time, timeout time.Duration) context.Context {
 	if early := timeout - l.deadline.Sub(now); l.ctx == nil || early < 0 || early > timeout/1000 {
 		l.stop()
@@ -107,14 +109,14 @@ func (l *sharedLimit) stop() {
 	}
 }
 
-// waitsForLink reports whether a push has found no room only because its link is thin. Room comes in large
-// steps, between which such a link can need more than any timeout.
+// waitsForLink reports whether a push failed only because its low-bandwidth link is saturated. Such a push is
+// retried, because queue space is freed in large steps, which on such a link can be further apart than any timeout.
 func (s *session) waitsForLink(d *api.Delivery, err error) bool {
 	f, ok := errors.AsType[*api.Fault](err)
 	return ok && d.Kind == api.KindPush && f.Code == api.CodeBusy && f.Outcome == api.NotDelivered && s.Agent.LinkIsFull(d.Node)
 }
 
-// publish sends a quiet publish without options. body is only lent.
+// publish sends a quiet publish without options. It does not retain body.
 func (l *lane) publish(it *item, body []byte) {
 	s := l.s
 	done, err := false, error(nil)
@@ -132,7 +134,8 @@ func (l *lane) publish(it *item, body []byte) {
 	}
 }
 
-// failQuiet reports the failure of a quiet message to the client, or else for the log.
+// failQuiet reports the failure of a quiet message to the client, or if the client has disconnected, records it for
+// logLosses.
 func (s *session) failQuiet(number uint64, err error) {
 	fault := frame.FromAgent{Type: frame.TypeFault, Number: number, Error: s.fault(err, true)}
 	if s.out.lockWhenSpace(s.ctx, readBacklog) == nil {
@@ -146,7 +149,7 @@ func (s *session) failQuiet(number uint64, err error) {
 	s.lanes.firstLoss = cmp.Or(s.lanes.firstLoss, err)
 }
 
-// logLosses is called when all lanes have ended.
+// logLosses must be called after all lanes have finished.
 func (ls *lanes) logLosses() {
 	if ls.lost > 0 {
 		ls.s.Log.Warn("messages failed after their client had disconnected without a flush", "messages", ls.lost, "err", ls.firstLoss)

@@ -10,22 +10,23 @@ import (
 	"github.com/parley-mesh/parley/internal/limit/budget"
 )
 
-// smallReply is the size up to which a reply is never parked, since the fault for its loss would be no smaller.
+// smallReply is the size up to which a reply is never parked, because the fault that reports its loss would be no
+// smaller.
 const smallReply = 256
 
 // replyBuffer limits the memory of the replies that are waiting (parked) for slow clients, across all sessions.
 // Unlike a message, a reply cannot wait at its sender. When the buffer is full, the client that has gone longest
 // without reading loses its replies, so frozen clients do not affect the others.
 type replyBuffer struct {
-	large *largePool // of those that have left for a crowd; they count against the limit of memory
+	large *largePool // large replies being written to remote clients; they count against the limit of memory
 
-	mu       sync.Mutex // comes after output.mu
+	mu       sync.Mutex // acquired after output.mu
 	memory   budget.Account
 	clock    uint64
-	lastRead map[*output]uint64 // of each output with parked replies: the clock when it took one, or parked its first
+	lastRead map[*output]uint64 // per output with parked replies, the clock when it last read one or parked its first
 }
 
-// parkedReply is the result of a request that waits outside of the output's buffer, where it can still be dropped.
+// A parkedReply is the result of a request that waits outside the output buffer, where it can still be dropped.
 type parkedReply struct {
 	to     *session
 	ref    frame.Ref
@@ -52,7 +53,8 @@ func (r parkedReply) faultFrame(f *api.Fault) *frame.FromAgent {
 	return &frame.FromAgent{Type: frame.TypeFault, Ref: r.ref, Node: r.member, Error: f}
 }
 
-// park queues a reply for which the buffer has no room, or else the fault for its loss. It copies the body.
+// park queues a reply that does not fit into the output buffer, or a fault if the reply must be dropped. It copies
+// the body.
 func (o *output) park(r parkedReply) {
 	for {
 		loser := o.tryPark(r)
@@ -83,8 +85,8 @@ func (o *output) tryPark(r parkedReply) (loser *output) {
 	return nil
 }
 
-// dropParked replaces a parked reply with the fault for its loss, unless the client has just read the last one. It does
-// so in one step, because a goodbye in between would tell the client that the request was never started.
+// dropParked replaces a parked reply with the fault for its loss, unless the client has just read the last one. It
+// does so atomically, because a goodbye frame in between would tell the client that the request was never started.
 func (o *output) dropParked() {
 	o.lock()
 	defer o.unlockAndFlushSoon()
@@ -93,7 +95,7 @@ func (o *output) dropParked() {
 	}
 }
 
-// unparkLocked moves parked replies into the buffer: one at least, so that other frames cannot starve them.
+// unparkLocked moves parked replies into the buffer. It moves at least one, so that other frames cannot starve them.
 func (o *output) unparkLocked() {
 	if len(o.large) > 0 && o.large[0].pieces.HasStarted() {
 		return // the buffer would grow with each piece
@@ -129,12 +131,12 @@ func (r parkedReply) loss(reason string) *frame.FromAgent {
 	return r.faultFrame(r.to.fault(why, true))
 }
 
-// take reserves size bytes for o. If they do not fit, it returns the output that has not read for longest.
+// take reserves size bytes for o. If they do not fit, it returns the output that has gone longest without reading.
 func (p *replyBuffer) take(o *output, size int) (stalest *output) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	fits := p.memory.Fits(size + p.large.used())
-	if !fits { // so the account is not empty, and some output has a reply
+	if !fits { // the account is not empty, so some output has a parked reply
 		for other, read := range p.lastRead {
 			if stalest == nil || read < p.lastRead[stalest] {
 				stalest = other

@@ -9,10 +9,10 @@ import (
 	"github.com/parley-mesh/parley/internal/net/nonblock"
 )
 
-// socketBuffer is how much the system is asked to hold for a client, in bytes. It may grant less.
+// socketBuffer is the requested size of the socket's send buffer, in bytes. The system may grant less.
 const socketBuffer = 1 << 20
 
-// socketConn is a Conn whose stream is a socket.
+// socketConn implements Conn for a stream socket.
 type socketConn struct {
 	net.Conn
 	raw   syscall.RawConn // nil where package nonblock cannot be used
@@ -22,8 +22,8 @@ type socketConn struct {
 	reading, writing transfer
 }
 
-// transfer is one direction's callback for syscall.RawConn, with its arguments and results.
-// It is made once, so that no call allocates.
+// A transfer is one direction's callback for syscall.RawConn, with its arguments and results. It is created once, so
+// that no call allocates.
 type transfer struct {
 	run func(fd uintptr) (done bool)
 	b   []byte
@@ -31,12 +31,12 @@ type transfer struct {
 	err error
 }
 
-// NewSocketConn returns the Conn for a stream socket. early has the bytes that were read from it already.
+// NewSocketConn returns a Conn for a stream socket. early holds bytes that were already read from conn.
 func NewSocketConn(conn net.Conn, early []byte) Conn {
 	c := &socketConn{Conn: conn, early: early}
 	if unix, ok := conn.(*net.UnixConn); ok && nonblock.Supported {
 		c.raw, _ = unix.SyscallConn()         // fails only for a closed connection
-		_ = unix.SetWriteBuffer(socketBuffer) // for speed only
+		_ = unix.SetWriteBuffer(socketBuffer) // only an optimization
 	}
 	c.reading.run = func(fd uintptr) bool {
 		t := &c.reading
@@ -45,7 +45,7 @@ func NewSocketConn(conn net.Conn, early []byte) Conn {
 	}
 	c.writing.run = func(fd uintptr) bool {
 		t := &c.writing
-		t.n, _ = nonblock.Write(int(fd), t.b) // Write meets the error again
+		t.n, _ = nonblock.Write(int(fd), t.b) // a blocking Write will report the error
 		return true
 	}
 	return c
@@ -83,7 +83,7 @@ func (c *socketConn) TryWrite(b []byte) int {
 	}
 	t := &c.writing
 	t.b, t.n = b, 0
-	_ = c.raw.Write(t.run) // Write meets the error again
+	_ = c.raw.Write(t.run) // a blocking Write will report the error
 	t.b = nil
 	return t.n
 }

@@ -5,8 +5,8 @@ import (
 	"time"
 )
 
-// trimDelay is how long a session keeps large buffers for reuse. The Memory counts only the contents of
-// buffers, so without it each idle session would hold the megabytes of its largest burst.
+// trimDelay is how long a session keeps large buffers for reuse. Memory counts only the contents of buffers, so
+// without trimming each idle session would retain the megabytes of its largest burst.
 const trimDelay = time.Second
 
 // trimmer frees the large buffers of its owner, whose lock guards it.
@@ -16,7 +16,7 @@ type trimmer struct {
 	isDue bool
 }
 
-// keep notes that a buffer of so many bytes is kept for reuse.
+// keep schedules a trim if a retained buffer of the given capacity is large.
 func (t *trimmer) keep(capacity int) {
 	if capacity <= assuredBytes || t.isDue {
 		return

@@ -8,33 +8,35 @@ import (
 	"github.com/parley-mesh/parley/internal/control/frame"
 )
 
-// This file has the way of a large frame from a client in a crowd. Its place in Memory.arriving grows with the bytes
-// that have come. Slow frames grow only within half of that room, so the rest serves quick ones.
+// This file limits the memory of large incoming frames when there are many remote clients. A frame's reservation in
+// Memory.arriving grows as its bytes arrive. Slow frames may fill only half of that pool, so that the rest is
+// available to fast ones.
 //
-// Unfinished frames could fill that room and wait for each other. So one that cannot grow stands in line for
-// Memory.reserved, where each place holds a whole frame.
+// Unfinished frames could fill that pool and deadlock. A frame that cannot grow therefore also queues for
+// Memory.reserved, where each reservation covers a whole frame.
 
 const (
-	slowTime  = time.Second // after which a frame counts as slow
-	quickRate = 256 << 10   // bytes in a second
+	slowTime  = time.Second // a frame that takes longer counts as slow
+	quickRate = 256 << 10   // bytes per second
 )
 
-// quartersFor returns how much of Memory.arriving a frame may fill, whose client took so long for the bytes that it has.
+// quartersFor returns how many quarters of Memory.arriving a frame may fill, given that its first has bytes took the
+// time took.
 func quartersFor(has int, took time.Duration) int {
 	switch {
 	case took > slowTime:
 		return 2
-	case took > time.Duration(has)*time.Second/quickRate: // slow, or in the first round trips of a far link
+	case took > time.Duration(has)*time.Second/quickRate: // slow, or in the first round trips of a high-latency link
 		return 3
 	}
 	return 4
 }
 
-// upload is the frame that a session reads.
+// upload is the state of the frame that a session is reading.
 type upload struct {
-	reservation *reservation // nil if it needs none
-	began       time.Time    // moved by its waits for room; zero before its first bytes
-	quarters    int          // the least that quartersFor has said, since the bytes that pile up in a wait look quick
+	reservation *reservation // nil if the frame needs none
+	began       time.Time    // start time, advanced by time spent waiting for memory; zero before the first bytes
+	quarters    int          // minimum of quartersFor so far, because bytes that accumulate during a wait look fast
 }
 
 // admit is the frame.Gate of a remote client.
@@ -58,14 +60,14 @@ func (s *session) admit(has, most int) (allowed int, err error) {
 		return u.reservation.size, nil
 	}
 	size := 2 * has
-	if size+has/2 > most { // no further copy for a small rest
+	if size+has/2 > most { // avoid another copy for a small remainder
 		size = most
 	}
 	s.growUpload(has, size, most)
 	return size, s.ctx.Err()
 }
 
-// growUpload waits until the place of the frame holds size bytes, or the session ends.
+// growUpload waits until the frame's reservation holds size bytes, or the session closes.
 func (s *session) growUpload(has, size, most int) {
 	s.batch.Flush()
 	u, asked := &s.upload, time.Now()
@@ -89,31 +91,32 @@ func (s *session) growUpload(has, size, most int) {
 	s.holder.noteProgress()
 }
 
-// endUpload frees the place of the frame that was read last.
+// endUpload releases the reservation of the last frame.
 func (s *session) endUpload() {
 	if p := s.upload.reservation; p != nil {
-		s.lanes.awaitBudget() // empty lanes take any message, so its place must stand for it
+		s.lanes.awaitBudget() // empty lanes accept any message, so keep the reservation until the budget covers it
 		p.release()
 	}
 	s.upload = upload{}
 }
 
-// growth is the wish of a place to have size bytes, for a frame that needs so many at most.
+// A growth is a request to grow a reservation to size bytes, for a frame of at most most bytes.
 type growth struct {
 	reservation *reservation
 	size, most  int
-	quarters    int                // of the room, that it may fill
-	done        context.CancelFunc // ends the wait when it has grown
+	quarters    int                // how many quarters of the pool it may fill
+	done        context.CancelFunc // called when the reservation has grown
 }
 
-// takeEmpty returns a place that can grow.
+// takeEmpty returns an empty reservation that can grow.
 func (r *largePool) takeEmpty(h *holder) *reservation {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	return r.addLocked(h, new(allocation))
 }
 
-// begin reports whether the place has grown at once. Otherwise it grows as soon as it can, until withdraw.
+// begin reports whether the reservation could grow immediately. Otherwise it queues the request until it succeeds or
+// withdraw is called.
 func (g *growth) begin() bool {
 	r := g.reservation.pool
 	r.mu.Lock()
@@ -132,7 +135,8 @@ func (g *growth) withdraw() {
 	r.growing = slices.DeleteFunc(r.growing, func(other *growth) bool { return other == g })
 }
 
-// tryLocked lets a place grow only if its whole frame would fit, so the latest quick one can always finish.
+// tryLocked grows the reservation only if its whole frame would fit, so that the most recent fast frame can always
+// finish.
 func (g *growth) tryLocked() bool {
 	p, r := g.reservation, g.reservation.pool
 	others, isEvicted := r.memory.Held()-p.size, p.refs == 0

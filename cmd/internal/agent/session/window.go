@@ -10,18 +10,18 @@ import (
 	"github.com/parley-mesh/parley/internal/control/frame"
 )
 
-// calls is the window of a session: the calls that have no result yet.
+// calls tracks a session's calls in flight, and limits their number and size (the window).
 type calls struct {
 	mu     sync.Mutex
-	open   []*clientCall // in no order; each knows its index
+	open   []*clientCall // unordered; each call stores its index
 	bytes  int
-	memory share         // for bytes
-	idle   []*clientCall // to be used again; only the reading goroutine takes one
+	memory share         // accounts for bytes
+	idle   []*clientCall // free list; only the reading goroutine takes from it
 }
 
-// openCall returns a call with a body of that size, if the window has room for it. The call must be closed.
+// openCall registers a call with a body of size bytes, if the window allows it. The caller must complete the call.
 func (s *session) openCall(ref frame.Ref, kind string, size int) (*clientCall, error) {
-	if kind == frame.TypeFlush { // also while the session stops, since it reports on accepted messages
+	if kind == frame.TypeFlush { // allowed during a shutdown, because it reports on accepted messages
 		s.work.extend()
 	} else if err := s.work.begin(); err != nil {
 		return nil, err
@@ -70,7 +70,7 @@ func windowFull(format string, args ...any) *api.Fault {
 	return api.NewFault(api.CodeBusy, "", fmt.Sprintf(format, args...), errWindowFull)
 }
 
-// remove frees the place of c, which must not be used afterwards.
+// remove frees the slot of c, which must not be used afterwards.
 func (w *calls) remove(c *clientCall) (isLast bool) {
 	if c.Bodies != nil {
 		c.Bodies.Release(c.size)
@@ -86,7 +86,8 @@ func (w *calls) remove(c *clientCall) (isLast bool) {
 	return len(w.open) == 0
 }
 
-// cancel gives up the calls that match. Only the reading goroutine calls it, so none of them is used again meanwhile.
+// cancel cancels the matching calls. Only the reading goroutine calls it, so none of them can be reused while it
+// runs.
 func (w *calls) cancel(match func(*clientCall) bool) {
 	w.mu.Lock()
 	found := slices.DeleteFunc(slices.Clone(w.open), func(c *clientCall) bool { return !match(c) })

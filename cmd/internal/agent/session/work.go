@@ -6,7 +6,7 @@ import (
 	"github.com/parley-mesh/parley/internal/control/api"
 )
 
-// work counts what a session has begun: its calls, running lanes and attachments. The zero value is open.
+// work counts a session's running calls, lanes and attachments. The zero value is ready to use.
 type work struct {
 	mu     sync.Mutex
 	count  int
@@ -14,7 +14,7 @@ type work struct {
 	idle   chan struct{} // made by await, and closed when count falls to 0
 }
 
-// begin counts a new piece of work, which done ends. It fails once the session stops.
+// begin counts a new piece of work, for which the caller must call done. It fails after close.
 func (w *work) begin() error {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -25,7 +25,7 @@ func (w *work) begin() error {
 	return nil
 }
 
-// extend is begin for a piece that carries on accepted work.
+// extend is like begin, but succeeds even after close. It is for continuing work that was already accepted.
 func (w *work) extend() {
 	w.mu.Lock()
 	defer w.mu.Unlock()
