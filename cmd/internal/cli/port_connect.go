@@ -83,8 +83,8 @@ func (o *connectOptions) serveListener(ctx context.Context, c *command.Invocatio
 	defer listener.Close()
 	return o.withConnector(ctx, c, to, func(connect tunnel.Connect) error {
 		c.Notice("listening at %s for %s of %s", listener.Addr(), to.Name, to.Node)
-		notes := repeatedNotes{console: c.Console}
-		listener.Serve(ctx, connect, func(err error) { notes.say(err.Error()) })
+		notes := noticeLimiter{console: c.Console}
+		listener.Serve(ctx, connect, func(err error) { notes.print(err.Error()) })
 		return nil
 	})
 }

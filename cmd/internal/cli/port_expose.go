@@ -21,31 +21,31 @@ func (spHost) ExposePort(ctx context.Context, c *command.Invocation, agent comma
 		return err
 	}
 	defer a.Close()
-	notes := repeatedNotes{console: c.Console}
+	notes := noticeLimiter{console: c.Console}
 	return command.Interruptible(ctx, func(ctx context.Context) error {
 		return a.Expose(ctx, admin.Exposure{
 			Name: spec.Name, Groups: spec.Groups, Address: spec.Address,
 			Offered: func() { c.Notice("offering %s, which is at %s", spec.Name, spec.Address) },
 			Lost:    func(err error) { c.Notice("waiting for the agent: %s", display.Line(err.Error())) },
-			Refused: func(err error) { notes.say(sprintf("could not connect a caller to %s: %v", spec.Address, err)) },
+			Refused: func(err error) { notes.print(sprintf("could not connect a caller to %s: %v", spec.Address, err)) },
 		})
 	})
 }
 
-// repeatedNotes tells of failed connections. Programs retry in a loop, so it repeats a note at most once a second.
-type repeatedNotes struct {
+// noticeLimiter tells of failed connections. Programs retry in a loop, so it repeats a note at most once a second.
+type noticeLimiter struct {
 	console *command.Console
 
-	mu   sync.Mutex
-	last string
-	said time.Time
+	mu        sync.Mutex
+	last      string
+	printedAt time.Time
 }
 
-func (n *repeatedNotes) say(note string) {
+func (n *noticeLimiter) print(note string) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	if note != n.last || time.Since(n.said) >= time.Second {
-		n.last, n.said = note, time.Now()
+	if note != n.last || time.Since(n.printedAt) >= time.Second {
+		n.last, n.printedAt = note, time.Now()
 		n.console.Notice("%s", display.Line(note))
 	}
 }

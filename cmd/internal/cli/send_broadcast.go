@@ -98,7 +98,7 @@ func (o *broadcastOptions) deliver(ctx context.Context, m admin.Cluster, d api.D
 	for {
 		r, err := m.Deliver(ctx, d)
 		lacksHome := err != nil && faultOf(err).Code == api.CodeNodeFailed // a receiver's failure is in the receipt instead
-		if !o.wait || !lacksHome && !foundNoReceiver(cmp.Or(err, d.Check(r))) || !pauseBeforeRepeat(ctx) {
+		if !o.wait || !lacksHome && !foundNoReceiver(cmp.Or(err, d.Check(r))) || !waitToRetry(ctx) {
 			return r, err
 		}
 	}
@@ -108,7 +108,7 @@ func (o *broadcastOptions) deliver(ctx context.Context, m admin.Cluster, d api.D
 func awaitOtherNode(ctx context.Context, m admin.Cluster) error {
 	for {
 		members, err := m.Members(ctx)
-		if err != nil && faultOf(err).Code == api.CodeUnreachable && pauseBeforeRepeat(ctx) {
+		if err != nil && faultOf(err).Code == api.CodeUnreachable && waitToRetry(ctx) {
 			continue // the agent may still be starting
 		}
 		if err != nil {
@@ -117,7 +117,7 @@ func awaitOtherNode(ctx context.Context, m admin.Cluster) error {
 		if slices.ContainsFunc(members, func(m api.Member) bool { return !m.Self && m.Status == "alive" }) {
 			return nil
 		}
-		if !pauseBeforeRepeat(ctx) {
+		if !waitToRetry(ctx) {
 			if slices.ContainsFunc(members, isLeafWithoutHome) {
 				return api.NewFault(api.CodeNodeFailed, api.NotDelivered, `broadcast failed (NOT DELIVERED): this node is a leaf that cannot reach any home; check this machine's network and the members`, nil)
 			}

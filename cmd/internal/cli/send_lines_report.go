@@ -114,7 +114,7 @@ func (r *linesReport) printReply(l lines.Result, reply []byte) error {
 
 // noteSuccess warns if the first message that succeeds has no receiver yet.
 func (r *linesReport) noteSuccess(l lines.Result) {
-	r.sayFailure()
+	r.flushFailure()
 	if r.message.OutcomeOf(l.Result) != r.message.Outcome() {
 		r.unhandled++
 	}
@@ -132,18 +132,18 @@ func (r *linesReport) noteSuccess(l lines.Result) {
 			sayStart(r.call, past, r.message.Start())
 		}
 		if waitsForMiss(r.message.Node, stored) {
-			r.sayAdvice(true)
+			r.printAdvice(true)
 		}
 	case r.message.Kind == api.KindPublish && p.Nodes+p.Groups+len(p.Lacking) == 0 && !r.message.Keep:
 		r.call.Notice("line %d went to no subscriber%s", l.Line, p.Hint())
 		if p.HasNoSubscribers() {
-			r.sayAdvice(true)
+			r.printAdvice(true)
 		}
 	}
 }
 
-// sayAdvice names the receivers that the lines may have been meant for.
-func (r *linesReport) sayAdvice(accepted bool) {
+// printAdvice names the receivers that the lines may have been meant for.
+func (r *linesReport) printAdvice(accepted bool) {
 	if r.advised {
 		return
 	}
@@ -168,12 +168,12 @@ func (r *linesReport) noteFailure(l lines.Result) {
 		r.failed.Last = l.Line
 		return
 	}
-	r.sayFailure()
+	r.flushFailure()
 	r.failed, r.failure = lines.Range{First: l.Line, Last: l.Line}, err
 	r.note = note
 }
 
-func (r *linesReport) sayFailure() {
+func (r *linesReport) flushFailure() {
 	if r.failure == nil {
 		return
 	}
@@ -183,7 +183,7 @@ func (r *linesReport) sayFailure() {
 	}
 	r.call.Notice("%s %s: %s", noun, r.failed, r.note)
 	if code, _ := lines.Classify(r.failure); isMiss(code) {
-		r.sayAdvice(false)
+		r.printAdvice(false)
 	}
 	r.failure = nil
 }
@@ -191,7 +191,7 @@ func (r *linesReport) sayFailure() {
 func (r *linesReport) idle(settled bool) error {
 	err := r.output(r.call.Flush())
 	if settled {
-		r.sayFailure()
+		r.flushFailure()
 	}
 	return err
 }

@@ -124,8 +124,8 @@ func subscriptionGroupAdvice(s api.Subscription, topic string) string {
 // receiverPoll is the time between two attempts.
 const receiverPoll = 100 * time.Millisecond
 
-// pauseBeforeRepeat waits for the next attempt. It returns false if ctx leaves no time for one.
-func pauseBeforeRepeat(ctx context.Context) bool {
+// waitToRetry waits for the next attempt. It returns false if ctx leaves no time for one.
+func waitToRetry(ctx context.Context) bool {
 	if remaining(ctx) <= 2*receiverPoll {
 		return false
 	}
@@ -139,7 +139,7 @@ func awaitingSubscriber(m api.Sender) func(context.Context, api.Delivery) (api.R
 		for {
 			r, err := m.Deliver(ctx, d)
 			waits := err == nil && d.Kind == api.KindPublish && d.Wait && r.Published.Nodes+r.Published.Groups == 0
-			if !waits || !pauseBeforeRepeat(ctx) {
+			if !waits || !waitToRetry(ctx) {
 				return r, err
 			}
 		}
