@@ -15,7 +15,7 @@ import (
 	"github.com/parley-mesh/parley/internal/text/display"
 )
 
-// mapReader is the copy of the local agent, or that of a temporary node.
+// A mapReader reads a shared map from the local agent or from a temporary node.
 type mapReader interface {
 	Get(ctx context.Context, key string) (json.RawMessage, error)
 	List(ctx context.Context, prefix string) iter.Seq2[api.MapEntry, error]
@@ -28,7 +28,7 @@ func (m fetchedMap) Get(_ context.Context, key string) (json.RawMessage, error) 
 	return m.Map.Get(key), nil
 }
 
-// read runs do with the map that the first argument names, until an interrupt.
+// read calls do with the map named by the first argument. An interrupt cancels the context.
 func (o *mapOptions) read(ctx context.Context, c *command.Invocation, do func(context.Context, mapReader) error) error {
 	if len(o.Join) == 0 {
 		c.BufferOutput()
@@ -144,7 +144,7 @@ func (o *mapListOptions) listMaps(ctx context.Context, c *command.Invocation) er
 
 var syncColours = map[api.Sync]string{api.SyncCaughtUp: green, api.SyncBehind: yellow, api.SyncConflict: red}
 
-// mapSpelling returns a map as --map names it.
+// mapSpelling formats a map as a --map value.
 func mapSpelling(m api.MapInfo) string {
 	switch {
 	case m.Owned:
@@ -161,7 +161,7 @@ func (o *mapWatchOptions) Run(ctx context.Context, c *command.Invocation) error 
 	return o.read(ctx, c, func(ctx context.Context, m mapReader) error {
 		for e, err := range m.Watch(ctx, c.Arg(1)) {
 			if ctx.Err() != nil {
-				break // an interrupt is the usual end
+				break // an interrupt is the normal way to stop watching
 			}
 			if err != nil {
 				return err
@@ -186,10 +186,10 @@ func changeType(e api.MapEntry) string {
 
 // mapRecord is a line of --json.
 type mapRecord struct {
-	Type  string          `json:"type,omitempty"` // only of a watch
+	Type  string          `json:"type,omitempty"` // only for "map watch"
 	Key   *string         `json:"key,omitempty"`
 	Value json.RawMessage `json:"value,omitempty"`
-	Error *api.Fault      `json:"error,omitempty"` // in place of Value
+	Error *api.Fault      `json:"error,omitempty"` // set instead of Value
 	Sync  api.Sync        `json:"sync,omitempty"`
 }
 
@@ -214,7 +214,7 @@ func (o *mapOptions) printEntry(c *command.Invocation, kind string, e api.MapEnt
 // htmlEscapes undoes the escapes that encoding/json adds for web pages. The first pair skips an escaped backslash.
 var htmlEscapes = strings.NewReplacer(`\\`, `\\`, `\u003c`, "<", `\u003e`, ">", `\u0026`, "&")
 
-// readable returns the same value as people write it, so that a URL keeps its "&".
+// readable removes HTML escapes from a JSON value, so that a URL keeps its "&".
 func readable(value json.RawMessage) json.RawMessage {
 	return json.RawMessage(htmlEscapes.Replace(string(value)))
 }

@@ -31,7 +31,8 @@ func (o *mapSetOptions) Run(ctx context.Context, c *command.Invocation) error {
 	return o.write(ctx, c, func(ctx context.Context, m agentconn.Map) error { return m.Set(ctx, c.Arg(1), value, o.isDefault) })
 }
 
-// value returns the JSON to set. It never guesses: 1.10 or true would otherwise change the type of a key that has text.
+// value returns the JSON to set. Only --text makes it a string, because guessing would turn text such as 1.10 or true
+// into another type.
 func (o *mapSetOptions) value(c *command.Invocation) ([]byte, error) {
 	value, err := givenValue(c)
 	if err != nil {
@@ -39,7 +40,7 @@ func (o *mapSetOptions) value(c *command.Invocation) ([]byte, error) {
 	}
 	isUTF8 := utf8.Valid(value)
 	if o.text {
-		value, _ = json.Marshal(string(value)) // every string has an encoding
+		value, _ = json.Marshal(string(value)) // marshaling a string cannot fail
 	}
 	switch {
 	case len(value) > api.MaxMessage:
@@ -60,7 +61,7 @@ func givenValue(c *command.Invocation) (value []byte, err error) {
 		return []byte(c.Arg(2)), nil
 	}
 	if isGiven || c.HasInput() {
-		value, err = io.ReadAll(io.LimitReader(c.Stdin, api.MaxMessage+2)) // too much also without the newline
+		value, err = io.ReadAll(io.LimitReader(c.Stdin, api.MaxMessage+2)) // enough to detect an oversized value after trimming the newline
 	}
 	if err != nil {
 		return nil, usage("cannot read the value from standard input: %v", err)
@@ -79,7 +80,6 @@ func (o *mapDeleteOptions) Run(ctx context.Context, c *command.Invocation) error
 	return o.write(ctx, c, func(ctx context.Context, m agentconn.Map) error { return m.Delete(ctx, c.Arg(1)) })
 }
 
-// write makes a change, and with --json prints its record.
 func (o *mapOptions) write(ctx context.Context, c *command.Invocation, change func(context.Context, agentconn.Map) error) error {
 	err := o.withAgentsMap(ctx, c, change)
 	if err != nil || !o.json {

@@ -139,8 +139,8 @@ func (o *outboxRemoveOptions) Run(ctx context.Context, c *command.Invocation) er
 	return o.eachMessage(ctx, c, messageAction{done: "removed", do: removeMessage})
 }
 
-// needsJobRoute reports whether the agent has denied a call on its outbox. A user in the socket's group may use only the
-// job routes, which reveal less about a message.
+// needsJobRoute reports whether the agent denied an outbox call. Users in the socket's group may use only the job
+// API, which reveals less about a message.
 func needsJobRoute(err error) bool { return err != nil && faultOf(err).Code == api.CodeForbidden }
 
 func removeMessage(ctx context.Context, a *admin.Client, id string) (any, string, error) {
@@ -160,7 +160,7 @@ func removeMessage(ctx context.Context, a *admin.Client, id string) (any, string
 	return job, "removed " + id, nil
 }
 
-// removedText says what became of a removed message, and of its handler.
+// removedText describes what happened to a removed message and its handler.
 func removedText(id string, e *api.OutboxEntry) string {
 	text, node := "removed "+id, cmp.Or(e.Member, e.Node)
 	switch {
@@ -228,7 +228,6 @@ func outboxText(o api.OutboxInfo) string {
 	return text
 }
 
-// maxCompleted is how many messages are offered for completion.
 const maxCompleted = 200
 
 func (o *outboxIDOptions) completeIDs(ctx context.Context, c *command.Invocation) []string {

@@ -18,16 +18,16 @@ import (
 // maxOutboxCalls limits the concurrent calls of "outbox rm" and "outbox retry". Concurrent calls share disk syncs.
 const maxOutboxCalls = 64
 
-// messageAction is what a command does with each message ID among its arguments.
+// A messageAction is an operation that a command applies to each message ID in its arguments.
 type messageAction struct {
 	done     string // describes the action in a summary
-	requeues bool   // the order of the calls for one node becomes the order of delivery
+	requeues bool   // calls for one node must be sequential, because their order becomes the delivery order
 
 	// do returns a JSON record and a line of text.
 	do func(ctx context.Context, a *admin.Client, id string) (any, string, error)
 }
 
-// messageCall is the action on one message. Its results are valid once finished is closed.
+// A messageCall is the action applied to one message. Its results are valid once finished is closed.
 type messageCall struct {
 	receiver string
 	finished chan struct{}
@@ -43,13 +43,13 @@ type messageBatch struct {
 	messageAction
 	call    *command.Invocation
 	json    bool
-	timeout time.Duration // of each call
+	timeout time.Duration // per call
 
 	running   sync.WaitGroup
 	pending   []*messageCall // started, but not yet printed
 	started   int
 	succeeded int
-	failure   error // the first one
+	failure   error // the first error
 	stopped   bool  // the agent does not respond, so each further call would only wait for its timeout
 }
 
@@ -86,7 +86,7 @@ func (b *messageBatch) run(ctx context.Context, a *admin.Client, ids []string) e
 }
 
 func receiverOfID(id string) string {
-	parsed, _ := outbox.ParseID(id) // checkMessageIDs has accepted it
+	parsed, _ := outbox.ParseID(id) // already validated by checkMessageIDs
 	return parsed.Node
 }
 
@@ -114,7 +114,7 @@ func (b *messageBatch) start(ctx context.Context, a *admin.Client, id string) {
 	})
 }
 
-// printNext waits for the oldest pending call and prints its result. It returns only errors of the output.
+// printNext waits for the oldest pending call and prints its result. It returns an error only if printing fails.
 func (b *messageBatch) printNext() error {
 	m := b.pending[0]
 	b.pending = b.pending[1:]
@@ -145,7 +145,6 @@ func (b *messageBatch) noteFailure(m *messageCall) {
 	}
 }
 
-// summary returns the command's error.
 func (b *messageBatch) summary(ctx context.Context, total int) error {
 	if b.succeeded == total {
 		return nil

@@ -14,13 +14,14 @@ import (
 	"github.com/parley-mesh/parley/internal/control/api"
 )
 
-// outboxRows is the number of rows that are aligned together. The whole list may not fit into memory.
+// outboxRows is the number of rows that are buffered and aligned together, because the whole list may not fit in
+// memory.
 const outboxRows = 1000
 
-// smallOutbox is the most messages that "parley outbox" lists. It counts those of a larger one.
+// smallOutbox is the maximum number of messages that "parley outbox" lists. A larger outbox is summarized per
+// receiver.
 const smallOutbox = 100
 
-// outboxOptions are those of "parley outbox" without a subcommand.
 type outboxOptions struct{ outboxListOptions }
 
 func (o *outboxOptions) Run(ctx context.Context, c *command.Invocation) error {
@@ -91,7 +92,8 @@ func (o *outboxListOptions) Run(ctx context.Context, c *command.Invocation) erro
 	})
 }
 
-// entries yields the list. --timeout limits each wait for the agent, so a long list or a slow reader does not end it.
+// entries yields the outbox entries. --timeout limits each wait for the agent, so a long list or a slow reader does
+// not cause a timeout.
 func (o *outboxListOptions) entries(ctx context.Context, a *admin.Client) iter.Seq2[api.OutboxEntry, error] {
 	return func(yield func(api.OutboxEntry, error) bool) {
 		ctx, cancel := context.WithCancel(ctx)
@@ -179,7 +181,7 @@ func outboxRow(e *api.OutboxEntry) []cell {
 	if e.State == api.StateDelayed {
 		why = delayedText(e)
 	}
-	topic := "-" // of a record that is damaged
+	topic := "-" // a damaged record has no topic
 	if e.Topic != "" {
 		topic = e.Topic
 	}
@@ -196,12 +198,12 @@ func outboxRow(e *api.OutboxEntry) []cell {
 	}
 }
 
-// runningText says where and for how long the handler of e has run.
+// runningText describes where and for how long the handler of e has been running.
 func runningText(e *api.OutboxEntry) string {
 	return sprintf("%s has been running it for %s", cmp.Or(e.Member, e.Node), age(*e.RunningSince))
 }
 
-// delayedText says when e begins, and why its handler has put it off.
+// delayedText describes when e starts, and why its handler postponed it.
 func delayedText(e *api.OutboxEntry) string {
 	text := sprintf("starts in %v, at %s", max(time.Until(e.At), 0).Round(time.Second), e.At.Local().Format(time.RFC3339))
 	if e.Why != "" {

@@ -33,7 +33,7 @@ $ parley outbox result --no-wait --json node2/17 | jq -r .state`,
 	}
 }
 
-// jobRound is the time of one call for a job. A longer wait takes several, so that it notices a frozen agent.
+// jobRound is the timeout of one job query. A longer wait makes several queries, so that it detects a frozen agent.
 const jobRound = 15 * time.Second
 
 type outboxResultOptions struct {
@@ -81,7 +81,8 @@ func askForJob(ctx context.Context, a *admin.Client, id string, wait bool) (api.
 	return a.Job(ctx, id, wait)
 }
 
-// awaitJob returns the state of a job when that or ctx has ended. It waits for an agent or a shared outbox that is down.
+// awaitJob waits until a job finishes or ctx is done, and returns its state. It keeps waiting while the agent or the
+// shared outbox is down.
 func awaitJob(ctx context.Context, c *command.Invocation, a *admin.Client, id string) (job api.Job, err error) {
 	wasAway := false
 	err = agentconn.Reconnect(ctx, func(connected func()) (again bool, err error) {
@@ -107,7 +108,7 @@ func awaitJob(ctx context.Context, c *command.Invocation, a *admin.Client, id st
 	return job, err
 }
 
-// print writes the result or the state. The error says why there is no result.
+// print writes the job's result or, with --json, its state. It returns an error if there is no result.
 func (o *outboxResultOptions) print(c *command.Invocation, job api.Job) (err error) {
 	if o.json {
 		shown := struct {

@@ -14,7 +14,6 @@ import (
 	"github.com/parley-mesh/parley/internal/text/display"
 )
 
-// Colours of table cells.
 const (
 	plain  = ""
 	green  = "\x1b[32m"
@@ -25,15 +24,13 @@ const (
 	reset  = "\x1b[0m"
 )
 
-// colours reports whether standard output is coloured.
+// colours reports whether standard output should be coloured.
 func colours(c *command.Invocation) bool {
 	return c.Getenv("NO_COLOR") == "" && c.Getenv("TERM") != "dumb" && terminal.ShowsEscapes(c.Stdout)
 }
 
-// cell is one field of a table.
 type cell struct{ text, colour string }
 
-// printTable writes rows in columns.
 func printTable(c *command.Invocation, rows [][]cell) { _ = c.Print(tableText(c, rows)) }
 
 // tableText lays rows out in columns. It escapes every cell.
@@ -73,8 +70,6 @@ func tableText(c *command.Invocation, rows [][]cell) string {
 // millis returns d in milliseconds, for JSON.
 func millis(d time.Duration) float64 { return float64(d.Microseconds()) / 1000 }
 
-// Short names for what most messages need.
-
 func sprintf(format string, args ...any) string { return fmt.Sprintf(format, args...) }
 func quote(s string) string                     { return strconv.Quote(s) }
 func short(d time.Duration) string              { return display.Duration(d) }
@@ -87,7 +82,7 @@ func age(since time.Time) string {
 	return time.Since(since).Round(time.Second).String()
 }
 
-// tagText writes tags in the order of their keys.
+// tagText formats tags, sorted by key.
 func tagText(tags map[string]string) string {
 	if len(tags) == 0 {
 		return "-"
@@ -99,7 +94,6 @@ func tagText(tags map[string]string) string {
 	return strings.Join(out, ",")
 }
 
-// printEach writes each record as one line of JSON.
 func printEach[T any](c *command.Invocation, records []T) error {
 	for _, r := range records {
 		if err := c.PrintJSON(r); err != nil {

@@ -11,20 +11,20 @@ import (
 // is not safe for concurrent use.
 type statusLine struct {
 	terminal io.Writer
-	width    int // of the line on the terminal; 0: there is none
+	width    int // width of the displayed line; 0 if there is none
 }
 
-// draw replaces the line. The text must be escaped.
+// draw replaces the line. The caller must have escaped text.
 func (l *statusLine) draw(text string) {
 	line := []rune(text)
 	if columns := terminal.Columns(l.terminal); columns > 1 && len(line) >= columns {
-		line = line[len(line)-columns+1:] // a line that wraps cannot be replaced, so its beginning is cut off
+		line = line[len(line)-columns+1:] // a wrapped line cannot be redrawn, so drop its beginning
 	}
 	fmt.Fprintf(l.terminal, "\r%-*s", l.width, string(line))
 	l.width = len(line)
 }
 
-// clear erases the line, so that other output can take its place.
+// clear erases the line before other output is written.
 func (l *statusLine) clear() {
 	if l.width > 0 {
 		l.draw("")

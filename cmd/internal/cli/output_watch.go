@@ -13,7 +13,7 @@ import (
 	"github.com/parley-mesh/parley/internal/control/api"
 )
 
-// repeat calls update count times, or with 0 until an interrupt. Each call has --timeout.
+// repeat calls update count times, or until an interrupt if count is 0. --timeout applies to each call.
 func (o *clusterOptions) repeat(ctx context.Context, c *command.Invocation, count int, interval time.Duration, update func(context.Context, admin.Cluster) error) error {
 	if o.timeout <= 0 {
 		return usage("--timeout is %v; it must be greater than 0", o.timeout)
@@ -44,7 +44,7 @@ func onScreen(c *command.Invocation) bool {
 	return c.Getenv("TERM") != "dumb" && terminal.ShowsEscapes(c.Stdout)
 }
 
-// redraw replaces the screen's content by text. Other outputs get text and an empty line.
+// redraw replaces the screen's content with text. If the output is not a terminal, it prints text and an empty line.
 func redraw(c *command.Invocation, text string) error {
 	if onScreen(c) {
 		text = screenFrame(text, terminal.Rows(c.Stdout))
@@ -52,8 +52,8 @@ func redraw(c *command.Invocation, text string) error {
 	return c.Print(text + "\n")
 }
 
-// screenFrame cuts text to a screen's height, 0 if unknown, and adds the codes that draw it over the last frame.
-// It leaves no mode set, so a terminal is usable however the program ends.
+// screenFrame truncates text to the screen height (0 if unknown), and adds the escape codes that draw it over the
+// previous frame. It leaves no mode set, so the terminal stays usable however the program exits.
 func screenFrame(text string, height int) string {
 	const home, eraseLine, eraseBelow, wrapOff, wrapOn = "\x1b[H", "\x1b[K", "\x1b[J", "\x1b[?7l", "\x1b[?7h"
 	lines, foot := strings.Split(text, "\n"), "Press Ctrl-C to exit."
@@ -66,8 +66,8 @@ func screenFrame(text string, height int) string {
 	return home + wrapOff + strings.Join(append(lines, foot), eraseLine+"\n") + eraseBelow + wrapOn
 }
 
-// watchMembers redraws the table on a terminal. Elsewhere it repeats the table after
-// each change, and with --json the members that changed.
+// watchMembers redraws the table on a terminal. Otherwise it prints the table again after each change or, with
+// --json, only the changed members.
 func (o *membersOptions) watchMembers(ctx context.Context, c *command.Invocation, keep func(api.Member) bool) error {
 	var shown map[string]api.Member
 	return o.repeat(ctx, c, 0, 500*time.Millisecond, func(ctx context.Context, m admin.Cluster) error {
@@ -77,10 +77,10 @@ func (o *membersOptions) watchMembers(ctx context.Context, c *command.Invocation
 		}
 		before := shown
 		shown = make(map[string]api.Member)
-		var changed []api.Member // also those that have just ceased to match
+		var changed []api.Member // includes members that no longer match the filter
 		for _, m := range all {
 			old, was := before[m.Name]
-			old.Route = m.Route // a connection of this node is no change of the member
+			old.Route = m.Route // a route change is not a change of the member
 			if keep(m) {
 				shown[m.Name] = m
 			}

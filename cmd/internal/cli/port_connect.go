@@ -66,7 +66,7 @@ func (o *connectOptions) Run(ctx context.Context, c *command.Invocation) error {
 		})
 	})
 	if sig, ok := errors.AsType[*command.SignalError](err); ok && sig.Signal == syscall.SIGHUP {
-		return silentError{err} // ssh ends each ProxyCommand so
+		return silentError{err} // ssh stops its ProxyCommand with SIGHUP
 	}
 	return err
 }
@@ -118,7 +118,7 @@ func stdioOf(c *command.Invocation) tunnel.End {
 	return tunnel.Stdio(c.Stdin, out, terminal.IsTerminal(keyboard))
 }
 
-// escapingWriter keeps the bytes of another node from controlling a terminal.
+// escapingWriter escapes control characters, so that another node cannot control the terminal.
 type escapingWriter struct{ terminal io.Writer }
 
 func (w escapingWriter) Write(b []byte) (int, error) {

@@ -32,7 +32,8 @@ func (spHost) ExposePort(ctx context.Context, c *command.Invocation, agent comma
 	})
 }
 
-// noticeLimiter tells of failed connections. Programs retry in a loop, so it repeats a note at most once a second.
+// noticeLimiter reports failed connections. It prints a repeated message at most once per second, because clients
+// often retry in a loop.
 type noticeLimiter struct {
 	console *command.Console
 

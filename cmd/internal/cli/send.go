@@ -88,7 +88,7 @@ func (o *sendOptions) Run(ctx context.Context, c *command.Invocation) error {
 	kind := api.KindSend
 	if o.outbox {
 		kind = api.KindOutbox
-	} else if o.forceFrom != command.FromFlag { // a variable is a setting for the sends that store
+	} else if o.forceFrom != command.FromFlag { // a variable or configuration key applies only to --outbox sends
 		o.to.Force = false
 	}
 	if err := o.job.accept(&o.to); err != nil {

@@ -87,7 +87,7 @@ func (o *broadcastOptions) Run(ctx context.Context, c *command.Invocation) error
 	})
 }
 
-// deliver sends d. With --wait it does so again for as long as no node has had it.
+// deliver sends d. With --wait it retries until some node receives it.
 func (o *broadcastOptions) deliver(ctx context.Context, m admin.Cluster, d api.Delivery) (api.Result, error) {
 	d.Wait = o.wait
 	if o.wait && d.Node == "" {
@@ -126,7 +126,7 @@ func awaitOtherNode(ctx context.Context, m admin.Cluster) error {
 	}
 }
 
-// report prints the receipt of a reliable broadcast, node by node, and returns its fault.
+// report prints the per-node receipt of a reliable broadcast, and returns an error if the broadcast failed.
 func (o *broadcastOptions) report(c *command.Invocation, d api.Delivery, result api.Result, took time.Duration) error {
 	r := result.Receipt
 	var lines []receiptLine
@@ -149,7 +149,7 @@ func (o *broadcastOptions) report(c *command.Invocation, d api.Delivery, result 
 	}
 	if !o.json {
 		verb := "handled by"
-		if len(r.Handled) < r.Members { // some cannot acknowledge
+		if len(r.Handled) < r.Members { // some members cannot acknowledge
 			verb = "sent to"
 		}
 		c.Notice("%s %s in %s", verb, who, short(took))

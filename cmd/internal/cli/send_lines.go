@@ -15,7 +15,7 @@ import (
 	"github.com/parley-mesh/parley/internal/control/api"
 )
 
-// linesHelp ends the description of each command that has --lines.
+// linesHelp is appended to the description of each command that has --lines.
 const linesHelp = `
 
 With --lines, each line of standard input or --file is sent as a message as soon as it is
@@ -31,7 +31,7 @@ handle them in order.`
 
 const linesHeading = "One message per line"
 
-// maxLinesKey leaves room in an idempotency key for the number of a line.
+// maxLinesKey leaves space in an idempotency key for the line number.
 const maxLinesKey = codec.MaxKey - 16
 
 // linesOptions are --lines and the flags that go with it.
@@ -41,7 +41,7 @@ type linesOptions struct {
 	keepGoing bool
 	fromLine  int
 
-	parallelAlso string // completes the help of --parallel, for a command that also uses it without --lines
+	parallelAlso string // extra help text for --parallel, for a command that also uses it without --lines
 
 	parallelFrom, keepGoingFrom, fromLineFrom command.Source
 }
@@ -68,7 +68,8 @@ func (o *linesOptions) check() error {
 	return nil
 }
 
-// sendLines sends a message for each line of the input. A BODY would be the argument at position bodyAt.
+// sendLines sends a message for each line of the input. bodyAt is the position of the BODY argument, which must be
+// absent or "-".
 func (o *messageOptions) sendLines(ctx context.Context, c *command.Invocation, kind string, to api.SendOptions, bodyAt int) error {
 	d, err := o.emptyMessage(kind, to)
 	switch {
@@ -85,7 +86,7 @@ func (o *messageOptions) sendLines(ctx context.Context, c *command.Invocation, k
 	}
 	defer in.Close()
 
-	// A closed standard output must not end the program before it has said which lines were sent.
+	// A closed standard output must not kill the program before it has reported which lines were sent.
 	pipe := make(chan os.Signal, 1)
 	signal.Notify(pipe, syscall.SIGPIPE)
 	defer signal.Stop(pipe)
@@ -111,7 +112,7 @@ func (o *messageOptions) sendLines(ctx context.Context, c *command.Invocation, k
 	})
 }
 
-// sendLinesAsNode sends the lines from a temporary node. Joining and leaving each have the time of --timeout.
+// sendLinesAsNode sends the lines from a temporary node. --timeout applies separately to joining and to leaving.
 func (o *messageOptions) sendLinesAsNode(ctx context.Context, c *command.Invocation, in io.Reader, cfg lines.Config, report *linesReport) error {
 	joining, cancel := context.WithTimeout(ctx, o.timeout)
 	defer cancel()
@@ -130,7 +131,7 @@ func (o *messageOptions) sendLinesAsNode(ctx context.Context, c *command.Invocat
 	return report.summary(summary)
 }
 
-// openLines returns --file or standard input. bodies are the arguments in the place of a BODY.
+// openLines opens --file or standard input. bodies are the arguments from the BODY position on.
 func (o *messageOptions) openLines(c *command.Invocation, bodies []string) (io.ReadCloser, error) {
 	switch {
 	case len(bodies) > 1, len(bodies) == 1 && (bodies[0] != "-" || o.file != ""):

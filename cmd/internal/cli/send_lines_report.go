@@ -18,20 +18,20 @@ type linesReport struct {
 	message   api.Delivery
 	json      bool
 	keepGoing bool
-	advise    func(accepted bool) string // adviseAbout for the message
+	advise    func(accepted bool) string // calls adviseAbout for the message
 
-	advised    bool        // the look for other receivers is made only once
-	failed     lines.Range // consecutive lines that have failed alike, and are not yet named on standard error
-	failure    error       // of the first of them
-	note       string      // what is printed for them
-	blanks     int         // empty lines that stand for failed requests, and are not yet printed
-	succeeded  bool        // some line has
+	advised    bool        // the search for other receivers runs only once
+	failed     lines.Range // consecutive lines with the same failure, not yet reported
+	failure    error       // error of the first line in failed
+	note       string      // text to print for failed
+	blanks     int         // pending empty output lines, one per failed request
+	succeeded  bool        // at least one line has succeeded
 	unhandled  int64       // acknowledged publishes that succeeded without a subscriber
-	escaped    bool        // a line end in a reply was
+	escaped    bool        // the notice about escaped newlines has been printed
 	outputLost error
 }
 
-// The JSON results of a line.
+// These are the JSON records for the result of one line.
 type (
 	sentLine struct {
 		Line int64 `json:"line"`
@@ -54,7 +54,6 @@ type (
 	}
 )
 
-// line prints the result of one line.
 func (r *linesReport) line(l lines.Result) error {
 	if l.Err != nil {
 		r.noteFailure(l)
@@ -89,10 +88,10 @@ func (r *linesReport) record(l lines.Result) any {
 	return sentLine{l.Line, s}
 }
 
-// printReply prints one line for each request or job, so that the output lines up with the input.
+// printReply prints exactly one line for each request or job, so that output lines correspond to input lines.
 func (r *linesReport) printReply(l lines.Result, reply []byte) error {
 	if l.Err != nil && !r.keepGoing {
-		r.blanks++ // they are needed only before a later reply
+		r.blanks++ // needed only if a later reply follows
 		return nil
 	}
 	if line, ends := bytes.CutSuffix(reply, []byte("\n")); ends {
@@ -112,7 +111,7 @@ func (r *linesReport) printReply(l lines.Result, reply []byte) error {
 	return r.call.PrintBodyLine(reply)
 }
 
-// noteSuccess warns if the first message that succeeds has no receiver yet.
+// noteSuccess records a successful line. For the first one, it warns if there is no receiver yet.
 func (r *linesReport) noteSuccess(l lines.Result) {
 	r.flushFailure()
 	if r.message.OutcomeOf(l.Result) != r.message.Outcome() {
@@ -142,7 +141,7 @@ func (r *linesReport) noteSuccess(l lines.Result) {
 	}
 }
 
-// printAdvice names the receivers that the lines may have been meant for.
+// printAdvice suggests, at most once, the receivers that the user may have meant.
 func (r *linesReport) printAdvice(accepted bool) {
 	if r.advised {
 		return
@@ -157,7 +156,7 @@ func (r *linesReport) printAdvice(accepted bool) {
 	}
 }
 
-// noteFailure joins l to the failed lines before it, if the same note would be printed for it.
+// noteFailure records a failed line. Consecutive lines with the same error are reported together.
 func (r *linesReport) noteFailure(l lines.Result) {
 	err := l.Err
 	for _, f := range failureLines(l.Published.Failed) {
@@ -196,7 +195,7 @@ func (r *linesReport) idle(settled bool) error {
 	return err
 }
 
-// output words the error of a write to standard output.
+// output records the first error from writing to standard output, and returns it from then on.
 func (r *linesReport) output(err error) error {
 	if err != nil && r.outputLost == nil {
 		r.outputLost = fmt.Errorf("cannot print the results: %w", err)
@@ -204,7 +203,7 @@ func (r *linesReport) output(err error) error {
 	return r.outputLost
 }
 
-// summary says what became of all lines, as a note or as the error.
+// summary reports the overall result: as a notice if all lines succeeded, and otherwise as the returned error.
 func (r *linesReport) summary(s lines.Summary) error {
 	d := r.message
 	what := d.Kind + " to " + d.Node

@@ -15,12 +15,14 @@ import (
 	"github.com/parley-mesh/parley/internal/text/display"
 )
 
-// This file has the advice for a user who takes a subscriber for a listener, or a subscription group for a @GROUP.
+// This file handles messages that find no receiver. Most of it is advice for users who confuse a subscriber with a
+// listener, or a subscription group with a @GROUP.
 
-// nearbyTime is the longest that a command looks for other receivers after its message has found none.
+// nearbyTime limits the search for other receivers after a message has found none.
 const nearbyTime = time.Second
 
-// nearby returns what m finds in time. An agent that does not know the call finds nothing.
+// nearby searches for receivers that the user may have meant. The result is empty after a timeout, or if the agent is
+// too old for the call.
 func nearby(ctx context.Context, m admin.Cluster, miss api.Miss) api.Nearby {
 	ctx, cancel := context.WithTimeout(ctx, nearbyTime)
 	defer cancel()
@@ -28,23 +30,24 @@ func nearby(ctx context.Context, m admin.Cluster, miss api.Miss) api.Nearby {
 	return near
 }
 
-// withReceiver is withCluster for a command that sends d to listeners. If d finds none, the error says where it may belong.
+// withReceiver is withCluster for a command that sends d to listeners. If d finds no listener, the error suggests
+// other receivers.
 func (o *clusterOptions) withReceiver(ctx context.Context, c *command.Invocation, d api.Delivery, do func(context.Context, admin.Cluster) error) error {
 	return o.withCluster(ctx, c, func(ctx context.Context, m admin.Cluster) error {
 		return explainMiss(ctx, m, api.Miss{Kind: d.Kind, Node: d.Node, Topic: d.Topic}, do(ctx, m))
 	})
 }
 
-// isMiss reports whether code means that a message has found no listener or member.
+// isMiss reports whether code means that a message found no listener or group member.
 func isMiss(code api.Code) bool { return code == api.CodeNoListener || code == api.CodeEmptyGroup }
 
-// waitsForMiss reports whether a message that is stored for node would have failed so without the outbox.
+// waitsForMiss reports whether a stored message is waiting because node has no listener or group member for it.
 func waitsForMiss(node string, s api.Stored) bool {
 	return s.Warning != "" || codec.IsGroup(node) && s.Receiver == api.ReceiverUnknown
 }
 
-// explainMiss replaces the advice of a fault for lack of a listener or member, if it finds a better one.
-// It returns any other err as it is.
+// explainMiss gives an error about a missing listener or group member more specific advice, if there is any. It
+// returns other errors unchanged.
 func explainMiss(ctx context.Context, m admin.Cluster, miss api.Miss, err error) error {
 	f, ok := errors.AsType[*api.Fault](err)
 	if !ok || f.Reason == "" || !isMiss(f.Code) {
@@ -57,17 +60,17 @@ func explainMiss(ctx context.Context, m admin.Cluster, miss api.Miss, err error)
 	return f.WithAdvice(api.Advise("%s", advice))
 }
 
-// adviseAbout looks for the receivers that d may have been meant for, and returns advice or "".
-// accepted is that of api.Miss.
+// adviseAbout returns advice about the receivers that d may have been meant for, or "". accepted sets
+// api.Miss.Accepted.
 func adviseAbout(ctx context.Context, m admin.Cluster, d api.Delivery, accepted bool) string {
 	miss := api.Miss{Kind: d.Kind, Node: d.Node, Topic: d.Topic, Accepted: accepted}
-	if d.Kind == api.KindOutbox { // the same listeners get it
+	if d.Kind == api.KindOutbox { // stored messages go to the same listeners as sends
 		miss.Kind = api.KindSend
 	}
 	return missAdvice(nearby(ctx, m, miss), miss)
 }
 
-// missAdvice says how to reach the receivers in near. It is empty if there are none.
+// missAdvice explains how to reach the receivers in near. It returns "" if there are none.
 func missAdvice(near api.Nearby, miss api.Miss) string {
 	var advice []string
 	if near.Listener != "" {
@@ -107,7 +110,7 @@ func subscriberAdvice(s api.Subscription, miss api.Miss) string {
 		display.Word(s.Node), display.Word(s.Pattern), display.Argument(miss.Topic, "TOPIC"), miss.Kind)
 }
 
-// subscriptionGroupAdvice says how to reach the group of s. topic may be empty.
+// subscriptionGroupAdvice explains how to reach the subscription group of s. topic may be empty.
 func subscriptionGroupAdvice(s api.Subscription, topic string) string {
 	switch {
 	case !strings.Contains(s.Pattern, "*"):
@@ -119,17 +122,18 @@ func subscriptionGroupAdvice(s api.Subscription, topic string) string {
 		display.Word(s.Group), display.Word(s.Pattern), display.Argument(topic, "TOPIC"), display.Argument(s.Group, "NAME"))
 }
 
-// This file has --wait for publish and broadcast. For a message to one receiver the agent does the waiting.
+// The rest of this file implements --wait for publish and broadcast. For a message to a single receiver, the agent
+// does the waiting.
 
 // receiverPoll is the time between two attempts.
 const receiverPoll = 100 * time.Millisecond
 
-// waitToRetry waits for the next attempt. It returns false if ctx leaves no time for one.
+// waitToRetry sleeps until the next attempt. It returns false if ctx leaves no time for one.
 func waitToRetry(ctx context.Context) bool {
 	if remaining(ctx) <= 2*receiverPoll {
 		return false
 	}
-	await.Sleep(ctx, receiverPoll) // after an interrupt the next call fails
+	await.Sleep(ctx, receiverPoll) // after an interrupt, the next call reports the error
 	return true
 }
 
@@ -146,7 +150,8 @@ func awaitingSubscriber(m api.Sender) func(context.Context, api.Delivery) (api.R
 	}
 }
 
-// foundNoReceiver reports whether err says that a message went to nobody, for lack of a member or listener.
+// foundNoReceiver reports whether err means that a message was not delivered because there was no listener or group
+// member.
 func foundNoReceiver(err error) bool {
 	f, ok := errors.AsType[*api.Fault](err)
 	return ok && f.Outcome == api.NotDelivered && (f.Code == api.CodeNoListener || f.Code == api.CodeEmptyGroup)

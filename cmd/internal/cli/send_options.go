@@ -12,8 +12,8 @@ import (
 	"github.com/parley-mesh/parley/internal/control/api"
 )
 
-// messageOptions are the flags of the commands that send to a receiver. Each command declares
-// those that it has, mostly bound to the fields of to.
+// messageOptions are the flags of the commands that send to a receiver. Each command declares only the flags that it
+// supports. Most of them set fields of to.
 type messageOptions struct {
 	clusterOptions
 	to      api.SendOptions
@@ -58,7 +58,8 @@ func (o *messageOptions) waitFlag(f *command.Flags) {
 	f.Bool(&o.wait, "wait", "wait up to --timeout for the local agent, the receiver and its listener").Alias("w")
 }
 
-// target returns the node or group of the first argument, with the checked options. op is as for api.SendOptions.CheckOptions.
+// target returns the validated send options for the node or group in the first argument. op is passed to
+// api.SendOptions.CheckOptions.
 func (o *messageOptions) target(c *command.Invocation, op string) (api.SendOptions, error) {
 	if err := cmp.Or(checkReceiver(c.Arg(0)), o.lines.check()); err != nil {
 		return o.to, err
@@ -73,7 +74,7 @@ func (o *messageOptions) target(c *command.Invocation, op string) (api.SendOptio
 	return to, to.CheckOptions(op)
 }
 
-// options returns the options for a receiver, after checking each flag on its own.
+// options returns the send options for receiver. It validates each flag, but not their combination.
 func (o *messageOptions) options(receiver string) (api.SendOptions, error) {
 	to := o.to
 	to.Node, to.Wait = receiver, o.wait
@@ -124,11 +125,11 @@ func (o *messageOptions) message(c *command.Invocation, kind string, to api.Send
 	return d, err
 }
 
-// emptyMessage is message without a body.
+// emptyMessage is like message, but does not read a body.
 func (o *messageOptions) emptyMessage(kind string, to api.SendOptions) (api.Delivery, error) {
 	var lines []string
 	for _, line := range o.headers {
-		// A name has no blanks, and a value no line end, such as that of a file with CRLF.
+		// Trim leading blanks from the name, and line endings from the value, which may come from a CRLF file.
 		lines = append(lines, strings.TrimRight(strings.TrimLeft(line, " \t"), "\r\n"))
 	}
 	headers, err := api.ParseHeaders(lines)
@@ -138,8 +139,8 @@ func (o *messageOptions) emptyMessage(kind string, to api.SendOptions) (api.Deli
 	return api.Delivery{Kind: kind, SendOptions: to, Headers: headers}, nil
 }
 
-// messageBody returns the message's body: the argument at position at, --file, or standard
-// input, which "-" names too.
+// messageBody reads the message body from the argument at position at, from --file, or from standard input. "-" also
+// means standard input.
 func messageBody(c *command.Invocation, at int, file string) ([]byte, error) {
 	arg, given := c.Arg(at), len(c.Args) > at
 	if file != "" {
