@@ -105,8 +105,8 @@ func TestJoinErrors(t *testing.T) {
 	}
 }
 
-// TestJoinSomeSeeds: one of several answers, and the mute ones cost little.
-func TestJoinSomeSeeds(t *testing.T) {
+// TestJoinDoesNotWaitForSilentSeeds: one of several answers, and the mute ones cost little.
+func TestJoinDoesNotWaitForSilentSeeds(t *testing.T) {
 	simulated(t, func(t *testing.T) {
 		a, b := start(t, "node1"), start(t, "node2")
 		seeds := []string{muteListener(t), muteListener(t), deadAddr(t), b.Addr(), muteListener(t), a.Addr()}
@@ -139,8 +139,8 @@ func TestJoinHonoursContext(t *testing.T) {
 	})
 }
 
-// TestJoinByName: a DNS name has several addresses, only one of which answers.
-func TestJoinByName(t *testing.T) {
+// TestJoinTriesEveryAddressOfAName: a DNS name has several addresses, only one of which answers.
+func TestJoinTriesEveryAddressOfAName(t *testing.T) {
 	simulated(t, func(t *testing.T) {
 		a := start(t, "node1")
 		b := start(t, "node2", func(c *Config) {
@@ -159,7 +159,7 @@ func TestJoinByName(t *testing.T) {
 	})
 }
 
-func TestKeys(t *testing.T) {
+func TestJoinRequiresMatchingGossipKey(t *testing.T) {
 	t.Parallel()
 	for _, size := range []int{16, 24, 32} {
 		t.Run(fmt.Sprint(size), func(t *testing.T) {
@@ -199,9 +199,9 @@ func TestKeys(t *testing.T) {
 	}
 }
 
-// TestCutAndHeal: two halves find each other again by themselves, and not because
+// TestNodesRejoinAfterPartition: two halves find each other again by themselves, and not because
 // memberlist gossips to the dead for some seconds, which ends before most cuts do.
-func TestCutAndHeal(t *testing.T) {
+func TestNodesRejoinAfterPartition(t *testing.T) {
 	simulated(t, func(t *testing.T) {
 		w := newPartition()
 		mute := func(c *Config) {
@@ -235,9 +235,9 @@ func TestCutAndHeal(t *testing.T) {
 	})
 }
 
-// TestSeedComesLater: a node whose seed is not up keeps trying, and finds a
+// TestRetryJoinFindsSeedThatStartsLater: a node whose seed is not up keeps trying, and finds a
 // seed again that was replaced by another node while it was alone.
-func TestSeedComesLater(t *testing.T) {
+func TestRetryJoinFindsSeedThatStartsLater(t *testing.T) {
 	simulated(t, func(t *testing.T) {
 		addr := deadAddr(t)
 		log := &recorder{}
@@ -258,8 +258,8 @@ func TestSeedComesLater(t *testing.T) {
 	})
 }
 
-// TestRetryByName: the addresses of a name change while it is tried.
-func TestRetryByName(t *testing.T) {
+// TestRetryJoinResolvesNameAgain: the addresses of a name change while it is tried.
+func TestRetryJoinResolvesNameAgain(t *testing.T) {
 	simulated(t, func(t *testing.T) {
 		seed := start(t, "seed")
 		_, port, _ := net.SplitHostPort(seed.Addr())
@@ -280,8 +280,8 @@ func TestRetryByName(t *testing.T) {
 	})
 }
 
-// TestRejoinIsQuiet: with everybody there, nobody is dialled.
-func TestRejoinIsQuiet(t *testing.T) {
+// TestRejoinDialsNothingInCompleteCluster: with everybody there, nobody is dialled.
+func TestRejoinDialsNothingInCompleteCluster(t *testing.T) {
 	simulated(t, func(t *testing.T) {
 		a := start(t, "node1")
 		b := start(t, "node2", func(c *Config) { c.RetryJoin = []string{a.Addr()} })

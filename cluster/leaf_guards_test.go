@@ -95,8 +95,8 @@ func (s *guardSite) setFile(name, text string, nodes ...*Node) {
 	}
 }
 
-// call returns a good call of from for the gossip port of the leaf a.
-func (s *guardSite) call(from *Node, meet string) wire.ConnectRequest {
+// connectRequest returns a good call of from for the gossip port of the leaf a.
+func (s *guardSite) connectRequest(from *Node, meet string) wire.ConnectRequest {
 	s.t.Helper()
 	request, err := from.dialer.NewConnectRequest(s.a.record(s.a.key), 0, meet)
 	must(s.t, err)
@@ -188,16 +188,16 @@ func (s *guardSite) dialPort(from *Node, via string, to *Node, port uint16) (net
 	return from.dialer.Dialer.Dial(s.t.Context(), dial.Request{To: from.record(to.key), Port: port, DialOptions: underlay.DialOptions{Via: via}})
 }
 
-func endsSoon(conn net.Conn) bool {
+func closesSoon(conn net.Conn) bool {
 	_ = conn.SetReadDeadline(time.Now().Add(time.Second))
 	_, err := conn.Read(make([]byte, 1))
 	return !errors.Is(err, os.ErrDeadlineExceeded)
 }
 
-func TestCallsAreSignedFreshAndTakenOnce(t *testing.T) {
+func TestConnectRequestMustBeSignedFreshAndUnused(t *testing.T) {
 	testwait.Heavy(t)
 	withGuardSite(t, func(t *testing.T, s *guardSite) {
-		good := s.call(s.server, "server")
+		good := s.connectRequest(s.server, "server")
 		if got := s.callBacksAfter(good); got != 1 {
 			t.Fatalf("a good call has drawn %d connections", got)
 		}
@@ -222,30 +222,30 @@ func TestCallsAreSignedFreshAndTakenOnce(t *testing.T) {
 			"one for another leaf": func(c wire.ConnectRequest) wire.ConnectRequest { c.Leaf = "b"; return s.sealedBy(s.server, c) },
 			"an earlier instance":  func(c wire.ConnectRequest) wire.ConnectRequest { c.Port.Instance++; return s.sealedBy(s.server, c) },
 		} {
-			if got := s.callBacksAfter(spoil(s.call(s.server, "server"))); got != 0 {
+			if got := s.callBacksAfter(spoil(s.connectRequest(s.server, "server"))); got != 0 {
 				t.Errorf("%s has drawn %d connections", name, got)
 			}
 		}
 		for range 3 { // until the leaf has forgotten the token
 			time.Sleep(dial.MaxRequestAge - time.Second)
-			if got := s.callBacksAfter(s.call(s.server, "server"), good); got != 1 {
+			if got := s.callBacksAfter(s.connectRequest(s.server, "server"), good); got != 1 {
 				t.Errorf("a new call and a copy have drawn %d connections", got)
 			}
 		}
 	})
 }
 
-func TestCallsNameNoThirdParty(t *testing.T) {
+func TestLeafCallsBackOnlyRequesterOrHome(t *testing.T) {
 	withGuardSite(t, func(t *testing.T, s *guardSite) {
 		s.setFile(identity.FilePolicy, "node:home1 home *", s.a)
 		for meet, what := range map[string]string{
 			"server": "a member that is no home", "b": "a leaf", "home2": "a home that the policy excludes", "10.0.0.99": "an address",
 		} {
-			if got := s.callBacksAfter(s.call(s.b, meet)); got != 0 {
+			if got := s.callBacksAfter(s.connectRequest(s.b, meet)); got != 0 {
 				t.Errorf("a call that names %s has drawn %d connections", what, got)
 			}
 		}
-		if got := s.callBacksAfter(s.call(s.b, "home1")); got != 1 {
+		if got := s.callBacksAfter(s.connectRequest(s.b, "home1")); got != 1 {
 			t.Errorf("a call that names a home has drawn %d connections", got)
 		}
 	})
@@ -258,14 +258,14 @@ func TestCallBacksOfOneNameAreLimited(t *testing.T) {
 		time.Sleep(2 * time.Second)
 		calls := make([]wire.ConnectRequest, 5*dial.RequestRate.Burst)
 		for i := range calls {
-			calls[i] = s.call(mallory, "mallory")
+			calls[i] = s.connectRequest(mallory, "mallory")
 		}
 		must(t, mallory.Close())
 		received := s.bystander(mallory.Addr(), s.a)
 		if got := s.callBacksAfter(calls...); got == 0 || got > dial.RequestRate.Burst+2 {
 			t.Errorf("%d calls have drawn %d connections", len(calls), got)
 		}
-		if got := s.callBacksAfter(s.call(s.server, "server")); got != 1 {
+		if got := s.callBacksAfter(s.connectRequest(s.server, "server")); got != 1 {
 			t.Error("the calls of one name have used up those of another")
 		}
 		time.Sleep(time.Minute)
@@ -287,10 +287,10 @@ func TestCallBacksOfOneNameAreLimited(t *testing.T) {
 }
 
 // A request for a splice is opaque, and can be recorded and repeated without any key.
-func TestCopiesOfASpliceCostItsCallerNothing(t *testing.T) {
+func TestReplayedSpliceRequestsDoNotUseUpRateLimit(t *testing.T) {
 	withGuardSite(t, func(t *testing.T, s *guardSite) {
 		recorded := func() []byte {
-			return wire.Preamble(wire.PreambleSplice, s.b.transport.Keys().Encrypt(s.call(s.b, "home1").Append(nil)))
+			return wire.Preamble(wire.PreambleSplice, s.b.transport.Keys().Encrypt(s.connectRequest(s.b, "home1").Append(nil)))
 		}
 		send := func(to *Node, preamble []byte) error {
 			conn, err := s.b.dialer.dialWithPreamble(t.Context(), to.address(), preamble)
@@ -378,8 +378,8 @@ func TestHomeIsNoOpenRelay(t *testing.T) {
 	})
 }
 
-// tellAs has n take an entry as the word of a home.
-func (s *guardSite) tellAs(home string, n *Node, entry wire.Entry) {
+// deliverEntry has n take an entry as the word of a home.
+func (s *guardSite) deliverEntry(home string, n *Node, entry wire.Entry) {
 	s.t.Helper()
 	n.mu.RLock()
 	at := slices.IndexFunc(n.presence.conns, func(from *homeConn) bool { return from.name == home })
@@ -414,15 +414,15 @@ func TestOnlyItsPresentHomesKeepALeafListed(t *testing.T) {
 		forged := present
 		forged.HomeList = list.Append(nil)
 		for _, entry := range []wire.Entry{former, present, forged, {Key: s.a.key, Alive: true}} {
-			s.tellAs("home2", s.server, entry)
+			s.deliverEntry("home2", s.server, entry)
 			s.wantStatus(s.server, "a", Failed)
 		}
-		s.tellAs("home1", s.server, present) // what a named home can still do
+		s.deliverEntry("home1", s.server, present) // what a named home can still do
 		s.wantStatus(s.server, "a", Alive)
 	})
 }
 
-func TestHomeChangesNoRecord(t *testing.T) {
+func TestHomeCannotAlterLeafRecord(t *testing.T) {
 	withGuardSite(t, func(t *testing.T, s *guardSite) {
 		r := s.a.record(s.a.key)
 		md := r.Metadata
@@ -438,7 +438,7 @@ func TestHomeChangesNoRecord(t *testing.T) {
 			entry.Record = append(envelope.Signed(nil), seal...)
 			for _, viewer := range []*Node{s.server, s.b} {
 				before := viewer.Stats().Rejected.Proof
-				s.tellAs("home1", viewer, entry)
+				s.deliverEntry("home1", viewer, entry)
 				if m, _ := viewer.Member("a"); len(m.Tags) > 0 || m.Status != Alive || viewer.Stats().Rejected.Proof == before {
 					t.Errorf("%s lists %+v, or has rejected nothing", viewer.name, m)
 				}
@@ -447,11 +447,11 @@ func TestHomeChangesNoRecord(t *testing.T) {
 	})
 }
 
-func TestOneHomeFailsNobody(t *testing.T) {
+func TestSingleHomeCannotMarkNodeFailed(t *testing.T) {
 	withGuardSite(t, func(t *testing.T, s *guardSite) {
-		s.tellAs("home1", s.a, wire.Entry{Key: s.server.key})
-		s.tellAs("home1", s.server, wire.Entry{Key: s.a.key})
-		s.tellAs("home1", s.server, wire.Entry{Key: s.home2.key})
+		s.deliverEntry("home1", s.a, wire.Entry{Key: s.server.key})
+		s.deliverEntry("home1", s.server, wire.Entry{Key: s.a.key})
+		s.deliverEntry("home1", s.server, wire.Entry{Key: s.home2.key})
 
 		// home1 tells the leaf of no further change.
 		s.home1.mu.Lock()
@@ -464,7 +464,7 @@ func TestOneHomeFailsNobody(t *testing.T) {
 		s.wantStatus(s.server, "a", Alive)
 		s.wantStatus(s.server, "home2", Alive)
 
-		s.tellAs("home2", s.a, wire.Entry{Key: s.server.key})
+		s.deliverEntry("home2", s.a, wire.Entry{Key: s.server.key})
 		s.wantStatus(s.a, "server", Failed)
 	})
 }
@@ -499,7 +499,7 @@ func (s *guardSite) hello(from, home *Node, record []byte) (*control.Conn, error
 	return conn, err
 }
 
-func TestLeafTakesNoConnectionOfAnother(t *testing.T) {
+func TestLeafCannotTakeOverControlConnectionOfAnother(t *testing.T) {
 	withGuardSite(t, func(t *testing.T, s *guardSite) {
 		clientOfA := func() *client {
 			s.home1.mu.RLock()
@@ -513,7 +513,7 @@ func TestLeafTakesNoConnectionOfAnother(t *testing.T) {
 	})
 }
 
-func TestQuotasOfAHome(t *testing.T) {
+func TestHomeLimitsControlConnections(t *testing.T) {
 	withGuardSite(t, func(t *testing.T, s *guardSite) {
 		s.setFile(identity.FilePolicy, "node:home* home *", s.a, s.b) // they stay away
 		small := s.join("small", takesLeaves(maxConnsOfName+1))
@@ -594,7 +594,7 @@ func TestLeafRateBoundsAllSplicesOfAName(t *testing.T) {
 }
 
 // The lists of the homes are enough to cut a leaf off from other leaves, and that of a member to cut it off from that.
-func TestRevocationEndsALeafsConnections(t *testing.T) {
+func TestRevocationClosesLeafConnections(t *testing.T) {
 	withGuardSite(t, func(t *testing.T, s *guardSite) {
 		s.serve(s.a, "shared", 7001, true)
 		s.serve(s.b, "shared", 7001, true)
@@ -603,12 +603,12 @@ func TestRevocationEndsALeafsConnections(t *testing.T) {
 
 		s.setFile(identity.FileRevoked, "node:a", s.server)
 		s.wantStatus(s.server, "a", Failed)
-		s.tellAs("home1", s.server, entryAt(s.home1, s.a))
+		s.deliverEntry("home1", s.server, entryAt(s.home1, s.a))
 		s.wantStatus(s.server, "a", Failed)
 
 		s.setFile(identity.FileRevoked, "node:a", s.home1, s.home2)
-		if !endsSoon(from) || !endsSoon(to) || endsSoon(unrelated) {
-			t.Errorf("ended: from it %v, to it %v, of others %v", endsSoon(from), endsSoon(to), endsSoon(unrelated))
+		if !closesSoon(from) || !closesSoon(to) || closesSoon(unrelated) {
+			t.Errorf("ended: from it %v, to it %v, of others %v", closesSoon(from), closesSoon(to), closesSoon(unrelated))
 		}
 		time.Sleep(time.Minute)
 		s.wantHomes(s.a)
@@ -619,7 +619,7 @@ func TestRevocationEndsALeafsConnections(t *testing.T) {
 	})
 }
 
-func TestPolicySaysWhoIsAHome(t *testing.T) {
+func TestPolicyRestrictsHomes(t *testing.T) {
 	testwait.Heavy(t)
 	const onlyHome1 = "node:home1 home *"
 	t.Run("at the leaf", func(t *testing.T) {
@@ -639,7 +639,7 @@ func TestPolicySaysWhoIsAHome(t *testing.T) {
 			must(t, err)
 			defer conn.Close()
 			s.setFile(identity.FilePolicy, onlyHome1, s.home2)
-			if !endsSoon(conn) {
+			if !closesSoon(conn) {
 				t.Error("home2 goes on copying")
 			}
 			time.Sleep(time.Minute)

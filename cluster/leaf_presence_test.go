@@ -15,12 +15,12 @@ func TestLeafFetchesARecordThatItHasForgotten(t *testing.T) {
 		s.a.mu.Lock()
 		s.a.table.Remove(s.server.key)
 		s.a.mu.Unlock()
-		s.tellAs("home1", s.a, wire.Entry{Key: s.server.key, Alive: true})
+		s.deliverEntry("home1", s.a, wire.Entry{Key: s.server.key, Alive: true})
 		waitStatus(t, s.a, "server", Alive)
 	})
 }
 
-func TestEntryWithoutAnAgeDoesNotDateADeparture(t *testing.T) {
+func TestEntryWithoutAgeDoesNotResetDepartureTime(t *testing.T) {
 	withGuardSite(t, func(t *testing.T, s *guardSite) {
 		crashed := s.b.record(s.b.key)
 		must(t, s.server.Leave(t.Context()))
@@ -33,8 +33,8 @@ func TestEntryWithoutAnAgeDoesNotDateADeparture(t *testing.T) {
 		s.a.table.Remove(goodbye.Key)
 		s.a.mu.Unlock()
 
-		s.tellAs("home1", s.a, wire.Entry{Key: crashed.Key, Record: crashed.Raw})
-		s.tellAs("home1", s.a, wire.Entry{Key: goodbye.Key, Record: goodbye.Raw})
+		s.deliverEntry("home1", s.a, wire.Entry{Key: crashed.Key, Record: crashed.Raw})
+		s.deliverEntry("home1", s.a, wire.Entry{Key: goodbye.Key, Record: goodbye.Raw})
 		if m, _ := s.a.Member("b"); m.Status != Failed || !m.Since.IsZero() {
 			t.Errorf("b is %s since %v, want failed since an unknown time", m.Status, m.Since)
 		}

@@ -69,7 +69,7 @@ func TestLogIsRateLimited(t *testing.T) {
 }
 
 // A node that restarts often neither fills the log nor suppresses the lines about others.
-func TestMemberThatComesAndGoes(t *testing.T) {
+func TestMemberLogIsRateLimitedPerName(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		r := &recorder{}
 		n := &Node{logs: logs{memberLog: ratelog.NewLimited(r.logger(slog.LevelInfo), memberLines, logInterval)}}
@@ -109,7 +109,7 @@ func (w *stalledWriter) Write(p []byte) (int, error) {
 	return w.recorder.Write(p)
 }
 
-func TestLogRunsUnderNoLock(t *testing.T) {
+func TestBlockedLogWriterHoldsNoNodeLock(t *testing.T) {
 	w := newStalledWriter("Config.Endpoints")
 	defer close(w.resume)
 	a, b := start(t, "a", func(c *Config) { c.Logger = slog.New(slog.NewTextHandler(w, nil)) }), start(t, "b")

@@ -31,7 +31,7 @@ func (*impostor) GetBroadcasts(int, int) [][]byte   { return nil }
 func (*impostor) LocalState(bool) []byte            { return []byte("something else") }
 func (*impostor) MergeRemoteState(_ []byte, _ bool) {}
 
-func TestImpostors(t *testing.T) {
+func TestMemberWithInvalidMetadataIsRejected(t *testing.T) {
 	meta := func(md codec.Metadata) []byte {
 		b, err := md.Append(nil)
 		if err != nil {
@@ -85,7 +85,7 @@ func TestImpostors(t *testing.T) {
 	}
 }
 
-func TestAliveMessages(t *testing.T) {
+func TestNotifyAliveValidatesAddressAndProtocol(t *testing.T) {
 	n := start(t, "node1")
 	d := callbacks(n)
 	for _, c := range []struct {
@@ -204,7 +204,7 @@ func TestMaxMembers(t *testing.T) {
 }
 
 // The protocol versions are checked for known members too.
-func TestProtocolOfKnownMember(t *testing.T) {
+func TestProtocolOfKnownMemberIsChecked(t *testing.T) {
 	simulated(t, func(t *testing.T) {
 		ns := startCluster(t, "a", "b")
 		a, b := ns[0], ns[1]

@@ -108,9 +108,9 @@ func TestStaleRecordIsNoConflict(t *testing.T) {
 	})
 }
 
-// TestRaiseIsBounded: a few stale records may be raised over, but two that cannot
+// TestEpochRaisesAreBounded: a few stale records may be raised over, but two that cannot
 // reach each other must not outbid each other for ever.
-func TestRaiseIsBounded(t *testing.T) {
+func TestEpochRaisesAreBounded(t *testing.T) {
 	simulated(t, func(t *testing.T) {
 		n := start(t, "node1", withEpoch(1000))
 		for i := range maxRaises + 1 {
@@ -153,9 +153,9 @@ func TestManyRestarts(t *testing.T) {
 	})
 }
 
-// TestEpochCannotBeKept: a disk that is full costs a node nothing but the memory
+// TestEpochIsRaisedEvenIfItCannotBeStored: a disk that is full costs a node nothing but the memory
 // of its epoch.
-func TestEpochCannotBeKept(t *testing.T) {
+func TestEpochIsRaisedEvenIfItCannotBeStored(t *testing.T) {
 	simulated(t, func(t *testing.T) {
 		dir := filepath.Join(t.TempDir(), "data")
 		hub := start(t, "hub", func(c *Config) { // it does not find out that the first x is gone

@@ -12,7 +12,7 @@ import (
 	"github.com/parley-mesh/parley/internal/testutil/testwait"
 )
 
-func TestEventsBeginWithTheCall(t *testing.T) {
+func TestEventsSubscribesWhenCalled(t *testing.T) {
 	simulated(t, func(t *testing.T) {
 		n := start(t, "node1")
 		ctx, cancel := context.WithCancel(context.Background())
@@ -49,7 +49,7 @@ func TestEventsBeginWithTheCall(t *testing.T) {
 	})
 }
 
-func TestEventsLag(t *testing.T) {
+func TestSlowSubscriberGetsLaggedEvent(t *testing.T) {
 	simulated(t, func(t *testing.T) {
 		n := start(t, "node1")
 		events := n.Events(context.Background())
@@ -81,8 +81,8 @@ func TestEventsLag(t *testing.T) {
 	})
 }
 
-// TestEventQueue mixes reading and overrunning.
-func TestEventQueue(t *testing.T) {
+// TestEveryEventIsDeliveredOrCountedAsLost mixes reading and overrunning.
+func TestEveryEventIsDeliveredOrCountedAsLost(t *testing.T) {
 	n, s := isolated(t), new(subscription)
 	n.view.subscribers[s] = struct{}{}
 	sent, read, lost := 0, 0, 0
@@ -186,9 +186,9 @@ func TestProviders(t *testing.T) {
 	})
 }
 
-// TestEventsAgain: a second loop over the same sequence ends instead of waiting
+// TestSecondLoopOverEventsReturnsImmediately: a second loop over the same sequence ends instead of waiting
 // for what will never come.
-func TestEventsAgain(t *testing.T) {
+func TestSecondLoopOverEventsReturnsImmediately(t *testing.T) {
 	simulated(t, func(t *testing.T) {
 		n := start(t, "a")
 		events := n.Events(testContext(t))

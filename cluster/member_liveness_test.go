@@ -50,7 +50,7 @@ func FuzzSignedMessages(f *testing.F) {
 }
 
 // The bytes are spelled out, since they must stay those of the first release.
-func TestCheckOfTheFirstRelease(t *testing.T) {
+func TestLivenessCheckOfFirstReleaseIsAnswered(t *testing.T) {
 	simulated(t, func(t *testing.T) {
 		w, at := newPKI(t), netip.AddrPortFrom(loopback, 9)
 		n, old := w.start(t, "a"), w.security(t, "old", identity.Leaf{})

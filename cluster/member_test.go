@@ -80,7 +80,7 @@ func TestLeave(t *testing.T) {
 }
 
 // Each of the three ways of a goodbye corrects Failed to Left.
-func TestGoodbyeComesLate(t *testing.T) {
+func TestLateGoodbyeCorrectsFailedToLeft(t *testing.T) {
 	t.Parallel()
 	md := codec.Metadata{Name: "node2", Instance: 7, Epoch: 1}
 	leaving := md
@@ -291,7 +291,7 @@ func TestConcurrentUse(t *testing.T) {
 }
 
 // A node restarts faster than its crashes are detected. It declares its earlier instances left.
-func TestCrashLoop(t *testing.T) {
+func TestCrashLoopLeavesOneLiveInstance(t *testing.T) {
 	t.Parallel()
 	for _, proven := range []bool{false, true} {
 		t.Run(fmt.Sprint("proven ", proven), func(t *testing.T) {

@@ -172,7 +172,7 @@ var securityClaims = map[string][]string{
 	"Groups": {"test/scenarios.TestGroupPolicy"},
 	"Fair shares": {
 		"cluster.TestNewInstancesAreRateLimitedPerName", "cluster.TestChecksOfOneNameAreLimited",
-		"cluster.TestInstancesShareLimits", "cluster.TestMemberThatComesAndGoes", "unicast/internal/once.TestKeysOfOthers",
+		"cluster.TestInstancesShareLimits", "cluster.TestMemberLogIsRateLimitedPerName", "unicast/internal/once.TestKeysOfOthers",
 		"unicast/internal/once.TestStartsOfOthers", "broadcast.TestOneSenderLeavesRoom", "outbox/internal/inbox.TestStreamsOfOneSender",
 		"outbox.TestForbiddenSender",
 	},
@@ -295,11 +295,11 @@ var securityClaims = map[string][]string{
 		"cmd/internal/agent/server.TestConnectionsAreBounded", "cmd/internal/agent/server.TestStreamsAreBounded", "cmd/internal/agent/server.TestBodiesAreBounded",
 		"cmd/internal/agent/server.TestSlowRequests",
 	},
-	"What a home sees": {"test/attack.TestHomeReadsNothing", "cluster.TestHomeChangesNoRecord"},
+	"What a home sees": {"test/attack.TestHomeReadsNothing", "cluster.TestHomeCannotAlterLeafRecord"},
 	"Call-back requests": {
-		"cluster.TestCallsAreSignedFreshAndTakenOnce", "cluster.TestCallBacksOfOneNameAreLimited", "cluster.TestCopiesOfASpliceCostItsCallerNothing",
+		"cluster.TestConnectRequestMustBeSignedFreshAndUnused", "cluster.TestCallBacksOfOneNameAreLimited", "cluster.TestReplayedSpliceRequestsDoNotUseUpRateLimit",
 	},
-	"Where a leaf connects": {"cluster.TestCallsNameNoThirdParty", "cluster.TestCallBacksOfOneNameAreLimited"},
+	"Where a leaf connects": {"cluster.TestLeafCallsBackOnlyRequesterOrHome", "cluster.TestCallBacksOfOneNameAreLimited"},
 	"Reachability checks":   {"cluster.TestDialBacksAtOtherHostsAreLimited"},
 	"No open relay":         {"cluster.TestHomeIsNoOpenRelay", "cluster.TestRelayLeadsOnlyToSharedPortsOfLiveMembers"},
 	"Hole punching": {
@@ -313,16 +313,16 @@ var securityClaims = map[string][]string{
 		"test/sim/reach.TestSecondWitnessEndsALie", "test/sim/reach.TestOneWitnessMakesNoLeafOfAHome",
 	},
 	"A home's liveness reports": {
-		"cluster.TestOnlyItsPresentHomesKeepALeafListed", "cluster.TestOneHomeFailsNobody",
+		"cluster.TestOnlyItsPresentHomesKeepALeafListed", "cluster.TestSingleHomeCannotMarkNodeFailed",
 		"internal/auth/trust.TestHomesConfirmTenThousandLeavesInBulk",
 	},
 	"A leaf's ports": {"cluster.TestLeafOpensOnlySharedPorts"},
 	"Quotas of a home": {
-		"cluster.TestLeafTakesNoConnectionOfAnother", "cluster.TestQuotasOfAHome", "cluster.TestSplicesOfOneNameAreLimited",
+		"cluster.TestLeafCannotTakeOverControlConnectionOfAnother", "cluster.TestHomeLimitsControlConnections", "cluster.TestSplicesOfOneNameAreLimited",
 		"cluster.TestLeafRateBoundsAllSplicesOfAName", "cluster.TestFirstHomeDisplacesASecond",
 	},
-	"Who can be a home": {"cluster.TestPolicySaysWhoIsAHome", "identity.TestMayBeHome"},
-	"A stolen leaf":     {"cluster.TestRevocationEndsALeafsConnections"},
+	"Who can be a home": {"cluster.TestPolicyRestrictsHomes", "identity.TestMayBeHome"},
+	"A stolen leaf":     {"cluster.TestRevocationClosesLeafConnections"},
 	"Clusters without identities": {
 		"cmd/parley.TestListenersKnowWhatIsProven", "cmd/parley.TestKeys",
 	},
