@@ -92,16 +92,16 @@ func TestJoinErrors(t *testing.T) {
 			joined, err := c.node.Join(testContext(t), c.seeds...)
 			var je *JoinError
 			if joined != 0 || !errors.As(err, &je) || len(je.Seeds) != len(c.seeds) || !strings.Contains(err.Error(), c.text) {
-				t.Errorf("%d, %v", joined, err)
+				t.Errorf("Join = %d, %v; want 0 and a JoinError containing %q", joined, err, c.text)
 			}
 			if c.is != nil && !errors.Is(err, c.is) {
-				t.Errorf("error is not %v: %v", c.is, err)
+				t.Errorf("got %v, want %v", err, c.is)
 			}
 		})
 	}
 	var fault *AddressError
 	if _, err := n.Join(testContext(t), deadAddr(t), "a:b:c"); !errors.As(err, &fault) || fault.Addr != "a:b:c" {
-		t.Errorf("malformed seed: %v", err)
+		t.Errorf("malformed seed: got %v, want an AddressError for it", err)
 	}
 }
 
@@ -113,7 +113,7 @@ func TestJoinDoesNotWaitForSilentSeeds(t *testing.T) {
 		began := time.Now()
 		joined, err := b.Join(testContext(t), seeds...)
 		if err != nil || joined != 1 {
-			t.Errorf("%d, %v", joined, err)
+			t.Errorf("Join = %d, %v; want 1, nil", joined, err)
 		}
 		if took := time.Since(began); took > b.settings.profile.dial {
 			t.Errorf("Join waited %v for seeds that do not answer", took)
@@ -130,11 +130,11 @@ func TestJoinHonoursContext(t *testing.T) {
 		ctx, cancel := context.WithCancelCause(context.Background())
 		time.AfterFunc(20*time.Millisecond, func() { cancel(cause) })
 		if _, err := n.Join(ctx, mute); !errors.Is(err, cause) || !strings.Contains(err.Error(), mute) {
-			t.Errorf("cancelled: %v", err)
+			t.Errorf("cancelled context: got %v, want its cause and the seed's address", err)
 		}
 		time.AfterFunc(20*time.Millisecond, func() { _ = n.Close() })
 		if _, err := n.Join(context.Background(), mute); !errors.Is(err, ErrClosed) || !errors.Is(err, net.ErrClosed) {
-			t.Errorf("closed: %v", err)
+			t.Errorf("after Close: got %v, want ErrClosed and net.ErrClosed", err)
 		}
 	})
 }
@@ -153,7 +153,7 @@ func TestJoinTriesEveryAddressOfAName(t *testing.T) {
 		})
 		_, port, _ := net.SplitHostPort(a.Addr())
 		if joined, err := b.Join(testContext(t), "cluster.example:"+port); err != nil || joined != 1 {
-			t.Fatalf("%d, %v", joined, err)
+			t.Fatalf("Join = %d, %v; want 1, nil", joined, err)
 		}
 		converge(t, a, b)
 	})
@@ -169,7 +169,7 @@ func TestJoinRequiresMatchingGossipKey(t *testing.T) {
 				join(t, b, a)
 				converge(t, a, b)
 				if err := b.Leave(testContext(t)); err != nil || status(a, "node2") != Left {
-					t.Errorf("%v, %s", err, status(a, "node2"))
+					t.Errorf("got Leave error %v and status %s, want nil and left", err, status(a, "node2"))
 				}
 			})
 		})
@@ -189,10 +189,10 @@ func TestJoinRequiresMatchingGossipKey(t *testing.T) {
 				_, err := n.Join(testContext(t), seed.Addr())
 				want := "seed " + seed.Addr() + " responded, but does not share this node's gossip key"
 				if !errors.Is(err, ErrKeyMismatch) || !strings.Contains(err.Error(), want) {
-					t.Errorf("Join says %v", err)
+					t.Errorf("Join: got %v, want ErrKeyMismatch with %q", err, want)
 				}
 				if len(seed.Members()) != 1 || len(n.Members()) != 1 {
-					t.Error("they know each other all the same")
+					t.Error("the nodes list each other despite the failed join")
 				}
 			})
 		})
@@ -230,7 +230,7 @@ func TestNodesRejoinAfterPartition(t *testing.T) {
 			attempts, successes = attempts+s.RejoinAttempts, successes+s.RejoinSuccesses
 		}
 		if successes == 0 || attempts < successes {
-			t.Errorf("%d attempts, %d successes", attempts, successes)
+			t.Errorf("got %d attempts and %d successes, want at least one success and no fewer attempts", attempts, successes)
 		}
 	})
 }
@@ -290,11 +290,11 @@ func TestRejoinDialsNothingInCompleteCluster(t *testing.T) {
 		before := b.Stats().RejoinAttempts
 		for range 20 {
 			if b.joiner.retry(b.ctx).Busy {
-				t.Fatal("something is missing")
+				t.Fatal("retry reports Busy although no node is missing")
 			}
 		}
 		if after := b.Stats().RejoinAttempts; after != before {
-			t.Errorf("%d attempts", after-before)
+			t.Errorf("got %d rejoin attempts, want 0", after-before)
 		}
 	})
 }

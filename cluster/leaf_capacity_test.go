@@ -75,7 +75,7 @@ func TestFirstHomeDisplacesASecond(t *testing.T) {
 
 		_, err := s.start("surplus", forcedLeaf).Join(t.Context(), s.home1.Addr())
 		if err == nil || !strings.Contains(err.Error(), "its limit of 4 leaves") {
-			t.Errorf("the join of a leaf beyond all limits returned %v", err)
+			t.Errorf("Join of a surplus leaf: got %v, want an error about the limit of 4 leaves", err)
 		}
 	})
 }
@@ -87,13 +87,13 @@ func TestLeavesMoveToARestartedHome(t *testing.T) {
 		must(t, s.servers[2].Close())
 		s.watchHomes(1, 20*time.Second)
 		if loads := s.loads(); loads[0] != leaves || loads[1] != leaves {
-			t.Fatalf("without s3 the loads are %v", loads)
+			t.Fatalf("without s3: got loads %v, want %d on s1 and s2", loads, leaves)
 		}
 		s.servers[2] = s.join("s3")
 		s.watchHomes(2, time.Minute)
 		loads := s.loads()
 		if slices.Max(loads)-slices.Min(loads) > minImbalance+leaves/imbalanceDivisor || loads[0]+loads[1]+loads[2] != 2*leaves {
-			t.Errorf("a minute after the return of s3 the loads are %v", loads)
+			t.Errorf("a minute after s3 returned: got loads %v, want them balanced and two homes per leaf", loads)
 		}
 	})
 }
@@ -104,7 +104,7 @@ func TestHomesBackOffFromAMemberThatTakesNoLeaves(t *testing.T) {
 		worker := s.join("worker", takesLeaves(-1))
 		time.Sleep(5 * time.Minute)
 		if refused := worker.Stats().Leaves.Refused; refused == 0 || refused > 24 {
-			t.Errorf("%d leaves have tried the worker", refused)
+			t.Errorf("the worker refused %d leaves, want 1 to 24", refused)
 		}
 		s.watchHomes(2, time.Second)
 	})
@@ -126,11 +126,11 @@ func TestLeavesOfALargeHomeSpreadTheirRedials(t *testing.T) {
 		}
 		time.Sleep(window / 10)
 		if waiting() < orphans/3 {
-			t.Errorf("only %d of %d leaves have waited for a tenth of the window", waiting(), orphans)
+			t.Errorf("%d of %d leaves still wait after a tenth of the window, want at least a third", waiting(), orphans)
 		}
 		time.Sleep(window)
 		if waiting() > 0 {
-			t.Errorf("%d leaves have one home after the window", waiting())
+			t.Errorf("%d leaves still have one home after the window, want 0", waiting())
 		}
 	})
 }

@@ -199,18 +199,18 @@ func TestConnectRequestMustBeSignedFreshAndUnused(t *testing.T) {
 	withGuardSite(t, func(t *testing.T, s *guardSite) {
 		good := s.connectRequest(s.server, "server")
 		if got := s.callBacksAfter(good); got != 1 {
-			t.Fatalf("a good call has drawn %d connections", got)
+			t.Fatalf("a valid request caused %d connections, want 1", got)
 		}
 		stranger := newPKI(t).start(t, "server", withBind(s.newAddress()))
 		for name, spoil := range map[string]func(c wire.ConnectRequest) wire.ConnectRequest{
-			"a copy":               func(wire.ConnectRequest) wire.ConnectRequest { return good },
-			"no seal":              func(c wire.ConnectRequest) wire.ConnectRequest { c.Seal = nil; return c },
-			"the seal of the home": func(c wire.ConnectRequest) wire.ConnectRequest { return s.sealedBy(s.home1, c) },
-			"another authority":    func(c wire.ConnectRequest) wire.ConnectRequest { return s.sealedBy(stranger, c) },
-			"a new token":          func(c wire.ConnectRequest) wire.ConnectRequest { c.Token = wire.NewToken(); return c },
-			"another port":         func(c wire.ConnectRequest) wire.ConnectRequest { c.Port.Number = 22; return c },
-			"another place":        func(c wire.ConnectRequest) wire.ConnectRequest { c.Meet = "home1"; return c },
-			"a new time":           func(c wire.ConnectRequest) wire.ConnectRequest { c.Time = c.Time.Add(time.Second); return c },
+			"a replay":              func(wire.ConnectRequest) wire.ConnectRequest { return good },
+			"no seal":               func(c wire.ConnectRequest) wire.ConnectRequest { c.Seal = nil; return c },
+			"the seal of the home":  func(c wire.ConnectRequest) wire.ConnectRequest { return s.sealedBy(s.home1, c) },
+			"another CA":            func(c wire.ConnectRequest) wire.ConnectRequest { return s.sealedBy(stranger, c) },
+			"a new token":           func(c wire.ConnectRequest) wire.ConnectRequest { c.Token = wire.NewToken(); return c },
+			"another port":          func(c wire.ConnectRequest) wire.ConnectRequest { c.Port.Number = 22; return c },
+			"another meeting point": func(c wire.ConnectRequest) wire.ConnectRequest { c.Meet = "home1"; return c },
+			"a new time":            func(c wire.ConnectRequest) wire.ConnectRequest { c.Time = c.Time.Add(time.Second); return c },
 			"an old one": func(c wire.ConnectRequest) wire.ConnectRequest {
 				c.Time = c.Time.Add(-6 * time.Minute)
 				return s.sealedBy(s.server, c)
@@ -223,13 +223,13 @@ func TestConnectRequestMustBeSignedFreshAndUnused(t *testing.T) {
 			"an earlier instance":  func(c wire.ConnectRequest) wire.ConnectRequest { c.Port.Instance++; return s.sealedBy(s.server, c) },
 		} {
 			if got := s.callBacksAfter(spoil(s.connectRequest(s.server, "server"))); got != 0 {
-				t.Errorf("%s has drawn %d connections", name, got)
+				t.Errorf("%s: got %d connections, want 0", name, got)
 			}
 		}
 		for range 3 { // until the leaf has forgotten the token
 			time.Sleep(dial.MaxRequestAge - time.Second)
 			if got := s.callBacksAfter(s.connectRequest(s.server, "server"), good); got != 1 {
-				t.Errorf("a new call and a copy have drawn %d connections", got)
+				t.Errorf("a new request and a replay caused %d connections, want 1", got)
 			}
 		}
 	})
@@ -242,11 +242,11 @@ func TestLeafCallsBackOnlyRequesterOrHome(t *testing.T) {
 			"server": "a member that is no home", "b": "a leaf", "home2": "a home that the policy excludes", "10.0.0.99": "an address",
 		} {
 			if got := s.callBacksAfter(s.connectRequest(s.b, meet)); got != 0 {
-				t.Errorf("a call that names %s has drawn %d connections", what, got)
+				t.Errorf("a request to meet at %s caused %d connections, want 0", what, got)
 			}
 		}
 		if got := s.callBacksAfter(s.connectRequest(s.b, "home1")); got != 1 {
-			t.Errorf("a call that names a home has drawn %d connections", got)
+			t.Errorf("a request to meet at a home caused %d connections, want 1", got)
 		}
 	})
 }
@@ -263,14 +263,14 @@ func TestCallBacksOfOneNameAreLimited(t *testing.T) {
 		must(t, mallory.Close())
 		received := s.bystander(mallory.Addr(), s.a)
 		if got := s.callBacksAfter(calls...); got == 0 || got > dial.RequestRate.Burst+2 {
-			t.Errorf("%d calls have drawn %d connections", len(calls), got)
+			t.Errorf("%d requests caused %d connections, want 1 to %d", len(calls), got, dial.RequestRate.Burst+2)
 		}
 		if got := s.callBacksAfter(s.connectRequest(s.server, "server")); got != 1 {
-			t.Error("the calls of one name have used up those of another")
+			t.Error("one name's requests used up the rate limit of another name")
 		}
 		time.Sleep(time.Minute)
 		if len(received()) == 0 {
-			t.Error("the bystander has seen nothing")
+			t.Error("the bystander received no connection")
 		}
 		for _, got := range received() {
 			if len(got) == 0 || !wire.IsPreamble(got[0]) {
@@ -280,7 +280,7 @@ func TestCallBacksOfOneNameAreLimited(t *testing.T) {
 				proof := c.Token.Proof()
 				return bytes.Equal(got, append(wire.Preamble(wire.PreambleToken, proof[:]), wire.Accepted))
 			}) {
-				t.Errorf("the bystander got %x", got)
+				t.Errorf("the bystander received %x, want only a token proof", got)
 			}
 		}
 	})
@@ -303,12 +303,12 @@ func TestReplayedSpliceRequestsDoNotUseUpRateLimit(t *testing.T) {
 		must(t, send(s.home1, first))
 		for range 2 * dial.RequestRate.Burst {
 			if err := send(s.home1, first); err != dial.ErrRefused {
-				t.Fatalf("a copy: %v", err)
+				t.Fatalf("replayed request: got %v, want ErrRefused", err)
 			}
 		}
 		must(t, send(s.home1, recorded()))
 		if err := send(s.home2, recorded()); err != dial.ErrRefused {
-			t.Errorf("at another home than it names: %v", err)
+			t.Errorf("request sent to the wrong home: got %v, want ErrRefused", err)
 		}
 	})
 }
@@ -328,7 +328,7 @@ func TestDialBacksAtOtherHostsAreLimited(t *testing.T) {
 			}
 		}
 		if answered == 0 || answered > checkRate.Burst+1 || len(linkLocal()) > 0 {
-			t.Errorf("%d hosts were dialed for one name, and a link-local one %d times", answered, len(linkLocal()))
+			t.Errorf("one name caused dials of %d hosts and %d of a link-local host, want 1 to %d and 0", answered, len(linkLocal()), checkRate.Burst+1)
 		}
 		must(t, ask(s.a, s.a.Addr()))
 		must(t, ask(s.b, "10.0.1.1:22"))
@@ -366,14 +366,14 @@ func TestHomeIsNoOpenRelay(t *testing.T) {
 			return len(large) - before
 		}
 		if got := passed(msg); got != 1 {
-			t.Errorf("%d user messages were passed on to a member that is listed as alive", got)
+			t.Errorf("%d user messages were relayed to a member listed as alive, want 1", got)
 		}
 		if got := passed(append(msg, make([]byte, wire.MaxPacket)...)); got != 0 {
-			t.Error("a user message was passed on that is larger than a packet")
+			t.Error("a user message larger than a packet was relayed")
 		}
 		time.Sleep(time.Minute)
 		if got := passed(msg); got != 0 {
-			t.Error("a user message was passed on to a failed member's address")
+			t.Error("a user message was relayed to a failed member's address")
 		}
 	})
 }
@@ -399,7 +399,7 @@ func TestOnlyItsPresentHomesKeepALeafListed(t *testing.T) {
 	withGuardSite(t, func(t *testing.T, s *guardSite) {
 		former := entryAt(s.home2, s.a)
 		s.setFile(identity.FilePolicy, "node:home1 home *", s.a)
-		testwait.For(t, "the leaf names one home", func() bool {
+		testwait.For(t, "the leaf lists one home", func() bool {
 			m, _ := s.server.Member("a")
 			return slices.Equal(m.Homes, []string{"home1"})
 		})
@@ -440,7 +440,7 @@ func TestHomeCannotAlterLeafRecord(t *testing.T) {
 				before := viewer.Stats().Rejected.Proof
 				s.deliverEntry("home1", viewer, entry)
 				if m, _ := viewer.Member("a"); len(m.Tags) > 0 || m.Status != Alive || viewer.Stats().Rejected.Proof == before {
-					t.Errorf("%s lists %+v, or has rejected nothing", viewer.name, m)
+					t.Errorf("%s lists %+v; want an unchanged live member and the forgery counted as rejected", viewer.name, m)
 				}
 			}
 		}
@@ -478,12 +478,12 @@ func TestLeafOpensOnlySharedPorts(t *testing.T) {
 			s.dial(from, "a", "shared")
 			for _, port := range []uint16{7002, 22, 7946} {
 				if _, err := s.dialPort(from, "", s.a, port); err == nil || !strings.Contains(err.Error(), "does not share") {
-					t.Errorf("%s has dialed port %d: %v", from.name, port, err)
+					t.Errorf("%s dialing port %d: got %v, want an error that the port is not shared", from.name, port, err)
 				}
 			}
 		}
 		if got := unadvertised(); len(got) > 0 {
-			t.Errorf("the other port had %d connections", len(got))
+			t.Errorf("the unadvertised port got %d connections, want 0", len(got))
 		}
 	})
 }
@@ -508,7 +508,7 @@ func TestLeafCannotTakeOverControlConnectionOfAnother(t *testing.T) {
 		}
 		before := clientOfA()
 		if _, err := s.hello(s.b, s.home1, recordOf(s.a)); err == nil || clientOfA() != before {
-			t.Errorf("b has shown the record of a: %v", err)
+			t.Errorf("b presented a's record: got %v, want an error and a's connection kept", err)
 		}
 	})
 }
@@ -529,10 +529,10 @@ func TestHomeLimitsControlConnections(t *testing.T) {
 			return count
 		}
 		if got := admitted("mallory", 8); got != maxConnsOfName {
-			t.Errorf("one name has got %d control connections", got)
+			t.Errorf("one name got %d control connections, want %d", got, maxConnsOfName)
 		}
 		if got := admitted("other", 3); got != 1 {
-			t.Errorf("another name has got %d control connections, and one place was left", got)
+			t.Errorf("another name got %d control connections, want 1 (the last free slot)", got)
 		}
 	})
 }
@@ -553,7 +553,7 @@ func TestSplicesOfOneNameAreLimited(t *testing.T) {
 			must(t, splice(s.b))
 		}
 		if err := splice(s.b); !errors.Is(err, underlay.ErrRelayFull) {
-			t.Errorf("one more: %v", err)
+			t.Errorf("splice over the limit: got %v, want ErrRelayFull", err)
 		}
 		must(t, splice(c))
 	})
@@ -608,13 +608,13 @@ func TestRevocationClosesLeafConnections(t *testing.T) {
 
 		s.setFile(identity.FileRevoked, "node:a", s.home1, s.home2)
 		if !closesSoon(from) || !closesSoon(to) || closesSoon(unrelated) {
-			t.Errorf("ended: from it %v, to it %v, of others %v", closesSoon(from), closesSoon(to), closesSoon(unrelated))
+			t.Errorf("got closed: outbound %v, inbound %v, unrelated %v; want true, true, false", closesSoon(from), closesSoon(to), closesSoon(unrelated))
 		}
 		time.Sleep(time.Minute)
 		s.wantHomes(s.a)
 		s.wantStatus(s.b, "a", Failed)
 		if _, err := s.dialPort(s.a, "home1", s.b, 7001); !strings.Contains(fmt.Sprint(err), dial.ErrRefused.Error()) {
-			t.Errorf("a new splice: %v", err)
+			t.Errorf("new splice: got %v, want ErrRefused", err)
 		}
 	})
 }
@@ -628,7 +628,7 @@ func TestPolicyRestrictsHomes(t *testing.T) {
 			time.Sleep(time.Minute)
 			s.wantHomes(s.a, "home1")
 			if _, err := s.a.homes.connect(t.Context(), nil, s.home2.address(), func() {}); err == nil || !strings.Contains(err.Error(), "policy") {
-				t.Errorf("connecting to home2: %v", err)
+				t.Errorf("connecting to home2: got %v, want a policy error", err)
 			}
 		})
 	})
@@ -640,7 +640,7 @@ func TestPolicyRestrictsHomes(t *testing.T) {
 			defer conn.Close()
 			s.setFile(identity.FilePolicy, onlyHome1, s.home2)
 			if !closesSoon(conn) {
-				t.Error("home2 goes on copying")
+				t.Error("home2 still relays the connection")
 			}
 			time.Sleep(time.Minute)
 			s.wantHomes(s.a, "home1")

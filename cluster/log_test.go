@@ -38,7 +38,7 @@ func TestLogAdapter(t *testing.T) {
 		log.New(a, "", 0).Print(c.line)
 		got := out.String()
 		if !strings.Contains(got, "level="+c.level+" ") || !strings.Contains(got, c.text) || !strings.Contains(got, "component=memberlist") || !strings.Contains(got, "node=n") {
-			t.Errorf("%s\nbecame %s", c.line, got)
+			t.Errorf("line %s\ngot %s\nwant level %s and %s", c.line, got, c.level, c.text)
 		}
 	}
 }
@@ -53,17 +53,17 @@ func TestLogIsRateLimited(t *testing.T) {
 		}
 		l.Print("[WARN] memberlist: handler queue full, dropping message (3)")
 		if len(r.lines) != 2 {
-			t.Errorf("%d lines", len(r.lines))
+			t.Errorf("got %d lines, want 2", len(r.lines))
 		}
 		time.Sleep(logInterval)
 		l.Print("[ERR] memberlist: Decrypt packet failed: no installed keys from=10.0.0.9:1")
 		if !r.has("suppressed=99") {
-			t.Errorf("what was held back is not told: %q", r.lines)
+			t.Errorf("got lines %q, want one with suppressed=99", r.lines)
 		}
 		a.muted.Store(true)
 		l.Print("[WARN] memberlist: after the end")
 		if len(r.lines) != 3 {
-			t.Errorf("%d lines", len(r.lines))
+			t.Errorf("got %d lines after muting, want 3", len(r.lines))
 		}
 	})
 }
@@ -80,12 +80,12 @@ func TestMemberLogIsRateLimitedPerName(t *testing.T) {
 		}
 		n.view.emitLocked(EventJoined, testRecord("b", 1, 1, Alive))
 		if len(r.lines) != memberLines+1 || !r.has("member joined", "peer=b") {
-			t.Errorf("%d lines: %q", len(r.lines), r.lines)
+			t.Errorf("got %d lines, want %d including b's join: %q", len(r.lines), memberLines+1, r.lines)
 		}
 		time.Sleep(logInterval)
 		n.view.emitLocked(EventFailed, testRecord("mallory", 100, 100, Failed))
 		if !r.has("member failed", "suppressed=190") {
-			t.Errorf("what was held back is not told: %q", r.lines[len(r.lines)-1])
+			t.Errorf("got last line %q, want suppressed=190", r.lines[len(r.lines)-1])
 		}
 	})
 }
@@ -128,7 +128,7 @@ func TestWrongKeyIsLogged(t *testing.T) {
 		_, _ = start(t, "a", withKey("fedcba9876543210")).Join(t.Context(), seed.Addr())
 		time.Sleep(time.Second)
 		if !log.has("a different gossip key", "parley keys list") || log.has("tls:") {
-			t.Errorf("%q", log.lines)
+			t.Errorf("got log %q, want an explanation of the key mismatch and no TLS error", log.lines)
 		}
 	})
 }

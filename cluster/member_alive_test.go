@@ -71,14 +71,14 @@ func TestMemberWithInvalidMetadataIsRejected(t *testing.T) {
 			testwait.For(t, "it was refused", func() bool { return c.count(n.Stats().Rejected) > 0 })
 			testwait.For(t, "its state was refused", func() bool { return n.Stats().Malformed > 0 })
 			if len(n.Members()) != 1 || n.ml.NumMembers() != 1 {
-				t.Errorf("the members are %v", n.Members())
+				t.Errorf("got members %v, want only the node itself", n.Members())
 			}
 			testwait.For(t, "the warning", func() bool { return log.has("WARN", "rejected a member") })
 			log.mu.Lock()
 			defer log.mu.Unlock()
 			for _, line := range log.lines {
 				if strings.Count(line, "\n") != 1 {
-					t.Errorf("a log line of several: %q", line)
+					t.Errorf("a log entry spans several lines: %q", line)
 				}
 			}
 		})
@@ -114,10 +114,10 @@ func TestNotifyAliveValidatesAddressAndProtocol(t *testing.T) {
 			after := n.Stats().Rejected
 			if c.count == nil {
 				if err != nil || after != before {
-					t.Errorf("%v, %+v", err, after)
+					t.Errorf("got %v and counters %+v, want nil and no rejection", err, after)
 				}
 			} else if err == nil || c.count(after) != c.count(before)+1 {
-				t.Errorf("%v, %+v", err, after)
+				t.Errorf("got %v and counters %+v, want an error and one more rejection", err, after)
 			}
 		})
 	}
@@ -159,12 +159,12 @@ func FuzzNotifyAlive(f *testing.F) {
 		r := n.table.Get(name)
 		if r == nil {
 			if md := d.admitted; !md.Leaving || !md.Observer && md.Name != n.name {
-				t.Fatalf("%q was accepted and forgotten", name)
+				t.Fatalf("%q was accepted but is not in the table", name)
 			}
 			return
 		}
 		if codec.ValidName(r.Name) != nil || !r.Addr.IsValid() || r.Addr.Port() == 0 || r.Instance == 0 {
-			t.Fatalf("accepted %+v", r)
+			t.Fatalf("accepted the invalid record %+v", r)
 		}
 		d.NotifyLeave(peer)
 	})
@@ -186,19 +186,19 @@ func TestMaxMembers(t *testing.T) {
 			t.Fatal(err) // it cannot know
 		}
 		testwait.For(t, "it is refused", func() bool { return n.Stats().Rejected.Members > 0 })
-		testwait.For(t, "it is told", func() bool { return log.has("a peer does not list this node", errFull.Error()) })
+		testwait.For(t, "the rejected node logs the reason", func() bool { return log.has("a peer does not list this node", errFull.Error()) })
 		if _, known := n.Member("late"); known || len(n.Members()) != 3 {
-			t.Errorf("the members are %v", n.Members())
+			t.Errorf("got members %v, want 3 without late", n.Members())
 		}
 		if err := others[0].Leave(testContext(t)); err != nil {
 			t.Fatal(err)
 		}
-		testwait.For(t, "there is room again", func() bool {
+		testwait.For(t, "the late node is admitted", func() bool {
 			_, _ = late.Join(testContext(t), n.Addr())
 			return status(n, "late") == Alive
 		})
 		if len(n.Members()) > 3 {
-			t.Errorf("the members are %v", n.Members())
+			t.Errorf("got members %v, want at most 3", n.Members())
 		}
 	})
 }
@@ -216,11 +216,11 @@ func TestProtocolOfKnownMemberIsChecked(t *testing.T) {
 			PMin: 1, PMax: 5, PCur: memberlistProtocol,
 		}
 		if err := callbacks(a).NotifyAlive(claim); err != nil {
-			t.Fatalf("the truth is refused: %v", err)
+			t.Fatalf("a valid alive message was rejected: %v", err)
 		}
 		claim.PMin, claim.PCur = 3, 3
 		if err := callbacks(a).NotifyAlive(claim); err == nil || a.Stats().Rejected.Protocol != 1 {
-			t.Errorf("a wrong protocol is believed: %v, %+v", err, a.Stats().Rejected)
+			t.Errorf("wrong protocol: got %v and counters %+v, want an error and Protocol 1", err, a.Stats().Rejected)
 		}
 	})
 }
@@ -296,7 +296,7 @@ func TestPacketsDuringStart(t *testing.T) {
 		n, err := Start(cfg)
 		must(t, err)
 		defer n.Close()
-		testwait.For(t, "one is told that the cluster is full", func() bool { return n.Stats().Rejected.Members == 1 })
+		testwait.For(t, "one peer is rejected because the cluster is full", func() bool { return n.Stats().Rejected.Members == 1 })
 	})
 }
 
@@ -309,7 +309,7 @@ func TestIgnoredInstancesAreLimited(t *testing.T) {
 			n.transport.Inject(aliveMessage(peer.Name, 0, string(peer.Meta)))
 		}
 		if synctest.Wait(); n.Stats().Rejected.Members != 10 {
-			t.Errorf("%+v", n.Stats().Rejected)
+			t.Errorf("got %+v, want Members 10", n.Stats().Rejected)
 		}
 	})
 }

@@ -34,14 +34,14 @@ func TestNewerNodeTakesName(t *testing.T) {
 		err := old.Err()
 		for _, want := range []string{newer.Addr(), "epoch 2000", "node1"} {
 			if !errors.Is(err, ErrNameTaken) || !strings.Contains(err.Error(), want) {
-				t.Errorf("the loser's error does not say %q: %v", want, err)
+				t.Errorf("the loser's error is %v, want ErrNameTaken with %q", err, want)
 			}
 		}
 		if _, err := old.Lookup("node2", "x"); !errors.Is(err, ErrClosed) || !errors.Is(err, ErrNameTaken) {
-			t.Errorf("lookup at the loser: %v", err)
+			t.Errorf("Lookup on the loser: got %v, want ErrClosed and ErrNameTaken", err)
 		}
-		testwait.For(t, "the winner hears of it", func() bool { return newer.Stats().Conflicts == 1 })
-		testwait.For(t, "and says so", func() bool { return strings.Contains(newerEvents.of("node1"), "conflict") })
+		testwait.For(t, "the winner counts the conflict", func() bool { return newer.Stats().Conflicts == 1 })
+		testwait.For(t, "the winner emits a conflict event", func() bool { return strings.Contains(newerEvents.of("node1"), "conflict") })
 		converge(t, newer, third)
 		testwait.For(t, "the loser is forgotten", func() bool { return third.instanceStatus(old.key) == "" })
 		// The newer one checks the older one itself, which may have left before the third
@@ -63,18 +63,18 @@ func TestOlderNodeStops(t *testing.T) {
 
 		late := start(t, "node1", withEpoch(1000))
 		if _, err := late.Join(testContext(t), third.Addr()); !errors.Is(err, ErrNameTaken) || !strings.Contains(err.Error(), winner.Addr()) {
-			t.Fatalf("Join says %v", err)
+			t.Fatalf("Join: got %v, want ErrNameTaken with the winner's address", err)
 		}
 		<-late.Done()
 		if !errors.Is(late.Err(), ErrNameTaken) {
-			t.Errorf("Err is %v", late.Err())
+			t.Errorf("Err() = %v, want ErrNameTaken", late.Err())
 		}
 		if _, err := late.Join(testContext(t), third.Addr()); !errors.Is(err, net.ErrClosed) || !errors.Is(err, ErrNameTaken) {
-			t.Errorf("Join after the end says %v", err)
+			t.Errorf("Join after the node stopped: got %v, want net.ErrClosed and ErrNameTaken", err)
 		}
 		converge(t, winner, third)
 		if got := events.of("node1"); got != "" {
-			t.Errorf("the third node saw %q", got)
+			t.Errorf("the third node saw %q, want no events", got)
 		}
 		if winner.Err() != nil {
 			t.Errorf("the winner stopped: %v", winner.Err())
@@ -102,7 +102,7 @@ func TestStaleRecordIsNoConflict(t *testing.T) {
 			t.Errorf("the epoch is %d, want 2001", again.Epoch())
 		}
 		if s := again.Stats(); s.Conflicts != 0 {
-			t.Errorf("%d conflicts were counted", s.Conflicts)
+			t.Errorf("got %d conflicts, want 0", s.Conflicts)
 		}
 		converge(t, again, third)
 	})
@@ -117,7 +117,7 @@ func TestEpochRaisesAreBounded(t *testing.T) {
 			other := testRecord("node1", uint64(i+1), uint64(2000+1000*i), Alive)
 			cause := n.conflicts.resolve(other, false)
 			if stays := cause == nil; stays != (i < maxRaises) {
-				t.Errorf("%d: decide says %v", i, cause)
+				t.Errorf("conflict %d: resolve = %v, want nil only for the first %d", i, cause, maxRaises)
 			}
 		}
 		if want := uint64(2000 + 1000*(maxRaises-1) + 1); n.Epoch() != want {
@@ -142,7 +142,7 @@ func TestManyRestarts(t *testing.T) {
 			}
 		}
 		converge(t, seed, last)
-		testwait.For(t, "the dead are buried", func() bool {
+		testwait.For(t, "the earlier instances are removed", func() bool {
 			seed.mu.RLock()
 			defer seed.mu.RUnlock()
 			return seed.table.Len() == 2
@@ -198,14 +198,14 @@ func TestOthersLogConflict(t *testing.T) {
 				join(t, old, third)
 				time.Sleep(logInterval)
 				if log.has("same name") {
-					t.Fatalf("%q", log.lines)
+					t.Fatalf("got log %q, want no name conflict", log.lines)
 				}
 				for range 4 {
 					newer := start(t, "web")
 					join(t, newer, old)
 					time.Sleep(2 * logInterval)
 					if !log.has("WARN", "same name", old.Addr(), newer.Addr()) || log.has("gossip keys") || log.has(mlnet.ErrThirdParty.Error()) {
-						t.Fatalf("%q", log.lines)
+						t.Fatalf("got log %q, want a name conflict with both addresses and no misleading warning", log.lines)
 					}
 					old = newer
 				}

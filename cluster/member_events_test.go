@@ -22,7 +22,7 @@ func TestEventsSubscribesWhenCalled(t *testing.T) {
 		}
 		for e := range events {
 			if e.Type != EventUpdated || e.Member.Name != "node1" || e.Member.Tags["a"] != "1" || e.Time.IsZero() {
-				t.Errorf("event is %+v", e)
+				t.Errorf("got event %+v, want an update of node1 with its tag and a time", e)
 			}
 			e.Member.Tags["a"] = "mine"
 			break
@@ -34,12 +34,12 @@ func TestEventsSubscribesWhenCalled(t *testing.T) {
 		left := len(n.view.subscribers)
 		n.mu.RUnlock()
 		if left != 0 {
-			t.Errorf("%d subscriptions are left", left)
+			t.Errorf("got %d subscriptions after the loop, want 0", left)
 		}
 		unused := n.Events(ctx)
 		cancel()
 		for range unused {
-			t.Error("an event after the end")
+			t.Error("got an event after cancellation")
 		}
 		testwait.For(t, "a subscription that nobody read ends with its context", func() bool {
 			n.mu.RLock()
@@ -65,18 +65,18 @@ func TestSlowSubscriberGetsLaggedEvent(t *testing.T) {
 			got = append(got, e)
 		}
 		if len(got) != eventQueue+1 || got[0].Type != EventLagged || got[0].Lost != more {
-			t.Fatalf("%d events, the first is %+v", len(got), got[0])
+			t.Fatalf("got %d events starting with %+v, want %d starting with EventLagged and Lost %d", len(got), got[0], eventQueue+1, more)
 		}
 		for i, e := range got[1:] {
 			if e.Member.Name != fmt.Sprint(more+i) {
-				t.Fatalf("event %d is that of %s", i, e.Member.Name)
+				t.Fatalf("event %d is about %s, want %d", i, e.Member.Name, more+i)
 			}
 		}
 		if s := n.Stats(); s.EventsDropped < more {
-			t.Errorf("%d dropped events were counted", s.EventsDropped)
+			t.Errorf("got EventsDropped %d, want at least %d", s.EventsDropped, more)
 		}
 		for range n.Events(context.Background()) {
-			t.Error("an event of a closed node")
+			t.Error("got an event from a closed node")
 		}
 	})
 }
@@ -107,7 +107,7 @@ func TestEveryEventIsDeliveredOrCountedAsLost(t *testing.T) {
 		}
 	}
 	if lost == 0 || read == 0 || sent != read+lost+s.lost+len(s.queue) {
-		t.Errorf("sent %d, read %d, lost %d", sent, read, lost)
+		t.Errorf("sent %d, read %d, lost %d; want some read, some lost and all accounted for", sent, read, lost)
 	}
 }
 
@@ -138,7 +138,7 @@ func TestProviders(t *testing.T) {
 			t.Fatalf("never saw %s", what)
 		}
 		if set := <-sets; set == nil || len(set) != 0 {
-			t.Errorf("the first set is %v", set)
+			t.Errorf("got first set %v, want an empty non-nil map", set)
 		}
 		for _, n := range nodes {
 			if err := n.Advertise("mail", ":1111"); err != nil {
@@ -181,7 +181,7 @@ func TestProviders(t *testing.T) {
 			_ = nodes[0].Close() // ends the loop
 		}
 		for range nodes[0].Providers(context.Background(), "mail") {
-			t.Error("a set of a closed node")
+			t.Error("got a set from a closed node")
 		}
 	})
 }

@@ -44,7 +44,7 @@ func FuzzSignedMessages(f *testing.F) {
 	f.Fuzz(func(t *testing.T, b []byte) {
 		fuzzing.Allocs(t, len(b), func() { n.handleMsg(b) })
 		if m := n.Members(); len(m) != 2 || m[1].Instance != other.Instance() || m[1].Status == Left {
-			t.Errorf("%x made the members %+v", b, m)
+			t.Errorf("message %x changed the members to %+v", b, m)
 		}
 	})
 }
@@ -81,7 +81,7 @@ func TestLivenessCheckOfFirstReleaseIsAnswered(t *testing.T) {
 			_, reply, _ := bytes.Cut(packet, append([]byte{wire.KindUser, 1, 8}, token...))
 			seal, record := wire.CutSized(reply)
 			if peer, err := old.Identity.Open(seal, "alive", token, record); err != nil || peer.Name != "a" || !bytes.Equal(record, recordOf(n)) {
-				t.Errorf("the reply is %x: %v", packet, err)
+				t.Errorf("got reply %x, %v; want a's record with a valid signature", packet, err)
 			}
 		}
 		if replies != 2 {
@@ -100,7 +100,7 @@ func TestCheckProvesNameAndInstance(t *testing.T) {
 		}{{"b", b.key, true}, {"b", roster.Key("b", 1), false}, {"c", b.key, false}} {
 			r := *b.record(b.key)
 			if r.Name, r.Key = c.name, c.key; a.liveness.isRunning(t.Context(), &r, time.Second) != c.want {
-				t.Errorf("%+v", c)
+				t.Errorf("%+v: isRunning = %t", c, !c.want)
 			}
 		}
 	})
@@ -115,7 +115,7 @@ func TestRestartCausesNoChecks(t *testing.T) {
 		join(t, w.start(t, "b", withBind(b.Addr())), a)
 		time.Sleep(time.Minute)
 		if checks := a.Stats().Asked; checks != 0 || a.liveInstances("b") != 1 {
-			t.Errorf("%d checks, %d instances", checks, a.liveInstances("b"))
+			t.Errorf("got %d checks and %d live instances, want 0 and 1", checks, a.liveInstances("b"))
 		}
 	})
 }
@@ -130,7 +130,7 @@ func TestChecksOfOneNameAreLimited(t *testing.T) {
 			time.Sleep(10 * time.Millisecond)
 		}
 		if checks := a.Stats().Asked; checks == 0 || checks > 16 || len(a.Members()) != 1 {
-			t.Errorf("%d checks in a second; members: %v", checks, a.Members())
+			t.Errorf("got %d checks in a second and members %v, want 1 to 16 checks and no new member", checks, a.Members())
 		}
 	})
 }
@@ -145,14 +145,14 @@ func TestRestartInFullCluster(t *testing.T) {
 		operator := w.security(t, "operator", identity.Leaf{})
 		for i := range uint64(4) { // replayed observers
 			if err := announceSigned(t, a, operator, codec.Metadata{Instance: i + 1, Observer: true}, netip.AddrPortFrom(loopback, 9)); (err == errFull) != (i == 3) {
-				t.Fatalf("observer %d: %v", i, err)
+				t.Fatalf("observer %d: got %v, want errFull only for observer 3", i, err)
 			}
 		}
 		join(t, w.start(t, "b"), a)
 		join(t, w.start(t, "new"), a)
 		time.Sleep(20 * time.Second)
 		if status(a, "b") != Alive || status(a, "new") != "" {
-			t.Errorf("the members are %v", a.Members())
+			t.Errorf("got members %v, want b alive and new unlisted", a.Members())
 		}
 	})
 }
@@ -171,7 +171,7 @@ func TestMutualVerdictsHeal(t *testing.T) {
 		must(t, b.SetTags(map[string]string{"new": "tag"}))
 		time.Sleep(time.Minute)
 		if events.of("b") != "updated" || a.ml.NumMembers() != 2 || b.ml.NumMembers() != 2 {
-			t.Errorf("events %q; memberlist has %d and %d nodes", events.of("b"), a.ml.NumMembers(), b.ml.NumMembers())
+			t.Errorf("got events %q and memberlist sizes %d and %d, want only updated and 2 each", events.of("b"), a.ml.NumMembers(), b.ml.NumMembers())
 		}
 	})
 }
@@ -190,7 +190,7 @@ func TestReplayDoesNotDisplaceChecks(t *testing.T) {
 			time.Sleep(3 * time.Second)
 		}
 		if got := events.of("b"); got != "" {
-			t.Errorf("events: %s", got)
+			t.Errorf("got events %s, want none", got)
 		}
 	})
 }

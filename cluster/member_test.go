@@ -34,13 +34,13 @@ func TestJoinAndFail(t *testing.T) {
 		_, err := nodes[0].Lookup("node3", "x")
 		var failed interface{ NodeFailed() bool }
 		if !errors.Is(err, ErrFailed) || !errors.As(err, &failed) || !failed.NodeFailed() || !strings.Contains(err.Error(), " ago, at ") {
-			t.Errorf("lookup of a failed node: %v", err)
+			t.Errorf("Lookup of a failed node: got %v, want ErrFailed with the time and address", err)
 		}
 		if names := slices.Sorted(maps.Keys(nodes[0].Recipients("x"))); !slices.Equal(names, []string{"node2"}) {
-			t.Errorf("recipients are %v", names)
+			t.Errorf("got recipients %v, want [node2]", names)
 		}
 		if s := nodes[0].Stats(); s.Alive != 2 || s.Failed != 1 || s.Left != 0 {
-			t.Errorf("stats say %+v", s)
+			t.Errorf("got stats %+v, want 2 alive, 1 failed, 0 left", s)
 		}
 	})
 }
@@ -55,7 +55,7 @@ func TestLeave(t *testing.T) {
 		// Not eventually: that the others know is what Leave waits for.
 		for _, n := range nodes[:2] {
 			if status(n, "node3") != Left {
-				t.Errorf("after Leave, %s sees node3 %s", n.Name(), status(n, "node3"))
+				t.Errorf("after Leave, %s sees node3 %s, want left", n.Name(), status(n, "node3"))
 			}
 		}
 		select {
@@ -64,16 +64,16 @@ func TestLeave(t *testing.T) {
 			t.Error("Leave returned before Done was closed")
 		}
 		if err := nodes[2].Err(); err != nil {
-			t.Errorf("Err after Leave is %v", err)
+			t.Errorf("Err() after Leave = %v, want nil", err)
 		}
 		_, err := nodes[0].Lookup("node3", "x")
 		if !errors.Is(err, ErrLeft) {
-			t.Errorf("lookup of a node that left: %v", err)
+			t.Errorf("Lookup of a node that left: got %v, want ErrLeft", err)
 		}
 		// memberlist takes its time to drop it; that must not turn Left into Failed.
 		testwait.For(t, "memberlist drops node3", func() bool { return nodes[0].ml.NumMembers() == 2 })
 		if got := events.of("node3"); got != "left" {
-			t.Errorf("events of node3 are %q", got)
+			t.Errorf("got events %q for node3, want left", got)
 		}
 		testwait.For(t, "its own event", func() bool { return own.of("node3") == "left" })
 	})
@@ -107,16 +107,16 @@ func TestLateGoodbyeCorrectsFailedToLeft(t *testing.T) {
 				waitStatus(t, n, "node2", Failed)
 				say(n)
 				if status(n, "node2") != Left {
-					t.Errorf("after the goodbye the status is %s", status(n, "node2"))
+					t.Errorf("got status %s after the goodbye, want left", status(n, "node2"))
 				}
 				// It tells others with the next state exchange.
 				state, err := wire.ParseState(n.joiner.localState())
 				if err != nil || !slices.Contains(state.Departed, wire.Instance{Name: "node2", ID: 7}) {
-					t.Errorf("its state says %+v, %v", state, err)
+					t.Errorf("got state %+v, %v; want node2 among the departed", state, err)
 				}
 				// An old alive message must not bring it back.
 				if err := d.NotifyAlive(peer); err == nil {
-					t.Error("an instance that said goodbye was taken for alive")
+					t.Error("an alive message was accepted after the goodbye")
 				}
 				d.NotifyJoin(peer)
 				d.NotifyLeave(peer)
@@ -158,7 +158,7 @@ func TestRestartElsewhere(t *testing.T) {
 			t.Fatal(err)
 		}
 		join(t, again, nodes[2])
-		testwait.For(t, "node1 finds node2 at its new place", func() bool {
+		testwait.For(t, "node1 finds node2 at its new address", func() bool {
 			e, err := nodes[0].Lookup("node2", "mail")
 			return err == nil && e.URL == "tcp://127.0.0.1:2222" && e.Instance == again.Instance()
 		})
@@ -205,17 +205,17 @@ func TestObserver(t *testing.T) {
 					t.Errorf("%s lists the observer", n.Name())
 				}
 				if _, err := n.Lookup(end.name, "mail"); !errors.Is(err, ErrUnknownNode) {
-					t.Errorf("lookup of an observer: %v", err)
+					t.Errorf("Lookup of an observer: got %v, want ErrUnknownNode", err)
 				}
 				for set := range n.Providers(testContext(t), "mail") {
 					if len(set) != 0 {
-						t.Errorf("providers are %v", set)
+						t.Errorf("got providers %v, want none", set)
 					}
 					break
 				}
 			}
 			if len(client.Members()) != 2 {
-				t.Errorf("the observer sees %v", client.Members())
+				t.Errorf("the observer sees %v, want 2 members", client.Members())
 			}
 			if e, err := client.Lookup(end.name, "mail"); err != nil || e.Instance != client.Instance() {
 				t.Errorf("the observer does not find itself: %v, %v", e, err)
@@ -230,7 +230,7 @@ func TestObserver(t *testing.T) {
 				}
 			}
 			if got := events.of(end.name); got != "" {
-				t.Errorf("events of an observer: %q", got)
+				t.Errorf("got events %q for an observer, want none", got)
 			}
 		}
 	})
@@ -283,7 +283,7 @@ func TestConcurrentUse(t *testing.T) {
 		wg.Wait()
 		for _, m := range nodes[0].Members() {
 			if m.Tags["x"] != "" {
-				t.Error("a copy was not a copy")
+				t.Error("a write to the result of Members changed the node's state")
 			}
 		}
 		converge(t, nodes...)
@@ -318,7 +318,7 @@ func TestCrashLoopLeavesOneLiveInstance(t *testing.T) {
 				}
 				join(t, last, a)
 				converge(t, a, b, last)
-				testwait.For(t, "its earlier instances are over", func() bool { return a.liveInstances("looper") == 1 })
+				testwait.For(t, "the earlier instances are gone", func() bool { return a.liveInstances("looper") == 1 })
 			})
 		})
 	}
@@ -353,7 +353,7 @@ func TestManyObservers(t *testing.T) {
 			join(t, observers[i], a)
 		}
 		if a.liveInstances("operator") != 1 {
-			t.Errorf("%d are listed", a.liveInstances("operator"))
+			t.Errorf("got %d live instances, want 1", a.liveInstances("operator"))
 		}
 		for _, one := range observers {
 			testwait.For(t, "it finds all services", func() bool { return len(offers(one, "b")) == 50 })

@@ -12,9 +12,9 @@ func TestHugeEpochFileIsSetAside(t *testing.T) {
 		t.Fatal(err)
 	}
 	if epoch, err := nextEpoch(dir, 7, log.logger(0)); epoch != 7 || err != nil {
-		t.Fatal(epoch, err)
+		t.Fatalf("nextEpoch = %d, %v; want 7, nil", epoch, err)
 	}
 	if !log.has("WARN", "damaged epoch file aside", "the limit is 4 KiB") {
-		t.Error("the log does not name the limit")
+		t.Error("the log does not mention the limit")
 	}
 }
