@@ -5,7 +5,7 @@ import (
 	"testing"
 )
 
-// The text of a valid seed is logged, and its host is sent to a name server.
+// An invitation must never pass as a seed, because a valid seed is logged and its host is sent to a name server.
 func TestSeedWithAnInvitationIsRefusedWithoutQuotingIt(t *testing.T) {
 	body := strings.Repeat("s3cret", 14)
 	for _, seed := range []string{"parley1+" + body, body, body + ":7946", "parley1%2B" + body, "dns+srv://" + body, "mdns://" + body, "exec:echo parley1+" + body} {

@@ -19,12 +19,12 @@ import (
 	"github.com/parley-mesh/parley/internal/testutil/testwait"
 )
 
-// lookupNothing is a name server that knows no name.
+// lookupNothing is a resolver that fails every lookup.
 func lookupNothing(_ context.Context, _, host string) ([]netip.Addr, error) {
 	return nil, &net.DNSError{Err: "no such host", Name: host, IsNotFound: true}
 }
 
-// muteListener accepts and never answers.
+// muteListener returns the address of a listener that accepts connections and never answers.
 func muteListener(t testing.TB) string {
 	l := listenAt(t, "127.0.0.1:0")
 	done := make(chan struct{})
@@ -42,7 +42,7 @@ func muteListener(t testing.TB) string {
 	return l.Addr().String()
 }
 
-// deadAddr is one where nobody listens, and a node can later.
+// deadAddr returns an unused address that a node can bind later.
 func deadAddr(t testing.TB) string {
 	if network(t) == nil {
 		return freeport.Addr(t)
@@ -105,7 +105,6 @@ func TestJoinErrors(t *testing.T) {
 	}
 }
 
-// TestJoinDoesNotWaitForSilentSeeds: one of several answers, and the mute ones cost little.
 func TestJoinDoesNotWaitForSilentSeeds(t *testing.T) {
 	simulated(t, func(t *testing.T) {
 		a, b := start(t, "node1"), start(t, "node2")
@@ -139,7 +138,6 @@ func TestJoinHonoursContext(t *testing.T) {
 	})
 }
 
-// TestJoinTriesEveryAddressOfAName: a DNS name has several addresses, only one of which answers.
 func TestJoinTriesEveryAddressOfAName(t *testing.T) {
 	simulated(t, func(t *testing.T) {
 		a := start(t, "node1")
@@ -199,8 +197,8 @@ func TestJoinRequiresMatchingGossipKey(t *testing.T) {
 	}
 }
 
-// TestNodesRejoinAfterPartition: two halves find each other again by themselves, and not because
-// memberlist gossips to the dead for some seconds, which ends before most cuts do.
+// The two halves must find each other through rejoin attempts. memberlist's gossip to dead nodes is turned off,
+// because it lasts only seconds and most partitions last longer.
 func TestNodesRejoinAfterPartition(t *testing.T) {
 	simulated(t, func(t *testing.T) {
 		w := newPartition()
@@ -235,8 +233,7 @@ func TestNodesRejoinAfterPartition(t *testing.T) {
 	})
 }
 
-// TestRetryJoinFindsSeedThatStartsLater: a node whose seed is not up keeps trying, and finds a
-// seed again that was replaced by another node while it was alone.
+// A node keeps trying a seed that is down. After that seed leaves, the node joins the next node at the same address.
 func TestRetryJoinFindsSeedThatStartsLater(t *testing.T) {
 	simulated(t, func(t *testing.T) {
 		addr := deadAddr(t)
@@ -258,7 +255,6 @@ func TestRetryJoinFindsSeedThatStartsLater(t *testing.T) {
 	})
 }
 
-// TestRetryJoinResolvesNameAgain: the addresses of a name change while it is tried.
 func TestRetryJoinResolvesNameAgain(t *testing.T) {
 	simulated(t, func(t *testing.T) {
 		seed := start(t, "seed")
@@ -280,7 +276,6 @@ func TestRetryJoinResolvesNameAgain(t *testing.T) {
 	})
 }
 
-// TestRejoinDialsNothingInCompleteCluster: with everybody there, nobody is dialled.
 func TestRejoinDialsNothingInCompleteCluster(t *testing.T) {
 	simulated(t, func(t *testing.T) {
 		a := start(t, "node1")

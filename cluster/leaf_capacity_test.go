@@ -10,7 +10,7 @@ import (
 	"github.com/parley-mesh/parley/internal/testutil/testwait"
 )
 
-// fleetSite has three servers and their leaves.
+// A fleetSite has three servers and their leaves.
 type fleetSite struct {
 	*guardSite
 	servers, leaves []*Node
@@ -34,7 +34,7 @@ func (s *fleetSite) addLeaves(count int) {
 	}
 }
 
-// watchHomes fails the test if a leaf has fewer homes than least at some time within d.
+// watchHomes fails the test if any leaf has fewer than least homes at any time during d.
 func (s *fleetSite) watchHomes(least int, d time.Duration) {
 	s.t.Helper()
 	for end := time.Now().Add(d); time.Now().Before(end); time.Sleep(20 * time.Millisecond) {
@@ -117,7 +117,7 @@ func TestLeavesOfALargeHomeSpreadTheirRedials(t *testing.T) {
 		time.Sleep(30 * time.Second)
 		lost := s.servers[2]
 		lost.homeServer.balancer.leaves.Store(int64(window / redialTimePerLeaf))
-		time.Sleep(2 * lost.settings.heartbeatInterval()) // the window follows an echo
+		time.Sleep(2 * lost.settings.heartbeatInterval()) // the leaves learn the window from a heartbeat echo
 		orphans := lost.Reach().Guests
 		must(t, lost.Close())
 		waiting := func() int {

@@ -26,10 +26,10 @@ import (
 	"github.com/parley-mesh/parley/internal/testutil/testwait"
 )
 
-// These tests hold the claims of SECURITY.md about leaves and homes for which a test must speak their protocol.
-// All nodes and bystanders are on a network in memory.
+// These tests check those claims of SECURITY.md about leaves and homes that need direct use of the protocol. All
+// nodes and bystanders are on an in-memory network.
 
-// guardSite has two leaves, their two homes, and a member that is no home.
+// A guardSite has two leaves, their two homes, and a member that accepts no leaves.
 type guardSite struct {
 	t                          *testing.T
 	pki                        *pki
@@ -86,7 +86,7 @@ func (s *guardSite) wantStatus(viewer *Node, name string, want Status) {
 	}
 }
 
-// setFile changes a file of the nodes' identities, and has them read it.
+// setFile writes a file into the identity directory of each node, and reloads the identity.
 func (s *guardSite) setFile(name, text string, nodes ...*Node) {
 	s.t.Helper()
 	for _, n := range nodes {
@@ -95,7 +95,7 @@ func (s *guardSite) setFile(name, text string, nodes ...*Node) {
 	}
 }
 
-// connectRequest returns a good call of from for the gossip port of the leaf a.
+// connectRequest returns a valid request by from to connect to the gossip port of leaf a, meeting at the named node.
 func (s *guardSite) connectRequest(from *Node, meet string) wire.ConnectRequest {
 	s.t.Helper()
 	request, err := from.dialer.NewConnectRequest(s.a.record(s.a.key), 0, meet)
@@ -111,7 +111,8 @@ func (s *guardSite) sealedBy(n *Node, request wire.ConnectRequest) wire.ConnectR
 	return request
 }
 
-// callBacksAfter has a home bring calls to the leaf a, and returns how many connections that makes.
+// callBacksAfter relays the connect requests to leaf a through a home, and returns the number of connections that the
+// leaf makes.
 func (s *guardSite) callBacksAfter(calls ...wire.ConnectRequest) int {
 	s.t.Helper()
 	before := s.a.Stats().Leaves.CallBacks
@@ -122,7 +123,7 @@ func (s *guardSite) callBacksAfter(calls ...wire.ConnectRequest) int {
 	return int(s.a.Stats().Leaves.CallBacks - before)
 }
 
-// serve has n offer a service that keeps its connections open.
+// serve makes n offer a service that keeps its connections open.
 func (s *guardSite) serve(n *Node, service string, port int, shared bool) {
 	s.t.Helper()
 	ln := listenAt(s.t, fmt.Sprint(n.address().Addr(), ":", port))
@@ -134,7 +135,7 @@ func (s *guardSite) serve(n *Node, service string, port int, shared bool) {
 	time.Sleep(2 * time.Second)
 }
 
-// acceptAll reads each connection to its end, until the test ends.
+// acceptAll accepts connections until the test finishes. It reads each to EOF and then calls ended.
 func acceptAll(t *testing.T, ln net.Listener, ended func(conn net.Conn, got []byte)) {
 	var serving sync.WaitGroup
 	serving.Go(func() {
@@ -157,7 +158,7 @@ func acceptAll(t *testing.T, ln net.Listener, ended func(conn net.Conn, got []by
 	})
 }
 
-// bystander listens at addr. The result returns what each connection from the host of n has brought.
+// bystander listens at addr. The returned function lists the bytes received on each connection from n's host.
 func (s *guardSite) bystander(addr string, n *Node) func() [][]byte {
 	var mu sync.Mutex
 	var all [][]byte
@@ -183,7 +184,7 @@ func (s *guardSite) dial(from *Node, to, service string) net.Conn {
 	return conn
 }
 
-// dialPort takes any way if via is empty.
+// dialPort uses any route if via is empty.
 func (s *guardSite) dialPort(from *Node, via string, to *Node, port uint16) (net.Conn, error) {
 	return from.dialer.Dialer.Dial(s.t.Context(), dial.Request{To: from.record(to.key), Port: port, DialOptions: underlay.DialOptions{Via: via}})
 }
@@ -251,7 +252,8 @@ func TestLeafCallsBackOnlyRequesterOrHome(t *testing.T) {
 	})
 }
 
-// A member's signed address may be a bystander's. Its calls then draw few connections there, with bytes that it cannot choose.
+// A member may sign a bystander's address as its own. Its connect requests must then cause only a few connections
+// there, with bytes that the member cannot choose.
 func TestCallBacksOfOneNameAreLimited(t *testing.T) {
 	withGuardSite(t, func(t *testing.T, s *guardSite) {
 		mallory := s.join("mallory", takesLeaves(-1))
@@ -286,7 +288,7 @@ func TestCallBacksOfOneNameAreLimited(t *testing.T) {
 	})
 }
 
-// A request for a splice is opaque, and can be recorded and repeated without any key.
+// A splice request is encrypted, but an attacker can record and replay it without any key.
 func TestReplayedSpliceRequestsDoNotUseUpRateLimit(t *testing.T) {
 	withGuardSite(t, func(t *testing.T, s *guardSite) {
 		recorded := func() []byte {
@@ -341,7 +343,7 @@ func TestHomeIsNoOpenRelay(t *testing.T) {
 		gone := s.join("gone", takesLeaves(-1))
 		time.Sleep(2 * time.Second)
 		must(t, gone.Close())
-		time.Sleep(100 * time.Millisecond) // its control connections end
+		time.Sleep(100 * time.Millisecond) // lets its control connections close
 		bystander, err := process(t, gone.Addr()).ListenPacket(gone.address())
 		must(t, err)
 		large := make(chan struct{}, 100)
@@ -378,7 +380,7 @@ func TestHomeIsNoOpenRelay(t *testing.T) {
 	})
 }
 
-// deliverEntry has n take an entry as the word of a home.
+// deliverEntry makes n handle an entry as if the named home had sent it.
 func (s *guardSite) deliverEntry(home string, n *Node, entry wire.Entry) {
 	s.t.Helper()
 	n.mu.RLock()
@@ -388,7 +390,7 @@ func (s *guardSite) deliverEntry(home string, n *Node, entry wire.Entry) {
 	n.presence.handleEntry(from, entry)
 }
 
-// entryAt returns what a home tells members about its leaf.
+// entryAt returns the entry that a home sends to members about its leaf.
 func entryAt(home, leaf *Node) wire.Entry {
 	home.mu.RLock()
 	defer home.mu.RUnlock()
@@ -417,7 +419,7 @@ func TestOnlyItsPresentHomesKeepALeafListed(t *testing.T) {
 			s.deliverEntry("home2", s.server, entry)
 			s.wantStatus(s.server, "a", Failed)
 		}
-		s.deliverEntry("home1", s.server, present) // what a named home can still do
+		s.deliverEntry("home1", s.server, present) // a home that the leaf lists can still revive it
 		s.wantStatus(s.server, "a", Alive)
 	})
 }
@@ -453,7 +455,7 @@ func TestSingleHomeCannotMarkNodeFailed(t *testing.T) {
 		s.deliverEntry("home1", s.server, wire.Entry{Key: s.a.key})
 		s.deliverEntry("home1", s.server, wire.Entry{Key: s.home2.key})
 
-		// home1 tells the leaf of no further change.
+		// From here on, home1 sends the leaf no updates.
 		s.home1.mu.Lock()
 		s.home1.homeServer.leaves[s.a.key].pending = nil
 		s.home1.mu.Unlock()
@@ -488,7 +490,7 @@ func TestLeafOpensOnlySharedPorts(t *testing.T) {
 	})
 }
 
-// hello opens a control connection of from that shows a record.
+// hello opens a control connection from one node to a home, and presents record in the hello.
 func (s *guardSite) hello(from, home *Node, record []byte) (*control.Conn, error) {
 	s.t.Helper()
 	conn, _, err := from.dialer.openControl(s.t.Context(), nil, home.address(), func() {})
@@ -515,7 +517,7 @@ func TestLeafCannotTakeOverControlConnectionOfAnother(t *testing.T) {
 
 func TestHomeLimitsControlConnections(t *testing.T) {
 	withGuardSite(t, func(t *testing.T, s *guardSite) {
-		s.setFile(identity.FilePolicy, "node:home* home *", s.a, s.b) // they stay away
+		s.setFile(identity.FilePolicy, "node:home* home *", s.a, s.b) // keeps a and b away from the new home
 		small := s.join("small", takesLeaves(maxConnsOfName+1))
 		admitted := func(name string, instances int) (count int) {
 			n := s.start(name, forcedLeaf)
@@ -593,7 +595,8 @@ func TestLeafRateBoundsAllSplicesOfAName(t *testing.T) {
 	})
 }
 
-// The lists of the homes are enough to cut a leaf off from other leaves, and that of a member to cut it off from that.
+// Revoking a leaf on its homes disconnects it from other leaves. Revoking it on a member disconnects it from that
+// member.
 func TestRevocationClosesLeafConnections(t *testing.T) {
 	withGuardSite(t, func(t *testing.T, s *guardSite) {
 		s.serve(s.a, "shared", 7001, true)

@@ -9,7 +9,7 @@ import (
 	"github.com/parley-mesh/parley/cluster/internal/wire"
 )
 
-// A leaf that was cut off lists a failure earlier than its homes, and so lets the record expire earlier.
+// A partitioned leaf records a failure earlier than its homes do, so its copy of the record expires earlier.
 func TestLeafFetchesARecordThatItHasForgotten(t *testing.T) {
 	withGuardSite(t, func(t *testing.T, s *guardSite) {
 		s.a.mu.Lock()

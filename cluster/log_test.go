@@ -68,7 +68,7 @@ func TestLogIsRateLimited(t *testing.T) {
 	})
 }
 
-// A node that restarts often neither fills the log nor suppresses the lines about others.
+// A node that restarts often neither fills the log nor suppresses the lines about other nodes.
 func TestMemberLogIsRateLimitedPerName(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		r := &recorder{}

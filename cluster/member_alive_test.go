@@ -22,7 +22,7 @@ import (
 	"github.com/parley-mesh/parley/internal/testutil/testwait"
 )
 
-// impostor joins with plain memberlist and the metadata it was given.
+// An impostor is the delegate of a plain memberlist node that announces arbitrary metadata.
 type impostor struct{ meta []byte }
 
 func (i *impostor) NodeMeta(int) []byte             { return i.meta }
@@ -91,7 +91,7 @@ func TestNotifyAliveValidatesAddressAndProtocol(t *testing.T) {
 	for _, c := range []struct {
 		what   string
 		change func(*memberlist.Node)
-		count  func(Rejected) uint64 // nil: it is fine
+		count  func(Rejected) uint64 // nil if the message is valid
 	}{
 		{"fine", func(*memberlist.Node) {}, nil},
 		{"IPv6", func(p *memberlist.Node) { p.Addr = net.ParseIP("fd00::1") }, nil},
@@ -149,7 +149,7 @@ func FuzzNotifyAlive(f *testing.F) {
 	f.Fuzz(func(t *testing.T, name string, meta, addr []byte, port uint16, version byte) {
 		peer := &memberlist.Node{Name: name, Meta: meta, Addr: addr, Port: port, PMin: 1, PMax: 5, PCur: version}
 		own := n.record(n.key)
-		n.table, n.limiter = roster.NewTable(n.key, 4), pace.Limiter{} // without earlier inputs
+		n.table, n.limiter = roster.NewTable(n.key, 4), pace.Limiter{} // forgets earlier inputs
 		n.table.Put(own)
 		fuzzing.Allocs(t, len(name)+len(meta)+len(addr), func() { _ = d.NotifyAlive(peer) })
 		if d.NotifyAlive(peer) != nil || name == n.key {
@@ -183,7 +183,7 @@ func TestMaxMembers(t *testing.T) {
 		var log recorder
 		late := start(t, "late", func(c *Config) { c.Logger = log.logger(slog.LevelInfo) })
 		if _, err := late.Join(testContext(t), n.Addr()); err != nil {
-			t.Fatal(err) // it cannot know
+			t.Fatal(err) // the rejection arrives only after Join
 		}
 		testwait.For(t, "it is refused", func() bool { return n.Stats().Rejected.Members > 0 })
 		testwait.For(t, "the rejected node logs the reason", func() bool { return log.has("a peer does not list this node", errFull.Error()) })
@@ -203,7 +203,6 @@ func TestMaxMembers(t *testing.T) {
 	})
 }
 
-// The protocol versions are checked for known members too.
 func TestProtocolOfKnownMemberIsChecked(t *testing.T) {
 	simulated(t, func(t *testing.T) {
 		ns := startCluster(t, "a", "b")
@@ -261,7 +260,7 @@ func TestProtocolIsPinned(t *testing.T) {
 	})
 }
 
-// slowCreate is a network on which packets arrive while memberlist.Create waits for NodeMeta.
+// A slowCreate is a network on which packets arrive while memberlist.Create waits for NodeMeta.
 type slowCreate struct {
 	underlay.Network
 	memberlist.Delegate
@@ -283,7 +282,8 @@ func (s *slowCreate) NodeMeta(limit int) []byte {
 	return s.Delegate.NodeMeta(limit)
 }
 
-// A node that restarts at its old port finds packets waiting. Answering one needs Node.ml, which Create returns.
+// A node that restarts on its old port finds packets waiting. Answering one needs Node.ml, which is set only after
+// memberlist.Create returns.
 func TestPacketsDuringStart(t *testing.T) {
 	simulated(t, func(t *testing.T) {
 		s := &slowCreate{Network: process(t, "127.0.0.1:0")}
@@ -300,7 +300,8 @@ func TestPacketsDuringStart(t *testing.T) {
 	})
 }
 
-// memberlist stores a node of incarnation 0 without NotifyJoin. The rate of new instances covers those too.
+// memberlist stores a node with incarnation 0 without calling NotifyJoin. The rate limit for new instances must cover
+// such nodes too.
 func TestIgnoredInstancesAreLimited(t *testing.T) {
 	simulated(t, func(t *testing.T) {
 		n := start(t, "a")

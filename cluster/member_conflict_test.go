@@ -16,8 +16,6 @@ import (
 	"github.com/parley-mesh/parley/internal/testutil/testwait"
 )
 
-// TestNewerNodeTakesName: a second node is started under a name in use, and is
-// the newer one.
 func TestNewerNodeTakesName(t *testing.T) {
 	simulated(t, func(t *testing.T) {
 		old := start(t, "node1", withEpoch(1000))
@@ -44,15 +42,15 @@ func TestNewerNodeTakesName(t *testing.T) {
 		testwait.For(t, "the winner emits a conflict event", func() bool { return strings.Contains(newerEvents.of("node1"), "conflict") })
 		converge(t, newer, third)
 		testwait.For(t, "the loser is forgotten", func() bool { return third.instanceStatus(old.key) == "" })
-		// The newer one checks the older one itself, which may have left before the third
-		// node has read what the newer one told it.
+		// The newer node checks the older one directly, so the older one may leave before the third node has
+		// processed the newer one's join.
 		if got := thirdEvents.of("node1"); got != "joined" && got != "left joined" {
 			t.Errorf("the third node saw %q, want joined", got)
 		}
 	})
 }
 
-// TestOlderNodeStops: the second node's clock is behind.
+// The second node to start has the lower epoch, because its clock is behind.
 func TestOlderNodeStops(t *testing.T) {
 	simulated(t, func(t *testing.T) {
 		winner := start(t, "node1", withEpoch(2000))
@@ -82,8 +80,7 @@ func TestOlderNodeStops(t *testing.T) {
 	})
 }
 
-// TestStaleRecordIsNoConflict: the predecessor was killed a moment ago and the
-// clock went backwards since.
+// The previous instance has just been killed, and the clock has gone backwards since.
 func TestStaleRecordIsNoConflict(t *testing.T) {
 	simulated(t, func(t *testing.T) {
 		old := start(t, "node1", withEpoch(2000))
@@ -108,8 +105,8 @@ func TestStaleRecordIsNoConflict(t *testing.T) {
 	})
 }
 
-// TestEpochRaisesAreBounded: a few stale records may be raised over, but two that cannot
-// reach each other must not outbid each other for ever.
+// A node may raise its epoch above a few stale records, but two nodes that cannot reach each other must not outbid
+// each other forever.
 func TestEpochRaisesAreBounded(t *testing.T) {
 	simulated(t, func(t *testing.T) {
 		n := start(t, "node1", withEpoch(1000))
@@ -153,12 +150,10 @@ func TestManyRestarts(t *testing.T) {
 	})
 }
 
-// TestEpochIsRaisedEvenIfItCannotBeStored: a disk that is full costs a node nothing but the memory
-// of its epoch.
 func TestEpochIsRaisedEvenIfItCannotBeStored(t *testing.T) {
 	simulated(t, func(t *testing.T) {
 		dir := filepath.Join(t.TempDir(), "data")
-		hub := start(t, "hub", func(c *Config) { // it does not find out that the first x is gone
+		hub := start(t, "hub", func(c *Config) { // so the hub does not notice that the first x is gone
 			c.hooks.memberlist = func(m *memberlist.Config) { m.ProbeInterval = time.Hour }
 		})
 		stale := start(t, "x", withEpoch(1<<50))
@@ -194,7 +189,7 @@ func TestOthersLogConflict(t *testing.T) {
 				join(t, old, third)
 				time.Sleep(time.Second)
 				must(t, old.Close())
-				old = start(t, "web") // a restart at another address is no conflict
+				old = start(t, "web") // a restart at another address is not a conflict
 				join(t, old, third)
 				time.Sleep(logInterval)
 				if log.has("same name") {

@@ -59,7 +59,7 @@ func TestSlowSubscriberGetsLaggedEvent(t *testing.T) {
 			n.view.emitLocked(EventUpdated, testRecord(fmt.Sprint(i), 1, 1, Alive))
 		}
 		n.mu.Unlock()
-		_ = n.Close() // what is queued is still delivered
+		_ = n.Close() // queued events are still delivered
 		var got []Event
 		for e := range events {
 			got = append(got, e)
@@ -81,7 +81,7 @@ func TestSlowSubscriberGetsLaggedEvent(t *testing.T) {
 	})
 }
 
-// TestEveryEventIsDeliveredOrCountedAsLost mixes reading and overrunning.
+// The test alternates between overflowing the queue and reading from it.
 func TestEveryEventIsDeliveredOrCountedAsLost(t *testing.T) {
 	n, s := isolated(t), new(subscription)
 	n.view.subscribers[s] = struct{}{}
@@ -127,7 +127,7 @@ func TestProviders(t *testing.T) {
 				}
 			}
 		}()
-		// until waits for a set; the ones before it are steps on the way.
+		// until skips intermediate sets until one has exactly the wanted nodes.
 		until := func(what string, want ...string) {
 			t.Helper()
 			for set := range sets {
@@ -149,7 +149,7 @@ func TestProviders(t *testing.T) {
 		if err := nodes[1].Advertise("mail", ":2222"); err != nil {
 			t.Fatal(err)
 		}
-		for set := range sets { // it moved
+		for set := range sets { // waits for the new endpoint
 			if set["node2"].URL == "tcp://127.0.0.1:2222" {
 				break
 			}
@@ -165,7 +165,7 @@ func TestProviders(t *testing.T) {
 			t.Fatal(err)
 		}
 		join(t, again, nodes[0])
-		for set := range sets { // same endpoint, but another life
+		for set := range sets { // same endpoint, but a new instance
 			if e, ok := set["node2"]; ok && e.Instance == again.Instance() && e.Instance != old {
 				break
 			}
@@ -186,8 +186,6 @@ func TestProviders(t *testing.T) {
 	})
 }
 
-// TestSecondLoopOverEventsReturnsImmediately: a second loop over the same sequence ends instead of waiting
-// for what will never come.
 func TestSecondLoopOverEventsReturnsImmediately(t *testing.T) {
 	simulated(t, func(t *testing.T) {
 		n := start(t, "a")

@@ -40,7 +40,7 @@ func FuzzSignedMessages(f *testing.F) {
 	} {
 		fuzzing.Add(f, wire.UserMsg(kind, payload))
 	}
-	fuzzing.Add(f, wire.UserMsg(wire.MsgRecord, recordOf(newPKI(f).start(f, "c", quiet)))) // of another authority
+	fuzzing.Add(f, wire.UserMsg(wire.MsgRecord, recordOf(newPKI(f).start(f, "c", quiet)))) // signed by another CA
 	f.Fuzz(func(t *testing.T, b []byte) {
 		fuzzing.Allocs(t, len(b), func() { n.handleMsg(b) })
 		if m := n.Members(); len(m) != 2 || m[1].Instance != other.Instance() || m[1].Status == Left {
@@ -49,7 +49,7 @@ func FuzzSignedMessages(f *testing.F) {
 	})
 }
 
-// The bytes are spelled out, since they must stay those of the first release.
+// The test spells out the bytes, because the format must stay that of the first release.
 func TestLivenessCheckOfFirstReleaseIsAnswered(t *testing.T) {
 	simulated(t, func(t *testing.T) {
 		w, at := newPKI(t), netip.AddrPortFrom(loopback, 9)
@@ -120,7 +120,7 @@ func TestRestartCausesNoChecks(t *testing.T) {
 	})
 }
 
-// A member that announces many instances at a third party's address causes few connections there.
+// A member that announces many instances at a third party's address causes only a few connections there.
 func TestChecksOfOneNameAreLimited(t *testing.T) {
 	simulated(t, func(t *testing.T) {
 		w := newPKI(t)
@@ -157,7 +157,7 @@ func TestRestartInFullCluster(t *testing.T) {
 	})
 }
 
-// memberlist contacts no node that it holds dead, so only the checks can bring these two together again.
+// memberlist never contacts a node that it considers dead, so only liveness checks can reconnect these two nodes.
 func TestMutualVerdictsHeal(t *testing.T) {
 	simulated(t, func(t *testing.T) {
 		w := newPKI(t)
@@ -176,7 +176,8 @@ func TestMutualVerdictsHeal(t *testing.T) {
 	})
 }
 
-// The replayed record of a dead instance with a higher epoch does not end the checks of the listed one.
+// Replaying the record of a dead instance with a higher epoch must not stop the liveness checks of the listed
+// instance.
 func TestReplayDoesNotDisplaceChecks(t *testing.T) {
 	simulated(t, func(t *testing.T) {
 		w := newPKI(t)

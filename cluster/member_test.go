@@ -52,7 +52,7 @@ func TestLeave(t *testing.T) {
 		if err := nodes[2].Leave(testContext(t)); err != nil {
 			t.Fatal(err)
 		}
-		// Not eventually: that the others know is what Leave waits for.
+		// Leave waits until the other nodes know, so the test does not poll.
 		for _, n := range nodes[:2] {
 			if status(n, "node3") != Left {
 				t.Errorf("after Leave, %s sees node3 %s, want left", n.Name(), status(n, "node3"))
@@ -70,7 +70,7 @@ func TestLeave(t *testing.T) {
 		if !errors.Is(err, ErrLeft) {
 			t.Errorf("Lookup of a node that left: got %v, want ErrLeft", err)
 		}
-		// memberlist takes its time to drop it; that must not turn Left into Failed.
+		// memberlist drops the node later, which must not turn Left into Failed.
 		testwait.For(t, "memberlist drops node3", func() bool { return nodes[0].ml.NumMembers() == 2 })
 		if got := events.of("node3"); got != "left" {
 			t.Errorf("got events %q for node3, want left", got)
@@ -79,7 +79,7 @@ func TestLeave(t *testing.T) {
 	})
 }
 
-// Each of the three ways of a goodbye corrects Failed to Left.
+// A goodbye can arrive in metadata, in a packet or in a state exchange.
 func TestLateGoodbyeCorrectsFailedToLeft(t *testing.T) {
 	t.Parallel()
 	md := codec.Metadata{Name: "node2", Instance: 7, Epoch: 1}
@@ -109,12 +109,12 @@ func TestLateGoodbyeCorrectsFailedToLeft(t *testing.T) {
 				if status(n, "node2") != Left {
 					t.Errorf("got status %s after the goodbye, want left", status(n, "node2"))
 				}
-				// It tells others with the next state exchange.
+				// The node passes the departure on in its next state exchange.
 				state, err := wire.ParseState(n.joiner.localState())
 				if err != nil || !slices.Contains(state.Departed, wire.Instance{Name: "node2", ID: 7}) {
 					t.Errorf("got state %+v, %v; want node2 among the departed", state, err)
 				}
-				// An old alive message must not bring it back.
+				// An old alive message must not revive the instance.
 				if err := d.NotifyAlive(peer); err == nil {
 					t.Error("an alive message was accepted after the goodbye")
 				}
@@ -126,7 +126,7 @@ func TestLateGoodbyeCorrectsFailedToLeft(t *testing.T) {
 	}
 }
 
-// aliveOf returns md as memberlist hands it over.
+// aliveOf returns the node that memberlist would pass to the callbacks for md.
 func aliveOf(t testing.TB, md *codec.Metadata) *memberlist.Node {
 	meta, err := md.Append(nil)
 	if err != nil {
@@ -173,7 +173,7 @@ func TestRestartElsewhere(t *testing.T) {
 	})
 }
 
-// instanceStatus is "" for an instance that is forgotten.
+// instanceStatus returns "" for an instance that is not in the table.
 func (n *Node) instanceStatus(key string) Status {
 	n.mu.RLock()
 	defer n.mu.RUnlock()
@@ -252,7 +252,7 @@ func TestConcurrentUse(t *testing.T) {
 			for _, use := range []func(){
 				func() {
 					for _, m := range n.Members() {
-						m.Tags["x"], m.Services["y"] = "written to", Endpoint{} // copies are the caller's
+						m.Tags["x"], m.Services["y"] = "written to", Endpoint{} // the caller owns these copies
 					}
 				},
 				func() { _, _ = n.Lookup("node2", "mail") },
@@ -290,7 +290,7 @@ func TestConcurrentUse(t *testing.T) {
 	})
 }
 
-// A node restarts faster than its crashes are detected. It declares its earlier instances left.
+// A node restarts faster than its crashes are detected. It declares that its earlier instances have left.
 func TestCrashLoopLeavesOneLiveInstance(t *testing.T) {
 	t.Parallel()
 	for _, proven := range []bool{false, true} {
@@ -337,14 +337,14 @@ func (n *Node) liveInstances(name string) int {
 	return count
 }
 
-// Observers share one certificate. All find every service, although the members list only one of them.
+// The observers share one certificate. Each finds every service, although the members list only one of them.
 func TestManyObservers(t *testing.T) {
 	simulated(t, func(t *testing.T) {
 		w := newPKI(t)
 		small := func(c *Config) { c.MaxMembers = 3 }
 		a, b := w.start(t, "a", small), w.start(t, "b", small)
 		join(t, b, a)
-		advertiseMany(t, b, 50) // most of them beside the metadata
+		advertiseMany(t, b, 50) // most do not fit in the metadata
 		converge(t, a, b)
 		operator := w.security(t, "operator", identity.Leaf{})
 		observers := make([]*Node, 4)
