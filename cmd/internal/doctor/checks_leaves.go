@@ -74,7 +74,7 @@ func leavesShortOfHomes(e *evidence) (found []Finding) {
 		}
 		switch others := slices.DeleteFunc(slices.Clone(members), func(m string) bool { return m == home }); {
 		case len(others) == 0: // keep the finding as it is
-		case e.haveOneDoor(leaves, home):
+		case e.haveOneIngress(leaves, home):
 			f.Why = "The other members have private addresses, and are reached through that home. If it goes down, its leaves are disconnected."
 			f.Do, f.Command = "No action is required. For a second home, set up a tunnel or forward a port to another member, and add it as a seed:", "parley agent --retry-join HOST:PORT"
 		default:
@@ -88,8 +88,8 @@ func leavesShortOfHomes(e *evidence) (found []Finding) {
 	return found
 }
 
-// haveOneDoor reports whether the leaves have checked other members than home, and reach all of them only through a door.
-func (e *evidence) haveOneDoor(leaves []string, home string) bool {
+// haveOneIngress reports whether the leaves have checked other members than home, and reach all of them only through a door.
+func (e *evidence) haveOneIngress(leaves []string, home string) bool {
 	checked := false
 	for _, l := range e.links {
 		if l.to.alive() && l.to.Name != home && slices.Contains(leaves, l.from.Name) {
