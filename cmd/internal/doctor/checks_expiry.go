@@ -14,7 +14,7 @@ func resultOf(stage expiry.Stage) Result {
 	return Warn
 }
 
-// describeExpiry returns a phrase such as "expires in 3d" or "expired 2h ago".
+// describeExpiry returns the phrase "expires in DURATION" or "expired DURATION ago".
 func (e *evidence) describeExpiry(until time.Time) string {
 	if until.Before(e.now) {
 		return "expired " + span(e.now.Sub(until)) + " ago"

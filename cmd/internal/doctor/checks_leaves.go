@@ -88,7 +88,8 @@ func leavesShortOfHomes(e *evidence) (found []Finding) {
 	return found
 }
 
-// haveOneIngress reports whether the leaves have checked other members than home, and reach all of them only through a door.
+// haveOneIngress reports whether the leaves have checked members other than home, and reach all of them only through
+// a relay into their private network.
 func (e *evidence) haveOneIngress(leaves []string, home string) bool {
 	checked := false
 	for _, l := range e.links {
