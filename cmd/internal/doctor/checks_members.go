@@ -45,7 +45,7 @@ func (e *evidence) areSplit(a, b *node) bool {
 	if split := a.omits(b) && !b.lists(a) || b.omits(a) && !a.lists(b); !split {
 		return false
 	}
-	isBlocked := func(l link) bool { return (l.from == a || l.from == b) && (l.Gossip.Closed() || l.unproven()) }
+	isBlocked := func(l link) bool { return (l.from == a || l.from == b) && (l.Gossip.Closed() || l.handshakeFailed()) }
 	if slices.ContainsFunc(a.seen, isBlocked) || slices.ContainsFunc(b.seen, isBlocked) {
 		return false
 	}

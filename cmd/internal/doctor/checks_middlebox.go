@@ -27,14 +27,14 @@ var (
 	proxyProtocol = interference{
 		wiretext.ProxyProtocol, "Disable the PROXY protocol for the gossip port on the load balancer. Then check again:", "parley doctor",
 	}
-	unwillingProxy = interference{
+	proxyFailure = interference{
 		wiretext.Proxy, "Fix the proxy problem that the error describes. If the proxy's address or password is wrong, restart the node with:", "parley agent --proxy USER:PASSWORD@HOST:PORT",
 	}
 )
 
 // adviseOn replaces the remedy of f if an error names an interference.
 func (f *Finding) adviseOn(errorText string) {
-	for _, i := range []interference{stall, portal, proxyProtocol, unwillingProxy} {
+	for _, i := range []interference{stall, portal, proxyProtocol, proxyFailure} {
 		if i.isIn(errorText) {
 			f.Do, f.Command = i.do, i.command
 			return
@@ -42,8 +42,8 @@ func (f *Finding) adviseOn(errorText string) {
 	}
 }
 
-// unproven reports whether TCP connects, and the member does not answer there.
-func (l link) unproven() bool { return l.Gossip == status.Open && l.Error != "" }
+// handshakeFailed reports whether TCP connects, and the member does not answer there.
+func (l link) handshakeFailed() bool { return l.Gossip == status.Open && l.Error != "" }
 
 // proxyProtocolSenders finds the load balancers whose connections members reject.
 func proxyProtocolSenders(e *evidence) (found []Finding) {
@@ -64,7 +64,7 @@ func proxyProtocolSenders(e *evidence) (found []Finding) {
 func failedHandshakes(e *evidence) (found []Finding) {
 	// Lost packets have their own findings, which also cover a suspended process and a small MTU.
 	isBroken := func(l link) bool {
-		return l.unproven() && !l.throughDoor() && (!stall.isIn(l.Error) || !l.UDP.Closed() && l.MTU == 0)
+		return l.handshakeFailed() && !l.throughDoor() && (!stall.isIn(l.Error) || !l.UDP.Closed() && l.MTU == 0)
 	}
 	for _, b := range e.blame(isBroken) {
 		l := b.links()[0]

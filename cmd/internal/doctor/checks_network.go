@@ -18,14 +18,14 @@ func (l link) dataClosed() bool { return l.Rep.Closed() || l.Pull.Closed() }
 // onePort reports whether all traffic of the link goes to the gossip port.
 func (l link) onePort() bool { return l.from.OnePort && l.to.OnePort }
 
-// cut reports whether no port answers.
-func (l link) cut() bool {
+// isBlocked reports whether no port answers.
+func (l link) isBlocked() bool {
 	return l.Gossip.Closed() && l.UDP != status.Open && l.Rep != status.Open && l.Pull != status.Open
 }
 
 // down reports whether n has failed, or answers no node and is about to be listed as failed.
 func (n *node) down() bool {
-	unanswered := n.Report == nil && len(n.seen) > 0 && !slices.ContainsFunc(n.seen, func(l link) bool { return !l.cut() || l.works() })
+	unanswered := n.Report == nil && len(n.seen) > 0 && !slices.ContainsFunc(n.seen, func(l link) bool { return !l.isBlocked() || l.works() })
 	return n.Status == cluster.Failed || n.alive() && unanswered
 }
 
@@ -70,7 +70,7 @@ func failedNodes(e *evidence) (found []Finding) {
 			f.Why = "Connections to " + names(addrs) + " are refused: the machine is up, but the process has exited without leaving the cluster."
 		case status.Open:
 			f.Why += " TCP connects, so the process is suspended or overloaded, or another process has the port."
-			if i := slices.IndexFunc(group[0].seen, func(l link) bool { return l.unproven() && !stall.isIn(l.Error) }); i >= 0 {
+			if i := slices.IndexFunc(group[0].seen, func(l link) bool { return l.handshakeFailed() && !stall.isIn(l.Error) }); i >= 0 {
 				f.Why += " The handshake: " + text(group[0].seen[i].Error) + "."
 				f.adviseOn(group[0].seen[i].Error)
 			}
@@ -224,18 +224,18 @@ func dataPorts(l link) (ports []string) {
 	return ports
 }
 
-// blameWays is blame for links without a direct way. Those that a relay makes up for are blamed apart from the others.
-func (e *evidence) blameWays(broken func(link) bool) []blockage {
+// blameRoutes is blame for links without a direct way. Those that a relay makes up for are blamed apart from the others.
+func (e *evidence) blameRoutes(broken func(link) bool) []blockage {
 	return slices.Concat(
 		e.blame(func(l link) bool { return broken(l) && !l.works() }),
 		e.blame(func(l link) bool { return broken(l) && l.works() && !l.throughDoor() }))
 }
 
-// withoutDirectWay describes one of blameWays. cause is a sentence.
-func (b blockage) withoutDirectWay(cause string) Finding {
-	ofProxy := b.links()[0].Error
-	if ofProxy != "" {
-		cause = "The error: " + text(ofProxy) + "."
+// withoutDirectRoute describes one of blameRoutes. cause is a sentence.
+func (b blockage) withoutDirectRoute(cause string) Finding {
+	proxyErr := b.links()[0].Error
+	if proxyErr != "" {
+		cause = "The error: " + text(proxyErr) + "."
 	}
 	f := b.finding(Warn, "There is no direct route", "tcp", gossipPorts)
 	f.Why = cause + " " + b.detour()
@@ -247,19 +247,19 @@ func (b blockage) withoutDirectWay(cause string) Finding {
 			f.Why += " Existing connections still work."
 		}
 	}
-	f.adviseOn(ofProxy)
+	f.adviseOn(proxyErr)
 	return f
 }
 
 func partitionedLinks(e *evidence) (found []Finding) {
-	for _, b := range e.blameWays(link.cut) {
-		found = append(found, b.withoutDirectWay("The gossip port does not respond: a firewall drops the traffic, or a route is missing."))
+	for _, b := range e.blameRoutes(link.isBlocked) {
+		found = append(found, b.withoutDirectRoute("The gossip port does not respond: a firewall drops the traffic, or a route is missing."))
 	}
 	return found
 }
 
 func closedDataPorts(e *evidence) (found []Finding) {
-	for _, b := range e.blame(func(l link) bool { return l.dataClosed() && !l.cut() }) {
+	for _, b := range e.blame(func(l link) bool { return l.dataClosed() && !l.isBlocked() }) {
 		f := b.finding(Fail, "Data ports are blocked", "tcp", dataPorts)
 		f.Why = "Gossip gets through, so the nodes are listed as alive. Messages to those ports fail. " +
 			"Only older releases need these ports. They change with each restart unless you set --rep-port and --pull-port."
@@ -269,7 +269,7 @@ func closedDataPorts(e *evidence) (found []Finding) {
 }
 
 func closedUDP(e *evidence) (found []Finding) {
-	for _, b := range e.blame(func(l link) bool { return l.lacksUDP() && !l.cut() }) {
+	for _, b := range e.blame(func(l link) bool { return l.lacksUDP() && !l.isBlocked() }) {
 		f := b.finding(Warn, "UDP packets are lost", "udp", gossipPorts)
 		f.Why = "TCP connects, but UDP probes or their replies are lost. Messages are not affected. Membership changes and gossiped broadcasts " +
 			"arrive seconds late, and each probe costs a TCP connection."
@@ -283,11 +283,11 @@ func closedUDP(e *evidence) (found []Finding) {
 }
 
 func closedGossipPorts(e *evidence) (found []Finding) {
-	for _, b := range e.blameWays(func(l link) bool { return l.Gossip.Closed() && !l.cut() }) {
+	for _, b := range e.blameRoutes(func(l link) bool { return l.Gossip.Closed() && !l.isBlocked() }) {
 		f := b.finding(Warn, "Gossip over TCP fails", "tcp", gossipPorts)
 		f.Why = "Joining and repairing the member list require TCP on the gossip port."
 		if slices.ContainsFunc(b.links(), link.onePort) {
-			f = b.withoutDirectWay("UDP gets through, but TCP to the gossip port does not.")
+			f = b.withoutDirectRoute("UDP gets through, but TCP to the gossip port does not.")
 		}
 		found = append(found, f)
 	}
@@ -298,7 +298,7 @@ func closedGossipPorts(e *evidence) (found []Finding) {
 func missingReports(e *evidence) (found []Finding) {
 	for _, n := range e.nodes {
 		blocked := slices.ContainsFunc(n.seen, func(l link) bool {
-			return l.Rep.Closed() || !l.works() && (l.cut() || l.unproven() || l.onePort() && l.Gossip.Closed())
+			return l.Rep.Closed() || !l.works() && (l.isBlocked() || l.handshakeFailed() || l.onePort() && l.Gossip.Closed())
 		})
 		noMailbox := errors.Is(n.err, cluster.ErrNoService) || errors.Is(n.err, unicast.ErrClosing)
 		if n.err == nil || errors.Is(n.err, status.ErrUnsupported) || noMailbox || blocked || e.explained[n.Name] || e.explained[e.self] {

@@ -50,15 +50,15 @@ func skewedClocks(e *evidence) (found []Finding) {
 		median = lower
 	}
 	for n := range e.reporters {
-		apart, way := n.Ahead-median.Ahead, "ahead"
+		apart, direction := n.Ahead-median.Ahead, "ahead"
 		if apart.Abs()-n.Margin-median.Margin <= clockTolerance {
 			continue
 		}
 		if apart < 0 {
-			way = "behind"
+			direction = "behind"
 		}
 		found = append(found, Finding{
-			Result: Warn, Nodes: []string{n.Name}, Title: fmt.Sprintf("The clock of %s is %s %s", name(n.Name), span(apart), way),
+			Result: Warn, Nodes: []string{n.Name}, Title: fmt.Sprintf("The clock of %s is %s %s", name(n.Name), span(apart), direction),
 			Why: "The offset is relative to the median of all nodes. Certificates, signed broadcasts and the ordering of restarts depend on accurate clocks.",
 			Do:  "Synchronize the clock. With systemd, on " + name(n.Name) + ":", Command: setClock,
 		})

@@ -45,8 +45,8 @@ func smallMTUs(e *evidence) (found []Finding) {
 }
 
 const (
-	// longTrip is the round trip from which silent peers are noticed later than on a LAN.
-	longTrip = 400 * time.Millisecond
+	// highRTT is the round trip from which silent peers are noticed later than on a LAN.
+	highRTT = 400 * time.Millisecond
 
 	// Round trips until the first answer: from an agent, and from a command that joins first.
 	firstCallTrips = 4
@@ -55,8 +55,8 @@ const (
 	defaultTimeout = 5 * time.Second // of the commands
 )
 
-// distance is the round trip of a link. One slow probe does not make it long.
-func (l link) distance() time.Duration { return min(l.RTT, l.Median) }
+// latency is the round trip of a link. One slow probe does not make it long.
+func (l link) latency() time.Duration { return min(l.RTT, l.Median) }
 
 // highLatencyLinks notes far nodes. Nodes adapt to them, but the timeouts of callers do not.
 func highLatencyLinks(e *evidence) []Finding {
@@ -65,14 +65,14 @@ func highLatencyLinks(e *evidence) []Finding {
 	note := func(far *node, peers []*node, links []link) {
 		f.Nodes, f.Peers = append(f.Nodes, far.Name), append(f.Peers, namesOf(peers)...)
 		for _, l := range links {
-			longest = max(longest, min(l.distance(), time.Minute))
+			longest = max(longest, min(l.latency(), time.Minute))
 		}
 	}
-	for _, b := range e.blame(func(l link) bool { return l.distance() >= longTrip && !l.from.Leaf }) {
+	for _, b := range e.blame(func(l link) bool { return l.latency() >= highRTT && !l.from.Leaf }) {
 		note(b.node, b.peers(), b.links())
 	}
 	for _, l := range e.links { // blame would name the few members that many far leaves share
-		if l.distance() >= longTrip && l.from.Leaf && !slices.Contains(f.Nodes, l.to.Name) {
+		if l.latency() >= highRTT && l.from.Leaf && !slices.Contains(f.Nodes, l.to.Name) {
 			note(l.from, []*node{l.to}, []link{l})
 		}
 	}

@@ -10,7 +10,7 @@ import (
 func ineffectiveProtections(e *evidence) (found []Finding) {
 	nodes := make(map[string][]string)
 	for n := range e.reporters {
-		if e.explained[n.Name] && !n.isTimely() {
+		if e.explained[n.Name] && !n.hasValidDates() {
 			continue // that is why its identity does not load
 		}
 		for _, w := range n.Warnings {

@@ -17,9 +17,9 @@ import (
 // refusedCertificates finds the side that is at fault in each rejection of a certificate.
 func refusedCertificates(e *evidence) []Finding {
 	owners, rejecters := e.disputes(cluster.CauseCertificate), e.rejecters()
-	found := e.untimelyNodes(owners)
+	found := e.nodesWithWrongClocks(owners)
 	found = append(found, e.rejectedOwners(owners)...)
-	found = append(found, e.rejectedOwners(e.toldRejected(rejecters))...)
+	found = append(found, e.rejectedOwners(e.rightlyRejected(rejecters))...)
 	found = append(found, e.wrongRejecters(rejecters)...)
 	found = append(found, e.reusedInvitations()...)
 	return append(found, e.rejectingSeeds(cluster.CauseCertificate, "do not accept each other's certificates",
@@ -48,19 +48,19 @@ func (e *evidence) reusedInvitations() (found []Finding) {
 	return found
 }
 
-// isTimely reports whether the certificate of a node is valid by its own clock.
-func (n *node) isTimely() bool {
+// hasValidDates reports whether the certificate of a node is valid by its own clock.
+func (n *node) hasValidDates() bool {
 	if n.Expires.IsZero() {
 		return true
 	}
 	return !n.Begun.Before(n.ValidFrom) && !n.Begun.After(n.Expires) && expiry.OfCA(n.trust().AuthorityEnd, n.Begun) != expiry.Expired
 }
 
-// untimelyNodes names the nodes whose clocks make both their own certificates and those of others invalid. It removes
+// nodesWithWrongClocks names the nodes whose clocks make both their own certificates and those of others invalid. It removes
 // their verdicts from owners.
-func (e *evidence) untimelyNodes(owners map[string]dispute) (found []Finding) {
+func (e *evidence) nodesWithWrongClocks(owners map[string]dispute) (found []Finding) {
 	for n := range e.reporters {
-		if n.isTimely() {
+		if n.hasValidDates() {
 			continue
 		}
 		var others []string
@@ -106,14 +106,14 @@ func (e *evidence) isAccepted() bool {
 	return slices.ContainsFunc(e.nodes, func(n *node) bool { return n.Report != nil && !n.self })
 }
 
-// toldRejected returns the nodes that are rightly rejected, as far as they can tell.
-func (e *evidence) toldRejected(rejecters map[string]dispute) map[string]dispute {
+// rightlyRejected returns the nodes that are rightly rejected, as far as they can tell.
+func (e *evidence) rightlyRejected(rejecters map[string]dispute) map[string]dispute {
 	owners := make(map[string]dispute)
 	for peer, d := range sorted(rejecters) {
 		for _, owner := range d.by {
 			n := e.byName[owner]
 			switch reported := n != nil && n.Report != nil && !n.Expires.IsZero(); {
-			case reported && !n.isTimely():
+			case reported && !n.hasValidDates():
 				owners[owner] = owners[owner].with(peer, "it is also invalid according to the node's own clock", d.since)
 			case d.reason == "", reported && d.isAboutTime():
 			default:

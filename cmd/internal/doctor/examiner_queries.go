@@ -211,7 +211,7 @@ func (x *Examiner) ask(name string, q status.Query, waitLonger bool) result {
 	r := x.askWithin(limit, name, q)
 
 	// A node that has just joined learns only now that members are far.
-	if longer := x.askTime(name); r.timedOut() && longer > limit+askTrips*longTrip {
+	if longer := x.askTime(name); r.timedOut() && longer > limit+askTrips*highRTT {
 		r = x.askWithin(longer, name, q)
 	}
 	return r

@@ -23,9 +23,9 @@ func (l link) state() string {
 	switch {
 	case l.Via != "" && l.to.alive():
 		return "relayed"
-	case l.cut(), !l.Failed.IsZero(), !l.to.alive():
+	case l.isBlocked(), !l.Failed.IsZero(), !l.to.alive():
 		return "none"
-	case l.dataClosed(), l.onePort() && l.Gossip.Closed(), l.unproven():
+	case l.dataClosed(), l.onePort() && l.Gossip.Closed(), l.handshakeFailed():
 		return "no_data"
 	case l.lacksUDP():
 		return "no_udp"

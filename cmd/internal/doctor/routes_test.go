@@ -77,7 +77,7 @@ func TestInterferencesMatchTheirErrors(t *testing.T) {
 		&middlebox.WebError{}:                                portal,
 		&middlebox.WebError{TLS: true}:                       portal,
 		middlebox.ErrProxyProtocol:                           proxyProtocol,
-		&proxy.Error{Status: 407}:                            unwillingProxy,
+		&proxy.Error{Status: 407}:                            proxyFailure,
 	} {
 		var f Finding
 		if f.adviseOn(err.Error()); f.Do != want.do {
