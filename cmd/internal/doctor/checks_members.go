@@ -20,8 +20,8 @@ func (n *node) lists(other *node) bool {
 		slices.ContainsFunc(other.seen, func(l link) bool { return l.from == n && l.Failed.IsZero() })
 }
 
-// omits reports whether n's report proves that n does not list other as alive. The report of an earlier release
-// proves nothing, and a truncated one only covers the range of names that it includes.
+// omits reports whether n's report proves that n does not list other as alive. A report from an older release proves
+// nothing, and a truncated report covers only the range of names that it includes.
 func (n *node) omits(other *node) bool {
 	alive := n.Membership.Alive
 	if len(alive) == 0 {
@@ -49,8 +49,8 @@ func (e *evidence) areSplit(a, b *node) bool {
 	if slices.ContainsFunc(a.seen, isBlocked) || slices.ContainsFunc(b.seen, isBlocked) {
 		return false
 	}
-	// Nodes that share a peer learn of each other by gossip, which needs time. And the live page may still hold
-	// a report from before the later node joined.
+	// Allow time for nodes that share a peer to learn of each other by gossip. Also, the live page may still hold a
+	// report from before the later node joined.
 	joined := slices.MaxFunc([]time.Time{a.Since, b.Since}, time.Time.Compare)
 	if slices.ContainsFunc(a.Membership.Alive, func(peer string) bool { return slices.Contains(b.Membership.Alive, peer) }) ||
 		len(a.Membership.Alive) == 0 || len(b.Membership.Alive) == 0 {
@@ -67,7 +67,7 @@ func splitClusters(e *evidence) (found []Finding) {
 			members = append(members, n)
 		}
 	}
-	// Each finding is about the smallest remaining group, so two groups make one finding.
+	// Each finding is about the smallest remaining group, so a two-way split produces one finding.
 	slices.SortStableFunc(members, func(a, b *node) int { return cmp.Compare(len(a.Membership.Alive), len(b.Membership.Alive)) })
 	for len(members) > 0 {
 		n := members[0]
@@ -108,12 +108,12 @@ type absence struct {
 	since      time.Time
 }
 
-// absent returns the missing members that the examining node does not list. Other checks cover those that it lists
-// as alive or failed, and one that it lists as left is not missing, whatever another node remembers.
+// absent returns the missing members that the examining node does not list. Other checks cover members that it lists
+// as alive or failed. A member that it lists as left is not missing, even if another node still expects it.
 func (e *evidence) absent() (a absence) {
 	members := make(map[string]status.Missing)
 	for n := range e.reporters {
-		if n.reportsLeaf() || e.explained[n.Name] { // a leaf sleeps through changes, and its homes report for it
+		if n.reportsLeaf() || e.explained[n.Name] { // a leaf may have slept through changes, and its homes report the same members
 			continue
 		}
 		for _, m := range n.Membership.Missing {
@@ -136,7 +136,8 @@ func (e *evidence) isAlone() bool {
 	return !slices.ContainsFunc(e.nodes, func(n *node) bool { return n.alive() && !n.self })
 }
 
-// missingMembers finds the members that some nodes expect, or that the examining node reaches none of them.
+// missingMembers finds members that some nodes expect but that are absent. If the examining node is alone, the
+// finding blames that node instead.
 func missingMembers(e *evidence) []Finding {
 	a := e.absent()
 	hasFailedPeer := slices.ContainsFunc(e.nodes, func(n *node) bool { return n.down() && !n.Leaf })
@@ -147,7 +148,7 @@ func missingMembers(e *evidence) []Finding {
 	for _, m := range a.members {
 		missing, addrs = append(missing, m.Name), append(addrs, m.Addr)
 		e.explained[m.Name], e.missingAt[m.Addr] = true, true
-		if portOf(m.Addr) == strconv.Itoa(cluster.DefaultPort) { // a seed may omit it
+		if portOf(m.Addr) == strconv.Itoa(cluster.DefaultPort) { // a seed address may omit the default port
 			e.missingAt[hostOf(m.Addr)] = true
 		}
 	}

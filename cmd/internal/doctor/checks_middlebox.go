@@ -8,9 +8,9 @@ import (
 	"github.com/parley-mesh/parley/status"
 )
 
-// This file has the checks of what stands between two nodes, and lets TCP connect.
+// This file checks for middleboxes: devices between two nodes that let TCP connect but break the handshake.
 
-// interference is something that spoils handshakes. Reports carry errors as text, so a phrase identifies it.
+// An interference is a known cause of failed handshakes. Reports carry errors as text, so a phrase identifies it.
 type interference struct {
 	phrase  string
 	do      string
@@ -32,7 +32,7 @@ var (
 	}
 )
 
-// adviseOn replaces the remedy of f if an error names an interference.
+// adviseOn replaces the remedy of f if errorText matches a known interference.
 func (f *Finding) adviseOn(errorText string) {
 	for _, i := range []interference{stall, portal, proxyProtocol, proxyFailure} {
 		if i.isIn(errorText) {
@@ -42,7 +42,7 @@ func (f *Finding) adviseOn(errorText string) {
 	}
 }
 
-// handshakeFailed reports whether TCP connects, and the member does not answer there.
+// handshakeFailed reports whether TCP connects but the member does not complete the handshake.
 func (l link) handshakeFailed() bool { return l.Gossip == status.Open && l.Error != "" }
 
 // proxyProtocolSenders finds the load balancers whose connections members reject.
@@ -60,7 +60,7 @@ func proxyProtocolSenders(e *evidence) (found []Finding) {
 	return found
 }
 
-// failedHandshakes finds the addresses at which something else answers than the member, or nothing more than TCP.
+// failedHandshakes finds the addresses that accept TCP, but at which the member does not complete a handshake.
 func failedHandshakes(e *evidence) (found []Finding) {
 	// Lost packets have their own findings, which also cover a suspended process and a small MTU.
 	isBroken := func(l link) bool {
@@ -86,9 +86,10 @@ func failedHandshakes(e *evidence) (found []Finding) {
 	return found
 }
 
-// stalledLeaves finds the leaves whose small packets arrive while their handshakes stall. They have no UDP to measure with.
+// stalledLeaves finds the leaves whose small packets arrive while their handshakes stall. Leaves have no UDP, so
+// their MTU cannot be measured directly.
 func stalledLeaves(e *evidence) (found []Finding) {
-	stalls := make(map[*node][]*node) // the peers of each leaf
+	stalls := make(map[*node][]*node) // by leaf, the peers with which it stalls
 	proven := make(map[*node]bool)
 	for _, l := range e.links {
 		if l.from.Leaf && stall.isIn(l.Error) && slices.Contains(l.from.homes(), l.to.Name) {

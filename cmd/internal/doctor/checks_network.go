@@ -18,12 +18,12 @@ func (l link) dataClosed() bool { return l.Rep.Closed() || l.Pull.Closed() }
 // onePort reports whether all traffic of the link goes to the gossip port.
 func (l link) onePort() bool { return l.from.OnePort && l.to.OnePort }
 
-// isBlocked reports whether no port answers.
+// isBlocked reports whether no port responds.
 func (l link) isBlocked() bool {
 	return l.Gossip.Closed() && l.UDP != status.Open && l.Rep != status.Open && l.Pull != status.Open
 }
 
-// down reports whether n has failed, or answers no node and is about to be listed as failed.
+// down reports whether n has failed, or responds to no node and is about to be listed as failed.
 func (n *node) down() bool {
 	unanswered := n.Report == nil && len(n.seen) > 0 && !slices.ContainsFunc(n.seen, func(l link) bool { return !l.isBlocked() || l.works() })
 	return n.Status == cluster.Failed || n.alive() && unanswered
@@ -32,7 +32,7 @@ func (n *node) down() bool {
 // gossipPort returns the best result of connecting to a node that is down.
 func (n *node) gossipPort() status.Port {
 	for _, p := range []status.Port{status.Open, status.Refused, status.Silent} {
-		// A link from before the failure says nothing about it.
+		// Ignore links with working UDP, which were measured before the failure.
 		if slices.ContainsFunc(n.seen, func(l link) bool { return l.Gossip == p && l.UDP != status.Open }) {
 			return p
 		}
@@ -40,7 +40,8 @@ func (n *node) gossipPort() status.Port {
 	return ""
 }
 
-// failedNodes tells dead processes from silent hosts by what their gossip ports answer.
+// failedNodes finds the failed nodes, and uses the response of their gossip ports to distinguish dead processes from
+// unreachable hosts.
 func failedNodes(e *evidence) (found []Finding) {
 	groups, up := make(map[status.Port][]*node), 0
 	for _, n := range e.nodes {
@@ -62,7 +63,7 @@ func failedNodes(e *evidence) (found []Finding) {
 		}
 		f.Title, f.Why = subject(f.Nodes, "has", "have")+" failed", "Probes of "+names(addrs)+" get no response."
 		ifGone, forget := e.adviceForGone(f.Nodes)
-		// The command is the part that gets pasted, so it must not be the one that forgets a node.
+		// Users paste Command, so it must not be the command that forgets a node.
 		f.Do = "Check the node's log, and restart it. " + adviceForNewAddress + " " + ifGone + " " + name(forget) + ". After a restart, check that the node responds:"
 		f.Command = command("parley ping %s", f.Nodes[0])
 		switch port {
@@ -105,7 +106,7 @@ func (e *evidence) keepsReturning(n *node) bool {
 	return failures > 1
 }
 
-// sharedTag returns a sentence about a tag that exactly the nodes of group have, or "".
+// sharedTag returns a sentence about a tag that all nodes of group and no others have, or "".
 func (e *evidence) sharedTag(group []*node) string {
 	for key, value := range sorted(group[0].Tags) {
 		tagged := slices.DeleteFunc(slices.Clone(e.nodes), func(n *node) bool { return n.Tags[key] != value || n.Status == cluster.Left })
@@ -116,21 +117,21 @@ func (e *evidence) sharedTag(group []*node) string {
 	return ""
 }
 
-// blockage is a node with the broken links that lead to it and from it.
+// A blockage is a node together with its broken incoming and outgoing links.
 type blockage struct {
 	*node
 	in, out []link
 }
 
-// blame covers the broken links with few nodes: again and again it takes the node that has most of them.
-// So one firewall is one finding, however many peers it affects.
+// blame attributes the broken links to as few nodes as it can, by repeatedly picking the node with the most. One
+// firewall thus produces one finding, however many peers it affects.
 func (e *evidence) blame(broken func(link) bool) (all []blockage) {
 	links := slices.DeleteFunc(slices.Clone(e.links), func(l link) bool {
 		return !broken(l) || !l.to.alive() || e.explained[l.to.Name] || e.explained[l.from.Name]
 	})
 	score := make(map[*node]int)
 	for _, l := range links {
-		score[l.to] += 3 // more than the source: firewalls mostly filter what arrives
+		score[l.to] += 3 // weigh the destination more, because firewalls mostly filter incoming traffic
 		score[l.from] += 2
 	}
 	for len(links) > 0 {
@@ -167,7 +168,8 @@ func (b blockage) peers() (all []*node) {
 	return all
 }
 
-// finding adds the direction to the title what. ports returns the closed ports of a link.
+// finding returns a finding with a firewall remedy. Its title is what, followed by the direction. ports returns the
+// closed ports of a link.
 func (b blockage) finding(result Result, what, protocol string, ports func(link) []string) Finding {
 	f := Finding{Result: result, Nodes: []string{b.Name}}
 	var in, out, hosts []string
@@ -224,14 +226,15 @@ func dataPorts(l link) (ports []string) {
 	return ports
 }
 
-// blameRoutes is blame for links without a direct way. Those that a relay makes up for are blamed apart from the others.
+// blameRoutes is like blame for links without a direct route. It groups the links that a relay compensates for
+// separately from those that do not work at all.
 func (e *evidence) blameRoutes(broken func(link) bool) []blockage {
 	return slices.Concat(
 		e.blame(func(l link) bool { return broken(l) && !l.works() }),
 		e.blame(func(l link) bool { return broken(l) && l.works() && !l.throughDoor() }))
 }
 
-// withoutDirectRoute describes one of blameRoutes. cause is a sentence.
+// withoutDirectRoute describes a blockage from blameRoutes. cause is a complete sentence.
 func (b blockage) withoutDirectRoute(cause string) Finding {
 	proxyErr := b.links()[0].Error
 	if proxyErr != "" {
@@ -317,7 +320,7 @@ func unresponsiveSeeds(e *evidence) (found []Finding) {
 	seeds := make(map[string]dispute)
 	for n := range e.reporters {
 		for _, s := range n.Seeds {
-			// A seed that is a live member now is retried within a minute, or has a finding about its ports.
+			// A seed that is now a live member will be retried within a minute, or has a finding about its ports.
 			member := slices.ContainsFunc(e.byAddr[s.Addr], func(m *node) bool { return m.Addr == s.Addr && m.alive() })
 			homeless := n.reportsLeaf() && len(n.Reach.Homes) == 0
 			if s.Cause == "" && !member && !homeless && !e.explainedAt(s.Addr) && !e.missingAt[s.Addr] {

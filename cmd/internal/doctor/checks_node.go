@@ -12,7 +12,7 @@ func topicsWithoutListeners(e *evidence) (found []Finding) {
 	messages, last := make(map[string]uint64), make(map[string]time.Time)
 	for n := range e.reporters {
 		for _, u := range n.Unheard {
-			if n.crashesOn(u.Topic) { // that has its own finding
+			if n.crashesOn(u.Topic) { // crashingHandlers reports that
 				continue
 			}
 			f := topics[u.Topic]
@@ -42,7 +42,7 @@ func topicsWithoutListeners(e *evidence) (found []Finding) {
 
 const clockTolerance = 5 * time.Second
 
-// skewedClocks compares each clock with the median, since the examining node's own may be the wrong one.
+// skewedClocks compares each clock with the median, because the examining node's own clock may be the wrong one.
 func skewedClocks(e *evidence) (found []Finding) {
 	nodes := slices.SortedStableFunc(e.reporters, func(a, b *node) int { return e.now.Add(a.Ahead).Compare(e.now.Add(b.Ahead)) })
 	median := nodes[len(nodes)/2]
@@ -66,13 +66,13 @@ func skewedClocks(e *evidence) (found []Finding) {
 	return found
 }
 
-// fullPercent is the use of a limit above which it is a finding.
+// fullPercent is the usage of a limit above which there is a finding.
 const fullPercent = 80
 
 func fullLimits(e *evidence) (found []Finding) {
 	for n := range e.reporters {
 		for _, l := range n.Limits {
-			// Asking all nodes takes a connection to each.
+			// The examination itself opens a connection to each node.
 			ownDoing := n.self && l.Name == "outgoing_connections" && l.Used <= int64(len(e.nodes))
 			if Percent(l) <= fullPercent || ownDoing {
 				continue
@@ -104,7 +104,7 @@ func fullLimits(e *evidence) (found []Finding) {
 				do += ". A Go program can raise " + name(l.Setting)
 			}
 			f.Do, f.Command = do+". To see the usage, run this on "+name(n.Name)+":", command("parley "+show+" --agent %s", n.Name)
-			if l.Used >= l.Max && l.Name != "result_bytes" { // results make room for each other
+			if l.Used >= l.Max && l.Name != "result_bytes" { // new results evict old ones, so nothing fails
 				f.Result = Fail
 			}
 			found = append(found, f)

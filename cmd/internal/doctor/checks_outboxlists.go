@@ -9,7 +9,7 @@ import (
 	"github.com/parley-mesh/parley/internal/monitor/replication"
 )
 
-// outboxUsers returns the reporting nodes by their value of --outbox-at.
+// outboxUsers groups the reporting nodes by their value of --outbox-at.
 func (e *evidence) outboxUsers() map[string][]string {
 	users := make(map[string][]string)
 	for n := range e.reporters {
@@ -37,7 +37,7 @@ func (e *evidence) servingNodes() (serving []string) {
 		peers = serverNames(best.replication().Servers)
 	}
 	for n := range e.reporters {
-		if n.isSingleHost() || n.isLeader() && !slices.Contains(peers, n.Name) { // a peer may have reported before a failover
+		if n.isSingleHost() || n.isLeader() && !slices.Contains(peers, n.Name) { // a server of the same outbox may have reported before a failover
 			serving = append(serving, n.Name)
 		}
 	}
@@ -65,7 +65,8 @@ func outboxListFaults(e *evidence) (found []Finding) {
 	return append(found, e.bypassedOutbox(unset)...)
 }
 
-// differingLists gives the steps toward each list, because the reports do not show which list is the newer one.
+// differingLists describes how to converge on each of the lists, because the reports do not show which is the newer
+// one.
 func (e *evidence) differingLists(users map[string][]string, serving []string) Finding {
 	const maxLists = 4
 	f := Finding{Result: Warn, Title: "The nodes disagree about --outbox-at", Command: "parley doctor"}
@@ -119,7 +120,7 @@ func (e *evidence) rejectingJobsOf(server string) (nodes []string) {
 	}
 	for n := range e.reporters {
 		list := replication.Servers(n.outboxAt())
-		canAsk := friend.Of(n.Report).OutboxUsage() != nil // earlier releases do not
+		canAsk := friend.Of(n.Report).OutboxUsage() != nil // older releases cannot ask a listed server
 		isKnown := slices.Contains(list, server) || canAsk && slices.ContainsFunc(list, confirms)
 		if len(list) > 0 && !n.Expires.IsZero() && !isKnown {
 			nodes = append(nodes, n.Name)

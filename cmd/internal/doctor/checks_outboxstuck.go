@@ -14,8 +14,8 @@ import (
 // stuckTime is how long an outbox may wait before that is a finding.
 const stuckTime = time.Minute
 
-// stuckOutboxes finds stored messages that cannot be delivered. A group without workers gets a single finding, however
-// many nodes store jobs for it.
+// stuckOutboxes finds stored messages that cannot be delivered. A group without workers gets a single finding,
+// however many nodes store jobs for it.
 func stuckOutboxes(e *evidence) (found []Finding) {
 	emptyGroups, jobs := make(map[string]Finding), make(map[string]uint64)
 	for n := range e.reporters {

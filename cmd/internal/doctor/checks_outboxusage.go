@@ -30,7 +30,7 @@ func (n *node) outboxUsage() replication.Usage {
 	return usage
 }
 
-// worksFor reports whether n is in one of the groups. Without groups, any group that n has entered counts.
+// worksFor reports whether n is in one of the groups, or if groups is empty, in any group.
 func (n *node) worksFor(groups []string) bool {
 	entered := n.outboxUsage().Groups
 	return len(groups) == 0 && len(entered) > 0 || slices.ContainsFunc(groups, func(group string) bool {
@@ -40,7 +40,7 @@ func (n *node) worksFor(groups []string) bool {
 	})
 }
 
-// bypassedOutbox reports the nodes that store group jobs locally, and those of unset, which lack --outbox-at.
+// bypassedOutbox reports the nodes that store group jobs locally, and the nodes in unset, which lack --outbox-at.
 func (e *evidence) bypassedOutbox(unset []string) (found []Finding) {
 	var jobGroups, producers, workers, idle []string
 	list := ""
@@ -92,7 +92,7 @@ func (e *evidence) bypassedOutbox(unset []string) (found []Finding) {
 	return found
 }
 
-// deniedServers reports the servers whose jobs a worker's policy would reject if they became the leader.
+// deniedServers reports the servers whose jobs a worker's policy would reject if that server became the leader.
 func deniedServers(e *evidence) (found []Finding) {
 	workers := make(map[string][]string) // by server
 	rules := make(map[string][]string)

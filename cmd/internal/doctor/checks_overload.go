@@ -9,10 +9,10 @@ import (
 	"github.com/parley-mesh/parley/internal/limit/overload"
 )
 
-// minShedCalls keeps a single impatient caller from causing a finding.
+// minShedCalls prevents a single call with a short timeout from causing a finding.
 const minShedCalls = 3
 
-// overloadedReceiver sums the episodes that all nodes report for one node or group. Its times are by this node's clock.
+// overloadedReceiver sums the episodes that all nodes report for one node or group. Its times use this node's clock.
 type overloadedReceiver struct {
 	overload.Episode
 	topics    []string

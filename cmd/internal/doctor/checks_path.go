@@ -9,9 +9,10 @@ import (
 	"github.com/parley-mesh/parley/internal/text/display"
 )
 
-// This file has the checks of paths that are open, but narrow or long.
+// This file checks for paths that work but have a small MTU or high latency.
 
-// smallMTUs finds paths that lose full UDP packets. If a status query has stalled there, too, TCP is affected as well.
+// smallMTUs finds paths that lose full-size UDP packets. If a status query has stalled on such a path, TCP is
+// affected too.
 func smallMTUs(e *evidence) (found []Finding) {
 	for _, b := range e.blame(func(l link) bool { return l.MTU > 0 }) {
 		mtu := max(cluster.MinMTU, slices.MinFunc(b.links(), func(a, b link) int { return a.MTU - b.MTU }).MTU)
@@ -45,20 +46,20 @@ func smallMTUs(e *evidence) (found []Finding) {
 }
 
 const (
-	// highRTT is the round trip from which silent peers are noticed later than on a LAN.
+	// highRTT is the round-trip time above which failed peers are detected later than on a LAN.
 	highRTT = 400 * time.Millisecond
 
-	// Round trips until the first answer: from an agent, and from a command that joins first.
+	// Round trips until the first response: for a running agent, and for a command that has to join first.
 	firstCallTrips = 4
 	joinCallTrips  = 12
 
-	defaultTimeout = 5 * time.Second // of the commands
+	defaultTimeout = 5 * time.Second // the commands' default --timeout
 )
 
-// latency is the round trip of a link. One slow probe does not make it long.
+// latency returns the link's round-trip time, ignoring a single slow probe.
 func (l link) latency() time.Duration { return min(l.RTT, l.Median) }
 
-// highLatencyLinks notes far nodes. Nodes adapt to them, but the timeouts of callers do not.
+// highLatencyLinks notes the nodes behind high-latency links. Nodes adapt to those, but callers' timeouts do not.
 func highLatencyLinks(e *evidence) []Finding {
 	var longest time.Duration
 	f := Finding{Result: Note}
@@ -71,7 +72,7 @@ func highLatencyLinks(e *evidence) []Finding {
 	for _, b := range e.blame(func(l link) bool { return l.latency() >= highRTT && !l.from.Leaf }) {
 		note(b.node, b.peers(), b.links())
 	}
-	for _, l := range e.links { // blame would name the few members that many far leaves share
+	for _, l := range e.links { // for leaves, blame would pick the few members that many distant leaves share
 		if l.latency() >= highRTT && l.from.Leaf && !slices.Contains(f.Nodes, l.to.Name) {
 			note(l.from, []*node{l.to}, []link{l})
 		}

@@ -2,7 +2,7 @@ package doctor
 
 import "fmt"
 
-// portsWithoutPrograms reports each name once, with all nodes at which its program is down.
+// portsWithoutPrograms returns one finding per port name, with all nodes at which its program is down.
 func portsWithoutPrograms(e *evidence) (found []Finding) {
 	nodes := make(map[string][]string)
 	reasons := make(map[string]string)

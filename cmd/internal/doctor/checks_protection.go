@@ -6,12 +6,13 @@ import (
 	"github.com/parley-mesh/parley/rekey"
 )
 
-// ineffectiveProtections lists the warnings of the nodes. Nodes often share a policy, so equal warnings are one finding.
+// ineffectiveProtections lists the nodes' security warnings. Nodes often share a policy, so equal warnings become one
+// finding.
 func ineffectiveProtections(e *evidence) (found []Finding) {
 	nodes := make(map[string][]string)
 	for n := range e.reporters {
 		if e.explained[n.Name] && !n.hasValidDates() {
-			continue // that is why its identity does not load
+			continue // the warning is a symptom of the expired certificate or wrong clock
 		}
 		for _, w := range n.Warnings {
 			isSymptom := isAboutCharterFile(w) && e.hasLostCharter(n.Name) // charterFaults reports the loss
@@ -42,7 +43,7 @@ func ineffectiveProtections(e *evidence) (found []Finding) {
 	return found
 }
 
-// differingRevocations names the nodes that may still serve a revoked one.
+// differingRevocations finds the nodes that may still serve a revoked node.
 func differingRevocations(e *evidence) (found []Finding) {
 	lists := make(map[string]rekey.RevocationList)
 	for _, n := range e.nodes {

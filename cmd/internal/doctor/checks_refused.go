@@ -14,7 +14,7 @@ import (
 	"github.com/parley-mesh/parley/unicast"
 )
 
-// refusedCertificates finds the side that is at fault in each rejection of a certificate.
+// refusedCertificates determines which side is at fault in each rejection of a certificate.
 func refusedCertificates(e *evidence) []Finding {
 	owners, rejecters := e.disputes(cluster.CauseCertificate), e.rejecters()
 	found := e.nodesWithWrongClocks(owners)
@@ -48,7 +48,7 @@ func (e *evidence) reusedInvitations() (found []Finding) {
 	return found
 }
 
-// hasValidDates reports whether the certificate of a node is valid by its own clock.
+// hasValidDates reports whether the node's certificate is valid according to its own clock.
 func (n *node) hasValidDates() bool {
 	if n.Expires.IsZero() {
 		return true
@@ -56,8 +56,8 @@ func (n *node) hasValidDates() bool {
 	return !n.Begun.Before(n.ValidFrom) && !n.Begun.After(n.Expires) && expiry.OfCA(n.trust().AuthorityEnd, n.Begun) != expiry.Expired
 }
 
-// nodesWithWrongClocks names the nodes whose clocks make both their own certificates and those of others invalid. It removes
-// their verdicts from owners.
+// nodesWithWrongClocks finds the nodes by whose clocks both their own certificates and those of others are invalid.
+// It removes their rejections from owners.
 func (e *evidence) nodesWithWrongClocks(owners map[string]dispute) (found []Finding) {
 	for n := range e.reporters {
 		if n.hasValidDates() {
@@ -86,7 +86,7 @@ func (e *evidence) nodesWithWrongClocks(owners map[string]dispute) (found []Find
 
 const setClock = "timedatectl set-ntp true"
 
-// rejecters returns the peers that reject the certificates of reporting nodes, each with those nodes.
+// rejecters returns the peers that reject the certificates of reporting nodes, each with the nodes that it rejects.
 func (e *evidence) rejecters() map[string]dispute {
 	all := e.disputes(cluster.CauseOwnCertificate)
 	for _, n := range e.nodes { // the mailbox learns of a rejection sooner than gossip
@@ -106,7 +106,7 @@ func (e *evidence) isAccepted() bool {
 	return slices.ContainsFunc(e.nodes, func(n *node) bool { return n.Report != nil && !n.self })
 }
 
-// rightlyRejected returns the nodes that are rightly rejected, as far as they can tell.
+// rightlyRejected returns the nodes whose own reports show that a peer has a valid reason to reject them.
 func (e *evidence) rightlyRejected(rejecters map[string]dispute) map[string]dispute {
 	owners := make(map[string]dispute)
 	for peer, d := range sorted(rejecters) {
@@ -143,7 +143,7 @@ func (e *evidence) rejectedOwners(owners map[string]dispute) (found []Finding) {
 				f.Do = "No action is needed. To reuse the name, run this on the machine that has the CA:"
 			}
 		}
-		// No node rejects itself, so a caller with the rejecting node's name is unlisted too.
+		// No node rejects itself, so a peer that uses the rejecting node's name is also unknown.
 		if d.isAboutStranger() && !d.listed && (n == nil || slices.Equal(d.by, []string{owner})) {
 			f.Result, f.Title = Note, "An unknown node called "+name(owner)+" is rejected by "+names(d.by)
 			f.Why = "The reason: " + text(d.reason) + ". It may belong to another cluster, which used to have a member at that address. " +
@@ -154,7 +154,7 @@ func (e *evidence) rejectedOwners(owners map[string]dispute) (found []Finding) {
 			f.Why = "The reason: " + text(d.reason) + ". The command failed, and this note clears after a few minutes."
 			f.Do, f.Command = "If the command was yours, repeat it with this cluster's CA.", ""
 		}
-		if f.Result == Fail || d.listed || n == nil { // a new machine of that name may have a fault of its own
+		if f.Result == Fail || d.listed || n == nil { // a new machine with that name may have a separate fault
 			e.explain(owner)
 		}
 		found = append(found, f)
@@ -162,7 +162,7 @@ func (e *evidence) rejectedOwners(owners map[string]dispute) (found []Finding) {
 	return found
 }
 
-// wrongRejecters names the peers that reject certificates with which nothing is wrong.
+// wrongRejecters finds the peers that reject valid certificates.
 func (e *evidence) wrongRejecters(rejecters map[string]dispute) (found []Finding) {
 	for peer, d := range sorted(rejecters) {
 		isNamed := slices.ContainsFunc(e.byAddr[peer], func(m *node) bool { return len(rejecters[m.Name].by) > 0 })
@@ -185,7 +185,7 @@ func (e *evidence) wrongRejecters(rejecters map[string]dispute) (found []Finding
 	return found
 }
 
-// revokedSeed is no fault of the cluster, unless it keeps n from joining.
+// revokedSeed returns a note about a revoked seed, or a warning if the examining node has reached no other node.
 func (e *evidence) revokedSeed(n *node, addr string) Finding {
 	f := Finding{
 		Result: Note, Nodes: []string{n.Name}, Title: "The seed " + name(addr) + " of " + name(n.Name) + " is revoked",

@@ -30,7 +30,8 @@ func describeTolerance(s *replication.Status) string {
 	return "The outbox is available, and tolerates the failure of " + display.Count(s.FailureTolerance, "more server") + "."
 }
 
-// serverProblems finds the servers that report a need for an operator. Servers with the same problem share a finding.
+// serverProblems finds the servers that report a problem that needs an operator. Servers with the same problem share
+// a finding.
 func serverProblems(e *evidence) (found []Finding) {
 	byProblem := make(map[string][]*node)
 	for n := range e.reporters {
@@ -103,7 +104,7 @@ func missingLeader(e *evidence) []Finding {
 	return []Finding{f}
 }
 
-// absentServers stands in for the servers' reports if none is running. It returns nil if one may be.
+// absentServers returns a substitute status if all listed servers are down, and nil if any may be running.
 func (e *evidence) absentServers() *replication.Status {
 	var listed []string
 	for list := range e.outboxUsers() {
@@ -119,7 +120,7 @@ func (e *evidence) absentServers() *replication.Status {
 	return s
 }
 
-// lostRedundancy finds the servers that have no current copy of an outbox that is available.
+// lostRedundancy finds the servers that lack a current copy while the outbox is available.
 func lostRedundancy(e *evidence) []Finding {
 	s := e.bestServer().replication()
 	isChanging := e.awaitsList(e.bestServer()) && s.FailureTolerance > 0

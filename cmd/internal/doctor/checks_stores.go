@@ -69,7 +69,6 @@ func failingStores(e *evidence) (found []Finding) {
 	return found
 }
 
-// damagedStores finds the stores that have lost data to damage.
 func damagedStores(e *evidence) (found []Finding) {
 	for n := range e.reporters {
 		for _, s := range n.Stores {
