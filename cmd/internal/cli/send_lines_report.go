@@ -126,9 +126,9 @@ func (r *linesReport) noteSuccess(l lines.Result) {
 	case r.message.Kind == api.KindOutbox:
 		past := r.message.PastWarning()
 		stored := l.Stored.WithoutWarning(past)
-		sayStored(r.call, sprintf("line %d is stored", l.Line), r.message.Node, stored)
+		printStored(r.call, sprintf("line %d is stored", l.Line), r.message.Node, stored)
 		if past != "" || r.message.Key == "" { // a key may have matched an earlier job with another start time
-			sayStart(r.call, past, r.message.Start())
+			printStart(r.call, past, r.message.Start())
 		}
 		if waitsForMiss(r.message.Node, stored) {
 			r.printAdvice(true)

@@ -59,10 +59,10 @@ func (o *sendOptions) store(ctx context.Context, c *command.Invocation, d api.De
 			return c.PrintJSON(sentOf(d, api.Result{Stored: s.WithWarning(past)}, took))
 		}
 		if !d.IsJob() || s.Warning != "" || receiverText(d.Node, s) != "" {
-			sayStored(c, "stored", d.Node, s)
+			printStored(c, "stored", d.Node, s)
 		}
 		if d.IsJob() {
-			sayStart(c, past, startOf(ctx, a, d, s.ID))
+			printStart(c, past, startOf(ctx, a, d, s.ID))
 			if err := c.PrintBodyLine([]byte(s.ID)); err != nil {
 				return fmt.Errorf("the job is stored as %s, but its ID could not be printed: %w", s.ID, err)
 			}
@@ -87,8 +87,8 @@ func startOf(ctx context.Context, a *admin.Client, d api.Delivery, id string) ti
 	return job.At
 }
 
-// sayStart prints when a delayed job starts, or else pastWarning if it is not empty.
-func sayStart(c *command.Invocation, pastWarning string, start time.Time) {
+// printStart prints when a delayed job starts, or else pastWarning if it is not empty.
+func printStart(c *command.Invocation, pastWarning string, start time.Time) {
 	if time.Until(start) > 0 {
 		c.Notice("the job %s", delayedText(&api.OutboxEntry{At: start}))
 	} else if pastWarning != "" {
@@ -96,8 +96,8 @@ func sayStart(c *command.Invocation, pastWarning string, start time.Time) {
 	}
 }
 
-// sayStored names the ID of a message for node, and says why it may wait. what begins the sentence.
-func sayStored(c *command.Invocation, what, node string, s api.Stored) {
+// printStored names the ID of a message for node, and says why it may wait. what begins the sentence.
+func printStored(c *command.Invocation, what, node string, s api.Stored) {
 	c.Notice("%s as %s%s", what, s.ID, display.Line(receiverText(node, s)))
 	if s.Warning != "" && !s.MissesGroup(node) { // receiverText has suggested that group
 		c.Notice("%s", s.Warning)

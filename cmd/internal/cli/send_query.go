@@ -144,8 +144,8 @@ func (o *requestOptions) readsInput(c *command.Invocation, target queryTarget) b
 // readOptionalBody reads standard input, which may be empty. It explains a long wait, because a user who wants no body
 // may not know that standard input is an open pipe, as it is under ssh.
 func readOptionalBody(c *command.Invocation) ([]byte, error) {
-	const patience = 3 * time.Second
-	note := time.AfterFunc(patience, func() {
+	const noticeDelay = 3 * time.Second
+	note := time.AfterFunc(noticeDelay, func() {
 		c.Notice("reading the body from standard input; to send none, redirect it from %s", os.DevNull)
 	})
 	defer note.Stop()

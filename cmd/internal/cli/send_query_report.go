@@ -238,7 +238,7 @@ func (r *queryReport) finish() error {
 		r.call.Notice("the command may still be running on: %s", display.Line(strings.Join(slices.Sorted(maps.Keys(r.mayBeRunning)), ", ")))
 	}
 	if (r.isRollout || r.skipped > 0) && len(r.remaining) > 0 && !r.isPartial {
-		r.resume.say(r.remaining, len(r.mayBeRunning) > 0)
+		r.resume.print(r.remaining, len(r.mayBeRunning) > 0)
 	}
 	message := sprintf("request to %s is incomplete: %s", r.target, strings.Join(counts, ", "))
 	return api.NewFault(api.CodePartial, "", message+r.advice, nil)
