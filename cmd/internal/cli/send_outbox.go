@@ -15,7 +15,7 @@ import (
 	"github.com/parley-mesh/parley/internal/text/humantime"
 )
 
-// jobFlags says which of the flags for api.JobOptions were given.
+// jobFlags records the sources of the flags for api.JobOptions.
 type jobFlags struct{ delay, at, attempts command.Source }
 
 func (j *jobFlags) declare(f *command.Flags, o *api.JobOptions) {
@@ -96,15 +96,15 @@ func printStart(c *command.Invocation, pastWarning string, start time.Time) {
 	}
 }
 
-// printStored names the ID of a message for node, and says why it may wait. what begins the sentence.
+// printStored prints the ID of a stored message, and the reason if it has to wait. what is the start of the sentence.
 func printStored(c *command.Invocation, what, node string, s api.Stored) {
 	c.Notice("%s as %s%s", what, s.ID, display.Line(receiverText(node, s)))
-	if s.Warning != "" && !s.MissesGroup(node) { // receiverText has suggested that group
+	if s.Warning != "" && !s.MissesGroup(node) { // receiverText has already suggested that group
 		c.Notice("%s", s.Warning)
 	}
 }
 
-// receiverText describes a receiver that is absent, and is empty for others.
+// receiverText explains why a message for an absent receiver has to wait. It returns "" for a live receiver.
 func receiverText(node string, s api.Stored) string {
 	switch s.Receiver {
 	case api.ReceiverUnknown:
@@ -119,7 +119,7 @@ func receiverText(node string, s api.Stored) string {
 	case "left":
 		return sprintf("; %s has left, so it will be delivered when that node is back and listening", node)
 	case "failed":
-		if s.Warning != "" { // this node is cut off, so the receiver may be alive
+		if s.Warning != "" { // this node is partitioned, so the receiver may be alive
 			return sprintf("; it will be delivered when this node reaches %s", node)
 		}
 		return sprintf("; %s has failed, so it will be delivered when that node is back and listening", node)

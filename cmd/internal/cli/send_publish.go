@@ -96,7 +96,7 @@ func (o *publishOptions) Run(ctx context.Context, c *command.Invocation) error {
 		if err != nil {
 			return err
 		}
-		// The receipt in JSON has no hint, so a script that accepts no subscribers does not wait for one.
+		// Skip the search with --json, whose receipt has no hint, unless a missing subscriber is an error.
 		if p := &r.Published; p.HasNoSubscribers() && !d.Keep && (!o.json || d.Require) {
 			p.Listener = nearby(ctx, m, api.Miss{Kind: d.Kind, Topic: d.Topic, Accepted: !d.Require}).Listener
 		}
@@ -104,7 +104,7 @@ func (o *publishOptions) Run(ctx context.Context, c *command.Invocation) error {
 	})
 }
 
-// report prints a receipt and returns its fault.
+// report prints the receipt, and returns an error if the publish failed.
 func (o *publishOptions) report(c *command.Invocation, d api.Delivery, r api.Result) error {
 	p, fault := r.Published, d.Check(r)
 	if o.json {

@@ -14,7 +14,7 @@ import (
 	"github.com/parley-mesh/parley/internal/messaging/queries"
 )
 
-// This file has "parley request --all".
+// This file implements "parley request --all".
 
 const queryHelp = `
 
@@ -29,7 +29,7 @@ shows the command that resumes it.`
 
 const queryHeading = "Ask every node"
 
-// queryOptions are --all and the flags that go with it. It shares --parallel with --lines.
+// queryOptions are --all and its related flags, except --parallel, which is in linesOptions.
 type queryOptions struct {
 	enabled  bool
 	to       []string
@@ -91,8 +91,8 @@ func (o *requestOptions) requestAll(ctx context.Context, c *command.Invocation) 
 	})
 }
 
-// runQuery runs q and reports its results. If standard output closes, as it does when Ctrl-C also ends a pipeline, the
-// query stops, but the summary still says where it stopped.
+// runQuery runs q and reports its results. If standard output closes, for example when Ctrl-C kills a pipeline, the
+// query stops, but the summary is still printed.
 func runQuery(ctx context.Context, m admin.Cluster, q api.Query, audience api.Audience, report *queryReport) error {
 	pipe := make(chan os.Signal, 1)
 	signal.Notify(pipe, syscall.SIGPIPE)
@@ -166,7 +166,7 @@ func (o *requestOptions) checkQueryFlags() error {
 	return nil
 }
 
-// findAudience returns the nodes that q is for, within its timeout.
+// findAudience returns the nodes that q addresses. The lookup is limited by q.Timeout.
 func findAudience(ctx context.Context, m admin.Cluster, q api.Query) (api.Audience, error) {
 	ctx, cancel := context.WithTimeout(ctx, q.Timeout)
 	defer cancel()

@@ -26,8 +26,8 @@ type queryReport struct {
 	total      int
 	asJSON     bool
 	coloured   bool
-	summarizes bool // even if every node has replied
-	isRollout  bool // the user has limited the concurrency, or stops at a failure
+	summarizes bool // print a summary even if every node replies
+	isRollout  bool // --parallel or --fail-fast was given
 	resume     resumeHint
 	start      time.Time
 
@@ -35,11 +35,11 @@ type queryReport struct {
 	status                   *statusLine // nil if no progress is shown
 	running                  map[string]bool
 	replied, failed, skipped int
-	late                     int             // the nodes that succeeded after the query had reported them as unknown
-	advice                   string          // for the first failure that needs some; completes the final error
+	late                     int             // nodes that succeeded after they were reported as unknown
+	advice                   string          // appended to the final error; from the first failure that has advice
 	isPartial                bool            // the target may have more nodes than the agent knows
-	mayBeRunning             map[string]bool // the nodes whose outcome is unknown, unless they have finished since
-	remaining                []string        // the nodes that certainly have not handled the request successfully
+	mayBeRunning             map[string]bool // nodes whose outcome is still unknown
+	remaining                []string        // nodes that are known to have failed or been skipped
 }
 
 func newQueryReport(c *command.Invocation, q api.Query, a api.Audience, asJSON bool, resume resumeHint) *queryReport {
@@ -119,7 +119,6 @@ func (r *queryReport) showProgressLocked() {
 	r.status.draw(text + "; waiting for " + display.Line(display.Some(slices.Sorted(maps.Keys(r.running)))))
 }
 
-// print writes the result of one node.
 func (r *queryReport) print(reply api.Reply) error {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -152,7 +151,7 @@ func (r *queryReport) print(reply api.Reply) error {
 	return r.printText(reply)
 }
 
-// adviceAfter returns what the final error says about a node's failure, or "".
+// adviceAfter returns the advice to append to the final error for a node's failure, or "".
 func adviceAfter(reply api.Reply) string {
 	advice := reply.Fault.Advice
 	switch {
@@ -186,8 +185,8 @@ func (r *queryReport) prefix(node, colour string) string {
 	return display.Line(node) + ":"
 }
 
-// printLines writes each line of text after prefix, and an empty text as one line. It escapes the text even for a pipe,
-// because the lines of many nodes are meant for people, and a node must not be able to overwrite those of another.
+// printLines writes each line of text after prefix. An empty text prints one line. The text is escaped even for a
+// pipe, because this output is meant for people, and one node must not be able to overwrite another's lines.
 func (r *queryReport) printLines(prefix string, text []byte) error {
 	const chunk = 64 << 10 // bounds the memory for a reply of many short lines
 	var out []byte
@@ -207,7 +206,7 @@ func (r *queryReport) printLines(prefix string, text []byte) error {
 	return r.call.Print(string(out))
 }
 
-// finish shows the summary, and returns a fault unless every node has replied.
+// finish prints the summary, and returns an error unless every node has replied.
 func (r *queryReport) finish() error {
 	if r.status != nil {
 		r.status.clear()

@@ -13,7 +13,7 @@ import (
 // resumeHint tells the user how to continue a query that has stopped.
 type resumeHint struct {
 	call       *command.Invocation
-	order      []string // the nodes that the query was to ask
+	order      []string // the nodes of the query, in order
 	bodyArgs   []string // the BODY argument, if there was one
 	readsInput bool     // the body came from standard input
 }
@@ -62,7 +62,7 @@ func (h resumeHint) commandLine(nodes []string) string {
 // clusterFlags select the cluster that a command talks to.
 var clusterFlags = []string{"agent", "socket", "context", "join"}
 
-// isRepeated reports whether the command that resumes a query needs a setting as a flag.
+// isRepeated reports whether the resume command must pass the named setting as a flag.
 func isRepeated(name string, settings map[string]command.Setting) bool {
 	isTyped := func(name string) bool { return settings[name].From == command.FromFlag }
 	switch {
@@ -88,7 +88,8 @@ func flagWords(name, value string, isSwitch bool) string {
 	return "--" + name + " " + printableWord(command.Redact(value), strings.ToUpper(name))
 }
 
-// printableWord quotes text for a shell. It returns the placeholder if the text would not survive being printed.
+// printableWord quotes text for a shell. It returns placeholder if the text is too long or would be escaped when
+// printed.
 func printableWord(text, placeholder string) string {
 	const maxLength = 1024
 	if len(text) > maxLength || display.Line(text) != text {

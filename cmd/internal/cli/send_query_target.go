@@ -22,7 +22,7 @@ import (
 // This file determines which nodes "parley request --all" addresses. Besides --to, it supports the forms of version 0.5,
 // in which the first argument is a group, '*', or already the body.
 
-// cancelTime is how long a user can cancel a query whose only argument may have been meant as its target.
+// cancelTime is how long the user has to cancel a query whose only argument may have been meant as its target.
 const cancelTime = 3 * time.Second
 
 // queryTarget is the target of a query as the command line gives it.
@@ -77,7 +77,7 @@ func positionalTarget(c *command.Invocation) (queryTarget, error) {
 	return queryTarget{nodes: first, bodyAt: 1}, nil
 }
 
-// confirm checks, once the nodes are known, that the query addresses those that the user intended.
+// confirm checks that the resolved nodes are the ones that the user intended.
 func (t queryTarget) confirm(ctx context.Context, c *command.Invocation, m admin.Cluster, q api.Query, a api.Audience) error {
 	if t.isImplicit {
 		return announceAllNodes(ctx, c, m, q, a)

@@ -92,13 +92,14 @@ func (o *requestOptions) Run(ctx context.Context, c *command.Invocation) error {
 		start := time.Now()
 		r, err := m.Deliver(ctx, d)
 		if err != nil {
-			// Not to standard output, which scripts expect to hold nothing but a reply.
+			// Print to standard error, because scripts expect only a reply on standard output.
 			if output := faultOf(err).Output; len(output) > 0 && !o.json {
 				c.Notice("%s", bytes.TrimRight(bytes.ReplaceAll(output, []byte("\r\n"), []byte("\n")), "\n"))
 			}
 			return err
 		}
-		// Released scripts set PARLEY_JSON for other commands, and read the bare reply here.
+		// Only the flag selects JSON here, because existing scripts set PARLEY_JSON for other commands and expect a
+		// bare reply.
 		if o.json && o.jsonFrom == command.FromFlag {
 			return c.PrintJSON(sentOf(d, r, time.Since(start)))
 		}

@@ -13,16 +13,16 @@ import (
 // sent is the JSON result of send, request and push.
 type sent struct {
 	api.Sent
-	Size int `json:"size"` // Bytes again, under the name that received messages have
+	Size int `json:"size"` // same as Bytes, under the name that received messages use
 
 	*api.Stored // with --outbox
 
-	// The reply to a request is one of these.
+	// The reply to a request is in Body if it is text, and otherwise in Base64.
 	Body   *string `json:"body,omitempty"`
 	Base64 *string `json:"body_base64,omitempty"`
 }
 
-// sentOf describes a message that has succeeded.
+// sentOf returns the JSON result for a successful message.
 func sentOf(d api.Delivery, r api.Result, took time.Duration) sent {
 	s := sent{Size: len(d.Body)}
 	s.Sent = api.Sent{Node: cmp.Or(r.Member, d.Node), Topic: d.Topic, Bytes: len(d.Body), Outcome: d.Outcome(), Millis: millis(took)}
@@ -38,15 +38,15 @@ func sentOf(d api.Delivery, r api.Result, took time.Duration) sent {
 	return s
 }
 
-// receiptLine is what became of a broadcast or a file at one node, in JSON.
+// receiptLine is the JSON result of a broadcast or a file copy at one node.
 type receiptLine struct {
 	Node    string   `json:"node"`
 	Outcome string   `json:"outcome"` // handled, written, copied, NOT DELIVERED, UNKNOWN or HANDLER FAILED
 	Error   string   `json:"error,omitempty"`
 	Code    api.Code `json:"code,omitempty"`
 
-	File     string `json:"file,omitempty"` // on this machine
-	Path     string `json:"path,omitempty"` // of the file there
+	File     string `json:"file,omitempty"` // local path
+	Path     string `json:"path,omitempty"` // path at the receiver
 	SHA256   string `json:"sha256,omitempty"`
 	TimeKept *bool  `json:"time_kept,omitempty"` // with --preserve
 }

@@ -10,7 +10,7 @@ import (
 	"github.com/parley-mesh/parley/sp"
 )
 
-// spCommand returns "sp", with the other commands for SP sockets folded into it.
+// spCommand returns "sp", which also offers the other SP commands as subcommands.
 func spCommand() *command.Command {
 	c := spcat.SPCommand(spHost{})
 	for _, name := range []string{"addr", "survey", "expose", "bridge"} {
@@ -19,7 +19,7 @@ func spCommand() *command.Command {
 	return c
 }
 
-// spHost gives the commands of package spcat their way to the cluster.
+// spHost connects the commands of package spcat to the cluster.
 type spHost struct{}
 
 func (spHost) Version() string { return "parley " + version().String() }
@@ -43,7 +43,7 @@ func clusterOf(cluster spcat.Cluster) *clusterOptions {
 	return &clusterOptions{localOptions{AgentOptions: cluster.AgentOptions}, cluster.JoinOptions}
 }
 
-// offersOf returns the names that m offers in role, or in any SP role if that is empty.
+// offersOf returns the names that m offers in role, or in any SP role if role is empty.
 func offersOf(m api.Member, role string) (offers []spcat.Offer) {
 	for _, e := range endpoints(m) {
 		if m.Status == "alive" && e.Role != "" && (role == "" || e.Role == role) {

@@ -38,7 +38,6 @@ func (o *versionOptions) Run(_ context.Context, c *command.Invocation) error {
 	return c.Print("parley " + version().String() + "\n")
 }
 
-// build describes the sources and the toolchain of this program.
 type build struct {
 	Version  string `json:"version"`
 	Source   string `json:"source"` // release, commit, checkout or unknown

@@ -14,8 +14,8 @@ import (
 
 var negativeNumber = regexp.MustCompile(`^-[0-9.]`)
 
-// arrange sorts the arguments into the order that the parser needs: the command, its
-// flags, "--", and the rest. Its errors suggest what was probably meant.
+// arrange reorders the arguments for the parser: the command, its flags, "--", and the positional arguments. Its
+// errors suggest what the user probably meant.
 //
 // An argument that begins with "-" is a flag, unless it is "-" alone, looks like
 // a negative number, is the value of a flag, or comes after "--".
@@ -32,7 +32,7 @@ func (p *Program) arrange(args []string) ([]string, error) {
 			takesValue[name] = f.takesValue()
 		}
 		args = c.top().Rewrite(args, takesValue)
-		c, err = p.findCommand(args) // the subcommand may stand behind a rewritten flag
+		c, err = p.findCommand(args) // the subcommand may come after a rewritten flag
 	}
 	if err != nil {
 		return nil, err
@@ -60,7 +60,7 @@ func (p *Program) arrange(args []string) ([]string, error) {
 	for _, f := range flags {
 		spelt, err := f.spell()
 		if advice := p.foreignFlag(c.top().Name, f.typed); err != nil && advice != "" && isDirectory(f.value) {
-			return nil, Usage("%q is a directory; %s", f.value, advice) // as after "cp -r"
+			return nil, Usage("%q is a directory; %s", f.value, advice) // for example, "cp -r DIRECTORY"
 		}
 		if err != nil {
 			return nil, err
@@ -70,10 +70,10 @@ func (p *Program) arrange(args []string) ([]string, error) {
 	return slices.Concat(out, []string{"--"}, words), nil
 }
 
-// unfold replaces the two words of a folded command, such as "sp survey", by its own name.
+// unfold replaces the two words of a folded command, such as "sp survey", with its top-level name.
 func (p *Program) unfold(args []string) []string {
 	known := allFlagsByName(p.Commands...)
-	var at []int // of the first two words
+	var at []int // indexes of the first two words
 	for i := 0; i < len(args) && len(at) < 2; i++ {
 		if words, _, _ := scan(args[:i+1], known); len(words) == len(at) {
 			continue
@@ -119,7 +119,7 @@ func (p *Program) findCommand(args []string) (*Command, error) {
 	if err != nil {
 		return nil, err
 	}
-	// Commands disagree on which letters take a value, so scan again with this one's.
+	// A letter may take a value in one command but not in another, so scan again with only this command's flags.
 	words, _, _ = scan(args, allFlagsByName(c))
 	if len(words) > 1 {
 		c = cmp.Or(find(c.Subcommands, words[1]), c)
@@ -127,7 +127,7 @@ func (p *Program) findCommand(args []string) (*Command, error) {
 	return c, nil
 }
 
-// areDaemonFlags reports whether p.Daemon accepts all of the flags, and there is at least one.
+// areDaemonFlags reports whether flags is not empty and p.Daemon accepts all of them.
 func (p *Program) areDaemonFlags(flags []givenFlag) bool {
 	daemon := find(p.Commands, p.Daemon)
 	return daemon != nil && len(flags) > 0 && !slices.ContainsFunc(flags, func(f givenFlag) bool { return !daemon.HasFlag(f.typed) })
@@ -143,7 +143,8 @@ type unknownFlag struct {
 
 func (e unknownFlag) Error() string { return "unknown flag " + strconv.Quote(e.typed) }
 
-// explainUnknown names a related subcommand that has the flag, or a similar flag of c.
+// explainUnknown returns the error for an unknown flag. It suggests a related subcommand that has the flag, or a
+// similar flag of c.
 func (p *Program) explainUnknown(e unknownFlag, c *Command) error {
 	known, top := flagsByName(c), c.top()
 	seeHelp := "see " + strconv.Quote("parley help "+c.Path())
@@ -177,7 +178,7 @@ type givenFlag struct {
 	hasValue bool
 }
 
-// spell checks the flag's value and returns the arguments for the parser.
+// spell validates the flag's value, and returns the flag in the form that the parser expects.
 func (g givenFlag) spell() ([]string, error) {
 	long := "--" + g.name
 	if !g.hasValue {
@@ -196,8 +197,8 @@ func (g givenFlag) spell() ([]string, error) {
 	return values, nil
 }
 
-// scan separates args into words and flags. With an error it returns those before
-// it; errHelp comes with all of them.
+// scan splits args into words and flags. On an error it returns those that precede it, except that errHelp does not
+// stop the scan.
 func scan(args []string, known map[string]*flag) (words []string, flags []givenFlag, err error) {
 	for len(args) > 0 {
 		arg := args[0]
@@ -249,7 +250,7 @@ func areLetters(s string, known map[string]*flag) bool {
 	return len(s) > 1
 }
 
-// asksForJSON reports whether a command line that may be invalid has --json.
+// asksForJSON reports whether args contain --json. It works on command lines that fail to parse.
 func asksForJSON(args []string) bool {
 	i := slices.IndexFunc(args, func(arg string) bool { return arg == "--" || arg == "--json" || arg == "-j" })
 	return i >= 0 && args[i] != "--"

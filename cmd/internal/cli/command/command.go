@@ -14,56 +14,57 @@ type Command struct {
 	Category    string // the heading in the list of commands
 	Summary     string // one line
 	Description string // paragraphs; indented lines are not wrapped
-	Examples    string // one "$ COMMAND" a line
+	Examples    string // one "$ COMMAND" per line
 
 	// CommonFlags are the names of the flags that the help shows first, before the description.
 	CommonFlags []string
 
-	// Headings orders the headings of flags. Those that it lacks follow in the order of their first flag.
+	// Headings sets the order of the flag headings. Unlisted headings follow in the order of their first flag.
 	Headings []string
 
 	Args             string // as the help shows them: "NODE [BODY]"
 	MinArgs, MaxArgs int    // MaxArgs may be Many
 
-	// ArgumentFlag names the flag that a surplus argument was probably meant for.
+	// ArgumentFlag is the flag to suggest when the user passes an unexpected argument.
 	ArgumentFlag string
 
-	// Options returns new, empty options. [New] makes such a function.
+	// Options returns new, empty options. It is usually [New] with the options type.
 	Options     func() Options
 	Subcommands []*Command
 
-	// Folded are top-level commands that can be typed as subcommands too. They keep their variables and keys.
+	// Folded lists top-level commands that can also be invoked as subcommands of this one. They keep their own
+	// environment variables and configuration keys.
 	Folded []Fold
 
 	// TopLevel puts the keys of all flags at the top of the configuration file, as for global flags.
 	TopLevel bool
 
-	// Dangerous marks a command that destroys data or takes something out of service. No error suggests it for a
+	// Dangerous marks a command that destroys data or takes something out of service. It is never suggested for a
 	// mistyped command or flag.
 	Dangerous bool
 
 	// IgnoresBadConfig runs the command even if the configuration file cannot be read.
 	IgnoresBadConfig bool
 
-	// Rewrite translates the spellings of another program, before args are parsed. takesValue has
-	// an entry for each name of each flag of the command and its subcommands.
+	// Rewrite, if set, translates args before they are parsed, for example from another program's syntax. takesValue
+	// has an entry for every name and alias of the flags of the command and its subcommands.
 	Rewrite func(args []string, takesValue map[string]bool) []string
 
 	parent *Command
 	folded map[string]*Command // by Fold.Name
-	flags  []*flag             // bound to options that never run
+	flags  []*flag             // for metadata only; bound to options that are never run
 }
 
-// Fold makes Name, after a command, another spelling of the top-level Command.
+// A Fold makes the top-level command Command available as the subcommand Name.
 type Fold struct{ Name, Command string }
 
 // Many is the MaxArgs of a command that takes any number of arguments.
 const Many = -1
 
-// Options are the values of a command's flags, and what the command does with them.
+// Options holds the values of a command's flags, and runs the command.
 type Options interface {
 	FlagSet
-	// Run runs the command. The end of ctx acts like an interrupt.
+	// Run runs the command. Cancelling ctx acts like an interrupt.
 	Run(ctx context.Context, c *Invocation) error
 }
 
@@ -75,7 +76,6 @@ func New[T any, P interface {
 	return P(new(T))
 }
 
-// Path returns the words that name c, such as "ca issue".
 func (c *Command) Path() string {
 	if c.parent == nil {
 		return c.Name
@@ -86,7 +86,7 @@ func (c *Command) Path() string {
 // Subcommand returns the subcommand of that name, or nil.
 func (c *Command) Subcommand(name string) *Command { return find(c.Subcommands, name) }
 
-// nextWords returns the words that may follow c and select a command.
+// nextWords returns the names of c's subcommands, including folded ones.
 func (c *Command) nextWords() []string {
 	all := names(c.Subcommands)
 	for _, f := range c.Folded {
@@ -110,7 +110,7 @@ func (c *Command) top() *Command {
 	return c.parent
 }
 
-// table returns the table of the configuration file that has c's flags, or "" for the top level.
+// table returns the name of the configuration table for c's flags, or "" for the top level.
 func (c *Command) table() string {
 	if c.top().TopLevel {
 		return ""
@@ -158,8 +158,8 @@ func withSubcommands(commands ...*Command) (all []*Command) {
 	return all
 }
 
-// flagsByName returns the flags of commands under all of their names. Of two flags with
-// one name it prefers the one that takes a value, and then the one whose main name it is.
+// flagsByName indexes the flags of commands by name and alias. On a collision it prefers a flag that takes a value,
+// and then a flag whose primary name matches.
 func flagsByName(commands ...*Command) map[string]*flag {
 	known := make(map[string]*flag)
 	for _, c := range commands {
@@ -174,7 +174,7 @@ func flagsByName(commands ...*Command) map[string]*flag {
 	return known
 }
 
-// allFlagsByName is flagsByName with the flags of subcommands.
+// allFlagsByName is like flagsByName, but includes subcommands.
 func allFlagsByName(commands ...*Command) map[string]*flag {
 	return flagsByName(withSubcommands(commands...)...)
 }

@@ -2,12 +2,12 @@ package command
 
 import "strings"
 
-// completionFlag is the last argument of a request from a completion script that an earlier release installed.
+// completionFlag is the last argument in requests from the completion scripts of older releases.
 const completionFlag = "--generate-bash-completion"
 
-// oldCompletionRequest is completionRequest for those scripts.
+// oldCompletionRequest parses a request from the completion script of an older release.
 func oldCompletionRequest(args []string) (before []string, current string, ok bool) {
-	// The earlier scripts pass the word under the cursor only if it is a flag.
+	// Older scripts pass the word under the cursor only if it is a flag.
 	before = args[1 : len(args)-1]
 	if last := len(before) - 1; last >= 0 && strings.HasPrefix(before[last], "-") {
 		before, current = before[:last], before[last]

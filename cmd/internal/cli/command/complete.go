@@ -11,7 +11,7 @@ import (
 )
 
 const (
-	// completionPrefix begins a request: "parley __complete=WORD [words before it]".
+	// completionPrefix marks a completion request: "parley __complete=WORD [preceding words]".
 	completionPrefix = "__complete="
 	// completionTime bounds the wait for the agent or the cluster.
 	completionTime = 2 * time.Second
@@ -29,8 +29,8 @@ func completionRequest(args []string) (before []string, current string, ok bool)
 	return oldCompletionRequest(args)
 }
 
-// shellSafe matches what a shell takes literally. Other nodes choose the names
-// that are completed, and the shell inserts them without quotes.
+// shellSafe matches words that need no shell quoting. Only those are offered, because other nodes choose the names
+// and the shell inserts them unquoted.
 var shellSafe = regexp.MustCompile(`^[\w./:=@+-]+$`)
 
 // complete prints the candidates for current. It runs no command and reports no error.
@@ -52,7 +52,7 @@ func (p *Program) complete(ctx context.Context, console *Console, before []strin
 	}
 }
 
-// candidates returns what may follow the words before the cursor.
+// candidates returns the possible completions after the words in before.
 func (p *Program) candidates(ctx context.Context, c *Invocation, before []string) []string {
 	ctx, cancel := context.WithTimeout(ctx, completionTime)
 	defer cancel()
@@ -74,7 +74,7 @@ func (p *Program) candidates(ctx context.Context, c *Invocation, before []string
 	case c.Command == nil && pending == nil:
 		return names(p.Commands)
 	case c.Command == nil:
-		cancel() // without a command there are no settings
+		cancel() // without a command there are no settings, so prevent calls to an agent
 		return pending.complete(ctx, c)
 	case pending == nil && strings.HasPrefix(c.Word, "-"):
 		all := []string{"--help"}
@@ -99,7 +99,7 @@ func (p *Program) candidates(ctx context.Context, c *Invocation, before []string
 	return nil
 }
 
-// readUnfinished stores the arguments and the valid flags of an unfinished command line.
+// readUnfinished parses an incomplete command line into c, skipping invalid flag values.
 func (c *Invocation) readUnfinished(args []string, known map[string]*flag) {
 	words, flags, _ := scan(args, known)
 	c.Args = words[min(len(c.Command.words()), len(words)):]
@@ -119,7 +119,7 @@ func (c *Invocation) readUnfinished(args []string, known map[string]*flag) {
 	}
 }
 
-// completeCommands is a Completer for the path of a command.
+// completeCommands completes the name of a command or subcommand.
 func completeCommands(_ context.Context, c *Invocation) []string {
 	if len(c.Args) == 0 {
 		return names(c.program.Commands)

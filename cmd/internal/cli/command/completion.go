@@ -6,7 +6,6 @@ import (
 	"slices"
 )
 
-// CompletionCommand returns the command "completion".
 func CompletionCommand() *Command {
 	return &Command{
 		Name: "completion", Category: "Program", Args: "bash|zsh|fish|powershell", MinArgs: 1, MaxArgs: 1,

@@ -12,14 +12,14 @@ import (
 type configFile struct {
 	values keyValues              // by "name" or "command.name"
 	tables map[string][]keyValues // the arrays of tables, by name
-	typed  map[string]string      // the names of those arrays as the file spells them
+	typed  map[string]string      // each array's name as spelled in the file
 }
 
 // keyValues maps canonical keys to their values.
 type keyValues map[string]keyValue
 
 type keyValue struct {
-	label  string // the key as the file spells it, with its table
+	label  string // the key as spelled in the file, including its table
 	values []string
 }
 
@@ -30,21 +30,21 @@ type Table struct {
 	// Keys returns a new struct whose flags are the keys of one table.
 	Keys func() FlagSet
 
-	// Advice says what replaces an unknown key, or returns "". It may be nil.
+	// Advice returns a hint for an unknown key, or "". It may be nil.
 	Advice func(key string) string
 
-	// Guesses are unknown keys, such as "events.exec", with which a user probably meant this table.
+	// Guesses are likely wrong keys, such as "events.exec", for which the error suggests this table.
 	Guesses []string
 }
 
-// TableLabel returns how messages refer to the [[name]] at index i, in the configuration file's spelling:
-// handler[1] for the first.
+// TableLabel returns the label for the [[name]] table at index i in messages, such as handler[1] for the first. It
+// uses the file's spelling of name.
 func (c *Invocation) TableLabel(name string, i int) string { return tableLabel(c.file.typed[name], i) }
 
 func tableLabel(typed string, i int) string { return fmt.Sprintf("%s[%d]", typed, i+1) }
 
-// Tables returns a T for each [[name]] of the configuration file, which [Program.Tables] must
-// list. Variables and global keys do not apply to them.
+// Tables returns a T for each [[name]] table in the configuration file. name must be listed in [Program.Tables].
+// Environment variables and global keys do not apply to these tables.
 func Tables[T any, P interface {
 	*T
 	FlagSet
@@ -66,7 +66,7 @@ func Tables[T any, P interface {
 	return all, nil
 }
 
-// CheckConfig checks the values that the configuration file has for other commands.
+// CheckConfig validates the configuration file's values for all commands, not only the current one.
 func (c *Invocation) CheckConfig() error {
 	for _, command := range withSubcommands(c.program.Commands...) {
 		for _, f := range flagsOf(command.Options()).all {
@@ -79,7 +79,7 @@ func (c *Invocation) CheckConfig() error {
 	return nil
 }
 
-// schema is what a TOML file may hold.
+// schema lists the valid keys and tables of a TOML file.
 type schema struct {
 	keys   map[string]*flag // a key of a [[table]] is listed as "table.key"
 	tables []Table
@@ -147,8 +147,8 @@ func (s schema) read(path string) (configFile, error) {
 	return file, nil
 }
 
-// texts checks the keys of one table and returns their values as text. For a table of an array,
-// prefix is its name as typed, and label also has its index.
+// texts validates the keys of one table and returns their values as text. For an element of an array of tables,
+// prefix is the array's name as spelled in the file, and label also includes the index.
 func (s schema) texts(raw, masked rawValues, prefix, label string) (keyValues, error) {
 	all := make(keyValues)
 	for _, key := range slices.Sorted(maps.Keys(raw)) {
@@ -174,7 +174,8 @@ func (s schema) texts(raw, masked rawValues, prefix, label string) (keyValues, e
 	return all, nil
 }
 
-// takesText reports whether the spelling of the flag's value matters.
+// takesText reports whether the flag's value is text, so that a value that TOML parses as a number could lose its
+// spelling.
 func (f *flag) takesText() bool {
 	_, isString := f.field.(*string)
 	return (isString || f.isList()) && f.placeholder() != "TIME" && f.placeholder() != "PORT"

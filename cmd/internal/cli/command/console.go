@@ -13,28 +13,27 @@ import (
 	"github.com/parley-mesh/parley/internal/text/display"
 )
 
-// Console is the standard streams and the environment of one run of the program.
-// Data goes to Stdout, everything else to Stderr.
+// Console holds the standard streams and the environment of one run of the program. Data goes to Stdout, and
+// everything else to Stderr.
 type Console struct {
 	Stdin          io.Reader
 	Stdout, Stderr io.Writer
 	ErrorLog       io.Writer // if set, it receives the program's final error instead of Stderr
 	LookupEnv      func(name string) (string, bool)
 
-	json      bool // the call has --json
+	json      bool // --json is set
 	wroteJSON atomic.Bool
 
-	buffer   *bufio.Writer // of Stdout, after BufferOutput
-	terminal bool          // Stdout is one; set with buffer
+	buffer   *bufio.Writer // buffers Stdout after BufferOutput
+	terminal bool          // whether Stdout is a terminal; set with buffer
 }
 
-// BufferOutput makes the Print methods keep their output until Flush, or until much is waiting.
-// They must then not be called concurrently.
+// BufferOutput makes the Print methods buffer their output until Flush or until the buffer is full. They are then no
+// longer safe for concurrent use.
 func (c *Console) BufferOutput() {
 	c.buffer, c.terminal = bufio.NewWriterSize(c.Stdout, 64<<10), terminal.IsTerminal(c.Stdout)
 }
 
-// Flush writes the buffered output.
 func (c *Console) Flush() error {
 	if c.buffer == nil {
 		return nil
@@ -56,18 +55,18 @@ func (c *Console) printsToTerminal() bool {
 	return terminal.IsTerminal(c.Stdout)
 }
 
-// Getenv returns the value of a variable, or "".
 func (c *Console) Getenv(name string) string {
 	value, _ := c.LookupEnv(name)
 	return value
 }
 
-// Notice writes a note for people to standard error, escaped except for newlines and tabs.
+// Notice writes a human-readable message to standard error. Control characters other than newlines and tabs are
+// escaped.
 func (c *Console) Notice(format string, args ...any) {
 	_, _ = c.Stderr.Write(display.AppendText(nil, fmt.Appendf(nil, format+"\n", args...)))
 }
 
-// PrintError writes the program's final error, escaped as by Say.
+// PrintError writes the program's final error, escaped as in Notice.
 func (c *Console) PrintError(text string) {
 	if c.ErrorLog == nil {
 		c.Notice("parley: %s", text)
@@ -76,7 +75,7 @@ func (c *Console) PrintError(text string) {
 	_, _ = c.ErrorLog.Write(display.AppendText(nil, []byte(text+"\n")))
 }
 
-// Print writes s to standard output as it is.
+// Print writes s to standard output without escaping it.
 func (c *Console) Print(s string) error {
 	_, err := io.WriteString(c.output(), s)
 	return err
@@ -93,15 +92,15 @@ func (c *Console) PrintJSON(v any) error {
 	return c.PrintEncoded(display.JSON(b.Bytes()))
 }
 
-// PrintEncoded writes a line of JSON that has only printable characters.
+// PrintEncoded writes an already encoded line of JSON, which must contain only printable characters.
 func (c *Console) PrintEncoded(line []byte) error {
 	c.wroteJSON.Store(true)
 	_, err := c.output().Write(line)
 	return err
 }
 
-// PrintBody writes a message's body to standard output. A file or pipe gets the
-// exact bytes. A terminal gets them escaped, and ending in a newline.
+// PrintBody writes a message body to standard output. A file or pipe gets the exact bytes. On a terminal the body is
+// escaped and ends with a newline.
 func (c *Console) PrintBody(body []byte) error {
 	if c.printsToTerminal() && len(body) > 0 {
 		body = bytes.ReplaceAll(body, []byte("\r\n"), []byte("\n"))
@@ -111,20 +110,20 @@ func (c *Console) PrintBody(body []byte) error {
 	return err
 }
 
-// PrintBodyLine is PrintBody for body and a newline.
+// PrintBodyLine is like PrintBody, but appends a newline.
 func (c *Console) PrintBodyLine(body []byte) error {
 	if c.buffer == nil || c.terminal {
 		return c.PrintBody(append(body[:len(body):len(body)], '\n'))
 	}
-	_, _ = c.buffer.Write(body) // the next write fails too
+	_, _ = c.buffer.Write(body) // WriteByte returns the same error
 	return c.buffer.WriteByte('\n')
 }
 
-// AwaitsJSON reports whether the call has --json and has printed no record yet.
+// AwaitsJSON reports whether --json is set and no record has been printed yet.
 func (c *Console) AwaitsJSON() bool { return c.json && !c.wroteJSON.Load() }
 
-// HasInput reports whether something is piped or redirected into standard input. That
-// is not so for a terminal, another device such as /dev/null, or a closed file.
+// HasInput reports whether standard input is a pipe or a redirected file. It returns false for a terminal, another
+// device such as /dev/null, or a closed file.
 func (c *Console) HasInput() bool {
 	file, ok := c.Stdin.(*os.File)
 	if !ok {

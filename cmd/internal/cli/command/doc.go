@@ -31,23 +31,23 @@
 //	}
 //
 //	func (o *pingOptions) Run(ctx context.Context, c *command.Invocation) error {
-//		c.Say("pinging %s %d times", c.Arg(0), o.count)
+//		c.Notice("pinging %s %d times", c.Arg(0), o.count)
 //		return nil
 //	}
 //
-// The help lists flags in the order of their declaration. Examples are one "$ COMMAND"
-// a line. TestHelpExamples in cmd/parley runs them and describes what they can rely on.
+// The help lists flags in declaration order. Examples has one "$ COMMAND" per line. TestHelpExamples in cmd/parley
+// runs the examples, and documents the environment that they can rely on.
 //
-// Mark a destructive command with [Command.Dangerous] and such a flag with [Flag.Dangerous], so that no
-// "did you mean" suggests them.
+// Mark destructive commands with [Command.Dangerous] and destructive flags with [Flag.Dangerous], so that "did you
+// mean" hints never suggest them.
 //
 // # Where a value comes from
 //
-// A flag wins over its variable, and the variable over the configuration file. A saved
-// [Context] ranks like the place that selects it. [Flag.Source] records the winner.
+// A flag overrides its environment variable, which overrides the configuration file. The values of a saved [Context]
+// have the precedence of the source that selected the context. [Flag.Source] records which source was used.
 //
 // The flag --count of "ping" has the key ping.count and the variable PARLEY_PING_COUNT.
 // Only a flag that is declared [Flag.Global] has a key without its command's name.
 //
-// [Tables] binds each [[table]] of the file to a struct, and [Invocation.Reload] reads the file again.
+// [Tables] binds each [[table]] of the file to a struct, and [Invocation.Reload] rereads the file.
 package command

@@ -6,13 +6,14 @@ import (
 	"github.com/parley-mesh/parley/internal/auth/redact"
 )
 
-// These match a password with the text on either side. A proxy that is given in the wrong place has one.
+// These patterns match a password and its surrounding text. An error can quote one if a proxy URL is passed to the
+// wrong flag.
 var (
 	passwordInURL         = regexp.MustCompile(`(://[^\s:/]*:)[^\s/]+(@)`)
 	passwordBeforeAddress = regexp.MustCompile(`(\w:)[^\s/]\S*(@[\w.:\[\]-]+:\d)`)
 )
 
-// Redact returns the text of an error without the invitations in it, and without the passwords of addresses.
+// Redact removes invitations, and passwords in addresses, from the text of an error.
 func Redact(text string) string {
 	text = redact.Invitations(text)
 	text = passwordInURL.ReplaceAllString(text, "${1}PASSWORD${2}")
