@@ -51,7 +51,7 @@ func (e *evidence) rejectingSeeds(cause cluster.RejectionCause, problem, do, cmd
 		for _, s := range n.Seeds {
 			switch {
 			case s.Cause != cause, e.explained[n.Name], e.explainedAt(s.Addr):
-			case slices.ContainsFunc(e.byAddr[s.Addr], func(m *node) bool { return m.Addr == s.Addr && e.talk(n, m) }): // the error is outdated
+			case slices.ContainsFunc(e.byAddr[s.Addr], func(m *node) bool { return m.Addr == s.Addr && e.areConnected(n, m) }): // the error is outdated
 			case isRevokedSeed(s.Error):
 				found = append(found, e.revokedSeed(n, s.Addr))
 			default:

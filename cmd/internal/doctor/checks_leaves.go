@@ -94,7 +94,7 @@ func (e *evidence) haveOneIngress(leaves []string, home string) bool {
 	checked := false
 	for _, l := range e.links {
 		if l.to.alive() && l.to.Name != home && slices.Contains(leaves, l.from.Name) {
-			if l.Via == "" || !l.throughDoor() {
+			if l.Via == "" || !l.throughIngress() {
 				return false
 			}
 			checked = true
@@ -236,7 +236,7 @@ func undialableMembers(e *evidence) (found []Finding) {
 		if n.Reach == nil || n.Reach.Leaf || n.Reach.DialBack == nil || n.Reach.DialBack.Reached || e.explained[n.Name] {
 			continue
 		}
-		if slices.ContainsFunc(n.seen, link.works) {
+		if slices.ContainsFunc(n.inbound, link.works) {
 			continue // only some links are blocked, which other checks report
 		}
 		e.explained[n.Name] = true

@@ -17,7 +17,7 @@ const convergeTime = 15 * time.Second
 // lists reports whether n's report shows that n lists other as alive.
 func (n *node) lists(other *node) bool {
 	return slices.Contains(n.Membership.Alive, other.Name) ||
-		slices.ContainsFunc(other.seen, func(l link) bool { return l.from == n && l.Failed.IsZero() })
+		slices.ContainsFunc(other.inbound, func(l link) bool { return l.from == n && l.Failed.IsZero() })
 }
 
 // omits reports whether n's report proves that n does not list other as alive. A report from an older release proves
@@ -46,7 +46,7 @@ func (e *evidence) areSplit(a, b *node) bool {
 		return false
 	}
 	isBlocked := func(l link) bool { return (l.from == a || l.from == b) && (l.Gossip.Closed() || l.handshakeFailed()) }
-	if slices.ContainsFunc(a.seen, isBlocked) || slices.ContainsFunc(b.seen, isBlocked) {
+	if slices.ContainsFunc(a.inbound, isBlocked) || slices.ContainsFunc(b.inbound, isBlocked) {
 		return false
 	}
 	// Allow time for nodes that share a peer to learn of each other by gossip. Also, the live page may still hold a

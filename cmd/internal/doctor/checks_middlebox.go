@@ -64,7 +64,7 @@ func proxyProtocolSenders(e *evidence) (found []Finding) {
 func failedHandshakes(e *evidence) (found []Finding) {
 	// Lost packets have their own findings, which also cover a suspended process and a small MTU.
 	isBroken := func(l link) bool {
-		return l.handshakeFailed() && !l.throughDoor() && (!stall.isIn(l.Error) || !l.UDP.Closed() && l.MTU == 0)
+		return l.handshakeFailed() && !l.throughIngress() && (!stall.isIn(l.Error) || !l.UDP.Closed() && l.MTU == 0)
 	}
 	for _, b := range e.blame(isBroken) {
 		l := b.links()[0]

@@ -25,7 +25,7 @@ func (l link) isBlocked() bool {
 
 // down reports whether n has failed, or responds to no node and is about to be listed as failed.
 func (n *node) down() bool {
-	unanswered := n.Report == nil && len(n.seen) > 0 && !slices.ContainsFunc(n.seen, func(l link) bool { return !l.isBlocked() || l.works() })
+	unanswered := n.Report == nil && len(n.inbound) > 0 && !slices.ContainsFunc(n.inbound, func(l link) bool { return !l.isBlocked() || l.works() })
 	return n.Status == cluster.Failed || n.alive() && unanswered
 }
 
@@ -33,7 +33,7 @@ func (n *node) down() bool {
 func (n *node) gossipPort() status.Port {
 	for _, p := range []status.Port{status.Open, status.Refused, status.Silent} {
 		// Ignore links with working UDP, which were measured before the failure.
-		if slices.ContainsFunc(n.seen, func(l link) bool { return l.Gossip == p && l.UDP != status.Open }) {
+		if slices.ContainsFunc(n.inbound, func(l link) bool { return l.Gossip == p && l.UDP != status.Open }) {
 			return p
 		}
 	}
@@ -71,9 +71,9 @@ func failedNodes(e *evidence) (found []Finding) {
 			f.Why = "Connections to " + names(addrs) + " are refused: the machine is up, but the process has exited without leaving the cluster."
 		case status.Open:
 			f.Why += " TCP connects, so the process is suspended or overloaded, or another process has the port."
-			if i := slices.IndexFunc(group[0].seen, func(l link) bool { return l.handshakeFailed() && !stall.isIn(l.Error) }); i >= 0 {
-				f.Why += " The handshake: " + text(group[0].seen[i].Error) + "."
-				f.adviseOn(group[0].seen[i].Error)
+			if i := slices.IndexFunc(group[0].inbound, func(l link) bool { return l.handshakeFailed() && !stall.isIn(l.Error) }); i >= 0 {
+				f.Why += " The handshake: " + text(group[0].inbound[i].Error) + "."
+				f.adviseOn(group[0].inbound[i].Error)
 			}
 		case status.Silent:
 			f.Title = subject(f.Nodes, "is", "are") + " unreachable or powered off"
@@ -231,7 +231,7 @@ func dataPorts(l link) (ports []string) {
 func (e *evidence) blameRoutes(broken func(link) bool) []blockage {
 	return slices.Concat(
 		e.blame(func(l link) bool { return broken(l) && !l.works() }),
-		e.blame(func(l link) bool { return broken(l) && l.works() && !l.throughDoor() }))
+		e.blame(func(l link) bool { return broken(l) && l.works() && !l.throughIngress() }))
 }
 
 // withoutDirectRoute describes a blockage from blameRoutes. cause is a complete sentence.
@@ -300,7 +300,7 @@ func closedGossipPorts(e *evidence) (found []Finding) {
 // missingReports finds the failed queries that no closed port explains.
 func missingReports(e *evidence) (found []Finding) {
 	for _, n := range e.nodes {
-		blocked := slices.ContainsFunc(n.seen, func(l link) bool {
+		blocked := slices.ContainsFunc(n.inbound, func(l link) bool {
 			return l.Rep.Closed() || !l.works() && (l.isBlocked() || l.handshakeFailed() || l.onePort() && l.Gossip.Closed())
 		})
 		noMailbox := errors.Is(n.err, cluster.ErrNoService) || errors.Is(n.err, unicast.ErrClosing)

@@ -144,7 +144,7 @@ func (e *evidence) rejectedOwners(owners map[string]dispute) (found []Finding) {
 			}
 		}
 		// No node rejects itself, so a peer that uses the rejecting node's name is also unknown.
-		if d.isAboutStranger() && !d.listed && (n == nil || slices.Equal(d.by, []string{owner})) {
+		if d.isAboutForeignCertificate() && !d.listed && (n == nil || slices.Equal(d.by, []string{owner})) {
 			f.Result, f.Title = Note, "An unknown node called "+name(owner)+" is rejected by "+names(d.by)
 			f.Why = "The reason: " + text(d.reason) + ". It may belong to another cluster, which used to have a member at that address. " +
 				"In that case no action is needed, and this note clears a few minutes after its last attempt."

@@ -14,8 +14,8 @@ import (
 	"github.com/parley-mesh/parley/status"
 )
 
-// troubled is a handler that has the same trouble on one or more nodes, as in a pool of workers.
-type troubled struct {
+// troubledHandler is a handler that has the same trouble on one or more nodes, as in a pool of workers.
+type troubledHandler struct {
 	status.Handler        // on the first of the nodes
 	Finding               // with Nodes and Since
 	first          string // that node
@@ -26,8 +26,8 @@ type troubled struct {
 }
 
 // troubledHandlers returns the handlers with that trouble. Those for the same topics and groups count as one.
-func (e *evidence) troubledHandlers(trouble status.Trouble) (all []*troubled) {
-	byScope := make(map[string]*troubled)
+func (e *evidence) troubledHandlers(trouble status.Trouble) (all []*troubledHandler) {
+	byScope := make(map[string]*troubledHandler)
 	for n := range e.reporters {
 		for _, h := range n.Handlers {
 			if h.Trouble != trouble {
@@ -38,7 +38,7 @@ func (e *evidence) troubledHandlers(trouble status.Trouble) (all []*troubled) {
 				scope += " on " + n.Name
 			}
 			if byScope[scope] == nil {
-				byScope[scope] = &troubled{Handler: h, first: n.Name}
+				byScope[scope] = &troubledHandler{Handler: h, first: n.Name}
 			}
 			t := byScope[scope]
 			t.Nodes = append(t.Nodes, n.Name)
@@ -83,7 +83,9 @@ func handlerName(h status.Handler) string {
 	return noun
 }
 
-func (t *troubled) subject() string { return "The " + handlerName(t.Handler) + " on " + names(t.Nodes) }
+func (t *troubledHandler) subject() string {
+	return "The " + handlerName(t.Handler) + " on " + names(t.Nodes)
+}
 
 // quote returns a sentence with an error of another program, or none if that is withheld.
 func quote(lead, err string) string {
@@ -94,7 +96,7 @@ func quote(lead, err string) string {
 }
 
 // showNode ends a remedy with the command that shows the node's handlers.
-func (t *troubled) showNode(do string) {
+func (t *troubledHandler) showNode(do string) {
 	t.Do, t.Command = do+" To see its state and last error:", command("parley info %s", t.first)
 }
 
@@ -160,7 +162,7 @@ func failingHandlers(e *evidence) (found []Finding) {
 	return found
 }
 
-func (t *troubled) eventHandlerFinding() Finding {
+func (t *troubledHandler) eventHandlerFinding() Finding {
 	t.Result, t.Title = Fail, t.subject()+" keeps failing"
 	t.Why = display.Count(t.messages, "run") + " in a row failed or timed out."
 	t.Do = "Fix the command or the service behind it. The agent retries it automatically."

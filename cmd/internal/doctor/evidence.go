@@ -45,11 +45,11 @@ type evidence struct {
 type node struct {
 	cluster.Member
 	result
-	self bool
-	away bool // a leaf that is absent for no other known cause; set by awayLeaves
-	way  display.Route
-	trip cluster.RoundTrip
-	seen []link // the links that lead to it
+	self    bool
+	away    bool // a leaf that is absent for no other known cause; set by awayLeaves
+	route   display.Route
+	trip    cluster.RoundTrip
+	inbound []link // the links that lead to it
 
 	// Of a node that has left or failed, and does not renew its certificate automatically.
 	lastCertificate *x509.Certificate // nil if it is unknown or has expired
@@ -110,7 +110,7 @@ func (e *evidence) index() {
 				e.byName[to.Name], e.nodes = to, append(e.nodes, to)
 			}
 			if to != nil && to != from && to.Instance == l.Instance && to.Status != cluster.Left {
-				e.links, to.seen = append(e.links, link{from, to, l}), append(to.seen, link{from, to, l})
+				e.links, to.inbound = append(e.links, link{from, to, l}), append(to.inbound, link{from, to, l})
 			}
 		}
 	}

@@ -44,8 +44,8 @@ const (
 	askTrips   = 10
 	maxAskTime = 25 * time.Second
 
-	// blindTime is added where the round trip is unknown: for a leaf, and at a node that has measured none.
-	blindTime = 8 * time.Second
+	// unknownRTTTime is added where the round trip is unknown: for a leaf, and at a node that has measured none.
+	unknownRTTTime = 8 * time.Second
 
 	// callBackTime is for the connection to a leaf whose query has failed.
 	callBackTime = 2 * time.Second
@@ -164,7 +164,7 @@ func (x *Examiner) collect(ctx context.Context, q Query) *evidence {
 	}
 	x.mu.Lock()
 	for _, m := range members {
-		n := &node{Member: m, way: display.RouteTo(router, m.Name), trip: trips[m.Name], self: m.Instance == x.node.Cluster.Instance()}
+		n := &node{Member: m, route: display.RouteTo(router, m.Name), trip: trips[m.Name], self: m.Instance == x.node.Cluster.Instance()}
 		if known := x.entries[m.Name]; known != nil && known.instance == m.Instance && n.alive() && (q.Live || !known.ended.Before(begun)) {
 			n.result = known.result
 		}

@@ -133,12 +133,12 @@ func interleaveGroups(leaves []cluster.Member, groups map[string][]string) {
 			}
 		}
 	}
-	turn, taken := make(map[string]int, len(leaves)), make(map[string]int)
+	rank, taken := make(map[string]int, len(leaves)), make(map[string]int)
 	for _, leaf := range leaves {
-		turn[leaf.Name] = taken[groupOf[leaf.Name]]
+		rank[leaf.Name] = taken[groupOf[leaf.Name]]
 		taken[groupOf[leaf.Name]]++
 	}
-	slices.SortStableFunc(leaves, func(a, b cluster.Member) int { return turn[a.Name] - turn[b.Name] })
+	slices.SortStableFunc(leaves, func(a, b cluster.Member) int { return rank[a.Name] - rank[b.Name] })
 }
 
 // askAll runs the queries in order, maxAsking at a time. An optional one must start within two thirds of ctx's time, so
@@ -231,7 +231,7 @@ func (x *Examiner) askTime(name string) time.Duration {
 	longest := x.node.Status.LongestRoundTrip()
 	limit := askTimeout + askTrips*longest
 	if longest == 0 || x.node.Cluster.IsLeaf(name) {
-		limit += blindTime
+		limit += unknownRTTTime
 	}
 	return min(limit, maxAskTime)
 }

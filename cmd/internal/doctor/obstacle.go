@@ -24,7 +24,7 @@ func obstacleOf(n *node) obstacle {
 		return obstacle{": it dials through a proxy", "It was started with --proxy.", "let it and the members dial each other, and restart it with:", "parley agent --proxy="}
 	case r.Forced:
 		return obstacle{" by configuration", "It was started with --leaf.", "restart it with:", "parley agent --leaf=auto"}
-	case isSeenAsItsDoor(n):
+	case isSeenAsIngress(n):
 		return obstacle{
 			": it connects through a tunnel or load balancer", "Members see only that intermediate address, so they cannot dial it back.",
 			"put it on a network shared with the members, and use a member's own address as its seed:", "parley agent --retry-join HOST:PORT",
@@ -53,8 +53,8 @@ func obstacleOf(n *node) obstacle {
 	return o
 }
 
-// isSeenAsItsDoor reports whether n dials members at another's address, which also hides its own from them.
-func isSeenAsItsDoor(n *node) bool {
+// isSeenAsIngress reports whether n dials members at another's address, which also hides its own from them.
+func isSeenAsIngress(n *node) bool {
 	back := n.Reach.DialBack
 	if back == nil || back.Reached {
 		return false
@@ -64,7 +64,7 @@ func isSeenAsItsDoor(n *node) bool {
 		if err != nil || !slices.Contains(back.By, l.Peer) {
 			return false
 		}
-		seenInside := back.Translated && back.SeenAs.IsPrivate() && !isInner(l.At)
+		seenInside := back.Translated && back.SeenAs.IsPrivate() && !isPrivate(l.At)
 		return at.Addr().IsLoopback() || at.Addr() == back.SeenAs || back.SeenAs.IsLoopback() || seenInside
 	})
 }

@@ -19,8 +19,8 @@ func (d dispute) isAboutCharter() bool {
 	return strings.Contains(d.reason, wiretext.UnknownInvitation) || strings.Contains(d.reason, wiretext.UnknownIssuer)
 }
 
-// isAboutStranger reports whether a certificate may be from another CA or cluster.
-func (d dispute) isAboutStranger() bool {
+// isAboutForeignCertificate reports whether a certificate may be from another CA or cluster.
+func (d dispute) isAboutForeignCertificate() bool {
 	return d.isAboutCharter() || strings.Contains(d.reason, wiretext.UnknownCA) || strings.Contains(d.reason, wiretext.OtherCluster)
 }
 

@@ -40,7 +40,7 @@ func (e *evidence) reach() *Reach {
 	links := slices.DeleteFunc(slices.Clone(e.links), func(l link) bool { return l.to.Leaf }) // they only say that it is absent
 	for _, l := range links {
 		state := l.state()
-		troubled = troubled || state != "direct" && !l.throughDoor()
+		troubled = troubled || state != "direct" && !l.throughIngress()
 		if state != "direct" && l.to.alive() { // failed nodes are one group, whichever nodes checked them
 			broken[l.from] = append(broken[l.from], state+">"+l.to.Name)
 			broken[l.to] = append(broken[l.to], state+"<"+l.from.Name)

@@ -28,7 +28,7 @@ func (e *evidence) disputes(cause cluster.RejectionCause) map[string]dispute {
 	all := make(map[string]dispute)
 	for n := range e.reporters {
 		for _, r := range n.Rejections {
-			if r.Cause == cause && !isReusedInvitation(r) && !e.mended(n, r) && !e.isEcho(n, r) {
+			if r.Cause == cause && !isReusedInvitation(r) && !e.isResolved(n, r) && !e.isEcho(n, r) {
 				peer := e.peerOf(r)
 				d := all[peer].with(n.Name, r.Reason, e.local(n, r.First))
 				d.listed = d.listed || isOfMember(r)
@@ -45,15 +45,15 @@ func isOfMember(r status.Rejection) bool {
 	return r.Name != "" && err == nil
 }
 
-// mended reports whether the cause of a rejection in n's report has ended.
-func (e *evidence) mended(n *node, r status.Rejection) bool {
+// isResolved reports whether the cause of a rejection in n's report has ended.
+func (e *evidence) isResolved(n *node, r status.Rejection) bool {
 	last := e.local(n, r.Last)
 	peer := e.byName[e.peerOf(r)]
 	switch self := e.byName[e.self]; {
 	case r.Ended:
 		return true
 	case r.Cause == cluster.CauseOwnCertificate && r.Reason != "":
-		return peer != nil && e.talk(n, peer) // otherwise n withdraws it by itself
+		return peer != nil && e.areConnected(n, peer) // otherwise n withdraws it by itself
 	case peer != nil:
 	case self == nil || !self.self: // a temporary node knows no history
 		return false
@@ -62,25 +62,25 @@ func (e *evidence) mended(n *node, r status.Rejection) bool {
 	default: // a node has joined from that host since
 		return self.Since.Before(last) && slices.ContainsFunc(e.byAddr[r.Addr], func(m *node) bool { return m.alive() && m.Since.After(last) })
 	}
-	if r.Cause == cluster.CauseCertificate && e.talk(n, peer) {
+	if r.Cause == cluster.CauseCertificate && e.areConnected(n, peer) {
 		return true
 	}
 	if peer == n && !isOfMember(r) && (dispute{reason: r.Reason}).isRevocation() {
 		// If the others accept n, the revoked certificate belongs to another machine with the same name.
-		if slices.ContainsFunc(e.nodes, func(m *node) bool { return m != n && e.talk(n, m) }) {
+		if slices.ContainsFunc(e.nodes, func(m *node) bool { return m != n && e.areConnected(n, m) }) {
 			return true
 		}
 	}
-	if i := slices.IndexFunc(peer.seen, func(l link) bool { return l.from == n }); i >= 0 {
-		return peer.seen[i].UDP == status.Open
+	if i := slices.IndexFunc(peer.inbound, func(l link) bool { return l.from == n }); i >= 0 {
+		return peer.inbound[i].UDP == status.Open
 	}
 	return peer.alive() && e.now.Sub(last) > time.Minute
 }
 
-// talk reports whether two nodes have both just reported, and each lists the other as alive.
-func (e *evidence) talk(a, b *node) bool {
+// areConnected reports whether two nodes have both just reported, and each lists the other as alive.
+func (e *evidence) areConnected(a, b *node) bool {
 	sees := func(from, to *node) bool {
-		return slices.ContainsFunc(to.seen, func(l link) bool { return l.from == from && l.Failed.IsZero() })
+		return slices.ContainsFunc(to.inbound, func(l link) bool { return l.from == from && l.Failed.IsZero() })
 	}
 	return sees(a, b) && sees(b, a)
 }

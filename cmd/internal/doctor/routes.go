@@ -26,39 +26,39 @@ func (l link) dialed() string { return cmp.Or(l.At, l.to.Addr) }
 
 // source returns the host from which the member sees the link's connections come, as far as that is known.
 func (l link) source() string {
-	if r := l.from.Reach; r != nil && r.DialBack != nil && r.DialBack.SeenAs.IsValid() && (r.Leaf || !isInner(l.dialed())) {
+	if r := l.from.Reach; r != nil && r.DialBack != nil && r.DialBack.SeenAs.IsValid() && (r.Leaf || !isPrivate(l.dialed())) {
 		return r.DialBack.SeenAs.String()
 	}
 	return hostOf(l.from.Addr)
 }
 
-// throughDoor reports whether the link enters a private network from outside, by a load balancer, a tunnel or a member
+// throughIngress reports whether the link enters a private network from outside, by a load balancer, a tunnel or a member
 // with a public address. No firewall rule would make it direct, or let UDP pass.
-func (l link) throughDoor() bool {
+func (l link) throughIngress() bool {
 	if l.Via == "" {
 		return l.direct() && l.At != "" && l.UDP == ""
 	}
-	return isInner(l.dialed()) && (l.from.Leaf || !isInner(l.from.dialedAt()))
+	return isPrivate(l.dialed()) && (l.from.Leaf || !isPrivate(l.from.dialedAt()))
 }
 
 // lacksUDP reports whether UDP is lost where it should pass. Its answers cannot return through a door either.
 func (l link) lacksUDP() bool {
-	answersNeedDoor := slices.ContainsFunc(l.from.seen, func(back link) bool { return back.from == l.to && back.throughDoor() })
-	return l.UDP.Closed() && !l.throughDoor() && !answersNeedDoor
+	returnsThroughIngress := slices.ContainsFunc(l.from.inbound, func(back link) bool { return back.from == l.to && back.throughIngress() })
+	return l.UDP.Closed() && !l.throughIngress() && !returnsThroughIngress
 }
 
 // dialedAt returns a public address at which others dial n, or else its own.
 func (n *node) dialedAt() string {
-	for _, l := range n.seen {
-		if l.At != "" && !isInner(l.At) {
+	for _, l := range n.inbound {
+		if l.At != "" && !isPrivate(l.At) {
 			return l.At
 		}
 	}
 	return n.Addr
 }
 
-// isInner reports whether an ip:port means nothing on the internet.
-func isInner(addr string) bool {
+// isPrivate reports whether an ip:port means nothing on the internet.
+func isPrivate(addr string) bool {
 	ip, _ := netip.ParseAddr(hostOf(addr))
 	return ip.IsPrivate() || ip.IsLoopback()
 }

@@ -215,7 +215,7 @@ func (v View) DescribeUnlisted() string {
 func (e *evidence) member(n *node) Member {
 	m := Member{
 		Name: n.Name, Addr: n.Addr, Status: n.Status, Since: n.Since, Tags: n.Tags, Self: n.self, Via: n.via, Version: n.version(),
-		Leaf: n.Leaf, Homes: n.homes(), Away: n.away, Route: n.way,
+		Leaf: n.Leaf, Homes: n.homes(), Away: n.away, Route: n.route,
 		RTT: float64(n.trip.Last.Microseconds()) / 1000, Median: float64(n.trip.Median.Microseconds()) / 1000,
 	}
 	if n.Report == nil {
