@@ -14,18 +14,18 @@ import (
 	"github.com/parley-mesh/parley/status"
 )
 
-// troubledHandler is a handler that has the same trouble on one or more nodes, as in a pool of workers.
+// A troubledHandler aggregates a handler that has the same problem on one or more nodes, as in a pool of workers.
 type troubledHandler struct {
-	status.Handler        // on the first of the nodes
-	Finding               // with Nodes and Since
-	first          string // that node
-	messages       int    // not handled, on all of them
+	status.Handler        // as reported by the first node
+	Finding               // only Nodes and Since are set initially
+	first          string // name of the first node
+	messages       int    // unhandled messages, summed over the nodes
 	starting       int
 	running        int
-	lastFailure    time.Time // on any of them, by this node's clock
+	lastFailure    time.Time // the latest on any node, by this node's clock
 }
 
-// troubledHandlers returns the handlers with that trouble. Those for the same topics and groups count as one.
+// troubledHandlers returns the handlers with the given problem. Handlers for the same topics and groups count as one.
 func (e *evidence) troubledHandlers(trouble status.Trouble) (all []*troubledHandler) {
 	byScope := make(map[string]*troubledHandler)
 	for n := range e.reporters {
@@ -59,7 +59,7 @@ func (e *evidence) troubledHandlers(trouble status.Trouble) (all []*troubledHand
 	return all
 }
 
-// handlerName names a handler by its topics and groups: "worker for `resize` in `@pool`".
+// handlerName describes a handler by its topics and groups: "worker for `resize` in `@pool`".
 func handlerName(h status.Handler) string {
 	noun := "handler"
 	switch {
@@ -75,7 +75,7 @@ func handlerName(h status.Handler) string {
 	}
 	switch {
 	case len(h.Groups) == 0:
-	case h.Subscribes: // without "@", since no message can be sent to it
+	case h.Subscribes: // omit "@", because a subscription group is not a target for messages
 		noun += " in the subscription group " + name(strings.TrimPrefix(h.Groups[0], "@"))
 	default:
 		noun += " in " + names(h.Groups)
@@ -87,7 +87,7 @@ func (t *troubledHandler) subject() string {
 	return "The " + handlerName(t.Handler) + " on " + names(t.Nodes)
 }
 
-// quote returns a sentence with an error of another program, or none if that is withheld.
+// quote returns a sentence that quotes another program's error, or "" if err is empty.
 func quote(lead, err string) string {
 	if err == "" {
 		return ""
@@ -95,7 +95,7 @@ func quote(lead, err string) string {
 	return " " + lead + ": " + strings.TrimRight(text(err), ".") + "."
 }
 
-// showNode ends a remedy with the command that shows the node's handlers.
+// showNode sets the remedy to do, followed by the command that shows the node's handlers.
 func (t *troubledHandler) showNode(do string) {
 	t.Do, t.Command = do+" To see its state and last error:", command("parley info %s", t.first)
 }
@@ -245,8 +245,8 @@ func policyRejections(e *evidence) (found []Finding) {
 	return found
 }
 
-// policyWord returns s if a policy reads it as that one name, and otherwise the placeholder.
-// The rejected sender chooses the topic, and must not get a wider rule proposed.
+// policyWord returns s if a policy would read it as one literal name, and otherwise the placeholder. The rejected
+// sender controls the topic, and must not be able to make the doctor suggest a wider rule.
 func policyWord(s, placeholder string) string {
 	if s == "" || strings.ContainsAny(s, "*#,`") || strings.ContainsFunc(s, unicode.IsSpace) {
 		return placeholder

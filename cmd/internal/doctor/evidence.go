@@ -13,7 +13,7 @@ import (
 	"github.com/parley-mesh/parley/status"
 )
 
-// evidence is all that the checks look at.
+// evidence is the input to the checks.
 type evidence struct {
 	now    time.Time
 	self   string
@@ -21,27 +21,27 @@ type evidence struct {
 	nodes  []*node // sorted by name
 	events []status.Event
 
-	// Of the examining node.
+	// The state of the examining node.
 	selfIsLeaf   bool
 	selfIsCutOff bool // it is a leaf without a home, so it cannot look up other nodes
 	whyHomeless  error
 	invited      invitations
-	groups       map[string][]string // the live nodes of each group that has been entered, as far as gossip tells
+	groups       map[string][]string // the live nodes of each joined group, according to gossip
 	failed       lostNodes
-	forgotten    map[string]bool // members that others miss, and that the operator has removed here
+	forgotten    map[string]bool // members that other nodes report as missing, but that the operator has removed here
 
 	// Set by index.
 	byName map[string]*node
 	byAddr map[string][]*node // by gossip address, and by its host
 	links  []link
 
-	// explained has the nodes whose silence a check has found the cause of. Later checks
-	// leave out the symptoms, so that one fault is one finding.
+	// explained marks the nodes for whose unresponsiveness a check has found the cause. Later checks omit the
+	// symptoms, so that one fault produces one finding.
 	explained map[string]bool
 	missingAt map[string]bool // the addresses of the members that were reported as missing
 }
 
-// node is a member with its report, which is nil if there is none.
+// A node is a member together with its report, which may be nil.
 type node struct {
 	cluster.Member
 	result
@@ -49,20 +49,20 @@ type node struct {
 	away    bool // a leaf that is absent for no other known cause; set by awayLeaves
 	route   display.Route
 	trip    cluster.RoundTrip
-	inbound []link // the links that lead to it
+	inbound []link // other nodes' links to this one
 
-	// Of a node that has left or failed, and does not renew its certificate automatically.
+	// These are set for a node that has left or failed, and does not renew its certificate automatically.
 	lastCertificate *x509.Certificate // nil if it is unknown or has expired
 	hasExpired      bool
 }
 
-// link is what one node reports about the present instance of another.
+// A link is one node's report about its connectivity to the current instance of another.
 type link struct {
 	from, to *node
 	*status.Link
 }
 
-// earlierRelease is the version of a node that does not know the status query.
+// earlierRelease is the version shown for a node that does not support the status query.
 const earlierRelease = "earlier release"
 
 func (n *node) alive() bool { return n.Status == cluster.Alive }
@@ -123,7 +123,7 @@ func (e *evidence) index() {
 
 // peerOf returns the name of a rejected peer, or else its address.
 func (e *evidence) peerOf(r status.Rejection) string {
-	// A host alone does not identify a live member: another process there may be the peer.
+	// A host without a port does not identify a live member, because the peer may be another process on that host.
 	if at := e.byAddr[r.Addr]; r.Name == "" && len(at) == 1 && (at[0].Addr == r.Addr || !at[0].alive()) {
 		return at[0].Name
 	}

@@ -15,20 +15,20 @@ import (
 	"github.com/parley-mesh/parley/status"
 )
 
-// Query says how to examine a cluster.
+// Query configures an examination of a cluster.
 type Query struct {
-	// Live is for a view that is redrawn. It renews some of the oldest reports and waits only
-	// briefly. Otherwise all nodes check their ports anew, and are waited for.
+	// Live is for a view that is redrawn periodically. It refreshes some of the oldest reports and waits only
+	// briefly. Without Live, all nodes recheck their ports, and Examine waits for them.
 	Live bool `json:"live,omitempty"`
 
 	Node   string `json:"node,omitempty"`   // only findings that involve this node
-	Gather bool   `json:"gather,omitempty"` // for a bug report: with the reports themselves, and without tags
+	Gather bool   `json:"gather,omitempty"` // for a bug report: include the raw reports, and omit tags
 
-	// Report asks for the report of Node alone, in place of a diagnosis; see Examiner.Report.
+	// Report requests only the report of Node, instead of a diagnosis; see Examiner.Report.
 	Report bool `json:"report,omitempty"`
 
-	// Public is for readers who have not authenticated. Like Gather, it leaves out the errors of
-	// handlers and reloads, which may quote bodies and files.
+	// Public is for unauthenticated readers. Like Gather, it omits the errors of handlers and reloads, which may
+	// quote bodies and files.
 	Public bool `json:"-"`
 
 	// Work asks for View.Work, which only the live page shows.
@@ -36,34 +36,37 @@ type Query struct {
 }
 
 const (
-	askTimeout = 7 * time.Second // a dial that times out, a relay, and the peer's check of silent ports
-	maxAsking  = 64              // queries under way
+	askTimeout = 7 * time.Second // covers a dial that times out, a relay, and the peer's check of unresponsive ports
+	maxAsking  = 64              // limit on concurrent queries
 
-	// A query gets askTrips of the longest round trip beyond askTimeout: for its connection, and for the
-	// peer's checks. maxAskTime bounds the sum.
+	// A query's timeout is askTimeout plus askTrips times the longest round trip, which allows for its connection and
+	// the peer's checks. maxAskTime limits the sum.
 	askTrips   = 10
 	maxAskTime = 25 * time.Second
 
-	// unknownRTTTime is added where the round trip is unknown: for a leaf, and at a node that has measured none.
+	// unknownRTTTime is added if the round-trip time is unknown: for a leaf, or if this node has measured none.
 	unknownRTTTime = 8 * time.Second
 
-	// callBackTime is for the connection to a leaf whose query has failed.
+	// callBackTime is the timeout for checking the route to a leaf whose query has failed.
 	callBackTime = 2 * time.Second
 
-	// maxDialBacks is how many leaves are asked for a dial-back, which takes seconds each and keeps members busy.
+	// maxDialBacks is the number of leaves up to which each is asked to test whether members can dial it. That takes
+	// seconds per leaf and keeps members busy.
 	maxDialBacks = 32
 
-	// maxSpliced is how many other leaves a leaf asks. Each takes one of the few connections that its homes copy for it.
+	// maxSpliced is how many other leaves a leaf queries. Each uses one of the few connections that its homes relay
+	// for it.
 	maxSpliced = 32
 
-	// listedLeaves is how many leaves a View lists, and how many a member always asks. A live view asks no others.
+	// listedLeaves is how many leaves a View lists, and how many a member always queries. A live view queries no
+	// others.
 	listedLeaves = 256
 
-	// However many viewers there are, live views ask liveBatch nodes per liveInterval.
+	// Live views query liveBatch nodes per liveInterval, however many viewers there are.
 	liveBatch    = 16
 	liveInterval = 1500 * time.Millisecond
 	liveWait     = 500 * time.Millisecond
-	liveGap      = 30 * time.Second // after this time without a live view, kept reports are outdated
+	liveGap      = 30 * time.Second // after this time without a live view, cached reports are outdated
 )
 
 // Examiner collects the status reports of a cluster through one node, and turns them into a [View]. It sends requests
@@ -71,49 +74,48 @@ const (
 type Examiner struct {
 	node    *parley.Node
 	cluster string
-	slots   chan struct{}   // of the queries under way
-	ctx     context.Context // ends with Close
+	slots   chan struct{}   // semaphore for queries in progress
+	ctx     context.Context // cancelled by Close
 	cancel  context.CancelFunc
 	wg      sync.WaitGroup
 
 	mu      sync.Mutex
-	entries map[string]*entry // of live members
+	entries map[string]*entry // by name, for live members
 	renewed time.Time         // when queries were last started
 
 	examining int         // calls of collect in progress
 	discard   *time.Timer // see discardLater
 }
 
-// entry is the state of the queries to one instance.
+// An entry is the state of the queries to one instance of a node.
 type entry struct {
 	instance uint64
-	ended    time.Time     // of the latest query
-	done     chan struct{} // of the query under way; nil if there is none
+	ended    time.Time     // when the latest query finished
+	done     chan struct{} // closed when the query in progress finishes; nil if there is none
 	result
 }
 
-// result is the outcome of a query. It is zero before the first one ends.
+// result is the outcome of a query. It is zero until the first query finishes.
 type result struct {
 	status.Answer
 	err  error
 	via  string
-	ping time.Duration // over the connection of the query
+	ping time.Duration // round-trip time over the query's connection
 
-	stalled bool // the node is a leaf that has not answered: it connects, and its handshake does not end
+	stalled bool // the node is a leaf that connects, but does not finish its handshake
 	skipped bool // the node was not asked
 }
 
-// timedOut reports whether the query got no answer.
 func (r result) timedOut() bool { return errors.Is(r.err, context.DeadlineExceeded) }
 
-// NewExaminer returns an Examiner that asks through node, a member of the named cluster.
+// NewExaminer returns an Examiner that sends its queries through node, a member of the named cluster.
 func NewExaminer(node *parley.Node, cluster string) *Examiner {
 	x := &Examiner{node: node, cluster: cluster, slots: make(chan struct{}, maxAsking)}
 	x.ctx, x.cancel = context.WithCancel(context.Background())
 	return x
 }
 
-// Close ends the queries under way and waits for them.
+// Close cancels the queries in progress and waits for them.
 func (x *Examiner) Close() {
 	x.mu.Lock()
 	x.cancel() // under the lock, so that no query starts during Wait
@@ -124,8 +126,8 @@ func (x *Examiner) Close() {
 	x.wg.Wait()
 }
 
-// Examine asks the nodes and returns the diagnosis. When ctx ends first, it
-// diagnoses the reports that it has, and View.Pending counts the others.
+// Examine queries the nodes and returns the diagnosis. If ctx is done first, it diagnoses the reports that have
+// arrived, and View.Pending counts the others.
 func (x *Examiner) Examine(ctx context.Context, q Query) View {
 	e := x.collect(ctx, q)
 	e.index()
@@ -168,7 +170,7 @@ func (x *Examiner) collect(ctx context.Context, q Query) *evidence {
 		if known := x.entries[m.Name]; known != nil && known.instance == m.Instance && n.alive() && (q.Live || !known.ended.Before(begun)) {
 			n.result = known.result
 		}
-		if n.trip.Samples == 0 && !n.self && (m.Leaf || e.selfIsLeaf) { // a leaf has no probes
+		if n.trip.Samples == 0 && !n.self && (m.Leaf || e.selfIsLeaf) { // leaves are not probed, so use the ping
 			n.trip = cluster.RoundTrip{Last: n.ping, Median: n.ping}
 		}
 		if q.Gather {

@@ -27,7 +27,7 @@ type query struct {
 	optional   bool // it is skipped if time runs short
 }
 
-// renew starts the queries that are due, and returns channels that are closed as they end.
+// renew starts the queries that are due, and returns channels that are closed as they finish.
 func (x *Examiner) renew(ctx context.Context, q Query) (waits []chan struct{}) {
 	members := slices.DeleteFunc(x.node.Cluster.Members(), func(m cluster.Member) bool { return m.Status != cluster.Alive })
 	x.mu.Lock()
@@ -54,7 +54,7 @@ func (x *Examiner) renew(ctx context.Context, q Query) (waits []chan struct{}) {
 			e.ended = time.Now() // the instance would only count and log another rejection
 			continue
 		}
-		// One node may have the whole cluster's jobs, so it does not wait for its turn.
+		// One node may hold the whole cluster's jobs, so it is exempt from the batch limit.
 		hasPriority := m.Name == x.node.Name() || e.hasSharedJobs()
 		if q.Live && (e.done != nil || len(waits) >= liveBatch && !hasPriority) {
 			continue
@@ -90,8 +90,8 @@ func (x *Examiner) leafLimit() int {
 	return listedLeaves
 }
 
-// chooseLocked returns the nodes that must be asked, the longest unasked first, and the leaves of a large fleet that
-// are asked as far as time allows. It marks the others as skipped. x.mu is held.
+// chooseLocked returns the nodes that must be queried, least recently queried first, and the leaves of a large fleet
+// that are queried if time allows. It marks the others as skipped. x.mu is held.
 func (x *Examiner) chooseLocked(members []cluster.Member, q Query) (required, optional []cluster.Member) {
 	var leaves []cluster.Member
 	for _, m := range members {
@@ -125,7 +125,7 @@ func (x *Examiner) chooseLocked(members []cluster.Member, q Query) (required, op
 // interleaveGroups orders leaves so that any prefix has about equally many of each group, and of the leaves that are
 // in no group. The order is the same each time, so that a live view keeps asking the same leaves.
 func interleaveGroups(leaves []cluster.Member, groups map[string][]string) {
-	groupOf := make(map[string]string) // a leaf in several groups stands for the smallest
+	groupOf := make(map[string]string) // a leaf in several groups counts for the smallest
 	for group, members := range sorted(groups) {
 		for _, member := range members {
 			if known, ok := groupOf[member]; !ok || len(members) < len(groups[known]) {
@@ -141,8 +141,8 @@ func interleaveGroups(leaves []cluster.Member, groups map[string][]string) {
 	slices.SortStableFunc(leaves, func(a, b cluster.Member) int { return rank[a.Name] - rank[b.Name] })
 }
 
-// askAll runs the queries in order, maxAsking at a time. An optional one must start within two thirds of ctx's time, so
-// that its answer still counts.
+// askAll runs the queries in order, maxAsking at a time. An optional query must start within two thirds of the
+// timeout of ctx, so that its response can arrive in time.
 func (x *Examiner) askAll(ctx context.Context, queries []query) {
 	starting, cancel := await.Share(ctx, 2.0/3)
 	defer cancel()
@@ -162,7 +162,7 @@ func (x *Examiner) askAll(ctx context.Context, queries []query) {
 	}
 }
 
-// takeSlot reports false if ctx is done before a slot is free.
+// takeSlot returns false if ctx is done before a slot is free.
 func (x *Examiner) takeSlot(ctx context.Context) bool {
 	if ctx.Err() != nil {
 		return false
@@ -182,7 +182,8 @@ func (x *Examiner) finish(e *entry, r result) {
 	e.result, e.ended, e.done = r, time.Now(), nil
 }
 
-// discardLater frees the reports once no view can use them any more. Those of a large fleet take much memory.
+// discardLater schedules freeing the reports for when no view can use them, because those of a large fleet take a lot
+// of memory.
 func (x *Examiner) discardLater() {
 	x.mu.Lock()
 	defer x.mu.Unlock()
@@ -210,7 +211,7 @@ func (x *Examiner) ask(name string, q status.Query, waitLonger bool) result {
 	limit := x.askTime(name)
 	r := x.askWithin(limit, name, q)
 
-	// A node that has just joined learns only now that members are far.
+	// A node that has just joined may only now have measured a high latency, so retry with the longer timeout.
 	if longer := x.askTime(name); r.timedOut() && longer > limit+askTrips*highRTT {
 		r = x.askWithin(longer, name, q)
 	}
@@ -226,7 +227,7 @@ func (x *Examiner) stalls(leaf string) bool {
 	return errors.As(check.ProofErr, new(*middlebox.StallError))
 }
 
-// askTime returns the time that a query to a node gets.
+// askTime returns the timeout of a query to the named node.
 func (x *Examiner) askTime(name string) time.Duration {
 	longest := x.node.Status.LongestRoundTrip()
 	limit := askTimeout + askTrips*longest

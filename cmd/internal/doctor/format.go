@@ -9,10 +9,10 @@ import (
 	"github.com/parley-mesh/parley/internal/text/display"
 )
 
-// text bounds text of another node and removes the backquotes that mark names.
+// text truncates text from another node, and replaces its backquotes, which findings use to mark names.
 func text(s string) string { return strings.ReplaceAll(fmt.Sprintf("%.300s", s), "`", "'") }
 
-// longText is text for instructions, which are useless when cut short.
+// longText is like text with a higher limit, for instructions, which are useless when truncated.
 func longText(s string) string { return strings.ReplaceAll(fmt.Sprintf("%.1000s", s), "`", "'") }
 
 // name marks a name, address or topic in a sentence.
@@ -21,7 +21,7 @@ func name(s string) string { return "`" + text(s) + "`" }
 // words turns a snake_case identifier into words.
 func words(s string) string { return strings.ReplaceAll(text(s), "_", " ") }
 
-// Plain returns a sentence without the marks around its names.
+// Plain removes the backquotes that mark names in a sentence.
 func Plain(sentence string) string { return strings.ReplaceAll(sentence, "`", "") }
 
 // names lists up to four distinct names, or three and the number of the others.
@@ -56,8 +56,8 @@ func subject(all []string, singular, plural string) string {
 
 func distinct(all []string) []string { return slices.Compact(slices.Sorted(slices.Values(all))) }
 
-// command fills arguments into a command line. An argument that a shell or a
-// program could read as more than a plain word becomes the placeholder VALUE.
+// command formats a command line. An argument that a shell or a program could read as more than a plain word becomes
+// the placeholder VALUE.
 func command(format string, args ...string) string {
 	safe := make([]any, len(args))
 	for i, arg := range args {
@@ -66,7 +66,7 @@ func command(format string, args ...string) string {
 	return fmt.Sprintf(format, safe...)
 }
 
-// span returns the length of d in its largest useful unit.
+// span formats the absolute value of d in its largest useful unit.
 func span(d time.Duration) string {
 	const day = 24 * time.Hour
 	unit, noun := time.Second, "second"

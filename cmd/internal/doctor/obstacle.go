@@ -8,7 +8,8 @@ import (
 	"github.com/parley-mesh/parley/status"
 )
 
-// obstacle is why other nodes do not dial a node, and how to remove it. A leaf and a member get the same diagnosis.
+// An obstacle describes why other nodes cannot dial a node, and how to fix that. Leaves and members get the same
+// diagnosis.
 type obstacle struct {
 	kind    string // completes "NODE is a leaf" and "NODE cannot be dialed"
 	why     string
@@ -16,7 +17,8 @@ type obstacle struct {
 	command string
 }
 
-// obstacleOf compares what a node listens on, what it advertises, and where a member saw it come from. n has a Reach.
+// obstacleOf compares the address that a node listens on, the one it advertises, and the one that a member saw it
+// connect from. n.Reach must not be nil.
 func obstacleOf(n *node) obstacle {
 	r, back := n.Reach, n.Reach.DialBack
 	switch {
@@ -53,7 +55,8 @@ func obstacleOf(n *node) obstacle {
 	return o
 }
 
-// isSeenAsIngress reports whether n dials members at another's address, which also hides its own from them.
+// isSeenAsIngress reports whether n dials members through a tunnel or load balancer, which hides n's own address from
+// them.
 func isSeenAsIngress(n *node) bool {
 	back := n.Reach.DialBack
 	if back == nil || back.Reached {
@@ -69,7 +72,7 @@ func isSeenAsIngress(n *node) bool {
 	})
 }
 
-// onLoopback is for a node that listens only on its own machine, as an agent without --bind does.
+// onLoopback diagnoses a node that listens only on loopback, as an agent without --bind does.
 func onLoopback(r *status.Reach) obstacle {
 	o := obstacle{
 		kind: ": it listens only on loopback", why: "Other machines cannot connect to " + name(r.Bound.String()) + ".",
@@ -82,7 +85,7 @@ func onLoopback(r *status.Reach) obstacle {
 	return o
 }
 
-// wrongAddress is for a node that should advertise another address.
+// wrongAddress diagnoses a node that should advertise another address.
 func wrongAddress(r *status.Reach) obstacle {
 	back := r.DialBack
 	right := netip.AddrPortFrom(back.SeenAs, r.Bound.Port())
@@ -107,7 +110,8 @@ func wrongAddress(r *status.Reach) obstacle {
 	return o
 }
 
-// behindNAT is for a node whose connections come from a router. Only its operator knows the number of a forwarded port.
+// behindNAT diagnoses a node whose connections come from a router. Only the operator knows the number of a forwarded
+// port.
 func behindNAT(r *status.Reach) obstacle {
 	router := r.DialBack.SeenAs
 	o := obstacle{
@@ -122,7 +126,7 @@ func behindNAT(r *status.Reach) obstacle {
 	return o
 }
 
-// behindFirewall is for a node that advertises an address of its own, from which its connections come.
+// behindFirewall diagnoses a node that advertises the correct address but cannot be dialed there.
 func behindFirewall(n *node) obstacle {
 	r := n.Reach
 	program := "iptables"
@@ -141,7 +145,8 @@ func behindFirewall(n *node) obstacle {
 	return o
 }
 
-// hostWord writes an IP address for a shell, ready for a port. A zone is text of another node, and is left out.
+// hostWord formats an IP address for a shell, so that a port can be appended. It omits the zone, which is untrusted
+// text from another node.
 func hostWord(ip netip.Addr) string {
 	switch {
 	case ip.Is6():

@@ -14,7 +14,7 @@ import (
 //go:embed page
 var pageFiles embed.FS
 
-// mediaTypes replaces package mime, whose answers depend on the machine's configuration.
+// mediaTypes is used instead of package mime, whose results depend on the machine's configuration.
 var mediaTypes = map[string]string{".html": "text/html", ".css": "text/css", ".js": "text/javascript"}
 
 const contentPolicy = "default-src 'none'; script-src 'self'; style-src 'self'; img-src data:; connect-src 'self'; " +
@@ -24,7 +24,7 @@ const contentPolicy = "default-src 'none'; script-src 'self'; style-src 'self'; 
 // authentication, so the server must check the Host header.
 func Page(examine func(context.Context, Query) View) http.Handler {
 	mux := http.NewServeMux()
-	files, _ := pageFiles.ReadDir("page") // embedded
+	files, _ := pageFiles.ReadDir("page") // cannot fail for an embedded directory
 	for _, file := range files {
 		route := "GET /" + strings.Replace(file.Name(), "index.html", "{$}", 1)
 		mux.HandleFunc(route, func(w http.ResponseWriter, _ *http.Request) {
@@ -43,7 +43,7 @@ func Page(examine func(context.Context, Query) View) http.Handler {
 			defer zipped.Close()
 			out = zipped
 		}
-		_ = json.NewEncoder(out).Encode(view) // the viewer has gone
+		_ = json.NewEncoder(out).Encode(view) // fails only if the viewer has disconnected
 	})
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		w.Header().Set("Content-Security-Policy", contentPolicy)

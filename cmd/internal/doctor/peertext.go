@@ -19,12 +19,12 @@ func (d dispute) isAboutCharter() bool {
 	return strings.Contains(d.reason, wiretext.UnknownInvitation) || strings.Contains(d.reason, wiretext.UnknownIssuer)
 }
 
-// isAboutForeignCertificate reports whether a certificate may be from another CA or cluster.
+// isAboutForeignCertificate reports whether the certificate may be from another CA or cluster.
 func (d dispute) isAboutForeignCertificate() bool {
 	return d.isAboutCharter() || strings.Contains(d.reason, wiretext.UnknownCA) || strings.Contains(d.reason, wiretext.OtherCluster)
 }
 
-// isAboutTime reports whether a clock has decided the dispute.
+// isAboutTime reports whether the certificate was rejected as expired or not yet valid.
 func (d dispute) isAboutTime() bool {
 	return strings.Contains(d.reason, wiretext.CertificateExpired) || strings.Contains(d.reason, wiretext.CertificateNotYetValid)
 }
@@ -45,8 +45,8 @@ func isAboutCharterFile(warning string) bool {
 // isExcess reports whether a node's warning is about a rule that allows more than its author meant.
 func isExcess(warning string) bool { return strings.HasSuffix(warning, wiretext.AllowsTooMuch) }
 
-// quotedMove matches the command in a remedy that sets a file aside. Inside a sentence it would be wrapped over
-// several lines, and could not be pasted.
+// quotedMove matches the mv command in a remedy for a damaged file. Left inside a sentence, it would be wrapped over
+// several lines and could not be pasted.
 var quotedMove = regexp.MustCompile(`"mv (/\S+) (/\S+)"`)
 
 // splitRemedy separates the command that moves a damaged file aside from the rest of a store's remedy. It reports

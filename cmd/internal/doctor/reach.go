@@ -7,8 +7,8 @@ import (
 	"github.com/parley-mesh/parley/cluster"
 )
 
-// Reach says which nodes reach which. Nodes with the same broken links form one group,
-// so a partition of any size is two rows and two columns.
+// Reach is a connectivity matrix. Nodes with the same broken links form one group, so a partition of any size is two
+// rows and two columns.
 type Reach struct {
 	Groups [][]string `json:"groups"`
 	Cells  [][]string `json:"cells"` // by source and target: the worst state of their links
@@ -17,7 +17,7 @@ type Reach struct {
 // linkStates are the values of a cell, from the least to the most severe.
 var linkStates = []string{"unknown", "direct", "no_tcp", "no_udp", "relayed", "no_data", "none"}
 
-const maxGroups = 8 // the last one takes all further nodes
+const maxGroups = 8 // the last group takes all remaining nodes
 
 func (l link) state() string {
 	switch {
@@ -37,11 +37,11 @@ func (l link) state() string {
 
 func (e *evidence) reach() *Reach {
 	broken, troubled := make(map[*node][]string), false
-	links := slices.DeleteFunc(slices.Clone(e.links), func(l link) bool { return l.to.Leaf }) // they only say that it is absent
+	links := slices.DeleteFunc(slices.Clone(e.links), func(l link) bool { return l.to.Leaf }) // a link to a leaf shows only that it is absent
 	for _, l := range links {
 		state := l.state()
 		troubled = troubled || state != "direct" && !l.throughIngress()
-		if state != "direct" && l.to.alive() { // failed nodes are one group, whichever nodes checked them
+		if state != "direct" && l.to.alive() { // failed nodes form one group, whichever nodes checked them
 			broken[l.from] = append(broken[l.from], state+">"+l.to.Name)
 			broken[l.to] = append(broken[l.to], state+"<"+l.from.Name)
 		}

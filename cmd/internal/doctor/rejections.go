@@ -10,20 +10,20 @@ import (
 	"github.com/parley-mesh/parley/status"
 )
 
-// dispute collects the rejections of one peer.
+// A dispute collects the rejections that involve one peer.
 type dispute struct {
 	by     []string
 	reason string
 	since  time.Time
-	listed bool // it concerns the member of that name, and not only somebody who has dialed under it
+	listed bool // it concerns the member with that name, not just a dialer that claimed the name
 }
 
-// with returns d and one more node that is a party to it.
+// with returns d with node added to its parties.
 func (d dispute) with(node, reason string, since time.Time) dispute {
 	return dispute{append(d.by, node), cmp.Or(reason, d.reason), earlier(d.since, since), d.listed}
 }
 
-// disputes returns the rejections with a cause that still matter, by peer.
+// disputes returns, by peer, the unresolved rejections with the given cause.
 func (e *evidence) disputes(cause cluster.RejectionCause) map[string]dispute {
 	all := make(map[string]dispute)
 	for n := range e.reporters {
@@ -39,13 +39,14 @@ func (e *evidence) disputes(cause cluster.RejectionCause) map[string]dispute {
 	return all
 }
 
-// isOfMember reports whether a rejection comes from the member list, and so is a state and no past event.
+// isOfMember reports whether a rejection comes from the member list, and so describes a current state rather than a
+// past event.
 func isOfMember(r status.Rejection) bool {
 	_, _, err := net.SplitHostPort(r.Addr)
 	return r.Name != "" && err == nil
 }
 
-// isResolved reports whether the cause of a rejection in n's report has ended.
+// isResolved reports whether the cause of a rejection in n's report has gone away.
 func (e *evidence) isResolved(n *node, r status.Rejection) bool {
 	last := e.local(n, r.Last)
 	peer := e.byName[e.peerOf(r)]
@@ -53,13 +54,13 @@ func (e *evidence) isResolved(n *node, r status.Rejection) bool {
 	case r.Ended:
 		return true
 	case r.Cause == cluster.CauseOwnCertificate && r.Reason != "":
-		return peer != nil && e.areConnected(n, peer) // otherwise n withdraws it by itself
+		return peer != nil && e.areConnected(n, peer) // otherwise n will withdraw it automatically
 	case peer != nil:
-	case self == nil || !self.self: // a temporary node knows no history
+	case self == nil || !self.self: // a temporary node has no history
 		return false
 	case r.Name != "":
 		return isOfMember(r) // n still lists a member that this node has forgotten
-	default: // a node has joined from that host since
+	default: // resolved if a node has since joined from that host
 		return self.Since.Before(last) && slices.ContainsFunc(e.byAddr[r.Addr], func(m *node) bool { return m.alive() && m.Since.After(last) })
 	}
 	if r.Cause == cluster.CauseCertificate && e.areConnected(n, peer) {
@@ -85,8 +86,8 @@ func (e *evidence) areConnected(a, b *node) bool {
 	return sees(a, b) && sees(b, a)
 }
 
-// isEcho reports whether r says only that some host has ended a handshake with n, and either side reports the same
-// dispute with a name and a reason.
+// isEcho reports whether r is a duplicate: it only says that some host aborted a handshake with n, and either side
+// reports the same dispute with a name and a reason.
 func (e *evidence) isEcho(n *node, r status.Rejection) bool {
 	if r.Cause != cluster.CauseOwnCertificate || r.Reason != "" {
 		return false
@@ -103,7 +104,8 @@ func (e *evidence) isEcho(n *node, r status.Rejection) bool {
 	return false
 }
 
-// explain marks a rejected peer. If that is this node, its view of all others is explained, too.
+// explain marks a rejected peer as explained. If the peer is this node, the nodes that it lists as down are explained
+// too.
 func (e *evidence) explain(peer string) {
 	e.explained[peer] = true
 	if peer == e.self {
@@ -113,7 +115,7 @@ func (e *evidence) explain(peer string) {
 	}
 }
 
-// describe names a member, or says that a peer is known only by its address.
+// describe returns a member's name, or "A node at ADDRESS" for an unknown peer.
 func (e *evidence) describe(peer string) string {
 	if e.byName[peer] == nil {
 		return "A node at " + name(peer)

@@ -8,15 +8,16 @@ import (
 	"github.com/parley-mesh/parley/status"
 )
 
-// This file reads from a link which way its messages take.
+// This file derives from a link the route that its messages take.
 
-// direct reports whether the member has answered without a relay.
+// direct reports whether the member has responded without a relay.
 func (l link) direct() bool { return l.Gossip == status.Open && l.Error == "" }
 
-// works reports whether the member has answered by any way.
+// works reports whether the member has responded, directly or through a relay.
 func (l link) works() bool { return l.direct() || l.Via != "" }
 
-// isInUse reports whether bytes pass, whatever the check has found: the status query, or a leaf's heartbeats.
+// isInUse reports whether the link carries traffic, whatever the check has found: the status query, or a leaf's
+// heartbeats.
 func (l link) isInUse() bool {
 	return l.from.self && l.to.Report != nil || l.from.reportsLeaf() && slices.Contains(l.from.Reach.Homes, l.to.Name)
 }
@@ -24,7 +25,7 @@ func (l link) isInUse() bool {
 // dialed returns the address that was checked.
 func (l link) dialed() string { return cmp.Or(l.At, l.to.Addr) }
 
-// source returns the host from which the member sees the link's connections come, as far as that is known.
+// source returns the best known source host of the link's connections, as seen by the member.
 func (l link) source() string {
 	if r := l.from.Reach; r != nil && r.DialBack != nil && r.DialBack.SeenAs.IsValid() && (r.Leaf || !isPrivate(l.dialed())) {
 		return r.DialBack.SeenAs.String()
@@ -32,8 +33,8 @@ func (l link) source() string {
 	return hostOf(l.from.Addr)
 }
 
-// throughIngress reports whether the link enters a private network from outside, by a load balancer, a tunnel or a member
-// with a public address. No firewall rule would make it direct, or let UDP pass.
+// throughIngress reports whether the link enters a private network from outside, through a load balancer, a tunnel or
+// a member with a public address. No firewall rule would make such a link direct, or let UDP pass.
 func (l link) throughIngress() bool {
 	if l.Via == "" {
 		return l.direct() && l.At != "" && l.UDP == ""
@@ -41,13 +42,14 @@ func (l link) throughIngress() bool {
 	return isPrivate(l.dialed()) && (l.from.Leaf || !isPrivate(l.from.dialedAt()))
 }
 
-// lacksUDP reports whether UDP is lost where it should pass. Its answers cannot return through a door either.
+// lacksUDP reports whether UDP is lost where it should pass. It is not expected to pass if either direction goes
+// through an ingress.
 func (l link) lacksUDP() bool {
 	returnsThroughIngress := slices.ContainsFunc(l.from.inbound, func(back link) bool { return back.from == l.to && back.throughIngress() })
 	return l.UDP.Closed() && !l.throughIngress() && !returnsThroughIngress
 }
 
-// dialedAt returns a public address at which others dial n, or else its own.
+// dialedAt returns a public address at which other nodes dial n, or else its advertised address.
 func (n *node) dialedAt() string {
 	for _, l := range n.inbound {
 		if l.At != "" && !isPrivate(l.At) {
@@ -57,18 +59,18 @@ func (n *node) dialedAt() string {
 	return n.Addr
 }
 
-// isPrivate reports whether an ip:port means nothing on the internet.
+// isPrivate reports whether an ip:port is a private or loopback address.
 func isPrivate(addr string) bool {
 	ip, _ := netip.ParseAddr(hostOf(addr))
 	return ip.IsPrivate() || ip.IsLoopback()
 }
 
-// isRelayed reports whether a relay makes up for each broken link.
+// isRelayed reports whether a relay compensates for every broken link.
 func (b blockage) isRelayed() bool {
 	return !slices.ContainsFunc(b.links(), func(l link) bool { return l.Via == "" })
 }
 
-// detour is the sentence about a blockage that isRelayed.
+// detour returns the sentence that describes a relayed blockage.
 func (b blockage) detour() string {
 	var relays []string
 	for _, l := range b.links() {

@@ -21,16 +21,16 @@ import (
 	"github.com/parley-mesh/parley/status"
 )
 
-// View is a cluster as one node sees it. Times are by that node's clock, except in Reports.
+// View is the state of a cluster as one node sees it. Times use that node's clock, except in Reports.
 type View struct {
 	Now      time.Time `json:"now"`
 	Node     string    `json:"node"`
 	Cluster  string    `json:"cluster,omitempty"`
 	Verdict  string    `json:"verdict"`         // the title of the first finding, if there is one
 	Summary  string    `json:"summary"`         // how many nodes were examined
-	Pending  int       `json:"pending"`         // live members whose answer is still to come
+	Pending  int       `json:"pending"`         // live members that have not responded yet
 	Findings []Finding `json:"findings"`        // the most severe first
-	Notes    []Finding `json:"notes,omitempty"` // they count neither for the verdict nor for the exit code
+	Notes    []Finding `json:"notes,omitempty"` // these affect neither the verdict nor the exit code
 	Passed   []Finding `json:"passed"`          // a row for each check without a finding
 	Members  []Member  `json:"members"`
 	Reach    *Reach    `json:"reach"` // nil if every node reaches every other
@@ -44,12 +44,12 @@ type View struct {
 	// Replication is the state of the replicated outbox, preferably from its leader. With Query.Report, it is from that node.
 	Replication *replication.Status `json:"replication,omitempty"`
 
-	// Of Node itself.
+	// These fields describe Node itself.
 	Flows       []status.Flow    `json:"flows"`
 	Waiting     []status.Waiting `json:"waiting"`
 	DeadLetters uint64           `json:"dead_letters,omitempty"`
 	Limits      []status.Limit   `json:"limits"`
-	Events      []Event          `json:"events"` // the latest first
+	Events      []Event          `json:"events"` // most recent first
 
 	Reports map[string]status.Answer `json:"reports,omitempty"` // with Query.Gather or Query.Report
 }
@@ -63,11 +63,11 @@ type Member struct {
 	Tags    map[string]string `json:"tags,omitempty"`
 	Self    bool              `json:"self,omitempty"`
 	Leaf    bool              `json:"leaf,omitempty"`
-	Homes   []string          `json:"homes,omitempty"` // of a leaf
-	Away    bool              `json:"away,omitempty"`  // a leaf whose Status is failed, which is no fault
+	Homes   []string          `json:"homes,omitempty"` // set for a leaf
+	Away    bool              `json:"away,omitempty"`  // a leaf whose Status is failed, which is not a fault
 	Route   display.Route     `json:"way,omitzero"`
-	Finding string            `json:"finding,omitempty"` // the code of the worst finding that the node is the subject of
-	Result  Result            `json:"result,omitempty"`  // of that finding
+	Finding string            `json:"finding,omitempty"` // the code of the worst finding about this node
+	Result  Result            `json:"result,omitempty"`  // that finding's result
 
 	RTT    float64 `json:"rtt_ms,omitempty"`
 	Median float64 `json:"rtt_median_ms,omitempty"`
@@ -82,7 +82,7 @@ type Member struct {
 
 const away cluster.Status = "away"
 
-// State returns the status for people, to whom a sleeping leaf has not failed.
+// State returns the status to display, which is "away" instead of "failed" for a sleeping leaf.
 func (m Member) State() cluster.Status {
 	if m.Away {
 		return away
@@ -231,7 +231,7 @@ func (e *evidence) member(n *node) Member {
 	return m
 }
 
-// Percent returns how much of a limit is used.
+// Percent returns the percentage of a limit that is used.
 func Percent(l status.Limit) float64 {
 	if l.Max <= 0 {
 		return 0

@@ -14,10 +14,10 @@ import (
 
 // Work shows whether jobs and stored messages are flowing.
 type Work struct {
-	Groups         []Group `json:"groups,omitempty"` // those with a problem first, and then by name
+	Groups         []Group `json:"groups,omitempty"` // groups with a problem first, then by name
 	UnlistedGroups int     `json:"unlisted_groups,omitempty"`
 
-	Queues         []Queue `json:"queues,omitempty"` // those that are stuck first, and then by name
+	Queues         []Queue `json:"queues,omitempty"` // stuck queues first, then by name
 	UnlistedQueues int     `json:"unlisted_queues,omitempty"`
 
 	// NodeDeadLetters counts the dead letters that were addressed to single nodes.
@@ -39,8 +39,8 @@ type Group struct {
 	Shed     uint64       `json:"shed,omitempty"`      // calls that were shed during the current overload
 
 	Size     int      `json:"size"`              // the number of workers
-	Reported int      `json:"reported"`          // the workers that the following sums cover
-	Workers  []Worker `json:"workers,omitempty"` // those with a problem first; only some of a large group
+	Reported int      `json:"reported"`          // the number of workers that the following sums cover
+	Workers  []Worker `json:"workers,omitempty"` // workers with a problem first; truncated for a large group
 
 	Busy      int     `json:"busy"`
 	Free      int     `json:"free"`
@@ -158,8 +158,8 @@ func (e *evidence) groupsByName(stored backlog.Summary, overloads map[string]ove
 	return groups
 }
 
-// workersByGroup returns the live nodes of each group. A node's own report counts as well as gossip, because the
-// examining node fetches the groups of a node that has many only when it needs them.
+// workersByGroup returns the live nodes of each group. It uses each node's own report as well as gossip, because the
+// examining node fetches long lists of groups only on demand.
 func (e *evidence) workersByGroup(groups map[string]*Group) map[string][]*node {
 	workers := make(map[string][]*node)
 	for group, members := range e.groups {
