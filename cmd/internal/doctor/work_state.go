@@ -53,7 +53,8 @@ var stateOfTrouble = map[status.Trouble]WorkState{
 	status.Retrying: failingJob,
 }
 
-// Assessment tells whether a group's work is flowing. For a problem, it has the cause and the remedy, as a Finding does.
+// Assessment describes whether a group's work is flowing. For a problem, it has the cause and the remedy, as a
+// Finding does.
 type Assessment struct {
 	State    WorkState `json:"state"`
 	Problem  bool      `json:"problem,omitempty"`
@@ -78,7 +79,7 @@ func (g *Group) assess(overloads map[string]overloadedReceiver) {
 	}
 	slices.SortStableFunc(g.Workers, func(a, b Worker) int {
 		return cmp.Or(
-			trueFirst(a.Problem && a.State != overloaded, b.Problem && b.State != overloaded), // rarer, so never cut off
+			trueFirst(a.Problem && a.State != overloaded, b.Problem && b.State != overloaded), // rarer problems first, so that truncation keeps them
 			trueFirst(a.Problem, b.Problem),
 			trueFirst(a.Load != nil, b.Load != nil))
 	})
@@ -113,7 +114,7 @@ func stateWithoutLoad(n *node, group string) WorkState {
 	case n.timedOut() || n.down():
 		return notResponding
 	case isTagGroup(group) && n.Report != nil && friend.Of(n.Report).Activity() != nil:
-		return idle // a node keeps no statistics for a tag's group before its first message
+		return idle // a node has no statistics for a tag group before its first message
 	}
 	return unknownState
 }
@@ -209,7 +210,7 @@ func (g *Group) isSaturated() bool {
 // qualify if each drains before the next arrives.
 func (g *Group) isFallingBehind() bool {
 	minuteAgo := len(g.History) - 1 - int(time.Minute/status.Step)
-	const sampleAge = time.Minute + status.Step // at most
+	const sampleAge = time.Minute + status.Step // maximum age of that sample
 	return minuteAgo >= 0 && g.Jobs.Waiting > g.History[minuteAgo] && g.Jobs.OldestSeconds > sampleAge.Seconds() && g.isSaturated()
 }
 

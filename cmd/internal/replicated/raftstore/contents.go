@@ -38,7 +38,7 @@ type Contents struct {
 	meta     logMeta
 	entries  entries
 	snapshot SnapshotInfo // its Index is 0 if there is none
-	tail     logTail      // as of Read
+	tail     logTail      // set by Read
 }
 
 // Read verifies the files in dir without changing them. If only the log is damaged, it returns the usable contents along

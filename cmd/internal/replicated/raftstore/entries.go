@@ -7,8 +7,8 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// MaxTrailingBytes of the log are kept before a snapshot, so that a follower that is slightly behind does not need it.
-// A smaller snapshot is cheap to send, and keeps no more than its own size.
+// MaxTrailingBytes is how much of the log before a snapshot is kept, so that a follower that is slightly behind does
+// not need the snapshot. A smaller snapshot is cheap to send, so no more than its own size is kept.
 const MaxTrailingBytes = 4 << 20
 
 // entries is a log with consecutive indexes.
@@ -33,12 +33,10 @@ func (l entries) lastIndex() uint64 {
 	return l[len(l)-1].Index
 }
 
-// before returns the entries with lower indexes.
 func (l entries) before(index uint64) entries {
 	return l[:sort.Search(len(l), func(i int) bool { return l[i].Index >= index })]
 }
 
-// after returns the entries with higher indexes.
 func (l entries) after(index uint64) entries { return l[len(l.before(index+1)):] }
 
 // at returns nil if the log has no such entry.

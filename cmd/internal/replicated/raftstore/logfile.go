@@ -83,7 +83,8 @@ func (f *logFile) flush(sync SyncFunc) error {
 	if err := sync(f.File); err != nil {
 		return err
 	}
-	// The header must not reach the disk before the records. It needs no sync, because an outdated one is still true.
+	// The header must not reach the disk before the records. It needs no sync, because an outdated header is still
+	// valid.
 	_, err := f.WriteAt(logHeader(f.end), 0)
 	return err
 }

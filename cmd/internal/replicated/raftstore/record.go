@@ -10,7 +10,8 @@ import (
 	"io"
 )
 
-// ErrUntrusted means that a voter's files may lack something that it has acknowledged, so it must never vote again.
+// ErrUntrusted means that a voter's files may lack something that the voter has acknowledged, so it must never vote
+// again.
 var ErrUntrusted = errors.New("the files cannot be trusted")
 
 func damaged(format string, args ...any) error {
@@ -26,7 +27,7 @@ const recordPrefix = 8
 
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 
-// checksum is the running CRC of a sequence of records. Because it continues, a missing or misplaced record is detected.
+// checksum is the running CRC of a sequence of records. Chaining the CRC detects missing and misplaced records.
 type checksum uint32
 
 func (c *checksum) add(parts ...[]byte) {
@@ -46,9 +47,9 @@ func (c *checksum) appendRecord(b, head, body []byte) []byte {
 func headerRecord(payload []byte) []byte { return new(checksum).appendRecord(nil, payload, nil) }
 
 type recordReader struct {
-	name    string // of the file, for errors
+	name    string // the file's name, for errors
 	from    *bufio.Reader
-	offset  int64 // of the next record
+	offset  int64 // offset of the next record
 	sum     checksum
 	payload bytes.Buffer
 }

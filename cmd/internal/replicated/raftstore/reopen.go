@@ -9,13 +9,13 @@ import (
 // logTail locates the end of a log that has been read.
 type logTail struct {
 	synced   int64 // the offset in the header
-	end      int64 // of the last valid record
+	end      int64 // end of the last valid record
 	sum      checksum
 	isUsable bool // false if a snapshot has made the log obsolete, so that new entries cannot follow its last one
 }
 
-// reopenLog continues the existing log, for a disk that has no space for a copy. It writes the records after the synced
-// offset again, because they may be only in the cache. Writing the same bytes cannot damage them.
+// reopenLog appends to the existing log, for a disk that has no space for a copy. It rewrites the records after the
+// synced offset, because they may be only in the page cache. Writing the same bytes cannot damage them.
 func (s *Store) reopenLog(tail logTail) error {
 	file, err := s.disk.OpenFile(filepath.Join(s.dir, logName), os.O_RDWR, 0)
 	if err != nil {

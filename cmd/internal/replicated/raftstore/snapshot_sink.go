@@ -11,7 +11,7 @@ import (
 	"github.com/parley-mesh/parley/internal/storage/fsutil"
 )
 
-// syncBytes of a snapshot are synced at a time, because one large sync would also delay the log.
+// syncBytes is how much of a snapshot is written between syncs, because one large sync would also delay the log.
 const syncBytes = 8 << 20
 
 var errOutdated = errors.New("a newer snapshot is already stored")
@@ -22,7 +22,7 @@ func (s *Store) Create(version raft.SnapshotVersion, index, term uint64, servers
 	return s.CreateAt(meta, time.Now())
 }
 
-// CreateAt is Create for contents that last changed at an earlier time.
+// CreateAt is like Create, for contents that last changed at an earlier time.
 func (s *Store) CreateAt(meta raft.SnapshotMeta, changed time.Time) (raft.SnapshotSink, error) {
 	meta.ID = snapshotName
 	header, err := json.Marshal(SnapshotInfo{SnapshotMeta: meta, Lineage: s.Stats().Lineage, Saved: changed})

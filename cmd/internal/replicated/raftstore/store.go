@@ -22,10 +22,10 @@ const (
 	maxWriteTime = 10 * time.Second
 )
 
-// ErrReopen is the failure of a healthy Store whose Raft server has to be restarted.
+// ErrReopen means that the files are intact, but the Store must be reopened and its Raft server restarted.
 var ErrReopen = errors.New("the server's state in memory no longer matches its log")
 
-// ErrRestored is the ErrUntrusted of files that are intact, but may be outdated.
+// ErrRestored is an ErrUntrusted for files that are intact but may be outdated.
 var ErrRestored = damaged("its files were copied or restored from a backup")
 
 // SyncFunc makes a file's data durable. It is [Sync], except in tests.
@@ -66,7 +66,7 @@ func create(disk fsutil.Disk, dir string, id Identity, sync SyncFunc) (*Store, e
 	return newStore(disk, dir, Contents{meta: logMeta{Identity: id, Votes: map[string][]byte{}}}, sync)
 }
 
-// Open opens the files of an existing voter. It has the errors of [Read].
+// Open opens the files of an existing voter. It returns the same errors as [Read], or ErrRestored.
 func Open(dir string, sync SyncFunc) (*Store, error) { return open(fsutil.OS{}, dir, sync) }
 
 func open(disk fsutil.Disk, dir string, sync SyncFunc) (*Store, error) {
@@ -121,7 +121,7 @@ func (s *Store) Healthy() context.Context { return s.healthy }
 type Stats struct {
 	Identity
 	Position      Position
-	Records       int64 // the number ever synced to the log; it decreases only if the disk is rolled back
+	Records       int64 // total records ever synced to the log; decreases only if the disk is rolled back
 	LogBytes      int64
 	SnapshotBytes int64
 	Uncompacted   int64 // the bytes of memory that the entries after the snapshot use
@@ -143,7 +143,7 @@ func (s *Store) Stats() Stats {
 	}
 }
 
-// CheckFiles notices files that were deleted, replaced or truncated while the Store was open, and keeps the
+// CheckFiles detects files that were deleted, replaced or truncated while the Store was open, and keeps the
 // measurements in Stats current. Call it regularly.
 func (s *Store) CheckFiles() {
 	_ = s.write(func() error { // Healthy reports the error

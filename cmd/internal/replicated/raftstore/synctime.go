@@ -19,11 +19,11 @@ const (
 // finished, so that many fast syncs cannot hide a few that take most of the time.
 type syncMeter struct {
 	average  time.Duration
-	finished time.Time // the last sync
-	started  time.Time // the sync in progress; zero if there is none
+	finished time.Time // when the last sync finished
+	started  time.Time // when the sync in progress started; zero if there is none
 }
 
-// read includes a sync in progress once that has taken longer than the average.
+// read returns the average. It includes a sync in progress once that has taken longer than the average.
 func (m *syncMeter) read() time.Duration {
 	if m.started.IsZero() {
 		return m.average

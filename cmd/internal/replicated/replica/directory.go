@@ -88,7 +88,8 @@ func (d directory) finishReplacement() error {
 	return d.rename(readyDir, replicaDir)
 }
 
-// discard moves the current files to discardedDir. A replica without data is deleted, so it displaces nothing there.
+// discard moves the current files to discardedDir. A replica without data is deleted instead, so that it does not
+// overwrite an earlier copy there.
 func (d directory) discard() error {
 	if err := d.removeRecoveryRequest(); err != nil {
 		return err

@@ -8,9 +8,9 @@ import (
 	"github.com/parley-mesh/parley/internal/await"
 )
 
-// keepFencing announces the current generation to a server of an earlier one, which can return with its files at any time.
-// Failed polls count toward the alerts for failed messages, so it skips a node that is down, and backs off exponentially
-// while a node runs without a server.
+// keepFencing announces the current generation to a server of an earlier one, which could return with its files at
+// any time. Failed polls count toward the alerts for failed messages, so keepFencing skips a node that is down, and
+// backs off exponentially while a node runs without a server.
 func (s *Server) keepFencing(name string) {
 	var instance uint64
 	var firstSeen, nextPoll time.Time

@@ -23,7 +23,7 @@ const (
 	minGain        = 1 << 20
 	shrinkInterval = 10 * time.Second
 
-	// unlimited is the free space of a disk that does not report any.
+	// unlimited stands in for the free space of a disk that does not report it.
 	unlimited = math.MaxInt64 >> 8
 )
 
@@ -64,8 +64,9 @@ func (u usage) headroom() int64 {
 	return u.free - u.contents - max(raftstore.MaxTrailingBytes-u.SnapshotBytes, 0) - reserve(u.contents)
 }
 
-// capacity returns the size to which the contents can grow. Every added byte is needed in the log, in the next snapshot,
-// and to an eighth in the reserve. Storing jobs therefore leaves the result unchanged, and an older report stays accurate.
+// capacity returns the size to which the contents can grow. Each added byte needs 17/8 bytes of disk: one in the log,
+// one in the next snapshot, and an eighth in the reserve. Storing jobs therefore leaves the result unchanged, and an
+// older report stays accurate.
 func (u usage) capacity() int64 { return max(u.contents+u.headroom()*8/17, 1) }
 
 // shouldCompact reports whether a compaction fits on the disk, and is worth its cost.

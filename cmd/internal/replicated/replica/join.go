@@ -88,7 +88,7 @@ func (s *Server) rejoin(cause error) error {
 	})
 }
 
-// joinNextLeader reports p until there is a leader, and then replaces the server's files.
+// joinNextLeader reports the problem p until there is a leader, and then replaces the server's files.
 func (s *Server) joinNextLeader(p problem) error {
 	s.setProblem(p)
 	for s.pause() {

@@ -46,7 +46,7 @@ func (j *journal) Append(changes memkv.WriteSet) (*memkv.Map, error) {
 	}
 }
 
-// leadership is the run of the engine during one term.
+// A leadership controls the outbox engine during one term as the leader.
 type leadership struct {
 	term  uint64
 	stop  context.CancelFunc // closes the engine after its pending commits

@@ -8,7 +8,7 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// minServers is the length of the shortest list.
+// minServers is the smallest number of servers of a replicated outbox.
 const minServers = 3
 
 // change is one step toward the wanted Raft configuration.
@@ -17,8 +17,9 @@ type change struct {
 	id      raft.ServerID
 }
 
-// wantedNames returns the nodes that should vote. They change only when a list is unanimous, so that leaders with
-// different lists do not undo each other's work. A new or recovered outbox grows without waiting for that.
+// wantedNames returns the nodes that should vote. They change only when all listed servers agree on the list, so that
+// leaders with different lists do not undo each other's work. A new or recovered outbox adds servers without waiting
+// for that.
 func (v *view) wantedNames() []string {
 	current := nodesOf(v.self.Members)
 	if v.isUnanimous() || len(current) < minServers {

@@ -123,7 +123,8 @@ func (s *Server) manageLeadership(v *voter, view *view) (hasHandedOver bool) {
 	return false
 }
 
-// checkStanding returns what to do instead if the server must not continue with its files.
+// checkStanding returns nil if the server may continue with its files. Otherwise it returns the action that replaces
+// or retires them.
 func (s *Server) checkStanding(view *view, store *raftstore.Store, foundRecords int64) (next func() error) {
 	if lineage, ok := s.supersededBy(view); ok {
 		return func() error {

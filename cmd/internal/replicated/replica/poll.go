@@ -27,8 +27,8 @@ const (
 
 var errNewerPoll = errors.New("the poll has the format of a newer version of Parley; upgrade the older server")
 
-// pollRequest asks for a report. It also fences the servers of earlier generations, which may not know the sender's name.
-// Only servers learn the ID in a lineage, so no other node can do that.
+// pollRequest asks for a report. It also fences the servers of earlier generations, which may not know the sender's
+// name. Only servers know the lineage ID, so no other node can fence them.
 type pollRequest struct {
 	Version int               `json:"version,omitempty"`
 	Lineage raftstore.Lineage `json:"lineage,omitzero"`

@@ -20,7 +20,7 @@ import (
 type raftLog struct {
 	debug   *slog.Logger
 	errors  *ratelog.Log
-	running context.Context // of the voter, whose shutdown makes every pending call fail
+	running context.Context // the voter's context, whose cancellation makes every pending call fail
 }
 
 func (l *raftLog) logger() hclog.Logger {
