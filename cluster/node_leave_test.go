@@ -11,8 +11,8 @@ import (
 	"github.com/parley-mesh/parley/internal/testutil/testwait"
 )
 
-// TestEndings calls Close and Leave in any order and all at once.
-func TestEndings(t *testing.T) {
+// TestCloseAndLeaveInAnyOrder calls Close and Leave in any order and all at once.
+func TestCloseAndLeaveInAnyOrder(t *testing.T) {
 	t.Parallel()
 	leave := func(n *Node) error { return n.Leave(context.Background()) }
 	closing := (*Node).Close
@@ -71,7 +71,7 @@ func TestEndings(t *testing.T) {
 	})
 }
 
-func TestLeaveCutShort(t *testing.T) {
+func TestLeaveCanBeInterrupted(t *testing.T) {
 	t.Parallel()
 	slow := func(c *Config) { c.Profile = WAN } // it waits 2.5 s for a silent member
 	cause := errors.New("enough")
@@ -105,8 +105,8 @@ func TestLeaveCutShort(t *testing.T) {
 	}
 }
 
-// TestCloseUnblocks: whatever waits on a node ends with it.
-func TestCloseUnblocks(t *testing.T) {
+// TestCloseUnblocksAllWaiters: whatever waits on a node ends with it.
+func TestCloseUnblocksAllWaiters(t *testing.T) {
 	simulated(t, func(t *testing.T) {
 		n := start(t, "node1")
 		mute := muteListener(t)
@@ -133,8 +133,8 @@ func TestCloseUnblocks(t *testing.T) {
 	})
 }
 
-// TestLeaveWithoutTime: a goodbye for which there is no time is said all the same.
-func TestLeaveWithoutTime(t *testing.T) {
+// TestLeaveWithCancelledContextStillSendsGoodbye: a goodbye for which there is no time is said all the same.
+func TestLeaveWithCancelledContextStillSendsGoodbye(t *testing.T) {
 	simulated(t, func(t *testing.T) {
 		ns := startCluster(t, "a", "b", "c")
 		ctx, cancel := context.WithCancel(testContext(t))

@@ -15,8 +15,8 @@ import (
 	"github.com/parley-mesh/parley/internal/testutil/testwait"
 )
 
-// TestProcessStopped stops a real process long enough to be taken for dead.
-func TestProcessStopped(t *testing.T) {
+// TestSuspendedProcessRejoins stops a real process long enough to be taken for dead.
+func TestSuspendedProcessRejoins(t *testing.T) {
 	testwait.Heavy(t)
 	t.Parallel()
 	nodes := startCluster(t, "node1", "node2")

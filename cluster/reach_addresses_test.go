@@ -41,7 +41,7 @@ func TestAdvertisedNameIsResolvedAgain(t *testing.T) {
 	})
 }
 
-func TestFurtherAddressesGiveWayToTags(t *testing.T) {
+func TestTagsDisplaceAdditionalAddresses(t *testing.T) {
 	simulated(t, func(t *testing.T) {
 		n := newPKI(t).start(t, "node", withBind("10.0.0.1:7946"))
 		own := n.reachability.addresses()

@@ -15,7 +15,7 @@ func (s *guardSite) joinUnableToDial(name string, target *Node) *Node {
 	})
 }
 
-func TestOneFailedDialBackMakesNoLeafOfAMember(t *testing.T) {
+func TestOneFailedDialBackDoesNotDemoteMember(t *testing.T) {
 	simulated(t, func(t *testing.T) {
 		s := &guardSite{t: t, pki: newPKI(t)}
 		s.home1 = s.start("home1")
@@ -32,7 +32,7 @@ func TestOneFailedDialBackMakesNoLeafOfAMember(t *testing.T) {
 }
 
 // After a stall, a dial back waits behind all the connections that have come meanwhile.
-func TestStreamDuringTheCheckMakesNoLeafOfAMember(t *testing.T) {
+func TestInboundStreamDuringCheckPreventsDemotion(t *testing.T) {
 	simulated(t, func(t *testing.T) {
 		s := &guardSite{t: t, pki: newPKI(t)}
 		s.home1 = s.start("home1")

@@ -2,7 +2,7 @@ package cluster
 
 import "testing"
 
-func TestHostNetworkPassesOnOnlyChanges(t *testing.T) {
+func TestHostNetworkReportsOnlyChanges(t *testing.T) {
 	var isReported bool
 	h := &hostNetwork{onChange: func() { isReported = true }}
 	for i, step := range []struct {

@@ -16,8 +16,8 @@ import (
 
 func onDemand(c *Config) { c.FetchOnDemand = true }
 
-// further is a service of advertiseMany(20) that does not fit the metadata, at port 20019.
-const further = "name-0019/pub"
+// overflowService is a service of advertiseMany(20) that does not fit the metadata, at port 20019.
+const overflowService = "name-0019/pub"
 
 // providerLog records the sets of Providers, each as "node1:4000 node2:4001".
 type providerLog struct {
@@ -78,7 +78,7 @@ func expectQueries(t *testing.T, n *Node, want uint64) {
 	}
 }
 
-func TestOnlyFollowersFetch(t *testing.T) {
+func TestOnDemandNodeFetchesOnlyWatchedServices(t *testing.T) {
 	for _, name := range []string{"plain", "identities"} {
 		t.Run(name, func(t *testing.T) {
 			simulated(t, func(t *testing.T) {
@@ -105,20 +105,20 @@ func TestOnlyFollowersFetch(t *testing.T) {
 				}
 				expectQueries(t, n, 0)
 
-				f := follow(t, n, further)
+				f := follow(t, n, overflowService)
 				f.expect(t, time.Second, "owner:20019")
 				advertise(t, owner, "another-name/pub", ":2")
 				time.Sleep(time.Second)
-				advertise(t, owner, further, ":1")
+				advertise(t, owner, overflowService, ":1")
 				if sets := f.expect(t, time.Second, "owner:1"); len(sets) != 2 {
 					t.Errorf("the sets are %q; none should be empty, the first included", sets)
 				}
 				expectQueries(t, n, 3)
 
 				f.stop()
-				advertise(t, owner, further, ":3")
+				advertise(t, owner, overflowService, ":3")
 				expectQueries(t, n, 3)
-				if e, err := n.Lookup("owner", further); !errors.Is(err, ErrNotFetched) {
+				if e, err := n.Lookup("owner", overflowService); !errors.Is(err, ErrNotFetched) {
 					t.Errorf("an outdated copy gives %v, %v", e, err)
 				}
 				expectQueries(t, n, 4)
@@ -148,7 +148,7 @@ func TestReadsThatWaitForTheFetch(t *testing.T) {
 		"node":     func(ctx context.Context, n *Node) error { return n.FetchServices(ctx, "owner", "") },
 		"group":    func(ctx context.Context, n *Node) error { return n.FetchServices(ctx, "@workers", "") },
 		"all":      func(ctx context.Context, n *Node) error { return n.FetchServices(ctx, "", "") },
-		"offer":    func(ctx context.Context, n *Node) error { return n.WaitForNode(ctx, "owner", further) },
+		"offer":    func(ctx context.Context, n *Node) error { return n.WaitForNode(ctx, "owner", overflowService) },
 		"a member": func(ctx context.Context, n *Node) error { return n.WaitForNode(ctx, "@workers") },
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -168,12 +168,12 @@ func TestReadsThatWaitForTheFetch(t *testing.T) {
 func TestFollowerSeesOwnerRestart(t *testing.T) {
 	simulated(t, func(t *testing.T) {
 		owner, n := demandPair(t, start)
-		f := follow(t, n, further)
+		f := follow(t, n, overflowService)
 		f.expect(t, time.Second, "owner:20019")
 		must(t, owner.Close())
 		owner = start(t, "owner") // without a filter
 		advertiseMany(t, owner, 20)
-		advertise(t, owner, further, ":1")
+		advertise(t, owner, overflowService, ":1")
 		join(t, owner, n)
 		f.expect(t, 2*time.Second, "owner:1")
 		if _, err := n.Lookup("owner", GroupService+"workers"); !errors.Is(err, ErrNoService) {
@@ -183,10 +183,10 @@ func TestFollowerSeesOwnerRestart(t *testing.T) {
 }
 
 // A member that answers no query delays readers once, and is never reported as offering nothing.
-func TestSilentOwner(t *testing.T) {
+func TestUnresponsiveOwnerKeepsItsKnownServices(t *testing.T) {
 	simulated(t, func(t *testing.T) {
 		owner, n := demandPair(t, start)
-		advertise(t, n, further, ":1")
+		advertise(t, n, overflowService, ":1")
 		f := follow(t, n, "name-0018/pub")
 		f.expect(t, time.Second, "owner:20018")
 		tapQueries(n)
@@ -207,7 +207,7 @@ func TestSilentOwner(t *testing.T) {
 		if err := n.FetchServices(ctx, "", ""); !errors.Is(err, ErrNotFetched) || !errors.Is(err, context.Canceled) {
 			t.Errorf("without time: %v", err)
 		}
-		follow(t, n, further).expect(t, 2*n.settings.profile.queryTimeout, "node:1")
+		follow(t, n, overflowService).expect(t, 2*n.settings.profile.queryTimeout, "node:1")
 
 		began := time.Now()
 		if err := n.FetchServices(testContext(t), "", ""); !errors.Is(err, ErrNotFetched) || !strings.Contains(err.Error(), "owner") || time.Since(began) > 0 {
@@ -224,16 +224,16 @@ func TestSilentOwner(t *testing.T) {
 }
 
 // Followers learn that an overdue node has gone, although their set stays the same.
-func TestOverdueEnds(t *testing.T) {
+func TestWatchersAreNotifiedWhenOverdueNodeLeaves(t *testing.T) {
 	simulated(t, func(t *testing.T) {
 		owner, n := demandPair(t, start)
 		tapQueries(n)
-		if got := n.Overdue(further); len(got) != 0 {
+		if got := n.Overdue(overflowService); len(got) != 0 {
 			t.Errorf("a fetch that has just begun is overdue: %v", got)
 		}
-		f := follow(t, n, further)
+		f := follow(t, n, overflowService)
 		before := f.expect(t, 3*n.settings.profile.queryTimeout, "")
-		for _, service := range []string{further, "@workers", ""} {
+		for _, service := range []string{overflowService, "@workers", ""} {
 			if got := n.Overdue(service); !errors.Is(got["owner"], ErrNotFetched) {
 				t.Errorf("%q: %v", service, got)
 			}
@@ -242,8 +242,8 @@ func TestOverdueEnds(t *testing.T) {
 			t.Error("the metadata's answers are overdue")
 		}
 		must(t, owner.Leave(testContext(t)))
-		if after := f.expect(t, time.Second, ""); len(after) != len(before)+1 || len(n.Overdue(further)) != 0 {
-			t.Errorf("the sets are %q, and %v are overdue", after, n.Overdue(further))
+		if after := f.expect(t, time.Second, ""); len(after) != len(before)+1 || len(n.Overdue(overflowService)) != 0 {
+			t.Errorf("the sets are %q, and %v are overdue", after, n.Overdue(overflowService))
 		}
 	})
 }
@@ -260,7 +260,7 @@ func TestUnfetchedMemberOfGroupFails(t *testing.T) {
 }
 
 // The filter shrinks and goes before it costs a tag its room.
-func TestFilterGivesWay(t *testing.T) {
+func TestTagsDisplaceServiceFilter(t *testing.T) {
 	simulated(t, func(t *testing.T) {
 		w := newPKI(t)
 		n, eager := w.start(t, "node1", onDemand), w.start(t, "node2")

@@ -111,7 +111,7 @@ func TestWaitForNode(t *testing.T) {
 	})
 }
 
-func TestTagsTravel(t *testing.T) {
+func TestTagsPropagate(t *testing.T) {
 	simulated(t, func(t *testing.T) {
 		a := start(t, "node1", func(c *Config) { c.Tags = map[string]string{"zone": "a"} })
 		b := start(t, "node2")
@@ -138,7 +138,7 @@ func TestTagsTravel(t *testing.T) {
 }
 
 // A joining node sees its seed's services at once.
-func TestAdvertiseThenBeJoined(t *testing.T) {
+func TestJoinerSeesSeedServicesImmediately(t *testing.T) {
 	simulated(t, func(t *testing.T) {
 		a := start(t, "node1")
 		for i := range 5 {
@@ -173,7 +173,7 @@ func TestPublicationsAreSpaced(t *testing.T) {
 }
 
 // No member sees a joining node without its services.
-func TestAdvertiseThenJoin(t *testing.T) {
+func TestJoinerIsNeverSeenWithoutItsServices(t *testing.T) {
 	simulated(t, func(t *testing.T) {
 		a := start(t, "node1")
 		for i := range 5 {
@@ -263,9 +263,9 @@ func BenchmarkLookup(b *testing.B) {
 	})
 }
 
-// TestEndpointsElsewhere: a node can offer what is at its own address, and at others only where the
+// TestEndpointsAtOtherAddressesAreFiltered: a node can offer what is at its own address, and at others only where the
 // reader allows it.
-func TestEndpointsElsewhere(t *testing.T) {
+func TestEndpointsAtOtherAddressesAreFiltered(t *testing.T) {
 	simulated(t, func(t *testing.T) {
 		lan := func(c *Config) { c.Endpoints = []netip.Prefix{netip.MustParsePrefix("10.9.0.0/16")} }
 		a, b := start(t, "node1", lan), start(t, "node2")
@@ -341,7 +341,7 @@ func TestUnknownNameIsCheap(t *testing.T) {
 	}
 }
 
-func TestIgnoredServicesAreNotNamedAsOffers(t *testing.T) {
+func TestLookupErrorOmitsIgnoredServices(t *testing.T) {
 	simulated(t, func(t *testing.T) {
 		nodes := startCluster(t, "a", "b")
 		a, b := nodes[0], nodes[1]

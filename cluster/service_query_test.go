@@ -131,8 +131,8 @@ func TestManyServices(t *testing.T) {
 	}
 }
 
-// TestManyServicesAreFound: one reader follows each of the names.
-func TestManyServicesAreFound(t *testing.T) {
+// TestEachOfManyWatchersFindsItsService: one reader follows each of the names.
+func TestEachOfManyWatchersFindsItsService(t *testing.T) {
 	simulated(t, func(t *testing.T) {
 		nodes := startCluster(t, "node1", "node2")
 		const names = 200
@@ -167,7 +167,7 @@ func TestManyServicesAreFound(t *testing.T) {
 }
 
 // A change of one service does not wake the watchers of others.
-func TestOnlyFollowersAreWoken(t *testing.T) {
+func TestServiceChangeWakesOnlyItsWatchers(t *testing.T) {
 	simulated(t, func(t *testing.T) {
 		nodes := startCluster(t, "node1", "node2")
 		a, b := nodes[0], nodes[1]
@@ -206,9 +206,9 @@ func TestOnlyFollowersAreWoken(t *testing.T) {
 	})
 }
 
-// TestRapidChanges: all nodes change what they offer, all the time, and in the
+// TestServicesConvergeAfterRapidChanges: all nodes change what they offer, all the time, and in the
 // end all agree.
-func TestRapidChanges(t *testing.T) {
+func TestServicesConvergeAfterRapidChanges(t *testing.T) {
 	simulated(t, func(t *testing.T) {
 		nodes := startCluster(t, "node1", "node2", "node3", "node4", "node5")
 		var wg sync.WaitGroup
@@ -256,9 +256,9 @@ func TestRapidChanges(t *testing.T) {
 	})
 }
 
-// TestOwnerRestarts: what an instance offered is gone with it, whatever its
+// TestRestartReplacesFetchedServices: what an instance offered is gone with it, whatever its
 // successor's revision.
-func TestOwnerRestarts(t *testing.T) {
+func TestRestartReplacesFetchedServices(t *testing.T) {
 	simulated(t, func(t *testing.T) {
 		nodes := startCluster(t, "node1", "node2", "node3")
 		advertiseMany(t, nodes[0], 300)
@@ -340,8 +340,8 @@ func TestServicesAfterPartition(t *testing.T) {
 	})
 }
 
-// TestOwnerDiesDuringQuery: the owner never answers, and then it is gone.
-func TestOwnerDiesDuringQuery(t *testing.T) {
+// TestQueriesStopWhenSilentOwnerFails: the owner never answers, and then it is gone.
+func TestQueriesStopWhenSilentOwnerFails(t *testing.T) {
 	simulated(t, func(t *testing.T) {
 		n := start(t, "node1")
 		h, err := seeds.ParseHostPort(muteListener(t), -1)
@@ -365,8 +365,8 @@ func TestOwnerDiesDuringQuery(t *testing.T) {
 	})
 }
 
-// TestQueriesGetLost: nothing gets through for a while.
-func TestQueriesGetLost(t *testing.T) {
+// TestLostQueriesKeepKnownServicesAndAreRetried: nothing gets through for a while.
+func TestLostQueriesKeepKnownServicesAndAreRetried(t *testing.T) {
 	simulated(t, func(t *testing.T) {
 		w := newPartition()
 		owner, n := w.start(t, "node1", 0), w.start(t, "node2", 1)
@@ -430,7 +430,7 @@ func peerOf(t testing.TB, n *Node, md *codec.Metadata) (answer func(change func(
 	}
 }
 
-func TestBrokenAnswers(t *testing.T) {
+func TestInvalidServiceAnswersAreRejected(t *testing.T) {
 	simulated(t, func(t *testing.T) {
 		n := start(t, "node1")
 		md := &codec.Metadata{Name: "node2", Instance: 7, Epoch: 1, Revision: 5}
@@ -499,7 +499,7 @@ func TestBrokenAnswers(t *testing.T) {
 }
 
 // At the limit, the services of departed members go first. Then answers are rejected.
-func TestSetsAreBounded(t *testing.T) {
+func TestFetchedServicesAreBounded(t *testing.T) {
 	simulated(t, func(t *testing.T) {
 		n := start(t, "node1")
 		heavy := func(name string, instance uint64, status Status) *roster.Record {
@@ -530,8 +530,8 @@ func TestSetsAreBounded(t *testing.T) {
 	})
 }
 
-// TestServicesLimit: at the cap the error is typed, and what was there stays.
-func TestServicesLimit(t *testing.T) {
+// TestAdvertiseAtLimitFailsAndKeepsServices: at the cap the error is typed, and what was there stays.
+func TestAdvertiseAtLimitFailsAndKeepsServices(t *testing.T) {
 	simulated(t, func(t *testing.T) {
 		n := start(t, "node1")
 		var limit *codec.LimitError
@@ -632,7 +632,7 @@ func TestObserverIsNotQueried(t *testing.T) {
 }
 
 // Only members get answers, at a limited rate.
-func TestServing(t *testing.T) {
+func TestOnlyMembersGetAnswersAtLimitedRate(t *testing.T) {
 	simulated(t, func(t *testing.T) {
 		n := start(t, "node1")
 		advertiseMany(t, n, 1000)
@@ -672,7 +672,7 @@ func TestServing(t *testing.T) {
 }
 
 // An unreachable host delays no other, under however many names it queries.
-func TestSlowReaders(t *testing.T) {
+func TestUnreachableHostDoesNotDelayAnswers(t *testing.T) {
 	simulated(t, func(t *testing.T) {
 		slow := netip.MustParseAddr("127.0.0.9")
 		a := start(t, "node1", func(c *Config) {
@@ -705,7 +705,7 @@ func TestSlowReaders(t *testing.T) {
 }
 
 // A name delays no other, at however many addresses it has instances.
-func TestInstancesShareTheirAnswers(t *testing.T) {
+func TestInstancesOfANameShareAnswerRate(t *testing.T) {
 	simulated(t, func(t *testing.T) {
 		a := start(t, "node1", func(c *Config) {
 			c.wired().Network = &partitionedNetwork{blocked: func(to netip.AddrPort) bool { return to.Addr() != loopback }}
@@ -759,7 +759,7 @@ func TestServicesNeedNameAndKey(t *testing.T) {
 }
 
 // A peer with a recent revision gets the changes, any other the whole set.
-func TestChangesAreShort(t *testing.T) {
+func TestAnswerHasOnlyChangesSinceRevision(t *testing.T) {
 	simulated(t, func(t *testing.T) {
 		n := start(t, "node1")
 		advertiseMany(t, n, 1000)

@@ -41,7 +41,7 @@ func TestAdvertiseAnyURL(t *testing.T) {
 	})
 }
 
-func TestDialServiceTakesEachFormOfEndpoint(t *testing.T) {
+func TestDialServiceAcceptsEveryEndpointForm(t *testing.T) {
 	a, b := start(t, "node1"), start(t, "node2")
 	join(t, b, a)
 	ln, err := net.Listen("tcp", "127.0.0.1:0")

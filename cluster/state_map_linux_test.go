@@ -44,7 +44,7 @@ func storedMap[V any](t *testing.T, dir string, options MapOptions) *Map[V] {
 	return m
 }
 
-func TestKillCostsAMapAtMostTheLastSecond(t *testing.T) {
+func TestKilledProcessLosesAtMostOneSecondOfMapWrites(t *testing.T) {
 	testwait.Heavy(t)
 	t.Parallel()
 	if dir := os.Getenv(mapDirEnv); dir != "" {
