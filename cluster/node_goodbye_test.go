@@ -67,7 +67,7 @@ func leaveTogether(t *testing.T, leavers, others []*Node) time.Duration {
 	for i, n := range others {
 		for _, gone := range leavers {
 			if events := logs[i].of(gone.name); status(n, gone.name) != Left || strings.Contains(events, "failed") {
-				t.Errorf("%s lists %s as %s after the events %q", n.name, gone.name, status(n, gone.name), events)
+				t.Errorf("%s lists %s as %s after the events %q, want left and no failure", n.name, gone.name, status(n, gone.name), events)
 			}
 		}
 	}
@@ -84,7 +84,7 @@ func TestLeaveReturnsWhenAcknowledged(t *testing.T) {
 				}
 				nodes := startOnHosts(t, start, c.nodes)
 				if took := leaveTogether(t, nodes[:c.leavers], nodes[c.leavers:]); took > promptLeave {
-					t.Errorf("Leave took %v", took)
+					t.Errorf("Leave took %v, want at most %v", took, promptLeave)
 				}
 			})
 		})
@@ -102,12 +102,12 @@ func TestLeaveIsAppliedWhenItReturns(t *testing.T) {
 		began := time.Now()
 		must(t, nodes[2].Leave(t.Context()))
 		if took := time.Since(began); took > promptLeave {
-			t.Errorf("Leave took %v", took)
+			t.Errorf("Leave took %v, want at most %v", took, promptLeave)
 		}
 		others := []*Node{nodes[0], nodes[1], observer}
 		for _, n := range others {
 			if got := status(n, "node2"); got != Left {
-				t.Errorf("%s lists node2 as %s", n.name, got)
+				t.Errorf("%s lists node2 as %s, want left", n.name, got)
 			}
 		}
 		time.Sleep(promptLeave)
@@ -124,7 +124,7 @@ func TestLeaveWithADeadPeer(t *testing.T) {
 		nodes := startOnHosts(t, start, 4)
 		must(t, nodes[1].Close())
 		if took := leaveTogether(t, nodes[:1], nodes[2:]); took > nodes[0].spreadTime()+promptLeave {
-			t.Errorf("Leave took %v", took)
+			t.Errorf("Leave took %v, want at most the gossip spread time plus %v", took, promptLeave)
 		}
 	})
 }
@@ -136,7 +136,7 @@ func TestGoodbyeIsRetransmitted(t *testing.T) {
 		const outage = 300 * time.Millisecond
 		time.AfterFunc(outage, network(t).Add(simnet.Fault{Cut: true, Hits: func(from, _ netip.Addr) bool { return from == hostOf(0) }}))
 		if took := leaveTogether(t, nodes[:1], nodes[1:]); took < outage || took > outage+2*promptLeave {
-			t.Errorf("Leave took %v", took)
+			t.Errorf("Leave took %v, want %v to %v", took, outage, outage+2*promptLeave)
 		}
 	})
 }
@@ -168,7 +168,7 @@ func TestLeaveJustAfterAJoin(t *testing.T) {
 		network(t).Add(simnet.Fault{Cut: true, Hits: func(from, to netip.Addr) bool { return from != hostOf(0) && to == hostOf(6) }})
 		must(t, nodes[0].Leave(t.Context()))
 		if got := status(nodes[6], "node0"); got != Left {
-			t.Errorf("the new member lists node0 as %s", got)
+			t.Errorf("the new member lists node0 as %s, want left", got)
 		}
 	})
 }
@@ -183,7 +183,7 @@ func TestLeaveDoesNotWaitForAPeerThatLeavesNext(t *testing.T) {
 			_ = nodes[1].Leave(t.Context())
 		})
 		if took := leaveTogether(t, nodes[:1], nil); took > promptLeave {
-			t.Errorf("Leave took %v", took)
+			t.Errorf("Leave took %v, want at most %v", took, promptLeave)
 		}
 	})
 }

@@ -32,7 +32,7 @@ func TestCloseAndLeaveInAnyOrder(t *testing.T) {
 					select {
 					case <-nodes[0].Done():
 					default:
-						t.Error("Done is open")
+						t.Error("Done is not closed")
 					}
 				}
 				if err := nodes[0].Err(); err != nil {
@@ -41,7 +41,7 @@ func TestCloseAndLeaveInAnyOrder(t *testing.T) {
 			})
 		})
 	}
-	t.Run("all at once", func(t *testing.T) {
+	t.Run("concurrently", func(t *testing.T) {
 		simulated(t, func(t *testing.T) {
 			nodes := startCluster(t, "node1", "node2")
 			var wg sync.WaitGroup
@@ -65,7 +65,7 @@ func TestCloseAndLeaveInAnyOrder(t *testing.T) {
 				t.Error(err)
 			}
 			if took, wait := time.Since(began), 5*n.settings.gossipInterval(); took >= wait {
-				t.Errorf("Leave took %v with nobody to tell", took)
+				t.Errorf("Leave took %v without peers, want less than %v", took, wait)
 			}
 		})
 	})
@@ -92,12 +92,12 @@ func TestLeaveCanBeInterrupted(t *testing.T) {
 				go func() { left <- b.Leave(ctx) }()
 				waitStatus(t, a, "node2", Left) // the packet is there
 				if b.Stats().Left != 1 {
-					t.Error("it does not see itself leaving")
+					t.Error("the leaving node does not list itself as left")
 				}
 				cut(b, cancel)
 				err := <-left
 				if name == "context" && !errors.Is(err, cause) || name == "close" && err != nil {
-					t.Errorf("Leave says %v", err)
+					t.Errorf("Leave = %v, want the context's cause after cancellation and nil after Close", err)
 				}
 				<-b.Done()
 			})
@@ -140,7 +140,7 @@ func TestLeaveWithCancelledContextStillSendsGoodbye(t *testing.T) {
 		ctx, cancel := context.WithCancel(testContext(t))
 		cancel()
 		if err := ns[2].Leave(ctx); !errors.Is(err, context.Canceled) {
-			t.Errorf("Leave: %v", err)
+			t.Errorf("Leave = %v, want context.Canceled", err)
 		}
 		for _, n := range ns[:2] {
 			testwait.For(t, "c is known to have left", func() bool { return status(n, "c") == Left })
@@ -172,7 +172,7 @@ func TestLeaveSoonAfterRestart(t *testing.T) {
 				_ = b.Leave(ctx)
 				time.Sleep(20 * time.Second)
 				if status(a, "b") != Left || !c.hasty && events.of("b") != "left" {
-					t.Errorf("b is %s after the events %q", status(a, "b"), events.of("b"))
+					t.Errorf("b is %s after the events %q, want left", status(a, "b"), events.of("b"))
 				}
 			})
 		})

@@ -34,7 +34,7 @@ func TestSuspendedProcessRejoins(t *testing.T) {
 	}
 	waitStatus(t, nodes[0], "node3", Alive)
 	waitStatus(t, nodes[1], "node3", Alive)
-	testwait.For(t, "it noticed", func() bool { return log.has("this process was paused") })
+	testwait.For(t, "the node logs the pause", func() bool { return log.has("this process was paused") })
 	if err := cmd.Process.Signal(syscall.SIGTERM); err != nil {
 		t.Fatal(err)
 	}
@@ -84,7 +84,7 @@ func child(t testing.TB, name string, seed *Node, log io.Writer) *exec.Cmd {
 	})
 	line, _ := bufio.NewReader(out).ReadString('\n')
 	if !strings.HasPrefix(line, "addr ") {
-		t.Fatalf("child %s says %q", name, line)
+		t.Fatalf("child %s printed %q, want its address", name, line)
 	}
 	return cmd
 }

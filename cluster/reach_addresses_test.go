@@ -35,7 +35,7 @@ func TestAdvertisedNameIsResolvedAgain(t *testing.T) {
 			answer.Store(step.answer)
 			time.Sleep(namePoll + time.Second)
 			if n.Addr() != step.want {
-				t.Errorf("after the answer %q: %s", step.answer, n.Addr())
+				t.Errorf("after the DNS answer %q: got address %s, want %s", step.answer, n.Addr(), step.want)
 			}
 		}
 	})
@@ -52,11 +52,11 @@ func TestTagsDisplaceAdditionalAddresses(t *testing.T) {
 			value += "x"
 		}
 		if addrs := n.record(n.key).Addrs(); len(addrs) != 1 {
-			t.Errorf("in a full record: %v", addrs)
+			t.Errorf("full record: got addresses %v, want 1", addrs)
 		}
 		must(t, n.SetTags(nil))
 		if addrs := n.record(n.key).Addrs(); len(addrs) != 3 {
-			t.Errorf("without tags: %v", addrs)
+			t.Errorf("without tags: got addresses %v, want 3", addrs)
 		}
 	})
 }

@@ -25,7 +25,7 @@ func TestOneFailedDialBackDoesNotDemoteMember(t *testing.T) {
 		for range 20 { // it picks whom to ask
 			must(t, server.reachability.checkInbound(server.transport.Admitted.Load()))
 			if server.isLeaf() {
-				t.Fatalf("it has become a leaf: %s", server.Reach().Reason)
+				t.Fatalf("the member became a leaf: %s", server.Reach().Reason)
 			}
 		}
 	})
@@ -44,7 +44,7 @@ func TestInboundStreamDuringCheckPreventsDemotion(t *testing.T) {
 		must(t, server.reachability.checkInbound(before))
 		open()
 		if server.isLeaf() {
-			t.Errorf("it has become a leaf: %s", server.Reach().Reason)
+			t.Errorf("the member became a leaf: %s", server.Reach().Reason)
 		}
 	})
 }
@@ -65,7 +65,7 @@ func TestNeighboursBehindANewFirewallBecomeLeaves(t *testing.T) {
 		time.Sleep(130 * time.Second)
 		for _, n := range neighbours {
 			if !s.home1.IsLeaf(n.name) {
-				t.Errorf("%s is no leaf", n.name)
+				t.Errorf("%s is not a leaf", n.name)
 			}
 		}
 	})

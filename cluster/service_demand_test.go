@@ -54,7 +54,7 @@ func (f *providerLog) expect(t *testing.T, after time.Duration, want string) []s
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	if len(f.sets) == 0 || f.sets[len(f.sets)-1] != want {
-		t.Fatalf("after %v the sets are %q, and the last should be %q", after, f.sets, want)
+		t.Fatalf("after %v: got sets %q, want the last to be %q", after, f.sets, want)
 	}
 	return slices.Clone(f.sets)
 }
@@ -74,7 +74,7 @@ func expectQueries(t *testing.T, n *Node, want uint64) {
 	t.Helper()
 	time.Sleep(5 * time.Second)
 	if got := n.Stats().Services.Asked; got != want {
-		t.Fatalf("%s has sent %d queries, not %d", n.Name(), got, want)
+		t.Fatalf("%s has sent %d queries, want %d", n.Name(), got, want)
 	}
 }
 
@@ -95,13 +95,13 @@ func TestOnDemandNodeFetchesOnlyWatchedServices(t *testing.T) {
 				watch(t, n)
 				_, _, _ = n.Groups(), n.Recipients(""), n.Stats()
 				if _, err := n.GroupMembers("@role=web"); !errors.Is(err, ErrEmptyGroup) {
-					t.Errorf("a tag: %v", err)
+					t.Errorf("GroupMembers by tag: got %v, want ErrEmptyGroup", err)
 				}
 				if _, err := n.Lookup("owner", "other/pub"); !errors.Is(err, ErrNoService) {
-					t.Errorf("a service that the filter excludes: %v", err)
+					t.Errorf("Lookup of a service that the filter excludes: got %v, want ErrNoService", err)
 				}
 				if m, _ := n.Member("owner"); !m.Stale || len(m.Tags) > 0 {
-					t.Errorf("the owner is %+v", m)
+					t.Errorf("got owner %+v, want it stale and without tags", m)
 				}
 				expectQueries(t, n, 0)
 
@@ -111,7 +111,7 @@ func TestOnDemandNodeFetchesOnlyWatchedServices(t *testing.T) {
 				time.Sleep(time.Second)
 				advertise(t, owner, overflowService, ":1")
 				if sets := f.expect(t, time.Second, "owner:1"); len(sets) != 2 {
-					t.Errorf("the sets are %q; none should be empty, the first included", sets)
+					t.Errorf("got sets %q, want two and none empty", sets)
 				}
 				expectQueries(t, n, 3)
 
@@ -119,7 +119,7 @@ func TestOnDemandNodeFetchesOnlyWatchedServices(t *testing.T) {
 				advertise(t, owner, overflowService, ":3")
 				expectQueries(t, n, 3)
 				if e, err := n.Lookup("owner", overflowService); !errors.Is(err, ErrNotFetched) {
-					t.Errorf("an outdated copy gives %v, %v", e, err)
+					t.Errorf("Lookup with an outdated copy = %v, %v; want ErrNotFetched", e, err)
 				}
 				expectQueries(t, n, 4)
 				agree(t, owner, n, eager)
@@ -157,7 +157,7 @@ func TestReadsThatWaitForTheFetch(t *testing.T) {
 				must(t, read(testContext(t), n))
 				names, err := n.GroupMembers("workers")
 				if m, _ := n.Member("owner"); err != nil || len(names) != 1 || m.Stale || len(m.Services) != 22 {
-					t.Errorf("the group has %v, %v; the owner is %+v", names, err, m)
+					t.Errorf("got group %v, %v and owner %+v; want one member, not stale, with 22 services", names, err, m)
 				}
 				expectQueries(t, n, 1)
 			})
@@ -177,7 +177,7 @@ func TestFollowerSeesOwnerRestart(t *testing.T) {
 		join(t, owner, n)
 		f.expect(t, 2*time.Second, "owner:1")
 		if _, err := n.Lookup("owner", GroupService+"workers"); !errors.Is(err, ErrNoService) {
-			t.Errorf("a service of the earlier instance: %v", err)
+			t.Errorf("Lookup of the earlier instance's service: got %v, want ErrNoService", err)
 		}
 	})
 }
@@ -194,30 +194,30 @@ func TestUnresponsiveOwnerKeepsItsKnownServices(t *testing.T) {
 		time.Sleep(n.settings.profile.queryTimeout)
 
 		if !n.Recipients("another-name/pub")["owner"] {
-			t.Error("the owner is no recipient")
+			t.Error("the owner is not among the recipients")
 		}
 		if _, err := n.Lookup("owner", "name-0018/pub"); err != nil {
-			t.Errorf("a followed service: %v", err)
+			t.Errorf("Lookup of a watched service: %v", err)
 		}
 		if names, err := n.GroupMembers("workers"); len(names) != 1 || !errors.Is(err, ErrNotFetched) {
-			t.Errorf("during the fetch the group has %v, %v", names, err)
+			t.Errorf("during the fetch: GroupMembers = %v, %v; want one member and ErrNotFetched", names, err)
 		}
 		ctx, cancel := context.WithCancel(context.Background())
 		cancel()
 		if err := n.FetchServices(ctx, "", ""); !errors.Is(err, ErrNotFetched) || !errors.Is(err, context.Canceled) {
-			t.Errorf("without time: %v", err)
+			t.Errorf("cancelled context: got %v, want ErrNotFetched and context.Canceled", err)
 		}
 		follow(t, n, overflowService).expect(t, 2*n.settings.profile.queryTimeout, "node:1")
 
 		began := time.Now()
 		if err := n.FetchServices(testContext(t), "", ""); !errors.Is(err, ErrNotFetched) || !strings.Contains(err.Error(), "owner") || time.Since(began) > 0 {
-			t.Errorf("an overdue fetch: %v after %v", err, time.Since(began))
+			t.Errorf("overdue fetch: got %v after %v, want ErrNotFetched for the owner immediately", err, time.Since(began))
 		}
 		if names, err := n.GroupMembers("workers"); len(names) != 1 || err != nil {
-			t.Errorf("after it the group has %v, %v", names, err)
+			t.Errorf("once the fetch is overdue: GroupMembers = %v, %v; want one member, nil", names, err)
 		}
 		if _, err := n.Lookup("owner", "another-name/pub"); !errors.Is(err, ErrNotFetched) {
-			t.Errorf("the new service: %v", err)
+			t.Errorf("Lookup of the new service: got %v, want ErrNotFetched", err)
 		}
 		f.expect(t, 0, "owner:20018")
 	})
@@ -229,21 +229,21 @@ func TestWatchersAreNotifiedWhenOverdueNodeLeaves(t *testing.T) {
 		owner, n := demandPair(t, start)
 		tapQueries(n)
 		if got := n.Overdue(overflowService); len(got) != 0 {
-			t.Errorf("a fetch that has just begun is overdue: %v", got)
+			t.Errorf("a fetch that has just started is overdue: %v", got)
 		}
 		f := follow(t, n, overflowService)
 		before := f.expect(t, 3*n.settings.profile.queryTimeout, "")
 		for _, service := range []string{overflowService, "@workers", ""} {
 			if got := n.Overdue(service); !errors.Is(got["owner"], ErrNotFetched) {
-				t.Errorf("%q: %v", service, got)
+				t.Errorf("Overdue(%q) = %v, want ErrNotFetched for the owner", service, got)
 			}
 		}
 		if got := len(n.Overdue("@role=web")) + len(n.Overdue("unicast-rep")); got != 0 {
-			t.Error("the metadata's answers are overdue")
+			t.Error("a lookup that the metadata answers is overdue")
 		}
 		must(t, owner.Leave(testContext(t)))
 		if after := f.expect(t, time.Second, ""); len(after) != len(before)+1 || len(n.Overdue(overflowService)) != 0 {
-			t.Errorf("the sets are %q, and %v are overdue", after, n.Overdue(overflowService))
+			t.Errorf("got sets %q and overdue nodes %v, want one more set and none overdue", after, n.Overdue(overflowService))
 		}
 	})
 }
@@ -254,7 +254,7 @@ func TestUnfetchedMemberOfGroupFails(t *testing.T) {
 		must(t, owner.Close())
 		waitStatus(t, n, "owner", Failed)
 		if in, other := n.Expected("@workers", 0), n.Expected("@other", 0); !errors.Is(in["owner"], ErrFailed) || len(other) > 0 {
-			t.Errorf("expected are %v, and in another group %v", in, other)
+			t.Errorf("Expected returned %v for the group and %v for another, want the failed owner and nothing", in, other)
 		}
 	})
 }
@@ -275,7 +275,7 @@ func TestTagsDisplaceServiceFilter(t *testing.T) {
 			sizes = append(sizes, len(n.record(n.key).Filter))
 		}
 		if got := slices.Compact(sizes); got[0] != 32 || got[1] != 31 || got[len(got)-1] != 0 || eager.record(eager.key).Filter != "" {
-			t.Errorf("the filter's sizes are %v", got)
+			t.Errorf("got filter sizes %v, want 32, 31 and down to 0, and no filter on the eager node", got)
 		}
 	})
 }

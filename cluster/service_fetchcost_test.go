@@ -73,7 +73,7 @@ func TestCostOfFetching(t *testing.T) {
 				started, changed, idle := measureFetching(t, size, c.services, c.options...)
 				t.Logf("start %+v, one change %+v, idle %+v", started, changed, idle)
 				if started.queries > size*c.most || changed.queries > c.most || changed.answered > 64*c.most || idle.queries > 0 {
-					t.Errorf("over %d queries for each set", c.most)
+					t.Errorf("the cost exceeds %d queries per service set", c.most)
 				}
 			})
 		})

@@ -36,7 +36,7 @@ func TestLookup(t *testing.T) {
 		for service, want := range map[string]string{"mail": "tcp://127.0.0.1:1111", "other": "tls+tcp://10.9.8.7:443"} {
 			for _, n := range nodes {
 				if e, err := n.Lookup("node2", service); err != nil || e != (Endpoint{URL: want, Instance: b.Instance()}) {
-					t.Errorf("%s at %s: %v, %v", service, n.Name(), e, err)
+					t.Errorf("Lookup of %s on %s = %v, %v; want %s", service, n.Name(), e, err, want)
 				}
 			}
 		}
@@ -56,21 +56,21 @@ func TestLookup(t *testing.T) {
 			_, err := a.Lookup(c.node, c.service)
 			var lookup *LookupError
 			if !errors.Is(err, c.is) || !errors.As(err, &lookup) || err.Error() != c.text {
-				t.Errorf("%s/%s: %v, want %s", c.node, c.service, err, c.text)
+				t.Errorf("%s/%s: got %v, want %s", c.node, c.service, err, c.text)
 				continue
 			}
 			if m, known := a.Member(c.node); lookup.NodeInstance() != m.Instance {
-				t.Errorf("%s/%s: it is about instance %x of %x", c.node, c.service, lookup.NodeInstance(), m.Instance)
+				t.Errorf("%s/%s: got NodeInstance %x, want %x", c.node, c.service, lookup.NodeInstance(), m.Instance)
 			} else if since, gone := lookup.GoneSince(); gone || !since.IsZero() {
-				t.Errorf("%s/%s: gone since %v, and it is known: %v", c.node, c.service, since, known)
+				t.Errorf("%s/%s: got GoneSince %v (node known: %v), want not gone", c.node, c.service, since, known)
 			}
 		}
 		_ = a.Close()
 		if _, err := a.Lookup("node2", "mail"); !errors.Is(err, ErrClosed) || !errors.Is(err, net.ErrClosed) {
-			t.Errorf("after Close: %v", err)
+			t.Errorf("after Close: got %v, want ErrClosed and net.ErrClosed", err)
 		}
 		if len(a.Members()) != 2 {
-			t.Errorf("after Close the members are %v", a.Members())
+			t.Errorf("after Close: got members %v, want 2", a.Members())
 		}
 	})
 }
@@ -86,7 +86,7 @@ func TestWaitForNode(t *testing.T) {
 		defer cancel()
 		err := a.WaitForNode(ctx, "node2", "mail")
 		if !errors.Is(err, cause) || !errors.Is(err, ErrUnknownNode) || err.Error() != "cluster: wait for node2: enough: unknown node (did you mean node1?)" {
-			t.Errorf("time is up: %v", err)
+			t.Errorf("after the deadline: got %v, want the context's cause and ErrUnknownNode", err)
 		}
 		waited := make(chan error, 1)
 		go func() { waited <- a.WaitForNode(testContext(t), "node2", "mail") }()
@@ -94,7 +94,7 @@ func TestWaitForNode(t *testing.T) {
 		join(t, b, a)
 		select {
 		case err := <-waited:
-			t.Fatalf("returned before the service was there: %v", err)
+			t.Fatalf("WaitForNode returned %v before the service was advertised", err)
 		case <-time.After(20 * time.Millisecond):
 		}
 		if err := b.Advertise("mail", ":1111"); err != nil {
@@ -106,7 +106,7 @@ func TestWaitForNode(t *testing.T) {
 		go func() { waited <- a.WaitForNode(context.Background(), "node3") }()
 		_ = a.Close()
 		if err := <-waited; !errors.Is(err, ErrClosed) {
-			t.Errorf("closed: %v", err)
+			t.Errorf("after Close: got %v, want ErrClosed", err)
 		}
 	})
 }
@@ -117,7 +117,7 @@ func TestTagsPropagate(t *testing.T) {
 		b := start(t, "node2")
 		join(t, b, a)
 		if m, _ := b.Member("node1"); m.Tags["zone"] != "a" {
-			t.Errorf("tags of the start are %v", m.Tags)
+			t.Errorf("got initial tags %v, want zone=a", m.Tags)
 		}
 		events := watch(t, b)
 		tags := map[string]string{"zone": "b", "role": "db"}
@@ -133,7 +133,7 @@ func TestTagsPropagate(t *testing.T) {
 		if err := a.SetTags(nil); err != nil {
 			t.Fatal(err)
 		}
-		testwait.For(t, "the tags go", func() bool { m, _ := b.Member("node1"); return len(m.Tags) == 0 })
+		testwait.For(t, "the tags are removed", func() bool { m, _ := b.Member("node1"); return len(m.Tags) == 0 })
 	})
 }
 
@@ -152,7 +152,7 @@ func TestJoinerSeesSeedServicesImmediately(t *testing.T) {
 			want := fmt.Sprintf("tcp://127.0.0.1:%d", 1000+i)
 			for _, service := range []string{"mail", "post"} {
 				if e, err := b.Lookup("node1", service); err != nil || e.URL != want {
-					t.Errorf("%d: %s is at %v, %v", i, service, e, err)
+					t.Errorf("round %d: Lookup of %s = %v, %v; want %s", i, service, e, err, want)
 				}
 			}
 			_ = b.Close()
@@ -165,7 +165,7 @@ func TestPublicationsAreSpaced(t *testing.T) {
 		n := startCluster(t, "a", "b")[0]
 		for i := range 2 * publishBurst {
 			if advertise(t, n, "mail", fmt.Sprint(":", i+1)); n.publisher.isPublished() != (i < publishBurst) {
-				t.Errorf("change %d is published at once: %t", i, n.publisher.isPublished())
+				t.Errorf("change %d: got published immediately %t, want %t", i, n.publisher.isPublished(), i < publishBurst)
 			}
 		}
 		testwait.For(t, "the last change is published", n.publisher.isPublished)
@@ -189,7 +189,7 @@ func TestJoinerIsNeverSeenWithoutItsServices(t *testing.T) {
 					continue
 				}
 				if len(e.Member.Services) != 1 {
-					t.Fatalf("first seen %s with services %v", e.Type, e.Member.Services)
+					t.Fatalf("the first event is %s with services %v, want one service", e.Type, e.Member.Services)
 				}
 				break
 			}
@@ -207,29 +207,29 @@ func TestMetadataLimit(t *testing.T) {
 			if err := n.SetTags(tags); err == nil {
 				continue
 			} else if !errors.As(err, &limit) || limit.Limit != codec.MaxMetadata || limit.Size <= limit.Limit {
-				t.Fatalf("error is %v", err)
+				t.Fatalf("got %v, want a LimitError for MaxMetadata", err)
 			}
 			delete(tags, fmt.Sprint("more", i))
 			break
 		}
 		if m, _ := n.Member("node1"); len(m.Tags) != len(tags) || len(tags) < 10 {
-			t.Errorf("%d tags fitted, %d are there", len(tags), len(m.Tags))
+			t.Errorf("set %d tags and the member has %d, want the same number and at least 10", len(tags), len(m.Tags))
 		}
 		if err := n.Advertise("a-service-without-any-room", ":1"); !errors.As(err, &limit) {
-			t.Errorf("error is %v", err)
+			t.Errorf("Advertise with full metadata: got %v, want a LimitError", err)
 		}
 		if m, _ := n.Member("node1"); len(m.Services) != 0 {
-			t.Errorf("the services are %v", m.Services)
+			t.Errorf("got services %v, want none", m.Services)
 		}
 		if s := n.Stats(); s.MetadataBytes > codec.MaxMetadata || s.MetadataBytes < 400 {
-			t.Errorf("%d bytes of metadata", s.MetadataBytes)
+			t.Errorf("got %d bytes of metadata, want 400 to %d", s.MetadataBytes, codec.MaxMetadata)
 		}
 		// The goodbye must fit even so.
 		b := start(t, "node2")
 		join(t, b, n)
 		converge(t, b, n)
 		if err := n.Leave(testContext(t)); err != nil || status(b, "node1") != Left {
-			t.Errorf("leave with full metadata: %v, %s", err, status(b, "node1"))
+			t.Errorf("Leave with full metadata: got %v and status %s, want nil and left", err, status(b, "node1"))
 		}
 		var name *codec.NameError
 		for _, err := range []error{
@@ -237,12 +237,12 @@ func TestMetadataLimit(t *testing.T) {
 			b.Advertise("mail", "tcp://host:1"), b.SetTags(map[string]string{"": "x"}), b.SetTags(map[string]string{"parley/services": "x"}),
 		} {
 			if !errors.As(err, &name) {
-				t.Errorf("error is %v", err)
+				t.Errorf("got %v, want a NameError", err)
 			}
 		}
 		for _, err := range []error{n.Advertise("mail", ":1"), n.Withdraw("mail"), n.SetTags(nil)} {
 			if !errors.Is(err, ErrClosed) {
-				t.Errorf("after the end: %v", err)
+				t.Errorf("after Leave: got %v, want ErrClosed", err)
 			}
 		}
 	})
@@ -280,19 +280,19 @@ func TestEndpointsAtOtherAddressesAreFiltered(t *testing.T) {
 				t.Fatal(err)
 			}
 			var lookup *LookupError
-			testwait.For(t, "the error says why", func() bool {
+			testwait.For(t, "the error reports the ignored endpoint", func() bool {
 				_, err := a.Lookup("node2", "far")
 				return errors.As(err, &lookup) && errors.Is(err, ErrNoService) && lookup.Elsewhere == services["far"]
 			})
 			m, _ := a.Member("node2")
 			if _, listed := m.Services["far"]; listed || m.Services["any"].URL != "tcp://127.0.0.1:2" || a.Recipients("far")["node2"] {
-				t.Errorf("node2 offers %v", m.Services)
+				t.Errorf("got services %v for node2, want any at its own address and no far", m.Services)
 			}
 			if e, err := b.Lookup("node2", "far"); err != nil || e.URL != services["far"] {
-				t.Errorf("itself finds it at %v, %v", e, err)
+				t.Errorf("Lookup on the owner = %v, %v; want %s", e, err, services["far"])
 			}
 			if a.Stats().Services.Elsewhere == 0 {
-				t.Error("it is not counted")
+				t.Error("got Services.Elsewhere 0, want more")
 			}
 			for service := range services {
 				if err := b.Withdraw(service); err != nil {
@@ -337,7 +337,7 @@ func TestUnknownNameIsCheap(t *testing.T) {
 		n.table.Put(testRecord(fmt.Sprint("worker-", i), 1, 1, Alive))
 	}
 	if allocs := testing.AllocsPerRun(10, func() { _, _ = n.Lookup("billing-1", "mail") }); allocs > 100 {
-		t.Errorf("%v allocations", allocs)
+		t.Errorf("got %v allocations, want at most 100", allocs)
 	}
 }
 
@@ -353,7 +353,7 @@ func TestLookupErrorOmitsIgnoredServices(t *testing.T) {
 		agreed := func() bool { return b.record(a.key).Fetched.Revision == a.record(a.key).Revision }
 		testwait.For(t, "the services are fetched", agreed)
 		if _, err := b.Lookup("a", "other"); err == nil || !strings.HasSuffix(err.Error(), "(it offers near)") {
-			t.Errorf("error is %v", err)
+			t.Errorf("got %v, want an error that lists only near", err)
 		}
 	})
 }

@@ -77,7 +77,7 @@ func TestManyServices(t *testing.T) {
 				advertiseMany(t, a, 1000)
 				advertise(t, a, "unicast-pull", ":4001") // late, and still in the metadata
 				if _, ok := a.publisher.metadata.Services["unicast-pull"]; !ok || len(a.publisher.metadata.Services) > 12 || a.Stats().MetadataBytes > 200 {
-					t.Errorf("the metadata of %d bytes has %v", a.Stats().MetadataBytes, a.publisher.metadata.Services)
+					t.Errorf("got %d bytes of metadata with services %v, want at most 200 bytes and 12 services, including unicast-pull", a.Stats().MetadataBytes, a.publisher.metadata.Services)
 				}
 				events := watch(t, b)
 				join(t, b, a)
@@ -88,24 +88,24 @@ func TestManyServices(t *testing.T) {
 					t.Fatal(err)
 				}
 				if e, err := b.Lookup("node1", "name-0500/pub"); err != nil || e != (Endpoint{URL: "tcp://127.0.0.1:20500", Instance: a.Instance()}) {
-					t.Errorf("%v, %v", e, err)
+					t.Errorf("Lookup = %v, %v; want tcp://127.0.0.1:20500", e, err)
 				}
 				agree(t, a, b)
 				if len(offers(b, "node1")) != 1002 {
-					t.Errorf("%d services", len(offers(b, "node1")))
+					t.Errorf("got %d services, want 1002", len(offers(b, "node1")))
 				}
 				if m, _ := b.Member("node1"); len(m.Tags) != 0 {
-					t.Errorf("the tags are %v", m.Tags)
+					t.Errorf("got tags %v, want none", m.Tags)
 				}
 				if !b.Recipients("name-0999/pub")["node1"] || b.Recipients("other/pub")["node1"] {
-					t.Error("recipients")
+					t.Error("node1 must be a recipient of name-0999/pub and not of other/pub")
 				}
 				testwait.For(t, "the event", func() bool { return strings.HasPrefix(events.of("node1"), "joined updated") })
 				var lookup *LookupError
 				if _, err := b.Lookup("node1", "other"); !errors.As(err, &lookup) || len(lookup.Offers) != maxOffers || lookup.More != 1002-maxOffers ||
 					!strings.HasSuffix(err.Error(), "name-0000/pub, name-0001/pub, name-0002/pub, name-0003/pub, name-0004/pub, name-0005/pub, name-0006/pub, "+
 						"name-0007/pub, name-0008/pub, name-0009/pub, name-0010/pub, name-0011/pub, name-0012/pub, name-0013/pub, name-0014/pub, name-0015/pub and 986 more)") {
-					t.Errorf("error is %v", err)
+					t.Errorf("got %v, want a LookupError that lists the first %d offers", err, maxOffers)
 				}
 				// A change, and all gone but what is in the metadata.
 				advertise(t, a, "name-0700/pub", "tls+tcp://10.9.8.7:443")
@@ -117,14 +117,14 @@ func TestManyServices(t *testing.T) {
 				}
 				agree(t, a, b)
 				if got := offers(b, "node1"); len(got) != 2 || a.publisher.metadata.Revision != 0 {
-					t.Errorf("left are %v, the revision is %d", got, a.publisher.metadata.Revision)
+					t.Errorf("got services %v and revision %d, want 2 services and revision 0", got, a.publisher.metadata.Revision)
 				}
 				// And again: revisions go on.
 				advertiseMany(t, a, 40)
 				agree(t, a, b)
 				s, own := b.Stats().Services, a.Stats().Services
 				if s.Known == 0 || s.Bytes == 0 || s.Learned == 0 || s.Rejected != 0 || own.Own != 42 || own.Served < s.Learned || own.ServedBytes < s.LearnedBytes {
-					t.Errorf("stats are %+v and %+v", s, own)
+					t.Errorf("got inconsistent stats: reader %+v, owner %+v", s, own)
 				}
 			})
 		})
@@ -196,7 +196,7 @@ func TestServiceChangeWakesOnlyItsWatchers(t *testing.T) {
 			default:
 			}
 			if want := name == "name-0123/pub" || name == "name-0000/pub"; woken != want {
-				t.Errorf("%s was woken: %v", name, woken)
+				t.Errorf("%s: got woken %v, want %v", name, woken, want)
 			}
 		}
 		must(t, a.Close()) // concerns all
@@ -239,18 +239,18 @@ func TestServicesConvergeAfterRapidChanges(t *testing.T) {
 		for _, owner := range nodes {
 			agree(t, owner, nodes...)
 			if len(offers(owner, owner.Name())) < 20 {
-				t.Errorf("%s offers %v", owner.Name(), offers(owner, owner.Name()))
+				t.Errorf("%s offers %v, want at least 20 services", owner.Name(), offers(owner, owner.Name()))
 			}
 		}
 		for set := range nodes[0].Providers(testContext(t), "last/rep") {
 			if len(set) != len(nodes) || set["node5"].URL != "tcp://127.0.0.1:1004" {
-				t.Errorf("providers are %v", set)
+				t.Errorf("got providers %v, want all nodes with their last endpoints", set)
 			}
 			break
 		}
 		for _, n := range nodes {
 			if s := n.Stats(); s.Services.Rejected != 0 || s.Malformed != 0 || s.Services.FromStrangers != 0 {
-				t.Errorf("%s: %+v", n.Name(), s)
+				t.Errorf("%s: got %+v, want no rejected, malformed or unknown-peer messages", n.Name(), s)
 			}
 		}
 	})
@@ -274,22 +274,22 @@ func TestRestartReplacesFetchedServices(t *testing.T) {
 			join(t, nodes[0], nodes[2])
 			agree(t, nodes[0], nodes[1:]...)
 			if len(offers(nodes[1], "node1")) != 100 {
-				t.Errorf("%d services", len(offers(nodes[1], "node1")))
+				t.Errorf("got %d services, want 100", len(offers(nodes[1], "node1")))
 			}
 		}
 		for _, key := range killed { // or one of them would stand for the name again
-			testwait.For(t, "a start that was killed is given up", func() bool { return nodes[1].instanceStatus(key) == "" })
+			testwait.For(t, "the killed instance is removed", func() bool { return nodes[1].instanceStatus(key) == "" })
 		}
 		if err := nodes[0].Leave(testContext(t)); err != nil {
 			t.Fatal(err)
 		}
 		waitStatus(t, nodes[1], "node1", Left)
 		if got := offers(nodes[1], "node1"); len(got) != 100 || got["name-0450/pub"] != "tcp://127.0.0.1:30250" {
-			t.Errorf("the node that left offered %d services", len(got))
+			t.Errorf("got %d services for the node that left, want its last 100", len(got))
 		}
 		for set := range nodes[1].Providers(testContext(t), "name-0450/pub") {
 			if len(set) != 0 {
-				t.Errorf("providers after Leave are %v", set)
+				t.Errorf("got providers %v after Leave, want none", set)
 			}
 			break
 		}
@@ -303,7 +303,7 @@ func expectNoQueries(t *testing.T, n *Node) {
 	synctest.Wait()
 	before := n.Stats().Services.Asked
 	if time.Sleep(time.Minute); n.Stats().Services.Asked != before {
-		t.Error("the queries go on")
+		t.Error("the node still sends service queries")
 	}
 }
 
@@ -324,7 +324,7 @@ func TestServicesAfterPartition(t *testing.T) {
 		waitStatus(t, a, "node2", Failed)
 		waitStatus(t, b, "node1", Failed)
 		if len(offers(a, "node2")) != 100 {
-			t.Errorf("of a node that failed %d services are known", len(offers(a, "node2")))
+			t.Errorf("got %d services for the failed node, want 100", len(offers(a, "node2")))
 		}
 		for i := range 3 {
 			advertise(t, a, "name-0050/pub", fmt.Sprintf(":%d", 1+i))
@@ -353,14 +353,14 @@ func TestQueriesStopWhenSilentOwnerFails(t *testing.T) {
 		peer.Port = uint16(h.Port)
 		d := callbacks(n)
 		must(t, deliverAlive(n, peer))
-		testwait.For(t, "it is queried again and again", func() bool { s := n.Stats().Services; return s.Asked >= 3 && s.Lost >= 2 })
+		testwait.For(t, "the query is retried", func() bool { s := n.Stats().Services; return s.Asked >= 3 && s.Lost >= 2 })
 		if got := offers(n, "mute"); len(got) != 1 {
-			t.Errorf("meanwhile it offers %v", got)
+			t.Errorf("got services %v during the fetch, want only the one in the metadata", got)
 		}
 		d.NotifyLeave(peer)
 		expectNoQueries(t, n)
 		if status(n, "mute") != Failed {
-			t.Errorf("status is %s", status(n, "mute"))
+			t.Errorf("got status %s, want failed", status(n, "mute"))
 		}
 	})
 }
@@ -375,7 +375,7 @@ func TestLostQueriesKeepKnownServicesAndAreRetried(t *testing.T) {
 		advertiseMany(t, owner, 50)
 		agree(t, owner, n)
 		gossip := recordOf(owner)
-		testwait.For(t, "gossip of them has arrived", func() bool { // later it would take back what comes below
+		testwait.For(t, "the owner's record has arrived", func() bool { // later it would take back what comes below
 			n.mu.RLock()
 			defer n.mu.RUnlock()
 			return bytes.Equal(n.table.Get(owner.key).Raw, gossip)
@@ -392,7 +392,7 @@ func TestLostQueriesKeepKnownServicesAndAreRetried(t *testing.T) {
 		lost := n.Stats().Services.Lost
 		testwait.For(t, "a query gets lost", func() bool { return n.Stats().Services.Lost > lost })
 		if !maps.Equal(offers(n, "node1"), before) {
-			t.Error("what was known before is gone")
+			t.Error("the known services changed while queries were lost")
 		}
 		w.set(false)
 		agree(t, owner, n)
@@ -443,7 +443,7 @@ func TestInvalidServiceAnswersAreRejected(t *testing.T) {
 			rejected := n.Stats().Services.Rejected
 			answer(change)
 			if n.Stats().Services.Rejected != rejected+1 || len(offers(n, "node2")) != 0 {
-				t.Errorf("%s was taken: %v", what, offers(n, "node2"))
+				t.Errorf("an answer with %s was accepted: %v", what, offers(n, "node2"))
 			}
 		}
 		unasked := n.Stats().Services.Unasked
@@ -453,20 +453,20 @@ func TestInvalidServiceAnswersAreRejected(t *testing.T) {
 		}
 		answer(func(*codec.ServiceAnswer) {})
 		if got := offers(n, "node2"); len(got) != 1 || got["a"] != "tcp://127.0.0.1:1" {
-			t.Errorf("the right answer gave %v", got)
+			t.Errorf("after a valid answer: got services %v, want only a", got)
 		}
 		// Changes that do not add up: what was known stays, and all is requested.
 		md.Revision = 6
 		must(t, deliverAlive(n, aliveOf(t, md)))
 		answer(func(a *codec.ServiceAnswer) { a.Base, a.Total, a.Services[0].Name = 5, 3, "b" })
 		if got := offers(n, "node2"); len(got) != 1 {
-			t.Errorf("after a wrong total: %v", got)
+			t.Errorf("after a wrong total: got services %v, want the previous one", got)
 		}
 		if q := answer(func(a *codec.ServiceAnswer) { a.Services[0].Name = "c" }); q.Since != 0 {
 			t.Error("the query is not for the whole set")
 		}
 		if got := offers(n, "node2"); len(got) != 1 || got["c"] == "" {
-			t.Errorf("in the end: %v", got)
+			t.Errorf("after the whole set: got services %v, want only c", got)
 		}
 		// One that is no answer at all, under the right token.
 		md.Revision = 7
@@ -487,13 +487,13 @@ func TestInvalidServiceAnswersAreRejected(t *testing.T) {
 		n.handleMsg([]byte{wire.MsgVersion, wire.MsgAnswer, 2})
 		n.handleMsg([]byte{wire.MsgVersion, wire.MsgQuery, 2})
 		if n.Stats().Malformed != malformed+2 {
-			t.Error("another version was not counted")
+			t.Error("messages of an unknown version were not counted as malformed")
 		}
 		// Nothing of it is wanted any more.
 		md.Revision = 0
 		must(t, deliverAlive(n, aliveOf(t, md)))
 		if got := offers(n, "node2"); len(got) != 0 {
-			t.Errorf("without a revision there are %v", got)
+			t.Errorf("with revision 0: got services %v, want none", got)
 		}
 	})
 }
@@ -517,7 +517,7 @@ func TestFetchedServicesAreBounded(t *testing.T) {
 		answer := peerOf(t, n, &codec.Metadata{Name: "node2", Instance: 7, Epoch: 1, Revision: 5})
 		answer(fill)
 		if len(offers(n, "node2")) != 100 || n.instance == 0 || n.table.Get(gone.Key).Fetched.Bytes != 0 {
-			t.Errorf("the departed did not give way: %d services", len(offers(n, "node2")))
+			t.Errorf("got %d services, want 100 and the departed member's services evicted", len(offers(n, "node2")))
 		}
 		n.mu.Lock()
 		n.table.Put(heavy("second", 102, Alive))
@@ -525,7 +525,7 @@ func TestFetchedServicesAreBounded(t *testing.T) {
 		answer = peerOf(t, n, &codec.Metadata{Name: "node3", Instance: 8, Epoch: 1, Revision: 5})
 		answer(fill)
 		if len(offers(n, "node3")) != 0 || n.Stats().Services.Rejected != 1 {
-			t.Errorf("more was taken than there is room for: %+v", n.Stats().Services)
+			t.Errorf("got stats %+v, want the answer over the limit rejected", n.Stats().Services)
 		}
 	})
 }
@@ -543,12 +543,12 @@ func TestAdvertiseAtLimitFailsAndKeepsServices(t *testing.T) {
 				continue
 			}
 			if !errors.As(err, &limit) || limit.Limit != codec.MaxServices || !strings.HasSuffix(err.Error(), "set of services is 4097 services, the limit is 4096 services") {
-				t.Fatalf("error is %v", err)
+				t.Fatalf("got %v, want a LimitError for MaxServices", err)
 			}
 			break
 		}
 		if s := n.Stats().Services; s.Own != count || count < codec.MaxServices {
-			t.Errorf("%d of %d services are there", s.Own, count)
+			t.Errorf("got %d services, want %d and at least MaxServices", s.Own, count)
 		}
 		revision := n.publisher.own.Revision
 		advertise(t, n, "name-4000/pub", ":2") // no new one
@@ -558,10 +558,10 @@ func TestAdvertiseAtLimitFailsAndKeepsServices(t *testing.T) {
 				continue
 			}
 			if !errors.As(err, &limit) || limit.Limit != codec.MaxServiceSet || limit.Size <= limit.Limit {
-				t.Fatalf("error is %v", err)
+				t.Fatalf("got %v, want a LimitError for MaxServiceSet", err)
 			}
 			if e, _ := n.Lookup("node1", fmt.Sprintf("name-%04d/pub", 3999-i)); e.URL != "tcp://127.0.0.1:1" || i < 1000 || n.publisher.own.Revision != revision+uint64(i)+1 {
-				t.Errorf("what was there is %v, the revision went from %d to %d", e, revision, n.publisher.own.Revision)
+				t.Errorf("got endpoint %v and revision %d to %d, want the failed call to change neither", e, revision, n.publisher.own.Revision)
 			}
 			break
 		}
@@ -597,11 +597,11 @@ func TestInstancesShareLimits(t *testing.T) {
 		}
 		// The latest instance, and all others, of whom each may have the first one at once.
 		if most := instances + 2*int(time.Since(began)/replyRate.Every+1); answers < instances || answers > most {
-			t.Errorf("%d answers, not %d to %d", answers, instances, most)
+			t.Errorf("got %d answers, want %d to %d", answers, instances, most)
 		}
 		for i := instances - 1; i > 0; i-- {
 			if key := roster.Key("node2", testwait.Receive(t, "a query", queries).Owner); key != peers[i].Name {
-				t.Fatalf("queried is %s, not %s", key, peers[i].Name)
+				t.Fatalf("queried %s, want %s", key, peers[i].Name)
 			}
 			d.NotifyLeave(peers[i])
 		}
@@ -612,7 +612,7 @@ func TestInstancesShareLimits(t *testing.T) {
 		n.table.Put(older)
 		n.table.Put(testRecord("node3", 2, 2, Alive))
 		if err := n.table.Reserve(1000); err != nil {
-			t.Errorf("the services of an earlier instance do not give way: %v", err)
+			t.Errorf("the services of an earlier instance were not evicted: %v", err)
 		}
 	})
 }
@@ -658,7 +658,7 @@ func TestOnlyMembersGetAnswersAtLimitedRate(t *testing.T) {
 			query(q)
 		}
 		if s := n.Stats().Services; s.FromStrangers != 4 || s.Served != 0 {
-			t.Errorf("strangers: %+v", s)
+			t.Errorf("got %+v, want FromStrangers 4 and Served 0", s)
 		}
 		testwait.For(t, "an answer", func() bool { query(good); return n.Stats().Services.Served == 1 })
 		good.Since = 0
@@ -666,7 +666,7 @@ func TestOnlyMembersGetAnswersAtLimitedRate(t *testing.T) {
 			query(good)
 		}
 		if s := n.Stats().Services; s.Busy < 90 {
-			t.Errorf("too many queries: %+v", s)
+			t.Errorf("got %+v, want at least 90 Busy", s)
 		}
 	})
 }
@@ -698,7 +698,7 @@ func TestUnreachableHostDoesNotDelayAnswers(t *testing.T) {
 		join(t, b, a)
 		agree(t, a, b)
 		if a.Stats().Services.Unsent > 1 {
-			t.Error("node2 had its answer after all others")
+			t.Error("node2's answer waited for those to the slow host")
 		}
 		testwait.For(t, "the memory is released", func() bool { return a.transport.Answers.Used() == 0 })
 	})
@@ -746,14 +746,14 @@ func TestServicesNeedNameAndKey(t *testing.T) {
 			start(t, "member", key), // the last one
 		} {
 			if owner.Stats().Services.FromStrangers != 0 {
-				t.Errorf("%d could query", i)
+				t.Errorf("a query from one of the first %d senders arrived", i)
 			}
 			_ = sender.sendPacket(to, msg)
 			_ = sender.sendStream(testContext(t), to, msg)
 		}
-		testwait.For(t, "the one that may query is heard", func() bool { return owner.Stats().Services.FromStrangers >= 2 })
+		testwait.For(t, "the queries with the right name and key arrive", func() bool { return owner.Stats().Services.FromStrangers >= 2 })
 		if got := owner.Stats().Services.FromStrangers; got != 2 {
-			t.Errorf("%d queries were heard, want 2", got)
+			t.Errorf("%d queries arrived, want 2", got)
 		}
 	})
 }
@@ -774,7 +774,7 @@ func TestAnswerHasOnlyChangesSinceRevision(t *testing.T) {
 		}
 		revision := n.publisher.own.Revision
 		if a := parse(0); a.Base != 0 || len(a.Services) != n.publisher.own.Len() || a.Revision != revision {
-			t.Errorf("all is %d services upon %d", len(a.Services), a.Base)
+			t.Errorf("got %d services with base %d, want the whole set with base 0", len(a.Services), a.Base)
 		}
 		for i := range 10 {
 			advertise(t, n, "name-0500/pub", fmt.Sprintf(":%d", 1+i))
@@ -784,13 +784,13 @@ func TestAnswerHasOnlyChangesSinceRevision(t *testing.T) {
 		}
 		want := []codec.Service{{Name: "name-0500/pub", Endpoint: ":10"}, {Name: "name-0501/pub"}}
 		if a := parse(revision); a.Base != revision || !slices.Equal(a.Services, want) || a.Total != n.publisher.own.Len() || a.Revision != revision+11 {
-			t.Errorf("the changes are %+v", a)
+			t.Errorf("got answer %+v, want the changes %v", a, want)
 		}
 		if a := parse(revision + 11); a.Base != revision+11 || len(a.Services) != 0 {
-			t.Errorf("nothing new is %+v", a)
+			t.Errorf("current revision: got %+v, want no changes", a)
 		}
 		if a := parse(revision + 12); a.Base != 0 {
-			t.Errorf("the future is %+v", a)
+			t.Errorf("future revision: got %+v, want the whole set", a)
 		}
 	})
 }

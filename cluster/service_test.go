@@ -35,7 +35,7 @@ func TestAdvertiseAnyURL(t *testing.T) {
 		}
 		for _, bad := range []string{"http://me:secret@0.0.0.0", "tcp://0.0.0.0:1/path", "http://0.0.0.0/\n", "http://[0.0.0.0]"} {
 			if err := b.Advertise("api", bad); !errors.As(err, new(*codec.NameError)) || strings.Contains(err.Error(), "secret") {
-				t.Errorf("%q: %v", bad, err)
+				t.Errorf("%q: got %v, want a NameError that does not quote the password", bad, err)
 			}
 		}
 	})
@@ -71,7 +71,7 @@ func TestDialServiceAcceptsEveryEndpointForm(t *testing.T) {
 			continue
 		}
 		if got, err := io.ReadAll(conn); string(got) != "hello" {
-			t.Errorf("%s: read %q, %v", form, got, err)
+			t.Errorf("%s: read %q, %v; want hello", form, got, err)
 		}
 		conn.Close()
 	}
@@ -111,14 +111,14 @@ func TestOffersAtOtherHostsNeedPermission(t *testing.T) {
 			_, err := a.Lookup("node2", service)
 			seen[endpoint] = err == nil
 			if err != nil && !strings.Contains(err.Error(), "EndpointDomains") {
-				t.Errorf("%s: %v", endpoint, err)
+				t.Errorf("%s: got %v, want an error that mentions EndpointDomains", endpoint, err)
 			}
 			if _, err := b.Lookup("node2", service); err != nil {
 				t.Errorf("node2 does not see its own %s: %v", endpoint, err)
 			}
 		}
 		if !reflect.DeepEqual(seen, allowed) {
-			t.Errorf("node1 sees %v", seen)
+			t.Errorf("node1 sees %v, want %v", seen, allowed)
 		}
 	})
 }
@@ -127,7 +127,7 @@ func TestEndpointDomainsAreNames(t *testing.T) {
 	for _, bad := range []string{"", ".", "*.example.com", "10.0.0.1", "10.0.0.0/8", "[::1]", "example.com:80", "https://example.com"} {
 		cfg := Config{Name: "node1", EndpointDomains: []string{bad}}
 		if err, ok := errors.AsType[*ConfigError](cfg.Check()); !ok || err.Field != "EndpointDomains" {
-			t.Errorf("%q: %v", bad, err)
+			t.Errorf("%q: got %v, want a ConfigError for EndpointDomains", bad, err)
 		}
 	}
 }

@@ -72,7 +72,7 @@ func TestKilledProcessLosesAtMostOneSecondOfMapWrites(t *testing.T) {
 	last, ok := m.Get(fmt.Sprintf("%06d", m.Len()-1))
 	t.Logf("%d keys are left, and the last %v are lost", m.Len(), killed.Sub(last))
 	if !ok || m.Len() < 1000 || testwait.Timed() && killed.Sub(last) > time.Second {
-		t.Error("too much is lost")
+		t.Error("want at least 1,000 keys without gaps and at most one second of writes lost")
 	}
 }
 
