@@ -15,7 +15,7 @@ import (
 // promptLeave is the longest that Leave may take when all members answer.
 const promptLeave = 100 * time.Millisecond
 
-// starter is start, or that of a pki.
+// A starter is either start or pki.start.
 type starter = func(testing.TB, string, ...option) *Node
 
 // plainAndSecured runs a simulated test without and with certificates.
@@ -27,12 +27,11 @@ func plainAndSecured(t *testing.T, test func(*testing.T, starter)) {
 
 func hostOf(i int) netip.Addr { return netip.AddrFrom4([4]byte{127, 2, 0, byte(i + 1)}) }
 
-// startOnHost starts the node number i on its own host.
+// startOnHost starts node number i on a separate host.
 func startOnHost(t *testing.T, start starter, i int, options ...option) *Node {
 	return start(t, fmt.Sprint("node", i), append(options, onLAN, withBind(hostOf(i).String()+":7946"))...)
 }
 
-// startOnHosts starts a cluster whose members all know each other.
 func startOnHosts(t *testing.T, start starter, count int) (nodes []*Node) {
 	for i := range count {
 		nodes = append(nodes, startOnHost(t, start, i))
@@ -44,7 +43,7 @@ func startOnHosts(t *testing.T, start starter, count int) (nodes []*Node) {
 	return nodes
 }
 
-// leaveTogether lets the leavers leave concurrently, and returns how long the slowest took. It fails the test unless
+// leaveTogether makes the leavers leave concurrently, and returns how long the slowest took. It fails the test unless
 // each of the others lists them as left, and never as failed.
 func leaveTogether(t *testing.T, leavers, others []*Node) time.Duration {
 	t.Helper()
@@ -63,7 +62,7 @@ func leaveTogether(t *testing.T, leavers, others []*Node) time.Duration {
 	}
 	wg.Wait()
 	took := time.Since(began)
-	time.Sleep(15 * time.Second) // longer than the detection of a failure
+	time.Sleep(15 * time.Second) // longer than failure detection takes
 	for i, n := range others {
 		for _, gone := range leavers {
 			if events := logs[i].of(gone.name); status(n, gone.name) != Left || strings.Contains(events, "failed") {
@@ -158,8 +157,8 @@ func TestLeaveAcrossACutLink(t *testing.T) {
 	})
 }
 
-// The new member has joined through another seed, so the leaving node does not know it yet. The gossip of the other
-// members misses the new one.
+// The new member joined through another seed, so the leaving node does not know it yet. Packets from the other
+// members do not reach the new member.
 func TestLeaveJustAfterAJoin(t *testing.T) {
 	plainAndSecured(t, func(t *testing.T, start starter) {
 		nodes := startOnHosts(t, start, 6)
@@ -173,7 +172,8 @@ func TestLeaveJustAfterAJoin(t *testing.T) {
 	})
 }
 
-// The second node has applied the goodbye of the first, but its ack was lost. Its own goodbye ends the wait of the first.
+// The second node applies the first node's goodbye, but its ack is lost. The second node's own goodbye must stop the
+// first from waiting.
 func TestLeaveDoesNotWaitForAPeerThatLeavesNext(t *testing.T) {
 	plainAndSecured(t, func(t *testing.T, start starter) {
 		nodes := startOnHosts(t, start, 2)

@@ -11,7 +11,6 @@ import (
 	"github.com/parley-mesh/parley/internal/testutil/testwait"
 )
 
-// TestCloseAndLeaveInAnyOrder calls Close and Leave in any order and all at once.
 func TestCloseAndLeaveInAnyOrder(t *testing.T) {
 	t.Parallel()
 	leave := func(n *Node) error { return n.Leave(context.Background()) }
@@ -73,7 +72,7 @@ func TestCloseAndLeaveInAnyOrder(t *testing.T) {
 
 func TestLeaveCanBeInterrupted(t *testing.T) {
 	t.Parallel()
-	slow := func(c *Config) { c.Profile = WAN } // it waits 2.5 s for a silent member
+	slow := func(c *Config) { c.Profile = WAN } // Leave waits 2.5 s for a silent member
 	cause := errors.New("enough")
 	for name, cut := range map[string]func(*Node, context.CancelCauseFunc){
 		"context": func(_ *Node, cancel context.CancelCauseFunc) { cancel(cause) },
@@ -90,7 +89,7 @@ func TestLeaveCanBeInterrupted(t *testing.T) {
 				defer cancel(nil)
 				left := make(chan error, 1)
 				go func() { left <- b.Leave(ctx) }()
-				waitStatus(t, a, "node2", Left) // the packet is there
+				waitStatus(t, a, "node2", Left) // the goodbye has arrived
 				if b.Stats().Left != 1 {
 					t.Error("the leaving node does not list itself as left")
 				}
@@ -105,7 +104,6 @@ func TestLeaveCanBeInterrupted(t *testing.T) {
 	}
 }
 
-// TestCloseUnblocksAllWaiters: whatever waits on a node ends with it.
 func TestCloseUnblocksAllWaiters(t *testing.T) {
 	simulated(t, func(t *testing.T) {
 		n := start(t, "node1")
@@ -127,13 +125,12 @@ func TestCloseUnblocksAllWaiters(t *testing.T) {
 		} {
 			wg.Go(wait)
 		}
-		time.Sleep(20 * time.Millisecond) // so that they do wait
+		time.Sleep(20 * time.Millisecond) // lets the calls block first
 		_ = n.Close()
 		wg.Wait()
 	})
 }
 
-// TestLeaveWithCancelledContextStillSendsGoodbye: a goodbye for which there is no time is said all the same.
 func TestLeaveWithCancelledContextStillSendsGoodbye(t *testing.T) {
 	simulated(t, func(t *testing.T) {
 		ns := startCluster(t, "a", "b", "c")

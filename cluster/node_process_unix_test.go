@@ -15,7 +15,7 @@ import (
 	"github.com/parley-mesh/parley/internal/testutil/testwait"
 )
 
-// TestSuspendedProcessRejoins stops a real process long enough to be taken for dead.
+// The test suspends a real process for long enough that its peers list it as failed.
 func TestSuspendedProcessRejoins(t *testing.T) {
 	testwait.Heavy(t)
 	t.Parallel()
@@ -28,7 +28,7 @@ func TestSuspendedProcessRejoins(t *testing.T) {
 	}
 	waitStatus(t, nodes[0], "node3", Failed)
 	waitStatus(t, nodes[1], "node3", Failed)
-	time.Sleep(2 * time.Second) // the stop must be longer than what the node takes for a slow machine
+	time.Sleep(2 * time.Second) // long enough to count as a pause rather than a slow machine
 	if err := cmd.Process.Signal(syscall.SIGCONT); err != nil {
 		t.Fatal(err)
 	}
@@ -42,7 +42,7 @@ func TestSuspendedProcessRejoins(t *testing.T) {
 	waitStatus(t, nodes[1], "node3", Left)
 }
 
-// A machine that stalls stops all its processes at once. None of them may blame the others.
+// A stalled machine suspends all its processes together. No node may list another as failed afterwards.
 func TestAllProcessesStalled(t *testing.T) {
 	testwait.LongOnly(t)
 	t.Parallel()
@@ -64,7 +64,7 @@ func TestAllProcessesStalled(t *testing.T) {
 	}
 }
 
-// child runs a node in a process of its own, which logs to log.
+// child runs a node in a separate process, which logs to log.
 func child(t testing.TB, name string, seed *Node, log io.Writer) *exec.Cmd {
 	t.Helper()
 	cmd := exec.Command(os.Args[0])
@@ -89,7 +89,7 @@ func child(t testing.TB, name string, seed *Node, log io.Writer) *exec.Cmd {
 	return cmd
 }
 
-// cpu is the processor time that this process has used.
+// cpu returns the CPU time that this process has used.
 func cpu() time.Duration {
 	var u syscall.Rusage
 	_ = syscall.Getrusage(syscall.RUSAGE_SELF, &u)

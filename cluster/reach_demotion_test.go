@@ -6,7 +6,7 @@ import (
 	"time"
 )
 
-// joinUnableToDial adds a member whose dials and packets to one node get lost.
+// joinUnableToDial adds a member whose dials and packets to target are lost.
 func (s *guardSite) joinUnableToDial(name string, target *Node) *Node {
 	s.t.Helper()
 	addr := target.address()
@@ -22,7 +22,7 @@ func TestOneFailedDialBackDoesNotDemoteMember(t *testing.T) {
 		server := s.join("server")
 		s.joinUnableToDial("blind", server)
 		waitStatus(t, server, "blind", Alive)
-		for range 20 { // it picks whom to ask
+		for range 20 { // each check picks the peers to ask
 			must(t, server.reachability.checkInbound(server.transport.Admitted.Load()))
 			if server.isLeaf() {
 				t.Fatalf("the member became a leaf: %s", server.Reach().Reason)
@@ -31,7 +31,7 @@ func TestOneFailedDialBackDoesNotDemoteMember(t *testing.T) {
 	})
 }
 
-// After a stall, a dial back waits behind all the connections that have come meanwhile.
+// After a stall, a dial-back is queued behind all the connections that arrived during the stall.
 func TestInboundStreamDuringCheckPreventsDemotion(t *testing.T) {
 	simulated(t, func(t *testing.T) {
 		s := &guardSite{t: t, pki: newPKI(t)}

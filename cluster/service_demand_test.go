@@ -16,7 +16,7 @@ import (
 
 func onDemand(c *Config) { c.FetchOnDemand = true }
 
-// overflowService is a service of advertiseMany(20) that does not fit the metadata, at port 20019.
+// overflowService is a service of advertiseMany(20) that does not fit in the metadata. Its port is 20019.
 const overflowService = "name-0019/pub"
 
 // providerLog records the sets of Providers, each as "node1:4000 node2:4001".
@@ -46,7 +46,7 @@ func follow(t *testing.T, n *Node, service string) *providerLog {
 	return f
 }
 
-// expect lets some time pass, checks the latest set, and returns all sets so far.
+// expect sleeps for after, checks the latest set, and returns all sets so far.
 func (f *providerLog) expect(t *testing.T, after time.Duration, want string) []string {
 	t.Helper()
 	time.Sleep(after)
@@ -128,7 +128,7 @@ func TestOnDemandNodeFetchesOnlyWatchedServices(t *testing.T) {
 	}
 }
 
-// The owner has no filter, so a fetch begins. The providerLog need not wait for it.
+// The owner has no filter, so a fetch starts. Providers must report the withdrawal without waiting for that fetch.
 func TestWithdrawalFromMetadataNeedsNoFetch(t *testing.T) {
 	simulated(t, func(t *testing.T) {
 		owner, n := start(t, "owner"), start(t, "node", onDemand)
@@ -182,7 +182,7 @@ func TestFollowerSeesOwnerRestart(t *testing.T) {
 	})
 }
 
-// A member that answers no query delays readers once, and is never reported as offering nothing.
+// A member that answers no queries delays readers only once, and is never reported as offering nothing.
 func TestUnresponsiveOwnerKeepsItsKnownServices(t *testing.T) {
 	simulated(t, func(t *testing.T) {
 		owner, n := demandPair(t, start)
@@ -223,7 +223,7 @@ func TestUnresponsiveOwnerKeepsItsKnownServices(t *testing.T) {
 	})
 }
 
-// Followers learn that an overdue node has gone, although their set stays the same.
+// Providers yields again when an overdue node leaves, even though the set is unchanged.
 func TestWatchersAreNotifiedWhenOverdueNodeLeaves(t *testing.T) {
 	simulated(t, func(t *testing.T) {
 		owner, n := demandPair(t, start)
@@ -259,7 +259,7 @@ func TestUnfetchedMemberOfGroupFails(t *testing.T) {
 	})
 }
 
-// The filter shrinks and goes before it costs a tag its room.
+// The service filter shrinks and finally disappears as the tags need its space.
 func TestTagsDisplaceServiceFilter(t *testing.T) {
 	simulated(t, func(t *testing.T) {
 		w := newPKI(t)

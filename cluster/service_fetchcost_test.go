@@ -12,9 +12,9 @@ import (
 // fetchCost is the traffic of a whole cluster: its service queries, the bytes of their answers, and all bytes.
 type fetchCost struct{ queries, answered, bytes int }
 
-// measureFetching starts size nodes that offer some services each. It returns the cost of the start, of one changed
-// service, and of as much idle time. Each node follows a service in the metadata, as a mailbox does, and one that only
-// the next node offers.
+// measureFetching starts size nodes with the given number of services each. It returns the cost of startup, of one
+// service change, and of an equally long idle period. Each node watches one service in the metadata, as a mailbox
+// does, and one that only the next node offers.
 func measureFetching(t *testing.T, size, services int, options ...option) (started, changed, idle fetchCost) {
 	var nodes []*Node
 	var followers []*providerLog
@@ -52,8 +52,9 @@ func measureFetching(t *testing.T, size, services int, options ...option) (start
 	return started, after(5 * time.Second), after(5 * time.Second)
 }
 
-// By default every member fetches the services that do not fit the metadata. On demand only their followers do, and
-// the nodes that a filter misleads. This test bounds both costs; -v prints them. The long form has 200 nodes.
+// By default, every member fetches the services that do not fit in the metadata. With FetchOnDemand, only their
+// watchers do, plus nodes that get a false positive from the filter. This test bounds both costs, and -v prints them.
+// The long form has 200 nodes.
 func TestCostOfFetching(t *testing.T) {
 	testwait.Heavy(t)
 	const fitting = 5
@@ -62,7 +63,7 @@ func TestCostOfFetching(t *testing.T) {
 		name     string
 		services int
 		options  []option
-		most     int // queries for each set; one that precedes the gossip about its sender is repeated
+		most     int // queries per service set; a query is repeated if it arrives before the gossip about its sender
 	}{
 		{"in the metadata", fitting, nil, 0},
 		{"by all", fitting + 20, nil, 2 * (size - 1)},

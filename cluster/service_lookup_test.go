@@ -137,7 +137,6 @@ func TestTagsPropagate(t *testing.T) {
 	})
 }
 
-// A joining node sees its seed's services at once.
 func TestJoinerSeesSeedServicesImmediately(t *testing.T) {
 	simulated(t, func(t *testing.T) {
 		a := start(t, "node1")
@@ -172,7 +171,6 @@ func TestPublicationsAreSpaced(t *testing.T) {
 	})
 }
 
-// No member sees a joining node without its services.
 func TestJoinerIsNeverSeenWithoutItsServices(t *testing.T) {
 	simulated(t, func(t *testing.T) {
 		a := start(t, "node1")
@@ -224,7 +222,7 @@ func TestMetadataLimit(t *testing.T) {
 		if s := n.Stats(); s.MetadataBytes > codec.MaxMetadata || s.MetadataBytes < 400 {
 			t.Errorf("got %d bytes of metadata, want 400 to %d", s.MetadataBytes, codec.MaxMetadata)
 		}
-		// The goodbye must fit even so.
+		// The goodbye must still fit.
 		b := start(t, "node2")
 		join(t, b, n)
 		converge(t, b, n)
@@ -263,15 +261,15 @@ func BenchmarkLookup(b *testing.B) {
 	})
 }
 
-// TestEndpointsAtOtherAddressesAreFiltered: a node can offer what is at its own address, and at others only where the
-// reader allows it.
+// A node may offer services at its own address. Services at other addresses are visible only where Config.Endpoints
+// allows them.
 func TestEndpointsAtOtherAddressesAreFiltered(t *testing.T) {
 	simulated(t, func(t *testing.T) {
 		lan := func(c *Config) { c.Endpoints = []netip.Prefix{netip.MustParsePrefix("10.9.0.0/16")} }
 		a, b := start(t, "node1", lan), start(t, "node2")
 		join(t, b, a)
 		services := map[string]string{"own": "tcp://127.0.0.1:1", "any": "tcp://0.0.0.0:2", "near": "tcp://10.9.8.7:3", "far": "tcp://10.10.8.7:4"}
-		for range 2 { // within the metadata, and beside it
+		for range 2 { // first in the metadata, then as fetched services
 			for service, endpoint := range services {
 				advertise(t, b, service, endpoint)
 			}

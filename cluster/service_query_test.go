@@ -25,7 +25,7 @@ import (
 	"github.com/parley-mesh/parley/internal/testutil/testwait"
 )
 
-// offers returns what n knows that the node called name offers.
+// offers returns n's view of the named node's services, as a map from service to URL.
 func offers(n *Node, name string) map[string]string {
 	m, _ := n.Member(name)
 	out := make(map[string]string, len(m.Services))
@@ -39,7 +39,7 @@ func offers(n *Node, name string) map[string]string {
 	return out
 }
 
-// agree waits until all nodes know of owner what owner itself knows.
+// agree waits until every node has the same view of owner's services as owner.
 func agree(t testing.TB, owner *Node, nodes ...*Node) {
 	t.Helper()
 	for _, n := range nodes {
@@ -56,7 +56,7 @@ func advertise(t testing.TB, n *Node, service, endpoint string) {
 	}
 }
 
-// advertiseMany offers more than the metadata takes.
+// advertiseMany advertises count services, usually more than fit in the metadata.
 func advertiseMany(t testing.TB, n *Node, count int) {
 	t.Helper()
 	for i := range count {
@@ -75,7 +75,7 @@ func TestManyServices(t *testing.T) {
 				a, b := start(t, "node1", with), start(t, "node2", with, allowAnyEndpoint)
 				advertise(t, a, "unicast-rep", ":4000")
 				advertiseMany(t, a, 1000)
-				advertise(t, a, "unicast-pull", ":4001") // late, and still in the metadata
+				advertise(t, a, "unicast-pull", ":4001") // advertised last, but still placed in the metadata
 				if _, ok := a.publisher.metadata.Services["unicast-pull"]; !ok || len(a.publisher.metadata.Services) > 12 || a.Stats().MetadataBytes > 200 {
 					t.Errorf("got %d bytes of metadata with services %v, want at most 200 bytes and 12 services, including unicast-pull", a.Stats().MetadataBytes, a.publisher.metadata.Services)
 				}
@@ -107,7 +107,7 @@ func TestManyServices(t *testing.T) {
 						"name-0007/pub, name-0008/pub, name-0009/pub, name-0010/pub, name-0011/pub, name-0012/pub, name-0013/pub, name-0014/pub, name-0015/pub and 986 more)") {
 					t.Errorf("got %v, want a LookupError that lists the first %d offers", err, maxOffers)
 				}
-				// A change, and all gone but what is in the metadata.
+				// Change one service, and then withdraw all but two, which fit in the metadata.
 				advertise(t, a, "name-0700/pub", "tls+tcp://10.9.8.7:443")
 				testwait.For(t, "a change", func() bool { e, _ := b.Lookup("node1", "name-0700/pub"); return e.URL == "tls+tcp://10.9.8.7:443" })
 				for i := range 1000 {
@@ -119,7 +119,7 @@ func TestManyServices(t *testing.T) {
 				if got := offers(b, "node1"); len(got) != 2 || a.publisher.metadata.Revision != 0 {
 					t.Errorf("got services %v and revision %d, want 2 services and revision 0", got, a.publisher.metadata.Revision)
 				}
-				// And again: revisions go on.
+				// Overflow the metadata again. The revisions must continue.
 				advertiseMany(t, a, 40)
 				agree(t, a, b)
 				s, own := b.Stats().Services, a.Stats().Services
@@ -131,7 +131,6 @@ func TestManyServices(t *testing.T) {
 	}
 }
 
-// TestEachOfManyWatchersFindsItsService: one reader follows each of the names.
 func TestEachOfManyWatchersFindsItsService(t *testing.T) {
 	simulated(t, func(t *testing.T) {
 		nodes := startCluster(t, "node1", "node2")
@@ -166,7 +165,6 @@ func TestEachOfManyWatchersFindsItsService(t *testing.T) {
 	})
 }
 
-// A change of one service does not wake the watchers of others.
 func TestServiceChangeWakesOnlyItsWatchers(t *testing.T) {
 	simulated(t, func(t *testing.T) {
 		nodes := startCluster(t, "node1", "node2")
@@ -199,15 +197,13 @@ func TestServiceChangeWakesOnlyItsWatchers(t *testing.T) {
 				t.Errorf("%s: got woken %v, want %v", name, woken, want)
 			}
 		}
-		must(t, a.Close()) // concerns all
+		must(t, a.Close()) // wakes every watcher
 		for name, changed := range watched {
 			testwait.Receive(t, name, changed)
 		}
 	})
 }
 
-// TestServicesConvergeAfterRapidChanges: all nodes change what they offer, all the time, and in the
-// end all agree.
 func TestServicesConvergeAfterRapidChanges(t *testing.T) {
 	simulated(t, func(t *testing.T) {
 		nodes := startCluster(t, "node1", "node2", "node3", "node4", "node5")
@@ -228,7 +224,7 @@ func TestServicesConvergeAfterRapidChanges(t *testing.T) {
 							t.Error(err)
 						}
 					}
-					time.Sleep(time.Duration(r.IntN(20)) * time.Millisecond) // spreads the changes, nothing more
+					time.Sleep(time.Duration(r.IntN(20)) * time.Millisecond) // only spreads the changes over time
 				}
 				if err := n.Advertise("last/rep", fmt.Sprintf(":%d", 1000+i)); err != nil {
 					t.Error(err)
@@ -256,8 +252,7 @@ func TestServicesConvergeAfterRapidChanges(t *testing.T) {
 	})
 }
 
-// TestRestartReplacesFetchedServices: what an instance offered is gone with it, whatever its
-// successor's revision.
+// An instance's services disappear with it, whatever its successor's revision is.
 func TestRestartReplacesFetchedServices(t *testing.T) {
 	simulated(t, func(t *testing.T) {
 		nodes := startCluster(t, "node1", "node2", "node3")
@@ -268,7 +263,7 @@ func TestRestartReplacesFetchedServices(t *testing.T) {
 			_ = nodes[0].Close()
 			killed = append(killed, nodes[0].key)
 			nodes[0] = start(t, "node1")
-			for k := range 100 { // fewer changes than the one before, and other names in part
+			for k := range 100 { // a lower revision than the first instance, and partly different names
 				advertise(t, nodes[0], fmt.Sprintf("name-%04d/pub", 200*i+k), fmt.Sprintf(":%d", 30000+100*i+k))
 			}
 			join(t, nodes[0], nodes[2])
@@ -277,7 +272,7 @@ func TestRestartReplacesFetchedServices(t *testing.T) {
 				t.Errorf("got %d services, want 100", len(offers(nodes[1], "node1")))
 			}
 		}
-		for _, key := range killed { // or one of them would stand for the name again
+		for _, key := range killed { // otherwise one of them would become the current instance again
 			testwait.For(t, "the killed instance is removed", func() bool { return nodes[1].instanceStatus(key) == "" })
 		}
 		if err := nodes[0].Leave(testContext(t)); err != nil {
@@ -297,7 +292,6 @@ func TestRestartReplacesFetchedServices(t *testing.T) {
 	})
 }
 
-// expectNoQueries fails if n still sends service queries.
 func expectNoQueries(t *testing.T, n *Node) {
 	t.Helper()
 	synctest.Wait()
@@ -307,8 +301,8 @@ func expectNoQueries(t *testing.T, n *Node) {
 	}
 }
 
-// TestServicesAfterPartition: both sides change while they are cut, one by few
-// names, one by more than the log of changes holds.
+// Both sides change their services during the partition: one by a few changes, the other by more than the change log
+// holds.
 func TestServicesAfterPartition(t *testing.T) {
 	simulated(t, func(t *testing.T) {
 		w := newPartition()
@@ -340,7 +334,6 @@ func TestServicesAfterPartition(t *testing.T) {
 	})
 }
 
-// TestQueriesStopWhenSilentOwnerFails: the owner never answers, and then it is gone.
 func TestQueriesStopWhenSilentOwnerFails(t *testing.T) {
 	simulated(t, func(t *testing.T) {
 		n := start(t, "node1")
@@ -365,7 +358,6 @@ func TestQueriesStopWhenSilentOwnerFails(t *testing.T) {
 	})
 }
 
-// TestLostQueriesKeepKnownServicesAndAreRetried: nothing gets through for a while.
 func TestLostQueriesKeepKnownServicesAndAreRetried(t *testing.T) {
 	simulated(t, func(t *testing.T) {
 		w := newPartition()
@@ -375,7 +367,7 @@ func TestLostQueriesKeepKnownServicesAndAreRetried(t *testing.T) {
 		advertiseMany(t, owner, 50)
 		agree(t, owner, n)
 		gossip := recordOf(owner)
-		testwait.For(t, "the owner's record has arrived", func() bool { // later it would take back what comes below
+		testwait.For(t, "the owner's record has arrived", func() bool { // arriving later, it would undo the record delivered below
 			n.mu.RLock()
 			defer n.mu.RUnlock()
 			return bytes.Equal(n.table.Get(owner.key).Raw, gossip)
@@ -386,7 +378,7 @@ func TestLostQueriesKeepKnownServicesAndAreRetried(t *testing.T) {
 		owner.mu.RLock()
 		md := owner.publisher.metadata
 		owner.mu.RUnlock()
-		peer := aliveOf(t, &md) // gossip comes by another way
+		peer := aliveOf(t, &md) // as if gossip arrived by another route
 		peer.Port = owner.transport.Advertise.Port()
 		must(t, deliverAlive(n, peer))
 		lost := n.Stats().Services.Lost
@@ -413,7 +405,8 @@ func tapQueries(n *Node) <-chan codec.ServiceQuery {
 	return queries
 }
 
-// peerOf gives n a member with a revision. answer waits for a query, replies with a changed answer and returns the query.
+// peerOf adds a member with the given metadata to n. The returned function waits for a service query, replies with a
+// valid answer modified by change, and returns the query.
 func peerOf(t testing.TB, n *Node, md *codec.Metadata) (answer func(change func(*codec.ServiceAnswer)) codec.ServiceQuery) {
 	queries := tapQueries(n)
 	must(t, deliverAlive(n, aliveOf(t, md)))
@@ -455,7 +448,7 @@ func TestInvalidServiceAnswersAreRejected(t *testing.T) {
 		if got := offers(n, "node2"); len(got) != 1 || got["a"] != "tcp://127.0.0.1:1" {
 			t.Errorf("after a valid answer: got services %v, want only a", got)
 		}
-		// Changes that do not add up: what was known stays, and all is requested.
+		// If the changes do not add up to Total, the node keeps the known services and requests the whole set.
 		md.Revision = 6
 		must(t, deliverAlive(n, aliveOf(t, md)))
 		answer(func(a *codec.ServiceAnswer) { a.Base, a.Total, a.Services[0].Name = 5, 3, "b" })
@@ -468,7 +461,7 @@ func TestInvalidServiceAnswersAreRejected(t *testing.T) {
 		if got := offers(n, "node2"); len(got) != 1 || got["c"] == "" {
 			t.Errorf("after the whole set: got services %v, want only c", got)
 		}
-		// One that is no answer at all, under the right token.
+		// Send a malformed answer with the right token.
 		md.Revision = 7
 		must(t, deliverAlive(n, aliveOf(t, md)))
 		rejected := n.Stats().Services.Rejected
@@ -478,7 +471,7 @@ func TestInvalidServiceAnswersAreRejected(t *testing.T) {
 				t.Fatal(err)
 			}
 			n.handleMsg(append(b, "more"...))
-			a.Token++ // this one is not the answer
+			a.Token++ // makes the node ignore the well-formed answer
 		})
 		if n.Stats().Services.Rejected != rejected+1 {
 			t.Error("a malformed answer was not refused")
@@ -489,7 +482,7 @@ func TestInvalidServiceAnswersAreRejected(t *testing.T) {
 		if n.Stats().Malformed != malformed+2 {
 			t.Error("messages of an unknown version were not counted as malformed")
 		}
-		// Nothing of it is wanted any more.
+		// Revision 0 drops all fetched services.
 		md.Revision = 0
 		must(t, deliverAlive(n, aliveOf(t, md)))
 		if got := offers(n, "node2"); len(got) != 0 {
@@ -498,7 +491,7 @@ func TestInvalidServiceAnswersAreRejected(t *testing.T) {
 	})
 }
 
-// At the limit, the services of departed members go first. Then answers are rejected.
+// At the memory limit, the services of departed members are evicted first. After that, answers are rejected.
 func TestFetchedServicesAreBounded(t *testing.T) {
 	simulated(t, func(t *testing.T) {
 		n := start(t, "node1")
@@ -530,7 +523,6 @@ func TestFetchedServicesAreBounded(t *testing.T) {
 	})
 }
 
-// TestAdvertiseAtLimitFailsAndKeepsServices: at the cap the error is typed, and what was there stays.
 func TestAdvertiseAtLimitFailsAndKeepsServices(t *testing.T) {
 	simulated(t, func(t *testing.T) {
 		n := start(t, "node1")
@@ -551,7 +543,7 @@ func TestAdvertiseAtLimitFailsAndKeepsServices(t *testing.T) {
 			t.Errorf("got %d services, want %d and at least MaxServices", s.Own, count)
 		}
 		revision := n.publisher.own.Revision
-		advertise(t, n, "name-4000/pub", ":2") // no new one
+		advertise(t, n, "name-4000/pub", ":2") // replaces an existing service
 		for i := 0; ; i++ {
 			err := n.Advertise(fmt.Sprintf("name-%04d/pub", 3999-i), "tls+tcp://[2001:db8:aaaa:bbbb:cccc:dddd:eeee:ffff]:12345")
 			if err == nil {
@@ -565,7 +557,7 @@ func TestAdvertiseAtLimitFailsAndKeepsServices(t *testing.T) {
 			}
 			break
 		}
-		// All of it gets across.
+		// A peer can fetch the whole set.
 		b := start(t, "node2", allowAnyEndpoint)
 		join(t, b, n)
 		agree(t, n, b)
@@ -576,7 +568,7 @@ func TestAdvertiseAtLimitFailsAndKeepsServices(t *testing.T) {
 	})
 }
 
-// Only the current instance of a name gets service queries, and the others share one rate of answers.
+// Only the current instance of a name is queried for services, and the other instances share one reply rate limit.
 func TestInstancesShareLimits(t *testing.T) {
 	simulated(t, func(t *testing.T) {
 		n := start(t, "node1")
@@ -595,7 +587,8 @@ func TestInstancesShareLimits(t *testing.T) {
 				}
 			}
 		}
-		// The latest instance, and all others, of whom each may have the first one at once.
+		// There is one limit for the latest instance and one for all others. Each instance may get its first answer
+		// immediately.
 		if most := instances + 2*int(time.Since(began)/replyRate.Every+1); answers < instances || answers > most {
 			t.Errorf("got %d answers, want %d to %d", answers, instances, most)
 		}
@@ -631,7 +624,6 @@ func TestObserverIsNotQueried(t *testing.T) {
 	})
 }
 
-// Only members get answers, at a limited rate.
 func TestOnlyMembersGetAnswersAtLimitedRate(t *testing.T) {
 	simulated(t, func(t *testing.T) {
 		n := start(t, "node1")
@@ -671,7 +663,7 @@ func TestOnlyMembersGetAnswersAtLimitedRate(t *testing.T) {
 	})
 }
 
-// An unreachable host delays no other, under however many names it queries.
+// An unreachable host does not delay answers to other hosts, however many names it uses for its queries.
 func TestUnreachableHostDoesNotDelayAnswers(t *testing.T) {
 	simulated(t, func(t *testing.T) {
 		slow := netip.MustParseAddr("127.0.0.9")
@@ -704,7 +696,7 @@ func TestUnreachableHostDoesNotDelayAnswers(t *testing.T) {
 	})
 }
 
-// A name delays no other, at however many addresses it has instances.
+// One name does not delay answers to other names, however many addresses its instances have.
 func TestInstancesOfANameShareAnswerRate(t *testing.T) {
 	simulated(t, func(t *testing.T) {
 		a := start(t, "node1", func(c *Config) {
@@ -726,7 +718,7 @@ func TestInstancesOfANameShareAnswerRate(t *testing.T) {
 	})
 }
 
-// Queries without the name and the key of the cluster never arrive.
+// A query arrives only if it has the cluster's name and key.
 func TestServicesNeedNameAndKey(t *testing.T) {
 	simulated(t, func(t *testing.T) {
 		key := withKey("0123456789abcdef")
@@ -743,7 +735,7 @@ func TestServicesNeedNameAndKey(t *testing.T) {
 			start(t, "no-key"),
 			start(t, "other-key", withKey("fedcba9876543210")),
 			start(t, "other-name", key, func(c *Config) { c.Cluster = "other" }),
-			start(t, "member", key), // the last one
+			start(t, "member", key), // the only valid sender; must be last
 		} {
 			if owner.Stats().Services.FromStrangers != 0 {
 				t.Errorf("a query from one of the first %d senders arrived", i)
@@ -758,7 +750,7 @@ func TestServicesNeedNameAndKey(t *testing.T) {
 	})
 }
 
-// A peer with a recent revision gets the changes, any other the whole set.
+// A peer with a recent revision gets only the changes. Any other peer gets the whole set.
 func TestAnswerHasOnlyChangesSinceRevision(t *testing.T) {
 	simulated(t, func(t *testing.T) {
 		n := start(t, "node1")

@@ -24,7 +24,7 @@ func TestAdvertiseAnyURL(t *testing.T) {
 			{"0.0.0.0:5432", "127.0.0.1:5432"},
 			{"[::]:5432", "127.0.0.1:5432"},
 		} {
-			// Each replaces a port, which the first time is in the metadata.
+			// Each URL replaces a plain port, which is in the metadata in the first round.
 			for _, step := range [][2]string{{fmt.Sprint(":", 1+i), fmt.Sprint("tcp://127.0.0.1:", 1+i)}, {row.advertised, row.seen}} {
 				advertise(t, b, "api", step[0])
 				testwait.For(t, "node1 sees "+step[1], func() bool {

@@ -18,10 +18,10 @@ import (
 	"github.com/parley-mesh/parley/internal/testutil/testwait"
 )
 
-// mapDirEnv gives the process of againInProcess its data directory.
+// mapDirEnv passes the data directory to the child process of againInProcess.
 const mapDirEnv = "PARLEY_CHILD_MAP_DIR"
 
-// mapSeedEnv makes that process join another.
+// mapSeedEnv passes that child process a seed to join.
 const mapSeedEnv = "PARLEY_CHILD_MAP_SEED"
 
 // againInProcess returns a command that runs only this test.
@@ -76,8 +76,8 @@ func TestKilledProcessLosesAtMostOneSecondOfMapWrites(t *testing.T) {
 	}
 }
 
-// The figures are the peaks of whole processes with a disk. One fills a map in random order beside two watchers, and
-// four others then fetch it at once.
+// The test measures the peak memory of whole processes with a data directory. One process fills a map in random order
+// with two watchers running, and four others then fetch it concurrently.
 func TestFullMapTakesAtMost80MiB(t *testing.T) {
 	testwait.LongOnly(t)
 	if info, ok := debug.ReadBuildInfo(); ok && slices.Contains(info.Settings, debug.BuildSetting{Key: "-race", Value: "true"}) {
@@ -143,7 +143,8 @@ func fillWatched(t *testing.T, m *Map[string], keySize, valueSize int) {
 	}()
 	value := strings.Repeat("x", valueSize)
 	for i := uint32(0); !isFull(m, keySize+valueSize); i++ {
-		// A watcher that falls far behind keeps a copy of the map. Only on an idle machine must it keep up by itself.
+		// A watcher that falls far behind keeps a copy of the map. It must keep up unaided only on an idle machine,
+		// so elsewhere the writer waits for it.
 		if i%5000 == 0 && !testwait.Timed() {
 			testwait.For(t, "the watcher has caught up", func() bool { return seen.Load() >= i })
 		}
