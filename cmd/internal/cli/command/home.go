@@ -12,15 +12,15 @@ import (
 	"github.com/parley-mesh/parley/internal/control/socket"
 )
 
-// forShell matches a path whose beginning was written for a shell to expand.
-var forShell = regexp.MustCompile(`^(~|\$\{?[A-Za-z_]|%[A-Za-z_]\w+%)`)
+// needsExpansion matches a path whose beginning was written for a shell to expand.
+var needsExpansion = regexp.MustCompile(`^(~|\$\{?[A-Za-z_]|%[A-Za-z_]\w+%)`)
 
 // ExpandHome replaces a first element ~, $HOME or ${HOME} of path by the user's home directory. It rejects ~USER and
 // other variables in that place, unless a file has that very name.
 //
 // A path that exists as it is written stays so. Older releases made directories named "~", and one may hold an outbox.
 func ExpandHome(path string) (string, error) {
-	if !forShell.MatchString(path) || exists(path) {
+	if !needsExpansion.MatchString(path) || exists(path) {
 		return path, nil
 	}
 	first, _, _ := strings.Cut(filepath.ToSlash(path), "/")
@@ -60,7 +60,7 @@ func (f *flag) takesPath() bool {
 
 // checkSocketDir rejects a directory of sockets that needs expansion. The clients read that variable too, as it is.
 func (c *Console) checkSocketDir() error {
-	if dir := c.Getenv(socket.EnvSocketDir); forShell.MatchString(dir) {
+	if dir := c.Getenv(socket.EnvSocketDir); needsExpansion.MatchString(dir) {
 		return Usage("%s is %q, which is not expanded; use the full path", socket.EnvSocketDir, dir)
 	}
 	return nil

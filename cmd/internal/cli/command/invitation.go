@@ -119,8 +119,8 @@ func mayBeInvitation(seed string) bool {
 	return !isCommandSeed(seed) && !strings.Contains(seed, "://") && redact.HasLongWord(seed)
 }
 
-// concealUsage replaces the error about a command line, if it may quote a part of an invitation.
-func concealUsage(args []string, err error) error {
+// redactUsage replaces the error about a command line, if it may quote a part of an invitation.
+func redactUsage(args []string, err error) error {
 	for _, arg := range args {
 		before, _, _ := strings.Cut(arg, ",")
 		if _, damaged := charter.ParseInvitation(before); damaged != nil && charter.HasInvitation(before) {

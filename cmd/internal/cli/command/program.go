@@ -53,7 +53,7 @@ func (p *Program) Run(ctx context.Context, console *Console, args []string) erro
 		err = c.checkArgs()
 	}
 	if err != nil {
-		return concealUsage(args, err)
+		return redactUsage(args, err)
 	}
 	return options.Run(ctx, c)
 }

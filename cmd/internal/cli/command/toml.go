@@ -130,14 +130,14 @@ func explainSyntax(text string, err error) error {
 	}
 	lines := strings.Split(text, "\n")
 	at := min(max(bad.Position.Line, 1), len(lines)) - 1
-	return fmt.Errorf("line %d: %s; %s", bad.Position.Line, bad.Message, cureForLine(lines[at], lines[:at]))
+	return fmt.Errorf("line %d: %s; %s", bad.Position.Line, bad.Message, adviceForLine(lines[at], lines[:at]))
 }
 
 // windowsPath matches a value in double quotes with a backslash that escapes no quote.
 var windowsPath = regexp.MustCompile(`=[^'"]*"[^"]*\\[^"]`)
 
-// cureForLine guesses what is wrong with a line that the parser has rejected.
-func cureForLine(line string, before []string) string {
+// adviceForLine guesses what is wrong with a line that the parser has rejected.
+func adviceForLine(line string, before []string) string {
 	switch {
 	case !utf8.ValidString(line):
 		return "save the file as UTF-8"
