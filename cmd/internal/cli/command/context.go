@@ -19,7 +19,8 @@ import (
 	"github.com/parley-mesh/parley/internal/text/suggest"
 )
 
-// Context is a saved way to a cluster, as its file and --json show it.
+// A Context is a saved set of settings for connecting to a cluster. It is also the format of the context file and of
+// --json.
 type Context struct {
 	Name     string   `json:"name" toml:"-"`
 	File     string   `json:"file" toml:"-"`
@@ -35,8 +36,8 @@ type Context struct {
 	profileFrom Source
 }
 
-// Flags declares the flags that a context holds, which are also the keys of its file.
-// They have no variables, so that a context holds only what was typed.
+// Flags declares the flags that a context stores, which are also the keys of its file. They have no environment
+// variables, so that only explicit flags are saved.
 func (s *Context) Flags(f *Flags) {
 	f.agent(&s.Agent).CommandLineOnly()
 	f.socket(&s.Socket).CommandLineOnly()
@@ -49,7 +50,7 @@ func (s *Context) Flags(f *Flags) {
 	f.Profile(&s.Profile, profileUsage).Heading(JoinHeading).CommandLineOnly().Source(&s.profileFrom)
 }
 
-// ContextKey is a key of a context. It has no values if it is not set.
+// ContextKey is one setting of a context. Values is empty if it is not set.
 type ContextKey struct {
 	Name   string
 	Values []string
@@ -74,7 +75,7 @@ func (s Context) Keys() []ContextKey {
 	}
 }
 
-// Resolve makes the paths of a context absolute, starting at dir, and checks it.
+// Resolve makes the context's paths absolute, relative to dir, and validates the context.
 func (s *Context) Resolve(dir string) (err error) {
 	if !s.profileFrom.Given() {
 		s.Profile = "" // the default is not saved
@@ -108,7 +109,7 @@ func (s Context) check() error {
 	return nil
 }
 
-// Save replaces the file at path in one step.
+// Save atomically writes the context to path.
 func (s Context) Save(path string) error {
 	b, err := toml.Marshal(s)
 	if err != nil {
@@ -120,7 +121,6 @@ func (s Context) Save(path string) error {
 	return identity.Replace(path, 0o600, b)
 }
 
-// LoadContext reads the context of that name.
 func (c *Console) LoadContext(name string) (Context, error) {
 	path, err := c.ContextPath(name)
 	if err != nil {
@@ -136,7 +136,6 @@ func (c *Console) LoadContext(name string) (Context, error) {
 	return saved, nil
 }
 
-// read fills s from s.File.
 func (s *Context) read() error {
 	flags := flagsOf(s).all
 	keys := make(map[string]*flag)
@@ -162,7 +161,7 @@ func (s *Context) read() error {
 	return s.Resolve(filepath.Dir(s.File))
 }
 
-// RemoveContext removes the context of that name, and returns the path that it had.
+// RemoveContext deletes the named context, and returns the path of its file.
 func (c *Console) RemoveContext(name string) (string, error) {
 	path, err := c.ContextPath(name)
 	if err != nil {
@@ -183,7 +182,7 @@ func (c *Console) unknownContext(name string) error {
 	return Usage("there is no context %q in %s%s", name, dir, suggest.Hint(name, all, `"parley context ls" lists them`))
 }
 
-// contextDir returns the directory of the contexts. XDG_CONFIG_HOME counts on every system.
+// contextDir returns the directory of the context files. It honors XDG_CONFIG_HOME on every system.
 func (c *Console) contextDir() (dir string, err error) {
 	dir = c.Getenv("XDG_CONFIG_HOME")
 	if !filepath.IsAbs(dir) {
@@ -195,7 +194,7 @@ func (c *Console) contextDir() (dir string, err error) {
 	return filepath.Join(dir, "parley", "contexts"), nil
 }
 
-// ContextPath returns the file of the context of that name.
+// ContextPath returns the path of the named context's file.
 func (c *Console) ContextPath(name string) (string, error) {
 	if codec.ValidName(name) != nil {
 		return "", Usage("%q is not a valid context name; %s", name, nameRule)
@@ -204,7 +203,6 @@ func (c *Console) ContextPath(name string) (string, error) {
 	return filepath.Join(dir, name+".toml"), err
 }
 
-// ContextNames returns the names of the saved contexts.
 func (c *Console) ContextNames() (all []string, err error) {
 	dir, err := c.contextDir()
 	if err != nil {
@@ -228,8 +226,8 @@ func CompleteContexts(_ context.Context, c *Invocation) []string {
 	return all
 }
 
-// applyContext adds the assignments of the selected context to all. It drops what
-// weaker sources say about the cluster, so that two clusters' settings never mix.
+// applyContext adds the selected context's assignments to all. It drops cluster settings from lower-precedence
+// sources, so that the settings of two clusters never mix.
 func (c *Invocation) applyContext(all assignments) error {
 	c.Selected = Context{}
 	name, selection := all.value(contextFlag), all[contextFlag]
@@ -247,8 +245,8 @@ func (c *Invocation) applyContext(all assignments) error {
 	}
 	c.Selected = saved
 	c.Selected.Insecure = saved.Insecure && all["insecure"].from < selection.from
-	// For "parley sp" the flag also turns off the checks of TLS, which a context must not do.
-	// So the setting reaches a command only as Selected.Insecure.
+	// In "parley sp", --insecure also disables TLS verification, which a context must not do. So commands see the
+	// context's setting only as Selected.Insecure.
 	saved.Insecure = false
 	for _, key := range saved.Keys() {
 		if all[key.Name].from >= selection.from {

@@ -6,9 +6,10 @@ import (
 	"github.com/parley-mesh/parley/internal/net/proxy"
 )
 
-// DialOptions say how a node makes its connections. They belong to the host and its network, so no context holds them.
+// DialOptions control how a node makes outbound connections. They depend on the host's network, so contexts do not
+// store them.
 type DialOptions struct {
-	Proxy      string // may have a password
+	Proxy      string // may contain a password
 	leafDirect string
 }
 
@@ -17,7 +18,7 @@ const (
 	leafDirectUsage = "connect leaves to each other directly, which reveals their public addresses: `on|off`; with off on a leaf or its home, the home relays the traffic"
 )
 
-// DialFlags declares the global --proxy and --leaf-direct. No error quotes the value of --proxy.
+// DialFlags declares the global --proxy and --leaf-direct. Errors never quote the value of --proxy.
 func (o *DialOptions) DialFlags(f *Flags, heading string) {
 	through := f.String(&o.Proxy, "proxy", proxyUsage).Global().Heading(heading)
 	through.d.normalize = func(value string) ([]string, error) {

@@ -13,34 +13,32 @@ type FlagSet interface {
 	Flags(*Flags)
 }
 
-// Flags collects the declarations of a [FlagSet]. In a usage, the word in
-// backquotes names the flag's value. A FILE, DIRECTORY or PATH passes through [ExpandHome].
+// Flags collects the declarations of a [FlagSet]. In a usage string, the word in backquotes is the placeholder for
+// the flag's value. Values with the placeholder FILE, DIRECTORY or PATH are expanded by [ExpandHome].
 type Flags struct {
 	all          []*flag
 	completeArgs Completer
 }
 
-// A Completer returns candidates for the word under the cursor, which is c.Word.
-// c.Args are the arguments before it, and the options are filled as for a run.
-// If the settings are invalid, ctx has ended, and the completer must not call a cluster.
+// A Completer returns candidates for c.Word, the word under the cursor. c.Args holds the preceding arguments, and the
+// options are filled in as for a normal run. If the settings are invalid, ctx is already cancelled, and the completer
+// must not contact a cluster.
 type Completer func(ctx context.Context, c *Invocation) []string
 
-// CompleteArgs declares how the command's arguments are completed.
 func (f *Flags) CompleteArgs(complete Completer) { f.completeArgs = complete }
 
-// HideAll keeps the flags that were declared so far out of the help.
+// HideAll hides the flags declared so far from the help.
 func (f *Flags) HideAll() {
 	for _, d := range f.all {
 		d.hidden = true
 	}
 }
 
-// String declares a flag that takes one text.
 func (f *Flags) String(field *string, name, usage string) Flag[string] {
 	return declare(f, field, name, usage)
 }
 
-// List declares a repeatable flag. White space around a value is dropped.
+// List declares a repeatable flag. White space around each value is trimmed.
 func (f *Flags) List(field *[]string, name, usage string) Flag[[]string] {
 	return declare(f, field, name, usage)
 }
@@ -50,12 +48,11 @@ func (f *Flags) Bool(field *bool, name, usage string) Flag[bool] {
 	return declare(f, field, name, usage)
 }
 
-// Int declares a flag that takes a whole number.
 func (f *Flags) Int(field *int, name, usage string) Flag[int] {
 	return declare(f, field, name, usage)
 }
 
-// Duration declares a flag that takes a time: 500ms, 7d, or a number of seconds.
+// Duration declares a flag that takes a duration, such as 500ms, 7d, or a number of seconds.
 func (f *Flags) Duration(field *time.Duration, name, usage string) Flag[time.Duration] {
 	return declare(f, field, name, usage)
 }
@@ -66,7 +63,7 @@ func declare[T any](f *Flags, field *T, name, usage string) Flag[T] {
 	return Flag[T]{d, field}
 }
 
-// flagsOf returns the flags of set, whose fields then hold the defaults.
+// flagsOf returns the flags of set. It also sets the fields of set to their defaults.
 func flagsOf(set FlagSet) *Flags {
 	f := new(Flags)
 	set.Flags(f)
@@ -85,20 +82,20 @@ func (f Flag[T]) Alias(names ...string) Flag[T] {
 	return f
 }
 
-// Default sets the value that the field has if nothing is given. The help shows it.
+// Default sets the flag's default value, which the help shows.
 func (f Flag[T]) Default(value T) Flag[T] {
 	*f.field = value
 	f.d.defaultText = strings.Join(f.d.values(), ",")
 	return f
 }
 
-// Source makes *from tell where the value came from.
+// Source records the source of the flag's value in *from.
 func (f Flag[T]) Source(from *Source) Flag[T] {
 	f.d.source = from
 	return f
 }
 
-// Heading lists the flag under this title in the help, not under "Flags".
+// Heading lists the flag under title in the help, instead of under "Flags".
 func (f Flag[T]) Heading(title string) Flag[T] {
 	f.d.heading = title
 	return f
@@ -110,8 +107,8 @@ func (f Flag[T]) Hidden() Flag[T] {
 	return f
 }
 
-// Dangerous declares that the flag destroys data, grants a privilege or disables a safeguard.
-// No error suggests the flag or its key, because users follow suggestions without reading the help.
+// Dangerous declares that the flag destroys data, grants a privilege or disables a safeguard. Errors never suggest
+// the flag or its key, because users follow suggestions without reading the help.
 func (f Flag[T]) Dangerous() Flag[T] {
 	f.d.dangerous = true
 	return f
@@ -123,25 +120,24 @@ func (f Flag[T]) SuggestFor(guesses ...string) Flag[T] {
 	return f
 }
 
-// Global gives the flag the key and the variable that all commands share:
-// timeout and PARLEY_TIMEOUT, not send.timeout and PARLEY_SEND_TIMEOUT.
+// Global makes all commands share the flag's configuration key and environment variable, such as timeout and
+// PARLEY_TIMEOUT instead of send.timeout and PARLEY_SEND_TIMEOUT.
 func (f Flag[T]) Global() Flag[T] {
 	f.d.global = true
 	return f
 }
 
-// CommandLineOnly declares that the flag has neither a variable nor a key.
+// CommandLineOnly declares that the flag has no environment variable and no configuration key.
 func (f Flag[T]) CommandLineOnly() Flag[T] {
 	f.d.commandLineOnly = true
 	return f
 }
 
-// Choices names the values to complete. The command rejects others, in its own words.
+// Choices lists the values to offer for completion. The command must validate the value itself.
 func (f Flag[T]) Choices(values ...string) Flag[T] {
 	return f.Complete(func(context.Context, *Invocation) []string { return values })
 }
 
-// Complete declares how the flag's value is completed.
 func (f Flag[T]) Complete(complete Completer) Flag[T] {
 	f.d.complete = complete
 	return f
@@ -160,8 +156,8 @@ func (f Flag[T]) KeepSpace() Flag[T] {
 	return f
 }
 
-// Verbatim is for bodies and shell commands. It implies KeepSpace, and the flag's
-// variable keeps the quotes and the white space around its value.
+// Verbatim is for message bodies and shell commands. It implies KeepSpace, and quotes and white space are not trimmed
+// from the flag's environment variable.
 func (f Flag[T]) Verbatim() Flag[T] {
 	f.d.verbatim = true
 	return f.KeepSpace()
@@ -182,14 +178,13 @@ type flag struct {
 	takesInvitation, dangerous      bool
 	selectsJSON                     bool // errors are printed as JSON too
 
-	normalize func(value string) ([]string, error) // checks a text; may be nil
+	normalize func(value string) ([]string, error) // validates and normalizes one value; may be nil
 	complete  Completer
 }
 
-// names returns the name, followed by the aliases.
 func (f *flag) names() []string { return append([]string{f.name}, f.aliases...) }
 
-// takesValue is false for a nil flag.
+// takesValue reports whether the flag takes a value. It returns false for a nil flag.
 func (f *flag) takesValue() bool {
 	if f == nil {
 		return false
@@ -220,8 +215,7 @@ func (f *flag) values() []string {
 	return nil
 }
 
-// key returns the flag's key in the configuration file. table is that of its
-// command, or empty for the top level.
+// key returns the flag's key in the configuration file. table is the command's table, or "" for the top level.
 func (f *flag) key(table string) string {
 	if f.global || table == "" {
 		return f.name
@@ -231,7 +225,6 @@ func (f *flag) key(table string) string {
 
 var underscores = strings.NewReplacer("-", "_", ".", "_")
 
-// variable returns the flag's environment variable.
 func (f *flag) variable(table string) string {
 	return "PARLEY_" + strings.ToUpper(underscores.Replace(f.key(table)))
 }

@@ -42,7 +42,7 @@ func (f *flag) placeholder() string {
 	return cmp.Or(word, "VALUE")
 }
 
-// synopsis returns a flag as it is typed: "--topic, -t TOPIC".
+// synopsis returns the flag's names and placeholder, such as "--topic, -t TOPIC".
 func (f *flag) synopsis() string {
 	var forms []string
 	for _, name := range f.names() {

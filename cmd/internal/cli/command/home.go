@@ -12,13 +12,14 @@ import (
 	"github.com/parley-mesh/parley/internal/control/socket"
 )
 
-// needsExpansion matches a path whose beginning was written for a shell to expand.
+// needsExpansion matches a path that begins with ~ or a shell variable.
 var needsExpansion = regexp.MustCompile(`^(~|\$\{?[A-Za-z_]|%[A-Za-z_]\w+%)`)
 
-// ExpandHome replaces a first element ~, $HOME or ${HOME} of path by the user's home directory. It rejects ~USER and
-// other variables in that place, unless a file has that very name.
+// ExpandHome replaces a leading ~, $HOME or ${HOME} in path with the user's home directory. It rejects ~USER and
+// other leading variables, unless a file with that literal name exists.
 //
-// A path that exists as it is written stays so. Older releases made directories named "~", and one may hold an outbox.
+// A path that exists as written is returned unchanged, because older releases created directories named "~", which
+// may hold an outbox.
 func ExpandHome(path string) (string, error) {
 	if !needsExpansion.MatchString(path) || exists(path) {
 		return path, nil
@@ -42,7 +43,8 @@ func exists(path string) bool {
 	return err == nil
 }
 
-// homeDir asks the user database if HOME is not set, as under cloud-init.
+// homeDir returns the home directory. It falls back to the user database if HOME is not set, for example under
+// cloud-init.
 func homeDir() (string, error) {
 	home, err := os.UserHomeDir()
 	if err == nil {
@@ -58,7 +60,8 @@ func (f *flag) takesPath() bool {
 	return slices.Contains([]string{"FILE", "DIRECTORY", "PATH"}, f.placeholder())
 }
 
-// checkSocketDir rejects a directory of sockets that needs expansion. The clients read that variable too, as it is.
+// checkSocketDir rejects a socket directory that would need expansion, because the client libraries read the same
+// variable literally.
 func (c *Console) checkSocketDir() error {
 	if dir := c.Getenv(socket.EnvSocketDir); needsExpansion.MatchString(dir) {
 		return Usage("%s is %q, which is not expanded; use the full path", socket.EnvSocketDir, dir)

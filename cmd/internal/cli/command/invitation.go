@@ -12,9 +12,10 @@ import (
 	"github.com/parley-mesh/parley/internal/storage/fsutil"
 )
 
-// An invitation is a secret. Only the flags that are made for one accept it, and no error shows it.
+// Invitations are secrets. Only flags that are designed for them accept them, and errors never show them.
 
-// SeedsOrInvitation is Seeds for a flag that also takes an invitation, or file:PATH with one. See [TakeInvitation].
+// SeedsOrInvitation is like Seeds, but the flag also accepts an invitation, or file:PATH to read one from a file. See
+// [TakeInvitation].
 func (f *Flags) SeedsOrInvitation(field *[]string, name, usage string) Flag[[]string] {
 	seeds := f.Seeds(field, name, usage)
 	ofSeeds := seeds.d.normalize
@@ -44,21 +45,22 @@ func (f *Flags) SeedsOrInvitation(field *[]string, name, usage string) Flag[[]st
 	return seeds
 }
 
-// invitationFile returns the PATH of file:PATH. With a port in its place, "file" is a host.
+// invitationFile returns the PATH of file:PATH. If PATH is a port number, "file" is a host name and ok is false.
 func invitationFile(value string) (path string, ok bool) {
 	path, ok = strings.CutPrefix(value, "file:")
 	first, _, _ := strings.Cut(path, ",")
 	return path, ok && strings.Trim(first, "0123456789") != ""
 }
 
-// IsInvitation reports whether a value of [Flags.SeedsOrInvitation] is no seed.
+// IsInvitation reports whether a value of [Flags.SeedsOrInvitation] is an invitation or file:PATH, rather than a
+// seed.
 func IsInvitation(value string) bool {
 	_, isFile := invitationFile(value)
 	return isFile || charter.HasInvitation(value)
 }
 
-// TakeInvitation divides the values of [Flags.SeedsOrInvitation]. The invitation is nil if there is none. The seeds
-// come with an error too, which matches fs.ErrNotExist for a missing file.
+// TakeInvitation splits the values of [Flags.SeedsOrInvitation] into the invitation, which is nil if there is none,
+// and the seeds. It returns the seeds even on error. The error matches fs.ErrNotExist for a missing file.
 func TakeInvitation(values []string) (invitation *charter.Invitation, seeds []string, err error) {
 	seeds = slices.DeleteFunc(slices.Clone(values), IsInvitation)
 	for _, value := range values {
@@ -92,7 +94,7 @@ func readInvitation(value string) (i charter.Invitation, err error) {
 		return charter.ParseInvitation(value)
 	}
 	path, _ := invitationFile(value)
-	content, err := fsutil.Read(path, 2*charter.MaxInvitation) // UTF-16
+	content, err := fsutil.Read(path, 2*charter.MaxInvitation) // allow for UTF-16, so that DecodeText can explain the problem
 	if err != nil {
 		return i, fmt.Errorf("cannot read the invitation: %w", err)
 	}
@@ -114,12 +116,13 @@ const invitationPlace = `pass an invitation as the value of --join to "parley ag
 var errMangled = errors.New("the value is not an address, and may be an encoded or truncated invitation; " +
 	`pass it exactly as "parley ca invite" prints it, including "parley1" and the plus sign`)
 
-// mayBeInvitation reports whether a seed looks like an invitation without its prefix, as a double click selects it.
+// mayBeInvitation reports whether a seed looks like an invitation without its prefix, which is what a double click
+// selects.
 func mayBeInvitation(seed string) bool {
 	return !isCommandSeed(seed) && !strings.Contains(seed, "://") && redact.HasLongWord(seed)
 }
 
-// redactUsage replaces the error about a command line, if it may quote a part of an invitation.
+// redactUsage replaces a usage error that might quote part of an invitation.
 func redactUsage(args []string, err error) error {
 	for _, arg := range args {
 		before, _, _ := strings.Cut(arg, ",")

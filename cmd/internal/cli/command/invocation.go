@@ -1,6 +1,6 @@
 package command
 
-// Invocation is one use of a command.
+// An Invocation is one run of a command.
 type Invocation struct {
 	*Console
 	Command *Command
@@ -9,15 +9,14 @@ type Invocation struct {
 	// Word is the unfinished word under the cursor, for a [Completer].
 	Word string
 
-	// ConfigPath is the value of --config.
 	ConfigPath string
 
 	// Selected is the context in use. Its Name is empty if there is none.
 	Selected Context
 
 	program  *Program
-	typed    assignments // the flags of the command line
-	file     configFile  // is read once, since it may be a pipe
+	typed    assignments // flags from the command line
+	file     configFile  // kept, because a pipe can be read only once
 	settings map[string]Setting
 }
 
@@ -36,6 +35,6 @@ type Setting struct {
 	IsSwitch bool // the flag needs no value
 }
 
-// Settings returns all flags of the command by name. It is for code that treats
-// them all alike; a single flag is read from its field.
+// Settings returns all flags of the command by name, for code that handles them generically. To read a single flag,
+// use its field.
 func (c *Invocation) Settings() map[string]Setting { return c.settings }

@@ -14,7 +14,7 @@ import (
 	"github.com/parley-mesh/parley/cmd/internal/cli/terminal"
 )
 
-// ManCommand returns the command "man". Its pages name this version and date of the program.
+// ManCommand returns the command "man". Its pages show the given version and date.
 func ManCommand(version, date string) *Command {
 	return &Command{
 		Name: "man", Category: "Program", Args: "[COMMAND]", MaxArgs: Many,
@@ -71,11 +71,11 @@ func (c *Invocation) openManual(ctx context.Context, name string, page []byte) e
 	}
 	viewer := exec.CommandContext(ctx, "man", path)
 	viewer.Stdin, viewer.Stdout, viewer.Stderr = c.Stdin, c.Stdout, c.Stderr
-	// Ctrl-C is for the pager, which keeps the terminal.
+	// Catch Ctrl-C, so that the program does not exit while the pager owns the terminal.
 	return Interruptible(ctx, func(context.Context) error { return viewer.Run() })
 }
 
-// writeRoff writes page with the macro heading before each title.
+// writeRoff writes page as roff. heading is the macro for section titles.
 func writeRoff(b *bytes.Buffer, heading string, page []Section) {
 	for _, s := range page {
 		title := cmp.Or(strings.Replace(s.Title, "Usage", "Synopsis", 1), "Description")
@@ -99,7 +99,7 @@ func writeRoff(b *bytes.Buffer, heading string, page []Section) {
 	}
 }
 
-// roff escapes s so that it is shown as it is, and can be pasted into a shell.
+// roff escapes s so that it is displayed literally and can be pasted into a shell.
 func roff(s string) string {
 	var b strings.Builder
 	for i, r := range s {

@@ -6,7 +6,7 @@ import (
 	"strings"
 )
 
-// markdown is a page that is being written. Each block ends with an empty line.
+// markdown builds a Markdown page. Each block ends with an empty line.
 type markdown struct{ strings.Builder }
 
 // prose writes the text of a Section. Its indented lines become blocks of code.
@@ -45,7 +45,7 @@ func (m *markdown) row(cells ...string) {
 	m.WriteString("|\n")
 }
 
-// typed matches what a user types: a command in quotes, a flag, a variable, a group, a table, a URL.
+// typed matches text to format as code: a quoted command, a flag, a variable, a group, a TOML table or a URL.
 var typed = regexp.MustCompile(`"parley\b[^"]*"|--[a-z][a-z0-9-]*|PARLEY_[A-Z_]+|\B@[\w=]+|\[\[[a-z-]*handler\]\]|[a-z+]+://[\w./:]*[\w/]`)
 
 var escapeMarkdown = strings.NewReplacer("*", `\*`, "<", `\<`, "$", `\$`, "~", `\~`).Replace

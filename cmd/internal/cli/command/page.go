@@ -26,8 +26,8 @@ func addEntry(sections []Section, title string, e Entry) []Section {
 	return sections
 }
 
-// paragraphs joins the lines of each paragraph of prose. An empty line, an
-// indented line and the item of a list each begin a new element.
+// paragraphs joins the lines of each paragraph of prose. An empty line, an indented line or a list item starts a new
+// element.
 func paragraphs(prose string) (all []string) {
 	open := false
 	for line := range strings.Lines(prose) {
@@ -44,7 +44,7 @@ func paragraphs(prose string) (all []string) {
 
 func verbatim(line string) bool { return line == "" || line[0] == ' ' || line[0] == '\t' }
 
-// Topic is a page of the help that belongs to no command.
+// A Topic is a help page that is not about a single command.
 type Topic struct {
 	Name, Summary string
 	Sections      []Section
@@ -55,7 +55,6 @@ func (p *Program) topics() []Topic {
 	return append([]Topic{{"all", "all commands with their summaries", p.page()}}, p.Topics...)
 }
 
-// topic returns the topic of that name, or nil.
 func (p *Program) topic(name string) *Topic {
 	for _, t := range p.topics() {
 		if t.Name == name {

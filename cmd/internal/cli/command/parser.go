@@ -7,8 +7,8 @@ import (
 	"github.com/urfave/cli/v2"
 )
 
-// parse parses a command line that arrange has sorted. The call that it returns
-// knows its command, its arguments and the flags that were typed.
+// parse parses a command line that arrange has ordered. The Invocation has its command, arguments and command-line
+// flags set.
 func (p *Program) parse(console *Console, args []string) (*Invocation, error) {
 	c := &Invocation{Console: console, program: p, typed: make(assignments)}
 	app := &cli.App{
@@ -28,7 +28,7 @@ func (p *Program) parse(console *Console, args []string) (*Invocation, error) {
 	return c, nil
 }
 
-// parserCommands returns commands in the form of urfave/cli. Their action stores the parsed line in c.
+// parserCommands converts commands to urfave/cli commands, whose action stores the parsed command line in c.
 func (c *Invocation) parserCommands(commands []*Command) (all []*cli.Command) {
 	for _, command := range commands {
 		one := &cli.Command{
@@ -50,7 +50,7 @@ func (c *Invocation) parserCommands(commands []*Command) (all []*cli.Command) {
 	return all
 }
 
-// parserFlag needs no aliases, since arrange spells each flag out.
+// parserFlag converts f to a urfave/cli flag. It omits aliases, because arrange has already expanded them.
 func (f *flag) parserFlag() cli.Flag {
 	switch f.field.(type) {
 	case *[]string:

@@ -13,27 +13,27 @@ import (
 	"github.com/parley-mesh/parley/internal/text/display"
 )
 
-// Program is the set of commands, with what they have in common.
+// A Program is a set of commands and their shared help and configuration.
 type Program struct {
 	Summary  string
 	Commands []*Command // must include "help" and "version"
 
-	Common      []string // the commands that lead the help
-	Description string   // of the whole program, in its full help
-	Examples    string   // one "$ COMMAND" a line
+	Common      []string // commands that the help lists first
+	Description string   // shown in the full help
+	Examples    string   // one "$ COMMAND" per line
 	Topics      []Topic
 
-	// Daemon is the command that runs the program in the foreground. It is suggested for a command line that has
-	// only its flags. It may be empty.
+	// Daemon is the command that runs the program in the foreground. It is suggested when a command line has its
+	// flags but no command. It may be empty.
 	Daemon string
 
 	// Tables are the arrays of tables that the configuration file may have.
 	Tables []Table
 
-	// ForeignCommands maps the commands of other programs to the closest command line here.
+	// ForeignCommands maps other programs' commands to the closest equivalent in this one.
 	ForeignCommands map[string]string
 
-	// ForeignFlag says what replaces a flag of another program, or returns "". It may be nil.
+	// ForeignFlag returns advice for another program's flag, or "". It may be nil.
 	ForeignFlag func(command, flag string) string
 }
 
@@ -98,7 +98,7 @@ func (p *Program) prepare() {
 	}
 }
 
-// Check returns the mistakes in the declarations of the commands. It is for a test.
+// Check reports mistakes in the command declarations. It is meant for tests.
 func (p *Program) Check() error {
 	p.prepare()
 	var mistakes []error
@@ -177,7 +177,6 @@ func (p *Program) foreignFlag(command, flag string) string {
 	return p.ForeignFlag(command, flag)
 }
 
-// checkArgs checks the number of arguments.
 func (c *Invocation) checkArgs() error {
 	command := c.Command
 	wanted := command.Args

@@ -7,7 +7,8 @@ import (
 	"strings"
 )
 
-// Reference renders docs/reference/commands.md, which names updateCommand as its source.
+// Reference renders docs/reference/commands.md. updateCommand is the command that regenerates the page, and is noted
+// at its end.
 func (p *Program) Reference(updateCommand string) string {
 	p.prepare()
 	var m markdown
@@ -50,7 +51,7 @@ command that links here. In a variable, replace COMMAND with the name of the com
 
 const globalTitle = "Global flags"
 
-// flagKey is equal for the flags of two commands if one description fits both.
+// Flags of different commands with the same flagKey share one description.
 type flagKey struct {
 	synopsis, meaning       string
 	global, commandLineOnly bool
@@ -78,7 +79,7 @@ func (p *Program) globalFlags() (all []*flag) {
 	return all
 }
 
-// command writes the section of c. described maps each flag that has a description to the title of its section.
+// command writes the section for c. described maps each flag that is already described to the title of that section.
 func (m *markdown) command(c *Command, described map[flagKey]string) {
 	level := strings.Repeat("#", 1+len(c.words()))
 	fmt.Fprintf(m, "%s %s\n\n", level, c.fullName())
@@ -103,7 +104,7 @@ func (m *markdown) command(c *Command, described map[flagKey]string) {
 	m.commandFlags(c, described)
 }
 
-// commandFlags describes the flags of c that are new, adds them to described, and links to the others.
+// commandFlags describes the flags of c that are not yet in described and adds them. It links to the others.
 func (m *markdown) commandFlags(c *Command, described map[flagKey]string) {
 	own := make(map[string][]*flag) // by heading
 	var links []Section             // by the title of the section that describes the flags
@@ -139,7 +140,7 @@ func (m *markdown) commandFlags(c *Command, described map[flagKey]string) {
 
 var trailingDefault = regexp.MustCompile(`^(.*) \(default: (.*)\)$`)
 
-// flags writes a table of flags. table is theirs in the configuration file.
+// flags writes a table of flags. table is their table in the configuration file.
 func (m *markdown) flags(heading, table string, flags []*flag) {
 	m.header(heading, "Meaning", "Default", "Variable")
 	for _, f := range flags {

@@ -9,10 +9,10 @@ import (
 	"strings"
 )
 
-// Source is where the value of a flag came from. A greater source wins.
+// Source is where the value of a flag came from. A greater Source takes precedence.
 type Source int
 
-// The sources. A value of a context has the source that selected the context.
+// A value from a context has the source that selected the context.
 const (
 	FromDefault Source = iota
 	FromFile
@@ -20,27 +20,26 @@ const (
 	FromFlag
 )
 
-// Given reports whether the user chose the value, in any way.
 func (s Source) Given() bool { return s > FromDefault }
 
-// assignment is what one source says about a flag.
+// An assignment is a flag's value from one source.
 type assignment struct {
 	values []string
 	from   Source
 	origin string // the flag, variable or file, for errors
 }
 
-// assignments maps flag names to the assignment that wins.
+// assignments maps each flag name to its highest-precedence assignment.
 type assignments map[string]assignment
 
-// value returns the value of a flag that takes only one.
+// value returns the value of a flag that is not a list.
 func (a assignments) value(flag string) string { return strings.Join(a[flag].values, ",") }
 
-// Reload reads the configuration file again and fills fresh, which must be new options of the
-// same command. Flags and variables win as before. The call that it returns has the new
-// file, for [Tables]; c does not change.
+// Reload rereads the configuration file and fills fresh, which must be new options of the same command. Flags and
+// environment variables still override the file. The returned Invocation holds the new file for [Tables], and c is
+// unchanged.
 func (c *Invocation) Reload(fresh FlagSet) (*Invocation, error) {
-	if c.ConfigIsPipe() { // it would be empty by now, or block
+	if c.ConfigIsPipe() { // a second read would be empty or block
 		return nil, Usage("configuration file %s: a pipe can be read only once; pass a regular file to --config", c.ConfigPath)
 	}
 	again := *c
@@ -56,8 +55,8 @@ func (c *Invocation) ConfigIsPipe() bool {
 	return err == nil && info.Mode()&fs.ModeNamedPipe != 0
 }
 
-// fill sets flags from the command line, the context, the environment and the
-// configuration file. It returns the variables that are not meant for Parley.
+// fill sets flags from the command line, the context, the environment and the configuration file. It returns the
+// variables that it ignored because they are Kubernetes service links.
 func (c *Invocation) fill(flags []*flag) (ignored []string, err error) {
 	all, ignored := c.readVariables(flags)
 	if err := c.checkSocketDir(); err != nil && !c.Command.IgnoresBadConfig {
@@ -84,8 +83,8 @@ func (c *Invocation) fill(flags []*flag) (ignored []string, err error) {
 	return ignored, nil
 }
 
-// readVariables returns the assignments of the command line and the environment,
-// and the variables that are not meant for Parley. An empty variable counts as unset.
+// readVariables returns the assignments from the command line and the environment, and the variables that it ignored
+// as Kubernetes service links. An empty variable counts as unset.
 func (c *Invocation) readVariables(flags []*flag) (all assignments, ignored []string) {
 	all = make(assignments)
 	for _, f := range flags {

@@ -11,13 +11,13 @@ import (
 
 // This file has the flags that many commands share.
 
-// Headings of the shared flags.
+// These are the help headings of the shared flags.
 const (
 	AgentHeading = "Local agent and settings"
 	JoinHeading  = "Without a local agent"
 )
 
-// Names of the flags that choose where the other values come from.
+// These flags select the sources of the other flags' values.
 const (
 	configFlag  = "config"
 	contextFlag = "context"
@@ -109,7 +109,7 @@ type GossipOptions struct {
 	Identity, Cluster, KeyFile, Key, Profile string
 	DialOptions
 	IdentityFrom, KeyFileFrom, KeyFrom Source
-	Insecure                           bool // each command declares this flag in its own words
+	Insecure                           bool // declared by each command, with its own help text
 }
 
 const (

@@ -9,7 +9,7 @@ import (
 	"time"
 )
 
-// SignalError says that a signal ended the program.
+// SignalError reports that a signal interrupted the command.
 type SignalError struct {
 	Signal os.Signal
 	err    error // the call's error
@@ -31,18 +31,19 @@ func (e *SignalError) ExitCode() int {
 	return 1
 }
 
-// SkipEchoes discards the signals that follow first at once. It returns early if done is closed.
+// SkipEchoes discards duplicate signals that arrive immediately after first. It returns early if done is closed.
 func SkipEchoes(first os.Signal, signals <-chan os.Signal, done <-chan struct{}) {
 	skipEchoes(first, signals, time.Tick(echoTick), done)
 }
 
-// echoTick is the unit of the time in which a second signal counts as the first one again.
+// echoTick is the unit for measuring the window in which another signal counts as a duplicate.
 const echoTick = 10 * time.Millisecond
 
-// skipEchoes discards the signals that follow first at once: timeout(1) signals the process and then its group.
+// skipEchoes discards duplicate signals that arrive immediately after first. For example, timeout(1) signals the
+// process and then its process group.
 //
-// The time is counted in ticks, which a starved or stopped process does not get, so an echo that it
-// reads late is still one. The time is short after Ctrl-C, which a person repeats quickly.
+// The window is counted in ticks, which a starved or stopped process misses, so a duplicate that is read late is
+// still discarded. The window is shorter for Ctrl-C, which a person may repeat quickly.
 func skipEchoes(first os.Signal, signals <-chan os.Signal, ticks <-chan time.Time, done <-chan struct{}) {
 	left := time.Second / echoTick
 	if first == os.Interrupt {
@@ -59,27 +60,27 @@ func skipEchoes(first os.Signal, signals <-chan os.Signal, ticks <-chan time.Tim
 	}
 }
 
-// Interruptible runs do with a context that the first interrupt ends; the second
-// ends the program. An error of do after an interrupt is a *SignalError.
+// Interruptible calls do with a context that the first interrupt cancels. A second interrupt exits the program. If do
+// fails after an interrupt, the error is a *SignalError.
 func Interruptible(ctx context.Context, do func(context.Context) error) error {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 	signals := make(chan os.Signal, 2)
-	// A terminal that goes away is an interrupt too: commands of listen --exec have
-	// process groups of their own and would outlive it.
+	// SIGHUP is an interrupt too. Commands of "listen --exec" run in their own process groups, and would otherwise
+	// outlive the terminal.
 	signal.Notify(signals, os.Interrupt, syscall.SIGTERM)
-	if !signal.Ignored(syscall.SIGHUP) { // as under nohup
+	if !signal.Ignored(syscall.SIGHUP) { // nohup ignores it
 		signal.Notify(signals, syscall.SIGHUP)
 	}
 	defer signal.Stop(signals)
 	done := make(chan struct{})
 	defer close(done)
-	go func() { // ended by done
+	go func() { // exits when done is closed
 		select {
 		case s := <-signals:
 			cancel(&SignalError{Signal: s})
 			SkipEchoes(s, signals, done)
-			signal.Stop(signals) // the next one ends the program
+			signal.Stop(signals) // the next signal kills the program
 		case <-done:
 		}
 	}()
@@ -91,7 +92,7 @@ func Interruptible(ctx context.Context, do func(context.Context) error) error {
 	return err
 }
 
-// Timed is Interruptible within the value of --timeout.
+// Timed is like Interruptible, but also applies timeout, the value of --timeout.
 func Timed(ctx context.Context, timeout time.Duration, do func(context.Context) error) error {
 	if timeout <= 0 {
 		return Usage("--timeout is %v; it must be greater than 0", timeout)

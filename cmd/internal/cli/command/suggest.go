@@ -10,9 +10,9 @@ import (
 	"github.com/parley-mesh/parley/internal/text/suggest"
 )
 
-// This file chooses the spelling suggestions for unknown commands, flags and keys. None of them is ever dangerous.
+// This file chooses the spelling suggestions for unknown commands, flags and keys. It never suggests a dangerous one.
 
-// commandHint returns the end of the error for an unknown word where one of commands or folded was expected.
+// commandHint returns the hint to append to an unknown-command error. The candidates are commands and folded.
 func commandHint(word string, commands []*Command, folded map[string]*Command, otherwise string) string {
 	var safe []string
 	for _, c := range commands {
@@ -49,7 +49,7 @@ func (e unknownFlag) meansJSON() bool {
 	return strings.EqualFold(e.value, "json") && slices.Contains([]string{"format", "f", "output", "out", "o", "output-format"}, e.name)
 }
 
-// keyHint returns the end of the error for an unknown key, which is given in its canonical spelling.
+// keyHint returns the hint to append to an unknown-key error. key is in canonical form.
 func (s schema) keyHint(key string) string {
 	table, name, _ := strings.Cut(key, ".")
 	for _, t := range s.tables {
@@ -91,5 +91,5 @@ func (s schema) similarKey(key string) string {
 	return ""
 }
 
-// soundsDangerous matches the names and descriptions for which [Program.Check] requires the mark Dangerous.
+// soundsDangerous matches the names and descriptions that [Program.Check] requires to be marked Dangerous.
 var soundsDangerous = regexp.MustCompile(`^(force|yes|insecure|unsafe|forget|remove|delete|drop|discard|purge|reset|replace|overwrite|revoke|dismiss|cancel|leave)\b`)

@@ -26,14 +26,14 @@ func DecodeText(b []byte) (string, error) {
 // windowsLineEnding also matches the CR CR LF of a file that was converted twice.
 var windowsLineEnding = regexp.MustCompile(`\r+\n`)
 
-// canonicalKey returns the spelling under which the schema lists a key or table: underscores count as dashes.
+// canonicalKey returns the schema's spelling of a key or table name, with dashes instead of underscores.
 func canonicalKey(typed string) string { return strings.ReplaceAll(typed, "_", "-") }
 
 // rawValues maps canonical keys to their values as TOML decodes them.
 type rawValues map[string]rawValue
 
 type rawValue struct {
-	typed string // the key as the file spells it
+	typed string // the key as spelled in the file
 	list  []any  // a single value is a list of one
 }
 
@@ -41,7 +41,7 @@ type rawValue struct {
 type document struct {
 	top    rawValues // by "name" or "table.name"
 	tables map[string][]rawValues
-	typed  map[string]string // the names of tables as the file spells them
+	typed  map[string]string // each array's name as spelled in the file
 }
 
 // decode decodes text. The table [agent] counts as the top level.
@@ -119,7 +119,7 @@ func (r rawValues) add(label, prefix string, table map[string]any) error {
 	return nil
 }
 
-// explainSyntax adds a cure to the parser's error about text.
+// explainSyntax adds advice to a TOML syntax error in text.
 func explainSyntax(text string, err error) error {
 	bad, ok := errors.AsType[toml.ParseError](err)
 	if !ok {
@@ -136,7 +136,7 @@ func explainSyntax(text string, err error) error {
 // windowsPath matches a value in double quotes with a backslash that escapes no quote.
 var windowsPath = regexp.MustCompile(`=[^'"]*"[^"]*\\[^"]`)
 
-// adviceForLine guesses what is wrong with a line that the parser has rejected.
+// adviceForLine guesses how to fix a line that the parser rejected.
 func adviceForLine(line string, before []string) string {
 	switch {
 	case !utf8.ValidString(line):
@@ -169,9 +169,9 @@ func repeatsKey(line string, before []string) bool {
 
 var tomlToken = regexp.MustCompile(`[\w.+-]+`)
 
-// maskRespeltNumbers replaces by nan each number that prints differently from how
-// it is written, such as 1.10 or 0x10. The decoder does not keep a number's
-// spelling; decoding the masked document shows which keys would lose theirs.
+// maskRespeltNumbers replaces with nan each number that would print differently from how it is written, such as 1.10
+// or 0x10. The decoder does not keep a number's spelling, so decoding the masked document reveals which keys are
+// affected.
 func maskRespeltNumbers(doc string) string {
 	return tomlToken.ReplaceAllStringFunc(doc, func(token string) string {
 		var number any

@@ -7,7 +7,7 @@ import (
 	"github.com/parley-mesh/parley/internal/storage/fsutil"
 )
 
-// maxTOMLFile limits a configuration or a context. docs/reference/limits.md lists it.
+// maxTOMLFile limits the size of a configuration or context file. docs/reference/limits.md lists it.
 const maxTOMLFile = 1 * fsutil.MiB
 
 // Package toml copies the whole path of a key for each of its parts, and recurses into arrays.
@@ -18,7 +18,7 @@ const (
 	maxTOMLKeys  = 10_000 // keys, tables and arrays
 )
 
-// tomlPath measures the way from the top of a document to a value.
+// tomlPath measures the key path from the top of a document to a value.
 type tomlPath struct{ depth, bytes int }
 
 func (p tomlPath) plus(q tomlPath) tomlPath { return tomlPath{p.depth + q.depth, p.bytes + q.bytes} }
@@ -31,7 +31,7 @@ func checkTOMLLimits(doc string) error {
 		value    tomlPath   // of the value that comes next
 		word     tomlPath   // the dots and bytes since the last delimiter
 		inHeader bool
-		assigned bool // the line has had its =
+		assigned bool // the line's = has been seen
 		keys     int
 	)
 	for i := 0; i < len(doc); i++ {
@@ -91,7 +91,7 @@ func checkTOMLLimits(doc string) error {
 	return nil
 }
 
-// tomlExcess names the limit that is exceeded, if any.
+// tomlExcess describes the limit that is exceeded, or returns "".
 func tomlExcess(value tomlPath, depth, keys int) string {
 	switch {
 	case depth > maxTOMLDepth:
