@@ -28,7 +28,7 @@ func (s *Server) createOrJoin() (err error) {
 	}
 	importedAt, suspects := time.Now(), make(map[string]bool)
 	s.setLocal(localState{isEmpty: imported == nil, canImport: imported != nil})
-	for s.pause() {
+	for s.awaitReports() {
 		view := s.view()
 		if leader := view.leader(); imported == nil && leader != nil {
 			return s.startEmpty(leader.Lineage, "")
@@ -91,7 +91,7 @@ func (s *Server) rejoin(cause error) error {
 // joinNextLeader reports the problem p until there is a leader, and then replaces the server's files.
 func (s *Server) joinNextLeader(p problem) error {
 	s.setProblem(p)
-	for s.pause() {
+	for s.awaitReports() {
 		if leader := s.view().leader(); leader != nil {
 			return s.startEmpty(leader.Lineage, p.Text)
 		}

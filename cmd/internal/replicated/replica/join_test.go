@@ -97,7 +97,7 @@ func TestServerStartsRaftOnlyAfterAPeerCouldReportARollback(t *testing.T) {
 
 func TestServerLeavesItsFilesOnlyForAReason(t *testing.T) {
 	const stays, leaves = false, true
-	s := &Server{name: "a", quiet: ratelog.NewLimited(silent, 1, time.Minute)}
+	s := &Server{name: "a", limitedLog: ratelog.NewLimited(silent, 1, time.Minute)}
 	mustLeave := func(v *view) bool {
 		s.cfg.Servers = v.self.Servers
 		return s.checkStanding(v, nil, 0) != nil

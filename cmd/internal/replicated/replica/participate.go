@@ -42,11 +42,11 @@ func (s *Server) vote(store *raftstore.Store) (next func() error, err error) {
 		if view.isComplete && len(view.reports) > 1 && !view.isRecovering {
 			break
 		}
-		if !s.pause() {
+		if !s.awaitReports() {
 			return nil, nil
 		}
 	}
-	v, err := startVoter(&s.cfg, store, s.quiet)
+	v, err := startVoter(&s.cfg, store, s.limitedLog)
 	if err != nil {
 		return nil, err
 	}
@@ -68,7 +68,7 @@ func (s *Server) vote(store *raftstore.Store) (next func() error, err error) {
 			v.growth.Store(leader.Growth)
 		}
 		if p := v.diskProblem(); p != (problem{}) {
-			s.quiet.Warn("this outbox server has a problem", "problem", p.Text, "remedy", p.Remedy)
+			s.limitedLog.Warn("this outbox server has a problem", "problem", p.Text, "remedy", p.Remedy)
 		}
 		if v.hasCaughtUp(view) {
 			s.hasCaughtUp.Store(true)

@@ -73,7 +73,7 @@ func (s *Server) managePolls() {
 			}
 		}
 		s.mu.Unlock()
-		if !s.pause() {
+		if !s.awaitReports() {
 			return
 		}
 	}

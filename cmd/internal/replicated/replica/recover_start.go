@@ -111,7 +111,7 @@ func (s *Server) checkRecovery(c *Copy) *refusal {
 // been compared, or until this server closes.
 func (s *Server) findLaterCopy(known []string, own raftstore.Position) *refusal {
 	started := time.Now()
-	for s.pause() {
+	for s.awaitReports() {
 		reports, awaited := s.pollOthers(known, pollRequest{Lineage: raftstore.Lineage{ID: own.ID}})
 		if r := compareCopies(own, reports); r != nil {
 			return r

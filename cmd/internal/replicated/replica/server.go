@@ -52,11 +52,11 @@ type Config struct {
 
 // Server is one server of a replicated outbox. It never stops the agent: it reports failures in its status, and retries.
 type Server struct {
-	cfg   Config
-	name  string
-	dir   directory
-	lock  *filelock.Lock
-	quiet *ratelog.Log
+	cfg        Config
+	name       string
+	dir        directory
+	lock       *filelock.Lock
+	limitedLog *ratelog.Log
 
 	started     time.Time
 	hasCaughtUp atomic.Bool // once since it started
@@ -101,7 +101,7 @@ func Start(cfg Config) (*Server, error) {
 		cfg.sync, cfg.freeSpace = raftstore.Sync, fsutil.FreeSpace
 	}
 	s := &Server{cfg: cfg, name: cfg.Cluster.Name(), dir: newDirectory(cfg.Dir), peers: make(map[string]*peer)}
-	s.quiet, s.started = ratelog.NewLimited(cfg.Logger, 1, time.Minute), time.Now()
+	s.limitedLog, s.started = ratelog.NewLimited(cfg.Logger, 1, time.Minute), time.Now()
 	if err := cfg.Mail.Reserve(protocol.TopicReplica, s.answerPoll); err != nil {
 		return nil, err
 	}
@@ -225,11 +225,11 @@ func (s *Server) setProblem(p problem) {
 	s.problem = p
 	s.mu.Unlock()
 	if isNew && p.Text != "" { // a server with a full disk meets the same problem at every retry
-		s.quiet.Line(p.Text, slog.LevelError, "this outbox server has a problem", "problem", p.Text, "remedy", p.Remedy)
+		s.limitedLog.Line(p.Text, slog.LevelError, "this outbox server has a problem", "problem", p.Text, "remedy", p.Remedy)
 	}
 }
 
 func (s *Server) isListed() bool { return slices.Contains(s.cfg.Servers, s.name) }
 
-// pause waits for new reports. It returns false if the server is closing.
-func (s *Server) pause() bool { return await.Sleep(s.ctx, pollInterval/2) }
+// awaitReports waits for new reports. It returns false if the server is closing.
+func (s *Server) awaitReports() bool { return await.Sleep(s.ctx, pollInterval/2) }

@@ -29,7 +29,7 @@ func TestEveryFailureHasARemedy(t *testing.T) {
 func TestProblemIsLoggedWhenItAppears(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var log logBuffer
-		s := &Server{quiet: ratelog.NewLimited(slog.New(slog.NewTextHandler(&log, nil)), 1, time.Minute)}
+		s := &Server{limitedLog: ratelog.NewLimited(slog.New(slog.NewTextHandler(&log, nil)), 1, time.Minute)}
 		for _, text := range []string{"", "full", "full", "", "full"} {
 			s.setProblem(problem{Text: text})
 			time.Sleep(time.Hour)

@@ -7,9 +7,9 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// slowPatience is how long a leader with a slow disk waits before it hands over. It outlasts a brief stall, and lets the
+// slowDiskTimeout is how long a leader with a slow disk waits before it hands over. It outlasts a brief stall, and lets the
 // followers measure their disks again in case those have become slow too.
-const slowPatience = 10 * time.Second
+const slowDiskTimeout = 10 * time.Second
 
 // maxSyncTime returns the sync time above which a disk is slow. Elections become unreliable at the election timeout.
 func (c *Config) maxSyncTime() time.Duration { return c.Timeout * 4 / 5 }
@@ -38,12 +38,12 @@ func (v *view) isBottleneck(limit time.Duration) bool {
 	return fast > len(voters)/2
 }
 
-// shouldYield reports whether this leader has been the bottleneck for slowPatience.
+// shouldYield reports whether this leader has been the bottleneck for slowDiskTimeout.
 func (v *voter) shouldYield(view *view) bool {
 	if !view.self.isLeader() || !view.isBottleneck(v.cfg.maxSyncTime()) {
 		v.lastAdequate = time.Now()
 	}
-	return time.Since(v.lastAdequate) >= slowPatience
+	return time.Since(v.lastAdequate) >= slowDiskTimeout
 }
 
 // StoreLogs answers heartbeats while Raft's main loop waits for the disk. Otherwise, a leader whose followers are all slow

@@ -80,7 +80,7 @@ func TestLeaderStaysWithoutAFastMajority(t *testing.T) {
 				leader, followers := l.awaitHealthy()
 				term := l.servers[leader].Status().Term
 				l.slowDown(700*time.Millisecond, append([]string{leader}, followers...)[:slow]...)
-				failed := l.keepStoring(3*slowPatience, 15*time.Second)
+				failed := l.keepStoring(3*slowDiskTimeout, 15*time.Second)
 				if now := l.servers[leader].Status(); failed > 0 || now.Leader != leader || now.Term != term {
 					t.Errorf("%d stores failed; %s led in term %d, and now reports %+v", failed, leader, term, now)
 				}
