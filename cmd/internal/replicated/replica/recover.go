@@ -16,10 +16,10 @@ import (
 // Copy describes what can be recovered from the files of one server.
 type Copy struct {
 	Servers    []string  `json:"servers"`
-	Generation time.Time `json:"generation"` // the best copy has the latest generation, then term, and then index
+	Generation time.Time `json:"generation"` // copies rank by generation, then term, then index
 	Term       uint64    `json:"term"`
 	Index      uint64    `json:"index"`
-	LastWrite  time.Time `json:"last_write"`       // a server that was catching up lacks earlier changes too
+	LastWrite  time.Time `json:"last_write"`       // a server that was catching up may also lack earlier changes
 	Damage     string    `json:"damage,omitempty"` // why later entries are unreadable
 
 	lineage  raftstore.Lineage
@@ -28,7 +28,8 @@ type Copy struct {
 }
 
 // Recover examines the files of a stopped server. With confirm, it also makes the next [Server] in dir start a new
-// generation from them. Leaving that to the agent keeps the files owned by its user, and lets a backup change its node.
+// generation from them. Leaving that step to the agent keeps the files owned by the agent's user, and lets a backup
+// be restored on a different node.
 //
 // The error wraps filelock.ErrLocked if an agent is using dir.
 func Recover(dir string, confirm bool) (*Copy, error) {

@@ -16,12 +16,12 @@ import (
 // slowOpening is how long a recovery waits for another server's files before it reports that.
 const slowOpening = 30 * time.Second
 
-// refusal is the reason not to recover. It replaces the time in recoverFile, so that a later restart cannot complete the
-// recovery while the other server is down.
+// A refusal records why a recovery must not proceed. It replaces the time in recoverFile, so that a later restart
+// cannot complete the recovery while the other server is down.
 type refusal struct {
 	Server string `json:"server"`
 
-	// If none of these is set, the server has a leader.
+	// If none of these is set, the reason is that the server has a leader.
 	IsAhead   bool `json:"ahead,omitempty"`
 	IsTooOld  bool `json:"too_old,omitempty"` // see report.hidesPosition
 	IsUnknown bool `json:"unknown,omitempty"` // see findUnknownServer
@@ -134,7 +134,8 @@ func (s *Server) findLaterCopy(known []string, own raftstore.Position) *refusal 
 	return nil
 }
 
-// compareCopies returns nil unless a server has a leader, or may be ahead. It chooses the server that is furthest ahead.
+// compareCopies returns a refusal if a server has a leader or may be ahead of own. It picks the server that is
+// furthest ahead.
 func compareCopies(own raftstore.Position, reports map[string]*report) (found *refusal) {
 	latest := own
 	for name, r := range reports {
@@ -170,8 +171,8 @@ func (s *Server) findUnknownServer(known []string) *refusal {
 	return nil
 }
 
-// pollOthers returns the reports of the other named servers that respond. silent is one that is alive, but has neither
-// sent a report nor declined the poll.
+// pollOthers returns the reports of the other named servers that respond. silent is the name of a server that is
+// alive but has neither sent a report nor declined the poll, if there is one.
 func (s *Server) pollOthers(names []string, req pollRequest) (reports map[string]*report, silent string) {
 	replies, errs := make([]*report, len(names)), make([]error, len(names))
 	var polls sync.WaitGroup

@@ -10,7 +10,7 @@ import (
 	"github.com/parley-mesh/parley/cmd/internal/replicated/raftstore"
 )
 
-// report is what a server tells the others about itself.
+// A report is the state that a server returns to the polls of the others.
 type report struct {
 	Version      int      `json:"version,omitempty"` // see pollVersion
 	Servers      []string `json:"servers"`           // its --outbox-at; empty once it has retired
@@ -28,7 +28,7 @@ type report struct {
 	Voter       raft.ServerID     `json:"voter,omitempty"`
 	Run         uint64            `json:"run,omitempty"`
 	Records     int64             `json:"records,omitempty"`
-	Idle        time.Duration     `json:"idle_ns,omitempty"`         // since it stored the last change; 0 if its log has none
+	Idle        time.Duration     `json:"idle_ns,omitempty"`         // time since it stored the last change; 0 if its log has none
 	SnapshotAge time.Duration     `json:"snapshot_age_ns,omitempty"` // see snapshotAge
 	SyncTime    time.Duration     `json:"sync_ns,omitempty"`         // 0 if unknown
 
@@ -50,7 +50,7 @@ func (r *report) isLeader() bool { return r.Voter != "" && r.Leader == r.Voter }
 // names returns the servers in the reporter's list or in its Raft configuration, sorted.
 func (r *report) names() []string { return union(r.Servers, nodesOf(r.Members)) }
 
-// witness records how much a voter has written, so that it can detect a rollback of its disk.
+// A witness records how much a peer has written, so that the peer can detect a rollback of its own disk.
 type witness struct {
 	Voter   raft.ServerID `json:"voter"`
 	Run     uint64        `json:"run"`

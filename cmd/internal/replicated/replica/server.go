@@ -27,7 +27,7 @@ import (
 
 // Config configures a [Server]. All exported fields are required.
 type Config struct {
-	Dir     string   // of the shared outbox
+	Dir     string   // directory of the shared outbox
 	Servers []string // sorted; a node that is not listed serves until it has been replaced
 
 	Cluster *cluster.Node
@@ -59,7 +59,7 @@ type Server struct {
 	limitedLog *ratelog.Log
 
 	started     time.Time
-	hasCaughtUp atomic.Bool // once since it started
+	hasCaughtUp atomic.Bool // it has caught up at least once since it started
 
 	ctx    context.Context
 	cancel context.CancelFunc
@@ -68,7 +68,7 @@ type Server struct {
 	mu         sync.Mutex
 	local      localState
 	problem    problem
-	closedAt   raftstore.Position // of the files while the store is not open
+	closedAt   raftstore.Position // position of the files while the store is not open
 	peers      map[string]*peer
 	successor  raftstore.Lineage // a newer generation that has polled this server
 	progress   progress
@@ -141,7 +141,7 @@ func (s *Server) run() {
 	}
 }
 
-// runOnce does what the files on disk call for. It returns nil when they have to be examined again.
+// runOnce acts on the current state of the files. It returns nil when they have to be examined again.
 func (s *Server) runOnce() (err error) {
 	s.unlock() // the directory may have been deleted
 	if s.lock, err = s.dir.lock(); err != nil {
@@ -231,5 +231,5 @@ func (s *Server) setProblem(p problem) {
 
 func (s *Server) isListed() bool { return slices.Contains(s.cfg.Servers, s.name) }
 
-// awaitReports waits for new reports. It returns false if the server is closing.
+// awaitReports sleeps until new reports may have arrived. It returns false if the server is closing.
 func (s *Server) awaitReports() bool { return await.Sleep(s.ctx, pollInterval/2) }

@@ -7,8 +7,8 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// slowDiskTimeout is how long a leader with a slow disk waits before it hands over. It outlasts a brief stall, and lets the
-// followers measure their disks again in case those have become slow too.
+// slowDiskTimeout is how long a leader with a slow disk waits before it hands over. It outlasts a brief stall, and
+// lets the followers measure their disks again in case those have become slow too.
 const slowDiskTimeout = 10 * time.Second
 
 // maxSyncTime returns the sync time above which a disk is slow. Elections become unreliable at the election timeout.
@@ -24,7 +24,7 @@ func slowDiskProblem(syncTime, limit time.Duration) problem {
 // isBottleneck reports whether this server's disk is slow, and a majority could commit much faster without it. With fewer
 // fast voters, the election and every later commit would still wait for a slow disk.
 //
-// A server that reports no sync time counts as fast. Such a version never hands the leadership back.
+// A server that reports no sync time counts as fast. It runs an older version, which never hands the leadership back.
 func (v *view) isBottleneck(limit time.Duration) bool {
 	if v.self.SyncTime <= limit {
 		return false
@@ -46,8 +46,9 @@ func (v *voter) shouldYield(view *view) bool {
 	return time.Since(v.lastAdequate) >= slowDiskTimeout
 }
 
-// StoreLogs answers heartbeats while Raft's main loop waits for the disk. Otherwise, a leader whose followers are all slow
-// would step down at every commit. The replies change no state, and only extend the lease, on which no read depends.
+// StoreLogs also answers heartbeats while Raft's main loop waits for the disk. Otherwise, a leader whose followers
+// are all slow would step down at every commit. The replies change no state, and only extend the lease, on which no
+// read depends.
 func (l guardedLog) StoreLogs(entries []*raft.Log) error {
 	t := l.voter.transport
 	t.NetworkTransport.SetHeartbeatHandler(t.answerHeartbeat)

@@ -83,10 +83,10 @@ type stateMachine struct {
 	fail    context.CancelCauseFunc
 
 	applied atomic.Uint64 // the index of the last command
-	size    atomic.Int64  // of the contents
+	size    atomic.Int64  // size of the contents
 
 	mu      sync.Mutex
-	journal *journal // of this server's current term as the leader, or nil
+	journal *journal // set while this server is the leader
 }
 
 func (m *stateMachine) setJournal(j *journal) {

@@ -68,7 +68,8 @@ func (s *Server) Generation() int64 {
 	return s.local.store.Stats().Lineage.Generation
 }
 
-// Redirect returns the leader, if this server knows one. It also explains why a caller that finds no leader has failed.
+// Redirect returns the leader, if this server knows one, and the reason and remedy to report if the caller cannot
+// reach any leader.
 func (s *Server) Redirect() (leader, reason, remedy string) {
 	view := s.view()
 	if len(view.self.Servers) == 0 {

@@ -16,13 +16,14 @@ import (
 	"github.com/parley-mesh/parley/unicast"
 )
 
-// This file keeps lists that have no server in common from creating two outboxes.
+// This file prevents two disjoint lists of servers from creating two outboxes.
 
 // surveyBatch is how many members are polled concurrently.
 const surveyBatch = 32
 
-// findOtherOutbox asks every live member whether it hosts an outbox, or is about to create one. It records in suspects
-// the members that have not denied that. Those must respond even after they have failed, which may be a partition.
+// findOtherOutbox asks every live member whether it hosts an outbox, or is about to create one. It records in
+// suspects the members that have not denied that. A suspect must respond even if it is later listed as failed,
+// because it may only be partitioned.
 func (s *Server) findOtherOutbox(suspects map[string]bool) problem {
 	members := slices.DeleteFunc(s.cfg.Cluster.Members(), func(m cluster.Member) bool {
 		mustRespond := m.Status == cluster.Alive || m.Status == cluster.Failed && suspects[m.Name]

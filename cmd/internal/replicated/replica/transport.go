@@ -13,9 +13,9 @@ import (
 )
 
 const (
-	rpcTimeout    = 5 * time.Second // without progress
+	rpcTimeout    = 5 * time.Second // time without progress
 	idleConns     = 2               // for each peer: one for heartbeats, and one for entries
-	maxBatchBytes = 1 << 20         // unless the batch is a single entry
+	maxBatchBytes = 1 << 20         // a single entry may exceed it
 )
 
 // transport adapts raft.NetworkTransport to large entries and to routine restarts.

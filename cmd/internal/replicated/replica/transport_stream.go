@@ -29,7 +29,7 @@ type streamLayer struct {
 	network *netconn.Network
 	id      raft.ServerID
 	running context.Context
-	healthy context.Context // of the store
+	healthy context.Context // the store's health
 }
 
 func (l *streamLayer) Addr() net.Addr { return &netconn.Addr{Node: string(l.id)} }
@@ -61,7 +61,7 @@ type stream struct {
 	isInRequest bool      // a request has been read in part, or not answered yet
 }
 
-// Read limits the pauses within an incoming request, because Raft does not vote while it is receiving a snapshot.
+// Read applies a timeout within an incoming request, because Raft does not vote while it is receiving a snapshot.
 func (s *stream) Read(b []byte) (int, error) {
 	if s.deadline.IsZero() {
 		var limit time.Time

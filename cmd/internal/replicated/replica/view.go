@@ -12,7 +12,7 @@ import (
 // view is the latest report of each server, from which this server makes its decisions.
 type view struct {
 	self         *report
-	reports      map[string]*report // of the servers that respond, including this one
+	reports      map[string]*report // reports of the servers that respond, including this one
 	lag          map[string]uint64
 	isComplete   bool // every server has been polled at least once
 	isRecovering bool // a server is about to start a new generation

@@ -38,16 +38,16 @@ type voter struct {
 	fail    context.CancelCauseFunc
 	tasks   sync.WaitGroup
 
-	leadership   *leadership // belongs to the goroutine of Server.run
-	stableTerm   uint64      // likewise; the last term that had a leader
-	lastAdequate time.Time   // likewise; see shouldYield
-	catchUpIndex uint64      // likewise; see hasCaughtUp
+	leadership   *leadership // this and the next three fields belong to the goroutine of Server.run
+	stableTerm   uint64      // the last term that had a leader
+	lastAdequate time.Time   // see shouldYield
+	catchUpIndex uint64      // see hasCaughtUp
 	isServing    atomic.Bool
 	keepsLog     atomic.Bool // a follower is catching up, and would have to start again after a compaction
 
 	budget   atomic.Int64 // the free disk space plus the size of the files
 	capacity atomic.Int64 // of a majority; see view.capacity
-	growth   atomic.Int64 // the space that the leader sets aside for the stored jobs
+	growth   atomic.Int64 // the space that the leader reserves for stored jobs
 }
 
 func startVoter(cfg *Config, store *raftstore.Store, quiet *ratelog.Log) (*voter, error) {
@@ -114,8 +114,9 @@ func (v *voter) adaptElectionTimeout(self *report) {
 	_ = v.raft.ReloadConfig(settings) // these values are valid
 }
 
-// guardedLog notices when the leader overwrites committed entries, which takes an undetected restore of another server.
-// Raft assumes that this never happens, and would leave this server with contents that no other has.
+// guardedLog detects when the leader overwrites committed entries, which can happen only after an undetected restore
+// of another server. Raft assumes that this never happens, and would leave this server with contents that no other
+// has.
 type guardedLog struct {
 	*raftstore.Store
 	voter *voter

@@ -42,7 +42,7 @@ func NewClient(running context.Context, servers []string, transport Transport, l
 // Close stops searching for the leader. Call it after the transport has shut down.
 func (c *Client) Close() { c.finder.close() }
 
-// Put implements Store. However often the request is repeated, it stores at most one job.
+// Put implements Store. It stores at most one job, however often it has to repeat the request.
 func (c *Client) Put(ctx context.Context, m Message, body []byte, extra wiring.PutOptions) (string, error) {
 	// JSON would silently replace invalid UTF-8.
 	if err := cmp.Or(codec.ValidGroup(m.To), codec.ValidTopic(m.Topic), codec.ValidKey(m.Key)); err != nil {
@@ -151,7 +151,7 @@ func (c *Client) responseTime() time.Duration {
 	return limit
 }
 
-// putSession numbers the stores of one Client; see wiring.PutRequest.
+// putSession numbers the Put calls of one Client; see wiring.PutRequest.
 type putSession struct {
 	id uint64
 

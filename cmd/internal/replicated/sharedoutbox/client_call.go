@@ -18,7 +18,8 @@ import (
 	"github.com/parley-mesh/parley/unicast"
 )
 
-// maxCallTime limits the retries of one call. It is well below the time for which the host recognizes a repeated store.
+// maxCallTime limits the retries of one call. It is well below the time for which the host deduplicates a repeated
+// Put.
 const maxCallTime = time.Hour
 
 // failure describes the unsuccessful attempts of a call.
@@ -108,7 +109,7 @@ func mayHaveRun(req *request, err error) bool {
 		return false
 	}
 	if fault, ok := errors.AsType[*api.Fault](err); ok {
-		// Only the fault of a store has an outcome. Any other call may have been interrupted during its commit.
+		// Only the fault of a Put has an outcome. Any other call may have been interrupted during its commit.
 		return fault.Outcome == api.Unknown || req.Op != opPut && fault.Code == api.CodeUnavailable
 	}
 	failure, ok := errors.AsType[*unicast.Error](err)

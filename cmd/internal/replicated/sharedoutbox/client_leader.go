@@ -23,7 +23,7 @@ const (
 	minProbeInterval = 25 * time.Millisecond
 	maxProbeInterval = 500 * time.Millisecond
 
-	maxKnownServers = 16 // including those that only redirects have named
+	maxKnownServers = 16 // including servers that are known only from redirects
 )
 
 var errLeaderChanged = errors.New("another server became the leader")
@@ -37,8 +37,9 @@ type route struct {
 	replace context.CancelFunc
 }
 
-// leaderFinder tracks which server is the leader. It probes all servers concurrently, but only while calls are failing or
-// slow. Calls wait for the result instead of trying each server, so without a leader they are certainly not delivered.
+// leaderFinder tracks which server is the leader. It probes all servers concurrently, but only while calls are
+// failing or slow. Calls wait for the result instead of trying each server, so a call that finds no leader is known
+// not to have been delivered.
 type leaderFinder struct {
 	listed []string
 	ping   pingFunc
@@ -62,9 +63,9 @@ type pingFunc func(ctx context.Context, host string, previous time.Duration) (*r
 type probeState struct {
 	isRunning bool
 	next      time.Time
-	reply     *reply // to the last probe; nil if there was none
+	reply     *reply // reply to the last probe, or nil
 	err       error
-	duration  time.Duration // of the last probe; only the running probe uses it
+	duration  time.Duration // duration of the last probe; only the running probe uses it
 }
 
 func newLeaderFinder(listed []string, ping pingFunc, log *slog.Logger) *leaderFinder {
@@ -220,15 +221,16 @@ func (f *leaderFinder) probe(name string, p *probeState) {
 	f.found.Notify()
 }
 
-// acceptsSingleHostLocked reports whether a listed node may serve without replication. That is right while a single host is
-// growing to three servers, but not for a server that was rebuilt with an outdated flag.
+// acceptsSingleHostLocked reports whether a listed node may serve without replication. That is correct while a single
+// host is being expanded to three servers, but not for a server that was rebuilt with an outdated flag.
 func (f *leaderFinder) acceptsSingleHostLocked() bool {
 	return f.generation == 0 && !slices.ContainsFunc(slices.Collect(maps.Values(f.servers)), func(p *probeState) bool {
 		return p.reply == nil && p.err == nil || p.reply != nil && p.reply.Generation != 0
 	})
 }
 
-// explain returns a server's own account of why there is no leader, or else lists the servers that do not respond.
+// explain returns a server's own explanation of why there is no leader, or else lists the servers that do not
+// respond.
 func (f *leaderFinder) explain() *redirect {
 	f.mu.Lock()
 	defer f.mu.Unlock()

@@ -177,8 +177,8 @@ func (h *Host) seesAllTopics(ctx context.Context) bool {
 	return h.policy.Allows(ctx, api.KindOutbox, "")
 }
 
-// redact returns why without the similar topics that a worker has suggested according to the host's rights, unless the
-// caller may see all topics. plain is that shorter text, or empty if why has no suggestion.
+// redact removes a worker's suggestions of similar topics from why, unless the caller may see all topics, because the
+// worker chose them according to the host's rights. plain is why without the suggestions, or empty if it has none.
 func (h *Host) redact(ctx context.Context, why, plain string) string {
 	if plain == "" || h.seesAllTopics(ctx) {
 		return why
