@@ -11,8 +11,8 @@ import (
 	"time"
 )
 
-// patience is the time after which a wait for the browser fails the test.
-const patience = 3 * time.Minute
+// browserTimeout is the time after which a wait for the browser fails the test.
+const browserTimeout = 3 * time.Minute
 
 // Browser is one tab of a headless Chromium, driven by the DevTools protocol over pipes.
 // An exception, a dialog or a violation of the content policy fails the test.
@@ -88,7 +88,7 @@ func (b *Browser) Call(method string, params Object) Reply {
 	b.Check(err)
 	_, err = b.commands.Write(append(encoded, 0))
 	b.Check(err)
-	b.Check(b.replies.SetReadDeadline(time.Now().Add(patience)))
+	b.Check(b.replies.SetReadDeadline(time.Now().Add(browserTimeout)))
 	for {
 		line, err := b.reader.ReadString(0)
 		b.Check(err)
@@ -118,7 +118,7 @@ func (b *Browser) Eval(script string) any {
 // Shows waits until the visible text of an element contains want.
 func (b *Browser) Shows(selector, want string) {
 	b.Helper()
-	for end := time.Now().Add(patience); ; time.Sleep(100 * time.Millisecond) {
+	for end := time.Now().Add(browserTimeout); ; time.Sleep(100 * time.Millisecond) {
 		got, _ := b.Eval("document.querySelector('" + selector + "')?.innerText").(string)
 		if strings.Contains(got, want) {
 			return

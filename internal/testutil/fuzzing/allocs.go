@@ -36,21 +36,21 @@ func LibraryAllocs(t testing.TB, input int, f func()) {
 // AllocsWithin is Allocs for a limit of another kind, in bytes.
 func AllocsWithin(t testing.TB, limit int, f func()) {
 	t.Helper()
-	if roughly(f) <= uint64(limit) || raceEnabled {
+	if estimateAllocs(f) <= uint64(limit) || raceEnabled {
 		return
 	}
 	least := uint64(math.MaxUint64)
 	for range tries {
-		if least = min(least, exactly(f)); least <= uint64(limit) {
+		if least = min(least, measureAllocs(f)); least <= uint64(limit) {
 			return
 		}
 	}
 	t.Errorf("%d bytes allocated, and the limit is %d", least, limit)
 }
 
-// roughly is quick. The runtime counts small objects when it has a page full of them: some of
+// estimateAllocs is quick. The runtime counts small objects when it has a page full of them: some of
 // those before f count as f's, and some of f's do not.
-func roughly(f func()) uint64 {
+func estimateAllocs(f func()) uint64 {
 	sample := []metrics.Sample{{Name: "/gc/heap/allocs:bytes"}}
 	metrics.Read(sample)
 	before := sample[0].Value.Uint64()
@@ -59,8 +59,8 @@ func roughly(f func()) uint64 {
 	return sample[0].Value.Uint64() - before
 }
 
-// exactly stops the world twice.
-func exactly(f func()) uint64 {
+// measureAllocs stops the world twice.
+func measureAllocs(f func()) uint64 {
 	var before, after runtime.MemStats
 	runtime.ReadMemStats(&before)
 	f()

@@ -22,13 +22,13 @@ type ack struct {
 func (s *stream) expectAckLocked(g segment, now time.Time) {
 	s.countAcksLocked(now)
 	back := s.peer.way
-	due := now.Add(latency + back.now.Latency + back.backlog())
+	due := now.Add(latency + back.fault.Latency + back.backlog())
 	s.returning = append(s.returning, ack{due, len(g.data), due.Sub(g.sent)})
 }
 
 // countAcksLocked takes in the acknowledgements that have arrived by now.
 func (s *stream) countAcksLocked(now time.Time) {
-	if s.peer.way.now.Cut {
+	if s.peer.way.fault.Cut {
 		return
 	}
 	for len(s.returning) > 0 && !s.returning[0].due.After(now) {

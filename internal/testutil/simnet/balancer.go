@@ -9,7 +9,7 @@ import (
 type balancer struct {
 	port     uint16
 	backends []*Host
-	turn     int
+	next     int
 }
 
 // Balance deals the streams to an address on the internet out to a port of the backends, in turn, until end is
@@ -29,11 +29,11 @@ func (n *Network) Balance(at netip.AddrPort, port uint16, backends ...*Host) (en
 // nextLocked returns the backend whose turn it is.
 func (b *balancer) nextLocked() (_ endpoint, ok bool) {
 	for range b.backends {
-		h := b.backends[b.turn]
-		b.turn = (b.turn + 1) % len(b.backends)
+		h := b.backends[b.next]
+		b.next = (b.next + 1) % len(b.backends)
 		for _, c := range h.nics {
 			if !h.off && h.listenerAtLocked(c.prefix.Addr(), b.port) != nil {
-				return endpoint{place: c.place()}, true
+				return endpoint{location: c.location()}, true
 			}
 		}
 	}

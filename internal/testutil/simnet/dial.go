@@ -102,7 +102,7 @@ func (d *dial) mayShareLocked(port uint16) error {
 	})
 	for _, s := range d.p.n.streams {
 		for _, end := range []*stream{s, s.peer} {
-			if end.closed || end.ends.from.place != d.from.place || end.local.Port() != port {
+			if end.closed || end.ends.from.location != d.from.location || end.local.Port() != port {
 				continue
 			}
 			if !end.reusable {
@@ -207,8 +207,8 @@ func (d *dial) send() (s syn, err error) {
 	var lostOut, lostIn bool
 	s.there, lostOut = out.delay(&out.segments)
 	s.back, lostIn = in.delay(&in.segments)
-	admitted := s.to.router || n.hostLocked(s.to.place).admitsLocked(d.from.place, s.port, false)
-	s.arrives = admitted && !lostOut && !lostIn && !out.now.Cut && !in.now.Cut
+	admitted := s.to.router || n.hostLocked(s.to.location).admitsLocked(d.from.location, s.port, false)
+	s.arrives = admitted && !lostOut && !lostIn && !out.fault.Cut && !in.fault.Cut
 	return s, nil
 }
 
@@ -244,7 +244,7 @@ func (d *dial) arrive(s syn) error {
 	if i := slices.IndexFunc(n.opening, d.mirrorsLocked); i >= 0 {
 		return d.crossLocked(n.opening[i], s)
 	}
-	h := n.hostLocked(s.to.place)
+	h := n.hostLocked(s.to.location)
 	l := h.listenerAtLocked(s.to.ip, s.port)
 	switch {
 	case s.to.router && s.to.site.nat != NATRejects:
@@ -260,10 +260,10 @@ func (d *dial) arrive(s syn) error {
 		d.takePortLocked(d.p.host.freePortLocked())
 	}
 	if s.balanced {
-		d.seenAs = netip.AddrPortFrom(d.to.Addr(), n.hostLocked(place{ip: d.to.Addr()}).freePortLocked())
+		d.seenAs = netip.AddrPortFrom(d.to.Addr(), n.hostLocked(location{ip: d.to.Addr()}).freePortLocked())
 	}
 	l.queue = append(l.queue, d.connectLocked(l.p, s))
-	l.came.Signal()
+	l.arrived.Signal()
 	return nil
 }
 
@@ -274,7 +274,7 @@ func (d *dial) mirrorsLocked(other *dial) bool {
 
 // crossLocked completes a simultaneous open.
 func (d *dial) crossLocked(other *dial, s syn) error {
-	admitted := other.p.host.admitsLocked(d.from.place, other.port, false) && d.p.host.admitsLocked(other.from.place, d.port, false)
+	admitted := other.p.host.admitsLocked(d.from.location, other.port, false) && d.p.host.admitsLocked(other.from.location, d.port, false)
 	if !admitted || other.p.killed || !d.p.n.pathLocked(pair{d.from, other.from}).broken.IsZero() {
 		return errDropped
 	}

@@ -26,8 +26,8 @@ type Host struct {
 	traffic   Traffic
 }
 
-// place is an address at a site. The site of the internet is nil.
-type place struct {
+// location is an address at a site. The site of the internet is nil.
+type location struct {
 	site *Site
 	ip   netip.Addr
 }
@@ -38,10 +38,10 @@ type nic struct {
 	prefix netip.Prefix
 }
 
-func (c nic) place() place { return place{c.site, c.prefix.Addr()} }
+func (c nic) location() location { return location{c.site, c.prefix.Addr()} }
 
-// alone returns the network that has no address but ip.
-func alone(ip netip.Addr) netip.Prefix { return netip.PrefixFrom(ip, ip.BitLen()) }
+// hostPrefix returns the network that has no address but ip.
+func hostPrefix(ip netip.Addr) netip.Prefix { return netip.PrefixFrom(ip, ip.BitLen()) }
 
 type firewall struct {
 	admits func(port uint16, udp bool) bool
@@ -52,11 +52,11 @@ func (n *Network) newHostLocked() *Host {
 }
 
 // hostLocked returns the host at a place. An unused address refuses dials on the internet, and is silent at a site.
-func (n *Network) hostLocked(at place) *Host {
+func (n *Network) hostLocked(at location) *Host {
 	h := n.hosts[at]
 	if h == nil {
 		h = n.newHostLocked()
-		h.nics = []nic{{at.site, alone(at.ip)}}
+		h.nics = []nic{{at.site, hostPrefix(at.ip)}}
 		h.vacant = at.site != nil
 		n.hosts[at] = h
 	}
@@ -85,7 +85,7 @@ func (h *Host) AddBridge(addr netip.Prefix) {
 	defer h.n.mu.Unlock()
 	bridge := nic{&Site{n: h.n}, addr}
 	h.bridges = append(h.bridges, bridge)
-	h.n.takeAddressLocked(h, bridge.place())
+	h.n.takeAddressLocked(h, bridge.location())
 	h.n.recomputeLocked()
 }
 
@@ -102,18 +102,18 @@ func (h *Host) attachLocked(site *Site, addrs []netip.Prefix) {
 	var nics []nic
 	for _, addr := range addrs {
 		c := nic{site, addr}
-		if other := n.hostLocked(c.place()); other.started && other != h {
+		if other := n.hostLocked(c.location()); other.started && other != h {
 			panic("simnet: move to " + addr.Addr().String() + ", which another host has")
 		}
 		nics = append(nics, c)
 	}
 	for _, c := range h.nics {
-		delete(n.hosts, c.place())
-		n.hostLocked(c.place()).vacant = true
+		delete(n.hosts, c.location())
+		n.hostLocked(c.location()).vacant = true
 	}
 	h.nics = nics
 	for _, c := range nics {
-		n.takeAddressLocked(h, c.place())
+		n.takeAddressLocked(h, c.location())
 		if site != nil && !c.prefix.Addr().IsPrivate() {
 			n.routers[c.prefix.Addr()] = site
 		}
@@ -122,7 +122,7 @@ func (h *Host) attachLocked(site *Site, addrs []netip.Prefix) {
 }
 
 // takeAddressLocked makes h answer at a place. It resets the streams that another host had there. The caller recomputes.
-func (n *Network) takeAddressLocked(h *Host, at place) {
+func (n *Network) takeAddressLocked(h *Host, at location) {
 	n.hosts[at] = h
 	h.vacant = false
 	if at.site == nil {
@@ -132,7 +132,7 @@ func (n *Network) takeAddressLocked(h *Host, at place) {
 	}
 	for _, s := range slices.Clone(n.streams) {
 		for _, end := range []*stream{s, s.peer} {
-			if end.ends.from.place == at && end.p.host != h {
+			if end.ends.from.location == at && end.p.host != h {
 				end.failLocked(errTimedOut)
 				end.peer.failLocked(errReset)
 			}
@@ -142,7 +142,7 @@ func (n *Network) takeAddressLocked(h *Host, at place) {
 
 // silenceLocked keeps an address on the internet from refusing dials, unless a host has it.
 func (n *Network) silenceLocked(ip netip.Addr) {
-	if h := n.hostLocked(place{ip: ip}); !h.started {
+	if h := n.hostLocked(location{ip: ip}); !h.started {
 		h.vacant = true
 	}
 }
@@ -198,7 +198,7 @@ func (n *Network) Firewall(ip netip.Addr, admits func(port uint16, udp bool) boo
 func (n *Network) publicHost(ip netip.Addr) *Host {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	return n.hostLocked(place{ip: ip})
+	return n.hostLocked(location{ip: ip})
 }
 
 // Firewall filters what other hosts send to this one, until end is called. A dial that is not admitted gets
@@ -219,7 +219,7 @@ func (h *Host) Firewall(admits func(port uint16, udp bool) bool) (end func()) {
 	}
 }
 
-func (h *Host) admitsLocked(from place, port uint16, udp bool) bool {
+func (h *Host) admitsLocked(from location, port uint16, udp bool) bool {
 	if h.n.hosts[from] == h {
 		return true
 	}
@@ -263,4 +263,4 @@ func (p *Process) Networks() []netip.Prefix {
 // Sockets that are bound to the wildcard follow; those bound to the old address get nothing more. The old
 // address is silent, and so are its streams, until they time out or the host moves back. Fault.Hits selects
 // addresses, so such faults do not follow.
-func (p *Process) Move(ip netip.Addr) { p.host.MoveTo(nil, alone(ip)) }
+func (p *Process) Move(ip netip.Addr) { p.host.MoveTo(nil, hostPrefix(ip)) }

@@ -105,7 +105,7 @@ func TestMove(t *testing.T) {
 		write(t, w.y, "lost")
 		readError(t, w.x, syscall.ETIMEDOUT)
 		readError(t, w.y, syscall.ETIMEDOUT)
-		if took := time.Since(moved); took != giveUp {
+		if took := time.Since(moved); took != partitionTimeout {
 			t.Fatalf("the stream ended after %v", took)
 		}
 	})

@@ -7,9 +7,9 @@ import (
 
 // On a path with a rate, a stream keeps its bytes as Linux does.
 const (
-	unsentMax = 512 << 10 // written, and not yet on the link
-	flyingMax = 4 << 20   // on the link, or waiting for room at the receiver
-	packetMax = 1400      // the smallest segment that a stream is cut into
+	unsentMax   = 512 << 10 // written, and not yet on the link
+	inFlightMax = 4 << 20   // on the link, or waiting for room at the receiver
+	packetMax   = 1400      // the smallest segment that a stream is cut into
 )
 
 // bottleneck is the buffer in front of a path or an uplink with a rate.
@@ -72,7 +72,7 @@ func (n *Network) fillLocked(b *bottleneck) {
 			n.offerLocked(s) // another link has become the narrowest of its path
 			continue
 		}
-		if len(s.unsent) == 0 || s.queued >= flyingMax {
+		if len(s.unsent) == 0 || s.queued >= inFlightMax {
 			continue // an arrival offers it again
 		}
 		s.transmitLocked(s.takeUnsentLocked(b.segmentSize()))

@@ -11,9 +11,9 @@ const backlog = 128
 
 // listener is a listening socket for streams.
 type listener struct {
-	p    *Process
-	at   netip.AddrPort
-	came sync.Cond
+	p       *Process
+	at      netip.AddrPort
+	arrived sync.Cond
 
 	// Guarded by the network's mu.
 	queue  []*stream
@@ -22,7 +22,7 @@ type listener struct {
 
 func newListener(p *Process, at netip.AddrPort) *listener {
 	l := &listener{p: p, at: at}
-	l.came.L = &p.n.mu
+	l.arrived.L = &p.n.mu
 	return l
 }
 
@@ -30,7 +30,7 @@ func (l *listener) Accept() (net.Conn, error) {
 	l.p.n.mu.Lock()
 	defer l.p.n.mu.Unlock()
 	for !l.closed && (len(l.queue) == 0 || l.p.stalled) {
-		l.came.Wait()
+		l.arrived.Wait()
 	}
 	if l.closed {
 		return nil, &net.OpError{Op: "accept", Net: "tcp", Addr: l.Addr(), Err: net.ErrClosed}
@@ -50,7 +50,7 @@ func (l *listener) Close() error {
 	return nil
 }
 
-func (l *listener) wake() { l.came.Broadcast() }
+func (l *listener) wake() { l.arrived.Broadcast() }
 
 // shutLocked implements socket. What was not accepted is reset.
 func (l *listener) shutLocked() {
@@ -64,7 +64,7 @@ func (l *listener) shutLocked() {
 		s.abortLocked()
 	}
 	l.queue = nil
-	l.came.Broadcast()
+	l.arrived.Broadcast()
 }
 
 func (l *listener) Addr() net.Addr { return tcpAddr(l.at) }

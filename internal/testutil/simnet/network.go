@@ -28,9 +28,9 @@ const (
 	latency = 500 * time.Microsecond // one way, without faults
 	jitter  = 200 * time.Microsecond
 
-	// giveUp is how long two hosts may not reach each other before their streams end:
+	// partitionTimeout is how long two hosts may not reach each other before their streams end:
 	// that is what keep-alive, and package sp's watch and TCP_USER_TIMEOUT, come to.
-	giveUp = 30 * time.Second
+	partitionTimeout = 30 * time.Second
 )
 
 // Fault degrades the traffic between the ordered pairs of hosts that it selects. Concurrent faults add up.
@@ -58,7 +58,7 @@ type Network struct {
 	seed uint64
 
 	mu        sync.Mutex
-	hosts     map[place]*Host
+	hosts     map[location]*Host
 	routers   map[netip.Addr]*Site // the last to have each public address; see routerOfLocked
 	balancers map[netip.AddrPort]*balancer
 	opening   []*dial // those of DialFrom that wait for an answer
@@ -80,7 +80,7 @@ type Counts struct {
 
 // path is one way from a host to another.
 type path struct {
-	now         Fault     // the sum of the faults
+	fault       Fault     // the sum of the faults
 	broken      time.Time // since when one of the hosts does not hear the other; zero: both do
 	packets     rand.PCG
 	segments    rand.PCG
@@ -92,7 +92,7 @@ type path struct {
 func New(seed uint64) *Network {
 	return &Network{
 		seed:      seed,
-		hosts:     make(map[place]*Host),
+		hosts:     make(map[location]*Host),
 		routers:   make(map[netip.Addr]*Site),
 		balancers: make(map[netip.AddrPort]*balancer),
 		ports:     *rand.NewPCG(seed, 0),
@@ -157,14 +157,14 @@ func (n *Network) Reset(rnd *rand.Rand) bool {
 func (n *Network) pathLocked(key pair) *path {
 	p := n.paths[key]
 	if p == nil {
-		p = &path{packets: n.chanceLocked("packets", key), segments: n.chanceLocked("segments", key)}
+		p = &path{packets: n.randomSourceLocked("packets", key), segments: n.randomSourceLocked("segments", key)}
 		n.paths[key] = p
 		n.refreshLocked(key, p, time.Now())
 	}
 	return p
 }
 
-func (n *Network) chanceLocked(what string, key pair) rand.PCG {
+func (n *Network) randomSourceLocked(what string, key pair) rand.PCG {
 	var buf [96]byte
 	h := fnv.New64a()
 	h.Write(key.to.ip.AppendTo(append(key.from.ip.AppendTo(append(buf[:0], what...)), ' ')))
@@ -184,21 +184,21 @@ func (n *Network) recomputeLocked() {
 		n.offerLocked(s) // its narrowest link may be another one
 		n.offerLocked(s.peer)
 	}
-	time.AfterFunc(giveUp, func() { n.giveUp(now) })
+	time.AfterFunc(partitionTimeout, func() { n.failPartitionedStreams(now) })
 }
 
 func (n *Network) refreshLocked(key pair, p *path, now time.Time) {
-	p.now = n.sumLocked(key)
-	p.own.limit(p.now)
+	p.fault = n.sumLocked(key)
+	p.own.limit(p.fault)
 	switch left, entered := key.uplinks(); {
-	case p.now.Rate > 0 && left != nil && left.up.rate == p.now.Rate:
+	case p.fault.Rate > 0 && left != nil && left.up.rate == p.fault.Rate:
 		p.bottleneck = &left.up
-	case p.now.Rate > 0 && entered != nil && entered.down.rate == p.now.Rate:
+	case p.fault.Rate > 0 && entered != nil && entered.down.rate == p.fault.Rate:
 		p.bottleneck = &entered.down
 	default:
 		p.bottleneck = &p.own
 	}
-	if !p.now.Cut && !n.sumLocked(key.reverse()).Cut {
+	if !p.fault.Cut && !n.sumLocked(key.reverse()).Cut {
 		p.broken = time.Time{}
 	} else if p.broken.IsZero() {
 		p.broken = now
@@ -224,7 +224,7 @@ func (n *Network) sumLocked(key pair) Fault {
 
 func (n *Network) hitsLocked(f *Fault, key pair) bool {
 	if f.HitsHosts != nil {
-		return f.HitsHosts(n.hostLocked(key.from.place), n.hostLocked(key.to.place))
+		return f.HitsHosts(n.hostLocked(key.from.location), n.hostLocked(key.to.location))
 	}
 	return f.Hits(key.from.ip, key.to.ip)
 }
@@ -239,8 +239,8 @@ func (f *Fault) add(other *Fault) {
 	}
 }
 
-// giveUp ends the streams between two hosts that have not heard each other since then.
-func (n *Network) giveUp(since time.Time) {
+// failPartitionedStreams ends the streams between two hosts that have not heard each other since then.
+func (n *Network) failPartitionedStreams(since time.Time) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	for _, s := range slices.Clone(n.streams) {
@@ -255,8 +255,8 @@ func (n *Network) giveUp(since time.Time) {
 // delay draws how long a packet takes and whether it is lost.
 func (p *path) delay(source *rand.PCG) (d time.Duration, lost bool) {
 	rnd := rand.New(source)
-	d = latency + p.now.Latency + p.backlog() + time.Duration(rnd.Float64()*float64(jitter+p.now.Jitter))
-	return d, rnd.Float64() < p.now.Loss
+	d = latency + p.fault.Latency + p.backlog() + time.Duration(rnd.Float64()*float64(jitter+p.fault.Jitter))
+	return d, rnd.Float64() < p.fault.Loss
 }
 
 func tcpAddr(a netip.AddrPort) *net.TCPAddr { return net.TCPAddrFromAddrPort(a) }

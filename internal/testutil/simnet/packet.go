@@ -15,9 +15,9 @@ const packetQueue = 1024
 
 // packetConn is a socket for datagrams.
 type packetConn struct {
-	p    *Process
-	at   netip.AddrPort
-	came sync.Cond
+	p       *Process
+	at      netip.AddrPort
+	arrived sync.Cond
 
 	// Guarded by the network's mu.
 	queue  []packet
@@ -31,7 +31,7 @@ type packet struct {
 
 func newPacketConn(p *Process, at netip.AddrPort) *packetConn {
 	c := &packetConn{p: p, at: at}
-	c.came.L = &p.n.mu
+	c.arrived.L = &p.n.mu
 	return c
 }
 
@@ -40,7 +40,7 @@ func (c *packetConn) ReadFromUDPAddrPort(b []byte) (int, netip.AddrPort, error) 
 	c.p.n.mu.Lock()
 	defer c.p.n.mu.Unlock()
 	for !c.closed && (len(c.queue) == 0 || c.p.stalled) {
-		c.came.Wait()
+		c.arrived.Wait()
 	}
 	if c.closed {
 		return 0, netip.AddrPort{}, net.ErrClosed
@@ -75,7 +75,7 @@ func (c *packetConn) WriteToUDPAddrPort(b []byte, to netip.AddrPort) (int, error
 	way := n.pathLocked(ends)
 	way.occupy(len(b))
 	d, lost := way.delay(&way.packets)
-	if lost || way.now.Cut || target.router {
+	if lost || way.fault.Cut || target.router {
 		n.counts.PacketsLost++
 		return len(b), nil
 	}
@@ -88,16 +88,16 @@ func (c *packetConn) WriteToUDPAddrPort(b []byte, to netip.AddrPort) (int, error
 func (n *Network) arrive(ends pair, port uint16, p packet) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	h := n.hostLocked(ends.to.place)
+	h := n.hostLocked(ends.to.location)
 	c := h.packets[port]
 	listening := c != nil && covers(c.at.Addr(), ends.to.ip)
-	if h.off || !listening || !h.admitsLocked(ends.from.place, port, true) || len(c.queue) >= packetQueue {
+	if h.off || !listening || !h.admitsLocked(ends.from.location, port, true) || len(c.queue) >= packetQueue {
 		n.counts.PacketsLost++
 		return
 	}
 	h.countReceivedLocked(ends, len(p.data))
 	c.queue = append(c.queue, p)
-	c.came.Signal()
+	c.arrived.Signal()
 }
 
 // Close implements underlay.PacketConn.
@@ -111,7 +111,7 @@ func (c *packetConn) Close() error {
 	return nil
 }
 
-func (c *packetConn) wake() { c.came.Broadcast() }
+func (c *packetConn) wake() { c.arrived.Broadcast() }
 
 // shutLocked implements socket.
 func (c *packetConn) shutLocked() {
@@ -122,5 +122,5 @@ func (c *packetConn) shutLocked() {
 	c.queue = nil
 	delete(c.p.host.packets, c.at.Port())
 	delete(c.p.sockets, c)
-	c.came.Broadcast()
+	c.arrived.Broadcast()
 }

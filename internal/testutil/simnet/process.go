@@ -42,10 +42,10 @@ type socket interface {
 func (n *Network) Start(ip netip.Addr) *Process {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	h := n.hostLocked(place{ip: ip})
+	h := n.hostLocked(location{ip: ip})
 	h.started = true
 	if h.vacant {
-		n.takeAddressLocked(h, place{ip: ip})
+		n.takeAddressLocked(h, location{ip: ip})
 		n.recomputeLocked()
 	}
 	return h.Start()

@@ -4,7 +4,7 @@ import "net/netip"
 
 // endpoint is where a path begins or ends.
 type endpoint struct {
-	place
+	location
 	public netip.Addr // at the site's router, if the path passes that
 	router bool       // the path ends there. The place is that of the host that was probably meant
 }
@@ -26,18 +26,18 @@ func (k pair) uplinks() (left, entered *Site) {
 func (h *Host) sourceLocked(bound, to netip.Addr) (_ endpoint, ok bool) {
 	for _, c := range h.allNICsLocked() {
 		if covers(bound, c.prefix.Addr()) && c.prefix.Contains(to) {
-			return endpoint{place: c.place()}, true
+			return endpoint{location: c.location()}, true
 		}
 	}
 	for _, c := range h.nics {
 		if !covers(bound, c.prefix.Addr()) || !sameFamily(c.prefix.Addr(), to) {
 			continue
 		}
-		if c.site == nil || h.n.hostLocked(place{c.site, to}).started {
-			return endpoint{place: c.place()}, true
+		if c.site == nil || h.n.hostLocked(location{c.site, to}).started {
+			return endpoint{location: c.location()}, true
 		}
 		if public, _ := c.site.outsideLocked(c.prefix.Addr()); sameFamily(public, to) {
-			return endpoint{place: c.place(), public: public}, true
+			return endpoint{location: c.location(), public: public}, true
 		}
 	}
 	return endpoint{}, false
@@ -57,17 +57,17 @@ func (e endpoint) scope() *Site {
 func (n *Network) destinationLocked(from endpoint, to netip.AddrPort, inside func(*Site, netip.AddrPort) (netip.AddrPort, bool)) (endpoint, uint16) {
 	site := n.routerOfLocked(to.Addr())
 	if site == nil || from.scope() != nil {
-		return endpoint{place: place{from.scope(), to.Addr()}}, to.Port()
+		return endpoint{location: location{from.scope(), to.Addr()}}, to.Port()
 	}
 	if private, ok := inside(site, to); ok {
-		return endpoint{place: place{site, private.Addr()}, public: to.Addr()}, private.Port()
+		return endpoint{location: location{site, private.Addr()}, public: to.Addr()}, private.Port()
 	}
 	// The delays and faults towards a host also hold for a dial that comes too early for a simultaneous open.
 	meant, ok := site.dialers[to.Port()]
 	if !ok {
 		meant = to.Addr()
 	}
-	return endpoint{place: place{site, meant}, public: to.Addr(), router: true}, to.Port()
+	return endpoint{location: location{site, meant}, public: to.Addr(), router: true}, to.Port()
 }
 
 // passableLocked reports whether the hosts and routers of a path are there, and let it through.
@@ -76,7 +76,7 @@ func (n *Network) passableLocked(k pair) bool {
 		if e.public.IsValid() && n.routerOfLocked(e.public) != e.site {
 			return false
 		}
-		if !e.router && n.hostLocked(e.place).silentLocked() {
+		if !e.router && n.hostLocked(e.location).silentLocked() {
 			return false
 		}
 	}

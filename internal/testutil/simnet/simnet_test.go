@@ -160,14 +160,14 @@ func TestCut(t *testing.T) {
 func TestGiveUp(t *testing.T) {
 	inFixture(t, func(t *testing.T, w *fixture) {
 		heal := w.n.Add(Fault{Hits: only(right, left), Cut: true})
-		time.Sleep(giveUp - time.Second)
+		time.Sleep(partitionTimeout - time.Second)
 		heal()
 		time.Sleep(time.Second)
 		begun := time.Now()
 		w.n.Add(Fault{Hits: only(left, right), Cut: true})
 		readError(t, w.x, syscall.ETIMEDOUT)
 		readError(t, w.y, syscall.ETIMEDOUT)
-		if d := time.Since(begun); d != giveUp {
+		if d := time.Since(begun); d != partitionTimeout {
 			t.Errorf("after %v", d)
 		}
 	})
@@ -351,5 +351,5 @@ func TestSeed(t *testing.T) {
 }
 
 func between(from, to netip.Addr) pair {
-	return pair{endpoint{place: place{ip: from}}, endpoint{place: place{ip: to}}}
+	return pair{endpoint{location: location{ip: from}}, endpoint{location: location{ip: to}}}
 }

@@ -42,7 +42,7 @@ func (n *Network) AddSite(public netip.Addr, nat NAT) *Site {
 // claimLocked routes a public address to the site.
 func (s *Site) claimLocked(public netip.Addr) {
 	n := s.n
-	if other := n.routerOfLocked(public); other != nil && other != s || n.hostLocked(place{ip: public}).started {
+	if other := n.routerOfLocked(public); other != nil && other != s || n.hostLocked(location{ip: public}).started {
 		panic("simnet: " + public.String() + " is in use")
 	}
 	n.routers[public] = s
@@ -57,7 +57,7 @@ func (n *Network) routerOfLocked(public netip.Addr) *Site {
 		return nil
 	}
 	mapped := slices.ContainsFunc(s.rules, func(r *rule) bool { return r.public.Addr() == public })
-	if public == s.public || mapped || n.hostLocked(place{s, public}).started {
+	if public == s.public || mapped || n.hostLocked(location{s, public}).started {
 		return s
 	}
 	return nil

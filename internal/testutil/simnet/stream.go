@@ -136,7 +136,7 @@ func (s *stream) Write(b []byte) (written int, err error) {
 
 // roomLocked returns how many bytes s accepts now.
 func (s *stream) roomLocked() int {
-	if s.way.now.Rate > 0 {
+	if s.way.fault.Rate > 0 {
 		return unsentMax - s.unsentBytes
 	}
 	return window - s.queued - s.unsentBytes
@@ -145,7 +145,7 @@ func (s *stream) roomLocked() int {
 // pushLocked accepts a segment. Those before it arrive before it.
 func (s *stream) pushLocked(g segment) {
 	s.written += uint64(len(g.data))
-	if s.way.now.Rate == 0 && len(s.unsent) == 0 {
+	if s.way.fault.Rate == 0 && len(s.unsent) == 0 {
 		s.transmitLocked(g)
 		return
 	}
@@ -162,10 +162,10 @@ func (s *stream) transmitLocked(g segment) {
 	way.occupy(len(g.data))
 	took, lost := way.delay(&way.segments)
 	switch {
-	case lost && way.now.Rate > 0 && len(s.unsent) > 0:
+	case lost && way.fault.Rate > 0 && len(s.unsent) > 0:
 		// The segments behind it reveal the loss, so it is repeated after a round trip.
 		s.n.counts.Repeated++
-		took += 2 * (latency + way.now.Latency)
+		took += 2 * (latency + way.fault.Latency)
 	case lost:
 		took, g.again = repeatMin, 2*repeatMin
 	}
@@ -203,7 +203,7 @@ func (s *stream) deliver() {
 		case g.due.After(now):
 			s.sendLocked(g.due.Sub(now))
 			return
-		case s.lost, s.way.now.Cut, answered && s.peer.way.now.Cut:
+		case s.lost, s.way.fault.Cut, answered && s.peer.way.fault.Cut:
 			s.n.counts.Repeated++
 			s.queue[0].stopped++
 			s.sendLocked(min(max(repeatMin, now.Sub(g.due)), repeatMax)) // each wait is as long as all before it
@@ -330,7 +330,7 @@ func (s *stream) shutLocked() {
 func (s *stream) abortLocked() {
 	way := s.way
 	took, lost := way.delay(&way.segments)
-	if s.err == nil && !lost && !way.now.Cut {
+	if s.err == nil && !lost && !way.fault.Cut {
 		time.AfterFunc(took, func() {
 			s.n.mu.Lock()
 			defer s.n.mu.Unlock()
