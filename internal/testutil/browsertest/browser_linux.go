@@ -27,7 +27,7 @@ type Browser struct {
 // Object is a JSON object.
 type Object = map[string]any
 
-// New starts a browser that ends with the test. It skips the test if Chromium is not installed.
+// New starts a browser that is killed when the test finishes. It skips the test if Chromium is not installed.
 func New(t *testing.T) *Browser {
 	path, err := exec.LookPath("chromium")
 	if err != nil {
@@ -100,7 +100,7 @@ func (b *Browser) Call(method string, params Object) Reply {
 		}
 		b.Check(json.Unmarshal([]byte(line[:len(line)-1]), &m))
 		switch {
-		case m.Error != nil && method != "Runtime.evaluate", // which fails during a navigation
+		case m.Error != nil && method != "Runtime.evaluate", // evaluation fails during a navigation
 			m.Method == "Runtime.exceptionThrown", m.Method == "Page.javascriptDialogOpening", strings.Contains(line, `"source":"security"`):
 			b.Fatalf("during %s: %s", method, line)
 		case m.ID == b.id:

@@ -1,4 +1,4 @@
-// Package conntest has the hand-made peers that the tests of sp and its internal packages share.
+// Package conntest provides the raw-protocol helpers that the tests of sp and its internal packages share.
 package conntest
 
 import (
@@ -21,12 +21,12 @@ import (
 	"time"
 )
 
-// Frame returns body with its length before it.
+// Frame returns body prefixed with its length.
 func Frame(body []byte) []byte {
 	return append(binary.BigEndian.AppendUint64(nil, uint64(len(body))), body...)
 }
 
-// Pattern returns n bytes in which a shift shows.
+// Pattern returns n bytes of test data in which a shifted offset is detectable.
 func Pattern(n int) []byte {
 	b := make([]byte, n)
 	for i := range b {
@@ -48,7 +48,7 @@ func Fill(t *testing.T, conn net.Conn) {
 	_ = conn.SetWriteDeadline(time.Time{})
 }
 
-// SelfSigned returns a server's configuration.
+// SelfSigned returns a server configuration with a self-signed certificate.
 func SelfSigned(t testing.TB) *tls.Config {
 	t.Helper()
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
@@ -63,7 +63,7 @@ func SelfSigned(t testing.TB) *tls.Config {
 	return &tls.Config{Certificates: []tls.Certificate{{Certificate: [][]byte{der}, PrivateKey: key}}}
 }
 
-// Records seals the records of a TLS client, including ones that crypto/tls never sends.
+// Records encrypts the records of a TLS client, including ones that crypto/tls never sends.
 type Records struct {
 	secret []byte
 	seal   cipher.AEAD
@@ -71,7 +71,7 @@ type Records struct {
 	next   uint64
 }
 
-// RawClient runs the handshake of a client that will send records of its own.
+// RawClient performs a TLS client handshake, and returns a Records with which the test can encrypt its own records.
 func RawClient(t *testing.T, shake func(*tls.Config) *tls.Conn) (theirs *tls.Conn, out *Records) {
 	t.Helper()
 	var log bytes.Buffer
@@ -115,13 +115,13 @@ func (r *Records) begin(secret []byte) {
 	r.secret, r.iv, r.next = secret, expand(secret, "iv", 12), 0
 }
 
-// The kinds of records.
+// TLS record content types.
 const (
 	IsHandshake = 22
 	IsData      = 23
 )
 
-// Record seals one record.
+// Record encrypts one record.
 func (r *Records) Record(kind byte, body ...byte) []byte {
 	body = append(bytes.Clone(body), kind)
 	head := []byte{IsData, 3, 3, 0, byte(len(body) + r.seal.Overhead())}
@@ -131,7 +131,8 @@ func (r *Records) Record(kind byte, body ...byte) []byte {
 	return append(head, r.seal.Seal(nil, nonce, body, head)...)
 }
 
-// Update changes the keys, and asks for new ones: RFC 8446, section 4.6.3.
+// Update returns a KeyUpdate record that requests an update from the peer too, and switches to the new keys. See RFC
+// 8446, section 4.6.3.
 func (r *Records) Update() []byte {
 	const keyUpdate, updateRequested = 24, 1
 	b := r.Record(IsHandshake, keyUpdate, 0, 0, 1, updateRequested)

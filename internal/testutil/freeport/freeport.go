@@ -14,15 +14,16 @@ import (
 	"testing"
 )
 
-// These ports are below the default ephemeral ranges of Linux, macOS and Windows, so a
-// test that listens on port 0 meanwhile cannot get one of them.
+// These ports are below the default ephemeral ranges of Linux, macOS and Windows, so a concurrent test that listens
+// on port 0 cannot get one of them.
 const (
 	first     = 10_000
 	blocks    = 40
 	blockSize = 500
 )
 
-// ownBlock is the block of this process, since go test runs several packages at once.
+// ownBlock returns this process's block. Each process needs its own, because go test runs several packages
+// concurrently.
 var ownBlock = sync.OnceValues(claimBlock)
 
 // block is a range of ports that belongs to the process that listens on its first port.
@@ -32,7 +33,8 @@ type block struct {
 }
 
 func claimBlock() (*block, error) {
-	// Package os forks once without ForkLock, to test for pidfds. That is over when FindProcess returns.
+	// Package os forks once without holding ForkLock, to test for pidfd support. Trigger that now, before any port is
+	// probed.
 	if self, err := os.FindProcess(os.Getpid()); err == nil {
 		_ = self.Release()
 	}
@@ -44,7 +46,7 @@ func claimBlock() (*block, error) {
 	return nil, errors.New("freeport: other processes have all blocks of ports")
 }
 
-// next returns the block's free ports in turn.
+// next returns the block's next free port, round-robin.
 func (b *block) next() (string, error) {
 	base := b.claim.Addr().(*net.TCPAddr).Port
 	for range blockSize {
@@ -73,8 +75,8 @@ func isFree(addr string) bool {
 	return err == nil && p.Close() == nil
 }
 
-// Find returns HOST:PORT on the loopback interface, free over TCP and UDP. No other process gets it from
-// this package while this one runs.
+// Find returns a HOST:PORT on the loopback interface that is free for TCP and UDP. While this process runs, the
+// package gives that port to no other process.
 func Find() (string, error) {
 	b, err := ownBlock()
 	if err != nil {
@@ -83,7 +85,7 @@ func Find() (string, error) {
 	return b.next()
 }
 
-// Addr is Find for a test, which it fails on an error.
+// Addr is like Find, but fails the test on an error.
 func Addr(t testing.TB) string {
 	t.Helper()
 	addr, err := Find()
@@ -93,7 +95,7 @@ func Addr(t testing.TB) string {
 	return addr
 }
 
-// Port returns the port of an Addr.
+// Port is like Addr, but returns only the port.
 func Port(t testing.TB) string {
 	t.Helper()
 	_, port, _ := net.SplitHostPort(Addr(t))

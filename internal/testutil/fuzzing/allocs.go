@@ -1,5 +1,5 @@
-// Package fuzzing is what fuzz targets share. They see to it that an input costs no more memory than it
-// is worth: a length that is believed, or something that unfolds, would be found.
+// Package fuzzing provides helpers for fuzz targets. Its allocation checks verify that the memory used is
+// proportional to the size of the input, which catches trusted length fields and decompression bombs.
 package fuzzing
 
 import (
@@ -10,21 +10,20 @@ import (
 	"testing"
 )
 
-// tries is how often f is looked at before it is blamed.
+// tries is how many exact measurements must exceed the limit before a check fails.
 const tries = 20
 
-// Allocs runs f, which works on an input of so many bytes, and fails when it allocates more
-// than twice that and 64 KiB. What other goroutines allocate meanwhile is not f's, nor is what a
-// pool keeps for the next time: so f is run again when it seems to be too much, and the least counts.
-// With the race detector it only runs f.
+// Allocs runs f, which processes input bytes, and fails the test if f allocates more than twice that plus 64 KiB.
+// Other goroutines and cold pools can inflate a measurement, so if the limit is exceeded, Allocs reruns f and uses
+// the minimum. Under the race detector it only runs f.
 func Allocs(t testing.TB, input int, f func()) {
 	t.Helper()
 	AllocsWithin(t, 2*input+64<<10, f)
 }
 
-// LibraryAllocs is Allocs for code on top of net/url, encoding/json or crypto/x509. They make
-// a structure of each two bytes at worst, so generated inputs may cost 128 times their size.
-// That still finds a believed length. Seeds keep the limit of Allocs, except in a run with mutants.
+// LibraryAllocs is like Allocs, for code that uses net/url, encoding/json or crypto/x509. Those may allocate a
+// structure for every two bytes, so generated inputs may cost 128 times their size, which still catches a trusted
+// length field. Seed inputs keep the limit of Allocs, except in a run with mutants.
 func LibraryAllocs(t testing.TB, input int, f func()) {
 	t.Helper()
 	if flag.Lookup("test.fuzzworker").Value.String() == "true" || mutants() > 0 {
@@ -33,7 +32,7 @@ func LibraryAllocs(t testing.TB, input int, f func()) {
 	Allocs(t, input, f)
 }
 
-// AllocsWithin is Allocs for a limit of another kind, in bytes.
+// AllocsWithin is like Allocs with an explicit limit in bytes.
 func AllocsWithin(t testing.TB, limit int, f func()) {
 	t.Helper()
 	if estimateAllocs(f) <= uint64(limit) || raceEnabled {
@@ -48,8 +47,8 @@ func AllocsWithin(t testing.TB, limit int, f func()) {
 	t.Errorf("%d bytes allocated, and the limit is %d", least, limit)
 }
 
-// estimateAllocs is quick. The runtime counts small objects when it has a page full of them: some of
-// those before f count as f's, and some of f's do not.
+// estimateAllocs is fast but approximate: the runtime counts small objects a page at a time, so the result may
+// include earlier allocations and miss some of f's.
 func estimateAllocs(f func()) uint64 {
 	sample := []metrics.Sample{{Name: "/gc/heap/allocs:bytes"}}
 	metrics.Read(sample)
@@ -59,7 +58,7 @@ func estimateAllocs(f func()) uint64 {
 	return sample[0].Value.Uint64() - before
 }
 
-// measureAllocs stops the world twice.
+// measureAllocs is exact, but stops the world twice.
 func measureAllocs(f func()) uint64 {
 	var before, after runtime.MemStats
 	runtime.ReadMemStats(&before)

@@ -5,9 +5,9 @@ import (
 	"testing"
 )
 
-// Dir is for what a target makes at random, and its inputs have to match: certificates, say. A target
-// runs in several processes, and inputs of one are tried in another; the first, which is to
-// fill the directory, has made it.
+// Dir returns a directory that all processes of a fuzz target share. It is for random fixtures that the inputs depend
+// on, such as certificates, because an input from one process is replayed in another. made is true in the first
+// process, which must fill the directory.
 func Dir(f *testing.F) (dir string, made bool) {
 	f.Helper()
 	const variable = "PARLEY_CHILD_FUZZ"
@@ -15,6 +15,6 @@ func Dir(f *testing.F) (dir string, made bool) {
 		return dir, false
 	}
 	dir = f.TempDir()
-	f.Setenv(variable, dir) // which the others get
+	f.Setenv(variable, dir) // inherited by the worker processes
 	return dir, true
 }

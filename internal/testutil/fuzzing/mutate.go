@@ -11,23 +11,22 @@ import (
 	"github.com/parley-mesh/parley/internal/testutil/testwait"
 )
 
-// mutantBytes bounds the mutants of one seed input together, so a large input has fewer.
+// mutantBytes limits the total size of the mutants of one seed input, so a large input has fewer.
 const mutantBytes = 4 << 20
 
-// generators has the *rand.Rand of each *testing.F.
+// generators maps each *testing.F to its *rand.Rand.
 var generators sync.Map
 
-// Add adds a seed input to the corpus of f, like f.Add. With PARLEY_TEST_COUNT=N it also adds
-// N mutants of the input, which depend only on the input, its place in the target and [testwait.Seed].
+// Add adds a seed input to the corpus of f, like f.Add. With PARLEY_TEST_COUNT=N it also adds N mutants of the input,
+// which depend only on the input, its position in the target and [testwait.Seed].
 //
-// That makes a repeatable fuzz run, which Go's engine does not offer. It is blind: coverage
-// does not guide it.
+// That makes a fuzz run repeatable, which Go's engine does not offer. The mutations are not guided by coverage.
 func Add(f *testing.F, input ...any) {
 	f.Helper()
 	add(f, mutants(), input)
 }
 
-// AddSlow is Add for a target that takes milliseconds for an input. It adds a hundredth of the mutants.
+// AddSlow is like Add, for a target that takes milliseconds per input. It adds 1% as many mutants.
 func AddSlow(f *testing.F, input ...any) {
 	f.Helper()
 	add(f, mutants()/100, input)
@@ -85,7 +84,7 @@ func mutate(r *rand.Rand, input []any) []any {
 	return mutant
 }
 
-// edgeBytes are limits of lengths, and delimiters of the text formats.
+// edgeBytes are boundary values of length fields, and delimiters of the text formats.
 const edgeBytes = "\x00\x01\x7f\x80\xff\n\r \"#*,./:=@[\\{"
 
 // mutateBytes makes one change to b, whose memory it may reuse.
@@ -105,7 +104,7 @@ func mutateBytes(r *rand.Rand, b []byte) []byte {
 		b[from] = edge
 	case 3: // a length or a count that is slightly wrong
 		b[from] += byte(r.IntN(9) - 4)
-	case 4: // one that is far too large
+	case 4: // a length or a count that is far too large
 		copy(b[from:], bytes.Repeat([]byte{0xff}, 1<<r.IntN(4)))
 	case 5:
 		return slices.Insert(b, from, edge)

@@ -2,5 +2,5 @@
 
 package fuzzing
 
-// raceEnabled says that everything takes more memory than it does without the race detector.
+// raceEnabled disables the allocation checks, because the race detector inflates allocations.
 const raceEnabled = true

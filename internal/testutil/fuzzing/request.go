@@ -8,8 +8,8 @@ import (
 	"testing/iotest"
 )
 
-// Request has net/http read b, and returns what gives the request to a handler any number of times, or
-// the error with which it is refused before that. What the reading costs is not the handler's.
+// Request parses b as an HTTP request, and returns a function that yields a fresh copy of it on each call. Parsing in
+// advance keeps its allocations out of a handler's measurement. The error is that of http.ReadRequest.
 func Request(b []byte) (again func() *http.Request, err error) {
 	r, err := http.ReadRequest(bufio.NewReader(bytes.NewReader(b)))
 	if err != nil {

@@ -12,7 +12,7 @@ type TB interface {
 	Fatalf(format string, args ...any)
 }
 
-// Checker cuts the power of a [Disk] after each of its operations.
+// Checker simulates a power loss after each operation of a [Disk].
 type Checker struct {
 	// Tolerate, if set, may accept a state that was not expected.
 	Tolerate func(state string, crash Crash) bool

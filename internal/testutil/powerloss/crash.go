@@ -54,7 +54,7 @@ func crashes(changes []*change) iter.Seq[Crash] {
 	}
 }
 
-// fate is what becomes of an unsynced change.
+// A fate is one possible outcome of an unsynced change.
 type fate struct {
 	remains     []*change
 	isComplete  bool
@@ -85,7 +85,8 @@ func fatesOf(c *change, earlier []*change) []fate {
 	return fates
 }
 
-// tearPositions returns the numbers of bytes after which a write is torn. The long form tries all for a small write.
+// tearPositions returns the offsets at which to tear a write. In a long test run, it returns every offset of a small
+// write.
 func tearPositions(c *change, isOverwrite bool) []int {
 	size := len(c.data)
 	if testwait.Long() && size <= 64 {

@@ -33,7 +33,7 @@ type Disk struct {
 	Fail func(op Op, path string) error
 
 	root    string
-	tree    tree // as the running code sees it
+	tree    tree // the directory tree as the running code sees it
 	changes []*change
 	checker *Checker
 }

@@ -5,7 +5,8 @@
 //
 // # Crash model
 //
-//   - A write or truncation is durable once its file is synced. If that sync fails, a later one does not make up for it.
+//   - A write or truncation is durable once its file is synced. If that sync fails, a later sync does not make the
+//     write durable.
 //   - The creation, removal or renaming of a file is atomic, and durable once its directory is synced.
 //   - Every other change may be lost, regardless of its order. A write may also be torn, so that only its first or its
 //     last bytes reach the disk.

@@ -31,9 +31,9 @@ type change struct {
 
 	from, to entry // the entries that it removes and adds, if any
 
-	offset int    // of a write, or the size after a truncation
-	length int    // of a write
-	data   []byte // of a write, without the trailing zeros
+	offset int    // offset of a write, or the size after a truncation
+	length int    // length of a write
+	data   []byte // data of a write, without the trailing zeros
 
 	isDurable   bool
 	isAbandoned bool // its sync has failed, after which Linux keeps the data only in the cache

@@ -6,9 +6,10 @@ import (
 	"github.com/parley-mesh/parley/internal/net/underlay"
 )
 
-// acks is what a stream has learnt about its bytes. Acknowledgements need no timers: they count when somebody asks.
+// acks tracks the acknowledgements of a stream's data. They need no timers, because they are counted lazily when the
+// progress is queried.
 type acks struct {
-	returning []ack // in the order of their arrival
+	returning []ack // in flight, in order of arrival
 	progress  underlay.Progress
 }
 
@@ -26,7 +27,7 @@ func (s *stream) expectAckLocked(g segment, now time.Time) {
 	s.returning = append(s.returning, ack{due, len(g.data), due.Sub(g.sent)})
 }
 
-// countAcksLocked takes in the acknowledgements that have arrived by now.
+// countAcksLocked processes the acknowledgements that have arrived by now.
 func (s *stream) countAcksLocked(now time.Time) {
 	if s.peer.way.fault.Cut {
 		return
@@ -39,7 +40,7 @@ func (s *stream) countAcksLocked(now time.Time) {
 	}
 }
 
-// measureLocked adds a sample to the round trips, with the weight that TCP gives it (RFC 6298).
+// measureLocked adds a round-trip sample, with the weight that TCP gives it (RFC 6298).
 func (s *stream) measureLocked(roundTrip time.Duration) {
 	p := &s.progress
 	if p.RoundTrip == 0 {
@@ -56,7 +57,7 @@ func (s *stream) Progress() (_ underlay.Progress, known bool) {
 	s.countAcksLocked(time.Now())
 	p := s.progress
 	p.Pending = int(s.written - p.Acknowledged)
-	if len(s.queue) > 0 && s.queue[0].stopped > 3 { // the segment and three retransmissions, as package tcp counts
+	if len(s.queue) > 0 && s.queue[0].stopped > 3 { // the segment and three retransmissions, the threshold that package tcp uses
 		p.Unanswered = time.Since(s.queue[0].sent)
 	}
 	return p, true

@@ -5,16 +5,15 @@ import (
 	"slices"
 )
 
-// balancer is a load balancer.
 type balancer struct {
 	port     uint16
 	backends []*Host
 	next     int
 }
 
-// Balance deals the streams to an address on the internet out to a port of the backends, in turn, until end is
-// called. It skips those that do not listen, and refuses if none does. Backends may be at sites, and see the
-// balancer's address as the source. Datagrams are lost.
+// Balance runs a load balancer at an address on the internet until end is called. It distributes streams round-robin
+// to port on the backends, skipping backends that are not listening, and refuses a stream if none is. Backends may be
+// at sites, and see the balancer's address as the source. Datagrams are dropped.
 func (n *Network) Balance(at netip.AddrPort, port uint16, backends ...*Host) (end func()) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -26,7 +25,7 @@ func (n *Network) Balance(at netip.AddrPort, port uint16, backends ...*Host) (en
 	}
 }
 
-// nextLocked returns the backend whose turn it is.
+// nextLocked returns the next backend that is listening.
 func (b *balancer) nextLocked() (_ endpoint, ok bool) {
 	for range b.backends {
 		h := b.backends[b.next]

@@ -11,30 +11,29 @@ import (
 	"time"
 )
 
-// synRepeat is how long the system waits before it asks again for a stream; then twice as
-// long each time.
+// synRepeat is the initial SYN retransmission timeout, which doubles with each attempt.
 const synRepeat = time.Second
 
 var (
 	errNoRoute = os.NewSyscallError("connect", syscall.ENETUNREACH)
 	errRefused = os.NewSyscallError("connect", syscall.ECONNREFUSED)
 
-	// These become of a SYN on its way.
+	// These are the fates of a SYN that gets no answer.
 	errMovedAway = errors.New("simnet: the host has moved away")
 	errDropped   = errors.New("simnet: the SYN was dropped")
 )
 
-// dial is a socket that connects.
+// A dial is a connecting socket.
 type dial struct {
 	p        *Process
 	to       netip.AddrPort
-	reusable bool          // made by DialFrom
-	crossed  chan struct{} // closed when the SYN of another dial has made the stream
+	reusable bool          // created by DialFrom
+	crossed  chan struct{} // closed when a simultaneous open by the other end has created the stream
 
 	// Guarded by the network's mu.
 	from   endpoint
 	port   uint16
-	seenAs netip.AddrPort // by the other end
+	seenAs netip.AddrPort // the source address as seen by the other end
 	stream *stream
 }
 
@@ -44,7 +43,7 @@ type syn struct {
 	port        uint16
 	balanced    bool
 	there, back time.Duration
-	arrives     bool // and so does its answer
+	arrives     bool // both the SYN and its answer get through
 }
 
 // DialContext implements underlay.Network.
@@ -70,7 +69,7 @@ func dialError(to netip.AddrPort, err error) error {
 	return &net.OpError{Op: "dial", Net: "tcp", Addr: tcpAddr(to), Err: err}
 }
 
-// bind fixes the source of d, and opens it for the SYN of the other end.
+// bind sets the source address of d, and registers d for a simultaneous open.
 func (d *dial) bind(local netip.AddrPort) error {
 	n, h := d.p.n, d.p.host
 	n.mu.Lock()
@@ -95,7 +94,7 @@ func (d *dial) bind(local netip.AddrPort) error {
 	return nil
 }
 
-// mayShareLocked says why d cannot use a port beside the other sockets of its host.
+// mayShareLocked returns an error if d cannot share port with the other sockets of its host.
 func (d *dial) mayShareLocked(port uint16) error {
 	duplicate := slices.ContainsFunc(d.p.n.opening, func(other *dial) bool {
 		return other.from == d.from && other.port == port && other.to == d.to
@@ -126,7 +125,7 @@ func (d *dial) routeLocked(bound netip.Addr) error {
 	return nil
 }
 
-// rerouteLocked lets a dial that is not bound follow its host.
+// rerouteLocked updates the source of an unbound dial, in case its host has moved.
 func (d *dial) rerouteLocked() error {
 	switch {
 	case d.p.killed:
@@ -163,7 +162,7 @@ func (d *dial) stopOpeningLocked() {
 	d.p.n.opening = slices.DeleteFunc(d.p.n.opening, func(other *dial) bool { return other == d })
 }
 
-// handshake sends SYNs until one is answered, or one of the other end arrives.
+// handshake sends SYNs until one is answered, or a SYN from the other end arrives.
 func (d *dial) handshake(ctx context.Context) error {
 	for wait := synRepeat; ; wait *= 2 {
 		repeatAt := time.Now().Add(wait)
@@ -188,7 +187,7 @@ func (d *dial) handshake(ctx context.Context) error {
 	}
 }
 
-// send draws what becomes of a SYN and its answer.
+// send randomly decides the fate of a SYN and its answer.
 func (d *dial) send() (s syn, err error) {
 	n := d.p.n
 	n.mu.Lock()
@@ -229,7 +228,7 @@ func (d *dial) awaitAnswer(ctx context.Context, s syn) error {
 	return answer
 }
 
-// arrive makes the stream, if the other end listens or dials this one.
+// arrive creates the stream if the other end is listening or is dialing this end.
 func (d *dial) arrive(s syn) error {
 	n := d.p.n
 	n.mu.Lock()
@@ -267,7 +266,7 @@ func (d *dial) arrive(s syn) error {
 	return nil
 }
 
-// mirrorsLocked reports whether each of two dials goes to the source of the other.
+// mirrorsLocked reports whether each of two dials is addressed to the source of the other.
 func (d *dial) mirrorsLocked(other *dial) bool {
 	return other != d && other.seenAs == d.to && other.to == d.seenAs && other.from.scope() == d.from.scope()
 }
@@ -286,7 +285,7 @@ func (d *dial) crossLocked(other *dial, s syn) error {
 	return nil
 }
 
-// connectLocked makes the stream of d, and returns the end that belongs to peer.
+// connectLocked creates the stream of d, and returns the end that belongs to peer.
 func (d *dial) connectLocked(peer *Process, s syn) *stream {
 	ends := pair{d.from, s.to}
 	near, far := newStream(d.p, ends, d.port, d.to), newStream(peer, ends.reverse(), s.port, d.seenAs)

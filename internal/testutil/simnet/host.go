@@ -6,10 +6,10 @@ import (
 	"slices"
 )
 
-// firstFreePort is the lowest port that hosts and routers give out.
+// firstFreePort is the lowest ephemeral port of hosts and routers.
 const firstFreePort = 32768
 
-// Host is a machine. Inside the package it also stands for an address where none is.
+// Host is a simulated machine. Internally, a Host also represents an address that no machine has.
 type Host struct {
 	n *Network
 
@@ -19,14 +19,14 @@ type Host struct {
 	off       bool
 	started   bool   // it was added, or a process was started on it
 	vacant    bool   // no machine is here, and nothing answers
-	port      uint16 // the last that was given out
+	port      uint16 // the last ephemeral port assigned
 	listens   map[uint16]*listener
 	packets   map[uint16]*packetConn
 	firewalls []*firewall
 	traffic   Traffic
 }
 
-// location is an address at a site. The site of the internet is nil.
+// A location is an address at a site. A nil site means the internet.
 type location struct {
 	site *Site
 	ip   netip.Addr
@@ -40,7 +40,7 @@ type nic struct {
 
 func (c nic) location() location { return location{c.site, c.prefix.Addr()} }
 
-// hostPrefix returns the network that has no address but ip.
+// hostPrefix returns the prefix that contains only ip.
 func hostPrefix(ip netip.Addr) netip.Prefix { return netip.PrefixFrom(ip, ip.BitLen()) }
 
 type firewall struct {
@@ -51,7 +51,8 @@ func (n *Network) newHostLocked() *Host {
 	return &Host{n: n, port: firstFreePort, listens: make(map[uint16]*listener), packets: make(map[uint16]*packetConn)}
 }
 
-// hostLocked returns the host at a place. An unused address refuses dials on the internet, and is silent at a site.
+// hostLocked returns the host at a location, creating a placeholder for an unused address. Such an address refuses
+// dials on the internet, and drops them at a site.
 func (n *Network) hostLocked(at location) *Host {
 	h := n.hosts[at]
 	if h == nil {
@@ -72,7 +73,7 @@ func (n *Network) addHost(site *Site, addrs []netip.Prefix) *Host {
 	defer n.mu.Unlock()
 	h := n.newHostLocked()
 	h.started = true
-	h.port = randomPort(&n.ports) // or else the hosts of a site would always compete for their router's ports
+	h.port = randomPort(&n.ports) // otherwise the hosts of a site would always compete for the same ports on their router
 	h.attachLocked(site, addrs)
 	return h
 }
@@ -89,8 +90,8 @@ func (h *Host) AddBridge(addr netip.Prefix) {
 	h.n.recomputeLocked()
 }
 
-// MoveTo replaces the addresses of the host, but for its bridges, as [Process.Move] describes. A nil site is the
-// internet. Streams go on if the host keeps their address and site. Without addresses the host is offline.
+// MoveTo replaces the addresses of the host, except its bridges, as [Process.Move] describes. A nil site is the
+// internet. Streams survive if the host keeps their address and site. Without addresses the host is offline.
 func (h *Host) MoveTo(site *Site, addrs ...netip.Prefix) {
 	h.n.mu.Lock()
 	defer h.n.mu.Unlock()
@@ -121,7 +122,8 @@ func (h *Host) attachLocked(site *Site, addrs []netip.Prefix) {
 	n.recomputeLocked()
 }
 
-// takeAddressLocked makes h answer at a place. It resets the streams that another host had there. The caller recomputes.
+// takeAddressLocked assigns a location to h, and resets the streams that another host had there. The caller must call
+// recomputeLocked.
 func (n *Network) takeAddressLocked(h *Host, at location) {
 	n.hosts[at] = h
 	h.vacant = false
@@ -140,7 +142,7 @@ func (n *Network) takeAddressLocked(h *Host, at location) {
 	}
 }
 
-// silenceLocked keeps an address on the internet from refusing dials, unless a host has it.
+// silenceLocked makes an unused address on the internet drop dials instead of refusing them.
 func (n *Network) silenceLocked(ip netip.Addr) {
 	if h := n.hostLocked(location{ip: ip}); !h.started {
 		h.vacant = true
@@ -149,7 +151,7 @@ func (n *Network) silenceLocked(ip netip.Addr) {
 
 func (h *Host) silentLocked() bool { return h.off || h.vacant }
 
-// allNICsLocked returns the bridges last. The caller must not change the result.
+// allNICsLocked returns the host's addresses followed by its bridges. The caller must not modify the result.
 func (h *Host) allNICsLocked() []nic { return append(slices.Clip(h.nics), h.bridges...) }
 
 // canBindLocked reports whether ip is the wildcard or an address of the host.
@@ -157,10 +159,10 @@ func (h *Host) canBindLocked(ip netip.Addr) bool {
 	return ip.IsUnspecified() || slices.ContainsFunc(h.allNICsLocked(), func(c nic) bool { return c.prefix.Addr() == ip })
 }
 
-// covers reports whether a socket that is bound to an address uses ip.
+// covers reports whether a socket bound to the address bound accepts traffic for ip.
 func covers(bound, ip netip.Addr) bool { return bound.IsUnspecified() || bound == ip }
 
-// listenerAtLocked returns the listener that takes dials to an address of the host, or nil.
+// listenerAtLocked returns the listener for an address of the host, or nil.
 func (h *Host) listenerAtLocked(ip netip.Addr, port uint16) *listener {
 	if l := h.listens[port]; l != nil && covers(l.at.Addr(), ip) {
 		return l
@@ -168,7 +170,7 @@ func (h *Host) listenerAtLocked(ip netip.Addr, port uint16) *listener {
 	return nil
 }
 
-// freePortLocked returns a port that was not used lately.
+// freePortLocked returns the next free ephemeral port.
 func (h *Host) freePortLocked() uint16 {
 	for {
 		h.port = max(h.port+1, firstFreePort)
@@ -178,7 +180,7 @@ func (h *Host) freePortLocked() uint16 {
 	}
 }
 
-// Power switches the host on or off. A host that is off sends nothing, not even resets. The caller kills its
+// Power switches the host on or off. A host that is off sends nothing, not even resets. The caller must kill its
 // processes.
 func (h *Host) Power(on bool) {
 	h.n.mu.Lock()
@@ -201,12 +203,12 @@ func (n *Network) publicHost(ip netip.Addr) *Host {
 	return n.hostLocked(location{ip: ip})
 }
 
-// Firewall filters what other hosts send to this one, until end is called. A dial that is not admitted gets
-// silence, even in a simultaneous open, and such a datagram is dropped, even a reply. Streams that stand, or that
-// the host dials, work.
+// Firewall filters the traffic from other hosts to this one, until end is called. It drops dials that are not
+// admitted, even in a simultaneous open, and datagrams that are not admitted, even replies. Established streams and
+// outgoing dials are not affected.
 //
-// A nil admits admits nothing. It must not call the Network. Several firewalls of a host must all admit, and
-// they move with the host.
+// A nil admits admits nothing. admits must not call the Network. If a host has several firewalls, all must admit the
+// traffic. Firewalls move with the host.
 func (h *Host) Firewall(admits func(port uint16, udp bool) bool) (end func()) {
 	h.n.mu.Lock()
 	defer h.n.mu.Unlock()
@@ -234,7 +236,7 @@ func (h *Host) admitsLocked(from location, port uint16, udp bool) bool {
 // Host returns the host of the process.
 func (p *Process) Host() *Host { return p.host }
 
-// Addr returns the first of the present addresses of the process's host, or zero if it has none.
+// Addr returns the first current address of the process's host, or zero if it has none.
 func (p *Process) Addr() netip.Addr {
 	p.n.mu.Lock()
 	defer p.n.mu.Unlock()
@@ -257,10 +259,10 @@ func (p *Process) Networks() []netip.Prefix {
 	return networks
 }
 
-// Move gives the host of the process, with all its processes, another address on the internet. It panics if a
-// host has that one.
+// Move gives the process's host, with all its processes, another address on the internet. It panics if another host
+// has that address.
 //
-// Sockets that are bound to the wildcard follow; those bound to the old address get nothing more. The old
-// address is silent, and so are its streams, until they time out or the host moves back. Fault.Hits selects
-// addresses, so such faults do not follow.
+// Sockets that are bound to the wildcard follow the host; those bound to the old address receive nothing more. The
+// old address drops all traffic, so its streams stall until they time out or the host moves back. Fault.Hits selects
+// by address, so such faults do not follow the host.
 func (p *Process) Move(ip netip.Addr) { p.host.MoveTo(nil, hostPrefix(ip)) }

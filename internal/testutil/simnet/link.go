@@ -5,23 +5,23 @@ import (
 	"time"
 )
 
-// On a path with a rate, a stream keeps its bytes as Linux does.
+// On a rate-limited path, a stream buffers its data as Linux does.
 const (
-	unsentMax   = 512 << 10 // written, and not yet on the link
-	inFlightMax = 4 << 20   // on the link, or waiting for room at the receiver
-	packetMax   = 1400      // the smallest segment that a stream is cut into
+	unsentMax   = 512 << 10 // bytes written but not yet transmitted
+	inFlightMax = 4 << 20   // bytes in flight or waiting for space at the receiver
+	packetMax   = 1400      // the smallest segment size
 )
 
-// bottleneck is the buffer in front of a path or an uplink with a rate.
+// A bottleneck is the buffer in front of a rate-limited path or uplink.
 //
-// Streams keep it full, as TCP's usual congestion control does, and take turns segment by segment. Datagrams,
-// handshakes and acknowledgements wait behind what is in it. It drops nothing: Fault.Loss does that.
+// Streams keep it full, as TCP's usual congestion control does, and are served round-robin by segment. Datagrams,
+// handshakes and acknowledgements wait behind its contents. It drops nothing: Fault.Loss does that.
 type bottleneck struct {
 	rate    int64
 	buffer  time.Duration
-	emptyAt time.Time   // when its last byte has left
-	senders []*stream   // with unsent bytes, in the order of their turns
-	timer   *time.Timer // for the next turn
+	emptyAt time.Time   // when its last byte will have been sent
+	senders []*stream   // streams with unsent data, in round-robin order
+	timer   *time.Timer // schedules the next fillLocked
 }
 
 func (b *bottleneck) limit(f Fault) { b.rate, b.buffer = f.Rate, f.Buffer }
@@ -42,7 +42,7 @@ func (b *bottleneck) occupy(bytes int) {
 	}
 }
 
-// segmentSize is what the path carries in two milliseconds, so that fast links need few timers.
+// segmentSize returns the bytes that the path carries in two milliseconds, so that fast links need few timers.
 func (b *bottleneck) segmentSize() int {
 	if b.rate == 0 {
 		return segmentMax
@@ -50,7 +50,7 @@ func (b *bottleneck) segmentSize() int {
 	return int(min(max(b.rate/8/500, packetMax), segmentMax))
 }
 
-// offerLocked gives s turns on its path while it has unsent bytes.
+// offerLocked queues s at the bottleneck of its path if it has unsent data.
 func (n *Network) offerLocked(s *stream) {
 	b := s.way.bottleneck
 	if len(s.unsent) > 0 && !slices.Contains(b.senders, s) {
@@ -73,7 +73,7 @@ func (n *Network) fillLocked(b *bottleneck) {
 			continue
 		}
 		if len(s.unsent) == 0 || s.queued >= inFlightMax {
-			continue // an arrival offers it again
+			continue // s is queued again when a segment arrives
 		}
 		s.transmitLocked(s.takeUnsentLocked(b.segmentSize()))
 		if len(s.unsent) > 0 {
@@ -94,7 +94,7 @@ func (n *Network) fillAfter(b *bottleneck, d time.Duration) {
 	})
 }
 
-// takeUnsentLocked removes the next segment of at most size bytes. Small writes are joined.
+// takeUnsentLocked removes the next segment of at most size bytes. Small writes are coalesced.
 func (s *stream) takeUnsentLocked(size int) (g segment) {
 	for len(s.unsent) > 0 && len(g.data) < size {
 		first := &s.unsent[0]

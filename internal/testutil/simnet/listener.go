@@ -6,7 +6,7 @@ import (
 	"sync"
 )
 
-// backlog is how many streams a listener holds that were not accepted.
+// backlog is the capacity of a listener's accept queue.
 const backlog = 128
 
 // listener is a listening socket for streams.
@@ -52,7 +52,7 @@ func (l *listener) Close() error {
 
 func (l *listener) wake() { l.arrived.Broadcast() }
 
-// shutLocked implements socket. What was not accepted is reset.
+// shutLocked implements socket. It resets the streams that were not accepted.
 func (l *listener) shutLocked() {
 	if l.closed {
 		return

@@ -11,15 +11,15 @@ import (
 type NAT int
 
 const (
-	NATDrops   NAT = iota // keeps a host's port if that is free, and drops unsolicited dials
+	NATDrops   NAT = iota // keeps a host's port if it is free, and drops unsolicited dials
 	NATRejects            // keeps ports too, and answers unsolicited dials with a reset
-	NATRandom             // takes a random port for each destination, and drops; no simultaneous open passes it
+	NATRandom             // picks a random port for each destination, and drops unsolicited dials; defeats a simultaneous open
 )
 
-// flowIdle is how long a router remembers an exchange of datagrams after the last one.
+// flowIdle is how long a router keeps an idle UDP mapping.
 const flowIdle = 30 * time.Second
 
-// flow is an exchange of datagrams through a router.
+// A flow is a router's UDP mapping.
 type flow struct {
 	private, public, remote netip.AddrPort
 	used                    time.Time
@@ -38,7 +38,7 @@ func (s *Site) outsideLocked(ip netip.Addr) (public netip.Addr, shared bool) {
 	return s.public, true
 }
 
-// insideLocked returns where a rule leads a public address.
+// insideLocked returns the private address to which a forwarding rule maps a public one.
 func (s *Site) insideLocked(public netip.AddrPort) (private netip.AddrPort, ok bool) {
 	for _, r := range s.rules {
 		switch {
@@ -90,7 +90,7 @@ func (s *Site) datagramOutLocked(private, remote netip.AddrPort) netip.AddrPort 
 	return f.public
 }
 
-// datagramInLocked returns where the router passes a datagram.
+// datagramInLocked returns the private destination of an incoming datagram.
 func (s *Site) datagramInLocked(public, remote netip.AddrPort) (private netip.AddrPort, ok bool) {
 	f := s.flowAtLocked(public, remote)
 	if f == nil {

@@ -1,14 +1,14 @@
 // Package simnet is a network in memory that also runs in the simulated time of testing/synctest. A [Network]
 // has hosts and faults. A [Process] on a host provides the sockets of one node (see package underlay).
 //
-// Streams behave like TCP. A lost segment arrives late and delays those behind it. A stream across a partition
-// is silent until a retransmission gets through, or fails after half a minute. A host closes the streams of a
-// dead process; a host without power sends nothing. A [Fault] with a rate makes a link thin: streams fill its
-// buffer and share it fairly, without a slow start.
+// Streams behave like TCP. A lost segment arrives late and delays those behind it. A stream across a partition stalls
+// until a retransmission gets through, or fails after 30 seconds. A host closes the streams of a dead process; a host
+// without power sends nothing. A [Fault] with a rate limits a link's bandwidth: streams fill its buffer and share it
+// fairly, without slow start.
 //
-// A host can stand behind a [Network.Firewall], and take another address by [Process.Move]. A [Host] can
-// have several addresses. A [Site] is a private network behind a [NAT] router, with mapped addresses, forwarded
-// ports and an uplink; two hosts pass their routers by [Process.DialFrom]. [Network.Balance] is a load balancer.
+// A host can be behind a [Network.Firewall], and change its address with [Process.Move]. A [Host] can have several
+// addresses. A [Site] is a private network behind a [NAT] router, with mapped addresses, forwarded ports and an
+// uplink. Two hosts can traverse their NATs with [Process.DialFrom]. [Network.Balance] is a load balancer.
 //
 // All randomness comes from the seed. The fate of the n-th packet or segment between two hosts does not depend
 // on other traffic. Goroutine scheduling still varies, so two runs with one seed are similar but not identical.
@@ -28,8 +28,8 @@ const (
 	latency = 500 * time.Microsecond // one way, without faults
 	jitter  = 200 * time.Microsecond
 
-	// partitionTimeout is how long two hosts may not reach each other before their streams end:
-	// that is what keep-alive, and package sp's watch and TCP_USER_TIMEOUT, come to.
+	// partitionTimeout is how long two hosts may be unable to reach each other before their streams fail. It models
+	// the combined effect of keep-alive, package sp's host watch and TCP_USER_TIMEOUT.
 	partitionTimeout = 30 * time.Second
 )
 
@@ -38,18 +38,20 @@ type Fault struct {
 	// Hits selects by the hosts' own addresses, which are private ones at a site.
 	Hits func(from, to netip.Addr) bool
 
-	// HitsHosts, if set, selects instead of Hits, whatever addresses the hosts use. Neither may call the Network.
+	// HitsHosts, if set, is used instead of Hits, and selects hosts whatever their addresses. Neither function may
+	// call the Network.
 	HitsHosts func(from, to *Host) bool
 
 	Cut     bool          // nothing arrives
-	Loss    float64       // of packets and segments
-	Latency time.Duration // more, one way
-	Jitter  time.Duration // up to so much more for each packet
+	Loss    float64       // probability that a packet or segment is lost
+	Latency time.Duration // additional one-way delay
+	Jitter  time.Duration // maximum additional random delay per packet
 
-	// Rate is the bits per second from one host to another; 0: no limit. The lowest of concurrent rates counts.
+	// Rate is the bandwidth from one host to another, in bits per second, or 0 for no limit. The lowest of concurrent
+	// rates applies.
 	Rate int64
 
-	// Buffer is how long bytes wait in front of a link with a Rate, while a stream fills it.
+	// Buffer is the queueing delay of a link with a Rate while a stream saturates it.
 	Buffer time.Duration
 }
 
@@ -59,33 +61,33 @@ type Network struct {
 
 	mu        sync.Mutex
 	hosts     map[location]*Host
-	routers   map[netip.Addr]*Site // the last to have each public address; see routerOfLocked
+	routers   map[netip.Addr]*Site // the last site to have each public address; see routerOfLocked
 	balancers map[netip.AddrPort]*balancer
-	opening   []*dial // those of DialFrom that wait for an answer
+	opening   []*dial // DialFrom dials that are waiting for an answer
 	ports     rand.PCG
 	paths     map[pair]*path
 	faults    []*Fault
-	streams   []*stream // the ends that dialed, of those that are not over
+	streams   []*stream // the dialing ends of open streams
 	counts    Counts
 }
 
 // Counts holds the traffic counters of a Network.
 type Counts struct {
 	Packets, PacketsLost   int // datagrams
-	Segments, Repeated     int // of streams; with those that a cut stopped
+	Segments, Repeated     int // stream segments, including those that a partition stopped
 	Bytes                  int // in datagrams and segments, without headers
 	Dials, Refused, Resets int
-	GivenUp                int // streams between hosts that could not reach each other
+	GivenUp                int // streams that timed out in a partition
 }
 
-// path is one way from a host to another.
+// A path is one direction between two hosts.
 type path struct {
 	fault       Fault     // the sum of the faults
-	broken      time.Time // since when one of the hosts does not hear the other; zero: both do
+	broken      time.Time // since when either direction has been cut; zero if neither is
 	packets     rand.PCG
 	segments    rand.PCG
 	own         bottleneck // for the rate of a fault
-	*bottleneck            // the narrowest of that and the uplinks; the path does not load the others
+	*bottleneck            // the narrowest of own and the uplinks; the path puts no load on the others
 }
 
 // New returns a network without hosts.
@@ -125,7 +127,8 @@ func (n *Network) Add(f Fault) (end func()) {
 	}
 }
 
-// countAcksLocked precedes a cut, which must not hold back the acknowledgements that have arrived before it.
+// countAcksLocked must be called before a partition starts, so that it does not delay acknowledgements that have
+// already arrived.
 func (n *Network) countAcksLocked() {
 	for _, s := range n.streams {
 		s.countAcksLocked(time.Now())
@@ -153,7 +156,7 @@ func (n *Network) Reset(rnd *rand.Rand) bool {
 	return true
 }
 
-// pathLocked is made when it is first used.
+// pathLocked returns the path between two endpoints, creating it on first use.
 func (n *Network) pathLocked(key pair) *path {
 	p := n.paths[key]
 	if p == nil {
@@ -171,7 +174,7 @@ func (n *Network) randomSourceLocked(what string, key pair) rand.PCG {
 	return *rand.NewPCG(n.seed, h.Sum64())
 }
 
-// recomputeLocked has all paths know of a change. The caller holds mu.
+// recomputeLocked updates all paths after a change of faults or topology. The caller holds mu.
 func (n *Network) recomputeLocked() {
 	now := time.Now()
 	for key, p := range n.paths {
@@ -181,7 +184,7 @@ func (n *Network) recomputeLocked() {
 		n.fillLocked(p.bottleneck) // its rate may have changed
 	}
 	for _, s := range n.streams {
-		n.offerLocked(s) // its narrowest link may be another one
+		n.offerLocked(s) // its bottleneck may have changed
 		n.offerLocked(s.peer)
 	}
 	time.AfterFunc(partitionTimeout, func() { n.failPartitionedStreams(now) })
@@ -239,7 +242,7 @@ func (f *Fault) add(other *Fault) {
 	}
 }
 
-// failPartitionedStreams ends the streams between two hosts that have not heard each other since then.
+// failPartitionedStreams fails the streams whose path has been broken continuously from the time since.
 func (n *Network) failPartitionedStreams(since time.Time) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -252,7 +255,7 @@ func (n *Network) failPartitionedStreams(since time.Time) {
 	}
 }
 
-// delay draws how long a packet takes and whether it is lost.
+// delay randomly decides how long a packet takes and whether it is lost.
 func (p *path) delay(source *rand.PCG) (d time.Duration, lost bool) {
 	rnd := rand.New(source)
 	d = latency + p.fault.Latency + p.backlog() + time.Duration(rnd.Float64()*float64(jitter+p.fault.Jitter))

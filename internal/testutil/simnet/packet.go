@@ -10,7 +10,7 @@ import (
 	"time"
 )
 
-// packetQueue is how many datagrams a socket holds that were not read; more are lost.
+// packetQueue is the capacity of a socket's receive queue. Further datagrams are dropped.
 const packetQueue = 1024
 
 // packetConn is a socket for datagrams.
@@ -84,7 +84,7 @@ func (c *packetConn) WriteToUDPAddrPort(b []byte, to netip.AddrPort) (int, error
 	return len(b), nil
 }
 
-// arrive gives a datagram to whoever has the address by now.
+// arrive delivers a datagram to the host that has the address now.
 func (n *Network) arrive(ends pair, port uint16, p packet) {
 	n.mu.Lock()
 	defer n.mu.Unlock()

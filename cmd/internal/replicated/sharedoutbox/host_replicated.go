@@ -74,7 +74,7 @@ func (h *ReplicatedHost) respond(ctx context.Context, from string, frame []byte)
 	return r, err
 }
 
-// mayBeStale reports whether a leader that has been replaced without noticing could give a wrong reply. A change is
+// mayBeStale reports whether r could be wrong if this leader has been replaced without noticing. A change is
 // confirmed by its own commit, and a job that is done stays done. req is nil only if the request was refused.
 func mayBeStale(req *request, r *reply) bool {
 	if r.Fault != nil {

@@ -13,7 +13,7 @@ type Store interface {
 	// Put stores a message with the headers of ctx, and returns its ID once it is synced to disk.
 	Put(ctx context.Context, m Message, body []byte, extra wiring.PutOptions) (id string, err error)
 
-	// Job returns the state of a message, after the action or the wait of call.
+	// Job performs the action or wait that call specifies, and returns the job's resulting state.
 	Job(ctx context.Context, call api.JobCall) (api.Job, error)
 
 	// Show, Remove and Retry are the methods of api.Outbox.
@@ -43,7 +43,7 @@ type Message struct {
 	Delay time.Duration `json:"delay_ns,omitempty"`
 }
 
-// MessageOf converts options that have been checked.
+// MessageOf converts options that have already been validated.
 func MessageOf(to api.SendOptions) Message {
 	m := Message{
 		To: to.Node, Topic: to.Topic, Key: to.Key, TTL: to.TTL,
