@@ -51,7 +51,7 @@ command that links here. In a variable, replace COMMAND with the name of the com
 
 const globalTitle = "Global flags"
 
-// Flags of different commands with the same flagKey share one description.
+// flagKey identifies flags of different commands that can share one description.
 type flagKey struct {
 	synopsis, meaning       string
 	global, commandLineOnly bool
