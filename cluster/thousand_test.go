@@ -22,12 +22,12 @@ import (
 
 const thousand = 1000
 
-func thousandth(i int) string { return fmt.Sprintf("prices-%04d/pub", i) }
+func nthService(i int) string { return fmt.Sprintf("prices-%04d/pub", i) }
 
 func advertiseThousand(t testing.TB, n *Node) {
 	t.Helper()
 	for i := range thousand {
-		if err := n.Advertise(thousandth(i), fmt.Sprintf(":%d", 20000+i)); err != nil {
+		if err := n.Advertise(nthService(i), fmt.Sprintf(":%d", 20000+i)); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -43,7 +43,7 @@ func knows(n, owner *Node) bool {
 
 func lan(c *Config) { c.Profile = LAN }
 
-func sinceKnown(b *testing.B, n, owner *Node, began time.Time) time.Duration {
+func timeUntilKnown(b *testing.B, n, owner *Node, began time.Time) time.Duration {
 	for !knows(n, owner) {
 		if time.Since(began) > testwait.Limit {
 			b.Fatal("never")
@@ -70,7 +70,7 @@ func BenchmarkThousandJoin(b *testing.B) {
 		began := time.Now()
 		join(b, n, owner)
 		joined = append(joined, time.Since(began))
-		known = append(known, sinceKnown(b, n, owner, began))
+		known = append(known, timeUntilKnown(b, n, owner, began))
 		_ = n.Close()
 	}
 	quantiles(b, "join", joined)
@@ -88,7 +88,7 @@ func BenchmarkThousandAdvertise(b *testing.B) {
 		began := time.Now()
 		advertiseThousand(b, owner)
 		called = append(called, time.Since(began))
-		known = append(known, sinceKnown(b, n, owner, began))
+		known = append(known, timeUntilKnown(b, n, owner, began))
 		_ = owner.Close()
 		_ = n.Close()
 	}
@@ -112,7 +112,7 @@ func BenchmarkThousandFollowers(b *testing.B) {
 		advertiseThousand(b, owner)
 		var lost, busy uint64
 		for _, n := range nodes {
-			known = append(known, sinceKnown(b, n, owner, began))
+			known = append(known, timeUntilKnown(b, n, owner, began))
 			lost += n.Stats().Services.Lost
 		}
 		busy = owner.Stats().Services.Busy
@@ -158,7 +158,7 @@ func BenchmarkThousandMemory(b *testing.B) {
 		advertiseThousand(b, owner)
 		atOwner := heap() // the others do not know yet, or have a part of it
 		for _, n := range nodes {
-			sinceKnown(b, n, owner, time.Now())
+			timeUntilKnown(b, n, owner, time.Now())
 		}
 		time.Sleep(2 * time.Second) // for what is still queued
 		all := heap()
@@ -180,14 +180,14 @@ func BenchmarkThousandChange(b *testing.B) {
 			owner, n := start(b, "owner", lan), start(b, "providerLog", lan)
 			advertiseThousand(b, owner)
 			join(b, n, owner)
-			sinceKnown(b, n, owner, time.Now())
+			timeUntilKnown(b, n, owner, time.Now())
 			ctx, cancel := context.WithCancel(context.Background())
 			var wg sync.WaitGroup
 			var sets atomic.Int64
 			seen := make(chan string, 1024)
-			name := thousandth(thousand / 2)
+			name := nthService(thousand / 2)
 			for i := range watchers {
-				watched := thousandth((thousand/2 + i) % thousand)
+				watched := nthService((thousand/2 + i) % thousand)
 				wg.Go(func() {
 					for set := range n.Providers(ctx, watched) {
 						sets.Add(1)

@@ -303,8 +303,8 @@ var securityClaims = map[string][]string{
 	"Reachability checks":   {"cluster.TestDialBacksAtOtherHostsAreLimited"},
 	"No open relay":         {"cluster.TestHomeIsNoOpenRelay", "cluster.TestRelayLeadsOnlyToSharedPortsOfLiveMembers"},
 	"Hole punching": {
-		"cluster/internal/dial.TestHomeAimsALeafOnlyWithinBounds", "cluster/internal/dial.TestConnectsOfOneHomeAreLimited",
-		"cluster/internal/dial.TestBystanderOfAMeetingGetsOnlyTheGreeting",
+		"cluster/internal/dial.TestHolePunchingRejectsUnsafeTargets", "cluster/internal/dial.TestConnectsOfOneHomeAreLimited",
+		"cluster/internal/dial.TestHolePunchingSendsBystanderOnlyTheGreeting",
 	},
 	"A leaf's address":     {"test/sim/paths.TestOneSettingKeepsLeavesApart"},
 	"Additional addresses": {"cluster.TestProbesOfAdditionalAddressBackOff"},

@@ -25,7 +25,7 @@ func run(c *Conn, h Handler) <-chan error {
 	return ended
 }
 
-func TestBeatsKeepBothEndsAlive(t *testing.T) {
+func TestHeartbeatsKeepBothEndsAlive(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		a, b := net.Pipe()
 		leaf := newEnd(a)
@@ -55,7 +55,7 @@ func TestSilentHomeIsLateAndThenGone(t *testing.T) {
 	})
 }
 
-func TestFrameThatCrawlsIsNoSilence(t *testing.T) {
+func TestSlowFrameDoesNotTimeOut(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		a, b := net.Pipe()
 		go func() {

@@ -98,7 +98,7 @@ func TestFailedHolePunchingIsRetriedInTheBackground(t *testing.T) {
 	})
 }
 
-func TestMoveOfALeafEndsTheHolePunchingBackoff(t *testing.T) {
+func TestLeafMoveResetsHolePunchingBackoff(t *testing.T) {
 	withCluster(t, func(c *testCluster) {
 		c.home()
 		a, b := c.leaf("a", c.site(simnet.NATDrops)), c.leaf("b", c.site(simnet.NATDrops))

@@ -20,10 +20,10 @@ import (
 	"github.com/parley-mesh/parley/internal/testutil/fuzzing"
 )
 
-// farHome is a Cluster in which only the seal "good" is valid.
-type farHome struct{ Cluster }
+// sealChecker is a Cluster in which only the seal "good" is valid.
+type sealChecker struct{ Cluster }
 
-func (farHome) VerifySeal(_ string, seal []byte, _ string, _ ...[]byte) error {
+func (sealChecker) VerifySeal(_ string, seal []byte, _ string, _ ...[]byte) error {
 	if string(seal) != "good" {
 		return errors.New("forged")
 	}
@@ -59,7 +59,7 @@ func (c connTo) RemoteAddr() net.Addr { return &net.TCPAddr{IP: net.ParseIP(c.ho
 
 func introduced(home, peer, seal string) (*Dialer, *recorder, punchSession) {
 	host := new(recorder)
-	d := New(Config{Cluster: farHome{}, Transport: new(mlnet.Transport)})
+	d := New(Config{Cluster: sealChecker{}, Transport: new(mlnet.Transport)})
 	d.Transport.Network, d.Transport.Machine = host, host
 	d.Transport.Keys = func() mlnet.Ring { return nil }
 	at := netip.MustParseAddrPort(peer)
@@ -69,7 +69,7 @@ func introduced(home, peer, seal string) (*Dialer, *recorder, punchSession) {
 
 const publicHome, publicPeer = "198.51.100.1", "203.0.113.9:50000"
 
-func TestHomeAimsALeafOnlyWithinBounds(t *testing.T) {
+func TestHolePunchingRejectsUnsafeTargets(t *testing.T) {
 	for _, c := range []struct {
 		home, peer, seal string
 		connects         int
@@ -108,7 +108,7 @@ func TestConnectsOfOneHomeAreLimited(t *testing.T) {
 	})
 }
 
-func TestBystanderOfAMeetingGetsOnlyTheGreeting(t *testing.T) {
+func TestHolePunchingSendsBystanderOnlyTheGreeting(t *testing.T) {
 	for _, isCaller := range []bool{true, false} {
 		synctest.Test(t, func(t *testing.T) {
 			d, host, m := introduced(publicHome, publicPeer, "good")
@@ -150,7 +150,7 @@ func FuzzAnswer(f *testing.F) {
 	})
 }
 
-func TestCallerDialsLateAndAfterAFailureAtOnce(t *testing.T) {
+func TestCallerAlternatesDelayedAndImmediatePunching(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const beyond = 50 * time.Millisecond
 		d, host, m := introduced(publicHome, publicPeer, "good")

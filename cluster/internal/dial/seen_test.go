@@ -9,7 +9,7 @@ import (
 	"github.com/parley-mesh/parley/cluster/internal/wire"
 )
 
-func TestBusyCallersLockNobodyOutAndRepeatNothing(t *testing.T) {
+func TestReplayCacheAcceptsNewRequestsAndRejectsReplaysUnderLoad(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var seen requestsSeen
 		var samples []wire.ConnectRequest
@@ -41,7 +41,7 @@ func TestBusyCallersLockNobodyOutAndRepeatNothing(t *testing.T) {
 	})
 }
 
-func TestCallerWhoseClockIsSetBackGoesOn(t *testing.T) {
+func TestRequestIsAcceptedAfterCallerClockStepsBack(t *testing.T) {
 	var seen requestsSeen
 	for i := range 2 * requestsSeenOfName {
 		seen.add(wire.ConnectRequest{From: "a", Token: wire.Token{1, byte(i), byte(i >> 8)}, Time: time.Now()})

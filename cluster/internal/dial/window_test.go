@@ -44,13 +44,13 @@ func TestThrottledWindowSpacesSYNsHoweverLongCallersWait(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := &window{size: 1, hasShrunk: true, isThrottled: true}
 		lastSYN := time.Now().Add(-redialGap)
-		for patience := 50 * time.Millisecond; patience < redialGap; patience += 100 * time.Millisecond {
+		for timeout := 50 * time.Millisecond; timeout < redialGap; timeout += 100 * time.Millisecond {
 			s, err := w.acquire(t.Context(), Request{}, testOverdue)
 			if got := time.Since(lastSYN); err != nil || got != redialGap {
 				t.Fatalf("a dial starts %v after the last SYN, want %v; error: %v", got, redialGap, err)
 			}
-			lastSYN = time.Now().Add(patience.Truncate(synGap))
-			time.Sleep(patience)
+			lastSYN = time.Now().Add(timeout.Truncate(synGap))
+			time.Sleep(timeout)
 			s.release(false)
 		}
 		s, _ := w.acquire(t.Context(), Request{}, testOverdue)

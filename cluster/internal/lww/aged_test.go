@@ -42,15 +42,15 @@ func withAndWithoutRestart(t *testing.T, test func(w *world, a, b *node, restart
 	})
 }
 
-func TestClockThatStepsBackBringsNothingBack(t *testing.T) {
+func TestClockStepBackDoesNotReviveExpiredKeys(t *testing.T) {
 	for _, step := range []time.Duration{time.Second, worldAge, 60 * year} {
 		withAndWithoutRestart(t, func(w *world, a, b *node, restart func(*node)) {
 			change := must(set(a, "expired", "1"))
 			a.save()
 			merge(b, change)
-			w.pass(worldAge - MinAge)
+			w.advance(worldAge - MinAge)
 			wantValues(w.T, a, "expired:1")
-			w.pass(MinAge)
+			w.advance(MinAge)
 			wantValues(w.T, a, "")
 
 			a.skew = -step
@@ -59,7 +59,7 @@ func TestClockThatStepsBackBringsNothingBack(t *testing.T) {
 			merge(b, must(set(a, "new", "2")))
 			wantValues(w.T, a, "new:2")
 			wantValues(w.T, b, "new:2")
-			w.pass(worldAge + worldAge/50)
+			w.advance(worldAge + worldAge/50)
 			wantValues(w.T, a, "")
 		})
 	}
@@ -68,9 +68,9 @@ func TestClockThatStepsBackBringsNothingBack(t *testing.T) {
 func TestClockThatWasFarAheadRecovers(t *testing.T) {
 	withAndWithoutRestart(t, func(w *world, a, b *node, restart func(*node)) {
 		merge(a, must(set(b, "kept", "1")), must(set(b, "deleted", "1")))
-		w.pass(time.Second)
+		w.advance(time.Second)
 		a.skew = year
-		w.tend(a)
+		w.maintain(a)
 		repair(a, b)
 		w.wantWarning("expired before it arrived")
 		must(set(a, "own", "2"))
@@ -90,7 +90,7 @@ func TestClockThatWasFarAheadRecovers(t *testing.T) {
 		repair(b, a)
 		wantValues(w.T, a, "kept:1 own:2")
 		wantValues(w.T, b, "kept:1 own:2")
-		w.pass(worldAge)
+		w.advance(worldAge)
 		wantValues(w.T, a, "")
 	})
 }
@@ -111,11 +111,11 @@ func TestSteadyExpiryNeedsNoRepair(t *testing.T) {
 	const seconds = 2000
 	differing := 0
 	for i := range seconds {
-		w.pass(time.Second)
+		w.advance(time.Second)
 		merge(b, must(set(a, fmt.Sprint(i%620), "v"))) // some overwrite what has just expired
 		merge(a, must(set(b, fmt.Sprint("once", i), "v")))
-		w.tend(a)
-		w.tend(b)
+		w.maintain(a)
+		w.maintain(b)
 		if bytes.Equal(a.Summary(), b.Summary()) {
 			continue
 		}
@@ -127,7 +127,7 @@ func TestSteadyExpiryNeedsNoRepair(t *testing.T) {
 	if differing > seconds/20 || len(w.warnings) > 0 {
 		t.Errorf("the summaries differ in %d of %d seconds; warnings: %q", differing, seconds, w.warnings)
 	}
-	w.pass(worldAge + worldAge/8)
+	w.advance(worldAge + worldAge/8)
 	if m := a.Replica.(*Aged); !m.Maintain().Forgotten || m.Summary() != nil || m.held != 0 || m.Size() != 0 {
 		t.Errorf("%d bytes are left", m.held)
 	}
@@ -137,11 +137,11 @@ func TestDifferentAgesNeedNoRepair(t *testing.T) {
 	w, short, long := agedPair(t)
 	w.open(long, 4*worldAge)
 	for i := range 3000 {
-		w.pass(time.Second)
+		w.advance(time.Second)
 		merge(long, must(set(short, fmt.Sprint("short", i), "v")))
 		merge(short, must(set(long, fmt.Sprint("long", i), "v")))
-		w.tend(short)
-		w.tend(long)
+		w.maintain(short)
+		w.maintain(long)
 	}
 	if !bytes.Equal(short.Summary(), long.Summary()) || short.Len() != 600+2400 || len(w.warnings) > 0 {
 		t.Errorf("%d and %d keys; warnings: %q", short.Len(), long.Len(), w.warnings)
@@ -159,15 +159,15 @@ func TestWriteLastsAsLongAsWhatItReplaces(t *testing.T) {
 	must(set(b, "deleted", "2"))
 	must(set(b, "deleted", "3"))
 	must(set(b, "replaced", "3"))
-	w.pass(time.Second)
+	w.advance(time.Second)
 	must(a.Delete("deleted"))
 	must(set(a, "replaced", "2"))
 
-	w.pass(year - time.Minute)
-	w.tend(a)
+	w.advance(year - time.Minute)
+	w.maintain(a)
 	repair(a, long)
 	repair(a, b)
 	wantValues(t, a, "replaced:2")
-	w.pass(time.Minute)
+	w.advance(time.Minute)
 	wantValues(t, a, "")
 }

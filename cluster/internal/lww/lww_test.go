@@ -27,7 +27,7 @@ type clock struct {
 
 func newClock() *clock { return &clock{now: time.Unix(1_800_000_000, 0)} }
 
-func (c *clock) pass(d time.Duration) { c.now = c.now.Add(d) }
+func (c *clock) advance(d time.Duration) { c.now = c.now.Add(d) }
 
 // config returns the Config of a replica whose clock is off by skew.
 func (c *clock) config(skew time.Duration) Config {
@@ -92,7 +92,7 @@ func TestMergeIsCommutativeForAnyWrites(t *testing.T) {
 	})
 }
 
-func TestDeletedKeyStaysDeletedBesideAWrongClock(t *testing.T) {
+func TestDeletedKeyStaysDeletedDespiteClockSkew(t *testing.T) {
 	for _, skew := range []time.Duration{24 * time.Hour, -24 * time.Hour} {
 		c := newClock()
 		right, wrong := NewPlain(c.config(0)), NewPlain(c.config(skew))
@@ -100,9 +100,9 @@ func TestDeletedKeyStaysDeletedBesideAWrongClock(t *testing.T) {
 			writer, deleter := pair[0], pair[1]
 			key := fmt.Sprintf("%p", writer)
 			merge(deleter, must(set(writer, key, "seen")))
-			c.pass(time.Minute)
+			c.advance(time.Minute)
 			unseen := must(set(writer, key, "behind a partition"))
-			c.pass(time.Minute)
+			c.advance(time.Minute)
 			deletion := must(deleter.Delete(key))
 			merge(deleter, unseen)
 			merge(writer, deletion)
@@ -115,12 +115,12 @@ func TestDeletedKeyStaysDeletedBesideAWrongClock(t *testing.T) {
 	}
 }
 
-func TestWrongClockMovesOnlyItsKeysAndIsReportedOnce(t *testing.T) {
+func TestSkewedClockAffectsOnlyItsKeysAndIsReportedOnce(t *testing.T) {
 	c := newClock()
 	right, wrong, fresh := NewPlain(c.config(0)), NewPlain(c.config(time.Hour)), NewPlain(c.config(0))
 	merge(right, must(set(wrong, "a", "1")), must(set(wrong, "a", "2")))
 	must(set(right, "b", "earlier"))
-	c.pass(time.Second)
+	c.advance(time.Second)
 	merge(right, must(set(fresh, "b", "later")))
 	if value, _ := right.Get("b"); string(value) != "later" || len(c.warnings) != 1 || !strings.Contains(c.warnings[0], "1h0m0s") {
 		t.Errorf("b is %q, and %v was reported", value, c.warnings)
@@ -191,7 +191,7 @@ func TestKindsDoNotMerge(t *testing.T) {
 	})
 }
 
-func TestWritesLeaveWhatWasReadAlone(t *testing.T) {
+func TestWritesDoNotModifyReturnedValues(t *testing.T) {
 	forEachKind(t, func(t *testing.T, a, _ Replica) {
 		watcher := a.Watch("")
 		defer watcher.Close()
@@ -335,7 +335,7 @@ func BenchmarkMap(b *testing.B) {
 	}
 }
 
-func TestSlicesHaveTheMapAsItWasWhenAsked(t *testing.T) {
+func TestSlicesAreASnapshot(t *testing.T) {
 	c := newClock()
 	for kind, open := range map[string]func(instance uint64) Replica{
 		"plain": func(uint64) Replica { return NewPlain(c.config(0)) },
@@ -344,19 +344,19 @@ func TestSlicesHaveTheMapAsItWasWhenAsked(t *testing.T) {
 			return NewOwned(c.config(0), owner(instance), func(uint64) (string, bool) { return "peer", true })
 		},
 	} {
-		teller, asker := open(1), open(2)
+		source, asker := open(1), open(2)
 		for i := range 1000 {
-			merge(asker, must(set(teller, fmt.Sprint("deleted", i), "old")))
-			must(set(teller, fmt.Sprint("kept", i), strings.Repeat("x", i%150)))
-			must(teller.Delete(fmt.Sprint("deleted", i)))
+			merge(asker, must(set(source, fmt.Sprint("deleted", i), "old")))
+			must(set(source, fmt.Sprint("kept", i), strings.Repeat("x", i%150)))
+			must(source.Delete(fmt.Sprint("deleted", i)))
 		}
-		want, summary := values(teller), teller.Summary()
-		total, next := teller.Slices(asker.Summary(), 100)
-		if whole := teller.Diff(asker.Summary()); total != len(whole) {
+		want, summary := values(source), source.Summary()
+		total, next := source.Slices(asker.Summary(), 100)
+		if whole := source.Diff(asker.Summary()); total != len(whole) {
 			t.Errorf("%s: the total is %d, and the whole has %d bytes", kind, total, len(whole))
 		}
 		for key := range want {
-			must(set(teller, key, "later"))
+			must(set(source, key, "later"))
 		}
 		for slice := next(); slice != nil; slice = next() {
 			if len(slice) > total/8 {

@@ -75,7 +75,7 @@ func TestDeadOwnersLeaveNothing(t *testing.T) {
 		t.Errorf("%d bytes are left", reader.Size())
 	}
 	for _, most := range []int{1 + 2*maxUnlisted, 1} {
-		c.pass(absentTime)
+		c.advance(absentTime)
 		reader.Maintain()
 		if len(reader.sections) > most || reader.waiting != 0 {
 			t.Errorf("%d sections and %d waiting bytes are left", len(reader.sections), reader.waiting)
@@ -134,7 +134,7 @@ func TestMalformedOwnedChangeIsRejected(t *testing.T) {
 	wantValues(t, reader, ": key:v")
 }
 
-func TestBrokenFetchIsCompletedByACopyThatLags(t *testing.T) {
+func TestInterruptedFetchIsCompletedByLaggingReplica(t *testing.T) {
 	_, writer, reader, _ := ownedPair()
 	for i := range 100 {
 		must(set(writer, fmt.Sprint(i), "v"))

@@ -19,7 +19,7 @@ import (
 //
 // After each step, no node shows a value that it has seen end, and its watcher knows what it shows. In the end,
 // repairs make all equal to a replica that got every change once, in order.
-func TestAnyOrderLossAndDoublingConverges(t *testing.T) {
+func TestReplicasConvergeDespiteReorderingLossAndDuplication(t *testing.T) {
 	for kind := range kinds {
 		t.Run(kind, func(t *testing.T) {
 			rnd := testwait.Rand(t.Name())
@@ -138,14 +138,14 @@ func (w *world) send(change []byte) {
 	}
 }
 
-func (w *world) tend(n *node) {
+func (w *world) maintain(n *node) {
 	if m, ok := n.Replica.(interface{ Maintain() Needs }); ok {
 		w.send(m.Maintain().Change)
 	}
 }
 
 func (w *world) step(n *node) {
-	w.pass(pick(w, 0, time.Microsecond, time.Second, 30*time.Second))
+	w.advance(pick(w, 0, time.Microsecond, time.Second, 30*time.Second))
 	key, value := fmt.Sprint(w.IntN(w.keys)), fmt.Sprint(len(w.writes))
 	w.writes[value] = write{key, n.owner}
 	switch step := w.IntN(40); {
@@ -163,7 +163,7 @@ func (w *world) step(n *node) {
 	case step < 17 && w.kind == "plain":
 		w.send(must(n.Replica.(*Plain).SetDefault(key, []byte(value))))
 	case step < 18:
-		w.tend(n)
+		w.maintain(n)
 	case step == 18:
 		n.skew = w.anySkew()
 	case step == 19:
@@ -173,9 +173,9 @@ func (w *world) step(n *node) {
 	case step == 21:
 		n.save()
 	case step < 24:
-		w.transfer(n, w.ask(n))
+		w.transfer(n, w.requestDiff(n))
 	case step < 26:
-		w.late = append(w.late, w.ask(n))
+		w.late = append(w.late, w.requestDiff(n))
 		w.transfer(n, pick(w, w.late...))
 	case len(w.changes) > 0:
 		w.merge(n, pick(w, w.changes[w.IntN(len(w.changes)):]...))
@@ -188,8 +188,8 @@ func (w *world) merge(n *node, b []byte) {
 	}
 }
 
-// ask returns the slices of what any node has beyond n.
-func (w *world) ask(n *node) (diff [][]byte) {
+// requestDiff returns the slices of what any node has beyond n.
+func (w *world) requestDiff(n *node) (diff [][]byte) {
 	_, next := pick(w, w.nodes...).Slices(n.Summary(), pick(w, 1, 5, 60, 1<<20))
 	for slice := next(); slice != nil; slice = next() {
 		diff = append(diff, bytes.Clone(slice))
@@ -279,21 +279,21 @@ func (w *world) observeWatcher(n *node, shown map[string]string) {
 }
 
 func (w *world) converge() {
-	w.pass(time.Minute) // beyond all clocks that were ahead
+	w.advance(time.Minute) // beyond all clocks that were ahead
 	for _, n := range w.nodes {
 		n.skew, n.unlisted = 0, 0
 		if w.kind == "aged" {
 			n.save()
 			w.open(n, w.anyAge())
 		}
-		w.tend(n)
+		w.maintain(n)
 	}
 	for range 2 { // in the first round, an owner may learn that it has to announce its opening
 		for _, n := range w.nodes {
 			for _, from := range w.nodes {
 				repair(n, from)
 			}
-			w.tend(n)
+			w.maintain(n)
 			w.observe(n)
 		}
 	}
@@ -307,15 +307,15 @@ func (w *world) converge() {
 		if !bytes.Equal(n.Summary(), w.nodes[0].Summary()) {
 			w.Fatal("the summaries differ")
 		}
-		w.wantNothingEnded(n)
+		w.wantNoRevivedValue(n)
 		if size := len(n.Snapshot()); w.kind == "plain" && size != 0 && size != 1+n.Size() {
 			w.Fatalf("a snapshot has %d bytes, and the map counts %d", size, n.Size())
 		}
 	}
 }
 
-// wantNothingEnded fails if a node shows a value that any node has seen end.
-func (w *world) wantNothingEnded(n *node) {
+// wantNoRevivedValue fails if a node shows a value that any node has seen end.
+func (w *world) wantNoRevivedValue(n *node) {
 	for key, value := range values(n) {
 		for _, witness := range w.nodes {
 			if still, seen := witness.seen[value]; seen && !still {

@@ -87,7 +87,7 @@ func (s *stored) wantOnDisk() {
 	}
 }
 
-func TestWorkGrowsWithTheChanges(t *testing.T) {
+func TestSaveWritesOnlyChanges(t *testing.T) {
 	s := load(t, newPath(t))
 	for i := range 2000 {
 		s.set(i, 100)
@@ -121,7 +121,7 @@ func twoSaves(t *testing.T) (path string, first, second []byte) {
 	return s.file.path, first, s.save()
 }
 
-func TestTornTailIsNoDamage(t *testing.T) {
+func TestTornTailIsNotDamage(t *testing.T) {
 	path, first, second := twoSaves(t)
 	for size := len(first); size < len(second); size++ {
 		for _, zeros := range []int{0, len(second) - size} {
@@ -181,7 +181,7 @@ func TestFailingDiskIsReportedAndTriedAgain(t *testing.T) {
 	})
 }
 
-func TestSlowDiskHoldsUpNoWriter(t *testing.T) {
+func TestSlowDiskDoesNotBlockWriters(t *testing.T) {
 	path := newPath(t)
 	synctest.Test(t, func(t *testing.T) {
 		s := load(t, path)
@@ -214,7 +214,7 @@ func TestChangeIsOnDiskWithinASecond(t *testing.T) {
 	})
 }
 
-func TestEachNameHasAFileOfItsOwn(t *testing.T) {
+func TestEachNameHasDistinctFile(t *testing.T) {
 	taken := make(map[string]bool)
 	for _, name := range []string{"a/b", "a_b", "a.b", "A/b", "a//b", "..", ".", "/", "../../epoch", "nul"} {
 		path := strings.ToLower(Path("data", name, "plain"))
