@@ -46,7 +46,7 @@ func lan(c *Config) { c.Profile = LAN }
 func timeUntilKnown(b *testing.B, n, owner *Node, began time.Time) time.Duration {
 	for !knows(n, owner) {
 		if time.Since(began) > testwait.Limit {
-			b.Fatal("never")
+			b.Fatal("the node did not learn all services in time")
 		}
 		time.Sleep(100 * time.Microsecond)
 	}
@@ -83,7 +83,7 @@ func BenchmarkThousandJoin(b *testing.B) {
 func BenchmarkThousandAdvertise(b *testing.B) {
 	var called, known []time.Duration
 	for range b.N {
-		owner, n := start(b, "owner", lan), start(b, "providerLog", lan)
+		owner, n := start(b, "owner", lan), start(b, "follower", lan)
 		join(b, n, owner)
 		began := time.Now()
 		advertiseThousand(b, owner)
@@ -163,7 +163,7 @@ func BenchmarkThousandMemory(b *testing.B) {
 		time.Sleep(2 * time.Second) // for what is still queued
 		all := heap()
 		b.ReportMetric(float64(atOwner-before)/thousand, "heap-B/name-owner")
-		b.ReportMetric(float64(all-atOwner)/followers/thousand, "heap-B/name-providerLog")
+		b.ReportMetric(float64(all-atOwner)/followers/thousand, "heap-B/name-follower")
 		b.ReportMetric(float64(owner.Stats().MetadataBytes), "B/metadata")
 		_ = owner.Close()
 		for _, n := range nodes {
@@ -177,7 +177,7 @@ func BenchmarkThousandMemory(b *testing.B) {
 func BenchmarkThousandChange(b *testing.B) {
 	for _, watchers := range []int{1, thousand} {
 		b.Run(fmt.Sprintf("watchers=%d", watchers), func(b *testing.B) {
-			owner, n := start(b, "owner", lan), start(b, "providerLog", lan)
+			owner, n := start(b, "owner", lan), start(b, "follower", lan)
 			advertiseThousand(b, owner)
 			join(b, n, owner)
 			timeUntilKnown(b, n, owner, time.Now())

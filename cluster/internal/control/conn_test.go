@@ -33,12 +33,12 @@ func TestHeartbeatsKeepBothEndsAlive(t *testing.T) {
 		homeEnded := run(newEnd(b), Handler{Frame: ignore})
 		time.Sleep(time.Hour)
 		if len(leafEnded)+len(homeEnded) > 0 {
-			t.Fatal("an end has given up")
+			t.Fatal("one end closed a healthy connection")
 		}
 		leaf.Close()
 		<-leafEnded
 		if err := <-homeEnded; err != io.EOF {
-			t.Errorf("the home's end: %v", err)
+			t.Errorf("the home's Run returned %v, want io.EOF", err)
 		}
 	})
 }
@@ -50,7 +50,7 @@ func TestSilentHomeIsLateAndThenGone(t *testing.T) {
 		begun, late := time.Now(), make(chan time.Duration, 8)
 		err := newEnd(a).Run(Handler{Frame: ignore, Late: func() { late <- time.Since(begun) }})
 		if first := <-late; first != heartbeat/4 || !errors.Is(err, ErrSilent) || time.Since(begun) != 5*heartbeat/2 {
-			t.Errorf("late after %v, and after %v: %v", first, time.Since(begun), err)
+			t.Errorf("Late was called after %v and Run returned after %v with %v; want %v, %v and ErrSilent", first, time.Since(begun), err, heartbeat/4, 5*heartbeat/2)
 		}
 	})
 }
@@ -65,7 +65,7 @@ func TestSlowFrameDoesNotTimeOut(t *testing.T) {
 			}
 		}()
 		if kind, body, err := newEnd(a).Read(); kind != wire.FrameState || len(body) != 100 {
-			t.Errorf("kind %d, %d bytes, %v", kind, len(body), err)
+			t.Errorf("got kind %d, %d bytes, %v; want a state frame of 100 bytes", kind, len(body), err)
 		}
 	})
 }
@@ -74,7 +74,7 @@ func TestQueueIsBounded(t *testing.T) {
 	c, sent := newEnd(nil), 0
 	for c.Send(wire.FrameMsg, make([]byte, 1000)) {
 		if sent += 1000; sent > 2*maxQueued {
-			t.Fatal("it takes frames without end")
+			t.Fatal("Send accepted more than twice maxQueued")
 		}
 	}
 }
@@ -96,7 +96,7 @@ func FuzzRead(f *testing.F) {
 		read := func() (byte, []byte, error) { return newEnd(replay{Reader: bytes.NewReader(b)}).Read() }
 		fuzzing.AllocsWithin(t, wire.MaxFrame+64<<10, func() { _, _, _ = read() })
 		if kind, body, err := read(); err == nil && !bytes.HasPrefix(b, AppendFrame(nil, kind, body)) {
-			t.Errorf("%x is read as kind %d: %x", b, kind, body)
+			t.Errorf("input %x was read as kind %d with body %x, which does not match it", b, kind, body)
 		}
 	})
 }

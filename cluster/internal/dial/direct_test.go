@@ -41,7 +41,7 @@ func TestDialNoticesARepairedLinkQuickly(t *testing.T) {
 		a, b := c.member("a"), c.member("b")
 		time.AfterFunc(outage, c.partition(a, b))
 		if took := a.wantPath(b, underlay.RouteDirect, ""); took > outage+time.Second {
-			c.Errorf("connected %v after the repair", took-outage)
+			c.Errorf("connected %v after the repair, want at most 1s", took-outage)
 		}
 	})
 }
@@ -70,7 +70,7 @@ func TestDialFailsOverToAnotherAddress(t *testing.T) {
 		host.MoveTo(nil, netip.PrefixFrom(spare, 32))
 		sleep(time.Minute)
 		if took := a.wantPath(b, underlay.RouteDirect, ""); took > time.Second {
-			c.Errorf("the failover took %v", took)
+			c.Errorf("the failover took %v, want at most 1s", took)
 		}
 	})
 }

@@ -21,7 +21,7 @@ func TestLeafCallsAMemberBackOrUsesItsHome(t *testing.T) {
 			member.wantPath(leaf, underlay.RouteCallBack, "")
 		}
 		if got := leaf.dialer.Counts.CallBacks.Load(); got != dials {
-			c.Errorf("%d callbacks for %d dials", got, dials)
+			c.Errorf("got %d callbacks, want %d", got, dials)
 		}
 		if _, err := member.dial(leaf, echoPort+1, underlay.DialOptions{}); err != errLeafUnshared {
 			c.Errorf("got %v, want %v", err, errLeafUnshared)
@@ -54,7 +54,7 @@ func TestLeafCallsBackOnlyForValidRequests(t *testing.T) {
 			leaf.dialer.HandleConnectRequest(request.Append(nil))
 			sleep(time.Second)
 			if dialed := c.network.Counts().Dials > before; dialed != (name == "valid") {
-				c.Errorf("%s: dialed = %v", name, dialed)
+				c.Errorf("%s: dialed = %v, want a dial only for the valid request", name, dialed)
 			}
 		}
 	})
@@ -67,7 +67,7 @@ func TestLeavesWithoutAHomeReachOnlyTheirOwnSite(t *testing.T) {
 		a.wantPath(near, underlay.RouteDirect, "")
 		a.wantFailure(far, underlay.DialOptions{}, ErrNoHome)
 		if !a.dialer.IsNeighbor(c.Context(), near.record) || a.dialer.IsNeighbor(c.Context(), far.record) {
-			c.Error("IsNeighbour must report exactly the leaf at the same site")
+			c.Error("IsNeighbor must report exactly the leaf at the same site")
 		}
 	})
 }
@@ -88,7 +88,7 @@ func TestFailedHolePunchingIsRetriedInTheBackground(t *testing.T) {
 		repair := c.partition(a, b)
 		a.wantPath(b, underlay.RouteRelayed, "home")
 		if took := a.wantPath(b, underlay.RouteRelayed, "home"); took >= quickPunch {
-			c.Errorf("the second dial waited %v", took)
+			c.Errorf("the second dial took %v, want less than quickPunch", took)
 		}
 		repair()
 		sleep(time.Minute)

@@ -89,7 +89,7 @@ func TestHolePunchingRejectsUnsafeTargets(t *testing.T) {
 			d, host, m := introduced(c.home, c.peer, c.seal)
 			d.punch(t.Context(), m, m.Leaf, maxPunch)
 			if host.connects != c.connects {
-				t.Errorf("%+v: %d connects", c, host.connects)
+				t.Errorf("%+v: got %d connects, want %d", c, host.connects, c.connects)
 			}
 		})
 	}
@@ -142,10 +142,10 @@ func FuzzAnswer(f *testing.F) {
 		in := bytes.NewReader(b)
 		a, err := parseAnswer(in, nil)
 		if a.via != "" && codec.ValidName(a.via) != nil {
-			t.Errorf("%x names %q", b, a.via)
+			t.Errorf("input %x gave the invalid relay name %q", b, a.via)
 		}
 		if read := b[:len(b)-in.Len()]; err == nil && a.introduction == nil && read[len(read)-1] != wire.Accepted {
-			t.Errorf("%x is accepted", read)
+			t.Errorf("input %x was accepted without a final Accepted byte", read)
 		}
 	})
 }
@@ -161,7 +161,7 @@ func TestCallerAlternatesDelayedAndImmediatePunching(t *testing.T) {
 			begun := time.Now()
 			_, _ = d.punchAsCaller(t.Context(), Request{To: &roster.Record{Key: "leaf"}}, m, quickPunch, spliced(toHome, "home", beyond))
 			if got := host.first.Sub(begun); got != want {
-				t.Errorf("it has dialed after %v, want %v", got, want)
+				t.Errorf("the first dial came after %v, want %v", got, want)
 			}
 		}
 	})

@@ -41,7 +41,7 @@ func TestLeavesAndObserversAreNotRelays(t *testing.T) {
 		c.public(codec.Metadata{Name: "leaf", Leaf: true})
 		c.public(codec.Metadata{Name: "observer", Observer: true})
 		if relays := a.dialer.Relays("b"); !slices.Equal(relays, []string{"relay"}) {
-			c.Errorf("the relays are %v", relays)
+			c.Errorf("got relays %v, want [relay]", relays)
 		}
 	})
 }
@@ -57,7 +57,7 @@ func TestFailedRelayIsTheLastChoiceForAWhile(t *testing.T) {
 		during := a.dialer.Relays("b")
 		sleep(avoidTime)
 		if after := a.dialer.Relays("b"); during[0] != "other" || after[0] != "relay" {
-			c.Errorf("the relays are %v, and later %v", during, after)
+			c.Errorf("got relays %v and later %v, want other first and later relay first", during, after)
 		}
 	})
 }

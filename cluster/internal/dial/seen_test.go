@@ -21,7 +21,7 @@ func TestReplayCacheAcceptsNewRequestsAndRejectsReplaysUnderLoad(t *testing.T) {
 					request.Time = request.Time.Add(-requestTime) // it was long on its way
 				}
 				if !seen.add(request) {
-					t.Fatalf("call %d of caller %d is rejected", i, caller)
+					t.Fatalf("request %d of caller %d was rejected", i, caller)
 				}
 				if i%100 == caller {
 					samples = append(samples, request)
@@ -30,13 +30,13 @@ func TestReplayCacheAcceptsNewRequestsAndRejectsReplaysUnderLoad(t *testing.T) {
 		}
 		for _, request := range samples {
 			if !seen.has(request) || seen.add(request) {
-				t.Fatalf("the copy of %+v is taken", request)
+				t.Fatalf("a replay of %+v was accepted", request)
 			}
 		}
 		time.Sleep(3 * MaxRequestAge)
 		seen.add(wire.ConnectRequest{From: "late", Time: time.Now()})
 		if len(seen.byName) != 1 {
-			t.Errorf("%d callers are remembered", len(seen.byName))
+			t.Errorf("got %d remembered callers, want 1", len(seen.byName))
 		}
 	})
 }
@@ -47,6 +47,6 @@ func TestRequestIsAcceptedAfterCallerClockStepsBack(t *testing.T) {
 		seen.add(wire.ConnectRequest{From: "a", Token: wire.Token{1, byte(i), byte(i >> 8)}, Time: time.Now()})
 	}
 	if !seen.add(wire.ConnectRequest{From: "a", Time: time.Now().Add(-time.Minute)}) {
-		t.Error("a new call is taken for a copy")
+		t.Error("a new request was rejected as a replay")
 	}
 }

@@ -76,7 +76,7 @@ func TestClockThatWasFarAheadRecovers(t *testing.T) {
 		must(set(a, "own", "2"))
 		must(a.Delete("deleted"))
 		if err := b.Merge(a.Snapshot()); !errors.As(err, new(futureError)) {
-			w.Fatalf("writes of next year: %v", err)
+			w.Fatalf("merging writes stamped next year: got %v, want a futureError", err)
 		}
 		wantValues(w.T, b, "deleted:1 kept:1")
 
@@ -121,15 +121,15 @@ func TestSteadyExpiryNeedsNoRepair(t *testing.T) {
 		}
 		differing++
 		if size := max(len(a.Diff(b.Summary())), len(b.Diff(a.Summary()))); size > 1+8 {
-			t.Fatalf("after %d s a repair has %d bytes", i, size)
+			t.Fatalf("after %d s a repair has %d bytes, want at most 9", i, size)
 		}
 	}
 	if differing > seconds/20 || len(w.warnings) > 0 {
-		t.Errorf("the summaries differ in %d of %d seconds; warnings: %q", differing, seconds, w.warnings)
+		t.Errorf("the summaries differ in %d of %d seconds with warnings %q, want at most 5%% and no warnings", differing, seconds, w.warnings)
 	}
 	w.advance(worldAge + worldAge/8)
 	if m := a.Replica.(*Aged); !m.Maintain().Forgotten || m.Summary() != nil || m.held != 0 || m.Size() != 0 {
-		t.Errorf("%d bytes are left", m.held)
+		t.Errorf("%d bytes are still held, want an empty map", m.held)
 	}
 }
 
@@ -144,7 +144,7 @@ func TestDifferentAgesNeedNoRepair(t *testing.T) {
 		w.maintain(long)
 	}
 	if !bytes.Equal(short.Summary(), long.Summary()) || short.Len() != 600+2400 || len(w.warnings) > 0 {
-		t.Errorf("%d and %d keys; warnings: %q", short.Len(), long.Len(), w.warnings)
+		t.Errorf("got %d and %d keys with warnings %q, want 3000 each, equal summaries and no warnings", short.Len(), long.Len(), w.warnings)
 	}
 }
 

@@ -108,7 +108,7 @@ func TestDeletedKeyStaysDeletedDespiteClockSkew(t *testing.T) {
 			merge(writer, deletion)
 			for _, m := range pair {
 				if value, ok := m.Get(key); ok {
-					t.Errorf("skew %v: the key is back, as %q", skew, value)
+					t.Errorf("skew %v: the deleted key reappeared with value %q", skew, value)
 				}
 			}
 		}
@@ -123,7 +123,7 @@ func TestSkewedClockAffectsOnlyItsKeysAndIsReportedOnce(t *testing.T) {
 	c.advance(time.Second)
 	merge(right, must(set(fresh, "b", "later")))
 	if value, _ := right.Get("b"); string(value) != "later" || len(c.warnings) != 1 || !strings.Contains(c.warnings[0], "1h0m0s") {
-		t.Errorf("b is %q, and %v was reported", value, c.warnings)
+		t.Errorf("got b = %q and warnings %v, want later and one warning about 1h0m0s", value, c.warnings)
 	}
 }
 
@@ -135,7 +135,7 @@ func TestFullMap(t *testing.T) {
 	wantFull := func(err error, advice string) {
 		t.Helper()
 		if !errors.As(err, new(*codec.LimitError)) || !strings.Contains(err.Error(), advice) {
-			t.Errorf("got %v, want a limit and %q", err, advice)
+			t.Errorf("got %v, want a LimitError containing %q", err, advice)
 		}
 	}
 	must(set(m, "a", strings.Repeat("x", 980)))
@@ -185,7 +185,7 @@ func TestKindsDoNotMerge(t *testing.T) {
 				continue
 			}
 			if other.Merge(change) != errFormat || other.Merge(a.Snapshot()) != errFormat || other.Summary() != nil || other.Snapshot() != nil {
-				t.Errorf("%T takes it", other)
+				t.Errorf("%T accepted data of another kind", other)
 			}
 		}
 	})
@@ -201,7 +201,7 @@ func TestWritesDoNotModifyReturnedValues(t *testing.T) {
 		event, _ := watcher.next()
 		must(set(a, "k", "2"))
 		if string(value) != "1" || string(event.Value) != "1" {
-			t.Errorf("Get has returned %q, and the watcher %q", value, event.Value)
+			t.Errorf("Get returned %q and the watcher %q, want 1 from both", value, event.Value)
 		}
 	})
 }
@@ -212,7 +212,7 @@ func TestIdentify(t *testing.T) {
 		same, second, _ := b.Identify(must(a.Delete("k")))
 		other, _, _ := b.Identify(must(set(a, "other", "v")))
 		if _, _, whole := b.Identify(a.Snapshot()); !ok || whole || key != same || key == other || second <= first {
-			t.Error(key, same, other, first, second, ok, whole)
+			t.Errorf("got keys %v, %v, %v, versions %v, %v, ok %v, snapshot ok %v; want the first two keys equal, growing versions, true, false", key, same, other, first, second, ok, whole)
 		}
 	})
 }
@@ -223,7 +223,7 @@ func TestDefaultLosesToAClockIn1970(t *testing.T) {
 	must(a.SetDefault("k", []byte("z")))
 	merge(a, must(set(b, "k", "a")))
 	if change := must(a.SetDefault("k", []byte("zz"))); change != nil {
-		t.Error("a default that has lost is a change")
+		t.Error("SetDefault returned a change although the key has a value")
 	}
 	wantValues(t, a, "k:a")
 }
@@ -234,11 +234,11 @@ func TestRepairOfOneKeyIsSmall(t *testing.T) {
 			merge(b, must(set(a, fmt.Sprint("key", i), "value")))
 		}
 		if diff := a.Diff(b.Summary()); len(diff) > 1+8 {
-			t.Fatalf("equal maps differ by %d bytes", len(diff))
+			t.Fatalf("equal maps have a diff of %d bytes, want at most 9", len(diff))
 		}
 		must(set(a, "key7", "lost"))
 		if diff, whole := len(a.Diff(b.Summary())), len(a.Snapshot()); diff == 0 || diff > whole/300 {
-			t.Errorf("the repair has %d of %d bytes", diff, whole)
+			t.Errorf("the repair has %d of %d bytes, want some and at most 1/300", diff, whole)
 		}
 	})
 }
@@ -268,7 +268,7 @@ func TestFormat(t *testing.T) {
 		}
 	}
 	if bucketOf([]byte("k")) != 742 {
-		t.Error("the key is in another bucket")
+		t.Error("the bucket of key k is not 742")
 	}
 }
 
@@ -297,7 +297,7 @@ func FuzzMerge(f *testing.F) {
 			m, replica := kinds[name](newClock().config(0), 1<<60+77), kinds[name](newClock().config(0), 1<<61+99)
 			m.Identify(b)
 			if err := m.Merge(b); (err == errMalformed || err == errFormat) && m.Summary() != nil {
-				t.Fatalf("%s: the map has changed, although %v", name, err)
+				t.Fatalf("%s: the map changed although Merge returned %v", name, err)
 			}
 			must(set(m, "a key of its own", "v"))
 			merge(replica, m.Diff(b), m.Snapshot())
@@ -353,14 +353,14 @@ func TestSlicesAreASnapshot(t *testing.T) {
 		want, summary := values(source), source.Summary()
 		total, next := source.Slices(asker.Summary(), 100)
 		if whole := source.Diff(asker.Summary()); total != len(whole) {
-			t.Errorf("%s: the total is %d, and the whole has %d bytes", kind, total, len(whole))
+			t.Errorf("%s: got total %d, want the diff's %d bytes", kind, total, len(whole))
 		}
 		for key := range want {
 			must(set(source, key, "later"))
 		}
 		for slice := next(); slice != nil; slice = next() {
 			if len(slice) > total/8 {
-				t.Errorf("%s: a slice has %d of %d bytes", kind, len(slice), total)
+				t.Errorf("%s: a slice has %d of %d bytes, want at most an eighth", kind, len(slice), total)
 			}
 			merge(asker, slice)
 		}

@@ -22,7 +22,7 @@ func TestChangesWaitForTheirOwner(t *testing.T) {
 		*listed = true
 		needs := reader.Maintain()
 		if fits := size == 1; !needs.Forgotten || needs.Fetch == fits || (reader.Len() == 2) != fits || reader.waiting != 0 {
-			t.Errorf("a value of %d bytes: %d keys, and %+v", size, reader.Len(), needs)
+			t.Errorf("value of %d bytes: got %d keys and needs %+v, want 2 keys if the changes fit and a fetch otherwise", size, reader.Len(), needs)
 		}
 	}
 }
@@ -36,7 +36,7 @@ func TestOwnerThatReturnsIsFetched(t *testing.T) {
 	reader.Maintain()
 	*listed = true
 	if !reader.Maintain().Fetch {
-		t.Error("it asks for no fetch")
+		t.Error("Maintain did not request a fetch")
 	}
 	merge(reader, change, stale)
 	wantValues(t, reader, "")
@@ -55,12 +55,12 @@ func TestTombstonesAfterALostChangeAreBounded(t *testing.T) {
 	wantValues(t, reader, "")
 	s := reader.sections[1]
 	if s.tombstoneBytes > maxTombstoneBytes || !reader.Maintain().Fetch {
-		t.Errorf("it has %d bytes of tombstones, and needs %+v", s.tombstoneBytes, reader.Maintain())
+		t.Errorf("got %d bytes of tombstones and needs %+v, want at most maxTombstoneBytes and a fetch", s.tombstoneBytes, reader.Maintain())
 	}
 	repair(reader, writer)
 	wantValues(t, reader, "lost:1")
 	if s.tombstones != nil || s.tombstoneBytes != 0 || reader.Maintain().Fetch {
-		t.Errorf("%d tombstones are left", len(s.tombstones))
+		t.Errorf("got %d tombstones after the repair, want none and no fetch", len(s.tombstones))
 	}
 }
 
@@ -72,13 +72,13 @@ func TestDeadOwnersLeaveNothing(t *testing.T) {
 	}
 	reader.Maintain()
 	if reader.Size() != 0 || reader.Summary() != nil {
-		t.Errorf("%d bytes are left", reader.Size())
+		t.Errorf("got size %d, want 0", reader.Size())
 	}
 	for _, most := range []int{1 + 2*maxUnlisted, 1} {
 		c.advance(absentTime)
 		reader.Maintain()
 		if len(reader.sections) > most || reader.waiting != 0 {
-			t.Errorf("%d sections and %d waiting bytes are left", len(reader.sections), reader.waiting)
+			t.Errorf("got %d sections and %d waiting bytes, want at most %d and 0", len(reader.sections), reader.waiting, most)
 		}
 	}
 }
@@ -128,7 +128,7 @@ func TestMalformedOwnedChangeIsRejected(t *testing.T) {
 	longer := append(deletion, 'v')
 	for size := 1; size <= len(longer); size++ {
 		if size != len(deletion) && reader.Merge(longer[:size]) != errMalformed {
-			t.Errorf("it takes %d bytes for a deletion of %d", size, len(deletion))
+			t.Errorf("an input of %d bytes was not rejected; the valid deletion has %d", size, len(deletion))
 		}
 	}
 	wantValues(t, reader, ": key:v")
@@ -144,6 +144,6 @@ func TestInterruptedFetchIsCompletedByLaggingReplica(t *testing.T) {
 	_, next := writer.Slices(nil, 1)
 	merge(reader, next(), lagging)
 	if reader.Len() != 100 {
-		t.Errorf("%d of 100 keys", reader.Len())
+		t.Errorf("got %d keys, want 100", reader.Len())
 	}
 }

@@ -319,7 +319,7 @@ func (w *world) wantNoRevivedValue(n *node) {
 	for key, value := range values(n) {
 		for _, witness := range w.nodes {
 			if still, seen := witness.seen[value]; seen && !still {
-				w.Fatalf("the value %s of key %s has outlasted its end", value, key)
+				w.Fatalf("the value %s of key %s is present although a node saw it disappear", value, key)
 			}
 		}
 	}

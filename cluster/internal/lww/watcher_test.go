@@ -49,7 +49,7 @@ func TestStalledWatcherIsBounded(t *testing.T) {
 	must(set(m, "new", "1"))
 	all := events(w)
 	if last := fmt.Sprint(all[len(all)-2:]); len(all) > minQueueLimit/1000 || last != "[{goes [] true false} {new [49] false false}]" {
-		t.Errorf("%d events, which end with %.100s", len(all), last)
+		t.Errorf("got %d events ending with %.100s, want a bounded number ending with the last two changes", len(all), last)
 	}
 }
 
@@ -81,7 +81,7 @@ func TestWatchersQueueGrowsWithTheMap(t *testing.T) {
 			must(m.Delete(fmt.Sprintf("%01000d", i)))
 		}
 		if w.base == nil {
-			t.Error("the queue grows for deletions")
+			t.Error("deletions were queued instead of cloning the map")
 		}
 	})
 }

@@ -95,18 +95,18 @@ func TestSaveWritesOnlyChanges(t *testing.T) {
 	whole := s.save()
 	s = load(t, s.file.path)
 	if !bytes.Equal(s.save(), whole) {
-		t.Error("an idle map has written")
+		t.Error("saving an unchanged map changed the file")
 	}
 	for range 1000 {
 		s.set(7, 100)
 	}
 	if added, ok := bytes.CutPrefix(s.save(), whole); !ok || len(added) > 150 {
-		t.Errorf("the changes of one key took %d bytes", len(added))
+		t.Errorf("the changes of one key added %d bytes, want an append of at most 150", len(added))
 	}
 	for range 10 {
 		s.set("large", 100_000)
 		if size := len(s.save()); size > 2*s.Size()+slack {
-			t.Fatalf("a map of %d bytes has a file of %d", s.Size(), size)
+			t.Fatalf("a map of %d bytes has a file of %d, want at most twice the size plus slack", s.Size(), size)
 		}
 	}
 	s.wantOnDisk()
@@ -127,7 +127,7 @@ func TestTornTailIsNotDamage(t *testing.T) {
 		for _, zeros := range []int{0, len(second) - size} {
 			must(t, os.WriteFile(path, slices.Concat(second[:size], make([]byte, zeros)), 0o600))
 			if s := load(t, path); s.Len() != 1 || s.file.damage != nil {
-				t.Fatalf("%d bytes and %d zeros: %d keys, %v", size, zeros, s.Len(), s.file.damage)
+				t.Fatalf("%d bytes and %d zeros: got %d keys and damage %v, want 1 key and no damage", size, zeros, s.Len(), s.file.damage)
 			}
 		}
 	}
@@ -158,7 +158,7 @@ func TestDamageRestoresNothing(t *testing.T) {
 		for _, damaged := range [][]byte{flipped, first[:i%len(first)]} {
 			must(t, os.WriteFile(path, damaged, 0o600))
 			if s := load(t, path); s.Len() != 0 || s.file.damage == nil {
-				t.Fatalf("%q gives %d keys, and %v", damaged, s.Len(), s.file.damage)
+				t.Fatalf("%q: got %d keys and damage %v, want no keys and an error", damaged, s.Len(), s.file.damage)
 			}
 		}
 	}
@@ -173,7 +173,7 @@ func TestFailingDiskIsReportedAndTriedAgain(t *testing.T) {
 		s.set("a", 1)
 		time.Sleep(time.Minute)
 		if err := s.file.Save(); err == nil || len(s.warnings) != 1 {
-			t.Errorf("got %v, and %d warnings", err, len(s.warnings))
+			t.Errorf("got %v and %d warnings, want an error and 1 warning", err, len(s.warnings))
 		}
 		must(t, os.Remove(filepath.Dir(path)))
 		time.Sleep(maxRetry + time.Second)
@@ -192,7 +192,7 @@ func TestSlowDiskDoesNotBlockWriters(t *testing.T) {
 			time.Sleep(time.Second)
 		}
 		if took := time.Since(begun); took != 1000*time.Second {
-			t.Errorf("the writes took %v", took)
+			t.Errorf("the writes took %v, want 1000s", took)
 		}
 		stop()
 		s.wantOnDisk()
@@ -219,7 +219,7 @@ func TestEachNameHasDistinctFile(t *testing.T) {
 	for _, name := range []string{"a/b", "a_b", "a.b", "A/b", "a//b", "..", ".", "/", "../../epoch", "nul"} {
 		path := strings.ToLower(Path("data", name, "plain"))
 		if taken[path] || filepath.Dir(path) != filepath.Join("data", "maps") {
-			t.Errorf("%q has the file %s", name, path)
+			t.Errorf("%q has the file %s, want a unique file in data/maps", name, path)
 		}
 		taken[path] = true
 	}
@@ -234,7 +234,7 @@ func TestFormat(t *testing.T) {
 	must(t, os.Mkdir(filepath.Join(dir, "maps"), 0o700))
 	must(t, os.WriteFile(filepath.Join(dir, "maps", "flags-2934fb49d6b38ade.plain"), []byte(golden), 0o600))
 	if value, _ := load(t, Path(dir, "flags", "plain")).Get("k"); string(value) != "v" {
-		t.Errorf("got %q", value)
+		t.Errorf("got %q, want v", value)
 	}
 }
 
@@ -248,7 +248,7 @@ func FuzzScan(f *testing.F) {
 				return
 			}
 			if again, err := scan(bytes.NewReader(b), intact, accept); err != nil || again != intact {
-				t.Fatalf("of %d intact bytes, %d are intact: %v", intact, again, err)
+				t.Fatalf("rescanning %d intact bytes gave %d, %v; want the same length", intact, again, err)
 			}
 		})
 	})

@@ -21,10 +21,10 @@ func TestFullDiskKeepsTheFile(t *testing.T) {
 	err := s.file.Save()
 	must(t, syscall.Setrlimit(syscall.RLIMIT_FSIZE, &limit))
 	if !errors.Is(err, syscall.EFBIG) || load(t, s.file.path).Len() != 1 {
-		t.Fatalf("got %v", err)
+		t.Fatalf("got %v, want EFBIG and the earlier key still on disk", err)
 	}
 	if !bytes.HasPrefix(s.save(), before) {
-		t.Error("the retry has needed room for a second copy")
+		t.Error("the retry rewrote the file, which needs space for a second copy")
 	}
 	s.wantOnDisk()
 }

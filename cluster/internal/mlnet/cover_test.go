@@ -52,11 +52,11 @@ func TestCoverAllowsOnlyAPreamble(t *testing.T) {
 			return string(answer)
 		}
 		if got := answerTo(wire.Preamble(wire.PreamblePort, []byte("body"))); got != "body" {
-			t.Fatalf("the preamble has arrived as %q", got)
+			t.Fatalf("the preamble arrived as %q, want body", got)
 		}
 		answerTo(wire.ControlOpening(""))
 		if err := <-rejected; !errors.Is(err, errAfterCover) {
-			t.Errorf("gossip after a cover: %v", err)
+			t.Errorf("gossip after a cover handshake: got %v, want errAfterCover", err)
 		}
 	})
 }
@@ -77,7 +77,7 @@ func TestEarlierReleaseGetsBarePreambles(t *testing.T) {
 				config.NextProtos = []string{protocolCertificates, protocolCertified}
 				conn := tls.Server(&rewoundConn{Conn: raw, read: []byte{o.first}}, config)
 				if err := conn.Handshake(); err != nil {
-					t.Errorf("the home would warn of %v", err)
+					t.Errorf("the home's handshake failed, which it would log: %v", err)
 				}
 				seen <- conn.ConnectionState().NegotiatedProtocol
 			}
