@@ -17,8 +17,7 @@ import (
 	"github.com/parley-mesh/parley/internal/testutil/testwait"
 )
 
-// What a thousand names cost. These run with -bench only; docs/internals/benchmarks.md
-// has a run.
+// These benchmarks measure the cost of a thousand services on one node. docs/internals/benchmarks.md has results.
 
 const thousand = 1000
 
@@ -59,8 +58,7 @@ func quantiles(b *testing.B, unit string, all []time.Duration) {
 	b.ReportMetric(float64(all[len(all)*99/100].Microseconds())/1000, "p99-ms/"+unit)
 }
 
-// BenchmarkThousandJoin: a node joins one that offers a thousand names. The
-// time is that until it has them all.
+// BenchmarkThousandJoin measures how long a joining node takes to learn the thousand services of its seed.
 func BenchmarkThousandJoin(b *testing.B) {
 	owner := start(b, "owner", lan)
 	advertiseThousand(b, owner)
@@ -78,8 +76,7 @@ func BenchmarkThousandJoin(b *testing.B) {
 	b.ReportMetric(float64(owner.Stats().Services.ServedBytes)/float64(owner.Stats().Services.Served), "B/answer")
 }
 
-// BenchmarkThousandAdvertise: a node offers a thousand names while another one
-// is there.
+// BenchmarkThousandAdvertise measures how long a member takes to learn a thousand newly advertised services.
 func BenchmarkThousandAdvertise(b *testing.B) {
 	var called, known []time.Duration
 	for range b.N {
@@ -96,7 +93,7 @@ func BenchmarkThousandAdvertise(b *testing.B) {
 	quantiles(b, "all-names", known)
 }
 
-// BenchmarkThousandFollowers: the same with 32 others, who all ask the one.
+// BenchmarkThousandFollowers is like BenchmarkThousandAdvertise, with 32 members that all query the owner.
 func BenchmarkThousandFollowers(b *testing.B) {
 	const followers = 32
 	var known []time.Duration
@@ -129,9 +126,8 @@ func BenchmarkThousandFollowers(b *testing.B) {
 	quantiles(b, "all-names", known)
 }
 
-// loopbackBytes returns the bytes that the system has sent over loopback, with all
-// headers, or 0 where that cannot be told. It is that of the benchmark alone in a
-// network namespace of its own.
+// loopbackBytes returns the bytes that the system has sent over loopback, including headers, or 0 if that is unknown.
+// Run the benchmark in a separate network namespace to count only its traffic.
 func loopbackBytes() float64 {
 	text, _ := os.ReadFile("/proc/net/dev")
 	for line := range strings.Lines(string(text)) {
@@ -143,8 +139,8 @@ func loopbackBytes() float64 {
 	return 0
 }
 
-// BenchmarkThousandMemory: what the thousand names take at the owner and at a
-// providerLog, for each name. The owner's are the caller's strings, too.
+// BenchmarkThousandMemory measures the heap per service on the owner and on each other member. The owner's figure
+// includes the caller's strings.
 func BenchmarkThousandMemory(b *testing.B) {
 	const followers = 8
 	for range b.N {
@@ -156,11 +152,11 @@ func BenchmarkThousandMemory(b *testing.B) {
 		}
 		before := heap()
 		advertiseThousand(b, owner)
-		atOwner := heap() // the others do not know yet, or have a part of it
+		atOwner := heap() // the other members have fetched little or nothing yet
 		for _, n := range nodes {
 			timeUntilKnown(b, n, owner, time.Now())
 		}
-		time.Sleep(2 * time.Second) // for what is still queued
+		time.Sleep(2 * time.Second) // lets the queues drain
 		all := heap()
 		b.ReportMetric(float64(atOwner-before)/thousand, "heap-B/name-owner")
 		b.ReportMetric(float64(all-atOwner)/followers/thousand, "heap-B/name-follower")
@@ -172,8 +168,8 @@ func BenchmarkThousandMemory(b *testing.B) {
 	}
 }
 
-// BenchmarkThousandChange: of a thousand names one changes ten times a second,
-// and another node follows it. b.N is the number of changes.
+// BenchmarkThousandChange changes one of a thousand services ten times a second while another node watches it. b.N is
+// the number of changes.
 func BenchmarkThousandChange(b *testing.B) {
 	for _, watchers := range []int{1, thousand} {
 		b.Run(fmt.Sprintf("watchers=%d", watchers), func(b *testing.B) {
@@ -213,7 +209,7 @@ func BenchmarkThousandChange(b *testing.B) {
 			defer tick.Stop()
 			b.ResetTimer()
 			took := func(url string) {
-				// What came between two sets was seen with the later one.
+				// Changes made between two sets count as seen with the later set.
 				latest := made[url]
 				for u, at := range made {
 					if at.After(latest) {

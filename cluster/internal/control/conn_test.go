@@ -79,7 +79,7 @@ func TestQueueIsBounded(t *testing.T) {
 	}
 }
 
-// replay is a connection that brings some bytes.
+// A replay is a connection that reads from a fixed input.
 type replay struct {
 	net.Conn
 	io.Reader

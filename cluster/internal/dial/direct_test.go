@@ -20,7 +20,7 @@ func TestReachableMemberIsDialedDirectly(t *testing.T) {
 			c.Errorf("a port that is not shared: got %v, want %v", err, underlay.ErrDirect)
 		}
 
-		time.AfterFunc(100*time.Millisecond, c.partition(a, b)) // one lost SYN is no reason to use the relay
+		time.AfterFunc(100*time.Millisecond, c.partition(a, b)) // one lost SYN must not trigger the relay
 		a.wantPath(b, underlay.RouteDirect, "")
 	})
 }

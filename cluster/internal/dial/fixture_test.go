@@ -33,7 +33,7 @@ const (
 	echoPort   = 9000 // the only port that the test nodes share
 )
 
-// testCluster is a set of Dialers with real transports on a simulated network. They share one member list.
+// A testCluster is a set of Dialers with real transports on a simulated network. They share one member list.
 type testCluster struct {
 	*testing.T
 	network *simnet.Network
@@ -42,14 +42,14 @@ type testCluster struct {
 	nodes   sync.Map // of *testNode, by name
 }
 
-// testNode is the Cluster of one Dialer.
+// A testNode implements Cluster for one Dialer.
 type testNode struct {
 	cluster *testCluster
 	dialer  *Dialer
 	record  *roster.Record
 	host    *simnet.Host
 
-	forbidsRelaying atomic.Bool // its policy does
+	forbidsRelaying atomic.Bool // makes CheckRelay fail
 	policyChanged   chan struct{}
 }
 
@@ -158,8 +158,8 @@ func (n *testNode) dial(to *testNode, port uint16, options underlay.DialOptions)
 	return n.dialer.Dial(ctx, Request{To: to.record, Port: port, DialOptions: options})
 }
 
-// wantPath dials a node, and checks that this node responds and which path the connection takes.
-// It returns the duration of the dial.
+// wantPath dials a node, and checks that the right node responds over the expected route. It returns the duration of
+// the dial.
 func (n *testNode) wantPath(to *testNode, kind underlay.RouteKind, via string) time.Duration {
 	c, start := n.cluster, time.Now()
 	c.Helper()

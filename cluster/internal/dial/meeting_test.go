@@ -20,7 +20,7 @@ import (
 	"github.com/parley-mesh/parley/internal/testutil/fuzzing"
 )
 
-// sealChecker is a Cluster in which only the seal "good" is valid.
+// A sealChecker is a Cluster in which only the seal "good" is valid.
 type sealChecker struct{ Cluster }
 
 func (sealChecker) VerifySeal(_ string, seal []byte, _ string, _ ...[]byte) error {
@@ -30,11 +30,11 @@ func (sealChecker) VerifySeal(_ string, seal []byte, _ string, _ ...[]byte) erro
 	return nil
 }
 
-// recorder is a host that reaches nothing but the pipe which it is given.
+// A recorder is a network that counts dials. They fail unless pipe is set.
 type recorder struct {
 	underlay.Network
 	connects int
-	first    time.Time // of them
+	first    time.Time // time of the first dial
 	pipe     net.Conn
 }
 

@@ -18,7 +18,7 @@ func TestReplayCacheAcceptsNewRequestsAndRejectsReplaysUnderLoad(t *testing.T) {
 			for caller := range 20 {
 				request := wire.ConnectRequest{From: fmt.Sprint(caller), Token: wire.Token{byte(i), byte(i >> 8)}, Time: time.Now()}
 				if i%7 == 0 {
-					request.Time = request.Time.Add(-requestTime) // it was long on its way
+					request.Time = request.Time.Add(-requestTime) // a request that was delayed in transit
 				}
 				if !seen.add(request) {
 					t.Fatalf("request %d of caller %d was rejected", i, caller)

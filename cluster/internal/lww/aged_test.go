@@ -11,7 +11,7 @@ import (
 
 const year = 365 * 24 * time.Hour
 
-// agedPair returns two nodes with a maximum age of worldAge, whose clocks are right.
+// agedPair returns two nodes with correct clocks and a maximum age of worldAge.
 func agedPair(t *testing.T) (w *world, a, b *node) {
 	w, a, b = &world{T: t, clock: newClock(), kind: "aged"}, new(node), new(node)
 	w.open(a, worldAge)
@@ -27,7 +27,8 @@ func (w *world) wantWarning(text string) {
 	w.warnings = nil
 }
 
-// withAndWithoutRestart gives a test a function that restarts a node from disk, and one that does nothing.
+// withAndWithoutRestart runs test twice: once with a restart function that does nothing, and once with one that
+// reloads the node from disk.
 func withAndWithoutRestart(t *testing.T, test func(w *world, a, b *node, restart func(*node))) {
 	t.Run("running", func(t *testing.T) {
 		w, a, b := agedPair(t)
@@ -112,7 +113,7 @@ func TestSteadyExpiryNeedsNoRepair(t *testing.T) {
 	differing := 0
 	for i := range seconds {
 		w.advance(time.Second)
-		merge(b, must(set(a, fmt.Sprint(i%620), "v"))) // some overwrite what has just expired
+		merge(b, must(set(a, fmt.Sprint(i%620), "v"))) // some writes replace a key that has just expired
 		merge(a, must(set(b, fmt.Sprint("once", i), "v")))
 		w.maintain(a)
 		w.maintain(b)

@@ -19,7 +19,7 @@ import (
 	"github.com/parley-mesh/parley/internal/testutil/property"
 )
 
-// clock is the true time, which a test moves.
+// A clock holds the true time, which the test advances.
 type clock struct {
 	now      time.Time
 	warnings []string // of all replicas
@@ -62,7 +62,7 @@ func values(m Replica) map[string]string {
 	return all
 }
 
-// wantValues takes the keys and values as in "a:1 b:2".
+// wantValues checks the contents of m against a string such as "a:1 b:2".
 func wantValues(t *testing.T, m Replica, want string) {
 	t.Helper()
 	if got := fmt.Sprint(values(m)); got != "map["+want+"]" {
@@ -157,7 +157,7 @@ func TestFullMap(t *testing.T) {
 	wantFull(err, "key")
 }
 
-// kinds makes a replica of each kind, for an instance.
+// kinds holds a constructor for each kind of replica.
 var kinds = map[string]func(Config, uint64) Replica{
 	"plain": func(c Config, _ uint64) Replica { return NewPlain(c) },
 	"aged":  func(c Config, _ uint64) Replica { return NewAged(c, time.Hour) },
@@ -168,7 +168,7 @@ var kinds = map[string]func(Config, uint64) Replica{
 
 func owner(instance uint64) Owner { return Owner{instance, 1} }
 
-// forEachKind runs a test with two replicas.
+// forEachKind runs test with two replicas of each kind.
 func forEachKind(t *testing.T, test func(t *testing.T, a, b Replica)) {
 	for name, open := range kinds {
 		config := newClock().config(0)
@@ -195,7 +195,7 @@ func TestWritesDoNotModifyReturnedValues(t *testing.T) {
 	forEachKind(t, func(t *testing.T, a, _ Replica) {
 		watcher := a.Watch("")
 		defer watcher.Close()
-		watcher.next() // ready
+		watcher.next() // consumes the Ready event
 		must(set(a, "k", "1"))
 		value, _ := a.Get("k")
 		event, _ := watcher.next()
@@ -272,7 +272,7 @@ func TestFormat(t *testing.T) {
 	}
 }
 
-// The input is taken for a change, a summary and a chunk of each kind.
+// FuzzMerge uses the input as a change, a summary and a file chunk for each kind of replica.
 func FuzzMerge(f *testing.F) {
 	names := slices.Sorted(maps.Keys(kinds))
 	for _, name := range names {
@@ -301,7 +301,7 @@ func FuzzMerge(f *testing.F) {
 			}
 			must(set(m, "a key of its own", "v"))
 			merge(replica, m.Diff(b), m.Snapshot())
-			if !bytes.Equal(replica.Summary(), m.Summary()) && name != "owned" { // whose claims may be false
+			if !bytes.Equal(replica.Summary(), m.Summary()) && name != "owned" { // an owned map may have merged false claims
 				t.Fatalf("%s: a snapshot does not give the same map", name)
 			}
 			if source, ok := m.(mapfile.Source); ok && source.Check(b) == nil {

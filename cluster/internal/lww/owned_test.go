@@ -83,7 +83,7 @@ func TestDeadOwnersLeaveNothing(t *testing.T) {
 	}
 }
 
-// The repair leaves the reader incomplete, so no matching sum raises the floor.
+// The repair leaves the reader incomplete, so its checksum does not match and the floor is not raised.
 func TestKeyThatARepairDeletesStaysDeleted(t *testing.T) {
 	_, writer, reader, _ := ownedPair()
 	must(set(writer, "lost", "1"))

@@ -14,11 +14,11 @@ import (
 	"github.com/parley-mesh/parley/internal/testutil/testwait"
 )
 
-// Replicas with wrong clocks write, and get each other's changes and differences in any order, twice or never.
-// Transfers break off, clocks step, nodes restart from what they have saved and with other ages, and owners come and go.
+// Replicas with skewed clocks write, and receive each other's changes and diffs in any order, twice or never.
+// Transfers are interrupted, clocks step, nodes restart from disk with other maximum ages, and owners come and go.
 //
-// After each step, no node shows a value that it has seen end, and its watcher knows what it shows. In the end,
-// repairs make all equal to a replica that got every change once, in order.
+// After each step, no node may show a value that it has seen disappear, and its watcher must agree with it. At the
+// end, repairs must make every node equal to a replica that received each change once, in order.
 func TestReplicasConvergeDespiteReorderingLossAndDuplication(t *testing.T) {
 	for kind := range kinds {
 		t.Run(kind, func(t *testing.T) {
@@ -49,8 +49,8 @@ type world struct {
 	keys    int
 	nodes   []*node
 	changes [][]byte
-	late    [][][]byte       // differences that are on their way
-	writes  map[string]write // by value; no two writes have the same
+	late    [][][]byte       // diffs in transit
+	writes  map[string]write // by value, which is unique to each write
 }
 
 type write struct {
@@ -62,19 +62,20 @@ type node struct {
 	Replica
 	owner    Owner
 	skew     time.Duration
-	unlisted uint64 // an instance that it lists as failed
+	unlisted uint64 // an instance that this node lists as failed
 
 	disk  [][]byte
 	saved uint64
 
 	watcher *Watcher
 	watched map[string]string
-	seen    map[string]bool // by value: whether it is still there
+	seen    map[string]bool // by value: whether the value is still present
 }
 
 func pick[T any](w *world, from ...T) T { return from[w.IntN(len(from))] }
 
-// anySkew keeps the clocks of an aged map so close that none is rewound, which brings keys back on purpose.
+// anySkew returns a random clock skew. For an aged map it is too small to cause a rewind, which deliberately revives
+// keys.
 func (w *world) anySkew() time.Duration {
 	if w.kind == "aged" {
 		return pick(w, 0, time.Microsecond, -25*time.Second, 25*time.Second)
@@ -188,7 +189,7 @@ func (w *world) merge(n *node, b []byte) {
 	}
 }
 
-// requestDiff returns the slices of what any node has beyond n.
+// requestDiff returns the slices of a random node's diff against n.
 func (w *world) requestDiff(n *node) (diff [][]byte) {
 	_, next := pick(w, w.nodes...).Slices(n.Summary(), pick(w, 1, 5, 60, 1<<20))
 	for slice := next(); slice != nil; slice = next() {
@@ -197,7 +198,7 @@ func (w *world) requestDiff(n *node) (diff [][]byte) {
 	return diff
 }
 
-// transfer merges a difference, and may break off.
+// transfer merges the slices of a diff, and may stop partway.
 func (w *world) transfer(n *node, diff [][]byte) {
 	arrived := min(len(diff), pick(w, 1, 3, len(diff), len(diff)))
 	for _, slice := range diff[:arrived] {
@@ -231,7 +232,7 @@ func (w *world) observe(n *node) {
 
 	there := slices.Collect(maps.Values(shown))
 	owned, _ := n.Replica.(*Owned)
-	if owned != nil { // a value may be behind that of another owner
+	if owned != nil { // another owner's value may hide a value
 		for e := range owned.table.All() {
 			there = append(there, string(e.Value))
 		}
@@ -279,7 +280,7 @@ func (w *world) observeWatcher(n *node, shown map[string]string) {
 }
 
 func (w *world) converge() {
-	w.advance(time.Minute) // beyond all clocks that were ahead
+	w.advance(time.Minute) // passes every clock that was ahead
 	for _, n := range w.nodes {
 		n.skew, n.unlisted = 0, 0
 		if w.kind == "aged" {
@@ -314,7 +315,7 @@ func (w *world) converge() {
 	}
 }
 
-// wantNoRevivedValue fails if a node shows a value that any node has seen end.
+// wantNoRevivedValue fails if n shows a value that any node has seen disappear.
 func (w *world) wantNoRevivedValue(n *node) {
 	for key, value := range values(n) {
 		for _, witness := range w.nodes {

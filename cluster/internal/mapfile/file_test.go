@@ -25,13 +25,13 @@ func must(t *testing.T, err error) {
 	}
 }
 
-// stored is a map with its file.
+// A stored is a map with its file.
 type stored struct {
 	*lww.Plain
 	t        *testing.T
 	file     *File
 	warnings chan string
-	slowness time.Duration // of the disk, for each chunk
+	slowness time.Duration // simulated disk delay per chunk
 }
 
 func load(t *testing.T, path string) *stored {
@@ -61,7 +61,7 @@ func (s *stored) set(key any, size int) {
 	must(s.t, err)
 }
 
-// save returns the contents of the file.
+// save saves the map and returns the contents of the file.
 func (s *stored) save() []byte {
 	s.t.Helper()
 	must(s.t, s.file.Save())
@@ -112,7 +112,7 @@ func TestSaveWritesOnlyChanges(t *testing.T) {
 	s.wantOnDisk()
 }
 
-// twoSaves returns a file with a key, and that file after a second key.
+// twoSaves returns a file's path, its contents with one key, and its contents after a second key.
 func twoSaves(t *testing.T) (path string, first, second []byte) {
 	s := load(t, newPath(t))
 	s.set("a", 1)
@@ -167,7 +167,7 @@ func TestDamageRestoresNothing(t *testing.T) {
 func TestFailingDiskIsReportedAndTriedAgain(t *testing.T) {
 	path := newPath(t)
 	synctest.Test(t, func(t *testing.T) {
-		must(t, os.WriteFile(filepath.Dir(path), nil, 0o600)) // unlike permissions, that stops root too
+		must(t, os.WriteFile(filepath.Dir(path), nil, 0o600)) // unlike permissions, this stops root too
 		s := load(t, path)
 		defer s.run()()
 		s.set("a", 1)

@@ -7,8 +7,8 @@ import (
 	"testing"
 )
 
-// A limit on the size of files ends a write midway, as a full disk does. It is far above what other files of the
-// process have, and no test runs beside this one.
+// A file size limit interrupts a write, as a full disk does. The limit is far above the size of the process's other
+// files, and no test runs in parallel with this one.
 func TestFullDiskKeepsTheFile(t *testing.T) {
 	s := load(t, newPath(t))
 	s.set("a", 1)

@@ -19,7 +19,7 @@ import (
 
 var homeAt = netip.MustParseAddrPort("10.0.0.1:443")
 
-// withObserver runs test with a transport that covers its preambles, and the host of homeAt.
+// withObserver runs test with a transport that wraps its preambles in TLS, and a process at homeAt.
 func withObserver(t *testing.T, test func(t *testing.T, observer *Transport, home *simnet.Process)) {
 	synctest.Test(t, func(t *testing.T) {
 		n := simnet.New(1)
@@ -47,7 +47,7 @@ func TestCoverAllowsOnlyAPreamble(t *testing.T) {
 			conn, err := observer.DialForPreamble(t.Context(), homeAt, false)
 			must(t, err)
 			_, _ = conn.Write(request)
-			host.Stall(time.Second) // so that it finds the request together with the end of the handshake
+			host.Stall(time.Second) // so the home reads the request together with the end of the handshake
 			answer, _ := io.ReadAll(conn)
 			return string(answer)
 		}
