@@ -77,28 +77,28 @@ func (f *flag) check(value string) ([]string, error) {
 		path, err := ExpandHome(value)
 		return []string{path}, err
 	}
-	normal, ok, cure := value, true, ""
+	normal, ok, advice := value, true, ""
 	switch f.field.(type) {
 	case *bool:
 		var on bool
 		on, ok = ParseSwitch(value)
-		normal, cure = strconv.FormatBool(on), "use true or false"
+		normal, advice = strconv.FormatBool(on), "use true or false"
 	case *int:
 		normal, ok = normalInteger(strings.TrimSpace(value))
-		cure = "use a whole number"
+		advice = "use a whole number"
 	case *time.Duration:
 		var d time.Duration
 		d, ok = humantime.ParseDurationOrSeconds(strings.TrimSpace(value))
-		normal, cure = d.String(), "use a duration such as "+humantime.DurationExamples
+		normal, advice = d.String(), "use a duration such as "+humantime.DurationExamples
 	}
 	if !ok {
-		return nil, f.invalid(value, cure)
+		return nil, f.invalid(value, advice)
 	}
 	return []string{normal}, nil
 }
 
-func (f *flag) invalid(value, cure string) error {
-	return fmt.Errorf("invalid value %q for --%s; %s", value, f.name, cure)
+func (f *flag) invalid(value, advice string) error {
+	return fmt.Errorf("invalid value %q for --%s; %s", value, f.name, advice)
 }
 
 func normalizeOnOff(value string) ([]string, error) {

@@ -34,8 +34,8 @@ const stepTimeout = time.Minute
 // ends all nodes before it returns, also when ctx ends.
 func Run(ctx context.Context, o Options) (err error) {
 	d := &demo{Options: o, begin: time.Now()}
-	defer func() { err = errors.Join(err, d.end()) }()
-	d.say("Three nodes on this machine, each with its own gossip port and two SP endpoints:\n")
+	defer func() { err = errors.Join(err, d.closeAll()) }()
+	d.printf("Three nodes on this machine, each with its own gossip port and two SP endpoints:\n")
 	for _, step := range []struct {
 		title string
 		run   func(context.Context) error
@@ -47,15 +47,15 @@ func Run(ctx context.Context, o Options) (err error) {
 		{"broadcast", d.broadcast},
 		{"typo", d.typo},
 		{"crash", d.crash},
-		{"goodbye", d.goodbye},
+		{"goodbye", d.leave},
 	} {
 		if err := d.step(ctx, step.title, step.run); err != nil {
 			return err
 		}
 	}
-	d.say("\nDone in %.1f s. Next: run one yourself with `parley agent --name node1`.", time.Since(d.begin).Seconds())
+	d.printf("\nDone in %.1f s. Next: run one yourself with `parley agent --name node1`.", time.Since(d.begin).Seconds())
 	if _, err := exec.LookPath("parley"); err != nil {
-		d.say("parley is not on your PATH yet. To install it, run `go install ./cmd/parley` in the source directory.")
+		d.printf("parley is not on your PATH yet. To install it, run `go install ./cmd/parley` in the source directory.")
 	}
 	return nil
 }
@@ -70,8 +70,8 @@ type demo struct {
 type node struct {
 	*parley.Node
 
-	mu    sync.Mutex
-	heard []string // what its handlers were given
+	mu       sync.Mutex
+	received []string // what its handlers were given
 }
 
 func (d *demo) step(ctx context.Context, title string, run func(context.Context) error) error {
@@ -97,9 +97,9 @@ func (d *demo) start(ctx context.Context) error {
 		if i > 0 {
 			how = "joined node1"
 		}
-		d.say("    %s  at %-15s  %s", n.Name(), n.Addr(), how)
+		d.printf("    %s  at %-15s  %s", n.Name(), n.Addr(), how)
 	}
-	d.say("")
+	d.printf("")
 	return nil
 }
 
@@ -117,20 +117,20 @@ func (d *demo) open(name string) (n *node, err error) {
 }
 
 func (n *node) handle(_ context.Context, m unicast.Message) ([]byte, error) {
-	n.hear(m.From, m.Body)
+	n.record(m.From, m.Body)
 	return bytes.ToUpper(m.Body), nil
 }
 
-func (n *node) hear(from string, body []byte) {
+func (n *node) record(from string, body []byte) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	n.heard = append(n.heard, fmt.Sprintf("%s: %s", from, body))
+	n.received = append(n.received, fmt.Sprintf("%s: %s", from, body))
 }
 
-func (n *node) hasHeard(what string) bool {
+func (n *node) hasReceived(what string) bool {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	return slices.Contains(n.heard, what)
+	return slices.Contains(n.received, what)
 }
 
 func (d *demo) members(ctx context.Context) error {
@@ -151,7 +151,7 @@ func (d *demo) send(ctx context.Context) error {
 	if err := d.nodes[0].Mail.Send(ctx, "node2", "demo", []byte(body)); err != nil {
 		return err
 	}
-	if !d.nodes[1].hasHeard("node1: " + body) {
+	if !d.nodes[1].hasReceived("node1: " + body) {
 		return errors.New("acknowledged, but node2's handler has not seen it")
 	}
 	d.done("send", "node1 -> node2 %q: handled by node2 and acknowledged, %s including connection setup", body, since(begin))
@@ -180,7 +180,7 @@ func (d *demo) broadcast(ctx context.Context) error {
 		return err
 	}
 	for _, n := range d.nodes[1:] {
-		if !slices.Contains(receipt.Handled, n.Name()) || !n.hasHeard("node1: "+body) {
+		if !slices.Contains(receipt.Handled, n.Name()) || !n.hasReceived("node1: "+body) {
 			return fmt.Errorf("%s did not handle it: the receipt lists %v", n.Name(), receipt.Handled)
 		}
 	}
@@ -195,7 +195,7 @@ func (d *demo) typo(ctx context.Context) error {
 		return fmt.Errorf("a send to node22 failed with %w instead of an unknown node error", err)
 	}
 	d.done("typo", "node1 -> node22 fails after %s, before anything is sent:", since(begin))
-	d.say("               %v", err)
+	d.printf("               %v", err)
 	return nil
 }
 
@@ -213,7 +213,7 @@ func (d *demo) crash(ctx context.Context) error {
 	return nil
 }
 
-func (d *demo) goodbye(ctx context.Context) error {
+func (d *demo) leave(ctx context.Context) error {
 	begin := time.Now()
 	if err := d.nodes[1].Shutdown(ctx); err != nil {
 		return err
@@ -244,8 +244,8 @@ func (n *node) waitForStatus(ctx context.Context, name string, want cluster.Stat
 	return fmt.Errorf("%s does not list %s as %s: %w", n.Name(), name, want, context.Cause(ctx))
 }
 
-// end closes what still runs.
-func (d *demo) end() error {
+// closeAll closes what still runs.
+func (d *demo) closeAll() error {
 	var errs []error
 	for _, n := range d.nodes {
 		errs = append(errs, n.Close())
@@ -258,10 +258,10 @@ func (d *demo) done(title, format string, args ...any) {
 	if d.Color {
 		mark = "\x1b[32mok\x1b[0m"
 	}
-	d.say("%s  %-9s  %s", mark, title, fmt.Sprintf(format, args...))
+	d.printf("%s  %-9s  %s", mark, title, fmt.Sprintf(format, args...))
 }
 
-func (d *demo) say(format string, args ...any) {
+func (d *demo) printf(format string, args ...any) {
 	fmt.Fprintf(d.Out, format+"\n", args...)
 }
 

@@ -230,7 +230,7 @@ func TestInterruptLetsQuickLinesFinish(t *testing.T) {
 		r := &receiver{handle: func(ctx context.Context, n int) error {
 			switch n {
 			case 2:
-				time.Sleep(patience / 2)
+				time.Sleep(interruptGrace / 2)
 			case 3:
 				<-ctx.Done()
 			}
@@ -240,7 +240,7 @@ func TestInterruptLetsQuickLinesFinish(t *testing.T) {
 		cfg.Parallel, cfg.Timeout = 2, time.Hour
 		start := time.Now()
 		s := Send(ctx, numbers(9), cfg)
-		if s.Lines != 3 || s.Succeeded != 2 || !errors.Is(s.Stop, ctx.Err()) || time.Since(start) > 2*patience {
+		if s.Lines != 3 || s.Succeeded != 2 || !errors.Is(s.Stop, ctx.Err()) || time.Since(start) > 2*interruptGrace {
 			t.Errorf("%+v after %v", s, time.Since(start))
 		}
 	})

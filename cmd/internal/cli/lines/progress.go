@@ -26,7 +26,7 @@ func (s *sender) timeoutOf(f *flight) time.Duration {
 	if turns == 1 || s.Timeout > math.MaxInt64/2/turns {
 		return s.Timeout
 	}
-	f.timing = timedHere
+	f.timing = timedBySender
 	if s.progress.due == nil {
 		s.progress.due = time.After(s.Timeout)
 	}
@@ -44,22 +44,22 @@ func (p *progress) record(err error) {
 	}
 }
 
-// giveUpOverdue gives up the calls whose time has ended, and sets progress.due for the next one.
+// cancelOverdue gives up the calls whose time has ended, and sets progress.due for the next one.
 //
 // The oldest call goes first and alone: it probably holds the handler that the others wait for.
-func (s *sender) giveUpOverdue() {
+func (s *sender) cancelOverdue() {
 	p := &s.progress
 	p.due = nil
 	for i, f := range s.flights {
-		if f.done || f.quiet != 0 || f.timing == givenUp {
+		if f.done || f.quiet != 0 || f.timing == timedOut {
 			continue
 		}
 		if left := s.Timeout - min(time.Since(f.began), time.Since(p.since)); left > 0 {
 			p.due = time.After(left)
 			return
 		}
-		if f.timing == timedHere {
-			f.timing = givenUp
+		if f.timing == timedBySender {
+			f.timing = timedOut
 			s.cancelCall(i)
 		}
 		if !p.stalled {

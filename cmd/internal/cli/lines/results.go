@@ -48,7 +48,7 @@ func (s *sender) take(r agentconn.Result) {
 		return
 	}
 	f := s.flights[i]
-	if f.timing == givenUp {
+	if f.timing == timedOut {
 		r.Err = s.asTimeout(r.Err)
 	}
 	f.done, f.took, f.result, f.err = true, time.Since(f.began), r.Result, r.Err

@@ -19,8 +19,8 @@ const (
 	// few lines UNKNOWN when the agent dies.
 	maxHeld = 2 << 20
 
-	// patience is the time after an interrupt until calls are canceled, and again until they are abandoned.
-	patience = time.Second
+	// interruptGrace is the time after an interrupt until calls are canceled, and again until they are abandoned.
+	interruptGrace = time.Second
 )
 
 // sender is one run of Send. One goroutine owns it.
@@ -70,9 +70,9 @@ type flight struct {
 type timing int
 
 const (
-	timedByAgent timing = iota
-	timedHere           // see progress
-	givenUp
+	timedByAgent  timing = iota
+	timedBySender        // see progress
+	timedOut
 )
 
 func newSender(ctx context.Context, cfg Config, input <-chan batch) *sender {
@@ -125,10 +125,10 @@ func (s *sender) run(ctx context.Context) {
 			s.takeFromPipeline(r, open)
 		case <-s.progress.due:
 			s.takeResults() // they may have waited for a slow reader of the reports
-			s.giveUpOverdue()
+			s.cancelOverdue()
 		case <-interrupt:
 			s.stop(context.Cause(ctx))
-			interrupt, cancel, abandon = nil, time.After(patience), time.After(2*patience)
+			interrupt, cancel, abandon = nil, time.After(interruptGrace), time.After(2*interruptGrace)
 		case <-cancel:
 			s.cancelCalls()
 		case <-abandon:
@@ -142,7 +142,7 @@ func (s *sender) stop(reason error) { s.summary.Stop = cmp.Or(s.summary.Stop, re
 
 // begin sends the waiting lines that the window has room for.
 func (s *sender) begin(ctx context.Context) {
-	for len(s.waiting) > 0 && s.summary.Stop == nil && s.hasRoom() {
+	for len(s.waiting) > 0 && s.summary.Stop == nil && s.hasCapacity() {
 		switch {
 		case ctx.Err() != nil:
 			s.stop(context.Cause(ctx))
@@ -168,8 +168,8 @@ func (s *sender) begin(ctx context.Context) {
 	}
 }
 
-// hasRoom reports whether the next line may begin.
-func (s *sender) hasRoom() bool {
+// hasCapacity reports whether the next line may begin.
+func (s *sender) hasCapacity() bool {
 	switch {
 	case len(s.flights) == 0:
 		return true

@@ -129,14 +129,14 @@ func runBridge(ctx context.Context, c *command.Invocation, dir sp.Directory, b *
 		}
 	}
 	<-ctx.Done()
-	endBridge(c, b)
+	shutDownBridge(c, b)
 	return nil
 }
 
-// endBridge shuts b down and reports its counters.
-func endBridge(c *command.Invocation, b *sp.Bridge) {
+// shutDownBridge shuts b down and reports its counters.
+func shutDownBridge(c *command.Invocation, b *sp.Bridge) {
 	defer b.Close()
-	end, cancel := context.WithTimeout(context.Background(), bridgeTime)
+	end, cancel := context.WithTimeout(context.Background(), bridgeShutdownTimeout)
 	defer cancel()
 	if err := b.Shutdown(end); err != nil {
 		c.Notice("messages in flight may be lost: %s", display.Line(err.Error()))
@@ -155,8 +155,8 @@ func warningLog(c *command.Invocation, verbose bool) *slog.Logger {
 	return slog.New(slog.NewTextHandler(c.Stderr, &slog.HandlerOptions{Level: level}))
 }
 
-// bridgeTime bounds a bridge's shutdown.
-const bridgeTime = 2 * time.Second
+// bridgeShutdownTimeout bounds a bridge's shutdown.
+const bridgeShutdownTimeout = 2 * time.Second
 
 // bridgeFault returns the fault for an address that cannot be used.
 func bridgeFault(a address, err error) error {

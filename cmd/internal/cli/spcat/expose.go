@@ -188,7 +188,7 @@ func (x *exposed) withdraw() error {
 // closeBridge ends the bridge, if there is one, which withdraws the name.
 func (x *exposed) closeBridge() {
 	if x.bridge != nil {
-		endBridge(x.Invocation, x.bridge)
+		shutDownBridge(x.Invocation, x.bridge)
 		x.bridge = nil
 	}
 }
