@@ -16,7 +16,7 @@ import (
 	"github.com/parley-mesh/parley/internal/text/humantime"
 )
 
-// set checks values and stores them in the flag's field. Without values the default stays.
+// set validates values and stores them in the flag's field. If there are none, the default stays.
 func (f *flag) set(values []string, from Source) error {
 	if len(values) == 0 && !f.isList() {
 		return nil
@@ -63,9 +63,9 @@ func (f *flag) store(values []string) (err error) {
 	return err
 }
 
-// check checks one value of a flag and returns it in the form that the parser
-// reads. A list of seeds becomes several values. The command line, the
-// environment and all files pass through here, so they accept the same forms.
+// check validates one value of a flag, and returns it in the form that the parser reads. A list of seeds becomes
+// several values. Values from the command line, the environment and files all pass through check, so they accept the
+// same forms.
 func (f *flag) check(value string) ([]string, error) {
 	if charter.HasInvitation(value) && !f.takesInvitation && !f.verbatim {
 		return nil, fmt.Errorf("this --%s does not accept an invitation; %s", f.name, invitationPlace)
@@ -114,7 +114,7 @@ func normalizeOnOff(value string) ([]string, error) {
 // nameRule is the advice for a name that codec.ValidName rejects.
 var nameRule = fmt.Sprintf("use up to %d of a-z A-Z 0-9 . _ -, beginning with a letter or digit", codec.MaxName)
 
-// ParseSwitch reads true, yes, on and 1, and their opposites.
+// ParseSwitch parses a boolean, such as true, yes, on or 1, or their opposites.
 func ParseSwitch(s string) (on, ok bool) {
 	switch strings.ToLower(strings.TrimSpace(s)) {
 	case "true", "t", "yes", "y", "on", "1":
@@ -125,7 +125,7 @@ func ParseSwitch(s string) (on, ok bool) {
 	return false, false
 }
 
-// normalInteger reads a leading zero as decimal, where package flag reads octal.
+// normalInteger returns s in plain decimal. Unlike package flag, it does not treat a leading zero as octal.
 func normalInteger(s string) (string, bool) {
 	n, err := strconv.ParseInt(s, 10, 0)
 	if err != nil {
@@ -160,8 +160,8 @@ func ParseSeeds(list string) ([]string, error) {
 // isCommandSeed reports whether a seed has the form exec:COMMAND. Such a value is never a list.
 func isCommandSeed(seed string) bool { return discover.Parse(seed).Kind == discover.Exec }
 
-// cleanVariable removes what env files and secrets add to a value: white space at
-// both ends, and enclosing quotes. The name of an existing file stays as it is.
+// cleanVariable removes the surrounding white space and quotes that env files and secrets often add to a value. The
+// name of an existing file is left unchanged.
 func cleanVariable(value string) string {
 	clean := Unquote(value)
 	if clean != value {
@@ -190,7 +190,7 @@ func isServiceLink(variable, value string) bool {
 	return ok && strings.HasSuffix(variable, "_PORT") && (scheme == "tcp" || scheme == "udp" || scheme == "sctp")
 }
 
-// splitVerbatim splits a list at its commas. It drops only the blanks after a comma, and a line end.
+// splitVerbatim splits a list at commas. It trims only the blanks after each comma, and a final line ending.
 func splitVerbatim(s string) []string {
 	values := strings.Split(strings.TrimRight(s, "\r\n"), ",")
 	for i := 1; i < len(values); i++ {
@@ -199,7 +199,7 @@ func splitVerbatim(s string) []string {
 	return slices.DeleteFunc(values, func(v string) bool { return v == "" })
 }
 
-// splitList splits a list at its commas. A seed's command takes the rest of it.
+// splitList splits a list at commas. An exec:COMMAND seed consumes the rest of the list.
 func splitList(s string) []string {
 	var out []string
 	for s != "" {

@@ -20,18 +20,18 @@ import (
 	"github.com/parley-mesh/parley/unicast"
 )
 
-// Options of a demo.
+// Options configures a demo.
 type Options struct {
-	Out    io.Writer    // gets the report
+	Out    io.Writer    // receives the report
 	Color  bool         // mark the steps in green
-	Logger *slog.Logger // of the nodes
+	Logger *slog.Logger // for the nodes' logs
 }
 
 // stepTimeout bounds each step; all of them together take a few seconds.
 const stepTimeout = time.Minute
 
-// Run plays the demo and returns nil when every step did what it should. It
-// ends all nodes before it returns, also when ctx ends.
+// Run runs the demo, and returns nil if every step succeeds. It closes all nodes before it returns, even if ctx is
+// cancelled.
 func Run(ctx context.Context, o Options) (err error) {
 	d := &demo{Options: o, begin: time.Now()}
 	defer func() { err = errors.Join(err, d.closeAll()) }()
@@ -66,12 +66,12 @@ type demo struct {
 	nodes []*node // node1, node2, node3
 }
 
-// node is what a service that embeds Parley has.
+// node is a Parley node that records the messages that it receives.
 type node struct {
 	*parley.Node
 
 	mu       sync.Mutex
-	received []string // what its handlers were given
+	received []string // formatted as "sender: body"
 }
 
 func (d *demo) step(ctx context.Context, title string, run func(context.Context) error) error {
@@ -232,7 +232,7 @@ func (n *node) waitForStatus(ctx context.Context, name string, want cluster.Stat
 		m, ok := n.Cluster.Member(name)
 		return ok && m.Status == want
 	}
-	events := n.Cluster.Events(ctx) // from here on; so look at the list after it
+	events := n.Cluster.Events(ctx) // subscribe before checking, so that no change is missed
 	if has() {
 		return nil
 	}
@@ -265,7 +265,7 @@ func (d *demo) printf(format string, args ...any) {
 	fmt.Fprintf(d.Out, format+"\n", args...)
 }
 
-// since rounds to what a reader can use.
+// since returns the time since begin, rounded for display.
 func since(begin time.Time) time.Duration {
 	t := time.Since(begin)
 	switch {

@@ -15,40 +15,41 @@ import (
 	"github.com/parley-mesh/parley/internal/control/api"
 )
 
-// Config says how lines are sent. Send calls only Deliver concurrently.
+// Config controls how lines are sent. Of its functions, only Deliver is called concurrently.
 type Config struct {
-	Message   api.Delivery  // each line is its Body; see Key
-	Skip      int64         // lines at the start of the input that are not sent; they keep their numbers
-	Timeout   time.Duration // of each message, from its beginning or from the latest answer to another
-	Parallel  int           // messages under way, up to agentconn.MaxCalls; 0: as many as finish well within Timeout
-	KeepGoing bool          // after a line has failed
-	Brief     bool          // Report needs no successes after the first line, which makes pushes and publishes cheaper
+	Message   api.Delivery  // template for each message; the line becomes its Body, and its key is derived with Key
+	Skip      int64         // number of initial lines to skip; line numbers still count them
+	Timeout   time.Duration // per message; restarts whenever another message gets a response
+	Parallel  int           // maximum messages in flight, up to agentconn.MaxCalls; 0 adapts to Timeout
+	KeepGoing bool          // continue after a line fails
+	Brief     bool          // successes after the first line need not be reported, which makes pushes and publishes cheaper
 
 	// Deliver sends the first line, and all lines if there is no pipeline.
 	Deliver func(context.Context, api.Delivery) (api.Result, error)
-	// Open connects to the agent, also after it has restarted. It is nil if there is no agent.
+	// Open opens a pipeline to the agent, and is called again if the pipeline is lost. It is nil if there is no
+	// agent.
 	Open func(context.Context, time.Duration) (*agentconn.Pipeline, error)
 
 	// Report gets the result of each line, in order. An error stops the sending.
 	Report func(Result) error
-	// Idle is called before each wait. settled says that no line is under way. An error stops the sending.
+	// Idle is called before each wait. settled reports whether no line is in flight. An error stops the sending.
 	Idle func(settled bool) error
 }
 
-// Result is what became of a line.
+// Result is the outcome of one line.
 type Result struct {
-	Line int64 // from 1
+	Line int64 // starts at 1
 	Size int64 // in bytes
 	Took time.Duration
 	api.Result
 	Err error
 }
 
-// Key returns the idempotency key of a line, if the Message has key.
+// Key returns the idempotency key for a line, given the key of Config.Message.
 func Key(key string, line int64) string { return key + "/" + strconv.FormatInt(line, 10) }
 
-// Send sends the lines of in until its end, a failure or the end of ctx. It returns when each line
-// that it has begun has its result.
+// Send sends the lines of in until the input ends, a line fails or ctx is cancelled. It returns once every line that
+// it has started has a result.
 //
 // A read of in cannot be interrupted, so one goroutine may outlast Send until its read returns.
 func Send(ctx context.Context, in io.Reader, cfg Config) Summary {

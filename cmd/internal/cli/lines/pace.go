@@ -7,13 +7,13 @@ import (
 	"github.com/parley-mesh/parley/internal/control/api"
 )
 
-// MaxAutomatic bounds the messages that wait for a handler at a time, unless Config.Parallel is set.
+// MaxAutomatic limits the messages that wait for a handler concurrently, unless Config.Parallel is set.
 const MaxAutomatic = 64
 
-// pace decides how many calls may be under way.
+// pace is an adaptive window that limits the calls in flight.
 //
-// Lines that wait for a busy handler delay other senders, and are UNKNOWN after a crash. So the window begins at one, grows
-// while calls take a small part of the timeout, and shrinks when they take more.
+// Lines that wait for a busy handler delay other senders, and are UNKNOWN after a crash. So the window starts at one,
+// grows while calls take a small fraction of the timeout, and shrinks when they take longer.
 type pace struct {
 	window, most int
 	fixed        bool
@@ -30,14 +30,14 @@ func newPace(cfg Config) pace {
 	return pace{window: 1, most: MaxAutomatic, timeout: cfg.Timeout}
 }
 
-// isOrdered reports whether a session keeps messages like d in order. They wait for no handler.
+// isOrdered reports whether a session delivers messages like d in order. Such messages do not wait for a handler.
 func isOrdered(d api.Delivery) bool { return d.Kind == api.KindOutbox || mayBeQuiet(d) }
 
 func mayBeQuiet(d api.Delivery) bool {
 	return d.Kind == api.KindPush || d.Kind == api.KindPublish && !d.Acked
 }
 
-// finished records the time of a call.
+// finished adjusts the window for a call that took the given time.
 func (p *pace) finished(took time.Duration) {
 	switch {
 	case p.fixed:

@@ -9,18 +9,18 @@ import (
 	"github.com/parley-mesh/parley/internal/control/api"
 )
 
-// progress times the calls that begin behind others.
+// progress tracks the timeouts of calls that start while others are in flight.
 //
-// Such a line may wait in a queue that the command has made itself, so its timeout counts from the latest answer
-// of a handler. The agent cannot know that moment. It gets a timeout that covers all lines ahead, and the sender
-// gives the line up when the answers stop.
+// Such a line may be queued behind this command's own earlier lines, so its timeout counts from the latest response
+// of a handler. The agent cannot know that time, so it gets a timeout that covers all lines ahead, and the sender
+// cancels the line if responses stop.
 type progress struct {
-	since   time.Time        // of the latest answer, or of the stall
-	stalled bool             // a line has used up its time after that answer
-	due     <-chan time.Time // nil while no such call is under way
+	since   time.Time        // time of the latest response, or of the start of the stall
+	stalled bool             // a line has timed out since the latest response
+	due     <-chan time.Time // next deadline; nil if no such call is in flight
 }
 
-// timeoutOf returns the timeout that the agent gets for f, the latest flight.
+// timeoutOf returns the timeout to pass to the agent for f, the newest flight.
 func (s *sender) timeoutOf(f *flight) time.Duration {
 	turns := time.Duration(s.calls)
 	if turns == 1 || s.Timeout > math.MaxInt64/2/turns {
@@ -33,7 +33,7 @@ func (s *sender) timeoutOf(f *flight) time.Duration {
 	return turns * s.Timeout
 }
 
-// record notes how a call has ended.
+// record updates p with the result of a call.
 func (p *progress) record(err error) {
 	f, _ := errors.AsType[*api.Fault](err)
 	switch {
@@ -44,9 +44,9 @@ func (p *progress) record(err error) {
 	}
 }
 
-// cancelOverdue gives up the calls whose time has ended, and sets progress.due for the next one.
+// cancelOverdue cancels the calls that have timed out, and sets progress.due for the next deadline.
 //
-// The oldest call goes first and alone: it probably holds the handler that the others wait for.
+// At first it cancels only the oldest call, which probably occupies the handler that the others are waiting for.
 func (s *sender) cancelOverdue() {
 	p := &s.progress
 	p.due = nil
@@ -68,7 +68,8 @@ func (s *sender) cancelOverdue() {
 	}
 }
 
-// asTimeout returns the fault of a call that was given up. err is its result, which has the true outcome.
+// asTimeout converts the cancellation error of a call that cancelOverdue cancelled into a timeout. It keeps the
+// outcome of err.
 func (s *sender) asTimeout(err error) error {
 	f, ok := errors.AsType[*api.Fault](err)
 	if !ok || f.Code != api.CodeCanceled {

@@ -11,7 +11,7 @@ const readSize = 64 << 10
 
 const utf8BOM = "\ufeff"
 
-// errUTF16 rejects input whose every second byte would be sent as a NUL.
+// errUTF16 rejects UTF-16 input, which would be sent with a NUL in every second byte.
 var errUTF16 = errors.New(`it is UTF-16, as produced by Windows PowerShell; save it as UTF-8, or pipe it through "iconv -f UTF-16 -t UTF-8"`)
 
 // line is a line of the input, without its end.
@@ -20,20 +20,20 @@ type line struct {
 	size int64
 }
 
-// reader cuts its source into lines. A line ends with LF, CRLF or the input, and may hold any other bytes.
-// A byte order mark before the first line is dropped.
+// reader splits its source into lines. A line ends with LF, CRLF or the end of the input, and may contain any other
+// bytes. A leading byte order mark is dropped.
 type reader struct {
 	source io.Reader
-	limit  int // of a line, in bytes
+	limit  int // maximum line length in bytes
 
 	buf     []byte
 	begun   bool   // the start of the input was checked for a byte order mark
-	rest    []byte // of a line whose end has not come
-	skipped int64  // bytes before rest, of a line that is over the limit
+	rest    []byte // the incomplete last line
+	skipped int64  // bytes discarded before rest, because the line is over the limit
 }
 
-// read reads once, and returns the lines that this completes. They stay valid.
-// It may return lines together with an error, which is io.EOF after the last.
+// read calls Read once, and returns the lines that are now complete. Later calls do not overwrite them. It may return
+// lines together with an error, which is io.EOF at the end of the input.
 func (r *reader) read() (lines []line, err error) {
 	if r.buf == nil {
 		r.buf = make([]byte, readSize)
@@ -62,12 +62,12 @@ func (r *reader) read() (lines []line, err error) {
 		lines = append(lines, r.finish(bytes.TrimSuffix(r.rest[:end], []byte("\r"))))
 		r.rest, searched = r.rest[end+1:], 0
 	}
-	// After another error the rest may be a part of a line, which must not pass for the whole.
+	// After any error other than EOF, the rest may be a truncated line, which must not be sent.
 	if err == io.EOF && len(r.rest) > 0 {
 		lines = append(lines, r.finish(r.rest))
 		r.rest = nil
 	}
-	// The last byte stays, since it may be the CR of a CRLF.
+	// Keep the last byte, because it may be the CR of a CRLF.
 	if last := len(r.rest) - 1; last > r.limit {
 		r.skipped += int64(last)
 		r.rest = r.rest[last:]
@@ -84,7 +84,7 @@ func (r *reader) finish(body []byte) line {
 	return l
 }
 
-// mayBecomeMark reports whether further bytes may turn start into a byte order mark.
+// mayBecomeMark reports whether start is a proper prefix of a byte order mark.
 func mayBecomeMark(start []byte) bool {
 	for _, mark := range []string{utf8BOM, "\xff\xfe", "\xfe\xff"} {
 		if len(start) < len(mark) && mark[:len(start)] == string(start) {
@@ -100,7 +100,7 @@ type batch struct {
 	err   error
 }
 
-// feed passes the lines after the first skip to out, until an error or until done is closed.
+// feed sends batches of lines to out, omitting the first skip lines, until an error occurs or done is closed.
 func (r *reader) feed(skip int64, out chan<- batch, done <-chan struct{}) {
 	for {
 		lines, err := r.read()

@@ -7,7 +7,7 @@ import (
 	"github.com/parley-mesh/parley/internal/control/agentconn"
 )
 
-// This file has the sender's way from a result to its report.
+// This file collects the sender's results and reports them in input order.
 
 func (s *sender) pipelineResults() <-chan agentconn.Result {
 	if s.pipeline == nil {
@@ -81,7 +81,7 @@ func (s *sender) failed() {
 	}
 }
 
-// dropPipeline closes the pipeline, and fails the lines that are under way in it.
+// dropPipeline closes the pipeline, and fails the lines that are in flight on it.
 func (s *sender) dropPipeline(err error) {
 	if s.pipeline == nil {
 		return
@@ -93,7 +93,7 @@ func (s *sender) dropPipeline(err error) {
 	}
 }
 
-// report reports the finished flights that no unfinished one precedes.
+// report reports finished flights in order, up to the first unfinished one.
 func (s *sender) report() {
 	for len(s.flights) > 0 && s.flights[0].done {
 		f := s.flights[0]

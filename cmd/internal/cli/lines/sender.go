@@ -15,15 +15,15 @@ import (
 )
 
 const (
-	// maxHeld bounds the bytes of the lines and replies that are not reported yet. A small window leaves
-	// few lines UNKNOWN when the agent dies.
+	// maxHeld limits the bytes of lines and replies that have not been reported yet. A small limit leaves few lines
+	// UNKNOWN if the agent dies.
 	maxHeld = 2 << 20
 
-	// interruptGrace is the time after an interrupt until calls are canceled, and again until they are abandoned.
+	// interruptGrace is the delay from an interrupt until calls are canceled, and again until they are abandoned.
 	interruptGrace = time.Second
 )
 
-// sender is one run of Send. One goroutine owns it.
+// sender holds the state of one run of Send. It is used by a single goroutine.
 type sender struct {
 	Config
 	summary  Summary
@@ -31,42 +31,43 @@ type sender struct {
 	progress progress
 
 	input   <-chan batch // nil after its last batch
-	waiting []line       // read, and not begun
-	readErr error        // follows waiting
-	begun   int64        // lines
+	waiting []line       // read but not yet sent
+	readErr error        // read error that follows the waiting lines
+	begun   int64        // number of lines started
 
-	flights  []*flight // not reported yet, in order
-	firstRef uint64    // of flights[0]; the others follow
-	calls    int       // flights without a result
-	held     int       // bytes of flights
+	flights  []*flight // not yet reported, in input order
+	firstRef uint64    // reference of flights[0]; later flights are numbered consecutively
+	calls    int       // number of flights without a result
+	held     int       // total bytes held by flights
 
-	pipeline *agentconn.Pipeline // nil: none is open
+	pipeline *agentconn.Pipeline // nil if none is open
 
-	// The calls of Deliver run in goroutines, which cancelDirect ends.
+	// Each call of Deliver runs in its own goroutine. cancelDirect cancels them all.
 	direct        sync.WaitGroup
 	directCtx     context.Context
 	cancelDirect  context.CancelFunc
-	directResults chan agentconn.Result // has room for all flights
+	directResults chan agentconn.Result // buffered for the maximum number of flights
 }
 
-// flight is a call of one line, or quiet lines with the flush behind them.
+// A flight is a unit of work in progress. It is either a call for one line, or a batch of quiet lines, which get no
+// individual response, followed by a flush that confirms them.
 type flight struct {
-	sizes  []int64 // of its lines
+	sizes  []int64 // size of each line
 	held   int
 	began  time.Time
 	timing timing
-	cancel context.CancelFunc // of a call of Deliver
+	cancel context.CancelFunc // set only for a call of Deliver
 
 	done   bool
 	took   time.Duration
 	result api.Result
-	err    error // of all lines without one in faults
+	err    error // applies to all lines that are not in faults
 
 	quiet  uint64           // the number of the first quiet message; 0 for a call
-	faults map[uint64]error // of quiet messages, by number
+	faults map[uint64]error // errors of quiet messages, by number
 }
 
-// timing says who ends a flight that takes too long.
+// timing records which side enforces a flight's timeout.
 type timing int
 
 const (
@@ -103,7 +104,7 @@ func (s *sender) run(ctx context.Context) {
 		s.stop(s.Idle(len(s.flights) == 0))
 		exhausted := s.input == nil && len(s.waiting) == 0
 		if exhausted && s.readErr == io.EOF && s.summary.Stop == ErrFailed {
-			s.summary.Stop = nil // no line is left out
+			s.summary.Stop = nil // every line was sent, so the failure stopped nothing
 		}
 		if len(s.flights) == 0 && (s.summary.Stop != nil || exhausted) {
 			return
@@ -124,7 +125,7 @@ func (s *sender) run(ctx context.Context) {
 		case r, open := <-s.pipelineResults():
 			s.takeFromPipeline(r, open)
 		case <-s.progress.due:
-			s.takeResults() // they may have waited for a slow reader of the reports
+			s.takeResults() // results may have queued up while Report was blocked
 			s.cancelOverdue()
 		case <-interrupt:
 			s.stop(context.Cause(ctx))
@@ -137,10 +138,10 @@ func (s *sender) run(ctx context.Context) {
 	}
 }
 
-// stop lets no further line begin, if there is a reason.
+// stop prevents further lines from starting, unless reason is nil.
 func (s *sender) stop(reason error) { s.summary.Stop = cmp.Or(s.summary.Stop, reason) }
 
-// begin sends the waiting lines that the window has room for.
+// begin sends as many waiting lines as the window allows.
 func (s *sender) begin(ctx context.Context) {
 	for len(s.waiting) > 0 && s.summary.Stop == nil && s.hasCapacity() {
 		switch {
@@ -168,7 +169,7 @@ func (s *sender) begin(ctx context.Context) {
 	}
 }
 
-// hasCapacity reports whether the next line may begin.
+// hasCapacity reports whether the next line may start.
 func (s *sender) hasCapacity() bool {
 	switch {
 	case len(s.flights) == 0:
@@ -233,7 +234,7 @@ func (s *sender) addCall() (ref uint64, l line) {
 
 func (s *sender) latest() *flight { return s.flights[len(s.flights)-1] }
 
-// message returns the message for the line that was added last.
+// message returns the message for l, which must be the most recently added line.
 func (s *sender) message(l line) api.Delivery {
 	d := s.Message
 	d.Body = l.body
@@ -269,7 +270,7 @@ func (s *sender) beginQuiet() {
 	s.pipeline.Transmit()
 }
 
-// cancelCalls asks for the true outcome of each call now.
+// cancelCalls cancels all unfinished calls, which then report their actual outcomes.
 func (s *sender) cancelCalls() {
 	for i, f := range s.flights {
 		if !f.done && f.quiet == 0 {
@@ -278,7 +279,7 @@ func (s *sender) cancelCalls() {
 	}
 }
 
-// cancelCall cancels flights[i], which is a call without a result.
+// cancelCall cancels flights[i], which must be an unfinished call.
 func (s *sender) cancelCall(i int) {
 	if cancel := s.flights[i].cancel; cancel != nil {
 		cancel()

@@ -11,35 +11,35 @@ import (
 	"github.com/parley-mesh/parley/internal/control/api"
 )
 
-// maxRanges bounds the ranges of lines that a Summary names for one outcome.
+// maxRanges limits the line ranges that a Summary lists for one outcome.
 const maxRanges = 50
 
-// Summary is what became of all lines.
+// Summary is the overall outcome of Send.
 type Summary struct {
-	Lines     int64 // that have a result; no later line was sent
+	Lines     int64 // lines with a result; no later line was sent
 	Succeeded int64
-	Bytes     int64 // of the lines that succeeded
+	Bytes     int64 // total size of the successful lines
 
-	// Stop is why the sending ended before the input did, or nil. It is ErrFailed, the cause of
-	// the context, or an error of the input, Open, Report or Idle.
+	// Stop is the reason why sending stopped before the end of the input, or nil. It is ErrFailed, the cause of the
+	// context, or an error from the input, Open, Report or Idle.
 	Stop error
 
 	skipped  int64
-	unsent   int64      // lines at the end that can be sent again as they are
-	failures []failures // in the order of their first lines
-	code     api.Code   // of all failures, or CodePartial
+	unsent   int64      // trailing failed lines that can be resent unchanged
+	failures []failures // ordered by first line
+	code     api.Code   // the code that all failures share, or CodePartial
 }
 
-// ErrFailed says that the sending has stopped at a failed line.
+// ErrFailed reports that sending stopped at a failed line.
 var ErrFailed = errors.New("a line has failed")
 
-// Resume returns the first line of the rest of the input: no handler has seen it or any later one.
+// Resume returns the line from which to resume. No handler has seen that line or any later one.
 func (s Summary) Resume() int64 { return s.Last() - s.unsent + 1 }
 
 // Last returns the number of the last line that has a result.
 func (s Summary) Last() int64 { return s.skipped + s.Lines }
 
-// failures are the lines with one outcome.
+// failures holds the failed lines that share an outcome.
 type failures struct {
 	outcome string
 	ranges  []Range
@@ -110,8 +110,8 @@ func (f *failures) add(line int64) {
 	}
 }
 
-// Code returns the code that is true of all lines: CodePartial, unless each has failed in the same way.
-// It is empty if there were no lines.
+// Code returns the error code for the whole run. It is CodePartial unless every line failed with the same code, and
+// empty if there were no lines.
 func (s Summary) Code() api.Code {
 	if s.Succeeded > 0 {
 		return api.CodePartial
@@ -130,7 +130,7 @@ func (s Summary) Outcome() string {
 	return s.failures[0].outcome
 }
 
-// Failures names the failed lines, with one text for each outcome: "NOT DELIVERED: lines 3-7, 12".
+// Failures lists the failed lines, with one text per outcome, such as "NOT DELIVERED: lines 3-7, 12".
 func (s Summary) Failures() (texts []string) {
 	for _, f := range s.failures {
 		var names []string

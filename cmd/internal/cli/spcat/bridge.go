@@ -88,8 +88,8 @@ func (o *bridgeOptions) Run(ctx context.Context, c *command.Invocation) error {
 	})
 }
 
-// checkNoLoop rejects a bridge that would forward to itself. own is the name of its node;
-// another node's offer of the same name is no loop.
+// checkNoLoop rejects a bridge that would forward to itself. own is the name of the bridge's node. Forwarding to the
+// same name at another node is allowed.
 func checkNoLoop(front, back []address, own string) error {
 	for _, f := range front {
 		for _, b := range back {
@@ -112,7 +112,8 @@ func parseAddresses(words []string, listen bool) (all []address, err error) {
 	return all, nil
 }
 
-// runBridge forwards until ctx ends. It attaches the back first, so that clients find the bridge ready.
+// runBridge forwards messages until ctx is done. It attaches the back socket first, so that the bridge is ready when
+// clients connect.
 func runBridge(ctx context.Context, c *command.Invocation, dir sp.Directory, b *sp.Bridge, front, back []address) error {
 	for _, a := range back {
 		if _, err := a.attach(b.Back, dir); err != nil {
@@ -133,7 +134,7 @@ func runBridge(ctx context.Context, c *command.Invocation, dir sp.Directory, b *
 	return nil
 }
 
-// shutDownBridge shuts b down and reports its counters.
+// shutDownBridge shuts b down and prints its counters.
 func shutDownBridge(c *command.Invocation, b *sp.Bridge) {
 	defer b.Close()
 	end, cancel := context.WithTimeout(context.Background(), bridgeShutdownTimeout)

@@ -54,7 +54,7 @@ type exposed struct {
 	service, role string
 	localURL      string     // where this process reaches the program
 	endpoint      string     // the URL that is advertised
-	bridge        *sp.Bridge // to the program, in a secured cluster, while it is offered
+	bridge        *sp.Bridge // proxy to the program; set only in a secured cluster, while the name is offered
 	offered       bool
 	failures      int
 }
@@ -185,7 +185,7 @@ func (x *exposed) withdraw() error {
 	return nil
 }
 
-// closeBridge ends the bridge, if there is one, which withdraws the name.
+// closeBridge shuts down the bridge, if there is one. That also withdraws the name.
 func (x *exposed) closeBridge() {
 	if x.bridge != nil {
 		shutDownBridge(x.Invocation, x.bridge)
@@ -193,7 +193,7 @@ func (x *exposed) closeBridge() {
 	}
 }
 
-// watch probes the program every interval, until ctx ends.
+// watch probes the program every interval until ctx is done.
 func (x *exposed) watch(ctx context.Context, interval time.Duration) error {
 	tick := time.NewTicker(interval)
 	defer tick.Stop()

@@ -67,7 +67,7 @@ func (s *socketRun) explain(ctx context.Context, err error) error {
 	return api.NewFault(api.CodeInternal, "", err.Error(), err)
 }
 
-// reasonOf returns an error's text without the operation and the address, if it can.
+// reasonOf returns an error's text without the operation and the address, if the error supports that.
 func reasonOf(err error) string {
 	var r wiring.Reasoner
 	if errors.As(err, &r) {

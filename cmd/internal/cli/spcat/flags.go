@@ -16,8 +16,8 @@ const (
 	tlsHeading     = "TLS"
 )
 
-// socketOptions are the flags of one role of "parley sp". They have the names and
-// letters of nngcat's. The fields of flags that the role lacks stay zero.
+// socketOptions are the flags of one role of "parley sp". Their names and letters match nngcat's. Fields for flags
+// that the role lacks stay zero.
 type socketOptions struct {
 	host Host
 	role *role
@@ -35,7 +35,7 @@ type socketOptions struct {
 	count      int
 	maxSize    int
 
-	// Times are text, since nanocat writes -1 for "never".
+	// Durations are strings, because nanocat uses -1 for "never".
 	delay, interval, sendTimeout, recvTimeout string
 	recvTimeoutFrom                           command.Source
 
@@ -119,7 +119,7 @@ func (o *socketOptions) tlsFlags(f *command.Flags) {
 		Alias("k").Heading(tlsHeading)
 }
 
-// clusterFlags differ from those of other commands, since nngcat uses -k and --key for TLS.
+// clusterFlags declares the cluster flags separately from other commands, because nngcat uses -k and --key for TLS.
 func (o *socketOptions) clusterFlags(f *command.Flags) {
 	c := &o.cluster
 	f.Seeds(&c.Join, "join", "resolve names without a local agent, through the seed at `HOST:PORT`; repeatable").Heading(command.JoinHeading)
@@ -133,7 +133,7 @@ func (o *socketOptions) clusterFlags(f *command.Flags) {
 	c.AgentOptions.Flags(f)
 }
 
-// parseTime reads the value s of the flag called name: a time with a unit, or seconds as in nngcat.
+// parseTime parses s, the value of the named flag, as a duration with a unit or, as in nngcat, a number of seconds.
 func parseTime(name, s string) (time.Duration, error) {
 	if s == "" || s == "-1" && strings.HasSuffix(name, "-timeout") { // nanocat's "never"
 		return 0, nil

@@ -11,8 +11,7 @@ import (
 // Format is how a body is printed.
 type Format string
 
-// The formats. All but Line and JSON are nngcat's, byte for byte; ASCII and Raw add
-// nothing to a body, so consecutive bodies are not separated.
+// All formats except Line and JSON match nngcat byte for byte. ASCII and Raw add no separator between bodies.
 const (
 	Line    Format = "line"    // unchanged, followed by a newline
 	No      Format = "no"      // not at all
@@ -37,7 +36,8 @@ const hexDigits = "0123456789abcdef"
 
 func printable(c byte) bool { return ' ' <= c && c <= '~' }
 
-// Append appends body to dst. JSON needs the whole message, so Printer handles it.
+// Append appends the formatted body to dst. It does not support JSON, which needs the whole message and is handled by
+// Printer.
 func (f Format) Append(dst, body []byte) []byte {
 	switch f {
 	case Line:

@@ -84,7 +84,7 @@ type lines struct {
 	last     time.Time
 	returned int
 	ended    bool
-	waiting  bool // Next has not learned yet whether another line follows
+	waiting  bool // Next is still waiting to learn whether another line follows
 	wanted   chan struct{}
 	read     chan line
 }
@@ -97,8 +97,8 @@ type line struct {
 // Lines returns the lines of r without their newlines, at least interval apart. It stops after
 // count lines, unless count is 0. A line of more than limit bytes is a *TooLongError.
 //
-// The reading goroutine ends with r or with ctx. A blocked read cannot be cancelled,
-// so it may last as long as the process.
+// The reading goroutine exits at the end of r or when ctx is done. A blocked read cannot be cancelled, so the
+// goroutine may last as long as the process.
 func Lines(ctx context.Context, r io.Reader, limit, count int, interval time.Duration) Input {
 	l := &lines{limit: limit, count: count, interval: interval, wanted: make(chan struct{}), read: make(chan line, 1)}
 	go l.scan(ctx, bufio.NewReaderSize(r, 64<<10))

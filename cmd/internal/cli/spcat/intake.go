@@ -31,7 +31,7 @@ func (in *Intake) init() {
 	})
 }
 
-// Take prints m. It returns false once Count is reached or printing has failed. After true,
+// Take prints m. It returns false once Count is reached or printing has failed. If it returns true, the caller must
 // call Finish.
 func (in *Intake) Take(m Message) bool {
 	in.init()
@@ -70,8 +70,8 @@ func (in *Intake) Taken() int {
 	return in.taken
 }
 
-// Wait returns when Count messages are handled, printing fails, ctx ends, or Idle passes
-// without a message. The last is a *TimeoutError, unless messages have arrived and Count is 0.
+// Wait returns when Count messages are handled, printing fails, ctx is done, or Idle passes without a message. The
+// last case returns a *TimeoutError, unless some messages have arrived and Count is 0.
 func (in *Intake) Wait(ctx context.Context) error {
 	in.init()
 	var idle <-chan time.Time
@@ -117,7 +117,7 @@ func (in *Intake) Receive(ctx context.Context, receive Receiver) error {
 	reading, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 	done := make(chan error, 1)
-	go func() { // ended by the cancel below, and waited for
+	go func() { // exits on the cancel below, and is waited for
 		for {
 			m, err := receive(reading)
 			if err != nil {

@@ -22,7 +22,7 @@ type Sent struct {
 	Complete bool // the input has ended
 }
 
-// Send sends all bodies of in. The count is valid with an error, too.
+// Send sends all bodies of in. The counts are valid even on error.
 func Send(ctx context.Context, in Input, send Sender, t Times) (s Sent, err error) {
 	for {
 		body, err := in.Next(ctx)
@@ -51,8 +51,8 @@ func sendOne(ctx context.Context, send Sender, body []byte, timeout time.Duratio
 	return err
 }
 
-// Ask sends the questions of in one at a time and prints the answers. A question without any
-// answer in time ends it with a *TimeoutError.
+// Ask sends the questions of in one at a time and prints the answers. It returns a *TimeoutError if a question gets
+// no answer in time.
 func Ask(ctx context.Context, in Input, ask Asker, p *Printer, t Times) (asked, answers int, err error) {
 	for {
 		question, err := in.Next(ctx)
@@ -84,8 +84,8 @@ func Ask(ctx context.Context, in Input, ask Asker, p *Printer, t Times) (asked, 
 	}
 }
 
-// Talk sends the bodies of in, which may be nil, while it receives. It ends as intake.Receive
-// does or, if linger is not 0, that long after the last body.
+// Talk sends the bodies of in, which may be nil, and receives concurrently. It returns when intake.Receive does or,
+// if linger is not 0, that long after the last body is sent.
 func Talk(ctx context.Context, in Input, send Sender, receive Receiver, intake *Intake, t Times, linger time.Duration) (s Sent, err error) {
 	if in == nil {
 		return Sent{Complete: true}, intake.Receive(ctx, receive)
@@ -93,7 +93,7 @@ func Talk(ctx context.Context, in Input, send Sender, receive Receiver, intake *
 	talking, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 	done := make(chan struct{})
-	go func() { // ended by the cancel below, and waited for
+	go func() { // exits on the cancel below, and is waited for
 		defer close(done)
 		var err error
 		s, err = Send(talking, in, send, t)

@@ -14,13 +14,13 @@ import (
 	"github.com/parley-mesh/parley/sp"
 )
 
-// Host is what the commands need from the rest of the program.
+// Host provides the parts of package cli that these commands need.
 type Host interface {
 	// Version returns the line that "parley version" prints.
 	Version() string
 
-	// WithNode runs do with the service directory of the local agent or, with --join, of
-	// a temporary node. What do advertises is offered until do returns.
+	// WithNode calls do with the service directory of the local agent or, with --join, of a temporary node. Services
+	// that do advertises stay registered until it returns.
 	WithNode(ctx context.Context, c *command.Invocation, cluster Cluster, do func(context.Context, sp.Node) error) error
 
 	// Offers returns the names that live members offer in role, or in any role if that is
@@ -34,7 +34,7 @@ type Host interface {
 	Body(c *command.Invocation, at int, file string) ([]byte, error)
 }
 
-// Cluster holds the flags that lead to a cluster.
+// Cluster holds the flags that select a cluster.
 type Cluster struct {
 	command.AgentOptions
 	command.JoinOptions
