@@ -22,14 +22,14 @@ type ack struct {
 // expectAckLocked sends the acknowledgement of a segment that has just arrived.
 func (s *stream) expectAckLocked(g segment, now time.Time) {
 	s.countAcksLocked(now)
-	back := s.peer.way
+	back := s.peer.path
 	due := now.Add(latency + back.fault.Latency + back.backlog())
 	s.returning = append(s.returning, ack{due, len(g.data), due.Sub(g.sent)})
 }
 
 // countAcksLocked processes the acknowledgements that have arrived by now.
 func (s *stream) countAcksLocked(now time.Time) {
-	if s.peer.way.fault.Cut {
+	if s.peer.path.fault.Cut {
 		return
 	}
 	for len(s.returning) > 0 && !s.returning[0].due.After(now) {

@@ -77,7 +77,7 @@ func (d *dial) bind(local netip.AddrPort) error {
 	if !local.IsValid() {
 		local = netip.AddrPortFrom(netip.IPv4Unspecified(), local.Port())
 	}
-	if err := d.p.mayLocked(local, h.listens[local.Port()] != nil); err != nil {
+	if err := d.p.checkBindLocked(local, h.listens[local.Port()] != nil); err != nil {
 		return err
 	}
 	if err := d.routeLocked(local.Addr()); err != nil {

@@ -52,7 +52,7 @@ func (b *bottleneck) segmentSize() int {
 
 // offerLocked queues s at the bottleneck of its path if it has unsent data.
 func (n *Network) offerLocked(s *stream) {
-	b := s.way.bottleneck
+	b := s.path.bottleneck
 	if len(s.unsent) > 0 && !slices.Contains(b.senders, s) {
 		b.senders = append(b.senders, s)
 		n.fillLocked(b)
@@ -68,7 +68,7 @@ func (n *Network) fillLocked(b *bottleneck) {
 		}
 		s := b.senders[0]
 		b.senders = b.senders[1:]
-		if s.way.bottleneck != b {
+		if s.path.bottleneck != b {
 			n.offerLocked(s) // another link has become the narrowest of its path
 			continue
 		}

@@ -247,7 +247,7 @@ func (n *Network) failPartitionedStreams(since time.Time) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	for _, s := range slices.Clone(n.streams) {
-		if s.way.broken.Equal(since) {
+		if s.path.broken.Equal(since) {
 			n.counts.GivenUp++
 			s.failLocked(errTimedOut)
 			s.peer.failLocked(errTimedOut)

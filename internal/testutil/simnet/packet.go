@@ -72,10 +72,10 @@ func (c *packetConn) WriteToUDPAddrPort(b []byte, to netip.AddrPort) (int, error
 	ends := pair{source, target}
 	n.counts.Packets++
 	c.p.host.countSentLocked(ends, len(b))
-	way := n.pathLocked(ends)
-	way.occupy(len(b))
-	d, lost := way.delay(&way.packets)
-	if lost || way.fault.Cut || target.router {
+	route := n.pathLocked(ends)
+	route.occupy(len(b))
+	d, lost := route.delay(&route.packets)
+	if lost || route.fault.Cut || target.router {
 		n.counts.PacketsLost++
 		return len(b), nil
 	}

@@ -109,7 +109,7 @@ func (p *Process) Listen(address string) (net.Listener, error) {
 	}
 	p.n.mu.Lock()
 	defer p.n.mu.Unlock()
-	if err := p.mayLocked(at, p.host.listens[at.Port()] != nil); err != nil {
+	if err := p.checkBindLocked(at, p.host.listens[at.Port()] != nil); err != nil {
 		return nil, &net.OpError{Op: "listen", Net: "tcp", Addr: tcpAddr(at), Err: err}
 	}
 	if at.Port() == 0 {
@@ -125,7 +125,7 @@ func (p *Process) Listen(address string) (net.Listener, error) {
 func (p *Process) ListenPacket(at netip.AddrPort) (underlay.PacketConn, error) {
 	p.n.mu.Lock()
 	defer p.n.mu.Unlock()
-	if err := p.mayLocked(at, p.host.packets[at.Port()] != nil); err != nil {
+	if err := p.checkBindLocked(at, p.host.packets[at.Port()] != nil); err != nil {
 		return nil, &net.OpError{Op: "listen", Net: "udp", Addr: net.UDPAddrFromAddrPort(at), Err: err}
 	}
 	c := newPacketConn(p, at)
@@ -134,8 +134,8 @@ func (p *Process) ListenPacket(at netip.AddrPort) (underlay.PacketConn, error) {
 	return c, nil
 }
 
-// mayLocked says why an address cannot be listened on. The caller holds mu.
-func (p *Process) mayLocked(at netip.AddrPort, taken bool) error {
+// checkBindLocked says why an address cannot be listened on. The caller holds mu.
+func (p *Process) checkBindLocked(at netip.AddrPort, taken bool) error {
 	switch {
 	case p.killed:
 		return net.ErrClosed

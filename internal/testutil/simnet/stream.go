@@ -31,7 +31,7 @@ type stream struct {
 	p             *Process
 	n             *Network
 	ends          pair  // from this one
-	way           *path // of what it sends
+	path          *path // of what it sends
 	local, remote netip.AddrPort
 	peer          *stream
 	dialed        bool
@@ -61,17 +61,17 @@ type stream struct {
 
 // segment is what one call wrote, or the end.
 type segment struct {
-	data  []byte
-	fin   bool
-	sent  time.Time
-	due   time.Time     // when it arrives, or is sent again
-	again time.Duration // 0, or it was lost, and if that happens again, this is the next wait
+	data        []byte
+	fin         bool
+	sent        time.Time
+	due         time.Time     // when it arrives, or is sent again
+	nextTimeout time.Duration // 0, or it was lost, and if that happens again, this is the next wait
 
 	stopped int // how often a cut has stopped it since it last got through
 }
 
 func newStream(p *Process, ends pair, port uint16, remote netip.AddrPort) *stream {
-	s := &stream{p: p, n: p.n, ends: ends, way: p.n.pathLocked(ends), local: netip.AddrPortFrom(ends.from.ip, port), remote: remote}
+	s := &stream{p: p, n: p.n, ends: ends, path: p.n.pathLocked(ends), local: netip.AddrPortFrom(ends.from.ip, port), remote: remote}
 	s.readable.L, s.writable.L = &s.n.mu, &s.n.mu
 	s.reading.changed, s.writing.changed = &s.readable, &s.writable
 	p.sockets[s] = struct{}{}
@@ -95,7 +95,7 @@ func (s *stream) Read(b []byte) (int, error) {
 			}
 			if s.peer.stalled {
 				s.peer.stalled = false
-				s.peer.sendLocked(0)
+				s.peer.scheduleDeliveryLocked(0)
 			}
 			return n, nil
 		case s.eof:
@@ -122,8 +122,8 @@ func (s *stream) Write(b []byte) (written int, err error) {
 			return written, s.opError("write", s.err)
 		case s.finished:
 			return written, s.opError("write", errPipe)
-		case s.roomLocked() > 0:
-			size := min(len(b), s.roomLocked(), segmentMax)
+		case s.writableBytesLocked() > 0:
+			size := min(len(b), s.writableBytesLocked(), segmentMax)
 			s.pushLocked(segment{data: slices.Clone(b[:size])})
 			b = b[size:]
 			written += size
@@ -134,9 +134,9 @@ func (s *stream) Write(b []byte) (written int, err error) {
 	return written, nil
 }
 
-// roomLocked returns how many bytes s accepts now.
-func (s *stream) roomLocked() int {
-	if s.way.fault.Rate > 0 {
+// writableBytesLocked returns how many bytes s accepts now.
+func (s *stream) writableBytesLocked() int {
+	if s.path.fault.Rate > 0 {
 		return unsentMax - s.unsentBytes
 	}
 	return window - s.queued - s.unsentBytes
@@ -145,7 +145,7 @@ func (s *stream) roomLocked() int {
 // pushLocked accepts a segment. Those before it arrive before it.
 func (s *stream) pushLocked(g segment) {
 	s.written += uint64(len(g.data))
-	if s.way.fault.Rate == 0 && len(s.unsent) == 0 {
+	if s.path.fault.Rate == 0 && len(s.unsent) == 0 {
 		s.transmitLocked(g)
 		return
 	}
@@ -158,16 +158,16 @@ func (s *stream) pushLocked(g segment) {
 func (s *stream) transmitLocked(g segment) {
 	s.n.counts.Segments++
 	s.p.host.countSentLocked(s.ends, len(g.data))
-	way := s.way
-	way.occupy(len(g.data))
-	took, lost := way.delay(&way.segments)
+	route := s.path
+	route.occupy(len(g.data))
+	took, lost := route.delay(&route.segments)
 	switch {
-	case lost && way.fault.Rate > 0 && len(s.unsent) > 0:
+	case lost && route.fault.Rate > 0 && len(s.unsent) > 0:
 		// The segments behind it reveal the loss, so it is repeated after a round trip.
 		s.n.counts.Repeated++
-		took += 2 * (latency + way.fault.Latency)
+		took += 2 * (latency + route.fault.Latency)
 	case lost:
-		took, g.again = repeatMin, 2*repeatMin
+		took, g.nextTimeout = repeatMin, 2*repeatMin
 	}
 	g.sent = time.Now()
 	g.due = g.sent.Add(took)
@@ -177,12 +177,12 @@ func (s *stream) transmitLocked(g segment) {
 	s.queue = append(s.queue, g)
 	s.queued += len(g.data)
 	if len(s.queue) == 1 {
-		s.sendLocked(took)
+		s.scheduleDeliveryLocked(took)
 	}
 }
 
-// sendLocked looks after d whether the first segment arrives.
-func (s *stream) sendLocked(d time.Duration) {
+// scheduleDeliveryLocked looks after d whether the first segment arrives.
+func (s *stream) scheduleDeliveryLocked(d time.Duration) {
 	if s.timer == nil {
 		s.timer = time.AfterFunc(d, s.deliver)
 	} else {
@@ -201,14 +201,14 @@ func (s *stream) deliver() {
 		answered := s.peer.closed && !g.fin // nobody is there, which the host says
 		switch {
 		case g.due.After(now):
-			s.sendLocked(g.due.Sub(now))
+			s.scheduleDeliveryLocked(g.due.Sub(now))
 			return
-		case s.lost, s.way.fault.Cut, answered && s.peer.way.fault.Cut:
+		case s.lost, s.path.fault.Cut, answered && s.peer.path.fault.Cut:
 			s.n.counts.Repeated++
 			s.queue[0].stopped++
-			s.sendLocked(min(max(repeatMin, now.Sub(g.due)), repeatMax)) // each wait is as long as all before it
+			s.scheduleDeliveryLocked(min(max(repeatMin, now.Sub(g.due)), repeatMax)) // each wait is as long as all before it
 			return
-		case g.again > 0:
+		case g.nextTimeout > 0:
 			s.resendLocked(&s.queue[0], now)
 			return
 		case answered:
@@ -238,15 +238,15 @@ func (s *stream) deliver() {
 // resendLocked sends the first segment again, which was lost, by the way as it is now.
 func (s *stream) resendLocked(g *segment, now time.Time) {
 	s.n.counts.Repeated++
-	way := s.way
-	took, lost := way.delay(&way.segments)
+	route := s.path
+	took, lost := route.delay(&route.segments)
 	if lost {
-		took, g.again = g.again, min(2*g.again, repeatMax)
+		took, g.nextTimeout = g.nextTimeout, min(2*g.nextTimeout, repeatMax)
 	} else {
-		g.again = 0
+		g.nextTimeout = 0
 	}
 	g.due = now.Add(took)
-	s.sendLocked(took)
+	s.scheduleDeliveryLocked(took)
 }
 
 // deliverPartLocked hands over some of the first segment, for what comes then.
@@ -328,9 +328,9 @@ func (s *stream) shutLocked() {
 
 // abortLocked ends the stream with a reset, which may get lost.
 func (s *stream) abortLocked() {
-	way := s.way
-	took, lost := way.delay(&way.segments)
-	if s.err == nil && !lost && !way.fault.Cut {
+	route := s.path
+	took, lost := route.delay(&route.segments)
+	if s.err == nil && !lost && !route.fault.Cut {
 		time.AfterFunc(took, func() {
 			s.n.mu.Lock()
 			defer s.n.mu.Unlock()
