@@ -10,7 +10,7 @@ import (
 	"github.com/parley-mesh/parley/internal/net/underlay"
 )
 
-// Process is a process on a host. Its sockets are its own, and end with it.
+// Process is a simulated process on a host. It owns its sockets, which are closed when it is killed.
 type Process struct {
 	n    *Network
 	host *Host
@@ -32,10 +32,10 @@ var (
 	_ underlay.HalfCloser         = (*stream)(nil)
 )
 
-// socket is what the kernel closes when a process dies. The caller holds the network's mu.
+// A socket is closed when its process is killed. The caller holds the network's mu.
 type socket interface {
 	shutLocked()
-	wake() // its readers, after a stall
+	wake() // wakes its readers after a stall
 }
 
 // Start starts a process on the host at ip on the internet. If that is a new host, its network has only this address.
@@ -56,8 +56,8 @@ func (h *Host) Start() *Process {
 	return &Process{n: h.n, host: h, sockets: make(map[socket]struct{})}
 }
 
-// Kill ends the process as kill -9 does: from now on it has no sockets, and gets no new
-// ones. The goroutines that ran in it find that everything fails.
+// Kill terminates the process as kill -9 does: its sockets are closed, and it cannot open new ones. Its goroutines
+// keep running, but all their network calls fail.
 func (p *Process) Kill() {
 	p.n.mu.Lock()
 	defer p.n.mu.Unlock()
@@ -67,8 +67,8 @@ func (p *Process) Kill() {
 	}
 }
 
-// Stall makes the process read and accept nothing for d, as if it had no CPU, and returns after that time.
-// Its host still queues packets and connections. Its timers run on, so its own timeouts expire meanwhile.
+// Stall prevents the process from reading and accepting for d, as if it had no CPU, and then returns. Its host still
+// queues packets and connections. Its timers keep running, so its timeouts can expire during the stall.
 func (p *Process) Stall(d time.Duration) {
 	p.n.mu.Lock()
 	p.stalled = true
@@ -82,7 +82,7 @@ func (p *Process) Stall(d time.Duration) {
 	}
 }
 
-// LoseStreams drops all further segments of the present streams, as a firewall does that has forgotten them.
+// LoseStreams drops all further segments of the process's current streams, like a firewall that has lost their state.
 // New streams work.
 func (p *Process) LoseStreams() {
 	p.n.mu.Lock()
@@ -134,7 +134,7 @@ func (p *Process) ListenPacket(at netip.AddrPort) (underlay.PacketConn, error) {
 	return c, nil
 }
 
-// checkBindLocked says why an address cannot be listened on. The caller holds mu.
+// checkBindLocked returns an error if the process cannot bind to an address. The caller holds mu.
 func (p *Process) checkBindLocked(at netip.AddrPort, taken bool) error {
 	switch {
 	case p.killed:

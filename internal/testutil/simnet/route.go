@@ -2,14 +2,14 @@ package simnet
 
 import "net/netip"
 
-// endpoint is where a path begins or ends.
+// An endpoint is one end of a path.
 type endpoint struct {
 	location
-	public netip.Addr // at the site's router, if the path passes that
-	router bool       // the path ends there. The place is that of the host that was probably meant
+	public netip.Addr // the public address at the site's router, if the path crosses the router
+	router bool       // the path ends at the router; location is the host that was probably intended
 }
 
-// pair is the ends of a path.
+// A pair is the two ends of a path.
 type pair struct{ from, to endpoint }
 
 func (k pair) reverse() pair { return pair{k.to, k.from} }
@@ -22,7 +22,8 @@ func (k pair) uplinks() (left, entered *Site) {
 	return k.from.site, k.to.site
 }
 
-// sourceLocked returns where the packets of a socket that is bound to an address set out for another, if there is a route.
+// sourceLocked returns the source endpoint for packets from the address bound to the address to. ok is false if there
+// is no route.
 func (h *Host) sourceLocked(bound, to netip.Addr) (_ endpoint, ok bool) {
 	for _, c := range h.allNICsLocked() {
 		if covers(bound, c.prefix.Addr()) && c.prefix.Contains(to) {
@@ -62,7 +63,7 @@ func (n *Network) destinationLocked(from endpoint, to netip.AddrPort, inside fun
 	if private, ok := inside(site, to); ok {
 		return endpoint{location: location{site, private.Addr()}, public: to.Addr()}, private.Port()
 	}
-	// The delays and faults towards a host also hold for a dial that comes too early for a simultaneous open.
+	// A dial that is too early for a simultaneous open still gets the delays and faults of the intended host.
 	meant, ok := site.dialers[to.Port()]
 	if !ok {
 		meant = to.Addr()
@@ -70,7 +71,7 @@ func (n *Network) destinationLocked(from endpoint, to netip.AddrPort, inside fun
 	return endpoint{location: location{site, meant}, public: to.Addr(), router: true}, to.Port()
 }
 
-// passableLocked reports whether the hosts and routers of a path are there, and let it through.
+// passableLocked reports whether the hosts and routers of a path exist and let traffic through.
 func (n *Network) passableLocked(k pair) bool {
 	for _, e := range []endpoint{k.from, k.to} {
 		if e.public.IsValid() && n.routerOfLocked(e.public) != e.site {

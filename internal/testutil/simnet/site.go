@@ -6,8 +6,8 @@ import (
 	"slices"
 )
 
-// Site is a private network behind a router. Its hosts reach each other, and the internet by the site's uplink.
-// Several sites may use the same private addresses. All methods may be called concurrently.
+// Site is a private network behind a router. Its hosts reach each other directly, and the internet through the site's
+// uplink. Several sites may use the same private addresses. All methods may be called concurrently.
 type Site struct {
 	n   *Network
 	nat NAT
@@ -17,14 +17,14 @@ type Site struct {
 	hairpin  bool
 	rules    []*rule
 	flows    []*flow
-	dialers  map[uint16]netip.Addr // the host that has last dialed from each port of the router
+	dialers  map[uint16]netip.Addr // by router port, the host that last dialed from it
 	ports    rand.PCG
 	uplink   Fault
 	up, down bottleneck
 	traffic  Traffic
 }
 
-// rule is a mapped address, which has no ports, or a forwarded port, which has no public address.
+// A rule is either a mapped address, which has no ports, or a forwarded port, which has no public address.
 type rule struct {
 	public, private netip.AddrPort
 }
@@ -46,7 +46,7 @@ func (s *Site) claimLocked(public netip.Addr) {
 		panic("simnet: " + public.String() + " is in use")
 	}
 	n.routers[public] = s
-	n.silenceLocked(public) // for the time after the site has given it up
+	n.silenceLocked(public) // so that the address drops traffic once the site has given it up
 	n.recomputeLocked()
 }
 
@@ -63,12 +63,12 @@ func (n *Network) routerOfLocked(public netip.Addr) *Site {
 	return nil
 }
 
-// AddHost is [Network.AddHost] at the site. The router translates private addresses. Others, such as global IPv6
-// addresses, it only filters; Map(ip, ip) opens one.
+// AddHost is like [Network.AddHost], but adds the host to the site. The router translates private addresses. It only
+// filters other addresses, such as global IPv6 ones; Map(ip, ip) opens such an address.
 func (s *Site) AddHost(addrs ...netip.Prefix) *Host { return s.n.addHost(s, addrs) }
 
-// Map translates between a public and a private address as clouds do, for all ports of TCP and UDP and in both
-// directions, until end is called. The public address may be the router's own.
+// Map sets up one-to-one NAT between a public and a private address, as clouds do, until end is called. It applies to
+// all TCP and UDP ports in both directions. The public address may be the router's own.
 func (s *Site) Map(public, private netip.Addr) (end func()) {
 	s.n.mu.Lock()
 	defer s.n.mu.Unlock()
@@ -94,7 +94,7 @@ func (s *Site) add(added *rule) (end func()) {
 	}
 }
 
-// SetHairpin says whether the site's hosts reach its public addresses. At first those are silent from inside.
+// SetHairpin sets whether the site's hosts can reach its public addresses. By default, such traffic is dropped.
 func (s *Site) SetHairpin(on bool) {
 	s.n.mu.Lock()
 	defer s.n.mu.Unlock()
@@ -102,8 +102,8 @@ func (s *Site) SetHairpin(on bool) {
 	s.n.recomputeLocked()
 }
 
-// SetUplink applies f, without its selectors, to each direction between the site and all else. The hosts share
-// its rate. The zero Fault restores the uplink.
+// SetUplink applies f, ignoring its selectors, to both directions of the site's uplink. The hosts share its rate. The
+// zero Fault restores the uplink.
 func (s *Site) SetUplink(f Fault) {
 	s.n.mu.Lock()
 	defer s.n.mu.Unlock()
@@ -114,8 +114,8 @@ func (s *Site) SetUplink(f Fault) {
 	s.n.recomputeLocked()
 }
 
-// Renumber gives the router another public address. The old one is silent, and so are its streams, until they
-// time out. Forwarded ports follow, and mapped addresses stay.
+// Renumber gives the router another public address. The old address drops all traffic, so its streams stall until
+// they time out. Forwarded ports move to the new address, and mapped addresses are unchanged.
 func (s *Site) Renumber(public netip.Addr) {
 	s.n.mu.Lock()
 	defer s.n.mu.Unlock()
@@ -124,7 +124,7 @@ func (s *Site) Renumber(public netip.Addr) {
 	s.claimLocked(public)
 }
 
-// Public returns the present address of the router.
+// Public returns the current address of the router.
 func (s *Site) Public() netip.Addr {
 	s.n.mu.Lock()
 	defer s.n.mu.Unlock()

@@ -12,10 +12,10 @@ import (
 )
 
 const (
-	window     = 256 << 10 // bytes that an end has sent and that have not arrived, and that have and were not read
+	window     = 256 << 10 // limit on the bytes in flight, and separately on those received but not read
 	segmentMax = 64 << 10
 
-	// A segment that was lost is repeated after repeatMin, then after twice that, and so on.
+	// A lost segment is retransmitted with exponential backoff, from repeatMin to repeatMax.
 	repeatMin = 200 * time.Millisecond
 	repeatMax = 2 * time.Minute
 )
@@ -26,12 +26,12 @@ var (
 	errPipe     = os.NewSyscallError("write", syscall.EPIPE)
 )
 
-// stream is one end of a stream, a net.Conn.
+// A stream is one end of a TCP connection. It implements net.Conn.
 type stream struct {
 	p             *Process
 	n             *Network
-	ends          pair  // from this one
-	path          *path // of what it sends
+	ends          pair  // from this end to the peer
+	path          *path // the path of outgoing data
 	local, remote netip.AddrPort
 	peer          *stream
 	dialed        bool
@@ -40,34 +40,34 @@ type stream struct {
 	writable      sync.Cond
 
 	// Guarded by n.mu.
-	unsent      []segment // written, and waiting for a path with a rate
+	unsent      []segment // written, and waiting for a rate-limited path
 	unsentBytes int
 	written     uint64
 	acks
 
-	queue    []segment   // sent and not arrived
-	queued   int         // bytes of it
-	timer    *time.Timer // for the first of it
-	stalled  bool        // the peer has no room for it
-	buf      []byte      // arrived and not read
-	eof      bool        // the peer's end came after it
-	finished bool        // by CloseWrite or Close
-	lost     bool        // by LoseStreams
+	queue    []segment   // in flight
+	queued   int         // bytes in queue
+	timer    *time.Timer // fires when the head of queue is due
+	stalled  bool        // the peer's receive buffer is full
+	buf      []byte      // received and not read
+	eof      bool        // the peer's FIN follows buf
+	finished bool        // set by CloseWrite or Close
+	lost     bool        // set by LoseStreams
 	closed   bool
 	err      error
 	reading  deadline
 	writing  deadline
 }
 
-// segment is what one call wrote, or the end.
+// A segment carries data or a FIN.
 type segment struct {
 	data        []byte
 	fin         bool
 	sent        time.Time
-	due         time.Time     // when it arrives, or is sent again
-	nextTimeout time.Duration // 0, or it was lost, and if that happens again, this is the next wait
+	due         time.Time     // when it arrives, or is retransmitted
+	nextTimeout time.Duration // nonzero if it was lost: the timeout to use if it is lost again
 
-	stopped int // how often a cut has stopped it since it last got through
+	stopped int // how often a partition has stopped it since it last got through
 }
 
 func newStream(p *Process, ends pair, port uint16, remote netip.AddrPort) *stream {
@@ -134,7 +134,6 @@ func (s *stream) Write(b []byte) (written int, err error) {
 	return written, nil
 }
 
-// writableBytesLocked returns how many bytes s accepts now.
 func (s *stream) writableBytesLocked() int {
 	if s.path.fault.Rate > 0 {
 		return unsentMax - s.unsentBytes
@@ -142,7 +141,7 @@ func (s *stream) writableBytesLocked() int {
 	return window - s.queued - s.unsentBytes
 }
 
-// pushLocked accepts a segment. Those before it arrive before it.
+// pushLocked transmits or buffers a segment. Segments arrive in order.
 func (s *stream) pushLocked(g segment) {
 	s.written += uint64(len(g.data))
 	if s.path.fault.Rate == 0 && len(s.unsent) == 0 {
@@ -154,7 +153,7 @@ func (s *stream) pushLocked(g segment) {
 	s.n.offerLocked(s)
 }
 
-// transmitLocked puts a segment on its way.
+// transmitLocked puts a segment in flight.
 func (s *stream) transmitLocked(g segment) {
 	s.n.counts.Segments++
 	s.p.host.countSentLocked(s.ends, len(g.data))
@@ -163,7 +162,7 @@ func (s *stream) transmitLocked(g segment) {
 	took, lost := route.delay(&route.segments)
 	switch {
 	case lost && route.fault.Rate > 0 && len(s.unsent) > 0:
-		// The segments behind it reveal the loss, so it is repeated after a round trip.
+		// Fast retransmit: the following segments reveal the loss after a round trip.
 		s.n.counts.Repeated++
 		took += 2 * (latency + route.fault.Latency)
 	case lost:
@@ -181,7 +180,7 @@ func (s *stream) transmitLocked(g segment) {
 	}
 }
 
-// scheduleDeliveryLocked looks after d whether the first segment arrives.
+// scheduleDeliveryLocked makes deliver run after d.
 func (s *stream) scheduleDeliveryLocked(d time.Duration) {
 	if s.timer == nil {
 		s.timer = time.AfterFunc(d, s.deliver)
@@ -190,7 +189,7 @@ func (s *stream) scheduleDeliveryLocked(d time.Duration) {
 	}
 }
 
-// deliver hands over what has arrived by now.
+// deliver passes the segments that are due to the peer.
 func (s *stream) deliver() {
 	s.n.mu.Lock()
 	defer s.n.mu.Unlock()
@@ -198,7 +197,7 @@ func (s *stream) deliver() {
 	now := time.Now()
 	for len(s.queue) > 0 && s.err == nil {
 		g := s.queue[0]
-		answered := s.peer.closed && !g.fin // nobody is there, which the host says
+		answered := s.peer.closed && !g.fin // the peer's host responds with a reset
 		switch {
 		case g.due.After(now):
 			s.scheduleDeliveryLocked(g.due.Sub(now))
@@ -206,7 +205,7 @@ func (s *stream) deliver() {
 		case s.lost, s.path.fault.Cut, answered && s.peer.path.fault.Cut:
 			s.n.counts.Repeated++
 			s.queue[0].stopped++
-			s.scheduleDeliveryLocked(min(max(repeatMin, now.Sub(g.due)), repeatMax)) // each wait is as long as all before it
+			s.scheduleDeliveryLocked(min(max(repeatMin, now.Sub(g.due)), repeatMax)) // each wait equals the sum of the previous ones
 			return
 		case g.nextTimeout > 0:
 			s.resendLocked(&s.queue[0], now)
@@ -235,7 +234,7 @@ func (s *stream) deliver() {
 	s.n.tidyLocked(s)
 }
 
-// resendLocked sends the first segment again, which was lost, by the way as it is now.
+// resendLocked retransmits the lost first segment under the path's current conditions.
 func (s *stream) resendLocked(g *segment, now time.Time) {
 	s.n.counts.Repeated++
 	route := s.path
@@ -249,7 +248,7 @@ func (s *stream) resendLocked(g *segment, now time.Time) {
 	s.scheduleDeliveryLocked(took)
 }
 
-// deliverPartLocked hands over some of the first segment, for what comes then.
+// deliverPartLocked delivers the given fraction of the first segment, in preparation for a reset.
 func (s *stream) deliverPartLocked(part float64) {
 	if len(s.queue) > 0 && !s.peer.closed && len(s.peer.buf) < window {
 		data := s.queue[0].data
@@ -257,7 +256,7 @@ func (s *stream) deliverPartLocked(part float64) {
 	}
 }
 
-// failLocked ends the stream, here, because of what came from there or did not.
+// failLocked fails this end of the stream with err, after a reset or a timeout.
 func (s *stream) failLocked(err error) {
 	if s.err != nil {
 		return
@@ -273,7 +272,7 @@ func (s *stream) failLocked(err error) {
 	s.n.tidyLocked(s)
 }
 
-// tidyLocked forgets a stream that is over at both ends.
+// tidyLocked forgets a stream once both ends are finished.
 func (n *Network) tidyLocked(s *stream) {
 	over := func(s *stream) bool { return s.err != nil || s.closed && len(s.queue)+len(s.unsent) == 0 }
 	if !over(s) || !over(s.peer) {
@@ -287,8 +286,8 @@ func (n *Network) tidyLocked(s *stream) {
 	}
 }
 
-// Close ends the stream in both directions. What was written still arrives, unless
-// something was not read: then the peer's end is a reset.
+// Close closes the stream in both directions. Written data still arrives, unless this end has unread data, in which
+// case the peer gets a reset.
 func (s *stream) Close() error {
 	s.n.mu.Lock()
 	defer s.n.mu.Unlock()
@@ -313,7 +312,7 @@ func (s *stream) shutLocked() {
 	if s.closed {
 		return
 	}
-	if s.p.host.off { // it cannot say anything
+	if s.p.host.off { // a host without power sends nothing
 		s.failLocked(errReset)
 	}
 	if len(s.buf) > 0 {
@@ -326,7 +325,7 @@ func (s *stream) shutLocked() {
 	s.endLocked()
 }
 
-// abortLocked ends the stream with a reset, which may get lost.
+// abortLocked closes the stream with a reset, which may get lost.
 func (s *stream) abortLocked() {
 	route := s.path
 	took, lost := route.delay(&route.segments)
@@ -351,7 +350,7 @@ func (s *stream) endLocked() {
 	s.n.tidyLocked(s)
 }
 
-// CloseWrite ends the stream in one direction.
+// CloseWrite closes the sending direction.
 func (s *stream) CloseWrite() error {
 	s.n.mu.Lock()
 	defer s.n.mu.Unlock()
@@ -392,7 +391,7 @@ func (s *stream) opError(op string, err error) error {
 	return &net.OpError{Op: op, Net: "tcp", Source: s.LocalAddr(), Addr: s.RemoteAddr(), Err: err}
 }
 
-// deadline wakes who waits when it passes.
+// A deadline wakes the goroutines that wait on changed when it passes.
 type deadline struct {
 	at      time.Time
 	timer   *time.Timer

@@ -12,8 +12,8 @@ import (
 // SeedVariable names the environment variable that [Seed] reads.
 const SeedVariable = "PARLEY_TEST_SEED"
 
-// Seed returns the seed of all random choices of tests: PARLEY_TEST_SEED, or 1 without it.
-// It fixes inputs and faults, not the order in which goroutines run.
+// Seed returns the seed for all random choices in tests: PARLEY_TEST_SEED, or 1 by default. It determines inputs and
+// faults, but not the order in which goroutines run.
 func Seed() uint64 {
 	v := os.Getenv(SeedVariable)
 	if v == "" {

@@ -13,8 +13,8 @@ import (
 	"time"
 )
 
-// Overlap lets n parallel tests run at once, also on fewer processors. It suits
-// tests that mostly wait. Call it from TestMain; a -parallel flag overrides it.
+// Overlap lets n parallel tests run concurrently, even with fewer processors. It suits tests that mostly wait. Call
+// it from TestMain; a -parallel flag overrides it.
 func Overlap(n int) {
 	if !flag.Parsed() {
 		flag.Parse()
@@ -26,8 +26,8 @@ func Overlap(n int) {
 	}
 }
 
-// Long reports whether PARLEY_TEST_LONG asks for the long forms of tests.
-// They may take long, but must pass on a busy machine like all others.
+// Long reports whether PARLEY_TEST_LONG selects the long forms of tests. They may be slow, but like all other tests
+// they must pass on a busy machine.
 func Long() bool { return enabled("PARLEY_TEST_LONG") }
 
 // LongOnly skips the test unless [Long] is true.
@@ -38,8 +38,8 @@ func LongOnly(t testing.TB) {
 	}
 }
 
-// Heavy makes a single slow test an integration test, in a file whose other tests are quick.
-// The test runs with -tags integration, with the long forms, and whenever -run selects it.
+// Heavy marks a single slow test as an integration test, in a file whose other tests are quick. The test runs with
+// -tags integration, with the long forms, and whenever -run selects it.
 func Heavy(t testing.TB) {
 	t.Helper()
 	isSelected := flag.Lookup("test.run").Value.String() != ""
@@ -65,9 +65,8 @@ func Size[T any](short, long T) T {
 	return short
 }
 
-// Timed reports whether PARLEY_TEST_TIMED says that the machine is otherwise idle.
-// Only then may a test fail because something took too much real time.
-// The nightly run and the Makefile's long runs set it; the gate does not.
+// Timed reports whether PARLEY_TEST_TIMED declares the machine to be otherwise idle. Only then may a test fail
+// because something took too much real time. The nightly run and the Makefile's long runs set it; the gate does not.
 func Timed() bool { return enabled("PARLEY_TEST_TIMED") }
 
 // External skips the test unless PARLEY_TEST_EXTERNAL is set. It marks a test that builds more than
@@ -79,18 +78,19 @@ func External(t testing.TB, reason string) {
 	}
 }
 
-// Count returns the size of a test that can have any: PARLEY_TEST_COUNT, or usual without it.
-// The test's comment says what is counted.
+// Count returns the size of a scalable test: PARLEY_TEST_COUNT, or usual by default. The test's comment says what is
+// counted.
 func Count(usual int) int {
 	return positive("PARLEY_TEST_COUNT", usual, strconv.Atoi)
 }
 
-// Duration returns the time of a test that can run for any: PARLEY_TEST_DURATION, or usual without it.
+// Duration returns how long a scalable test should run: PARLEY_TEST_DURATION, or usual by default.
 func Duration(usual time.Duration) time.Duration {
 	return positive("PARLEY_TEST_DURATION", usual, time.ParseDuration)
 }
 
-// positive parses a variable. It panics at a typo, since a short run would pass for the long one.
+// positive parses an environment variable. It panics on an invalid value, because a short run would be mistaken for
+// the requested long one.
 func positive[T int | time.Duration](variable string, usual T, parse func(string) (T, error)) T {
 	text := os.Getenv(variable)
 	if text == "" {

@@ -1,8 +1,7 @@
 // Package testwait lets tests wait for conditions.
 //
-// A wait has no bound of its own, since any bound is too short for some machine.
-// It fails after [Limit], which only turns a hang into a message. In a synctest
-// bubble that time is simulated.
+// Waits take no timeout, because any timeout is too short for some machine. They fail only after [Limit], which turns
+// a hang into an error message. In a synctest bubble that time is simulated.
 package testwait
 
 import (
@@ -13,7 +12,7 @@ import (
 // Limit is the time after which a test counts as hanging.
 const Limit = 2 * time.Minute
 
-// For polls ok until it reports true. The failure message names what.
+// For polls ok until it returns true. what describes the condition in the failure message.
 func For(t testing.TB, what string, ok func() bool) {
 	t.Helper()
 	end := time.Now().Add(Limit)
