@@ -18,7 +18,7 @@ func For(t testing.TB, what string, ok func() bool) {
 	end := time.Now().Add(Limit)
 	for pause := time.Millisecond; !ok(); pause = min(pause+pause/4, 20*time.Millisecond) {
 		if time.Now().After(end) {
-			t.Fatalf("waited %v in vain: %s", Limit, what)
+			t.Fatalf("timed out after %v waiting for: %s", Limit, what)
 		}
 		time.Sleep(pause)
 	}
@@ -30,7 +30,7 @@ func Receive[T any](t testing.TB, what string, ch <-chan T) (v T) {
 	select {
 	case v = <-ch:
 	case <-time.After(Limit):
-		t.Fatalf("waited %v in vain: %s", Limit, what)
+		t.Fatalf("timed out after %v waiting for: %s", Limit, what)
 	}
 	return v
 }
