@@ -244,7 +244,6 @@ func (n *node) waitForStatus(ctx context.Context, name string, want cluster.Stat
 	return fmt.Errorf("%s does not list %s as %s: %w", n.Name(), name, want, context.Cause(ctx))
 }
 
-// closeAll closes what still runs.
 func (d *demo) closeAll() error {
 	var errs []error
 	for _, n := range d.nodes {

@@ -6,7 +6,6 @@ import (
 	"io"
 )
 
-// readSize is how much input is read at a time, in bytes.
 const readSize = 64 << 10
 
 const utf8BOM = "\ufeff"
@@ -14,7 +13,6 @@ const utf8BOM = "\ufeff"
 // errUTF16 rejects UTF-16 input, which would be sent with a NUL in every second byte.
 var errUTF16 = errors.New(`it is UTF-16, as produced by Windows PowerShell; save it as UTF-8, or pipe it through "iconv -f UTF-16 -t UTF-8"`)
 
-// line is a line of the input, without its end.
 type line struct {
 	body []byte // nil if the line is over the limit
 	size int64
@@ -94,7 +92,6 @@ func mayBecomeMark(start []byte) bool {
 	return false
 }
 
-// batch is the result of one read.
 type batch struct {
 	lines []line
 	err   error

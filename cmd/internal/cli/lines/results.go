@@ -16,7 +16,6 @@ func (s *sender) pipelineResults() <-chan agentconn.Result {
 	return s.pipeline.Results()
 }
 
-// takeResults takes the results that are ready.
 func (s *sender) takeResults() {
 	for range agentconn.MaxCalls {
 		select {

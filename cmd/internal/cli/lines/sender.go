@@ -204,7 +204,6 @@ func (s *sender) open(ctx context.Context) {
 	}
 }
 
-// addFlight appends a flight without lines.
 func (s *sender) addFlight() (ref uint64, f *flight) {
 	f = &flight{began: time.Now()}
 	s.flights = append(s.flights, f)

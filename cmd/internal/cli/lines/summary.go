@@ -46,7 +46,6 @@ type failures struct {
 	unnamed int64 // lines beyond maxRanges
 }
 
-// Range is the lines from First to Last.
 type Range struct{ First, Last int64 }
 
 func (r Range) String() string {
@@ -73,7 +72,6 @@ func Classify(err error) (code api.Code, outcome string) {
 	return f.Code, cmp.Or(f.Outcome, api.Unknown)
 }
 
-// add counts the next line.
 func (s *Summary) add(size int64, err error) {
 	s.Lines++
 	if err == nil {

@@ -14,7 +14,6 @@ import (
 	"github.com/parley-mesh/parley/sp"
 )
 
-// BridgeCommand returns the command "bridge".
 func BridgeCommand(host Host) *command.Command {
 	return &command.Command{
 		Name: "bridge", Category: "nanomsg, NNG",
@@ -156,7 +155,6 @@ func warningLog(c *command.Invocation, verbose bool) *slog.Logger {
 	return slog.New(slog.NewTextHandler(c.Stderr, &slog.HandlerOptions{Level: level}))
 }
 
-// bridgeShutdownTimeout bounds a bridge's shutdown.
 const bridgeShutdownTimeout = 2 * time.Second
 
 // bridgeFault returns the fault for an address that cannot be used.

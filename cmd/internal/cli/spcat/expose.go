@@ -16,7 +16,6 @@ import (
 	"github.com/parley-mesh/parley/sp"
 )
 
-// ExposeCommand returns the command "expose".
 func ExposeCommand(host Host) *command.Command {
 	return &command.Command{
 		Name: "expose", Category: "Ports", Args: "NAME [ADDRESS]", MinArgs: 1, MaxArgs: 2,
@@ -176,7 +175,6 @@ func (x *exposed) offer() error {
 	return nil
 }
 
-// withdraw withdraws the name, if it is offered.
 func (x *exposed) withdraw() error {
 	if x.bridge == nil {
 		return x.dir.Withdraw(x.service)

@@ -41,7 +41,6 @@ func ReadAll(what string, r io.Reader, limit int) ([]byte, error) {
 	return b, nil
 }
 
-// repeated is the Input of Repeat.
 type repeated struct {
 	body     []byte
 	count    int // 0: no limit
@@ -76,7 +75,6 @@ func (r *repeated) Next(ctx context.Context) ([]byte, error) {
 
 func (r *repeated) Unfinished() bool { return r.count > 0 && r.returned < r.count }
 
-// lines is the Input of Lines.
 type lines struct {
 	limit    int
 	count    int // 0: all
