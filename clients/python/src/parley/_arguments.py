@@ -1,4 +1,5 @@
-"""Checks of a program's arguments, and their form in a frame. A wrong one raises UsageError before anything is sent."""
+"""Argument validation and conversion to frame fields. An invalid argument raises UsageError before anything is sent.
+"""
 
 from __future__ import annotations
 
@@ -14,7 +15,7 @@ Seconds = Union[float, timedelta]
 Timeout = Optional[Seconds]
 Key = Union[str, int, uuid.UUID]
 
-LONGEST_CALL_SECONDS = 86400.0  # that a gateway accepts
+LONGEST_CALL_SECONDS = 86400.0  # the longest timeout that a gateway accepts
 FOREVER_SECONDS = 100 * 365 * 86400.0
 
 
@@ -31,7 +32,7 @@ def seconds(name: str, value: Seconds) -> float:
 
 
 def time_limit(name: str, value: Timeout) -> float:
-    """Return the seconds of a wait, for which None and math.inf mean no limit."""
+    """Convert a timeout to seconds. None and math.inf mean no limit."""
     return FOREVER_SECONDS if value is None else max(0, min(seconds(name, value), FOREVER_SECONDS))
 
 
@@ -67,7 +68,7 @@ def group_name(group: str) -> str:
 
 
 def require_function(name: str, function: object) -> None:
-    """Refuse what a call would not run."""
+    """Reject a non-callable, or a generator function, whose body would not run when called."""
     if not callable(function):
         raise Error("usage", f"{name} is {function!r:.100}; it must be a function")
     if inspect.isgeneratorfunction(function) or inspect.isasyncgenfunction(function):
@@ -75,7 +76,7 @@ def require_function(name: str, function: object) -> None:
 
 
 def require_plain(name: str, function: object) -> None:
-    """Refuse a coroutine function too, where nothing would await it. None stands for the default."""
+    """Like require_function, but also reject a coroutine function, which would never be awaited. None is allowed."""
     if function is not None:
         require_function(name, function)
     if inspect.iscoroutinefunction(function):
@@ -131,7 +132,7 @@ def job_options(delay: Seconds | None, at: datetime | None, attempts: int | None
         raise Error("usage", "delay and at both set the job's start time; pass only one", NOT_DELIVERED)
     if delay is not None:
         wait = time_limit("delay", delay)
-        fields["delay"] = duration(wait) if wait else "1ns"  # without the field, the id would be that of a plain message
+        fields["delay"] = duration(wait) if wait else "1ns"  # without the field, the agent would store a plain message instead of a job
     if at is not None:
         if not isinstance(at, datetime) or at.utcoffset() is None:
             raise wrong("at", at, "a datetime with a time zone, such as datetime.now(timezone.utc)")

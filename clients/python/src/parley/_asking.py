@@ -1,4 +1,4 @@
-"""Calls that the agent answers by itself: those about maps, jobs and members."""
+"""Calls that the local agent answers itself, about maps, jobs and members."""
 
 from __future__ import annotations
 
@@ -14,7 +14,9 @@ from ._window import Lane, LaneKey
 
 async def ask(connection: Connection, what: str, key: LaneKey, size: int, deadline: float,
               begin: Callable[[Lane[Session]], tuple[int, asyncio.Future[Result]]], may_repeat: bool) -> Result:
-    """Make the call that begin writes, if need be in later sessions. One that may have taken effect is written again only with may_repeat."""
+    """Make the call that begin writes, retrying across reconnects. A call that may have taken effect is retried only
+    if may_repeat is set.
+    """
     loop = asyncio.get_running_loop()
     while True:
         lane = await connection.wait_for_room(what, key, size, deadline, quiet=False)
@@ -29,7 +31,7 @@ async def ask(connection: Connection, what: str, key: LaneKey, size: int, deadli
             if lost.written and not may_repeat:
                 raise failure(UNREACHABLE, what, UNKNOWN, f"the connection to the agent closed: {session.ended.result()}") from None
         except Error as e:
-            e.outcome = e.outcome or NOT_DELIVERED  # a fault changes nothing
+            e.outcome = e.outcome or NOT_DELIVERED  # a call that the agent rejects has no effect
             if e.code != UNREACHABLE or loop.time() + 2 * FIRST_PAUSE >= deadline:
                 raise
             await asyncio.wait([session.ended], timeout=FIRST_PAUSE)  # the agent is stopping

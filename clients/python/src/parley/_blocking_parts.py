@@ -1,4 +1,5 @@
-"""What a blocking client returns. Each class passes its calls to the asyncio class of the same name."""
+"""The objects that a blocking client returns. Each class forwards its calls to the asyncio class of the same name.
+"""
 
 from __future__ import annotations
 
@@ -20,7 +21,7 @@ from ._subscription import Subscription as AsyncSubscription
 
 _T = TypeVar("_T")
 
-_BATCH_CHANGES = 256  # that a watch takes with one change of threads
+_BATCH_CHANGES = 256  # changes that a watch fetches per thread switch
 
 
 class _Owner(Protocol):
@@ -30,7 +31,9 @@ class _Owner(Protocol):
 
 
 class _Part:
-    """What a client has begun in one process. It keeps that client from being collected."""
+    """Base class for objects that are bound to one process's event loop. The reference to the client prevents its
+    garbage collection.
+    """
 
     def __init__(self, client: _Owner) -> None:
         self._client = client
@@ -69,7 +72,7 @@ class Subscription(_Part):
     def __init__(self, client: _Owner, subscription: AsyncSubscription) -> None:
         super().__init__(client)
         self._subscription = subscription
-        self._batch: deque[Message] = deque()  # saves a change of threads for each message
+        self._batch: deque[Message] = deque()  # avoids a thread switch for each message
 
     def drain(self) -> None:
         """Stop accepting messages. The loop exits after the messages that the agent has already accepted."""
@@ -165,7 +168,7 @@ class Job:
 
 
 class StoredJob(StoredValue, Job):
-    """What Client.outbox returns: the fields of parley.Stored, and the methods of Job."""
+    """The result of Client.outbox. It has the fields of parley.Stored and the methods of Job."""
 
 
 class Map:
@@ -174,11 +177,11 @@ class Map:
     def __init__(self, client: _Owner, open_map: Callable[[AsyncClient], AsyncMap]) -> None:
         self._client = client
         self._open_map = open_map
-        self._map = open_map(client._engines.model)  # which checks the arguments
+        self._map = open_map(client._engines.model)  # validates the arguments
 
     def _run(self, call: Callable[[AsyncMap], Coroutine[Any, Any, _T]]) -> _T:
         engine = self._client._engines.current()
-        if self._map._access.connection is not engine.connection:  # at the first use in this process
+        if self._map._access.connection is not engine.connection:  # first use in this process
             self._map = self._open_map(engine.client)
         return engine.loop.run(call(self._map))
 

@@ -1,4 +1,4 @@
-"""The entries of a list or a watch, as changes of what the program has seen."""
+"""Converts the entries of a map list or watch into Change events."""
 
 from __future__ import annotations
 
@@ -33,15 +33,17 @@ class Change:
 
 
 class Changes(Standing):
-    """Queues the entries of a list or a watch. The agent's window bounds the queue, since an entry is answered only when it is taken."""
+    """Queues the entries of a list or a watch. The agent's flow-control window bounds the queue, because an entry is
+    acknowledged only when it is taken.
+    """
 
     def __init__(self, access: MapAccess, kind: str, prefix: str) -> None:
         super().__init__(access, kind, {"prefix": require_text("prefix", prefix)})
         self._queue: deque[tuple[Frame, bytes]] = deque()
         self._arrival = asyncio.Event()
         self._turn_ends = 0.0
-        self._known: set[str] = set()  # the keys that the program takes to exist
-        self.unconfirmed: set[str] = set()  # those of them that the present pass has not brought yet
+        self._known: set[str] = set()  # keys that the application believes to exist
+        self.unconfirmed: set[str] = set()  # known keys that the current snapshot has not included yet
 
     def cancel(self) -> None:
         self._queue.clear()
@@ -49,9 +51,9 @@ class Changes(Standing):
         self._exhaust(None)
 
     async def next(self) -> Change | None:
-        """Wait for a change. Return None at the end, or raise its error."""
+        """Wait for the next change. After the stream has stopped, return None, or raise its error if it failed."""
         if monotonic() > self._turn_ends:
-            await asyncio.sleep(0)  # a loop that never suspends would hold up the client's other work
+            await asyncio.sleep(0)  # yield, so that a busy consumer does not starve the client's other work
             self._turn_ends = monotonic() + TURN_SECONDS
         while (change := self.take()) is None and self.phase is not Phase.ENDED:
             self._arrival.clear()
@@ -61,10 +63,10 @@ class Changes(Standing):
         return change
 
     def take(self) -> Change | None:
-        """Return the next change that has arrived."""
+        """Return the next queued change, or None."""
         while self._queue:
             fields, body = self._queue[0]
-            if fields["type"] == "ready" and self.unconfirmed:  # these went while the client was away
+            if fields["type"] == "ready" and self.unconfirmed:  # these keys were deleted while the client was disconnected
                 return self._forget(self.unconfirmed.pop())
             self._queue.popleft()
             if "seq" in fields and self._session and self.phase is Phase.ATTACHED:
@@ -94,8 +96,8 @@ class Changes(Standing):
 
     def _on_attached(self) -> None:
         if not self._is_call:
-            self._fields["again"] = True  # else the keys that a restarted agent has yet to fetch would look deleted
-        self._queue.clear()  # the new pass replaces the rest of the old one
+            self._fields["again"] = True  # otherwise keys that a restarted agent has not fetched yet would look deleted
+        self._queue.clear()  # the new snapshot replaces the rest of the old one
         self.unconfirmed = set(self._known)
 
     def _on_content(self, fields: Frame, body: bytes) -> None:

@@ -56,7 +56,7 @@ func (o *nngcatOptions) Run(ctx context.Context, c *command.Invocation) error {
 	return o.socketOptions.Run(ctx, c)
 }
 
-// selectedRole returns the one role whose flag is set. With --compat, --pair selects pair and not peer.
+// selectedRole returns the role whose flag is set. With --compat, --pair selects the role pair instead of peer.
 func (o *nngcatOptions) selectedRole() (found *role, err error) {
 	for _, r := range roles() {
 		switch {
@@ -79,15 +79,15 @@ func (o *nngcatOptions) selectedRole() (found *role, err error) {
 	return found, nil
 }
 
-// nngcatNames are the long flags of nngcat and nanocat. Only these may be shortened, so a new
-// flag of ours cannot make a working command line ambiguous.
+// nngcatNames are the long flags of nngcat and nanocat. Only these may be abbreviated, so that a new Parley flag
+// cannot make a working command line ambiguous.
 var nngcatNames = strings.Fields(`ascii async bind bind-ipc bind-local bus cacert cert compat connect connect-ipc
 	connect-local count data delay dial file format help hex insecure interval key listen msgpack pair pub pull push
 	quoted raw recv-maxsz recv-timeout rep req respondent send-timeout silent socket-name sub subscribe surveyor
 	verbose version`)
 
-// nngcatForms rewrites the spellings that the manuals of nngcat and nanocat teach into those
-// that the parser takes: -Dpong, -vQ, --data:pong and --recv-t. Values and unknown flags stay as they are.
+// nngcatForms rewrites nngcat and nanocat syntax, such as -Dpong, -vQ, --data:pong and --recv-t, into forms that the
+// parser accepts. Values and unknown flags are left unchanged.
 func nngcatForms(args []string, takesValue map[string]bool) []string {
 	out := make([]string, 0, len(args))
 	isValue := false
@@ -113,7 +113,7 @@ func nngcatForms(args []string, takesValue map[string]bool) []string {
 	return out
 }
 
-// expandName completes a shortened name and replaces the colon before a value.
+// expandName expands an abbreviated flag name, and replaces a colon before the value with "=".
 func expandName(arg string, takesValue map[string]bool) string {
 	name, value := arg[2:], ""
 	if i := strings.IndexAny(name, ":="); i >= 0 {
@@ -129,7 +129,7 @@ func expandName(arg string, takesValue map[string]bool) string {
 	return "--" + matches[0] + value
 }
 
-// splitLetters separates one-letter flags. The first that takes a value takes the rest of arg.
+// splitLetters splits combined one-letter flags. The first one that takes a value consumes the rest of arg.
 func splitLetters(arg string, takesValue map[string]bool) (flags []string) {
 	for rest := arg[1:]; rest != ""; rest = rest[1:] {
 		switch hasValue, known := takesValue[rest[:1]]; {

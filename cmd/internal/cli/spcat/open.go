@@ -135,7 +135,7 @@ func openPull(s *socketRun) error {
 			s.intake.Finish()
 			return
 		}
-		// A message beyond --count must not count as handled, so its connection is broken.
+		// A message beyond --count must not count as handled, so block until the connection is closed.
 		select {
 		case surplus <- struct{}{}:
 		default:
@@ -147,14 +147,14 @@ func openPull(s *socketRun) error {
 	}
 	s.sock = p.Socket
 	s.shutdown = func(ctx context.Context) error {
-		if !slices.ContainsFunc(s.addresses, address.isTCP) { // Shutdown would take messages until the peers pause
+		if !slices.ContainsFunc(s.addresses, address.isTCP) { // Shutdown would keep accepting messages until the peers pause
 			return closeWithin(ctx, p.Socket)
 		}
 		ctx, cancel := context.WithCancel(ctx)
 		defer cancel()
 		done := make(chan struct{})
 		defer close(done)
-		go func() { // ends when shutdown returns
+		go func() { // exits when shutdown returns
 			select {
 			case <-surplus:
 				cancel()
@@ -166,10 +166,10 @@ func openPull(s *socketRun) error {
 	return nil
 }
 
-// closeWithin closes the socket, and waits for its handlers until ctx ends.
+// closeWithin closes the socket, and waits for its handlers until ctx is done.
 func closeWithin(ctx context.Context, sock *sp.Socket) error {
 	closed := make(chan error, 1)
-	go func() { closed <- sock.Close() }() // ends with the handlers
+	go func() { closed <- sock.Close() }() // exits when the handlers return
 	select {
 	case err := <-closed:
 		return err
@@ -230,7 +230,7 @@ func openSurveyor(s *socketRun) error {
 		if errors.Is(ctx.Err(), context.Canceled) {
 			return context.Cause(ctx) // interrupted, so no respondent counts as missing
 		}
-		// Report them now, since the surveys may repeat for ever.
+		// Report missing respondents now, because the surveys may repeat forever.
 		s.noteMissing(survey.Missing())
 		if !gotAnswer && ctx.Err() != nil {
 			return context.Cause(ctx)

@@ -5,9 +5,10 @@ import (
 	"time"
 )
 
-// A socket that sends to all peers skips the slow ones. The command can afford to wait for them.
+// A socket that sends to all peers skips the slow ones. The command throttles itself instead, so that they miss
+// nothing.
 const (
-	paceBytes = 256 << 10              // sent between two checks of the queues
+	paceBytes = 256 << 10              // bytes sent between checks of the queues
 	paceQueue = 4 << 20                // a peer with this many queued bytes is slow; half of the queue's limit
 	pacePoll  = 2 * time.Millisecond   // between checks of a slow peer
 	paceTime  = 500 * time.Millisecond // a queue that does not change for this long is stalled

@@ -8,7 +8,7 @@ import (
 	"github.com/parley-mesh/parley/internal/text/display"
 )
 
-// Printer prints each message with one write, so a reader sees it at once.
+// Printer prints each message with a single write, so that a reader sees it immediately.
 type Printer struct {
 	Out      io.Writer
 	Format   Format

@@ -26,11 +26,11 @@ func (s *socketRun) run(ctx context.Context, node sp.Node) error {
 	}
 	defer s.sock.Close()
 	if s.ask == nil && s.send == nil {
-		s.intake.Count = s.opts.count // now, since a handler can get a message as soon as the socket is attached
+		s.intake.Count = s.opts.count // set early, because a handler can get a message as soon as the socket is attached
 	}
 	for _, a := range s.addresses {
 		if !a.listen && s.formsMesh(a.name) {
-			continue // the --listen of the same name follows it too
+			continue // joinMesh dials it as part of --listen
 		}
 		bound, err := s.attach(a, node)
 		if err != nil {
@@ -62,8 +62,8 @@ func (s *socketRun) attach(a address, node sp.Node) (bound string, err error) {
 	return a.attach(s.sock, node)
 }
 
-// formsMesh reports whether the run both offers and follows name, in a role that can
-// do so without connecting to itself.
+// formsMesh reports whether the command both listens on and dials name, in a role that can do so without connecting
+// to itself.
 func (s *socketRun) formsMesh(name string) bool {
 	if s.joinMesh == nil || name == "" {
 		return false
@@ -165,8 +165,8 @@ func (s *socketRun) runSend(ctx context.Context) error {
 	return s.finish(ctx, in, sent, err)
 }
 
-// finish shuts down a socket that has sent, and reports the result. It drains the queued
-// messages even if err says that a later one failed.
+// finish shuts down a sending socket and reports the result. It drains the queued messages even if a later one failed
+// with err.
 func (s *socketRun) finish(ctx context.Context, in Input, sent Sent, err error) error {
 	interrupted := ctx.Err() != nil
 	var (
@@ -200,8 +200,8 @@ func (s *socketRun) finish(ctx context.Context, in Input, sent Sent, err error) 
 	return nil
 }
 
-// deliverySummary says how far the sent messages are known to have come. before and after
-// are the socket's counters around its shutdown.
+// deliverySummary describes what is known about the delivery of the sent messages. before and after are the socket's
+// counters before and after its shutdown.
 func (s *socketRun) deliverySummary(before, after sp.Stats) string {
 	var parts []string
 	connections := int(before.Dialed + before.Accepted)
@@ -246,9 +246,9 @@ func (s *socketRun) runReceive(ctx context.Context) error {
 	err = s.explain(ctx, err) // before the socket closes and forgets its peers
 	ending, cancel := context.WithTimeout(context.WithoutCancel(ctx), shutdownTime)
 	defer cancel()
-	_ = s.shutdown(ending) // cuts off peers that are still sending
+	_ = s.shutdown(ending) // disconnects peers that are still sending
 	if err != nil && ctx.Err() != nil && s.opts.count == 0 {
-		return nil // an interrupt is the normal end
+		return nil // an interrupt is the normal way to stop
 	}
 	return err
 }
@@ -271,7 +271,7 @@ func (s *socketRun) runAsk(ctx context.Context) error {
 	endless := s.hasBody && s.opts.count == 0 && s.interval > 0
 	switch {
 	case err != nil && ctx.Err() != nil && !in.Unfinished() && (endless || !waiting):
-		return nil // an interrupt is the normal end
+		return nil // an interrupt is the normal way to stop
 	case err != nil && ctx.Err() != nil && waiting:
 		return api.NewFault(api.CodeCanceled, api.Unknown, fmt.Sprintf("interrupted while waiting for a reply (%s)", api.Unknown), err)
 	case err != nil:
@@ -282,7 +282,7 @@ func (s *socketRun) runAsk(ctx context.Context) error {
 	return nil
 }
 
-// noteMissing names respondents that did not answer a survey.
+// noteMissing prints and counts the respondents that did not answer a survey.
 func (s *socketRun) noteMissing(missing []sp.Missing) {
 	s.missing += len(missing)
 	for _, m := range missing {
@@ -294,7 +294,6 @@ func (s *socketRun) noteMissing(missing []sp.Missing) {
 	}
 }
 
-// countedAre returns "1 is" or "2 are".
 func countedAre(n int) string {
 	if n == 1 {
 		return "1 is"
@@ -319,9 +318,9 @@ func (s *socketRun) runTalk(ctx context.Context) error {
 	var timeout *TimeoutError
 	switch {
 	case ctx.Err() != nil && s.intake.Count == 0 && (in == nil || !in.Unfinished()):
-		err = nil // an interrupt is the normal end
+		err = nil // an interrupt is the normal way to stop
 	case sent.Messages > 0 && sent.Complete && errors.As(err, &timeout):
-		err = nil // the peers owe no answer
+		err = nil // the peers are not required to answer
 	}
 	err = s.explain(ctx, err)
 	if sent.Messages == 0 {

@@ -16,7 +16,6 @@ import (
 	"github.com/parley-mesh/parley/sp"
 )
 
-// SPCommand returns the command "sp".
 func SPCommand(host Host) *command.Command {
 	cmd := &command.Command{
 		Name: "sp", Category: "nanomsg, NNG",
@@ -55,7 +54,6 @@ $ parley sp req --dial shout -D hello`,
 	return cmd
 }
 
-// socketRun is one run of "parley sp".
 type socketRun struct {
 	*command.Invocation
 	opts      *socketOptions
@@ -69,14 +67,14 @@ type socketRun struct {
 	hasBody   bool
 	intake    *Intake // nil if the role receives nothing
 
-	// The role's open sets the socket, and the functions that the role has.
+	// role.open sets sock, and the functions below that the role supports.
 	sock     *sp.Socket
 	send     Sender
 	receive  Receiver
 	ask      Asker
-	joinMesh func(node sp.Node, name string) (string, error) // offers and follows a name at once; only for bus
+	joinMesh func(node sp.Node, name string) (string, error) // listens on and dials the same name; only for bus
 	shutdown func(context.Context) error
-	missing  int // missing answers of all surveys
+	missing  int // total across all surveys
 }
 
 func (o *socketOptions) Run(ctx context.Context, c *command.Invocation) error {
@@ -89,7 +87,7 @@ func (o *socketOptions) Run(ctx context.Context, c *command.Invocation) error {
 		if !slices.ContainsFunc(s.addresses, func(a address) bool { return a.url == "" }) {
 			return run(ctx, nil)
 		}
-		// Only the variable can hold the gossip key itself: --key is nngcat's, for TLS.
+		// The gossip key can come only from PARLEY_KEY, because --key is nngcat's TLS flag.
 		cluster := o.cluster
 		cluster.Key, cluster.KeyFrom = c.Getenv("PARLEY_KEY"), command.FromEnv
 		return o.host.WithNode(ctx, c, cluster, run)
@@ -156,7 +154,6 @@ func (s *socketRun) readTimes() (err error) {
 	return nil
 }
 
-// readBody reads --data or --file.
 func (s *socketRun) readBody() (err error) {
 	data, file := s.opts.dataFrom.Given(), s.opts.file
 	switch {

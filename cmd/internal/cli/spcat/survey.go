@@ -14,7 +14,6 @@ import (
 	"github.com/parley-mesh/parley/sp"
 )
 
-// SurveyCommand returns the command "survey".
 func SurveyCommand(host Host) *command.Command {
 	return &command.Command{
 		Name: "survey", Category: "nanomsg, NNG", Args: "NAME [QUESTION]", MinArgs: 1, MaxArgs: 2,
@@ -98,7 +97,6 @@ func (o *surveyOptions) Run(ctx context.Context, c *command.Invocation) error {
 	})
 }
 
-// logger logs only with --verbose.
 func (o *surveyOptions) logger(c *command.Invocation) *slog.Logger {
 	if !o.cluster.Verbose {
 		return slog.New(slog.DiscardHandler)
@@ -143,7 +141,6 @@ func (o *surveyOptions) print(c *command.Invocation, name string, sv *sp.Survey)
 	return nil
 }
 
-// whyMissing says why a respondent did not answer.
 func (o *surveyOptions) whyMissing(m sp.Missing) string {
 	if errors.Is(m.Err, sp.ErrNoAnswer) && errors.Is(m.Err, context.DeadlineExceeded) {
 		return fmt.Sprintf("no answer within %v", o.timeout)

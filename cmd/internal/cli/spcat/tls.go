@@ -9,7 +9,7 @@ import (
 	"github.com/parley-mesh/parley/internal/storage/fsutil"
 )
 
-// maxPEMFile limits a file of certificates. A system's bundle of authorities has about 250 KiB.
+// maxPEMFile limits the size of a certificate file. A system CA bundle is about 250 KiB.
 const maxPEMFile = 4 * fsutil.MiB
 
 // tlsConfig returns the TLS configuration, or nil if neither a flag nor an address asks for TLS.
@@ -27,7 +27,7 @@ func (o *socketOptions) tlsConfig(addresses []address) (*tls.Config, error) {
 	if !wanted {
 		return nil, nil
 	}
-	// Programs that use NNG with mbedTLS 2 support no later version.
+	// NNG with mbedTLS 2 supports nothing later than TLS 1.2.
 	cfg := &tls.Config{MinVersion: tls.VersionTLS12, InsecureSkipVerify: o.cluster.Insecure}
 	if ca != "" {
 		pem, err := fsutil.Read(ca, maxPEMFile)

@@ -7,21 +7,19 @@ import (
 	"golang.org/x/term"
 )
 
-// IsTerminal reports whether stream is a file that leads to a terminal. Other
-// devices, such as /dev/null, do not count.
+// IsTerminal reports whether stream is a terminal. Other devices, such as /dev/null, do not count.
 func IsTerminal(stream any) (is bool) {
 	withDescriptor(stream, func(fd int) { is = term.IsTerminal(fd) })
 	return is
 }
 
-// ShowsEscapes reports whether stream leads to a terminal that interprets escape codes. On
-// Windows it turns that on.
+// ShowsEscapes reports whether stream is a terminal that interprets escape codes. On Windows it enables that mode.
 func ShowsEscapes(stream any) (shows bool) {
 	withDescriptor(stream, func(fd int) { shows = term.IsTerminal(fd) && enableEscapes(fd) })
 	return shows
 }
 
-// Columns returns the width of the terminal that stream leads to, or 0.
+// Columns returns the width of the terminal, or 0 if stream is not one.
 func Columns(stream any) (n int) {
 	withDescriptor(stream, func(fd int) {
 		if width, _, err := term.GetSize(fd); err == nil {
@@ -31,7 +29,7 @@ func Columns(stream any) (n int) {
 	return n
 }
 
-// Rows returns the height of the terminal that stream leads to, or 0.
+// Rows returns the height of the terminal, or 0 if stream is not one.
 func Rows(stream any) (n int) {
 	withDescriptor(stream, func(fd int) {
 		if _, height, err := term.GetSize(fd); err == nil {
