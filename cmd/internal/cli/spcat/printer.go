@@ -23,7 +23,6 @@ type Printer struct {
 // maxRetained limits the buffer that a Printer keeps for the next message, in bytes.
 const maxRetained = 64 << 10
 
-// Print prints m.
 func (p *Printer) Print(m Message) error {
 	p.mu.Lock()
 	defer p.mu.Unlock()
