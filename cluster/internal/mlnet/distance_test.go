@@ -11,7 +11,7 @@ import (
 )
 
 // Far members also probe for each other, so the latest probe to an instance need not be the one that memberlist asks about.
-func TestLateAckAnswersTheProbeThatIsAsked(t *testing.T) {
+func TestLateAckCarriesNumberOfWaitingProbe(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		far, other := netip.MustParseAddrPort("127.0.0.2:7946"), netip.MustParseAddrPort("127.0.0.3:7946")
 		tr := &Transport{Config: Config{AckTimeout: 500 * time.Millisecond}, ctx: t.Context()}
@@ -45,7 +45,7 @@ func TestLateAckAnswersTheProbeThatIsAsked(t *testing.T) {
 	})
 }
 
-func TestInstancesBehindFullLinksShareOneExchangeGap(t *testing.T) {
+func TestCongestedInstancesShareOneExchangeGap(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		tr := new(Transport)
 		d := &tr.distances

@@ -41,7 +41,7 @@ func certified(t testing.TB) Security {
 }
 
 // A ring that is behind, or ahead, still has a key that the other side knows.
-func TestRingsThatDiffer(t *testing.T) {
+func TestHandshakeNeedsOneSharedKey(t *testing.T) {
 	t.Parallel()
 	const one, two, three = "1111111111111111", "2222222222222222", "3333333333333333"
 	for _, c := range []struct {
@@ -71,34 +71,34 @@ func TestRingsThatDiffer(t *testing.T) {
 	}
 }
 
-// speech is a connection whose other side has said all that it will say, and reads nothing.
-type speech struct {
+// scriptedConn is a connection whose other side has said all that it will say, and reads nothing.
+type scriptedConn struct {
 	net.Conn
-	said  *bytes.Reader
-	heard bytes.Buffer
+	input  *bytes.Reader
+	output bytes.Buffer
 }
 
-func (s *speech) Read(b []byte) (int, error) { return s.said.Read(b) }
+func (s *scriptedConn) Read(b []byte) (int, error) { return s.input.Read(b) }
 
-func (s *speech) Write(b []byte) (int, error) { return s.heard.Write(b) }
+func (s *scriptedConn) Write(b []byte) (int, error) { return s.output.Write(b) }
 
-func (s *speech) Close() error { return nil }
+func (s *scriptedConn) Close() error { return nil }
 
-func (s *speech) SetDeadline(time.Time) error { return nil }
+func (s *scriptedConn) SetDeadline(time.Time) error { return nil }
 
-func (s *speech) SetReadDeadline(time.Time) error { return nil }
+func (s *scriptedConn) SetReadDeadline(time.Time) error { return nil }
 
-func (s *speech) SetWriteDeadline(time.Time) error { return nil }
+func (s *scriptedConn) SetWriteDeadline(time.Time) error { return nil }
 
 // No recorded bytes pass the handshake of a node with keys or a certificate.
 func FuzzAccepted(f *testing.F) {
 	nodes := []Security{keyed(f), keyed(f, testKey, testKey+testKey), certified(f)}
 	for i := range nodes {
 		for _, dialer := range nodes[1:] {
-			hello := &speech{said: bytes.NewReader(nil)}
+			hello := &scriptedConn{input: bytes.NewReader(nil)}
 			_, _ = dialer.Client(f.Context(), hello) // as far as that goes
-			fuzzing.Add(f, hello.heard.Bytes(), byte(i))
-			fuzzing.Add(f, slices.Concat(hello.heard.Bytes(), []byte{20, 3, 3, 0, 1, 1, 23, 3, 3, 0x40, 0}), byte(i))
+			fuzzing.Add(f, hello.output.Bytes(), byte(i))
+			fuzzing.Add(f, slices.Concat(hello.output.Bytes(), []byte{20, 3, 3, 0, 1, 1, 23, 3, 3, 0x40, 0}), byte(i))
 		}
 		fuzzing.Add(f, []byte{wire.KindPushPull, 0x81, 0xa5, 'N', 'o', 'd', 'e', 's', 0xcd, 1, 0}, byte(i))
 		fuzzing.Add(f, []byte{wire.KindTLS, 3, 1, 0xff, 0xff, 1}, byte(i))
@@ -110,7 +110,7 @@ func FuzzAccepted(f *testing.F) {
 		// Package tls needs over 64 KiB for keys and buffers, and a string for each two bytes of an ALPN list.
 		// It reads handshakeBytes at most.
 		fuzzing.AllocsWithin(t, 128*min(len(b), handshakeBytes)+192<<10, func() {
-			if _, err := s.Server(context.Background(), &speech{said: bytes.NewReader(b)}); (err == nil) != open {
+			if _, err := s.Server(context.Background(), &scriptedConn{input: bytes.NewReader(b)}); (err == nil) != open {
 				t.Errorf("node %d: %v", node, err)
 			}
 		})
@@ -127,9 +127,9 @@ func FuzzCertificateStream(f *testing.F) {
 	fuzzing.Add(f, []byte{0xff, 0xff})
 	f.Fuzz(func(t *testing.T, b []byte) {
 		_ = readCertificates(bytes.NewReader(b), id, 2)
-		conn := &speech{said: bytes.NewReader(b)}
+		conn := &scriptedConn{input: bytes.NewReader(b)}
 		if serveCertificates(conn, id) == nil {
-			must(t, readCertificates(&conn.heard, id, int(binary.BigEndian.Uint16(b))))
+			must(t, readCertificates(&conn.output, id, int(binary.BigEndian.Uint16(b))))
 		}
 	})
 }

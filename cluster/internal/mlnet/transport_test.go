@@ -109,7 +109,7 @@ func TestTransportStreams(t *testing.T) {
 }
 
 // What a call waits for ends with the call, also when it is others' streams.
-func TestTransportWaitsWithinTheCall(t *testing.T) {
+func TestCancellationStopsWaitForMemory(t *testing.T) {
 	a, b := testTransport(t), testTransport(t)
 	a.Memory.Acquire(t.Context(), nil, maxMemory)
 	ctx, cancel := context.WithCancel(t.Context())

@@ -69,7 +69,7 @@ func TestTableIsLikeASortedSlice(t *testing.T) {
 	}
 }
 
-func TestCloneAndTableGrowApart(t *testing.T) {
+func TestCloneAndTableAreIndependent(t *testing.T) {
 	var table Table
 	for i := range 500 {
 		key := fmt.Appendf(nil, "%04d", i)

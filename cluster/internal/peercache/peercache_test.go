@@ -118,7 +118,7 @@ member no-port 192.0.2.3
 	}
 }
 
-func TestFurtherAddressesAreRemembered(t *testing.T) {
+func TestAdditionalAddressesAreRemembered(t *testing.T) {
 	dir := t.TempDir()
 	m := Member{Name: "a", Addr: netip.MustParseAddrPort("10.0.0.1:1")}
 	m.Add(m.Addr)

@@ -82,18 +82,18 @@ func (h *history) priority(interval time.Duration) priority {
 	return routine
 }
 
-// wantsRoutineTurn includes the failed seeds, which must not wait behind other failures.
-func (h *history) wantsRoutineTurn(interval time.Duration) bool {
+// wantsRoutineDial includes the failed seeds, which must not wait behind other failures.
+func (h *history) wantsRoutineDial(interval time.Duration) bool {
 	p := h.priority(interval)
 	return p == routine || p == failed && h.Seed
 }
 
-func (h *history) mayTakeRoutineTurn(interval time.Duration) bool {
+func (h *history) mayGetRoutineDial(interval time.Duration) bool {
 	longest := 10 * time.Minute
 	if h.Failed || h.Seed && h.last().outcome == Rejected {
 		longest = 4 * interval
 	}
-	return h.wantsRoutineTurn(interval) && !h.isBackingOff(interval, longest)
+	return h.wantsRoutineDial(interval) && !h.isBackingOff(interval, longest)
 }
 
 // machine applies each action to a Set and to its model. Its cluster is so small that this node has every shared dial.
@@ -177,8 +177,8 @@ func (m *machine) retryForeign(*rapid.T) {
 
 func (m *machine) wait(t *rapid.T) { time.Sleep(anyAge.Draw(t, "pause")) }
 
-// awaitTurn waits until the next routine dial is due.
-func (m *machine) awaitTurn(*rapid.T) { time.Sleep(time.Until(m.nextRoutine)) }
+// awaitRoutineDial waits until the next routine dial is due.
+func (m *machine) awaitRoutineDial(*rapid.T) { time.Sleep(time.Until(m.nextRoutine)) }
 
 func (m *machine) where(matches func(*history) bool) []*history {
 	return slices.DeleteFunc(slices.Collect(maps.Values(m.model)), func(h *history) bool { return !matches(h) })
@@ -200,7 +200,7 @@ func (m *machine) check(t *rapid.T) {
 	}
 	round := m.set.Next(m.cluster)
 	m.checkPace(t, round)
-	m.checkRoutineTurn(t, round, m.checkFrequentDials(t, round))
+	m.checkRoutineDial(t, round, m.checkFrequentDials(t, round))
 }
 
 func (m *machine) checkPace(t *rapid.T, round Round) {
@@ -239,10 +239,10 @@ func (m *machine) checkFrequentDials(t *rapid.T, round Round) []Target {
 	return dials
 }
 
-func (m *machine) checkRoutineTurn(t *rapid.T, round Round, dials []Target) {
+func (m *machine) checkRoutineDial(t *rapid.T, round Round, dials []Target) {
 	interval := m.cluster.Interval
-	waiting := m.where(func(h *history) bool { return h.wantsRoutineTurn(interval) })
-	ready := m.where(func(h *history) bool { return h.mayTakeRoutineTurn(interval) })
+	waiting := m.where(func(h *history) bool { return h.wantsRoutineDial(interval) })
+	ready := m.where(func(h *history) bool { return h.mayGetRoutineDial(interval) })
 	if len(dials) > 1 || len(dials) == 1 && !slices.Contains(ready, m.model[dials[0].Addr]) {
 		t.Fatalf("the routine dials are %+v, want at most one that is not backing off", dials)
 	}
@@ -284,7 +284,7 @@ func TestRoundsFollowThePriorityTable(t *testing.T) {
 			}
 			t.Repeat(map[string]func(*rapid.T){
 				"update": m.update, "remove": m.remove, "record": m.record, "retryForeign": m.retryForeign,
-				"wait": m.wait, "awaitTurn": m.awaitTurn, "": m.check,
+				"wait": m.wait, "awaitTurn": m.awaitRoutineDial, "": m.check,
 			})
 		})
 	})

@@ -163,7 +163,7 @@ func routineDials(s *Set, nodes, count int) (dials []Target) {
 	return dials
 }
 
-func TestSeedsGetEveryOtherRoutineTurn(t *testing.T) {
+func TestSeedsGetEveryOtherRoutineDial(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		for _, nodes := range []int{10, 11} {
 			var s Set

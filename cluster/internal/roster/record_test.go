@@ -64,7 +64,7 @@ func TestNewRecordInheritsOnlyWhatIsStillTrue(t *testing.T) {
 	})
 }
 
-func TestNewStatusDropsWhatWasKnownAboutTheOldOne(t *testing.T) {
+func TestWithResetsFieldsOfPreviousStatus(t *testing.T) {
 	property.Check(t, 100, func(t *rapid.T) {
 		r, status := anyRecord.Draw(t, "record"), anyStatus.Draw(t, "status")
 		before := time.Now()

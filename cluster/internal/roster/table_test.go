@@ -64,7 +64,7 @@ func TestDigestCoversLiveRecordsInAnyOrder(t *testing.T) {
 	}
 }
 
-func TestReserveDropsOnlyTheServicesThatNobodyCanUse(t *testing.T) {
+func TestReserveEvictsOnlyServicesOfDepartedOrSupersededInstances(t *testing.T) {
 	const size = 1 << 20
 	for spare, want := range map[int]int{4: 4, 3: 3, 2: 2, 1: 2} { // in units of size
 		own := testRecord("own", 1, 1, Left)
