@@ -49,7 +49,7 @@ func TestMemberlistAcceptsAnAckConn(t *testing.T) {
 		transport.packets <- &memberlist.Packet{Buf: wire.Labeled(config.Label, alive), From: &net.UDPAddr{}}
 		time.Sleep(time.Minute)
 		if transport.dials.Load() == 0 || ml.NumMembers() != 2 {
-			t.Errorf("%d members after %d probes, want 2", ml.NumMembers(), transport.dials.Load())
+			t.Errorf("got %d members after %d probes, want 2", ml.NumMembers(), transport.dials.Load())
 		}
 		_ = ml.Shutdown()
 		time.Sleep(time.Minute) // for the last probe

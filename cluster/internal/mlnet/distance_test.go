@@ -23,7 +23,7 @@ func TestLateAckCarriesNumberOfWaitingProbe(t *testing.T) {
 		d.noteSent(ping(1), "far", far)
 		time.Sleep(time.Second)
 		if d.noteReceived(ack(1), other) != nil || d.noteReceived(ack(1), far) == nil || d.noteReceived(ack(1), far) != nil {
-			t.Fatal("an ack counts once, and only from the address that was probed")
+			t.Fatal("an ack must count once, and only from the address that was probed")
 		}
 		d.noteSent(ping(2), "far", far)
 		if tr.awaitLateAck("far") != nil {
@@ -40,7 +40,7 @@ func TestLateAckCarriesNumberOfWaitingProbe(t *testing.T) {
 		_, _ = conn.Write(ping(3))
 		answer, _ := io.ReadAll(conn)
 		if number, ok := wire.ProbeNumber(answer, wire.KindAck); !ok || number != 3 {
-			t.Errorf("the answer is %x", answer)
+			t.Errorf("got answer %x, want an ack for probe 3", answer)
 		}
 	})
 }
@@ -57,18 +57,18 @@ func TestCongestedInstancesShareOneExchangeGap(t *testing.T) {
 		want := func(key string, allowed bool, when string) {
 			t.Helper()
 			if d.allowExchange(key) != allowed {
-				t.Errorf("%s: an exchange with %s is allowed: %v", when, key, !allowed)
+				t.Errorf("%s: allowExchange(%s) = %v, want %v", when, key, !allowed, allowed)
 			}
 		}
 
 		stayFull(0)
 		want("free", true, "at first")
-		want("a", true, "after one over a free link")
-		want("b", false, "after one over a full link")
-		want("free", true, "after one over a full link")
+		want("a", true, "after an exchange over a free link")
+		want("b", false, "after an exchange over a congested link")
+		want("free", true, "after an exchange over a congested link")
 		stayFull(congestedExchangeGap)
 		tr.NoteExchange("a")
-		want("b", false, "after one that a peer began")
+		want("b", false, "after an exchange that a peer started")
 		stayFull(congestedExchangeGap)
 		want("b", true, "after the gap")
 		time.Sleep(congestedExchangeGap / 3)

@@ -64,7 +64,7 @@ func TestHandshakeNeedsOneSharedKey(t *testing.T) {
 		}()
 		_, err := keyed(t, c.client...).Client(ctx, a)
 		if (err == nil) != c.good || (<-done == nil) != c.good {
-			t.Errorf("%q and %q: %v", c.client, c.server, err)
+			t.Errorf("client keys %q, server keys %q: got %v, want success %t", c.client, c.server, err, c.good)
 		}
 		cancel()
 		_, _ = a.Close(), b.Close()
@@ -111,7 +111,7 @@ func FuzzAccepted(f *testing.F) {
 		// It reads handshakeBytes at most.
 		fuzzing.AllocsWithin(t, 128*min(len(b), handshakeBytes)+192<<10, func() {
 			if _, err := s.Server(context.Background(), &scriptedConn{input: bytes.NewReader(b)}); (err == nil) != open {
-				t.Errorf("node %d: %v", node, err)
+				t.Errorf("node %d: got %v, want success %t", node, err, open)
 			}
 		})
 	})

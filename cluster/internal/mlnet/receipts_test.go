@@ -14,7 +14,7 @@ func TestLateAckDoesNotCountForLaterReceipts(t *testing.T) {
 	for _, r := range []*Receipts{earlier, later} {
 		later.noteReceived(wire.Message(wire.KindAck, "SeqNo", r.first))
 		if _, ok := later.Ack("peer"); ok != (r == later) {
-			t.Errorf("the ack with number %#x counts: %v", r.first, ok)
+			t.Errorf("ack with number %#x: got counted %v, want %v", r.first, ok, r == later)
 		}
 	}
 }

@@ -48,14 +48,14 @@ func TestTransportPackets(t *testing.T) {
 		}
 		p := <-b.PacketCh()
 		if !bytes.Equal(p.Buf, want) || p.From.String() != a.Advertise.String() || p.Timestamp.IsZero() {
-			t.Errorf("%d bytes arrived as %d from %v", size, len(p.Buf), p.From)
+			t.Errorf("sent %d bytes, got %d from %v; want the same bytes, the sender's address and a timestamp", size, len(p.Buf), p.From)
 		}
 		if cap(p.Buf) > 2*size+64 {
-			t.Errorf("%d bytes hold %d", size, cap(p.Buf))
+			t.Errorf("a packet of %d bytes has a buffer of %d, want at most twice the size plus 64", size, cap(p.Buf))
 		}
 	}
 	if _, err := a.WriteTo([]byte("x"), "nowhere"); err == nil {
-		t.Error("no error for an address that is none")
+		t.Error("WriteTo accepted an invalid address")
 	}
 }
 
@@ -79,7 +79,7 @@ func TestTransportStreams(t *testing.T) {
 	}
 	cancel() // the call's context ends its connection
 	if _, err := in.Read(make([]byte, 1)); err == nil {
-		t.Error("the connection outlived the call")
+		t.Error("the connection outlived its ticket")
 	}
 
 	if out, err = a.DialTimeout(b.Advertise.String(), testwait.Limit); err != nil {
@@ -94,14 +94,14 @@ func TestTransportStreams(t *testing.T) {
 	}
 	_ = b.Shutdown() // ends the connections of both sides
 	if _, err := in.Read(make([]byte, 1)); !errors.Is(err, net.ErrClosed) {
-		t.Errorf("read after Shutdown: %v", err)
+		t.Errorf("read after Shutdown: got %v, want net.ErrClosed", err)
 	}
 	if err := b.Shutdown(); err != nil {
 		t.Errorf("second Shutdown: %v", err)
 	}
 	_ = a.Shutdown()
 	if _, err := a.DialTimeout(b.Advertise.String(), testwait.Limit); err == nil {
-		t.Error("dialled after Shutdown")
+		t.Error("a dial succeeded after Shutdown")
 	}
 	if _, err := out.Read(make([]byte, 1)); err == nil {
 		t.Error("a dialled stream outlived Shutdown")
@@ -132,7 +132,7 @@ func TestCancellationStopsWaitForMemory(t *testing.T) {
 	began := time.Now()
 	time.AfterFunc(time.Millisecond, cancel)
 	if err := ticket.stream.checkHeader(); err != errMemory || time.Since(began) >= memoryWait {
-		t.Errorf("after %v: %v", time.Since(began), err)
+		t.Errorf("after %v: got %v, want errMemory before memoryWait", time.Since(began), err)
 	}
 }
 
@@ -175,6 +175,6 @@ func TestLateNodeSkipsMostProbes(t *testing.T) {
 		}
 	}
 	if sent == 0 || sent > 250 {
-		t.Errorf("%d of 1000 probes count", sent)
+		t.Errorf("sent %d of 1000 probes, want 1 to 250", sent)
 	}
 }

@@ -28,10 +28,10 @@ func TestLimiter(t *testing.T) {
 			l.Allow(fmt.Sprint(i), rate)
 		}
 		if len(l.recovered) != maxKeys || l.Allow("new", rate) {
-			t.Errorf("%d keys", len(l.recovered))
+			t.Errorf("got %d keys, want maxKeys and a new key refused", len(l.recovered))
 		}
 		if time.Sleep(time.Minute); !l.Allow("new", rate) || len(l.recovered) != 1 {
-			t.Errorf("%d keys after a minute", len(l.recovered))
+			t.Errorf("got %d keys after a minute, want 1 and a new key allowed", len(l.recovered))
 		}
 	})
 }

@@ -46,7 +46,7 @@ func TestTableIsLikeASortedSlice(t *testing.T) {
 			e.Value = bytes.Repeat([]byte{byte(round)}, rnd.IntN(1<<rnd.IntN(13)))
 			i, found := slices.BinarySearchFunc(model, e, compare)
 			if got := table.Get(e.Key, e.Owner); found != (got.Stamp != 0) || found && !equal(got, model[i]) {
-				t.Fatalf("got %v for %q", got, e.Key)
+				t.Fatalf("Get returned %v for %q, which differs from the model", got, e.Key)
 			}
 			if found {
 				model = slices.Delete(model, i, i+1)
@@ -94,6 +94,6 @@ func TestOnlyTheFirstWriteAfterACloneCopiesItsPage(t *testing.T) {
 		t.Error("the page was copied again")
 	}
 	if value := clone.First().Value; string(value) != "1" {
-		t.Errorf("the clone has %q", value)
+		t.Errorf("the clone has %q, want 1", value)
 	}
 }

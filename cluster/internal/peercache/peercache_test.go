@@ -127,7 +127,7 @@ func TestAdditionalAddressesAreRemembered(t *testing.T) {
 		t.Fatal(err)
 	}
 	if got := fmt.Sprint(Load("self", "shop", dir).Members()[0].Addrs()); got != "[10.0.0.1:1 192.0.2.1:1]" {
-		t.Error(got)
+		t.Errorf("got addresses %s, want [10.0.0.1:1 192.0.2.1:1]", got)
 	}
 }
 
@@ -136,7 +136,7 @@ func FuzzFile(f *testing.F) {
 	f.Fuzz(func(t *testing.T, text string) {
 		members := parse(text, "shop")
 		if len(members) > maxContacts || slices.ContainsFunc(members, func(m Member) bool { return !m.Addr.IsValid() || m.Addr.Addr().IsMulticast() }) {
-			t.Error(members)
+			t.Errorf("got members %v, want at most maxContacts, all with valid unicast addresses", members)
 		}
 	})
 }

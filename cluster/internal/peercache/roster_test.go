@@ -32,13 +32,13 @@ func TestRosterSurvivesARestart(t *testing.T) {
 		t.Errorf("got %+v, want %+v", got, peers)
 	}
 	if got := Load("self", "other", dir).LoadRoster(dir); got.Peers != nil {
-		t.Errorf("in another cluster: %+v", got)
+		t.Errorf("in another cluster: got %+v, want no peers", got)
 	}
 	if err := os.Remove(filepath.Join(dir, File)); err != nil {
 		t.Fatal(err)
 	}
 	if got := Load("self", "shop", dir).LoadRoster(dir); got.Peers != nil {
-		t.Errorf("after %s was deleted: %+v", File, got)
+		t.Errorf("after %s was deleted: got %+v, want no peers", File, got)
 	}
 }
 
@@ -90,7 +90,7 @@ func TestStoredRosterIsAlwaysReadableAndEveryLossIsReported(outer *testing.T) {
 			wantErr := size(withoutSubscriptions(peers)) > limit
 			wantCut := size(peers) > limit && !wantErr
 			if isTruncated != wantCut || (err != nil) != wantErr {
-				t.Fatalf("%d of %d bytes: got %v and %v, want %v, and an error: %v", size(peers), limit, isTruncated, err, wantCut, wantErr)
+				t.Fatalf("%d bytes with limit %d: got truncated %v and error %v, want truncated %v and an error: %v", size(peers), limit, isTruncated, err, wantCut, wantErr)
 			}
 			switch {
 			case wantCut:
@@ -101,7 +101,7 @@ func TestStoredRosterIsAlwaysReadableAndEveryLossIsReported(outer *testing.T) {
 			hasFile = hasFile || len(want) > 0
 			_, statErr := os.Stat(filepath.Join(dir, RosterFile))
 			if got := load().LoadRoster(dir).Peers; !reflect.DeepEqual(got, want) || (statErr == nil) != hasFile {
-				t.Fatalf("got %+v and %v, want %+v, and a file: %v", got, statErr, want, hasFile)
+				t.Fatalf("got %+v and stat error %v, want %+v and a file: %v", got, statErr, want, hasFile)
 			}
 		}
 	})

@@ -248,7 +248,7 @@ func (m *machine) checkRoutineDial(t *rapid.T, round Round, dials []Target) {
 	}
 	if len(waiting) == 0 {
 		if round.IdleDelay != 0 {
-			t.Fatalf("Rest is %v without routine targets, want 0", round.IdleDelay)
+			t.Fatalf("IdleDelay is %v without routine targets, want 0", round.IdleDelay)
 		}
 		return
 	}
@@ -258,15 +258,15 @@ func (m *machine) checkRoutineDial(t *rapid.T, round Round, dials []Target) {
 	switch {
 	case early > 0:
 		if round.IdleDelay != early || len(dials) > 0 {
-			t.Fatalf("%v before the turn: got %+v and Rest %v, want no dial and the same time", early, dials, round.IdleDelay)
+			t.Fatalf("%v before the routine dial is due: got %+v and IdleDelay %v, want no dial and that same delay", early, dials, round.IdleDelay)
 		}
 	case early >= -interval:
 		if round.IdleDelay != interval || len(dials) == 0 && len(ready) > 0 && !slices.ContainsFunc(ready, isFailedSeed) {
-			t.Fatalf("at the turn: got %+v and Rest %v, want one of %d targets and %v", dials, round.IdleDelay, len(ready), interval)
+			t.Fatalf("when the routine dial is due: got %+v and IdleDelay %v, want one of %d targets and %v", dials, round.IdleDelay, len(ready), interval)
 		}
 	default: // a new random phase
 		if round.IdleDelay <= 0 || round.IdleDelay > interval || len(dials) > 0 {
-			t.Fatalf("after an idle time: got %+v and Rest %v, want no dial and up to %v", dials, round.IdleDelay, interval)
+			t.Fatalf("after an idle period: got %+v and IdleDelay %v, want no dial and up to %v", dials, round.IdleDelay, interval)
 		}
 	}
 	m.nextRoutine = time.Now().Add(round.IdleDelay)
@@ -284,7 +284,7 @@ func TestRoundsFollowThePriorityTable(t *testing.T) {
 			}
 			t.Repeat(map[string]func(*rapid.T){
 				"update": m.update, "remove": m.remove, "record": m.record, "retryForeign": m.retryForeign,
-				"wait": m.wait, "awaitTurn": m.awaitRoutineDial, "": m.check,
+				"wait": m.wait, "awaitRoutineDial": m.awaitRoutineDial, "": m.check,
 			})
 		})
 	})

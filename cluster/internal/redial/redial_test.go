@@ -59,7 +59,7 @@ func TestSeedsAndRestartsDoNotWaitBehindOldDepartures(t *testing.T) {
 			targets[seed] = Target{Addr: seed, Seed: true, Failed: failed, Since: time.Now().Add(-2 * time.Hour)}
 			targets[restarting] = Target{Addr: restarting, Since: time.Now()}
 			if dials, _ := play(targets, 3, time.Minute, Unreachable); dials[seed] < 2 || dials[restarting] != 12 {
-				t.Errorf("failed %v: in one minute, %d dials of the seed and %d of the restarting member", failed, dials[seed], dials[restarting])
+				t.Errorf("failed %v: got %d dials of the seed and %d of the restarting member in one minute, want at least 2 and 12", failed, dials[seed], dials[restarting])
 			}
 		}
 	})
@@ -213,7 +213,7 @@ func TestAddressThatKeepsAnsweringReachesTheLongestBackoff(t *testing.T) {
 				time.Sleep(time.Second)
 			}
 			if got := time.Since(start); got < c.want || got > c.want+10*time.Second {
-				t.Errorf("%+v with outcome %d: dialed again after %v, want at the first turn after %v", c.target, c.outcome, got, c.want)
+				t.Errorf("%+v with outcome %d: dialed again after %v, want at the first routine dial after %v", c.target, c.outcome, got, c.want)
 			}
 		}
 	})

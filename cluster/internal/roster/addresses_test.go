@@ -22,7 +22,7 @@ func TestAddrs(t *testing.T) {
 		}
 		r := New(netip.MustParseAddrPort(c.addr), nil, md, nil)
 		if got := fmt.Sprint(r.Addrs()); got != c.want {
-			t.Errorf("%s and %s: %s, want %s", c.addr, c.also, got, c.want)
+			t.Errorf("%s and %s: got %s, want %s", c.addr, c.also, got, c.want)
 		}
 		if got := r.AddrFor(netip.MustParseAddr("203.0.113.1")).String(); got != c.fromOutside {
 			t.Errorf("%s and %s from outside: %s, want %s", c.addr, c.also, got, c.fromOutside)

@@ -16,10 +16,10 @@ func TestRehostChangesOnlyTheHost(t *testing.T) {
 		":80":                       ":80",
 	} {
 		if got := Rehost(before, from, to); got != after {
-			t.Errorf("%s became %s", before, got)
+			t.Errorf("Rehost(%s) = %s, want %s", before, got, after)
 		}
 		if got := Rehost(after, to, from); got != before {
-			t.Errorf("%s became %s", after, got)
+			t.Errorf("Rehost(%s) = %s, want %s", after, got, before)
 		}
 	}
 }

@@ -150,7 +150,7 @@ func TestSelectorMatchesWhatTheSignedMetadataMayHave(t *testing.T) {
 		{Kind: wire.SelectState, Text: "two"}:     {false, false},
 	} {
 		if got := [2]bool{full.Matches(selector), bare.Matches(selector)}; got != want {
-			t.Errorf("%+v matches the full and the bare record: got %v, want %v", selector, got, want)
+			t.Errorf("%+v against the full and the bare record: got %v, want %v", selector, got, want)
 		}
 	}
 }

@@ -75,7 +75,7 @@ func TestWithResetsFieldsOfPreviousStatus(t *testing.T) {
 		}
 		wantRecord(t, got, want)
 		if got.KnownSince().Before(before) || r.KnownSince().IsZero() != r.Undated {
-			t.Fatalf("KnownSince changed from %v to %v, want from zero only if undated, to now", r.KnownSince(), got.KnownSince())
+			t.Fatalf("KnownSince changed from %v to %v, want the former zero only if undated and the latter now", r.KnownSince(), got.KnownSince())
 		}
 	})
 }

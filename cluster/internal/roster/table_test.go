@@ -27,17 +27,17 @@ func TestDigestCoversLiveRecordsInAnyOrder(t *testing.T) {
 		b.Put(records[len(records)-1-i])
 	}
 	if a.Digest != b.Digest || a.Digest == 0 {
-		t.Errorf("the order counts: %x, %x", a.Digest, b.Digest)
+		t.Errorf("got digests %x and %x for two insertion orders, want them equal and non-zero", a.Digest, b.Digest)
 	}
 	before := a.Digest
 	change := func(what string, r *Record) {
 		a.Put(r)
 		if a.Digest == before {
-			t.Errorf("%s does not count", what)
+			t.Errorf("changing %s does not change the digest", what)
 		}
 		a.Put(records[0])
 		if a.Digest != before {
-			t.Errorf("%s leaves a trace", what)
+			t.Errorf("undoing %s does not restore the digest", what)
 		}
 	}
 	failed := records[0].With(Failed)
@@ -54,13 +54,13 @@ func TestDigestCoversLiveRecordsInAnyOrder(t *testing.T) {
 		return &r
 	}
 	if sealed("one").Digest() != updated.Digest() || sealed("another").Digest() != updated.Digest() {
-		t.Error("a seal counts")
+		t.Error("the signature affects the digest")
 	}
 	for _, r := range records {
 		a.Remove(r.Key)
 	}
 	if a.Digest != 0 {
-		t.Errorf("an empty table has digest %x", a.Digest)
+		t.Errorf("an empty table has digest %x, want 0", a.Digest)
 	}
 }
 

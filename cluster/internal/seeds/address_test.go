@@ -58,7 +58,7 @@ func TestParseHostPort(t *testing.T) {
 			continue
 		}
 		if err != nil || got.Host != c.host || got.Port != c.port {
-			t.Errorf("%q: %+v, %v", c.in, got, err)
+			t.Errorf("%q: got %+v, %v; want host %q and port %d", c.in, got, err, c.host, c.port)
 		}
 	}
 }
@@ -74,12 +74,12 @@ func FuzzParseHostPort(f *testing.F) {
 			return
 		}
 		if h.Port < -1 || h.Port > 65535 || h.ip.Zone() != "" {
-			t.Errorf("%q became %+v", s, h)
+			t.Errorf("%q parsed to the invalid %+v", s, h)
 		}
 		if h.ip.IsValid() && h.Port >= 0 { // what it means can be written and read again
 			again, err := ParseHostPort(netip.AddrPortFrom(h.ip, uint16(h.Port)).String(), -1)
 			if err != nil || again.ip != h.ip || again.Port != h.Port {
-				t.Errorf("%q became %+v, then %+v: %v", s, h, again, err)
+				t.Errorf("%q parsed to %+v, but the round trip gave %+v, %v", s, h, again, err)
 			}
 		}
 	})
@@ -103,7 +103,7 @@ func TestFirstAddress(t *testing.T) {
 		{addrs("2001:db8::1", "8.8.8.8", "fd00::1", "172.18.0.5", "10.0.0.1"), "172.18.0.5"},
 	} {
 		if got := firstAddress(c.in).String(); got != c.want {
-			t.Errorf("%v: %s, want %s", c.in, got, c.want)
+			t.Errorf("%v: got %s, want %s", c.in, got, c.want)
 		}
 	}
 }
@@ -128,16 +128,16 @@ func TestResolve(t *testing.T) {
 	}
 	want := []netip.Addr{netip.MustParseAddr("10.0.0.2"), netip.MustParseAddr("10.0.0.1"), netip.MustParseAddr("fd00::1")}
 	if got, err := resolve("many"); err != nil || !slices.Equal(got, want) {
-		t.Errorf("many: %v, %v", got, err)
+		t.Errorf("many: got %v, %v; want %v", got, err, want)
 	}
 	if _, err := resolve("none"); err == nil {
-		t.Error("a host without addresses is no error")
+		t.Error("a host without addresses resolved without an error")
 	}
 	var dns *net.DNSError
 	if _, err := resolve("unknown"); !errors.As(err, &dns) {
-		t.Errorf("unknown: %v", err)
+		t.Errorf("unknown: got %v, want a DNSError", err)
 	}
 	if got, err := resolve("[::ffff:10.0.0.9]:1"); err != nil || got[0].String() != "10.0.0.9" {
-		t.Errorf("mapped: %v, %v", got, err)
+		t.Errorf("mapped: got %v, %v; want 10.0.0.9", got, err)
 	}
 }

@@ -19,7 +19,7 @@ func TestChangeLog(t *testing.T) {
 	for back, want := range map[uint64]int{0: 0, 5: 5, MaxChanges: 10, MaxChanges + 1: own.Len()} {
 		b, _ := own.Answer(codec.ServiceQuery{Token: 1, Owner: 1, Since: own.Revision - back})
 		if a, err := codec.ParseServiceAnswer(b); err != nil || len(a.Services) != want || (a.Base == 0) != (back > MaxChanges) {
-			t.Errorf("%d revisions behind: %d services upon revision %d, %v", back, len(a.Services), a.Base, err)
+			t.Errorf("%d revisions behind: got %d services with base %d, %v; want %d services", back, len(a.Services), a.Base, err, want)
 		}
 	}
 }
@@ -41,7 +41,7 @@ func TestAnswerToAnEarlierRelease(t *testing.T) {
 	} {
 		b, _ := own.Answer(codec.ServiceQuery{Token: 1, Owner: 1, Since: row.since, FromInstance: row.from})
 		if a, err := codec.ParseServiceAnswer(b); err != nil || a.Total != row.total || !slices.Equal(a.Services, row.want) {
-			t.Errorf("instance %x since %d: %+v, %v", row.from, row.since, a, err)
+			t.Errorf("instance %x since %d: got %+v, %v; want total %d and %v", row.from, row.since, a, err, row.total, row.want)
 		}
 	}
 }
@@ -71,11 +71,11 @@ func FuzzAnswer(f *testing.F) {
 		// A service takes 32 bytes as it is parsed. The tree's nodes are half full, and grow by copying.
 		fuzzing.AllocsWithin(t, 8*32*codec.MaxServices+2*len(b), func() { set, _, err = (&Answer{Body: b}).Apply(owner) })
 		if err == nil && set.Revision < 9 || owner.Fetched.Len() != 100 {
-			t.Fatalf("stored revision %d: %v", set.Revision, err)
+			t.Fatalf("got revision %d, %v; want an error or at least revision 9, and the owner's set unchanged", set.Revision, err)
 		}
 		for s := range set.All {
 			if codec.ValidService(s.Name) != nil || codec.ValidEndpoint(s.Endpoint) != nil {
-				t.Fatalf("stored %q at %q", s.Name, s.Endpoint)
+				t.Fatalf("stored the invalid service %q at %q", s.Name, s.Endpoint)
 			}
 		}
 	})
