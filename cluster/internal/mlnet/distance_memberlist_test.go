@@ -13,7 +13,7 @@ import (
 	"github.com/parley-mesh/parley/cluster/internal/wire"
 )
 
-// lateAcks is a transport that loses every packet, and answers every stream with an ackConn.
+// lateAcks is a transport that drops every packet, and answers every dial with an ackConn.
 type lateAcks struct {
 	packets chan *memberlist.Packet
 	dials   atomic.Int64
@@ -52,6 +52,6 @@ func TestMemberlistAcceptsAnAckConn(t *testing.T) {
 			t.Errorf("got %d members after %d probes, want 2", ml.NumMembers(), transport.dials.Load())
 		}
 		_ = ml.Shutdown()
-		time.Sleep(time.Minute) // for the last probe
+		time.Sleep(time.Minute) // lets the last probe finish
 	})
 }

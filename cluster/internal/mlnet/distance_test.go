@@ -10,7 +10,8 @@ import (
 	"github.com/parley-mesh/parley/cluster/internal/wire"
 )
 
-// Far members also probe for each other, so the latest probe to an instance need not be the one that memberlist asks about.
+// A node also sends indirect probes for other members, so the latest probe to an instance need not be the one that
+// memberlist is waiting for.
 func TestLateAckCarriesNumberOfWaitingProbe(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		far, other := netip.MustParseAddrPort("127.0.0.2:7946"), netip.MustParseAddrPort("127.0.0.3:7946")

@@ -40,7 +40,6 @@ func certified(t testing.TB) Security {
 	return s
 }
 
-// A ring that is behind, or ahead, still has a key that the other side knows.
 func TestHandshakeNeedsOneSharedKey(t *testing.T) {
 	t.Parallel()
 	const one, two, three = "1111111111111111", "2222222222222222", "3333333333333333"
@@ -71,7 +70,7 @@ func TestHandshakeNeedsOneSharedKey(t *testing.T) {
 	}
 }
 
-// scriptedConn is a connection whose other side has said all that it will say, and reads nothing.
+// A scriptedConn reads from a fixed input and records what is written to it.
 type scriptedConn struct {
 	net.Conn
 	input  *bytes.Reader
@@ -90,13 +89,13 @@ func (s *scriptedConn) SetReadDeadline(time.Time) error { return nil }
 
 func (s *scriptedConn) SetWriteDeadline(time.Time) error { return nil }
 
-// No recorded bytes pass the handshake of a node with keys or a certificate.
+// FuzzAccepted checks that no replayed bytes pass the handshake of a node with keys or a certificate.
 func FuzzAccepted(f *testing.F) {
 	nodes := []Security{keyed(f), keyed(f, testKey, testKey+testKey), certified(f)}
 	for i := range nodes {
 		for _, dialer := range nodes[1:] {
 			hello := &scriptedConn{input: bytes.NewReader(nil)}
-			_, _ = dialer.Client(f.Context(), hello) // as far as that goes
+			_, _ = dialer.Client(f.Context(), hello) // fails after writing the hello
 			fuzzing.Add(f, hello.output.Bytes(), byte(i))
 			fuzzing.Add(f, slices.Concat(hello.output.Bytes(), []byte{20, 3, 3, 0, 1, 1, 23, 3, 3, 0x40, 0}), byte(i))
 		}
@@ -107,8 +106,8 @@ func FuzzAccepted(f *testing.F) {
 	f.Fuzz(func(t *testing.T, b []byte, node byte) {
 		s := nodes[int(node)%len(nodes)]
 		open := s.Keys() == nil && len(b) > 0 && b[0] != wire.KindTLS
-		// Package tls needs over 64 KiB for keys and buffers, and a string for each two bytes of an ALPN list.
-		// It reads handshakeBytes at most.
+		// Package tls needs over 64 KiB for keys and buffers, and a string for every two bytes of an ALPN list. It
+		// reads at most handshakeBytes.
 		fuzzing.AllocsWithin(t, 128*min(len(b), handshakeBytes)+192<<10, func() {
 			if _, err := s.Server(context.Background(), &scriptedConn{input: bytes.NewReader(b)}); (err == nil) != open {
 				t.Errorf("node %d: got %v, want success %t", node, err, open)

@@ -73,11 +73,11 @@ func TestTransportStreams(t *testing.T) {
 	if _, err := out.Write([]byte("x")); err != nil {
 		t.Fatal(err)
 	}
-	in := <-b.StreamCh() // not before the peer has written
+	in := <-b.StreamCh() // delivered only after the peer has written
 	if _, err := io.ReadFull(in, make([]byte, 1)); err != nil {
 		t.Fatal(err)
 	}
-	cancel() // the call's context ends its connection
+	cancel() // cancelling the ticket's context closes its connection
 	if _, err := in.Read(make([]byte, 1)); err == nil {
 		t.Error("the connection outlived its ticket")
 	}
@@ -92,7 +92,7 @@ func TestTransportStreams(t *testing.T) {
 	if _, err := io.ReadFull(in, make([]byte, 1)); err != nil {
 		t.Fatal(err)
 	}
-	_ = b.Shutdown() // ends the connections of both sides
+	_ = b.Shutdown() // closes the connection for both sides
 	if _, err := in.Read(make([]byte, 1)); !errors.Is(err, net.ErrClosed) {
 		t.Errorf("read after Shutdown: got %v, want net.ErrClosed", err)
 	}
@@ -108,7 +108,7 @@ func TestTransportStreams(t *testing.T) {
 	}
 }
 
-// What a call waits for ends with the call, also when it is others' streams.
+// Cancelling a ticket's context stops its wait for memory that other streams hold.
 func TestCancellationStopsWaitForMemory(t *testing.T) {
 	a, b := testTransport(t), testTransport(t)
 	a.Memory.Acquire(t.Context(), nil, maxMemory)

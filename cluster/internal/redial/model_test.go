@@ -41,7 +41,7 @@ func (h *history) age() time.Duration {
 	return time.Since(h.Since)
 }
 
-// isBackingOff reports whether the target is within a pause that doubles with each consecutive answer.
+// isBackingOff reports whether the target is within its backoff, which doubles with each consecutive answer.
 func (h *history) isBackingOff(shortest, longest time.Duration) bool {
 	var pause time.Duration
 	for _, d := range h.dials {
@@ -82,7 +82,8 @@ func (h *history) priority(interval time.Duration) priority {
 	return routine
 }
 
-// wantsRoutineDial includes the failed seeds, which must not wait behind other failures.
+// wantsRoutineDial reports whether the target competes for routine dials. Failed seeds do, so that they do not wait
+// behind other failures.
 func (h *history) wantsRoutineDial(interval time.Duration) bool {
 	p := h.priority(interval)
 	return p == routine || p == failed && h.Seed
@@ -96,13 +97,14 @@ func (h *history) mayGetRoutineDial(interval time.Duration) bool {
 	return h.wantsRoutineDial(interval) && !h.isBackingOff(interval, longest)
 }
 
-// machine applies each action to a Set and to its model. Its cluster is so small that this node has every shared dial.
+// A machine applies each action to a Set and to its model. The cluster is so small that this node makes every dial
+// that members would share.
 type machine struct {
 	set     Set
 	cluster Cluster
 	model   map[netip.AddrPort]*history
 
-	nextRoutine time.Time // as the latest round has announced it; zero if it has not
+	nextRoutine time.Time // from the latest round's IdleDelay; zero if there was none
 }
 
 const addresses = 4
@@ -177,7 +179,6 @@ func (m *machine) retryForeign(*rapid.T) {
 
 func (m *machine) wait(t *rapid.T) { time.Sleep(anyAge.Draw(t, "pause")) }
 
-// awaitRoutineDial waits until the next routine dial is due.
 func (m *machine) awaitRoutineDial(*rapid.T) { time.Sleep(time.Until(m.nextRoutine)) }
 
 func (m *machine) where(matches func(*history) bool) []*history {

@@ -13,7 +13,7 @@ func addr(number int) netip.AddrPort {
 	return netip.AddrPortFrom(netip.AddrFrom4([4]byte{10, 0, byte(number >> 8), byte(number)}), 7946)
 }
 
-// departed returns count members that departed an hour ago, from address 1 on.
+// departed returns count members that departed an hour ago, with addresses numbered from 1.
 func departed(count int, failed bool) map[netip.AddrPort]Target {
 	targets := make(map[netip.AddrPort]Target)
 	for i := 1; i <= count; i++ {
@@ -65,7 +65,6 @@ func TestSeedsAndRestartsDoNotWaitBehindOldDepartures(t *testing.T) {
 	})
 }
 
-// change applies a change to each target.
 func change(targets map[netip.AddrPort]Target, apply func(*Target)) map[netip.AddrPort]Target {
 	for addr, target := range targets {
 		apply(&target)
@@ -135,7 +134,7 @@ func numbersOf(targets []Target) (numbers []int) {
 func TestTwoSeedsGoFirstAndTheOtherTargetsTakeTurns(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		targets := make(map[netip.AddrPort]Target)
-		for i := 1; i <= 6; i++ { // the first went missing last
+		for i := 1; i <= 6; i++ { // the first target is the most recently missing
 			targets[addr(i)] = Target{Addr: addr(i), Seed: i > 3, Since: time.Now().Add(-time.Duration(i) * time.Second)}
 		}
 		var s Set
@@ -153,7 +152,7 @@ func TestTwoSeedsGoFirstAndTheOtherTargetsTakeTurns(t *testing.T) {
 	})
 }
 
-// routineDials waits for count routine turns, and returns their dials.
+// routineDials runs count routine rounds, and returns their dials.
 func routineDials(s *Set, nodes, count int) (dials []Target) {
 	for range count + 1 { // the first round only chooses the phase
 		round := s.Next(Cluster{Nodes: nodes, Interval: 10 * time.Second})
@@ -181,7 +180,7 @@ func TestSeedsGetEveryOtherRoutineDial(t *testing.T) {
 					others = append(others, number)
 				}
 			}
-			// No result was recorded, so the same target remains first in line.
+			// No result was recorded, so the same target remains first in the queue.
 			if isShuffled := slices.Max(others) > 1; isShuffled != (nodes > 10) {
 				t.Errorf("%d nodes: got %v, want a random order only above 10 nodes", nodes, others)
 			}

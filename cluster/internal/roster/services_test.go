@@ -12,7 +12,8 @@ import (
 	"github.com/parley-mesh/parley/internal/testutil/fuzzing"
 )
 
-// A set follows a map through random changes, and its earlier versions stay as they were.
+// The test compares a set with a map through random changes, and checks that earlier versions of the set are
+// unchanged.
 func TestServices(t *testing.T) {
 	r := rand.New(rand.NewPCG(1, 1))
 	sets, models := []Services{{}}, []map[string]string{{}}

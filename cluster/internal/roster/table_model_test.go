@@ -16,7 +16,7 @@ type tableModel struct {
 	records  []*Record
 	replaced map[string][]uint64
 	goodbyes map[string]goodbye
-	held     map[string]uint64 // by memberlist
+	held     map[string]uint64 // the instances that memberlist holds
 }
 
 func (m *tableModel) where(matches func(*Record) bool) []*Record {
@@ -68,8 +68,9 @@ func (m *tableModel) put(r *Record) {
 	m.evict(true, m.maxLeaves)
 }
 
-// dropSuperseded drops the departed instances that are not current. This node's own stays. So does the newest one that
-// left while an older one still seems alive, unless this node's own is newer.
+// dropSuperseded drops the departed instances that are not current, with two exceptions. This node's own instance
+// stays. If the current instance is alive, the newest instance that outranks it and has left also stays, unless this
+// node's own instance ranks higher.
 func (m *tableModel) dropSuperseded(name string) {
 	instances := m.instances(name)
 	mayKeepOne := instances[0].Alive()

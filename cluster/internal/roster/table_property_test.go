@@ -13,7 +13,7 @@ import (
 	"github.com/parley-mesh/parley/internal/testutil/property"
 )
 
-// instanceNames has the name of each instance from 1 on. The first instance is this node's own.
+// instanceNames holds the name of each instance, numbered from 1. Instance 1 is this node's own.
 var instanceNames = []string{"a", "a", "b", "b", "b", "b", "b", "b", "c", "d", "e", "f"}
 
 var (

@@ -30,7 +30,7 @@ func TestParseHostPort(t *testing.T) {
 		{"::", "::", -1, ""},
 		{"[::]:7946", "::", 7946, ""},
 		{"0.0.0.0:7946", "0.0.0.0", 7946, ""},
-		{"::1:7946", "::1:7946", -1, ""}, // an address, whatever was meant
+		{"::1:7946", "::1:7946", -1, ""}, // a valid IPv6 address, even if a port was meant
 		{"10.0.0.1:70000", "", 0, "port number"},
 		{"10.0.0.1:http", "", 0, "port number"},
 		{"10.0.0.1:", "", 0, "port number"},
@@ -76,7 +76,7 @@ func FuzzParseHostPort(f *testing.F) {
 		if h.Port < -1 || h.Port > 65535 || h.ip.Zone() != "" {
 			t.Errorf("%q parsed to the invalid %+v", s, h)
 		}
-		if h.ip.IsValid() && h.Port >= 0 { // what it means can be written and read again
+		if h.ip.IsValid() && h.Port >= 0 { // checks the round trip
 			again, err := ParseHostPort(netip.AddrPortFrom(h.ip, uint16(h.Port)).String(), -1)
 			if err != nil || again.ip != h.ip || again.Port != h.Port {
 				t.Errorf("%q parsed to %+v, but the round trip gave %+v, %v", s, h, again, err)

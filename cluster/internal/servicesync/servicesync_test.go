@@ -24,7 +24,7 @@ func TestChangeLog(t *testing.T) {
 	}
 }
 
-// To an earlier release, a service that has moved to a URL of another protocol is withdrawn.
+// A node of an older release sees a service as withdrawn once the service has moved to a URL of another protocol.
 func TestAnswerToAnEarlierRelease(t *testing.T) {
 	const earlier = 7
 	kept := codec.Service{Name: "kept", Endpoint: "tls+tcp://[2001:db8:1111:2222:3333:4444:5555:6666]:41234"}
@@ -68,7 +68,7 @@ func FuzzAnswer(f *testing.F) {
 	f.Fuzz(func(t *testing.T, b []byte) {
 		var set roster.Services
 		var err error
-		// A service takes 32 bytes as it is parsed. The tree's nodes are half full, and grow by copying.
+		// A parsed service takes 32 bytes. The tree's nodes are half full, and grow by copying.
 		fuzzing.AllocsWithin(t, 8*32*codec.MaxServices+2*len(b), func() { set, _, err = (&Answer{Body: b}).Apply(owner) })
 		if err == nil && set.Revision < 9 || owner.Fetched.Len() != 100 {
 			t.Fatalf("got revision %d, %v; want an error or at least revision 9, and the owner's set unchanged", set.Revision, err)
