@@ -29,7 +29,7 @@ func TestLedgerCountsUpToTheFirstHole(t *testing.T) {
 	}
 }
 
-func TestLedgerTellsLateFromLostAndForgets(t *testing.T) {
+func TestLedgerDistinguishesLateFromLostAndForgetsOldOrigins(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		gone := func(uint64) bool { return false }
 		var ahead, behind ledger

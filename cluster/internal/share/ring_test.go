@@ -52,7 +52,7 @@ func TestTreeReachesEachPeerOnce(t *testing.T) {
 	}
 }
 
-func TestTreeEndsAndDoublesNothingWhenViewsDiffer(t *testing.T) {
+func TestTreeTerminatesWithoutDuplicatesWhenViewsDiffer(t *testing.T) {
 	rnd := testwait.Rand(t.Name())
 	all := make([]Peer, 300)
 	for i := range all {
@@ -71,7 +71,7 @@ func TestTreeEndsAndDoublesNothingWhenViewsDiffer(t *testing.T) {
 	}
 }
 
-func TestRestingWriterIsDrawnLast(t *testing.T) {
+func TestPowerSavingWriterIsChosenLast(t *testing.T) {
 	r := ring{{Name: "resting", Writes: true, Leaf: true, SavesPower: true}, {Name: "awake", Writes: true, Leaf: true}}
 	for range 50 {
 		if p, _ := r.anyWriter(); p.Name != "awake" {

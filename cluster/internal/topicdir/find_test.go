@@ -16,7 +16,7 @@ import (
 	"github.com/parley-mesh/parley/internal/wiring"
 )
 
-const patience = time.Second
+const searchTimeout = time.Second
 
 func sorted(names []string) []string { return slices.Sorted(slices.Values(names)) }
 
@@ -51,7 +51,7 @@ func TestMemberWaitsForEveryLiveHome(t *testing.T) {
 
 		var searches []*search
 		var limits []time.Duration
-		for _, asked := range rapid.SliceOfN(rapid.SampledFrom([]time.Duration{patience, 3 * patience, time.Hour}), 1, 3).Draw(t, "patience") {
+		for _, asked := range rapid.SliceOfN(rapid.SampledFrom([]time.Duration{searchTimeout, 3 * searchTimeout, time.Hour}), 1, 3).Draw(t, "patience") {
 			searches = append(searches, n.find(wiring.TopicQuery{Timeout: asked}))
 			limits = append(limits, min(asked, maxSearchTimeout))
 		}
@@ -75,7 +75,7 @@ func TestMemberWaitsForEveryLiveHome(t *testing.T) {
 			if len(lacking) == 0 {
 				want = 0
 			}
-			if !s.isDone() || s.took.Round(patience/10) != want || !slices.Equal(sorted(s.result.Missing), lacking) {
+			if !s.isDone() || s.took.Round(searchTimeout/10) != want || !slices.Equal(sorted(s.result.Missing), lacking) {
 				t.Fatalf("search %d got %+v, want it to lack %v after %v", i, *s, lacking, want)
 			}
 		}
@@ -87,8 +87,8 @@ func TestMemberWaitsForEveryLiveHome(t *testing.T) {
 	})
 }
 
-// TestClientTakesTheAnswerThatLacksLeast plays the homes of a leaf or an observer.
-func TestClientTakesTheAnswerThatLacksLeast(t *testing.T) {
+// TestClientUsesMostCompleteAnswer plays the homes of a leaf or an observer.
+func TestClientUsesMostCompleteAnswer(t *testing.T) {
 	names := []string{"home0", "home1", "home2"}
 	subset := rapid.SliceOfDistinct(rapid.SampledFrom(names), rapid.ID)
 	checkProperty(t, 200, func(t *rapid.T, net *network) {
@@ -98,7 +98,7 @@ func TestClientTakesTheAnswerThatLacksLeast(t *testing.T) {
 			n.store(newRecord(name, home))
 			net.dial(n, newRecord(name, home), wire.LevelFleet).roundTrip = time.Duration(i) * 50 * time.Millisecond
 		}
-		s := n.find(wiring.TopicQuery{Patterns: []string{"orders"}, Timeout: patience})
+		s := n.find(wiring.TopicQuery{Patterns: []string{"orders"}, Timeout: searchTimeout})
 
 		best := wiring.TopicResult{Missing: names, IsCutOff: true}
 		for _, l := range net.links {
@@ -117,7 +117,7 @@ func TestClientTakesTheAnswerThatLacksLeast(t *testing.T) {
 				t.Fatalf("the search is done: got %v, but the best answer lacks %v", s.isDone(), best.Missing)
 			}
 		}
-		limit := patience + answerTime + 400*time.Millisecond
+		limit := searchTimeout + answerTime + 400*time.Millisecond
 		time.Sleep(limit)
 		settle()
 		if !s.isDone() || len(s.result.Missing) != len(best.Missing) || s.result.IsCutOff != best.IsCutOff || len(best.Missing) > 0 && s.took != limit {
@@ -126,7 +126,7 @@ func TestClientTakesTheAnswerThatLacksLeast(t *testing.T) {
 	})
 }
 
-func TestSearchWithoutAnswerNamesWhatItLacks(t *testing.T) {
+func TestUnansweredSearchReportsMissingHomes(t *testing.T) {
 	tests := map[string]struct {
 		role    role
 		prepare func(*network, *node)
@@ -152,7 +152,7 @@ func TestSearchWithoutAnswerNamesWhatItLacks(t *testing.T) {
 			simulate(t, func(t *testing.T, net *network) {
 				n := net.add("self", tt.role)
 				tt.prepare(net, n)
-				if got := n.Find(t.Context(), wiring.TopicQuery{Timeout: patience}); !slices.Equal(got.Missing, tt.lacking) {
+				if got := n.Find(t.Context(), wiring.TopicQuery{Timeout: searchTimeout}); !slices.Equal(got.Missing, tt.lacking) {
 					t.Errorf("the result lacks %v, want %v", got.Missing, tt.lacking)
 				}
 			})
@@ -164,9 +164,9 @@ func TestCancelledSearchOfAMemberIsIncomplete(t *testing.T) {
 	simulate(t, func(t *testing.T, net *network) {
 		n := net.add("self", member)
 		n.store(newRecord("home", home))
-		ctx, cancel := context.WithTimeout(t.Context(), patience/2)
+		ctx, cancel := context.WithTimeout(t.Context(), searchTimeout/2)
 		defer cancel()
-		if got := n.Find(ctx, wiring.TopicQuery{Timeout: patience}); !got.IsCutOff || len(got.Missing) == 0 {
+		if got := n.Find(ctx, wiring.TopicQuery{Timeout: searchTimeout}); !got.IsCutOff || len(got.Missing) == 0 {
 			t.Errorf("got %+v, want an incomplete result", got)
 		}
 	})
@@ -206,13 +206,13 @@ func TestHomeWaitsForMembersThatCanDeclare(t *testing.T) {
 			lacking, hasOld = nil, true
 		}
 
-		own := h.find(wiring.TopicQuery{Timeout: patience})
-		s := asker.find(wiring.TopicQuery{Timeout: patience})
+		own := h.find(wiring.TopicQuery{Timeout: searchTimeout})
+		s := asker.find(wiring.TopicQuery{Timeout: searchTimeout})
 		net.drain()
 		if !own.isComplete() || s.isDone() != (len(lacking) == 0) {
 			t.Fatalf("got %+v for the home and %+v for the leaf; want only the leaf to wait, for %v", *own, *s, lacking)
 		}
-		time.Sleep(patience)
+		time.Sleep(searchTimeout)
 		net.drain()
 		time.Sleep(answerTime) // the leaf waits for a better answer
 		settle()
@@ -225,13 +225,13 @@ func TestHomeWaitsForMembersThatCanDeclare(t *testing.T) {
 	})
 }
 
-func TestDeclarationOfAMemberEndsTheWait(t *testing.T) {
+func TestMemberDeclarationCompletesWaitingSearch(t *testing.T) {
 	simulate(t, func(t *testing.T, net *network) {
 		h, asker, late := net.add("home", home), net.add("leaf", leaf), net.add("member", member)
 		net.introduce()
 		late.DeclareTopics([]string{"orders"}, 0)
 		net.connect(asker, h)
-		s := asker.find(wiring.TopicQuery{Patterns: []string{"orders"}, Timeout: patience})
+		s := asker.find(wiring.TopicQuery{Patterns: []string{"orders"}, Timeout: searchTimeout})
 		net.drain()
 		net.connect(late, h)
 		net.drain()
@@ -275,7 +275,7 @@ func TestRestartedHomeWaitsForFormerSubscribers(t *testing.T) {
 		}
 		number := rapid.IntRange(0, len(queries)-1).Draw(t, "query")
 		query := queries[number]
-		query.Timeout = patience
+		query.Timeout = searchTimeout
 		waits := number == 0 && kind == leaf && hadSubscribed && (event == "nothing" || event == "is listed")
 		if got := h.Find(t.Context(), query); slices.Contains(got.Missing, "home") != waits {
 			t.Fatalf("the result lacks %v; want the home to be named: %v", got.Missing, waits)
@@ -287,7 +287,7 @@ func TestClientLimitsWhatAHomeCanMakeItStore(t *testing.T) {
 	simulate(t, func(t *testing.T, net *network) {
 		n := net.add("self", leaf)
 		l := net.dial(n, newRecord("home", home), wire.LevelFleet)
-		n.find(wiring.TopicQuery{Timeout: patience})
+		n.find(wiring.TopicQuery{Timeout: searchTimeout})
 		number := parseAll(t, l.up, wire.FrameFind, wire.ParseFind)[0].Number
 		for _, kind := range []byte{wire.FrameSubscribers, wire.FrameFindResult} {
 			var stored int

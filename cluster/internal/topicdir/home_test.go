@@ -33,7 +33,7 @@ func TestAnswerFollowsAllSubscribersAtAnySize(t *testing.T) {
 			addLeaves(net, h, count, "orders")
 			asker.DeclareTopics([]string{"orders"}, 0)
 			l := net.connect(asker, h)
-			s := asker.find(wiring.TopicQuery{Patterns: []string{"orders"}, Timeout: patience})
+			s := asker.find(wiring.TopicQuery{Patterns: []string{"orders"}, Timeout: searchTimeout})
 			for l.deliverUp() {
 			}
 			for !s.isDone() && (l.write() > 0 || l.deliverDown()) {
@@ -54,7 +54,7 @@ func TestBarrierFollowsTheMemberListAndAllDeclarations(t *testing.T) {
 		net.introduce()
 		addLeaves(net, h, leaves, topic)
 		l := net.connect(m, h)
-		s := m.find(wiring.TopicQuery{Patterns: []string{topic}, Timeout: patience})
+		s := m.find(wiring.TopicQuery{Patterns: []string{topic}, Timeout: searchTimeout})
 		l.isBehind = true
 		net.drain()
 		if s.isDone() {
@@ -138,7 +138,7 @@ func TestOldLeafIsKnownEverywhere(t *testing.T) {
 			if view := asker.currentView(); view.HasOldNodes {
 				t.Errorf("the view before a search is %+v, want no old nodes yet", view)
 			}
-			s := asker.find(wiring.TopicQuery{Undeclared: true, Timeout: patience})
+			s := asker.find(wiring.TopicQuery{Undeclared: true, Timeout: searchTimeout})
 			net.drain()
 			if view := asker.currentView(); !s.isComplete() || !view.HasOldNodes || view.HasOldMembers || !slices.Equal(namesOf(s.result.Publishers), []string{"old"}) {
 				t.Errorf("got the view %+v and the result %+v, want the old leaf in both", view, s.result)
@@ -165,8 +165,8 @@ func TestLeavesLearnOfOldMembersWithoutASearch(t *testing.T) {
 	})
 }
 
-// TestOnlyNewObserversHearOfFailedSubscribers checks that an observer gets no subscriber that its member list would lack.
-func TestOnlyNewObserversHearOfFailedSubscribers(t *testing.T) {
+// TestOnlyNewObserversReceiveFailedSubscribers checks that an observer gets no subscriber that its member list would lack.
+func TestOnlyNewObserversReceiveFailedSubscribers(t *testing.T) {
 	for level, want := range map[byte][]string{
 		wire.LevelFleet: {"alive", "connected", "home"},
 		wire.LevelDown:  {"alive", "connected", "failed", "home"},

@@ -47,7 +47,7 @@ type user struct {
 	pastTopics   []string
 
 	subscribing, publishing *search                         // those of the latest changes
-	toldByEnd               map[wiring.TopicInstance]uint64 // the known subscribers when publishing ended
+	knownAtFinish           map[wiring.TopicInstance]uint64 // the known subscribers when publishing ended
 	versions                map[wiring.TopicInstance]uint64 // of the stored declarations
 }
 
@@ -100,7 +100,7 @@ func (f *fleet) publish(t *rapid.T) {
 		lease = observerLease
 	}
 	u.DeclareTopics(slices.Clone(u.topics), lease)
-	u.publishing, u.toldByEnd = u.find(wiring.TopicQuery{Timeout: maxSearchTimeout}), nil
+	u.publishing, u.knownAtFinish = u.find(wiring.TopicQuery{Timeout: maxSearchTimeout}), nil
 }
 
 // deliver moves frames on the links of a random subset, so that the others fall behind.
@@ -147,8 +147,8 @@ func (f *fleet) pairs(visit func(subscriber, publisher *user)) {
 // check verifies what must hold at every moment.
 func (f *fleet) check(t *rapid.T) {
 	for _, u := range f.users {
-		if u.publishing != nil && u.publishing.isDone() && u.toldByEnd == nil {
-			u.toldByEnd = u.knownSubscribers()
+		if u.publishing != nil && u.publishing.isDone() && u.knownAtFinish == nil {
+			u.knownAtFinish = u.knownSubscribers()
 		}
 		for _, other := range f.users {
 			if stored := u.stored(other.self); stored != nil {
@@ -166,7 +166,7 @@ func (f *fleet) check(t *rapid.T) {
 		}
 		result := s.subscribing.result
 		isFound := slices.Contains(result.Publishers, p.self) || p.role == observer && result.Lease == observerLease
-		if !isFound && p.toldByEnd[s.self] < needed {
+		if !isFound && p.knownAtFinish[s.self] < needed {
 			t.Fatalf("the searches of subscriber %s and publisher %s are complete, but neither found the other", s.self.Name, p.self.Name)
 		}
 	})

@@ -175,8 +175,8 @@ func (n *node) store(r *roster.Record) {
 
 // knownSubscribers returns all the subscribers that TakeUpdates has reported so far, with their highest revisions.
 func (n *node) knownSubscribers() map[wiring.TopicInstance]uint64 {
-	news, _ := n.TakeUpdates()
-	for i, revision := range news.Subscribers {
+	updates, _ := n.TakeUpdates()
+	for i, revision := range updates.Subscribers {
 		n.subscribers[i] = max(n.subscribers[i], revision)
 	}
 	return maps.Clone(n.subscribers)

@@ -43,7 +43,7 @@ func TestMemberKeepsTheLatestDeclarationOfEachListedLeaf(t *testing.T) {
 		for range 20 {
 			p := peers[rapid.IntRange(0, 1).Draw(t, "leaf")]
 			i, before, changes := instanceOf(p.record), *p, n.PatternChanges()
-			mustTell := false
+			wantReported := false
 			switch event := rapid.SampledFrom([]string{"declares", "fails", "returns", "is opaque", "is revoked", "restarts"}).Draw(t, "event"); event {
 			case "declares":
 				version := rapid.Uint64Range(1, 6).Draw(t, "version")
@@ -54,22 +54,22 @@ func TestMemberKeepsTheLatestDeclarationOfEachListedLeaf(t *testing.T) {
 				l.toClient(wire.FrameDeclare, declaration.Append(nil))
 				if p.isOpaque = false; p.declaration == nil || p.declaration.Version < version {
 					p.declaration = &declaration
-					mustTell = p.subscribes() && (before.declaration == nil || before.declaration.Revision != declaration.Revision)
+					wantReported = p.subscribes() && (before.declaration == nil || before.declaration.Revision != declaration.Revision)
 				}
-				if isChanged := n.PatternChanges() != changes; isChanged != mustTell {
-					t.Fatalf("PatternChanges changed: got %v, want %v", isChanged, mustTell)
+				if isChanged := n.PatternChanges() != changes; isChanged != wantReported {
+					t.Fatalf("PatternChanges changed: got %v, want %v", isChanged, wantReported)
 				}
 			case "is opaque":
 				l.toClient(wire.FrameDeclare, wire.Declaration{Node: i, IsOpaque: true}.Append(nil))
 				p.isOpaque = true
-				mustTell = p.subscribes() && !before.isOpaque
+				wantReported = p.subscribes() && !before.isOpaque
 			case "fails":
 				p.record = p.record.With(roster.Failed)
 				n.store(p.record)
 			case "returns":
 				p.record = p.record.With(roster.Alive)
 				n.store(p.record)
-				mustTell = p.subscribes() && !before.record.Alive()
+				wantReported = p.subscribes() && !before.record.Alive()
 			case "is revoked":
 				*p = peer{record: p.record.With(roster.Failed)}
 				p.record.CertificateErr = errors.New("revoked")
@@ -82,9 +82,9 @@ func TestMemberKeepsTheLatestDeclarationOfEachListedLeaf(t *testing.T) {
 				n.store(p.record)
 			}
 
-			news, _ := n.TakeUpdates()
-			if _, isTold := news.Subscribers[i]; isTold != mustTell {
-				t.Fatalf("the publisher was told of the leaf: got %v, want %v", isTold, mustTell)
+			updates, _ := n.TakeUpdates()
+			if _, isReported := updates.Subscribers[i]; isReported != wantReported {
+				t.Fatalf("the publisher was told of the leaf: got %v, want %v", isReported, wantReported)
 			}
 			if got, want := n.stored(i), p.declaration; (got == nil) != (want == nil) || got != nil && got.Version != want.Version {
 				t.Fatalf("got the declaration %+v, want %+v", got, want)
@@ -100,8 +100,8 @@ func TestMemberKeepsTheLatestDeclarationOfEachListedLeaf(t *testing.T) {
 	})
 }
 
-// TestHomeSpeaksOnlyForItsLeavesAndForObservers tries every combination of record, declaration and recipient.
-func TestHomeSpeaksOnlyForItsLeavesAndForObservers(t *testing.T) {
+// TestHomeMayForwardDeclarationsOnlyOfItsLeavesAndObservers tries every combination of record, declaration and recipient.
+func TestHomeMayForwardDeclarationsOnlyOfItsLeavesAndObservers(t *testing.T) {
 	for _, subject := range []string{"unknown", "observer", "member", "listed leaf", "vouched leaf", "foreign leaf", "departed leaf"} {
 		for flags := range 32 {
 			hasLease, hasPatterns, isOpaque, isConnected, isClient := flags&1 != 0, flags&2 != 0, flags&4 != 0, flags&8 != 0, flags&16 != 0
