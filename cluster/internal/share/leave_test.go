@@ -27,7 +27,7 @@ func TestDrainOfAnEqualStateNeedsNoConnection(t *testing.T) {
 		dials := c.network.Counts().Dials
 		c.wantErr("Drain", a.sharer.Drain(c.within(time.Minute)), nil)
 		if more := c.network.Counts().Dials - dials; more != 0 {
-			c.Errorf("%d connections", more)
+			c.Errorf("got %d new connections, want 0", more)
 		}
 	})
 }

@@ -23,7 +23,7 @@ func TestLedgerCountsUpToTheFirstHole(t *testing.T) {
 				has[i] = true
 			}
 			if got, want := l.origins[1].have, slices.Index(has[:], false); got != uint64(want) {
-				t.Fatalf("seed %d: it counts %d, want %d", seed, got, want)
+				t.Fatalf("seed %d: got have %d, want %d", seed, got, want)
 			}
 		}
 	}
@@ -45,18 +45,18 @@ func TestLedgerDistinguishesLateFromLostAndForgetsOldOrigins(t *testing.T) {
 		time.Sleep(lateTime)
 		behind.add(1, wire.Numbers{From: 2, To: 9})
 		if !behind.hasLost(ahead.sample(gone)) {
-			t.Error("a hole does not count")
+			t.Error("a gap does not count as a loss")
 		}
 		behind.adopt(ahead.all())
 		if behind.hasLost(ahead.sample(gone)) {
-			t.Error("a fetch leaves the hole")
+			t.Error("the gap remains after a fetch")
 		}
 		for origin := range uint64(3 * maxGone) {
 			time.Sleep(time.Minute)
 			ahead.add(2+origin, wire.Numbers{To: 1})
 			behind.add(2+origin, wire.Numbers{To: 1})
 			if ahead.hasLost(behind.sample(gone)) || behind.hasLost(ahead.sample(gone)) || len(ahead.all()) > maxGone {
-				t.Fatalf("after %d origins, a forgotten one counts as lost, or %d are kept", origin, len(ahead.all()))
+				t.Fatalf("after %d origins: a forgotten origin counts as lost, or too many (%d) are kept", origin, len(ahead.all()))
 			}
 		}
 	})

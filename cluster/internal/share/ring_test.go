@@ -43,11 +43,11 @@ func TestTreeReachesEachPeerOnce(t *testing.T) {
 		got, steps, widest := spreadOver(all, func(uint64) ring { return whole })
 		for _, p := range all[1:] {
 			if got[p.Instance] != 1 {
-				t.Fatalf("%+v: %x got the change %d times", c, p.Instance, got[p.Instance])
+				t.Fatalf("%+v: %x got the change %d times, want 1", c, p.Instance, got[p.Instance])
 			}
 		}
 		if len(got) != c.nodes-1 || steps > c.steps || c.writing == 1 && widest > fanout {
-			t.Errorf("%+v: %d got it, in %d steps, and one sent it to %d", c, len(got), steps, widest)
+			t.Errorf("%+v: reached %d peers in %d steps with fanout %d, want all peers within the limits", c, len(got), steps, widest)
 		}
 	}
 }
@@ -63,11 +63,11 @@ func TestTreeTerminatesWithoutDuplicatesWhenViewsDiffer(t *testing.T) {
 	})
 	for instance, times := range got {
 		if times > 1 {
-			t.Errorf("%x got the change %d times", instance, times)
+			t.Errorf("%x got the change %d times, want at most 1", instance, times)
 		}
 	}
 	if len(got) < len(all)*3/4 {
-		t.Errorf("only %d of %d got the change", len(got), len(all))
+		t.Errorf("only %d of %d peers got the change, want at least three quarters", len(got), len(all))
 	}
 }
 
@@ -75,7 +75,7 @@ func TestPowerSavingWriterIsChosenLast(t *testing.T) {
 	r := ring{{Name: "resting", Writes: true, Leaf: true, SavesPower: true}, {Name: "awake", Writes: true, Leaf: true}}
 	for range 50 {
 		if p, _ := r.anyWriter(); p.Name != "awake" {
-			t.Fatalf("drew %q", p.Name)
+			t.Fatalf("anyWriter chose %q, want awake", p.Name)
 		}
 	}
 }

@@ -25,7 +25,7 @@ func TestChangeReachesEachNodeOnceAndLeavesNothingBehind(t *testing.T) {
 		sleep(idleTime)
 		for _, n := range nodes {
 			if f := n.sharer.Stats(); f.Sent+f.Received != 1 || f.Links != 0 || f.QueuedBytes != 0 || f.Dropped != 0 {
-				c.Errorf("%s: %+v", n.id.Name, f)
+				c.Errorf("%s: got %+v, want one change and no links, queued bytes or drops", n.id.Name, f)
 			}
 		}
 	})
@@ -119,7 +119,7 @@ func TestOverloadDropsChangesWhichAreFetchedLater(t *testing.T) {
 				sleep(10 * time.Millisecond)
 			}
 			if from, to := a.sharer.Stats(), b.sharer.Stats(); from.QueuedBytes > limit || from.Dropped+to.Dropped == 0 {
-				c.Errorf("%s: sender %+v, receiver %+v", name, from, to)
+				c.Errorf("%s: got sender %+v and receiver %+v, want a bounded queue and some drops", name, from, to)
 			}
 			end()
 			sleep(15 * time.Second)
@@ -133,14 +133,14 @@ func TestRejectedWritesAreNotSent(t *testing.T) {
 		a, _ := c.startPair()
 		c.wantErr("invalid change", a.shared.Send([]byte("invalid")), errInvalidWord)
 		if err := a.shared.Send(make([]byte, MaxState+1)); !errors.As(err, new(*codec.LimitError)) {
-			c.Errorf("oversized change: %v", err)
+			c.Errorf("oversized change: got %v, want a LimitError", err)
 		}
 		c.set(&a.reader, true)
 		c.wantErr("reader", a.shared.Send([]byte("a")), ErrMayNotWrite)
 		a.shared.Close()
 		c.wantErr("closed state", a.shared.Send([]byte("a")), ErrClosed)
 		if sent := a.sharer.Stats().Sent; sent != 0 {
-			c.Errorf("%d changes were sent", sent)
+			c.Errorf("%d changes were sent, want 0", sent)
 		}
 	})
 }

@@ -51,14 +51,14 @@ func TestMemberWaitsForEveryLiveHome(t *testing.T) {
 
 		var searches []*search
 		var limits []time.Duration
-		for _, asked := range rapid.SliceOfN(rapid.SampledFrom([]time.Duration{searchTimeout, 3 * searchTimeout, time.Hour}), 1, 3).Draw(t, "patience") {
+		for _, asked := range rapid.SliceOfN(rapid.SampledFrom([]time.Duration{searchTimeout, 3 * searchTimeout, time.Hour}), 1, 3).Draw(t, "timeouts") {
 			searches = append(searches, n.find(wiring.TopicQuery{Timeout: asked}))
 			limits = append(limits, min(asked, maxSearchTimeout))
 		}
 		// The first search has its own barrier, and the others share the second.
 		for round := range min(2, len(searches)) {
 			if len(responsive) > 0 && searches[round].isDone() {
-				t.Fatalf("search %d ended before its barrier was returned", round)
+				t.Fatalf("search %d finished before its barrier was returned", round)
 			}
 			for _, l := range responsive {
 				barriers := parseAll(t, l.up, wire.FrameBarrier, wire.ParseBarrier)
@@ -76,7 +76,7 @@ func TestMemberWaitsForEveryLiveHome(t *testing.T) {
 				want = 0
 			}
 			if !s.isDone() || s.took.Round(searchTimeout/10) != want || !slices.Equal(sorted(s.result.Missing), lacking) {
-				t.Fatalf("search %d got %+v, want it to lack %v after %v", i, *s, lacking, want)
+				t.Fatalf("search %d: got %+v, want Missing %v after %v", i, *s, lacking, want)
 			}
 		}
 		for _, l := range net.links {
@@ -106,7 +106,7 @@ func TestClientUsesMostCompleteAnswer(t *testing.T) {
 			if len(finds) != 1 || l.up[0].kind != wire.FrameDeclare || l.checks != 1 {
 				t.Fatalf("a home got the frames %v and %d checks, want a declaration, one search and one check", l.up, l.checks)
 			}
-			answer := wire.FindResult{Number: finds[0].Number, Included: subset.Draw(t, "heard"), IsLast: rapid.Bool().Draw(t, "is whole")}
+			answer := wire.FindResult{Number: finds[0].Number, Included: subset.Draw(t, "included"), IsLast: rapid.Bool().Draw(t, "is whole")}
 			missing := slices.DeleteFunc(slices.Clone(names), func(name string) bool { return slices.Contains(answer.Included, name) })
 			answer.Missing = missing[:rapid.IntRange(0, len(missing)).Draw(t, "known to be lacking")]
 			l.toClient(wire.FrameFindResult, answer.Append(nil))
@@ -114,7 +114,7 @@ func TestClientUsesMostCompleteAnswer(t *testing.T) {
 				best = wiring.TopicResult{Missing: missing}
 			}
 			if s.isDone() != (len(best.Missing) == 0) {
-				t.Fatalf("the search is done: got %v, but the best answer lacks %v", s.isDone(), best.Missing)
+				t.Fatalf("got done %v, but the best answer is missing %v", s.isDone(), best.Missing)
 			}
 		}
 		limit := searchTimeout + answerTime + 400*time.Millisecond
@@ -153,7 +153,7 @@ func TestUnansweredSearchReportsMissingHomes(t *testing.T) {
 				n := net.add("self", tt.role)
 				tt.prepare(net, n)
 				if got := n.Find(t.Context(), wiring.TopicQuery{Timeout: searchTimeout}); !slices.Equal(got.Missing, tt.lacking) {
-					t.Errorf("the result lacks %v, want %v", got.Missing, tt.lacking)
+					t.Errorf("got Missing %v, want %v", got.Missing, tt.lacking)
 				}
 			})
 		})
@@ -217,7 +217,7 @@ func TestHomeWaitsForMembersThatCanDeclare(t *testing.T) {
 		time.Sleep(answerTime) // the leaf waits for a better answer
 		settle()
 		if !s.isDone() || s.result.IsCutOff || !slices.Equal(sorted(s.result.Missing), lacking) {
-			t.Fatalf("got %+v, want an answer that lacks %v", *s, lacking)
+			t.Fatalf("got %+v, want an answer with Missing %v", *s, lacking)
 		}
 		if view := asker.currentView(); view.HasOldMembers != hasOld || view.HasOldNodes != hasOld {
 			t.Fatalf("the leaf's view is %+v, want old members: %v", view, hasOld)
@@ -278,7 +278,7 @@ func TestRestartedHomeWaitsForFormerSubscribers(t *testing.T) {
 		query.Timeout = searchTimeout
 		waits := number == 0 && kind == leaf && hadSubscribed && (event == "nothing" || event == "is listed")
 		if got := h.Find(t.Context(), query); slices.Contains(got.Missing, "home") != waits {
-			t.Fatalf("the result lacks %v; want the home to be named: %v", got.Missing, waits)
+			t.Fatalf("got Missing %v, want the home listed: %v", got.Missing, waits)
 		}
 	})
 }
@@ -336,7 +336,7 @@ func TestSearchReturnsOnlyNodesThatCanBeContacted(t *testing.T) {
 				want := state == "alive" || level == wire.LevelFleet && (state == "failed" || state == "unlisted but connected")
 				got := h.Find(t.Context(), wiring.TopicQuery{Patterns: []string{"orders"}, Undeclared: true})
 				if isFound := len(got.Publishers) > 0; isFound != want {
-					t.Errorf("a leaf of level %d that is %s was found: got %v, want %v", level, state, isFound, want)
+					t.Errorf("leaf of level %d that is %s: got found %v, want %v", level, state, isFound, want)
 				}
 			})
 		}

@@ -67,7 +67,7 @@ func TestBarrierFollowsTheMemberListAndAllDeclarations(t *testing.T) {
 		}
 		net.drain()
 		if !s.isComplete() || len(s.result.Publishers) != leaves {
-			t.Errorf("got %d publishers, and the result lacks %v; want all %d", len(s.result.Publishers), s.result.Missing, leaves)
+			t.Errorf("got %d publishers and Missing %v, want all %d", len(s.result.Publishers), s.result.Missing, leaves)
 		}
 	})
 }
@@ -159,7 +159,7 @@ func TestLeavesLearnOfOldMembersWithoutASearch(t *testing.T) {
 			h.store(r)
 			net.drain()
 			if got := l.currentView().HasOldMembers; got != r.Alive() {
-				t.Errorf("with an old member that is %s, HasOldMembers is %v", r.Status, got)
+				t.Errorf("old member is %s: got HasOldMembers %v, want %v", r.Status, got, r.Alive())
 			}
 		}
 	})

@@ -183,7 +183,7 @@ func (f *fleet) checkConverged(t *rapid.T) {
 		known := u.knownSubscribers()
 		for _, other := range f.users {
 			if _, isKnown := known[other.self]; isKnown && (other == u || neededRevision(other.pastPatterns, u.pastTopics) == 0) {
-				t.Fatalf("%s was told of subscriber %s, which never matched", u.self.Name, other.self.Name)
+				t.Fatalf("%s learned of subscriber %s, which never matched", u.self.Name, other.self.Name)
 			}
 			if got, want := u.Covers(other.self), other.role == leaf && (u.role == home || u.role == member); u != other && got != want {
 				t.Fatalf("%s covers %s: got %v, want %v", u.self.Name, other.self.Name, got, want)

@@ -84,7 +84,7 @@ func TestMemberKeepsTheLatestDeclarationOfEachListedLeaf(t *testing.T) {
 
 			updates, _ := n.TakeUpdates()
 			if _, isReported := updates.Subscribers[i]; isReported != wantReported {
-				t.Fatalf("the publisher was told of the leaf: got %v, want %v", isReported, wantReported)
+				t.Fatalf("got leaf reported to the publisher %v, want %v", isReported, wantReported)
 			}
 			if got, want := n.stored(i), p.declaration; (got == nil) != (want == nil) || got != nil && got.Version != want.Version {
 				t.Fatalf("got the declaration %+v, want %+v", got, want)

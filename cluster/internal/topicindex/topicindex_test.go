@@ -55,10 +55,10 @@ func TestSearchesAgreeWithComparingAllPairs(t *testing.T) {
 			}
 		}
 		if got := x.Publishers([]string{p}); !maps.Equal(got, publishers) {
-			t.Fatalf("publishers of %q: %v, want %v", p, got, publishers)
+			t.Fatalf("publishers of %q: got %v, want %v", p, got, publishers)
 		}
 		if got := x.Subscribers([]string{topic}); !maps.Equal(got, subscribers) {
-			t.Fatalf("subscribers of %q: %v, want %v", topic, got, subscribers)
+			t.Fatalf("subscribers of %q: got %v, want %v", topic, got, subscribers)
 		}
 	}
 }
@@ -69,7 +69,7 @@ func TestPutReportsChanges(t *testing.T) {
 	patterns, topics := x.Put(&wire.Declaration{Patterns: map[string]uint64{"again": 4, "same": 2, "added": 5}, Topics: []string{"b", "c"}})
 	slices.Sort(patterns)
 	if got := fmt.Sprint(patterns, topics); got != "[added again removed] [c]" {
-		t.Error(got)
+		t.Errorf("got changes %s, want [added again removed] [c]", got)
 	}
 }
 
