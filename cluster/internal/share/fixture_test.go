@@ -23,7 +23,7 @@ import (
 	"github.com/parley-mesh/parley/internal/testutil/simnet"
 )
 
-// wordSet is a State: a set of words that only grows. It rejects the word "invalid".
+// A wordSet is a State that holds a grow-only set of words. It rejects the word "invalid".
 type wordSet struct {
 	words   sync.Map
 	blocked await.Mutex // while a test holds it, Merge waits
@@ -52,17 +52,17 @@ func (s *wordSet) Snapshot() []byte {
 	return []byte(strings.Join(words, " "))
 }
 
-// testCluster is a set of Sharers on a simulated network. They share one member list.
+// A testCluster is a set of Sharers on a simulated network. They share one member list.
 type testCluster struct {
 	*testing.T
 	network   *simnet.Network
 	instances uint64
 	nodes     sync.Map // of *testNode, by instance
 	changed   await.Notifier
-	noPackets atomic.Bool // packets are lost, so no repair hides a lost change
+	noPackets atomic.Bool // drops all packets, so that no repair hides a lost change
 }
 
-// testNode is the Cluster of one Sharer.
+// A testNode implements Cluster for one Sharer.
 type testNode struct {
 	cluster *testCluster
 	id      wire.Instance
@@ -74,7 +74,7 @@ type testNode struct {
 	leaf, joining atomic.Bool
 	isolated      atomic.Bool // dials and packets fail in both directions
 	reader        atomic.Bool // the policy does not let it write
-	denied        atomic.Bool // the same, but only on connections; the member list still shows it as a writer
+	denied        atomic.Bool // like reader, but only on connections; the member list still shows a writer
 	revoked       atomic.Bool
 }
 
@@ -110,7 +110,7 @@ func (c *testCluster) wantState(want string, nodes ...*testNode) {
 	}
 }
 
-// set changes a property of a node that the member list shows.
+// set changes a node property that appears in the member list, and notifies the Sharers.
 func (c *testCluster) set(property *atomic.Bool, value bool) {
 	property.Store(value)
 	c.changed.Notify()

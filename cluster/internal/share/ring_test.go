@@ -8,8 +8,8 @@ import (
 	"github.com/parley-mesh/parley/internal/testutil/testwait"
 )
 
-// spreadOver follows a change from the first peer, and returns how often each gets it, and the most steps and hops.
-// view returns the ring as an instance sees it.
+// spreadOver traces a change from the first peer. It returns how many times each peer receives it, the depth of the
+// tree and its largest fanout. view returns the ring as an instance sees it.
 func spreadOver(all []Peer, view func(instance uint64) ring) (got map[uint64]int, steps, widest int) {
 	got = make(map[uint64]int)
 	var cover func(a arc, step int)

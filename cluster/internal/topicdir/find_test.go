@@ -20,8 +20,8 @@ const searchTimeout = time.Second
 
 func sorted(names []string) []string { return slices.Sorted(slices.Values(names)) }
 
-// TestMemberWaitsForEveryLiveHome checks that a search ends as soon as all homes have passed its barrier, and otherwise
-// at its deadline, with the names of the others.
+// A search finishes as soon as all homes have returned its barrier. Otherwise it finishes at its deadline and reports
+// the missing homes.
 func TestMemberWaitsForEveryLiveHome(t *testing.T) {
 	states := []string{"responsive", "silent", "unconnected", "old and listed", "old and unlisted", "failed", "no home"}
 	checkProperty(t, 100, func(t *rapid.T, net *network) {
@@ -65,7 +65,7 @@ func TestMemberWaitsForEveryLiveHome(t *testing.T) {
 				if len(barriers) != round+1 {
 					t.Fatalf("a home got %d barriers, want %d", len(barriers), round+1)
 				}
-				l.toClient(wire.FrameBarrier, (barriers[round] + 100).Append(nil)) // a home cannot pass future barriers
+				l.toClient(wire.FrameBarrier, (barriers[round] + 100).Append(nil)) // a home cannot acknowledge future barriers
 			}
 		}
 		time.Sleep(maxSearchTimeout)
@@ -87,7 +87,7 @@ func TestMemberWaitsForEveryLiveHome(t *testing.T) {
 	})
 }
 
-// TestClientUsesMostCompleteAnswer plays the homes of a leaf or an observer.
+// The test acts as the homes of a leaf or an observer.
 func TestClientUsesMostCompleteAnswer(t *testing.T) {
 	names := []string{"home0", "home1", "home2"}
 	subset := rapid.SliceOfDistinct(rapid.SampledFrom(names), rapid.ID)
@@ -172,7 +172,7 @@ func TestCancelledSearchOfAMemberIsIncomplete(t *testing.T) {
 	})
 }
 
-// TestHomeWaitsForMembersThatCanDeclare checks which members delay a leaf's search, and for how long.
+// The test checks which members delay a leaf's search, and for how long.
 func TestHomeWaitsForMembersThatCanDeclare(t *testing.T) {
 	states := []string{"declared", "undeclared", "failed", "too old to declare", "connected with an old level"}
 	ages := rapid.SampledFrom([]time.Duration{0, declareTime / 2, declareTime})
@@ -241,7 +241,7 @@ func TestMemberDeclarationCompletesWaitingSearch(t *testing.T) {
 	})
 }
 
-// TestRestartedHomeWaitsForFormerSubscribers checks that only publishers wait, and only for a leaf that had subscribed.
+// Only publishers wait, and only for a leaf that had subscribed.
 func TestRestartedHomeWaitsForFormerSubscribers(t *testing.T) {
 	queries := []wiring.TopicQuery{{}, {Patterns: []string{"orders"}}, {Undeclared: true}}
 	events := []string{"nothing", "is listed", "declares", "connects with an old level", "fails", "stays away"}
@@ -314,7 +314,6 @@ func TestClientLimitsWhatAHomeCanMakeItStore(t *testing.T) {
 	})
 }
 
-// TestSearchReturnsOnlyNodesThatCanBeContacted checks each state of a publishing leaf.
 func TestSearchReturnsOnlyNodesThatCanBeContacted(t *testing.T) {
 	for _, level := range []byte{wire.LevelBase, wire.LevelFleet} {
 		for _, state := range []string{"alive", "failed", "forgotten", "unlisted", "unlisted but connected"} {

@@ -111,7 +111,7 @@ func TestClientCanDeclareOnlyItself(t *testing.T) {
 	})
 }
 
-// TestOldLeafIsKnownEverywhere checks that a leaf which cannot declare counts as a possible publisher and subscriber.
+// A leaf that is too old to declare counts as a possible publisher and subscriber.
 func TestOldLeafIsKnownEverywhere(t *testing.T) {
 	for _, isLinkedFirst := range []bool{true, false} {
 		simulate(t, func(t *testing.T, net *network) {
@@ -165,7 +165,7 @@ func TestLeavesLearnOfOldMembersWithoutASearch(t *testing.T) {
 	})
 }
 
-// TestOnlyNewObserversReceiveFailedSubscribers checks that an observer gets no subscriber that its member list would lack.
+// An observer must not receive a subscriber that is absent from its member list.
 func TestOnlyNewObserversReceiveFailedSubscribers(t *testing.T) {
 	for level, want := range map[byte][]string{
 		wire.LevelFleet: {"alive", "connected", "home"},

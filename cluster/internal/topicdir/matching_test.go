@@ -34,7 +34,7 @@ func neededRevision(patterns map[string]uint64, topics []string) (highest uint64
 	return highest
 }
 
-// user drives a node as package pubsub does: it declares a change, and then searches.
+// A user drives a node as package pubsub does: it declares a change, and then searches.
 type user struct {
 	*node
 	role role
@@ -46,12 +46,12 @@ type user struct {
 	pastPatterns map[string]uint64
 	pastTopics   []string
 
-	subscribing, publishing *search                         // those of the latest changes
-	knownAtFinish           map[wiring.TopicInstance]uint64 // the known subscribers when publishing ended
+	subscribing, publishing *search                         // the searches of the latest changes
+	knownAtFinish           map[wiring.TopicInstance]uint64 // the known subscribers when the publishing search finished
 	versions                map[wiring.TopicInstance]uint64 // of the stored declarations
 }
 
-// fleet is the model: it knows what each user has declared.
+// A fleet is the model, which records what each user has declared.
 type fleet struct {
 	*network
 	users []*user
@@ -219,7 +219,7 @@ func namesOf(instances []wiring.TopicInstance) (names []string) {
 	return names
 }
 
-// TestPublishersAndSubscribersFindEachOther interleaves declarations, searches, frames and reconnections.
+// The test interleaves declarations, searches, frames and reconnections.
 func TestPublishersAndSubscribersFindEachOther(t *testing.T) {
 	checkProperty(t, 300, func(t *rapid.T, net *network) {
 		f := newFleet(t, net)

@@ -71,7 +71,7 @@ const (
 	leafObserver role = "leaf observer"
 )
 
-// instanceID is an ID of a release that can declare.
+// instanceID is an instance ID that marks a release that can declare.
 var instanceID = wire.NewInstance()
 
 func newRecord(name string, r role) *roster.Record {
@@ -182,7 +182,7 @@ func (n *node) knownSubscribers() map[wiring.TopicInstance]uint64 {
 	return maps.Clone(n.subscribers)
 }
 
-// search is a call of Find. Its result is set by the first call of isDone that returns true.
+// A search is a call of Find. Its result is set by the first call of isDone that returns true.
 type search struct {
 	result   wiring.TopicResult
 	took     time.Duration
@@ -220,7 +220,7 @@ type frame struct {
 	body []byte
 }
 
-// link is a control connection. Either node may be nil, if the test plays its part.
+// A link is a control connection. Either node may be nil, if the test acts as that side.
 type link struct {
 	t                  rapid.TB
 	client, home       *node
@@ -256,12 +256,12 @@ func (net *network) connect(client, home *node) *link {
 	return net.open(&link{client: client, clientRecord: client.record(), home: home, homeRecord: home.record(), level: wire.LevelCurrent})
 }
 
-// dial links a node to a home that the test plays.
+// dial links a node to a home that the test simulates.
 func (net *network) dial(client *node, home *roster.Record, level byte) *link {
 	return net.open(&link{client: client, clientRecord: client.record(), homeRecord: home, level: level})
 }
 
-// accept links a home to a client that the test plays.
+// accept links a home to a client that the test simulates.
 func (net *network) accept(home *node, client *roster.Record, level byte) *link {
 	return net.open(&link{clientRecord: client, home: home, homeRecord: home.record(), level: level})
 }
@@ -288,7 +288,7 @@ func (net *network) open(l *link) *link {
 	return l
 }
 
-// drop closes a link, and loses its frames.
+// drop closes a link and discards its frames.
 func (net *network) drop(l *link) {
 	net.links = slices.DeleteFunc(net.links, func(other *link) bool { return other == l })
 	if l.home != nil {

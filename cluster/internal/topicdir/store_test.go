@@ -14,7 +14,7 @@ import (
 	"github.com/parley-mesh/parley/internal/wiring"
 )
 
-// peer is the model of what a member that publishes on "orders" knows about one leaf.
+// A peer models what a member that publishes on "orders" knows about one leaf.
 type peer struct {
 	record      *roster.Record
 	declaration *wire.Declaration // the latest that has arrived
@@ -28,7 +28,7 @@ func (p *peer) subscribes() bool {
 	return p.declaration != nil && p.declaration.Patterns["orders"] > 0
 }
 
-// TestMemberKeepsTheLatestDeclarationOfEachListedLeaf mixes forwarded declarations in any order with changes of records.
+// The test mixes forwarded declarations, in any order, with changes of records.
 func TestMemberKeepsTheLatestDeclarationOfEachListedLeaf(t *testing.T) {
 	checkProperty(t, 100, func(t *rapid.T, net *network) {
 		n := net.add("self", member)
@@ -100,7 +100,7 @@ func TestMemberKeepsTheLatestDeclarationOfEachListedLeaf(t *testing.T) {
 	})
 }
 
-// TestHomeMayForwardDeclarationsOnlyOfItsLeavesAndObservers tries every combination of record, declaration and recipient.
+// The test tries every combination of record, declaration and recipient.
 func TestHomeMayForwardDeclarationsOnlyOfItsLeavesAndObservers(t *testing.T) {
 	for _, subject := range []string{"unknown", "observer", "member", "listed leaf", "vouched leaf", "foreign leaf", "departed leaf"} {
 		for flags := range 32 {
@@ -200,7 +200,7 @@ func TestDeclarationIsDroppedWithItsInstance(t *testing.T) {
 	}
 }
 
-// TestLeafOfOldHomesIsOpaque tries every combination of two homes. A leaf can declare only through a new one.
+// A leaf can declare only through a home of a new release. The test tries every combination of an old and a new home.
 func TestLeafOfOldHomesIsOpaque(t *testing.T) {
 	for _, homes := range [][]string{nil, {"new"}, {"old"}, {"old", "new"}} {
 		for _, state := range []string{"undeclared", "forwarded", "connected", "seen by a leaf", "member"} {
