@@ -86,7 +86,7 @@ class Client:
         self._standing: set[Standing] = set()  # the watches and holds
         self._receiver_error: Error | None = None
         self._stops = 0
-        self._stopped: asyncio.Event | None = None  # of serve
+        self._stopped: asyncio.Event | None = None  # set only while serve runs
 
     def __await__(self) -> Generator[Any, None, Client]:
         return self.__aenter__().__await__()
@@ -349,13 +349,15 @@ class Client:
         return bool(self._receivers or self._standing)
 
     async def _wait_for_lasting_work(self) -> None:
-        """Wait for what goes on without a caller: listeners and held keys."""
+        """Wait for the background work to stop: listeners and held keys."""
         await _wait_for_end({receiver for receiver in self._receivers if isinstance(receiver, Listener)}, None)
         for hold in [standing for standing in self._standing if not isinstance(standing, Changes)]:
             await hold.ended.wait()
 
     def _fail_serve(self, error: Error) -> None:
-        """Make serve drain and raise error. Without serve, nothing would restart the listener, so it stays attached."""
+        """Make serve drain and raise error. If serve is not running, the listener stays attached, because nothing
+        would restart it.
+        """
         if self._stopped and not self._stopped.is_set():
             limit_exit_time()
             self._note_end(error)
@@ -443,7 +445,9 @@ class Client:
             self._connection.raise_quiet_failure()
 
     async def _abort(self, is_failure: bool) -> None:
-        """Close without waiting for handlers, and without an error that would hide the program's own. After a failure the flush is brief."""
+        """Close without waiting for handlers, and without raising an error that would hide the application's own.
+        After a failure, flush only briefly.
+        """
         if self._connection.is_forked:
             return
         try:

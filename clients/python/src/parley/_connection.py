@@ -1,4 +1,6 @@
-"""The succession of sessions: reconnecting, waiting for room, and repeating a call where that is safe."""
+"""The connection to the agent across sessions: reconnecting, waiting for send capacity, and retrying calls when that
+is safe.
+"""
 
 from __future__ import annotations
 
@@ -21,31 +23,31 @@ from ._window import OVERHEAD, Lane, LaneKey
 _FORKED = "the client was created in the parent process; connect again after the fork"
 _JOB_OPTIONS = {"result", "delay", "at", "attempts"}
 _REPLACED = "agent_replaced"
-_REFUSAL_SECONDS = 30.0  # after which a refusal is no passing state of a deployment
-_REFUSAL_GAP_SECONDS = 5.0  # the most that counts between two refusals; more is an outage or a sleep
+_REFUSAL_SECONDS = 30.0  # a refusal that lasts this long is treated as permanent
+_REFUSAL_GAP_SECONDS = 5.0  # the most time counted between two refusals; a longer gap is an outage or a suspend
 
 
 class Attachment(Protocol):
-    """A listener, a subscription or a lasting frame of a map, which outlives sessions."""
+    """A listener, subscription, map watch, list or hold that is re-registered in each new session."""
 
-    _is_bound_to_node: bool  # its senders name the node, so it is useless at another
-    _is_call: bool  # a caller waits for its end, so it is no reason to go on at another node
+    _is_bound_to_node: bool  # senders address this node by name, so the attachment is useless on another node
+    _is_call: bool  # a caller is waiting for its result, so it does not justify a failover to another node
 
     def _exhaust(self, error: Error | None) -> None:
-        """End after the messages that have arrived."""
+        """Stop once the messages that have already arrived are consumed."""
 
     def attach(self, session: Session) -> None:
-        """Begin in a new session."""
+        """Register with a new session."""
 
     def session_ended(self, session: Session) -> None:
-        """The session takes no more answers."""
+        """Called when the session closes. It accepts no more answers."""
 
     def connection_closed(self) -> None:
-        """No further session will come."""
+        """Called when the connection closes permanently."""
 
 
 class Connection:
-    """Keeps a session with an agent, from open until close."""
+    """Maintains a session with an agent from open until close, and reconnects when it is lost."""
 
     def __init__(self, addresses: Sequence[Address], on_error: Callable[[Error], object] | None, takes_any_node: bool) -> None:
         require_plain("on_error", on_error)
@@ -54,7 +56,7 @@ class Connection:
         self._keys = UsedKeys()
         self.on_error = on_error or ErrorLog()
         self._keeper: asyncio.Task[None] | None = None
-        self._lines: dict[LaneKey, deque[asyncio.Event]] = {}  # the callers that wait for a session or for room; none is empty
+        self._lines: dict[LaneKey, deque[asyncio.Event]] = {}  # per lane, the callers waiting for a session or capacity; no queue is empty
         self._closed = False
         self._outage = 'the client is not connected yet; await it, or use it in "async with"'
         self._first_quiet_error: Error | None = None
@@ -76,26 +78,26 @@ class Connection:
             require_loop(self._loop)
 
     async def open(self, wait: float) -> None:
-        """Connect, and try again for wait seconds while there is no agent."""
+        """Connect, retrying for up to wait seconds while the agent is unreachable."""
         self._loop = asyncio.get_running_loop()
         deadline = self._loop.time() + wait
         dialer = Dialer(self, self._adopt, lambda error: error.code == UNREACHABLE and self._loop.time() < deadline)
         try:
             session = await dialer.run(self._addresses)
         except BaseException:
-            if self.session:  # it was adopted just before a cancellation
+            if self.session:  # the session was adopted just before a cancellation
                 self.session.end("the client gave up")
             raise
         self._start_keeper(session)
 
     def open_in_background(self) -> None:
-        """Begin as after a lost session: calls wait for the agent within their timeout."""
+        """Connect in the background, as after a lost session. Calls wait for the agent up to their timeout."""
         self._loop = asyncio.get_running_loop()
         self._outage = "the agent has not answered yet"
         self._start_keeper(None)
 
     def _start_keeper(self, session: Session | None) -> None:
-        self._closed = self.is_forked  # a closed client may connect again, as for each run of an application in its tests
+        self._closed = self.is_forked  # a closed client may reconnect, for example once per test of an application
         self._keeper = self._loop.create_task(self._keep(session), name="parley connection")
         _opened.add(self)
 
@@ -115,7 +117,9 @@ class Connection:
         self._wake_all()
 
     def disown(self) -> None:
-        """Close in a forked process. Its copy of the socket would keep the listeners attached after the parent has died."""
+        """Close the connection in a forked child, whose copy of the socket would keep the listeners attached after
+        the parent dies.
+        """
         self.is_forked = True
         self._closed = True
         if self.session:
@@ -136,13 +140,14 @@ class Connection:
             self.report(Error(_REPLACED, f'the client reconnected as "{session.node}"; messages for "{former}" no longer reach it'))
 
     def _check_move(self, node: str) -> None:
-        """Raise Error if the program may depend on the name of its node."""
+        """Raise Error if the application may depend on the node's name, and so must not fail over to node."""
         if any(attachment._is_bound_to_node for attachment in self.attachments):
             raise Error(_REPLACED, (
                 f'the agent is now "{node}", but a listener without a group must stay on "{self.node}"; '
                 "listen in a group, or give the agent a fixed --name"
             ))
-        # Results go to a sender's name, its stored messages are in order only within one outbox, and it may listen later.
+        # A client that only sends also depends on its node: results go to the sender's name, stored messages are
+        # ordered only within one outbox, and it may listen later.
         if all(attachment._is_call for attachment in self.attachments) and not self._takes_any_node:
             raise Error("usage", (
                 f'the agent at this address is now "{node}", but the client expects "{self.node}"; '
@@ -160,15 +165,15 @@ class Connection:
                 await asyncio.sleep(jittered(FIRST_PAUSE))
                 session = await self._redial()
         finally:
-            self._end()  # also when the event loop ends before close
+            self._end()  # also runs if the event loop stops before close
 
     async def _redial(self) -> Session:
-        seen: dict[str, tuple[float, float]] = {}  # by code: the latest time, and how long it has lasted
+        seen: dict[str, tuple[float, float]] = {}  # per error code: when it was last seen, and how long it has lasted
 
         def note_failure(error: Error) -> bool:
             self._outage = error.message
             if error.code == UNREACHABLE and not error.__cause__:
-                return True  # the outage itself is reported already
+                return True  # the outage has already been reported
             if error.code not in seen:
                 self.report(error)
             now = self._loop.time()
@@ -182,14 +187,16 @@ class Connection:
         return await Dialer(self, self._adopt, note_failure).run(self._addresses)
 
     def _give_up_attachments(self, refusal: Error) -> None:
-        """End the listeners and subscriptions that a lasting refusal keeps from their work, so that serve fails."""
+        """Stop the listeners and subscriptions that a persistent refusal keeps from reconnecting, so that serve
+        fails.
+        """
         advice = "; if the token changes, pass a function as token" if refusal.code == "unauthorized" else ""
         error = Error(refusal.code, f"the client could not reconnect for {_REFUSAL_SECONDS:.0f} s: {refusal}{advice}")
         for attachment in list(self.attachments):
             if refusal.code != _REPLACED or attachment._is_bound_to_node:
                 attachment._exhaust(error)
 
-    # What a session reports.
+    # Callbacks from Session.
 
     def session_ended(self, session: Session) -> None:
         if session is not self.session:
@@ -218,7 +225,7 @@ class Connection:
         self.report(error)
 
     def raise_quiet_failure(self) -> None:
-        """Raise an error for the quiet messages that have failed since the last time."""
+        """Raise an error if any quiet message (an unconfirmed push or publish) has failed since the last call."""
         first, count, outcome = self._first_quiet_error, self._quiet_failures, self._quiet_outcome
         self._first_quiet_error = None
         self._quiet_failures = 0
@@ -228,10 +235,10 @@ class Connection:
         if count > 1:
             first = Error(first.code, f"up to {count} pushes and publishes failed ({outcome}); the first error: {first}", outcome)
         self._raised_quiet_error = first
-        raise copy.copy(first)  # a traceback that is kept here would keep the caller's client from being collected
+        raise copy.copy(first)  # raise a copy, because a stored traceback would keep the client from being garbage collected
 
     async def flush(self, timeout: float) -> None:
-        """Wait for the quiet messages, and raise their failure, also if another flush has raised it meanwhile."""
+        """Wait for the quiet messages, and raise their failure, even if a concurrent flush has already raised it."""
         raised_before = self._raised_quiet_error
         self.require_own_loop()
         if self.session and not await self.session.window.flush(timeout):
@@ -244,7 +251,9 @@ class Connection:
     # Sending.
 
     def lane_with_room(self, key: LaneKey, size: int, is_first: bool = False) -> Lane[Session] | None:
-        """Return the lane if it has room for a body of that size, and no other caller is first in its line."""
+        """Return the lane if it has capacity for a body of that size and no other caller is queued ahead. Otherwise
+        return None.
+        """
         session = self.session
         if session is None or size > session.message_bytes or self._lines and key in self._lines and not is_first:
             return None
@@ -256,7 +265,9 @@ class Connection:
         return lane if lane.bytes + size + OVERHEAD <= window.free_bytes else None
 
     def publishes_with_room(self, size: int) -> Lane[Session] | None:
-        """Do what lane_with_room does for the most frequent message, without a look-up, while no caller waits at all."""
+        """Fast path of lane_with_room for publishes. It avoids the lane lookup, and applies only while no caller is
+        waiting.
+        """
         session = self.session
         if session is None or self._lines or size > session.message_bytes:
             return None
@@ -265,16 +276,18 @@ class Connection:
         return lane if lane.bytes + size + OVERHEAD <= window.free_bytes else None
 
     async def wait_for_window(self, what: str, key: LaneKey, size: int, timeout: float) -> Lane[Session]:
-        """Wait until a lane has room for a call whose timeout has not started. timeout limits only the wait for a session."""
+        """Wait until a lane has capacity for a call whose timeout has not started. timeout limits only the wait for a
+        session.
+        """
         deadline = asyncio.get_running_loop().time() + timeout
         return await self.wait_for_room(what, key, size, deadline, quiet=False, outage_timeout=timeout)
 
     async def wait_for_room(self, what: str, key: LaneKey, size: int, deadline: float, quiet: bool,
                             has_own_timeout: bool = False, outage_timeout: float | None = None) -> Lane[Session]:
-        """Wait in the line of a lane until it has room.
+        """Wait in the lane's queue until the lane has capacity.
 
-        A quiet message has a deadline only while there is no session, or if it has its own timeout and the agent is frozen.
-        With outage_timeout, the only deadline is that long after each loss of the session.
+        For a quiet message, deadline applies only while there is no session, or if has_own_timeout is set and the
+        agent is frozen. With outage_timeout, the wait fails only if a session is missing for that long.
         """
         self.require_own_loop()
         woken = asyncio.Event()
@@ -314,7 +327,7 @@ class Connection:
                     lane = self.lane_with_room(key, size, is_first=True)
                     if lane and (quiet or session.window.has_call_for(lane)):
                         return lane
-                    session.window.flush_lane(session.window.lane(key))  # beside slow lanes, its share is full before a flush is due
+                    session.window.flush_lane(session.window.lane(key))  # if other lanes are slow, this one fills up before a flush is due
                 woken.clear()
                 await woken.wait()
             raise failure("canceled", what, NOT_DELIVERED, "the client was closed")
@@ -342,14 +355,16 @@ class Connection:
 
     async def call(self, kind: str, node: str | None, topic: str, body: bytes, limit: Timeout, more: dict[str, Any] | None,
                    lane: Lane[Session] | None = None) -> Result:
-        """Make a call, by the rules for a connection that ends, and return its result. Pass lane if wait_for_window has just returned it."""
+        """Make a call and return its result, retrying after a lost session if that is safe. Pass lane if
+        wait_for_window has just returned it.
+        """
         timeout = DEFAULT_TIMEOUT if limit is DEFAULT_TIMEOUT else call_timeout(limit)
         loop = asyncio.get_running_loop()
         deadline = loop.time() + timeout
         lane = lane or self.lane_with_room((kind, node), len(body))
         if lane and loop is not self._loop:
             self.require_own_loop()
-        maybe_handled_by = None  # the instance of the agent that got the call and gave no answer
+        maybe_handled_by = None  # the agent instance that received the call but did not answer
         namespace = "stored" if kind == "outbox" else "direct"
         key = f"{namespace} {node} {more['key']}" if more and "key" in more and "idempotent" not in more else None
         while True:
@@ -379,7 +394,7 @@ class Connection:
                 except Error as e:
                     if e.code != UNREACHABLE or e.outcome != NOT_DELIVERED or self._loop.time() + 2 * FIRST_PAUSE >= deadline:
                         raise
-                    # The agent is stopping, so the call waits for its successor.
+                    # The agent is shutting down, so wait for it to restart.
                     await asyncio.wait([session.ended], timeout=FIRST_PAUSE)
                 except Lost as lost:
                     if lost.written and not _may_repeat(kind, more, True):
@@ -407,7 +422,7 @@ if hasattr(os, "register_at_fork"):
 
 
 def _may_repeat(kind: str, more: dict[str, Any] | None, same_instance: bool) -> bool:
-    """Return whether a call that may have been handled can be written again."""
+    """Return whether it is safe to resend a call that may have been handled."""
     if not more:
         return False
     return "idempotent" in more or "key" in more and (same_instance or kind == "outbox")

@@ -1,4 +1,4 @@
-"""The count of the messages that a drain has not got to."""
+"""Counts the messages that a drain leaves unhandled."""
 
 from __future__ import annotations
 
@@ -6,12 +6,14 @@ from ._errors import Error
 
 
 class Cut:
-    """What the end of a drain's grace has cut off. It counts only the messages whose senders do not learn of it."""
+    """The messages left unhandled when a drain's grace period expires. Only messages whose senders are not notified
+    count.
+    """
 
     def __init__(self) -> None:
         self.lost = 0
-        self.kept = 0  # by the agent, for the next listener
-        self.is_complete = False  # the agent has said what it still had
+        self.kept = 0  # kept by the agent for the next listener
+        self.is_complete = False  # the agent has reported its own count
 
     def error(self, name: str) -> Error | None:
         total = self.lost + self.kept

@@ -1,4 +1,4 @@
-"""Getting a session from one of several addresses."""
+"""Opens a session with one of several addresses."""
 
 from __future__ import annotations
 
@@ -13,14 +13,16 @@ from ._session import Owner, Session
 FIRST_PAUSE = 0.05
 
 _LONGEST_PAUSE = 1.0
-_HEAD_START = 0.25  # of each address before the next
+_HEAD_START = 0.25  # delay before the next address is tried
 _DIAL_SECONDS = 10.0
 
 
 class Dialer:
-    """One search for a session. Each address is tried at its own pace, so a silent one delays no other.
+    """One attempt to get a session. Each address is retried independently, so an unresponsive one does not delay the
+    others.
 
-    adopt takes a session, or raises Error. may_retry gets each failure, and says whether to try that address again.
+    adopt accepts a session, or raises Error. may_retry receives each failure, and returns whether to try that address
+    again.
     """
 
     def __init__(self, owner: Owner, adopt: Callable[[Session], None], may_retry: Callable[[Error], bool]) -> None:
@@ -28,11 +30,11 @@ class Dialer:
         self._adopt = adopt
         self._may_retry = may_retry
         self._tasks: list[asyncio.Task[None]] = []
-        self._errors: list[Error] = []  # the last of each address
+        self._errors: list[Error] = []  # the final error of each address
         self._session: Session | None = None
 
     async def run(self, addresses: Sequence[Address]) -> Session:
-        """Return the adopted session, or raise Error when all addresses are given up."""
+        """Return the adopted session, or raise Error once all addresses have failed."""
         for position, address in enumerate(addresses):
             self._tasks.append(asyncio.create_task(self._keep_trying(address, position * _HEAD_START), name="parley dial"))
         results = await asyncio.gather(*self._tasks, return_exceptions=True)
@@ -82,5 +84,5 @@ class Dialer:
 
 
 def jittered(pause: float) -> float:
-    """Shorten a pause at random, so that the clients of an agent do not all return at once."""
+    """Shorten a backoff delay randomly, so that an agent's clients do not all reconnect at the same time."""
     return pause * random.SystemRandom().uniform(0.5, 1)

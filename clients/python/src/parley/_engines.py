@@ -1,4 +1,7 @@
-"""The life of a blocking client: one engine in each process that uses it, until it is closed or dropped, or the process exits."""
+"""The lifecycle of a blocking client.
+
+It has one engine in each process that uses it, until it is closed or garbage collected, or the process exits.
+"""
 
 from __future__ import annotations
 
@@ -24,7 +27,8 @@ class Engine:
         self.connection.on_error = self.loop.callback(self.connection.on_error)
         self._retiring: asyncio.Task[None] | None = None
         self._exit_flush: Any = None
-        # A child of multiprocessing skips atexit. Its other threads go on after this hook, so the client stays open.
+        # A multiprocessing child skips atexit, so flush in a finalizer. Other threads keep running after it, so the
+        # client stays open.
         if "multiprocessing.util" in sys.modules and sys.modules["multiprocessing"].parent_process():
             self._exit_flush = sys.modules["multiprocessing.util"].Finalize(None, self._flush, exitpriority=0)
 
@@ -39,7 +43,9 @@ class Engine:
             self._stop()
 
     def retire(self, then: Callable[[], None]) -> None:
-        """Close when no handler and no held key is left. The garbage collector calls this in any thread, so it does not wait."""
+        """Close once no handler or held key remains. This does not block, because the garbage collector may call it
+        in any thread.
+        """
         async def close() -> None:
             await self.client._wait_for_lasting_work()
             await self.client._abort(is_failure=False)
@@ -58,11 +64,12 @@ class Engine:
 
 
 class Engines:
-    """The engines of one blocking client. Nothing here refers to that client, so it can be collected."""
+    """The engines of one blocking client. They hold no reference to that client, so that it can be garbage collected.
+    """
 
     def __init__(self, model: Client) -> None:
-        self.model = model  # it has the options, and never connects
-        self._hub = _gevent.Hub() if _gevent.is_active() else None  # the first use may be in a thread whose hub never runs
+        self.model = model  # holds the options, and never connects
+        self._hub = _gevent.Hub() if _gevent.is_active() else None  # created now, because the first use may be in a thread whose hub never runs
         self._by_process: dict[tuple[int, int], Engine] = {}
         self._is_closed = False
         atexit.register(self._at_exit)
@@ -81,15 +88,18 @@ class Engines:
         return self._by_process.get(this_process())
 
     def current(self) -> Engine:
-        """Return the engine of this process. A new one connects while its first calls wait, as after a restart of the agent."""
+        """Return this process's engine, creating it if necessary. A new engine connects in the background while its
+        first calls wait.
+        """
         if engine := self.existing():
             return engine
         if self._is_closed:
             raise closed_error()
         engine = Engine(self.model, self._hub)
-        # The connection must not keep the context of the web request that came first.
+        # Use an empty context, so that the connection does not retain that of the first web request.
         contextvars.Context().run(engine.loop.soon, engine.connection.open_in_background)
-        # Of callers that race, one wins. With a lock, a signal handler could wait for the call that it has interrupted.
+        # setdefault resolves a race between callers. A lock could deadlock if a signal handler interrupted its
+        # holder.
         winner = self._by_process.setdefault(this_process(), engine)
         if winner is not engine or self._is_closed:
             engine.end(engine.client._abort(is_failure=True))
@@ -105,7 +115,7 @@ class Engines:
         self._end(lambda client: client._abort(is_failure))
 
     def drop(self) -> None:
-        """Note that the program can no longer reach the client."""
+        """Called when the blocking client is garbage collected."""
         engine = self.existing()
         if engine is None or self._is_closed:
             self._mark_closed()

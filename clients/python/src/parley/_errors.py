@@ -41,7 +41,7 @@ class Error(Exception):
         return error
 
     def __init__(self, code: str, message: str, outcome: str | None = None) -> None:
-        self.args = (code, message, outcome)  # OSError.__init__ would take them for a number and a file
+        self.args = (code, message, outcome)  # OSError.__init__ would parse them as errno, strerror and filename
         self.code = code
         self.message = message
         self.outcome = outcome
@@ -123,7 +123,7 @@ _CODES: dict[type[Error], list[str]] = {
 _CLASSES = {code: cls for cls, codes in _CODES.items() for code in codes}
 
 for _class in (Error, *_CODES):
-    _class.__module__ = "parley"  # a traceback then shows the name to write after except
+    _class.__module__ = "parley"  # so that tracebacks show the public name
 
 
 @dataclass(frozen=True)
@@ -146,19 +146,19 @@ class Published:
 
 
 def failure(code: str, what: str, outcome: str, reason: object) -> Error:
-    """Return the error of a message, worded like those of the agent."""
+    """Return the error for a failed message, in the same format as the agent's errors."""
     return Error(code, f"{what} failed ({outcome}): {reason}", outcome)
 
 
 def drop_outcome(error: Error) -> None:
-    """Take the outcome out of an error, and out of the text that failure has given it."""
+    """Remove the outcome from an error created by failure, including from its message."""
     error.message = error.message.replace(f" failed ({error.outcome}):", " failed:", 1)
     error.outcome = None
     error.args = (error.code, error.message, None)
 
 
 def decode_error(fields: dict[str, Any], node: str | None = None, body: bytes = b"") -> Error:
-    """Return the Error for an error object of the protocol. node and body are those of its fault frame."""
+    """Convert a protocol error object to an Error. node and body come from its fault frame."""
     error = Error(fields.get("code", "internal"), fields.get("message", ""), fields.get("outcome"))
     error.node = node
     if "exit_code" in fields:
@@ -171,7 +171,6 @@ def decode_error(fields: dict[str, Any], node: str | None = None, body: bytes = 
 
 
 def decode_published(p: dict[str, Any]) -> Published:
-    """Return the Published for the receipt of a publish."""
     return Published(p["nodes"], p["groups"], p.get("handled", []), p["complete"], decode_failures(p),
                      p.get("lacking", []), p.get("down", []), p.get("denied", []))
 
@@ -183,7 +182,7 @@ def decode_failures(receipt: dict[str, Any]) -> dict[str, Error]:
 
 
 class ErrorLog:
-    """The default on_error. It logs up to BURST errors a second, since a million pushes can fail as fast as one."""
+    """The default on_error. It logs at most BURST errors per second, because many pushes can fail together."""
 
     BURST = 10
 

@@ -1,7 +1,8 @@
-"""The work that handlers leave behind in executors.
+"""Tracks executor calls that outlive their handlers.
 
-Cancelling asyncio.to_thread or run_in_executor ends only the wait for the thread. asyncio offers no way to learn when the thread
-itself ends, so the client wraps run_in_executor of its event loop. Calls from outside a handler pass through unchanged.
+Cancelling asyncio.to_thread or run_in_executor cancels only the wait, not the thread. asyncio cannot report when the
+thread finishes, so the client wraps its event loop's run_in_executor. Calls from outside a handler pass through
+unchanged.
 """
 
 from __future__ import annotations
@@ -11,15 +12,17 @@ import contextvars
 from concurrent.futures import Executor, Future
 from typing import Any, Callable
 
-# For the tasks of one worker: each unfinished call in an executor, with the future that awaits it.
+# Maps each unfinished executor call of one worker to the future that awaits it.
 Calls = dict["Future[Any]", "asyncio.Future[Any]"]
 
 calls_of_worker: contextvars.ContextVar[Calls | None] = contextvars.ContextVar("parley executor calls", default=None)
 
 
 def track_executors(loop: asyncio.AbstractEventLoop, until: asyncio.Future[None]) -> None:
-    """Wrap run_in_executor. The listeners of a loop share one wrapper, and the end of the last removes it."""
-    if not hasattr(loop, "__dict__"):  # a loop that is written in C may take no attributes
+    """Wrap run_in_executor until the given future is done. A loop's listeners share one wrapper, which is removed
+    with the last of them.
+    """
+    if not hasattr(loop, "__dict__"):  # a loop written in C may not accept attributes
         return
     wrapper = vars(loop).get("run_in_executor")
     if not isinstance(wrapper, _RunInExecutor):
@@ -30,7 +33,7 @@ def track_executors(loop: asyncio.AbstractEventLoop, until: asyncio.Future[None]
 
 
 async def wait_for_abandoned(calls: Calls) -> None:
-    """Wait for the calls that go on although their caller was cancelled."""
+    """Wait for the calls that are still running although their caller was cancelled."""
     if abandoned := [asyncio.wrap_future(call) for call, waiting in calls.copy().items() if waiting.cancelled()]:
         await asyncio.gather(*abandoned, return_exceptions=True)
 
@@ -60,9 +63,9 @@ class _RunInExecutor:
             call = executor.submit(func, *args)
             waiting = asyncio.wrap_future(call, loop=self._loop)
         else:
-            call = Future()  # it mirrors that of the default executor, which is private
+            call = Future()  # mirrors the default executor's future, which is private
             waiting = self._original(None, _run_mirrored, call, func, args)
-            waiting.add_done_callback(lambda _: call.cancel())  # only a call that has not begun can be cancelled
+            waiting.add_done_callback(lambda _: call.cancel())  # has no effect once the call has started
         calls[call] = waiting
         call.add_done_callback(calls.pop)
         return waiting

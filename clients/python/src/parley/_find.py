@@ -13,7 +13,7 @@ _SUFFIX = ".sock"
 
 
 def find_agent(name: str | None) -> tuple[str, str]:
-    """Return the name and the socket of the agent with that name, or else of the only one."""
+    """Return the name and socket path of the named agent or, if name is None, of the only agent."""
     if not hasattr(socket, "AF_UNIX"):
         raise Error("usage", "Python does not support Unix sockets on this system; connect to a gateway with url and token")
     directories = _directories()
@@ -66,7 +66,9 @@ def _directories() -> list[str]:
 
 
 def _sockets(directory: str, denied: list[str]) -> list[str]:
-    """Return the names of the sockets in a directory, unless another user could pose as an agent there."""
+    """Return the names of the sockets in a directory. A directory in which another user could impersonate an agent
+    counts as empty.
+    """
     try:
         info = os.lstat(os.path.normpath(directory))
     except OSError:

@@ -31,7 +31,7 @@ def limit_exit_time() -> None:
 
 @functools.cache  # once per process
 def _watch_interpreter(_pid: int) -> None:
-    # Functions of the atexit module run too late: after the interpreter has waited for its threads.
+    # atexit functions run too late, after the interpreter has waited for its threads.
     if register := getattr(threading, "_register_atexit", None):
         exiting = threading.Event()
         register(exiting.set)

@@ -1,4 +1,6 @@
-"""Encoding of the frames that the client writes. Heads are compact and begin with the type, as the agent's fast parser needs."""
+"""Encodes the frames that the client writes. Heads are compact and start with the type, which the agent's fast parser
+requires.
+"""
 
 from __future__ import annotations
 
@@ -15,13 +17,15 @@ Encode = Callable[[Any], Union[bytes, str]]
 
 DEFAULT_TIMEOUT = 5.0
 
-_HEAD_BYTES = 1 << 20  # at a line that is much longer, the agent closes the connection
+_HEAD_BYTES = 1 << 20  # the agent closes the connection if a line is much longer
 
 _to_json = json.JSONEncoder(separators=(",", ":"), ensure_ascii=False, allow_nan=False).encode
 
 
 def encode_body(body: object, encode: Encode | None = None) -> bytes:
-    """Return bytes as they are, text as UTF-8, None as no bytes, and any other value by encode or else as JSON."""
+    """Encode a body. Bytes are unchanged, text becomes UTF-8, and None is empty. Any other value uses encode, or JSON
+    by default.
+    """
     if isinstance(body, bytes):
         return body
     if isinstance(body, str):
@@ -46,7 +50,7 @@ def encode_json(value: object) -> bytes:
 
 
 def parse_time(time: str) -> datetime:
-    """Read a time in RFC 3339. Before Python 3.11, fromisoformat needs three or six decimals, and knows no Z."""
+    """Parse an RFC 3339 time. Before Python 3.11, fromisoformat requires three or six decimals, and rejects Z."""
     return datetime.fromisoformat(re.sub(r"\.\d+", lambda fraction: fraction[0].ljust(7, "0")[:7], time).replace("Z", "+00:00"))
 
 
@@ -72,7 +76,7 @@ def frame(kind: str, /, **fields: Any) -> bytes:
 
 
 def template(kind: str, node: str | None, topic: str, timeout: float, quiet: bool, more: dict[str, Any] | None = None) -> bytes:
-    """Return the frame of a message as a format for (ref, size, body), or for (size, body) if it is quiet."""
+    """Return a message frame as a %-format for (ref, size, body), or for (size, body) if the message is quiet."""
     line = f'{{"type":"{kind}"'
     if kind not in ("publish", "broadcast"):
         line += ',"node":' + _to_json(text("node", node))
@@ -85,7 +89,9 @@ def template(kind: str, node: str | None, topic: str, timeout: float, quiet: boo
 
 
 def _members(fields: dict[str, Any]) -> str:
-    """Return fields as JSON, each after a comma. For any value but a str, _to_json first sets up an encoder, which takes longer than this."""
+    """Return fields as JSON members, each preceded by a comma. This is faster than _to_json, which sets up an encoder
+    for any value but a str.
+    """
     line = ""
     for name, value in fields.items():
         if value is True:
@@ -99,7 +105,9 @@ def _members(fields: dict[str, Any]) -> str:
 
 
 def call_template(kind: str, fields: dict[str, Any], has_body: bool = False) -> bytes:
-    """Return a call that is no message as a format for (ref, size, body). The precision 0 leaves out the last two."""
+    """Return the frame of a non-message call as a %-format for (ref, size, body). Without a body, precision 0 omits
+    the last two.
+    """
     head = _encode_head({"type": kind, **fields})[:-1].replace(b"%", b"%%")
     return head + (b',"ref":%d,"size":%d}\n%b\n' if has_body else b',"ref":%d}\n%.0a%.0b')
 
@@ -110,5 +118,7 @@ plain_template = functools.lru_cache(maxsize=1024)(template)
 
 @functools.lru_cache(maxsize=1024)
 def publish_template(topic: str) -> bytes:
-    """Return the template of the most frequent message. A cache with one string as its key is the quickest."""
+    """Return the template for a plain publish, the most frequent message. The cache is fastest with a single string
+    key.
+    """
     return template("publish", None, topic, DEFAULT_TIMEOUT, True)

@@ -1,4 +1,4 @@
-"""The way to an agent's gateway: its URL, token and TLS, and the websocket."""
+"""Connects to an agent's gateway over a WebSocket, with its token and TLS."""
 
 from __future__ import annotations
 
@@ -62,12 +62,12 @@ class Gateway:
         return error
 
     def certificate_error(self, exception: Exception | None) -> Error | None:
-        """Return the error for a failure of TLS, if a certificate is its cause."""
+        """Return the error for a TLS failure that a certificate caused, or None."""
         if problem := getattr(exception, "verify_message", None):
             advice = "for a private CA, pass ssl=ssl.create_default_context(cafile=...)"
             return Error("bad_certificate", f"the certificate of {self.host} was rejected: {problem}; {advice}")
         reason = str(getattr(exception, "reason", ""))
-        # TLS 1.2 has no alert of its own for a missing certificate.
+        # TLS 1.2 has no specific alert for a missing certificate.
         return self.client_rejected(reason) if re.search("ALERT_.*(CERTIFICATE|UNKNOWN_CA|HANDSHAKE_FAILURE)", reason) else None
 
     def client_rejected(self, reason: str) -> Error:
@@ -80,11 +80,11 @@ class WebSocket(Link):
 
     probe_bytes = 128 << 10
     longest_transit = 55.0
-    outlives_process = False  # input for a closed TCP socket resets the connection, which discards its output
+    outlives_process = False  # input arriving at a closed TCP socket resets the connection, which discards unsent output
 
     _CONTINUATION, _TEXT, _BINARY, _CLOSE, _PING, _PONG = 0, 1, 2, 8, 9, 10
     _NORMAL_CLOSURE, _UNSUPPORTED_DATA = struct.pack("!H", 1000), struct.pack("!H", 1003)
-    _MESSAGE_BYTES = 0xFFFF  # the most that a length of 16 bits announces
+    _MESSAGE_BYTES = 0xFFFF  # the largest 16-bit length
 
     def __init__(self, gateway: Gateway, token: str, on_data: Callable[[bytes], None], on_lost: Callable[[str], None]) -> None:
         super().__init__(on_data, on_lost)
@@ -92,7 +92,7 @@ class WebSocket(Link):
         self._token = token
         self._key = base64.b64encode(os.urandom(16))
         self._input = bytearray()
-        self._early = b""  # what was written before the upgrade, which must wait for it
+        self._early = b""  # data buffered until the upgrade completes
         self._rejection: Error | None = None
 
     def write(self, data: bytes) -> bool:
@@ -170,7 +170,7 @@ class WebSocket(Link):
             elif opcode == self._PING:
                 self._send(self._PONG, payload)
             elif opcode in (self._TEXT, self._CLOSE):
-                if opcode == self._TEXT or payload[:2] == self._UNSUPPORTED_DATA:  # the agent lacks the binary form
+                if opcode == self._TEXT or payload[:2] == self._UNSUPPORTED_DATA:  # the agent does not support binary messages
                     self._rejection = too_old()
                 self.abort()
                 return
