@@ -1,7 +1,8 @@
-"""What differs once gevent has turned threads into greenlets.
+"""Support for gevent, which turns threads into greenlets.
 
-asyncio knows one running loop for each real thread, so a loop in a greenlet would seem to run in all the others. The client's loop
-therefore keeps a real thread, while callers, handlers and callbacks stay greenlets of the program's hub.
+asyncio tracks one running loop per OS thread, so a loop in a greenlet would appear to run in all other greenlets too.
+The client's loop therefore gets a real thread, while callers, handlers and callbacks remain greenlets of the
+application's hub.
 """
 
 from __future__ import annotations
@@ -18,13 +19,15 @@ def _gevent() -> Any:
 
 
 def is_active() -> bool:
-    """Return whether the program is patched by now. gunicorn patches after --preload has imported the program."""
+    """Return whether gevent has patched threading. This can change, because gunicorn patches after --preload has
+    imported the application.
+    """
     monkey = sys.modules.get("gevent.monkey")
     return monkey is not None and bool(monkey.is_module_patched("threading"))
 
 
 def original(module: str, name: str) -> Any:
-    """Return what an imported module had before any patch."""
+    """Return the unpatched attribute of an imported module."""
     return _gevent().monkey.get_original(module, name) if is_active() else getattr(sys.modules[module], name)
 
 
@@ -44,7 +47,7 @@ def start_real_thread(function: Callable[[], None]) -> None:
         try:
             function()
         finally:
-            _gevent().get_hub().destroy(destroy_loop=True)  # a patched socket makes a hub, which has descriptors
+            _gevent().get_hub().destroy(destroy_loop=True)  # a patched socket creates a hub, which holds file descriptors
 
     original("_thread", "start_new_thread")(run, ())
 
@@ -55,13 +58,13 @@ def may_switch() -> bool:
 
 
 class Hub:
-    """The hub of the thread that makes this."""
+    """The gevent hub of the thread that creates this object."""
 
     def __init__(self) -> None:
         self._loop = _gevent().get_hub().loop
 
     def spawn(self, function: Callable[..., object], *args: object) -> None:
-        """Start a greenlet there, from any thread."""
+        """Start a greenlet in the hub. This is safe to call from any thread."""
         self._loop.run_callback_threadsafe(_gevent().spawn, function, *args)
 
 
@@ -70,10 +73,10 @@ class GreenletWaiter:
 
     def __init__(self) -> None:
         self._loop = _gevent().get_hub().loop
-        self._event = __import__("gevent.event").event.Event()  # before Python 3.11, import_module locks even a module that is loaded
+        self._event = __import__("gevent.event").event.Event()  # before Python 3.11, import_module takes a lock even for a loaded module
 
     def wait(self) -> None:
-        while not self._event.wait(_KEEP_AWAKE_SECONDS):  # without a timer, an idle hub takes this for a deadlock
+        while not self._event.wait(_KEEP_AWAKE_SECONDS):  # without a timer, an idle hub reports a deadlock
             pass
 
     def wake(self) -> None:

@@ -21,9 +21,9 @@ calling: contextvars.ContextVar[HandlerThreads | None] = contextvars.ContextVar(
 
 
 class HandlerThreads:
-    """Runs a blocking handler for the event loop, in at most one thread for each slot, or under gevent in greenlets.
+    """Runs a blocking handler for the event loop, in at most one thread per slot (or in greenlets under gevent).
 
-    The threads are daemons, since a handler cannot be interrupted and must not keep a program alive after Ctrl-C.
+    The threads are daemons, because a handler cannot be interrupted and must not keep the program alive after Ctrl-C.
     """
 
     def __init__(self, loop: LoopThread, handler: Handler, encode: Encode | None) -> None:

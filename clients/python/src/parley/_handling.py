@@ -1,4 +1,4 @@
-"""One run of a handler: its context, what it may raise, and what it may return."""
+"""Runs a handler in its message's context, and interprets its return value or exception."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from ._arguments import Seconds, seconds, wrong
 from ._frames import Encode, encode_body
 from ._messages import Head, Message
 
-Outcome = Union[bytes, Exception]  # of a handler: its reply, or what it raised
+Outcome = Union[bytes, Exception]  # a handler's reply, or its exception
 Runner = Generator[object, Any, None]
 
 _LONGEST_DELAY_SECONDS = 10 * 365 * 86400
@@ -44,7 +44,9 @@ class Unencodable(Exception):
 
 
 def reply_of(head: Head, value: object, encode: Encode | None) -> bytes:
-    """Return the body that answers a message whose handler has returned value. Raise TypeError if value is work that has not run."""
+    """Return the reply body for a handler's return value. Raise TypeError if value is a coroutine or generator that
+    has not run.
+    """
     if isinstance(value, _NOT_RUN):
         if not inspect.iscoroutine(value):
             raise TypeError("the handler returned a generator, which nothing would run; use return instead of yield")
@@ -62,9 +64,10 @@ def reply_of(head: Head, value: object, encode: Encode | None) -> bytes:
 
 @types.coroutine
 def make_runner(handler: Callable[[Message], Any], encode: Encode | None) -> Runner:
-    """Return a generator that runs handler on each message that it is sent. It yields what the handler awaits, and then an Outcome.
+    """Return a generator that runs handler on each message sent to it. It yields whatever the handler awaits, and
+    then an Outcome.
 
-    So each step of a handler can run in its message's context. A task for each message would do that at many times the cost.
+    This lets each step of a handler run in its message's context, at a fraction of the cost of a task per message.
     """
     outcome: Outcome = b""
     while True:
@@ -85,7 +88,9 @@ def make_runner(handler: Callable[[Message], Any], encode: Encode | None) -> Run
 
 @types.coroutine
 def finish_run(runner: Runner, context: contextvars.Context, step: object) -> Generator[Any, None, Outcome]:
-    """Pass what a suspended handler awaits to the task, and the task's cancellation to the handler, until it has an outcome."""
+    """Drive a suspended handler until it has an outcome, forwarding its awaits to the task and the task's
+    cancellation to it.
+    """
     throw: Callable[[BaseException], object] = runner.throw
     while not isinstance(step, (bytes, Exception)):
         thrown = None

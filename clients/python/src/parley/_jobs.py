@@ -17,8 +17,8 @@ from ._session import JOBS_VERSION, Frame, Result, Session
 from ._window import Lane
 
 _ENDED = ("done", "failed", "cancelled")
-_CONNECT_SECONDS = 1.0  # that even a shorter wait has for reaching the agent
-_RETRY_SECONDS = 0.25  # between waits while the host of a shared outbox is unavailable
+_CONNECT_SECONDS = 1.0  # minimum time to reach the agent, even for a shorter wait
+_RETRY_SECONDS = 0.25  # retry delay while a shared outbox is unavailable
 
 
 @dataclass(frozen=True)
@@ -55,8 +55,8 @@ class Job:
     def __init__(self, connection: Connection, id: str, node: str | None = None, shared_outbox: str = "") -> None:
         self.id = text("the job's id", id)
         self._connection = connection
-        self._node = node  # of the agent that has the job, if that is known
-        self._shared_outbox = shared_outbox  # that has the job, if any
+        self._node = node  # the node whose agent stores the job, if known
+        self._shared_outbox = shared_outbox  # the shared outbox that stores the job, if any
 
     def __repr__(self) -> str:
         return f"<Job {self.id}>"
@@ -97,7 +97,7 @@ class Job:
             return await self._ask(method, DEFAULT_TIMEOUT, fields)
         loop = asyncio.get_running_loop()
         end = loop.time() + left
-        while True:  # one frame waits for a day at most
+        while True:  # a single call can wait for at most a day
             try:
                 answer = await self._ask(method, left, fields, waits=True)
             except Error as e:
@@ -140,7 +140,7 @@ class Job:
 
 
 class StoredValue(Stored):
-    """A Stored that is a handle too. It is compared, copied and pickled as a plain Stored."""
+    """A Stored that is also a job handle. It is compared, copied and pickled as a plain Stored."""
 
     def _plain(self) -> Stored:
         return Stored(self.id, self.receiver, self.warning)
@@ -159,7 +159,7 @@ class StoredValue(Stored):
 
 
 class StoredJob(StoredValue, Job):
-    """What Client.outbox returns: the fields of Stored, and the methods of Job."""
+    """The result of Client.outbox. It has the fields of Stored and the methods of Job."""
 
 
 def stored_job(connection: Connection, result: Frame) -> StoredJob:

@@ -10,7 +10,7 @@ from ._errors import NOT_DELIVERED, Error
 from ._session import Lost, Result, Session
 
 _KEYS = 10_000
-_KEY_SECONDS = 3600  # for which an outbox knows a key
+_KEY_SECONDS = 3600  # how long an outbox remembers a key
 
 
 def key_scope(session: Session, kind: str, receiver: str | None) -> str:
@@ -21,7 +21,7 @@ def key_scope(session: Session, kind: str, receiver: str | None) -> str:
 
 
 class UsedKeys:
-    """The latest keys whose messages may have been delivered. A key is given together with its receiver."""
+    """The most recent keys whose messages may have been delivered. Each key includes its receiver."""
 
     def __init__(self) -> None:
         self._uses: OrderedDict[str, tuple[str, float]] = OrderedDict()  # the scope, and the time
@@ -48,6 +48,6 @@ class UsedKeys:
             self._uses.popitem(last=False)
 
     def used_elsewhere(self, key: str, scope: str) -> str | None:
-        """Return the scope that knows the key, if that is not the given one."""
+        """Return the scope in which the key was recently used, if that differs from scope."""
         used_at, when = self._uses.get(key, (scope, 0.0))
         return used_at if used_at != scope and monotonic() - when < _KEY_SECONDS else None

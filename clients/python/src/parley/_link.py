@@ -1,4 +1,4 @@
-"""The byte stream to the agent: a connection after an HTTP upgrade, and the unix socket that carries it."""
+"""The byte stream to the agent: an upgraded HTTP connection, by default over a Unix socket."""
 
 from __future__ import annotations
 
@@ -16,21 +16,21 @@ _RESPONSE_BYTES = 64 << 10
 
 
 class Address(Protocol):
-    """A place where an agent may be. Its str names it in errors."""
+    """An address at which an agent may be reached. Errors show its str()."""
 
     async def dial(self, on_data: Callable[[bytes], None], on_lost: Callable[[str], None]) -> Link:
         """Connect, or raise Error."""
 
     def timeout_error(self, seconds: float) -> Error:
-        """Return the error for the attempt under way, which has taken too long."""
+        """Return the error for a connection attempt that has timed out."""
 
 
 class Link(asyncio.BufferedProtocol):
-    """A connection that is upgraded, and then passes on what it reads."""
+    """A connection that performs an HTTP upgrade, and then passes all input to on_data."""
 
-    probe_bytes = 1 << 20  # of output, after which the session asks for a sign of life
-    longest_transit = 0.0  # of the largest message, in seconds
-    outlives_process = True  # what the system has taken reaches the agent after an exit
+    probe_bytes = 1 << 20  # the session sends a liveness probe after this much output
+    longest_transit = 0.0  # seconds that the largest message may take to arrive
+    outlives_process = True  # data that the kernel has accepted reaches the agent even after the process exits
 
     _transport: asyncio.Transport
 
@@ -39,10 +39,10 @@ class Link(asyncio.BufferedProtocol):
         self._on_lost = on_lost
         self._buffer = memoryview(bytearray(_READ_BYTES))
         self._response: bytes | None = b""  # None after the upgrade
-        self.has_backlog = False  # the system has not taken all that was written
+        self.has_backlog = False  # the kernel has not accepted all written data yet
 
     def write(self, data: bytes) -> bool:
-        """Queue data. False means that none of it has left, or ever will."""
+        """Queue data. Return False if the connection is closing, in which case none of it is sent."""
         if self._transport.is_closing():
             return False
         self._transport.write(data)
@@ -52,7 +52,7 @@ class Link(asyncio.BufferedProtocol):
         self._transport.abort()
 
     def disown(self) -> None:
-        """Let go of the socket in a forked process, without a word to the agent or to the event loop."""
+        """Release the socket in a forked child, without notifying the agent or the event loop."""
         socket = self._transport.get_extra_info("socket")
         if socket and socket.fileno() >= 0:
             with open(os.devnull, "rb") as nothing:
@@ -89,7 +89,7 @@ class Link(asyncio.BufferedProtocol):
             self.abort()
 
     def rejection(self) -> Error | None:
-        """Return the error of a response that is no upgrade."""
+        """Return the error for an HTTP response that refused the upgrade, or None."""
         if not self._response:
             return None
         head, _, body = self._response.partition(b"\r\n\r\n")
@@ -130,7 +130,8 @@ def too_old() -> Error:
 
 
 class LocalAgent:
-    """Dials the unix socket. After its first success it dials only the agent of that name."""
+    """Dials the local agent's Unix socket. Once it has found an agent, it reconnects only to one with the same name.
+    """
 
     def __init__(self, name: str | None, path: str | None) -> None:
         self._path = path or (None if name else os.environ.get("PARLEY_SOCKET"))

@@ -1,4 +1,4 @@
-"""The listener or subscription that calls a handler, in as many tasks as it has slots."""
+"""A listener or subscription that calls a handler, in up to one task per slot."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from ._receivers import TURN_SECONDS, Handler, OnLagged, Receiver
 from ._session import Frame, Session
 from ._stuck import TIMEOUT_REASON, StuckHandlers
 
-_QUICK_REPLIES = 16  # in a row, after which a listener's replies may leave together
+_QUICK_REPLIES = 16  # consecutive quick replies after which writes are batched
 
 
 class Listener(Receiver):
@@ -32,9 +32,9 @@ class Listener(Receiver):
         self._encode = encode
         self._context = contextvars.copy_context()  # each message gets a copy
         self._slots: int = fields.get("slots", 1)
-        self._workers: dict[asyncio.Task[None], Message | None] = {}  # with the message that each one handles
+        self._workers: dict[asyncio.Task[None], Message | None] = {}  # maps each worker to its current message
         self._starting: asyncio.Task[None] | None = None  # a worker that has not run yet
-        self._quick_replies = 0  # since a handler last ran beyond its turn
+        self._quick_replies = 0  # count since a worker last exceeded its time slice
         self._stuck: StuckHandlers | None = None
         self._received_at_check = -1
 
@@ -82,12 +82,13 @@ class Listener(Receiver):
             self._workers[self._starting] = None
 
     async def _work(self) -> None:
-        """Handle messages until the queue is empty or the turn is over.
+        """Handle messages until the queue is empty or the time slice is used up.
 
-        One further worker is always about to start while messages wait, in case this handler suspends.
-        So handlers that never suspend need two tasks for a whole batch.
+        While messages are waiting, one more worker is always scheduled, in case this handler suspends. Handlers that
+        never suspend therefore need only two tasks for a whole batch.
 
-        A write costs more than a quick handler. So after many quick replies, those of one turn share a write.
+        A write costs more than a quick handler, so after many quick replies, the replies of one time slice share a
+        write.
         """
         worker, queue, workers = self._starting, self._queue, self._workers
         assert worker
@@ -119,13 +120,13 @@ class Listener(Receiver):
                     try:
                         outcome = await finish_run(runner, context, outcome)
                     finally:
-                        if head.cancelled:  # the message keeps its slot until the threads that its handler awaited have ended
+                        if head.cancelled:  # keep the slot until the threads that the handler awaited have finished
                             await wait_for_abandoned(in_executors)
                 if head.seq is not None or self._cut or type(outcome) is not bytes:
                     self._conclude(message, outcome)
                 if monotonic() > turn_ends:
                     self._quick_replies = 0
-                    return  # the event loop reads cancellations, and another worker goes on
+                    return  # let the event loop read cancellations; another worker continues
                 if head.cancelled:
                     return  # the cancellation of this task must not reach another message
         except asyncio.CancelledError:
@@ -147,7 +148,7 @@ class Listener(Receiver):
         if not isinstance(outcome, bytes):
             self._fail(head, outcome)
             return
-        if self._cut:  # it has finished all the same
+        if self._cut:  # the handler finished although the grace period had expired
             self._cut.lost -= self._is_lost_silently(message)
         if head.is_request:
             self._quick_replies += 1
@@ -160,7 +161,7 @@ class Listener(Receiver):
             self._finish_without_result(head, f"{len(outcome)} bytes is too large; the limit is {self._reply_bytes}", None)
 
     def _finish_without_result(self, head: Head, problem: str, cause: BaseException | None) -> None:
-        """End a stored job as done. As a failure, its work would be done again to the same effect."""
+        """Report a stored job as done. Reporting a failure would only repeat its work with the same result."""
         self._finish(head, {"no_result": True})
         error = Error("no_result", f"{self._name}: a job finished, but its result was dropped: {problem}")
         error.__cause__ = cause

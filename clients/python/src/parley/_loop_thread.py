@@ -1,6 +1,7 @@
-"""The thread of a blocking client, and the calls that other threads hand to it.
+"""The event loop thread of a blocking client, and the calls that other threads submit to it.
 
-Callers share no lock, since a signal handler may make a call in the middle of another, and a fork may copy a lock that is held.
+Callers share no lock, because a signal handler may make a call in the middle of another, and a fork may copy a held
+lock.
 """
 
 from __future__ import annotations
@@ -20,14 +21,16 @@ _T = TypeVar("_T")
 _FINISH_SECONDS = 0.1
 _INHERITED = "listeners, subscriptions, watches and held keys stay in the process that created them; create them after the fork"
 
-_forks = 0  # between the import and this process
+_forks = 0  # number of forks since this module was imported
 
-# A forked process keeps those of its parent for good. If they were collected, their tasks would clean up the parent's selector.
+# A forked child keeps its parent's entries forever. If they were garbage collected, their tasks would modify the
+# parent's selector.
 _running: set[LoopThread] = set()
 
 
 def this_process() -> tuple[int, int]:
-    """Return what tells this process from its ancestors, of which a dead one may have had the same pid."""
+    """Return an ID for this process. The pid alone is not enough, because a dead ancestor may have had the same one.
+    """
     return os.getpid(), _forks
 
 
@@ -59,7 +62,7 @@ class _ThreadWaiter:
 
 
 class _Call(Generic[_T]):
-    """A caller that waits for its task, or for the end of the loop."""
+    """A caller that waits until its task finishes or the loop stops."""
 
     def __init__(self) -> None:
         self.waiter: _gevent.GreenletWaiter | _ThreadWaiter = _gevent.GreenletWaiter() if _gevent.may_switch() else _ThreadWaiter()
@@ -67,7 +70,7 @@ class _Call(Generic[_T]):
 
 
 class LoopThread:
-    """An event loop in a real thread of its own, until stop."""
+    """An event loop that runs in a dedicated OS thread until stop is called."""
 
     def __init__(self, hub: _gevent.Hub | None) -> None:
         self._loop = PrivateLoop(hub or (_gevent.Hub() if _gevent.is_active() else None))
@@ -110,9 +113,10 @@ class LoopThread:
                 self._calls.pop().waiter.wake()
 
     def run(self, work: Coroutine[Any, Any, _T], if_stopped: Callable[[], _T] | None = None) -> _T:
-        """Run work in the loop, and wait for it. An exception in this thread, such as that of Ctrl-C, cancels it.
+        """Run work in the loop, and wait for its result. An exception in the calling thread, such as
+        KeyboardInterrupt, cancels it.
 
-        If the loop stops first, if_stopped gives the result. Without it, that is an Error.
+        If the loop stops first, return if_stopped(), or raise Error if that is None.
         """
         if self.is_forked:
             work.close()
@@ -132,12 +136,12 @@ class LoopThread:
         raise Error("canceled", f"the client was closed during the call ({UNKNOWN})", UNKNOWN) if call.task else closed_error()
 
     def _wait(self, call: _Call[_T], begin: Callable[[], None]) -> None:
-        if self._loop.hub is None and _gevent.is_active():  # the program was patched after it had connected
+        if self._loop.hub is None and _gevent.is_active():  # gevent patched the program after it had connected
             self._loop.hub = _gevent.Hub()
         try:
             self._calls.add(call)
             self.soon(begin)
-            if self in _running:  # so the end of the thread will find the call
+            if self in _running:  # the thread has not exited yet, so it will wake the call
                 call.waiter.wait()
         except BaseException:
             self.soon(lambda: self._cancel(call))
@@ -159,13 +163,13 @@ class LoopThread:
             call.task.add_done_callback(finish)
 
     def soon(self, function: Callable[[], object]) -> None:
-        """Call function in the loop, unless that has ended or belongs to another process."""
+        """Schedule function in the loop. Do nothing if the loop has closed or belongs to another process."""
         if not self.is_forked:
             with contextlib.suppress(RuntimeError):
                 self._loop.call_soon_threadsafe(function)
 
     def callback(self, function: Callable[[_T], object]) -> Callable[[_T], None]:
-        """Return a callback of the program in a form that the loop may call."""
+        """Wrap an application callback so that the loop can call it. Under gevent, it runs in a greenlet."""
         def call(value: _T) -> None:
             if self.hub:
                 self.hub.spawn(function, value)
@@ -175,7 +179,7 @@ class LoopThread:
         return call
 
     def stop(self) -> None:
-        """End the thread. Any other thread waits for that."""
+        """Stop the loop. When called from another thread, wait until the loop's thread has exited."""
         if self.is_current:
             if not self.is_stopped:
                 self.is_stopped = True
@@ -187,7 +191,7 @@ class LoopThread:
 
 
 async def _finish_tasks() -> None:
-    """Let the calls of other threads return their errors, and cancel those that do not."""
+    """Give pending calls a moment to return their errors, and then cancel the rest."""
     if tasks := asyncio.all_tasks() - {asyncio.current_task()}:
         _, pending = await asyncio.wait(tasks, timeout=_FINISH_SECONDS)
         for task in pending:

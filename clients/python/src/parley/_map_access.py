@@ -1,4 +1,4 @@
-"""What all uses of one map share: its options, its lane, and its calls."""
+"""The options, lane and calls that all operations on one map share."""
 
 from __future__ import annotations
 
@@ -15,11 +15,11 @@ from ._frames import call_template, options
 from ._session import Frame, Result, Session
 from ._window import Lane
 
-_FIRST_VERSION = 4  # of the protocol with maps
+_FIRST_VERSION = 4  # the first protocol version with maps
 
 
 class MapAccess:
-    """The way to one map of the agent."""
+    """Makes calls on one of the agent's maps."""
 
     def __init__(self, connection: Connection, name: str, timeout: float, wait: bool) -> None:
         if not 0 < timeout < math.inf:
@@ -52,7 +52,7 @@ class MapAccess:
             raise Error("too_large", f'Python cannot read the value of {key!r} in the map "{self.name}": {e}') from None
 
     async def wait_for_room(self, kind: str, size: int, deadline: float) -> Lane[Session]:
-        """All frames of a map share a lane, so they leave in the order of their callers."""
+        """Wait for send capacity. All frames of a map share a lane, so they are sent in call order."""
         return await self.connection.wait_for_room(self.describe(kind), ("map", self.name), size, deadline, quiet=False)
 
     async def call(self, kind: str, key: str, body: bytes = b"", default: bool = False) -> Result:

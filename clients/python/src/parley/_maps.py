@@ -55,7 +55,7 @@ class Map:
             while change := await changes.next():
                 if change.error:
                     raise change.error
-                found.pop(change.key, None)  # after a reconnect, the order of the last pass counts
+                found.pop(change.key, None)  # after a reconnect, use the order of the latest snapshot
                 found[change.key] = change.value
         finally:
             changes.cancel()
@@ -113,7 +113,7 @@ class Hold:
         self._access = access
         self._key = key
         self._serve = serve
-        self._values: list[Standing] = []  # the oldest first; there are several only while one replaces another
+        self._values: list[Standing] = []  # oldest first; more than one only while a value is being replaced
         self._is_released = False
 
     async def __aenter__(self) -> Hold:

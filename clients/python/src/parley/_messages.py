@@ -48,12 +48,12 @@ class Reply(_Body):
 
 
 class Head:
-    """What a message frame says besides the body. Messages without a seq share equal heads."""
+    """The metadata of a message frame. Messages without a seq share one Head if their metadata is equal."""
 
     __slots__ = ("_fields", "seq", "is_request", "session", "cancelled")
 
     def __init__(self, fields: dict[str, Any] | bytes, seq: int | None, is_request: bool, session: object) -> None:
-        """fields is the frame's object "message", or the frame's whole line, which is parsed on demand."""
+        """fields is the frame's "message" object, or the frame's raw line, which is parsed on demand."""
         self._fields = fields
         self.seq = seq
         self.is_request = is_request
@@ -61,7 +61,7 @@ class Head:
         self.cancelled = False
 
     def __reduce__(self) -> tuple[Any, ...]:
-        """Leave out the session, so that a message can go to another process."""
+        """Omit the session, so that a message can be pickled for another process."""
         return Head, (self._fields, None, self.is_request, None), (None, {"cancelled": self.cancelled})
 
     @property
@@ -153,7 +153,7 @@ class Message(_Body):
 
 
 def received(head: Head, body: bytes) -> Message:
-    """Return the message of a frame."""
+    """Create a Message for a received frame, bypassing __init__."""
     message = _allocate(Message)
     message._head = head
     message.body = body

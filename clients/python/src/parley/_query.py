@@ -83,9 +83,9 @@ class Query:
 
         self._has_audience = False
         self._unreached: deque[NodeResult] = deque()
-        self._pending: deque[str] = deque()  # the nodes that have not had a slot
+        self._pending: deque[str] = deque()  # nodes that have not been given a slot yet
         self._slots: set[asyncio.Task[NodeResult]] = set()  # the requests whose results have not been returned
-        self._unsent: dict[str, asyncio.Task[NodeResult]] = {}  # the requests that have a slot, and wait for the session's window
+        self._unsent: dict[str, asyncio.Task[NodeResult]] = {}  # requests that have a slot, but are waiting for the session's window
         self._watchers: set[asyncio.Task[None]] = set()  # each keeps the slot of a node whose handler may still be running
         self._stop_reason = ""
 
