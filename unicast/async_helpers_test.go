@@ -124,8 +124,8 @@ func (c completions) Complete(reply []byte, member string, err error, _ *flush.B
 	c <- completed{string(reply), member, err}
 }
 
-// A way begins a request on topic "t", and returns where its result comes and how to cancel it.
-type way func(t testing.TB, ctx context.Context, m *unicast.Messenger, to, body string, timeout time.Duration, o wiring.CallOptions) (completions, func())
+// A requestFunc begins a request on topic "t", and returns where its result comes and how to cancel it.
+type requestFunc func(t testing.TB, ctx context.Context, m *unicast.Messenger, to, body string, timeout time.Duration, o wiring.CallOptions) (completions, func())
 
 func byRequest(_ testing.TB, ctx context.Context, m *unicast.Messenger, to, body string, timeout time.Duration, o wiring.CallOptions) (completions, func()) {
 	result := make(completions, 1)

@@ -16,8 +16,8 @@ import (
 // with gives each call of a story the options that next returns.
 func with(next func() wiring.CallOptions, play func(*scene) completions) func(*scene) completions {
 	return func(s *scene) completions {
-		plain := s.way
-		s.way = func(t testing.TB, ctx context.Context, m *unicast.Messenger, to, body string, timeout time.Duration, _ wiring.CallOptions) (completions, func()) {
+		plain := s.request
+		s.request = func(t testing.TB, ctx context.Context, m *unicast.Messenger, to, body string, timeout time.Duration, _ wiring.CallOptions) (completions, func()) {
 			return plain(t, ctx, m, to, body, timeout, next())
 		}
 		return play(s)
@@ -28,7 +28,7 @@ func always(o wiring.CallOptions) func() wiring.CallOptions {
 	return func() wiring.CallOptions { return o }
 }
 
-func TestStartWithOptionsEndsAlike(t *testing.T) {
+func TestFastAndSlowPathsAgreeWithOptions(t *testing.T) {
 	for _, to := range []string{"w1", "@workers"} {
 		calls := 0
 		all := func() wiring.CallOptions {
@@ -39,28 +39,28 @@ func TestStartWithOptionsEndsAlike(t *testing.T) {
 			}
 			return o
 		}
-		for _, story := range stories {
-			t.Run(to+" "+story.name, func(t *testing.T) { compareWays(t, to, story.want, with(all, story.play)) })
+		for _, scenario := range scenarios {
+			t.Run(to+" "+scenario.name, func(t *testing.T) { comparePaths(t, to, scenario.want, with(all, scenario.play)) })
 		}
 	}
 }
 
-func TestStartedCallExpiresOnlyInLine(t *testing.T) {
+func TestStartedCallExpiresOnlyWhileQueued(t *testing.T) {
 	const ttl = 1010 * time.Millisecond // between two sweeps
 	options := always(wiring.CallOptions{TTL: ttl})
 	for _, to := range []string{"w1", "@workers"} {
-		compareWays(t, to, "time to live", with(options, func(s *scene) completions {
-			result, _ := s.behind(time.Minute)
+		comparePaths(t, to, "time to live", with(options, func(s *scene) completions {
+			result, _ := s.startQueued(time.Minute)
 			time.Sleep(ttl + time.Millisecond)
 			if len(result) == 0 {
 				s.t.Error("it waits beyond its time to live")
 			}
 			return result
 		}))
-		compareWays(t, to, `"wait"`, with(options, func(s *scene) completions {
-			result, _ := s.hold()
+		comparePaths(t, to, `"wait"`, with(options, func(s *scene) completions {
+			result, _ := s.startBlocked()
 			time.Sleep(2 * ttl)
-			close(s.let)
+			close(s.release)
 			return result
 		}))
 	}
@@ -68,10 +68,10 @@ func TestStartedCallExpiresOnlyInLine(t *testing.T) {
 
 func TestStartedIdempotentCallFindsTheNextInstance(t *testing.T) {
 	for _, to := range []string{"w1", "@workers"} {
-		compareWays(t, to, `"wait"`, with(always(wiring.CallOptions{Idempotent: true}), func(s *scene) completions {
-			result, _ := s.hold()
+		comparePaths(t, to, `"wait"`, with(always(wiring.CallOptions{Idempotent: true}), func(s *scene) completions {
+			result, _ := s.startBlocked()
 			s.proxy.pause()
-			go s.there.Close() // it waits for the next poll of a Starter, which must not give the sender time for a retry
+			go s.receiver.Close() // it waits for the next poll of a Starter, which must not give the sender time for a retry
 			synctest.Wait()
 			listen(s.t, grouped{s.w.node("w1")}, echo, unicast.Config{})
 			synctest.Wait()
@@ -89,16 +89,16 @@ func TestStartedKeyIsHandledOnce(t *testing.T) {
 		{"ok", "other", "which was handled"},
 		{"busy", "other", `"other"`},
 	} {
-		compareWays(t, "w1", c.want, with(key, func(s *scene) completions {
+		comparePaths(t, "w1", c.want, with(key, func(s *scene) completions {
 			<-answered(c.first)(s)
 			return answered(c.second)(s)
 		}))
 	}
-	compareWays(t, "w1", `"wait"`, with(key, func(s *scene) completions {
-		s.hold()
+	comparePaths(t, "w1", `"wait"`, with(key, func(s *scene) completions {
+		s.startBlocked()
 		result, _ := s.call("wait")
-		testwait.For(s.t, "the repeat waits", func() bool { return s.there.Stats().Request.Duplicates == 1 })
-		close(s.let)
+		testwait.For(s.t, "the repeat waits", func() bool { return s.receiver.Stats().Request.Duplicates == 1 })
+		close(s.release)
 		return result
 	}))
 }

@@ -26,16 +26,16 @@ import (
 
 // scene is a sender, and a receiver w1 behind a proxy that does what each body says.
 type scene struct {
-	t           *testing.T
-	w           *world
-	here, there *unicast.Messenger
-	proxy       *proxy
-	slots       *unicast.Slots
-	to          string
-	way         way
+	t                *testing.T
+	w                *world
+	sender, receiver *unicast.Messenger
+	proxy            *proxy
+	slots            *unicast.Slots
+	to               string
+	request          requestFunc
 
 	arrived chan struct{} // for each message that waits
-	let     chan struct{}
+	release chan struct{}
 	mu      sync.Mutex
 	log     []string // of the handler
 }
@@ -58,7 +58,7 @@ func (s *scene) Handle(ctx context.Context, m unicast.Message) (reply []byte, er
 	case "wait":
 		s.arrived <- struct{}{}
 		select {
-		case <-s.let:
+		case <-s.release:
 		case <-ctx.Done():
 			time.Sleep(time.Millisecond) // the caller gives up first
 			return nil, context.Cause(ctx)
@@ -68,40 +68,40 @@ func (s *scene) Handle(ctx context.Context, m unicast.Message) (reply []byte, er
 }
 
 func (s *scene) call(body string) (completions, func()) {
-	return s.way(s.t, s.t.Context(), s.here, s.to, body, 3*time.Second, wiring.CallOptions{})
+	return s.request(s.t, s.t.Context(), s.sender, s.to, body, 3*time.Second, wiring.CallOptions{})
 }
 
-// hold begins a call and waits until it is at the handler.
-func (s *scene) hold() (completions, func()) {
+// startBlocked begins a call and waits until it is at the handler.
+func (s *scene) startBlocked() (completions, func()) {
 	result, cancel := s.call("wait")
 	testwait.Receive(s.t, "it arrives", s.arrived)
 	return result, cancel
 }
 
-// behind begins a call that must wait for a slot at the sender, or for the slot of a member.
-func (s *scene) behind(timeout time.Duration) (completions, func()) {
-	s.hold()
+// startQueued begins a call that must wait for a slot at the sender, or for the slot of a member.
+func (s *scene) startQueued(timeout time.Duration) (completions, func()) {
+	s.startBlocked()
 	if s.to == "w1" {
 		for range 3 {
-			s.hold()
+			s.startBlocked()
 		}
 	}
 	s.slots.Resize(0) // or the member would admit the job ahead
-	result, cancel := s.way(s.t, s.t.Context(), s.here, s.to, "ok", timeout, wiring.CallOptions{})
-	testwait.For(s.t, "it is in line", func() bool { return s.to == "w1" || s.there.GroupStats()[s.to].Waiting == 1 })
+	result, cancel := s.request(s.t, s.t.Context(), s.sender, s.to, "ok", timeout, wiring.CallOptions{})
+	testwait.For(s.t, "it is in line", func() bool { return s.to == "w1" || s.receiver.GroupStats()[s.to].Waiting == 1 })
 	synctest.Wait()
 	return result, cancel
 }
 
 func answered(body string) func(*scene) completions {
 	return func(s *scene) completions {
-		result, _ := s.way(s.t, s.t.Context(), s.here, s.to, body, 2*time.Second, wiring.CallOptions{})
+		result, _ := s.request(s.t, s.t.Context(), s.sender, s.to, body, 2*time.Second, wiring.CallOptions{})
 		return result
 	}
 }
 
-// stories each end with the result of one call. Its text has want.
-var stories = []struct {
+// scenarios each end with the result of one call. Its text has want.
+var scenarios = []struct {
 	name, want string
 	play       func(*scene) completions
 }{
@@ -114,61 +114,61 @@ var stories = []struct {
 	{"headers", "ok", func(s *scene) completions {
 		h, _ := codec.NewHeaders("a", "b")
 		ctx := codec.WithHeaders(s.t.Context(), h)
-		first, _ := byRequest(s.t, ctx, s.here, s.to, "ok", time.Minute, wiring.CallOptions{}) // it asks for the peer's protocol
+		first, _ := byRequest(s.t, ctx, s.sender, s.to, "ok", time.Minute, wiring.CallOptions{}) // it asks for the peer's protocol
 		<-first
-		result, _ := s.way(s.t, ctx, s.here, s.to, "ok", time.Minute, wiring.CallOptions{})
+		result, _ := s.request(s.t, ctx, s.sender, s.to, "ok", time.Minute, wiring.CallOptions{})
 		return result
 	}},
 	{"cancel", "canceled", func(s *scene) completions {
-		result, cancel := s.hold()
+		result, cancel := s.startBlocked()
 		cancel()
 		return result
 	}},
 	{"context ends", "gone", func(s *scene) completions {
 		ctx, cancel := context.WithCancelCause(s.t.Context())
-		result, _ := s.way(s.t, ctx, s.here, s.to, "wait", time.Minute, wiring.CallOptions{})
+		result, _ := s.request(s.t, ctx, s.sender, s.to, "wait", time.Minute, wiring.CallOptions{})
 		<-s.arrived
 		cancel(errors.New("gone"))
 		return result
 	}},
 	{"copy waits for the answer", "wait", func(s *scene) completions {
-		result, _ := s.hold()
+		result, _ := s.startBlocked()
 		s.proxy.kill()
-		testwait.For(s.t, "a copy arrives", func() bool { return s.there.Stats().Request.Received == 3 })
-		close(s.let)
+		testwait.For(s.t, "a copy arrives", func() bool { return s.receiver.Stats().Request.Received == 3 })
+		close(s.release)
 		return result
 	}},
 	{"copy finds the answer", "wait", func(s *scene) completions {
-		result, _ := s.hold()
+		result, _ := s.startBlocked()
 		s.proxy.pause()
-		close(s.let)
+		close(s.release)
 		synctest.Wait()
 		s.proxy.kill()
 		s.proxy.resume()
 		return result
 	}},
 	{"cancel of a copy", "canceled", func(s *scene) completions {
-		result, cancel := s.hold()
+		result, cancel := s.startBlocked()
 		s.proxy.kill()
-		testwait.For(s.t, "a copy arrives", func() bool { return s.there.Stats().Request.Received == 3 })
+		testwait.For(s.t, "a copy arrives", func() bool { return s.receiver.Stats().Request.Received == 3 })
 		cancel()
 		return result
 	}},
 	{"receiver shuts down", "wait", func(s *scene) completions {
-		result, _ := s.hold()
+		result, _ := s.startBlocked()
 		ended := make(chan error, 1)
-		go func() { ended <- s.there.Shutdown(within(s.t)) }()
+		go func() { ended <- s.receiver.Shutdown(within(s.t)) }()
 		synctest.Wait()
-		close(s.let)
+		close(s.release)
 		if err := <-ended; err != nil {
 			s.t.Error(err)
 		}
 		return result
 	}},
 	{"receiver dies", "unknown", func(s *scene) completions {
-		result, _ := s.hold()
+		result, _ := s.startBlocked()
 		s.proxy.pause()
-		go s.there.Close() // it waits for the next poll of a Starter, which must not give the sender time for a retry
+		go s.receiver.Close() // it waits for the next poll of a Starter, which must not give the sender time for a retry
 		synctest.Wait()
 		s.w.change("w1", func(p *place) { p.err = errFailed })
 		synctest.Wait()
@@ -176,40 +176,40 @@ var stories = []struct {
 		return result
 	}},
 	{"sender shuts down", "wait", func(s *scene) completions {
-		result, _ := s.hold()
+		result, _ := s.startBlocked()
 		ended := make(chan error, 1)
-		go func() { ended <- s.here.Shutdown(within(s.t)) }()
+		go func() { ended <- s.sender.Shutdown(within(s.t)) }()
 		synctest.Wait()
-		close(s.let)
+		close(s.release)
 		if err := <-ended; err != nil {
 			s.t.Error(err)
 		}
 		return result
 	}},
 	{"sender closes", "unknown", func(s *scene) completions {
-		result, _ := s.hold()
-		s.here.Close()
+		result, _ := s.startBlocked()
+		s.sender.Close()
 		return result
 	}},
 	{"slot comes free", "ok", func(s *scene) completions {
-		result, _ := s.behind(time.Minute)
-		close(s.let)
-		testwait.For(s.t, "the others are done", func() bool { return s.here.Stats().InFlight <= 1 })
+		result, _ := s.startQueued(time.Minute)
+		close(s.release)
+		testwait.For(s.t, "the others are done", func() bool { return s.sender.Stats().InFlight <= 1 })
 		s.slots.Resize(1)
 		return result
 	}},
 	{"no slot in time", "busy", func(s *scene) completions {
-		result, _ := s.behind(time.Second)
+		result, _ := s.startQueued(time.Second)
 		return result
 	}},
 	{"cancel without a slot", "not delivered", func(s *scene) completions {
-		result, cancel := s.behind(time.Minute)
+		result, cancel := s.startQueued(time.Minute)
 		cancel()
 		return result
 	}},
 	{"close without a slot", "not delivered", func(s *scene) completions {
-		result, _ := s.behind(time.Minute)
-		s.here.Close()
+		result, _ := s.startQueued(time.Minute)
+		s.sender.Close()
 		return result
 	}},
 }
@@ -217,23 +217,23 @@ var stories = []struct {
 // varying is what differs between runs of a story: ports, and who notices first that a connection or node has ended.
 var varying = regexp.MustCompile(`127\.0\.0\.1:\d+|(connection lost|not sent)[^\n]*`)
 
-// tell plays a story, and returns all that both nodes can say of it.
-func tell(t *testing.T, to string, way way, starts bool, play func(*scene) completions) string {
-	s := &scene{t: t, w: newWorld(), to: to, way: way, slots: unicast.NewSlots(1), arrived: make(chan struct{}, 8), let: make(chan struct{})}
+// runScenario plays a story, and returns all that both nodes can say of it.
+func runScenario(t *testing.T, to string, request requestFunc, starts bool, play func(*scene) completions) string {
+	s := &scene{t: t, w: newWorld(), to: to, request: request, slots: unicast.NewSlots(1), arrived: make(chan struct{}, 8), release: make(chan struct{})}
 	var h unicast.Handler = slotted{s, s.slots}
 	fast := polling(slotted{s, s.slots})
 	if starts {
 		h = fast
 	}
-	s.there = listen(t, grouped{s.w.node("w1")}, h, unicast.Config{MaxMessage: 8})
+	s.receiver = listen(t, grouped{s.w.node("w1")}, h, unicast.Config{MaxMessage: 8})
 	s.proxy = newProxy(t, s.w.url("w1", unicast.ServiceRep)[len("tcp://"):])
 	s.w.change("w1", func(at *place) { at.services[unicast.ServiceRep] = "tcp://" + s.proxy.addr })
-	s.here = listen(t, grouped{s.w.node("front")}, nil, unicast.Config{InFlight: 4})
-	if _, err := s.here.Request(within(t), to, "t", nil); err != nil {
+	s.sender = listen(t, grouped{s.w.node("front")}, nil, unicast.Config{InFlight: 4})
+	if _, err := s.sender.Request(within(t), to, "t", nil); err != nil {
 		t.Fatal(err)
 	}
 	r := testwait.Receive(t, "the result", play(s))
-	testwait.For(t, "all is quiet", func() bool { return s.there.Stats().Handling+s.here.Stats().InFlight == 0 })
+	testwait.For(t, "all is quiet", func() bool { return s.receiver.Stats().Handling+s.sender.Stats().InFlight == 0 })
 	synctest.Wait()
 	if starts && fast.started.Load() == 0 {
 		t.Error("Start was not called")
@@ -246,30 +246,30 @@ func tell(t *testing.T, to string, way way, starts bool, play func(*scene) compl
 	defer s.mu.Unlock()
 	slices.Sort(s.log)
 	return varying.ReplaceAllString(fmt.Sprintf("%q of %q, %s: %v;\nhandler %q;\nsender %+v\nreceiver %+v\n%+v", r.reply, r.member, outcome, r.err,
-		s.log, s.here.Stats().Request, s.there.Stats().Request, s.there.GroupStats()), "…")
+		s.log, s.sender.Stats().Request, s.receiver.Stats().Request, s.receiver.GroupStats()), "…")
 }
 
 // Start and a Starter end each story as Request and Handle do.
-func TestStartEndsAlike(t *testing.T) {
+func TestFastAndSlowPathsAgree(t *testing.T) {
 	for _, to := range []string{"w1", "@workers"} {
-		for _, story := range stories {
-			t.Run(to+" "+story.name, func(t *testing.T) { compareWays(t, to, story.want, story.play) })
+		for _, scenario := range scenarios {
+			t.Run(to+" "+scenario.name, func(t *testing.T) { comparePaths(t, to, scenario.want, scenario.play) })
 		}
 	}
 }
 
-func compareWays(t *testing.T, to, want string, play func(*scene) completions) {
+func comparePaths(t *testing.T, to, want string, play func(*scene) completions) {
 	t.Helper()
-	var general, fast string
-	simulated(t, func(t *testing.T) { general = tell(t, to, byRequest, false, play) })
-	simulated(t, func(t *testing.T) { fast = tell(t, to, byStart, true, play) })
-	if result, _, _ := strings.Cut(fast, "\n"); fast != general || !strings.Contains(strings.ToLower(result), want) {
-		t.Errorf("want %q\nfast    %s\ngeneral %s", want, fast, general)
+	var slow, fast string
+	simulated(t, func(t *testing.T) { slow = runScenario(t, to, byRequest, false, play) })
+	simulated(t, func(t *testing.T) { fast = runScenario(t, to, byStart, true, play) })
+	if result, _, _ := strings.Cut(fast, "\n"); fast != slow || !strings.Contains(strings.ToLower(result), want) {
+		t.Errorf("want %q\nfast    %s\ngeneral %s", want, fast, slow)
 	}
 }
 
 // A job that a member rejects goes to another one.
-func TestStartedJobLeavesABusyMember(t *testing.T) {
+func TestStartedJobMovesOnFromBusyMember(t *testing.T) {
 	simulated(t, func(t *testing.T) {
 		w := newWorld()
 		busy := on(func(context.Context, unicast.Message) ([]byte, error) { return nil, unicast.ErrBusy })
@@ -321,7 +321,7 @@ func TestStartDeclines(t *testing.T) {
 }
 
 // Calls beyond the slots of the peer and of the member need no goroutine either.
-func TestFloodTakesTheFastWay(t *testing.T) {
+func TestFloodTakesTheFastPath(t *testing.T) {
 	secured := newSecured(t)
 	for _, to := range []string{"w1", "@workers"} {
 		for _, size := range []int{64, 20 << 10} { // 256 of them fit Config.QueueBytes
@@ -382,7 +382,7 @@ func TestCancelRacesWithCompletion(t *testing.T) {
 }
 
 // What Start declines, or panics at, is answered all the same.
-func TestStarterThatDoesNotStart(t *testing.T) {
+func TestMessageIsAnsweredWhenStartDeclinesOrPanics(t *testing.T) {
 	simulated(t, func(t *testing.T) {
 		w := newWorld()
 		there := w.listen(t, "node2", &starter{slotted: slotted{echo, nil}, start: func(_ *unicast.Pending, m *unicast.Message, _ *flush.Batch) bool {
@@ -408,7 +408,7 @@ func TestStarterThatDoesNotStart(t *testing.T) {
 }
 
 // A message that waits in Handle delays none behind it, and those go to Start.
-func TestHandleOfStarterHoldsUpNothing(t *testing.T) {
+func TestBlockedHandleDoesNotDelayStart(t *testing.T) {
 	simulated(t, func(t *testing.T) {
 		w, h, waits := newWorld(), echoing(nil), newBlock()
 		h.Handler = waits
@@ -426,7 +426,7 @@ func TestHandleOfStarterHoldsUpNothing(t *testing.T) {
 }
 
 // Beyond Config.InFlight, the messages of a connection wait for their turn.
-func TestStarterKeepsInFlight(t *testing.T) {
+func TestStarterRespectsInFlight(t *testing.T) {
 	simulated(t, func(t *testing.T) {
 		w, waits := newWorld(), newBlock()
 		there := w.listen(t, "node2", polling(slotted{waits, nil}), unicast.Config{InFlight: 3})
@@ -451,7 +451,7 @@ func TestStarterKeepsInFlight(t *testing.T) {
 }
 
 // A change of the policy or the Mux holds for the very next message, and options keep their meaning.
-func TestStarterFollowsTheRules(t *testing.T) {
+func TestStarterRespectsPolicyRoutesAndMiddleware(t *testing.T) {
 	simulated(t, func(t *testing.T) {
 		w, mux, h := newSecured(t), unicast.NewMux(), echoing(nil)
 		d := w.node(t, "node2")

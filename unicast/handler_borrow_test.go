@@ -15,8 +15,8 @@ import (
 	"github.com/parley-mesh/parley/sp"
 )
 
-// TestWhoBorrows: only who asked for it gets a body that is lent, however it is found.
-func TestWhoBorrows(t *testing.T) {
+// TestOnlyBorrowHandlersGetBorrowedBodies: only who asked for it gets a body that is lent, however it is found.
+func TestOnlyBorrowHandlersGetBorrowedBodies(t *testing.T) {
 	m, err := Listen(nowhere{}, nil, Config{Logger: slog.New(slog.NewTextHandler(io.Discard, nil))})
 	if err != nil {
 		t.Fatal(err)
@@ -90,9 +90,9 @@ func TestWhoBorrows(t *testing.T) {
 	}
 }
 
-// TestBodiesAreTheHandlers: what a handler keeps stays what it was, whatever
+// TestBodiesAreNotOverwritten: what a handler keeps stays what it was, whatever
 // arrives afterwards; and what is lent to it is right while it has it.
-func TestBodiesAreTheHandlers(t *testing.T) {
+func TestBodiesAreNotOverwritten(t *testing.T) {
 	sizes := []int{1, 100, minTakenBody - 1, minTakenBody, 20 << 10, 100 << 10, 1 << 20}
 	fill := func(i, size int) []byte { return bytes.Repeat([]byte(fmt.Sprint(i%10)), size)[:size] }
 	for _, borrow := range []bool{false, true} {

@@ -41,7 +41,7 @@ func TestInboxIsBounded(t *testing.T) {
 	}
 }
 
-func TestInboxDoesNotAnswer(t *testing.T) {
+func TestInboxRejectsRequests(t *testing.T) {
 	b := unicast.NewInbox(0, 0)
 	_, err := b.Handle(t.Context(), unicast.Message{Kind: codec.KindRequest})
 	if !errors.Is(err, unicast.ErrNoListener) || b.Len() != 0 {
@@ -49,7 +49,7 @@ func TestInboxDoesNotAnswer(t *testing.T) {
 	}
 }
 
-func TestInboxKeepsOrderAndEnds(t *testing.T) {
+func TestInboxKeepsOrderAndDrainsAfterClose(t *testing.T) {
 	b := unicast.NewInbox(0, 0)
 	for _, body := range []string{"one", "two"} {
 		b.Handle(t.Context(), unicast.Message{Body: []byte(body)})

@@ -150,7 +150,7 @@ func (v vacant) Handle(_ context.Context, m unicast.Message) ([]byte, error) {
 	return nil, v.CheckTopic(m.Topic)
 }
 
-func TestNoListenerNamesNearTopics(t *testing.T) {
+func TestNoListenerErrorSuggestsSimilarTopics(t *testing.T) {
 	mux := unicast.NewMux()
 	for _, pattern := range []string{"orders.new", "invoices.*", "stock.>"} {
 		mux.Route(pattern, echo)

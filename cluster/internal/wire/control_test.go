@@ -147,7 +147,7 @@ func TestErrorText(t *testing.T) {
 	}
 }
 
-func TestInstancesTellOfOnePort(t *testing.T) {
+func TestInstanceIDEncodesOnePortSupport(t *testing.T) {
 	seen := make(map[uint64]bool)
 	for i := range uint64(1000) {
 		instance := NewInstance()

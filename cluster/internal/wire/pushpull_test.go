@@ -27,7 +27,7 @@ func listOf(count int, incarnation uint32) []byte {
 }
 
 // The lists come from memberlist itself, which also stands for a node of the first release.
-func TestExchangeOfDifferences(t *testing.T) {
+func TestShortenedExchangeSendsOnlyDifferences(t *testing.T) {
 	c := memberlist.DefaultLANConfig()
 	c.Name, c.BindAddr, c.BindPort, c.LogOutput, c.EnableCompression = "self", "127.0.0.1", 0, io.Discard, false
 	c.ProbeInterval, c.GossipInterval, c.PushPullInterval = 0, 0, 0
