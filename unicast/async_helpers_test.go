@@ -157,7 +157,7 @@ func optionsOf(o wiring.CallOptions) []unicast.CallOption {
 func byStart(t testing.TB, ctx context.Context, m *unicast.Messenger, to, body string, timeout time.Duration, o wiring.CallOptions) (completions, func()) {
 	result, c := make(completions, 2), new(unicast.Call)
 	if !friend.Of(m).Start(ctx, c, codec.KindRequest, to, "t", []byte(body), timeout, o, result, nil) {
-		t.Error("Start has declined")
+		t.Error("Start declined the call")
 		result.Complete(nil, "", errors.New("declined"), nil)
 	}
 	return result, c.Cancel
@@ -179,7 +179,7 @@ type floodCall struct {
 
 func (c *floodCall) Complete(reply []byte, _ string, err error, _ *flush.Batch) {
 	if err != nil || !bytes.Equal(reply, c.body) {
-		c.f.t.Errorf("a reply of %d bytes for %d, and %v", len(reply), len(c.body), err)
+		c.f.t.Errorf("got a reply of %d bytes for a request of %d and error %v, want an echo", len(reply), len(c.body), err)
 	}
 	c.f.idle <- c
 }
@@ -207,7 +207,7 @@ func (f *flood) run(n int) {
 		c := <-f.idle
 		c.body[0]++
 		if !f.m.Start(context.Background(), &c.Call, codec.KindRequest, f.to, "t", c.body, patience, c, &b) {
-			f.t.Fatal("Start has declined")
+			f.t.Fatal("Start declined the call")
 		}
 	}
 	b.Flush()

@@ -53,7 +53,7 @@ func TestStartedCallExpiresOnlyWhileQueued(t *testing.T) {
 			result, _ := s.startQueued(time.Minute)
 			time.Sleep(ttl + time.Millisecond)
 			if len(result) == 0 {
-				s.t.Error("it waits beyond its time to live")
+				s.t.Error("the call is still queued after its TTL")
 			}
 			return result
 		}))
@@ -115,7 +115,7 @@ func TestReplyUnderAKeyIsCopied(t *testing.T) {
 		m := w.listen(t, "node1", nil, unicast.Config{})
 		for _, key := range []string{"", "k", "k"} {
 			if reply, err := m.Request(t.Context(), "node2", "t", []byte("ok"), unicast.Key(key)); string(reply) != "ok" {
-				t.Errorf("%q, %v", reply, err)
+				t.Errorf("got %q, %v; want ok", reply, err)
 			}
 		}
 	})

@@ -74,7 +74,7 @@ func (s *scene) call(body string) (completions, func()) {
 // startBlocked begins a call and waits until it is at the handler.
 func (s *scene) startBlocked() (completions, func()) {
 	result, cancel := s.call("wait")
-	testwait.Receive(s.t, "it arrives", s.arrived)
+	testwait.Receive(s.t, "the call reaches the handler", s.arrived)
 	return result, cancel
 }
 
@@ -88,7 +88,7 @@ func (s *scene) startQueued(timeout time.Duration) (completions, func()) {
 	}
 	s.slots.Resize(0) // or the member would admit the job ahead
 	result, cancel := s.request(s.t, s.t.Context(), s.sender, s.to, "ok", timeout, wiring.CallOptions{})
-	testwait.For(s.t, "it is in line", func() bool { return s.to == "w1" || s.receiver.GroupStats()[s.to].Waiting == 1 })
+	testwait.For(s.t, "the call is queued", func() bool { return s.to == "w1" || s.receiver.GroupStats()[s.to].Waiting == 1 })
 	synctest.Wait()
 	return result, cancel
 }
@@ -233,7 +233,7 @@ func runScenario(t *testing.T, to string, request requestFunc, starts bool, play
 		t.Fatal(err)
 	}
 	r := testwait.Receive(t, "the result", play(s))
-	testwait.For(t, "all is quiet", func() bool { return s.receiver.Stats().Handling+s.sender.Stats().InFlight == 0 })
+	testwait.For(t, "no call is in progress", func() bool { return s.receiver.Stats().Handling+s.sender.Stats().InFlight == 0 })
 	synctest.Wait()
 	if starts && fast.started.Load() == 0 {
 		t.Error("Start was not called")
@@ -264,7 +264,7 @@ func comparePaths(t *testing.T, to, want string, play func(*scene) completions) 
 	simulated(t, func(t *testing.T) { slow = runScenario(t, to, byRequest, false, play) })
 	simulated(t, func(t *testing.T) { fast = runScenario(t, to, byStart, true, play) })
 	if result, _, _ := strings.Cut(fast, "\n"); fast != slow || !strings.Contains(strings.ToLower(result), want) {
-		t.Errorf("want %q\nfast    %s\ngeneral %s", want, fast, slow)
+		t.Errorf("want equal results containing %q\nfast path: %s\nslow path: %s", want, fast, slow)
 	}
 }
 
@@ -279,7 +279,7 @@ func TestStartedJobMovesOnFromBusyMember(t *testing.T) {
 		testwait.For(t, "w1 has rejected three jobs", func() bool {
 			result, _ := byStart(t, t.Context(), m, "@workers", "ok", time.Minute, wiring.CallOptions{})
 			if r := <-result; r != (completed{"ok", "w2", nil}) {
-				t.Fatalf("%+v", r)
+				t.Fatalf("got %+v, want ok from w2", r)
 			}
 			return there.GroupStats()["@workers"].Rejected >= 3
 		})
@@ -295,9 +295,9 @@ func TestStartDeclines(t *testing.T) {
 		declines := func(why string, ctx context.Context, to, topic string, size int) {
 			before := m.Stats()
 			if friend.Of(m).Start(ctx, new(unicast.Call), codec.KindSend, to, topic, make([]byte, size), time.Second, options, make(completions, 1), nil) {
-				t.Errorf("it has begun a call %s", why)
+				t.Errorf("Start accepted a call %s", why)
 			} else if s := m.Stats(); s.Send != before.Send || s.InFlight != 0 {
-				t.Errorf("a call %s is counted: %+v", why, s)
+				t.Errorf("a declined call %s was counted: %+v", why, s)
 			}
 		}
 		ctx := t.Context()
@@ -313,7 +313,7 @@ func TestStartDeclines(t *testing.T) {
 		options = wiring.CallOptions{Key: "\n"}
 		declines("with an invalid key", ctx, "node2", "t", 0)
 		options = wiring.CallOptions{TTL: 1}
-		declines("that expires at once", ctx, "node2", "t", 0)
+		declines("that expires immediately", ctx, "node2", "t", 0)
 		options = wiring.CallOptions{}
 		m.Close()
 		declines("after Close", ctx, "node2", "t", 0)
@@ -334,10 +334,10 @@ func TestFloodTakesTheFastPath(t *testing.T) {
 				const n = 1500
 				newFlood(t, m, to, 1024, size).run(n)
 				if handed, handled := unicast.HandedOver(m), h.handled.Load(); handed > n/10 || handled > n/10 {
-					t.Errorf("of %d calls, %d took the sender's general way and %d the receiver's", n, handed, handled)
+					t.Errorf("of %d calls, %d took the sender's slow path and %d the receiver's, want at most a tenth each", n, handed, handled)
 				}
 				if here, there := m.Stats().Request, there.Stats().Request; here.OK != n+2 || there.Handled != n+2 {
-					t.Errorf("sender %+v\nreceiver %+v", here, there)
+					t.Errorf("got sender %+v\nreceiver %+v\nwant %d OK and handled", here, there, n+2)
 				}
 			})
 		}
@@ -359,7 +359,7 @@ func TestCancelRacesWithCompletion(t *testing.T) {
 					for i := range 50 {
 						result := make(completions, 1)
 						if !m.Start(t.Context(), c, codec.KindRequest, to, "t", []byte("ok"), patience, result, nil) {
-							t.Error("Start has declined")
+							t.Error("Start declined the call")
 							return
 						}
 						for range i % 8 {
@@ -367,7 +367,7 @@ func TestCancelRacesWithCompletion(t *testing.T) {
 						}
 						c.Cancel()
 						if r := <-result; r.reply != "ok" && !errors.Is(r.err, context.Canceled) {
-							t.Errorf("%+v", r)
+							t.Errorf("got %+v, want ok or context.Canceled", r)
 						}
 					}
 				})
@@ -398,11 +398,11 @@ func TestMessageIsAnsweredWhenStartDeclinesOrPanics(t *testing.T) {
 		for _, body := range []string{"ok", "ok", "panic", "exit", "ok"} {
 			reply, err := m.Request(t.Context(), "node2", "t", []byte(body))
 			if remote, _ := errors.AsType[*unicast.RemoteError](err); string(reply) != "ok" && (body == "ok" || remote == nil || !remote.Panic) {
-				t.Errorf("%s: %q, %v", body, reply, err)
+				t.Errorf("%s: got %q, %v; want ok or, after a panic or exit, a RemoteError with Panic", body, reply, err)
 			}
 		}
 		if s := there.Stats(); s.Request.Received != 5 || s.Request.Handled != 3 || s.Handling != 0 {
-			t.Errorf("%+v", s)
+			t.Errorf("got %+v, want 5 received, 3 handled and none in progress", s)
 		}
 	})
 }
@@ -418,7 +418,7 @@ func TestBlockedHandleDoesNotDelayStart(t *testing.T) {
 		<-waits.arrived
 		begun := time.Now()
 		if _, err := m.Request(t.Context(), "node2", "t", nil); err != nil || time.Since(begun) >= 5*time.Millisecond { // sp's watchdog takes 10
-			t.Errorf("%v after %v", err, time.Since(begun))
+			t.Errorf("got %v after %v, want nil within 5ms", err, time.Since(begun))
 		}
 		close(waits.let)
 		<-first
@@ -439,7 +439,7 @@ func TestStarterRespectsInFlight(t *testing.T) {
 		testwait.For(t, "all are sent", func() bool { return len(waits.arrived) >= 3 && m.Stats().InFlight == 6 })
 		synctest.Wait()
 		if n := there.Stats().Handling; n != 3 {
-			t.Errorf("%d are being handled", n)
+			t.Errorf("got %d messages being handled, want 3", n)
 		}
 		close(waits.let)
 		for _, result := range results {
@@ -461,7 +461,7 @@ func TestStarterRespectsPolicyRoutesAndMiddleware(t *testing.T) {
 			t.Helper()
 			for range 3 {
 				if err := m.Send(ctx, "node2", "t", nil, options...); !errors.Is(err, want) {
-					t.Fatalf("%v, want %v", err, want)
+					t.Fatalf("got %v, want %v", err, want)
 				}
 			}
 			if s, h := h.started.Swap(0), h.handled.Swap(0); s != started || h != handled {
@@ -495,7 +495,7 @@ func TestStarterRespectsPolicyRoutesAndMiddleware(t *testing.T) {
 			return on(func(ctx context.Context, m unicast.Message) ([]byte, error) { seen.Add(1); return next.Handle(ctx, m) })
 		})
 		if expect(ctx, nil, 0, 3); seen.Load() != 3 {
-			t.Errorf("the middleware has seen %d", seen.Load())
+			t.Errorf("the middleware saw %d messages, want 3", seen.Load())
 		}
 	})
 }

@@ -33,7 +33,7 @@ func FuzzErrorText(f *testing.F) {
 			detail = nil
 		}
 		if got == nil || got.Code != printable(code, maxFailureCode) || got.Text != printable(text, maxFailureText) || !bytes.Equal(got.Detail, detail) {
-			t.Errorf("arrived as %#v", got)
+			t.Errorf("got %#v, want the printable form of the Failure", got)
 		}
 	})
 }

@@ -32,7 +32,7 @@ func TestFailureReachesTheCaller(t *testing.T) {
 			got, _ := errors.AsType[*unicast.Failure](err)
 			if !reflect.DeepEqual(got, want) || !errors.Is(err, want) || errors.Is(err, &unicast.Failure{Code: "other"}) ||
 				strings.Contains(err.Error(), "code=") {
-				t.Errorf("%#v in %v", got, err)
+				t.Errorf("got Failure %#v in %v, want %#v", got, err, want)
 			}
 		}
 		for _, from := range []*unicast.Messenger{m, there} {
@@ -51,7 +51,7 @@ func TestFailureReachesTheCaller(t *testing.T) {
 			reply := rawRequest(t, w.url("node2", unicast.ServiceRep),
 				&codec.Envelope{Kind: codec.KindSend, ID: codec.NewID(7, 1), From: "x", To: "node2", Topic: "bare"})
 			if reply.Status != codec.StatusHandlerError || reply.Text != "not_found: no order 7 [failure code=not_found detail=AAH_]" {
-				t.Errorf("%+v", reply)
+				t.Errorf("got reply %+v, want a handler error with the encoded failure", reply)
 			}
 		}
 	})

@@ -88,14 +88,14 @@ func FuzzReceive(f *testing.F) {
 			}
 			if parseErr != nil || env.To != "node1" || env.ToInstance != 0 && env.ToInstance != 42 ||
 				len(env.Body) > 100 || protocol.IsReserved(env.Topic) {
-				t.Errorf("%s: the handler saw %+v", endpoint, env)
+				t.Errorf("%s: the handler got the invalid message %+v", endpoint, env)
 			}
 			for _, kind := range kinds {
 				if handled.Kind == kind {
 					return
 				}
 			}
-			t.Errorf("%s: the handler saw a %v", endpoint, handled.Kind)
+			t.Errorf("%s: the handler got a message of the wrong kind %v", endpoint, handled.Kind)
 		}
 		var first *codec.Reply
 		for again := range 2 {
@@ -110,18 +110,18 @@ func FuzzReceive(f *testing.F) {
 			}
 			reply, err := codec.ParseReply(raw, m.cfg.MaxMessage)
 			if err != nil {
-				t.Fatalf("our own reply: %v", err)
+				t.Fatalf("the node's own reply does not parse: %v", err)
 			}
 			if id, ok := codec.EnvelopeID(b); reply.ID != id || !ok && reply.Status != codec.StatusMalformed {
-				t.Errorf("reply %+v to message %v", reply, id)
+				t.Errorf("got reply %+v, want one for message %v", reply, id)
 			}
 			if again > 0 && !reflect.DeepEqual(*first, reply) {
-				t.Errorf("reply %+v, and to a second copy %+v", *first, reply)
+				t.Errorf("got reply %+v, but %+v for the duplicate", *first, reply)
 			}
 			first = &reply
 			if (reply.Status == codec.StatusOK || reply.Status == codec.StatusHandlerError) && handled == nil && again == 0 &&
 				env.Kind != codec.KindPing && env.Topic != protocol.TopicCancel && env.Topic != protocol.TopicStream {
-				t.Errorf("reply %+v, and nobody handled it", reply)
+				t.Errorf("got reply %+v although no handler ran", reply)
 			}
 		}
 		handled = nil

@@ -10,8 +10,8 @@ import (
 // A job goes to the member that it avoids when the only other one turns out to be unreachable.
 func TestJobStopsAvoidingWhenNoOtherMemberIsReachable(t *testing.T) {
 	for name, prepare := range map[string]func(string) ([]byte, error){
-		"sent directly":   nil,
-		"waiting in line": func(string) ([]byte, error) { return nil, nil },
+		"sent directly": nil,
+		"queued":        func(string) ([]byte, error) { return nil, nil },
 	} {
 		runSimulated(t, name, func(t *testing.T) {
 			w := newWorld()
@@ -26,7 +26,7 @@ func TestJobStopsAvoidingWhenNoOtherMemberIsReachable(t *testing.T) {
 			_, member, err := front.Dispatch(within(t), unicast.Job{Group: "@workers", Topic: "job", Reserved: "$job",
 				Members: []string{"avoided", "unreachable"}, Avoid: []string{"avoided"}, Prepare: prepare})
 			if err != nil || member != "avoided" {
-				t.Errorf("handled by %q: %v", member, err)
+				t.Errorf("got member %q, %v; want avoided, nil", member, err)
 			}
 		})
 	}

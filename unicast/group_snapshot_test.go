@@ -29,7 +29,7 @@ func TestOwnersAreTheSuccessiveOwners(t *testing.T) {
 		}
 		for n := -1; n <= size+1; n++ {
 			if got := g.Owners(key, n); !slices.Equal(got, want[:min(max(n, 0), size)]) {
-				t.Fatalf("%d owners of %s: %v, want those of %v", n, key, got, want)
+				t.Fatalf("%d owners of %s: got %v, want a prefix of %v", n, key, got, want)
 			}
 		}
 		if owner, err := g.Owner(key); owner != want[0] {
@@ -41,6 +41,6 @@ func TestOwnersAreTheSuccessiveOwners(t *testing.T) {
 func TestZeroGroup(t *testing.T) {
 	var g Group
 	if _, err := g.Owner("key"); err == nil || len(g.Members())+len(g.Owners("key", 1)) > 0 {
-		t.Errorf("members %v, error %v", g.Members(), err)
+		t.Errorf("got members %v and error %v, want none and an error", g.Members(), err)
 	}
 }

@@ -74,18 +74,18 @@ func TestOnlyBorrowHandlersGetBorrowedBodies(t *testing.T) {
 				m.onRequest(t.Context(), in)
 			}
 			if string(body) != "body" {
-				t.Fatalf("%T %q: the handler saw %q", row.h, row.topic, body)
+				t.Fatalf("%T %q: the handler got %q, want body", row.h, row.topic, body)
 			}
 			clear(frame)
 			if lent := !bytes.Equal(body, []byte("body")); lent != row.lent {
-				t.Errorf("%T %q: the body of a %v is lent: %v", row.h, row.topic, kind, lent)
+				t.Errorf("%T %q, kind %v: got borrowed %v, want %v", row.h, row.topic, kind, lent, row.lent)
 			}
 		}
 	}
 	for _, topic := range []string{"all", "nothing"} {
 		m.handler = outer
 		if h, _ := destination(m.handler, "", topic); h != nil {
-			t.Errorf("%s is handled by %v", topic, h)
+			t.Errorf("%s is handled by %v, want no handler", topic, h)
 		}
 	}
 }
@@ -126,7 +126,7 @@ func TestBodiesAreNotOverwritten(t *testing.T) {
 			size := sizes[i%len(sizes)]
 			reply, err := m.Request(ctx, "node2", "", fill(i, size))
 			if err != nil || !bytes.Equal(reply, fill(i, size)) {
-				t.Fatalf("reply of %d bytes, %v", len(reply), err)
+				t.Fatalf("got a reply of %d bytes, %v; want an echo of %d bytes", len(reply), err, size)
 			}
 		}
 		for i := range n {
@@ -140,12 +140,12 @@ func TestBodiesAreNotOverwritten(t *testing.T) {
 			case b := <-kept:
 				bodies = append(bodies, b)
 			case <-time.After(testwait.Limit):
-				t.Fatalf("%d of %d came", len(bodies), 2*n)
+				t.Fatalf("received %d of %d bodies", len(bodies), 2*n)
 			}
 		}
 		for i, b := range bodies {
 			if !bytes.Equal(b, fill(i%n, sizes[i%n%len(sizes)])) {
-				t.Errorf("body %d, of %d bytes, is another", i, len(b))
+				t.Errorf("body %d (%d bytes) differs from what was sent", i, len(b))
 			}
 		}
 	}

@@ -24,17 +24,17 @@ func TestInboxIsBounded(t *testing.T) {
 		}
 	}
 	if err := put(byCount, 1); !errors.Is(err, unicast.ErrBusy) {
-		t.Errorf("over the messages: %v, want ErrBusy", err)
+		t.Errorf("over the message limit: got %v, want ErrBusy", err)
 	}
 	if err := put(byBytes, 1); !errors.Is(err, unicast.ErrBusy) {
-		t.Errorf("over the bytes: %v, want ErrBusy", err)
+		t.Errorf("over the byte limit: got %v, want ErrBusy", err)
 	}
 	if byBytes.Len() != 2 {
 		t.Errorf("Len is %d, want 2", byBytes.Len())
 	}
 	byBytes.Recv(t.Context())
 	if err := put(byBytes, 500); err != nil {
-		t.Errorf("after Recv there is no room: %v", err)
+		t.Errorf("the Inbox is still full after Recv: %v", err)
 	}
 	if err := put(unicast.NewInbox(1, 10), 100); err != nil {
 		t.Errorf("an empty Inbox refused a large message: %v", err)
@@ -55,7 +55,7 @@ func TestInboxKeepsOrderAndDrainsAfterClose(t *testing.T) {
 		b.Handle(t.Context(), unicast.Message{Body: []byte(body)})
 	}
 	if m, err := b.Recv(t.Context()); string(m.Body) != "one" || err != nil {
-		t.Fatalf("Recv: %q, %v", m.Body, err)
+		t.Fatalf("Recv = %q, %v; want one", m.Body, err)
 	}
 	if err := b.Close(); err != nil {
 		t.Fatal(err)
@@ -65,10 +65,10 @@ func TestInboxKeepsOrderAndDrainsAfterClose(t *testing.T) {
 		t.Errorf("Handle after Close: %v, want ErrNoListener", err)
 	}
 	if m, err := b.Recv(t.Context()); string(m.Body) != "two" || err != nil {
-		t.Fatalf("what was taken before Close is gone: %q, %v", m.Body, err)
+		t.Fatalf("Recv after Close = %q, %v; want two", m.Body, err)
 	}
 	if _, err := b.Recv(t.Context()); !errors.Is(err, unicast.ErrClosed) || !errors.Is(err, net.ErrClosed) {
-		t.Errorf("Recv at the end: %v, want ErrClosed", err)
+		t.Errorf("Recv on a drained Inbox: got %v, want ErrClosed", err)
 	}
 }
 
@@ -81,14 +81,14 @@ func TestInboxRecvWaits(t *testing.T) {
 	}
 	go recv(t.Context())
 	b.Handle(t.Context(), unicast.Message{})
-	if err := testwait.Receive(t, "Recv of what came later", got); err != nil {
+	if err := testwait.Receive(t, "Recv of a later message", got); err != nil {
 		t.Fatal(err)
 	}
 	ctx, cancel := context.WithCancel(t.Context())
 	go recv(ctx)
 	cancel()
 	if err := testwait.Receive(t, "Recv that was cancelled", got); !errors.Is(err, context.Canceled) {
-		t.Errorf("Recv: %v, want that of its context", err)
+		t.Errorf("Recv: got %v, want context.Canceled", err)
 	}
 	go recv(t.Context())
 	b.Close()

@@ -45,10 +45,10 @@ func TestMuxRoutes(t *testing.T) {
 	}
 	mux.Route("*", named("*"))
 	if got, err := ask("invoices"); got != "*" || err != nil {
-		t.Errorf("with a route for all: %q, %v", got, err)
+		t.Errorf("with a catch-all route: got %q, %v; want *", got, err)
 	}
 	if !mux.Unroute("orders.*") || mux.Unroute("orders.*") || mux.Unroute("a*b") {
-		t.Error("Unroute does not tell what was registered")
+		t.Error("Unroute must report true only for a registered pattern")
 	}
 	if got, _ := ask("orders.delete"); got != "ord*" {
 		t.Errorf("after Unroute the topic went to %q, want the next longest prefix", got)
@@ -63,11 +63,11 @@ func TestMuxRefusesBadRoutes(t *testing.T) {
 		"taken": echo, "taken.*": echo, "a*b": echo, "**": echo, "new\nline": echo, "$mine": echo, "nil": nil,
 	} {
 		if err := mux.Route(pattern, h); err == nil {
-			t.Errorf("Route(%q) was taken", pattern)
+			t.Errorf("Route(%q) succeeded, want an error", pattern)
 		}
 	}
 	if err := mux.Route("$mine", echo); !errors.Is(err, unicast.ErrReservedTopic) {
-		t.Errorf("reserved topic: %v", err)
+		t.Errorf("reserved topic: got %v, want ErrReservedTopic", err)
 	}
 }
 
@@ -120,7 +120,7 @@ func TestMiddleware(t *testing.T) {
 		m := w.listen(t, "node1", echo, unicast.Config{})
 		for _, topic := range []string{"early", "late"} {
 			if reply, err := m.Request(within(t), "node2", topic, nil); string(reply) != "abc!" {
-				t.Errorf("%T, %s: %q, %v", h, topic, reply, err)
+				t.Errorf("%T, %s: got %q, %v; want abc!", h, topic, reply, err)
 			}
 		}
 		s, err := m.Stream(within(t), "node2", "logs")
@@ -128,7 +128,7 @@ func TestMiddleware(t *testing.T) {
 			t.Fatal(err)
 		}
 		if got, err := io.ReadAll(s.Reader(within(t))); string(got) != "s!" {
-			t.Errorf("%T, stream: %q, %v", h, got, err)
+			t.Errorf("%T, stream: got %q, %v; want s!", h, got, err)
 		}
 		// A full Inbox still rejects what it could only drop later.
 		mux.Route("inbox", unicast.NewInbox(1, 0))
@@ -184,7 +184,7 @@ func TestFuncRejectsForeignWildcards(t *testing.T) {
 	mux := unicast.NewMux()
 	for pattern, want := range map[string]string{"orders.>": `"orders.*"`, "orders/#": `"orders/*"`, "a/+/b": `"a/*"`, ">": `"*"`} {
 		if err := mux.Func(pattern, echo.Handle); err == nil || !strings.HasSuffix(err.Error(), want) {
-			t.Errorf("%s: %v", pattern, err)
+			t.Errorf("%s: got %v, want an error ending in %s", pattern, err, want)
 		}
 	}
 	if err := errors.Join(mux.Func("lang.c++", echo.Handle), mux.Func("#general", echo.Handle)); err != nil {

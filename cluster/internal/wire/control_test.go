@@ -61,7 +61,7 @@ func TestFormatsOfFrames(t *testing.T) {
 			t.Errorf("%s is written as %s, want %s", name, got, f.hex)
 		}
 		if got, err := f.parse(append(b, "\x00a later field"...)); err != nil || !reflect.DeepEqual(got, f.value) {
-			t.Errorf("%s is read as %+v, %v", name, got, err)
+			t.Errorf("%s: parsed %+v, %v; want %+v", name, got, err, f.value)
 		}
 		for n := 1; n < len(b); n++ {
 			if _, err := f.parse(b[:n]); err == nil {
@@ -74,7 +74,7 @@ func TestFormatsOfFrames(t *testing.T) {
 func TestKeyOfACheckIsOptional(t *testing.T) {
 	for _, c := range []Check{{}, {Key: "a~1"}} {
 		if got, err := ParseCheck(c.Append(nil)); err != nil || got != c {
-			t.Errorf("%+v is read as %+v, %v", c, got, err)
+			t.Errorf("%+v: the round trip gave %+v, %v", c, got, err)
 		}
 	}
 }
@@ -87,7 +87,7 @@ func TestAgeOfAnEntryIsOptional(t *testing.T) {
 			t.Errorf("written as %s, want %s", got, withoutAge+want)
 		}
 		if got, err := ParseEntry(append(b, "a later field"...)); err != nil || got.Down != down || got.Age != time.Second {
-			t.Errorf("%x is read as %+v, %v", b, got, err)
+			t.Errorf("%x: parsed %+v, %v; want Down %d and Age 1s", b, got, err, down)
 		}
 		if _, err := ParseEntry(b[:len(b)-1]); err == nil {
 			t.Error("a truncated age is accepted")
@@ -98,11 +98,11 @@ func TestAgeOfAnEntryIsOptional(t *testing.T) {
 // Earlier releases know only checks, and must find nothing to do in a query.
 func TestQueryIsAnEmptyCheck(t *testing.T) {
 	if check, err := ParseCheck(Query{"a", true}.Append(nil)); err != nil || check != (Check{}) {
-		t.Errorf("a query is read as the check %+v, %v", check, err)
+		t.Errorf("a query parsed as the check %+v, %v; want an empty check", check, err)
 	}
 	for _, check := range []Check{{}, {Key: "a~1"}} {
 		if query, err := ParseQuery(check.Append(nil)); err == nil {
-			t.Errorf("the check %+v is read as the query %+v", check, query)
+			t.Errorf("the check %+v parsed as the query %+v, want an error", check, query)
 		}
 	}
 }
@@ -124,17 +124,17 @@ func FuzzFrames(f *testing.F) {
 			}
 			written := value.Append(nil)
 			if again, err := format.parse(written); err != nil || !bytes.Equal(again.Append(nil), written) {
-				t.Errorf("%s: %x became %x, and then %+v, %v", name, b, written, again, err)
+				t.Errorf("%s: input %x encoded as %x, but the round trip gave %+v, %v", name, b, written, again, err)
 			}
 		}
 		if body, err := ReadPreamble(bytes.NewReader(b)); err == nil && !bytes.HasPrefix(b, Sized(body)) {
-			t.Errorf("%x has the preamble %x", b, body)
+			t.Errorf("input %x gave the preamble %x, which does not match it", b, body)
 		}
 		if key, msg := CutAddressed(b); key != "" && !bytes.Equal(Addressed(key, msg), b) {
-			t.Errorf("%x is for %q: %x", b, key, msg)
+			t.Errorf("input %x gave key %q and message %x, which encode differently", b, key, msg)
 		}
 		if text := ErrorText(b); !bytes.HasSuffix(b, []byte(text)) {
-			t.Errorf("%x has the text %q", b, text)
+			t.Errorf("input %x gave the text %q, which is not its suffix", b, text)
 		}
 	})
 }
@@ -152,15 +152,15 @@ func TestInstanceIDEncodesOnePortSupport(t *testing.T) {
 	for i := range uint64(1000) {
 		instance := NewInstance()
 		if !HasOnePort(instance) || HasOnePort(instance^1) || instance == 0 {
-			t.Fatalf("%016x", instance)
+			t.Fatalf("got instance %016x, want it non-zero with a valid HasOnePort checksum", instance)
 		}
 		seen[instance%Buckets] = true
 		if HasOnePort(i + 1) {
-			t.Errorf("%d, such as a test may choose, has one port", i+1)
+			t.Errorf("HasOnePort(%d) = true, want false for the small IDs that tests use", i+1)
 		}
 	}
 	if len(seen) < Buckets/2 {
-		t.Errorf("the instances fall into %d buckets", len(seen))
+		t.Errorf("the instances fall into %d buckets, want at least %d", len(seen), Buckets/2)
 	}
 	if known := uint64(0x0000000001_3c6ef3); !HasOnePort(known) {
 		t.Errorf("the checksum has changed: %016x", withCheck(known>>checkBits))

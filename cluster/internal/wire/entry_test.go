@@ -19,11 +19,11 @@ func FuzzCheckEntry(f *testing.F) {
 			return
 		}
 		if e := (&reader{b: b}).entry(); e.versions < versionBytes || length != len(e.raw) {
-			t.Errorf("%x is accepted with %d bytes", b, length)
+			t.Errorf("%x was accepted with length %d, but lacks versions or has another length", b, length)
 		}
 		for n := range min(length, 1024) {
 			if _, err := CheckEntry(b[:n]); err != io.ErrUnexpectedEOF {
-				t.Fatalf("%d bytes of %x: %v", n, b, err)
+				t.Fatalf("first %d bytes of %x: got %v, want io.ErrUnexpectedEOF", n, b, err)
 			}
 		}
 	})

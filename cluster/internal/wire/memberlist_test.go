@@ -37,7 +37,7 @@ func TestCheckPacket(t *testing.T) {
 		{compound(ping)[:3], nil},
 	} {
 		if err := CheckPacket(c.b); err != c.want {
-			t.Errorf("%v: %v, want %v", c.b, err, c.want)
+			t.Errorf("CheckPacket(%v) = %v, want %v", c.b, err, c.want)
 		}
 	}
 }
@@ -45,11 +45,11 @@ func TestCheckPacket(t *testing.T) {
 func TestStreamSize(t *testing.T) {
 	header := Labeled("shop", []byte("\x06\x83\xa4Join\xc3\xa5Nodes\xcd\x10\x00\xacUserStateLen\x07"))
 	if memory, size, err := StreamSize(header); err != nil || size != 4096*nodeSize+7 || memory <= size || memory > 4<<20 {
-		t.Errorf("%d bytes of memory, %d to follow: %v", memory, size, err)
+		t.Errorf("got memory %d, size %d, %v; want size %d and up to 4 MiB of memory", memory, size, err, 4096*nodeSize+7)
 	}
 	for n := range header {
 		if _, _, err := StreamSize(header[:n]); err != io.ErrUnexpectedEOF {
-			t.Errorf("after %d bytes: %v", n, err)
+			t.Errorf("first %d bytes: got %v, want io.ErrUnexpectedEOF", n, err)
 		}
 	}
 }
@@ -63,10 +63,10 @@ func FuzzHeaders(f *testing.F) {
 	f.Fuzz(func(t *testing.T, b []byte) {
 		memory, size, err := StreamSize(b)
 		if size < 0 || size > memory || memory > MaxStream || err != nil && memory != 0 || len(b) >= 1024 && err == io.ErrUnexpectedEOF {
-			t.Errorf("%d, %d, %v", memory, size, err)
+			t.Errorf("StreamSize returned inconsistent results: %d, %d, %v", memory, size, err)
 		}
 		if q := ParseRequest(MsgQuery, b); len(q.Body) > 0 && !bytes.Equal(q.Payload(), b) {
-			t.Errorf("%x became %+v", b, q)
+			t.Errorf("%x parsed to %+v, which encodes differently", b, q)
 		}
 		fuzzing.Allocs(t, len(b), func() {
 			_, _, _ = StreamSize(b)

@@ -50,21 +50,21 @@ func TestShortenedExchangeSendsOnlyDifferences(t *testing.T) {
 	whole := exchange(listOf(0, 0))
 	request := ShortenRequest(whole, "self", peerAt)
 	if len(request) > 400 {
-		t.Fatalf("the request has %d bytes of %d", len(request), len(whole))
+		t.Fatalf("the request has %d bytes of %d, want at most 400", len(request), len(whole))
 	}
 	if !bytes.Equal(exchange(request), whole) {
 		t.Error("memberlist does not answer digests with its whole list")
 	}
 	if entries, state := parseExchange(ShortenReply(append(whole, "state"...), request)); len(entries) != 0 || string(state) != "state" {
-		t.Errorf("equal lists: %d entries, state %q", len(entries), state)
+		t.Errorf("equal lists: got %d entries and state %q, want no entries and the state", len(entries), state)
 	}
 	exchange(listOf(1, 2))
 	entries, _ := parseExchange(ShortenReply(exchange(request), Labeled("blue", request)))
 	if len(entries) > 3*bucketSize || !slices.ContainsFunc(entries, func(e entry) bool { return string(e.name) == "node0" }) {
-		t.Errorf("node0 has a new incarnation, and the reply has %d entries", len(entries))
+		t.Errorf("got %d entries, want only a few buckets, including node0's new incarnation", len(entries))
 	}
 	if !bytes.Equal(ShortenRequest(whole, "self", netip.MustParseAddrPort("127.0.0.1:2")), whole) || !bytes.Equal(ShortenReply(whole, listOf(1, 1)), whole) {
-		t.Error("a node that is no member does not get the whole list")
+		t.Error("a non-member did not get the whole list")
 	}
 }
 
@@ -75,7 +75,7 @@ func FuzzShortenReply(f *testing.F) {
 	f.Fuzz(func(t *testing.T, request []byte) {
 		reply := ShortenReply(whole, request[:min(len(request), RequestHead)])
 		if entries, state := parseExchange(reply); entries == nil || len(state) > 0 || len(reply) > len(whole) {
-			t.Fatalf("the reply is %x", reply)
+			t.Fatalf("got reply %x, want a valid list no longer than the whole", reply)
 		}
 	})
 }

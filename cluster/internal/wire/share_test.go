@@ -52,7 +52,7 @@ func TestFormatsOfSharedStates(t *testing.T) {
 	wantFormat(t, somePart, ParsePart, "0166"+"01"+"70")
 	wantFormat(t, someTerms, ParseTerms, "016b"+"0000000000000001"+"0000000000000002"+"00000003")
 	if got := slices.Collect(someChanges.All()); len(got) != 2 || string(got[0]) != "ab" || len(got[1]) != 0 {
-		t.Errorf("the changes are %q", got)
+		t.Errorf("got changes %q, want ab and an empty one", got)
 	}
 }
 
@@ -65,7 +65,7 @@ func reparse[T interface{ bytes() []byte }](t *testing.T, b []byte, parse func([
 		return
 	}
 	if again, err := parse(value.bytes()); err != nil || !bytes.Equal(again.bytes(), value.bytes()) {
-		t.Errorf("%+v is read as %+v, %v", value, again, err)
+		t.Errorf("%+v: the round trip gave %+v, %v", value, again, err)
 	}
 }
 

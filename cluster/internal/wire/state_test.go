@@ -20,7 +20,7 @@ func TestPeerState(t *testing.T) {
 		b := s.Append(nil)
 		got, err := ParseState(b)
 		if err != nil || !reflect.DeepEqual(*got, s) {
-			t.Errorf("%+v became %+v, %v", s, got, err)
+			t.Errorf("%+v: the round trip gave %+v, %v", s, got, err)
 		}
 		for cut := range b {
 			if _, err := ParseState(b[:cut]); err == nil {
@@ -28,12 +28,12 @@ func TestPeerState(t *testing.T) {
 			}
 		}
 		if _, err := ParseState(append(b, 0)); !errors.Is(err, errState) {
-			t.Errorf("a trailing byte: %v", err)
+			t.Errorf("trailing byte: got %v, want errState", err)
 		}
 	}
 	var version *codec.VersionError
 	if _, err := ParseState([]byte{3}); !errors.As(err, &version) {
-		t.Errorf("another version: %v", err)
+		t.Errorf("unknown version: got %v, want a VersionError", err)
 	}
 	var limit *codec.LimitError
 	for _, s := range []State{
@@ -41,17 +41,17 @@ func TestPeerState(t *testing.T) {
 		{From: Instance{"a", 1}, Consumer: make([]byte, maxState)},
 	} {
 		if _, err := ParseState(s.Append(nil)); !errors.As(err, &limit) {
-			t.Errorf("too large: %v", err)
+			t.Errorf("oversized state: got %v, want a LimitError", err)
 		}
 	}
 	many := State{From: Instance{"a", 1}, Departed: slices.Repeat([]Instance{{"b", 2}}, MaxDeparted+1)}
 	if _, err := ParseState(many.Append(nil)); !errors.Is(err, errState) {
-		t.Errorf("too many Departed: %v", err)
+		t.Errorf("too many Departed: got %v, want errState", err)
 	}
 	for _, id := range []Instance{{"", 1}, {"a\n", 1}, {"a", 0}} {
 		s := State{From: id}
 		if _, err := ParseState(s.Append(nil)); !errors.Is(err, errState) {
-			t.Errorf("%+v: %v", id, err)
+			t.Errorf("%+v: got %v, want errState", id, err)
 		}
 	}
 }
@@ -70,7 +70,7 @@ func FuzzParseState(f *testing.F) {
 		fuzzing.Allocs(t, len(b), func() { _, _ = ParseState(b) })
 		s, err := ParseState(b)
 		if err == nil && !bytes.Equal(s.Append(nil), b) {
-			t.Errorf("%x was accepted and is written otherwise", b)
+			t.Errorf("%x was accepted but encodes differently", b)
 		}
 	})
 }

@@ -37,7 +37,7 @@ func TestFormatsOfTopicFrames(t *testing.T) {
 			t.Errorf("%s is %s, want %s", name, got, f.hex)
 		}
 		if got, err := f.parse(append(b, "a later field"...)); err != nil || !reflect.DeepEqual(got, f.value) {
-			t.Errorf("%s is read as %+v, %v", name, got, err)
+			t.Errorf("%s: parsed %+v, %v; want %+v", name, got, err, f.value)
 		}
 		for n := range len(b) {
 			if _, err := f.parse(b[:n]); err == nil {

@@ -28,7 +28,7 @@ func TestFormatsOfWants(t *testing.T) {
 			t.Errorf("%s is written as %s, want %s", name, got, f.hex)
 		}
 		if got, err := f.parse(append(b, "a later field"...)); err != nil || !reflect.DeepEqual(got, f.value) {
-			t.Errorf("%s is read as %+v, %v", name, got, err)
+			t.Errorf("%s: parsed %+v, %v; want %+v", name, got, err, f.value)
 		}
 		for n := range len(b) {
 			if _, err := f.parse(b[:n]); err == nil {
@@ -63,7 +63,7 @@ func FuzzWants(f *testing.F) {
 	f.Fuzz(func(t *testing.T, b []byte) {
 		for name, format := range wantFormats() {
 			if value, err := format.parse(b); err == nil && !bytes.HasPrefix(b, value.Append(nil)) {
-				t.Errorf("%x is read as the %s %+v", b, name, value)
+				t.Errorf("%x parsed as the %s %+v, which encodes differently", b, name, value)
 			}
 		}
 	})
