@@ -17,7 +17,7 @@ import (
 	"github.com/parley-mesh/parley/unicast"
 )
 
-// grouped is a directory in which all nodes whose name begins with "w" are in every group.
+// grouped is a directory in which every node whose name starts with "w" is in every group.
 type grouped struct{ *directory }
 
 func (d grouped) Generation(any) *atomic.Uint64 { return &d.w.generation }
@@ -42,7 +42,7 @@ func (d grouped) GroupMembers(string) (names []string, err error) {
 	return names, nil
 }
 
-// slotted is a Handler whose jobs have slots, unless those are nil.
+// A slotted is a Handler whose jobs are limited by slots, unless slots is nil.
 type slotted struct {
 	unicast.Handler
 	slots *unicast.Slots
@@ -57,7 +57,7 @@ func (h slotted) GroupLoad(string) (slots, running int, lines []*unicast.Slots) 
 	return 0, 0, lines
 }
 
-// starter makes a Starter of a Handler. It counts the messages that come each way.
+// A starter adapts a Handler to a Starter. It counts the calls of Start and Handle.
 type starter struct {
 	slotted
 	start            func(p *unicast.Pending, m *unicast.Message, b *flush.Batch) bool
@@ -74,7 +74,7 @@ func (s *starter) Start(p *unicast.Pending, m *unicast.Message, b *flush.Batch) 
 	return s.start(p, m, b)
 }
 
-// polling returns a Starter that runs h in a goroutine, with a context that follows Pending.Err.
+// polling returns a Starter that runs h in a goroutine, and cancels h's context when Pending.Err reports an error.
 func polling(h slotted) *starter {
 	return &starter{slotted: h, start: func(p *unicast.Pending, m *unicast.Message, _ *flush.Batch) bool {
 		msg := *m
@@ -111,20 +111,20 @@ func echoing(slots *unicast.Slots) *starter {
 	}}
 }
 
-// completed is the result of a call.
 type completed struct {
 	reply, member string
 	err           error
 }
 
-// completions is a Completion with room for its results.
+// completions is a Completion that sends its results to a channel.
 type completions chan completed
 
 func (c completions) Complete(reply []byte, member string, err error, _ *flush.Batch) {
 	c <- completed{string(reply), member, err}
 }
 
-// A requestFunc begins a request on topic "t", and returns where its result comes and how to cancel it.
+// A requestFunc starts a request on topic "t". It returns a channel for the result and a function that cancels the
+// request.
 type requestFunc func(t testing.TB, ctx context.Context, m *unicast.Messenger, to, body string, timeout time.Duration, o wiring.CallOptions) (completions, func())
 
 func byRequest(_ testing.TB, ctx context.Context, m *unicast.Messenger, to, body string, timeout time.Duration, o wiring.CallOptions) (completions, func()) {
@@ -142,7 +142,7 @@ func byRequest(_ testing.TB, ctx context.Context, m *unicast.Messenger, to, body
 	return result, cancel
 }
 
-// optionsOf returns the options that Start takes from ctx.
+// optionsOf converts the options of Start to the equivalent options of Request.
 func optionsOf(o wiring.CallOptions) []unicast.CallOption {
 	options := []unicast.CallOption{unicast.Key(o.Key)}
 	if o.TTL > 0 {
@@ -163,7 +163,7 @@ func byStart(t testing.TB, ctx context.Context, m *unicast.Messenger, to, body s
 	return result, c.Cancel
 }
 
-// flood keeps a number of requests outstanding, and checks that each is answered with its body.
+// A flood keeps a number of requests outstanding, and checks that each reply echoes its request.
 type flood struct {
 	t    testing.TB
 	m    *unicast.Messenger

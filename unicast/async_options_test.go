@@ -13,7 +13,7 @@ import (
 	"github.com/parley-mesh/parley/unicast"
 )
 
-// with gives each call of a story the options that next returns.
+// with makes each call of a scenario use the options that next returns.
 func with(next func() wiring.CallOptions, play func(*scene) completions) func(*scene) completions {
 	return func(s *scene) completions {
 		plain := s.request
@@ -71,7 +71,7 @@ func TestStartedIdempotentCallFindsTheNextInstance(t *testing.T) {
 		comparePaths(t, to, `"wait"`, with(always(wiring.CallOptions{Idempotent: true}), func(s *scene) completions {
 			result, _ := s.startBlocked()
 			s.proxy.pause()
-			go s.receiver.Close() // it waits for the next poll of a Starter, which must not give the sender time for a retry
+			go s.receiver.Close() // Close waits for the Starter's next poll, which must not give the sender time to retry
 			synctest.Wait()
 			listen(s.t, grouped{s.w.node("w1")}, echo, unicast.Config{})
 			synctest.Wait()

@@ -24,7 +24,7 @@ import (
 	"github.com/parley-mesh/parley/unicast"
 )
 
-// scene is a sender, and a receiver w1 behind a proxy that does what each body says.
+// A scene is a sender, and a receiver w1 behind a proxy. The receiver's handler does what each message body requests.
 type scene struct {
 	t                *testing.T
 	w                *world
@@ -34,10 +34,10 @@ type scene struct {
 	to               string
 	request          requestFunc
 
-	arrived chan struct{} // for each message that waits
+	arrived chan struct{} // signals each "wait" message that reaches the handler
 	release chan struct{}
 	mu      sync.Mutex
-	log     []string // of the handler
+	log     []string // what the handler saw and returned
 }
 
 func (s *scene) Handle(ctx context.Context, m unicast.Message) (reply []byte, err error) {
@@ -60,7 +60,7 @@ func (s *scene) Handle(ctx context.Context, m unicast.Message) (reply []byte, er
 		select {
 		case <-s.release:
 		case <-ctx.Done():
-			time.Sleep(time.Millisecond) // the caller gives up first
+			time.Sleep(time.Millisecond) // lets the caller give up first
 			return nil, context.Cause(ctx)
 		}
 	}
@@ -71,14 +71,14 @@ func (s *scene) call(body string) (completions, func()) {
 	return s.request(s.t, s.t.Context(), s.sender, s.to, body, 3*time.Second, wiring.CallOptions{})
 }
 
-// startBlocked begins a call and waits until it is at the handler.
+// startBlocked starts a call and waits until it blocks in the handler.
 func (s *scene) startBlocked() (completions, func()) {
 	result, cancel := s.call("wait")
 	testwait.Receive(s.t, "the call reaches the handler", s.arrived)
 	return result, cancel
 }
 
-// startQueued begins a call that must wait for a slot at the sender, or for the slot of a member.
+// startQueued starts a call that must wait for a slot, either at the sender or at the group member.
 func (s *scene) startQueued(timeout time.Duration) (completions, func()) {
 	s.startBlocked()
 	if s.to == "w1" {
@@ -86,7 +86,7 @@ func (s *scene) startQueued(timeout time.Duration) (completions, func()) {
 			s.startBlocked()
 		}
 	}
-	s.slots.Resize(0) // or the member would admit the job ahead
+	s.slots.Resize(0) // otherwise the member would admit the job in advance
 	result, cancel := s.request(s.t, s.t.Context(), s.sender, s.to, "ok", timeout, wiring.CallOptions{})
 	testwait.For(s.t, "the call is queued", func() bool { return s.to == "w1" || s.receiver.GroupStats()[s.to].Waiting == 1 })
 	synctest.Wait()
@@ -100,7 +100,7 @@ func answered(body string) func(*scene) completions {
 	}
 }
 
-// scenarios each end with the result of one call. Its text has want.
+// Each scenario returns the result of one call, whose description must contain want.
 var scenarios = []struct {
 	name, want string
 	play       func(*scene) completions
@@ -114,7 +114,7 @@ var scenarios = []struct {
 	{"headers", "ok", func(s *scene) completions {
 		h, _ := codec.NewHeaders("a", "b")
 		ctx := codec.WithHeaders(s.t.Context(), h)
-		first, _ := byRequest(s.t, ctx, s.sender, s.to, "ok", time.Minute, wiring.CallOptions{}) // it asks for the peer's protocol
+		first, _ := byRequest(s.t, ctx, s.sender, s.to, "ok", time.Minute, wiring.CallOptions{}) // learns the peer's protocol level
 		<-first
 		result, _ := s.request(s.t, ctx, s.sender, s.to, "ok", time.Minute, wiring.CallOptions{})
 		return result
@@ -168,7 +168,7 @@ var scenarios = []struct {
 	{"receiver dies", "unknown", func(s *scene) completions {
 		result, _ := s.startBlocked()
 		s.proxy.pause()
-		go s.receiver.Close() // it waits for the next poll of a Starter, which must not give the sender time for a retry
+		go s.receiver.Close() // Close waits for the Starter's next poll, which must not give the sender time to retry
 		synctest.Wait()
 		s.w.change("w1", func(p *place) { p.err = errFailed })
 		synctest.Wait()
@@ -214,10 +214,12 @@ var scenarios = []struct {
 	}},
 }
 
-// varying is what differs between runs of a story: ports, and who notices first that a connection or node has ended.
+// varying matches the text that differs between runs of a scenario: ports, and which side first notices that a
+// connection or node is gone.
 var varying = regexp.MustCompile(`127\.0\.0\.1:\d+|(connection lost|not sent)[^\n]*`)
 
-// runScenario plays a story, and returns all that both nodes can say of it.
+// runScenario plays a scenario, and returns a description of the result, the handler's log and both nodes'
+// statistics.
 func runScenario(t *testing.T, to string, request requestFunc, starts bool, play func(*scene) completions) string {
 	s := &scene{t: t, w: newWorld(), to: to, request: request, slots: unicast.NewSlots(1), arrived: make(chan struct{}, 8), release: make(chan struct{})}
 	var h unicast.Handler = slotted{s, s.slots}
@@ -249,7 +251,7 @@ func runScenario(t *testing.T, to string, request requestFunc, starts bool, play
 		s.log, s.sender.Stats().Request, s.receiver.Stats().Request, s.receiver.GroupStats()), "…")
 }
 
-// Start and a Starter end each story as Request and Handle do.
+// Start and a Starter must give the same result in each scenario as Request and Handle.
 func TestFastAndSlowPathsAgree(t *testing.T) {
 	for _, to := range []string{"w1", "@workers"} {
 		for _, scenario := range scenarios {
@@ -268,7 +270,6 @@ func comparePaths(t *testing.T, to, want string, play func(*scene) completions) 
 	}
 }
 
-// A job that a member rejects goes to another one.
 func TestStartedJobMovesOnFromBusyMember(t *testing.T) {
 	simulated(t, func(t *testing.T) {
 		w := newWorld()
@@ -320,15 +321,15 @@ func TestStartDeclines(t *testing.T) {
 	})
 }
 
-// Calls beyond the slots of the peer and of the member need no goroutine either.
+// Even calls that exceed the slots of the peer or of the member need no goroutine.
 func TestFloodTakesTheFastPath(t *testing.T) {
 	secured := newSecured(t)
 	for _, to := range []string{"w1", "@workers"} {
 		for _, size := range []int{64, 20 << 10} { // 256 of them fit Config.QueueBytes
 			t.Run(fmt.Sprint(to, " ", size), func(t *testing.T) {
 				h := echoing(unicast.NewSlots(256))
-				// A receiver whose replies wait for room slows its reader, on the general way. Replies get a quarter
-				// of QueueBytes, so here all fit, however late the sender reads them.
+				// When replies wait for queue space, the receiver slows its reader by using the slow path. Replies
+				// get a quarter of QueueBytes, so with this limit they all fit, however late the sender reads them.
 				there := listen(t, grouped{secured.node(t, "w1")}, h, unicast.Config{QueueBytes: 64 << 20})
 				m := listen(t, grouped{secured.node(t, "front")}, nil, unicast.Config{})
 				const n = 1500
@@ -344,7 +345,7 @@ func TestFloodTakesTheFastPath(t *testing.T) {
 	}
 }
 
-// Each call is completed once and frees all that it took, whenever it is cancelled.
+// Each call completes exactly once and releases its resources, whenever it is cancelled.
 func TestCancelRacesWithCompletion(t *testing.T) {
 	for _, to := range []string{"w1", "@workers"} {
 		t.Run(to, func(t *testing.T) {
@@ -381,7 +382,6 @@ func TestCancelRacesWithCompletion(t *testing.T) {
 	}
 }
 
-// What Start declines, or panics at, is answered all the same.
 func TestMessageIsAnsweredWhenStartDeclinesOrPanics(t *testing.T) {
 	simulated(t, func(t *testing.T) {
 		w := newWorld()
@@ -407,7 +407,7 @@ func TestMessageIsAnsweredWhenStartDeclinesOrPanics(t *testing.T) {
 	})
 }
 
-// A message that waits in Handle delays none behind it, and those go to Start.
+// A message that blocks in Handle does not delay later messages, which go to Start.
 func TestBlockedHandleDoesNotDelayStart(t *testing.T) {
 	simulated(t, func(t *testing.T) {
 		w, h, waits := newWorld(), echoing(nil), newBlock()
@@ -417,7 +417,7 @@ func TestBlockedHandleDoesNotDelayStart(t *testing.T) {
 		first, _ := byRequest(t, t.Context(), m, "node2", "first", time.Minute, wiring.CallOptions{})
 		<-waits.arrived
 		begun := time.Now()
-		if _, err := m.Request(t.Context(), "node2", "t", nil); err != nil || time.Since(begun) >= 5*time.Millisecond { // sp's watchdog takes 10
+		if _, err := m.Request(t.Context(), "node2", "t", nil); err != nil || time.Since(begun) >= 5*time.Millisecond { // sp's watchdog would take 10 ms
 			t.Errorf("got %v after %v, want nil within 5ms", err, time.Since(begun))
 		}
 		close(waits.let)
@@ -425,7 +425,7 @@ func TestBlockedHandleDoesNotDelayStart(t *testing.T) {
 	})
 }
 
-// Beyond Config.InFlight, the messages of a connection wait for their turn.
+// Messages of a connection beyond Config.InFlight wait until a handler finishes.
 func TestStarterRespectsInFlight(t *testing.T) {
 	simulated(t, func(t *testing.T) {
 		w, waits := newWorld(), newBlock()
@@ -450,7 +450,7 @@ func TestStarterRespectsInFlight(t *testing.T) {
 	})
 }
 
-// A change of the policy or the Mux holds for the very next message, and options keep their meaning.
+// A change to the policy or the Mux applies to the very next message, and call options still apply.
 func TestStarterRespectsPolicyRoutesAndMiddleware(t *testing.T) {
 	simulated(t, func(t *testing.T) {
 		w, mux, h := newSecured(t), unicast.NewMux(), echoing(nil)
@@ -473,7 +473,7 @@ func TestStarterRespectsPolicyRoutesAndMiddleware(t *testing.T) {
 		expect(ctx, nil, 2, 1)
 		expect(ctx, nil, 1, 0, unicast.Key("k"))
 		expect(ctx, nil, 3, 0, unicast.TTL(time.Minute))
-		expect(within(t), nil, 0, 3) // HandleTimeout comes first
+		expect(within(t), nil, 0, 3) // HandleTimeout expires before the call's deadline
 		mux.Unroute("t")
 		expect(ctx, unicast.ErrNoListener, 0, 0)
 		mux.Route("t", h)

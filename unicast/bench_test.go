@@ -8,7 +8,7 @@ import (
 	"github.com/parley-mesh/parley/unicast"
 )
 
-// worlds are one in which names are claims and one in which they are proven, over TLS.
+// worlds returns node constructors for two networks: an open one, and one that authenticates names with TLS.
 func worlds(b *testing.B) map[string]func(name string) *directory {
 	w := newSecured(b)
 	return map[string]func(string) *directory{

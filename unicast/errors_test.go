@@ -36,7 +36,7 @@ func TestFailureReachesTheCaller(t *testing.T) {
 			}
 		}
 		for _, from := range []*unicast.Messenger{m, there} {
-			for _, topic := range []string{"bare", "bare", "wrapped", "nested"} { // the second is a repeat
+			for _, topic := range []string{"bare", "bare", "wrapped", "nested"} { // the second call is a duplicate
 				check(wantFailure(t, from.Send(within(t), "node2", topic, nil, unicast.Key(topic)), unicast.Handled))
 			}
 		}
@@ -46,7 +46,7 @@ func TestFailureReachesTheCaller(t *testing.T) {
 		}
 		check(err)
 
-		// The bytes that every release reads, for a message and for its copy.
+		// Check the wire format that every release reads, for a message and for its duplicate.
 		for range 2 {
 			reply := rawRequest(t, w.url("node2", unicast.ServiceRep),
 				&codec.Envelope{Kind: codec.KindSend, ID: codec.NewID(7, 1), From: "x", To: "node2", Topic: "bare"})

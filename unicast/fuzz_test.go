@@ -20,7 +20,7 @@ import (
 	"github.com/parley-mesh/parley/unicast/internal/once"
 )
 
-// nowhere is a Directory of one node, that cannot be reached.
+// nowhere is a Directory of one node, in which every lookup fails.
 type nowhere struct{}
 
 var errNowhere = errors.New("nowhere")
@@ -35,7 +35,7 @@ func (nowhere) Providers(ctx context.Context, _ string) iter.Seq[map[string]code
 	return func(func(map[string]codec.Endpoint) bool) { <-ctx.Done() }
 }
 
-// FuzzReceive gives what strangers may send to both endpoints.
+// FuzzReceive feeds untrusted input to both endpoints.
 func FuzzReceive(f *testing.F) {
 	seed := func(e codec.Envelope) {
 		b, err := e.Append(nil)
@@ -80,7 +80,7 @@ func FuzzReceive(f *testing.F) {
 		in := sp.Inbound{Body: b, Remote: &net.TCPAddr{}}
 		env, parseErr := codec.ParseEnvelope(b, m.cfg.maxReserved())
 		if env.Extras.Accept || isJob(&env) && env.Kind == codec.KindPush {
-			return // answered before it is handled, in another goroutine
+			return // such a message is acknowledged first and handled in another goroutine
 		}
 		check := func(endpoint string, kinds ...codec.Kind) {
 			if handled == nil {
@@ -128,7 +128,7 @@ func FuzzReceive(f *testing.F) {
 		m.onPush(context.Background(), in)
 		check("PULL", codec.KindPush)
 
-		// A copy costs less than what comes first, so this is from another instance each time.
+		// A duplicate costs less than a new message, so each run uses a new instance.
 		fresh := sp.Inbound{Body: bytes.Clone(b), Remote: in.Remote}
 		fuzzing.Allocs(t, len(b), func() {
 			if _, ok := codec.EnvelopeID(b); ok {

@@ -7,7 +7,7 @@ import (
 	"github.com/parley-mesh/parley/unicast"
 )
 
-// A job goes to the member that it avoids when the only other one turns out to be unreachable.
+// A job goes to a member on its Avoid list when the only other member turns out to be unreachable.
 func TestJobStopsAvoidingWhenNoOtherMemberIsReachable(t *testing.T) {
 	for name, prepare := range map[string]func(string) ([]byte, error){
 		"sent directly": nil,

@@ -15,7 +15,7 @@ func numberedMembers(n int) (members []jobs.Member) {
 	return members
 }
 
-// Each owner is the one that option Owner would choose if those before it were gone.
+// Each owner is the member that the Owner option would choose if the earlier owners were gone.
 func TestOwnersAreTheSuccessiveOwners(t *testing.T) {
 	const size = 12
 	g := newGroup("@cache", numberedMembers(size), nil, nil)

@@ -15,7 +15,7 @@ import (
 	"github.com/parley-mesh/parley/sp"
 )
 
-// TestOnlyBorrowHandlersGetBorrowedBodies: only who asked for it gets a body that is lent, however it is found.
+// Only a handler wrapped in Borrow gets a borrowed body, however the message is routed to it.
 func TestOnlyBorrowHandlersGetBorrowedBodies(t *testing.T) {
 	m, err := Listen(nowhere{}, nil, Config{Logger: slog.New(slog.NewTextHandler(io.Discard, nil))})
 	if err != nil {
@@ -47,7 +47,7 @@ func TestOnlyBorrowHandlersGetBorrowedBodies(t *testing.T) {
 	}); err != nil {
 		t.Fatal(err)
 	}
-	type embeds struct{ *Mux } // is no Mux
+	type embeds struct{ *Mux } // not recognized as a Mux
 	seq := uint64(0)
 	for _, row := range []struct {
 		h     Handler
@@ -90,8 +90,7 @@ func TestOnlyBorrowHandlersGetBorrowedBodies(t *testing.T) {
 	}
 }
 
-// TestBodiesAreNotOverwritten: what a handler keeps stays what it was, whatever
-// arrives afterwards; and what is lent to it is right while it has it.
+// A body that a handler keeps is not overwritten by later messages, and a borrowed body is intact during the call.
 func TestBodiesAreNotOverwritten(t *testing.T) {
 	sizes := []int{1, 100, minTakenBody - 1, minTakenBody, 20 << 10, 100 << 10, 1 << 20}
 	fill := func(i, size int) []byte { return bytes.Repeat([]byte(fmt.Sprint(i%10)), size)[:size] }
@@ -135,7 +134,7 @@ func TestBodiesAreNotOverwritten(t *testing.T) {
 			}
 		}
 		var bodies [][]byte
-		for range 2 * n { // all, before any of them is looked at
+		for range 2 * n { // collects all bodies before checking any
 			select {
 			case b := <-kept:
 				bodies = append(bodies, b)

@@ -12,7 +12,7 @@ import (
 	"github.com/parley-mesh/parley/unicast"
 )
 
-// named is a Handler that answers with its name.
+// named returns a Handler that replies with name.
 func named(name string) unicast.Handler {
 	return on(func(context.Context, unicast.Message) ([]byte, error) { return []byte(name), nil })
 }
@@ -86,7 +86,7 @@ func TestMuxChangesWhileInUse(t *testing.T) {
 	wg.Wait()
 }
 
-// prefixing is middleware that puts s before the reply.
+// prefixing returns middleware that prepends s to the reply.
 func prefixing(s string) func(unicast.Handler) unicast.Handler {
 	return func(next unicast.Handler) unicast.Handler {
 		return on(func(ctx context.Context, m unicast.Message) ([]byte, error) {
@@ -130,7 +130,7 @@ func TestMiddleware(t *testing.T) {
 		if got, err := io.ReadAll(s.Reader(within(t))); string(got) != "s!" {
 			t.Errorf("%T, stream: got %q, %v; want s!", h, got, err)
 		}
-		// A full Inbox still rejects what it could only drop later.
+		// Behind middleware, a full Inbox still rejects a message instead of accepting it and dropping it later.
 		mux.Route("inbox", unicast.NewInbox(1, 0))
 		if err := m.Send(within(t), "node2", "inbox", nil, unicast.Accepted); err != nil {
 			t.Error(err)
@@ -141,7 +141,7 @@ func TestMiddleware(t *testing.T) {
 	}
 }
 
-// vacant is a handler that knows that it has no listener.
+// vacant is a handler whose CheckTopic always reports ErrNoListener.
 type vacant struct{}
 
 func (vacant) CheckTopic(string) error { return fmt.Errorf("%w today", unicast.ErrNoListener) }

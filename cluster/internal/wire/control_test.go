@@ -16,11 +16,11 @@ import (
 
 type encoder interface{ Append([]byte) []byte }
 
-// format is a body with its bytes, which nodes of later releases must go on reading.
+// A format is a frame body and its encoding, which later releases must continue to read.
 type format struct {
 	value encoder
 	parse func([]byte) (encoder, error)
-	hex   string // "": too long to show
+	hex   string // empty if too long to list
 }
 
 func parser[T encoder](parse func([]byte) (T, error)) func([]byte) (encoder, error) {
@@ -95,7 +95,7 @@ func TestAgeOfAnEntryIsOptional(t *testing.T) {
 	}
 }
 
-// Earlier releases know only checks, and must find nothing to do in a query.
+// Older releases know only checks, so a query must parse as a check that requests nothing.
 func TestQueryIsAnEmptyCheck(t *testing.T) {
 	if check, err := ParseCheck(Query{"a", true}.Append(nil)); err != nil || check != (Check{}) {
 		t.Errorf("a query parsed as the check %+v, %v; want an empty check", check, err)

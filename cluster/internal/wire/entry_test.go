@@ -7,7 +7,8 @@ import (
 	"github.com/parley-mesh/parley/internal/testutil/fuzzing"
 )
 
-// FuzzCheckEntry: an accepted entry has its versions, and every part of it is only too short.
+// FuzzCheckEntry checks that an accepted entry has its versions, and that each prefix of it fails with
+// io.ErrUnexpectedEOF.
 func FuzzCheckEntry(f *testing.F) {
 	fuzzing.Add(f, Message(0, "Name", "a", "Port", uint32(1), "Vsn", "\x01\x05\x02\x00\x00\x00")[1:])
 	fuzzing.Add(f, Message(0, "Vsn", "\x01\x05\x02\x00\x00\x00", "Vsn", "\x01")[1:])

@@ -9,7 +9,7 @@ import (
 	"github.com/parley-mesh/parley/internal/testutil/fuzzing"
 )
 
-// A compressed part of a packet may become forty megabytes.
+// Compressed messages are rejected because one can expand to forty megabytes.
 func TestCheckPacket(t *testing.T) {
 	ping, squeezed := []byte{0, 0x81}, []byte{KindCompress, 0x82}
 	compound := func(parts ...[]byte) []byte {

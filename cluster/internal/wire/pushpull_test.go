@@ -16,7 +16,7 @@ import (
 
 var peerAt = netip.MustParseAddrPort("127.0.0.1:1")
 
-// listOf encodes an exchange of count live nodes.
+// listOf encodes a state exchange of count live nodes.
 func listOf(count int, incarnation uint32) []byte {
 	var entries []entry
 	for i := range count {
@@ -26,7 +26,7 @@ func listOf(count int, incarnation uint32) []byte {
 	return encodeExchange(entries, nil)
 }
 
-// The lists come from memberlist itself, which also stands for a node of the first release.
+// The lists come from a real memberlist, which also acts as a node of the first release.
 func TestShortenedExchangeSendsOnlyDifferences(t *testing.T) {
 	c := memberlist.DefaultLANConfig()
 	c.Name, c.BindAddr, c.BindPort, c.LogOutput, c.EnableCompression = "self", "127.0.0.1", 0, io.Discard, false

@@ -56,7 +56,7 @@ func TestFormatsOfSharedStates(t *testing.T) {
 	}
 }
 
-// reparse checks that what parse accepts has one meaning.
+// reparse checks that any value that parse accepts survives a round trip.
 func reparse[T interface{ bytes() []byte }](t *testing.T, b []byte, parse func([]byte) (T, error)) {
 	var value T
 	var err error
