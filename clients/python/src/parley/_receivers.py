@@ -1,4 +1,5 @@
-"""Listeners and subscriptions: they attach to each session, queue their messages, and answer them."""
+"""The base class of listeners and subscriptions, which attach to each session, queue their messages, and answer them.
+"""
 
 from __future__ import annotations
 
@@ -20,16 +21,16 @@ OnLagged = Callable[[Optional[int]], object]
 
 CLEANUP_SECONDS = 1.0  # for cancelled handlers, and for the last flush after an exception
 
-_COUNT_SECONDS = 2.0  # of silence, after which a drain that is cut off no longer waits for the agent's count
+_COUNT_SECONDS = 2.0  # an expired drain stops waiting for the agent's count after this much silence
 _RETRY_SECONDS = 0.25
 _TICK_SECONDS = 1.0
-_ORPHAN_TICKS = 90  # for a running stored job to come again; an outbox waits a minute for a silent member
+_ORPHAN_TICKS = 90  # wait for a running stored job to be redelivered; an outbox waits a minute for a silent member
 _ERROR_CHARACTERS = 2000
-TURN_SECONDS = 0.002  # of work on messages, after which the event loop gets its turn
+TURN_SECONDS = 0.002  # time slice for handling messages before yielding to the event loop
 
 
 class Gap:
-    """The place of missed messages in a queue. Their number is None if it is unknown."""
+    """A queue entry that marks missed messages. lost is their number, or None if it is unknown."""
 
     __slots__ = ("lost",)
 
@@ -38,7 +39,7 @@ class Gap:
 
 
 class Mark:
-    """A place in the queue of a stream. A stopping agent waits until the consumer has reached it."""
+    """A checkpoint in a stream's queue. An agent that is shutting down waits until the consumer has reached it."""
 
     __slots__ = ("_head",)
 
@@ -47,7 +48,7 @@ class Mark:
 
 
 class Receiver:
-    """What a Listener and a Subscription share. The agent's window bounds the queue."""
+    """The base class of Listener and Subscription. The agent's flow-control window bounds the queue."""
 
     _is_call = False
 
@@ -66,23 +67,23 @@ class Receiver:
         self._on_end = on_end
         self._loop = asyncio.get_running_loop()
         self._name = f"{kind} on {fields.get('topic') or ', '.join(fields.get('topics', ['all topics']))}"
-        self._has_jobs = "slots" in fields  # a job is worthless once its sender or its session is gone, unless it is stored
+        self._has_jobs = "slots" in fields  # a job is dropped once its sender or session is gone, unless it is stored
         self._is_bound_to_node = kind == "listen" and "groups" not in fields
         self._stored = StoredJobs() if kind == "listen" and self._has_jobs else None
 
         self._session: Session | None = None
         self._ref = 0
-        self._reply_bytes = 0  # the limit of the latest session
+        self._reply_bytes = 0  # reply size limit of the latest session
         self._has_reported_delay = False
         self._is_attached = False
-        self._has_open_gap = False  # messages are being missed, until it is attached again or ends
+        self._has_open_gap = False  # messages are being missed until the receiver reattaches or stops
         self._retry: asyncio.TimerHandle | None = None
         self._orphans_tick: asyncio.TimerHandle | None = None
         self._abandon: asyncio.TimerHandle | None = None
         self._began: asyncio.Future[None] = self._loop.create_future()
         self._ended: asyncio.Future[None] = self._loop.create_future()
         self._draining = False
-        self._cut: Cut | None = None  # once the drain's grace is over
+        self._cut: Cut | None = None  # set once the drain's grace period has expired
         self._counting: asyncio.TimerHandle | None = None
         self._exhausted = False  # no more messages will come
         self._error: Error | None = None
@@ -92,7 +93,7 @@ class Receiver:
         self._is_idle = True  # the consumer needs _wake to notice the next message
 
     async def wait(self) -> None:
-        """Wait until it stops. Raise the error if the agent closed it permanently."""
+        """Wait until the listener or subscription stops. Raise the error if the agent closed it permanently."""
         self._connection.require_own_loop()
         await asyncio.shield(self._ended)
         if self._error:
@@ -122,7 +123,9 @@ class Receiver:
             self._session.write(frame("drain", ref=self._ref))
 
     def _cut_off(self) -> None:
-        """End a drain whose grace is over: cancel the handlers, and count what is left, here and at the agent."""
+        """Abort a drain whose grace period has expired. Cancel the handlers, and count the unhandled messages here
+        and at the agent.
+        """
         if self._cut or self._ended.done():
             return
         cut = Cut()
@@ -133,7 +136,7 @@ class Receiver:
         if self._session and self._is_attached and self._session.version > 1:
             self._session.write(frame("drain", ref=self._ref, declined=True))
             self._await_count(-1)
-        elif self._session:  # the agent cannot count
+        elif self._session:  # the agent cannot report its count
             self._session.cancel(self._ref)
             self._detach()
         self._interrupt(lambda head: True)
@@ -142,7 +145,7 @@ class Receiver:
             self.cancel()
 
     def _await_count(self, received_before: int) -> None:
-        """Wait for the agent's end for as long as the rest of a stream keeps coming."""
+        """Wait for the agent's "end" frame, for as long as messages keep arriving."""
         if self._received > received_before:
             self._counting = self._loop.call_later(_COUNT_SECONDS, self._await_count, self._received)
         else:
@@ -155,10 +158,12 @@ class Receiver:
                 self._reach(item)
             else:
                 cut.lost += self._is_lost_silently(item)
-                self._answer_error(item._head, "its receiver has stopped", not_now=True)  # a stream goes on only after an answer
+                self._answer_error(item._head, "its receiver has stopped", not_now=True)  # the agent sends more only after an answer
 
     def _is_lost_silently(self, message: Message) -> bool:
-        """Return whether nobody else reports or repeats the message, if it is not handled."""
+        """Return whether the message would be lost unnoticed if it is not handled, because its sender neither reports
+        nor resends it.
+        """
         if self._kind == "subscribe":
             return "group" not in self._fields
         return "watch" not in self._fields and message.kind in ("push", "broadcast")
@@ -173,7 +178,7 @@ class Receiver:
             self.cancel()
             raise
 
-    # What the connection and the session report.
+    # Callbacks from Connection and Session.
 
     def attach(self, session: Session) -> None:
         if self._session or self._exhausted or session.ended.done():
@@ -188,12 +193,13 @@ class Receiver:
         self._reply_bytes = session.message_bytes
 
     def session_ended(self, session: Session) -> None:
-        # What arrived stays valid, unless it is a job. What is left from an earlier session goes, so that one window bounds the queue.
+        # Keep this session's messages, unless they are jobs. Drop those of earlier sessions, so that one window
+        # bounds the queue.
         kept = [item for item in self._queue if isinstance(item, Gap) or not self._has_jobs and item._head.session is session]
         self._queue.clear()
         self._queue.extend(kept)
         if session.refusal and not self._began.done():
-            self._exhaust(session.refusal)  # its own frame may be the cause, and would end the next session too
+            self._exhaust(session.refusal)  # this receiver's frame may be the cause, and would close the next session too
         else:
             self._lose_attachment()
         if self._has_jobs:
@@ -213,8 +219,10 @@ class Receiver:
             self._wake()
 
     def _take_repeat(self, stored: StoredJobs, head: Head) -> bool:
-        """Return whether the message is a stored job that runs or has run, and see to its answer."""
-        if stored.is_abandoned(head):  # the agent does not know that after a reconnect
+        """Handle the redelivery of a stored job that is running or has finished. Return False if the job must be
+        queued.
+        """
+        if stored.is_abandoned(head):  # after a reconnect, the agent does not know that it is still running
             self._answer_error(head, "its worker is still running an earlier attempt", not_now=True)
             return True
         answer = stored.recall(head)
@@ -224,7 +232,9 @@ class Receiver:
         return True
 
     def _await_orphans(self, ticks: int) -> None:
-        """Wait for the orphans to come again. The agent takes their slots for free, so the jobs that it puts there must make way."""
+        """Wait for the orphaned jobs to be redelivered. The agent considers their slots free, so return the jobs that
+        it sends for those slots.
+        """
         for message in [item for item in self._queue if isinstance(item, Message) and item.kind == "outbox"]:
             self._queue.remove(message)
             self._answer_error(message._head, "its worker is busy with a job from before a reconnect", not_now=True)
@@ -327,11 +337,13 @@ class Receiver:
             self._on_end(self, self._error)
 
     def _close_gap(self) -> None:
-        """Report an outage at its end. A program that reloads its state any earlier would miss later messages unawares."""
+        """Report an outage once it is over. An application that reloaded its state earlier would miss later messages
+        without noticing.
+        """
         if not self._has_open_gap:
             return
         self._has_open_gap = False
-        if self._exhausted and not self._queue:  # no consumer may look at the queue again
+        if self._exhausted and not self._queue:  # the consumer may never read the queue again
             self._report_gap(Gap(None))
         else:
             self._add_gap(None)
@@ -352,10 +364,10 @@ class Receiver:
                 return
         self._interrupt(lambda head: head.seq == seq and head.session is self._session)
 
-    # For the consumer of the queue.
+    # Hooks for the consumer of the queue.
 
     def _wake(self) -> None:
-        """Have the consumer look at the queue, and at _exhausted."""
+        """Wake the consumer, so that it checks the queue and _exhausted."""
         raise NotImplementedError
 
     def _interrupt(self, matches: Callable[[Head], bool]) -> None:
@@ -363,7 +375,7 @@ class Receiver:
         raise NotImplementedError
 
     def _running(self) -> list[Message]:
-        """Return the messages that handlers have."""
+        """Return the messages whose handlers are running."""
         return []
 
     def _reach(self, place: Gap | Mark) -> None:
@@ -388,7 +400,9 @@ class Receiver:
         self._connection.report(error)
 
     def _answer(self, head: Head, body: bytes, may_wait: bool = False) -> None:
-        """Send an answer at once, since the program may block the event loop next. With may_wait it leaves with later frames."""
+        """Send an answer immediately, because the application may block the event loop next. With may_wait, batch it
+        with later frames.
+        """
         session = self._session
         if head.seq is None or session is None or head.session is not session:
             return

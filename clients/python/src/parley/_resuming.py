@@ -1,4 +1,4 @@
-"""The stored jobs of a listener, which outlive its sessions."""
+"""Tracks a listener's stored jobs across sessions."""
 
 from __future__ import annotations
 
@@ -11,32 +11,32 @@ from ._messages import Head
 from ._session import Frame
 
 _ANSWERS = 4096
-_RESULT_BYTES = 64 << 20  # in all; a job whose result is forgotten is done without one if it comes again
-_HELD = 256  # the most that a listen frame may name
+_RESULT_BYTES = 64 << 20  # total limit; a redelivered job whose result was evicted finishes without one
+_HELD = 256  # maximum number of jobs in a listen frame
 
 
 class _Answer(NamedTuple):
     fields: Frame
     attempt: int | None
-    sent_at: int | None  # the number of losses by then, if it was sent
+    sent_at: int | None  # value of _losses when the answer was sent, or None if it was not
 
 
 class StoredJobs:
-    """Remembers running jobs and the latest answers by id, so that a job that comes again need not run again.
+    """Remembers running jobs and recent answers by ID, so that a redelivered job does not run twice.
 
-    A running job whose head has no session is an orphan: no agent waits for its answer until the job comes again.
+    A running job whose head has no session is an orphan: no agent waits for its answer until the job is redelivered.
     """
 
     def __init__(self) -> None:
         self._secret = secrets.token_hex(16)
-        self._losses = 0  # of the listener's attachment
+        self._losses = 0  # times that the listener has lost its attachment
         self._running: dict[str, Head] = {}
         self._answers: OrderedDict[str, _Answer] = OrderedDict()
         self._results: OrderedDict[str, bytes] = OrderedDict()  # of the latest answers
         self._result_bytes = 0
 
     def listen_fields(self, slots: int) -> Frame:
-        """Return the fields that make the agent bring this listener's jobs back to it."""
+        """Return the fields that make the agent redeliver this listener's jobs to it."""
         if not self._losses:
             return {"resume": self._secret}
         running = [job for job, head in self._running.items() if not head.cancelled]
@@ -84,7 +84,8 @@ class StoredJobs:
         return head is not None and head.cancelled
 
     def rejoin(self, repeat: Head) -> bool:
-        """Let a running job answer its repeat. Return whether there is such a job."""
+        """Attach a redelivery to its orphaned job, whose handler then answers it. Return whether there is such a job.
+        """
         head = self._running.get(repeat.fields.get("id", ""))
         if head is None or head.session or head.cancelled:
             return False
@@ -94,7 +95,7 @@ class StoredJobs:
         return True
 
     def recall(self, repeat: Head) -> tuple[Frame, bytes] | None:
-        """Return the answer and the result to send for a finished job, or None if the job is to run."""
+        """Return the stored answer and result for a finished job, or None if the job must run."""
         job = repeat.fields.get("id", "")
         if job not in self._answers:
             return None
@@ -109,9 +110,12 @@ class StoredJobs:
         return answer.fields, self._results.get(job, b"")
 
     def _is_next_attempt(self, failure: _Answer, repeat: Head) -> bool:
-        """Return whether the failure has reached the outbox. "Not now" leaves no trace in the attempt, but its job is safe to run again."""
+        """Return whether repeat is a new attempt, which means that the outbox has received the failure.
+
+        NotNow does not increase the attempt number, but such a job is always safe to run again.
+        """
         if "not_now" in failure.fields:
             return True
-        if failure.sent_at is None:  # the interruption alone may have increased the attempt
+        if failure.sent_at is None:  # the disconnect alone may have increased the attempt number
             return False
         return failure.sent_at == self._losses or failure.attempt != repeat.fields.get("attempt")

@@ -13,15 +13,15 @@ from ._link import Address, Link
 from ._messages import Head, Message, received
 from ._window import OVERHEAD, Lane, LaneKey, Window
 
-JOBS_VERSION = 5  # the first of the protocol with results, delays, handles and members
+JOBS_VERSION = 5  # the first protocol version with results, delays, job handles and members
 QUERIES_VERSION = 6  # the first with the audience frame
 ROLLOUTS_VERSION = 7  # the first whose audience frame takes "alive" and node names
-PROBE_SECONDS = 1.0  # after which an agent that leaves a probe unanswered counts as frozen
+PROBE_SECONDS = 1.0  # an agent that does not answer a probe for this long counts as frozen
 SILENT = "the agent is not responding; check whether it is suspended or overloaded"
 
-_BATCH_FRAMES = 32  # after which calls and answers leave, so that the agents work while the program makes more
+_BATCH_FRAMES = 32  # write after this many frames, so that the agent works in parallel with the application
 _CACHED_HEADS = 1024
-FROZEN_SECONDS = 5  # after its timeout, a call no longer waits even for an agent that answers probes
+FROZEN_SECONDS = 5  # a call fails this long after its timeout, even if the agent answers probes
 _TICKS_TO_PROBE = 15
 _TICKS_TO_GIVE_UP = 60
 _HELLO = frame("hello", raw=True, pings=True, marks=True, results=True, outputs=True, goodbye=True, language="python")
@@ -38,7 +38,7 @@ Result = tuple[Frame, bytes]  # the fields and the body
 
 
 class Lost(Exception):
-    """The session ended before a call had its answer."""
+    """The session closed before a call was answered."""
 
     def __init__(self, written: bool) -> None:
         self.written = written
@@ -50,65 +50,65 @@ def require_loop(loop: asyncio.AbstractEventLoop) -> None:
 
 
 class Owner(Protocol):
-    """What a Session reports to."""
+    """The callbacks of a Session."""
 
     def room_freed(self) -> None:
-        """The window has more room."""
+        """Called when the window has more capacity."""
 
     def quiet_failed(self, error: Error, count: int) -> None:
-        """So many quiet messages have failed, or may have."""
+        """Called when count quiet messages have failed, or may have."""
 
     def report(self, error: Error) -> None:
-        """An error has no caller."""
+        """Called for an error that cannot be raised to a caller."""
 
     def session_ended(self, session: Session) -> None:
-        """The session takes no more frames."""
+        """Called when the session closes."""
 
 
 class Receiver(Protocol):
     """A listener or subscription, as a Session sees it."""
 
     def on_message(self, message: Message) -> None:
-        """Take a message."""
+        """Called for each message."""
 
     def on_frame(self, fields: Frame, body: bytes) -> None:
-        """Take any other frame with the receiver's ref."""
+        """Called for any other frame with the receiver's ref."""
 
 
 class Session:
     """A connection to the agent, from hello until it is lost. The windows bound its buffers."""
 
     _link: Link
-    window: Window[Session]  # from the welcome on
+    window: Window[Session]  # set when the welcome frame arrives
 
     def __init__(self, owner: Owner) -> None:
         self._owner = owner
         self._loop = asyncio.get_running_loop()
-        self._greeted = asyncio.Event()  # by the welcome, or by the end
+        self._greeted = asyncio.Event()  # set by the welcome frame, or when the session closes
         self.ended: asyncio.Future[str] = self._loop.create_future()  # with the reason
-        self.refusal: Error | None = None  # of a frame, for which the agent ends the session
+        self.refusal: Error | None = None  # the agent's error for a frame that makes it close the session
         self.node = ""
         self.instance = ""
-        self.shared_outbox = ""  # equal on agents that use the same one
+        self.shared_outbox = ""  # identifies the agent's shared outbox, if any
         self.message_bytes = 0
-        self.version = 0  # of the agent's protocol
+        self.version = 0  # the agent's protocol version
 
         self._output: list[bytes] = []
         self._unprobed_bytes = 0
         self._last_ref = 0
-        self._written_ref = 0  # frames with a higher ref have not left
+        self._written_ref = 0  # frames with a higher ref have not been written yet
         # By ref: the answer, lane, cost and deadline.
         self._calls: dict[int, tuple[asyncio.Future[Result], Lane[Session] | None, int, float]] = {}
         self._receivers: dict[int, Receiver] = {}
-        self._receipts: dict[int, asyncio.Future[None]] = {}  # by the ref of a hello, whose answer shows that earlier frames are read
-        self._is_stalled = False  # a caller has waited in vain for one of them
+        self._receipts: dict[int, asyncio.Future[None]] = {}  # by the ref of a hello, whose answer confirms that earlier frames were read
+        self._is_stalled = False  # a wait for one of these receipts has timed out
 
         self._partial = bytearray()  # the beginning of a frame
         self._needed = 0  # the size of that frame, if its head is complete
         self._heads: dict[bytes, tuple[Callable[[Message], None], Head, int]] = {}
         self._ticks = 0
         self._silent_ticks = 0
-        self._probed_at: float | None = None  # if nothing has arrived since
+        self._probed_at: float | None = None  # time of the unanswered probe; cleared by any input
 
     async def open(self, address: Address) -> None:
         """Connect, and wait for the welcome."""
@@ -123,13 +123,13 @@ class Session:
             raise self._link.rejection() or Error(UNREACHABLE, f"the connection to {address} closed immediately: {self.ended.result()}")
 
     def end(self, reason: str) -> None:
-        """Close the connection, and fail what is under way."""
+        """Close the connection, and fail the calls in flight."""
         if self.ended.done():
             return
         self.ended.set_result(reason)
         self._greeted.set()
         if not self.instance:
-            return  # nothing is under way, and open closes the link
+            return  # nothing is in flight, and open closes the link
         self._link.abort()
         self._owner.session_ended(self)
         for ref, (answer, _, _, _) in self._calls.items():
@@ -139,27 +139,28 @@ class Session:
         self.window.end(f"the connection to the agent closed: {reason}")
 
     def disown(self) -> None:
-        """Leave the connection to the process that this one was forked from."""
+        """In a forked child, leave the connection to the parent process."""
         self._link.disown()
 
     def tick(self) -> None:
-        """Notice an agent that is frozen or cut off. The owner calls it once a second.
+        """Detect an agent that is frozen or unreachable. The owner calls this once per second.
 
-        Silence is counted in ticks, so that a program that blocks its own event loop does not blame the agent.
+        Silence is counted in ticks, so that an application that blocks its own event loop does not blame the agent.
         """
         self._expire_calls()
         self.window.forget_idle_lanes()
         if self._receivers and not self._silent_ticks:
-            self.write(_SIGN_OF_LIFE)  # on a thin link, a ping may wait behind what is arriving
+            self.write(_SIGN_OF_LIFE)  # on a slow link, the agent's ping may be queued behind incoming data
         self._silent_ticks += 1
         self._ticks += 1
         if self._ticks % _TICKS_TO_PROBE == 0:
-            self.write(_HELLO)  # also while a backlog arrives, behind which the ping of a gateway waits
+            self.write(_HELLO)  # even while data is arriving, because a gateway's ping is queued behind it
         if self._silent_ticks >= _TICKS_TO_GIVE_UP:
             self.end(f"it did not respond for {_TICKS_TO_GIVE_UP} s")
 
     def _expire_calls(self) -> None:
-        """Fail the overdue calls. An agent that runs gets more time, since its own error has the exact outcome."""
+        """Fail the overdue calls. A responsive agent gets extra time, because its own error has the exact outcome.
+        """
         now = self._loop.time()
         overdue = now if self.is_frozen else now - FROZEN_SECONDS
         for answer, _, _, deadline in self._calls.values():
@@ -172,7 +173,7 @@ class Session:
                 self.probe()
 
     def probe(self) -> None:
-        """Ask for a sign of life, so that is_frozen is known after PROBE_SECONDS."""
+        """Send a liveness probe, so that is_frozen is accurate after PROBE_SECONDS."""
         if self._probed_at is None:
             self._probed_at = self._loop.time()
             self.write(_HELLO)
@@ -183,16 +184,20 @@ class Session:
         return self._probed_at is not None and self._loop.time() - self._probed_at > 0.9 * PROBE_SECONDS  # a timer may be early
 
     async def confirm_all(self, patience: float) -> None:
-        """Wait until the quiet messages are confirmed. After patience seconds, wait only while the agent shows signs of life."""
+        """Wait until the quiet messages are confirmed. After the given time, keep waiting only while the agent
+        answers probes.
+        """
         left = patience
         while not await self.window.flush(left) and not self.is_frozen:
             self.probe()
             left = PROBE_SECONDS
 
     async def _wait_while_alive(self, answer: asyncio.Future[Any]) -> bool:
-        """Wait for an answer that has no deadline, or for the end of the session. Return False if the agent stays silent instead.
+        """Wait for an answer that has no deadline, or for the session to close. Return False if the agent stops
+        answering probes.
 
-        A probe waits behind the message before it. So on a link that may be thin, the bytes under way extend the time.
+        A probe is queued behind earlier messages, so on a link that may be slow, the bytes in flight extend the
+        timeout.
         """
         while True:
             done, _ = await asyncio.wait([answer, self.ended], timeout=PROBE_SECONDS, return_when=asyncio.FIRST_COMPLETED)
@@ -205,7 +210,9 @@ class Session:
             self.probe()
 
     async def confirm_before_exit(self) -> None:
-        """Wait until the quiet messages are confirmed. At a silent agent, end the session, which reports them."""
+        """Wait until the quiet messages are confirmed. If the agent does not respond, close the session, which
+        reports them as possibly lost.
+        """
         flush = self._loop.create_task(self.window.flush())
         try:
             if not await self._wait_while_alive(flush):
@@ -220,7 +227,7 @@ class Session:
     # Writing.
 
     def write(self, data: bytes) -> None:
-        """Queue a frame. The frames of one turn of the event loop leave together, unless they are many."""
+        """Queue a frame. Frames from one event loop iteration are written together, up to _BATCH_FRAMES."""
         output = self._output
         output.append(data)
         if len(output) == 1:
@@ -240,7 +247,10 @@ class Session:
                 self._written_ref = self._last_ref
 
     async def hand_over(self, timeout: float) -> None:
-        """Wait until the queued frames would outlive this process. An agent that does not read is waited for once, until it reads again."""
+        """Wait until the queued frames would survive an exit of this process.
+
+        After one timeout, calls return without waiting until the agent reads again.
+        """
         if self._link.outlives_process:
             self.write_now()
             if not self._link.has_backlog:
@@ -258,7 +268,9 @@ class Session:
             self._owner.report(Error("lagged", problem))
 
     def _output_with_probes(self) -> bytes:
-        """Put a hello between the frames now and then. On a thin link, its answers show that a long backlog moves."""
+        """Return the output with a hello inserted at intervals. On a slow link, the answers show that a long backlog
+        is moving.
+        """
         frames = []
         for data in self._output:
             frames.append(data)
@@ -269,7 +281,7 @@ class Session:
         return b"".join(frames)
 
     def call(self, lane: Lane[Session], template: bytes, body: bytes, deadline: float) -> tuple[int, asyncio.Future[Result]]:
-        """Begin a call that fits the window. Return its ref, and the future of its result."""
+        """Start a call, which must fit in the window. Return its ref, and the future of its result."""
         size = len(body)
         ref = self._last_ref + 1
         self._last_ref = ref
@@ -284,7 +296,7 @@ class Session:
         return ref, answer
 
     def call_outside_window(self, template: bytes, deadline: float) -> tuple[int, asyncio.Future[Result]]:
-        """Begin the wait for a job. The agent has a limit of its own for those."""
+        """Start a call that waits for a job. The agent limits those separately from the window."""
         self._last_ref += 1
         answer: asyncio.Future[Result] = self._loop.create_future()
         self.write(template % (self._last_ref, 0, b""))
@@ -295,7 +307,7 @@ class Session:
         self.write(frame("cancel", ref=ref))
 
     def attach(self, receiver: Receiver, kind: str, fields: Frame, body: bytes | None = None) -> int:
-        """Begin a listener, a subscription or a lasting frame of a map, and return its ref."""
+        """Register a listener, a subscription, or a map list, watch or hold. Return its ref."""
         self._last_ref += 1
         if body is None:
             self.write(frame(kind, ref=self._last_ref, **fields))
@@ -309,10 +321,12 @@ class Session:
         self._receivers.pop(ref, None)
         self._heads.clear()
 
-    # Quiet messages.
+    # Quiet messages are pushes and publishes that get no individual answer. A later flush confirms them.
 
     def send_quiet(self, lane: Lane[Session], template: bytes, body: bytes) -> bool:
-        """Queue a quiet message that fits the window. True asks the caller to let the event loop run."""
+        """Queue a quiet message, which must fit in the window. Return True if the caller should yield to the event
+        loop.
+        """
         size = len(body)
         if not self._output:
             require_loop(self._loop)
@@ -350,14 +364,15 @@ class Session:
             self.end(f"it sent an invalid frame: {e!r}")
             return
         self._partial += data[used:]
-        if self.instance:  # the welcome has brought the window
+        if self.instance:  # the window exists only after the welcome frame
             self.window.resume_flushes()
         self._owner.room_freed()
 
     def _read_frames(self, data: bytes) -> int:
-        """Dispatch the complete frames, and return how many bytes they have.
+        """Dispatch the complete frames, and return the number of bytes consumed.
 
-        The three frequent frames are recognized without parsing their JSON. Any other spelling of them takes the general way.
+        The three most frequent frames are recognized without parsing their JSON. Any other form of them takes the
+        slow path.
         """
         find, known_head, total = data.find, self._heads.get, len(data)
         start = 0
@@ -434,7 +449,7 @@ class Session:
                 answer.set_result((fields, body))
 
     def _finish_call(self, ref: int) -> asyncio.Future[Result] | None:
-        """Free the room of a call, and return its future if the caller still waits."""
+        """Release a call's share of the window, and return its future if the caller is still waiting."""
         call = self._calls.pop(ref, None)
         if call is None:
             return None

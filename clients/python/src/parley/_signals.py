@@ -1,4 +1,4 @@
-"""The signals that end serve."""
+"""The signals that stop serve."""
 
 from __future__ import annotations
 
@@ -11,12 +11,12 @@ from types import FrameType
 from typing import Any, Callable, Iterator
 
 _STOP_SIGNALS = (signal.SIGINT, signal.SIGTERM)
-_ECHO_SECONDS = 0.5  # in which a further signal is the same stop: npm and timeout(1) deliver one twice
+_ECHO_SECONDS = 0.5  # a signal within this time is a duplicate: npm and timeout(1) deliver signals twice
 
 
 @contextlib.contextmanager
 def stop_on_signals(stop: Callable[[], object]) -> Iterator[None]:
-    """Call stop at SIGINT and SIGTERM, if this is the main thread. A forked process reacts to them as it would without this."""
+    """Call stop on SIGINT and SIGTERM, if this is the main thread. A forked child keeps the previous behavior."""
     pid = os.getpid()
     previous: dict[int, Any] = {}
     is_serving = True
@@ -50,6 +50,7 @@ def stop_on_signals(stop: Callable[[], object]) -> Iterator[None]:
         yield
     finally:
         is_serving = False
-        # A quick drain is over before the echo, which must not end the program while it closes. The next signal then restores.
+        # A quick drain can finish before the duplicate signal, which must not kill the program. The next signal then
+        # restores the handlers.
         if time.monotonic() >= echoes_end:
             restore()

@@ -1,4 +1,4 @@
-"""The frames of a map that last: lists, watches and holds. Each is sent again in every session."""
+"""Long-lived map operations: lists, watches and holds. Each is sent again in every session."""
 
 from __future__ import annotations
 
@@ -12,19 +12,19 @@ from ._messages import Message
 from ._session import FROZEN_SECONDS, PROBE_SECONDS, Frame, Session
 
 _RETRY_SECONDS = 0.25
-_PASSING = (UNREACHABLE, "busy", "timeout")  # the codes of faults that a later attempt may not meet
+_PASSING = (UNREACHABLE, "busy", "timeout")  # error codes that are worth a retry
 
 
 class Phase(enum.Enum):
     WAITING = enum.auto()  # for a session, or for the next attempt
     ASKED = enum.auto()
     ATTACHED = enum.auto()
-    CANCELLED = enum.auto()  # the agent has not confirmed that yet
+    CANCELLED = enum.auto()  # not yet confirmed by the agent
     ENDED = enum.auto()
 
 
 class Standing:
-    """One such frame, from begin until it is cancelled or refused for good."""
+    """A map list, watch or hold. It lasts from begin until it is cancelled or permanently refused."""
 
     _is_bound_to_node = False
 
@@ -37,11 +37,11 @@ class Standing:
         self._loop = asyncio.get_running_loop()
         self._session: Session | None = None
         self._ref = 0
-        self._unrefused = 0  # attempts, each of which may have set a key for a while
+        self._unrefused = 0  # attempts that the agent has not refused; each may have set a key temporarily
         self._retry: asyncio.TimerHandle | None = None
         self._expiry: asyncio.TimerHandle | None = None
-        self._obstacle: Error | None = None  # of the latest attempt
-        self._began = asyncio.Event()  # also by the end
+        self._obstacle: Error | None = None  # error of the latest attempt
+        self._began = asyncio.Event()  # also set when the operation ends
         self.phase = Phase.WAITING
         self.ended = asyncio.Event()
         self.error: Error | None = None
@@ -72,7 +72,7 @@ class Standing:
             self._session.cancel(self._ref)
 
     def _expire(self, overdue: float = 0) -> None:
-        # An agent that runs has the same timeout, and a better error.
+        # A responsive agent applies the same timeout and returns a better error, so wait for that.
         if self.phase is Phase.ASKED and overdue < FROZEN_SECONDS and self._session and not self._session.is_frozen:
             self._session.probe()
             self._expiry = self._loop.call_later(PROBE_SECONDS, self._expire, overdue + PROBE_SECONDS)
@@ -81,7 +81,7 @@ class Standing:
             self._session.cancel(self._ref)
         self._exhaust(self._obstacle or Error("timeout", f"{self._access.describe(self._kind)}: the agent has not answered within the timeout"))
 
-    # What the connection and the session report.
+    # Callbacks from Connection and Session.
 
     def attach(self, session: Session) -> None:
         if self.phase is not Phase.WAITING or session.ended.done():
@@ -100,7 +100,7 @@ class Standing:
         if self.phase is Phase.CANCELLED:
             self._exhaust(None)
         elif session.refusal and not self._began.is_set():
-            self._exhaust(session.refusal)  # its own frame may be the cause, and would end the next session too
+            self._exhaust(session.refusal)  # this operation's frame may be the cause, and would close the next session too
         else:
             self._obstacle = Error(UNREACHABLE, f"{self._access.describe(self._kind)}: the connection to the agent closed")
             self._pause()
@@ -162,7 +162,7 @@ class Standing:
         if self.phase is Phase.ENDED:
             return
         self._detach(Phase.ENDED)
-        if self._expiry:  # it has begun
+        if self._expiry:  # begin has registered the attachment
             self._expiry.cancel()
             self._access.connection.attachments.remove(self)
         self.error = error
@@ -171,13 +171,13 @@ class Standing:
         self._wake()
         self.on_end()
 
-    # For lists and watches.
+    # Hooks for lists and watches.
 
     def _on_attached(self) -> None:
-        """Prepare for a pass over the keys."""
+        """Prepare for a new snapshot of the keys."""
 
     def _on_content(self, fields: Frame, body: bytes) -> None:
-        """Take an entry, or the mark "ready"."""
+        """Handle an "entry" or "ready" frame."""
 
     def _wake(self) -> None:
-        """Let the consumer notice the end."""
+        """Wake the consumer when the operation ends."""

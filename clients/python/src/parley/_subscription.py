@@ -18,9 +18,9 @@ class Subscription(Receiver):
     A message is acknowledged when the loop requests the next one, or when "async with" exits without an exception.
     """
 
-    _held: Head | None = None  # of the message that the program has, if it needs an answer
+    _held: Head | None = None  # head of the application's current message, if it needs an answer
     _arrival: asyncio.Future[None] | None = None
-    _deadline: float | None = None  # of next
+    _deadline: float | None = None  # set only while next runs
     _turn_ends = 0.0
 
     def drain(self) -> None:
@@ -42,7 +42,7 @@ class Subscription(Receiver):
         if self._held:
             self._release()
         if self._queue and monotonic() > self._turn_ends:
-            await asyncio.sleep(0)  # a loop that never suspends would keep the client from the agent for a whole backlog
+            await asyncio.sleep(0)  # yield, so that a long backlog does not starve the connection
             self._turn_ends = monotonic() + TURN_SECONDS
         while True:
             if not self._queue:
@@ -69,7 +69,9 @@ class Subscription(Receiver):
             self._deadline = None
 
     def _take_unanswered(self) -> list[Message]:
-        """Take the queued messages up to the first that needs an answer, unless the program holds such a one."""
+        """Take the queued messages up to the first that needs an answer. Take none if the current message still needs
+        one.
+        """
         taken = []
         while not self._held and self._queue and isinstance(message := self._queue[0], Message) and message._head.seq is None:
             taken.append(message)

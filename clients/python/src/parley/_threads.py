@@ -1,4 +1,4 @@
-"""Running a function that blocks, on behalf of an event loop."""
+"""Runs blocking functions on behalf of an event loop."""
 
 from __future__ import annotations
 
@@ -21,29 +21,29 @@ def _without_debug_log(function: Any) -> Any:
 
 
 class _UnloggedLoop(BaseSelectorEventLoop):
-    """A loop that a signal handler can make, since it does not log the name of its selector.
+    """A loop that is safe to create in a signal handler, because it does not log the name of its selector.
 
-    logging takes locks, also to find that a level is off. Under gevent they are written in Python, and a signal handler that
-    interrupts one cannot enter it again.
+    logging takes locks even to check a level. Under gevent those locks are written in Python, and a signal handler
+    that interrupts one cannot acquire it again.
     """
 
     __init__ = _without_debug_log(BaseSelectorEventLoop.__init__)
 
 
 class PrivateLoop(asyncio.SelectorEventLoop, _UnloggedLoop):
-    """The event loop of a blocking client. Under gevent, what would be its threads are greenlets of hub."""
+    """The event loop of a blocking client. Under gevent, it uses greenlets of hub instead of helper threads."""
 
     def __init__(self, hub: _gevent.Hub | None) -> None:
         super().__init__(_gevent.real_selector() if hub else None)
         self.hub = hub
 
     async def getaddrinfo(self, *args: Any, **kwargs: Any) -> Any:
-        """Do without the default executor, which works neither under gevent nor while the program exits."""
+        """Resolve without the default executor, which does not work under gevent or during interpreter shutdown."""
         return await call_in_thread("parley resolver", lambda: socket.getaddrinfo(*args, **kwargs))
 
 
 def call_in_thread(name: str, function: Callable[[], object]) -> asyncio.Future[object]:
-    """Call function in a thread of its own. That is a daemon, since it cannot be cancelled."""
+    """Call function in a new thread. The thread is a daemon, because it cannot be cancelled."""
     loop = asyncio.get_running_loop()
     result = loop.create_future()
     args = (contextvars.copy_context(), function, result)
@@ -59,7 +59,8 @@ def start_daemon(name: str, function: Callable[[], None]) -> threading.Thread:
         try:
             function()
         finally:
-            # If gevent has patched the program meanwhile, the thread has a new id. This registers it, or its end raises KeyError.
+            # If gevent patched the program while the thread ran, the thread has a new ID. Register it, or its exit
+            # raises KeyError.
             threading.current_thread()
 
     thread = threading.Thread(target=run, name=name, daemon=True)
@@ -68,7 +69,7 @@ def start_daemon(name: str, function: Callable[[], None]) -> threading.Thread:
 
 
 def fulfil(context: contextvars.Context, function: Callable[[], object], result: asyncio.Future[object]) -> None:
-    """Call function, and give its value or exception to a future of another thread."""
+    """Call function, and pass its value or exception to a future that belongs to another thread."""
     value = None
     exception = None
     try:
@@ -76,7 +77,7 @@ def fulfil(context: contextvars.Context, function: Callable[[], object], result:
     except BaseException as e:
         # A future cannot carry StopIteration, and SystemExit would end the event loop.
         exception = e if isinstance(e, Exception) and not isinstance(e, StopIteration) else RuntimeError(repr(e))
-    with contextlib.suppress(RuntimeError):  # the loop has ended
+    with contextlib.suppress(RuntimeError):  # the loop is closed
         result.get_loop().call_soon_threadsafe(_settle, result, value, exception)
 
 

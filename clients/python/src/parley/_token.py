@@ -1,4 +1,4 @@
-"""A gateway's token, which a function of the program may supply."""
+"""A gateway's token, which the application may supply as a function."""
 
 from __future__ import annotations
 
@@ -14,11 +14,11 @@ Token = Union[str, Callable[[], Union[str, Awaitable[str]]]]
 
 
 class TokenSource:
-    """Supplies the token for one attempt to connect at a time."""
+    """Supplies the token for each connection attempt, one attempt at a time."""
 
     def __init__(self, token: Token | None) -> None:
         self._token: Token = token if callable(token) else _checked(token)
-        self._call: asyncio.Future[object] | None = None  # the latest of a plain function
+        self._call: asyncio.Future[object] | None = None  # the latest call of a synchronous token function
         self.is_awaited = False
 
     async def current(self) -> str:
@@ -35,9 +35,10 @@ class TokenSource:
         return _checked(token)
 
     async def _call_in_thread(self, function: Callable[[], object]) -> object:
-        """Keep a function that blocks out of the event loop, where it would stop all timeouts.
+        """Call a blocking function outside the event loop, where it would stall all timeouts.
 
-        A thread cannot be cancelled. So the next attempt waits for the same call, unless a fork has left that behind.
+        A thread cannot be cancelled, so the next attempt waits for the same call, unless that call belongs to the
+        parent of a fork.
         """
         if self._call is None or self._call.done() or self._call.get_loop() is not asyncio.get_running_loop():
             self._call = call_in_thread("parley token", function)

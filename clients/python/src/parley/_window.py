@@ -1,4 +1,6 @@
-"""The window of a session, which its lanes share, and the flushes that free the room of quiet messages."""
+"""Flow control for a session: the window that its lanes share, and the flushes that release the capacity used by
+quiet messages.
+"""
 
 from __future__ import annotations
 
@@ -11,13 +13,13 @@ from ._errors import UNKNOWN, UNREACHABLE, Error
 LaneKey = tuple[str, Optional[str]]  # the kind of its messages, and their node or group
 
 PUBLISHES: LaneKey = ("publish", None)
-OVERHEAD = 128  # of each message in the window, in bytes
+OVERHEAD = 128  # bytes that each message costs in addition to its body
 
-_SPARE_CALLS = 8  # which only flushes may use
-_CALLS_SHARE = 3  # a lane may have so many times the calls that are still free
-_LANE_FLUSHES = 2  # under way at most
-_FLUSH_DELAY = 0.05  # after which a quiet message is confirmed, in seconds
-_BATCH_BYTES = 32 << 10  # after which a publisher lets the event loop run
+_SPARE_CALLS = 8  # calls reserved for flushes
+_CALLS_SHARE = 3  # a lane may use up to this many times the number of free calls
+_LANE_FLUSHES = 2  # maximum flushes in flight per lane
+_FLUSH_DELAY = 0.05  # seconds until quiet messages are flushed
+_BATCH_BYTES = 32 << 10  # a publisher yields to the event loop after this many bytes
 
 
 class FlushWriter(Protocol):
@@ -31,7 +33,7 @@ _S = TypeVar("_S", bound=FlushWriter)
 
 
 class Lane(Generic[_S]):
-    """The messages of one kind for one node or group that are under way."""
+    """The messages in flight of one kind to one node or group."""
 
     __slots__ = ("key", "session", "calls", "bytes", "sent", "confirmed", "unflushed_bytes", "check_bytes", "flushes", "waiters")
 
@@ -43,14 +45,16 @@ class Lane(Generic[_S]):
 
         self.sent = 0  # quiet messages
         self.confirmed = 0
-        self.unflushed_bytes = 0  # of the quiet messages after the last flush
-        self.check_bytes = 0  # the value of unflushed_bytes beyond which Window.check_quiet is due
+        self.unflushed_bytes = 0  # bytes of quiet messages since the last flush
+        self.check_bytes = 0  # Window.check_quiet must be called once unflushed_bytes exceeds this
         self.flushes = 0
-        self.waiters: deque[tuple[int, asyncio.Future[None]]] = deque()  # each for a value of confirmed
+        self.waiters: deque[tuple[int, asyncio.Future[None]]] = deque()  # each waits until confirmed reaches its number
 
 
 class Window(Generic[_S]):
-    """What a session may have under way. A lane may hold no more bytes than are still free, so a slow node leaves room for the others."""
+    """Limits what a session has in flight. A lane may hold no more bytes than remain free, so a slow node cannot
+    block the others.
+    """
 
     def __init__(self, session: _S, limits: dict[str, int], on_doubt: Callable[[Error, int], None]) -> None:
         self._session = session
@@ -58,17 +62,17 @@ class Window(Generic[_S]):
         self._loop = asyncio.get_running_loop()
         self._flush_bytes = limits["window_bytes"] // 8
         self.free_calls = limits["calls"] - _SPARE_CALLS
-        self.free_bytes = limits["window_bytes"] - limits["calls"] * OVERHEAD  # each call may be a flush
+        self.free_bytes = limits["window_bytes"] - limits["calls"] * OVERHEAD  # reserve space for every call to be a flush
         self.publishes = Lane(PUBLISHES, session)
         self.lanes = {PUBLISHES: self.publishes}
-        self.flushes: dict[int, tuple[Lane[_S], int, int]] = {}  # by ref: the lane, what it had sent, the bytes to free
+        self.flushes: dict[int, tuple[Lane[_S], int, int]] = {}  # by ref: the lane, its sent count, and the bytes to release
         self._unflushed: set[Lane[_S]] = set()
-        self._lack_a_call: deque[Lane[_S]] = deque()  # for their flush
-        self._due: set[Lane[_S]] = set()  # their flush could not leave yet
+        self._lack_a_call: deque[Lane[_S]] = deque()  # lanes whose flush is waiting for a free call
+        self._due: set[Lane[_S]] = set()  # lanes whose flush could not be sent yet
         self._timer: asyncio.TimerHandle | None = None
 
     def lane(self, key: LaneKey) -> Lane[_S]:
-        """Return a lane, which is valid until the event loop runs again, or while it has messages."""
+        """Return the lane for key. An empty lane is valid only until the event loop runs again."""
         if key not in self.lanes:
             self.lanes[key] = Lane(key, self._session)
         return self.lanes[key]
@@ -80,7 +84,9 @@ class Window(Generic[_S]):
         return lane.calls < _CALLS_SHARE * self.free_calls
 
     def check_quiet(self, lane: Lane[_S]) -> bool:
-        """Arrange for the flush, at a lane's first quiet message after one and then for each batch. Return whether a batch is full."""
+        """Schedule a flush, and return whether a batch is full. This is called for the first quiet message after a
+        flush, and then once per batch.
+        """
         self._unflushed.add(lane)
         batch_bytes = _BATCH_BYTES // len(self._unflushed)
         batch_is_full = lane.unflushed_bytes > batch_bytes
@@ -92,7 +98,8 @@ class Window(Generic[_S]):
         return batch_is_full
 
     async def flush(self, timeout: float | None = None) -> bool:
-        """Wait until the quiet messages so far are confirmed, or reported as doubtful. Return False if timeout was over first."""
+        """Wait until all quiet messages so far are confirmed or reported as possibly lost. Return False on timeout.
+        """
         confirmations = []
         for lane in self.lanes.values():
             if lane.confirmed < lane.sent:
@@ -111,12 +118,12 @@ class Window(Generic[_S]):
             self.flush_lane(lane)
 
     def flush_lane(self, lane: Lane[_S]) -> None:
-        """Ask the agent to confirm the lane's quiet messages, now or when an earlier flush has its answer."""
+        """Ask the agent to confirm the lane's quiet messages, now or once an earlier flush is answered."""
         if not lane.unflushed_bytes or lane in self._due:
             return
         if lane.flushes >= _LANE_FLUSHES or self.free_calls <= -_SPARE_CALLS:
             self._due.add(lane)
-            if not lane.flushes:  # so no answer of its own will bring it up again
+            if not lane.flushes:  # no flush answer will trigger a retry for this lane
                 self._lack_a_call.append(lane)
             return
         self.flushes[self._session.write_flush(lane.key)] = (lane, lane.sent, lane.unflushed_bytes)
@@ -127,7 +134,7 @@ class Window(Generic[_S]):
         lane.check_bytes = 0
 
     def flushed(self, ref: int, doubt: str | None) -> None:
-        """Take the answer to a flush. With a doubt, its messages may be lost."""
+        """Handle the answer to a flush. If it has an error, the flushed messages may be lost."""
         lane, sent, size = self.flushes.pop(ref)
         self.free_calls += 1
         self.free_bytes += size
@@ -159,7 +166,7 @@ class Window(Generic[_S]):
 
 
 def _confirm(lane: Lane[_S], sent: int) -> int:
-    """Settle a lane's quiet messages up to number sent, and return how many were open."""
+    """Mark a lane's quiet messages up to number sent as settled, and return how many were still unsettled."""
     count = max(sent - lane.confirmed, 0)
     lane.confirmed += count
     while lane.waiters and lane.waiters[0][0] <= sent:
