@@ -10,7 +10,7 @@ import (
 )
 
 func TestStolenIssuerAdmitsNobody(t *testing.T) {
-	w := newTown(t)
+	w := newTestCluster(t)
 	alice, aliceKey := w.admit(w.invite("alice", false), "alice")
 	worker, _ := w.admit(w.invite("w-*", false), "w-1")
 	unused, thief := w.invite("bob", false), KeyOf(newKey().Public())
@@ -47,7 +47,7 @@ func TestStolenIssuerAdmitsNobody(t *testing.T) {
 
 func TestRevocationDoesNotDependOnTheClock(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) { // all within one millisecond
-		w := newTown(t)
+		w := newTestCluster(t)
 		stolen, _ := w.admit(w.invite("laptop", false), "laptop")
 		unaware := w.editor.State()
 		check(w.editor.Revoke("laptop"))
@@ -64,7 +64,7 @@ func TestRevocationDoesNotDependOnTheClock(t *testing.T) {
 
 func TestRevokedIssuerCannotExtendOrAdmit(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w := newTown(t)
+		w := newTestCluster(t)
 		spent, unused := w.invite("alice", false), w.invite("bob", false)
 		alice, _ := w.admit(spent, "alice")
 		time.Sleep(2 * closeAfter)
@@ -85,7 +85,7 @@ func TestRevokedIssuerCannotExtendOrAdmit(t *testing.T) {
 }
 
 func TestForksNeedBothSecrets(t *testing.T) {
-	w := newTown(t)
+	w := newTestCluster(t)
 	other := w.copy()
 	check(w.editor.Revoke("x"))
 	check(other.Revoke("y"))
@@ -106,7 +106,7 @@ func TestForksNeedBothSecrets(t *testing.T) {
 }
 
 func TestFirstHandoverWins(t *testing.T) {
-	w := newTown(t)
+	w := newTestCluster(t)
 	thief, racer := w.copy(), w.copy()
 	check(w.editor.HandOver(newAuthority()))
 	check(thief.HandOver(newAuthority()))
@@ -124,7 +124,7 @@ func TestFirstHandoverWins(t *testing.T) {
 
 func TestRenewalIsASmallChange(t *testing.T) {
 	const nodes = 200
-	w := newTown(t)
+	w := newTestCluster(t)
 	var invitations []Invitation
 	for i := range nodes {
 		invitations = append(invitations, must(w.editor.Invite(Terms{Name: fmt.Sprint("node", i), Until: time.Now().Add(time.Hour)})))

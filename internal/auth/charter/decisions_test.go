@@ -16,7 +16,7 @@ var decidedNames = []string{"a", "a*", "a1", "b"}
 
 // decisionMachine applies each action to both the real CA and the ledger.
 type decisionMachine struct {
-	*town
+	*testCluster
 	ledger
 
 	published   *State        // the state that the cluster has
@@ -241,7 +241,7 @@ func wantEntries(t *rapid.T, got, want []Entry) {
 
 func TestNodesHaveExactlyTheAccessThatTheCADecided(t *testing.T) {
 	checkProperty(t, 50, func(t *rapid.T) {
-		m := &decisionMachine{town: newTown(t), ledger: ledger{revokedNames: make(map[string]bool)}}
+		m := &decisionMachine{testCluster: newTestCluster(t), ledger: ledger{revokedNames: make(map[string]bool)}}
 		m.published = m.editor.State()
 		t.Repeat(map[string]func(*rapid.T){
 			"invite": m.inviteName, "invite again": m.inviteName, "join": m.join, "join again": m.join, "renew": m.renew,

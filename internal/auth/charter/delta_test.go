@@ -61,7 +61,7 @@ func difference(before, after *Charter) *Charter {
 }
 
 func TestForksAndHandoversNeedWholeEditions(t *testing.T) {
-	w := newTown(t)
+	w := newTestCluster(t)
 	first := w.node(signed(w.editor))
 	other := w.copy()
 	check(other.Revoke("a"))
@@ -84,7 +84,7 @@ func TestForksAndHandoversNeedWholeEditions(t *testing.T) {
 }
 
 func TestHistoryIsBounded(t *testing.T) {
-	w := newTown(t)
+	w := newTestCluster(t)
 	s := w.node(signed(w.editor))
 	next := signed(w.editor)
 	s.history = make(history, maxSteps)
@@ -150,7 +150,7 @@ func FuzzHistory(f *testing.F) {
 }
 
 func FuzzDelta(f *testing.F) {
-	w := newTown(f)
+	w := newTestCluster(f)
 	leaf := w.node(signed(w.editor))
 	w.invite("new", false)
 	server := merged(leaf, signed(w.editor))

@@ -9,8 +9,8 @@ import (
 
 // enrolledFleet returns a cluster whose CA has just learned that all devices of a large charter have enrolled. It
 // also returns the invitation and certificate of the device whose key is listed last.
-func enrolledFleet(t *testing.T) (*town, Invitation, *NodeCert) {
-	w := newTown(t)
+func enrolledFleet(t *testing.T) (*testCluster, Invitation, *NodeCert) {
+	w := newTestCluster(t)
 	applications := w.inviteFleet(smallCharter)
 	last := w.invite("last", false)
 	cert, _ := w.admit(last, "last")
@@ -21,9 +21,9 @@ func enrolledFleet(t *testing.T) (*town, Invitation, *NodeCert) {
 }
 
 func TestChangeAfterAMassEnrollmentIsSmall(t *testing.T) {
-	for name, decide := range map[string]func(*town){
-		"revocation": func(w *town) { check(w.editor.Revoke("device-00007")) },
-		"invitation": func(w *town) { must(w.editor.Invite(Terms{Name: "new"})) },
+	for name, decide := range map[string]func(*testCluster){
+		"revocation": func(w *testCluster) { check(w.editor.Revoke("device-00007")) },
+		"invitation": func(w *testCluster) { must(w.editor.Invite(Terms{Name: "new"})) },
 	} {
 		w, _, _ := enrolledFleet(t)
 		before, backlog := w.editor.State(), w.editor.KeyBacklog()
@@ -107,7 +107,7 @@ func TestEssentialKeysAreListedImmediately(t *testing.T) {
 }
 
 func TestSmallCharterListsAllKeys(t *testing.T) {
-	w := newTown(t)
+	w := newTestCluster(t)
 	check(w.editor.Merge(w.issueAll(w.inviteFleet(smallCharter - 1)).Encode()))
 	must(w.editor.Sign())
 	if unlisted := len(w.editor.unlisted()); unlisted > 0 {

@@ -25,7 +25,7 @@ func manualCert(ca Authority, uri string, serial int64) *x509.Certificate {
 
 func TestOnlyAValidCertificateOfAFreeNameIsAdopted(t *testing.T) {
 	checkProperty(t, 60, func(t *rapid.T) {
-		w := newTown(t)
+		w := newTestCluster(t)
 		ca, uri := w.authority, "parley://shop/db"
 		if rapid.Bool().Draw(t, "a trusted foreign CA signs") {
 			ca = newAuthority()
@@ -74,7 +74,7 @@ func TestOnlyAValidCertificateOfAFreeNameIsAdopted(t *testing.T) {
 }
 
 func TestInvalidDecisionLeavesTheDraftAlone(t *testing.T) {
-	w := newTown(t)
+	w := newTestCluster(t)
 	d, retired := w.editor, w.authority
 	current := newAuthority()
 	current.CheckPolicy = func(text []byte) ([]string, error) {
@@ -114,7 +114,7 @@ func TestInvalidDecisionLeavesTheDraftAlone(t *testing.T) {
 }
 
 func TestSuccessorContinuesFromItsFile(t *testing.T) {
-	w := newTown(t)
+	w := newTestCluster(t)
 	outdated := must(w.editor.Sign())
 	kept, dropped, successor := newAuthority().Certificate, newAuthority().Certificate, newAuthority()
 	w.editor.Trust(kept)
@@ -125,7 +125,7 @@ func TestSuccessorContinuesFromItsFile(t *testing.T) {
 	d := NewEditor(successor)
 	check(d.Merge(must(w.editor.Sign())))
 	wantEqual(t, "learning from a node that has missed the handover", d.Merge(outdated), nil)
-	wantEqual(t, "learning from another cluster", d.Merge(must(newTown(t).editor.Sign())), ErrNotSigned)
+	wantEqual(t, "learning from another cluster", d.Merge(must(newTestCluster(t).editor.Sign())), ErrNotSigned)
 	wantEqual(t, "learning an edition without a CA", d.Merge([]byte(`{"editions":[{}]}`)), ErrNotSigned)
 	check(d.Revoke("thief"))
 	b := signed(d)
@@ -136,5 +136,5 @@ func TestSuccessorContinuesFromItsFile(t *testing.T) {
 	}
 
 	wantEqual(t, "the CA that an invitation pins", b.Pinned(must(d.Invite(Terms{Name: "a"}))).Equal(successor.Certificate), true)
-	wantEqual(t, "a foreign invitation pins a CA", b.Pinned(newTown(t).invite("a", false)) != nil, false)
+	wantEqual(t, "a foreign invitation pins a CA", b.Pinned(newTestCluster(t).invite("a", false)) != nil, false)
 }

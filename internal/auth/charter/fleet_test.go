@@ -16,7 +16,7 @@ import (
 )
 
 // inviteFleet signs one edition with a named invitation for each device, and returns the devices' applications.
-func (w *town) inviteFleet(devices int) (applications []*NodeCert) {
+func (w *testCluster) inviteFleet(devices int) (applications []*NodeCert) {
 	for n := range devices {
 		terms := Terms{Name: fmt.Sprintf("device-%05d", n), Until: time.Now().Add(time.Hour), Seeds: []string{"host:7946"}}
 		invitation := must(w.editor.Invite(terms))
@@ -27,7 +27,7 @@ func (w *town) inviteFleet(devices int) (applications []*NodeCert) {
 }
 
 // issueAll returns the register's entries for the applications.
-func (w *town) issueAll(applications []*NodeCert) (register Bundle) {
+func (w *testCluster) issueAll(applications []*NodeCert) (register Bundle) {
 	for _, a := range applications {
 		register.NodeCerts = append(register.NodeCerts, must(w.editor.State().Issue(a, w.host, time.Now())).Bytes())
 	}
@@ -35,12 +35,12 @@ func (w *town) issueAll(applications []*NodeCert) (register Bundle) {
 }
 
 // openStore opens the store of the town's issuer.
-func (w *town) openStore(dir string) *Store {
+func (w *testCluster) openStore(dir string) *Store {
 	return NewStore(idleOwner{}, dir, Self{Cluster: "shop", Name: "host", Key: w.host, Anchors: []*x509.Certificate{w.authority.Certificate}})
 }
 
 // fleetEdition returns an edition in which all devices have enrolled, and have tags.
-func (w *town) fleetEdition(devices int, tags map[string]string) ([]byte, error) {
+func (w *testCluster) fleetEdition(devices int, tags map[string]string) ([]byte, error) {
 	for n := range devices {
 		g := Grant{
 			Name: fmt.Sprintf("device-%05d", n), Tags: tagList(tags), Until: time.Now().Unix(),
@@ -53,7 +53,7 @@ func (w *town) fleetEdition(devices int, tags map[string]string) ([]byte, error)
 
 func TestLargestFleetFitsTheLimits(t *testing.T) {
 	testwait.Heavy(t)
-	w := newTown(t)
+	w := newTestCluster(t)
 	tags := map[string]string{"role": "sensor", "site": "warehouse-12"}
 	b := must(ParseBundle(must(w.fleetEdition(MaxGrants-1, tags))))
 
@@ -77,7 +77,7 @@ func TestOversizedCharterIsRefusedWithItsLimit(t *testing.T) {
 	for n := range maxTags {
 		tags[fmt.Sprint("tag", n)] = strings.Repeat("x", 60)
 	}
-	if _, err := newTown(t).fleetEdition(10_000, tags); err == nil || !strings.Contains(err.Error(), "the limit is 12582912; use fewer tags") {
+	if _, err := newTestCluster(t).fleetEdition(10_000, tags); err == nil || !strings.Contains(err.Error(), "the limit is 12582912; use fewer tags") {
 		t.Errorf("got %v, want the size limit with advice", err)
 	}
 }
@@ -91,7 +91,7 @@ func BenchmarkLeafWithNamedFleet(b *testing.B) {
 		runtime.ReadMemStats(&stats)
 		return float64(stats.HeapAlloc)
 	}
-	w := newTown(b)
+	w := newTestCluster(b)
 	download := must(w.fleetEdition(10_000, nil))
 	before := heap()
 	var leaf *State
@@ -109,7 +109,7 @@ func BenchmarkNamedEnrollment(b *testing.B) {
 	for _, devices := range []int{1000, 10_000} {
 		for _, callers := range []int{1, 32} {
 			b.Run(fmt.Sprintf("devices=%d/callers=%d", devices, callers), func(b *testing.B) {
-				w := newTown(b)
+				w := newTestCluster(b)
 				applications := w.inviteFleet(devices)
 				known := w.editor.State().MissingFrom(nil)
 				known.NodeCerts = w.issueAll(applications[measured:]).NodeCerts

@@ -103,7 +103,7 @@ func FuzzPass(f *testing.F) {
 
 // FuzzBundle also signs its input as a charter, since no mutation gets past the signature.
 func FuzzBundle(f *testing.F) {
-	other, w := newTown(f), newTown(f)
+	other, w := newTestCluster(f), newTestCluster(f)
 	p, _ := other.admit(other.invite("alice", true), "alice")
 	b := merged(other.editor.State(), entry(p)).MissingFrom(nil)
 	fuzzing.Add(f, b.Encode())

@@ -16,7 +16,7 @@ import (
 
 // model has three copies of a CA and three nodes. Documents between them are lost, repeated and split.
 type model struct {
-	*town
+	*testCluster
 	rnd       *rand.Rand
 	editors   []*Editor
 	nodes     []*State
@@ -191,7 +191,7 @@ func TestAnyOrderLosesNoRevocationAndAcceptsNoForgery(t *testing.T) {
 	var admitted, revoked, forks int
 	for run := range testwait.Size(15, 40) {
 		synctest.Test(t, func(t *testing.T) {
-			m := &model{town: newTown(t), rnd: testwait.Rand(fmt.Sprint("model", run)), ended: make(map[ID]bool)}
+			m := &model{testCluster: newTestCluster(t), rnd: testwait.Rand(fmt.Sprint("model", run)), ended: make(map[ID]bool)}
 			m.keys, m.invitations = []ed25519.PrivateKey{m.host}, []Invitation{m.invite("a", true)}
 			m.documents = []Bundle{signed(m.editor)}
 			for range 3 {

@@ -29,7 +29,7 @@ func TestUnusedInvitationEvictsNobody(t *testing.T) {
 	for _, first := range []string{"db1", "db*"} {
 		t.Run(first, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				w := newTown(t)
+				w := newTestCluster(t)
 				outdated := w.copy()
 				holder, _ := w.admit(w.invite(first, false), "db1")
 				time.Sleep(time.Minute)
@@ -50,7 +50,7 @@ func TestUnusedInvitationEvictsNobody(t *testing.T) {
 
 func TestIssuerRefusesANameThatIsHeld(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w := newTown(t)
+		w := newTestCluster(t)
 		outdated := w.copy()
 		holder, _ := w.admit(w.invite("db1", false), "db1")
 		time.Sleep(time.Minute)
@@ -73,7 +73,7 @@ func TestLaterInvitationWinsOnceItIsUsed(t *testing.T) {
 	for _, first := range []string{"db1", "db*"} {
 		t.Run(first, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				w := newTown(t)
+				w := newTestCluster(t)
 				outdated := w.copy()
 				earlier, _ := w.admit(w.invite(first, false), "db1")
 				time.Sleep(time.Minute)
@@ -97,7 +97,7 @@ func TestLaterInvitationWinsOnceItIsUsed(t *testing.T) {
 }
 
 func TestSupersededNodeLosesTheGossipKey(t *testing.T) {
-	w := newTown(t)
+	w := newTestCluster(t)
 	earlier, _ := w.admit(w.invite("db1", false), "db1") // the CA does not hear of that in time
 	later, _ := w.admit(w.invite("db1", false), "db1")
 	before := w.editor.State().GossipKey()
@@ -108,8 +108,8 @@ func TestSupersededNodeLosesTheGossipKey(t *testing.T) {
 	}
 }
 
-func TestWithdrawal(t *testing.T) {
-	w := newTown(t)
+func TestWithdrawalBlocksOnlyNewNodes(t *testing.T) {
+	w := newTestCluster(t)
 	pattern, other, single, used := w.invite("w-*", false), w.invite("w-*", false), w.invite("bob", false), w.invite("alice", false)
 	worker, _ := w.admit(pattern, "w-1")
 	alice, _ := w.admit(used, "alice")
@@ -136,7 +136,7 @@ func TestWithdrawal(t *testing.T) {
 
 // SECURITY.md states this limit.
 func TestStolenIssuerHonoursAWithdrawnPatternUntilItIsRevoked(t *testing.T) {
-	w := newTown(t)
+	w := newTestCluster(t)
 	pattern, single := w.invite("w-*", false), w.invite("bob", false)
 	check(errors.Join(w.editor.Withdraw(pattern.Grant()), w.editor.Withdraw(single.Grant())))
 	s := w.node(signed(w.editor))
@@ -150,7 +150,7 @@ func TestStolenIssuerHonoursAWithdrawnPatternUntilItIsRevoked(t *testing.T) {
 
 func TestInvitationOlderThanTheIssuersIsNotClosed(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w := newTown(t)
+		w := newTestCluster(t)
 		forgotten, _ := w.admit(w.invite("laptop", false), "laptop")
 		time.Sleep(2 * closeAfter)
 		w.editor.CloseUnused(time.Now()) // the issuer has just been restored
@@ -159,7 +159,7 @@ func TestInvitationOlderThanTheIssuersIsNotClosed(t *testing.T) {
 }
 
 func TestIntroductionHasOnlyOneGrant(t *testing.T) {
-	w := newTown(t)
+	w := newTestCluster(t)
 	w.invite("private", false)
 	key := newKey()
 	request := must(w.editor.Admit("rebuilt", KeyOf(key.Public()), nil))
@@ -182,7 +182,7 @@ func TestIntroductionHasOnlyOneGrant(t *testing.T) {
 // Two copies of the CA invite the issuer "b". The earlier one admits a node before it learns of the later one.
 func TestRegisterDoesNotDependOnOrder(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w := newTown(t)
+		w := newTestCluster(t)
 		outdated := w.copy()
 		first, firstKey := w.admit(w.invite("b", true), "b")
 		time.Sleep(time.Minute)
@@ -206,7 +206,7 @@ func TestRegisterDoesNotDependOnOrder(t *testing.T) {
 }
 
 func TestProofIsVerifiedAgainUnderOtherKeys(t *testing.T) {
-	w := newTown(t)
+	w := newTestCluster(t)
 	p, _ := w.admit(w.invite("web-*", false), "web-1")
 	s := w.editor.State()
 	proof, _, err := s.CheckProof(ProofOf(p))

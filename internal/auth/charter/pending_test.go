@@ -16,7 +16,7 @@ func TestDecisionAboutTheClusterIsPendingUntilItIsPublished(t *testing.T) {
 		"a new gossip key":          (*Editor).ReplaceGossipKey,
 		"the admission of bob":      func(d *Editor) { must(d.Admit("bob", KeyOf(newKey().Public()), nil)) },
 	} {
-		d := newTown(t).editor
+		d := newTestCluster(t).editor
 		d.authority.CheckPolicy = func([]byte) ([]string, error) { return nil, nil }
 		before := must(d.Sign())
 		decide(d)
@@ -31,7 +31,7 @@ func TestDecisionAboutTheClusterIsPendingUntilItIsPublished(t *testing.T) {
 // An outdated copy of the CA makes decisions offline, and then learns what the cluster has.
 func TestOnlyUnusedInvitationsForNamesInUseAreDropped(t *testing.T) {
 	checkProperty(t, 60, func(t *rapid.T) {
-		w := newTown(t)
+		w := newTestCluster(t)
 		offline := w.copy()
 		situation := drawFrom(t, "the name is", "held", "held by an issuer", "held by a pattern's node", "invited", "contested", "free")
 		var members []string

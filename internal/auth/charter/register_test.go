@@ -70,7 +70,7 @@ func TestRegisterLimitsTheKeysOfOneGrant(t *testing.T) {
 
 func TestOneBundleRegistersAChainOfIssuers(t *testing.T) {
 	checkProperty(t, 10, func(t *rapid.T) {
-		w := newTown(t)
+		w := newTestCluster(t)
 		invitations := []Invitation{w.invite("a", true), w.invite("b", true), w.invite("c", true), w.invite("web-*", false)}
 		s, issuer := w.editor.State(), w.host
 		var certs [][]byte

@@ -10,8 +10,8 @@ import (
 )
 
 // issuerOfFleet returns the store of an issuer with a large charter, its FileTrust, and the devices' applications.
-func issuerOfFleet(t *testing.T, devices int) (w *town, store *Store, path string, applications []*NodeCert) {
-	w, dir := newTown(t), t.TempDir()
+func issuerOfFleet(t *testing.T, devices int) (w *testCluster, store *Store, path string, applications []*NodeCert) {
+	w, dir := newTestCluster(t), t.TempDir()
 	applications = w.inviteFleet(devices)
 	store = w.openStore(dir)
 	must(store.Merge(w.editor.State().MissingFrom(nil)))
@@ -24,7 +24,7 @@ func enroll(store *Store, application *NodeCert) *NodeCert {
 }
 
 // expectStored checks what a process would know that started now.
-func (w *town) expectStored(path string, registered int) {
+func (w *testCluster) expectStored(path string, registered int) {
 	w.t.Helper()
 	stored := must(ReadStored(filepath.Dir(path)))
 	if size := w.node(stored.Bundle).register.size; size != registered {
@@ -61,7 +61,7 @@ func TestEnrollmentsRarelyRewriteTheCharter(t *testing.T) {
 	})
 }
 
-func TestRecentPassesKeepTheirFormat(t *testing.T) {
+func TestRecentCertificatesKeepTheirFormat(t *testing.T) {
 	_, store, path, applications := issuerOfFleet(t, smallCharter)
 	cert := enroll(store, applications[0])
 	if text := must(os.ReadFile(path + recentSuffix)); !bytes.Equal(text, entry(cert).Encode()) {
@@ -69,7 +69,7 @@ func TestRecentPassesKeepTheirFormat(t *testing.T) {
 	}
 }
 
-func TestRecentPassesAreWrittenAgain(t *testing.T) {
+func TestDamagedRecentCertificatesAreRewritten(t *testing.T) {
 	for name, damage := range map[string]func(path string) error{
 		"deleted":             func(path string) error { return os.Remove(path + recentSuffix) },
 		"truncated":           func(path string) error { return os.Truncate(path+recentSuffix, 20) },
@@ -85,7 +85,7 @@ func TestRecentPassesAreWrittenAgain(t *testing.T) {
 	}
 }
 
-func TestProcessesShareTheRecentPasses(t *testing.T) {
+func TestProcessesShareTheRecentCertificates(t *testing.T) {
 	w, one, path, applications := issuerOfFleet(t, smallCharter)
 	two := w.openStore(filepath.Dir(path))
 	for n, store := range []*Store{one, two, one, two} {
@@ -103,7 +103,7 @@ func TestProcessesShareTheRecentPasses(t *testing.T) {
 }
 
 func TestEnrollmentLeavesTheEarlierStateAlone(t *testing.T) {
-	w := newTown(t)
+	w := newTestCluster(t)
 	certs := w.issueAll(w.inviteFleet(smallCharter)).NodeCerts
 	half := len(certs) / 2
 	before := merged(w.editor.State(), Bundle{NodeCerts: certs[:half]})

@@ -31,16 +31,16 @@ func isSignaled(changed <-chan struct{}) bool {
 	}
 }
 
-// newStoreTown returns a town, and the application with which its issuer gets its own certificate.
-func newStoreTown(t failer) (*town, *NodeCert) {
-	w := newTown(t)
+// newStoreCluster returns a town, and the application with which its issuer gets its own certificate.
+func newStoreCluster(t failer) (*testCluster, *NodeCert) {
+	w := newTestCluster(t)
 	return w, &NodeCert{Cluster: "shop", Name: "host", Key: KeyOf(w.host.Public()), Grant: w.editor.State().grantsNamed("host")[0]}
 }
 
 func TestRestartLosesNothingThatAnyProcessHasStored(t *testing.T) {
 	root := t.TempDir()
 	checkProperty(t, 12, func(t *rapid.T) {
-		w, own := newStoreTown(t)
+		w, own := newStoreCluster(t)
 		dir := must(os.MkdirTemp(root, ""))
 		path := filepath.Join(dir, FileTrust)
 		processes := []*Store{w.openStore(dir), w.openStore(dir)}
@@ -98,7 +98,7 @@ func TestRestartLosesNothingThatAnyProcessHasStored(t *testing.T) {
 
 func TestOutdatedFileIsMergedAndRewritten(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w, own := newStoreTown(t)
+		w, own := newStoreCluster(t)
 		dir := t.TempDir()
 		path, h := filepath.Join(dir, FileTrust), w.openStore(dir)
 		application := apply(w.invite("alice", false), "alice")
@@ -155,7 +155,7 @@ func TestEachKindOfFileChangeIsNoticed(t *testing.T) {
 }
 
 func TestStoreUsesOnlyAValidCertificateOfItsOwn(t *testing.T) {
-	w, own := newStoreTown(t)
+	w, own := newStoreCluster(t)
 	h := w.openStore(t.TempDir())
 	pattern := w.invite("*", false)
 	must(h.Merge(w.editor.State().MissingFrom(nil)))
@@ -180,7 +180,7 @@ func TestStoreUsesOnlyAValidCertificateOfItsOwn(t *testing.T) {
 }
 
 func TestCharterIsDroppedWithTheTrustInItsCA(t *testing.T) {
-	w := newTown(t)
+	w := newTestCluster(t)
 	h := w.openStore(t.TempDir())
 	must(h.Merge(signed(w.editor)))
 	self, another := h.self, newAuthority().Certificate
@@ -194,7 +194,7 @@ func TestCharterIsDroppedWithTheTrustInItsCA(t *testing.T) {
 }
 
 func TestCopiedCharterIsVerifiedAndReportedOnce(t *testing.T) {
-	w, dir := newTown(t), t.TempDir()
+	w, dir := newTestCluster(t), t.TempDir()
 	h := w.openStore(dir)
 	genuine, _ := w.admit(w.invite("alice", false), "alice")
 	forged := Stored{Bundle: signed(w.editor), Seeds: []string{"thief:7946"}}
@@ -210,7 +210,7 @@ func TestCopiedCharterIsVerifiedAndReportedOnce(t *testing.T) {
 }
 
 func TestStoreKeepsItsSeedsAndIntroduction(t *testing.T) {
-	w, own := newStoreTown(t)
+	w, own := newStoreCluster(t)
 	dir, introduction := t.TempDir(), must(w.editor.Introduce(own.Grant))
 	h := w.openStore(dir)
 	wantEqual(t, "introduction of an ordinary node", h.Introduction().IsZero(), true)
@@ -225,7 +225,7 @@ func TestStoreKeepsItsSeedsAndIntroduction(t *testing.T) {
 }
 
 func TestRestoredSeedsSurviveARestart(t *testing.T) {
-	w, dir := newTown(t), t.TempDir()
+	w, dir := newTestCluster(t), t.TempDir()
 	h := w.openStore(dir)
 	must(h.Merge(signed(w.editor)))
 	for _, seed := range []string{"first:7946", "second:7946"} {
@@ -235,7 +235,7 @@ func TestRestoredSeedsSurviveARestart(t *testing.T) {
 }
 
 func TestStoreFallsBackToTheDataDirectory(t *testing.T) {
-	w, data := newTown(t), t.TempDir()
+	w, data := newTestCluster(t), t.TempDir()
 	unwritable := filepath.Join(t.TempDir(), "missing")
 	h := w.openStore(unwritable)
 	must(h.Merge(signed(w.editor)))
@@ -251,7 +251,7 @@ func TestStoreFallsBackToTheDataDirectory(t *testing.T) {
 }
 
 func TestImporterGetsNoSecretAndWritesNothing(t *testing.T) {
-	w, own := newStoreTown(t)
+	w, own := newStoreCluster(t)
 	dir := t.TempDir()
 	exporter, importer := w.openStore(t.TempDir()), w.openStore(dir)
 	wantEqual(t, "export without a charter", exporter.Export(), nil)

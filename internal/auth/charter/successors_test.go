@@ -11,7 +11,7 @@ import (
 func TestConnectionContinuesOnlyWithALaterCertificateOfTheSameNode(t *testing.T) {
 	dir := t.TempDir()
 	checkProperty(t, 60, func(t *rapid.T) {
-		w := newTown(t)
+		w := newTestCluster(t)
 		first, _ := w.admit(w.invite("alice", false), "alice")
 		presented := must(x509.ParseCertificate(first.DER()))
 		h, want := w.openStore(dir), first.Until()

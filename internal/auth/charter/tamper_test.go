@@ -107,7 +107,7 @@ func TestDeltaThatTheCADidNotSignHasNoEffect(t *testing.T) {
 
 func TestAlteredCertificateGrantsNothing(t *testing.T) {
 	checkProperty(t, 20, func(t *rapid.T) {
-		w, issuer, key := newTown(t), drawSigner(t), KeyOf(drawSigner(t).Public())
+		w, issuer, key := newTestCluster(t), drawSigner(t), KeyOf(drawSigner(t).Public())
 		must(w.editor.Admit("issuer", KeyOf(issuer.Public()), nil))
 		check(w.editor.SetIssuer("issuer", true))
 		application := w.invite(drawFrom(t, "invitation", "web-1", "web-*"), false).Apply("web-1", key)
@@ -134,7 +134,7 @@ func TestAlteredCertificateGrantsNothing(t *testing.T) {
 }
 
 func TestForgedEntryStopsTheWorkForItsSender(t *testing.T) {
-	w := newTown(t)
+	w := newTestCluster(t)
 	known, _ := w.admit(w.invite("known", false), "known")
 	genuine, _ := w.admit(w.invite("new", false), "new")
 	forged := forge(*genuine, newKey(), func(p *NodeCert) { p.issuer, p.until = genuine.issuer, p.until+1 })

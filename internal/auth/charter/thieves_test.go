@@ -8,17 +8,17 @@ import (
 	"time"
 )
 
-func TestShutOutMachineLosesTheGossipKey(t *testing.T) {
-	for name, decide := range map[string]func(*town, Invitation){
-		"its name is contested": func(w *town, i Invitation) {
+func TestExcludedMachineLosesTheGossipKey(t *testing.T) {
+	for name, decide := range map[string]func(*testCluster, Invitation){
+		"its name is contested": func(w *testCluster, i Invitation) {
 			one, _ := w.admit(i, i.Name)
 			two, _ := w.admit(i, i.Name)
 			check(w.editor.Merge(Bundle{NodeCerts: [][]byte{one.Bytes(), two.Bytes()}}.Encode()))
 			signed(w.editor)
 		},
-		"its invitation is replaced": func(w *town, i Invitation) { w.invite(i.Name, false) },
+		"its invitation is replaced": func(w *testCluster, i Invitation) { w.invite(i.Name, false) },
 	} {
-		w := newTown(t)
+		w := newTestCluster(t)
 		i := w.invite("alice", false)
 		before := w.editor.State().GossipKey()
 		decide(w, i)
@@ -32,9 +32,9 @@ func TestShutOutMachineLosesTheGossipKey(t *testing.T) {
 	}
 }
 
-func TestFloodOfPassesCostsLittle(t *testing.T) {
+func TestFloodOfCertificatesIsNotVerified(t *testing.T) {
 	const flood = 100
-	w := newTown(t)
+	w := newTestCluster(t)
 	i := w.invite("alice", false)
 	alice, _ := w.admit(i, "alice")
 	second, _ := w.admit(i, "alice")
@@ -59,9 +59,9 @@ func TestFloodOfPassesCostsLittle(t *testing.T) {
 
 // The following tests pin limits that SECURITY.md states.
 
-func TestHiddenUseOfAnInvitationShutsOutItsNode(t *testing.T) {
+func TestUnreportedUseOfAnInvitationLocksOutItsNode(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w := newTown(t)
+		w := newTestCluster(t)
 		listed, _ := w.admit(w.invite("listed", false), "listed")
 		check(w.editor.Merge(entry(listed).Encode()))
 		hidden, _ := w.admit(w.invite("hidden", false), "hidden")
@@ -74,8 +74,8 @@ func TestHiddenUseOfAnInvitationShutsOutItsNode(t *testing.T) {
 	})
 }
 
-func TestAuthorityWhoseClockIsAhead(t *testing.T) {
-	w := newTown(t)
+func TestCAWithAFastClockDelaysRevocation(t *testing.T) {
+	w := newTestCluster(t)
 	apart := w.copy()
 	w.editor.draft.Stamp = Stamp(time.Now().Add(Lifetime).UnixMilli())
 	alice, _ := w.admit(w.invite("alice", false), "alice")
@@ -92,7 +92,7 @@ func TestAuthorityWhoseClockIsAhead(t *testing.T) {
 }
 
 func TestSuccessorInheritsAThiefsDecisions(t *testing.T) {
-	w := newTown(t)
+	w := newTestCluster(t)
 	thief, backDoor := w.copy(), newAuthority().Certificate
 	thief.Trust(backDoor)
 	check(w.editor.Merge(must(thief.Sign())))

@@ -11,8 +11,8 @@ import (
 	"github.com/parley-mesh/parley/internal/await"
 )
 
-// watched returns a gate whose clocks the test can make jump once.
-func watched(t *testing.T) (*Gate, *atomic.Pointer[reading]) {
+// watchedGate returns a gate whose clocks the test can make jump once.
+func watchedGate(t *testing.T) (*Gate, *atomic.Pointer[reading]) {
 	g, jump, start := New(), new(atomic.Pointer[reading]), time.Now()
 	jump.Store(new(reading))
 	go g.watch(t.Context(), await.NewAlignedTicker(), func() reading {
@@ -23,7 +23,7 @@ func watched(t *testing.T) (*Gate, *atomic.Pointer[reading]) {
 	return g, jump
 }
 
-func TestSleepShutsTheGate(t *testing.T) {
+func TestSleepPausesTheGate(t *testing.T) {
 	for name, c := range map[string]struct {
 		jump reading
 		shut bool
@@ -37,7 +37,7 @@ func TestSleepShutsTheGate(t *testing.T) {
 		for first, delay := range map[string]time.Duration{"sender": 0, "watcher": sampleInterval} {
 			t.Run(name+"/"+first, func(t *testing.T) {
 				synctest.Test(t, func(t *testing.T) {
-					g, jump := watched(t)
+					g, jump := watchedGate(t)
 					pass := g.Permit(func() error { return nil })
 					jump.Store(&c.jump)
 					time.Sleep(delay)
@@ -57,7 +57,7 @@ func TestSleepShutsTheGate(t *testing.T) {
 
 func TestSleepVoidsEarlierAnswers(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		g, jump := watched(t)
+		g, jump := watchedGate(t)
 		g.Pause()
 		mark := g.Mark()
 		jump.Store(&reading{wall: time.Hour})
@@ -68,7 +68,7 @@ func TestSleepVoidsEarlierAnswers(t *testing.T) {
 	})
 }
 
-func TestIdleConnectionIsCheckedAnew(t *testing.T) {
+func TestIdleConnectionIsRecheckedAfterAPause(t *testing.T) {
 	g, revoked := New(), errors.New("revoked")
 	pass := g.Permit(func() error { return revoked })
 	g.Pause()
@@ -78,7 +78,7 @@ func TestIdleConnectionIsCheckedAnew(t *testing.T) {
 	}
 }
 
-func TestWaitsEnd(t *testing.T) {
+func TestAwaitReturnsOnDeadlineAndStop(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		g := New()
 		g.Pause()

@@ -8,7 +8,7 @@ import (
 	"time"
 )
 
-func TestWhenAnInquiryEnds(t *testing.T) {
+func TestCatchUpEndsOnceEnoughPeersRespond(t *testing.T) {
 	at := func(ms int64) time.Time { return time.UnixMilli(1e6 + ms) }
 	addr := func(port uint16) netip.AddrPort { return netip.AddrPortFrom(netip.MustParseAddr("192.0.2.1"), port) }
 	cert := func(name string) *x509.Certificate { return &x509.Certificate{Raw: []byte(name)} }

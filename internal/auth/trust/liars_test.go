@@ -54,7 +54,7 @@ func (r *running) Dial(ctx context.Context, _ Contact) (net.Conn, error) {
 	return r.stub.Dial(ctx, Contact{Name: r.peers[0].id.Name()})
 }
 
-func TestSlowIssuerIsPassedOver(t *testing.T) {
+func TestSlowIssuerIsSkipped(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		editor, all := issuers(t, "a", "b", "node")
 		check(editor.SetIssuer("node", false))
@@ -95,7 +95,7 @@ func TestSlowMemberDelaysNoGossipKey(t *testing.T) {
 	})
 }
 
-func TestSlowStrangerGetsBoundedTimeAndMemory(t *testing.T) {
+func TestSlowUnknownPeerGetsBoundedTimeAndMemory(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		_, all := issuers(t, "node")
 		_, strangers := issuers(t, "stranger")
@@ -121,7 +121,7 @@ func TestSlowStrangerGetsBoundedTimeAndMemory(t *testing.T) {
 	})
 }
 
-func TestIssuerHidesNoNodeFromTheAuthority(t *testing.T) {
+func TestIssuerCannotHideANodeFromTheCA(t *testing.T) {
 	editor, all := issuers(t, "thief", "member", "command")
 	thief, member, command := all[0], all[1], all[2]
 	check(editor.SetIssuer("member", false))
@@ -141,7 +141,7 @@ func TestIssuerHidesNoNodeFromTheAuthority(t *testing.T) {
 	}
 }
 
-func TestOneMemberImposesNoGossipKey(t *testing.T) {
+func TestOneMemberCannotImposeAGossipKey(t *testing.T) {
 	dir := t.TempDir()
 	must(must(identity.NewAuthority("shop", identity.AuthorityConfig{})).Issue(dir, "command", identity.Leaf{}))
 	command := new(stub)

@@ -14,7 +14,7 @@ import (
 	"github.com/parley-mesh/parley/internal/testutil/fuzzing"
 )
 
-func TestLinkFormatStays(t *testing.T) {
+func TestLinkFormatIsStable(t *testing.T) {
 	p := position{stamp: 1, digest: charter.Digest{2}, essentials: charter.ID{3}, lacksKey: true}
 	want := "02" + "0000000000000001" + "02" + strings.Repeat("00", 31) + "0300000000000000" + "01"
 	if got := hex.EncodeToString(p.message(msgRequest)); got != want {

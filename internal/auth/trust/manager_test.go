@@ -139,14 +139,14 @@ func issuers(t testing.TB, names ...string) (*charter.Editor, []*stub) {
 	editor := charter.NewEditor(friend.Of(must(identity.NewAuthority("shop", identity.AuthorityConfig{}))).Signer())
 	var all []*stub
 	for _, name := range names {
-		all = append(all, founded(t, editor, name))
+		all = append(all, newIssuer(t, editor, name))
 	}
 	publish(editor, all...)
 	return editor, all
 }
 
-// founded returns a further issuer. Only it has the edition that admits it.
-func founded(t testing.TB, editor *charter.Editor, name string) *stub {
+// newIssuer returns a further issuer. Only it has the edition that admits it.
+func newIssuer(t testing.TB, editor *charter.Editor, name string) *stub {
 	dir := t.TempDir()
 	must(Create(editor, dir, name, nil))
 	return loaded(t, dir)
@@ -190,7 +190,7 @@ func TestRevokedNodeNeverGetsTheNewKey(t *testing.T) {
 	}
 }
 
-func TestBadIssuerIsPassedOver(t *testing.T) {
+func TestBadIssuerIsSkipped(t *testing.T) {
 	editor, all := issuers(t, "a", "b", "node")
 	check(editor.SetIssuer("node", false))
 	publish(editor, all...)
@@ -227,7 +227,7 @@ func TestBadIssuerIsPassedOver(t *testing.T) {
 	}
 }
 
-func TestIssuerIsNoAuthority(t *testing.T) {
+func TestIssuerCannotActAsTheCA(t *testing.T) {
 	_, all := issuers(t, "issuer", "other")
 	own := must(all[0].id.TLS().GetCertificate(nil))
 	template := &x509.Certificate{IsCA: true, BasicConstraintsValid: true, NotAfter: time.Now().Add(time.Hour), RawSubject: own.Leaf.RawIssuer}

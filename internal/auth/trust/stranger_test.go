@@ -33,7 +33,7 @@ func TestUnknownCallerBringsANewerCharter(t *testing.T) {
 	editor, all := issuers(t, "server", "thief")
 	server, thief := all[0], all[1]
 	check(editor.Revoke("thief"))
-	laptop := founded(t, editor, "laptop")
+	laptop := newIssuer(t, editor, "laptop")
 
 	if err := laptop.greets(t, server); err != nil {
 		t.Errorf("the first greeting: %v", err)
@@ -50,7 +50,7 @@ func TestUnknownCallerBringsTheLargestCharter(t *testing.T) {
 		must(editor.Invite(charter.Terms{Name: fmt.Sprintf("worker-%d-*", i), Tags: map[string]string{"role": "worker"}}))
 	}
 	must(editor.SetPolicy([]byte("node:* * *\n#" + strings.Repeat("x", charter.MaxPolicy-20))))
-	if err := founded(t, editor, "laptop").greets(t, all[0]); err != nil {
+	if err := newIssuer(t, editor, "laptop").greets(t, all[0]); err != nil {
 		t.Error(err)
 	}
 }
@@ -196,7 +196,7 @@ func TestRebuiltServerAndLaterNodeAcceptEachOther(t *testing.T) {
 	editor, restored := charter.NewEditor(signer), charter.NewEditor(signer)
 	check(restored.Merge(must(Create(editor, t.TempDir(), "server", nil))))
 	check(editor.Revoke("thief"))
-	laptop := founded(t, editor, "laptop")
+	laptop := newIssuer(t, editor, "laptop")
 
 	dir := t.TempDir()
 	check(restored.Revoke("server"))

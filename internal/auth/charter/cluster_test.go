@@ -16,8 +16,8 @@ import (
 	"github.com/parley-mesh/parley/internal/testutil/testwait"
 )
 
-// town is a cluster without a network. Its first node, "host", is an issuer.
-type town struct {
+// testCluster is a cluster without a network. Its first node, "host", is an issuer.
+type testCluster struct {
 	t         failer
 	authority Authority
 	editor    *Editor
@@ -44,8 +44,8 @@ func newAuthority() Authority {
 	return Authority{Cluster: "shop", Certificate: must(x509.ParseCertificate(der)), Key: key}
 }
 
-func newTown(t failer) *town {
-	w := &town{t: t, authority: newAuthority(), host: newKey()}
+func newTestCluster(t failer) *testCluster {
+	w := &testCluster{t: t, authority: newAuthority(), host: newKey()}
 	w.editor = NewEditor(w.authority)
 	must(w.editor.Admit("host", KeyOf(w.host.Public()), nil))
 	check(w.editor.SetIssuer("host", true))
@@ -56,25 +56,25 @@ func newTown(t failer) *town {
 func signed(d *Editor) Bundle { return must(ParseBundle(must(d.Sign()))) }
 
 // copy returns another desk that knows what the town's does.
-func (w *town) copy() *Editor {
+func (w *testCluster) copy() *Editor {
 	d := NewEditor(w.authority)
 	check(d.Merge(w.editor.State().MissingFrom(nil).Encode()))
 	return d
 }
 
-func (w *town) invite(name string, issuer bool) Invitation {
+func (w *testCluster) invite(name string, issuer bool) Invitation {
 	terms := Terms{Name: name, Issuer: issuer, Tags: map[string]string{"role": "guest"}, Until: time.Now().Add(time.Hour), Seeds: []string{"host:7946"}}
 	defer signed(w.editor)
 	return must(w.editor.Invite(terms))
 }
 
-func (w *town) admit(i Invitation, name string) (*NodeCert, ed25519.PrivateKey) {
+func (w *testCluster) admit(i Invitation, name string) (*NodeCert, ed25519.PrivateKey) {
 	key := newKey()
 	return must(w.editor.State().Issue(i.Apply(name, KeyOf(key.Public())), w.host, time.Now())), key
 }
 
 // node returns the state of a node that has got the bundles.
-func (w *town) node(bundles ...Bundle) *State {
+func (w *testCluster) node(bundles ...Bundle) *State {
 	return merged(NewState("shop", []*x509.Certificate{w.authority.Certificate}), bundles...)
 }
 
@@ -95,7 +95,7 @@ func forge(p NodeCert, issuer ed25519.PrivateKey, change func(*NodeCert)) *NodeC
 	return &p
 }
 
-func (w *town) expect(s *State, p *NodeCert, want error) {
+func (w *testCluster) expect(s *State, p *NodeCert, want error) {
 	w.t.Helper()
 	if _, err := s.Check(p); err != want {
 		w.t.Errorf("%s: got %v, want %v", p.Name, err, want)
