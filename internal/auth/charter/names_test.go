@@ -57,14 +57,14 @@ func TestIssuerRefusesANameThatIsHeld(t *testing.T) {
 		second, later := inviteAt(outdated, "db1")
 		s := w.node(w.editor.State().MissingFrom(nil), later, entry(holder))
 		if _, err := s.Issue(apply(second, "db1"), w.host, time.Now()); err != ErrAdmitted {
-			t.Errorf("the second invitation: %v", err)
+			t.Errorf("the second invitation: got %v, want ErrAdmitted", err)
 		}
 		if got := conditionOf(s, "db1"); got != Admitted {
-			t.Errorf("db1 is listed as %s", got)
+			t.Errorf("db1 is listed as %s, want admitted", got)
 		}
 		check(outdated.Merge(s.MissingFrom(nil).Encode()))
 		if _, err := outdated.Invite(Terms{Name: "db1"}); err != ErrAdmitted {
-			t.Errorf("a third invitation: %v", err)
+			t.Errorf("a third invitation: got %v, want ErrAdmitted", err)
 		}
 	})
 }
@@ -104,7 +104,7 @@ func TestSupersededNodeLosesTheGossipKey(t *testing.T) {
 	check(w.editor.Merge(Bundle{NodeCerts: [][]byte{earlier.Bytes(), later.Bytes()}}.Encode()))
 	signed(w.editor)
 	if bytes.Equal(before, w.editor.State().GossipKey()) {
-		t.Error("the key stays")
+		t.Error("the gossip key was not replaced")
 	}
 }
 
@@ -117,12 +117,12 @@ func TestWithdrawalBlocksOnlyNewNodes(t *testing.T) {
 	before := signed(w.editor)
 	check(errors.Join(w.editor.Withdraw(pattern.Grant()), w.editor.Withdraw(single.Grant())))
 	if err := w.editor.Withdraw(used.Grant()); err != ErrAdmitted {
-		t.Errorf("withdrawing a used invitation: %v", err)
+		t.Errorf("withdrawing a used invitation: got %v, want ErrAdmitted", err)
 	}
 
 	s := w.node(signed(w.editor), before)
 	if s.Forked() || conditionOf(s, "bob") != Withdrawn {
-		t.Errorf("forked: %v; %+v", s.Forked(), s.List(time.Now()))
+		t.Errorf("got forked=%v and %+v, want no fork and bob withdrawn", s.Forked(), s.List(time.Now()))
 	}
 	for presented, want := range map[*NodeCert]error{worker: nil, apply(other, "w-2"): nil, apply(pattern, "w-2"): ErrWithdrawn, apply(single, "bob"): ErrWithdrawn} {
 		if _, err := s.Issue(presented, w.host, time.Now()); err != want {
@@ -170,7 +170,7 @@ func TestIntroductionHasOnlyOneGrant(t *testing.T) {
 	s := w.node(introduction)
 	w.expect(s, must(w.editor.State().Issue(request, key, time.Now())), nil)
 	if entries := s.List(time.Now()); len(entries) != 1 {
-		t.Errorf("a stranger learns %+v", entries)
+		t.Errorf("the introduction reveals %+v, want only one entry", entries)
 	}
 	for _, s := range []*State{w.node(introduction, whole), w.node(whole, introduction)} {
 		if s.Forked() || s.LacksGossipKey() {
@@ -218,10 +218,10 @@ func TestProofIsVerifiedAgainUnderOtherKeys(t *testing.T) {
 	g.Invitation = ed25519.PublicKey(KeyOf(newKey().Public()))
 	other.charter.Grants[p.Grant] = g
 	if _, _, err := other.CheckProof(proof); err != ErrForged {
-		t.Errorf("with another invitation key: %v", err)
+		t.Errorf("with another invitation key: got %v, want ErrForged", err)
 	}
 	forged := forge(*p, newKey(), func(forged *NodeCert) { forged.issuer = p.issuer })
 	if _, _, err := s.CheckProof(ProofOf(forged)); err != ErrForged {
-		t.Errorf("with a forged signature: %v", err)
+		t.Errorf("with a forged signature: got %v, want ErrForged", err)
 	}
 }

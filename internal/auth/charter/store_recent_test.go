@@ -49,13 +49,13 @@ func TestEnrollmentsRarelyRewriteTheCharter(t *testing.T) {
 			}
 		}
 		if rewrites != 1 {
-			t.Errorf("%d enrollments have rewritten the file %d times", len(applications), rewrites)
+			t.Errorf("%d enrollments rewrote the file %d times, want once", len(applications), rewrites)
 		}
 
 		time.Sleep(settleTime)
 		store.Reload(store.self)
 		if _, err := os.Stat(path + recentSuffix); err == nil {
-			t.Error("the recent passes stay in their own file")
+			t.Error("the file of recent certificates was not merged and removed")
 		}
 		w.expectStored(path, len(applications))
 	})
@@ -65,7 +65,7 @@ func TestRecentCertificatesKeepTheirFormat(t *testing.T) {
 	_, store, path, applications := issuerOfFleet(t, smallCharter)
 	cert := enroll(store, applications[0])
 	if text := must(os.ReadFile(path + recentSuffix)); !bytes.Equal(text, entry(cert).Encode()) {
-		t.Errorf("the file has %s", text)
+		t.Errorf("the file has %s, want the certificate's bundle", text)
 	}
 }
 
@@ -109,7 +109,7 @@ func TestEnrollmentLeavesTheEarlierStateAlone(t *testing.T) {
 	before := merged(w.editor.State(), Bundle{NodeCerts: certs[:half]})
 	after := merged(before, Bundle{NodeCerts: certs[half:]})
 	if got := len(before.MissingFrom(nil).NodeCerts); got != half {
-		t.Errorf("the earlier state has %d passes, want %d", got, half)
+		t.Errorf("the earlier state has %d certificates, want %d", got, half)
 	}
 	if before.essentials != after.essentials {
 		t.Error("ordinary enrollments make the node search the register for essential entries again")

@@ -189,7 +189,7 @@ func TestCharterIsDroppedWithTheTrustInItsCA(t *testing.T) {
 		self.Anchors = anchors
 		h.Reload(self)
 		wantEqual(t, "has a charter", h.State().Exists(), anchors[len(anchors)-1] != another)
-		wantEqual(t, "has a new ruling", h.State().Restrictions() > restrictions, true)
+		wantEqual(t, "Restrictions has increased", h.State().Restrictions() > restrictions, true)
 	}
 }
 
@@ -202,8 +202,8 @@ func TestCopiedCharterIsVerifiedAndReportedOnce(t *testing.T) {
 	check(os.WriteFile(filepath.Join(dir, FileSigned), forged.Encode(), 0o600))
 	h.Reload(h.self)
 
-	wantEqual(t, "news", jsonOf(h.TakeCopied()), jsonOf(w.editor.State().MissingFrom(nil)))
-	wantEqual(t, "news the second time", h.TakeCopied().IsZero(), true)
+	wantEqual(t, "copied entries", jsonOf(h.TakeCopied()), jsonOf(w.editor.State().MissingFrom(nil)))
+	wantEqual(t, "no copied entries the second time", h.TakeCopied().IsZero(), true)
 	wantEqual(t, "seeds", h.Seeds(), nil)
 	unusable, _ := h.Problems()
 	wantEqual(t, "unusable files", len(unusable), 1)

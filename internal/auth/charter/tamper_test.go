@@ -32,7 +32,7 @@ func wantNoEffect(t *rapid.T, s *State, b Bundle) error {
 	before := snapshotOf(s)
 	next, added, err := s.Merge(b)
 	if next != s || !added.IsZero() {
-		t.Fatalf("got the news %s, want none", added.Encode())
+		t.Fatalf("got the additions %s, want none", added.Encode())
 	}
 	wantEqual(t, "the state after a rejected bundle", snapshotOf(s), before)
 	return err

@@ -24,10 +24,10 @@ func TestExcludedMachineLosesTheGossipKey(t *testing.T) {
 		decide(w, i)
 		after := w.editor.State().GossipKey()
 		if bytes.Equal(before, after) {
-			t.Errorf("%s, and the key stays", name)
+			t.Errorf("%s: the gossip key was not replaced", name)
 		}
 		if w.invite("bob", false); !bytes.Equal(after, w.editor.State().GossipKey()) {
-			t.Errorf("%s, and each later change replaces the key", name)
+			t.Errorf("%s: a later change replaced the gossip key again", name)
 		}
 	}
 }
@@ -47,13 +47,13 @@ func TestFloodOfCertificatesIsNotVerified(t *testing.T) {
 		renewals.NodeCerts = append(renewals.NodeCerts, forge(*alice, w.host, func(p *NodeCert) { p.until += later }).Bytes())
 	}
 	if _, added, _ := s.Merge(renewals); len(added.NodeCerts) != 1 {
-		t.Errorf("%d renewals of one node are checked, and passed on to the cluster", len(added.NodeCerts))
+		t.Errorf("%d renewals of one node were verified and forwarded, want 1", len(added.NodeCerts))
 	}
 
 	// A spent invitation signs any number of keys. A bad signature shows whether they are checked.
 	spent := forge(*second, w.host, func(p *NodeCert) { p.admission = alice.admission })
 	if next, _, err := s.Merge(Bundle{NodeCerts: slices.Repeat([][]byte{spent.Bytes()}, flood)}); next != s || err != nil {
-		t.Errorf("passes that cannot count are checked: %v", err)
+		t.Errorf("certificates that cannot count were verified: %v", err)
 	}
 }
 
@@ -84,7 +84,7 @@ func TestCAWithAFastClockDelaysRevocation(t *testing.T) {
 	s := w.node(signed(w.editor), signed(apart))
 	until, err := s.Check(forge(*alice, w.host, func(p *NodeCert) { p.until += 1e9 }))
 	if err != nil || (time.Until(until)-2*Lifetime).Abs() > time.Hour {
-		t.Errorf("the pass lasts until %v: %v", until, err)
+		t.Errorf("got a certificate until %v, %v; want about twice Lifetime", until, err)
 	}
 	check(apart.Merge(s.MissingFrom(nil).Encode()))
 	check(apart.Revoke("alice"))
@@ -98,6 +98,6 @@ func TestSuccessorInheritsAThiefsDecisions(t *testing.T) {
 	check(w.editor.Merge(must(thief.Sign())))
 	check(w.editor.HandOver(newAuthority()))
 	if trusted, _ := w.node(signed(w.editor)).Authorities(nil); !slices.ContainsFunc(trusted, backDoor.Equal) {
-		t.Error("the thief's authority is gone; say so in SECURITY.md")
+		t.Error("the thief's CA is no longer trusted; update SECURITY.md")
 	}
 }

@@ -42,12 +42,12 @@ func TestSleepPausesTheGate(t *testing.T) {
 					jump.Store(&c.jump)
 					time.Sleep(delay)
 					if pass.IsValid() == c.shut || g.IsOpen() == c.shut || (len(g.Paused()) == 1) != c.shut {
-						t.Fatalf("valid: %v, open: %v, signals: %d", pass.IsValid(), g.IsOpen(), len(g.Paused()))
+						t.Fatalf("got valid=%v, open=%v and %d signals, want paused=%v", pass.IsValid(), g.IsOpen(), len(g.Paused()), c.shut)
 					}
 					g.Open(g.Mark())
 					time.Sleep(time.Minute)
 					if !g.IsOpen() {
-						t.Error("one sleep has shut the gate twice")
+						t.Error("one sleep paused the gate twice")
 					}
 				})
 			})
@@ -74,7 +74,7 @@ func TestIdleConnectionIsRecheckedAfterAPause(t *testing.T) {
 	g.Pause()
 	g.Open(g.Mark())
 	if err := pass.Await(t.Context()); err != revoked || pass.IsValid() {
-		t.Errorf("got %v", err)
+		t.Errorf("got %v, want the revocation", err)
 	}
 }
 
@@ -85,11 +85,11 @@ func TestAwaitReturnsOnDeadlineAndStop(t *testing.T) {
 		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 		defer cancel()
 		if err := g.Await(ctx); !errors.Is(err, ErrPaused) || !errors.Is(err, context.DeadlineExceeded) {
-			t.Errorf("with a deadline: %v", err)
+			t.Errorf("with a deadline: got %v, want ErrPaused and DeadlineExceeded", err)
 		}
 		time.AfterFunc(time.Second, g.Stop)
 		if err := g.Await(t.Context()); err != ErrStopped {
-			t.Errorf("at the end: %v", err)
+			t.Errorf("after Stop: got %v, want ErrStopped", err)
 		}
 	})
 }

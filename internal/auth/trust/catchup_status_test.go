@@ -51,7 +51,7 @@ func TestCatchUpEndsOnceEnoughPeersRespond(t *testing.T) {
 		in.count()
 		asks := slices.Contains(in.toAsk(), addr(9))
 		if ends := in.isEnough() && !asks; ends != c.ends || asks != c.asks {
-			t.Errorf("%s: it ends: %v, and asks: %v", name, ends, asks)
+			t.Errorf("%s: got ends=%v and asks=%v, want %v and %v", name, ends, asks, c.ends, c.asks)
 		}
 	}
 }

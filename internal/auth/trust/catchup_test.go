@@ -45,7 +45,7 @@ func TestPeerOfAnOlderReleaseEndsTheCatchUp(t *testing.T) {
 		node.Start()
 		time.Sleep(10 * time.Second)
 		if !node.cfg.Gate.IsOpen() || len(node.Answered()) != 1 {
-			t.Errorf("gate open = %v, after responses from %v", node.cfg.Gate.IsOpen(), node.Answered())
+			t.Errorf("got open=%v after responses from %v, want an open gate and one response", node.cfg.Gate.IsOpen(), node.Answered())
 		}
 	})
 }
@@ -102,7 +102,7 @@ func TestCatchUpWaitsForAMemberThatIsDialedAgain(t *testing.T) {
 		}
 		time.Sleep(time.Minute)
 		if knows := node.store.State().Revokes("thief", "1"); !knows || !node.cfg.Gate.IsOpen() {
-			t.Errorf("knows of the revocation = %v, gate open = %v", knows, node.cfg.Gate.IsOpen())
+			t.Errorf("got revocation known=%v and gate open=%v, want both", knows, node.cfg.Gate.IsOpen())
 		}
 	})
 }

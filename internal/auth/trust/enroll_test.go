@@ -126,7 +126,7 @@ func TestLostResponseDoesNotUseUpTheInvitation(t *testing.T) {
 			return response
 		}
 		if _, err := e.open(t, t.TempDir(), ""); err != nil || attempts != 2 {
-			t.Errorf("after %d attempts: %v", attempts, err)
+			t.Errorf("after %d attempts: got %v, want success after 2", attempts, err)
 		}
 	})
 }
@@ -145,7 +145,7 @@ func TestUnusableInvitationIsRejectedWithoutRetries(t *testing.T) {
 			_, err := e.open(t, t.TempDir(), "web-1")
 			rejected, ok := errors.AsType[*RejectedError](err)
 			if !ok || rejected.Refusal.OnlyName != (name == "revoked name") {
-				t.Errorf("%s: %v", name, err)
+				t.Errorf("%s: got %v, want a RejectedError", name, err)
 			}
 		})
 	}
@@ -187,7 +187,7 @@ func TestEnrollmentBacksOffFromBusySeeds(t *testing.T) {
 		e, dir := newEnrollment(t, "web"), t.TempDir()
 		e.seed.busyUntil, e.seed.dials = time.Now().Add(61*time.Second), new(atomic.Int64)
 		if _, err := e.open(t, dir, ""); !errors.Is(err, ErrNoSeed) || !errors.Is(err, ErrSeedsBusy) || e.seed.dials.Load() > 9 {
-			t.Errorf("after %d dials: %v", e.seed.dials.Load(), err)
+			t.Errorf("after %d dials: got %v, want ErrSeedsBusy after at most 9", e.seed.dials.Load(), err)
 		}
 		must(e.open(t, dir, ""))
 	})
@@ -207,7 +207,7 @@ func TestOnlyOverloadCountsAsBusy(t *testing.T) {
 		{[]error{busy, refusalOf(charter.ErrExpired)}, false},
 	} {
 		if err := seedsError([]string{"a", "b"}, c.errs); errors.Is(err, ErrSeedsBusy) != c.want {
-			t.Errorf("busy is not %v for: %v", c.want, err)
+			t.Errorf("want busy=%v, got %v", c.want, err)
 		}
 	}
 }

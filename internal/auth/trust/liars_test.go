@@ -67,7 +67,7 @@ func TestSlowIssuerIsSkipped(t *testing.T) {
 		thief.trickles, honest.peers = true, []*stub{thief}
 		start := time.Now()
 		if _, err := node.requestCert(t.Context(), nil); err != nil || time.Since(start) > time.Minute {
-			t.Errorf("a running node, after %v: %v", time.Since(start), err)
+			t.Errorf("a running node, after %v: got %v, want a certificate within a minute", time.Since(start), err)
 		}
 		// As a seed that is no issuer does for a node that has expired.
 		if _, err := node.serveRenewal(t.Context(), node.id.Certificate(), renewal{Clock: time.Now().Unix()}); err != nil {
@@ -105,7 +105,7 @@ func TestSlowUnknownPeerGetsBoundedTimeAndMemory(t *testing.T) {
 		time.AfterFunc(time.Second, func() { node.Consult(addr) })
 		time.AfterFunc(chunkTimeout+time.Second, func() {
 			if read := strangers[0].trickled.Load(); read != 1 {
-				t.Errorf("%d large answers are read at once", read)
+				t.Errorf("%d large answers were read concurrently, want 1", read)
 			}
 		})
 
@@ -113,10 +113,10 @@ func TestSlowUnknownPeerGetsBoundedTimeAndMemory(t *testing.T) {
 		var held time.Duration
 		err := node.Greet(t.Context(), addr, func() { held = time.Since(start) })
 		if held > chunkTimeout || time.Since(start) > maxGreeting {
-			t.Errorf("it holds a join for %v, and a greeting for %v: %v", held, time.Since(start), err)
+			t.Errorf("the peer delayed the join for %v and the greeting for %v, want both bounded: %v", held, time.Since(start), err)
 		}
 		if !node.reserveLargeAnswer(t.Context(), "") {
-			t.Error("the turn is not given back")
+			t.Error("the reservation for a large answer was not released")
 		}
 	})
 }
@@ -137,7 +137,7 @@ func TestIssuerCannotHideANodeFromTheCA(t *testing.T) {
 	check(editor.Merge(command.Read(t.Context()).Bundle))
 	must(editor.Sign())
 	if len(editor.State().Charter().Grants[i.Grant()].Keys) != 1 {
-		t.Error("the authority takes the invitation for unused, and will close it")
+		t.Error("the CA considers the invitation unused, and would close it")
 	}
 }
 
@@ -163,7 +163,7 @@ func TestOneMemberCannotImposeAGossipKey(t *testing.T) {
 		}
 		command.key = key(own)
 		if command.ring.adoptMajority(answers); command.key.Secret[0] != c.want {
-			t.Errorf("of the keys %v it takes %d", c.answers, command.key.Secret[0])
+			t.Errorf("from the keys %v it chose %d, want %d", c.answers, command.key.Secret[0], c.want)
 		}
 	}
 }

@@ -18,10 +18,10 @@ func TestLinkFormatIsStable(t *testing.T) {
 	p := position{stamp: 1, digest: charter.Digest{2}, essentials: charter.ID{3}, lacksKey: true}
 	want := "02" + "0000000000000001" + "02" + strings.Repeat("00", 31) + "0300000000000000" + "01"
 	if got := hex.EncodeToString(p.message(msgRequest)); got != want {
-		t.Errorf("the request is %s", got)
+		t.Errorf("got the request %s, want %s", got, want)
 	}
 	if kind, got, err := parseLinkMessage(append(p.message(msgPosition), "a later field"...)); kind != msgPosition || got != p || err != nil {
-		t.Errorf("got %d, %+v, %v", kind, got, err)
+		t.Errorf("got %d, %+v, %v; want the position unchanged", kind, got, err)
 	}
 }
 
@@ -98,7 +98,7 @@ func TestLeafAsksOneHomeAndThenTheOther(t *testing.T) {
 
 		revoke("a", 0)
 		if updates := pipes[0].updates.Load() + pipes[1].updates.Load(); updates != 1 {
-			t.Errorf("the leaf has received %d updates", updates)
+			t.Errorf("the leaf received %d updates, want 1", updates)
 		}
 		pipes[0].mute.Store(true)
 		revoke("b", leaf.cfg.Timeout)
@@ -125,7 +125,7 @@ func TestLeafOfALargeFleetWaitsLongerForABusyHome(t *testing.T) {
 		}
 		time.Sleep(2 * time.Second)
 		if toOther.updates.Load() != 1 {
-			t.Error("the busy home has held back the other")
+			t.Error("the busy home kept the leaf from asking the other")
 		}
 	})
 }

@@ -175,12 +175,12 @@ func TestRevokedNodeNeverGetsTheNewKey(t *testing.T) {
 		publish(editor, honest)
 	}
 	if a := honest.answer(t.Context(), thief.id.Certificate(), hello{}); a.Refusal == nil || !a.Update.IsZero() || a.Gossip.Secret != nil {
-		t.Errorf("the answer is %+v", a)
+		t.Errorf("got the answer %+v, want a refusal without secrets", a)
 	}
 
 	honest.peers = []*stub{thief}
 	if _, err := honest.greet(t.Context(), Contact{Name: "thief"}, hello{}, func(progress) {}); !errors.Is(err, identity.ErrRevoked) {
-		t.Errorf("greeting the thief: %v", err)
+		t.Errorf("greeting the thief: got %v, want ErrRevoked", err)
 	}
 	for _, public := range append(honest.spread, Shared{honest.Manager}.Snapshot(), honest.store.Export(), honest.Read(t.Context()).Bundle) {
 		check(Shared{thief.Manager}.Merge(public))
@@ -213,17 +213,17 @@ func TestBadIssuerIsSkipped(t *testing.T) {
 		first.override = func(*x509.Certificate, hello) answer { return a }
 		nodeCert, err := node.requestCert(t.Context(), nil)
 		if err != nil || nodeCert.Name != "node" || (time.Until(nodeCert.Until())-charter.Lifetime).Abs() > time.Hour {
-			t.Errorf("%s: %+v, %v", name, nodeCert, err)
+			t.Errorf("%s: got %+v, %v; want a certificate from the other issuer", name, nodeCert, err)
 		}
 	}
 	if _, err := first.issue(t.Context(), node.id.Certificate(), 0); err == nil || !strings.Contains(err.Error(), "the time on node is 1970") {
-		t.Errorf("a node without a clock is told %v", err)
+		t.Errorf("a node without a clock: got %v, want an error that shows its time", err)
 	}
 
 	own := node.id.Certificate()
 	check(node.mergeUpdate(update{Bundle: charter.Bundle{NodeCerts: [][]byte{issuedAt(time.Hour)}}}))
 	if !node.id.Certificate().Equal(own) {
-		t.Error("the node uses a pass that it has not asked for")
+		t.Error("the node uses a certificate that it did not request")
 	}
 }
 
@@ -237,10 +237,10 @@ func TestIssuerCannotActAsTheCA(t *testing.T) {
 	check(os.WriteFile(filepath.Join(dir, identity.FileAuthorityKey), encodeKey(own.PrivateKey.(crypto.Signer)), 0o600))
 	thief := must(identity.OpenAuthority(dir, "shop"))
 	if _, err := all[1].id.AcceptPublished(must(thief.SignRevoked([]byte("node:other")))); !errors.Is(err, identity.ErrNotSigned) {
-		t.Errorf("its revocation list: %v", err)
+		t.Errorf("its revocation list: got %v, want ErrNotSigned", err)
 	}
 	if err := all[1].id.Remember(must(thief.Issue(t.TempDir(), "admin", identity.Leaf{})).Raw); !errors.Is(err, identity.ErrStranger) {
-		t.Errorf("its certificate: %v", err)
+		t.Errorf("its certificate: got %v, want ErrStranger", err)
 	}
 }
 
@@ -262,7 +262,7 @@ func TestRevocationOutlastsItsFile(t *testing.T) {
 		must(node.id.Reload())
 		restarted := must(Open(t.Context(), Source{Dir: node.id.Dir(), DataDir: dataDir}))
 		if err := restarted.Remember(all[1].id.Certificate().Raw); !errors.Is(err, identity.ErrRevoked) {
-			t.Errorf("after accident %d: %v", i, err)
+			t.Errorf("after accident %d: got %v, want ErrRevoked", i, err)
 		}
 	}
 }
@@ -291,7 +291,7 @@ func FuzzGreeting(f *testing.F) {
 		if h := new(hello); receive(h) {
 			toMember, toStranger := node.answer(t.Context(), all[1].id.Certificate(), *h), node.answer(t.Context(), strangers[0].id.Certificate(), *h)
 			if toMember.Knows == nil || !reflect.DeepEqual(toStranger, answer{Refusal: toStranger.Refusal}) {
-				t.Errorf("a member gets %+v, and a stranger %+v", toMember, toStranger)
+				t.Errorf("a member got %+v and an unknown peer %+v, want an answer and only a refusal", toMember, toStranger)
 			}
 		}
 		if u := new(update); receive(u) {
