@@ -55,7 +55,7 @@ func newTestCluster(t failer) *testCluster {
 
 func signed(d *Editor) Bundle { return must(ParseBundle(must(d.Sign()))) }
 
-// copy returns another desk that knows what the town's does.
+// copy returns another Editor with the same state.
 func (w *testCluster) copy() *Editor {
 	d := NewEditor(w.authority)
 	check(d.Merge(w.editor.State().MissingFrom(nil).Encode()))
@@ -73,7 +73,7 @@ func (w *testCluster) admit(i Invitation, name string) (*NodeCert, ed25519.Priva
 	return must(w.editor.State().Issue(i.Apply(name, KeyOf(key.Public())), w.host, time.Now())), key
 }
 
-// node returns the state of a node that has got the bundles.
+// node returns the state of a node that has merged the bundles.
 func (w *testCluster) node(bundles ...Bundle) *State {
 	return merged(NewState("shop", []*x509.Certificate{w.authority.Certificate}), bundles...)
 }
@@ -87,7 +87,7 @@ func merged(s *State, bundles ...Bundle) *State {
 
 func entry(p *NodeCert) Bundle { return Bundle{NodeCerts: [][]byte{p.Bytes()}} }
 
-// forge signs whatever it is given, as the thief of an issuer would.
+// forge signs an arbitrary certificate, as someone who stole an issuer's key could.
 func forge(p NodeCert, issuer ed25519.PrivateKey, change func(*NodeCert)) *NodeCert {
 	p.issuer = KeyOf(issuer.Public()).id()
 	change(&p)

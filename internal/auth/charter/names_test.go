@@ -35,7 +35,7 @@ func TestUnusedInvitationEvictsNobody(t *testing.T) {
 				time.Sleep(time.Minute)
 				_, later := inviteAt(outdated, "db1")
 
-				// The register may or may not have heard of the holder.
+				// The register may or may not contain the holder.
 				s := w.node(w.editor.State().MissingFrom(nil), later)
 				for _, s := range []*State{s, merged(s, entry(holder))} {
 					w.expect(s, holder, nil)
@@ -98,7 +98,7 @@ func TestLaterInvitationWinsOnceItIsUsed(t *testing.T) {
 
 func TestSupersededNodeLosesTheGossipKey(t *testing.T) {
 	w := newTestCluster(t)
-	earlier, _ := w.admit(w.invite("db1", false), "db1") // the CA does not hear of that in time
+	earlier, _ := w.admit(w.invite("db1", false), "db1") // the CA does not learn of this in time
 	later, _ := w.admit(w.invite("db1", false), "db1")
 	before := w.editor.State().GossipKey()
 	check(w.editor.Merge(Bundle{NodeCerts: [][]byte{earlier.Bytes(), later.Bytes()}}.Encode()))

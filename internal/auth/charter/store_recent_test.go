@@ -23,7 +23,7 @@ func enroll(store *Store, application *NodeCert) *NodeCert {
 	return must(cert, err)
 }
 
-// expectStored checks what a process would know that started now.
+// expectStored checks what a restarted process would load.
 func (w *testCluster) expectStored(path string, registered int) {
 	w.t.Helper()
 	stored := must(ReadStored(filepath.Dir(path)))

@@ -31,7 +31,7 @@ func isSignaled(changed <-chan struct{}) bool {
 	}
 }
 
-// newStoreCluster returns a town, and the application with which its issuer gets its own certificate.
+// newStoreCluster returns a test cluster, and the application for its issuer's own certificate.
 func newStoreCluster(t failer) (*testCluster, *NodeCert) {
 	w := newTestCluster(t)
 	return w, &NodeCert{Cluster: "shop", Name: "host", Key: KeyOf(w.host.Public()), Grant: w.editor.State().grantsNamed("host")[0]}

@@ -22,9 +22,9 @@ func TestCatchUpEndsOnceEnoughPeersRespond(t *testing.T) {
 	for name, c := range map[string]struct {
 		now      int64
 		attempts []attempt
-		listed   bool // the node at port 9
+		listed   bool // the node at port 9 is a listed member
 		ends     bool
-		asks     bool // that node
+		asks     bool // that node is queried
 	}{
 		"one answer starts no clock":       {now: 1900, attempts: []attempt{silent, answered(1, "a", 0)}},
 		"nor does one node at two ports":   {now: 1900, attempts: []attempt{silent, answered(1, "a", 0), answered(2, "a", 0)}},

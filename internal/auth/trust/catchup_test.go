@@ -78,7 +78,7 @@ func (n *slowToRedial) Dial(ctx context.Context, to Contact) (net.Conn, error) {
 	return near, nil
 }
 
-// The thief responds at once. The only member that knows of its revocation needs a second greeting.
+// The thief responds immediately. The only member that knows of its revocation needs a second greeting.
 func TestCatchUpWaitsForAMemberThatIsDialedAgain(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		ca, all := issuers(t, "node", "thief", "member")

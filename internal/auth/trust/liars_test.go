@@ -31,7 +31,7 @@ func (s *stub) trickle(conn net.Conn) {
 	}
 }
 
-// running is a stub whose manager may start goroutines, and finds the first peer at any address.
+// running is a stub whose Manager may start goroutines. Every address leads to its first peer.
 type running struct {
 	*stub
 	foreign atomic.Uint64
@@ -69,7 +69,7 @@ func TestSlowIssuerIsSkipped(t *testing.T) {
 		if _, err := node.requestCert(t.Context(), nil); err != nil || time.Since(start) > time.Minute {
 			t.Errorf("a running node, after %v: got %v, want a certificate within a minute", time.Since(start), err)
 		}
-		// As a seed that is no issuer does for a node that has expired.
+		// A seed that is not an issuer forwards the renewal of an expired node in this way.
 		if _, err := node.serveRenewal(t.Context(), node.id.Certificate(), renewal{Clock: time.Now().Unix()}); err != nil {
 			t.Errorf("through a seed: %v", err)
 		}

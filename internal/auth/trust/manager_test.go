@@ -41,7 +41,7 @@ func check(err error) {
 	}
 }
 
-// stub is a node without gossip, whose manager does nothing by itself.
+// stub is a node without gossip, whose Manager starts no goroutines.
 type stub struct {
 	redialWindow time.Duration
 
@@ -52,9 +52,9 @@ type stub struct {
 	spread       [][]byte
 	spreading    sync.Mutex
 	trickles     bool
-	trickled     atomic.Int64                          // pieces
+	trickled     atomic.Int64                          // chunks written by trickle
 	onKey        func()                                // runs when the gossip key is next read
-	override     func(*x509.Certificate, hello) answer // in place of the manager's
+	override     func(*x509.Certificate, hello) answer // replaces the Manager's answer
 }
 
 func (s *stub) Dial(ctx context.Context, to Contact) (net.Conn, error) {
@@ -145,7 +145,7 @@ func issuers(t testing.TB, names ...string) (*charter.Editor, []*stub) {
 	return editor, all
 }
 
-// newIssuer returns a further issuer. Only it has the edition that admits it.
+// newIssuer returns another issuer. Only that node has the edition that admits it.
 func newIssuer(t testing.TB, editor *charter.Editor, name string) *stub {
 	dir := t.TempDir()
 	must(Create(editor, dir, name, nil))
