@@ -1,11 +1,11 @@
-// Listening to the abort signals of calls.
+// Shared listeners for the abort signals of calls.
 
 /** @type {WeakMap<AbortSignal, {tasks: Set<() => void>, listener: () => void}>} */
 const watched = new WeakMap();
 
 /**
- * Runs a task when a signal aborts, and returns the function that undoes that.
- * The calls of one signal share a listener, since Node warns of more than ten.
+ * Runs task when signal aborts, and returns a function that unregisters it. Tasks for one signal share a listener,
+ * because Node warns if there are more than ten.
  * @param {AbortSignal} signal
  * @param {() => void} task
  */

@@ -1,3 +1,4 @@
-// The types for import. They are declared as CommonJS, since an ES module can import those, but not the reverse.
+// The types for ES module imports. They are declared as CommonJS, because an ES module can import those, but not the
+// reverse.
 
 export * from "./commonjs/index.js";

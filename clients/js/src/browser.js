@@ -76,7 +76,7 @@ let channel;
 const deferred = [];
 
 /**
- * Runs a task in a later turn of the event loop. A timer would be slowed to one a second in a hidden tab.
+ * Runs a task in a later event loop iteration. It avoids timers, which a hidden tab throttles to one per second.
  * @param {() => void} task
  */
 function defer(task) {

@@ -1,4 +1,4 @@
-// The errors for certificates that either side does not accept, in Node.
+// Errors for certificates that the client or the gateway rejects, in Node.
 
 import { ParleyError, UNREACHABLE } from "./errors.js";
 
@@ -12,7 +12,7 @@ export function certificateError(base, error, socket) {
   if (/** @type {import("node:tls").TLSSocket | null} */ (socket)?.authorizationError) {
     return new ParleyError("bad_certificate", `the certificate of ${base} was rejected: ${error.message}; for a private CA, pass tls: { ca }`);
   }
-  // TLS 1.2 has no alert of its own for a missing certificate.
+  // TLS 1.2 has no specific alert for a missing certificate.
   const alert = /alert [a-z ]*(certificate|unknown ca|handshake failure)[a-z ]*/.exec(error.message);
   return alert ? clientRejected(base, alert[0]) : undefined;
 }

@@ -1,4 +1,4 @@
-// The entries of a list or a watch, as changes of what the program has seen.
+// Converts the entries of a map list or watch into Change events.
 
 import { ParleyError, decodeError } from "./errors.js";
 import { decodeValue } from "./map-access.js";
@@ -8,7 +8,10 @@ import { Deferred, Queue } from "./waiting.js";
 /** @typedef {import("./api.js").Change} Change */
 /** @typedef {import("./frames.js").Frame} Frame */
 
-/** Queues the entries for one loop. The agent's window bounds the queue, since an entry is answered only when it is taken. */
+/**
+ * Queues the entries for one loop. The agent's window bounds the queue, because an entry is acknowledged only when it
+ * is taken.
+ */
 export class Changes {
   #standing;
   #platform;
@@ -18,9 +21,9 @@ export class Changes {
   /** @type {Deferred<void>} */
   #arrival = new Deferred();
   /** @type {Set<string>} */
-  #known = new Set(); // the keys that the program takes to exist
+  #known = new Set(); // keys that the application believes to exist
   /** @type {Set<string>} */
-  #unconfirmed = new Set(); // those of them that the present pass has not brought yet
+  #unconfirmed = new Set(); // known keys that the current snapshot has not included yet
 
   /**
    * @param {import("./standing.js").Standing} standing
@@ -87,7 +90,7 @@ export class Changes {
   }
 
   /**
-   * Yields the keys that went while the client was away, and the mark.
+   * Yields a delete for each key that disappeared while the client was disconnected, and then "ready".
    * @returns {Generator<Change>}
    */
   *#endPass() {
@@ -96,7 +99,7 @@ export class Changes {
       this.#unconfirmed.delete(key);
       this.#known.delete(key);
       yield { kind: "delete", key };
-      if (this.#queue !== pass) return; // cancelled, or connected again
+      if (this.#queue !== pass) return; // cancelled, or reconnected
     }
     yield { kind: "ready" };
   }
@@ -115,7 +118,7 @@ export class Changes {
   }
 
   #beginPass() {
-    this.#queue = new Queue(); // the new pass replaces the rest of the old one
+    this.#queue = new Queue(); // the new snapshot replaces the rest of the old one
     this.#unconfirmed = new Set(this.#known);
   }
 }

@@ -1,4 +1,4 @@
-// The kinds of arguments, and the errors for wrong ones.
+// Argument validation.
 
 import { isOpaque } from "./classes.js";
 import { ParleyError, textOf } from "./errors.js";

@@ -1,7 +1,8 @@
-// The classes that programs use by name, for ES modules.
+// Exposes the public classes to ES modules.
 //
-// require and import must give the same classes, without a build step. So their files have no import or export statement.
-// Node and bundlers load them as CommonJS. A browser loads them as modules, and they then leave their exports under a global symbol.
+// require and import must return the same classes, without a build step. So the files that define them have no import
+// or export statement. Node and bundlers load them as CommonJS. A browser loads them as modules, and they then
+// publish their exports under a global symbol.
 
 import * as errors from "./commonjs/errors.js";
 import * as message from "./commonjs/message.js";

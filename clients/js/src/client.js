@@ -22,7 +22,8 @@ import { SERVER, closeServer } from "./web-server.js";
 /** @typedef {import("./frames.js").Frame} Frame */
 /** @typedef {import("./session.js").Platform} Platform */
 
-// Where the language lacks the symbol, compilers use the registered one. tsc cannot follow that choice.
+// If the runtime lacks Symbol.asyncDispose, compilers use the registered symbol instead. tsc cannot type-check this
+// fallback.
 const ASYNC_DISPOSE = Symbol.asyncDispose ?? Symbol.for("Symbol.asyncDispose");
 
 /**
@@ -63,9 +64,9 @@ class Client {
   #hasServer = false;
   #stops = 0;
   /** @type {Deferred<void> | undefined} */
-  #stopped; // of serve
+  #stopped; // set once serve is called
   /** @type {Deferred<void>} */
-  #cancelled = new Deferred(); // by a second stop
+  #cancelled = new Deferred(); // resolved by a second stop
   /** @type {Deferred<void>} */
   #closed = new Deferred();
 
@@ -167,7 +168,7 @@ class Client {
       throw new ParleyError("timeout", `flush failed (${UNKNOWN}): ${problem}`, UNKNOWN);
     }
     connection.throwQuietFailure();
-    if (connection.thrownQuietFailure !== thrownBefore) throw connection.thrownQuietFailure; // by a concurrent flush
+    if (connection.thrownQuietFailure !== thrownBefore) throw connection.thrownQuietFailure; // thrown by a concurrent flush
   }
 
   async #confirmAll() {
@@ -268,7 +269,8 @@ class Client {
   }
 
   /**
-   * Makes serve drain and reject. Without serve, nothing would restart the listener, so it stays attached.
+   * Makes serve drain and reject. If serve is not running, the listener stays attached, because nothing would restart
+   * it.
    * @param {ParleyError} error
    */
   #failServe(error) {
@@ -323,8 +325,8 @@ class Client {
   }
 
   /**
-   * @param {number} grace for the handlers
-   * @param {number} deadline after which the flush waits only for an agent that answers
+   * @param {number} grace Time for the handlers to finish.
+   * @param {number} deadline After this, the flush continues only while the agent responds.
    */
   async #close(grace, deadline) {
     for (const [receiver, consumer] of this.#receivers) {

@@ -1,4 +1,5 @@
-// The succession of sessions: reconnecting, waiting for room, and repeating a call where that is safe.
+// The connection to the agent across sessions: reconnecting, waiting for send capacity, and retrying calls when that
+// is safe.
 
 import { onAbort } from "./aborts.js";
 import { Dialer, FIRST_PAUSE, jittered } from "./dialer.js";
@@ -13,14 +14,14 @@ import { laneKey } from "./window.js";
 /** @typedef {import("./session.js").Session} Session */
 
 /**
- * A listener, a subscription or a lasting frame of a map, which outlives sessions.
+ * A listener, subscription, map watch, list or hold that is re-registered in each new session.
  * @typedef {object} Attachment
  * @property {(session: Session) => void} attach
  * @property {(session: Session) => void} sessionEnded
- * @property {() => void} [connectionClosed] No further session will come.
- * @property {boolean} [isCall] A caller waits for its end, so it is no reason to go on at another node.
- * @property {boolean} isBoundToNode Its senders name the node, so it is useless at another.
- * @property {(error: ParleyError) => void} giveUp Ends it after the messages that have arrived.
+ * @property {() => void} [connectionClosed] Called when the connection closes permanently.
+ * @property {boolean} [isCall] A caller is waiting for its result, so it does not justify a failover to another node.
+ * @property {boolean} isBoundToNode Senders address this node by name, so the attachment is useless on another node.
+ * @property {(error: ParleyError) => void} giveUp Stops it once the messages that have already arrived are consumed.
  */
 
 /**
@@ -36,22 +37,22 @@ import { laneKey } from "./window.js";
 export const DEFAULT_TIMEOUT = 5000;
 const SILENT = "the agent is not responding; check whether it is suspended or overloaded";
 
-const PROBE_TIME = 1000; // after which an agent that leaves a probe unanswered counts as frozen
+const PROBE_TIME = 1000; // an agent that does not answer a probe for this long counts as frozen
 const REPLACED = "agent_replaced";
-const SILENCE_TIME = 2000; // after which a close whose grace is over no longer waits for the agent
-const REFUSAL_TIME = 30000; // after which a refusal is no passing state of a deployment
-const REFUSAL_GAP = 5000; // the most that counts between two refusals; more is an outage or a sleep
+const SILENCE_TIME = 2000; // after its grace period, close stops waiting for an agent that is silent for this long
+const REFUSAL_TIME = 30000; // a refusal that lasts this long is treated as permanent
+const REFUSAL_GAP = 5000; // the most time counted between two refusals; a longer gap is an outage or a suspend
 
-/** A caller that waits for a session or for room. */
+/** A caller that waits for a session or for send capacity. */
 class Waiter {
   /** @type {Deferred<void>} */
   woken = new Deferred();
   hasLeft = false;
   /** @type {Deferred<void> | undefined} */
-  passed; // when it and all before it have left their line
+  passed; // resolved when this waiter and all earlier ones have left the queue
 }
 
-/** Keeps a session with an agent, from open until close. */
+/** Maintains a session with an agent from open until close, and reconnects when it is lost. */
 export class Connection {
   /** @type {Session | undefined} */
   session;
@@ -72,11 +73,11 @@ export class Connection {
   /** @type {Dialer | undefined} */
   #dialer;
   /** @type {Deferred<void>} */
-  #interrupted = new Deferred(); // by the end of the session, or by close
+  #interrupted = new Deferred(); // resolved when the session is lost, or by close
   #keeper = Promise.resolve();
   #forgetExit = () => {};
   /** @type {Map<string, Queue<Waiter>>} */
-  #lines = new Map(); // by lane; none is empty
+  #lines = new Map(); // waiters by lane; no queue is empty
   /** @type {Set<Waiter>} */
   #waiters = new Set();
   /** @type {{first: ParleyError, count: number, outcome: import("./api.js").Outcome} | undefined} */
@@ -142,7 +143,7 @@ export class Connection {
   }
 
   /**
-   * Throws if the program may depend on the name of its node.
+   * Throws if the application may depend on the node's name, and so must not fail over to node.
    * @param {string} node
    */
   #checkMove(node) {
@@ -150,7 +151,8 @@ export class Connection {
       const advice = "listen in a group, or give the agent a fixed --name";
       throw new ParleyError(REPLACED, `the agent is now "${node}", but a listener without a group must stay on "${this.node}"; ${advice}`);
     }
-    // Results go to a sender's name, its stored messages are in order only within one outbox, and it may listen later.
+    // A client that only sends also depends on its node: results go to the sender's name, stored messages are ordered
+    // only within one outbox, and it may listen later.
     if ([...this.attachments].every((attachment) => attachment.isCall) && !this.#takesAnyNode) {
       const advice = "give the agent a fixed --name, or pass an array as url to accept any gateway";
       throw new ParleyError("usage", `the agent at this address is now "${node}", but the client expects "${this.node}"; ${advice}`);
@@ -172,7 +174,7 @@ export class Connection {
     const seen = new Map(); // by code
     return this.#dial(jittered(FIRST_PAUSE), (error) => {
       this.#outage = error.message;
-      if (error.code === UNREACHABLE && !error.cause) return true; // the outage itself is reported already
+      if (error.code === UNREACHABLE && !error.cause) return true; // the outage has already been reported
       const before = seen.get(error.code);
       if (!before) this.report(error);
       const latest = performance.now();
@@ -184,7 +186,7 @@ export class Connection {
   }
 
   /**
-   * Ends the listeners and subscriptions that a lasting refusal keeps from their work, so that serve fails.
+   * Stops the listeners and subscriptions that a persistent refusal keeps from reconnecting, so that serve fails.
    * @param {ParleyError} refusal
    */
   #giveUpAttachments({ code, message }) {
@@ -201,7 +203,7 @@ export class Connection {
   }
 
   /**
-   * Waits for a promise for as long as an agent gives signs of life.
+   * Waits for a promise for as long as the agent answers probes.
    * @param {Promise<void>} promise
    */
   async waitWhileAnswering(promise) {
@@ -210,12 +212,12 @@ export class Connection {
       const reads = session?.reads;
       session?.probe();
       if (await waitAtMost(promise, SILENCE_TIME)) return;
-      await new Promise((resolve) => this.#platform.defer(() => resolve(undefined))); // timers run before input
+      await new Promise((resolve) => this.#platform.defer(() => resolve(undefined))); // timers run before I/O, so let pending input be read
       if (this.session === session && session?.reads === reads) return;
     }
   }
 
-  // What a session reports.
+  // Callbacks from Session.
 
   /**
    * @param {Session} session
@@ -255,7 +257,7 @@ export class Connection {
     this.report(error);
   }
 
-  /** Throws an error for the quiet messages that have failed since the last time. */
+  /** Throws if any quiet message (an unconfirmed push or publish) has failed since the last call. */
   throwQuietFailure() {
     if (!this.#quietFailures) return;
     const { first, count, outcome } = this.#quietFailures;
@@ -268,8 +270,9 @@ export class Connection {
   // Sending.
 
   /**
-   * Calls write with a session that has room for a message, in the order of its lane's callers, and returns its result.
-   * A quiet message has a deadline only while there is no session, or if it has its own timeout and the agent is frozen.
+   * Calls write once a session has capacity for the message, and returns its result. Callers on one lane are served
+   * in order. For a quiet message, deadline applies only while there is no session, or if the message has its own
+   * timeout and the agent is frozen.
    * @template T
    * @param {Outgoing} message
    * @param {number} deadline
@@ -332,7 +335,7 @@ export class Connection {
         if (left <= 0 && !quiet) throw refusal("timeout", "it timed out waiting behind earlier calls to the agent");
         if (session && line.first === waiter) {
           if (session.hasRoom(fields, body.length, quiet)) return write(session, true);
-          session.window.flushLane(session.window.lane(fields)); // beside slow lanes, its share is full before a flush is due
+          session.window.flushLane(session.window.lane(fields)); // if other lanes are slow, this one fills up before a flush is due
         }
         waiter.woken = new Deferred();
         if (session && hasOwnTimeout && left <= 0) {
@@ -356,7 +359,10 @@ export class Connection {
     for (const waiter of this.#waiters) waiter.woken.resolve();
   }
 
-  /** Waits until the callers that are in line now have left it, so that a flush covers the publishes that nobody awaits. */
+  /**
+   * Waits until all currently queued callers have left their queues, so that a flush also covers publishes that were
+   * not awaited.
+   */
   async waitForLines() {
     const passings = [];
     for (const { last } of this.#lines.values()) {
@@ -374,15 +380,15 @@ export class Connection {
   }
 
   /**
-   * Makes a call, by the rules for a connection that ends, and returns its result.
+   * Makes a call and returns its result, retrying after a lost session if that is safe.
    * @param {Outgoing} message
    * @param {Session} [admittedBy] The session that withWindow has just provided for the message.
    */
   async call(message, admittedBy) {
     const { fields, body, timeout, signal } = message;
     const deadline = performance.now() + timeout;
-    let instance = ""; // of the agent that got the latest attempt
-    let maybeHandledBy = ""; // the instance that got an attempt and gave no answer
+    let instance = ""; // the agent instance that received the latest attempt
+    let maybeHandledBy = ""; // the instance that received an attempt but did not answer
     const namespace = fields.type === "outbox" ? "stored" : "direct";
     const key = fields.key && !fields.idempotent ? `${namespace} ${fields.node} ${fields.key}` : "";
     for (let isRepeat = false; ; isRepeat = true) {
@@ -413,7 +419,7 @@ export class Connection {
         } else if (!(e instanceof ParleyError) || e.outcome !== NOT_DELIVERED) {
           throw atCaller(e);
         } else if (e.code === UNREACHABLE && performance.now() + 2 * FIRST_PAUSE < deadline) {
-          await this.pause(FIRST_PAUSE); // the agent is stopping, so the call waits for its successor
+          await this.pause(FIRST_PAUSE); // the agent is shutting down, so wait for it to restart
         } else if (maybeHandledBy) {
           const reason = `the connection to the agent closed before the reply arrived, and the retry failed (${e.code})`;
           throw failure(e.code, fields, UNKNOWN, reason);
@@ -438,7 +444,7 @@ function checkJobOptions(session, fields) {
 }
 
 /**
- * Returns whether a call that may have been handled can be written again.
+ * Returns whether it is safe to resend a call that may have been handled.
  * @param {Frame} fields
  * @param {boolean} sameInstance
  */

@@ -1,4 +1,4 @@
-// The two ways in which a program takes the messages of a receiver: with a handler, or in a loop.
+// The two consumers of a Receiver's messages: a Listener calls a handler, and a Subscription is iterated.
 
 import { NO_BYTES, encodeBody } from "./classes.js";
 import { ParleyError, textOf } from "./errors.js";
@@ -9,7 +9,7 @@ import { TURN_TIME } from "./receivers.js";
 /** @typedef {import("./api.js").Listener} PublicListener */
 /** @typedef {import("./api.js").Subscription} PublicSubscription */
 
-const QUICK_REPLIES = 16; // in a row, after which a listener's replies may leave together
+const QUICK_REPLIES = 16; // consecutive quick replies after which writes are batched
 
 /** @type {import("./checks.js").Kind} */
 export const HANDLER = {
@@ -18,7 +18,7 @@ export const HANDLER = {
 };
 
 /**
- * Throws if a handler has only made a generator, as the wrapper of a function with yield does.
+ * Throws if a handler returned a generator, for example because it wraps a generator function.
  * @param {any} result
  */
 function rejectGenerator(result) {
@@ -36,7 +36,7 @@ export class Listener {
   #inOwnContext;
   #freeSlots;
   #isStarting = false;
-  #quickReplies = 0; // since a handler last took longer than a turn
+  #quickReplies = 0; // count since a handler last exceeded its time slice
 
   /**
    * @param {Receiver} receiver
@@ -66,7 +66,7 @@ export class Listener {
     if (this.#receiver.error) throw this.#receiver.error;
   }
 
-  /** Handlers start after the frames at hand are read, so none runs inside the session's reader. */
+  /** Starts handlers in a microtask, so that none runs inside the session's reader. */
   #wake() {
     if (this.#isStarting || this.#freeSlots === 0) return;
     this.#isStarting = true;
@@ -79,7 +79,7 @@ export class Listener {
       const delivery = receiver.take();
       if (!delivery) break;
       this.#inOwnContext(() => this.#handle(delivery));
-      await undefined; // a handler that has returned is answered before the next one begins
+      await undefined; // let a finished handler's answer be sent before the next one starts
       if (receiver.isTurnOver) await receiver.nextTurn();
     }
     this.#isStarting = false;
@@ -94,7 +94,8 @@ export class Listener {
         const result = await this.#handler(delivery.message);
         rejectGenerator(result);
         const reply = encodeBody(result, this.#encode);
-        // A write costs more than a quick handler. So after many quick replies, those of one turn share a write.
+        // A write costs more than a quick handler, so after many quick replies, the replies of one time slice share a
+        // write.
         this.#quickReplies = performance.now() - began < TURN_TIME ? this.#quickReplies + 1 : 0;
         this.#receiver.succeed(delivery, reply, this.#quickReplies > QUICK_REPLIES);
       } else {
@@ -161,7 +162,7 @@ export class Subscription {
         }
       }
     } finally {
-      // A break looks like an exception from here, so the last message gets no answer.
+      // A break cannot be told from an exception here, so the last message gets no answer.
       receiver.inProgress.clear();
       receiver.cancel();
     }

@@ -1,12 +1,15 @@
-// The count of the messages that a drain has not got to.
+// Counts the messages that a drain leaves unhandled.
 
 import { ParleyError } from "./errors.js";
 
-/** What the end of a drain's grace has cut off. It counts only the messages whose senders do not learn of it. */
+/**
+ * The messages left unhandled when a drain's grace period expires. Only messages whose senders are not notified
+ * count.
+ */
 export class Cut {
   lost = 0;
-  kept = 0; // by the agent, for the next listener
-  isComplete = false; // the agent has said what it still had
+  kept = 0; // kept by the agent for the next listener
+  isComplete = false; // the agent has reported its own count
 
   /** @param {string} name */
   error(name) {

@@ -1,8 +1,6 @@
-// A message on its way through the client.
-
 import { Message } from "./classes.js";
 
-/** A message with what its answer needs. */
+/** A received message, with the state that is needed to answer it. */
 export class Delivery {
   /** @type {AbortController | undefined} */
   #controller;
@@ -21,7 +19,7 @@ export class Delivery {
     this.message = new Message(body, frame.message, this);
   }
 
-  /** It is made on demand, since that costs more than all the rest of a message. */
+  /** Created on demand, because an AbortController costs more than the rest of the message. */
   get controller() {
     this.#controller ??= new AbortController();
     return this.#controller;

@@ -1,4 +1,4 @@
-// Getting a session from one of several addresses.
+// Opens a session with one of several addresses.
 
 import { ParleyError, UNREACHABLE, textOf } from "./errors.js";
 import { Session } from "./session.js";
@@ -9,16 +9,19 @@ import { Deferred, waitAtMost } from "./waiting.js";
 export const FIRST_PAUSE = 50;
 
 const LONGEST_PAUSE = 1000;
-const HEAD_START = 250; // of each address before the next
+const HEAD_START = 250; // delay before the next address is tried
 const DIAL_TIME = 10000;
 
 /**
- * Shortens a pause at random, so that the clients of an agent do not all return at once.
+ * Shortens a backoff delay randomly, so that an agent's clients do not all reconnect at the same time.
  * @param {number} pause
  */
 export const jittered = (pause) => pause * (1 + Math.random()) / 2;
 
-/** One search for a session. Each address is tried at its own pace, so a silent one delays no other. */
+/**
+ * One attempt to get a session. Each address is retried independently, so an unresponsive one does not delay the
+ * others.
+ */
 export class Dialer {
   #owner;
   #platform;
@@ -26,7 +29,7 @@ export class Dialer {
   #mayRetry;
   #isOver = false;
   /** @type {Set<() => void>} */
-  #interrupts = new Set(); // of the attempts and pauses under way
+  #interrupts = new Set(); // each cancels an attempt or a backoff in progress
 
   /**
    * @param {import("./session.js").Owner} owner
@@ -42,7 +45,7 @@ export class Dialer {
   }
 
   /**
-   * Resolves when a session is adopted, or after stop. Rejects when all addresses are given up.
+   * Resolves when a session is adopted, or after stop. Rejects once all addresses have failed.
    * @param {number} delay
    */
   async run(delay) {
@@ -60,7 +63,7 @@ export class Dialer {
   }
 
   /**
-   * Returns the error for which the address was given up, if it was.
+   * Dials until the dialer stops or mayRetry returns false. In the second case, returns the last error.
    * @param {Dial} dial
    * @param {number} delay
    */
@@ -75,7 +78,7 @@ export class Dialer {
   }
 
   /**
-   * Begins a session, or returns why it could not.
+   * Opens a session, or returns the error.
    * @param {Dial} dial
    */
   async #attempt(dial) {

@@ -1,4 +1,4 @@
-// Errors, and the log that gets those without a caller.
+// Errors, and the log for errors that cannot be thrown to a caller.
 
 import { NOT_DELIVERED, ParleyError } from "./classes.js";
 
@@ -29,7 +29,7 @@ export function describe({ type, node, topic, map, id, action, to }) {
  * @param {string} reason
  */
 export function failure(code, fields, outcome, reason) {
-  // An outcome would be taken for that of the job, which may still run.
+  // An outcome would be mistaken for that of the job, which may still run.
   if (fields.type === "job") return new ParleyError(code, `${describe(fields)} failed: ${reason}`);
   if (fields.type === "audience") outcome = NOT_DELIVERED; // this call precedes the requests of its query
   return new ParleyError(code, `${describe(fields)} failed (${outcome}): ${reason}`, outcome);
@@ -100,7 +100,9 @@ export function rejection(status, body) {
 
 const LOG_BURST = 10;
 
-/** Returns the default onError. It logs up to LOG_BURST errors a second, since a million pushes can fail as fast as one. */
+/**
+ * Returns the default onError. It logs at most LOG_BURST errors per second, because many pushes can fail together.
+ */
 export function errorLog() {
   let second = 0;
   let count = 0;
@@ -125,7 +127,7 @@ function printable(text) {
 }
 
 /**
- * Gives the error of a call the stack of the functions that await the call. It was made where a frame was read.
+ * Replaces the error's stack, which points into the frame reader, with the stack of the awaiting caller.
  * @param {unknown} error
  */
 export function atCaller(error) {
@@ -134,7 +136,7 @@ export function atCaller(error) {
 }
 
 /**
- * Calls a function of the program, which may be async, and passes on its exception.
+ * Calls an application callback, which may be async, and passes any exception to onThrow.
  * @param {() => unknown} callback
  * @param {(thrown: unknown) => void} onThrow
  */

@@ -62,7 +62,7 @@ def _blocking(method: Callable[Concatenate[AsyncClient, _P], Coroutine[Any, Any,
     @functools.wraps(method)
     def call(self: Client, /, *args: Any, **options: Any) -> _T:
         engine = self._engines.current()
-        # The caller's thread encodes, since a hook may block or use that thread's database connection.
+        # Encode in the caller's thread, because an encode hook may block or use that thread's database connection.
         if len(args) == body_position + 1:
             args = (*args[:-1], encode_body(args[-1], engine.client._encode))
         elif "body" in options:
@@ -86,7 +86,9 @@ def _with_handle(outbox: Callable[Concatenate[Client, _P], AsyncStoredJob]) -> C
 
 
 async def _hand_over(engine: Engine, method: Callable[..., Coroutine[Any, Any, _T]], args: Iterable[Any], options: dict[str, Any]) -> _T:
-    """Push or publish, and wait until the message would outlive the process, which may end without any hook."""
+    """Push or publish, and wait until the message would survive an exit of the process, which may happen without any
+    exit hook.
+    """
     result = await method(engine.client, *args, **options)
     is_confirmed = result is not None or options.get("confirm")
     if not is_confirmed and (session := engine.connection.session):
