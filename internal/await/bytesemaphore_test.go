@@ -51,7 +51,7 @@ func TestByteSemaphoreAdmitsOneOversized(t *testing.T) {
 	}
 }
 
-func TestByteSemaphoreGivenUpMakesWay(t *testing.T) {
+func TestByteSemaphoreCanceledClaimUnblocksOthers(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		b := NewByteSemaphore(10)
 		b.Acquire(8, nil, nil)
@@ -70,7 +70,7 @@ func TestByteSemaphoreGivenUpMakesWay(t *testing.T) {
 }
 
 // Whatever is granted and given up at the same moment, nothing gets lost.
-func TestByteSemaphoreAddsUp(t *testing.T) {
+func TestByteSemaphoreLeaksNoCapacity(t *testing.T) {
 	b := NewByteSemaphore(100)
 	var inUse atomic.Int64
 	var wg sync.WaitGroup

@@ -156,8 +156,8 @@ var securityClaims = map[string][]string{
 		"cluster.TestMuteStrangers", "test/attack.TestMuteConnectionsTLS", "cluster.TestUnauthenticatedPeerCannotForceAllocation",
 		"test/attack.TestEndlessHandshakeTLS", "test/attack.TestCrowd", "cluster.TestTransportLimitsStreams",
 		"netconn.TestMuteAndMalformedDialersAreDropped", "netconn.TestHandshakesAreBounded",
-		"internal/auth/trust.TestStrangerLearnsAndChangesNothing", "internal/auth/trust.TestStrangersUpdateIsBounded",
-		"internal/auth/trust.TestCharterIsNotSentToAStrangerThatAsksForIt", "internal/auth/charter.TestIntroductionHasOnlyOneGrant",
+		"internal/auth/trust.TestUnknownPeerLearnsAndChangesNothing", "internal/auth/trust.TestOfferFromAnUnknownPeerIsBounded",
+		"internal/auth/trust.TestCharterIsNotSentToAnUnknownPeer", "internal/auth/charter.TestIntroductionHasOnlyOneGrant",
 	},
 	"With the gossip key": {
 		"cluster.TestOnlyNodesWithCertificatesJoin", "cluster.TestForgedAliveMessagesAreRejected", "cluster.TestMemberSurvivesForgedVerdict",

@@ -12,7 +12,7 @@ import (
 	"github.com/parley-mesh/parley/internal/control/socket/sockettest"
 )
 
-func TestMessageThatTheAgentNeverAskedFor(t *testing.T) {
+func TestOutcomeDependsOnWhetherTheAgentReadTheBody(t *testing.T) {
 	t.Parallel()
 	l, err := net.Listen("unix", filepath.Join(sockettest.ShortDir(t), "a.sock"))
 	if err != nil {

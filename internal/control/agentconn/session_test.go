@@ -11,7 +11,7 @@ import (
 	"github.com/parley-mesh/parley/internal/control/api"
 )
 
-func TestListenerWithASlowOutputShowsLife(t *testing.T) {
+func TestListenerWithASlowOutputSendsHeartbeats(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		ours, agent := net.Pipe()
 		defer agent.Close()

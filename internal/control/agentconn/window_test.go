@@ -228,7 +228,7 @@ func TestSmallCallsDoNotStarveALargeOne(t *testing.T) {
 }
 
 // After every step of a random sequence, no call waits although it fits.
-func TestNoCallMissesItsTurn(t *testing.T) {
+func TestNoCallWaitsAlthoughItFits(t *testing.T) {
 	random := testwait.Rand(t.Name())
 	synctest.Test(t, func(t *testing.T) {
 		w := newWindow(load{calls: 16, bytes: 4 << 20})

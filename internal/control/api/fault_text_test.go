@@ -29,7 +29,7 @@ func encodeFault(t *testing.T, f *Fault) string {
 	return string(text)
 }
 
-func TestRendering(t *testing.T) {
+func TestFaultRendersItsAdvice(t *testing.T) {
 	const start = "send to n failed (NOT DELIVERED): why"
 	f := Failed(CodeNoListener, NotDelivered, "send to n", "why", Advise("use %s", OptionWait), nil)
 	suggesting, quoting := f.Suggesting(DidYouMean("a", "b")), f.WithAside(" (did you mean a?)")
@@ -61,7 +61,7 @@ func TestRendering(t *testing.T) {
 	}
 }
 
-func TestFaultsOfReleasedAgentsGetTheirFields(t *testing.T) {
+func TestFaultsFromOlderAgentsAreParsedIntoFields(t *testing.T) {
 	for _, c := range []struct {
 		json, why, advice string
 		isDenied          bool

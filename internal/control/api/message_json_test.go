@@ -21,7 +21,7 @@ func TestMessageJSON(t *testing.T) {
 }
 
 // Piece by piece it is the same.
-func TestWriteJSON(t *testing.T) {
+func TestWriteJSONMatchesMarshal(t *testing.T) {
 	for _, body := range []string{
 		"", "h\u00e9\n<\"", "\xff\x00", strings.Repeat("\u00e9", jsonChunk), "x" + strings.Repeat("\U0001f600", jsonChunk),
 		strings.Repeat("x", jsonChunk), strings.Repeat("\xff", jsonChunk), strings.Repeat("\xff", 2*jsonChunk+1), strings.Repeat("\u2028", jsonChunk) + "\xff",

@@ -7,7 +7,7 @@ import (
 	"time"
 )
 
-func TestOptionsThatGoTogether(t *testing.T) {
+func TestCheckOptionsRejectsInvalidCombinations(t *testing.T) {
 	for _, c := range []struct {
 		op    string
 		to    SendOptions

@@ -10,7 +10,7 @@ import (
 )
 
 // Every field of SendOptions is declared as an option, and survives the query.
-func TestEveryOptionTravels(t *testing.T) {
+func TestEveryOptionSurvivesTheQuery(t *testing.T) {
 	for _, declared := range reflect.VisibleFields(reflect.TypeFor[SendOptions]()) {
 		var want SendOptions
 		switch field := reflect.ValueOf(&want).Elem().FieldByIndex(declared.Index); field.Kind() {

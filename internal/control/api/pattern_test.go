@@ -5,7 +5,7 @@ import (
 	"testing"
 )
 
-func TestForeignWildcards(t *testing.T) {
+func TestWildcardsOfOtherSystemsGetAdvice(t *testing.T) {
 	for _, pattern := range []string{"", "*", "orders.*", "orders", "orders*", "orders/*", "orders.*.eu", "*.new", "orders/new", "lang.c++", "#general", "a->b", "two words"} {
 		if err := CheckPattern(pattern); err != nil {
 			t.Errorf("%q: %v", pattern, err)

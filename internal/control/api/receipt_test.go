@@ -6,7 +6,7 @@ import (
 	"testing"
 )
 
-func TestVerdictOnABroadcast(t *testing.T) {
+func TestCheckClassifiesBroadcastReceipts(t *testing.T) {
 	with := func(code Code) map[string]Failure { return map[string]Failure{"b": {Code: code}} }
 	for _, c := range []struct {
 		name    string

@@ -37,7 +37,7 @@ func readAll(source io.Reader) (frames []string) {
 	}
 }
 
-func TestStream(t *testing.T) {
+func TestReadClientParsesOrRejectsFrames(t *testing.T) {
 	const flush = `{"type":"flush","ref":9}` + "\n"
 	raw := func(fields string, size int) string {
 		return fmt.Sprintf(`{"type":"send","ref":1,%s"size":%d}`+"\n%s\n", fields, size, strings.Repeat("\n", size))
@@ -145,7 +145,7 @@ func fullMessage(t *testing.T, body string) api.Message {
 	}
 }
 
-func TestMessageIsHeard(t *testing.T) {
+func TestAppendMessageMatchesMessageJSON(t *testing.T) {
 	for _, body := range []string{"", "tea\n", "\xff"} {
 		m := fullMessage(t, body)
 		var got struct{ Message api.MessageJSON }

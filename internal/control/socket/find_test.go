@@ -132,7 +132,7 @@ func TestSocketIsRestored(t *testing.T) {
 	}
 }
 
-func TestFilesOfTheNextAgentStay(t *testing.T) {
+func TestCloseKeepsTheFilesOfTheNextAgent(t *testing.T) {
 	path := PathIn(fakeMachine(t)+"/sockets", "a")
 	for name, vacate := range map[string]func(*Socket) error{
 		"the socket is closed twice": (*Socket).Close,
@@ -151,7 +151,7 @@ func TestFilesOfTheNextAgentStay(t *testing.T) {
 	}
 }
 
-func TestAUserBesideTheServiceIsToldToUseSudo(t *testing.T) {
+func TestUserWithoutAccessToTheServiceIsToldToUseSudo(t *testing.T) {
 	fakeMachine(t)
 	advisesSudo := func() bool {
 		_, err := Choose("", "")

@@ -97,7 +97,7 @@ func nonMembers(t *testing.T) (server *stub, callers map[string]*tls.Config) {
 // claimsACharter is the hello of a caller that is asked for an offer.
 var claimsACharter = hello{Knows: knowledge{Charter: charter.Summary{1}}}
 
-func TestStrangerLearnsAndChangesNothing(t *testing.T) {
+func TestUnknownPeerLearnsAndChangesNothing(t *testing.T) {
 	server, callers := nonMembers(t)
 	_, foreign := issuers(t, "foreign")
 	file := filepath.Join(server.id.Dir(), charter.FileTrust)
@@ -119,7 +119,7 @@ func TestStrangerLearnsAndChangesNothing(t *testing.T) {
 	}
 }
 
-func TestStrangersUpdateIsBounded(t *testing.T) {
+func TestOfferFromAnUnknownPeerIsBounded(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		server, callers := nonMembers(t)
 		announce := func(own *tls.Config, size uint32) <-chan error {
@@ -179,7 +179,7 @@ func TestRevokedCallerMaySendNoUpdate(t *testing.T) {
 	}
 }
 
-func TestCharterIsNotSentToAStrangerThatAsksForIt(t *testing.T) {
+func TestCharterIsNotSentToAnUnknownPeer(t *testing.T) {
 	_, all := issuers(t, "laptop")
 	_, strangers := issuers(t, "impostor")
 	laptop, impostor := all[0], strangers[0]
