@@ -25,12 +25,12 @@ func TestByteSemaphoreIsServedInOrder(t *testing.T) {
 		claim("large", 9)
 		claim("small", 1) // would fit, and must not overtake
 		if len(order) != 0 {
-			t.Fatalf("granted %v", order)
+			t.Fatalf("granted %v, want none", order)
 		}
 		b.Release(8)
 		synctest.Wait()
 		if len(order) != 2 {
-			t.Fatalf("granted %v", order)
+			t.Fatalf("granted %v, want both", order)
 		}
 	})
 }
@@ -38,16 +38,16 @@ func TestByteSemaphoreIsServedInOrder(t *testing.T) {
 func TestByteSemaphoreAdmitsOneOversized(t *testing.T) {
 	b := NewByteSemaphore(10)
 	if !b.Acquire(25, nil, nil) {
-		t.Fatal("an empty budget admits anything")
+		t.Fatal("an empty semaphore refused an oversized claim")
 	}
 	stop := make(chan struct{})
 	close(stop)
 	if b.Acquire(1, stop, nil) {
-		t.Fatal("a full one nothing")
+		t.Fatal("a full semaphore granted a claim")
 	}
 	b.Release(25)
 	if !b.Acquire(1, stop, nil) {
-		t.Fatal("nor does it forget")
+		t.Fatal("a claim was refused after the release")
 	}
 }
 
@@ -64,7 +64,7 @@ func TestByteSemaphoreCanceledClaimUnblocksOthers(t *testing.T) {
 		close(stop)
 		synctest.Wait()
 		if large.Load() || !small.Load() {
-			t.Errorf("large %v, small %v", large.Load(), small.Load())
+			t.Errorf("got large=%v and small=%v, want only the small claim granted", large.Load(), small.Load())
 		}
 	})
 }
@@ -86,7 +86,7 @@ func TestByteSemaphoreLeaksNoCapacity(t *testing.T) {
 					continue
 				}
 				if v := inUse.Add(int64(n)); v > 100 {
-					t.Errorf("%d in use of 100", v)
+					t.Errorf("got %d in use, want at most 100", v)
 				}
 				inUse.Add(-int64(n))
 				b.Release(n)
@@ -95,7 +95,7 @@ func TestByteSemaphoreLeaksNoCapacity(t *testing.T) {
 	}
 	wg.Wait()
 	if b.used != 0 || len(b.waiting) != 0 {
-		t.Errorf("left over: %d, %d waiting", b.used, len(b.waiting))
+		t.Errorf("got %d in use and %d waiting, want 0 and 0", b.used, len(b.waiting))
 	}
 }
 
@@ -106,7 +106,7 @@ func TestByteSemaphoreClaims(t *testing.T) {
 		t.Helper()
 		for i, c := range claims {
 			if c.IsGranted() != has[i] {
-				t.Errorf("claim %d of %d bytes has room: %v", i, c.size, c.IsGranted())
+				t.Errorf("claim %d of %d bytes: got granted=%v, want the opposite", i, c.size, c.IsGranted())
 			}
 		}
 	}
@@ -125,6 +125,6 @@ func TestByteSemaphoreClaims(t *testing.T) {
 	r.ReleaseClaim(c[3])
 	r.ReleaseClaim(c[4])
 	if r.used != 0 || len(r.waiting) != 0 {
-		t.Errorf("%d bytes are left, and %d wait", r.used, len(r.waiting))
+		t.Errorf("got %d in use and %d waiting, want 0 and 0", r.used, len(r.waiting))
 	}
 }

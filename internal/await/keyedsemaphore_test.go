@@ -22,7 +22,7 @@ func TestKeyedSemaphoreLimitsEachKey(t *testing.T) {
 		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 		defer cancel()
 		if _, err := s.Acquire(ctx, "a", 2); !errors.Is(err, context.DeadlineExceeded) {
-			t.Errorf("a third holder of two slots got %v", err)
+			t.Errorf("a third holder of two slots: got %v, want DeadlineExceeded", err)
 		}
 		for _, release := range releases {
 			release(nil)

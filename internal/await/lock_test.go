@@ -39,7 +39,7 @@ func TestOnceLetsSimulatedTimePass(t *testing.T) {
 					calls++
 				})
 				if calls != 1 {
-					t.Errorf("Do returned after %d calls", calls)
+					t.Errorf("Do returned after %d calls, want 1", calls)
 				}
 			})
 		}

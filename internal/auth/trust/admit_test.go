@@ -39,7 +39,7 @@ func TestUnknownCallerBringsANewerCharter(t *testing.T) {
 		t.Errorf("the first greeting: %v", err)
 	}
 	if err := thief.greets(t, server); err == nil || server.store.State().LacksGossipKey() || len(server.spread) == 0 {
-		t.Errorf("the thief's greeting: %v; the server has spread %d changes", err, len(server.spread))
+		t.Errorf("the thief's greeting: got %v and %d broadcasts, want a refusal and the new charter broadcast", err, len(server.spread))
 	}
 }
 
@@ -71,7 +71,7 @@ func call(t *testing.T, own *tls.Config, to *stub) (channel, <-chan error) {
 		err := to.Admit(conn)
 		if err == nil {
 			_ = to.Serve(t.Context(), conn, func(int) bool {
-				t.Error("the caller draws on the budget of the members")
+				t.Error("the caller used the memory budget of the members")
 				return false
 			})
 		}
@@ -111,7 +111,7 @@ func TestUnknownPeerLearnsAndChangesNothing(t *testing.T) {
 
 		wantFirst := answer{Refusal: first.Refusal, Knows: &knowledge{Charter: make(charter.Summary, len(first.Knows.Charter))}}
 		if !reflect.DeepEqual(first, wantFirst) || receipt.Refusal == nil || !reflect.DeepEqual(receipt, answer{Refusal: receipt.Refusal}) {
-			t.Errorf("%s: it is told %+v, and then %+v", name, first, receipt)
+			t.Errorf("%s: got %+v and then %+v, want only refusals", name, first, receipt)
 		}
 		if server.store.State() != state || !os.SameFile(stored, must(os.Stat(file))) {
 			t.Errorf("%s: it has changed the state or its file", name)
@@ -139,7 +139,7 @@ func TestOfferFromAnUnknownPeerIsBounded(t *testing.T) {
 			}
 			<-largest
 			if held := server.offers.bytes.Taken(); time.Since(start) != offerTime || held > 0 {
-				t.Errorf("%s: a silent offer ends after %v, and %d bytes stay reserved", name, time.Since(start), held)
+				t.Errorf("%s: a silent offer ended after %v with %d bytes reserved, want offerTime and 0", name, time.Since(start), held)
 			}
 		}
 	})
@@ -175,7 +175,7 @@ func TestRevokedCallerMaySendNoUpdate(t *testing.T) {
 	var a answer
 	check(errors.Join(c.send(hello{Knows: all[1].knowledge()}), c.receive(&a, smallMessage)))
 	if a.Knows != nil || !a.Refusal.Final {
-		t.Errorf("the answer is %+v", a)
+		t.Errorf("got the answer %+v, want a final refusal", a)
 	}
 }
 
@@ -187,7 +187,7 @@ func TestCharterIsNotSentToAnUnknownPeer(t *testing.T) {
 		return answer{Refusal: refusalOf(charter.ErrUnknownGrant), Knows: new(knowledge)}
 	}
 	if err := laptop.greets(t, impostor); !errors.As(err, new(*Refusal)) { // an update would fail at the closed pipe
-		t.Errorf("the greeting ends with %v", err)
+		t.Errorf("got %v, want a Refusal", err)
 	}
 }
 

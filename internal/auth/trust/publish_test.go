@@ -26,14 +26,14 @@ func TestPublishReportsWhichMembersConfirmed(t *testing.T) {
 		signed := must(ca.Sign())
 
 		if _, err := revoked.Publish(t.Context(), signed); !errors.Is(err, ErrRevokesPublisher) {
-			t.Errorf("publishing through the revoked node: %v", err)
+			t.Errorf("publishing through the revoked node: got %v, want ErrRevokesPublisher", err)
 		}
 		reports := must(publisher.Publish(t.Context(), signed)).Nodes
 		if len(reports) != 2 || !reports[0].Confirmed || reports[1].Confirmed {
 			t.Errorf("got %+v, want only the member to confirm", reports)
 		}
 		if err := member.id.Remember(revoked.id.Certificate().Raw); !errors.Is(err, identity.ErrRevoked) {
-			t.Errorf("the member checks the revoked certificate: %v", err)
+			t.Errorf("the member's check of the revoked certificate: got %v, want ErrRevoked", err)
 		}
 	})
 }
@@ -132,7 +132,7 @@ func TestHomesConfirmTenThousandLeavesInBulk(t *testing.T) {
 		}
 		want := fmt.Sprintf("[dev-0: %v dev-1: no such peer dev-2: no such peer]", errNotConfirmed)
 		if got := fmt.Sprint(unconfirmed); got != want {
-			t.Errorf("unconfirmed: %.300s", got)
+			t.Errorf("got the unconfirmed nodes %.300s, want %s", got, want)
 		}
 		if dials := publisher.leafDials.Load(); dials != 2*3 {
 			t.Errorf("the publisher has dialed leaves %d times, want three attempts for each of two", dials)
@@ -161,7 +161,7 @@ func TestGreetingFallsBackToTheWholeEdition(t *testing.T) {
 	behind.peers = all[1:]
 	_, err := behind.greet(t.Context(), Contact{Name: "ahead"}, hello{}, func(progress) {})
 	if err != nil || deltas != 1 || editions != 1 || behind.store.State().Digest() != ca.State().Digest() {
-		t.Errorf("after %d deltas and %d editions: %v", deltas, editions, err)
+		t.Errorf("got %d deltas, %d editions and %v, want 1, 1 and nil", deltas, editions, err)
 	}
 }
 
@@ -170,7 +170,7 @@ func TestOutdatedNodeDoesNotSendItsEdition(t *testing.T) {
 	check(ca.Revoke("other"))
 	publish(ca, all[1])
 	if a := all[0].answer(t.Context(), all[1].id.Certificate(), hello{Knows: all[1].knowledge()}); !a.Update.IsZero() {
-		t.Errorf("it sends %d editions", len(a.Update.Editions))
+		t.Errorf("it sent %d editions, want 0", len(a.Update.Editions))
 	}
 }
 
@@ -180,6 +180,6 @@ func TestPublishedEditionIsNotSpreadAgain(t *testing.T) {
 	check(ca.Revoke("other"))
 	must(all[0].Publish(t.Context(), must(ca.Sign())))
 	if all[1].hasSpreadAnEdition() || all[1].store.State().Digest() != ca.State().Digest() {
-		t.Errorf("the member has spread %d changes", len(all[1].spread))
+		t.Errorf("the member broadcast %d changes, want the edition applied and not broadcast", len(all[1].spread))
 	}
 }

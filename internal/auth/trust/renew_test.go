@@ -39,7 +39,7 @@ func TestFailedRenewalIsReportedUntilAnIssuerReturns(t *testing.T) {
 		time.Sleep(charter.Lifetime / 2)
 		err := node.renew(t.Context())
 		if s := node.Status(); err == nil || s.RenewalErr == nil || !s.Overdue {
-			t.Errorf("without an issuer: %v, %+v", err, s)
+			t.Errorf("without an issuer: got %v, %+v; want an overdue renewal", err, s)
 		}
 
 		time.Sleep(charter.Lifetime)
@@ -49,7 +49,7 @@ func TestFailedRenewalIsReportedUntilAnIssuerReturns(t *testing.T) {
 		node.peers = []*stub{e.seed.node}
 		check(run(node).Greet(t.Context(), must(e.seed.Resolve(t.Context(), ""))[0], func() {}))
 		if s := node.Status(); node.Invalid() != nil || s.RenewalErr != nil || s.Overdue {
-			t.Errorf("after rejoining: %v, %+v", node.Invalid(), s)
+			t.Errorf("after rejoining: got %v, %+v; want a valid certificate", node.Invalid(), s)
 		}
 	})
 }
@@ -95,7 +95,7 @@ func TestCachedCertificateFollowsTheCharter(t *testing.T) {
 		check(e.ca.Revoke("web-1"))
 		publish(e.ca, server)
 		if err := server.id.Remember(cert.Raw); !errors.Is(err, identity.ErrRevoked) {
-			t.Errorf("after the revocation: %v", err)
+			t.Errorf("after the revocation: got %v, want ErrRevoked", err)
 		}
 	})
 }

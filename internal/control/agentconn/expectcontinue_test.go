@@ -35,7 +35,7 @@ func TestOutcomeDependsOnWhetherTheAgentReadTheBody(t *testing.T) {
 		for _, body := range []string{"", "x"} {
 			_, err := c.Deliver(t.Context(), api.Delivery{Kind: api.KindSend, SendOptions: api.SendOptions{Node: node}, Body: []byte(body)})
 			if f, ok := errors.AsType[*api.Fault](err); !ok || f.Outcome != want {
-				t.Errorf("an agent that %s, body %q: %v, want %s", node, body, err, want)
+				t.Errorf("an agent that %s, body %q: got %v, want %s", node, body, err, want)
 			}
 		}
 	}

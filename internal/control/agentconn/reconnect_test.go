@@ -29,7 +29,7 @@ func TestWaitRepeatsOnlyUndeliveredMessages(t *testing.T) {
 				return last
 			})
 			if !errors.Is(err, last) || (tries > 3) != (last == away) {
-				t.Errorf("with %v: %v after %d tries", last, err, tries)
+				t.Errorf("with %v: got %v after %d tries, want retries only while unreachable", last, err, tries)
 			}
 		})
 	}

@@ -28,7 +28,7 @@ func TestListenerWithASlowOutputSendsHeartbeats(t *testing.T) {
 		for range 10 {
 			agent.SetReadDeadline(time.Now().Add(3 * time.Second))
 			if line, err := in.ReadString('\n'); line != "\n" {
-				t.Fatalf("got %q, %v", line, err)
+				t.Fatalf("got %q, %v; want a heartbeat", line, err)
 			}
 		}
 	})

@@ -24,14 +24,14 @@ func TestExitCodes(t *testing.T) {
 		CodeJobFailed: 7, CodeJobCancelled: 4, CodeNoResult: 6,
 	}
 	if len(want) != len(table) {
-		t.Errorf("the table has %d codes, this test %d", len(table), len(want))
+		t.Errorf("the table has %d codes, want %d", len(table), len(want))
 	}
 	for code, exit := range want {
 		if got := ExitCode(code); got != exit {
 			t.Errorf("ExitCode(%s) = %d, want %d", code, got, exit)
 		}
 		if s := table[code].http; s == http.StatusOK || s < 400 {
-			t.Errorf("the status of %s is %d, which says that all is well", code, s)
+			t.Errorf("the HTTP status of %s is %d, want an error status", code, s)
 		}
 	}
 	if got := ExitCode("of a later version"); got != 1 {
@@ -43,6 +43,6 @@ func TestFaultUnwraps(t *testing.T) {
 	cause := errors.New("cause")
 	f := NewFault(CodeBusy, NotDelivered, "sentence", cause)
 	if !errors.Is(f, cause) || f.Error() != "sentence" || f.Exit != 8 {
-		t.Errorf("fault is %+v", f)
+		t.Errorf("got %+v, want the cause, the message and exit code 8", f)
 	}
 }

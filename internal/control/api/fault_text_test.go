@@ -73,11 +73,11 @@ func TestFaultsFromOlderAgentsAreParsedIntoFields(t *testing.T) {
 		{`{"code":"handler_failed","message":"its policy does not allow this node to send that"}`, wiretext.Forbidden, "", false},
 	} {
 		if f := decodeFault(t, c.json); f.Why() != c.why || f.Advice != c.advice || f.Denied != c.isDenied {
-			t.Errorf("%s: %#v", c.json, f)
+			t.Errorf("%s: got %#v, want the cause %q and the advice %q", c.json, f, c.why, c.advice)
 		}
 	}
 	if longest, ok := TimeToLeave(decodeFault(t, encodeFault(t, StillLeaving(time.Minute, nil)))); !ok || longest != time.Minute {
-		t.Errorf("the time to leave is %v, %v", longest, ok)
+		t.Errorf("TimeToLeave returned %v, %v; want 1m, true", longest, ok)
 	}
 	oversize := NewFault(CodeHandlerFailed, HandlerFailed, wiretext.OnlyOutputFailed+"its output is too large", nil)
 	if !(Reply{Fault: decodeFault(t, encodeFault(t, oversize))}).HasSucceeded() {

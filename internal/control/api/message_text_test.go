@@ -43,6 +43,6 @@ func TestSender(t *testing.T) {
 		t.Errorf("got %s, want %s", got, want)
 	}
 	if err := codec.ValidName(plain.Sender()); err == nil {
-		t.Errorf("a node may be called %s", plain.Sender())
+		t.Errorf("%s is a valid node name, want it to be invalid", plain.Sender())
 	}
 }

@@ -48,6 +48,6 @@ func TestCheckOptionsRejectsInvalidCombinations(t *testing.T) {
 func TestCheckingValidOptionsDoesNotAllocate(t *testing.T) {
 	to := &SendOptions{Node: "b", Key: "k", TTL: time.Second}
 	if allocs := testing.AllocsPerRun(100, func() { _ = to.CheckOptions(KindSend) }); allocs != 0 {
-		t.Errorf("%v allocations", allocs)
+		t.Errorf("got %v allocations, want 0", allocs)
 	}
 }

@@ -39,7 +39,7 @@ func FuzzTarget(f *testing.F) {
 			return
 		}
 		if again, err := ParseSendOptions(to.Query()); err != nil || again != to {
-			t.Errorf("%+v, and then %+v, %v", to, again, err)
+			t.Errorf("%+v became %+v, %v after a round trip", to, again, err)
 		}
 	})
 }
@@ -47,7 +47,7 @@ func FuzzTarget(f *testing.F) {
 func TestTimeThatMeansNowMakesAJob(t *testing.T) {
 	for name, value := range map[string]string{"delay": "0s", "at": "0001-01-01T00:00:00Z"} {
 		if to, err := ParseSendOptions(map[string][]string{name: {value}}); err != nil || to.Start().IsZero() {
-			t.Errorf("%s=%s: %+v, %v", name, value, to.JobOptions, err)
+			t.Errorf("%s=%s: got %+v, %v; want a start time", name, value, to.JobOptions, err)
 		}
 	}
 }

@@ -24,7 +24,7 @@ func TestWildcardsOfOtherSystemsGetAdvice(t *testing.T) {
 	} {
 		for _, pattern := range patterns {
 			if err := CheckPattern(pattern); err == nil || !strings.Contains(err.Error(), remedy) {
-				t.Errorf("%q: %v, want %s", pattern, err, remedy)
+				t.Errorf("%q: got %v, want %s", pattern, err, remedy)
 			}
 		}
 	}
@@ -33,7 +33,7 @@ func TestWildcardsOfOtherSystemsGetAdvice(t *testing.T) {
 func TestExactAdviceHasNoWarning(t *testing.T) {
 	for _, pattern := range []string{"orders.>", "orders/#", "orders.+.new", "orders.+.>"} {
 		if err := CheckPattern(pattern); err == nil || strings.Contains(err.Error(), "but") {
-			t.Errorf("%q: %v", pattern, err)
+			t.Errorf("%q: got %v, want advice without a warning", pattern, err)
 		}
 	}
 }

@@ -21,7 +21,7 @@ func TestRequiredSubscriberIsMissing(t *testing.T) {
 	} {
 		f, ok := errors.AsType[*Fault](c.p.check(SendOptions{Require: true, Keep: c.keep}))
 		if !ok || f.Code != CodeNoListener || f.Outcome != c.outcome || !strings.Contains(f.Message, c.text) {
-			t.Errorf("%+v: %+v", c, f)
+			t.Errorf("%+v: got %+v", c, f)
 		}
 	}
 }
@@ -31,7 +31,7 @@ func TestAckedPublishWithSubscribersDown(t *testing.T) {
 	for keep, outcome := range map[bool]string{false: NotDelivered, true: Unknown} {
 		f, ok := errors.AsType[*Fault](down.check(SendOptions{Acked: true, Keep: keep}))
 		if !ok || f.Code != CodePartial || f.Outcome != outcome || !strings.Contains(f.Message, "listed as failed: b") {
-			t.Errorf("keep %v: %+v", keep, f)
+			t.Errorf("keep %v: got %+v, want CodePartial and %s", keep, f, outcome)
 		}
 	}
 	if err := down.check(SendOptions{}); err != nil {

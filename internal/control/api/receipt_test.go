@@ -28,7 +28,7 @@ func TestCheckClassifiesBroadcastReceipts(t *testing.T) {
 		err := Delivery{Kind: KindBroadcast, SendOptions: SendOptions{Alive: c.alive}}.Check(Result{Receipt: c.receipt})
 		f, failed := errors.AsType[*Fault](err)
 		if failed != (c.code != "") || failed && (f.Code != c.code || f.Receipt == nil || !strings.Contains(f.Message, c.words)) {
-			t.Errorf("%s: %v", c.name, err)
+			t.Errorf("%s: got %v, want %q with %q", c.name, err, c.code, c.words)
 		}
 	}
 }
@@ -49,7 +49,7 @@ func TestReliableBroadcastNeedsAHandler(t *testing.T) {
 		err := c.receipt.check(SendOptions{Alive: true})
 		f, failed := errors.AsType[*Fault](err)
 		if failed != (c.code != "") || failed && (f.Code != c.code || f.Outcome != c.outcome || f.Receipt == nil) {
-			t.Errorf("%s: %#v", name, err)
+			t.Errorf("%s: got %#v, want %q and %q", name, err, c.code, c.outcome)
 		}
 	}
 }

@@ -195,6 +195,6 @@ func TestFrequentFramesAreScanned(t *testing.T) {
 		}
 	})
 	if allocs > 0 {
-		t.Errorf("%v allocations", allocs)
+		t.Errorf("got %v allocations, want 0", allocs)
 	}
 }

@@ -22,7 +22,7 @@ func TestLongNameGetsAShortDirectory(t *testing.T) {
 	t.Setenv("XDG_RUNTIME_DIR", "")
 	t.Setenv("TMPDIR", filepath.Join(root, strings.Repeat("t", 40)))
 	if path := DefaultPath("short"); filepath.Dir(path) != Dir() {
-		t.Errorf("a short name is at %s", path)
+		t.Errorf("a short name is at %s, want the default directory", path)
 	}
 	name := strings.Repeat("n", 63)
 	s, err := Listen(DefaultPath(name))

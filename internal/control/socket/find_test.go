@@ -80,7 +80,7 @@ func TestAgentOfAnotherUserIsOnlyNamed(t *testing.T) {
 	s := listenAt(t, root+"/tmp/parley-12345/a.sock")
 	must(t, os.Chown(filepath.Dir(s.Path), 12345, -1))
 	if _, err := Choose("", "a"); err == nil || !strings.Contains(err.Error(), s.Path) || !strings.Contains(err.Error(), "PARLEY_SOCKET") {
-		t.Errorf("got %v", err)
+		t.Errorf("got %v, want an error that names the socket and PARLEY_SOCKET", err)
 	}
 	t.Setenv("SUDO_UID", "12345")
 	chooses(t, "", s.Path)
@@ -163,7 +163,7 @@ func TestUserWithoutAccessToTheServiceIsToldToUseSudo(t *testing.T) {
 	defer func(old func(string) bool) { isUnreadable = old }(isUnreadable)
 	isUnreadable = func(dir string) bool { return dir == serviceDir() }
 	if !advisesSudo() {
-		t.Error("sudo is not advised beside the service")
+		t.Error("sudo is not advised although the service is running")
 	}
 	t.Setenv(EnvSocketDir, Dir())
 	if advisesSudo() {

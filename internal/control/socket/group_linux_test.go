@@ -23,7 +23,7 @@ func TestGroupCountsOnlyWhileTheModeHolds(t *testing.T) {
 		t.Errorf("the closed directory is %q, want %q", got, dir)
 	}
 	if err := os.Chmod(s.Path, 0o666); err != nil || group.hasAccess(s.Path) {
-		t.Errorf("all users pass for members: %v", err)
+		t.Errorf("a world-writable socket still counts as restricted to the group: %v", err)
 	}
 	if _, err := s.Restore(); err != nil || !group.hasAccess(s.Path) {
 		t.Errorf("the mode is not restored: %v", err)
