@@ -69,7 +69,7 @@ func TestByteSemaphoreCanceledClaimUnblocksOthers(t *testing.T) {
 	})
 }
 
-// Whatever is granted and given up at the same moment, nothing gets lost.
+// Concurrent grants and cancellations must not leak capacity.
 func TestByteSemaphoreLeaksNoCapacity(t *testing.T) {
 	b := NewByteSemaphore(100)
 	var inUse atomic.Int64
@@ -116,12 +116,12 @@ func TestByteSemaphoreClaims(t *testing.T) {
 	}
 	want(c, true, true, false, false, false, false)
 	r.ReleaseClaim(c[0])
-	want(c[2:], false, false, false, false) // the small ones do not pass the large one
+	want(c[2:], false, false, false, false) // small claims do not overtake the large one
 	r.ReleaseClaim(c[1])
 	want(c[2:], true, false, false, false)
 	r.ReleaseClaim(c[2])
 	want(c[3:], true, true, false)
-	r.ReleaseClaim(c[5]) // it does not wait any more
+	r.ReleaseClaim(c[5]) // cancels a waiting claim
 	r.ReleaseClaim(c[3])
 	r.ReleaseClaim(c[4])
 	if r.used != 0 || len(r.waiting) != 0 {

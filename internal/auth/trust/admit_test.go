@@ -55,7 +55,7 @@ func TestUnknownCallerBringsTheLargestCharter(t *testing.T) {
 	}
 }
 
-// call opens a greeting at a node. The channel has the result of Admit once the node has hung up.
+// call opens a greeting to a node. The channel receives the result of Admit after the node closes the connection.
 func call(t *testing.T, own *tls.Config, to *stub) (channel, <-chan error) {
 	near, far := net.Pipe()
 	t.Cleanup(func() { _ = near.Close() })
@@ -133,7 +133,7 @@ func TestOfferFromAnUnknownPeerIsBounded(t *testing.T) {
 			start := time.Now()
 			<-announce(own, maxOffer+1)
 			largest := announce(own, maxOffer)
-			<-announce(own, maxOffer) // its address has had its share
+			<-announce(own, maxOffer) // its address has used up its quota
 			if time.Since(start) > 0 || len(largest) > 0 {
 				t.Errorf("%s: an offer beyond the limits is awaited, or one within them is not", name)
 			}

@@ -105,8 +105,8 @@ func TestHomesConfirmTenThousandLeavesInBulk(t *testing.T) {
 		signed := must(ca.Sign())
 		current := positionOf(ca.State())
 
-		// The fleet takes longer than the patience for one node. Leaf 0 is silent, leaf 1 has no link, and only one
-		// home of leaf 2 claims that it has confirmed.
+		// The whole fleet takes longer than the timeout for one node. Leaf 0 is silent, leaf 1 has no link, and only
+		// one home of leaf 2 reports its confirmation.
 		const leaves, spread = 10_000, 20 * time.Second
 		for i := range leaves {
 			name := fmt.Sprint("dev-", i)

@@ -227,7 +227,6 @@ func TestSmallCallsDoNotStarveALargeOne(t *testing.T) {
 	}
 }
 
-// After every step of a random sequence, no call waits although it fits.
 func TestNoCallWaitsAlthoughItFits(t *testing.T) {
 	random := testwait.Rand(t.Name())
 	synctest.Test(t, func(t *testing.T) {
@@ -269,7 +268,8 @@ func hasWaiterThatFits(w *window) bool {
 	return false
 }
 
-// Callers with random lanes, sizes and deadlines never exceed the capacity, all get their turn, and leave nothing behind.
+// Callers with random lanes, sizes and deadlines never exceed the capacity, are all admitted eventually, and leak
+// nothing.
 func TestWindowInvariants(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newWindow(testCapacity)

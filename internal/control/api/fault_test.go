@@ -6,7 +6,7 @@ import (
 	"testing"
 )
 
-// The exit codes are a promise to scripts.
+// Scripts depend on these exit codes.
 func TestExitCodes(t *testing.T) {
 	want := map[Code]int{
 		CodeInternal: 1, CodeUsage: 1, CodeCanceled: 1,

@@ -20,7 +20,6 @@ func TestMessageJSON(t *testing.T) {
 	}
 }
 
-// Piece by piece it is the same.
 func TestWriteJSONMatchesMarshal(t *testing.T) {
 	for _, body := range []string{
 		"", "h\u00e9\n<\"", "\xff\x00", strings.Repeat("\u00e9", jsonChunk), "x" + strings.Repeat("\U0001f600", jsonChunk),
@@ -38,7 +37,7 @@ func TestWriteJSONMatchesMarshal(t *testing.T) {
 	}
 }
 
-// One that no node has sent says so, and where it came from.
+// A message from a plain SP peer is marked as such, and has the peer's address.
 func TestMessageJSONPlain(t *testing.T) {
 	got, err := json.Marshal(Message{Kind: "push", Plain: true, Remote: "192.0.2.1:4000"}.JSON())
 	want := `{"time":"0001-01-01T00:00:00Z","kind":"push","id":"","from":"","plain":true,"remote":"192.0.2.1:4000","topic":"","size":0,"body":""}`

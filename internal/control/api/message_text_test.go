@@ -36,7 +36,7 @@ func TestLine(t *testing.T) {
 	}
 }
 
-// Who sent what no node has sent is an address, and never looks like a node's name.
+// A plain SP peer is shown by its address, in a form that cannot be a node name.
 func TestSender(t *testing.T) {
 	plain := Message{Kind: "request", Plain: true, Remote: "[::1]:40000", Body: []byte("hello")}
 	if got, want := plain.Line(), ` request from plain@[::1]:40000 "" 5B "hello"`; !strings.HasSuffix(got, want) {

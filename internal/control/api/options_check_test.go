@@ -11,7 +11,7 @@ func TestCheckOptionsRejectsInvalidCombinations(t *testing.T) {
 	for _, c := range []struct {
 		op    string
 		to    SendOptions
-		words string // of the error; empty: none
+		words string // part of the error; empty for no error
 	}{
 		{KindSend, SendOptions{Node: "n", Wait: true, TTL: time.Hour, Key: "k", Idempotent: true}, ""},
 		{KindRequest, SendOptions{Node: "@g", Key: "k", Owner: "k"}, ""},
@@ -44,7 +44,6 @@ func TestCheckOptionsRejectsInvalidCombinations(t *testing.T) {
 	}
 }
 
-// The fast path checks the options of every frame.
 func TestCheckingValidOptionsDoesNotAllocate(t *testing.T) {
 	to := &SendOptions{Node: "b", Key: "k", TTL: time.Second}
 	if allocs := testing.AllocsPerRun(100, func() { _ = to.CheckOptions(KindSend) }); allocs != 0 {

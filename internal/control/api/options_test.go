@@ -9,12 +9,11 @@ import (
 	"github.com/parley-mesh/parley/internal/testutil/fuzzing"
 )
 
-// Every field of SendOptions is declared as an option, and survives the query.
 func TestEveryOptionSurvivesTheQuery(t *testing.T) {
 	for _, declared := range reflect.VisibleFields(reflect.TypeFor[SendOptions]()) {
 		var want SendOptions
 		switch field := reflect.ValueOf(&want).Elem().FieldByIndex(declared.Index); field.Kind() {
-		case reflect.Struct: // its fields follow
+		case reflect.Struct:
 		case reflect.Bool:
 			field.SetBool(true)
 		case reflect.String:

@@ -107,7 +107,7 @@ func TestErrorsSayWhatToWrite(t *testing.T) {
 	}
 }
 
-// Bodies of all sizes cross the buffer's end, however the stream is cut.
+// Bodies of all sizes cross the end of the buffer, with reads of random sizes.
 func TestBodiesSurviveTheBuffer(t *testing.T) {
 	random := testwait.Rand(t.Name())
 	var stream []byte
@@ -160,7 +160,7 @@ func TestAgentFramesAreRead(t *testing.T) {
 		first, second := fullMessage(t, "ab"), fullMessage(t, "\xff\n")
 		want := []FromAgent{
 			{Type: TypeMessage, Ref: NumberRef(0), Seq: 1, Message: first},
-			{Type: TypeMessage, Ref: NumberRef(0), Seq: 1, Message: second}, // raw, it has the same line
+			{Type: TypeMessage, Ref: NumberRef(0), Seq: 1, Message: second}, // in raw mode, its line equals the previous one
 			{Type: TypeResult, Ref: TextRef("r"), Outcome: api.OutcomeHandled, Node: "w", Reply: []byte("\xff")},
 			{Type: TypeResult, Outcome: api.OutcomeHandled},
 			{Type: TypeFault, Number: 2, Error: &api.Fault{Code: api.CodeBusy, Message: "why"}},
@@ -179,7 +179,7 @@ func TestAgentFramesAreRead(t *testing.T) {
 	}
 }
 
-// The frames of a flood take the scanner, and cost no memory.
+// Frequent frames use the fast scanner, which does not allocate.
 func TestFrequentFramesAreScanned(t *testing.T) {
 	request := Message(NumberRef(7), api.Delivery{Kind: api.KindRequest, SendOptions: api.SendOptions{Node: "@g", Topic: "t"}, Body: []byte("x")}, time.Minute)
 	publish := Message(Ref{}, api.Delivery{Kind: api.KindPublish, SendOptions: api.SendOptions{Topic: "news"}}, 0)

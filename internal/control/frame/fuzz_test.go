@@ -45,7 +45,7 @@ var lines = []string{
 	`{"type":"listen","topics":[` + strings.Repeat(`"",`, 3000) + `""]}`, "{\"type\":\"send\",\"body\":\"\\ud800\xff\"}",
 }
 
-// FuzzScan holds the scanner to the general parser.
+// FuzzScan checks that the scanner agrees with the general parser.
 func FuzzScan(f *testing.F) {
 	for _, line := range slices.Concat(lines, scannedLines) {
 		fuzzing.Add(f, []byte(line))
@@ -73,7 +73,7 @@ func TestOptionsAreScanned(t *testing.T) {
 	}
 }
 
-// Each type gets the fields of all types, which a fuzzer would take long to spell.
+// Each frame type is tried with the fields of all types, which a fuzzer would take long to find.
 func TestScanOfEveryField(t *testing.T) {
 	values := []string{
 		``, `true`, `false`, `null`, `0`, `1`, `1.5`, `4294967296`, `""`, `"1s"`, `"0s"`, `"a\n"`, `"é"`, `{}`, `}`, `{"a":"b"}`, `{"a":"b",}`,
@@ -99,7 +99,7 @@ func TestScanOfEveryField(t *testing.T) {
 	}
 }
 
-// FuzzAppend holds the encoders to package json.
+// FuzzAppend checks that the encoders agree with package json.
 func FuzzAppend(f *testing.F) {
 	fuzzing.Add(f, []byte("traceparent|00-0a-01|B|"))
 	fuzzing.Add(f, []byte("a|<\"é\u2028\\>|b|&"))
@@ -123,7 +123,7 @@ func FuzzAppend(f *testing.F) {
 	})
 }
 
-// FuzzSkim holds the skimmer to the general parser.
+// FuzzSkim checks that the skimmer agrees with the general parser.
 func FuzzSkim(f *testing.F) {
 	for _, line := range lines {
 		fuzzing.Add(f, []byte(line))
@@ -164,7 +164,7 @@ func FuzzText(f *testing.F) {
 	})
 }
 
-// FuzzStream checks that the frames of a stream do not depend on how it is cut.
+// FuzzStream checks that the frames of a stream do not depend on the size of the reads.
 func FuzzStream(f *testing.F) {
 	fuzzing.Add(f, []byte(lines[0]+"\nabc\n"+lines[2]+"\r\n\n\n"+lines[5]+"\n\n\n\n\n"+lines[6]+"\n"+lines[7]+"\n"))
 	fuzzing.Add(f, []byte(`{"type":"send","size":9223372036854775807}`+"\nabc"))

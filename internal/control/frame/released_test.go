@@ -8,7 +8,7 @@ import (
 	"testing"
 )
 
-// The clients and commands of a release talk to today's agent.
+// Clients and commands of older releases must work with the current agent.
 func TestFramesOfReleases(t *testing.T) {
 	lists, _ := filepath.Glob("../../../test/released/testdata/*/frames.txt")
 	if len(lists) == 0 {

@@ -9,7 +9,7 @@ import (
 	"testing"
 )
 
-// On macOS the directory for temporary files leaves room for only 38 bytes of a name.
+// On macOS, the temporary directory leaves only 38 bytes for the name.
 func TestLongNameGetsAShortDirectory(t *testing.T) {
 	root, err := os.MkdirTemp("/tmp", "")
 	if err != nil {

@@ -10,7 +10,7 @@ import (
 	"github.com/parley-mesh/parley/internal/control/socket/sockettest"
 )
 
-// fakeMachine moves every directory that is searched below a new one, and returns that.
+// fakeMachine redirects all searched directories into a new root, and returns that root.
 func fakeMachine(t *testing.T) string {
 	if runtime.GOOS == "windows" {
 		t.Skip("Windows has one directory for sockets")
@@ -100,7 +100,7 @@ func TestSocketIsRestored(t *testing.T) {
 	s := listenAt(t, PathIn(Dir(), "a"))
 	const token = "secret"
 	must(t, s.KeepToken(token))
-	dial := Dialer(s.Path) // of a worker that runs all the time
+	dial := Dialer(s.Path) // like a long-running worker's
 	restoredAt := func(path string) {
 		t.Helper()
 		_, err := s.Restore()
