@@ -50,11 +50,11 @@ type slotted struct {
 
 func (h slotted) Slots(_, _ string) *unicast.Slots { return h.slots }
 
-func (h slotted) GroupLoad(string) (slots, running int, lines []*unicast.Slots) {
+func (h slotted) GroupLoad(string) (slots, running int, queues []*unicast.Slots) {
 	if h.slots != nil {
-		lines = append(lines, h.slots)
+		queues = append(queues, h.slots)
 	}
-	return 0, 0, lines
+	return 0, 0, queues
 }
 
 // A starter adapts a Handler to a Starter. It counts the calls of Start and Handle.

@@ -8,7 +8,7 @@ import (
 	"github.com/parley-mesh/parley/unicast"
 )
 
-func TestSecondListen(t *testing.T) {
+func TestSecondListenCannotTakeOverEndpoints(t *testing.T) {
 	w := newWorld()
 	dir := w.node("node2")
 	first := listen(t, dir, named("first"), unicast.Config{})
@@ -25,7 +25,7 @@ func TestSecondListen(t *testing.T) {
 	listen(t, dir, echo, unicast.Config{})
 }
 
-func TestSendOnlyMessengerBesideAnother(t *testing.T) {
+func TestSendOnlyMessengerCoexistsWithAnother(t *testing.T) {
 	simulated(t, func(t *testing.T) {
 		w := newWorld()
 		w.listen(t, "node2", echo, unicast.Config{})
@@ -88,7 +88,7 @@ func TestUndeliveredAttemptGetsANewID(t *testing.T) {
 }
 
 // A copy that travelled while the node replaced its Messenger is not handled again.
-func TestCopyForAnEarlierMessenger(t *testing.T) {
+func TestDuplicateForEarlierMessengerIsNotHandled(t *testing.T) {
 	simulated(t, func(t *testing.T) {
 		w := newWorld()
 		dir := w.node("node2")

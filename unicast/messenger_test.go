@@ -59,7 +59,7 @@ func TestSendRequestPushPing(t *testing.T) {
 	}
 }
 
-func TestBodies(t *testing.T) {
+func TestBodiesOfAnySizeAreEchoed(t *testing.T) {
 	w := newWorld()
 	w.listen(t, "node2", echo, unicast.Config{})
 	m := w.listen(t, "node1", echo, unicast.Config{})
@@ -76,7 +76,7 @@ func TestBodies(t *testing.T) {
 	}
 }
 
-func TestDeadlineTravels(t *testing.T) {
+func TestDeadlineReachesHandler(t *testing.T) {
 	simulated(t, func(t *testing.T) {
 		w := newWorld()
 		deadlines := make(chan bool, 1)
@@ -140,7 +140,7 @@ func TestPushesKeepTheirOrder(t *testing.T) {
 	testwait.Receive(t, "the last push", done)
 }
 
-func TestPushesToASlowNodeAreBoundedAndDisturbNobody(t *testing.T) {
+func TestPushesToSlowNodeAreBoundedAndBlockNothingElse(t *testing.T) {
 	simulated(t, func(t *testing.T) {
 		w := newWorld()
 		slow := newBlock()
@@ -223,21 +223,21 @@ func TestReservedTopics(t *testing.T) {
 	there.Reserve("$sys", nil)
 	wantFailure(t, m.SendReserved(ctx, "node2", "$sys", nil), unicast.NotDelivered, unicast.ErrNoListener)
 	there.Reserve("$sys", func(context.Context, string, []byte) ([]byte, error) {
-		return nil, chosen{codec.StatusClosing}
+		return nil, statusError{codec.StatusClosing}
 	})
 	wantFailure(t, m.SendReserved(ctx, "node2", "$sys", nil), unicast.NotDelivered, unicast.ErrClosing)
 	for _, status := range []codec.Status{codec.StatusOK, codec.StatusMalformed + 1, 255} {
-		there.Reserve("$odd", func(context.Context, string, []byte) ([]byte, error) { return nil, chosen{status} })
+		there.Reserve("$odd", func(context.Context, string, []byte) ([]byte, error) { return nil, statusError{status} })
 		wantFailure(t, m.SendReserved(ctx, "node2", "$odd", nil), unicast.Handled)
 		there.Reserve("$odd", nil)
 	}
 }
 
-// chosen is an error that chooses its status.
-type chosen struct{ status codec.Status }
+// statusError is an error that chooses its status.
+type statusError struct{ status codec.Status }
 
-func (c chosen) Error() string             { return "closing" }
-func (c chosen) ReplyStatus() codec.Status { return c.status }
+func (c statusError) Error() string             { return "closing" }
+func (c statusError) ReplyStatus() codec.Status { return c.status }
 
 func TestListenFailsCleanly(t *testing.T) {
 	w := newWorld()

@@ -118,7 +118,7 @@ func TestRelay(t *testing.T) {
 }
 
 // A call whose peer is cut off goes on through another node, and is handled once.
-func TestRelayOfWhatWasUnderWay(t *testing.T) {
+func TestCallInProgressFailsOverToRelay(t *testing.T) {
 	inCluster(t, func(t *testing.T, c *parleytest.Cluster) {
 		h := newBlock()
 		m, _, _ := triangle(c, h)
@@ -165,7 +165,7 @@ func TestRelayIsLost(t *testing.T) {
 }
 
 // One relay does not reach the node either, and asks nobody else. The other does not take part.
-func TestNoRelayHelps(t *testing.T) {
+func TestCallFailsWhenNoRelayReachesNode(t *testing.T) {
 	inCluster(t, func(t *testing.T, c *parleytest.Cluster) {
 		m, there, blind := triangle(c, echo)
 		off := startBystander(c)
@@ -196,7 +196,7 @@ func TestFailurePassesARelay(t *testing.T) {
 	})
 }
 
-func TestRelayOffAsksNobodyAndTakesWhatComes(t *testing.T) {
+func TestRelayOffUsesNoRelayButAcceptsRelayedMessages(t *testing.T) {
 	inCluster(t, func(t *testing.T, c *parleytest.Cluster) {
 		m, _, _ := triangle(c, echo)
 		off := startBystander(c)
@@ -301,21 +301,21 @@ func memberOn(t *testing.T, c *parleytest.Cluster, name string, wrap func(underl
 	return node.Mail
 }
 
-// swallowing is a network on which the connections to one address are made, and then carry nothing.
-type swallowing struct {
+// blackHole is a network on which the connections to one address are made, and then carry nothing.
+type blackHole struct {
 	underlay.Network
 	address string
 	on      atomic.Bool
 }
 
-type swallowed struct{ net.Conn }
+type blackHoleConn struct{ net.Conn }
 
-func (swallowed) Write(b []byte) (int, error) { return len(b), nil }
+func (blackHoleConn) Write(b []byte) (int, error) { return len(b), nil }
 
-func (n *swallowing) DialContext(ctx context.Context, address string) (net.Conn, error) {
+func (n *blackHole) DialContext(ctx context.Context, address string) (net.Conn, error) {
 	conn, err := n.Network.DialContext(ctx, address)
 	if err == nil && address == n.address && n.on.Load() {
-		return swallowed{conn}, nil
+		return blackHoleConn{conn}, nil
 	}
 	return conn, err
 }
@@ -324,12 +324,12 @@ func TestStalledHandshakeLeadsToARelay(t *testing.T) {
 	inCluster(t, func(t *testing.T, c *parleytest.Cluster) {
 		member(c, "node2", echo)
 		member(c, "node3", deaf)
-		way := &swallowing{address: c.Node("node2").Addr()}
+		hole := &blackHole{address: c.Node("node2").Addr()}
 		m := memberOn(t, c, "node1", func(network underlay.Network) underlay.Network {
-			way.Network = network
-			return way
+			hole.Network = network
+			return hole
 		})
-		way.on.Store(true)
+		hole.on.Store(true)
 		if _, err := m.Ping(t.Context(), "node2"); err != nil { // it would give up after one failed dial
 			t.Fatal(err)
 		}
@@ -340,7 +340,7 @@ func TestStalledHandshakeLeadsToARelay(t *testing.T) {
 		if s := m.Stats(); s.DialFailures != 1 {
 			t.Errorf("%d dials have failed", s.DialFailures)
 		}
-		way.on.Store(false)
+		hole.on.Store(false)
 		for begun := time.Now(); relayTo(t, m, "node2") != ""; time.Sleep(time.Second) {
 			if time.Since(begun) > time.Minute {
 				t.Fatal("it keeps the relay")
@@ -378,14 +378,14 @@ func TestPushesLeaveASilentRelay(t *testing.T) {
 		came := make(chan unicast.Message, 2)
 		member(c, "node2", noted(came))
 		member(c, "node3", deaf)
-		way := &swallowing{address: c.Node("node2").Addr()}
+		hole := &blackHole{address: c.Node("node2").Addr()}
 		m := memberOn(t, c, "node1", func(network underlay.Network) underlay.Network {
-			way.Network = network
-			return way
+			hole.Network = network
+			return hole
 		})
 		relayTo(t, m, "node2")
 		<-came
-		way.on.Store(true)
+		hole.on.Store(true)
 		push(t, m, "", "")
 		testwait.Receive(t, "the first push", came)
 		member(c, "node4", deaf)
@@ -398,7 +398,7 @@ func TestPushesLeaveASilentRelay(t *testing.T) {
 	})
 }
 
-func TestWaitForTheDirectWayIsNoRoundTrip(t *testing.T) {
+func TestRoundTripExcludesWaitForDirectDial(t *testing.T) {
 	inCluster(t, func(t *testing.T, c *parleytest.Cluster) {
 		m, _, _ := triangle(c, echo)
 		c.CutLink("node1", "node2")

@@ -24,8 +24,8 @@ func leaf(c *parleytest.Cluster, name string, h unicast.Handler) *unicast.Messen
 	return m
 }
 
-// wantWay checks what the trace of a ping says about its connection.
-func wantWay(t *testing.T, m *unicast.Messenger, node, want string) {
+// wantRoute checks what the trace of a ping says about its connection.
+func wantRoute(t *testing.T, m *unicast.Messenger, node, want string) {
 	t.Helper()
 	var steps strings.Builder
 	_, err := m.Ping(t.Context(), node, unicast.Trace(func(step, detail string, _ error) {
@@ -36,16 +36,16 @@ func wantWay(t *testing.T, m *unicast.Messenger, node, want string) {
 	}
 }
 
-func TestTraceTellsTheWay(t *testing.T) {
+func TestTraceReportsRoute(t *testing.T) {
 	inSecuredCluster(t, func(t *testing.T, c *parleytest.Cluster) {
 		home, m := member(c, "home", echo), leaf(c, "node1", echo)
 		leaf(c, "node2", echo)
 		c.SetDialable("walled", false)
 		leaf(c, "walled", echo)
-		wantWay(t, m, "home", "way direct, "+c.Node("home").Addr())
-		wantWay(t, home, "walled", "way call-back, ")
-		wantWay(t, m, "node2", "way punched, ")
-		wantWay(t, m, "walled", "relay home;")
+		wantRoute(t, m, "home", "way direct, "+c.Node("home").Addr())
+		wantRoute(t, home, "walled", "way call-back, ")
+		wantRoute(t, m, "node2", "way punched, ")
+		wantRoute(t, m, "walled", "relay home;")
 		if via := relayTo(t, m, "walled"); via != "" || m.Stats().Relay.Sent > 0 {
 			t.Errorf("the home counts as a relay: %q, %+v", via, m.Stats().Relay)
 		}
@@ -61,7 +61,7 @@ func TestPushesLeaveTheHomeInOrder(t *testing.T) {
 		leaf(c, "node2", noted(came))
 		c.SetLinks(parleytest.Link{RoundTrip: 200 * time.Millisecond}) // direct pushes could overtake
 		c.CutLink("node1", "node2")
-		wantWay(t, m, "node2", "relay home;")
+		wantRoute(t, m, "node2", "relay home;")
 		for i := range n {
 			push(t, m, "", fmt.Sprint(i))
 			time.Sleep(50 * time.Millisecond)

@@ -28,9 +28,9 @@ func topics() (h unicast.Handler, came <-chan string) {
 	}), ch
 }
 
-// cutOff is a node1 that has pushed to node2 as much as is accepted, over a proxy to
+// fillPushQueue is a node1 that has pushed to node2 as much as is accepted, over a proxy to
 // a peer that reads none of it.
-func cutOff(t *testing.T, w *world, topic func(i int) string) (m *unicast.Messenger, p *proxy, accepted int) {
+func fillPushQueue(t *testing.T, w *world, topic func(i int) string) (m *unicast.Messenger, p *proxy, accepted int) {
 	peer := newRawPeer(t, greetPull, false)
 	p = newProxy(t, tcp(peer.url))
 	w.change("node2", func(at *place) { at.services[unicast.ServicePull] = "tcp://" + p.addr })
@@ -51,9 +51,9 @@ func cutOff(t *testing.T, w *world, topic func(i int) string) (m *unicast.Messen
 	}
 }
 
-// TestPushesGoOnOnTheNextConnection: when twaiters breaks, those that were not written
+// TestUnwrittenPushesContinueOnNextConnection: when twaiters breaks, those that were not written
 // are sent on, in their order, before later ones, and without waiting for these.
-func TestPushesGoOnOnTheNextConnection(t *testing.T) {
+func TestUnwrittenPushesContinueOnNextConnection(t *testing.T) {
 	for name, finish := range map[string]func(*testing.T, *unicast.Messenger){
 		"by itself":     func(*testing.T, *unicast.Messenger) {},
 		"before others": func(t *testing.T, m *unicast.Messenger) { mustPush(t, m, "last") },
@@ -68,7 +68,7 @@ func TestPushesGoOnOnTheNextConnection(t *testing.T) {
 			h, came := topics()
 			there := w.listen(t, "node2", h, unicast.Config{})
 			pull := tcp(w.url("node2", unicast.ServicePull))
-			m, p, accepted := cutOff(t, w, strconv.Itoa)
+			m, p, accepted := fillPushQueue(t, w, strconv.Itoa)
 			queued := m.Stats().PushesQueued
 			p.lead(pull)
 			p.kill()
@@ -107,9 +107,9 @@ func mustPush(t *testing.T, m *unicast.Messenger, topic string) {
 	}
 }
 
-// TestPushesThatCannotGoOn are given up, counted and said to be lost: when there is
+// TestUndeliverablePushesAreCountedAsLost are given up, counted and said to be lost: when there is
 // no other connection, when the node is gone, and when it has restarted.
-func TestPushesThatCannotGoOn(t *testing.T) {
+func TestUndeliverablePushesAreCountedAsLost(t *testing.T) {
 	for name, row := range map[string]struct {
 		during func(w *world)
 		gone   bool
@@ -123,7 +123,7 @@ func TestPushesThatCannotGoOn(t *testing.T) {
 		runSimulated(t, name, func(t *testing.T) {
 			w := newWorld()
 			w.node("node2")
-			m, p, _ := cutOff(t, w, func(int) string { return "" })
+			m, p, _ := fillPushQueue(t, w, func(int) string { return "" })
 			queued := m.Stats().PushesQueued
 			// The way there ends in the middle, and on it at the beginning.
 			w.change("node2", func(at *place) {
@@ -247,9 +247,9 @@ func TestPushesSurviveBreaks(t *testing.T) {
 	}
 }
 
-// TestConnectionsLostInTheHandler: whatever breaks while a message is handled, it is
+// TestReplySurvivesConnectionLossDuringHandler: whatever breaks while a message is handled, it is
 // handled once and its sender gets the answer.
-func TestConnectionsLostInTheHandler(t *testing.T) {
+func TestReplySurvivesConnectionLossDuringHandler(t *testing.T) {
 	for _, row := range []struct {
 		name    string
 		options []unicast.CallOption

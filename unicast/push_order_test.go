@@ -54,9 +54,9 @@ func wantTopics(t *testing.T, came <-chan string, seqs ...int) {
 	}
 }
 
-// TestPushesOfAConnectionThatWasGivenUp are handled before those of the next one, as
+// TestOvertakenPushesAreDropped are handled before those of the next one, as
 // long as that can be waited for, and never after them.
-func TestPushesOfAConnectionThatWasGivenUp(t *testing.T) {
+func TestOvertakenPushesAreDropped(t *testing.T) {
 	simulated(t, func(t *testing.T) {
 		w := newWorld()
 		h, came := topics()
@@ -80,9 +80,9 @@ func TestPushesOfAConnectionThatWasGivenUp(t *testing.T) {
 	})
 }
 
-// TestPushesThatWaitToBeRead: a connection that ended is handled to its end before the
+// TestClosedConnectionIsDrainedBeforeNextOne: a connection that ended is handled to its end before the
 // next one begins.
-func TestPushesThatWaitToBeRead(t *testing.T) {
+func TestClosedConnectionIsDrainedBeforeNextOne(t *testing.T) {
 	simulated(t, func(t *testing.T) {
 		w := newWorld()
 		came := make(chan string, 100)

@@ -20,8 +20,8 @@ import (
 	"github.com/parley-mesh/parley/unicast"
 )
 
-// learn makes m ask for the protocol of node2, so that its pushes are short from the second on.
-func learn(t *testing.T, m *unicast.Messenger) {
+// learnProtocol makes m ask for the protocol of node2, so that its pushes are short from the second on.
+func learnProtocol(t *testing.T, m *unicast.Messenger) {
 	t.Helper()
 	if _, err := m.ReadsHeaders(within(t), "node2"); err != nil {
 		t.Fatal(err)
@@ -68,7 +68,7 @@ func TestShortFramesAreNegotiated(t *testing.T) {
 }
 
 // What happens to one push of a run leaves the others alone.
-func TestRunOfPushes(t *testing.T) {
+func TestFailedPushDoesNotAffectRestOfBatch(t *testing.T) {
 	simulated(t, func(t *testing.T) {
 		w, mux := newWorld(), unicast.NewMux()
 		mux.Func("t", func(_ context.Context, m unicast.Message) ([]byte, error) {
@@ -87,7 +87,7 @@ func TestRunOfPushes(t *testing.T) {
 			return nil, nil
 		})
 		there, m := w.listen(t, "node2", mux, unicast.Config{MaxMessage: 8}), w.listen(t, "node1", nil, unicast.Config{})
-		learn(t, m)
+		learnProtocol(t, m)
 		push(t, m, "t", "too large", "pause", "", "panic", "", "exit", "", "fail", "too large", "", "unroute", "")
 		time.Sleep(2 * time.Second)
 		s := there.Stats()
@@ -108,7 +108,7 @@ func TestShortFramesCountInFailingTopics(t *testing.T) {
 		})
 		w := newWorld()
 		there, m := w.listen(t, "node2", handler, unicast.Config{}), w.listen(t, "node1", nil, unicast.Config{})
-		learn(t, m)
+		learnProtocol(t, m)
 
 		push(t, m, "t", "fail", "fail", "fail")
 		time.Sleep(time.Second)
@@ -125,12 +125,12 @@ func TestShortFramesCountInFailingTopics(t *testing.T) {
 }
 
 // A cached target changes no result of Push.
-func TestCachedPushesFailAlike(t *testing.T) {
+func TestPushToCachedTargetReportsSameErrors(t *testing.T) {
 	simulated(t, func(t *testing.T) {
 		w := newWorld()
 		w.listen(t, "node2", echo, unicast.Config{})
 		m := w.listen(t, "node1", nil, unicast.Config{MaxMessage: 8})
-		learn(t, m)
+		learnProtocol(t, m)
 		push(t, m, "t", "", "")
 		over, cancel := context.WithCancel(t.Context())
 		cancel()
@@ -141,7 +141,7 @@ func TestCachedPushesFailAlike(t *testing.T) {
 		wantFailure(t, m.Push(t.Context(), "node2", "t", nil), unicast.NotDelivered, errLeft)
 
 		there := w.listen(t, "node2", echo, unicast.Config{})
-		learn(t, m)
+		learnProtocol(t, m)
 		push(t, m, "t", "", "", "")
 		if err := m.Shutdown(within(t)); err != nil {
 			t.Error(err)
@@ -156,19 +156,19 @@ func TestCarriedPushIsNotOvertaken(t *testing.T) {
 	simulated(t, func(t *testing.T) {
 		w, came := newWorld(), make(chan unicast.Message, 10_000)
 		there := w.listen(t, "node2", noted(came), unicast.Config{})
-		dir := wall(t, w.node("node1"))
-		dir.fall()
+		dir := newProxiedDirectory(t, w.node("node1"))
+		dir.resume()
 		m := listen(t, dir, nil, unicast.Config{})
-		learn(t, m)
-		n, way := 0, dir.ways[unicast.ServicePull]
+		learnProtocol(t, m)
+		n, link := 0, dir.proxies[unicast.ServicePull]
 		for ; m.Stats().PushesQueued < 100; n++ {
 			push(t, m, fmt.Sprint(n%3), fmt.Sprintf("%4000d", n))
 			if time.Sleep(time.Millisecond); n == 10 {
-				way.pause()
+				link.pause()
 			}
 		}
-		way.kill()
-		way.resume()
+		link.kill()
+		link.resume()
 		ids := make(map[codec.ID]bool)
 		for last := -1; last < n-1; {
 			got := testwait.Receive(t, "a push", came)
@@ -184,7 +184,7 @@ func TestCarriedPushIsNotOvertaken(t *testing.T) {
 	})
 }
 
-func TestBlockedLogHoldsUpNoCall(t *testing.T) {
+func TestBlockedLogDoesNotBlockCalls(t *testing.T) {
 	simulated(t, func(t *testing.T) {
 		unread, log := io.Pipe()
 		defer unread.Close()
@@ -218,7 +218,7 @@ func TestRequestInto(t *testing.T) {
 }
 
 // A call that begins on the fast way is retried and reported like any other.
-func TestPreparedCallsFailAlike(t *testing.T) {
+func TestFastPathCallsAreRetriedAndReported(t *testing.T) {
 	simulated(t, func(t *testing.T) {
 		w := newWorld()
 		var handled atomic.Int32
@@ -229,12 +229,12 @@ func TestPreparedCallsFailAlike(t *testing.T) {
 			return m.Body, err
 		})
 		w.listen(t, "node2", h, unicast.Config{})
-		way := newProxy(t, tcp(w.url("node2", unicast.ServiceRep)))
-		w.change("node2", func(p *place) { p.services[unicast.ServiceRep] = "tcp://" + way.addr })
+		link := newProxy(t, tcp(w.url("node2", unicast.ServiceRep)))
+		w.change("node2", func(p *place) { p.services[unicast.ServiceRep] = "tcp://" + link.addr })
 		m := w.listen(t, "node1", nil, unicast.Config{})
 		second := func(body string) error {
 			m.Send(t.Context(), "node2", "t", []byte("0s"))
-			defer time.AfterFunc(time.Second, way.kill).Stop()
+			defer time.AfterFunc(time.Second, link.kill).Stop()
 			reply, err := m.Request(t.Context(), "node2", "t", []byte(body))
 			if err == nil && string(reply) != body {
 				t.Errorf("the reply is %q", reply)
@@ -271,31 +271,31 @@ func TestShutdownHandlesUnreadPushes(t *testing.T) {
 	})
 }
 
-// walled is the directory of a node that cannot reach node2, until the wall falls.
-type walled struct {
+// proxiedDirectory is the directory of a node that cannot reach node2, until the wall falls.
+type proxiedDirectory struct {
 	*directory
-	ways map[string]*proxy // by service
+	proxies map[string]*proxy // by service
 }
 
-func wall(t *testing.T, d *directory) *walled {
-	w := &walled{d, make(map[string]*proxy)}
+func newProxiedDirectory(t *testing.T, d *directory) *proxiedDirectory {
+	w := &proxiedDirectory{d, make(map[string]*proxy)}
 	for _, service := range []string{unicast.ServiceRep, unicast.ServicePull} {
-		w.ways[service] = newProxy(t, tcp(d.w.url("node2", service)))
-		w.ways[service].pause()
+		w.proxies[service] = newProxy(t, tcp(d.w.url("node2", service)))
+		w.proxies[service].pause()
 	}
 	return w
 }
 
-func (w *walled) fall() {
-	for _, way := range w.ways {
-		way.resume()
+func (w *proxiedDirectory) resume() {
+	for _, p := range w.proxies {
+		p.resume()
 	}
 }
 
-func (w *walled) Lookup(node, service string) (codec.Endpoint, error) {
+func (w *proxiedDirectory) Lookup(node, service string) (codec.Endpoint, error) {
 	ep, err := w.directory.Lookup(node, service)
 	if scheme, _, _ := strings.Cut(ep.URL, "://"); err == nil && node == "node2" {
-		ep.URL = scheme + "://" + w.ways[service].addr
+		ep.URL = scheme + "://" + w.proxies[service].addr
 	}
 	return ep, err
 }

@@ -132,8 +132,8 @@ func TestNamesAreProven(t *testing.T) {
 	})
 }
 
-// TestClaimedName: a node with a good certificate says in the envelope that it is another.
-func TestClaimedName(t *testing.T) {
+// TestForgedSenderNameIsRejected: a node with a good certificate says in the envelope that it is another.
+func TestForgedSenderNameIsRejected(t *testing.T) {
 	t.Parallel()
 	w := newSecured(t)
 	var handled atomic.Int32
@@ -193,9 +193,9 @@ func TestClaimedName(t *testing.T) {
 	}
 }
 
-// TestNumbersOfOthers: a node that knows the id of another's message can neither take its
+// TestMessageIDOfAnotherNodeGivesNoAccess: a node that knows the id of another's message can neither take its
 // place, nor get its answer, nor have its handler ended.
-func TestNumbersOfOthers(t *testing.T) {
+func TestMessageIDOfAnotherNodeGivesNoAccess(t *testing.T) {
 	t.Parallel()
 	w := newSecured(t)
 	b := newBlock()
@@ -249,8 +249,8 @@ func TestNumbersOfOthers(t *testing.T) {
 	}
 }
 
-// TestWrongNode: whoever answers at a node's address without being it gets nothing.
-func TestWrongNode(t *testing.T) {
+// TestImpostorAtNodeAddressGetsNoMessage: whoever answers at a node's address without being it gets nothing.
+func TestImpostorAtNodeAddressGetsNoMessage(t *testing.T) {
 	simulated(t, func(t *testing.T) {
 		w := newSecured(t)
 		foreign := newSecured(t) // another authority of the same cluster's name
@@ -294,9 +294,9 @@ func TestWrongNode(t *testing.T) {
 	})
 }
 
-// TestWithAndWithout: a node without a certificate and those with one do not speak, and
+// TestNodeWithoutCertificateCannotCallSecuredNode: a node without a certificate and those with one do not speak, and
 // say why.
-func TestWithAndWithout(t *testing.T) {
+func TestNodeWithoutCertificateCannotCallSecuredNode(t *testing.T) {
 	simulated(t, func(t *testing.T) {
 		w := newSecured(t)
 		w.listen(t, "node1", echo, unicast.Config{})
@@ -312,8 +312,8 @@ func counting(n *atomic.Int32) unicast.Handler {
 	return on(func(context.Context, unicast.Message) ([]byte, error) { n.Add(1); return nil, nil })
 }
 
-// TestExpired: certificates end while nodes run, and what begins after that is refused.
-func TestExpired(t *testing.T) {
+// TestExpiredCertificateIsRefusedUntilRenewed: certificates end while nodes run, and what begins after that is refused.
+func TestExpiredCertificateIsRefusedUntilRenewed(t *testing.T) {
 	simulated(t, func(t *testing.T) {
 		w := newSecured(t)
 		d := w.world.node("node2")
@@ -338,9 +338,9 @@ func TestExpired(t *testing.T) {
 	})
 }
 
-// TestRenewedInTime: certificates end under load, long after there are new ones. Nothing fails, is lost or is handled
+// TestExpiryOfRenewedCertificateLosesNothing: certificates end under load, long after there are new ones. Nothing fails, is lost or is handled
 // twice, not even what takes longer than the connection that it came over.
-func TestRenewedInTime(t *testing.T) {
+func TestExpiryOfRenewedCertificateLosesNothing(t *testing.T) {
 	simulated(t, func(t *testing.T) {
 		w := newSecured(t)
 		var ends time.Time // of the first certificates
@@ -475,8 +475,8 @@ func TestPolicy(t *testing.T) {
 	})
 }
 
-// TestCallsOfOneName: commands that show the same certificate, many at once, do not shut each other out.
-func TestCallsOfOneName(t *testing.T) {
+// TestOneCertificateMayHaveManyConnections: commands that show the same certificate, many at once, do not shut each other out.
+func TestOneCertificateMayHaveManyConnections(t *testing.T) {
 	t.Parallel()
 	w := newSecured(t)
 	w.listen(t, "node2", echo, unicast.Config{})
@@ -490,9 +490,9 @@ func TestCallsOfOneName(t *testing.T) {
 	}
 }
 
-// TestForbiddenMeanwhile: a message that was handled before its connection broke, and is not allowed any more
+// TestForbiddenRetryHasUnknownOutcome: a message that was handled before its connection broke, and is not allowed any more
 // when it comes again, is not said to be undelivered.
-func TestForbiddenMeanwhile(t *testing.T) {
+func TestForbiddenRetryHasUnknownOutcome(t *testing.T) {
 	simulated(t, func(t *testing.T) {
 		w := newSecured(t)
 		d := w.node(t, "node2")
@@ -511,8 +511,8 @@ func TestForbiddenMeanwhile(t *testing.T) {
 	})
 }
 
-// TestPlainIsOnPurpose: programs that are not nodes need a plain endpoint, and are nobody.
-func TestPlainIsOnPurpose(t *testing.T) {
+// TestPlainEndpointIsOptInAndAnonymous: programs that are not nodes need a plain endpoint, and are nobody.
+func TestPlainEndpointIsOptInAndAnonymous(t *testing.T) {
 	t.Parallel()
 	w := newSecured(t)
 	w.listen(t, "node1", whoami, unicast.Config{})
@@ -605,7 +605,7 @@ func TestReloads(t *testing.T) {
 	})
 }
 
-func TestNearTopicsRespectThePolicy(t *testing.T) {
+func TestTopicSuggestionsRespectThePolicy(t *testing.T) {
 	w := newSecured(t)
 	mux := unicast.NewMux()
 	mux.Route("orders.new", echo)

@@ -13,7 +13,7 @@ import (
 	"github.com/parley-mesh/parley/unicast"
 )
 
-func TestFullReceiverNamesItsLimit(t *testing.T) {
+func TestFullReceiverReportsItsLimit(t *testing.T) {
 	for name, row := range map[string]struct {
 		newCluster func(testing.TB) *parleytest.Cluster
 		roundTrip  time.Duration

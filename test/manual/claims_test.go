@@ -18,7 +18,7 @@ var deliveryClaims = map[string][4]string{
 		"outbox.TestKill outbox.TestReceiverJoinsLater examples.TestExactlyOnce",
 	},
 	"connections break": {
-		"unicast.TestPushesGoOnOnTheNextConnection unicast.TestPushesSurviveBreaks test/sim/leaves.TestReceiverCountsMissingPushes",
+		"unicast.TestUnwrittenPushesContinueOnNextConnection unicast.TestPushesSurviveBreaks test/sim/leaves.TestReceiverCountsMissingPushes",
 		"unicast.TestConnectionLostMidRequest test/faults/processes.TestResets test/faults/processes.TestLoss",
 		"test/faults/chaos.TestStreams",
 		"outbox.TestLostAnswers",
@@ -30,13 +30,13 @@ var deliveryClaims = map[string][4]string{
 		"cmd/parley.TestOutboxOutlivesItsNodes",
 	},
 	"the receiver restarts": {
-		"unicast.TestPushesThatCannotGoOn",
+		"unicast.TestUndeliverablePushesAreCountedAsLost",
 		"unicast.TestNodeIsAwaited test/faults/processes.TestRollingRestart",
 		"unicast.TestStreamsAndShutdown unicast.TestStreamsOfARestartedNodeAreLost",
 		"outbox.TestReceiverJoinsLater cmd/parley.TestOutboxWaitsForListeners",
 	},
 	"the receiver is killed while handling": {
-		"unicast.TestPushesThatCannotGoOn",
+		"unicast.TestUndeliverablePushesAreCountedAsLost",
 		"unicast.TestEarlierStartMayHaveHandledIt test/faults/processes.TestKill",
 		"unicast.TestStreamsOfARestartedNodeAreLost unicast.TestStreamEndsWhenPeerIsKilled cmd/parley.TestCopy",
 		"outbox.TestKill cmd/parley.TestOutboxListener",
@@ -55,12 +55,12 @@ var deliveryClaims = map[string][4]string{
 	},
 	"only these two nodes cannot reach each other": {
 		noPromise,
-		"test/faults/netns.TestOneWayFirewall unicast.TestRelayOfWhatWasUnderWay",
+		"test/faults/netns.TestOneWayFirewall unicast.TestCallInProgressFailsOverToRelay",
 		"unicast.TestStreamThroughRelay",
 		"test/faults/netns.TestOutboxThroughAThirdNode",
 	},
 	"the receiver is slow": {
-		"unicast.TestPushesToASlowNodeAreBoundedAndDisturbNobody",
+		"unicast.TestPushesToSlowNodeAreBoundedAndBlockNothingElse",
 		"unicast.TestRequestsInFlightAreBounded unicast.TestWaitingCallsLeaveRoomForOtherTopics test/faults/processes.TestSlowReceiver test/scenarios.TestShedCallsAreReported",
 		"unicast.TestStreamBackPressure",
 		"outbox.TestPutRefuses outbox.TestReceiversDoNotWaitForEachOther",
@@ -96,8 +96,8 @@ var deliveryClaims = map[string][4]string{
 		"outbox.TestPoison",
 	},
 	"the timeout expires": {
-		"unicast.TestPushesToASlowNodeAreBoundedAndDisturbNobody",
-		"unicast.TestGivenUpOnTheWay unicast.TestDeadlineTravels unicast.TestCancelReachesTheHandler unicast.TestTTL",
+		"unicast.TestPushesToSlowNodeAreBoundedAndBlockNothingElse",
+		"unicast.TestGivenUpOnTheWay unicast.TestDeadlineReachesHandler unicast.TestCancelReachesTheHandler unicast.TestTTL",
 		"unicast.TestStreamBackPressure",
 		"outbox.TestExpiry outbox.TestClock outbox.TestExpiredUnknown",
 	},
@@ -125,7 +125,7 @@ var deliveryClaims = map[string][4]string{
 var securityClaims = map[string][]string{
 	"Loopback": {
 		"cmd/parley.TestPorts", "cmd/parley.TestBadIdentities", "cmd/parley.TestInsecureIsLoud",
-		"unicast.TestWithAndWithout",
+		"unicast.TestNodeWithoutCertificateCannotCallSecuredNode",
 	},
 	"TLS": {
 		"identity.TestNamesAreProven", "cluster.TestOnlyNodesWithCertificatesJoin",
@@ -149,7 +149,7 @@ var securityClaims = map[string][]string{
 	"An old gossip key": {"cmd/parley.TestGossipKeys"},
 	"On the network path": {
 		"identity.TestNamesAreProven", "cluster.TestPacketEncryption", "cluster.TestGossipKeyBlocksForgedPackets",
-		"unicast.TestWrongNode", "cluster.TestForgedAliveMessagesAreRejected", "test/attack.TestReplay",
+		"unicast.TestImpostorAtNodeAddressGetsNoMessage", "cluster.TestForgedAliveMessagesAreRejected", "test/attack.TestReplay",
 		"broadcast.TestKeptGossip",
 	},
 	"With access to the ports": {
@@ -166,7 +166,7 @@ var securityClaims = map[string][]string{
 		"broadcast.TestForgedGossip", "cmd/parley.TestGossipKeys",
 	},
 	"Impersonation": {
-		"unicast.TestClaimedName", "unicast.TestNumbersOfOthers", "unicast.TestStreamIDsOfOthers",
+		"unicast.TestForgedSenderNameIsRejected", "unicast.TestMessageIDOfAnotherNodeGivesNoAccess", "unicast.TestStreamIDsOfOthers",
 		"broadcast.TestForgedGossip", "sp.TestNamesAreProven",
 	},
 	"Groups": {"test/scenarios.TestGroupPolicy"},
@@ -177,8 +177,8 @@ var securityClaims = map[string][]string{
 		"outbox.TestForbiddenSender",
 	},
 	"Relays": {
-		"unicast.TestRelayOffAsksNobodyAndTakesWhatComes", "test/sim/paths.TestRelayOffLeavesOnlyDirectWays",
-		"unicast.TestNoRelayHelps", "unicast.TestSplicedRelay", "cluster.TestSplicesOfOneNameAreLimited",
+		"unicast.TestRelayOffUsesNoRelayButAcceptsRelayedMessages", "test/sim/paths.TestRelayOffLeavesOnlyDirectWays",
+		"unicast.TestCallFailsWhenNoRelayReachesNode", "unicast.TestSplicedRelay", "cluster.TestSplicesOfOneNameAreLimited",
 	},
 	"Malformed input": {
 		"test/attack.TestMember", "test/attack.TestEndpointOfAThirdParty", "test/attack.TestMemberAtABystander",
@@ -327,7 +327,7 @@ var securityClaims = map[string][]string{
 		"cmd/parley.TestListenersKnowWhatIsProven", "cmd/parley.TestKeys",
 	},
 	"Plain SP programs": {
-		"unicast.TestPlainIsOnPurpose", "unicast.TestPlainRoutes",
+		"unicast.TestPlainEndpointIsOptInAndAnonymous", "unicast.TestPlainRoutes",
 	},
 	"Programs behind ports": {noPromise},
 	"Gateway traffic":       {noPromise},
