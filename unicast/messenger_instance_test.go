@@ -14,12 +14,12 @@ func TestSecondListenCannotTakeOverEndpoints(t *testing.T) {
 	first := listen(t, dir, named("first"), unicast.Config{})
 	if second, err := unicast.Listen(dir, echo, unicast.Config{}); err == nil {
 		second.Close()
-		t.Fatal("a second Messenger took the endpoints")
+		t.Fatal("a second Listen with a handler succeeded")
 	}
 	listen(t, dir, nil, unicast.Config{}).Close()
 	m := w.listen(t, "node1", nil, unicast.Config{})
 	if reply, err := m.Request(within(t), "node2", "", nil); string(reply) != "first" {
-		t.Errorf("%q, %v", reply, err)
+		t.Errorf("got %q, %v; want first", reply, err)
 	}
 	first.Close()
 	listen(t, dir, echo, unicast.Config{})
@@ -59,11 +59,11 @@ func TestRetryAfterManyCallsToOthers(t *testing.T) {
 		m.Ping(t.Context(), "node1")
 	}
 	if next := send("node2"); next.Seq() != first.Seq()+1 || other == first || other == next {
-		t.Errorf("ids %v and %v for one node, %v for the other", first, next, other)
+		t.Errorf("got IDs %v and %v for one node and %v for the other, want consecutive IDs per node and all distinct", first, next, other)
 	}
 	again := codec.Envelope{Kind: codec.KindSend, ID: first, From: "node1", To: "node2", Extras: codec.Extras{Resent: true}}
 	if s := rawRequest(t, w.url("node2", unicast.ServiceRep), &again).Status; s != codec.StatusOK || len(came) > 0 {
-		t.Errorf("the retry: %v, handled %d more times", s, len(came))
+		t.Errorf("the retry got status %v and was handled %d more times, want StatusOK and 0", s, len(came))
 	}
 }
 
@@ -83,7 +83,7 @@ func TestUndeliveredAttemptGetsANewID(t *testing.T) {
 		t.Fatal(err)
 	}
 	if first, second := <-ids, <-ids; second.Seq() <= first.Seq() {
-		t.Errorf("ids %v, then %v", first, second)
+		t.Errorf("got IDs %v and then %v, want a higher second one", first, second)
 	}
 }
 
@@ -102,7 +102,7 @@ func TestDuplicateForEarlierMessengerIsNotHandled(t *testing.T) {
 			env.Extras = codec.Extras{Resent: true, Age: 10 * time.Millisecond}
 		}
 		if h.of("") != 1 {
-			t.Errorf("handled %d times", h.of(""))
+			t.Errorf("handled %d times, want 1", h.of(""))
 		}
 	})
 }

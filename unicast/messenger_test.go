@@ -31,7 +31,7 @@ func TestSendRequestPushPing(t *testing.T) {
 		t.Helper()
 		msg := testwait.Receive(t, "message", got)
 		if msg.Kind != kind || msg.From != "node1" || msg.Topic != "greet" || string(msg.Body) != body {
-			t.Errorf("the handler got %v %q from %q on %q", msg.Kind, msg.Body, msg.From, msg.Topic)
+			t.Errorf("the handler got %v %q from %q on %q, want %v %q from node1 on greet", msg.Kind, msg.Body, msg.From, msg.Topic, kind, body)
 		}
 	}
 	if err := m.Send(ctx, "node2", "greet", []byte("hello")); err != nil {
@@ -40,7 +40,7 @@ func TestSendRequestPushPing(t *testing.T) {
 	check(codec.KindSend, "hello")
 	reply, err := m.Request(ctx, "node2", "greet", []byte("hello"))
 	if err != nil || string(reply) != "re: hello" {
-		t.Fatalf("reply %q, %v", reply, err)
+		t.Fatalf("got reply %q, %v; want re: hello", reply, err)
 	}
 	check(codec.KindRequest, "hello")
 	if err := m.Push(ctx, "node2", "greet", []byte("hello")); err != nil {
@@ -48,14 +48,14 @@ func TestSendRequestPushPing(t *testing.T) {
 	}
 	check(codec.KindPush, "hello")
 	if rtt, err := m.Ping(ctx, "node2"); err != nil || rtt <= 0 {
-		t.Errorf("ping: %v, %v", rtt, err)
+		t.Errorf("Ping = %v, %v; want a positive round trip", rtt, err)
 	}
 	if len(got) != 0 {
 		t.Error("the handler saw the ping")
 	}
 	s := m.Stats()
 	if s.Send.OK != 1 || s.Request.OK != 1 || s.Push.OK != 1 || s.Ping.OK != 1 || s.Connections != 2 || s.Dials != 2 {
-		t.Errorf("stats: %+v", s)
+		t.Errorf("got stats %+v, want one OK of each kind and 2 connections", s)
 	}
 }
 
@@ -70,7 +70,7 @@ func TestBodiesOfAnySizeAreEchoed(t *testing.T) {
 		for _, node := range []string{"node2", "node1"} {
 			reply, err := m.Request(within(t), node, "", body)
 			if err != nil || !bytes.Equal(reply, body) {
-				t.Errorf("%s body to %s: %d bytes came back of %d, %v", name, node, len(reply), len(body), err)
+				t.Errorf("%s body to %s: got %d bytes back, want %d; error: %v", name, node, len(reply), len(body), err)
 			}
 		}
 	}
@@ -108,11 +108,11 @@ func TestDeadlineReachesHandler(t *testing.T) {
 			err := m.Send(ctx, node, "wait", nil)
 			cancel()
 			if !errors.Is(err, context.DeadlineExceeded) {
-				t.Errorf("send past the deadline: %v", err)
+				t.Errorf("Send past the deadline: got %v, want context.DeadlineExceeded", err)
 			}
 			testwait.Receive(t, "deadline", deadlines)
 		}
-		testwait.For(t, "handlers end with the deadline", func() bool { return m.Stats().Handling == 0 })
+		testwait.For(t, "the handlers return at the deadline", func() bool { return m.Stats().Handling == 0 })
 	})
 }
 
@@ -151,7 +151,7 @@ func TestPushesToSlowNodeAreBoundedAndBlockNothingElse(t *testing.T) {
 		body := make([]byte, 16<<10)
 		fill(t, m, "slow", len(body))
 		if s := m.Stats(); s.PushesQueuedBytes > 128<<10 {
-			t.Errorf("%d bytes are queued, over the bound", s.PushesQueuedBytes)
+			t.Errorf("%d bytes are queued, want at most 128 KiB", s.PushesQueuedBytes)
 		}
 		if err := m.Push(within(t), "other", "x", body); err != nil {
 			t.Errorf("push to another node: %v", err)
@@ -202,14 +202,14 @@ func TestReservedTopics(t *testing.T) {
 	for _, node := range []string{"node2", "node1"} {
 		most := 1<<20 + 1<<10 + codec.HeadersOverhead
 		if err := m.SendReserved(ctx, node, "$sys", make([]byte, most)); err != nil || size.Load() != int64(most) {
-			t.Errorf("to %s: %v, %d bytes arrived", node, err, size.Load())
+			t.Errorf("to %s: got %v with %d bytes delivered, want nil and %d", node, err, size.Load(), most)
 		}
 		_, err := errors.AsType[*codec.LimitError](m.SendReserved(ctx, node, "$sys", make([]byte, most+1)))
 		if !err {
-			t.Error("a larger body was sent")
+			t.Error("an oversized body did not fail with a LimitError")
 		}
 		if reply, err := m.RequestReserved(ctx, node, "$answers", []byte("so")); err != nil || string(reply) != "me: so" {
-			t.Errorf("to %s: the reply is %q, %v", node, reply, err)
+			t.Errorf("to %s: got reply %q, %v; want me: so", node, reply, err)
 		}
 		_, reqErr := m.RequestReserved(ctx, node, "answers", nil)
 		wantFailure(t, reqErr, unicast.NotDelivered)
@@ -259,18 +259,18 @@ func TestListenFailsCleanly(t *testing.T) {
 		m, err := unicast.Listen(w.node("node1"), echo, cfg)
 		if err == nil {
 			m.Close()
-			t.Errorf("%s: Listen took it", what)
+			t.Errorf("%s: Listen succeeded, want an error", what)
 		}
 		if len(w.nodes["node1"].services) != 0 {
 			t.Errorf("%s: something is still advertised", what)
 		}
 	}
 	if _, err := unicast.Listen(noAdverts{w.node("node1")}, echo, unicast.Config{Logger: silent}); !errors.Is(err, errNoService) {
-		t.Errorf("Advertise failed, and Listen says %v", err)
+		t.Errorf("Listen with a failing Advertise: got %v, want errNoService", err)
 	}
 	m := w.listen(t, "node1", echo, unicast.Config{})
 	if url := w.url("node1", unicast.ServiceRep); !strings.HasPrefix(url, "tcp://127.0.0.1:") {
-		t.Errorf("advertised at %q", url)
+		t.Errorf("advertised at %q, want a tcp URL on 127.0.0.1", url)
 	}
 	m.Close()
 	if len(w.nodes["node1"].services) != 0 {

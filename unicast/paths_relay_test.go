@@ -70,49 +70,49 @@ func TestRelay(t *testing.T) {
 		c.CutLink("node1", "node2")
 		via := "?"
 		if err := m.Send(within(t), "node2", "", nil, unicast.ReportVia(&via)); err != nil || via != "node3" {
-			t.Errorf("send: %v, via %q", err, via)
+			t.Errorf("Send: got %v via %q, want nil via node3", err, via)
 		}
 		testwait.Receive(t, "it arrives", came)
 		via = "?"
 		if _, err := m.Ping(within(t), "node2", unicast.ReportVia(&via)); err != nil || via != "node3" {
-			t.Errorf("ping: %v, via %q", err, via)
+			t.Errorf("Ping: got %v via %q, want nil via node3", err, via)
 		}
 		big := bytes.Repeat([]byte("x"), 1<<20)
 		for _, body := range [][]byte{nil, []byte("hello"), big} {
 			via = "?"
 			reply, err := m.Request(within(t), "node2", "orders", body, unicast.ReportVia(&via))
 			if err != nil || !bytes.Equal(reply, body) || via != "node3" {
-				t.Errorf("%d bytes: %d bytes, %v, via %q", len(body), len(reply), err, via)
+				t.Errorf("request of %d bytes: got %d bytes, %v via %q; want an echo via node3", len(body), len(reply), err, via)
 			}
 			got := testwait.Receive(t, "it arrives", came)
 			if got.From != "node1" || got.Via != "node3" || got.Topic != "orders" || got.Kind != codec.KindRequest || got.Remote == nil || got.Proven != signed {
-				t.Errorf("%+v", got)
+				t.Errorf("got message %+v, want a request on orders from node1 via node3", got)
 			}
 		}
 		if err := m.Send(within(t), "node2", "", nil, unicast.Accepted, unicast.Key("k"), unicast.TTL(time.Hour)); err != nil {
 			t.Error(err)
 		}
 		if got := testwait.Receive(t, "it arrives", came); got.Expires.IsZero() || got.Via != "node3" || got.Topic != "" {
-			t.Errorf("%+v", got)
+			t.Errorf("got message %+v, want one via node3 with an expiry", got)
 		}
 		e := wantFailure(t, m.Send(within(t), "node2", "fail", nil), unicast.Handled)
 		if remote, ok := errors.AsType[*unicast.RemoteError](e); !ok || remote.Text != "out of paper" || !strings.Contains(e.Error(), "via node3") {
-			t.Errorf("error is %v", e)
+			t.Errorf("got %v, want the handler's RemoteError and a mention of node3", e)
 		}
 		if s := m.Stats().Relay; s.Sent != 7 || s.Arrived+s.PassedOn+s.Refused != 0 {
-			t.Errorf("here: %+v", s)
+			t.Errorf("sender: got %+v, want only Sent 7", s)
 		}
 		if s := third.Stats().Relay; s.PassedOn == 0 || s.Sent+s.Arrived+s.Refused != 0 {
-			t.Errorf("in between: %+v", s)
+			t.Errorf("relay: got %+v, want only PassedOn", s)
 		}
 		if s := there.Stats(); s.Relay.Arrived != 7 || s.Send.Received != 3 || s.Ping.Received == 0 {
-			t.Errorf("there: %+v", s)
+			t.Errorf("receiver: got %+v, want 7 relayed arrivals, including 3 sends and a ping", s)
 		}
 
 		c.Heal()
 		time.Sleep(5 * time.Second)
 		if via := relayTo(t, m, "node2"); via != "" {
-			t.Errorf("still via %s", via)
+			t.Errorf("still relayed via %s after the repair", via)
 		}
 	})
 }
@@ -129,10 +129,10 @@ func TestCallInProgressFailsOverToRelay(t *testing.T) {
 		c.CutLink("node1", "node2")
 		close(h.let)
 		if err := testwait.Receive(t, "the reply", result); err != nil || via != "node3" {
-			t.Errorf("%v, via %q", err, via)
+			t.Errorf("got %v via %q, want nil via node3", err, via)
 		}
 		if n := len(h.arrived); n != 0 {
-			t.Errorf("it was handled %d times more", n)
+			t.Errorf("the message was handled %d more times, want 0", n)
 		}
 	})
 }
@@ -153,11 +153,11 @@ func TestRelayIsLost(t *testing.T) {
 				}
 				c.Kill("node3")
 				close(h.let)
-				err := testwait.Receive(t, "the call ends", result)
+				err := testwait.Receive(t, "the call returns", result)
 				if !replaced {
 					wantFailure(t, err, unicast.Unknown)
 				} else if err != nil || len(h.arrived) != 0 {
-					t.Errorf("%v, and it was handled %d times more", err, len(h.arrived))
+					t.Errorf("got %v with %d repeated handler calls, want nil and 0", err, len(h.arrived))
 				}
 			})
 		})
@@ -173,16 +173,16 @@ func TestCallFailsWhenNoRelayReachesNode(t *testing.T) {
 		c.CutLink("node3", "node2")
 		_, err := m.Ping(within(t), "node2")
 		if e := wantFailure(t, err, unicast.NotDelivered); !strings.Contains(e.Error(), "via ") {
-			t.Errorf("the error names no relay: %v", e)
+			t.Errorf("the error mentions no relay: %v", e)
 		}
 		wantFailure(t, m.Send(t.Context(), "node2", "", nil), unicast.NotDelivered, context.DeadlineExceeded)
 		for _, third := range []*unicast.Messenger{blind, off} {
 			if s := third.Stats().Relay; s.Refused == 0 || s.Sent+s.PassedOn > 0 {
-				t.Errorf("in between: %+v", s)
+				t.Errorf("relay: got %+v, want only refusals", s)
 			}
 		}
 		if s := there.Stats(); s.Send.Received > 0 {
-			t.Errorf("there: %+v", s.Send)
+			t.Errorf("receiver: got %+v, want nothing received", s.Send)
 		}
 	})
 }
@@ -204,10 +204,10 @@ func TestRelayOffUsesNoRelayButAcceptsRelayedMessages(t *testing.T) {
 		begun := time.Now()
 		wantFailure(t, off.Push(t.Context(), "node1", "", nil), unicast.NotDelivered)
 		if took := time.Since(begun); took > 2*time.Second || len(off.Relays("node1")) > 0 {
-			t.Errorf("the push failed after %v; relays: %v", took, off.Relays("node1"))
+			t.Errorf("the push failed after %v with relays %v, want within 2s and no relays", took, off.Relays("node1"))
 		}
 		if relayTo(t, m, "off") == "" {
-			t.Error("it went directly")
+			t.Error("the message went directly, want a relay")
 		}
 	})
 }
@@ -269,19 +269,19 @@ func TestSplicedRelay(t *testing.T) {
 		for range 5 {
 			got := testwait.Receive(t, "a message", came)
 			if got.Headers != h || !bytes.Equal(got.Body, body) || got.Topic != "stream" && (got.Via != "node3" || got.Proven != proven) {
-				t.Errorf("%s: via %q, proven %v, %v", got.Topic, got.Via, got.Proven, got.Headers)
+				t.Errorf("%s: got via %q, proven %v, headers %v; want node3, %v and %v with the body intact", got.Topic, got.Via, got.Proven, got.Headers, proven, h)
 			}
 		}
 		wantFailure(t, m.Send(abandoned, "node2", "slow", nil), unicast.Unknown, context.Canceled)
-		if err := testwait.Receive(t, "the handler ends", ended); err != context.Canceled {
-			t.Errorf("the handler ended with %v", err)
+		if err := testwait.Receive(t, "the handler returns", ended); err != context.Canceled {
+			t.Errorf("the handler's context failed with %v, want context.Canceled", err)
 		}
 		c.Stop("node3")
 		if s := relay.Stats().Relay; s.PassedOn < 4 { // calls, large calls, frames, pushes
-			t.Errorf("%+v", s)
+			t.Errorf("got relay stats %+v, want PassedOn at least 4", s)
 		}
 		if readable := bytes.Contains(wire.seen, []byte("a secret")); readable == proven || len(wire.seen) < 5*len(body) {
-			t.Errorf("the relay forwarded %d bytes, readable: %v", len(wire.seen), readable)
+			t.Errorf("the relay forwarded %d bytes, readable %v; want all five bodies, readable only without certificates", len(wire.seen), readable)
 		}
 	})
 }
@@ -338,12 +338,12 @@ func TestStalledHandshakeLeadsToARelay(t *testing.T) {
 			relayTo(t, m, "node2")
 		}
 		if s := m.Stats(); s.DialFailures != 1 {
-			t.Errorf("%d dials have failed", s.DialFailures)
+			t.Errorf("got %d failed dials, want 1", s.DialFailures)
 		}
 		hole.on.Store(false)
 		for begun := time.Now(); relayTo(t, m, "node2") != ""; time.Sleep(time.Second) {
 			if time.Since(begun) > time.Minute {
-				t.Fatal("it keeps the relay")
+				t.Fatal("still relayed a minute after the repair")
 			}
 		}
 	})
@@ -366,7 +366,7 @@ func TestPushesLeaveTheRelayInOrder(t *testing.T) {
 		for i := range n {
 			got := testwait.Receive(t, "a push", came)
 			if string(got.Body) != fmt.Sprint(i) || i < 100 && got.Via != "node3" || i == n-1 && got.Via != "" {
-				t.Fatalf("push %d is %s, via %q", i, got.Body, got.Via)
+				t.Fatalf("push %d: got body %s via %q, want them in order, first via node3 and finally direct", i, got.Body, got.Via)
 			}
 		}
 	})
@@ -393,7 +393,7 @@ func TestPushesLeaveASilentRelay(t *testing.T) {
 		time.Sleep(6 * time.Second)
 		push(t, m, "", "")
 		if got := testwait.Receive(t, "the second push", came); got.Via != "node4" {
-			t.Errorf("via %q", got.Via)
+			t.Errorf("got via %q, want node4", got.Via)
 		}
 	})
 }
@@ -404,7 +404,7 @@ func TestRoundTripExcludesWaitForDirectDial(t *testing.T) {
 		c.CutLink("node1", "node2")
 		relayTo(t, m, "node2")
 		if trip := m.RoundTrip("node2"); trip == 0 || trip > 20*time.Millisecond {
-			t.Errorf("the round trip is %v", trip)
+			t.Errorf("got round trip %v, want up to 20ms", trip)
 		}
 	})
 }
@@ -413,7 +413,7 @@ func TestDialThroughANamedRelay(t *testing.T) {
 	inCluster(t, func(t *testing.T, c *parleytest.Cluster) {
 		m, _, _ := triangle(c, echo)
 		if relays := m.Relays("node2"); !slices.Equal(relays, []string{"node3"}) {
-			t.Errorf("the relays are %v", relays)
+			t.Errorf("got relays %v, want [node3]", relays)
 		}
 		instance := c.Node("node2").Cluster.Instance()
 		conn, err := m.DialThrough(t.Context(), "node3", "node2", instance)
@@ -422,10 +422,10 @@ func TestDialThroughANamedRelay(t *testing.T) {
 		}
 		defer conn.Close()
 		if at := conn.RemoteAddr().String(); at != c.Node("node3").Addr() {
-			t.Errorf("it has dialed %s", at)
+			t.Errorf("connected to %s, want node3's address", at)
 		}
 		if _, err := m.DialThrough(t.Context(), "node3", "node2", instance+1); err == nil {
-			t.Error("it has reached another instance")
+			t.Error("DialThrough succeeded for the wrong instance")
 		}
 	})
 }
@@ -442,7 +442,7 @@ func TestEarlierReleaseIsRefusedAsARelay(t *testing.T) {
 			t.Helper()
 			r, err := codec.ParseReply(frame, codec.MaxBody)
 			if err != nil || r.ID != env.ID || r.Status != codec.StatusHandlerError || !strings.Contains(r.Text, "upgrade") {
-				t.Errorf("%+v, %v", r, err)
+				t.Errorf("got reply %+v, %v; want a handler error that suggests an upgrade", r, err)
 			}
 		}
 
@@ -463,7 +463,7 @@ func TestEarlierReleaseIsRefusedAsARelay(t *testing.T) {
 		frame, _ = io.ReadAll(tunnel)
 		wantRefusal(frame[2:])
 		if s := third.Stats().Relay; s.Refused != 2 {
-			t.Errorf("%+v", s)
+			t.Errorf("got relay stats %+v, want Refused 2", s)
 		}
 	})
 }

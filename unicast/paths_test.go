@@ -32,7 +32,7 @@ func wantRoute(t *testing.T, m *unicast.Messenger, node, want string) {
 		fmt.Fprintf(&steps, "%s %s; ", step, detail)
 	}))
 	if err != nil || !strings.Contains(steps.String(), want) {
-		t.Errorf("to %s: %s%v; want %q", node, &steps, err, want)
+		t.Errorf("to %s: got trace %serror %v; want %q", node, &steps, err, want)
 	}
 }
 
@@ -47,7 +47,7 @@ func TestTraceReportsRoute(t *testing.T) {
 		wantRoute(t, m, "node2", "way punched, ")
 		wantRoute(t, m, "walled", "relay home;")
 		if via := relayTo(t, m, "walled"); via != "" || m.Stats().Relay.Sent > 0 {
-			t.Errorf("the home counts as a relay: %q, %+v", via, m.Stats().Relay)
+			t.Errorf("got via %q and stats %+v, want the home not counted as a relay", via, m.Stats().Relay)
 		}
 	})
 }
@@ -71,11 +71,11 @@ func TestPushesLeaveTheHomeInOrder(t *testing.T) {
 		}
 		for i := range n {
 			if got := testwait.Receive(t, "a push", came); string(got.Body) != fmt.Sprint(i) {
-				t.Fatalf("push %d is %s", i, got.Body)
+				t.Fatalf("push %d has the body %s, want its number", i, got.Body)
 			}
 		}
 		if copied := c.Node("home").Cluster.Stats().Leaves.Spliced; copied > 0 {
-			t.Errorf("the home still copies %d connections", copied)
+			t.Errorf("the home still relays %d connections", copied)
 		}
 	})
 }
@@ -111,7 +111,7 @@ func TestStreamBetweenLeavesOutlastsTheirHome(t *testing.T) {
 			t.Fatal(err)
 		}
 		if count, err := s.Recv(within(t)); string(count) != "200" {
-			t.Errorf("%q, %v", count, err)
+			t.Errorf("got %q, %v; want 200", count, err)
 		}
 	})
 }
@@ -128,12 +128,12 @@ func TestPushesKeepBothLeavesAlive(t *testing.T) {
 			}
 		}
 		if sender, _ := c.Node("node2").Cluster.Member("node1"); sender.Status != cluster.Alive || there.Stats().Push.Received != 100 {
-			t.Errorf("the sender is %v; %+v", sender.Status, there.Stats().Push)
+			t.Errorf("the sender is %v with push stats %+v, want alive and 100 received", sender.Status, there.Stats().Push)
 		}
 		c.Kill("node1")
 		time.Sleep(10 * time.Second)
 		if sender, _ := c.Node("node2").Cluster.Member("node1"); sender.Status != cluster.Failed {
-			t.Errorf("after its crash the sender is %v", sender.Status)
+			t.Errorf("after its crash the sender is %v, want failed", sender.Status)
 		}
 	})
 }

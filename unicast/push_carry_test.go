@@ -55,9 +55,9 @@ func fillPushQueue(t *testing.T, w *world, topic func(i int) string) (m *unicast
 // are sent on, in their order, before later ones, and without waiting for these.
 func TestUnwrittenPushesContinueOnNextConnection(t *testing.T) {
 	for name, finish := range map[string]func(*testing.T, *unicast.Messenger){
-		"by itself":     func(*testing.T, *unicast.Messenger) {},
+		"automatically": func(*testing.T, *unicast.Messenger) {},
 		"before others": func(t *testing.T, m *unicast.Messenger) { mustPush(t, m, "last") },
-		"before the end": func(t *testing.T, m *unicast.Messenger) {
+		"before shutdown": func(t *testing.T, m *unicast.Messenger) {
 			if err := m.Shutdown(within(t)); err != nil {
 				t.Error(err)
 			}
@@ -76,24 +76,24 @@ func TestUnwrittenPushesContinueOnNextConnection(t *testing.T) {
 			// What was written when the connection broke, nobody got.
 			first, _ := strconv.Atoi(testwait.Receive(t, "a push", came))
 			if n := accepted - first; n < queued-1 || n > queued+1 {
-				t.Errorf("the first that came was %d of %d, %d had not been written", first, accepted, queued)
+				t.Errorf("the first push to arrive was %d of %d, want the first of the %d unwritten ones", first, accepted, queued)
 			}
 			for i := first + 1; i < accepted; i++ {
 				if topic := testwait.Receive(t, "another push", came); topic != strconv.Itoa(i) {
-					t.Fatalf("push %d came as %s", i, topic)
+					t.Fatalf("want push %d, got %s", i, topic)
 				}
 			}
 			if name == "before others" {
 				if topic := testwait.Receive(t, "the last push", came); topic != "last" {
-					t.Errorf("%s came last", topic)
+					t.Errorf("got %s as the last push, want last", topic)
 				}
 			}
 			s := m.Stats()
 			if s.PushesLost != (unicast.LostPushes{}) || s.Push.OK < uint64(accepted) {
-				t.Errorf("stats: %+v", s)
+				t.Errorf("got stats %+v, want no lost pushes", s)
 			}
 			if there.Stats().Push.Duplicates != 0 || len(came) != 0 {
-				t.Errorf("%d more came", len(came))
+				t.Errorf("got duplicates or %d extra pushes", len(came))
 			}
 			testwait.For(t, "none is queued any more", func() bool { return m.Stats().PushesQueued == 0 })
 		})
@@ -116,7 +116,7 @@ func TestUndeliverablePushesAreCountedAsLost(t *testing.T) {
 	}{
 		"no connection": {func(*world) {}, false},
 		"gone":          {func(w *world) { w.change("node2", func(p *place) { p.err = errLeft }) }, true},
-		"started anew": {func(w *world) {
+		"restarted": {func(w *world) {
 			w.change("node2", func(p *place) { p.instance += 100 })
 		}, true},
 	} {
@@ -136,7 +136,7 @@ func TestUndeliverablePushesAreCountedAsLost(t *testing.T) {
 				defer cancel()
 				wantFailure(t, m.Push(ctx, "node2", "", nil), unicast.NotDelivered)
 				if n := m.Stats().PushesQueued; n < queued-1 {
-					t.Errorf("%d of %d are still queued", n, queued)
+					t.Errorf("only %d of %d pushes are still queued", n, queued)
 				}
 			}
 			row.during(w)
@@ -148,13 +148,13 @@ func TestUndeliverablePushesAreCountedAsLost(t *testing.T) {
 			}
 			if sum := s.PushesLost.ConnectionLost + s.PushesLost.NodeGone + s.PushesLost.Closed; lost != sum ||
 				int(lost) < queued/2 || s.PushesQueued != 0 { // the system took some meanwhile
-				t.Errorf("of %d: %+v", queued, s)
+				t.Errorf("with %d queued: got stats %+v, want most lost for one reason and none queued", queued, s)
 			}
 			if of := peerOf(m, "node2"); of.PushesLost != s.PushesLost || of.Connections != 0 {
-				t.Errorf("of a node that is not connected any more: %+v, lost %+v", of, s.PushesLost)
+				t.Errorf("got peer stats %+v, want no connection and the losses %+v", of, s.PushesLost)
 			}
 			if err := m.Shutdown(within(t)); err != nil {
-				t.Errorf("nothing was left or lost meanwhile: %v", err)
+				t.Errorf("Shutdown = %v, want nil because no push was queued or lost during it", err)
 			}
 		})
 	}
@@ -225,7 +225,7 @@ func TestPushesSurviveBreaks(t *testing.T) {
 	if err := m.Shutdown(within(t)); err != nil && !errors.Is(err, unicast.ErrPushesLost) {
 		t.Error(err)
 	}
-	testwait.For(t, "the last comes", func() bool {
+	testwait.For(t, "the last push arrives", func() bool {
 		mu.Lock()
 		defer mu.Unlock()
 		return times[n] == 1
@@ -234,7 +234,7 @@ func TestPushesSurviveBreaks(t *testing.T) {
 	defer mu.Unlock()
 	for i, times := range times {
 		if times > 1 {
-			t.Errorf("push %d came %d times", i, times)
+			t.Errorf("push %d arrived %d times", i, times)
 		}
 	}
 	if !slices.IsSorted(got) {
@@ -243,7 +243,7 @@ func TestPushesSurviveBreaks(t *testing.T) {
 	s := m.Stats()
 	t.Logf("%d of %d came over %d connections, lost %+v", len(times), n+1+probes, s.Dials, s.PushesLost)
 	if there.Stats().Push.Duplicates > 0 {
-		t.Error("something was sent twice")
+		t.Error("the receiver counted duplicates")
 	}
 }
 
@@ -281,16 +281,16 @@ func TestReplySurvivesConnectionLossDuringHandler(t *testing.T) {
 			if row.then != nil { // and that is known
 				wantFailure(t, err, unicast.NotDelivered, row.then)
 			} else if err != nil || string(reply) != "done" {
-				t.Errorf("%q, %v", reply, err)
+				t.Errorf("got %q, %v; want done", reply, err)
 			}
 			if n := calls.Load(); n != 1 {
-				t.Errorf("the handler was called %d times", n)
+				t.Errorf("the handler was called %d times, want 1", n)
 			}
 			if s := m.Stats().Request; s.Resent == 0 || s.Retried < s.Resent || s.Sent != 1 {
-				t.Errorf("stats: %+v", s)
+				t.Errorf("got sender stats %+v, want Sent 1 and some resends", s)
 			}
 			if s := there.Stats().Request; s.Forgotten != 0 {
-				t.Errorf("stats over there: %+v", s)
+				t.Errorf("got receiver stats %+v, want Forgotten 0", s)
 			}
 		})
 	}

@@ -17,22 +17,22 @@ func TestLossesAreBounded(t *testing.T) {
 		l.dropped(fmt.Sprint("invented", i), func(d *DroppedPushes) { d.Busy++ })
 	}
 	if got, want := l.sum(), (LostPushes{NodeGone: 2 * n, Closed: n, Bytes: 40 * n}); got != want {
-		t.Errorf("in all %+v, want %+v", got, want)
+		t.Errorf("got total %+v, want %+v", got, want)
 	}
 	peers := make(map[string]PeerStats)
 	l.addTo(peers)
 	if len(peers) > 4*lossyPeers {
-		t.Errorf("%d are remembered", len(peers))
+		t.Errorf("got %d remembered peers, want at most %d", len(peers), 4*lossyPeers)
 	}
 	if got, want := peers["always"].PushesLost, (LostPushes{Closed: n, Bytes: 10 * n}); got != want {
-		t.Errorf("of the one that is heard of all the time: %+v, want %+v", got, want)
+		t.Errorf("constantly active peer: got %+v, want %+v", got, want)
 	}
 	for i := n - lossyPeers + 1; i < n; i++ {
 		if s := peers[fmt.Sprint("gone", i)]; s.Node == "" || s.PushesLost != (LostPushes{NodeGone: 2, Bytes: 30}) {
-			t.Fatalf("of one of the last: %+v", s)
+			t.Fatalf("recent receiver: got %+v, want NodeGone 2 and 30 bytes", s)
 		}
 		if s := peers[fmt.Sprint("invented", i)]; s.PushesDropped != (DroppedPushes{Busy: 1}) {
-			t.Fatalf("of one of the last senders: %+v", s)
+			t.Fatalf("recent sender: got %+v, want Busy 1", s)
 		}
 	}
 }

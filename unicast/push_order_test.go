@@ -49,7 +49,7 @@ func wantTopics(t *testing.T, came <-chan string, seqs ...int) {
 	t.Helper()
 	for _, seq := range seqs {
 		if topic := testwait.Receive(t, "a push", came); topic != strconv.Itoa(seq) {
-			t.Fatalf("push %s came, want %d", topic, seq)
+			t.Fatalf("got push %s, want %d", topic, seq)
 		}
 	}
 }
@@ -75,7 +75,7 @@ func TestOvertakenPushesAreDropped(t *testing.T) {
 		newRawPusher(t, url).push(6)
 		testwait.For(t, "it is dropped", func() bool { return m.Stats().Push.Overtaken == 3 })
 		if s := m.Stats().Push; s.Handled != 6 || s.Received != 9 {
-			t.Errorf("stats: %+v", s)
+			t.Errorf("got stats %+v, want 6 handled and 9 received", s)
 		}
 	})
 }

@@ -25,7 +25,7 @@ func FuzzInboundConn(f *testing.F) {
 			d, _ := codec.ParseDefinition(first)
 			want, err := codec.ParseEnvelope(d.Envelope, codec.MaxBody)
 			if err != nil || d.Index != second[1] || env.From != want.From || env.Topic != want.Topic || protocol.IsReserved(env.Topic) || len(env.Body) > 8 {
-				t.Fatalf("%x after %x became %+v", second, first, env)
+				t.Fatalf("frame %x after %x parsed to %+v, which does not match the definition", second, first, env)
 			}
 		}
 	})

@@ -54,14 +54,14 @@ func TestShortFramesAreNegotiated(t *testing.T) {
 			for i := range n {
 				got := testwait.Receive(t, "a push", came)
 				if string(got.Body) != fmt.Sprintf("%04d", i) || got.Topic != topic(i) || got.From != "node1" || ids[got.ID] {
-					t.Fatalf("push %d is %+v", i, got)
+					t.Fatalf("push %d: got %+v, want its body and topic, from node1, with a new ID", i, got)
 				}
 				ids[got.ID] = true
 				_ = append(got.Body, "must not reach the next body"...)
 			}
 			out, in := m.Stats().Push, there.Stats()
 			if out.OK != n || out.BytesSent != 4*n || in.Push.Handled != n || in.Push.BytesReceived != 4*n || (in.PullListener.BytesIn < 30*n) != short {
-				t.Errorf("sent %+v\nreceived %+v in %d bytes", out, in.Push, in.PullListener.BytesIn)
+				t.Errorf("sent %+v\nreceived %+v in %d bytes\nwant all pushes handled, with short frames %v", out, in.Push, in.PullListener.BytesIn, short)
 			}
 		})
 	}
@@ -92,7 +92,7 @@ func TestFailedPushDoesNotAffectRestOfBatch(t *testing.T) {
 		time.Sleep(2 * time.Second)
 		s := there.Stats()
 		if p := s.Push; p.Handled != 6 || p.HandlerPanics != 2 || p.HandlerErrors != 1 || p.NoListener != 1 || p.Received != 10 || s.NotUnderstood != 2 || s.Handling != 0 {
-			t.Errorf("%+v, %d not understood, %d running", p, s.NotUnderstood, s.Handling)
+			t.Errorf("got %+v, %d not understood, %d running; want 10 received, 6 handled, 2 panics, 1 error, 1 without listener, 2 and 0", p, s.NotUnderstood, s.Handling)
 		}
 	})
 }
@@ -113,13 +113,13 @@ func TestShortFramesCountInFailingTopics(t *testing.T) {
 		push(t, m, "t", "fail", "fail", "fail")
 		time.Sleep(time.Second)
 		if got := there.Failing().Streaks(); len(got) != 1 || got[0].Failed != 3 {
-			t.Errorf("after three failures: %+v", got)
+			t.Errorf("after three failures: got %+v, want one streak of 3", got)
 		}
 
 		push(t, m, "t", "succeed")
 		time.Sleep(time.Second)
 		if got := there.Failing().Streaks(); len(got) != 0 {
-			t.Errorf("after a success: %+v", got)
+			t.Errorf("after a success: got %+v, want no streak", got)
 		}
 	})
 }
@@ -174,12 +174,12 @@ func TestCarriedPushIsNotOvertaken(t *testing.T) {
 			got := testwait.Receive(t, "a push", came)
 			i, _ := strconv.Atoi(strings.TrimSpace(string(got.Body)))
 			if i <= last || i > n-50 && i != last+1 || got.Topic != fmt.Sprint(i%3) || ids[got.ID] {
-				t.Fatalf("push %d of %d on topic %s follows %d", i, n, got.Topic, last)
+				t.Fatalf("got push %d of %d on topic %s after %d, want them in order with their topics and unique IDs", i, n, got.Topic, last)
 			}
 			last, ids[got.ID] = i, true
 		}
 		if s := there.Stats().Push; s.Overtaken+s.Duplicates > 0 {
-			t.Errorf("%+v", s)
+			t.Errorf("got %+v, want no overtaken or duplicate pushes", s)
 		}
 	})
 }
@@ -194,7 +194,7 @@ func TestBlockedLogDoesNotBlockCalls(t *testing.T) {
 		fill(t, m, "node2", 16<<10)
 		w.listen(t, "node2", echo, unicast.Config{}) // the queued pushes are lost, and logged
 		if err := errors.Join(m.Push(t.Context(), "node2", "", nil), m.Send(t.Context(), "node2", "", nil)); err != nil || m.Stats().PushesLost.NodeGone == 0 {
-			t.Error(err, m.Stats().PushesLost)
+			t.Errorf("got %v and losses %+v, want nil and some NodeGone", err, m.Stats().PushesLost)
 		}
 	})
 }
@@ -210,7 +210,7 @@ func TestRequestInto(t *testing.T) {
 				body := bytes.Repeat([]byte{byte(i)}, size)
 				var err error
 				if reply, err = m.RequestInto(within(t), node, "", body, reply[:4]); err != nil || string(reply) != "kept"+string(body) {
-					t.Fatalf("%d bytes from %s became %d: %v", size, node, len(reply), err)
+					t.Fatalf("sent %d bytes to %s: got %d bytes, %v; want the echo appended to the prefix", size, node, len(reply), err)
 				}
 			}
 		}
@@ -237,7 +237,7 @@ func TestFastPathCallsAreRetriedAndReported(t *testing.T) {
 			defer time.AfterFunc(time.Second, link.kill).Stop()
 			reply, err := m.Request(t.Context(), "node2", "t", []byte(body))
 			if err == nil && string(reply) != body {
-				t.Errorf("the reply is %q", reply)
+				t.Errorf("got reply %q, want %q", reply, body)
 			}
 			return err
 		}
@@ -248,10 +248,10 @@ func TestFastPathCallsAreRetriedAndReported(t *testing.T) {
 		begun := time.Now()
 		wantFailure(t, second("11s"), unicast.Unknown, context.DeadlineExceeded)
 		if took := time.Since(begun); took > 10100*time.Millisecond || handled.Load() != 6 {
-			t.Errorf("%d calls were handled; the last took %v", handled.Load(), took)
+			t.Errorf("%d calls were handled and the last took %v, want 6 and about 10s", handled.Load(), took)
 		}
 		if s := m.Stats(); s.Request.Sent != 3 || s.Request.Resent != 2 || s.InFlight != 0 {
-			t.Errorf("%+v", s.Request)
+			t.Errorf("got %+v, want Sent 3, Resent 2 and none in flight", s.Request)
 		}
 	})
 }
@@ -266,7 +266,7 @@ func TestShutdownHandlesUnreadPushes(t *testing.T) {
 		push(t, w.listen(t, "node1", nil, unicast.Config{}), "", slices.Repeat([]string{strings.Repeat("x", 8<<10)}, 50)...)
 		time.Sleep(time.Second)
 		if err := there.Shutdown(within(t)); err != nil || there.Stats().Push.Handled != 50 {
-			t.Errorf("%v after %d pushes", err, there.Stats().Push.Handled)
+			t.Errorf("Shutdown = %v after %d pushes, want nil after 50", err, there.Stats().Push.Handled)
 		}
 	})
 }

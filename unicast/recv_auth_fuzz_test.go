@@ -74,7 +74,7 @@ func FuzzProven(f *testing.F) {
 		})
 		for _, msg := range handled {
 			if !msg.Proven || msg.From != "x" {
-				t.Errorf("x sent %x, and the handler saw %+v", b, msg)
+				t.Errorf("x sent %x: the handler got %+v, want a proven message from x", b, msg)
 			}
 		}
 	})

@@ -67,7 +67,7 @@ func revoke(t testing.TB, id *identity.Identity, node string) {
 	t.Helper()
 	write(t, filepath.Join(id.Dir(), identity.FileRevoked), "node:"+node+"\n")
 	if changed, err := id.Reload(); !changed || err != nil {
-		t.Fatal(changed, err)
+		t.Fatalf("Reload = %v, %v; want true, nil", changed, err)
 	}
 }
 
@@ -115,17 +115,17 @@ func TestNamesAreProven(t *testing.T) {
 			ctx := within(t)
 			reply, err := m.Request(ctx, "node2", "x", nil)
 			if err != nil || string(reply) != want {
-				t.Errorf("node2 says %q, %v; want %q", reply, err, want)
+				t.Errorf("node2 replied %q, %v; want %q", reply, err, want)
 			}
 			if reply, err := m.Request(ctx, "node1", "x", nil); err != nil || string(reply) != "node1" {
-				t.Errorf("it says of itself %q, %v", reply, err)
+				t.Errorf("request to itself: got %q, %v; want node1", reply, err)
 			}
 			if err := errors.Join(m.Send(ctx, "node2", "x", nil, unicast.Accepted), m.Push(ctx, "node2", "x", nil)); err != nil {
 				t.Error(err)
 			}
 			for range 3 {
 				if msg := testwait.Receive(t, "a message", arrived); msg.Proven != proven || msg.From != "node1" || msg.Remote == nil {
-					t.Errorf("%+v", msg)
+					t.Errorf("got message %+v, want one from node1 with Proven %v", msg, proven)
 				}
 			}
 		}
@@ -169,7 +169,7 @@ func TestForgedSenderNameIsRejected(t *testing.T) {
 		}
 		reply, err := codec.ParseReply(answer, codec.MaxBody)
 		if err != nil || reply.Status != codec.StatusUnproven || !strings.Contains(reply.Text, "mallory") {
-			t.Errorf("%s: %+v, %v", topic, reply, err)
+			t.Errorf("%s: got %+v, %v; want StatusUnproven naming mallory", topic, reply, err)
 		}
 	}
 	if err := pull.Send(within(t), envelope(codec.KindPush, "node1", "x")); err != nil {
@@ -177,11 +177,11 @@ func TestForgedSenderNameIsRejected(t *testing.T) {
 	}
 	testwait.For(t, "the push is refused", func() bool { return there.Stats().Push.Unproven == 1 })
 	if s := there.Stats(); s.Request.Unproven != 3 || s.Ping.Unproven != 3 || handled.Load() != 0 {
-		t.Errorf("%+v, %+v, %d handled", s.Request, s.Ping, handled.Load())
+		t.Errorf("got requests %+v, pings %+v and %d handled; want 3 unproven each and none handled", s.Request, s.Ping, handled.Load())
 	}
 	for _, p := range there.Stats().Peers {
 		if p.PushesDropped.Unproven > 0 && p.Node != "mallory" {
-			t.Errorf("%s is said to have sent it", p.Node)
+			t.Errorf("the dropped push is attributed to %s, want mallory", p.Node)
 		}
 	}
 	// In its own name it may use the numbers of others, which harms nobody.
@@ -189,7 +189,7 @@ func TestForgedSenderNameIsRejected(t *testing.T) {
 		t.Fatal(err)
 	}
 	if err := honest.Send(within(t), "node2", "x", nil); err != nil || handled.Load() != 2 {
-		t.Errorf("%v, %d handled", err, handled.Load())
+		t.Errorf("got %v with %d handled, want nil and 2", err, handled.Load())
 	}
 }
 
@@ -242,10 +242,10 @@ func TestMessageIDOfAnotherNodeGivesNoAccess(t *testing.T) {
 	ask("$cancel", codec.NewID(id.Instance(), 5), number)
 	close(b.let)
 	if err := testwait.Receive(t, "the answer", answered); err != nil {
-		t.Errorf("its handler was ended: %v", err)
+		t.Errorf("the request failed after a foreign cancel: %v", err)
 	}
 	if reply := ask("x", id, []byte("mine")); string(reply.Body) == "secret" {
-		t.Error("another node got its answer")
+		t.Error("another node got the reply")
 	}
 }
 
@@ -270,10 +270,10 @@ func TestImpostorAtNodeAddressGetsNoMessage(t *testing.T) {
 			url  string
 			want error
 		}{
-			"another node":    {listener(sp.Config{Identity: w.identity(t, "node4", identity.Leaf{})}, "tls+tcp://"), identity.ErrNotMeant},
-			"a stranger":      {listener(sp.Config{Identity: foreign.identity(t, "node2", identity.Leaf{})}, "tls+tcp://"), nil},
-			"no TLS there":    {"tls+" + newRawPeer(t, greetRep, true).url, nil},
-			"plain, as it is": {listener(sp.Config{}, "tcp://"), nil},
+			"another node": {listener(sp.Config{Identity: w.identity(t, "node4", identity.Leaf{})}, "tls+tcp://"), identity.ErrNotMeant},
+			"another CA":   {listener(sp.Config{Identity: foreign.identity(t, "node2", identity.Leaf{})}, "tls+tcp://"), nil},
+			"no TLS there": {"tls+" + newRawPeer(t, greetRep, true).url, nil},
+			"plain URL":    {listener(sp.Config{}, "tcp://"), nil},
 		} {
 			w.world.node("node2")
 			w.change("node2", func(p *place) {
@@ -282,13 +282,13 @@ func TestImpostorAtNodeAddressGetsNoMessage(t *testing.T) {
 			err := m.Send(within(t), "node2", "x", []byte("secret"))
 			wantFailure(t, err, unicast.NotDelivered, unicast.ErrIdentity)
 			if row.want != nil && !errors.Is(err, row.want) {
-				t.Errorf("%s: %v", name, err)
+				t.Errorf("%s: got %v, want %v", name, err, row.want)
 			}
 			if err := m.Push(within(t), "node2", "x", []byte("secret")); !errors.Is(err, unicast.ErrIdentity) && name != "another node" {
-				t.Errorf("%s: push: %v", name, err)
+				t.Errorf("%s: Push = %v, want ErrIdentity", name, err)
 			}
 			if got.Load() != 0 {
-				t.Fatalf("%s: it got a message", name)
+				t.Fatalf("%s: the impostor or the relay got a message", name)
 			}
 		}
 	})
@@ -303,7 +303,7 @@ func TestNodeWithoutCertificateCannotCallSecuredNode(t *testing.T) {
 		m := w.world.listen(t, "node2", echo, unicast.Config{})
 		e := wantFailure(t, m.Send(within(t), "node1", "x", nil), unicast.NotDelivered, unicast.ErrIdentity)
 		if !strings.Contains(e.Error(), "this node has none") {
-			t.Error(e)
+			t.Errorf("got %v, want an error that this node has no certificate", e)
 		}
 	})
 }
@@ -320,10 +320,10 @@ func TestExpiredCertificateIsRefusedUntilRenewed(t *testing.T) {
 		d.id = w.identity(t, "node2", identity.Leaf{Lifetime: time.Second})
 		there := listen(t, d, echo, unicast.Config{})
 		m := w.listen(t, "node1", echo, unicast.Config{})
-		testwait.For(t, "its certificate ends", func() bool { return time.Now().After(d.id.Certificate().NotAfter) })
+		testwait.For(t, "the certificate expires", func() bool { return time.Now().After(d.id.Certificate().NotAfter) })
 		wantFailure(t, m.Send(within(t), "node2", "x", nil), unicast.NotDelivered, unicast.ErrIdentity, identity.ErrExpired)
 		if err := there.Send(within(t), "node1", "x", nil); !errors.Is(err, unicast.ErrIdentity) {
-			t.Errorf("it is believed: %v", err)
+			t.Errorf("Send with an expired certificate = %v, want ErrIdentity", err)
 		}
 		// A new certificate is all it takes.
 		if _, err := w.authority.Issue(d.id.Dir(), "node2", identity.Leaf{}); err != nil {
@@ -357,7 +357,7 @@ func TestExpiryOfRenewedCertificateLosesNothing(t *testing.T) {
 			switch m.Topic {
 			case "long":
 				long.Add(1)
-				testwait.For(t, "the first certificates are over", over)
+				testwait.For(t, "the first certificates expire", over)
 			case "push":
 				pushed.Add(1)
 			default:
@@ -394,10 +394,10 @@ func TestExpiryOfRenewedCertificateLosesNothing(t *testing.T) {
 		}
 		testwait.For(t, "all pushes arrive", func() bool { return pushed.Load() == sent })
 		if handled.Load() != sent || long.Load() != 1 {
-			t.Errorf("%d messages were sent and %d handled, and the long one %d times", sent, handled.Load(), long.Load())
+			t.Errorf("sent %d messages, handled %d and the long one %d times; want each handled once", sent, handled.Load(), long.Load())
 		}
 		if lost := m.Stats().Lost; lost > 1 { // that of the long one
-			t.Errorf("%d connections were cut, and not replaced in good order", lost)
+			t.Errorf("%d connections were lost instead of replaced gracefully, want at most 1", lost)
 		}
 	})
 }
@@ -415,16 +415,16 @@ func TestRevoked(t *testing.T) {
 			t.Fatal(err)
 		}
 		revoke(t, d.id, "node2")
-		testwait.For(t, "the connections end, on both sides", func() bool {
+		testwait.For(t, "the connections close on both sides", func() bool {
 			return m.Stats().Connections == 1 && m.Stats().RepListener.Pipes == 0 && there.Stats().Connections == 0
 		})
 		wantFailure(t, m.Send(ctx, "node2", "x", nil), unicast.NotDelivered, unicast.ErrIdentity, identity.ErrRevoked)
 		wantFailure(t, there.Send(ctx, "node1", "x", nil), unicast.NotDelivered, unicast.ErrIdentity)
 		if err := m.Send(ctx, "node3", "x", nil); err != nil {
-			t.Errorf("others: %v", err)
+			t.Errorf("Send to an unrevoked node: %v", err)
 		}
 		if s := m.Stats(); s.Lost > 1 || s.Relay.Sent > 0 {
-			t.Errorf("%+v", s)
+			t.Errorf("got stats %+v, want at most one lost connection and nothing relayed", s)
 		}
 	})
 }
@@ -454,7 +454,7 @@ func TestPolicy(t *testing.T) {
 			return s.Close()
 		}
 		if err := errors.Join(m.Send(ctx, "node2", "orders.new", nil), stream(m, "orders.new"), request(boss, "x")); err != nil {
-			t.Errorf("allowed: %v", err)
+			t.Errorf("an allowed call failed: %v", err)
 		}
 		for _, err := range []error{m.Send(ctx, "node2", "x", nil), request(m, "orders.new"), stream(m, "x"), boss.Send(ctx, "node2", "x", nil), stream(boss, "x")} {
 			wantFailure(t, err, unicast.NotDelivered, unicast.ErrForbidden)
@@ -467,7 +467,7 @@ func TestPolicy(t *testing.T) {
 		}
 		testwait.For(t, "one push is refused", func() bool { return there.Stats().Push.Forbidden == 1 && there.Stats().Push.Handled == 1 })
 		if s := there.Stats(); s.Send.Forbidden != 2 || s.Request.Forbidden != 1 {
-			t.Errorf("%+v %+v", s.Send, s.Request)
+			t.Errorf("got sends %+v and requests %+v, want 2 and 1 forbidden", s.Send, s.Request)
 		}
 		if err := there.Send(ctx, "node2", "anything", nil); err != nil {
 			t.Errorf("to itself: %v", err)
@@ -518,7 +518,7 @@ func TestPlainEndpointIsOptInAndAnonymous(t *testing.T) {
 	w.listen(t, "node1", whoami, unicast.Config{})
 	w.listen(t, "node2", whoami, unicast.Config{Plain: unicast.PlainOn})
 	if url := w.url("node1", unicast.ServicePlainRep); url != "" {
-		t.Errorf("node1 offers %s", url)
+		t.Errorf("node1 offers the plain endpoint %s, want none", url)
 	}
 	url := w.url("node2", unicast.ServicePlainRep)
 	conn, err := sp.DialRequestConn(within(t), url, spConfig(t, sp.Config{}))
@@ -527,10 +527,10 @@ func TestPlainEndpointIsOptInAndAnonymous(t *testing.T) {
 	}
 	defer conn.Close()
 	if reply, err := conn.Request(within(t), []byte("hello")); err != nil || string(reply) != "perhaps " {
-		t.Errorf("%q, %v", reply, err)
+		t.Errorf("got %q, %v; want an unproven, empty sender", reply, err)
 	}
 	if _, err := sp.DialRequestConn(within(t), strings.Replace(w.url("node2", unicast.ServiceRep), "tls+", "", 1), spConfig(t, sp.Config{})); err == nil {
-		t.Error("nodes' endpoint speaks without TLS")
+		t.Error("the endpoint for nodes accepted a connection without TLS")
 	}
 }
 
@@ -584,23 +584,23 @@ func TestReloads(t *testing.T) {
 					t.Fatal(err)
 				}
 				if changed, err := d.id.Reload(); !changed || err != nil {
-					t.Fatal(changed, err)
+					t.Fatalf("Reload = %v, %v; want true, nil", changed, err)
 				}
 			}
 			before := sum()
-			testwait.For(t, "messages go on", func() bool { return sum() >= before+20 })
+			testwait.For(t, "more messages are acknowledged", func() bool { return sum() >= before+20 })
 		}
 		close(over)
 		sending.Wait()
 		for i := range acknowledged {
 			for n := range acknowledged[i].Load() {
 				if times := handled[fmt.Sprint(i, n)]; times != 1 {
-					t.Errorf("message %d of %d was acknowledged, and handled %d times", n, i, times)
+					t.Errorf("message %d of sender %d was acknowledged and handled %d times, want once", n, i, times)
 				}
 			}
 		}
 		if s := m.Stats(); s.Dials != 1 || s.Lost > 0 {
-			t.Errorf("the connection did not stay: %d dials, %d lost", s.Dials, s.Lost)
+			t.Errorf("got %d dials and %d lost connections, want 1 and 0", s.Dials, s.Lost)
 		}
 	})
 }

@@ -44,10 +44,10 @@ func TestFullReceiverReportsItsLimit(t *testing.T) {
 				err := send(senders[limit])
 				failure, _ := errors.AsType[*unicast.Error](err)
 				if !errors.Is(err, unicast.ErrBusy) || failure.Outcome != unicast.NotDelivered || !strings.Contains(err.Error(), "limit of 2 incoming connections") {
-					t.Errorf("the send beyond the limit returned %v", err)
+					t.Errorf("Send beyond the limit = %v, want ErrBusy, NotDelivered and the limit", err)
 				}
 				if took := time.Since(begun); took > time.Second {
-					t.Errorf("the refusal took %v", took)
+					t.Errorf("the refusal took %v, want at most 1s", took)
 				}
 				t.Log(err)
 				c.Stop("sender0")
