@@ -41,7 +41,7 @@ func TestSendOnlyMessengerCoexistsWithAnother(t *testing.T) {
 	})
 }
 
-// Calls to other nodes must not move a message out of its receiver's window.
+// Calls to other nodes must not push a message out of its receiver's deduplication window.
 func TestRetryAfterManyCallsToOthers(t *testing.T) {
 	w := newWorld()
 	came := make(chan unicast.Message, 3)
@@ -87,7 +87,7 @@ func TestUndeliveredAttemptGetsANewID(t *testing.T) {
 	}
 }
 
-// A copy that travelled while the node replaced its Messenger is not handled again.
+// A duplicate that was in transit while the node replaced its Messenger is not handled again.
 func TestDuplicateForEarlierMessengerIsNotHandled(t *testing.T) {
 	simulated(t, func(t *testing.T) {
 		w := newWorld()

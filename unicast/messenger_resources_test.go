@@ -5,7 +5,7 @@ import (
 	"runtime"
 )
 
-// resources counts goroutines and, where the system tells, open descriptors.
+// resources returns the number of goroutines and, on systems with /proc, of open file descriptors.
 func resources() (goroutines, fds int) {
 	entries, _ := os.ReadDir("/proc/self/fd")
 	return runtime.NumGoroutine(), len(entries)

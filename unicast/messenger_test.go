@@ -23,7 +23,7 @@ func TestSendRequestPushPing(t *testing.T) {
 		got <- m
 		return []byte("re: " + string(m.Body)), nil
 	}), unicast.Config{})
-	// node1 only sends; node2 answers it all the same.
+	// node1 has no handler, but it still receives replies.
 	m := w.listen(t, "node1", nil, unicast.Config{})
 	ctx := within(t)
 
@@ -92,7 +92,7 @@ func TestDeadlineReachesHandler(t *testing.T) {
 		m := w.listen(t, "node1", h, unicast.Config{})
 		for _, node := range []string{"node2", "node1"} {
 			for topic, err := range map[string]error{
-				"request": m.Send(context.Background(), node, "request", nil), // Config.Timeout is its deadline
+				"request": m.Send(context.Background(), node, "request", nil), // gets its deadline from Config.Timeout
 			} {
 				if err != nil || !testwait.Receive(t, "deadline", deadlines) {
 					t.Errorf("%s to %s came without a deadline, or failed: %v", topic, node, err)
@@ -102,7 +102,7 @@ func TestDeadlineReachesHandler(t *testing.T) {
 				t.Errorf("a push to %s has a deadline, or failed: %v", node, err)
 			}
 		}
-		// The handler ends with the sender's deadline, or with the sender's patience.
+		// The handler's context expires at the sender's deadline.
 		for _, node := range []string{"node2", "node1"} {
 			ctx, cancel := context.WithTimeout(t.Context(), 50e6)
 			err := m.Send(ctx, node, "wait", nil)
@@ -156,7 +156,7 @@ func TestPushesToSlowNodeAreBoundedAndBlockNothingElse(t *testing.T) {
 		if err := m.Push(within(t), "other", "x", body); err != nil {
 			t.Errorf("push to another node: %v", err)
 		}
-		// Requests go their own way; that this handler is slow for them too is another matter.
+		// Requests use a separate connection, so this one reaches the handler despite the queued pushes.
 		request := make(chan error, 1)
 		go func() { request <- m.Send(within(t), "slow", "mine", nil) }()
 		for testwait.Receive(t, "the request gets past the pushes", slow.arrived).Topic != "mine" {
@@ -233,7 +233,7 @@ func TestReservedTopics(t *testing.T) {
 	}
 }
 
-// statusError is an error that chooses its status.
+// A statusError is an error that specifies its reply status.
 type statusError struct{ status codec.Status }
 
 func (c statusError) Error() string             { return "closing" }

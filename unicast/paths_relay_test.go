@@ -42,7 +42,7 @@ func member(c *parleytest.Cluster, name string, h unicast.Handler) *unicast.Mess
 	return c.Start(parley.Config{Name: name, Handler: h}).Mail
 }
 
-// triangle starts node1, node2 with h, and node3.
+// triangle starts node1, node2 with handler h, and node3.
 func triangle(c *parleytest.Cluster, h unicast.Handler) (here, there, third *unicast.Messenger) {
 	return member(c, "node1", echo), member(c, "node2", h), member(c, "node3", deaf)
 }
@@ -52,7 +52,7 @@ func startBystander(c *parleytest.Cluster) *unicast.Messenger {
 	return c.Start(parley.Config{Name: "off", Handler: echo, Mail: unicast.Config{Relay: unicast.RelayOff}}).Mail
 }
 
-// relayTo sends a message, and returns its relay.
+// relayTo sends a message to node, and returns the name of the relay that it took, if any.
 func relayTo(t *testing.T, m *unicast.Messenger, node string) (via string) {
 	t.Helper()
 	if err := m.Send(t.Context(), node, "", nil, unicast.ReportVia(&via)); err != nil {
@@ -61,7 +61,7 @@ func relayTo(t *testing.T, m *unicast.Messenger, node string) (via string) {
 	return via
 }
 
-// What cannot go directly goes through a third node, and directly again once that works.
+// While the direct link is down, messages go through a third node. They go directly again once it is repaired.
 func TestRelay(t *testing.T) {
 	inCluster(t, func(t *testing.T, c *parleytest.Cluster) {
 		came := make(chan unicast.Message, 100)
@@ -117,7 +117,7 @@ func TestRelay(t *testing.T) {
 	})
 }
 
-// A call whose peer is cut off goes on through another node, and is handled once.
+// When the link to the peer breaks during a call, the call continues through another node and is handled once.
 func TestCallInProgressFailsOverToRelay(t *testing.T) {
 	inCluster(t, func(t *testing.T, c *parleytest.Cluster) {
 		h := newBlock()
@@ -137,7 +137,7 @@ func TestCallInProgressFailsOverToRelay(t *testing.T) {
 	})
 }
 
-// The relay dies while the message is handled.
+// The relay dies while the message is being handled.
 func TestRelayIsLost(t *testing.T) {
 	for name, replaced := range map[string]bool{"another takes over": true, "it was the only one": false} {
 		t.Run(name, func(t *testing.T) {
@@ -164,7 +164,7 @@ func TestRelayIsLost(t *testing.T) {
 	}
 }
 
-// One relay does not reach the node either, and asks nobody else. The other does not take part.
+// One relay cannot reach the node either, and must not use a second relay. The other has relaying turned off.
 func TestCallFailsWhenNoRelayReachesNode(t *testing.T) {
 	inCluster(t, func(t *testing.T, c *parleytest.Cluster) {
 		m, there, blind := triangle(c, echo)
@@ -212,7 +212,7 @@ func TestRelayOffUsesNoRelayButAcceptsRelayedMessages(t *testing.T) {
 	})
 }
 
-// tap is a network that records the bytes which its node writes to dialed connections.
+// A tap is a network that records the bytes that its node writes to dialed connections.
 type tap struct {
 	underlay.Network
 	mu   sync.Mutex
@@ -286,7 +286,7 @@ func TestSplicedRelay(t *testing.T) {
 	})
 }
 
-// memberOn starts a node whose dialer has the network that wrap returns.
+// memberOn starts a node that dials through the network that wrap returns.
 func memberOn(t *testing.T, c *parleytest.Cluster, name string, wrap func(underlay.Network) underlay.Network) *unicast.Messenger {
 	cfg := c.Config(parley.Config{Name: name, Handler: deaf})
 	friend.Of(&cfg.Cluster).Network = wrap(unicast.NetworkOf(cfg.Mail))
@@ -301,7 +301,7 @@ func memberOn(t *testing.T, c *parleytest.Cluster, name string, wrap func(underl
 	return node.Mail
 }
 
-// blackHole is a network on which the connections to one address are made, and then carry nothing.
+// A blackHole is a network on which connections to one address succeed, but discard all writes.
 type blackHole struct {
 	underlay.Network
 	address string
@@ -330,7 +330,7 @@ func TestStalledHandshakeLeadsToARelay(t *testing.T) {
 			return hole
 		})
 		hole.on.Store(true)
-		if _, err := m.Ping(t.Context(), "node2"); err != nil { // it would give up after one failed dial
+		if _, err := m.Ping(t.Context(), "node2"); err != nil { // Ping would give up after one failed dial
 			t.Fatal(err)
 		}
 		for range 20 {
@@ -372,7 +372,7 @@ func TestPushesLeaveTheRelayInOrder(t *testing.T) {
 	})
 }
 
-// Calls go directly, so their liveness checks say nothing about the relay of the pushes.
+// Calls go directly, so their liveness checks cannot detect that the relay of the pushes has failed.
 func TestPushesLeaveASilentRelay(t *testing.T) {
 	inCluster(t, func(t *testing.T, c *parleytest.Cluster) {
 		came := make(chan unicast.Message, 2)

@@ -15,8 +15,8 @@ import (
 	"github.com/parley-mesh/parley/unicast"
 )
 
-// leaf starts a leaf that has no firewall, so that it can meet another one. Its host rejects a SYN at once, so
-// that takes some distance.
+// leaf starts a leaf without a firewall, so that hole punching can connect it to another leaf. Its host rejects a SYN
+// immediately, so punching needs some latency.
 func leaf(c *parleytest.Cluster, name string, h unicast.Handler) *unicast.Messenger {
 	c.SetLinks(parleytest.Link{RoundTrip: 50 * time.Millisecond})
 	m := c.Start(parley.Config{Name: name, Handler: h, Cluster: cluster.Config{Leaf: cluster.LeafAlways}}).Mail
@@ -24,7 +24,7 @@ func leaf(c *parleytest.Cluster, name string, h unicast.Handler) *unicast.Messen
 	return m
 }
 
-// wantRoute checks what the trace of a ping says about its connection.
+// wantRoute checks that the trace of a ping to node contains want.
 func wantRoute(t *testing.T, m *unicast.Messenger, node, want string) {
 	t.Helper()
 	var steps strings.Builder
@@ -80,7 +80,7 @@ func TestPushesLeaveTheHomeInOrder(t *testing.T) {
 	})
 }
 
-// The transfer lasts longer than an idle connection does, and no new one can be made for the answer.
+// The transfer outlasts the idle timeout of a connection, and no new connection can be made for the answer.
 func TestStreamBetweenLeavesOutlastsTheirHome(t *testing.T) {
 	inSecuredCluster(t, func(t *testing.T, c *parleytest.Cluster) {
 		member(c, "home", echo)

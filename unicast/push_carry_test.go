@@ -16,10 +16,10 @@ import (
 	"github.com/parley-mesh/parley/unicast"
 )
 
-// tcp is the address of a URL.
+// tcp returns the host and port of a URL.
 func tcp(url string) string { return url[strings.LastIndex(url, "/")+1:] }
 
-// topics is a Handler that notes the topics of pushes.
+// topics returns a Handler that sends the topic of each message to the returned channel.
 func topics() (h unicast.Handler, came <-chan string) {
 	ch := make(chan string, 10000)
 	return on(func(_ context.Context, m unicast.Message) ([]byte, error) {
@@ -28,8 +28,8 @@ func topics() (h unicast.Handler, came <-chan string) {
 	}), ch
 }
 
-// fillPushQueue is a node1 that has pushed to node2 as much as is accepted, over a proxy to
-// a peer that reads none of it.
+// fillPushQueue starts node1 and pushes to node2 until the queue is full. The pushes go through a proxy to a peer
+// that reads nothing.
 func fillPushQueue(t *testing.T, w *world, topic func(i int) string) (m *unicast.Messenger, p *proxy, accepted int) {
 	peer := newRawPeer(t, greetPull, false)
 	p = newProxy(t, tcp(peer.url))
@@ -45,14 +45,14 @@ func fillPushQueue(t *testing.T, w *world, topic func(i int) string) (m *unicast
 		case errors.Is(err, unicast.ErrBusy):
 			wantFailure(t, err, unicast.NotDelivered, context.DeadlineExceeded)
 			return m, p, accepted
-		default: // on a busy machine its time may be over before it begins
+		default: // on a busy machine the deadline may pass before Push starts
 			wantFailure(t, err, unicast.NotDelivered, context.DeadlineExceeded)
 		}
 	}
 }
 
-// TestUnwrittenPushesContinueOnNextConnection: when twaiters breaks, those that were not written
-// are sent on, in their order, before later ones, and without waiting for these.
+// When a connection breaks, the unwritten pushes are sent on the next one. They keep their order, precede later
+// pushes, and need no later push to trigger them.
 func TestUnwrittenPushesContinueOnNextConnection(t *testing.T) {
 	for name, finish := range map[string]func(*testing.T, *unicast.Messenger){
 		"automatically": func(*testing.T, *unicast.Messenger) {},
@@ -73,7 +73,7 @@ func TestUnwrittenPushesContinueOnNextConnection(t *testing.T) {
 			p.lead(pull)
 			p.kill()
 			finish(t, m)
-			// What was written when the connection broke, nobody got.
+			// The pushes that were already written when the connection broke are lost.
 			first, _ := strconv.Atoi(testwait.Receive(t, "a push", came))
 			if n := accepted - first; n < queued-1 || n > queued+1 {
 				t.Errorf("the first push to arrive was %d of %d, want the first of the %d unwritten ones", first, accepted, queued)
@@ -107,8 +107,8 @@ func mustPush(t *testing.T, m *unicast.Messenger, topic string) {
 	}
 }
 
-// TestUndeliverablePushesAreCountedAsLost are given up, counted and said to be lost: when there is
-// no other connection, when the node is gone, and when it has restarted.
+// Queued pushes are dropped and counted as lost when there is no new connection, when the node is gone, and when it
+// has restarted.
 func TestUndeliverablePushesAreCountedAsLost(t *testing.T) {
 	for name, row := range map[string]struct {
 		during func(w *world)
@@ -125,7 +125,7 @@ func TestUndeliverablePushesAreCountedAsLost(t *testing.T) {
 			w.node("node2")
 			m, p, _ := fillPushQueue(t, w, func(int) string { return "" })
 			queued := m.Stats().PushesQueued
-			// The way there ends in the middle, and on it at the beginning.
+			// Break the connection, and make new dials fail.
 			w.change("node2", func(at *place) {
 				at.services[unicast.ServicePull] = "tcp://" + refusing
 			})
@@ -147,7 +147,7 @@ func TestUndeliverablePushesAreCountedAsLost(t *testing.T) {
 				lost = s.PushesLost.NodeGone
 			}
 			if sum := s.PushesLost.ConnectionLost + s.PushesLost.NodeGone + s.PushesLost.Closed; lost != sum ||
-				int(lost) < queued/2 || s.PushesQueued != 0 { // the system took some meanwhile
+				int(lost) < queued/2 || s.PushesQueued != 0 { // the socket may have accepted some more
 				t.Errorf("with %d queued: got stats %+v, want most lost for one reason and none queued", queued, s)
 			}
 			if of := peerOf(m, "node2"); of.PushesLost != s.PushesLost || of.Connections != 0 {
@@ -160,8 +160,8 @@ func TestUndeliverablePushesAreCountedAsLost(t *testing.T) {
 	}
 }
 
-// TestPushesSurviveBreaks cuts connections at random moments: pushes may be lost, but
-// none comes twice, and those that come after the last break come in their order.
+// The test breaks connections at random moments. Pushes may be lost, but none arrives twice, and those after the last
+// break arrive in order.
 func TestPushesSurviveBreaks(t *testing.T) {
 	const n, calm = 20000, 19000
 	w := newWorld()
@@ -172,7 +172,7 @@ func TestPushesSurviveBreaks(t *testing.T) {
 		mu.Lock()
 		defer mu.Unlock()
 		i := binary.BigEndian.Uint32(m.Body)
-		if times[i]++; i > calm && i <= n { // pushed when all was calm
+		if times[i]++; i > calm && i <= n { // pushed after the last break
 			got = append(got, i)
 		}
 		return nil, nil
@@ -219,7 +219,7 @@ func TestPushesSurviveBreaks(t *testing.T) {
 		}
 		body := binary.BigEndian.AppendUint32(make([]byte, 0, 1000), i+1)
 		for m.Push(within(t), "node2", "", body[:cap(body)]) != nil {
-			// It was between two connections.
+			// Retry, because the sender was between two connections.
 		}
 	}
 	if err := m.Shutdown(within(t)); err != nil && !errors.Is(err, unicast.ErrPushesLost) {
@@ -247,13 +247,13 @@ func TestPushesSurviveBreaks(t *testing.T) {
 	}
 }
 
-// TestReplySurvivesConnectionLossDuringHandler: whatever breaks while a message is handled, it is
-// handled once and its sender gets the answer.
+// However often the connection breaks while a message is being handled, it is handled once and its sender gets the
+// reply.
 func TestReplySurvivesConnectionLossDuringHandler(t *testing.T) {
 	for _, row := range []struct {
 		name    string
 		options []unicast.CallOption
-		then    error // of the handler
+		then    error // returned by the handler
 	}{
 		{name: "request"},
 		{name: "idempotent", options: []unicast.CallOption{unicast.Idempotent}},
@@ -268,7 +268,7 @@ func TestReplySurvivesConnectionLossDuringHandler(t *testing.T) {
 				for range 3 {
 					before := p.accepted.Load()
 					p.kill()
-					for p.accepted.Load() == before && ctx.Err() == nil { // the same message is on its way again
+					for p.accepted.Load() == before && ctx.Err() == nil { // waits until the sender reconnects to resend
 						time.Sleep(time.Millisecond)
 					}
 				}
@@ -278,7 +278,7 @@ func TestReplySurvivesConnectionLossDuringHandler(t *testing.T) {
 			w.change("node2", func(at *place) { at.services[unicast.ServiceRep] = "tcp://" + p.addr })
 			m := w.listen(t, "node1", nil, unicast.Config{})
 			reply, err := m.Request(within(t), "node2", "", nil, row.options...)
-			if row.then != nil { // and that is known
+			if row.then != nil { // the sender still learns the definite outcome
 				wantFailure(t, err, unicast.NotDelivered, row.then)
 			} else if err != nil || string(reply) != "done" {
 				t.Errorf("got %q, %v; want done", reply, err)

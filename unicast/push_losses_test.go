@@ -7,7 +7,7 @@ import (
 	"github.com/parley-mesh/parley/unicast/internal/peer"
 )
 
-// TestLossesAreBounded: of many nodes the last ones are known, and the sum is that of all.
+// Only the most recent peers keep their own counters, but the total covers all peers.
 func TestLossesAreBounded(t *testing.T) {
 	var l losses
 	const n = 5 * lossyPeers

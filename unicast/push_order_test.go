@@ -12,7 +12,7 @@ import (
 	"github.com/parley-mesh/parley/unicast"
 )
 
-// rawPusher pushes to a node as node9 does, with the numbers that it is told.
+// A rawPusher sends pushes as node9, with sequence numbers that the test chooses.
 type rawPusher struct {
 	t    *testing.T
 	conn *sp.PushConn
@@ -54,8 +54,8 @@ func wantTopics(t *testing.T, came <-chan string, seqs ...int) {
 	}
 }
 
-// TestOvertakenPushesAreDropped are handled before those of the next one, as
-// long as that can be waited for, and never after them.
+// Pushes on an abandoned connection are handled before those on the next connection, or else dropped. They are never
+// handled after them.
 func TestOvertakenPushesAreDropped(t *testing.T) {
 	simulated(t, func(t *testing.T) {
 		w := newWorld()
@@ -65,13 +65,13 @@ func TestOvertakenPushesAreDropped(t *testing.T) {
 		one, two := newRawPusher(t, url), newRawPusher(t, url)
 		one.push(1, 2, 3)
 		wantTopics(t, came, 1, 2, 3)
-		two.push(11, 12) // the first one does not end, as if its way were cut
+		two.push(11, 12) // the first connection stays open, as in a partition
 		wantTopics(t, came, 11, 12)
-		one.push(4, 5) // which nobody can have pushed after those
+		one.push(4, 5) // these were sent before 11 and 12
 		testwait.For(t, "they are dropped", func() bool { return m.Stats().Push.Overtaken == 2 })
 		two.push(13)
 		wantTopics(t, came, 13)
-		// One that nothing came over before is no later one for that.
+		// An old push is dropped even if it arrives on a new connection.
 		newRawPusher(t, url).push(6)
 		testwait.For(t, "it is dropped", func() bool { return m.Stats().Push.Overtaken == 3 })
 		if s := m.Stats().Push; s.Handled != 6 || s.Received != 9 {
@@ -80,8 +80,6 @@ func TestOvertakenPushesAreDropped(t *testing.T) {
 	})
 }
 
-// TestClosedConnectionIsDrainedBeforeNextOne: a connection that ended is handled to its end before the
-// next one begins.
 func TestClosedConnectionIsDrainedBeforeNextOne(t *testing.T) {
 	simulated(t, func(t *testing.T) {
 		w := newWorld()

@@ -20,7 +20,7 @@ import (
 	"github.com/parley-mesh/parley/unicast"
 )
 
-// learnProtocol makes m ask for the protocol of node2, so that its pushes are short from the second on.
+// learnProtocol makes m request the protocol level of node2, so that its pushes after the first use short frames.
 func learnProtocol(t *testing.T, m *unicast.Messenger) {
 	t.Helper()
 	if _, err := m.ReadsHeaders(within(t), "node2"); err != nil {
@@ -67,7 +67,6 @@ func TestShortFramesAreNegotiated(t *testing.T) {
 	}
 }
 
-// What happens to one push of a run leaves the others alone.
 func TestFailedPushDoesNotAffectRestOfBatch(t *testing.T) {
 	simulated(t, func(t *testing.T) {
 		w, mux := newWorld(), unicast.NewMux()
@@ -97,7 +96,7 @@ func TestFailedPushDoesNotAffectRestOfBatch(t *testing.T) {
 	})
 }
 
-// The status report lists a topic while its handler fails, whichever way its pushes take.
+// The status report lists a topic while its handler fails, even if its pushes use short frames.
 func TestShortFramesCountInFailingTopics(t *testing.T) {
 	simulated(t, func(t *testing.T) {
 		handler := unicast.HandlerFunc(func(_ context.Context, m unicast.Message) ([]byte, error) {
@@ -124,7 +123,6 @@ func TestShortFramesCountInFailingTopics(t *testing.T) {
 	})
 }
 
-// A cached target changes no result of Push.
 func TestPushToCachedTargetReportsSameErrors(t *testing.T) {
 	simulated(t, func(t *testing.T) {
 		w := newWorld()
@@ -151,7 +149,7 @@ func TestPushToCachedTargetReportsSameErrors(t *testing.T) {
 	})
 }
 
-// Unwritten short frames go over the next connection, in order, with their topics and new ids.
+// Unwritten short frames are sent on the next connection, in order, with their topics and new IDs.
 func TestCarriedPushIsNotOvertaken(t *testing.T) {
 	simulated(t, func(t *testing.T) {
 		w, came := newWorld(), make(chan unicast.Message, 10_000)
@@ -217,7 +215,7 @@ func TestRequestInto(t *testing.T) {
 	})
 }
 
-// A call that begins on the fast way is retried and reported like any other.
+// A call that starts on the fast path is retried and reported like any other.
 func TestFastPathCallsAreRetriedAndReported(t *testing.T) {
 	simulated(t, func(t *testing.T) {
 		w := newWorld()
@@ -271,7 +269,7 @@ func TestShutdownHandlesUnreadPushes(t *testing.T) {
 	})
 }
 
-// proxiedDirectory is the directory of a node that cannot reach node2, until the wall falls.
+// A proxiedDirectory sends traffic for node2 through proxies, which are paused until resume is called.
 type proxiedDirectory struct {
 	*directory
 	proxies map[string]*proxy // by service

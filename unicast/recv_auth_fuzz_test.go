@@ -14,7 +14,7 @@ import (
 	"github.com/parley-mesh/parley/sp"
 )
 
-// certified is nowhere for a node with a certificate.
+// certified is the nowhere Directory with an identity.
 type certified struct {
 	nowhere
 	id *identity.Identity
@@ -22,8 +22,8 @@ type certified struct {
 
 func (c certified) Identity() *identity.Identity { return c.id }
 
-// FuzzProven gives a Messenger what a node with a certificate, x, may send to it. Whatever that is, the handler
-// sees x as its sender.
+// FuzzProven feeds a Messenger arbitrary input from the authenticated node x. The handler must always see x as the
+// sender.
 func FuzzProven(f *testing.F) {
 	ids := make(map[string]*identity.Identity)
 	dir, made := fuzzing.Dir(f)

@@ -35,7 +35,7 @@ func newSecured(t testing.TB) *secured {
 	return &secured{newWorld(), a, t.TempDir()}
 }
 
-// identity issues a certificate for name and loads it, with other files beside it.
+// identity issues a certificate for name and loads it. files holds pairs of a name and contents to write next to it.
 func (w *secured) identity(t testing.TB, name string, leaf identity.Leaf, files ...string) *identity.Identity {
 	t.Helper()
 	dir, err := os.MkdirTemp(w.dir, name)
@@ -62,7 +62,7 @@ func write(t testing.TB, path, text string) {
 	}
 }
 
-// revoke has node's certificate refused by id.
+// revoke makes id reject node's certificate.
 func revoke(t testing.TB, id *identity.Identity, node string) {
 	t.Helper()
 	write(t, filepath.Join(id.Dir(), identity.FileRevoked), "node:"+node+"\n")
@@ -84,7 +84,7 @@ func (w *secured) listen(t testing.TB, name string, h unicast.Handler, cfg unica
 	return listen(t, w.node(t, name), h, cfg)
 }
 
-// whoami answers with what is known of the sender.
+// whoami replies with the sender's name, prefixed with "perhaps" if it is not proven.
 var whoami = on(func(_ context.Context, m unicast.Message) ([]byte, error) {
 	if !m.Proven {
 		return []byte("perhaps " + m.From), nil
@@ -92,8 +92,8 @@ var whoami = on(func(_ context.Context, m unicast.Message) ([]byte, error) {
 	return []byte(m.From), nil
 })
 
-// TestNamesAreProven: with certificates the sender's name is a fact, however a message
-// comes, and without it is a claim, but for messages to oneself.
+// With certificates, the sender's name is proven for every kind of message. Without them, it is proven only for a
+// node's messages to itself.
 func TestNamesAreProven(t *testing.T) {
 	simulated(t, func(t *testing.T) {
 		open, secured := newWorld(), newSecured(t)
@@ -132,7 +132,7 @@ func TestNamesAreProven(t *testing.T) {
 	})
 }
 
-// TestForgedSenderNameIsRejected: a node with a good certificate says in the envelope that it is another.
+// A node with a valid certificate puts another node's name in the envelope.
 func TestForgedSenderNameIsRejected(t *testing.T) {
 	t.Parallel()
 	w := newSecured(t)
@@ -184,7 +184,7 @@ func TestForgedSenderNameIsRejected(t *testing.T) {
 			t.Errorf("the dropped push is attributed to %s, want mallory", p.Node)
 		}
 	}
-	// In its own name it may use the numbers of others, which harms nobody.
+	// Under its own name, the node may reuse another node's message ID without affecting that node.
 	if _, err := rep.Request(within(t), envelope(codec.KindSend, "mallory", "x")); err != nil {
 		t.Fatal(err)
 	}
@@ -193,8 +193,7 @@ func TestForgedSenderNameIsRejected(t *testing.T) {
 	}
 }
 
-// TestMessageIDOfAnotherNodeGivesNoAccess: a node that knows the id of another's message can neither take its
-// place, nor get its answer, nor have its handler ended.
+// A node that knows the ID of another node's message cannot replace it, get its reply or cancel its handler.
 func TestMessageIDOfAnotherNodeGivesNoAccess(t *testing.T) {
 	t.Parallel()
 	w := newSecured(t)
@@ -249,11 +248,10 @@ func TestMessageIDOfAnotherNodeGivesNoAccess(t *testing.T) {
 	}
 }
 
-// TestImpostorAtNodeAddressGetsNoMessage: whoever answers at a node's address without being it gets nothing.
 func TestImpostorAtNodeAddressGetsNoMessage(t *testing.T) {
 	simulated(t, func(t *testing.T) {
 		w := newSecured(t)
-		foreign := newSecured(t) // another authority of the same cluster's name
+		foreign := newSecured(t) // another CA with the same cluster name
 		var got atomic.Int32
 		count := func(ctx context.Context, in sp.Inbound) []byte { got.Add(1); return nil }
 		listener := func(cfg sp.Config, scheme string) string {
@@ -265,7 +263,7 @@ func TestImpostorAtNodeAddressGetsNoMessage(t *testing.T) {
 			return s.URL()
 		}
 		m := w.listen(t, "node1", nil, unicast.Config{RestartWait: 100 * time.Millisecond})
-		w.listen(t, "node3", counting(&got), unicast.Config{}) // it would pass on
+		w.listen(t, "node3", counting(&got), unicast.Config{}) // available as a relay
 		for name, row := range map[string]struct {
 			url  string
 			want error
@@ -294,8 +292,6 @@ func TestImpostorAtNodeAddressGetsNoMessage(t *testing.T) {
 	})
 }
 
-// TestNodeWithoutCertificateCannotCallSecuredNode: a node without a certificate and those with one do not speak, and
-// say why.
 func TestNodeWithoutCertificateCannotCallSecuredNode(t *testing.T) {
 	simulated(t, func(t *testing.T) {
 		w := newSecured(t)
@@ -312,7 +308,7 @@ func counting(n *atomic.Int32) unicast.Handler {
 	return on(func(context.Context, unicast.Message) ([]byte, error) { n.Add(1); return nil, nil })
 }
 
-// TestExpiredCertificateIsRefusedUntilRenewed: certificates end while nodes run, and what begins after that is refused.
+// A certificate expires while its node runs, and later calls are refused.
 func TestExpiredCertificateIsRefusedUntilRenewed(t *testing.T) {
 	simulated(t, func(t *testing.T) {
 		w := newSecured(t)
@@ -325,7 +321,7 @@ func TestExpiredCertificateIsRefusedUntilRenewed(t *testing.T) {
 		if err := there.Send(within(t), "node1", "x", nil); !errors.Is(err, unicast.ErrIdentity) {
 			t.Errorf("Send with an expired certificate = %v, want ErrIdentity", err)
 		}
-		// A new certificate is all it takes.
+		// Renewing the certificate is enough to recover.
 		if _, err := w.authority.Issue(d.id.Dir(), "node2", identity.Leaf{}); err != nil {
 			t.Fatal(err)
 		}
@@ -338,12 +334,12 @@ func TestExpiredCertificateIsRefusedUntilRenewed(t *testing.T) {
 	})
 }
 
-// TestExpiryOfRenewedCertificateLosesNothing: certificates end under load, long after there are new ones. Nothing fails, is lost or is handled
-// twice, not even what takes longer than the connection that it came over.
+// Certificates expire under load, long after they were renewed. No message fails, is lost or is handled twice, even
+// one that outlasts its connection.
 func TestExpiryOfRenewedCertificateLosesNothing(t *testing.T) {
 	simulated(t, func(t *testing.T) {
 		w := newSecured(t)
-		var ends time.Time // of the first certificates
+		var ends time.Time // when the first certificates expire
 		brief := func(name string) *directory {
 			d := w.world.node(name)
 			d.id = w.identity(t, name, identity.Leaf{Lifetime: 8 * time.Second})
@@ -396,13 +392,13 @@ func TestExpiryOfRenewedCertificateLosesNothing(t *testing.T) {
 		if handled.Load() != sent || long.Load() != 1 {
 			t.Errorf("sent %d messages, handled %d and the long one %d times; want each handled once", sent, handled.Load(), long.Load())
 		}
-		if lost := m.Stats().Lost; lost > 1 { // that of the long one
+		if lost := m.Stats().Lost; lost > 1 { // the connection of the long message
 			t.Errorf("%d connections were lost instead of replaced gracefully, want at most 1", lost)
 		}
 	})
 }
 
-// TestRevoked: who is revoked loses its connections, both ways, and gets no new ones, nor a relay.
+// A revoked node loses its connections in both directions, and gets no new connection or relay.
 func TestRevoked(t *testing.T) {
 	simulated(t, func(t *testing.T) {
 		w := newSecured(t)
@@ -429,7 +425,8 @@ func TestRevoked(t *testing.T) {
 	})
 }
 
-// TestPolicy: what a policy does not allow is refused, typed and counted, and what nodes need among themselves is not.
+// Messages that the policy forbids fail with ErrForbidden and are counted. Pings and a node's messages to itself are
+// always allowed.
 func TestPolicy(t *testing.T) {
 	simulated(t, func(t *testing.T) {
 		w := newSecured(t)
@@ -475,7 +472,7 @@ func TestPolicy(t *testing.T) {
 	})
 }
 
-// TestOneCertificateMayHaveManyConnections: commands that show the same certificate, many at once, do not shut each other out.
+// Many concurrent commands may present the same certificate without displacing each other.
 func TestOneCertificateMayHaveManyConnections(t *testing.T) {
 	t.Parallel()
 	w := newSecured(t)
@@ -490,8 +487,8 @@ func TestOneCertificateMayHaveManyConnections(t *testing.T) {
 	}
 }
 
-// TestForbiddenRetryHasUnknownOutcome: a message that was handled before its connection broke, and is not allowed any more
-// when it comes again, is not said to be undelivered.
+// A message is handled, its connection breaks, and a new policy forbids the retry. The outcome must be Unknown, not
+// NotDelivered.
 func TestForbiddenRetryHasUnknownOutcome(t *testing.T) {
 	simulated(t, func(t *testing.T) {
 		w := newSecured(t)
@@ -511,7 +508,7 @@ func TestForbiddenRetryHasUnknownOutcome(t *testing.T) {
 	})
 }
 
-// TestPlainEndpointIsOptInAndAnonymous: programs that are not nodes need a plain endpoint, and are nobody.
+// Programs that are not nodes need an explicitly enabled plain endpoint, and their messages have no sender name.
 func TestPlainEndpointIsOptInAndAnonymous(t *testing.T) {
 	t.Parallel()
 	w := newSecured(t)
@@ -534,8 +531,8 @@ func TestPlainEndpointIsOptInAndAnonymous(t *testing.T) {
 	}
 }
 
-// TestReloads: certificates change under load, and nothing that was acknowledged is lost.
-// PARLEY_TEST_COUNT says how often.
+// Certificates are reloaded under load, and every acknowledged message is handled once. PARLEY_TEST_COUNT sets the
+// number of reloads.
 func TestReloads(t *testing.T) {
 	simulated(t, func(t *testing.T) {
 		reloads := testwait.Count(10)

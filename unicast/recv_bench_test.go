@@ -14,8 +14,7 @@ import (
 	"github.com/parley-mesh/parley/sp"
 )
 
-// BenchmarkReceive is what a message costs from the connection to the handler and
-// back, without the network.
+// BenchmarkReceive measures the cost of a message from the connection to the handler and back, without the network.
 func BenchmarkReceive(b *testing.B) {
 	for _, kind := range []codec.Kind{codec.KindPush, codec.KindRequest} {
 		for _, size := range []int{64, 1 << 10, 64 << 10} {

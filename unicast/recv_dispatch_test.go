@@ -20,7 +20,7 @@ func (c lateTimer) Deadline() (time.Time, bool) { return c.deadline, true }
 func TestHandlerTimeoutCountsFromTheDeadline(t *testing.T) {
 	for remaining, want := range map[time.Duration]codec.Status{
 		0:         codec.StatusTimeout,
-		time.Hour: codec.StatusHandlerError, // a deadline of the handler's own has expired
+		time.Hour: codec.StatusHandlerError, // the handler's own deadline has expired
 	} {
 		ctx := lateTimer{t.Context(), time.Now().Add(remaining)}
 		if got := statusOf(ctx, new(codec.Envelope), context.DeadlineExceeded); got != want {
