@@ -73,7 +73,8 @@ async function searchedDirectories(uid) {
 }
 
 /**
- * Returns the names of the sockets in a directory, unless another user could pose as an agent there.
+ * Returns the names of the sockets in a directory. A directory in which another user could impersonate an agent
+ * counts as empty.
  * @param {string} directory
  * @param {number} uid
  * @param {string[]} denied gets the directory if this user may not read it

@@ -1,10 +1,10 @@
-// The byte form of frames.
+// Encodes and decodes frames.
 
 import { NOT_DELIVERED, ParleyError } from "./errors.js";
 
 /** @typedef {Record<string, any>} Frame */
 
-/** The first version of the protocol with the handles and options of jobs, and with members. */
+/** The first protocol version with job handles, job options and members. */
 export const JOBS_VERSION = 5;
 /** The first version with the audience frame. */
 export const QUERIES_VERSION = 6;
@@ -13,7 +13,7 @@ export const ROLLOUTS_VERSION = 7;
 
 const NEWLINE = 10;
 const SMALLEST_BUFFER = 4096;
-const HEAD_CHARACTERS = 400000; // in UTF-8 more could be a line at which the agent closes the connection
+const HEAD_CHARACTERS = 400000; // a longer head could exceed the agent's line limit in UTF-8, which closes the connection
 
 const encoder = new TextEncoder();
 const decoder = new TextDecoder();
@@ -24,7 +24,7 @@ export const duration = (milliseconds) => `${Math.max(1, Math.ceil(milliseconds)
 /** @type {(group: string) => string} */
 export const groupName = (group) => group.startsWith("@") ? group : `@${group}`;
 
-/** Bytes that grow at their end. */
+/** A growable byte buffer. */
 export class ByteBuffer {
   #bytes = new Uint8Array(0);
   length = 0;
@@ -42,7 +42,7 @@ export class ByteBuffer {
     this.length += encoder.encodeInto(text, this.#bytes.subarray(this.length)).written ?? 0;
   }
 
-  /** Returns the bytes, and begins anew. */
+  /** Returns the bytes, and empties the buffer. */
   take() {
     const taken = this.#bytes.subarray(0, this.length);
     this.#bytes = new Uint8Array(0);
@@ -63,7 +63,7 @@ export class ByteBuffer {
 const BODY_END = Uint8Array.of(NEWLINE);
 
 /**
- * Appends a frame. Its fields begin with the type, as the agent's fast parser needs.
+ * Appends a frame. The type must be the first field, which the agent's fast parser requires.
  * @param {ByteBuffer} output
  * @param {Frame} fields
  * @param {Uint8Array} [body]

@@ -5,7 +5,7 @@ import { ParleyError, UNREACHABLE, textOf } from "./errors.js";
 /** @typedef {import("./api.js").ConnectOptions} ConnectOptions */
 
 /**
- * Checks the options for gateways, and returns for each the HTTP address that its routes begin with.
+ * Validates the gateway options, and returns each gateway's base HTTP URL.
  * @param {ConnectOptions} options
  */
 export function gatewayBases({ url = "", token, ticket, tls }) {
@@ -35,8 +35,8 @@ export async function authorization(token, signal) {
 }
 
 /**
- * Calls a function of the program, which does not know the signal, and names it if it throws or hangs.
- * A ticket function may choose the code of its failure, by throwing a ParleyError.
+ * Calls the application's token or ticket function, and rejects if it throws or signal aborts first. A ticket
+ * function can choose the error code by throwing a ParleyError.
  * @param {"token" | "ticket"} name
  * @param {() => string | Promise<string>} supply
  * @param {AbortSignal} signal
@@ -54,8 +54,8 @@ export async function ask(name, supply, signal) {
   }
 }
 
-/** The code with which an agent without the binary form closes a websocket. */
+/** The WebSocket close code of an agent that does not support binary messages. */
 export const UNSUPPORTED_DATA = 1003;
 
-/** The size of a websocket message at most: what a length of 16 bits announces. */
+/** The maximum size of an outgoing WebSocket message, which is the largest 16-bit length. */
 export const MESSAGE_BYTES = 0xffff;

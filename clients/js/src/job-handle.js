@@ -14,7 +14,7 @@ import { query } from "./queries.js";
 /** @typedef {import("./connection.js").Connection} Connection */
 /** @typedef {import("./frames.js").Frame} Frame */
 
-const LONGEST_WAIT = 3600000; // of one frame
+const LONGEST_WAIT = 3600000; // per call
 const SHARED_JOB_BIT = 1n << 63n;
 const ENDS = ["done", "failed", "cancelled"];
 const METHODS = /** @type {const} */ (["status", "wait", "result", "cancel", "retry"]);
@@ -22,8 +22,8 @@ const METHODS = /** @type {const} */ (["status", "wait", "result", "cancel", "re
 /** @implements {PublicJob} */
 export class Job {
   #connection;
-  #node; // another agent may have another job of this id
-  #sharedOutbox; // that has the job, if any
+  #node; // another agent may have a different job with the same ID
+  #sharedOutbox; // the shared outbox that stores the job, if any
 
   /**
    * @param {Connection} connection
@@ -75,7 +75,7 @@ export class Job {
   }
 
   /**
-   * Returns the agent's answer when the job has ended or the time is over.
+   * Returns the agent's answer once the job has finished or the timeout has expired.
    * @param {Frame} fields
    * @param {{timeout: number, signal: AbortSignal | undefined}} options
    */
@@ -130,7 +130,7 @@ function isShared(id) {
 }
 
 /**
- * Adds the methods of a handle to the result of outbox. That stays a plain object for comparisons, logs and JSON.
+ * Adds the job handle's methods to the result of outbox, which remains a plain object for comparisons, logs and JSON.
  * @param {Connection} connection
  * @param {import("./api.js").Stored} stored
  */

@@ -1,4 +1,4 @@
-// The stored jobs of a listener, which outlive its sessions.
+// Tracks a listener's stored jobs across sessions.
 
 /** @typedef {import("./frames.js").Frame} Frame */
 /** @typedef {import("./delivery.js").Delivery} Delivery */
@@ -7,20 +7,20 @@
  * @typedef {object} Finished
  * @property {Frame} answer
  * @property {number | undefined} attempt
- * @property {number | undefined} sentAt the number of losses by then
+ * @property {number | undefined} sentAt The number of lost attachments when the answer was sent, if it was.
  */
 
 const ANSWERS = 4096;
 const RESULT_BYTES = 64 << 20;
-const HELD = 256; // the most that a listen frame may name
+const HELD = 256; // maximum number of jobs in a listen frame
 
 /**
- * Remembers running jobs and the latest answers by id, so that a job that comes again need not run again.
- * A running job without a session is an orphan: no agent waits for its answer until the job comes again.
+ * Remembers running jobs and recent answers by ID, so that a redelivered job does not run twice. A running job
+ * without a session is an orphan: no agent waits for its answer until the job is redelivered.
  */
 export class StoredJobs {
   #secret;
-  #losses = 0; // of the listener's attachment
+  #losses = 0; // times that the listener has lost its attachment
   /** @type {Map<string, Delivery>} */
   #running = new Map();
   /** @type {Map<string, Finished>} */
@@ -35,7 +35,7 @@ export class StoredJobs {
   }
 
   /**
-   * Returns the fields that make the agent bring this listener's jobs back to it.
+   * Returns the fields that make the agent redeliver this listener's jobs to it.
    * @param {number} slots
    */
   listenFields(slots) {
@@ -100,7 +100,7 @@ export class StoredJobs {
   }
 
   /**
-   * Lets a running job answer its repeat. Returns whether there is such a job.
+   * Attaches a redelivery to its orphaned job, whose handler then answers it. Returns whether there is such a job.
    * @param {Delivery} repeat
    */
   rejoin(repeat) {
@@ -113,7 +113,7 @@ export class StoredJobs {
   }
 
   /**
-   * Returns the answer to send for a finished job, or undefined if the job is to run.
+   * Returns the stored answer for a finished job, or undefined if the job must run.
    * @param {Delivery} repeat
    */
   recall({ message: { id, attempt }, wantsResult }) {
@@ -121,7 +121,7 @@ export class StoredJobs {
     if (!known) return undefined;
     this.#answers.delete(id);
     const { answer } = known;
-    // If the answer was never sent, the interruption alone may have increased the attempt.
+    // If the answer was never sent, the disconnect alone may have increased the attempt number.
     const hasArrived = known.sentAt !== undefined && (known.sentAt === this.#losses || known.attempt !== attempt);
     if (answer.error && hasArrived || answer.delay) return undefined; // this is the next attempt, or the delay may be over
     this.#answers.set(id, { ...known, sentAt: this.#losses });

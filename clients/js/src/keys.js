@@ -4,7 +4,7 @@ import { NOT_DELIVERED } from "./errors.js";
 import { Lost } from "./session.js";
 
 const KEYS = 10000;
-const KEY_TIME = 3600000; // for which an outbox knows a key
+const KEY_TIME = 3600000; // how long an outbox remembers a key
 
 /**
  * Describes the agent or shared outbox that records a message's key. Equal scopes know the same keys.
@@ -16,7 +16,7 @@ export function keyScope(session, fields) {
   return isShared ? `the shared outbox "${session.sharedOutbox}"` : `"${session.node}"`;
 }
 
-/** The latest keys whose messages may have been delivered. A key is given together with its receiver. */
+/** The most recent keys whose messages may have been delivered. Each key includes its receiver. */
 export class UsedKeys {
   /** @type {Map<string, {scope: string, time: number}>} */
   #uses = new Map(); // the oldest first
@@ -39,7 +39,7 @@ export class UsedKeys {
   }
 
   /**
-   * Returns the scope that knows the key, if that is not the given one.
+   * Returns the scope in which the key was recently used, if that differs from scope.
    * @param {string} key
    * @param {string} scope
    */

@@ -1,4 +1,4 @@
-// What all uses of one map share: its options, its values and its calls.
+// The options, value encoding and calls that all operations on one map share.
 
 import { isOpaque } from "./classes.js";
 import { NOT_DELIVERED, ParleyError } from "./errors.js";
@@ -7,12 +7,12 @@ import { query } from "./queries.js";
 
 /** @typedef {import("./frames.js").Frame} Frame */
 
-const FIRST_VERSION = 4; // of the protocol with maps
+const FIRST_VERSION = 4; // the first protocol version with maps
 
 const encoder = new TextEncoder();
 const decoder = new TextDecoder();
 
-/** The way to one map of the agent. */
+/** Makes calls on one of the agent's maps. */
 export class MapAccess {
   /** @type {import("./api.js").Sync | undefined} */
   sync;
@@ -75,13 +75,14 @@ export const checkVersion = (session) => session.tooOldFor(FIRST_VERSION, "maps"
  */
 export function requireText(what, value) {
   if (typeof value !== "string") throw new TypeError(`a map's ${what} must be a string, not ${typeof value}`);
-  // UTF-8 has no form for it, so different keys would become one.
+  // UTF-8 cannot encode an unpaired surrogate, so different keys would collide.
   if (/\p{Surrogate}/u.test(value)) throw new TypeError(`the ${what} ${JSON.stringify(value)} contains an unpaired surrogate`);
   return value;
 }
 
 /**
- * Returns a value as JSON. It throws where JSON.stringify would store something else, but leaves out properties that are undefined.
+ * Encodes a value as JSON. It throws if JSON.stringify would silently change the value, except that undefined
+ * properties are omitted.
  * @param {unknown} value
  */
 export function encodeValue(value) {

@@ -54,7 +54,7 @@ export class SharedMap {
     const found = new Map();
     for await (const { kind, key, value, error } of changes) {
       if (error) throw error;
-      found.delete(key); // after a reconnect, the order of the last pass counts
+      found.delete(key); // after a reconnect, use the order of the latest snapshot
       if (kind === "set") found.set(key, value);
     }
     return found;
@@ -90,7 +90,7 @@ class Hold {
   #key;
   #serve;
   /** @type {Standing[]} */
-  #values = []; // the oldest first; there are several only while one replaces another
+  #values = []; // oldest first; more than one only while a value is being replaced
   #isReleased = false;
 
   /**

@@ -20,8 +20,8 @@ export * from "./public.js";
 /** @typedef {import("node:net").Socket} Socket */
 
 const STOP_SIGNALS = ["SIGINT", "SIGTERM"];
-const ECHO_TIME = 500; // in which a further signal is the same stop: npm and timeout(1) deliver one twice
-const CLOSE_TIME = 1000; // for the last bytes of a websocket
+const ECHO_TIME = 500; // a signal within this time is a duplicate: npm and timeout(1) deliver signals twice
+const CLOSE_TIME = 1000; // to write a WebSocket's last bytes
 const RESPONSE_CHARACTERS = 64 << 10;
 
 /** @type {typeof import("./api.js").connect} */
@@ -42,7 +42,7 @@ function checkTLS(tls) {
 }
 
 /**
- * After its first success, the returned function dials only the agent of that name.
+ * Returns a Dial for the local agent. Once it has found an agent, it reconnects only to one with the same name.
  * @param {ConnectOptions} options
  * @returns {Dial}
  */
@@ -141,7 +141,7 @@ function upgrade(request, rejected, unanswered) {
  * @param {(reason: string) => void} onLost
  */
 function watch(socket, onData, onLost) {
-  // The slice of a Buffer is no copy, so a body would keep its whole chunk alive.
+  // Buffer.slice does not copy, so a body would keep its whole chunk alive.
   socket.on("data", (chunk) => onData(new Uint8Array(chunk.buffer, chunk.byteOffset, chunk.length)));
   socket.on("error", (error) => onLost(error.message));
   socket.on("end", () => onLost("closed by the agent"));
@@ -178,7 +178,7 @@ function onStopSignal(stop) {
   function onSignal() {
     if (awaitsEcho) return;
     awaitsEcho = true;
-    // Timers run before input, so an echo that has waited behind a busy handler gets one more turn.
+    // Timers run before I/O, so wait one more iteration for a duplicate that was delayed by a busy handler.
     setTimeout(() => setImmediate(endEchoes), ECHO_TIME).unref();
     stop();
   }
@@ -195,7 +195,7 @@ function onStopSignal(stop) {
   for (const signal of STOP_SIGNALS) process.on(signal, onSignal);
   return () => {
     isServing = false;
-    if (!awaitsEcho) restore(); // a quick drain is over before the echo, which must not end the program while it closes
+    if (!awaitsEcho) restore(); // a quick drain can finish before the duplicate signal, which must not kill the program
   };
 }
 

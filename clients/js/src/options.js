@@ -137,7 +137,8 @@ function receiverFields(fields, { limit, onLagged, ...unknown }) {
 }
 
 /**
- * Returns the grace of a stop. As the listener of an event, a method gets other arguments than options, which are ignored.
+ * Returns the grace option. Arguments that are not options are ignored, because the method may be used as an event
+ * listener.
  * @param {string} method
  * @param {import("./api.js").StopOptions | undefined} options
  */

@@ -1,4 +1,4 @@
-// Calls that the agent answers by itself: those of maps, jobs and members.
+// Calls that the local agent answers itself, about maps, jobs and members.
 
 import { NO_BYTES } from "./classes.js";
 import { FIRST_PAUSE } from "./dialer.js";
@@ -12,12 +12,13 @@ import { Lost } from "./session.js";
  * @property {Uint8Array} [body]
  * @property {number} timeout
  * @property {AbortSignal} [signal]
- * @property {boolean} isRepeatable also if it may have taken effect
- * @property {(session: import("./session.js").Session) => ParleyError | undefined} objection Says why a session cannot take it.
+ * @property {boolean} isRepeatable Whether to retry even if the call may have taken effect.
+ * @property {(session: import("./session.js").Session) => ParleyError | undefined} objection Returns an error if the
+ * session cannot make the call.
  */
 
 /**
- * Makes a call, in a later session if need be, and returns its result.
+ * Makes a call, retrying across reconnects, and returns its result.
  * @param {import("./connection.js").Connection} connection
  * @param {Query} call
  */

@@ -1,4 +1,5 @@
-// Listeners and subscriptions: they attach to each session, queue their messages, and answer them.
+// The shared part of listeners and subscriptions, which attach to each session, queue their messages, and answer
+// them.
 
 import { Cut } from "./cut.js";
 import { Delivery } from "./delivery.js";
@@ -22,15 +23,15 @@ import { Deferred, Queue, waitAtMost } from "./waiting.js";
  */
 
 const CLEANUP_TIME = 1000; // for cancelled handlers
-const COUNT_TIME = 2000; // of silence, after which a drain that is cut off no longer waits for the agent's count
+const COUNT_TIME = 2000; // an expired drain stops waiting for the agent's count after this much silence
 const RETRY_PAUSE = 250;
 const TICK = 1000;
-const ORPHAN_TICKS = 90; // for a running stored job to come again; an outbox waits a minute for a silent member
+const ORPHAN_TICKS = 90; // wait for a running stored job to be redelivered; an outbox waits a minute for a silent member
 const SECRET_BYTES = 16;
 const ERROR_CHARACTERS = 2000;
-export const TURN_TIME = 2; // of work on messages, after which the event loop gets its turn
+export const TURN_TIME = 2; // time slice for handling messages before yielding to the event loop
 
-/** The place of missed messages in a queue. */
+/** A queue entry that marks missed messages. */
 class Gap {
   /** @param {number | undefined} lost undefined if the number is unknown */
   constructor(lost) {
@@ -38,7 +39,7 @@ class Gap {
   }
 }
 
-/** A place in the queue of a stream. A stopping agent waits until the consumer has reached it. */
+/** A checkpoint in a stream's queue. An agent that is shutting down waits until the consumer has reached it. */
 class Mark {
   /** @param {number} seq */
   constructor(seq) {
@@ -46,7 +47,7 @@ class Mark {
   }
 }
 
-/** What listeners and subscriptions share. The agent's window bounds the queue. */
+/** The message queue behind a listener or subscription. The agent's flow-control window bounds it. */
 export class Receiver {
   /** @type {Deferred<void>} */
   ended = new Deferred();
@@ -54,13 +55,13 @@ export class Receiver {
   error;
   /** @type {Set<Delivery>} */
   inProgress = new Set();
-  /** Tells the consumer that take may have something. */
+  /** Wakes the consumer when take may have a message. */
   wake = () => {};
   isExhausted = false; // no more messages will come
 
   #settings;
   #name;
-  #hasJobs; // a job is worthless once its sender or its session is gone, unless it is stored
+  #hasJobs; // a job is dropped once its sender or session is gone, unless it is stored
   #stored;
   #stuck;
   #receivedAtCheck = -1;
@@ -68,10 +69,10 @@ export class Receiver {
   #session;
   #ref = 0;
   #isAttached = false;
-  #hasOpenGap = false; // messages are being missed, until it is attached again or ends
+  #hasOpenGap = false; // messages are being missed until the receiver reattaches or stops
   #isDraining = false;
   /** @type {Cut | undefined} */
-  #cut; // once the drain's grace is over
+  #cut; // set once the drain's grace period has expired
   #cutting = Promise.resolve();
   /** @type {Deferred<void>} */
   #exhausted = new Deferred();
@@ -86,7 +87,7 @@ export class Receiver {
   #queue = new Queue();
   #received = 0;
   #turnEnds = 0;
-  #messageBytes = 0; // of the latest session
+  #messageBytes = 0; // size limit of the latest session
   #hasReportedDelay = false;
 
   /** @param {Settings} settings */
@@ -124,7 +125,10 @@ export class Receiver {
     else if (this.#isAttached) this.#session.write({ type: "drain", ref: this.#ref });
   }
 
-  /** Ends a drain whose grace is over: cancels the handlers, and counts what is left, here and at the agent. */
+  /**
+   * Aborts a drain whose grace period has expired. Cancels the handlers, and counts the unhandled messages here and
+   * at the agent.
+   */
   cutOff() {
     if (!this.#cut && !this.#hasEnded) {
       this.#cut = new Cut();
@@ -139,14 +143,14 @@ export class Receiver {
     cut.lost = [...this.inProgress].filter((delivery) => this.#isLostSilently(delivery)).length;
     if (this.#session && this.#isAttached && this.#session.version > 1) {
       this.#session.write({ type: "drain", ref: this.#ref, declined: true });
-    } else { // the agent cannot count
+    } else { // the agent cannot report its count
       this.#session?.write({ type: "cancel", ref: this.#ref });
       this.#detach();
     }
     this.#interrupt("it was cancelled", () => true);
     this.#discardQueue(cut);
 
-    // Wait for the agent's end for as long as the rest of a stream keeps coming.
+    // Wait for the agent's "end" frame, for as long as messages keep arriving.
     let receivedBefore = -1;
     while (this.#session && this.#received > receivedBefore) {
       receivedBefore = this.#received;
@@ -166,12 +170,13 @@ export class Receiver {
         continue;
       }
       if (this.#isLostSilently(item)) cut.lost++;
-      this.#answer(item, { error: "its receiver has stopped", not_now: true }); // a stream goes on only after an answer
+      this.#answer(item, { error: "its receiver has stopped", not_now: true }); // the agent sends more only after an answer
     }
   }
 
   /**
-   * Returns whether nobody else reports or repeats a message, if it is not handled.
+   * Returns whether a message would be lost unnoticed if it is not handled, because its sender neither reports nor
+   * resends it.
    * @param {Delivery} delivery
    */
   #isLostSilently({ message }) {
@@ -195,7 +200,7 @@ export class Receiver {
     }
   }
 
-  // What the connection and the session report.
+  // Callbacks from Connection and Session.
 
   /** @param {Session} session */
   attach(session) {
@@ -215,9 +220,10 @@ export class Receiver {
 
   /** @param {Session} session */
   sessionEnded(session) {
-    // What a subscription got stays valid. What is left from an earlier session goes, so that one window bounds the queue.
+    // Keep this session's messages, unless they are jobs. Drop those of earlier sessions, so that one window bounds
+    // the queue.
     this.#queue.remove((item) => item instanceof Delivery && (this.#hasJobs || item.session !== session));
-    if (session.refusal && this.#beginning) this.#exhaust(session.refusal); // its own frame may be the cause, and would end the next session too
+    if (session.refusal && this.#beginning) this.#exhaust(session.refusal); // this receiver's frame may be the cause, and would close the next session too
     else this.#loseAttachment();
     if (this.#hasJobs) this.#interrupt("the connection to the agent closed", (job) => job.session === session);
   }
@@ -232,12 +238,13 @@ export class Receiver {
   }
 
   /**
-   * Returns whether a message is a stored job that runs or has run, and sees to its answer.
+   * Handles the redelivery of a stored job that is running or has finished. Returns false if the message must be
+   * queued.
    * @param {Delivery} delivery
    */
   #takeRepeat(delivery) {
     if (!this.#stored || delivery.message.kind !== "outbox") return false;
-    if (this.#stored.isAbandoned(delivery)) { // the agent does not know that after a reconnect
+    if (this.#stored.isAbandoned(delivery)) { // after a reconnect, the agent does not know that it is still running
       this.#answer(delivery, { error: "its worker is still running an earlier attempt", not_now: true });
       return true;
     }
@@ -248,7 +255,8 @@ export class Receiver {
   }
 
   /**
-   * Waits for the orphans to come again. The agent takes their slots for free, so the jobs that it puts there must make way.
+   * Waits for the orphaned jobs to be redelivered. The agent considers their slots free, so this returns the jobs
+   * that it sends for those slots.
    * @param {number} ticks
    */
   #awaitOrphans(ticks) {
@@ -337,11 +345,14 @@ export class Receiver {
     this.#endIfDone();
   }
 
-  /** Reports an outage at its end. A program that reloads its state any earlier would miss later messages unawares. */
+  /**
+   * Reports an outage once it is over. An application that reloaded its state earlier would miss later messages
+   * without noticing.
+   */
   #closeGap() {
     if (!this.#hasOpenGap) return;
     this.#hasOpenGap = false;
-    if (this.isExhausted && this.#queue.length === 0) this.#reportGap(undefined); // no consumer may look at the queue again
+    if (this.isExhausted && this.#queue.length === 0) this.#reportGap(undefined); // the consumer may never read the queue again
     else this.#addGap(undefined);
   }
 
@@ -410,9 +421,9 @@ export class Receiver {
     }
   }
 
-  // For the consumer of the queue.
+  // Methods for the consumer of the queue.
 
-  /** Returns the next message, for which succeed or fail must follow. It reports the gaps before that message. */
+  /** Returns the next message, after reporting any gaps before it. The caller must then call succeed or fail. */
   take() {
     for (let item = this.#queue.shift(); item; item = this.#queue.shift()) {
       if (item instanceof Delivery) {
@@ -426,7 +437,9 @@ export class Receiver {
     return undefined;
   }
 
-  /** Whether messages wait, and the work on earlier ones has kept the event loop from the agent for long enough. */
+  /**
+   * Whether messages are waiting and the time slice is used up, so that the consumer should yield to the event loop.
+   */
   get isTurnOver() {
     return this.#queue.length > 0 && performance.now() > this.#turnEnds;
   }
@@ -443,7 +456,7 @@ export class Receiver {
    * @param {boolean} [mayWait] for the answers to the next messages in the queue
    */
   succeed(delivery, reply, mayWait) {
-    if (this.#cut && this.#isLostSilently(delivery)) this.#cut.lost--; // it has finished all the same
+    if (this.#cut && this.#isLostSilently(delivery)) this.#cut.lost--; // the handler finished although the grace period had expired
     const limit = this.#messageBytes;
     if (reply.length <= limit) {
       this.#answer(delivery, {}, reply, mayWait && this.#queue.length > 0);
@@ -501,16 +514,16 @@ export class Receiver {
   }
 
   /**
-   * Sends an answer at once, since the program may block the event loop next.
+   * Sends an answer immediately, because the application may block the event loop next.
    * @param {Delivery} delivery
    * @param {Frame} fields
    * @param {Uint8Array} [body]
-   * @param {boolean} [mayWait] It leaves with later frames.
+   * @param {boolean} [mayWait] Batch the answer with later frames.
    */
   #answer(delivery, fields, body, mayWait) {
     this.#stored?.finish(delivery, fields, body);
     if (delivery.seq !== undefined && this.#session && delivery.session === this.#session) {
-      // A stored job can outlive the rollback of its agent.
+      // The agent may have been downgraded while a stored job was running.
       const known = this.#session.version < JOBS_VERSION ? { error: fields.error, not_now: fields.not_now, never: fields.never } : fields;
       this.#session.write({ type: "answer", ref: this.#ref, seq: delivery.seq, ...known }, body);
       if (!mayWait) this.#session.writeNow();

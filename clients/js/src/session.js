@@ -13,7 +13,7 @@ import { SendWindow, isOutsideWindow } from "./window.js";
 /**
  * The byte stream to the agent.
  * @typedef {object} Link
- * @property {(data: Uint8Array) => boolean} write False means that none of the data will leave.
+ * @property {(data: Uint8Array) => boolean} write Returns false if none of the data will be sent.
  * @property {() => void} close
  */
 
@@ -37,10 +37,11 @@ import { SendWindow, isOutsideWindow } from "./window.js";
  */
 
 /**
- * What a Session reports to.
+ * The callbacks of a Session.
  * @typedef {object} Owner
  * @property {() => void} roomFreed
- * @property {(error: ParleyError, count: number) => void} quietFailed So many quiet messages have failed, or may have.
+ * @property {(error: ParleyError, count: number) => void} quietFailed Called when count quiet messages have failed,
+ * or may have.
  * @property {(error: ParleyError) => void} report
  * @property {(session: Session, reason: string) => void} sessionEnded
  */
@@ -53,17 +54,17 @@ import { SendWindow, isOutsideWindow } from "./window.js";
 
 /** @typedef {{fields: Frame, answer: Deferred<Frame>, lane: Lane | undefined, size: number, deadline: number}} Call */
 
-const BATCH_BYTES = 64 << 10; // after which a publisher lets the event loop run
-const LATE_TIME = 4000; // after its timeout, for which a call waits for the outcome from an agent that is not frozen
-const ABORT_TIME = 500; // for which an aborted call waits for the outcome
+const BATCH_BYTES = 64 << 10; // a publisher yields to the event loop after this many bytes
+const LATE_TIME = 4000; // extra time after a call's timeout to wait for the outcome from a responsive agent
+const ABORT_TIME = 500; // how long an aborted call waits for its outcome
 const TICK = 1000;
 const TICKS_TO_PROBE = 15;
 const TICKS_TO_GIVE_UP = 60;
-const PROBE_BYTES = 128 << 10; // of output, after which the agent is asked for a sign of life
+const PROBE_BYTES = 128 << 10; // send a liveness probe after this much output
 const HELLO = { type: "hello", raw: true, pings: true, marks: true, results: true, outputs: true, goodbye: true, language: "javascript" };
 const SIGN_OF_LIFE = Uint8Array.of(10); // an empty line
 
-/** The session ended before a call had its answer. */
+/** The session closed before a call was answered. */
 export class Lost {
   /** @param {boolean} written */
   constructor(written) {
@@ -75,34 +76,34 @@ export class Lost {
 export class Session {
   node = "";
   instance = "";
-  sharedOutbox = ""; // equal on agents that use the same one
-  version = 0; // of the agent's protocol
+  sharedOutbox = ""; // identifies the agent's shared outbox, if any
+  version = 0; // the agent's protocol version
   messageBytes = 0;
   window = new SendWindow((lane) => this.#writeFlush(lane), (error, count) => this.#owner.quietFailed(error, count));
   hasEnded = false;
   reads = 0;
   /** @type {ParleyError | undefined} */
-  refusal; // of a frame, for which the agent ends the session
+  refusal; // the agent's error for a frame that makes it close the session
 
   #owner;
   #platform;
   /** @type {Link | undefined} */
   #link;
   /** @type {Deferred<ParleyError | undefined>} */
-  #greeted = new Deferred(); // by the welcome, or by the end
+  #greeted = new Deferred(); // resolved by the welcome frame, or when the session closes
   /** @type {ReturnType<typeof setInterval> | undefined} */
   #ticker;
   #ticks = 0;
-  #hasProbed = false; // at the last tick
+  #hasProbed = false; // whether the last tick sent a probe
   #silentTicks = 0;
   /** @type {number | undefined} */
-  #probedAt; // if nothing has arrived since
+  #probedAt; // time of the unanswered probe; cleared by any input
 
   #reader = new FrameReader();
   #output = new ByteBuffer();
   #unprobedBytes = 0;
   #lastRef = 0;
-  #writtenRef = 0; // frames with a higher ref have not left
+  #writtenRef = 0; // frames with a higher ref have not been written yet
   /** @type {Map<number, Call>} */
   #calls = new Map();
   /** @type {Map<number, Receiver>} */
@@ -135,9 +136,9 @@ export class Session {
   }
 
   /**
-   * Closes the connection, and fails what is under way.
+   * Closes the connection, and fails the calls in flight.
    * @param {string} reason
-   * @param {ParleyError} [error] for open
+   * @param {ParleyError} [error] The error for open to throw.
    */
   end(reason, error) {
     if (this.hasEnded) return;
@@ -162,21 +163,24 @@ export class Session {
     return new ParleyError("agent_too_old", `the agent "${this.node}" is too old for ${feature}; upgrade it`, outcome);
   }
 
-  /** Notices an agent that is frozen or cut off. Silence is counted in ticks, so that a blocked program does not blame the agent. */
+  /**
+   * Detects an agent that is frozen or unreachable. Silence is counted in ticks, so that a blocked application does
+   * not blame the agent.
+   */
   #tick() {
     this.#checkDeadlines();
     this.window.forgetIdleLanes();
-    if (this.#receivers.size > 0 && this.#silentTicks === 0) this.#showLife(); // on a thin link, a ping may wait behind what is arriving
+    if (this.#receivers.size > 0 && this.#silentTicks === 0) this.#showLife(); // on a slow link, the agent's ping may be queued behind incoming data
     this.#silentTicks++;
-    if (++this.#ticks % TICKS_TO_PROBE === 0) this.write(HELLO); // also while a backlog arrives, behind which the ping of a gateway waits
+    if (++this.#ticks % TICKS_TO_PROBE === 0) this.write(HELLO); // even while data is arriving, because a gateway's ping is queued behind it
     if (this.#silentTicks === TICKS_TO_GIVE_UP) this.end(`it did not respond for ${TICKS_TO_GIVE_UP} s`);
   }
 
-  /** Fails the overdue calls of a silent agent, and asks for a sign of life if a call will be overdue at the next tick. */
+  /** Fails the overdue calls of a silent agent, and sends a probe if a call will be overdue at the next tick. */
   #checkDeadlines() {
     const now = performance.now();
     const overdue = this.#hasProbed ? now : now - LATE_TIME;
-    if (this.#silentTicks > 0) this.#platform.defer(() => this.#failOverdue(overdue)); // timers run before input
+    if (this.#silentTicks > 0) this.#platform.defer(() => this.#failOverdue(overdue)); // timers run before I/O, so let pending input be read
     this.#hasProbed = [...this.#calls.values()].some(({ deadline }) => deadline < now + TICK && deadline > now - LATE_TIME);
     if (this.#hasProbed) this.probe();
   }
@@ -186,12 +190,12 @@ export class Session {
     if (this.#silentTicks === 0) return;
     for (const call of this.#calls.values()) {
       if (call.deadline >= time) continue;
-      call.deadline = Infinity; // it keeps its room in the window until the agent answers
+      call.deadline = Infinity; // the call keeps its share of the window until the agent answers
       call.answer.reject(failure("timeout", call.fields, UNKNOWN, "the agent has not answered within the timeout; check that it is not frozen"));
     }
   }
 
-  /** Asks for a sign of life, which the agent gives at once. */
+  /** Sends a liveness probe, which the agent answers immediately. */
   probe() {
     if (this.#probedAt !== undefined) return;
     this.#probedAt = performance.now();
@@ -199,11 +203,11 @@ export class Session {
     this.writeNow();
   }
 
-  /** Asks for a sign of life, and returns for how long the agent has owed one. */
+  /** Sends a probe, and returns how long the agent has left it unanswered. */
   async silence() {
     this.probe();
     const now = performance.now();
-    await new Promise((resolve) => this.#platform.defer(() => resolve(undefined))); // timers run before input
+    await new Promise((resolve) => this.#platform.defer(() => resolve(undefined))); // timers run before I/O, so let pending input be read
     return now - (this.#probedAt ?? now);
   }
 
@@ -225,7 +229,7 @@ export class Session {
   }
 
   /**
-   * Queues a frame. The frames of one turn of the event loop leave together.
+   * Queues a frame. Frames from one event loop iteration are written together.
    * @param {Frame} fields
    * @param {Uint8Array} [body]
    */
@@ -235,7 +239,7 @@ export class Session {
     appendFrame(this.#output, fields, body);
     this.#unprobedBytes += this.#output.length - before;
     if (this.#unprobedBytes >= PROBE_BYTES) {
-      // On a thin link, the answers to these show that a long backlog moves.
+      // On a slow link, the answers to these probes show that a long backlog is moving.
       this.#unprobedBytes = 0;
       appendFrame(this.#output, HELLO);
     }
@@ -286,7 +290,7 @@ export class Session {
   }
 
   /**
-   * Begins a listener, a subscription or a lasting frame of a map, and returns its ref.
+   * Registers a listener, a subscription, or a map list, watch or hold. Returns its ref.
    * @param {Receiver} receiver
    * @param {Frame} fields
    * @param {Uint8Array} [body]
@@ -303,7 +307,7 @@ export class Session {
     this.#receivers.delete(ref);
   }
 
-  // Quiet messages.
+  // Quiet messages are pushes and publishes that get no individual answer. A later flush confirms them.
 
   /**
    * Queues a quiet message that fits the window. After a full batch it returns a promise, which lets the event loop run.
