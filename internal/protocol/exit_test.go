@@ -7,7 +7,7 @@ import (
 	"github.com/parley-mesh/parley/internal/testutil/fuzzing"
 )
 
-func TestExitFormatStays(t *testing.T) {
+func TestExitFormatIsStable(t *testing.T) {
 	for _, c := range []struct {
 		limit int
 		want  string

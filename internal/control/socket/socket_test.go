@@ -121,7 +121,7 @@ func TestOtherFileIsLeftAlone(t *testing.T) {
 }
 
 // Of many that start at once with one stale socket before them, one wins.
-func TestOneWinner(t *testing.T) {
+func TestOnlyOneListenerTakesOverAStaleSocket(t *testing.T) {
 	path := filepath.Join(sockettest.ShortDir(t), "n.sock")
 	for range 20 {
 		l, err := net.Listen("unix", path)
@@ -197,7 +197,7 @@ func TestURLIsRejected(t *testing.T) {
 	}
 }
 
-func TestDirOfAnotherUser(t *testing.T) {
+func TestUnsafeDirectoryIsRefused(t *testing.T) {
 	if runtime.GOOS == "windows" {
 		t.Skip("Windows has no modes")
 	}
@@ -303,7 +303,7 @@ func TestChoose(t *testing.T) {
 }
 
 // Who planted a file or a link in place of the token's is not written to.
-func TestTokenFileIsNew(t *testing.T) {
+func TestTokenIsNotWrittenThroughASymlink(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
 	path, victim := filepath.Join(dir, "token"), filepath.Join(dir, "victim")

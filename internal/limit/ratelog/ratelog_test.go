@@ -12,7 +12,7 @@ import (
 
 // What happens often is logged now and then, with how often it was not; other messages are not
 // held back for it.
-func TestOften(t *testing.T) {
+func TestRepeatedLinesAreSuppressedAndCounted(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var out bytes.Buffer
 		log := New(slog.New(slog.NewTextHandler(&out, nil)))
@@ -38,7 +38,7 @@ func TestOften(t *testing.T) {
 }
 
 // A few lines of each kind, and of a crowd of kinds as if it were one.
-func TestKinds(t *testing.T) {
+func TestEachKindHasItsOwnLimit(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var out bytes.Buffer
 		log := NewLimited(slog.New(slog.NewTextHandler(&out, nil)), 3, time.Minute)

@@ -8,7 +8,7 @@ import (
 
 func owner(ip string) netip.Prefix { return Owner(&net.TCPAddr{IP: net.ParseIP(ip)}) }
 
-func TestPlaces(t *testing.T) {
+func TestOneOwnerCannotTakeAllSlots(t *testing.T) {
 	p := New(64)
 	take := func(who netip.Prefix) (n int) {
 		for ; p.Fits(who, 1); n++ {
@@ -35,7 +35,7 @@ func TestPlaces(t *testing.T) {
 }
 
 // One that needs many at once gets them while there are so many.
-func TestPlacesForMany(t *testing.T) {
+func TestLargeClaimFitsWhileEnoughIsFree(t *testing.T) {
 	p := New(100)
 	a, b := owner("192.0.2.1"), owner("192.0.2.2")
 	p.Take(a, 60)

@@ -9,7 +9,7 @@ import (
 	"github.com/parley-mesh/parley/internal/testutil/testwait"
 )
 
-func TestDirectoryTellsOfARemoval(t *testing.T) {
+func TestDirectoryReportsARemoval(t *testing.T) {
 	dir := t.TempDir()
 	file := filepath.Join(dir, "file")
 	if err := os.WriteFile(file, nil, 0o600); err != nil {
@@ -30,7 +30,7 @@ func TestDirectoryTellsOfARemoval(t *testing.T) {
 	}
 }
 
-func TestWatchThatCannotTellIsNotLive(t *testing.T) {
+func TestBrokenOrClosedWatchIsNotLive(t *testing.T) {
 	missing := Directory(filepath.Join(t.TempDir(), "missing"))
 	defer missing.Close()
 	closed := Network()
@@ -40,7 +40,7 @@ func TestWatchThatCannotTellIsNotLive(t *testing.T) {
 	}
 }
 
-func TestFloodIsToldInFewChanges(t *testing.T) {
+func TestFloodOfChangesIsCoalesced(t *testing.T) {
 	dir := t.TempDir()
 	begun := time.Now()
 	w := Directory(dir)

@@ -120,7 +120,7 @@ func TestErrorsBlameTheProxyAndHideThePassword(t *testing.T) {
 	})
 }
 
-func TestRejectedPasswordPauses(t *testing.T) {
+func TestRejectedPasswordCausesBackoff(t *testing.T) {
 	withProxy(t, always("HTTP/1.1 407 No\r\n\r\n"), func(t *testing.T, f *fixture) {
 		for range 10 {
 			f.wantError(t, "407")

@@ -9,7 +9,7 @@ import (
 )
 
 // Earlier releases treat every TLS error as a rejected certificate, and stop retrying.
-func TestReportOfOverloadIsNoTLSError(t *testing.T) {
+func TestOverloadReportIsNotATLSError(t *testing.T) {
 	for _, reports := range []bool{true, false} {
 		dialer, listener := net.Pipe()
 		go func() {

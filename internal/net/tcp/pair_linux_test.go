@@ -11,7 +11,7 @@ import (
 	"github.com/parley-mesh/parley/internal/testutil/testwait"
 )
 
-func TestHalfClosedEndOfAPairGoesAway(t *testing.T) {
+func TestPairDetectsLossOfAHalfClosedEnd(t *testing.T) {
 	caller, in := connect(t)
 	out, program := connect(t)
 	p := WatchPair(in, out, func() {})

@@ -31,7 +31,7 @@ func connect(t *testing.T, p *simnet.Process) (dialed, accepted net.Conn) {
 }
 
 // The sender behaves as a released node: it closes when the other side has, and repeats nothing.
-func TestDrainPassesOnWhatWasWritten(t *testing.T) {
+func TestDrainForwardsWrittenBytes(t *testing.T) {
 	for grace, wantUnfinished := range map[time.Duration]int{time.Minute: 0, 3 * time.Second: 1} {
 		synctest.Test(t, func(t *testing.T) {
 			p := simnet.New(1).Start(netip.MustParseAddr("10.0.0.1"))
