@@ -43,10 +43,10 @@ func TestLiveSocketIsReported(t *testing.T) {
 	}
 	var live *LiveError
 	if _, err := Listen(path); !errors.As(err, &live) || live.Path != path {
-		t.Errorf("a second one: %v", err)
+		t.Errorf("a second Listen: got %v, want a LiveError", err)
 	}
 	if !Live(path) {
-		t.Error("the first one's socket does not answer any more")
+		t.Error("the first socket no longer responds")
 	}
 	if err := s.Close(); err != nil {
 		t.Error(err)
@@ -87,7 +87,7 @@ func TestStaleSocketIsTakenOver(t *testing.T) {
 	}
 	defer s.Close()
 	if !Live(path) {
-		t.Error("nobody answers on the socket that was taken over")
+		t.Error("the socket does not respond after the takeover")
 	}
 }
 
@@ -100,10 +100,10 @@ func TestOtherProgramsSocketIsLeftAlone(t *testing.T) {
 	defer l.Close()
 	var live *LiveError
 	if _, err := Listen(path); !errors.As(err, &live) {
-		t.Errorf("got %v", err)
+		t.Errorf("got %v, want a LiveError", err)
 	}
 	if !Live(path) {
-		t.Error("it does not answer any more")
+		t.Error("the other program's socket no longer responds")
 	}
 }
 
@@ -113,10 +113,10 @@ func TestOtherFileIsLeftAlone(t *testing.T) {
 		t.Fatal(err)
 	}
 	if _, err := Listen(path); err == nil || !strings.Contains(err.Error(), "not a socket") {
-		t.Errorf("got %v", err)
+		t.Errorf("got %v, want an error that says it is not a socket", err)
 	}
 	if b, err := os.ReadFile(path); err != nil || string(b) != "precious" {
-		t.Errorf("the file is now %q, %v", b, err)
+		t.Errorf("got the file %q, %v; want it unchanged", b, err)
 	}
 }
 
@@ -152,7 +152,7 @@ func TestOnlyOneListenerTakesOverAStaleSocket(t *testing.T) {
 		}
 		wg.Wait()
 		if len(wins) != 1 {
-			t.Fatalf("%d have the socket", len(wins))
+			t.Fatalf("got %d winners, want 1", len(wins))
 		}
 		if !Live(path) {
 			t.Fatal("the winner's socket does not answer")
@@ -165,10 +165,10 @@ func TestPathTooLong(t *testing.T) {
 	path := filepath.Join(sockettest.ShortDir(t), strings.Repeat("x", 120)+".sock")
 	_, err := Listen(path)
 	if err == nil || !strings.Contains(err.Error(), "shorter") {
-		t.Errorf("Listen: %v", err)
+		t.Errorf("Listen: got %v, want advice to use a shorter path", err)
 	}
 	if _, err := Choose(path, ""); err == nil || !strings.Contains(err.Error(), "shorter") {
-		t.Errorf("Choose: %v", err)
+		t.Errorf("Choose: got %v, want advice to use a shorter path", err)
 	}
 }
 
@@ -205,7 +205,7 @@ func TestUnsafeDirectoryIsRefused(t *testing.T) {
 	t.Setenv("XDG_RUNTIME_DIR", base)
 	dir := Dir()
 	if dir != filepath.Join(base, "parley") {
-		t.Fatalf("Dir() = %s", dir)
+		t.Fatalf("Dir() = %s, want it under XDG_RUNTIME_DIR", dir)
 	}
 	if err := os.Mkdir(dir, 0o700); err != nil {
 		t.Fatal(err)
@@ -214,10 +214,10 @@ func TestUnsafeDirectoryIsRefused(t *testing.T) {
 		t.Fatal(err)
 	}
 	if _, err := Listen(PathIn(dir, "n")); err == nil || !strings.Contains(err.Error(), "is writable by other users") {
-		t.Errorf("a directory that others can write: %v", err)
+		t.Errorf("Listen in a world-writable directory: got %v, want a refusal", err)
 	}
 	if _, err := Choose("", ""); err == nil || !strings.Contains(err.Error(), "is writable by other users") {
-		t.Errorf("a client: %v", err)
+		t.Errorf("Choose in a world-writable directory: got %v, want a refusal", err)
 	}
 	if os.Getuid() == 0 {
 		if err := os.Chmod(dir, 0o700); err != nil {
@@ -227,7 +227,7 @@ func TestUnsafeDirectoryIsRefused(t *testing.T) {
 			t.Fatal(err)
 		}
 		if _, err := Listen(PathIn(dir, "n")); err == nil || !strings.Contains(err.Error(), "belongs to user 12345") {
-			t.Errorf("a directory of another user: %v", err)
+			t.Errorf("Listen in another user's directory: got %v, want a refusal", err)
 		}
 	}
 	if err := os.RemoveAll(dir); err != nil {
@@ -237,7 +237,7 @@ func TestUnsafeDirectoryIsRefused(t *testing.T) {
 		t.Fatal(err)
 	}
 	if err := checkDir(dir); err == nil {
-		t.Error("a file instead of a directory was taken")
+		t.Error("a file was accepted as the directory")
 	}
 }
 
@@ -246,7 +246,7 @@ func TestDirWithoutRuntimeDir(t *testing.T) {
 	for _, xdg := range []string{"", "relative", filepath.Join(sockettest.ShortDir(t), "absent")} {
 		t.Setenv("XDG_RUNTIME_DIR", xdg)
 		if got := Dir(); filepath.Dir(got) != filepath.Clean(os.TempDir()) || !strings.HasPrefix(filepath.Base(got), "parley-") {
-			t.Errorf("with XDG_RUNTIME_DIR=%q Dir() = %s", xdg, got)
+			t.Errorf("with XDG_RUNTIME_DIR=%q: Dir() = %s, want a temporary directory", xdg, got)
 		}
 	}
 }
@@ -298,7 +298,7 @@ func TestChoose(t *testing.T) {
 
 	_, err = Choose("", "")
 	if !strings.Contains(err.Error(), "n1, n2") || !strings.Contains(err.Error(), "--agent") {
-		t.Errorf("several agents: %v", err)
+		t.Errorf("several agents: got %v, want their names and --agent", err)
 	}
 }
 
@@ -317,6 +317,6 @@ func TestTokenIsNotWrittenThroughASymlink(t *testing.T) {
 		t.Fatal(err)
 	}
 	if b, _ := os.ReadFile(victim); string(b) != "untouched" {
-		t.Errorf("the file behind the link has %q", b)
+		t.Errorf("the link's target has %q, want it untouched", b)
 	}
 }

@@ -73,7 +73,7 @@ func TestPartLeavesTheRest(t *testing.T) {
 		fill(new(part.Account(0)))
 	}
 	if used := whole.Used(); used != part.Used() || used < 15*mib || used > 17*mib {
-		t.Errorf("the whole has %d bytes, and the part %d", used, part.Used())
+		t.Errorf("the whole has %d bytes and the part %d, want about 16 MiB in both", used, part.Used())
 	}
 	if got := fill(new(whole.Part(64 * mib).Account(0))); got > 25*mib {
 		t.Errorf("another part got %d bytes, more than half of what was free", got)

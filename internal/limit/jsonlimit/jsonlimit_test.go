@@ -27,7 +27,7 @@ func TestLimits(t *testing.T) {
 		{`"\`, nil},
 	} {
 		if err := Check([]byte(c.text)); err != c.want {
-			t.Errorf("%.40s: %v, want %v", c.text, err, c.want)
+			t.Errorf("%.40s: got %v, want %v", c.text, err, c.want)
 		}
 	}
 }

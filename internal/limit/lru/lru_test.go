@@ -9,7 +9,7 @@ func TestUsedKeySurvivesWhileOthersAreEvicted(t *testing.T) {
 	for key := 1; key < 100; key++ {
 		m.Put(key, key, size)
 		if v, ok := m.Get(0, size); !ok || v != 7 {
-			t.Fatalf("after %d other keys, the key in use has %d, %v", key, v, ok)
+			t.Fatalf("after %d other keys: got %d, %v; want 7, true", key, v, ok)
 		}
 		if m.Len() > 2*size {
 			t.Fatalf("%d entries, want at most %d", m.Len(), 2*size)
@@ -23,7 +23,7 @@ func TestPeekDoesNotKeepAKey(t *testing.T) {
 	for key := range 2*size + 1 {
 		m.Put(key, key, size)
 		if _, found := m.Peek(0); found != (key < 2*size) {
-			t.Errorf("after key %d, found the first key: %v", key, found)
+			t.Errorf("after key %d: got found=%v for the first key, want the opposite", key, found)
 		}
 	}
 }

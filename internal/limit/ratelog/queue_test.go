@@ -23,7 +23,7 @@ func TestQueueIsBounded(t *testing.T) {
 		go func() { <-q.done; _ = w.Close() }()
 		out, _ := io.ReadAll(r)
 		if log := string(out); strings.Count(log, "\n") != size+2 || !strings.HasSuffix(log, "has stopped\" lines=7\n") {
-			t.Errorf("the log is:\n%s", log)
+			t.Errorf("got the log:\n%s\nwant the queued lines and a count of 7 dropped", log)
 		}
 	})
 }
@@ -49,7 +49,7 @@ func TestCallerDoesNotWaitForEnabled(t *testing.T) {
 		close(h.resume)
 		q.Close()
 		if log := out.String(); strings.Count(log, "\n") != 1 || !strings.Contains(log, "msg=wanted") {
-			t.Errorf("the log is:\n%s", log)
+			t.Errorf("got the log:\n%s\nwant only the wanted line", log)
 		}
 	})
 }
@@ -79,7 +79,7 @@ func TestUnwantedLinesDoNotFillTheQueue(t *testing.T) {
 		}()
 		out, _ := io.ReadAll(r)
 		if log := string(out); strings.Count(log, "\n") != 5 || strings.Count(log, "wanted now") != 3 || q.Dropped.Load() != 0 {
-			t.Errorf("%d lines were dropped, and the log is:\n%s", q.Dropped.Load(), log)
+			t.Errorf("got %d dropped lines and the log:\n%s\nwant none dropped and 5 lines", q.Dropped.Load(), log)
 		}
 	})
 }

@@ -27,7 +27,7 @@ func TestRepeatedLinesAreSuppressedAndCounted(t *testing.T) {
 		lines := strings.Split(strings.TrimSpace(out.String()), "\n")
 		want := []string{"msg=often", "msg=other", "msg=often n=1 suppressed=999", "msg=often"}
 		if len(lines) != len(want) {
-			t.Fatalf("%d lines:\n%s", len(lines), out.String())
+			t.Fatalf("got %d lines, want 4:\n%s", len(lines), out.String())
 		}
 		for i, l := range lines {
 			if !strings.HasSuffix(l, want[i]) {
@@ -48,7 +48,7 @@ func TestEachKindHasItsOwnLimit(t *testing.T) {
 			log.Debug("not wanted")
 		}
 		if n := strings.Count(out.String(), "\n"); n != 3 {
-			t.Errorf("%d lines", n)
+			t.Errorf("got %d lines, want 3", n)
 		}
 		for range 2 {
 			out.Reset()
@@ -56,7 +56,7 @@ func TestEachKindHasItsOwnLimit(t *testing.T) {
 				log.Line(strconv.Itoa(i), slog.LevelInfo, "many")
 			}
 			if n := strings.Count(out.String(), "\n"); n < maxKinds || n > maxKinds+3 {
-				t.Errorf("%d lines of many kinds", n)
+				t.Errorf("got %d lines of many kinds, want about maxKinds", n)
 			}
 			time.Sleep(time.Minute)
 		}

@@ -46,7 +46,7 @@ func TestSlowReaderBoundsTheResultsInMemory(t *testing.T) {
 			seen[r.Node] = true
 		}
 		if len(seen) != len(plan.Nodes) {
-			t.Errorf("%d nodes appeared", len(seen))
+			t.Errorf("got %d nodes, want 100", len(seen))
 		}
 	})
 }
@@ -65,7 +65,7 @@ func TestFailureStopsTheRunBeforeItIsRead(t *testing.T) {
 			time.Sleep(time.Minute)
 		}
 		if want := "not sent: the query stopped after bad failed"; last.Node != "last" || fmt.Sprint(last.Err) != want {
-			t.Errorf("got %+v", last)
+			t.Errorf("got %+v, want the last node with %q", last, want)
 		}
 	})
 }
@@ -83,7 +83,7 @@ func TestLeavingTheLoopCancelsAndStartsNothing(t *testing.T) {
 			break
 		}
 		if started.Load() != 2 || returned.Load() != 2 || time.Since(start) != time.Second {
-			t.Errorf("%d calls started and %d returned, after %v", started.Load(), returned.Load(), time.Since(start))
+			t.Errorf("%d calls started and %d returned after %v, want 2, 2 and 1s", started.Load(), returned.Load(), time.Since(start))
 		}
 	})
 }

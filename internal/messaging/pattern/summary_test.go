@@ -29,10 +29,10 @@ func TestOverlapsAgreesWithMatch(t *testing.T) {
 		for _, start := range allTexts("ab.", 3) {
 			want := slices.ContainsFunc(matched, func(topic string) bool { return strings.HasPrefix(topic, start) })
 			if got := Overlaps(p, start+"*"); got != want {
-				t.Errorf("Overlaps(%q, %q) = %v", p, start+"*", got)
+				t.Errorf("Overlaps(%q, %q) = %v, want the opposite", p, start+"*", got)
 			}
 			if got := Overlaps(p, start); got != Match(p, start) {
-				t.Errorf("Overlaps(%q, %q) = %v", p, start, got)
+				t.Errorf("Overlaps(%q, %q) = %v, want the opposite", p, start, got)
 			}
 		}
 	}

@@ -17,15 +17,15 @@ func TestStreaksAreBoundedAndEnd(t *testing.T) {
 			table.Handled("other")
 		}
 		if all := table.Streaks(); len(all) != maxTopics || all[0].Failed != 50 || all[0].NotNow != 50 {
-			t.Errorf("%+v", all)
+			t.Errorf("got %+v, want maxTopics streaks, the first with 50 failed and 50 deferred", all)
 		}
 		table.Handled("always")
 		if all := table.Streaks(); all[0].Topic == "always" {
-			t.Errorf("after a success: %+v", all[0])
+			t.Errorf("after a success: got %+v, want the streak removed", all[0])
 		}
 		time.Sleep(Retention + time.Second)
 		if all := table.Streaks(); all != nil {
-			t.Errorf("much later: %+v", all)
+			t.Errorf("after Retention: got %+v, want none", all)
 		}
 	})
 }

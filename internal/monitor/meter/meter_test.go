@@ -27,7 +27,7 @@ func TestHistogram(t *testing.T) {
 			t.Error("spans were timed before the first Read")
 		}
 		if timed := run(100_000, 0); timed > 1500 {
-			t.Errorf("%d spans of a burst were timed", timed)
+			t.Errorf("%d spans of a burst were timed, want at most 1500", timed)
 		}
 		if n := h.Read().Buckets[0]; math.Abs(float64(n)-100_000) > 1000 {
 			t.Errorf("a burst of 100000 counts as %d", n)

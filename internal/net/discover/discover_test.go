@@ -34,7 +34,7 @@ func TestSRV(t *testing.T) {
 	}}}
 	for name, want := range map[string][]string{"two.test.": {"a.test.:7001", "b.test.:7002"}, "none.test.": nil, "unknown.test.": nil} {
 		if got, err := f.Find(t.Context(), Parse(SRV+name)); !slices.Equal(got, want) || (err == nil) != (want != nil) {
-			t.Errorf("%s: %q, %v", name, got, err)
+			t.Errorf("%s: got %q, %v; want %q", name, got, err, want)
 		}
 	}
 }
@@ -51,7 +51,7 @@ func TestMulticastStaysInItsNetwork(t *testing.T) {
 		neighbour := r.link.Addr().Next()
 		answer := r.answer(question(), neighbour)
 		if addr, ok := r.link.parseAnswer(answer, "shop"); !ok || addr != netip.AddrPortFrom(r.link.Addr(), 7000) {
-			t.Errorf("found %v, %v", addr, ok)
+			t.Errorf("got %v, %v; want the responder's address", addr, ok)
 		}
 		if _, ok := r.link.parseAnswer(answer, "other"); ok {
 			t.Error("a node of another cluster was found")
@@ -72,7 +72,7 @@ func TestOversizedQueryIsIgnored(t *testing.T) {
 		packet := make([]byte, size)
 		copy(packet, question())
 		if answered := r.answer(packet, r.link.Addr()) != nil; answered != want {
-			t.Errorf("that a query of %d bytes is answered is %v", size, answered)
+			t.Errorf("a query of %d bytes: got answered=%v, want %v", size, answered, want)
 		}
 	}
 }
@@ -84,7 +84,7 @@ func FuzzDiscovery(f *testing.F) {
 	fuzzing.Add(f, []byte("exec:\"a\",\tb:1 # c\r\n"))
 	f.Fuzz(func(t *testing.T, b []byte) {
 		if answer := r.answer(b, r.link.Addr()); len(answer) > 512 {
-			t.Errorf("an answer of %d bytes", len(answer))
+			t.Errorf("got an answer of %d bytes, want at most 512", len(answer))
 		}
 		r.link.parseAnswer(b, "shop")
 		if s := Parse(string(b)); s.Kind != "" && s.Kind+s.Arg != string(b) {
@@ -92,7 +92,7 @@ func FuzzDiscovery(f *testing.F) {
 		}
 		for _, addr := range splitOutput(string(b)) {
 			if addr == "" || strings.ContainsAny(addr, " \r\n#\"") {
-				t.Errorf("address %q", addr)
+				t.Errorf("got the malformed address %q", addr)
 			}
 		}
 	})

@@ -14,6 +14,6 @@ func TestResponderIsBoundToTheGroup(t *testing.T) {
 	}
 	defer r.conn.Close()
 	if bound := r.conn.LocalAddr().(*net.UDPAddr); !bound.IP.IsMulticast() {
-		t.Errorf("it is bound to %v", bound)
+		t.Errorf("it is bound to %v, want a multicast address", bound)
 	}
 }

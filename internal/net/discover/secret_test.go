@@ -32,7 +32,7 @@ func TestCommandRevealsNoInvitation(t *testing.T) {
 			found, err := find(t, text, failure)
 			shown := strings.ReplaceAll(fmt.Sprint(found, err), "\x00", "")
 			if strings.Contains(shown, "s3cret") || strings.Contains(shown, encoded[20:40]) {
-				t.Errorf("%s, in the %s: %s", name, source, shown)
+				t.Errorf("%s: the %s reveals the secret: %s", name, source, shown)
 			}
 		}
 	}
@@ -41,6 +41,6 @@ func TestCommandRevealsNoInvitation(t *testing.T) {
 func TestLongWordHidesNoAddress(t *testing.T) {
 	containerID := strings.Repeat("4f", 32)
 	if found, err := find(t, containerID+" 10.0.0.1:7946", nil); err != nil || !slices.Equal(found, []string{"10.0.0.1:7946"}) {
-		t.Errorf("%q, %v", found, err)
+		t.Errorf("got %q, %v; want only the address", found, err)
 	}
 }

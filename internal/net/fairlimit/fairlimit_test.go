@@ -18,19 +18,19 @@ func TestOneOwnerCannotTakeAllSlots(t *testing.T) {
 	}
 	crowd := owner("192.0.2.1")
 	if n := take(crowd); n != 32 {
-		t.Errorf("the first one got %d", n)
+		t.Errorf("the first owner got %d, want 32", n)
 	}
 	for i := range 8 {
 		if n := take(owner(net.IPv4(192, 0, 2, byte(2+i)).String())); n != 4 {
-			t.Errorf("number %d got %d", i, n)
+			t.Errorf("owner %d got %d, want 4", i, n)
 		}
 	}
 	if !p.Full() || take(owner("2001:db8::1")) != 0 {
-		t.Errorf("%d are taken", p.Taken())
+		t.Errorf("got %d taken, want it full", p.Taken())
 	}
 	p.Release(crowd, 32)
 	if p.Taken() != 32 || p.Owners() != 8 || p.Full() {
-		t.Errorf("%d are taken by %d", p.Taken(), p.Owners())
+		t.Errorf("got %d taken by %d owners, want 32 by 8", p.Taken(), p.Owners())
 	}
 }
 
@@ -40,7 +40,7 @@ func TestLargeClaimFitsWhileEnoughIsFree(t *testing.T) {
 	a, b := owner("192.0.2.1"), owner("192.0.2.2")
 	p.Take(a, 60)
 	if p.Fits(a, 1) || !p.Fits(b, 40) || p.Fits(b, 41) {
-		t.Error("they do not share")
+		t.Error("after one owner took 60, want only another owner to fit, with at most 40")
 	}
 }
 
@@ -56,10 +56,10 @@ func TestOwner(t *testing.T) {
 		{"2001:db8::1", "2001:db8:0:1::1", false},
 	} {
 		if got := owner(c.a) == owner(c.b); got != c.same {
-			t.Errorf("%s and %s: %v", c.a, c.b, got)
+			t.Errorf("%s and %s: got same=%v, want %v", c.a, c.b, got, c.same)
 		}
 	}
 	if Owner(nil) != Owner(&net.UnixAddr{}) || Owner(&net.UDPAddr{IP: net.IPv4(192, 0, 2, 1)}) != owner("192.0.2.1") {
-		t.Error("other kinds of address")
+		t.Error("Owner is wrong for a nil, Unix or UDP address")
 	}
 }

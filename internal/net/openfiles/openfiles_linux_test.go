@@ -25,7 +25,7 @@ func TestCheckFailsBeforeTheDescriptorsRunOut(t *testing.T) {
 		defer conn.Close()
 		if full, ok := errors.AsType[*LimitError](Check(conn)); ok {
 			if full.Limit != limit || opened < limit/2 {
-				t.Errorf("after %d sockets: %v", opened, full)
+				t.Errorf("after %d sockets: got %v, want the limit of 64 after at least 32", opened, full)
 			}
 			return
 		}

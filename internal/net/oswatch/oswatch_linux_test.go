@@ -26,7 +26,7 @@ func TestDirectoryReportsARemoval(t *testing.T) {
 	select {
 	case <-w.Changes():
 	case <-time.After(testwait.Limit):
-		t.Error("no change was told")
+		t.Error("no change was reported")
 	}
 }
 
@@ -36,7 +36,7 @@ func TestBrokenOrClosedWatchIsNotLive(t *testing.T) {
 	closed := Network()
 	closed.Close()
 	if missing.IsLive() || closed.IsLive() {
-		t.Errorf("live without its directory: %v; after Close: %v", missing.IsLive(), closed.IsLive())
+		t.Errorf("got live=%v without its directory and %v after Close, want false for both", missing.IsLive(), closed.IsLive())
 	}
 }
 
@@ -57,6 +57,6 @@ func TestFloodOfChangesIsCoalesced(t *testing.T) {
 		}
 	}
 	if took := time.Since(begun); told > 1+int(4*took.Seconds()) {
-		t.Errorf("%d changes were told in %v", told, took)
+		t.Errorf("%d changes were reported in %v, want at most 4 per second", told, took)
 	}
 }

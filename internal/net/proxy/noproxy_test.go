@@ -56,7 +56,7 @@ func TestExcludedNameIsNotResolvedByTheProxy(t *testing.T) {
 		f.noProxy = parseExclusions(".example")
 		_, err := f.Network().DialContext(t.Context(), "unknown.example:443")
 		if err == nil || !strings.Contains(err.Error(), "NO_PROXY") || f.requests.Load() > 0 {
-			t.Errorf("%v, after %d requests to the proxy", err, f.requests.Load())
+			t.Errorf("got %v after %d requests to the proxy, want a NO_PROXY error and none", err, f.requests.Load())
 		}
 	})
 }

@@ -141,7 +141,7 @@ func TestOwnNetworksGoDirect(t *testing.T) {
 		}
 		local := netip.AddrPortFrom(f.Network().(underlay.Host).Addr(), 5000)
 		if _, err := f.Network().(underlay.Machine).DialFrom(t.Context(), local, netip.MustParseAddrPort(target)); err != errOwnPort {
-			t.Errorf("a dial from a port: %v", err)
+			t.Errorf("a dial from a fixed port: got %v, want errOwnPort", err)
 		}
 	})
 }

@@ -13,12 +13,12 @@ func TestErrorsOfRealSockets(t *testing.T) {
 	defer l.Close()
 	addr := l.Addr().String()
 	if _, err := net.Listen("tcp", addr); !InUse(err) || Refused(err) {
-		t.Errorf("a second listener: %v", err)
+		t.Errorf("a second listener: got %v, want InUse", err)
 	}
 	if other, err := net.Listen("tcp", "192.0.2.1:0"); err == nil {
 		other.Close() // the system is set to bind any address
 	} else if !NotLocal(err) {
-		t.Errorf("an address of no machine: %v", err)
+		t.Errorf("a non-local address: got %v, want NotLocal", err)
 	}
 
 	client, err := net.Dial("tcp", addr)
@@ -39,7 +39,7 @@ func TestErrorsOfRealSockets(t *testing.T) {
 	}
 	server.Close()
 	if _, err := client.Read(make([]byte, 1)); !Reset(err) || !MentionsBrokenConn(err.Error()) {
-		t.Errorf("after a reset: %v", err)
+		t.Errorf("after a reset: got %v, want Reset", err)
 	}
 
 	// The client's port is bound, so no other test listens there.
@@ -49,6 +49,6 @@ func TestErrorsOfRealSockets(t *testing.T) {
 	}
 	defer idle.Close()
 	if _, err := net.Dial("tcp", idle.LocalAddr().String()); !Refused(err) {
-		t.Errorf("a port without a listener: %v", err)
+		t.Errorf("a port without a listener: got %v, want Refused", err)
 	}
 }

@@ -30,7 +30,7 @@ func TestBacklogRejectsOnlyAStandingQueue(t *testing.T) {
 	var backlog Backlog
 	for i := range toleratedLate + 2 {
 		if got := backlog.IsOverdue(conn); got != (i >= toleratedLate) {
-			t.Fatalf("late connection %d: IsOverdue returns %v", i, got)
+			t.Fatalf("late connection %d: IsOverdue returned %v, want the opposite", i, got)
 		}
 	}
 	testwait.For(t, "a recent connection ends the rejections", func() bool {

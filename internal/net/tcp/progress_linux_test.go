@@ -38,7 +38,7 @@ func TestProgressAccountsForEachByte(t *testing.T) {
 		t.Skip("this kernel's TCP_INFO has no count of acknowledged bytes")
 	}
 	if first.RoundTrip <= 0 || first.MinRoundTrip <= 0 || first.MinRoundTrip > first.RoundTrip {
-		t.Errorf("after the handshake: %+v", first)
+		t.Errorf("after the handshake: got %+v, want positive round-trip times", first)
 	}
 
 	written := 0

@@ -59,6 +59,6 @@ func TestConnectionsOfARouterGetTheOptions(t *testing.T) {
 		}
 	}
 	if p, _ := Progress(dialed); !p.Spliced || p.RoundTrip < time.Second {
-		t.Errorf("a spliced connection has %+v", p)
+		t.Errorf("got %+v, want a spliced connection with the onward round trip", p)
 	}
 }

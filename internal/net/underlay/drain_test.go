@@ -64,7 +64,7 @@ func TestDrainForwardsWrittenBytes(t *testing.T) {
 			_ = out.Close()
 			w, r := <-written, int(<-read)
 			if unfinished != wantUnfinished || (w == r) != (unfinished == 0) || w == 16<<20 {
-				t.Errorf("after %v: %d unfinished; %d bytes written, %d read", grace, unfinished, w, r)
+				t.Errorf("grace %v: got %d unfinished, %d bytes written and %d read; want %d unfinished", grace, unfinished, w, r, wantUnfinished)
 			}
 		})
 	}

@@ -66,7 +66,7 @@ func TestOwnQueueWidensTheWindowSlowly(t *testing.T) {
 		before := w.Size()
 		w.SetRoundTrip(time.Duration(float64(before) / l.rate * float64(time.Second)))
 		if after := w.Size(); after <= before || after > before*3/2 {
-			t.Errorf("a window of %d became %d", before, after)
+			t.Errorf("a window of %d became %d, want growth of at most half", before, after)
 		}
 	})
 }
