@@ -66,7 +66,7 @@ func TestLiveSocketIsReported(t *testing.T) {
 	s.Close()
 }
 
-// A process that was killed leaves its files behind, and nobody behind them.
+// A killed process leaves its socket and lock files behind.
 func TestStaleSocketIsTakenOver(t *testing.T) {
 	path := filepath.Join(sockettest.ShortDir(t), "n.sock")
 	l, err := net.Listen("unix", path)
@@ -120,7 +120,6 @@ func TestOtherFileIsLeftAlone(t *testing.T) {
 	}
 }
 
-// Of many that start at once with one stale socket before them, one wins.
 func TestOnlyOneListenerTakesOverAStaleSocket(t *testing.T) {
 	path := filepath.Join(sockettest.ShortDir(t), "n.sock")
 	for range 20 {
@@ -275,7 +274,7 @@ func TestChoose(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer one.Close()
-	// What a killed agent left does not count.
+	// The stale socket of a killed agent is ignored.
 	l, err := net.Listen("unix", PathIn(Dir(), "dead"))
 	if err != nil {
 		t.Fatal(err)
@@ -302,7 +301,6 @@ func TestChoose(t *testing.T) {
 	}
 }
 
-// Who planted a file or a link in place of the token's is not written to.
 func TestTokenIsNotWrittenThroughASymlink(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()

@@ -5,8 +5,9 @@ import (
 	"time"
 )
 
-// model repeats the formulas of Rule, but keeps the waiting calls in a list and has no timers and no locks. So it checks
-// the bookkeeping, and not whether the formulas are good. machine.start has the guarantees that any tuning must keep.
+// model repeats the formulas of Rule, but keeps the waiting calls in a list and has no timers or locks. It therefore
+// checks the bookkeeping, not the quality of the formulas. machine.start checks the guarantees that any tuning must
+// keep.
 type model struct {
 	service map[string]*serviceTime // by topic; "" has all calls
 	waiting []*call
@@ -129,7 +130,7 @@ func (m *model) finish(c *call) (timedOut bool) {
 	case !timedOut:
 		m.observe(c.topic, took)
 	case c.started.Sub(c.arrived) > c.timeout/16:
-		// A slow call must from now on be assumed to take a quarter longer than this one had.
+		// The estimate for a slow call rises to 1.25 times this call's duration.
 		s := m.serviceOf(c.topic)
 		s.deviation, s.measured = max(s.deviation, (took*5/4-s.mean)/8), time.Now()
 		m.lose(c.timeout)

@@ -153,7 +153,8 @@ func later(a, b time.Time) time.Time {
 	return b
 }
 
-// checkCutoffs compares the limits of a call now, and on both sides of each instant at which some evidence expires.
+// checkCutoffs compares a call's limits with the model now, and just before and after each time at which a
+// measurement expires.
 func (m *machine) checkCutoffs(t *rapid.T, c *call) {
 	s, lostAt := m.model.serviceOf(c.topic), m.model.lastLoss.at
 	remembered := 30*time.Second + c.timeout

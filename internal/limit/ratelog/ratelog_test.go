@@ -10,8 +10,7 @@ import (
 	"time"
 )
 
-// What happens often is logged now and then, with how often it was not; other messages are not
-// held back for it.
+// A frequent message is logged occasionally with a count of suppressed lines. Other messages are not affected.
 func TestRepeatedLinesAreSuppressedAndCounted(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var out bytes.Buffer
@@ -37,7 +36,7 @@ func TestRepeatedLinesAreSuppressedAndCounted(t *testing.T) {
 	})
 }
 
-// A few lines of each kind, and of a crowd of kinds as if it were one.
+// Each kind gets a few lines. Kinds beyond maxKinds share one allowance.
 func TestEachKindHasItsOwnLimit(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var out bytes.Buffer

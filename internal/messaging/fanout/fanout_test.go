@@ -13,7 +13,8 @@ import (
 
 var errBroken = errors.New("broken")
 
-// byName behaves as the node's name says: "frozen" never answers, "bad" fails after 1 s, and others take 1 s.
+// byName is a call whose behavior depends on the node's name: "frozen" never answers, "bad" fails after 1 s, and
+// others succeed after 1 s.
 func byName(ctx context.Context, node string) (string, error) {
 	delay, err := time.Second, error(nil)
 	switch {

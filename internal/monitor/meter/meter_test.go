@@ -32,7 +32,7 @@ func TestHistogram(t *testing.T) {
 		if n := h.Read().Buckets[0]; math.Abs(float64(n)-100_000) > 1000 {
 			t.Errorf("a burst of 100000 counts as %d", n)
 		}
-		run(3000, 5*time.Millisecond) // a bound belongs to its bucket
+		run(3000, 5*time.Millisecond) // a bucket includes its upper bound
 		h.Observe(time.Hour)
 		h.Observe(-time.Hour)
 		if r := h.Read(); r.Buckets[6] != 3000 || r.Buckets[len(Bounds)] != 1 || math.Abs(r.Seconds-3615) > 1e-6 {

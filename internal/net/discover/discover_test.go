@@ -39,7 +39,7 @@ func TestSRV(t *testing.T) {
 	}
 }
 
-// responder returns one without a socket.
+// responder returns a Responder without a socket.
 func responder(prefix string) *Responder {
 	p := netip.MustParsePrefix(prefix)
 	return &Responder{link: link{Prefix: p}, records: records("shop", 1, netip.AddrPortFrom(p.Addr(), 7000))}

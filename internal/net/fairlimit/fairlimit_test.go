@@ -34,7 +34,6 @@ func TestOneOwnerCannotTakeAllSlots(t *testing.T) {
 	}
 }
 
-// One that needs many at once gets them while there are so many.
 func TestLargeClaimFitsWhileEnoughIsFree(t *testing.T) {
 	p := New(100)
 	a, b := owner("192.0.2.1"), owner("192.0.2.2")

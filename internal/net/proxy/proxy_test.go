@@ -33,7 +33,8 @@ type fixture struct {
 	requests atomic.Int64
 }
 
-// withProxy runs test beside a proxy that hangs up after its answer. The resolver knows one name, and is silent on others.
+// withProxy runs test with a proxy that closes the connection after its answer. The resolver knows one name, and
+// hangs on others.
 func withProxy(t *testing.T, answer func(*http.Request) string, test func(*testing.T, *fixture)) {
 	synctest.Test(t, func(t *testing.T) {
 		n := simnet.New(1)

@@ -30,7 +30,7 @@ func connect(t *testing.T) (here, there net.Conn) {
 	return here, there
 }
 
-// This holds the layout of tcpInfo against the kernel.
+// This checks the layout of tcpInfo against the running kernel.
 func TestProgressAccountsForEachByte(t *testing.T) {
 	here, there := connect(t)
 	first, known := Progress(here)
