@@ -32,11 +32,11 @@ type conn struct {
 	p        *Proxy
 	number   int
 	began    time.Time
-	fate     fate
+	planned  fate
 	up, down flow
 
-	struck     chan struct{} // closed when fate has struck
-	strikeOnce sync.Once
+	injected   chan struct{} // closed when fate has struck
+	injectOnce sync.Once
 	done       chan struct{} // closed when both sides are being closed
 	endOnce    sync.Once
 	ended      atomic.Int64 // Fault
@@ -46,26 +46,26 @@ type conn struct {
 type flow struct {
 	name     string
 	src, dst *net.TCPConn
-	chance   *rand.Rand
+	rng      *rand.Rand
 	forward  *atomic.Int64 // the Proxy's count
 	limit    int64         // bytes to forward before fate strikes; negative: none
 
 	read, written atomic.Int64
-	swallow       atomic.Bool // what is read from now on goes nowhere
+	discard       atomic.Bool // what is read from now on goes nowhere
 	failed        atomic.Bool // dst takes no more
 	finished      atomic.Bool // pump has returned
 }
 
 func newConn(p *Proxy, number int, in, out *net.TCPConn) *conn {
-	c := &conn{p: p, number: number, began: time.Now(), fate: p.cfg.Plan.draw(p.chance(number, 0)), struck: make(chan struct{}), done: make(chan struct{})}
-	c.up = flow{name: "up", src: in, dst: out, chance: p.chance(number, 1), forward: &p.counts.up, limit: -1}
-	c.down = flow{name: "down", src: out, dst: in, chance: p.chance(number, 2), forward: &p.counts.down, limit: -1}
+	c := &conn{p: p, number: number, began: time.Now(), planned: p.cfg.Plan.draw(p.newRand(number, 0)), injected: make(chan struct{}), done: make(chan struct{})}
+	c.up = flow{name: "up", src: in, dst: out, rng: p.newRand(number, 1), forward: &p.counts.up, limit: -1}
+	c.down = flow{name: "down", src: out, dst: in, rng: p.newRand(number, 2), forward: &p.counts.down, limit: -1}
 	switch {
-	case c.fate.fault == Orderly:
-	case c.fate.up:
-		c.up.limit = c.fate.after
+	case c.planned.fault == Orderly:
+	case c.planned.up:
+		c.up.limit = c.planned.after
 	default:
-		c.down.limit = c.fate.after
+		c.down.limit = c.planned.after
 	}
 	if b := p.cfg.Buffer; b > 0 {
 		for _, s := range []*net.TCPConn{in, out} {
@@ -86,10 +86,10 @@ func (c *conn) run() {
 		wg.Wait()
 		close(pumped)
 	}()
-	timer := time.NewTimer(c.fate.life)
+	timer := time.NewTimer(c.planned.life)
 	defer timer.Stop()
-	due, struck := timer.C, c.struck
-	if c.fate.fault == Orderly {
+	due, injected := timer.C, c.injected
+	if c.planned.fault == Orderly {
 		due = nil
 	}
 	for running := true; running; {
@@ -99,15 +99,15 @@ func (c *conn) run() {
 		case <-due:
 			due = nil
 			select {
-			case <-c.struck:
+			case <-c.injected:
 				c.end(Cut) // the black hole's end
 			default:
-				c.strike(nil)
+				c.inject(nil)
 			}
-		case <-struck:
-			struck = nil
-			if c.fate.fault == BlackHole {
-				timer.Reset(c.fate.hole)
+		case <-injected:
+			injected = nil
+			if c.planned.fault == BlackHole {
+				timer.Reset(c.planned.hole)
 				due = timer.C
 			} else {
 				due = nil
@@ -129,15 +129,15 @@ func (c *conn) record() Record {
 	}
 }
 
-// strike does what fate has in store.
-func (c *conn) strike(at *flow) {
-	c.strikeOnce.Do(func() {
-		defer close(c.struck)
+// inject does what fate has in store.
+func (c *conn) inject(at *flow) {
+	c.injectOnce.Do(func() {
+		defer close(c.injected)
 		where := "by the clock"
 		if at != nil {
 			where = at.name
 		}
-		switch f := c.fate; f.fault {
+		switch f := c.planned; f.fault {
 		case Cut, Reset:
 			c.end(f.fault)
 		case HalfClose:
@@ -147,16 +147,16 @@ func (c *conn) strike(at *flow) {
 			if f.down {
 				half = &c.down
 			}
-			half.swallow.Store(true)
+			half.discard.Store(true)
 			_ = half.dst.CloseWrite()
 		case BlackHole:
 			c.p.counts.blackHoles.Add(1)
 			c.ended.Store(int64(BlackHole))
-			c.up.swallow.Store(f.up)
-			c.down.swallow.Store(f.down)
+			c.up.discard.Store(f.up)
+			c.down.discard.Store(f.down)
 		}
 		c.p.note("connection %d: %v, %s, after %v, %d bytes up and %d down",
-			c.number, c.fate.fault, where, time.Since(c.began).Round(time.Millisecond), c.up.written.Load(), c.down.written.Load())
+			c.number, c.planned.fault, where, time.Since(c.began).Round(time.Millisecond), c.up.written.Load(), c.down.written.Load())
 	})
 }
 
@@ -196,10 +196,10 @@ func (c *conn) sleep(d time.Duration) bool {
 	}
 }
 
-// pass waits for the end of a Pause; false when the connection ends first.
-func (c *conn) pass() bool {
+// awaitResume waits for the end of a Pause; false when the connection ends first.
+func (c *conn) awaitResume() bool {
 	select {
-	case <-c.p.passing():
+	case <-c.p.resumed():
 		return true
 	case <-c.done:
 		return false
@@ -211,7 +211,7 @@ func (c *conn) pump(f, back *flow) {
 	defer f.finished.Store(true)
 	buf := make([]byte, PieceSize)
 	for {
-		if !c.pass() {
+		if !c.awaitResume() {
 			return
 		}
 		n, err := f.src.Read(buf)
@@ -221,7 +221,7 @@ func (c *conn) pump(f, back *flow) {
 		}
 		switch {
 		case errors.Is(err, io.EOF):
-			if !f.swallow.Load() {
+			if !f.discard.Load() {
 				_ = f.dst.CloseWrite()
 			}
 			if back.failed.Load() {
@@ -233,9 +233,9 @@ func (c *conn) pump(f, back *flow) {
 			return
 		}
 		plan := &c.p.cfg.Plan
-		if plan.Stall > 0 && f.chance.Float64() < plan.Stall {
+		if plan.Stall > 0 && f.rng.Float64() < plan.Stall {
 			c.p.counts.stalls.Add(1)
-			if !c.sleep(upTo(f.chance, plan.MaxStall)) {
+			if !c.sleep(upTo(f.rng, plan.MaxStall)) {
 				return
 			}
 		}
@@ -245,40 +245,40 @@ func (c *conn) pump(f, back *flow) {
 // handle forwards a piece, or as much of it as fate allows, or nothing. It returns
 // false when the flow has ended.
 func (c *conn) handle(f, back *flow, b []byte) bool {
-	if !c.pass() {
+	if !c.awaitResume() {
 		return false
 	}
 	plan := &c.p.cfg.Plan
-	if plan.Delay > 0 && f.chance.Float64() < plan.Delay {
+	if plan.Delay > 0 && f.rng.Float64() < plan.Delay {
 		c.p.counts.delays.Add(1)
-		if !c.sleep(upTo(f.chance, plan.MaxDelay)) {
+		if !c.sleep(upTo(f.rng, plan.MaxDelay)) {
 			return false
 		}
 	}
-	strikes := false
+	reachesLimit := false
 	if f.limit >= 0 {
 		if left := f.limit - f.written.Load(); left <= int64(len(b)) {
-			strikes = true
+			reachesLimit = true
 			c.swallowed(len(b) - int(max(left, 0)))
 			b = b[:max(left, 0)]
 		}
 	}
-	if f.swallow.Load() {
+	if f.discard.Load() {
 		c.swallowed(len(b))
 		return true
 	}
 	err := c.write(f, b)
-	if strikes {
+	if reachesLimit {
 		f.limit = -1
-		f.swallow.Store(true) // nothing may follow what was left out
-		c.strike(f)
+		f.discard.Store(true) // nothing may follow what was left out
+		c.inject(f)
 	}
-	if err == nil || f.swallow.Load() {
+	if err == nil || f.discard.Load() {
 		return true
 	}
 	// The other end takes no more. What it still has to say comes first.
 	f.failed.Store(true)
-	f.swallow.Store(true)
+	f.discard.Store(true)
 	if back.finished.Load() {
 		c.end(Broken)
 		return false
@@ -291,21 +291,21 @@ func (c *conn) swallowed(n int) { c.p.counts.swallowed.Add(int64(n)) }
 // write forwards all of b, in parts if chance wants it.
 func (c *conn) write(f *flow, b []byte) error {
 	plan := &c.p.cfg.Plan
-	if len(b) < 2 || plan.Split == 0 || f.chance.Float64() >= plan.Split {
+	if len(b) < 2 || plan.Split == 0 || f.rng.Float64() >= plan.Split {
 		return f.put(b)
 	}
 	c.p.counts.splits.Add(1)
-	single := f.chance.IntN(4) == 0 // the first bytes one by one
-	for parts := 2 + f.chance.IntN(14); parts > 1 && len(b) > 1; parts-- {
+	single := f.rng.IntN(4) == 0 // the first bytes one by one
+	for parts := 2 + f.rng.IntN(14); parts > 1 && len(b) > 1; parts-- {
 		n := 1
 		if !single {
-			n += f.chance.IntN(len(b) - 1)
+			n += f.rng.IntN(len(b) - 1)
 		}
 		if err := f.put(b[:n]); err != nil {
 			return err
 		}
 		b = b[n:]
-		if f.chance.IntN(4) == 0 { // the reader gets it apart from the rest, more likely
+		if f.rng.IntN(4) == 0 { // the reader gets it apart from the rest, more likely
 			c.sleep(50 * time.Microsecond)
 		} else {
 			runtime.Gosched()

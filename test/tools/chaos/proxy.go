@@ -86,12 +86,12 @@ func (p *Proxy) accept() {
 			continue
 		}
 		p.counts.connections.Add(1)
-		p.wg.Go(func() { p.carry(number, in.(*net.TCPConn)) })
+		p.wg.Go(func() { p.serve(number, in.(*net.TCPConn)) })
 	}
 }
 
-// carry is the life of one connection.
-func (p *Proxy) carry(number int, in *net.TCPConn) {
+// serve is the life of one connection.
+func (p *Proxy) serve(number int, in *net.TCPConn) {
 	var d net.Dialer
 	out, err := d.DialContext(p.ctx, "tcp", p.cfg.Target)
 	if err != nil {
@@ -162,8 +162,8 @@ func (p *Proxy) Resume() {
 	}
 }
 
-// passing is closed while nothing is paused.
-func (p *Proxy) passing() <-chan struct{} {
+// resumed is closed while nothing is paused.
+func (p *Proxy) resumed() <-chan struct{} {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	return p.open
@@ -195,8 +195,8 @@ func (p *Proxy) note(format string, args ...any) {
 	p.trace = append(p.trace, fmt.Sprintf("%v ", time.Since(p.started).Round(time.Millisecond))+fmt.Sprintf(format, args...))
 }
 
-// chance is the source of one purpose of one connection.
-func (p *Proxy) chance(number, purpose int) *rand.Rand {
+// newRand is the source of one purpose of one connection.
+func (p *Proxy) newRand(number, purpose int) *rand.Rand {
 	return rand.New(rand.NewPCG(p.cfg.Seed, uint64(number)<<8|uint64(purpose)))
 }
 
