@@ -1,4 +1,4 @@
-// The frames of a map that last: lists, watches and holds. Each is sent again in every session.
+// Long-lived map operations: lists, watches and holds. Each is sent again in every session.
 
 import { NO_BYTES } from "./classes.js";
 import { NOT_DELIVERED, ParleyError, UNKNOWN, UNREACHABLE, atCaller, decodeError, describe } from "./errors.js";
@@ -13,11 +13,11 @@ import { Deferred, LONGEST_TIMER } from "./waiting.js";
  * @typedef {"waiting" | "asked" | "attached" | "cancelled" | "ended"} Phase
  */
 
-const FROZEN_TIME = 2000; // after its timeout, a frame no longer waits for the agent
+const FROZEN_TIME = 2000; // extra time after the timeout to wait for the agent's answer
 const RETRY_TIME = 250;
-const PASSING = [UNREACHABLE, "busy", "timeout"]; // the codes of faults that a later attempt may not meet
+const PASSING = [UNREACHABLE, "busy", "timeout"]; // error codes that are worth a retry
 
-/** One such frame, from begin until it is cancelled or refused for good. */
+/** A map list, watch or hold. It lasts from begin until it is cancelled or permanently refused. */
 export class Standing {
   isBoundToNode = false;
   /** @type {Phase} */
@@ -35,13 +35,13 @@ export class Standing {
   /** @type {Session | undefined} */
   #session;
   #ref = 0;
-  #unrefused = 0; // attempts, each of which may have set a key for a while
+  #unrefused = 0; // attempts that the agent has not refused; each may have set a key temporarily
   /** @type {ReturnType<typeof setTimeout> | undefined} */
   #retry;
   /** @type {ReturnType<typeof setTimeout> | undefined} */
   #expiry;
   /** @type {ParleyError | undefined} */
-  #obstacle; // of the latest attempt
+  #obstacle; // error of the latest attempt
   /** @type {Deferred<void> | undefined} */
   #beginning = new Deferred();
 
@@ -98,7 +98,7 @@ export class Standing {
   /** @param {number} milliseconds */
   #expireAfter(milliseconds, isOverdue = false) {
     this.#expiry = setTimeout(() => {
-      if (this.phase === "asked" && !isOverdue) { // the agent has the same timeout, and a better error
+      if (this.phase === "asked" && !isOverdue) { // the agent applies the same timeout, and returns a better error
         this.#expireAfter(FROZEN_TIME, true);
         return;
       }
@@ -115,7 +115,7 @@ export class Standing {
     return new ParleyError(code, `${describe(this.#fields)}: ${reason}`);
   }
 
-  // What the connection and the session report.
+  // Callbacks from Connection and Session.
 
   /** @param {Session} session */
   attach(session) {
@@ -136,7 +136,7 @@ export class Standing {
     if (this.phase === "cancelled") {
       this.giveUp();
     } else if (session.refusal && this.#beginning) {
-      this.giveUp(session.refusal); // its own frame may be the cause, and would end the next session too
+      this.giveUp(session.refusal); // this operation's frame may be the cause, and would close the next session too
     } else {
       this.#obstacle = this.#failure(UNREACHABLE, "the connection to the agent closed");
       this.#pause();

@@ -1,12 +1,12 @@
-// Small tools for code that waits.
+// Helpers for asynchronous code.
 
-/** The most that setTimeout takes. */
+/** The longest delay that setTimeout accepts. */
 export const LONGEST_TIMER = 2 ** 31 - 1;
 
 const ELAPSED = Symbol("elapsed");
 
 /**
- * A promise with its two functions.
+ * A promise with its resolve and reject functions.
  * @template T
  */
 export class Deferred {
@@ -22,7 +22,7 @@ export class Deferred {
 }
 
 /**
- * Waits until a promise is fulfilled, or for a time at most. Returns whether the promise was first.
+ * Waits for a promise, up to a timeout. Returns false if the timeout expired first.
  * @param {Promise<unknown>} promise
  * @param {number} milliseconds
  */
@@ -38,7 +38,7 @@ export async function waitAtMost(promise, milliseconds) {
 }
 
 /**
- * A queue whose shift takes constant time, which that of a long array does not.
+ * A queue with constant-time shift, which a long array does not provide.
  * @template T
  */
 export class Queue {

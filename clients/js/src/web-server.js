@@ -1,4 +1,4 @@
-// The stop of a web server that uses the client.
+// Graceful shutdown of a web server that uses the client.
 
 import { waitAtMost } from "./waiting.js";
 
@@ -15,7 +15,7 @@ export const SERVER = { expected: "an HTTP server, as app.listen() returns it", 
  */
 export async function closeServer(server, grace, cancelled) {
   const closed = new Promise((resolve) => server.close(resolve));
-  // Node would keep the connection of a running request open for further ones.
+  // Node would keep a connection alive after its running request has finished.
   const sweeper = setInterval(() => server.closeIdleConnections?.(), IDLE_PAUSE);
   try {
     await waitAtMost(Promise.race([closed, cancelled]), grace);

@@ -1,4 +1,4 @@
-// The binary messages of RFC 6455 for Node, which has a WebSocket of its own only from version 22.
+// A minimal RFC 6455 client for binary messages. Node has a built-in WebSocket only from version 22.
 
 import { createHash, randomFillSync } from "node:crypto";
 import { tooOld } from "./errors.js";

@@ -1,15 +1,16 @@
-// The window of a session, which its lanes share, and the flushes that free the room of quiet messages.
+// Flow control for a session: the window that its lanes share, and the flushes that release the capacity used by
+// quiet messages.
 
 import { ParleyError, UNKNOWN, UNREACHABLE } from "./errors.js";
 import { Queue } from "./waiting.js";
 
 /** @typedef {import("./frames.js").Frame} Frame */
 
-const OVERHEAD = 128; // of each message in the window, in bytes
-const SPARE_CALLS = 8; // which only flushes may use
-const CALLS_SHARE = 3; // a lane may have so many times the calls that are still free
-const LANE_FLUSHES = 2; // under way at most
-const FLUSH_DELAY = 50; // after which a quiet message is confirmed
+const OVERHEAD = 128; // bytes that each message costs in addition to its body
+const SPARE_CALLS = 8; // calls reserved for flushes
+const CALLS_SHARE = 3; // a lane may use up to this many times the number of free calls
+const LANE_FLUSHES = 2; // maximum flushes in flight per lane
+const FLUSH_DELAY = 50; // time until quiet messages are flushed
 
 /** @type {(fields: Frame) => string} */
 export const laneKey = ({ type, node, map }) => map === undefined ? `${type} ${node ?? ""}` : `map ${map}`; // a map's frames keep their order
@@ -17,16 +18,16 @@ export const laneKey = ({ type, node, map }) => map === undefined ? `${type} ${n
 /** @type {(fields: Frame) => boolean} A wait for a job can take days, so the agent has a separate limit for those. */
 export const isOutsideWindow = ({ type, wait }) => type === "job" && wait;
 
-/** The messages of one kind for one node or group that are under way. */
+/** The messages in flight of one kind to one node or group. */
 export class Lane {
   calls = 0;
   bytes = 0;
 
   sent = 0; // quiet messages
   confirmed = 0;
-  unflushedBytes = 0; // of the quiet messages after the last flush
+  unflushedBytes = 0; // bytes of quiet messages since the last flush
   flushes = 0;
-  flushIsDue = false; // and could not leave yet
+  flushIsDue = false; // a flush is needed, but could not be sent yet
   /** @type {{sent: number, resolve: (value: unknown) => void}[]} */
   waiters = [];
 
@@ -37,7 +38,7 @@ export class Lane {
   }
 
   /**
-   * Settles the quiet messages up to number sent, and returns how many were open.
+   * Marks the quiet messages up to number sent as settled, and returns how many were still unsettled.
    * @param {number} sent
    */
   confirm(sent) {
@@ -48,7 +49,10 @@ export class Lane {
   }
 }
 
-/** What a session may have under way. A lane may hold no more bytes than are still free, so a slow node leaves room for the others. */
+/**
+ * Limits what a session has in flight. A lane may hold no more bytes than remain free, so a slow node cannot block
+ * the others.
+ */
 export class SendWindow {
   #writeFlush;
   #onDoubt;
@@ -58,11 +62,11 @@ export class SendWindow {
   /** @type {Map<string, Lane>} */
   #lanes = new Map();
   /** @type {Lane | undefined} */
-  #latest; // spares most messages the making of a key
+  #latest; // caches the last lane, so that most messages need not build a key
   /** @type {Map<number, {lane: Lane, sent: number, bytes: number}>} */
   #flushes = new Map();
   /** @type {Queue<Lane>} */
-  #lackACall = new Queue(); // for their flush
+  #lackACall = new Queue(); // lanes whose flush is waiting for a free call
   /** @type {ReturnType<typeof setTimeout> | undefined} */
   #timer;
 
@@ -78,12 +82,12 @@ export class SendWindow {
   /** @param {Frame} limits of the welcome */
   open(limits) {
     this.#freeCalls = limits.calls - SPARE_CALLS;
-    this.#freeBytes = limits.window_bytes - limits.calls * OVERHEAD; // each call may be a flush
+    this.#freeBytes = limits.window_bytes - limits.calls * OVERHEAD; // reserve space for every call to be a flush
     this.#flushBytes = limits.window_bytes / 8;
   }
 
   /**
-   * Returns the lane of a message, which is valid until the event loop runs again, or while it has messages.
+   * Returns the lane for a message. An empty lane is valid only until the event loop runs again.
    * @param {Frame} fields
    */
   lane(fields) {
@@ -150,7 +154,7 @@ export class SendWindow {
     }
   }
 
-  /** Waits until the quiet messages so far are confirmed, or reported as doubtful. */
+  /** Waits until all quiet messages so far are confirmed or reported as possibly lost. */
   async flush() {
     const open = [...this.#lanes.values()].filter((lane) => lane.confirmed < lane.sent);
     if (open.length === 0) return;
@@ -173,7 +177,7 @@ export class SendWindow {
     if (lane.unflushedBytes === 0 || lane.flushIsDue) return;
     if (lane.flushes >= LANE_FLUSHES || this.#freeCalls <= -SPARE_CALLS) {
       lane.flushIsDue = true;
-      if (lane.flushes === 0) this.#lackACall.push(lane); // no answer of its own will bring it up again
+      if (lane.flushes === 0) this.#lackACall.push(lane); // no flush answer will trigger a retry for this lane
       return;
     }
     this.#flushes.set(this.#writeFlush(lane), { lane, sent: lane.sent, bytes: lane.unflushedBytes });
@@ -183,7 +187,7 @@ export class SendWindow {
   }
 
   /**
-   * Takes the answer to a flush, and ignores any other ref. With a doubt, the messages may be lost.
+   * Handles the answer to a flush, and ignores any other ref. If it has an error, the flushed messages may be lost.
    * @param {number} ref
    * @param {string | undefined} doubt
    */

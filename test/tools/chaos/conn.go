@@ -11,23 +11,23 @@ import (
 	"time"
 )
 
-// PieceSize is how much a Proxy reads and forwards at once, in bytes.
+// PieceSize is the maximum number of bytes that a Proxy forwards per read.
 const PieceSize = 32 << 10
 
-// Record is what is known of a connection that has ended.
+// Record describes a closed connection.
 type Record struct {
-	Number   int // from 1, in the order of acceptance
+	Number   int // starts at 1, in accept order
 	Ended    Fault
 	Up, Down Flow // to the target, and from it
 }
 
 // Flow is one direction of a connection.
 type Flow struct {
-	Read    int64 // bytes taken from the one end
-	Written int64 // bytes that the system took for the other
+	Read    int64 // bytes read from the source
+	Written int64 // bytes written to the destination
 }
 
-// conn is one connection through a Proxy: two flows and a fate.
+// conn is one proxied connection. It has a flow in each direction, and at most one planned fault.
 type conn struct {
 	p        *Proxy
 	number   int
@@ -35,24 +35,24 @@ type conn struct {
 	planned  fate
 	up, down flow
 
-	injected   chan struct{} // closed when fate has struck
+	injected   chan struct{} // closed once the planned fault has been injected
 	injectOnce sync.Once
 	done       chan struct{} // closed when both sides are being closed
 	endOnce    sync.Once
 	ended      atomic.Int64 // Fault
 }
 
-// flow is one direction. One goroutine, pump, moves it.
+// flow is one direction of a connection. A single goroutine runs pump for it.
 type flow struct {
 	name     string
 	src, dst *net.TCPConn
 	rng      *rand.Rand
-	forward  *atomic.Int64 // the Proxy's count
-	limit    int64         // bytes to forward before fate strikes; negative: none
+	forward  *atomic.Int64 // the Proxy's byte counter for this direction
+	limit    int64         // bytes to forward before the fault is injected; negative for no limit
 
 	read, written atomic.Int64
-	discard       atomic.Bool // what is read from now on goes nowhere
-	failed        atomic.Bool // dst takes no more
+	discard       atomic.Bool // drop all further input
+	failed        atomic.Bool // a write to dst has failed
 	finished      atomic.Bool // pump has returned
 }
 
@@ -76,13 +76,13 @@ func newConn(p *Proxy, number int, in, out *net.TCPConn) *conn {
 	return c
 }
 
-// run carries the connection to its end and waits for both flows.
+// run forwards data until the connection closes, and waits for both flows.
 func (c *conn) run() {
 	var wg sync.WaitGroup
 	wg.Go(func() { c.pump(&c.up, &c.down) })
 	wg.Go(func() { c.pump(&c.down, &c.up) })
 	pumped := make(chan struct{})
-	go func() { // ends with the flows, which this waits for
+	go func() { // exits when both flows have returned
 		wg.Wait()
 		close(pumped)
 	}()
@@ -100,7 +100,7 @@ func (c *conn) run() {
 			due = nil
 			select {
 			case <-c.injected:
-				c.end(Cut) // the black hole's end
+				c.end(Cut) // the black hole has expired
 			default:
 				c.inject(nil)
 			}
@@ -129,7 +129,7 @@ func (c *conn) record() Record {
 	}
 }
 
-// inject does what fate has in store.
+// inject injects the planned fault, once. at is the flow that reached its byte limit, or nil if the timer fired.
 func (c *conn) inject(at *flow) {
 	c.injectOnce.Do(func() {
 		defer close(c.injected)
@@ -160,7 +160,7 @@ func (c *conn) inject(at *flow) {
 	})
 }
 
-// end closes both sides, once, and reports whether this call did.
+// end closes both sides, and reports whether this was the first call.
 func (c *conn) end(how Fault) (first bool) {
 	c.endOnce.Do(func() {
 		first = true
@@ -172,7 +172,7 @@ func (c *conn) end(how Fault) (first bool) {
 		case Reset:
 			c.p.counts.resets.Add(1)
 		}
-		c.ended.CompareAndSwap(int64(Orderly), int64(how)) // what came first is the cause
+		c.ended.CompareAndSwap(int64(Orderly), int64(how)) // keep the first cause
 		close(c.done)
 		for _, s := range []*net.TCPConn{c.up.src, c.up.dst} {
 			if how == Reset || how == Broken {
@@ -184,7 +184,7 @@ func (c *conn) end(how Fault) (first bool) {
 	return first
 }
 
-// sleep returns false when the connection ends meanwhile.
+// sleep waits for d. It returns false if the connection closes first.
 func (c *conn) sleep(d time.Duration) bool {
 	t := time.NewTimer(d)
 	defer t.Stop()
@@ -196,7 +196,7 @@ func (c *conn) sleep(d time.Duration) bool {
 	}
 }
 
-// awaitResume waits for the end of a Pause; false when the connection ends first.
+// awaitResume blocks while the Proxy is paused. It returns false if the connection closes first.
 func (c *conn) awaitResume() bool {
 	select {
 	case <-c.p.resumed():
@@ -206,7 +206,7 @@ func (c *conn) awaitResume() bool {
 	}
 }
 
-// pump forwards what f.src says to f.dst until the one or the other ends.
+// pump copies from f.src to f.dst until either side closes. back is the opposite flow.
 func (c *conn) pump(f, back *flow) {
 	defer f.finished.Store(true)
 	buf := make([]byte, PieceSize)
@@ -225,7 +225,7 @@ func (c *conn) pump(f, back *flow) {
 				_ = f.dst.CloseWrite()
 			}
 			if back.failed.Load() {
-				c.end(Broken) // who was writing to this end learns it now
+				c.end(Broken) // reset the peer that was still writing to the closed side
 			}
 			return
 		case err != nil:
@@ -242,8 +242,7 @@ func (c *conn) pump(f, back *flow) {
 	}
 }
 
-// handle forwards a piece, or as much of it as fate allows, or nothing. It returns
-// false when the flow has ended.
+// handle forwards b, or only part of it if the planned fault is due. It returns false if the flow should stop.
 func (c *conn) handle(f, back *flow, b []byte) bool {
 	if !c.awaitResume() {
 		return false
@@ -270,13 +269,13 @@ func (c *conn) handle(f, back *flow, b []byte) bool {
 	err := c.write(f, b)
 	if reachesLimit {
 		f.limit = -1
-		f.discard.Store(true) // nothing may follow what was left out
+		f.discard.Store(true) // no data may follow the dropped bytes
 		c.inject(f)
 	}
 	if err == nil || f.discard.Load() {
 		return true
 	}
-	// The other end takes no more. What it still has to say comes first.
+	// The destination accepts no more data. Let the opposite flow finish before resetting the connection.
 	f.failed.Store(true)
 	f.discard.Store(true)
 	if back.finished.Load() {
@@ -288,14 +287,14 @@ func (c *conn) handle(f, back *flow, b []byte) bool {
 
 func (c *conn) swallowed(n int) { c.p.counts.swallowed.Add(int64(n)) }
 
-// write forwards all of b, in parts if chance wants it.
+// write forwards all of b, and randomly splits it into several writes.
 func (c *conn) write(f *flow, b []byte) error {
 	plan := &c.p.cfg.Plan
 	if len(b) < 2 || plan.Split == 0 || f.rng.Float64() >= plan.Split {
 		return f.put(b)
 	}
 	c.p.counts.splits.Add(1)
-	single := f.rng.IntN(4) == 0 // the first bytes one by one
+	single := f.rng.IntN(4) == 0 // send the first bytes one at a time
 	for parts := 2 + f.rng.IntN(14); parts > 1 && len(b) > 1; parts-- {
 		n := 1
 		if !single {
@@ -305,7 +304,7 @@ func (c *conn) write(f *flow, b []byte) error {
 			return err
 		}
 		b = b[n:]
-		if f.rng.IntN(4) == 0 { // the reader gets it apart from the rest, more likely
+		if f.rng.IntN(4) == 0 { // makes it more likely that the reader gets this part separately
 			c.sleep(50 * time.Microsecond)
 		} else {
 			runtime.Gosched()

@@ -7,29 +7,29 @@ import (
 	"time"
 )
 
-// Plan says what goes wrong, and how often. Chances are between 0 and 1.
+// A Plan sets the probability of each fault, from 0 to 1.
 type Plan struct {
-	// Of each piece that was read, of up to 32 KiB, the chance that it is:
-	Split float64 // written in several parts, of one byte each and up
-	Delay float64 // held back for up to MaxDelay
-	Stall float64 // the last that is read for up to MaxStall, so that the sender feels it
+	// These probabilities apply to each read of up to 32 KiB.
+	Split float64 // forward the data in several writes, as small as one byte
+	Delay float64 // delay the data by up to MaxDelay
+	Stall float64 // stop reading for up to MaxStall, which applies backpressure to the sender
 
 	MaxDelay, MaxStall time.Duration
 
-	// Of each connection, the chance that it ends so; together at most 1. That
-	// happens at a random byte of one direction, MaxBytes at most and most often
-	// early, or else when MaxLife is over at most.
-	Cut       float64 // both sides are closed
-	Reset     float64 // both sides are reset
-	HalfClose float64 // the reader of one direction sees the end; what is still written there is swallowed
-	BlackHole float64 // what comes from one side, or both, is swallowed without a word for up to MaxHole; then as Cut
+	// These probabilities apply to each connection, and must sum to at most 1. The fault is injected after a random
+	// number of bytes in one direction (up to MaxBytes, biased toward small values) or after a random time (up to
+	// MaxLife), whichever comes first.
+	Cut       float64 // close both sides
+	Reset     float64 // reset both sides
+	HalfClose float64 // send EOF in one direction, and discard its further data
+	BlackHole float64 // silently discard data in one or both directions for up to MaxHole, then close
 
 	MaxBytes int64
 	MaxLife  time.Duration
 	MaxHole  time.Duration
 }
 
-// Rough is a plan in which every connection ends, within a fifth of a second.
+// Rough returns a plan that breaks every connection within about 200 ms.
 func Rough() Plan {
 	p := Slow()
 	p.Cut, p.Reset, p.HalfClose, p.BlackHole = 0.35, 0.25, 0.25, 0.15
@@ -37,7 +37,7 @@ func Rough() Plan {
 	return p
 }
 
-// Slow is a plan that delays, stalls and splits, and ends no connection.
+// Slow returns a plan that delays, stalls and splits data, but never breaks a connection.
 func Slow() Plan {
 	return Plan{
 		Split: 0.2, Delay: 0.05, Stall: 0.02,
@@ -45,14 +45,14 @@ func Slow() Plan {
 	}
 }
 
-// Fault is what ends a connection.
+// A Fault is the reason why a connection closed.
 type Fault int
 
 const (
-	Orderly     Fault = iota // its two ends closed it themselves
-	Broken                   // one of its ends reset it, or did not read what was to come
+	Orderly     Fault = iota // both endpoints closed it normally
+	Broken                   // an endpoint reset it, or closed it with data still to come
 	Unreachable              // the target could not be dialed
-	Closed                   // by the Proxy's Close
+	Closed                   // Proxy.Close was called
 	Cut
 	Reset
 	HalfClose
@@ -81,16 +81,16 @@ func (f Fault) String() string {
 	return fmt.Sprintf("Fault(%d)", int(f))
 }
 
-// fate is how one connection is to end.
+// plannedFault is the fault that was drawn for one connection.
 type fate struct {
-	fault    Fault // Orderly: by itself
-	up, down bool  // the directions concerned
-	after    int64 // bytes forwarded in one of them, up's first; or
+	fault    Fault // Orderly means no fault
+	up, down bool  // affected directions
+	after    int64 // bytes until injection, counted upstream if up is set; life is the time limit
 	life     time.Duration
 	hole     time.Duration
 }
 
-// draw decides how a connection ends.
+// draw randomly chooses the fault for a connection.
 func (p Plan) draw(r *rand.Rand) fate {
 	f := fate{up: r.IntN(2) == 0}
 	f.down = !f.up
@@ -107,15 +107,14 @@ func (p Plan) draw(r *rand.Rand) fate {
 			f.up, f.down = true, true
 		}
 	}
-	// Each power of two is as likely as the next: greetings and first headers
-	// are hit as well as what comes much later.
+	// Use a log-uniform distribution, so that faults hit handshakes and first headers as well as later data.
 	f.after = int64(math.Exp2(r.Float64() * math.Log2(float64(max(p.MaxBytes, 1)))))
 	f.life = upTo(r, p.MaxLife)
 	f.hole = upTo(r, p.MaxHole)
 	return f
 }
 
-// upTo is a random time of at most d.
+// upTo returns a random duration of at most d.
 func upTo(r *rand.Rand, d time.Duration) time.Duration {
 	if d <= 0 {
 		return 0

@@ -1,9 +1,8 @@
-// Package chaos makes a network bad.
+// Package chaos injects network faults for tests.
 //
-// A Proxy stands between two programs that speak over TCP. It forwards what they
-// say byte by byte; by chance, from a seed that can be given again, it delays,
-// splits and stalls, and ends connections in every way that a network has. What must
-// hold all the same is what package history checks.
+// A Proxy forwards TCP connections between two programs. It randomly delays, splits and stalls their data, and
+// closes, resets, half-closes or black-holes connections. A seed makes the faults reproducible. Package history
+// checks the guarantees that must still hold.
 //
 //	p, err := chaos.Listen(chaos.Config{Target: "127.0.0.1:4000", Seed: chaos.Seed(t), Plan: chaos.Rough()})
 //	defer p.Close()
@@ -20,34 +19,32 @@ import (
 	"time"
 )
 
-// maxTrace is how many faults a Proxy remembers for Trace; the oldest give way.
+// maxTrace is the number of recent faults that a Proxy keeps for Trace.
 const maxTrace = 24
 
-// Config of a Proxy.
+// Config configures a Proxy.
 type Config struct {
 	Target string // host:port that connections are forwarded to
-	Seed   uint64 // of all chance. Connections are numbered, and one of the same number has the same fate
-	Plan   Plan   // what goes wrong by itself; the zero value forwards faithfully
-	Buffer int    // of each socket, each way, in bytes; 0: the system's. Loopback crawls under 128 KiB, two of its packets
+	Seed   uint64 // for a given seed, the Nth connection always gets the same fault
+	Plan   Plan   // random faults; the zero value forwards data unchanged
+	Buffer int    // socket buffer size in bytes, or 0 for the default; loopback is very slow below 128 KiB (two packets)
 
-	// Ended, if set, is told of each connection that has ended, once, by the
-	// connection's goroutine.
+	// Ended, if set, is called once for each closed connection, from that connection's goroutine.
 	Ended func(Record)
 }
 
-// Proxy forwards connections, and does to them what its Plan says and what it is
-// told to. Its methods may be called concurrently.
+// A Proxy forwards connections, and injects faults according to its Plan or on demand. It is safe for concurrent use.
 type Proxy struct {
 	cfg    Config
 	ln     net.Listener
 	counts counts
 	ctx    context.Context
 	cancel context.CancelFunc
-	wg     sync.WaitGroup // the accept loop and one for each connection
+	wg     sync.WaitGroup // the accept loop, and one goroutine per connection
 
 	mu      sync.Mutex
 	conns   map[*conn]struct{}
-	open    chan struct{} // closed while nothing is paused
+	open    chan struct{} // closed unless the Proxy is paused
 	paused  bool
 	trace   []string
 	started time.Time
@@ -66,10 +63,10 @@ func Listen(cfg Config) (*Proxy, error) {
 	return p, nil
 }
 
-// Addr is where to connect to, host:port.
+// Addr returns the host:port that the Proxy listens on.
 func (p *Proxy) Addr() string { return p.ln.Addr().String() }
 
-// accept ends when Close closes the listener.
+// accept runs until Close closes the listener.
 func (p *Proxy) accept() {
 	for number := 1; ; number++ {
 		in, err := p.ln.Accept()
@@ -79,7 +76,7 @@ func (p *Proxy) accept() {
 			}
 			p.note("accept: %v", err)
 			number--
-			select { // short of descriptors, which others may give back
+			select { // probably out of file descriptors, so retry
 			case <-time.After(10 * time.Millisecond):
 			case <-p.ctx.Done():
 			}
@@ -90,7 +87,6 @@ func (p *Proxy) accept() {
 	}
 }
 
-// serve is the life of one connection.
 func (p *Proxy) serve(number int, in *net.TCPConn) {
 	var d net.Dialer
 	out, err := d.DialContext(p.ctx, "tcp", p.cfg.Target)
@@ -115,11 +111,11 @@ func (p *Proxy) serve(number int, in *net.TCPConn) {
 	}
 }
 
-// CutAll closes all connections that carry bytes, on both sides, and says how many
-// they were. One that is just being made may be missed.
+// CutAll closes all established connections on both sides, and returns their number. It may miss one that is still
+// being set up.
 func (p *Proxy) CutAll() int { return p.endAll(Cut) }
 
-// ResetAll is CutAll with resets.
+// ResetAll is like CutAll, but resets the connections.
 func (p *Proxy) ResetAll() int { return p.endAll(Reset) }
 
 func (p *Proxy) endAll(how Fault) (n int) {
@@ -141,8 +137,7 @@ func (p *Proxy) snapshot() []*conn {
 	return all
 }
 
-// Pause stops all forwarding until Resume. Connections stay, and new ones are made
-// but carry nothing.
+// Pause stops all forwarding until Resume. Connections stay open, and new ones are accepted but carry no data.
 func (p *Proxy) Pause() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -162,24 +157,24 @@ func (p *Proxy) Resume() {
 	}
 }
 
-// resumed is closed while nothing is paused.
+// resumed returns a channel that is closed unless the Proxy is paused.
 func (p *Proxy) resumed() <-chan struct{} {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	return p.open
 }
 
-// Close ends everything and waits for it.
+// Close closes the listener and all connections, and waits for their goroutines.
 func (p *Proxy) Close() {
 	p.cancel()
 	_ = p.ln.Close()
 	p.wg.Wait()
 }
 
-// Counts says what the Proxy has done so far.
+// Counts returns the Proxy's statistics.
 func (p *Proxy) Counts() Counts { return p.counts.snapshot() }
 
-// Trace is the last faults in words, for who has to find out why.
+// Trace describes the most recent faults, for debugging.
 func (p *Proxy) Trace() []string {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -195,12 +190,11 @@ func (p *Proxy) note(format string, args ...any) {
 	p.trace = append(p.trace, fmt.Sprintf("%v ", time.Since(p.started).Round(time.Millisecond))+fmt.Sprintf(format, args...))
 }
 
-// newRand is the source of one purpose of one connection.
+// newRand returns a deterministic random source for one purpose within one connection.
 func (p *Proxy) newRand(number, purpose int) *rand.Rand {
 	return rand.New(rand.NewPCG(p.cfg.Seed, uint64(number)<<8|uint64(purpose)))
 }
 
-// counts is where Counts come from.
 type counts struct {
 	connections, unreachable             atomic.Int64
 	cuts, resets, halfCloses, blackHoles atomic.Int64
@@ -208,12 +202,12 @@ type counts struct {
 	up, down, swallowed                  atomic.Int64
 }
 
-// Counts is what a Proxy did.
+// Counts holds the statistics of a Proxy.
 type Counts struct {
-	Connections, Unreachable             int64 // accepted; of these, those whose target did not answer
+	Connections, Unreachable             int64 // accepted connections, and those whose target could not be dialed
 	Cuts, Resets, HalfCloses, BlackHoles int64 // connections
 	Splits, Delays, Stalls, Pauses       int64
-	Up, Down, Swallowed                  int64 // bytes forwarded to the target, forwarded from it, and read to no avail
+	Up, Down, Swallowed                  int64 // bytes forwarded to the target, forwarded from it, and discarded
 }
 
 func (c *counts) snapshot() Counts {
@@ -225,7 +219,7 @@ func (c *counts) snapshot() Counts {
 	}
 }
 
-// Broken is the number of connections that the Proxy ended or crippled.
+// Broken returns the number of connections into which the Proxy injected a fault.
 func (c Counts) Broken() int64 { return c.Cuts + c.Resets + c.HalfCloses + c.BlackHoles }
 
 // Add returns the sum of c and d.

@@ -18,17 +18,17 @@ func Seed(t testing.TB) uint64 {
 	return testwait.Seed()
 }
 
-// Derive is the seed of one of the parts of a run.
+// Derive returns a separate seed for the named part of a run.
 func Derive(seed uint64, part string) uint64 {
 	h := fnv.New64a()
 	_, _ = h.Write([]byte(part))
 	return seed ^ h.Sum64()
 }
 
-// maxSamples is how many times Times keeps.
+// maxSamples is the number of durations that Times keeps.
 const maxSamples = 1 << 16
 
-// Times gathers times, a random choice of them when there are very many.
+// Times collects durations. Beyond maxSamples, it keeps a uniform random sample.
 type Times struct {
 	mu  sync.Mutex
 	n   int
@@ -49,8 +49,7 @@ func (t *Times) Add(d time.Duration) {
 	}
 }
 
-// Quantile is the time that the share q of all does not exceed; 1 is the longest.
-// The number of all comes with it.
+// Quantile returns the q-quantile of the durations (1 is the maximum), and their total number.
 func (t *Times) Quantile(q float64) (time.Duration, int) {
 	t.mu.Lock()
 	defer t.mu.Unlock()

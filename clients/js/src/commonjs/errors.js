@@ -1,4 +1,4 @@
-// The classes of errors. ../classes.js says why this file neither imports nor requires.
+// The error classes. ../classes.js explains why this file has no import or require.
 
 "use strict";
 

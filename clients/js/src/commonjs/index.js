@@ -1,4 +1,4 @@
-// The entry point for require. Only the classes are needed at once; connect is asynchronous, so it can import the rest.
+// The entry point for require. Only the classes must load synchronously, so connect imports the rest.
 
 "use strict";
 

@@ -1,4 +1,4 @@
-// Messages, replies and their bodies. ../classes.js says why this file neither imports nor requires.
+// Messages, replies and their bodies. ../classes.js explains why this file has no import or require.
 
 "use strict";
 
@@ -11,7 +11,7 @@ const decoder = new TextDecoder("utf-8", { ignoreBOM: true });
 const NO_BYTES = new Uint8Array(0);
 
 /**
- * Returns the bytes of a body. They are a copy, so the caller may change its own at once.
+ * Returns a copy of a body as bytes, so that the caller may reuse its buffer immediately.
  * @param {unknown} body
  * @param {import("./index.js").Encoder} [encode]
  */
@@ -41,7 +41,7 @@ function toJSON(body) {
 }
 
 /**
- * Returns whether JSON would leave out the content of a value, as of a Promise, a Blob or a Map.
+ * Returns whether JSON.stringify would drop the content of a value, such as a Promise, a Blob or a Map.
  * @param {any} value
  */
 const isOpaque = (value) => value[Symbol.toStringTag] !== undefined && !value.toJSON && Object.keys(value).length === 0;
