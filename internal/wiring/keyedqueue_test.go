@@ -9,7 +9,7 @@ import (
 	"github.com/parley-mesh/parley/internal/limit/budget"
 )
 
-func TestFullLaneHoldsUpOnlyItself(t *testing.T) {
+func TestFullKeyBlocksOnlyItself(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const size, limit = 1000, 10 * (1000 + taskBytes)
 		memory := budget.New(1 << 20)
@@ -36,7 +36,7 @@ func TestFullLaneHoldsUpOnlyItself(t *testing.T) {
 	})
 }
 
-func TestLanesStayWithinTheBudget(t *testing.T) {
+func TestKeyedQueueStaysWithinTheBudget(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		memory := budget.New(1 << 20)
 		lanes := NewKeyedQueue[int](memory, 1<<20)

@@ -61,7 +61,7 @@ func TestFailedWriteKeepsOnlyTheOldFile(t *testing.T) {
 	}
 }
 
-func TestDirectoryThatCannotBeSyncedIsNoError(t *testing.T) {
+func TestFailedDirectorySyncIsIgnored(t *testing.T) {
 	root := t.TempDir()
 	disk, path := powerloss.NewDisk(root), filepath.Join(root, "dir", "file")
 	disk.Fail = powerloss.FullDuring(powerloss.SyncDir)

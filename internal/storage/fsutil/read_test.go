@@ -11,7 +11,7 @@ import (
 	"testing"
 )
 
-func TestLimit(t *testing.T) {
+func TestReadEnforcesItsLimit(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "file")
 	for _, read := range []func(string, int) ([]byte, error){Read, ReadRegular} {
 		if _, err := read(path+".missing", KiB); !errors.Is(err, fs.ErrNotExist) {

@@ -7,7 +7,7 @@ import (
 	"github.com/parley-mesh/parley/internal/testutil/testwait"
 )
 
-func TestMutantsRepeat(t *testing.T) {
+func TestMutationIsDeterministic(t *testing.T) {
 	newInput := func() []any { return []any{[]byte("\x03abc"), "", byte(1), true} }
 	input, changed := newInput(), 0
 	one, other := testwait.Rand("same"), testwait.Rand("same")
@@ -28,7 +28,7 @@ func TestMutantsRepeat(t *testing.T) {
 	}
 }
 
-func TestMutantsFindABelievedLength(t *testing.T) {
+func TestMutationFindsAnUncheckedLength(t *testing.T) {
 	r := testwait.Rand(t.Name())
 	for range 200 {
 		if b := mutate(r, []any{[]byte("\x03abc")})[0].([]byte); len(b) > 0 && int(b[0]) > len(b)-1 {

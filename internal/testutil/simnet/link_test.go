@@ -74,7 +74,7 @@ func TestProgressFollowsTheAcknowledgements(t *testing.T) {
 	})
 }
 
-func TestEndOfARateReleasesTheUnsentBytes(t *testing.T) {
+func TestRemovingARateLimitReleasesUnsentBytes(t *testing.T) {
 	inFixture(t, func(t *testing.T, w *fixture) {
 		time.AfterFunc(time.Second, w.n.Add(Fault{Hits: everywhere, Rate: 200_000}))
 		if took := carry(t, w.x, w.y, 1<<20); !near(took, time.Second) {

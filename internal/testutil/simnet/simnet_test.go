@@ -78,7 +78,7 @@ func readError(t *testing.T, c net.Conn, want error) {
 	}
 }
 
-func TestStreamCarries(t *testing.T) {
+func TestStreamDeliversInOrderDespiteLoss(t *testing.T) {
 	inFixture(t, func(t *testing.T, w *fixture) {
 		w.n.Add(Fault{Hits: everywhere, Loss: 0.3, Jitter: 10 * time.Millisecond})
 		all := make([]byte, 3<<20)
@@ -109,7 +109,7 @@ func TestStreamCarries(t *testing.T) {
 }
 
 // A writer waits for a reader, and its deadline ends that.
-func TestStreamPressesBack(t *testing.T) {
+func TestStreamAppliesBackpressure(t *testing.T) {
 	inFixture(t, func(t *testing.T, w *fixture) {
 		begun := time.Now()
 		_ = w.x.SetWriteDeadline(begun.Add(time.Minute))
@@ -138,7 +138,7 @@ func TestReadDeadline(t *testing.T) {
 
 // A stream through a cut is silent, and goes on after it as TCP does; what waits longest
 // waits longest for the next attempt.
-func TestCut(t *testing.T) {
+func TestStreamResumesAfterAPartition(t *testing.T) {
 	inFixture(t, func(t *testing.T, w *fixture) {
 		heal := w.n.Add(Fault{Hits: only(left, right), Cut: true})
 		write(t, w.x, "late")
@@ -157,7 +157,7 @@ func TestCut(t *testing.T) {
 }
 
 // Hosts that do not hear each other for long give up their streams.
-func TestGiveUp(t *testing.T) {
+func TestStreamTimesOutInALongPartition(t *testing.T) {
 	inFixture(t, func(t *testing.T, w *fixture) {
 		heal := w.n.Add(Fault{Hits: only(right, left), Cut: true})
 		time.Sleep(partitionTimeout - time.Second)
@@ -173,7 +173,7 @@ func TestGiveUp(t *testing.T) {
 	})
 }
 
-func TestEnds(t *testing.T) {
+func TestReaderSeesCloseKillAndReset(t *testing.T) {
 	for _, tt := range []struct {
 		name string
 		end  func(w *fixture)
@@ -204,7 +204,7 @@ func TestEnds(t *testing.T) {
 }
 
 // Who writes to an end that is closed hears of it.
-func TestWriteToNobody(t *testing.T) {
+func TestWriteToAClosedEndCausesAReset(t *testing.T) {
 	inFixture(t, func(t *testing.T, w *fixture) {
 		w.b.Kill()
 		read(t, w.x, "")
@@ -221,7 +221,7 @@ func TestWriteToNobody(t *testing.T) {
 }
 
 // A host without power says nothing, and when it is back it does not know what was.
-func TestPower(t *testing.T) {
+func TestHostWithoutPowerIsSilent(t *testing.T) {
 	inFixture(t, func(t *testing.T, w *fixture) {
 		w.n.Power(right, false)
 		w.b.Kill()
@@ -242,7 +242,7 @@ func TestPower(t *testing.T) {
 	})
 }
 
-func TestKilledProcessHasNothing(t *testing.T) {
+func TestKilledProcessLosesItsSockets(t *testing.T) {
 	inFixture(t, func(t *testing.T, w *fixture) {
 		w.a.Kill()
 		if _, err := w.a.Listen("10.0.0.1:81"); !errors.Is(err, net.ErrClosed) {
@@ -274,7 +274,7 @@ func TestListenErrors(t *testing.T) {
 	})
 }
 
-func TestPackets(t *testing.T) {
+func TestPacketsAreLostAtTheConfiguredRate(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n := New(1)
 		at := netip.AddrPortFrom(right, 7946)
@@ -319,7 +319,7 @@ func TestPackets(t *testing.T) {
 }
 
 // The fate of what goes from one host to another does not depend on others.
-func TestSeed(t *testing.T) {
+func TestLossDependsOnlyOnTheSeedAndPath(t *testing.T) {
 	fates := func(seed uint64, others bool) (lost []bool) {
 		n := New(seed)
 		n.Add(Fault{Hits: everywhere, Loss: 0.5})
