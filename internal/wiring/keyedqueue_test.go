@@ -22,16 +22,16 @@ func TestFullKeyBlocksOnlyItself(t *testing.T) {
 			waiting++
 		}
 		if waiting != 10 || !lanes.TryAdd("other", size, func() {}) {
-			t.Errorf("%d tasks wait in the lane, or another lane has no room", waiting)
+			t.Errorf("got %d waiting tasks, want 10 and capacity for another key", waiting)
 		}
 		brief, cancel := context.WithTimeout(t.Context(), time.Second)
 		defer cancel()
 		if lanes.Add(brief, "slow", size, slow) || !lanes.Add(t.Context(), "slow", size, slow) {
-			t.Error("Add does not wait for room within its context")
+			t.Error("Add did not wait for capacity until its context was done")
 		}
 		lanes.Wait()
 		if memory.Used() != 0 {
-			t.Errorf("%d bytes stay in use", memory.Used())
+			t.Errorf("got %d bytes in use, want 0", memory.Used())
 		}
 	})
 }
@@ -44,7 +44,7 @@ func TestKeyedQueueStaysWithinTheBudget(t *testing.T) {
 			lanes.TryAdd(key, 0, func() { time.Sleep(time.Second) })
 		}
 		if used := memory.Used(); used == 0 || used > memory.Limit() {
-			t.Errorf("%d bytes are in use", used)
+			t.Errorf("got %d bytes in use, want some, within the budget", used)
 		}
 		lanes.Wait()
 	})

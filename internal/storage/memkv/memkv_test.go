@@ -28,7 +28,7 @@ func checkReads(t *testing.T, m *Map, model map[string]string, key string) {
 	keys := slices.Sorted(maps.Keys(model))
 	at, _ := slices.BinarySearch(keys, key)
 	if got := m.KeyBefore([]byte(key)); (got == nil) != (at == 0) || at > 0 && string(got) != keys[at-1] {
-		t.Errorf("KeyBefore(%q) = %q", key, got)
+		t.Errorf("KeyBefore(%q) = %q, which differs from the model", key, got)
 	}
 	var size int64
 	for k, v := range model {
@@ -88,7 +88,7 @@ func TestWriteSetFormat(t *testing.T) {
 	w.Delete([]byte("old"))
 	w.Put([]byte("k"), nil)
 	if string(w) != goldenWriteSet {
-		t.Errorf("got %q", w)
+		t.Errorf("got %q, want %q", w, goldenWriteSet)
 	}
 	for _, malformed := range []string{"\x01", "\x01\x01k", "\x01\x01k\x02v", "\x03\x01k", "\x02\xff\xff\xff\xff\xff\xff\xff\xff\xff\x01"} {
 		if New().Apply(WriteSet(malformed)) == nil {

@@ -21,9 +21,9 @@ func TestAllocs(t *testing.T) {
 		failed bool
 	}{
 		{"nothing", 0, func() {}, false},
-		{"what may be", 1000, func() { sink = make([]byte, 60<<10) }, false},
-		{"a believed length", 1000, func() { sink = make([]byte, 1<<20) }, true},
-		{"small things", 10, func() {
+		{"within the allowance", 1000, func() { sink = make([]byte, 60<<10) }, false},
+		{"an unchecked length", 1000, func() { sink = make([]byte, 1<<20) }, true},
+		{"many small allocations", 10, func() {
 			for range 10_000 {
 				sink = make([]byte, 16)
 			}
@@ -33,7 +33,7 @@ func TestAllocs(t *testing.T) {
 		r := &recorder{TB: t}
 		Allocs(r, c.input, c.f)
 		if r.failed != (c.failed && !raceEnabled) {
-			t.Errorf("%s: failed is %v", c.name, r.failed)
+			t.Errorf("%s: got failed=%v, want %v", c.name, r.failed, c.failed)
 		}
 	}
 	first := true
@@ -45,7 +45,7 @@ func TestAllocs(t *testing.T) {
 		first = false
 	})
 	if r.failed {
-		t.Error("what a pool keeps is the input's")
+		t.Error("a one-time allocation was charged to the input")
 	}
 }
 

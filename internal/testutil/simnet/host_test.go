@@ -30,7 +30,7 @@ func wantDial(t *testing.T, p *Process, address string, want error) {
 	defer cancel()
 	c, err := p.DialContext(ctx, address)
 	if !errors.Is(err, want) {
-		t.Fatalf("dial %s: %v, want %v", address, err, want)
+		t.Fatalf("dial %s: got %v, want %v", address, err, want)
 	}
 	if err == nil {
 		c.Close()
@@ -95,7 +95,7 @@ func TestMove(t *testing.T) {
 		wantDial(t, w.a, "10.0.0.3:80", syscall.ECONNREFUSED) // bound to the old address
 		wantDial(t, w.a, "10.0.0.3:82", context.DeadlineExceeded)
 		if source := datagram(t, w.b, w.a, 81); source != elsewhere {
-			t.Fatalf("a datagram came from %v", source)
+			t.Fatalf("a datagram came from %v, want %v", source, elsewhere)
 		}
 		if !datagram(t, w.a, w.b, 81).IsValid() {
 			t.Fatal("no datagram arrives at the new address")
@@ -106,7 +106,7 @@ func TestMove(t *testing.T) {
 		readError(t, w.x, syscall.ETIMEDOUT)
 		readError(t, w.y, syscall.ETIMEDOUT)
 		if took := time.Since(moved); took != partitionTimeout {
-			t.Fatalf("the stream ended after %v", took)
+			t.Fatalf("the stream ended after %v, want partitionTimeout", took)
 		}
 	})
 }
@@ -132,7 +132,7 @@ func TestIsClosed(t *testing.T) {
 		time.Sleep(time.Second)
 		synctest.Wait()
 		if !w.x.(*stream).IsClosed() || w.y.(*stream).IsClosed() {
-			t.Fatal("only the end that closed is closed")
+			t.Fatal("IsClosed must be true only at the end that was closed")
 		}
 	})
 }

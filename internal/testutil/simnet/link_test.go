@@ -54,7 +54,7 @@ func TestSecondStreamWaitsForTheBufferOnly(t *testing.T) {
 		go func() { bulk <- carry(t, w.x, w.y, 1<<20) }()
 		time.Sleep(3 * time.Second)
 		if took := carry(t, x, y, 1); !near(took, time.Second) {
-			t.Errorf("a byte took %v behind a buffer of a second", took)
+			t.Errorf("a byte took %v behind a one-second buffer, want about 1s", took)
 		}
 		<-bulk
 	})
@@ -69,7 +69,7 @@ func TestProgressFollowsTheAcknowledgements(t *testing.T) {
 		time.Sleep(2 * time.Second) // one of them for the round trip
 		p, _ := w.x.(underlay.ProgressConn).Progress()
 		if p.Acknowledged < 95_000 || p.Acknowledged > 100_000 || p.Pending != 200_000-int(p.Acknowledged) || !near(p.RoundTrip, time.Second) {
-			t.Errorf("%+v, want half of the bytes and a round trip of a second", p)
+			t.Errorf("got %+v, want half of the bytes and a round trip of a second", p)
 		}
 	})
 }

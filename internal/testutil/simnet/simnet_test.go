@@ -98,12 +98,12 @@ func TestStreamDeliversInOrderDespiteLoss(t *testing.T) {
 		}()
 		got, err := io.ReadAll(w.y)
 		if err != nil || !bytes.Equal(got, all) {
-			t.Errorf("%d bytes arrived, as sent: %v; %v", len(got), bytes.Equal(got, all), err)
+			t.Errorf("got %d bytes (intact: %v) and %v, want all bytes intact", len(got), bytes.Equal(got, all), err)
 		}
 		write(t, w.y, "the other way goes on")
 		read(t, w.x, "the other way goes on")
 		if c := w.n.Counts(); c.Repeated == 0 {
-			t.Errorf("nothing was repeated: %+v", c)
+			t.Errorf("nothing was retransmitted: %+v", c)
 		}
 	})
 }
@@ -115,7 +115,7 @@ func TestStreamAppliesBackpressure(t *testing.T) {
 		_ = w.x.SetWriteDeadline(begun.Add(time.Minute))
 		n, err := w.x.Write(make([]byte, 10*window))
 		if !errors.Is(err, os.ErrDeadlineExceeded) || n < window || n > 3*window || time.Since(begun) != time.Minute {
-			t.Errorf("%d bytes were taken, %v after %v", n, err, time.Since(begun))
+			t.Errorf("wrote %d bytes and got %v after %v, want about one window and a timeout after 1m", n, err, time.Since(begun))
 		}
 		_ = w.x.SetWriteDeadline(time.Time{})
 		if _, err := io.ReadFull(w.y, make([]byte, n)); err != nil {
@@ -151,7 +151,7 @@ func TestStreamResumesAfterAPartition(t *testing.T) {
 		healed := time.Now()
 		read(t, w.y, "late")
 		if d := time.Since(healed); d == 0 || d > 10*time.Second {
-			t.Errorf("it took %v", d)
+			t.Errorf("delivery took %v after the heal, want a delay of at most 10s", d)
 		}
 	})
 }
@@ -168,7 +168,7 @@ func TestStreamTimesOutInALongPartition(t *testing.T) {
 		readError(t, w.x, syscall.ETIMEDOUT)
 		readError(t, w.y, syscall.ETIMEDOUT)
 		if d := time.Since(begun); d != partitionTimeout {
-			t.Errorf("after %v", d)
+			t.Errorf("the stream failed after %v, want partitionTimeout", d)
 		}
 	})
 }
@@ -196,7 +196,7 @@ func TestReaderSeesCloseKillAndReset(t *testing.T) {
 				read(t, w.y, tt.left)
 				readError(t, w.y, tt.want)
 				if len(w.n.streams) > 1 {
-					t.Errorf("%d streams are left", len(w.n.streams))
+					t.Errorf("got %d streams left, want at most 1", len(w.n.streams))
 				}
 			})
 		})
@@ -215,7 +215,7 @@ func TestWriteToAClosedEndCausesAReset(t *testing.T) {
 			t.Error(err)
 		}
 		if len(w.n.streams) != 0 {
-			t.Errorf("%d streams are left", len(w.n.streams))
+			t.Errorf("got %d streams left, want 0", len(w.n.streams))
 		}
 	})
 }
@@ -296,7 +296,7 @@ func TestPacketsAreLostAtTheConfiguredRate(t *testing.T) {
 					return
 				}
 				if size != 5 || from.Addr() != left {
-					t.Errorf("%d bytes from %v", size, from)
+					t.Errorf("got %d bytes from %v, want 5 from the left host", size, from)
 				}
 				count++
 			}
@@ -312,7 +312,7 @@ func TestPacketsAreLostAtTheConfiguredRate(t *testing.T) {
 		_ = b.Close()
 		count := <-arrived
 		if c := n.Counts(); count < 700 || count > 800 || c.Packets != 1000 || c.PacketsLost != 1000-count {
-			t.Errorf("%d arrived: %+v", count, c)
+			t.Errorf("%d packets arrived with the counts %+v, want about 750 of 1000", count, c)
 		}
 		_ = a.Close()
 	})
@@ -343,10 +343,10 @@ func TestLossDependsOnlyOnTheSeedAndPath(t *testing.T) {
 		return true
 	}
 	if !same(fates(1, false), fates(1, true)) {
-		t.Error("what others send changes the fate of packets")
+		t.Error("other traffic changed which packets were lost")
 	}
 	if same(fates(1, false), fates(2, false)) {
-		t.Error("two seeds, one fate")
+		t.Error("two seeds lost the same packets")
 	}
 }
 

@@ -116,7 +116,7 @@ func TestDatagramsThroughRouter(t *testing.T) {
 		wantInbound("203.0.113.1:7", 0)
 		must(inner.WriteToUDPAddrPort([]byte{1}, addrPort("198.51.100.1:7")))
 		if _, from, _ := outer.ReadFromUDPAddrPort(nil); from != addrPort("203.0.113.1:7") {
-			t.Errorf("a datagram came from %v", from)
+			t.Errorf("a datagram came from %v, want the site's public address", from)
 		}
 		wantInbound("203.0.113.1:7", 1)
 		time.Sleep(flowIdle)

@@ -9,10 +9,10 @@ func TestRandDependsOnSeedAndPurpose(t *testing.T) {
 		t.Errorf("the same seed and purpose give %d and %d", first, again)
 	}
 	if Rand("b").Uint64() == first {
-		t.Error("the purpose does not count")
+		t.Error("another purpose gave the same number")
 	}
 	t.Setenv(SeedVariable, "2")
 	if Rand("a").Uint64() == first {
-		t.Error("the seed does not count")
+		t.Error("another seed gave the same number")
 	}
 }

@@ -36,7 +36,7 @@ func TestHeavyTestsRunOnRequest(t *testing.T) {
 		test := &skipRecorder{TB: t}
 		Heavy(test)
 		if test.skipped != c.wantSkip {
-			t.Errorf("%+v: skipped is %v", c, test.skipped)
+			t.Errorf("%+v: got skipped=%v", c, test.skipped)
 		}
 	}
 }
@@ -45,12 +45,12 @@ func TestSizeOfARun(t *testing.T) {
 	t.Setenv("PARLEY_TEST_COUNT", "")
 	t.Setenv("PARLEY_TEST_DURATION", "2m")
 	if count, d := Count(5), Duration(time.Second); count != 5 || d != 2*time.Minute {
-		t.Errorf("got %d and %v", count, d)
+		t.Errorf("got %d and %v, want 5 and 2m", count, d)
 	}
 	t.Setenv("PARLEY_TEST_COUNT", "1,000")
 	defer func() {
 		if recover() == nil {
-			t.Error("a typo gives the usual count")
+			t.Error("Count accepted a malformed number")
 		}
 	}()
 	Count(5)

@@ -15,7 +15,7 @@ func TestParseDuration(t *testing.T) {
 		"-1d12h": -36 * time.Hour, "0d5s": 5 * time.Second, "106751d": 106751 * 24 * time.Hour,
 	} {
 		if got, ok := ParseDuration(text); !ok || got != want {
-			t.Errorf("%q is %v, %t", text, got, ok)
+			t.Errorf("%q: got %v, %t; want %v", text, got, ok, want)
 		}
 	}
 	for _, text := range []string{"", "5", "d", "1d1d", "1h1d", "1d-1h", "1d12", "1day", "1y", "106752d", "-106752d", "106751d24h"} {
@@ -25,7 +25,7 @@ func TestParseDuration(t *testing.T) {
 	}
 	for text, want := range map[string]time.Duration{"1.5": 1500 * time.Millisecond, "1d": 24 * time.Hour, "NaN": 0, "1e30": 0} {
 		if got, ok := ParseDurationOrSeconds(text); got != want || ok != (want != 0) {
-			t.Errorf("%q is %v, %t", text, got, ok)
+			t.Errorf("%q: got %v, %t; want %v", text, got, ok, want)
 		}
 	}
 }
@@ -41,7 +41,7 @@ var sameInstant = []string{
 func TestParseTime(t *testing.T) {
 	for _, text := range sameInstant {
 		if got, err := ParseTime(text, nil); err != nil || !got.Equal(time.Date(2031, 3, 1, 14, 0, 0, 0, time.UTC)) {
-			t.Errorf("%q is %v, %v", text, got, err)
+			t.Errorf("%q: got %v, %v; want 2031-03-01 14:00 UTC", text, got, err)
 		}
 	}
 	for text, want := range map[string]string{

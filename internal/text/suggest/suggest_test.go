@@ -22,6 +22,6 @@ func TestWord(t *testing.T) {
 		}
 	}
 	if got := Word("x", nil); got != "" {
-		t.Errorf("Word with no candidates = %q", got)
+		t.Errorf("Word with no candidates = %q, want none", got)
 	}
 }
