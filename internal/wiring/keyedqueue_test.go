@@ -16,7 +16,7 @@ func TestFullKeyBlocksOnlyItself(t *testing.T) {
 		lanes := NewKeyedQueue[string](memory, limit)
 		slow := func() { time.Sleep(time.Minute) }
 		lanes.TryAdd("slow", size, slow)
-		synctest.Wait() // it runs
+		synctest.Wait() // let the first task start
 		waiting := 0
 		for lanes.TryAdd("slow", size, slow) {
 			waiting++

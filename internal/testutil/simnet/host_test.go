@@ -23,7 +23,7 @@ func listenAt(t *testing.T, p *Process, address string) net.Listener {
 	return l
 }
 
-// wantDial dials for five seconds, so silence is context.DeadlineExceeded.
+// wantDial dials with a five-second timeout, so an unresponsive address yields context.DeadlineExceeded.
 func wantDial(t *testing.T, p *Process, address string, want error) {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), 5*time.Second)

@@ -9,7 +9,7 @@ import (
 	"github.com/parley-mesh/parley/internal/net/underlay"
 )
 
-// carry writes size bytes to x, and returns when y has read them.
+// carry writes size bytes to x, and returns how long y took to read them.
 func carry(t *testing.T, x, y net.Conn, size int) time.Duration {
 	t.Helper()
 	begun := time.Now()
@@ -66,7 +66,7 @@ func TestProgressFollowsTheAcknowledgements(t *testing.T) {
 		if _, err := w.x.Write(make([]byte, 200_000)); err != nil {
 			t.Fatal(err)
 		}
-		time.Sleep(2 * time.Second) // one of them for the round trip
+		time.Sleep(2 * time.Second) // one second is the round trip
 		p, _ := w.x.(underlay.ProgressConn).Progress()
 		if p.Acknowledged < 95_000 || p.Acknowledged > 100_000 || p.Pending != 200_000-int(p.Acknowledged) || !near(p.RoundTrip, time.Second) {
 			t.Errorf("got %+v, want half of the bytes and a round trip of a second", p)

@@ -30,10 +30,10 @@ func only(from, to netip.Addr) func(netip.Addr, netip.Addr) bool {
 type fixture struct {
 	n    *Network
 	a, b *Process
-	x, y net.Conn // x dialed
+	x, y net.Conn // x is the dialing end
 }
 
-// inFixture runs f in a bubble.
+// inFixture runs f in a synctest bubble.
 func inFixture(t *testing.T, f func(t *testing.T, w *fixture)) {
 	synctest.Test(t, func(t *testing.T) {
 		w := &fixture{n: New(1)}
@@ -62,7 +62,6 @@ func write(t *testing.T, c net.Conn, b string) {
 	}
 }
 
-// read reads what there is, or fails.
 func read(t *testing.T, c net.Conn, want string) {
 	t.Helper()
 	b := make([]byte, len(want))
@@ -108,7 +107,6 @@ func TestStreamDeliversInOrderDespiteLoss(t *testing.T) {
 	})
 }
 
-// A writer waits for a reader, and its deadline ends that.
 func TestStreamAppliesBackpressure(t *testing.T) {
 	inFixture(t, func(t *testing.T, w *fixture) {
 		begun := time.Now()
@@ -136,8 +134,7 @@ func TestReadDeadline(t *testing.T) {
 	})
 }
 
-// A stream through a cut is silent, and goes on after it as TCP does; what waits longest
-// waits longest for the next attempt.
+// A stream is silent during a partition, and resumes at its next retransmission afterwards, as TCP does.
 func TestStreamResumesAfterAPartition(t *testing.T) {
 	inFixture(t, func(t *testing.T, w *fixture) {
 		heal := w.n.Add(Fault{Hits: only(left, right), Cut: true})
@@ -156,7 +153,6 @@ func TestStreamResumesAfterAPartition(t *testing.T) {
 	})
 }
 
-// Hosts that do not hear each other for long give up their streams.
 func TestStreamTimesOutInALongPartition(t *testing.T) {
 	inFixture(t, func(t *testing.T, w *fixture) {
 		heal := w.n.Add(Fault{Hits: only(right, left), Cut: true})
@@ -178,7 +174,7 @@ func TestReaderSeesCloseKillAndReset(t *testing.T) {
 		name string
 		end  func(w *fixture)
 		want error
-		left string // what is read before it
+		left string // data that is still read before the error
 	}{
 		{"close", func(w *fixture) { _ = w.x.Close() }, io.EOF, "left"},
 		{"kill", func(w *fixture) { w.a.Kill() }, io.EOF, "left"},
@@ -203,7 +199,6 @@ func TestReaderSeesCloseKillAndReset(t *testing.T) {
 	}
 }
 
-// Who writes to an end that is closed hears of it.
 func TestWriteToAClosedEndCausesAReset(t *testing.T) {
 	inFixture(t, func(t *testing.T, w *fixture) {
 		w.b.Kill()
@@ -220,7 +215,7 @@ func TestWriteToAClosedEndCausesAReset(t *testing.T) {
 	})
 }
 
-// A host without power says nothing, and when it is back it does not know what was.
+// A host without power is silent, and has forgotten its connections when it returns.
 func TestHostWithoutPowerIsSilent(t *testing.T) {
 	inFixture(t, func(t *testing.T, w *fixture) {
 		w.n.Power(right, false)
@@ -318,7 +313,6 @@ func TestPacketsAreLostAtTheConfiguredRate(t *testing.T) {
 	})
 }
 
-// The fate of what goes from one host to another does not depend on others.
 func TestLossDependsOnlyOnTheSeedAndPath(t *testing.T) {
 	fates := func(seed uint64, others bool) (lost []bool) {
 		n := New(seed)

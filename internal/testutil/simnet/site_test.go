@@ -23,12 +23,12 @@ var (
 
 const serverAt = "198.51.100.1:80"
 
-// sites is a server, and two sites with a host at the same private address.
+// sites is a server and two sites, whose hosts have the same private address.
 type sites struct {
 	n            *Network
 	office, cafe *Site
 	server, a, b *Process
-	l            net.Listener // of the server
+	l            net.Listener // the server's listener
 }
 
 func inSites(t *testing.T, office, cafe NAT, f func(t *testing.T, w *sites)) {
@@ -188,7 +188,7 @@ func TestSimultaneousOpen(t *testing.T) {
 	const late = 150 * time.Millisecond
 	for name, c := range map[string]struct {
 		office, cafe          NAT
-		late                  time.Duration // of the host in the cafe
+		late                  time.Duration // delay of the host in the cafe
 		again, firewall, want bool
 	}{
 		"both drop":                {want: true},

@@ -6,7 +6,7 @@ import (
 	"time"
 )
 
-// skipRecorder notes a skip, and lets the test go on.
+// skipRecorder records a skip without stopping the test.
 type skipRecorder struct {
 	testing.TB
 	skipped bool

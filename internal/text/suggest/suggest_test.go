@@ -9,7 +9,7 @@ func TestWord(t *testing.T) {
 		{"nod2", "node2"},
 		{"noed2", "node2"},
 		{"NODE1", "node1"},
-		{"node3", "node1"}, // one replaced: the first of equals
+		{"node3", "node1"}, // a tie, so the first candidate wins
 		{"biling-1", "billing-1"},
 		{"bilin-1", "billing-1"},
 		{"mars", ""},
