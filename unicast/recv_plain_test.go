@@ -63,9 +63,9 @@ func unanswered(t *testing.T, req *sp.RequestConn, body string, done func() bool
 	}
 }
 
-// TestPlainServices: the names in the directory are those that package sp gives to the
+// TestPlainServiceNamesMatchPackageSP: the names in the directory are those that package sp gives to the
 // endpoints of a node.
-func TestPlainServices(t *testing.T) {
+func TestPlainServiceNamesMatchPackageSP(t *testing.T) {
 	for role, service := range map[string]string{"rep": unicast.ServicePlainRep, "pull": unicast.ServicePlainPull} {
 		if name, err := sp.ServiceName(role, role); err != nil || name != service {
 			t.Errorf("%s is called %s, and for package sp %s, %v", role, service, name, err)
@@ -164,8 +164,8 @@ func TestPlainPush(t *testing.T) {
 	}
 }
 
-// TestPlainRoutes: plain messages have the empty topic.
-func TestPlainRoutes(t *testing.T) {
+// TestPlainMessagesAreRoutedByEmptyTopic: plain messages have the empty topic.
+func TestPlainMessagesAreRoutedByEmptyTopic(t *testing.T) {
 	w := newWorld()
 	mux := unicast.NewMux()
 	m := w.listen(t, "node1", mux, plainOn)
@@ -202,8 +202,8 @@ func TestPlainRoutes(t *testing.T) {
 	}
 }
 
-// TestPlainFailures: what was not handled is not answered, and counted.
-func TestPlainFailures(t *testing.T) {
+// TestFailedPlainMessagesAreCountedButNotAnswered: what was not handled is not answered, and counted.
+func TestFailedPlainMessagesAreCountedButNotAnswered(t *testing.T) {
 	w := newWorld()
 	cfg := plainOn
 	cfg.MaxMessage = 100
@@ -242,9 +242,9 @@ func TestPlainFailures(t *testing.T) {
 	testwait.For(t, "nothing is being handled", func() bool { return m.Stats().Handling == 0 })
 }
 
-// TestPlainPlaces: of what strangers ask, only so much is at the handler at a time,
+// TestPlainConcurrencyIsLimited: of what strangers ask, only so much is at the handler at a time,
 // and nodes are not held up by it.
-func TestPlainPlaces(t *testing.T) {
+func TestPlainConcurrencyIsLimited(t *testing.T) {
 	w := newWorld()
 	var now, most atomic.Int32
 	let := make(chan struct{})
@@ -266,8 +266,8 @@ func TestPlainPlaces(t *testing.T) {
 		}
 	}), cfg)
 	var wg sync.WaitGroup
-	const strangers = 12
-	for range strangers {
+	const clients = 12
+	for range clients {
 		req, push := w.plainReq(t, "node1"), w.plainPush(t, "node1")
 		wg.Go(func() {
 			if reply, err := req.Request(within(t), []byte("x")); err != nil || string(reply) != "x" {
@@ -282,7 +282,7 @@ func TestPlainPlaces(t *testing.T) {
 	}
 	testwait.For(t, "all have asked", func() bool {
 		s := m.Stats()
-		return s.PlainRequest.Received == strangers && s.PlainPush.Received == strangers && now.Load() == 8
+		return s.PlainRequest.Received == clients && s.PlainPush.Received == clients && now.Load() == 8
 	})
 	node2 := w.listen(t, "node2", nil, unicast.Config{})
 	if reply, err := node2.Request(within(t), "node1", "", []byte("peer")); err != nil || string(reply) != "peer" {
@@ -292,15 +292,15 @@ func TestPlainPlaces(t *testing.T) {
 	wg.Wait()
 	testwait.For(t, "all was handled", func() bool {
 		s := m.Stats()
-		return s.PlainRequest.Handled == strangers && s.PlainPush.Handled == strangers
+		return s.PlainRequest.Handled == clients && s.PlainPush.Handled == clients
 	})
 	if most.Load() > 8 {
 		t.Errorf("%d plain messages were at the handler at once, want at most 4 of each kind", most.Load())
 	}
 }
 
-// TestPlainClientVanishes: the handler hears of it.
-func TestPlainClientVanishes(t *testing.T) {
+// TestPlainClientDisconnectCancelsHandler: the handler hears of it.
+func TestPlainClientDisconnectCancelsHandler(t *testing.T) {
 	w := newWorld()
 	b := newBlock()
 	m := w.listen(t, "node1", b, plainOn)
@@ -373,9 +373,9 @@ func TestPlainShutdown(t *testing.T) {
 	testwait.Receive(t, "the end of the request", asked)
 }
 
-// TestPlainStrangers: those who flood the plain endpoints, or never read a reply, are
+// TestPlainFloodBlocksNobodyElse: those who flood the plain endpoints, or never read a reply, are
 // bounded, and hold up neither nodes nor strangers with manners.
-func TestPlainStrangers(t *testing.T) {
+func TestPlainFloodBlocksNobodyElse(t *testing.T) {
 	simulated(t, func(t *testing.T) {
 		w := newWorld()
 		cfg := plainOn
@@ -390,8 +390,8 @@ func TestPlainStrangers(t *testing.T) {
 			}
 			return m.Body, nil
 		}), cfg)
-		const strangers = 4
-		for i := range strangers {
+		const flooders = 4
+		for i := range flooders {
 			// What REQ and PUSH sockets would send.
 			w.flood(t, unicast.ServicePlainRep, 0x30, append([]byte{0x80, 0, 0, 1}, make([]byte, 1+i%2*100_000)...))
 			w.flood(t, unicast.ServicePlainPull, 0x50, make([]byte, 1+i%2*100_000))
@@ -399,7 +399,7 @@ func TestPlainStrangers(t *testing.T) {
 		testwait.For(t, "the strangers are busy", func() bool {
 			s := m.Stats()
 			return s.PlainRequest.Handled > 100 && s.PlainPush.Handled > 100 &&
-				s.PlainRepListener.Pipes+s.PlainPullListener.Pipes == 2*strangers
+				s.PlainRepListener.Pipes+s.PlainPullListener.Pipes == 2*flooders
 		})
 		node2 := w.listen(t, "node2", nil, unicast.Config{})
 		req := w.plainReq(t, "node1")

@@ -15,7 +15,7 @@ import (
 )
 
 // A change of the Mux or the policy holds for the very next message of a busy connection.
-func TestKnownRoutesFollowTheRules(t *testing.T) {
+func TestCachedRoutesFollowMuxAndPolicy(t *testing.T) {
 	simulated(t, func(t *testing.T) {
 		w, mux := newSecured(t), unicast.NewMux()
 		d := w.node(t, "node2")
@@ -53,7 +53,7 @@ func TestKnownRoutesFollowTheRules(t *testing.T) {
 }
 
 // The second call of a connection takes the fast way, and ends as it would have as the first.
-func TestKnownRouteEndsAlike(t *testing.T) {
+func TestCachedAndUncachedRoutesAgree(t *testing.T) {
 	for _, body := range []string{"ok", "fail", "busy", "panic", "exit", "large", "wait", "break"} {
 		runSimulated(t, body, func(t *testing.T) {
 			type result struct {
@@ -103,8 +103,8 @@ func TestKnownRouteEndsAlike(t *testing.T) {
 				r.reply, r.stats = string(reply), there.Stats().Request
 				return r
 			}
-			if general, fast := try("other"), try("t"); fast != general {
-				t.Errorf("fast    %+v\ngeneral %+v", fast, general)
+			if slow, fast := try("other"), try("t"); fast != slow {
+				t.Errorf("fast    %+v\ngeneral %+v", fast, slow)
 			}
 		})
 	}
@@ -120,10 +120,10 @@ func TestSlotsSurviveImpatientCallers(t *testing.T) {
 		}), unicast.Config{})
 		m := w.listen(t, "node1", nil, unicast.Config{InFlight: 3})
 		var callers sync.WaitGroup
-		crowd := func(patience time.Duration) {
+		crowd := func(timeout time.Duration) {
 			for range 10 {
 				callers.Go(func() {
-					ctx, cancel := context.WithTimeout(t.Context(), patience)
+					ctx, cancel := context.WithTimeout(t.Context(), timeout)
 					defer cancel()
 					m.Send(ctx, "node2", "t", nil)
 				})
@@ -143,7 +143,7 @@ func TestSlotsSurviveImpatientCallers(t *testing.T) {
 }
 
 // Pushes that were read together stop at the first one after a change of the policy.
-func TestPolicyEndsRunOfPushes(t *testing.T) {
+func TestPolicyChangeAppliesWithinBatchOfPushes(t *testing.T) {
 	simulated(t, func(t *testing.T) {
 		w := newSecured(t)
 		d := w.node(t, "node2")

@@ -15,11 +15,11 @@ import (
 	"github.com/parley-mesh/parley/unicast"
 )
 
-// beat is the heartbeat of these tests.
-const beat = 300 * time.Millisecond
+// testHeartbeat is the heartbeat of these tests.
+const testHeartbeat = 300 * time.Millisecond
 
-// behind puts a proxy before an endpoint of node, or the same one before several.
-func (w *world) behind(t *testing.T, node string, services ...string) *proxy {
+// insertProxy puts a proxy before an endpoint of node, or the same one before several.
+func (w *world) insertProxy(t *testing.T, node string, services ...string) *proxy {
 	t.Helper()
 	p := newProxy(t, tcp(w.url(node, services[0])))
 	for _, service := range services {
@@ -49,9 +49,9 @@ func TestUnresponsivePeer(t *testing.T) {
 			}
 			return nil, nil
 		}), unicast.Config{})
-		rep := w.behind(t, "node2", unicast.ServiceRep)
-		pull := w.behind(t, "node2", unicast.ServicePull)
-		m := w.listen(t, "node1", nil, unicast.Config{Heartbeat: beat})
+		rep := w.insertProxy(t, "node2", unicast.ServiceRep)
+		pull := w.insertProxy(t, "node2", unicast.ServicePull)
+		m := w.listen(t, "node1", nil, unicast.Config{Heartbeat: testHeartbeat})
 		held := make(chan error, 1)
 		go func() { held <- m.Send(within(t), "node2", "hold", nil) }()
 		testwait.Receive(t, "it arrives", h.arrived)
@@ -96,9 +96,9 @@ func TestUnresponsivePeerOfPushes(t *testing.T) {
 		w := newWorld()
 		h, came := topics()
 		w.listen(t, "node2", h, unicast.Config{})
-		rep := w.behind(t, "node2", unicast.ServiceRep)
-		pull := w.behind(t, "node2", unicast.ServicePull)
-		m := w.listen(t, "node1", nil, unicast.Config{Heartbeat: beat, QueueBytes: 1 << 20})
+		rep := w.insertProxy(t, "node2", unicast.ServiceRep)
+		pull := w.insertProxy(t, "node2", unicast.ServicePull)
+		m := w.listen(t, "node1", nil, unicast.Config{Heartbeat: testHeartbeat, QueueBytes: 1 << 20})
 		if err := m.Push(within(t), "node2", "first", nil); err != nil {
 			t.Fatal(err)
 		}
@@ -140,7 +140,7 @@ func TestFrozenPeerIsNoticedUnderATrickle(t *testing.T) {
 	simulated(t, func(t *testing.T) {
 		w := newWorld()
 		w.listen(t, "node2", echo, unicast.Config{})
-		rep, pull := w.behind(t, "node2", unicast.ServiceRep), w.behind(t, "node2", unicast.ServicePull)
+		rep, pull := w.insertProxy(t, "node2", unicast.ServiceRep), w.insertProxy(t, "node2", unicast.ServicePull)
 		m := w.listen(t, "node1", nil, unicast.Config{})
 		if err := cmp.Or(m.Push(t.Context(), "node2", "", nil), m.Send(t.Context(), "node2", "", nil)); err != nil {
 			t.Fatal(err)
@@ -243,7 +243,7 @@ func TestDeliveredCallLeavesAForgottenConnection(t *testing.T) {
 }
 
 // On a link that has filled meanwhile, the first bytes of an idle connection are retransmitted several times.
-func TestIdleTimeIsNoSilenceOfAConnection(t *testing.T) {
+func TestIdleTimeDoesNotCountAsSilence(t *testing.T) {
 	simulated(t, func(t *testing.T) {
 		w := newWorld()
 		w.listen(t, "node2", echo, unicast.Config{})
@@ -264,7 +264,7 @@ func TestBusyPeerIsNotUnresponsive(t *testing.T) {
 		w := newWorld()
 		h := newBlock()
 		w.listen(t, "node2", h, unicast.Config{QueueBytes: 1 << 10})
-		m := w.listen(t, "node1", nil, unicast.Config{Heartbeat: beat})
+		m := w.listen(t, "node1", nil, unicast.Config{Heartbeat: testHeartbeat})
 		const n = 10
 		results := make(chan error, n)
 		for range n {
@@ -286,9 +286,9 @@ func TestBusyPeerIsNotUnresponsive(t *testing.T) {
 	})
 }
 
-// TestSilentConnection: one whose way was lost is replaced although its peer is there.
+// TestSilentConnectionIsReplaced: one whose way was lost is replaced although its peer is there.
 // What is in flight on it is sent again, and handled once.
-func TestSilentConnection(t *testing.T) {
+func TestSilentConnectionIsReplaced(t *testing.T) {
 	for _, inUse := range []bool{false, true} {
 		runSimulated(t, "in use: "+strconv.FormatBool(inUse), func(t *testing.T) {
 			w := newWorld()
@@ -300,10 +300,10 @@ func TestSilentConnection(t *testing.T) {
 				return nil, nil
 			}), unicast.Config{})
 			direct := tcp(w.url("node2", unicast.ServiceRep))
-			hole := w.behind(t, "node2", unicast.ServiceRep)
+			hole := w.insertProxy(t, "node2", unicast.ServiceRep)
 			p := newProxy(t, hole.addr)
 			w.change("node2", func(at *place) { at.services[unicast.ServiceRep] = "tcp://" + p.addr })
-			m := w.listen(t, "node1", nil, unicast.Config{Heartbeat: beat})
+			m := w.listen(t, "node1", nil, unicast.Config{Heartbeat: testHeartbeat})
 			held := make(chan error, 1)
 			if inUse {
 				go func() { held <- m.Send(within(t), "node2", "hold", nil) }()
@@ -330,12 +330,12 @@ func TestSilentConnection(t *testing.T) {
 	}
 }
 
-// TestHeartbeatsOfIdleConnections: they find all well, and do not keep a connection.
-func TestHeartbeatsOfIdleConnections(t *testing.T) {
+// TestHeartbeatsDoNotKeepIdleConnectionsOpen: they find all well, and do not keep a connection.
+func TestHeartbeatsDoNotKeepIdleConnectionsOpen(t *testing.T) {
 	simulated(t, func(t *testing.T) {
 		w := newWorld()
 		w.listen(t, "node2", echo, unicast.Config{})
-		m := w.listen(t, "node1", nil, unicast.Config{Heartbeat: beat, IdleTimeout: 1000 * time.Millisecond})
+		m := w.listen(t, "node1", nil, unicast.Config{Heartbeat: testHeartbeat, IdleTimeout: 1000 * time.Millisecond})
 		if err := m.Send(within(t), "node2", "", nil); err != nil {
 			t.Fatal(err)
 		}
@@ -385,9 +385,9 @@ func TestDialsAreRepeated(t *testing.T) {
 	}
 }
 
-// TestDialsEndWithTheirCallers: nobody dials for nobody, and the error of who gave up
+// TestDialsStopWhenCallersGiveUp: nobody dials for nobody, and the error of who gave up
 // says what came of it.
-func TestDialsEndWithTheirCallers(t *testing.T) {
+func TestDialsStopWhenCallersGiveUp(t *testing.T) {
 	simulated(t, func(t *testing.T) {
 		w := newWorld()
 		w.place("node2", "tcp://"+refusing)
@@ -398,7 +398,7 @@ func TestDialsEndWithTheirCallers(t *testing.T) {
 		wantFailure(t, err, unicast.NotDelivered, context.DeadlineExceeded)
 		testwait.For(t, "the dialing ends", func() bool {
 			before := m.Stats().Dials
-			time.Sleep(2 * beat) // more than a pause between dials that ended by now
+			time.Sleep(2 * testHeartbeat) // more than a pause between dials that ended by now
 			return m.Stats().Dials == before
 		})
 	})

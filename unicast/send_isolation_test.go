@@ -13,7 +13,7 @@ import (
 	"github.com/parley-mesh/parley/unicast"
 )
 
-func TestWaitingCallsLeaveRoomForOtherTopics(t *testing.T) {
+func TestBlockedCallsLeaveCapacityForOtherTopics(t *testing.T) {
 	for name, tt := range map[string]struct {
 		to                  string
 		calls, topics, size int

@@ -15,10 +15,10 @@ import (
 	"github.com/parley-mesh/parley/unicast"
 )
 
-// TestLinks does to the links between two nodes, in any order, what can happen to
+// TestGuaranteesHoldUnderLinkFaults does to the links between two nodes, in any order, what can happen to
 // them, and knows what must hold nevertheless. The long form: as many runs as
 // PARLEY_TEST_COUNT says.
-func TestLinks(t *testing.T) {
+func TestGuaranteesHoldUnderLinkFaults(t *testing.T) {
 	property.Check(t, 4, func(rt *rapid.T) {
 		l := newLinks(rt)
 		defer l.close()
@@ -42,42 +42,42 @@ func TestLinks(t *testing.T) {
 
 // links are those of node1 to node2, which goes by the one or the other of two ways.
 type links struct {
-	w    *world
-	m    *unicast.Messenger
-	dir  *directory // of node2
-	ways [2][2]*chaos.Proxy
-	way  int // the one that the directory tells
+	w      *world
+	m      *unicast.Messenger
+	dir    *directory // of node2
+	routes [2][2]*chaos.Proxy
+	route  int // the one that the directory tells
 
-	sent int // number of the last message
-	ends []func()
+	sent     int // number of the last message
+	cleanups []func()
 
-	mu      sync.Mutex
-	handled map[int]int  // how often
-	last    int          // of the pushes that were handled
-	back    []int        // pushes that were handled after later ones
-	fate    map[int]bool // of the sends that returned: handled for sure, or not for sure
+	mu        sync.Mutex
+	handled   map[int]int  // how often
+	last      int          // of the pushes that were handled
+	reordered []int        // pushes that were handled after later ones
+	outcomes  map[int]bool // of the sends that returned: handled for sure, or not for sure
 }
 
 func newLinks(rt *rapid.T) *links {
-	l := &links{w: newWorld(), handled: make(map[int]int), fate: make(map[int]bool)}
+	l := &links{w: newWorld(), handled: make(map[int]int), outcomes: make(map[int]bool)}
 	l.dir = l.w.node("node2")
 	there, err := unicast.Listen(l.dir, on(l.handle), unicast.Config{Logger: silent})
 	if err != nil {
 		rt.Fatal(err)
 	}
-	l.ends = append(l.ends, func() { there.Close() })
+	l.cleanups = append(l.cleanups, func() { there.Close() })
 	for i, service := range []string{unicast.ServiceRep, unicast.ServicePull} {
 		target := tcp(l.w.url("node2", service))
-		for way := range l.ways {
+		for route := range l.routes {
 			p, err := chaos.Listen(chaos.Config{Target: target})
 			if err != nil {
 				rt.Fatal(err)
 			}
-			l.ways[way][i] = p
-			l.ends = append(l.ends, p.Close)
+			l.routes[route][i] = p
+			l.cleanups = append(l.cleanups, p.Close)
 		}
 	}
-	l.tell(l.ways[0][0].Addr(), l.ways[0][1].Addr())
+	l.advertise(l.routes[0][0].Addr(), l.routes[0][1].Addr())
 	l.m, err = unicast.Listen(l.w.node("node1"), nil, unicast.Config{Logger: silent, Heartbeat: 15 * time.Millisecond})
 	if err != nil {
 		rt.Fatal(err)
@@ -87,12 +87,12 @@ func newLinks(rt *rapid.T) *links {
 
 func (l *links) close() {
 	l.m.Close()
-	for _, end := range l.ends {
+	for _, end := range l.cleanups {
 		end()
 	}
 }
 
-func (l *links) tell(rep, pull string) {
+func (l *links) advertise(rep, pull string) {
 	l.w.change("node2", func(p *place) {
 		p.services[unicast.ServiceRep], p.services[unicast.ServicePull] = "tcp://"+rep, "tcp://"+pull
 	})
@@ -105,7 +105,7 @@ func (l *links) handle(_ context.Context, m unicast.Message) ([]byte, error) {
 	l.handled[n]++
 	if m.Topic[0] == 'p' {
 		if n < l.last {
-			l.back = append(l.back, n)
+			l.reordered = append(l.reordered, n)
 		}
 		l.last = n
 	}
@@ -137,51 +137,51 @@ func (l *links) returned(rt *rapid.T, n int, err error, acknowledged bool) {
 	defer l.mu.Unlock()
 	switch {
 	case err == nil && acknowledged:
-		l.fate[n] = true
+		l.outcomes[n] = true
 	case err == nil:
 	case e == nil:
 		rt.Fatalf("message %d: %v", n, err)
 	case e.Outcome == unicast.NotDelivered:
-		l.fate[n] = false
+		l.outcomes[n] = false
 	}
 }
 
 func (l *links) each(do func(*chaos.Proxy) int) {
-	for _, p := range l.ways[l.way] {
+	for _, p := range l.routes[l.route] {
 		do(p)
 	}
 }
 
 func (l *links) resume() {
-	for _, way := range l.ways {
-		for _, p := range way {
+	for _, route := range l.routes {
+		for _, p := range route {
 			p.Resume()
 		}
 	}
-	l.tell(l.ways[l.way][0].Addr(), l.ways[l.way][1].Addr())
+	l.advertise(l.routes[l.route][0].Addr(), l.routes[l.route][1].Addr())
 }
 
 func (l *links) move() {
-	l.way = 1 - l.way
-	l.tell(l.ways[l.way][0].Addr(), l.ways[l.way][1].Addr())
+	l.route = 1 - l.route
+	l.advertise(l.routes[l.route][0].Addr(), l.routes[l.route][1].Addr())
 }
 
-func (l *links) refuse() { l.tell(refusing, refusing) }
+func (l *links) refuse() { l.advertise(refusing, refusing) }
 
 // check is what holds at any time.
 func (l *links) check(rt *rapid.T) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if len(l.back) > 0 {
-		rt.Fatalf("pushes %d were handled after later ones", l.back)
+	if len(l.reordered) > 0 {
+		rt.Fatalf("pushes %d were handled after later ones", l.reordered)
 	}
 	for n, times := range l.handled {
-		handled, known := l.fate[n]
+		handled, known := l.outcomes[n]
 		if times > 1 || known && !handled {
 			rt.Fatalf("message %d was handled %d times; its call knew: %v, and that it was: %v", n, times, known, handled)
 		}
 	}
-	for n, handled := range l.fate {
+	for n, handled := range l.outcomes {
 		if handled && l.handled[n] != 1 {
 			rt.Fatalf("message %d was answered, and handled %d times", n, l.handled[n])
 		}

@@ -104,8 +104,8 @@ func TestOwnHandlerMayOutliveTheCall(t *testing.T) {
 	})
 }
 
-// TestHandlerOfAPushEndsItsGoroutine: the next push is handled all the same.
-func TestHandlerOfAPushEndsItsGoroutine(t *testing.T) {
+// TestPushIsHandledAfterHandlerCallsGoexit: the next push is handled all the same.
+func TestPushIsHandledAfterHandlerCallsGoexit(t *testing.T) {
 	w := newWorld()
 	m := w.listen(t, "node1", on(func(_ context.Context, m unicast.Message) ([]byte, error) {
 		if m.Topic == "exit" {

@@ -41,7 +41,7 @@ func TestMovedWhileConnecting(t *testing.T) {
 	}
 }
 
-func TestMovedWhileWaitingForATurn(t *testing.T) {
+func TestMovedWhileWaitingForASlot(t *testing.T) {
 	w := newWorld()
 	h := newBlock()
 	w.listen(t, "node2", h, unicast.Config{})
@@ -107,25 +107,25 @@ func TestPushesReachANodeThatLeaves(t *testing.T) {
 	})
 }
 
-// forgetful gives, once, an old answer.
-type forgetful struct {
+// staleDirectory gives, once, an old answer.
+type staleDirectory struct {
 	*directory
 	old atomic.Pointer[codec.Endpoint]
 }
 
-func (d *forgetful) Lookup(node, service string) (codec.Endpoint, error) {
+func (d *staleDirectory) Lookup(node, service string) (codec.Endpoint, error) {
 	if old := d.old.Swap(nil); old != nil {
 		return *old, nil
 	}
 	return d.directory.Lookup(node, service)
 }
 
-// TestOldLook: a caller that looked before a node moved does not harm those who
+// TestStaleLookupDoesNotReplaceConnection: a caller that looked before a node moved does not harm those who
 // looked afterwards.
-func TestOldLook(t *testing.T) {
+func TestStaleLookupDoesNotReplaceConnection(t *testing.T) {
 	w := newWorld()
 	w.listen(t, "node2", echo, unicast.Config{})
-	dir := &forgetful{directory: w.node("node1")}
+	dir := &staleDirectory{directory: w.node("node1")}
 	m := listen(t, dir, nil, unicast.Config{})
 	if err := m.Send(within(t), "node2", "", nil); err != nil {
 		t.Fatal(err)

@@ -17,8 +17,8 @@ import (
 	"github.com/parley-mesh/parley/unicast"
 )
 
-// TestKey: of the messages with one key, one is handled, in one call or in many.
-func TestKey(t *testing.T) {
+// TestMessagesWithSameKeyAreHandledOnce: of the messages with one key, one is handled, in one call or in many.
+func TestMessagesWithSameKeyAreHandledOnce(t *testing.T) {
 	w := newWorld()
 	h := newBlock()
 	var fail atomic.Bool
@@ -128,8 +128,8 @@ func TestNoKeysOnReservedTopics(t *testing.T) {
 	}
 }
 
-// soon is a time to live in which a message gets to its receiver, and not much more.
-const soon = time.Second
+// shortTTL is a time to live in which a message gets to its receiver, and not much more.
+const shortTTL = time.Second
 
 // TestTTL: what waits too long is given up, wherever it waits.
 func TestTTL(t *testing.T) {
@@ -149,10 +149,10 @@ func TestTTL(t *testing.T) {
 		if _, err := m.Ping(within(t), "node2"); err != nil {
 			t.Fatal(err)
 		}
-		if err := errors.Join(send("node2", soon), send("node2", time.Hour)); err != nil {
+		if err := errors.Join(send("node2", shortTTL), send("node2", time.Hour)); err != nil {
 			t.Fatal(err)
 		}
-		time.Sleep(soon)
+		time.Sleep(shortTTL)
 		got, err := inbox.Recv(within(t))
 		if left := time.Until(got.Expires); err != nil || left < 50*time.Minute || left > time.Hour || inbox.Expired() != 1 || inbox.Len() != 0 {
 			t.Errorf("%+v, %v; %d have expired, %d are left", got, err, inbox.Expired(), inbox.Len())
@@ -230,13 +230,13 @@ func TestAccepted(t *testing.T) {
 			}
 		}
 		// A time to live counts in the queue.
-		for _, ttl := range []time.Duration{time.Hour, soon, time.Hour} {
+		for _, ttl := range []time.Duration{time.Hour, shortTTL, time.Hour} {
 			if err := m.Send(within(t), "node2", "order", nil, unicast.Accepted, unicast.TTL(ttl)); err != nil {
 				t.Error(err)
 			}
 		}
 		testwait.Receive(t, "the first is at the handler", h.arrived)
-		time.Sleep(soon)
+		time.Sleep(shortTTL)
 		h.let <- struct{}{}
 		testwait.Receive(t, "the third is at the handler", h.arrived)
 		if n := there.Stats().Send.Expired; n != 1 {
@@ -261,8 +261,8 @@ func TestAccepted(t *testing.T) {
 	})
 }
 
-// TestAcceptedAndClosed: what Close cuts off is counted.
-func TestAcceptedAndClosed(t *testing.T) {
+// TestCloseCountsLostAcceptedMessages: what Close cuts off is counted.
+func TestCloseCountsLostAcceptedMessages(t *testing.T) {
 	w := newWorld()
 	h := newBlock()
 	there := w.listen(t, "node2", h, unicast.Config{})
@@ -295,7 +295,7 @@ func TestTTLWhileWaiting(t *testing.T) {
 			}
 			for _, node := range []string{"node2", "node3", fmt.Sprint("from", relay)} {
 				ctx := within(t)
-				err := m.Send(ctx, node, "", nil, unicast.TTL(soon))
+				err := m.Send(ctx, node, "", nil, unicast.TTL(shortTTL))
 				wantFailure(t, err, unicast.NotDelivered, unicast.ErrExpired)
 				if ctx.Err() != nil {
 					t.Errorf("relay %v: to %s it waited until its context ended", relay, node)
@@ -314,10 +314,10 @@ func TestTTLWhileWaitingForASlot(t *testing.T) {
 		there := w.listen(t, "node2", unicast.Limit(1, h), unicast.Config{})
 		m := w.listen(t, "node1", nil, unicast.Config{})
 		first := make(chan error, 1)
-		go func() { first <- m.Send(within(t), "node2", "", nil, unicast.TTL(soon)) }()
+		go func() { first <- m.Send(within(t), "node2", "", nil, unicast.TTL(shortTTL)) }()
 		testwait.Receive(t, "the first is at the handler", h.arrived)
 		for _, from := range []*unicast.Messenger{m, there} {
-			wantFailure(t, from.Send(within(t), "node2", "", nil, unicast.TTL(soon)), unicast.NotDelivered, unicast.ErrExpired)
+			wantFailure(t, from.Send(within(t), "node2", "", nil, unicast.TTL(shortTTL)), unicast.NotDelivered, unicast.ErrExpired)
 		}
 		h.let <- struct{}{}
 		if err := <-first; err != nil {
@@ -326,8 +326,8 @@ func TestTTLWhileWaitingForASlot(t *testing.T) {
 	})
 }
 
-// TestTTLOfAccepted: the time that an accepted message waits is of its time to live.
-func TestTTLOfAccepted(t *testing.T) {
+// TestQueueTimeCountsAgainstTTLOfAcceptedMessage: the time that an accepted message waits is of its time to live.
+func TestQueueTimeCountsAgainstTTLOfAcceptedMessage(t *testing.T) {
 	simulated(t, func(t *testing.T) {
 		w := newWorld()
 		h := newBlock()
@@ -340,9 +340,9 @@ func TestTTLOfAccepted(t *testing.T) {
 		}
 		latest := time.Now().Add(time.Hour)
 		testwait.Receive(t, "the first", h.arrived)
-		time.Sleep(soon)
+		time.Sleep(shortTTL)
 		h.let <- struct{}{}
-		if msg := testwait.Receive(t, "the second", h.arrived); msg.Expires.After(latest.Add(soon / 2)) {
+		if msg := testwait.Receive(t, "the second", h.arrived); msg.Expires.After(latest.Add(shortTTL / 2)) {
 			t.Errorf("it expires %v too late", msg.Expires.Sub(latest))
 		}
 		h.let <- struct{}{}

@@ -104,7 +104,7 @@ func TestRefusals(t *testing.T) {
 func TestHandlerOutcomes(t *testing.T) {
 	w := newWorld()
 	var third *unicast.Messenger
-	var log lines
+	var log logBuffer
 	h := on(func(ctx context.Context, m unicast.Message) ([]byte, error) {
 		switch m.Topic {
 		case "error":
@@ -179,19 +179,19 @@ func TestHandlerOutcomes(t *testing.T) {
 	}
 }
 
-// lines is a log that can be read while it is written.
-type lines struct {
+// logBuffer is a log that can be read while it is written.
+type logBuffer struct {
 	mu sync.Mutex
 	b  strings.Builder
 }
 
-func (l *lines) Write(p []byte) (int, error) {
+func (l *logBuffer) Write(p []byte) (int, error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return l.b.Write(p)
 }
 
-func (l *lines) String() string {
+func (l *logBuffer) String() string {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return l.b.String()
@@ -270,7 +270,7 @@ func TestOutcomesAreTrue(t *testing.T) {
 	close(stop)
 	killer.Wait()
 
-	told := map[string]int{}
+	outcomes := map[string]int{}
 	for i, err := range errs {
 		times := handled[i].Load()
 		e, _ := errors.AsType[*unicast.Error](err)
@@ -278,21 +278,21 @@ func TestOutcomesAreTrue(t *testing.T) {
 		case times > 1:
 			t.Errorf("message %d was handled %d times", i, times)
 		case err == nil:
-			told["handled"]++
+			outcomes["handled"]++
 			if times != 1 {
 				t.Errorf("message %d: nil, and it was not handled", i)
 			}
 		case e == nil || e.Outcome == unicast.Handled:
 			t.Errorf("message %d: %v", i, err)
 		default:
-			told[e.Outcome.String()]++
+			outcomes[e.Outcome.String()]++
 			if e.Outcome == unicast.NotDelivered && times != 0 {
 				t.Errorf("message %d was handled: %v", i, err)
 			}
 		}
 	}
-	t.Logf("%v, %d connections killed", told, p.killed.Load())
-	if told["handled"] != n || p.killed.Load() == 0 {
+	t.Logf("%v, %d connections killed", outcomes, p.killed.Load())
+	if outcomes["handled"] != n || p.killed.Load() == 0 {
 		t.Error("not everything got through, or nothing was in its way")
 	}
 }
@@ -352,8 +352,8 @@ func TestReplyOverTheLimit(t *testing.T) {
 	wantFailure(t, testwait.Receive(t, "the other one notices", bystander), unicast.Unknown, sp.ErrConnectionLost)
 }
 
-// TestHandlersOfStrangersEnd: whatever deadline a message claims.
-func TestHandlersOfStrangersEnd(t *testing.T) {
+// TestHandlerDeadlineIsCappedWhateverTheSenderClaims: whatever deadline a message claims.
+func TestHandlerDeadlineIsCappedWhateverTheSenderClaims(t *testing.T) {
 	simulated(t, func(t *testing.T) {
 		w := newWorld()
 		deadlines := make(chan time.Time, 1)
@@ -376,8 +376,8 @@ func TestHandlersOfStrangersEnd(t *testing.T) {
 	})
 }
 
-// TestCausesMayBeShort: a Directory's error need not repeat who was looked for.
-func TestCausesMayBeShort(t *testing.T) {
+// TestErrorUsesShortReasonOfDirectory: a Directory's error need not repeat who was looked for.
+func TestErrorUsesShortReasonOfDirectory(t *testing.T) {
 	w := newWorld()
 	w.node("node2")
 	w.change("node2", func(p *place) { p.err = shortError{} })

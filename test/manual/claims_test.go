@@ -61,7 +61,7 @@ var deliveryClaims = map[string][4]string{
 	},
 	"the receiver is slow": {
 		"unicast.TestPushesToSlowNodeAreBoundedAndBlockNothingElse",
-		"unicast.TestRequestsInFlightAreBounded unicast.TestWaitingCallsLeaveRoomForOtherTopics test/faults/processes.TestSlowReceiver test/scenarios.TestShedCallsAreReported",
+		"unicast.TestRequestsInFlightAreBounded unicast.TestBlockedCallsLeaveCapacityForOtherTopics test/faults/processes.TestSlowReceiver test/scenarios.TestShedCallsAreReported",
 		"unicast.TestStreamBackPressure",
 		"outbox.TestPutRefuses outbox.TestReceiversDoNotWaitForEachOther",
 	},
@@ -327,7 +327,7 @@ var securityClaims = map[string][]string{
 		"cmd/parley.TestListenersKnowWhatIsProven", "cmd/parley.TestKeys",
 	},
 	"Plain SP programs": {
-		"unicast.TestPlainEndpointIsOptInAndAnonymous", "unicast.TestPlainRoutes",
+		"unicast.TestPlainEndpointIsOptInAndAnonymous", "unicast.TestPlainMessagesAreRoutedByEmptyTopic",
 	},
 	"Programs behind ports": {noPromise},
 	"Gateway traffic":       {noPromise},
