@@ -56,10 +56,10 @@ func unanswered(t *testing.T, req *sp.RequestConn, body string, done func() bool
 		}
 		replied <- err
 	}()
-	testwait.For(t, body+" was dealt with", done)
+	testwait.For(t, body+" was processed", done)
 	cancel()
-	if err := testwait.Receive(t, "the end of the request", replied); !errors.Is(err, context.Canceled) {
-		t.Errorf("%q: %v", body, err)
+	if err := testwait.Receive(t, "the request returns", replied); !errors.Is(err, context.Canceled) {
+		t.Errorf("%q: got %v, want context.Canceled", body, err)
 	}
 }
 
@@ -68,7 +68,7 @@ func unanswered(t *testing.T, req *sp.RequestConn, body string, done func() bool
 func TestPlainServiceNamesMatchPackageSP(t *testing.T) {
 	for role, service := range map[string]string{"rep": unicast.ServicePlainRep, "pull": unicast.ServicePlainPull} {
 		if name, err := sp.ServiceName(role, role); err != nil || name != service {
-			t.Errorf("%s is called %s, and for package sp %s, %v", role, service, name, err)
+			t.Errorf("the %s service is %s, but sp.ServiceName returns %s, %v", role, service, name, err)
 		}
 	}
 }
@@ -78,7 +78,7 @@ func TestPlainOff(t *testing.T) {
 	w.listen(t, "node1", echo, unicast.Config{})
 	for _, service := range []string{unicast.ServicePlainRep, unicast.ServicePlainPull} {
 		if url := w.url("node1", service); url != "" {
-			t.Errorf("without PlainOn there is %s at %s", service, url)
+			t.Errorf("without PlainOn, %s is advertised at %s", service, url)
 		}
 	}
 }
@@ -90,7 +90,7 @@ func TestPlainRequest(t *testing.T) {
 	cfg.MaxMessage = 100_000
 	m := w.listen(t, "node1", on(func(ctx context.Context, m unicast.Message) ([]byte, error) {
 		if d, limited := ctx.Deadline(); !limited || time.Until(d) > time.Hour {
-			t.Errorf("the handler's deadline is %v", d)
+			t.Errorf("the handler's deadline is %v, want one within an hour", d)
 		}
 		got <- m
 		return m.Body, nil
@@ -108,32 +108,32 @@ func TestPlainRequest(t *testing.T) {
 	} {
 		reply, err := req.Request(within(t), body)
 		if err != nil || !bytes.Equal(reply, body) {
-			t.Errorf("%s: reply of %d bytes, %v", what, len(reply), err)
+			t.Errorf("%s: got a reply of %d bytes, %v; want an echo", what, len(reply), err)
 		}
 		msg := testwait.Receive(t, what, got)
 		if !msg.Plain || msg.From != "" || msg.Topic != "" || msg.Kind != codec.KindRequest || !bytes.Equal(msg.Body, body) {
-			t.Errorf("%s: the handler got %+v", what, msg)
+			t.Errorf("%s: the handler got %+v, want a plain request with the body and no sender or topic", what, msg)
 		}
 		if len(body) == 0 && msg.Body != nil {
-			t.Errorf("an empty body is %v, not nil", msg.Body)
+			t.Errorf("got empty body %v, want nil", msg.Body)
 		}
 		if addr, ok := msg.Remote.(*net.TCPAddr); !ok || !addr.IP.IsLoopback() {
-			t.Errorf("%s: it came from %v", what, msg.Remote)
+			t.Errorf("%s: got Remote %v, want a loopback address", what, msg.Remote)
 		}
 		ids[msg.ID] = true
 	}
 	if len(ids) != 6 {
-		t.Errorf("6 messages had %d ids", len(ids))
+		t.Errorf("6 messages had %d distinct IDs, want 6", len(ids))
 	}
 	if _, err := req.Request(within(t), make([]byte, cfg.MaxMessage+1)); !errors.Is(err, sp.ErrConnectionLost) {
-		t.Errorf("one byte over the limit: %v", err)
+		t.Errorf("one byte over the limit: got %v, want ErrConnectionLost", err)
 	}
 	s := m.Stats()
 	if p := s.PlainRequest; p.Received != 6 || p.Handled != 6 || p.BytesReceived != uint64(20_009+cfg.MaxMessage+len(envelope)) {
-		t.Errorf("counted: %+v", p)
+		t.Errorf("got %+v, want 6 received and handled, with all their bytes", p)
 	}
 	if s.PlainRepListener.TooLarge != 1 || s.Request.Received != 0 || s.Foreign != 0 {
-		t.Errorf("counted: %+v", s)
+		t.Errorf("got stats %+v, want one oversized plain request and no node requests", s)
 	}
 }
 
@@ -150,7 +150,7 @@ func TestPlainPush(t *testing.T) {
 		}
 		msg, err := box.Recv(within(t))
 		if err != nil || string(msg.Body) != body || !msg.Plain || msg.From != "" || msg.Kind != codec.KindPush || msg.Remote == nil {
-			t.Errorf("%+v, %v", msg, err)
+			t.Errorf("got %+v, %v; want a plain push with the body and no sender", msg, err)
 		}
 	}
 	// An Inbox does not answer.
@@ -158,9 +158,9 @@ func TestPlainPush(t *testing.T) {
 	if err := push.Send(within(t), make([]byte, cfg.MaxMessage+1)); err != nil {
 		t.Fatal(err)
 	}
-	testwait.For(t, "what is over the limit was refused", func() bool { return m.Stats().PlainPullListener.TooLarge == 1 })
+	testwait.For(t, "the oversized push is refused", func() bool { return m.Stats().PlainPullListener.TooLarge == 1 })
 	if s := m.Stats(); s.PlainPush.Received != 3 || s.PlainPush.Handled != 3 || s.Push.Received != 0 {
-		t.Errorf("counted: %+v", s)
+		t.Errorf("got stats %+v, want 3 plain pushes handled and no node pushes", s)
 	}
 }
 
@@ -179,7 +179,7 @@ func TestPlainMessagesAreRoutedByEmptyTopic(t *testing.T) {
 			t.Fatal(err)
 		}
 		if reply, err := req.Request(within(t), nil); string(reply) != "it was "+pattern || err != nil {
-			t.Errorf("%q, %v", reply, err)
+			t.Errorf("got %q, %v; want the reply of route %q", reply, err, pattern)
 		}
 	}
 	// A lent body may be the reply.
@@ -190,7 +190,7 @@ func TestPlainMessagesAreRoutedByEmptyTopic(t *testing.T) {
 		t.Fatal(err)
 	}
 	if reply, err := req.Request(within(t), []byte("hello")); string(reply) != "HEL" || err != nil {
-		t.Errorf("%q, %v", reply, err)
+		t.Errorf("got %q, %v; want HEL", reply, err)
 	}
 	mux.Unroute("")
 	if err := mux.Route("", unicast.Borrow(echo)); err != nil {
@@ -198,7 +198,7 @@ func TestPlainMessagesAreRoutedByEmptyTopic(t *testing.T) {
 	}
 	large := bytes.Repeat([]byte("large"), 100_000)
 	if reply, err := req.Request(within(t), large); !bytes.Equal(reply, large) || err != nil {
-		t.Errorf("%d bytes, %v", len(reply), err)
+		t.Errorf("got %d bytes, %v; want an echo of %d", len(reply), err, len(large))
 	}
 }
 
@@ -237,7 +237,7 @@ func TestFailedPlainMessagesAreCountedButNotAnswered(t *testing.T) {
 	unanswered(t, req, "large", func() bool { return m.Stats().PlainRequest.RepliesTooLarge == 1 })
 	unanswered(t, req, "goexit", func() bool { return m.Stats().PlainRequest.HandlerPanics == 2 })
 	if reply, err := req.Request(within(t), []byte("fine")); err != nil || len(reply) != 0 {
-		t.Errorf("after them: %q, %v", reply, err)
+		t.Errorf("after the failures: got %q, %v; want an empty reply", reply, err)
 	}
 	testwait.For(t, "nothing is being handled", func() bool { return m.Stats().Handling == 0 })
 }
@@ -271,7 +271,7 @@ func TestPlainConcurrencyIsLimited(t *testing.T) {
 		req, push := w.plainReq(t, "node1"), w.plainPush(t, "node1")
 		wg.Go(func() {
 			if reply, err := req.Request(within(t), []byte("x")); err != nil || string(reply) != "x" {
-				t.Errorf("%q, %v", reply, err)
+				t.Errorf("got %q, %v; want x", reply, err)
 			}
 		})
 		wg.Go(func() {
@@ -280,13 +280,13 @@ func TestPlainConcurrencyIsLimited(t *testing.T) {
 			}
 		})
 	}
-	testwait.For(t, "all have asked", func() bool {
+	testwait.For(t, "all messages have arrived", func() bool {
 		s := m.Stats()
 		return s.PlainRequest.Received == clients && s.PlainPush.Received == clients && now.Load() == 8
 	})
 	node2 := w.listen(t, "node2", nil, unicast.Config{})
 	if reply, err := node2.Request(within(t), "node1", "", []byte("peer")); err != nil || string(reply) != "peer" {
-		t.Errorf("a node asks meanwhile: %q, %v", reply, err)
+		t.Errorf("concurrent request from a node: got %q, %v; want peer", reply, err)
 	}
 	close(let)
 	wg.Wait()
@@ -295,7 +295,7 @@ func TestPlainConcurrencyIsLimited(t *testing.T) {
 		return s.PlainRequest.Handled == clients && s.PlainPush.Handled == clients
 	})
 	if most.Load() > 8 {
-		t.Errorf("%d plain messages were at the handler at once, want at most 4 of each kind", most.Load())
+		t.Errorf("%d plain messages were handled concurrently, want at most 4 of each kind", most.Load())
 	}
 }
 
@@ -312,8 +312,8 @@ func TestPlainClientDisconnectCancelsHandler(t *testing.T) {
 	}()
 	testwait.Receive(t, "the request", b.arrived)
 	req.Close()
-	testwait.Receive(t, "the end of the request", asked)
-	testwait.For(t, "the handler has ended", func() bool { return m.Stats().PlainRequest.HandlerErrors == 1 && m.Stats().Handling == 0 })
+	testwait.Receive(t, "the request returns", asked)
+	testwait.For(t, "the handler returns", func() bool { return m.Stats().PlainRequest.HandlerErrors == 1 && m.Stats().Handling == 0 })
 }
 
 func TestPlainShutdown(t *testing.T) {
@@ -344,10 +344,10 @@ func TestPlainShutdown(t *testing.T) {
 		t.Errorf("shutdown: %v", err)
 	}
 	if reply := testwait.Receive(t, "the reply", asked); reply != "x" {
-		t.Errorf("reply %q", reply)
+		t.Errorf("got reply %q, want x", reply)
 	}
 	if s := m.Stats(); s.PlainPush.Handled != 1 || s.PlainRequest.Handled != 1 {
-		t.Errorf("counted: %+v", s)
+		t.Errorf("got stats %+v, want one plain push and one plain request handled", s)
 	}
 
 	// What does not end in time is cut off, and counted.
@@ -356,7 +356,7 @@ func TestPlainShutdown(t *testing.T) {
 	req, push = w.plainReq(t, "node2"), w.plainPush(t, "node2")
 	go func() {
 		if _, err := req.Request(within(t), []byte("x")); err == nil {
-			t.Error("a request that was cut off was answered")
+			t.Error("a cancelled request was answered")
 		}
 		asked <- ""
 	}()
@@ -368,9 +368,9 @@ func TestPlainShutdown(t *testing.T) {
 	over, cancel := context.WithCancel(t.Context())
 	cancel()
 	if err := m.Shutdown(over); err == nil || !strings.Contains(err.Error(), "1 handler running, 1 received push not handled") {
-		t.Errorf("shutdown without time: %v", err)
+		t.Errorf("Shutdown with a cancelled context = %v, want an error that counts the handler and the push", err)
 	}
-	testwait.Receive(t, "the end of the request", asked)
+	testwait.Receive(t, "the request returns", asked)
 }
 
 // TestPlainFloodBlocksNobodyElse: those who flood the plain endpoints, or never read a reply, are
@@ -384,7 +384,7 @@ func TestPlainFloodBlocksNobodyElse(t *testing.T) {
 		m := w.listen(t, "node1", on(func(_ context.Context, m unicast.Message) ([]byte, error) {
 			if m.Plain {
 				if n := now.Add(1); n > 2*int32(cfg.InFlight) {
-					t.Errorf("%d plain messages are at the handler", n)
+					t.Errorf("%d plain messages are being handled, want at most twice InFlight", n)
 				}
 				defer now.Add(-1)
 			}
@@ -396,7 +396,7 @@ func TestPlainFloodBlocksNobodyElse(t *testing.T) {
 			w.flood(t, unicast.ServicePlainRep, 0x30, append([]byte{0x80, 0, 0, 1}, make([]byte, 1+i%2*100_000)...))
 			w.flood(t, unicast.ServicePlainPull, 0x50, make([]byte, 1+i%2*100_000))
 		}
-		testwait.For(t, "the strangers are busy", func() bool {
+		testwait.For(t, "the flood is running", func() bool {
 			s := m.Stats()
 			return s.PlainRequest.Handled > 100 && s.PlainPush.Handled > 100 &&
 				s.PlainRepListener.Pipes+s.PlainPullListener.Pipes == 2*flooders
@@ -405,13 +405,13 @@ func TestPlainFloodBlocksNobodyElse(t *testing.T) {
 		req := w.plainReq(t, "node1")
 		for range 5 {
 			if reply, err := node2.Request(within(t), "node1", "", []byte("node")); err != nil || string(reply) != "node" {
-				t.Fatalf("a node asks, and gets %q, %v", reply, err)
+				t.Fatalf("request from a node: got %q, %v; want node", reply, err)
 			}
 			if err := node2.Push(within(t), "node1", "", nil); err != nil {
 				t.Fatal(err)
 			}
 			if reply, err := req.Request(within(t), []byte("polite")); err != nil || string(reply) != "polite" {
-				t.Fatalf("a stranger with manners asks, and gets %q, %v", reply, err)
+				t.Fatalf("request from a well-behaved client: got %q, %v; want polite", reply, err)
 			}
 		}
 		testwait.For(t, "the pushes of the node are handled", func() bool { return m.Stats().Push.Handled == 5 })

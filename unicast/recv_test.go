@@ -26,7 +26,7 @@ func TestCachedRoutesFollowMuxAndPolicy(t *testing.T) {
 			for range 3 {
 				push(t, m, "t", "")
 				if err := m.Send(t.Context(), "node2", "t", nil); !errors.Is(err, want) {
-					t.Fatalf("%v, want %v", err, want)
+					t.Fatalf("got %v, want %v", err, want)
 				}
 			}
 			time.Sleep(time.Second)
@@ -47,7 +47,7 @@ func TestCachedRoutesFollowMuxAndPolicy(t *testing.T) {
 		expect(unicast.ErrForbidden)
 		want := unicast.KindStats{Received: 12, Handled: 6, NoListener: 3, Forbidden: 3}
 		if s := there.Stats(); s.Send != want || s.Push != want {
-			t.Errorf("sends %+v\npushes %+v", s.Send, s.Push)
+			t.Errorf("got sends %+v\npushes %+v\nwant %+v for both", s.Send, s.Push, want)
 		}
 	})
 }
@@ -98,13 +98,13 @@ func TestCachedAndUncachedRoutesAgree(t *testing.T) {
 				}
 				time.Sleep(100 * time.Millisecond)
 				if ctx := *kept.Load().(*context.Context); ctx.Err() == nil || there.Stats().Handling != 0 {
-					t.Errorf("afterwards the context has %v, and %d handlers run", ctx.Err(), there.Stats().Handling)
+					t.Errorf("after the call: got context error %v and %d running handlers, want a cancelled context and 0", ctx.Err(), there.Stats().Handling)
 				}
 				r.reply, r.stats = string(reply), there.Stats().Request
 				return r
 			}
 			if slow, fast := try("other"), try("t"); fast != slow {
-				t.Errorf("fast    %+v\ngeneral %+v", fast, slow)
+				t.Errorf("the results differ:\nfast path %+v\nslow path %+v", fast, slow)
 			}
 		})
 	}
@@ -160,7 +160,7 @@ func TestPolicyChangeAppliesWithinBatchOfPushes(t *testing.T) {
 		push(t, m, "t", "", "", "forbid", "", "", "")
 		time.Sleep(time.Second)
 		if s := there.Stats().Push; s.Handled != 3 || s.Forbidden != 3 {
-			t.Errorf("%+v", s)
+			t.Errorf("got %+v, want 3 handled and 3 forbidden", s)
 		}
 	})
 }

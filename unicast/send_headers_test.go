@@ -54,12 +54,12 @@ func TestHeadersOnEveryKind(t *testing.T) {
 			}
 			for range 5 {
 				if got := testwait.Receive(t, "a message", came); got.Headers != want {
-					t.Errorf("%s at %s has %v", got.Topic, node, got.Headers)
+					t.Errorf("%s at %s: got headers %v, want %v", got.Topic, node, got.Headers, want)
 				}
 			}
 		}
 		if n := m.Stats().HeadersDropped; n != 5 {
-			t.Errorf("%d dropped headers are counted", n)
+			t.Errorf("got HeadersDropped %d, want 5", n)
 		}
 	})
 }

@@ -59,13 +59,13 @@ func TestUnresponsivePeer(t *testing.T) {
 			t.Fatal(err)
 		}
 		if s := peerOf(m, "node2"); s.Connections != 2 || !s.Unresponsive.IsZero() {
-			t.Errorf("before: %+v", s)
+			t.Errorf("before the outage: got %+v, want 2 connections and a responsive peer", s)
 		}
 		rep.pause()
 		pull.pause()
-		testwait.For(t, "its connections are given up", func() bool { return m.Stats().Connections == 0 })
+		testwait.For(t, "the connections are closed", func() bool { return m.Stats().Connections == 0 })
 		if s := m.Stats(); s.Unresponsive != 1 || s.Heartbeats == 0 || peerOf(m, "node2").Unresponsive.IsZero() {
-			t.Errorf("stats: %+v", s)
+			t.Errorf("got stats %+v, want the peer marked unresponsive after heartbeats", s)
 		}
 
 		waiting := make(chan error, 1)
@@ -74,17 +74,17 @@ func TestUnresponsivePeer(t *testing.T) {
 		close(h.let)
 		rep.resume()
 		pull.resume()
-		if err := testwait.Receive(t, "what was written is answered", held); err != nil || len(h.arrived) > 0 {
-			t.Errorf("%v, and it was handled %d times more", err, len(h.arrived))
+		if err := testwait.Receive(t, "the written call is answered", held); err != nil || len(h.arrived) > 0 {
+			t.Errorf("got %v with %d repeated handler calls, want nil and 0", err, len(h.arrived))
 		}
-		if err := testwait.Receive(t, "the call goes on", waiting); err != nil {
+		if err := testwait.Receive(t, "the waiting call resumes", waiting); err != nil {
 			t.Error(err)
 		}
 		if err := m.Push(within(t), "node2", "", nil); err != nil {
 			t.Error(err)
 		}
 		if s := peerOf(m, "node2"); s.Connections != 2 || !s.Unresponsive.IsZero() {
-			t.Errorf("afterwards: %+v", s)
+			t.Errorf("after the outage: got %+v, want 2 connections and a responsive peer", s)
 		}
 	})
 }
@@ -103,10 +103,10 @@ func TestUnresponsivePeerOfPushes(t *testing.T) {
 			t.Fatal(err)
 		}
 		testwait.Receive(t, "it comes", came)
-		testwait.For(t, "it is asked", func() bool { return m.Stats().Heartbeats > 0 })
+		testwait.For(t, "a heartbeat is sent", func() bool { return m.Stats().Heartbeats > 0 })
 		rep.pause()
 		pull.pause()
-		testwait.For(t, "its connections are given up", func() bool { return m.Stats().Unresponsive > 0 })
+		testwait.For(t, "the connections are closed", func() bool { return m.Stats().Unresponsive > 0 })
 		const n = 3
 		pushed := make(chan error, 1)
 		go func() {
@@ -123,14 +123,14 @@ func TestUnresponsivePeerOfPushes(t *testing.T) {
 		pull.resume()
 		for i := range n {
 			if topic := testwait.Receive(t, "a push", came); topic != strconv.Itoa(i) {
-				t.Errorf("push %d came as %q", i, topic)
+				t.Errorf("want push %d, got %q", i, topic)
 			}
 		}
 		if err := testwait.Receive(t, "all were accepted", pushed); err != nil {
 			t.Error(err)
 		}
 		if l := m.Stats().PushesLost; l != (unicast.LostPushes{}) {
-			t.Errorf("lost: %+v", l)
+			t.Errorf("got lost pushes %+v, want none", l)
 		}
 	})
 }
@@ -206,7 +206,7 @@ func TestLostBulkConnectionIsReplaced(t *testing.T) {
 		begun := time.Now()
 		err := m.Send(within(t), "node2", "", make([]byte, 100<<10))
 		if took, s := time.Since(begun), m.Stats(); err != nil || took > 9*time.Second || s.SilentLinks != 1 || s.Unresponsive != 0 {
-			t.Errorf("%v after %v; %d silent, %d unresponsive", err, took, s.SilentLinks, s.Unresponsive)
+			t.Errorf("got %v after %v with %d silent links and %d unresponsive peers, want nil within 9s, 1 and 0", err, took, s.SilentLinks, s.Unresponsive)
 		}
 	})
 }
@@ -236,7 +236,7 @@ func TestDeliveredCallLeavesAForgottenConnection(t *testing.T) {
 			close(h.let)
 			err := cmp.Or(m.Send(within(t), "node2", "", nil), <-delivered)
 			if took := time.Since(lost); err != nil || took > 5*time.Second || len(h.arrived) > 0 {
-				t.Errorf("%v after %v, and it was handled %d times more", err, took, len(h.arrived))
+				t.Errorf("got %v after %v with %d repeated handler calls, want nil within 5s and 0", err, took, len(h.arrived))
 			}
 		})
 	}
@@ -252,7 +252,7 @@ func TestIdleTimeDoesNotCountAsSilence(t *testing.T) {
 		err := m.Send(within(t), "node2", "", make([]byte, 100<<10))
 		time.Sleep(10 * time.Second)
 		if silent := m.Stats().SilentLinks; err != nil || silent != 0 {
-			t.Errorf("%v; %d silent", err, silent)
+			t.Errorf("got %v and %d silent links, want nil and 0", err, silent)
 		}
 	})
 }
@@ -271,11 +271,11 @@ func TestBusyPeerIsNotUnresponsive(t *testing.T) {
 			go func() { results <- m.Send(within(t), "node2", "", nil) }()
 		}
 		testwait.Receive(t, "the first arrives", h.arrived)
-		testwait.For(t, "it is asked and does not answer", func() bool { return m.Stats().SilentLinks+m.Stats().Unresponsive > 0 })
+		testwait.For(t, "a heartbeat goes unanswered", func() bool { return m.Stats().SilentLinks+m.Stats().Unresponsive > 0 })
 		asked := m.Stats().Heartbeats
-		testwait.For(t, "it is asked again", func() bool { return m.Stats().Heartbeats > asked+2 })
+		testwait.For(t, "more heartbeats are sent", func() bool { return m.Stats().Heartbeats > asked+2 })
 		if s := m.Stats(); s.Unresponsive != 0 || s.SilentLinks != 1 || s.Lost != 0 {
-			t.Errorf("%d silent, %d lost", s.SilentLinks, s.Lost)
+			t.Errorf("got %d silent links and %d lost, want 1 and 0 and no unresponsive peer", s.SilentLinks, s.Lost)
 		}
 		close(h.let)
 		for range n {
@@ -313,17 +313,17 @@ func TestSilentConnectionIsReplaced(t *testing.T) {
 			}
 			p.lead(direct)
 			hole.pause() // for the first connection
-			testwait.For(t, "its connection is given up", func() bool { return m.Stats().SilentLinks+m.Stats().Unresponsive > 0 })
+			testwait.For(t, "the connection is found silent", func() bool { return m.Stats().SilentLinks+m.Stats().Unresponsive > 0 })
 			if err := m.Send(within(t), "node2", "", nil); err != nil {
 				t.Error(err)
 			}
 			if s := m.Stats(); s.Unresponsive != 0 || s.Dials != 2 {
-				t.Errorf("stats: %+v", s)
+				t.Errorf("got stats %+v, want 2 dials and no unresponsive peer", s)
 			}
 			if inUse {
 				close(h.let)
 				if err := testwait.Receive(t, "the first call", held); err != nil || len(h.arrived) > 0 {
-					t.Errorf("%v, and it was handled %d times more", err, len(h.arrived))
+					t.Errorf("got %v with %d repeated handler calls, want nil and 0", err, len(h.arrived))
 				}
 			}
 		})
@@ -345,7 +345,7 @@ func TestHeartbeatsDoNotKeepIdleConnectionsOpen(t *testing.T) {
 		testwait.For(t, "heartbeats", func() bool { return m.Stats().Heartbeats > 1 })
 		testwait.For(t, "both are closed", func() bool { return m.Stats().Connections == 0 })
 		if s := m.Stats(); s.Lost != 0 || s.IdleClosed+s.SilentLinks+s.Unresponsive < 2 || len(s.Peers) != 0 {
-			t.Errorf("%d closed, %d lost, %v", s.IdleClosed, s.Lost, s.Peers)
+			t.Errorf("got %d closed as idle, %d lost and peers %v; want both closed, none lost and no peers", s.IdleClosed, s.Lost, s.Peers)
 		}
 	})
 }
@@ -373,7 +373,7 @@ func TestDialsAreRepeated(t *testing.T) {
 			}
 			testwait.For(t, "dials fail", func() bool { return m.Stats().DialFailures > 2 })
 			if s := m.Stats(); s.Dials > 5 {
-				t.Errorf("%d callers dial on their own: %d dials", n, s.Dials)
+				t.Errorf("%d callers caused %d dials, want at most 5", n, s.Dials)
 			}
 			arrive(t, w, portOf(addr))
 			for range n {
@@ -396,7 +396,7 @@ func TestDialsStopWhenCallersGiveUp(t *testing.T) {
 		defer cancel()
 		err := m.Send(ctx, "node2", "", nil)
 		wantFailure(t, err, unicast.NotDelivered, context.DeadlineExceeded)
-		testwait.For(t, "the dialing ends", func() bool {
+		testwait.For(t, "the dialing stops", func() bool {
 			before := m.Stats().Dials
 			time.Sleep(2 * testHeartbeat) // more than a pause between dials that ended by now
 			return m.Stats().Dials == before

@@ -61,10 +61,10 @@ func TestBlockedCallsLeaveCapacityForOtherTopics(t *testing.T) {
 				if m.Start(t.Context(), new(unicast.Call), codec.KindSend, tt.to, tt.other, body, time.Second, result, &b) {
 					b.Flush()
 					if r := <-result; r.err != nil {
-						t.Errorf("without a goroutine: %v", r.err)
+						t.Errorf("Start: %v", r.err)
 					}
 				} else if tt.to != "node1" {
-					t.Error("Start has declined the call")
+					t.Error("Start declined the call")
 				}
 				close(let)
 				stuck.Wait()

@@ -178,16 +178,16 @@ func (l *links) check(rt *rapid.T) {
 	for n, times := range l.handled {
 		handled, known := l.outcomes[n]
 		if times > 1 || known && !handled {
-			rt.Fatalf("message %d was handled %d times; its call knew: %v, and that it was: %v", n, times, known, handled)
+			rt.Fatalf("message %d was handled %d times; definite outcome: %v, reported as handled: %v", n, times, known, handled)
 		}
 	}
 	for n, handled := range l.outcomes {
 		if handled && l.handled[n] != 1 {
-			rt.Fatalf("message %d was answered, and handled %d times", n, l.handled[n])
+			rt.Fatalf("message %d was acknowledged and handled %d times, want once", n, l.handled[n])
 		}
 	}
 	if s := l.m.Stats(); s.Connections > 4 || s.PushesQueuedBytes > 8<<20 || s.InFlight != 0 {
-		rt.Fatalf("%d connections, %d bytes, %d calls", s.Connections, s.PushesQueuedBytes, s.InFlight)
+		rt.Fatalf("got %d connections, %d queued bytes and %d calls in flight; want at most 4, at most 8 MiB and 0", s.Connections, s.PushesQueuedBytes, s.InFlight)
 	}
 }
 
@@ -208,7 +208,7 @@ func (l *links) settle(rt *rapid.T) {
 		rt.Fatalf("Shutdown: %v", err)
 	}
 	if s := l.m.Stats(); s.Connections != 0 || s.PushesQueued != 0 || len(s.Peers) > 1 {
-		rt.Fatalf("after Shutdown: %d connections, %d pushes, %v", s.Connections, s.PushesQueued, s.Peers)
+		rt.Fatalf("after Shutdown: got %d connections, %d pushes and peers %v; want 0, 0 and at most one peer", s.Connections, s.PushesQueued, s.Peers)
 	}
 	l.check(rt)
 }

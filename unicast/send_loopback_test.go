@@ -24,7 +24,7 @@ func TestSendingToOneselfNeedsNoNetwork(t *testing.T) {
 	body := []byte("mine")
 	reply, err := m.Request(within(t), "node1", "", body)
 	if err != nil || string(reply) != "kept" {
-		t.Fatalf("%q, %v", reply, err)
+		t.Fatalf("got %q, %v; want kept", reply, err)
 	}
 	clear(reply)
 	if string(body) != "mine" || string(kept) != "kept" {
@@ -41,7 +41,7 @@ func TestSendingToOneselfNeedsNoNetwork(t *testing.T) {
 		t.Error(err)
 	}
 	if s := m.Stats(); s.Dials != 0 || s.RepListener.Accepted != 0 || s.Request.Handled != 1 || s.Ping.Handled != 1 {
-		t.Errorf("stats: %+v", s)
+		t.Errorf("got stats %+v, want one request and one ping handled without a connection", s)
 	}
 }
 
@@ -51,7 +51,7 @@ func TestOwnPushesAreOrderedAndBounded(t *testing.T) {
 		h := newBlock()
 		m := w.listen(t, "node1", h, unicast.Config{QueueBytes: 10 << 10})
 		m.Push(within(t), "node1", "first", nil)
-		testwait.Receive(t, "the worker is at it", h.arrived)
+		testwait.Receive(t, "the first push reaches the handler", h.arrived)
 		n := 0
 		for ; ; n++ {
 			ctx, cancel := context.WithTimeout(t.Context(), 50*time.Millisecond)
@@ -63,12 +63,12 @@ func TestOwnPushesAreOrderedAndBounded(t *testing.T) {
 			}
 		}
 		if s := m.Stats(); n == 0 || n > 10 || s.PushesQueued != n || s.PushesQueuedBytes > 10<<10 {
-			t.Errorf("%d were taken; stats: %+v", n, s)
+			t.Errorf("%d pushes were accepted with stats %+v, want 1 to 10, all queued within the limit", n, s)
 		}
 		close(h.let)
 		for i := range n {
 			if m := testwait.Receive(t, "push", h.arrived); m.Body[1<<10] != byte(i) {
-				t.Errorf("push %d came as %d", m.Body[1<<10], i)
+				t.Errorf("got push %d, want %d", m.Body[1<<10], i)
 			}
 		}
 	})
@@ -96,10 +96,10 @@ func TestOwnHandlerMayOutliveTheCall(t *testing.T) {
 		err := m.Send(within(t), "node1", "exit", nil)
 		wantFailure(t, err, unicast.Handled)
 		if remote, ok := errors.AsType[*unicast.RemoteError](err); !ok || !remote.Panic {
-			t.Errorf("a handler that ended its goroutine: %v", err)
+			t.Errorf("handler that called Goexit: got %v, want a RemoteError with Panic", err)
 		}
 		if s := m.Stats(); s.Handling != 0 || s.Send.HandlerPanics != 1 {
-			t.Errorf("stats: %+v", s)
+			t.Errorf("got stats %+v, want one panic and no running handler", s)
 		}
 	})
 }
@@ -123,7 +123,7 @@ func TestPushIsHandledAfterHandlerCallsGoexit(t *testing.T) {
 		t.Error(err)
 	}
 	if s := m.Stats(); s.Push.HandlerPanics != 2 || s.Handling != 0 || s.PushesLost != (unicast.LostPushes{}) {
-		t.Errorf("stats: %+v", s)
+		t.Errorf("got stats %+v, want 2 panics, no running handler and no lost pushes", s)
 	}
 }
 
@@ -156,7 +156,7 @@ func TestShutdownReportsTheHandlerOfAnOwnPush(t *testing.T) {
 		m := newWorld().listen(t, "node1", newBlock(), unicast.Config{})
 		m.Push(within(t), "node1", "", nil)
 		if err := m.Shutdown(within(t)); err == nil || !strings.Contains(err.Error(), "1 handler running") {
-			t.Errorf("Shutdown says %v", err)
+			t.Errorf("Shutdown = %v, want an error that reports 1 handler running", err)
 		}
 	})
 }

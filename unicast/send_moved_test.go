@@ -75,7 +75,7 @@ func TestPushesDoNotOvertake(t *testing.T) {
 		w.move("node2", "twin")
 		result := make(chan error, 1)
 		go func() { result <- m.Push(within(t), "node2", "", nil) }()
-		testwait.For(t, "it is under way", func() bool { return m.Stats().InFlight == 1 })
+		testwait.For(t, "the push is in progress", func() bool { return m.Stats().InFlight == 1 })
 		if err := m.Send(within(t), "node2", "", nil); err != nil {
 			t.Error(err)
 		}
@@ -102,7 +102,7 @@ func TestPushesReachANodeThatLeaves(t *testing.T) {
 		testwait.For(t, "all are handled", func() bool { return there.Stats().Push.Handled == accepted })
 		testwait.For(t, "the connection is closed", func() bool { return m.Stats().Connections == 0 })
 		if s := m.Stats(); s.PushesLost != (unicast.LostPushes{}) {
-			t.Errorf("lost: %+v", s.PushesLost)
+			t.Errorf("got lost pushes %+v, want none", s.PushesLost)
 		}
 	})
 }
@@ -135,7 +135,7 @@ func TestStaleLookupDoesNotReplaceConnection(t *testing.T) {
 		t.Error(err)
 	}
 	if s := m.Stats(); s.Dials != 1 || s.Connections != 1 {
-		t.Errorf("%d dials, %d connections; want the one there was", s.Dials, s.Connections)
+		t.Errorf("got %d dials and %d connections, want 1 and 1", s.Dials, s.Connections)
 	}
 }
 
@@ -150,17 +150,17 @@ func TestNodeFailsAfterItWithdrew(t *testing.T) {
 		go func() { first <- m.Send(within(t), "node2", "", nil) }()
 		testwait.Receive(t, "request arrives", h.arrived)
 		go func() { second <- m.Send(within(t), "node2", "", nil) }()
-		testwait.For(t, "the second waits for its turn", func() bool { return m.Stats().InFlight == 2 })
+		testwait.For(t, "the second waits for a slot", func() bool { return m.Stats().InFlight == 2 })
 		w.change("node2", func(p *place) { clear(p.services) })
 		err := testwait.Receive(t, "the second notices that node2 withdrew", second)
 		wantFailure(t, err, unicast.NotDelivered, errNoService)
 		if len(first) > 0 {
-			t.Errorf("the first ended, too: %v", <-first)
+			t.Errorf("the first call also returned: %v", <-first)
 		}
 		w.change("node2", func(p *place) { p.err = errFailed })
-		err = testwait.Receive(t, "the first ends", first)
+		err = testwait.Receive(t, "the first returns", first)
 		if wantFailure(t, err, unicast.Unknown); errors.Is(err, context.DeadlineExceeded) {
-			t.Errorf("only its deadline ended it: %v", err)
+			t.Errorf("the first call returned only at its deadline: %v", err)
 		}
 	})
 }
@@ -185,13 +185,13 @@ func TestPushesKeepTheirOrderOnTheNextConnection(t *testing.T) {
 		}
 		testwait.For(t, "they are written", func() bool { return m.Stats().PushesQueued == 0 })
 		if first := testwait.Receive(t, "the first push", h.arrived); first.Topic != "0" {
-			t.Fatalf("it is %s", first.Topic)
+			t.Fatalf("got push %s first, want 0", first.Topic)
 		}
 		ctx, cancel := context.WithTimeout(t.Context(), 50*time.Millisecond)
 		defer cancel()
 		_ = m.Send(ctx, "node3", "", nil) // takes the place, be it in time or not
 		if n := m.Stats().Evictions; n != 1 {
-			t.Fatalf("%d evictions", n)
+			t.Fatalf("got %d evictions, want 1", n)
 		}
 		last := make(chan struct{})
 		go func() {
@@ -209,11 +209,11 @@ func TestPushesKeepTheirOrderOnTheNextConnection(t *testing.T) {
 		testwait.Receive(t, "the last push is accepted", last)
 		for i := 1; i <= n; i++ {
 			if m := testwait.Receive(t, "push", h.arrived); m.Topic != strconv.Itoa(i) {
-				t.Fatalf("push %d came as %s", i, m.Topic)
+				t.Fatalf("want push %d, got %s", i, m.Topic)
 			}
 		}
 		if s := m.Stats(); s.Lost != 0 || s.PushesLost != (unicast.LostPushes{}) {
-			t.Errorf("stats: %+v", s)
+			t.Errorf("got stats %+v, want no lost connections or pushes", s)
 		}
 	})
 }

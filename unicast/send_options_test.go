@@ -57,10 +57,10 @@ func TestMessagesWithSameKeyAreHandledOnce(t *testing.T) {
 			}
 		}
 		if reply, err := m.Request(within(t), node, "topic", []byte("body"), unicast.Key("a")); err != nil || string(reply) != want {
-			t.Errorf("%s: a later one: %q, %v", node, reply, err)
+			t.Errorf("%s: later request: got %q, %v; want %q", node, reply, err, want)
 		}
 		if len(h.arrived) > 0 {
-			t.Errorf("%s: another with its key was handled", node)
+			t.Errorf("%s: a second message with the same key was handled", node)
 		}
 		// A failure is an answer, too.
 		for range 2 {
@@ -68,7 +68,7 @@ func TestMessagesWithSameKeyAreHandledOnce(t *testing.T) {
 		}
 		testwait.Receive(t, "it failed", h.arrived)
 		if len(h.arrived) > 0 {
-			t.Errorf("%s: it failed twice", node)
+			t.Errorf("%s: the failing handler ran twice", node)
 		}
 		// What was refused was not handled.
 		fail.Store(true)
@@ -93,7 +93,7 @@ func TestMessagesWithSameKeyAreHandledOnce(t *testing.T) {
 		err := m.Send(within(t), "node2", "", nil, unicast.Key(key))
 		wantFailure(t, err, unicast.NotDelivered)
 		if _, ok := errors.AsType[*codec.NameError](err); !ok {
-			t.Errorf("key %q: %v", key, err)
+			t.Errorf("key %q: got %v, want a NameError", key, err)
 		}
 	}
 }
@@ -123,7 +123,7 @@ func TestNoKeysOnReservedTopics(t *testing.T) {
 			_, err = conn.Request(within(t), b)
 		}
 		if err != nil || handled.Load() != i+1 {
-			t.Errorf("%d were handled, %v", handled.Load(), err)
+			t.Errorf("got %d handled, %v; want %d, nil", handled.Load(), err, i+1)
 		}
 	}
 }
@@ -155,7 +155,7 @@ func TestTTL(t *testing.T) {
 		time.Sleep(shortTTL)
 		got, err := inbox.Recv(within(t))
 		if left := time.Until(got.Expires); err != nil || left < 50*time.Minute || left > time.Hour || inbox.Expired() != 1 || inbox.Len() != 0 {
-			t.Errorf("%+v, %v; %d have expired, %d are left", got, err, inbox.Expired(), inbox.Len())
+			t.Errorf("got %+v, %v with %d expired and %d left; want the one-hour message, 1 and 0", got, err, inbox.Expired(), inbox.Len())
 		}
 		there.Close()
 		for name, goes := range map[string]func(*place){
@@ -169,7 +169,7 @@ func TestTTL(t *testing.T) {
 			start := time.Now()
 			wantFailure(t, send("node2", 30*time.Millisecond), unicast.NotDelivered, unicast.ErrExpired)
 			if d := time.Since(start); d < 30*time.Millisecond {
-				t.Errorf("%s: given up after %v", name, d)
+				t.Errorf("%s: expired after %v, want at least 30ms", name, d)
 			}
 		}
 	})
@@ -208,12 +208,12 @@ func TestAccepted(t *testing.T) {
 				}
 			}
 			if n < 5 || n > 16 {
-				t.Errorf("%s: %d were accepted", node, n)
+				t.Errorf("%s: %d messages were accepted, want 5 to 16", node, n)
 			}
 			for i := range n - 1 {
 				h.let <- struct{}{}
 				if msg := testwait.Receive(t, "the next one", h.arrived); len(msg.Body) != 1000+i {
-					t.Errorf("%s: message %d came instead of %d", node, len(msg.Body)-1000, i)
+					t.Errorf("%s: got message %d, want %d", node, len(msg.Body)-1000, i)
 				}
 			}
 			h.let <- struct{}{}
@@ -226,7 +226,7 @@ func TestAccepted(t *testing.T) {
 			}
 			wantFailure(t, send(node, "inbox", 2), unicast.NotDelivered, unicast.ErrBusy)
 			if msg, err := inbox.Recv(within(t)); err != nil || len(msg.Body) != 1 {
-				t.Errorf("%+v, %v", msg, err)
+				t.Errorf("got %+v, %v; want the first message", msg, err)
 			}
 		}
 		// A time to live counts in the queue.
@@ -240,7 +240,7 @@ func TestAccepted(t *testing.T) {
 		h.let <- struct{}{}
 		testwait.Receive(t, "the third is at the handler", h.arrived)
 		if n := there.Stats().Send.Expired; n != 1 {
-			t.Errorf("%d have expired", n)
+			t.Errorf("got %d expired messages, want 1", n)
 		}
 		// Shutdown waits for what is accepted.
 		if err := send("node2", "order", 0); err != nil {
@@ -256,7 +256,7 @@ func TestAccepted(t *testing.T) {
 		testwait.Receive(t, "the last is at the handler", h.arrived)
 		down.Wait()
 		if s := there.Stats(); s.AcceptedLost != 0 || s.Handling != 0 {
-			t.Errorf("stats: %+v", s)
+			t.Errorf("got stats %+v, want no accepted message lost and no running handler", s)
 		}
 	})
 }
@@ -275,7 +275,7 @@ func TestCloseCountsLostAcceptedMessages(t *testing.T) {
 	testwait.Receive(t, "the first is at the handler", h.arrived)
 	there.Close()
 	if s := there.Stats(); s.AcceptedLost != 9 || s.Send.HandlerErrors != 1 {
-		t.Errorf("stats: %+v", s)
+		t.Errorf("got stats %+v, want AcceptedLost 9 and one handler error", s)
 	}
 }
 
@@ -298,7 +298,7 @@ func TestTTLWhileWaiting(t *testing.T) {
 				err := m.Send(ctx, node, "", nil, unicast.TTL(shortTTL))
 				wantFailure(t, err, unicast.NotDelivered, unicast.ErrExpired)
 				if ctx.Err() != nil {
-					t.Errorf("relay %v: to %s it waited until its context ended", relay, node)
+					t.Errorf("relay %v: the call to %s waited until its context expired", relay, node)
 				}
 			}
 			h.let <- struct{}{}
@@ -321,7 +321,7 @@ func TestTTLWhileWaitingForASlot(t *testing.T) {
 		}
 		h.let <- struct{}{}
 		if err := <-first; err != nil {
-			t.Errorf("a handler that had begun in time: %v", err)
+			t.Errorf("the call whose handler started in time failed: %v", err)
 		}
 	})
 }

@@ -71,7 +71,7 @@ func TestRefusals(t *testing.T) {
 				_, pingErr := m.Ping(ctx, row.node)
 				for _, err := range []error{m.Push(ctx, row.node, row.topic, body), pingErr} { // which are not
 					if wantFailure(t, err, unicast.NotDelivered); !strings.HasSuffix(err.Error(), refused+" (NOT DELIVERED)") || ctx.Err() != nil {
-						t.Errorf("at once: %v", err)
+						t.Errorf("got %v, want an immediate connection failure", err)
 					}
 				}
 			}
@@ -95,7 +95,7 @@ func TestRefusals(t *testing.T) {
 			}
 		}
 		if s := m.Stats(); s.Send.NotDelivered == 0 || s.Send.Unknown+s.Send.HandlerFailed > 0 || s.DialFailures < 4 {
-			t.Errorf("stats: %+v", s)
+			t.Errorf("got stats %+v, want only NotDelivered outcomes and at least 4 failed dials", s)
 		}
 	})
 }
@@ -151,18 +151,18 @@ func TestHandlerOutcomes(t *testing.T) {
 				_, err := m.Request(within(t), node, row.topic, nil)
 				e := wantFailure(t, err, row.outcome)
 				if row.cause != nil && !errors.Is(err, row.cause) || row.cause == nil && errors.Is(err, unicast.ErrNoListener) {
-					t.Errorf("error %v has the wrong cause", err)
+					t.Errorf("got %v, want cause %v", err, row.cause)
 				}
 				if !strings.HasSuffix(err.Error(), row.text) {
 					t.Errorf("error is %q, want …%q", err, row.text)
 				}
 				if remote, ok := errors.AsType[*unicast.RemoteError](err); row.outcome == unicast.Handled {
 					if !ok || remote.Node != node || remote.Topic != row.topic || remote.Panic != (row.topic == "panic") {
-						t.Errorf("remote error: %+v", remote)
+						t.Errorf("got RemoteError %+v, want the call's node and topic, and Panic only for a panic", remote)
 					}
 				}
 				if node == "node2" && e.URL != w.url("node2", unicast.ServiceRep) {
-					t.Errorf("URL is %q", e.URL)
+					t.Errorf("got URL %q, want node2's endpoint", e.URL)
 				}
 			})
 		}
@@ -171,11 +171,11 @@ func TestHandlerOutcomes(t *testing.T) {
 		t.Errorf("two panics should have been logged with their stacks:\n%s", text)
 	}
 	if err := m.Send(within(t), "node2", "fine", nil); err != nil {
-		t.Errorf("after all that: %v", err)
+		t.Errorf("Send after the failures: %v", err)
 	}
 	s := there.Stats().Request
 	if s.Received != 7 || s.HandlerErrors != 3 || s.HandlerPanics != 1 || s.NoListener != 1 || s.Busy != 1 || s.RepliesTooLarge != 1 {
-		t.Errorf("stats: %+v", s)
+		t.Errorf("got stats %+v, want 7 received: 3 errors and one each of panic, no listener, busy and oversized reply", s)
 	}
 }
 
@@ -210,7 +210,7 @@ func TestHandlerTimeout(t *testing.T) {
 		env := codec.Envelope{Kind: codec.KindSend, ID: codec.NewID(7, 7), From: "x", To: "node2", Timeout: time.Millisecond}
 		reply := rawRequest(t, w.url("node2", unicast.ServiceRep), &env)
 		if reply.Status != codec.StatusTimeout || reply.ID != env.ID {
-			t.Fatalf("reply: %+v", reply)
+			t.Fatalf("got reply %+v, want StatusTimeout with the request's ID", reply)
 		}
 		// And this is how a sender that still listens understands it.
 		fake := w.fakeReplier(t, "fake", func(env codec.Envelope) []byte {
@@ -221,7 +221,7 @@ func TestHandlerTimeout(t *testing.T) {
 		err := m.Send(within(t), "fake", "", nil)
 		wantFailure(t, err, unicast.Unknown, context.DeadlineExceeded)
 		if _, ok := errors.AsType[*unicast.RemoteError](err); !ok {
-			t.Errorf("%v is no *RemoteError", err)
+			t.Errorf("got %v, want a *RemoteError", err)
 		}
 	})
 }
@@ -280,20 +280,20 @@ func TestOutcomesAreTrue(t *testing.T) {
 		case err == nil:
 			outcomes["handled"]++
 			if times != 1 {
-				t.Errorf("message %d: nil, and it was not handled", i)
+				t.Errorf("message %d was acknowledged but not handled", i)
 			}
 		case e == nil || e.Outcome == unicast.Handled:
 			t.Errorf("message %d: %v", i, err)
 		default:
 			outcomes[e.Outcome.String()]++
 			if e.Outcome == unicast.NotDelivered && times != 0 {
-				t.Errorf("message %d was handled: %v", i, err)
+				t.Errorf("message %d was handled, but its call returned %v", i, err)
 			}
 		}
 	}
 	t.Logf("%v, %d connections killed", outcomes, p.killed.Load())
 	if outcomes["handled"] != n || p.killed.Load() == 0 {
-		t.Error("not everything got through, or nothing was in its way")
+		t.Error("not all messages were handled, or no connection was killed")
 	}
 }
 
@@ -325,10 +325,10 @@ func TestConnectionLostMidRequest(t *testing.T) {
 	}
 	testwait.For(t, "the loss is counted", func() bool { return m.Stats().Lost == 1 })
 	if s := m.Stats(); s.Dials != 2 || s.Send.Resent != 1 || s.Request.Resent != 1 {
-		t.Errorf("stats: %+v", s)
+		t.Errorf("got sender stats %+v, want 2 dials and each call resent once", s)
 	}
 	if s := there.Stats(); len(h.arrived) != 0 || s.Send.Duplicates != 1 || s.Request.Duplicates != 1 {
-		t.Errorf("stats over there: %+v", s)
+		t.Errorf("got receiver stats %+v, want one duplicate of each call and no second handler call", s)
 	}
 }
 
@@ -422,7 +422,7 @@ func TestHandleTimeoutIsNamedAndCanBeRaised(t *testing.T) {
 			defer cancel()
 			err := w.listen(t, "node1", nil, unicast.Config{}).Send(ctx, "node2", "", nil)
 			if !strings.Contains(fmt.Sprint(err), want) || err != nil && !errors.Is(err, context.DeadlineExceeded) {
-				t.Errorf("with a limit of %v: %v", limit, err)
+				t.Errorf("HandleTimeout %v: got %v, want %s", limit, err, want)
 			}
 		})
 	}
