@@ -21,8 +21,7 @@ import (
 
 var plainOn = unicast.Config{Plain: unicast.PlainOn}
 
-// plainReq connects to the plain endpoint for requests of a node, as a program would
-// that knows nothing of us.
+// plainReq connects to a node's plain request endpoint, as a program that is not a Parley node would.
 func (w *world) plainReq(t *testing.T, name string) *sp.RequestConn {
 	t.Helper()
 	req, err := sp.DialRequestConn(within(t), w.url(name, unicast.ServicePlainRep), spConfig(t, sp.Config{MaxMessage: 16 << 20}))
@@ -43,7 +42,7 @@ func (w *world) plainPush(t *testing.T, name string) *sp.PushConn {
 	return push
 }
 
-// unanswered asks, waits until done, and fails if there was an answer.
+// unanswered sends a request, waits until done reports true, and fails the test if there was a reply.
 func unanswered(t *testing.T, req *sp.RequestConn, body string, done func() bool) {
 	t.Helper()
 	ctx, cancel := context.WithCancel(t.Context())
@@ -63,8 +62,6 @@ func unanswered(t *testing.T, req *sp.RequestConn, body string, done func() bool
 	}
 }
 
-// TestPlainServiceNamesMatchPackageSP: the names in the directory are those that package sp gives to the
-// endpoints of a node.
 func TestPlainServiceNamesMatchPackageSP(t *testing.T) {
 	for role, service := range map[string]string{"rep": unicast.ServicePlainRep, "pull": unicast.ServicePlainPull} {
 		if name, err := sp.ServiceName(role, role); err != nil || name != service {
@@ -164,7 +161,6 @@ func TestPlainPush(t *testing.T) {
 	}
 }
 
-// TestPlainMessagesAreRoutedByEmptyTopic: plain messages have the empty topic.
 func TestPlainMessagesAreRoutedByEmptyTopic(t *testing.T) {
 	w := newWorld()
 	mux := unicast.NewMux()
@@ -182,7 +178,7 @@ func TestPlainMessagesAreRoutedByEmptyTopic(t *testing.T) {
 			t.Errorf("got %q, %v; want the reply of route %q", reply, err, pattern)
 		}
 	}
-	// A lent body may be the reply.
+	// A borrowed body may be used as the reply.
 	mux.Unroute("")
 	if err := mux.Route("", unicast.Borrow(on(func(_ context.Context, m unicast.Message) ([]byte, error) {
 		return bytes.ToUpper(m.Body[:3]), nil
@@ -202,7 +198,6 @@ func TestPlainMessagesAreRoutedByEmptyTopic(t *testing.T) {
 	}
 }
 
-// TestFailedPlainMessagesAreCountedButNotAnswered: what was not handled is not answered, and counted.
 func TestFailedPlainMessagesAreCountedButNotAnswered(t *testing.T) {
 	w := newWorld()
 	cfg := plainOn
@@ -242,8 +237,7 @@ func TestFailedPlainMessagesAreCountedButNotAnswered(t *testing.T) {
 	testwait.For(t, "nothing is being handled", func() bool { return m.Stats().Handling == 0 })
 }
 
-// TestPlainConcurrencyIsLimited: of what strangers ask, only so much is at the handler at a time,
-// and nodes are not held up by it.
+// At most InFlight plain messages of each kind are handled concurrently, and they do not block messages from nodes.
 func TestPlainConcurrencyIsLimited(t *testing.T) {
 	w := newWorld()
 	var now, most atomic.Int32
@@ -299,7 +293,6 @@ func TestPlainConcurrencyIsLimited(t *testing.T) {
 	}
 }
 
-// TestPlainClientDisconnectCancelsHandler: the handler hears of it.
 func TestPlainClientDisconnectCancelsHandler(t *testing.T) {
 	w := newWorld()
 	b := newBlock()
@@ -350,7 +343,7 @@ func TestPlainShutdown(t *testing.T) {
 		t.Errorf("got stats %+v, want one plain push and one plain request handled", s)
 	}
 
-	// What does not end in time is cut off, and counted.
+	// Handlers that do not finish in time are cancelled and counted.
 	b = newBlock()
 	m = w.listen(t, "node2", b, plainOn)
 	req, push = w.plainReq(t, "node2"), w.plainPush(t, "node2")
@@ -373,8 +366,8 @@ func TestPlainShutdown(t *testing.T) {
 	testwait.Receive(t, "the request returns", asked)
 }
 
-// TestPlainFloodBlocksNobodyElse: those who flood the plain endpoints, or never read a reply, are
-// bounded, and hold up neither nodes nor strangers with manners.
+// Clients that flood the plain endpoints and never read replies are limited. They block neither nodes nor
+// well-behaved clients.
 func TestPlainFloodBlocksNobodyElse(t *testing.T) {
 	simulated(t, func(t *testing.T) {
 		w := newWorld()
@@ -392,7 +385,7 @@ func TestPlainFloodBlocksNobodyElse(t *testing.T) {
 		}), cfg)
 		const flooders = 4
 		for i := range flooders {
-			// What REQ and PUSH sockets would send.
+			// Send the same bytes as REQ and PUSH sockets.
 			w.flood(t, unicast.ServicePlainRep, 0x30, append([]byte{0x80, 0, 0, 1}, make([]byte, 1+i%2*100_000)...))
 			w.flood(t, unicast.ServicePlainPull, 0x50, make([]byte, 1+i%2*100_000))
 		}
@@ -418,8 +411,8 @@ func TestPlainFloodBlocksNobodyElse(t *testing.T) {
 	})
 }
 
-// flood connects to a service of node1 with the greeting of a role, and sends a message
-// again and again, without ever reading, until the connection ends.
+// flood connects to a service of node1 with the greeting of an SP role. It then sends message repeatedly, without
+// reading, until the connection closes.
 func (w *world) flood(t *testing.T, service string, role byte, message []byte) {
 	t.Helper()
 	conn, err := dialTCP(t, strings.TrimPrefix(w.url("node1", service), "tcp://"))

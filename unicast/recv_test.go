@@ -14,7 +14,7 @@ import (
 	"github.com/parley-mesh/parley/unicast"
 )
 
-// A change of the Mux or the policy holds for the very next message of a busy connection.
+// A change to the Mux or the policy applies to the very next message of a busy connection.
 func TestCachedRoutesFollowMuxAndPolicy(t *testing.T) {
 	simulated(t, func(t *testing.T) {
 		w, mux := newSecured(t), unicast.NewMux()
@@ -41,7 +41,7 @@ func TestCachedRoutesFollowMuxAndPolicy(t *testing.T) {
 		if _, err := d.id.Reload(); err != nil {
 			t.Fatal(err)
 		}
-		if _, err := m.Request(t.Context(), "node2", "t", nil); err != nil { // its route is not that of a Send
+		if _, err := m.Request(t.Context(), "node2", "t", nil); err != nil { // must not share its cached route with Send
 			t.Fatal(err)
 		}
 		expect(unicast.ErrForbidden)
@@ -52,7 +52,7 @@ func TestCachedRoutesFollowMuxAndPolicy(t *testing.T) {
 	})
 }
 
-// The second call of a connection takes the fast way, and ends as it would have as the first.
+// A connection's second call on a topic takes the fast path, and must have the same result as a first call.
 func TestCachedAndUncachedRoutesAgree(t *testing.T) {
 	for _, body := range []string{"ok", "fail", "busy", "panic", "exit", "large", "wait", "break"} {
 		runSimulated(t, body, func(t *testing.T) {
@@ -78,11 +78,11 @@ func TestCachedAndUncachedRoutesAgree(t *testing.T) {
 						return make([]byte, 9), nil
 					case "wait":
 						<-ctx.Done()
-						time.Sleep(time.Millisecond) // the caller gives up first
+						time.Sleep(time.Millisecond) // lets the caller give up first
 						return nil, ctx.Err()
 					case "break":
 						p.kill()
-						time.Sleep(500 * time.Millisecond) // a copy arrives meanwhile
+						time.Sleep(500 * time.Millisecond) // lets a duplicate arrive
 					}
 					return m.Body, nil
 				})), unicast.Config{MaxMessage: 8})
@@ -110,7 +110,7 @@ func TestCachedAndUncachedRoutesAgree(t *testing.T) {
 	}
 }
 
-// Callers that give up at the moment when a slot is passed to them neither lose nor add one.
+// A caller that gives up just as a slot is handed to it neither leaks nor duplicates the slot.
 func TestSlotsSurviveImpatientCallers(t *testing.T) {
 	simulated(t, func(t *testing.T) {
 		w := newWorld()
@@ -142,7 +142,7 @@ func TestSlotsSurviveImpatientCallers(t *testing.T) {
 	})
 }
 
-// Pushes that were read together stop at the first one after a change of the policy.
+// A policy change applies to the very next push, even within a batch that was read together.
 func TestPolicyChangeAppliesWithinBatchOfPushes(t *testing.T) {
 	simulated(t, func(t *testing.T) {
 		w := newSecured(t)
@@ -152,7 +152,7 @@ func TestPolicyChangeAppliesWithinBatchOfPushes(t *testing.T) {
 				write(t, filepath.Join(d.id.Dir(), identity.FilePolicy), "node:* send t\n")
 				_, err = d.id.Reload()
 			}
-			time.Sleep(100 * time.Millisecond) // the others arrive meanwhile
+			time.Sleep(100 * time.Millisecond) // lets the other pushes arrive
 			return nil, err
 		}), unicast.Config{})
 		m := w.listen(t, "node1", nil, unicast.Config{})

@@ -15,10 +15,9 @@ import (
 	"github.com/parley-mesh/parley/unicast"
 )
 
-// testHeartbeat is the heartbeat of these tests.
 const testHeartbeat = 300 * time.Millisecond
 
-// insertProxy puts a proxy before an endpoint of node, or the same one before several.
+// insertProxy puts one proxy in front of the given services of node.
 func (w *world) insertProxy(t *testing.T, node string, services ...string) *proxy {
 	t.Helper()
 	p := newProxy(t, tcp(w.url(node, services[0])))
@@ -37,8 +36,8 @@ func peerOf(m *unicast.Messenger, node string) (s unicast.PeerStats) {
 	return s
 }
 
-// TestUnresponsivePeer: a peer that is cut off without a word is found out, and when it
-// is back the calls that waited go on by themselves, what was written to it included.
+// A peer that silently becomes unreachable is detected. When it returns, waiting calls resume automatically,
+// including those that were already written.
 func TestUnresponsivePeer(t *testing.T) {
 	simulated(t, func(t *testing.T) {
 		w := newWorld()
@@ -89,8 +88,8 @@ func TestUnresponsivePeer(t *testing.T) {
 	})
 }
 
-// TestUnresponsivePeerOfPushes: nothing is ever read from a connection for pushes, so
-// it has another beside it that tells. What was not written goes on afterwards.
+// A push connection carries nothing back, so a second connection carries the heartbeats. Unwritten pushes are sent
+// after the peer returns.
 func TestUnresponsivePeerOfPushes(t *testing.T) {
 	simulated(t, func(t *testing.T) {
 		w := newWorld()
@@ -135,7 +134,8 @@ func TestUnresponsivePeerOfPushes(t *testing.T) {
 	})
 }
 
-// The kernel of a frozen process goes on acknowledging bytes, which must not count as life.
+// The kernel of a frozen process keeps acknowledging bytes, which must not count as a sign that the peer is
+// responsive.
 func TestFrozenPeerIsNoticedUnderATrickle(t *testing.T) {
 	simulated(t, func(t *testing.T) {
 		w := newWorld()
@@ -148,27 +148,28 @@ func TestFrozenPeerIsNoticedUnderATrickle(t *testing.T) {
 		rep.pause()
 		pull.pause()
 		for frozen := time.Now(); m.Stats().Unresponsive == 0; time.Sleep(10 * time.Millisecond) {
-			if time.Since(frozen) > 6600*time.Millisecond { // the monitor looks four times in a heartbeat
+			if time.Since(frozen) > 6600*time.Millisecond { // the monitor checks four times per heartbeat interval
 				t.Fatal("not noticed within three heartbeats")
 			}
-			_ = m.Push(t.Context(), "node2", "", nil) // the last one may meet the end of its connection
+			_ = m.Push(t.Context(), "node2", "", nil) // the last push may fail as its connection closes
 		}
 	})
 }
 
-// losingNetwork is a network that loses one connection: the first on which more than 16 KiB are written at once.
+// A losingNetwork silently drops one connection: the first that gets a single write of more than 16 KiB.
 type losingNetwork struct {
 	underlay.Network
 	done atomic.Bool
 
-	// If delay is not 0, that connection works. It only reports no acknowledgement for so long, after it was idle.
+	// If delay is not 0, that connection keeps working. It only reports unacknowledged data for delay, as if it had
+	// been idle for idle before.
 	delay, idle time.Duration
 }
 
 type lostConn struct {
 	net.Conn
 	network *losingNetwork
-	since   atomic.Pointer[time.Time] // nil: it works
+	since   atomic.Pointer[time.Time] // when the loss started; nil while the connection works
 }
 
 func (n *losingNetwork) DialContext(ctx context.Context, address string) (net.Conn, error) {
@@ -211,7 +212,8 @@ func TestLostBulkConnectionIsReplaced(t *testing.T) {
 	})
 }
 
-// A later call moves to a new connection, on which the peer is heard. That must not leave the first one waiting.
+// A later call moves to a new connection, on which the peer responds. The first call must not be left waiting on the
+// dead one.
 func TestDeliveredCallLeavesAForgottenConnection(t *testing.T) {
 	for name, size := range map[string]int{"small": 0, "bulk": 100 << 10} {
 		runSimulated(t, name, func(t *testing.T) {
@@ -229,7 +231,7 @@ func TestDeliveredCallLeavesAForgottenConnection(t *testing.T) {
 			delivered := make(chan error, 1)
 			go func() { delivered <- m.Send(within(t), "node2", "hold", make([]byte, size)) }()
 			testwait.Receive(t, "it arrives", h.arrived)
-			time.Sleep(10 * time.Millisecond) // for the acknowledgement
+			time.Sleep(10 * time.Millisecond) // lets the TCP acknowledgement arrive
 
 			networkOf(t).(*simnet.Process).LoseStreams()
 			lost := time.Now()
@@ -242,7 +244,8 @@ func TestDeliveredCallLeavesAForgottenConnection(t *testing.T) {
 	}
 }
 
-// On a link that has filled meanwhile, the first bytes of an idle connection are retransmitted several times.
+// If a link became congested while a connection was idle, the connection's next bytes are retransmitted several
+// times.
 func TestIdleTimeDoesNotCountAsSilence(t *testing.T) {
 	simulated(t, func(t *testing.T) {
 		w := newWorld()
@@ -257,8 +260,7 @@ func TestIdleTimeDoesNotCountAsSilence(t *testing.T) {
 	})
 }
 
-// TestBusyPeerIsNotUnresponsive: who reads no more because there is enough to do is
-// there, and its calls are answered in the end.
+// A peer that has stopped reading because its queue is full is still alive, and eventually answers its calls.
 func TestBusyPeerIsNotUnresponsive(t *testing.T) {
 	simulated(t, func(t *testing.T) {
 		w := newWorld()
@@ -286,8 +288,8 @@ func TestBusyPeerIsNotUnresponsive(t *testing.T) {
 	})
 }
 
-// TestSilentConnectionIsReplaced: one whose way was lost is replaced although its peer is there.
-// What is in flight on it is sent again, and handled once.
+// A connection whose route is lost is replaced although its peer is alive. Calls in flight on it are resent and
+// handled once.
 func TestSilentConnectionIsReplaced(t *testing.T) {
 	for _, inUse := range []bool{false, true} {
 		runSimulated(t, "in use: "+strconv.FormatBool(inUse), func(t *testing.T) {
@@ -312,7 +314,7 @@ func TestSilentConnectionIsReplaced(t *testing.T) {
 				t.Fatal(err)
 			}
 			p.lead(direct)
-			hole.pause() // for the first connection
+			hole.pause() // affects only the first connection
 			testwait.For(t, "the connection is found silent", func() bool { return m.Stats().SilentLinks+m.Stats().Unresponsive > 0 })
 			if err := m.Send(within(t), "node2", "", nil); err != nil {
 				t.Error(err)
@@ -330,7 +332,6 @@ func TestSilentConnectionIsReplaced(t *testing.T) {
 	}
 }
 
-// TestHeartbeatsDoNotKeepIdleConnectionsOpen: they find all well, and do not keep a connection.
 func TestHeartbeatsDoNotKeepIdleConnectionsOpen(t *testing.T) {
 	simulated(t, func(t *testing.T) {
 		w := newWorld()
@@ -350,7 +351,7 @@ func TestHeartbeatsDoNotKeepIdleConnectionsOpen(t *testing.T) {
 	})
 }
 
-// TestDialsAreRepeated as long as somebody waits, and follow a node that moves.
+// Dials are retried for as long as a caller waits, and they follow a node that moves.
 func TestDialsAreRepeated(t *testing.T) {
 	for name, arrive := range map[string]func(t *testing.T, w *world, port int){
 		"it comes": func(t *testing.T, w *world, port int) {
@@ -385,20 +386,19 @@ func TestDialsAreRepeated(t *testing.T) {
 	}
 }
 
-// TestDialsStopWhenCallersGiveUp: nobody dials for nobody, and the error of who gave up
-// says what came of it.
+// Dialing stops when no caller is waiting any more.
 func TestDialsStopWhenCallersGiveUp(t *testing.T) {
 	simulated(t, func(t *testing.T) {
 		w := newWorld()
 		w.place("node2", "tcp://"+refusing)
-		m := w.listen(t, "node1", nil, unicast.Config{Relay: unicast.RelayOff}) // else it goes on for a while
+		m := w.listen(t, "node1", nil, unicast.Config{Relay: unicast.RelayOff}) // with relays, dialing would continue for a while
 		ctx, cancel := context.WithTimeout(t.Context(), 50*time.Millisecond)
 		defer cancel()
 		err := m.Send(ctx, "node2", "", nil)
 		wantFailure(t, err, unicast.NotDelivered, context.DeadlineExceeded)
 		testwait.For(t, "the dialing stops", func() bool {
 			before := m.Stats().Dials
-			time.Sleep(2 * testHeartbeat) // more than a pause between dials that ended by now
+			time.Sleep(2 * testHeartbeat) // longer than the backoff between dials so far
 			return m.Stats().Dials == before
 		})
 	})

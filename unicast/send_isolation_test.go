@@ -45,7 +45,7 @@ func TestBlockedCallsLeaveCapacityForOtherTopics(t *testing.T) {
 						t.Errorf("%s: %v", topic, err)
 					}
 				}
-				send(tt.other, time.Second) // prepares the fast way
+				send(tt.other, time.Second) // prepares the fast path
 				var stuck, others sync.WaitGroup
 				for i := range tt.calls {
 					stuck.Go(func() { send(fmt.Sprint("render.job", i%tt.topics), time.Minute) })

@@ -15,9 +15,8 @@ import (
 	"github.com/parley-mesh/parley/unicast"
 )
 
-// TestGuaranteesHoldUnderLinkFaults does to the links between two nodes, in any order, what can happen to
-// them, and knows what must hold nevertheless. The long form: as many runs as
-// PARLEY_TEST_COUNT says.
+// The test applies random faults to the links between two nodes, and checks the delivery guarantees throughout.
+// PARLEY_TEST_COUNT sets the number of runs.
 func TestGuaranteesHoldUnderLinkFaults(t *testing.T) {
 	property.Check(t, 4, func(rt *rapid.T) {
 		l := newLinks(rt)
@@ -40,22 +39,22 @@ func TestGuaranteesHoldUnderLinkFaults(t *testing.T) {
 	})
 }
 
-// links are those of node1 to node2, which goes by the one or the other of two ways.
+// links models the connections from node1 to node2, which take one of two routes.
 type links struct {
 	w      *world
 	m      *unicast.Messenger
 	dir    *directory // of node2
 	routes [2][2]*chaos.Proxy
-	route  int // the one that the directory tells
+	route  int // the route that the directory lists
 
 	sent     int // number of the last message
 	cleanups []func()
 
 	mu        sync.Mutex
-	handled   map[int]int  // how often
-	last      int          // of the pushes that were handled
+	handled   map[int]int  // times handled, by message
+	last      int          // the last push that was handled
 	reordered []int        // pushes that were handled after later ones
-	outcomes  map[int]bool // of the sends that returned: handled for sure, or not for sure
+	outcomes  map[int]bool // definite results of calls: true if handled, false if not delivered
 }
 
 func newLinks(rt *rapid.T) *links {
@@ -130,7 +129,7 @@ func (l *links) send(rt *rapid.T) {
 	l.returned(rt, l.sent, err, true)
 }
 
-// returned notes what a call said of its message.
+// returned records the outcome that a call reported for its message.
 func (l *links) returned(rt *rapid.T, n int, err error, acknowledged bool) {
 	e, _ := errors.AsType[*unicast.Error](err)
 	l.mu.Lock()
@@ -168,7 +167,7 @@ func (l *links) move() {
 
 func (l *links) refuse() { l.advertise(refusing, refusing) }
 
-// check is what holds at any time.
+// check verifies the invariants that must hold at all times.
 func (l *links) check(rt *rapid.T) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -191,7 +190,7 @@ func (l *links) check(rt *rapid.T) {
 	}
 }
 
-// settle ends the faults; then everything flows again.
+// settle removes the faults, and checks that messages flow again.
 func (l *links) settle(rt *rapid.T) {
 	l.resume()
 	ctx, cancel := context.WithTimeout(rt.Context(), patience)

@@ -20,7 +20,7 @@ func TestSendingToOneselfNeedsNoNetwork(t *testing.T) {
 		clear(m.Body)
 		return kept, nil
 	}), unicast.Config{})
-	w.change("node1", func(p *place) { clear(p.services) }) // nobody could find it
+	w.change("node1", func(p *place) { clear(p.services) }) // so that a lookup would fail
 	body := []byte("mine")
 	reply, err := m.Request(within(t), "node1", "", body)
 	if err != nil || string(reply) != "kept" {
@@ -82,13 +82,13 @@ func TestOwnHandlerMayOutliveTheCall(t *testing.T) {
 			if m.Topic == "exit" {
 				runtime.Goexit() // as t.FailNow would
 			}
-			<-let // whatever ctx says
+			<-let // ignores ctx
 			return nil, nil
 		}), unicast.Config{InFlight: 1})
 		ctx, cancel := context.WithTimeout(t.Context(), 20*time.Millisecond)
 		defer cancel()
 		wantFailure(t, m.Send(ctx, "node1", "", nil), unicast.Unknown, context.DeadlineExceeded)
-		// It still counts, so that such handlers cannot pile up.
+		// The abandoned handler still holds its slot, so such handlers cannot pile up.
 		ctx, cancel = context.WithTimeout(t.Context(), 20*time.Millisecond)
 		defer cancel()
 		wantFailure(t, m.Send(ctx, "node1", "", nil), unicast.NotDelivered, unicast.ErrBusy)
@@ -104,7 +104,6 @@ func TestOwnHandlerMayOutliveTheCall(t *testing.T) {
 	})
 }
 
-// TestPushIsHandledAfterHandlerCallsGoexit: the next push is handled all the same.
 func TestPushIsHandledAfterHandlerCallsGoexit(t *testing.T) {
 	w := newWorld()
 	m := w.listen(t, "node1", on(func(_ context.Context, m unicast.Message) ([]byte, error) {
@@ -127,7 +126,7 @@ func TestPushIsHandledAfterHandlerCallsGoexit(t *testing.T) {
 	}
 }
 
-// TestEmptyBodiesAreNil: to oneself as over the network.
+// Empty bodies arrive as nil, both locally and over the network.
 func TestEmptyBodiesAreNil(t *testing.T) {
 	w := newWorld()
 	got := make(chan []byte, 1)

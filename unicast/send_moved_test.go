@@ -14,7 +14,7 @@ import (
 	"github.com/parley-mesh/parley/unicast"
 )
 
-// move makes name found where other is, as another instance or the same.
+// move makes the directory list name at the endpoints of other.
 func (w *world) move(name, other string) {
 	w.change(name, func(p *place) { p.services = w.nodes[other].services })
 }
@@ -62,8 +62,7 @@ func TestMovedWhileWaitingForASlot(t *testing.T) {
 	}
 }
 
-// TestPushesDoNotOvertake: what is queued for the old address comes before what
-// goes to the new one.
+// Pushes queued for the old address precede those for the new address.
 func TestPushesDoNotOvertake(t *testing.T) {
 	simulated(t, func(t *testing.T) {
 		w := newWorld()
@@ -89,7 +88,7 @@ func TestPushesDoNotOvertake(t *testing.T) {
 	})
 }
 
-// TestPushesReachANodeThatLeaves: it may still read what was accepted before.
+// A node that is leaving may still read the pushes that were accepted earlier.
 func TestPushesReachANodeThatLeaves(t *testing.T) {
 	simulated(t, func(t *testing.T) {
 		w := newWorld()
@@ -107,7 +106,7 @@ func TestPushesReachANodeThatLeaves(t *testing.T) {
 	})
 }
 
-// staleDirectory gives, once, an old answer.
+// A staleDirectory returns one outdated lookup result.
 type staleDirectory struct {
 	*directory
 	old atomic.Pointer[codec.Endpoint]
@@ -120,8 +119,6 @@ func (d *staleDirectory) Lookup(node, service string) (codec.Endpoint, error) {
 	return d.directory.Lookup(node, service)
 }
 
-// TestStaleLookupDoesNotReplaceConnection: a caller that looked before a node moved does not harm those who
-// looked afterwards.
 func TestStaleLookupDoesNotReplaceConnection(t *testing.T) {
 	w := newWorld()
 	w.listen(t, "node2", echo, unicast.Config{})
@@ -139,7 +136,7 @@ func TestStaleLookupDoesNotReplaceConnection(t *testing.T) {
 	}
 }
 
-// TestNodeFailsAfterItWithdrew: the calls that it was about to answer end.
+// Calls in progress survive the node's withdrawal of its endpoints, and fail when the node does.
 func TestNodeFailsAfterItWithdrew(t *testing.T) {
 	simulated(t, func(t *testing.T) {
 		w := newWorld()
@@ -165,8 +162,7 @@ func TestNodeFailsAfterItWithdrew(t *testing.T) {
 	})
 }
 
-// TestPushesKeepTheirOrderOnTheNextConnection: when a connection was given up
-// for another node's, while its pushes were still being handled.
+// The first connection is evicted for another node while its pushes are still being handled.
 func TestPushesKeepTheirOrderOnTheNextConnection(t *testing.T) {
 	simulated(t, func(t *testing.T) {
 		const n = 10
@@ -189,7 +185,7 @@ func TestPushesKeepTheirOrderOnTheNextConnection(t *testing.T) {
 		}
 		ctx, cancel := context.WithTimeout(t.Context(), 50*time.Millisecond)
 		defer cancel()
-		_ = m.Send(ctx, "node3", "", nil) // takes the place, be it in time or not
+		_ = m.Send(ctx, "node3", "", nil) // evicts the connection, even if the call times out
 		if n := m.Stats().Evictions; n != 1 {
 			t.Fatalf("got %d evictions, want 1", n)
 		}
@@ -203,7 +199,7 @@ func TestPushesKeepTheirOrderOnTheNextConnection(t *testing.T) {
 		select {
 		case m := <-h.arrived:
 			t.Fatalf("push %s overtook the first", m.Topic)
-		case <-time.After(100 * time.Millisecond): // time enough to do so
+		case <-time.After(100 * time.Millisecond): // long enough for a push to overtake
 		}
 		close(h.let)
 		testwait.Receive(t, "the last push is accepted", last)

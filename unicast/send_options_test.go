@@ -17,7 +17,6 @@ import (
 	"github.com/parley-mesh/parley/unicast"
 )
 
-// TestMessagesWithSameKeyAreHandledOnce: of the messages with one key, one is handled, in one call or in many.
 func TestMessagesWithSameKeyAreHandledOnce(t *testing.T) {
 	w := newWorld()
 	h := newBlock()
@@ -36,7 +35,7 @@ func TestMessagesWithSameKeyAreHandledOnce(t *testing.T) {
 	m := w.listen(t, "node1", there, unicast.Config{})
 	other := w.listen(t, "node3", nil, unicast.Config{})
 	for _, node := range []string{"node2", "node1"} {
-		// While the first is at the handler, the others wait for it.
+		// While the first message is being handled, the others wait for its reply.
 		const n = 10
 		replies := make(chan string, n)
 		for range n {
@@ -62,7 +61,7 @@ func TestMessagesWithSameKeyAreHandledOnce(t *testing.T) {
 		if len(h.arrived) > 0 {
 			t.Errorf("%s: a second message with the same key was handled", node)
 		}
-		// A failure is an answer, too.
+		// A handler error is remembered too.
 		for range 2 {
 			wantFailure(t, m.Send(within(t), node, "fail", nil, unicast.Key("b")), unicast.Handled)
 		}
@@ -70,7 +69,7 @@ func TestMessagesWithSameKeyAreHandledOnce(t *testing.T) {
 		if len(h.arrived) > 0 {
 			t.Errorf("%s: the failing handler ran twice", node)
 		}
-		// What was refused was not handled.
+		// A refused message does not count as handled.
 		fail.Store(true)
 		wantFailure(t, m.Send(within(t), node, "refuse", nil, unicast.Key("c")), unicast.NotDelivered, unicast.ErrBusy)
 		fail.Store(false)
@@ -98,8 +97,8 @@ func TestMessagesWithSameKeyAreHandledOnce(t *testing.T) {
 	}
 }
 
-// TestNoKeysOnReservedTopics: there a key means nothing. No policy holds, so whoever may send
-// nothing could have it remembered.
+// Keys are ignored on reserved topics. The policy does not apply there, so a node that may send nothing could
+// otherwise make the receiver store keys.
 func TestNoKeysOnReservedTopics(t *testing.T) {
 	w := newWorld()
 	there := w.listen(t, "node2", deaf, unicast.Config{})
@@ -128,10 +127,10 @@ func TestNoKeysOnReservedTopics(t *testing.T) {
 	}
 }
 
-// shortTTL is a time to live in which a message gets to its receiver, and not much more.
+// shortTTL is just long enough for a message to reach its receiver.
 const shortTTL = time.Second
 
-// TestTTL: what waits too long is given up, wherever it waits.
+// A message expires wherever it is waiting.
 func TestTTL(t *testing.T) {
 	simulated(t, func(t *testing.T) {
 		w := newWorld()
@@ -175,7 +174,7 @@ func TestTTL(t *testing.T) {
 	})
 }
 
-// TestAccepted: nil comes before the handler, and nothing is lost on the way to it.
+// With Accepted, Send returns before the handler runs, and every accepted message reaches the handler.
 func TestAccepted(t *testing.T) {
 	simulated(t, func(t *testing.T) {
 		w := newWorld()
@@ -195,7 +194,7 @@ func TestAccepted(t *testing.T) {
 			return m.Send(within(t), node, topic, make([]byte, size), unicast.Accepted)
 		}
 		for _, node := range []string{"node2", "node1"} {
-			for _, topic := range []string{"exit", "order"} { // one ends its goroutine
+			for _, topic := range []string{"exit", "order"} { // the first handler calls Goexit
 				if err := send(node, topic, 0); err != nil {
 					t.Fatal(err)
 				}
@@ -220,7 +219,7 @@ func TestAccepted(t *testing.T) {
 			wantFailure(t, send(node, "nobody", 0), unicast.NotDelivered, unicast.ErrNoListener)
 			_, err := m.Request(within(t), node, "order", nil, unicast.Accepted)
 			wantFailure(t, err, unicast.NotDelivered)
-			// An Inbox is a queue already.
+			// An Inbox is already a queue, so its own limit applies.
 			if err := send(node, "inbox", 1); err != nil {
 				t.Error(err)
 			}
@@ -229,7 +228,7 @@ func TestAccepted(t *testing.T) {
 				t.Errorf("got %+v, %v; want the first message", msg, err)
 			}
 		}
-		// A time to live counts in the queue.
+		// The TTL keeps running in the queue.
 		for _, ttl := range []time.Duration{time.Hour, shortTTL, time.Hour} {
 			if err := m.Send(within(t), "node2", "order", nil, unicast.Accepted, unicast.TTL(ttl)); err != nil {
 				t.Error(err)
@@ -242,7 +241,7 @@ func TestAccepted(t *testing.T) {
 		if n := there.Stats().Send.Expired; n != 1 {
 			t.Errorf("got %d expired messages, want 1", n)
 		}
-		// Shutdown waits for what is accepted.
+		// Shutdown waits for accepted messages.
 		if err := send("node2", "order", 0); err != nil {
 			t.Error(err)
 		}
@@ -261,7 +260,6 @@ func TestAccepted(t *testing.T) {
 	})
 }
 
-// TestCloseCountsLostAcceptedMessages: what Close cuts off is counted.
 func TestCloseCountsLostAcceptedMessages(t *testing.T) {
 	w := newWorld()
 	h := newBlock()
@@ -279,8 +277,7 @@ func TestCloseCountsLostAcceptedMessages(t *testing.T) {
 	}
 }
 
-// TestTTLWhileWaiting: what waits for a connection or for its turn is given up as soon as
-// its time is over.
+// A message that waits for a connection or a slot fails as soon as its TTL expires.
 func TestTTLWhileWaiting(t *testing.T) {
 	simulated(t, func(t *testing.T) {
 		w := newWorld()
@@ -326,7 +323,6 @@ func TestTTLWhileWaitingForASlot(t *testing.T) {
 	})
 }
 
-// TestQueueTimeCountsAgainstTTLOfAcceptedMessage: the time that an accepted message waits is of its time to live.
 func TestQueueTimeCountsAgainstTTLOfAcceptedMessage(t *testing.T) {
 	simulated(t, func(t *testing.T) {
 		w := newWorld()

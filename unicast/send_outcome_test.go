@@ -19,7 +19,7 @@ import (
 	"github.com/parley-mesh/parley/unicast"
 )
 
-// TestRefusals goes through the errors that are known without the network.
+// The test covers the errors that a sender detects without a reply from the peer.
 func TestRefusals(t *testing.T) {
 	simulated(t, func(t *testing.T) {
 		w := newWorld()
@@ -37,7 +37,7 @@ func TestRefusals(t *testing.T) {
 		defer cancelSoon()
 		refused := "connection refused"
 		if runtime.GOOS == "windows" {
-			refused = "" // in its own words
+			refused = "" // Windows words it differently
 		}
 		for _, row := range []struct {
 			name, node, topic string
@@ -58,7 +58,7 @@ func TestRefusals(t *testing.T) {
 				text: "to node2: topics that begin with '$' are reserved (NOT DELIVERED)"},
 			{name: "too late", node: "node2", ctx: cancelled, cause: context.Canceled,
 				text: "to node2: context canceled (NOT DELIVERED)"},
-			{name: "connection refused", node: "down", ctx: soon, // until then it is tried again
+			{name: "connection refused", node: "down", ctx: soon, // retried until the context expires
 				text: "to down at tcp://" + refusing + ": " + refused},
 		} {
 			t.Log(row.name)
@@ -69,7 +69,7 @@ func TestRefusals(t *testing.T) {
 			body := make([]byte, row.size)
 			if row.ctx == soon {
 				_, pingErr := m.Ping(ctx, row.node)
-				for _, err := range []error{m.Push(ctx, row.node, row.topic, body), pingErr} { // which are not
+				for _, err := range []error{m.Push(ctx, row.node, row.topic, body), pingErr} { // Push and Ping are not retried
 					if wantFailure(t, err, unicast.NotDelivered); !strings.HasSuffix(err.Error(), refused+" (NOT DELIVERED)") || ctx.Err() != nil {
 						t.Errorf("got %v, want an immediate connection failure", err)
 					}
@@ -100,7 +100,7 @@ func TestRefusals(t *testing.T) {
 	})
 }
 
-// TestHandlerOutcomes goes through what a handler can do, here and over there.
+// The test covers each result that a handler can have, on the local node and on a remote one.
 func TestHandlerOutcomes(t *testing.T) {
 	w := newWorld()
 	var third *unicast.Messenger
@@ -142,7 +142,7 @@ func TestHandlerOutcomes(t *testing.T) {
 		{"panic", unicast.Handled, nil, ": its handler panicked: kaboom (HANDLER FAILED)"},
 		{"nobody", unicast.NotDelivered, unicast.ErrNoListener, ": print: no listener (NOT DELIVERED)"},
 		{"full", unicast.NotDelivered, unicast.ErrBusy, ": busy (NOT DELIVERED)"},
-		// That node3 refused it does not say that node2 did not see it.
+		// node3's refusal must not make the message to node2 count as not delivered.
 		{"nested", unicast.Handled, nil, "no listener (NOT DELIVERED) (HANDLER FAILED)"},
 		{"large", unicast.Handled, nil, ": its handler failed: reply is 1048577 bytes, the limit is 1048576 bytes (HANDLER FAILED)"},
 	} {
@@ -179,7 +179,7 @@ func TestHandlerOutcomes(t *testing.T) {
 	}
 }
 
-// logBuffer is a log that can be read while it is written.
+// A logBuffer is a log that can be read while it is being written.
 type logBuffer struct {
 	mu sync.Mutex
 	b  strings.Builder
@@ -197,8 +197,7 @@ func (l *logBuffer) String() string {
 	return l.b.String()
 }
 
-// TestHandlerTimeout: the deadline that travelled ends before the sender's own
-// when the message says so.
+// The handler's context expires after the timeout in the envelope, even if the sender is still waiting.
 func TestHandlerTimeout(t *testing.T) {
 	simulated(t, func(t *testing.T) {
 		w := newWorld()
@@ -212,7 +211,7 @@ func TestHandlerTimeout(t *testing.T) {
 		if reply.Status != codec.StatusTimeout || reply.ID != env.ID {
 			t.Fatalf("got reply %+v, want StatusTimeout with the request's ID", reply)
 		}
-		// And this is how a sender that still listens understands it.
+		// A sender that is still waiting reports that status as a timeout with an unknown outcome.
 		fake := w.fakeReplier(t, "fake", func(env codec.Envelope) []byte {
 			return encoded(&codec.Reply{ID: env.ID, Status: codec.StatusTimeout, Text: "too late"})
 		})
@@ -226,9 +225,8 @@ func TestHandlerTimeout(t *testing.T) {
 	})
 }
 
-// TestOutcomesAreTrue kills connections at random moments while messages are
-// under way, and compares what the senders were told with what was handled: every
-// message, once.
+// The test kills connections at random while messages are in flight. Every message must be handled exactly once, and
+// each reported outcome must match what happened.
 func TestOutcomesAreTrue(t *testing.T) {
 	const n = 1000
 	w := newWorld()
@@ -259,7 +257,7 @@ func TestOutcomesAreTrue(t *testing.T) {
 	for worker := range 8 {
 		wg.Go(func() {
 			for i := worker; i < n; i += 8 {
-				for i >= n/2 && p.killed.Load() == 0 { // half of them may have been too quick
+				for i >= n/2 && p.killed.Load() == 0 { // ensures that at least one connection is killed
 					time.Sleep(time.Millisecond)
 				}
 				errs[i] = m.Send(within(t), "node2", "", binary.BigEndian.AppendUint32(nil, uint32(i)))
@@ -297,8 +295,8 @@ func TestOutcomesAreTrue(t *testing.T) {
 	}
 }
 
-// TestConnectionLostMidRequest: the handler has it, and the connection breaks. The
-// message is sent again over another one, and waits for what became of it.
+// The connection breaks while the handler runs. The message is resent on a new connection, and the duplicate waits
+// for the original's result.
 func TestConnectionLostMidRequest(t *testing.T) {
 	w := newWorld()
 	h := newBlock()
@@ -332,8 +330,8 @@ func TestConnectionLostMidRequest(t *testing.T) {
 	}
 }
 
-// TestReplyOverTheLimit ends the connection. That is no reason to say that the
-// messages on it were too large, and were not delivered.
+// An oversized reply closes the connection. The calls on it must report Unknown, and not that they were too large or
+// not delivered.
 func TestReplyOverTheLimit(t *testing.T) {
 	w := newWorld()
 	h := newBlock()
@@ -352,7 +350,6 @@ func TestReplyOverTheLimit(t *testing.T) {
 	wantFailure(t, testwait.Receive(t, "the other one notices", bystander), unicast.Unknown, sp.ErrConnectionLost)
 }
 
-// TestHandlerDeadlineIsCappedWhateverTheSenderClaims: whatever deadline a message claims.
 func TestHandlerDeadlineIsCappedWhateverTheSenderClaims(t *testing.T) {
 	simulated(t, func(t *testing.T) {
 		w := newWorld()
@@ -376,7 +373,7 @@ func TestHandlerDeadlineIsCappedWhateverTheSenderClaims(t *testing.T) {
 	})
 }
 
-// TestErrorUsesShortReasonOfDirectory: a Directory's error need not repeat who was looked for.
+// If a Directory's error has a Reason method, the error text uses it and does not repeat the node's name.
 func TestErrorUsesShortReasonOfDirectory(t *testing.T) {
 	w := newWorld()
 	w.node("node2")
@@ -394,7 +391,7 @@ type shortError struct{}
 func (shortError) Error() string  { return "directory: lookup node2: gone fishing" }
 func (shortError) Reason() string { return "gone fishing" }
 
-// A handler that passes on the refusal of its own call or stream did see the message.
+// A handler that returns the refusal of its own nested call or stream has still handled the message.
 func TestNestedRefusalsAreFailures(t *testing.T) {
 	for _, nested := range []error{
 		&unicast.Error{Outcome: unicast.NotDelivered, Err: unicast.ErrNoListener},
