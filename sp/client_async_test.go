@@ -26,8 +26,8 @@ func begin(t *testing.T, conn *sp.RequestConn, body []byte) (*sp.Begun, recipien
 	return q, result
 }
 
-// owing returns a Replier that leaves the answers to the test. What it cannot admit is answered with "handler".
-func owing(t *testing.T, cfg sp.Config) (*sp.Replier, chan sp.Later) {
+// newDeferringReplier returns a Replier that leaves the answers to the test. What it cannot admit is answered with "handler".
+func newDeferringReplier(t *testing.T, cfg sp.Config) (*sp.Replier, chan sp.Later) {
 	owed := make(chan sp.Later, 64)
 	intake := func(in *sp.Inbound, _ *flush.Batch) bool {
 		later, ok := in.Later()
@@ -40,9 +40,9 @@ func owing(t *testing.T, cfg sp.Config) (*sp.Replier, chan sp.Later) {
 }
 
 // Replies that find the queue full wait for room, and none keeps its caller's memory.
-func TestLaterRepliesBeyondTheQueue(t *testing.T) {
+func TestLaterRepliesWaitForQueueCapacity(t *testing.T) {
 	cfg := quiet(sp.Config{QueueBytes: 64 << 10})
-	rep, owed := owing(t, cfg)
+	rep, owed := newDeferringReplier(t, cfg)
 	conn := newRequester(t, rep.URL(), cfg)
 	var results []recipient
 	var duties []sp.Later
@@ -67,8 +67,8 @@ func TestLaterRepliesBeyondTheQueue(t *testing.T) {
 }
 
 // An owed reply counts against InFlight, and Shutdown waits for it.
-func TestLaterCountsAsAHandler(t *testing.T) {
-	rep, owed := owing(t, quiet(sp.Config{InFlight: 1}))
+func TestPendingLaterCountsAgainstInFlightAndDelaysShutdown(t *testing.T) {
+	rep, owed := newDeferringReplier(t, quiet(sp.Config{InFlight: 1}))
 	conn := newRequester(t, rep.URL(), quiet(sp.Config{}))
 	_, result := begin(t, conn, nil)
 	conn.Flush()
@@ -92,7 +92,7 @@ func TestLaterCountsAsAHandler(t *testing.T) {
 }
 
 // After Err the connection uses the body no more, although it has yet to write it.
-func TestAbandonedRequestReturnsItsBody(t *testing.T) {
+func TestBodyOfAbandonedRequestCanBeReusedAfterErr(t *testing.T) {
 	cfg, arrived := quiet(sp.Config{}), make(chan []byte, 1)
 	rep := newReplier(t, func(_ context.Context, in sp.Inbound) []byte { arrived <- in.Take(); return nil }, cfg)
 	conn := newRequester(t, rep.URL(), cfg)
@@ -110,9 +110,9 @@ func TestAbandonedRequestReturnsItsBody(t *testing.T) {
 	}
 }
 
-func TestBegunRequestKnowsWhetherItWasWritten(t *testing.T) {
+func TestAsyncRequestErrorReportsWhetherItWasWritten(t *testing.T) {
 	cfg := quiet(sp.Config{})
-	rep, owed := owing(t, cfg)
+	rep, owed := newDeferringReplier(t, cfg)
 	conn := newRequester(t, rep.URL(), cfg)
 	written, first := begin(t, conn, nil)
 	conn.Flush()
@@ -131,7 +131,7 @@ func TestBegunRequestKnowsWhetherItWasWritten(t *testing.T) {
 }
 
 // Messages of about half a chunk are read in place, wherever in the chunk they begin.
-func TestBegunRequestsOfMediumSize(t *testing.T) {
+func TestAsyncRequestsOfMediumSize(t *testing.T) {
 	cfg := quiet(sp.Config{})
 	rep := newReplier(t, echo, cfg.WithOverlay(sp.Overlay{Intake: func(in *sp.Inbound, b *flush.Batch) bool {
 		later, ok := in.Later()

@@ -19,7 +19,7 @@ import (
 
 // Peers that come, say anything, and go leave nothing behind, and who behaves is served
 // meanwhile.
-func TestExchangeStorm(t *testing.T) {
+func TestMisbehavingPeersLeakNothing(t *testing.T) {
 	protos := map[string]uint16{
 		"publisher": protoSub, "subscriber": protoPub, "pair": protoPair, "bus": protoBus, "star": protoStar, "peer": protoPeer,
 	}
@@ -107,7 +107,7 @@ func visit(random *rand.Rand, addr string, proto uint16) {
 
 // A message over the limit ends its connection before any of it is read; one at the limit
 // comes through.
-func TestExchangeLimits(t *testing.T) {
+func TestExchangeEnforcesMaxMessage(t *testing.T) {
 	const limit = 50_000
 	for _, p := range []struct {
 		name  string
@@ -140,7 +140,7 @@ func TestExchangeLimits(t *testing.T) {
 
 // A crowd that does not read and is sent much holds no more than its queues, and is
 // disconnected.
-func TestExchangeDeafCrowd(t *testing.T) {
+func TestNonReadingPeersUseBoundedMemoryAndAreDisconnected(t *testing.T) {
 	const queue, crowd = 64 << 10, 30
 	peer := opened(t, sp.NewPeer, sp.Config{QueueBytes: queue, StallTimeout: 500 * time.Millisecond})
 	url := join(t, peer)

@@ -27,7 +27,7 @@ type side struct {
 	recv func(context.Context) (sp.Message, error)
 }
 
-func without(send func(...[]byte) error) func(context.Context, []byte) error {
+func ignoreContext(send func(...[]byte) error) func(context.Context, []byte) error {
 	return func(_ context.Context, b []byte) error { return send(b) }
 }
 
@@ -42,7 +42,7 @@ type pattern struct {
 var patterns = []pattern{
 	{"publisher", func(t *testing.T) side {
 		s := opened(t, sp.NewPublisher, sp.Config{})
-		return side{s, without(s.Send), nil}
+		return side{s, ignoreContext(s.Send), nil}
 	}, map[string]string{"nngcat": "--sub", "nanocat": "--sub"}, sub.NewSocket},
 	{"subscriber", func(t *testing.T) side {
 		s := opened(t, sp.NewSubscriber, sp.Config{})
@@ -55,11 +55,11 @@ var patterns = []pattern{
 	}, map[string]string{"nngcat": "--pair0", "nanocat": "--pair"}, pair.NewSocket},
 	{"bus", func(t *testing.T) side {
 		s := opened(t, sp.NewBus, sp.Config{})
-		return side{s, without(s.Send), s.Recv}
+		return side{s, ignoreContext(s.Send), s.Recv}
 	}, map[string]string{"nngcat": "--bus", "nanocat": "--bus"}, bus.NewSocket},
 	{"star", func(t *testing.T) side {
 		s := opened(t, sp.NewStar, sp.Config{})
-		return side{s, without(s.Send), s.Recv}
+		return side{s, ignoreContext(s.Send), s.Recv}
 	}, nil, star.NewSocket},
 	{"peer", func(t *testing.T) side {
 		s := opened(t, sp.NewPeer, sp.Config{})
@@ -69,7 +69,7 @@ var patterns = []pattern{
 
 // Every role exchanges messages with the cats, whoever listens. The test runs alone: until its exec, a
 // cat holds the listeners of other tests, which then cannot listen again at the same address.
-func TestExchangeWithCats(t *testing.T) {
+func TestExchangeWithNngcatAndNanocat(t *testing.T) {
 	testwait.LongOnly(t) // test/interop/matrix has the short form
 	eachCat(t, func(t *testing.T, c cat) {
 		for _, p := range patterns {

@@ -46,7 +46,7 @@ func TestDrainedPusherLosesNothing(t *testing.T) {
 }
 
 // What was written and not yet read by the peer survives the Close, too.
-func TestDrainedPusherLeavesOrderly(t *testing.T) {
+func TestPeerReadsAllMessagesAfterDrainAndClose(t *testing.T) {
 	ln := listenRaw(t)
 	accepted := make(chan *rawConn, 1)
 	go func() { accepted <- ln.accept(protoPull) }()
@@ -71,8 +71,8 @@ func TestDrainedPusherLeavesOrderly(t *testing.T) {
 	}
 }
 
-// full is a PushConn to a peer that does not read, with a full queue.
-func full(t *testing.T, cfg sp.Config) (*sp.PushConn, *rawConn) {
+// fullPushConn is a PushConn to a peer that does not read, with a full queue.
+func fullPushConn(t *testing.T, cfg sp.Config) (*sp.PushConn, *rawConn) {
 	t.Helper()
 	ln := listenRaw(t)
 	accepted := make(chan *rawConn, 1)
@@ -94,7 +94,7 @@ func full(t *testing.T, cfg sp.Config) (*sp.PushConn, *rawConn) {
 
 func TestPusherQueueIsBounded(t *testing.T) {
 	simulate(t, func(t *testing.T) {
-		push, peer := full(t, sp.Config{QueueBytes: 1 << 20, StallTimeout: time.Minute})
+		push, peer := fullPushConn(t, sp.Config{QueueBytes: 1 << 20, StallTimeout: time.Minute})
 		messages, bytes := push.Queued()
 		if bytes != messages*64<<10 || bytes > 1<<20 || bytes < 1<<20-2*(64<<10+256) {
 			t.Errorf("%d messages, %d bytes queued", messages, bytes)
@@ -130,7 +130,7 @@ func TestPusherQueueIsBounded(t *testing.T) {
 // Messages count with their length on the wire: a million empty ones are not free.
 func TestPusherQueueBoundsEmptyMessages(t *testing.T) {
 	simulate(t, func(t *testing.T) {
-		push, _ := full(t, sp.Config{QueueBytes: 1 << 20, StallTimeout: time.Minute})
+		push, _ := fullPushConn(t, sp.Config{QueueBytes: 1 << 20, StallTimeout: time.Minute})
 		had, _ := push.Queued()
 		for {
 			ctx, cancel := context.WithTimeout(context.Background(), 20*time.Millisecond)
@@ -149,7 +149,7 @@ func TestPusherQueueBoundsEmptyMessages(t *testing.T) {
 func TestPusherCountsLossAtClose(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		log, text := logged()
-		push, _ := full(t, sp.Config{QueueBytes: 1 << 20, StallTimeout: time.Minute, Logger: log})
+		push, _ := fullPushConn(t, sp.Config{QueueBytes: 1 << 20, StallTimeout: time.Minute, Logger: log})
 		messages, bytes := push.Queued()
 		var wg sync.WaitGroup
 		wg.Go(func() {
@@ -187,7 +187,7 @@ func TestPusherCountsLossAtClose(t *testing.T) {
 
 func TestPusherCountsLossWhenPeerDies(t *testing.T) {
 	simulate(t, func(t *testing.T) {
-		push, peer := full(t, sp.Config{QueueBytes: 1 << 20, StallTimeout: time.Minute})
+		push, peer := fullPushConn(t, sp.Config{QueueBytes: 1 << 20, StallTimeout: time.Minute})
 		messages, bytes := push.Queued()
 		_ = peer.Close()
 		testwait.Receive(t, "Done", push.Done())
@@ -203,11 +203,11 @@ func TestPusherCountsLossWhenPeerDies(t *testing.T) {
 }
 
 // A peer may press back for longer than StallTimeout; nothing is lost by it.
-func TestPusherOutlivesBackPressure(t *testing.T) {
+func TestPusherSurvivesBackpressure(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		const stall = 20 * time.Millisecond
-		push, peer := full(t, sp.Config{QueueBytes: 1 << 20, StallTimeout: stall})
-		pressed(t, stall, func() uint64 { return push.Stats().MessagesOut }, push.Done())
+		push, peer := fullPushConn(t, sp.Config{QueueBytes: 1 << 20, StallTimeout: stall})
+		waitForBackpressure(t, stall, func() uint64 { return push.Stats().MessagesOut }, push.Done())
 		go func() { _, _ = io.Copy(io.Discard, peer) }()
 		if err := push.Drain(within(t, soon)); err != nil {
 			t.Error(err)
@@ -218,7 +218,7 @@ func TestPusherOutlivesBackPressure(t *testing.T) {
 	})
 }
 
-func TestPusherNoticesLossWhenIdle(t *testing.T) {
+func TestIdlePusherDetectsDisconnect(t *testing.T) {
 	pull := newPuller(t, func(context.Context, sp.Inbound) {}, sp.Config{})
 	push := newPusher(t, pull.URL(), sp.Config{})
 	_ = pull.Close()
@@ -300,7 +300,7 @@ func TestPusherShutdownIsBounded(t *testing.T) {
 
 func TestPusherShutdownCountsLoss(t *testing.T) {
 	simulate(t, func(t *testing.T) {
-		push, _ := full(t, sp.Config{QueueBytes: 1 << 20})
+		push, _ := fullPushConn(t, sp.Config{QueueBytes: 1 << 20})
 		messages, _ := push.Queued()
 		err := push.Shutdown(within(t, 20*time.Millisecond))
 		if de, ok := errors.AsType[*sp.DrainError](err); !ok || de.Messages != uint64(messages) || !errors.Is(err, context.DeadlineExceeded) {
@@ -312,7 +312,7 @@ func TestPusherShutdownCountsLoss(t *testing.T) {
 	})
 }
 
-func TestPusherTooLarge(t *testing.T) {
+func TestPusherRejectsOversizedMessage(t *testing.T) {
 	pull := newPuller(t, func(context.Context, sp.Inbound) {}, sp.Config{})
 	push := newPusher(t, pull.URL(), sp.Config{MaxMessage: 1000})
 	err := push.Send(within(t, soon), make([]byte, 1001))
@@ -325,7 +325,7 @@ func TestPusherTooLarge(t *testing.T) {
 }
 
 // A PULL peer has nothing to say; if it talks, nothing happens.
-func TestPusherIgnoresTalk(t *testing.T) {
+func TestPusherIgnoresIncomingMessages(t *testing.T) {
 	ln := listenRaw(t)
 	accepted := make(chan *rawConn, 1)
 	go func() { accepted <- ln.accept(protoPull) }()
@@ -343,7 +343,7 @@ func TestPusherIgnoresTalk(t *testing.T) {
 }
 
 // Many messages may share one body, which is only read.
-func TestPusherSharesBodies(t *testing.T) {
+func TestPushersCanShareOneBody(t *testing.T) {
 	const pushers, each = 4, 50
 	var got atomic.Int64
 	pull := newPuller(t, func(_ context.Context, in sp.Inbound) {

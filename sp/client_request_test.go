@@ -70,7 +70,7 @@ func mutePeer(t *testing.T, proto uint16) (url string, received <-chan []byte) {
 	return ln.url(), ch
 }
 
-func TestRequestEndsWithContext(t *testing.T) {
+func TestRequestReturnsWhenContextIsDone(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		url, received := mutePeer(t, protoRep)
 		req := newRequester(t, url, sp.Config{InFlight: 1})
@@ -141,7 +141,7 @@ func TestRequestToPeerThatDoesNotRead(t *testing.T) {
 }
 
 // A peer may press back for longer than StallTimeout; nothing is lost by it.
-func TestRequestsOutliveBackPressure(t *testing.T) {
+func TestRequestsSurviveBackpressure(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		const stall = 20 * time.Millisecond
 		ln := listenRaw(t)
@@ -157,7 +157,7 @@ func TestRequestsOutliveBackPressure(t *testing.T) {
 				}
 			})
 		}
-		pressed(t, stall, func() uint64 { return req.Stats().MessagesOut }, req.Done())
+		waitForBackpressure(t, stall, func() uint64 { return req.Stats().MessagesOut }, req.Done())
 		for range 20 {
 			b, err := peer.recv()
 			if err != nil {
@@ -172,8 +172,8 @@ func TestRequestsOutliveBackPressure(t *testing.T) {
 	})
 }
 
-// pressed returns when written has not grown for ten times stall.
-func pressed(t *testing.T, stall time.Duration, written func() uint64, done <-chan struct{}) {
+// waitForBackpressure returns when written has not grown for ten times stall.
+func waitForBackpressure(t *testing.T, stall time.Duration, written func() uint64, done <-chan struct{}) {
 	t.Helper()
 	last, since := written(), time.Now()
 	testwait.For(t, "the peer presses back", func() bool {
@@ -212,7 +212,7 @@ func TestPeerClosesMidRequest(t *testing.T) {
 	}
 }
 
-func TestRequesterNoticesLossWhenIdle(t *testing.T) {
+func TestIdleRequesterDetectsDisconnect(t *testing.T) {
 	rep := newReplier(t, echo, sp.Config{})
 	req := newRequester(t, rep.URL(), sp.Config{})
 	if _, err := req.Request(within(t, soon), nil); err != nil {
@@ -271,7 +271,7 @@ func TestRequestTooLarge(t *testing.T) {
 }
 
 // A reply goes to its own request whatever the order, once, and never to another.
-func TestRepliesFindTheirRequests(t *testing.T) {
+func TestRepliesAreMatchedToRequests(t *testing.T) {
 	ln := listenRaw(t)
 	var wg sync.WaitGroup
 	wg.Go(func() {
@@ -309,7 +309,7 @@ func TestRepliesFindTheirRequests(t *testing.T) {
 	testwait.For(t, "the strays are counted", func() bool { return req.Stats().LateReplies == 4 })
 }
 
-func TestMalformedReplyEndsConnection(t *testing.T) {
+func TestMalformedReplyClosesConnection(t *testing.T) {
 	for _, b := range []string{"", "abc", "\x00\x00\x00\x01no id"} {
 		ln := listenRaw(t)
 		go func() {
@@ -327,7 +327,7 @@ func TestMalformedReplyEndsConnection(t *testing.T) {
 
 // A body is never copied, and is the caller's again when it was not sent; the race
 // detector watches.
-func TestRequestBodyAfterNotSent(t *testing.T) {
+func TestRequestBodyIsReusableAfterErrNotSent(t *testing.T) {
 	rep := newReplier(t, echo, sp.Config{})
 	req := newRequester(t, rep.URL(), sp.Config{})
 	body := make([]byte, 1<<20)
@@ -355,7 +355,7 @@ func TestRequestBodyAfterNotSent(t *testing.T) {
 }
 
 // LastRead moves with every byte that is read, and with nothing else.
-func TestRequesterLastRead(t *testing.T) {
+func TestLastReadAdvancesOnlyWhenBytesArrive(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		ln := listenRaw(t)
 		accepted := make(chan *rawConn, 1)
@@ -382,7 +382,7 @@ func TestRequesterLastRead(t *testing.T) {
 
 // A reply over the limit ends the connection. It is the peer's message that was too
 // large, and not any of those that wait for an answer.
-func TestReplyTooLargeEndsConnection(t *testing.T) {
+func TestOversizedReplyClosesConnection(t *testing.T) {
 	ln := listenRaw(t)
 	var wg sync.WaitGroup
 	wg.Go(func() {

@@ -15,7 +15,7 @@ import (
 
 // With no file descriptors left a listener waits, counts and says so, and goes on when
 // there are some again.
-func TestNoFileDescriptorsLeft(t *testing.T) {
+func TestListenerRecoversFromDescriptorExhaustion(t *testing.T) {
 	log, text := logged()
 	rep := newReplier(t, echo, sp.Config{Logger: log})
 	c := dialTCP(t, rep.URL()) // whatever the first one costs

@@ -45,7 +45,7 @@ func testListener(ln net.Listener, maxPipes, maxPending int) *listener {
 	return serve(ln, set, func(p *pipe) { _ = p.Close() })
 }
 
-func TestAcceptSurvivesWithoutSpinning(t *testing.T) {
+func TestAcceptErrorsBackOff(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		ln := &brokenListener{conns: make(chan net.Conn), closed: make(chan struct{})}
 		ln.broken.Store(true)
@@ -106,7 +106,7 @@ type addrConn struct {
 func (c addrConn) RemoteAddr() net.Addr { return c.addr }
 
 // One network cannot have all the places, and each is sure of a few.
-func TestPendingPlacesAreShared(t *testing.T) {
+func TestHandshakeSlotsAreSharedAmongNetworks(t *testing.T) {
 	l := testListener(nil, 1000, 128)
 	var entered []net.Conn
 	enter := func(ip string) bool {
@@ -159,7 +159,7 @@ func TestPendingPlacesAreShared(t *testing.T) {
 }
 
 // Connections are shared as handshakes are, and one that ends makes room.
-func TestConnectionPlacesAreShared(t *testing.T) {
+func TestConnectionSlotsAreSharedAmongNetworks(t *testing.T) {
 	l := testListener(nil, 64, 128)
 	var pipes []*pipe
 	connect := func(ip string) bool {

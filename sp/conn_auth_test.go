@@ -53,7 +53,7 @@ func TestIdentify(t *testing.T) {
 }
 
 // Handlers hear who sent a message.
-func TestHandlersKnowThePeer(t *testing.T) {
+func TestHandlersReceivePeerName(t *testing.T) {
 	ca := newAuthority(t)
 	named := sp.Config{TLS: ca.mutual("node1"), Identify: byCertificate}
 	rep := newTLSReplier(t, func(_ context.Context, in sp.Inbound) []byte { return []byte(in.Peer) }, named)
@@ -79,7 +79,7 @@ func TestHandlersKnowThePeer(t *testing.T) {
 
 // A listener that refuses makes the dial fail, and so does a dialer; it is counted and
 // logged with the address.
-func TestIdentifyRefuses(t *testing.T) {
+func TestIdentifyErrorRejectsConnection(t *testing.T) {
 	ca := newAuthority(t)
 	why := errors.New("not in this cluster")
 	refuse := func(context.Context, sp.ConnInfo) (string, error) { return "", why }

@@ -14,7 +14,7 @@ import (
 )
 
 // These are real sockets, whose reads and writes take other paths than those of a simulation.
-func TestShutGateHoldsAWarmConnection(t *testing.T) {
+func TestClosedGateBlocksEstablishedConnection(t *testing.T) {
 	for _, c := range []struct {
 		name    string
 		sleeper int

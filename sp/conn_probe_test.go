@@ -84,7 +84,7 @@ func TestProbeErrors(t *testing.T) {
 }
 
 // A probe over TLS that is given up at any moment leaves nothing behind.
-func TestProbeTLSGivenUp(t *testing.T) {
+func TestCancelledTLSProbesLeaveListenerUsable(t *testing.T) {
 	t.Parallel()
 	ca := newAuthority(t)
 	rep, err := sp.ListenReplier("tls+tcp://127.0.0.1:0", echo, quiet(sp.Config{TLS: ca.mutual("node1")}))
