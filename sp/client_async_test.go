@@ -21,7 +21,7 @@ func begin(t *testing.T, conn *sp.RequestConn, body []byte) (*sp.Begun, recipien
 	t.Helper()
 	q, result := new(sp.Begun), make(recipient, 2)
 	if !conn.Begin(q, nil, body, result) {
-		t.Fatal("Begin has declined")
+		t.Fatal("Begin returned false, want true")
 	}
 	return q, result
 }
@@ -49,7 +49,7 @@ func TestLaterRepliesWaitForQueueCapacity(t *testing.T) {
 	for range 20 {
 		_, result := begin(t, conn, nil)
 		conn.Flush()
-		results, duties = append(results, result), append(duties, testwait.Receive(t, "it arrives", owed))
+		results, duties = append(results, result), append(duties, testwait.Receive(t, "the request", owed))
 	}
 	var b flush.Batch
 	body := make([]byte, 40<<10)
@@ -60,10 +60,10 @@ func TestLaterRepliesWaitForQueueCapacity(t *testing.T) {
 	b.Flush()
 	for i, result := range results {
 		if reply := testwait.Receive(t, "the reply", result); len(reply) != 1+len(body) || reply[len(body)] != byte(i) {
-			t.Errorf("reply %d is wrong", i)
+			t.Errorf("reply %d has the wrong length or last byte", i)
 		}
 	}
-	testwait.For(t, "nothing is owed", func() bool { return rep.Stats().Handling == 0 })
+	testwait.For(t, "no reply is pending", func() bool { return rep.Stats().Handling == 0 })
 }
 
 // An owed reply counts against InFlight, and Shutdown waits for it.
@@ -72,13 +72,13 @@ func TestPendingLaterCountsAgainstInFlightAndDelaysShutdown(t *testing.T) {
 	conn := newRequester(t, rep.URL(), quiet(sp.Config{}))
 	_, result := begin(t, conn, nil)
 	conn.Flush()
-	later := testwait.Receive(t, "it arrives", owed)
+	later := testwait.Receive(t, "the request", owed)
 	if reply, err := conn.Request(within(t, soon), nil); string(reply) != "handler" {
-		t.Errorf("beyond InFlight: %q, %v", reply, err)
+		t.Errorf("request beyond InFlight: got %q, %v, want \"handler\"", reply, err)
 	}
 	ended := make(chan error, 1)
 	go func() { ended <- rep.Shutdown(within(t, soon)) }()
-	testwait.For(t, "it listens no more", func() bool {
+	testwait.For(t, "the listener is closed", func() bool {
 		other, err := sp.DialRequestConn(t.Context(), rep.URL(), quiet(sp.Config{}))
 		if err == nil {
 			other.Close()
@@ -87,7 +87,7 @@ func TestPendingLaterCountsAgainstInFlightAndDelaysShutdown(t *testing.T) {
 	})
 	later.Reply([]byte("late"), nil, nil)
 	if reply, err := testwait.Receive(t, "the reply", result), <-ended; string(reply) != "late" || err != nil {
-		t.Errorf("%q, and Shutdown returned %v", reply, err)
+		t.Errorf("got reply %q and Shutdown error %v, want \"late\" and nil", reply, err)
 	}
 }
 
@@ -101,11 +101,11 @@ func TestBodyOfAbandonedRequestCanBeReusedAfterErr(t *testing.T) {
 	q.Abandon(context.Canceled)
 	q.Abandon(context.DeadlineExceeded)
 	if <-result; !errors.Is(q.Err(), context.Canceled) || len(result) > 0 {
-		t.Errorf("%v, and %d more results", q.Err(), len(result))
+		t.Errorf("got %v and %d more results, want context.Canceled and 0", q.Err(), len(result))
 	}
 	clear(body)
 	conn.Flush()
-	if got := testwait.Receive(t, "it arrives", arrived); bytes.Count(got, []byte("a")) != len(body) {
+	if got := testwait.Receive(t, "the request", arrived); bytes.Count(got, []byte("a")) != len(body) {
 		t.Error("the body has changed")
 	}
 }
@@ -116,17 +116,17 @@ func TestAsyncRequestErrorReportsWhetherItWasWritten(t *testing.T) {
 	conn := newRequester(t, rep.URL(), cfg)
 	written, first := begin(t, conn, nil)
 	conn.Flush()
-	defer testwait.Receive(t, "it arrives", owed).Drop()
+	defer testwait.Receive(t, "the request", owed).Drop()
 	queued, second := begin(t, conn, nil)
 	conn.Close()
 	if <-first; !errors.Is(written.Err(), sp.ErrConnectionLost) {
-		t.Errorf("written: %v", written.Err())
+		t.Errorf("written request: got %v, want ErrConnectionLost", written.Err())
 	}
 	if <-second; !errors.Is(queued.Err(), sp.ErrNotSent) {
-		t.Errorf("queued: %v", queued.Err())
+		t.Errorf("queued request: got %v, want ErrNotSent", queued.Err())
 	}
 	if conn.Begin(written, nil, nil, first) {
-		t.Error("a closed connection has begun a request")
+		t.Error("Begin succeeded on a closed connection")
 	}
 }
 

@@ -58,7 +58,7 @@ func BenchmarkPublish(b *testing.B) {
 				b.StopTimer()
 				b.ReportMetric(float64(b.N*subscribers)/b.Elapsed().Seconds(), "msg/s")
 				if st := pub.Stats(); st.Skipped > 0 {
-					b.Fatalf("%+v", st)
+					b.Fatalf("stats = %+v, want Skipped 0", st)
 				}
 			})
 		}

@@ -58,10 +58,10 @@ func TestMisbehavingPeersLeakNothing(t *testing.T) {
 				})
 			}
 			storm.Wait()
-			testwait.For(t, "they are gone", func() bool { return s.Stats().Pipes == 0 })
+			testwait.For(t, "all connections are closed", func() bool { return s.Stats().Pipes == 0 })
 			cancel()
 			wg.Wait()
-			testwait.For(t, "their goroutines have ended", func() bool { return runtime.NumGoroutine() <= base })
+			testwait.For(t, "their goroutines have exited", func() bool { return runtime.NumGoroutine() <= base })
 			if grown := heap() - before; grown > 4<<20 {
 				t.Errorf("the heap grew by %d bytes", grown)
 			}
@@ -133,7 +133,7 @@ func TestExchangeEnforcesMaxMessage(t *testing.T) {
 			recv(t, s, string(body))
 			c.send(binary.BigEndian.AppendUint64(nil, uint64(len(p.head)+limit+1)))
 			_ = c.ended()
-			testwait.For(t, "it is counted", func() bool { return s.Stats().TooLarge == 1 })
+			testwait.For(t, "TooLarge is 1", func() bool { return s.Stats().TooLarge == 1 })
 		})
 	}
 }
@@ -162,6 +162,6 @@ func TestNonReadingPeersUseBoundedMemoryAndAreDisconnected(t *testing.T) {
 		return peer.Stats().Pipes == 0
 	})
 	if st := peer.Stats(); st.Stall != crowd || st.Skipped == 0 || st.SendLost == 0 {
-		t.Errorf("stats: %+v", st)
+		t.Errorf("stats = %+v, want Stall %d and nonzero Skipped and SendLost", st, crowd)
 	}
 }

@@ -102,7 +102,7 @@ func TestExchangeWithNngcatAndNanocat(t *testing.T) {
 					if s.recv != nil {
 						m, err := s.recv(within(t, soon))
 						if err != nil || string(m.Body) != "to us" {
-							t.Fatalf("%q, %v", m.Body, err)
+							t.Fatalf("received %q, %v, want \"to us\"", m.Body, err)
 						}
 					}
 					if s.send == nil {
@@ -116,7 +116,7 @@ func TestExchangeWithNngcatAndNanocat(t *testing.T) {
 						return strings.Contains(output(), "to them")
 					})
 					if flag == "--sub" && strings.Contains(output(), "not to them") {
-						t.Errorf("it printed %q", output())
+						t.Errorf("the subscriber printed an unsubscribed message: %q", output())
 					}
 				})
 			}
@@ -152,13 +152,13 @@ func TestExchangeWithMangos(t *testing.T) {
 						if s.recv != nil {
 							m, err := recvFrom(t, them, s, body)
 							if err != nil || string(m.Body) != string(body) {
-								t.Fatalf("%d bytes: received %d, %v", len(body), len(m.Body), err)
+								t.Fatalf("sent %d bytes, received %d, %v", len(body), len(m.Body), err)
 							}
 						}
 						if s.send != nil {
 							must(t, s.send(within(t, soon), body))
 							if b, err := them.Recv(); err != nil || string(b) != string(body) {
-								t.Fatalf("%d bytes: it received %d, %v", len(body), len(b), err)
+								t.Fatalf("sent %d bytes, mangos received %d, %v", len(body), len(b), err)
 							}
 						}
 					}

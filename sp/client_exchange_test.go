@@ -81,7 +81,7 @@ func TestPublish(t *testing.T) {
 	recv(t, a, "oil 80")
 	recv(t, b, "oil 80")
 	if st := b.Stats(); st.Filtered != 1 {
-		t.Errorf("stats: %+v", st)
+		t.Errorf("stats = %+v, want Filtered 1", st)
 	}
 }
 
@@ -153,7 +153,7 @@ func TestJoin(t *testing.T) {
 	}
 	for _, b := range all {
 		if st := b.Stats(); st.Pipes != 2 || st.MessagesIn != 2 {
-			t.Errorf("stats: %+v", st)
+			t.Errorf("stats = %+v, want Pipes 2 and MessagesIn 2", st)
 		}
 	}
 }

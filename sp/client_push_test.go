@@ -32,16 +32,16 @@ func TestDrainedPusherLosesNothing(t *testing.T) {
 			t.Fatal(err)
 		}
 		if m, b := push.Queued(); m != 0 || b != 0 {
-			t.Errorf("%d messages, %d bytes queued", m, b)
+			t.Errorf("after Drain: %d messages, %d bytes queued, want 0", m, b)
 		}
 		_ = push.Close()
 		if m, b := push.Lost(); m != 0 || b != 0 {
-			t.Errorf("%d messages, %d bytes lost", m, b)
+			t.Errorf("after Close: %d messages, %d bytes lost, want 0", m, b)
 		}
 	}
 	testwait.For(t, "all arrive", func() bool { return got.Load() == rounds*each })
 	if st := pull.Stats(); st.Dropped != 0 || st.Stall != 0 || st.Malformed != 0 {
-		t.Errorf("%+v", st)
+		t.Errorf("stats = %+v, want Dropped, Stall and Malformed 0", st)
 	}
 }
 
@@ -63,11 +63,11 @@ func TestPeerReadsAllMessagesAfterDrainAndClose(t *testing.T) {
 	_ = push.Close()
 	for i := range 100 {
 		if b, err := peer.recv(); err != nil || len(b) != 300 {
-			t.Fatalf("message %d: %d bytes, %v", i, len(b), err)
+			t.Fatalf("message %d: got %d bytes, %v, want 300 bytes", i, len(b), err)
 		}
 	}
 	if _, err := peer.recv(); !errors.Is(err, io.EOF) {
-		t.Errorf("at the end: %v", err)
+		t.Errorf("after the last message: got %v, want EOF", err)
 	}
 }
 
@@ -97,12 +97,12 @@ func TestPusherQueueIsBounded(t *testing.T) {
 		push, peer := fullPushConn(t, sp.Config{QueueBytes: 1 << 20, StallTimeout: time.Minute})
 		messages, bytes := push.Queued()
 		if bytes != messages*64<<10 || bytes > 1<<20 || bytes < 1<<20-2*(64<<10+256) {
-			t.Errorf("%d messages, %d bytes queued", messages, bytes)
+			t.Errorf("%d messages, %d bytes queued, want 64 KiB each and just under 1 MiB in total", messages, bytes)
 		}
 		err := push.Drain(within(t, 20*time.Millisecond))
 		de, ok := errors.AsType[*sp.DrainError](err)
 		if !ok || de.Messages != uint64(messages) || de.Bytes != uint64(bytes) || !errors.Is(err, context.DeadlineExceeded) {
-			t.Errorf("%v", err)
+			t.Errorf("Drain = %v, want a DrainError for %d messages that wraps DeadlineExceeded", err, messages)
 		}
 		// The peer reads again: who waited may go on.
 		var wg sync.WaitGroup
@@ -122,7 +122,7 @@ func TestPusherQueueIsBounded(t *testing.T) {
 		_ = push.Close()
 		wg.Wait()
 		if m, b := push.Lost(); m != 0 || b != 0 {
-			t.Errorf("%d messages, %d bytes lost", m, b)
+			t.Errorf("%d messages, %d bytes lost, want 0", m, b)
 		}
 	})
 }
@@ -154,13 +154,13 @@ func TestPusherCountsLossAtClose(t *testing.T) {
 		var wg sync.WaitGroup
 		wg.Go(func() {
 			if err := push.Send(within(t, soon), make([]byte, 64<<10)); !errors.Is(err, sp.ErrNotSent) || !errors.Is(err, sp.ErrClosed) {
-				t.Errorf("a waiting Send: %v", err)
+				t.Errorf("waiting Send = %v, want ErrNotSent and ErrClosed", err)
 			}
 		})
 		wg.Go(func() {
 			err := push.Drain(within(t, soon))
 			if _, ok := errors.AsType[*sp.DrainError](err); !ok || !errors.Is(err, sp.ErrClosed) {
-				t.Errorf("a waiting Drain: %v", err)
+				t.Errorf("waiting Drain = %v, want a DrainError that wraps ErrClosed", err)
 			}
 		})
 		for range 3 {
@@ -168,19 +168,19 @@ func TestPusherCountsLossAtClose(t *testing.T) {
 		}
 		wg.Wait()
 		if m, b := push.Lost(); m != uint64(messages) || b != uint64(bytes) {
-			t.Errorf("lost %d messages, %d bytes; %d, %d were queued", m, b, messages, bytes)
+			t.Errorf("lost %d messages, %d bytes, want %d, %d", m, b, messages, bytes)
 		}
 		if m, _ := push.Queued(); m != 0 {
-			t.Errorf("%d still queued", m)
+			t.Errorf("%d messages queued after Close, want 0", m)
 		}
 		if !strings.Contains(text(), "messages lost") {
-			t.Errorf("not in the log:\n%s", text())
+			t.Errorf("the log does not mention lost messages:\n%s", text())
 		}
 		if err := push.Send(within(t, soon), nil); !errors.Is(err, sp.ErrNotSent) || !errors.Is(err, sp.ErrClosed) {
-			t.Errorf("Send after Close: %v", err)
+			t.Errorf("Send after Close = %v, want ErrNotSent and ErrClosed", err)
 		}
 		if err := push.Drain(within(t, soon)); !errors.Is(err, sp.ErrClosed) {
-			t.Errorf("Drain after a loss: %v", err)
+			t.Errorf("Drain after a loss = %v, want ErrClosed", err)
 		}
 	})
 }
@@ -193,11 +193,11 @@ func TestPusherCountsLossWhenPeerDies(t *testing.T) {
 		testwait.Receive(t, "Done", push.Done())
 		testwait.For(t, "the loss is counted", func() bool { m, _ := push.Lost(); return m > 0 })
 		if m, b := push.Lost(); m != uint64(messages) || b != uint64(bytes) {
-			t.Errorf("lost %d messages, %d bytes; %d, %d were queued", m, b, messages, bytes)
+			t.Errorf("lost %d messages, %d bytes, want %d, %d", m, b, messages, bytes)
 		}
 		err := push.Drain(within(t, soon))
 		if de, ok := errors.AsType[*sp.DrainError](err); !ok || de.Messages != uint64(messages) || errors.Is(err, sp.ErrClosed) {
-			t.Errorf("%v", err)
+			t.Errorf("Drain = %v, want a DrainError for %d messages without ErrClosed", err, messages)
 		}
 	})
 }
@@ -213,7 +213,7 @@ func TestPusherSurvivesBackpressure(t *testing.T) {
 			t.Error(err)
 		}
 		if st := push.Stats(); st.Stall != 0 {
-			t.Errorf("%+v", st)
+			t.Errorf("stats = %+v, want Stall 0", st)
 		}
 	})
 }
@@ -224,10 +224,10 @@ func TestIdlePusherDetectsDisconnect(t *testing.T) {
 	_ = pull.Close()
 	testwait.Receive(t, "Done", push.Done())
 	if err := push.Send(within(t, soon), nil); !errors.Is(err, sp.ErrNotSent) || errors.Is(err, sp.ErrClosed) {
-		t.Errorf("%v", err)
+		t.Errorf("Send = %v, want ErrNotSent without ErrClosed", err)
 	}
 	if err := push.Drain(within(t, soon)); err != nil {
-		t.Errorf("nothing was accepted, nothing lost: %v", err)
+		t.Errorf("Drain with nothing accepted = %v, want nil", err)
 	}
 }
 
@@ -238,7 +238,7 @@ func TestPusherShutdownKeepsOrder(t *testing.T) {
 	pull := newPuller(t, func(_ context.Context, in sp.Inbound) {
 		time.Sleep(100 * time.Microsecond) // it is slow
 		if n := next.Add(1) - 1; n != int64(binary.BigEndian.Uint32(in.Body)) {
-			t.Errorf("% x at %d", in.Body, n)
+			t.Errorf("got message % x, want number %d", in.Body, n)
 		}
 	}, sp.Config{})
 	for i := range rounds {
@@ -252,13 +252,13 @@ func TestPusherShutdownKeepsOrder(t *testing.T) {
 			t.Error(err)
 		}
 		if n := next.Load(); n != int64((i+1)*each) {
-			t.Errorf("round %d: %d are handled", i, n)
+			t.Errorf("round %d: %d messages handled, want %d", i, n, (i+1)*each)
 		}
 		if err := push.Shutdown(within(t, soon)); err != nil {
-			t.Errorf("a second time: %v", err)
+			t.Errorf("second Shutdown = %v, want nil", err)
 		}
 		if err := push.Send(within(t, soon), nil); !errors.Is(err, sp.ErrNotSent) {
-			t.Errorf("Send afterwards: %v", err)
+			t.Errorf("Send after Shutdown = %v, want ErrNotSent", err)
 		}
 	}
 }
@@ -277,23 +277,23 @@ func TestPusherShutdownIsBounded(t *testing.T) {
 	ended := make(chan error, 1)
 	go func() { ended <- push.Shutdown(ctx) }()
 	if b, err := peer.recv(); err != nil || string(b) != "last" {
-		t.Errorf("%q, %v", b, err)
+		t.Errorf("received %q, %v, want \"last\"", b, err)
 	}
 	if _, err := peer.recv(); !errors.Is(err, io.EOF) {
-		t.Errorf("at the end: %v", err)
+		t.Errorf("after the last message: got %v, want EOF", err)
 	}
 	// It waits now, and takes no more.
 	err := push.Send(within(t, soon), nil)
 	if !errors.Is(err, sp.ErrNotSent) || !errors.Is(err, sp.ErrClosed) {
-		t.Errorf("Send meanwhile: %v", err)
+		t.Errorf("Send during Shutdown = %v, want ErrNotSent and ErrClosed", err)
 	}
 	why := errors.New("no more time")
 	cancel(why)
 	if err := <-ended; !errors.Is(err, why) || !strings.Contains(err.Error(), ln.url()) {
-		t.Errorf("%v", err)
+		t.Errorf("Shutdown = %v, want the context's cause and the peer's URL", err)
 	}
 	if m, _ := push.Lost(); m != 0 {
-		t.Errorf("%d lost", m)
+		t.Errorf("%d messages lost, want 0", m)
 	}
 	testwait.Receive(t, "Done", push.Done())
 }
@@ -304,10 +304,10 @@ func TestPusherShutdownCountsLoss(t *testing.T) {
 		messages, _ := push.Queued()
 		err := push.Shutdown(within(t, 20*time.Millisecond))
 		if de, ok := errors.AsType[*sp.DrainError](err); !ok || de.Messages != uint64(messages) || !errors.Is(err, context.DeadlineExceeded) {
-			t.Errorf("%v", err)
+			t.Errorf("Shutdown = %v, want a DrainError for %d messages that wraps DeadlineExceeded", err, messages)
 		}
 		if m, _ := push.Lost(); m != uint64(messages) {
-			t.Errorf("%d lost, %d were queued", m, messages)
+			t.Errorf("%d messages lost, want %d", m, messages)
 		}
 	})
 }
@@ -317,7 +317,7 @@ func TestPusherRejectsOversizedMessage(t *testing.T) {
 	push := newPusher(t, pull.URL(), sp.Config{MaxMessage: 1000})
 	err := push.Send(within(t, soon), make([]byte, 1001))
 	if le, ok := errors.AsType[*sp.LimitError](err); !ok || le.Size != 1001 || le.Limit != 1000 || !errors.Is(err, sp.ErrNotSent) {
-		t.Errorf("%v", err)
+		t.Errorf("Send = %v, want ErrNotSent and a LimitError with Size 1001, Limit 1000", err)
 	}
 	if err := push.Send(within(t, soon), make([]byte, 1000)); err != nil {
 		t.Error(err)
@@ -338,7 +338,7 @@ func TestPusherIgnoresIncomingMessages(t *testing.T) {
 		t.Fatal(err)
 	}
 	if b, err := peer.recv(); err != nil || string(b) != "hello" {
-		t.Errorf("%q, %v", b, err)
+		t.Errorf("received %q, %v, want \"hello\"", b, err)
 	}
 }
 
@@ -348,7 +348,7 @@ func TestPushersCanShareOneBody(t *testing.T) {
 	var got atomic.Int64
 	pull := newPuller(t, func(_ context.Context, in sp.Inbound) {
 		if !bytes.Equal(in.Body, make([]byte, 30000)) {
-			t.Error("changed")
+			t.Error("the shared body was modified")
 		}
 		clear(in.Body)
 		got.Add(1)

@@ -27,7 +27,7 @@ func TestManyConcurrentRequests(t *testing.T) {
 			body := fmt.Sprint("question ", i)
 			reply, err := req.Request(within(t, soon), []byte(body))
 			if err != nil || string(reply) != "re: "+body {
-				t.Errorf("%q, %v", reply, err)
+				t.Errorf("got %q, %v, want %q", reply, err, "re: "+body)
 			}
 			if k := int64(req.InFlight()); k > most.Load() {
 				most.Store(k)
@@ -36,13 +36,13 @@ func TestManyConcurrentRequests(t *testing.T) {
 	}
 	wg.Wait()
 	if most.Load() > 256 || req.InFlight() != 0 {
-		t.Errorf("%d were outstanding at once, %d are now", most.Load(), req.InFlight())
+		t.Errorf("peak in flight %d, now %d, want at most 256 and 0", most.Load(), req.InFlight())
 	}
 	testwait.For(t, "the replier has counted them", func() bool { // it counts what it has written
 		st := rep.Stats()
 		return st.MessagesIn == n && st.MessagesOut == n && st.Handling == 0 && st.Pipes == 1
 	})
-	testwait.For(t, "the requester, too", func() bool {
+	testwait.For(t, "the requester has counted them", func() bool {
 		st := req.Stats()
 		return st.MessagesOut == n && st.MessagesIn == n && st.LateReplies == 0
 	})
@@ -80,30 +80,30 @@ func TestRequestReturnsWhenContextIsDone(t *testing.T) {
 		wg.Go(func() {
 			_, err := req.Request(ctx, []byte("first"))
 			if !errors.Is(err, why) || errors.Is(err, sp.ErrNotSent) || errors.Is(err, sp.ErrConnectionLost) {
-				t.Errorf("after it was sent: %v", err)
+				t.Errorf("cancelled after sending: got %v, want only the context's cause", err)
 			}
 		})
 		if b := <-received; string(b[4:]) != "first" || b[0]&0x80 == 0 {
-			t.Errorf("% x", b)
+			t.Errorf("the peer received % x, want a request ID and \"first\"", b)
 		}
 		// The second has no place while the first is outstanding.
 		_, err := req.Request(within(t, 20*time.Millisecond), []byte("second"))
 		if !errors.Is(err, sp.ErrNotSent) || !errors.Is(err, context.DeadlineExceeded) {
-			t.Errorf("before it was sent: %v", err)
+			t.Errorf("timed out before sending: got %v, want ErrNotSent and DeadlineExceeded", err)
 		}
 		if !strings.Contains(err.Error(), url) {
-			t.Errorf("names no peer: %v", err)
+			t.Errorf("the error does not include the peer's URL: %v", err)
 		}
 		cancel(why)
 		wg.Wait()
 		if _, err := req.Request(ctx, nil); !errors.Is(err, sp.ErrNotSent) || !errors.Is(err, why) {
-			t.Errorf("with a dead context: %v", err)
+			t.Errorf("with a cancelled context: got %v, want ErrNotSent and the cause", err)
 		}
 		// The place is free again, and the connection good.
 		ctx, cancel = context.WithCancelCause(context.Background())
 		wg.Go(func() { _, _ = req.Request(ctx, []byte("third")) })
 		if b := <-received; string(b[4:]) != "third" {
-			t.Errorf("% x", b)
+			t.Errorf("the peer received % x, want \"third\"", b)
 		}
 		cancel(nil)
 		wg.Wait()
@@ -135,7 +135,7 @@ func TestRequestToPeerThatDoesNotRead(t *testing.T) {
 			}
 		}
 		if n := req.InFlight(); n != 0 {
-			t.Errorf("%d are outstanding", n)
+			t.Errorf("InFlight = %d, want 0", n)
 		}
 	})
 }
@@ -153,7 +153,7 @@ func TestRequestsSurviveBackpressure(t *testing.T) {
 		for range 20 {
 			wg.Go(func() {
 				if _, err := req.Request(within(t, soon), make([]byte, 1<<20)); err != nil {
-					t.Errorf("%v", err)
+					t.Errorf("Request: %v", err)
 				}
 			})
 		}
@@ -167,7 +167,7 @@ func TestRequestsSurviveBackpressure(t *testing.T) {
 		}
 		wg.Wait()
 		if st := req.Stats(); st.Stall != 0 || st.Pipes != 1 {
-			t.Errorf("%+v", st)
+			t.Errorf("stats = %+v, want Stall 0 and Pipes 1", st)
 		}
 	})
 }
@@ -176,7 +176,7 @@ func TestRequestsSurviveBackpressure(t *testing.T) {
 func waitForBackpressure(t *testing.T, stall time.Duration, written func() uint64, done <-chan struct{}) {
 	t.Helper()
 	last, since := written(), time.Now()
-	testwait.For(t, "the peer presses back", func() bool {
+	testwait.For(t, "writes are blocked", func() bool {
 		if n := written(); n != last {
 			last, since = n, time.Now()
 		}
@@ -184,7 +184,7 @@ func waitForBackpressure(t *testing.T, stall time.Duration, written func() uint6
 	})
 	select {
 	case <-done:
-		t.Fatal("the connection was given up")
+		t.Fatal("the connection closed under backpressure")
 	default:
 	}
 }
@@ -203,12 +203,12 @@ func TestPeerClosesMidRequest(t *testing.T) {
 	req := newRequester(t, ln.url(), sp.Config{})
 	_, err := req.Request(within(t, soon), []byte("x"))
 	if !errors.Is(err, sp.ErrConnectionLost) || errors.Is(err, sp.ErrNotSent) || errors.Is(err, sp.ErrClosed) {
-		t.Errorf("%v", err)
+		t.Errorf("Request = %v, want ErrConnectionLost without ErrNotSent or ErrClosed", err)
 	}
 	testwait.Receive(t, "Done", req.Done())
 	_, err = req.Request(within(t, soon), []byte("x"))
 	if !errors.Is(err, sp.ErrNotSent) || errors.Is(err, sp.ErrConnectionLost) {
-		t.Errorf("afterwards: %v", err)
+		t.Errorf("next Request = %v, want ErrNotSent without ErrConnectionLost", err)
 	}
 }
 
@@ -220,7 +220,7 @@ func TestIdleRequesterDetectsDisconnect(t *testing.T) {
 	}
 	select {
 	case <-req.Done():
-		t.Fatal("Done too early")
+		t.Fatal("Done is closed while the connection is open")
 	default:
 	}
 	_ = rep.Close()
@@ -234,14 +234,14 @@ func TestRequesterClose(t *testing.T) {
 	wg.Go(func() {
 		_, err := req.Request(within(t, soon), []byte("sent"))
 		if !errors.Is(err, sp.ErrConnectionLost) || !errors.Is(err, sp.ErrClosed) || errors.Is(err, sp.ErrNotSent) {
-			t.Errorf("sent: %v", err)
+			t.Errorf("sent request: got %v, want ErrConnectionLost and ErrClosed without ErrNotSent", err)
 		}
 	})
 	<-received
 	wg.Go(func() {
 		_, err := req.Request(within(t, soon), []byte("waiting"))
 		if !errors.Is(err, sp.ErrNotSent) || !errors.Is(err, sp.ErrClosed) {
-			t.Errorf("waiting: %v", err)
+			t.Errorf("waiting request: got %v, want ErrNotSent and ErrClosed", err)
 		}
 	})
 	for range 3 {
@@ -257,16 +257,16 @@ func TestRequestTooLarge(t *testing.T) {
 	_, err := req.Request(within(t, soon), make([]byte, 1001))
 	le, ok := errors.AsType[*sp.LimitError](err)
 	if !ok || le.Size != 1001 || le.Limit != 1000 || !errors.Is(err, sp.ErrTooLarge) || !errors.Is(err, sp.ErrNotSent) {
-		t.Errorf("%v", err)
+		t.Errorf("Request = %v, want ErrNotSent and a LimitError with Size 1001, Limit 1000", err)
 	}
 	if _, err := req.Request(within(t, soon), make([]byte, 1000)); err != nil {
-		t.Errorf("exactly the limit, there and back: %v", err)
+		t.Errorf("request and reply exactly at the limit: %v", err)
 	}
 	if n := rep.Stats().MessagesIn; n != 1 {
-		t.Errorf("%d requests were sent", n)
+		t.Errorf("the replier received %d requests, want 1", n)
 	}
 	if st := req.Stats(); st.TooLarge != 1 {
-		t.Errorf("%+v", st)
+		t.Errorf("stats = %+v, want TooLarge 1", st)
 	}
 }
 
@@ -301,12 +301,12 @@ func TestRepliesAreMatchedToRequests(t *testing.T) {
 		wg.Go(func() {
 			body := fmt.Sprint(i)
 			if reply, err := req.Request(within(t, soon), []byte(body)); err != nil || string(reply) != body {
-				t.Errorf("%q got %q, %v", body, reply, err)
+				t.Errorf("request %q: got %q, %v, want an echo", body, reply, err)
 			}
 		})
 	}
 	wg.Wait()
-	testwait.For(t, "the strays are counted", func() bool { return req.Stats().LateReplies == 4 })
+	testwait.For(t, "the unmatched replies are counted", func() bool { return req.Stats().LateReplies == 4 })
 }
 
 func TestMalformedReplyClosesConnection(t *testing.T) {
@@ -320,7 +320,7 @@ func TestMalformedReplyClosesConnection(t *testing.T) {
 		req := newRequester(t, ln.url(), sp.Config{})
 		testwait.Receive(t, "Done", req.Done())
 		if st := req.Stats(); st.Malformed != 1 {
-			t.Errorf("%q: %+v", b, st)
+			t.Errorf("reply %q: stats = %+v, want Malformed 1", b, st)
 		}
 	}
 }
@@ -350,7 +350,7 @@ func TestRequestBodyIsReusableAfterErrNotSent(t *testing.T) {
 		wg.Wait()
 	}
 	if reply, err := req.Request(within(t, soon), body); err != nil || !bytes.Equal(reply, body) {
-		t.Errorf("%d bytes, %v", len(reply), err)
+		t.Errorf("got %d bytes, %v, want an echo of the body", len(reply), err)
 	}
 }
 
@@ -365,18 +365,18 @@ func TestLastReadAdvancesOnlyWhenBytesArrive(t *testing.T) {
 		peer := <-accepted
 		made := req.LastRead()
 		if made.Before(before) || made.After(time.Now()) {
-			t.Errorf("at first: %v, dialed at %v", made, before)
+			t.Errorf("initial LastRead = %v, want between %v and now", made, before)
 		}
 		_, _ = req.Request(within(t, 20*time.Millisecond), []byte("x"))
 		if _, err := peer.recv(); err != nil {
 			t.Fatal(err)
 		}
 		if last := req.LastRead(); !last.Equal(made) {
-			t.Errorf("nothing was read, and it moved by %v", last.Sub(made))
+			t.Errorf("LastRead advanced by %v although nothing was read", last.Sub(made))
 		}
 		began := time.Now()
 		peer.send([]byte{0, 0, 0, 0}) // half a length
-		testwait.For(t, "it is read", func() bool { return req.LastRead().After(began) })
+		testwait.For(t, "LastRead advances", func() bool { return req.LastRead().After(began) })
 	})
 }
 
@@ -402,16 +402,16 @@ func TestOversizedReplyClosesConnection(t *testing.T) {
 		wg.Go(func() {
 			_, err := req.Request(within(t, soon), []byte("x"))
 			if !errors.Is(err, sp.ErrConnectionLost) || errors.Is(err, sp.ErrTooLarge) || errors.Is(err, sp.ErrNotSent) {
-				t.Errorf("%v", err)
+				t.Errorf("pending Request = %v, want ErrConnectionLost without ErrTooLarge or ErrNotSent", err)
 			}
 		})
 	}
 	wg.Wait()
 	_, err := req.Request(within(t, soon), []byte("x"))
 	if !errors.Is(err, sp.ErrNotSent) || errors.Is(err, sp.ErrTooLarge) || !strings.Contains(err.Error(), "1005 bytes") {
-		t.Errorf("afterwards: %v", err)
+		t.Errorf("next Request = %v, want ErrNotSent that mentions 1005 bytes, without ErrTooLarge", err)
 	}
 	if st := req.Stats(); st.TooLarge != 1 {
-		t.Errorf("%+v", st)
+		t.Errorf("stats = %+v, want TooLarge 1", st)
 	}
 }

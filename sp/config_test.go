@@ -18,7 +18,7 @@ func TestConfigDefaultsAndChecks(t *testing.T) {
 	cfg, err := Config{}.normalized()
 	if err != nil || cfg.MaxMessage != 1<<20+4096 || cfg.QueueBytes != 8<<20 || cfg.InFlight != 256 || cfg.MaxPipes != 1024 ||
 		cfg.MaxPending != 128 || cfg.MaxPerPeer != 64 || cfg.HandshakeTimeout != 5*time.Second || cfg.StallTimeout != 10*time.Second || cfg.Logger == nil {
-		t.Errorf("zero value: %+v, %v", cfg, err)
+		t.Errorf("zero Config normalized to %+v, %v, want the defaults", cfg, err)
 	}
 	if _, err := (Config{MaxMessage: HardMaxMessage}).normalized(); err != nil {
 		t.Error(err)
@@ -39,7 +39,7 @@ func TestConfigDefaultsAndChecks(t *testing.T) {
 		_, err2 := DialPushConn(context.Background(), "tcp://127.0.0.1:1", cfg)
 		for _, err := range []error{err1, err2} {
 			if err == nil || !strings.Contains(err.Error(), field) {
-				t.Errorf("%s: %v", field, err)
+				t.Errorf("invalid %s: got %v, want an error that names the field", field, err)
 			}
 		}
 	}
@@ -56,11 +56,11 @@ func TestErrorsMatch(t *testing.T) {
 	ctx, cancel := context.WithCancelCause(context.Background())
 	cancel(why)
 	if err := await.Cause(ctx); !errors.Is(err, why) || !errors.Is(err, context.Canceled) {
-		t.Errorf("%v", err)
+		t.Errorf("Cause = %v, want the cause and context.Canceled", err)
 	}
 	err := wire.NetError(&net.OpError{Op: "dial", Net: "tcp", Err: errors.New("connection refused")})
 	if err.Error() != "connection refused" {
-		t.Errorf("%v", err)
+		t.Errorf("NetError = %v, want \"connection refused\"", err)
 	}
 }
 
@@ -83,7 +83,7 @@ func TestDirectoryIdentityUsesFullRecords(t *testing.T) {
 	}
 	cfg, err := Config{}.withNodeOf(identifiedDirectory{id: id})
 	if err != nil || !cfg.TLS.DynamicRecordSizingDisabled {
-		t.Error("TLS records start small")
+		t.Errorf("want a TLS config with DynamicRecordSizingDisabled; error: %v", err)
 	}
 }
 
@@ -91,7 +91,7 @@ func TestInternalPackagesDoNotImportMangos(t *testing.T) {
 	for _, dir := range []string{"queue", "stream", "wire"} {
 		p, err := build.ImportDir("internal/"+dir, 0)
 		if err != nil || strings.Contains(strings.Join(p.Imports, " "), "mangos") {
-			t.Errorf("%s imports %v: %v", dir, p.Imports, err)
+			t.Errorf("%s imports %v (error %v), want no mangos", dir, p.Imports, err)
 		}
 	}
 }

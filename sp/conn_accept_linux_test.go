@@ -20,7 +20,7 @@ func TestListenerRecoversFromDescriptorExhaustion(t *testing.T) {
 	rep := newReplier(t, echo, sp.Config{Logger: log})
 	c := dialTCP(t, rep.URL()) // whatever the first one costs
 	_ = c.Close()
-	testwait.For(t, "it has gone", func() bool { st := rep.Stats(); return st.HandshakeFailed == 1 && st.Pending == 0 })
+	testwait.For(t, "the connection is closed", func() bool { st := rep.Stats(); return st.HandshakeFailed == 1 && st.Pending == 0 })
 
 	var before syscall.Rlimit
 	if err := syscall.Getrlimit(syscall.RLIMIT_NOFILE, &before); err != nil {
@@ -50,24 +50,24 @@ func TestListenerRecoversFromDescriptorExhaustion(t *testing.T) {
 			return false
 		}
 		failed := false
-		testwait.For(t, "it fails", func() bool {
+		testwait.For(t, "accept fails five times or succeeds", func() bool {
 			st := rep.Stats()
 			failed = st.AcceptErrors >= first+5
 			return failed || st.Pending > 0
 		})
 		if d := time.Since(began); failed && d < 50*time.Millisecond {
-			t.Errorf("five attempts in %v", d)
+			t.Errorf("five accept attempts took %v, want at least 50ms", d)
 		}
 		if !failed {
 			_ = c.Close()
-			testwait.For(t, "it has gone", func() bool { return rep.Stats().Pending == 0 })
+			testwait.For(t, "the connection is closed", func() bool { return rep.Stats().Pending == 0 })
 		}
 		return failed
 	}
 	for try := 0; !fails(); try++ {
 		restore()
 		if try == 20 {
-			t.Fatal("there are always some left")
+			t.Fatal("could not exhaust the file descriptors")
 		}
 	}
 	defer c.Close()
@@ -78,9 +78,9 @@ func TestListenerRecoversFromDescriptorExhaustion(t *testing.T) {
 	_ = c.SetReadDeadline(time.Now().Add(soon))
 	b := make([]byte, 8+8+4+5)
 	if n, err := io.ReadFull(c, b); err != nil || !strings.HasSuffix(string(b), "hello") {
-		t.Errorf("%q, %v", b[:n], err)
+		t.Errorf("reply = %q, %v, want the suffix \"hello\"", b[:n], err)
 	}
 	if s := text(); !strings.Contains(s, "too many open files") {
-		t.Errorf("log: %s", s)
+		t.Errorf("the log does not mention \"too many open files\": %s", s)
 	}
 }

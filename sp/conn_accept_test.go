@@ -52,9 +52,9 @@ func TestAcceptErrorsBackOff(t *testing.T) {
 		l := testListener(ln, 10, 10)
 		time.Sleep(time.Minute)
 		if n := ln.accepts.Load(); n < 60 || n > 130 {
-			t.Errorf("%d attempts in a minute", n)
+			t.Errorf("got %d accept attempts in a minute, want 60 to 130", n)
 		} else if st := l.set.stats.snapshot(); st.AcceptErrors < 60 {
-			t.Errorf("%d attempts, %d counted", n, st.AcceptErrors)
+			t.Errorf("%d attempts, AcceptErrors = %d, want at least 60", n, st.AcceptErrors)
 		}
 		ln.broken.Store(false)
 		time.Sleep(time.Second)
@@ -85,14 +85,14 @@ func TestHandshakeDeadline(t *testing.T) {
 			time.Sleep(time.Second)
 		}
 		if d := time.Since(began); d < 5*time.Second || d > 6*time.Second {
-			t.Errorf("cut off after %v", d)
+			t.Errorf("disconnected after %v, want 5s to 6s", d)
 		}
 		synctest.Wait()
 		if st := l.set.stats.snapshot(); st.HandshakeFailed != 1 || st.Stall != 1 {
-			t.Errorf("%+v", st)
+			t.Errorf("stats = %+v, want HandshakeFailed 1 and Stall 1", st)
 		}
 		if pipes, pending := l.slots.Count(); pipes != 0 || pending != 0 {
-			t.Errorf("%d pipes, %d pending", pipes, pending)
+			t.Errorf("%d pipes, %d pending, want 0", pipes, pending)
 		}
 		l.close()
 	})
@@ -124,27 +124,27 @@ func TestHandshakeSlotsAreSharedAmongNetworks(t *testing.T) {
 		return n
 	}
 	if n := count("192.0.2.1"); n != 64 {
-		t.Errorf("the first network got %d places", n)
+		t.Errorf("the first network got %d slots, want 64", n)
 	}
 	for _, ip := range []string{"192.0.2.2", "192.0.2.3", "2001:db8:0:1::1"} {
 		if n := count(ip); n != 8 {
-			t.Errorf("%s got %d places", ip, n)
+			t.Errorf("%s got %d slots, want 8", ip, n)
 		}
 	}
 	if enter("2001:db8:0:1:ffff::2") {
-		t.Error("another address of the same /64 got a place")
+		t.Error("another address in the same /64 got a slot")
 	}
 	if n := count("2001:db8:0:2::1"); n != 8 {
-		t.Errorf("another /64 got %d places", n)
+		t.Errorf("another /64 got %d slots, want 8", n)
 	}
 	if n := count("::ffff:192.0.2.2"); n != 0 {
-		t.Errorf("an IPv4 address in IPv6 dress got %d places", n)
+		t.Errorf("an IPv4-mapped address got %d extra slots, want 0", n)
 	}
 	for i := range byte(4) {
 		count(net.IPv4(192, 0, 2, 10+i).String())
 	}
 	if _, pending := l.slots.Count(); pending != 128 {
-		t.Errorf("%d pending", pending)
+		t.Errorf("%d handshakes pending, want 128", pending)
 	}
 	if enter("192.0.2.99") {
 		t.Error("more than 128 pending")
@@ -154,7 +154,7 @@ func TestHandshakeSlotsAreSharedAmongNetworks(t *testing.T) {
 		l.endHandshake(conn, wire.ErrPeerClosed)
 	}
 	if _, pending := l.slots.Count(); pending != 0 {
-		t.Errorf("%d pending left", pending)
+		t.Errorf("%d handshakes pending, want 0", pending)
 	}
 }
 
@@ -187,11 +187,11 @@ func TestConnectionSlotsAreSharedAmongNetworks(t *testing.T) {
 		return n
 	}
 	if n := count("192.0.2.1"); n != 32 {
-		t.Errorf("the first network got %d places", n)
+		t.Errorf("the first network got %d slots, want 32", n)
 	}
 	for i := range byte(8) {
 		if n := count(net.IPv4(192, 0, 2, 10+i).String()); n != 4 {
-			t.Errorf("network %d got %d places", i, n)
+			t.Errorf("network %d got %d slots, want 4", i, n)
 		}
 	}
 	if connect("192.0.2.99") {
@@ -199,29 +199,29 @@ func TestConnectionSlotsAreSharedAmongNetworks(t *testing.T) {
 	}
 	_ = pipes[0].Close() // one of the first network's
 	if connect("192.0.2.1") {
-		t.Error("the network with the most got the place that was free")
+		t.Error("the network with the most connections got the free slot")
 	}
 	if !connect("192.0.2.99") {
-		t.Error("a new network did not get it")
+		t.Error("a new network did not get the free slot")
 	}
 	for _, p := range pipes {
 		_ = p.Close()
 	}
 	if n, _ := l.slots.Count(); n != 0 {
-		t.Errorf("%d connections left", n)
+		t.Errorf("%d connections left, want 0", n)
 	}
 	// Two that shake hands at once, and one place.
 	l = testListener(nil, 1, 128)
 	one, two := &addrConn{addr: &net.TCPAddr{}}, &addrConn{addr: &net.TCPAddr{}}
 	if !l.beginHandshake(one) || !l.beginHandshake(two) {
-		t.Error("no place for a handshake")
+		t.Error("a handshake got no slot")
 	}
 	from := &net.TCPAddr{}
 	if refusal := l.slots.Take(from, ""); refusal != nil {
 		t.Error(refusal)
 	}
 	if l.slots.Take(from, "") == nil {
-		t.Error("two connections in one place")
+		t.Error("two connections got the only slot")
 	}
 }
 

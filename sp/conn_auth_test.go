@@ -40,14 +40,14 @@ func TestIdentify(t *testing.T) {
 	mu.Lock()
 	defer mu.Unlock()
 	if len(seen) != 2 || seen[0].Dialed == seen[1].Dialed {
-		t.Fatalf("%+v", seen)
+		t.Fatalf("Identify got %+v, want one dialed and one accepted connection", seen)
 	}
 	for _, c := range seen {
 		if name := c.TLS.PeerCertificates[0].Subject.CommonName; name != map[bool]string{true: "node1", false: "node2"}[c.Dialed] {
-			t.Errorf("dialed %v: %s", c.Dialed, name)
+			t.Errorf("Dialed = %v: unexpected peer name %s", c.Dialed, name)
 		}
 		if c.Dialed && c.Remote.String() != hostport(rep.URL()) || !c.Dialed && c.Local.String() != hostport(rep.URL()) {
-			t.Errorf("%+v", c)
+			t.Errorf("ConnInfo = %+v, want the replier's address %s", c, rep.URL())
 		}
 	}
 }
@@ -62,18 +62,18 @@ func TestHandlersReceivePeerName(t *testing.T) {
 	for _, name := range []string{"node2", "node3"} {
 		cfg := sp.Config{TLS: ca.mutual(name)}
 		if b, err := newRequester(t, rep.URL(), cfg).Request(within(t, soon), nil); err != nil || string(b) != name {
-			t.Errorf("request of %s: from %q, %v", name, b, err)
+			t.Errorf("request from %s: the handler got peer %q, %v", name, b, err)
 		}
 		if err := newPusher(t, pull.URL(), cfg).Send(within(t, soon), nil); err != nil {
 			t.Fatal(err)
 		}
 		if b := <-from; b != name {
-			t.Errorf("push of %s: from %q", name, b)
+			t.Errorf("push from %s: the handler got peer %q", name, b)
 		}
 	}
 	plain := newReplier(t, func(_ context.Context, in sp.Inbound) []byte { return []byte("<" + in.Peer + ">") }, sp.Config{})
 	if b, err := newRequester(t, plain.URL(), sp.Config{}).Request(within(t, soon), nil); err != nil || string(b) != "<>" {
-		t.Errorf("without Identify: %q, %v", b, err)
+		t.Errorf("without Identify: got %q, %v, want \"<>\"", b, err)
 	}
 }
 
@@ -87,10 +87,10 @@ func TestIdentifyErrorRejectsConnection(t *testing.T) {
 	rep := newTLSReplier(t, echo, sp.Config{TLS: ca.mutual("node1"), Identify: refuse, Logger: log})
 	for name, dial := range dials {
 		if err := dial(within(t, soon), rep.URL(), sp.Config{TLS: ca.mutual("node2")}); err == nil {
-			t.Errorf("%s was let in", name)
+			t.Errorf("%s was accepted, want a rejection", name)
 		}
 	}
-	testwait.For(t, "counted", func() bool {
+	testwait.For(t, "the rejection is counted", func() bool {
 		st := rep.Stats()
 		return st.Unidentified == 1 && st.HandshakeFailed == 1 && st.Accepted == 0 && st.Pending == 0 // one is no requester
 	})
@@ -101,7 +101,7 @@ func TestIdentifyErrorRejectsConnection(t *testing.T) {
 
 	open := newReplier(t, echo, sp.Config{})
 	if err := dials["requester"](within(t, soon), open.URL(), sp.Config{Identify: refuse}); !errors.Is(err, why) {
-		t.Errorf("the dialer's own: %v", err)
+		t.Errorf("rejection by the dialer: got %v, want Identify's error", err)
 	}
 }
 
@@ -117,25 +117,25 @@ func TestIdentifyIsBounded(t *testing.T) {
 		}
 		rep := newReplier(t, echo, sp.Config{Identify: slow, HandshakeTimeout: 100 * time.Millisecond})
 		if err := dials["requester"](within(t, soon), rep.URL(), sp.Config{}); err == nil {
-			t.Error("let in")
+			t.Error("the dial succeeded, want an error")
 		}
-		testwait.For(t, "counted", func() bool { st := rep.Stats(); return st.Unidentified == 1 && st.Pending == 0 })
+		testwait.For(t, "the rejection is counted", func() bool { st := rep.Stats(); return st.Unidentified == 1 && st.Pending == 0 })
 
 		open := newReplier(t, echo, sp.Config{})
 		err := dials["requester"](within(t, 100*time.Millisecond), open.URL(), sp.Config{Identify: slow, HandshakeTimeout: time.Hour})
 		if !errors.Is(err, context.DeadlineExceeded) {
-			t.Errorf("the dial's context: %v", err)
+			t.Errorf("with an expiring context: got %v, want DeadlineExceeded", err)
 		}
 		err = dials["requester"](within(t, soon), open.URL(), sp.Config{Identify: slow, HandshakeTimeout: 100 * time.Millisecond})
 		if err == nil || !strings.Contains(err.Error(), "not identified within 100ms") {
-			t.Errorf("HandshakeTimeout: %v", err)
+			t.Errorf("with HandshakeTimeout: got %v, want \"not identified within 100ms\"", err)
 		}
 
 		waiting.Store(0)
 		rep = newReplier(t, echo, sp.Config{Identify: slow, HandshakeTimeout: time.Hour})
 		c := dialTCP(t, rep.URL())
 		_, _ = c.Write(greeting(protoReq))
-		testwait.For(t, "it asks", func() bool { return waiting.Load() == 1 })
+		testwait.For(t, "Identify is called", func() bool { return waiting.Load() == 1 })
 		closed := make(chan struct{})
 		go func() { _ = rep.Close(); close(closed) }()
 		testwait.Receive(t, "closed", closed)
@@ -150,12 +150,12 @@ func TestMaxPerPeer(t *testing.T) {
 	first := newRequester(t, rep.URL(), sp.Config{TLS: node2})
 	newRequester(t, rep.URL(), sp.Config{TLS: node2})
 	if err := dials["requester"](within(t, soon), rep.URL(), sp.Config{TLS: node2}); err == nil {
-		t.Error("a third connection")
+		t.Error("a third connection was accepted, want a limit of 2")
 	}
 	newRequester(t, rep.URL(), sp.Config{TLS: node3})
-	testwait.For(t, "counted", func() bool { st := rep.Stats(); return st.OverPerPeer == 1 && st.Refused == 1 && st.Pipes == 3 })
+	testwait.For(t, "the rejection is counted", func() bool { st := rep.Stats(); return st.OverPerPeer == 1 && st.Refused == 1 && st.Pipes == 3 })
 	if s := text(); !strings.Contains(s, "too many connections from one peer") || !strings.Contains(s, "node2") {
-		t.Errorf("log: %s", s)
+		t.Errorf("the log lacks the limit message or the peer's name: %s", s)
 	}
 	_ = first.Close()
 	testwait.For(t, "one has left", func() bool { return rep.Stats().Pipes == 2 })

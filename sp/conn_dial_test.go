@@ -45,32 +45,32 @@ func TestDialErrors(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			err := dial(within(t, soon), nobody, sp.Config{})
 			if !errors.Is(err, syscall.ECONNREFUSED) || strings.Count(err.Error(), free) != 1 {
-				t.Errorf("nobody there: %v", err)
+				t.Errorf("no listener: got %v, want ECONNREFUSED with the address once", err)
 			}
 			if r, ok := err.(interface{ Reason() string }); !ok || r.Reason() != "connect: connection refused" {
-				t.Errorf("the reason alone: %v", err)
+				t.Errorf("got %v, want an error whose Reason is \"connect: connection refused\"", err)
 			}
 			err = dial(within(t, soon), "quic://127.0.0.1:1", sp.Config{})
 			if _, ok := errors.AsType[*sp.URLError](err); !ok {
-				t.Errorf("bad scheme: %v", err)
+				t.Errorf("bad scheme: got %v, want a URLError", err)
 			}
 			err = dial(within(t, soon), wrong[name], sp.Config{})
 			if !errors.Is(err, sp.ErrHandshake) {
-				t.Errorf("another protocol: %v", err)
+				t.Errorf("wrong protocol: got %v, want ErrHandshake", err)
 			}
 			err = dial(within(t, soon), "tcp://name.invalid:1", sp.Config{})
 			if _, ok := errors.AsType[*net.DNSError](err); !ok {
-				t.Errorf("no such host: %v", err)
+				t.Errorf("unknown host: got %v, want a DNSError", err)
 			}
 			cancelled, cancel := context.WithCancel(context.Background())
 			cancel()
 			err = dial(cancelled, rep.URL(), sp.Config{})
 			if !errors.Is(err, context.Canceled) {
-				t.Errorf("cancelled before: %v", err)
+				t.Errorf("cancelled context: got %v, want context.Canceled", err)
 			}
 		})
 	}
-	testwait.For(t, "both repliers counted the strangers", func() bool {
+	testwait.For(t, "both listeners count a failed handshake", func() bool {
 		return pull.Stats().HandshakeFailed == 1 && rep.Stats().HandshakeFailed == 1
 	})
 }
@@ -84,7 +84,7 @@ func TestDialMutePeer(t *testing.T) {
 			ctx := within(t, 50*time.Millisecond)
 			err := dial(ctx, mute.url(), sp.Config{HandshakeTimeout: time.Hour})
 			if !errors.Is(err, context.DeadlineExceeded) {
-				t.Errorf("%v", err)
+				t.Errorf("dial = %v, want DeadlineExceeded", err)
 			}
 		})
 		t.Run(name+"/cancelled", func(t *testing.T) {
@@ -92,13 +92,13 @@ func TestDialMutePeer(t *testing.T) {
 			ctx, cancel := context.WithCancelCause(context.Background())
 			time.AfterFunc(20*time.Millisecond, func() { cancel(why) })
 			if err := dial(ctx, mute.url(), sp.Config{HandshakeTimeout: time.Hour}); !errors.Is(err, why) {
-				t.Errorf("%v", err)
+				t.Errorf("dial = %v, want the context's cause", err)
 			}
 		})
 		t.Run(name+"/timeout", func(t *testing.T) {
 			err := dial(context.Background(), mute.url(), sp.Config{HandshakeTimeout: 50 * time.Millisecond})
 			if !errors.Is(err, sp.ErrHandshake) || errors.Is(err, context.DeadlineExceeded) {
-				t.Errorf("%v", err)
+				t.Errorf("dial = %v, want ErrHandshake without DeadlineExceeded", err)
 			}
 		})
 	}
@@ -112,7 +112,7 @@ func TestDialBlackHole(t *testing.T) {
 			began := time.Now()
 			err := dial(within(t, time.Second), "tcp://127.0.0.2:1", quiet(sp.Config{}))
 			if !errors.Is(err, context.DeadlineExceeded) || time.Since(began) != time.Second {
-				t.Errorf("after %v: %v", time.Since(began), err)
+				t.Errorf("dial returned after %v with %v, want 1s and DeadlineExceeded", time.Since(began), err)
 			}
 		}))
 	}
@@ -134,11 +134,11 @@ func TestDialHostNameAndIPv6(t *testing.T) {
 		}
 		url := r.URL()
 		if !strings.HasPrefix(url, "tcp://") || strings.HasSuffix(url, ":0") {
-			t.Errorf("%s: URL is %s", c.listen, url)
+			t.Errorf("%s: URL = %s, want tcp:// and a nonzero port", c.listen, url)
 		}
 		q := newRequester(t, "tcp://"+c.host+url[strings.LastIndex(url, ":"):], sp.Config{})
 		if reply, err := q.Request(within(t, soon), []byte("hi")); string(reply) != "hi" || err != nil {
-			t.Errorf("%s: %q, %v", c.host, reply, err)
+			t.Errorf("%s: got %q, %v, want \"hi\"", c.host, reply, err)
 		}
 		_ = q.Close()
 		_ = r.Close()
@@ -149,14 +149,14 @@ func TestListenErrors(t *testing.T) {
 	r := newReplier(t, echo, sp.Config{})
 	_, err := sp.ListenPuller(r.URL(), func(context.Context, sp.Inbound) {}, quiet(sp.Config{}))
 	if !errors.Is(err, syscall.EADDRINUSE) || !strings.Contains(err.Error(), r.URL()) {
-		t.Errorf("port in use: %v", err)
+		t.Errorf("port in use: got %v, want EADDRINUSE with the URL", err)
 	}
 	_, err = sp.ListenReplier("tcp://192.0.2.1:0", echo, quiet(sp.Config{}))
 	if !errors.Is(err, syscall.EADDRNOTAVAIL) {
-		t.Errorf("not our address: %v", err)
+		t.Errorf("non-local address: got %v, want EADDRNOTAVAIL", err)
 	}
 	_, err = sp.ListenReplier("tcp://127.0.0.1", echo, quiet(sp.Config{}))
 	if _, ok := errors.AsType[*sp.URLError](err); !ok {
-		t.Errorf("no port: %v", err)
+		t.Errorf("no port: got %v, want a URLError", err)
 	}
 }

@@ -23,7 +23,7 @@ func TestClosedGateBlocksEstablishedConnection(t *testing.T) {
 	}{
 		{"writer", 0, false, 1}, {"reader", 1, false, 1},
 		{"large writer", 0, false, 500 << 10}, {"large reader", 1, false, 500 << 10},
-		{"writer to a thief", 0, true, 1}, {"reader of a thief", 1, true, 1},
+		{"writer to a revoked peer", 0, true, 1}, {"reader from a revoked peer", 1, true, 1},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			names := []string{"asker", "replier"}
@@ -46,7 +46,7 @@ func TestClosedGateBlocksEstablishedConnection(t *testing.T) {
 			defer cancel()
 			_, err = conn.Request(brief, make([]byte, c.size))
 			if !errors.Is(err, context.DeadlineExceeded) || asked.Load() != 1 {
-				t.Fatalf("while the gate is shut: %d requests handled, %v", asked.Load(), err)
+				t.Fatalf("while the gate is closed: %d requests handled, error %v, want 1 and DeadlineExceeded", asked.Load(), err)
 			}
 			want := int32(3)
 			if errors.Is(err, sp.ErrNotSent) { // on a busy machine
@@ -58,7 +58,7 @@ func TestClosedGateBlocksEstablishedConnection(t *testing.T) {
 			}
 			g.Open(g.Mark())
 			if _, err := conn.Request(t.Context(), nil); (err != nil) != c.revoked {
-				t.Errorf("afterwards: %v", err)
+				t.Errorf("after the gate opened: got %v, want failure = %v", err, c.revoked)
 			}
 			testwait.For(t, "the right number of requests is handled", func() bool { return asked.Load() == want })
 		})

@@ -23,7 +23,7 @@ func TestListenerWithoutHandshakeSlotsReportsOverload(t *testing.T) {
 	testwait.For(t, "the report", func() bool {
 		_, err := sp.DialRequestConn(within(t, soon), rep.URL(), quiet(sp.Config{TLS: ca.mutual("node2")}))
 		if err == nil || errors.Is(err, sp.ErrIdentity) {
-			t.Fatalf("the dial returned %v", err)
+			t.Fatalf("dial = %v, want an error other than ErrIdentity", err)
 		}
 		return errors.Is(err, tcp.ErrOverloaded)
 	})

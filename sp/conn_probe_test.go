@@ -46,7 +46,7 @@ func TestProbe(t *testing.T) {
 		t.Error(err)
 	}
 	if st := ours.Stats(); st.Accepted != 0 {
-		t.Errorf("stats: %+v", st)
+		t.Errorf("stats = %+v, want Accepted 0", st)
 	}
 }
 
@@ -55,7 +55,7 @@ func TestProbeErrors(t *testing.T) {
 		t.Error(err)
 	}
 	if err := sp.Probe(t.Context(), "tcp://127.0.0.1:1", "nonsense", sp.Config{}); err == nil {
-		t.Error("a role of that name")
+		t.Error("Probe accepted an unknown role")
 	}
 	if err := sp.Probe(t.Context(), "inproc://x", "rep", sp.Config{}); !isURLError(err) {
 		t.Error(err)
