@@ -12,7 +12,7 @@ import (
 
 var benchSizes = []int{64, 1 << 10, 64 << 10}
 
-// One way, as fast as one sender can, until the last message is handled.
+// BenchmarkPush measures the one-way throughput of one sender, until the last message is handled.
 func BenchmarkPush(b *testing.B) {
 	for _, size := range benchSizes {
 		b.Run(fmt.Sprint(size), func(b *testing.B) {
@@ -40,7 +40,7 @@ func BenchmarkPush(b *testing.B) {
 	}
 }
 
-// The same by way of a Pusher, over so many connections.
+// BenchmarkPusher is like BenchmarkPush, but uses a Pusher with one or more connections.
 func BenchmarkPusher(b *testing.B) {
 	for _, connections := range []int{1, 4} {
 		for _, size := range benchSizes {
@@ -73,7 +73,7 @@ func BenchmarkPusher(b *testing.B) {
 	}
 }
 
-// Requests with so many outstanding.
+// BenchmarkRequest measures requests on one connection at several levels of concurrency.
 func BenchmarkRequest(b *testing.B) {
 	for _, outstanding := range []int{1, 64} {
 		for _, size := range benchSizes {
@@ -86,7 +86,7 @@ func BenchmarkRequest(b *testing.B) {
 	}
 }
 
-// The same by way of a Requester, over so many connections.
+// BenchmarkRequester is like BenchmarkRequest, but uses a Requester with one or more connections.
 func BenchmarkRequester(b *testing.B) {
 	for _, connections := range []int{1, 4} {
 		for _, balance := range []sp.Balance{sp.RoundRobin, sp.LeastInFlight, sp.Nearest} {

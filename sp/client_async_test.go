@@ -11,7 +11,7 @@ import (
 	"github.com/parley-mesh/parley/sp"
 )
 
-// recipient gets a copy of the reply, or nil after a failure.
+// A recipient receives a copy of the reply, or nil after a failure.
 type recipient chan []byte
 
 func (r recipient) Replied(reply []byte, _ *flush.Batch) { r <- append([]byte{}, reply...) }
@@ -26,7 +26,8 @@ func begin(t *testing.T, conn *sp.RequestConn, body []byte) (*sp.Begun, recipien
 	return q, result
 }
 
-// newDeferringReplier returns a Replier that leaves the answers to the test. What it cannot admit is answered with "handler".
+// newDeferringReplier returns a Replier that passes each request to the test to answer. If Later rejects a request,
+// the handler replies "handler".
 func newDeferringReplier(t *testing.T, cfg sp.Config) (*sp.Replier, chan sp.Later) {
 	owed := make(chan sp.Later, 64)
 	intake := func(in *sp.Inbound, _ *flush.Batch) bool {
@@ -39,7 +40,7 @@ func newDeferringReplier(t *testing.T, cfg sp.Config) (*sp.Replier, chan sp.Late
 	return newReplier(t, func(context.Context, sp.Inbound) []byte { return []byte("handler") }, cfg.WithOverlay(sp.Overlay{Intake: intake})), owed
 }
 
-// Replies that find the queue full wait for room, and none keeps its caller's memory.
+// Replies wait while the queue is full, and must not retain the caller's buffer.
 func TestLaterRepliesWaitForQueueCapacity(t *testing.T) {
 	cfg := quiet(sp.Config{QueueBytes: 64 << 10})
 	rep, owed := newDeferringReplier(t, cfg)
@@ -66,7 +67,6 @@ func TestLaterRepliesWaitForQueueCapacity(t *testing.T) {
 	testwait.For(t, "no reply is pending", func() bool { return rep.Stats().Handling == 0 })
 }
 
-// An owed reply counts against InFlight, and Shutdown waits for it.
 func TestPendingLaterCountsAgainstInFlightAndDelaysShutdown(t *testing.T) {
 	rep, owed := newDeferringReplier(t, quiet(sp.Config{InFlight: 1}))
 	conn := newRequester(t, rep.URL(), quiet(sp.Config{}))
@@ -91,7 +91,6 @@ func TestPendingLaterCountsAgainstInFlightAndDelaysShutdown(t *testing.T) {
 	}
 }
 
-// After Err the connection uses the body no more, although it has yet to write it.
 func TestBodyOfAbandonedRequestCanBeReusedAfterErr(t *testing.T) {
 	cfg, arrived := quiet(sp.Config{}), make(chan []byte, 1)
 	rep := newReplier(t, func(_ context.Context, in sp.Inbound) []byte { arrived <- in.Take(); return nil }, cfg)
@@ -130,7 +129,7 @@ func TestAsyncRequestErrorReportsWhetherItWasWritten(t *testing.T) {
 	}
 }
 
-// Messages of about half a chunk are read in place, wherever in the chunk they begin.
+// Messages of about half a chunk are read in place, at any offset in the chunk.
 func TestAsyncRequestsOfMediumSize(t *testing.T) {
 	cfg := quiet(sp.Config{})
 	rep := newReplier(t, echo, cfg.WithOverlay(sp.Overlay{Intake: func(in *sp.Inbound, b *flush.Batch) bool {

@@ -9,15 +9,15 @@ import (
 	"github.com/parley-mesh/parley/sp"
 )
 
-// One publisher, so many subscribers, of which none misses anything: the publisher waits
-// for them now and then.
+// BenchmarkPublish measures fan-out from one publisher. The publisher waits for the subscribers so that no message is
+// dropped.
 func BenchmarkPublish(b *testing.B) {
 	for _, subscribers := range []int{1, 8, 64} {
 		for _, size := range benchSizes {
 			b.Run(fmt.Sprintf("%d/%d", subscribers, size), func(b *testing.B) {
 				pub := opened(b, sp.NewPublisher, sp.Config{})
 				var received atomic.Int64
-				window := int64(max(subscribers, (4<<20)/size)) // less than QueueBytes, be it all of one
+				window := int64(max(subscribers, (4<<20)/size)) // below QueueBytes, even if all for one subscriber
 				step := max(1, window/16)
 				progress := make(chan struct{}, 1)
 				subs := make([]endpoint, subscribers)
@@ -27,7 +27,7 @@ func BenchmarkPublish(b *testing.B) {
 					subs[i] = sub
 					go func() {
 						for {
-							if _, err := sub.Recv(b.Context()); err != nil { // the end
+							if _, err := sub.Recv(b.Context()); err != nil { // the benchmark is over
 								return
 							}
 							if received.Add(1)%step == 0 {
@@ -65,7 +65,7 @@ func BenchmarkPublish(b *testing.B) {
 	}
 }
 
-// One way between two, and there and back.
+// BenchmarkPeer measures streaming and round trips between two peers.
 func BenchmarkPeer(b *testing.B) {
 	for _, size := range benchSizes {
 		b.Run(fmt.Sprintf("stream/%d", size), func(b *testing.B) {

@@ -17,8 +17,7 @@ import (
 	"github.com/parley-mesh/parley/sp"
 )
 
-// Peers that come, say anything, and go leave nothing behind, and who behaves is served
-// meanwhile.
+// Peers that connect, send arbitrary data and disconnect must not leak connections, goroutines or memory.
 func TestMisbehavingPeersLeakNothing(t *testing.T) {
 	protos := map[string]uint16{
 		"publisher": protoSub, "subscriber": protoPub, "pair": protoPair, "bus": protoBus, "star": protoStar, "peer": protoPeer,
@@ -69,7 +68,7 @@ func TestMisbehavingPeersLeakNothing(t *testing.T) {
 	}
 }
 
-// visit connects and does one of the things that strangers do.
+// visit connects to addr and performs one random, usually invalid, exchange.
 func visit(random *rand.Rand, addr string, proto uint16) {
 	c, err := net.Dial("tcp", addr)
 	if err != nil {
@@ -83,10 +82,10 @@ func visit(random *rand.Rand, addr string, proto uint16) {
 	}
 	hops := []byte{0, 0, 0, byte(random.IntN(12))}
 	switch random.IntN(6) {
-	case 0: // nothing
-	case 1: // a length without the rest
+	case 0: // no data
+	case 1: // a length prefix without a body
 		_, _ = c.Write(binary.BigEndian.AppendUint64(nil, 1<<19))
-	case 2: // too much
+	case 2: // an oversized length
 		_, _ = c.Write(binary.BigEndian.AppendUint64(nil, 1<<62))
 		_, _ = c.Read(make([]byte, 1000))
 	case 3: // garbage
@@ -95,18 +94,17 @@ func visit(random *rand.Rand, addr string, proto uint16) {
 			b[i] = byte(random.Uint32())
 		}
 		_, _ = c.Write(frame(b))
-	case 4: // messages
+	case 4: // well-formed frames
 		for range 50 {
 			_, _ = c.Write(frame(hops, make([]byte, random.IntN(30_000))))
 		}
-	case 5: // part of one, with a reset
+	case 5: // a partial message, then a reset
 		_, _ = c.Write(frame(hops, make([]byte, 20_000))[:10_000])
 		_ = c.(*net.TCPConn).SetLinger(0)
 	}
 }
 
-// A message over the limit ends its connection before any of it is read; one at the limit
-// comes through.
+// A message at the limit is delivered. A larger one closes the connection before its body is read.
 func TestExchangeEnforcesMaxMessage(t *testing.T) {
 	const limit = 50_000
 	for _, p := range []struct {
@@ -138,8 +136,6 @@ func TestExchangeEnforcesMaxMessage(t *testing.T) {
 	}
 }
 
-// A crowd that does not read and is sent much holds no more than its queues, and is
-// disconnected.
 func TestNonReadingPeersUseBoundedMemoryAndAreDisconnected(t *testing.T) {
 	const queue, crowd = 64 << 10, 30
 	peer := opened(t, sp.NewPeer, sp.Config{QueueBytes: queue, StallTimeout: 500 * time.Millisecond})
@@ -155,7 +151,7 @@ func TestNonReadingPeersUseBoundedMemoryAndAreDisconnected(t *testing.T) {
 	if grown := heap() - before; grown > 4*crowd*queue {
 		t.Errorf("the heap grew by %d bytes", grown)
 	}
-	testwait.For(t, "all are disconnected", func() bool { // when the system takes no more for them
+	testwait.For(t, "all are disconnected", func() bool { // once their socket buffers are full
 		for range 20 {
 			must(t, peer.SendAll(make([]byte, 4000)))
 		}

@@ -20,7 +20,7 @@ import (
 	"github.com/parley-mesh/parley/sp"
 )
 
-// side is one of our roles as the tests below use it: what it cannot do is nil.
+// A side wraps a socket of any role. send or recv is nil if the role does not support it.
 type side struct {
 	endpoint
 	send func(context.Context, []byte) error
@@ -31,12 +31,12 @@ func ignoreContext(send func(...[]byte) error) func(context.Context, []byte) err
 	return func(_ context.Context, b []byte) error { return send(b) }
 }
 
-// pattern is one of our roles and what other libraries call its peer.
+// A pattern describes an sp role and its counterpart in other libraries.
 type pattern struct {
 	name  string
 	open  func(*testing.T) side
-	cats  map[string]string             // flag of the cat, by its name
-	stock func() (mangos.Socket, error) // of mangos
+	cats  map[string]string             // command-line flag, by tool name
+	stock func() (mangos.Socket, error) // the mangos counterpart
 }
 
 var patterns = []pattern{
@@ -67,8 +67,8 @@ var patterns = []pattern{
 	}, map[string]string{"nngcat": "--pair1"}, pair1.NewSocket},
 }
 
-// Every role exchanges messages with the cats, whoever listens. The test runs alone: until its exec, a
-// cat holds the listeners of other tests, which then cannot listen again at the same address.
+// Every role exchanges messages with nngcat and nanocat, as listener and as dialer. The test is not parallel: between
+// fork and exec, a child process holds the listeners of other tests, which then cannot rebind their addresses.
 func TestExchangeWithNngcatAndNanocat(t *testing.T) {
 	testwait.LongOnly(t) // test/interop/matrix has the short form
 	eachCat(t, func(t *testing.T, c cat) {
@@ -124,7 +124,7 @@ func TestExchangeWithNngcatAndNanocat(t *testing.T) {
 	})
 }
 
-// And with mangos, over mangos' tcp and, with RegisterTransport, over ours.
+// Every role exchanges messages with mangos, over its tcp transport and over the one from RegisterTransport.
 func TestExchangeWithMangos(t *testing.T) {
 	testwait.LongOnly(t) // test/interop/matrix has the short form
 	t.Parallel()
@@ -147,7 +147,7 @@ func TestExchangeWithMangos(t *testing.T) {
 					}
 					must(t, s.WaitConnected(within(t, soon), 1))
 					for _, size := range []int{0, 1, 1000, 1<<20 - 7} {
-						body := make([]byte, 3+size) // mangos takes 1 MiB, with what is before the body
+						body := make([]byte, 3+size) // mangos accepts 1 MiB, including the header
 						copy(body, "to ")
 						if s.recv != nil {
 							m, err := recvFrom(t, them, s, body)
@@ -168,14 +168,14 @@ func TestExchangeWithMangos(t *testing.T) {
 	}
 }
 
-// recvFrom has them send body, again when they were not yet connected and it went nowhere.
+// recvFrom sends body from the mangos socket until s receives it. mangos may drop messages until it is connected.
 func recvFrom(t *testing.T, them mangos.Socket, s side, body []byte) (m sp.Message, err error) {
 	t.Helper()
 	for range 100 {
 		must(t, them.Send(body))
 		ctx, cancel := context.WithTimeout(context.Background(), 200*time.Millisecond)
 		m, err = s.recv(ctx)
-		for err == nil && len(m.Body) < len(body) { // the one before it had come after all
+		for err == nil && len(m.Body) < len(body) { // a late duplicate of the previous message
 			m, err = s.recv(ctx)
 		}
 		cancel()

@@ -8,7 +8,6 @@ import (
 	"github.com/parley-mesh/parley/sp"
 )
 
-// receiver is a role that receives.
 type receiver interface {
 	Recv(context.Context) (sp.Message, error)
 }
@@ -22,7 +21,7 @@ func recv(t *testing.T, r receiver, want string) sp.Message {
 	return m
 }
 
-// opened is a new socket that is closed at the end of the test.
+// opened returns a new socket that is closed when the test finishes.
 func opened[S interface{ Close() error }](t testing.TB, open func(sp.Config) (S, error), cfg sp.Config) S {
 	t.Helper()
 	s, err := open(quiet(cfg))
@@ -33,7 +32,7 @@ func opened[S interface{ Close() error }](t testing.TB, open func(sp.Config) (S,
 	return s
 }
 
-// endpoint is what all roles have.
+// endpoint contains the methods common to all roles.
 type endpoint interface {
 	Listen(url string) (string, error)
 	Dial(url string) error
@@ -41,7 +40,7 @@ type endpoint interface {
 	Stats() sp.Stats
 }
 
-// join connects sockets to one that listens.
+// join makes the socket to listen, dials it from each of the others and waits for the connections.
 func join(t testing.TB, to endpoint, from ...endpoint) (url string) {
 	t.Helper()
 	url, err := to.Listen(anyPort)
@@ -158,7 +157,7 @@ func TestJoin(t *testing.T) {
 	}
 }
 
-// member is a directory as one of its nodes sees it.
+// A member is one node's view of a directory.
 type member struct {
 	*directory
 	name string

@@ -16,7 +16,6 @@ import (
 	"github.com/parley-mesh/parley/sp"
 )
 
-// Drain, then Close: nothing may be missing, however often.
 func TestDrainedPusherLosesNothing(t *testing.T) {
 	const rounds, each = 50, 200
 	var got atomic.Int64
@@ -45,7 +44,6 @@ func TestDrainedPusherLosesNothing(t *testing.T) {
 	}
 }
 
-// What was written and not yet read by the peer survives the Close, too.
 func TestPeerReadsAllMessagesAfterDrainAndClose(t *testing.T) {
 	ln := listenRaw(t)
 	accepted := make(chan *rawConn, 1)
@@ -71,7 +69,7 @@ func TestPeerReadsAllMessagesAfterDrainAndClose(t *testing.T) {
 	}
 }
 
-// fullPushConn is a PushConn to a peer that does not read, with a full queue.
+// fullPushConn returns a PushConn with a full queue, and its peer, which is not reading.
 func fullPushConn(t *testing.T, cfg sp.Config) (*sp.PushConn, *rawConn) {
 	t.Helper()
 	ln := listenRaw(t)
@@ -104,7 +102,7 @@ func TestPusherQueueIsBounded(t *testing.T) {
 		if !ok || de.Messages != uint64(messages) || de.Bytes != uint64(bytes) || !errors.Is(err, context.DeadlineExceeded) {
 			t.Errorf("Drain = %v, want a DrainError for %d messages that wraps DeadlineExceeded", err, messages)
 		}
-		// The peer reads again: who waited may go on.
+		// Once the peer reads again, Send and Drain succeed.
 		var wg sync.WaitGroup
 		wg.Go(func() {
 			for {
@@ -127,7 +125,7 @@ func TestPusherQueueIsBounded(t *testing.T) {
 	})
 }
 
-// Messages count with their length on the wire: a million empty ones are not free.
+// A message is charged its size on the wire, so empty messages also fill the queue.
 func TestPusherQueueBoundsEmptyMessages(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		push, _ := fullPushConn(t, sp.Config{QueueBytes: 1 << 20, StallTimeout: time.Minute})
@@ -202,7 +200,7 @@ func TestPusherCountsLossWhenPeerDies(t *testing.T) {
 	})
 }
 
-// A peer may press back for longer than StallTimeout; nothing is lost by it.
+// A peer may apply backpressure for longer than StallTimeout without causing loss.
 func TestPusherSurvivesBackpressure(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		const stall = 20 * time.Millisecond
@@ -231,12 +229,12 @@ func TestIdlePusherDetectsDisconnect(t *testing.T) {
 	}
 }
 
-// What is pushed after a Shutdown, over another connection, overtakes nothing.
+// Messages sent on a new connection after Shutdown must not overtake earlier ones.
 func TestPusherShutdownKeepsOrder(t *testing.T) {
 	const rounds, each = 20, 10
 	var next atomic.Int64
 	pull := newPuller(t, func(_ context.Context, in sp.Inbound) {
-		time.Sleep(100 * time.Microsecond) // it is slow
+		time.Sleep(100 * time.Microsecond) // a slow handler
 		if n := next.Add(1) - 1; n != int64(binary.BigEndian.Uint32(in.Body)) {
 			t.Errorf("got message % x, want number %d", in.Body, n)
 		}
@@ -263,7 +261,7 @@ func TestPusherShutdownKeepsOrder(t *testing.T) {
 	}
 }
 
-// A peer that never ends holds a Shutdown until its context does, and has it all.
+// If the peer never closes, Shutdown waits until its context is done. The peer still receives every message.
 func TestPusherShutdownIsBounded(t *testing.T) {
 	ln := listenRaw(t)
 	accepted := make(chan *rawConn, 1)
@@ -282,7 +280,7 @@ func TestPusherShutdownIsBounded(t *testing.T) {
 	if _, err := peer.recv(); !errors.Is(err, io.EOF) {
 		t.Errorf("after the last message: got %v, want EOF", err)
 	}
-	// It waits now, and takes no more.
+	// Shutdown is waiting, so Send must fail.
 	err := push.Send(within(t, soon), nil)
 	if !errors.Is(err, sp.ErrNotSent) || !errors.Is(err, sp.ErrClosed) {
 		t.Errorf("Send during Shutdown = %v, want ErrNotSent and ErrClosed", err)
@@ -324,7 +322,6 @@ func TestPusherRejectsOversizedMessage(t *testing.T) {
 	}
 }
 
-// A PULL peer has nothing to say; if it talks, nothing happens.
 func TestPusherIgnoresIncomingMessages(t *testing.T) {
 	ln := listenRaw(t)
 	accepted := make(chan *rawConn, 1)
@@ -342,7 +339,6 @@ func TestPusherIgnoresIncomingMessages(t *testing.T) {
 	}
 }
 
-// Many messages may share one body, which is only read.
 func TestPushersCanShareOneBody(t *testing.T) {
 	const pushers, each = 4, 50
 	var got atomic.Int64

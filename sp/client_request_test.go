@@ -38,7 +38,7 @@ func TestManyConcurrentRequests(t *testing.T) {
 	if most.Load() > 256 || req.InFlight() != 0 {
 		t.Errorf("peak in flight %d, now %d, want at most 256 and 0", most.Load(), req.InFlight())
 	}
-	testwait.For(t, "the replier has counted them", func() bool { // it counts what it has written
+	testwait.For(t, "the replier has counted them", func() bool { // replies are counted after the write
 		st := rep.Stats()
 		return st.MessagesIn == n && st.MessagesOut == n && st.Handling == 0 && st.Pipes == 1
 	})
@@ -48,7 +48,7 @@ func TestManyConcurrentRequests(t *testing.T) {
 	})
 }
 
-// mutePeer takes connections, greets, reads what comes and answers nothing.
+// mutePeer accepts one connection, completes the handshake and reads messages without replying.
 func mutePeer(t *testing.T, proto uint16) (url string, received <-chan []byte) {
 	ln := listenRaw(t)
 	ch := make(chan []byte, 1000)
@@ -86,7 +86,7 @@ func TestRequestReturnsWhenContextIsDone(t *testing.T) {
 		if b := <-received; string(b[4:]) != "first" || b[0]&0x80 == 0 {
 			t.Errorf("the peer received % x, want a request ID and \"first\"", b)
 		}
-		// The second has no place while the first is outstanding.
+		// The second request gets no slot while the first is in flight.
 		_, err := req.Request(within(t, 20*time.Millisecond), []byte("second"))
 		if !errors.Is(err, sp.ErrNotSent) || !errors.Is(err, context.DeadlineExceeded) {
 			t.Errorf("timed out before sending: got %v, want ErrNotSent and DeadlineExceeded", err)
@@ -99,7 +99,7 @@ func TestRequestReturnsWhenContextIsDone(t *testing.T) {
 		if _, err := req.Request(ctx, nil); !errors.Is(err, sp.ErrNotSent) || !errors.Is(err, why) {
 			t.Errorf("with a cancelled context: got %v, want ErrNotSent and the cause", err)
 		}
-		// The place is free again, and the connection good.
+		// The slot is free again and the connection is still usable.
 		ctx, cancel = context.WithCancelCause(context.Background())
 		wg.Go(func() { _, _ = req.Request(ctx, []byte("third")) })
 		if b := <-received; string(b[4:]) != "third" {
@@ -111,8 +111,8 @@ func TestRequestReturnsWhenContextIsDone(t *testing.T) {
 	})
 }
 
-// While a peer does not even read, no caller waits longer than its context, and
-// each hears whether its request was handed over.
+// If the peer does not read, each request returns when its context expires, with an error that shows whether it may
+// have been sent.
 func TestRequestToPeerThatDoesNotRead(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		ln := listenRaw(t)
@@ -140,7 +140,7 @@ func TestRequestToPeerThatDoesNotRead(t *testing.T) {
 	})
 }
 
-// A peer may press back for longer than StallTimeout; nothing is lost by it.
+// A peer may apply backpressure for longer than StallTimeout without causing loss.
 func TestRequestsSurviveBackpressure(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		const stall = 20 * time.Millisecond
@@ -172,7 +172,7 @@ func TestRequestsSurviveBackpressure(t *testing.T) {
 	})
 }
 
-// waitForBackpressure returns when written has not grown for ten times stall.
+// waitForBackpressure waits until written has been constant for 10*stall, and checks that done is still open.
 func waitForBackpressure(t *testing.T, stall time.Duration, written func() uint64, done <-chan struct{}) {
 	t.Helper()
 	last, since := written(), time.Now()
@@ -270,7 +270,7 @@ func TestRequestTooLarge(t *testing.T) {
 	}
 }
 
-// A reply goes to its own request whatever the order, once, and never to another.
+// Replies may arrive in any order. Duplicates and replies with unknown IDs are dropped.
 func TestRepliesAreMatchedToRequests(t *testing.T) {
 	ln := listenRaw(t)
 	var wg sync.WaitGroup
@@ -325,8 +325,7 @@ func TestMalformedReplyClosesConnection(t *testing.T) {
 	}
 }
 
-// A body is never copied, and is the caller's again when it was not sent; the race
-// detector watches.
+// The caller may modify the body after ErrNotSent. This test relies on the race detector.
 func TestRequestBodyIsReusableAfterErrNotSent(t *testing.T) {
 	rep := newReplier(t, echo, sp.Config{})
 	req := newRequester(t, rep.URL(), sp.Config{})
@@ -354,7 +353,6 @@ func TestRequestBodyIsReusableAfterErrNotSent(t *testing.T) {
 	}
 }
 
-// LastRead moves with every byte that is read, and with nothing else.
 func TestLastReadAdvancesOnlyWhenBytesArrive(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		ln := listenRaw(t)
@@ -375,13 +373,13 @@ func TestLastReadAdvancesOnlyWhenBytesArrive(t *testing.T) {
 			t.Errorf("LastRead advanced by %v although nothing was read", last.Sub(made))
 		}
 		began := time.Now()
-		peer.send([]byte{0, 0, 0, 0}) // half a length
+		peer.send([]byte{0, 0, 0, 0}) // half a length prefix
 		testwait.For(t, "LastRead advances", func() bool { return req.LastRead().After(began) })
 	})
 }
 
-// A reply over the limit ends the connection. It is the peer's message that was too
-// large, and not any of those that wait for an answer.
+// An oversized reply closes the connection. Pending requests must not report ErrTooLarge, because they were within
+// the limit.
 func TestOversizedReplyClosesConnection(t *testing.T) {
 	ln := listenRaw(t)
 	var wg sync.WaitGroup

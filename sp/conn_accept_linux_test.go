@@ -13,12 +13,12 @@ import (
 	"github.com/parley-mesh/parley/sp"
 )
 
-// With no file descriptors left a listener waits, counts and says so, and goes on when
-// there are some again.
+// When file descriptors run out, the listener backs off, counts and logs the error, and resumes when descriptors are
+// available.
 func TestListenerRecoversFromDescriptorExhaustion(t *testing.T) {
 	log, text := logged()
 	rep := newReplier(t, echo, sp.Config{Logger: log})
-	c := dialTCP(t, rep.URL()) // whatever the first one costs
+	c := dialTCP(t, rep.URL()) // triggers any one-time descriptor allocation
 	_ = c.Close()
 	testwait.For(t, "the connection is closed", func() bool { st := rep.Stats(); return st.HandshakeFailed == 1 && st.Pending == 0 })
 
@@ -32,10 +32,10 @@ func TestListenerRecoversFromDescriptorExhaustion(t *testing.T) {
 		}
 	}
 	defer restore()
-	// Something of an earlier test may come or go meanwhile. Then there is no descriptor for the
-	// dialer, or one for the listener.
+	// Leftovers of earlier tests may open or close descriptors concurrently, so that the dial fails or the accept
+	// succeeds. The attempt is then repeated.
 	fails := func() bool {
-		next, err := os.Open("/dev/null") // the lowest descriptor that is free
+		next, err := os.Open("/dev/null") // the lowest free descriptor
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -13,7 +13,7 @@ import (
 	"github.com/parley-mesh/parley/sp/internal/wire"
 )
 
-// brokenListener fails to accept until it is mended; then it blocks.
+// A brokenListener fails Accept with EMFILE while broken is set. Otherwise it returns connections from conns.
 type brokenListener struct {
 	broken  atomic.Bool
 	accepts atomic.Int64
@@ -39,7 +39,7 @@ func (l *brokenListener) Addr() net.Addr { return &net.TCPAddr{} }
 func testListener(ln net.Listener, maxPipes, maxPending int) *listener {
 	set := quietSettings(wire.Pull)
 	set.MaxPipes, set.MaxPending = maxPipes, maxPending
-	if ln == nil { // the test brings the connections
+	if ln == nil { // the test supplies the connections
 		return &listener{set: set, ctx: context.Background(), slots: tcp.NewSlots(maxPending, maxPipes, 2)}
 	}
 	return serve(ln, set, func(p *pipe) { _ = p.Close() })
@@ -75,7 +75,7 @@ func TestHandshakeDeadline(t *testing.T) {
 		l := testListener(ln, 10, 10)
 		here, there := net.Pipe()
 		ln.conns <- here
-		// A byte each second keeps nothing alive.
+		// Sending one byte per second does not extend the deadline.
 		began := time.Now()
 		for i := 0; ; i++ {
 			b := wire.Header(wire.Push.Self)
@@ -105,7 +105,7 @@ type addrConn struct {
 
 func (c addrConn) RemoteAddr() net.Addr { return c.addr }
 
-// One network cannot have all the places, and each is sure of a few.
+// One network cannot take all handshake slots, so other networks still get a few.
 func TestHandshakeSlotsAreSharedAmongNetworks(t *testing.T) {
 	l := testListener(nil, 1000, 128)
 	var entered []net.Conn
@@ -149,7 +149,7 @@ func TestHandshakeSlotsAreSharedAmongNetworks(t *testing.T) {
 	if enter("192.0.2.99") {
 		t.Error("more than 128 pending")
 	}
-	// All hang up.
+	// All peers disconnect.
 	for _, conn := range entered {
 		l.endHandshake(conn, wire.ErrPeerClosed)
 	}
@@ -158,7 +158,7 @@ func TestHandshakeSlotsAreSharedAmongNetworks(t *testing.T) {
 	}
 }
 
-// Connections are shared as handshakes are, and one that ends makes room.
+// Connection slots are shared among networks like handshake slots. Closing a connection frees its slot.
 func TestConnectionSlotsAreSharedAmongNetworks(t *testing.T) {
 	l := testListener(nil, 64, 128)
 	var pipes []*pipe
@@ -197,7 +197,7 @@ func TestConnectionSlotsAreSharedAmongNetworks(t *testing.T) {
 	if connect("192.0.2.99") {
 		t.Error("more than 64 connections")
 	}
-	_ = pipes[0].Close() // one of the first network's
+	_ = pipes[0].Close() // belongs to the first network
 	if connect("192.0.2.1") {
 		t.Error("the network with the most connections got the free slot")
 	}
@@ -210,7 +210,7 @@ func TestConnectionSlotsAreSharedAmongNetworks(t *testing.T) {
 	if n, _ := l.slots.Count(); n != 0 {
 		t.Errorf("%d connections left, want 0", n)
 	}
-	// Two that shake hands at once, and one place.
+	// Two concurrent handshakes compete for one connection slot.
 	l = testListener(nil, 1, 128)
 	one, two := &addrConn{addr: &net.TCPAddr{}}, &addrConn{addr: &net.TCPAddr{}}
 	if !l.beginHandshake(one) || !l.beginHandshake(two) {

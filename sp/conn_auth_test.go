@@ -13,7 +13,7 @@ import (
 	"github.com/parley-mesh/parley/sp"
 )
 
-// byCertificate names a peer as its certificate does.
+// byCertificate identifies a peer by its certificate's common name.
 func byCertificate(_ context.Context, c sp.ConnInfo) (string, error) {
 	return c.TLS.PeerCertificates[0].Subject.CommonName, nil
 }
@@ -22,7 +22,7 @@ func TestIdentify(t *testing.T) {
 	ca := newAuthority(t)
 	var mu sync.Mutex
 	var seen []sp.ConnInfo
-	const handshake = soon / 2 // sooner than the context of the dial
+	const handshake = soon / 2 // shorter than the dial's timeout
 	look := func(ctx context.Context, c sp.ConnInfo) (string, error) {
 		if t, ok := ctx.Deadline(); !ok || time.Until(t) > handshake {
 			return "", errors.New("without a deadline")
@@ -52,7 +52,6 @@ func TestIdentify(t *testing.T) {
 	}
 }
 
-// Handlers hear who sent a message.
 func TestHandlersReceivePeerName(t *testing.T) {
 	ca := newAuthority(t)
 	named := sp.Config{TLS: ca.mutual("node1"), Identify: byCertificate}
@@ -77,8 +76,7 @@ func TestHandlersReceivePeerName(t *testing.T) {
 	}
 }
 
-// A listener that refuses makes the dial fail, and so does a dialer; it is counted and
-// logged with the address.
+// An Identify error on either side fails the dial. The listener counts the rejection and logs it with the address.
 func TestIdentifyErrorRejectsConnection(t *testing.T) {
 	ca := newAuthority(t)
 	why := errors.New("not in this cluster")
@@ -92,7 +90,7 @@ func TestIdentifyErrorRejectsConnection(t *testing.T) {
 	}
 	testwait.For(t, "the rejection is counted", func() bool {
 		st := rep.Stats()
-		return st.Unidentified == 1 && st.HandshakeFailed == 1 && st.Accepted == 0 && st.Pending == 0 // one is no requester
+		return st.Unidentified == 1 && st.HandshakeFailed == 1 && st.Accepted == 0 && st.Pending == 0 // the pusher fails the protocol handshake
 	})
 	testwait.For(t, "logged with reason and address", func() bool {
 		s := text()
@@ -105,8 +103,7 @@ func TestIdentifyErrorRejectsConnection(t *testing.T) {
 	}
 }
 
-// Identify is within the handshake's deadline, the dial's context and the listener's
-// life.
+// Identify is cancelled by the handshake timeout, by the dial's context and by closing the listener.
 func TestIdentifyIsBounded(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		var waiting atomic.Int32

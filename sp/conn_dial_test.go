@@ -16,7 +16,7 @@ import (
 	"github.com/parley-mesh/parley/sp"
 )
 
-// dials are the two ways to dial, which must not differ.
+// dials lists the two dial functions, which must behave identically.
 var dials = map[string]func(context.Context, string, sp.Config) error{
 	"requester": func(ctx context.Context, url string, cfg sp.Config) error {
 		r, err := sp.DialRequestConn(ctx, url, quiet(cfg))
@@ -75,7 +75,7 @@ func TestDialErrors(t *testing.T) {
 	})
 }
 
-// A peer that accepts and says nothing, as a stopped process does.
+// The peer accepts the connection but sends nothing, like a suspended process.
 func TestDialMutePeer(t *testing.T) {
 	t.Parallel()
 	mute := listenRaw(t)
@@ -104,7 +104,7 @@ func TestDialMutePeer(t *testing.T) {
 	}
 }
 
-// An address from which nothing comes back at all.
+// The network drops every packet.
 func TestDialBlackHole(t *testing.T) {
 	for name, dial := range dials {
 		t.Run(name, simulated(func(t *testing.T) {

@@ -13,7 +13,7 @@ import (
 	"github.com/parley-mesh/parley/sp"
 )
 
-// These are real sockets, whose reads and writes take other paths than those of a simulation.
+// This test uses real sockets, whose reads and writes take different code paths from simulated ones.
 func TestClosedGateBlocksEstablishedConnection(t *testing.T) {
 	for _, c := range []struct {
 		name    string

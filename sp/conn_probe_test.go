@@ -17,7 +17,7 @@ import (
 	"github.com/parley-mesh/parley/sp"
 )
 
-// A probe finds what listens, and disturbs nobody.
+// Probe checks the listener's role without becoming its peer.
 func TestProbe(t *testing.T) {
 	t.Parallel()
 	probe := func(url, role string) error { return sp.Probe(within(t, soon), url, role, sp.Config{}) }
@@ -75,7 +75,7 @@ func TestProbeErrors(t *testing.T) {
 	ctx, cancel := context.WithCancel(t.Context())
 	failed := make(chan error)
 	go func() { failed <- sp.Probe(ctx, "tcp://"+l.Addr().String(), "rep", sp.Config{}) }()
-	c := <-accepted // and says nothing
+	c := <-accepted // never responds
 	defer c.Close()
 	cancel()
 	if err := <-failed; !errors.Is(err, context.Canceled) {
@@ -83,7 +83,7 @@ func TestProbeErrors(t *testing.T) {
 	}
 }
 
-// A probe over TLS that is given up at any moment leaves nothing behind.
+// After TLS probes are cancelled at various stages, the listener still answers a probe.
 func TestCancelledTLSProbesLeaveListenerUsable(t *testing.T) {
 	t.Parallel()
 	ca := newAuthority(t)
