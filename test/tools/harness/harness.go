@@ -70,7 +70,7 @@ type Node struct {
 
 	t       testing.TB
 	opts    Options
-	kin     *kin
+	peers   *nodeSet
 	log     *Log
 	network underlay.Network // nil outside Simulate
 
@@ -80,22 +80,22 @@ type Node struct {
 	gone  bool
 }
 
-// kin are the nodes of one cluster, so that one that comes back finds the others.
-type kin struct {
+// nodeSet are the nodes of one cluster, so that one that comes back finds the others.
+type nodeSet struct {
 	cluster string // its name
 
 	mu    sync.Mutex
 	nodes []*Node
 }
 
-func (k *kin) add(n *Node) {
+func (k *nodeSet) add(n *Node) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	k.nodes = append(k.nodes, n)
 }
 
 // seeds are the gossip addresses of up to three live nodes other than n.
-func (k *kin) seeds(n *Node) (addrs []string) {
+func (k *nodeSet) seeds(n *Node) (addrs []string) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	for _, other := range k.nodes {
@@ -114,7 +114,7 @@ func (k *kin) seeds(n *Node) (addrs []string) {
 // later, set it in Options.Cluster.
 func Start(t testing.TB, n int, opts Options) []*Node {
 	t.Helper()
-	k := &kin{cluster: rand.Text()[:8]}
+	k := &nodeSet{cluster: rand.Text()[:8]}
 	nodes := make([]*Node, n)
 	prefix := cmp.Or(opts.Prefix, "node")
 	for i := range nodes {
@@ -128,7 +128,7 @@ func Start(t testing.TB, n int, opts Options) []*Node {
 	joins.Wait()
 	for i := 1; i < 5 && !converged(nodes, 5*time.Second); i++ {
 		for j, node := range nodes {
-			if seesAll(node, nodes) != nil {
+			if viewErrors(node, nodes) != nil {
 				_ = node.tryJoin(nodes[(j+i)%n].Cluster.Addr()) // without it, push/pull will
 			}
 		}
@@ -141,14 +141,14 @@ func Start(t testing.TB, n int, opts Options) []*Node {
 // others to see it.
 func (n *Node) Add(name string, opts Options) *Node {
 	n.t.Helper()
-	added := start(n.t, name, n.kin, opts)
-	added.join(n.kin.seeds(added)...)
+	added := start(n.t, name, n.peers, opts)
+	added.join(n.peers.seeds(added)...)
 	return added
 }
 
-func start(t testing.TB, name string, k *kin, opts Options) *Node {
+func start(t testing.TB, name string, k *nodeSet, opts Options) *Node {
 	t.Helper()
-	n := &Node{Name: name, t: t, opts: opts, kin: k, log: NewLog(t, name)}
+	n := &Node{Name: name, t: t, opts: opts, peers: k, log: NewLog(t, name)}
 	profile := cmp.Or(opts.Profile, cluster.Local)
 	cfg := cluster.Config{Name: name, Cluster: k.cluster, Bind: "127.0.0.1:0", Profile: profile, Key: opts.Key, Logger: n.log.Logger}
 	if opts.Cluster != nil {
@@ -256,8 +256,8 @@ func (n *Node) isGone() bool {
 	return n.gone
 }
 
-// leave reports whether the caller is the one who takes the node away.
-func (n *Node) leave() bool {
+// markGone reports whether the caller is the one who takes the node away.
+func (n *Node) markGone() bool {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	if n.gone {
@@ -271,7 +271,7 @@ func (n *Node) leave() bool {
 // first, and only then is the rest closed. It returns when the node is gone; again
 // it does nothing.
 func (n *Node) Kill() {
-	if !n.leave() {
+	if !n.markGone() {
 		return
 	}
 	n.stop(n.Cluster.Close())
@@ -281,7 +281,7 @@ func (n *Node) Kill() {
 // says goodbye, and stops.
 func (n *Node) Leave() {
 	n.t.Helper()
-	if !n.leave() {
+	if !n.markGone() {
 		n.t.Fatalf("%s is gone already", n.Name)
 	}
 	ctx, cancel := context.WithTimeout(n.t.Context(), testwait.Limit)

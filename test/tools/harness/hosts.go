@@ -148,14 +148,14 @@ func (h *Host) Drop(from *Host, drop bool) {
 // It takes iptables, see Hosts.
 func (h *Host) Lose(share float64) {
 	h.t.Helper()
-	h.byChance(share, "-p", "all", "-j", "DROP")
+	h.addRandomRule(share, "-p", "all", "-j", "DROP")
 }
 
 // Reset is Lose for packets of TCP, whose connections are reset at the other end; this
 // one has them still, and finds out.
 func (h *Host) Reset(share float64) {
 	h.t.Helper()
-	h.byChance(share, "-p", "tcp", "-j", "REJECT", "--reject-with", "tcp-reset")
+	h.addRandomRule(share, "-p", "tcp", "-j", "REJECT", "--reject-with", "tcp-reset")
 }
 
 // Hits is how many packets were dropped by what Drop and Lose began, and how many were
@@ -188,7 +188,7 @@ func (h *Host) Calm() {
 	tool(h.t, "ip", "netns", "exec", h.ns, "iptables", "-w", "-F", "INPUT")
 }
 
-func (h *Host) byChance(share float64, rule ...string) {
+func (h *Host) addRandomRule(share float64, rule ...string) {
 	h.t.Helper()
 	args := append([]string{"-w", "-A", "INPUT", "!", "-i", "lo", "-m", "statistic", "--mode", "random", "--probability", fmt.Sprint(share)}, rule...)
 	if out, err := h.Command("iptables", args...).CombinedOutput(); err != nil {

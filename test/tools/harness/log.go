@@ -13,9 +13,9 @@ const maxLog = 256 << 10
 // Log keeps what a node logs and shows it when the test has failed.
 type Log struct {
 	*slog.Logger
-	mu  sync.Mutex
-	buf bytes.Buffer
-	cut bool
+	mu        sync.Mutex
+	buf       bytes.Buffer
+	truncated bool
 }
 
 // NewLog returns the log of the node of that name, from debug level on.
@@ -37,7 +37,7 @@ func (l *Log) Write(line []byte) (int, error) {
 	if l.buf.Len()+len(line) > maxLog {
 		l.buf.Next(l.buf.Len() / 2)
 		_, _ = l.buf.ReadBytes('\n') // the rest of a line
-		l.cut = true
+		l.truncated = true
 	}
 	return l.buf.Write(line)
 }
@@ -46,7 +46,7 @@ func (l *Log) Write(line []byte) (int, error) {
 func (l *Log) String() string {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if l.cut {
+	if l.truncated {
 		return "(earlier lines dropped)\n" + l.buf.String()
 	}
 	return l.buf.String()

@@ -39,13 +39,13 @@ func converged(nodes []*Node, timeout time.Duration) bool {
 // differences tells what the nodes see otherwise than it is.
 func differences(nodes []*Node) (all []string) {
 	for _, n := range nodes {
-		all = append(all, seesAll(n, nodes)...)
+		all = append(all, viewErrors(n, nodes)...)
 	}
 	return all
 }
 
-// seesAll tells what n sees otherwise than that exactly these nodes are there.
-func seesAll(n *Node, nodes []*Node) (wrong []string) {
+// viewErrors tells what n sees otherwise than that exactly these nodes are there.
+func viewErrors(n *Node, nodes []*Node) (wrong []string) {
 	var want, alive []string
 	for _, other := range nodes {
 		want = append(want, other.Name)

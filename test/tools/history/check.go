@@ -96,7 +96,7 @@ func (h *History) Check() Report {
 	failed := make(map[Kind][]string)
 	for kind, all := range h.errors {
 		for _, e := range all {
-			failed[kind] = append(failed[kind], fmt.Sprintf("%s: %s", h.storyLocked(e.f, e.seq), e.text))
+			failed[kind] = append(failed[kind], fmt.Sprintf("%s: %s", h.describeLocked(e.f, e.seq), e.text))
 		}
 	}
 	return Report{Rows: rows[:], Tally: sum, Kinds: kinds, Errors: failed, Took: time.Duration(h.ended - h.began)}
@@ -223,16 +223,16 @@ func (h *History) whenLocked(at int64) string {
 	return time.Duration(at - h.began).Round(time.Microsecond).String()
 }
 
-// storyOfLocked is story for the message of an event.
-func (h *History) storyOfLocked(e *Event) string {
+// describeEventLocked is story for the message of an event.
+func (h *History) describeEventLocked(e *Event) string {
 	if f := h.flows[e.Sender]; f != nil {
-		return h.storyLocked(f, e.Seq)
+		return h.describeLocked(f, e.Seq)
 	}
 	return fmt.Sprintf("number %d of sender %d, who is not known,", e.Seq, e.Sender)
 }
 
-// storyLocked is all that is known of a message.
-func (h *History) storyLocked(f *flow, seq uint64) string {
+// describeLocked is all that is known of a message.
+func (h *History) describeLocked(f *flow, seq uint64) string {
 	var b strings.Builder
 	fmt.Fprintf(&b, "number %d of %s", seq, f.cfg.Name)
 	m := f.at(seq)

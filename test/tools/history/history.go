@@ -50,17 +50,17 @@ type History struct {
 	bounds    Bounds
 	skew      int64 // by how much the clocks of processes may differ, nanoseconds
 
-	flows     map[uint64]*flow
-	ordered   []*flow // as they began
-	instances []*instance
-	byName    map[instanceName]int32 // in instances
-	cuts      []*cut
-	stills    []*still
-	late      []lateCall
-	errors    map[Kind][]callError
-	found     [promises]Row // beside what Check finds
-	began     int64         // of the first event
-	ended     int64         // of the last
+	flows       map[uint64]*flow
+	ordered     []*flow // as they began
+	instances   []*instance
+	byName      map[instanceName]int32 // in instances
+	partitions  []*partition
+	suspensions []*suspension
+	late        []lateCall
+	errors      map[Kind][]callError
+	found       [promises]Row // beside what Check finds
+	began       int64         // of the first event
+	ended       int64         // of the last
 }
 
 // New returns an empty History.
@@ -131,8 +131,8 @@ type shutdown struct {
 	text        string // of the error
 }
 
-// still is a time in which a process was suspended.
-type still struct {
+// suspension is a time in which a process was suspended.
+type suspension struct {
 	process      string
 	begun, ended int64 // 0: not yet
 }
@@ -154,8 +154,8 @@ type lateCall struct {
 	story     string
 }
 
-// cut is a time without a way from one node to another.
-type cut struct {
+// partition is a time without a way from one node to another.
+type partition struct {
 	from, to     string
 	begun, ended int64 // 0: not yet
 }
@@ -198,9 +198,9 @@ func (h *History) applyLocked(e Event) {
 			f.killed = f.killed || f.process == e.Text
 		}
 	case evSuspend:
-		h.stills = append(h.stills, &still{process: e.Text, begun: e.At})
+		h.suspensions = append(h.suspensions, &suspension{process: e.Text, begun: e.At})
 	case evResume:
-		for _, s := range h.stills {
+		for _, s := range h.suspensions {
 			if s.process == e.Text && s.ended == 0 {
 				s.ended = e.At
 			}
@@ -211,9 +211,9 @@ func (h *History) applyLocked(e Event) {
 		i := h.instanceLocked(&e)
 		i.views = append(i.views, view{e.At, e.Names})
 	case evCut:
-		h.cuts = append(h.cuts, &cut{from: e.From, to: e.To, begun: e.At})
+		h.partitions = append(h.partitions, &partition{from: e.From, to: e.To, begun: e.At})
 	case evHeal:
-		for _, c := range h.cuts {
+		for _, c := range h.partitions {
 			if c.ended == 0 && c.from == e.From && c.to == e.To {
 				c.ended = e.At
 			}
@@ -231,7 +231,7 @@ func (h *History) applyLocked(e Event) {
 	case evResult:
 		h.countLocked(e.Promise)
 		if e.Text != "" {
-			h.wrongLocked(e.Promise, "%s: %s", h.storyOfLocked(&e), e.Text)
+			h.wrongLocked(e.Promise, "%s: %s", h.describeEventLocked(&e), e.Text)
 		}
 	case evWrong:
 		h.wrongLocked(e.Promise, "%s", e.Text)
@@ -288,11 +288,11 @@ func (h *History) beginLocked(e *Event) {
 	}
 	m := f.at(e.Seq)
 	if m == nil || m.state != Refused && m.state != Unsent {
-		h.wrongLocked(Recording, "%s is sent again, and was not refused", h.storyLocked(f, e.Seq))
+		h.wrongLocked(Recording, "%s is sent again, and was not refused", h.describeLocked(f, e.Seq))
 		return
 	}
 	if m.first.begun != 0 {
-		h.wrongLocked(Refusal, "%s", h.storyLocked(f, e.Seq))
+		h.wrongLocked(Refusal, "%s", h.describeLocked(f, e.Seq))
 	}
 	m.begun, m.returned, m.state, m.path = e.At, 0, Sending, e.Path
 	if !e.Resent {
@@ -315,7 +315,7 @@ func (h *History) callReturnedLocked(e *Event) {
 		f.tally.Accepted--
 	}
 	if m == nil || m.state != from {
-		h.wrongLocked(Recording, "%s became %q", h.storyOfLocked(e), e.Outcome)
+		h.wrongLocked(Recording, "%s became %q", h.describeEventLocked(e), e.Outcome)
 		return
 	}
 	m.state = e.Outcome
@@ -343,14 +343,14 @@ func (h *History) callReturnedLocked(e *Event) {
 	}
 	h.countLocked(Late)
 	if time.Duration(e.Late) > h.bounds.Late {
-		h.late = append(h.late, lateCall{f.process, e.At - e.Late, e.At, fmt.Sprintf("%s (%s)", h.storyLocked(f, e.Seq), e.Text)})
+		h.late = append(h.late, lateCall{f.process, e.At - e.Late, e.At, fmt.Sprintf("%s (%s)", h.describeLocked(f, e.Seq), e.Text)})
 	} else {
 		h.found[Late].Slowest = max(h.found[Late].Slowest, time.Duration(e.Late))
 	}
 	if e.Replied {
 		h.countLocked(Reply)
 		if e.Text != "" {
-			h.wrongLocked(Reply, "%s: %s", h.storyLocked(f, e.Seq), e.Text)
+			h.wrongLocked(Reply, "%s: %s", h.describeLocked(f, e.Seq), e.Text)
 		}
 	}
 }
@@ -370,7 +370,7 @@ func (h *History) handleLocked(e *Event) {
 		}
 		if last := f.last[line]; e.Seq <= last && e.Seq > f.settled { // what is settled was handled twice
 			if m := f.at(e.Seq); m == nil || m.first.begun == 0 {
-				h.wrongLocked(Order, "%s was handled at %s, after number %d of the same sender", h.storyLocked(f, e.Seq), h.whenLocked(e.At), last)
+				h.wrongLocked(Order, "%s was handled at %s, after number %d of the same sender", h.describeLocked(f, e.Seq), h.whenLocked(e.At), last)
 			}
 		}
 		f.last[line] = max(f.last[line], e.Seq)
@@ -385,9 +385,9 @@ func (h *History) handleLocked(e *Event) {
 		return
 	}
 	if m.made != e.Path {
-		h.wrongLocked(Refusal, "%s was handled as it was sent on path %d, and was sent again on %d since that call said that it was not delivered", h.storyLocked(f, e.Seq), e.Path, m.made)
+		h.wrongLocked(Refusal, "%s was handled as it was sent on path %d, and was sent again on %d since that call said that it was not delivered", h.describeLocked(f, e.Seq), e.Path, m.made)
 	} else if m.size != uint32(e.Size) {
-		h.wrongLocked(Invention, "%s was handled with %d bytes", h.storyLocked(f, e.Seq), e.Size)
+		h.wrongLocked(Invention, "%s was handled with %d bytes", h.describeLocked(f, e.Seq), e.Size)
 	}
 	run := handling{begun: e.At, by: h.indexLocked(e)}
 	if m.first.begun == 0 {
@@ -428,7 +428,7 @@ func (h *History) doneLocked(e *Event) {
 			return
 		}
 	}
-	h.wrongLocked(Recording, "%s: a handler of %v is done that had not begun", h.storyLocked(f, e.Seq), h.instances[by])
+	h.wrongLocked(Recording, "%s: a handler of %v is done that had not begun", h.describeLocked(f, e.Seq), h.instances[by])
 }
 
 // runs yields the handlings of number seq, in the order in which they began.
@@ -454,7 +454,7 @@ func (f *flow) runs(seq uint64) func(yield func(*handling) bool) {
 func (h *History) Settle(senders ...*Sender) (lost, bytes int) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	for _, f := range h.ofLocked(senders) {
+	for _, f := range h.flowsOfLocked(senders) {
 		n := len(f.open)
 		for n > 0 && (f.open[n-1].state == Refused || f.open[n-1].state == Unsent) {
 			n--
@@ -470,15 +470,15 @@ func (h *History) Settle(senders ...*Sender) (lost, bytes int) {
 func (h *History) trimLocked() {
 	for _, f := range h.ordered {
 		n := 0
-		for n < len(f.open) && f.over(&f.open[n], f.settled+uint64(n)+1) {
+		for n < len(f.open) && f.isFinished(&f.open[n], f.settled+uint64(n)+1) {
 			n++
 		}
 		h.settleLocked(f, n)
 	}
 }
 
-// over reports whether nothing more is to be expected of a message.
-func (f *flow) over(m *message, seq uint64) bool {
+// isFinished reports whether nothing more is to be expected of a message.
+func (f *flow) isFinished(m *message, seq uint64) bool {
 	if m.state != OK && m.state != Failed {
 		return false
 	}
@@ -506,8 +506,8 @@ func (h *History) settleLocked(f *flow, n int) (lost, bytes int) {
 	return lost, bytes
 }
 
-// ofLocked is the flows of these senders, or all.
-func (h *History) ofLocked(senders []*Sender) []*flow {
+// flowsOfLocked is the flows of these senders, or all.
+func (h *History) flowsOfLocked(senders []*Sender) []*flow {
 	if len(senders) == 0 {
 		return h.ordered
 	}

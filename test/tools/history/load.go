@@ -66,14 +66,14 @@ func merge(b Bounds, sources []*source, trim bool) (*History, error) {
 			s.close()
 		}
 	}()
-	var wait waiting
+	var wait eventHeap
 	for order := 1; len(sources) > 0; order++ {
 		first := slices.MinFunc(sources, func(a, b *source) int { return cmp.Compare(a.at(), b.at()) })
 		wait.apply(h, first.at())
 		if first.next == nil {
 			break // as are all others
 		}
-		heap.Push(&wait, waiter{place(first.next), order, *first.next})
+		heap.Push(&wait, pendingEvent{sortTime(first.next), order, *first.next})
 		if err := first.read(); err != nil {
 			return nil, fmt.Errorf("history: %w", err)
 		}
@@ -85,9 +85,9 @@ func merge(b Bounds, sources []*source, trim bool) (*History, error) {
 	return h, nil
 }
 
-// place is where an event comes among those of other processes. What receivers do, and
+// sortTime is where an event comes among those of other processes. What receivers do, and
 // ends, wait for senders, whose clocks may be behind, to have begun.
-func place(e *Event) int64 {
+func sortTime(e *Event) int64 {
 	switch e.What {
 	case evHandle, evDone, evGarbage, evDown, evKilled, evShutdown:
 		return e.At + int64(skewOfProcesses)
@@ -95,22 +95,22 @@ func place(e *Event) int64 {
 	return e.At
 }
 
-// waiting is a heap of events that have been read and not applied.
-type waiting []waiter
+// eventHeap is a heap of events that have been read and not applied.
+type eventHeap []pendingEvent
 
-type waiter struct {
-	place int64
+type pendingEvent struct {
+	at    int64
 	order int // in which it was read
 	e     Event
 }
 
-func (w waiting) Len() int      { return len(w) }
-func (w waiting) Swap(i, j int) { w[i], w[j] = w[j], w[i] }
-func (w waiting) Less(i, j int) bool {
-	return w[i].place < w[j].place || w[i].place == w[j].place && w[i].order < w[j].order
+func (w eventHeap) Len() int      { return len(w) }
+func (w eventHeap) Swap(i, j int) { w[i], w[j] = w[j], w[i] }
+func (w eventHeap) Less(i, j int) bool {
+	return w[i].at < w[j].at || w[i].at == w[j].at && w[i].order < w[j].order
 }
-func (w *waiting) Push(x any) { *w = append(*w, x.(waiter)) }
-func (w *waiting) Pop() any {
+func (w *eventHeap) Push(x any) { *w = append(*w, x.(pendingEvent)) }
+func (w *eventHeap) Pop() any {
 	last := len(*w) - 1
 	x := (*w)[last]
 	*w = (*w)[:last]
@@ -118,9 +118,9 @@ func (w *waiting) Pop() any {
 }
 
 // apply applies those that come before a time.
-func (w *waiting) apply(h *History, before int64) {
-	for len(*w) > 0 && (*w)[0].place < before {
-		h.applyLocked(heap.Pop(w).(waiter).e)
+func (w *eventHeap) apply(h *History, before int64) {
+	for len(*w) > 0 && (*w)[0].at < before {
+		h.applyLocked(heap.Pop(w).(pendingEvent).e)
 	}
 }
 

@@ -24,8 +24,8 @@ const (
 	promises
 )
 
-// says is what each promises, in the words of a table.
-var says = [promises]string{
+// summaries is what each promises, in the words of a table.
+var summaries = [promises]string{
 	Recording:  "what was recorded makes sense",
 	Invention:  "what is handled was sent so",
 	Answered:   "what is called handled was handled",
@@ -52,4 +52,4 @@ func (p Promise) String() string {
 }
 
 // Text says in short what is promised.
-func (p Promise) Text() string { return says[p] }
+func (p Promise) Text() string { return summaries[p] }

@@ -8,7 +8,7 @@ func sentSo(h *History, r *Row, f *flow) {
 		seq := f.settled + uint64(i) + 1
 		for run := range f.runs(seq) {
 			if by := h.instances[run.by]; by.node != f.cfg.To && !by.inGroup(f.cfg.To, run.begun, run.begun) {
-				r.wrong("%s was handled by %v", h.storyLocked(f, seq), by)
+				r.wrong("%s was handled by %v", h.describeLocked(f, seq), by)
 			}
 		}
 	}
@@ -27,7 +27,7 @@ func answeredTruly(h *History, r *Row, f *flow) {
 			truly = truly || run.done != 0 && run.done <= m.returned+h.skew && run.failed == (m.state == Failed)
 		}
 		if !truly {
-			r.wrong("%s", h.storyLocked(f, seq))
+			r.wrong("%s", h.describeLocked(f, seq))
 		}
 	}
 }
@@ -53,7 +53,7 @@ func atMostOnce(h *History, r *Row, f *flow) {
 		}
 		for who, n := range by {
 			if n > 1 {
-				r.wrong("%s was handled %d times by %v", h.storyLocked(f, seq), n, h.instances[who])
+				r.wrong("%s was handled %d times by %v", h.describeLocked(f, seq), n, h.instances[who])
 			}
 		}
 	}
@@ -73,7 +73,7 @@ func noGaps(h *History, r *Row, f *flow) {
 		r.Checked++
 		switch gap := missing[m.path]; {
 		case m.first.begun != 0 && gap != 0:
-			r.wrong("%s was handled, and one before it on the same path was not: %s", h.storyLocked(f, seq), h.storyLocked(f, gap))
+			r.wrong("%s was handled, and one before it on the same path was not: %s", h.describeLocked(f, seq), h.describeLocked(f, gap))
 		case m.first.begun == 0 && gap == 0:
 			missing[m.path] = seq
 		}
@@ -88,7 +88,7 @@ func refusedTruly(h *History, r *Row, f *flow) {
 			continue
 		}
 		if m.first.begun != 0 {
-			r.wrong("%s", h.storyLocked(f, seq))
+			r.wrong("%s", h.describeLocked(f, seq))
 		}
 	}
 }
@@ -109,9 +109,9 @@ func takesEffect(h *History, r *Row, f *flow) {
 		r.Checked++
 		switch {
 		case effects == 0 && m.state == Accepted:
-			r.wrong("%s is lost", h.storyLocked(f, seq))
+			r.wrong("%s is lost", h.describeLocked(f, seq))
 		case effects > 1 && !f.cfg.Repeats:
-			r.wrong("%s took effect %d times", h.storyLocked(f, seq), effects)
+			r.wrong("%s took effect %d times", h.describeLocked(f, seq), effects)
 		}
 	}
 }
@@ -127,11 +127,11 @@ func onlyTheHolder(h *History, r *Row, f *flow) {
 			case by.node != f.cfg.To:
 				// it is said by sentSo
 			case by.identity == "":
-				r.wrong("%s was handled by %v, which never came up", h.storyLocked(f, seq), by)
+				r.wrong("%s was handled by %v, which never came up", h.describeLocked(f, seq), by)
 			case by.identity != f.cfg.Meant:
-				r.wrong("%s was meant for %s and handled by %v, which is %s", h.storyLocked(f, seq), f.cfg.Meant, by, by.identity)
+				r.wrong("%s was meant for %s and handled by %v, which is %s", h.describeLocked(f, seq), f.cfg.Meant, by, by.identity)
 			case by.down != 0 && run.begun > by.down+h.skew:
-				r.wrong("%s was handled by %v, which was no more since %s", h.storyLocked(f, seq), by, h.whenLocked(by.down))
+				r.wrong("%s was handled by %v, which was no more since %s", h.describeLocked(f, seq), by, h.whenLocked(by.down))
 			}
 		}
 	}
@@ -142,7 +142,7 @@ func allReturned(h *History, r *Row, f *flow) {
 	for i := range f.open {
 		if m := &f.open[i]; m.returned == 0 && !f.killed {
 			r.Checked++
-			r.wrong("%s: its call never returned", h.storyLocked(f, f.settled+uint64(i)+1))
+			r.wrong("%s: its call never returned", h.describeLocked(f, f.settled+uint64(i)+1))
 		}
 	}
 }

@@ -73,7 +73,7 @@ func flowed(all []sent, since int64, by int32) (first int64) {
 // again, or one of them came or went. What ends at the moment at which one goes, in simulated
 // time, ends because of that.
 func (h *History) disturbedLocked(p pair, from, to int64) bool {
-	for _, c := range h.cuts {
+	for _, c := range h.partitions {
 		same := pair{c.from, c.to} == p || pair{c.to, c.from} == p
 		if same && c.begun < to && (c.ended == 0 || c.ended > from) {
 			return true
@@ -126,11 +126,11 @@ func (h *History) seesLocked(node, other string, since int64) (int64, bool) {
 // the receiver began another life, of which the sender has to hear. That nothing
 // flowed breaks it only if somebody wanted to send all the time.
 func flowsAfterCuts(h *History, r *Row) {
-	if len(h.cuts) == 0 {
+	if len(h.partitions) == 0 {
 		return
 	}
 	traffic := h.trafficLocked()
-	for _, c := range h.cuts {
+	for _, c := range h.partitions {
 		if c.ended == 0 {
 			continue
 		}
@@ -156,7 +156,7 @@ func (h *History) underWayLocked(all []sent, from, to int64) string {
 	for _, s := range all {
 		m := s.f.at(s.seq)
 		if len(stories) < most && m.begun < to && (m.returned == 0 && !s.f.killed || m.returned > from) {
-			stories = append(stories, h.storyLocked(s.f, s.seq))
+			stories = append(stories, h.describeLocked(s.f, s.seq))
 		}
 	}
 	return strings.Join(stories, "; ")
@@ -198,7 +198,7 @@ func reachedAfterRestarts(h *History, r *Row) {
 			for _, s := range all {
 				for run := range s.f.runs(s.seq) {
 					if by := h.instances[run.by]; by.node == p.to && by.up < next.up && s.f.at(s.seq).begun > first {
-						r.wrong("%s went to %v, and %s had reached %v at %s", h.storyLocked(s.f, s.seq), by, p.from, next, h.whenLocked(first))
+						r.wrong("%s went to %v, and %s had reached %v at %s", h.describeLocked(s.f, s.seq), by, p.from, next, h.whenLocked(first))
 					}
 				}
 			}
@@ -239,9 +239,9 @@ func (h *History) acknowledgedLocked(r *Row, f *flow, by int32, end shutdown) {
 				continue
 			}
 			if run.begun > end.done+h.skew || run.done == 0 || run.done > end.done+h.skew {
-				r.wrong("%v had shut down well at %s, and %s", i, h.whenLocked(end.done), h.storyLocked(f, seq))
+				r.wrong("%v had shut down well at %s, and %s", i, h.whenLocked(end.done), h.describeLocked(f, seq))
 			} else if m.state == Unknown && !m.over && f.cfg.Kind != Push && run.done > end.begun && !h.disturbedLocked(pair{f.cfg.From, f.cfg.To}, run.begun, m.returned) {
-				r.wrong("%v has shut down well from %s to %s, and its sender does not know what became of %s", i, h.whenLocked(end.begun), h.whenLocked(end.done), h.storyLocked(f, seq))
+				r.wrong("%v has shut down well from %s to %s, and its sender does not know what became of %s", i, h.whenLocked(end.begun), h.whenLocked(end.done), h.describeLocked(f, seq))
 			}
 		}
 	}
@@ -258,11 +258,11 @@ func (h *History) sentOutLocked(r *Row, f *flow, i *instance, end shutdown) {
 			continue
 		}
 		if m.returned == 0 || m.returned > end.done+h.skew {
-			r.wrong("%v had shut down well at %s, and %s", i, h.whenLocked(end.done), h.storyLocked(f, seq))
+			r.wrong("%v had shut down well at %s, and %s", i, h.whenLocked(end.done), h.describeLocked(f, seq))
 		}
 		if f.cfg.Kind == Push && m.state == Accepted && m.first.begun == 0 &&
 			h.thereLocked(f.cfg.To, m.begun, m.begun) && !h.closedLocked(f.cfg.To, m.begun) && !h.disturbedLocked(pair{f.cfg.From, f.cfg.To}, m.begun, end.done) {
-			r.wrong("%v had shut down well at %s, and lost %s", i, h.whenLocked(end.done), h.storyLocked(f, seq))
+			r.wrong("%v had shut down well at %s, and lost %s", i, h.whenLocked(end.done), h.describeLocked(f, seq))
 		}
 	}
 }
@@ -279,7 +279,7 @@ func (h *History) closedLocked(node string, since int64) bool {
 func inTime(h *History, r *Row) {
 	for _, c := range h.late {
 		late := c.done - c.due
-		for _, s := range h.stills {
+		for _, s := range h.suspensions {
 			if end := s.ended; s.process == c.process {
 				if end == 0 {
 					end = h.ended
@@ -361,10 +361,10 @@ type fault struct{ begun, ended int64 }
 // follow.
 func (h *History) faultsLocked() (all []fault) {
 	var each []fault
-	for _, c := range h.cuts {
+	for _, c := range h.partitions {
 		each = append(each, fault{c.begun, c.ended})
 	}
-	for _, s := range h.stills {
+	for _, s := range h.suspensions {
 		each = append(each, fault{s.begun, s.ended})
 	}
 	for _, i := range h.instances {

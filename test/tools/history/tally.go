@@ -48,7 +48,7 @@ func (t Tally) String() string {
 func (h *History) Tally(senders ...*Sender) (sum Tally) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	for _, f := range h.ofLocked(senders) {
+	for _, f := range h.flowsOfLocked(senders) {
 		sum = sum.Add(f.tally)
 	}
 	return sum
