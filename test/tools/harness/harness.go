@@ -1,14 +1,13 @@
-// Package harness starts clusters for tests. Each [Node] is a whole node inside the
-// test: the cluster member, its mailbox and its broadcaster on loopback, put together
-// as a program would. Inside [Simulate], time and network are simulated.
+// Package harness starts clusters for tests. A [Node] is a complete in-process node on loopback, with a cluster
+// member, a messenger and a broadcaster. Inside [Simulate], time and the network are simulated.
 //
 //	nodes := harness.Start(t, 3, harness.Options{})
 //	err := nodes[0].Mail.Send(t.Context(), "node2", "topic", []byte("hello"))
 //	nodes[1].Kill()
 //	harness.WaitConverged(t, nodes[0], nodes[2])
 //
-// Each [Process] is a program: the parley command on a [Machine], the test binary
-// itself in a [Role], or any other. A [Host] gives it a network namespace.
+// A [Process] is a child process: the parley command on a [Machine], the test binary itself in a [Role], or any other
+// program. A [Host] gives it a network namespace.
 //
 //	m := harness.NewMachine(t)
 //	node1 := m.Agent("node1")
@@ -17,9 +16,8 @@
 //	node2.Kill()
 //	node1.WaitStatus("failed", "node2")
 //
-// Everything is closed when the test ends, and what the nodes logged is shown
-// if it failed. Clusters have names of their own, so that tests do not meet which
-// run on one machine at the same time.
+// Everything is closed when the test ends, and the nodes' logs are shown if it failed. Each cluster gets a unique
+// name, so that concurrent tests on one machine do not join each other.
 package harness
 
 import (
@@ -39,21 +37,21 @@ import (
 	"github.com/parley-mesh/parley/unicast"
 )
 
-// Options of a cluster. The zero value is good.
+// Options configures a cluster. The zero value is valid.
 type Options struct {
-	Prefix    string                              // of the names; default "node", so they are node1 to nodeN
+	Prefix    string                              // node name prefix; the default gives node1 to nodeN
 	Profile   cluster.Profile                     // default cluster.Local
 	Key       []byte                              // gossip key
-	Mail      func(node string) unicast.Handler   // what each node does with unicast; default: see Echo
-	Cast      func(node string) broadcast.Handler // what each node does with broadcasts, beside keeping them; default: nothing
-	NoMailbox func(node string) bool              // nodes that only send, and offer no endpoint
-	Cluster   func(*cluster.Config)               // last changes to each node's configuration
+	Mail      func(node string) unicast.Handler   // returns each node's unicast handler; default Echo
+	Cast      func(node string) broadcast.Handler // returns each node's broadcast handler; broadcasts are recorded even without one
+	NoMailbox func(node string) bool              // selects nodes that only send, and offer no endpoint
+	Cluster   func(*cluster.Config)               // final adjustments to each node's configuration
 	Unicast   unicast.Config
 	Broadcast broadcast.Config
 }
 
-// Echo is the default unicast handler: it replies with the body, and fails on the
-// topic "fail" with the body as the error's text.
+// Echo is the default unicast handler. It replies with the body or, on the topic "fail", returns the body as an
+// error.
 var Echo = unicast.HandlerFunc(func(_ context.Context, m unicast.Message) ([]byte, error) {
 	if m.Topic == "fail" {
 		return nil, errors.New(string(m.Body))
@@ -61,7 +59,7 @@ var Echo = unicast.HandlerFunc(func(_ context.Context, m unicast.Message) ([]byt
 	return m.Body, nil
 })
 
-// Node is one whole node.
+// A Node is an in-process node that records the messages it receives.
 type Node struct {
 	Name    string
 	Cluster *cluster.Node
@@ -80,9 +78,9 @@ type Node struct {
 	gone  bool
 }
 
-// nodeSet are the nodes of one cluster, so that one that comes back finds the others.
+// nodeSet holds the nodes of one cluster, so that a new or restarted node can find seeds.
 type nodeSet struct {
-	cluster string // its name
+	cluster string // cluster name
 
 	mu    sync.Mutex
 	nodes []*Node
@@ -94,7 +92,7 @@ func (k *nodeSet) add(n *Node) {
 	k.nodes = append(k.nodes, n)
 }
 
-// seeds are the gossip addresses of up to three live nodes other than n.
+// seeds returns the gossip addresses of up to three live nodes other than n.
 func (k *nodeSet) seeds(n *Node) (addrs []string) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
@@ -106,12 +104,11 @@ func (k *nodeSet) seeds(n *Node) (addrs []string) {
 	return addrs
 }
 
-// Start starts n nodes named node1 to nodeN on free loopback ports, joins them
-// and waits until they have converged. When many join at once, gossip may miss a
-// pair, which takes push/pull a minute to mend; Start joins such nodes again.
+// Start starts n nodes named node1 to nodeN on free loopback ports, joins them and waits until they have converged.
+// When many nodes join concurrently, gossip may miss a pair, which push/pull takes a minute to repair, so Start
+// rejoins such nodes.
 //
-// The name of the cluster is another for each call. For clusters that are to meet
-// later, set it in Options.Cluster.
+// Each call uses a new cluster name. To merge clusters later, set the name in Options.Cluster.
 func Start(t testing.TB, n int, opts Options) []*Node {
 	t.Helper()
 	k := &nodeSet{cluster: rand.Text()[:8]}
@@ -120,7 +117,7 @@ func Start(t testing.TB, n int, opts Options) []*Node {
 	for i := range nodes {
 		nodes[i] = start(t, fmt.Sprint(prefix, i+1), k, opts)
 	}
-	// One after the other would do; side by side is how a real cluster comes up.
+	// Join concurrently, as the nodes of a real cluster do.
 	var joins sync.WaitGroup
 	for _, node := range nodes[1:] {
 		joins.Go(func() { node.join(nodes[0].Cluster.Addr()) })
@@ -129,7 +126,7 @@ func Start(t testing.TB, n int, opts Options) []*Node {
 	for i := 1; i < 5 && !converged(nodes, 5*time.Second); i++ {
 		for j, node := range nodes {
 			if viewErrors(node, nodes) != nil {
-				_ = node.tryJoin(nodes[(j+i)%n].Cluster.Addr()) // without it, push/pull will
+				_ = node.tryJoin(nodes[(j+i)%n].Cluster.Addr()) // on failure, push/pull repairs it later
 			}
 		}
 	}
@@ -137,8 +134,7 @@ func Start(t testing.TB, n int, opts Options) []*Node {
 	return nodes
 }
 
-// Add starts one more node of n's cluster and joins it. It does not wait for the
-// others to see it.
+// Add starts another node in n's cluster and joins it. It does not wait for the others to see it.
 func (n *Node) Add(name string, opts Options) *Node {
 	n.t.Helper()
 	added := start(n.t, name, n.peers, opts)
@@ -159,7 +155,7 @@ func start(t testing.TB, name string, k *nodeSet, opts Options) *Node {
 	if n.Cluster, err = cluster.Start(cfg); err != nil {
 		t.Fatalf("start %s: %v", name, err)
 	}
-	t.Cleanup(n.Kill) // before anything else can fail
+	t.Cleanup(n.Kill) // register before anything else can fail
 	mail := n.handleMail()
 	if opts.NoMailbox != nil && opts.NoMailbox(name) {
 		mail = nil
@@ -182,7 +178,7 @@ func (n *Node) tryJoin(seeds ...string) error {
 	return err
 }
 
-// join joins the seeds. On a machine with little to spare the first try may fail.
+// join joins the seeds. It retries, because an attempt may fail on a loaded machine.
 func (n *Node) join(seeds ...string) {
 	n.t.Helper()
 	err := n.tryJoin(seeds...)
@@ -198,7 +194,7 @@ func (n *Node) join(seeds ...string) {
 	}
 }
 
-// handleMail keeps every message and hands it to the handler of the options.
+// handleMail returns a handler that records each message and passes it to Options.Mail.
 func (n *Node) handleMail() unicast.Handler {
 	var next unicast.Handler = Echo
 	if n.opts.Mail != nil {
@@ -219,7 +215,7 @@ func (n *Node) handleMail() unicast.Handler {
 	return keep
 }
 
-// handleCast does the same for broadcasts.
+// handleCast returns a handler that records each broadcast and passes it to Options.Cast.
 func (n *Node) handleCast() broadcast.Handler {
 	var next broadcast.Handler
 	if n.opts.Cast != nil {
@@ -236,14 +232,14 @@ func (n *Node) handleCast() broadcast.Handler {
 	})
 }
 
-// Mails returns what came by unicast, in order of arrival.
+// Mails returns the unicast messages received so far, in order of arrival.
 func (n *Node) Mails() []unicast.Message {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	return append([]unicast.Message(nil), n.mails...)
 }
 
-// Casts returns what came by broadcast, in order of arrival.
+// Casts returns the broadcasts received so far, in order of arrival.
 func (n *Node) Casts() []broadcast.Message {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -256,7 +252,7 @@ func (n *Node) isGone() bool {
 	return n.gone
 }
 
-// markGone reports whether the caller is the one who takes the node away.
+// markGone marks the node as stopped, and reports whether this was the first call.
 func (n *Node) markGone() bool {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -267,9 +263,8 @@ func (n *Node) markGone() bool {
 	return true
 }
 
-// Kill takes the node away without a goodbye, as a crash would: it falls silent
-// first, and only then is the rest closed. It returns when the node is gone; again
-// it does nothing.
+// Kill stops the node without notifying its peers, as a crash would. Gossip stops first, and then the other
+// components close. Further calls do nothing.
 func (n *Node) Kill() {
 	if !n.markGone() {
 		return
@@ -277,8 +272,7 @@ func (n *Node) Kill() {
 	n.stop(n.Cluster.Close())
 }
 
-// Leave takes the node away as an operator would: it answers what it has accepted,
-// says goodbye, and stops.
+// Leave shuts the node down gracefully: it finishes the accepted messages, leaves the cluster, and closes.
 func (n *Node) Leave() {
 	n.t.Helper()
 	if !n.markGone() {
@@ -289,7 +283,8 @@ func (n *Node) Leave() {
 	n.stop(n.Mail.Shutdown(ctx), n.Cluster.Leave(ctx), n.Cluster.Close())
 }
 
-// stop closes the rest: the links first, so that nobody is told more.
+// stop closes the messenger first, so that nothing more is sent, and then the broadcaster. It reports any errors,
+// including errs.
 func (n *Node) stop(errs ...error) {
 	n.t.Helper()
 	if n.Mail != nil {
@@ -303,8 +298,8 @@ func (n *Node) stop(errs ...error) {
 	}
 }
 
-// Restart kills the node, if it is there, starts another one under its name on
-// other ports, and joins it to the others. It does not wait for them to see it.
+// Restart kills the node if it is running, starts a new one with the same name on new ports, and joins it to the
+// others. It does not wait for them to see it.
 func (n *Node) Restart() *Node {
 	n.t.Helper()
 	n.Kill()

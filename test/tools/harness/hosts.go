@@ -12,13 +12,12 @@ import (
 	"github.com/parley-mesh/parley/internal/testutil/testwait"
 )
 
-// decoy is an address that every host has on an interface that leads nowhere, as
-// hosts with containers or a VPN have: a node must not tell others to use it.
+// decoy is an address that every host has on a dead-end interface, like a container or VPN interface. A node must not
+// advertise it.
 const decoy = "192.168.99.1"
 
-// Host is a network namespace with one interface to a bridge, and the default route
-// there. The bridge is in a namespace of its own, out of reach of the machine's
-// firewall.
+// A Host is a network namespace with one interface to a bridge, which is also its default route. The bridge has a
+// separate namespace, so the machine's firewall does not affect it.
 type Host struct {
 	Name string // h1 and so on
 	IP   string // its IPv4 address
@@ -31,12 +30,11 @@ type Host struct {
 
 var networks atomic.Int32
 
-// Hosts makes a network of n hosts: h1 at 10.77.0.1, h2 at 10.77.0.2 and
-// so on. The test skips with the reason where that cannot be: it takes Linux, root and
-// the tools of iproute2 besides those that are named. All is gone when the test ends.
+// Hosts creates a network of n hosts: h1 at 10.77.0.1, h2 at 10.77.0.2 and so on. It skips the test unless it runs as
+// root on Linux, with iproute2 and the named tools. Everything is removed when the test ends.
 func Hosts(t testing.TB, n int, tools ...string) []*Host {
 	t.Helper()
-	testwait.LongOnly(t) // real cuts take real time
+	testwait.LongOnly(t) // real partitions take real time
 	return QuickHosts(t, n, tools...)
 }
 
@@ -87,8 +85,8 @@ func (h *Host) configure(args string) {
 	tool(h.t, "ip", append([]string{"-n", h.ns}, strings.Fields(args)...)...)
 }
 
-// Command returns a command that runs on the host, or beside the test if h is nil.
-// Signals reach the program itself.
+// Command returns a command that runs on the host, or in the test's namespace if h is nil. Signals go directly to the
+// program.
 func (h *Host) Command(name string, args ...string) *exec.Cmd {
 	if h == nil {
 		return exec.Command(name, args...)
@@ -96,7 +94,7 @@ func (h *Host) Command(name string, args ...string) *exec.Cmd {
 	return exec.Command("ip", append([]string{"netns", "exec", h.ns, name}, args...)...)
 }
 
-// Move gives the host ip in place of its IPv4 address.
+// Move changes the host's IPv4 address to ip.
 func (h *Host) Move(ip string) {
 	h.t.Helper()
 	h.IP = ip
@@ -105,14 +103,14 @@ func (h *Host) Move(ip string) {
 	h.configure("route add default via 10.77.0.254")
 }
 
-// AddIPv6 gives the host its IPv6 address. Drop, Lose and Reset filter only IPv4, so nodes can then go around them.
+// AddIPv6 gives the host its IPv6 address. Drop, Lose and Reset filter only IPv4, so nodes can then bypass them.
 func (h *Host) AddIPv6() {
 	h.t.Helper()
 	h.configure("-6 addr add " + h.IP6 + "/64 dev eth0 nodad")
 }
 
-// Isolate makes the bridge drop silently what isolated hosts send each other.
-// A host that is not isolated reaches all of them.
+// Isolate makes the bridge silently drop traffic between isolated hosts. A host that is not isolated still reaches
+// all of them.
 func (h *Host) Isolate(isolated bool) {
 	h.t.Helper()
 	state := "off"
@@ -122,7 +120,7 @@ func (h *Host) Isolate(isolated bool) {
 	tool(h.t, "bridge", "-n", h.bridge, "link", "set", "dev", h.Name, "isolated", state)
 }
 
-// Unplug takes the host's cable out, or puts it in again.
+// Unplug takes the host's link down if out is true, and brings it up otherwise.
 func (h *Host) Unplug(out bool) {
 	h.t.Helper()
 	state := "up"
@@ -132,8 +130,8 @@ func (h *Host) Unplug(out bool) {
 	tool(h.t, "ip", "-n", h.bridge, "link", "set", h.Name, state)
 }
 
-// Drop makes the host's firewall drop silently what comes from another one, or
-// ends that. It takes iptables, see Hosts.
+// Drop adds or removes a firewall rule that silently drops packets from another host. It requires iptables, see
+// Hosts.
 func (h *Host) Drop(from *Host, drop bool) {
 	h.t.Helper()
 	edit := "-D"
@@ -143,23 +141,21 @@ func (h *Host) Drop(from *Host, drop bool) {
 	tool(h.t, "ip", "netns", "exec", h.ns, "iptables", "-w", edit, "INPUT", "-s", from.IP, "-j", "DROP")
 }
 
-// Lose makes the host's firewall drop that share of the packets that arrive, by chance,
-// until Calm. The test skips where the system has no such firewall.
-// It takes iptables, see Hosts.
+// Lose makes the host's firewall randomly drop the given fraction of incoming packets, until Calm. It skips the test
+// if the firewall cannot do that. It requires iptables, see Hosts.
 func (h *Host) Lose(share float64) {
 	h.t.Helper()
 	h.addRandomRule(share, "-p", "all", "-j", "DROP")
 }
 
-// Reset is Lose for packets of TCP, whose connections are reset at the other end; this
-// one has them still, and finds out.
+// Reset is like Lose, but answers TCP packets with a reset. The remote side's connection closes, and this host
+// notices only later.
 func (h *Host) Reset(share float64) {
 	h.t.Helper()
 	h.addRandomRule(share, "-p", "tcp", "-j", "REJECT", "--reject-with", "tcp-reset")
 }
 
-// Hits is how many packets were dropped by what Drop and Lose began, and how many were
-// answered by a reset.
+// Hits returns the number of packets that Drop and Lose have dropped, and the number that Reset has rejected.
 func (h *Host) Hits() (dropped, reset int) {
 	h.t.Helper()
 	out, err := h.Command("iptables", "-w", "-nvxL", "INPUT").Output()
@@ -170,7 +166,7 @@ func (h *Host) Hits() (dropped, reset int) {
 		var n int
 		var bytes, target string
 		if _, err := fmt.Sscan(line, &n, &bytes, &target); err != nil {
-			continue // a headline
+			continue // a header line
 		}
 		switch target {
 		case "DROP":
@@ -182,7 +178,7 @@ func (h *Host) Hits() (dropped, reset int) {
 	return dropped, reset
 }
 
-// Calm ends all that Drop, Lose and Reset began.
+// Calm removes all rules that Drop, Lose and Reset have added.
 func (h *Host) Calm() {
 	h.t.Helper()
 	tool(h.t, "ip", "netns", "exec", h.ns, "iptables", "-w", "-F", "INPUT")
@@ -196,7 +192,7 @@ func (h *Host) addRandomRule(share float64, rule ...string) {
 	}
 }
 
-// tool runs a tool to its end, which must be a good one.
+// tool runs a command, and fails the test unless it succeeds.
 func tool(t testing.TB, name string, args ...string) {
 	t.Helper()
 	if out, err := exec.Command(name, args...).CombinedOutput(); err != nil {

@@ -7,10 +7,10 @@ import (
 	"testing"
 )
 
-// maxLog bounds what a Log keeps, in bytes. The beginning gives way.
+// maxLog limits the bytes that a Log keeps. The oldest lines are dropped first.
 const maxLog = 256 << 10
 
-// Log keeps what a node logs and shows it when the test has failed.
+// A Log captures a node's log, and prints it if the test fails.
 type Log struct {
 	*slog.Logger
 	mu        sync.Mutex
@@ -18,7 +18,7 @@ type Log struct {
 	truncated bool
 }
 
-// NewLog returns the log of the node of that name, from debug level on.
+// NewLog returns a debug-level Log for the named node.
 func NewLog(t testing.TB, name string) *Log {
 	l := new(Log)
 	l.Logger = slog.New(slog.NewTextHandler(l, &slog.HandlerOptions{Level: slog.LevelDebug}))
@@ -30,19 +30,19 @@ func NewLog(t testing.TB, name string) *Log {
 	return l
 }
 
-// Write takes one line.
+// Write appends one line.
 func (l *Log) Write(line []byte) (int, error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.buf.Len()+len(line) > maxLog {
 		l.buf.Next(l.buf.Len() / 2)
-		_, _ = l.buf.ReadBytes('\n') // the rest of a line
+		_, _ = l.buf.ReadBytes('\n') // drop the rest of the line
 		l.truncated = true
 	}
 	return l.buf.Write(line)
 }
 
-// String returns what is kept.
+// String returns the captured log.
 func (l *Log) String() string {
 	l.mu.Lock()
 	defer l.mu.Unlock()

@@ -16,7 +16,7 @@ import (
 // directory for control sockets, and see none of the user's agents or settings.
 type Machine struct {
 	Dir     string   // working directory; its path is short enough for sockets
-	Env     []string // environment; of two entries for a variable the later counts
+	Env     []string // environment; later entries override earlier ones
 	Host    *Host    // network namespace; nil means that of the test
 	Program string   // path of the parley command; empty means that of [Build]
 
@@ -36,19 +36,19 @@ func NewMachine(t testing.TB) *Machine {
 		"XDG_STATE_HOME="+filepath.Join(dir, ".state"),
 		"XDG_CONFIG_HOME="+filepath.Join(dir, ".config"),
 		"PARLEY_SOCKET_DIR="+filepath.Join(dir, "parley"),
-		"PARLEY_PROFILE=lan",                 // "local" lists an agent as failed that stands still for 3 s
+		"PARLEY_PROFILE=lan",                 // the local profile marks an agent as failed after a 3 s stall
 		"PARLEY_TIMEOUT=1m",                  // a loaded machine can miss the default
-		"PARLEY_CLUSTER="+filepath.Base(dir), // other tests reuse the ports of ended nodes
+		"PARLEY_CLUSTER="+filepath.Base(dir), // other tests reuse the ports of stopped nodes
 	)}
 }
 
-// environment returns that of the test without Parley's variables, followed by more.
+// environment returns the test's environment without Parley's variables, followed by more.
 func environment(more ...string) []string {
 	env := slices.DeleteFunc(os.Environ(), func(kv string) bool {
 		return strings.HasPrefix(kv, "PARLEY_") || strings.HasPrefix(kv, "XDG_RUNTIME_DIR=") ||
 			strings.HasPrefix(strings.ToUpper(kv), "NO_PROXY=")
 	})
-	// The race detector would make each process sleep for a second at its end.
+	// By default, the race detector makes each process sleep for a second at exit.
 	env = append(env, "GORACE="+strings.TrimSpace(os.Getenv("GORACE")+" atexit_sleep_ms=0"))
 	return slices.Clip(append(env, more...))
 }
@@ -76,7 +76,7 @@ type Agent struct {
 	Name string // node name
 	Addr string // gossip address
 
-	client Machine // for verbs that address this agent
+	client Machine // runs commands against this agent
 }
 
 // Agent starts an agent and waits until it is ready. Without --bind among the
@@ -109,13 +109,13 @@ func (p *Process) AwaitReady(file string) (addr string) {
 	return addr
 }
 
-// Parley starts a verb that addresses the agent.
+// Parley starts a parley command that uses this agent.
 func (a *Agent) Parley(args ...string) *Process {
 	a.t.Helper()
 	return a.client.Parley(args...)
 }
 
-// Run runs a verb without input to its end.
+// Run runs a parley command with empty input, and waits for it to exit.
 func (a *Agent) Run(args ...string) (stdout, stderr string, code int) {
 	a.t.Helper()
 	p := a.Parley(args...)
@@ -158,8 +158,8 @@ func (a *Agent) WaitStatus(status string, names ...string) {
 	}))
 }
 
-// Paced returns ok with a growing pause after each false result. It suits
-// conditions that start a process.
+// Paced wraps ok to sleep with exponential backoff after each false result. Use it for conditions that start a
+// process.
 func Paced(ok func() bool) func() bool {
 	pause := 20 * time.Millisecond
 	return func() bool {

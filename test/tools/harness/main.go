@@ -36,7 +36,7 @@ func Main(m testwait.Tests) int {
 
 var built struct {
 	dir      string
-	programs sync.Map // path to a function that builds it once
+	programs sync.Map // maps each path to a function that builds it once
 }
 
 // Build returns the path of the parley command; see [BuildProgram].
@@ -53,7 +53,7 @@ func BuildProgram(t testing.TB, pkg string, flags ...string) string {
 	return BuildIn(t, "", module+"/"+pkg, flags...)
 }
 
-// BuildIn is [BuildProgram] for a package as the go command finds it in dir.
+// BuildIn is like [BuildProgram], but runs the go command in dir to find pkg.
 func BuildIn(t testing.TB, dir, pkg string, flags ...string) string {
 	t.Helper()
 	if built.dir == "" {

@@ -8,7 +8,7 @@ import (
 	"time"
 )
 
-// connect leaves the copying of output to package exec.
+// connect does nothing on this system, where package exec copies the output.
 func connect(testing.TB, *io.Writer, *Buffer) (finish func(time.Duration)) {
 	return func(time.Duration) {}
 }

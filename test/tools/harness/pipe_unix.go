@@ -10,11 +10,10 @@ import (
 	"time"
 )
 
-// connect replaces a stream that is b by a pipe, which b also empties whenever it is read.
-// So a test that sees an effect of the process sees all output from before that effect,
-// which exec's own copying does not ensure.
+// connect replaces *stream, if it is b, with a pipe that b drains before every read. A test that observes an effect
+// of the process therefore also sees all earlier output, which package exec's copying does not guarantee.
 //
-// Call finish after the process has ended. It waits up to delay for its children's output.
+// Call finish after the process has exited. It waits up to delay for output from the process's children.
 func connect(t testing.TB, stream *io.Writer, b *Buffer) (finish func(delay time.Duration)) {
 	if *stream != io.Writer(b) {
 		return func(time.Duration) {}

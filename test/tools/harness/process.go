@@ -57,7 +57,7 @@ func LaunchWithScreen(t testing.TB, cmd *exec.Cmd, screen *os.File) *Process {
 		t.Fatalf("%s: %v", p, err)
 	}
 	finishScreen := copyScreen(screen, p.errs)
-	go func() { // ends with the process
+	go func() { // exits with the process
 		defer close(p.done)
 		_ = cmd.Wait()
 		finishOut(cmd.WaitDelay)
@@ -89,7 +89,8 @@ func copyScreen(screen *os.File, b *Buffer) (finish func(delay time.Duration)) {
 	}
 }
 
-// capture returns the Buffer behind a stream. It stays empty if the stream leads elsewhere.
+// capture returns the Buffer for a stream, and installs it if the stream is nil. The Buffer stays empty if the stream
+// goes elsewhere.
 func capture(stream *io.Writer) *Buffer {
 	b, ok := (*stream).(*Buffer)
 	if !ok {
@@ -117,7 +118,7 @@ func (p *Process) Out() string { return p.out.String() }
 // Err returns the standard error so far.
 func (p *Process) Err() string { return p.errs.String() }
 
-// Until waits for ok. It fails the test at once if the process ends first.
+// Until waits until ok returns true. It fails the test immediately if the process exits first.
 func (p *Process) Until(what string, ok func() bool) {
 	p.t.Helper()
 	testwait.For(p.t, p.String()+": "+what, func() bool {
@@ -147,8 +148,7 @@ func (p *Process) Await(pattern string) (match []string) {
 	return match
 }
 
-// Type writes to standard input. Input for a process that has ended is dropped;
-// the next wait reports the end.
+// Type writes to standard input. If the process has exited, the input is dropped, and the next wait reports the exit.
 func (p *Process) Type(text string) { _, _ = io.WriteString(p.in, text) }
 
 // EndOfInput closes standard input.
@@ -162,10 +162,10 @@ func (p *Process) Signal(s os.Signal) {
 	}
 }
 
-// Interrupt sends the signal of Ctrl-C, which Windows cannot.
+// Interrupt sends the signal of Ctrl-C. It does not work on Windows.
 func (p *Process) Interrupt() { p.t.Helper(); p.Signal(os.Interrupt) }
 
-// Kill ends the process as a crash would, and returns when it has ended.
+// Kill kills the process, and waits for it to exit.
 func (p *Process) Kill() {
 	_ = p.cmd.Process.Kill()
 	<-p.done
@@ -201,7 +201,7 @@ func (p *Process) Wait() int {
 	return p.cmd.ProcessState.ExitCode()
 }
 
-// End waits for the process to end with that exit code and returns its standard output.
+// End waits for the process to exit, checks its exit code, and returns its standard output.
 func (p *Process) End(code int) string {
 	p.t.Helper()
 	if got := p.Wait(); got != code {
@@ -215,7 +215,7 @@ type Buffer struct {
 	mu sync.Mutex
 	b  strings.Builder
 
-	catchUp func() // reads what waits in the process's pipe; may be nil
+	catchUp func() // drains the process's pipe; may be nil
 }
 
 // Write appends p.

@@ -12,10 +12,9 @@ import (
 	"github.com/parley-mesh/parley/unicast"
 )
 
-// WaitConverged waits until every one of the nodes lists exactly these as alive,
-// and finds the services of their present lives. It names what is missing when
-// that takes longer than two minutes, which only large clusters ever need:
-// memberlist's gossip misses a pair now and then, and push/pull mends it slowly.
+// WaitConverged waits until each node lists exactly these nodes as alive, and resolves the services of their current
+// instances. It fails the test after two minutes. Only large clusters need that long: memberlist's gossip
+// occasionally misses a pair, and push/pull repairs that slowly.
 func WaitConverged(t testing.TB, nodes ...*Node) {
 	t.Helper()
 	const timeout = 2 * time.Minute
@@ -24,7 +23,7 @@ func WaitConverged(t testing.TB, nodes ...*Node) {
 	}
 }
 
-// converged waits for it and reports whether it came about in time.
+// converged reports whether the nodes converge within timeout.
 func converged(nodes []*Node, timeout time.Duration) bool {
 	deadline := time.Now().Add(timeout)
 	for pause := 5 * time.Millisecond; len(differences(nodes)) > 0; pause = min(2*pause, 200*time.Millisecond) {
@@ -36,7 +35,7 @@ func converged(nodes []*Node, timeout time.Duration) bool {
 	return true
 }
 
-// differences tells what the nodes see otherwise than it is.
+// differences describes each way in which a node's view is wrong.
 func differences(nodes []*Node) (all []string) {
 	for _, n := range nodes {
 		all = append(all, viewErrors(n, nodes)...)
@@ -44,7 +43,7 @@ func differences(nodes []*Node) (all []string) {
 	return all
 }
 
-// viewErrors tells what n sees otherwise than that exactly these nodes are there.
+// viewErrors describes how n's view differs from one in which exactly these nodes are alive.
 func viewErrors(n *Node, nodes []*Node) (wrong []string) {
 	var want, alive []string
 	for _, other := range nodes {

@@ -9,19 +9,19 @@ import (
 	"time"
 )
 
-// maxViolations is how many of each promise a History keeps; it counts the others.
+// maxViolations limits the violations that are kept for each promise. Further ones are only counted.
 const maxViolations = 10
 
-// Row is what is known of one promise.
+// A Row holds the results for one promise.
 type Row struct {
 	Promise    Promise
-	Checked    int           // messages, calls, cuts or whatever else it speaks of
-	Slowest    time.Duration // of promises that speak of time: what took longest and kept them; 0 if none
+	Checked    int           // number of messages, calls or partitions that were checked
+	Slowest    time.Duration // for a timed promise, the longest time within the bound; 0 if none
 	Violations []string
-	More       int // violations beside these
+	More       int // number of violations that were not kept
 }
 
-// took says that something was checked that took that long and was in time.
+// took records a successful timed check that took d nanoseconds.
 func (r *Row) took(d int64) {
 	r.Checked++
 	r.Slowest = max(r.Slowest, time.Duration(d))
@@ -35,11 +35,11 @@ func (r *Row) wrong(format string, args ...any) {
 	r.Violations = append(r.Violations, fmt.Sprintf(format, args...))
 }
 
-// validator checks a promise, for what was not wrong by itself as it was recorded.
+// A validator checks the parts of a promise that cannot be checked while recording.
 type validator struct {
 	promise Promise
-	flow    func(*History, *Row, *flow) // the messages of one sender that are not settled
-	whole   func(*History, *Row)        // all that is not settled
+	flow    func(*History, *Row, *flow) // checks the unsettled messages of one sender
+	whole   func(*History, *Row)        // checks the whole unsettled history
 }
 
 func validators() []validator {
@@ -70,13 +70,12 @@ func (h *History) checkFlowLocked(rows *[promises]Row, f *flow) {
 	}
 }
 
-// Check checks all promises. What is not over by then does not happen any more: a call
-// that has not returned never will.
+// Check checks all promises. It assumes that the run is over, so a call that has not returned counts as hung.
 func (h *History) Check() Report {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	rows := h.found
-	for i := range rows { // so that another Check may follow
+	for i := range rows { // copy, so that Check can be called again
 		rows[i].Promise = Promise(i)
 		rows[i].Violations = append([]string(nil), rows[i].Violations...)
 	}
@@ -102,7 +101,7 @@ func (h *History) Check() Report {
 	return Report{Rows: rows[:], Tally: sum, Kinds: kinds, Errors: failed, Took: time.Duration(h.ended - h.began)}
 }
 
-// Found reports whether something was found to be wrong already.
+// Found reports whether a violation has already been detected.
 func (h *History) Found() bool {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -114,20 +113,19 @@ func (h *History) Found() bool {
 	return false
 }
 
-// Report is what Check has found.
+// A Report is the result of Check.
 type Report struct {
 	Rows  []Row // by Promise
 	Tally Tally
-	Kinds map[Kind]Tally // its parts
+	Kinds map[Kind]Tally // Tally, broken down by Kind
 
-	// Errors is some of those that said unknown or not delivered, with all that is
-	// known of the message.
+	// Errors holds examples of UNKNOWN and NOT DELIVERED errors, each with the history of its message.
 	Errors map[Kind][]string
 
 	Took time.Duration // from the first event to the last
 }
 
-// Violations are those of all promises, each with the promise's name.
+// Violations returns the violations of all promises, each prefixed with the promise's name.
 func (r Report) Violations() (all []string) {
 	for _, row := range r.Rows {
 		for _, v := range row.Violations {
@@ -140,7 +138,7 @@ func (r Report) Violations() (all []string) {
 	return all
 }
 
-// String is a table of the promises that were put to the test.
+// String returns a table of the promises that were exercised.
 func (r Report) String() string {
 	var b strings.Builder
 	var idle []string
@@ -169,15 +167,15 @@ func (r Report) String() string {
 	return b.String()
 }
 
-// Floor is how much must have happened for a run to prove anything.
+// A Floor is the minimum activity for a run to be meaningful.
 type Floor struct {
 	Handled   int             // messages
 	OK        int             // calls whose handler returned nil
 	PerSecond float64         // messages handled, over the whole run
-	Checked   map[Promise]int // how often each of these was put to the test
+	Checked   map[Promise]int // minimum number of checks for each promise
 }
 
-// Short says what a run lacks.
+// Short describes each way in which the run falls short of f.
 func (r Report) Short(f Floor) (short []string) {
 	lacks := func(what string, got, want float64) {
 		if got < want {
@@ -195,8 +193,7 @@ func (r Report) Short(f Floor) (short []string) {
 	return short
 }
 
-// Verify checks all promises and the floor, fails the test for what is wrong, and
-// logs the table.
+// Verify checks all promises and the floor, fails the test for each violation, and logs the table.
 func (h *History) Verify(t testing.TB, f Floor) Report {
 	t.Helper()
 	r := h.Check()
@@ -210,20 +207,19 @@ func (h *History) Verify(t testing.TB, f Floor) Report {
 	return r
 }
 
-// countLocked says that a promise was put to the test. The caller of this and the next
-// holds mu.
+// countLocked counts one check of a promise. The caller holds mu.
 func (h *History) countLocked(p Promise) { h.found[p].Checked++ }
 
 func (h *History) wrongLocked(p Promise, format string, args ...any) {
 	h.found[p].wrong(format, args...)
 }
 
-// whenLocked is a time since the beginning.
+// whenLocked formats a time relative to the first event.
 func (h *History) whenLocked(at int64) string {
 	return time.Duration(at - h.began).Round(time.Microsecond).String()
 }
 
-// describeEventLocked is story for the message of an event.
+// describeEventLocked describes the message that e refers to.
 func (h *History) describeEventLocked(e *Event) string {
 	if f := h.flows[e.Sender]; f != nil {
 		return h.describeLocked(f, e.Seq)
@@ -231,7 +227,7 @@ func (h *History) describeEventLocked(e *Event) string {
 	return fmt.Sprintf("number %d of sender %d, who is not known,", e.Seq, e.Sender)
 }
 
-// describeLocked is all that is known of a message.
+// describeLocked describes everything that is known about a message.
 func (h *History) describeLocked(f *flow, seq uint64) string {
 	var b strings.Builder
 	fmt.Fprintf(&b, "number %d of %s", seq, f.cfg.Name)

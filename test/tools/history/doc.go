@@ -1,9 +1,7 @@
-// Package history records what a run of nodes has done and says which promises it
-// broke.
+// Package history records the events of a test run, and checks them against Parley's guarantees.
 //
-// A Recorder is told what was sent, what the calls returned, what was handled, who
-// saw whom, and what was done to the nodes and the network. A History is that record
-// in memory, and has one validator for each promise; see Promise.
+// A Recorder records sends, call results, handler runs, membership views, and the faults injected into nodes and the
+// network. A History keeps that record in memory, and has a validator for each guarantee; see Promise.
 //
 //	h := history.New(history.Bounds{})
 //	node2 := h.Node("node2", 1)
@@ -13,10 +11,9 @@
 //	s.Return(m, history.Return{Outcome: history.OK})
 //	h.Verify(t, history.Floor{Handled: 1})
 //
-// Processes record to a file each (OpenLog), by lines that survive their death, and
-// Load makes one History of the files. Times are those of one machine: all processes
-// of a run share its clock.
+// In a multi-process run, each process records to its own file (OpenLog), which survives a crash, and Load merges the
+// files into one History. All processes must run on one machine, so that they share a clock.
 //
-// A promise that was never put to the test holds for nothing, so each validator
-// counts what it has checked, and a Floor says how much must have happened.
+// A promise that was never exercised passes trivially. So each validator counts its checks, and a Floor sets the
+// minimum activity for a run to pass.
 package history

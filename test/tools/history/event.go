@@ -2,52 +2,51 @@ package history
 
 import "fmt"
 
-// What happened.
+// What is the type of an Event.
 type What string
 
 const (
-	evSender   What = "sender"   // a Sender begins
-	evBegin    What = "begin"    // a call begins; again, if its number is not new
+	evSender   What = "sender"   // a Sender is created
+	evBegin    What = "begin"    // a call starts; a known number means a resend
 	evReturn   What = "return"   // a call returns, or an accepted message is reported as unsent
-	evHandle   What = "handle"   // a handler begins
+	evHandle   What = "handle"   // a handler starts
 	evDone     What = "done"     // a handler has returned
-	evGarbage  What = "garbage"  // a handler was given what is no message
-	evUp       What = "up"       // an instance of a node takes messages from now on
-	evDown     What = "down"     // an instance is no more
-	evKilled   What = "killed"   // a process is no more, with its instances and calls
-	evSuspend  What = "suspend"  // a process stands still from now on
-	evResume   What = "resume"   // it goes on
-	evSees     What = "sees"     // a node has another view of who is alive
-	evCut      What = "cut"      // nothing gets from one node to another from now on
-	evHeal     What = "heal"     // it does again
+	evGarbage  What = "garbage"  // a handler received bytes that are not a valid message
+	evUp       What = "up"       // an instance starts accepting messages
+	evDown     What = "down"     // an instance has stopped
+	evKilled   What = "killed"   // a process was killed, with its instances and calls
+	evSuspend  What = "suspend"  // a process is suspended
+	evResume   What = "resume"   // the process resumes
+	evSees     What = "sees"     // a node's view of the live members changed
+	evCut      What = "cut"      // a partition from one node to another starts
+	evHeal     What = "heal"     // the partition heals
 	evQueue    What = "queue"    // the state of a queue
 	evShutdown What = "shutdown" // a shutdown has returned
-	evEnter    What = "enter"    // an instance is a member of a group from now on
-	evExit     What = "exit"     // it is none any more
-	evResult   What = "result"   // the result of a stored message was asked for
-	evWrong    What = "wrong"    // the run itself found something wrong
+	evEnter    What = "enter"    // an instance enters a group
+	evExit     What = "exit"     // an instance leaves a group
+	evResult   What = "result"   // the result of a stored message was queried
+	evWrong    What = "wrong"    // the test itself detected a violation
 )
 
-// Event is one thing that happened: a line of a file. At and N order those of one
-// process, and At those of several.
+// An Event is one line of a log file. N orders the events of one process, and At orders events across processes.
 type Event struct {
-	At      int64  `json:"t"` // nanoseconds since 1970, by a clock that never goes back within a process
-	N       uint64 `json:"n"` // from 1, of this process
+	At      int64  `json:"t"` // nanoseconds since 1970; monotonic within a process
+	N       uint64 `json:"n"` // sequence number within the process, from 1
 	Process string `json:"p,omitempty"`
 	What    What   `json:"e"`
 
-	// Of messages.
+	// These fields describe a message.
 	Sender  uint64        `json:"s,omitempty"`
 	Seq     uint64        `json:"q,omitempty"`
 	Path    uint32        `json:"path,omitempty"`
 	Size    int           `json:"size,omitempty"`
-	Resent  bool          `json:"resent,omitempty"`  // begin: again with the bytes as they were
+	Resent  bool          `json:"resent,omitempty"`  // begin: resent with the same bytes
 	Outcome Outcome       `json:"o,omitempty"`       // return
-	Late    int64         `json:"late,omitempty"`    // return: nanoseconds since its context had ended; 0: it had not
+	Late    int64         `json:"late,omitempty"`    // return: nanoseconds since the context was done, or 0
 	Replied bool          `json:"replied,omitempty"` // return: with a reply
 	Config  *SenderConfig `json:"sender,omitempty"`  // sender
 
-	// Of nodes.
+	// These fields describe a node.
 	Node     string   `json:"node,omitempty"`
 	Instance uint64   `json:"i,omitempty"`
 	Identity string   `json:"identity,omitempty"`
@@ -58,20 +57,20 @@ type Event struct {
 	Limit    int64    `json:"limit,omitempty"`
 	Begun    int64    `json:"begun,omitempty"` // shutdown
 	Promise  Promise  `json:"promise,omitempty"`
-	Text     string   `json:"text,omitempty"` // of an error; what is wrong with a reply; what the run found; a queue's name
+	Text     string   `json:"text,omitempty"` // an error, a problem with a reply, a violation, or a queue's name
 }
 
-// Outcome is what is known of a message from its call.
+// An Outcome is what a call reported about its message.
 type Outcome uint8
 
 const (
 	Sending  Outcome = iota // the call has not returned
-	Accepted                // it said: taken. Of an Outbox: it is on disk. Otherwise nothing more is promised
-	OK                      // it said: the handler returned nil. Of a Stream it may follow Accepted: it was acknowledged
-	Failed                  // it said: the handler failed
-	Unknown                 // it said: perhaps
-	Refused                 // it said: NOT DELIVERED, it is not handled and will not be
-	Unsent                  // accepted, and later: reported as given up, it will not be handled
+	Accepted                // queued, or on disk for an Outbox; nothing more is promised
+	OK                      // the handler returned nil; for a Stream, an acknowledgement that may follow Accepted
+	Failed                  // the handler failed
+	Unknown                 // the message may or may not have been handled
+	Refused                 // NOT DELIVERED: the message was not and will not be handled
+	Unsent                  // accepted, but later reported as dropped; it will not be handled
 )
 
 func (o Outcome) String() string {
@@ -102,14 +101,14 @@ const (
 	Send    Kind = "send"    // acknowledged
 	Request Kind = "request" // answered
 	Stream  Kind = "stream"  // acknowledged, in order
-	Outbox  Kind = "outbox"  // on disk, in order; what counts as handled is its effect, told when that is certain
+	Outbox  Kind = "outbox"  // on disk, in order; recorded as handled only once its effect is certain
 )
 
-// Sequence is in which order the messages of a Sender are to be handled.
+// Sequence is the order in which a Sender's messages must be handled.
 type Sequence string
 
 const (
-	AnyOrder   Sequence = ""           // calls that overlap
-	Increasing Sequence = "increasing" // nothing after what was sent later, on the same path if it is a Stream; some may be missing
-	NoGaps     Sequence = "no gaps"    // Increasing, and on each path the beginning of what was accepted there
+	AnyOrder   Sequence = ""           // for concurrent calls
+	Increasing Sequence = "increasing" // in send order (per path for a Stream), but gaps are allowed
+	NoGaps     Sequence = "no gaps"    // Increasing, and on each path a prefix of the accepted messages
 )

@@ -5,18 +5,18 @@ import (
 	"strings"
 )
 
-// membership is a time in which an instance was in a group.
+// A membership is a period in which an instance was in a group.
 type membership struct {
 	group        string
-	begun, ended int64 // 0: not yet
+	begun, ended int64 // ended is 0 while it lasts
 }
 
-// Enter says that the instance is about to enter group, such as "@workers".
+// Enter records that the instance is about to enter group, such as "@workers".
 func (n *Node) Enter(group string) {
 	n.r.record(Event{What: evEnter, Node: n.name, Instance: n.instance, To: group})
 }
 
-// Exit says that the instance has left group, and begins none of its messages any more.
+// Exit records that the instance has left group, and will start no more of its messages.
 func (n *Node) Exit(group string) {
 	n.r.record(Event{What: evExit, Node: n.name, Instance: n.instance, To: group})
 }
@@ -33,7 +33,7 @@ func (i *instance) changeGroups(e *Event) {
 	}
 }
 
-// inGroup reports whether i was a member from one time to the other.
+// inGroup reports whether i was a member of group for the whole interval.
 func (i *instance) inGroup(group string, from, to int64) bool {
 	return slices.ContainsFunc(i.groups, func(m membership) bool {
 		return m.group == group && m.begun <= from && (m.ended == 0 || m.ended >= to)
@@ -42,7 +42,7 @@ func (i *instance) inGroup(group string, from, to int64) bool {
 
 func (f *flow) toGroup() bool { return strings.HasPrefix(f.cfg.To, "@") }
 
-// onceInGroup extends P3 to all members together. A message that may repeat reaches two at most.
+// onceInGroup extends P3 to a whole group: one member handles each message, or at most two if it may repeat.
 func onceInGroup(h *History, r *Row, f *flow) {
 	if !f.toGroup() || f.cfg.Kind == Outbox {
 		return
@@ -59,8 +59,8 @@ func onceInGroup(h *History, r *Row, f *flow) {
 	}
 }
 
-// failsOver extends P5: no call to a group ends as not delivered while a member lives. A run must
-// leave its calls time to wait for a slot.
+// failsOver extends P5: a call to a group must not fail with NOT DELIVERED while a member is alive. A run must give
+// its calls time to wait for a slot.
 func failsOver(h *History, r *Row, f *flow) {
 	if !f.toGroup() {
 		return

@@ -7,13 +7,13 @@ import (
 	"github.com/parley-mesh/parley/internal/testutil/testwait"
 )
 
-// Bounds of the promises that speak of time. Zero values mean what the promises say;
-// a run on a machine that is busy with other things may ask for less.
+// Bounds are the time limits of the promises. Zero values select the promised limits. A run on a busy machine may use
+// longer ones.
 type Bounds struct {
-	Late    time.Duration // of P12; default 50 ms
-	Heal    time.Duration // of P6; default 3 s
-	Restart time.Duration // of P10; default 5 s
-	Members time.Duration // of P14; default 15 s
+	Late    time.Duration // for P12; default 50 ms
+	Heal    time.Duration // for P6; default 3 s
+	Restart time.Duration // for P10; default 5 s
+	Members time.Duration // for P14; default 15 s
 }
 
 // RealTime returns the bounds for a run on the real clock. They are the promised ones
@@ -41,26 +41,26 @@ func (b Bounds) withDefaults() Bounds {
 	return b
 }
 
-// History is a record in memory. Some 60 bytes of it are one message; Settle forgets
-// what is over, so that a long run stays small.
+// A History is an in-memory record of a run. It uses about 60 bytes per message. Settle discards finished messages,
+// so that a long run stays small.
 //
-// What is wrong by itself is found as it is recorded; the rest by Check.
+// Violations that are evident from a single event are detected as it is recorded. Check finds the rest.
 type History struct {
-	*Recorder // whose mu guards the rest
+	*Recorder // Recorder.mu guards the other fields
 	bounds    Bounds
-	skew      int64 // by how much the clocks of processes may differ, nanoseconds
+	skew      int64 // maximum clock skew between processes, in nanoseconds
 
 	flows       map[uint64]*flow
-	ordered     []*flow // as they began
+	ordered     []*flow // in order of creation
 	instances   []*instance
-	byName      map[instanceName]int32 // in instances
+	byName      map[instanceName]int32 // index into instances
 	partitions  []*partition
 	suspensions []*suspension
 	late        []lateCall
 	errors      map[Kind][]callError
-	found       [promises]Row // beside what Check finds
-	began       int64         // of the first event
-	ended       int64         // of the last
+	found       [promises]Row // violations found while recording or settling
+	began       int64         // time of the first event
+	ended       int64         // time of the last event
 }
 
 // New returns an empty History.
@@ -70,36 +70,36 @@ func New(b Bounds) *History {
 	return h
 }
 
-// flow is what is known of a Sender.
+// flow holds the recorded state of one Sender.
 type flow struct {
 	id      uint64
 	cfg     SenderConfig
 	process string
-	killed  bool // its process, and its calls
+	killed  bool // the sender's process was killed
 
-	settled uint64    // up to here
-	open    []message // what comes after
+	settled uint64    // highest settled sequence number
+	open    []message // the messages after settled
 	more    map[uint64][]handling
-	last    map[uint32]uint64 // handled last, by path of streams
+	last    map[uint32]uint64 // highest sequence number handled; by path for streams
 	tally   Tally
 }
 
-// message is what is known of one that is not settled.
+// message holds the recorded state of an unsettled message.
 type message struct {
-	begun    int64 // the latest call for it
-	returned int64 // 0: it has not
+	begun    int64 // start of the latest call that sent it
+	returned int64 // 0 if the call has not returned
 	path     uint32
-	made     uint32 // the path that its bytes name
+	made     uint32 // the path encoded in the message's bytes
 	size     uint32
 	state    Outcome
-	over     bool     // the context had ended when the call returned
-	first    handling // which is zero when there was none; others are in more
+	over     bool     // the context was done when the call returned
+	first    handling // zero if never handled; later runs are in flow.more
 }
 
 // handling is one run of a handler.
 type handling struct {
-	begun, done int64 // 0: not yet
-	by          int32 // in instances
+	begun, done int64 // done is 0 while the handler runs
+	by          int32 // index into History.instances
 	failed      bool
 }
 
@@ -108,12 +108,12 @@ type instanceName struct {
 	number uint64
 }
 
-// instance is what is known of one life of a node.
+// instance holds the recorded state of one run of a node, from start to stop.
 type instance struct {
 	instanceName
-	identity string // empty: it never said that it is up
+	identity string // empty if the instance never reported that it is up
 	process  string
-	up, down int64 // 0: not yet
+	up, down int64 // 0 until it happens
 	views    []view
 	groups   []membership
 	ends     []shutdown
@@ -128,17 +128,16 @@ type view struct {
 
 type shutdown struct {
 	begun, done int64
-	text        string // of the error
+	text        string // error text
 }
 
-// suspension is a time in which a process was suspended.
+// A suspension is a period in which a process was suspended.
 type suspension struct {
 	process      string
-	begun, ended int64 // 0: not yet
+	begun, ended int64 // ended is 0 while it lasts
 }
 
-// maxErrors is of how many calls of each kind a History keeps the errors that say
-// unknown or not delivered.
+// maxErrors limits the UNKNOWN and NOT DELIVERED errors that a History keeps for each Kind.
 const maxErrors = 10
 
 type callError struct {
@@ -147,20 +146,20 @@ type callError struct {
 	text string
 }
 
-// lateCall is one that returned too late, if its process was not suspended meanwhile.
+// A lateCall returned too late. It is a violation unless its process was suspended at the time.
 type lateCall struct {
 	process   string
 	due, done int64
 	story     string
 }
 
-// partition is a time without a way from one node to another.
+// A partition is a period in which one node cannot reach another.
 type partition struct {
 	from, to     string
-	begun, ended int64 // 0: not yet
+	begun, ended int64 // ended is 0 while it lasts
 }
 
-// applyLocked takes the next event. The caller holds mu.
+// applyLocked records the next event. The caller holds mu.
 func (h *History) applyLocked(e Event) {
 	if h.began == 0 {
 		h.began = e.At
@@ -240,7 +239,7 @@ func (h *History) applyLocked(e Event) {
 	}
 }
 
-// instanceLocked is the one that an event is of.
+// instanceLocked returns the instance that e refers to, creating it if necessary.
 func (h *History) instanceLocked(e *Event) *instance { return h.instances[h.indexLocked(e)] }
 
 func (h *History) indexLocked(e *Event) int32 {
@@ -267,7 +266,7 @@ func (h *History) addSenderLocked(e *Event) {
 	h.ordered = append(h.ordered, f)
 }
 
-// at is the record of a message that is not settled, or nil.
+// at returns the unsettled message with number seq, or nil.
 func (f *flow) at(seq uint64) *message {
 	if seq <= f.settled || seq > f.settled+uint64(len(f.open)) {
 		return nil
@@ -335,7 +334,7 @@ func (h *History) callReturnedLocked(e *Event) {
 		f.tally.Refused++
 	case Unsent:
 		f.tally.Unsent++
-		return // what follows is of the call
+		return // the rest applies only to the return of a call
 	}
 	m.returned, m.over = e.At, e.Late > 0
 	if all := h.errors[f.cfg.Kind]; len(all) < maxErrors && (e.Outcome == Unknown || e.Outcome == Refused) {
@@ -366,9 +365,9 @@ func (h *History) handleLocked(e *Event) {
 		h.countLocked(Order)
 		line := uint32(0)
 		if f.cfg.Kind == Stream {
-			line = e.Path // each stream by itself
+			line = e.Path // each stream is ordered separately
 		}
-		if last := f.last[line]; e.Seq <= last && e.Seq > f.settled { // what is settled was handled twice
+		if last := f.last[line]; e.Seq <= last && e.Seq > f.settled { // a repeat of a settled message is reported below, as handled twice
 			if m := f.at(e.Seq); m == nil || m.first.begun == 0 {
 				h.wrongLocked(Order, "%s was handled at %s, after number %d of the same sender", h.describeLocked(f, e.Seq), h.whenLocked(e.At), last)
 			}
@@ -405,11 +404,11 @@ func (h *History) handleLocked(e *Event) {
 func (h *History) doneLocked(e *Event) {
 	f := h.flows[e.Sender]
 	if f == nil {
-		return // it was told when it began
+		return // already reported when the handler started
 	}
 	m := f.at(e.Seq)
 	if m == nil {
-		return // settled since
+		return // settled in the meantime
 	}
 	by := h.indexLocked(e)
 	end := func(r *handling) bool {
@@ -431,7 +430,7 @@ func (h *History) doneLocked(e *Event) {
 	h.wrongLocked(Recording, "%s: a handler of %v is done that had not begun", h.describeLocked(f, e.Seq), h.instances[by])
 }
 
-// runs yields the handlings of number seq, in the order in which they began.
+// runs yields the handler runs of message seq, in the order in which they started.
 func (f *flow) runs(seq uint64) func(yield func(*handling) bool) {
 	return func(yield func(*handling) bool) {
 		m := f.at(seq)
@@ -447,10 +446,9 @@ func (f *flow) runs(seq uint64) func(yield func(*handling) bool) {
 	}
 }
 
-// Settle says that of these senders, or of all, nothing is under way any more: what
-// was not handled will not be. What they did is checked and forgotten, but for
-// messages at the end that were refused or unsent, which may be sent again. It
-// returns what was accepted and lost since the last time.
+// Settle declares that the given senders, or all if none are given, have nothing in flight, so an unhandled message
+// will never be handled. It checks and discards their messages, except for trailing refused or unsent ones, which may
+// be sent again. It returns the messages and bytes that were accepted but lost since the last call.
 func (h *History) Settle(senders ...*Sender) (lost, bytes int) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -465,8 +463,7 @@ func (h *History) Settle(senders ...*Sender) (lost, bytes int) {
 	return lost, bytes
 }
 
-// trimLocked settles the beginning of what each sender has sent, as far as it was answered.
-// The caller holds mu.
+// trimLocked settles each sender's leading messages that are finished. The caller holds mu.
 func (h *History) trimLocked() {
 	for _, f := range h.ordered {
 		n := 0
@@ -477,7 +474,7 @@ func (h *History) trimLocked() {
 	}
 }
 
-// isFinished reports whether nothing more is to be expected of a message.
+// isFinished reports whether no more events are expected for a message.
 func (f *flow) isFinished(m *message, seq uint64) bool {
 	if m.state != OK && m.state != Failed {
 		return false
@@ -487,10 +484,10 @@ func (f *flow) isFinished(m *message, seq uint64) bool {
 			return false
 		}
 	}
-	return m.first.begun != 0 // else its record may be still to come
+	return m.first.begun != 0 // otherwise the handler's event may still arrive
 }
 
-// settleLocked checks the first n messages that a sender has open, and forgets them.
+// settleLocked checks and discards the first n unsettled messages of a sender.
 func (h *History) settleLocked(f *flow, n int) (lost, bytes int) {
 	rest := f.open[n:]
 	f.open = f.open[:n]
@@ -502,11 +499,11 @@ func (h *History) settleLocked(f *flow, n int) (lost, bytes int) {
 		delete(f.more, f.settled+uint64(i)+1)
 	}
 	f.settled += uint64(n)
-	f.open = append([]message(nil), rest...) // they may have been many
+	f.open = append([]message(nil), rest...) // copy, to release a large backing array
 	return lost, bytes
 }
 
-// flowsOfLocked is the flows of these senders, or all.
+// flowsOfLocked returns the flows of senders, or all flows if senders is empty.
 func (h *History) flowsOfLocked(senders []*Sender) []*flow {
 	if len(senders) == 0 {
 		return h.ordered

@@ -14,16 +14,14 @@ import (
 	"time"
 )
 
-// skewOfProcesses is by how much the clocks of processes on one machine may differ:
-// each reads the wall clock once, and may be suspended meanwhile.
+// skewOfProcesses is the maximum clock skew between processes on one machine. Each reads the wall clock only once,
+// and may be suspended while it does.
 const skewOfProcesses = 5 * time.Millisecond
 
-// Load makes a History of the files of all processes of a run. It may go on to record
-// in it: what a test found by itself.
+// Load merges the log files of all processes of a run into a History. The test can record further events in it.
 //
-// Events are merged by time, and read as they are needed. The last line of a process
-// that was killed may be cut off; anything else that is no event is an error, as are
-// lines that are missing. Events written after the call began are left out.
+// Events are read incrementally and merged by time. A truncated last line is ignored, because its process may have
+// been killed. Any other invalid or missing line is an error. Events written after Load starts are ignored.
 func Load(b Bounds, paths ...string) (*History, error) {
 	var sources []*source
 	for _, path := range paths {
@@ -36,10 +34,9 @@ func Load(b Bounds, paths ...string) (*History, error) {
 	return merge(b, sources, false)
 }
 
-// Follow is Load for what is being written still, and returns when all of it has come
-// to its end. It forgets what is over, so it takes little memory, and none of it can
-// break the promises that speak of time between messages: P6, P10 and P13. A stream on
-// which nothing comes holds up the others: each process should record now and then.
+// Follow is like Load for streams that are still being written, and returns when all of them have ended. It discards
+// finished messages to save memory, so it cannot check P6, P10 and P13 against them. An idle stream blocks the
+// others, so each process should record events regularly.
 func Follow(b Bounds, streams ...io.Reader) (*History, error) {
 	var sources []*source
 	for i, stream := range streams {
@@ -48,7 +45,7 @@ func Follow(b Bounds, streams ...io.Reader) (*History, error) {
 	return merge(b, sources, true)
 }
 
-// trimEvery is after how many events what is over is forgotten.
+// trimEvery is the number of events between calls of trimLocked.
 const trimEvery = 1 << 15
 
 func merge(b Bounds, sources []*source, trim bool) (*History, error) {
@@ -71,7 +68,7 @@ func merge(b Bounds, sources []*source, trim bool) (*History, error) {
 		first := slices.MinFunc(sources, func(a, b *source) int { return cmp.Compare(a.at(), b.at()) })
 		wait.apply(h, first.at())
 		if first.next == nil {
-			break // as are all others
+			break // all sources are exhausted
 		}
 		heap.Push(&wait, pendingEvent{sortTime(first.next), order, *first.next})
 		if err := first.read(); err != nil {
@@ -85,8 +82,8 @@ func merge(b Bounds, sources []*source, trim bool) (*History, error) {
 	return h, nil
 }
 
-// sortTime is where an event comes among those of other processes. What receivers do, and
-// ends, wait for senders, whose clocks may be behind, to have begun.
+// sortTime returns an event's position in the merged order. Handler and stop events are delayed by the clock skew, so
+// that they follow the matching send even if the sender's clock is behind.
 func sortTime(e *Event) int64 {
 	switch e.What {
 	case evHandle, evDone, evGarbage, evDown, evKilled, evShutdown:
@@ -95,12 +92,12 @@ func sortTime(e *Event) int64 {
 	return e.At
 }
 
-// eventHeap is a heap of events that have been read and not applied.
+// eventHeap holds the events that have been read but not applied.
 type eventHeap []pendingEvent
 
 type pendingEvent struct {
 	at    int64
-	order int // in which it was read
+	order int // read order, to break ties
 	e     Event
 }
 
@@ -117,25 +114,25 @@ func (w *eventHeap) Pop() any {
 	return x
 }
 
-// apply applies those that come before a time.
+// apply applies the events that sort before the given time.
 func (w *eventHeap) apply(h *History, before int64) {
 	for len(*w) > 0 && (*w)[0].at < before {
 		h.applyLocked(heap.Pop(w).(pendingEvent).e)
 	}
 }
 
-// source is where the events of one process come from.
+// A source reads the events of one process.
 type source struct {
 	name  string
-	size  int64                         // of the file when Load began
-	open  func() (io.ReadCloser, error) // nil: lines is open
-	file  io.Closer                     // what is open
-	lines *bufio.Reader                 // nil: not open; there are as many files as lives of nodes
-	line  int                           // that was read last
-	next  *Event                        // nil: there is no other
+	size  int64                         // file size when Load started
+	open  func() (io.ReadCloser, error) // nil for a stream, which is always open
+	file  io.Closer                     // the open file, or nil
+	lines *bufio.Reader                 // nil while closed; there is a file per node instance, too many to keep open
+	line  int                           // number of the last line read
+	next  *Event                        // nil at the end
 }
 
-// begin reads the first event. A file is closed again until its time comes.
+// begin reads the first event, and closes the file until it is needed again.
 func (s *source) begin() error {
 	err := s.read()
 	s.close()
@@ -149,7 +146,7 @@ func (s *source) close() {
 	}
 }
 
-// at is the time of the next event.
+// at returns the time of the next event.
 func (s *source) at() int64 {
 	if s.next == nil {
 		return math.MaxInt64
@@ -157,7 +154,6 @@ func (s *source) at() int64 {
 	return s.next.At
 }
 
-// read reads the next event.
 func (s *source) read() error {
 	s.next = nil
 	if s.lines == nil {
@@ -166,7 +162,7 @@ func (s *source) read() error {
 			return err
 		}
 		s.file, s.lines = file, bufio.NewReader(io.LimitReader(file, s.size))
-		for range s.line { // at most the first
+		for range s.line { // skip the line that begin has read
 			if _, err := s.lines.ReadBytes('\n'); err != nil {
 				return fmt.Errorf("%s: %w", s.name, err)
 			}
@@ -175,7 +171,7 @@ func (s *source) read() error {
 	line, err := s.lines.ReadBytes('\n')
 	if errors.Is(err, io.EOF) {
 		s.close()
-		return nil // without its end a line does not count: its writer was killed
+		return nil // ignore an unterminated line, whose writer was killed
 	}
 	if err != nil {
 		return fmt.Errorf("%s: %w", s.name, err)

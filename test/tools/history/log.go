@@ -9,17 +9,15 @@ import (
 	"os"
 )
 
-// Log is a Recorder that writes to a file, a line for each event. A line is with the
-// system before the call that records it returns: it outlives the process, though not
-// the machine.
+// A Log is a Recorder that writes one line per event to a file. Writes are unbuffered, so an event survives a crash
+// of the process, but not of the machine.
 type Log struct {
-	*Recorder // whose mu guards the rest
+	*Recorder // Recorder.mu guards the other fields
 	file      io.WriteCloser
-	err       error // the first; nothing is written after it
+	err       error // the first write error; nothing is written after it
 }
 
-// OpenLog makes a file, which must not exist, for the events of a process of that
-// name.
+// OpenLog creates a log file for the named process. The file must not exist.
 func OpenLog(path, process string) (*Log, error) {
 	file, err := os.OpenFile(path, os.O_WRONLY|os.O_CREATE|os.O_EXCL|os.O_APPEND, 0o600)
 	if err != nil {
@@ -28,8 +26,7 @@ func OpenLog(path, process string) (*Log, error) {
 	return NewLog(file, process), nil
 }
 
-// NewLog is OpenLog for a file that is open, such as a pipe to whoever calls Follow.
-// Close closes it.
+// NewLog is like OpenLog for an open file, such as a pipe to a caller of Follow. Close closes the file.
 func NewLog(file io.WriteCloser, process string) *Log {
 	l := &Log{file: file}
 	l.Recorder = newRecorder(process, l.writeLocked)
@@ -48,8 +45,7 @@ func (l *Log) writeLocked(e Event) {
 	l.err = err
 }
 
-// Close closes the file. Its error is the first that any write had: such a record is
-// not whole.
+// Close closes the file. It also returns the first write error, which means that the log is incomplete.
 func (l *Log) Close() error {
 	l.mu.Lock()
 	defer l.mu.Unlock()

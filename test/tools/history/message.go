@@ -17,17 +17,16 @@ const (
 	magic      = 0x68697374 // "hist"
 )
 
-// Message says of itself who sent it, on which path, as which of its messages, and
-// of what it is the echo. Its bytes are filled up to Size with what follows from
-// that, and end with a checksum: no part of it can be lost, doubled or exchanged
-// for a part of another without notice.
+// A Message is a self-describing test payload that identifies its sender, path and sequence number and, for a reply,
+// its request. It is padded to Size with bytes derived from those fields, and ends with a checksum, so any lost,
+// duplicated or swapped part is detected.
 type Message struct {
 	Sender uint64
-	Path   uint32 // the connection it was made for; a History knows better of one that is sent again
-	Seq    uint64 // from 1, of this sender
+	Path   uint32 // the connection that it was created for; a History tracks the path of a resend
+	Seq    uint64 // per sender, from 1
 	Size   int    // at least MinSize
-	Echo   uint32 // of a reply: the Sum of the request; otherwise 0
-	By     uint32 // of a reply: who made it; otherwise 0
+	Echo   uint32 // the Sum of the request for a reply; otherwise 0
+	By     uint32 // identifies the replying node; otherwise 0
 	Sum    uint32 // set by Append and Parse
 }
 
@@ -63,8 +62,7 @@ var (
 	errReply   = errors.New("a reply, and nobody sends one by itself")
 )
 
-// Parse reads a message and checks all of its bytes but those of the filling that
-// the checksum covers.
+// Parse decodes a message, and verifies its size and checksum.
 func Parse(b []byte) (Message, error) {
 	if len(b) < MinSize || binary.BigEndian.Uint32(b) != magic {
 		return Message{}, fmt.Errorf("%w: %d bytes, beginning with %x", errAltered, len(b), b[:min(len(b), headerSize)])
@@ -87,7 +85,7 @@ func Parse(b []byte) (Message, error) {
 	return m, nil
 }
 
-// Reply is the echo of m, of size bytes, made by the node of that name.
+// Reply returns the named node's reply to m, of size bytes.
 func (m *Message) Reply(by string, size int) *Message {
 	return &Message{Sender: m.Sender, Path: m.Path, Seq: m.Seq, Size: max(size, MinSize), Echo: m.Sum, By: uint32(number(by))}
 }
