@@ -109,7 +109,7 @@ func TestBodiesAreNotOverwritten(t *testing.T) {
 		}
 		ctx, cancel := context.WithTimeout(t.Context(), testwait.Limit)
 		defer cancel()
-		cluster := newStill()
+		cluster := newStaticCluster()
 		there, err := Listen(cluster.node("node2"), h, Config{})
 		if err != nil {
 			t.Fatal(err)

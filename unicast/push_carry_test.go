@@ -70,7 +70,7 @@ func TestUnwrittenPushesContinueOnNextConnection(t *testing.T) {
 			pull := tcp(w.url("node2", unicast.ServicePull))
 			m, p, accepted := fillPushQueue(t, w, strconv.Itoa)
 			queued := m.Stats().PushesQueued
-			p.lead(pull)
+			p.setTarget(pull)
 			p.kill()
 			finish(t, m)
 			// The pushes that were already written when the connection broke are lost.

@@ -313,7 +313,7 @@ func TestSilentConnectionIsReplaced(t *testing.T) {
 			} else if err := m.Send(within(t), "node2", "", nil); err != nil {
 				t.Fatal(err)
 			}
-			p.lead(direct)
+			p.setTarget(direct)
 			hole.pause() // affects only the first connection
 			testwait.For(t, "the connection is found silent", func() bool { return m.Stats().SilentLinks+m.Stats().Unresponsive > 0 })
 			if err := m.Send(within(t), "node2", "", nil); err != nil {
@@ -365,7 +365,7 @@ func TestDialsAreRepeated(t *testing.T) {
 		runSimulated(t, name, func(t *testing.T) {
 			w := newWorld()
 			addr := "127.0.0.1:4000"
-			w.place("node2", "tcp://"+addr)
+			w.addAddress("node2", "tcp://"+addr)
 			m := w.listen(t, "node1", nil, unicast.Config{})
 			const n = 8
 			results := make(chan error, 2*n)
@@ -390,7 +390,7 @@ func TestDialsAreRepeated(t *testing.T) {
 func TestDialsStopWhenCallersGiveUp(t *testing.T) {
 	simulated(t, func(t *testing.T) {
 		w := newWorld()
-		w.place("node2", "tcp://"+refusing)
+		w.addAddress("node2", "tcp://"+refusing)
 		m := w.listen(t, "node1", nil, unicast.Config{Relay: unicast.RelayOff}) // with relays, dialing would continue for a while
 		ctx, cancel := context.WithTimeout(t.Context(), 50*time.Millisecond)
 		defer cancel()

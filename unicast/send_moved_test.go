@@ -29,7 +29,7 @@ func (w *world) twin(t *testing.T, h unicast.Handler) *unicast.Messenger {
 func TestMovedWhileConnecting(t *testing.T) {
 	w := newWorld()
 	peer := newRawPeer(t, "", true)
-	w.place("node2", peer.url)
+	w.addAddress("node2", peer.url)
 	w.twin(t, echo)
 	m := w.listen(t, "node1", nil, unicast.Config{})
 	result := make(chan error, 1)
@@ -67,7 +67,7 @@ func TestPushesDoNotOvertake(t *testing.T) {
 	simulated(t, func(t *testing.T) {
 		w := newWorld()
 		peer := newRawPeer(t, greetPull, false)
-		w.place("node2", peer.url)
+		w.addAddress("node2", peer.url)
 		w.twin(t, echo)
 		m := w.listen(t, "node1", nil, unicast.Config{})
 		fill(t, m, "node2", 1<<20)

@@ -281,7 +281,7 @@ func TestCloseCountsLostAcceptedMessages(t *testing.T) {
 func TestTTLWhileWaiting(t *testing.T) {
 	simulated(t, func(t *testing.T) {
 		w := newWorld()
-		w.place("node2", "tcp://"+refusing)
+		w.addAddress("node2", "tcp://"+refusing)
 		h := newBlock()
 		w.listen(t, "node3", h, unicast.Config{})
 		for _, relay := range []unicast.Relay{unicast.RelayOn, unicast.RelayOff} {

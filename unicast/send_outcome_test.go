@@ -29,7 +29,7 @@ func TestRefusals(t *testing.T) {
 			w.node(name)
 			w.change(name, func(p *place) { p.err = err })
 		}
-		w.place("down", "tcp://"+refusing)
+		w.addAddress("down", "tcp://"+refusing)
 		m := w.listen(t, "node1", echo, unicast.Config{})
 		cancelled, cancel := context.WithCancel(t.Context())
 		cancel()

@@ -20,13 +20,13 @@ const (
 	greetPull = "\x00SP\x00\x00\x51\x00\x00"
 )
 
-// TestMutePeers: whoever does not answer cannot hold a call past its context.
-func TestMutePeers(t *testing.T) {
+// TestSilentPeerCannotBlockCallPastItsContext: whoever does not answer cannot hold a call past its context.
+func TestSilentPeerCannotBlockCallPastItsContext(t *testing.T) {
 	for name, greeting := range map[string]string{"no greeting": "", "no reply": greetRep} {
 		runSimulated(t, name, func(t *testing.T) {
 			w := newWorld()
 			peer := newRawPeer(t, greeting, true)
-			w.place("mute", peer.url)
+			w.addAddress("mute", peer.url)
 			m := w.listen(t, "node1", nil, unicast.Config{Timeout: 50 * time.Millisecond})
 			var wg sync.WaitGroup
 			check := func(err, cause error) {
@@ -55,11 +55,11 @@ func TestMutePeers(t *testing.T) {
 	}
 }
 
-// TestGivenUpOnTheWay: the message is out, and the caller gives up.
-func TestGivenUpOnTheWay(t *testing.T) {
+// TestCancelAfterWriteHasUnknownOutcome: the message is out, and the caller gives up.
+func TestCancelAfterWriteHasUnknownOutcome(t *testing.T) {
 	w := newWorld()
 	peer := newRawPeer(t, greetRep, true)
-	w.place("mute", peer.url)
+	w.addAddress("mute", peer.url)
 	m := w.listen(t, "node1", nil, unicast.Config{})
 	ctx, cancel := context.WithCancel(within(t))
 	result := make(chan error, 1)
@@ -69,8 +69,8 @@ func TestGivenUpOnTheWay(t *testing.T) {
 	wantFailure(t, testwait.Receive(t, "the call ends", result), unicast.Unknown, context.Canceled)
 }
 
-// place puts a node into the world that is only an address.
-func (w *world) place(name, url string) {
+// addAddress puts a node into the world that is only an address.
+func (w *world) addAddress(name, url string) {
 	w.node(name)
 	w.change(name, func(p *place) {
 		p.services[unicast.ServiceRep] = url
@@ -178,8 +178,8 @@ func (p *proxy) Write(b []byte) (int, error) {
 	return len(b), nil
 }
 
-// lead makes new connections end at target.
-func (p *proxy) lead(target string) { p.target.Store(&target) }
+// setTarget makes new connections end at target.
+func (p *proxy) setTarget(target string) { p.target.Store(&target) }
 
 func newProxy(t *testing.T, target string) *proxy {
 	l, err := listenTCP(t)
@@ -187,7 +187,7 @@ func newProxy(t *testing.T, target string) *proxy {
 		t.Fatal(err)
 	}
 	p := &proxy{addr: l.Addr().String()}
-	p.lead(target)
+	p.setTarget(target)
 	var wg sync.WaitGroup
 	wg.Go(func() {
 		for {
@@ -233,7 +233,7 @@ func TestSilentConnectionIsNotUsedAgain(t *testing.T) {
 	simulated(t, func(t *testing.T) {
 		w := newWorld()
 		peer := newRawPeer(t, greetRep, true)
-		w.place("silent", peer.url)
+		w.addAddress("silent", peer.url)
 		m := w.listen(t, "node1", nil, unicast.Config{})
 		for i := range int64(3) {
 			ctx, cancel := context.WithTimeout(t.Context(), 300*time.Millisecond)
@@ -248,9 +248,9 @@ func TestSilentConnectionIsNotUsedAgain(t *testing.T) {
 	})
 }
 
-// TestSlowCallsDoNotCostTheOthers: a deadline alone does not speak against a
+// TestSlowCallDoesNotAffectOtherCalls: a deadline alone does not speak against a
 // connection, and what is in flight on one that is not used again is answered.
-func TestSlowCallsDoNotCostTheOthers(t *testing.T) {
+func TestSlowCallDoesNotAffectOtherCalls(t *testing.T) {
 	simulated(t, func(t *testing.T) {
 		w := newWorld()
 		h := newBlock()
@@ -293,8 +293,8 @@ func TestSlowCallsDoNotCostTheOthers(t *testing.T) {
 	})
 }
 
-// TestPingGoesPastUsersRequests: it tells whether the node is there.
-func TestPingGoesPastUsersRequests(t *testing.T) {
+// TestPingBypassesInFlightLimit: it tells whether the node is there.
+func TestPingBypassesInFlightLimit(t *testing.T) {
 	w := newWorld()
 	h := newBlock()
 	w.listen(t, "node2", h, unicast.Config{InFlight: 2})
@@ -325,7 +325,7 @@ func TestShortDeadlinesKeepTheConnection(t *testing.T) {
 			time.Sleep(10 * time.Second)
 			return nil, nil
 		}), unicast.Config{})
-		w.place("silent", newRawPeer(t, greetRep, true).url)
+		w.addAddress("silent", newRawPeer(t, greetRep, true).url)
 		for node, keeps := range map[string]bool{"slow": true, "silent": false} {
 			m := w.listen(t, "to-"+node, nil, unicast.Config{Timeout: 50 * time.Millisecond})
 			for range 10 {

@@ -324,7 +324,7 @@ func TestPushesLostAreCounted(t *testing.T) {
 		runSimulated(t, name, func(t *testing.T) {
 			w := newWorld()
 			peer := newRawPeer(t, greetPull, false)
-			w.place("full", peer.url)
+			w.addAddress("full", peer.url)
 			m := w.listen(t, "node1", nil, unicast.Config{IdleTimeout: time.Second})
 			accepted := fill(t, m, "full", 1<<20)
 			end(w, m, peer.kill)

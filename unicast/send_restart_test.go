@@ -203,7 +203,7 @@ func (l logLines) Write(b []byte) (int, error) {
 	return len(b), nil
 }
 
-func TestCloseNamesWhatItWaitsFor(t *testing.T) {
+func TestCloseLogsWhatItWaitsFor(t *testing.T) {
 	simulated(t, func(t *testing.T) {
 		lines := make(logLines, 10)
 		m := newWorld().listen(t, "node1", on(func(context.Context, unicast.Message) ([]byte, error) {

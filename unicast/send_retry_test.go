@@ -109,9 +109,9 @@ func TestNodeIsAwaited(t *testing.T) {
 	}
 }
 
-// TestEarlierStartMayHaveHandledIt: what is known of a message ends with the start of
+// TestOnlyIdempotentCallIsResentToNewInstance: what is known of a message ends with the start of
 // the node that got it.
-func TestEarlierStartMayHaveHandledIt(t *testing.T) {
+func TestOnlyIdempotentCallIsResentToNewInstance(t *testing.T) {
 	w := newWorld()
 	h := newBlock()
 	there := w.listen(t, "node2", h, unicast.Config{})
@@ -181,9 +181,9 @@ func TestNodeThatWasCalledAgainIsAwaitedAgain(t *testing.T) {
 	})
 }
 
-// TestGracefulRestartsCostNothing: a receiver is restarted again and again under load,
+// TestGracefulRestartsUnderLoadFailNoCall: a receiver is restarted again and again under load,
 // and no call notices.
-func TestGracefulRestartsCostNothing(t *testing.T) {
+func TestGracefulRestartsUnderLoadFailNoCall(t *testing.T) {
 	w := newWorld()
 	var h tally
 	there := w.listen(t, "node2", &h, unicast.Config{})
@@ -230,9 +230,9 @@ func TestGracefulRestartsCostNothing(t *testing.T) {
 	wg.Wait()
 }
 
-// TestTurnedAway: by another start of the node at its address, of which the Directory
+// TestCallIsRetriedUntilDirectoryHasRightInstance: by another start of the node at its address, of which the Directory
 // has not heard yet.
-func TestTurnedAway(t *testing.T) {
+func TestCallIsRetriedUntilDirectoryHasRightInstance(t *testing.T) {
 	w := newWorld()
 	w.listen(t, "node2", echo, unicast.Config{})
 	m := w.listen(t, "node1", nil, unicast.Config{})
@@ -247,9 +247,9 @@ func TestTurnedAway(t *testing.T) {
 	}
 }
 
-// TestForgotten: what the receiver may have handled and does not remember it does not
+// TestPossiblyForgottenMessageIsNotHandledAgain: what the receiver may have handled and does not remember it does not
 // handle again.
-func TestForgotten(t *testing.T) {
+func TestPossiblyForgottenMessageIsNotHandledAgain(t *testing.T) {
 	simulated(t, func(t *testing.T) {
 		const window = 1 << 15
 		w := newWorld()
@@ -309,9 +309,9 @@ func TestForgotten(t *testing.T) {
 	})
 }
 
-// TestOlderRelease: a receiver that cannot read what comes again may have handled it
+// TestResendToOlderReleaseHasUnknownOutcome: a receiver that cannot read what comes again may have handled it
 // the first time.
-func TestOlderRelease(t *testing.T) {
+func TestResendToOlderReleaseHasUnknownOutcome(t *testing.T) {
 	w := newWorld()
 	var p *proxy
 	old := w.fakeReplier(t, "old", func(env codec.Envelope) []byte {
@@ -440,9 +440,9 @@ func TestCallOfASenderThatIsStillListedAsFailed(t *testing.T) {
 	}
 }
 
-// TestHandlersOfTheDeadEnd: when the Directory says that the sender's start does not
+// TestHandlerIsCancelledWhenSenderDies: when the Directory says that the sender's start does not
 // run any more, and not before it was known to.
-func TestHandlersOfTheDeadEnd(t *testing.T) {
+func TestHandlerIsCancelledWhenSenderDies(t *testing.T) {
 	for name, dies := range map[string]func(*place){
 		"failed":        func(p *place) { p.err = errFailed },
 		"started anew":  func(p *place) { p.instance += 100 },

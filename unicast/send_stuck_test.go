@@ -25,7 +25,7 @@ func (n *dialCounter) DialContext(ctx context.Context, address string) (net.Conn
 }
 
 // Once its held call has timed out, a stuck link holds only a heartbeat. There is nothing left to release.
-func TestHeldHeartbeatIsNoReasonToDial(t *testing.T) {
+func TestStuckHeartbeatDoesNotCauseDial(t *testing.T) {
 	simulated(t, func(t *testing.T) {
 		const heartbeat = 2 * time.Second
 		w, h := newWorld(), newBlock()

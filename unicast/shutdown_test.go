@@ -14,7 +14,7 @@ import (
 	"github.com/parley-mesh/parley/unicast"
 )
 
-func TestShutdownFinishesWhatWasBegun(t *testing.T) {
+func TestShutdownFinishesWorkInProgress(t *testing.T) {
 	w := newWorld()
 	here, there := newBlock(), newBlock()
 	var pushes int
@@ -111,7 +111,7 @@ func TestShutdownDrainsPushes(t *testing.T) {
 	testwait.For(t, "all arrive", func() bool { return there.Stats().Push.Handled == n })
 }
 
-func TestShutdownSaysWhatIsLeft(t *testing.T) {
+func TestShutdownReportsUnfinishedWork(t *testing.T) {
 	simulated(t, func(t *testing.T) {
 		w := newWorld()
 		stubborn := make(chan struct{})
@@ -150,9 +150,9 @@ func TestShutdownSaysWhatIsLeft(t *testing.T) {
 	})
 }
 
-func TestCloseEndsEverythingAtOnce(t *testing.T) {
+func TestCloseAbortsAllCallsImmediately(t *testing.T) {
 	w := newWorld()
-	w.place("mute", newRawPeer(t, "", true).url)
+	w.addAddress("mute", newRawPeer(t, "", true).url)
 	there, here := newBlock(), newBlock()
 	w.listen(t, "node2", there, unicast.Config{InFlight: 100})
 	m := w.listen(t, "node1", here, unicast.Config{InFlight: 1, QueueBytes: 1})
@@ -344,8 +344,8 @@ func TestShutdownHandlesThePushesItReceived(t *testing.T) {
 	}
 }
 
-// TestShutdownTellsOfLostPushes: also when it was not its context that ended them.
-func TestShutdownTellsOfLostPushes(t *testing.T) {
+// TestShutdownReportsLostPushes: also when it was not its context that ended them.
+func TestShutdownReportsLostPushes(t *testing.T) {
 	for name, row := range map[string]struct {
 		before func(w *world)
 		during func(w *world, kill func())
@@ -362,7 +362,7 @@ func TestShutdownTellsOfLostPushes(t *testing.T) {
 		runSimulated(t, name, func(t *testing.T) {
 			w := newWorld()
 			peer := newRawPeer(t, greetPull, false)
-			w.place("full", peer.url)
+			w.addAddress("full", peer.url)
 			m := w.listen(t, "node1", nil, unicast.Config{IdleTimeout: time.Second})
 			fill(t, m, "full", 1<<20)
 			if row.before != nil {

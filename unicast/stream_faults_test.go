@@ -204,7 +204,7 @@ func TestStreamsAndShutdown(t *testing.T) {
 }
 
 // A stream that could not be opened in time is not one over there for long.
-func TestStreamIsNotOpened(t *testing.T) {
+func TestTimedOutOpenLeavesNoStream(t *testing.T) {
 	simulated(t, func(t *testing.T) {
 		w := newWorld()
 		there := w.listen(t, "node2", streaming("x", echoStream), unicast.Config{})
@@ -248,9 +248,9 @@ func TestStreamThroughRelay(t *testing.T) {
 	})
 }
 
-// TestEarlierStartMayHaveTheStream: one that an earlier start of the node may have begun
+// TestStreamRefusedAfterRestartHasUnknownOutcome: one that an earlier start of the node may have begun
 // to handle is not NOT DELIVERED because the next one refuses it.
-func TestEarlierStartMayHaveTheStream(t *testing.T) {
+func TestStreamRefusedAfterRestartHasUnknownOutcome(t *testing.T) {
 	simulated(t, func(t *testing.T) {
 		w := newWorld()
 		w.listen(t, "node3", echo, unicast.Config{}) // it has no streams

@@ -37,19 +37,19 @@ var deliveryClaims = map[string][4]string{
 	},
 	"the receiver is killed while handling": {
 		"unicast.TestUndeliverablePushesAreCountedAsLost",
-		"unicast.TestEarlierStartMayHaveHandledIt test/faults/processes.TestKill",
+		"unicast.TestOnlyIdempotentCallIsResentToNewInstance test/faults/processes.TestKill",
 		"unicast.TestStreamsOfARestartedNodeAreLost unicast.TestStreamEndsWhenPeerIsKilled cmd/parley.TestCopy",
 		"outbox.TestKill cmd/parley.TestOutboxListener",
 	},
 	"the sender is killed": {
 		"test/sim/leaves.TestPushesOfADeadInstanceDoNotOvertake",
-		"unicast.TestHandlersOfTheDeadEnd",
+		"unicast.TestHandlerIsCancelledWhenSenderDies",
 		"unicast.TestStreamEndsWhenPeerIsKilled",
 		"outbox.TestKill",
 	},
 	"a network partition occurs and heals": {
 		"unicast.TestUnresponsivePeerOfPushes",
-		"unicast.TestUnresponsivePeer test/faults/processes.TestPartition unicast.TestMutePeers test/sim/wan.TestCallFlowsSoonAfterTheRepairOfASlowLink",
+		"unicast.TestUnresponsivePeer test/faults/processes.TestPartition unicast.TestSilentPeerCannotBlockCallPastItsContext test/sim/wan.TestCallFlowsSoonAfterTheRepairOfASlowLink",
 		"unicast.TestStreamOutlivesItsConnections unicast.TestStreamOutlivesAFailureThatIsRefuted unicast.TestStreamTimeout",
 		"outbox.TestMachine",
 	},
@@ -97,7 +97,7 @@ var deliveryClaims = map[string][4]string{
 	},
 	"the timeout expires": {
 		"unicast.TestPushesToSlowNodeAreBoundedAndBlockNothingElse",
-		"unicast.TestGivenUpOnTheWay unicast.TestDeadlineReachesHandler unicast.TestCancelReachesTheHandler unicast.TestTTL",
+		"unicast.TestCancelAfterWriteHasUnknownOutcome unicast.TestDeadlineReachesHandler unicast.TestCancelReachesTheHandler unicast.TestTTL",
 		"unicast.TestStreamBackPressure",
 		"outbox.TestExpiry outbox.TestClock outbox.TestExpiredUnknown",
 	},
@@ -108,8 +108,8 @@ var deliveryClaims = map[string][4]string{
 		"outbox.TestKeys",
 	},
 	"the sender shuts down": {
-		"unicast.TestShutdownDrainsPushes unicast.TestShutdownTellsOfLostPushes test/sim/leaves.TestStoppingSenderAwaitsConfirmations",
-		"unicast.TestShutdownFinishesWhatWasBegun unicast.TestShutdownSaysWhatIsLeft",
+		"unicast.TestShutdownDrainsPushes unicast.TestShutdownReportsLostPushes test/sim/leaves.TestStoppingSenderAwaitsConfirmations",
+		"unicast.TestShutdownFinishesWorkInProgress unicast.TestShutdownReportsUnfinishedWork",
 		"unicast.TestStreamsAndShutdown unicast.TestIdleStreamsDoNotHoldShutdown",
 		"cmd/parley.TestOutboxOutlivesItsNodes",
 	},

@@ -68,8 +68,8 @@ func rawBytes(t *testing.T, ctx context.Context, url string, b []byte) ([]byte, 
 	return req.Request(ctx, b)
 }
 
-// TestStrangeReplies: what is not the answer to our message leaves it Unknown.
-func TestStrangeReplies(t *testing.T) {
+// TestInvalidReplyHasUnknownOutcome: what is not the answer to our message leaves it Unknown.
+func TestInvalidReplyHasUnknownOutcome(t *testing.T) {
 	w := newWorld()
 	m := w.listen(t, "node1", nil, unicast.Config{})
 	for name, answer := range map[string]func(codec.Envelope) []byte{
@@ -89,8 +89,8 @@ func TestStrangeReplies(t *testing.T) {
 	wantFailure(t, m.Send(within(t), "old", "", nil), unicast.NotDelivered, unicast.ErrNotUnderstood)
 }
 
-// TestStrangeMessages: what a receiver refuses, how, and that it counts it.
-func TestStrangeMessages(t *testing.T) {
+// TestInvalidMessagesAreRefusedAndCounted: what a receiver refuses, how, and that it counts it.
+func TestInvalidMessagesAreRefusedAndCounted(t *testing.T) {
 	simulated(t, func(t *testing.T) {
 		w := newWorld()
 		handled := make(chan unicast.Message, 10)
