@@ -117,7 +117,7 @@ func TestInvalidMessagesAreRefusedAndCounted(t *testing.T) {
 			{"reserved topic", send(func(e *codec.Envelope) { e.Topic = "$x" }), codec.StatusNoHandler},
 		} {
 			if got := rawRequest(t, rep, row.env); got.Status != row.want || got.ID != row.env.ID {
-				t.Errorf("%s: reply %+v, want %v", row.name, got, row.want)
+				t.Errorf("%s: got reply %+v, want %v", row.name, got, row.want)
 			}
 		}
 		// Not ours at all: no answer, since it could be taken for data.
@@ -147,7 +147,7 @@ func TestInvalidMessagesAreRefusedAndCounted(t *testing.T) {
 				peerOf(there, "x").PushesDropped == unicast.DroppedPushes{Duplicates: 1, WrongNode: 1}
 		})
 		if m := testwait.Receive(t, "message", handled); m.Topic != "twice" || len(handled) != 0 {
-			t.Errorf("the handler saw %+v, and %d more", m, len(handled))
+			t.Errorf("the handler got %+v and %d more, want only the push on topic twice", m, len(handled))
 		}
 	})
 }

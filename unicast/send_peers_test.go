@@ -33,7 +33,7 @@ func TestSilentPeerCannotBlockCallPastItsContext(t *testing.T) {
 				e, ok := errors.AsType[*unicast.Error](err)
 				if !ok || !errors.Is(err, cause) || e.Outcome == unicast.Handled ||
 					e.Outcome == unicast.Unknown && greeting == "" {
-					t.Errorf("error is %v, want one of %v", err, cause)
+					t.Errorf("got %v, want cause %v and an outcome that matches the peer's state", err, cause)
 				}
 			}
 			for range 20 {
@@ -50,7 +50,7 @@ func TestSilentPeerCannotBlockCallPastItsContext(t *testing.T) {
 			}
 			finished := make(chan struct{})
 			go func() { wg.Wait(); close(finished) }()
-			testwait.Receive(t, "the calls end with their contexts", finished)
+			testwait.Receive(t, "the calls return when their contexts expire", finished)
 		})
 	}
 }
@@ -64,9 +64,9 @@ func TestCancelAfterWriteHasUnknownOutcome(t *testing.T) {
 	ctx, cancel := context.WithCancel(within(t))
 	result := make(chan error, 1)
 	go func() { result <- m.Send(ctx, "mute", "", make([]byte, 1000)) }()
-	testwait.For(t, "it is there", func() bool { return peer.received.Load() > 1000 })
+	testwait.For(t, "the peer has received the message", func() bool { return peer.received.Load() > 1000 })
 	cancel()
-	wantFailure(t, testwait.Receive(t, "the call ends", result), unicast.Unknown, context.Canceled)
+	wantFailure(t, testwait.Receive(t, "the call returns", result), unicast.Unknown, context.Canceled)
 }
 
 // addAddress puts a node into the world that is only an address.
@@ -241,7 +241,7 @@ func TestSilentConnectionIsNotUsedAgain(t *testing.T) {
 			cancel()
 			wantFailure(t, err, unicast.Unknown, context.DeadlineExceeded)
 			if n := peer.accepted.Load(); n != i+1 {
-				t.Fatalf("call %d: %d connections were made", i, n)
+				t.Fatalf("call %d: got %d connections, want one per call", i, n)
 			}
 		}
 		testwait.For(t, "the silent ones are closed", func() bool { return m.Stats().Connections == 0 })
@@ -275,16 +275,16 @@ func TestSlowCallDoesNotAffectOtherCalls(t *testing.T) {
 		if err := m.Send(within(t), "node2", "quick", nil); err != nil {
 			t.Fatal(err)
 		}
-		testwait.Receive(t, "the slow one ends", slow)
+		testwait.Receive(t, "the slow call returns", slow)
 		if err := m.Send(within(t), "node2", "quick", nil); err != nil || m.Stats().Dials != 1 {
-			t.Errorf("%v, %d dials; the connection was answering", err, m.Stats().Dials)
+			t.Errorf("got %v and %d dials, want nil and 1 because the connection was responsive", err, m.Stats().Dials)
 		}
 
 		// Nothing is heard from now on until the patient one is answered.
 		ctx, cancel := context.WithTimeout(t.Context(), 50*time.Millisecond)
 		defer cancel()
 		if err := m.Send(ctx, "node2", "", nil); err == nil {
-			t.Error("who let it go?")
+			t.Error("a call to the blocked handler succeeded")
 		}
 		close(h.let)
 		if err := testwait.Receive(t, "reply", patient); err != nil {
@@ -332,7 +332,7 @@ func TestShortDeadlinesKeepTheConnection(t *testing.T) {
 				wantFailure(t, m.Send(t.Context(), node, "", nil), unicast.Unknown, context.DeadlineExceeded)
 			}
 			if dials := m.Stats().Dials; (dials == 1) != keeps {
-				t.Errorf("%s: %d dials", node, dials)
+				t.Errorf("%s: got %d dials, want the connection kept: %v", node, dials, keeps)
 			}
 		}
 	})

@@ -32,7 +32,7 @@ func TestCallersShareOneConnection(t *testing.T) {
 	}
 	testwait.For(t, "the pushes arrive", func() bool { return there.Stats().Push.Handled == 50 })
 	if s := there.Stats(); s.RepListener.Accepted != 1 || s.PullListener.Accepted != 1 {
-		t.Errorf("%d and %d connections came in", s.RepListener.Accepted, s.PullListener.Accepted)
+		t.Errorf("accepted %d request and %d push connections, want 1 each", s.RepListener.Accepted, s.PullListener.Accepted)
 	}
 }
 
@@ -66,19 +66,19 @@ func TestDialIsShared(t *testing.T) {
 		giveUp1()
 		wantFailure(t, testwait.Receive(t, "the first gives up", results), unicast.NotDelivered, context.Canceled)
 		if s := m.Stats(); s.Dials != 1 || s.DialFailures != 0 {
-			t.Errorf("the dial ended with the first caller, or there were two: %+v", s)
+			t.Errorf("got stats %+v, want one dial that is still in progress", s)
 		}
 		giveUp2()
 		wantFailure(t, testwait.Receive(t, "the second gives up", results), unicast.NotDelivered, context.Canceled)
 		conn.SetReadDeadline(time.Now().Add(4 * time.Second)) // the handshake itself may take 5 s
 		for buf := make([]byte, 100); ; {
 			if _, err := conn.Read(buf); errors.Is(err, os.ErrDeadlineExceeded) {
-				t.Fatal("the connection is still there")
+				t.Fatal("the connection is still open")
 			} else if err != nil {
 				break
 			}
 		}
-		testwait.For(t, "nobody wants it, and it ends", func() bool { return m.Stats().DialFailures == 1 })
+		testwait.For(t, "the abandoned dial fails", func() bool { return m.Stats().DialFailures == 1 })
 	})
 }
 
@@ -94,7 +94,7 @@ func TestNodeThatComesBackIsFound(t *testing.T) {
 				}), ports)
 				reply, err := m.Request(within(t), "node2", "", nil)
 				if err != nil || string(reply) != fmt.Sprint(round) {
-					t.Fatalf("round %d: %q, %v", round, reply, err)
+					t.Fatalf("round %d: got %q, %v; want the round's number", round, reply, err)
 				}
 				if err := m.Push(within(t), "node2", "", nil); err != nil {
 					t.Fatal(err)
@@ -192,14 +192,14 @@ func TestIdleConnectionsAreClosed(t *testing.T) {
 		testwait.For(t, "the idle one is closed", func() bool { return m.Stats().IdleClosed == 1 })
 		close(h.let)
 		if err := testwait.Receive(t, "reply", result); err != nil {
-			t.Errorf("the one in use was closed: %v", err)
+			t.Errorf("the connection in use was closed: %v", err)
 		}
 		testwait.For(t, "now it is idle, too", func() bool { return m.Stats().IdleClosed == 2 && m.Stats().Connections == 0 })
 		if err := m.Send(within(t), "node2", "", nil); err != nil {
-			t.Errorf("and again: %v", err)
+			t.Errorf("Send after the idle close: %v", err)
 		}
 		if s := m.Stats(); s.PushesLost != (unicast.LostPushes{}) || s.Lost != 0 {
-			t.Errorf("stats: %+v", s)
+			t.Errorf("got stats %+v, want no lost pushes or connections", s)
 		}
 	})
 }
@@ -222,11 +222,11 @@ func TestConnectionsAreBounded(t *testing.T) {
 			t.Fatal(err)
 		}
 		if s := m.Stats(); s.Connections > 2 {
-			t.Fatalf("%d connections", s.Connections)
+			t.Fatalf("got %d connections, want at most 2", s.Connections)
 		}
 	}
 	if s := m.Stats(); s.Evictions != 4 || s.Dials != 6 {
-		t.Errorf("%d evictions, %d dials; want the least recently used to go: 4 and 6", s.Evictions, s.Dials)
+		t.Errorf("got %d evictions and %d dials, want 4 and 6 from LRU eviction", s.Evictions, s.Dials)
 	}
 	// b and c are connected, and a call to each is in flight: no place for a.
 	results := make(chan error, 2)
@@ -240,7 +240,7 @@ func TestConnectionsAreBounded(t *testing.T) {
 		t.Error(err)
 	}
 	if err := m.Send(within(t), "a", "", nil); err != nil {
-		t.Errorf("after the others are done: %v", err)
+		t.Errorf("Send after the other calls finished: %v", err)
 	}
 }
 
@@ -260,14 +260,14 @@ func TestRequestsInFlightAreBounded(t *testing.T) {
 			defer cancel()
 			wantFailure(t, m.Send(ctx, node, "", nil), unicast.NotDelivered, unicast.ErrBusy, context.DeadlineExceeded)
 			if len(h.arrived) != 0 {
-				t.Error("a third was under way")
+				t.Error("a third call reached the handler")
 			}
 			waiting := make(chan error, 1)
 			go func() { waiting <- m.Send(within(t), node, "", nil) }()
 			testwait.For(t, "it waits", func() bool { return m.Stats().InFlight == 3 })
 			h.let <- struct{}{}
 			h.let <- struct{}{}
-			testwait.Receive(t, "there is room, and it goes", h.arrived)
+			testwait.Receive(t, "the waiting call gets a slot", h.arrived)
 			h.let <- struct{}{}
 			if err := errors.Join(testwait.Receive(t, "reply", results), testwait.Receive(t, "reply", results), testwait.Receive(t, "reply", waiting)); err != nil {
 				t.Error(err)
@@ -308,7 +308,7 @@ func TestPushesDroppedAreCounted(t *testing.T) {
 		"node3": {HandlerFailed: 2},
 		"node4": {},
 	} {
-		testwait.For(t, "those of "+name+" are counted", func() bool { return peerOf(there, name).PushesDropped == want })
+		testwait.For(t, "the dropped pushes of "+name+" are counted", func() bool { return peerOf(there, name).PushesDropped == want })
 	}
 }
 
@@ -334,11 +334,11 @@ func TestPushesLostAreCounted(t *testing.T) {
 			})
 			l := m.Stats().PushesLost
 			if of := peerOf(m, "full").PushesLost; of != l {
-				t.Errorf("of that node are counted %+v, in all %+v", of, l)
+				t.Errorf("got %+v for the peer, want the total %+v", of, l)
 			}
 			for reason, n := range map[string]uint64{"connection lost": l.ConnectionLost, "node gone": l.NodeGone, "closed": l.Closed} {
 				if (n > 0) != (reason == name) || n > accepted {
-					t.Errorf("%s: %d of %d", reason, n, accepted)
+					t.Errorf("%s: got %d lost of %d accepted, want losses only for the reason %s", reason, n, accepted, name)
 				}
 			}
 		})

@@ -81,7 +81,7 @@ func TestHandlersCallDuringShutdown(t *testing.T) {
 				}
 				time.Sleep(time.Second)
 				if here.of("") != 3 || there.of("") != 3 {
-					t.Errorf("%d handled here and %d there, want 3 each", here.of(""), there.of(""))
+					t.Errorf("got %d handled locally and %d remotely, want 3 each", here.of(""), there.of(""))
 				}
 			})
 		})
@@ -133,7 +133,7 @@ func TestRestartInAChainFailsNoCall(t *testing.T) {
 				for i := 0; !done.Load(); i++ {
 					body := fmt.Sprint(caller, i)
 					if _, err := front.Request(t.Context(), "middle", "", []byte(body)); err != nil || handled.of(body) != 1 {
-						t.Errorf("%v, handled %d times", err, handled.of(body))
+						t.Errorf("got %v with %d handler calls, want nil and 1", err, handled.of(body))
 						return
 					}
 				}
@@ -161,7 +161,7 @@ func TestCallToANodeThatHasJustJoined(t *testing.T) {
 		begun := time.Now()
 		wantFailure(t, m.Send(within(t), "node2", "", nil), unicast.NotDelivered, errUnknown)
 		if waited := time.Since(begun); waited > 0 {
-			t.Errorf("waited %v for an unknown name", waited)
+			t.Errorf("waited %v for an unknown name, want an immediate failure", waited)
 		}
 		if err := newcomer.Send(within(t), "node1", "", nil); err != nil {
 			t.Fatal(err)
@@ -214,7 +214,7 @@ func TestCloseLogsWhatItWaitsFor(t *testing.T) {
 		synctest.Wait()
 		m.Close()
 		if line := testwait.Receive(t, "a warning", lines); !strings.Contains(line, "must not call Close") {
-			t.Error(line)
+			t.Errorf("got log line %q, want a hint that handlers must not call Close", line)
 		}
 	})
 }
@@ -256,7 +256,7 @@ func TestCallFromANodeThatHasJustJoined(t *testing.T) {
 		begun := time.Now()
 		wantFailure(t, m.Send(within(t), "node2", "nobody", nil), unicast.Handled)
 		if waited := time.Since(begun); waited > 100*time.Millisecond {
-			t.Errorf("waited %v for an unknown name", waited)
+			t.Errorf("waited %v for an unknown name, want at most 100ms", waited)
 		}
 	})
 }

@@ -57,13 +57,13 @@ func TestRefusedDialIsTriedAgain(t *testing.T) {
 		m := w.listen(t, "node1", nil, unicast.Config{})
 		result := make(chan error, 1)
 		go func() { result <- m.Send(within(t), "node2", "", nil) }()
-		testwait.For(t, "it was tried in vain", func() bool { return m.Stats().DialFailures > 1 })
+		testwait.For(t, "a dial has failed", func() bool { return m.Stats().DialFailures > 1 })
 		listen(t, dir, echo, unicast.Config{RepPort: portOf(addr)})
 		if err := testwait.Receive(t, "it arrives", result); err != nil {
 			t.Error(err)
 		}
 		if s := m.Stats().Send; s.Resent != 0 {
-			t.Errorf("stats: %+v", s)
+			t.Errorf("got stats %+v, want Resent 0", s)
 		}
 	})
 }
@@ -122,12 +122,12 @@ func TestOnlyIdempotentCallIsResentToNewInstance(t *testing.T) {
 	first := []unicast.Message{testwait.Receive(t, "one arrives", h.arrived), testwait.Receive(t, "two arrive", h.arrived)}
 	w.change("node2", func(p *place) { p.err = goneError{errLeft, time.Now()} })
 	there.Close() // as a kill would
-	wantFailure(t, testwait.Receive(t, "the call ends", plain), unicast.Unknown)
+	wantFailure(t, testwait.Receive(t, "the call returns", plain), unicast.Unknown)
 	next := newBlock()
 	w.listen(t, "node2", next, unicast.Config{})
-	msg := testwait.Receive(t, "it arrives at the next start", next.arrived)
+	msg := testwait.Receive(t, "the message reaches the next instance", next.arrived)
 	if string(msg.Body) != "idempotent" || msg.ID == first[0].ID || msg.ID == first[1].ID {
-		t.Errorf("%q came with the id %v", msg.Body, msg.ID)
+		t.Errorf("got %q with ID %v, want the idempotent message with a new ID", msg.Body, msg.ID)
 	}
 	close(next.let)
 	if err := testwait.Receive(t, "it is answered", idempotent); err != nil {
@@ -151,7 +151,7 @@ func TestCalledNodeIsAwaitedAlthoughNeverListed(t *testing.T) {
 		t.Fatal(err)
 	}
 	there.Close()
-	testwait.For(t, "the connection has ended", func() bool { return m.Stats().Connections == 0 })
+	testwait.For(t, "the connection is closed", func() bool { return m.Stats().Connections == 0 })
 	ctx, cancel := context.WithTimeout(t.Context(), 50*time.Millisecond)
 	defer cancel()
 	if err := m.Send(ctx, "node2", "", []byte("meanwhile")); !errors.Is(err, context.DeadlineExceeded) {
@@ -171,7 +171,7 @@ func TestNodeThatWasCalledAgainIsAwaitedAgain(t *testing.T) {
 				t.Fatal(err)
 			}
 			there.Close()
-			testwait.For(t, "the connection has ended", func() bool { return m.Stats().Connections == 0 })
+			testwait.For(t, "the connection is closed", func() bool { return m.Stats().Connections == 0 })
 			began := time.Now()
 			wantFailure(t, m.Send(within(t), "node2", "", nil), unicast.NotDelivered, errNoService)
 			if waited := time.Since(began); waited < restartWait {
@@ -208,7 +208,7 @@ func TestGracefulRestartsUnderLoadFailNoCall(t *testing.T) {
 						_, err = m.Request(within(t), "node2", "", []byte(body))
 					}
 					if err != nil || h.of(body) != 1 {
-						t.Errorf("%v, and it was handled %d times", err, h.of(body))
+						t.Errorf("got %v with %d handler calls, want nil and 1", err, h.of(body))
 						return
 					}
 					sent[node].Add(1)
@@ -240,7 +240,7 @@ func TestCallIsRetriedUntilDirectoryHasRightInstance(t *testing.T) {
 	w.change("node2", func(p *place) { p.instance = 99 })
 	result := make(chan error, 1)
 	go func() { result <- m.Send(within(t), "node2", "", nil) }()
-	testwait.For(t, "it was turned away", func() bool { return m.Stats().Send.Retried > 1 })
+	testwait.For(t, "the message is rejected and retried", func() bool { return m.Stats().Send.Retried > 1 })
 	w.change("node2", func(p *place) { p.instance = right })
 	if err := testwait.Receive(t, "it arrives", result); err != nil {
 		t.Error(err)
@@ -281,11 +281,11 @@ func TestPossiblyForgottenMessageIsNotHandledAgain(t *testing.T) {
 			{seq: 13, want: codec.StatusForgotten, calls: 3}, // as late as that it may be a copy
 		} {
 			if got := ask(7, row.seq, row.extras); got != row.want || calls.Load() != row.calls {
-				t.Errorf("row %d: %v after %d calls, want %v after %d", i, got, calls.Load(), row.want, row.calls)
+				t.Errorf("row %d: got %v after %d calls, want %v after %d", i, got, calls.Load(), row.want, row.calls)
 			}
 		}
 		if s := there.Stats().Send; s.Forgotten != 4 || s.Duplicates != 2 {
-			t.Errorf("stats: %+v", s)
+			t.Errorf("got stats %+v, want Forgotten 4 and Duplicates 2", s)
 		}
 		// A sender that is told so says what it knows: nothing. Or it does it again.
 		var p *proxy
@@ -355,15 +355,15 @@ func TestCancelReachesTheHandler(t *testing.T) {
 		testwait.Receive(t, "the handler has it", arrived)
 		if row.breaks {
 			p.kill()
-			testwait.For(t, "it comes again", func() bool { return m.Stats().Send.Resent == 1 })
+			testwait.For(t, "the message is resent", func() bool { return m.Stats().Send.Resent == 1 })
 			if len(ended) > 0 {
-				t.Error("the handler ended with the connection")
+				t.Error("the broken connection cancelled the handler")
 			}
 		}
 		cancel()
-		wantFailure(t, testwait.Receive(t, "the call ends", result), unicast.Unknown, context.Canceled)
-		if err := testwait.Receive(t, "the handler ends", ended); err != context.Canceled {
-			t.Errorf("%s: %v", row.node, err)
+		wantFailure(t, testwait.Receive(t, "the call returns", result), unicast.Unknown, context.Canceled)
+		if err := testwait.Receive(t, "the handler returns", ended); err != context.Canceled {
+			t.Errorf("%s: the handler's context failed with %v, want context.Canceled", row.node, err)
 		}
 	}
 	testwait.For(t, "it is counted", func() bool { return there.Stats().Canceled >= 2 })
@@ -381,11 +381,11 @@ func TestCancelBeforeTheMessage(t *testing.T) {
 	env := codec.Envelope{Kind: codec.KindSend, ID: codec.NewID(7, 2), From: "x", To: "node2", Topic: "$cancel",
 		Body: []byte{0, 0, 0, 0, 0, 0, 0, 3, 0xff}}
 	if s := rawRequest(t, at, &env).Status; s != codec.StatusOK {
-		t.Errorf("cancel: %v", s)
+		t.Errorf("cancel: got %v, want StatusOK", s)
 	}
 	env = codec.Envelope{Kind: codec.KindSend, ID: codec.NewID(7, 3), From: "x", To: "node2"}
 	if s := rawRequest(t, at, &env).Status; s != codec.StatusForgotten || calls.Load() != 0 {
-		t.Errorf("%v, and the handler was called %d times", s, calls.Load())
+		t.Errorf("got %v with %d handler calls, want StatusForgotten and 0", s, calls.Load())
 	}
 }
 
@@ -396,9 +396,9 @@ func TestCallOfASenderThatIsStillListedAsFailed(t *testing.T) {
 		runs              int32
 		cancelled         bool
 	}{
-		"the call is not cancelled":       {takes: 5 * time.Second, runs: 1},
-		"a rejected call is retried":      {failsAfter: 1500 * time.Millisecond, takes: 5 * time.Second, runs: 2},
-		"the listing is believed in time": {takes: time.Hour, runs: 1, cancelled: true},
+		"the call is not cancelled":                  {takes: 5 * time.Second, runs: 1},
+		"a rejected call is retried":                 {failsAfter: 1500 * time.Millisecond, takes: 5 * time.Second, runs: 2},
+		"the failure eventually cancels the handler": {takes: time.Hour, runs: 1, cancelled: true},
 	} {
 		runSimulated(t, name, func(t *testing.T) {
 			w := newWorld()
@@ -434,7 +434,7 @@ func TestCallOfASenderThatIsStillListedAsFailed(t *testing.T) {
 			}
 			err := m.Send(ctx, "node2", "", nil)
 			if (err != nil) != c.cancelled || ctx.Err() != nil || runs.Load() != c.runs {
-				t.Errorf("%d runs, and %v", runs.Load(), err)
+				t.Errorf("got %d runs and %v, want %d runs and cancelled %v", runs.Load(), err, c.runs, c.cancelled)
 			}
 		})
 	}
@@ -445,7 +445,7 @@ func TestCallOfASenderThatIsStillListedAsFailed(t *testing.T) {
 func TestHandlerIsCancelledWhenSenderDies(t *testing.T) {
 	for name, dies := range map[string]func(*place){
 		"failed":        func(p *place) { p.err = errFailed },
-		"started anew":  func(p *place) { p.instance += 100 },
+		"restarted":     func(p *place) { p.instance += 100 },
 		"not yet known": nil,
 	} {
 		runSimulated(t, name, func(t *testing.T) {
@@ -479,12 +479,12 @@ func TestHandlerIsCancelledWhenSenderDies(t *testing.T) {
 			time.Sleep(50 * time.Millisecond) // the Directory is asked at once, and then each second
 			if dies != nil {
 				w.change("node1", dies)
-				testwait.Receive(t, "the handler ends", ended)
+				testwait.Receive(t, "the handler returns", ended)
 				return
 			}
 			time.Sleep(1200 * time.Millisecond)
 			if there.Stats().Handling != 1 {
-				t.Error("the handler of a sender that is not yet known has ended")
+				t.Error("the handler was cancelled for a sender that is not yet known")
 			}
 		})
 	}

@@ -50,13 +50,13 @@ func TestStuckHeartbeatDoesNotCauseDial(t *testing.T) {
 
 		before := network.dials.Load()
 		if s := m.Stats(); before == 0 || s.Heartbeats != 2 || s.SilentLinks != 0 {
-			t.Fatalf("no heartbeat is held: %d dials, %d heartbeats, %d silent links", before, s.Heartbeats, s.SilentLinks)
+			t.Fatalf("got %d dials, %d heartbeats and %d silent links; want some, 2 and 0, with the second heartbeat stuck", before, s.Heartbeats, s.SilentLinks)
 		}
 		time.Sleep(3 * heartbeat / 4)
 		if dials := network.dials.Load() - before; dials != 0 {
 			t.Errorf("%d connections were opened while the heartbeat waited", dials)
 		}
-		if err := testwait.Receive(t, "the delivered call ends", delivered); err != nil {
+		if err := testwait.Receive(t, "the delivered call returns", delivered); err != nil {
 			t.Error(err)
 		}
 	})

@@ -66,11 +66,11 @@ func TestShutdownFinishesWorkInProgress(t *testing.T) {
 	close(here.let)
 	for range 2 { // a handler counts as running until just before its reply
 		if err := testwait.Receive(t, "call to this node", results); err != nil {
-			t.Errorf("a call that had begun: %v", err)
+			t.Errorf("a call in progress failed: %v", err)
 		}
 	}
 	// Once no handler runs, new calls are rejected too.
-	testwait.For(t, "the handlers end", func() bool {
+	testwait.For(t, "the handlers return", func() bool {
 		s := m.Stats()
 		return s.Push.Handled == 1000 && s.Send.Handled == 2 && m.Stats().Handling == 0
 	})
@@ -79,7 +79,7 @@ func TestShutdownFinishesWorkInProgress(t *testing.T) {
 	}
 	close(there.let)
 	if err := testwait.Receive(t, "call out", results); err != nil {
-		t.Errorf("a call that had begun: %v", err)
+		t.Errorf("a call in progress failed: %v", err)
 	}
 	if err := testwait.Receive(t, "Shutdown", down); err != nil {
 		t.Error(err)
@@ -88,10 +88,10 @@ func TestShutdownFinishesWorkInProgress(t *testing.T) {
 		t.Errorf("%d of 1000 pushes to itself were handled", ownPushes)
 	}
 	if s := m.Stats(); s.PushesLost != (unicast.LostPushes{}) {
-		t.Errorf("lost: %+v", s.PushesLost)
+		t.Errorf("got lost pushes %+v, want none", s.PushesLost)
 	}
 	if err := errors.Join(m.Shutdown(within(t)), m.Close()); err != nil {
-		t.Errorf("and again: %v", err)
+		t.Errorf("second Shutdown and Close: %v", err)
 	}
 }
 
@@ -134,18 +134,18 @@ func TestShutdownReportsUnfinishedWork(t *testing.T) {
 		defer cancel()
 		down := make(chan error, 1)
 		go func() { down <- m.Shutdown(ctx) }()
-		err := testwait.Receive(t, "Shutdown ends with its context, whatever handlers do", down)
+		err := testwait.Receive(t, "Shutdown returns at its deadline despite the handlers", down)
 		if !errors.Is(err, context.DeadlineExceeded) ||
 			!strings.HasPrefix(err.Error(), "unicast: shutdown: 1 call in flight, 1 handler running, ") ||
 			!strings.Contains(err.Error(), " bytes) not written: ") {
-			t.Errorf("Shutdown: %v", err)
+			t.Errorf("Shutdown = %v, want DeadlineExceeded with the call, the handler and the unwritten pushes", err)
 		}
 		wantFailure(t, testwait.Receive(t, "call", results), unicast.Unknown)
 		wantFailure(t, testwait.Receive(t, "call", results), unicast.Unknown)
 		close(stubborn)
 		m.Close() // waits for them
 		if s := m.Stats(); s.Handling != 0 || s.InFlight != 0 || s.Connections != 0 || s.PushesLost.Closed == 0 {
-			t.Errorf("stats: %+v", s)
+			t.Errorf("got stats %+v, want nothing running or connected, and pushes lost to Close", s)
 		}
 	})
 }
@@ -179,19 +179,19 @@ func TestCloseAbortsAllCallsImmediately(t *testing.T) {
 	call(unicast.NotDelivered, push("node1")) // waiting for room
 	call(unicast.NotDelivered, send("mute"))  // connecting
 	call(unicast.NotDelivered, push("mute"))  // connecting
-	testwait.For(t, "all are under way", func() bool { return m.Stats().InFlight == 7 && m.Stats().Dials == 3 })
+	testwait.For(t, "all calls are in progress", func() bool { return m.Stats().InFlight == 7 && m.Stats().Dials == 3 })
 
 	var wg sync.WaitGroup
 	for range 3 {
 		wg.Go(func() { m.Close() })
 	}
 	for range 7 {
-		r := testwait.Receive(t, "call ends", results)
+		r := testwait.Receive(t, "a call returns", results)
 		wantFailure(t, r.err, r.outcome, unicast.ErrClosed, net.ErrClosed)
 	}
 	wg.Wait()
 	if s := m.Stats(); s.Connections != 0 || s.Handling != 0 || s.PushesLost.Closed != 1 {
-		t.Errorf("stats: %+v", s)
+		t.Errorf("got stats %+v, want no connections or handlers, and one push lost to Close", s)
 	}
 	wantFailure(t, m.Push(ctx, "node2", "", nil), unicast.NotDelivered, unicast.ErrClosed)
 }
@@ -214,7 +214,7 @@ func TestManyConcurrentRequests(t *testing.T) {
 			body := fmt.Sprint(i)
 			reply, err := m.Request(ctx, "node2", "", []byte(body))
 			if err != nil || string(reply) != body {
-				t.Errorf("request %s: %q, %v", body, reply, err)
+				t.Errorf("request %s: got %q, %v; want an echo", body, reply, err)
 			}
 		})
 	}
@@ -224,10 +224,10 @@ func TestManyConcurrentRequests(t *testing.T) {
 		return g <= goroutines+2 && f <= fds
 	})
 	if s := m.Stats(); s.Request.OK != n || s.InFlight != 0 || s.Connections != 1 || s.Dials != 1 {
-		t.Errorf("stats: %+v", s)
+		t.Errorf("got sender stats %+v, want all requests OK over one connection", s)
 	}
 	if s := there.Stats(); s.Request.Handled != n || s.Handling != 0 {
-		t.Errorf("stats over there: %+v", s)
+		t.Errorf("got receiver stats %+v, want all requests handled", s)
 	}
 }
 
@@ -249,7 +249,7 @@ func TestShutdownHandlesItsOwnPushes(t *testing.T) {
 		t.Error(err)
 	}
 	if s := m.Stats(); s.Push.Handled < 3 || s.Push.Handled != s.Push.OK || s.PushesLost != (unicast.LostPushes{}) {
-		t.Errorf("stats: %+v", s)
+		t.Errorf("got stats %+v, want every accepted push handled", s)
 	}
 }
 
@@ -338,7 +338,7 @@ func TestShutdownHandlesThePushesItReceived(t *testing.T) {
 				t.Errorf("%d of %d were handled; Shutdown: %v", s.Handled, n, err)
 			}
 			if want := "unicast: shutdown: 100 received pushes not handled: context canceled"; !inTime && (err == nil || err.Error() != want) {
-				t.Errorf("Shutdown: %v, want %s", err, want)
+				t.Errorf("Shutdown = %v, want %s", err, want)
 			}
 		})
 	}
@@ -377,7 +377,7 @@ func TestShutdownReportsLostPushes(t *testing.T) {
 			lost := l.ConnectionLost + l.NodeGone + l.Closed
 			want := fmt.Sprintf("unicast: shutdown: %d pushes (%d bytes) not written: pushes lost", lost, l.Bytes)
 			if lost == 0 || lost > m.Stats().Push.OK || !errors.Is(err, unicast.ErrPushesLost) || err.Error() != want {
-				t.Errorf("Shutdown: %v; lost: %+v", err, l)
+				t.Errorf("Shutdown = %v with losses %+v, want %s", err, l, want)
 			}
 		})
 	}

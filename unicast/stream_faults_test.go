@@ -31,7 +31,7 @@ func TestStreamsOfARestartedNodeAreLost(t *testing.T) {
 		if _, err := busy.Recv(within(t)); err != nil {
 			t.Fatal(err)
 		}
-		testwait.For(t, "what was taken is acknowledged", func() bool { _, n := busy.Acked(); return n == 5 })
+		testwait.For(t, "the received message is acknowledged", func() bool { _, n := busy.Acked(); return n == 5 })
 		there.Close()
 		w.listen(t, "node2", mux, unicast.Config{})
 		if err := busy.Send(within(t), []byte("who are you?")); err != nil && !errors.Is(err, unicast.ErrStreamLost) {
@@ -39,7 +39,7 @@ func TestStreamsOfARestartedNodeAreLost(t *testing.T) {
 		}
 		_, err := busy.Recv(within(t))
 		if e := wantStreamFailure(t, err, unicast.ErrStreamLost); e.Messages != 1 || e.Bytes != 5 {
-			t.Errorf("%+v", e)
+			t.Errorf("got %+v, want 1 message and 5 bytes acknowledged", e)
 		}
 		_, err = idle.Recv(within(t))
 		wantStreamFailure(t, err, unicast.ErrStreamLost)
@@ -47,7 +47,7 @@ func TestStreamsOfARestartedNodeAreLost(t *testing.T) {
 			t.Error("a new stream does not work")
 		}
 		if s := m.Stats().Streams; s.Lost != 2 {
-			t.Errorf("stats: %+v", s)
+			t.Errorf("got stats %+v, want Lost 2", s)
 		}
 	})
 }
@@ -75,9 +75,9 @@ func TestStreamTimeout(t *testing.T) {
 		// They are asked, and live on, though nobody sends.
 		frames := func() uint64 { s := m.Stats().Streams; return s.FramesSent + s.FramesReceived }
 		asked := frames() + 20 // each of them is every third of the timeout at most, by either side
-		testwait.For(t, "they are asked", func() bool { return frames() >= asked })
+		testwait.For(t, "the streams are probed", func() bool { return frames() >= asked })
 		if s := m.Stats().Streams; s.Open != 2 || s.TimedOut != 0 {
-			t.Fatalf("idle streams were given up: %+v", s)
+			t.Fatalf("idle streams timed out: %+v", s)
 		}
 		// Nobody finds the other any more, and what they have is cut.
 		for _, name := range []string{"node1", "node2"} {
@@ -90,7 +90,7 @@ func TestStreamTimeout(t *testing.T) {
 		wantStreamFailure(t, err, unicast.ErrStreamTimeout)
 		wantStreamFailure(t, idle.CloseWrite(within(t)), unicast.ErrStreamTimeout)
 		for range 2 {
-			wantStreamFailure(t, testwait.Receive(t, "end over there", ends), unicast.ErrStreamTimeout)
+			wantStreamFailure(t, testwait.Receive(t, "the remote handler's error", ends), unicast.ErrStreamTimeout)
 		}
 		noStreams(t, m, there)
 	})
@@ -113,14 +113,14 @@ func TestStreamOutlivesItsConnections(t *testing.T) {
 			}
 			ctx, cancel := context.WithTimeout(t.Context(), 50*time.Millisecond)
 			if _, err := s.Recv(ctx); !errors.Is(err, context.DeadlineExceeded) {
-				t.Errorf("across a cut: %v", err)
+				t.Errorf("Recv during the partition: got %v, want context.DeadlineExceeded", err)
 			}
 			cancel()
 			for _, name := range []string{"node1", "node2"} {
 				w.change(name, func(p *place) { p.err = nil })
 			}
 			if msg, err := s.Recv(within(t)); err != nil || string(msg) != "hello" {
-				t.Fatalf("%q, %v", msg, err)
+				t.Fatalf("got %q, %v; want hello", msg, err)
 			}
 		}
 		if err := s.CloseWrite(within(t)); err != nil {
@@ -151,7 +151,7 @@ func TestStreamsAndShutdown(t *testing.T) {
 		}
 		down := make(chan error, 1)
 		go func() { down <- there.Shutdown(within(t)) }()
-		testwait.For(t, "no new one is taken", func() bool {
+		testwait.For(t, "new streams are rejected", func() bool {
 			late, err := m.Stream(within(t), "node2", "take")
 			if late != nil {
 				late.Reset("")
@@ -179,10 +179,10 @@ func TestStreamsAndShutdown(t *testing.T) {
 		defer cancel()
 		err := there.Shutdown(ctx)
 		if err == nil || !strings.Contains(err.Error(), "1 stream unfinished") {
-			t.Errorf("Shutdown says %v", err)
+			t.Errorf("Shutdown = %v, want an error that reports 1 stream unfinished", err)
 		}
 		if err := testwait.Receive(t, "the handler", ends); !errors.Is(err, net.ErrClosed) {
-			t.Errorf("the handler saw %v", err)
+			t.Errorf("the handler got %v, want net.ErrClosed", err)
 		}
 		_, err = s.Recv(within(t))
 		wantStreamFailure(t, err, unicast.ErrClosing)
@@ -198,7 +198,7 @@ func TestStreamsAndShutdown(t *testing.T) {
 		wantFailure(t, err, unicast.NotDelivered, unicast.ErrClosed)
 		there.Close()
 		if err := testwait.Receive(t, "the handler", ends); !errors.Is(err, unicast.ErrClosed) && !errors.Is(err, unicast.ErrClosing) { // whichever it heard of first
-			t.Errorf("the handler saw %v", err)
+			t.Errorf("the handler got %v, want ErrClosed or ErrClosing", err)
 		}
 	})
 }
@@ -236,14 +236,14 @@ func TestStreamThroughRelay(t *testing.T) {
 				t.Fatal(err)
 			}
 			if got, err := s.Recv(within(t)); err != nil || !bytes.Equal(got, body) {
-				t.Fatalf("%d bytes came back, %v", len(got), err)
+				t.Fatalf("got %d bytes, %v; want an echo", len(got), err)
 			}
 		}
 		if err := s.CloseWrite(within(t)); err != nil {
 			t.Error(err)
 		}
 		if m.Stats().Relay.Sent == 0 {
-			t.Error("nothing went through another node")
+			t.Error("nothing was relayed")
 		}
 	})
 }
