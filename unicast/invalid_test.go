@@ -13,7 +13,7 @@ import (
 	"github.com/parley-mesh/parley/unicast"
 )
 
-// fakeReplier is a node that answers as answer says.
+// fakeReplier adds a node that replies to each message with the result of answer.
 func (w *world) fakeReplier(t *testing.T, name string, answer func(codec.Envelope) []byte) *sp.Replier {
 	t.Helper()
 	rep, err := sp.ListenReplier("tcp://127.0.0.1:0", func(_ context.Context, in sp.Inbound) []byte {
@@ -40,7 +40,7 @@ func encoded(r *codec.Reply) []byte {
 	return b
 }
 
-// rawRequest sends env as a stranger would.
+// rawRequest sends env over a bare SP connection, and returns the reply.
 func rawRequest(t *testing.T, url string, env *codec.Envelope) codec.Reply {
 	t.Helper()
 	b, err := env.Append(nil)
@@ -68,7 +68,7 @@ func rawBytes(t *testing.T, ctx context.Context, url string, b []byte) ([]byte, 
 	return req.Request(ctx, b)
 }
 
-// TestInvalidReplyHasUnknownOutcome: what is not the answer to our message leaves it Unknown.
+// A reply that is not a valid answer to the message gives an Unknown outcome.
 func TestInvalidReplyHasUnknownOutcome(t *testing.T) {
 	w := newWorld()
 	m := w.listen(t, "node1", nil, unicast.Config{})
@@ -89,7 +89,6 @@ func TestInvalidReplyHasUnknownOutcome(t *testing.T) {
 	wantFailure(t, m.Send(within(t), "old", "", nil), unicast.NotDelivered, unicast.ErrNotUnderstood)
 }
 
-// TestInvalidMessagesAreRefusedAndCounted: what a receiver refuses, how, and that it counts it.
 func TestInvalidMessagesAreRefusedAndCounted(t *testing.T) {
 	simulated(t, func(t *testing.T) {
 		w := newWorld()
@@ -120,7 +119,7 @@ func TestInvalidMessagesAreRefusedAndCounted(t *testing.T) {
 				t.Errorf("%s: got reply %+v, want %v", row.name, got, row.want)
 			}
 		}
-		// Not ours at all: no answer, since it could be taken for data.
+		// A message that is not an envelope gets no reply, which its sender could mistake for data.
 		ctx, cancel := context.WithCancel(t.Context())
 		time.AfterFunc(100*time.Millisecond, cancel)
 		if raw, err := rawBytes(t, ctx, rep, []byte("hello")); !errors.Is(err, context.Canceled) {
@@ -152,7 +151,7 @@ func TestInvalidMessagesAreRefusedAndCounted(t *testing.T) {
 	})
 }
 
-// TestNodeAtAReusedPort: at the address of node2 another node listens now.
+// Another node listens at node2's address.
 func TestNodeAtAReusedPort(t *testing.T) {
 	w := newWorld()
 	w.listen(t, "node3", echo, unicast.Config{})
@@ -165,7 +164,7 @@ func TestNodeAtAReusedPort(t *testing.T) {
 		t.Error(err)
 	}
 	testwait.For(t, "the connection to the wrong node is closed", func() bool { return m.Stats().Connections == 0 })
-	// The same node, started anew, and we have not heard of it yet.
+	// The same node has restarted, and the Directory has another instance.
 	w.change("node3", func(p *place) { p.instance += 100 })
 	wantFailure(t, m.Send(within(t), "node3", "", nil), unicast.NotDelivered, unicast.ErrWrongNode)
 	_, err = m.Ping(within(t), "node2")

@@ -20,7 +20,6 @@ const (
 	greetPull = "\x00SP\x00\x00\x51\x00\x00"
 )
 
-// TestSilentPeerCannotBlockCallPastItsContext: whoever does not answer cannot hold a call past its context.
 func TestSilentPeerCannotBlockCallPastItsContext(t *testing.T) {
 	for name, greeting := range map[string]string{"no greeting": "", "no reply": greetRep} {
 		runSimulated(t, name, func(t *testing.T) {
@@ -41,7 +40,7 @@ func TestSilentPeerCannotBlockCallPastItsContext(t *testing.T) {
 					ctx, cancel := context.WithTimeout(t.Context(), 50*time.Millisecond)
 					defer cancel()
 					check(m.Send(ctx, "mute", "", nil), context.DeadlineExceeded)
-					// Without a deadline the Messenger has one.
+					// Config.Timeout applies if the context has no deadline.
 					check(m.Send(context.Background(), "mute", "", nil), context.DeadlineExceeded)
 					ctx, cancel = context.WithTimeout(t.Context(), patience)
 					time.AfterFunc(20*time.Millisecond, cancel)
@@ -55,7 +54,6 @@ func TestSilentPeerCannotBlockCallPastItsContext(t *testing.T) {
 	}
 }
 
-// TestCancelAfterWriteHasUnknownOutcome: the message is out, and the caller gives up.
 func TestCancelAfterWriteHasUnknownOutcome(t *testing.T) {
 	w := newWorld()
 	peer := newRawPeer(t, greetRep, true)
@@ -69,7 +67,7 @@ func TestCancelAfterWriteHasUnknownOutcome(t *testing.T) {
 	wantFailure(t, testwait.Receive(t, "the call returns", result), unicast.Unknown, context.Canceled)
 }
 
-// addAddress puts a node into the world that is only an address.
+// addAddress adds a node to the world that is only an address, without a Messenger.
 func (w *world) addAddress(name, url string) {
 	w.node(name)
 	w.change(name, func(p *place) {
@@ -78,7 +76,7 @@ func (w *world) addAddress(name, url string) {
 	})
 }
 
-// rawPeer accepts connections, says its greeting and then nothing.
+// A rawPeer accepts connections, writes its greeting, and then stays silent.
 type rawPeer struct {
 	url      string
 	kill     context.CancelFunc // resets its connections
@@ -121,7 +119,7 @@ func (p *rawPeer) Write(b []byte) (int, error) {
 	return len(b), nil
 }
 
-// fill pushes to node until no more is accepted, and returns how many were.
+// fill pushes to node until the queue is full, and returns the number of accepted pushes.
 func fill(t *testing.T, m *unicast.Messenger, node string, size int) (accepted uint64) {
 	t.Helper()
 	for end := time.Now().Add(patience); time.Now().Before(end); {
@@ -139,7 +137,7 @@ func fill(t *testing.T, m *unicast.Messenger, node string, size int) (accepted u
 	return 0
 }
 
-// proxy is a way to a node that can be cut.
+// A proxy forwards TCP connections to a node, and can pause or reset them.
 type proxy struct {
 	addr     string
 	accepted atomic.Int32
@@ -148,10 +146,10 @@ type proxy struct {
 
 	mu     sync.Mutex
 	conns  []net.Conn
-	paused chan struct{} // closed at resume; nil: not paused
+	paused chan struct{} // closed by resume; nil if not paused
 }
 
-// pause holds back everything until resume, as a cut does.
+// pause holds back all traffic until resume, like a partition.
 func (p *proxy) pause() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -178,7 +176,7 @@ func (p *proxy) Write(b []byte) (int, error) {
 	return len(b), nil
 }
 
-// setTarget makes new connections end at target.
+// setTarget makes new connections go to target.
 func (p *proxy) setTarget(target string) { p.target.Store(&target) }
 
 func newProxy(t *testing.T, target string) *proxy {
@@ -227,8 +225,7 @@ func (p *proxy) kill() {
 	p.conns = nil
 }
 
-// TestSilentConnectionIsNotUsedAgain: after a call that nothing at all was heard
-// of, the next one does not trust the same connection.
+// If nothing at all arrives on a connection during a call, the next call uses a new connection.
 func TestSilentConnectionIsNotUsedAgain(t *testing.T) {
 	simulated(t, func(t *testing.T) {
 		w := newWorld()
@@ -248,8 +245,8 @@ func TestSilentConnectionIsNotUsedAgain(t *testing.T) {
 	})
 }
 
-// TestSlowCallDoesNotAffectOtherCalls: a deadline alone does not speak against a
-// connection, and what is in flight on one that is not used again is answered.
+// A missed deadline alone does not retire a connection, and calls in flight on a retired connection are still
+// answered.
 func TestSlowCallDoesNotAffectOtherCalls(t *testing.T) {
 	simulated(t, func(t *testing.T) {
 		w := newWorld()
@@ -267,7 +264,7 @@ func TestSlowCallDoesNotAffectOtherCalls(t *testing.T) {
 
 		slow := make(chan error, 1)
 		go func() {
-			ctx, cancel := context.WithTimeout(t.Context(), time.Second) // the quick one is quicker
+			ctx, cancel := context.WithTimeout(t.Context(), time.Second) // long enough for the quick call to finish first
 			defer cancel()
 			slow <- m.Send(ctx, "node2", "", nil)
 		}()
@@ -280,7 +277,7 @@ func TestSlowCallDoesNotAffectOtherCalls(t *testing.T) {
 			t.Errorf("got %v and %d dials, want nil and 1 because the connection was responsive", err, m.Stats().Dials)
 		}
 
-		// Nothing is heard from now on until the patient one is answered.
+		// From here on, nothing arrives until the first call is answered.
 		ctx, cancel := context.WithTimeout(t.Context(), 50*time.Millisecond)
 		defer cancel()
 		if err := m.Send(ctx, "node2", "", nil); err == nil {
@@ -293,7 +290,6 @@ func TestSlowCallDoesNotAffectOtherCalls(t *testing.T) {
 	})
 }
 
-// TestPingBypassesInFlightLimit: it tells whether the node is there.
 func TestPingBypassesInFlightLimit(t *testing.T) {
 	w := newWorld()
 	h := newBlock()
@@ -317,7 +313,7 @@ func TestPingBypassesInFlightLimit(t *testing.T) {
 	}
 }
 
-// A short deadline says little about a connection: a heartbeat decides.
+// A missed short deadline is weak evidence against a connection, so a heartbeat decides whether to keep it.
 func TestShortDeadlinesKeepTheConnection(t *testing.T) {
 	simulated(t, func(t *testing.T) {
 		w := newWorld()

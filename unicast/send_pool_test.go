@@ -36,8 +36,7 @@ func TestCallersShareOneConnection(t *testing.T) {
 	}
 }
 
-// TestDialIsShared: who gives up does not end the dial for those who wait, and
-// the last to give up does.
+// A shared dial continues while any caller waits for it, and stops when the last one gives up.
 func TestDialIsShared(t *testing.T) {
 	simulated(t, func(t *testing.T) {
 		w := newWorld()
@@ -115,13 +114,13 @@ func portOf(url string) (port int) {
 	return port
 }
 
-// TestNodeMoves: what was under way when a node moves, leaves or dies.
+// The test checks what happens to a call in flight when its node moves, leaves or dies.
 func TestNodeMoves(t *testing.T) {
 	for _, row := range []struct {
 		name string
 		edit func(w *world, p *place)
-		ends bool  // do calls in flight end at once?
-		next error // of a call afterwards
+		ends bool  // whether calls in flight fail immediately
+		next error // the error of the next call
 	}{
 		{"dies", func(_ *world, p *place) { p.err = errFailed }, true, errFailed},
 		{"leaves", func(_ *world, p *place) { p.err = errLeft }, false, errLeft},
@@ -136,7 +135,7 @@ func TestNodeMoves(t *testing.T) {
 			h := newBlock()
 			dir := w.node("node2")
 			listen(t, dir, h, unicast.Config{})
-			// Where node2 may be found afterwards.
+			// This is where node2 may move to.
 			other := &directory{w: w, name: "other", instance: dir.instance}
 			w.node("other")
 			m := w.listen(t, "node1", nil, unicast.Config{RestartWait: -1})
@@ -172,7 +171,7 @@ func TestNodeMoves(t *testing.T) {
 	}
 }
 
-// renamed listens as node2 and advertises as another.
+// A renamed is a directory that listens as node2 and advertises under another name.
 type renamed struct{ *directory }
 
 func (renamed) Name() string { return "node2" }
@@ -228,7 +227,7 @@ func TestConnectionsAreBounded(t *testing.T) {
 	if s := m.Stats(); s.Evictions != 4 || s.Dials != 6 {
 		t.Errorf("got %d evictions and %d dials, want 4 and 6 from LRU eviction", s.Evictions, s.Dials)
 	}
-	// b and c are connected, and a call to each is in flight: no place for a.
+	// b and c are connected with a call in flight each, so neither can be evicted for a.
 	results := make(chan error, 2)
 	for _, name := range nodes[1:] {
 		go func() { results <- m.Send(within(t), name, "hold", nil) }()
@@ -276,7 +275,7 @@ func TestRequestsInFlightAreBounded(t *testing.T) {
 	})
 }
 
-// TestPushesDroppedAreCounted: what arrived and came to nothing, by who sent it.
+// Pushes that arrive but are not handled are counted per sender.
 func TestPushesDroppedAreCounted(t *testing.T) {
 	w := newWorld()
 	inbox := unicast.NewInbox(1, 0)
@@ -312,7 +311,7 @@ func TestPushesDroppedAreCounted(t *testing.T) {
 	}
 }
 
-// TestPushesLostAreCounted: what was accepted and never written.
+// Pushes that were accepted but never written are counted by reason.
 func TestPushesLostAreCounted(t *testing.T) {
 	for name, end := range map[string]func(w *world, m *unicast.Messenger, kill func()){
 		"connection lost": func(_ *world, _ *unicast.Messenger, kill func()) { kill() },

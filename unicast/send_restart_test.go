@@ -19,7 +19,7 @@ import (
 	"github.com/parley-mesh/parley/unicast"
 )
 
-// Whatever started a handler, its calls pass while Shutdown waits for it.
+// A running handler can still make calls while Shutdown waits for it, whatever kind of message started it.
 func TestHandlersCallDuringShutdown(t *testing.T) {
 	for _, kind := range []string{"send", "accepted", "push", "own send", "stream", "reserved", "plain push", "plain request"} {
 		t.Run(kind, func(t *testing.T) {
@@ -88,7 +88,7 @@ func TestHandlersCallDuringShutdown(t *testing.T) {
 	}
 }
 
-// The middle of a chain of real nodes is restarted under load, as on SIGTERM.
+// The middle node of a chain of real nodes restarts gracefully under load, as on SIGTERM.
 func TestRestartInAChainFailsNoCall(t *testing.T) {
 	simulated(t, func(t *testing.T) {
 		start := func(name string, h unicast.Handler) (*cluster.Node, *unicast.Messenger) {
@@ -101,7 +101,7 @@ func TestRestartInAChainFailsNoCall(t *testing.T) {
 			t.Cleanup(func() { n.Close() })
 			return n, listen(t, n, h, unicast.Config{})
 		}
-		t.Cleanup(func() { time.Sleep(time.Minute) }) // memberlist's timers run out
+		t.Cleanup(func() { time.Sleep(time.Minute) }) // lets memberlist's timers expire
 		seed, front := start("front", nil)
 		join := func(n *cluster.Node) {
 			_, err := n.Join(within(t), seed.Addr())
@@ -149,7 +149,7 @@ func TestRestartInAChainFailsNoCall(t *testing.T) {
 	})
 }
 
-// A node can be called back before gossip has announced it.
+// A node that has sent a message can be called back before gossip has announced it.
 func TestCallToANodeThatHasJustJoined(t *testing.T) {
 	simulated(t, func(t *testing.T) {
 		w := newWorld()
@@ -173,7 +173,7 @@ func TestCallToANodeThatHasJustJoined(t *testing.T) {
 	})
 }
 
-// A message that waits for another one with its key has not failed when the receiver closes.
+// If the receiver closes while a message waits for another one with the same key, the outcome is Unknown.
 func TestRepeatedKeyWhileClosing(t *testing.T) {
 	simulated(t, func(t *testing.T) {
 		w := newWorld()
@@ -226,7 +226,7 @@ func TestStreamWaitsForARestart(t *testing.T) {
 		there := w.listen(t, "node2", mux, unicast.Config{})
 		m := w.listen(t, "node1", echo, unicast.Config{})
 		open := openStream(t, m, "node2", "echo")
-		time.AfterFunc(time.Second, func() { open.Close() }) // until then node2 is advertised, and rejects
+		time.AfterFunc(time.Second, func() { open.Close() }) // until then node2 is advertised but rejects streams
 		go func() {
 			there.Shutdown(within(t))
 			time.Sleep(2 * time.Second)

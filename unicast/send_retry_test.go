@@ -16,7 +16,7 @@ import (
 	"github.com/parley-mesh/parley/unicast"
 )
 
-// goneError is what a Directory says of a node that is gone.
+// A goneError is a Directory's error for a node that has left or failed.
 type goneError struct {
 	error
 	since time.Time
@@ -47,7 +47,6 @@ func (h *tally) of(body string) int {
 	return h.times[body]
 }
 
-// TestRefusedDialIsTriedAgain: until somebody listens.
 func TestRefusedDialIsTriedAgain(t *testing.T) {
 	simulated(t, func(t *testing.T) {
 		w := newWorld()
@@ -68,7 +67,7 @@ func TestRefusedDialIsTriedAgain(t *testing.T) {
 	})
 }
 
-// TestNodeIsAwaited: one that is gone for a moment, in every way.
+// A call waits for a node that has left, failed or withdrawn its endpoints to come back.
 func TestNodeIsAwaited(t *testing.T) {
 	gone := func(err error) func(*place) {
 		return func(p *place) { p.err = goneError{err, time.Now()} }
@@ -92,7 +91,7 @@ func TestNodeIsAwaited(t *testing.T) {
 			}
 			w.change("node2", row.goes)
 			wantFailure(t, hasty.Send(within(t), "node2", "", nil), unicast.NotDelivered, row.err)
-			wantFailure(t, hasty.Send(within(t), "node2", "", nil), unicast.NotDelivered, row.err) // at once
+			wantFailure(t, hasty.Send(within(t), "node2", "", nil), unicast.NotDelivered, row.err) // fails immediately this time
 			_, err := m.Ping(within(t), "node2")
 			wantFailure(t, err, unicast.NotDelivered, row.err)
 			ctx, cancel := context.WithTimeout(t.Context(), 30*time.Millisecond)
@@ -109,8 +108,7 @@ func TestNodeIsAwaited(t *testing.T) {
 	}
 }
 
-// TestOnlyIdempotentCallIsResentToNewInstance: what is known of a message ends with the start of
-// the node that got it.
+// A new instance does not know which messages the previous one handled, so only an idempotent call is resent to it.
 func TestOnlyIdempotentCallIsResentToNewInstance(t *testing.T) {
 	w := newWorld()
 	h := newBlock()
@@ -121,7 +119,7 @@ func TestOnlyIdempotentCallIsResentToNewInstance(t *testing.T) {
 	go func() { idempotent <- m.Send(within(t), "node2", "", []byte("idempotent"), unicast.Idempotent) }()
 	first := []unicast.Message{testwait.Receive(t, "one arrives", h.arrived), testwait.Receive(t, "two arrive", h.arrived)}
 	w.change("node2", func(p *place) { p.err = goneError{errLeft, time.Now()} })
-	there.Close() // as a kill would
+	there.Close() // like a crash
 	wantFailure(t, testwait.Receive(t, "the call returns", plain), unicast.Unknown)
 	next := newBlock()
 	w.listen(t, "node2", next, unicast.Config{})
@@ -135,7 +133,7 @@ func TestOnlyIdempotentCallIsResentToNewInstance(t *testing.T) {
 	}
 }
 
-// lateWatcher is a Directory whose sets of providers have not arrived yet.
+// A lateWatcher is a Directory whose Providers never yields.
 type lateWatcher struct{ unicast.Directory }
 
 func (lateWatcher) Providers(ctx context.Context, _ string) iter.Seq[map[string]codec.Endpoint] {
@@ -159,7 +157,7 @@ func TestCalledNodeIsAwaitedAlthoughNeverListed(t *testing.T) {
 	}
 }
 
-// Each absence has its own RestartWait, also if no set of providers showed the node in between.
+// Each absence gets a full RestartWait, even if Providers did not list the node in between.
 func TestNodeThatWasCalledAgainIsAwaitedAgain(t *testing.T) {
 	simulated(t, func(t *testing.T) {
 		const restartWait = 10 * time.Second
@@ -181,13 +179,11 @@ func TestNodeThatWasCalledAgainIsAwaitedAgain(t *testing.T) {
 	})
 }
 
-// TestGracefulRestartsUnderLoadFailNoCall: a receiver is restarted again and again under load,
-// and no call notices.
 func TestGracefulRestartsUnderLoadFailNoCall(t *testing.T) {
 	w := newWorld()
 	var h tally
 	there := w.listen(t, "node2", &h, unicast.Config{})
-	var sent [2]atomic.Int64 // by node: who has never met node2 does not wait for it
+	var sent [2]atomic.Int64 // per sender, because one that has never reached node2 would not wait for it
 	stop := make(chan struct{})
 	var wg sync.WaitGroup
 	for node := range sent {
@@ -230,8 +226,7 @@ func TestGracefulRestartsUnderLoadFailNoCall(t *testing.T) {
 	wg.Wait()
 }
 
-// TestCallIsRetriedUntilDirectoryHasRightInstance: by another start of the node at its address, of which the Directory
-// has not heard yet.
+// Another instance answers at the node's address, and the Directory does not list that instance yet.
 func TestCallIsRetriedUntilDirectoryHasRightInstance(t *testing.T) {
 	w := newWorld()
 	w.listen(t, "node2", echo, unicast.Config{})
@@ -247,8 +242,7 @@ func TestCallIsRetriedUntilDirectoryHasRightInstance(t *testing.T) {
 	}
 }
 
-// TestPossiblyForgottenMessageIsNotHandledAgain: what the receiver may have handled and does not remember it does not
-// handle again.
+// The receiver does not handle a message that it may have handled before and no longer remembers.
 func TestPossiblyForgottenMessageIsNotHandledAgain(t *testing.T) {
 	simulated(t, func(t *testing.T) {
 		const window = 1 << 15
@@ -273,12 +267,12 @@ func TestPossiblyForgottenMessageIsNotHandledAgain(t *testing.T) {
 			{seq: 10, want: codec.StatusOK, calls: 1},
 			{seq: 10, want: codec.StatusOK, calls: 1},
 			{seq: 10, extras: again, want: codec.StatusOK, calls: 1},
-			{seq: 11, extras: again, want: codec.StatusOK, calls: 2}, // the first copy has not come
+			{seq: 11, extras: again, want: codec.StatusOK, calls: 2}, // the original never arrived
 			{seq: 12, extras: codec.Extras{Resent: true, Age: time.Hour}, want: codec.StatusForgotten, calls: 2},
 			{seq: 12, want: codec.StatusForgotten, calls: 2},
 			{seq: 10 + 2*window, want: codec.StatusOK, calls: 3},
 			{seq: 10, extras: again, want: codec.StatusForgotten, calls: 3},
-			{seq: 13, want: codec.StatusForgotten, calls: 3}, // as late as that it may be a copy
+			{seq: 13, want: codec.StatusForgotten, calls: 3}, // this far behind, it may be a duplicate
 		} {
 			if got := ask(7, row.seq, row.extras); got != row.want || calls.Load() != row.calls {
 				t.Errorf("row %d: got %v after %d calls, want %v after %d", i, got, calls.Load(), row.want, row.calls)
@@ -287,7 +281,7 @@ func TestPossiblyForgottenMessageIsNotHandledAgain(t *testing.T) {
 		if s := there.Stats().Send; s.Forgotten != 4 || s.Duplicates != 2 {
 			t.Errorf("got stats %+v, want Forgotten 4 and Duplicates 2", s)
 		}
-		// A sender that is told so says what it knows: nothing. Or it does it again.
+		// On StatusForgotten, the sender reports an Unknown outcome, or sends the message again if it is idempotent.
 		var p *proxy
 		fake := w.fakeReplier(t, "fake", func(env codec.Envelope) []byte {
 			if env.Extras.Resent {
@@ -309,8 +303,7 @@ func TestPossiblyForgottenMessageIsNotHandledAgain(t *testing.T) {
 	})
 }
 
-// TestResendToOlderReleaseHasUnknownOutcome: a receiver that cannot read what comes again may have handled it
-// the first time.
+// An older receiver that cannot parse a resent message may have handled the original.
 func TestResendToOlderReleaseHasUnknownOutcome(t *testing.T) {
 	w := newWorld()
 	var p *proxy
@@ -329,8 +322,7 @@ func TestResendToOlderReleaseHasUnknownOutcome(t *testing.T) {
 	wantFailure(t, m.Send(within(t), "old", "", nil, unicast.Key("k")), unicast.NotDelivered, unicast.ErrNotUnderstood)
 }
 
-// TestCancelReachesTheHandler: here and over there, also when the connection that the
-// message came by is no more.
+// Cancellation reaches local and remote handlers, even after the message's original connection has broken.
 func TestCancelReachesTheHandler(t *testing.T) {
 	w := newWorld()
 	ended := make(chan error, 1)
@@ -369,7 +361,7 @@ func TestCancelReachesTheHandler(t *testing.T) {
 	testwait.For(t, "it is counted", func() bool { return there.Stats().Canceled >= 2 })
 }
 
-// TestCancelBeforeTheMessage: what nobody waits for any more is not begun.
+// A message whose cancellation arrives first is not handled.
 func TestCancelBeforeTheMessage(t *testing.T) {
 	w := newWorld()
 	var calls atomic.Int32
@@ -405,7 +397,7 @@ func TestCallOfASenderThatIsStillListedAsFailed(t *testing.T) {
 			var runs atomic.Int32
 			w.listen(t, "node2", on(func(ctx context.Context, m unicast.Message) ([]byte, error) {
 				if m.Topic == "warm" {
-					time.Sleep(2 * time.Second) // the receiver confirms the sender's instance
+					time.Sleep(2 * time.Second) // lets the receiver confirm the sender's instance
 					return nil, nil
 				}
 				runs.Add(1)
@@ -417,7 +409,7 @@ func TestCallOfASenderThatIsStillListedAsFailed(t *testing.T) {
 				if c.cancelled {
 					return nil, ctx.Err()
 				}
-				return nil, fmt.Errorf("%w: %w", unicast.ErrBusy, context.Cause(ctx)) // it has only waited in a queue
+				return nil, fmt.Errorf("%w: %w", unicast.ErrBusy, context.Cause(ctx)) // as if the message had only waited in a queue
 			}), unicast.Config{HandleTimeout: time.Hour})
 			m := w.listen(t, "node1", echo, unicast.Config{RestartWait: 10 * time.Second})
 			ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
@@ -440,8 +432,8 @@ func TestCallOfASenderThatIsStillListedAsFailed(t *testing.T) {
 	}
 }
 
-// TestHandlerIsCancelledWhenSenderDies: when the Directory says that the sender's start does not
-// run any more, and not before it was known to.
+// A handler is cancelled when the Directory reports that the sender's instance is gone, but only if the Directory
+// listed that instance before.
 func TestHandlerIsCancelledWhenSenderDies(t *testing.T) {
 	for name, dies := range map[string]func(*place){
 		"failed":        func(p *place) { p.err = errFailed },
@@ -476,7 +468,7 @@ func TestHandlerIsCancelledWhenSenderDies(t *testing.T) {
 					ID: codec.NewID(instance, 1), From: "node1", To: "node2", Timeout: time.Minute}))
 			})
 			testwait.Receive(t, "the handler has it", arrived)
-			time.Sleep(50 * time.Millisecond) // the Directory is asked at once, and then each second
+			time.Sleep(50 * time.Millisecond) // the Directory is checked immediately, and then every second
 			if dies != nil {
 				w.change("node1", dies)
 				testwait.Receive(t, "the handler returns", ended)

@@ -13,7 +13,7 @@ import (
 	"github.com/parley-mesh/parley/unicast"
 )
 
-// dialCounter also sees the connections of liveness checks, which Stats.Dials leaves out.
+// A dialCounter counts all dials, including those of liveness checks, which Stats.Dials omits.
 type dialCounter struct {
 	underlay.Network
 	dials atomic.Int32
@@ -24,7 +24,7 @@ func (n *dialCounter) DialContext(ctx context.Context, address string) (net.Conn
 	return n.Network.DialContext(ctx, address)
 }
 
-// Once its held call has timed out, a stuck link holds only a heartbeat. There is nothing left to release.
+// Once its call has timed out, a stuck link carries only a heartbeat. No call is left to move to a new connection.
 func TestStuckHeartbeatDoesNotCauseDial(t *testing.T) {
 	simulated(t, func(t *testing.T) {
 		const heartbeat = 2 * time.Second
@@ -40,11 +40,11 @@ func TestStuckHeartbeatDoesNotCauseDial(t *testing.T) {
 
 		// From now on, a heartbeat starts whenever the monitor looks for stuck links.
 		testwait.For(t, "the first heartbeat", func() bool { return m.Stats().Heartbeats > 0 })
-		time.Sleep(heartbeat / 10) // for its reply
+		time.Sleep(heartbeat / 10) // lets the reply arrive
 
 		process.LoseStreams()
 		close(h.let)
-		ctx, cancel := context.WithTimeout(t.Context(), heartbeat) // until just after the next one
+		ctx, cancel := context.WithTimeout(t.Context(), heartbeat) // expires just after the next heartbeat
 		defer cancel()
 		wantFailure(t, m.Send(ctx, "node2", "", nil), unicast.Unknown, context.DeadlineExceeded)
 

@@ -54,10 +54,10 @@ func TestShutdownFinishesWorkInProgress(t *testing.T) {
 		_, err := caller.Ping(within(t), "node1")
 		return errors.Is(err, errNoService)
 	})
-	// Peers that have not heard of it are rejected.
+	// Calls from peers that still list the endpoint are rejected.
 	w.change("node1", func(p *place) { p.services[unicast.ServiceRep] = rep })
 	wantFailure(t, caller.Send(within(t), "node1", "in", nil), unicast.NotDelivered, unicast.ErrClosing)
-	w.change("node1", func(p *place) { delete(p.services, unicast.ServiceRep) }) // now they have
+	w.change("node1", func(p *place) { delete(p.services, unicast.ServiceRep) }) // the peers learn of the withdrawal
 	select {
 	case err := <-down:
 		t.Fatalf("Shutdown did not wait: %v", err)
@@ -118,7 +118,7 @@ func TestShutdownReportsUnfinishedWork(t *testing.T) {
 		arrived := make(chan struct{}, 10)
 		h := on(func(_ context.Context, m unicast.Message) ([]byte, error) {
 			arrived <- struct{}{}
-			<-stubborn // does not heed its context
+			<-stubborn // ignores its context
 			return nil, nil
 		})
 		w.listen(t, "node2", h, unicast.Config{QueueBytes: 1})
@@ -143,7 +143,7 @@ func TestShutdownReportsUnfinishedWork(t *testing.T) {
 		wantFailure(t, testwait.Receive(t, "call", results), unicast.Unknown)
 		wantFailure(t, testwait.Receive(t, "call", results), unicast.Unknown)
 		close(stubborn)
-		m.Close() // waits for them
+		m.Close() // waits for the handlers
 		if s := m.Stats(); s.Handling != 0 || s.InFlight != 0 || s.Connections != 0 || s.PushesLost.Closed == 0 {
 			t.Errorf("got stats %+v, want nothing running or connected, and pushes lost to Close", s)
 		}
@@ -167,16 +167,16 @@ func TestCloseAbortsAllCallsImmediately(t *testing.T) {
 	ctx := within(t)
 	send := func(node string) func() error { return func() error { return m.Send(ctx, node, "", nil) } }
 	push := func(node string) func() error { return func() error { return m.Push(ctx, node, "", nil) } }
-	call(unicast.Unknown, send("node2")) // being handled over there
+	call(unicast.Unknown, send("node2")) // being handled remotely
 	testwait.Receive(t, "request", there.arrived)
-	call(unicast.Unknown, send("node1")) // being handled here
+	call(unicast.Unknown, send("node1")) // being handled locally
 	testwait.Receive(t, "request", here.arrived)
-	m.Push(ctx, "node1", "", nil) // being handled here
+	m.Push(ctx, "node1", "", nil) // being handled locally
 	testwait.Receive(t, "push", here.arrived)
 	m.Push(ctx, "node1", "", nil)             // queued
-	call(unicast.NotDelivered, send("node2")) // waiting for its turn
-	call(unicast.NotDelivered, send("node1")) // waiting for its turn
-	call(unicast.NotDelivered, push("node1")) // waiting for room
+	call(unicast.NotDelivered, send("node2")) // waiting for a slot
+	call(unicast.NotDelivered, send("node1")) // waiting for a slot
+	call(unicast.NotDelivered, push("node1")) // waiting for queue space
 	call(unicast.NotDelivered, send("mute"))  // connecting
 	call(unicast.NotDelivered, push("mute"))  // connecting
 	testwait.For(t, "all calls are in progress", func() bool { return m.Stats().InFlight == 7 && m.Stats().Dials == 3 })
@@ -196,8 +196,7 @@ func TestCloseAbortsAllCallsImmediately(t *testing.T) {
 	wantFailure(t, m.Push(ctx, "node2", "", nil), unicast.NotDelivered, unicast.ErrClosed)
 }
 
-// TestManyConcurrentRequests: 10,000 at once, here limited to 64 in flight, and
-// afterwards nothing is left of them.
+// 10,000 concurrent requests with InFlight 64 all succeed, and leak no goroutines or file descriptors.
 func TestManyConcurrentRequests(t *testing.T) {
 	const n = 10000
 	w := newWorld()
@@ -253,8 +252,7 @@ func TestShutdownHandlesItsOwnPushes(t *testing.T) {
 	}
 }
 
-// TestShutdownWritesTheLastReplies: they are large, and on their way when the
-// handlers are done.
+// The replies are large, so they are still being written when the handlers return.
 func TestShutdownWritesTheLastReplies(t *testing.T) {
 	w := newWorld()
 	caller := w.listen(t, "node1", nil, unicast.Config{})
@@ -281,8 +279,7 @@ func TestShutdownWritesTheLastReplies(t *testing.T) {
 	}
 }
 
-// TestAnotherMessengerOfTheSameNode: its messages are not taken for those of the
-// one before.
+// The messages of a node's second Messenger are not mistaken for duplicates of the first one's.
 func TestAnotherMessengerOfTheSameNode(t *testing.T) {
 	simulated(t, func(t *testing.T) {
 		w := newWorld()
@@ -302,7 +299,7 @@ func TestAnotherMessengerOfTheSameNode(t *testing.T) {
 	})
 }
 
-// TestShutdownHandlesThePushesItReceived: their senders could not be told else.
+// Shutdown must handle received pushes, because their senders cannot be told to resend them.
 func TestShutdownHandlesThePushesItReceived(t *testing.T) {
 	const n = 100
 	for _, inTime := range []bool{true, false} {
@@ -344,7 +341,7 @@ func TestShutdownHandlesThePushesItReceived(t *testing.T) {
 	}
 }
 
-// TestShutdownReportsLostPushes: also when it was not its context that ended them.
+// Shutdown reports lost pushes even if the cause was not its own context.
 func TestShutdownReportsLostPushes(t *testing.T) {
 	for name, row := range map[string]struct {
 		before func(w *world)

@@ -9,7 +9,7 @@ import (
 	"github.com/parley-mesh/parley/codec"
 )
 
-// staticCluster is a cluster in which nobody moves or fails.
+// A staticCluster is a cluster in which no node moves or fails.
 type staticCluster struct {
 	mu sync.RWMutex
 	at map[[2]string]codec.Endpoint
@@ -17,7 +17,7 @@ type staticCluster struct {
 
 func newStaticCluster() *staticCluster { return &staticCluster{at: make(map[[2]string]codec.Endpoint)} }
 
-// staticNode is what one of its nodes sees.
+// A staticNode is the Directory of one node of a staticCluster.
 type staticNode struct {
 	*staticCluster
 	name string

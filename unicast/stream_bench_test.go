@@ -9,7 +9,7 @@ import (
 	"github.com/parley-mesh/parley/unicast"
 )
 
-// BenchmarkStream is messages one way, by size, from the first Send until all was taken.
+// BenchmarkStream measures one-way messages of several sizes.
 func BenchmarkStream(b *testing.B) {
 	for _, size := range []int{64, 1 << 10, 16 << 10, 256 << 10} {
 		b.Run(fmt.Sprint(size), func(b *testing.B) {
@@ -42,7 +42,7 @@ func BenchmarkStream(b *testing.B) {
 	}
 }
 
-// BenchmarkStreamBytes is one body, from a Writer to a Reader.
+// BenchmarkStreamBytes measures one large body from a Writer to a Reader.
 func BenchmarkStreamBytes(b *testing.B) {
 	w := newWorld()
 	w.listen(b, "node2", streaming("take", func(ctx context.Context, s *unicast.Stream) error {
@@ -68,7 +68,7 @@ func BenchmarkStreamBytes(b *testing.B) {
 	}
 }
 
-// BenchmarkStreamRoundTrip is a message there and one back.
+// BenchmarkStreamRoundTrip measures a message and its echo.
 func BenchmarkStreamRoundTrip(b *testing.B) {
 	w := newWorld()
 	w.listen(b, "node2", streaming("echo", echoStream), unicast.Config{})

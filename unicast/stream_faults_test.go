@@ -16,8 +16,8 @@ import (
 	"github.com/parley-mesh/parley/unicast"
 )
 
-// A node that is started anew does not know the streams of its last start, and they end
-// as soon as something is sent; idle ones when they are asked.
+// A restarted node does not know the streams of its previous instance. A busy stream fails at its next send, and an
+// idle one at its next probe.
 func TestStreamsOfARestartedNodeAreLost(t *testing.T) {
 	simulated(t, func(t *testing.T) {
 		w := newWorld()
@@ -52,8 +52,7 @@ func TestStreamsOfARestartedNodeAreLost(t *testing.T) {
 	})
 }
 
-// A side that is silent is given up after the StreamTimeout, on both sides, whether
-// anything was to be sent or not.
+// Both sides abandon a stream whose peer has been silent for StreamTimeout, whether or not they have data to send.
 func TestStreamTimeout(t *testing.T) {
 	simulated(t, func(t *testing.T) {
 		const timeout = 2 * time.Second
@@ -72,14 +71,14 @@ func TestStreamTimeout(t *testing.T) {
 		if err := busy.Send(within(t), []byte("one")); err != nil {
 			t.Fatal(err)
 		}
-		// They are asked, and live on, though nobody sends.
+		// Probes keep idle streams alive.
 		frames := func() uint64 { s := m.Stats().Streams; return s.FramesSent + s.FramesReceived }
-		asked := frames() + 20 // each of them is every third of the timeout at most, by either side
+		asked := frames() + 20 // each side probes a stream at most once per third of the timeout
 		testwait.For(t, "the streams are probed", func() bool { return frames() >= asked })
 		if s := m.Stats().Streams; s.Open != 2 || s.TimedOut != 0 {
 			t.Fatalf("idle streams timed out: %+v", s)
 		}
-		// Nobody finds the other any more, and what they have is cut.
+		// The nodes can no longer look each other up, and their connections are closed.
 		for _, name := range []string{"node1", "node2"} {
 			w.change(name, func(p *place) { p.err = errFailed })
 		}
@@ -96,7 +95,7 @@ func TestStreamTimeout(t *testing.T) {
 	})
 }
 
-// A partition that is shorter than the timeout is not noticed but for the time it takes.
+// A partition shorter than the timeout only delays the stream.
 func TestStreamOutlivesItsConnections(t *testing.T) {
 	simulated(t, func(t *testing.T) {
 		w := newWorld()
@@ -106,7 +105,7 @@ func TestStreamOutlivesItsConnections(t *testing.T) {
 		s := openStream(t, m, "node2", "echo")
 		for range 3 {
 			for _, name := range []string{"node1", "node2"} {
-				w.change(name, func(p *place) { p.err = errFailed }) // which cuts what there is
+				w.change(name, func(p *place) { p.err = errFailed }) // closes the existing connections
 			}
 			if err := s.Send(within(t), []byte("hello")); err != nil {
 				t.Fatal(err)
@@ -144,7 +143,7 @@ func TestStreamsAndShutdown(t *testing.T) {
 		there := w.listen(t, "node2", mux, unicast.Config{})
 		m := w.listen(t, "node1", mux, unicast.Config{RestartWait: -1})
 
-		// A stream that comes to its end is waited for, also over there.
+		// Shutdown waits for an open stream to finish.
 		s := openStream(t, m, "node2", "take")
 		if err := s.Send(within(t), []byte("hello")); err != nil {
 			t.Fatal(err)
@@ -172,7 +171,7 @@ func TestStreamsAndShutdown(t *testing.T) {
 			t.Error(err)
 		}
 
-		// One that does not is cut off, and Shutdown says so.
+		// A stream that does not finish in time is aborted, and Shutdown reports it.
 		there = w.listen(t, "node2", mux, unicast.Config{})
 		s = openStream(t, m, "node2", "take")
 		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
@@ -197,13 +196,12 @@ func TestStreamsAndShutdown(t *testing.T) {
 		_, err = m.Stream(within(t), "node2", "take")
 		wantFailure(t, err, unicast.NotDelivered, unicast.ErrClosed)
 		there.Close()
-		if err := testwait.Receive(t, "the handler", ends); !errors.Is(err, unicast.ErrClosed) && !errors.Is(err, unicast.ErrClosing) { // whichever it heard of first
+		if err := testwait.Receive(t, "the handler", ends); !errors.Is(err, unicast.ErrClosed) && !errors.Is(err, unicast.ErrClosing) { // depends on which Close it notices first
 			t.Errorf("the handler got %v, want ErrClosed or ErrClosing", err)
 		}
 	})
 }
 
-// A stream that could not be opened in time is not one over there for long.
 func TestTimedOutOpenLeavesNoStream(t *testing.T) {
 	simulated(t, func(t *testing.T) {
 		w := newWorld()
@@ -223,7 +221,6 @@ func TestTimedOutOpenLeavesNoStream(t *testing.T) {
 	})
 }
 
-// A stream, too, goes through a third node where it cannot go directly.
 func TestStreamThroughRelay(t *testing.T) {
 	inCluster(t, func(t *testing.T, c *parleytest.Cluster) {
 		m, _, _ := triangle(c, streaming("echo", echoStream))
@@ -248,12 +245,12 @@ func TestStreamThroughRelay(t *testing.T) {
 	})
 }
 
-// TestStreamRefusedAfterRestartHasUnknownOutcome: one that an earlier start of the node may have begun
-// to handle is not NOT DELIVERED because the next one refuses it.
+// If an earlier instance may have started to handle a stream, the next instance's refusal gives Unknown, not
+// NotDelivered.
 func TestStreamRefusedAfterRestartHasUnknownOutcome(t *testing.T) {
 	simulated(t, func(t *testing.T) {
 		w := newWorld()
-		w.listen(t, "node3", echo, unicast.Config{}) // it has no streams
+		w.listen(t, "node3", echo, unicast.Config{}) // has no stream handler
 		url := w.url("node3", unicast.ServiceRep)
 		w.fakeReplier(t, "node2", func(codec.Envelope) []byte {
 			w.node("node2")
