@@ -92,7 +92,7 @@ func TestPipeFrames(t *testing.T) {
 	}
 }
 
-func TestPipeRefusesLengths(t *testing.T) {
+func TestPipeRejectsOversizedLengths(t *testing.T) {
 	for _, size := range []uint64{101, math.MaxInt64, math.MaxInt64 + 1, math.MaxUint64} {
 		p, _ := memPipe(bytes.NewReader(binary.BigEndian.AppendUint64(nil, size)), 100)
 		_, err := p.Recv()
@@ -103,7 +103,7 @@ func TestPipeRefusesLengths(t *testing.T) {
 	}
 }
 
-func TestPipeCutInMessage(t *testing.T) {
+func TestPipeReportsTruncatedMessage(t *testing.T) {
 	whole := conntest.Frame(conntest.Pattern(300))
 	for n := 1; n < len(whole); n++ {
 		p, _ := memPipe(bytes.NewReader(whole[:n]), 1000)
@@ -114,7 +114,7 @@ func TestPipeCutInMessage(t *testing.T) {
 }
 
 // A length is only a claim: nothing near it is allocated before its bytes are here.
-func TestPipeClaimAllocatesLittle(t *testing.T) {
+func TestPipeAllocatesLittleForLengthPrefixAlone(t *testing.T) {
 	const limit, claims = 16 << 20, 20
 	var before, after runtime.MemStats
 	runtime.ReadMemStats(&before)

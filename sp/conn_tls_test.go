@@ -152,7 +152,7 @@ func TestTLS(t *testing.T) {
 
 // An address and a configuration that do not go together are an error before anything
 // is sent: no address leads to a plain connection where TLS was asked for.
-func TestTLSConfigAndAddress(t *testing.T) {
+func TestTLSConfigMustMatchScheme(t *testing.T) {
 	ca := newAuthority(t)
 	for url, cfg := range map[string]*tls.Config{"tcp://127.0.0.1:1": ca.mutual("x"), "tls+tcp://127.0.0.1:1": nil} {
 		for name, dial := range dials {
@@ -171,7 +171,7 @@ func TestTLSConfigAndAddress(t *testing.T) {
 
 // Whom TLS refuses hears it from the dial, also when it is the listener that refuses
 // and TLS 1.3 was already content on the dialer's side.
-func TestTLSRefuses(t *testing.T) {
+func TestTLSRejectionFailsDial(t *testing.T) {
 	ca, other := newAuthority(t), newAuthority(t)
 	rep := newTLSReplier(t, echo, sp.Config{TLS: ca.mutual("node1")})
 	old := ca.mutual("node2")
@@ -207,7 +207,7 @@ func TestTLSRefuses(t *testing.T) {
 }
 
 // TLS 1.2 is there for whom asks for it.
-func TestTLSMinVersion(t *testing.T) {
+func TestTLS12CanBeEnabled(t *testing.T) {
 	ca := newAuthority(t)
 	cfg := ca.mutual("node1")
 	cfg.MinVersion = tls.VersionTLS12
@@ -220,7 +220,7 @@ func TestTLSMinVersion(t *testing.T) {
 }
 
 // mangos' own tls+tcp understands us and is understood.
-func TestStockMangosTLS(t *testing.T) {
+func TestTLSInteropWithStockMangos(t *testing.T) {
 	ca := newAuthority(t)
 	options := map[string]any{mangos.OptionTLSConfig: ca.mutual("stock")}
 	rep1 := newTLSReplier(t, echo, sp.Config{TLS: ca.mutual("node1")})
@@ -385,7 +385,7 @@ func TestTLSHostileHandshakes(t *testing.T) {
 }
 
 // A chain of certificates without end is not read to its end.
-func TestTLSHugeChain(t *testing.T) {
+func TestTLSRejectsHugeCertificateChain(t *testing.T) {
 	ca := newAuthority(t)
 	rep := newTLSReplier(t, echo, sp.Config{TLS: ca.mutual("node1")})
 	cfg := ca.mutual("node2")
@@ -406,7 +406,7 @@ func TestTLSHugeChain(t *testing.T) {
 
 // A crowd that is mute after its hello has a bounded number of places, and its end
 // waits for nobody.
-func TestTLSCloseEndsHandshakes(t *testing.T) {
+func TestTLSCloseAbortsPendingHandshakes(t *testing.T) {
 	ca := newAuthority(t)
 	rep := newTLSReplier(t, echo, sp.Config{TLS: ca.mutual("node1"), HandshakeTimeout: time.Hour, MaxPending: 16})
 	hello := clientHello(t)

@@ -18,7 +18,7 @@ import (
 )
 
 // A peer that reads nothing, and asks for new keys, does not hold up the end of an endpoint.
-func TestEndDespiteUnread(t *testing.T) {
+func TestShutdownWithNonReadingTLSPeer(t *testing.T) {
 	testwait.Heavy(t)
 	t.Parallel()
 	cfg := Config{TLS: conntest.SelfSigned(t), Logger: slog.New(slog.DiscardHandler)}

@@ -97,7 +97,7 @@ func TestSocketOptions(t *testing.T) {
 }
 
 // A peer that does not read is there, and one that vanished is not.
-func TestWatchTellsBackPressureFromBlackHole(t *testing.T) {
+func TestWatchDistinguishesBackpressureFromBlackHole(t *testing.T) {
 	testwait.Heavy(t)
 	t.Parallel()
 	const limit = time.Second
@@ -147,7 +147,7 @@ func TestWatchTellsBackPressureFromBlackHole(t *testing.T) {
 }
 
 // A pipe that we dialed ends when its peer's host has vanished, and says so.
-func TestPipeToVanishedHost(t *testing.T) {
+func TestDialedPipeDetectsVanishedHost(t *testing.T) {
 	testwait.Heavy(t)
 	t.Parallel()
 	ln, err := net.Listen("tcp", "127.0.0.1:0")
@@ -189,7 +189,7 @@ func TestPipeToVanishedHost(t *testing.T) {
 }
 
 // A listening role whose peers may stop reading notices a vanished host, too.
-func TestAcceptedPipeToVanishedHost(t *testing.T) {
+func TestAcceptedPipeDetectsVanishedHost(t *testing.T) {
 	testwait.Heavy(t)
 	t.Parallel()
 	set := quietSettings(wire.Push)

@@ -8,7 +8,7 @@ import (
 	"github.com/parley-mesh/parley/sp"
 )
 
-func TestMessagesNameTheirNode(t *testing.T) {
+func TestMessagesReportSenderNode(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		dir, cfg := newDirectory("a"), quiet(sp.Config{})
 		dir.set("b", "x/rep", newReplier(t, echo, cfg).URL())

@@ -37,43 +37,43 @@ func (l *ledger) of(id uint64) int {
 	return l.times[id]
 }
 
-// workplace is a directory with providers that come and go, each at the end of a way
+// providerPool is a directory with providers that come and go, each at the end of a way
 // that can break.
-type workplace struct {
-	random  *rand.Rand
-	t       *testing.T
-	dir     *directory
-	service string
-	open    func(t *testing.T) station
-	follows interface {
+type providerPool struct {
+	random   *rand.Rand
+	t        *testing.T
+	dir      *directory
+	service  string
+	open     func(t *testing.T) providerSocket
+	follower interface {
 		Peers() []sp.PeerInfo
 		Stats() sp.Stats
 	}
-	names  int
-	nodes  map[string]*workshop
-	former []*workshop
+	names   int
+	nodes   map[string]*proxiedProvider
+	retired []*proxiedProvider
 }
 
-// station is a Replier or a Puller.
-type station interface {
+// providerSocket is a Replier or a Puller.
+type providerSocket interface {
 	URL() string
 	Stats() sp.Stats
 	Close() error
 }
 
-// workshop is one provider.
-type workshop struct {
-	station
-	way  *proxy
-	done uint64 // messages that had come in when it was left
+// proxiedProvider is one provider.
+type proxiedProvider struct {
+	providerSocket
+	proxy *proxy
+	done  uint64 // messages that had come in when it was left
 }
 
-func (w *workplace) settled(what string) {
+func (w *providerPool) settled(what string) {
 	w.t.Helper()
 	testwait.For(w.t, what, func() bool {
-		peers := w.follows.Peers()
+		peers := w.follower.Peers()
 		for _, p := range peers {
-			if !p.Connected || w.nodes[p.Node] == nil || w.nodes[p.Node].way.url() != p.URL {
+			if !p.Connected || w.nodes[p.Node] == nil || w.nodes[p.Node].proxy.url() != p.URL {
 				return false
 			}
 		}
@@ -81,19 +81,19 @@ func (w *workplace) settled(what string) {
 	})
 }
 
-func (w *workplace) add() {
+func (w *providerPool) add() {
 	w.names++
 	w.put(fmt.Sprint("n", w.names))
 }
 
-func (w *workplace) put(node string) {
+func (w *providerPool) put(node string) {
 	e := w.open(w.t)
-	w.nodes[node] = &workshop{station: e, way: newProxy(w.t, e.URL())}
-	w.dir.set(node, w.service, w.nodes[node].way.url())
+	w.nodes[node] = &proxiedProvider{providerSocket: e, proxy: newProxy(w.t, e.URL())}
+	w.dir.set(node, w.service, w.nodes[node].proxy.url())
 }
 
-// any is one of the nodes.
-func (w *workplace) any() string {
+// randomNode is one of the nodes.
+func (w *providerPool) randomNode() string {
 	var names []string
 	for node := range w.nodes {
 		names = append(names, node)
@@ -102,15 +102,15 @@ func (w *workplace) any() string {
 	return names[w.random.IntN(len(names))]
 }
 
-// left takes a provider that nobody must come to any more.
-func (w *workplace) left(s *workshop) {
+// retire takes a provider that nobody must come to any more.
+func (w *providerPool) retire(s *proxiedProvider) {
 	testwait.For(w.t, "what was asked there is done", func() bool { return s.Stats().Pipes == 0 })
 	s.done = s.Stats().MessagesIn
-	w.former = append(w.former, s)
+	w.retired = append(w.retired, s)
 }
 
 // change changes something, and breaks something only when it may.
-func (w *workplace) change(breaks bool) {
+func (w *providerPool) change(breaks bool) {
 	w.t.Helper()
 	what := w.random.IntN(3)
 	if breaks {
@@ -126,51 +126,51 @@ func (w *workplace) change(breaks bool) {
 		w.add()
 		w.settled("a provider came")
 	case 1:
-		node := w.any()
+		node := w.randomNode()
 		s := w.nodes[node]
 		delete(w.nodes, node)
 		w.dir.set(node, w.service, "")
 		w.settled("a provider withdrew")
-		w.left(s)
+		w.retire(s)
 	case 2:
-		node := w.any()
+		node := w.randomNode()
 		s := w.nodes[node]
 		w.put(node)
 		w.settled("a provider moved")
-		w.left(s)
+		w.retire(s)
 	case 3:
-		node := w.any()
+		node := w.randomNode()
 		s := w.nodes[node]
 		delete(w.nodes, node)
 		_ = s.Close()
 		w.dir.kill(node)
 		w.settled("a provider died")
-		w.left(s)
+		w.retire(s)
 	case 4:
-		node := w.any()
+		node := w.randomNode()
 		s := w.nodes[node]
-		s.way.holed.Store(true)
+		s.proxy.holed.Store(true)
 		delete(w.nodes, node)
-		if _, asks := w.follows.(*sp.Requester); asks {
-			testwait.For(w.t, "somebody waits for a reply", func() bool { return w.follows.Stats().Handling > 0 })
+		if _, asks := w.follower.(*sp.Requester); asks {
+			testwait.For(w.t, "somebody waits for a reply", func() bool { return w.follower.Stats().Handling > 0 })
 		}
 		w.dir.kill(node)
 		w.settled("a provider vanished")
-		s.way.reset()
-		w.left(s)
+		s.proxy.reset()
+		w.retire(s)
 	case 5:
-		s := w.nodes[w.any()]
-		before := w.follows.Stats().Dialed
-		s.way.reset()
-		testwait.For(w.t, "the connection was made again", func() bool { return w.follows.Stats().Dialed > before })
+		s := w.nodes[w.randomNode()]
+		before := w.follower.Stats().Dialed
+		s.proxy.reset()
+		testwait.For(w.t, "the connection was made again", func() bool { return w.follower.Stats().Dialed > before })
 		w.settled("a connection broke")
 	}
 }
 
-// end looks whether somebody came to those who had left.
-func (w *workplace) end() {
+// checkRetired looks whether somebody came to those who had left.
+func (w *providerPool) checkRetired() {
 	w.t.Helper()
-	for _, s := range w.former {
+	for _, s := range w.retired {
 		if n := s.Stats().MessagesIn; n != s.done {
 			w.t.Errorf("%d messages went to a provider after it was left", n-s.done)
 		}
@@ -179,7 +179,7 @@ func (w *workplace) end() {
 
 // Providers come, move, withdraw, die, vanish and lose their connections under load. No
 // idempotent request is lost, no other is handled twice, and what callers are told is true.
-func TestRequesterUnderChange(t *testing.T) {
+func TestRequesterUnderProviderChurn(t *testing.T) {
 	t.Parallel()
 	for _, balance := range []sp.Balance{sp.RoundRobin, sp.LeastInFlight, sp.Nearest} {
 		t.Run(fmt.Sprint(balance), func(t *testing.T) { requesterUnderChange(t, balance) })
@@ -201,13 +201,13 @@ func requesterUnderChange(t *testing.T, balance sp.Balance) {
 		t.Fatal(err)
 	}
 	defer r.Close()
-	w := &workplace{
-		t: t, random: testwait.Rand(t.Name()), dir: dir, service: "work/rep", follows: r, nodes: make(map[string]*workshop),
-		open: func(t *testing.T) station { return newReplier(t, work, sp.Config{}) },
+	w := &providerPool{
+		t: t, random: testwait.Rand(t.Name()), dir: dir, service: "work/rep", follower: r, nodes: make(map[string]*proxiedProvider),
+		open: func(t *testing.T) providerSocket { return newReplier(t, work, sp.Config{}) },
 	}
 	w.add()
 	var id atomic.Uint64
-	var told [4]atomic.Int64 // replied, lost, not sent, again
+	var outcomes [4]atomic.Int64 // replied, lost, not sent, again
 	var load sync.WaitGroup
 	over := make(chan struct{})
 	for range 8 {
@@ -230,40 +230,40 @@ func requesterUnderChange(t *testing.T, balance sp.Balance) {
 				case idempotent && times == 0, err == nil && times == 0:
 					t.Errorf("%d was answered and never handled", n)
 				case idempotent && times > 1:
-					told[3].Add(1)
+					outcomes[3].Add(1)
 				case !idempotent && times > 1:
 					t.Errorf("%d was handled %d times: %v", n, times, err)
 				case errors.Is(err, sp.ErrNotSent):
-					told[2].Add(1)
+					outcomes[2].Add(1)
 					if times > 0 {
 						t.Errorf("%d was not sent, and handled: %v", n, err)
 					}
 				case errors.Is(err, sp.ErrConnectionLost):
-					told[1].Add(1)
+					outcomes[1].Add(1)
 				case err != nil:
 					t.Errorf("%d: %v", n, err)
 				}
-				told[0].Add(1)
+				outcomes[0].Add(1)
 			}
 		})
 	}
 	for range max(6, rounds(12)) {
 		w.change(true)
-		before := told[0].Load()
-		testwait.For(t, "requests are answered", func() bool { return told[0].Load() > before+50 })
+		before := outcomes[0].Load()
+		testwait.For(t, "requests are answered", func() bool { return outcomes[0].Load() > before+50 })
 	}
 	close(over)
 	load.Wait()
-	w.end()
+	w.checkRetired()
 	if err := r.Shutdown(within(t, soon)); err != nil {
 		t.Error(err)
 	}
-	t.Logf("%d requests, %d lost, %d not sent, %d handled again; %+v", told[0].Load(), told[1].Load(), told[2].Load(), told[3].Load(), r.Stats())
+	t.Logf("%d requests, %d lost, %d not sent, %d handled again; %+v", outcomes[0].Load(), outcomes[1].Load(), outcomes[2].Load(), outcomes[3].Load(), r.Stats())
 }
 
 // Pullers come, move and withdraw under load, and everything arrives once. When they die,
 // vanish and lose their connections as well, nothing arrives twice.
-func TestPusherUnderChange(t *testing.T) {
+func TestPusherUnderProviderChurn(t *testing.T) {
 	t.Parallel()
 	for _, balance := range []sp.Balance{sp.RoundRobin, sp.LeastInFlight, sp.Nearest} {
 		for _, breaks := range []bool{false, true} {
@@ -280,9 +280,9 @@ func pusherUnderChange(t *testing.T, balance sp.Balance, breaks bool) {
 		t.Fatal(err)
 	}
 	defer p.Close()
-	w := &workplace{
-		t: t, random: testwait.Rand(t.Name()), dir: dir, service: "work/pull", follows: p, nodes: make(map[string]*workshop),
-		open: func(t *testing.T) station {
+	w := &providerPool{
+		t: t, random: testwait.Rand(t.Name()), dir: dir, service: "work/pull", follower: p, nodes: make(map[string]*proxiedProvider),
+		open: func(t *testing.T) providerSocket {
 			return newPuller(t, func(_ context.Context, in sp.Inbound) { handled.note(in.Body) }, sp.Config{})
 		},
 	}
@@ -312,7 +312,7 @@ func pusherUnderChange(t *testing.T, balance sp.Balance, breaks bool) {
 	}
 	close(over)
 	load.Wait()
-	w.end()
+	w.checkRetired()
 	if err := p.Drain(within(t, soon)); err != nil {
 		t.Error(err)
 	}

@@ -43,8 +43,8 @@ func (d *directory) set(node, service, url string) {
 	d.changed = make(chan struct{})
 }
 
-// startAnew says that another start of node offers service at url.
-func (d *directory) startAnew(node, service, url string) {
+// restart says that another start of node offers service at url.
+func (d *directory) restart(node, service, url string) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	d.services[service][node] = codec.Endpoint{URL: url, Instance: d.services[service][node].Instance + 1}

@@ -441,7 +441,7 @@ func TestRequesterSaysWhatBecameOfANode(t *testing.T) {
 		says    string
 	}{
 		"dies": {func(dir *directory, _ string) { dir.kill("a") }, "node has failed"},
-		"anew": {func(dir *directory, url string) { dir.startAnew("a", "shout/rep", url) }, "restarted"},
+		"anew": {func(dir *directory, url string) { dir.restart("a", "shout/rep", url) }, "restarted"},
 	} {
 		t.Run(what, func(t *testing.T) {
 			dir := newDirectory("here")

@@ -43,7 +43,7 @@ func TestExpiredPeersEnd(t *testing.T) {
 		config := certificates(t)
 		lasting, brief := config(time.Hour), config(2*time.Second)
 		for _, side := range []struct{ listens, dials sp.Config }{{lasting, brief}, {brief, lasting}} {
-			r, err := sp.ListenReplier(anyTLSPort, naming(new(atomic.Int32)), side.listens)
+			r, err := sp.ListenReplier(anyTLSPort, replyWithPeer(new(atomic.Int32)), side.listens)
 			if err != nil {
 				t.Fatal(err)
 			}

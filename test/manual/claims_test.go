@@ -132,7 +132,7 @@ var securityClaims = map[string][]string{
 	},
 	"Policy": {
 		"test/attack.TestCertificates", "unicast.TestPolicy", "broadcast.TestBroadcastPolicy",
-		"outbox.TestPolicy", "sp.TestPolicyOfNames",
+		"outbox.TestPolicy", "sp.TestPolicyRestrictsFollowers",
 	},
 	"Other entry points": {
 		"cmd/parley.TestSecuredOffersNothingElse",
@@ -185,7 +185,7 @@ var securityClaims = map[string][]string{
 		"rekey.TestNobodyIsShutOut",
 	},
 	"Remaining capabilities": {
-		"sp.TestPolicyOfOffers", "cluster.TestGossipBudget",
+		"sp.TestPolicyRestrictsProviders", "cluster.TestGossipBudget",
 	},
 	"Topics": {"pubsub.TestPolicyLimitsPublishersAndSubscribers", "pubsub.TestOneNameGetsOnlyItsShare"},
 	"Status reports": {

@@ -59,8 +59,8 @@ func (c *fakeNode) write(file string, b []byte) {
 	}
 }
 
-// naming answers with the name of who asks.
-func naming(asked *atomic.Int32) func(context.Context, sp.Inbound) []byte {
+// replyWithPeer answers with the name of who asks.
+func replyWithPeer(asked *atomic.Int32) func(context.Context, sp.Inbound) []byte {
 	return func(_ context.Context, in sp.Inbound) []byte {
 		asked.Add(1)
 		return []byte(in.Peer)
@@ -69,7 +69,7 @@ func naming(asked *atomic.Int32) func(context.Context, sp.Inbound) []byte {
 
 func offerReplier(t *testing.T, dir sp.Directory, name string, asked *atomic.Int32, cfg sp.Config) *sp.Replier {
 	t.Helper()
-	r, err := sp.NewReplier(naming(asked), quiet(cfg))
+	r, err := sp.NewReplier(replyWithPeer(asked), quiet(cfg))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -92,7 +92,7 @@ func followRequester(t *testing.T, dir sp.Directory, name string, cfg sp.Config)
 
 // Where nodes have certificates, who offers a name and who follows it prove who they are,
 // without a word in the program; a provider that is another node is not one.
-func TestNamesAreProven(t *testing.T) {
+func TestNamedConnectionsAreAuthenticated(t *testing.T) {
 	t.Parallel()
 	w, nodes := certified(t, "a", "b", "c")
 	a, b, c := nodes[0], nodes[1], nodes[2]
@@ -144,7 +144,7 @@ func TestNamesAreProven(t *testing.T) {
 }
 
 // Who is revoked loses its connections, whichever side made them.
-func TestRevokedPeersEnd(t *testing.T) {
+func TestRevokedPeersAreDisconnected(t *testing.T) {
 	t.Parallel()
 	_, nodes := certified(t, "a", "b", "c")
 	a, b, c := nodes[0], nodes[1], nodes[2]
@@ -168,7 +168,7 @@ func TestRevokedPeersEnd(t *testing.T) {
 
 // The policy of the node that offers a name says who may connect to it, for mangos' sockets, too. Who may no more
 // loses its connection.
-func TestPolicyOfNames(t *testing.T) {
+func TestPolicyRestrictsFollowers(t *testing.T) {
 	t.Parallel()
 	_, nodes := certified(t, "a", "b", "c")
 	a, b, c := nodes[0], nodes[1], nodes[2]
@@ -200,7 +200,7 @@ func TestPolicyOfNames(t *testing.T) {
 
 // A node can say whom it believes to offer a name. Others that offer the same get nothing of what it
 // sends there, from none of its sockets.
-func TestPolicyOfOffers(t *testing.T) {
+func TestPolicyRestrictsProviders(t *testing.T) {
 	t.Parallel()
 	_, nodes := certified(t, "a", "b", "c")
 	a, b, c := nodes[0], nodes[1], nodes[2]
@@ -241,7 +241,7 @@ func TestPolicyOfOffers(t *testing.T) {
 
 // An authority that is taken out of ca.crt vouches for nobody any more, also on connections
 // that there are; those who have a certificate of the next one keep theirs.
-func TestPeersOfAFormerAuthorityEnd(t *testing.T) {
+func TestPeersOfRemovedCAAreDisconnected(t *testing.T) {
 	t.Parallel()
 	w, former := certified(t, "a")
 	_, others := certified(t, "b", "c")
@@ -279,7 +279,7 @@ func TestPeersOfAFormerAuthorityEnd(t *testing.T) {
 }
 
 // The same holds for mangos' own sockets.
-func TestMangosNamesAreProven(t *testing.T) {
+func TestNamedMangosConnectionsAreAuthenticated(t *testing.T) {
 	w, nodes := certified(t, "a", "b", "c")
 	a, b := nodes[0], nodes[1]
 	from, to := stock(t, pub.NewSocket), stock(t, sub.NewSocket)
