@@ -55,7 +55,7 @@ func (c *fakeNode) write(file string, b []byte) {
 		c.t.Fatal(err)
 	}
 	if changed, err := c.id.Reload(); !changed || err != nil {
-		c.t.Fatal(changed, err)
+		c.t.Fatalf("Reload = %v, %v, want true, nil", changed, err)
 	}
 }
 
@@ -101,10 +101,10 @@ func TestNamedConnectionsAreAuthenticated(t *testing.T) {
 	f := followRequester(t, b, "thing", sp.Config{})
 	reply, err := f.Request(within(t, soon), []byte("who am I?"))
 	if p, _ := identity.ParsePeer(string(reply)); err != nil || p == nil || p.Name != "b" {
-		t.Fatalf("%q, %v", reply, err)
+		t.Fatalf("got %q, %v, want the identity of b", reply, err)
 	}
 	if url := r.URL(); !strings.HasPrefix(url, "tls+tcp://") {
-		t.Errorf("it is offered at %s", url)
+		t.Errorf("URL = %s, want tls+tcp://", url)
 	}
 
 	for range 20 { // other programs of the same node
@@ -120,26 +120,26 @@ func TestNamedConnectionsAreAuthenticated(t *testing.T) {
 	}
 	w.set("c", "wrong/rep", at.URL, 1)
 	wrong := followRequester(t, b, "wrong", sp.Config{})
-	testwait.For(t, "it is refused", func() bool {
+	testwait.For(t, "the provider is rejected", func() bool {
 		peers := wrong.Peers()
 		return len(peers) == 1 && errors.Is(peers[0].Err, sp.ErrIdentity) && errors.Is(peers[0].Err, identity.ErrNotMeant)
 	})
 	// And here without TLS.
 	plain := offerReplier(t, c, "plain", &asked, sp.Config{Plain: true})
 	if url := plain.URL(); !strings.HasPrefix(url, "tcp://") {
-		t.Errorf("it is offered at %s", url)
+		t.Errorf("URL = %s, want tcp://", url)
 	}
 	secure := followRequester(t, b, "plain", sp.Config{})
-	testwait.For(t, "it is not dialed", func() bool {
+	testwait.For(t, "the plain provider is not dialed", func() bool {
 		peers := secure.Peers()
 		return len(peers) == 1 && errors.As(peers[0].Err, new(*sp.URLError)) && strings.Contains(peers[0].Err.Error(), "dial the address directly")
 	})
 	if n := asked.Load(); n != 21 {
-		t.Errorf("%d requests came", n)
+		t.Errorf("%d requests were handled, want 21", n)
 	}
 	onPurpose := followRequester(t, b, "plain", sp.Config{Plain: true})
 	if reply, err := onPurpose.Request(within(t, soon), nil); err != nil || len(reply) != 0 {
-		t.Errorf("%q, %v", reply, err)
+		t.Errorf("plain request: got %q, %v, want an empty peer name", reply, err)
 	}
 }
 
@@ -157,13 +157,13 @@ func TestRevokedPeersAreDisconnected(t *testing.T) {
 		}
 	}
 	a.revoke("b")
-	testwait.For(t, "its connection ends", func() bool { return r.Stats().Pipes == 1 })
-	testwait.For(t, "it gets no other", func() bool { return errors.Is(fb.Peers()[0].Err, sp.ErrIdentity) })
+	testwait.For(t, "the peer is disconnected", func() bool { return r.Stats().Pipes == 1 })
+	testwait.For(t, "the peer cannot reconnect", func() bool { return errors.Is(fb.Peers()[0].Err, sp.ErrIdentity) })
 	if _, err := fc.Request(within(t, soon), nil); err != nil {
-		t.Errorf("the other one: %v", err)
+		t.Errorf("request from the unrevoked node: %v", err)
 	}
 	c.revoke("a")
-	testwait.For(t, "who has dialed ends it, too", func() bool { return r.Stats().Pipes == 0 })
+	testwait.For(t, "the dialer closes its connection", func() bool { return r.Stats().Pipes == 0 })
 }
 
 // The policy of the node that offers a name says who may connect to it, for mangos' sockets, too. Who may no more
@@ -182,19 +182,19 @@ func TestPolicyRestrictsFollowers(t *testing.T) {
 	if _, err := fb.Request(within(t, soon), nil); err != nil {
 		t.Fatal(err)
 	}
-	testwait.For(t, "others are refused, and hear so", func() bool {
+	testwait.For(t, "the other followers report a rejection", func() bool {
 		return !slices.ContainsFunc([]*sp.Requester{fc, other}, func(f *sp.Requester) bool {
 			p := f.Peers()
 			return len(p) == 0 || p[0].Err == nil || !strings.Contains(p[0].Err.Error(), "the peer rejects this connection")
 		})
 	})
 	a.write(identity.FilePolicy, []byte("node:c sp thing\n"))
-	testwait.For(t, "it ends", func() bool { return fb.Peers()[0].Err != nil })
+	testwait.For(t, "b is disconnected", func() bool { return fb.Peers()[0].Err != nil })
 	if _, err := fc.Request(within(t, soon), nil); err != nil {
 		t.Error(err)
 	}
 	if s := r.Stats(); s.Accepted != 2 || asked.Load() != 2 {
-		t.Errorf("%+v, %d requests", s, asked.Load())
+		t.Errorf("stats = %+v and %d requests, want Accepted 2 and 2 requests", s, asked.Load())
 	}
 }
 
@@ -209,7 +209,7 @@ func TestPolicyRestrictsProviders(t *testing.T) {
 	offerReplier(t, c, "payments", &other, sp.Config{})
 	offerReplier(t, c, "rates", &other, sp.Config{})
 	f := followRequester(t, b, "payments", sp.Config{})
-	testwait.For(t, "both are asked", func() bool {
+	testwait.For(t, "both providers get requests", func() bool {
 		_, err := f.Request(within(t, soon), nil)
 		return err == nil && honest.Load() > 0 && other.Load() > 0
 	})
@@ -229,13 +229,13 @@ func TestPolicyRestrictsProviders(t *testing.T) {
 	offerReplier(t, c, "payouts", &other, sp.Config{})
 	err := stock(t, req.NewSocket).DialOptions(b.url("payouts"), map[string]any{sp.OptionConfig: quiet(sp.Config{})})
 	if err == nil || !strings.Contains(err.Error(), "offer payouts") {
-		t.Errorf("mangos' own socket: %v", err)
+		t.Errorf("mangos dial = %v, want a policy error for \"offer payouts\"", err)
 	}
 	if other.Load() != before {
-		t.Errorf("c was asked %d times", other.Load()-before)
+		t.Errorf("c received %d requests, want 0", other.Load()-before)
 	}
 	if _, err := followRequester(t, b, "rates", sp.Config{}).Request(within(t, soon), nil); err != nil {
-		t.Errorf("names of which the policy says nothing: %v", err)
+		t.Errorf("request to a name that the policy does not cover: %v", err)
 	}
 }
 
@@ -268,13 +268,13 @@ func TestPeersOfRemovedCAAreDisconnected(t *testing.T) {
 		}
 	}
 	b.write(identity.FileAuthority, after)
-	testwait.For(t, "its connection ends", func() bool { return r.Stats().Pipes == 1 })
-	testwait.For(t, "it gets no other", func() bool { return errors.Is(fa.Peers()[0].Err, sp.ErrIdentity) })
+	testwait.For(t, "the peer is disconnected", func() bool { return r.Stats().Pipes == 1 })
+	testwait.For(t, "the peer cannot reconnect", func() bool { return errors.Is(fa.Peers()[0].Err, sp.ErrIdentity) })
 	if accepted := r.Stats().Accepted; accepted != 2 {
-		t.Errorf("%d connections were accepted", accepted)
+		t.Errorf("Accepted = %d, want 2", accepted)
 	}
 	if _, err := fc.Request(within(t, soon), nil); err != nil {
-		t.Errorf("the other one: %v", err)
+		t.Errorf("request from the peer of the remaining CA: %v", err)
 	}
 }
 
@@ -288,11 +288,11 @@ func TestNamedMangosConnectionsAreAuthenticated(t *testing.T) {
 	a.listen(from, "prices")
 	at, err := b.Lookup("a", "prices/pub")
 	if err != nil || !strings.HasPrefix(at.URL, "tls+tcp://") {
-		t.Fatal(at, err)
+		t.Fatalf("Lookup = %v, %v, want a tls+tcp:// URL", at, err)
 	}
 	w.set("c", "prices/pub", at.URL, 1)
 	b.follow(to, "prices")
-	testwait.For(t, "it is connected to a, and not to who says that it is c", leads.lead("a"))
+	testwait.For(t, "the socket is connected only to a", leads.lead("a"))
 	reaches(t, from, to, "secret")
 	b.revoke("a")
 	testwait.For(t, "a is revoked", leads.lead())
@@ -308,7 +308,7 @@ func TestRevocationAfterWithdraw(t *testing.T) {
 	for _, want := range []error{nil, sp.ErrNoEndpoint} {
 		var x sp.Exchange
 		if err := req.Do(within(t, soon), &x); x.Node != "a" || string(x.Reply) != "b" {
-			t.Fatalf("%+v, %v", x, err)
+			t.Fatalf("got %+v, %v, want Node \"a\" and Reply \"b\"", x, err)
 		}
 		wantErr(t, rep.Withdraw("x"), want)
 	}

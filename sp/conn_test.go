@@ -77,18 +77,18 @@ func TestPipeFrames(t *testing.T) {
 		want = append(want, conntest.Frame(conntest.Pattern(n))...)
 	}
 	if !bytes.Equal(conn.out.Bytes(), want) {
-		t.Fatal("not the bytes of SP on the wire")
+		t.Fatal("the written bytes are not the expected SP frames")
 	}
 	in, _ := memPipe(&conn.out, limit)
 	for _, n := range sizes {
 		m, err := in.Recv()
 		if err != nil || !bytes.Equal(m.Body, conntest.Pattern(n)) {
-			t.Fatalf("%d bytes: %v", n, err)
+			t.Fatalf("message of %d bytes: wrong body or error %v", n, err)
 		}
 		m.Free()
 	}
 	if _, err := in.Recv(); !errors.Is(err, wire.ErrPeerClosed) {
-		t.Errorf("at the end: %v", err)
+		t.Errorf("after the last message: got %v, want ErrPeerClosed", err)
 	}
 }
 
@@ -98,7 +98,7 @@ func TestPipeRejectsOversizedLengths(t *testing.T) {
 		_, err := p.Recv()
 		want := fmt.Sprintf("%d bytes, the limit is 100 bytes", size)
 		if !errors.Is(err, ErrOversized) || !strings.Contains(err.Error(), want) || errors.Is(err, ErrTooLarge) || p.set.stats.tooLarge.Load() != 1 {
-			t.Errorf("%d: %v, %d counted", size, err, p.set.stats.tooLarge.Load())
+			t.Errorf("length %d: got %v and tooLarge %d, want ErrOversized and 1", size, err, p.set.stats.tooLarge.Load())
 		}
 	}
 }
@@ -108,7 +108,7 @@ func TestPipeReportsTruncatedMessage(t *testing.T) {
 	for n := 1; n < len(whole); n++ {
 		p, _ := memPipe(bytes.NewReader(whole[:n]), 1000)
 		if _, err := p.Recv(); !errors.Is(err, wire.ErrTruncated) {
-			t.Fatalf("after %d bytes: %v", n, err)
+			t.Fatalf("truncated after %d bytes: got %v, want ErrTruncated", n, err)
 		}
 	}
 }
@@ -126,7 +126,7 @@ func TestPipeAllocatesLittleForLengthPrefixAlone(t *testing.T) {
 	}
 	runtime.ReadMemStats(&after)
 	if got := (after.TotalAlloc - before.TotalAlloc) / claims; got > 192<<10 {
-		t.Errorf("a claim of %d bytes allocated %d", limit, got)
+		t.Errorf("a length prefix of %d allocated %d bytes, want at most 192 KiB", limit, got)
 	}
 }
 
@@ -162,9 +162,9 @@ func TestPipeWholeWriteIsBounded(t *testing.T) {
 			}
 			switch took := time.Since(began); {
 			case dialed && err != nil:
-				t.Errorf("dialed: %v", err)
+				t.Errorf("dialed connection: got %v, want nil", err)
 			case !dialed && (!errors.Is(err, errStalled) || took != 30*time.Second):
-				t.Errorf("after %v: %v", took, err)
+				t.Errorf("accepted connection: after %v got %v, want 30s and errStalled", took, err)
 			}
 			_ = p.Close()
 			_ = there.Close()
@@ -196,13 +196,13 @@ func FuzzPipe(f *testing.F) {
 				break
 			}
 			if len(m.Body) > limit {
-				t.Fatalf("%d bytes", len(m.Body))
+				t.Fatalf("received %d bytes, more than the limit", len(m.Body))
 			}
 			again = append(again, conntest.Frame(m.Body)...)
 			m.Free()
 		}
 		if !bytes.HasPrefix(b, again) {
-			t.Fatal("bytes that were not on the wire")
+			t.Fatal("the received messages do not match the input")
 		}
 	})
 }

@@ -117,7 +117,7 @@ func TestTLS(t *testing.T) {
 	ca := newAuthority(t)
 	rep := newTLSReplier(t, echo, sp.Config{TLS: ca.mutual("node1")})
 	if !strings.HasPrefix(rep.URL(), "tls+tcp://127.0.0.1:") {
-		t.Errorf("URL is %s", rep.URL())
+		t.Errorf("URL = %s, want tls+tcp://127.0.0.1:PORT", rep.URL())
 	}
 	cfg := ca.mutual("node2")
 	req := newRequester(t, rep.URL(), sp.Config{TLS: cfg})
@@ -128,7 +128,7 @@ func TestTLS(t *testing.T) {
 	for _, n := range []int{0, 1, 1000, 16384, 70000, 1 << 20} {
 		wg.Go(func() {
 			if b, err := req.Request(within(t, soon), make([]byte, n)); err != nil || len(b) != n {
-				t.Errorf("%d bytes: %d back, %v", n, len(b), err)
+				t.Errorf("sent %d bytes, got %d back, %v", n, len(b), err)
 			}
 		})
 	}
@@ -146,7 +146,7 @@ func TestTLS(t *testing.T) {
 		t.Errorf("shutdown: %v", err)
 	}
 	if len(got) != 3 || got[0] != "a" || len(got[2]) != 100000 {
-		t.Errorf("%d messages arrived", len(got))
+		t.Errorf("%d messages arrived, want 3 intact and in order", len(got))
 	}
 }
 
@@ -161,11 +161,11 @@ func TestTLSConfigMustMatchScheme(t *testing.T) {
 			}
 		}
 		if _, err := sp.ListenReplier(url, echo, quiet(sp.Config{TLS: cfg})); err == nil {
-			t.Errorf("listens on %s", url)
+			t.Errorf("ListenReplier(%s) succeeded, want an error", url)
 		}
 	}
 	if _, err := sp.ListenReplier(anyTLSPort, echo, quiet(sp.Config{TLS: &tls.Config{}})); err == nil {
-		t.Error("listens without a certificate")
+		t.Error("ListenReplier succeeded without a certificate")
 	}
 }
 
@@ -181,19 +181,19 @@ func TestTLSRejectionFailsDial(t *testing.T) {
 		url string
 		cfg *tls.Config
 	}{
-		"no certificate":          {rep.URL(), &tls.Config{RootCAs: ca.pool}},
-		"another authority's":     {rep.URL(), &tls.Config{RootCAs: ca.pool, Certificates: other.mutual("node2").Certificates}},
-		"unknown listener":        {rep.URL(), other.mutual("node2")},
-		"TLS 1.2":                 {rep.URL(), old},
-		"another name":            {rep.URL(), &tls.Config{ServerName: "node7", RootCAs: ca.pool, Certificates: ca.mutual("node2").Certificates}},
-		"a plain listener":        {"tls+" + plain.URL(), ca.mutual("node2")},
-		"plain at a TLS listener": {strings.TrimPrefix(rep.URL(), "tls+"), nil},
+		"no certificate":              {rep.URL(), &tls.Config{RootCAs: ca.pool}},
+		"certificate from another CA": {rep.URL(), &tls.Config{RootCAs: ca.pool, Certificates: other.mutual("node2").Certificates}},
+		"unknown listener":            {rep.URL(), other.mutual("node2")},
+		"TLS 1.2":                     {rep.URL(), old},
+		"another name":                {rep.URL(), &tls.Config{ServerName: "node7", RootCAs: ca.pool, Certificates: ca.mutual("node2").Certificates}},
+		"a plain listener":            {"tls+" + plain.URL(), ca.mutual("node2")},
+		"plain at a TLS listener":     {strings.TrimPrefix(rep.URL(), "tls+"), nil},
 	} {
 		t.Run(name, func(t *testing.T) {
 			err := dials["requester"](within(t, soon), c.url, sp.Config{TLS: c.cfg})
 			// A TLS listener hangs up on plain SP without a word.
 			if err == nil || c.cfg != nil && !errors.Is(err, sp.ErrHandshake) {
-				t.Errorf("%v", err)
+				t.Errorf("dial = %v, want an error (ErrHandshake if the dialer uses TLS)", err)
 			}
 		})
 	}
@@ -239,7 +239,7 @@ func TestTLSInteropWithStockMangos(t *testing.T) {
 			t.Fatal(err)
 		}
 		if b, err := q.Recv(); err != nil || len(b) != n {
-			t.Fatalf("stock REQ: %d bytes, %v", len(b), err)
+			t.Fatalf("stock REQ: got %d bytes, %v, want %d bytes", len(b), err, n)
 		}
 	}
 	p := stock(t, push.NewSocket)
@@ -250,7 +250,7 @@ func TestTLSInteropWithStockMangos(t *testing.T) {
 		t.Fatal(err)
 	}
 	if b := <-got; b != "x" {
-		t.Errorf("stock PUSH: %q", b)
+		t.Errorf("stock PUSH: got %q, want \"x\"", b)
 	}
 
 	theirs := stock(t, rep.NewSocket)
@@ -268,7 +268,7 @@ func TestTLSInteropWithStockMangos(t *testing.T) {
 	}()
 	ours := newRequester(t, l.Address(), sp.Config{TLS: ca.mutual("node1")})
 	if b, err := ours.Request(within(t, soon), []byte("hi")); err != nil || string(b) != "hi" {
-		t.Errorf("stock REP: %q, %v", b, err)
+		t.Errorf("stock REP: got %q, %v, want \"hi\"", b, err)
 	}
 	sink := stock(t, pull.NewSocket)
 	l, err = sink.NewListener(anyTLSPort, options)
@@ -283,10 +283,10 @@ func TestTLSInteropWithStockMangos(t *testing.T) {
 		t.Fatal(err)
 	}
 	if b, err := sink.Recv(); err != nil || string(b) != "y" {
-		t.Errorf("stock PULL: %q, %v", b, err)
+		t.Errorf("stock PULL: got %q, %v, want \"y\"", b, err)
 	}
 	if err := pusher.Shutdown(within(t, soon)); err != nil {
-		t.Errorf("stock PULL at the end: %v", err)
+		t.Errorf("stock PULL: Shutdown: %v", err)
 	}
 }
 
@@ -311,11 +311,11 @@ func TestStockProtocolsOnOurTLS(t *testing.T) {
 		t.Fatal(err)
 	}
 	if v, err := m.Pipe.GetOption(sp.OptionPeerName); err != nil || v != "node2" {
-		t.Errorf("from %v, %v", v, err)
+		t.Errorf("OptionPeerName = %v, %v, want node2", v, err)
 	}
 	v, err := m.Pipe.GetOption(mangos.OptionTLSConnState)
 	if state, ok := v.(tls.ConnectionState); !ok || len(state.PeerCertificates) != 1 {
-		t.Errorf("TLS state %v, %v", v, err)
+		t.Errorf("OptionTLSConnState = %v, %v, want one peer certificate", v, err)
 	}
 }
 
@@ -379,7 +379,7 @@ func TestTLSHostileHandshakes(t *testing.T) {
 		})
 		_ = (&rawConn{c, t}).ended()
 		if d := time.Since(began); d < 400*time.Millisecond || d > time.Second {
-			t.Errorf("cut off after %v", d)
+			t.Errorf("disconnected after %v, want 400ms to 1s", d)
 		}
 	})
 }
@@ -395,12 +395,12 @@ func TestTLSRejectsHugeCertificateChain(t *testing.T) {
 	base := heap()
 	for range 10 {
 		if err := dials["requester"](within(t, soon), rep.URL(), sp.Config{TLS: cfg}); err == nil {
-			t.Fatal("let in")
+			t.Fatal("the dial succeeded, want an error")
 		}
 	}
 	testwait.For(t, "all are counted", func() bool { st := rep.Stats(); return st.HandshakeFailed == 10 && st.Pending == 0 })
 	if n := heap() - base; n > 4<<20 {
-		t.Errorf("%d bytes are left of it", n)
+		t.Errorf("the heap grew by %d bytes, want at most 4 MiB", n)
 	}
 }
 
@@ -414,7 +414,7 @@ func TestTLSCloseAbortsPendingHandshakes(t *testing.T) {
 		c := dialTCP(t, rep.URL()[len("tls+"):])
 		_, _ = c.Write(hello)
 	}
-	testwait.For(t, "all have come", func() bool { st := rep.Stats(); return st.Pending == 8 && st.Refused == 42 && st.OverPending == 42 })
+	testwait.For(t, "every connection is pending or refused", func() bool { st := rep.Stats(); return st.Pending == 8 && st.Refused == 42 && st.OverPending == 42 })
 	closed := make(chan struct{})
 	go func() { _ = rep.Close(); close(closed) }()
 	testwait.Receive(t, "closed", closed)
@@ -447,11 +447,11 @@ func TestTLSDialMutePeer(t *testing.T) {
 	for name, dial := range dials {
 		err := dial(within(t, 50*time.Millisecond), "tls+"+mute.url(), sp.Config{TLS: ca.mutual("node2"), HandshakeTimeout: time.Hour})
 		if !errors.Is(err, context.DeadlineExceeded) {
-			t.Errorf("%s: %v", name, err)
+			t.Errorf("%s: got %v, want DeadlineExceeded", name, err)
 		}
 		err = dial(context.Background(), "tls+"+mute.url(), sp.Config{TLS: ca.mutual("node2"), HandshakeTimeout: 50 * time.Millisecond})
 		if !errors.Is(err, sp.ErrHandshake) || errors.Is(err, context.DeadlineExceeded) {
-			t.Errorf("%s: %v", name, err)
+			t.Errorf("%s: got %v, want ErrHandshake without DeadlineExceeded", name, err)
 		}
 	}
 }
@@ -488,7 +488,7 @@ func TestTLSCloseWithStalledPeer(t *testing.T) {
 	began := time.Now()
 	_ = push.Close()
 	if d := time.Since(began); testwait.Timed() && d > 2*time.Second {
-		t.Errorf("closed after %v", d)
+		t.Errorf("Close took %v, want at most 2s", d)
 	}
 	// The same with an end in good order, which the peer does not take note of.
 	push = newPusher(t, url, sp.Config{TLS: ca.mutual("node2")})
@@ -497,10 +497,10 @@ func TestTLSCloseWithStalledPeer(t *testing.T) {
 	}
 	began = time.Now()
 	if err := push.Shutdown(within(t, 50*time.Millisecond)); !errors.Is(err, context.DeadlineExceeded) {
-		t.Errorf("shutdown: %v", err)
+		t.Errorf("Shutdown = %v, want DeadlineExceeded", err)
 	}
 	if d := time.Since(began); testwait.Timed() && d > 2*time.Second {
-		t.Errorf("shut down after %v", d)
+		t.Errorf("Shutdown took %v, want at most 2s", d)
 	}
 }
 
@@ -529,6 +529,6 @@ func TestTLSTruncation(t *testing.T) {
 		t.Fatal(err)
 	}
 	if err := push.Shutdown(within(t, soon)); err == nil || !strings.Contains(err.Error(), "close_notify") {
-		t.Errorf("shutdown: %v", err)
+		t.Errorf("Shutdown = %v, want an error that mentions close_notify", err)
 	}
 }

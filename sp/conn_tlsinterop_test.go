@@ -45,12 +45,12 @@ func TestTLSWithNNG(t *testing.T) {
 	rep := newTLSReplier(t, echo, cfg)
 	out, exited := c.run(t, "--req", "--dial", "tls+tcp://localhost"+rep.URL()[strings.LastIndex(rep.URL(), ":"):],
 		"--cacert", caFile, "--data", "hello from nng", "--ascii")
-	testwait.Receive(t, "nngcat ends", exited)
+	testwait.Receive(t, "nngcat exits", exited)
 	if !strings.Contains(out(), "hello from nng") {
 		if strings.Contains(out(), "Not supported") {
 			t.Skip("this nngcat has no TLS")
 		}
-		t.Errorf("nngcat printed %q", out())
+		t.Errorf("nngcat printed %q, want \"hello from nng\"", out())
 	}
 
 	url := "tls+tcp://" + freeport.Addr(t)
@@ -62,6 +62,6 @@ func TestTLSWithNNG(t *testing.T) {
 	})
 	defer req.Close()
 	if b, err := req.Request(within(t, soon), []byte("x")); err != nil || string(b) != "hello to nng" {
-		t.Errorf("%q, %v", b, err)
+		t.Errorf("got %q, %v, want \"hello to nng\"", b, err)
 	}
 }

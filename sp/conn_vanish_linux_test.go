@@ -89,10 +89,10 @@ func TestSocketOptions(t *testing.T) {
 	}
 	set.StallTimeout = time.Minute
 	if d := set.socketOptions(address{}).UserTimeout; d != 3*time.Minute {
-		t.Errorf("with a long StallTimeout: %v", d)
+		t.Errorf("UserTimeout with a StallTimeout of 1m = %v, want 3m", d)
 	}
 	if set.backPressure = true; set.socketOptions(address{}).UserTimeout != 0 {
-		t.Error("where peers may press back for ever")
+		t.Error("UserTimeout is set although backpressure is allowed")
 	}
 }
 
@@ -109,7 +109,7 @@ func TestWatchDistinguishesBackpressureFromBlackHole(t *testing.T) {
 	}{
 		{"idle", func(_, _ net.Conn) {}, false},
 		{"does not read", func(dialed, _ net.Conn) { conntest.Fill(t, dialed) }, false},
-		{"vanished with something on its way", func(dialed, accepted net.Conn) {
+		{"vanished with data in flight", func(dialed, accepted net.Conn) {
 			blackHole(t, accepted)
 			_, _ = dialed.Write([]byte("hello"))
 		}, true},
@@ -135,11 +135,11 @@ func TestWatchDistinguishesBackpressureFromBlackHole(t *testing.T) {
 			select {
 			case <-vanished:
 				if !c.vanished {
-					t.Error("taken for vanished")
+					t.Error("a live peer was reported as vanished")
 				}
 			case <-time.After(wait):
 				if c.vanished {
-					t.Error("not noticed")
+					t.Error("the vanished peer was not detected")
 				}
 			}
 		})
@@ -180,11 +180,11 @@ func TestDialedPipeDetectsVanishedHost(t *testing.T) {
 		t.Fatal(err)
 	}
 	if _, err := (mangosPipe{p}).Recv(); !errors.Is(err, tcp.ErrVanished) {
-		t.Errorf("%v", err)
+		t.Errorf("Recv = %v, want ErrVanished", err)
 	}
 	_ = p.Close()
 	if !strings.Contains(p.closeCause().Error(), "stopped acknowledging") {
-		t.Errorf("%v", p.closeCause())
+		t.Errorf("closeCause = %v, want \"stopped acknowledging\"", p.closeCause())
 	}
 }
 
@@ -209,7 +209,7 @@ func TestAcceptedPipeDetectsVanishedHost(t *testing.T) {
 	}
 	testwait.For(t, "the connection ends", p.hasEnded)
 	if !errors.Is(p.closeCause(), tcp.ErrVanished) {
-		t.Error(p.closeCause())
+		t.Errorf("closeCause = %v, want ErrVanished", p.closeCause())
 	}
 }
 
@@ -221,7 +221,7 @@ func TestKeepAliveOff(t *testing.T) {
 	for _, conn := range []net.Conn{dialed, accepted} {
 		_ = stream.RawConn(conn).Control(func(fd uintptr) {
 			if on, err := syscall.GetsockoptInt(int(fd), syscall.SOL_SOCKET, syscall.SO_KEEPALIVE); on != 0 || err != nil {
-				t.Errorf("SO_KEEPALIVE is %d, %v", on, err)
+				t.Errorf("SO_KEEPALIVE = %d, %v, want 0", on, err)
 			}
 		})
 	}

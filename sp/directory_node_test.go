@@ -14,7 +14,7 @@ func TestMessagesReportSenderNode(t *testing.T) {
 		dir.set("b", "x/rep", newReplier(t, echo, cfg).URL())
 		x := sp.Exchange{Body: []byte("x")}
 		if err := made(sp.FollowRequester(dir, "x", cfg))(t).Do(t.Context(), &x); x.Node != "b" || x.Remote == nil {
-			t.Errorf("%+v, %v", x, err)
+			t.Errorf("got %+v, %v, want Node \"b\" and a Remote", x, err)
 		}
 
 		pub := made(sp.ListenPublisher(anyPort, cfg))(t)
@@ -22,7 +22,7 @@ func TestMessagesReportSenderNode(t *testing.T) {
 		sub := made(sp.FollowSubscriber(dir, "x", cfg))(t)
 		must(t, errors.Join(pub.WaitConnected(t.Context(), 1), pub.Send([]byte("x"))))
 		if m, err := sub.Recv(t.Context()); m.Node != "c" {
-			t.Errorf("%+v, %v", m, err)
+			t.Errorf("got %+v, %v, want Node \"c\"", m, err)
 		}
 
 		// One respondent on two connections: it knows the node only where it follows a name.
@@ -36,7 +36,7 @@ func TestMessagesReportSenderNode(t *testing.T) {
 			got[a.Node] = string(a.Body)
 		}
 		if got["d"] != "!" || got[""] != "a!" {
-			t.Error(got)
+			t.Errorf("answers by node = %q, want \"!\" from d and \"a!\" from an unnamed node", got)
 		}
 	})
 }

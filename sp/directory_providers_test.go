@@ -104,7 +104,7 @@ func (w *providerPool) randomNode() string {
 
 // retire takes a provider that nobody must come to any more.
 func (w *providerPool) retire(s *proxiedProvider) {
-	testwait.For(w.t, "what was asked there is done", func() bool { return s.Stats().Pipes == 0 })
+	testwait.For(w.t, "the provider has no connections", func() bool { return s.Stats().Pipes == 0 })
 	s.done = s.Stats().MessagesIn
 	w.retired = append(w.retired, s)
 }
@@ -124,7 +124,7 @@ func (w *providerPool) change(breaks bool) {
 	switch what {
 	case 0:
 		w.add()
-		w.settled("a provider came")
+		w.settled("a provider joined")
 	case 1:
 		node := w.randomNode()
 		s := w.nodes[node]
@@ -152,7 +152,7 @@ func (w *providerPool) change(breaks bool) {
 		s.proxy.holed.Store(true)
 		delete(w.nodes, node)
 		if _, asks := w.follower.(*sp.Requester); asks {
-			testwait.For(w.t, "somebody waits for a reply", func() bool { return w.follower.Stats().Handling > 0 })
+			testwait.For(w.t, "a request is in flight", func() bool { return w.follower.Stats().Handling > 0 })
 		}
 		w.dir.kill(node)
 		w.settled("a provider vanished")
@@ -172,7 +172,7 @@ func (w *providerPool) checkRetired() {
 	w.t.Helper()
 	for _, s := range w.retired {
 		if n := s.Stats().MessagesIn; n != s.done {
-			w.t.Errorf("%d messages went to a provider after it was left", n-s.done)
+			w.t.Errorf("a retired provider received %d messages, want 0", n-s.done)
 		}
 	}
 }
@@ -224,7 +224,7 @@ func requesterUnderChange(t *testing.T, balance sp.Balance) {
 				times := handled.of(n)
 				switch {
 				case err == nil && (len(reply) != 8 || binary.BigEndian.Uint64(reply) != n):
-					t.Errorf("%d got another's reply", n)
+					t.Errorf("request %d got the wrong reply", n)
 				case idempotent && err != nil:
 					t.Errorf("an idempotent request was lost: %v", err)
 				case idempotent && times == 0, err == nil && times == 0:
@@ -236,7 +236,7 @@ func requesterUnderChange(t *testing.T, balance sp.Balance) {
 				case errors.Is(err, sp.ErrNotSent):
 					outcomes[2].Add(1)
 					if times > 0 {
-						t.Errorf("%d was not sent, and handled: %v", n, err)
+						t.Errorf("request %d was handled although it failed with ErrNotSent: %v", n, err)
 					}
 				case errors.Is(err, sp.ErrConnectionLost):
 					outcomes[1].Add(1)
@@ -321,13 +321,13 @@ func pusherUnderChange(t *testing.T, balance sp.Balance, breaks bool) {
 	}
 	st := p.Stats()
 	if st.SendLost > 0 || st.Unsent > 0 {
-		t.Errorf("stats: %+v", st)
+		t.Errorf("stats = %+v, want SendLost and Unsent 0", st)
 	}
 	missing := 0
 	for n := range id.Load() {
 		switch times := handled.of(n + 1); {
 		case times > 1:
-			t.Errorf("%d arrived %d times", n+1, times)
+			t.Errorf("message %d arrived %d times, want at most once", n+1, times)
 		case times == 0:
 			missing++
 		}

@@ -284,12 +284,12 @@ func TestLatest(t *testing.T) {
 			}
 			n, err := strconv.Atoi(string(b))
 			if err != nil || n <= last {
-				t.Fatalf("after %d came %q", last, b)
+				t.Fatalf("after %d got %q, want a larger number", last, b)
 			}
 			last = n
 		}
 		if _, err := writer.Recv(); err != mangos.ErrProtoOp {
-			t.Errorf("a writer that receives: %v", err)
+			t.Errorf("Recv on a writer = %v, want ErrProtoOp", err)
 		}
 		if err := writer.Close(); err != nil {
 			t.Fatal(err)
@@ -305,6 +305,6 @@ func TestLatest(t *testing.T) {
 		t.Fatal(err)
 	}
 	if err := <-ended; err != mangos.ErrClosed {
-		t.Errorf("Recv ends with %v", err)
+		t.Errorf("Recv after Close = %v, want ErrClosed", err)
 	}
 }
