@@ -20,7 +20,7 @@ import (
 	"github.com/parley-mesh/parley/sp"
 )
 
-// certified are nodes of a fakeCluster that have certificates of one authority.
+// certified returns a fakeCluster whose nodes have certificates from one CA.
 func certified(t *testing.T, names ...string) (w *fakeCluster, nodes []*fakeNode) {
 	t.Helper()
 	a, err := identity.NewAuthority("cluster", identity.AuthorityConfig{})
@@ -42,13 +42,13 @@ func certified(t *testing.T, names ...string) (w *fakeCluster, nodes []*fakeNode
 	return w, nodes
 }
 
-// revoke has c believe node no more.
+// revoke makes c reject the certificates of node.
 func (c *fakeNode) revoke(node string) {
 	c.t.Helper()
 	c.write(identity.FileRevoked, []byte("node:"+node))
 }
 
-// write replaces a file of c's identity, which is read again.
+// write replaces a file in c's identity directory and reloads the identity.
 func (c *fakeNode) write(file string, b []byte) {
 	c.t.Helper()
 	if err := os.WriteFile(filepath.Join(c.id.Dir(), file), b, 0o600); err != nil {
@@ -59,7 +59,7 @@ func (c *fakeNode) write(file string, b []byte) {
 	}
 }
 
-// replyWithPeer answers with the name of who asks.
+// replyWithPeer returns a handler that counts requests and replies with the sender's identity.
 func replyWithPeer(asked *atomic.Int32) func(context.Context, sp.Inbound) []byte {
 	return func(_ context.Context, in sp.Inbound) []byte {
 		asked.Add(1)
@@ -90,8 +90,8 @@ func followRequester(t *testing.T, dir sp.Directory, name string, cfg sp.Config)
 	return r
 }
 
-// Where nodes have certificates, who offers a name and who follows it prove who they are,
-// without a word in the program; a provider that is another node is not one.
+// If nodes have certificates, Offer and Follow use mutual TLS by default, and a provider with another node's
+// certificate is rejected.
 func TestNamedConnectionsAreAuthenticated(t *testing.T) {
 	t.Parallel()
 	w, nodes := certified(t, "a", "b", "c")
@@ -107,13 +107,13 @@ func TestNamedConnectionsAreAuthenticated(t *testing.T) {
 		t.Errorf("URL = %s, want tls+tcp://", url)
 	}
 
-	for range 20 { // other programs of the same node
+	for range 20 { // other programs on the same node
 		if _, err := followRequester(t, b, "thing", sp.Config{}).Request(within(t, soon), nil); err != nil {
 			t.Fatal(err)
 		}
 	}
 
-	// c is said to be where a is.
+	// The directory lists c at a's address.
 	at, err := b.Lookup("a", "thing/rep")
 	if err != nil {
 		t.Fatal(err)
@@ -124,7 +124,7 @@ func TestNamedConnectionsAreAuthenticated(t *testing.T) {
 		peers := wrong.Peers()
 		return len(peers) == 1 && errors.Is(peers[0].Err, sp.ErrIdentity) && errors.Is(peers[0].Err, identity.ErrNotMeant)
 	})
-	// And here without TLS.
+	// A provider without TLS is dialed only if the follower sets Plain.
 	plain := offerReplier(t, c, "plain", &asked, sp.Config{Plain: true})
 	if url := plain.URL(); !strings.HasPrefix(url, "tcp://") {
 		t.Errorf("URL = %s, want tcp://", url)
@@ -143,7 +143,7 @@ func TestNamedConnectionsAreAuthenticated(t *testing.T) {
 	}
 }
 
-// Who is revoked loses its connections, whichever side made them.
+// Revocation closes both accepted and dialed connections.
 func TestRevokedPeersAreDisconnected(t *testing.T) {
 	t.Parallel()
 	_, nodes := certified(t, "a", "b", "c")
@@ -166,8 +166,8 @@ func TestRevokedPeersAreDisconnected(t *testing.T) {
 	testwait.For(t, "the dialer closes its connection", func() bool { return r.Stats().Pipes == 0 })
 }
 
-// The policy of the node that offers a name says who may connect to it, for mangos' sockets, too. Who may no more
-// loses its connection.
+// The provider's policy controls who may connect, including to mangos sockets. A policy change closes connections
+// that it no longer allows.
 func TestPolicyRestrictsFollowers(t *testing.T) {
 	t.Parallel()
 	_, nodes := certified(t, "a", "b", "c")
@@ -198,8 +198,7 @@ func TestPolicyRestrictsFollowers(t *testing.T) {
 	}
 }
 
-// A node can say whom it believes to offer a name. Others that offer the same get nothing of what it
-// sends there, from none of its sockets.
+// A follower's policy can restrict which nodes may offer a name. None of its sockets then sends to other providers.
 func TestPolicyRestrictsProviders(t *testing.T) {
 	t.Parallel()
 	_, nodes := certified(t, "a", "b", "c")
@@ -239,8 +238,7 @@ func TestPolicyRestrictsProviders(t *testing.T) {
 	}
 }
 
-// An authority that is taken out of ca.crt vouches for nobody any more, also on connections
-// that there are; those who have a certificate of the next one keep theirs.
+// Removing a CA from ca.crt closes the connections of its peers. Peers of the remaining CA stay connected.
 func TestPeersOfRemovedCAAreDisconnected(t *testing.T) {
 	t.Parallel()
 	w, former := certified(t, "a")
@@ -278,7 +276,6 @@ func TestPeersOfRemovedCAAreDisconnected(t *testing.T) {
 	}
 }
 
-// The same holds for mangos' own sockets.
 func TestNamedMangosConnectionsAreAuthenticated(t *testing.T) {
 	w, nodes := certified(t, "a", "b", "c")
 	a, b := nodes[0], nodes[1]
@@ -298,7 +295,7 @@ func TestNamedMangosConnectionsAreAuthenticated(t *testing.T) {
 	testwait.For(t, "a is revoked", leads.lead())
 }
 
-// An accepted connection names its node, and a revocation still ends it after its listener is gone.
+// An accepted connection reports its node, and revocation still closes it after its listener is withdrawn.
 func TestRevocationAfterWithdraw(t *testing.T) {
 	_, nodes := certified(t, "a", "b")
 	rep := made(sp.NewReplier(func(_ context.Context, in sp.Inbound) []byte { return []byte(in.Node) }, quiet(sp.Config{})))(t)

@@ -23,9 +23,9 @@ import (
 	"github.com/parley-mesh/parley/sp/internal/wire"
 )
 
-// memConn is a connection whose peer has said all it will say.
+// A memConn is a net.Conn that reads from in and writes to out.
 type memConn struct {
-	net.Conn // deadlines and addresses below
+	net.Conn // nil; only the methods below work
 	in       io.Reader
 	out      bytes.Buffer
 }
@@ -44,7 +44,7 @@ func memPipe(in io.Reader, maxFrame int) (mangosPipe, *memConn) {
 	return mangosPipe{newPipe(c, peerInfo{}, set, func() {})}, c
 }
 
-// outgoing is a message as a protocol of mangos would send it.
+// outgoing builds a message like those that a mangos protocol sends.
 func outgoing(header, body []byte) *mangos.Message {
 	m := mangos.NewMessage(0)
 	m.Header = append(m.Header, header...)
@@ -52,7 +52,7 @@ func outgoing(header, body []byte) *mangos.Message {
 	return m
 }
 
-// Sizes around every step of the reader and writer, through bytes on a wire.
+// The sizes straddle every buffer threshold of the reader and writer.
 func TestPipeFrames(t *testing.T) {
 	const limit = 1 << 20
 	var sizes []int
@@ -113,7 +113,6 @@ func TestPipeReportsTruncatedMessage(t *testing.T) {
 	}
 }
 
-// A length is only a claim: nothing near it is allocated before its bytes are here.
 func TestPipeAllocatesLittleForLengthPrefixAlone(t *testing.T) {
 	const limit, claims = 16 << 20, 20
 	var before, after runtime.MemStats
@@ -130,8 +129,8 @@ func TestPipeAllocatesLittleForLengthPrefixAlone(t *testing.T) {
 	}
 }
 
-// A stranger that reads a reply as slowly as each step allows does not keep us for
-// as long as all the steps together would; one that we dialed may.
+// A peer that reads just fast enough to avoid the per-step timeout still hits the whole-message timeout. That timeout
+// applies only to accepted connections.
 func TestPipeWholeWriteIsBounded(t *testing.T) {
 	for _, dialed := range []bool{false, true} {
 		synctest.Test(t, func(t *testing.T) {

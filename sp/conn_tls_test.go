@@ -29,7 +29,7 @@ import (
 	"github.com/parley-mesh/parley/sp"
 )
 
-// authority signs certificates for a test.
+// An authority is a CA for tests.
 type authority struct {
 	t    *testing.T
 	cert *x509.Certificate
@@ -65,7 +65,7 @@ func (a *authority) newKey() *ecdsa.PrivateKey {
 	return key
 }
 
-// issue makes a certificate for a node on this host.
+// issue returns a certificate for name and 127.0.0.1.
 func (a *authority) issue(name string) tls.Certificate {
 	key := a.newKey()
 	template := &x509.Certificate{
@@ -81,7 +81,7 @@ func (a *authority) issue(name string) tls.Certificate {
 	return tls.Certificate{Certificate: [][]byte{der}, PrivateKey: key}
 }
 
-// mutual is a configuration for both sides, each with a certificate.
+// mutual returns a mutual TLS configuration that suits both clients and servers.
 func (a *authority) mutual(name string) *tls.Config {
 	return &tls.Config{
 		Certificates: []tls.Certificate{a.issue(name)}, RootCAs: a.pool,
@@ -150,8 +150,7 @@ func TestTLS(t *testing.T) {
 	}
 }
 
-// An address and a configuration that do not go together are an error before anything
-// is sent: no address leads to a plain connection where TLS was asked for.
+// A mismatch between the URL scheme and Config.TLS fails before anything is sent, so TLS is never silently skipped.
 func TestTLSConfigMustMatchScheme(t *testing.T) {
 	ca := newAuthority(t)
 	for url, cfg := range map[string]*tls.Config{"tcp://127.0.0.1:1": ca.mutual("x"), "tls+tcp://127.0.0.1:1": nil} {
@@ -169,8 +168,8 @@ func TestTLSConfigMustMatchScheme(t *testing.T) {
 	}
 }
 
-// Whom TLS refuses hears it from the dial, also when it is the listener that refuses
-// and TLS 1.3 was already content on the dialer's side.
+// A rejected handshake fails the dial, even though in TLS 1.3 the client finishes before the server checks its
+// certificate.
 func TestTLSRejectionFailsDial(t *testing.T) {
 	ca, other := newAuthority(t), newAuthority(t)
 	rep := newTLSReplier(t, echo, sp.Config{TLS: ca.mutual("node1")})
@@ -191,7 +190,7 @@ func TestTLSRejectionFailsDial(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			err := dials["requester"](within(t, soon), c.url, sp.Config{TLS: c.cfg})
-			// A TLS listener hangs up on plain SP without a word.
+			// A TLS listener closes a plain SP connection without replying.
 			if err == nil || c.cfg != nil && !errors.Is(err, sp.ErrHandshake) {
 				t.Errorf("dial = %v, want an error (ErrHandshake if the dialer uses TLS)", err)
 			}
@@ -206,7 +205,6 @@ func TestTLSRejectionFailsDial(t *testing.T) {
 	}
 }
 
-// TLS 1.2 is there for whom asks for it.
 func TestTLS12CanBeEnabled(t *testing.T) {
 	ca := newAuthority(t)
 	cfg := ca.mutual("node1")
@@ -219,7 +217,6 @@ func TestTLS12CanBeEnabled(t *testing.T) {
 	}
 }
 
-// mangos' own tls+tcp understands us and is understood.
 func TestTLSInteropWithStockMangos(t *testing.T) {
 	ca := newAuthority(t)
 	options := map[string]any{mangos.OptionTLSConfig: ca.mutual("stock")}
@@ -227,7 +224,7 @@ func TestTLSInteropWithStockMangos(t *testing.T) {
 	got := make(chan string, 1)
 	pull1 := newTLSPuller(t, func(_ context.Context, in sp.Inbound) { got <- string(in.Body) }, sp.Config{TLS: ca.mutual("node1")})
 
-	// mangos does not take the name to check from the address.
+	// mangos does not derive ServerName from the address.
 	dialing := ca.mutual("stock")
 	dialing.ServerName = "127.0.0.1"
 	q := stock(t, req.NewSocket)
@@ -290,7 +287,7 @@ func TestTLSInteropWithStockMangos(t *testing.T) {
 	}
 }
 
-// Stock protocols over our TLS transport, with the certificates in sight.
+// Stock mangos protocols work over this package's TLS transport and can read the peer's certificate.
 func TestStockProtocolsOnOurTLS(t *testing.T) {
 	ca := newAuthority(t)
 	a, b := stock(t, pull.NewSocket), stock(t, push.NewSocket)
@@ -319,8 +316,7 @@ func TestStockProtocolsOnOurTLS(t *testing.T) {
 	}
 }
 
-// Strangers at a TLS listener: nobody holds a place for longer than the deadline,
-// whatever he says or leaves unsaid.
+// No input lets an unauthenticated peer hold a handshake slot beyond HandshakeTimeout.
 func TestTLSHostileHandshakes(t *testing.T) {
 	run := func(name string, hostile func(*testing.T, *sp.Replier)) {
 		t.Run(name, simulated(func(t *testing.T) {
@@ -338,7 +334,7 @@ func TestTLSHostileHandshakes(t *testing.T) {
 	record := func(kind byte, body []byte) []byte {
 		return append(binary.BigEndian.AppendUint16([]byte{kind, 3, 1}, uint16(len(body))), body...)
 	}
-	// A message of 16 MB that never comes, in a handshake.
+	// This handshake message announces 16 MB and never completes.
 	endless := append(record(0x16, append([]byte{1, 0xff, 0xff, 0xff}, make([]byte, 16000)...)), record(0x16, make([]byte, 16000))...)
 	for name, in := range map[string][]byte{
 		"mute":                  nil,
@@ -384,12 +380,11 @@ func TestTLSHostileHandshakes(t *testing.T) {
 	})
 }
 
-// A chain of certificates without end is not read to its end.
 func TestTLSRejectsHugeCertificateChain(t *testing.T) {
 	ca := newAuthority(t)
 	rep := newTLSReplier(t, echo, sp.Config{TLS: ca.mutual("node1")})
 	cfg := ca.mutual("node2")
-	for range 2000 { // some 800 KB
+	for range 2000 { // about 800 KB
 		cfg.Certificates[0].Certificate = append(cfg.Certificates[0].Certificate, cfg.Certificates[0].Certificate[0])
 	}
 	base := heap()
@@ -404,8 +399,7 @@ func TestTLSRejectsHugeCertificateChain(t *testing.T) {
 	}
 }
 
-// A crowd that is mute after its hello has a bounded number of places, and its end
-// waits for nobody.
+// Peers that stall after their ClientHello get a limited number of slots and do not delay Close.
 func TestTLSCloseAbortsPendingHandshakes(t *testing.T) {
 	ca := newAuthority(t)
 	rep := newTLSReplier(t, echo, sp.Config{TLS: ca.mutual("node1"), HandshakeTimeout: time.Hour, MaxPending: 16})
@@ -420,7 +414,7 @@ func TestTLSCloseAbortsPendingHandshakes(t *testing.T) {
 	testwait.Receive(t, "closed", closed)
 }
 
-// clientHello is what a TLS client says first.
+// clientHello returns the first record that a TLS client sends.
 func clientHello(t *testing.T) []byte {
 	t.Helper()
 	here, there := net.Pipe()
@@ -440,7 +434,7 @@ func clientHello(t *testing.T) []byte {
 	return append(head[:], body...)
 }
 
-// A mute TLS listener: the dial ends with its context, and with HandshakeTimeout.
+// A dial to a silent TLS listener is bounded by its context and by HandshakeTimeout.
 func TestTLSDialMutePeer(t *testing.T) {
 	ca := newAuthority(t)
 	mute := listenRaw(t)
@@ -456,7 +450,7 @@ func TestTLSDialMutePeer(t *testing.T) {
 	}
 }
 
-// Closing waits for no peer, not even to say goodbye to one that does not read.
+// Close must not block on sending close_notify to a peer that does not read.
 func TestTLSCloseWithStalledPeer(t *testing.T) {
 	t.Parallel()
 	ca := newAuthority(t)
@@ -472,7 +466,7 @@ func TestTLSCloseWithStalledPeer(t *testing.T) {
 				return
 			}
 			t.Cleanup(func() { _ = c.Close() })
-			go func() { // greets, and reads no more
+			go func() { // completes the SP handshake, then stops reading
 				_, _ = c.Write(greeting(protoPull))
 				_, _ = io.ReadFull(c, make([]byte, 8))
 			}()
@@ -490,7 +484,7 @@ func TestTLSCloseWithStalledPeer(t *testing.T) {
 	if d := time.Since(began); testwait.Timed() && d > 2*time.Second {
 		t.Errorf("Close took %v, want at most 2s", d)
 	}
-	// The same with an end in good order, which the peer does not take note of.
+	// Shutdown is bounded too when the peer ignores it.
 	push = newPusher(t, url, sp.Config{TLS: ca.mutual("node2")})
 	if err := push.Send(within(t, soon), []byte("x")); err != nil {
 		t.Fatal(err)
@@ -504,8 +498,7 @@ func TestTLSCloseWithStalledPeer(t *testing.T) {
 	}
 }
 
-// Somebody on the way who cuts a TLS connection between two messages does not pass
-// for a peer who closes in good order.
+// A TCP close without close_notify, which an attacker could forge, must not count as a graceful close.
 func TestTLSTruncation(t *testing.T) {
 	ca := newAuthority(t)
 	ln, err := net.Listen("tcp", "127.0.0.1:0")
@@ -521,7 +514,7 @@ func TestTLSTruncation(t *testing.T) {
 		c := tls.Server(raw, ca.mutual("node1"))
 		_, _ = io.ReadFull(c, make([]byte, 8))
 		_, _ = c.Write(greeting(protoPull))
-		_, _ = io.Copy(io.Discard, c) // until Shutdown says that this was all
+		_, _ = io.Copy(io.Discard, c) // until Shutdown closes the write side
 		_ = raw.Close()
 	}()
 	push := newPusher(t, "tls+tcp://"+ln.Addr().String(), sp.Config{TLS: ca.mutual("node2")})

@@ -23,8 +23,7 @@ func writePEM(t *testing.T, path, kind string, der []byte) string {
 	return path
 }
 
-// NNG's tls+tcp, in both directions. Debian's speaks TLS 1.2 only, so that must be
-// asked for.
+// Debian's NNG supports only TLS 1.2, so the test enables that version.
 func TestTLSWithNNG(t *testing.T) {
 	c := cats[0]
 	if _, err := exec.LookPath(c.name); err != nil {

@@ -17,7 +17,7 @@ import (
 	"github.com/parley-mesh/parley/sp/internal/wire"
 )
 
-// A peer that reads nothing, and asks for new keys, does not hold up the end of an endpoint.
+// A TLS peer that reads nothing and requests a key update must not block Shutdown.
 func TestShutdownWithNonReadingTLSPeer(t *testing.T) {
 	testwait.Heavy(t)
 	t.Parallel()
@@ -61,7 +61,7 @@ func TestShutdownWithNonReadingTLSPeer(t *testing.T) {
 			link := s.snapshot()[0]
 			conntest.Fill(t, stream.Underlying(link.pipe.conn))
 			go func() {
-				for !private[atomic.Bool](link.pipe.conn, "under", "patient").Load() { // it says goodbye
+				for !private[atomic.Bool](link.pipe.conn, "under", "patient").Load() { // until the socket starts to close
 					time.Sleep(time.Millisecond)
 				}
 				_, _ = there.Write(out.Update())

@@ -20,14 +20,14 @@ import (
 	"github.com/parley-mesh/parley/sp/internal/wire"
 )
 
-// blackHole makes the system drop whatever arrives for conn from now on.
+// blackHole makes the kernel drop all further packets that arrive for conn.
 func blackHole(t *testing.T, conn net.Conn) {
 	t.Helper()
 	raw, err := conn.(*net.TCPConn).SyscallConn()
 	if err != nil {
 		t.Fatal(err)
 	}
-	none := syscall.SockFilter{Code: syscall.BPF_RET | syscall.BPF_K} // of no bytes
+	none := syscall.SockFilter{Code: syscall.BPF_RET | syscall.BPF_K} // accepts zero bytes
 	program := syscall.SockFprog{Len: 1, Filter: &none}
 	var errno syscall.Errno
 	err = raw.Control(func(fd uintptr) {
@@ -52,7 +52,7 @@ func socketOption(t *testing.T, conn net.Conn, option int) int {
 	return v
 }
 
-// tcpPair is a connection as our dialers and listeners make them.
+// tcpPair returns both ends of a connection with the socket options of set.
 func tcpPair(t *testing.T, set *settings) (dialed, accepted net.Conn) {
 	t.Helper()
 	ln, err := set.socketOptions(address{}).Listen("127.0.0.1:0")
@@ -96,7 +96,6 @@ func TestSocketOptions(t *testing.T) {
 	}
 }
 
-// A peer that does not read is there, and one that vanished is not.
 func TestWatchDistinguishesBackpressureFromBlackHole(t *testing.T) {
 	testwait.Heavy(t)
 	t.Parallel()
@@ -146,7 +145,6 @@ func TestWatchDistinguishesBackpressureFromBlackHole(t *testing.T) {
 	}
 }
 
-// A pipe that we dialed ends when its peer's host has vanished, and says so.
 func TestDialedPipeDetectsVanishedHost(t *testing.T) {
 	testwait.Heavy(t)
 	t.Parallel()
@@ -188,7 +186,7 @@ func TestDialedPipeDetectsVanishedHost(t *testing.T) {
 	}
 }
 
-// A listening role whose peers may stop reading notices a vanished host, too.
+// An accepted connection that allows backpressure also detects a vanished host.
 func TestAcceptedPipeDetectsVanishedHost(t *testing.T) {
 	testwait.Heavy(t)
 	t.Parallel()

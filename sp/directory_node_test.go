@@ -25,7 +25,8 @@ func TestMessagesReportSenderNode(t *testing.T) {
 			t.Errorf("got %+v, %v, want Node \"c\"", m, err)
 		}
 
-		// One respondent on two connections: it knows the node only where it follows a name.
+		// The respondent and the surveyor have two connections. On each, only the side that follows a name knows the
+		// other's node.
 		respondent := made(sp.ListenRespondent(anyPort, func(_ context.Context, in sp.Inbound) []byte { return []byte(in.Node + "!") }, cfg))(t)
 		dir.set("d", "x/respondent", respondent.URL())
 		surveyor := made(sp.FollowSurveyor(dir, "x", cfg))(t)

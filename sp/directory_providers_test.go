@@ -16,7 +16,7 @@ import (
 	"github.com/parley-mesh/parley/sp"
 )
 
-// ledger knows how often each message was handled.
+// A ledger counts how often each message was handled.
 type ledger struct {
 	mu    sync.Mutex
 	times map[uint64]int
@@ -37,8 +37,8 @@ func (l *ledger) of(id uint64) int {
 	return l.times[id]
 }
 
-// providerPool is a directory with providers that come and go, each at the end of a way
-// that can break.
+// A providerPool is a directory whose providers join and leave at random. Each provider is behind a proxy that can
+// fail.
 type providerPool struct {
 	random   *rand.Rand
 	t        *testing.T
@@ -54,18 +54,17 @@ type providerPool struct {
 	retired []*proxiedProvider
 }
 
-// providerSocket is a Replier or a Puller.
+// A providerSocket is a Replier or a Puller.
 type providerSocket interface {
 	URL() string
 	Stats() sp.Stats
 	Close() error
 }
 
-// proxiedProvider is one provider.
 type proxiedProvider struct {
 	providerSocket
 	proxy *proxy
-	done  uint64 // messages that had come in when it was left
+	done  uint64 // MessagesIn when the provider was retired
 }
 
 func (w *providerPool) settled(what string) {
@@ -92,7 +91,7 @@ func (w *providerPool) put(node string) {
 	w.dir.set(node, w.service, w.nodes[node].proxy.url())
 }
 
-// randomNode is one of the nodes.
+// randomNode returns the name of a random provider.
 func (w *providerPool) randomNode() string {
 	var names []string
 	for node := range w.nodes {
@@ -102,14 +101,14 @@ func (w *providerPool) randomNode() string {
 	return names[w.random.IntN(len(names))]
 }
 
-// retire takes a provider that nobody must come to any more.
+// retire waits until s has no connections and records its message count, which must not grow afterwards.
 func (w *providerPool) retire(s *proxiedProvider) {
 	testwait.For(w.t, "the provider has no connections", func() bool { return s.Stats().Pipes == 0 })
 	s.done = s.Stats().MessagesIn
 	w.retired = append(w.retired, s)
 }
 
-// change changes something, and breaks something only when it may.
+// change makes one random change to the providers. It injects failures only if breaks is set.
 func (w *providerPool) change(breaks bool) {
 	w.t.Helper()
 	what := w.random.IntN(3)
@@ -167,7 +166,7 @@ func (w *providerPool) change(breaks bool) {
 	}
 }
 
-// checkRetired looks whether somebody came to those who had left.
+// checkRetired checks that no retired provider received further messages.
 func (w *providerPool) checkRetired() {
 	w.t.Helper()
 	for _, s := range w.retired {
@@ -177,8 +176,8 @@ func (w *providerPool) checkRetired() {
 	}
 }
 
-// Providers come, move, withdraw, die, vanish and lose their connections under load. No
-// idempotent request is lost, no other is handled twice, and what callers are told is true.
+// Providers join, move, withdraw, die, vanish and disconnect under load. No idempotent request may be lost, no other
+// request may be handled twice, and errors must be accurate.
 func TestRequesterUnderProviderChurn(t *testing.T) {
 	t.Parallel()
 	for _, balance := range []sp.Balance{sp.RoundRobin, sp.LeastInFlight, sp.Nearest} {
@@ -207,7 +206,7 @@ func requesterUnderChange(t *testing.T, balance sp.Balance) {
 	}
 	w.add()
 	var id atomic.Uint64
-	var outcomes [4]atomic.Int64 // replied, lost, not sent, again
+	var outcomes [4]atomic.Int64 // total, lost, not sent, handled again
 	var load sync.WaitGroup
 	over := make(chan struct{})
 	for range 8 {
@@ -261,8 +260,8 @@ func requesterUnderChange(t *testing.T, balance sp.Balance) {
 	t.Logf("%d requests, %d lost, %d not sent, %d handled again; %+v", outcomes[0].Load(), outcomes[1].Load(), outcomes[2].Load(), outcomes[3].Load(), r.Stats())
 }
 
-// Pullers come, move and withdraw under load, and everything arrives once. When they die,
-// vanish and lose their connections as well, nothing arrives twice.
+// While pullers join, move and withdraw under load, every message arrives exactly once. If they also die, vanish or
+// disconnect, no message arrives twice.
 func TestPusherUnderProviderChurn(t *testing.T) {
 	t.Parallel()
 	for _, balance := range []sp.Balance{sp.RoundRobin, sp.LeastInFlight, sp.Nearest} {
@@ -300,7 +299,7 @@ func pusherUnderChange(t *testing.T, balance sp.Balance, breaks bool) {
 					t.Errorf("%d: %v", n, err)
 				}
 				if n%8 == 0 {
-					time.Sleep(10 * time.Microsecond) // that there is not only that
+					time.Sleep(10 * time.Microsecond) // lets other goroutines run
 				}
 			}
 		})

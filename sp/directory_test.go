@@ -10,7 +10,7 @@ import (
 	"github.com/parley-mesh/parley/codec"
 )
 
-// directory is an [sp.Directory] in memory, of one node that tests give others' words to.
+// A directory is one node's in-memory [sp.Directory]. Tests add the entries of other nodes directly.
 type directory struct {
 	node string
 
@@ -27,7 +27,7 @@ func newDirectory(node string) *directory {
 	}
 }
 
-// set says that node offers service at url; "" takes it back.
+// set records that node offers service at url. An empty url removes the entry.
 func (d *directory) set(node, service, url string) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -43,7 +43,7 @@ func (d *directory) set(node, service, url string) {
 	d.changed = make(chan struct{})
 }
 
-// restart says that another start of node offers service at url.
+// restart records that a new instance of node offers service at url.
 func (d *directory) restart(node, service, url string) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -52,7 +52,7 @@ func (d *directory) restart(node, service, url string) {
 	d.changed = make(chan struct{})
 }
 
-// kill says that node died.
+// kill marks node as failed and removes its entries.
 func (d *directory) kill(node string) {
 	d.mu.Lock()
 	d.dead[node] = true

@@ -52,7 +52,7 @@ func ExampleRegisterNames() {
 			fmt.Println("connected to", to, err)
 		}
 	})
-	if err := client.Dial("parley://resize"); err != nil { // to all who offer it, as they come and go
+	if err := client.Dial("parley://resize"); err != nil { // connects to all current and future providers
 		fmt.Println(err)
 		return
 	}

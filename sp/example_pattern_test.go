@@ -250,8 +250,7 @@ func Example_pattern() {
 	// 21.0 <nil>
 }
 
-// A reader follows the name from one writer to the next, and what it gets is never older
-// than what it got.
+// A reader follows the name from one writer to the next and never receives an older value.
 func TestLatest(t *testing.T) {
 	sp.RegisterTransport()
 	node := newDirectory("node1")

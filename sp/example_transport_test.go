@@ -208,7 +208,7 @@ func Example_transport() {
 
 	_, err = sp.DialRequestConn(ctx, "room://cellar", sp.Config{})
 	fmt.Println(err)
-	_, err = sp.DialPushConn(ctx, "room://kitchen", sp.Config{}) // there is a replier
+	_, err = sp.DialPushConn(ctx, "room://kitchen", sp.Config{}) // the listener is a replier, not a puller
 	fmt.Println(err)
 	// Output:
 	// DINNER? <nil>
