@@ -8,7 +8,6 @@ import (
 // This file implements the Broadcaster's part of the cluster's state exchanges (push/pull). recent.go defines the
 // format.
 
-// state returns the encoded recent messages that this node sends in a state exchange.
 func (b *Broadcaster) state() []byte {
 	b.mu.Lock()
 	defer b.mu.Unlock()

@@ -42,7 +42,6 @@ func checkGossip(env *codec.Envelope) error {
 	return checkBroadcastFields(env)
 }
 
-// checkBroadcastFields validates the fields that both kinds of received broadcast have in common.
 func checkBroadcastFields(env *codec.Envelope) error {
 	if env.To != "" || env.ToInstance != 0 || env.Timeout != 0 {
 		return errors.New("a broadcast must not have a receiver or a deadline")
@@ -148,7 +147,6 @@ func (b *Broadcaster) process(l *signedEnvelope, payload []byte, age time.Durati
 	return true, nil
 }
 
-// carrierOf returns the latest carrier of a message, or gossiped if the message is unknown.
 func (b *Broadcaster) carrierOf(k key) uint64 {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -200,7 +198,6 @@ func (b *Broadcaster) relay(payload []byte, isExempt bool) {
 	b.count(&b.stats.GossipRelayed, 1)
 }
 
-// deliver queues a best-effort message for the handler.
 func (b *Broadcaster) deliver(l *signedEnvelope) {
 	env := &l.env
 	if b.handler == nil || env.From == b.self { // sent by this node before a restart
@@ -219,7 +216,6 @@ func (b *Broadcaster) dropped(m Message, err error) {
 		slog.String("topic", m.Topic), slog.Bool("reliable", m.Reliable), slog.Any("err", err))
 }
 
-// reportInvalid counts and logs input that is malformed or could not be verified.
 func (b *Broadcaster) reportInvalid(what, peer string, err error) {
 	b.count(&b.stats.Malformed, 1)
 	b.log.Warn(what+" rejected", slog.String("peer", peer), slog.Any("err", err))

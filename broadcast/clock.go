@@ -34,7 +34,6 @@ func (b *Broadcaster) sendClockNotice(node string) {
 	}()
 }
 
-// receiveClockNotice logs a warning if the time in a notice shows that this node's clock is behind.
 func (b *Broadcaster) receiveClockNotice(_ context.Context, from string, body []byte) ([]byte, error) {
 	if len(body) < 8 {
 		return nil, malformed("a timestamp must be 8 bytes, not %d", len(body))

@@ -57,7 +57,6 @@ func resolveDeps(g Gossip, s Sender, h Handler) deps {
 	return d
 }
 
-// budgetOf returns the node's memory budget, or a new budget if the Sender has none.
 func budgetOf(s Sender) *budget.Budget {
 	if m, ok := s.(wiring.Budgeted); ok {
 		return m.Budget()

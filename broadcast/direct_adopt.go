@@ -60,7 +60,6 @@ func (cs *carriers) has(instance uint64) bool {
 	return cs.byInstance[instance] != nil
 }
 
-// lastSeal returns the last seal that an instance has sent, or nil.
 func (cs *carriers) lastSeal(instance uint64) []byte {
 	cs.mu.Lock()
 	defer cs.mu.Unlock()

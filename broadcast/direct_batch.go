@@ -45,14 +45,12 @@ const (
 	maxBatchedMessage = minBatch - 64
 )
 
-// isDirectFormat reports whether a payload is a batch or an acknowledgment.
 func isDirectFormat(payload []byte) bool {
 	return len(payload) > 0 && (payload[0] == batchMagic || payload[0] == ackMagic)
 }
 
 func encodeAck(token uint64) []byte { return binary.BigEndian.AppendUint64([]byte{ackMagic}, token) }
 
-// parseAck returns the token of an acknowledgment, and reports whether b is one.
 func parseAck(b []byte) (token uint64, ok bool) {
 	if len(b) != ackSize || b[0] != ackMagic {
 		return 0, false
@@ -120,7 +118,6 @@ type batchReader struct {
 	err  error
 }
 
-// openBatch decodes the header of a batch.
 func openBatch(b []byte) (*batchReader, error) {
 	if len(b) > maxBatch {
 		return nil, &codec.LimitError{What: "batch", Size: len(b), Limit: maxBatch}

@@ -51,7 +51,6 @@ type feed struct {
 	avoidCallsUntil     time.Time
 }
 
-// A backlog holds the entries that a feed has to send.
 type backlog struct {
 	header  batchHeader
 	peer    wiring.DirectPeer

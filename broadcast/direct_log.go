@@ -22,7 +22,6 @@ type logEntry struct {
 	mayUseDatagram bool      // the entry is within the rate limit for datagrams
 }
 
-// newLogEntry returns the entry for a valid payload.
 func newLogEntry(payload []byte, sealed bool, born time.Time) logEntry {
 	e := logEntry{payload: payload, envelope: payload, born: born}
 	if sealed {
@@ -52,7 +51,6 @@ func (l *outgoingLog) add(e logEntry, now time.Time) {
 // from returns the entries starting at position, which must be between first and end.
 func (l *outgoingLog) from(position uint64) []logEntry { return l.entries[position-l.first:] }
 
-// bytesFrom returns the total size of the entries starting at position.
 func (l *outgoingLog) bytesFrom(position uint64) int {
 	if position == l.end() {
 		return 0

@@ -8,7 +8,6 @@ import (
 	"github.com/parley-mesh/parley/identity"
 )
 
-// receivePacket handles a batch or an acknowledgment that has arrived at the gossip port.
 func (b *Broadcaster) receivePacket(payload []byte) {
 	if token, ok := parseAck(payload); ok {
 		b.outgoing.acks.arrived(token)
@@ -24,7 +23,6 @@ func (b *Broadcaster) receivePacket(payload []byte) {
 	}
 }
 
-// acceptBatch handles a batch that has arrived on a unicast connection.
 func (b *Broadcaster) acceptBatch(ctx context.Context, from string, batch []byte) ([]byte, error) {
 	if !b.begin() {
 		return nil, errClosing

@@ -121,7 +121,6 @@ func (q *queue) put(ctx context.Context, j *job) error {
 	return errFull
 }
 
-// joinLocked appends j to the waiting list, and admits the jobs that fit.
 func (q *queue) joinLocked(j *job) *waiter {
 	w := &waiter{job: j, ready: make(chan struct{})}
 	q.waiting = append(q.waiting, w)
@@ -142,7 +141,6 @@ func (q *queue) crowdedLocked(sender string) bool {
 	return len(q.waiting) > q.maxWaiting || n > own && len(q.waiting) > q.maxWaiting-own
 }
 
-// leaveLocked removes w from the waiting list.
 func (q *queue) leaveLocked(w *waiter) {
 	i := slices.Index(q.waiting, w)
 	q.waiting = slices.Delete(q.waiting, i, i+1)
@@ -202,7 +200,6 @@ func (q *queue) take() (*job, bool) {
 	return j, true
 }
 
-// finish records that a job returned by take has its result.
 func (q *queue) finish(j *job) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
@@ -226,7 +223,6 @@ func (q *queue) flush(ctx context.Context) (left int) {
 	return f.left
 }
 
-// close wakes all waiters, and returns the jobs that were still queued.
 func (q *queue) close() []*job {
 	q.mu.Lock()
 	defer q.mu.Unlock()

@@ -47,7 +47,6 @@ type recent struct {
 	digest uint64 // the sum of the messages' hashes, which is independent of their order
 }
 
-// add adds a message, and evicts the oldest ones if that exceeds a limit.
 func (r *recent) add(born time.Time, payload []byte) {
 	i := len(r.msgs)
 	for i > 0 && r.msgs[i-1].born.After(born) {
@@ -101,7 +100,6 @@ func hashOf(payload []byte) uint64 {
 	return binary.BigEndian.Uint64(sum[:])
 }
 
-// encode returns the encoded state, or nil if there are no messages.
 func (r *recent) encode(now time.Time) []byte {
 	r.prune(now)
 	if len(r.msgs) == 0 {

@@ -52,7 +52,6 @@ func (w *window[V]) put(k key, v V) {
 // isOld reports whether k may have been evicted, because it is no newer than an evicted message from its sender.
 func (w *window[V]) isOld(k key) bool { return k.id.Seq() <= w.floors[k.from].Seq() }
 
-// update changes the value of k, if k is still in the window.
 func (w *window[V]) update(k key, v V) {
 	if _, ok := w.vals[k]; ok {
 		w.vals[k] = v

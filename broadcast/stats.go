@@ -51,7 +51,6 @@ type Stats struct {
 	MaxQueueBytes    int // limit of QueueBytes
 }
 
-// count adds n to a counter in b.stats.
 func (b *Broadcaster) count(counter *uint64, n int) {
 	b.statsMu.Lock()
 	defer b.statsMu.Unlock()

@@ -141,7 +141,6 @@ func (c *Client) Close() error {
 	return err
 }
 
-// stopListening rejects new listeners, and returns the current ones.
 func (c *Client) stopListening() []*Listener {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -149,7 +148,6 @@ func (c *Client) stopListening() []*Listener {
 	return slices.Collect(maps.Keys(c.listeners))
 }
 
-// stopAll stops the listeners concurrently.
 func stopAll(listeners []*Listener, stop func(*Listener) error) error {
 	errs := make([]error, len(listeners))
 	var stopping sync.WaitGroup
@@ -166,7 +164,6 @@ func (c *Client) stopCalling() {
 	c.calls.close()
 }
 
-// disconnect fails the remaining calls, and waits for them to return.
 func (c *Client) disconnect() {
 	c.close()
 	c.link.Close()

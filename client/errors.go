@@ -174,7 +174,6 @@ func withGoAdvice(err error) error {
 	return err
 }
 
-// receiverError returns the error of one receiver of a broadcast or a published message.
 func receiverError(f api.Failure) error {
 	e := newError(cmp.Or(f.Code, api.CodeInternal), f.Outcome, f.Error, nil) // older agents send no code
 	e.isDenied = f.Denied

@@ -128,7 +128,6 @@ func (c *Client) Subscribe(ctx context.Context, pattern string, h func(ctx conte
 	return c.startListener(ctx, &Listener{handler: handler, isSubscription: true}, pattern, opts)
 }
 
-// configure applies the options to l and validates them.
 func (l *Listener) configure(pattern string, opts []ListenOption) error {
 	l.opts = api.ListenOptions{Topics: []string{pattern}, Slots: 1}
 	for _, o := range opts {

@@ -115,7 +115,6 @@ func (l *Listener) dropLocked(t *task) {
 	}
 }
 
-// dequeueLocked removes the tasks for which remove returns true.
 func (l *Listener) dequeueLocked(remove func(*task) bool) {
 	l.queue = slices.DeleteFunc(l.queue, remove)
 	l.changed.Notify()
@@ -272,7 +271,6 @@ func (l *Listener) panicError(recovered any) error {
 	return fmt.Errorf("the handler panicked: %v", recovered)
 }
 
-// answerFor converts the return values of a handler into an answer for the agent.
 func answerFor(reply []byte, err error) api.Answer {
 	if err == nil {
 		// The agent decides what an oversized reply means for each kind of message. One extra byte is enough for that.

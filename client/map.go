@@ -124,7 +124,6 @@ func (m *Map[V]) Watch(ctx context.Context, prefix string) iter.Seq2[Change[V], 
 	}
 }
 
-// A watch holds the state that Map.Watch keeps across connections.
 type watch[V any] struct {
 	m      *Map[V]
 	prefix string
@@ -204,7 +203,6 @@ func (m *Map[V]) remote(timeout time.Duration) agentconn.Map {
 	return agentconn.Map{Agent: m.client.agent, Link: m.client.link, Name: m.name, Timeout: timeout, OnState: m.noteState}
 }
 
-// noteState logs a warning when the agent's copy becomes unreliable.
 func (m *Map[V]) noteState(state api.MapState) {
 	isBehind := state.Sync == api.SyncBehind || state.Sync == api.SyncConflict
 	wasBehind := m.isBehind.Swap(isBehind)

@@ -119,7 +119,6 @@ func isNearDeadline(ctx context.Context) bool {
 	return ok && time.Until(deadline) <= reserve
 }
 
-// replyError returns the *Error of one node of a query, or nil.
 func replyError(r api.Reply) error {
 	f := r.Fault
 	if f == nil {

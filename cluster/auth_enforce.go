@@ -20,7 +20,6 @@ import (
 
 // This file enforces identity changes and certificate expiry on the member list and on open connections.
 
-// reloadInterval is how often the node reloads its identity files and checks for expired certificates.
 const reloadInterval = 10 * time.Second
 
 // watchIdentity periodically reloads the identity and applies any change, until the node stops.
@@ -70,7 +69,6 @@ func versionOf(id *identity.Identity) identityVersion {
 	return identityVersion{holder.NodeCert(), holder.State().Digest(), holder.State().Restrictions()}
 }
 
-// changeSince describes a change of the identity for the log.
 func (v identityVersion) changeSince(before identityVersion) string {
 	switch {
 	case v.charter != before.charter:
@@ -96,7 +94,6 @@ func (v *verifier) applyIdentity() {
 	n.homeServer.retireAsHome()
 }
 
-// certificateError returns why the certificate of a signed record is no longer valid, or nil.
 func certificateError(id *identity.Identity, r *roster.Record) (err error) {
 	if r.Signed() {
 		_, err = id.Sealer(r.Seal)
@@ -166,8 +163,6 @@ func (v *verifier) checkCertificates() {
 	}
 }
 
-// withInvalidCertificate logs that r's certificate is no longer valid, and returns a copy of r that is marked as
-// failed.
 func (v *verifier) withInvalidCertificate(r *roster.Record, err error) *roster.Record {
 	const msg = "a member's certificate is no longer valid"
 	v.node.quiet.Line(msg+r.Name, slog.LevelWarn, msg, "peer", r.Name, "err", err) // rate-limited per member, so that each revocation is logged
@@ -230,7 +225,6 @@ func (v *verifier) checkHome(stream *mlnet.ControlStream) (*identity.Peer, error
 	return home, err
 }
 
-// revokedRetention is how long a revoked member is listed as failed.
 const revokedRetention = 30 * time.Second
 
 // unlistRevoked removes revoked members from the member list after revokedRetention. It also marks members as revoked

@@ -123,7 +123,6 @@ func (v *verifier) noteRejection(peer net.Addr, err error) {
 	n.quiet.Warn("rejected a "+what+" at the gossip port", "from", peer.String(), "err", err)
 }
 
-// listRejection records an authentication failure for Node.Rejections.
 func (v *verifier) listRejection(from net.Addr, r Rejection) {
 	r.Addr = sourceOf(from)
 	r.Last = time.Now()
@@ -144,7 +143,6 @@ func (v *verifier) listRejection(from net.Addr, r Rejection) {
 	v.rejections = append(v.rejections, listedRejection{r, changed})
 }
 
-// sourceOf formats a peer's address for Rejection.Addr.
 func sourceOf(peer net.Addr) string {
 	if tcp, ok := peer.(*net.TCPAddr); ok {
 		return tcp.IP.String() // a stream's source port is ephemeral
@@ -217,7 +215,6 @@ type certificateRefusal struct {
 	certificate []byte
 }
 
-// noteRefusal records that the peer at addr rejects this node's certificate.
 func (v *verifier) noteRefusal(addr netip.AddrPort, certificate []byte, err *CertificateError) {
 	r := &certificateRefusal{Refusal{Node: addr.String(), Time: time.Now(), Reason: err.Reason, Remedy: err.Remedy}, certificate}
 	members := v.node.gossipers()
@@ -236,7 +233,6 @@ func (v *verifier) noteRefusal(addr netip.AddrPort, certificate []byte, err *Cer
 	v.node.view.noteChange()
 }
 
-// noteAccepted records that a peer has accepted this node's certificate.
 func (v *verifier) noteAccepted() {
 	if v.lastRefusal.Swap(nil) != nil {
 		v.node.view.noteChange()

@@ -133,7 +133,6 @@ var (
 	errKeepsItsList = errors.New("the node rejects the list; check that the CA is in its " + identity.FileAuthority + "?")
 )
 
-// confirmParallel is the maximum number of members that confirmAll queries concurrently.
 const confirmParallel = 64
 
 func (v *revocations) confirmAll(ctx context.Context, signed []byte) map[string]error {

@@ -23,7 +23,6 @@ import (
 
 // This file connects a node with an identity to package trust.
 
-// trustHost adapts a Node to the trust.Node interface.
 type trustHost struct {
 	n      *Node
 	shared *share.Shared

@@ -121,7 +121,6 @@ func (v *verifier) verifySeal(name string, seal []byte, purpose string, message 
 	return nil
 }
 
-// replyRate limits the replies of one kind to one peer.
 var replyRate = pace.Rate{Every: 40 * time.Millisecond, Burst: 1}
 
 // signRequest returns the payload of a signed request. Without the signature, anyone with the gossip key could forge
@@ -167,7 +166,6 @@ func (v *verifier) acceptRequest(q wire.Request, from *roster.Record) bool {
 	return n.limiter.Allow(key[:2]+from.Name, pace.Rate{Every: replyRate.Every, Burst: 8})
 }
 
-// parseHomeList decodes and verifies the HomeList of a leaf.
 func (v *verifier) parseHomeList(leaf *roster.Record, b []byte) (wire.HomeList, error) {
 	list, err := wire.ParseHomeList(b)
 	if err != nil {
@@ -224,7 +222,6 @@ func peerAddr(peer *memberlist.Node) netip.AddrPort {
 // Versions without short seals reject such a node, so tags alone never cause the switch.
 const largeSeal = 320
 
-// noteMissing records the time at which a seal referred to an unknown certificate.
 func (v *verifier) noteMissing(f identity.Fingerprint) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
@@ -239,7 +236,6 @@ func isUnknownCertificate(err error) bool {
 	return errors.As(err, new(*identity.UnknownCertificateError))
 }
 
-// newSeal signs a message with a short or a full seal, whichever this node's record uses.
 func (p *publisher) newSeal(purpose string, message ...[]byte) ([]byte, error) {
 	if p.shortSeals.Load() {
 		return p.node.identity.ShortSeal(purpose, message...)
@@ -269,7 +265,6 @@ func (p *publisher) spreadCertificate() {
 	}
 }
 
-// sendCertificate sends the certificate to r, if the node uses short seals.
 func (p *publisher) sendCertificate(r *roster.Record) {
 	if packet := p.certificatePacket.Load(); packet != nil && !r.Leaf { // a leaf gets the certificate from its home, along with the record
 		_ = p.node.sendPacket(r, packet.msg)

@@ -15,7 +15,6 @@ const (
 	Local Profile = "local" // loopback and tests; about 3 s
 )
 
-// profile holds the timings that a Profile selects.
 type profile struct {
 	memberlist memberlist.Config
 

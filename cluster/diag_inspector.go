@@ -30,7 +30,6 @@ const (
 	relayCheckGap = 250 * time.Millisecond // delay before the next relay is tried
 )
 
-// CheckRoute implements underlay.Inspector.
 func (d *dialer) CheckRoute(ctx context.Context, node string, timeout time.Duration) underlay.RouteCheck {
 	r := d.node.current(node)
 	if r == nil {

@@ -35,7 +35,6 @@ func (n *Node) RoundTrips() map[string]RoundTrip {
 	return all
 }
 
-// udpProbeInterval is the delay between ProbeUDP's packets.
 const udpProbeInterval = 50 * time.Millisecond
 
 // ProbeUDP probes a live member until it responds, and adds the result to [Node.RoundTrips].

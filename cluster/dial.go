@@ -41,12 +41,10 @@ func newDialer(n *Node) *dialer {
 	return &dialer{Dialer: d, node: n}
 }
 
-// Dial implements underlay.Router.
 func (d *dialer) Dial(ctx context.Context, node, service, address string) (net.Conn, error) {
 	return d.DialWith(ctx, node, service, address, underlay.DialOptions{})
 }
 
-// DialWith implements underlay.Paths.
 func (d *dialer) DialWith(ctx context.Context, node, service, address string, o underlay.DialOptions) (net.Conn, error) {
 	n := d.node
 	n.mu.RLock()
@@ -74,7 +72,6 @@ func (d *dialer) DialWith(ctx context.Context, node, service, address string, o 
 	return d.dialOwnPort(ctx, to.Port())
 }
 
-// dialGossip connects to r's gossip port over the best route.
 func (d *dialer) dialGossip(ctx context.Context, r *roster.Record) (net.Conn, error) {
 	if r.Key == d.node.key {
 		return d.dialOwnPort(ctx, d.Transport.Bound.Port())
@@ -92,7 +89,6 @@ func (d *dialer) directPath(r *roster.Record) mlnet.DialFunc {
 	return func(ctx context.Context) (net.Conn, error) { return d.Probe(ctx, r) }
 }
 
-// recordFor returns the record of the remote member that memberlist identifies by key and addr, or nil.
 func (d *dialer) recordFor(key, addr string) *roster.Record {
 	r := d.node.record(key)
 	if r == nil || r.Leaf || r.Key == d.node.key || addr != r.FirstAddr.String() && addr != r.Addr.String() {
@@ -145,7 +141,6 @@ func (d *dialer) dialWithPreamble(ctx context.Context, addr netip.AddrPort, prea
 	return conn, nil
 }
 
-// Substitute implements underlay.Substituter.
 func (d *dialer) Substitute(conn, standIn net.Conn) { d.Conns.Substitute(conn, standIn) }
 
 // closeConns closes the mailbox and socket connections whose route matches chosen, so that their users redial.
@@ -200,7 +195,6 @@ func (d *dialer) drain(ctx context.Context, reserve time.Duration) {
 	}
 }
 
-// Lineage implements underlay.Lineages.
 func (d *dialer) Lineage(name string, instance uint64) underlay.Lineage {
 	n := d.node
 	n.mu.RLock()
@@ -246,7 +240,6 @@ func (d *dialer) MayOffer(node, name string) bool {
 	return err == nil && n.identity.MayOffer(peer, name)
 }
 
-// AddActivitySource implements underlay.Paths.
 func (d *dialer) AddActivitySource(heard underlay.ActivitySource) (remove func()) {
 	d.activitySources.Store(&heard, nil)
 	return func() { d.activitySources.Delete(&heard) }
@@ -262,7 +255,6 @@ func (d *dialer) hasHeard(r *roster.Record, within time.Duration) bool {
 	return false
 }
 
-// dialHost adapts a Node to the dial.Cluster interface.
 type dialHost struct{ n *Node }
 
 func (h dialHost) Self() *roster.Record               { return h.n.record(h.n.key) }

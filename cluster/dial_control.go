@@ -15,7 +15,6 @@ import (
 
 // This file contains the code common to all control connections: opening them, and sending user messages over them.
 
-// openControl opens a control connection to the node at addr, and also returns the underlying stream.
 func (d *dialer) openControl(ctx context.Context, via mlnet.DialFunc, addr netip.AddrPort, connected func()) (*control.Conn, *mlnet.ControlStream, error) {
 	n := d.node
 	stream, err := n.transport.OpenControl(ctx, via, addr, connected)

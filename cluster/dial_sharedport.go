@@ -15,13 +15,11 @@ import (
 // Connections to services are multiplexed over the gossip port. The caller sends a preamble with the target instance
 // and the service's advertised port. This file serves the local node's ports, and dial.go dials those of other nodes.
 
-// shareForeign shares a port that another process serves.
 func (d *dialer) shareForeign(port uint16) (stop func()) { return d.ports.ShareForeign(port) }
 
 // Share implements underlay.Router.
 func (d *dialer) Share(ln net.Listener) net.Listener { return d.ports.Share(ln) }
 
-// dialOwnPort connects to a port of this host.
 func (d *dialer) dialOwnPort(ctx context.Context, port uint16) (net.Conn, error) {
 	return d.node.transport.Network.DialContext(ctx, d.ownAddr(port).String())
 }
@@ -47,7 +45,6 @@ func (d *dialer) ownAddr(port uint16) netip.AddrPort {
 	return netip.AddrPortFrom(host, port)
 }
 
-// port returns the connection handler for one of this node's shared ports, or nil.
 func (d *dialer) port(number uint16) func(context.Context, net.Conn) {
 	switch listener, foreign := d.ports.Find(number); {
 	case listener != nil:
@@ -66,7 +63,6 @@ func (d *dialer) isMailboxPort(port uint16) bool {
 	return own.Endpoint(underlay.ServiceCalls).HostPort() == at || own.Endpoint(underlay.ServicePushes).HostPort() == at
 }
 
-// forwardDialTimeout is the timeout for dialing a local port.
 const forwardDialTimeout = 10 * time.Second
 
 // forward proxies conn to a local port that another process serves, until either side closes. It closes conn.

@@ -26,7 +26,6 @@ func contextErrAfter(ctx context.Context, err error) error {
 	return cause
 }
 
-// explainExchange converts the failure of a state exchange into an error that an operator can act on.
 func explainExchange(id *identity.Identity, dialErr, err error) error {
 	if dialErr != nil {
 		return mlnet.Cause(dialErr)
@@ -47,7 +46,6 @@ func explainExchange(id *identity.Identity, dialErr, err error) error {
 	return fmt.Errorf("responded, but not as a Parley node: %s", text)
 }
 
-// explainRejection turns the reason that a peer sent into an error.
 func explainRejection(id *identity.Identity, text string) error {
 	switch {
 	case strings.Contains(text, mlnet.TextKeyed):
@@ -99,7 +97,6 @@ func hasCharter(id *identity.Identity) bool {
 	return id != nil && (friend.Of(id).Charter.State().Exists() || charter.IsNodeCert(id.Certificate()))
 }
 
-// identityCommand returns the command that creates an identity for a node in id's cluster.
 func identityCommand(id *identity.Identity) string {
 	if hasCharter(id) {
 		return invite

@@ -108,7 +108,6 @@ func (n *Node) forwardToLeaves(msg []byte) {
 	}
 }
 
-// reliableTimeout is the timeout of SendReliable if its context has no deadline.
 const reliableTimeout = 30 * time.Second
 
 // SendReliable is an internal transport and does not send application messages. To send a message to a node,

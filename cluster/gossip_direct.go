@@ -44,7 +44,6 @@ type directState struct {
 	budget  pace.Bucket
 }
 
-// transportOf returns the broadcast transport that a peer supports.
 func transportOf(peer *memberlist.Node) roster.BroadcastTransport {
 	if peer.DMax >= protocol.GossipDirectBroadcasts {
 		return roster.DirectOrGossip

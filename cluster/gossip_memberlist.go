@@ -94,13 +94,10 @@ func (d *delegate) NotifyLeave(peer *memberlist.Node) {
 	n.timing.tuneLocked()
 }
 
-// NodeMeta returns this node's record, for memberlist.Create and UpdateNode.
 func (d *delegate) NodeMeta(int) []byte { return d.n.record(d.n.key).Raw }
 
-// NotifyMsg handles a user message from a packet or a stream.
 func (d *delegate) NotifyMsg(msg []byte) { d.n.handleMsg(msg) }
 
-// GetBroadcasts fills a packet with the user messages that Node.Gossip has queued.
 func (d *delegate) GetBroadcasts(overhead, limit int) [][]byte {
 	if !d.n.gate.IsOpen() || d.n.rounds.isDraining() {
 		// Either the gate is closed, or rounds.nextPacket will add the messages itself.

@@ -102,7 +102,6 @@ type inboxMessage struct {
 	isDirect bool // addressed to this node rather than gossiped
 }
 
-// deliver queues a copy of payload for the consumer.
 func (in *inbox) deliver(payload []byte, isDirect bool) {
 	n := in.node
 	c := in.consumer.Load()

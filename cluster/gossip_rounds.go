@@ -35,7 +35,6 @@ type rounds struct {
 	byKey   map[string]*target
 }
 
-// target is an instance to which gossip is sent.
 type target struct {
 	memberlist.Address
 	until time.Time // when gossip to a dead instance stops; zero while memberlist considers it alive
@@ -48,7 +47,6 @@ func newRounds(n *Node) *rounds {
 // wake signals that an update may be queued, now or shortly. Any lock may be held.
 func (ro *rounds) wake() { await.Signal(ro.wakeup) }
 
-// add makes a live peer a gossip target.
 func (ro *rounds) add(peer *memberlist.Node) {
 	ro.mu.Lock()
 	defer ro.mu.Unlock()

@@ -165,7 +165,6 @@ type tripSamples struct {
 	time time.Time
 }
 
-// noteRoundTrip records an answered probe of the instance key.
 func (t *timing) noteRoundTrip(key string, took time.Duration) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -180,7 +179,6 @@ func (t *timing) noteLateAck(key string, took time.Duration) {
 	t.noteRoundTrip(key, took)
 }
 
-// roundTrip returns the round-trip statistics of the instance key, and whether it has any samples.
 func (t *timing) roundTrip(key string) (RoundTrip, bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -200,7 +198,6 @@ func (t *timing) forgetExpiredLocked() {
 	maps.DeleteFunc(t.trips, func(key string, _ tripSamples) bool { return t.node.table.Get(key) == nil })
 }
 
-// controlSchedule returns the heartbeat schedule for a new control connection to a home.
 func (t *timing) controlSchedule() control.Schedule {
 	pace := control.Schedule{Ticker: t.node.ticker}
 	if t.node.savesPower() {

@@ -170,7 +170,6 @@ type SeedStatus struct {
 func (n *Node) Seeds() []SeedStatus { return n.joiner.seedStatus() }
 
 const (
-	// joinParallel is the maximum number of concurrent state exchanges in one Join.
 	joinParallel = 64
 
 	// firstAddresses is how many seeds, or addresses of one seed, are dialed without delay.
@@ -238,7 +237,6 @@ func newJoiner(n *Node) *joiner {
 	return j
 }
 
-// addSeeds adds seeds for the rejoin loop to try.
 func (j *joiner) addSeeds(seeds []seed) error {
 	if err := j.seeds.Add(seeds); err != nil {
 		return fmt.Errorf("cluster: join: %w", err)
@@ -250,7 +248,6 @@ func (j *joiner) addSeeds(seeds []seed) error {
 	return nil
 }
 
-// allSeeds returns the seeds that Node.Seeds lists.
 func (j *joiner) allSeeds() (all []seed) {
 	for _, e := range j.seeds.Explicit() {
 		all = append(all, e.Seed)
@@ -390,7 +387,6 @@ func (j *joiner) staggered(ctx context.Context, count int, grace time.Duration, 
 	return errs
 }
 
-// joinFunc is joinAt or rejoinAt.
 type joinFunc func(context.Context, netip.AddrPort) error
 
 // trySeed exchanges states with the addresses of s, and returns nil if any of them responded. It skips addresses that

@@ -111,7 +111,6 @@ func (j *joiner) knowsAddressLocked(addr netip.AddrPort) bool {
 	return false
 }
 
-// seedAddresses returns the most recently resolved addresses of the configured seeds.
 func (j *joiner) seedAddresses() (addrs []netip.AddrPort) {
 	for _, e := range j.seeds.Explicit() {
 		addrs = append(addrs, e.Addrs...)
@@ -197,7 +196,6 @@ func (j *joiner) oldestPeerLocked() (oldest *roster.Record) {
 //   - Before a node rejoins at a saved address, it checks that the address still belongs to its own cluster.
 //   - After a node has joined, it learns which nodes are down (join_departed.go).
 
-// queryResult is a member's response to a query.
 type queryResult struct {
 	member   string
 	view     wire.View // empty if the member runs an earlier release

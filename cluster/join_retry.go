@@ -31,7 +31,6 @@ const (
 	// never return below a tenth of the idle traffic.
 	routineProbes = 10
 
-	// savingInterval is the interval between routine redials on a leaf with Config.SavePower.
 	savingInterval = 10 * time.Minute
 )
 
@@ -170,7 +169,6 @@ func trySend[T any](c chan T, v T) {
 	}
 }
 
-// dialTargets tries to join the cluster at each target, and records the results.
 func (j *joiner) dialTargets(ctx context.Context, targets []redial.Target) {
 	n := j.node
 	wasAlone := n.view.isAlone()
@@ -235,7 +233,6 @@ func isOtherCA(err error, t redial.Target) bool {
 	return errors.Is(peer, identity.ErrStranger) || errors.Is(peer, identity.ErrOtherCluster)
 }
 
-// attempt exchanges states with addresses that are known to belong to this cluster, and returns the result of each.
 func (j *joiner) attempt(ctx context.Context, addrs ...netip.AddrPort) []error {
 	return j.inBackground(ctx, len(addrs), func(ctx context.Context, i int) error { return j.joinAt(ctx, addrs[i]) })
 }
@@ -327,7 +324,6 @@ func (j *joiner) departedAddresses() (map[netip.AddrPort]redial.Target, census) 
 	return targets, c
 }
 
-// updateTargets brings the set of targets and the status of the seeds up to date.
 func (j *joiner) updateTargets() {
 	n := j.node
 	departed, c := j.departedAddresses()
@@ -426,7 +422,6 @@ func chooseRevocationSources(entries []seeds.Entry, targets map[netip.AddrPort]r
 	return slices.Concat(pick(missingSeeds, mostSeeds), pick(failed, mostFailed))
 }
 
-// pick shuffles addrs in place and returns up to most of them.
 func pick(addrs []netip.AddrPort, most int) []netip.AddrPort {
 	rand.Shuffle(len(addrs), func(i, j int) { addrs[i], addrs[j] = addrs[j], addrs[i] })
 	return addrs[:min(most, len(addrs))]
@@ -442,7 +437,6 @@ func (j *joiner) seedSchedule(needsSeed bool) seeds.Schedule {
 	return s
 }
 
-// resolveDueSeeds looks up the seeds that are due, concurrently.
 func (j *joiner) resolveDueSeeds(ctx context.Context, needsSeed bool) {
 	var wg sync.WaitGroup
 	for _, s := range j.seeds.Due(j.seedSchedule(needsSeed)) {

@@ -19,7 +19,6 @@ const maxRedialWindow = 30 * time.Second
 // members.
 var rehomeRate = pace.Rate{Every: time.Minute, Burst: 2}
 
-// handleFrame handles a frame from one of this leaf's homes.
 func (h *homes) handleFrame(hc *homeConn, kind byte, body []byte) error {
 	n := h.node
 	switch kind {
@@ -66,7 +65,6 @@ func (h *homes) rehome(from *homeConn, member string) {
 	})
 }
 
-// delayRedial calls delayRedialLocked for a home whose heartbeat reply is overdue.
 func (h *homes) delayRedial(late *homeConn) {
 	h.node.mu.Lock()
 	defer h.node.mu.Unlock()

@@ -429,7 +429,6 @@ func (h *homes) updateHomeListLocked(withLost bool) bool {
 	return true
 }
 
-// sendRecord sends this leaf's record to the homes that lack it.
 func (h *homes) sendRecord() {
 	h.node.mu.Lock()
 	defer h.node.mu.Unlock()

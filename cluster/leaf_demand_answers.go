@@ -28,7 +28,6 @@ func (unansweredError) Unwrap() error { return ErrNotFetched }
 
 func (e unansweredError) Is(target error) bool { return e.noHome && target == wiring.ErrPartialView }
 
-// AwaitsHome implements wiring.HomeLookup.
 func (unansweredError) AwaitsHome() {}
 
 // gapLocked returns nil if the table has every node that matches target, so that an empty result can be trusted.

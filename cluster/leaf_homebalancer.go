@@ -50,7 +50,6 @@ type balancer struct {
 	targets map[string]*moveTarget // by instance key; used only by run
 }
 
-// moveTarget tracks the attempts to move leaves to one member.
 type moveTarget struct {
 	isLight bool // the member had far fewer leaves than this home, and has not caught up yet
 	asked   int  // leaves asked to move in the latest round; 0 if the target was not chosen
@@ -119,7 +118,6 @@ func (b *balancer) run() {
 	}
 }
 
-// nextRetry returns a channel that fires when the backoff of some target expires, or nil.
 func (b *balancer) nextRetry() <-chan time.Time {
 	var delays []time.Duration
 	for _, t := range b.targets {

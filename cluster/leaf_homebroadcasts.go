@@ -38,7 +38,6 @@ type broadcastQueue struct {
 	poll   *time.Timer // wakes the connection's writer
 }
 
-// add queues a user message, and reports false if the queue is full.
 func (q *broadcastQueue) add(msg []byte) bool {
 	q.mu.Lock()
 	defer q.mu.Unlock()

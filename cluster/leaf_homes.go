@@ -80,7 +80,6 @@ func newHomes(n *Node) *homes {
 	}
 }
 
-// wake makes maintain recheck the homes.
 func (h *homes) wake() { await.Signal(h.wakeup) }
 
 func (h *homes) roundTrip() time.Duration { return time.Duration(h.latestTrip.Load()) }
@@ -100,7 +99,6 @@ func (h *homes) namesLocked() (names []string) {
 	return names
 }
 
-// isHome reports whether this leaf has a responsive connection to the named member.
 func (h *homes) isHome(name string) bool {
 	h.node.mu.RLock()
 	defer h.node.mu.RUnlock()

@@ -369,7 +369,6 @@ func (hs *homeServer) refuseHello(conn *control.Conn, r *roster.Record, refusal 
 	return hs.refuse(conn, refusal.Cause, refusal.Text)
 }
 
-// refuse sends a refusal that refers the client to other members.
 func (hs *homeServer) refuse(conn *control.Conn, cause byte, reason string) error {
 	n := hs.node
 	refusal := wire.Refusal{Cause: cause, Text: n.name + ": " + reason}
@@ -457,7 +456,6 @@ func (hs *homeServer) dropAllLocked() {
 // errHangUp closes a control connection without logging an error.
 var errHangUp = errors.New("the home closed the connection")
 
-// handleFrame handles a frame from a leaf or a watcher.
 func (hs *homeServer) handleFrame(c *client, kind byte, body []byte) error {
 	n := hs.node
 	switch {
@@ -492,7 +490,6 @@ func (hs *homeServer) handleFrame(c *client, kind byte, body []byte) error {
 	return nil
 }
 
-// handleRecord applies a leaf's new record.
 func (hs *homeServer) handleRecord(c *client, raw []byte) error {
 	n := hs.node
 	r, err := n.verifier.parseRecord(raw, netip.AddrPort{})

@@ -121,7 +121,6 @@ func (h *homes) endJoinAtSeed() {
 
 var errSeedKnowsNoLeaves = &hungUpError{"closed this leaf's connection: it belongs to another cluster, is still starting, or runs an older release (in that case, upgrade all members)"}
 
-// hungUpError wraps ErrHungUp with a different message.
 type hungUpError struct{ text string }
 
 func (e *hungUpError) Error() string { return e.text }
@@ -189,7 +188,6 @@ func (h *homes) mustDial(name string, failed bool, since time.Time) bool {
 	return true
 }
 
-// introductionRate limits the introductions of one home to another.
 var introductionRate = pace.Rate{Every: 4 * time.Second, Burst: 2}
 
 // introduce sends each home the signed records of the other homes that it does not list as alive. A home verifies

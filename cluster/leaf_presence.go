@@ -74,7 +74,6 @@ func (pr *presence) followLocked(hc *homeConn) *wire.Follow {
 	return follow
 }
 
-// handleFrame handles a frame on a control connection that this node dialed.
 func (pr *presence) handleFrame(hc *homeConn, kind byte, body []byte) error {
 	switch kind {
 	case wire.FrameMsg:
@@ -456,7 +455,6 @@ func (pr *presence) dropConnsLocked() {
 	pr.changed.Notify()
 }
 
-// homesOf returns the homes that can connect this node to a leaf.
 func (pr *presence) homesOf(leaf *roster.Record) (homes []dial.Home) {
 	n := pr.node
 	n.mu.RLock()
@@ -487,7 +485,6 @@ func (pr *presence) timeAt(member string) time.Time {
 	return time.Now()
 }
 
-// handleMsg delivers a FrameMsg if it is addressed to this node.
 func (pr *presence) handleMsg(body []byte) {
 	if key, msg := wire.CutAddressed(body); key == pr.node.key {
 		pr.node.handleMsg(msg)

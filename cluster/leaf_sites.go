@@ -260,7 +260,6 @@ func addTo[K, V comparable](sets map[K]map[V]struct{}, key K, value V) {
 	sets[key][value] = struct{}{}
 }
 
-// removeFrom removes value from sets[key], and deletes the set once it is empty.
 func removeFrom[K, V comparable](sets map[K]map[V]struct{}, key K, value V) {
 	delete(sets[key], value)
 	if len(sets[key]) == 0 {

@@ -131,7 +131,6 @@ func (d *topicDirectory) IsIsolatedFormerLeafLocked() bool {
 // ViewChangedLocked implements topicdir.Host. Node.mu is held.
 func (d *topicDirectory) ViewChangedLocked() { d.node.view.noteChange() }
 
-// topicHome implements topicdir.Home.
 type topicHome struct{ *homeConn }
 
 func (h topicHome) Name() string             { return h.name }
@@ -151,7 +150,6 @@ func (h topicHome) HasListedLocked() bool { return h.listed }
 // VouchesForLocked implements topicdir.Home. Node.mu is held.
 func (h topicHome) VouchesForLocked(key string) bool { return h.vouches[key] }
 
-// topicClient implements topicdir.Client.
 type topicClient struct{ *client }
 
 func (c topicClient) Record() *roster.Record { return c.record }

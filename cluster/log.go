@@ -44,7 +44,6 @@ func newLogs(queue *ratelog.Queue) logs {
 	}
 }
 
-// logAdapter forwards memberlist's log lines to slog.
 type logAdapter struct {
 	log   *slog.Logger
 	quiet *ratelog.Log // rate-limits warnings
@@ -97,7 +96,6 @@ const (
 	blamesKeys    = "UDP probes failed: the two nodes have different gossip keys, or the network drops UDP packets"
 )
 
-// Write handles one line from memberlist's log.Logger.
 func (a *logAdapter) Write(p []byte) (int, error) {
 	if a.muted.Load() {
 		return len(p), nil

@@ -38,7 +38,6 @@ func newConflicts(n *Node) *conflicts {
 // outbid each other forever.
 const maxRaises = 8
 
-// watch calls resolveAll whenever an instance of this node's name appears.
 func (c *conflicts) watch() {
 	n := c.node
 	for !n.stopping() {
@@ -147,7 +146,6 @@ func (c *conflicts) resolve(other *roster.Record, running bool) error {
 	return nil
 }
 
-// raiseEpoch raises this node's epoch above over, the epoch of a stale record.
 func (c *conflicts) raiseEpoch(over uint64) error {
 	n := c.node
 	epoch, err := nextEpoch(n.settings.DataDir, over+1, n.log)

@@ -39,10 +39,8 @@ type Event struct {
 	Time   time.Time
 }
 
-// eventQueue is the maximum number of events queued for one reader.
 const eventQueue = 1024
 
-// subscription is the event queue of one reader.
 type subscription struct {
 	mu     sync.Mutex
 	queued await.Notifier
@@ -163,14 +161,12 @@ func (v *view) living() int { return int(v.alive.Load()) }
 // hasMetPeer reports whether another member or leaf has been alive since this node started.
 func (v *view) hasMetPeer() bool { return v.metPeer.Load() }
 
-// noteRecord is called whenever the current record for a name changes.
 func (v *view) noteRecord(r *roster.Record) {
 	if r.Alive() && r.Key != v.node.key {
 		v.metPeer.Store(true)
 	}
 }
 
-// isAlone reports whether no other instance is alive.
 func (v *view) isAlone() bool { return v.alive.Load() < 2 }
 
 // countMembersLocked updates the atomic counts from the table. Node.mu is held.
@@ -186,7 +182,6 @@ func (v *view) countMembersLocked() {
 // version returns a number that increases whenever the table changes.
 func (v *view) version() uint64 { return v.generation.Load() }
 
-// counter returns the counter that underlies version, for Node.Generation.
 func (v *view) counter() *atomic.Uint64 { return &v.generation }
 
 // advance increments the version.
@@ -195,10 +190,8 @@ func (v *view) advance() {
 	v.advanced.Notify()
 }
 
-// nextVersion returns a channel that is closed when the version increases.
 func (v *view) nextVersion() <-chan struct{} { return v.advanced.Next() }
 
-// nextChange returns a channel that the next call of noteChange closes.
 func (v *view) nextChange() <-chan struct{} { return v.changed.Next() }
 
 // noteChange wakes the readers that wait for a change to a member, the policy or the Refusal.

@@ -56,7 +56,6 @@ func newLiveness(n *Node) *liveness {
 	return &liveness{node: n, checks: make(map[checkKey]activeCheck), slots: make(chan struct{}, maxChecks)}
 }
 
-// activeCheck is an instance whose liveness is being checked.
 type activeCheck struct {
 	*roster.Record
 	stop context.CancelFunc

@@ -235,7 +235,6 @@ func (p *publisher) gossipAgain() {
 // notePublished records memberlist's copy of this node's record.
 func (p *publisher) notePublished(raw []byte) { p.published.Store(&raw) }
 
-// isPublished reports whether memberlist has this node's latest record.
 func (p *publisher) isPublished() bool {
 	return bytes.Equal(*p.published.Load(), p.node.record(p.node.key).Raw)
 }

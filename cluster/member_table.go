@@ -74,7 +74,6 @@ func (n *Node) isStaleLocked(r *roster.Record) bool {
 	return r.Signed() && !r.Observer && r.Name != n.name && current != nil && current.Epoch > r.Epoch && certificateError(n.identity, current) == nil
 }
 
-// sendRejection tells an instance why admit rejected it, if the instance can act on that.
 func (n *Node) sendRejection(r *roster.Record, err error) {
 	if err == nil || err == errDeparted || err == errLeafRecord || !n.limiter.Allow("rejected "+r.Name, replyRate) {
 		return
@@ -329,7 +328,6 @@ func (n *Node) collect(records func() iter.Seq[*roster.Record]) []*roster.Record
 	return slices.Collect(records())
 }
 
-// records returns the listed members, sorted by name.
 func (n *Node) records() []*roster.Record {
 	records := n.collect(n.table.Listed)
 	slices.SortFunc(records, func(a, b *roster.Record) int { return strings.Compare(a.Name, b.Name) })
@@ -340,7 +338,6 @@ func (n *Node) records() []*roster.Record {
 // leaves.
 func (n *Node) gossipers() []*roster.Record { return n.collect(n.table.Gossipers) }
 
-// live returns the listed members that are alive, unordered.
 func (n *Node) live() []*roster.Record {
 	return slices.DeleteFunc(n.collect(n.table.Listed), func(r *roster.Record) bool { return !r.Alive() })
 }
@@ -357,7 +354,6 @@ func (n *Node) record(key string) *roster.Record {
 	return n.table.Get(key)
 }
 
-// current returns the current record of a name, or nil.
 func (n *Node) current(name string) *roster.Record {
 	n.mu.RLock()
 	defer n.mu.RUnlock()

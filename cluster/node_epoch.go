@@ -18,7 +18,6 @@ const (
 	epochFormat = "parley-epoch 1\n%d\n"
 )
 
-// maxEpochFile is a generous limit on the size of the epoch file.
 const maxEpochFile = 4 * fsutil.KiB
 
 // maxEpoch keeps a raised epoch from overflowing.

@@ -112,7 +112,6 @@ func (n *Node) stop(cause error) bool {
 	return first
 }
 
-// tearDown closes the ports, wakes all waiting calls, and waits for the goroutines.
 func (n *Node) tearDown() {
 	n.adapter.muted.Store(true)
 	_ = n.ml.Shutdown()
@@ -210,7 +209,6 @@ func (n *Node) notifyLeavingPeers(msg []byte) {
 	}
 }
 
-// spreadTime returns the duration of spreadIntervals.
 func (n *Node) spreadTime() time.Duration { return spreadIntervals * n.settings.gossipInterval() }
 
 // deliverGoodbye retransmits the goodbye until every member has confirmed it and no peer needs this node. It returns
@@ -252,7 +250,6 @@ func (n *Node) takeOwnAlive() []byte {
 	return nil
 }
 
-// isOwnAlive reports whether m is memberlist's alive message with this node's latest record.
 func (n *Node) isOwnAlive(m []byte) bool {
 	return m[0] == wire.KindAlive && bytes.Contains(m, n.record(n.key).Raw)
 }

@@ -134,7 +134,6 @@ func (re *reachability) whyLeafLocked() string { return re.reason }
 // moveCountLocked returns how many times the address of this node or its router has changed. Node.mu is held.
 func (re *reachability) moveCountLocked() int { return re.moves }
 
-// whyNoLeaf returns an error if the configuration prevents this node from being a leaf.
 func (re *reachability) whyNoLeaf() error {
 	switch {
 	case re.node.settings.Leaf == LeafNever:
@@ -225,7 +224,6 @@ func (re *reachability) applyFirstReport(ctx context.Context, report *proberRepo
 	return re.becomeLeaf(ctx, &failure{proberReport: report, probers: 1}, undialable)
 }
 
-// accept records that a prober has reached this member.
 func (re *reachability) accept(report *proberReport) error {
 	return re.node.publisher.update("sign the mapped address", func() error { return re.acceptLocked(report) })
 }

@@ -113,7 +113,6 @@ func (re *reachability) dropMapping(ip netip.Addr) error {
 	})
 }
 
-// isOfHost reports whether ip is assigned to one of this host's interfaces.
 func (re *reachability) isOfHost(ip netip.Addr) bool {
 	return slices.ContainsFunc(underlay.NetworksOf(re.node.transport.Network), func(p netip.Prefix) bool { return p.Addr() == ip })
 }

@@ -144,7 +144,6 @@ func (re *reachability) watchOutside() {
 	}
 }
 
-// probersChanged reports whether the most distant probers have changed enough to justify an immediate recheck.
 func probersChanged(before, now []prober) bool {
 	if len(before) == 0 || before[0].scope != now[0].scope {
 		return true

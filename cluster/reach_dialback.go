@@ -108,7 +108,6 @@ func (re *reachability) askWhereSeen(ctx context.Context, member netip.AddrPort)
 	return re.sendCheck(ctx, member, wire.Check{})
 }
 
-// checkDialBack asks the node at member to dial own.
 func (re *reachability) checkDialBack(ctx context.Context, member, own netip.AddrPort, timeout time.Duration) (*checkResult, error) {
 	return re.sendCheck(ctx, member, wire.Check{Addr: own, Timeout: timeout})
 }
@@ -188,7 +187,6 @@ func (re *reachability) checkOverControl(home *control.Conn, own netip.AddrPort)
 	return home.Send(wire.FrameCheck, check.Append(nil)) && awaitArrival(n.ctx, arrived, check.Timeout+2*home.RoundTrip())
 }
 
-// serveCheck serves a stream that starts with a FrameCheck.
 func (re *reachability) serveCheck(conn *control.Conn, stream *mlnet.ControlStream, body []byte) error {
 	n := re.node
 	check, err := wire.ParseCheck(body)
@@ -287,7 +285,6 @@ const (
 	scopePublic
 )
 
-// scopeOf returns the scope of ip for a node whose address is local.
 func (re *reachability) scopeOf(ip, local netip.Addr) scope {
 	switch {
 	case ip == local:
@@ -324,7 +321,6 @@ func (re *reachability) probers() (all []prober) {
 	return all
 }
 
-// farthest returns the probers with the widest scope.
 func farthest(all []prober) []prober {
 	var widest scope
 	for _, w := range all {
@@ -333,7 +329,6 @@ func farthest(all []prober) []prober {
 	return slices.DeleteFunc(slices.Clone(all), func(w prober) bool { return w.scope < widest })
 }
 
-// proberReport is the result of one prober's checks.
 type proberReport struct {
 	*checkResult // result for the local address
 

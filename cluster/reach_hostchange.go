@@ -47,7 +47,6 @@ func (re *reachability) watchAddress(awaitPoll func() bool, next func(present ne
 	stopCheck()
 }
 
-// watchName tracks the DNS name in Config.Advertise.
 func (re *reachability) watchName() {
 	re.watchAddress(func() bool { return await.Sleep(re.node.ctx, namePoll) }, re.resolveAgain)
 }
@@ -86,7 +85,6 @@ func (re *reachability) guessAgain(present netip.Addr, firstGuess string) netip.
 	return present // a VPN that takes over the default route does not move the node
 }
 
-// resolveAgain returns the address to which the name in Config.Advertise currently resolves.
 func (re *reachability) resolveAgain(present netip.Addr) netip.Addr {
 	n := re.node
 	ips, err := n.settings.advertise.Resolve(n.ctx, n.settings.hooks.lookup)
@@ -103,7 +101,6 @@ func (re *reachability) resolveAgain(present netip.Addr) netip.Addr {
 	return ips[i]
 }
 
-// moveTo makes ip this node's address, and reports whether it succeeded.
 func (re *reachability) moveTo(ip netip.Addr) bool {
 	n := re.node
 	from := n.address()

@@ -38,7 +38,6 @@ func (c *catalog) updateFetchLocked(name string, r *roster.Record) {
 var streamAnswerRate = pace.Rate{Every: 150 * time.Millisecond, Burst: 1} // limits answers over streams, per instance
 var nameAnswerRate = pace.Rate{Every: 150 * time.Millisecond, Burst: 8}   // limits them per name, whose instances may be on many hosts
 
-// sendQuery requests the services of owner.
 func (c *catalog) sendQuery(ctx context.Context, owner *roster.Record, q codec.ServiceQuery) {
 	n := c.node
 	n.count(&n.stats.Services.Asked)
@@ -174,7 +173,6 @@ func (c *catalog) sendAnswer(to *roster.Record, q codec.ServiceQuery, stream boo
 	return true
 }
 
-// handleAnswer passes an answer to the fetcher, which then calls storeAnswer.
 func (c *catalog) handleAnswer(payload []byte) {
 	n := c.node
 	var seal []byte
@@ -207,7 +205,6 @@ func (c *catalog) storeAnswer(owner *roster.Record, a *servicesync.Answer) error
 	return nil
 }
 
-// storeServices stores the services from a verified answer in the owner's record.
 func (c *catalog) storeServices(owner *roster.Record, a *servicesync.Answer) error {
 	n := c.node
 	set, changes, err := a.Apply(owner)
@@ -232,7 +229,6 @@ func (c *catalog) storeServices(owner *roster.Record, a *servicesync.Answer) err
 	return nil
 }
 
-// noteIfDisallowed counts and logs a service whose host is not allowed.
 func (c *catalog) noteIfDisallowed(r *roster.Record, service, endpoint string) {
 	n := c.node
 	if !r.Allows(endpoint) {
@@ -306,7 +302,6 @@ func notFetchedError(r *roster.Record) error {
 	return &LookupError{Node: r.Name, Instance: r.Instance, Err: ErrNotFetched}
 }
 
-// providerWatcher tracks the providers of one service.
 type providerWatcher struct {
 	service   string
 	providers map[string]Endpoint  // guarded by Node.mu

@@ -145,7 +145,6 @@ func (n *Node) GroupMembers(group string) ([]string, error) {
 	return names, nil
 }
 
-// emptyGroupError returns the error for a group that no live node has entered.
 func (n *Node) emptyGroupError(group string) error {
 	e := &LookupError{Node: group, Similar: n.similarTargets(group), Err: ErrEmptyGroup}
 	n.mu.RLock()

@@ -137,7 +137,6 @@ func (n *Node) refusalIfAloneLocked() Refusal {
 // maxOffers is the maximum number of services that an error lists.
 const maxOffers = 16
 
-// noServiceError reports that r does not offer service, and lists some services that it does offer.
 func noServiceError(r *roster.Record, service string) *LookupError {
 	e := &LookupError{Node: r.Name, Service: service, Instance: r.Instance, Elsewhere: r.Advertised(service), Err: ErrNoService}
 	for name := range r.ServiceNames {

@@ -42,7 +42,6 @@ func (s *sharing) needHolders(state string, timeout time.Duration) (known bool) 
 	return n.demand.needLocked(holders)
 }
 
-// stateAt identifies a shared state on one member.
 type stateAt struct{ state, member string }
 
 // NoteNotShared records that a member's Bloom filter of states gave a false positive. The entry applies until the

@@ -63,7 +63,6 @@ func (m *Map[V]) Get(key string) (value V, ok bool) {
 	return m.decode(key, text)
 }
 
-// decode decodes a JSON value, and logs a warning if it is not a V.
 func (m *Map[V]) decode(key string, text []byte) (value V, ok bool) {
 	if err := json.Unmarshal(text, &value); err != nil {
 		m.open.warn("skipped a shared map value of the wrong type", "key", key, "err", err)

@@ -100,7 +100,6 @@ func (m *openMap) makeReplica(options MapOptions) (kind string, err error) {
 	return "", m.load(plain, plainExtension)
 }
 
-// warn logs a rate-limited warning.
 func (m *openMap) warn(msg string, args ...any) {
 	m.node.quiet.Warn(msg, append([]any{"state", m.name}, args...)...)
 }

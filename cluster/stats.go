@@ -156,10 +156,8 @@ type counters struct {
 	gossipAges meter.Histogram
 }
 
-// count increments a field of c.stats.
 func (c *counters) count(counter *uint64) { c.add(counter, 1) }
 
-// counted increments a field of c.stats and returns err.
 func (c *counters) counted(counter *uint64, err error) error {
 	c.count(counter)
 	return err
@@ -171,7 +169,6 @@ func (c *counters) add(counter *uint64, delta int) {
 	*counter += uint64(delta)
 }
 
-// counts returns a copy of c.stats.
 func (c *counters) counts() Stats {
 	c.statsMu.Lock()
 	defer c.statsMu.Unlock()

@@ -37,7 +37,6 @@ type Open struct {
 	pruneAt int
 }
 
-// socketOf unwraps an *underlay.Spliced.
 func socketOf(conn net.Conn) net.Conn {
 	if s, ok := conn.(*underlay.Spliced); ok {
 		return s.Conn
@@ -45,7 +44,6 @@ func socketOf(conn net.Conn) net.Conn {
 	return conn
 }
 
-// Add starts tracking conn.
 func (o *Open) Add(conn net.Conn, route Route) {
 	conn = socketOf(conn)
 	o.mu.Lock()
@@ -72,7 +70,6 @@ func (o *Open) Substitute(conn, standIn net.Conn) {
 	}
 }
 
-// Take removes and returns the connections for whose route chosen returns true.
 func (o *Open) Take(chosen func(Route) bool) (taken []net.Conn) {
 	o.mu.Lock()
 	defer o.mu.Unlock()

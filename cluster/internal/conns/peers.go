@@ -2,7 +2,6 @@ package conns
 
 import "github.com/parley-mesh/parley/internal/net/underlay"
 
-// Peers returns the names of the nodes to which a connection is open.
 func (o *Open) Peers() map[string]bool {
 	o.mu.Lock()
 	defer o.mu.Unlock()

@@ -90,7 +90,6 @@ func (r idleTimeoutReader) Read(b []byte) (int, error) {
 	return n, err
 }
 
-// SetHeartbeatInterval sets the interval at which the peer is expected to send heartbeats.
 func (c *Conn) SetHeartbeatInterval(heartbeat time.Duration) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -103,7 +102,6 @@ func (c *Conn) Close() {
 	c.close()
 }
 
-// LocalAddr and RemoteAddr return the connection's addresses.
 func (c *Conn) LocalAddr() net.Addr  { return c.conn.LocalAddr() }
 func (c *Conn) RemoteAddr() net.Addr { return c.conn.RemoteAddr() }
 
@@ -169,7 +167,6 @@ func (c *Conn) Send(kind byte, body []byte) bool {
 // Wake makes Run call Handler.More.
 func (c *Conn) Wake() { await.Signal(c.wake) }
 
-// Handler holds the callbacks for one end of a connection.
 type Handler struct {
 	// Frame is called for each frame except heartbeats and echoes. An error closes the connection.
 	Frame func(kind byte, body []byte) error

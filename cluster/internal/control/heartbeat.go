@@ -37,7 +37,6 @@ func (c *Conn) IsLate() bool {
 // echoTimeLocked returns how long an echo may take before it is overdue. c.mu is held.
 func (c *Conn) echoTimeLocked() time.Duration { return c.heartbeat/4 + 3*c.roundTrip }
 
-// intervalLocked returns the current heartbeat interval.
 func (c *Conn) intervalLocked() time.Duration {
 	if c.asked.IsZero() {
 		// The last heartbeat was echoed, so the idle interval applies.

@@ -100,7 +100,6 @@ func readEncrypted(r io.Reader, keys mlnet.Ring) []byte {
 // writeAnswer writes a one-byte answer. The next read reports any failure.
 func writeAnswer(conn net.Conn, kind byte) { _, _ = conn.Write([]byte{kind}) }
 
-// writeAnswerWithBody is like writeAnswer, for answers with an encrypted body.
 func (d *Dialer) writeAnswerWithBody(conn net.Conn, kind byte, body []byte) {
 	_, _ = conn.Write(wire.Preamble(kind, d.Transport.Keys().Encrypt(body)))
 }

@@ -15,7 +15,6 @@ const (
 	redialGap = 2 * synGap  // interval between new dials of an unresponsive address
 )
 
-// timedConn is a connection together with the duration of its dial.
 type timedConn struct {
 	net.Conn
 	took time.Duration

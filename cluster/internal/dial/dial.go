@@ -71,7 +71,6 @@ type Home struct {
 	Late      bool
 }
 
-// Config configures a Dialer.
 type Config struct {
 	Cluster    Cluster
 	Transport  *mlnet.Transport
@@ -105,7 +104,6 @@ type Dialer struct {
 	windows map[netip.AddrPort]*window // congestion windows of the addresses being dialed; guarded by mu
 }
 
-// Counts holds a Dialer's statistics.
 type Counts struct {
 	Direct, CalledBack, Punched, Relayed atomic.Uint64 // outgoing connections, by route
 	PunchesFailed, Searches              atomic.Uint64
@@ -169,7 +167,6 @@ const (
 	forRelay         // on behalf of another node, so it must not be relayed again
 )
 
-// found is an established connection and its route.
 type found struct {
 	net.Conn // an *underlay.Spliced if a relay or proxy forwards it
 	kind     underlay.RouteKind

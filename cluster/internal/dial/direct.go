@@ -156,7 +156,6 @@ func onwardRoundTrip(begun time.Time, firstLeg time.Duration) time.Duration {
 	return max(time.Since(begun)/2-firstLeg, 0)
 }
 
-// spliced marks conn as relayed by via, merging any mark from an earlier hop.
 func spliced(conn net.Conn, via string, beyond time.Duration) *underlay.Spliced {
 	if s, ok := conn.(*underlay.Spliced); ok {
 		conn = s.Conn
@@ -170,7 +169,6 @@ func isSpliced(conn net.Conn) bool {
 	return is
 }
 
-// write writes b to conn, and closes conn on error.
 func write(conn net.Conn, b []byte) error {
 	_, err := conn.Write(b)
 	if err != nil {

@@ -34,7 +34,6 @@ const (
 	lowestPort  = 1024 // routers and hosts use source ports at or above this one
 )
 
-// punchSession is one end's state during a hole punching attempt.
 type punchSession struct {
 	wire.Introduction
 	request wire.ConnectRequest

@@ -111,7 +111,6 @@ func (d *Dialer) homesFor(leaf *roster.Record) []Home {
 	return homes
 }
 
-// dialAtHomes connects to a leaf through a home, by hole punching or relaying.
 func (d *Dialer) dialAtHomes(ctx context.Context, q Request) (found, error) {
 	plan := d.planPunch(q.To)
 	if plan == noPunch && q.DirectOnly {

@@ -92,7 +92,6 @@ const (
 	unpromising
 )
 
-// sortByRank sorts nodes by rank, and shuffles nodes of equal rank.
 func sortByRank[T comparable](nodes []T, rankOf func(T) rank) {
 	ranks := make(map[T]rank, len(nodes))
 	for _, node := range nodes {

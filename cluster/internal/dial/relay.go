@@ -26,7 +26,6 @@ const (
 
 )
 
-// dialMember connects directly, or through a relay.
 func (d *Dialer) dialMember(ctx context.Context, q Request) (found, error) {
 	if q.Via != "" {
 		return d.dialThroughRelay(ctx, q, q.Via)

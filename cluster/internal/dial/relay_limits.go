@@ -20,7 +20,6 @@ const (
 	mailboxRelaySlots = 32 // extra allowance for a caller's mailbox and gossip, so that other connections cannot starve messages
 )
 
-// relaySlots counts the relayed connections.
 type relaySlots struct {
 	mu     sync.Mutex // guards the fields, and each callerUsage's count
 	all    int

@@ -13,7 +13,6 @@ import (
 // A connect request asks another node to open a connection: a leaf to its caller or to a home, or a relay to a
 // member.
 
-// PurposeConnect is the seal purpose of a connect request.
 const PurposeConnect = "call"
 
 const (
@@ -28,7 +27,6 @@ const (
 // RequestRate limits the connect requests from one name. A mailbox opens up to a dozen connections to a peer.
 var RequestRate = pace.Rate{Every: 50 * time.Millisecond, Burst: 64}
 
-// NewConnectRequest returns a signed request for a connection to the given port of to.
 func (d *Dialer) NewConnectRequest(to *roster.Record, port uint16, meet string) (request wire.ConnectRequest, err error) {
 	request = wire.ConnectRequest{
 		Leaf: to.Name, Port: wire.Port{Instance: to.Instance, Number: port, Confirm: true},

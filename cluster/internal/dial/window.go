@@ -132,7 +132,6 @@ func (w *window) startSlot(overdue time.Duration, free func()) slot {
 	return slot{isThrottled, release}
 }
 
-// update applies change, and then grants any free slots to waiting callers.
 func (w *window) update(change func()) {
 	w.mu.Lock()
 	defer w.mu.Unlock()

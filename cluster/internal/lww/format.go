@@ -130,7 +130,6 @@ func checkEntries(list []byte, isAllowed func(entry) bool) error {
 	return nil
 }
 
-// entriesOf yields the entries of a list that checkEntries has validated.
 func entriesOf(list []byte) iter.Seq[entry] {
 	return func(yield func(entry) bool) {
 		e, rest, ok := cutEntry(list)
@@ -140,7 +139,6 @@ func entriesOf(list []byte) iter.Seq[entry] {
 	}
 }
 
-// changeOf encodes a single entry as a change to a Plain or Aged map.
 func changeOf(format byte, e entry) []byte {
 	return appendEntry(append(make([]byte, 0, 1+entrySize(e)), format), e)
 }

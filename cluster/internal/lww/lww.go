@@ -96,7 +96,6 @@ func micros(d time.Duration) uint64 { return uint64(d.Microseconds()) }
 // excess returns a-b, or 0 if b is larger.
 func excess(a, b uint64) uint64 { return a - min(a, b) }
 
-// duration converts a difference between stamps to a Duration, saturating at the maximum.
 func duration(micros uint64) time.Duration {
 	return time.Duration(min(micros, math.MaxInt64/1000)) * time.Microsecond
 }

@@ -132,7 +132,6 @@ func (m *Owned) putLocked(s *section, old, e, rival entry) {
 	m.replaceLocked(old, e, rival)
 }
 
-// removeLocked removes the entries for which isDead reports true, in one pass over the table.
 func (m *Owned) removeLocked(isDead func(*section, entry) bool) {
 	byID := m.sectionsByIDLocked()
 	for e := range m.table.All() {

@@ -15,7 +15,6 @@ import "encoding/binary"
 //	   the value, up to the end
 const ownedChangeHead = 1 + 3*8
 
-// ownedChange encodes the write e, and the claim that results from it.
 func ownedChange(c claim, e entry) []byte {
 	flagged := 2 * uint64(len(e.Key))
 	if e.Deleted {

@@ -90,7 +90,6 @@ func (m *Owned) draftsLocked(buckets bucketSet) map[uint64]*draft {
 	return drafts
 }
 
-// visit calls f for each tombstone and value in the buckets.
 func (d *ownedDiff) visit(buckets bucketSet, f func(*draft, entry)) {
 	for _, owner := range d.drafts {
 		for _, e := range owner.tombstones {

@@ -39,7 +39,6 @@ func appendOwnedHead(b []byte, buckets bucketSet) []byte {
 	return append(append(b, formatOwnedParts, byte(len(buckets))), buckets...)
 }
 
-// appendPartHead appends the header of a part.
 func appendPartHead(b []byte, c claim, exact bool, listSize int) []byte {
 	for _, number := range []uint64{c.Instance, c.Opening, c.stamp, c.sum} {
 		b = binary.BigEndian.AppendUint64(b, number)

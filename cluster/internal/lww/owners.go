@@ -75,7 +75,6 @@ func (m *Owned) holdBackLocked(s *section, p part) {
 	m.waiting += cost
 }
 
-// setStateLocked changes a section's state, and returns its buffered parts.
 func (m *Owned) setStateLocked(s *section, next ownerState) (waited []part) {
 	if s.state == absent && next == present { // the owner may have written while it was absent
 		m.needs.Fetch = true

@@ -43,7 +43,6 @@ func (s *savable) EndRound() (latest, rewrite uint64) {
 	return s.latest, s.rewrite
 }
 
-// chunkSize is the size at which a chunk is full.
 const chunkSize = 64 << 10
 
 // chunks yields the entries written in or after round, in at least one chunk. appendHead writes each chunk's header,

@@ -54,7 +54,6 @@ func (s *section) hasManyTombstones() bool { return s.tombstoneBytes >= maxTombs
 
 func (s *section) bucket() int { return int(s.Instance % bucketCount) }
 
-// hash returns the section's contribution to a summary.
 func (s *section) hash() uint64 {
 	head := appendPartHead(make([]byte, 0, 128), s.claim, false, 0)
 	return entryHash(entry{Key: head, Stamp: s.stamp}) + s.held

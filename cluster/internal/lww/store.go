@@ -82,7 +82,6 @@ func (s *store) beginRead() {
 	s.mu.RLock()
 }
 
-// Get returns the value of a key.
 func (s *store) Get(key string) (value []byte, ok bool) {
 	s.beginRead()
 	defer s.mu.RUnlock()

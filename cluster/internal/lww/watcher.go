@@ -51,7 +51,6 @@ func (s *store) Watch(prefix string) *Watcher {
 	return w
 }
 
-// Close stops the watcher.
 func (w *Watcher) Close() {
 	s := w.store
 	s.mu.Lock()
@@ -112,7 +111,6 @@ func (w *Watcher) suspendLocked() {
 	}
 }
 
-// next returns the next event, or false if there is none now.
 func (w *Watcher) next() (Event, bool) {
 	for {
 		if event, ok := w.nextOfPass(); ok {

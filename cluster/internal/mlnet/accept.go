@@ -72,7 +72,6 @@ func (t *Transport) Accept(conn net.Conn) {
 	}
 }
 
-// opening is the first data on a connection.
 type opening struct {
 	first    byte
 	preamble []byte // the preamble's body; nil for gossip

@@ -31,12 +31,10 @@ func (t *Transport) TakeBroadcasts(ml *memberlist.Memberlist) [][]byte {
 	return slices.DeleteFunc(slices.Collect(wire.Messages(packet)), func(m []byte) bool { return m[0] == wire.KindPing })
 }
 
-// isMemberGossip reports whether message is an alive, suspect or dead message.
 func isMemberGossip(message []byte) bool {
 	return message[0] == wire.KindAlive || message[0] == wire.KindSuspect || message[0] == wire.KindDead
 }
 
-// noteMemberGossip calls OnMemberGossip if packet contains membership gossip.
 func (t *Transport) noteMemberGossip(packet []byte) {
 	for m := range wire.Messages(packet) {
 		if isMemberGossip(m) && t.OnMemberGossip != nil {

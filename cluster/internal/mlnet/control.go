@@ -37,7 +37,6 @@ type ControlStream struct {
 // CheckOpenFiles returns an error if the process had nearly run out of file descriptors when it accepted the stream.
 func (cs *ControlStream) CheckOpenFiles() error { return openfiles.Check(cs.raw) }
 
-// Progress reports the delivery progress of written data, or the zero value if the OS does not provide it.
 func (cs *ControlStream) Progress() underlay.Progress {
 	progress, _ := tcp.Progress(cs.raw)
 	return progress

@@ -82,7 +82,6 @@ func (u *uncovered) has(addr netip.AddrPort) bool {
 	return time.Since(u.since[addr]) < uncoveredTime
 }
 
-// recordHeader is the size of a TLS record header.
 const recordHeader = 5
 
 // recordConn never reads past the end of a TLS record, so that the preamble after a cover stays in the socket.

@@ -133,7 +133,6 @@ func (t *Transport) noteReached(via DialFunc, conn net.Conn, addr netip.AddrPort
 	}
 }
 
-// dial connects with via, or directly to addr if via is nil.
 func (t *Transport) dial(ctx context.Context, via DialFunc, addr string) (net.Conn, error) {
 	if via != nil {
 		return via(ctx)

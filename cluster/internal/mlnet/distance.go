@@ -58,7 +58,6 @@ type probe struct {
 	acked  chan struct{} // closed when the ack arrives
 }
 
-// distance holds the probe measurements for one instance.
 type distance struct {
 	latest     *probe        // the most recently sent probe
 	roundTrip  time.Duration // 0 if unknown
@@ -69,7 +68,6 @@ type distance struct {
 	exchanged  time.Time // time of the last state exchange with the instance
 }
 
-// noteSent records the probe at the start of an outgoing packet, if any.
 func (d *distances) noteSent(packet []byte, key string, to netip.AddrPort) {
 	number, ok := wire.ProbeNumber(packet, wire.KindPing)
 	if !ok {

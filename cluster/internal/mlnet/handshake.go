@@ -262,7 +262,6 @@ func (c *limitedConn) Read(b []byte) (int, error) {
 	return n, err
 }
 
-// sendRejection sends text as a memberlist error message.
 func sendRejection(conn net.Conn, text string) {
 	sendLast(conn, wire.Message(wire.KindError, "Error", text[:min(len(text), 1<<10)]))
 }

@@ -52,7 +52,6 @@ func NewKey(secret []byte) (*Key, error) {
 	return k, nil
 }
 
-// protocol returns the key's ALPN protocol name.
 func (k *Key) protocol() string { return "parley/" + k.ID }
 
 // provenBy reports whether a peer's certificate has the derived public key. Package tls verifies possession of the
@@ -86,7 +85,6 @@ var (
 // Ring is a snapshot of the gossip keys, primary key first. An empty ring means no encryption.
 type Ring []*Key
 
-// Encrypt encrypts a packet with the primary key.
 func (r Ring) Encrypt(packet []byte) []byte {
 	if len(r) == 0 {
 		return packet
@@ -95,7 +93,6 @@ func (r Ring) Encrypt(packet []byte) []byte {
 	return r[0].packets.Seal(out, nil, packet, nil)
 }
 
-// Decrypt decrypts a non-empty packet with any key, into a new slice.
 func (r Ring) Decrypt(packet []byte) ([]byte, error) {
 	switch encrypted := packet[0] == wire.KindEncrypted; {
 	case len(r) == 0 && encrypted:

@@ -37,7 +37,6 @@ func listenBoth(bind netip.AddrPort, network underlay.Network) (net.Listener, un
 	}
 }
 
-// explainListen adds a suggested fix to an error from listenBoth.
 func explainListen(bind netip.AddrPort, err error) error {
 	network := "TCP"
 	if op, ok := errors.AsType[*net.OpError](err); ok && op.Net == "udp" {

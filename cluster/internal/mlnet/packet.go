@@ -69,7 +69,6 @@ func (t *Transport) readPackets() {
 	}
 }
 
-// LastPacket returns when a valid packet last arrived from addr, or the zero time if none has recently.
 func (t *Transport) LastPacket(addr netip.AddrPort) time.Time {
 	last, _ := t.senders.Get(addr, maxSenders)
 	return last
@@ -91,7 +90,6 @@ func (t *Transport) WriteTo(packet []byte, addr string) (time.Time, error) {
 	return t.WriteToAddress(packet, memberlist.Address{Addr: addr})
 }
 
-// WriteToAddress encrypts and sends a packet.
 func (t *Transport) WriteToAddress(packet []byte, a memberlist.Address) (time.Time, error) {
 	if a.Addr == (captureAddr{}).String() {
 		// Intercept the ping from TakeBroadcasts.

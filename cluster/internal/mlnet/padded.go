@@ -43,7 +43,6 @@ func (s *paddedProbes) add(to netip.AddrPort) *probe {
 	return p
 }
 
-// noteReceived completes the probe that an incoming packet acknowledges, if any.
 func (s *paddedProbes) noteReceived(packet []byte, from netip.AddrPort) {
 	number, ok := wire.ProbeNumber(packet, wire.KindAck)
 	if !ok || number&paddedBit == 0 {

@@ -78,7 +78,6 @@ func (s *Slots) Acquire(ctx context.Context, peer net.Addr, n int) bool {
 	return true
 }
 
-// Used returns the number of slots in use.
 func (s *Slots) Used() int {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -101,7 +100,6 @@ func (t *Transport) serve(s *stream) {
 	_ = s.Close()
 }
 
-// isFromOwnHost reports whether both ends of a connection have the same IP address.
 func isFromOwnHost(conn net.Conn) bool {
 	local, _ := conn.LocalAddr().(*net.TCPAddr)
 	remote, _ := conn.RemoteAddr().(*net.TCPAddr)

@@ -14,7 +14,6 @@ import (
 // system is the operating system's network.
 type system struct{}
 
-// System returns the operating system's network, which is an underlay.Machine.
 func System() underlay.Network { return system{} }
 
 func (system) Listen(addr string) (net.Listener, error) {
@@ -46,7 +45,6 @@ func (system) DialFrom(ctx context.Context, local, to netip.AddrPort) (net.Conn,
 	return dialer.DialContext(ctx, "tcp", to.String())
 }
 
-// interfaces caches the result of Networks.
 var interfaces struct {
 	sync.Mutex
 	networks []netip.Prefix

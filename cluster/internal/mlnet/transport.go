@@ -25,7 +25,6 @@ import (
 	"github.com/parley-mesh/parley/internal/net/underlay"
 )
 
-// Config configures a Transport.
 type Config struct {
 	Security
 	Advertise     netip.AddrPort // port 0 becomes the bound port
@@ -170,7 +169,6 @@ func Listen(bind netip.AddrPort, cfg Config) (*Transport, error) {
 	return t, nil
 }
 
-// Start starts delivering packets and streams.
 func (t *Transport) Start() {
 	t.tasks.Start(t.acceptStreams)
 	t.tasks.Start(t.readPackets)
@@ -186,7 +184,6 @@ func (t *Transport) Shutdown() error {
 	return nil
 }
 
-// Context returns a context that Shutdown cancels.
 func (t *Transport) Context() context.Context { return t.ctx }
 
 // Go runs f in a goroutine that Shutdown waits for. After Shutdown, it returns false without running f.

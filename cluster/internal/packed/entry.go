@@ -60,7 +60,6 @@ func measure(b []byte) (key, body, end int) {
 	return key, key + int(keySize), key + int(keySize+bodySize)
 }
 
-// cutRecord decodes the first record in b and returns the remainder.
 func cutRecord(b []byte) (e Entry, rest []byte) {
 	key, body, end := measure(b)
 	e.Key = b[key:body:body]

@@ -84,7 +84,6 @@ func prefixEnd(prefix []byte) []byte {
 	return nil
 }
 
-// First returns the first entry, or the zero Entry.
 func (t *Table) First() (e Entry) {
 	if len(t.pages) > 0 {
 		e, _ = cutRecord(t.pages[0].records)

@@ -66,7 +66,6 @@ func (t *Table) find(key []byte, owner uint64) position {
 	return position{i, start, start}
 }
 
-// Get returns an entry, or the zero Entry.
 func (t *Table) Get(key []byte, owner uint64) Entry {
 	at := t.find(key, owner)
 	if at.start == at.end {
@@ -140,7 +139,6 @@ func (t *Table) split(at position, record []byte) {
 	}
 }
 
-// Remove removes an entry if it is present.
 func (t *Table) Remove(key []byte, owner uint64) {
 	at := t.find(key, owner)
 	if at.start == at.end {

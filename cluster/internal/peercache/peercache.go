@@ -44,7 +44,6 @@ func (m *Member) Add(addr netip.AddrPort) {
 	}
 }
 
-// Addrs returns Addr followed by the other addresses.
 func (m Member) Addrs() []netip.AddrPort {
 	further := slices.DeleteFunc(m.also[:], func(addr netip.AddrPort) bool { return !addr.IsValid() })
 	return append([]netip.AddrPort{m.Addr}, further...)

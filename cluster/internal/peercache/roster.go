@@ -25,7 +25,6 @@ const (
 	maxPeerAddrs   = 4
 )
 
-// Status is the last known status of a Peer.
 type Status string
 
 const (
@@ -55,7 +54,6 @@ type Peer struct {
 	Subscriptions []byte `json:"subscriptions,omitempty"`
 }
 
-// Roster is the content of [RosterFile].
 type Roster struct {
 	Cluster string         `json:"cluster"`
 	Self    netip.AddrPort `json:"self,omitzero"` // this node's address, unless it was a leaf; another member may have it after a restart

@@ -61,7 +61,6 @@ type Target struct {
 	Urgent bool
 }
 
-// Cluster describes the node's cluster for scheduling a round.
 type Cluster struct {
 	Nodes    int           // live nodes that share the work, including this one
 	Interval time.Duration // time between one node's routine dials in a small cluster
@@ -112,7 +111,6 @@ func (s *Set) Update(targets map[netip.AddrPort]Target) {
 	s.entries = entries
 }
 
-// Round is the work of one round of the retry loop.
 type Round struct {
 	Dial []Target
 

@@ -20,7 +20,6 @@ func (r *Record) Addrs() []netip.AddrPort {
 	return addrs
 }
 
-// HasIP reports whether one of Addrs has the given IP address.
 func (r *Record) HasIP(ip netip.Addr) bool {
 	return slices.Contains(r.Addrs(), netip.AddrPortFrom(ip, r.Addr.Port()))
 }

@@ -37,7 +37,6 @@ func (h *Hosts) allowsName(name string) bool {
 	return h != nil && (h.Any || slices.ContainsFunc(h.Domains, func(domain string) bool { return inDomain(name, domain) }))
 }
 
-// inDomain reports whether name is domain or one of its subdomains.
 func inDomain(name, domain string) bool {
 	canonical := func(s string) string { return "." + strings.ToLower(strings.TrimSuffix(s, ".")) }
 	return strings.HasSuffix(canonical(name), canonical(domain))

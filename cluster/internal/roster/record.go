@@ -37,7 +37,6 @@ const (
 // memberlist, which therefore never has to decide whether a restarted node may reuse its name.
 func Key(name string, instance uint64) string { return fmt.Sprintf("%s~%016x", name, instance) }
 
-// NameOf returns the name in a Key.
 func NameOf(key string) string {
 	name, _, _ := strings.Cut(key, "~")
 	return name
@@ -97,10 +96,8 @@ func New(addr netip.AddrPort, raw []byte, md codec.Metadata, hosts *Hosts) *Reco
 	return r
 }
 
-// Alive reports whether r is not nil and has the status Alive.
 func (r *Record) Alive() bool { return r != nil && r.Status == Alive }
 
-// KnownSince returns Since, or the zero time if the record is Undated.
 func (r *Record) KnownSince() time.Time {
 	if r.Undated {
 		return time.Time{}
@@ -125,14 +122,12 @@ func (r *Record) Contradicts(known *Record) bool {
 	return r.Signed() && known != nil && (r.FirstAddr != known.FirstAddr || r.Observer != known.Observer)
 }
 
-// With returns a copy of r whose status changes to status now.
 func (r Record) With(status Status) *Record {
 	r.Status, r.Since, r.CertificateErr, r.Presumed = status, time.Now(), nil, false
 	r.Forgotten, r.Undated = r.Forgotten && status != Alive, false
 	return &r
 }
 
-// WithHomeList returns a copy of r, with its HomeList set to list if r is a leaf.
 func (r Record) WithHomeList(list wire.HomeList) *Record {
 	if r.Leaf {
 		r.HomeList = list

@@ -42,7 +42,6 @@ func (s Services) With(revision uint64, changes ...codec.Service) (Services, err
 	return s, nil
 }
 
-// Len returns the number of services.
 func (s Services) Len() int {
 	if s.tree == nil {
 		return 0
@@ -59,7 +58,6 @@ func (s Services) Get(name string) string {
 	return service.Endpoint
 }
 
-// All yields the services, sorted by name.
 func (s Services) All(yield func(codec.Service) bool) {
 	if s.tree != nil {
 		s.tree.Ascend(yield)

@@ -13,7 +13,6 @@ import (
 // goodbyeRetention is how long a goodbye is remembered, which is longer than gossip about the instance can last.
 const goodbyeRetention = time.Minute
 
-// MaxWeight limits Table.Weight.
 const MaxWeight = 64 << 20
 
 // MaxLeaves limits both the live leaves and the leaf names in a Table. Leaves do not count against the member limit.
@@ -54,7 +53,6 @@ type goodbye struct {
 	leaf bool
 }
 
-// NewTable returns an empty table for the instance own.
 func NewTable(own string, maxMembers int) *Table {
 	return &Table{
 		InMemberlist: make(map[string]uint64),
@@ -70,13 +68,11 @@ func NewTable(own string, maxMembers int) *Table {
 	}
 }
 
-// Get returns the record of an instance, or nil.
 func (t *Table) Get(key string) *Record { return t.instances[key] }
 
 // Len returns the number of records.
 func (t *Table) Len() int { return len(t.instances) }
 
-// Current returns the current record for name, or nil.
 func (t *Table) Current(name string) *Record {
 	if records := t.names[name]; len(records) > 0 {
 		return records[0]
@@ -87,7 +83,6 @@ func (t *Table) Current(name string) *Record {
 // Instances returns the records of name, without observers.
 func (t *Table) Instances(name string) []*Record { return slices.Clone(t.names[name]) }
 
-// All yields every record.
 func (t *Table) All() iter.Seq[*Record] { return maps.Values(t.instances) }
 
 // Listed yields the member list: the current record of each name, unless it is Forgotten.
@@ -112,7 +107,6 @@ func (t *Table) Gossipers() iter.Seq[*Record] {
 	}
 }
 
-// CountListed returns how many records of Listed have the status.
 func (t *Table) CountListed(status Status) int { return t.index.listed[status] }
 
 // HasDepartedLeaves reports whether the current record for any name is a leaf that has left or failed.
@@ -166,7 +160,6 @@ func (t *Table) Put(r *Record) (before, after *Record) {
 	return before, t.Current(r.Name)
 }
 
-// Remove drops the record of an instance, if there is one.
 func (t *Table) Remove(key string) {
 	r := t.instances[key]
 	if r == nil {
@@ -299,7 +292,6 @@ func (t *Table) NoteGoodbye(key string) bool {
 	return r.Alive()
 }
 
-// HasLeft reports whether the instance is known to have left gracefully.
 func (t *Table) HasLeft(key string) bool {
 	_, noted := t.goodbyes[key]
 	return noted || t.instances[key] != nil && t.instances[key].Status == Left

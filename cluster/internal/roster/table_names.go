@@ -34,7 +34,6 @@ func (x *nameIndex) classOf(r *Record) *nameClass {
 	return &x.members
 }
 
-// add indexes the current record for a name that is not in the index yet.
 func (x *nameIndex) add(r *Record, mayEvict bool) {
 	entry := &nameEntry{current: r, position: notQueued}
 	x.entries[r.Name] = entry
@@ -48,7 +47,6 @@ func (x *nameIndex) add(r *Record, mayEvict bool) {
 	}
 }
 
-// remove drops a name, if it is indexed.
 func (x *nameIndex) remove(name string) {
 	entry := x.entries[name]
 	if entry == nil {

@@ -16,7 +16,6 @@ import (
 	"github.com/parley-mesh/parley/internal/auth/redact"
 )
 
-// resolveTimeout is the timeout for one DNS lookup.
 const resolveTimeout = 5 * time.Second
 
 // Lookup has the signature of net.Resolver.LookupNetIP, so that tests can replace it.

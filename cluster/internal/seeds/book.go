@@ -12,7 +12,6 @@ import (
 // ErrSelf is cluster.ErrSelf.
 var ErrSelf = errors.New("is this node itself")
 
-// maxKnownSeeds is the maximum number of explicit seeds in a Book.
 const maxKnownSeeds = 2 * MaxSeeds
 
 // Book holds a node's seeds, the addresses that each last resolved to, and its status. The zero value is ready for
@@ -23,7 +22,6 @@ type Book struct {
 	waiting bool // no seed has answered since the last call of Add
 }
 
-// Entry is a seed and its status.
 type Entry struct {
 	Seed
 	Implicit bool             // the seed comes from an invitation, not from the node's configuration
@@ -137,7 +135,6 @@ func (b *Book) keepLocked(s Seed) {
 	}
 }
 
-// update calls f for the entry of s, if there is one.
 func (b *Book) update(s Seed, f func(*Entry)) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -146,7 +143,6 @@ func (b *Book) update(s Seed, f func(*Entry)) {
 	}
 }
 
-// Resolved records the result of a lookup of s.
 func (b *Book) Resolved(s Seed, addrs []netip.AddrPort, err error) {
 	b.update(s, func(e *Entry) { e.Addrs, e.resolved = addrs, time.Now() })
 	if err != nil {
@@ -165,7 +161,6 @@ func (b *Book) Answered(s Seed) {
 	})
 }
 
-// Failed records the error of s.
 func (b *Book) Failed(s Seed, err error) {
 	b.update(s, func(e *Entry) {
 		if e.Err == nil {
@@ -204,7 +199,6 @@ func (b *Book) Waiting() bool {
 	return b.waiting && slices.ContainsFunc(b.seeds, func(e *Entry) bool { return !e.Implicit && !errors.Is(e.Err, ErrSelf) })
 }
 
-// Entries returns a copy of the book.
 func (b *Book) Entries() (entries []Entry) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -214,7 +208,6 @@ func (b *Book) Entries() (entries []Entry) {
 	return entries
 }
 
-// Explicit returns the entries that are not implicit.
 func (b *Book) Explicit() []Entry {
 	return slices.DeleteFunc(b.Entries(), func(e Entry) bool { return e.Implicit })
 }

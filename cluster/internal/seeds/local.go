@@ -50,7 +50,6 @@ func AdvertiseAddr(network underlay.Network, bind netip.Addr) (ip netip.Addr, gu
 	return netip.AddrFrom4([4]byte{127, 0, 0, 1}), "only a loopback address was found"
 }
 
-// HasDefaultRoute reports whether the system has a default route in either IP family.
 func HasDefaultRoute() bool {
 	_, guess := AdvertiseAddr(nil, netip.IPv4Unspecified())
 	return guess == DefaultRoute
@@ -68,7 +67,6 @@ func firstAddress(addrs []netip.Addr) (best netip.Addr) {
 	return best
 }
 
-// IsLocal reports whether ip is an address of the network's host.
 func IsLocal(network underlay.Network, ip netip.Addr) bool {
 	if underlay.HostOf(network) != nil {
 		return slices.ContainsFunc(underlay.NetworksOf(network), func(p netip.Prefix) bool { return p.Addr() == ip })
@@ -93,7 +91,6 @@ func localAddrs() (ips []netip.Addr) {
 // sharedSpace is the address range for carrier-grade NAT (RFC 6598). Clouds and overlay networks use it too.
 var sharedSpace = netip.MustParsePrefix("100.64.0.0/10")
 
-// IsPublic reports whether ip is a globally routable address.
 func IsPublic(ip netip.Addr) bool {
 	return ip.IsGlobalUnicast() && !ip.IsPrivate() && !sharedSpace.Contains(ip)
 }

@@ -7,7 +7,6 @@ import (
 )
 
 const (
-	// batchSize is the size at which a batch is full.
 	batchSize = 16 << 10
 
 	// These constants are the memory overhead of a batch, and of each change in it.

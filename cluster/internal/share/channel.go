@@ -172,7 +172,6 @@ func (c *channel) await(ctx context.Context, wanted byte, asked func(wire.Ask)) 
 	return answer, nil
 }
 
-// explain returns the error to report for a dialed connection that failed.
 func (c *channel) explain(ctx context.Context, err error) error {
 	return cmp.Or(context.Cause(ctx), c.sharer.cluster.Explain(err))
 }

@@ -140,7 +140,6 @@ func (sh *Shared) isQuiet() bool {
 	return IsReserved(sh.name) && (sh.name == CharterState || sh.lastMeasurement().digest == 0)
 }
 
-// CharterState is the name of the reserved state that holds the charter.
 const CharterState = wire.ReservedState + "charter"
 
 // sendAllReports sends a report on each state to one of its writers, combining reports into few packets. It returns
@@ -179,7 +178,6 @@ func (s *Sharer) sendAllReports(withQuiet bool) (found bool) {
 	return found
 }
 
-// sendReports sends reports in as many packets as necessary.
 func (s *Sharer) sendReports(to wire.Instance, reports []report, purpose wire.Purpose) {
 	for len(reports) > 0 {
 		d := wire.Digests{From: s.self, Purpose: purpose}

@@ -15,7 +15,6 @@ import (
 
 var errNotShared = errors.New("the peer does not share the state")
 
-// pendingFetch is a fetch that is waiting for its Tell.
 type pendingFetch struct {
 	state     *Shared
 	version   uint64 // the state version that the Ask describes
@@ -24,7 +23,6 @@ type pendingFetch struct {
 	rejection error // the first merge error
 }
 
-// fetched is the result of a fetch.
 type fetched struct {
 	wire.Tell
 	size int // size of Lacking, plus any preceding slices

@@ -77,7 +77,6 @@ func (p *spreader) countUnsent(sh *Shared) {
 	p.nextNumbersLocked(sh)
 }
 
-// sendRegularly sends the gathered changes every gatherTime, and returns once there are none.
 func (p *spreader) sendRegularly() {
 	for again := true; again; {
 		p.sendGathered()
@@ -89,7 +88,6 @@ func (p *spreader) sendRegularly() {
 	}
 }
 
-// sendGathered sends all gathered changes now.
 func (p *spreader) sendGathered() {
 	batches := make(map[*Shared]*batch)
 	p.mu.Lock()

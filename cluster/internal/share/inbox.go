@@ -102,7 +102,6 @@ func (in *inbox) noteArriving(batches int) {
 	in.arriving += batches
 }
 
-// isBehind reports whether a batch is partially received, or has been waiting to be merged for settleTime.
 func (in *inbox) isBehind() bool {
 	in.mu.Lock()
 	defer in.mu.Unlock()

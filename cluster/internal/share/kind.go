@@ -50,7 +50,6 @@ func (sh *Shared) noteConflict(peer Peer, err error) {
 	}
 }
 
-// conflictWith returns the error of a recent conflict with a peer, or nil.
 func (sh *Shared) conflictWith(peer Peer) error {
 	sh.mu.Lock()
 	defer sh.mu.Unlock()

@@ -66,7 +66,6 @@ func (b *batch) canContinueWith(next *batch) bool {
 	return b.numbers.To == next.numbers.From && !b.isFull() && len(b.changes)+len(next.changes) <= wire.MaxChanges
 }
 
-// dequeue removes and returns the oldest batch, which is not modified afterward.
 func (n *lane) dequeue() *batch {
 	b := n.waiting[0]
 	n.waiting[0] = nil

@@ -165,7 +165,6 @@ func (s *Sharer) awaitHandOver(h *handover, overdue <-chan struct{}) error {
 	return err
 }
 
-// Close closes all states and connections, and waits for the goroutines.
 func (s *Sharer) Close() {
 	s.cancel()
 	s.tasks.Close()

@@ -92,7 +92,6 @@ func (p *progress) advance(numbers wire.Numbers) bool {
 	return true
 }
 
-// insert adds a range to p.beyond, and merges adjacent ranges.
 func (p *progress) insert(numbers wire.Numbers) {
 	p.beyond = append(p.beyond, numbers)
 	slices.SortFunc(p.beyond, func(a, b wire.Numbers) int { return cmp.Compare(a.From, b.From) })
@@ -107,7 +106,6 @@ func (p *progress) insert(numbers wire.Numbers) {
 	p.beyond = joined
 }
 
-// settle brings p.settled up to date.
 func (p *progress) settle() {
 	for p.settled < p.have && !time.Now().Before(p.settlesAt) {
 		p.settled = p.settling
@@ -152,7 +150,6 @@ func (l *ledger) hasLost(theirs []wire.Count) bool {
 	})
 }
 
-// all returns the current counts of all origins.
 func (l *ledger) all() (counts []wire.Count) {
 	l.mu.Lock()
 	defer l.mu.Unlock()

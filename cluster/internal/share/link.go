@@ -38,7 +38,6 @@ type flight struct {
 
 func (l *link) isEmpty() bool { return len(l.ready) == 0 && len(l.flying) == 0 }
 
-// unanswered returns all of the link's unacknowledged batches.
 func (l *link) unanswered() (batches []*batch) {
 	for _, f := range l.flying {
 		if f.completes != nil {
@@ -89,7 +88,6 @@ func (p *spreader) deliverLocked(b *batch, h hop) {
 	l.fillWindowLocked()
 }
 
-// fillWindowLocked sends frames while the window has capacity.
 func (l *link) fillWindowLocked() {
 	for l.channel != nil && len(l.ready) > 0 && l.window.HasCapacity() {
 		n := l.ready[0]
@@ -104,7 +102,6 @@ func (l *link) fillWindowLocked() {
 	}
 }
 
-// sendNextLocked sends one frame from a lane.
 func (l *link) sendNextLocked(n *lane) (size int, completed *batch) {
 	if l.channel.isLegacy {
 		// An earlier release accepts only whole batches, without sequence numbers.
@@ -173,7 +170,6 @@ var (
 	errRejected = errors.New(`the peer's policy has no "write" line for this node`)
 )
 
-// handleTaken handles the acknowledgment of a link's oldest frame.
 func (p *spreader) handleTaken(l *link, kind byte, body []byte) error {
 	if kind != wire.FrameTaken || len(body) == 0 {
 		// Ignore frames that a later release may send.

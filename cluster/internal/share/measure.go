@@ -18,7 +18,6 @@ type measurement struct {
 // measureTime is how long the digest of an unchanged state stays valid, per MiB of hashed data.
 const measureTime = 5 * time.Second
 
-// cached returns the last measurement, and whether it is still valid.
 func (sh *Shared) cached() (measurement, bool) {
 	if sh.final != nil {
 		return *sh.final, true
@@ -81,7 +80,6 @@ func (sh *Shared) currentVersion() uint64 {
 	return sh.version
 }
 
-// maxIncluded limits the length of Shared.included.
 const maxIncluded = 32
 
 // noteIncluded records a digest that this state once had or has merged, so that a peer with that digest is known to
@@ -103,7 +101,6 @@ func (sh *Shared) includes(digest uint64) bool {
 // lastMatch is the latest writer whose digest equaled this node's, which proves that it had the complete state.
 type lastMatch struct{ instance, digest uint64 }
 
-// noteEqual records that a writer has the measured state.
 func (sh *Shared) noteEqual(m measurement, writer uint64) {
 	sh.mu.Lock()
 	defer sh.mu.Unlock()

@@ -88,7 +88,6 @@ func (s *Sharer) addPiece(a *assembly, piece []byte) error {
 	return nil
 }
 
-// complete returns the assembled data followed by last, and resets the assembly.
 func (s *Sharer) complete(a *assembly, last []byte) []byte {
 	if a.size == 0 {
 		return last

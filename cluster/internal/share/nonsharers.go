@@ -23,7 +23,6 @@ type nonSharerError struct{ error }
 
 func (e nonSharerError) Unwrap() error { return e.error }
 
-// nonSharers returns the non-sharers, most recently started first.
 func (s *search) nonSharers() []Peer {
 	sharer := s.state.sharer
 	nonSharers := slices.DeleteFunc(sharer.members(), func(member Peer) bool {

@@ -93,7 +93,6 @@ func (sh *Shared) pushTo(ctx context.Context, peer Peer) error {
 	return err
 }
 
-// acceptedOffer is an offer whose data this node has requested.
 type acceptedOffer struct {
 	state    *Shared
 	from     uint64
@@ -130,7 +129,6 @@ func (in *inbound) handleOffer(body []byte) error {
 	return nil
 }
 
-// handleOfferedTell handles the Tell that handleOffer requested.
 func (in *inbound) handleOfferedTell(body []byte) error {
 	offer := in.offer
 	if offer == nil {

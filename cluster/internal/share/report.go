@@ -21,7 +21,6 @@ type report struct {
 	tally  *wire.Tally
 }
 
-// stamp sets one of sh's time fields to the current time.
 func (sh *Shared) stamp(field *time.Time) {
 	sh.mu.Lock()
 	defer sh.mu.Unlock()
@@ -74,7 +73,6 @@ func (sh *Shared) tallyFor(peer uint64) *wire.Tally {
 	return &wire.Tally{ID: sh.id, Counts: counts}
 }
 
-// compareTally handles a peer's tally, and returns the reply.
 func (sh *Shared) compareTally(from wire.Instance, theirs wire.Tally) report {
 	if sh.ledger.hasLost(theirs.Counts) {
 		sh.suggest(from, func() bool { return !sh.inbox.isBehind() && sh.ledger.hasLost(theirs.Counts) || sh.isAuditDue() })

@@ -29,7 +29,6 @@ func newRing(peers []Peer) ring {
 // arc is the range of instance IDs above from, up to and including from+span.
 type arc struct{ from, span uint64 }
 
-// within returns the peers in an arc, in ring order.
 func (r ring) within(a arc) (peers []Peer) {
 	first, _ := slices.BinarySearchFunc(r, a.from+1, func(p Peer, at uint64) int { return cmp.Compare(p.Instance, at) })
 	for i := range r {
@@ -132,7 +131,6 @@ func (r ring) anyWriter() (Peer, bool) {
 	return Peer{}, false
 }
 
-// writersBesides returns the number of writers other than instance.
 func (r ring) writersBesides(instance uint64) (count uint32) {
 	for _, p := range r {
 		if p.Writes && p.Instance != instance {

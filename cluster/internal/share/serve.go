@@ -100,7 +100,6 @@ func (in *inbound) keepPart(part wire.Part) error {
 	return in.sharer.addPiece(&u.assembly, part.Bytes)
 }
 
-// forget discards a state's unfinished batch.
 func (in *inbound) forget(state string) {
 	u := in.unfinished[state]
 	delete(in.unfinished, state)

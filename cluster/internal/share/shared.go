@@ -163,7 +163,6 @@ func (sh *Shared) Send(change []byte) error {
 	})
 }
 
-// merge applies data from a peer.
 func (sh *Shared) merge(b []byte, from string) error {
 	if !sh.callers.Enter() {
 		return ErrClosed
@@ -206,7 +205,6 @@ const (
 	ringTimePerPeer = 50 * time.Microsecond
 )
 
-// peers returns the other nodes that share the state.
 func (sh *Shared) peers() ring {
 	sh.mu.Lock()
 	r, outdated := sh.ring, sh.outdated

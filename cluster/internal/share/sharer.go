@@ -109,7 +109,6 @@ type Cluster interface {
 	// fetched from.
 	Find(state string, who wire.Instance) (Peer, bool)
 
-	// HasLeft reports whether a peer has left gracefully.
 	HasLeft(peer Peer) bool
 
 	// NoteNotShared reports that a peer returned by Peers does not actually share the state.
@@ -124,10 +123,8 @@ type Cluster interface {
 	// Dial connects to a peer. It applies its own timeout.
 	Dial(ctx context.Context, to Peer) (Conn, error)
 
-	// Explain converts the error from a dialed connection into one that an operator can act on.
 	Explain(err error) error
 
-	// SendPacket sends a best-effort user message.
 	SendPacket(to wire.Instance, msg []byte)
 }
 
@@ -217,7 +214,6 @@ func (s *Sharer) Stats() Stats {
 	return stats
 }
 
-// count adds to a counter in s.stats.
 func (s *Sharer) count(counter *uint64, n int) {
 	s.mu.Lock()
 	defer s.mu.Unlock()

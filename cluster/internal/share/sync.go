@@ -121,7 +121,6 @@ func (sh *Shared) catchUp() {
 	}
 }
 
-// forgetSome deletes up to count random entries from asked.
 func forgetSome(asked map[uint64]bool, count int) {
 	instances := slices.Collect(maps.Keys(asked))
 	for _, i := range rand.Perm(len(instances))[:min(count, len(instances))] {
@@ -201,7 +200,6 @@ func (sh *Shared) concludeFrom(asked map[uint64]bool) {
 	}
 }
 
-// statusFor returns the sync status to report to a requester.
 func (sh *Shared) statusFor(ask wire.Ask) byte {
 	switch {
 	case sh.isSynced():

@@ -18,7 +18,6 @@ import (
 	"github.com/parley-mesh/parley/internal/wiring"
 )
 
-// Config describes the node that a Directory runs on.
 type Config struct {
 	Self    wiring.TopicInstance
 	Context context.Context // cancelled when the node stops
@@ -29,7 +28,6 @@ type Config struct {
 
 // Host provides the node's state that is not in its table.
 type Host interface {
-	// MayBeHome reports whether the cluster's policy allows an instance to be a home.
 	MayBeHome(*roster.Record) bool
 
 	// MayOffer reports whether an instance offers a service, or might offer it among services that have not been
@@ -48,7 +46,6 @@ type Host interface {
 	// IsIsolatedFormerLeafLocked reports whether this node was a leaf before it restarted, and has reached no member since.
 	IsIsolatedFormerLeafLocked() bool
 
-	// ViewChangedLocked is called when the result of [Directory.ViewLocked] changes.
 	ViewChangedLocked()
 }
 

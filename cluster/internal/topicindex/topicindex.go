@@ -23,18 +23,14 @@ type Index struct {
 	patterns, topics texts
 }
 
-// New returns an empty Index.
 func New() *Index {
 	return &Index{declarations: make(map[wiring.TopicInstance]*wire.Declaration), patterns: newTexts(), topics: newTexts()}
 }
 
-// Get returns the declaration of an instance, or nil.
 func (x *Index) Get(node wiring.TopicInstance) *wire.Declaration { return x.declarations[node] }
 
-// Len returns the number of declarations.
 func (x *Index) Len() int { return len(x.declarations) }
 
-// Nodes yields the instances that have a declaration.
 func (x *Index) Nodes() iter.Seq[wiring.TopicInstance] { return maps.Keys(x.declarations) }
 
 // Put replaces the declaration of d.Node. It returns the patterns that were added, removed or subscribed to again, and
@@ -68,7 +64,6 @@ func (x *Index) Put(d *wire.Declaration) (patterns, topics []string) {
 	return patterns, topics
 }
 
-// Remove drops the declaration of an instance, if there is one.
 func (x *Index) Remove(node wiring.TopicInstance) {
 	x.Put(&wire.Declaration{Node: node})
 	delete(x.declarations, node)
@@ -101,7 +96,6 @@ func (x *Index) Publishers(patterns []string) map[wiring.TopicInstance]struct{} 
 	return found
 }
 
-// entry is one pattern or topic of one instance.
 type entry struct {
 	head, text string // head is the part of text before its first star
 	node       wiring.TopicInstance

@@ -14,19 +14,15 @@ const (
 	FrameRedialWindow = 57
 )
 
-// Rehome returns the body of a FrameRehome.
 func Rehome(member string) []byte { return appendShort(nil, member) }
 
-// ParseRehome returns the member in a FrameRehome.
 func ParseRehome(b []byte) (member string, err error) {
 	r := &reader{b: b}
 	return result(r, r.name())
 }
 
-// RedialWindow returns the body of a FrameRedialWindow.
 func RedialWindow(window time.Duration) []byte { return appendMillis(nil, window) }
 
-// ParseRedialWindow returns the time in a FrameRedialWindow.
 func ParseRedialWindow(b []byte) (time.Duration, error) {
 	r := &reader{b: b}
 	return result(r, r.millis())

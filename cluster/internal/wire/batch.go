@@ -42,7 +42,6 @@ func (b Batch) Encode() (segments [][]byte) {
 	return segments
 }
 
-// MaxChanges limits the changes in a Batch.
 const MaxChanges = 1024
 
 // ParseBatch decodes the concatenated Parts of a batch. The result aliases body.

@@ -10,7 +10,6 @@ import (
 // Token matches a connection to the request that asked for it.
 type Token [16]byte
 
-// NewToken returns an unpredictable Token.
 func NewToken() (t Token) {
 	_, _ = rand.Read(t[:]) // never fails
 	return t
@@ -61,7 +60,6 @@ func (c ConnectRequest) Signed() []byte {
 	return binary.BigEndian.AppendUint64(b, uint64(c.Time.UnixMilli()))
 }
 
-// Append appends the encoding of c.
 func (c ConnectRequest) Append(b []byte) []byte {
 	b = append(append(b, c.Signed()...), Sized(c.Seal)...)
 	if c.Flags != 0 {

@@ -51,7 +51,6 @@ const (
 // FirstFleetFrame is the lowest kind of frame that needs LevelFleet. Each protocol defines its frames in a separate file.
 const FirstFleetFrame = 32
 
-// MaxFrame limits the body of a frame.
 const MaxFrame = maxState
 
 // ControlOpening returns the first bytes of a control connection. They form a probe for a node that cannot exist, so
@@ -114,7 +113,6 @@ func appendMillis(b []byte, d time.Duration) []byte {
 
 func (r *reader) millis() time.Duration { return time.Duration(r.number(2)) * time.Millisecond }
 
-// Heartbeat returns the body of a FrameHeartbeat.
 func Heartbeat(roundTrip time.Duration) []byte { return appendMillis(nil, roundTrip) }
 
 // ParseHeartbeat returns the round trip in a FrameHeartbeat, or 0.
@@ -131,7 +129,6 @@ type Check struct {
 	Key string
 }
 
-// Append appends the encoding of c.
 func (c Check) Append(b []byte) []byte {
 	b = appendMillis(append(appendAddr(b, c.Addr), c.Token[:]...), c.Timeout)
 	if c.Key != "" {
@@ -140,7 +137,6 @@ func (c Check) Append(b []byte) []byte {
 	return b
 }
 
-// ParseCheck decodes a Check.
 func ParseCheck(b []byte) (Check, error) {
 	r := &reader{b: b}
 	c := Check{Addr: r.addr(), Token: r.token(), Timeout: r.millis()}
@@ -170,7 +166,6 @@ func (c Checked) Append(b []byte) []byte {
 	return append(appendAddr(appendShort(b, c.Member), c.SeenAs), c.Outcome)
 }
 
-// ParseChecked decodes a Checked.
 func ParseChecked(b []byte) (Checked, error) {
 	r := &reader{b: b}
 	return result(r, Checked{Member: r.name(), SeenAs: r.addr(), Outcome: byte(r.number(1))})
@@ -184,7 +179,6 @@ type Hello struct {
 	Level             byte
 }
 
-// Append appends the encoding of h.
 func (h Hello) Append(b []byte) []byte {
 	return appendLevel(append(appendMillis(b, h.HeartbeatInterval), Sized(h.Record)...), h.Level)
 }
@@ -218,13 +212,11 @@ type Welcome struct {
 	Level  byte
 }
 
-// Append appends the encoding of w.
 func (w Welcome) Append(b []byte) []byte {
 	b = binary.BigEndian.AppendUint64(appendAddr(b, w.SeenAs), uint64(w.Time.UnixMilli()))
 	return appendLevel(appendShort(b, w.KeyID), w.Level)
 }
 
-// ParseWelcome decodes a Welcome.
 func ParseWelcome(b []byte) (Welcome, error) {
 	r := &reader{b: b}
 	return result(r, Welcome{SeenAs: r.addr(), Time: time.UnixMilli(int64(r.number(8))), KeyID: string(r.sized(1)), Level: r.level()})
@@ -244,10 +236,8 @@ const (
 	RefusedForRelease  = 3 // a member's release does not support leaves
 )
 
-// MaxOthers limits Refusal.Others.
 const MaxOthers = 8
 
-// Append appends the encoding of f.
 func (f Refusal) Append(b []byte) []byte {
 	b = append(append(b, f.Cause), Sized([]byte(f.Text))...)
 	b = append(b, byte(len(f.Others)))
@@ -257,7 +247,6 @@ func (f Refusal) Append(b []byte) []byte {
 	return b
 }
 
-// ParseRefusal decodes a Refusal.
 func ParseRefusal(b []byte) (Refusal, error) {
 	r := &reader{b: b}
 	f := Refusal{Cause: byte(r.number(1)), Text: string(r.sized(2))}
@@ -283,7 +272,6 @@ func (l HomeList) Signed() []byte {
 	return appendHomes(binary.BigEndian.AppendUint32(b, l.Moves), l.Homes)
 }
 
-// Append appends the encoding of l.
 func (l HomeList) Append(b []byte) []byte { return append(append(b, l.Signed()...), Sized(l.Seal)...) }
 
 // ParseHomeList decodes a HomeList. The result aliases b.
@@ -325,7 +313,6 @@ func (f *Follow) Append(b []byte) []byte {
 	return b
 }
 
-// ParseFollow decodes a Follow.
 func ParseFollow(b []byte) (*Follow, error) {
 	r, f := &reader{b: b}, new(Follow)
 	if len(b) == 0 {
@@ -360,7 +347,6 @@ const (
 	DownForgotten = 2 // the home has removed it from its list
 )
 
-// Append appends the encoding of e.
 func (e Entry) Append(b []byte) []byte {
 	b = appendHomes(appendBool(appendShort(b, e.Key), e.Alive), e.Homes)
 	for _, field := range [][]byte{e.Record, e.Certificate, e.HomeList} {
@@ -394,8 +380,6 @@ func CutAddressed(b []byte) (key string, msg []byte) {
 	return string(r.sized(1)), r.b
 }
 
-// Listed returns the body of a FrameListed.
 func Listed(equal uint64) []byte { return binary.BigEndian.AppendUint64(nil, equal) }
 
-// ParseListed returns the buckets in a FrameListed.
 func ParseListed(b []byte) (equal uint64) { return (&reader{b: b}).number(8) }

@@ -6,7 +6,6 @@ package wire
 
 const checkBits = 24
 
-// NewInstance returns a random instance ID for which HasOnePort is true.
 func NewInstance() uint64 { return withCheck(max(1, RandomID()>>checkBits)) }
 
 // HasOnePort reports whether an instance accepts all traffic at its gossip port, and supports leaves.

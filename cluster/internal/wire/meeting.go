@@ -25,7 +25,6 @@ func (i Introduction) Signed() []byte {
 	return appendBool(appendAddr(appendAddr(nil, i.Caller), i.Leaf), i.Copies)
 }
 
-// Append appends the encoding of i.
 func (i Introduction) Append(b []byte) []byte {
 	return append(append(b, i.Signed()...), Sized(i.Seal)...)
 }

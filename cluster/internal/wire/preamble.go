@@ -19,10 +19,8 @@ const maxPreamble = 8 << 10
 
 var errPreamble = errors.New("the preamble is malformed")
 
-// IsPreamble reports whether a connection's first byte starts a preamble.
 func IsPreamble(first byte) bool { return first >= PreamblePort && first <= PreambleSplice }
 
-// Preamble encodes a complete preamble.
 func Preamble(kind byte, body []byte) []byte { return append([]byte{kind}, Sized(body)...) }
 
 // ReadPreamble reads the body that follows the kind byte, without reading past it. The body is never empty.
@@ -46,7 +44,6 @@ type Port struct {
 	Confirm  bool   // asks the node to send Accepted or NotShared first
 }
 
-// PortSize is the length of an encoded Port.
 const PortSize = 11
 
 // These are the answers to a Port or a ConnectRequest.
@@ -63,7 +60,6 @@ const (
 	RelayOff  = 8 // relaying is disabled on the node
 )
 
-// Append appends the encoding of p.
 func (p Port) Append(b []byte) []byte {
 	b = binary.BigEndian.AppendUint64(b, p.Instance)
 	b = binary.BigEndian.AppendUint16(b, p.Number)

@@ -24,7 +24,6 @@ type Query struct {
 // queryPrefix is an empty Check with an empty key.
 var queryPrefix = append(Check{}.Append(nil), 0)
 
-// Append appends the body of the FrameCheck.
 func (q Query) Append(b []byte) []byte {
 	return appendBool(appendShort(append(b, queryPrefix...), q.Asker), q.WantDeparted)
 }
@@ -36,7 +35,6 @@ func ParseQuery(b []byte) (Query, error) {
 	return result(r, Query{Asker: r.name(), WantDeparted: r.number(1) == 1})
 }
 
-// MaxViewEntries limits View.Members and View.Seeds.
 const MaxViewEntries = 64
 
 // View answers a Query. It is encoded as two flags (1 each), a count (1) and that many ViewMembers, a count (1) and
@@ -49,13 +47,11 @@ type View struct {
 	Departed   uint32           // number of FrameDeparted frames that follow
 }
 
-// ViewMember is an Instance and an address.
 type ViewMember struct {
 	Instance
 	Addr netip.AddrPort
 }
 
-// Append appends the encoding of v.
 func (v View) Append(b []byte) []byte {
 	b = append(appendBool(appendBool(b, v.KnowsAsker), v.HasJoined), byte(len(v.Members)))
 	for _, m := range v.Members {
@@ -68,7 +64,6 @@ func (v View) Append(b []byte) []byte {
 	return binary.BigEndian.AppendUint32(b, v.Departed)
 }
 
-// ParseView decodes a View.
 func ParseView(b []byte) (View, error) {
 	r := &reader{b: b}
 	v := View{KnowsAsker: r.number(1) == 1, HasJoined: r.number(1) == 1}
@@ -105,7 +100,6 @@ const (
 	DepartedPresumed = 3 // the node was alive before some other node restarted, and has not been found since
 )
 
-// Append appends the encoding of d.
 func (d Departed) Append(b []byte) []byte {
 	b = append(appendShort(b, d.Name), d.Status)
 	b = binary.BigEndian.AppendUint32(b, uint32(min(max(d.Age.Milliseconds(), 0), 1<<32-1)))

@@ -50,7 +50,6 @@ const MsgDigests = 13
 // ReservedState is the name prefix of Parley's internal states, which all nodes with a certificate share.
 const ReservedState = "$"
 
-// stateName reads the name of a shared state.
 func (r *reader) stateName() string {
 	name := string(r.sized(1))
 	plain := name
@@ -69,7 +68,6 @@ type Changes struct {
 	List   []byte // each change is preceded by a 4-byte length
 }
 
-// AppendChange appends a change to a Changes.List.
 func AppendChange(list, change []byte) []byte {
 	return append(binary.BigEndian.AppendUint32(list, uint32(len(change))), change...)
 }
@@ -92,7 +90,6 @@ func ParseChanges(body []byte) (Changes, error) {
 	return result(r, c)
 }
 
-// All yields the changes in the List.
 func (c Changes) All() iter.Seq[[]byte] {
 	return func(yield func([]byte) bool) {
 		r := reader{b: c.List}
@@ -173,10 +170,8 @@ type Count struct {
 	Age            time.Duration // age of the last such change; sent only in Terms
 }
 
-// MaxCounts limits Terms.Counts.
 const MaxCounts = 16384
 
-// Append appends the encoding of t.
 func (t Terms) Append(b []byte) []byte {
 	b = appendShort(b, t.Kind)
 	for _, c := range t.Counts {
@@ -186,7 +181,6 @@ func (t Terms) Append(b []byte) []byte {
 	return b
 }
 
-// ParseTerms decodes the body of a FrameTerms.
 func ParseTerms(body []byte) (Terms, error) {
 	r := &reader{b: body}
 	t := Terms{Kind: string(r.sized(1))}
@@ -232,7 +226,6 @@ type Tally struct {
 	Counts []Count
 }
 
-// Pairs returns the number of pairs in the encoding.
 func (d Digests) Pairs() int {
 	pairs := len(d.States)
 	for _, t := range d.Tallies {
@@ -241,7 +234,6 @@ func (d Digests) Pairs() int {
 	return pairs
 }
 
-// Digest describes one state.
 type Digest struct {
 	ID  uint64 // DigestOf the state's name
 	Sum uint64 // DigestOf the state's summary or, if it has none, its snapshot
@@ -259,7 +251,6 @@ func DigestOf(b []byte) uint64 {
 	return binary.BigEndian.Uint64(sum[:])
 }
 
-// Append appends the encoding of d.
 func (d Digests) Append(b []byte) []byte {
 	b = binary.BigEndian.AppendUint64(appendShort(b, d.From.Name), d.From.ID)
 	b = append(b, byte(d.Purpose))
@@ -275,7 +266,6 @@ func (d Digests) Append(b []byte) []byte {
 	return b
 }
 
-// ParseDigests decodes the payload of a MsgDigests.
 func ParseDigests(payload []byte) (Digests, error) {
 	r := &reader{b: payload}
 	d := Digests{From: Instance{Name: r.name(), ID: r.number(8)}, Purpose: Purpose(r.number(1))}

@@ -50,7 +50,6 @@ func (i Instance) invalid() bool { return i.ID == 0 || codec.ValidName(i.Name) !
 
 func (r *reader) instance() Instance { return Instance{ID: r.number(8), Name: string(r.sized(1))} }
 
-// Append appends the encoding of s.
 func (s *State) Append(b []byte) []byte {
 	version := byte(statePlain)
 	if s.Signed {

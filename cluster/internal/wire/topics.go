@@ -50,7 +50,6 @@ type Declaration struct {
 	Topics   []string          // sorted; a trailing star marks a prefix
 }
 
-// Append appends the encoding of d.
 func (d Declaration) Append(b []byte) []byte {
 	b = binary.BigEndian.AppendUint64(appendTopicInstance(b, d.Node), d.Version)
 	b = binary.BigEndian.AppendUint64(appendMillis(appendBool(b, d.IsOpaque), d.Lease), d.Revision)
@@ -89,7 +88,6 @@ type Subscriber struct {
 // Subscribers is encoded as a list of instances, each followed by its revision (8).
 type Subscribers []Subscriber
 
-// Append appends the encoding of all.
 func (all Subscribers) Append(b []byte) []byte {
 	b = appendCount(b, len(all))
 	for _, s := range all {
@@ -98,7 +96,6 @@ func (all Subscribers) Append(b []byte) []byte {
 	return b
 }
 
-// ParseSubscribers decodes Subscribers.
 func ParseSubscribers(b []byte) (all Subscribers, _ error) {
 	r := &reader{b: b}
 	for range r.listLength(MaxTopicBatch) {
@@ -114,13 +111,11 @@ type Find struct {
 	wiring.TopicQuery
 }
 
-// Append appends the encoding of f.
 func (f Find) Append(b []byte) []byte {
 	b = appendMillis(binary.BigEndian.AppendUint64(b, f.Number), f.Timeout)
 	return appendTexts(appendBool(b, f.Undeclared), f.Patterns)
 }
 
-// ParseFind decodes a Find.
 func ParseFind(b []byte) (Find, error) {
 	r := &reader{b: b}
 	f := Find{Number: r.number(8)}
@@ -151,7 +146,6 @@ func (f FindResult) Append(b []byte) []byte {
 	return appendTexts(appendTexts(b, f.Included), f.Missing)
 }
 
-// ParseFindResult decodes a FindResult.
 func ParseFindResult(b []byte) (FindResult, error) {
 	r := &reader{b: b}
 	f := FindResult{Number: r.number(8), IsLast: r.number(1) == 1, Lease: r.millis()}
@@ -170,10 +164,8 @@ func ParseFindResult(b []byte) (FindResult, error) {
 // arrived.
 type Barrier uint64
 
-// Append appends the encoding of n.
 func (n Barrier) Append(b []byte) []byte { return binary.BigEndian.AppendUint64(b, uint64(n)) }
 
-// ParseBarrier decodes a Barrier.
 func ParseBarrier(b []byte) (Barrier, error) {
 	r := &reader{b: b}
 	return result(r, Barrier(r.number(8)))
@@ -183,12 +175,10 @@ func ParseBarrier(b []byte) (Barrier, error) {
 // each field. The status of a new connection is the zero value.
 type TopicStatus struct{ HasOldMembers, HasOldNodes bool }
 
-// Append appends the encoding of s.
 func (s TopicStatus) Append(b []byte) []byte {
 	return appendBool(appendBool(b, s.HasOldMembers), s.HasOldNodes)
 }
 
-// ParseTopicStatus decodes a TopicStatus.
 func ParseTopicStatus(b []byte) (TopicStatus, error) {
 	r := &reader{b: b}
 	return result(r, TopicStatus{r.number(1) == 1, r.number(1) == 1})

@@ -41,12 +41,10 @@ const (
 	FullName    = 2
 )
 
-// UserMsg returns a user message whose payload is the concatenated parts.
 func UserMsg(kind byte, parts ...[]byte) []byte {
 	return slices.Concat(append([][]byte{{MsgVersion, kind}}, parts...)...)
 }
 
-// Goodbye returns a MsgGoodbye.
 func Goodbye(name string, instance uint64) []byte {
 	return UserMsg(MsgGoodbye, binary.BigEndian.AppendUint64(nil, instance), []byte(name))
 }
@@ -81,7 +79,6 @@ func (q Request) Signed() [][]byte {
 	return [][]byte{binary.BigEndian.AppendUint64([]byte{q.Kind}, q.Number), q.Body}
 }
 
-// Payload returns the encoding of q.
 func (q Request) Payload() []byte {
 	return slices.Concat(binary.BigEndian.AppendUint64(nil, q.Number), Sized(q.Seal), q.Body)
 }

@@ -38,7 +38,6 @@ const (
 // IsSearch reports whether a home has to examine every leaf to find the matches of s.
 func (s Selector) IsSearch() bool { return s.Kind != SelectAll && s.Kind != SelectName }
 
-// CountSearches returns the number of selectors for which IsSearch is true.
 func CountSearches(selectors iter.Seq[Selector]) (count int) {
 	for s := range selectors {
 		if s.IsSearch() {
@@ -66,7 +65,6 @@ type Want struct {
 	Drop   []Selector
 }
 
-// Append appends the encoding of w.
 func (w Want) Append(b []byte) []byte {
 	b = binary.BigEndian.AppendUint64(b, w.Number)
 	for _, list := range [][]Selector{w.Add, w.Drop} {
@@ -78,7 +76,6 @@ func (w Want) Append(b []byte) []byte {
 	return b
 }
 
-// ParseWant decodes a Want.
 func ParseWant(b []byte) (Want, error) {
 	r := &reader{b: b}
 	return result(r, Want{Number: r.number(8), Add: r.selectors(), Drop: r.selectors()})
@@ -103,7 +100,6 @@ type Answer struct {
 	Alive, Left, Failed uint32 // the number of nodes that the home lists with each status
 }
 
-// Append appends the encoding of a.
 func (a Answer) Append(b []byte) []byte {
 	b = binary.BigEndian.AppendUint64(b, a.Number)
 	for _, count := range []uint32{a.Alive, a.Left, a.Failed} {
@@ -112,7 +108,6 @@ func (a Answer) Append(b []byte) []byte {
 	return b
 }
 
-// ParseAnswer decodes an Answer.
 func ParseAnswer(b []byte) (Answer, error) {
 	r := &reader{b: b}
 	return result(r, Answer{Number: r.number(8), Alive: uint32(r.number(4)), Left: uint32(r.number(4)), Failed: uint32(r.number(4))})
@@ -125,27 +120,22 @@ type Site struct {
 	ID   uint64 // 0 if the leaf has no site
 }
 
-// Append appends the encoding of s.
 func (s Site) Append(b []byte) []byte {
 	return binary.BigEndian.AppendUint64(appendShort(b, s.Leaf), s.ID)
 }
 
-// ParseSite decodes a Site.
 func ParseSite(b []byte) (Site, error) {
 	r := &reader{b: b}
 	return result(r, Site{Leaf: r.name(), ID: r.number(8)})
 }
 
-// MaxNeighbors limits the length of Neighbors.
 const MaxNeighbors = 128
 
 // Neighbors lists the leaves at one site. It is encoded as a count (1) followed by that many short names.
 type Neighbors []string
 
-// Append appends the encoding of n.
 func (n Neighbors) Append(b []byte) []byte { return appendHomes(b, n) }
 
-// ParseNeighbors decodes Neighbors.
 func ParseNeighbors(b []byte) (names Neighbors, _ error) {
 	r := &reader{b: b}
 	count := r.number(1)

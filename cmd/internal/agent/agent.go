@@ -193,7 +193,6 @@ func (a *Agent) Answer(_ context.Context, listenerID string, seq uint64, ans api
 	return nil
 }
 
-// Report records the slots and the state of a listener.
 func (a *Agent) Report(_ context.Context, listenerID string, r api.ListenerReport) error {
 	return a.hub.Report(listenerID, r)
 }

@@ -17,7 +17,6 @@ import (
 // reuses it because its peers remember that address.
 const portFile = "port"
 
-// defaultBind returns the address to bind if the user has not specified one.
 func (cfg Config) defaultBind(port int) string {
 	host := "127.0.0.1"
 	if cfg.Invited {
@@ -26,7 +25,6 @@ func (cfg Config) defaultBind(port int) string {
 	return net.JoinHostPort(host, strconv.Itoa(port))
 }
 
-// defaultPort returns the port to try first.
 func (cfg Config) defaultPort() int {
 	if !cfg.persistsPort() {
 		return cluster.DefaultPort

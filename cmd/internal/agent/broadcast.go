@@ -45,7 +45,6 @@ func (n *Node) Recipients(ctx context.Context, to api.SendOptions) (api.Recipien
 	})
 }
 
-// receipt converts the result of a reliable broadcast.
 func (n *Node) receipt(ctx context.Context, to api.SendOptions, receipt broadcast.Receipt, err error) (api.Receipt, error) {
 	// These two errors are dropped because api.Delivery.Check derives them from the receipt.
 	if err != nil && !errors.As(err, new(*broadcast.PartialError)) && !errors.Is(err, broadcast.ErrAlone) {
@@ -76,7 +75,6 @@ func (n *Node) unreached(ctx context.Context, topic string, errs map[string]erro
 	return all
 }
 
-// failures converts the per-member errors of a broadcast to receipt entries.
 func (n *Node) failures(ctx context.Context, topic string, errs map[string]error) map[string]api.Failure {
 	if len(errs) == 0 {
 		return nil

@@ -22,7 +22,6 @@ import (
 	"github.com/parley-mesh/parley/unicast"
 )
 
-// Config describes an Agent.
 type Config struct {
 	Cluster   cluster.Config // membership; Logger is required, and an empty Bind means a port on loopback
 	Mail      unicast.Config // ports for direct messages
@@ -141,7 +140,6 @@ func (cfg Config) checkReadyFile() error {
 	return readyFileFault(cfg.ReadyFile, err)
 }
 
-// contains reports whether path is dir or is inside dir.
 func contains(dir, path string) bool {
 	dir, _ = filepath.Abs(dir) // on error, dir is empty and Rel fails
 	path, _ = filepath.Abs(path)

@@ -42,7 +42,6 @@ func (n *Node) Deliver(ctx context.Context, d api.Delivery) (r api.Result, err e
 	return r, err
 }
 
-// deliverToOne sends to a node, or to one member of a group.
 func (n *Node) deliverToOne(ctx context.Context, d api.Delivery) (r api.Result, err error) {
 	op, service := d.Kind, unicast.ServiceRep
 	if d.Kind == api.KindPush {

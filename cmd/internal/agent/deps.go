@@ -24,8 +24,6 @@ func newBackend(a *Agent) backend {
 	}
 }
 
-// FastPath implements server.Backend.
 func (b backend) FastPath() session.FastPath { return b.Agent }
 
-// SessionMemory implements server.Backend.
 func (b backend) SessionMemory() *session.Memory { return b.memory }

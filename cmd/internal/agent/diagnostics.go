@@ -15,7 +15,6 @@ import (
 	"github.com/parley-mesh/parley/unicast"
 )
 
-// Page returns the HTTP handler of the live status page.
 func (a *Agent) Page() http.Handler {
 	return doctor.Page(func(ctx context.Context, q doctor.Query) doctor.View {
 		release, _ := a.trackAll(ctx) // it fails only if ctx is done, and then the view is discarded
@@ -53,7 +52,6 @@ func (n *Node) Examine(ctx context.Context, q doctor.Query) (doctor.View, error)
 	return view, nil
 }
 
-// reportOf returns a View with the status report of one node.
 func (n *Node) reportOf(ctx context.Context, node string) (doctor.View, error) {
 	if err := n.checkAlive("ask", node); err != nil {
 		return doctor.View{}, err
@@ -84,7 +82,6 @@ func (n *Node) checkAlive(action, node string) error {
 	return api.NewFault(code, "", fmt.Sprintf(`cannot %s %s: %s; "parley members" lists the nodes`, action, display.Word(node), lookup.Reason()), err)
 }
 
-// RoundTrip returns the round-trip time that one node's probes have measured to another.
 func (n *Node) RoundTrip(ctx context.Context, between api.Pair) (status.Link, error) {
 	from, to := cmp.Or(between.From, n.Cluster.Name()), between.To
 	if err := cmp.Or(n.checkAlive("measure from", from), n.checkAlive("measure to", to)); err != nil {

@@ -134,7 +134,6 @@ func (a *Agent) Providers(ctx context.Context, service string) iter.Seq2[api.Pro
 	}
 }
 
-// Lookup returns the endpoint at which node offers service.
 func (a *Agent) Lookup(ctx context.Context, node, service string) (api.Provider, error) {
 	e, err := await.Fetched(ctx, a.Cluster, node, func() (cluster.Endpoint, error) { return a.Cluster.Lookup(node, service) })
 	if err == nil {

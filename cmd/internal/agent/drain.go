@@ -14,7 +14,6 @@ import (
 	"github.com/parley-mesh/parley/internal/text/display"
 )
 
-// drainInterval is how often a drain counts the backlog and reports its progress.
 const drainInterval = 200 * time.Millisecond
 
 // OutboxContents returns what the agent's outboxes hold. It also works after the agent has stopped.
@@ -114,7 +113,6 @@ func (a *Agent) refuseJobs(ctx context.Context) (resume func(), err error) {
 	return resume, nil
 }
 
-// drainFault explains why a drain failed, leaving b in the outboxes.
 func (a *Agent) drainFault(ctx context.Context, b api.OutboxContents) *api.Fault {
 	name := display.Word(a.Cluster.Name())
 	b.Results = 0 // stored results do not block a drain

@@ -16,7 +16,6 @@ import (
 	"github.com/parley-mesh/parley/status"
 )
 
-// eventHandlerSet runs the [[event-handler]] tables of an agent.
 type eventHandlerSet struct {
 	agent    *Agent
 	tasks    sync.WaitGroup

@@ -41,7 +41,6 @@ func fault(ctx context.Context, own sender, op string, to api.SendOptions, err e
 	return f.Prefixed(fmt.Sprintf(wiretext.Failed, what, f.Outcome))
 }
 
-// outcomeOf returns the delivery outcome of a call that failed with err.
 func outcomeOf(err error) string {
 	var ue *unicast.Error
 	if errors.As(err, &ue) {
@@ -81,7 +80,6 @@ func (c failedCall) because(code api.Code, cause string, advice api.Advice) *api
 	return f
 }
 
-// isDenial reports whether the policy of this node or of the receiver has caused err.
 func isDenial(err error) bool {
 	return errors.Is(err, unicast.ErrForbidden) || errors.As(err, new(wiring.ExcludedMemberError))
 }
@@ -107,7 +105,6 @@ func (c failedCall) explainUsage() *api.Fault {
 	return nil
 }
 
-// explainOther explains a call that was interrupted, or has failed for an unknown reason.
 func (c failedCall) explainOther() *api.Fault {
 	switch err := c.err; {
 	case errors.Is(err, context.Canceled):
@@ -120,7 +117,6 @@ func (c failedCall) explainOther() *api.Fault {
 	return c.because(api.CodeInternal, c.err.Error(), api.Advise("see the agent's log for details"))
 }
 
-// causeOf unwraps a *unicast.Error, and returns any other error unchanged.
 func causeOf(err error) error {
 	if call, ok := errors.AsType[*unicast.Error](err); ok {
 		return call.Err

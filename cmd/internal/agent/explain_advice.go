@@ -52,7 +52,6 @@ func (s sender) adviseOffer(reserved *wiring.ReservedListenerError) api.Advice {
 	return api.Advise(`to allow it, add the line %q to the "policy" file in this node's identity directory`, reserved.Rule())
 }
 
-// adviseUnproven returns advice about a member whose certificate is no longer valid.
 func (s sender) adviseUnproven(node string, err error) api.Advice {
 	switch {
 	case errors.Is(err, charter.ErrCAExpired):
@@ -65,7 +64,6 @@ func (s sender) adviseUnproven(node string, err error) api.Advice {
 	return api.Advise("to admit a new machine with that name, run %s", api.Command("ca invite "+display.Word(node)))
 }
 
-// adviseIdentity returns advice about a handshake that either side rejected.
 func (s sender) adviseIdentity() api.Advice {
 	if s.hasCharter {
 		return api.Advise("run %s to see whose certificate is at fault, and %s to see who is revoked", api.Command("doctor"), api.Command("ca list"))

@@ -119,7 +119,6 @@ func unprovenReason(err error) string {
 	return err.Error()
 }
 
-// similar returns a "did you mean" suggestion for a failed lookup, or "".
 func similar(err error) string {
 	var lookup *cluster.LookupError
 	if !errors.As(err, &lookup) {

@@ -18,7 +18,6 @@ import (
 	"github.com/parley-mesh/parley/internal/text/display"
 )
 
-// joinFault explains why no seed accepted the agent.
 func joinFault(ctx context.Context, seeds []string, err error) *api.Fault {
 	code, why, next := explainJoin(ctx, err)
 	if code == api.CodeNoReply || code == api.CodeTimeout {
@@ -27,7 +26,6 @@ func joinFault(ctx context.Context, seeds []string, err error) *api.Fault {
 	return api.NewFault(code, "", fmt.Sprintf("join via %s failed: %s", cmp.Or(strings.Join(seeds, ", "), "the remembered members"), display.Clauses(why, next)), err)
 }
 
-// explainJoin classifies an error from cluster.Node.Join, and returns the cause and advice.
 func explainJoin(ctx context.Context, err error) (code api.Code, why, next string) {
 	var (
 		join *cluster.JoinError
@@ -80,7 +78,6 @@ func isBlockedByMiddlebox(err error) bool {
 	return middlebox.Recognized(err) || errors.As(err, new(*proxy.Error))
 }
 
-// dialFault explains why no seed accepted a temporary node.
 func dialFault(ctx context.Context, seeds []string, err error) *api.Fault {
 	code, why, next := explainJoin(ctx, err)
 	if code == api.CodeNoReply || code == api.CodeTimeout {
@@ -102,12 +99,10 @@ func tagFault(err error) *api.Fault {
 	return api.NewFault(api.CodeInternal, "", "the tags were not changed: "+err.Error(), err)
 }
 
-// StartFault explains why a node or an agent did not start.
 func StartFault(cfg cluster.Config, err error) *api.Fault {
 	return startFault("the agent "+display.Word(cfg.Name)+" could not start: ", err)
 }
 
-// startFault is like StartFault, with what as the message's prefix.
 func startFault(what string, err error) *api.Fault {
 	var (
 		live *socket.LiveError
@@ -143,7 +138,6 @@ func startFault(what string, err error) *api.Fault {
 	return api.NewFault(api.CodeInternal, "", what+err.Error(), err)
 }
 
-// flagOf returns the name of the flag that sets a field of cluster.Config.
 func flagOf(field string) string {
 	switch field {
 	case "Tags":

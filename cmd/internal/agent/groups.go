@@ -18,7 +18,6 @@ import (
 	"github.com/parley-mesh/parley/unicast"
 )
 
-// maxGroupQueries limits the number of members that Groups queries concurrently.
 const maxGroupQueries = 64
 
 // Groups lists the members of one group, or of all joined groups if group is empty.
@@ -85,7 +84,6 @@ func (n *Node) Groups(ctx context.Context, group string) ([]api.GroupMember, err
 	return all, nil
 }
 
-// Backlog counts the jobs stored across all nodes for one group, or for every group if group is empty.
 func (n *Node) Backlog(ctx context.Context, group string) (backlog.Summary, error) {
 	release, err := n.trackAll(ctx)
 	defer release()
@@ -119,7 +117,6 @@ func (n *Node) resolveOwner(ctx context.Context, to api.SendOptions) (_ api.Send
 	return to, err
 }
 
-// failedMember returns the member of a group at which a call failed, if there is one.
 func failedMember(err error) string {
 	if call, ok := errors.AsType[*unicast.Error](err); ok && call.Group != "" && call.Node != call.Group {
 		return call.Node

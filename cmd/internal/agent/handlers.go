@@ -45,7 +45,6 @@ func (s *handlerSet) init(a *Agent, log *slog.Logger, socket string) {
 	s.ctx, s.cancel = context.WithCancel(context.Background())
 }
 
-// listenedScopes returns the scopes of the handlers that are not subscriptions.
 func listenedScopes(specs []runner.Spec) (all []hub.Scope) {
 	for _, spec := range specs {
 		if !spec.Subscribes {
@@ -229,7 +228,6 @@ func (a *Agent) describeHandlers() (configured, attached []api.Handler) {
 	return configured, attached
 }
 
-// handlerStates returns the states of all handlers, the configured ones first.
 func (a *Agent) handlerStates() []api.Handler {
 	configured, attached := a.describeHandlers()
 	return append(configured, attached...)

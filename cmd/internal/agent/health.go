@@ -10,7 +10,6 @@ import (
 	"github.com/parley-mesh/parley/internal/text/display"
 )
 
-// livenessTimeout limits the agent's liveness check.
 const livenessTimeout = 4 * time.Second
 
 // CheckLive returns nil if the agent's own mailbox answers a call, and the locks of members,

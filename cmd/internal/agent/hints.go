@@ -212,7 +212,6 @@ func (a *Agent) answerTopicsQuery(ctx context.Context, _ string, body []byte) (r
 	return reply, nil
 }
 
-// parseTopicsReply returns the valid patterns of a reply.
 func parseTopicsReply(reply []byte) (patterns []string) {
 	for p := range strings.SplitSeq(string(reply), "\x00") {
 		if len(patterns) == maxNearbyTopics {

@@ -67,7 +67,6 @@ func (a *Agent) Keys(ctx context.Context, change api.KeyChange) (r api.KeyReport
 	return r, nil
 }
 
-// revocationWarnings warns about nodes through which a revoked node could get the gossip keys.
 func revocationWarnings(lists rekey.Revocations, nodes []api.NodeKeys) (warnings []string) {
 	if len(lists.Differing) > 0 {
 		warnings = append(warnings, (&rekey.RevocationError{Revocations: lists}).Error()+copyRevoked)
@@ -87,7 +86,6 @@ func revocationWarnings(lists rekey.Revocations, nodes []api.NodeKeys) (warnings
 
 const copyRevoked = `; check that the "revoked" file is the same on every node. Publish the CA's list with "parley ca revoke --agent NODE", or copy it to each identity directory`
 
-// keysFault explains why a key change failed on some or all nodes.
 func keysFault(change api.KeyChange, nodes rekey.Report, err error) *api.Fault {
 	what := "keys " + change.Do + " failed: " + err.Error()
 	if _, ok := errors.AsType[*rekey.RevocationError](err); ok {

@@ -12,7 +12,6 @@ import (
 	"github.com/parley-mesh/parley/internal/text/display"
 )
 
-// describeLeaf returns nil if the node is not a leaf.
 func describeLeaf(r cluster.Reach) *api.Leaf {
 	if !r.Leaf {
 		return nil

@@ -44,7 +44,6 @@ func queryBody(kind, topic, group string) []byte {
 	return []byte(kind + " " + topic)
 }
 
-// parseQuery is the inverse of queryBody.
 func parseQuery(body []byte) (kind, topic, group string, ok bool) {
 	kind, topic, ok = strings.Cut(string(body), " ")
 	topic, group, hasGroup := strings.Cut(topic, "\x00")
@@ -82,7 +81,6 @@ func (a *Agent) answerQuery(ctx context.Context, from string, body []byte) ([]by
 	return []byte(reply), nil
 }
 
-// parseQueryReply returns the rejection in a reply, or nil if the reply is not "no".
 func parseQueryReply(topic string, reply []byte) *hub.NoListenerError {
 	fields := strings.SplitN(string(reply), "\x00", hub.MaxNear+2)
 	if fields[0] != "no" {

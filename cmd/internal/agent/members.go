@@ -14,7 +14,6 @@ import (
 	"github.com/parley-mesh/parley/unicast"
 )
 
-// Members lists the nodes of the cluster, sorted by name.
 func (n *Node) Members(ctx context.Context) ([]api.Member, error) {
 	release, err := n.trackAll(ctx)
 	defer release()

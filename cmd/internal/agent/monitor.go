@@ -20,10 +20,8 @@ import (
 	"github.com/parley-mesh/parley/status"
 )
 
-// maxScrapes bounds the concurrent scrapes of one path.
 const maxScrapes = 8
 
-// monitorRoutes returns the handler of Config.Monitor.
 func (a *Agent) monitorRoutes() http.Handler {
 	mux := http.NewServeMux()
 	mux.Handle("/metrics", a.metricsHandler(a.collectors()...))
@@ -53,7 +51,6 @@ func healthHandler(state string, check func(context.Context) error) http.Handler
 	}
 }
 
-// collectors returns the collectors for the node, the process and the agent.
 func (a *Agent) collectors() []prometheus.Collector {
 	version, _, _ := strings.Cut(a.cfg.Version, " ")
 	all := []prometheus.Collector{
@@ -123,7 +120,6 @@ func goCollector() prometheus.Collector {
 	})
 }
 
-// limits returns the limits of the gateway and the hub.
 func (a *Agent) limits() (all []status.Limit) {
 	if a.gateway != nil {
 		all = a.gateway.Usage()

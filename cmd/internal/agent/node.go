@@ -39,7 +39,6 @@ func StartNode(cfg NodeConfig) (*Node, error) {
 	return startNode(parley.Config{Cluster: cfg.Cluster}, cfg.Insecure)
 }
 
-// startNode starts a node with the parley program's preset.
 func startNode(cfg parley.Config, insecure bool) (*Node, error) {
 	if cfg.Cluster.Security == nil && !insecure {
 		if err := checkLoopbackOnly(cfg.Cluster); err != nil {

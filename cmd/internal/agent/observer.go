@@ -10,7 +10,6 @@ import (
 // A temporary node cannot offer any, since other nodes do not list it.
 func (c *Temporary) Directory() *ObserverDirectory { return &ObserverDirectory{c.Cluster} }
 
-// ObserverDirectory is the sp.Directory of a temporary node.
 type ObserverDirectory struct{ *cluster.Node }
 
 // Advertise always fails, with advice to start an agent.

@@ -12,7 +12,6 @@ import (
 	"github.com/parley-mesh/parley/outbox"
 )
 
-// dataDir returns the absolute path of the data directory, or "" if there is none.
 func (a *Agent) dataDir() string {
 	dir := a.cfg.Cluster.DataDir
 	if abs, err := filepath.Abs(dir); dir != "" && err == nil {
@@ -23,7 +22,6 @@ func (a *Agent) dataDir() string {
 
 func (a *Agent) Logger() *slog.Logger { return a.log }
 
-// outboxes returns the outboxes on this agent's disk.
 func (a *Agent) outboxes() []*outbox.Outbox {
 	var all []*outbox.Outbox
 	if a.parts.Outbox != nil {
@@ -35,7 +33,6 @@ func (a *Agent) outboxes() []*outbox.Outbox {
 	return all
 }
 
-// logBacklog logs how many messages remain in the outbox.
 func (a *Agent) logBacklog() {
 	if box := a.outboxInfo(); box != nil && box.Waiting+box.Delayed > 0 {
 		a.log.Info("messages remain in the outbox for the next agent that uses this data directory",
@@ -64,7 +61,6 @@ func storeStats(stats any) map[string]any {
 	return fields
 }
 
-// disabledStore returns why an outbox or the inbox is disabled, or "" if none is.
 func (a *Agent) disabledStore() (cause string) {
 	for _, box := range a.outboxes() {
 		cause = cmp.Or(cause, box.Stats().Disabled)

@@ -10,7 +10,6 @@ import (
 	"github.com/parley-mesh/parley/internal/monitor/replication"
 )
 
-// SharedOutboxDir returns the directory of the shared outbox within the data directory of a host or server.
 func SharedOutboxDir(dataDir string) string { return filepath.Join(dataDir, "shared-outbox") }
 
 // checkOutboxAt validates Config.OutboxAt, and rejects a value that would abandon the jobs in the data directory.

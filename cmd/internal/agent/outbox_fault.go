@@ -22,7 +22,6 @@ func (a *Agent) noOutbox(outcome string) *api.Fault {
 		"the agent %s has no outbox%s: it was started without --data-dir DIRECTORY", display.Word(a.Cluster.Name()), said), nil)
 }
 
-// putFault explains why a message was not stored.
 func putFault(ctx context.Context, receiver string, err error) *api.Fault {
 	outcome, state := api.NotDelivered, "is not in the outbox"
 	if errors.Is(err, outbox.ErrUncertain) {
@@ -35,7 +34,6 @@ func putFault(ctx context.Context, receiver string, err error) *api.Fault {
 	return api.Explain(code, outcome, fmt.Sprintf("the message for %s %s (%s): %s", display.Word(receiver), state, outcome, why), next, err)
 }
 
-// boxFault explains an outbox error about the message id, with what as the prefix.
 func boxFault(ctx context.Context, what, id string, err error) *api.Fault {
 	code, why, next := explainBox(ctx, id, err)
 	return api.Explain(code, "", what+": "+why, next, err)

@@ -78,7 +78,6 @@ func (a *Agent) describeStored(id string, to api.SendOptions, missing *hub.NoLis
 	return s
 }
 
-// describeWait completes the warning for a stored message whose topic has no listener.
 func describeWait(to api.SendOptions) string {
 	switch {
 	case codec.IsGroup(to.Node):

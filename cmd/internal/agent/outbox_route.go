@@ -18,7 +18,6 @@ import (
 
 // This file routes operations on stored messages to the local outbox, the shared outbox, or both.
 
-// Job performs the action or wait that call specifies, and returns the job's resulting state.
 func (a *Agent) Job(ctx context.Context, call api.JobCall) (api.Job, error) {
 	store, err := a.outboxOf(call.ID, parseJobID)
 	if err != nil {
@@ -29,7 +28,6 @@ func (a *Agent) Job(ctx context.Context, call api.JobCall) (api.Job, error) {
 	return job, err
 }
 
-// OutboxShow returns a message with its body.
 func (a *Agent) OutboxShow(ctx context.Context, id string) (api.OutboxEntry, error) {
 	store, err := a.outboxOf(id, parseMessageID)
 	if err != nil {
@@ -38,7 +36,6 @@ func (a *Agent) OutboxShow(ctx context.Context, id string) (api.OutboxEntry, err
 	return store.Show(ctx, id)
 }
 
-// OutboxRemove removes a message and returns it.
 func (a *Agent) OutboxRemove(ctx context.Context, id string) (api.OutboxEntry, error) {
 	store, err := a.outboxOf(id, parseMessageID)
 	if err != nil {
@@ -56,7 +53,6 @@ func (a *Agent) OutboxRetry(ctx context.Context, id string) (string, error) {
 	return store.Retry(ctx, id)
 }
 
-// outboxOf returns the outbox that the ID in text belongs to.
 func (a *Agent) outboxOf(text string, parse func(string) (outbox.ID, error)) (sharedoutbox.Store, error) {
 	id, err := parse(text)
 	isShared := protocol.IsSharedJob(id.Seq) && codec.IsGroup(id.Node)
@@ -90,7 +86,6 @@ func (a *Agent) outboxesFor(receiver string) (stores []sharedoutbox.Store, err e
 	return stores, nil
 }
 
-// OutboxCounts counts the messages of each receiver.
 func (a *Agent) OutboxCounts(ctx context.Context) ([]api.OutboxCount, error) {
 	stores, err := a.outboxesFor("")
 	if err != nil {

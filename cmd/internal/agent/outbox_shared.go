@@ -61,7 +61,6 @@ func isEmpty(box *outbox.Outbox) bool {
 	return s.Pending+s.Delayed+s.Dead+s.Results+s.Keys == 0
 }
 
-// openOutboxes sets up the local and shared outboxes.
 func (a *Agent) openOutboxes() (err error) {
 	if a.parts.Outbox != nil {
 		a.localOutbox = diskOutbox{a, a.parts.Outbox}

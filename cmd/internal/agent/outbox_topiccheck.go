@@ -80,7 +80,6 @@ func (t *topicChecks) start(key groupTopic) *topicCheck {
 	return check
 }
 
-// close waits for the running checks.
 func (t *topicChecks) close() {
 	t.mu.Lock()
 	t.closed = true

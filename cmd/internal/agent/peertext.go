@@ -26,7 +26,6 @@ func peerHadNoFreeListener(err error) bool {
 	return strings.Contains(causeOf(err).Error(), wiretext.NoFreeListener)
 }
 
-// peerNamesTopic reports whether the text of a "no listener" rejection mentions the topic or suggests similar ones.
 func peerNamesTopic(text string) bool {
 	return strings.HasPrefix(text, wiretext.NoListenerForTopic) || strings.Contains(text, wiretext.DidYouMean)
 }
@@ -40,8 +39,6 @@ func peerRejectsBroadcasts(err error) bool {
 	return strings.Contains(err.Error(), wiretext.NoBroadcasts)
 }
 
-// peerReportsRevoked reports whether the last peer that rejected this node's certificate gave revocation as the
-// reason.
 func peerReportsRevoked(s cluster.Stats) bool {
 	return strings.Contains(s.Refusal.Reason, wiretext.Revoked)
 }

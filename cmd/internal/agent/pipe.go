@@ -108,7 +108,6 @@ func (a *Agent) awaitPipe(ctx context.Context, to api.SendOptions, in io.ReadClo
 	return a.pipeError(ctx, to, err)
 }
 
-// pipeError converts the result of copyBothWays to a fault, or nil.
 func (a *Agent) pipeError(ctx context.Context, to api.SendOptions, err error) error {
 	switch {
 	case err == nil:
@@ -153,7 +152,6 @@ func copyBothWays(ctx context.Context, s *unicast.Stream, in io.ReadCloser, out 
 	return err
 }
 
-// pipeCommand returns the name of the command that opened the stream.
 func pipeCommand(to api.SendOptions) string {
 	if to.Topic == files.Topic {
 		return "cp"

@@ -28,7 +28,6 @@ func (n *Node) publish(ctx context.Context, d api.Delivery) (api.Published, erro
 	return n.receiptOf(ctx, d.SendOptions, r, err)
 }
 
-// receiptOf converts the results of pubsub.Topics.Publish.
 func (n *Node) receiptOf(ctx context.Context, to api.SendOptions, r pubsub.Receipt, err error) (api.Published, error) {
 	topic := to.Topic
 	if errors.Is(err, pubsub.ErrNoSubscribers) {

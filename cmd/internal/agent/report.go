@@ -9,7 +9,6 @@ import (
 	"github.com/parley-mesh/parley/status"
 )
 
-// feedReports adds the agent's handlers, maps and reload state to the node's status reports.
 func (a *Agent) feedReports() {
 	a.parts.Status.SetListening(a.listensTo)
 	friend.Of(a.parts.Status).SetAgentGroups(a.cfg.Groups)

@@ -194,7 +194,6 @@ func (a *Agent) shutDownNode(ctx context.Context, grace time.Duration) error {
 	return nil
 }
 
-// joinedError is the result of errors.Join.
 type joinedError interface{ Unwrap() []error }
 
 // describeUnfinished formats the joined errors of a shutdown. It describes the mailbox's timeout in terms of --grace

@@ -16,11 +16,8 @@ type Cluster interface {
 
 	// Examine asks the nodes for their reports and diagnoses them.
 	Examine(ctx context.Context, q doctor.Query) (doctor.View, error)
-	// Backlog counts the jobs stored across all nodes for one group, or for every group if group is empty.
 	Backlog(ctx context.Context, group string) (backlog.Summary, error)
-	// RoundTrip returns what the probes between two nodes have measured.
 	RoundTrip(ctx context.Context, between api.Pair) (status.Link, error)
-	// Subscriptions lists the subscriptions of all nodes, or those that match topic.
 	Subscriptions(ctx context.Context, topic string) ([]api.Subscription, error)
 	// Nearby searches for likely intended receivers of a message that found none.
 	Nearby(ctx context.Context, miss api.Miss) (api.Nearby, error)

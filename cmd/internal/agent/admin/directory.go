@@ -82,7 +82,6 @@ func OpenDirectory(ctx context.Context, c *Client, report func(string)) (*Direct
 	return d, nil
 }
 
-// Identity returns the identity of the agent's node, or nil if it has none.
 func (d *Directory) Identity() *identity.Identity { return d.identity }
 
 // Close withdraws all services and stops all Providers iterations. It always returns nil, and may be called more than
@@ -95,7 +94,6 @@ func (d *Directory) Close() error {
 	return nil
 }
 
-// Name is the name of the agent's node.
 func (d *Directory) Name() string { return d.name }
 
 // BindHost is the IP address, or wildcard, that services of the agent's node listen on.
@@ -280,7 +278,6 @@ func endpointOf(p api.Provider) (codec.Endpoint, error) {
 	return codec.Endpoint{URL: p.URL, Instance: instance}, nil
 }
 
-// watchProviders sends each set of providers to sets, reconnecting when the agent restarts.
 func (d *Directory) watchProviders(ctx context.Context, service string, sets chan<- view) {
 	d.keepConnected(ctx, func(connected func()) (bool, error) {
 		first := true
@@ -343,7 +340,6 @@ func (d *Directory) reportOutage(f *api.Fault) {
 	}
 }
 
-// reportRecovery reports the end of an outage that was reported.
 func (d *Directory) reportRecovery() {
 	d.mu.Lock()
 	reported := d.outage

@@ -38,7 +38,6 @@ func (c *Client) firstFeed(ctx context.Context) (api.IdentityFeed, error) {
 	return api.IdentityFeed{}, api.NewFault(api.CodeUnreachable, "", text, context.Cause(ctx))
 }
 
-// loadIdentity reads the identity in dir, and applies the agent's feed.
 func (d *Directory) loadIdentity(ctx context.Context, dir string) error {
 	feed, err := d.client.firstFeed(ctx)
 	if err != nil {

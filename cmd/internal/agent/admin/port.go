@@ -15,7 +15,6 @@ import (
 	"github.com/parley-mesh/parley/internal/net/sockerr"
 )
 
-// Connector returns the function that connects to a port through the agent.
 func (c *Client) Connector(to api.PortTarget) tunnel.Connect {
 	return func(ctx context.Context, local func() tunnel.End) error {
 		control, err := c.dialPort(ctx, to)

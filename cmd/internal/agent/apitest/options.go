@@ -31,7 +31,6 @@ type OptionCase struct {
 	Except  map[string]string // overrides Want for "command", "gateway", "frame", "go", "python" or "javascript"
 }
 
-// OptionCases returns the cases in options.json, which the tests of all entry points share.
 func OptionCases(t testing.TB) []OptionCase {
 	t.Helper()
 	decoder := json.NewDecoder(bytes.NewReader(optionCases))
@@ -43,7 +42,6 @@ func OptionCases(t testing.TB) []OptionCase {
 	return cases
 }
 
-// WantAt returns the expected result at an entry point.
 func (c OptionCase) WantAt(entryPoint string) string { return cmp.Or(c.Except[entryPoint], c.Want) }
 
 // Frame returns the case as a frame with additional fields. The frame is compact and starts with its type, like

@@ -76,12 +76,10 @@ func (a *activity) answerLimit() time.Duration {
 	return a.timeout
 }
 
-// timeoutError returns the error for a message that was cancelled at answerLimit.
 func (a *activity) timeoutError() error {
 	return fmt.Errorf(wiretext.ListenerTimeout+"%v", cmp.Or(a.command.Timeout, a.timeout))
 }
 
-// count updates the statistics with the answer to m.
 func (a *activity) count(m *api.Message, answer api.Answer) {
 	c := &a.counts
 	never := answer.Verdict == api.Never && m.Kind == api.KindOutbox // visible as a dead letter instead
@@ -119,7 +117,6 @@ func jobID(m *api.Message) string {
 	return m.From + " " + m.ID
 }
 
-// Handler is the state of one attached listener or subscriber that answers messages.
 type Handler struct {
 	ListenerID string
 	api.Handler

@@ -99,7 +99,6 @@ func (h *Hub) Listen(ctx context.Context, agent string, opts api.ListenOptions) 
 	}
 }
 
-// next returns a listener's next event, if there is one.
 func (h *Hub) next(l *listener) (api.ListenerEvent, bool) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -132,7 +131,6 @@ type verdictError struct {
 func (e verdictError) Error() string { return e.text }
 func (e verdictError) Unwrap() error { return e.verdict }
 
-// errorOf converts a listener's answer to an error, or nil for success.
 func errorOf(a api.Answer, topic string) error {
 	switch a.Verdict {
 	case api.Finished:

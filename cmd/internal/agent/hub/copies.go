@@ -122,7 +122,6 @@ func (h *Hub) addCopyLocked(l *listener, m *message, decides bool) {
 	h.touchLocked(l)
 }
 
-// finishCopyLocked records a listener's answer to a copy.
 func (h *Hub) finishCopyLocked(d *delivery, err error) {
 	m := d.msg
 	m.copies--

@@ -161,7 +161,6 @@ func (h *Hub) noteOverdueLocked(d *delivery, a api.Answer) {
 	}
 }
 
-// stopWorkLocked tells the listener to stop the work on d immediately.
 func (h *Hub) stopWorkLocked(d *delivery, s stopOrder) {
 	d.stopped = &s
 	d.to.noteAbandoned(d)
@@ -223,7 +222,6 @@ func (t *overdueTimer) stop() {
 	t.due = time.Time{}
 }
 
-// limitAnswerLocked sets the answer deadline of a new delivery.
 func (h *Hub) limitAnswerLocked(d *delivery, now time.Time) {
 	if limit := d.to.answerLimit(); limit > 0 {
 		h.expectAnswerLocked(d, now.Add(limit))

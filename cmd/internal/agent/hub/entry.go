@@ -44,7 +44,6 @@ func (h *Hub) Take(ctx context.Context, um unicast.Message, done wiring.HandoffD
 	h.acceptLocked(m)
 }
 
-// HandleBroadcast delivers a broadcast, and waits for the result.
 func (h *Hub) HandleBroadcast(ctx context.Context, m broadcast.Message) error {
 	done := make(chan error, 1)
 	h.TakeBroadcast(ctx, m, func(err error) { done <- err })
@@ -112,7 +111,6 @@ func (h *Hub) HandleOutbox(ctx context.Context, tx *outbox.Tx, om outbox.Message
 	return r.err
 }
 
-// deliver accepts m, and waits for its result.
 func (h *Hub) deliver(m *message) result {
 	done := make(chan result, 1)
 	m.done = func(r result) { done <- r }

@@ -15,7 +15,6 @@ import (
 // This file is the fast path for sends and requests. The goroutine that reads from a peer writes the message directly
 // to a listener's connection, and the answer returns the same way. No goroutine or timer is started per message.
 
-// sweepInterval is how often the hub looks for fast-path messages whose senders have given up.
 const sweepInterval = 25 * time.Millisecond
 
 var errGivenBack = fmt.Errorf("%w: %w", unicast.ErrBusy, errUnseen)
@@ -63,7 +62,6 @@ func (l *listener) takesFastPath() bool {
 	return l.opts.Sink != nil && !l.opts.Paused && len(l.unsent) == 0
 }
 
-// scheduleSweepLocked ensures that the next sweep includes l.
 func (h *Hub) scheduleSweepLocked(l *listener) {
 	if l.isSwept {
 		return

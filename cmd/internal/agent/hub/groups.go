@@ -42,7 +42,6 @@ func (p *pool) resize() {
 	p.slots.Resize(size)
 }
 
-// Slots implements unicast.Limiter.
 func (h *Hub) Slots(group, topic string) *unicast.Slots {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -87,7 +86,6 @@ func (h *Hub) takePoolSlotLocked(d *delivery) {
 	}
 }
 
-// leavePool records that the mailbox frees the slot of d.
 func (d *delivery) leavePool() {
 	if d.pool != nil {
 		d.pool.jobs--
@@ -111,7 +109,6 @@ func (l *listener) discardPools() {
 	}
 }
 
-// GroupLoad returns the data for unicast.GroupStats.
 func (h *Hub) GroupLoad(group string) (slots, running int, lines []*unicast.Slots) {
 	h.mu.Lock()
 	defer h.mu.Unlock()

@@ -33,7 +33,6 @@ func (h *Hub) joinProcessLocked(l *listener) {
 	}
 }
 
-// IsReserved implements wiring.Isolator.
 func (h *Hub) IsReserved(group, topic string) bool {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -45,7 +44,6 @@ func (h *Hub) IsReserved(group, topic string) bool {
 		a.find(func(l *listener) bool { return l.isServingHandler() && l.isUnreserved() }) == nil
 }
 
-// Isolate implements wiring.Isolator.
 func (h *Hub) Isolate(ctx context.Context, id, group, topic string) (release func(), err error) {
 	m := newMessage(ctx, api.Message{Kind: api.KindOutbox, ID: id, Group: group, Topic: topic})
 	if pause := h.timeToAwaitHolder(m); pause > 0 && !await.Sleep(ctx, pause) {

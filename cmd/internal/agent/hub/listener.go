@@ -91,7 +91,6 @@ func newListener(opts api.ListenOptions, memory *budget.Budget) *listener {
 
 func (l *listener) matches(m *message) bool { return matchAny(l.opts.Topics, m.Topic) }
 
-// getsCopies reports whether l receives copies of new messages.
 func (l *listener) getsCopies() bool { return l.role != answers && l.presence == serving }
 
 // load returns the number of unanswered messages.
@@ -121,7 +120,6 @@ func (l *listener) isFull(m *message) bool {
 	return l.bytes > 0 && l.bytes+len(m.Body)+messageBytes > queueBytes
 }
 
-// isFinished reports whether the listener has answered its last message.
 func (l *listener) isFinished() bool {
 	if l.presence != spent && l.presence != draining || l.load() > 0 {
 		return false

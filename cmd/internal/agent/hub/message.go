@@ -130,7 +130,6 @@ func (m *message) awaitedSlots() (n int) {
 	return n
 }
 
-// tooLate returns an error if it is too late to start handling m.
 func (m *message) tooLate() error {
 	switch {
 	case m.ctx.Err() != nil:

@@ -18,7 +18,6 @@ func (h *Hub) offerToOutputLocked(m *message) {
 	}
 }
 
-// startOutputLocked starts the printing goroutine if it is needed and not running.
 func (h *Hub) startOutputLocked() {
 	if o := &h.output; !o.isPrinting && len(o.listener.unsent) > 0 {
 		o.isPrinting = true

@@ -7,7 +7,6 @@ import (
 	"github.com/parley-mesh/parley/internal/limit/overload"
 )
 
-// entryBytes is the memory used by one queue entry.
 const entryBytes = 80
 
 // maxOrders bounds queue.latest, which grows with the number of senders.
@@ -35,7 +34,6 @@ type queue struct {
 	latest map[laneKey]uint64 // per lane, the number of the last message that the listener got
 }
 
-// A queueEntry is a message's position in one listener's queue.
 type queueEntry struct {
 	at      *listener
 	element *list.Element
@@ -109,7 +107,6 @@ func (q *queue) hasOvertaken(m *message) bool {
 	return m.lane.isOrdered() && q.latest[m.lane] > m.number
 }
 
-// begin records that the listener has started m.
 func (q *queue) begin(m *message) {
 	if !m.lane.isOrdered() {
 		return

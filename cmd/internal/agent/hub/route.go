@@ -11,7 +11,6 @@ import (
 	"github.com/parley-mesh/parley/internal/limit/timeout"
 )
 
-// acceptLocked numbers, copies and routes a new message.
 func (h *Hub) acceptLocked(m *message) {
 	h.arrivals++
 	m.number = h.arrivals
@@ -106,7 +105,6 @@ func nextFree(listeners []*listener, m *message) (next *listener) {
 	return next
 }
 
-// dispatchLocked fills the free slots of l from its queue.
 func (h *Hub) dispatchLocked(l *listener) {
 	for l.waiting.len > 0 {
 		last, takes := l.takesUpTo()
@@ -147,7 +145,6 @@ func (m *message) hasSuccessor() bool {
 	})
 }
 
-// assignLocked gives m to l, which has a free slot.
 func (h *Hub) assignLocked(m *message, l *listener) {
 	if err := m.tooLate(); err != nil {
 		h.settleLocked(m, result{err: err})
@@ -233,7 +230,6 @@ func (h *Hub) enqueueLocked(m *message, listeners []*listener) bool {
 	return true
 }
 
-// leaveQueuesLocked removes m from all queues.
 func (h *Hub) leaveQueuesLocked(m *message) {
 	if m.resume == nil {
 		return
@@ -283,7 +279,6 @@ func (h *Hub) shed(m *message, wait *overload.Wait) {
 	}
 }
 
-// giveUp cancels m, whose sender is no longer waiting.
 func (h *Hub) giveUp(m *message) {
 	h.mu.Lock()
 	defer h.unlock(nil)

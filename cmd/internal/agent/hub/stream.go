@@ -51,7 +51,6 @@ func isStream(opts api.ListenOptions) bool {
 	return opts.Sink != nil && !opts.Answer && len(opts.Groups) == 0
 }
 
-// streamOptions returns the additional subscription options for a stream.
 func (s *subscriber) streamOptions(topics *pubsub.Topics) []pubsub.SubscribeOption {
 	options := []pubsub.SubscribeOption{pubsub.Borrow()}
 	if s.opts.Sink.AnswersMarks() {

@@ -213,7 +213,6 @@ func (s *subscriber) awaitAnnounced(ctx context.Context) bool {
 	return false
 }
 
-// fill sets the fields of msg that come from m.
 func (s *subscriber) fill(msg *api.Message, m *pubsub.Message) {
 	msg.Kind = api.KindPublish
 	if m.Kept {
@@ -319,7 +318,6 @@ func (s *subscriber) offer(ctx context.Context, id string, m pubsub.Message) (ap
 	return api.Answer{}, cmp.Or(ctx.Err(), errListenerStuck)
 }
 
-// result returns the error that the subscription gets for an answer.
 func (s *subscriber) result(a api.Answer) error {
 	switch {
 	case a.Verdict.HasRun():
@@ -385,7 +383,6 @@ func (s *subscriber) answer(seq uint64, a api.Answer) {
 	answered <- a
 }
 
-// change calls do to modify the activity, and then applies the new capacity.
 func (s *subscriber) change(do func()) {
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -32,7 +32,6 @@ func (p Print) covers(kind, topic string) bool {
 	return p == PrintOn || topic == "" || topic == api.DefaultTopic
 }
 
-// String returns the value of --print that selects the mode.
 func (p Print) String() string {
 	switch p {
 	case PrintOn:
@@ -43,7 +42,6 @@ func (p Print) String() string {
 	return "auto"
 }
 
-// maxPatterns bounds the patterns that a Hub remembers.
 const maxPatterns = 256
 
 // MaxNear bounds the topics that one error suggests.
@@ -105,7 +103,6 @@ func (h *Hub) Served(group string) (all []string) {
 // acknowledges a message sent as unicast.Accepted.
 func (h *Hub) CheckTopic(topic string) error { return h.CheckGroupTopic("", topic) }
 
-// CheckGroupTopic is CheckTopic for a message to a group.
 func (h *Hub) CheckGroupTopic(group, topic string) error {
 	if err := h.Check(api.KindSend, group, topic); err != nil {
 		return err
@@ -124,7 +121,6 @@ func (h *Hub) Check(kind, group, topic string) *NoListenerError {
 	return h.noListenerLocked(a, kind)
 }
 
-// noListenerLocked explains why no listener in a accepts a message of the given kind.
 func (h *Hub) noListenerLocked(a *audience, kind string) *NoListenerError {
 	e := &NoListenerError{Topic: a.topic}
 	broken := a.find(func(l *listener) bool { return l.presence == recovering || l.presence == down })
@@ -198,7 +194,6 @@ type NoListenerError struct {
 	Near   []string // similar topics; set only if the topic never had a listener
 }
 
-// NoListenerText is the prefix of a NoListenerError's text.
 const NoListenerText = wiretext.NoListenerForTopic
 
 func (e *NoListenerError) Error() string { return e.Cause() + e.Aside() }

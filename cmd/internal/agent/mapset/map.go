@@ -53,7 +53,6 @@ func (m *Map) AfterRemoval(f func(why error)) (stop func() bool) {
 	return context.AfterFunc(m.inSet, func() { f(context.Cause(m.inSet)) })
 }
 
-// Get returns the value of a key, or nil.
 func (m *Map) Get(key string) json.RawMessage {
 	value, _ := m.shared.Get(key)
 	return value
@@ -97,7 +96,6 @@ func (m *Map) SetDefault(key string, value []byte) error {
 	return m.explain("set", key, m.shared.SetDefault(key, value))
 }
 
-// normalize validates a JSON value and returns a copy in the form that the map stores.
 func normalize(value []byte) (json.RawMessage, error) {
 	if !utf8.Valid(value) || !json.Valid(value) {
 		return nil, fault(api.CodeUsage, "the value %.40q is not valid UTF-8 JSON; put a string in double quotes", value)
@@ -175,7 +173,6 @@ func (m *Map) explain(verb, key string, err error) error {
 	return fault(api.CodeRefused, failed+"%v", verb, key, name, reason(err))
 }
 
-// reason strips the operation's name from an error of package cluster.
 func reason(err error) error {
 	if inner := errors.Unwrap(err); inner != nil {
 		return inner

@@ -83,7 +83,6 @@ func (s *Set) sorted() []*Map {
 	return slices.SortedFunc(maps.Values(s.byName), func(a, b *Map) int { return strings.Compare(a.spec.Name, b.spec.Name) })
 }
 
-// Specs returns the names and options of the maps, sorted.
 func (s *Set) Specs() (all []Spec) {
 	for _, m := range s.sorted() {
 		all = append(all, m.spec)
@@ -91,7 +90,6 @@ func (s *Set) Specs() (all []Spec) {
 	return all
 }
 
-// Describe returns the current state of the maps, sorted by name.
 func (s *Set) Describe() (all []api.MapInfo) {
 	for _, m := range s.sorted() {
 		all = append(all, m.describe())
@@ -99,7 +97,6 @@ func (s *Set) Describe() (all []api.MapInfo) {
 	return all
 }
 
-// Find returns the map of that name.
 func (s *Set) Find(name string) (*Map, error) {
 	s.mu.Lock()
 	m := s.byName[name]

@@ -19,7 +19,6 @@ type Spec struct {
 	cluster.MapOptions
 }
 
-// ParseSpec parses a Spec.
 func ParseSpec(text string) (Spec, error) {
 	name, option, hasOption := strings.Cut(text, ":")
 	if codec.ValidService(name) != nil {

@@ -43,7 +43,6 @@ func Scoped(scopes ...Scope) Rights { return Rights{scopes: scopes} }
 // IsOwner reports whether r may administer the agent.
 func (r Rights) IsOwner() bool { return r.level == owner }
 
-// IsScoped reports whether scopes limit r.
 func (r Rights) IsScoped() bool { return r.level == restricted }
 
 // CheckOwner requires the rights of [Owner]. what describes the call in the error.
@@ -83,13 +82,10 @@ func (r Rights) CheckQuery(topic string) error {
 	return cmp.Or(r.Check(api.KindRequest, topic), r.CheckMembers())
 }
 
-// CheckReadMap requires the right to get, list and watch the keys of a map.
 func (r Rights) CheckReadMap(name string) error { return r.Check(kindRead, name) }
 
-// CheckWriteMap requires the right to set, delete and hold the keys of a map.
 func (r Rights) CheckWriteMap(name string) error { return r.Check(kindWrite, name) }
 
-// CheckListener requires the rights for the topics and groups of a listener.
 func (r Rights) CheckListener(o api.ListenOptions) error {
 	if o.Watch && !o.Answer {
 		return r.checkAttachment(kindWatch, o)
@@ -97,7 +93,6 @@ func (r Rights) CheckListener(o api.ListenOptions) error {
 	return r.checkAttachment(kindListen, o)
 }
 
-// CheckSubscription requires the rights for the patterns and the group of a subscription.
 func (r Rights) CheckSubscription(o api.ListenOptions) error {
 	return r.checkAttachment(kindSubscribe, o)
 }

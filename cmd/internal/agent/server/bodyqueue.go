@@ -84,7 +84,6 @@ func (q *bodyQueue) release(f *flow, size int) {
 	}
 }
 
-// admitLocked admits the waiting calls of f that fit, and forgets f if it is unused.
 func (q *bodyQueue) admitLocked(f *flow) {
 	for f.waiting.Len() > 0 {
 		w := f.waiting.Front().Value.(*bodyWaiter)

@@ -28,7 +28,6 @@ func newConnLimiter(l *net.TCPListener, most int, stats *counters) *connLimiter 
 	}
 }
 
-// Accept returns the next connection within the limit, and closes those beyond it.
 func (l *connLimiter) Accept() (net.Conn, error) {
 	for {
 		tcp, err := l.AcceptTCP()
@@ -72,7 +71,6 @@ func (l *connLimiter) count() int {
 	return len(l.conns)
 }
 
-// closeAll closes all connections, including websockets, and rejects new ones.
 func (l *connLimiter) closeAll() {
 	l.mu.Lock()
 	l.closed = true

@@ -18,7 +18,6 @@ import (
 	"github.com/parley-mesh/parley/internal/protocol/wiretext"
 )
 
-// Server serves an Agent on its control socket.
 type Server struct {
 	*base
 	socket *socket.Socket

@@ -36,7 +36,6 @@ func (b *base) deliverWhenJoined(ctx context.Context, d api.Delivery) (api.Resul
 	return r, err
 }
 
-// message builds the Delivery for this request.
 func (c *apiCall) message(kind string) api.Delivery {
 	d := c.delivery(kind, c.body)
 	if !d.IsGossip() {
@@ -46,7 +45,6 @@ func (c *apiCall) message(kind string) api.Delivery {
 	return d
 }
 
-// deliverBody sends the request's body as a message of the route's kind.
 func (c *apiCall) deliverBody(ctx context.Context) (any, error) {
 	d := c.message(c.route.kind)
 	start := time.Now()
@@ -109,7 +107,6 @@ func (c *apiCall) ping(ctx context.Context) (any, error) {
 	return pong, err
 }
 
-// reportMember tells the client which member of a group was chosen, if any.
 func (c *apiCall) reportMember(member string) {
 	if member != "" {
 		c.w.Header().Set(api.HeaderNode, member)

@@ -120,7 +120,6 @@ func (g *HTTPServer) acquireFeed(id, pattern string) *feed {
 	return f
 }
 
-// endOldestLocked closes the feed that has been idle longest.
 func (x *feeds) endOldestLocked() {
 	var oldest *feed
 	for _, f := range x.all {
@@ -242,7 +241,6 @@ func (f *feed) detach() {
 	}
 }
 
-// add records and writes an event that covers n messages.
 func (f *feed) add(g *HTTPServer, n int, e feedEvent) {
 	e.through = f.count + n
 	f.history, f.count, f.bytes = append(f.history, e), e.through, f.bytes+e.size

@@ -20,7 +20,6 @@ import (
 	"github.com/parley-mesh/parley/internal/net/openfiles"
 )
 
-// HTTPConfig configures a gateway.
 type HTTPConfig struct {
 	Addr string // HOST:PORT; port 0 is any free one
 
@@ -106,7 +105,6 @@ func (l *HTTPListener) setTokens(cfg HTTPConfig) error {
 // Loopback reports whether only this machine can reach the gateway.
 func (l *HTTPListener) Loopback() bool { return l.tcp.Addr().(*net.TCPAddr).IP.IsLoopback() }
 
-// Info returns the gateway's address and token file.
 func (l *HTTPListener) Info() api.Gateway {
 	addr := l.tcp.Addr().(*net.TCPAddr).AddrPort()
 	near := addr
@@ -161,7 +159,6 @@ func serveGateway(l *HTTPListener, a Backend, log *slog.Logger, lim limits) *HTT
 	return g
 }
 
-// ServeHTTP answers one request.
 func (g *HTTPServer) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	c := &apiCall{base: g.base, gateway: g, w: w, r: r}
 	w.Header().Set("Cache-Control", "no-store")

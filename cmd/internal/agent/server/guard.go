@@ -131,7 +131,6 @@ func canonicalOrigin(origin string) string {
 	return origin
 }
 
-// preflight answers a CORS preflight request and reports whether r was one.
 func preflight(w http.ResponseWriter, r *http.Request) bool {
 	if r.Method != http.MethodOptions || r.Header.Get("Origin") == "" || r.Header.Get("Access-Control-Request-Method") == "" {
 		return false
@@ -171,7 +170,6 @@ func (g *HTTPServer) authenticate(c *apiCall) error {
 	return reject(api.CodeUnauthorized, `%s; "parley info" on its machine shows where the token is`, problem)
 }
 
-// cleanHosts validates and normalizes HTTPConfig.Hosts.
 func cleanHosts(names []string) ([]string, error) {
 	out := make([]string, len(names))
 	for i, name := range names {
@@ -185,7 +183,6 @@ func cleanHosts(names []string) ([]string, error) {
 	return out, nil
 }
 
-// cleanOrigins validates and normalizes HTTPConfig.Origins.
 func cleanOrigins(origins []string) ([]string, error) {
 	out := make([]string, len(origins))
 	for i, o := range origins {

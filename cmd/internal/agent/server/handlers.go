@@ -29,7 +29,6 @@ func withJSONUpTo[In, Out any](limit int64, method func(Backend, context.Context
 	}
 }
 
-// decodeStrictly reads r into v, and rejects fields that v lacks.
 func decodeStrictly(r io.Reader, v any) error {
 	data, err := io.ReadAll(r)
 	if err != nil {
@@ -43,7 +42,6 @@ func decodeStrictly(r io.Reader, v any) error {
 	return dec.Decode(v)
 }
 
-// withID adapts a method whose argument is the ID of an outbox message.
 func withID[Out any](method func(api.Agent, context.Context, string) (Out, error)) func(*apiCall, context.Context) (any, error) {
 	return func(c *apiCall, ctx context.Context) (any, error) {
 		return method(c.agent, ctx, c.to.Node+"/"+c.params.Get(api.ParamSeq))

@@ -81,7 +81,6 @@ func (c *apiCall) respondThrottled(id string) error {
 	return c.respond(c.status, job.Result)
 }
 
-// job performs a call on the job in the request's path.
 func (c *apiCall) job(ctx context.Context, asked api.JobCall) (api.Job, error) {
 	if c.gateway != nil {
 		if err := checkTimeout(c.timeout); err != nil {
@@ -112,7 +111,6 @@ func (c *apiCall) enterWait() (leave func(), err error) {
 	return func() { waits.Release(1) }, nil
 }
 
-// waitBudget bounds the waits for jobs at one server.
 type waitBudget struct{ b *base }
 
 func (w waitBudget) Take(n int) error {

@@ -52,7 +52,6 @@ func defaultLimits() limits {
 	}
 }
 
-// DefaultClients is the default of HTTPConfig.Clients.
 const DefaultClients = 4096
 
 // callConns is the number of connections that one address can use for calls, in addition to streams.
@@ -86,7 +85,6 @@ type budget struct {
 
 func newBudget(n int) *budget { return &budget{left: n} }
 
-// take reserves n, and reports whether that much was left.
 func (b *budget) take(n int) bool {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -156,7 +154,6 @@ func (b bodyBudget) Take(size int) error {
 
 func (b bodyBudget) Release(size int) { b.g.bodies.give(size + bodyCost) }
 
-// enterStream reserves a slot for an event stream or a websocket.
 func (g *HTTPServer) enterStream() (leave func(), err error) {
 	if !g.streams.take(1) {
 		g.stats.streamsRefused.Add(1)

@@ -17,7 +17,6 @@ const (
 	PathReady = "/readyz"
 )
 
-// monitorTimeout limits one request to a Monitor.
 const monitorTimeout = 30 * time.Second
 
 // Monitor is an agent's read-only HTTP port. It has no token.
@@ -76,7 +75,6 @@ func (m *Monitor) URL() string {
 	return m.listener.Info().URL
 }
 
-// Serve starts passing GET and HEAD requests to h.
 func (m *Monitor) Serve(h http.Handler, log *slog.Logger) {
 	m.handler = h
 	m.base = newBase(http.HandlerFunc(m.guard), nil, log, defaultLimits(), maxHeader)

@@ -23,7 +23,6 @@ const (
 	headerLastEventID = "Last-Event-ID"
 )
 
-// args are the typed parameters of a request.
 type args struct {
 	to       api.SendOptions
 	group    string // the target of a broadcast or query
@@ -34,7 +33,6 @@ type args struct {
 	failed, dead bool
 }
 
-// delivery builds a Delivery of the given kind from a.
 func (a args) delivery(kind string, body []byte) api.Delivery {
 	d := api.Delivery{Kind: kind, SendOptions: a.to, Headers: a.headers, Body: body}
 	if kind == api.KindBroadcast {
@@ -43,7 +41,6 @@ func (a args) delivery(kind string, body []byte) api.Delivery {
 	return d
 }
 
-// checkTo validates the parameter that selects the receivers of a broadcast or query.
 func (c *apiCall) checkTo() error {
 	check := api.CheckBroadcastGroup
 	if c.route.public == pathRequestAll {
@@ -140,7 +137,6 @@ func (c *apiCall) parse() error {
 	return err
 }
 
-// addHeaders copies the parameters that were sent as HTTP headers into query.
 func (c *apiCall) addHeaders(query url.Values) error {
 	for _, topic := range c.r.Header.Values(headerTopic) {
 		query.Add(api.ParamTopic, topic)

@@ -14,7 +14,6 @@ import (
 
 // These calls serve "parley connect" and "parley expose". api.PathConnect documents the protocol.
 
-// withPorts adapts a handler that needs the agent's ports.
 func withPorts(handle func(*apiCall, context.Context, *tunnel.Set) (any, error)) func(*apiCall, context.Context) (any, error) {
 	return func(c *apiCall, ctx context.Context) (any, error) {
 		ports := c.agent.Ports()

@@ -17,7 +17,6 @@ const (
 	headerNodes = "Parley-Nodes"
 )
 
-// requestAllQuery returns the parameters of a query at the gateway.
 func requestAllQuery() []string {
 	names := []string{api.ParamTo, api.ParamTopic, api.ParamTimeout, api.OptionParallel.Name, api.OptionFailFast.Name, api.OptionAlive.Name}
 	for _, name := range messageQuery(api.KindRequest) {
@@ -92,7 +91,6 @@ func (c *apiCall) requestAll(ctx context.Context) (any, error) {
 	return nil, nil
 }
 
-// query returns the query that the call's parameters and body describe.
 func (c *apiCall) query() (api.Query, error) {
 	d := c.message(api.KindRequest)
 	q := api.Query{SendOptions: d.SendOptions, Headers: d.Headers, Body: d.Body, Timeout: c.timeout}

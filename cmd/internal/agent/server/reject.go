@@ -28,7 +28,6 @@ func (r *rejection) withStatus(status int) *rejection {
 
 func isRejection(err error) bool { return errors.As(err, new(*rejection)) }
 
-// httpStatus returns the status of the response that reports err as f.
 func httpStatus(err error, f *api.Fault) int {
 	if r, ok := errors.AsType[*rejection](err); ok && r.status != 0 {
 		return r.status

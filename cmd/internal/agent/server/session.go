@@ -17,7 +17,6 @@ import (
 
 const sessionResponse = "HTTP/1.1 101 Switching Protocols\r\nConnection: Upgrade\r\nUpgrade: " + api.UpgradeSession + "\r\n\r\n"
 
-// session serves the client protocol on a connection to the control socket.
 func (c *apiCall) session(ctx context.Context) (any, error) {
 	if !strings.EqualFold(c.r.Header.Get("Upgrade"), api.UpgradeSession) {
 		return nil, usage(`a session requires the header "Upgrade: %s"`, api.UpgradeSession).withStatus(http.StatusUpgradeRequired)
@@ -50,7 +49,6 @@ func (c *apiCall) session(ctx context.Context) (any, error) {
 	return nil, nil
 }
 
-// sessionConfig returns the settings common to sessions on the control socket and the gateway.
 func (b *base) sessionConfig(caller rights.Rights) session.Config {
 	return session.Config{
 		Agent: joinedAgent{b.agent, b, caller}, Log: b.log, Rights: caller,

@@ -101,7 +101,6 @@ func streamEvents[T any](ctx context.Context, c *apiCall, subscribe func(context
 	return nil
 }
 
-// sse writes one stream of server-sent events.
 type sse struct {
 	*apiCall
 	stream string // prefix of the event IDs

@@ -13,7 +13,6 @@ type counters struct {
 	streams                                                                     atomic.Int64
 }
 
-// Usage returns the gateway's limits and their use.
 func (g *HTTPServer) Usage() []status.Limit {
 	g.bodies.mu.Lock()
 	bodies := g.limits.bodies - g.bodies.left

@@ -35,7 +35,6 @@ type tickets struct {
 // resumeKeyLife is how long after its last connection a ticket can resume its stream.
 const resumeKeyLife = time.Hour
 
-// maxScopeBytes bounds the scopes of one ticket.
 const maxScopeBytes = 4 << 10
 
 type unusedTicket struct {
@@ -195,7 +194,6 @@ func (c *apiCall) ticketRights() (none rights.Rights, err error) {
 	return asked, c.rights.CheckCovers(asked)
 }
 
-// redeemTicket authenticates c by the ticket in its URL.
 func (c *apiCall) redeemTicket() bool {
 	resumeKey, _ := cutResumeKey(c.r.Header.Get(headerLastEventID))
 	ctx, cancel := context.WithCancel(c.r.Context())
@@ -229,7 +227,6 @@ func (c *apiCall) lastPosition() string {
 	return position
 }
 
-// eventPrefix returns the prefix of a stream's event IDs.
 func (c *apiCall) eventPrefix(stream string) string {
 	if c.ticketUse == nil {
 		return stream
