@@ -32,7 +32,7 @@ type conn struct {
 	p        *Proxy
 	number   int
 	began    time.Time
-	planned  fate
+	planned  plannedFault
 	up, down flow
 
 	injected   chan struct{} // closed once the planned fault has been injected

@@ -82,7 +82,7 @@ func (f Fault) String() string {
 }
 
 // plannedFault is the fault that was drawn for one connection.
-type fate struct {
+type plannedFault struct {
 	fault    Fault // Orderly means no fault
 	up, down bool  // affected directions
 	after    int64 // bytes until injection, counted upstream if up is set; life is the time limit
@@ -91,8 +91,8 @@ type fate struct {
 }
 
 // draw randomly chooses the fault for a connection.
-func (p Plan) draw(r *rand.Rand) fate {
-	f := fate{up: r.IntN(2) == 0}
+func (p Plan) draw(r *rand.Rand) plannedFault {
+	f := plannedFault{up: r.IntN(2) == 0}
 	f.down = !f.up
 	switch x := r.Float64(); {
 	case x < p.Cut:

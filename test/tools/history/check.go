@@ -44,20 +44,20 @@ type validator struct {
 
 func validators() []validator {
 	return []validator{
-		{promise: Invention, flow: sentSo},
-		{promise: Answered, flow: answeredTruly},
+		{promise: Invention, flow: checkReceiver},
+		{promise: Answered, flow: checkAnswers},
 		{promise: Once, flow: atMostOnce},
 		{promise: Once, flow: onceInGroup},
 		{promise: Order, flow: noGaps},
-		{promise: Refusal, flow: refusedTruly},
+		{promise: Refusal, flow: checkRefusals},
 		{promise: Refusal, flow: failsOver},
-		{promise: Heal, whole: flowsAfterCuts},
+		{promise: Heal, whole: flowsAfterPartitions},
 		{promise: Durable, flow: takesEffect},
-		{promise: Identity, flow: onlyTheHolder},
+		{promise: Identity, flow: checkIdentity},
 		{promise: Restart, whole: reachedAfterRestarts},
 		{promise: Late, flow: allReturned, whole: inTime},
-		{promise: Drained, whole: nothingLeft},
-		{promise: Membership, whole: exactlyTheLive},
+		{promise: Drained, whole: checkDrained},
+		{promise: Membership, whole: checkMembership},
 	}
 }
 

@@ -87,7 +87,7 @@ func Parse(b []byte) (Message, error) {
 
 // Reply returns the named node's reply to m, of size bytes.
 func (m *Message) Reply(by string, size int) *Message {
-	return &Message{Sender: m.Sender, Path: m.Path, Seq: m.Seq, Size: max(size, MinSize), Echo: m.Sum, By: uint32(number(by))}
+	return &Message{Sender: m.Sender, Path: m.Path, Seq: m.Seq, Size: max(size, MinSize), Echo: m.Sum, By: uint32(hashName(by))}
 }
 
 // Answers reports whether m is the reply to request.

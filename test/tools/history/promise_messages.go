@@ -2,8 +2,8 @@ package history
 
 // Validators of what is promised of each message.
 
-// sentSo is P1, beside what handle and the parser of messages find.
-func sentSo(h *History, r *Row, f *flow) {
+// checkReceiver is P1, beside what handle and the parser of messages find.
+func checkReceiver(h *History, r *Row, f *flow) {
 	for i := range f.open {
 		seq := f.settled + uint64(i) + 1
 		for run := range f.runs(seq) {
@@ -14,8 +14,8 @@ func sentSo(h *History, r *Row, f *flow) {
 	}
 }
 
-// answeredTruly is P2, for calls that say that the handler failed, too.
-func answeredTruly(h *History, r *Row, f *flow) {
+// checkAnswers is P2, for calls that say that the handler failed, too.
+func checkAnswers(h *History, r *Row, f *flow) {
 	for i := range f.open {
 		m, seq := &f.open[i], f.settled+uint64(i)+1
 		if m.state != OK && m.state != Failed {
@@ -80,8 +80,8 @@ func noGaps(h *History, r *Row, f *flow) {
 	}
 }
 
-// refusedTruly is P5, beside what a message that is sent again shows.
-func refusedTruly(h *History, r *Row, f *flow) {
+// checkRefusals is P5, beside what a message that is sent again shows.
+func checkRefusals(h *History, r *Row, f *flow) {
 	for i := range f.open {
 		m, seq := &f.open[i], f.settled+uint64(i)+1
 		if m.state != Refused && m.state != Unsent {
@@ -116,8 +116,8 @@ func takesEffect(h *History, r *Row, f *flow) {
 	}
 }
 
-// onlyTheHolder is P9.
-func onlyTheHolder(h *History, r *Row, f *flow) {
+// checkIdentity is P9.
+func checkIdentity(h *History, r *Row, f *flow) {
 	for i := range f.open {
 		seq := f.settled + uint64(i) + 1
 		for run := range f.runs(seq) {
@@ -125,7 +125,7 @@ func onlyTheHolder(h *History, r *Row, f *flow) {
 			by := h.instances[run.by]
 			switch {
 			case by.node != f.cfg.To:
-				// it is said by sentSo
+				// it is said by checkReceiver
 			case by.identity == "":
 				r.wrong("%s was handled by %v, which never came up", h.describeLocked(f, seq), by)
 			case by.identity != f.cfg.Meant:

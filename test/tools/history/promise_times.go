@@ -36,9 +36,9 @@ type sent struct {
 // for a promise of time to be broken.
 const slicesOfTime = 5
 
-// wanted reports whether somebody tried to send throughout that time. A message that a
+// hasDemand reports whether somebody tried to send throughout that time. A message that a
 // handler had by then does not count, though its call may go on for as long as the handler takes.
-func wanted(all []sent, from, to int64) bool {
+func hasDemand(all []sent, from, to int64) bool {
 	for k := range int64(slicesOfTime) {
 		begin, end := from+k*(to-from)/slicesOfTime, from+(k+1)*(to-from)/slicesOfTime
 		if !slices.ContainsFunc(all, func(s sent) bool {
@@ -56,9 +56,9 @@ func wanted(all []sent, from, to int64) bool {
 	return true
 }
 
-// flowed is when the first of these was handled from then on, by that instance if it
+// firstHandled is when the first of these was handled from then on, by that instance if it
 // is not negative; 0: never.
-func flowed(all []sent, since int64, by int32) (first int64) {
+func firstHandled(all []sent, since int64, by int32) (first int64) {
 	for _, s := range all {
 		for run := range s.f.runs(s.seq) {
 			if run.begun >= since && (by < 0 || run.by == by) && (first == 0 || run.begun < first) {
@@ -87,9 +87,9 @@ func (h *History) disturbedLocked(p pair, from, to int64) bool {
 	return false
 }
 
-// thereLocked reports whether one life of the node lasted from one time to the other, and no
+// wasUpLocked reports whether one life of the node lasted from one time to the other, and no
 // shutdown began.
-func (h *History) thereLocked(node string, from, to int64) bool {
+func (h *History) wasUpLocked(node string, from, to int64) bool {
 	return slices.ContainsFunc(h.instances, func(i *instance) bool {
 		return i.node == node && i.up <= from && (i.down == 0 || i.down > to) &&
 			!slices.ContainsFunc(i.ends, func(e shutdown) bool { return e.begun <= to })
@@ -121,11 +121,11 @@ func (h *History) seesLocked(node, other string, since int64) (int64, bool) {
 	return since, seen
 }
 
-// flowsAfterCuts is P6. A cut that lasts is one of the membership as well, which has a
+// flowsAfterPartitions is P6. A cut that lasts is one of the membership as well, which has a
 // time of its own to mend: the sender has to list the receiver first. So is one in which
 // the receiver began another life, of which the sender has to hear. That nothing
 // flowed breaks it only if somebody wanted to send all the time.
-func flowsAfterCuts(h *History, r *Row) {
+func flowsAfterPartitions(h *History, r *Row) {
 	if len(h.partitions) == 0 {
 		return
 	}
@@ -137,20 +137,20 @@ func flowsAfterCuts(h *History, r *Row) {
 		p := pair{c.from, c.to}
 		since, ok := h.seesLocked(c.from, c.to, c.ended)
 		until := since + int64(h.bounds.Heal)
-		first := flowed(traffic[p], c.ended, -1)
+		first := firstHandled(traffic[p], c.ended, -1)
 		if first != 0 && first <= until {
 			r.took(max(0, first-since))
-		} else if ok && wanted(traffic[p], since, until) && h.thereLocked(c.to, c.begun, until) && !h.disturbedLocked(p, c.ended+1, until) {
+		} else if ok && hasDemand(traffic[p], since, until) && h.wasUpLocked(c.to, c.begun, until) && !h.disturbedLocked(p, c.ended+1, until) {
 			r.Checked++
 			r.wrong("from %s to %s: cut at %s, healed at %s, listed as alive at %s, and %s; under way were %s", c.from, c.to,
 				h.whenLocked(c.begun), h.whenLocked(c.ended), h.whenLocked(since), h.flowedAtLocked(first, since),
-				h.underWayLocked(traffic[p], since, until))
+				h.describeInFlightLocked(traffic[p], since, until))
 		}
 	}
 }
 
-// underWayLocked tells the stories of a few messages whose calls ran between these times.
-func (h *History) underWayLocked(all []sent, from, to int64) string {
+// describeInFlightLocked tells the stories of a few messages whose calls ran between these times.
+func (h *History) describeInFlightLocked(all []sent, from, to int64) string {
 	const most = 8
 	var stories []string
 	for _, s := range all {
@@ -185,10 +185,10 @@ func reachedAfterRestarts(h *History, r *Row) {
 			if p.to != next.node || p.from == next.node {
 				continue
 			}
-			first := flowed(all, next.up, int32(i))
+			first := firstHandled(all, next.up, int32(i))
 			if first != 0 && first <= until {
 				r.took(first - next.up)
-			} else if !h.disturbedLocked(p, next.up, until) && wanted(all, next.up, until) {
+			} else if !h.disturbedLocked(p, next.up, until) && hasDemand(all, next.up, until) {
 				r.Checked++
 				r.wrong("from %s to %v, which came up at %s: %s", p.from, next, h.whenLocked(next.up), h.flowedAtLocked(first, next.up))
 			}
@@ -206,8 +206,8 @@ func reachedAfterRestarts(h *History, r *Row) {
 	}
 }
 
-// nothingLeft is P13.
-func nothingLeft(h *History, r *Row) {
+// checkDrained is P13.
+func checkDrained(h *History, r *Row) {
 	for index, i := range h.instances {
 		for _, end := range i.ends {
 			if end.text != "" {
@@ -261,7 +261,7 @@ func (h *History) sentOutLocked(r *Row, f *flow, i *instance, end shutdown) {
 			r.wrong("%v had shut down well at %s, and %s", i, h.whenLocked(end.done), h.describeLocked(f, seq))
 		}
 		if f.cfg.Kind == Push && m.state == Accepted && m.first.begun == 0 &&
-			h.thereLocked(f.cfg.To, m.begun, m.begun) && !h.closedLocked(f.cfg.To, m.begun) && !h.disturbedLocked(pair{f.cfg.From, f.cfg.To}, m.begun, end.done) {
+			h.wasUpLocked(f.cfg.To, m.begun, m.begun) && !h.closedLocked(f.cfg.To, m.begun) && !h.disturbedLocked(pair{f.cfg.From, f.cfg.To}, m.begun, end.done) {
 			r.wrong("%v had shut down well at %s, and lost %s", i, h.whenLocked(end.done), h.describeLocked(f, seq))
 		}
 	}
@@ -293,9 +293,9 @@ func inTime(h *History, r *Row) {
 	}
 }
 
-// exactlyTheLive is P14, for nodes whose views are recorded, after each time of faults
+// checkMembership is P14, for nodes whose views are recorded, after each time of faults
 // and before the next.
-func exactlyTheLive(h *History, r *Row) {
+func checkMembership(h *History, r *Row) {
 	if !slices.ContainsFunc(h.instances, func(i *instance) bool { return len(i.views) > 0 }) {
 		return
 	}

@@ -65,7 +65,7 @@ type Sender struct {
 // Sender adds a sender. A second one of the same name has numbers of its own within
 // one process; over several the names must differ.
 func (r *Recorder) Sender(cfg SenderConfig) *Sender {
-	s := &Sender{r: r, cfg: cfg, id: number(cfg.Name)}
+	s := &Sender{r: r, cfg: cfg, id: hashName(cfg.Name)}
 	r.mu.Lock()
 	for s.id == 0 || r.senders[s.id] != nil {
 		s.id++
@@ -76,8 +76,8 @@ func (r *Recorder) Sender(cfg SenderConfig) *Sender {
 	return s
 }
 
-// number is what messages call a name by.
-func number(name string) uint64 {
+// hashName is what messages call a name by.
+func hashName(name string) uint64 {
 	h := fnv.New64a()
 	_, _ = h.Write([]byte(name))
 	return h.Sum64()
@@ -147,7 +147,7 @@ func (s *Sender) Return(m *Message, ret Return) {
 			e.Text = fmt.Sprintf("its reply is %v", err)
 		case !reply.Answers(m):
 			e.Text = fmt.Sprintf("its reply is to number %d, path %d, of sender %d (a reply: %v)", reply.Seq, reply.Path, reply.Sender, reply.Echo != 0)
-		case reply.By != uint32(number(cmp.Or(ret.By, s.cfg.To))):
+		case reply.By != uint32(hashName(cmp.Or(ret.By, s.cfg.To))):
 			e.Text = fmt.Sprintf("its reply was not made by %s", cmp.Or(ret.By, s.cfg.To))
 		}
 	}
