@@ -1,4 +1,3 @@
-// Package netns holds scenarios between hosts: real agents in network namespaces
-// of their own, joined by a bridge that can cut any of them off. They need Linux,
-// root and iproute2, and skip with the reason where one is missing.
+// Package netns tests real agents in separate network namespaces, connected by a bridge that can partition them. The
+// tests need Linux, root and iproute2, and are skipped otherwise.
 package netns

@@ -20,7 +20,7 @@ var (
 	javaScriptCaller string
 )
 
-// Address has the options of the clients' connect.
+// Address holds the options for the clients' connect function.
 type Address struct {
 	Socket string `json:"socket,omitempty"`
 	URL    string `json:"url,omitempty"`
@@ -29,8 +29,8 @@ type Address struct {
 
 // MethodCall is a call of a client's method. A flush follows a push or a publish.
 //
-// The method "result" is that of the job whose ID is the Body. The options "delay" and "ttl" are in nanoseconds,
-// and "at" is in RFC 3339 format. An empty string is passed to the client unchanged.
+// The method "result" gets the result of the job whose ID is the Body. The options "delay" and "ttl" are in
+// nanoseconds, and "at" is in RFC 3339 format. An empty string is passed to the client unchanged.
 type MethodCall struct {
 	Method  string         `json:"method"`
 	Node    string         `json:"node,omitempty"`
@@ -47,20 +47,20 @@ type Result struct {
 	Code, Outcome, Message string
 }
 
-// ErrEnded means that a Caller ended before it had a result.
+// ErrEnded means that a Caller exited before it returned a result.
 var ErrEnded = errors.New("the caller has ended")
 
-// Caller is a program that makes calls through a client, many at once.
+// A Caller is a program that makes concurrent calls through a client.
 type Caller struct {
 	*harness.Process
 
-	input   sync.Mutex // keeps lines whole
+	input   sync.Mutex // keeps lines from interleaving
 	mu      sync.Mutex
 	lastID  int
 	waiting map[int]chan Result
 }
 
-// StartCaller starts a Caller that ends with the test.
+// StartCaller starts a Caller, which is killed when the test ends.
 func StartCaller(t testing.TB, l Language, address Address) *Caller {
 	t.Helper()
 	c := &Caller{waiting: make(map[int]chan Result)}
@@ -85,7 +85,7 @@ func StartCaller(t testing.TB, l Language, address Address) *Caller {
 }
 
 func (l Language) callerCommand(t testing.TB, address Address) *exec.Cmd {
-	options, _ := json.Marshal(address) // strings cannot fail
+	options, _ := json.Marshal(address) // marshaling strings cannot fail
 	if l == Python {
 		return l.Command(t, pythonCaller, string(options))
 	}

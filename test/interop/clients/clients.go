@@ -1,5 +1,5 @@
-// Package clients runs programs that use the Python and JavaScript clients, as ".ci/clients install DIR" has installed them.
-// A test that needs one skips unless PARLEY_TEST_CLIENTS names that directory.
+// Package clients runs programs that use the Python and JavaScript clients, as installed by ".ci/clients install
+// DIR". Tests that need a client are skipped unless PARLEY_TEST_CLIENTS is set to that directory.
 package clients
 
 import (
@@ -12,7 +12,7 @@ import (
 // Language is a client and its interpreter.
 type Language string
 
-// The languages, by the names of their pages in the manual.
+// Each value is the name of the language's page in the manual.
 const (
 	Python     Language = "python"
 	JavaScript Language = "javascript"

@@ -1,2 +1,2 @@
-// Package paths tests the ways between nodes on a simulated internet: addresses, routers, homes and relays.
+// Package paths tests routing between nodes on a simulated internet: addresses, routers, homes and relays.
 package paths

@@ -1,6 +1,6 @@
 // Package scale measures large clusters in one process and prints the table of docs/internals/benchmarks.md ("make scale").
 //
-// Each column is one cluster on profile LAN, which goes through the scenarios in turn. A column is named
+// Each column is one cluster with the LAN profile, which runs the scenarios in order. A column is named
 // SYSTEM/CLOCK/NODES:
 //
 //	parley      whole nodes of package parley, without a key
@@ -8,8 +8,8 @@
 //	sim         simulated time on package simnet: a round trip takes 1.2 ms, and computing takes no time
 //	real        the real clock and loopback sockets, without the scenarios that need a faulty network
 //
-// A simulated column of Parley fails if a scenario does not end or a live node is listed as failed. Times are
-// printed and not asserted, since gossip is random. For example:
+// A simulated Parley column fails if a scenario does not finish or a live node is listed as failed. Times are printed
+// but not asserted, because gossip is random. For example:
 //
 //	go test -tags integration ./test/sim/scale -v -columns parley/sim/400,memberlist/sim/400 -scenarios kill,cut
 package scale

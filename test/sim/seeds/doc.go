@@ -1,24 +1,23 @@
-// Package seeds simulates a cluster of eight nodes for ten minutes, some seconds of a
-// processor's time, and checks what Parley promises.
+// Package seeds simulates a cluster of eight nodes for ten minutes, which takes a few seconds of CPU time, and checks
+// Parley's guarantees.
 //
-// Each node is started by parley.Start, for half of the seeds with the settings of the agent
-// (package preset). The network is in memory (package simnet) and the time is that of a
-// testing/synctest bubble, so a suspicion of six seconds or a partition of a minute costs only
-// what is computed in it.
+// Each node is started by parley.Start, and half of the seeds use the agent's settings (package preset). The network
+// is in memory (package simnet), and time runs in a testing/synctest bubble, so a six-second suspicion or a
+// one-minute partition costs only the computation within it.
 //
-// A seed gives the plan: the nodes stand at up to three sites with far links between them.
-// In rounds, links are cut, lossy, slow, thin and reset, and nodes
-// are killed, lose their power, leave, and come back, at the same address or at another.
-// All that time they send to each other. Each round ends with a calm, in which all live
-// nodes must list exactly the live ones within fifteen seconds (P14), and the validators
-// of package history judge all that was sent.
+// A random seed determines the plan. The nodes are spread over up to three sites, with high-latency links between
+// them. In each round, links suffer partitions, loss, latency, low bandwidth and resets. Nodes are killed, lose power
+// or leave, and then restart at the same address or a new one. The nodes send to each other throughout. Each round
+// ends with a fault-free period, in which all live nodes must list exactly the live ones within fifteen seconds
+// (P14), and the validators of package history check all messages.
 //
-// All nodes also set and delete the keys of a shared map. Each read must be a write that was made, and none
-// older than what that node has read before. Five seconds after the members agree, each must have what any had.
+// All nodes also set and delete the keys of a shared map. Each read must return a value that was written, and that is
+// no older than the node's earlier reads. Five seconds after the member lists agree, every node must have every write
+// that any node had.
 //
-// Every third seed has identities, and three of its eight nodes cannot be dialed, so they are
-// leaves. Two of them track other leaves on demand. Running nodes of those seeds also take other addresses.
-// The flag -leaves makes all seeds so.
+// Every third seed uses identities, and three of its eight nodes cannot be dialed, so they are leaves. Two of those
+// track other leaves on demand. Running nodes also change their addresses in those runs. The flag -leaves applies
+// this to all seeds.
 //
 // With the integration tag, go test runs a few seeds for one round each, starting at PARLEY_TEST_SEED.
 // "make sim" runs a thousand seeds for ten minutes each, and prints a summary. The flags -nodes and

@@ -1,2 +1,2 @@
-// Package state tests shared state as a program uses it, on whole nodes in simulated time.
+// Package state tests shared state through its public API, on complete nodes in simulated time.
 package state

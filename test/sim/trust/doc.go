@@ -1,2 +1,2 @@
-// Package trust tests invitations, renewal and revocation with whole nodes, in simulated time.
+// Package trust tests invitations, renewal and revocation with complete nodes, in simulated time.
 package trust

@@ -1,5 +1,6 @@
-// Package wan tests calls, liveness and membership on thin and far links, in simulated time.
+// Package wan tests calls, failure detection and membership on low-bandwidth and high-latency links, in simulated
+// time.
 //
-// The figures that it asserts are shares of what the simulated link can carry, so they hold on any machine.
-// The same rows are measured on real sockets by the program in bench/lab.
+// It asserts fractions of the simulated link's capacity, so the results hold on any machine. The program in bench/lab
+// measures the same cases on real sockets.
 package wan

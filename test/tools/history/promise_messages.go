@@ -1,8 +1,8 @@
 package history
 
-// Validators of what is promised of each message.
+// This file has the validators for the promises about individual messages.
 
-// checkReceiver is P1, beside what handle and the parser of messages find.
+// checkReceiver checks the part of P1 that concerns the receiver's name. handleLocked and Parse check the rest.
 func checkReceiver(h *History, r *Row, f *flow) {
 	for i := range f.open {
 		seq := f.settled + uint64(i) + 1
@@ -14,7 +14,7 @@ func checkReceiver(h *History, r *Row, f *flow) {
 	}
 }
 
-// checkAnswers is P2, for calls that say that the handler failed, too.
+// checkAnswers checks P2, including for calls that report a failed handler.
 func checkAnswers(h *History, r *Row, f *flow) {
 	for i := range f.open {
 		m, seq := &f.open[i], f.settled+uint64(i)+1
@@ -32,8 +32,7 @@ func checkAnswers(h *History, r *Row, f *flow) {
 	}
 }
 
-// atMostOnce is P3. What an outbox brings is tried until it takes effect; see
-// takesEffect.
+// atMostOnce checks P3. It skips outbox messages, which are retried until they take effect; see takesEffect.
 func atMostOnce(h *History, r *Row, f *flow) {
 	if f.cfg.Repeats || f.cfg.Kind == Outbox {
 		return
@@ -59,16 +58,16 @@ func atMostOnce(h *History, r *Row, f *flow) {
 	}
 }
 
-// noGaps is P4, beside the order, which handle checks.
+// noGaps checks P4 for gaps. handleLocked checks the order.
 func noGaps(h *History, r *Row, f *flow) {
 	if f.cfg.Sequence != NoGaps {
 		return
 	}
-	missing := make(map[uint32]uint64) // by path: the first that was not handled
+	missing := make(map[uint32]uint64) // by path: the first message that was not handled
 	for i := range f.open {
 		m, seq := &f.open[i], f.settled+uint64(i)+1
 		if m.state == Refused || m.state == Unsent && f.cfg.Kind == Outbox {
-			continue // it is no part of the stream
+			continue // not part of the stream
 		}
 		r.Checked++
 		switch gap := missing[m.path]; {
@@ -80,7 +79,7 @@ func noGaps(h *History, r *Row, f *flow) {
 	}
 }
 
-// checkRefusals is P5, beside what a message that is sent again shows.
+// checkRefusals checks P5. Resent messages are checked as they are recorded.
 func checkRefusals(h *History, r *Row, f *flow) {
 	for i := range f.open {
 		m, seq := &f.open[i], f.settled+uint64(i)+1
@@ -93,7 +92,7 @@ func checkRefusals(h *History, r *Row, f *flow) {
 	}
 }
 
-// takesEffect is P7.
+// takesEffect checks P7.
 func takesEffect(h *History, r *Row, f *flow) {
 	if f.cfg.Kind != Outbox {
 		return
@@ -116,7 +115,7 @@ func takesEffect(h *History, r *Row, f *flow) {
 	}
 }
 
-// checkIdentity is P9.
+// checkIdentity checks P9.
 func checkIdentity(h *History, r *Row, f *flow) {
 	for i := range f.open {
 		seq := f.settled + uint64(i) + 1
@@ -125,7 +124,7 @@ func checkIdentity(h *History, r *Row, f *flow) {
 			by := h.instances[run.by]
 			switch {
 			case by.node != f.cfg.To:
-				// it is said by checkReceiver
+				// checkReceiver reports this
 			case by.identity == "":
 				r.wrong("%s was handled by %v, which never came up", h.describeLocked(f, seq), by)
 			case by.identity != f.cfg.Meant:
@@ -137,7 +136,7 @@ func checkIdentity(h *History, r *Row, f *flow) {
 	}
 }
 
-// allReturned is P12, with inTime.
+// allReturned checks P12 for calls that never returned. See also inTime.
 func allReturned(h *History, r *Row, f *flow) {
 	for i := range f.open {
 		if m := &f.open[i]; m.returned == 0 && !f.killed {

@@ -9,12 +9,12 @@ import (
 	"time"
 )
 
-// Validators of what is promised after faults.
+// This file has the validators for the promises about timing and recovery from faults.
 
 // pair is the traffic from one node to another.
 type pair struct{ from, to string }
 
-// trafficLocked is the messages of each pair that are not settled.
+// trafficLocked returns the unsettled messages, grouped by pair.
 func (h *History) trafficLocked() map[pair][]sent {
 	all := make(map[pair][]sent)
 	for _, f := range h.ordered {
@@ -26,18 +26,18 @@ func (h *History) trafficLocked() map[pair][]sent {
 	return all
 }
 
-// sent is a message.
+// sent identifies a message.
 type sent struct {
 	f   *flow
 	seq uint64
 }
 
-// slicesOfTime is how many there are, in each of which there must be a call under way
-// for a promise of time to be broken.
+// slicesOfTime is the number of equal parts of a time bound. A missed bound is a violation only if a call was in
+// flight in each part.
 const slicesOfTime = 5
 
-// hasDemand reports whether somebody tried to send throughout that time. A message that a
-// handler had by then does not count, though its call may go on for as long as the handler takes.
+// hasDemand reports whether calls were in flight throughout the interval. Messages that reached a handler before the
+// interval do not count, even if their calls were still waiting.
 func hasDemand(all []sent, from, to int64) bool {
 	for k := range int64(slicesOfTime) {
 		begin, end := from+k*(to-from)/slicesOfTime, from+(k+1)*(to-from)/slicesOfTime
@@ -56,8 +56,8 @@ func hasDemand(all []sent, from, to int64) bool {
 	return true
 }
 
-// firstHandled is when the first of these was handled from then on, by that instance if it
-// is not negative; 0: never.
+// firstHandled returns the first time, at or after since, at which one of the messages was handled, or 0. If by is
+// not negative, only that instance counts.
 func firstHandled(all []sent, since int64, by int32) (first int64) {
 	for _, s := range all {
 		for run := range s.f.runs(s.seq) {
@@ -69,9 +69,8 @@ func firstHandled(all []sent, since int64, by int32) (first int64) {
 	return first
 }
 
-// disturbedLocked reports whether between these times the way from one to the other was cut
-// again, or one of them came or went. What ends at the moment at which one goes, in simulated
-// time, ends because of that.
+// disturbedLocked reports whether, during the interval, the pair was partitioned or one of its nodes started or
+// stopped. A stop exactly at the end counts, because in simulated time it can end a call at the same instant.
 func (h *History) disturbedLocked(p pair, from, to int64) bool {
 	for _, c := range h.partitions {
 		same := pair{c.from, c.to} == p || pair{c.to, c.from} == p
@@ -87,8 +86,7 @@ func (h *History) disturbedLocked(p pair, from, to int64) bool {
 	return false
 }
 
-// wasUpLocked reports whether one life of the node lasted from one time to the other, and no
-// shutdown began.
+// wasUpLocked reports whether one instance of the node ran for the whole interval without starting a shutdown.
 func (h *History) wasUpLocked(node string, from, to int64) bool {
 	return slices.ContainsFunc(h.instances, func(i *instance) bool {
 		return i.node == node && i.up <= from && (i.down == 0 || i.down > to) &&
@@ -96,8 +94,8 @@ func (h *History) wasUpLocked(node string, from, to int64) bool {
 	})
 }
 
-// seesLocked is when the node lists other as alive, from then on at the earliest; false:
-// never again. A node whose view is not known sees all.
+// seesLocked returns the first time, at or after since, at which node lists other as alive, or false if it never
+// does. A node without recorded views is assumed to see all nodes.
 func (h *History) seesLocked(node, other string, since int64) (int64, bool) {
 	var views []view
 	for _, i := range h.instances {
@@ -121,10 +119,10 @@ func (h *History) seesLocked(node, other string, since int64) (int64, bool) {
 	return since, seen
 }
 
-// flowsAfterPartitions is P6. A cut that lasts is one of the membership as well, which has a
-// time of its own to mend: the sender has to list the receiver first. So is one in which
-// the receiver began another life, of which the sender has to hear. That nothing
-// flowed breaks it only if somebody wanted to send all the time.
+// flowsAfterPartitions checks P6. A long partition also affects membership, which has a separate bound, so the time
+// counts from when the sender lists the receiver as alive. A partition during which the receiver restarted is exempt,
+// because the sender must first learn of the new instance. A lack of traffic is a violation only if calls were in
+// flight the whole time.
 func flowsAfterPartitions(h *History, r *Row) {
 	if len(h.partitions) == 0 {
 		return
@@ -149,7 +147,7 @@ func flowsAfterPartitions(h *History, r *Row) {
 	}
 }
 
-// describeInFlightLocked tells the stories of a few messages whose calls ran between these times.
+// describeInFlightLocked describes a few messages whose calls were in flight during the interval.
 func (h *History) describeInFlightLocked(all []sent, from, to int64) string {
 	const most = 8
 	var stories []string
@@ -169,8 +167,8 @@ func (h *History) flowedAtLocked(first, since int64) string {
 	return "nothing was handled until " + h.whenLocked(first) + ", which is " + time.Duration(first-since).Round(time.Millisecond).String() + " later"
 }
 
-// reachedAfterRestarts is P10: whoever keeps sending to a node reaches its next
-// instance soon, and from then on never the earlier one.
+// reachedAfterRestarts checks P10: a node that keeps sending to a restarted node reaches the new instance in time,
+// and afterwards never reaches the old one.
 func reachedAfterRestarts(h *History, r *Row) {
 	var traffic map[pair][]sent
 	for i, next := range h.instances {
@@ -206,7 +204,7 @@ func reachedAfterRestarts(h *History, r *Row) {
 	}
 }
 
-// checkDrained is P13.
+// checkDrained checks P13.
 func checkDrained(h *History, r *Row) {
 	for index, i := range h.instances {
 		for _, end := range i.ends {
@@ -226,13 +224,14 @@ func checkDrained(h *History, r *Row) {
 	}
 }
 
-// acknowledgedLocked checks what an instance has handled before it shut down.
+// acknowledgedLocked checks that an instance finished and acknowledged the messages that it received before it shut
+// down.
 func (h *History) acknowledgedLocked(r *Row, f *flow, by int32, end shutdown) {
 	i := h.instances[by]
 	for k := range f.open {
 		m, seq := &f.open[k], f.settled+uint64(k)+1
 		if m.first.by != by && len(f.more) == 0 {
-			continue // which are most
+			continue // the common case
 		}
 		for run := range f.runs(seq) {
 			if run.by != by {
@@ -247,10 +246,10 @@ func (h *History) acknowledgedLocked(r *Row, f *flow, by int32, end shutdown) {
 	}
 }
 
-// sentOutLocked checks what an instance has sent before it shut down.
+// sentOutLocked checks that the messages that an instance sent had finished when it shut down.
 func (h *History) sentOutLocked(r *Row, f *flow, i *instance, end shutdown) {
 	if f.process != i.process {
-		return // another life's
+		return // sent by another instance of the node
 	}
 	for k := range f.open {
 		m, seq := &f.open[k], f.settled+uint64(k)+1
@@ -267,15 +266,14 @@ func (h *History) sentOutLocked(r *Row, f *flow, i *instance, end shutdown) {
 	}
 }
 
-// closedLocked reports whether an instance of the node shut down or was no more after that
-// time.
+// closedLocked reports whether an instance of the node shut down or died after since.
 func (h *History) closedLocked(node string, since int64) bool {
 	return slices.ContainsFunc(h.instances, func(i *instance) bool {
 		return i.node == node && (i.down > since || slices.ContainsFunc(i.ends, func(e shutdown) bool { return e.done > since }))
 	})
 }
 
-// inTime is P12, of calls that returned.
+// inTime checks P12 for calls that returned. Time during which the process was suspended does not count.
 func inTime(h *History, r *Row) {
 	for _, c := range h.late {
 		late := c.done - c.due
@@ -293,8 +291,7 @@ func inTime(h *History, r *Row) {
 	}
 }
 
-// checkMembership is P14, for nodes whose views are recorded, after each time of faults
-// and before the next.
+// checkMembership checks P14 after each fault period and before the next, for nodes whose views are recorded.
 func checkMembership(h *History, r *Row) {
 	if !slices.ContainsFunc(h.instances, func(i *instance) bool { return len(i.views) > 0 }) {
 		return
@@ -336,8 +333,8 @@ func (h *History) listsLocked(right, since int64, end view) string {
 	return fmt.Sprintf("lists them only since %s, which is %v later", h.whenLocked(right), time.Duration(right-since).Round(time.Millisecond))
 }
 
-// agrees is since when the instance lists exactly these, between two times: since itself
-// if it has then, 0 if it does not at the end. What it lists at the end comes with it.
+// agrees returns the time, no earlier than since, from which the instance listed exactly live, or 0 if its last view
+// before until differs. It also returns that last view.
 func (i *instance) agrees(live []string, since, until int64) (right int64, end view) {
 	for _, v := range i.views {
 		if v.at >= until {
@@ -353,12 +350,11 @@ func (i *instance) agrees(live []string, since, until int64) (right int64, end v
 	return right, end
 }
 
-// fault is a time in which something went wrong.
+// A fault is a period of disturbance.
 type fault struct{ begun, ended int64 }
 
-// faultsLocked is the times of cuts, suspensions, shutdowns and changes of who is there, those that
-// overlap as one, in their order; those that never ended are left out with all that
-// follow.
+// faultsLocked returns the periods of partitions, suspensions, shutdowns, starts and stops, sorted and with
+// overlapping ones merged. It omits a fault that never ended, and all later ones.
 func (h *History) faultsLocked() (all []fault) {
 	var each []fault
 	for _, c := range h.partitions {
@@ -373,7 +369,7 @@ func (h *History) faultsLocked() (all []fault) {
 				each = append(each, fault{at, at})
 			}
 		}
-		for _, end := range i.ends { // the node says goodbye at some time during its shutdown
+		for _, end := range i.ends { // the node leaves the cluster at some point during its shutdown
 			each = append(each, fault{end.begun, end.done})
 		}
 	}

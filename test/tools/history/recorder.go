@@ -8,11 +8,10 @@ import (
 	"time"
 )
 
-// Recorder is told what happens. All its methods, and those of its Senders and Nodes,
-// may be called concurrently.
+// A Recorder records the events of one process. It is safe for concurrent use, as are its Senders and Nodes.
 type Recorder struct {
 	process string
-	began   time.Time // its wall clock is read once: it may be moved
+	began   time.Time // the wall clock is read only once, because it may jump
 
 	mu      sync.Mutex
 	n       uint64
@@ -24,10 +23,10 @@ func newRecorder(process string, sink func(Event)) *Recorder {
 	return &Recorder{process: process, began: time.Now(), sink: sink, senders: make(map[uint64]*Sender)}
 }
 
-// now is the time of an event. Time goes on by the monotonic clock.
+// now returns the current event time, which advances with the monotonic clock.
 func (r *Recorder) now() int64 { return r.began.UnixNano() + int64(time.Since(r.began)) }
 
-// stamp is t as the time of an event.
+// stamp converts t to an event time.
 func (r *Recorder) stamp(t time.Time) int64 { return r.began.UnixNano() + int64(t.Sub(r.began)) }
 
 func (r *Recorder) record(e Event) {
@@ -38,21 +37,20 @@ func (r *Recorder) record(e Event) {
 	r.sink(e)
 }
 
-// SenderConfig says who sends, and how.
+// SenderConfig describes a Sender.
 type SenderConfig struct {
-	Name     string   `json:"name"` // its own, among all of a run
+	Name     string   `json:"name"` // unique within a run
 	From     string   `json:"from"` // node
 	To       string   `json:"to"`   // node, or group
 	Kind     Kind     `json:"kind"`
 	Sequence Sequence `json:"sequence,omitempty"`
-	Repeats  bool     `json:"repeats,omitempty"` // its messages are harmless when they are handled more than once
+	Repeats  bool     `json:"repeats,omitempty"` // messages are idempotent, and may be handled more than once
 
-	// Meant is the identity that the receiver is to have; default its name.
+	// Meant is the identity that the receiver must have. The default is its name.
 	Meant string `json:"meant,omitempty"`
 }
 
-// Sender is one source of messages to one node, which it numbers from 1, one after
-// the other.
+// A Sender is a source of messages to one node or group. It numbers them sequentially from 1.
 type Sender struct {
 	r   *Recorder
 	id  uint64
@@ -62,8 +60,7 @@ type Sender struct {
 	last uint64
 }
 
-// Sender adds a sender. A second one of the same name has numbers of its own within
-// one process; over several the names must differ.
+// Sender adds a sender. Senders in one process may share a name, but senders in different processes must not.
 func (r *Recorder) Sender(cfg SenderConfig) *Sender {
 	s := &Sender{r: r, cfg: cfg, id: hashName(cfg.Name)}
 	r.mu.Lock()
@@ -76,31 +73,30 @@ func (r *Recorder) Sender(cfg SenderConfig) *Sender {
 	return s
 }
 
-// hashName is what messages call a name by.
+// hashName returns the ID by which messages refer to a name.
 func hashName(name string) uint64 {
 	h := fnv.New64a()
 	_, _ = h.Write([]byte(name))
 	return h.Sum64()
 }
 
-// Of is the sender of a message that Parse returned, or nil when it is not one of
-// this Recorder.
+// Of returns the sender of a parsed message, or nil if it does not belong to this Recorder.
 func (r *Recorder) Of(m *Message) *Sender {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	return r.senders[m.Sender]
 }
 
-// Name is the name it was given.
+// Name returns the sender's name.
 func (s *Sender) Name() string { return s.cfg.Name }
 
-// Config is what it was made with.
+// Config returns the sender's configuration.
 func (s *Sender) Config() SenderConfig { return s.cfg }
 
-// Next begins the call for a message of size bytes, MinSize at least. A path is the
-// connection or stream that the message is sent on, where that matters.
+// Next records the start of a call, and returns its message of size bytes (at least MinSize). path identifies the
+// connection or stream, if that matters.
 func (s *Sender) Next(path uint32, size int) *Message {
-	s.mu.Lock() // they begin in the order of their numbers
+	s.mu.Lock() // record calls in the order of their numbers
 	defer s.mu.Unlock()
 	s.last++
 	m := &Message{Sender: s.id, Path: path, Seq: s.last, Size: max(size, MinSize)}
@@ -108,29 +104,28 @@ func (s *Sender) Next(path uint32, size int) *Message {
 	return m
 }
 
-// Again begins another call for m, which was refused or unsent, on another path: the
-// new bytes name that path.
+// Again records a new call for m, which was refused or unsent. The returned message encodes the new path.
 func (s *Sender) Again(m *Message, path uint32) *Message {
 	again := &Message{Sender: s.id, Path: path, Seq: m.Seq, Size: m.Size}
 	s.r.record(Event{What: evBegin, Sender: s.id, Seq: m.Seq, Path: path, Size: m.Size})
 	return again
 }
 
-// Resend is Again with the bytes as they were.
+// Resend is like Again, but for a message whose bytes are unchanged.
 func (s *Sender) Resend(seq uint64, path uint32) {
 	s.r.record(Event{What: evBegin, Sender: s.id, Seq: seq, Path: path, Resent: true})
 }
 
-// Return is how a call returned.
+// Return is the result of a call.
 type Return struct {
 	Outcome Outcome
-	Ended   time.Time // when its context had ended; zero: it had not
-	Reply   []byte    // of a Request that is OK: a reply made by Message.Reply
-	By      string    // of a call to a group: the member that it reported
-	Err     error     // for the reader of a violation
+	Ended   time.Time // when the context was done; zero if it was not
+	Reply   []byte    // for a successful Request: a reply made by Message.Reply
+	By      string    // for a call to a group: the member that handled it
+	Err     error     // shown in violations
 }
 
-// Return says how the call for m returned.
+// Return records the result of the call for m.
 func (s *Sender) Return(m *Message, ret Return) {
 	e := Event{What: evReturn, Sender: s.id, Seq: m.Seq, Outcome: ret.Outcome}
 	if !ret.Ended.IsZero() {
@@ -154,8 +149,8 @@ func (s *Sender) Return(m *Message, ret Return) {
 	s.r.record(e)
 }
 
-// Result says what an Outbox has given as the result of m, which it had accepted: a reply made by Message.Reply,
-// or the error that it has none.
+// Result records the result that an Outbox returned for the accepted message m: either a reply made by Message.Reply,
+// or an error.
 func (s *Sender) Result(m *Message, result []byte, err error) {
 	e := Event{What: evResult, Sender: s.id, Seq: m.Seq, Promise: Reply}
 	switch reply, invalid := Parse(result); {
@@ -169,29 +164,28 @@ func (s *Sender) Result(m *Message, result []byte, err error) {
 	s.r.record(e)
 }
 
-// Returned is Return for a call of which nothing but the outcome is known.
+// Returned is like Return for a call of which only the outcome is known.
 func (s *Sender) Returned(seq uint64, o Outcome) {
 	s.r.record(Event{What: evReturn, Sender: s.id, Seq: seq, Outcome: o})
 }
 
-// Wrong records what a run found by itself.
+// Wrong records a violation that the test itself detected.
 func (r *Recorder) Wrong(format string, args ...any) {
 	r.record(Event{What: evWrong, Text: fmt.Sprintf(format, args...)})
 }
 
-// Cut says that from now on nothing gets from one node to another, and Heal that it
-// does again.
+// Cut records the start of a one-way partition between two nodes.
 func (r *Recorder) Cut(from, to string) { r.record(Event{What: evCut, From: from, To: to}) }
 
-// Heal ends a Cut.
+// Heal records the end of a partition.
 func (r *Recorder) Heal(from, to string) { r.record(Event{What: evHeal, From: from, To: to}) }
 
-// Suspended says that a process, which recorded under this name, stands still from now
-// on, and Resumed that it goes on: what a call missed meanwhile is not its fault.
+// Suspended records that the named process is suspended. Its calls are not blamed for deadlines that they miss until
+// Resumed.
 func (r *Recorder) Suspended(process string) { r.record(Event{What: evSuspend, Text: process}) }
 
-// Resumed ends a time that began with Suspended.
+// Resumed records that the named process has resumed.
 func (r *Recorder) Resumed(process string) { r.record(Event{What: evResume, Text: process}) }
 
-// Killed says that a process, which recorded under this name, is no more.
+// Killed records that the named process was killed.
 func (r *Recorder) Killed(process string) { r.record(Event{What: evKilled, Text: process}) }

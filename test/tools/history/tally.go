@@ -4,16 +4,16 @@ import "fmt"
 
 // Tally counts messages.
 type Tally struct {
-	Sent      int // that were tried at least once
+	Sent      int // messages that were attempted at least once
 	Accepted  int // calls
 	OK        int // calls
 	Failed    int // calls
 	Unknown   int // calls
 	Refused   int // calls
 	Unsent    int // reports
-	Handled   int // once or more
-	Repeated  int // times that one was handled again
-	Lost      int // settled ones that were accepted, not reported as unsent, and not handled
+	Handled   int // messages that were handled at least once
+	Repeated  int // additional handler runs
+	Lost      int // settled messages that were accepted, but neither handled nor reported as unsent
 	LostBytes int
 }
 
@@ -26,7 +26,7 @@ func (t Tally) Add(u Tally) Tally {
 	}
 }
 
-// String names what is not zero, after the messages and how many of them were handled.
+// String returns the numbers of sent and handled messages, followed by the other nonzero counts.
 func (t Tally) String() string {
 	s := fmt.Sprintf("%d messages, %d handled", t.Sent, t.Handled)
 	for _, part := range []struct {
@@ -43,8 +43,7 @@ func (t Tally) String() string {
 	return s
 }
 
-// Tally counts the messages of these senders, or of all. Lost ones are known when they
-// are settled.
+// Tally counts the messages of the given senders, or of all. Lost messages are counted only once they are settled.
 func (h *History) Tally(senders ...*Sender) (sum Tally) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -54,7 +53,7 @@ func (h *History) Tally(senders ...*Sender) (sum Tally) {
 	return sum
 }
 
-// lost counts what was accepted and not handled.
+// lost counts the unsettled messages that were accepted but not handled.
 func (f *flow) lost() (messages, bytes int) {
 	for i := range f.open {
 		if m := &f.open[i]; m.state == Accepted && m.first.begun == 0 {

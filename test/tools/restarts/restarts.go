@@ -76,16 +76,16 @@ const (
 	Swapped Where = "swapped" // the nodes get each other's IP addresses, as containers do
 )
 
-// Event is one stop and return of some nodes.
+// An Event is a stop and restart of some nodes.
 type Event struct {
 	Stop  Stop
 	Who   Who
 	Pause time.Duration
 	Where Where
-	Wiped bool // the data directory is empty at the return
+	Wiped bool // the data directory is empty at the restart
 }
 
-// Limit returns the promised time from the return until all nodes list each other.
+// Limit returns the promised time from the restart until all nodes list each other.
 func (e Event) Limit() time.Duration {
 	if e.Pause < time.Minute {
 		return 15 * time.Second

@@ -15,7 +15,7 @@ type Node struct {
 	Seeds []netip.AddrPort // none with Discovery; with an invitation, the seeds in it
 
 	runs  bool
-	known []netip.AddrPort // where it has last seen the other members
+	known []netip.AddrPort // the last known addresses of the members
 }
 
 // Driver runs the nodes of a case.
@@ -25,7 +25,7 @@ type Driver interface {
 	Stop(*Node, Stop)
 	Wipe(*Node)
 
-	// Readdress follows a change of the nodes' addresses.
+	// Readdress is called after the nodes' addresses have changed.
 	Readdress(all []*Node)
 	Sleep(time.Duration)
 
@@ -33,7 +33,7 @@ type Driver interface {
 	AwaitUnited(nodes []*Node, limit time.Duration)
 }
 
-// Nodes returns the machines of a case. The first has the address first, and the others follow it.
+// Nodes returns the machines of a case. They get consecutive IP addresses, starting at first.
 func (c Case) Nodes(first netip.AddrPort) (nodes []*Node) {
 	for i, ip := 0, first.Addr(); i < c.Size; i, ip = i+1, ip.Next() {
 		name := "n" + string(rune('1'+i))
@@ -55,8 +55,8 @@ func (c Case) Nodes(first netip.AddrPort) (nodes []*Node) {
 	return nodes
 }
 
-// Run plays the case, and returns how many reunions it has checked. It returns early after a step that leaves the
-// nodes without a way to find each other.
+// Run runs the case, and returns how many times it checked that the cluster reunited. It returns early if a step
+// leaves the nodes unable to find each other.
 func (c Case) Run(d Driver, nodes []*Node) (checked int) {
 	for _, n := range nodes {
 		n.runs = d.Start(n)
@@ -89,7 +89,7 @@ func (c Case) Run(d Driver, nodes []*Node) (checked int) {
 			}
 			running = runningOf(nodes)
 			if len(running) < len(nodes) {
-				// The lists also have to lose the nodes that stay down, which takes longer if most have crashed.
+				// The member lists must also drop the nodes that stay down, which takes longer if most have crashed.
 				d.AwaitUnited(running, time.Minute)
 				return checked + 1
 			}
@@ -118,7 +118,8 @@ func (c Case) stop(d Driver, nodes []*Node, e Event) {
 	}
 }
 
-// readdress changes the addresses of nodes. New IP addresses follow last, and it returns the latest.
+// readdress changes the addresses of nodes. It allocates new IP addresses after last, and returns the highest one in
+// use.
 func readdress(nodes []*Node, where Where, last netip.Addr) netip.Addr {
 	first := nodes[0].Addr
 	for i, n := range nodes {
@@ -137,7 +138,7 @@ func readdress(nodes []*Node, where Where, last netip.Addr) netip.Addr {
 	return last
 }
 
-// start starts the nodes. It restarts those that exit, as a supervisor does, for as long as that helps some node.
+// start starts the nodes. Like a supervisor, it restarts those that exit, until a round starts no new node.
 func start(d Driver, nodes []*Node) {
 	for progress := true; progress; {
 		progress = false
@@ -149,7 +150,7 @@ func start(d Driver, nodes []*Node) {
 	}
 }
 
-// canReunite reports whether the addresses that the nodes have connect all of them.
+// canReunite reports whether the nodes' seeds and known addresses connect all of them.
 func (c Case) canReunite(nodes []*Node) bool {
 	if len(nodes) == 0 {
 		return false

@@ -1,4 +1,4 @@
-// Package clipboard carries invitations from one command of a page to another, as a reader does.
+// Package clipboard copies invitations between the commands on a page of the manual, as a reader would.
 package clipboard
 
 import (
@@ -6,13 +6,13 @@ import (
 	"regexp"
 )
 
-// Invitation matches an invitation, whole or as a page shortens it.
+// Invitation matches an invitation, either complete or abbreviated as in the manual.
 var Invitation = regexp.MustCompile(`parley1\+[\w.-]+`)
 
-// Clipboard has the real invitations, by their short forms on a page.
+// A Clipboard maps the abbreviated invitations on a page to the real ones.
 type Clipboard map[string]string
 
-// Copy pairs the invitations that a page shows with those that the command has printed, in their order.
+// Copy pairs the invitations that a page shows with those that the command printed, in order.
 func (c Clipboard) Copy(shown, printed string) {
 	short := Invitation.FindAllString(shown, -1)
 	for i, whole := range Invitation.FindAllString(printed, len(short)) {
@@ -20,7 +20,7 @@ func (c Clipboard) Copy(shown, printed string) {
 	}
 }
 
-// Paste returns command with the real invitations in place of the short ones.
+// Paste returns command with the abbreviated invitations replaced by the real ones.
 func (c Clipboard) Paste(command string) string {
 	return Invitation.ReplaceAllStringFunc(command, func(short string) string { return cmp.Or(c[short], short) })
 }
