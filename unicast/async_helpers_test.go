@@ -206,7 +206,7 @@ func (f *flood) run(n int) {
 		}
 		c := <-f.idle
 		c.body[0]++
-		if !f.m.Start(context.Background(), &c.Call, codec.KindRequest, f.to, "t", c.body, patience, c, &b) {
+		if !f.m.Start(context.Background(), &c.Call, codec.KindRequest, f.to, "t", c.body, waitLimit, c, &b) {
 			f.t.Fatal("Start declined the call")
 		}
 	}

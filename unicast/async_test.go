@@ -170,7 +170,7 @@ var scenarios = []struct {
 		s.proxy.pause()
 		go s.receiver.Close() // Close waits for the Starter's next poll, which must not give the sender time to retry
 		synctest.Wait()
-		s.w.change("w1", func(p *place) { p.err = errFailed })
+		s.w.change("w1", func(p *nodeState) { p.err = errFailed })
 		synctest.Wait()
 		s.proxy.resume()
 		return result
@@ -229,7 +229,7 @@ func runScenario(t *testing.T, to string, request requestFunc, starts bool, play
 	}
 	s.receiver = listen(t, grouped{s.w.node("w1")}, h, unicast.Config{MaxMessage: 8})
 	s.proxy = newProxy(t, s.w.url("w1", unicast.ServiceRep)[len("tcp://"):])
-	s.w.change("w1", func(at *place) { at.services[unicast.ServiceRep] = "tcp://" + s.proxy.addr })
+	s.w.change("w1", func(at *nodeState) { at.services[unicast.ServiceRep] = "tcp://" + s.proxy.addr })
 	s.sender = listen(t, grouped{s.w.node("front")}, nil, unicast.Config{InFlight: 4})
 	if _, err := s.sender.Request(within(t), to, "t", nil); err != nil {
 		t.Fatal(err)
@@ -359,7 +359,7 @@ func TestCancelRacesWithCompletion(t *testing.T) {
 					c := new(unicast.Call)
 					for i := range 50 {
 						result := make(completions, 1)
-						if !m.Start(t.Context(), c, codec.KindRequest, to, "t", []byte("ok"), patience, result, nil) {
+						if !m.Start(t.Context(), c, codec.KindRequest, to, "t", []byte("ok"), waitLimit, result, nil) {
 							t.Error("Start declined the call")
 							return
 						}
@@ -420,7 +420,7 @@ func TestBlockedHandleDoesNotDelayStart(t *testing.T) {
 		if _, err := m.Request(t.Context(), "node2", "t", nil); err != nil || time.Since(begun) >= 5*time.Millisecond { // sp's watchdog would take 10 ms
 			t.Errorf("got %v after %v, want nil within 5ms", err, time.Since(begun))
 		}
-		close(waits.let)
+		close(waits.release)
 		<-first
 	})
 }
@@ -441,7 +441,7 @@ func TestStarterRespectsInFlight(t *testing.T) {
 		if n := there.Stats().Handling; n != 3 {
 			t.Errorf("got %d messages being handled, want 3", n)
 		}
-		close(waits.let)
+		close(waits.release)
 		for _, result := range results {
 			if r := <-result; r.err != nil {
 				t.Error(r.err)

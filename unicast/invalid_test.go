@@ -28,7 +28,7 @@ func (w *world) fakeReplier(t *testing.T, name string, answer func(codec.Envelop
 	}
 	t.Cleanup(func() { rep.Close() })
 	w.node(name)
-	w.change(name, func(p *place) { p.services[unicast.ServiceRep] = rep.URL() })
+	w.change(name, func(p *nodeState) { p.services[unicast.ServiceRep] = rep.URL() })
 	return rep
 }
 
@@ -156,7 +156,7 @@ func TestNodeAtAReusedPort(t *testing.T) {
 	w := newWorld()
 	w.listen(t, "node3", echo, unicast.Config{})
 	w.node("node2")
-	w.change("node2", func(p *place) { p.services[unicast.ServiceRep] = w.nodes["node3"].services[unicast.ServiceRep] })
+	w.change("node2", func(p *nodeState) { p.services[unicast.ServiceRep] = w.nodes["node3"].services[unicast.ServiceRep] })
 	m := w.listen(t, "node1", nil, unicast.Config{RestartWait: -1})
 	err := m.Send(within(t), "node2", "", nil)
 	wantFailure(t, err, unicast.NotDelivered, unicast.ErrWrongNode)
@@ -165,7 +165,7 @@ func TestNodeAtAReusedPort(t *testing.T) {
 	}
 	testwait.For(t, "the connection to the wrong node is closed", func() bool { return m.Stats().Connections == 0 })
 	// The same node has restarted, and the Directory has another instance.
-	w.change("node3", func(p *place) { p.instance += 100 })
+	w.change("node3", func(p *nodeState) { p.instance += 100 })
 	wantFailure(t, m.Send(within(t), "node3", "", nil), unicast.NotDelivered, unicast.ErrWrongNode)
 	_, err = m.Ping(within(t), "node2")
 	wantFailure(t, err, unicast.NotDelivered, unicast.ErrWrongNode)

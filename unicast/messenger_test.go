@@ -161,7 +161,7 @@ func TestPushesToSlowNodeAreBoundedAndBlockNothingElse(t *testing.T) {
 		go func() { request <- m.Send(within(t), "slow", "mine", nil) }()
 		for testwait.Receive(t, "the request gets past the pushes", slow.arrived).Topic != "mine" {
 		}
-		close(slow.let)
+		close(slow.release)
 		if err := testwait.Receive(t, "reply", request); err != nil {
 			t.Error(err)
 		}

@@ -44,7 +44,7 @@ func member(c *parleytest.Cluster, name string, h unicast.Handler) *unicast.Mess
 
 // triangle starts node1, node2 with handler h, and node3.
 func triangle(c *parleytest.Cluster, h unicast.Handler) (here, there, third *unicast.Messenger) {
-	return member(c, "node1", echo), member(c, "node2", h), member(c, "node3", deaf)
+	return member(c, "node1", echo), member(c, "node2", h), member(c, "node3", noListener)
 }
 
 // startBystander starts a node that relays nothing, and whose probes keep the others listed as alive.
@@ -127,7 +127,7 @@ func TestCallInProgressFailsOverToRelay(t *testing.T) {
 		go func() { result <- m.Send(t.Context(), "node2", "", nil, unicast.ReportVia(&via)) }()
 		testwait.Receive(t, "it arrives", h.arrived)
 		c.CutLink("node1", "node2")
-		close(h.let)
+		close(h.release)
 		if err := testwait.Receive(t, "the reply", result); err != nil || via != "node3" {
 			t.Errorf("got %v via %q, want nil via node3", err, via)
 		}
@@ -149,10 +149,10 @@ func TestRelayIsLost(t *testing.T) {
 				go func() { result <- m.Send(t.Context(), "node2", "", nil) }()
 				testwait.Receive(t, "it arrives", h.arrived)
 				if replaced {
-					member(c, "node4", deaf)
+					member(c, "node4", noListener)
 				}
 				c.Kill("node3")
-				close(h.let)
+				close(h.release)
 				err := testwait.Receive(t, "the call returns", result)
 				if !replaced {
 					wantFailure(t, err, unicast.Unknown)
@@ -251,7 +251,7 @@ func TestSplicedRelay(t *testing.T) {
 			ended <- ctx.Err()
 			return nil, nil
 		})
-		m := member(c, "node1", deaf)
+		m := member(c, "node1", noListener)
 		member(c, "node2", mux)
 		wire := new(tap)
 		relay := memberOn(t, c, "node3", func(network underlay.Network) underlay.Network {
@@ -288,7 +288,7 @@ func TestSplicedRelay(t *testing.T) {
 
 // memberOn starts a node that dials through the network that wrap returns.
 func memberOn(t *testing.T, c *parleytest.Cluster, name string, wrap func(underlay.Network) underlay.Network) *unicast.Messenger {
-	cfg := c.Config(parley.Config{Name: name, Handler: deaf})
+	cfg := c.Config(parley.Config{Name: name, Handler: noListener})
 	friend.Of(&cfg.Cluster).Network = wrap(unicast.NetworkOf(cfg.Mail))
 	node, err := parley.Start(cfg)
 	if err == nil {
@@ -323,7 +323,7 @@ func (n *blackHole) DialContext(ctx context.Context, address string) (net.Conn, 
 func TestStalledHandshakeLeadsToARelay(t *testing.T) {
 	inCluster(t, func(t *testing.T, c *parleytest.Cluster) {
 		member(c, "node2", echo)
-		member(c, "node3", deaf)
+		member(c, "node3", noListener)
 		hole := &blackHole{address: c.Node("node2").Addr()}
 		m := memberOn(t, c, "node1", func(network underlay.Network) underlay.Network {
 			hole.Network = network
@@ -377,7 +377,7 @@ func TestPushesLeaveASilentRelay(t *testing.T) {
 	inCluster(t, func(t *testing.T, c *parleytest.Cluster) {
 		came := make(chan unicast.Message, 2)
 		member(c, "node2", noted(came))
-		member(c, "node3", deaf)
+		member(c, "node3", noListener)
 		hole := &blackHole{address: c.Node("node2").Addr()}
 		m := memberOn(t, c, "node1", func(network underlay.Network) underlay.Network {
 			hole.Network = network
@@ -388,7 +388,7 @@ func TestPushesLeaveASilentRelay(t *testing.T) {
 		hole.on.Store(true)
 		push(t, m, "", "")
 		testwait.Receive(t, "the first push", came)
-		member(c, "node4", deaf)
+		member(c, "node4", noListener)
 		c.CutLink("node3", "node2")
 		time.Sleep(6 * time.Second)
 		push(t, m, "", "")

@@ -33,7 +33,7 @@ func topics() (h unicast.Handler, came <-chan string) {
 func fillPushQueue(t *testing.T, w *world, topic func(i int) string) (m *unicast.Messenger, p *proxy, accepted int) {
 	peer := newRawPeer(t, greetPull, false)
 	p = newProxy(t, tcp(peer.url))
-	w.change("node2", func(at *place) { at.services[unicast.ServicePull] = "tcp://" + p.addr })
+	w.change("node2", func(at *nodeState) { at.services[unicast.ServicePull] = "tcp://" + p.addr })
 	m = w.listen(t, "node1", nil, unicast.Config{IdleTimeout: time.Second})
 	for {
 		ctx, cancel := context.WithTimeout(t.Context(), 100*time.Millisecond)
@@ -115,9 +115,9 @@ func TestUndeliverablePushesAreCountedAsLost(t *testing.T) {
 		gone   bool
 	}{
 		"no connection": {func(*world) {}, false},
-		"gone":          {func(w *world) { w.change("node2", func(p *place) { p.err = errLeft }) }, true},
+		"gone":          {func(w *world) { w.change("node2", func(p *nodeState) { p.err = errLeft }) }, true},
 		"restarted": {func(w *world) {
-			w.change("node2", func(p *place) { p.instance += 100 })
+			w.change("node2", func(p *nodeState) { p.instance += 100 })
 		}, true},
 	} {
 		runSimulated(t, name, func(t *testing.T) {
@@ -126,7 +126,7 @@ func TestUndeliverablePushesAreCountedAsLost(t *testing.T) {
 			m, p, _ := fillPushQueue(t, w, func(int) string { return "" })
 			queued := m.Stats().PushesQueued
 			// Break the connection, and make new dials fail.
-			w.change("node2", func(at *place) {
+			w.change("node2", func(at *nodeState) {
 				at.services[unicast.ServicePull] = "tcp://" + refusing
 			})
 			p.kill()
@@ -178,7 +178,7 @@ func TestPushesSurviveBreaks(t *testing.T) {
 		return nil, nil
 	}), unicast.Config{})
 	p := newProxy(t, tcp(w.url("node2", unicast.ServicePull)))
-	w.change("node2", func(at *place) { at.services[unicast.ServicePull] = "tcp://" + p.addr })
+	w.change("node2", func(at *nodeState) { at.services[unicast.ServicePull] = "tcp://" + p.addr })
 	m := w.listen(t, "node1", nil, unicast.Config{})
 	stop := make(chan struct{})
 	random := testwait.Rand(t.Name())
@@ -275,7 +275,7 @@ func TestReplySurvivesConnectionLossDuringHandler(t *testing.T) {
 				return []byte("done"), row.then
 			}), unicast.Config{})
 			p = newProxy(t, tcp(w.url("node2", unicast.ServiceRep)))
-			w.change("node2", func(at *place) { at.services[unicast.ServiceRep] = "tcp://" + p.addr })
+			w.change("node2", func(at *nodeState) { at.services[unicast.ServiceRep] = "tcp://" + p.addr })
 			m := w.listen(t, "node1", nil, unicast.Config{})
 			reply, err := m.Request(within(t), "node2", "", nil, row.options...)
 			if row.then != nil { // the sender still learns the definite outcome

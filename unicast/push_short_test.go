@@ -135,7 +135,7 @@ func TestPushToCachedTargetReportsSameErrors(t *testing.T) {
 		wantFailure(t, m.Push(over, "node2", "t", nil), unicast.NotDelivered, context.Canceled)
 		wantFailure(t, m.Push(t.Context(), "node2", "t", make([]byte, 9)), unicast.NotDelivered)
 		wantFailure(t, m.Push(t.Context(), "node2", "\x00", nil), unicast.NotDelivered)
-		w.change("node2", func(p *place) { p.err = errLeft })
+		w.change("node2", func(p *nodeState) { p.err = errLeft })
 		wantFailure(t, m.Push(t.Context(), "node2", "t", nil), unicast.NotDelivered, errLeft)
 
 		there := w.listen(t, "node2", echo, unicast.Config{})
@@ -228,7 +228,7 @@ func TestFastPathCallsAreRetriedAndReported(t *testing.T) {
 		})
 		w.listen(t, "node2", h, unicast.Config{})
 		link := newProxy(t, tcp(w.url("node2", unicast.ServiceRep)))
-		w.change("node2", func(p *place) { p.services[unicast.ServiceRep] = "tcp://" + link.addr })
+		w.change("node2", func(p *nodeState) { p.services[unicast.ServiceRep] = "tcp://" + link.addr })
 		m := w.listen(t, "node1", nil, unicast.Config{})
 		second := func(body string) error {
 			m.Send(t.Context(), "node2", "t", []byte("0s"))

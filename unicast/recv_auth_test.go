@@ -155,7 +155,7 @@ func TestForgedSenderNameIsRejected(t *testing.T) {
 	defer pull.Close()
 	instance := w.nodes["node1"].instance
 	envelope := func(kind codec.Kind, from, topic string) []byte {
-		env := codec.Envelope{Kind: kind, ID: codec.NewID(instance, 1<<40), From: from, To: "node2", Topic: topic, Timeout: patience}
+		env := codec.Envelope{Kind: kind, ID: codec.NewID(instance, 1<<40), From: from, To: "node2", Topic: topic, Timeout: waitLimit}
 		b, err := env.Append(nil)
 		if err != nil {
 			t.Fatal(err)
@@ -216,7 +216,7 @@ func TestMessageIDOfAnotherNodeGivesNoAccess(t *testing.T) {
 	}
 	defer rep.Close()
 	ask := func(topic string, id codec.ID, body []byte) codec.Reply {
-		env := codec.Envelope{Kind: codec.KindSend, ID: id, From: "mallory", To: "node2", Topic: topic, Timeout: patience, Body: body}
+		env := codec.Envelope{Kind: codec.KindSend, ID: id, From: "mallory", To: "node2", Topic: topic, Timeout: waitLimit, Body: body}
 		if topic == "x" {
 			env.Kind = codec.KindRequest
 		}
@@ -239,7 +239,7 @@ func TestMessageIDOfAnotherNodeGivesNoAccess(t *testing.T) {
 		number[i] = byte(id.Seq() >> (56 - 8*i))
 	}
 	ask("$cancel", codec.NewID(id.Instance(), 5), number)
-	close(b.let)
+	close(b.release)
 	if err := testwait.Receive(t, "the answer", answered); err != nil {
 		t.Errorf("the request failed after a foreign cancel: %v", err)
 	}
@@ -274,7 +274,7 @@ func TestImpostorAtNodeAddressGetsNoMessage(t *testing.T) {
 			"plain URL":    {listener(sp.Config{}, "tcp://"), nil},
 		} {
 			w.world.node("node2")
-			w.change("node2", func(p *place) {
+			w.change("node2", func(p *nodeState) {
 				p.services[unicast.ServiceRep], p.services[unicast.ServicePull] = row.url, row.url
 			})
 			err := m.Send(within(t), "node2", "x", []byte("secret"))
@@ -501,7 +501,7 @@ func TestForbiddenRetryHasUnknownOutcome(t *testing.T) {
 			return nil, err
 		}), unicast.Config{})
 		p = newProxy(t, strings.TrimPrefix(w.url("node2", unicast.ServiceRep), "tls+tcp://"))
-		w.change("node2", func(at *place) { at.services[unicast.ServiceRep] = "tls+tcp://" + p.addr })
+		w.change("node2", func(at *nodeState) { at.services[unicast.ServiceRep] = "tls+tcp://" + p.addr })
 		m := w.listen(t, "node1", nil, unicast.Config{})
 		wantFailure(t, m.Send(within(t), "node2", "x", nil), unicast.Unknown, unicast.ErrForbidden)
 		wantFailure(t, m.Send(within(t), "node2", "x", nil), unicast.NotDelivered, unicast.ErrForbidden)

@@ -332,7 +332,7 @@ func TestPlainShutdown(t *testing.T) {
 	testwait.For(t, "it is not advertised", func() bool {
 		return w.url("node1", unicast.ServicePlainRep)+w.url("node1", unicast.ServicePlainPull) == ""
 	})
-	close(b.let)
+	close(b.release)
 	if err := testwait.Receive(t, "shutdown", down); err != nil {
 		t.Errorf("shutdown: %v", err)
 	}

@@ -87,7 +87,7 @@ func TestCachedAndUncachedRoutesAgree(t *testing.T) {
 					return m.Body, nil
 				})), unicast.Config{MaxMessage: 8})
 				p = newProxy(t, w.url("node2", unicast.ServiceRep)[len("tcp://"):])
-				w.change("node2", func(at *place) { at.services[unicast.ServiceRep] = "tcp://" + p.addr })
+				w.change("node2", func(at *nodeState) { at.services[unicast.ServiceRep] = "tcp://" + p.addr })
 				m := w.listen(t, "node1", nil, unicast.Config{Timeout: time.Second})
 				if _, err := m.Request(t.Context(), "node2", firstTopic, nil); err != nil {
 					t.Fatal(err)

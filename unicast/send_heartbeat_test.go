@@ -22,7 +22,7 @@ func (w *world) insertProxy(t *testing.T, node string, services ...string) *prox
 	t.Helper()
 	p := newProxy(t, tcp(w.url(node, services[0])))
 	for _, service := range services {
-		w.change(node, func(at *place) { at.services[service] = "tcp://" + p.addr })
+		w.change(node, func(at *nodeState) { at.services[service] = "tcp://" + p.addr })
 	}
 	return p
 }
@@ -70,7 +70,7 @@ func TestUnresponsivePeer(t *testing.T) {
 		waiting := make(chan error, 1)
 		go func() { waiting <- m.Send(within(t), "node2", "", nil) }()
 		testwait.For(t, "both wait", func() bool { return m.Stats().InFlight == 2 })
-		close(h.let)
+		close(h.release)
 		rep.resume()
 		pull.resume()
 		if err := testwait.Receive(t, "the written call is answered", held); err != nil || len(h.arrived) > 0 {
@@ -235,7 +235,7 @@ func TestDeliveredCallLeavesAForgottenConnection(t *testing.T) {
 
 			networkOf(t).(*simnet.Process).LoseStreams()
 			lost := time.Now()
-			close(h.let)
+			close(h.release)
 			err := cmp.Or(m.Send(within(t), "node2", "", nil), <-delivered)
 			if took := time.Since(lost); err != nil || took > 5*time.Second || len(h.arrived) > 0 {
 				t.Errorf("got %v after %v with %d repeated handler calls, want nil within 5s and 0", err, took, len(h.arrived))
@@ -279,7 +279,7 @@ func TestBusyPeerIsNotUnresponsive(t *testing.T) {
 		if s := m.Stats(); s.Unresponsive != 0 || s.SilentLinks != 1 || s.Lost != 0 {
 			t.Errorf("got %d silent links and %d lost, want 1 and 0 and no unresponsive peer", s.SilentLinks, s.Lost)
 		}
-		close(h.let)
+		close(h.release)
 		for range n {
 			if err := testwait.Receive(t, "a call is answered", results); err != nil {
 				t.Error(err)
@@ -304,7 +304,7 @@ func TestSilentConnectionIsReplaced(t *testing.T) {
 			direct := tcp(w.url("node2", unicast.ServiceRep))
 			hole := w.insertProxy(t, "node2", unicast.ServiceRep)
 			p := newProxy(t, hole.addr)
-			w.change("node2", func(at *place) { at.services[unicast.ServiceRep] = "tcp://" + p.addr })
+			w.change("node2", func(at *nodeState) { at.services[unicast.ServiceRep] = "tcp://" + p.addr })
 			m := w.listen(t, "node1", nil, unicast.Config{Heartbeat: testHeartbeat})
 			held := make(chan error, 1)
 			if inUse {
@@ -323,7 +323,7 @@ func TestSilentConnectionIsReplaced(t *testing.T) {
 				t.Errorf("got stats %+v, want 2 dials and no unresponsive peer", s)
 			}
 			if inUse {
-				close(h.let)
+				close(h.release)
 				if err := testwait.Receive(t, "the first call", held); err != nil || len(h.arrived) > 0 {
 					t.Errorf("got %v with %d repeated handler calls, want nil and 0", err, len(h.arrived))
 				}

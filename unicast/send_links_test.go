@@ -92,7 +92,7 @@ func (l *links) close() {
 }
 
 func (l *links) advertise(rep, pull string) {
-	l.w.change("node2", func(p *place) {
+	l.w.change("node2", func(p *nodeState) {
 		p.services[unicast.ServiceRep], p.services[unicast.ServicePull] = "tcp://"+rep, "tcp://"+pull
 	})
 }
@@ -193,7 +193,7 @@ func (l *links) check(rt *rapid.T) {
 // settle removes the faults, and checks that messages flow again.
 func (l *links) settle(rt *rapid.T) {
 	l.resume()
-	ctx, cancel := context.WithTimeout(rt.Context(), patience)
+	ctx, cancel := context.WithTimeout(rt.Context(), waitLimit)
 	defer cancel()
 	l.sent++
 	if err := l.m.Send(ctx, "node2", "s"+strconv.Itoa(l.sent), nil); err != nil {

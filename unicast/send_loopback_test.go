@@ -20,7 +20,7 @@ func TestSendingToOneselfNeedsNoNetwork(t *testing.T) {
 		clear(m.Body)
 		return kept, nil
 	}), unicast.Config{})
-	w.change("node1", func(p *place) { clear(p.services) }) // so that a lookup would fail
+	w.change("node1", func(p *nodeState) { clear(p.services) }) // so that a lookup would fail
 	body := []byte("mine")
 	reply, err := m.Request(within(t), "node1", "", body)
 	if err != nil || string(reply) != "kept" {
@@ -65,7 +65,7 @@ func TestOwnPushesAreOrderedAndBounded(t *testing.T) {
 		if s := m.Stats(); n == 0 || n > 10 || s.PushesQueued != n || s.PushesQueuedBytes > 10<<10 {
 			t.Errorf("%d pushes were accepted with stats %+v, want 1 to 10, all queued within the limit", n, s)
 		}
-		close(h.let)
+		close(h.release)
 		for i := range n {
 			if m := testwait.Receive(t, "push", h.arrived); m.Body[1<<10] != byte(i) {
 				t.Errorf("got push %d, want %d", m.Body[1<<10], i)

@@ -16,7 +16,7 @@ import (
 
 // move makes the directory list name at the endpoints of other.
 func (w *world) move(name, other string) {
-	w.change(name, func(p *place) { p.services = w.nodes[other].services })
+	w.change(name, func(p *nodeState) { p.services = w.nodes[other].services })
 }
 
 // twin starts a node that answers as node2 at another address; see world.move.
@@ -56,7 +56,7 @@ func TestMovedWhileWaitingForASlot(t *testing.T) {
 	if err := testwait.Receive(t, "the second goes to the new address", second); err != nil {
 		t.Error(err)
 	}
-	close(h.let)
+	close(h.release)
 	if err := testwait.Receive(t, "the first is answered", first); err != nil {
 		t.Error(err)
 	}
@@ -96,8 +96,8 @@ func TestPushesReachANodeThatLeaves(t *testing.T) {
 		there := w.listen(t, "node2", h, unicast.Config{QueueBytes: 1 << 20})
 		m := w.listen(t, "node1", nil, unicast.Config{QueueBytes: 1 << 20})
 		accepted := fill(t, m, "node2", 256<<10)
-		w.change("node2", func(p *place) { p.err = errLeft })
-		close(h.let)
+		w.change("node2", func(p *nodeState) { p.err = errLeft })
+		close(h.release)
 		testwait.For(t, "all are handled", func() bool { return there.Stats().Push.Handled == accepted })
 		testwait.For(t, "the connection is closed", func() bool { return m.Stats().Connections == 0 })
 		if s := m.Stats(); s.PushesLost != (unicast.LostPushes{}) {
@@ -148,13 +148,13 @@ func TestNodeFailsAfterItWithdrew(t *testing.T) {
 		testwait.Receive(t, "request arrives", h.arrived)
 		go func() { second <- m.Send(within(t), "node2", "", nil) }()
 		testwait.For(t, "the second waits for a slot", func() bool { return m.Stats().InFlight == 2 })
-		w.change("node2", func(p *place) { clear(p.services) })
+		w.change("node2", func(p *nodeState) { clear(p.services) })
 		err := testwait.Receive(t, "the second notices that node2 withdrew", second)
 		wantFailure(t, err, unicast.NotDelivered, errNoService)
 		if len(first) > 0 {
 			t.Errorf("the first call also returned: %v", <-first)
 		}
-		w.change("node2", func(p *place) { p.err = errFailed })
+		w.change("node2", func(p *nodeState) { p.err = errFailed })
 		err = testwait.Receive(t, "the first returns", first)
 		if wantFailure(t, err, unicast.Unknown); errors.Is(err, context.DeadlineExceeded) {
 			t.Errorf("the first call returned only at its deadline: %v", err)
@@ -201,7 +201,7 @@ func TestPushesKeepTheirOrderOnTheNextConnection(t *testing.T) {
 			t.Fatalf("push %s overtook the first", m.Topic)
 		case <-time.After(100 * time.Millisecond): // long enough for a push to overtake
 		}
-		close(h.let)
+		close(h.release)
 		testwait.Receive(t, "the last push is accepted", last)
 		for i := 1; i <= n; i++ {
 			if m := testwait.Receive(t, "push", h.arrived); m.Topic != strconv.Itoa(i) {

@@ -49,7 +49,7 @@ func TestMessagesWithSameKeyAreHandledOnce(t *testing.T) {
 		}
 		first := testwait.Receive(t, "one arrives", h.arrived)
 		want := string(first.Body)
-		h.let <- struct{}{}
+		h.release <- struct{}{}
 		for range n {
 			if reply := testwait.Receive(t, "reply", replies); reply != want {
 				t.Errorf("%s: reply %q, want %q", node, reply, want)
@@ -76,7 +76,7 @@ func TestMessagesWithSameKeyAreHandledOnce(t *testing.T) {
 		result := make(chan error, 1)
 		go func() { result <- m.Send(within(t), node, "refuse", nil, unicast.Key("c")) }()
 		testwait.Receive(t, "now it is handled", h.arrived)
-		h.let <- struct{}{}
+		h.release <- struct{}{}
 		if err := testwait.Receive(t, "answer", result); err != nil {
 			t.Error(err)
 		}
@@ -84,7 +84,7 @@ func TestMessagesWithSameKeyAreHandledOnce(t *testing.T) {
 	result := make(chan error, 1)
 	go func() { result <- other.Send(within(t), "node2", "", nil, unicast.Key("a")) }()
 	testwait.Receive(t, "another sender's key is another key", h.arrived)
-	h.let <- struct{}{}
+	h.release <- struct{}{}
 	if err := testwait.Receive(t, "answer", result); err != nil {
 		t.Error(err)
 	}
@@ -101,7 +101,7 @@ func TestMessagesWithSameKeyAreHandledOnce(t *testing.T) {
 // otherwise make the receiver store keys.
 func TestNoKeysOnReservedTopics(t *testing.T) {
 	w := newWorld()
-	there := w.listen(t, "node2", deaf, unicast.Config{})
+	there := w.listen(t, "node2", noListener, unicast.Config{})
 	var handled atomic.Int32
 	if err := there.Reserve("$sys", func(context.Context, string, []byte) ([]byte, error) {
 		handled.Add(1)
@@ -115,7 +115,7 @@ func TestNoKeysOnReservedTopics(t *testing.T) {
 	}
 	defer conn.Close()
 	for i := range int32(2) {
-		env := codec.Envelope{Kind: codec.KindSend, ID: codec.NewID(7, uint64(i+1)), From: "x", To: "node2", Topic: "$sys", Timeout: patience}
+		env := codec.Envelope{Kind: codec.KindSend, ID: codec.NewID(7, uint64(i+1)), From: "x", To: "node2", Topic: "$sys", Timeout: waitLimit}
 		env.Extras.Key = "k"
 		b, err := env.Append(nil)
 		if err == nil {
@@ -157,11 +157,11 @@ func TestTTL(t *testing.T) {
 			t.Errorf("got %+v, %v with %d expired and %d left; want the one-hour message, 1 and 0", got, err, inbox.Expired(), inbox.Len())
 		}
 		there.Close()
-		for name, goes := range map[string]func(*place){
-			"gone":       func(p *place) { p.err = goneError{errLeft, time.Now()} },
-			"turns away": func(p *place) { p.err = nil },
+		for name, goes := range map[string]func(*nodeState){
+			"gone":       func(p *nodeState) { p.err = goneError{errLeft, time.Now()} },
+			"turns away": func(p *nodeState) { p.err = nil },
 		} {
-			w.change("node2", func(p *place) {
+			w.change("node2", func(p *nodeState) {
 				p.services[unicast.ServiceRep] = w.nodes["node1"].services[unicast.ServiceRep]
 				goes(p)
 			})
@@ -210,12 +210,12 @@ func TestAccepted(t *testing.T) {
 				t.Errorf("%s: %d messages were accepted, want 5 to 16", node, n)
 			}
 			for i := range n - 1 {
-				h.let <- struct{}{}
+				h.release <- struct{}{}
 				if msg := testwait.Receive(t, "the next one", h.arrived); len(msg.Body) != 1000+i {
 					t.Errorf("%s: got message %d, want %d", node, len(msg.Body)-1000, i)
 				}
 			}
-			h.let <- struct{}{}
+			h.release <- struct{}{}
 			wantFailure(t, send(node, "nobody", 0), unicast.NotDelivered, unicast.ErrNoListener)
 			_, err := m.Request(within(t), node, "order", nil, unicast.Accepted)
 			wantFailure(t, err, unicast.NotDelivered)
@@ -236,7 +236,7 @@ func TestAccepted(t *testing.T) {
 		}
 		testwait.Receive(t, "the first is at the handler", h.arrived)
 		time.Sleep(shortTTL)
-		h.let <- struct{}{}
+		h.release <- struct{}{}
 		testwait.Receive(t, "the third is at the handler", h.arrived)
 		if n := there.Stats().Send.Expired; n != 1 {
 			t.Errorf("got %d expired messages, want 1", n)
@@ -251,7 +251,7 @@ func TestAccepted(t *testing.T) {
 				t.Error(err)
 			}
 		})
-		close(h.let)
+		close(h.release)
 		testwait.Receive(t, "the last is at the handler", h.arrived)
 		down.Wait()
 		if s := there.Stats(); s.AcceptedLost != 0 || s.Handling != 0 {
@@ -298,8 +298,8 @@ func TestTTLWhileWaiting(t *testing.T) {
 					t.Errorf("relay %v: the call to %s waited until its context expired", relay, node)
 				}
 			}
-			h.let <- struct{}{}
-			h.let <- struct{}{}
+			h.release <- struct{}{}
+			h.release <- struct{}{}
 		}
 	})
 }
@@ -316,7 +316,7 @@ func TestTTLWhileWaitingForASlot(t *testing.T) {
 		for _, from := range []*unicast.Messenger{m, there} {
 			wantFailure(t, from.Send(within(t), "node2", "", nil, unicast.TTL(shortTTL)), unicast.NotDelivered, unicast.ErrExpired)
 		}
-		h.let <- struct{}{}
+		h.release <- struct{}{}
 		if err := <-first; err != nil {
 			t.Errorf("the call whose handler started in time failed: %v", err)
 		}
@@ -337,10 +337,10 @@ func TestQueueTimeCountsAgainstTTLOfAcceptedMessage(t *testing.T) {
 		latest := time.Now().Add(time.Hour)
 		testwait.Receive(t, "the first", h.arrived)
 		time.Sleep(shortTTL)
-		h.let <- struct{}{}
+		h.release <- struct{}{}
 		if msg := testwait.Receive(t, "the second", h.arrived); msg.Expires.After(latest.Add(shortTTL / 2)) {
 			t.Errorf("it expires %v too late", msg.Expires.Sub(latest))
 		}
-		h.let <- struct{}{}
+		h.release <- struct{}{}
 	})
 }

@@ -27,7 +27,7 @@ func TestRefusals(t *testing.T) {
 		w.node("mute") // offers nothing
 		for name, err := range map[string]error{"left": errLeft, "failed": errFailed} {
 			w.node(name)
-			w.change(name, func(p *place) { p.err = err })
+			w.change(name, func(p *nodeState) { p.err = err })
 		}
 		w.addAddress("down", "tcp://"+refusing)
 		m := w.listen(t, "node1", echo, unicast.Config{})
@@ -236,7 +236,7 @@ func TestOutcomesAreTrue(t *testing.T) {
 		return nil, nil
 	}), unicast.Config{})
 	p := newProxy(t, strings.TrimPrefix(w.url("node2", unicast.ServiceRep), "tcp://"))
-	w.change("node2", func(at *place) { at.services[unicast.ServiceRep] = "tcp://" + p.addr })
+	w.change("node2", func(at *nodeState) { at.services[unicast.ServiceRep] = "tcp://" + p.addr })
 	m := w.listen(t, "node1", nil, unicast.Config{})
 
 	stop := make(chan struct{})
@@ -302,7 +302,7 @@ func TestConnectionLostMidRequest(t *testing.T) {
 	h := newBlock()
 	there := w.listen(t, "node2", h, unicast.Config{})
 	p := newProxy(t, strings.TrimPrefix(w.url("node2", unicast.ServiceRep), "tcp://"))
-	w.change("node2", func(at *place) { at.services[unicast.ServiceRep] = "tcp://" + p.addr })
+	w.change("node2", func(at *nodeState) { at.services[unicast.ServiceRep] = "tcp://" + p.addr })
 	m := w.listen(t, "node1", nil, unicast.Config{})
 	sent, asked := make(chan error, 1), make(chan error, 1)
 	go func() { sent <- m.Send(within(t), "node2", "", nil) }()
@@ -317,7 +317,7 @@ func TestConnectionLostMidRequest(t *testing.T) {
 	testwait.Receive(t, "and the other", h.arrived)
 	p.kill()
 	testwait.For(t, "both come again", func() bool { return there.Stats().RepListener.Handling == 4 })
-	close(h.let)
+	close(h.release)
 	if err := errors.Join(testwait.Receive(t, "send", sent), testwait.Receive(t, "request", asked)); err != nil {
 		t.Error(err)
 	}
@@ -377,7 +377,7 @@ func TestHandlerDeadlineIsCappedWhateverTheSenderClaims(t *testing.T) {
 func TestErrorUsesShortReasonOfDirectory(t *testing.T) {
 	w := newWorld()
 	w.node("node2")
-	w.change("node2", func(p *place) { p.err = shortError{} })
+	w.change("node2", func(p *nodeState) { p.err = shortError{} })
 	m := w.listen(t, "node1", nil, unicast.Config{})
 	err := m.Send(within(t), "node2", "", nil)
 	wantFailure(t, err, unicast.NotDelivered, shortError{})

@@ -42,7 +42,7 @@ func TestSilentPeerCannotBlockCallPastItsContext(t *testing.T) {
 					check(m.Send(ctx, "mute", "", nil), context.DeadlineExceeded)
 					// Config.Timeout applies if the context has no deadline.
 					check(m.Send(context.Background(), "mute", "", nil), context.DeadlineExceeded)
-					ctx, cancel = context.WithTimeout(t.Context(), patience)
+					ctx, cancel = context.WithTimeout(t.Context(), waitLimit)
 					time.AfterFunc(20*time.Millisecond, cancel)
 					check(m.Send(ctx, "mute", "", nil), context.Canceled)
 				})
@@ -70,7 +70,7 @@ func TestCancelAfterWriteHasUnknownOutcome(t *testing.T) {
 // addAddress adds a node to the world that is only an address, without a Messenger.
 func (w *world) addAddress(name, url string) {
 	w.node(name)
-	w.change(name, func(p *place) {
+	w.change(name, func(p *nodeState) {
 		p.services[unicast.ServiceRep] = url
 		p.services[unicast.ServicePull] = url
 	})
@@ -122,7 +122,7 @@ func (p *rawPeer) Write(b []byte) (int, error) {
 // fill pushes to node until the queue is full, and returns the number of accepted pushes.
 func fill(t *testing.T, m *unicast.Messenger, node string, size int) (accepted uint64) {
 	t.Helper()
-	for end := time.Now().Add(patience); time.Now().Before(end); {
+	for end := time.Now().Add(waitLimit); time.Now().Before(end); {
 		ctx, cancel := context.WithTimeout(t.Context(), 100*time.Millisecond)
 		err := m.Push(ctx, node, "", make([]byte, size))
 		cancel()
@@ -283,7 +283,7 @@ func TestSlowCallDoesNotAffectOtherCalls(t *testing.T) {
 		if err := m.Send(ctx, "node2", "", nil); err == nil {
 			t.Error("a call to the blocked handler succeeded")
 		}
-		close(h.let)
+		close(h.release)
 		if err := testwait.Receive(t, "reply", patient); err != nil {
 			t.Error(err)
 		}
@@ -305,7 +305,7 @@ func TestPingBypassesInFlightLimit(t *testing.T) {
 			t.Errorf("%s: %v", node, err)
 		}
 		for range cap(results) {
-			h.let <- struct{}{}
+			h.release <- struct{}{}
 			if err := testwait.Receive(t, "reply", results); err != nil {
 				t.Error(err)
 			}

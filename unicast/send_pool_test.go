@@ -46,7 +46,7 @@ func TestDialIsShared(t *testing.T) {
 		}
 		defer l.Close()
 		w.node("mute")
-		w.change("mute", func(p *place) { p.services[unicast.ServiceRep] = "tcp://" + l.Addr().String() })
+		w.change("mute", func(p *nodeState) { p.services[unicast.ServiceRep] = "tcp://" + l.Addr().String() })
 		m := w.listen(t, "node1", nil, unicast.Config{})
 
 		first, giveUp1 := context.WithCancel(t.Context())
@@ -118,17 +118,17 @@ func portOf(url string) (port int) {
 func TestNodeMoves(t *testing.T) {
 	for _, row := range []struct {
 		name string
-		edit func(w *world, p *place)
+		edit func(w *world, p *nodeState)
 		ends bool  // whether calls in flight fail immediately
 		next error // the error of the next call
 	}{
-		{"dies", func(_ *world, p *place) { p.err = errFailed }, true, errFailed},
-		{"leaves", func(_ *world, p *place) { p.err = errLeft }, false, errLeft},
-		{"withdraws", func(_ *world, p *place) { clear(p.services) }, false, errNoService},
-		{"is started anew", func(w *world, p *place) {
+		{"dies", func(_ *world, p *nodeState) { p.err = errFailed }, true, errFailed},
+		{"leaves", func(_ *world, p *nodeState) { p.err = errLeft }, false, errLeft},
+		{"withdraws", func(_ *world, p *nodeState) { clear(p.services) }, false, errNoService},
+		{"is started anew", func(w *world, p *nodeState) {
 			p.services, p.instance = w.nodes["other"].services, w.nodes["other"].instance
 		}, true, nil},
-		{"changes its address", func(w *world, p *place) { p.services = w.nodes["other"].services }, false, nil},
+		{"changes its address", func(w *world, p *nodeState) { p.services = w.nodes["other"].services }, false, nil},
 	} {
 		runSimulated(t, row.name, func(t *testing.T) {
 			w := newWorld()
@@ -147,7 +147,7 @@ func TestNodeMoves(t *testing.T) {
 			result := make(chan error, 1)
 			go func() { result <- m.Send(within(t), "node2", "", nil) }()
 			testwait.Receive(t, "request arrives", h.arrived)
-			w.change("node2", func(p *place) { row.edit(w, p) })
+			w.change("node2", func(p *nodeState) { row.edit(w, p) })
 			if row.ends {
 				wantFailure(t, testwait.Receive(t, "the call ends", result), unicast.Unknown)
 			}
@@ -158,7 +158,7 @@ func TestNodeMoves(t *testing.T) {
 				t.Errorf("the next call: %v", err)
 			}
 			if !row.ends {
-				close(h.let)
+				close(h.release)
 				if err := testwait.Receive(t, "the call is answered", result); err != nil {
 					t.Errorf("the call in flight: %v", err)
 				}
@@ -189,7 +189,7 @@ func TestIdleConnectionsAreClosed(t *testing.T) {
 			t.Fatal(err)
 		}
 		testwait.For(t, "the idle one is closed", func() bool { return m.Stats().IdleClosed == 1 })
-		close(h.let)
+		close(h.release)
 		if err := testwait.Receive(t, "reply", result); err != nil {
 			t.Errorf("the connection in use was closed: %v", err)
 		}
@@ -234,7 +234,7 @@ func TestConnectionsAreBounded(t *testing.T) {
 		testwait.Receive(t, "request arrives", h.arrived)
 	}
 	wantFailure(t, m.Send(within(t), "a", "", nil), unicast.NotDelivered, unicast.ErrBusy)
-	close(h.let)
+	close(h.release)
 	if err := errors.Join(testwait.Receive(t, "reply", results), testwait.Receive(t, "reply", results)); err != nil {
 		t.Error(err)
 	}
@@ -264,10 +264,10 @@ func TestRequestsInFlightAreBounded(t *testing.T) {
 			waiting := make(chan error, 1)
 			go func() { waiting <- m.Send(within(t), node, "", nil) }()
 			testwait.For(t, "it waits", func() bool { return m.Stats().InFlight == 3 })
-			h.let <- struct{}{}
-			h.let <- struct{}{}
+			h.release <- struct{}{}
+			h.release <- struct{}{}
 			testwait.Receive(t, "the waiting call gets a slot", h.arrived)
-			h.let <- struct{}{}
+			h.release <- struct{}{}
 			if err := errors.Join(testwait.Receive(t, "reply", results), testwait.Receive(t, "reply", results), testwait.Receive(t, "reply", waiting)); err != nil {
 				t.Error(err)
 			}
@@ -316,7 +316,7 @@ func TestPushesLostAreCounted(t *testing.T) {
 	for name, end := range map[string]func(w *world, m *unicast.Messenger, kill func()){
 		"connection lost": func(_ *world, _ *unicast.Messenger, kill func()) { kill() },
 		"node gone": func(w *world, _ *unicast.Messenger, _ func()) {
-			w.change("full", func(p *place) { p.err = errFailed })
+			w.change("full", func(p *nodeState) { p.err = errFailed })
 		},
 		"closed": func(_ *world, m *unicast.Messenger, _ func()) { m.Close() },
 	} {

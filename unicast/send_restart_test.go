@@ -155,7 +155,7 @@ func TestCallToANodeThatHasJustJoined(t *testing.T) {
 		w := newWorld()
 		m := w.listen(t, "node1", echo, unicast.Config{})
 		newcomer := w.listen(t, "node2", echo, unicast.Config{})
-		known := func(err error) { w.change("node2", func(p *place) { p.err = err }) }
+		known := func(err error) { w.change("node2", func(p *nodeState) { p.err = err }) }
 		known(errUnknown)
 		time.Sleep(time.Minute)
 		begun := time.Now()

@@ -52,7 +52,7 @@ func TestRefusedDialIsTriedAgain(t *testing.T) {
 		w := newWorld()
 		addr := "127.0.0.1:4000"
 		dir := w.node("node2")
-		w.change("node2", func(p *place) { p.services[unicast.ServiceRep] = "tcp://" + addr })
+		w.change("node2", func(p *nodeState) { p.services[unicast.ServiceRep] = "tcp://" + addr })
 		m := w.listen(t, "node1", nil, unicast.Config{})
 		result := make(chan error, 1)
 		go func() { result <- m.Send(within(t), "node2", "", nil) }()
@@ -69,17 +69,17 @@ func TestRefusedDialIsTriedAgain(t *testing.T) {
 
 // A call waits for a node that has left, failed or withdrawn its endpoints to come back.
 func TestNodeIsAwaited(t *testing.T) {
-	gone := func(err error) func(*place) {
-		return func(p *place) { p.err = goneError{err, time.Now()} }
+	gone := func(err error) func(*nodeState) {
+		return func(p *nodeState) { p.err = goneError{err, time.Now()} }
 	}
 	for _, row := range []struct {
 		name string
-		goes func(*place)
+		goes func(*nodeState)
 		err  error
 	}{
 		{"left", gone(errLeft), errLeft},
 		{"failed", gone(errFailed), errFailed},
-		{"withdrew", func(p *place) { clear(p.services) }, errNoService},
+		{"withdrew", func(p *nodeState) { clear(p.services) }, errNoService},
 	} {
 		runSimulated(t, row.name, func(t *testing.T) {
 			w := newWorld()
@@ -118,7 +118,7 @@ func TestOnlyIdempotentCallIsResentToNewInstance(t *testing.T) {
 	go func() { plain <- m.Send(within(t), "node2", "", []byte("plain")) }()
 	go func() { idempotent <- m.Send(within(t), "node2", "", []byte("idempotent"), unicast.Idempotent) }()
 	first := []unicast.Message{testwait.Receive(t, "one arrives", h.arrived), testwait.Receive(t, "two arrive", h.arrived)}
-	w.change("node2", func(p *place) { p.err = goneError{errLeft, time.Now()} })
+	w.change("node2", func(p *nodeState) { p.err = goneError{errLeft, time.Now()} })
 	there.Close() // like a crash
 	wantFailure(t, testwait.Receive(t, "the call returns", plain), unicast.Unknown)
 	next := newBlock()
@@ -127,7 +127,7 @@ func TestOnlyIdempotentCallIsResentToNewInstance(t *testing.T) {
 	if string(msg.Body) != "idempotent" || msg.ID == first[0].ID || msg.ID == first[1].ID {
 		t.Errorf("got %q with ID %v, want the idempotent message with a new ID", msg.Body, msg.ID)
 	}
-	close(next.let)
+	close(next.release)
 	if err := testwait.Receive(t, "it is answered", idempotent); err != nil {
 		t.Error(err)
 	}
@@ -232,11 +232,11 @@ func TestCallIsRetriedUntilDirectoryHasRightInstance(t *testing.T) {
 	w.listen(t, "node2", echo, unicast.Config{})
 	m := w.listen(t, "node1", nil, unicast.Config{})
 	right := w.nodes["node2"].instance
-	w.change("node2", func(p *place) { p.instance = 99 })
+	w.change("node2", func(p *nodeState) { p.instance = 99 })
 	result := make(chan error, 1)
 	go func() { result <- m.Send(within(t), "node2", "", nil) }()
 	testwait.For(t, "the message is rejected and retried", func() bool { return m.Stats().Send.Retried > 1 })
-	w.change("node2", func(p *place) { p.instance = right })
+	w.change("node2", func(p *nodeState) { p.instance = right })
 	if err := testwait.Receive(t, "it arrives", result); err != nil {
 		t.Error(err)
 	}
@@ -294,7 +294,7 @@ func TestPossiblyForgottenMessageIsNotHandledAgain(t *testing.T) {
 		})
 		defer fake.Close()
 		p = newProxy(t, tcp(fake.URL()))
-		w.change("fake", func(at *place) { at.services[unicast.ServiceRep] = "tcp://" + p.addr })
+		w.change("fake", func(at *nodeState) { at.services[unicast.ServiceRep] = "tcp://" + p.addr })
 		m := w.listen(t, "node1", nil, unicast.Config{})
 		wantFailure(t, m.Send(within(t), "fake", "first", nil), unicast.Unknown, unicast.ErrForgotten)
 		if err := m.Send(within(t), "fake", "twice", nil, unicast.Idempotent); err != nil {
@@ -316,7 +316,7 @@ func TestResendToOlderReleaseHasUnknownOutcome(t *testing.T) {
 	})
 	defer old.Close()
 	p = newProxy(t, tcp(old.URL()))
-	w.change("old", func(at *place) { at.services[unicast.ServiceRep] = "tcp://" + p.addr })
+	w.change("old", func(at *nodeState) { at.services[unicast.ServiceRep] = "tcp://" + p.addr })
 	m := w.listen(t, "node1", nil, unicast.Config{})
 	wantFailure(t, m.Send(within(t), "old", "", nil), unicast.Unknown, unicast.ErrNotUnderstood)
 	wantFailure(t, m.Send(within(t), "old", "", nil, unicast.Key("k")), unicast.NotDelivered, unicast.ErrNotUnderstood)
@@ -335,7 +335,7 @@ func TestCancelReachesTheHandler(t *testing.T) {
 	})
 	there := w.listen(t, "node2", h, unicast.Config{})
 	p := newProxy(t, tcp(w.url("node2", unicast.ServiceRep)))
-	w.change("node2", func(at *place) { at.services[unicast.ServiceRep] = "tcp://" + p.addr })
+	w.change("node2", func(at *nodeState) { at.services[unicast.ServiceRep] = "tcp://" + p.addr })
 	m := w.listen(t, "node1", h, unicast.Config{})
 	for _, row := range []struct {
 		node   string
@@ -418,7 +418,7 @@ func TestCallOfASenderThatIsStillListedAsFailed(t *testing.T) {
 				t.Fatal(err)
 			}
 			time.Sleep(3 * time.Second)
-			fail := func() { w.change("node1", func(p *place) { p.err = errFailed }) }
+			fail := func() { w.change("node1", func(p *nodeState) { p.err = errFailed }) }
 			if c.failsAfter == 0 {
 				fail()
 			} else {
@@ -435,9 +435,9 @@ func TestCallOfASenderThatIsStillListedAsFailed(t *testing.T) {
 // A handler is cancelled when the Directory reports that the sender's instance is gone, but only if the Directory
 // listed that instance before.
 func TestHandlerIsCancelledWhenSenderDies(t *testing.T) {
-	for name, dies := range map[string]func(*place){
-		"failed":        func(p *place) { p.err = errFailed },
-		"restarted":     func(p *place) { p.instance += 100 },
+	for name, dies := range map[string]func(*nodeState){
+		"failed":        func(p *nodeState) { p.err = errFailed },
+		"restarted":     func(p *nodeState) { p.instance += 100 },
 		"not yet known": nil,
 	} {
 		runSimulated(t, name, func(t *testing.T) {

@@ -43,7 +43,7 @@ func TestStuckHeartbeatDoesNotCauseDial(t *testing.T) {
 		time.Sleep(heartbeat / 10) // lets the reply arrive
 
 		process.LoseStreams()
-		close(h.let)
+		close(h.release)
 		ctx, cancel := context.WithTimeout(t.Context(), heartbeat) // expires just after the next heartbeat
 		defer cancel()
 		wantFailure(t, m.Send(ctx, "node2", "", nil), unicast.Unknown, context.DeadlineExceeded)

@@ -55,15 +55,15 @@ func TestShutdownFinishesWorkInProgress(t *testing.T) {
 		return errors.Is(err, errNoService)
 	})
 	// Calls from peers that still list the endpoint are rejected.
-	w.change("node1", func(p *place) { p.services[unicast.ServiceRep] = rep })
+	w.change("node1", func(p *nodeState) { p.services[unicast.ServiceRep] = rep })
 	wantFailure(t, caller.Send(within(t), "node1", "in", nil), unicast.NotDelivered, unicast.ErrClosing)
-	w.change("node1", func(p *place) { delete(p.services, unicast.ServiceRep) }) // the peers learn of the withdrawal
+	w.change("node1", func(p *nodeState) { delete(p.services, unicast.ServiceRep) }) // the peers learn of the withdrawal
 	select {
 	case err := <-down:
 		t.Fatalf("Shutdown did not wait: %v", err)
 	default:
 	}
-	close(here.let)
+	close(here.release)
 	for range 2 { // a handler counts as running until just before its reply
 		if err := testwait.Receive(t, "call to this node", results); err != nil {
 			t.Errorf("a call in progress failed: %v", err)
@@ -77,7 +77,7 @@ func TestShutdownFinishesWorkInProgress(t *testing.T) {
 	for _, node := range []string{"node1", "node2"} {
 		wantFailure(t, m.Send(within(t), node, "", nil), unicast.NotDelivered, unicast.ErrClosed, net.ErrClosed)
 	}
-	close(there.let)
+	close(there.release)
 	if err := testwait.Receive(t, "call out", results); err != nil {
 		t.Errorf("a call in progress failed: %v", err)
 	}
@@ -243,7 +243,7 @@ func TestShutdownHandlesItsOwnPushes(t *testing.T) {
 	down := make(chan error, 1)
 	go func() { down <- m.Shutdown(within(t)) }()
 	testwait.For(t, "it refuses more", func() bool { return errors.Is(m.Push(within(t), "node1", "", nil), unicast.ErrClosed) })
-	close(h.let)
+	close(h.release)
 	if err := testwait.Receive(t, "Shutdown", down); err != nil {
 		t.Error(err)
 	}
@@ -267,7 +267,7 @@ func TestShutdownWritesTheLastReplies(t *testing.T) {
 			}()
 			testwait.Receive(t, "request arrives", h.arrived)
 		}
-		close(h.let)
+		close(h.release)
 		if err := m.Shutdown(within(t)); err != nil {
 			t.Error(err)
 		}
@@ -325,7 +325,7 @@ func TestShutdownHandlesThePushesItReceived(t *testing.T) {
 				return w.url("node2", unicast.ServicePull) == ""
 			})
 			if inTime {
-				close(h.let)
+				close(h.release)
 			} else {
 				cancel()
 			}
@@ -349,10 +349,10 @@ func TestShutdownReportsLostPushes(t *testing.T) {
 	}{
 		"the connection breaks": {during: func(_ *world, kill func()) { kill() }},
 		"the node fails": {during: func(w *world, _ func()) {
-			w.change("full", func(p *place) { p.err = errFailed })
+			w.change("full", func(p *nodeState) { p.err = errFailed })
 		}},
 		"the node has left": {
-			before: func(w *world) { w.change("full", func(p *place) { p.err = errLeft }) },
+			before: func(w *world) { w.change("full", func(p *nodeState) { p.err = errLeft }) },
 			during: func(_ *world, kill func()) { kill() },
 		},
 	} {

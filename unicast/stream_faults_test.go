@@ -80,7 +80,7 @@ func TestStreamTimeout(t *testing.T) {
 		}
 		// The nodes can no longer look each other up, and their connections are closed.
 		for _, name := range []string{"node1", "node2"} {
-			w.change(name, func(p *place) { p.err = errFailed })
+			w.change(name, func(p *nodeState) { p.err = errFailed })
 		}
 		if err := busy.Send(within(t), []byte("two")); err != nil {
 			t.Error(err)
@@ -105,7 +105,7 @@ func TestStreamOutlivesItsConnections(t *testing.T) {
 		s := openStream(t, m, "node2", "echo")
 		for range 3 {
 			for _, name := range []string{"node1", "node2"} {
-				w.change(name, func(p *place) { p.err = errFailed }) // closes the existing connections
+				w.change(name, func(p *nodeState) { p.err = errFailed }) // closes the existing connections
 			}
 			if err := s.Send(within(t), []byte("hello")); err != nil {
 				t.Fatal(err)
@@ -116,7 +116,7 @@ func TestStreamOutlivesItsConnections(t *testing.T) {
 			}
 			cancel()
 			for _, name := range []string{"node1", "node2"} {
-				w.change(name, func(p *place) { p.err = nil })
+				w.change(name, func(p *nodeState) { p.err = nil })
 			}
 			if msg, err := s.Recv(within(t)); err != nil || string(msg) != "hello" {
 				t.Fatalf("got %q, %v; want hello", msg, err)
@@ -212,7 +212,7 @@ func TestTimedOutOpenLeavesNoStream(t *testing.T) {
 			t.Fatal(err)
 		}
 		defer ln.Close()
-		w.change("node2", func(p *place) { p.services[unicast.ServiceRep] = "tcp://" + ln.Addr().String() })
+		w.change("node2", func(p *nodeState) { p.services[unicast.ServiceRep] = "tcp://" + ln.Addr().String() })
 		ctx, cancel := context.WithTimeout(t.Context(), 50*time.Millisecond)
 		defer cancel()
 		_, err = m.Stream(ctx, "node2", "x")
@@ -254,7 +254,7 @@ func TestStreamRefusedAfterRestartHasUnknownOutcome(t *testing.T) {
 		url := w.url("node3", unicast.ServiceRep)
 		w.fakeReplier(t, "node2", func(codec.Envelope) []byte {
 			w.node("node2")
-			w.change("node2", func(p *place) { p.services[unicast.ServiceRep] = url })
+			w.change("node2", func(p *nodeState) { p.services[unicast.ServiceRep] = url })
 			return nil
 		})
 		m := w.listen(t, "node1", echo, unicast.Config{})

@@ -98,9 +98,9 @@ func TestHandlersOpenStreamsDuringShutdown(t *testing.T) {
 				t.Error("not opened and closed:", err)
 			}
 			time.Sleep(400 * time.Millisecond)
-			w.change("node3", func(p *place) { p.err = errLeft })
+			w.change("node3", func(p *nodeState) { p.err = errLeft })
 			time.Sleep(200 * time.Millisecond)
-			w.change("node3", func(p *place) { p.err = nil })
+			w.change("node3", func(p *nodeState) { p.err = nil })
 		}); err != nil {
 			t.Error(err)
 		}
@@ -129,7 +129,7 @@ func TestStreamFromNodeThatCannotBeDialed(t *testing.T) {
 		w := newWorld()
 		there := w.listen(t, "node2", streaming("s", echoBytes), unicast.Config{})
 		m := w.listen(t, "node1", echo, unicast.Config{})
-		w.change("node1", func(p *place) { p.services[unicast.ServiceRep] = "tcp://127.0.0.9:1" })
+		w.change("node1", func(p *nodeState) { p.services[unicast.ServiceRep] = "tcp://127.0.0.9:1" })
 		ctx, sent := t.Context(), bytes.Repeat([]byte("0123456"), 30_000)
 		s := openStream(t, m, "node2", "s")
 		for _, pause := range []time.Duration{0, time.Minute} {

@@ -45,7 +45,7 @@ func FuzzStream(f *testing.F) {
 	if err != nil {
 		f.Fatal(err)
 	}
-	say := func(t *testing.T, m *Messenger, body []byte) {
+	deliver := func(t *testing.T, m *Messenger, body []byte) {
 		env := codec.Envelope{Kind: codec.KindRequest, ID: codec.NewID(7, 1), From: "x", To: "node1", Topic: protocol.TopicStream, Body: body}
 		raw, err := env.Append(nil)
 		if err != nil {
@@ -90,7 +90,7 @@ func FuzzStream(f *testing.F) {
 			return x
 		}
 		if len(b) > 0 && b[0] == 255 {
-			say(t, m, b[1:])
+			deliver(t, m, b[1:])
 			return
 		}
 		whole := make([]byte, 2*window) // of small messages
@@ -106,7 +106,7 @@ func FuzzStream(f *testing.F) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			say(t, m, body)
+			deliver(t, m, body)
 		}
 		if m.Stats().Streams.Accepted == 0 {
 			t.Fatal("no stream was opened, so the frames would test nothing")
@@ -138,7 +138,7 @@ func FuzzStream(f *testing.F) {
 			if err != nil {
 				continue
 			}
-			say(t, m, body)
+			deliver(t, m, body)
 		}
 	})
 }

@@ -89,8 +89,8 @@ func (p *streamPair) flood() (s *unicast.Stream, stop func()) {
 	}
 }
 
-// share returns the part of a rate, in bits a second, that arrives during d.
-func (p *streamPair) share(rate int64, d time.Duration) float64 {
+// utilization returns the part of a rate, in bits a second, that arrives during d.
+func (p *streamPair) utilization(rate int64, d time.Duration) float64 {
 	before := p.received.Load()
 	time.Sleep(d)
 	return float64(p.received.Load()-before) * 8 / d.Seconds() / float64(rate)
@@ -119,14 +119,14 @@ func roundTripOn(t *testing.T, s *unicast.Stream) time.Duration {
 }
 
 var (
-	thinStreamLink = parleytest.Link{RoundTrip: 100 * time.Millisecond, Rate: 200_000, Buffer: 2 * time.Second}
+	lowBandwidthLink = parleytest.Link{RoundTrip: 100 * time.Millisecond, Rate: 200_000, Buffer: 2 * time.Second}
 
 	// It holds 1.5 MB, which is more than the first windows.
-	farStreamLink = parleytest.Link{RoundTrip: 600 * time.Millisecond, Rate: 20_000_000, Buffer: 100 * time.Millisecond}
+	highLatencyLink = parleytest.Link{RoundTrip: 600 * time.Millisecond, Rate: 20_000_000, Buffer: 100 * time.Millisecond}
 )
 
-func TestStreamOnThinLinkSendsNothingTwice(t *testing.T) {
-	withStreamPair(t, thinStreamLink, unicast.Config{}, func(t *testing.T, p *streamPair) {
+func TestStreamOnLowBandwidthLinkResendsNothing(t *testing.T) {
+	withStreamPair(t, lowBandwidthLink, unicast.Config{}, func(t *testing.T, p *streamPair) {
 		const size = 1 << 20
 		began, traffic := time.Now(), p.Traffic()
 		s := p.open("sink")
@@ -134,7 +134,7 @@ func TestStreamOnThinLinkSendsNothingTwice(t *testing.T) {
 			t.Fatal(err)
 		}
 		bytes := float64(p.Traffic()-traffic) / size
-		took := time.Since(began).Seconds() / (size * 8 / float64(thinStreamLink.Rate))
+		took := time.Since(began).Seconds() / (size * 8 / float64(lowBandwidthLink.Rate))
 		t.Logf("%.2f times the bytes, %.2f times the link's time", bytes, took)
 		if resent := p.a.Mail.Stats().Streams.FramesResent; bytes > 1.15 || took > 1.3 || resent > 0 {
 			t.Errorf("too much; %d frames were sent again", resent)
@@ -166,11 +166,11 @@ func TestStreamTimeoutCountsOnlySilence(t *testing.T) {
 
 func TestStreamWindowsFollowTheLink(t *testing.T) {
 	testwait.Heavy(t)
-	withStreamPair(t, farStreamLink, unicast.Config{}, func(t *testing.T, p *streamPair) {
+	withStreamPair(t, highLatencyLink, unicast.Config{}, func(t *testing.T, p *streamPair) {
 		s, stop := p.flood()
 		first := windowBytes(p.b)
 		time.Sleep(8 * time.Second)
-		if share := p.share(farStreamLink.Rate, 3*time.Second); share < 0.9 {
+		if share := p.utilization(highLatencyLink.Rate, 3*time.Second); share < 0.9 {
 			t.Errorf("the stream has %.2f of the link", share)
 		}
 		stop()
@@ -196,8 +196,8 @@ func TestStreamWindowsFollowTheLink(t *testing.T) {
 }
 
 // The peer's own frames cross the one that gives up the grown window, and still offer its credit.
-func TestStreamIgnoresCreditThatItHasGivenUp(t *testing.T) {
-	withStreamPair(t, farStreamLink, unicast.Config{}, func(t *testing.T, p *streamPair) {
+func TestStreamIgnoresRelinquishedCredit(t *testing.T) {
+	withStreamPair(t, highLatencyLink, unicast.Config{}, func(t *testing.T, p *streamPair) {
 		const burst = 12 << 20
 		mux := unicast.NewMux()
 		mux.RouteStream("stall", unicast.StreamHandlerFunc(func(ctx context.Context, s *unicast.Stream) error {
@@ -235,7 +235,7 @@ func TestStreamWindowsKeepTheirLimits(t *testing.T) {
 		"MemoryBytes":  {unicast.Config{MemoryBytes: 256 << 10}, 2<<20 + 256<<10},
 	} {
 		t.Run(name, func(t *testing.T) {
-			withStreamPair(t, farStreamLink, row.cfg, func(t *testing.T, p *streamPair) {
+			withStreamPair(t, highLatencyLink, row.cfg, func(t *testing.T, p *streamPair) {
 				_, stop := p.flood()
 				defer stop()
 				time.Sleep(8 * time.Second)
@@ -249,7 +249,7 @@ func TestStreamWindowsKeepTheirLimits(t *testing.T) {
 
 // An earlier release rejects a frame that asks for a window.
 func TestStreamToEarlierRelease(t *testing.T) {
-	withStreamPair(t, farStreamLink, unicast.Config{}, func(t *testing.T, p *streamPair) {
+	withStreamPair(t, highLatencyLink, unicast.Config{}, func(t *testing.T, p *streamPair) {
 		p.Stop("b")
 		p.cfg = unicast.Level2(p.cfg)
 		p.b = p.start("b")
@@ -269,7 +269,7 @@ func TestStreamToEarlierRelease(t *testing.T) {
 	})
 }
 
-func TestSmallMessagesPassTheBulkOfAStream(t *testing.T) {
+func TestSmallMessagesOvertakeBulkStream(t *testing.T) {
 	link := parleytest.Link{RoundTrip: 30 * time.Millisecond, Rate: 2_000_000, Buffer: 50 * time.Millisecond}
 	withStreamPair(t, link, unicast.Config{}, func(t *testing.T, p *streamPair) {
 		small := p.open("echo")
@@ -290,7 +290,7 @@ func TestSmallMessagesPassTheBulkOfAStream(t *testing.T) {
 	})
 }
 
-func TestStreamEndsWhenPeerIsKilled(t *testing.T) {
+func TestStreamFailsWhenPeerIsKilled(t *testing.T) {
 	withStreamPair(t, parleytest.Link{}, unicast.Config{}, func(t *testing.T, p *streamPair) {
 		idle, busy := p.open("echo"), p.open("echo")
 		accepted := openStream(t, p.b.Mail, "a", "echo")
@@ -324,7 +324,7 @@ func TestStreamOutlivesAFailureThatIsRefuted(t *testing.T) {
 	})
 }
 
-func TestStreamEndsWhenPeerHasRestarted(t *testing.T) {
+func TestStreamFailsWhenPeerHasRestarted(t *testing.T) {
 	withStreamPair(t, parleytest.Link{}, unicast.Config{}, func(t *testing.T, p *streamPair) {
 		s := p.open("echo")
 		p.Kill("b")
@@ -353,7 +353,7 @@ func TestRestartedOpenerGetsStreams(t *testing.T) {
 	})
 }
 
-func TestIdleStreamsDoNotHoldShutdown(t *testing.T) {
+func TestIdleStreamsDoNotDelayShutdown(t *testing.T) {
 	for _, side := range []string{"opener", "handler"} {
 		t.Run(side, func(t *testing.T) {
 			withStreamPair(t, parleytest.Link{}, unicast.Config{}, func(t *testing.T, p *streamPair) {

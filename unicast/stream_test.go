@@ -226,7 +226,7 @@ func TestStreamsAreRefused(t *testing.T) {
 }
 
 // What a handler does at its end is what the opener is told.
-func TestStreamHandlerEnds(t *testing.T) {
+func TestOpenerSeesHowHandlerFinished(t *testing.T) {
 	w := newWorld()
 	mux := streaming("ok", func(ctx context.Context, s *unicast.Stream) error { return s.Send(ctx, []byte("bye")) })
 	mux.RouteStream("fails", unicast.StreamHandlerFunc(func(ctx context.Context, s *unicast.Stream) error {
@@ -304,7 +304,7 @@ func TestStreamHandlerEnds(t *testing.T) {
 }
 
 // What the opener does at its end is what the handler is told.
-func TestStreamOpenerEnds(t *testing.T) {
+func TestHandlerSeesHowOpenerFinished(t *testing.T) {
 	w := newWorld()
 	ends := make(chan error, 1)
 	ctxs := make(chan error, 1)
@@ -509,9 +509,9 @@ func TestManyLargeMessages(t *testing.T) {
 	noStreams(t, m, there)
 }
 
-// TestStreamWithoutRoomOverThere: who has next to no room over there does not have us keep
+// TestPeerWithTinyWindowIsRejected: who has next to no room over there does not have us keep
 // a frame for each byte.
-func TestStreamWithoutRoomOverThere(t *testing.T) {
+func TestPeerWithTinyWindowIsRejected(t *testing.T) {
 	w := newWorld()
 	little := unicast.Config{StreamWindow: 1}
 	mux := streaming("x", echoStream)

@@ -38,13 +38,13 @@ var deliveryClaims = map[string][4]string{
 	"the receiver is killed while handling": {
 		"unicast.TestUndeliverablePushesAreCountedAsLost",
 		"unicast.TestOnlyIdempotentCallIsResentToNewInstance test/faults/processes.TestKill",
-		"unicast.TestStreamsOfARestartedNodeAreLost unicast.TestStreamEndsWhenPeerIsKilled cmd/parley.TestCopy",
+		"unicast.TestStreamsOfARestartedNodeAreLost unicast.TestStreamFailsWhenPeerIsKilled cmd/parley.TestCopy",
 		"outbox.TestKill cmd/parley.TestOutboxListener",
 	},
 	"the sender is killed": {
 		"test/sim/leaves.TestPushesOfADeadInstanceDoNotOvertake",
 		"unicast.TestHandlerIsCancelledWhenSenderDies",
-		"unicast.TestStreamEndsWhenPeerIsKilled",
+		"unicast.TestStreamFailsWhenPeerIsKilled",
 		"outbox.TestKill",
 	},
 	"a network partition occurs and heals": {
@@ -92,7 +92,7 @@ var deliveryClaims = map[string][4]string{
 	"the handler fails": {
 		"unicast.TestPushesDroppedAreCounted",
 		"unicast.TestHandlerOutcomes",
-		"unicast.TestStreamHandlerEnds",
+		"unicast.TestOpenerSeesHowHandlerFinished",
 		"outbox.TestPoison",
 	},
 	"the timeout expires": {
@@ -110,7 +110,7 @@ var deliveryClaims = map[string][4]string{
 	"the sender shuts down": {
 		"unicast.TestShutdownDrainsPushes unicast.TestShutdownReportsLostPushes test/sim/leaves.TestStoppingSenderAwaitsConfirmations",
 		"unicast.TestShutdownFinishesWorkInProgress unicast.TestShutdownReportsUnfinishedWork",
-		"unicast.TestStreamsAndShutdown unicast.TestIdleStreamsDoNotHoldShutdown",
+		"unicast.TestStreamsAndShutdown unicast.TestIdleStreamsDoNotDelayShutdown",
 		"cmd/parley.TestOutboxOutlivesItsNodes",
 	},
 	"the disk is full or damaged": {

@@ -26,15 +26,15 @@ type flows struct {
 	out Out
 	in  In
 
-	asked    []*Chunk             // frames without an answer, which are sent again and again
-	frames   []*Chunk             // on their way
-	answers  []flowAnswer         // on their way back
-	credits  []codec.StreamCredit // said by the other side unasked, on their way
-	sent     [][]byte             // that are not taken
-	inTheMid bool                 // sent[0] is being read
-	taken    uint64
-	messages uint64
-	seed     byte
+	unacked    []*Chunk             // frames without an answer, which are sent again and again
+	frames     []*Chunk             // on their way
+	answers    []flowAnswer         // on their way back
+	credits    []codec.StreamCredit // said by the other side unasked, on their way
+	sent       [][]byte             // that are not taken
+	midMessage bool                 // sent[0] is being read
+	taken      uint64
+	messages   uint64
+	seed       byte
 }
 
 type flowAnswer struct {
@@ -44,12 +44,12 @@ type flowAnswer struct {
 }
 
 const (
-	flowMessage = 300 // bytes at most
-	flowFlying  = 4   // frames
+	flowMaxMessage  = 300 // bytes at most
+	flowMaxInFlight = 4   // frames
 )
 
 func newFlows(window, peerWindow, frame int) *flows {
-	m := &flows{out: Out{Window: window, Frame: frame, MaxInFlight: flowFlying}, in: In{Window: peerWindow, MaxMessage: flowMessage, MaxEarly: flowFlying}}
+	m := &flows{out: Out{Window: window, Frame: frame, MaxInFlight: flowMaxInFlight}, in: In{Window: peerWindow, MaxMessage: flowMaxMessage, MaxEarly: flowMaxInFlight}}
 	m.out.Credit = m.in.TakeWindowUpdate()
 	return m
 }
@@ -67,24 +67,24 @@ func (m *flows) write(t *rapid.T, n int) {
 	m.sent = append(m.sent, msg)
 }
 
-func (m *flows) cut() {
+func (m *flows) sendNext() {
 	if c := m.out.Next(); c != nil {
-		m.asked = append(m.asked, c)
+		m.unacked = append(m.unacked, c)
 		m.frames = append(m.frames, c)
 	}
 }
 
-// giveUp returns both ends to the first window, as a stream does when nothing is in flight.
-func (m *flows) giveUp(window int) {
-	if len(m.asked)+len(m.frames)+len(m.answers)+len(m.credits) == 0 {
+// shrink returns both ends to the first window, as a stream does when nothing is in flight.
+func (m *flows) shrink(window int) {
+	if len(m.unacked)+len(m.frames)+len(m.answers)+len(m.credits) == 0 {
 		m.in.Shrink(window, m.out.GiveUpCredit(window))
 	}
 }
 
 // resend puts a frame on its way again that is not answered.
 func (m *flows) resend(i int) {
-	if len(m.asked) > 0 {
-		m.frames = append(m.frames, m.asked[i%len(m.asked)])
+	if len(m.unacked) > 0 {
+		m.frames = append(m.frames, m.unacked[i%len(m.unacked)])
 	}
 }
 
@@ -131,17 +131,17 @@ func (m *flows) answer(t *rapid.T, i int, lost bool) {
 	if a.state != codec.StreamTaken {
 		return
 	}
-	for i, c := range m.asked {
+	for i, c := range m.unacked {
 		if c == a.c {
-			m.asked = append(m.asked[:i:i], m.asked[i+1:]...)
+			m.unacked = append(m.unacked[:i:i], m.unacked[i+1:]...)
 			m.out.Arrived(c)
 			break
 		}
 	}
 }
 
-// tell has the receiver say what it must, by a message that is repeated until it arrives.
-func (m *flows) tell(t *rapid.T) {
+// updateWindow has the receiver say what it must, by a message that is repeated until it arrives.
+func (m *flows) updateWindow(t *rapid.T) {
 	if m.in.NeedsWindowUpdate() {
 		m.credits = append(m.credits, m.in.TakeWindowUpdate())
 	}
@@ -160,13 +160,13 @@ func (m *flows) grow(bytes int) {
 }
 
 func (m *flows) recv(t *rapid.T) {
-	if m.in.Stopped || m.inTheMid {
+	if m.in.Stopped || m.midMessage {
 		return
 	}
 	msg, err := m.in.Recv()
 	switch {
 	case err == io.EOF:
-		m.ended(t)
+		m.checkEOF(t)
 	case err != nil:
 		t.Fatal(err)
 	case msg == nil:
@@ -206,13 +206,13 @@ func (m *flows) read(t *rapid.T, n int) {
 		}
 		m.sent = m.sent[1:]
 	}
-	m.inTheMid = m.in.inBody
+	m.midMessage = m.in.inBody
 	if err == io.EOF {
-		m.ended(t)
+		m.checkEOF(t)
 	}
 }
 
-func (m *flows) ended(t *rapid.T) {
+func (m *flows) checkEOF(t *rapid.T) {
 	if len(m.sent) > 0 {
 		t.Fatalf("the end, and %x is missing", m.sent)
 	}
@@ -223,19 +223,19 @@ func (m *flows) ended(t *rapid.T) {
 
 func (m *flows) check(t *rapid.T) {
 	kept := 0
-	for _, c := range m.asked {
+	for _, c := range m.unacked {
 		kept += c.Size()
 	}
 	for _, c := range m.out.Chunks {
 		kept += c.Size()
 	}
-	if kept != m.out.Kept || len(m.asked) != len(m.out.InFlight) {
-		t.Fatalf("%d bytes are kept in %d frames, and it counts %d in %d", kept, len(m.asked), m.out.Kept, len(m.out.InFlight))
+	if kept != m.out.Kept || len(m.unacked) != len(m.out.InFlight) {
+		t.Fatalf("%d bytes are kept in %d frames, and it counts %d in %d", kept, len(m.unacked), m.out.Kept, len(m.out.InFlight))
 	}
-	if most := max(m.out.Window, flowMessage+lengthSize); kept > most {
+	if most := max(m.out.Window, flowMaxMessage+lengthSize); kept > most {
 		t.Fatalf("the sender keeps %d bytes of %d", kept, most)
 	}
-	if n := m.in.Waiting(); n > m.in.Extent() || len(m.in.early) > flowFlying {
+	if n := m.in.Waiting(); n > m.in.Extent() || len(m.in.early) > flowMaxInFlight {
 		t.Fatalf("the receiver keeps %d bytes of %d, %d frames early", n, m.in.Window, len(m.in.early))
 	}
 	if len(m.in.Part) > 0 && !m.in.Reserved {
@@ -257,10 +257,10 @@ func (m *flows) finish(t *rapid.T, whole bool) {
 	for round := 0; !m.out.Consumed() || !m.in.AllRead(); round++ {
 		if round > 10000 {
 			t.Fatalf("it never ends: %d frames out, credit %+v of %d written, %d cut; arrived %d, taken %d",
-				len(m.asked), m.out.Credit, m.out.written, m.out.sent, m.in.next, m.in.consumed)
+				len(m.unacked), m.out.Credit, m.out.written, m.out.sent, m.in.next, m.in.consumed)
 		}
-		m.cut()
-		for i := range m.asked {
+		m.sendNext()
+		for i := range m.unacked {
 			m.resend(i)
 		}
 		for len(m.frames) > 0 {
@@ -269,13 +269,13 @@ func (m *flows) finish(t *rapid.T, whole bool) {
 		for len(m.answers) > 0 {
 			m.answer(t, 0, false)
 		}
-		if whole && !m.inTheMid {
+		if whole && !m.midMessage {
 			m.recv(t)
 			m.in.Reserved = m.in.Reserved || m.in.ExtraNeeded() > 0
 		} else {
 			m.read(t, 64)
 		}
-		m.tell(t)
+		m.updateWindow(t)
 		m.check(t)
 	}
 	if _, err := m.in.Recv(); err != io.EOF {
@@ -289,7 +289,7 @@ func (m *flows) finish(t *rapid.T, whole bool) {
 // Whatever a network does to frames and answers: what is taken is what was written, in
 // its order and without a gap; nobody keeps more than the window, and in the end, when
 // the network lets them, all has been taken and the sender knows it.
-func TestFlows(t *testing.T) {
+func TestFlowDeliversInOrderDespiteFaults(t *testing.T) {
 	property.Check(t, 100, func(t *rapid.T) {
 		frame := rapid.IntRange(1, 60).Draw(t, "frame")
 		peerWindow := rapid.IntRange(4*frame, 400).Draw(t, "peer's window")
@@ -297,17 +297,17 @@ func TestFlows(t *testing.T) {
 		index := rapid.IntRange(0, 1000)
 		truth := rapid.Bool()
 		t.Repeat(map[string]func(*rapid.T){
-			"write":       func(t *rapid.T) { m.write(t, rapid.IntRange(0, flowMessage).Draw(t, "size")) },
+			"write":       func(t *rapid.T) { m.write(t, rapid.IntRange(0, flowMaxMessage).Draw(t, "size")) },
 			"write small": func(t *rapid.T) { m.write(t, rapid.IntRange(0, 3).Draw(t, "size")) },
-			"cut":         func(*rapid.T) { m.cut() },
+			"cut":         func(*rapid.T) { m.sendNext() },
 			"batch":       func(t *rapid.T) { m.out.Batch = rapid.IntRange(0, 2*frame).Draw(t, "size") },
 			"grow":        func(t *rapid.T) { m.grow(rapid.IntRange(0, 50).Draw(t, "bytes")) },
-			"give up":     func(t *rapid.T) { m.giveUp(peerWindow) },
+			"give up":     func(t *rapid.T) { m.shrink(peerWindow) },
 			"resend":      func(t *rapid.T) { m.resend(index.Draw(t, "i")) },
 			"arrive":      func(t *rapid.T) { m.arrive(t, index.Draw(t, "i"), truth.Draw(t, "again"), truth.Draw(t, "owned")) },
 			"lose":        func(t *rapid.T) { m.lose(index.Draw(t, "i")) },
 			"answer":      func(t *rapid.T) { m.answer(t, index.Draw(t, "i"), truth.Draw(t, "lost")) },
-			"tell":        func(t *rapid.T) { m.tell(t) },
+			"tell":        func(t *rapid.T) { m.updateWindow(t) },
 			"recv":        func(t *rapid.T) { m.recv(t) },
 			"room":        func(*rapid.T) { m.in.Reserved = m.in.Reserved || m.in.ExtraNeeded() > 0 },
 			"read":        func(t *rapid.T) { m.read(t, rapid.IntRange(1, 100).Draw(t, "size")) },
@@ -330,7 +330,7 @@ func TestFlowsStop(t *testing.T) {
 		m := newFlows(400, 100, 20)
 		for range rapid.IntRange(0, 10).Draw(t, "messages") {
 			m.write(t, rapid.IntRange(0, 50).Draw(t, "size"))
-			m.cut()
+			m.sendNext()
 			if rapid.Bool().Draw(t, "arrive") {
 				m.arrive(t, 0, false, false)
 				m.answer(t, 0, false)
@@ -344,8 +344,8 @@ func TestFlowsStop(t *testing.T) {
 			if round > 1000 {
 				t.Fatalf("it never ends: %+v", m.out)
 			}
-			m.tell(t)
-			m.cut()
+			m.updateWindow(t)
+			m.sendNext()
 			m.resend(round)
 			m.arrive(t, 0, false, false)
 			m.answer(t, 0, false)
@@ -360,7 +360,7 @@ func TestFlowsStop(t *testing.T) {
 }
 
 // What no honest sender says is found out.
-func TestInflowRefuses(t *testing.T) {
+func TestInRejectsInvalidFrames(t *testing.T) {
 	frame := func(offset uint64, data string, fin bool) *codec.StreamFrame {
 		whole := "\x0512345\x0512345\x0512345" // what the direction is
 		sum := uint32(0)

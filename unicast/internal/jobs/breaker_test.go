@@ -15,7 +15,7 @@ func (g *fakeGroup) assign(q *Queue) *Attempt {
 	return &j.Attempt
 }
 
-func TestHungMemberGetsOneTrialAfterEachPause(t *testing.T) {
+func TestHungMemberGetsOneTrialAfterEachBackoff(t *testing.T) {
 	withGroup(t, func(g *fakeGroup) {
 		g.join("healthy", 100)
 		g.join("hung", 100)

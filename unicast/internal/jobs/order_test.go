@@ -31,7 +31,7 @@ func arrive(s *Slots, id TicketID, position uint8) (hasSlot func() bool) {
 	}
 }
 
-func TestJobsBeginByTicketAndPlace(t *testing.T) {
+func TestJobsStartInTicketAndPositionOrder(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s, early, late := quickSlots(), TicketID{"a", 1}, TicketID{"a", 2}
 		grant(t, s, early, 2, testRTT)
@@ -87,7 +87,7 @@ func TestATicketWithoutARoundTripGetsOnlyFreeSlots(t *testing.T) {
 	}
 }
 
-func TestAFreeSlotIsKeptUntilItsHoldEnds(t *testing.T) {
+func TestFreeSlotStaysReservedUntilUsedReleasedOrExpired(t *testing.T) {
 	notAhead, other := TicketID{"a", 1}, TicketID{"b", 1}
 	for name, end := range map[string]func(*testing.T, *Slots){
 		"lapsed":   func(*testing.T, *Slots) { time.Sleep(reservationTimeout(0)) },
@@ -117,7 +117,7 @@ func TestAFreeSlotIsKeptUntilItsHoldEnds(t *testing.T) {
 	}
 }
 
-func TestAStoredJobPassesOnlyThoseOfOtherSenders(t *testing.T) {
+func TestStoredJobOvertakesOnlyJobsOfOtherSenders(t *testing.T) {
 	for from, passes := range map[string]bool{"a": false, "b": true} {
 		synctest.Test(t, func(t *testing.T) {
 			s, far, near := &Slots{size: 1, mean: time.Millisecond}, TicketID{"a", 1}, TicketID{from, 2}
@@ -134,7 +134,7 @@ func TestAStoredJobPassesOnlyThoseOfOtherSenders(t *testing.T) {
 }
 
 // A frozen process runs no timer, so its exclusive slot can be much older than a hold.
-func TestAFreezeDoesNotSuspendPassing(t *testing.T) {
+func TestFreezeDoesNotSuspendOvertaking(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s, notAhead, far, near := &Slots{size: 1, mean: time.Millisecond}, TicketID{"a", 1}, TicketID{"b", 1}, TicketID{"c", 1}
 		grant(t, s, notAhead, 1, 0)

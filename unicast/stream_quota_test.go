@@ -14,14 +14,14 @@ import (
 	"github.com/parley-mesh/parley/sp"
 )
 
-// stranger says frames to a Messenger that come from anywhere, under any name.
-type stranger struct {
+// frameInjector says frames to a Messenger that come from anywhere, under any name.
+type frameInjector struct {
 	t *testing.T
 	m *Messenger
 	n uint64 // streams asked for
 }
 
-func (x *stranger) say(from net.Addr, name string, f *codec.StreamFrame) (codec.Status, codec.StreamAck) {
+func (x *frameInjector) send(from net.Addr, name string, f *codec.StreamFrame) (codec.Status, codec.StreamAck) {
 	x.t.Helper()
 	f.Opener, f.ToInstance = true, x.m.instance
 	body, err := f.Append(nil)
@@ -47,10 +47,10 @@ func (x *stranger) say(from net.Addr, name string, f *codec.StreamFrame) (codec.
 }
 
 // open asks for a stream, under a name that nobody had before, and reports whether there is one.
-func (x *stranger) open(from net.Addr) bool {
+func (x *frameInjector) open(from net.Addr) bool {
 	x.t.Helper()
 	x.n++
-	status, _ := x.say(from, fmt.Sprint("invented", x.n), &codec.StreamFrame{
+	status, _ := x.send(from, fmt.Sprint("invented", x.n), &codec.StreamFrame{
 		ID: codec.NewID(7, x.n), Open: true, Text: "hold", Credit: codec.StreamCredit{Limit: 1 << 20},
 	})
 	return status == codec.StatusOK
@@ -74,7 +74,7 @@ func TestStreamsOfInventedNames(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer m.Close()
-	x := &stranger{t: t, m: m}
+	x := &frameInjector{t: t, m: m}
 	open := func(from func(i int) net.Addr) (n int) {
 		for i := range 2 * most {
 			if x.open(from(i)) {
@@ -104,7 +104,7 @@ func TestStreamsOfInventedNames(t *testing.T) {
 	s.Close()
 	// What ends gives its place back to where it came from.
 	for i := range x.n {
-		x.say(nil, fmt.Sprint("invented", i+1), &codec.StreamFrame{ID: codec.NewID(7, i+1), Reset: codec.StreamResetProgram})
+		x.send(nil, fmt.Sprint("invented", i+1), &codec.StreamFrame{ID: codec.NewID(7, i+1), Reset: codec.StreamResetProgram})
 	}
 	for end := time.Now().Add(testwait.Limit); ; time.Sleep(time.Millisecond) {
 		m.streams.mu.Lock()
@@ -137,7 +137,7 @@ func TestStreamIDsOfOthers(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer m.Close()
-	x := &stranger{t: t, m: m}
+	x := &frameInjector{t: t, m: m}
 	for i, c := range []struct {
 		window uint64
 		state  codec.StreamState
@@ -151,7 +151,7 @@ func TestStreamIDsOfOthers(t *testing.T) {
 			{ID: id},
 		} {
 			for _, name := range []string{"node1", "relay"} {
-				if status, ack := x.say(at("192.0.2.1"), name, &f); status != codec.StatusOK || ack.State != c.state {
+				if status, ack := x.send(at("192.0.2.1"), name, &f); status != codec.StatusOK || ack.State != c.state {
 					t.Errorf("%s is answered %v, %+v, want the state %v", name, status, ack, c.state)
 				}
 			}
@@ -163,7 +163,7 @@ func TestStreamIDsOfOthers(t *testing.T) {
 }
 
 // The opener reads StreamUnknown as NOT DELIVERED, so it must not answer the frame that started a handler.
-func TestStreamThatFailsAtOnceWasOpened(t *testing.T) {
+func TestStreamThatFailsImmediatelyCountsAsOpened(t *testing.T) {
 	mux := NewMux()
 	if err := mux.RouteStream("lost", StreamHandlerFunc(func(_ context.Context, s *Stream) error {
 		s.mu.Lock()
@@ -178,10 +178,10 @@ func TestStreamThatFailsAtOnceWasOpened(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer m.Close()
-	x := &stranger{t: t, m: m}
+	x := &frameInjector{t: t, m: m}
 	for n := range uint64(20_000) {
 		open := codec.StreamFrame{ID: codec.NewID(7, n), Open: true, Text: "lost", Credit: codec.StreamCredit{Limit: 1 << 20}}
-		if _, ack := x.say(at("127.0.0.1"), "node1", &open); ack.State == codec.StreamUnknown {
+		if _, ack := x.send(at("127.0.0.1"), "node1", &open); ack.State == codec.StreamUnknown {
 			t.Fatalf("stream %d is unknown, although its handler has run", n)
 		}
 	}

@@ -16,11 +16,13 @@ import (
 	"github.com/parley-mesh/parley/unicast/internal/flow"
 )
 
-// TestLargeMessageHoldsUpOthers: somebody announces a large message and says no more than that he is
+// TestStalledLargeMessageLosesItsMemory: somebody announces a large message and says no more than that he is
 // there. Another one waits for its room, and gets it.
-func TestLargeMessageHoldsUpOthers(t *testing.T) { synctest.Test(t, largeMessageHoldsUpOthers) }
+func TestStalledLargeMessageLosesItsMemory(t *testing.T) {
+	synctest.Test(t, testStalledLargeMessageLosesItsMemory)
+}
 
-func largeMessageHoldsUpOthers(t *testing.T) {
+func testStalledLargeMessageLosesItsMemory(t *testing.T) {
 	type result struct {
 		node string
 		size int
@@ -46,19 +48,19 @@ func largeMessageHoldsUpOthers(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer m.Close()
-	x := &stranger{t: t, m: m}
+	x := &frameInjector{t: t, m: m}
 	whole := append(binary.AppendUvarint(nil, size), make([]byte, size)...)
 	ids := map[string]codec.ID{"slow": codec.NewID(7, 1), "good": codec.NewID(7, 2)}
-	say := func(node string, from, to int) codec.StreamAck {
+	send := func(node string, from, to int) codec.StreamAck {
 		t.Helper()
-		_, ack := x.say(at("192.0.2.1"), node, &codec.StreamFrame{
+		_, ack := x.send(at("192.0.2.1"), node, &codec.StreamFrame{
 			ID: ids[node], Offset: uint64(from), Data: whole[from:to], Sum: crc32.Checksum(whole[:to], flow.Castagnoli),
 		})
 		return ack
 	}
 	for _, node := range []string{"slow", "good"} {
-		x.say(at("192.0.2.1"), node, &codec.StreamFrame{ID: ids[node], Open: true, Text: "take", Credit: codec.StreamCredit{Limit: 1 << 20}})
-		say(node, 0, 100)
+		x.send(at("192.0.2.1"), node, &codec.StreamFrame{ID: ids[node], Open: true, Text: "take", Credit: codec.StreamCredit{Limit: 1 << 20}})
+		send(node, 0, 100)
 		for claimed := false; !claimed; time.Sleep(time.Millisecond) {
 			s, _ := m.streams.find(streamKey{node: node, id: ids[node]})
 			s.mu.Lock()
@@ -67,9 +69,9 @@ func largeMessageHoldsUpOthers(t *testing.T) {
 		}
 	}
 	for sent := 100; sent < size; {
-		say("slow", 0, 0) // it is there
+		send("slow", 0, 0) // it is there
 		to := min(sent+minStreamWindow/4, len(whole))
-		if ack := say("good", sent, to); ack.State == codec.StreamTaken {
+		if ack := send("good", sent, to); ack.State == codec.StreamTaken {
 			sent = to
 		} else if ack.State != codec.StreamFull {
 			t.Fatalf("after %d bytes: %+v", sent, ack)
