@@ -22,7 +22,7 @@ func duringShutdown(t *testing.T, h unicast.StreamHandlerFunc, work func(*world,
 		close(begun)
 		time.Sleep(3 * time.Second)
 		if url := w.url("node2", unicast.ServiceRep); url != "" {
-			t.Errorf("node2 is still at %s", url)
+			t.Errorf("node2 is still advertised at %s", url)
 		}
 		work(w, m)
 		return nil, nil
@@ -35,7 +35,7 @@ func duringShutdown(t *testing.T, h unicast.StreamHandlerFunc, work func(*world,
 	err := m.Shutdown(ctx)
 	time.Sleep(time.Second)
 	if st := peer.Stats().Streams; st.Open != 0 || st.TimedOut != 0 {
-		t.Errorf("streams of the peer: %+v", st)
+		t.Errorf("the peer has streams %+v, want none open or timed out", st)
 	}
 	return err
 }
@@ -63,7 +63,7 @@ func TestHandlersOpenStreamsDuringShutdown(t *testing.T) {
 				}()
 				got, err := io.ReadAll(s.Reader(ctx))
 				if err = errors.Join(err, <-written); err != nil || !bytes.Equal(got, sent) {
-					t.Errorf("%d of %d bytes came back: %v", len(got), len(sent), err)
+					t.Errorf("got %d of %d bytes back, %v; want an echo", len(got), len(sent), err)
 				}
 			}); err != nil {
 				t.Error(err)
@@ -95,7 +95,7 @@ func TestHandlersOpenStreamsDuringShutdown(t *testing.T) {
 		}, func(w *world, m *unicast.Messenger) {
 			s, err := m.Stream(t.Context(), "node3", "s")
 			if err != nil || s.CloseWrite(t.Context()) != nil {
-				t.Error("not opened and closed:", err)
+				t.Errorf("Stream or CloseWrite failed (Stream error: %v)", err)
 			}
 			time.Sleep(400 * time.Millisecond)
 			w.change("node3", func(p *nodeState) { p.err = errLeft })
@@ -118,7 +118,7 @@ func TestHandlersOpenStreamsDuringShutdown(t *testing.T) {
 			openStream(t, m, "node3", "s").Send(t.Context(), []byte("its echo is never read"))
 		})
 		if err == nil || !strings.Contains(err.Error(), "shutdown: 1 stream unfinished:") {
-			t.Errorf("Shutdown says %v", err)
+			t.Errorf("Shutdown = %v, want an error that reports 1 stream unfinished", err)
 		}
 	})
 }
@@ -137,7 +137,7 @@ func TestStreamFromNodeThatCannotBeDialed(t *testing.T) {
 			began, got := time.Now(), make([]byte, len(sent))
 			s.Writer(ctx).Write(sent)
 			if _, err := io.ReadFull(s.Reader(within(t)), got); err != nil || !bytes.Equal(got, sent) || time.Since(began) > time.Second {
-				t.Fatalf("after %v: %v", time.Since(began), err)
+				t.Fatalf("after %v: got error %v, want the echo within 1s", time.Since(began), err)
 			}
 		}
 		if err := s.CloseWrite(within(t)); err != nil {
@@ -148,7 +148,7 @@ func TestStreamFromNodeThatCannotBeDialed(t *testing.T) {
 		}
 		noStreams(t, m, there)
 		if st := there.Stats().Streams; st.Finished != 1 || st.FramesResent != 0 {
-			t.Errorf("%+v", st)
+			t.Errorf("got %+v, want one finished stream and no resent frames", st)
 		}
 	})
 }

@@ -57,19 +57,19 @@ func FuzzStream(f *testing.F) {
 		})
 		reply, err := codec.ParseReply(answer, codec.MaxText)
 		if err != nil {
-			t.Fatalf("our own reply: %v", err)
+			t.Fatalf("the node's own reply does not parse: %v", err)
 		}
 		if f, _ := codec.ParseStreamFrame(body); f.Fetch && !f.Open {
 			if _, err := codec.ParseStreamFrame(reply.Body); err != nil && reply.Body != nil {
-				t.Fatalf("our own frame: %v", err)
+				t.Fatalf("the node's own frame does not parse: %v", err)
 			}
 		} else if reply.Status == codec.StatusOK {
 			if _, err := codec.ParseStreamAck(reply.Body); err != nil {
-				t.Fatalf("our own ack: %v", err)
+				t.Fatalf("the node's own ack does not parse: %v", err)
 			}
 		}
 		if s := m.Stats().Streams; s.Open > most || s.Waiting > s.Open*window {
-			t.Fatalf("over the limits: %+v", s)
+			t.Fatalf("got stats %+v, which exceed the limits", s)
 		}
 	}
 	f.Fuzz(func(t *testing.T, b []byte) {

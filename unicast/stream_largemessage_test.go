@@ -74,7 +74,7 @@ func testStalledLargeMessageLosesItsMemory(t *testing.T) {
 		if ack := send("good", sent, to); ack.State == codec.StreamTaken {
 			sent = to
 		} else if ack.State != codec.StreamFull {
-			t.Fatalf("after %d bytes: %+v", sent, ack)
+			t.Fatalf("after %d bytes: got %+v, want StreamTaken or StreamFull", sent, ack)
 		} else {
 			time.Sleep(50 * time.Millisecond)
 		}
@@ -85,10 +85,10 @@ func testStalledLargeMessageLosesItsMemory(t *testing.T) {
 		ends[r.node] = r
 	}
 	if r := ends["slow"]; !errors.Is(r.err, ErrBusy) {
-		t.Errorf("the slow end is %+v", r)
+		t.Errorf("the slow stream got %+v, want ErrBusy", r)
 	}
 	if r := ends["good"]; r.size != size || r.err != nil {
-		t.Errorf("the good end is %+v", r)
+		t.Errorf("the good stream got %+v, want the whole message", r)
 	}
 	m.Close()
 	if r := m.streams.messageMemory; !r.Claim(r.Limit()).IsGranted() {

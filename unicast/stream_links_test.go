@@ -137,7 +137,7 @@ func TestStreamOnLowBandwidthLinkResendsNothing(t *testing.T) {
 		took := time.Since(began).Seconds() / (size * 8 / float64(lowBandwidthLink.Rate))
 		t.Logf("%.2f times the bytes, %.2f times the link's time", bytes, took)
 		if resent := p.a.Mail.Stats().Streams.FramesResent; bytes > 1.15 || took > 1.3 || resent > 0 {
-			t.Errorf("too much; %d frames were sent again", resent)
+			t.Errorf("%d frames were resent; want 0, at most 1.15 times the bytes and at most 1.3 times the time", resent)
 		}
 	})
 }
@@ -171,17 +171,17 @@ func TestStreamWindowsFollowTheLink(t *testing.T) {
 		first := windowBytes(p.b)
 		time.Sleep(8 * time.Second)
 		if share := p.utilization(highLatencyLink.Rate, 3*time.Second); share < 0.9 {
-			t.Errorf("the stream has %.2f of the link", share)
+			t.Errorf("the stream uses %.2f of the link, want at least 0.9", share)
 		}
 		stop()
 		if a, b := windowBytes(p.a), windowBytes(p.b); a <= first || b <= first {
-			t.Errorf("the windows have %d and %d bytes, and had %d", a, b, first)
+			t.Errorf("got windows of %d and %d bytes, want both above the initial %d", a, b, first)
 		}
 
 		// An idle stream gives the memory back, and its next burst stays within the smaller window.
 		time.Sleep(15 * time.Second)
 		if a, b := windowBytes(p.a), windowBytes(p.b); a != first || b != first || p.a.Mail.Budget().Used()+p.b.Mail.Budget().Used() != 0 {
-			t.Errorf("the windows still have %d and %d bytes, and had %d", a, b, first)
+			t.Errorf("got windows of %d and %d bytes, want the initial %d and no budget in use", a, b, first)
 		}
 		if _, err := s.Writer(t.Context()).Write(make([]byte, 3<<20)); err != nil {
 			t.Fatal(err)
@@ -190,7 +190,7 @@ func TestStreamWindowsFollowTheLink(t *testing.T) {
 			t.Fatal(err)
 		}
 		if resent := p.a.Mail.Stats().Streams.FramesResent; resent > 0 {
-			t.Errorf("%d frames were sent again", resent)
+			t.Errorf("%d frames were resent, want 0", resent)
 		}
 	})
 }
@@ -220,7 +220,7 @@ func TestStreamIgnoresRelinquishedCredit(t *testing.T) {
 			time.Sleep(20 * time.Second)
 		}
 		if resent := p.a.Mail.Stats().Streams.FramesResent; resent > 0 {
-			t.Errorf("%d frames were sent again to a peer that does not read", resent)
+			t.Errorf("%d frames were resent to a peer that does not read, want 0", resent)
 		}
 	})
 }
@@ -240,7 +240,7 @@ func TestStreamWindowsKeepTheirLimits(t *testing.T) {
 				defer stop()
 				time.Sleep(8 * time.Second)
 				if a, b := windowBytes(p.a), windowBytes(p.b); max(a, b) > row.most || p.received.Load() == 0 {
-					t.Errorf("the windows have %d and %d bytes, and %d have arrived", a, b, p.received.Load())
+					t.Errorf("got windows of %d and %d bytes with %d received, want at most %d each and some data", a, b, p.received.Load(), row.most)
 				}
 			})
 		})
@@ -258,13 +258,13 @@ func TestStreamToEarlierRelease(t *testing.T) {
 		time.Sleep(6 * time.Second)
 		stop()
 		if now := windowBytes(p.b); now != first {
-			t.Errorf("the windows have %d bytes, and had %d", now, first)
+			t.Errorf("got windows of %d bytes, want the initial %d", now, first)
 		}
 		if err := s.CloseWrite(t.Context()); err != nil {
 			t.Error(err)
 		}
 		if resent := p.a.Mail.Stats().Streams.FramesResent; resent > 0 || p.received.Load() < 3<<20 {
-			t.Errorf("%d bytes have arrived, and %d frames were sent again", p.received.Load(), resent)
+			t.Errorf("got %d bytes and %d resent frames, want at least 3 MiB and 0", p.received.Load(), resent)
 		}
 	})
 }
@@ -285,7 +285,7 @@ func TestSmallMessagesOvertakeBulkStream(t *testing.T) {
 			took = append(took, time.Since(began), roundTripOn(t, small))
 		}
 		if slices.Max(took) > 2*(link.RoundTrip+link.Buffer) {
-			t.Errorf("requests and messages of another stream took %v", took)
+			t.Errorf("requests and messages of another stream took %v, want at most %v each", took, 2*(link.RoundTrip+link.Buffer))
 		}
 	})
 }
@@ -304,7 +304,7 @@ func TestStreamFailsWhenPeerIsKilled(t *testing.T) {
 		}
 		noStreams(t, p.a.Mail)
 		if took := time.Since(began); took > 12*time.Second {
-			t.Errorf("the streams ended after %v", took)
+			t.Errorf("the streams failed after %v, want within 12s", took)
 		}
 	})
 }
@@ -333,7 +333,7 @@ func TestStreamFailsWhenPeerHasRestarted(t *testing.T) {
 		_, err := s.Recv(t.Context())
 		wantStreamFailure(t, err, unicast.ErrStreamLost)
 		if time.Since(began) > time.Second {
-			t.Errorf("the stream ended after %v", time.Since(began))
+			t.Errorf("the stream failed after %v, want within 1s", time.Since(began))
 		}
 	})
 }
@@ -372,10 +372,10 @@ func TestIdleStreamsDoNotDelayShutdown(t *testing.T) {
 				}
 				began := time.Now()
 				if err := node.Shutdown(context.Background()); err != nil || time.Since(began) > 6*time.Second {
-					t.Errorf("Shutdown after %v: %v", time.Since(began), err)
+					t.Errorf("Shutdown took %v and returned %v, want nil within 6s", time.Since(began), err)
 				}
 				if err := <-answered; err != nil {
-					t.Errorf("the answer that was in the making: %v", err)
+					t.Errorf("the pending answer failed: %v", err)
 				}
 				for _, s := range []*unicast.Stream{unused, used, asking} {
 					_, err := s.Recv(t.Context())

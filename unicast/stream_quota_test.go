@@ -85,7 +85,7 @@ func TestStreamsOfInventedNames(t *testing.T) {
 	}
 	always := func(from net.Addr) func(int) net.Addr { return func(int) net.Addr { return from } }
 	if n := open(always(at("192.0.2.1"))); n != most/2 {
-		t.Errorf("%d streams from one address", n)
+		t.Errorf("got %d streams from one address, want %d", n, most/2)
 	}
 	for name, from := range map[string]func(int) net.Addr{
 		"another one":          always(at("192.0.2.2")),
@@ -93,7 +93,7 @@ func TestStreamsOfInventedNames(t *testing.T) {
 		"one relay or another": func(i int) net.Addr { return relayedAddr{at(fmt.Sprintf("198.51.100.%d", i+1)), "relay"} },
 	} {
 		if n := open(from); n != most/16 {
-			t.Errorf("from %s: %d streams", name, n)
+			t.Errorf("from %s: got %d streams, want %d", name, n, most/16)
 		}
 	}
 	// This node's own are not held back by that.
@@ -114,11 +114,11 @@ func TestStreamsOfInventedNames(t *testing.T) {
 			break
 		}
 		if time.Now().After(end) {
-			t.Fatalf("%d streams of %d addresses are left", live, owners)
+			t.Fatalf("got %d streams of %d addresses, want none", live, owners)
 		}
 	}
 	if !x.open(at("192.0.2.1")) {
-		t.Error("there is no place again")
+		t.Error("the slots were not released")
 	}
 }
 
@@ -152,13 +152,13 @@ func TestStreamIDsOfOthers(t *testing.T) {
 		} {
 			for _, name := range []string{"node1", "relay"} {
 				if status, ack := x.send(at("192.0.2.1"), name, &f); status != codec.StatusOK || ack.State != c.state {
-					t.Errorf("%s is answered %v, %+v, want the state %v", name, status, ack, c.state)
+					t.Errorf("%s: got %v, %+v; want state %v", name, status, ack, c.state)
 				}
 			}
 		}
 	}
 	if n := len(m.streams.all()); n != 2 {
-		t.Errorf("%d streams are watched, want 2", n)
+		t.Errorf("got %d tracked streams, want 2", n)
 	}
 }
 

@@ -57,7 +57,7 @@ func noStreams(t testing.TB, all ...*unicast.Messenger) {
 	for _, m := range all {
 		testwait.For(t, "no stream is open", func() bool { return m.Stats().Streams.Open == 0 })
 		if s := m.Stats().Streams; s.Waiting != 0 || s.Queued != 0 {
-			t.Errorf("without a stream, something is queued: %+v", s)
+			t.Errorf("got stats %+v, want nothing queued without a stream", s)
 		}
 	}
 }
@@ -86,7 +86,7 @@ func TestStream(t *testing.T) {
 		t.Run(node, func(t *testing.T) {
 			s := openStream(t, m, node, "echo")
 			if s.Node() != node || s.Topic() != "echo" {
-				t.Errorf("a stream with %s on %s", s.Node(), s.Topic())
+				t.Errorf("got a stream with %s on %s, want %s on echo", s.Node(), s.Topic(), node)
 			}
 			rnd := rand.New(rand.NewPCG(1, 2))
 			var sent [][]byte
@@ -116,17 +116,17 @@ func TestStream(t *testing.T) {
 			for i, want := range sent {
 				msg, err := s.Recv(within(t))
 				if err != nil || !bytes.Equal(msg, want) {
-					t.Fatalf("message %d: %d bytes, %v, want %d", i, len(msg), err, len(want))
+					t.Fatalf("message %d: got %d bytes, %v; want %d", i, len(msg), err, len(want))
 				}
 			}
 			if _, err := s.Recv(within(t)); err != io.EOF {
-				t.Errorf("at the end: %v", err)
+				t.Errorf("after the last message: got %v, want io.EOF", err)
 			}
 			if err := testwait.Receive(t, "the end", done); err != nil {
 				t.Fatal(err)
 			}
 			if messages, n := s.Acked(); int(n) != total || int(messages) != len(sent) {
-				t.Errorf("%d bytes of %d in %d messages are acknowledged", n, total, messages)
+				t.Errorf("got %d of %d bytes in %d messages acknowledged, want all", n, total, messages)
 			}
 			wantStreamFailure(t, s.Send(within(t), nil), unicast.ErrStreamClosed)
 			if err := s.CloseWrite(within(t)); err != nil {
@@ -137,7 +137,7 @@ func TestStream(t *testing.T) {
 	noStreams(t, m, there)
 	st, peer := m.Stats(), there.Stats()
 	if s := st.Streams; s.Opened != 2 || s.Accepted != 1 || s.Finished != 3 || s.Reset+s.Lost+s.TimedOut+s.Damaged+s.FramesUnknown != 0 {
-		t.Errorf("stats: %+v", s)
+		t.Errorf("got stats %+v, want 2 opened, 1 accepted, 3 finished and no failures", s)
 	}
 	if st.Request.Sent+peer.Request.Received != 0 {
 		t.Errorf("frames are counted as requests: %+v", st.Request)
@@ -165,7 +165,7 @@ func TestStreamReaderWriter(t *testing.T) {
 	}()
 	got, err := io.ReadAll(s.Reader(within(t)))
 	if err != nil || !bytes.Equal(got, body) {
-		t.Errorf("%d bytes of %d came back, %v", len(got), len(body), err)
+		t.Errorf("got %d of %d bytes back, %v; want an echo", len(got), len(body), err)
 	}
 	if err := testwait.Receive(t, "the end", done); err != nil {
 		t.Error(err)
@@ -190,10 +190,10 @@ func TestStreamsAreRefused(t *testing.T) {
 		t.Helper()
 		s, err := m.Stream(ctx, node, topic)
 		if s != nil {
-			t.Error("a stream beside the error")
+			t.Error("got a stream together with the error")
 		}
 		if e := wantFailure(t, err, unicast.NotDelivered, causes...); e.Op != "stream" || e.Node != node {
-			t.Errorf("error %q", err)
+			t.Errorf("got %q, want Op stream and node %s", err, node)
 		}
 	}
 	refused("nobody", "hold", errUnknown)
@@ -213,7 +213,7 @@ func TestStreamsAreRefused(t *testing.T) {
 	close(let)
 	first.Close()
 	second.Close()
-	testwait.For(t, "there is room again", func() bool {
+	testwait.For(t, "a slot is free again", func() bool {
 		s, err := m.Stream(ctx, "node2", "hold")
 		if err == nil {
 			s.Close()
@@ -221,7 +221,7 @@ func TestStreamsAreRefused(t *testing.T) {
 		return err == nil
 	})
 	if s := there.Stats().Streams; s.Refused == 0 {
-		t.Errorf("stats: %+v", s)
+		t.Errorf("got stats %+v, want some refused", s)
 	}
 }
 
@@ -253,10 +253,10 @@ func TestOpenerSeesHowHandlerFinished(t *testing.T) {
 	s := openStream(t, m, "node2", "ok")
 	msg, err := s.Recv(ctx)
 	if err != nil || string(msg) != "bye" {
-		t.Errorf("%q, %v", msg, err)
+		t.Errorf("got %q, %v; want bye", msg, err)
 	}
 	if _, err := s.Recv(ctx); err != io.EOF {
-		t.Errorf("the handler has returned nil: %v", err)
+		t.Errorf("after the handler returned nil: got %v, want io.EOF", err)
 	}
 	testwait.For(t, "the peer has stopped reading", func() bool { return errors.Is(s.Send(ctx, []byte("x")), unicast.ErrStreamClosed) })
 	s.Close()
@@ -270,13 +270,13 @@ func TestOpenerSeesHowHandlerFinished(t *testing.T) {
 		e := wantStreamFailure(t, err)
 		if remote, ok := errors.AsType[*unicast.RemoteError](err); topic == "resets" {
 			if !errors.Is(err, unicast.ErrStreamReset) || !strings.Contains(err.Error(), "enough of it") {
-				t.Errorf("%s: %v", topic, err)
+				t.Errorf("%s: got %v, want ErrStreamReset with the reason", topic, err)
 			}
 		} else if !ok || remote.Panic != (topic == "panics") || remote.Node != "node2" || remote.Topic != topic {
-			t.Errorf("%s: %v", topic, err)
+			t.Errorf("%s: got %v, want a RemoteError from node2 for that topic", topic, err)
 		}
 		if e.Node != "node2" || e.Topic != topic || e.Op != "receive" {
-			t.Errorf("error %+v", e)
+			t.Errorf("got %+v, want node2, the topic and Op receive", e)
 		}
 		wantStreamFailure(t, s.CloseWrite(ctx))
 	}
@@ -297,7 +297,7 @@ func TestOpenerSeesHowHandlerFinished(t *testing.T) {
 		}
 	}
 	if e := wantStreamFailure(t, s.CloseWrite(ctx), unicast.ErrStreamClosed); e.Bytes != 3 || e.Messages != 1 {
-		t.Errorf("%+v", e)
+		t.Errorf("got %+v, want 1 message and 3 bytes acknowledged", e)
 	}
 	s.Close()
 	noStreams(t, m, there)
@@ -329,7 +329,7 @@ func TestHandlerSeesHowOpenerFinished(t *testing.T) {
 	}
 	s.Close()
 	if err := testwait.Receive(t, "end", ends); err != io.EOF {
-		t.Errorf("after CloseWrite and Close: %v", err)
+		t.Errorf("after CloseWrite and Close: got %v, want io.EOF", err)
 	}
 	_, err := s.Recv(ctx)
 	if err != io.EOF {
@@ -341,7 +341,7 @@ func TestHandlerSeesHowOpenerFinished(t *testing.T) {
 	s.Close()
 	wantStreamFailure(t, testwait.Receive(t, "end", ends), unicast.ErrStreamReset)
 	if cause := testwait.Receive(t, "context", ctxs); !errors.Is(cause, unicast.ErrStreamReset) {
-		t.Errorf("the handler's context: %v", cause)
+		t.Errorf("the handler's context has cause %v, want ErrStreamReset", cause)
 	}
 	wantStreamFailure(t, s.Send(ctx, nil), unicast.ErrStreamClosed)
 	wantStreamFailure(t, s.CloseWrite(ctx), unicast.ErrStreamClosed)
@@ -352,7 +352,7 @@ func TestHandlerSeesHowOpenerFinished(t *testing.T) {
 	s.Reset("tired \x1b[2J")
 	err = testwait.Receive(t, "end", ends)
 	if wantStreamFailure(t, err, unicast.ErrStreamReset); !strings.Contains(err.Error(), "tired \ufffd[2J") {
-		t.Errorf("%q", err)
+		t.Errorf("got %q, want the reason with the escape character replaced", err)
 	}
 	testwait.Receive(t, "context", ctxs)
 	noStreams(t, m, there)
@@ -381,12 +381,12 @@ func TestStreamBackPressure(t *testing.T) {
 			wantStreamFailure(t, err, context.DeadlineExceeded)
 		}
 		if sent > 100 {
-			t.Fatal("there is no bound")
+			t.Fatal("Send never blocked")
 		}
 	}
 	sent--
 	if a, b := m.Stats().Streams, there.Stats().Streams; a.Queued > window || b.Waiting > window {
-		t.Errorf("%d bytes are queued, %d wait", a.Queued, b.Waiting)
+		t.Errorf("got %d bytes queued and %d waiting, want at most one window each", a.Queued, b.Waiting)
 	}
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel()
@@ -394,14 +394,14 @@ func TestStreamBackPressure(t *testing.T) {
 	_, err := s.Recv(ctx)
 	wantStreamFailure(t, err, context.Canceled)
 	if err := m.Send(within(t), "node2", "x", nil); !errors.Is(err, unicast.ErrNoListener) {
-		t.Errorf("a message past the stream: %v", err)
+		t.Errorf("Send alongside the stream: got %v, want ErrNoListener", err)
 	}
 	close(let)
 	if err := s.CloseWrite(within(t)); err != nil {
 		t.Fatal(err)
 	}
 	if messages, n := s.Acked(); int(messages) != sent || int(n) != sent*len(msg) {
-		t.Errorf("%d messages of %d, %d bytes are acknowledged", messages, sent, n)
+		t.Errorf("got %d of %d messages and %d bytes acknowledged, want all", messages, sent, n)
 	}
 }
 
@@ -412,14 +412,14 @@ func TestStreamLimits(t *testing.T) {
 	s := openStream(t, m, "node2", "x")
 	err := s.Send(within(t), make([]byte, 2001))
 	if _, ok := errors.AsType[*codec.LimitError](err); !ok {
-		t.Errorf("over the limit here: %v", err)
+		t.Errorf("over the sender's limit: got %v, want a LimitError", err)
 	}
 	if err := s.Send(within(t), make([]byte, 1001)); err != nil {
 		t.Error(err)
 	}
 	_, err = s.Recv(within(t))
 	if wantStreamFailure(t, err, unicast.ErrStreamDamaged); !strings.Contains(err.Error(), "1000 bytes") {
-		t.Errorf("over the limit there: %v", err)
+		t.Errorf("over the receiver's limit: got %v, want an error that mentions 1000 bytes", err)
 	}
 }
 
@@ -466,7 +466,7 @@ func TestManyStreams(t *testing.T) {
 	}
 	wantFailure(t, busy, unicast.NotDelivered, unicast.ErrBusy)
 	if open := m.Stats().Streams.Open; open < 90 {
-		t.Errorf("only %d streams are possible", open)
+		t.Errorf("only %d streams could be opened, want at least 90", open)
 	}
 }
 
@@ -529,7 +529,7 @@ func TestPeerWithTinyWindowIsRejected(t *testing.T) {
 		t.Fatal(err)
 	}
 	if msg, err := s.Recv(within(t)); err != nil || string(msg) != "hello" {
-		t.Errorf("%q, %v", msg, err)
+		t.Errorf("got %q, %v; want hello", msg, err)
 	}
 }
 

@@ -100,10 +100,10 @@ func (m *flows) arrive(t *rapid.T, i int, again, owned bool) {
 	}
 	state, err := m.in.Accept(frameOf(c), owned)
 	if err != nil {
-		t.Fatalf("an honest frame is refused: %v", err)
+		t.Fatalf("a valid frame was refused: %v", err)
 	}
 	if state != codec.StreamTaken {
-		t.Fatalf("an honest frame is not taken: %v, %d are early", state, len(m.in.early))
+		t.Fatalf("a valid frame got state %v with %d early frames, want StreamTaken", state, len(m.in.early))
 	}
 	m.answers = append(m.answers, flowAnswer{c, state, m.in.AckCredit()})
 }
@@ -202,7 +202,7 @@ func (m *flows) read(t *rapid.T, n int) {
 			break
 		}
 		if len(m.sent[0]) > 0 {
-			t.Fatalf("passed over %x", m.sent[0])
+			t.Fatalf("Read skipped %x", m.sent[0])
 		}
 		m.sent = m.sent[1:]
 	}
@@ -214,10 +214,10 @@ func (m *flows) read(t *rapid.T, n int) {
 
 func (m *flows) checkEOF(t *rapid.T) {
 	if len(m.sent) > 0 {
-		t.Fatalf("the end, and %x is missing", m.sent)
+		t.Fatalf("got EOF before %x", m.sent)
 	}
 	if !m.out.Fin {
-		t.Fatal("the end of a stream that has none")
+		t.Fatal("got EOF although the sender has not finished")
 	}
 }
 
@@ -230,25 +230,25 @@ func (m *flows) check(t *rapid.T) {
 		kept += c.Size()
 	}
 	if kept != m.out.Kept || len(m.unacked) != len(m.out.InFlight) {
-		t.Fatalf("%d bytes are kept in %d frames, and it counts %d in %d", kept, len(m.unacked), m.out.Kept, len(m.out.InFlight))
+		t.Fatalf("the sender keeps %d bytes with %d frames in flight, but counts %d and %d", kept, len(m.unacked), m.out.Kept, len(m.out.InFlight))
 	}
 	if most := max(m.out.Window, flowMaxMessage+lengthSize); kept > most {
-		t.Fatalf("the sender keeps %d bytes of %d", kept, most)
+		t.Fatalf("the sender keeps %d bytes, want at most %d", kept, most)
 	}
 	if n := m.in.Waiting(); n > m.in.Extent() || len(m.in.early) > flowMaxInFlight {
-		t.Fatalf("the receiver keeps %d bytes of %d, %d frames early", n, m.in.Window, len(m.in.early))
+		t.Fatalf("the receiver keeps %d bytes with a window of %d and %d early frames, which exceeds its limits", n, m.in.Window, len(m.in.early))
 	}
 	if len(m.in.Part) > 0 && !m.in.Reserved {
-		t.Fatalf("it takes %d bytes without room for them", len(m.in.Part))
+		t.Fatalf("the receiver buffers %d bytes without a reservation", len(m.in.Part))
 	}
 	if c := m.out.Credit; c.Consumed > m.in.consumed || c.Bytes > m.taken || c.Messages > m.in.messages {
-		t.Fatalf("the sender believes %+v, taken are %d bytes", c, m.taken)
+		t.Fatalf("the sender's credit %+v is ahead of the %d bytes read", c, m.taken)
 	}
 	if m.out.sent > m.out.Credit.Limit {
-		t.Fatalf("%d were sent on a credit of %d", m.out.sent, m.out.Credit.Limit)
+		t.Fatalf("%d bytes were sent with a credit of %d", m.out.sent, m.out.Credit.Limit)
 	}
 	if m.out.Consumed() && (m.in.consumed != m.out.written || !m.in.endKnown) {
-		t.Fatalf("the sender says that all was taken: %d of %d", m.in.consumed, m.out.written)
+		t.Fatalf("the sender reports all bytes consumed, but only %d of %d are", m.in.consumed, m.out.written)
 	}
 }
 
@@ -256,8 +256,7 @@ func (m *flows) check(t *rapid.T) {
 func (m *flows) finish(t *rapid.T, whole bool) {
 	for round := 0; !m.out.Consumed() || !m.in.AllRead(); round++ {
 		if round > 10000 {
-			t.Fatalf("it never ends: %d frames out, credit %+v of %d written, %d cut; arrived %d, taken %d",
-				len(m.unacked), m.out.Credit, m.out.written, m.out.sent, m.in.next, m.in.consumed)
+			t.Fatalf("the stream never finishes: %d frames unacknowledged, credit %+v, %d written, %d sent, %d arrived, %d consumed", len(m.unacked), m.out.Credit, m.out.written, m.out.sent, m.in.next, m.in.consumed)
 		}
 		m.sendNext()
 		for i := range m.unacked {
@@ -279,10 +278,10 @@ func (m *flows) finish(t *rapid.T, whole bool) {
 		m.check(t)
 	}
 	if _, err := m.in.Recv(); err != io.EOF {
-		t.Fatalf("after all was taken: %v", err)
+		t.Fatalf("after everything was read: got %v, want io.EOF", err)
 	}
 	if m.out.Credit.Bytes != m.taken || m.out.Credit.Messages != m.in.messages || !m.out.Finished() || !m.in.Finished() {
-		t.Fatalf("at the end the sender knows %+v; %d messages, %d bytes were taken", m.out.Credit, m.in.messages, m.taken)
+		t.Fatalf("at the end the sender has credit %+v, want %d messages and %d bytes", m.out.Credit, m.in.messages, m.taken)
 	}
 }
 
@@ -342,7 +341,7 @@ func TestFlowsStop(t *testing.T) {
 		written := m.out.written
 		for round := 0; !m.out.Finished(); round++ {
 			if round > 1000 {
-				t.Fatalf("it never ends: %+v", m.out)
+				t.Fatalf("the sender never finishes: %+v", m.out)
 			}
 			m.updateWindow(t)
 			m.sendNext()
@@ -351,10 +350,10 @@ func TestFlowsStop(t *testing.T) {
 			m.answer(t, 0, false)
 		}
 		if m.out.Consumed() != (m.in.consumed == written) {
-			t.Errorf("of %d were taken %d, and the sender says %v", written, m.in.consumed, m.out.Consumed())
+			t.Errorf("%d bytes were written and %d consumed, but Consumed() = %v", written, m.in.consumed, m.out.Consumed())
 		}
 		if !m.in.Finished() || m.in.Waiting() != 0 {
-			t.Errorf("the receiver is not at its end: %+v", m.in)
+			t.Errorf("the receiver has not finished: %+v", m.in)
 		}
 	})
 }
@@ -456,10 +455,10 @@ func TestInflowSmallPieces(t *testing.T) {
 		memory += cap(p) + 24
 	}
 	if memory > n+n/16 || in.Waiting() != n {
-		t.Errorf("%d bytes take %d", n, memory)
+		t.Errorf("%d bytes use %d of memory, want at most 1/16 more", n, memory)
 	}
 	f := codec.StreamFrame{Offset: n, Data: []byte{0}, Sum: 0}
 	if s, err := in.Accept(&f, false); s != codec.StreamFull || err != nil {
-		t.Errorf("beyond the window: %v, %v", s, err)
+		t.Errorf("beyond the window: got %v, %v; want StreamFull", s, err)
 	}
 }

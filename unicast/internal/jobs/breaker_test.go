@@ -54,7 +54,7 @@ func TestTimeoutIsBlamedOnlyOnASilentMemberThatHadTime(t *testing.T) {
 	} {
 		q, a := &Queue{typical: usual}, &Attempt{to: &memberView{breaker: c.member}, begun: now.Add(-c.took), waited: c.waited}
 		if got := q.suggestsHangLocked(a, now); got != c.want {
-			t.Errorf("%s: got %v", name, got)
+			t.Errorf("%s: got %v, want %v", name, got, c.want)
 		}
 	}
 }
@@ -80,7 +80,7 @@ func TestFrequentTimeoutsRaiseTheThreshold(t *testing.T) {
 			q.recordReplyLocked(w, time.Millisecond, time.Now())
 		}
 		if got := q.hangThresholdLocked(); got < c.least || got > c.most {
-			t.Errorf("with %d timeouts per reply, the threshold is %d", c.timeouts, got)
+			t.Errorf("with %d timeouts per reply: got threshold %d, want %d to %d", c.timeouts, got, c.least, c.most)
 		}
 	}
 }

@@ -49,7 +49,7 @@ func TestFeedsShareOneTicketAndTakeTurns(t *testing.T) {
 			m.Resize(1)
 			sleep(7 * time.Second)
 			if g.order() != "xyxyxy" {
-				g.Errorf("%s: the order is %s", secondTopic, g.order())
+				g.Errorf("%s: got order %s, want xyxyxy", secondTopic, g.order())
 			}
 		})
 	}

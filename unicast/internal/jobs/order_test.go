@@ -41,7 +41,7 @@ func TestJobsStartInTicketAndPositionOrder(t *testing.T) {
 		for turn := range jobs {
 			for i, hasSlot := range jobs {
 				if hasSlot() != (i <= turn) {
-					t.Fatalf("in turn %d, job %d has had its slot: %v", turn, i, hasSlot())
+					t.Fatalf("turn %d: job %d got its slot: %v, want the jobs to start in order", turn, i, hasSlot())
 				}
 			}
 			s.Finish(0)
@@ -66,7 +66,7 @@ func TestAMissingJobIsAwaitedBrieflyAndOnce(t *testing.T) {
 				s.Finish(0)
 				hasSlot := arrive(s, next, 1)
 				if hasSlot() {
-					t.Fatal("a job has passed an earlier one")
+					t.Fatal("a job overtook an earlier one")
 				}
 				giveUp(s, missing)
 				if !hasSlot() {
@@ -83,7 +83,7 @@ func TestAMissingJobIsAwaitedBrieflyAndOnce(t *testing.T) {
 
 func TestATicketWithoutARoundTripGetsOnlyFreeSlots(t *testing.T) {
 	if n := grant(t, quickSlots(), TicketID{"a", 1}, 10, 0); n != 1 {
-		t.Errorf("it got %d slots of 1", n)
+		t.Errorf("got %d slots, want 1", n)
 	}
 }
 
@@ -94,7 +94,7 @@ func TestFreeSlotStaysReservedUntilUsedReleasedOrExpired(t *testing.T) {
 		"released": func(_ *testing.T, s *Slots) { s.Release(notAhead, 1) },
 		"used": func(t *testing.T, s *Slots) {
 			if !s.AdmitNow(notAhead, testRTT) {
-				t.Fatal("the job must wait for its own slot")
+				t.Fatal("the job was not admitted to its reserved slot")
 			}
 			s.Finish(0)
 		},
@@ -110,7 +110,7 @@ func TestFreeSlotStaysReservedUntilUsedReleasedOrExpired(t *testing.T) {
 				}
 				end(t, s)
 				if !hasSlot() {
-					t.Fatal("the slot is still kept")
+					t.Fatal("the slot is still reserved")
 				}
 			})
 		})
@@ -127,7 +127,7 @@ func TestStoredJobOvertakesOnlyJobsOfOtherSenders(t *testing.T) {
 			s.Enqueue(&Ticket{TicketID: near, Want: 1, RTT: minRTT, Sender: t.Context()})
 			s.Finish(0)
 			if began := arrive(s, near, 1)(); began != passes {
-				t.Errorf("the job of %s has begun: %v", from, began)
+				t.Errorf("job of %s: got started %v, want %v", from, began, passes)
 			}
 		})
 	}

@@ -44,7 +44,7 @@ func TestOverdueNodeMakesOnlyItsOwnKeysUncertain(t *testing.T) {
 			t.Errorf("key %s: got %v and %v, want %v", key, err, doubt, want)
 		}
 		if owners := ranking.AppendOwners(nil, key, 1); (len(owners) == 0) != (want != nil) {
-			t.Errorf("key %s: the owners are %v", key, owners)
+			t.Errorf("key %s: got owners %v, want none exactly if the overdue node owns the key", key, owners)
 		}
 	}
 }
