@@ -55,7 +55,7 @@ func TestHandlersOpenStreamsDuringShutdown(t *testing.T) {
 					t.Error(err)
 					return
 				}
-				time.Sleep(time.Minute) // beyond StreamTimeout
+				time.Sleep(time.Minute) // longer than StreamTimeout
 				written := make(chan error)
 				go func() {
 					_, err := s.Writer(ctx).Write(sent)

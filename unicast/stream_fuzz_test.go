@@ -16,8 +16,7 @@ import (
 	"github.com/parley-mesh/parley/unicast/internal/flow"
 )
 
-// FuzzStream has a stranger say what he likes to a Messenger's streams: frames as they
-// come, and frames that are put together to be nearly right.
+// FuzzStream feeds untrusted frames to a Messenger's streams: raw bytes, and frames constructed to be almost valid.
 func FuzzStream(f *testing.F) {
 	fuzzing.Add(f, []byte{})
 	fuzzing.Add(f, []byte{0, 1, 0, 5, 1, 1, 2, 3, 4, 5})                   // open, data
@@ -73,7 +72,7 @@ func FuzzStream(f *testing.F) {
 		}
 	}
 	f.Fuzz(func(t *testing.T, b []byte) {
-		m, err := Listen(nowhere{}, mux, Config{ // a new one, since the ids of ended streams are remembered
+		m, err := Listen(nowhere{}, mux, Config{ // a new Messenger, because the IDs of finished streams are remembered
 			MaxMessage: 100, StreamWindow: window, MaxStreams: most, StreamTimeout: 20 * time.Millisecond,
 			Logger: slog.New(slog.DiscardHandler),
 		})
@@ -93,7 +92,7 @@ func FuzzStream(f *testing.F) {
 			deliver(t, m, b[1:])
 			return
 		}
-		whole := make([]byte, 2*window) // of small messages
+		whole := make([]byte, 2*window) // a sequence of small messages
 		for i := range whole {
 			whole[i] = byte(i % 7)
 		}

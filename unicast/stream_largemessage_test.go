@@ -16,8 +16,8 @@ import (
 	"github.com/parley-mesh/parley/unicast/internal/flow"
 )
 
-// TestStalledLargeMessageLosesItsMemory: somebody announces a large message and says no more than that he is
-// there. Another one waits for its room, and gets it.
+// One peer announces a large message and then sends only keepalives. Another peer waits for that memory, and
+// eventually gets it.
 func TestStalledLargeMessageLosesItsMemory(t *testing.T) {
 	synctest.Test(t, testStalledLargeMessageLosesItsMemory)
 }
@@ -69,7 +69,7 @@ func testStalledLargeMessageLosesItsMemory(t *testing.T) {
 		}
 	}
 	for sent := 100; sent < size; {
-		send("slow", 0, 0) // it is there
+		send("slow", 0, 0) // keepalive
 		to := min(sent+minStreamWindow/4, len(whole))
 		if ack := send("good", sent, to); ack.State == codec.StreamTaken {
 			sent = to

@@ -17,7 +17,7 @@ import (
 	"github.com/parley-mesh/parley/unicast"
 )
 
-// streamPair is two whole nodes, a and b, with a link between them.
+// A streamPair is two full nodes, a and b, with a simulated link between them.
 type streamPair struct {
 	*parleytest.Cluster
 	t        *testing.T
@@ -89,14 +89,14 @@ func (p *streamPair) flood() (s *unicast.Stream, stop func()) {
 	}
 }
 
-// utilization returns the part of a rate, in bits a second, that arrives during d.
+// utilization returns the fraction of rate, in bits per second, that is received during the next d.
 func (p *streamPair) utilization(rate int64, d time.Duration) float64 {
 	before := p.received.Load()
 	time.Sleep(d)
 	return float64(p.received.Load()-before) * 8 / d.Seconds() / float64(rate)
 }
 
-// windowBytes returns the memory of a node's windows.
+// windowBytes returns the memory used by a node's stream windows.
 func windowBytes(n *parley.Node) int64 {
 	for _, limit := range n.Limits() {
 		if limit.Name == "stream_window_bytes" {
@@ -121,7 +121,7 @@ func roundTripOn(t *testing.T, s *unicast.Stream) time.Duration {
 var (
 	lowBandwidthLink = parleytest.Link{RoundTrip: 100 * time.Millisecond, Rate: 200_000, Buffer: 2 * time.Second}
 
-	// It holds 1.5 MB, which is more than the first windows.
+	// This link holds 1.5 MB in flight, which is more than the initial windows.
 	highLatencyLink = parleytest.Link{RoundTrip: 600 * time.Millisecond, Rate: 20_000_000, Buffer: 100 * time.Millisecond}
 )
 
@@ -147,7 +147,7 @@ func TestStreamTimeoutCountsOnlySilence(t *testing.T) {
 	link := parleytest.Link{Rate: 200_000, Buffer: 200 * time.Millisecond}
 	withStreamPair(t, link, unicast.Config{StreamTimeout: 3 * time.Second}, func(t *testing.T, p *streamPair) {
 		p.Stop("b")
-		p.cfg.StreamTimeout = time.Hour // so that no liveness check of b breaks the silence
+		p.cfg.StreamTimeout = time.Hour // so that b sends no liveness probes
 		p.b = p.start("b")
 		var streams []*unicast.Stream
 		for range 8 {
@@ -178,7 +178,7 @@ func TestStreamWindowsFollowTheLink(t *testing.T) {
 			t.Errorf("got windows of %d and %d bytes, want both above the initial %d", a, b, first)
 		}
 
-		// An idle stream gives the memory back, and its next burst stays within the smaller window.
+		// An idle stream releases the memory, and its next burst stays within the smaller window.
 		time.Sleep(15 * time.Second)
 		if a, b := windowBytes(p.a), windowBytes(p.b); a != first || b != first || p.a.Mail.Budget().Used()+p.b.Mail.Budget().Used() != 0 {
 			t.Errorf("got windows of %d and %d bytes, want the initial %d and no budget in use", a, b, first)
@@ -195,7 +195,7 @@ func TestStreamWindowsFollowTheLink(t *testing.T) {
 	})
 }
 
-// The peer's own frames cross the one that gives up the grown window, and still offer its credit.
+// Frames from the peer cross the frame that relinquishes the grown window, so they still offer the old credit.
 func TestStreamIgnoresRelinquishedCredit(t *testing.T) {
 	withStreamPair(t, highLatencyLink, unicast.Config{}, func(t *testing.T, p *streamPair) {
 		const burst = 12 << 20
@@ -247,7 +247,7 @@ func TestStreamWindowsKeepTheirLimits(t *testing.T) {
 	}
 }
 
-// An earlier release rejects a frame that asks for a window.
+// An older release rejects a frame that requests a larger window.
 func TestStreamToEarlierRelease(t *testing.T) {
 	withStreamPair(t, highLatencyLink, unicast.Config{}, func(t *testing.T, p *streamPair) {
 		p.Stop("b")
@@ -309,7 +309,7 @@ func TestStreamFailsWhenPeerIsKilled(t *testing.T) {
 	})
 }
 
-// A peer that is listed as failed may only be cut off.
+// A peer that is listed as failed may only be partitioned.
 func TestStreamOutlivesAFailureThatIsRefuted(t *testing.T) {
 	withStreamPair(t, parleytest.Link{}, unicast.Config{}, func(t *testing.T, p *streamPair) {
 		s := p.open("echo")

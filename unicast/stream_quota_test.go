@@ -14,11 +14,11 @@ import (
 	"github.com/parley-mesh/parley/sp"
 )
 
-// frameInjector says frames to a Messenger that come from anywhere, under any name.
+// A frameInjector passes stream frames to a Messenger from any address and under any name.
 type frameInjector struct {
 	t *testing.T
 	m *Messenger
-	n uint64 // streams asked for
+	n uint64 // streams requested so far
 }
 
 func (x *frameInjector) send(from net.Addr, name string, f *codec.StreamFrame) (codec.Status, codec.StreamAck) {
@@ -46,7 +46,7 @@ func (x *frameInjector) send(from net.Addr, name string, f *codec.StreamFrame) (
 	return reply.Status, ack
 }
 
-// open asks for a stream, under a name that nobody had before, and reports whether there is one.
+// open requests a stream under a new name, and reports whether it was accepted.
 func (x *frameInjector) open(from net.Addr) bool {
 	x.t.Helper()
 	x.n++
@@ -58,8 +58,7 @@ func (x *frameInjector) open(from net.Addr) bool {
 
 func at(ip string) net.Addr { return &net.TCPAddr{IP: net.ParseIP(ip), Port: 1} }
 
-// TestStreamsOfInventedNames: who has an address and invents names gets half of the places
-// at most, and then everybody else still gets some.
+// One address that invents names gets at most half of the stream slots, and every other source still gets some.
 func TestStreamsOfInventedNames(t *testing.T) {
 	mux := NewMux()
 	if err := mux.RouteStream("hold", StreamHandlerFunc(func(ctx context.Context, _ *Stream) error {
@@ -96,13 +95,13 @@ func TestStreamsOfInventedNames(t *testing.T) {
 			t.Errorf("from %s: got %d streams, want %d", name, n, most/16)
 		}
 	}
-	// This node's own are not held back by that.
+	// The node's streams to itself are not affected.
 	s, failure := m.Stream(t.Context(), m.name, "hold")
 	if failure != nil {
 		t.Fatal(failure)
 	}
 	s.Close()
-	// What ends gives its place back to where it came from.
+	// A finished stream returns its slot to its source address.
 	for i := range x.n {
 		x.send(nil, fmt.Sprint("invented", i+1), &codec.StreamFrame{ID: codec.NewID(7, i+1), Reset: codec.StreamResetProgram})
 	}
@@ -122,8 +121,8 @@ func TestStreamsOfInventedNames(t *testing.T) {
 	}
 }
 
-// TestStreamIDsOfOthers: a relay knows the ids of the streams that go through it. Who opens one with
-// the id of another node's takes nothing from that, neither while it lives nor when it is over.
+// A relay knows the IDs of the streams that it carries. Opening a stream with another node's ID must not affect that
+// node's stream, whether it is live or finished.
 func TestStreamIDsOfOthers(t *testing.T) {
 	mux := NewMux()
 	if err := mux.RouteStream("hold", StreamHandlerFunc(func(ctx context.Context, _ *Stream) error {
@@ -143,7 +142,7 @@ func TestStreamIDsOfOthers(t *testing.T) {
 		state  codec.StreamState
 	}{
 		{1 << 20, codec.StreamTaken},
-		{1, codec.StreamEnded}, // too small, so they end at once
+		{1, codec.StreamEnded}, // too small, so the streams fail immediately
 	} {
 		id := codec.NewID(7, uint64(i))
 		for _, f := range []codec.StreamFrame{
@@ -162,7 +161,8 @@ func TestStreamIDsOfOthers(t *testing.T) {
 	}
 }
 
-// The opener reads StreamUnknown as NOT DELIVERED, so it must not answer the frame that started a handler.
+// The opener treats StreamUnknown as NotDelivered, so that must never be the answer to a frame that started a
+// handler.
 func TestStreamThatFailsImmediatelyCountsAsOpened(t *testing.T) {
 	mux := NewMux()
 	if err := mux.RouteStream("lost", StreamHandlerFunc(func(_ context.Context, s *Stream) error {

@@ -16,7 +16,7 @@ import (
 	"github.com/parley-mesh/parley/unicast"
 )
 
-// streaming is a Mux with one route for streams.
+// streaming returns a Mux with one stream route.
 func streaming(topic string, f unicast.StreamHandlerFunc) *unicast.Mux {
 	mux := unicast.NewMux()
 	if err := mux.RouteStream(topic, f); err != nil {
@@ -51,7 +51,7 @@ func openStream(t testing.TB, m *unicast.Messenger, node, topic string) *unicast
 	return s
 }
 
-// noStreams waits until both have let go of all streams.
+// noStreams waits until none of the Messengers has an open stream.
 func noStreams(t testing.TB, all ...*unicast.Messenger) {
 	t.Helper()
 	for _, m := range all {
@@ -62,7 +62,6 @@ func noStreams(t testing.TB, all ...*unicast.Messenger) {
 	}
 }
 
-// wantStreamFailure checks an error of a Stream.
 func wantStreamFailure(t testing.TB, err error, causes ...error) *unicast.StreamError {
 	t.Helper()
 	e, ok := errors.AsType[*unicast.StreamError](err)
@@ -209,7 +208,7 @@ func TestStreamsAreRefused(t *testing.T) {
 	wantFailure(t, err, unicast.NotDelivered, context.Canceled)
 
 	first, second := openStream(t, m, "node2", "hold"), openStream(t, m, "node2", "hold")
-	refused("node2", "hold", unicast.ErrBusy) // an eighth with one node
+	refused("node2", "hold", unicast.ErrBusy) // one peer may use an eighth of MaxStreams
 	close(let)
 	first.Close()
 	second.Close()
@@ -225,7 +224,6 @@ func TestStreamsAreRefused(t *testing.T) {
 	}
 }
 
-// What a handler does at its end is what the opener is told.
 func TestOpenerSeesHowHandlerFinished(t *testing.T) {
 	w := newWorld()
 	mux := streaming("ok", func(ctx context.Context, s *unicast.Stream) error { return s.Send(ctx, []byte("bye")) })
@@ -281,7 +279,7 @@ func TestOpenerSeesHowHandlerFinished(t *testing.T) {
 		wantStreamFailure(t, s.CloseWrite(ctx))
 	}
 
-	// All that was sent was taken, though nobody read the end.
+	// The handler receives every message, but does not read the EOF.
 	s = openStream(t, m, "node2", "one")
 	if err := s.Send(ctx, []byte("x")); err != nil {
 		t.Error(err)
@@ -289,7 +287,7 @@ func TestOpenerSeesHowHandlerFinished(t *testing.T) {
 	if err := s.CloseWrite(ctx); err != nil {
 		t.Error(err)
 	}
-	// Not all was taken.
+	// The handler leaves a message unread.
 	s = openStream(t, m, "node2", "one")
 	for range 2 {
 		if err := s.Send(ctx, []byte("xyz")); err != nil && !errors.Is(err, unicast.ErrStreamClosed) {
@@ -303,7 +301,6 @@ func TestOpenerSeesHowHandlerFinished(t *testing.T) {
 	noStreams(t, m, there)
 }
 
-// What the opener does at its end is what the handler is told.
 func TestHandlerSeesHowOpenerFinished(t *testing.T) {
 	w := newWorld()
 	ends := make(chan error, 1)
@@ -358,8 +355,8 @@ func TestHandlerSeesHowOpenerFinished(t *testing.T) {
 	noStreams(t, m, there)
 }
 
-// A receiver that does not take anything costs its sender a bounded buffer and nobody
-// else anything; calls return with their contexts.
+// A receiver that reads nothing costs its sender a bounded buffer and does not affect other messages. Blocked calls
+// return when their contexts are done.
 func TestStreamBackPressure(t *testing.T) {
 	const window = 64 << 10
 	w := newWorld()
@@ -423,7 +420,7 @@ func TestStreamLimits(t *testing.T) {
 	}
 }
 
-// Many streams at once share the memory there is.
+// Concurrent streams share StreamBytes.
 func TestManyStreams(t *testing.T) {
 	w := newWorld()
 	cfg := unicast.Config{MaxStreams: 800, StreamBytes: 4 << 20, StreamWindow: 256 << 10}
@@ -459,7 +456,7 @@ func TestManyStreams(t *testing.T) {
 		}
 	}
 	noStreams(t, m, there)
-	// Of as many as there may be, some find no memory.
+	// Open streams until the node refuses one.
 	var busy error
 	for busy == nil {
 		_, busy = m.Stream(within(t), "node2", "echo")
@@ -470,8 +467,8 @@ func TestManyStreams(t *testing.T) {
 	}
 }
 
-// TestManyLargeMessages: messages that are larger than their windows take turns where they
-// arrive, both ways, and all get there.
+// Messages that are larger than their windows take turns using the receiver's memory, in both directions, and all
+// arrive.
 func TestManyLargeMessages(t *testing.T) {
 	w := newWorld()
 	const n, size = 8, 512 << 10
@@ -509,8 +506,7 @@ func TestManyLargeMessages(t *testing.T) {
 	noStreams(t, m, there)
 }
 
-// TestPeerWithTinyWindowIsRejected: who has next to no room over there does not have us keep
-// a frame for each byte.
+// A peer with a tiny window is rejected, because it would force the sender to keep a frame for each byte.
 func TestPeerWithTinyWindowIsRejected(t *testing.T) {
 	w := newWorld()
 	little := unicast.Config{StreamWindow: 1}
@@ -522,7 +518,7 @@ func TestPeerWithTinyWindowIsRejected(t *testing.T) {
 	_, err = small.Stream(within(t), "node1", "x")
 	wantFailure(t, err, unicast.Unknown, unicast.ErrStreamDamaged)
 	noStreams(t, m, small)
-	// It may be as it likes with its own kind.
+	// Two nodes with equally tiny windows can still use streams.
 	w.listen(t, "node3", mux, little)
 	s := openStream(t, small, "node3", "x")
 	if err := s.Send(within(t), []byte("hello")); err != nil {

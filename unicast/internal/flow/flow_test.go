@@ -15,22 +15,22 @@ import (
 	"github.com/parley-mesh/parley/internal/testutil/property"
 )
 
-// frameOf is what a chunk is on its way.
+// frameOf returns the frame that carries a chunk.
 func frameOf(c *Chunk) *codec.StreamFrame {
 	return &codec.StreamFrame{Offset: c.Offset, Sum: c.Sum, Fin: c.Fin, Data: bytes.Clone(c.data())}
 }
 
-// flows is one direction with both its ends, and between them a network that loses,
-// doubles, delays and reorders what it carries, and answers as well as questions.
+// flows models both ends of one direction of a stream. The network between them loses, duplicates, delays and
+// reorders both frames and answers.
 type flows struct {
 	out Out
 	in  In
 
-	unacked    []*Chunk             // frames without an answer, which are sent again and again
-	frames     []*Chunk             // on their way
-	answers    []flowAnswer         // on their way back
-	credits    []codec.StreamCredit // said by the other side unasked, on their way
-	sent       [][]byte             // that are not taken
+	unacked    []*Chunk             // frames without an answer, which are resent
+	frames     []*Chunk             // in transit
+	answers    []flowAnswer         // in transit
+	credits    []codec.StreamCredit // window updates in transit
+	sent       [][]byte             // messages written but not yet read
 	midMessage bool                 // sent[0] is being read
 	taken      uint64
 	messages   uint64
@@ -44,7 +44,7 @@ type flowAnswer struct {
 }
 
 const (
-	flowMaxMessage  = 300 // bytes at most
+	flowMaxMessage  = 300 // bytes
 	flowMaxInFlight = 4   // frames
 )
 
@@ -74,21 +74,21 @@ func (m *flows) sendNext() {
 	}
 }
 
-// shrink returns both ends to the first window, as a stream does when nothing is in flight.
+// shrink returns both ends to the initial window, as a stream does when nothing is in flight.
 func (m *flows) shrink(window int) {
 	if len(m.unacked)+len(m.frames)+len(m.answers)+len(m.credits) == 0 {
 		m.in.Shrink(window, m.out.GiveUpCredit(window))
 	}
 }
 
-// resend puts a frame on its way again that is not answered.
+// resend retransmits an unacknowledged frame.
 func (m *flows) resend(i int) {
 	if len(m.unacked) > 0 {
 		m.frames = append(m.frames, m.unacked[i%len(m.unacked)])
 	}
 }
 
-// arrive has one of the frames under way arrive; it may stay there, to arrive again.
+// arrive delivers one of the frames in transit. If again is set, the frame stays in transit as a duplicate.
 func (m *flows) arrive(t *rapid.T, i int, again, owned bool) {
 	if len(m.frames) == 0 {
 		return
@@ -140,7 +140,8 @@ func (m *flows) answer(t *rapid.T, i int, lost bool) {
 	}
 }
 
-// updateWindow has the receiver say what it must, by a message that is repeated until it arrives.
+// updateWindow sends a window update if one is due, and delivers the oldest. Updates are never lost, because a stream
+// repeats them.
 func (m *flows) updateWindow(t *rapid.T) {
 	if m.in.NeedsWindowUpdate() {
 		m.credits = append(m.credits, m.in.TakeWindowUpdate())
@@ -252,7 +253,7 @@ func (m *flows) check(t *rapid.T) {
 	}
 }
 
-// finish lets the network be good, and the receiver take everything.
+// finish stops the faults, and lets the receiver read everything.
 func (m *flows) finish(t *rapid.T, whole bool) {
 	for round := 0; !m.out.Consumed() || !m.in.AllRead(); round++ {
 		if round > 10000 {
@@ -285,9 +286,8 @@ func (m *flows) finish(t *rapid.T, whole bool) {
 	}
 }
 
-// Whatever a network does to frames and answers: what is taken is what was written, in
-// its order and without a gap; nobody keeps more than the window, and in the end, when
-// the network lets them, all has been taken and the sender knows it.
+// Whatever the network does, the receiver reads exactly what was written, in order, and neither end keeps more than
+// its window. Once the faults stop, everything is read and the sender knows it.
 func TestFlowDeliversInOrderDespiteFaults(t *testing.T) {
 	property.Check(t, 100, func(t *rapid.T) {
 		frame := rapid.IntRange(1, 60).Draw(t, "frame")
@@ -322,8 +322,7 @@ func TestFlowDeliversInOrderDespiteFaults(t *testing.T) {
 	})
 }
 
-// A receiver that stops lets its sender come to an end, and the sender knows that not
-// all was taken, if it was not.
+// When the receiver stops, the sender can still finish, and it knows whether everything was read.
 func TestFlowsStop(t *testing.T) {
 	property.Check(t, 100, func(t *rapid.T) {
 		m := newFlows(400, 100, 20)
@@ -358,10 +357,9 @@ func TestFlowsStop(t *testing.T) {
 	})
 }
 
-// What no honest sender says is found out.
 func TestInRejectsInvalidFrames(t *testing.T) {
 	frame := func(offset uint64, data string, fin bool) *codec.StreamFrame {
-		whole := "\x0512345\x0512345\x0512345" // what the direction is
+		whole := "\x0512345\x0512345\x0512345" // the bytes of the stream
 		sum := uint32(0)
 		if end := offset + uint64(len(data)); end <= uint64(len(whole)) {
 			sum = crc32.Checksum([]byte(whole[:end]), Castagnoli)
@@ -435,7 +433,7 @@ func TestInRejectsInvalidFrames(t *testing.T) {
 	}
 }
 
-// A stranger who sends a byte a frame costs little more than the bytes.
+// A peer that sends one byte per frame costs little more memory than the bytes.
 func TestInflowSmallPieces(t *testing.T) {
 	const n = 64 << 10
 	in := In{Window: n, MaxMessage: n}

@@ -21,7 +21,7 @@ var (
 	errDown      = errors.New("the member is unreachable")
 )
 
-// fakeGroup is a Host whose members are Slots in the same process.
+// A fakeGroup is a Host whose members are Slots in the same process.
 type fakeGroup struct {
 	*testing.T
 	sender *Sender

@@ -133,7 +133,7 @@ func TestStoredJobOvertakesOnlyJobsOfOtherSenders(t *testing.T) {
 	}
 }
 
-// A frozen process runs no timer, so its exclusive slot can be much older than a hold.
+// A frozen process runs no timers, so its exclusive reservation can be much older than the reservation timeout.
 func TestFreezeDoesNotSuspendOvertaking(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s, notAhead, far, near := &Slots{size: 1, mean: time.Millisecond}, TicketID{"a", 1}, TicketID{"b", 1}, TicketID{"c", 1}
