@@ -130,7 +130,7 @@ func TestExchangeEnforcesMaxMessage(t *testing.T) {
 			c.send(frame(p.head, body))
 			recv(t, s, string(body))
 			c.send(binary.BigEndian.AppendUint64(nil, uint64(len(p.head)+limit+1)))
-			_ = c.ended()
+			_ = c.waitClosed()
 			testwait.For(t, "TooLarge is 1", func() bool { return s.Stats().TooLarge == 1 })
 		})
 	}

@@ -289,10 +289,10 @@ func TestNamedMangosConnectionsAreAuthenticated(t *testing.T) {
 	}
 	w.set("c", "prices/pub", at.URL, 1)
 	b.follow(to, "prices")
-	testwait.For(t, "the socket is connected only to a", leads.lead("a"))
+	testwait.For(t, "the socket is connected only to a", leads.connectedTo("a"))
 	reaches(t, from, to, "secret")
 	b.revoke("a")
-	testwait.For(t, "a is revoked", leads.lead())
+	testwait.For(t, "a is revoked", leads.connectedTo())
 }
 
 // An accepted connection reports its node, and revocation still closes it after its listener is withdrawn.

@@ -353,7 +353,7 @@ func TestTLSHostileHandshakes(t *testing.T) {
 			before := rep.Stats()
 			c := dialTCP(t, rep.URL()[len("tls+"):])
 			_, _ = c.Write(in)
-			_ = (&rawConn{c, t}).ended()
+			_ = (&rawConn{c, t}).waitClosed()
 			testwait.For(t, "counted", func() bool {
 				st := rep.Stats()
 				return st.HandshakeFailed == before.HandshakeFailed+1 && st.Pending == 0 && st.Pipes == 1
@@ -373,7 +373,7 @@ func TestTLSHostileHandshakes(t *testing.T) {
 				time.Sleep(50 * time.Millisecond)
 			}
 		})
-		_ = (&rawConn{c, t}).ended()
+		_ = (&rawConn{c, t}).waitClosed()
 		if d := time.Since(began); d < 400*time.Millisecond || d > time.Second {
 			t.Errorf("disconnected after %v, want 400ms to 1s", d)
 		}

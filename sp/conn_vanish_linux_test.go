@@ -129,7 +129,7 @@ func TestWatchDistinguishesBackpressureFromBlackHole(t *testing.T) {
 			defer stop()
 			wait := 3 * limit
 			if c.vanished {
-				wait = patience
+				wait = waitLimit
 			}
 			select {
 			case <-vanished:

@@ -15,7 +15,7 @@ import (
 )
 
 // A thousand connections come and go; nothing of them stays.
-func TestThousandConnectionsLeaveNothing(t *testing.T) {
+func TestThousandConnectionsLeakNothing(t *testing.T) {
 	rep := newReplier(t, echo, sp.Config{})
 	pull := newPuller(t, func(context.Context, sp.Inbound) {}, sp.Config{})
 	use := func() {
@@ -58,7 +58,7 @@ func TestThousandConnectionsLeaveNothing(t *testing.T) {
 }
 
 // Bytes of a stranger in the handshake harm nobody and leave nothing.
-func TestHandshakeGarbage(t *testing.T) {
+func TestGarbageHandshakesAreRejected(t *testing.T) {
 	rep := newReplier(t, echo, sp.Config{})
 	req := newRequester(t, rep.URL(), sp.Config{})
 	inputs := []string{"GET / HTTP/1.1\r\nHost: x\r\n\r\n", "\x16\x03\x01\x02\x00\x01\x00\x01", "", "\x00SP", "\x00SP\x00\x00\x50\x00\x00", strings.Repeat("\xff", 10000)}
@@ -77,7 +77,7 @@ func TestHandshakeGarbage(t *testing.T) {
 			_ = c.Close() // hangs up
 			continue
 		}
-		_ = (&rawConn{c, t}).ended() // is cut off
+		_ = (&rawConn{c, t}).waitClosed() // is cut off
 	}
 	testwait.For(t, "all are counted", func() bool {
 		st := rep.Stats()
@@ -90,7 +90,7 @@ func TestHandshakeGarbage(t *testing.T) {
 
 // Mute strangers hold a bounded number of places for a bounded time; those who are
 // connected notice nothing.
-func TestMuteStrangers(t *testing.T) {
+func TestSilentHandshakesAreBounded(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		rep := newReplier(t, echo, sp.Config{MaxPending: 16, HandshakeTimeout: 500 * time.Millisecond})
 		req := newRequester(t, rep.URL(), sp.Config{})
@@ -117,7 +117,7 @@ func TestMuteStrangers(t *testing.T) {
 
 // A crowd of honest peers behind one address is let in, though more than the sure
 // places shake hands at once.
-func TestHonestCrowd(t *testing.T) {
+func TestConcurrentDialsFromOneAddressAreAccepted(t *testing.T) {
 	rep := newReplier(t, echo, sp.Config{})
 	var wg sync.WaitGroup
 	for range 60 {
@@ -170,7 +170,7 @@ func TestStalledMessage(t *testing.T) {
 			silent := dialRaw(t, pull.URL(), protoPush)
 			c := dialRaw(t, pull.URL(), protoPush)
 			c.send(begin)
-			_ = c.ended()
+			_ = c.waitClosed()
 			testwait.For(t, "counted", func() bool { st := pull.Stats(); return st.Stall == 1 && st.Pipes == 1 })
 			silent.send(frame([]byte("hello")))
 			testwait.For(t, "the silent one may speak", func() bool { return pull.Stats().MessagesIn == 1 })
@@ -191,7 +191,7 @@ func TestReconnectingDoesNotPileUp(t *testing.T) {
 	}
 	c := dialTCP(t, pull.URL())
 	_, _ = c.Write(greeting(protoPush))
-	_ = (&rawConn{c, t}).ended()
+	_ = (&rawConn{c, t}).waitClosed()
 	if st := pull.Stats(); st.Pipes != 5 || st.Handling != 5 || st.Refused != 1 {
 		t.Errorf("%+v", st)
 	}
@@ -201,7 +201,7 @@ func TestReconnectingDoesNotPileUp(t *testing.T) {
 
 // Listeners open and close while strangers of all kinds come; mangos' core must
 // not be caught in the middle.
-func TestCloseDuringArrivals(t *testing.T) {
+func TestCloseWhilePeersConnect(t *testing.T) {
 	for range 30 {
 		rep, err := sp.ListenReplier(anyPort, echo, quiet(sp.Config{}))
 		if err != nil {

@@ -29,7 +29,7 @@ import (
 	"github.com/parley-mesh/parley/sp/internal/wire"
 )
 
-const patience = testwait.Limit
+const waitLimit = testwait.Limit
 
 func quietSettings(info wire.Protocol) *settings {
 	cfg, err := Config{Logger: slog.New(slog.DiscardHandler)}.normalized()
@@ -122,7 +122,7 @@ func TestForeignStream(t *testing.T) {
 			})
 			got := make([]byte, 0, len(stream))
 			r := rand.New(rand.NewPCG(3, 4))
-			_ = there.SetReadDeadline(time.Now().Add(patience))
+			_ = there.SetReadDeadline(time.Now().Add(waitLimit))
 			for len(got) < len(stream) {
 				b := make([]byte, 1+r.IntN(1<<r.IntN(18)))
 				n, err := there.Read(b)
@@ -151,13 +151,13 @@ func length(n int) []byte {
 }
 
 // Part of a message is never handed on.
-func TestForeignPartOfAMessage(t *testing.T) {
+func TestForeignConnDropsPartialMessage(t *testing.T) {
 	here, there := foreignPair(t, "inproc://"+t.Name())
 	if n, err := here.Write(append(length(100), make([]byte, 99)...)); n != 107 || err != nil {
 		t.Fatal(n, err)
 	}
 	_ = here.Close()
-	_ = there.SetReadDeadline(time.Now().Add(patience))
+	_ = there.SetReadDeadline(time.Now().Add(waitLimit))
 	if n, err := there.Read(make([]byte, 10)); n != 0 || err != io.EOF {
 		t.Errorf("%d bytes, %v", n, err)
 	}
@@ -246,7 +246,7 @@ func TestForeignClose(t *testing.T) {
 
 // Our pipe over the adaptor and stock mangos understand each other, and a message over
 // the limit ends the connection, also where the transport has no limit.
-func TestForeignAndStock(t *testing.T) {
+func TestForeignConnInteropWithStockMangos(t *testing.T) {
 	for _, scheme := range []string{"inproc", "ipc"} {
 		t.Run(scheme, func(t *testing.T) {
 			url := foreignURL(t, scheme)
@@ -255,7 +255,7 @@ func TestForeignAndStock(t *testing.T) {
 				t.Fatal(err)
 			}
 			defer stock.Close()
-			_ = stock.SetOption(mangos.OptionRecvDeadline, patience)
+			_ = stock.SetOption(mangos.OptionRecvDeadline, waitLimit)
 			if err := stock.Listen(url); err != nil {
 				t.Fatal(err)
 			}
@@ -301,7 +301,7 @@ func TestForeignAndStock(t *testing.T) {
 }
 
 // A listener of another transport has the caps on connections, and asks who comes.
-func TestForeignCaps(t *testing.T) {
+func TestForeignListenerEnforcesLimits(t *testing.T) {
 	set := quietSettings(wire.Pull)
 	set.MaxPipes, set.MaxPerPeer = 100, 2
 	name := "node2"
@@ -348,7 +348,7 @@ func TestForeignCaps(t *testing.T) {
 
 // A dial of another transport ends with its context, even when the transport does not
 // come back, and tells when the transport has.
-func TestForeignDialEnds(t *testing.T) {
+func TestForeignDialReturnsWhenContextExpires(t *testing.T) {
 	set := quietSettings(wire.Pull)
 	if _, err := dialForeign(context.Background(), address{scheme: "inproc", rest: "nobody", foreign: true}, set); !errors.Is(err, mangos.ErrConnRefused) {
 		t.Errorf("nobody there: %v", err)
@@ -371,7 +371,7 @@ func TestForeignDialEnds(t *testing.T) {
 	began := time.Now()
 	_, err = dialForeign(ctx, address{scheme: "ipc", rest: mute.Addr().String(), foreign: true}, set)
 	late, ok := errors.AsType[*abandonedDial](err)
-	if !ok || !errors.Is(err, context.DeadlineExceeded) || time.Since(began) > patience {
+	if !ok || !errors.Is(err, context.DeadlineExceeded) || time.Since(began) > waitLimit {
 		t.Fatalf("%v", err)
 	}
 	if await.IsClosed(late.done) {

@@ -37,7 +37,7 @@ func TestNamesChurn(t *testing.T) {
 	s := stock(t, sub.NewSocket)
 	leads := watchPipes(s)
 	w.node("here").follow(s, "prices")
-	testwait.For(t, "it is connected", leads.lead("node0"))
+	testwait.For(t, "it is connected", leads.connectedTo("node0"))
 	goroutines, files := runtime.NumGoroutine(), openFiles(t)
 	for i := range changes {
 		node := 1 + i%(most-1)
@@ -59,7 +59,7 @@ func TestNamesChurn(t *testing.T) {
 	for i := 1; i < most; i++ {
 		w.set(fmt.Sprintf("node%d", i), "prices/pub", "", 0)
 	}
-	testwait.For(t, "one is left", leads.lead("node0"))
+	testwait.For(t, "one is left", leads.connectedTo("node0"))
 	leads.mu.Lock()
 	dialers, pipes := len(leads.dialers), leads.most
 	leads.mu.Unlock()
@@ -76,7 +76,7 @@ func TestNamesChurn(t *testing.T) {
 }
 
 // Sockets that come and go leave nothing behind, whatever they were about to do.
-func TestNamesSocketsComeAndGo(t *testing.T) {
+func TestNamesClosedSocketsLeakNothing(t *testing.T) {
 	w := newFakeCluster(t)
 	here := w.node("here")
 	for i := range 3 {

@@ -49,13 +49,13 @@ func (w *fakeCluster) set(node, service, url string, instance uint64) {
 // fakeNode is one node: a Directory that is registered as a scheme of its own.
 type fakeNode struct {
 	*fakeCluster
-	name       string
-	scheme     string
-	unregister func()
-	instance   uint64
-	ended      chan struct{}
-	full       error              // what Advertise says
-	id         *identity.Identity // nil: names are not proven
+	name         string
+	scheme       string
+	unregister   func()
+	instance     uint64
+	ended        chan struct{}
+	advertiseErr error              // what Advertise says
+	id           *identity.Identity // nil: names are not proven
 }
 
 func (c *fakeNode) Identity() *identity.Identity { return c.id }
@@ -80,8 +80,8 @@ func (c *fakeNode) Name() string     { return c.name }
 func (c *fakeNode) BindHost() string { return "127.0.0.1" }
 
 func (c *fakeNode) Advertise(service, endpoint string) error {
-	if c.full != nil {
-		return c.full
+	if c.advertiseErr != nil {
+		return c.advertiseErr
 	}
 	if err := codec.ValidEndpoint(endpoint); err != nil {
 		return err
@@ -167,14 +167,14 @@ func (c *fakeNode) dial(s mangos.Socket, name string) {
 func (c *fakeNode) follow(s mangos.Socket, name string) {
 	c.t.Helper()
 	if err := s.DialOptions(c.url(name), map[string]any{
-		sp.OptionConfig: quiet(sp.Config{}), mangos.OptionDialAsynch: true, mangos.OptionReconnectTime: quickly,
+		sp.OptionConfig: quiet(sp.Config{}), mangos.OptionDialAsynch: true, mangos.OptionReconnectTime: reconnectDelay,
 	}); err != nil {
 		c.t.Fatal(err)
 	}
 }
 
-// pipes are those of a mangos socket.
-type pipes struct {
+// pipeTracker are those of a mangos socket.
+type pipeTracker struct {
 	mu      sync.Mutex
 	nodes   map[string]int // by where they lead to
 	dialers map[mangos.Dialer]bool
@@ -182,9 +182,9 @@ type pipes struct {
 }
 
 // watchPipes must come before the socket dials.
-func watchPipes(s mangos.Socket) *pipes {
-	p := &pipes{nodes: make(map[string]int), dialers: make(map[mangos.Dialer]bool)}
-	_ = s.SetOption(mangos.OptionReconnectTime, quickly)
+func watchPipes(s mangos.Socket) *pipeTracker {
+	p := &pipeTracker{nodes: make(map[string]int), dialers: make(map[mangos.Dialer]bool)}
+	_ = s.SetOption(mangos.OptionReconnectTime, reconnectDelay)
 	s.SetPipeEventHook(func(e mangos.PipeEvent, mp mangos.Pipe) {
 		if mp.Dialer() == nil || e == mangos.PipeEventAttaching {
 			return
@@ -209,14 +209,14 @@ func watchPipes(s mangos.Socket) *pipes {
 	return p
 }
 
-func (p *pipes) count() (n int) {
+func (p *pipeTracker) count() (n int) {
 	for _, m := range p.nodes {
 		n += m
 	}
 	return n
 }
 
-func (p *pipes) lead(nodes ...string) func() bool {
+func (p *pipeTracker) connectedTo(nodes ...string) func() bool {
 	return func() bool {
 		p.mu.Lock()
 		defer p.mu.Unlock()

@@ -23,8 +23,8 @@ import (
 	"github.com/parley-mesh/parley/sp"
 )
 
-// quickly is how soon sockets of tests connect again.
-const quickly = 5 * time.Millisecond
+// reconnectDelay is how soon sockets of tests connect again.
+const reconnectDelay = 5 * time.Millisecond
 
 // Every pattern by name: each role offers, and its peer follows.
 func TestNamesPatterns(t *testing.T) {
@@ -53,33 +53,33 @@ func TestNamesFollow(t *testing.T) {
 	a, b := w.node("a"), w.node("b")
 	pubA, pubB := stock(t, pub.NewSocket), stock(t, pub.NewSocket)
 	la := a.listen(pubA, "prices")
-	testwait.For(t, "the first comes", leads.lead("a"))
+	testwait.For(t, "the first comes", leads.connectedTo("a"))
 	b.listen(pubB, "prices")
-	testwait.For(t, "another comes", leads.lead("a", "b"))
+	testwait.For(t, "another comes", leads.connectedTo("a", "b"))
 	reaches(t, pubA, s, "from a")
 	reaches(t, pubB, s, "from b")
 
 	_ = la.Close()
-	testwait.For(t, "one withdraws", leads.lead("b"))
+	testwait.For(t, "one withdraws", leads.connectedTo("b"))
 	a.listen(pubA, "prices")
-	testwait.For(t, "and comes back elsewhere", leads.lead("a", "b"))
+	testwait.For(t, "and comes back elsewhere", leads.connectedTo("a", "b"))
 
 	at, err := here.Lookup("b", "prices/pub")
 	if err != nil {
 		t.Fatal(err)
 	}
 	w.set("b", "prices/pub", "", 0)
-	testwait.For(t, "one is cut off, and its connection with it", leads.lead("a"))
+	testwait.For(t, "one is cut off, and its connection with it", leads.connectedTo("a"))
 	w.set("b", "prices/pub", at.URL, at.Instance)
-	testwait.For(t, "and healed", leads.lead("a", "b"))
+	testwait.For(t, "and healed", leads.connectedTo("a", "b"))
 	reaches(t, pubB, s, "from b again")
 
 	_ = pubB.Close()
-	testwait.For(t, "one ends", leads.lead("a"))
+	testwait.For(t, "one ends", leads.connectedTo("a"))
 	w.set("b", "prices/pub", "tcp://"+freeport.Addr(t), at.Instance)
 	pubC := stock(t, pub.NewSocket)
 	w.node("b").listen(pubC, "prices") // another start of it
-	testwait.For(t, "and is replaced", leads.lead("a", "b"))
+	testwait.For(t, "and is replaced", leads.connectedTo("a", "b"))
 }
 
 // reaches says text until it is heard: what is said before the other side has the
@@ -94,7 +94,7 @@ func reaches(t *testing.T, from, to mangos.Socket, text string) {
 				t.Error(err)
 				return
 			}
-			time.Sleep(quickly)
+			time.Sleep(reconnectDelay)
 		}
 	})
 	defer saying.Wait()
@@ -121,7 +121,7 @@ func TestNamesReconnect(t *testing.T) {
 	w.node("here").follow(s, "jobs")
 	for range 5 {
 		c := ln.accept(protoPush)
-		testwait.For(t, "it is connected", leads.lead("a"))
+		testwait.For(t, "it is connected", leads.connectedTo("a"))
 		c.send(frame([]byte("x")))
 		if m, err := s.Recv(); err != nil || string(m) != "x" {
 			t.Fatalf("%q, %v", m, err)
@@ -131,7 +131,7 @@ func TestNamesReconnect(t *testing.T) {
 }
 
 // What is asked of one node is asked of nobody else.
-func TestNamesOfOneNode(t *testing.T) {
+func TestNamesDialOfOneNodeUsesOnlyThatNode(t *testing.T) {
 	w := newFakeCluster(t)
 	var nodes []*fakeNode
 	for i := range 3 {
@@ -149,7 +149,7 @@ func TestNamesOfOneNode(t *testing.T) {
 			t.Fatalf("%s answered", got)
 		}
 	}
-	if !leads.lead("node1")() {
+	if !leads.connectedTo("node1")() {
 		t.Error("it is connected to others, too")
 	}
 	own := newReplier(t, echo, sp.Config{})
@@ -189,7 +189,7 @@ func ask(t *testing.T, q mangos.Socket) string {
 }
 
 // A stock PUSH gives its messages to all providers, as evenly as it does.
-func TestNamesPush(t *testing.T) {
+func TestNamesPushReachesAllProviders(t *testing.T) {
 	w := newFakeCluster(t)
 	const n = 4
 	got := make(chan string)
@@ -202,7 +202,7 @@ func TestNamesPush(t *testing.T) {
 	s := stock(t, push.NewSocket)
 	leads := watchPipes(s)
 	w.node("here").dial(s, "jobs")
-	testwait.For(t, "it has all", leads.lead("node0", "node1", "node2", "node3"))
+	testwait.For(t, "it has all", leads.connectedTo("node0", "node1", "node2", "node3"))
 	shares := make(map[string]int)
 	testwait.For(t, "all have had some", func() bool {
 		if err := s.Send([]byte("job")); err != nil {
@@ -226,7 +226,7 @@ func collectNamed(s mangos.Socket, got func(string)) {
 }
 
 // What was sent to a provider that withdraws, and still reads, arrives.
-func TestNamesPushToOneThatWithdraws(t *testing.T) {
+func TestNamesPushToWithdrawingProvider(t *testing.T) {
 	w := newFakeCluster(t)
 	var mu sync.Mutex
 	got := make(map[string]int)
@@ -249,7 +249,7 @@ func TestNamesPushToOneThatWithdraws(t *testing.T) {
 	w.node("here").follow(s, "jobs")
 	sent := 0
 	for range 20 {
-		testwait.For(t, "it has both", leads.lead("stays", "goes"))
+		testwait.For(t, "it has both", leads.connectedTo("stays", "goes"))
 		for i := range 100 {
 			if i == 50 {
 				w.set("goes", "jobs/pull", "", 0)
@@ -259,7 +259,7 @@ func TestNamesPushToOneThatWithdraws(t *testing.T) {
 			}
 			sent++
 		}
-		testwait.For(t, "one is gone", leads.lead("stays"))
+		testwait.For(t, "one is gone", leads.connectedTo("stays"))
 		w.set("goes", "jobs/pull", at.URL, at.Instance)
 	}
 	testwait.For(t, "all have arrived", func() bool {
@@ -275,7 +275,7 @@ func TestNamesPushToOneThatWithdraws(t *testing.T) {
 }
 
 // A request whose provider dies goes to another one.
-func TestNamesRequestMovesOn(t *testing.T) {
+func TestNamesRequestFailsOverWhenProviderDies(t *testing.T) {
 	w := newFakeCluster(t)
 	mute := listenRaw(t)
 	w.set("mute", "resize/rep", mute.url(), 1)
@@ -285,7 +285,7 @@ func TestNamesRequestMovesOn(t *testing.T) {
 	here := w.node("here")
 	here.follow(q, "resize")
 	c := mute.accept(0x31)
-	testwait.For(t, "it is connected", leads.lead("mute"))
+	testwait.For(t, "it is connected", leads.connectedTo("mute"))
 	if err := q.Send([]byte("?")); err != nil {
 		t.Fatal(err)
 	}
@@ -295,7 +295,7 @@ func TestNamesRequestMovesOn(t *testing.T) {
 	r := stock(t, rep.NewSocket)
 	w.node("other").listen(r, "resize")
 	go answer(r, "other")
-	testwait.For(t, "there is another one", leads.lead("mute", "other"))
+	testwait.For(t, "there is another one", leads.connectedTo("mute", "other"))
 	w.set("mute", "resize/rep", "", 0) // gossip declares it dead; the connection still stands
 	if m, err := q.Recv(); err != nil || string(m) != "other" {
 		t.Errorf("%q, %v", m, err)
@@ -317,7 +317,7 @@ func TestNamesPair(t *testing.T) {
 		var at string
 		testwait.For(t, "there is one", func() bool {
 			for name := range others {
-				if at = name; leads.lead(at)() {
+				if at = name; leads.connectedTo(at)() {
 					return true
 				}
 			}
@@ -343,10 +343,10 @@ func TestNamesPair(t *testing.T) {
 
 // Of sockets that offer and follow one name, each two have one connection, and none has
 // one to itself.
-func TestNamesJoined(t *testing.T) {
+func TestNamesMeshHasOneConnectionPerPair(t *testing.T) {
 	w := newFakeCluster(t)
 	var socks []mangos.Socket
-	var leads []*pipes
+	var leads []*pipeTracker
 	for _, name := range []string{"a", "b", "c"} {
 		s := stock(t, bus.NewSocket)
 		leads = append(leads, watchPipes(s))
@@ -360,9 +360,9 @@ func TestNamesJoined(t *testing.T) {
 		}
 		socks = append(socks, s)
 	}
-	testwait.For(t, "a connects to all", leads[0].lead("b", "c"))
-	testwait.For(t, "b to c", leads[1].lead("c"))
-	testwait.For(t, "and c to nobody", leads[2].lead())
+	testwait.For(t, "a connects to all", leads[0].connectedTo("b", "c"))
+	testwait.For(t, "b to c", leads[1].connectedTo("c"))
+	testwait.For(t, "and c to nobody", leads[2].connectedTo())
 	for i, from := range socks {
 		for j, to := range socks {
 			if i != j {
@@ -401,7 +401,7 @@ func TestNamesJoined(t *testing.T) {
 	others := watchPipes(c)
 	na := w.node("a")
 	na.follow(c, "chat")
-	testwait.For(t, "it connects to all", others.lead("a", "b", "c"))
+	testwait.For(t, "it connects to all", others.connectedTo("a", "b", "c"))
 
 	d := stock(t, bus.NewSocket)
 	nd := w.node("d")
@@ -481,7 +481,7 @@ func TestNamesDialAsynch(t *testing.T) {
 }
 
 // Closing the socket ends its dials, though a provider is mute.
-func TestNamesCloseEndsDials(t *testing.T) {
+func TestNamesCloseAbortsDials(t *testing.T) {
 	for _, asynch := range []bool{false, true} {
 		w := newFakeCluster(t)
 		mute := listenRaw(t)
@@ -502,7 +502,7 @@ func TestNamesCloseEndsDials(t *testing.T) {
 		if err := <-done; !asynch && !errors.Is(err, mangos.ErrClosed) || asynch && err != nil {
 			t.Errorf("asynch %v: the dial ended with %v", asynch, err)
 		}
-		_ = (&rawConn{c, t}).ended()
+		_ = (&rawConn{c, t}).waitClosed()
 		_ = c.Close()
 		if err := q.Dial(w.node("there").url("resize")); !errors.Is(err, mangos.ErrClosed) {
 			t.Errorf("a dial after the close: %v", err)
@@ -511,7 +511,7 @@ func TestNamesCloseEndsDials(t *testing.T) {
 }
 
 // A directory that ends leaves what it said last.
-func TestNamesDirectoryEnds(t *testing.T) {
+func TestNamesConnectionsOutliveDirectory(t *testing.T) {
 	w := newFakeCluster(t)
 	here, there := w.node("here"), w.node("there")
 	r, q := stock(t, rep.NewSocket), stock(t, req.NewSocket)
@@ -558,11 +558,11 @@ func TestNamesListen(t *testing.T) {
 	if _, err := c.Lookup("here", "resize/rep"); err == nil {
 		t.Error("the listener of a closed socket is still advertised")
 	}
-	c.full = errors.New("no room")
-	if err := stock(t, rep.NewSocket).Listen(c.url("resize")); !errors.Is(err, c.full) {
+	c.advertiseErr = errors.New("no room")
+	if err := stock(t, rep.NewSocket).Listen(c.url("resize")); !errors.Is(err, c.advertiseErr) {
 		t.Errorf("a directory that is full: %v", err)
 	}
-	c.full = nil
+	c.advertiseErr = nil
 	c.listen(stock(t, rep.NewSocket), "resize")
 }
 

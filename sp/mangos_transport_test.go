@@ -129,7 +129,7 @@ func TestStockProtocolsOnOurTransport(t *testing.T) {
 }
 
 // mangos' core dials again when a connection of its own sockets is lost.
-func TestStockRedials(t *testing.T) {
+func TestStockSocketRedialsAfterDisconnect(t *testing.T) {
 	q := stock(t, push.NewSocket)
 	url := "tcp://" + freeport.Addr(t) // a port of the system's choice could go to another process in between
 	pull1, err := sp.ListenPuller(url, func(context.Context, sp.Inbound) {}, quiet(sp.Config{}))
@@ -164,7 +164,7 @@ func TestStockRedials(t *testing.T) {
 }
 
 // Closing a socket ends its dials and its handshakes, though the peer is mute.
-func TestStockCloseEndsDialsAndHandshakes(t *testing.T) {
+func TestStockCloseAbortsDialsAndHandshakes(t *testing.T) {
 	sp.RegisterTransport()
 	mute := listenRaw(t)
 	q := stock(t, req.NewSocket)
@@ -199,11 +199,11 @@ func TestStockCloseEndsDialsAndHandshakes(t *testing.T) {
 	stranger := dialTCP(t, strings.TrimPrefix(l.Address(), "parley+"))
 	testwait.For(t, "a stranger is in the handshake", func() bool { return statsOf(t, l).Pending == 1 })
 	_ = p.Close()
-	_ = (&rawConn{stranger, t}).ended()
+	_ = (&rawConn{stranger, t}).waitClosed()
 }
 
 // The listener's caps hold for mangos' sockets, too.
-func TestStockCaps(t *testing.T) {
+func TestListenerLimitsApplyToStockSockets(t *testing.T) {
 	p := stock(t, pull.NewSocket)
 	l := listenOurs(t, p, sp.Scheme, map[string]any{
 		sp.OptionConfig:          quiet(sp.Config{MaxPending: 4, MaxPipes: 4}),
@@ -215,14 +215,14 @@ func TestStockCaps(t *testing.T) {
 	}
 	c := dialTCP(t, url)
 	_, _ = c.Write(greeting(protoPush))
-	_ = (&rawConn{c, t}).ended()
+	_ = (&rawConn{c, t}).waitClosed()
 	testwait.For(t, "the third is refused", func() bool { st := statsOf(t, l); return st.Accepted == 2 && st.Refused == 1 })
 
 	p2 := stock(t, pull.NewSocket)
 	l2 := listenOurs(t, p2, sp.Scheme, map[string]any{mangos.OptionMaxRecvSize: 1000})
 	big := dialRaw(t, strings.TrimPrefix(l2.Address(), "parley+"), protoPush)
 	big.send([]byte{0, 0, 0, 0, 0, 0, 4, 0})
-	_ = big.ended()
+	_ = big.waitClosed()
 	testwait.For(t, "too large is counted", func() bool { return statsOf(t, l2).TooLarge == 1 })
 	for i := range 20 {
 		dialTCP(t, strings.TrimPrefix(l2.Address(), "parley+"))
@@ -333,7 +333,7 @@ func TestStockOptions(t *testing.T) {
 }
 
 // What mangos' own transports answer to a caller that asks for what is not there.
-func TestStockManners(t *testing.T) {
+func TestTransportReturnsStandardMangosErrors(t *testing.T) {
 	sp.RegisterTransport()
 	for _, scheme := range []string{sp.Scheme, sp.SchemeTLS} {
 		tran, s := transport.GetTransport(scheme), stock(t, req.NewSocket)

@@ -29,7 +29,7 @@ func newProxy(t testing.TB, url string) *proxy {
 	}
 	p := &proxy{Listener: ln, to: strings.TrimPrefix(url, "tcp://"), conns: make(map[net.Conn]bool)}
 	p.wg.Go(p.accept)
-	t.Cleanup(p.end)
+	t.Cleanup(p.stop)
 	return p
 }
 
@@ -50,8 +50,8 @@ func (p *proxy) accept() {
 		p.conns[near], p.conns[far] = true, true
 		p.mu.Unlock()
 		var both sync.WaitGroup
-		both.Go(func() { p.pass(far, near) })
-		both.Go(func() { p.pass(near, far) })
+		both.Go(func() { p.forward(far, near) })
+		both.Go(func() { p.forward(near, far) })
 		p.wg.Go(func() {
 			both.Wait()
 			p.mu.Lock()
@@ -63,7 +63,7 @@ func (p *proxy) accept() {
 	}
 }
 
-func (p *proxy) pass(to, from net.Conn) {
+func (p *proxy) forward(to, from net.Conn) {
 	b := make([]byte, 16<<10)
 	for {
 		n, err := from.Read(b)
@@ -101,7 +101,7 @@ func (p *proxy) resetAndHold(wait func()) {
 	wait()
 }
 
-func (p *proxy) end() {
+func (p *proxy) stop() {
 	_ = p.Close()
 	p.reset()
 	p.wg.Wait()

@@ -160,7 +160,7 @@ func TestPullerEndsAfterTheLastMessage(t *testing.T) {
 		c.send(frame([]byte("x")))
 	}
 	_ = c.Conn.(*net.TCPConn).CloseWrite()
-	if err := c.ended(); err != nil {
+	if err := c.waitClosed(); err != nil {
 		t.Error(err)
 	}
 	if handled.Load() != n {
@@ -205,7 +205,7 @@ func TestPullerCloseDropsAndCounts(t *testing.T) {
 	if st := pull.Stats(); handled.Load() != 1 || st.Dropped != n-1 || st.MessagesIn != n || st.Handling != 0 {
 		t.Errorf("%d handled, %+v", handled.Load(), st)
 	}
-	_ = c.ended()
+	_ = c.waitClosed()
 }
 
 func TestPullerShutdownHandlesWhatWasSent(t *testing.T) {
@@ -237,7 +237,7 @@ func TestPullerShutdownHandlesWhatWasSent(t *testing.T) {
 	})
 	c.send(frame([]byte("just in time")))
 	close(release)
-	_ = c.ended()
+	_ = c.waitClosed()
 	_ = c.Close()
 	wg.Wait()
 	if st := pull.Stats(); handled.Load() != n+1 || st.MessagesIn != n+1 || st.Dropped != 0 {
@@ -251,7 +251,7 @@ func TestPullerTooLarge(t *testing.T) {
 	c := dialRaw(t, pull.URL(), protoPush)
 	c.send(frame(make([]byte, 1000)))
 	c.send(frame(make([]byte, 1001)))
-	_ = c.ended()
+	_ = c.waitClosed()
 	testwait.For(t, "counted", func() bool { st := pull.Stats(); return st.TooLarge == 1 && st.Pipes == 0 })
 	if handled.Load() != 1 {
 		t.Errorf("%d handled", handled.Load())

@@ -94,7 +94,7 @@ func TestHopHeaders(t *testing.T) {
 			for i, bad := range []string{"", "\x00", "\x00\x00\x00", "\x01\x00\x00\x00body", "\x00\x00\x01\x00", "\x80\x00\x00\x01"} {
 				c := dialRaw(t, url, proto)
 				c.send(frame([]byte(bad)))
-				_ = c.ended()
+				_ = c.waitClosed()
 				if st := s.Stats(); st.Malformed != uint64(i+1) {
 					t.Errorf("%q: stats: %+v", bad, st)
 				}

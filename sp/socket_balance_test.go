@@ -197,7 +197,7 @@ func TestRotationAllocates(t *testing.T) {
 		t.Fatal(err)
 	}
 	for _, p := range r.Peers() {
-		if p.RTT <= 0 || p.RTT > patience {
+		if p.RTT <= 0 || p.RTT > waitLimit {
 			t.Errorf("%s is %v away", p.URL, p.RTT)
 		}
 	}

@@ -126,7 +126,7 @@ func TestPullerThatStopsFinishesItsDial(t *testing.T) {
 			go func() { stopped <- stop(p, url) }()
 			time.Sleep(hesitation)
 			peer.send(append(greeting(mangos.ProtoPush), frame([]byte("job"))...))
-			if err := peer.ended(); err != nil {
+			if err := peer.waitClosed(); err != nil {
 				t.Errorf("the peer was not told to stop: %v", err)
 			}
 			_ = peer.Close()
@@ -242,7 +242,7 @@ func TestPullerFinishesAnIPCDial(t *testing.T) {
 	defer conn.Close()
 	begun := time.Now()
 	must(t, p.Hangup(url))
-	_ = greetRaw(t, conn, mangos.ProtoPush).ended()
+	_ = greetRaw(t, conn, mangos.ProtoPush).waitClosed()
 	if p.Stats().Dialed != 1 && (testwait.Timed() || time.Since(begun) < time.Second) {
 		t.Error("the connection was closed unread")
 	}

@@ -131,7 +131,7 @@ func TestReplierCloseTwiceAndAtOnce(t *testing.T) {
 		})
 	}
 	wg.Wait()
-	if err := (&rawConn{mute, t}).ended(); err != nil && !strings.Contains(err.Error(), "reset") {
+	if err := (&rawConn{mute, t}).waitClosed(); err != nil && !strings.Contains(err.Error(), "reset") {
 		t.Errorf("the pending handshake: %v", err)
 	}
 }

@@ -110,9 +110,9 @@ func (*strangerConn) LocalAddr() net.Addr { return &net.TCPAddr{IP: net.IPv4(192
 
 // await waits until ok, which may look at all fields, and reports whether it came.
 func (c *strangerConn) await(ok func() bool) bool {
-	wake := time.AfterFunc(patience, func() { c.change(func() {}) })
+	wake := time.AfterFunc(waitLimit, func() { c.change(func() {}) })
 	defer wake.Stop()
-	end := time.Now().Add(patience - time.Second)
+	end := time.Now().Add(waitLimit - time.Second)
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	for !ok() {
@@ -412,7 +412,7 @@ func FuzzStrangerRequester(f *testing.F) {
 		if broken {
 			select {
 			case <-r.Done():
-			case <-time.After(patience):
+			case <-time.After(waitLimit):
 				t.Fatal("not cut off")
 			}
 		} else {
@@ -430,13 +430,13 @@ func FuzzStrangerRequester(f *testing.F) {
 				if want[i] == nil && !errors.Is(got.err, ErrConnectionLost) {
 					t.Errorf("call %d: % x, %v; want none", i, got.reply, got.err)
 				}
-			case <-time.After(patience):
+			case <-time.After(waitLimit):
 				t.Fatalf("call %d hangs", i)
 			}
 		}
 		select {
 		case <-r.Done():
-		case <-time.After(patience):
+		case <-time.After(waitLimit):
 			t.Fatal("it hung up, and that was not noticed")
 		}
 		_ = r.Close()
@@ -509,7 +509,7 @@ func FuzzStrangerPusher(f *testing.F) {
 		}
 		select {
 		case <-p.Done():
-		case <-time.After(patience):
+		case <-time.After(waitLimit):
 			t.Fatal("its end is not noticed")
 		}
 		unsent := p.Unsent()

@@ -153,7 +153,7 @@ var securityClaims = map[string][]string{
 		"broadcast.TestKeptGossip",
 	},
 	"With access to the ports": {
-		"cluster.TestMuteStrangers", "test/attack.TestMuteConnectionsTLS", "cluster.TestUnauthenticatedPeerCannotForceAllocation",
+		"cluster.TestSilentHandshakesAreBounded", "test/attack.TestMuteConnectionsTLS", "cluster.TestUnauthenticatedPeerCannotForceAllocation",
 		"test/attack.TestEndlessHandshakeTLS", "test/attack.TestCrowd", "cluster.TestTransportLimitsStreams",
 		"netconn.TestMuteAndMalformedDialersAreDropped", "netconn.TestHandshakesAreBounded",
 		"internal/auth/trust.TestUnknownPeerLearnsAndChangesNothing", "internal/auth/trust.TestOfferFromAnUnknownPeerIsBounded",
