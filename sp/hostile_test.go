@@ -40,7 +40,7 @@ func TestThousandConnectionsLeakNothing(t *testing.T) {
 	}
 	use()
 	settled := func() bool { return rep.Stats().Pipes == 0 && pull.Stats().Pipes == 0 }
-	testwait.For(t, "the first has gone", settled)
+	testwait.For(t, "the warm-up connections are closed", settled)
 	runtime.GC()
 	goroutines, files := runtime.NumGoroutine(), openFiles(t)
 	var wg sync.WaitGroup
@@ -98,11 +98,11 @@ func TestSilentHandshakesAreBounded(t *testing.T) {
 		for range 200 {
 			dialTCP(t, rep.URL())
 			if st := rep.Stats(); st.Pending > 8 { // half, for one network
-				t.Fatalf("%+v", st)
+				t.Fatalf("stats = %+v, want Pending at most 8", st)
 			}
 		}
 		if n := runtime.NumGoroutine() - base; n > 16 {
-			t.Errorf("%d goroutines for mute strangers", n)
+			t.Errorf("silent peers use %d goroutines, want at most 16", n)
 		}
 		if _, err := req.Request(within(t, soon), nil); err != nil {
 			t.Error(err)
@@ -173,7 +173,7 @@ func TestStalledMessage(t *testing.T) {
 			_ = c.waitClosed()
 			testwait.For(t, "counted", func() bool { st := pull.Stats(); return st.Stall == 1 && st.Pipes == 1 })
 			silent.send(frame([]byte("hello")))
-			testwait.For(t, "the silent one may speak", func() bool { return pull.Stats().MessagesIn == 1 })
+			testwait.For(t, "the idle peer's message arrives", func() bool { return pull.Stats().MessagesIn == 1 })
 		})
 	}
 }
@@ -193,10 +193,10 @@ func TestReconnectingDoesNotPileUp(t *testing.T) {
 	_, _ = c.Write(greeting(protoPush))
 	_ = (&rawConn{c, t}).waitClosed()
 	if st := pull.Stats(); st.Pipes != 5 || st.Handling != 5 || st.Refused != 1 {
-		t.Errorf("%+v", st)
+		t.Errorf("stats = %+v, want Pipes 5, Handling 5 and Refused 1", st)
 	}
 	close(release)
-	testwait.For(t, "all is over", func() bool { return pull.Stats().Pipes == 0 })
+	testwait.For(t, "all connections are closed", func() bool { return pull.Stats().Pipes == 0 })
 }
 
 // Listeners open and close while strangers of all kinds come; mangos' core must

@@ -80,7 +80,7 @@ func TestForeignPushToPuller(t *testing.T) {
 		select {
 		case b := <-got:
 			if b != "hello" {
-				t.Errorf("%q", b)
+				t.Errorf("got %q, want \"hello\"", b)
 			}
 		case <-time.After(soon):
 			t.Error("nothing arrived")
@@ -101,7 +101,7 @@ func TestRequesterToForeignRep(t *testing.T) {
 		defer req.Close()
 		for range 3 {
 			if b, err := req.Request(within(t, soon), []byte("hello")); err != nil || string(b) != "world" {
-				t.Errorf("%q, %v", b, err)
+				t.Errorf("got %q, %v, want \"world\"", b, err)
 			}
 		}
 		testwait.For(t, "it prints the requests", func() bool { return strings.Count(output(), "hello") == 3 })

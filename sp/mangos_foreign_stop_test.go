@@ -76,7 +76,7 @@ func TestPullerShutdownWithoutHalfClose(t *testing.T) {
 				err = p.Shutdown(t.Context())
 				writing.Wait()
 				if !errors.Is(err, c.want) || err == nil && int(handled.Load()) != written {
-					t.Errorf("%v with %d of %d messages handled; want %v", err, handled.Load(), written, c.want)
+					t.Errorf("got %v with %d of %d messages handled, want %v", err, handled.Load(), written, c.want)
 				}
 			})
 		})

@@ -79,7 +79,7 @@ func serveForeign(t *testing.T, url string, set *settings) (*listener, <-chan *p
 			_ = p.Close()
 		}
 		if l.isUsed() {
-			t.Error("slots are taken at the end")
+			t.Error("slots are still in use after the test")
 		}
 	})
 	return l, accepted
@@ -133,10 +133,10 @@ func TestForeignStream(t *testing.T) {
 			}
 			wg.Wait()
 			if !bytes.Equal(got, stream) {
-				t.Error("another stream came out")
+				t.Error("the received stream differs from the sent one")
 			}
 			if here.RemoteAddr() == nil || there.RemoteAddr().String() == "" {
-				t.Errorf("addresses %v, %v", here.RemoteAddr(), there.RemoteAddr())
+				t.Errorf("remote addresses = %v, %v, want both set", here.RemoteAddr(), there.RemoteAddr())
 			}
 		})
 	}
@@ -154,12 +154,12 @@ func length(n int) []byte {
 func TestForeignConnDropsPartialMessage(t *testing.T) {
 	here, there := foreignPair(t, "inproc://"+t.Name())
 	if n, err := here.Write(append(length(100), make([]byte, 99)...)); n != 107 || err != nil {
-		t.Fatal(n, err)
+		t.Fatalf("Write = %d, %v, want 107, nil", n, err)
 	}
 	_ = here.Close()
 	_ = there.SetReadDeadline(time.Now().Add(waitLimit))
 	if n, err := there.Read(make([]byte, 10)); n != 0 || err != io.EOF {
-		t.Errorf("%d bytes, %v", n, err)
+		t.Errorf("Read = %d, %v, want 0, EOF", n, err)
 	}
 }
 
@@ -168,7 +168,7 @@ func TestForeignDeadlines(t *testing.T) {
 	_ = there.SetReadDeadline(time.Now().Add(10 * time.Millisecond))
 	for range 2 { // it stays
 		if _, err := there.Read(make([]byte, 1)); !errors.Is(err, os.ErrDeadlineExceeded) {
-			t.Errorf("%v", err)
+			t.Errorf("Read = %v, want ErrDeadlineExceeded", err)
 		}
 	}
 	// A deadline ends a wait that has begun.
@@ -176,7 +176,7 @@ func TestForeignDeadlines(t *testing.T) {
 	var wg sync.WaitGroup
 	wg.Go(func() {
 		if _, err := there.Read(make([]byte, 1)); !errors.Is(err, os.ErrDeadlineExceeded) {
-			t.Errorf("%v", err)
+			t.Errorf("blocked Read = %v, want ErrDeadlineExceeded", err)
 		}
 	})
 	time.AfterFunc(5*time.Millisecond, func() { _ = there.SetReadDeadline(time.Unix(1, 0)) })
@@ -188,7 +188,7 @@ func TestForeignDeadlines(t *testing.T) {
 	}
 	b := make([]byte, 10)
 	if _, err := io.ReadFull(there, b); err != nil || string(b[8:]) != "hi" {
-		t.Errorf("%q, %v", b, err)
+		t.Errorf("read %q, %v, want a frame with \"hi\"", b, err)
 	}
 
 	// One message is taken ahead; who reads nothing stops the next ones.
@@ -205,10 +205,10 @@ func TestForeignDeadlines(t *testing.T) {
 		}
 	}
 	if !errors.Is(err, os.ErrDeadlineExceeded) || written > 3 {
-		t.Errorf("%d written, %v", written, err)
+		t.Errorf("wrote %d messages, then %v, want at most 3, then ErrDeadlineExceeded", written, err)
 	}
 	if _, err := here.Write(length(0)); err == nil {
-		t.Error("it goes on after a message that was given up")
+		t.Error("Write succeeded after an earlier Write timed out")
 	}
 }
 
@@ -224,12 +224,12 @@ func TestForeignClose(t *testing.T) {
 					want = io.EOF
 				}
 				if _, err := here.Read(make([]byte, 1)); !errors.Is(err, want) {
-					t.Errorf("here: %v", err)
+					t.Errorf("local Read = %v, want %v", err, want)
 				}
 			})
 			wg.Go(func() {
 				if _, err := there.Read(make([]byte, 1)); err != io.EOF {
-					t.Errorf("there: %v", err)
+					t.Errorf("remote Read = %v, want EOF", err)
 				}
 			})
 			if closeWrite {
@@ -238,7 +238,7 @@ func TestForeignClose(t *testing.T) {
 			_ = here.Close()
 			wg.Wait()
 			if _, err := here.Write(length(0)); err == nil {
-				t.Error("written after the end")
+				t.Error("Write succeeded after Close")
 			}
 		})
 	}
@@ -268,7 +268,7 @@ func TestForeignConnInteropWithStockMangos(t *testing.T) {
 				t.Fatal(err)
 			}
 			if m, err := stock.RecvMsg(); err != nil || string(m.Body) != "hello" {
-				t.Errorf("%v, %v", m, err)
+				t.Errorf("RecvMsg = %v, %v, want \"hello\"", m, err)
 			}
 			_ = p.Close()
 
@@ -287,13 +287,13 @@ func TestForeignConnInteropWithStockMangos(t *testing.T) {
 				t.Fatal(err)
 			}
 			if b, _, err := p.in.Next(); err != nil || len(b) != 1000 {
-				t.Errorf("%d bytes, %v", len(b), err)
+				t.Errorf("got %d bytes, %v, want 1000 bytes", len(b), err)
 			}
 			if err := push.Send(make([]byte, 1001)); err != nil {
 				t.Fatal(err)
 			}
 			if _, _, err := p.in.Next(); err == nil || scheme == "inproc" && !errors.Is(err, ErrOversized) {
-				t.Errorf("over the limit: %v", err)
+				t.Errorf("oversized message: got %v, want an error (ErrOversized on inproc)", err)
 			}
 			_ = p.Close()
 		})
@@ -310,7 +310,7 @@ func TestForeignListenerEnforcesLimits(t *testing.T) {
 			return "", errors.New("nobody")
 		}
 		if c.Dialed || c.TLS != nil || c.Remote.Network() != "inproc" {
-			t.Errorf("%+v", c)
+			t.Errorf("ConnInfo = %+v, want an accepted inproc connection without TLS", c)
 		}
 		return name, nil
 	}
@@ -339,10 +339,10 @@ func TestForeignListenerEnforcesLimits(t *testing.T) {
 	dial()
 	st := set.stats.snapshot()
 	if n, _ := l.slots.Count(); n != 2 || st.Accepted != 2 || st.Refused != 1 || st.OverPerPeer != 1 || st.Unidentified != 1 {
-		t.Errorf("%d pipes, %+v", n, st)
+		t.Errorf("%d pipes, stats = %+v, want 2 pipes, Accepted 2, Refused 1, OverPerPeer 1 and Unidentified 1", n, st)
 	}
 	if v, err := (mangosPipe{<-accepted}).GetOption(OptionPeerName); v != "node2" || err != nil {
-		t.Errorf("peer %v, %v", v, err)
+		t.Errorf("OptionPeerName = %v, %v, want node2", v, err)
 	}
 }
 
@@ -351,7 +351,7 @@ func TestForeignListenerEnforcesLimits(t *testing.T) {
 func TestForeignDialReturnsWhenContextExpires(t *testing.T) {
 	set := quietSettings(wire.Pull)
 	if _, err := dialForeign(context.Background(), address{scheme: "inproc", rest: "nobody", foreign: true}, set); !errors.Is(err, mangos.ErrConnRefused) {
-		t.Errorf("nobody there: %v", err)
+		t.Errorf("no listener: got %v, want ErrConnRefused", err)
 	}
 	mute, err := net.Listen("unix", strings.TrimPrefix(foreignURL(t, "ipc"), "ipc://"))
 	if err != nil {
@@ -372,10 +372,10 @@ func TestForeignDialReturnsWhenContextExpires(t *testing.T) {
 	_, err = dialForeign(ctx, address{scheme: "ipc", rest: mute.Addr().String(), foreign: true}, set)
 	late, ok := errors.AsType[*abandonedDial](err)
 	if !ok || !errors.Is(err, context.DeadlineExceeded) || time.Since(began) > waitLimit {
-		t.Fatalf("%v", err)
+		t.Fatalf("dial = %v, want a timely abandonedDial that wraps DeadlineExceeded", err)
 	}
 	if await.IsClosed(late.done) {
-		t.Error("it is said to be over")
+		t.Error("done is closed while the transport is still dialing")
 	}
 	close(letGo)
 	<-late.done

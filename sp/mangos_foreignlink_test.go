@@ -47,7 +47,7 @@ func TestRequestsOnForeignTransports(t *testing.T) {
 	onForeign(t, func(t *testing.T, url string) {
 		rep := listenReplierAt(t, url, echo, sp.Config{})
 		if rep.URL() != url {
-			t.Errorf("URL is %s", rep.URL())
+			t.Errorf("URL = %s, want %s", rep.URL(), url)
 		}
 		reqs := []*sp.RequestConn{newRequester(t, url, sp.Config{}), newRequester(t, url, sp.Config{})}
 		var wg sync.WaitGroup
@@ -58,21 +58,21 @@ func TestRequestsOnForeignTransports(t *testing.T) {
 					body = body[:1<<20]
 				}
 				if b, err := reqs[i%2].Request(within(t, soon), []byte(body)); err != nil || string(b) != body {
-					t.Errorf("%d bytes: %d back, %v", len(body), len(b), err)
+					t.Errorf("sent %d bytes, got %d back, %v", len(body), len(b), err)
 				}
 			})
 		}
 		wg.Wait()
 		if st := rep.Stats(); st.Pipes != 2 || st.Accepted != 2 || st.MessagesIn != 200 {
-			t.Errorf("%+v", st)
+			t.Errorf("stats = %+v, want Pipes 2, Accepted 2 and MessagesIn 200", st)
 		}
 		// The end of one is heard by the other.
 		_ = reqs[0].Close()
-		testwait.For(t, "its place is free", func() bool { return rep.Stats().Pipes == 1 })
+		testwait.For(t, "the connection's slot is free", func() bool { return rep.Stats().Pipes == 1 })
 		_ = rep.Close()
-		testwait.Receive(t, "the other requester hears of the end", reqs[1].Done())
+		testwait.Receive(t, "the other requester is disconnected", reqs[1].Done())
 		if _, err := reqs[1].Request(within(t, soon), nil); !errors.Is(err, sp.ErrNotSent) {
-			t.Errorf("after the end: %v", err)
+			t.Errorf("Request after the replier closed = %v, want ErrNotSent", err)
 		}
 	})
 }
@@ -105,7 +105,7 @@ func TestPushesOnForeignTransports(t *testing.T) {
 		testwait.For(t, "all are there", func() bool { mu.Lock(); defer mu.Unlock(); return len(got) == 1000 })
 		for i, s := range got {
 			if s != fmt.Sprint(i) {
-				t.Fatalf("message %d is %s", i, s)
+				t.Fatalf("message %d is %s, want its index", i, s)
 			}
 		}
 		if err := pull.Shutdown(within(t, soon)); err != nil {
@@ -124,7 +124,7 @@ func TestLimitsOnForeignTransports(t *testing.T) {
 			t.Error("a request over the limit was answered")
 		}
 		testwait.Receive(t, "it is disconnected", big.Done())
-		testwait.For(t, "its place is free", func() bool { return rep.Stats().Pipes == 0 })
+		testwait.For(t, "the connection's slot is free", func() bool { return rep.Stats().Pipes == 0 })
 
 		stock := stock(t, req.NewSocket)
 		if err := stock.Dial(url); err != nil {
@@ -134,7 +134,7 @@ func TestLimitsOnForeignTransports(t *testing.T) {
 			t.Fatal(err)
 		}
 		if b, err := stock.Recv(); err != nil || len(b) != 1000 {
-			t.Errorf("stock REQ: %d bytes, %v", len(b), err)
+			t.Errorf("stock REQ: got %d bytes, %v, want 1000 bytes", len(b), err)
 		}
 	})
 }
@@ -156,7 +156,7 @@ func TestForeignStockReplier(t *testing.T) {
 		ours := newRequester(t, url, sp.Config{})
 		for i := range 100 {
 			if b, err := ours.Request(within(t, soon), fmt.Append(nil, i)); err != nil || string(b) != fmt.Sprint(i) {
-				t.Fatalf("%q, %v", b, err)
+				t.Fatalf("got %q, %v, want %d", b, err, i)
 			}
 		}
 	})
@@ -166,26 +166,26 @@ func TestForeignErrors(t *testing.T) {
 	onForeign(t, func(t *testing.T, url string) {
 		for name, dial := range dials {
 			if err := dial(within(t, soon), url, sp.Config{}); err == nil {
-				t.Errorf("%s: connected to nobody", name)
+				t.Errorf("%s: the dial succeeded without a listener", name)
 			}
 			ctx, cancel := context.WithCancel(context.Background())
 			cancel()
 			if err := dial(ctx, url, sp.Config{}); !errors.Is(err, context.Canceled) {
-				t.Errorf("%s: %v", name, err)
+				t.Errorf("%s: got %v, want context.Canceled", name, err)
 			}
 		}
 		rep := listenReplierAt(t, url, echo, sp.Config{})
 		if _, err := sp.ListenReplier(url, echo, quiet(sp.Config{})); err == nil {
-			t.Error("two listen at one address")
+			t.Error("a second listener on the same address succeeded")
 		}
 		why := errors.New("nobody we know")
 		refuse := func(context.Context, sp.ConnInfo) (string, error) { return "", why }
 		if err := dials["requester"](within(t, soon), url, sp.Config{Identify: refuse}); !errors.Is(err, why) {
-			t.Errorf("refused by ourselves: %v", err)
+			t.Errorf("rejection by the dialer: got %v, want Identify's error", err)
 		}
 		testwait.For(t, "it has gone", func() bool { return rep.Stats().Pipes == 0 })
 		if _, err := sp.DialRequestConn(within(t, soon), url, sp.Config{TLS: &tls.Config{}}); err == nil || !strings.Contains(err.Error(), "does not support TLS") {
-			t.Errorf("TLS for a transport without: %v", err)
+			t.Errorf("dial with TLS = %v, want \"does not support TLS\"", err)
 		}
 	})
 }

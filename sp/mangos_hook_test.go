@@ -44,7 +44,7 @@ func TestPipeEventHook(t *testing.T) {
 		p := next(mangos.PipeEventAttaching)
 		remote, _ := p.GetOption(mangos.OptionRemoteAddr)
 		if fmt.Sprint(remote) != c.LocalAddr().String() || p.Address() != rep.URL() || p.Listener().Address() != rep.URL() {
-			t.Errorf("pipe from %v to %s", remote, p.Address())
+			t.Errorf("pipe from %v to %s, want from %v to %s", remote, p.Address(), c.LocalAddr(), rep.URL())
 		}
 		must(t, c.Close())
 		if next(mangos.PipeEventAttached) != p || next(mangos.PipeEventDetached) != p {
@@ -59,7 +59,7 @@ func TestPipeEventHook(t *testing.T) {
 		state, err := next(mangos.PipeEventAttaching).GetOption(mangos.OptionTLSConnState)
 		must(t, err)
 		if len(state.(tls.ConnectionState).PeerCertificates) == 0 {
-			t.Error("no certificate of the peer")
+			t.Error("the TLS state has no peer certificate")
 		}
 		must(t, next(mangos.PipeEventAttached).Close())
 		next(mangos.PipeEventDetached)

@@ -53,33 +53,33 @@ func TestNamesFollow(t *testing.T) {
 	a, b := w.node("a"), w.node("b")
 	pubA, pubB := stock(t, pub.NewSocket), stock(t, pub.NewSocket)
 	la := a.listen(pubA, "prices")
-	testwait.For(t, "the first comes", leads.connectedTo("a"))
+	testwait.For(t, "a is connected", leads.connectedTo("a"))
 	b.listen(pubB, "prices")
-	testwait.For(t, "another comes", leads.connectedTo("a", "b"))
+	testwait.For(t, "b is connected", leads.connectedTo("a", "b"))
 	reaches(t, pubA, s, "from a")
 	reaches(t, pubB, s, "from b")
 
 	_ = la.Close()
-	testwait.For(t, "one withdraws", leads.connectedTo("b"))
+	testwait.For(t, "a is disconnected after withdrawing", leads.connectedTo("b"))
 	a.listen(pubA, "prices")
-	testwait.For(t, "and comes back elsewhere", leads.connectedTo("a", "b"))
+	testwait.For(t, "a is connected at its new address", leads.connectedTo("a", "b"))
 
 	at, err := here.Lookup("b", "prices/pub")
 	if err != nil {
 		t.Fatal(err)
 	}
 	w.set("b", "prices/pub", "", 0)
-	testwait.For(t, "one is cut off, and its connection with it", leads.connectedTo("a"))
+	testwait.For(t, "b is disconnected after leaving the directory", leads.connectedTo("a"))
 	w.set("b", "prices/pub", at.URL, at.Instance)
-	testwait.For(t, "and healed", leads.connectedTo("a", "b"))
+	testwait.For(t, "b is reconnected", leads.connectedTo("a", "b"))
 	reaches(t, pubB, s, "from b again")
 
 	_ = pubB.Close()
-	testwait.For(t, "one ends", leads.connectedTo("a"))
+	testwait.For(t, "b is disconnected after closing", leads.connectedTo("a"))
 	w.set("b", "prices/pub", "tcp://"+freeport.Addr(t), at.Instance)
 	pubC := stock(t, pub.NewSocket)
 	w.node("b").listen(pubC, "prices") // another start of it
-	testwait.For(t, "and is replaced", leads.connectedTo("a", "b"))
+	testwait.For(t, "the new instance of b is connected", leads.connectedTo("a", "b"))
 }
 
 // reaches says text until it is heard: what is said before the other side has the
@@ -124,7 +124,7 @@ func TestNamesReconnect(t *testing.T) {
 		testwait.For(t, "it is connected", leads.connectedTo("a"))
 		c.send(frame([]byte("x")))
 		if m, err := s.Recv(); err != nil || string(m) != "x" {
-			t.Fatalf("%q, %v", m, err)
+			t.Fatalf("got %q, %v, want \"x\"", m, err)
 		}
 		_ = c.Close()
 	}
@@ -146,18 +146,18 @@ func TestNamesDialOfOneNodeUsesOnlyThatNode(t *testing.T) {
 	nodes[0].dial(q, "node1/resize")
 	for range 10 {
 		if got := ask(t, q); got != "node1" {
-			t.Fatalf("%s answered", got)
+			t.Fatalf("%s answered, want node1", got)
 		}
 	}
 	if !leads.connectedTo("node1")() {
-		t.Error("it is connected to others, too")
+		t.Error("the socket is not connected to node1 alone")
 	}
 	own := newReplier(t, echo, sp.Config{})
 	w.set("node2", "rep/rep", own.URL(), 7)
 	q2 := stock(t, req.NewSocket)
 	nodes[0].dial(q2, "node2/rep")
 	if got := ask(t, q2); got != "?" {
-		t.Errorf("a node's plain endpoint: %q", got)
+		t.Errorf("a node's plain endpoint: got %q, want \"?\"", got)
 	}
 }
 
@@ -202,9 +202,9 @@ func TestNamesPushReachesAllProviders(t *testing.T) {
 	s := stock(t, push.NewSocket)
 	leads := watchPipes(s)
 	w.node("here").dial(s, "jobs")
-	testwait.For(t, "it has all", leads.connectedTo("node0", "node1", "node2", "node3"))
+	testwait.For(t, "all providers are connected", leads.connectedTo("node0", "node1", "node2", "node3"))
 	shares := make(map[string]int)
-	testwait.For(t, "all have had some", func() bool {
+	testwait.For(t, "every provider has received a message", func() bool {
 		if err := s.Send([]byte("job")); err != nil {
 			t.Fatal(err)
 		}
@@ -249,7 +249,7 @@ func TestNamesPushToWithdrawingProvider(t *testing.T) {
 	w.node("here").follow(s, "jobs")
 	sent := 0
 	for range 20 {
-		testwait.For(t, "it has both", leads.connectedTo("stays", "goes"))
+		testwait.For(t, "both providers are connected", leads.connectedTo("stays", "goes"))
 		for i := range 100 {
 			if i == 50 {
 				w.set("goes", "jobs/pull", "", 0)
@@ -269,7 +269,7 @@ func TestNamesPushToWithdrawingProvider(t *testing.T) {
 	})
 	for m, n := range got {
 		if n != 1 {
-			t.Errorf("%s arrived %d times", m, n)
+			t.Errorf("message %s arrived %d times, want once", m, n)
 		}
 	}
 }
@@ -295,10 +295,10 @@ func TestNamesRequestFailsOverWhenProviderDies(t *testing.T) {
 	r := stock(t, rep.NewSocket)
 	w.node("other").listen(r, "resize")
 	go answer(r, "other")
-	testwait.For(t, "there is another one", leads.connectedTo("mute", "other"))
+	testwait.For(t, "the second provider is connected", leads.connectedTo("mute", "other"))
 	w.set("mute", "resize/rep", "", 0) // gossip declares it dead; the connection still stands
 	if m, err := q.Recv(); err != nil || string(m) != "other" {
-		t.Errorf("%q, %v", m, err)
+		t.Errorf("got %q, %v, want \"other\"", m, err)
 	}
 }
 
@@ -315,7 +315,7 @@ func TestNamesPair(t *testing.T) {
 	}
 	for n := range 3 {
 		var at string
-		testwait.For(t, "there is one", func() bool {
+		testwait.For(t, "exactly one provider is connected", func() bool {
 			for name := range others {
 				if at = name; leads.connectedTo(at)() {
 					return true
@@ -327,14 +327,14 @@ func TestNamesPair(t *testing.T) {
 			t.Fatal(err)
 		}
 		if m, err := others[at].Recv(); err != nil || string(m) != "hello" {
-			t.Fatalf("%s hears %q, %v", at, m, err)
+			t.Fatalf("%s received %q, %v, want \"hello\"", at, m, err)
 		}
 		connections := 0
 		for _, l := range listeners {
 			connections += int(statsOf(t, l).Accepted)
 		}
 		if connections != n+1 {
-			t.Errorf("%d connections for %d peers", connections, n+1)
+			t.Errorf("got %d connections, want %d", connections, n+1)
 		}
 		_ = others[at].Close()
 		delete(others, at)
@@ -361,8 +361,8 @@ func TestNamesMeshHasOneConnectionPerPair(t *testing.T) {
 		socks = append(socks, s)
 	}
 	testwait.For(t, "a connects to all", leads[0].connectedTo("b", "c"))
-	testwait.For(t, "b to c", leads[1].connectedTo("c"))
-	testwait.For(t, "and c to nobody", leads[2].connectedTo())
+	testwait.For(t, "b connects to c", leads[1].connectedTo("c"))
+	testwait.For(t, "c dials no one", leads[2].connectedTo())
 	for i, from := range socks {
 		for j, to := range socks {
 			if i != j {
@@ -392,7 +392,7 @@ func TestNamesMeshHasOneConnectionPerPair(t *testing.T) {
 		}
 		for i := range socks {
 			if n := heard[fmt.Sprint("once ", i)]; i != j && n != 1 || i == j && n != 0 {
-				t.Errorf("%d hears %d times what %d says", j, n, i)
+				t.Errorf("socket %d received %d copies from socket %d, want 1 (0 from itself)", j, n, i)
 			}
 		}
 	}
@@ -407,10 +407,10 @@ func TestNamesMeshHasOneConnectionPerPair(t *testing.T) {
 	nd := w.node("d")
 	nd.listen(d, "chat")
 	if err := d.Dial(nd.url("chat")); err == nil || !strings.Contains(err.Error(), "OptionDialAsynch") {
-		t.Errorf("the last one dials: %v", err)
+		t.Errorf("synchronous dial by the last node = %v, want an error that mentions OptionDialAsynch", err)
 	}
 	if err := d.Dial(nd.url("d/chat")); err == nil {
-		t.Error("it has dialed itself")
+		t.Error("the socket dialed itself")
 	}
 	nd.dial(d, "a/chat")
 }
@@ -426,17 +426,17 @@ func TestNamesDial(t *testing.T) {
 	err := dial("nothing")
 	none, ok := errors.AsType[*sp.NoProvidersError](err)
 	if !ok || none.Name != "nothing" || none.Role != "rep" || none.Node != "" || len(none.Others) != 0 {
-		t.Errorf("%v", err)
+		t.Errorf("dial = %v, want a NoProvidersError for nothing/rep with no other roles", err)
 	}
 	w.set("a", "prices/pub", "tcp://"+freeport.Addr(t), 1)
 	w.set("b", "prices/pull", "tcp://"+freeport.Addr(t), 1)
 	err = dial("prices")
 	if none, ok = errors.AsType[*sp.NoProvidersError](err); !ok || fmt.Sprint(none.Others) != "[pub pull]" {
-		t.Errorf("%v", err)
+		t.Errorf("dial = %v, want a NoProvidersError with Others [pub pull]", err)
 	}
 	err = dial("a/prices")
 	if none, ok = errors.AsType[*sp.NoProvidersError](err); !ok || none.Node != "a" || fmt.Sprint(none.Others) != "[pub]" {
-		t.Errorf("%v", err)
+		t.Errorf("dial = %v, want a NoProvidersError for node a with Others [pub]", err)
 	}
 	for i := range 5 {
 		w.set(fmt.Sprint("node", i), "far/rep", "tcp://"+freeport.Addr(t), 1)
@@ -445,10 +445,10 @@ func TestNamesDial(t *testing.T) {
 	err = dial("far")
 	if err == nil || !strings.Contains(err.Error(), "node0 at tcp://127.0.0.1:") || !strings.Contains(err.Error(), "refused") ||
 		!strings.Contains(err.Error(), "and 3 more") {
-		t.Errorf("%v", err)
+		t.Errorf("dial = %v, want node0's refusal and \"and 3 more\"", err)
 	}
 	if _, ok := errors.AsType[*sp.URLError](err); !ok {
-		t.Errorf("what became of node5 is not in it: %v", err)
+		t.Errorf("dial = %v, want it to wrap node5's URLError", err)
 	}
 	// One that can be reached is enough.
 	r := stock(t, rep.NewSocket)
@@ -458,7 +458,7 @@ func TestNamesDial(t *testing.T) {
 		t.Fatal(err)
 	}
 	if got := ask(t, q); got != "live" {
-		t.Errorf("%q", got)
+		t.Errorf("got %q, want \"live\"", got)
 	}
 }
 
@@ -475,7 +475,7 @@ func TestNamesDialAsynch(t *testing.T) {
 		w.node("live").listen(r, name)
 		go answer(r, "live")
 		if got := ask(t, q); got != "live" {
-			t.Errorf("%q", got)
+			t.Errorf("got %q, want \"live\"", got)
 		}
 	}
 }
@@ -500,12 +500,12 @@ func TestNamesCloseAbortsDials(t *testing.T) {
 		}
 		_ = q.Close()
 		if err := <-done; !asynch && !errors.Is(err, mangos.ErrClosed) || asynch && err != nil {
-			t.Errorf("asynch %v: the dial ended with %v", asynch, err)
+			t.Errorf("asynch %v: dial = %v, want ErrClosed if synchronous and nil otherwise", asynch, err)
 		}
 		_ = (&rawConn{c, t}).waitClosed()
 		_ = c.Close()
 		if err := q.Dial(w.node("there").url("resize")); !errors.Is(err, mangos.ErrClosed) {
-			t.Errorf("a dial after the close: %v", err)
+			t.Errorf("dial after Close = %v, want ErrClosed", err)
 		}
 	}
 }
@@ -520,10 +520,10 @@ func TestNamesConnectionsOutliveDirectory(t *testing.T) {
 	here.dial(q, "resize")
 	close(here.ended)
 	if got := ask(t, q); got != "there" {
-		t.Errorf("%q", got)
+		t.Errorf("got %q, want \"there\"", got)
 	}
 	if err := stock(t, req.NewSocket).Dial(here.url("resize")); err == nil {
-		t.Error("an ended directory is dialed by")
+		t.Error("a dial through a stopped directory succeeded")
 	}
 }
 
@@ -534,14 +534,14 @@ func TestNamesListen(t *testing.T) {
 	a, b := stock(t, rep.NewSocket), stock(t, rep.NewSocket)
 	l := c.listen(a, "resize")
 	if l.Address() != c.url("resize") {
-		t.Errorf("address %s", l.Address())
+		t.Errorf("Address = %s, want %s", l.Address(), c.url("resize"))
 	}
 	v, err := l.GetOption(mangos.OptionLocalAddr)
 	if at, _ := c.Lookup("here", "resize/rep"); err != nil || at.URL != "tcp://"+fmt.Sprint(v) {
 		t.Errorf("bound to %v, %v, advertised as %s", v, err, at.URL)
 	}
 	if err := b.Listen(c.url("resize")); !errors.Is(err, mangos.ErrAddrInUse) || !strings.Contains(err.Error(), "resize/rep") {
-		t.Errorf("the same name twice: %v", err)
+		t.Errorf("second Listen = %v, want ErrAddrInUse for resize/rep", err)
 	}
 	p := stock(t, pull.NewSocket)
 	c.listen(p, "resize") // in another role it is another name
@@ -552,7 +552,7 @@ func TestNamesListen(t *testing.T) {
 		t.Error("a closed listener is still advertised")
 	}
 	if err := b.Listen(c.url("resize")); err != nil {
-		t.Errorf("the name is free again: %v", err)
+		t.Errorf("Listen on a released name: %v", err)
 	}
 	_ = b.Close()
 	if _, err := c.Lookup("here", "resize/rep"); err == nil {
@@ -560,7 +560,7 @@ func TestNamesListen(t *testing.T) {
 	}
 	c.advertiseErr = errors.New("no room")
 	if err := stock(t, rep.NewSocket).Listen(c.url("resize")); !errors.Is(err, c.advertiseErr) {
-		t.Errorf("a directory that is full: %v", err)
+		t.Errorf("Listen = %v, want the directory's error", err)
 	}
 	c.advertiseErr = nil
 	c.listen(stock(t, rep.NewSocket), "resize")
@@ -573,20 +573,20 @@ func TestNamesAddresses(t *testing.T) {
 	for _, name := range []string{"", "/", "a/", "/a", "a/b/c", "pri ces", ".x", "a?b", strings.Repeat("x", 64), strings.Repeat("x", 9999)} {
 		_, err := s.NewDialer(c.url(name), nil)
 		if e, ok := errors.AsType[*sp.URLError](err); !ok || len(e.Error()) > 1000 {
-			t.Errorf("dial %.70q: %v", name, err)
+			t.Errorf("NewDialer(%.70q) = %v, want a URLError of at most 1000 bytes", name, err)
 		}
 		if _, err := s.NewListener(c.url(name), nil); err == nil {
-			t.Errorf("listen %.70q: %v", name, err)
+			t.Errorf("NewListener(%.70q) = %v, want an error", name, err)
 		}
 	}
 	if _, err := s.NewListener(c.url("node/name"), nil); err == nil || !strings.Contains(err.Error(), "NAME") {
-		t.Errorf("listening for another node: %v", err)
+		t.Errorf("NewListener for another node = %v, want an error that mentions NAME", err)
 	}
 	if err := s.Dial(c.url(strings.Repeat("x", 60))); err == nil { // with its role it is too long
-		t.Errorf("%v", err)
+		t.Errorf("Dial of a 60-byte name = %v, want an error", err)
 	}
 	if _, err := sp.DialRequestConn(within(t, soon), c.url("resize"), sp.Config{}); err == nil || !strings.Contains(err.Error(), "mangos") {
-		t.Errorf("a name for one of our roles: %v", err)
+		t.Errorf("DialRequestConn of a name = %v, want an error that mentions mangos", err)
 	}
 }
 
@@ -598,7 +598,7 @@ func TestRegisterNames(t *testing.T) {
 	go answer(r, "here")
 	for _, scheme := range []string{"", "tcp", "tls+tcp", "inproc", sp.Scheme, "Parley", "a b", "1a", "a/b", c.scheme} {
 		if _, err := sp.RegisterNames(scheme, c); err == nil {
-			t.Errorf("%q is registered", scheme)
+			t.Errorf("RegisterNames(%q) succeeded, want an error", scheme)
 		}
 	}
 	q := stock(t, req.NewSocket)
@@ -606,13 +606,13 @@ func TestRegisterNames(t *testing.T) {
 	c.unregister()
 	c.unregister()
 	if got := ask(t, q); got != "here" {
-		t.Errorf("what was dialed before: %q", got)
+		t.Errorf("existing connection after unregister: got %q, want \"here\"", got)
 	}
 	if err := q.Dial(c.url("resize")); !errors.Is(err, sp.ErrClosed) {
-		t.Errorf("dial: %v", err)
+		t.Errorf("Dial after unregister = %v, want ErrClosed", err)
 	}
 	if err := stock(t, rep.NewSocket).Listen(c.url("resize")); !errors.Is(err, sp.ErrClosed) {
-		t.Errorf("listen: %v", err)
+		t.Errorf("Listen after unregister = %v, want ErrClosed", err)
 	}
 	again, err := sp.RegisterNames(c.scheme, c)
 	if err != nil {
@@ -633,7 +633,7 @@ func TestNamesOptions(t *testing.T) {
 	go answer(r, "there")
 	q := stock(t, req.NewSocket)
 	if err := q.Dial(here.url("resize")); err == nil {
-		t.Error("it was offered in the wrong cluster")
+		t.Error("the name was offered in the wrong cluster")
 	}
 	d, err := q.NewDialer(here.url("resize"), map[string]any{sp.OptionDirectory: there, mangos.OptionMaxRecvSize: 1000})
 	if err != nil {
@@ -643,16 +643,16 @@ func TestNamesOptions(t *testing.T) {
 		t.Fatal(err)
 	}
 	if got := ask(t, q); got != "there" {
-		t.Errorf("%q", got)
+		t.Errorf("got %q, want \"there\"", got)
 	}
 	if v, err := d.GetOption(sp.OptionDirectory); err != nil || v != sp.Directory(there) {
-		t.Errorf("%v, %v", v, err)
+		t.Errorf("OptionDirectory = %v, %v, want the directory that was set", v, err)
 	}
 	if v, err := d.GetOption(mangos.OptionMaxRecvSize); err != nil || v != 1000 {
-		t.Errorf("%v, %v", v, err)
+		t.Errorf("OptionMaxRecvSize = %v, %v, want 1000", v, err)
 	}
 	if st := statsOf(t, d); st.MessagesIn == 0 || st.Dialed != 1 {
-		t.Errorf("%+v", st)
+		t.Errorf("stats = %+v, want nonzero MessagesIn and Dialed 1", st)
 	}
 	l, err := r.NewListener(here.url("other"), nil)
 	if err != nil {
@@ -661,11 +661,11 @@ func TestNamesOptions(t *testing.T) {
 	for _, o := range []interface{ SetOption(string, any) error }{d, l} {
 		for _, name := range []string{sp.OptionDirectory, sp.OptionConfig, mangos.OptionMaxRecvSize, mangos.OptionTLSConfig} {
 			if err := o.SetOption(name, struct{}{}); err != mangos.ErrBadValue {
-				t.Errorf("nonsense as %s: %v", name, err)
+				t.Errorf("invalid value for %s: got %v, want ErrBadValue", name, err)
 			}
 		}
 		if err := o.SetOption("NONSENSE", 1); err != mangos.ErrBadOption {
-			t.Errorf("an unknown option: %v", err)
+			t.Errorf("unknown option: got %v, want ErrBadOption", err)
 		}
 	}
 }
@@ -685,7 +685,7 @@ func TestNamesOverTLS(t *testing.T) {
 	}
 	go answer(r, "there")
 	if at, _ := here.Lookup("there", "resize/rep"); !strings.HasPrefix(at.URL, "tls+tcp://127.0.0.1:") {
-		t.Errorf("advertised as %s", at.URL)
+		t.Errorf("advertised as %s, want tls+tcp://127.0.0.1:PORT", at.URL)
 	}
 	with := map[string]any{mangos.OptionTLSConfig: client, sp.OptionConfig: quiet(sp.Config{})}
 	q := stock(t, req.NewSocket)
@@ -693,14 +693,14 @@ func TestNamesOverTLS(t *testing.T) {
 		t.Fatal(err)
 	}
 	if got := ask(t, q); got != "there" {
-		t.Errorf("%q", got)
+		t.Errorf("got %q, want \"there\"", got)
 	}
 	if err := stock(t, req.NewSocket).Dial(here.url("resize")); err == nil || !strings.Contains(err.Error(), "TLS") {
-		t.Errorf("without TLS: %v", err)
+		t.Errorf("dial without TLS = %v, want an error that mentions TLS", err)
 	}
 	plain := newReplier(t, echo, sp.Config{})
 	w.set("plain", "plain/rep", plain.URL(), 1)
 	if err := stock(t, req.NewSocket).DialOptions(here.url("plain"), with); err == nil || !strings.Contains(err.Error(), "not encrypted") {
-		t.Errorf("talked into a plain connection: %v", err)
+		t.Errorf("TLS dial of a plain provider = %v, want \"not encrypted\"", err)
 	}
 }

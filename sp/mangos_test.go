@@ -62,7 +62,7 @@ func TestStockMangos(t *testing.T) {
 	ourRep := newReplier(t, echo, sp.Config{})
 	ourPull := newPuller(t, func(_ context.Context, in sp.Inbound) { got <- string(in.Body) }, sp.Config{})
 	if transport.GetTransport("tcp") != tcp.Transport {
-		t.Fatal("mangos' tcp is not mangos' any more")
+		t.Fatal("mangos' tcp transport was replaced")
 	}
 
 	q := stock(t, req.NewSocket)
@@ -85,7 +85,7 @@ func TestStockMangos(t *testing.T) {
 		t.Fatal(err)
 	}
 	if b := <-got; b != "pushed" {
-		t.Errorf("stock PUSH: %q", b)
+		t.Errorf("stock PUSH: got %q, want \"pushed\"", b)
 	}
 
 	theirRep := stock(t, rep.NewSocket)
@@ -102,7 +102,7 @@ func TestStockMangos(t *testing.T) {
 		}
 	}()
 	if b, err := ourReq.Request(within(t, soon), []byte("x")); err != nil || string(b) != "re: x" {
-		t.Errorf("stock REP: %q, %v", b, err)
+		t.Errorf("stock REP: got %q, %v, want \"re: x\"", b, err)
 	}
 	<-done
 	theirPull := stock(t, pull.NewSocket)
@@ -111,10 +111,10 @@ func TestStockMangos(t *testing.T) {
 		t.Fatal(err)
 	}
 	if b, err := theirPull.Recv(); err != nil || string(b) != "y" {
-		t.Errorf("stock PULL: %q, %v", b, err)
+		t.Errorf("stock PULL: got %q, %v, want \"y\"", b, err)
 	}
 	if err := ourPush.Shutdown(within(t, soon)); err != nil {
-		t.Errorf("stock PULL at the end: %v", err)
+		t.Errorf("stock PULL: Shutdown: %v", err)
 	}
 
 	// And mangos to mangos, over mangos. The message arrives before the sockets
@@ -127,7 +127,7 @@ func TestStockMangos(t *testing.T) {
 		t.Error(err)
 	}
 	if z, err := b.Recv(); err != nil || string(z) != "z" {
-		t.Errorf("mangos to mangos: %q, %v", z, err)
+		t.Errorf("mangos to mangos: got %q, %v, want \"z\"", z, err)
 	}
 }
 

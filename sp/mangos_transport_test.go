@@ -61,7 +61,7 @@ func TestStockProtocolsOnOurTransport(t *testing.T) {
 	a, b := stock(t, rep.NewSocket), stock(t, req.NewSocket)
 	url := listenOurs(t, a, sp.Scheme, nil).Address()
 	if !strings.HasPrefix(url, "parley+tcp://127.0.0.1:") || strings.HasSuffix(url, ":0") {
-		t.Errorf("address %s", url)
+		t.Errorf("Address = %s, want parley+tcp://127.0.0.1 with a nonzero port", url)
 	}
 	if err := b.Dial(url); err != nil {
 		t.Fatal(err)
@@ -79,12 +79,12 @@ func TestStockProtocolsOnOurTransport(t *testing.T) {
 			t.Fatal(err)
 		}
 		if m, err := b.Recv(); err != nil || len(m) != n {
-			t.Fatalf("%d bytes: %d back, %v", n, len(m), err)
+			t.Fatalf("sent %d bytes, got %d back, %v", n, len(m), err)
 		}
 	}
 	ours := newRequester(t, strings.TrimPrefix(url, "parley+"), sp.Config{})
 	if m, err := ours.Request(within(t, soon), []byte("hi")); err != nil || string(m) != "hi" {
-		t.Errorf("our requester at a stock REP: %q, %v", m, err)
+		t.Errorf("RequestConn to a stock REP: got %q, %v, want \"hi\"", m, err)
 	}
 
 	p := stock(t, pub.NewSocket)
@@ -122,7 +122,7 @@ func TestStockProtocolsOnOurTransport(t *testing.T) {
 				m, err = s.Recv()
 			}
 			if err != nil || string(m) != fmt.Sprintf("news %d", i) {
-				t.Fatalf("message %d: %q, %v", i, m, err)
+				t.Fatalf("message %d: got %q, %v, want \"news %d\"", i, m, err, i)
 			}
 		}
 	}
@@ -159,7 +159,7 @@ func TestStockSocketRedialsAfterDisconnect(t *testing.T) {
 		t.Fatal(err)
 	}
 	if b := <-got; b != "still here" {
-		t.Errorf("%q", b)
+		t.Errorf("got %q, want \"still here\"", b)
 	}
 }
 
@@ -185,19 +185,19 @@ func TestStockCloseAbortsDialsAndHandshakes(t *testing.T) {
 	select {
 	case err := <-done:
 		if !errors.Is(err, mangos.ErrClosed) {
-			t.Errorf("the dial ended with %v", err)
+			t.Errorf("dial = %v, want ErrClosed", err)
 		}
 	case <-time.After(soon):
-		t.Fatal("the dial goes on")
+		t.Fatal("the dial did not return after Close")
 	}
 	if err := q.Dial("parley+" + mute.url()); !errors.Is(err, mangos.ErrClosed) {
-		t.Errorf("a dial after the close: %v", err)
+		t.Errorf("dial after Close = %v, want ErrClosed", err)
 	}
 
 	p := stock(t, rep.NewSocket)
 	l := listenOurs(t, p, sp.Scheme, map[string]any{sp.OptionConfig: quiet(sp.Config{HandshakeTimeout: time.Hour})})
 	stranger := dialTCP(t, strings.TrimPrefix(l.Address(), "parley+"))
-	testwait.For(t, "a stranger is in the handshake", func() bool { return statsOf(t, l).Pending == 1 })
+	testwait.For(t, "a handshake is pending", func() bool { return statsOf(t, l).Pending == 1 })
 	_ = p.Close()
 	_ = (&rawConn{stranger, t}).waitClosed()
 }
@@ -227,7 +227,7 @@ func TestListenerLimitsApplyToStockSockets(t *testing.T) {
 	for i := range 20 {
 		dialTCP(t, strings.TrimPrefix(l2.Address(), "parley+"))
 		if st := statsOf(t, l2); st.Pending > 64 {
-			t.Fatalf("%d: %+v", i, st)
+			t.Fatalf("connection %d: stats = %+v, want Pending at most 64", i, st)
 		}
 	}
 }
@@ -250,19 +250,19 @@ func TestStockBackPressure(t *testing.T) {
 		}
 	}()
 	var before uint64
-	testwait.For(t, "it presses back", func() bool { // nothing moves for five StallTimeouts
+	testwait.For(t, "writes are blocked", func() bool { // nothing moves for five StallTimeouts
 		before = statsOf(t, l).MessagesOut
 		time.Sleep(500 * time.Millisecond)
 		return statsOf(t, l).MessagesOut == before
 	})
 	for i := range n {
 		if b, err := c.recv(); err != nil || len(b) != size {
-			t.Fatalf("message %d: %d bytes, %v", i, len(b), err)
+			t.Fatalf("message %d: got %d bytes, %v, want %d bytes", i, len(b), err, size)
 		}
 	}
 	<-sent
 	if st := statsOf(t, l); st.Stall != 0 {
-		t.Errorf("%+v", st)
+		t.Errorf("stats = %+v, want Stall 0", st)
 	}
 }
 
@@ -279,23 +279,23 @@ func TestStockOptions(t *testing.T) {
 			continue
 		}
 		if v, err := d.GetOption(name); name != sp.OptionConfig && (err != nil || v != value) {
-			t.Errorf("%s is %v, %v", name, v, err)
+			t.Errorf("%s = %v, %v, want %v", name, v, err, value)
 		}
 		if err := d.SetOption(name, struct{}{}); err != mangos.ErrBadValue {
-			t.Errorf("nonsense as %s: %v", name, err)
+			t.Errorf("invalid value for %s: got %v, want ErrBadValue", name, err)
 		}
 		if _, err := s.NewListener("parley+tcp://127.0.0.1:0", map[string]any{name: value}); err != nil {
 			t.Errorf("listener with %s: %v", name, err)
 		}
 	}
 	if _, err := s.NewDialer("parley+tcp://127.0.0.1:1", map[string]any{"NONSENSE": 1}); err != mangos.ErrBadOption {
-		t.Errorf("an unknown option: %v", err)
+		t.Errorf("unknown option: got %v, want ErrBadOption", err)
 	}
 	if _, err := s.NewDialer("parley+tcp://127.0.0.1:1", map[string]any{mangos.OptionTLSConfig: nil}); err != mangos.ErrBadOption {
-		t.Errorf("TLS for plain TCP: %v", err)
+		t.Errorf("TLS option for plain TCP: got %v, want ErrBadOption", err)
 	}
 	if err := s.Dial("parley+tls+tcp://127.0.0.1:1"); err != mangos.ErrTLSNoConfig {
-		t.Errorf("TLS without a configuration: %v", err)
+		t.Errorf("TLS without a configuration: got %v, want ErrTLSNoConfig", err)
 	}
 	d, err := s.NewDialer("parley+tcp://127.0.0.1:1", nil)
 	if err != nil {
@@ -317,7 +317,7 @@ func TestStockOptions(t *testing.T) {
 		on, _ := d.GetOption(mangos.OptionKeepAlive)
 		after, _ := d.GetOption(mangos.OptionKeepAliveTime)
 		if on != set.on || after.(time.Duration) >= 0 != set.on {
-			t.Errorf("after %s is set to %v: keep-alive is %v, after %v", set.name, set.value, on, after)
+			t.Errorf("after setting %s to %v: KeepAlive = %v, KeepAliveTime = %v, want enabled = %v", set.name, set.value, on, after, set.on)
 		}
 	}
 	d, err = s.NewDialer("parley+tcp://127.0.0.1:1", map[string]any{sp.OptionConfig: quiet(sp.Config{MaxPipes: -1})})
@@ -325,10 +325,10 @@ func TestStockOptions(t *testing.T) {
 		t.Fatal(err)
 	}
 	if err := d.Dial(); err == nil || !strings.Contains(err.Error(), "MaxPipes") {
-		t.Errorf("a bad Config: %v", err)
+		t.Errorf("invalid Config: got %v, want an error that mentions MaxPipes", err)
 	}
 	if err := s.Dial("parley+tcp://" + freeport.Addr(t)); err == nil || errors.Is(err, mangos.ErrClosed) {
-		t.Errorf("nobody there: %v", err)
+		t.Errorf("no listener: got %v, want an error other than ErrClosed", err)
 	}
 }
 
@@ -338,17 +338,17 @@ func TestTransportReturnsStandardMangosErrors(t *testing.T) {
 	for _, scheme := range []string{sp.Scheme, sp.SchemeTLS} {
 		tran, s := transport.GetTransport(scheme), stock(t, req.NewSocket)
 		if _, err := tran.NewDialer("wrong://127.0.0.1:1", s); err != mangos.ErrBadTran {
-			t.Errorf("%s: a dialer to another scheme: %v", scheme, err)
+			t.Errorf("%s: NewDialer with another scheme = %v, want ErrBadTran", scheme, err)
 		}
 		if _, err := tran.NewListener("wrong://127.0.0.1:1", s); err != mangos.ErrBadTran {
-			t.Errorf("%s: a listener on another scheme: %v", scheme, err)
+			t.Errorf("%s: NewListener with another scheme = %v, want ErrBadTran", scheme, err)
 		}
 		l, err := tran.NewListener(scheme+"://127.0.0.1:0", s)
 		if err != nil {
 			t.Fatal(err)
 		}
 		if _, err := l.Accept(); err != mangos.ErrClosed {
-			t.Errorf("%s: Accept without Listen: %v", scheme, err)
+			t.Errorf("%s: Accept without Listen = %v, want ErrClosed", scheme, err)
 		}
 		_ = l.Close()
 	}
@@ -365,6 +365,6 @@ func TestTransportReturnsStandardMangosErrors(t *testing.T) {
 		t.Fatal(err)
 	}
 	if _, err := m.Pipe.GetOption("NONSENSE"); err != mangos.ErrBadProperty {
-		t.Errorf("an unknown property of a pipe: %v", err)
+		t.Errorf("unknown pipe property: got %v, want ErrBadProperty", err)
 	}
 }

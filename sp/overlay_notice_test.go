@@ -21,13 +21,13 @@ func FuzzNotice(f *testing.F) {
 		if announced {
 			r.onCapacity = func(n int) {
 				if n < 0 || n > 4 {
-					t.Errorf("capacity %d", n)
+					t.Errorf("capacity = %d, want 0 to 4", n)
 				}
 			}
 		}
 		err := r.handleNotice(frame)
 		if (err != nil || !announced) && !errors.Is(err, ErrMalformed) || len(c.done) > 0 && c.err == nil {
-			t.Errorf("%v; the call has %v", err, c.err)
+			t.Errorf("handleNotice = %v and call error = %v, want ErrMalformed (or nil if announced) and no successful call", err, c.err)
 		}
 	})
 }
