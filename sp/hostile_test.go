@@ -14,7 +14,6 @@ import (
 	"github.com/parley-mesh/parley/sp"
 )
 
-// A thousand connections come and go; nothing of them stays.
 func TestThousandConnectionsLeakNothing(t *testing.T) {
 	rep := newReplier(t, echo, sp.Config{})
 	pull := newPuller(t, func(context.Context, sp.Inbound) {}, sp.Config{})
@@ -57,7 +56,6 @@ func TestThousandConnectionsLeakNothing(t *testing.T) {
 	testwait.For(t, "the files are closed", func() bool { return openFiles(t) <= files })
 }
 
-// Bytes of a stranger in the handshake harm nobody and leave nothing.
 func TestGarbageHandshakesAreRejected(t *testing.T) {
 	rep := newReplier(t, echo, sp.Config{})
 	req := newRequester(t, rep.URL(), sp.Config{})
@@ -74,10 +72,10 @@ func TestGarbageHandshakesAreRejected(t *testing.T) {
 		c := dialTCP(t, rep.URL())
 		_, _ = c.Write([]byte(in))
 		if len(in) < 8 {
-			_ = c.Close() // hangs up
+			_ = c.Close()
 			continue
 		}
-		_ = (&rawConn{c, t}).waitClosed() // is cut off
+		_ = (&rawConn{c, t}).waitClosed() // waits for the listener to disconnect
 	}
 	testwait.For(t, "all are counted", func() bool {
 		st := rep.Stats()
@@ -88,8 +86,8 @@ func TestGarbageHandshakesAreRejected(t *testing.T) {
 	}
 }
 
-// Mute strangers hold a bounded number of places for a bounded time; those who are
-// connected notice nothing.
+// Peers that never send a handshake hold a limited number of slots for a limited time, and do not affect established
+// connections.
 func TestSilentHandshakesAreBounded(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		rep := newReplier(t, echo, sp.Config{MaxPending: 16, HandshakeTimeout: 500 * time.Millisecond})
@@ -97,7 +95,7 @@ func TestSilentHandshakesAreBounded(t *testing.T) {
 		base := runtime.NumGoroutine()
 		for range 200 {
 			dialTCP(t, rep.URL())
-			if st := rep.Stats(); st.Pending > 8 { // half, for one network
+			if st := rep.Stats(); st.Pending > 8 { // one network gets half of MaxPending
 				t.Fatalf("stats = %+v, want Pending at most 8", st)
 			}
 		}
@@ -111,12 +109,12 @@ func TestSilentHandshakesAreBounded(t *testing.T) {
 			st := rep.Stats()
 			return st.Pending == 0 && st.Refused > 0 && st.Refused+st.HandshakeFailed == 200 && st.Stall == st.HandshakeFailed
 		})
-		newRequester(t, rep.URL(), sp.Config{}) // there is room again
+		newRequester(t, rep.URL(), sp.Config{}) // slots are free again
 	})
 }
 
-// A crowd of honest peers behind one address is let in, though more than the sure
-// places shake hands at once.
+// Many well-behaved peers from one address are all accepted, although they exceed the handshake slots guaranteed to
+// one network.
 func TestConcurrentDialsFromOneAddressAreAccepted(t *testing.T) {
 	rep := newReplier(t, echo, sp.Config{})
 	var wg sync.WaitGroup
@@ -138,7 +136,7 @@ func TestMaxPipes(t *testing.T) {
 	log, text := logged()
 	rep := newReplier(t, echo, sp.Config{MaxPipes: 5, Logger: log})
 	var reqs []*sp.RequestConn
-	for range 3 { // half, for one network
+	for range 3 { // one network gets half of MaxPipes
 		reqs = append(reqs, newRequester(t, rep.URL(), sp.Config{}))
 	}
 	testwait.For(t, "three are in", func() bool { return rep.Stats().Pipes == 3 })
@@ -156,8 +154,7 @@ func TestMaxPipes(t *testing.T) {
 	}
 }
 
-// A peer that announces a message and does not finish it is cut off, however slowly
-// it drips; a silent one that announced nothing is left alone.
+// A peer that stalls in the middle of a message is disconnected. An idle peer is not.
 func TestStalledMessage(t *testing.T) {
 	t.Parallel()
 	for name, begin := range map[string][]byte{
@@ -178,7 +175,7 @@ func TestStalledMessage(t *testing.T) {
 	}
 }
 
-// Connecting again and again does not make room for more than the places allow.
+// A closed connection keeps its slot while its handler runs, so reconnecting cannot exceed the limit.
 func TestReconnectingDoesNotPileUp(t *testing.T) {
 	release := make(chan struct{})
 	pull := newPuller(t, func(context.Context, sp.Inbound) { <-release }, sp.Config{MaxPipes: 10})
@@ -199,8 +196,7 @@ func TestReconnectingDoesNotPileUp(t *testing.T) {
 	testwait.For(t, "all connections are closed", func() bool { return pull.Stats().Pipes == 0 })
 }
 
-// Listeners open and close while strangers of all kinds come; mangos' core must
-// not be caught in the middle.
+// The listener is closed while peers are at every stage of connecting.
 func TestCloseWhilePeersConnect(t *testing.T) {
 	for range 30 {
 		rep, err := sp.ListenReplier(anyPort, echo, quiet(sp.Config{}))

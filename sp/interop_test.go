@@ -13,7 +13,7 @@ import (
 	"github.com/parley-mesh/parley/sp"
 )
 
-// cat is a foreign SP program: nngcat of NNG or nanocat of nanomsg.
+// A cat is a third-party SP command-line tool: NNG's nngcat or nanomsg's nanocat.
 type cat struct {
 	name, dial, listen string
 }
@@ -34,7 +34,7 @@ func eachCat(t *testing.T, f func(*testing.T, cat)) {
 	}
 }
 
-// run starts a cat and returns what it has printed so far.
+// run starts the tool. output returns what the tool has printed so far.
 func (c cat) run(t *testing.T, args ...string) (output func() string, exited <-chan struct{}) {
 	t.Helper()
 	ctx, cancel := context.WithCancel(context.Background())
@@ -74,7 +74,7 @@ func TestForeignPushToPuller(t *testing.T) {
 		pull := newPuller(t, func(_ context.Context, in sp.Inbound) { got <- string(in.Body) }, sp.Config{})
 		args := []string{"--push", c.dial, pull.URL(), "--data", "hello"}
 		if c.name == "nanocat" {
-			args = append(args, "--interval", "1") // else it leaves before the message does
+			args = append(args, "--interval", "1") // otherwise nanocat exits before it sends the message
 		}
 		c.run(t, args...)
 		select {

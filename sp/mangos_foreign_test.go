@@ -39,13 +39,13 @@ func quietSettings(info wire.Protocol) *settings {
 	return newSettings(cfg, info, cfg.MaxMessage, &counters{}, ratelog.New(cfg.Logger))
 }
 
-// foreignURL is a free address of each transport that mangos has beside tcp.
+// foreignURL returns an unused address for one of mangos' transports other than tcp.
 func foreignURL(t *testing.T, scheme string) string {
 	switch scheme {
 	case "inproc":
 		return "inproc://" + t.Name()
 	case "ipc":
-		dir, err := os.MkdirTemp("", "sp") // a socket's path is short
+		dir, err := os.MkdirTemp("", "sp") // Unix socket paths must be short
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -56,7 +56,7 @@ func foreignURL(t *testing.T, scheme string) string {
 	}
 }
 
-// foreignPair is a pipe of another transport with our adaptor at both ends.
+// foreignPair returns both ends of a connection over a mangos transport, each wrapped in a foreignConn.
 func foreignPair(t *testing.T, url string) (here, there *foreignConn) {
 	t.Helper()
 	_, accepted := serveForeign(t, url, quietSettings(wire.Pull))
@@ -96,8 +96,7 @@ func connectForeign(t *testing.T, url string) *pipe {
 	return p
 }
 
-// A stream of frames, cut anywhere by the writer and the reader, comes out as it went
-// in.
+// A stream of frames arrives unchanged wherever the writes and reads split it.
 func TestForeignStream(t *testing.T) {
 	for _, scheme := range []string{"inproc", "ipc"} {
 		t.Run(scheme, func(t *testing.T) {
@@ -150,7 +149,6 @@ func length(n int) []byte {
 	return b
 }
 
-// Part of a message is never handed on.
 func TestForeignConnDropsPartialMessage(t *testing.T) {
 	here, there := foreignPair(t, "inproc://"+t.Name())
 	if n, err := here.Write(append(length(100), make([]byte, 99)...)); n != 107 || err != nil {
@@ -166,12 +164,12 @@ func TestForeignConnDropsPartialMessage(t *testing.T) {
 func TestForeignDeadlines(t *testing.T) {
 	here, there := foreignPair(t, "inproc://"+t.Name())
 	_ = there.SetReadDeadline(time.Now().Add(10 * time.Millisecond))
-	for range 2 { // it stays
+	for range 2 { // the deadline stays in effect
 		if _, err := there.Read(make([]byte, 1)); !errors.Is(err, os.ErrDeadlineExceeded) {
 			t.Errorf("Read = %v, want ErrDeadlineExceeded", err)
 		}
 	}
-	// A deadline ends a wait that has begun.
+	// A new deadline interrupts a blocked Read.
 	_ = there.SetReadDeadline(time.Time{})
 	var wg sync.WaitGroup
 	wg.Go(func() {
@@ -181,7 +179,7 @@ func TestForeignDeadlines(t *testing.T) {
 	})
 	time.AfterFunc(5*time.Millisecond, func() { _ = there.SetReadDeadline(time.Unix(1, 0)) })
 	wg.Wait()
-	// And can be taken back, with nothing lost.
+	// Clearing the deadline makes the connection usable again without loss.
 	_ = there.SetReadDeadline(time.Time{})
 	if _, err := here.Write(append(length(2), "hi"...)); err != nil {
 		t.Fatal(err)
@@ -191,7 +189,7 @@ func TestForeignDeadlines(t *testing.T) {
 		t.Errorf("read %q, %v, want a frame with \"hi\"", b, err)
 	}
 
-	// One message is taken ahead; who reads nothing stops the next ones.
+	// The reader prefetches one message. Further writes block while it does not read.
 	_, err := here.Write(length(0)) // without a deadline, which would close the pipe if this is slow
 	if err != nil {
 		t.Fatal(err)
@@ -212,7 +210,7 @@ func TestForeignDeadlines(t *testing.T) {
 	}
 }
 
-// Closing ends whoever waits, from both sides and twice.
+// Close unblocks Read on both sides, also after CloseWrite.
 func TestForeignClose(t *testing.T) {
 	for _, closeWrite := range []bool{false, true} {
 		t.Run(fmt.Sprint(closeWrite), func(t *testing.T) {
@@ -244,8 +242,8 @@ func TestForeignClose(t *testing.T) {
 	}
 }
 
-// Our pipe over the adaptor and stock mangos understand each other, and a message over
-// the limit ends the connection, also where the transport has no limit.
+// A pipe over a foreignConn interoperates with stock mangos. An oversized message fails the read even if the
+// transport has no size limit.
 func TestForeignConnInteropWithStockMangos(t *testing.T) {
 	for _, scheme := range []string{"inproc", "ipc"} {
 		t.Run(scheme, func(t *testing.T) {
@@ -272,7 +270,7 @@ func TestForeignConnInteropWithStockMangos(t *testing.T) {
 			}
 			_ = p.Close()
 
-			// The other way.
+			// Now the stock socket sends.
 			l, accepted := serveForeign(t, foreignURL(t, scheme)+"2", set)
 			push, err := xpush.NewSocket()
 			if err != nil {
@@ -300,7 +298,7 @@ func TestForeignConnInteropWithStockMangos(t *testing.T) {
 	}
 }
 
-// A listener of another transport has the caps on connections, and asks who comes.
+// A listener on a mangos transport enforces connection limits and calls Identify.
 func TestForeignListenerEnforcesLimits(t *testing.T) {
 	set := quietSettings(wire.Pull)
 	set.MaxPipes, set.MaxPerPeer = 100, 2
@@ -346,8 +344,8 @@ func TestForeignListenerEnforcesLimits(t *testing.T) {
 	}
 }
 
-// A dial of another transport ends with its context, even when the transport does not
-// come back, and tells when the transport has.
+// A dial returns when its context expires even if the transport is still blocked. The error's done channel closes
+// when the transport returns.
 func TestForeignDialReturnsWhenContextExpires(t *testing.T) {
 	set := quietSettings(wire.Pull)
 	if _, err := dialForeign(context.Background(), address{scheme: "inproc", rest: "nobody", foreign: true}, set); !errors.Is(err, mangos.ErrConnRefused) {
@@ -363,7 +361,7 @@ func TestForeignDialReturnsWhenContextExpires(t *testing.T) {
 		c, err := mute.Accept()
 		if err == nil {
 			<-letGo
-			_ = c.Close() // lets mangos go, which no context does
+			_ = c.Close() // unblocks mangos, whose Dial takes no context
 		}
 	}()
 	ctx, cancel := context.WithTimeout(context.Background(), 20*time.Millisecond)

@@ -24,7 +24,7 @@ import (
 func onForeign(t *testing.T, test func(t *testing.T, url string)) {
 	t.Run("inproc", func(t *testing.T) { test(t, "inproc://"+t.Name()) })
 	t.Run("ipc", func(t *testing.T) {
-		dir, err := os.MkdirTemp("", "sp") // a socket's path is short
+		dir, err := os.MkdirTemp("", "sp") // Unix socket paths must be short
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -66,7 +66,7 @@ func TestRequestsOnForeignTransports(t *testing.T) {
 		if st := rep.Stats(); st.Pipes != 2 || st.Accepted != 2 || st.MessagesIn != 200 {
 			t.Errorf("stats = %+v, want Pipes 2, Accepted 2 and MessagesIn 200", st)
 		}
-		// The end of one is heard by the other.
+		// Each side notices when the other closes.
 		_ = reqs[0].Close()
 		testwait.For(t, "the connection's slot is free", func() bool { return rep.Stats().Pipes == 1 })
 		_ = rep.Close()
@@ -114,7 +114,7 @@ func TestPushesOnForeignTransports(t *testing.T) {
 	})
 }
 
-// A message over the limit is refused, also where the transport knows no limit.
+// An oversized message is rejected even if the transport has no size limit.
 func TestLimitsOnForeignTransports(t *testing.T) {
 	onForeign(t, func(t *testing.T, url string) {
 		rep := listenReplierAt(t, url, func(_ context.Context, in sp.Inbound) []byte { return make([]byte, 1000) },
@@ -190,7 +190,7 @@ func TestForeignErrors(t *testing.T) {
 	})
 }
 
-// Closing in the middle of everything leaves nothing (see testwait.Main) and catches nobody.
+// Closing under load must not block callers or leak goroutines, which testwait.Main checks.
 func TestForeignCloseUnderLoad(t *testing.T) {
 	t.Parallel()
 	onForeign(t, func(t *testing.T, url string) {
@@ -208,7 +208,7 @@ func TestForeignCloseUnderLoad(t *testing.T) {
 						return err
 					}
 				}
-				// Over ipc all stay: closing during a handshake is a data race in mangos'.
+				// Over ipc, clients do not reconnect, because closing during a handshake is a data race in mangos.
 				for err == nil && strings.HasPrefix(url, "ipc") {
 					_, err = q.Request(within(t, soon), make([]byte, 100000))
 				}

@@ -13,7 +13,8 @@ import (
 	"github.com/parley-mesh/parley/sp"
 )
 
-// hookEvents sets a hook that calls act. The result waits for the next event, which must be the given one.
+// hookEvents installs a pipe event hook that calls act. The returned function waits for the next event and checks its
+// kind.
 func hookEvents(t *testing.T, s mangos.Socket, act mangos.PipeEventHook) func(mangos.PipeEvent) mangos.Pipe {
 	type event struct {
 		kind mangos.PipeEvent

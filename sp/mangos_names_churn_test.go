@@ -15,8 +15,7 @@ import (
 	"github.com/parley-mesh/parley/internal/testutil/testwait"
 )
 
-// A thousand changes later a socket has no more goroutines, files or dialers than its
-// providers need.
+// After a thousand provider changes, a socket has no more goroutines, files or dialers than its providers need.
 func TestNamesChurn(t *testing.T) {
 	const changes, most = 1000, 4
 	w := newFakeCluster(t)
@@ -43,16 +42,16 @@ func TestNamesChurn(t *testing.T) {
 		node := 1 + i%(most-1)
 		name := fmt.Sprintf("node%d", node)
 		switch i / (most - 1) % 4 {
-		case 0: // it comes
+		case 0: // the provider joins
 			w.set(name, "prices/pub", urls[node], 1)
-		case 1: // it starts again
+		case 1: // it restarts
 			w.set(name, "prices/pub", urls[node], uint64(i))
-		case 2: // it moves to where nobody is
+		case 2: // it moves to an address with no listener
 			w.set(name, "prices/pub", "tcp://127.0.0.1:1", 1)
-		case 3: // it goes
+		case 3: // it withdraws
 			w.set(name, "prices/pub", "", 0)
 		}
-		if i%7 == 0 { // and sometimes there is time for it
+		if i%7 == 0 { // lets the socket catch up occasionally
 			time.Sleep(time.Millisecond)
 		}
 	}
@@ -75,7 +74,6 @@ func TestNamesChurn(t *testing.T) {
 	})
 }
 
-// Sockets that come and go leave nothing behind, whatever they were about to do.
 func TestNamesClosedSocketsLeakNothing(t *testing.T) {
 	w := newFakeCluster(t)
 	here := w.node("here")

@@ -17,7 +17,7 @@ import (
 	"github.com/parley-mesh/parley/sp"
 )
 
-// fakeCluster is what all nodes of a cluster know, told at once.
+// A fakeCluster is a service directory that all its nodes share, so changes propagate immediately.
 type fakeCluster struct {
 	t *testing.T
 
@@ -30,7 +30,7 @@ func newFakeCluster(t *testing.T) *fakeCluster {
 	return &fakeCluster{t: t, offers: make(map[string]map[string]codec.Endpoint), changed: make(chan struct{})}
 }
 
-// set makes node offer service at a URL, or, with "", no more.
+// set records that node offers service at url. An empty url removes the entry.
 func (w *fakeCluster) set(node, service, url string, instance uint64) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -46,7 +46,7 @@ func (w *fakeCluster) set(node, service, url string, instance uint64) {
 	w.changed = make(chan struct{})
 }
 
-// fakeNode is one node: a Directory that is registered as a scheme of its own.
+// A fakeNode is one node's Directory, registered under a unique URL scheme.
 type fakeNode struct {
 	*fakeCluster
 	name         string
@@ -54,8 +54,8 @@ type fakeNode struct {
 	unregister   func()
 	instance     uint64
 	ended        chan struct{}
-	advertiseErr error              // what Advertise says
-	id           *identity.Identity // nil: names are not proven
+	advertiseErr error              // the error that Advertise returns
+	id           *identity.Identity // nil disables authentication
 }
 
 func (c *fakeNode) Identity() *identity.Identity { return c.id }
@@ -142,7 +142,7 @@ func isClosed(ch <-chan struct{}) bool {
 	}
 }
 
-// listen has a mangos socket offer a name.
+// listen offers name on a mangos socket.
 func (c *fakeNode) listen(s mangos.Socket, name string) mangos.Listener {
 	c.t.Helper()
 	l, err := s.NewListener(c.url(name), map[string]any{sp.OptionConfig: quiet(sp.Config{})})
@@ -155,7 +155,7 @@ func (c *fakeNode) listen(s mangos.Socket, name string) mangos.Listener {
 	return l
 }
 
-// dial has a mangos socket follow a name, and waits for the first provider.
+// dial makes a mangos socket follow name and waits for the first provider.
 func (c *fakeNode) dial(s mangos.Socket, name string) {
 	c.t.Helper()
 	if err := s.DialOptions(c.url(name), map[string]any{sp.OptionConfig: quiet(sp.Config{})}); err != nil {
@@ -163,7 +163,7 @@ func (c *fakeNode) dial(s mangos.Socket, name string) {
 	}
 }
 
-// follow has a mangos socket follow a name in the background.
+// follow makes a mangos socket follow name in the background.
 func (c *fakeNode) follow(s mangos.Socket, name string) {
 	c.t.Helper()
 	if err := s.DialOptions(c.url(name), map[string]any{
@@ -173,15 +173,15 @@ func (c *fakeNode) follow(s mangos.Socket, name string) {
 	}
 }
 
-// pipeTracker are those of a mangos socket.
+// A pipeTracker records the dialed pipes of a mangos socket.
 type pipeTracker struct {
 	mu      sync.Mutex
-	nodes   map[string]int // by where they lead to
+	nodes   map[string]int // pipe count by remote node
 	dialers map[mangos.Dialer]bool
 	most    int
 }
 
-// watchPipes must come before the socket dials.
+// watchPipes must be called before the socket dials.
 func watchPipes(s mangos.Socket) *pipeTracker {
 	p := &pipeTracker{nodes: make(map[string]int), dialers: make(map[mangos.Dialer]bool)}
 	_ = s.SetOption(mangos.OptionReconnectTime, reconnectDelay)
@@ -202,7 +202,7 @@ func watchPipes(s mangos.Socket) *pipeTracker {
 		} else {
 			p.nodes[v.(string)]--
 		}
-		if p.nodes[v.(string)] == 0 { // after either event: mangos may report the end first
+		if p.nodes[v.(string)] == 0 { // checked after both events, since mangos may report Detached first
 			delete(p.nodes, v.(string))
 		}
 	})

@@ -23,10 +23,10 @@ import (
 	"github.com/parley-mesh/parley/sp"
 )
 
-// reconnectDelay is how soon sockets of tests connect again.
+// reconnectDelay is the reconnect interval of test sockets.
 const reconnectDelay = 5 * time.Millisecond
 
-// Every pattern by name: each role offers, and its peer follows.
+// For every role, one socket offers a name and its counterpart follows the name.
 func TestNamesPatterns(t *testing.T) {
 	for _, r := range roles {
 		t.Run(r.name, func(t *testing.T) {
@@ -41,7 +41,7 @@ func TestNamesPatterns(t *testing.T) {
 	}
 }
 
-// A socket is connected to all who offer the name, whatever becomes of them.
+// A socket stays connected to exactly the current providers of a name.
 func TestNamesFollow(t *testing.T) {
 	w := newFakeCluster(t)
 	s := stock(t, sub.NewSocket)
@@ -78,12 +78,11 @@ func TestNamesFollow(t *testing.T) {
 	testwait.For(t, "b is disconnected after closing", leads.connectedTo("a"))
 	w.set("b", "prices/pub", "tcp://"+freeport.Addr(t), at.Instance)
 	pubC := stock(t, pub.NewSocket)
-	w.node("b").listen(pubC, "prices") // another start of it
+	w.node("b").listen(pubC, "prices") // a new instance of b
 	testwait.For(t, "the new instance of b is connected", leads.connectedTo("a", "b"))
 }
 
-// reaches says text until it is heard: what is said before the other side has the
-// connection is lost.
+// reaches sends text repeatedly until it is received. Messages sent before the connection is attached are lost.
 func reaches(t *testing.T, from, to mangos.Socket, text string) {
 	t.Helper()
 	heard := make(chan struct{})
@@ -110,8 +109,7 @@ func reaches(t *testing.T, from, to mangos.Socket, text string) {
 	}
 }
 
-// A connection that is lost while the directory says that its provider lives is made
-// again.
+// A lost connection is redialed while the directory still lists its provider.
 func TestNamesReconnect(t *testing.T) {
 	w := newFakeCluster(t)
 	ln := listenRaw(t)
@@ -130,7 +128,6 @@ func TestNamesReconnect(t *testing.T) {
 	}
 }
 
-// What is asked of one node is asked of nobody else.
 func TestNamesDialOfOneNodeUsesOnlyThatNode(t *testing.T) {
 	w := newFakeCluster(t)
 	var nodes []*fakeNode
@@ -161,7 +158,7 @@ func TestNamesDialOfOneNodeUsesOnlyThatNode(t *testing.T) {
 	}
 }
 
-// answer is a server that says its name, until its socket is closed.
+// answer replies to every request with name until the socket is closed.
 func answer(r mangos.Socket, name string) {
 	for {
 		m, err := r.RecvMsg()
@@ -188,7 +185,6 @@ func ask(t *testing.T, q mangos.Socket) string {
 	return string(m)
 }
 
-// A stock PUSH gives its messages to all providers, as evenly as it does.
 func TestNamesPushReachesAllProviders(t *testing.T) {
 	w := newFakeCluster(t)
 	const n = 4
@@ -225,7 +221,7 @@ func collectNamed(s mangos.Socket, got func(string)) {
 	}
 }
 
-// What was sent to a provider that withdraws, and still reads, arrives.
+// Messages sent to a provider that withdraws but keeps reading are not lost.
 func TestNamesPushToWithdrawingProvider(t *testing.T) {
 	w := newFakeCluster(t)
 	var mu sync.Mutex
@@ -274,7 +270,6 @@ func TestNamesPushToWithdrawingProvider(t *testing.T) {
 	}
 }
 
-// A request whose provider dies goes to another one.
 func TestNamesRequestFailsOverWhenProviderDies(t *testing.T) {
 	w := newFakeCluster(t)
 	mute := listenRaw(t)
@@ -296,13 +291,13 @@ func TestNamesRequestFailsOverWhenProviderDies(t *testing.T) {
 	w.node("other").listen(r, "resize")
 	go answer(r, "other")
 	testwait.For(t, "the second provider is connected", leads.connectedTo("mute", "other"))
-	w.set("mute", "resize/rep", "", 0) // gossip declares it dead; the connection still stands
+	w.set("mute", "resize/rep", "", 0) // declared dead while the connection is still open
 	if m, err := q.Recv(); err != nil || string(m) != "other" {
 		t.Errorf("got %q, %v, want \"other\"", m, err)
 	}
 }
 
-// A socket with one peer has one connection, and another one when that is lost.
+// A PAIR socket connects to one provider at a time and fails over when it loses that connection.
 func TestNamesPair(t *testing.T) {
 	w := newFakeCluster(t)
 	s := stock(t, pair.NewSocket)
@@ -341,8 +336,7 @@ func TestNamesPair(t *testing.T) {
 	}
 }
 
-// Of sockets that offer and follow one name, each two have one connection, and none has
-// one to itself.
+// Sockets that both offer and follow a name form a mesh with one connection per pair and none to themselves.
 func TestNamesMeshHasOneConnectionPerPair(t *testing.T) {
 	w := newFakeCluster(t)
 	var socks []mangos.Socket
@@ -370,7 +364,7 @@ func TestNamesMeshHasOneConnectionPerPair(t *testing.T) {
 			}
 		}
 	}
-	// What is said now is heard once.
+	// From here on, each message arrives exactly once.
 	for i, from := range socks {
 		if err := from.Send(fmt.Append(nil, "once ", i)); err != nil {
 			t.Fatal(err)
@@ -396,7 +390,7 @@ func TestNamesMeshHasOneConnectionPerPair(t *testing.T) {
 			}
 		}
 	}
-	// Another socket of a node has not joined, and neither has one that asks for a node.
+	// The one-connection-per-pair rule does not apply to a node's other sockets or to a dial of a specific node.
 	c := stock(t, bus.NewSocket)
 	others := watchPipes(c)
 	na := w.node("a")
@@ -415,7 +409,7 @@ func TestNamesMeshHasOneConnectionPerPair(t *testing.T) {
 	nd.dial(d, "a/chat")
 }
 
-// Dialing waits for the first provider, and says why there is none.
+// A synchronous dial waits for the first provider, or explains why there is none.
 func TestNamesDial(t *testing.T) {
 	w := newFakeCluster(t)
 	here := w.node("here")
@@ -450,7 +444,7 @@ func TestNamesDial(t *testing.T) {
 	if _, ok := errors.AsType[*sp.URLError](err); !ok {
 		t.Errorf("dial = %v, want it to wrap node5's URLError", err)
 	}
-	// One that can be reached is enough.
+	// One reachable provider is enough.
 	r := stock(t, rep.NewSocket)
 	w.node("live").listen(r, "far")
 	go answer(r, "live")
@@ -462,8 +456,7 @@ func TestNamesDial(t *testing.T) {
 	}
 }
 
-// In the background, a name that no node offers yet is waited for, and so is one that
-// nobody answers for.
+// An asynchronous dial waits both for a name without providers and for one whose providers are unreachable.
 func TestNamesDialAsynch(t *testing.T) {
 	w := newFakeCluster(t)
 	w.set("dead", "resize/rep", "tcp://"+freeport.Addr(t), 1)
@@ -480,7 +473,6 @@ func TestNamesDialAsynch(t *testing.T) {
 	}
 }
 
-// Closing the socket ends its dials, though a provider is mute.
 func TestNamesCloseAbortsDials(t *testing.T) {
 	for _, asynch := range []bool{false, true} {
 		w := newFakeCluster(t)
@@ -510,7 +502,7 @@ func TestNamesCloseAbortsDials(t *testing.T) {
 	}
 }
 
-// A directory that ends leaves what it said last.
+// After the directory stops, a socket keeps its last known providers.
 func TestNamesConnectionsOutliveDirectory(t *testing.T) {
 	w := newFakeCluster(t)
 	here, there := w.node("here"), w.node("there")
@@ -527,7 +519,7 @@ func TestNamesConnectionsOutliveDirectory(t *testing.T) {
 	}
 }
 
-// One listener at a time has a name on a node; closing it gives the name back.
+// Only one listener per node can offer a name. Closing the listener releases the name.
 func TestNamesListen(t *testing.T) {
 	w := newFakeCluster(t)
 	c := w.node("here")
@@ -544,7 +536,7 @@ func TestNamesListen(t *testing.T) {
 		t.Errorf("second Listen = %v, want ErrAddrInUse for resize/rep", err)
 	}
 	p := stock(t, pull.NewSocket)
-	c.listen(p, "resize") // in another role it is another name
+	c.listen(p, "resize") // the same name in another role does not conflict
 	if err := l.Close(); err != nil {
 		t.Fatal(err)
 	}
@@ -582,7 +574,7 @@ func TestNamesAddresses(t *testing.T) {
 	if _, err := s.NewListener(c.url("node/name"), nil); err == nil || !strings.Contains(err.Error(), "NAME") {
 		t.Errorf("NewListener for another node = %v, want an error that mentions NAME", err)
 	}
-	if err := s.Dial(c.url(strings.Repeat("x", 60))); err == nil { // with its role it is too long
+	if err := s.Dial(c.url(strings.Repeat("x", 60))); err == nil { // too long once the role is appended
 		t.Errorf("Dial of a 60-byte name = %v, want an error", err)
 	}
 	if _, err := sp.DialRequestConn(within(t, soon), c.url("resize"), sp.Config{}); err == nil || !strings.Contains(err.Error(), "mangos") {
@@ -622,7 +614,7 @@ func TestRegisterNames(t *testing.T) {
 	c.dial(stock(t, req.NewSocket), "resize")
 }
 
-// A socket may use another directory than its scheme's.
+// OptionDirectory overrides the directory registered for the scheme.
 func TestNamesOptions(t *testing.T) {
 	w, other := newFakeCluster(t), newFakeCluster(t)
 	here, there := w.node("here"), other.node("there")
@@ -670,7 +662,7 @@ func TestNamesOptions(t *testing.T) {
 	}
 }
 
-// With a TLS configuration names lead to endpoints with TLS, and nowhere else.
+// A socket with a TLS configuration connects only to TLS endpoints.
 func TestNamesOverTLS(t *testing.T) {
 	ca := newAuthority(t)
 	client := ca.mutual("node2")

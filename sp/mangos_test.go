@@ -31,8 +31,8 @@ func stock(t *testing.T, open func() (mangos.Socket, error)) mangos.Socket {
 	return s
 }
 
-// attached has one for each connection that s has taken in: one that shakes hands with it
-// may be connected before, and what s sends to all misses it then.
+// attached returns a channel that receives a value for each pipe that s attaches. A peer can finish its handshake
+// earlier, and misses broadcasts until its pipe is attached.
 func attached(s mangos.Socket) <-chan struct{} {
 	taken := make(chan struct{}, 64)
 	s.SetPipeEventHook(func(e mangos.PipeEvent, _ mangos.Pipe) {
@@ -55,8 +55,7 @@ func listenStock(t *testing.T, s mangos.Socket) string {
 	return l.Address()
 }
 
-// A program that embeds us and uses mangos itself keeps mangos' own tcp, and the
-// two understand each other.
+// Importing this package leaves mangos' tcp transport in place, and the two interoperate.
 func TestStockMangos(t *testing.T) {
 	got := make(chan string, 1)
 	ourRep := newReplier(t, echo, sp.Config{})
@@ -117,8 +116,8 @@ func TestStockMangos(t *testing.T) {
 		t.Errorf("stock PULL: Shutdown: %v", err)
 	}
 
-	// And mangos to mangos, over mangos. The message arrives before the sockets
-	// close, for a close during a handshake is a data race in mangos' tcp.
+	// Two stock sockets still work together. The test waits for the message, because closing during a handshake is a
+	// data race in mangos' tcp.
 	a, b := stock(t, push.NewSocket), stock(t, pull.NewSocket)
 	if err := a.Dial(listenStock(t, b)); err != nil {
 		t.Fatal(err)
@@ -131,7 +130,7 @@ func TestStockMangos(t *testing.T) {
 	}
 }
 
-// A stock REQ that gives up and resends, or leaves, does not confuse a Replier.
+// A Replier tolerates a stock REQ socket that resends requests or disconnects.
 func TestStockMangosReconnects(t *testing.T) {
 	r := newReplier(t, echo, sp.Config{})
 	for range 20 {

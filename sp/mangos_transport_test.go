@@ -23,7 +23,7 @@ import (
 	"github.com/parley-mesh/parley/sp"
 )
 
-// listenOurs has a mangos socket listen on our transport.
+// listenOurs makes a mangos socket listen on this package's transport.
 func listenOurs(t *testing.T, s mangos.Socket, scheme string, options map[string]any) mangos.Listener {
 	t.Helper()
 	sp.RegisterTransport()
@@ -52,11 +52,11 @@ func statsOf(t *testing.T, l interface{ GetOption(string) (any, error) }) sp.Sta
 	return v.(sp.Stats)
 }
 
-// Stock protocols work over our transport, also those that share one message among
-// several pipes, and with our roles on the other side.
+// Stock protocols work over this package's transport, including those that share one message among several pipes.
+// They also interoperate with this package's roles.
 func TestStockProtocolsOnOurTransport(t *testing.T) {
 	sp.RegisterTransport()
-	sp.RegisterTransport() // once more does no harm
+	sp.RegisterTransport() // idempotent
 
 	a, b := stock(t, rep.NewSocket), stock(t, req.NewSocket)
 	url := listenOurs(t, a, sp.Scheme, nil).Address()
@@ -128,10 +128,9 @@ func TestStockProtocolsOnOurTransport(t *testing.T) {
 	}
 }
 
-// mangos' core dials again when a connection of its own sockets is lost.
 func TestStockSocketRedialsAfterDisconnect(t *testing.T) {
 	q := stock(t, push.NewSocket)
-	url := "tcp://" + freeport.Addr(t) // a port of the system's choice could go to another process in between
+	url := "tcp://" + freeport.Addr(t) // another process could take a system-assigned port between the two listeners
 	pull1, err := sp.ListenPuller(url, func(context.Context, sp.Inbound) {}, quiet(sp.Config{}))
 	must(t, err)
 	defer pull1.Close()
@@ -163,7 +162,6 @@ func TestStockSocketRedialsAfterDisconnect(t *testing.T) {
 	}
 }
 
-// Closing a socket ends its dials and its handshakes, though the peer is mute.
 func TestStockCloseAbortsDialsAndHandshakes(t *testing.T) {
 	sp.RegisterTransport()
 	mute := listenRaw(t)
@@ -180,7 +178,7 @@ func TestStockCloseAbortsDialsAndHandshakes(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer c.Close()
-	_, _ = io.ReadFull(c, make([]byte, 8)) // it is in the handshake
+	_, _ = io.ReadFull(c, make([]byte, 8)) // the dialer is now in the handshake
 	_ = q.Close()
 	select {
 	case err := <-done:
@@ -202,7 +200,6 @@ func TestStockCloseAbortsDialsAndHandshakes(t *testing.T) {
 	_ = (&rawConn{stranger, t}).waitClosed()
 }
 
-// The listener's caps hold for mangos' sockets, too.
 func TestListenerLimitsApplyToStockSockets(t *testing.T) {
 	p := stock(t, pull.NewSocket)
 	l := listenOurs(t, p, sp.Scheme, map[string]any{
@@ -232,7 +229,7 @@ func TestListenerLimitsApplyToStockSockets(t *testing.T) {
 	}
 }
 
-// A stock PULL that presses back on a stock PUSH that listens is not a stalled peer.
+// Backpressure on a listening stock PUSH socket does not count as a stall.
 func TestStockBackPressure(t *testing.T) {
 	t.Parallel()
 	p := stock(t, push.NewSocket)
@@ -310,7 +307,7 @@ func TestStockOptions(t *testing.T) {
 		{mangos.OptionKeepAliveTime, time.Duration(0), true},
 		{mangos.OptionKeepAliveTime, time.Duration(-1), false},
 		{mangos.OptionKeepAlive, true, true},
-	} { // two options for one thing agree
+	} { // the two keep-alive options stay consistent
 		if err := d.SetOption(set.name, set.value); err != nil {
 			t.Fatal(err)
 		}
@@ -332,7 +329,6 @@ func TestStockOptions(t *testing.T) {
 	}
 }
 
-// What mangos' own transports answer to a caller that asks for what is not there.
 func TestTransportReturnsStandardMangosErrors(t *testing.T) {
 	sp.RegisterTransport()
 	for _, scheme := range []string{sp.Scheme, sp.SchemeTLS} {

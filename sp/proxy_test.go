@@ -9,18 +9,18 @@ import (
 	"testing"
 )
 
-// proxy is a TCP connection's way, which can break.
+// A proxy forwards TCP connections, and can reset them or drop their data.
 type proxy struct {
 	net.Listener
 	to    string
-	holed atomic.Bool // what arrives is swallowed
+	holed atomic.Bool // discards all data while set
 
 	mu    sync.Mutex
 	conns map[net.Conn]bool
 	wg    sync.WaitGroup
 }
 
-// newProxy is a way to url.
+// newProxy returns a proxy that forwards to url.
 func newProxy(t testing.TB, url string) *proxy {
 	t.Helper()
 	ln, err := net.Listen("tcp", "127.0.0.1:0")
@@ -68,7 +68,7 @@ func (p *proxy) forward(to, from net.Conn) {
 	for {
 		n, err := from.Read(b)
 		if p.holed.Load() {
-			if err != nil { // of which nobody hears
+			if err != nil { // the close is not forwarded either
 				return
 			}
 			continue
@@ -90,7 +90,7 @@ func (p *proxy) forward(to, from net.Conn) {
 // reset breaks all connections.
 func (p *proxy) reset() { p.resetAndHold(func() {}) }
 
-// resetAndHold is reset, but new connections pass nothing until wait returns.
+// resetAndHold is like reset, but blocks new connections until wait returns.
 func (p *proxy) resetAndHold(wait func()) {
 	p.mu.Lock()
 	defer p.mu.Unlock()

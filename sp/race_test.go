@@ -2,5 +2,5 @@
 
 package sp
 
-// raceEnabled says that pools forget at random what was put into them.
+// raceEnabled reports whether the race detector is on, in which case sync.Pool drops items at random.
 const raceEnabled = true
