@@ -12,7 +12,6 @@ import (
 	"github.com/parley-mesh/parley/unicast"
 )
 
-// broadcastsTo adapts h to handle broadcasts.
 func broadcastsTo(h unicast.Handler) broadcast.HandlerFunc {
 	return func(ctx context.Context, m broadcast.Message) error {
 		_, err := h.Handle(ctx, unicast.Message{

@@ -128,7 +128,6 @@ func maskCredentials(s string) string {
 	return s[:start] + strings.Repeat("*", end-start) + s[end:]
 }
 
-// endpointFault returns the reason why s is not a valid endpoint, or "".
 func endpointFault(s string) string {
 	if len(s) > MaxURL {
 		return lengthReason(s)

@@ -189,7 +189,6 @@ func (e *Envelope) check() error {
 	return cmp.Or(ValidName(e.From), ValidName(to), ValidTopic(e.Topic), e.checkContent())
 }
 
-// checkContent validates everything except the kind, the names and the topic.
 func (e *Envelope) checkContent() error {
 	if len(e.Body) > MaxBody {
 		return &LimitError{What: "body", Size: len(e.Body), Limit: MaxBody}

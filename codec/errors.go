@@ -104,7 +104,6 @@ func quote(s string) string {
 	return strconv.QuoteToASCII(s)
 }
 
-// checkLength compares the length of a message with the length that its header specifies.
 func checkLength(what string, have int, want uint64) error {
 	switch {
 	case uint64(have) < want:

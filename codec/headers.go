@@ -24,7 +24,6 @@ const (
 	HeadersOverhead = 4 + 3*MaxHeaders + MaxHeaderBytes
 )
 
-// headersVersion is the version of an envelope with headers.
 const headersVersion = 4
 
 // Headers are name-value pairs that are sent alongside a message body, such as a W3C traceparent. Headers
@@ -92,7 +91,6 @@ func isHeaderName(name string) bool {
 	return name != "" && len(name) <= MaxHeaderName
 }
 
-// cutEntry splits off the first entry of s.
 func cutEntry(s string) (name, value, rest string, ok bool) {
 	if len(s) < 3 {
 		return "", "", "", false
@@ -219,7 +217,6 @@ func (h Headers) prefixSize() int {
 
 func hasHeaders(b []byte) bool { return len(b) >= 2 && b[0] == envelopeMagic && b[1] == headersVersion }
 
-// parseWithHeaders decodes an envelope that has a header block (headersVersion).
 func parseWithHeaders(b []byte, maxBody int) (Envelope, error) {
 	h, rest, err := CutHeaders(b[2:])
 	if err != nil {

@@ -72,7 +72,6 @@ func (j *Job) appendHeader(b []byte) []byte {
 	return append(b, byte(len(j.Group)), byte(len(j.Topic)), flagIf(j.Unlisted, flagUnlisted), j.Place)
 }
 
-// parseHeader decodes the fields that appendHeader wrote, and returns the lengths of the group and the topic.
 func (j *Job) parseHeader(r *reader) (group, topic uint64) {
 	j.Ticket, j.RTT = uint32(r.uint(4)), time.Duration(r.uint(4))*time.Microsecond
 	if group, topic = r.uint(1), r.uint(1); group == 0 {

@@ -146,7 +146,6 @@ func ParseMetadata(b []byte) (Metadata, error) {
 	return parsed(&r, m)
 }
 
-// takeRevision moves the revision and the filter from the tags to their fields.
 func (m *Metadata) takeRevision() error {
 	digits, found := m.Tags[revisionTag]
 	if !found {

@@ -11,7 +11,6 @@ const alsoTag = "parley/also"
 // maxAlso limits Metadata.Also, since peers dial each address.
 const maxAlso = 2
 
-// parseAlso returns the addresses in a value of alsoTag, or nil if the value has another form.
 func parseAlso(value string) (ips []netip.Addr) {
 	for text := range strings.SplitSeq(value, ",") {
 		ip, ok := parseAt(text)
@@ -23,7 +22,6 @@ func parseAlso(value string) (ips []netip.Addr) {
 	return ips
 }
 
-// putAlso encodes Also into tags.
 func (m *Metadata) putAlso(tags map[string]string) error {
 	value, taken := tags[alsoTag]
 	if parseAlso(value) != nil {
@@ -41,7 +39,6 @@ func (m *Metadata) putAlso(tags map[string]string) error {
 	return nil
 }
 
-// takeAlso moves Also from the tags to its field.
 func (m *Metadata) takeAlso() {
 	m.Also = parseAlso(m.Tags[alsoTag])
 	if m.Also != nil {

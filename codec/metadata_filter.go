@@ -78,7 +78,6 @@ func (m *Metadata) takeFilter() {
 	}
 }
 
-// parseFilter returns the filter in a tag's value, or "" if the value has another form.
 func parseFilter(value string) ServiceFilter {
 	bits, _ := base64.RawURLEncoding.DecodeString(strings.TrimPrefix(value, filterVersion))
 	if f := ServiceFilter(bits); f.tagValue() == value {

@@ -15,7 +15,6 @@ func parseAt(value string) (netip.Addr, bool) {
 	return ip, err == nil && ip.Zone() == "" && ip.Unmap().String() == value
 }
 
-// putLocation encodes Home and At into tags.
 func (m *Metadata) putLocation(tags map[string]string) error {
 	conflict := func(key string) error {
 		return &NameError{What: "tag", Value: key + "=" + tags[key], Reason: "uses a key that Parley reserves", Allowed: "any other key"}
@@ -36,7 +35,6 @@ func (m *Metadata) putLocation(tags map[string]string) error {
 	return nil
 }
 
-// takeLocation moves Home and At from the tags to their fields.
 func (m *Metadata) takeLocation() {
 	if m.Tags[homeTag] == homeValue {
 		m.Home = true

@@ -29,7 +29,6 @@ func (m *Metadata) SetStates(names []string, room int) {
 	m.States = newServiceFilter(slices.Values(services), max(size, minStatesFilter))
 }
 
-// putStates encodes States into tags.
 func (m *Metadata) putStates(tags map[string]string) error {
 	if value, taken := tags[statesTag]; parseFilter(value) != "" || taken && m.States != "" {
 		return &NameError{What: "tag", Value: statesTag + "=" + value, Reason: "uses a key that Parley reserves", Allowed: "any other key"}
@@ -45,7 +44,6 @@ func (m *Metadata) putStates(tags map[string]string) error {
 	return nil
 }
 
-// takeStates moves States from the tags to its field.
 func (m *Metadata) takeStates() {
 	m.States = parseFilter(m.Tags[statesTag])
 	if m.States != "" {

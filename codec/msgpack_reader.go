@@ -95,7 +95,6 @@ func (r *reader) msgpackMap(field string, value func(key string) string) map[str
 	return m
 }
 
-// maxMsgpackDepth bounds the nesting of arrays and maps in a msgpack value.
 const maxMsgpackDepth = 100
 
 // scanMsgpack checks that b is exactly one well-formed value, without decoding it. A decoder can then trust the

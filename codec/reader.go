@@ -14,14 +14,12 @@ type reader struct {
 	err         error
 }
 
-// newReader returns a reader for b that has already read and checked the leading version byte.
 func newReader(what string, b []byte) reader {
 	r := reader{b: b, what: what}
 	r.version(r.uint(1))
 	return r
 }
 
-// parsed returns v, or an error if r has failed or has unread input.
 func parsed[T any](r *reader, v T) (zero T, _ error) {
 	if r.field = ""; len(r.b) > 0 {
 		r.check("", fmt.Errorf("%w: %d after the end", ErrTrailing, len(r.b)))
@@ -74,7 +72,6 @@ func (r *reader) uint(size uint64) (n uint64) {
 	return n
 }
 
-// uvarint reads an integer written by binary.AppendUvarint.
 func (r *reader) uvarint() uint64 {
 	n, size := binary.Uvarint(r.b)
 	if size <= 0 {
@@ -88,7 +85,6 @@ func (r *reader) uvarint() uint64 {
 // shortText reads a string with a 1-byte length prefix. The caller validates it.
 func (r *reader) shortText() string { return string(r.bytes(r.uint(1))) }
 
-// atMost records an error if the count or size n exceeds limit.
 func (r *reader) atMost(field string, n uint64, limit int) {
 	if n > uint64(limit) {
 		r.check(field, fmt.Errorf("%d is over the limit of %d", n, limit))
@@ -100,7 +96,6 @@ func (r *reader) id() (id [16]byte) {
 	return id
 }
 
-// flags returns value, and records an error if it has any bits outside the mask known.
 func (r *reader) flags(field string, value, known uint64) uint64 {
 	if value&^known != 0 {
 		r.check(field, fmt.Errorf("%w %#x", ErrFlags, value))

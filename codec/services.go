@@ -61,7 +61,6 @@ func (q *ServiceQuery) Append(dst []byte) ([]byte, error) {
 	return append(dst, q.From...), nil
 }
 
-// check validates q, and returns the name of the invalid field with the error.
 func (q *ServiceQuery) check() (field string, err error) {
 	switch {
 	case q.Token == 0:
@@ -99,7 +98,6 @@ func (a *ServiceAnswer) AppendHead(dst []byte) ([]byte, error) {
 	return binary.BigEndian.AppendUint32(dst, uint32(len(a.Services))), nil
 }
 
-// check validates the head of an answer that has the given number of entries.
 func (a *ServiceAnswer) check(entries int) (field string, err error) {
 	switch {
 	case a.Token == 0:

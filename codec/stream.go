@@ -206,7 +206,6 @@ func ParseStreamAck(b []byte) (StreamAck, error) {
 	return parsed(&r, a)
 }
 
-// appendStreamTail appends the trailing fields that an ack and the head of a frame have in common.
 func appendStreamTail(dst []byte, c StreamCredit, text string) []byte {
 	text = wireText(text)
 	dst = binary.BigEndian.AppendUint16(append64(dst, c.Consumed, c.Limit, c.Bytes, c.Messages), uint16(len(text)))

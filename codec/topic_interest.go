@@ -132,7 +132,6 @@ func (list TopicInstances) append(dst []byte, limit int) []byte {
 	return dst
 }
 
-// topicInstances decodes a list of instances, which extends to the end of the input.
 func (r *reader) topicInstances() TopicInstances {
 	flags := r.flags("doubts", r.uint(1), topicCut|topicUnsteady)
 	list := TopicInstances{Cut: flags&topicCut != 0, Unsteady: flags&topicUnsteady != 0}

@@ -11,7 +11,6 @@ import (
 	"github.com/parley-mesh/parley/internal/auth/charter"
 )
 
-// check verifies a certificate at the time now, and returns the peer that it identifies.
 func (s *state) check(leaf *x509.Certificate, now time.Time) (*Peer, error) {
 	c, err := s.verify(leaf, now)
 	return c.peer, err

@@ -14,7 +14,6 @@ import (
 	"github.com/parley-mesh/parley/internal/auth/fileerr"
 )
 
-// contents holds the parsed files of an identity directory.
 type contents struct {
 	cluster      string
 	self         *Peer
@@ -30,7 +29,6 @@ type contents struct {
 	policyWarnings []Warning // dropped when the published policy replaces the policy file
 }
 
-// A contentsReader fills in contents, and hashes everything that it reads.
 type contentsReader struct {
 	contents
 	id  *Identity

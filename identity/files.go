@@ -26,7 +26,6 @@ const (
 	FilePolicy       = "policy"
 )
 
-// maxFile is the size limit of a file in the identity directory.
 const maxFile = 1 * fsutil.MiB
 
 // read returns the contents of a file. If optional is set, a missing file yields nil without an error.
@@ -94,7 +93,6 @@ func encodePEM(kind string, der []byte) []byte {
 	return pem.EncodeToMemory(&pem.Block{Type: kind, Bytes: der})
 }
 
-// blocks returns the contents of all PEM blocks of the given type.
 func blocks(b []byte, kind string) (ders [][]byte) {
 	for {
 		var block *pem.Block

@@ -70,7 +70,6 @@ func parseKey(path string, b []byte) (crypto.Signer, error) {
 	return nil, fmt.Errorf("%s contains %s; the key must be Ed25519 or ECDSA P-256", path, kind)
 }
 
-// decodeKey returns the first private key of a PEM file.
 func decodeKey(b []byte) (any, error) {
 	for block, rest := pem.Decode(b); block != nil; block, rest = pem.Decode(rest) {
 		switch {

@@ -49,7 +49,6 @@ type rule struct {
 	topics []string // patterns
 }
 
-// maxRules limits the number of rules that are evaluated for a message.
 const maxRules = 1024
 
 // parsePolicy parses a policy. Each line is a rule with a node name or certified tag, the kinds of message, and the
@@ -141,7 +140,6 @@ func parseRule(fields []string) (rule, error) {
 	return r, nil
 }
 
-// validPattern reports whether a pattern can match a name.
 func validPattern(s string) bool {
 	s = strings.ReplaceAll(s, "*", "x")
 	return codec.ValidService(s) == nil
@@ -157,7 +155,6 @@ func (id *Identity) Allows(p *Peer, kind, topic string) bool {
 	return id.allPolicies(func(policy *policy) bool { return policy.allows(p, kind, topic) })
 }
 
-// allPolicies reports whether allows returns true for each policy in effect, local and published.
 func (id *Identity) allPolicies(allows func(*policy) bool) bool {
 	for _, policy := range id.current.Load().policies {
 		if !allows(policy) {
@@ -254,12 +251,10 @@ func (r *rule) allows(peer *Peer, kind, topic string) bool {
 // isRestriction reports whether rules of that kind reserve names, instead of allowing messages.
 func isRestriction(kind string) bool { return kind == offer || kind == enter || kind == home }
 
-// isForMessages reports whether the rule allows any kind of message.
 func (r *rule) isForMessages() bool {
 	return r.kinds == nil || slices.ContainsFunc(r.kinds, func(kind string) bool { return !isRestriction(kind) })
 }
 
-// isFor reports whether the rule applies to the given kind of message from peer.
 func (r *rule) isFor(peer *Peer, kind string) bool {
 	return (r.kinds == nil || slices.Contains(r.kinds, kind)) && r.matchesPeer(peer)
 }

@@ -152,7 +152,6 @@ func (p *policy) warn(line int, problem, detail string, args ...any) {
 	}
 }
 
-// isWellFormed reports whether a word of an enter or offer rule is a plain pattern that can match a name.
 func isWellFormed(kind, word string) bool {
 	if kind == offer {
 		return validPattern(word) && withoutRole(word) == word

@@ -45,7 +45,6 @@ const (
 // ErrNotSigned means that a published list was not signed for this cluster by any CA in ca.crt.
 var ErrNotSigned = errors.New("the revocation list is not signed by any CA in " + FileAuthority)
 
-// A signedList is one published revocation list.
 type signedList struct {
 	raw     []byte
 	number  uint64
@@ -94,7 +93,6 @@ func (a *Authority) latestIn(signed []byte) signedList {
 	return lists[keyHash(a.cert)]
 }
 
-// signWith signs a digest from signedDigest.
 func signWith(key crypto.Signer, digest []byte) ([]byte, error) {
 	options := crypto.SignerOpts(crypto.SHA256)
 	if algorithmOf(key.Public()) == x509.PureEd25519 {

@@ -22,7 +22,6 @@ func (r revoked) exists() bool { return r.nodes != nil }
 
 func (r revoked) has(p *Peer) bool { return r.nodes[p.Name] || r.serials[p.Serial] }
 
-// union returns the entries of both lists.
 func (r revoked) union(other revoked) revoked {
 	both := revoked{nodes: make(map[string]bool), serials: make(map[string]bool)}
 	for _, list := range []revoked{r, other} {
@@ -32,7 +31,6 @@ func (r revoked) union(other revoked) revoked {
 	return both
 }
 
-// lines returns the entries as sorted lines of the file.
 func (r revoked) lines() (lines []string) {
 	for name := range r.nodes {
 		lines = append(lines, "node:"+name)

@@ -22,7 +22,6 @@ type Warning struct {
 // String joins Problem and Detail.
 func (w Warning) String() string { return w.Problem + ": " + w.Detail }
 
-// maxWarnings limits the number of warnings about one file.
 const maxWarnings = 16
 
 // Warnings returns the mistakes that did not prevent the directory from loading, such as a policy line that

@@ -10,7 +10,6 @@ import (
 	"time"
 )
 
-// writeTar writes a compressed tar archive with files under the directory top.
 func writeTar(target, top string, files []file, modified time.Time) error {
 	var b bytes.Buffer
 	archive := tar.NewWriter(&b)
@@ -29,7 +28,6 @@ func writeTar(target, top string, files []file, modified time.Time) error {
 	return os.WriteFile(target, compress(b.Bytes()), 0o644)
 }
 
-// writeZip writes a zip archive with files under the directory top.
 func writeZip(target, top string, files []file, modified time.Time) error {
 	var b bytes.Buffer
 	archive := zip.NewWriter(&b)

@@ -31,7 +31,6 @@ func (p platform) env() []string {
 	return []string{"GOOS=" + p.os, "GOARCH=" + p.arch, "CGO_ENABLED=0", "GOAMD64=v1", "GOARM64=v8.0", "GOARM=" + armVersion}
 }
 
-// compile builds the program for p in the directory work, and returns its path.
 func compile(src source, p platform, work string) (string, error) {
 	const stamp = "github.com/parley-mesh/parley/internal/stamp"
 	target := filepath.Join(work, p.os+"-"+p.arch, "parley")
@@ -44,7 +43,6 @@ func compile(src source, p platform, work string) (string, error) {
 	return target, err
 }
 
-// contents returns the program for p, the licenses and the documents, and for Linux the files of the service.
 func contents(src source, p platform, work string) ([]file, error) {
 	binary, err := compile(src, p, work)
 	if err != nil {
@@ -80,7 +78,6 @@ func contents(src source, p platform, work string) ([]file, error) {
 
 var licenseName = regexp.MustCompile(`(?i)^(licen[cs]e|copying|notice)(\.txt|\.md)?$`)
 
-// thirdPartyLicenses joins the licenses and notices of the modules that are linked into the program.
 func thirdPartyLicenses(p platform) ([]byte, error) {
 	const format = "{{with .Module}}{{if not .Main}}{{.Path}} {{.Version}}\t{{.Dir}}\n{{end}}{{end}}"
 	list, err := output(p.env(), "go", "list", "-deps", "-f", format, program)
@@ -114,8 +111,6 @@ func thirdPartyLicenses(p platform) ([]byte, error) {
 // commandHeading matches the heading of a command in the manual page of the whole program.
 var commandHeading = regexp.MustCompile(`(?m)^\.SH PARLEY (.+)$`)
 
-// generateManual builds the program for this machine, and runs it to generate the manual pages and completion
-// scripts.
 func generateManual(src source, work string) ([]file, error) {
 	parley, err := compile(src, platform{runtime.GOOS, runtime.GOARCH}, work)
 	if err != nil {

@@ -31,7 +31,6 @@ const lintianOverrides = `# The program is built without cgo, so that one file r
 parley: statically-linked-binary *usr/bin/parley*
 `
 
-// debianFiles returns the files that Debian policy requires, with absolute paths.
 func debianFiles(src source) []file {
 	version := strings.Replace(src.version, "-", "~", 1) // as nfpm writes a pre-release
 	changelog := fmt.Appendf(nil, debianChangelog, version, maintainer, src.time.Format(time.RFC1123Z))

@@ -98,7 +98,6 @@ func parsePlatforms(list string) ([]platform, error) {
 	return platforms, nil
 }
 
-// output runs a command with further variables in its environment, and returns its standard output.
 func output(env []string, name string, args ...string) ([]byte, error) {
 	var stderr bytes.Buffer
 	cmd := exec.Command(name, args...)

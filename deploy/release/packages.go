@@ -26,7 +26,6 @@ type entry struct {
 	} `json:"file_info"`
 }
 
-// installedAt maps archive files to their installed paths, except for documents and manual pages.
 var installedAt = map[string]string{
 	"parley":                        "/usr/bin/parley",
 	"deploy/systemd/agent.toml":     configFile,
@@ -40,7 +39,6 @@ const (
 	documents  = "/usr/share/doc/parley"
 )
 
-// installed returns f as it is installed by a package of the given format.
 func installed(f file, format string) file {
 	switch {
 	case path.IsAbs(f.name): // already specific to this format
@@ -91,7 +89,6 @@ func writePackages(target, stage string, src source, p platform, files []file) e
 	return nil
 }
 
-// layOut writes the files under root as they are installed, and lists them for nfpm.
 func layOut(root, format string, files []file) ([]entry, error) {
 	var entries []entry
 	listed := make(map[string]bool)

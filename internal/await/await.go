@@ -79,7 +79,6 @@ func (b Backoff) After(earlier int) time.Duration {
 // Reset restarts the delays at Min.
 func (b *Backoff) Reset() { b.delay = 0 }
 
-// Sleep waits for the next delay, and returns false if ctx is done.
 func (b *Backoff) Sleep(ctx context.Context) bool { return Sleep(ctx, b.Next()) }
 
 // Sleep waits for d, and returns false if ctx is done.

@@ -7,7 +7,6 @@ import "time"
 // AlignedTicker only computes times; it has no timer.
 type AlignedTicker struct{ origin time.Time }
 
-// NewAlignedTicker returns an AlignedTicker whose origin is the current time.
 func NewAlignedTicker() AlignedTicker { return AlignedTicker{time.Now()} }
 
 // After returns the first multiple of period that is later than t.
@@ -15,7 +14,6 @@ func (r AlignedTicker) After(t time.Time, period time.Duration) time.Time {
 	return t.Add(period - t.Sub(r.origin)%period)
 }
 
-// Until returns the time to the next multiple of period.
 func (r AlignedTicker) Until(period time.Duration) time.Duration {
 	return time.Until(r.After(time.Now(), period))
 }

@@ -9,7 +9,6 @@ import (
 	"github.com/parley-mesh/parley/internal/control/socket"
 )
 
-// ports holds the agent's listening sockets for clients.
 type ports struct {
 	control *socket.Socket
 	gateway *server.HTTPListener // may be nil

@@ -153,7 +153,6 @@ func (a *Agent) openNode() (err error) {
 	return nil
 }
 
-// serve serves the ports and starts the handlers.
 func (a *Agent) serve() {
 	a.reloading.Lock()
 	defer a.reloading.Unlock()

@@ -6,7 +6,6 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// monotonicTime reads CLOCK_MONOTONIC, the clock that systemd compares with its own.
 func monotonicTime() time.Duration {
 	var now unix.Timespec
 	_ = unix.ClockGettime(unix.CLOCK_MONOTONIC, &now) // every Linux has this clock

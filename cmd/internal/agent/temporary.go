@@ -29,7 +29,6 @@ type Temporary struct {
 
 var _ api.Sender = (*Temporary)(nil)
 
-// TemporaryConfig configures [Dial].
 type TemporaryConfig struct {
 	Seeds    []string
 	Cluster  string
@@ -150,7 +149,6 @@ func sourceAddr(ctx context.Context, seed string) (netip.Addr, error) {
 	return conn.LocalAddr().(*net.UDPAddr).AddrPort().Addr().Unmap(), nil
 }
 
-// Close flushes queued pushes and leaves the cluster.
 func (c *Temporary) Close(ctx context.Context) error {
 	c.examiner.Close()
 	err := c.Mail.Shutdown(ctx)
@@ -211,7 +209,6 @@ func (c *Temporary) Members(ctx context.Context) ([]api.Member, error) {
 	return c.Node.Members(ctx)
 }
 
-// Ping waits for the target as Deliver does.
 func (c *Temporary) Ping(ctx context.Context, to api.SendOptions) (api.Pong, error) {
 	c.awaitNewTarget(ctx, to)
 	return c.Node.Ping(ctx, to)

@@ -13,7 +13,6 @@ import (
 	"github.com/parley-mesh/parley/unicast"
 )
 
-// opDryRun names a dry run in errors.
 const opDryRun = "dry run"
 
 // tracer collects the steps of one message. A nil tracer has no options and returns no steps.
@@ -47,7 +46,6 @@ func (t *tracer) step(name, detail string, err error) {
 	t.steps = append(t.steps[:min(len(t.steps), maxSteps-1)], s)
 }
 
-// startTrace returns a tracer whose first step is the lookup of the receiver.
 func (n *Node) startTrace(ctx context.Context, to api.SendOptions) *tracer {
 	t := &tracer{begun: time.Now()}
 	n.awaitTarget(ctx, to.Node)
@@ -80,7 +78,6 @@ func (t *tracer) options() []unicast.CallOption {
 	return []unicast.CallOption{unicast.Trace(t.step)}
 }
 
-// failed ends the trace and returns its steps.
 func (t *tracer) failed(f *api.Fault) []api.Step {
 	if t == nil {
 		return nil

@@ -34,7 +34,6 @@ func (n *Node) trackAll(ctx context.Context) (release func(), err error) {
 	return release, api.Explain(api.CodeTimeout, "", why, next, err)
 }
 
-// explainFleetFetch describes a timeout while the leaf named self was fetching the whole member list.
 func explainFleetFetch(self string) (why string, next api.Advice) {
 	return self + " is still fetching the list of all leaves from its homes",
 		api.Advise("try again, increase %s, or run the command on a member", api.OptionTimeout)
@@ -55,7 +54,6 @@ func (n *Node) peekAtTarget(ctx context.Context, target string) {
 	n.awaitTarget(ctx, target)
 }
 
-// countNodes counts the nodes of the whole cluster.
 func (n *Node) countNodes(ctx context.Context) api.MemberCounts {
 	stats := n.Cluster.Stats()
 	listed := api.MemberCounts{Alive: stats.Alive, Left: stats.Left, Failed: stats.Failed, Away: min(len(n.awayLeaves()), stats.Failed)}
@@ -70,7 +68,6 @@ func (n *Node) countNodes(ctx context.Context) api.MemberCounts {
 	return api.MemberCounts{Alive: max(all.Alive, listed.Alive), Left: all.Left, Failed: failed, Away: listed.Away + failed - listed.Failed}
 }
 
-// countOthers returns the number of other live nodes.
 func (n *Node) countOthers(ctx context.Context) int {
 	alive := n.countNodes(ctx).Alive
 	if n.Cluster.IsObserver() {

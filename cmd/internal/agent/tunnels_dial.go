@@ -39,7 +39,6 @@ func (n *Node) dialPort(ctx context.Context, to api.PortTarget) (tunnel.End, err
 	}
 }
 
-// explainDial classifies the cause of a *netconn.DialError.
 func explainDial(ctx context.Context, own sender, to api.PortTarget, err error) *api.Fault {
 	// For a group, keep the original text, which lists the reason for each member.
 	ofNode := func(why string) string {
@@ -86,7 +85,6 @@ func explainDial(ctx context.Context, own sender, to api.PortTarget, err error) 
 	return c.because(api.CodeNoReply, err.Error(), adviseUnreachable())
 }
 
-// Connector returns the function that connects to a port from this node.
 func (c *Temporary) Connector(to api.PortTarget) tunnel.Connect {
 	return func(ctx context.Context, local func() tunnel.End) error {
 		dialing, cancel := context.WithTimeout(ctx, to.Timeout)

@@ -222,7 +222,6 @@ func (o *agentOptions) run(ctx context.Context, c *command.Invocation) (err erro
 	return a.Run(s.ctx, s.reload)
 }
 
-// hintWithoutIdentity returns storedIdentityHint, or "" if the agent has an identity, a key or --insecure.
 func (o *agentOptions) hintWithoutIdentity() string {
 	if o.Identity != "" || o.Insecure || o.Key != "" || o.KeyFile != "" {
 		return ""

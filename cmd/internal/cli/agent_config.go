@@ -162,7 +162,6 @@ func (o *agentOptions) readCluster(member membership, cfg *agent.Config, log *sl
 	return o.readLeaves(&cfg.Cluster)
 }
 
-// nodeName returns the name in the identity, or else --name, or else the host name.
 func (o *agentOptions) nodeName(member membership) (string, error) {
 	name := o.name
 	switch {

@@ -73,7 +73,6 @@ func (o *httpOptions) readHTTP(c *command.Invocation, cfg *agent.Config) error {
 	return nil
 }
 
-// readTokens loads the gateway's tokens from the token file or the environment, if either is set.
 func (o *httpOptions) readTokens(c *command.Invocation, cfg *agent.Config) (err error) {
 	file, inline := o.tokenFile, c.Getenv(agent.EnvToken)
 	if file != "" && inline != "" {
@@ -134,7 +133,6 @@ func parseTokens(source, text string) (_ server.Tokens, warnings []string, _ err
 	return tokens, warnings, nil
 }
 
-// httpText formats the gateway's address and token file for display.
 func httpText(g api.Gateway) string {
 	s := g.URL
 	if s != "http://"+g.Addr {

@@ -29,7 +29,6 @@ type handlerOptions struct {
 	timeoutFrom    command.Source
 }
 
-// timeoutFlag declares the per-message --timeout, which differs from the global --timeout for calls.
 func (o *handlerOptions) timeoutFlag(f *command.Flags) {
 	f.Duration(&o.timeout, "timeout", "stop a command that runs longer than `TIME` for one message; 0: no limit").
 		Default(runner.DefaultTimeout).Source(&o.timeoutFrom)
@@ -84,7 +83,6 @@ func (o *handlerOptions) subscribeTo(s *runner.Spec, pattern string) error {
 	return pubsub.CheckPattern(pattern)
 }
 
-// parseGroups validates group names, and returns them sorted, deduplicated and prefixed with '@'.
 func parseGroups(names []string) (groups []string, err error) {
 	for _, name := range names {
 		name = strings.TrimPrefix(name, "@")

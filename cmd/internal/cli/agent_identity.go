@@ -74,7 +74,6 @@ func (o *agentOptions) takeInvitation(c *command.Invocation) (err error) {
 	return usage("%v; a node that has already joined starts without the invitation if --data-dir is its directory (default: %s)", err, place)
 }
 
-// givenIdentity returns the identity directory that --identity or --data-dir specifies, or "".
 func (o *agentOptions) givenIdentity() string {
 	if o.Identity != "" || o.dataDir == "" {
 		return o.Identity
@@ -82,7 +81,6 @@ func (o *agentOptions) givenIdentity() string {
 	return filepath.Join(o.dataDir, statedir.Identity)
 }
 
-// setDefaultDirs fills in the defaults for --identity and --data-dir.
 func (o *agentOptions) setDefaultDirs() (err error) {
 	switch {
 	case o.Identity != "":
@@ -140,7 +138,6 @@ func (o *agentOptions) newName() (string, error) {
 	return name, nil
 }
 
-// randomName replaces each * in pattern with a random string.
 func randomName(pattern string) string {
 	return strings.ReplaceAll(pattern, "*", strings.ToLower(rand.Text()[:8]))
 }
@@ -245,7 +242,6 @@ func certificateIn(dir string) *x509.Certificate {
 	return cert
 }
 
-// finishSetup completes --setup by printing the command that starts the node.
 func (o *agentOptions) finishSetup(ctx context.Context, c *command.Invocation, cfg agent.Config) error {
 	if o.founder != nil {
 		addr, err := cfg.ExpectedAddr()

@@ -44,7 +44,6 @@ func leafMode(flag string) (cluster.LeafMode, error) {
 	return cluster.LeafAuto, nil
 }
 
-// readLeaves configures the node's leaf mode and its limits as a home.
 func (o *agentOptions) readLeaves(cfg *cluster.Config) (err error) {
 	cfg.Leaf, err = leafMode(o.leaf)
 	switch {

@@ -48,7 +48,6 @@ func parseLogLevel(text string) (level slog.Level, err error) {
 	return level, nil
 }
 
-// recordWriter turns each write into a log record.
 type recordWriter struct {
 	handler slog.Handler
 	level   slog.Level
@@ -117,14 +116,12 @@ func (o *agentOptions) mayBecomeLeaf(info api.Info) bool {
 	return info.Identity != nil && len(o.join)+len(o.retryJoin) > 0
 }
 
-// bannerAfterJoin prints the join instructions that banner had to omit.
 func (o *agentOptions) bannerAfterJoin(c *command.Invocation, info api.Info) {
 	if !o.logsJSON() && o.mayBecomeLeaf(info) {
 		fmt.Fprint(c.Stderr, o.howToJoin(c, info))
 	}
 }
 
-// howToJoin returns the instructions for joining another node to this agent.
 func (o *agentOptions) howToJoin(c *command.Invocation, info api.Info) string {
 	if o.founder != nil && len(c.Args) > 1 {
 		return "" // init prints a join command for each invited node

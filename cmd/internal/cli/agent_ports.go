@@ -39,7 +39,6 @@ func (k *portKeys) Flags(f *command.Flags) {
 // error.
 const connectTime = 30 * time.Second
 
-// dialFlags declares --wait and --timeout, and returns the latter.
 func dialFlags(f *command.Flags, wait *bool, timeout *time.Duration) command.Flag[time.Duration] {
 	f.Bool(wait, "wait", "wait up to --timeout for the local agent, the node, its port and its program").Alias("w")
 	return f.Duration(timeout, "timeout", "give up on a connection that is not established within `TIME`").Alias("T").Default(connectTime)
@@ -79,7 +78,6 @@ func (k *portKeys) spec() (spec tunnel.Spec, err error) {
 	return spec, cmp.Or(checkPortTarget(spec.PortTarget), err)
 }
 
-// offeredPort checks the arguments of "parley expose NAME ADDRESS".
 func offeredPort(name, address string, groups []string) (spec tunnel.Spec, err error) {
 	spec.Name = name
 	if err := codec.ValidListener(name); err != nil {

@@ -8,7 +8,6 @@ import (
 	"github.com/parley-mesh/parley/internal/control/api"
 )
 
-// completeNodes is a Completer for a first argument that names a node or a group.
 func (o *clusterOptions) completeNodes(ctx context.Context, c *command.Invocation) []string {
 	if len(c.Args) > 0 {
 		return nil
@@ -25,14 +24,12 @@ func (o *clusterOptions) completeGroups(ctx context.Context, c *command.Invocati
 	return o.fromMembers(ctx, c, groupsOf)
 }
 
-// completeTargets is a Completer for a flag that takes a node or a group.
 func (o *clusterOptions) completeTargets(ctx context.Context, c *command.Invocation) []string {
 	return o.fromMembers(ctx, c, targetsOf)
 }
 
 func targetsOf(m api.Member) []string { return append(groupsOf(m), m.Name) }
 
-// fromMembers returns the completions that pick extracts from each cluster member.
 func (o *clusterOptions) fromMembers(ctx context.Context, c *command.Invocation, pick func(api.Member) []string) (all []string) {
 	for _, m := range o.membersToComplete(ctx, c) {
 		all = append(all, pick(m)...)
@@ -40,7 +37,6 @@ func (o *clusterOptions) fromMembers(ctx context.Context, c *command.Invocation,
 	return all
 }
 
-// membersToComplete returns the members of the cluster, or nil on error.
 func (o *clusterOptions) membersToComplete(ctx context.Context, c *command.Invocation) (members []api.Member) {
 	if ctx.Err() != nil {
 		return nil
@@ -56,7 +52,6 @@ func (o *localOptions) fromMembers(ctx context.Context, c *command.Invocation, p
 	return (&clusterOptions{localOptions: *o}).fromMembers(ctx, c, pick)
 }
 
-// fromAgent returns the completions that ask fetches from the local agent.
 func (o *localOptions) fromAgent(ctx context.Context, c *command.Invocation, ask func(*admin.Client) []string) []string {
 	if ctx.Err() != nil {
 		return nil

@@ -19,7 +19,6 @@ func refused(cause error, format string, args ...any) *api.Fault {
 	return api.NewFault(api.CodeRefused, "", sprintf(format, args...), cause)
 }
 
-// faultOf returns the Fault in err's chain, or wraps err in a new one.
 func faultOf(err error) *api.Fault {
 	if f, ok := errors.AsType[*api.Fault](err); ok {
 		return f
@@ -42,7 +41,6 @@ func reportJSON(c *command.Console, err error, exit int) {
 	_ = c.Flush()
 }
 
-// exitCodes maps each exit code to its description.
 var exitCodes = []string{
 	0:  "success",
 	1:  "invalid usage, or an internal error",
@@ -57,7 +55,6 @@ var exitCodes = []string{
 	10: "another node took the agent's name",
 }
 
-// report prints err as one sentence and returns the exit code.
 func report(c *command.Console, err error) int {
 	if err == nil {
 		return 0

@@ -18,13 +18,11 @@ const firstExamples = `$ parley agent --name node1                        # unti
 $ parley agent --name node2 --join 127.0.0.1:7946  # until Ctrl-C
 $ parley send --agent node1 node2 "hello"`
 
-// globalFlags are the flags that the help lists as global.
 var globalFlags = []string{
 	"config", "context", "agent", "socket", "timeout", "json", "identity", "cluster", "key", "key-file", "profile",
 	"proxy", "leaf-direct", "log-level", "log-format",
 }
 
-// helpTopics returns the help pages that apply to all commands.
 func helpTopics() []command.Topic {
 	return []command.Topic{
 		{Name: "exit-codes", Summary: "what each exit code means", Sections: exitSections()},

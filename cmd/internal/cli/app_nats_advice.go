@@ -54,7 +54,6 @@ var foreignFlags = []struct{ commands, flags, advice string }{
 	{"listen", "command echo", "use --exec COMMAND, such as --exec cat"},
 }
 
-// foreignFlagAdvice returns the advice for another tool's flag, or "".
 func foreignFlagAdvice(name, flag string) string {
 	has := func(words, word string) bool { return strings.Contains(" "+words+" ", " "+word+" ") }
 	for _, f := range foreignFlags {

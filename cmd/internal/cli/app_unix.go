@@ -8,7 +8,6 @@ import (
 	"syscall"
 )
 
-// reloadSignal is the signal that makes an agent read its configuration again.
 var reloadSignal os.Signal = syscall.SIGHUP
 
 // ignoreBrokenPipe makes a write to a closed pipe return an error instead of killing the process. It catches SIGPIPE,

@@ -99,7 +99,6 @@ func authorityFlag(f *command.Flags, dir *string) {
 	f.String(dir, "ca", "`DIRECTORY` of the CA (default: ./ca if it contains a CA, or else where \"parley init\" created one)").Alias("dir").Default(defaultAuthority)
 }
 
-// certificateOptions describe a new certificate.
 type certificateOptions struct {
 	keyType     string
 	days        int
@@ -152,7 +151,6 @@ func (o *caInitOptions) Run(_ context.Context, c *command.Invocation) error {
 	return nil
 }
 
-// caFlag returns the --ca flag for dir, or "" for the default directory.
 func caFlag(dir string) string {
 	if dir == defaultAuthority {
 		return ""
@@ -217,7 +215,6 @@ func noAuthority(dir string) string {
 	return "no CA found in " + dir + "; run this command on the machine that has the CA, or specify its directory or a backup with --ca"
 }
 
-// openAuthority opens the CA in dir, and adds advice to errors.
 func openAuthority(dir, cluster string) (*identity.Authority, error) {
 	a, err := identity.OpenAuthority(dir, cluster)
 	switch {

@@ -48,7 +48,6 @@ func copyClusterFiles(c *command.Invocation, ca, dir string) error {
 	return nil
 }
 
-// readIdentityFile reads a file in a CA or identity directory, with the size limit that nodes apply.
 func readIdentityFile(path string) ([]byte, error) {
 	return fsutil.ReadRegular(path, maxIdentityFile)
 }
@@ -66,7 +65,6 @@ func revokedLines(b []byte) iter.Seq[[]byte] {
 	return bytes.FieldsFuncSeq(b, func(c rune) bool { return c == '\r' || c == '\n' })
 }
 
-// withRevoked appends to the "revoked" file b the entries of more that it lacks.
 func withRevoked(b, more []byte) []byte {
 	known := revokedIn(b)
 	for line := range revokedLines(more) {
@@ -81,7 +79,6 @@ func withRevoked(b, more []byte) []byte {
 	return b
 }
 
-// revokedIn returns the entries of a "revoked" file, in the format of identity.RevokedLine.
 func revokedIn(b []byte) map[string]bool {
 	all := make(map[string]bool)
 	for line := range revokedLines(b) {

@@ -107,7 +107,6 @@ func (o *caIssueOptions) Run(_ context.Context, c *command.Invocation) error {
 // noTags is the value of --tag that renews a certificate without its tags.
 const noTags = "none"
 
-// issuing holds the state of one run of "ca issue".
 type issuing struct {
 	*caIssueOptions
 	call      *command.Invocation
@@ -118,7 +117,6 @@ type issuing struct {
 
 func (r *issuing) dir(name string) string { return filepath.Join(r.out, name) }
 
-// check returns an error if no certificate can be issued for name.
 func (r *issuing) check(name string) error {
 	if err := codec.ValidName(name); err != nil {
 		return usage("%s is not a valid node name: %v", quote(name), err)
@@ -178,7 +176,6 @@ func (r *issuing) hasSigned(cert issued.Certificate) bool {
 	return cert.X509.CheckSignatureFrom(r.authority.Certificate()) == nil
 }
 
-// replaced returns the existing certificate in name's directory, if it is readable and was issued for name.
 func (r *issuing) replaced(name string) (cert issued.Certificate, found bool) {
 	text, err := readIdentityFile(filepath.Join(r.dir(name), identity.FileCertificate))
 	block, _ := pem.Decode([]byte(strings.TrimPrefix(string(text), "\ufeff")))
@@ -229,7 +226,6 @@ func (r *issuing) renewal(last issued.Certificate, leaf identity.Leaf) identity.
 	return leaf
 }
 
-// checkIdentity loads an identity as its node will, and prints its warnings.
 func checkIdentity(c *command.Invocation, dir string) error {
 	id, err := identity.Load(dir)
 	if err != nil {
@@ -250,7 +246,6 @@ func sameFile(a, b string) bool {
 	return err == nil && os.SameFile(first, second)
 }
 
-// readCharter loads the last signed charter from the CA directory, if there is one.
 func (r *issuing) readCharter() error {
 	path := filepath.Join(r.ca, charter.FileSigned)
 	signed, err := fsutil.ReadRegular(path, charter.MaxBundle)
@@ -273,7 +268,6 @@ func (r *issuing) readCharter() error {
 	return nil
 }
 
-// checkCharter returns an error if name is revoked, and warns if it is already invited or admitted.
 func (r *issuing) checkCharter(name string) error {
 	if r.charter.Charter().Revoked[name] != 0 {
 		return usage("%s has been revoked, and only an invitation can readmit that name: parley ca invite%s %[1]s", name, caFlag(r.ca))

@@ -70,7 +70,6 @@ func endText(end time.Time) string {
 	}
 }
 
-// roughly formats d rounded to a single unit.
 func roughly(d time.Duration) string {
 	in := func(unit time.Duration, noun string) string { return counted(int(d.Round(unit)/unit), noun) }
 	switch {

@@ -111,7 +111,6 @@ func (o *caRevokeOptions) revokeByList(ctx context.Context, c *command.Invocatio
 	return err
 }
 
-// addToList adds the missing lines to the CA's "revoked" file, and returns its contents.
 func (o *caRevokeOptions) addToList(lines []string) ([]byte, error) {
 	path := o.file(identity.FileRevoked)
 	text, err := readIdentityFile(path)
@@ -156,7 +155,6 @@ func (o *caRevokeOptions) reportLifted(c *command.Invocation, signer *identity.A
 	}
 }
 
-// lastSigned returns the list that was last signed in this directory, or nil.
 func (o *caRevokeOptions) lastSigned() []byte {
 	signed, _ := fsutil.ReadRegular(o.file(identity.FilePublished), identity.MaxPublished) // treat an unreadable list as missing
 	return signed

@@ -64,7 +64,6 @@ func serialLines(record *issued.Record, name string) (lines []string) {
 	return lines
 }
 
-// countRevocations counts the entries of a list, treating a name and its serials as one.
 func countRevocations(record *issued.Record, entries []string) int {
 	count := len(entries)
 	for _, entry := range entries {

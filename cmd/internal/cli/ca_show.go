@@ -119,7 +119,6 @@ func certificatesAt(c *command.Invocation, path string) ([]certificate, error) {
 	return all, nil
 }
 
-// readCertificates reads a PEM file, or node.crt and ca.crt if path is a directory.
 func readCertificates(path string) (all []certificate, err error) {
 	info, err := os.Stat(path)
 	if err != nil {

@@ -36,7 +36,6 @@ func (o *caSyncOptions) Run(ctx context.Context, c *command.Invocation) error {
 	})
 }
 
-// syncCommand returns a "parley ca sync" command line that selects the same CA and cluster as this command.
 func (o *editorOptions) syncCommand(c *command.Invocation) string {
 	line := "parley ca sync"
 	flags := []string{"ca", "agent", "socket", "join", "identity"}

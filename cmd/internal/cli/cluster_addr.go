@@ -54,7 +54,6 @@ func (o *addrOptions) Flags(f *command.Flags) {
 	f.CompleteArgs(o.complete)
 }
 
-// complete completes the node, and then the name of one of its endpoints.
 func (o *addrOptions) complete(ctx context.Context, c *command.Invocation) []string {
 	if len(c.Args) != 1 {
 		return o.completeNodes(ctx, c)

@@ -146,7 +146,6 @@ func groupRows(members []api.GroupMember) [][]cell {
 	return rows
 }
 
-// groupsOf returns the groups of a live member, including its tag groups.
 func groupsOf(m api.Member) (groups []string) {
 	if m.Status != "alive" {
 		return nil

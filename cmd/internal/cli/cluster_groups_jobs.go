@@ -40,7 +40,6 @@ func groupLines(members []api.GroupMember, stored backlog.Summary) (lines []grou
 	return lines
 }
 
-// isolationNote explains why the members of g leave slots idle while jobs are waiting.
 func isolationNote(g backlog.Group) string {
 	return sprintf(`%s: %s in isolation after repeated worker crashes; each runs alone in its worker, so other slots stay idle`,
 		display.Word(g.Name), display.Count(int(g.Isolated), "job"))

@@ -74,7 +74,6 @@ func followDrain(ctx context.Context, c *command.Invocation, a *admin.Client, ti
 	return api.OutboxContents{}, abandonedDrain(ctx, a, latest)
 }
 
-// abandonedDrain returns the error for a drain that was interrupted, or whose agent stopped reporting progress.
 func abandonedDrain(ctx context.Context, a *admin.Client, latest api.DrainProgress) error {
 	code, message := api.CodeCanceled, `interrupted; check whether the agent is still running with "parley info"`
 	switch {

@@ -121,7 +121,6 @@ func partialViewWarning(ctx context.Context, m admin.Cluster, members []api.Memb
 	return ""
 }
 
-// isLeafWithoutHome reports whether m is the local agent, and is a leaf with no home.
 func isLeafWithoutHome(m api.Member) bool { return m.Self && m.Leaf && len(m.Homes) == 0 }
 
 func (o *membersOptions) forgetMembers(ctx context.Context, c *command.Invocation, match func(api.Member) bool) error {

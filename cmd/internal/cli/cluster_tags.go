@@ -66,7 +66,6 @@ func parseTags(args []string) (map[string]string, error) {
 	return tags, nil
 }
 
-// fromArguments is the Source for tags that are given as positional arguments.
 const fromArguments = command.FromDefault
 
 // tagWarnings returns a warning for each KEY=VALUE that looks like several tags. It is not an error, because such

@@ -114,7 +114,6 @@ func (o *contextAddOptions) Run(ctx context.Context, c *command.Invocation) erro
 
 func currentContext(c *command.Invocation) string { return command.Unquote(c.Getenv("PARLEY_CONTEXT")) }
 
-// completeContext is a Completer for a first argument that names a context.
 func completeContext(ctx context.Context, c *command.Invocation) []string {
 	if len(c.Args) > 0 {
 		return nil

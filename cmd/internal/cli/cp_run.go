@@ -69,7 +69,6 @@ func concernsOneFile(err error) bool {
 	return ok && (f.Code == api.CodeHandlerFailed || f.Code == api.CodeUsage || f.Code == api.CodePartial)
 }
 
-// timeFault returns an error if any node did not preserve a modification time.
 func (r *copyRun) timeFault() error {
 	if len(r.withoutTime) == 0 {
 		return nil
@@ -92,7 +91,6 @@ func (r *copyRun) noteCopy(node string, done files.Done) (timeKept *bool) {
 	return &done.TimeKept
 }
 
-// printFailure prints a JSON record for a failed file, if several files are sent with --json.
 func (r *copyRun) printFailure(s *files.Sender, f api.Failure) {
 	if r.json && r.several {
 		_ = r.call.PrintJSON(receiptLine{File: s.Path, Node: r.node, Outcome: f.Outcome, Code: f.Code, Error: f.Error}) // the error is also on standard error
@@ -141,7 +139,6 @@ func (r *copyRun) copyToNode(ctx context.Context, s *files.Sender, line *progres
 	return nil
 }
 
-// copyToGroup sends a file to every member of the group, and prints a line for each.
 func (r *copyRun) copyToGroup(ctx context.Context, s *files.Sender, line *progressLine) error {
 	start := time.Now()
 	result, err := s.SendToGroup(ctx, r.node)

@@ -136,7 +136,6 @@ func (o *doctorOptions) printDiagnosis(c *command.Invocation, view doctor.View) 
 	return nil
 }
 
-// countChecks summarizes the checks that have no finding or note.
 func countChecks(checks []doctor.Finding) string {
 	skipped := 0
 	for _, f := range checks {

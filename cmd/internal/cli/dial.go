@@ -89,7 +89,6 @@ func (o *localOptions) agent(ctx context.Context, c *command.Invocation) (*admin
 	return admin.New(path), nil
 }
 
-// connect runs do with the local agent or, with --join, a temporary node.
 func (o *clusterOptions) connect(ctx context.Context, c *command.Invocation, do func(context.Context, admin.Cluster) error) error {
 	if len(o.Join) == 0 {
 		a, err := o.agent(ctx, c)
@@ -113,12 +112,10 @@ func (o *clusterOptions) connect(ctx context.Context, c *command.Invocation, do 
 	return done
 }
 
-// leaveFault returns the error for a temporary node that could not shut down gracefully.
 func leaveFault(err error) error {
 	return api.NewFault(api.CodeNoReply, api.Unknown, "leaving the cluster failed, so some messages may be lost (UNKNOWN): "+err.Error(), err)
 }
 
-// dial starts a temporary node and joins the seeds of --join.
 func (o *clusterOptions) dial(ctx context.Context, c *command.Invocation) (*agent.Temporary, error) {
 	if err := checkProxy(c, o.GossipOptions); err != nil {
 		return nil, err

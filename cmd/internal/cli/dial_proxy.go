@@ -24,7 +24,6 @@ func checkProxy(c *command.Invocation, o command.GossipOptions) error {
 	return nil
 }
 
-// proxyToRepeat returns the --proxy value for a printed command line, with any password masked.
 func proxyToRepeat(text string) string {
 	address, _ := proxy.Parse(text)
 	if address.HasPassword() {

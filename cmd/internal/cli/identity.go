@@ -22,7 +22,6 @@ import (
 	"github.com/parley-mesh/parley/internal/control/api"
 )
 
-// membership holds a node's cluster name and credentials.
 type membership struct {
 	name     string // from the certificate; "" without an identity
 	cluster  string
@@ -66,7 +65,6 @@ func openMembership(ctx context.Context, c *command.Invocation, o command.Gossip
 	return m, nil
 }
 
-// checkCredentials rejects flags that conflict with an identity, or with the invitation i if it is not nil.
 func checkCredentials(o command.GossipOptions, i *charter.Invitation) error {
 	hasKeyFile := o.KeyFileFrom.Given() && o.KeyFileFrom >= o.IdentityFrom
 	hasKey := o.Key != "" && o.KeyFrom >= o.IdentityFrom
@@ -79,7 +77,6 @@ func checkCredentials(o command.GossipOptions, i *charter.Invitation) error {
 	return nil
 }
 
-// invitationFault returns the error for a failed enrollment with an invitation.
 func invitationFault(err error) error {
 	if errors.Is(err, trust.ErrNoSeed) {
 		return api.NewFault(api.CodeNoReply, "", err.Error()+"; add another seed, such as a member's public address, with --join HOST:PORT, or use --retry-join to make an agent keep trying"+agent.ProxyHint(), err)
@@ -87,7 +84,6 @@ func invitationFault(err error) error {
 	return refused(err, "%v", err)
 }
 
-// identityFault wraps an error from loading the identity in dir with advice on how to fix it.
 func identityFault(dir string, err error) error {
 	issue := reissueCommand(dir)
 	next := sprintf(`create a new one with "%s"`, issue)
@@ -123,12 +119,10 @@ func identityFault(dir string, err error) error {
 	return refused(err, "the identity in %s cannot be used: %v; %s", dir, err, next)
 }
 
-// renewsAutomatically reports whether the identity in dir was created by an invitation, or was adopted and renewed.
 func renewsAutomatically(dir string) bool {
 	return isInvited(dir) || renewedIn(dir) != nil
 }
 
-// adviseInvited returns the advice for an automatically renewed identity that fails to load.
 func adviseInvited(dir string, err error) string {
 	if errors.Is(err, identity.ErrExpired) {
 		return "check the clock. An agent renews this identity when it joins"
@@ -161,7 +155,6 @@ func reissueCommand(dir string) string {
 	return "parley ca issue " + name
 }
 
-// nodeOf returns the node name in dir's certificate, or else the name of dir.
 func nodeOf(dir string) string {
 	certs, err := readCertificates(filepath.Join(dir, identity.FileCertificate))
 	if err != nil || certs[0].Kind != "node" {

@@ -22,7 +22,6 @@ type storedNode struct {
 	dataDir string
 }
 
-// storedNodes returns the nodes that "parley init" and invitations have created for the users of [statedir.Users].
 func storedNodes() (all []storedNode) {
 	for _, user := range statedir.Users() {
 		for _, dir := range user.Nodes() {
@@ -34,7 +33,6 @@ func storedNodes() (all []storedNode) {
 	return all
 }
 
-// nodeCertIn returns the unverified certificate of the invited identity in dir, or nil.
 func nodeCertIn(dir string) *charter.NodeCert {
 	cert := certificateIn(dir)
 	if cert == nil {
@@ -68,8 +66,6 @@ func (o *agentOptions) candidateNodes() []storedNode {
 // maxHintedNodes limits the nodes in a hint, since a pattern invitation can leave many behind.
 const maxHintedNodes = 3
 
-// storedIdentityHint returns advice on starting the nodes whose identities are stored on this machine, or "" if there
-// are none.
 func (o *agentOptions) storedIdentityHint() string {
 	nodes := o.candidateNodes()
 	if len(nodes) == 0 {
@@ -88,7 +84,6 @@ func (o *agentOptions) storedIdentityHint() string {
 
 var plainPath = regexp.MustCompile(`^[\w./+@-]+$`)
 
-// shellWord quotes a path for a command line that the user will paste.
 func shellWord(path string) string {
 	if plainPath.MatchString(path) {
 		return path

@@ -20,7 +20,6 @@ import (
 	"github.com/parley-mesh/parley/status"
 )
 
-// nodeInfo is the output of "parley info NODE".
 type nodeInfo struct {
 	Name string            `json:"name"`
 	Addr string            `json:"addr"`
@@ -29,7 +28,6 @@ type nodeInfo struct {
 	Replication *replication.Status `json:"replication,omitempty"`
 }
 
-// showNode prints the status report of a node, or of one member of a group.
 func (o *infoOptions) showNode(ctx context.Context, c *command.Invocation, target string) error {
 	if o.ready {
 		return usage("--ready checks the local agent and does not accept a NODE; select a local agent with --agent")
@@ -145,7 +143,6 @@ func colourIf(marked bool, colour string) string {
 	return plain
 }
 
-// reportedHandlerCell is handlerCell for a handler of another node.
 func reportedHandlerCell(h status.Handler) cell {
 	text := "for " + cmp.Or(strings.Join(h.Topics, " "), "topics that this node may not use")
 	text += runner.Scope{Groups: h.Groups, Subscribes: h.Subscribes}.InGroups()

@@ -4,7 +4,6 @@ import (
 	"github.com/parley-mesh/parley/internal/monitor/replication"
 )
 
-// outboxAtText describes where an agent with --outbox-at stores group jobs.
 func outboxAtText(outboxAt string) string {
 	if len(replication.Servers(outboxAt)) > 1 {
 		return "in the replicated outbox at " + outboxAt

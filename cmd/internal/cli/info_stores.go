@@ -2,7 +2,6 @@ package cli
 
 import "github.com/parley-mesh/parley/status"
 
-// storeRows describes the faults of a store, if it has any.
 func storeRows(s status.Store) (rows [][]cell) {
 	add := func(colour, text string) { rows = append(rows, []cell{{s.Name, faint}, {text, colour}}) }
 	switch {
@@ -19,7 +18,6 @@ func storeRows(s status.Store) (rows [][]cell) {
 	return rows
 }
 
-// localStoreRows describes the current faults in the decoded api.Info.Stats of an agent.
 func localStoreRows(stats any) (rows [][]cell) {
 	parts, _ := stats.(map[string]any)
 	for _, name := range []string{"outbox", "shared_outbox", "inbox"} {

@@ -46,7 +46,6 @@ func trustRows(t *status.Trust) (rows [][]cell) {
 	return rows
 }
 
-// policiesText lists the digests of the active policies.
 func policiesText(t *status.Trust) string {
 	var all []string
 	if t.PublishedPolicy != "" {

@@ -21,7 +21,6 @@ const (
 	// rebuildTime is longer than failure detection takes with the wan profile.
 	rebuildTime = 2 * time.Minute
 
-	// startSyncTime limits how long another "ca" command can delay the start of the agent.
 	startSyncTime = 5 * time.Second
 )
 
@@ -77,7 +76,6 @@ func (o *initOptions) connectToRebuild(ctx context.Context, c *command.Invocatio
 	return disconnect, nil
 }
 
-// optionsAsCA returns the options for connecting to the seeds with the CA in dir.
 func (o *initOptions) optionsAsCA(dir string, seeds []string) *editorOptions {
 	options := &editorOptions{ca: dir}
 	options.Join, options.Cluster, options.Profile, options.DialOptions = seeds, o.Cluster, o.Profile, o.DialOptions

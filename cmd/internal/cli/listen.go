@@ -100,7 +100,6 @@ func (o *listenOptions) Flags(f *command.Flags) {
 	o.followOptions.Flags(f)
 }
 
-// enteredGroups completes the names of the groups that a node can enter.
 func (o *listenOptions) enteredGroups(ctx context.Context, c *command.Invocation) []string {
 	cluster := clusterOptions{localOptions: localOptions{AgentOptions: o.AgentOptions}}
 	return cluster.fromMembers(ctx, c, func(m api.Member) (all []string) {

@@ -8,7 +8,6 @@ import (
 	"github.com/parley-mesh/parley/internal/control/api"
 )
 
-// messagePrinter returns a function that writes a message to standard output.
 func messagePrinter(c *command.Invocation, asJSON bool) func(api.Message) error {
 	if !asJSON {
 		return func(m api.Message) error { return c.Print(m.Line() + "\n") }

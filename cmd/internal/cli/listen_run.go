@@ -23,7 +23,6 @@ import (
 // defaultGrace is the default --grace of a listener. "docker stop" allows 10 s.
 const defaultGrace = 8 * time.Second
 
-// followOptions are the options that "listen" and "subscribe" share.
 type followOptions struct {
 	handlerOptions
 	command.AgentOptions

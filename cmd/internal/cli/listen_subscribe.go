@@ -89,7 +89,6 @@ func (o *subscribeOptions) Run(ctx context.Context, c *command.Invocation) error
 	})
 }
 
-// subscribeToAll makes s a subscription to the patterns of args and --topic.
 func (o *subscribeOptions) subscribeToAll(s *runner.Spec, args []string) error {
 	patterns := slices.Concat(args, o.patterns)
 	switch {

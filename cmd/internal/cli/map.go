@@ -103,7 +103,6 @@ func (o *mapOptions) localFlags(f *command.Flags) {
 	o.localOptions.Flags(f)
 }
 
-// completeMaps offers the agent's maps for the first argument.
 func (o *mapOptions) completeMaps(ctx context.Context, c *command.Invocation) (names []string) {
 	if len(c.Args) > 0 || c.Command.MaxArgs == 0 {
 		return nil

@@ -144,7 +144,6 @@ func (o *mapListOptions) listMaps(ctx context.Context, c *command.Invocation) er
 
 var syncColours = map[api.Sync]string{api.SyncCaughtUp: green, api.SyncBehind: yellow, api.SyncConflict: red}
 
-// mapSpelling formats a map as a --map value.
 func mapSpelling(m api.MapInfo) string {
 	switch {
 	case m.Owned:

@@ -160,7 +160,6 @@ func removeMessage(ctx context.Context, a *admin.Client, id string) (any, string
 	return job, "removed " + id, nil
 }
 
-// removedText describes what happened to a removed message and its handler.
 func removedText(id string, e *api.OutboxEntry) string {
 	text, node := "removed "+id, cmp.Or(e.Member, e.Node)
 	switch {

@@ -18,7 +18,6 @@ import (
 // maxOutboxCalls limits the concurrent calls of "outbox rm" and "outbox retry". Concurrent calls share disk syncs.
 const maxOutboxCalls = 64
 
-// A messageAction is an operation that a command applies to each message ID in its arguments.
 type messageAction struct {
 	done     string // describes the action in a summary
 	requeues bool   // calls for one node must be sequential, because their order becomes the delivery order

@@ -198,12 +198,10 @@ func outboxRow(e *api.OutboxEntry) []cell {
 	}
 }
 
-// runningText describes where and for how long the handler of e has been running.
 func runningText(e *api.OutboxEntry) string {
 	return sprintf("%s has been running it for %s", cmp.Or(e.Member, e.Node), age(*e.RunningSince))
 }
 
-// delayedText describes when e starts, and why its handler postponed it.
 func delayedText(e *api.OutboxEntry) string {
 	text := sprintf("starts in %v, at %s", max(time.Until(e.At), 0).Round(time.Second), e.At.Local().Format(time.RFC3339))
 	if e.Why != "" {
@@ -212,7 +210,6 @@ func delayedText(e *api.OutboxEntry) string {
 	return text
 }
 
-// entryAge returns the age of a message, or "-" if its record is damaged.
 func entryAge(e *api.OutboxEntry) string {
 	if e.Put.Unix() <= 0 {
 		return "-"

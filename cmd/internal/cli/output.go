@@ -24,7 +24,6 @@ const (
 	reset  = "\x1b[0m"
 )
 
-// colours reports whether standard output should be coloured.
 func colours(c *command.Invocation) bool {
 	return c.Getenv("NO_COLOR") == "" && c.Getenv("TERM") != "dumb" && terminal.ShowsEscapes(c.Stdout)
 }
@@ -67,7 +66,6 @@ func tableText(c *command.Invocation, rows [][]cell) string {
 	return all.String()
 }
 
-// millis returns d in milliseconds, for JSON.
 func millis(d time.Duration) float64 { return float64(d.Microseconds()) / 1000 }
 
 func sprintf(format string, args ...any) string { return fmt.Sprintf(format, args...) }
@@ -82,7 +80,6 @@ func age(since time.Time) string {
 	return time.Since(since).Round(time.Second).String()
 }
 
-// tagText formats tags, sorted by key.
 func tagText(tags map[string]string) string {
 	if len(tags) == 0 {
 		return "-"

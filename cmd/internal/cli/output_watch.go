@@ -39,7 +39,6 @@ func (o *clusterOptions) repeat(ctx context.Context, c *command.Invocation, coun
 	})
 }
 
-// onScreen reports whether standard output is a terminal that can be redrawn.
 func onScreen(c *command.Invocation) bool {
 	return c.Getenv("TERM") != "dumb" && terminal.ShowsEscapes(c.Stdout)
 }

@@ -89,7 +89,6 @@ func (o *connectOptions) serveListener(ctx context.Context, c *command.Invocatio
 	})
 }
 
-// withConnector runs do with the local agent or, with --join, a temporary node.
 func (o *connectOptions) withConnector(ctx context.Context, c *command.Invocation, to api.PortTarget, do func(tunnel.Connect) error) error {
 	if len(o.Join) == 0 {
 		a, err := o.agent(ctx, c)

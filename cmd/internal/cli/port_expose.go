@@ -10,7 +10,6 @@ import (
 	"github.com/parley-mesh/parley/internal/text/display"
 )
 
-// ExposePort runs "parley expose NAME ADDRESS".
 func (spHost) ExposePort(ctx context.Context, c *command.Invocation, agent command.AgentOptions, groups []string) error {
 	spec, err := offeredPort(c.Arg(0), c.Arg(1), groups)
 	if err != nil {

@@ -126,7 +126,6 @@ func awaitOtherNode(ctx context.Context, m admin.Cluster) error {
 	}
 }
 
-// report prints the per-node receipt of a reliable broadcast, and returns an error if the broadcast failed.
 func (o *broadcastOptions) report(c *command.Invocation, d api.Delivery, result api.Result, took time.Duration) error {
 	r := result.Receipt
 	var lines []receiptLine

@@ -15,7 +15,6 @@ import (
 	"github.com/parley-mesh/parley/internal/control/api"
 )
 
-// linesHelp is appended to the description of each command that has --lines.
 const linesHelp = `
 
 With --lines, each line of standard input or --file is sent as a message as soon as it is
@@ -24,7 +23,6 @@ command stops at the first failed line unless you pass --keep-going, and reports
 lines and the last line sent. The exit code is 0 if all lines succeeded, that of the failure
 if all failed in the same way, and 6 otherwise.`
 
-// linesOrderHelp follows linesHelp for messages that wait for their handler.
 const linesOrderHelp = `
 Lines are handled concurrently, and results are printed in input order. Use --parallel 1 to
 handle them in order.`
@@ -34,7 +32,6 @@ const linesHeading = "One message per line"
 // maxLinesKey leaves space in an idempotency key for the line number.
 const maxLinesKey = codec.MaxKey - 16
 
-// linesOptions are --lines and the flags that go with it.
 type linesOptions struct {
 	enabled   bool
 	parallel  int

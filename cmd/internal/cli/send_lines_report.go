@@ -12,7 +12,6 @@ import (
 	"github.com/parley-mesh/parley/internal/text/display"
 )
 
-// linesReport prints the results of --lines.
 type linesReport struct {
 	call      *command.Invocation
 	message   api.Delivery

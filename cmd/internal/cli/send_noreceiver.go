@@ -125,7 +125,6 @@ func subscriptionGroupAdvice(s api.Subscription, topic string) string {
 // The rest of this file implements --wait for publish and broadcast. For a message to a single receiver, the agent
 // does the waiting.
 
-// receiverPoll is the time between two attempts.
 const receiverPoll = 100 * time.Millisecond
 
 // waitToRetry sleeps until the next attempt. It returns false if ctx leaves no time for one.

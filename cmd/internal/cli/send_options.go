@@ -90,7 +90,6 @@ func (o *messageOptions) options(receiver string) (api.SendOptions, error) {
 	return to, nil
 }
 
-// acceptFlag applies an option's rules for empty and zero values, if its flag was given.
 func acceptFlag(option api.Option, from command.Source, to *api.SendOptions) error {
 	if !from.Given() {
 		return nil

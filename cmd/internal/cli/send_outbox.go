@@ -15,7 +15,6 @@ import (
 	"github.com/parley-mesh/parley/internal/text/humantime"
 )
 
-// jobFlags records the sources of the flags for api.JobOptions.
 type jobFlags struct{ delay, at, attempts command.Source }
 
 func (j *jobFlags) declare(f *command.Flags, o *api.JobOptions) {
@@ -77,7 +76,6 @@ func (o *sendOptions) store(ctx context.Context, c *command.Invocation, d api.De
 	})
 }
 
-// startOf returns when a stored job is due, or the zero time if it has no start time or that is unknown.
 func startOf(ctx context.Context, a *admin.Client, d api.Delivery, id string) time.Time {
 	if start := d.Start(); d.Key == "" || start.IsZero() {
 		return start
@@ -87,7 +85,6 @@ func startOf(ctx context.Context, a *admin.Client, d api.Delivery, id string) ti
 	return job.At
 }
 
-// printStart prints when a delayed job starts, or else pastWarning if it is not empty.
 func printStart(c *command.Invocation, pastWarning string, start time.Time) {
 	if time.Until(start) > 0 {
 		c.Notice("the job %s", delayedText(&api.OutboxEntry{At: start}))

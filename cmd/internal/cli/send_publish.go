@@ -104,7 +104,6 @@ func (o *publishOptions) Run(ctx context.Context, c *command.Invocation) error {
 	})
 }
 
-// report prints the receipt, and returns an error if the publish failed.
 func (o *publishOptions) report(c *command.Invocation, d api.Delivery, r api.Result) error {
 	p, fault := r.Published, d.Check(r)
 	if o.json {

@@ -109,7 +109,6 @@ func runQuery(ctx context.Context, m admin.Cluster, q api.Query, audience api.Au
 	return cmp.Or(report.finish(), printErr)
 }
 
-// query returns the query that the command line describes.
 func (o *requestOptions) query(c *command.Invocation, target queryTarget) (api.Query, error) {
 	if err := o.checkQueryFlags(); err != nil {
 		return api.Query{}, err
@@ -136,7 +135,6 @@ func (o *requestOptions) query(c *command.Invocation, target queryTarget) (api.Q
 	return q, err
 }
 
-// readsInput reports whether the body, if there is one, comes from standard input.
 func (o *requestOptions) readsInput(c *command.Invocation, target queryTarget) bool {
 	return o.file == "-" || o.file == "" && (len(c.Args) == target.bodyAt || c.Arg(target.bodyAt) == "-")
 }

@@ -151,7 +151,6 @@ func (r *queryReport) print(reply api.Reply) error {
 	return r.printText(reply)
 }
 
-// adviceAfter returns the advice to append to the final error for a node's failure, or "".
 func adviceAfter(reply api.Reply) string {
 	advice := reply.Fault.Advice
 	switch {

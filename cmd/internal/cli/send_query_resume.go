@@ -59,7 +59,6 @@ func (h resumeHint) commandLine(nodes []string) string {
 	return strings.Join(words, " ")
 }
 
-// clusterFlags select the cluster that a command talks to.
 var clusterFlags = []string{"agent", "socket", "context", "join"}
 
 // isRepeated reports whether the resume command must pass the named setting as a flag.

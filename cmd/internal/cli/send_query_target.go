@@ -25,7 +25,6 @@ import (
 // cancelTime is how long the user has to cancel a query whose only argument may have been meant as its target.
 const cancelTime = 3 * time.Second
 
-// queryTarget is the target of a query as the command line gives it.
 type queryTarget struct {
 	nodes      string // as for api.Query; empty for all nodes
 	bodyAt     int    // the position of the BODY argument
@@ -77,7 +76,6 @@ func positionalTarget(c *command.Invocation) (queryTarget, error) {
 	return queryTarget{nodes: first, bodyAt: 1}, nil
 }
 
-// confirm checks that the resolved nodes are the ones that the user intended.
 func (t queryTarget) confirm(ctx context.Context, c *command.Invocation, m admin.Cluster, q api.Query, a api.Audience) error {
 	if t.isImplicit {
 		return announceAllNodes(ctx, c, m, q, a)

@@ -22,7 +22,6 @@ type sent struct {
 	Base64 *string `json:"body_base64,omitempty"`
 }
 
-// sentOf returns the JSON result for a successful message.
 func sentOf(d api.Delivery, r api.Result, took time.Duration) sent {
 	s := sent{Size: len(d.Body)}
 	s.Sent = api.Sent{Node: cmp.Or(r.Member, d.Node), Topic: d.Topic, Bytes: len(d.Body), Outcome: d.Outcome(), Millis: millis(took)}
@@ -58,7 +57,6 @@ func failureLines(missed map[string]api.Failure) (lines []receiptLine) {
 	return lines
 }
 
-// printReceipt prints lines sorted by node, as a table or as JSON.
 func printReceipt(c *command.Invocation, lines []receiptLine, asJSON bool) error {
 	slices.SortStableFunc(lines, func(a, b receiptLine) int { return strings.Compare(a.Node, b.Node) })
 	if asJSON {

@@ -10,7 +10,6 @@ import (
 	"github.com/parley-mesh/parley/sp"
 )
 
-// spCommand returns "sp", which also offers the other SP commands as subcommands.
 func spCommand() *command.Command {
 	c := spcat.SPCommand(spHost{})
 	for _, name := range []string{"addr", "survey", "expose", "bridge"} {
@@ -43,7 +42,6 @@ func clusterOf(cluster spcat.Cluster) *clusterOptions {
 	return &clusterOptions{localOptions{AgentOptions: cluster.AgentOptions}, cluster.JoinOptions}
 }
 
-// offersOf returns the names that m offers in role, or in any SP role if role is empty.
 func offersOf(m api.Member, role string) (offers []spcat.Offer) {
 	for _, e := range endpoints(m) {
 		if m.Status == "alive" && e.Role != "" && (role == "" || e.Role == role) {

@@ -6,7 +6,6 @@ import (
 	"strings"
 )
 
-// syncCharter is the command that distributes the charter and its gossip key to all members.
 const syncCharter = "parley ca sync"
 
 // adviceForNewAddress is for members that may no longer be at their last known address.
@@ -53,7 +52,6 @@ func (e *evidence) usesInvitations() bool {
 	return len(e.latestCharter().Issuers) > 0 || slices.ContainsFunc(e.nodes, func(n *node) bool { return n.trust().Renews })
 }
 
-// newIdentity returns the command that gives a node an identity of this cluster.
 func (e *evidence) newIdentity(node string) string {
 	if e.usesInvitations() {
 		return command("parley ca invite %s", node)
@@ -61,7 +59,6 @@ func (e *evidence) newIdentity(node string) string {
 	return command("parley ca issue %s", node)
 }
 
-// adviceForRejected returns the remedy for a node whose certificate is at fault.
 func (e *evidence) adviceForRejected(owner string, d dispute) (do, cmd string) {
 	switch {
 	case d.isAboutCharter(), slices.ContainsFunc(d.by, e.hasLostCharter):
@@ -77,12 +74,10 @@ func (e *evidence) adviceForRejected(owner string, d dispute) (do, cmd string) {
 	return "Check the clocks. If the node belongs to this cluster, issue a new certificate and copy it to its identity directory:", e.newIdentity(owner)
 }
 
-// adviceForForbidden explains where to add a rule that the policy of n lacks.
 func adviceForForbidden(n *node, rule string) (do, cmd string) {
 	return adviceForRule(n, "Stop the sender. Or, if these messages are intended, add the line "+rule)
 }
 
-// adviceForRule completes the instruction add with the policies that apply to n.
 func adviceForRule(n *node, add string) (do, cmd string) {
 	do = add
 	switch t := n.trust(); {

@@ -11,7 +11,6 @@ import (
 	"github.com/parley-mesh/parley/status"
 )
 
-// trust returns the node's reported trust state, or the zero value.
 func (n *node) trust() status.Trust {
 	if n.Report == nil || n.Trust == nil {
 		return status.Trust{}
@@ -32,7 +31,6 @@ func (e *evidence) hasLostCharter(name string) bool {
 
 func usesManualCertificates(e *evidence) bool { return hasCertificates(e) && !hasCharter(e) }
 
-// latestCharter returns the trust state of a node that has the latest charter.
 func (e *evidence) latestCharter() (latest status.Trust) {
 	for _, n := range e.nodes {
 		if t := n.trust(); t.Signed.After(latest.Signed) || t.Signed.Equal(latest.Signed) && t.Forked {
@@ -66,7 +64,6 @@ func charterFaults(e *evidence) (found []Finding) {
 	return found
 }
 
-// lostCharter returns the finding for a cluster in which no reporting node has the charter.
 func (e *evidence) lostCharter() []Finding {
 	lost := slices.DeleteFunc(namesOf(e.nodes), func(name string) bool { return !e.hasLostCharter(name) })
 	return []Finding{{
@@ -84,7 +81,6 @@ func contestedNames(all []string) Finding {
 	}
 }
 
-// behindCharter finds the nodes that lack the latest charter or its gossip key.
 func (e *evidence) behindCharter(latest status.Trust) (found []Finding) {
 	var current, behind, keyless []string
 	consequence := "A node without it may serve revoked nodes and reject new ones."

@@ -14,7 +14,6 @@ func resultOf(stage expiry.Stage) Result {
 	return Warn
 }
 
-// describeExpiry returns the phrase "expires in DURATION" or "expired DURATION ago".
 func (e *evidence) describeExpiry(until time.Time) string {
 	if until.Before(e.now) {
 		return "expired " + span(e.now.Sub(until)) + " ago"

@@ -12,7 +12,6 @@ func hasLeaves(e *evidence) bool {
 	return slices.ContainsFunc(e.nodes, func(n *node) bool { return n.Leaf && n.Status != cluster.Left })
 }
 
-// reportsLeaf reports whether n describes itself as a leaf.
 func (n *node) reportsLeaf() bool { return n.Report != nil && n.Reach != nil && n.Reach.Leaf }
 
 // homes returns the homes that a leaf reports being connected to, or without a report, those in its member record.
@@ -46,7 +45,6 @@ func membersWithoutLeafSupport(e *evidence) []Finding {
 	return []Finding{f}
 }
 
-// leavesShortOfHomes finds the leaves that have one home, or none.
 func leavesShortOfHomes(e *evidence) (found []Finding) {
 	var members []string
 	single := make(map[string][]string) // by home, the leaves that have no other home
@@ -230,7 +228,6 @@ func describeLeaf(n *node) Finding {
 	}
 }
 
-// undialableMembers finds the members that others have failed to dial back.
 func undialableMembers(e *evidence) (found []Finding) {
 	for n := range e.reporters {
 		if n.Reach == nil || n.Reach.Leaf || n.Reach.DialBack == nil || n.Reach.DialBack.Reached || e.explained[n.Name] {

@@ -15,7 +15,6 @@ func hasMaps(e *evidence) bool {
 	return false
 }
 
-// mapHolders collects the agents' reports about one map.
 type mapHolders struct {
 	byOption map[string][]string
 	conflict string // a conflict from any agent; the only evidence of a Go program's options

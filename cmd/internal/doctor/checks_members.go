@@ -14,7 +14,6 @@ import (
 // convergeTime is how long member lists may differ after a node has joined.
 const convergeTime = 15 * time.Second
 
-// lists reports whether n's report shows that n lists other as alive.
 func (n *node) lists(other *node) bool {
 	return slices.Contains(n.Membership.Alive, other.Name) ||
 		slices.ContainsFunc(other.inbound, func(l link) bool { return l.from == n && l.Failed.IsZero() })

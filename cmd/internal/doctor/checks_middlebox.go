@@ -32,7 +32,6 @@ var (
 	}
 )
 
-// adviseOn replaces the remedy of f if errorText matches a known interference.
 func (f *Finding) adviseOn(errorText string) {
 	for _, i := range []interference{stall, portal, proxyProtocol, proxyFailure} {
 		if i.isIn(errorText) {
@@ -45,7 +44,6 @@ func (f *Finding) adviseOn(errorText string) {
 // handshakeFailed reports whether TCP connects but the member does not complete the handshake.
 func (l link) handshakeFailed() bool { return l.Gossip == status.Open && l.Error != "" }
 
-// proxyProtocolSenders finds the load balancers whose connections members reject.
 func proxyProtocolSenders(e *evidence) (found []Finding) {
 	for peer, d := range sorted(e.disputes(cluster.CauseNoKey)) {
 		if proxyProtocol.isIn(d.reason) {

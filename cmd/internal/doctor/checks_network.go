@@ -15,7 +15,6 @@ import (
 
 func (l link) dataClosed() bool { return l.Rep.Closed() || l.Pull.Closed() }
 
-// onePort reports whether all traffic of the link goes to the gossip port.
 func (l link) onePort() bool { return l.from.OnePort && l.to.OnePort }
 
 // isBlocked reports whether no port responds.
@@ -29,7 +28,6 @@ func (n *node) down() bool {
 	return n.Status == cluster.Failed || n.alive() && unanswered
 }
 
-// gossipPort returns the best result of connecting to a node that is down.
 func (n *node) gossipPort() status.Port {
 	for _, p := range []status.Port{status.Open, status.Refused, status.Silent} {
 		// Ignore links with working UDP, which were measured before the failure.
@@ -106,7 +104,6 @@ func (e *evidence) keepsReturning(n *node) bool {
 	return failures > 1
 }
 
-// sharedTag returns a sentence about a tag that all nodes of group and no others have, or "".
 func (e *evidence) sharedTag(group []*node) string {
 	for key, value := range sorted(group[0].Tags) {
 		tagged := slices.DeleteFunc(slices.Clone(e.nodes), func(n *node) bool { return n.Tags[key] != value || n.Status == cluster.Left })
@@ -157,7 +154,6 @@ func (e *evidence) blame(broken func(link) bool) (all []blockage) {
 // links returns the broken links in both directions.
 func (b blockage) links() []link { return slices.Concat(b.in, b.out) }
 
-// peers returns the nodes at the other ends of the broken links.
 func (b blockage) peers() (all []*node) {
 	for _, l := range b.in {
 		all = append(all, l.from)

@@ -9,7 +9,6 @@ import (
 	"github.com/parley-mesh/parley/internal/monitor/replication"
 )
 
-// outboxUsers groups the reporting nodes by their value of --outbox-at.
 func (e *evidence) outboxUsers() map[string][]string {
 	users := make(map[string][]string)
 	for n := range e.reporters {
@@ -29,7 +28,6 @@ func (e *evidence) serversWithout(list string) []string {
 // awaitsList reports whether n has a list that cannot take effect until other servers are restarted with it.
 func (e *evidence) awaitsList(n *node) bool { return len(e.serversWithout(n.outboxAt())) > 0 }
 
-// servingNodes returns the nodes that serve a shared outbox, as its single host or as its leader.
 func (e *evidence) servingNodes() (serving []string) {
 	var peers []string
 	if best := e.bestServer(); best != nil && best.replication().Leader != "" {
@@ -44,7 +42,6 @@ func (e *evidence) servingNodes() (serving []string) {
 	return distinct(serving)
 }
 
-// outboxListFaults checks that all nodes list the same servers of a replicated outbox.
 func outboxListFaults(e *evidence) (found []Finding) {
 	users := e.outboxUsers()
 	unset := users[""]

@@ -48,7 +48,6 @@ func stuckOutboxes(e *evidence) (found []Finding) {
 	return found
 }
 
-// describeEmptyGroup completes f, which lists the nodes that store the jobs.
 func (e *evidence) describeEmptyGroup(f Finding, group string, jobs uint64) Finding {
 	absence := e.absenceOf(group)
 	f.Result, f.Peers, f.Title = Warn, []string{group}, absence.title()

@@ -30,7 +30,6 @@ func (n *node) outboxUsage() replication.Usage {
 	return usage
 }
 
-// worksFor reports whether n is in one of the groups, or if groups is empty, in any group.
 func (n *node) worksFor(groups []string) bool {
 	entered := n.outboxUsage().Groups
 	return len(groups) == 0 && len(entered) > 0 || slices.ContainsFunc(groups, func(group string) bool {

@@ -2,7 +2,6 @@ package doctor
 
 import "fmt"
 
-// portsWithoutPrograms returns one finding per port name, with all nodes at which its program is down.
 func portsWithoutPrograms(e *evidence) (found []Finding) {
 	nodes := make(map[string][]string)
 	reasons := make(map[string]string)

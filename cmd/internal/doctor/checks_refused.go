@@ -26,7 +26,6 @@ func refusedCertificates(e *evidence) []Finding {
 		"Give both nodes identities from the same CA:", e.newIdentity("NAME"))...)
 }
 
-// reusedInvitations reports the machines that tried to enroll with an invitation that was already used.
 func (e *evidence) reusedInvitations() (found []Finding) {
 	attempts := make(map[string]Finding)
 	for n := range e.reporters {
@@ -48,7 +47,6 @@ func (e *evidence) reusedInvitations() (found []Finding) {
 	return found
 }
 
-// hasValidDates reports whether the node's certificate is valid according to its own clock.
 func (n *node) hasValidDates() bool {
 	if n.Expires.IsZero() {
 		return true
@@ -185,7 +183,6 @@ func (e *evidence) wrongRejecters(rejecters map[string]dispute) (found []Finding
 	return found
 }
 
-// revokedSeed returns a note about a revoked seed, or a warning if the examining node has reached no other node.
 func (e *evidence) revokedSeed(n *node, addr string) Finding {
 	f := Finding{
 		Result: Note, Nodes: []string{n.Name}, Title: "The seed " + name(addr) + " of " + name(n.Name) + " is revoked",

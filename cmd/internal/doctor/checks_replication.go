@@ -10,7 +10,6 @@ import (
 	"github.com/parley-mesh/parley/internal/text/display"
 )
 
-// describeServers returns a sentence about servers that are not current.
 func (e *evidence) describeServers(servers []replication.Server) string {
 	var clauses []string
 	for _, s := range servers {
@@ -64,7 +63,6 @@ func serverProblems(e *evidence) (found []Finding) {
 	return found
 }
 
-// missingLeader finds a replicated outbox that no server is serving.
 func missingLeader(e *evidence) []Finding {
 	if len(e.servingNodes()) > 0 || e.listsBlockOutbox() {
 		return nil
@@ -120,7 +118,6 @@ func (e *evidence) absentServers() *replication.Status {
 	return s
 }
 
-// lostRedundancy finds the servers that lack a current copy while the outbox is available.
 func lostRedundancy(e *evidence) []Finding {
 	s := e.bestServer().replication()
 	isChanging := e.awaitsList(e.bestServer()) && s.FailureTolerance > 0

@@ -8,7 +8,6 @@ import (
 	"github.com/parley-mesh/parley/status"
 )
 
-// storeEffects describes the consequences of a fault, by the name of the store.
 var storeEffects = map[string]struct{ failing, damaged string }{
 	"outbox": {
 		failing: "The node cannot store new messages or record deliveries.",

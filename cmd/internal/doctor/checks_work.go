@@ -87,7 +87,6 @@ func (t *troubledHandler) subject() string {
 	return "The " + handlerName(t.Handler) + " on " + names(t.Nodes)
 }
 
-// quote returns a sentence that quotes another program's error, or "" if err is empty.
 func quote(lead, err string) string {
 	if err == "" {
 		return ""
@@ -95,7 +94,6 @@ func quote(lead, err string) string {
 	return " " + lead + ": " + strings.TrimRight(text(err), ".") + "."
 }
 
-// showNode sets the remedy to do, followed by the command that shows the node's handlers.
 func (t *troubledHandler) showNode(do string) {
 	t.Do, t.Command = do+" To see its state and last error:", command("parley info %s", t.first)
 }

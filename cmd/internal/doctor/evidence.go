@@ -85,7 +85,6 @@ func (e *evidence) local(n *node, t time.Time) time.Time {
 	return t.Local()
 }
 
-// reporters yields the nodes that have a report.
 func (e *evidence) reporters(yield func(*node) bool) {
 	for _, n := range e.nodes {
 		if n.Report != nil && !yield(n) {
@@ -121,7 +120,6 @@ func (e *evidence) index() {
 	}
 }
 
-// peerOf returns the name of a rejected peer, or else its address.
 func (e *evidence) peerOf(r status.Rejection) string {
 	// A host without a port does not identify a live member, because the peer may be another process on that host.
 	if at := e.byAddr[r.Addr]; r.Name == "" && len(at) == 1 && (at[0].Addr == r.Addr || !at[0].alive()) {

@@ -108,14 +108,12 @@ type result struct {
 
 func (r result) timedOut() bool { return errors.Is(r.err, context.DeadlineExceeded) }
 
-// NewExaminer returns an Examiner that sends its queries through node, a member of the named cluster.
 func NewExaminer(node *parley.Node, cluster string) *Examiner {
 	x := &Examiner{node: node, cluster: cluster, slots: make(chan struct{}, maxAsking)}
 	x.ctx, x.cancel = context.WithCancel(context.Background())
 	return x
 }
 
-// Close cancels the queries in progress and waits for them.
 func (x *Examiner) Close() {
 	x.mu.Lock()
 	x.cancel() // under the lock, so that no query starts during Wait

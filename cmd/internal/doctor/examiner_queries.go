@@ -18,7 +18,6 @@ import (
 
 // This file decides which nodes an Examiner asks for their reports, and asks them.
 
-// query is a request for one node's report.
 type query struct {
 	status.Query
 	node       cluster.Member
@@ -82,7 +81,6 @@ func countLeaves(members []cluster.Member) (n int) {
 	return n
 }
 
-// leafLimit returns how many other leaves this node always asks.
 func (x *Examiner) leafLimit() int {
 	if x.node.Cluster.Reach().Leaf {
 		return maxSpliced
@@ -227,7 +225,6 @@ func (x *Examiner) stalls(leaf string) bool {
 	return errors.As(check.ProofErr, new(*middlebox.StallError))
 }
 
-// askTime returns the timeout of a query to the named node.
 func (x *Examiner) askTime(name string) time.Duration {
 	longest := x.node.Status.LongestRoundTrip()
 	limit := askTimeout + askTrips*longest

@@ -46,7 +46,6 @@ func namesOf(nodes []*node) (all []string) {
 	return all
 }
 
-// subject returns the names and the form of a verb that agrees with them.
 func subject(all []string, singular, plural string) string {
 	if len(distinct(all)) == 1 {
 		return names(all) + " " + singular
@@ -66,7 +65,6 @@ func command(format string, args ...string) string {
 	return fmt.Sprintf(format, safe...)
 }
 
-// span formats the absolute value of d in its largest useful unit.
 func span(d time.Duration) string {
 	const day = 24 * time.Hour
 	unit, noun := time.Second, "second"

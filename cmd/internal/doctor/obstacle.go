@@ -85,7 +85,6 @@ func onLoopback(r *status.Reach) obstacle {
 	return o
 }
 
-// wrongAddress diagnoses a node that should advertise another address.
 func wrongAddress(r *status.Reach) obstacle {
 	back := r.DialBack
 	right := netip.AddrPortFrom(back.SeenAs, r.Bound.Port())

@@ -14,7 +14,6 @@ import (
 
 func (d dispute) isRevocation() bool { return strings.Contains(d.reason, wiretext.Revoked) }
 
-// isAboutCharter reports whether a certificate depends on a part of the charter that the rejecting node lacks.
 func (d dispute) isAboutCharter() bool {
 	return strings.Contains(d.reason, wiretext.UnknownInvitation) || strings.Contains(d.reason, wiretext.UnknownIssuer)
 }
@@ -24,7 +23,6 @@ func (d dispute) isAboutForeignCertificate() bool {
 	return d.isAboutCharter() || strings.Contains(d.reason, wiretext.UnknownCA) || strings.Contains(d.reason, wiretext.OtherCluster)
 }
 
-// isAboutTime reports whether the certificate was rejected as expired or not yet valid.
 func (d dispute) isAboutTime() bool {
 	return strings.Contains(d.reason, wiretext.CertificateExpired) || strings.Contains(d.reason, wiretext.CertificateNotYetValid)
 }
@@ -37,12 +35,10 @@ func isReusedInvitation(r status.Rejection) bool {
 
 func (i interference) isIn(errorText string) bool { return strings.Contains(errorText, i.phrase) }
 
-// isAboutCharterFile reports whether a node's warning is about a missing or damaged file with the charter.
 func isAboutCharterFile(warning string) bool {
 	return strings.Contains(warning, wiretext.CharterFile) || strings.Contains(warning, wiretext.LostCharter)
 }
 
-// isExcess reports whether a node's warning is about a rule that allows more than its author meant.
 func isExcess(warning string) bool { return strings.HasSuffix(warning, wiretext.AllowsTooMuch) }
 
 // quotedMove matches the mv command in a remedy for a damaged file. Left inside a sentence, it would be wrapped over
@@ -59,7 +55,6 @@ func splitRemedy(remedy string) (sentence, move string, ok bool) {
 	return strings.Replace(remedy, m[0], "the command below", 1), "mv " + m[1] + " " + m[2], true
 }
 
-// isAboutPublishedPolicy reports whether a warning concerns the cluster's policy rather than the node's own file.
 func isAboutPublishedPolicy(warning string) bool {
 	return strings.Contains(warning, wiretext.PublishedPolicy)
 }
@@ -75,5 +70,4 @@ func hasNoWorkers(why string) bool { return why == wiretext.NoWorkers }
 // isSenderCutOff reports whether an outbox's reason for waiting is that its node is a leaf without a home.
 func isSenderCutOff(why string) bool { return why == wiretext.SenderCutOff }
 
-// isBehindProxy reports whether a node's reason for being a leaf is its proxy.
 func isBehindProxy(reason string) bool { return reason == wiretext.LeafBehindProxy }

@@ -18,12 +18,10 @@ type dispute struct {
 	listed bool // it concerns the member with that name, not just a dialer that claimed the name
 }
 
-// with returns d with node added to its parties.
 func (d dispute) with(node, reason string, since time.Time) dispute {
 	return dispute{append(d.by, node), cmp.Or(reason, d.reason), earlier(d.since, since), d.listed}
 }
 
-// disputes returns, by peer, the unresolved rejections with the given cause.
 func (e *evidence) disputes(cause cluster.RejectionCause) map[string]dispute {
 	all := make(map[string]dispute)
 	for n := range e.reporters {
@@ -46,7 +44,6 @@ func isOfMember(r status.Rejection) bool {
 	return r.Name != "" && err == nil
 }
 
-// isResolved reports whether the cause of a rejection in n's report has gone away.
 func (e *evidence) isResolved(n *node, r status.Rejection) bool {
 	last := e.local(n, r.Last)
 	peer := e.byName[e.peerOf(r)]
@@ -115,7 +112,6 @@ func (e *evidence) explain(peer string) {
 	}
 }
 
-// describe returns a member's name, or "A node at ADDRESS" for an unknown peer.
 func (e *evidence) describe(peer string) string {
 	if e.byName[peer] == nil {
 		return "A node at " + name(peer)

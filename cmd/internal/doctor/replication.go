@@ -70,7 +70,6 @@ func serverNames(servers []replication.Server) (all []string) {
 	return all
 }
 
-// voters returns the servers that are running and have a vote.
 func voters(s *replication.Status) []string {
 	return serverNames(slices.DeleteFunc(slices.Clone(s.Servers), func(s replication.Server) bool { return !s.Votes() }))
 }

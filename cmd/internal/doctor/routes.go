@@ -49,7 +49,6 @@ func (l link) lacksUDP() bool {
 	return l.UDP.Closed() && !l.throughIngress() && !returnsThroughIngress
 }
 
-// dialedAt returns a public address at which other nodes dial n, or else its advertised address.
 func (n *node) dialedAt() string {
 	for _, l := range n.inbound {
 		if l.At != "" && !isPrivate(l.At) {
@@ -65,12 +64,10 @@ func isPrivate(addr string) bool {
 	return ip.IsPrivate() || ip.IsLoopback()
 }
 
-// isRelayed reports whether a relay compensates for every broken link.
 func (b blockage) isRelayed() bool {
 	return !slices.ContainsFunc(b.links(), func(l link) bool { return l.Via == "" })
 }
 
-// detour returns the sentence that describes a relayed blockage.
 func (b blockage) detour() string {
 	var relays []string
 	for _, l := range b.links() {

@@ -169,7 +169,6 @@ func (e *evidence) view(q Query) View {
 	return v
 }
 
-// whySkipped explains why some leaves were not asked for their reports.
 func (e *evidence) whySkipped(q Query) string {
 	switch {
 	case e.selfIsLeaf:
@@ -200,7 +199,6 @@ func shorten(members []Member, focus string) (listed []Member, unlisted map[clus
 	return slices.DeleteFunc(members, func(m Member) bool { return omitted[m.Name] }), unlisted
 }
 
-// DescribeUnlisted returns a sentence about Unlisted, or "".
 func (v View) DescribeUnlisted() string {
 	var counts []string
 	for state, count := range sorted(v.Unlisted) {
@@ -231,7 +229,6 @@ func (e *evidence) member(n *node) Member {
 	return m
 }
 
-// Percent returns the percentage of a limit that is used.
 func Percent(l status.Limit) float64 {
 	if l.Max <= 0 {
 		return 0

@@ -28,7 +28,6 @@ type Work struct {
 	SharedUncounted bool `json:"shared_uncounted,omitempty"`
 }
 
-// Group is the state of one group.
 type Group struct {
 	Name string `json:"group"`
 	Assessment
@@ -55,7 +54,6 @@ type Group struct {
 	absence          workerAbsence
 }
 
-// Worker is a node in a group.
 type Worker struct {
 	Name    string        `json:"name"`
 	State   WorkState     `json:"state"`
@@ -208,12 +206,10 @@ func (g *Group) addWorkers(nodes []*node) {
 	}
 }
 
-// hasSharedJobs reports whether the report covers the shared outbox.
 func (r result) hasSharedJobs() bool {
 	return r.Report != nil && friend.Of(r.Report).Backlog().HasShared
 }
 
-// activity returns the zero value if n has not reported any.
 func (n *node) activity() backlog.Activity {
 	if n.Report == nil || friend.Of(n.Report).Activity() == nil {
 		return backlog.Activity{}
@@ -258,7 +254,6 @@ func (e *evidence) nodeDeadLetters() (sum uint64) {
 	return sum
 }
 
-// truncate returns at most limit elements, and the number of the others.
 func truncate[T any](list []T, limit int) (kept []T, omitted int) {
 	n := min(len(list), limit)
 	return list[:n], len(list) - n

@@ -108,7 +108,6 @@ func stateOfWorker(load backlog.Load, isInDemand bool) WorkState {
 	return idle
 }
 
-// stateWithoutLoad returns the state of a worker that has not reported its load for the group.
 func stateWithoutLoad(n *node, group string) WorkState {
 	switch {
 	case n.timedOut() || n.down():
@@ -223,7 +222,6 @@ func (g *Group) workersIn(state WorkState) (all []string) {
 	return all
 }
 
-// withJobList returns an Assessment whose command lists the group's jobs.
 func (g *Group) withJobList(state WorkState, why, do string) Assessment {
 	host := cmp.Or(g.StoredAt...)
 	return Assessment{

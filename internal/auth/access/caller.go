@@ -26,7 +26,6 @@ type Caller struct {
 
 type callerKey struct{}
 
-// WithCaller returns a context that carries c to the handler of a reserved topic.
 func WithCaller(ctx context.Context, c Caller) context.Context {
 	return context.WithValue(ctx, callerKey{}, c)
 }
@@ -67,7 +66,6 @@ func (r Receiver) HasLostCaller(ctx context.Context) bool {
 	return (r.Identity != nil || r.hasHiddenIdentity) && ctx.Value(callerKey{}) == nil
 }
 
-// IsSecured reports whether the node that received the message associated with ctx has an identity.
 func (r Receiver) IsSecured(ctx context.Context) bool {
 	return r.Identity != nil || r.hasHiddenIdentity || ctx.Value(callerKey{}) != nil
 }

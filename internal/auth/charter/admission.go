@@ -106,7 +106,6 @@ func (s *State) keysOf(grant ID) []Key {
 	return s.register.keys(grant)
 }
 
-// GrantOf returns the grant of the node certificate with the given serial number.
 func (s *State) GrantOf(serial string) (g Grant, isNodeCert bool) {
 	g, isNodeCert = s.charter.Grants[grantOfSerial(serial)]
 	return g, isNodeCert

@@ -31,7 +31,6 @@ func (b Bundle) Public() Bundle {
 	return b
 }
 
-// Encode returns the bundle as JSON, or nil if it is empty.
 func (b Bundle) Encode() []byte {
 	if b.IsZero() {
 		return nil
@@ -104,8 +103,6 @@ func (s Summary) sum(bucket int) ID {
 	return ID(s[bucket*len(ID{}):])
 }
 
-// SameCharter reports whether the two summaries list the same editions.
 func (s Summary) SameCharter(other Summary) bool { return bytes.Equal(s.editions(), other.editions()) }
 
-// Digest returns the State.Digest of the state that the summary describes.
 func (s Summary) Digest() Digest { return digestOfEditions(s.editions()) }

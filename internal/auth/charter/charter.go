@@ -110,10 +110,8 @@ func (g Grant) isOpenTo(key Key) bool {
 // all of the pattern's nodes.
 func (g Grant) isWithdrawn() bool { return g.Dismissed != 0 && (g.Closed || IsPattern(g.Name)) }
 
-// IsPattern reports whether name contains a wildcard.
 func IsPattern(name string) bool { return strings.Contains(name, "*") }
 
-// Matches reports whether a grant's name or pattern matches a node name.
 func Matches(pattern, name string) bool {
 	matches, _ := path.Match(pattern, name) // * is the only special character in a valid pattern
 	return matches
@@ -220,7 +218,6 @@ func (g Grant) merge(other Grant) Grant {
 	return g
 }
 
-// union returns the sorted, deduplicated elements of a and b in a new slice, or nil if there are none.
 func union[T any](a, b []T, compare func(T, T) int) []T {
 	both := slices.SortedFunc(slices.Values(slices.Concat(a, b)), compare)
 	return slices.CompactFunc(both, func(x, y T) bool { return compare(x, y) == 0 })

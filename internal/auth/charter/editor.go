@@ -11,7 +11,6 @@ import (
 	"time"
 )
 
-// Authority holds the CA certificate and key with which a charter is signed.
 type Authority struct {
 	Cluster     string
 	Certificate *x509.Certificate

@@ -20,7 +20,6 @@ var (
 	ErrUnknownName = errors.New("the charter has no node with that name")
 )
 
-// Terms are the parameters of an invitation.
 type Terms struct {
 	Name   string // a name, or a pattern for a reusable invitation
 	Tags   map[string]string
@@ -106,7 +105,6 @@ func (d *Editor) add(id ID, g Grant) error {
 	return nil
 }
 
-// grantOf returns the current unrevoked grant for a single name.
 func (d *Editor) grantOf(name string) (grant ID, found bool) {
 	var grants []ID
 	for _, id := range d.grantsNamed(name) {
@@ -214,7 +212,6 @@ func (d *Editor) RevokeSerial(serial string) error {
 	return nil
 }
 
-// ReplaceGossipKey gives the next edition a new gossip key.
 func (d *Editor) ReplaceGossipKey() { d.newKey = true }
 
 // SetPolicy publishes a policy and returns any warnings about it. A node's local policy applies in addition to the

@@ -17,7 +17,6 @@ type essentials struct {
 	digest ID
 }
 
-// isEssential reports whether the register's entry for a used grant is essential.
 func (s *State) isEssential(grant ID) bool {
 	g := s.charter.Grants[grant]
 	return len(g.Keys) == 0 && (g.Appointed != 0 || len(s.keysOf(grant)) > 1 || s.hasRival(grant))

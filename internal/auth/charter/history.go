@@ -82,7 +82,6 @@ func stepBetween(base Digest, before, after *Charter) step {
 	return s
 }
 
-// hasStateOf reports whether the mutable fields of the two grants are equal.
 func (g Grant) hasStateOf(other Grant) bool {
 	return g.Closed == other.Closed && g.Appointed == other.Appointed && g.Dismissed == other.Dismissed && slices.EqualFunc(g.Keys, other.Keys, Key.Equal)
 }

@@ -23,7 +23,6 @@ const (
 	pinSize          = 16
 	secretSize       = 16
 
-	// MaxSeeds is the maximum number of seeds in an invitation.
 	MaxSeeds = 8
 
 	// MaxInvitation is the maximum length of an invitation's text, in bytes.
@@ -127,7 +126,6 @@ func (i Invitation) key() ed25519.PrivateKey {
 	return ed25519.NewKeyFromSeed(seed[:])
 }
 
-// Grant returns the ID of the invitation's grant.
 func (i Invitation) Grant() ID { return KeyOf(i.key().Public()).id() }
 
 // Pins reports whether the invitation was created by the given CA.

@@ -51,7 +51,6 @@ func (s *State) expiryOf(p *NodeCert, issuer ID) time.Time {
 	return p.Until()
 }
 
-// Issuers returns the sorted names of the active issuers that have joined.
 func (s *State) Issuers() (names []string) {
 	for _, issuerGrant := range s.issuerGrants {
 		if s.activeIssuerKey(issuerGrant) != nil {
@@ -62,7 +61,6 @@ func (s *State) Issuers() (names []string) {
 	return names
 }
 
-// Issues reports whether key belongs to an active issuer.
 func (s *State) Issues(key Key) bool {
 	return key != nil && slices.ContainsFunc(s.issuerGrants, func(issuerGrant ID) bool { return key.Equal(s.activeIssuerKey(issuerGrant)) })
 }

@@ -40,7 +40,6 @@ func (k Key) id() ID {
 	return ID(digest[:])
 }
 
-// verifies reports whether signature is a valid signature of message by k, as produced by sign.
 func (k Key) verifies(message, signature []byte) bool {
 	if k.isEd25519() {
 		return ed25519.Verify(ed25519.PublicKey(k), message, signature)

@@ -18,7 +18,6 @@ const (
 	Revoked   Condition = "revoked"
 )
 
-// Entry describes a name, or one invitation for a pattern.
 type Entry struct {
 	Name      string
 	Grant     ID // zero for a revocation

@@ -37,10 +37,8 @@ const (
 
 var errMalformed = errors.New("its certificate is malformed")
 
-// Until returns the expiry time that the issuer set.
 func (p *NodeCert) Until() time.Time { return time.Unix(int64(p.until), 0).UTC() }
 
-// admissionDigest returns the message that the invitation's key signs.
 func (p *NodeCert) admissionDigest() []byte {
 	digest := digestOf("admission", []byte(p.Cluster), []byte(p.Name), p.Key)
 	return digest[:]
@@ -100,7 +98,6 @@ func (p *NodeCert) serial() []byte {
 	return slices.Concat([]byte{serialMark}, p.Grant[:], key[:])[:serialSize]
 }
 
-// Serial returns the serial number in hexadecimal.
 func (p *NodeCert) Serial() string { return hex.EncodeToString(p.serial()) }
 
 // grantOfSerial extracts the grant ID from a serial number. It returns the zero ID if the serial number is not that

@@ -15,10 +15,8 @@ import (
 // Every node, in every release, must encode a NodeCert to exactly the same bytes, which x509.CreateCertificate does
 // not guarantee. This file therefore defines the RFC 5280 structures itself. A golden test pins the result.
 
-// issuerPrefix starts the issuer's common name, and is followed by the ID of the issuer's key.
 const issuerPrefix = "parley issuer "
 
-// admissionScheme is the scheme of the certificate's second URI, which contains the admission.
 const admissionScheme = "parley-admission"
 
 var (

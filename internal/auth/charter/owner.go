@@ -8,7 +8,6 @@ import (
 	"github.com/parley-mesh/parley/internal/protocol/wiretext"
 )
 
-// ErrCAExpired is the error with which package identity rejects a certificate whose CA has expired.
 var ErrCAExpired = errors.New(wiretext.CAExpired)
 
 // Owner is the identity that a Store belongs to. Package identity implements it.

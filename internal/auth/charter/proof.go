@@ -13,7 +13,6 @@ type Proof struct {
 	invitation Key // nil if the charter listed the node's key instead
 }
 
-// ProofOf returns an unverified Proof for p.
 func ProofOf(p *NodeCert) Proof { return Proof{cert: p} }
 
 func (p Proof) IsZero() bool { return p.cert == nil }

@@ -51,7 +51,6 @@ func compareExpiry(a, b *NodeCert) int {
 	return cmp.Or(cmp.Compare(a.until, b.until), bytes.Compare(a.signature, b.signature))
 }
 
-// keys returns the keys that have used a grant.
 func (r *register) keys(grant ID) (keys []Key) {
 	for _, p := range r.certsOf(grant) {
 		keys = append(keys, p.Key)
@@ -114,7 +113,6 @@ func (r *register) missingFrom(other Summary) (certs []*NodeCert) {
 	return certs
 }
 
-// differsAt reports whether the checksum of grant's bucket differs from other's.
 func (r *register) differsAt(grant ID, other Summary) bool {
 	bucket := bucketOf(grant)
 	return r.sums[bucket] != other.sum(bucket)

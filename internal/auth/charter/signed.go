@@ -101,7 +101,6 @@ func indexOfKey(authorities []*x509.Certificate, wanted *x509.Certificate) int {
 
 func (e *edition) signer() *x509.Certificate { return e.chain[len(e.chain)-1] }
 
-// retires reports whether e records a handover from authority to another CA.
 func (e *edition) retires(authority *x509.Certificate) bool {
 	return indexOfKey(e.chain[:len(e.chain)-1], authority) >= 0
 }

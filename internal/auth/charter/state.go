@@ -37,7 +37,6 @@ func NewState(cluster string, anchors []*x509.Certificate) *State {
 	return &State{cluster: cluster, anchors: anchors, charter: mergeCharters(), essentials: new(essentials)}
 }
 
-// Exists reports whether the cluster has a charter.
 func (s *State) Exists() bool { return len(s.editions) > 0 }
 
 // Charter returns the decisions that are in effect. The result must not be modified.
@@ -295,7 +294,6 @@ func (s *State) IsUnregistered(p *NodeCert) bool {
 	return !slices.ContainsFunc(s.register.keys(p.Grant), p.Key.Equal)
 }
 
-// Anchors returns the CAs that were passed to NewState.
 func (s *State) Anchors() []*x509.Certificate { return s.anchors }
 
 // Authorities splits the given anchors and the charter's CAs into those whose certificates are accepted and those
@@ -322,7 +320,6 @@ func (s *State) Authorities(anchors []*x509.Certificate) (trusted, retired []*x5
 	return trusted, retired
 }
 
-// Retires reports whether authority has been replaced by another CA.
 func (s *State) Retires(authority *x509.Certificate) bool {
 	return slices.ContainsFunc(s.editions, func(e *edition) bool { return e.retires(authority) })
 }

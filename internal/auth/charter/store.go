@@ -38,7 +38,6 @@ type Self struct {
 	Anchors []*x509.Certificate
 }
 
-// NewStore returns a Store that is initialized from the files in an identity directory.
 func NewStore(owner Owner, dir string, self Self) *Store {
 	h := &Store{Owner: owner, self: self}
 	h.files.init(dir)
@@ -49,7 +48,6 @@ func NewStore(owner Owner, dir string, self Self) *Store {
 
 func (h *Store) State() *State { return h.state.Load() }
 
-// NodeCert returns the node's latest certificate, or nil.
 func (h *Store) NodeCert() *NodeCert { return h.own.Load() }
 
 func (h *Store) nodeCertBytes() []byte {
@@ -59,10 +57,8 @@ func (h *Store) nodeCertBytes() []byte {
 	return nil
 }
 
-// Changed returns a channel that is closed when the state or the node's certificate next changes.
 func (h *Store) Changed() <-chan struct{} { return h.changed.Next() }
 
-// Seeds returns the seeds of the invitation with which the node enrolled.
 func (h *Store) Seeds() []string {
 	h.mu.Lock()
 	defer h.mu.Unlock()

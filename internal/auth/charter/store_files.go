@@ -135,7 +135,6 @@ func (h *Store) readFilesLocked() {
 	}
 }
 
-// noteStoredLocked records that the FileTrust at path is up to date.
 func (h *Store) noteStoredLocked(path string) {
 	h.files.stored, h.files.unstored = h.checkpointLocked(), nil
 	h.files.recent = recentCerts{base: path}

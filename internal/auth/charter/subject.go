@@ -45,7 +45,6 @@ func ValidTag(key, value string) error {
 	return nil
 }
 
-// parseName reads the cluster and node from the URIs of a certificate.
 func parseName(uris []*url.URL) (cluster, node string, err error) {
 	var found *url.URL
 	for _, uri := range uris {

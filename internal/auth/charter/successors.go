@@ -8,7 +8,6 @@ import (
 	"github.com/parley-mesh/parley/internal/limit/lru"
 )
 
-// maxRenewals limits each of the two generations of the renewals cache.
 const maxRenewals = 32768
 
 // renewals caches the latest valid certificate for each name and key. A renewal keeps the key, so a connection can
@@ -22,7 +21,6 @@ func holderOf(name string, cert *x509.Certificate) string {
 	return name + " " + string(cert.RawSubjectPublicKeyInfo)
 }
 
-// NoteValid records a certificate that has just been verified.
 func (s *renewals) NoteValid(name string, cert *x509.Certificate) {
 	s.lock.Lock()
 	defer s.lock.Unlock()

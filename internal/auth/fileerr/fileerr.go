@@ -14,7 +14,6 @@ func (e inFile) Unwrap() error { return e.error }
 // In marks err as caused by the file with the given base name.
 func In(name string, err error) error { return inFile{err, name} }
 
-// File returns the file name with which In marked err, or "".
 func File(err error) string {
 	marked, _ := errors.AsType[inFile](err)
 	return marked.name
@@ -27,7 +26,6 @@ func (e withRemedy) Unwrap() error { return e.error }
 // WithRemedy marks an error whose text already tells the user what to do.
 func WithRemedy(err error) error { return withRemedy{err} }
 
-// HasRemedy reports whether WithRemedy has marked err.
 func HasRemedy(err error) bool {
 	_, ok := errors.AsType[withRemedy](err)
 	return ok
@@ -40,7 +38,6 @@ func (e loading) Unwrap() error { return e.error }
 // Loading marks a failure to load an identity directory, as opposed to a failure to enroll with an invitation.
 func Loading(err error) error { return loading{err} }
 
-// IsLoading reports whether Loading has marked err.
 func IsLoading(err error) bool {
 	_, ok := errors.AsType[loading](err)
 	return ok

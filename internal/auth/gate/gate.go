@@ -36,7 +36,6 @@ type Gate struct {
 // Mark counts the calls to Pause. It lets Open detect a pause that happened during a catch-up.
 type Mark uint64
 
-// New returns an open gate.
 func New() *Gate { return &Gate{paused: make(chan struct{}, 1)} }
 
 // IsOpen reports whether traffic may pass. It reads the clock to detect a suspend.

@@ -13,7 +13,6 @@ var invitation = regexp.MustCompile(`(?i)parley1\+([\w=-]|\\+[rnt][ >]*)+`)
 // longWord matches a word that is too long to be a label in a host name.
 var longWord = regexp.MustCompile(`[\w-]{64,}`)
 
-// Invitations returns text with a placeholder for each invitation.
 func Invitations(text string) string {
 	if !HasInvitation(text) {
 		return text
@@ -21,7 +20,6 @@ func Invitations(text string) string {
 	return invitation.ReplaceAllString(text, "(an invitation)")
 }
 
-// CountInvitations returns the number of invitations in text.
 func CountInvitations(text string) int { return len(invitation.FindAllStringIndex(text, -1)) }
 
 // HasInvitation reports whether text contains an invitation, whole or damaged. The text may be UTF-16, as the
@@ -34,7 +32,6 @@ func HasInvitation(text string) bool {
 // No valid address has such a word.
 func HasLongWord(text string) bool { return longWord.MatchString(text) }
 
-// LongWords returns text with a placeholder for each word that HasLongWord detects.
 func LongWords(text string) string { return longWord.ReplaceAllString(text, "(possibly a secret)") }
 
 // Writer returns a writer for a log that applies [Invitations] to each write. Each write must be a whole record,

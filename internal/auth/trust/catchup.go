@@ -26,7 +26,6 @@ const (
 	maxCatchUp = time.Minute
 )
 
-// catchUps runs one catchUp each time the gate is paused.
 type catchUps struct {
 	manager *Manager
 	changed await.Notifier

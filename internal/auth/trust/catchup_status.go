@@ -69,7 +69,6 @@ func (t *catchUpStatus) toAsk() (addrs []netip.AddrPort) {
 	return addrs
 }
 
-// candidates returns the addresses of the listed members, followed by those that the answers listed.
 func (t *catchUpStatus) candidates() (addrs []netip.AddrPort) {
 	for _, c := range t.listed {
 		addrs = append(addrs, c.Addr)

@@ -18,7 +18,6 @@ import (
 	"github.com/parley-mesh/parley/internal/storage/fsutil"
 )
 
-// newIdentity holds the contents of a newly admitted node's identity directory.
 type newIdentity struct {
 	key       crypto.Signer
 	authority *x509.Certificate
@@ -67,7 +66,6 @@ func authoritiesWith(dir string, authority *x509.Certificate) []byte {
 	return encodeCertificate(authority.Raw)
 }
 
-// readStored returns the stored charter of a former identity in dir.
 func readStored(dir string) (charter.Stored, error) {
 	stored, err := charter.ReadStored(dir)
 	if errors.Is(err, fs.ErrPermission) {
@@ -89,7 +87,6 @@ func encodeKey(key crypto.Signer) []byte {
 	return pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: der})
 }
 
-// readPEM returns the first block of a file, or nil.
 func readPEM(path string) ([]byte, error) {
 	text, err := fsutil.ReadRegular(path, fsutil.MiB)
 	if block, _ := pem.Decode(bytes.TrimPrefix(text, []byte("\ufeff"))); block != nil {
@@ -125,7 +122,6 @@ func pendingKey(dir string, grant charter.ID) (crypto.Signer, error) {
 	return key, nil
 }
 
-// newKey creates dir and generates a key.
 func newKey(dir string) (crypto.Signer, error) {
 	if err := fsutil.MkdirAll(dir, 0o700); err != nil {
 		return nil, unwritable(dir, err)

@@ -245,7 +245,6 @@ func (k *Manager) knowledge() knowledge {
 	return own
 }
 
-// updateFor returns the update for a member that has reported theirs.
 func (k *Manager) updateFor(known *charter.State, theirs knowledge, wholeRegister bool) (u update) {
 	if wholeRegister {
 		u.Bundle = known.MissingFrom(theirs.Charter)

@@ -121,7 +121,6 @@ func (k *Manager) issuersFor(name string) (issuers []Contact) {
 	return issuers
 }
 
-// askFor requests a certificate from another node, and verifies that the result matches the request.
 func (k *Manager) askFor(ctx context.Context, from Contact, request *charter.NodeCert, r renewal) (*charter.NodeCert, error) {
 	ctx, cancel := context.WithTimeoutCause(ctx, briefGreeting, errSlow)
 	defer cancel()
@@ -136,7 +135,6 @@ func (k *Manager) askFor(ctx context.Context, from Contact, request *charter.Nod
 	return nodeCert, err
 }
 
-// checkIssued parses an issued certificate, and verifies that it is valid and matches the request.
 func checkIssued(known *charter.State, request *charter.NodeCert, issued []byte, clock int64) (*charter.NodeCert, error) {
 	nodeCert, err := charter.ParseNodeCert(request.Cluster, issued)
 	if err == nil {
@@ -162,7 +160,6 @@ func checkIssued(known *charter.State, request *charter.NodeCert, issued []byte,
 // skipped.
 func clockTolerance(life time.Duration) time.Duration { return max(life/30, obtainTime) }
 
-// issue signs a certificate with this node's key.
 func (k *Manager) issue(ctx context.Context, presented *x509.Certificate, clock int64) (*charter.NodeCert, error) {
 	role, request, err := k.requestOf(presented)
 	if err != nil {

@@ -51,7 +51,6 @@ func (p position) message(kind byte) []byte {
 
 var errLinkMessage = errors.New("its message about the charter is truncated")
 
-// parseLinkMessage returns the kind of a message, and its position if that kind has one.
 func parseLinkMessage(b []byte) (kind byte, p position, err error) {
 	if len(b) == 0 {
 		return 0, p, errLinkMessage

@@ -44,7 +44,6 @@ func (k *Manager) AddLeaf(leaf Leaf) *LeafLink {
 	return l
 }
 
-// Close unregisters the link.
 func (l *LeafLink) Close() {
 	all := &l.manager.leaves
 	all.mu.Lock()
@@ -105,7 +104,6 @@ func (l *LeafLink) sendUpdate(theirs position) error {
 	return nil
 }
 
-// linkUpdate returns the body of a msgUpdate.
 func linkUpdate(known *charter.State, theirs position) []byte {
 	b := known.Essentials(nil)
 	b.Editions = nil
@@ -196,7 +194,6 @@ func (all *leafLinks) isAnyLagging(digest charter.Digest) bool {
 	return false
 }
 
-// split returns the keys of the leaves that have confirmed a charter, and those of the others.
 func (all *leafLinks) split(digest charter.Digest) (confirmed, lagging []string) {
 	all.mu.Lock()
 	defer all.mu.Unlock()

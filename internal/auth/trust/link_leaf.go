@@ -62,7 +62,6 @@ func (k *Manager) AddHome(home Contact, send func([]byte)) *HomeLink {
 	return l
 }
 
-// Close unregisters the link.
 func (l *HomeLink) Close() {
 	all := &l.manager.homes
 	all.change(func() { all.links = slices.DeleteFunc(all.links, func(other *HomeLink) bool { return other == l }) })

@@ -41,7 +41,6 @@ func (c Contact) String() string {
 	return c.Name
 }
 
-// Member is an entry in the node's member list.
 type Member struct {
 	Contact
 	Key    string   // instance key
@@ -78,7 +77,6 @@ type Node interface {
 	// Apply updates the node's record and member list to match the identity, and returns when that is done.
 	Apply()
 
-	// MergeLists merges published revocation lists.
 	MergeLists(signed []byte)
 
 	// Broadcast sends a change of Shared to all members and issuers.
@@ -106,7 +104,6 @@ type Node interface {
 	Go(f func()) bool
 }
 
-// Config configures a Manager.
 type Config struct {
 	Node     Node
 	Identity *identity.Identity
@@ -160,7 +157,6 @@ func New(ctx context.Context, cfg Config) *Manager {
 	return k
 }
 
-// Start starts the Manager's background goroutines.
 func (k *Manager) Start() {
 	k.ring.update()
 	k.node.Go(k.catchUps.run)
@@ -171,7 +167,6 @@ func (k *Manager) Start() {
 	k.node.Go(k.runLeafLinks)
 }
 
-// mergeUpdate merges an update from a peer, and broadcasts whatever was new.
 func (k *Manager) mergeUpdate(u update) error {
 	before := k.store.State()
 	updates, err := k.store.Merge(u.Bundle)
@@ -213,7 +208,6 @@ func (k *Manager) apply() {
 	k.ring.update()
 }
 
-// dialable returns up to limit live members, excluding leaves.
 func (k *Manager) dialable(limit int) (contacts []Contact) {
 	for _, m := range k.node.Members() {
 		if m.Alive && len(contacts) < limit {
@@ -223,7 +217,6 @@ func (k *Manager) dialable(limit int) (contacts []Contact) {
 	return contacts
 }
 
-// inParallel calls f for each index below count, with bounded concurrency, and waits for all calls.
 func inParallel(count int, f func(int)) {
 	const limit = 64
 	var wg sync.WaitGroup

@@ -131,7 +131,6 @@ func (s Source) accept(ctx context.Context, i charter.Invitation) error {
 	return s.replace(ctx, i, current)
 }
 
-// comesFrom reports whether a certificate was issued for an invitation.
 func comesFrom(cert *x509.Certificate, i charter.Invitation) bool {
 	nodeCert, err := charter.NodeCertOf(cert)
 	return err == nil && nodeCert.Grant == i.Grant()

@@ -22,7 +22,6 @@ type Survey struct {
 	Incomplete string `json:"incomplete,omitempty"`
 }
 
-// Report describes one node in a Survey.
 type Report struct {
 	Name        string `json:"name"`
 	Status      string `json:"status,omitempty"`

@@ -12,7 +12,6 @@ import (
 	"github.com/parley-mesh/parley/internal/await"
 )
 
-// renewals holds the renewal state of this node's certificate.
 type renewals struct {
 	sem     chan struct{}             // held during a renewal
 	noticed atomic.Pointer[time.Time] // when this node noticed that a new charter requires a renewal

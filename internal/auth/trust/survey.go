@@ -27,7 +27,6 @@ type surveyor struct {
 	reports map[string]map[string]bool // whether each leaf has confirmed, by home name and then leaf key
 }
 
-// confirmation is the result of asking one node.
 type confirmation struct {
 	started time.Time // zero if the node did not report its uptime
 	err     error
@@ -95,7 +94,6 @@ func (q *surveyor) followHome(ctx context.Context, home string, report *leafRepo
 	}
 }
 
-// noteReport replaces a home's previous report, and returns how many of its leaves have confirmed.
 func (q *surveyor) noteReport(home string, report *leafReport) (confirmed int) {
 	leaves := make(map[string]bool)
 	if report != nil {
@@ -166,7 +164,6 @@ func (q *surveyor) greetLeaves(ctx context.Context, nodes []Member, needsGreetin
 
 var errNotConfirmed = errors.New("it has not confirmed to its homes in time")
 
-// resultFor returns the confirmation of a node, if the node was asked.
 func (q *surveyor) resultFor(m Member) (c confirmation, asked bool) {
 	q.mu.Lock()
 	defer q.mu.Unlock()

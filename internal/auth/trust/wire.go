@@ -45,7 +45,6 @@ type hello struct {
 	isRepeated     bool // accept a large change even if another greeting is the leader
 }
 
-// renewal is a request for a node certificate.
 type renewal struct {
 	Clock int64  `json:"clock"`         // current time on the requesting node, in Unix seconds
 	For   []byte `json:"for,omitempty"` // that node's certificate, if the caller is forwarding its request
@@ -107,7 +106,6 @@ type answer struct {
 // that this node built, because it relies on Uptime being set for every member.
 func (a answer) asksForOffer() bool { return a.Knows != nil && a.Uptime == 0 }
 
-// Refusal is a peer's reason for rejecting a request.
 type Refusal struct {
 	Reason string `json:"reason"`
 	Final  bool   `json:"final,omitempty"` // retrying is useless: any node with the same charter would also reject it
@@ -142,7 +140,6 @@ var (
 	errSlow = errors.New("it did not finish its response in time")
 )
 
-// channel carries the messages of one greeting.
 type channel struct {
 	conn    net.Conn
 	reserve func(size int) bool // reserves memory until the greeting is over; nil means no limit
@@ -191,7 +188,6 @@ func (c channel) receive(message any, limit uint32) error {
 	return charter.Decode(body.Bytes(), message)
 }
 
-// IsGreeting reports whether conn has negotiated Protocol.
 func IsGreeting(conn net.Conn) bool {
 	c, ok := conn.(*tls.Conn)
 	return ok && c.ConnectionState().NegotiatedProtocol == Protocol

@@ -13,7 +13,6 @@ import (
 	"github.com/parley-mesh/parley/internal/control/frame"
 )
 
-// attachment turns the frames of a session into the events of one listener or subscription.
 type attachment struct {
 	session *session
 	answers bool   // the consumer may answer later, so messages must outlive the next frame
@@ -27,7 +26,6 @@ type attachment struct {
 // attachmentRef is the ref of a session's only attachment.
 var attachmentRef = frame.NumberRef(0)
 
-// attach starts a listener or a subscription on s.
 func attach(s *session, kind string, opts api.ListenOptions) *attachment {
 	if !opts.Answer {
 		opts.Slots = 0

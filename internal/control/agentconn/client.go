@@ -13,7 +13,6 @@ import (
 	"github.com/parley-mesh/parley/internal/control/socket"
 )
 
-// grace is the default of Client.Grace.
 const grace = time.Second
 
 // Client implements api.Agent by making HTTP requests to an agent's control socket. It is safe for concurrent use.
@@ -92,7 +91,6 @@ func (c *Client) Join(ctx context.Context, seeds []string) (int, error) {
 	return PostJSON[int](ctx, c, api.PathJoin, seeds)
 }
 
-// Forget removes members that left or failed from the agent's list and returns their names.
 func (c *Client) Forget(ctx context.Context, names []string) ([]string, error) {
 	return PostJSON[[]string](ctx, c, api.PathForget, names)
 }
@@ -102,7 +100,6 @@ func (c *Client) Reload(ctx context.Context, opts api.ReloadOptions) (api.Reload
 	return PostJSON[api.Reload](ctx, c, api.PathReload, opts)
 }
 
-// Leave makes the agent leave the cluster and exit.
 func (c *Client) Leave(ctx context.Context) error {
 	_, err := c.LeaveWithBacklog(ctx)
 	return err
@@ -114,17 +111,14 @@ func (c *Client) LeaveWithBacklog(ctx context.Context) (remains api.OutboxConten
 	return remains, err
 }
 
-// Tags changes the tags of the agent's node and returns all of them.
 func (c *Client) Tags(ctx context.Context, change api.TagChange) (map[string]string, error) {
 	return PostJSON[map[string]string](ctx, c, api.PathTags, change)
 }
 
-// Keys changes the gossip keys of all nodes.
 func (c *Client) Keys(ctx context.Context, change api.KeyChange) (api.KeyReport, error) {
 	return PostJSON[api.KeyReport](ctx, c, api.PathKeys, change)
 }
 
-// Revocations publishes a signed revocation list, or returns the published ones.
 func (c *Client) Revocations(ctx context.Context, p api.Publication) (api.PublicationReport, error) {
 	return PostJSON[api.PublicationReport](ctx, c, api.PathRevocations, p)
 }
@@ -144,7 +138,6 @@ func (c *Client) Providers(ctx context.Context, service string) iter.Seq2[api.Pr
 	return StreamOf[api.Providers](ctx, c, http.MethodGet, api.PathProviders, url.Values{api.ParamService: {service}})
 }
 
-// Lookup returns the endpoint at which node offers service.
 func (c *Client) Lookup(ctx context.Context, node, service string) (at api.Provider, err error) {
 	err = c.Call(ctx, "", http.MethodGet, api.PathLookup, url.Values{api.ParamNode: {node}, api.ParamService: {service}}, nil, &at)
 	return at, err
@@ -159,7 +152,6 @@ func (c *Client) Offer(ctx context.Context, o api.Offer) iter.Seq2[api.Provider,
 	return StreamOf[api.Provider](ctx, c, http.MethodPost, api.PathOffer, q)
 }
 
-// Groups lists the members of one group, or of all if group is empty.
 func (c *Client) Groups(ctx context.Context, group string) ([]api.GroupMember, error) {
 	return PostJSON[[]api.GroupMember](ctx, c, api.PathGroups, group)
 }

@@ -32,7 +32,6 @@ func (c *Client) NewLink() *Link {
 	return l
 }
 
-// Current returns the session, or nil if there is none.
 func (l *Link) Current() *SharedSession {
 	if s := l.current.Load(); s != nil && !s.hasEnded() {
 		return s

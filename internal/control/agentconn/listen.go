@@ -27,7 +27,6 @@ func (c *Client) events(ctx context.Context, path string, opts api.ListenOptions
 	})
 }
 
-// Answer acknowledges or fails message seq of a listener.
 func (c *Client) Answer(ctx context.Context, listenerID string, seq uint64, a api.Answer) error {
 	q, body := url.Values{}, a.Reply
 	if a.Err != "" {
@@ -41,7 +40,6 @@ func (c *Client) Answer(ctx context.Context, listenerID string, seq uint64, a ap
 	return c.Call(ctx, "", http.MethodPost, path, q, body, nil)
 }
 
-// Report changes the slots and the state of a listener.
 func (c *Client) Report(ctx context.Context, listenerID string, r api.ListenerReport) error {
 	_, err := PostJSON[struct{}](ctx, c, api.PathListen+"/"+url.PathEscape(listenerID), r)
 	return err

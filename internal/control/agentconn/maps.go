@@ -24,19 +24,16 @@ type Map struct {
 	Idle    func() error       // called before each wait for the agent; may be nil
 }
 
-// Maps describes the maps that the agent holds.
 func (c *Client) Maps(ctx context.Context, timeout time.Duration) ([]api.MapInfo, error) {
 	result, err := Map{Agent: c, Timeout: timeout}.call(ctx, frame.FromClient{Type: frame.TypeMaps})
 	return result.Maps, err
 }
 
-// Get returns the value of a key, or nil.
 func (m Map) Get(ctx context.Context, key string) (json.RawMessage, error) {
 	result, err := m.call(ctx, frame.FromClient{Type: frame.TypeMapGet, Map: frame.MapFields{Key: &key}})
 	return result.Reply, err
 }
 
-// Set sets the value or the default value of a key.
 func (m Map) Set(ctx context.Context, key string, value []byte, isDefault bool) error {
 	_, err := m.call(ctx, frame.FromClient{Type: frame.TypeMapSet, Map: frame.MapFields{Key: &key, Default: isDefault}, Body: value})
 	return err
@@ -47,7 +44,6 @@ func (m Map) Delete(ctx context.Context, key string) error {
 	return err
 }
 
-// List yields the keys that begin with prefix, sorted.
 func (m Map) List(ctx context.Context, prefix string) iter.Seq2[api.MapEntry, error] {
 	return m.entries(ctx, frame.FromClient{Type: frame.TypeMapList, Map: frame.MapFields{Prefix: prefix}})
 }
@@ -130,7 +126,6 @@ func (m Map) stream(ctx context.Context, request frame.FromClient, yield func(ap
 	}
 }
 
-// link returns m.Link, or a temporary Link if that is nil.
 func (m Map) link() (link *Link, release func()) {
 	if m.Link != nil {
 		return m.Link, func() {}
@@ -139,7 +134,6 @@ func (m Map) link() (link *Link, release func()) {
 	return link, link.Close
 }
 
-// complete adds the fields that every frame for the map has.
 func (m Map) complete(request frame.FromClient) *frame.FromClient {
 	request.Map.Name, request.Timeout, request.Wait = m.Name, m.Timeout, m.Wait
 	return &request

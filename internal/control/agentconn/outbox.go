@@ -12,7 +12,6 @@ import (
 	"github.com/parley-mesh/parley/internal/monitor/backlog"
 )
 
-// OutboxList yields the messages in the agent's outbox.
 func (c *Client) OutboxList(ctx context.Context, node string, dead bool) iter.Seq2[api.OutboxEntry, error] {
 	entries := StreamOf[api.OutboxEntry](ctx, c, http.MethodGet, api.PathOutbox, url.Values{
 		api.ParamNode: {node}, api.ParamDead: {strconv.FormatBool(dead)},
@@ -35,7 +34,6 @@ func (c *Client) OutboxCounts(ctx context.Context) (counts []api.OutboxCount, er
 	return counts, c.explainOldAgent(err, "", "counts")
 }
 
-// Backlog counts the jobs that all nodes store for one group, or for every group if group is empty.
 func (c *Client) Backlog(ctx context.Context, group string) (backlog.Summary, error) {
 	summary, err := PostJSON[backlog.Summary](ctx, c, api.PathBacklog, group)
 	return summary, c.explainOldAgent(err, "", "job counts")
@@ -48,7 +46,6 @@ func messagePath(id string) string {
 	return api.PathOutbox + "/" + url.PathEscape(id[:slash]) + id[slash:]
 }
 
-// OutboxShow returns a message of the agent's outbox.
 func (c *Client) OutboxShow(ctx context.Context, id string) (e api.OutboxEntry, err error) {
 	err = c.Call(ctx, "", http.MethodGet, messagePath(id), nil, nil, &e)
 	if e.Behind == "" {
@@ -57,13 +54,11 @@ func (c *Client) OutboxShow(ctx context.Context, id string) (e api.OutboxEntry, 
 	return e, err
 }
 
-// OutboxRemove deletes a message from the agent's outbox.
 func (c *Client) OutboxRemove(ctx context.Context, id string) (e api.OutboxEntry, err error) {
 	err = c.Call(ctx, "", http.MethodDelete, messagePath(id), nil, nil, &e)
 	return e, err
 }
 
-// OutboxRetry makes the agent try a message again.
 func (c *Client) OutboxRetry(ctx context.Context, id string) (now string, err error) {
 	err = c.Call(ctx, "", http.MethodPost, messagePath(id), nil, nil, &now)
 	return now, err

@@ -68,7 +68,6 @@ func (c *Client) OpenPipeline(ctx context.Context, timeout time.Duration) (*Pipe
 	return p, nil
 }
 
-// Limits returns the window of the session.
 func (p *Pipeline) Limits() frame.Limits {
 	limits := p.session.welcome.Limits
 	limits.Calls = min(limits.Calls, MaxCalls)

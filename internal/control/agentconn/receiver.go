@@ -46,7 +46,6 @@ func (r *Receiver) Answer(ctx context.Context, listenerID string, seq uint64, an
 	return nil
 }
 
-// Report changes the slots and the state of the listener.
 func (r *Receiver) Report(ctx context.Context, listenerID string, report api.ListenerReport) error {
 	a := r.attached.Load()
 	if a == nil {

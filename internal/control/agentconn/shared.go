@@ -16,7 +16,6 @@ import (
 // maxWaits is the agent's limit on calls that wait for a job. Such calls do not count against a session's window.
 const maxWaits = 8192
 
-// closeTimeout limits how long a session that is being closed tries to write its last frames.
 const closeTimeout = 50 * time.Millisecond
 
 // SharedSession carries the concurrent calls and streams of a client over one connection. It is safe for concurrent use.
@@ -41,7 +40,6 @@ type SharedSession struct {
 	cause   error              // why the session closed
 }
 
-// errGoodbye is the cause of a session's closing if the agent announced its shutdown.
 var errGoodbye = errors.New("the agent has shut down")
 
 func newSharedSession(c *Client, open context.Context, conn *session) *SharedSession {
@@ -62,7 +60,6 @@ func (s *SharedSession) close() {
 	<-s.ended
 }
 
-// read dispatches the agent's frames, and returns the reason why the session closed.
 func (s *SharedSession) read() error {
 	frames := frame.NewReader(s.conn.in)
 	var f frame.FromAgent
@@ -101,7 +98,6 @@ func (s *SharedSession) dispatch(ref uint64, f *frame.FromAgent) {
 	}
 }
 
-// end fails the remaining calls and streams.
 func (s *SharedSession) end(cause error) {
 	s.conn.close(0) // also makes writtenBytes final
 	s.mu.Lock()
@@ -114,7 +110,6 @@ func (s *SharedSession) end(cause error) {
 	}
 }
 
-// streamFault is like endFault, for a stream.
 func (s *SharedSession) streamFault() *api.Fault {
 	if s.open.Err() == nil && !errors.As(s.cause, new(*api.Fault)) {
 		return s.client.exited(s.cause)
@@ -122,7 +117,6 @@ func (s *SharedSession) streamFault() *api.Fault {
 	return s.endFault("")
 }
 
-// endFault returns the fault for a call that was interrupted when the session closed.
 func (s *SharedSession) endFault(outcome string) *api.Fault {
 	f, isFault := errors.AsType[*api.Fault](s.cause)
 	switch {

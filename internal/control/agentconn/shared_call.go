@@ -16,7 +16,6 @@ import (
 // outcome.
 const queueShare = 0.9
 
-// call is a request that is waiting for its response.
 type call struct {
 	done     chan bool // receives true with a response, or false when the session closes; buffered
 	response frame.FromAgent
@@ -162,7 +161,6 @@ func (s *SharedSession) admit(ctx context.Context, request *frame.FromClient) (t
 	return t, s.timedOut(request, unsent, "it timed out while it waited behind earlier calls of this client")
 }
 
-// timedOut returns the fault for a request whose deadline the client has enforced.
 func (s *SharedSession) timedOut(request *frame.FromClient, outcome, why string) error {
 	reason := fmt.Sprintf("%s failed%s: %s", describe(request), inParens(outcome), why)
 	advice := api.Advise("make fewer concurrent calls, or use a longer %s", api.OptionTimeout)

@@ -61,7 +61,6 @@ func (s *Stream) AwaitCapacity(ctx context.Context) (done func()) {
 	}
 }
 
-// receiveLocked queues f, and reports whether it is the stream's last frame.
 func (s *Stream) receiveLocked(f *frame.FromAgent) (isLast bool) {
 	s.isAttached = s.isAttached || f.Type == frame.TypeAttached
 	isLast = f.Type == frame.TypeEnd || f.Type == frame.TypeFault && !s.isAttached

@@ -43,7 +43,6 @@ func (c *clientConn) Close() error {
 	return c.Conn.Close()
 }
 
-// PostJSON makes a call whose request and response are JSON.
 func PostJSON[Out any](ctx context.Context, c *Client, path string, in any) (out Out, err error) {
 	body, err := json.Marshal(in)
 	if err == nil {
@@ -204,7 +203,6 @@ func inParens(s string) string {
 	return " (" + s + ")"
 }
 
-// fault reads the Fault in the body of a response.
 func (c *Client) fault(resp *http.Response, outcome string) *api.Fault {
 	var response api.FaultWithOutput
 	err := json.NewDecoder(io.LimitReader(resp.Body, api.MaxFaultWithOutput)).Decode(&response)

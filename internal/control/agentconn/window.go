@@ -55,7 +55,6 @@ const (
 	maxProbes = 64 // a release stops searching after it has found this many lanes that remain blocked
 )
 
-// route selects the lane of a call.
 type route struct {
 	destination destinationKey
 	lane        laneKey
@@ -261,7 +260,6 @@ func (w *window) laneLocked(to route) *lane {
 	return l
 }
 
-// pruneLocked deletes l and its destination if they are unused.
 func (w *window) pruneLocked(l *lane) {
 	if l.held.calls > 0 || l.waiters.Len() > 0 {
 		return

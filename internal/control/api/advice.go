@@ -80,5 +80,4 @@ func (a Advice) In(w Wording) string {
 	return fmt.Sprintf(a.format, args...)
 }
 
-// String returns the advice for the command line.
 func (a Advice) String() string { return a.In(CommandLine) }

@@ -53,10 +53,8 @@ var verdictFlags = [...]string{
 	Never: "never", NotNow: "not_now", NotStarted: "not_started", Returned: "returned", Declined: "declined", Skipped: "skipped", Deferred: "",
 }
 
-// Flag returns the name of v on the wire, or "" if it has none.
 func (v Verdict) Flag() string { return verdictFlags[v] }
 
-// FlaggedVerdicts yields the verdicts that have a Flag, the lowest first.
 func FlaggedVerdicts() iter.Seq[Verdict] {
 	return func(yield func(Verdict) bool) {
 		for v := range Verdict(len(verdictFlags)) {

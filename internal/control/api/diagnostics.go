@@ -16,7 +16,6 @@ type Trace struct {
 	Fault *Fault `json:"fault,omitempty"` // why the message failed
 }
 
-// Step is one step of a Trace.
 type Step struct {
 	Name   string        `json:"name"`
 	End    time.Duration `json:"end"` // time since the trace started

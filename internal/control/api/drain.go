@@ -59,7 +59,6 @@ type DrainProgress struct {
 	OutboxContents
 }
 
-// DrainPhase is the stage that a drain has reached.
 type DrainPhase string
 
 // The phases of a drain, in order.

@@ -9,7 +9,6 @@ import (
 
 // Attempt is a send or request that has already been passed to the agent's Messenger.
 type Attempt interface {
-	// Started returns when the attempt was started.
 	Started() time.Time
 	// Await must be called once. It returns the reply, the member and the Messenger's error, as if the call had been
 	// made with ctx.

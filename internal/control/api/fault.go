@@ -138,13 +138,10 @@ func NewFault(code Code, outcome, message string, err error) *Fault {
 
 func (f *Fault) Error() string { return f.Message }
 
-// Unwrap returns the underlying error, or nil for a fault that crossed the socket.
 func (f *Fault) Unwrap() error { return f.err }
 
-// NodeFailed reports whether the call's target node has failed.
 func (f *Fault) NodeFailed() bool { return f.Code == CodeNodeFailed }
 
-// Codes returns all codes, sorted.
 func Codes() []Code { return slices.Sorted(maps.Keys(table)) }
 
 // ExitCode returns the exit code for c, or 1 if c is unknown.
@@ -166,7 +163,6 @@ func TooLarge(what, size string) *Fault {
 		what, NotDelivered, size, MaxMessage), nil)
 }
 
-// HTTPStatus returns the status of a response that reports f.
 func (f *Fault) HTTPStatus() int {
 	if f.Outcome == Unknown || f.Outcome == HandlerFailed {
 		return statusNoRetry

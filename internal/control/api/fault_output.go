@@ -49,7 +49,6 @@ func (f *Fault) outputText() (text, encoded *string) {
 	return BodyText(f.Output)
 }
 
-// Decode is the inverse of [Fault.WithOutput].
 func (j FaultWithOutput) Decode() (f *Fault, err error) {
 	switch {
 	case j.Body != nil:

@@ -56,7 +56,6 @@ func (f Fault) WithAside(aside string) *Fault {
 // WithoutSuggestion returns f for a caller that must not learn the names of other nodes, groups, topics or maps.
 func (f Fault) WithoutSuggestion() *Fault { return f.Suggesting("") }
 
-// DidYouMean returns a suggestion that offers the given names, or "" if there are none.
 func DidYouMean(names ...string) string {
 	if text := strings.Join(names, " or "); text != "" {
 		return wiretext.DidYouMean + text + "?"
@@ -97,7 +96,6 @@ func (f *Fault) render() *Fault {
 	return f
 }
 
-// nextStep joins the suggestion and the advice into the last part of a message.
 func nextStep(suggestion, advice string) string {
 	switch {
 	case suggestion != "" && advice != "":

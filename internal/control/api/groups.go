@@ -1,6 +1,5 @@
 package api
 
-// GroupMember is one live member of one group.
 type GroupMember struct {
 	Group string `json:"group"`
 	Node  string `json:"node"`

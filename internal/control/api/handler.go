@@ -33,7 +33,6 @@ type CommandState struct {
 	AtStart        bool      `json:"at_start,omitempty"`          // Error occurred before any message was read, so it contains no message data
 }
 
-// HandlerCounts counts a Handler's messages by state.
 type HandlerCounts struct {
 	Running int    `json:"running"`
 	Waiting int    `json:"waiting,omitempty"` // queued messages, which other listeners may also take
@@ -53,7 +52,6 @@ type HandlerCounts struct {
 	LastFailureAt time.Time `json:"last_failure_at,omitzero"`
 }
 
-// ReloadOptions are the options of a reload.
 type ReloadOptions struct {
 	Workers bool `json:"workers,omitempty"` // also replace the workers of unchanged handlers
 }

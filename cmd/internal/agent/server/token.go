@@ -17,7 +17,6 @@ const (
 	maxToken = 1024
 )
 
-// Tokens are the tokens of a gateway, each with its rights.
 type Tokens map[secret]rights.Rights
 
 // ParseTokens parses a token file. The format is that of a policy with tokens instead of senders: each line has a

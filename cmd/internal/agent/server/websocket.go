@@ -14,7 +14,6 @@ import (
 	"github.com/parley-mesh/parley/sp"
 )
 
-// websocket serves the client protocol at the gateway.
 func (c *apiCall) websocket(ctx context.Context) (any, error) {
 	g := c.gateway
 	leave, err := g.enterStream()

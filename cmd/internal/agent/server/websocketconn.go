@@ -94,7 +94,6 @@ func (c *websocketConn) nextMessage() error {
 	return nil
 }
 
-// readChunk reads from the current message, and sets c.message to nil at its end.
 func (c *websocketConn) readChunk(b []byte) (int, error) {
 	c.waiting.Store(true)
 	n, err := c.message.Read(b[:min(len(b), websocketChunk)])
@@ -129,7 +128,6 @@ func (c *websocketConn) readText() (text []byte, err error) {
 	return text, nil
 }
 
-// Read reads the byte stream that the binary messages carry.
 func (c *websocketConn) Read(b []byte) (n int, err error) {
 	c.idle()
 	for n == 0 && err == nil {

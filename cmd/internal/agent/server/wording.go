@@ -18,7 +18,6 @@ var queryWording = publicWording(routeOrCommand, func(o api.Option) string {
 	return o.Name
 })
 
-// frameWording phrases advice for a session's frames.
 var frameWording = publicWording(api.CommandLine.Command, func(o api.Option) string {
 	if o.IsSwitch() {
 		return strconv.Quote(o.Name) + ":true"
@@ -26,7 +25,6 @@ var frameWording = publicWording(api.CommandLine.Command, func(o api.Option) str
 	return strconv.Quote(o.Name)
 })
 
-// sessionWording returns the wording for the client library in language, or frameWording if there is none.
 func sessionWording(language string) api.Wording {
 	switch language {
 	case api.LanguageGo:

@@ -16,7 +16,6 @@ const (
 	// a third of the CPU time.
 	fewClients = 64
 
-	// largeBody is the size above which a body sent to a client counts as large.
 	largeBody = 16 << 10
 )
 
@@ -39,7 +38,6 @@ type largeFrame struct {
 	isWritten  bool
 }
 
-// queueLarge is like queueWhenSpace for a message that needs a reservation.
 func (a *attachment) queueLarge(ctx context.Context, seq uint64, m api.Message) bool {
 	room := a.Memory.largeMessages
 	p := room.take(ctx, a.holder, room.allocationFor(m.Body))
@@ -110,8 +108,6 @@ func (o *output) takeLargeLocked() (b []byte) {
 	return f.pieces.AppendNext(b)
 }
 
-// advanceLargeLocked records write progress for the first large frame, and removes the frame once it is completely
-// written.
 func (o *output) advanceLargeLocked() {
 	f := o.large[0]
 	f.reservation.holder.noteProgress()

@@ -95,7 +95,6 @@ func (s *session) attach(f *frame.FromClient) error {
 	return nil
 }
 
-// checkAttachment rejects incompatible options, and fills in implied ones.
 func checkAttachment(o *api.ListenOptions, isSubscription bool) error {
 	hasGroup := len(o.Groups) > 0
 	switch {
@@ -124,7 +123,6 @@ func checkAttachment(o *api.ListenOptions, isSubscription bool) error {
 	return api.CheckTopics(o.Topics)
 }
 
-// add registers a and counts it in its session's work.
 func (as *attachments) add(a *attachment) error {
 	as.mu.Lock()
 	defer as.mu.Unlock()
@@ -183,7 +181,6 @@ func (s *session) findAttached(ref frame.Ref) (a *attachment, id string) {
 	return nil, ""
 }
 
-// listenerIDs returns the IDs of the attached listeners and subscriptions.
 func (as *attachments) listenerIDs() (ids []string) {
 	as.mu.Lock()
 	defer as.mu.Unlock()
@@ -223,7 +220,6 @@ func (a *attachment) finish(err error) {
 	}
 }
 
-// Offer implements api.Sink.
 func (a *attachment) Offer(seq uint64, m *api.Message, b *flush.Batch) bool {
 	if a.confirmsItself || a.life.Err() != nil { // the hub learns of a cancellation with a delay
 		return false

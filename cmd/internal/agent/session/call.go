@@ -100,7 +100,6 @@ func (c *clientCall) store(ctx context.Context, cancel context.CancelFunc, d api
 	<-placed
 }
 
-// notStartedFault returns the fault for a message whose context was done while it waited in its lane.
 func notStartedFault(err error, kind string) error {
 	code, why := api.CodeCanceled, "it was canceled"
 	if err == context.DeadlineExceeded {
@@ -109,7 +108,6 @@ func notStartedFault(err error, kind string) error {
 	return api.Failed(code, api.NotDelivered, kind, why+" while it waited behind earlier messages of this connection", api.Advise("retry with a longer %s, or send fewer messages concurrently", api.OptionTimeout), err)
 }
 
-// run makes the call on the slow path.
 func (c *clientCall) run(ctx context.Context, cancel context.CancelFunc, d api.Delivery) {
 	defer cancel()
 	r, err := c.deliverNow(ctx, d)
@@ -133,7 +131,6 @@ func (c *clientCall) run(ctx context.Context, cancel context.CancelFunc, d api.D
 	c.finish(result)
 }
 
-// deliverNow sends a message and checks its receipt.
 func (s *session) deliverNow(ctx context.Context, d api.Delivery) (r api.Result, err error) {
 	defer s.recoverPanic(&err)
 	r, err = s.Agent.Deliver(ctx, d)
@@ -163,7 +160,6 @@ func (c *clientCall) handled(member string, reply []byte, b *flush.Batch) {
 	b.Add(s.out)
 }
 
-// stored completes a call whose message is in the outbox.
 func (c *clientCall) stored(stored api.Stored) {
 	s, ref := c.session, c.ref
 	defer s.work.done()
@@ -198,7 +194,6 @@ func (c *clientCall) fail(member string, err error) {
 	s.out.park(failure)
 }
 
-// finish completes the call with a frame that has no body.
 func (c *clientCall) finish(f frame.FromAgent) {
 	s := c.session
 	defer s.work.done()

@@ -59,7 +59,6 @@ type Agent interface {
 
 	// Job also checks the client's rights, which depend on the job's topic.
 	Job(ctx context.Context, call api.JobCall) (api.Job, error)
-	// Self returns the node's name, and its instance in hexadecimal.
 	Self() (name, instance string)
 	// SharedOutbox returns a string that is equal on agents that use the same shared outbox, or "" without one.
 	SharedOutbox() string

@@ -42,7 +42,6 @@ type outcome struct {
 	err    error
 }
 
-// bodies pools the buffers for the bodies of attempts.
 var bodies = sync.Pool{New: func() any { return new([]byte) }}
 
 // mayStart reports whether f is a send or request that the server would pass to the agent unchanged.
@@ -58,7 +57,6 @@ func (s *session) mayStart(f *frame.FromClient, timeout time.Duration) bool {
 	return timeout <= time.Hour // longer timeouts must go through Check
 }
 
-// start tries to start the call on the fast path, and reports whether it did.
 func (c *clientCall) start(f *frame.FromClient, timeout time.Duration) bool {
 	if c.attempt == nil || c.attempt.state == attemptHandedOver {
 		c.attempt = &attempt{call: c}
@@ -88,7 +86,6 @@ func (a *attempt) takeBody() (body *[]byte) {
 	return body
 }
 
-// Complete implements unicast.Completion.
 func (a *attempt) Complete(reply []byte, member string, err error, b *flush.Batch) {
 	a.mu.Lock()
 	if err != nil || a.state == attemptHandedOver {
@@ -129,10 +126,8 @@ func (a *attempt) handOverLocked() {
 	go a.call.run(ctx, cancel, d)
 }
 
-// Started implements api.Attempt.
 func (a *attempt) Started() time.Time { return a.begun }
 
-// Await implements api.Attempt.
 func (a *attempt) Await(ctx context.Context) (api.Result, error) {
 	defer context.AfterFunc(ctx, func() {
 		if ctx.Err() == context.Canceled { // the mailbox watches the deadline itself

@@ -105,7 +105,6 @@ func (j *jobs) cancelWait(ref frame.Ref) {
 	}
 }
 
-// jobCall is a job frame that awaits its result.
 type jobCall struct {
 	*session
 	ref        frame.Ref

@@ -179,7 +179,6 @@ func (ls *lanes) hasSpaceLocked() bool {
 	return ls.bytes < ls.s.Window && ls.memory.allows(ls.bytes+assuredBytes)
 }
 
-// awaitBudget blocks while the shared budget is overdrawn and the lanes hold more than assuredBytes.
 func (ls *lanes) awaitBudget() {
 	ls.mu.Lock()
 	defer ls.mu.Unlock()

@@ -153,7 +153,6 @@ func (c *clientCall) finishGet(u *mapUse, result frame.FromAgent) {
 	}
 }
 
-// checkValue returns a fault if the value is too large for a frame.
 func (s *session) checkValue(key string, value []byte) *api.Fault {
 	if len(value) <= api.MaxMessage {
 		return nil

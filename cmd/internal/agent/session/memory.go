@@ -23,7 +23,6 @@ type Memory struct {
 	largeMessages *largePool   // part of frames
 }
 
-// NewMemory returns a Memory that draws from a node's budget.
 func NewMemory(node *budget.Budget) *Memory {
 	eighth := node.Limit() / 8
 	bodies, frames := node.Part(3*eighth), node.Part(eighth)

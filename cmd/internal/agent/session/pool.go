@@ -5,7 +5,6 @@ import (
 	"time"
 )
 
-// poolIdleTime is how long a goroutine of a pool waits for another task.
 const poolIdleTime = time.Second
 
 // goroutinePool runs tasks concurrently on reused goroutines. Storing a message needs a deep stack, which a new
@@ -15,7 +14,6 @@ type goroutinePool struct {
 	members sync.WaitGroup
 }
 
-// run starts task immediately.
 func (p *goroutinePool) run(task func()) {
 	select {
 	case p.tasks <- task:

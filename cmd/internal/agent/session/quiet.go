@@ -54,7 +54,6 @@ func (l *lane) push(d *api.Delivery, read time.Time, timeout time.Duration, numb
 	}
 }
 
-// sendQuiet sends a quiet message whose timeout starts at now.
 func (l *lane) sendQuiet(d *api.Delivery, now time.Time, timeout time.Duration, number uint64) (timedOut bool) {
 	s := l.s
 	for {
@@ -71,7 +70,6 @@ func (l *lane) sendQuiet(d *api.Delivery, now time.Time, timeout time.Duration, 
 	}
 }
 
-// tryQuiet makes one attempt to send a quiet message.
 func (s *session) tryQuiet(ctx context.Context, d *api.Delivery) (err error) {
 	defer s.recoverPanic(&err)
 	if s.FastPath != nil && d.Kind == api.KindPush && !d.HasOptions() {

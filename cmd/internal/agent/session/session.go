@@ -235,7 +235,6 @@ func (s *session) hello(f *frame.FromClient) error {
 	return nil
 }
 
-// reject sends the fault for a frame that was not executed.
 func (s *session) reject(f *frame.FromClient, err error) {
 	if f.Type == frame.TypeAnswer {
 		s.failAnswer(f, err)
@@ -283,7 +282,6 @@ func (s *session) stop() {
 	s.end(true)
 }
 
-// goodbyeTimeout is how long a client has to read the goodbye frame and close the connection.
 const goodbyeTimeout = time.Second
 
 // sendGoodbye sends the goodbye frame, which tells the client that none of its unanswered calls was started. Every
@@ -297,7 +295,6 @@ func (s *session) sendGoodbye() {
 	await.Sleep(s.ctx, goodbyeTimeout)
 }
 
-// end closes the connection once all frames have been written.
 func (s *session) end(stopping bool) {
 	if s.out.awaitSpace(1) == nil {
 		s.conn.End(stopping)

@@ -12,7 +12,6 @@ import (
 // socketBuffer is the requested size of the socket's send buffer, in bytes. The system may grant less.
 const socketBuffer = 1 << 20
 
-// socketConn implements Conn for a stream socket.
 type socketConn struct {
 	net.Conn
 	raw   syscall.RawConn // nil where package nonblock cannot be used

@@ -16,7 +16,6 @@ type trimmer struct {
 	isDue bool
 }
 
-// keep schedules a trim if a retained buffer of the given capacity is large.
 func (t *trimmer) keep(capacity int) {
 	if capacity <= assuredBytes || t.isDue {
 		return

@@ -32,7 +32,6 @@ func quartersFor(has int, took time.Duration) int {
 	return 4
 }
 
-// upload is the state of the frame that a session is reading.
 type upload struct {
 	reservation *reservation // nil if the frame needs none
 	began       time.Time    // start time, advanced by time spent waiting for memory; zero before the first bytes

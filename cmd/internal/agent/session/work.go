@@ -42,7 +42,6 @@ func (w *work) done() {
 	}
 }
 
-// close rejects new work.
 func (w *work) close() {
 	w.mu.Lock()
 	defer w.mu.Unlock()

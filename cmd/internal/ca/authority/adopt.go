@@ -147,7 +147,6 @@ func (ed *Editor) adoptPolicy(ctx context.Context) error {
 	return nil
 }
 
-// withOtherPolicy returns the live members that do not report digest as their local policy.
 func (ed *Editor) withOtherPolicy(ctx context.Context, digest string) (names []string) {
 	ctx, cancel := await.Share(ctx, 0.5)
 	defer cancel()

@@ -113,13 +113,11 @@ func InUseAt(ctx context.Context, link Link) bool {
 	return err == nil && len(answer.Bundle) > 0
 }
 
-// GoOffline puts the editor in offline mode, and records the reason.
 func (ed *Editor) GoOffline(why error) {
 	ed.publishers, ed.offline = nil, why
 	ed.cluster, ed.published, ed.pending = admin.CharterAnswer{}, nil, nil
 }
 
-// Offline returns why the editor reaches no node, or nil.
 func (ed *Editor) Offline() error { return ed.offline }
 
 func (ed *Editor) merge(bundle []byte) {
@@ -180,7 +178,6 @@ func (ed *Editor) checkOrigin(cert issued.Certificate) error {
 	return nil
 }
 
-// extraCAs returns the certificates in ca.crt other than this CA's own.
 func (ed *Editor) extraCAs() (extra []*x509.Certificate) {
 	text, _ := ed.readFile(identity.FileAuthority) // cannot fail: the signer was loaded from this file
 	for block, rest := pem.Decode(text); block != nil; block, rest = pem.Decode(rest) {
@@ -213,7 +210,6 @@ func (ed *Editor) dropPublishers(rejected func(publisher) bool) error {
 			`select another node with --join HOST, --agent or --context`, first), trust.ErrRevokesPublisher)
 }
 
-// ask makes a call to the first publisher, and stores the answer in ed.cluster.
 func (ed *Editor) ask(ctx context.Context, call admin.CharterCall) error {
 	if ed.offline != nil {
 		return ed.offline

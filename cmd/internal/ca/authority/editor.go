@@ -118,7 +118,6 @@ func (ed *Editor) Close() {
 
 func (ed *Editor) file(name string) string { return filepath.Join(ed.dir, name) }
 
-// readFile returns the contents of a small file in the CA directory, or nil if it does not exist.
 func (ed *Editor) readFile(name string) ([]byte, error) {
 	text, err := fsutil.ReadRegular(ed.file(name), fsutil.MiB)
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
@@ -127,7 +126,6 @@ func (ed *Editor) readFile(name string) ([]byte, error) {
 	return bytes.TrimPrefix(text, []byte("\ufeff")), nil
 }
 
-// words splits the text of a file into words, ignoring comments.
 func words(text []byte) (all []string) {
 	for line := range strings.FieldsFuncSeq(string(text), func(r rune) bool { return r == '\r' || r == '\n' }) {
 		line, _, _ = strings.Cut(line, "#")

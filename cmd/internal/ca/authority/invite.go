@@ -20,7 +20,6 @@ type Request struct {
 	Reached       []string // the addresses through which the command reached the cluster
 }
 
-// Invite creates and commits the requested invitations.
 func (ed *Editor) Invite(ctx context.Context, r Request) ([]charter.Invitation, Outcome, error) {
 	if err := ed.begin(); err != nil {
 		return nil, Outcome{}, err

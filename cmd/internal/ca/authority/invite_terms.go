@@ -15,7 +15,6 @@ func (ed *Editor) entriesOf(name string) []charter.Entry {
 	return ed.draft.State().EntriesOf(name, time.Now())
 }
 
-// entryOf returns the latest of entriesOf.
 func (ed *Editor) entryOf(name string) (latest charter.Entry, listed bool) {
 	entries := ed.entriesOf(name)
 	if len(entries) == 0 {
@@ -75,7 +74,6 @@ func (r Request) unspecified(t charter.Terms) charter.Terms {
 	return t
 }
 
-// flagsOf returns the "parley ca invite" flags that set the tags and role in t.
 func flagsOf(t charter.Terms) string {
 	var flags []string
 	if t.Issuer {
@@ -87,7 +85,6 @@ func flagsOf(t charter.Terms) string {
 	return strings.Join(flags, " ")
 }
 
-// tagWords returns each tag as KEY=VALUE, sorted.
 func tagWords(tags map[string]string) (words []string) {
 	for _, key := range slices.Sorted(maps.Keys(tags)) {
 		words = append(words, key+"="+tags[key])

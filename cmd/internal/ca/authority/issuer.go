@@ -9,7 +9,6 @@ import (
 	"github.com/parley-mesh/parley/internal/text/suggest"
 )
 
-// SetIssuers appoints the named nodes as issuers, or dismisses them, and commits the change.
 func (ed *Editor) SetIssuers(ctx context.Context, names []string, issue bool) (Outcome, error) {
 	if err := ed.begin(); err != nil {
 		return Outcome{}, err

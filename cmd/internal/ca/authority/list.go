@@ -39,7 +39,6 @@ func (r Row) isUnused() bool {
 	return r.State == string(charter.Invited) || r.State == string(charter.Expired)
 }
 
-// Describe returns the row's state as readable text.
 func (r Row) Describe() string {
 	text := r.State
 	if r.Issuer {
@@ -104,7 +103,6 @@ func (ed *Editor) List() []Row {
 	return l.rows
 }
 
-// markPending marks the rows that have unpublished changes.
 func (l *listing) markPending() {
 	changes := make(map[string][]charter.Change)
 	for _, c := range l.pending {
@@ -197,7 +195,6 @@ func namesOf(rows []Row) (names []string) {
 	return names
 }
 
-// rowsNamed returns the part of a result of List that has the given name.
 func rowsNamed(rows []Row, name string) []Row {
 	first, _ := slices.BinarySearchFunc(rows, name, func(row Row, name string) int { return cmp.Compare(row.Name, name) })
 	end := first

@@ -10,10 +10,8 @@ import (
 	"github.com/parley-mesh/parley/internal/friend"
 )
 
-// Policy returns the text of the published policy, or nil.
 func (ed *Editor) Policy() []byte { return ed.draft.State().Charter().Policy.Text }
 
-// SetPolicy commits the policy that was read from a file.
 func (ed *Editor) SetPolicy(ctx context.Context, file string, text []byte) (Outcome, error) {
 	if err := ed.begin(); err != nil {
 		return Outcome{}, err

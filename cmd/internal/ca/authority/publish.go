@@ -48,7 +48,6 @@ func (ed *Editor) publish(ctx context.Context, signed []byte) Outcome {
 	return ed.outcomeOf(ed.ask(ctx, admin.CharterCall{Step: admin.StepPublish, Signed: signed}))
 }
 
-// outcomeOf evaluates the answer to a publication, or its failure.
 func (ed *Editor) outcomeOf(failure error) (r Outcome) {
 	if failure != nil {
 		return Outcome{Unpublished: ed.unpublished(failure)}

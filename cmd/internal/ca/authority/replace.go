@@ -61,7 +61,6 @@ func (ed *Editor) dependents(certs []issued.Certificate) (names []string) {
 	return names
 }
 
-// handOver signs the first edition of next, and stores it in both directories.
 func (ed *Editor) handOver(next *Editor) (signed []byte, err error) {
 	if !next.isUnused() && !next.succeeds(ed.signer) {
 		return nil, usage("nothing was changed: %s contains a CA that is in use; specify a new directory", next.dir)

@@ -44,7 +44,6 @@ func (ed *Editor) Revoke(ctx context.Context, subjects []string) (Outcome, error
 	return outcome, nil
 }
 
-// reportLostIssuers explains how to replace each of the former issuers that was revoked.
 func (ed *Editor) reportLostIssuers(former []string) {
 	remaining := ed.draft.State().Issuers()
 	for _, name := range former {

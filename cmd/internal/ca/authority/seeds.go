@@ -12,7 +12,6 @@ import (
 	"github.com/parley-mesh/parley/internal/storage/fsutil"
 )
 
-// fileSeeds holds the seeds that the user last specified, one per line.
 const fileSeeds = "seeds"
 
 // enoughSeeds limits the automatically chosen seeds, to keep an invitation short. A node needs them only once.
@@ -59,7 +58,6 @@ func (ed *Editor) chooseSeeds(given, reached []string) ([]string, error) {
 	return seeds, nil
 }
 
-// liveAddresses returns the addresses of the live members, issuers first.
 func (ed *Editor) liveAddresses() []string {
 	issuers := ed.draft.State().Issuers()
 	var first, rest []string

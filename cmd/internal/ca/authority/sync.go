@@ -34,7 +34,6 @@ func (ed *Editor) compare(bundle []byte) error {
 	return nil
 }
 
-// certifiedNames returns the members whose certificates no replica revokes.
 func (ed *Editor) certifiedNames() (names []string) {
 	for _, cert := range ed.certificates() {
 		if !ed.draft.State().Revokes(cert.Name, cert.Serial) {
@@ -91,7 +90,6 @@ func (ed *Editor) Sync(ctx context.Context) (Outcome, error) {
 	return ed.commit(ctx)
 }
 
-// syncDecisions does the work of Sync, except for listing the keys.
 func (ed *Editor) syncDecisions(ctx context.Context) (Outcome, error) {
 	if ed.offline != nil {
 		return Outcome{}, fmt.Errorf("nothing was synchronized: %w", ed.offline)
@@ -130,7 +128,6 @@ func (ed *Editor) gossipKeyIsLost() bool {
 	return ed.draft.State().LacksGossipKey() && !hasKey(ed.cluster.Self) && !slices.ContainsFunc(ed.cluster.Nodes, hasKey)
 }
 
-// notePublished reports the earlier pending changes that a publication has included.
 func (ed *Editor) notePublished() {
 	if changes := ed.Pending(); len(changes) > 0 {
 		ed.notice("published the pending changes from %s: %s", ed.dir, display.Some(changes))

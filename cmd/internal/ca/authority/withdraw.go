@@ -14,7 +14,6 @@ import (
 	"github.com/parley-mesh/parley/internal/text/suggest"
 )
 
-// invitationPrefix starts a subject that selects one invitation by its ID.
 const invitationPrefix = "invitation:"
 
 // shortID returns the ID of an invitation as commands show it. It is not secret.

@@ -48,12 +48,10 @@ type Record struct {
 	byName map[string][]Certificate
 }
 
-// Begin starts the record of a new CA, which has issued nothing.
 func Begin(dir string) error {
 	return identity.Replace(filepath.Join(dir, File), 0o644, []byte(markStart+"\n"))
 }
 
-// Add records a new certificate.
 func Add(dir string, cert *x509.Certificate) error { return appendTo(dir, encode(cert)) }
 
 // AddMissed records a certificate of this CA that the record lacked, and marks the record as incomplete.
@@ -107,13 +105,11 @@ func Parse(der []byte) (Certificate, error) {
 	return Certificate{peer, cert}, err
 }
 
-// Names returns the names that have a certificate, sorted.
 func (r *Record) Names() []string { return slices.Sorted(maps.Keys(r.byName)) }
 
 // Of returns the certificates for a name, in the order in which they were recorded.
 func (r *Record) Of(name string) []Certificate { return r.byName[name] }
 
-// Latest returns the last certificate of a name.
 func (r *Record) Latest(name string) (cert Certificate, found bool) {
 	all := r.byName[name]
 	if len(all) == 0 {

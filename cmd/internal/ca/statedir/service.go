@@ -9,13 +9,10 @@ import (
 	"strconv"
 )
 
-// ServiceIdentity is the identity directory of the packaged service.
 const ServiceIdentity = systemDir + "/" + Identity
 
-// ServiceData is the data directory of the packaged service.
 const ServiceData = "/var/lib/parley"
 
-// ServiceUser is the user that runs the packaged service.
 const ServiceUser = "parley"
 
 // HasService reports whether the packaged service is installed and this user may set it up.

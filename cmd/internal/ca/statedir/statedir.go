@@ -27,7 +27,6 @@ const (
 	nodesDir     = "nodes"
 )
 
-// root returns the directory of this user's state.
 func root() (string, error) {
 	if dir := os.Getenv(variable); filepath.IsAbs(dir) {
 		return filepath.Join(dir, "parley"), nil
@@ -48,10 +47,8 @@ func rootIn(home string) string { return filepath.Join(home, ".local", "state", 
 // usesSystemDir reports whether the user is root and has not chosen a state directory.
 func usesSystemDir() bool { return os.Geteuid() == 0 && !filepath.IsAbs(os.Getenv(variable)) }
 
-// SystemAuthority is the directory of root's CA.
 const SystemAuthority = systemDir + "/ca"
 
-// Authority returns the directory of this user's CA.
 func Authority() (string, error) {
 	if usesSystemDir() {
 		return SystemAuthority, nil
@@ -60,7 +57,6 @@ func Authority() (string, error) {
 	return User(dir).Authority(), err
 }
 
-// Node returns the data directory of a node.
 func Node(cluster, name string) (string, error) {
 	dir, err := root()
 	return filepath.Join(dir, nodesDir, cluster, name), err

@@ -127,7 +127,6 @@ func (p *Program) findCommand(args []string) (*Command, error) {
 	return c, nil
 }
 
-// areDaemonFlags reports whether flags is not empty and p.Daemon accepts all of them.
 func (p *Program) areDaemonFlags(flags []givenFlag) bool {
 	daemon := find(p.Commands, p.Daemon)
 	return daemon != nil && len(flags) > 0 && !slices.ContainsFunc(flags, func(f givenFlag) bool { return !daemon.HasFlag(f.typed) })
@@ -135,7 +134,6 @@ func (p *Program) areDaemonFlags(flags []givenFlag) bool {
 
 var errHelp = errors.New("help wanted")
 
-// unknownFlag is the error for a flag that the command does not have.
 type unknownFlag struct {
 	typed, name string
 	value       string // after "=", or else the next argument; it may be a secret
@@ -170,7 +168,6 @@ func (p *Program) explainUnknown(e unknownFlag, c *Command) error {
 	return Usage("%v%s", e, suggest.Offer(similarFlag("--", e.name, known), otherwise))
 }
 
-// givenFlag is a flag on the command line.
 type givenFlag struct {
 	*flag
 	typed    string // the name or letter

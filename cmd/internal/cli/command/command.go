@@ -83,10 +83,8 @@ func (c *Command) Path() string {
 	return c.parent.Name + " " + c.Name
 }
 
-// Subcommand returns the subcommand of that name, or nil.
 func (c *Command) Subcommand(name string) *Command { return find(c.Subcommands, name) }
 
-// nextWords returns the names of c's subcommands, including folded ones.
 func (c *Command) nextWords() []string {
 	all := names(c.Subcommands)
 	for _, f := range c.Folded {
@@ -95,7 +93,6 @@ func (c *Command) nextWords() []string {
 	return all
 }
 
-// HasFlag reports whether c has a flag of that name.
 func (c *Command) HasFlag(name string) bool { return flagsByName(c)[name] != nil }
 
 func (c *Command) words() []string { return strings.Fields(c.Path()) }
@@ -150,7 +147,6 @@ func names(commands []*Command) (all []string) {
 	return all
 }
 
-// withSubcommands returns each command, followed by its subcommands.
 func withSubcommands(commands ...*Command) (all []*Command) {
 	for _, c := range commands {
 		all = append(append(all, c), c.Subcommands...)

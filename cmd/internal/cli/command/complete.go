@@ -119,7 +119,6 @@ func (c *Invocation) readUnfinished(args []string, known map[string]*flag) {
 	}
 }
 
-// completeCommands completes the name of a command or subcommand.
 func completeCommands(_ context.Context, c *Invocation) []string {
 	if len(c.Args) == 0 {
 		return names(c.program.Commands)

@@ -8,14 +8,12 @@ import (
 	"github.com/parley-mesh/parley/internal/storage/fsutil"
 )
 
-// configFile is the content of a TOML file.
 type configFile struct {
 	values keyValues              // by "name" or "command.name"
 	tables map[string][]keyValues // the arrays of tables, by name
 	typed  map[string]string      // each array's name as spelled in the file
 }
 
-// keyValues maps canonical keys to their values.
 type keyValues map[string]keyValue
 
 type keyValue struct {
@@ -79,7 +77,6 @@ func (c *Invocation) CheckConfig() error {
 	return nil
 }
 
-// schema lists the valid keys and tables of a TOML file.
 type schema struct {
 	keys   map[string]*flag // a key of a [[table]] is listed as "table.key"
 	tables []Table

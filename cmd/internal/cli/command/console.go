@@ -66,7 +66,6 @@ func (c *Console) Notice(format string, args ...any) {
 	_, _ = c.Stderr.Write(display.AppendText(nil, fmt.Appendf(nil, format+"\n", args...)))
 }
 
-// PrintError writes the program's final error, escaped as in Notice.
 func (c *Console) PrintError(text string) {
 	if c.ErrorLog == nil {
 		c.Notice("parley: %s", text)
@@ -81,7 +80,6 @@ func (c *Console) Print(s string) error {
 	return err
 }
 
-// PrintJSON writes v to standard output as one line of JSON.
 func (c *Console) PrintJSON(v any) error {
 	var b bytes.Buffer
 	enc := json.NewEncoder(&b)

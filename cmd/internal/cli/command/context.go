@@ -56,7 +56,6 @@ type ContextKey struct {
 	Values []string
 }
 
-// Keys returns all keys of a context.
 func (s Context) Keys() []ContextKey {
 	one := func(value string) []string {
 		if value == "" {
@@ -75,7 +74,6 @@ func (s Context) Keys() []ContextKey {
 	}
 }
 
-// Resolve makes the context's paths absolute, relative to dir, and validates the context.
 func (s *Context) Resolve(dir string) (err error) {
 	if !s.profileFrom.Given() {
 		s.Profile = "" // the default is not saved
@@ -109,7 +107,6 @@ func (s Context) check() error {
 	return nil
 }
 
-// Save atomically writes the context to path.
 func (s Context) Save(path string) error {
 	b, err := toml.Marshal(s)
 	if err != nil {
@@ -161,7 +158,6 @@ func (s *Context) read() error {
 	return s.Resolve(filepath.Dir(s.File))
 }
 
-// RemoveContext deletes the named context, and returns the path of its file.
 func (c *Console) RemoveContext(name string) (string, error) {
 	path, err := c.ContextPath(name)
 	if err != nil {
@@ -194,7 +190,6 @@ func (c *Console) contextDir() (dir string, err error) {
 	return filepath.Join(dir, "parley", "contexts"), nil
 }
 
-// ContextPath returns the path of the named context's file.
 func (c *Console) ContextPath(name string) (string, error) {
 	if codec.ValidName(name) != nil {
 		return "", Usage("%q is not a valid context name; %s", name, nameRule)
@@ -220,7 +215,6 @@ func (c *Console) ContextNames() (all []string, err error) {
 	return all, nil
 }
 
-// CompleteContexts is a Completer for the name of a context.
 func CompleteContexts(_ context.Context, c *Invocation) []string {
 	all, _ := c.ContextNames()
 	return all

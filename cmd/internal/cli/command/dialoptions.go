@@ -36,5 +36,4 @@ func (o *DialOptions) DialFlags(f *Flags, heading string) {
 	}
 }
 
-// NoLeafDirect reports whether --leaf-direct is off.
 func (o DialOptions) NoLeafDirect() bool { return o.leafDirect == "off" }

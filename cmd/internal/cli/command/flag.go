@@ -7,7 +7,6 @@ import (
 	"time"
 )
 
-// FlagSet is a struct whose fields are filled from flags.
 type FlagSet interface {
 	// Flags declares the flags and binds them to the fields.
 	Flags(*Flags)
@@ -43,7 +42,6 @@ func (f *Flags) List(field *[]string, name, usage string) Flag[[]string] {
 	return declare(f, field, name, usage)
 }
 
-// Bool declares a flag that needs no value.
 func (f *Flags) Bool(field *bool, name, usage string) Flag[bool] {
 	return declare(f, field, name, usage)
 }
@@ -82,7 +80,6 @@ func (f Flag[T]) Alias(names ...string) Flag[T] {
 	return f
 }
 
-// Default sets the flag's default value, which the help shows.
 func (f Flag[T]) Default(value T) Flag[T] {
 	*f.field = value
 	f.d.defaultText = strings.Join(f.d.values(), ",")
@@ -101,7 +98,6 @@ func (f Flag[T]) Heading(title string) Flag[T] {
 	return f
 }
 
-// Hidden keeps the flag out of the help.
 func (f Flag[T]) Hidden() Flag[T] {
 	f.d.hidden = true
 	return f
@@ -150,7 +146,6 @@ func (f Flag[T]) OnOff() Flag[T] {
 	return f
 }
 
-// KeepSpace keeps the white space around the values of a list.
 func (f Flag[T]) KeepSpace() Flag[T] {
 	f.d.keepSpace = true
 	return f

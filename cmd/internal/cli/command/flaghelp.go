@@ -9,10 +9,8 @@ import (
 // defaultHeading is the heading of flags that declare none. It precedes the declared headings.
 const defaultHeading = "Flags"
 
-// commonHeading is the heading of [Command.CommonFlags].
 const commonHeading = "Common flags"
 
-// headingOf returns the heading under which the help of c lists f.
 func (c *Command) headingOf(f *flag) string {
 	if slices.Contains(c.CommonFlags, f.name) {
 		return commonHeading
@@ -20,7 +18,6 @@ func (c *Command) headingOf(f *flag) string {
 	return cmp.Or(f.heading, defaultHeading)
 }
 
-// flagSections returns the visible flags of c under their headings, the common ones first.
 func (c *Command) flagSections() []Section {
 	sections := []Section{{Title: commonHeading}, {Title: defaultHeading}}
 	for _, title := range c.Headings {
@@ -51,7 +48,6 @@ func (f *flag) synopsis() string {
 	return strings.TrimSpace(strings.Join(forms, ", ") + " " + f.placeholder())
 }
 
-// meaning returns a flag's usage and its default.
 func (f *flag) meaning() string {
 	meaning := strings.NewReplacer(" (`"+f.placeholder()+"`)", "", "`", "").Replace(f.usage)
 	if v := f.defaultText; v != "" && v != "0" && v != "0s" && !strings.Contains(meaning, "(default: ") {

@@ -50,7 +50,6 @@ func (*helpOptions) Run(_ context.Context, c *Invocation) error {
 	return c.Print(renderHelp(title, page, c.helpWidth()))
 }
 
-// helpWidth returns the terminal width, clamped to a readable range.
 func (c *Console) helpWidth() int {
 	columns, _ := strconv.Atoi(c.Getenv("COLUMNS"))
 	return min(max(cmp.Or(columns, terminal.Columns(c.Stdout), 80), 40), 100)
@@ -100,7 +99,6 @@ func renderHelp(title string, page []Section, width int) string {
 	return strings.Join(lines, "\n") + "\n"
 }
 
-// termWidth returns the width of the longest term on the page that does not exceed limit.
 func termWidth(page []Section, limit int) (width int) {
 	for _, s := range page {
 		for _, e := range s.Entries {

@@ -20,7 +20,6 @@ type Invocation struct {
 	settings map[string]Setting
 }
 
-// Arg returns the argument at index i, or "" if there is none.
 func (c *Invocation) Arg(i int) string {
 	if i < len(c.Args) {
 		return c.Args[i]

@@ -64,5 +64,4 @@ func inline(text string) string {
 
 func inCode(s string) string { return "`" + s + "`" }
 
-// anchor returns the fragment that links to a heading.
 func anchor(heading string) string { return strings.ReplaceAll(strings.ToLower(heading), " ", "-") }

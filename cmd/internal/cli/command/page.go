@@ -16,7 +16,6 @@ type Section struct {
 // Entry is a row of a section's table.
 type Entry struct{ Term, Meaning string }
 
-// addEntry appends e to the section of that title, which it adds if necessary.
 func addEntry(sections []Section, title string, e Entry) []Section {
 	i := slices.IndexFunc(sections, func(s Section) bool { return s.Title == title })
 	if i < 0 {
@@ -92,13 +91,11 @@ func (p *Program) overview() []Section {
 	return []Section{programUsage, common, others, {Title: "Examples", Code: p.Examples}, more}
 }
 
-// page returns the full help of the program.
 func (p *Program) page() []Section {
 	intro := []Section{programUsage, {Prose: p.Description}, {Title: "Examples", Code: p.Examples}}
 	return slices.Concat(intro, p.categories(), p.generalSections())
 }
 
-// categories lists the commands under their headings.
 func (p *Program) categories() (sections []Section) {
 	for _, c := range p.Commands {
 		sections = addEntry(sections, c.Category, Entry{c.Name, c.Summary})
@@ -113,7 +110,6 @@ func (p *Program) generalSections() (sections []Section) {
 	return sections
 }
 
-// page returns the help of one command.
 func (c *Command) page() []Section {
 	page := []Section{{Title: "Usage", Code: c.synopsis()}}
 	flags := c.flagSections()

@@ -82,7 +82,6 @@ func (p *Program) Parse(console *Console, args []string) (*Invocation, Options, 
 	return c, options, nil
 }
 
-// prepare links subcommands to their parents, and collects the flags of each command.
 func (p *Program) prepare() {
 	for _, c := range withSubcommands(p.Commands...) {
 		for _, sub := range c.Subcommands {
@@ -146,7 +145,6 @@ func (p *Program) Check() error {
 	return errors.Join(mistakes...)
 }
 
-// lookup returns the command at path, such as "ca", "issue".
 func (p *Program) lookup(path []string) (c *Command, err error) {
 	commands := p.Commands
 	for i, word := range path {

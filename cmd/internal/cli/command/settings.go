@@ -22,7 +22,6 @@ const (
 
 func (s Source) Given() bool { return s > FromDefault }
 
-// An assignment is a flag's value from one source.
 type assignment struct {
 	values []string
 	from   Source
@@ -32,7 +31,6 @@ type assignment struct {
 // assignments maps each flag name to its highest-precedence assignment.
 type assignments map[string]assignment
 
-// value returns the value of a flag that is not a list.
 func (a assignments) value(flag string) string { return strings.Join(a[flag].values, ",") }
 
 // Reload rereads the configuration file and fills fresh, which must be new options of the same command. Flags and
@@ -49,7 +47,6 @@ func (c *Invocation) Reload(fresh FlagSet) (*Invocation, error) {
 	return &again, nil
 }
 
-// ConfigIsPipe reports whether --config names a pipe.
 func (c *Invocation) ConfigIsPipe() bool {
 	info, err := os.Stat(c.ConfigPath)
 	return err == nil && info.Mode()&fs.ModeNamedPipe != 0
@@ -110,7 +107,6 @@ func (c *Invocation) readVariables(flags []*flag) (all assignments, ignored []st
 	return all, ignored
 }
 
-// readFile adds the configuration file's assignments for flags that have none.
 func (c *Invocation) readFile(flags []*flag, all assignments) (err error) {
 	if c.ConfigPath == "" {
 		return nil

@@ -35,7 +35,6 @@ func (f *Flags) JSON(field *bool) Flag[bool] {
 	return json
 }
 
-// Timeout declares the global --timeout, which limits one call.
 func (f *Flags) Timeout(field *time.Duration) Flag[time.Duration] {
 	return f.Duration(field, "timeout", "give up after `TIME`").Alias("T").Default(5 * time.Second).Global()
 }
@@ -53,7 +52,6 @@ func (f *Flags) Seeds(field *[]string, name, usage string) Flag[[]string] {
 	return seeds
 }
 
-// Cluster declares the global --cluster, which takes a valid name or nothing.
 func (f *Flags) Cluster(field *string, usage string) Flag[string] {
 	cluster := f.String(field, "cluster", usage).Global()
 	cluster.d.normalize = func(value string) ([]string, error) {
@@ -65,7 +63,6 @@ func (f *Flags) Cluster(field *string, usage string) Flag[string] {
 	return cluster
 }
 
-// Profile declares the global --profile.
 func (f *Flags) Profile(field *string, usage string) Flag[string] {
 	return f.String(field, "profile", usage).Default("lan").Choices(profiles...).Global()
 }
@@ -78,7 +75,6 @@ type AgentOptions struct {
 	AgentFrom, SocketFrom Source
 }
 
-// Flags declares --config, --agent, --socket and --context.
 func (o *AgentOptions) Flags(f *Flags) {
 	f.Config().Heading(AgentHeading)
 	f.agent(&o.Agent).Source(&o.AgentFrom)
@@ -119,8 +115,6 @@ const (
 	profileUsage  = "`NAME` of the gossip timing profile, the same on all nodes: lan, wan or local"
 )
 
-// FlagsUnder declares --identity, --key-file and --key under the first heading,
-// and --cluster and --profile under the second.
 func (o *GossipOptions) FlagsUnder(f *Flags, security, cluster string) {
 	f.String(&o.Identity, "identity", identityUsage).Global().Heading(security).Source(&o.IdentityFrom)
 	f.Cluster(&o.Cluster, clusterUsage).Heading(cluster)
@@ -138,7 +132,6 @@ type JoinOptions struct {
 	GossipOptions
 }
 
-// Flags declares --join, --verbose, --insecure and the flags of GossipOptions.
 func (o *JoinOptions) Flags(f *Flags) {
 	f.join(&o.Join).Source(&o.JoinFrom)
 	f.Bool(&o.Verbose, "verbose", "with --join: show the log of the temporary node").Heading(JoinHeading)

@@ -9,7 +9,6 @@ import (
 	"time"
 )
 
-// SignalError reports that a signal interrupted the command.
 type SignalError struct {
 	Signal os.Signal
 	err    error // the call's error

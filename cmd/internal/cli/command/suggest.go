@@ -28,7 +28,6 @@ func commandHint(word string, commands []*Command, folded map[string]*Command, o
 	return suggest.Hint(word, safe, otherwise)
 }
 
-// similarFlag returns the name in known that the user probably meant, with prefix, or "".
 func similarFlag(prefix, name string, known map[string]*flag) string {
 	var safe []string
 	for _, candidate := range slices.Sorted(maps.Keys(known)) {
@@ -44,7 +43,6 @@ func similarFlag(prefix, name string, known map[string]*flag) string {
 	return suggest.Word(prefix+name, safe)
 }
 
-// meansJSON reports whether the flag is how another program selects JSON output.
 func (e unknownFlag) meansJSON() bool {
 	return strings.EqualFold(e.value, "json") && slices.Contains([]string{"format", "f", "output", "out", "o", "output-format"}, e.name)
 }

@@ -29,7 +29,6 @@ var windowsLineEnding = regexp.MustCompile(`\r+\n`)
 // canonicalKey returns the schema's spelling of a key or table name, with dashes instead of underscores.
 func canonicalKey(typed string) string { return strings.ReplaceAll(typed, "_", "-") }
 
-// rawValues maps canonical keys to their values as TOML decodes them.
 type rawValues map[string]rawValue
 
 type rawValue struct {
@@ -37,7 +36,6 @@ type rawValue struct {
 	list  []any  // a single value is a list of one
 }
 
-// document is a decoded TOML file.
 type document struct {
 	top    rawValues // by "name" or "table.name"
 	tables map[string][]rawValues
@@ -119,7 +117,6 @@ func (r rawValues) add(label, prefix string, table map[string]any) error {
 	return nil
 }
 
-// explainSyntax adds advice to a TOML syntax error in text.
 func explainSyntax(text string, err error) error {
 	bad, ok := errors.AsType[toml.ParseError](err)
 	if !ok {
@@ -136,7 +133,6 @@ func explainSyntax(text string, err error) error {
 // windowsPath matches a value in double quotes with a backslash that escapes no quote.
 var windowsPath = regexp.MustCompile(`=[^'"]*"[^"]*\\[^"]`)
 
-// adviceForLine guesses how to fix a line that the parser rejected.
 func adviceForLine(line string, before []string) string {
 	switch {
 	case !utf8.ValidString(line):
@@ -153,7 +149,6 @@ func adviceForLine(line string, before []string) string {
 	return `write each line as key = "value", with strings in quotes`
 }
 
-// repeatsKey reports whether an earlier line of the same table sets the key of line.
 func repeatsKey(line string, before []string) bool {
 	key, _, assigns := strings.Cut(line, "=")
 	for _, earlier := range slices.Backward(before) {

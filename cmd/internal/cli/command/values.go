@@ -41,7 +41,6 @@ func (f *flag) set(values []string, from Source) error {
 	return f.store(all)
 }
 
-// store stores values that check has returned.
 func (f *flag) store(values []string) (err error) {
 	switch field := f.field.(type) {
 	case *string:
@@ -111,7 +110,6 @@ func normalizeOnOff(value string) ([]string, error) {
 	return []string{value}, nil
 }
 
-// nameRule is the advice for a name that codec.ValidName rejects.
 var nameRule = fmt.Sprintf("use up to %d of a-z A-Z 0-9 . _ -, beginning with a letter or digit", codec.MaxName)
 
 // ParseSwitch parses a boolean, such as true, yes, on or 1, or their opposites.
@@ -172,7 +170,6 @@ func cleanVariable(value string) string {
 	return clean
 }
 
-// Unquote removes white space and one pair of quotes from around s.
 func Unquote(s string) string {
 	s = strings.TrimSpace(s)
 	for _, mark := range []string{`"`, `'`} {

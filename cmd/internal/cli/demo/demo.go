@@ -20,7 +20,6 @@ import (
 	"github.com/parley-mesh/parley/unicast"
 )
 
-// Options configures a demo.
 type Options struct {
 	Out    io.Writer    // receives the report
 	Color  bool         // mark the steps in green
@@ -66,7 +65,6 @@ type demo struct {
 	nodes []*node // node1, node2, node3
 }
 
-// node is a Parley node that records the messages that it receives.
 type node struct {
 	*parley.Node
 

@@ -36,7 +36,6 @@ type Config struct {
 	Idle func(settled bool) error
 }
 
-// Result is the outcome of one line.
 type Result struct {
 	Line int64 // starts at 1
 	Size int64 // in bytes

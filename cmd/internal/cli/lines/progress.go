@@ -20,7 +20,6 @@ type progress struct {
 	due     <-chan time.Time // next deadline; nil if no such call is in flight
 }
 
-// timeoutOf returns the timeout to pass to the agent for f, the newest flight.
 func (s *sender) timeoutOf(f *flight) time.Duration {
 	turns := time.Duration(s.calls)
 	if turns == 1 || s.Timeout > math.MaxInt64/2/turns {
@@ -33,7 +32,6 @@ func (s *sender) timeoutOf(f *flight) time.Duration {
 	return turns * s.Timeout
 }
 
-// record updates p with the result of a call.
 func (p *progress) record(err error) {
 	f, _ := errors.AsType[*api.Fault](err)
 	switch {

@@ -40,7 +40,6 @@ func (s *sender) takeFromPipeline(r agentconn.Result, open bool) {
 	}
 }
 
-// take records the result of a flight.
 func (s *sender) take(r agentconn.Result) {
 	i := r.Ref - s.firstRef
 	if i >= uint64(len(s.flights)) || s.flights[i].done {
@@ -80,7 +79,6 @@ func (s *sender) failed() {
 	}
 }
 
-// dropPipeline closes the pipeline, and fails the lines that are in flight on it.
 func (s *sender) dropPipeline(err error) {
 	if s.pipeline == nil {
 		return

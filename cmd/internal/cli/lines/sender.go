@@ -141,7 +141,6 @@ func (s *sender) run(ctx context.Context) {
 // stop prevents further lines from starting, unless reason is nil.
 func (s *sender) stop(reason error) { s.summary.Stop = cmp.Or(s.summary.Stop, reason) }
 
-// begin sends as many waiting lines as the window allows.
 func (s *sender) begin(ctx context.Context) {
 	for len(s.waiting) > 0 && s.summary.Stop == nil && s.hasCapacity() {
 		switch {
@@ -211,7 +210,6 @@ func (s *sender) addFlight() (ref uint64, f *flight) {
 	return s.firstRef + uint64(len(s.flights)-1), f
 }
 
-// addLine moves the next waiting line into f.
 func (s *sender) addLine(f *flight) line {
 	l := s.waiting[0]
 	s.waiting = s.waiting[1:]

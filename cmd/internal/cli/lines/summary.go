@@ -11,10 +11,8 @@ import (
 	"github.com/parley-mesh/parley/internal/control/api"
 )
 
-// maxRanges limits the line ranges that a Summary lists for one outcome.
 const maxRanges = 50
 
-// Summary is the overall outcome of Send.
 type Summary struct {
 	Lines     int64 // lines with a result; no later line was sent
 	Succeeded int64
@@ -36,10 +34,8 @@ var ErrFailed = errors.New("a line has failed")
 // Resume returns the line from which to resume. No handler has seen that line or any later one.
 func (s Summary) Resume() int64 { return s.Last() - s.unsent + 1 }
 
-// Last returns the number of the last line that has a result.
 func (s Summary) Last() int64 { return s.skipped + s.Lines }
 
-// failures holds the failed lines that share an outcome.
 type failures struct {
 	outcome string
 	ranges  []Range

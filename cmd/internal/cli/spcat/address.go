@@ -12,7 +12,6 @@ import (
 	"github.com/parley-mesh/parley/sp"
 )
 
-// address is a URL or a name in the cluster, to listen on or to connect to.
 type address struct {
 	listen bool
 	url    string // "" for a name
@@ -20,7 +19,6 @@ type address struct {
 	name   string
 }
 
-// isTCP reports whether the address is a name, or has one of the schemes of plain TCP and TLS.
 func (a address) isTCP() bool {
 	url := strings.ToLower(a.url)
 	return url == "" || strings.HasPrefix(url, "tcp") || strings.HasPrefix(url, "tls+tcp")

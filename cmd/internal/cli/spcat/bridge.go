@@ -133,7 +133,6 @@ func runBridge(ctx context.Context, c *command.Invocation, dir sp.Directory, b *
 	return nil
 }
 
-// shutDownBridge shuts b down and prints its counters.
 func shutDownBridge(c *command.Invocation, b *sp.Bridge) {
 	defer b.Close()
 	end, cancel := context.WithTimeout(context.Background(), bridgeShutdownTimeout)
@@ -146,7 +145,6 @@ func shutDownBridge(c *command.Invocation, b *sp.Bridge) {
 		display.Count(int(st.MessagesIn), "message"), display.Count(int(bk.MessagesIn), "message"), st.Dropped+bk.Dropped)
 }
 
-// warningLog writes warnings to standard error, and everything with --verbose.
 func warningLog(c *command.Invocation, verbose bool) *slog.Logger {
 	level := slog.LevelWarn
 	if verbose {

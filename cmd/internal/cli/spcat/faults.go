@@ -27,7 +27,6 @@ func (s *socketRun) attachFault(a address, err error) error {
 	return command.Usage("cannot %s %s: %s", what, a, reasonOf(err))
 }
 
-// explain turns an error into a fault, which has an exit code and advice.
 func (s *socketRun) explain(ctx context.Context, err error) error {
 	var (
 		fault   *api.Fault

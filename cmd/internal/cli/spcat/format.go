@@ -23,7 +23,6 @@ const (
 	JSON    Format = "json"    // a Record, one line each
 )
 
-// ParseFormat parses the value of --format.
 func ParseFormat(s string) (Format, error) {
 	switch f := Format(s); f {
 	case Line, No, Raw, ASCII, Quoted, Hex, Msgpack, JSON:

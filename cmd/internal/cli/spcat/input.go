@@ -11,7 +11,6 @@ import (
 	"github.com/parley-mesh/parley/internal/await"
 )
 
-// Input is a sequence of bodies to send.
 type Input interface {
 	// Next returns the next body, or io.EOF after the last.
 	Next(ctx context.Context) ([]byte, error)
@@ -29,7 +28,6 @@ func (e *TooLongError) Error() string {
 	return fmt.Sprintf("%s exceeds the limit of %d bytes", e.What, e.Limit)
 }
 
-// ReadAll reads one body.
 func ReadAll(what string, r io.Reader, limit int) ([]byte, error) {
 	b, err := io.ReadAll(io.LimitReader(r, int64(limit)+1))
 	if err != nil {

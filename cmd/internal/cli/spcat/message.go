@@ -6,7 +6,6 @@ import (
 	"time"
 )
 
-// Message is a received message.
 type Message struct {
 	Body []byte
 	From string // the peer's address
@@ -18,13 +17,11 @@ type Message struct {
 // Sender sends one message. It returns nil once the message is queued.
 type Sender func(ctx context.Context, body []byte) error
 
-// Receiver waits for a message.
 type Receiver func(ctx context.Context) (Message, error)
 
 // Asker sends a question and calls answered for each answer.
 type Asker func(ctx context.Context, question []byte, answered func(Message) error) error
 
-// TimeoutError reports that --send-timeout or --recv-timeout has passed.
 type TimeoutError struct {
 	What    string // the event that did not happen
 	Time    time.Duration

@@ -11,7 +11,6 @@ import (
 	"github.com/parley-mesh/parley/sp"
 )
 
-// receiver adapts a socket's Recv.
 func receiver(recv func(context.Context) (sp.Message, error)) Receiver {
 	return func(ctx context.Context) (Message, error) {
 		m, err := recv(ctx)
@@ -115,7 +114,6 @@ func openPeer(s *socketRun) error {
 	return nil
 }
 
-// authenticatedName returns the node name in a peer's authenticated identity.
 func authenticatedName(peer string) string {
 	if p, err := identity.ParsePeer(peer); err == nil {
 		return p.Name

@@ -19,7 +19,6 @@ const (
 	shutdownTime = time.Second // for the shutdown after an interrupt, or after receiving
 )
 
-// run opens the socket, runs the role's loop, and shuts the socket down.
 func (s *socketRun) run(ctx context.Context, node sp.Node) error {
 	if err := s.role.open(s); err != nil {
 		return command.Usage("%v", err)
@@ -223,7 +222,6 @@ func (s *socketRun) deliverySummary(before, after sp.Stats) string {
 	return strings.Join(parts, "; ")
 }
 
-// undelivered returns the fault for a shutdown that could not drain the queues.
 func (s *socketRun) undelivered(what string, drainErr, err error) error {
 	code, outcome := api.CodeNoReply, api.Unknown
 	if errors.Is(drainErr, context.DeadlineExceeded) {
@@ -282,7 +280,6 @@ func (s *socketRun) runAsk(ctx context.Context) error {
 	return nil
 }
 
-// noteMissing prints and counts the respondents that did not answer a survey.
 func (s *socketRun) noteMissing(missing []sp.Missing) {
 	s.missing += len(missing)
 	for _, m := range missing {

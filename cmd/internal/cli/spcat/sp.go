@@ -94,7 +94,6 @@ func (o *socketOptions) Run(ctx context.Context, c *command.Invocation) error {
 	})
 }
 
-// read checks the options and derives the run's settings.
 func (s *socketRun) read() (err error) {
 	o := s.opts
 	s.addresses, err = o.addresses()

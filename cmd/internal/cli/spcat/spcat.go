@@ -16,7 +16,6 @@ import (
 
 // Host provides the parts of package cli that these commands need.
 type Host interface {
-	// Version returns the line that "parley version" prints.
 	Version() string
 
 	// WithNode calls do with the service directory of the local agent or, with --join, of a temporary node. Services
@@ -40,16 +39,13 @@ type Cluster struct {
 	command.JoinOptions
 }
 
-// Flags declares the flags of the local agent and those of --join.
 func (o *Cluster) Flags(f *command.Flags) {
 	o.AgentOptions.Flags(f)
 	o.JoinOptions.Flags(f)
 }
 
-// Offer is a name that a node offers.
 type Offer struct{ Node, Name string }
 
-// completeNames returns a Completer for an address that is a name in the cluster.
 func completeNames(host Host, cluster *Cluster) command.Completer {
 	return func(ctx context.Context, c *command.Invocation) (names []string) {
 		for _, offer := range host.Offers(ctx, c, *cluster, "") {

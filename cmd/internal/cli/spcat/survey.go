@@ -104,7 +104,6 @@ func (o *surveyOptions) logger(c *command.Invocation) *slog.Logger {
 	return warningLog(c, true)
 }
 
-// print prints the answers as they arrive, and then the missing respondents.
 func (o *surveyOptions) print(c *command.Invocation, name string, sv *sp.Survey) error {
 	answers := 0
 	for a := range sv.Answers() {
@@ -148,7 +147,6 @@ func (o *surveyOptions) whyMissing(m sp.Missing) string {
 	return display.Line(m.Err.Error())
 }
 
-// lookupFault returns the fault for a survey that could not look up the providers of its name.
 func lookupFault(ctx context.Context, err error) error {
 	if ctx.Err() != nil {
 		return api.NewFault(api.CodeTimeout, api.NotDelivered, "the agent did not list the providers of the name: "+err.Error(), err)

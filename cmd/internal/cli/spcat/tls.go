@@ -12,7 +12,6 @@ import (
 // maxPEMFile limits the size of a certificate file. A system CA bundle is about 250 KiB.
 const maxPEMFile = 4 * fsutil.MiB
 
-// tlsConfig returns the TLS configuration, or nil if neither a flag nor an address asks for TLS.
 func (o *socketOptions) tlsConfig(addresses []address) (*tls.Config, error) {
 	ca, cert, key := o.cacert, o.cert, o.tlsKey
 	// With --join, --insecure refers to the cluster, whose names may be offered without TLS.

@@ -52,7 +52,6 @@ type Source interface {
 // RunFunc runs the command once, with input on its standard input. It stops the command if ctx is cancelled.
 type RunFunc func(ctx context.Context, input []byte) error
 
-// Config configures a Handler.
 type Config struct {
 	Limit   int                                  // the number of successful runs after which Serve returns; 0: no limit
 	Timeout time.Duration                        // the limit that the RunFunc applies to one run; 0 means none
@@ -93,7 +92,6 @@ func (h *Handler) isFailingLocked() bool {
 	return !h.tryingSince.IsZero() && time.Since(h.tryingSince)-recoveryTime >= allowed
 }
 
-// Done reports whether Config.Limit has been reached.
 func (h *Handler) Done() bool { return h.cfg.Limit > 0 && h.State().Runs >= h.cfg.Limit }
 
 // errStreamEnded is returned if a Source closes its events without an error.

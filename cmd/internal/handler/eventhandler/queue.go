@@ -32,14 +32,12 @@ type queue struct {
 	dropped        int       // events lost in total
 }
 
-// entry is one event, or a whole snapshot, as lines of JSON.
 type entry struct {
 	seq      uint64
 	lines    []byte
 	snapshot bool
 }
 
-// batch is the input of one run.
 type batch struct {
 	input []byte
 	last  uint64 // sequence number of the last entry
@@ -164,7 +162,6 @@ func (q *queue) droppedEvents() int {
 	return q.dropped
 }
 
-// encode returns events in the format of "parley events --json".
 func encode(events ...api.Event) []byte {
 	var b bytes.Buffer
 	enc := json.NewEncoder(&b)

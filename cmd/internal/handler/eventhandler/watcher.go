@@ -9,7 +9,6 @@ import (
 	"github.com/parley-mesh/parley/internal/control/api"
 )
 
-// watcher fills a queue with the events of one Source that are relevant to a command.
 type watcher struct {
 	source Source
 	queue  *queue

@@ -14,7 +14,6 @@ import (
 	"github.com/parley-mesh/parley/internal/control/api"
 )
 
-// answer is a worker's result for a message.
 type answer struct {
 	err      error  // why the message failed
 	reply    []byte // the reply to a request, or the result of a stored job
@@ -79,7 +78,6 @@ func parseAnswer(line []byte, id string) (answer, error) {
 	return answer{}, errors.New(`its "id" does not match the current message`)
 }
 
-// beginsWithID reports whether line starts like an answer to id, either as JSON or as a printed Python dict.
 func beginsWithID(line []byte, id string) bool {
 	words := bytes.FieldsFunc(line[:min(len(line), len(id)+16)], func(r rune) bool { return strings.ContainsRune(`{"':, `, r) })
 	return len(words) >= 2 && string(words[0]) == "id" && string(words[1]) == id

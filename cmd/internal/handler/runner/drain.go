@@ -104,7 +104,6 @@ func (l *listener) noteLagged(missed int) {
 	}
 }
 
-// lossAtEnd returns an error if the drain left messages unhandled.
 func (l *listener) lossAtEnd() error {
 	l.mu.Lock()
 	defer l.mu.Unlock()

@@ -33,7 +33,6 @@ type exitInfo struct {
 	err  error  // why it stopped on its own; nil after a clean exit or a cancellation
 }
 
-// job is a message for a command.
 type job struct {
 	api.Message
 	sender context.Context // done when the sender stops waiting for the answer
@@ -51,11 +50,9 @@ var (
 	// errUnseen means that no command read the message, so it can be delivered elsewhere.
 	errUnseen = errors.New("the command is not running and has not read the message")
 
-	// errNobodyWaits stops a command whose sender has given up.
 	errNobodyWaits = errors.New("the sender is no longer waiting for the reply")
 )
 
-// exitError is a message failure with an exit code that the command reported.
 type exitError struct {
 	text  string
 	code  int
@@ -82,7 +79,6 @@ func exitCode(err error) int {
 	return shell.ExitStatus(err)
 }
 
-// timeoutError returns the cancellation cause for a message that exceeds c.Timeout.
 func timeoutError(c Command, configured bool) error {
 	setting := "--timeout"
 	if configured {

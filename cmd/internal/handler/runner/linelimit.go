@@ -14,7 +14,6 @@ const (
 	linePeriod     = 30 * time.Second
 )
 
-// lineLimiter rate-limits the log output of commands, and counts the lines that it drops.
 type lineLimiter struct {
 	emit func(line string)
 

@@ -45,7 +45,6 @@ type listener struct {
 	printed   map[string]bool // IDs of printed messages that were returned to the agent and may be redelivered
 }
 
-// task is a message whose command is running.
 type task struct {
 	abandon context.CancelFunc
 	stop    context.CancelCauseFunc
@@ -291,7 +290,6 @@ func (l *listener) handle(ctx context.Context, room slot, reserved bool, j job) 
 	}
 }
 
-// answerFor turns the result of a command into the answer for the agent, and logs a failure.
 func (l *listener) answerFor(m api.Message, reply []byte, err error) api.Answer {
 	switch {
 	case err == nil:

@@ -96,7 +96,6 @@ func (p *pool) update(c Command, fresh bool) (replaces bool) {
 
 func (p *pool) isCurrentLocked(u *unit) bool { return u.generation == p.generation }
 
-// unitsWantedLocked returns the number of units in a generation.
 func (p *pool) unitsWantedLocked() int {
 	if p.command.Worker {
 		return p.command.Parallel
@@ -104,7 +103,6 @@ func (p *pool) unitsWantedLocked() int {
 	return 1
 }
 
-// capacityOfLocked adds up the capacity of the units that match.
 func (p *pool) capacityOfLocked(match func(*unit) bool) (n int) {
 	for _, u := range p.units {
 		if match(u) {
@@ -208,7 +206,6 @@ func (p *pool) awaitSlot(ctx, sender context.Context) (s slot, ok bool) {
 	return s, ok
 }
 
-// run handles j in slot s and then frees the slot.
 func (p *pool) run(ctx context.Context, s slot, j job) ([]byte, error) {
 	if s.command.Timeout > 0 {
 		var cancel context.CancelFunc

@@ -23,7 +23,6 @@ func (l *listener) print(ctx context.Context, seq uint64, m api.Message) error {
 	return nil
 }
 
-// flush writes the printed messages out, and then answers them.
 func (l *listener) flush(ctx context.Context) error {
 	if l.cfg.Flush == nil {
 		return nil

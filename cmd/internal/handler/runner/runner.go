@@ -85,10 +85,8 @@ func (r *Runner) Serve(ctx context.Context, source Source) error {
 	return err
 }
 
-// Done reports whether the Runner has reached Scope.Limit.
 func (r *Runner) Done() bool { return r.scope.Limit > 0 && r.finished.Load() >= int64(r.scope.Limit) }
 
-// ListenerID returns the ID that the agent gave the current session, or "" if there is no session.
 func (r *Runner) ListenerID() string {
 	if name := r.listenerID.Load(); name != nil {
 		return *name

@@ -47,5 +47,4 @@ func (s *Script) Run(ctx context.Context, input []byte) error {
 	return command.Explain(ctx)
 }
 
-// Backoff returns the exponential backoff with which a failing command is restarted.
 func Backoff() await.Backoff { return await.Backoff{Min: minBackoff, Max: maxBackoff} }

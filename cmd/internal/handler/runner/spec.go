@@ -13,7 +13,6 @@ type Spec struct {
 	Command
 }
 
-// Scope selects messages.
 type Scope struct {
 	Topics     []string // patterns; none means all
 	Groups     []string // group names such as "@workers"
@@ -22,12 +21,10 @@ type Scope struct {
 	Limit      int      // total number of messages; 0 means no limit
 }
 
-// Equal reports whether both scopes select the same messages.
 func (s Scope) Equal(other Scope) bool {
 	return s.Subscribes == other.Subscribes && slices.Equal(s.Topics, other.Topics) && slices.Equal(s.Groups, other.Groups)
 }
 
-// String returns a human-readable description of the scope.
 func (s Scope) String() string {
 	if len(s.Topics) == 0 {
 		return "all topics" + s.InGroups()
@@ -50,7 +47,6 @@ func (s Scope) InGroups() string {
 	return " in " + strings.Join(s.Groups, ", ")
 }
 
-// Command describes the command that handles messages.
 type Command struct {
 	Line          string        // a shell command; if empty, messages are only printed
 	Worker        bool          // one process handles many messages, as JSON lines

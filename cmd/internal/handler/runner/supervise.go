@@ -24,7 +24,6 @@ const minUptime = time.Second
 // successfully.
 const downAfter = 4
 
-// maxFatalJobs limits the length of pool.fatalJobs.
 const maxFatalJobs = 256
 
 // startMode selects how to detect that a worker has finished starting.
@@ -33,7 +32,6 @@ type startMode struct {
 	loadTime time.Duration // otherwise wait this long, which is what an earlier start took
 }
 
-// outcome is the result of one start of a command.
 type outcome struct {
 	read     bool          // it became ready
 	loadTime time.Duration // how long it took to become ready

@@ -32,10 +32,8 @@ func Check(_ context.Context, command string) error {
 	return fmt.Errorf("%s does not exist and is not on the PATH; the working directory is %s", program, dir)
 }
 
-// lacksProgram reports whether command begins with a word that is neither a file nor a builtin.
 func lacksProgram(command string) bool { return missingProgram(command) != "" }
 
-// missingProgram returns the program of command if it certainly does not exist, or else "".
 func missingProgram(command string) string {
 	word := firstWord.FindStringSubmatch(command)
 	if word == nil || strings.Contains(command, "%") { // cmd.exe expands variables before it splits a line into commands

@@ -64,7 +64,6 @@ func (p *process) release() {
 // ntResumeProcess is used because ResumeThread needs a thread handle, which package os has closed.
 var ntResumeProcess = windows.NewLazySystemDLL("ntdll.dll").NewProc("NtResumeProcess")
 
-// resumeIn puts a suspended process into job and lets it run.
 func resumeIn(job windows.Handle, pid int) error {
 	process, err := windows.OpenProcess(windows.PROCESS_SET_QUOTA|windows.PROCESS_TERMINATE|windows.PROCESS_SUSPEND_RESUME, false, uint32(pid))
 	if err != nil {

@@ -126,7 +126,6 @@ func (c Command) input() (stdin io.Reader, release func()) {
 	return pipe, func() { _ = pipe.Close() }
 }
 
-// awaitExit waits for p to exit, and terminates it if ctx is done.
 func awaitExit(ctx context.Context, p *process, endChildren bool) error {
 	terminated := make(chan struct{})
 	keep := context.AfterFunc(ctx, func() {

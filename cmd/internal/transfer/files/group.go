@@ -8,10 +8,8 @@ import (
 	"github.com/parley-mesh/parley/internal/control/api"
 )
 
-// fanout is the number of members that receive a file concurrently.
 const fanout = 4
 
-// GroupResult describes the transfers to the members of a group, by name.
 type GroupResult struct {
 	Copied    map[string]Done
 	Failed    map[string]api.Failure
@@ -50,7 +48,6 @@ func (s *Sender) SendToGroup(ctx context.Context, group string) (GroupResult, er
 	return all, nil
 }
 
-// Failure converts the error of a transfer to an api.Failure.
 func (r Result) Failure(err error) api.Failure {
 	f := api.Failure{Outcome: api.NotDelivered, Error: err.Error()}
 	if r.Started {

@@ -82,7 +82,6 @@ func (r *Receiver) discard(w fsutil.File, part string, err error) {
 	}
 }
 
-// sweep removes expired partial files, at most once per sweepInterval.
 func (r *Receiver) sweep() {
 	r.mu.Lock()
 	due := time.Since(r.swept) > sweepInterval
@@ -92,7 +91,6 @@ func (r *Receiver) sweep() {
 	}
 }
 
-// sweepNow removes the partial files that were not written within age.
 func (r *Receiver) sweepNow(age time.Duration) {
 	r.mu.Lock()
 	r.swept = time.Now()

@@ -11,7 +11,6 @@ import (
 	"github.com/parley-mesh/parley/internal/text/display"
 )
 
-// Progress is the state of a transfer to one node.
 type Progress struct {
 	Node  string
 	Nodes int // the total number of nodes that receive the file
@@ -188,7 +187,6 @@ func (t *transfer) supervise(ctx context.Context) error {
 	return nil
 }
 
-// whyIdle describes what a stalled transfer is waiting for.
 func whyIdle(p Progress) string {
 	node, idle := display.Word(p.Node), p.Idle.Truncate(time.Second)
 	switch {

@@ -18,7 +18,6 @@ import (
 	"github.com/parley-mesh/parley/internal/limit/jsonlimit"
 )
 
-// Topic is the topic of the streams that carry files.
 const Topic = "parley/cp"
 
 // Header announces a transfer.
@@ -40,7 +39,6 @@ type Offset struct {
 	Reports bool  `json:"reports,omitempty"` // the receiver writes Reports
 }
 
-// Report is the progress of one step of the transfer.
 type Report struct {
 	Step  Step  `json:"step"`
 	Bytes int64 `json:"bytes"` // from the beginning of the file
@@ -90,7 +88,6 @@ func (f *Header) Check() error {
 	return nil
 }
 
-// brokenNameRule returns the rule that the name of a file breaks, or "".
 func brokenNameRule(name string, windows bool) string {
 	switch {
 	case name == "":
@@ -145,7 +142,6 @@ func ReadLine(r *bufio.Reader, v any) error {
 	return errors.New("a line is longer than 4 KiB")
 }
 
-// contextReader is a reader that fails once ctx is done.
 type contextReader struct {
 	ctx context.Context
 	r   io.Reader

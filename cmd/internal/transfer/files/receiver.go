@@ -62,7 +62,6 @@ func NewReceiver(dir string, log *slog.Logger) (*Receiver, error) {
 	return r, nil
 }
 
-// HandleStream receives one file.
 func (r *Receiver) HandleStream(ctx context.Context, s *unicast.Stream) error {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
@@ -112,7 +111,6 @@ func (r *Receiver) serve(ctx context.Context, cancel context.CancelCauseFunc, pe
 // receivedMode is the sender's mode, but never setuid, setgid, sticky or writable by all.
 func receivedMode(file Header) os.FileMode { return cmp.Or(file.Mode&0o775, 0o600) }
 
-// receivedTime returns the modification time for a file that has just been completed.
 func receivedTime(file Header) time.Time {
 	if file.KeepTime {
 		return file.Modified
@@ -191,7 +189,6 @@ func readChecksum(in io.Reader, sum hash.Hash) error {
 	return nil
 }
 
-// receive completes and syncs the partial file, and returns its checksum.
 func (r *Receiver) receive(ctx context.Context, in io.Reader, out io.Writer, file Header, part string) (checksum string, err error) {
 	_ = os.Chmod(part, 0o600) // an attempt that failed just before the rename may have left it read-only
 	w, err := r.disk.OpenFile(part, os.O_RDWR|os.O_CREATE, 0o600)
@@ -258,7 +255,6 @@ func unexpected(err error) error {
 	return err
 }
 
-// withoutPaths removes local paths from an error that will be sent to the sender.
 func withoutPaths(err error) error {
 	if p, ok := errors.AsType[*os.PathError](err); ok {
 		return fmt.Errorf("%s on the receiver: %w", p.Op, p.Err)

@@ -25,7 +25,6 @@ type Agent interface {
 	Recipients(ctx context.Context, to api.SendOptions) (api.Recipients, error)
 }
 
-// Sender sends one file through an agent.
 type Sender struct {
 	Agent  Agent
 	Path   string // the local file
@@ -46,7 +45,6 @@ type Sender struct {
 	Progress func(Progress)
 }
 
-// NewHeader returns the Header for a file that is to be called name at the receiver.
 func NewHeader(name string, info fs.FileInfo) Header {
 	h := Header{Name: name, Size: info.Size(), Modified: info.ModTime().UTC(), Mode: info.Mode().Perm(), CanCompare: true, WantsReports: true}
 	if runtime.GOOS == "windows" {
@@ -55,7 +53,6 @@ func NewHeader(name string, info fs.FileInfo) Header {
 	return h
 }
 
-// Result describes the transfer to one node.
 type Result struct {
 	Done         // set if the transfer succeeded
 	Started bool // the receiver has accepted a stream, so it may have the file even after an error
@@ -68,7 +65,6 @@ const (
 	maxBackoff = 2 * time.Second
 )
 
-// transfer is the state of one Send.
 type transfer struct {
 	*Sender
 	Result

@@ -36,7 +36,6 @@ func (w *writeback) Write(b []byte) (int, error) {
 	return n, cmp.Or(err, w.err)
 }
 
-// wait waits for the running sync, and returns the first sync error.
 func (w *writeback) wait() error {
 	if w.running != nil {
 		w.err = cmp.Or(w.err, <-w.running)

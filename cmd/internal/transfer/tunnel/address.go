@@ -177,7 +177,6 @@ func (a Address) listenFirst() (net.Listener, error) {
 	return net.Listen("tcp", a.at(loopback4))
 }
 
-// removeIfStale removes a socket that a killed process has left behind.
 func removeIfStale(path string) {
 	if info, err := os.Lstat(path); err != nil || info.Mode().Type() != fs.ModeSocket {
 		return

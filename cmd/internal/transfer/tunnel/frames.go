@@ -29,7 +29,6 @@ const (
 // a reason.
 var ErrControlClosed = errors.New("the control socket was closed")
 
-// framedEnd is a control connection that carries frames.
 type framedEnd struct {
 	control net.Conn
 
@@ -113,7 +112,6 @@ func (f *framedEnd) lost(error) error { return ErrControlClosed }
 
 func (f *framedEnd) interrupt() { _ = f.control.SetDeadline(past) }
 
-// faultTimeout limits how long finish waits to write or read a fault frame.
 const faultTimeout = 100 * time.Millisecond
 
 func (f *framedEnd) finish(_ context.Context, failure error) {

@@ -13,7 +13,6 @@ import (
 type End interface {
 	io.ReadWriter
 
-	// closeWrite half-closes the End.
 	closeWrite() error
 	// interrupt makes all reads and writes fail.
 	interrupt()

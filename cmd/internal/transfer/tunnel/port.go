@@ -86,7 +86,6 @@ func (p *port) close() {
 	p.exit()
 }
 
-// serve returns when the port and its connections are closed.
 func (p *port) serve() {
 	var connections sync.WaitGroup
 	defer connections.Wait()

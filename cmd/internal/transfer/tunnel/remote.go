@@ -18,7 +18,6 @@ import (
 // remoteEnd is the connection to another node. Its failures are faults.
 type remoteEnd struct{ conn *netconn.Conn }
 
-// Remote returns the End for a *netconn.Conn.
 func Remote(conn net.Conn) End { return remoteEnd{conn.(*netconn.Conn)} }
 
 func (r remoteEnd) Read(b []byte) (int, error) {

@@ -75,7 +75,6 @@ func (s *Set) Shutdown(ctx context.Context) (cutOff int) {
 	return int(s.cutOff.Swap(0))
 }
 
-// List returns the configured ports and listeners, and the ports that commands expose.
 func (s *Set) List() (all []api.Port) {
 	for _, p := range s.ports.Range {
 		all = append(all, p.(*port).describe())
