@@ -172,8 +172,8 @@ var securityClaims = map[string][]string{
 	"Groups": {"test/scenarios.TestGroupPolicy"},
 	"Fair shares": {
 		"cluster.TestNewInstancesAreRateLimitedPerName", "cluster.TestChecksOfOneNameAreLimited",
-		"cluster.TestInstancesShareLimits", "cluster.TestMemberLogIsRateLimitedPerName", "unicast/internal/once.TestKeysOfOthers",
-		"unicast/internal/once.TestStartsOfOthers", "broadcast.TestOneSenderLeavesRoom", "outbox/internal/inbox.TestStreamsOfOneSender",
+		"cluster.TestInstancesShareLimits", "cluster.TestMemberLogIsRateLimitedPerName", "unicast/internal/once.TestSenderEvictsOnlyItsOwnKeys",
+		"unicast/internal/once.TestRestartingSenderEvictsOnlyItsOwnInstances", "broadcast.TestOneSenderLeavesRoom", "outbox/internal/inbox.TestStreamsOfOneSender",
 		"outbox.TestForbiddenSender",
 	},
 	"Relays": {

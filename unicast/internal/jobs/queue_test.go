@@ -144,7 +144,7 @@ func TestOnlyAWaitingJobOutlastsAnEmptyGroup(t *testing.T) {
 	})
 }
 
-func TestAvoidedMemberIsTheLastResortAndExcludedMemberIsNone(t *testing.T) {
+func TestAvoidedMemberIsLastResortAndExcludedMemberIsNeverUsed(t *testing.T) {
 	withGroup(t, func(g *fakeGroup) {
 		g.join("a", 1)
 		b := g.join("b", 1)

@@ -76,12 +76,12 @@ func TestOnlyShortJobsAreAdmittedAheadOfAFreeSlot(t *testing.T) {
 			s.Admit(TicketID{}, 0, memberRTT)
 			s.Finish(takes)
 			s.Admit(TicketID{}, 0, memberRTT)
-			room := s.Capacity(memberRTT)
+			capacity := s.Capacity(memberRTT)
 			a, ok := s.Admit(TicketID{}, 0, memberRTT)
 			if ok != want {
 				t.Errorf("jobs of %v: admitted = %v", takes, ok)
 			}
-			if ok && (!s.GiveUp(a) || s.Capacity(memberRTT) != room) {
+			if ok && (!s.GiveUp(a) || s.Capacity(memberRTT) != capacity) {
 				t.Error("GiveUp did not restore the capacity")
 			}
 			sleep(time.Second)

@@ -7,8 +7,8 @@ import (
 	"github.com/parley-mesh/parley/codec"
 )
 
-// ask has a message with a key handled, unless that is known, and reports whether it was.
-func (x *Keys) ask(from, key string, size int) bool {
+// handle has a message with a key handled, unless that is known, and reports whether it was.
+func (x *Keys) handle(from, key string, size int) bool {
 	one, mine := x.Begin(from, key, Content{})
 	if mine {
 		x.Finish(one, Answer{Status: codec.StatusOK, Body: make([]byte, size)})
@@ -16,33 +16,33 @@ func (x *Keys) ask(from, key string, size int) bool {
 	return mine
 }
 
-// TestKeysOfOthers: whoever sends many keys, or has large answers, has its own forgotten.
-func TestKeysOfOthers(t *testing.T) {
+// TestSenderEvictsOnlyItsOwnKeys: whoever sends many keys, or has large answers, has its own forgotten.
+func TestSenderEvictsOnlyItsOwnKeys(t *testing.T) {
 	var x Keys
 	const n = 2048
 	for i := range n {
-		x.ask("node1", fmt.Sprint(i), 1000)
+		x.handle("node1", fmt.Sprint(i), 1000)
 	}
 	for i := range 2 * keptKeyBytes / keyBytes {
-		x.ask("mallory", fmt.Sprint(i), 0)
+		x.handle("mallory", fmt.Sprint(i), 0)
 	}
 	for i := range 100 {
-		x.ask("mallory", fmt.Sprint("large ", i), 1<<20)
+		x.handle("mallory", fmt.Sprint("large ", i), 1<<20)
 	}
 	for i := range n {
-		if x.ask("node1", fmt.Sprint(i), 1000) {
+		if x.handle("node1", fmt.Sprint(i), 1000) {
 			t.Fatalf("key %d of node1 was forgotten", i)
 		}
 	}
-	if x.ask("mallory", "large 99", 0) {
+	if x.handle("mallory", "large 99", 0) {
 		t.Error("mallory's latest was forgotten")
 	}
 }
 
 func TestLargestAnswerIsRemembered(t *testing.T) {
 	var x Keys
-	x.ask("node1", "large", codec.MaxBody)
-	if x.ask("node1", "large", codec.MaxBody) {
+	x.handle("node1", "large", codec.MaxBody)
+	if x.handle("node1", "large", codec.MaxBody) {
 		t.Error("got a second run of the handler, want the stored answer")
 	}
 }

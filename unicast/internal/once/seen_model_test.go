@@ -267,7 +267,7 @@ func (m *seenMachine) compareTally(t *rapid.T) {
 	}
 }
 
-func TestCallIsHandledAtMostOnceAndAnsweredAlike(t *testing.T) {
+func TestCallIsHandledAtMostOnceAndCopiesGetSameAnswer(t *testing.T) {
 	property.Check(t, testwait.Size(400, 4000), func(t *rapid.T) {
 		rapid.SyncTest(t, func(t *rapid.T) {
 			m := newSeenMachine()

@@ -96,8 +96,8 @@ func TestSeenIsBounded(t *testing.T) {
 	}
 }
 
-// TestStartsOfOthers: whoever starts again and again has its own starts forgotten.
-func TestStartsOfOthers(t *testing.T) {
+// TestRestartingSenderEvictsOnlyItsOwnInstances: whoever starts again and again has its own starts forgotten.
+func TestRestartingSenderEvictsOnlyItsOwnInstances(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := Seen{limit: testSenders}
 		s.Start(time.Now())
@@ -121,8 +121,8 @@ func TestStartsOfOthers(t *testing.T) {
 	})
 }
 
-// TestBusyNodesAreRemembered: many who came once do not have a node forgotten that sends all the time.
-func TestBusyNodesAreRemembered(t *testing.T) {
+// TestOneTimeSendersDoNotEvictActiveSender: many who came once do not have a node forgotten that sends all the time.
+func TestOneTimeSendersDoNotEvictActiveSender(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := Seen{limit: testSenders}
 		s.Start(time.Now())

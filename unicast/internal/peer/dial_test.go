@@ -11,7 +11,7 @@ import (
 	"github.com/parley-mesh/parley/sp"
 )
 
-func TestPatienceDecidesHowLongConnectWaits(t *testing.T) {
+func TestWaitPolicyDecidesHowLongConnectWaits(t *testing.T) {
 	withPool(t, func(f *fixture) {
 		const outage = 20 * time.Second
 		time.AfterFunc(outage, f.partition(f.start("a").host))
@@ -63,8 +63,8 @@ func TestStalledHandshakeIsReportedToTheRouter(t *testing.T) {
 		f.wantErr("listen", err, nil)
 		defer mute.Close()
 		f.directory.set("a", entry)
-		if _, failure := f.pool.Connect(f.within(time.Minute), Calls, "a", NextDial); failure == nil || len(f.router.doubts.all()) == 0 {
-			f.Errorf("got %v, and the reports %q", failure, f.router.doubts.all())
+		if _, failure := f.pool.Connect(f.within(time.Minute), Calls, "a", NextDial); failure == nil || len(f.router.suspected.all()) == 0 {
+			f.Errorf("got %v, and the reports %q", failure, f.router.suspected.all())
 		}
 	})
 }

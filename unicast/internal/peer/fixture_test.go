@@ -320,9 +320,9 @@ type fakeRouter struct {
 	sender, relay *simnet.Process
 	needsRelay    atomic.Bool
 	isOverloaded  atomic.Bool // the receivers are
-	hasNoWay      atomic.Bool // a relay answers that it cannot connect either
+	hasNoRoute    atomic.Bool // a relay answers that it cannot connect either
 	conns         recorded[net.Conn]
-	doubts        recorded[string] // the relay of each reported path, or ""
+	suspected     recorded[string] // the relay of each reported path, or ""
 }
 
 func (r *fakeRouter) DialWith(ctx context.Context, _, _, address string, o underlay.DialOptions) (net.Conn, error) {
@@ -334,7 +334,7 @@ func (r *fakeRouter) DialWith(ctx context.Context, _, _, address string, o under
 		return nil, errNoDirectPath
 	case relayed:
 		host = r.relay
-	case o.IntermediariesFailed != nil && r.hasNoWay.Load():
+	case o.IntermediariesFailed != nil && r.hasNoRoute.Load():
 		o.IntermediariesFailed(underlay.ErrNoRoute)
 	case o.IntermediariesFailed != nil:
 		o.IntermediariesFailed(nil)
@@ -350,7 +350,7 @@ func (r *fakeRouter) DialWith(ctx context.Context, _, _, address string, o under
 	return conn, nil
 }
 
-func (r *fakeRouter) Suspect(_, via string)       { r.doubts.add(via) }
+func (r *fakeRouter) Suspect(_, via string)       { r.suspected.add(via) }
 func (r *fakeRouter) Route(string) underlay.Route { return underlay.Route{} }
 func (r *fakeRouter) Relays(string) []string      { return nil }
 

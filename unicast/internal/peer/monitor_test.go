@@ -24,8 +24,8 @@ func TestUnresponsivePeerLosesAllLinksUntilItReturns(t *testing.T) {
 			f.wantErr("link for pushes", pushes.Err(), errUnresponsive)
 			repair()
 		}
-		if doubts := f.router.doubts.all(); len(doubts) != 2 {
-			f.Errorf("the router got the reports %q, want one for each outage", doubts)
+		if reports := f.router.suspected.all(); len(reports) != 2 {
+			f.Errorf("the router got the reports %q, want one for each outage", reports)
 		}
 	})
 }
@@ -94,7 +94,7 @@ func TestSuspectRetiresARelayedLinkOnlyIfAPingFails(t *testing.T) {
 	})
 }
 
-func TestLivenessChecksEvictNoConnection(t *testing.T) {
+func TestLivenessChecksDoNotEvictConnections(t *testing.T) {
 	withPool(t, func(f *fixture) {
 		for i := range testConnections {
 			f.start(strconv.Itoa(i))

@@ -76,7 +76,7 @@ func TestSilenceStartsTheFleetBackoff(t *testing.T) {
 				var isCutOff atomic.Bool
 				isCutOff.Store(isRelayAnswering)
 				f.pool.fleet = fleetOf10000{&isCutOff}
-				f.router.hasNoWay.Store(isRelayAnswering)
+				f.router.hasNoRoute.Store(isRelayAnswering)
 				f.partition(f.start("a").host)
 				if dials := f.retryFor(2*time.Minute, "a"); dials > 12 {
 					f.Errorf("%d dials in two minutes, want about 8", dials)
@@ -97,7 +97,7 @@ func TestFleetBackoffLetsASlowDialFinish(t *testing.T) {
 
 func TestSmallClusterKeepsRedialing(t *testing.T) {
 	withPool(t, func(f *fixture) {
-		f.router.hasNoWay.Store(true)
+		f.router.hasNoRoute.Store(true)
 		repair := f.partition(f.start("a").host)
 		f.retryFor(2*time.Minute, "a")
 		repair()
@@ -172,8 +172,8 @@ func TestOverloadIsRarelyAReasonToTryRelays(t *testing.T) {
 			l.postpone(time.Now(), true)
 			a.reportFailure(tcp.ErrOverloaded)
 		}
-		if doubts := len(f.router.doubts.all()); doubts != 2 {
-			f.Errorf("the path was doubted %d times, want 2", doubts)
+		if reports := len(f.router.suspected.all()); reports != 2 {
+			f.Errorf("the path was doubted %d times, want 2", reports)
 		}
 	})
 }
@@ -206,7 +206,7 @@ func TestOverloadedPeerIsNotUnresponsive(t *testing.T) {
 	})
 }
 
-func TestShutdownKeepsTheShortPausesAtAnOverloadedPeer(t *testing.T) {
+func TestShutdownKeepsBackoffShortForOverloadedPeer(t *testing.T) {
 	withPool(t, func(f *fixture) {
 		f.pool.fleet = fleetOf10000{}
 		f.start("a")
@@ -231,7 +231,7 @@ func TestStalledMemberOfAFleetKeepsItsLink(t *testing.T) {
 		sleep(10 * time.Second)
 		l.Suspect(10 * time.Second)
 		sleep(10 * time.Second)
-		if f.connect(Calls, "a") != l || len(f.router.doubts.all()) > 0 {
+		if f.connect(Calls, "a") != l || len(f.router.suspected.all()) > 0 {
 			f.Fatalf("a short stall has replaced the link: %v", l.Err())
 		}
 		r.host.Stall(time.Minute)
@@ -241,7 +241,7 @@ func TestStalledMemberOfAFleetKeepsItsLink(t *testing.T) {
 	})
 }
 
-func TestOnlyLostDataEndsThePatienceWithAStalledMember(t *testing.T) {
+func TestOnlyLostDataRetiresLinkToStalledMember(t *testing.T) {
 	withPool(t, func(f *fixture) {
 		f.pool.fleet = fleetOf10000{}
 		r := f.start("a")
