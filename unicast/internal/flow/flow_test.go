@@ -445,7 +445,7 @@ func TestInflowSmallPieces(t *testing.T) {
 	for i := range n {
 		f := codec.StreamFrame{Offset: uint64(i), Data: data[i : i+1], Sum: crc32.Checksum(data[:i+1], Castagnoli)}
 		if s, err := in.Accept(&f, false); s != codec.StreamTaken || err != nil {
-			t.Fatal(fmt.Sprint(i), s, err)
+			t.Fatal(fmt.Sprint("byte ", i, ": got"), s, err, "want StreamTaken")
 		}
 	}
 	memory := 0

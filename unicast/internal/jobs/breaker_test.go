@@ -33,7 +33,7 @@ func TestHungMemberGetsOneTrialAfterEachBackoff(t *testing.T) {
 		}
 		afterFirstPause := gaps[max(slices.Index(gaps, 1), 0):]
 		if !slices.Equal(afterFirstPause, []int{1, 4, 16, 20, 20}) {
-			g.Errorf("seconds between the calls to the hung member: %v", gaps)
+			g.Errorf("got %v seconds between the calls to the hung member, want them to end in 1, 4, 16, 20, 20", gaps)
 		}
 	})
 }

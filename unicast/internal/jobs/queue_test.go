@@ -32,7 +32,7 @@ func TestWaitingJobsStartInOrderWithoutPolling(t *testing.T) {
 		sleep(6 * time.Second)
 		g.wantHandled("a", 6)
 		if g.order() != "abcdef" || m.attempts.Load() != 6 {
-			g.Errorf("the order is %s, after %d attempts", g.order(), m.attempts.Load())
+			g.Errorf("got order %s after %d attempts, want abcdef after 6", g.order(), m.attempts.Load())
 		}
 	})
 }
@@ -105,7 +105,7 @@ func TestJobsThatFailEverywherePauseNoMember(t *testing.T) {
 		start := time.Now()
 		g.runSeries(40, Job{})
 		if took := time.Since(start); took >= minPause {
-			g.Errorf("the jobs took %v", took)
+			g.Errorf("the jobs took %v, want less than minPause", took)
 		}
 	})
 }
@@ -196,7 +196,7 @@ func TestSubmittedJobIsNotifiedOnce(t *testing.T) {
 		sleep(5 * memberRTT)
 		q.Withdraw(served, context.Canceled) // too late
 		if ready.Load() != 2 || !errors.Is(q.Refusal(withdrawn), context.Canceled) || served.Err() != nil {
-			g.Errorf("%d notifications, with the errors %v and %v", ready.Load(), withdrawn.Err(), served.Err())
+			g.Errorf("got %d notifications and the errors %v and %v, want 2, context.Canceled and nil", ready.Load(), withdrawn.Err(), served.Err())
 		}
 	})
 }
@@ -208,7 +208,7 @@ func TestOnlyReachableMemberIsNotPaused(t *testing.T) {
 		start := time.Now()
 		g.runSeries(2*pauseAfter, Job{})
 		if took := time.Since(start); took >= minPause {
-			g.Errorf("the jobs took %v", took)
+			g.Errorf("the jobs took %v, want less than minPause", took)
 		}
 	})
 }
@@ -255,7 +255,7 @@ func TestRejectedJobWaitsForAReservation(t *testing.T) {
 		sleep(time.Second)
 		g.wantHandled("a", 1)
 		if n := m.attempts.Load(); n != 2 {
-			g.Errorf("the job needed %d attempts", n)
+			g.Errorf("the job needed %d attempts, want 2", n)
 		}
 	})
 }

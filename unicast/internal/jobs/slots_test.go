@@ -64,7 +64,7 @@ func TestUnusedReservationPassesToTheNextSender(t *testing.T) {
 			t.Fatal("the reservation of a slow sender did not expire")
 		}
 		if a, ok := s.Admit(slow.TicketID, 0, memberRTT); !ok || !a.Late || a.Granted == nil {
-			t.Errorf("the late job got %+v, %v; want the next turn", a, ok)
+			t.Errorf("the late job got %+v, %v; want it admitted as late and queued", a, ok)
 		}
 	})
 }
@@ -79,7 +79,7 @@ func TestOnlyShortJobsAreAdmittedAheadOfAFreeSlot(t *testing.T) {
 			capacity := s.Capacity(memberRTT)
 			a, ok := s.Admit(TicketID{}, 0, memberRTT)
 			if ok != want {
-				t.Errorf("jobs of %v: admitted = %v", takes, ok)
+				t.Errorf("jobs of %v: got admitted %v, want %v", takes, ok, want)
 			}
 			if ok && (!s.GiveUp(a) || s.Capacity(memberRTT) != capacity) {
 				t.Error("GiveUp did not restore the capacity")

@@ -35,7 +35,7 @@ func TestSenderEvictsOnlyItsOwnKeys(t *testing.T) {
 		}
 	}
 	if x.handle("mallory", "large 99", 0) {
-		t.Error("mallory's latest was forgotten")
+		t.Error("mallory's latest key was forgotten")
 	}
 }
 

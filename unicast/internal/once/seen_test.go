@@ -37,13 +37,13 @@ func TestSeenRemembersAFleet(t *testing.T) {
 		}
 		runtime.ReadMemStats(&after)
 		if each := (after.TotalAlloc - before.TotalAlloc) / senders; each > 6<<10 {
-			t.Errorf("a sender costs %d bytes", each)
+			t.Errorf("a sender costs %d bytes, want at most 6 KiB", each)
 		}
 		for sender := range uint64(senders) {
 			retry := call(sender)
 			retry.Extras = codec.Extras{Resent: true, Age: time.Second}
 			if progress, _, _ := s.Begin(new(Run), retry); progress != IsAnswered {
-				t.Fatalf("the retry of sender %d is %d", sender, progress)
+				t.Fatalf("the retry of sender %d got progress %d, want IsAnswered", sender, progress)
 			}
 		}
 	})
@@ -67,7 +67,7 @@ func TestSeenIsConcurrent(t *testing.T) {
 	wg.Wait()
 	for i := range firsts {
 		if k := firsts[i].Load(); k != 1 {
-			t.Errorf("message %d was the first %d times", i, k)
+			t.Errorf("First reported message %d as new %d times, want once", i, k)
 		}
 	}
 }
@@ -83,7 +83,7 @@ func TestSeenIsBounded(t *testing.T) {
 		}
 	}
 	if n := len(s.gone); n > 2*testSenders {
-		t.Errorf("of %d names it is remembered that something was forgotten", n)
+		t.Errorf("got %d names with evicted senders, want at most %d", n, 2*testSenders)
 	}
 	if s.First("x", codec.NewID(0, 5*testSenders-1)) {
 		t.Error("an active sender was forgotten because of the others")
@@ -92,7 +92,7 @@ func TestSeenIsBounded(t *testing.T) {
 		s.First("x", codec.NewID(math.MaxUint64, math.MaxUint64-seq*seenWindow))
 	}
 	if n := len(maps.Collect(s.late.All())); n < seenLate || n > 2*seenLate {
-		t.Errorf("%d late messages are remembered", n)
+		t.Errorf("got %d remembered late messages, want %d to %d", n, seenLate, 2*seenLate)
 	}
 }
 
@@ -115,7 +115,7 @@ func TestRestartingSenderEvictsOnlyItsOwnInstances(t *testing.T) {
 		}{{"node1", true}, {"node2", true}, {"mallory", false}} {
 			e := codec.Envelope{From: row.from, ID: codec.NewID(1, 2), Extras: codec.Extras{Resent: true, Age: time.Second}}
 			if progress, _, _ := s.Begin(new(Run), &e); (progress == IsNew) != row.want {
-				t.Errorf("a message that %s sent again: %d", row.from, progress)
+				t.Errorf("retry from %s: got progress %d, want new %v", row.from, progress, row.want)
 			}
 		}
 	})
@@ -132,7 +132,7 @@ func TestOneTimeSendersDoNotEvictActiveSender(t *testing.T) {
 			s.First("busy", codec.NewID(1, PushSeq|i))
 			e := codec.Envelope{From: "busy", ID: codec.NewID(1, i), Extras: codec.Extras{Resent: true, Age: time.Second}}
 			if progress, _, _ := s.Begin(new(Run), &e); progress != IsNew {
-				t.Fatalf("call %d is %d", i, progress)
+				t.Fatalf("call %d: got progress %d, want IsNew", i, progress)
 			}
 		}
 	})

@@ -52,7 +52,7 @@ func TestTryCallRespectsTheSlotLimit(t *testing.T) {
 		}
 		for i := range testInFlight + 1 {
 			if target, _ := f.pool.TryCall("a", "x", 1); (target != nil) != (i < testInFlight) {
-				f.Errorf("call %d: accepted = %v", i, target != nil)
+				f.Errorf("call %d: got accepted %v, want %v", i, target != nil, i < testInFlight)
 			}
 		}
 		if users := l.users.Count(); users != 1+testInFlight {
@@ -91,7 +91,7 @@ func TestProtocolIsAskedOncePerInstance(t *testing.T) {
 			r.level.Store(int32(want))
 			for range 2 {
 				if level, _ := f.pool.Protocol(f.Context(), "a"); level != want || len(r.hellos.all()) != 1 {
-					f.Errorf("level %d after %d questions, want %d after one", level, len(r.hellos.all()), want)
+					f.Errorf("got level %d after %d hellos, want %d after one", level, len(r.hellos.all()), want)
 				}
 				f.router.breakConnections()
 			}
@@ -114,7 +114,7 @@ func TestEveryCancellationIsSentOrCounted(t *testing.T) {
 		}
 		sent, unsent := len(slices.Concat(r.cancels.all()...))/8, int(f.pool.Counters.CancelsUnsent.Load())
 		if sent < 2*maxCancels || unsent == 0 || sent+unsent != 6*maxCancels {
-			f.Errorf("%d sent and %d unsent of %d", sent, unsent, 6*maxCancels)
+			f.Errorf("got %d sent and %d unsent, want some of each and %d in total", sent, unsent, 6*maxCancels)
 		}
 	})
 }

@@ -25,7 +25,7 @@ func TestWaitPolicyDecidesHowLongConnectWaits(t *testing.T) {
 		}
 		f.wantErr("UntilOpen", <-patient, nil)
 		if delay := time.Since(start) - outage; delay > 3*time.Second {
-			f.Errorf("connected %v after the repair", delay)
+			f.Errorf("connected %v after the repair, want at most 3s", delay)
 		}
 	})
 }
@@ -64,7 +64,7 @@ func TestStalledHandshakeIsReportedToTheRouter(t *testing.T) {
 		defer mute.Close()
 		f.directory.set("a", entry)
 		if _, failure := f.pool.Connect(f.within(time.Minute), Calls, "a", NextDial); failure == nil || len(f.router.suspected.all()) == 0 {
-			f.Errorf("got %v, and the reports %q", failure, f.router.suspected.all())
+			f.Errorf("got failure %v and router reports %q, want a failure and a report", failure, f.router.suspected.all())
 		}
 	})
 }

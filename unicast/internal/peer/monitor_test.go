@@ -52,7 +52,7 @@ func TestSlowTransferIsNotMistakenForSilence(t *testing.T) {
 		result := f.call(l, 512<<10)
 		sleep(10 * testHeartbeat)
 		if !f.pool.IsFull("a") || time.Since(f.pool.LastProgress("a")) > testHeartbeat {
-			f.Errorf("the link is not reported as full and moving: %+v", l.Progress())
+			f.Errorf("got progress %+v, want the link reported as full and progressing", l.Progress())
 		}
 		f.wantErr("call", <-result, nil)
 	})
@@ -102,7 +102,7 @@ func TestLivenessChecksDoNotEvictConnections(t *testing.T) {
 		}
 		sleep(10 * testHeartbeat)
 		if dials := f.pool.Counters.Dials.Load(); dials != testConnections || f.pool.Usage().Connections != testConnections {
-			f.Errorf("%d dials; %+v", dials, f.pool.Usage())
+			f.Errorf("got %d dials and usage %+v, want %d dials and connections", dials, f.pool.Usage(), testConnections)
 		}
 	})
 }

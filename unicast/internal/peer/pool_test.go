@@ -38,7 +38,7 @@ func TestFullPoolEvictsTheLeastRecentlyUsedIdleLink(t *testing.T) {
 
 		f.connect(Calls, "e")
 		if busy.IsRetired() || !older.IsRetired() || newer.IsRetired() {
-			f.Errorf("retired: busy %v, older %v, newer %v", busy.IsRetired(), older.IsRetired(), newer.IsRetired())
+			f.Errorf("got retired: busy %v, older %v, newer %v; want only older", busy.IsRetired(), older.IsRetired(), newer.IsRetired())
 		}
 		f.connect(Calls, "f")
 		f.wantErr("with all links in use", f.connectErr("g", UntilOpen, time.Second), ErrBusy)
@@ -84,7 +84,7 @@ func TestLinksFollowTheDirectory(t *testing.T) {
 			f.directory.set("a", entry)
 			f.wantErr(name, l.Err(), tt.cause)
 			if err := <-f.call(l, 0); !l.IsRetired() || (err == nil) != (tt.cause == nil) {
-				f.Errorf("%s: retired = %v, and a call returns %v", name, l.IsRetired(), err)
+				f.Errorf("%s: got retired %v and call error %v, want true and an error only if the link has failed", name, l.IsRetired(), err)
 			}
 		})
 	}

@@ -67,7 +67,7 @@ func TestUndeliverablePushesAreReportedOnce(t *testing.T) {
 			sleep(10 * time.Second)
 			losses := f.losses.all()
 			if len(losses) != len(unwritten) || f.pool.Usage().QueuedBytes != 0 {
-				f.Fatalf("%v: %d losses, want %d; %+v", cause, len(losses), len(unwritten), f.pool.Usage())
+				f.Fatalf("%v: got %d losses, want %d and nothing queued; usage %+v", cause, len(losses), len(unwritten), f.pool.Usage())
 			}
 			f.wantErr("cause", losses[0], cause)
 		})

@@ -113,7 +113,7 @@ func TestLostUplinkCausesNoLastingFleetBackoff(t *testing.T) {
 		time.AfterFunc(3*time.Second, func() { isCutOff.Store(true) }) // the first failure precedes the missed heartbeat
 		f.retryFor(2*time.Minute, "a")
 		if b := f.scheduleOf("a"); b.isOverloaded {
-			f.Errorf("the backoff is %+v", b)
+			f.Errorf("got backoff %+v, want it not marked as overloaded", b)
 		}
 		repair()
 		f.wantErr("after the repair", f.connectErr("a", UntilOpen, time.Second), nil)
@@ -140,7 +140,7 @@ func TestFleetBackoffEndsEarly(t *testing.T) {
 				}
 				serve()
 				if begun := time.Now(); f.connectErr("a", NextDial, time.Second) == nil || time.Since(begun) > 0 {
-					f.Fatal("a caller that does not wait through failed dials has not failed immediately")
+					f.Fatal("Connect with NextDial did not fail immediately during the backoff")
 				}
 				waiting := make(chan error, 1)
 				go func() { waiting <- f.connectErr("a", UntilOpen, 2*redialMax) }()
@@ -173,7 +173,7 @@ func TestOverloadIsRarelyAReasonToTryRelays(t *testing.T) {
 			a.reportFailure(tcp.ErrOverloaded)
 		}
 		if reports := len(f.router.suspected.all()); reports != 2 {
-			f.Errorf("the path was doubted %d times, want 2", reports)
+			f.Errorf("the path was reported as suspect %d times, want 2", reports)
 		}
 	})
 }
@@ -216,7 +216,7 @@ func TestShutdownKeepsBackoffShortForOverloadedPeer(t *testing.T) {
 		for range 8 {
 			l.postpone(time.Now(), true)
 			if delay := time.Until(l.schedule().next); delay <= 0 || delay > 2*redialMax {
-				f.Fatalf("the next dial is in %v", delay)
+				f.Fatalf("the next dial is in %v, want up to %v", delay, 2*redialMax)
 			}
 		}
 	})

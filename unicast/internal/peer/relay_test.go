@@ -15,12 +15,12 @@ func TestRelayedLinkMovesToTheDirectPath(t *testing.T) {
 		relayed := f.connect(Calls, "a")
 		sleep(10 * time.Second)
 		if relayed.IsRetired() || relayed.Via != "relay" || !slices.Equal(r.hellos.all(), []string{"relay"}) {
-			f.Fatalf("retired = %v, via %q; the peer was told %q", relayed.IsRetired(), relayed.Via, r.hellos.all())
+			f.Fatalf("got retired %v, via %q and hellos %q; want a live link via relay, announced in one hello", relayed.IsRetired(), relayed.Via, r.hellos.all())
 		}
 		f.router.needsRelay.Store(false)
 		sleep(2 * redialMax)
 		if via := f.connect(Calls, "a").Via; via != "" || relayed.Err() == nil {
-			f.Errorf("the new link goes via %q, and the old one has the error %v", via, relayed.Err())
+			f.Errorf("the new link goes via %q and the old one has error %v, want a direct link and a closed one", via, relayed.Err())
 		}
 	})
 }

@@ -19,7 +19,7 @@ func TestStuckLinkReleasesItsRequestsAndThenCloses(t *testing.T) {
 
 		f.wantErr("held request", <-result, sp.ErrConnectionLost)
 		if took := time.Since(start); took > 3*testHeartbeat {
-			f.Errorf("the request was released after %v", took)
+			f.Errorf("the request was released after %v, want within three heartbeats", took)
 		}
 		f.wantErr("the link, on which delivered requests may still wait", stuck.Err(), nil)
 		sleep(5 * testHeartbeat)

@@ -13,7 +13,7 @@ func TestStartKeepsItsBytes(t *testing.T) {
 	start := Start{ID: 0x8102030405060708, First: 0x109, Repeats: 10}
 	b := start.Append(nil)
 	if got, ok := ParseStart(b); hex.EncodeToString(b) != want || !ok || got != start {
-		t.Errorf("%x, which is read as %+v, %v", b, got, ok)
+		t.Errorf("encoded as %x and parsed as %+v, %v; want %s and the original", b, got, ok, want)
 	}
 }
 
@@ -22,10 +22,10 @@ func FuzzFormats(f *testing.F) {
 	fuzzing.Add(f, AppendNumber(nil, 7))
 	f.Fuzz(func(t *testing.T, b []byte) {
 		if s, ok := ParseStart(b); ok && (!bytes.Equal(s.Append(nil), b) || s.First+s.Repeats < s.First) {
-			t.Errorf("%x is read as %+v", b, s)
+			t.Errorf("%x parsed to %+v, which overflows or encodes differently", b, s)
 		}
 		if n, ok := ParseNumber(b); ok && !bytes.Equal(AppendNumber(nil, n), b) {
-			t.Errorf("%x is read as %d", b, n)
+			t.Errorf("%x parsed to %d, which encodes differently", b, n)
 		}
 	})
 }
