@@ -249,7 +249,7 @@ func TestRejectedJobWaitsForAReservation(t *testing.T) {
 		earlier := g.assign(q)
 		go g.run(Job{}, "", 0)
 		sleep(time.Second)
-		q.Finish(earlier, &Result{Verdict: Answered, Capacity: 10}) // another sender has taken this room since
+		q.Finish(earlier, &Result{Verdict: Answered, Capacity: 10}) // another sender has since used this capacity
 		sleep(time.Second)
 		m.Resize(1)
 		sleep(time.Second)

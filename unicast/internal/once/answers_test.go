@@ -18,7 +18,7 @@ func sameAnswer(a, b Answer) bool {
 	return a.Status == b.Status && a.Text == b.Text && bytes.Equal(a.Body, b.Body) && (a.Body == nil) == (b.Body == nil)
 }
 
-// answerBurst describes consecutive answers of one size.
+// An answerBurst describes consecutive answers of one size.
 type answerBurst struct {
 	first      uint64 // sequence number
 	count      int
@@ -62,7 +62,7 @@ func memoryOf(l *answerLog) (total int) {
 	return total
 }
 
-// memoryPressures lists the limits of one sender, in bytes, by what all other senders use.
+// memoryPressures lists one sender's limits, in bytes, for several amounts of memory used by all other senders.
 var memoryPressures = []struct {
 	ofOthers     int64
 	small, large int

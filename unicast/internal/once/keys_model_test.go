@@ -32,7 +32,7 @@ type keysMachine struct {
 	buffer  []byte // shared by all answers, of which only the capacity counts
 }
 
-// original returns the record that a call repeats, or nil. A key spans topics only if neither caller has scopes.
+// original returns the record that a call repeats, or nil. A key spans topics only if neither call is scoped.
 func (m *keysMachine) original(c keyedCall) (found *keyedRecord) {
 	for _, r := range m.records {
 		switch {

@@ -7,7 +7,7 @@ import (
 	"github.com/parley-mesh/parley/codec"
 )
 
-// handle has a message with a key handled, unless that is known, and reports whether it was.
+// handle runs a message with a key unless the key is already known, and reports whether it ran.
 func (x *Keys) handle(from, key string, size int) bool {
 	one, mine := x.Begin(from, key, Content{})
 	if mine {
@@ -16,7 +16,7 @@ func (x *Keys) handle(from, key string, size int) bool {
 	return mine
 }
 
-// TestSenderEvictsOnlyItsOwnKeys: whoever sends many keys, or has large answers, has its own forgotten.
+// A sender with many keys or large answers evicts only its own keys.
 func TestSenderEvictsOnlyItsOwnKeys(t *testing.T) {
 	var x Keys
 	const n = 2048

@@ -19,7 +19,7 @@ import (
 // modelSenders is the limit of senders in the model. It is small, so that evictions are cheap.
 const modelSenders = 16
 
-// callStream is one space of sequence numbers of one sender instance.
+// A callStream is one sequence number space of one sender instance.
 type callStream struct {
 	from     string
 	instance uint64
@@ -29,7 +29,7 @@ type callStream struct {
 	epoch int    // increases when the receiver loses the window, by an eviction or a restart
 }
 
-// call is the model of one message.
+// A call is the model of one message.
 type call struct {
 	*callStream
 	id   codec.ID
@@ -49,14 +49,15 @@ func (c *call) isRunning() bool { return c.run != nil && c.handledIn == c.epoch 
 
 func (c *call) noteArrival() { c.usedIn, c.top = c.epoch, max(c.top, c.id.Seq()) }
 
-// seenMachine delivers copies of calls in any order, while windows slide, senders are evicted and the receiver restarts.
+// A seenMachine delivers copies of calls in any order, while windows slide, senders are evicted and the receiver
+// restarts.
 type seenMachine struct {
 	seen      *Seen
 	streams   []*callStream
 	calls     []*call
 	tally     Tally
 	lastLoss  time.Time // of the latest eviction or restart
-	instances uint64    // that floods have introduced
+	instances uint64    // the number of instances that floods have introduced
 }
 
 func newSeenMachine() *seenMachine {
@@ -103,7 +104,7 @@ func (m *seenMachine) send(t *rapid.T) {
 	}
 }
 
-// deliverCopy delivers a delayed original, or a retry whose stated age lacks its time in transit.
+// deliverCopy delivers a delayed original, or a retry whose stated age excludes its time in transit.
 func (m *seenMachine) deliverCopy(t *rapid.T) {
 	c := m.drawCall(t)
 	var extras codec.Extras
@@ -160,8 +161,8 @@ func (m *seenMachine) expect(c *call, extras codec.Extras) (want Progress, mayBe
 	case c.usedIn == c.epoch, c.top >= c.id.Seq()+ringSize:
 		return IsForgotten, false
 	case c.handledIn != 0 && extras.Resent:
-		// The window is lost, so only the age prevents a second run. An original that is delayed for so long has no
-		// age, and is the one limit of the guarantee.
+		// The window is lost, so only the age prevents a second run. An original has no age, so one that is delayed
+		// this long is the only exception to the guarantee.
 		return IsForgotten, false
 	}
 	return IsNew, mayBeLate || extras.Resent && extras.Age+MaxTransit > time.Since(m.lastLoss)
@@ -229,8 +230,8 @@ func (m *seenMachine) disturb(t *rapid.T) {
 	}
 }
 
-// flood introduces so many senders that the result does not depend on the order of the evictions, which varies.
-// For the same reason, the limit applies only during a flood.
+// flood introduces enough senders that the result does not depend on the eviction order, which varies. For the same
+// reason, the limit applies only during a flood.
 func (m *seenMachine) flood(name func() string) {
 	m.seen.limit = modelSenders
 	for range 3 * modelSenders {

@@ -9,7 +9,7 @@ import (
 )
 
 func TestHandlersStopOnlyOnceTheirSenderIsGone(t *testing.T) {
-	// Each letter is what the directory lists at one check, for a sender whose instance is 1.
+	// Each letter stands for the directory's entry at one check, for a sender whose instance is 1.
 	listings := map[rune]struct {
 		instance uint64
 		failed   bool

@@ -12,7 +12,7 @@ import (
 // ringSize is the distance between two sequence numbers that share a bit of a window.
 const ringSize = windowWords * 64
 
-// distances between sequence numbers lie around the sizes of a word, a page, the window and the ring.
+// distances lists gaps between sequence numbers, near the sizes of a word, a page, the window and the ring.
 var distances = []uint64{1, 0, 2, 63, 64, 65, pageWords * 64, seenWindow / 2, seenWindow - 1, seenWindow, ringSize - 64, ringSize - 1, ringSize, ringSize + 64, 3 * ringSize}
 
 // pushModel records all pushes in one space of sequence numbers.

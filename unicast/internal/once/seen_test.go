@@ -17,7 +17,7 @@ import (
 // testSenders replaces seenSenders, so that evictions are quick to provoke.
 const testSenders = 1024
 
-// TestSeenRemembersAFleet checks that a collector can answer the retries of 10,000 senders, with little memory.
+// A collector can answer the retries of 10,000 senders with little memory.
 func TestSeenRemembersAFleet(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const senders = 10_000
@@ -49,7 +49,7 @@ func TestSeenRemembersAFleet(t *testing.T) {
 	})
 }
 
-// TestSeenIsConcurrent: of many that bring the same messages, one is the first.
+// When goroutines deliver the same message concurrently, First reports true exactly once.
 func TestSeenIsConcurrent(t *testing.T) {
 	const n = 3 * testSenders
 	s := Seen{limit: testSenders}
@@ -76,7 +76,7 @@ func TestSeenIsBounded(t *testing.T) {
 	s := Seen{limit: testSenders}
 	for instance := range uint64(5 * testSenders) {
 		s.First("x", codec.NewID(instance, 1))
-		s.First("x", codec.NewID(0, instance)) // one that is always there
+		s.First("x", codec.NewID(0, instance)) // a constantly active sender
 		s.First(fmt.Sprint(instance), codec.NewID(instance, 1))
 		if got := len(s.senders); got > testSenders {
 			t.Fatalf("got %d senders, want at most %d", got, testSenders)
@@ -96,7 +96,6 @@ func TestSeenIsBounded(t *testing.T) {
 	}
 }
 
-// TestRestartingSenderEvictsOnlyItsOwnInstances: whoever starts again and again has its own starts forgotten.
 func TestRestartingSenderEvictsOnlyItsOwnInstances(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := Seen{limit: testSenders}
@@ -121,7 +120,6 @@ func TestRestartingSenderEvictsOnlyItsOwnInstances(t *testing.T) {
 	})
 }
 
-// TestOneTimeSendersDoNotEvictActiveSender: many who came once do not have a node forgotten that sends all the time.
 func TestOneTimeSendersDoNotEvictActiveSender(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := Seen{limit: testSenders}

@@ -14,7 +14,7 @@ func TestEvictionTakesTheOldestEntriesOfTheLargestSenders(t *testing.T) {
 	property.Check(t, 300, func(t *rapid.T) {
 		limit := rapid.SampledFrom([]int{0, 10, 64, 200, 640}).Draw(t, "limit")
 
-		// The entries are listed from the latest to the oldest. The usage of an entry includes its sender's later ones.
+		// The entries are listed from newest to oldest. An entry's usage includes the newer entries of its sender.
 		var entries []share
 		usage, totals := make(map[share]int), make(map[string]int)
 		for age := range rapid.IntRange(0, 60).Draw(t, "entries") {

@@ -33,7 +33,7 @@ const (
 	testInFlight    = 2
 )
 
-// fixture is a Pool on a simulated network. Its connections are real SP connections to fake receivers.
+// A fixture is a Pool on a simulated network. Its connections are real SP connections to fake receivers.
 type fixture struct {
 	*testing.T
 	pool      *Pool
@@ -179,7 +179,7 @@ func (r *recorded[T]) all() []T {
 	return slices.Clone(r.values)
 }
 
-// receiver is one instance of a peer. It answers every call, and records what arrives.
+// A receiver is one instance of a peer. It answers every call, and records what arrives.
 type receiver struct {
 	host      *simnet.Process
 	level     atomic.Int32  // its protocol level
@@ -319,10 +319,10 @@ type fakeRouter struct {
 	underlay.Paths
 	sender, relay *simnet.Process
 	needsRelay    atomic.Bool
-	isOverloaded  atomic.Bool // the receivers are
-	hasNoRoute    atomic.Bool // a relay answers that it cannot connect either
+	isOverloaded  atomic.Bool // dials fail with ErrOverloaded
+	hasNoRoute    atomic.Bool // a relay reports that it has no route either
 	conns         recorded[net.Conn]
-	suspected     recorded[string] // the relay of each reported path, or ""
+	suspected     recorded[string] // the relay of each path passed to Suspect, or ""
 }
 
 func (r *fakeRouter) DialWith(ctx context.Context, _, _, address string, o underlay.DialOptions) (net.Conn, error) {

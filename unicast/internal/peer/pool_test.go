@@ -70,7 +70,7 @@ func TestOnlyIdleLinksTimeOut(t *testing.T) {
 func TestLinksFollowTheDirectory(t *testing.T) {
 	for name, tt := range map[string]struct {
 		change func(*listing)
-		cause  error // nil: calls in flight may finish
+		cause  error // nil if calls in flight may finish
 	}{
 		"failed":    {func(l *listing) { l.err = failedError{} }, errNodeDead},
 		"restarted": {func(l *listing) { l.instance++ }, ErrReplaced},

@@ -11,16 +11,16 @@ import (
 	"github.com/parley-mesh/parley/sp"
 )
 
-// fleetOf10000 is the window that the homes of such a fleet announce.
+// fleetOf10000 reports the redial window that the homes of a 10,000-node fleet announce.
 type fleetOf10000 struct {
-	isCutOff *atomic.Bool // nil: the homes always answer
+	isCutOff *atomic.Bool // nil if the homes always answer
 }
 
 func (fleetOf10000) RedialWindow() time.Duration { return 13 * time.Second }
 
 func (f fleetOf10000) CheckUplink() bool { return f.isCutOff == nil || !f.isCutOff.Load() }
 
-// retryFor calls a node with a short timeout again and again, as a publisher does, and returns the number of dials.
+// retryFor repeatedly connects to a node with a short timeout, as a publisher does, and returns the number of dials.
 func (f *fixture) retryFor(d time.Duration, node string) uint64 {
 	before := f.pool.Counters.Dials.Load()
 	for end := time.Now().Add(d); time.Now().Before(end); sleep(time.Second) {
@@ -29,7 +29,7 @@ func (f *fixture) retryFor(d time.Duration, node string) uint64 {
 	return f.pool.Counters.Dials.Load() - before
 }
 
-// startBusy lists a node whose host accepts connections, but that starts no handshake until serve is called.
+// startBusy lists a node whose host accepts connections but does not start a handshake until serve is called.
 func (f *fixture) startBusy(name string) (serve func()) {
 	host := f.startHost()
 	entry := listing{host: host.Addr(), instance: uint64(f.instances)}
