@@ -11,9 +11,9 @@ from typing import Any, Literal
 from ._errors import Error, decode_error
 from ._frames import frame
 from ._map_access import MapAccess, require_text
-from ._receivers import TURN_SECONDS
+from ._map_operation import MapOperation, Phase
+from ._receivers import SLICE_SECONDS
 from ._session import Frame
-from ._standing import Phase, Standing
 
 
 @dataclass(frozen=True)
@@ -32,7 +32,7 @@ class Change:
     error: Error | None = None
 
 
-class Changes(Standing):
+class Changes(MapOperation):
     """Queues the entries of a list or a watch. The agent's flow-control window bounds the queue, because an entry is
     acknowledged only when it is taken.
     """
@@ -41,7 +41,7 @@ class Changes(Standing):
         super().__init__(access, kind, {"prefix": require_text("prefix", prefix)})
         self._queue: deque[tuple[Frame, bytes]] = deque()
         self._arrival = asyncio.Event()
-        self._turn_ends = 0.0
+        self._slice_ends = 0.0
         self._known: set[str] = set()  # keys that the application believes to exist
         self.unconfirmed: set[str] = set()  # known keys that the current snapshot has not included yet
 
@@ -52,9 +52,9 @@ class Changes(Standing):
 
     async def next(self) -> Change | None:
         """Wait for the next change. After the stream has stopped, return None, or raise its error if it failed."""
-        if monotonic() > self._turn_ends:
+        if monotonic() > self._slice_ends:
             await asyncio.sleep(0)  # yield, so that a busy consumer does not starve the client's other work
-            self._turn_ends = monotonic() + TURN_SECONDS
+            self._slice_ends = monotonic() + SLICE_SECONDS
         while (change := self.take()) is None and self.phase is not Phase.ENDED:
             self._arrival.clear()
             await self._arrival.wait()

@@ -20,6 +20,7 @@ from ._jobs import Job, StoredJob, stored_job
 from ._link import Address, LocalAgent
 from ._listener import Listener
 from ._map_access import MapAccess
+from ._map_operation import MapOperation
 from ._maps import Map
 from ._members import Member, list_members
 from ._messages import Receipt, Reply
@@ -27,7 +28,6 @@ from ._query import NodeResult, Query, Target
 from ._receivers import CLEANUP_SECONDS, Handler, OnLagged, Receiver
 from ._session import Frame
 from ._signals import stop_on_signals
-from ._standing import Standing
 from ._stuck import DEFAULT_TIMEOUT_SECONDS
 from ._subscription import Subscription
 from ._token import Token
@@ -83,7 +83,7 @@ class Client:
         self._wait = wait
         self._has_on_error = on_error is not None
         self._receivers: set[Receiver] = set()
-        self._standing: set[Standing] = set()  # the watches and holds
+        self._map_operations: set[MapOperation] = set()  # the watches and holds
         self._receiver_error: Error | None = None
         self._stops = 0
         self._stopped: asyncio.Event | None = None  # set only while serve runs
@@ -237,7 +237,7 @@ class Client:
             return decode_published(result["published"])
         if headers or keep:
             await self._send_quiet("publish", None, topic, data, timeout, message_options(headers, keep=keep))
-        elif timeout != DEFAULT_TIMEOUT or not (lane := self._connection.publishes_with_room(len(data))):
+        elif timeout != DEFAULT_TIMEOUT or not (lane := self._connection.publishes_with_capacity(len(data))):
             await self._send_quiet("publish", None, topic, data, timeout, None)
         elif lane.session.send_quiet(lane, publish_template(topic), data):
             await asyncio.sleep(0)
@@ -246,9 +246,9 @@ class Client:
     async def _send_quiet(self, kind: str, node: str | None, topic: str, body: bytes, limit: Timeout, more: Frame | None) -> None:
         timeout = DEFAULT_TIMEOUT if limit is DEFAULT_TIMEOUT else call_timeout(limit)
         form = template(kind, node, topic, timeout, True, more) if more else plain_template(kind, node, topic, timeout, True)
-        lane = self._connection.lane_with_room((kind, node), len(body))
+        lane = self._connection.lane_with_capacity((kind, node), len(body))
         if lane is None:
-            lane = await self._connection.wait_for_room(
+            lane = await self._connection.wait_for_capacity(
                 f"{kind} on {topic}", (kind, node), len(body), _after(timeout), quiet=True, has_own_timeout=limit is not DEFAULT_TIMEOUT,
             )
         if lane.session.send_quiet(lane, form, body):
@@ -334,24 +334,24 @@ class Client:
         timeout applies to each of the map's methods. With wait=True, they fail instead of using a copy that has not
         synchronized with the other nodes.
         """
-        return Map(MapAccess(self._connection, name, seconds("timeout", timeout), wait), self._serve_standing)
+        return Map(MapAccess(self._connection, name, seconds("timeout", timeout), wait), self._serve_operation)
 
-    def _serve_standing(self, standing: Standing) -> None:
+    def _serve_operation(self, operation: MapOperation) -> None:
         def ended() -> None:
-            self._standing.remove(standing)
-            self._note_end(standing.error)
+            self._map_operations.remove(operation)
+            self._note_end(operation.error)
 
-        if not standing.ended.is_set():
-            self._standing.add(standing)
-            standing.on_end = ended
+        if not operation.ended.is_set():
+            self._map_operations.add(operation)
+            operation.on_end = ended
 
     def _has_work(self) -> bool:
-        return bool(self._receivers or self._standing)
+        return bool(self._receivers or self._map_operations)
 
     async def _wait_for_lasting_work(self) -> None:
         """Wait for the background work to stop: listeners and held keys."""
         await _wait_for_end({receiver for receiver in self._receivers if isinstance(receiver, Listener)}, None)
-        for hold in [standing for standing in self._standing if not isinstance(standing, Changes)]:
+        for hold in [operation for operation in self._map_operations if not isinstance(operation, Changes)]:
             await hold.ended.wait()
 
     def _fail_serve(self, error: Error) -> None:
@@ -402,7 +402,7 @@ class Client:
             self._stopped.set()
         if self._stops > 1:
             for receiver in list(self._receivers):
-                receiver._cut_off()
+                receiver._abort_drain()
 
     async def drain(self, grace: Timeout = None) -> None:
         """Gracefully stop all listeners and subscriptions, and wait for them. Watches stop, but held keys remain until close.
@@ -412,14 +412,14 @@ class Client:
         """
         self._check_caller("drain")
         grace = time_limit("grace", grace)
-        for watch in [standing for standing in self._standing if isinstance(standing, Changes)]:
+        for watch in [operation for operation in self._map_operations if isinstance(operation, Changes)]:
             watch.cancel()
         receivers = set(self._receivers)
         for receiver in receivers:
             receiver.begin_drain()
         await _wait_for_end(receivers, grace)
         for receiver in receivers:
-            receiver._cut_off()
+            receiver._abort_drain()
         await _wait_for_end(receivers, None)
 
     async def close(self, grace: Timeout = None) -> None:

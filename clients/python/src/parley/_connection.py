@@ -12,7 +12,7 @@ from collections import deque
 from typing import Any, Callable, Protocol, Sequence
 
 from ._arguments import FOREVER_SECONDS, Timeout, call_timeout, require_plain
-from ._dialer import FIRST_PAUSE, Dialer, jittered
+from ._dialer import MIN_BACKOFF, Dialer, jittered
 from ._errors import NOT_DELIVERED, UNKNOWN, UNREACHABLE, Error, ErrorLog, failure, log
 from ._frames import DEFAULT_TIMEOUT, plain_template, template
 from ._keys import UsedKeys, key_scope
@@ -56,7 +56,7 @@ class Connection:
         self._keys = UsedKeys()
         self.on_error = on_error or ErrorLog()
         self._keeper: asyncio.Task[None] | None = None
-        self._lines: dict[LaneKey, deque[asyncio.Event]] = {}  # per lane, the callers waiting for a session or capacity; no queue is empty
+        self._waiters: dict[LaneKey, deque[asyncio.Event]] = {}  # per lane, the callers waiting for a session or capacity; no queue is empty
         self._closed = False
         self._outage = 'the client is not connected yet; await it, or use it in "async with"'
         self._first_quiet_error: Error | None = None
@@ -135,7 +135,7 @@ class Connection:
         self.shared_outbox = session.shared_outbox
         for attachment in list(self.attachments):
             attachment.attach(session)
-        self.room_freed()
+        self.capacity_freed()
         if session.node != former:
             self.report(Error(_REPLACED, f'the client reconnected as "{session.node}"; messages for "{former}" no longer reach it'))
 
@@ -162,7 +162,7 @@ class Connection:
                     await asyncio.wait([session.ended], timeout=1)
                     session.tick()
                 self.report(Error(UNREACHABLE, f"{self._outage}; reconnecting"))
-                await asyncio.sleep(jittered(FIRST_PAUSE))
+                await asyncio.sleep(jittered(MIN_BACKOFF))
                 session = await self._redial()
         finally:
             self._end()  # also runs if the event loop stops before close
@@ -207,9 +207,9 @@ class Connection:
             attachment.session_ended(session)
         self._wake_all()
 
-    def room_freed(self) -> None:
-        for line in self._lines.values():
-            line[0].set()
+    def capacity_freed(self) -> None:
+        for queue in self._waiters.values():
+            queue[0].set()
 
     def report(self, error: Error) -> None:
         try:
@@ -250,12 +250,12 @@ class Connection:
 
     # Sending.
 
-    def lane_with_room(self, key: LaneKey, size: int, is_first: bool = False) -> Lane[Session] | None:
+    def lane_with_capacity(self, key: LaneKey, size: int, is_first: bool = False) -> Lane[Session] | None:
         """Return the lane if it has capacity for a body of that size and no other caller is queued ahead. Otherwise
         return None.
         """
         session = self.session
-        if session is None or size > session.message_bytes or self._lines and key in self._lines and not is_first:
+        if session is None or size > session.message_bytes or self._waiters and key in self._waiters and not is_first:
             return None
         window = session.window
         try:
@@ -264,12 +264,12 @@ class Connection:
             lane = window.lane(key)
         return lane if lane.bytes + size + OVERHEAD <= window.free_bytes else None
 
-    def publishes_with_room(self, size: int) -> Lane[Session] | None:
-        """Fast path of lane_with_room for publishes. It avoids the lane lookup, and applies only while no caller is
+    def publishes_with_capacity(self, size: int) -> Lane[Session] | None:
+        """Fast path of lane_with_capacity for publishes. It avoids the lane lookup, and applies only while no caller is
         waiting.
         """
         session = self.session
-        if session is None or self._lines or size > session.message_bytes:
+        if session is None or self._waiters or size > session.message_bytes:
             return None
         window = session.window
         lane = window.publishes
@@ -280,9 +280,9 @@ class Connection:
         session.
         """
         deadline = asyncio.get_running_loop().time() + timeout
-        return await self.wait_for_room(what, key, size, deadline, quiet=False, outage_timeout=timeout)
+        return await self.wait_for_capacity(what, key, size, deadline, quiet=False, outage_timeout=timeout)
 
-    async def wait_for_room(self, what: str, key: LaneKey, size: int, deadline: float, quiet: bool,
+    async def wait_for_capacity(self, what: str, key: LaneKey, size: int, deadline: float, quiet: bool,
                             has_own_timeout: bool = False, outage_timeout: float | None = None) -> Lane[Session]:
         """Wait in the lane's queue until the lane has capacity.
 
@@ -291,8 +291,8 @@ class Connection:
         """
         self.require_own_loop()
         woken = asyncio.Event()
-        line = self._lines.setdefault(key, deque())
-        line.append(woken)
+        queue = self._waiters.setdefault(key, deque())
+        queue.append(woken)
         timer = None
         next_probe = deadline
         try:
@@ -323,8 +323,8 @@ class Connection:
                             next_probe = self._loop.time() + PROBE_SECONDS
                             timer.cancel()
                             timer = self._loop.call_at(next_probe + 0.001, woken.set)
-                if session and line[0] is woken:
-                    lane = self.lane_with_room(key, size, is_first=True)
+                if session and queue[0] is woken:
+                    lane = self.lane_with_capacity(key, size, is_first=True)
                     if lane and (quiet or session.window.has_call_for(lane)):
                         return lane
                     session.window.flush_lane(session.window.lane(key))  # if other lanes are slow, this one fills up before a flush is due
@@ -334,23 +334,23 @@ class Connection:
         finally:
             if timer:
                 timer.cancel()
-            line.remove(woken)
-            if line:
-                line[0].set()
+            queue.remove(woken)
+            if queue:
+                queue[0].set()
             else:
-                del self._lines[key]
+                del self._waiters[key]
 
     async def wait_for_session(self, what: str) -> Session:
         self.require_own_loop()
         if self.session:
             return self.session
         deadline = asyncio.get_running_loop().time() + DEFAULT_TIMEOUT
-        lane = await self.wait_for_room(what, ("listen", None), 0, deadline, quiet=True)
+        lane = await self.wait_for_capacity(what, ("listen", None), 0, deadline, quiet=True)
         return lane.session
 
     def _wake_all(self) -> None:
-        for line in self._lines.values():
-            for woken in line:
+        for queue in self._waiters.values():
+            for woken in queue:
                 woken.set()
 
     async def call(self, kind: str, node: str | None, topic: str, body: bytes, limit: Timeout, more: dict[str, Any] | None,
@@ -361,7 +361,7 @@ class Connection:
         timeout = DEFAULT_TIMEOUT if limit is DEFAULT_TIMEOUT else call_timeout(limit)
         loop = asyncio.get_running_loop()
         deadline = loop.time() + timeout
-        lane = lane or self.lane_with_room((kind, node), len(body))
+        lane = lane or self.lane_with_capacity((kind, node), len(body))
         if lane and loop is not self._loop:
             self.require_own_loop()
         maybe_handled_by = None  # the agent instance that received the call but did not answer
@@ -370,7 +370,7 @@ class Connection:
         while True:
             try:
                 if lane is None or not lane.session.window.has_call_for(lane):
-                    lane = await self.wait_for_room(_describe(kind, node, topic), (kind, node), len(body), deadline, quiet=False)
+                    lane = await self.wait_for_capacity(_describe(kind, node, topic), (kind, node), len(body), deadline, quiet=False)
                     timeout = deadline - self._loop.time()
                     more = more or {}  # keeps this timeout out of the cache
                 session = lane.session
@@ -392,10 +392,10 @@ class Connection:
                     session.cancel(ref)
                     raise
                 except Error as e:
-                    if e.code != UNREACHABLE or e.outcome != NOT_DELIVERED or self._loop.time() + 2 * FIRST_PAUSE >= deadline:
+                    if e.code != UNREACHABLE or e.outcome != NOT_DELIVERED or self._loop.time() + 2 * MIN_BACKOFF >= deadline:
                         raise
                     # The agent is shutting down, so wait for it to restart.
-                    await asyncio.wait([session.ended], timeout=FIRST_PAUSE)
+                    await asyncio.wait([session.ended], timeout=MIN_BACKOFF)
                 except Lost as lost:
                     if lost.written and not _may_repeat(kind, more, True):
                         raise failure(UNREACHABLE, _describe(kind, node, topic), UNKNOWN, self._outage) from None

@@ -10,9 +10,9 @@ from ._errors import UNREACHABLE, Error
 from ._link import Address
 from ._session import Owner, Session
 
-FIRST_PAUSE = 0.05
+MIN_BACKOFF = 0.05
 
-_LONGEST_PAUSE = 1.0
+_MAX_BACKOFF = 1.0
 _HEAD_START = 0.25  # delay before the next address is tried
 _DIAL_SECONDS = 10.0
 
@@ -50,7 +50,7 @@ class Dialer:
 
     async def _keep_trying(self, address: Address, delay: float) -> None:
         await asyncio.sleep(delay)
-        pause = FIRST_PAUSE
+        backoff = MIN_BACKOFF
         while not self._session:
             try:
                 self._session = await self._dial(address)
@@ -58,8 +58,8 @@ class Dialer:
                 if not self._may_retry(e):
                     self._errors.append(e)
                     return
-                pause = min(2 * pause, _LONGEST_PAUSE)
-                await asyncio.sleep(jittered(pause))
+                backoff = min(2 * backoff, _MAX_BACKOFF)
+                await asyncio.sleep(jittered(backoff))
         for task in self._tasks:
             if task is not asyncio.current_task():
                 task.cancel()
@@ -83,6 +83,6 @@ class Dialer:
         return session
 
 
-def jittered(pause: float) -> float:
+def jittered(backoff: float) -> float:
     """Shorten a backoff delay randomly, so that an agent's clients do not all reconnect at the same time."""
-    return pause * random.SystemRandom().uniform(0.5, 1)
+    return backoff * random.SystemRandom().uniform(0.5, 1)

@@ -113,7 +113,7 @@ def call_template(kind: str, fields: dict[str, Any], has_body: bool = False) -> 
 
 
 plain_template = functools.lru_cache(maxsize=1024)(template)
-"""template for the messages without options, of which a program has few kinds."""
+"""A cached version of template for messages without options, which have few distinct forms."""
 
 
 @functools.lru_cache(maxsize=1024)

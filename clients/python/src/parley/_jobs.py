@@ -7,8 +7,8 @@ from dataclasses import dataclass
 from datetime import datetime
 from typing import Any, Literal
 
+from ._agent_calls import call_agent
 from ._arguments import LONGEST_CALL_SECONDS, Timeout, call_timeout, duration, text, time_limit
-from ._asking import ask
 from ._connection import Connection
 from ._errors import HANDLER_FAILED, Error, drop_outcome
 from ._frames import DEFAULT_TIMEOUT, call_template, options, parse_time
@@ -132,7 +132,8 @@ class Job:
             return session.call_outside_window(form, deadline) if waits else session.call(lane, form, b"", deadline)
 
         try:
-            return await ask(self._connection, f"{method}() of the job {self.id}", ("job", None), 0, deadline, begin, may_repeat=method != "retry")
+            return await call_agent(self._connection, f"{method}() of the job {self.id}", ("job", None), 0, deadline, begin,
+                                    may_repeat=method != "retry")
         except Error as e:
             if "action" not in fields:
                 drop_outcome(e)  # NOT_DELIVERED would invite the caller to store the job again

@@ -14,7 +14,7 @@ from ._executors import Calls, calls_of_worker, track_executors, wait_for_abando
 from ._frames import Encode
 from ._handling import Never, NotNow, Outcome, Unencodable, finish_run, make_runner
 from ._messages import Head, Message
-from ._receivers import TURN_SECONDS, Handler, OnLagged, Receiver
+from ._receivers import SLICE_SECONDS, Handler, OnLagged, Receiver
 from ._session import Frame, Session
 from ._stuck import TIMEOUT_REASON, StuckHandlers
 
@@ -44,7 +44,7 @@ class Listener(Receiver):
             is_quiet = self._received == self._received_at_check
             self._received_at_check = self._received
             if self._draining and is_quiet and count == len(self._workers):
-                self._cut_off()
+                self._abort_drain()
             elif count == self._slots and not self._draining:
                 problem = "every slot is occupied by a handler that has not returned after its timeout"
                 on_all_stuck(Error("timeout", f"{self._name} is stuck: {problem}; restart the process, and add timeouts to the handler's calls"))
@@ -99,7 +99,7 @@ class Listener(Receiver):
         runner: Any = make_runner(self._handler, self._encode)
         run = runner.send
         run(None)
-        turn_ends = monotonic() + TURN_SECONDS
+        slice_ends = monotonic() + SLICE_SECONDS
         try:
             while queue:
                 message = queue.popleft()
@@ -122,9 +122,9 @@ class Listener(Receiver):
                     finally:
                         if head.cancelled:  # keep the slot until the threads that the handler awaited have finished
                             await wait_for_abandoned(in_executors)
-                if head.seq is not None or self._cut or type(outcome) is not bytes:
+                if head.seq is not None or self._unhandled or type(outcome) is not bytes:
                     self._conclude(message, outcome)
-                if monotonic() > turn_ends:
+                if monotonic() > slice_ends:
                     self._quick_replies = 0
                     return  # let the event loop read cancellations; another worker continues
                 if head.cancelled:
@@ -148,8 +148,8 @@ class Listener(Receiver):
         if not isinstance(outcome, bytes):
             self._fail(head, outcome)
             return
-        if self._cut:  # the handler finished although the grace period had expired
-            self._cut.lost -= self._is_lost_silently(message)
+        if self._unhandled:  # the handler finished although the grace period had expired
+            self._unhandled.lost -= self._is_lost_silently(message)
         if head.is_request:
             self._quick_replies += 1
             self._answer(head, outcome, self._quick_replies > _QUICK_REPLIES)

@@ -7,8 +7,8 @@ import json
 import math
 from typing import Any
 
+from ._agent_calls import call_agent
 from ._arguments import duration
-from ._asking import ask
 from ._connection import Connection
 from ._errors import Error
 from ._frames import call_template, options
@@ -51,9 +51,9 @@ class MapAccess:
         except (ValueError, RecursionError) as e:  # Python limits the depth, and the digits of an integer
             raise Error("too_large", f'Python cannot read the value of {key!r} in the map "{self.name}": {e}') from None
 
-    async def wait_for_room(self, kind: str, size: int, deadline: float) -> Lane[Session]:
+    async def wait_for_capacity(self, kind: str, size: int, deadline: float) -> Lane[Session]:
         """Wait for send capacity. All frames of a map share a lane, so they are sent in call order."""
-        return await self.connection.wait_for_room(self.describe(kind), ("map", self.name), size, deadline, quiet=False)
+        return await self.connection.wait_for_capacity(self.describe(kind), ("map", self.name), size, deadline, quiet=False)
 
     async def call(self, kind: str, key: str, body: bytes = b"", default: bool = False) -> Result:
         """Make a call. A write that may have taken effect is not repeated, since it could overwrite a later one."""
@@ -66,7 +66,7 @@ class MapAccess:
             form = call_template(kind, {**self.fields(deadline - loop.time()), **fields}, has_body=bool(body))
             return lane.session.call(lane, form, body, deadline)
 
-        result = await ask(self.connection, self.describe(kind), ("map", self.name), len(body), deadline, begin, may_repeat=kind == "map_get")
+        result = await call_agent(self.connection, self.describe(kind), ("map", self.name), len(body), deadline, begin, may_repeat=kind == "map_get")
         self.note_sync(result[0])
         return result
 

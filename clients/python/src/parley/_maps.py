@@ -10,7 +10,7 @@ from ._changes import Change, Changes
 from ._errors import NOT_DELIVERED, Error
 from ._frames import encode_json
 from ._map_access import MapAccess, require_text
-from ._standing import Phase, Standing
+from ._map_operation import MapOperation, Phase
 
 
 class Map:
@@ -20,7 +20,7 @@ class Map:
     ValueError. A write returns once it is applied to the agent's copy.
     """
 
-    def __init__(self, access: MapAccess, serve: Callable[[Standing], None]) -> None:
+    def __init__(self, access: MapAccess, serve: Callable[[MapOperation], None]) -> None:
         self._access = access
         self._serve = serve
 
@@ -109,11 +109,11 @@ class Watch:
 class Hold:
     """A held key. It exists until release is called, the "async with" block exits, or the client closes."""
 
-    def __init__(self, access: MapAccess, key: str, serve: Callable[[Standing], None]) -> None:
+    def __init__(self, access: MapAccess, key: str, serve: Callable[[MapOperation], None]) -> None:
         self._access = access
         self._key = key
         self._serve = serve
-        self._values: list[Standing] = []  # oldest first; more than one only while a value is being replaced
+        self._values: list[MapOperation] = []  # oldest first; more than one only while a value is being replaced
         self._is_released = False
 
     async def __aenter__(self) -> Hold:
@@ -126,7 +126,7 @@ class Hold:
         """Replace the value atomically. If this fails, the key keeps its previous value."""
         if self._is_released:
             raise Error("usage", f"the key {self._key!r} was released; call hold again", NOT_DELIVERED)
-        latest = Standing(self._access, "map_hold", {"key": self._key}, encode_json(value))
+        latest = MapOperation(self._access, "map_hold", {"key": self._key}, encode_json(value))
         earlier = [held for held in self._values if held.phase is not Phase.ENDED]
         self._values = [*earlier, latest]
         await latest.begin()

@@ -6,7 +6,7 @@ import asyncio
 from dataclasses import dataclass
 from datetime import datetime
 
-from ._asking import ask
+from ._agent_calls import call_agent
 from ._connection import Connection
 from ._frames import call_template, parse_time
 from ._session import JOBS_VERSION, Result, Session
@@ -35,7 +35,7 @@ async def list_members(connection: Connection, timeout: float) -> list[Member]:
         lane.session.require_version(JOBS_VERSION, "members()")
         return lane.session.call(lane, call_template("members", {}), b"", deadline)
 
-    result, _ = await ask(connection, "members()", ("members", None), 0, deadline, begin, may_repeat=True)
+    result, _ = await call_agent(connection, "members()", ("members", None), 0, deadline, begin, may_repeat=True)
     return [
         Member(m["name"], m["addr"], m["status"], parse_time(m["since"]), m["tags"], m.get("self", False), m.get("leaf", False))
         for m in result.get("members", ())

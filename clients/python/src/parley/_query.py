@@ -8,8 +8,8 @@ from collections import deque
 from dataclasses import dataclass
 from typing import Any, AsyncGenerator, Sequence, Union
 
+from ._agent_calls import call_agent
 from ._arguments import Timeout, call_timeout, duration, text, wrong
-from ._asking import ask
 from ._connection import Connection
 from ._errors import NOT_DELIVERED, UNKNOWN, Error, failure
 from ._frames import call_template, options, template
@@ -150,7 +150,7 @@ class Query:
             return session.call(lane, call_template("audience", fields), b"", deadline)
 
         try:
-            result, _ = await ask(self._connection, what, ("audience", None), 0, deadline, begin, may_repeat=True)
+            result, _ = await call_agent(self._connection, what, ("audience", None), 0, deadline, begin, may_repeat=True)
         except Error as e:
             if e.outcome in (None, NOT_DELIVERED):
                 raise

@@ -9,12 +9,12 @@ from typing import Callable, Optional, Union
 
 from ._arguments import require_plain
 from ._connection import Connection
-from ._cut import Cut
 from ._errors import HANDLER_FAILED, UNREACHABLE, Error, decode_error
 from ._frames import frame
 from ._messages import Head, Message
 from ._resuming import StoredJobs
 from ._session import JOBS_VERSION, Frame, Session
+from ._unhandled import Unhandled
 
 Handler = Callable[[Message], object]
 OnLagged = Callable[[Optional[int]], object]
@@ -26,7 +26,7 @@ _RETRY_SECONDS = 0.25
 _TICK_SECONDS = 1.0
 _ORPHAN_TICKS = 90  # wait for a running stored job to be redelivered; an outbox waits a minute for a silent member
 _ERROR_CHARACTERS = 2000
-TURN_SECONDS = 0.002  # time slice for handling messages before yielding to the event loop
+SLICE_SECONDS = 0.002  # time slice for handling messages before yielding to the event loop
 
 
 class Gap:
@@ -83,7 +83,7 @@ class Receiver:
         self._began: asyncio.Future[None] = self._loop.create_future()
         self._ended: asyncio.Future[None] = self._loop.create_future()
         self._draining = False
-        self._cut: Cut | None = None  # set once the drain's grace period has expired
+        self._unhandled: Unhandled | None = None  # set once the drain's grace period has expired
         self._counting: asyncio.TimerHandle | None = None
         self._exhausted = False  # no more messages will come
         self._error: Error | None = None
@@ -122,16 +122,16 @@ class Receiver:
         elif self._is_attached:
             self._session.write(frame("drain", ref=self._ref))
 
-    def _cut_off(self) -> None:
+    def _abort_drain(self) -> None:
         """Abort a drain whose grace period has expired. Cancel the handlers, and count the unhandled messages here
         and at the agent.
         """
-        if self._cut or self._ended.done():
+        if self._unhandled or self._ended.done():
             return
-        cut = Cut()
-        cut.is_complete = self._exhausted
-        cut.lost = sum(self._is_lost_silently(message) for message in self._running())
-        self._cut = cut
+        unhandled = Unhandled()
+        unhandled.is_complete = self._exhausted
+        unhandled.lost = sum(self._is_lost_silently(message) for message in self._running())
+        self._unhandled = unhandled
         self._draining = True
         if self._session and self._is_attached and self._session.version > 1:
             self._session.write(frame("drain", ref=self._ref, declined=True))
@@ -140,7 +140,7 @@ class Receiver:
             self._session.cancel(self._ref)
             self._detach()
         self._interrupt(lambda head: True)
-        self._discard_queue(cut)
+        self._discard_queue(unhandled)
         if not self._session:
             self.cancel()
 
@@ -151,13 +151,13 @@ class Receiver:
         else:
             self.cancel()
 
-    def _discard_queue(self, cut: Cut) -> None:
+    def _discard_queue(self, unhandled: Unhandled) -> None:
         while self._queue:
             item = self._queue.popleft()
             if not isinstance(item, Message):
                 self._reach(item)
             else:
-                cut.lost += self._is_lost_silently(item)
+                unhandled.lost += self._is_lost_silently(item)
                 self._answer_error(item._head, "its receiver has stopped", not_now=True)  # the agent sends more only after an answer
 
     def _is_lost_silently(self, message: Message) -> bool:
@@ -213,8 +213,8 @@ class Receiver:
         if self._stored and not message._head.is_request and self._take_repeat(self._stored, message._head):
             return
         self._queue.append(message)
-        if self._cut:
-            self._discard_queue(self._cut)
+        if self._unhandled:
+            self._discard_queue(self._unhandled)
         elif self._is_idle:
             self._wake()
 
@@ -249,8 +249,8 @@ class Receiver:
     def on_frame(self, fields: Frame, body: bytes) -> None:
         kind = fields["type"]
         error = decode_error(fields["error"]) if "error" in fields else None
-        if self._cut:
-            self._count_rest(self._cut, fields)
+        if self._unhandled:
+            self._count_rest(self._unhandled, fields)
         elif kind == "attached":
             self._attached(fields.get("warning"))
         elif kind == "lagged":
@@ -271,13 +271,13 @@ class Receiver:
             else:
                 self._exhaust(error)
 
-    def _count_rest(self, cut: Cut, fields: Frame) -> None:
+    def _count_rest(self, unhandled: Unhandled, fields: Frame) -> None:
         if fields["type"] == "lagged" and self._kind == "listen" and self._has_jobs:
-            cut.kept += fields["lost"]
+            unhandled.kept += fields["lost"]
         elif fields["type"] == "lagged":
-            cut.lost += fields["lost"]
+            unhandled.lost += fields["lost"]
         elif fields["type"] == "end":
-            cut.is_complete = "error" not in fields
+            unhandled.is_complete = "error" not in fields
             self.cancel()
 
     def _attached(self, warning: str | None) -> None:
@@ -332,7 +332,7 @@ class Receiver:
             self._counting.cancel()
         if not self._ended.done():
             self._ended.set_result(None)
-            if self._cut and (loss := self._cut.error(self._name)):
+            if self._unhandled and (loss := self._unhandled.error(self._name)):
                 self._connection.report(loss)
             self._on_end(self, self._error)
 

@@ -25,7 +25,7 @@ FROZEN_SECONDS = 5  # a call fails this long after its timeout, even if the agen
 _TICKS_TO_PROBE = 15
 _TICKS_TO_GIVE_UP = 60
 _HELLO = frame("hello", raw=True, pings=True, marks=True, results=True, outputs=True, goodbye=True, language="python")
-_SIGN_OF_LIFE = b"\n"
+_HEARTBEAT = b"\n"
 
 _parse = json.JSONDecoder().raw_decode
 _match_reply = re.compile(rb'{"type":"result","ref":(\d+),"outcome":"handled"(?:,"node":"([\w.-]+)")?,"size":(\d+)}').fullmatch
@@ -52,7 +52,7 @@ def require_loop(loop: asyncio.AbstractEventLoop) -> None:
 class Owner(Protocol):
     """The callbacks of a Session."""
 
-    def room_freed(self) -> None:
+    def capacity_freed(self) -> None:
         """Called when the window has more capacity."""
 
     def quiet_failed(self, error: Error, count: int) -> None:
@@ -150,7 +150,7 @@ class Session:
         self._expire_calls()
         self.window.forget_idle_lanes()
         if self._receivers and not self._silent_ticks:
-            self.write(_SIGN_OF_LIFE)  # on a slow link, the agent's ping may be queued behind incoming data
+            self.write(_HEARTBEAT)  # on a slow link, the agent's ping may be queued behind incoming data
         self._silent_ticks += 1
         self._ticks += 1
         if self._ticks % _TICKS_TO_PROBE == 0:
@@ -183,11 +183,11 @@ class Session:
     def is_frozen(self) -> bool:
         return self._probed_at is not None and self._loop.time() - self._probed_at > 0.9 * PROBE_SECONDS  # a timer may be early
 
-    async def confirm_all(self, patience: float) -> None:
+    async def confirm_all(self, grace: float) -> None:
         """Wait until the quiet messages are confirmed. After the given time, keep waiting only while the agent
         answers probes.
         """
-        left = patience
+        left = grace
         while not await self.window.flush(left) and not self.is_frozen:
             self.probe()
             left = PROBE_SECONDS
@@ -203,8 +203,8 @@ class Session:
             done, _ = await asyncio.wait([answer, self.ended], timeout=PROBE_SECONDS, return_when=asyncio.FIRST_COMPLETED)
             if done:
                 return True
-            under_way = sum(lane.bytes for lane in self.window.lanes.values())
-            transit = self._link.longest_transit * min(under_way / self.message_bytes, 1)
+            in_flight = sum(lane.bytes for lane in self.window.lanes.values())
+            transit = self._link.longest_transit * min(in_flight / self.message_bytes, 1)
             if self._probed_at is not None and self._loop.time() - self._probed_at > FROZEN_SECONDS + transit:
                 return False
             self.probe()
@@ -366,7 +366,7 @@ class Session:
         self._partial += data[used:]
         if self.instance:  # the window exists only after the welcome frame
             self.window.resume_flushes()
-        self._owner.room_freed()
+        self._owner.capacity_freed()
 
     def _read_frames(self, data: bytes) -> int:
         """Dispatch the complete frames, and return the number of bytes consumed.
@@ -423,7 +423,7 @@ class Session:
         elif kind == "result" or kind == "fault":
             self._answered(fields, body)
         elif kind == "ping":
-            self.write(_SIGN_OF_LIFE)
+            self.write(_HEARTBEAT)
         elif kind == "goodbye":
             self._written_ref = 0  # the agent has started none of the unanswered calls, so they can be sent again
             self.end("it has shut down")

@@ -9,7 +9,7 @@ from typing import Any, AsyncIterator, Callable
 from ._arguments import Timeout, time_limit
 from ._errors import Error
 from ._messages import Head, Message
-from ._receivers import TURN_SECONDS, Receiver
+from ._receivers import SLICE_SECONDS, Receiver
 
 
 class Subscription(Receiver):
@@ -21,7 +21,7 @@ class Subscription(Receiver):
     _held: Head | None = None  # head of the application's current message, if it needs an answer
     _arrival: asyncio.Future[None] | None = None
     _deadline: float | None = None  # set only while next runs
-    _turn_ends = 0.0
+    _slice_ends = 0.0
 
     def drain(self) -> None:
         """Stop accepting messages. The loop exits after the messages that the agent has already accepted, so none are lost."""
@@ -41,9 +41,9 @@ class Subscription(Receiver):
     async def __anext__(self) -> Message:
         if self._held:
             self._release()
-        if self._queue and monotonic() > self._turn_ends:
+        if self._queue and monotonic() > self._slice_ends:
             await asyncio.sleep(0)  # yield, so that a long backlog does not starve the connection
-            self._turn_ends = monotonic() + TURN_SECONDS
+            self._slice_ends = monotonic() + SLICE_SECONDS
         while True:
             if not self._queue:
                 await self._wait_for_queue()

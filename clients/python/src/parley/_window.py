@@ -56,9 +56,9 @@ class Window(Generic[_S]):
     block the others.
     """
 
-    def __init__(self, session: _S, limits: dict[str, int], on_doubt: Callable[[Error, int], None]) -> None:
+    def __init__(self, session: _S, limits: dict[str, int], on_unconfirmed: Callable[[Error, int], None]) -> None:
         self._session = session
-        self._on_doubt = on_doubt
+        self._on_unconfirmed = on_unconfirmed
         self._loop = asyncio.get_running_loop()
         self._flush_bytes = limits["window_bytes"] // 8
         self.free_calls = limits["calls"] - _SPARE_CALLS
@@ -67,7 +67,7 @@ class Window(Generic[_S]):
         self.lanes = {PUBLISHES: self.publishes}
         self.flushes: dict[int, tuple[Lane[_S], int, int]] = {}  # by ref: the lane, its sent count, and the bytes to release
         self._unflushed: set[Lane[_S]] = set()
-        self._lack_a_call: deque[Lane[_S]] = deque()  # lanes whose flush is waiting for a free call
+        self._awaiting_call: deque[Lane[_S]] = deque()  # lanes whose flush is waiting for a free call
         self._due: set[Lane[_S]] = set()  # lanes whose flush could not be sent yet
         self._timer: asyncio.TimerHandle | None = None
 
@@ -124,7 +124,7 @@ class Window(Generic[_S]):
         if lane.flushes >= _LANE_FLUSHES or self.free_calls <= -_SPARE_CALLS:
             self._due.add(lane)
             if not lane.flushes:  # no flush answer will trigger a retry for this lane
-                self._lack_a_call.append(lane)
+                self._awaiting_call.append(lane)
             return
         self.flushes[self._session.write_flush(lane.key)] = (lane, lane.sent, lane.unflushed_bytes)
         self.free_calls -= 1
@@ -133,36 +133,36 @@ class Window(Generic[_S]):
         lane.unflushed_bytes = 0
         lane.check_bytes = 0
 
-    def flushed(self, ref: int, doubt: str | None) -> None:
+    def flushed(self, ref: int, problem: str | None) -> None:
         """Handle the answer to a flush. If it has an error, the flushed messages may be lost."""
         lane, sent, size = self.flushes.pop(ref)
         self.free_calls += 1
         self.free_bytes += size
         lane.bytes -= size
         lane.flushes -= 1
-        self._report(_confirm(lane, sent), doubt)
+        self._report(_confirm(lane, sent), problem)
         self.resume_flushes()
         self._flush_if_due(lane)
 
     def resume_flushes(self) -> None:
         """Send the flushes that have waited for a free call."""
-        while self._lack_a_call and self.free_calls > -_SPARE_CALLS:
-            self._flush_if_due(self._lack_a_call.popleft())
+        while self._awaiting_call and self.free_calls > -_SPARE_CALLS:
+            self._flush_if_due(self._awaiting_call.popleft())
 
     def _flush_if_due(self, lane: Lane[_S]) -> None:
         if lane in self._due:
             self._due.remove(lane)
             self.flush_lane(lane)
 
-    def end(self, doubt: str) -> None:
+    def end(self, problem: str) -> None:
         """Report the quiet messages that are not confirmed."""
         if self._timer:
             self._timer.cancel()
-        self._report(sum(_confirm(lane, lane.sent) for lane in self.lanes.values()), doubt)
+        self._report(sum(_confirm(lane, lane.sent) for lane in self.lanes.values()), problem)
 
-    def _report(self, count: int, doubt: str | None) -> None:
-        if count and doubt is not None:
-            self._on_doubt(Error(UNREACHABLE, f"{count} of the last pushes and publishes may be lost ({UNKNOWN}): {doubt}", UNKNOWN), count)
+    def _report(self, count: int, problem: str | None) -> None:
+        if count and problem is not None:
+            self._on_unconfirmed(Error(UNREACHABLE, f"{count} of the last pushes and publishes may be lost ({UNKNOWN}): {problem}", UNKNOWN), count)
 
 
 def _confirm(lane: Lane[_S], sent: int) -> int:

@@ -12,7 +12,7 @@ from ._messages import Message
 from ._session import FROZEN_SECONDS, PROBE_SECONDS, Frame, Session
 
 _RETRY_SECONDS = 0.25
-_PASSING = (UNREACHABLE, "busy", "timeout")  # error codes that are worth a retry
+_TRANSIENT_CODES = (UNREACHABLE, "busy", "timeout")  # error codes that are worth a retry
 
 
 class Phase(enum.Enum):
@@ -23,7 +23,7 @@ class Phase(enum.Enum):
     ENDED = enum.auto()
 
 
-class Standing:
+class MapOperation:
     """A map list, watch or hold. It lasts from begin until it is cancelled or permanently refused."""
 
     _is_bound_to_node = False
@@ -40,7 +40,7 @@ class Standing:
         self._unrefused = 0  # attempts that the agent has not refused; each may have set a key temporarily
         self._retry: asyncio.TimerHandle | None = None
         self._expiry: asyncio.TimerHandle | None = None
-        self._obstacle: Error | None = None  # error of the latest attempt
+        self._last_error: Error | None = None  # error of the latest attempt
         self._began = asyncio.Event()  # also set when the operation ends
         self.phase = Phase.WAITING
         self.ended = asyncio.Event()
@@ -51,7 +51,7 @@ class Standing:
         """Wait until the agent has accepted the frame, or raise Error."""
         deadline = self._loop.time() + self._access.timeout
         try:
-            lane = await self._access.wait_for_room(self._kind, len(self._body or b""), deadline)
+            lane = await self._access.wait_for_capacity(self._kind, len(self._body or b""), deadline)
             if self.phase is Phase.WAITING:
                 self._access.connection.attachments.append(self)
                 self._expiry = self._loop.call_at(deadline, self._expire)
@@ -79,7 +79,7 @@ class Standing:
             return
         if self._session:
             self._session.cancel(self._ref)
-        self._exhaust(self._obstacle or Error("timeout", f"{self._access.describe(self._kind)}: the agent has not answered within the timeout"))
+        self._exhaust(self._last_error or Error("timeout", f"{self._access.describe(self._kind)}: the agent has not answered within the timeout"))
 
     # Callbacks from Connection and Session.
 
@@ -102,7 +102,7 @@ class Standing:
         elif session.refusal and not self._began.is_set():
             self._exhaust(session.refusal)  # this operation's frame may be the cause, and would close the next session too
         else:
-            self._obstacle = Error(UNREACHABLE, f"{self._access.describe(self._kind)}: the connection to the agent closed")
+            self._last_error = Error(UNREACHABLE, f"{self._access.describe(self._kind)}: the connection to the agent closed")
             self._pause()
 
     def on_message(self, message: Message) -> None:
@@ -118,7 +118,7 @@ class Standing:
             self._on_content(fields, body)
         elif self.phase is Phase.ASKED and kind == "attached":
             self.phase = Phase.ATTACHED
-            self._obstacle = None
+            self._last_error = None
             if self._expiry:
                 self._expiry.cancel()
             self._began.set()
@@ -128,11 +128,11 @@ class Standing:
     def _on_last_frame(self, error: Error | None) -> None:
         if self.phase is Phase.CANCELLED or error is None:
             self._exhaust(None)
-        elif error.code not in _PASSING or error.code == "timeout" and not self._began.is_set():
+        elif error.code not in _TRANSIENT_CODES or error.code == "timeout" and not self._began.is_set():
             self._exhaust(error)
         else:
-            is_repeat = self._obstacle and self._obstacle.code == error.code
-            self._obstacle = error
+            is_repeat = self._last_error and self._last_error.code == error.code
+            self._last_error = error
             self._pause()
             if self._began.is_set() and error.code != UNREACHABLE and not is_repeat:
                 self._access.connection.report(error)

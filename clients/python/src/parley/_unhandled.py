@@ -5,7 +5,7 @@ from __future__ import annotations
 from ._errors import Error
 
 
-class Cut:
+class Unhandled:
     """The messages left unhandled when a drain's grace period expires. Only messages whose senders are not notified
     count.
     """
