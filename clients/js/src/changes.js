@@ -2,7 +2,7 @@
 
 import { ParleyError, decodeError } from "./errors.js";
 import { decodeValue } from "./map-access.js";
-import { TURN_TIME } from "./receivers.js";
+import { SLICE_TIME } from "./receivers.js";
 import { Deferred, Queue } from "./waiting.js";
 
 /** @typedef {import("./api.js").Change} Change */
@@ -13,7 +13,7 @@ import { Deferred, Queue } from "./waiting.js";
  * is taken.
  */
 export class Changes {
-  #standing;
+  #operation;
   #platform;
   #hasLoop = false;
   /** @type {Queue<{frame: Frame, body: Uint8Array}>} */
@@ -26,28 +26,28 @@ export class Changes {
   #unconfirmed = new Set(); // known keys that the current snapshot has not included yet
 
   /**
-   * @param {import("./standing.js").Standing} standing
+   * @param {import("./map-operation.js").MapOperation} operation
    * @param {import("./session.js").Platform} platform
    */
-  constructor(standing, platform) {
-    this.#standing = standing;
+  constructor(operation, platform) {
+    this.#operation = operation;
     this.#platform = platform;
-    standing.onContent = (frame, body) => this.#onContent(frame, body);
-    standing.ended.promise.then(() => this.#arrival.resolve());
+    operation.onContent = (frame, body) => this.#onContent(frame, body);
+    operation.ended.promise.then(() => this.#arrival.resolve());
   }
 
   cancel() {
     this.#queue = new Queue();
-    this.#standing.cancel();
-    this.#standing.giveUp();
+    this.#operation.cancel();
+    this.#operation.giveUp();
   }
 
   async *[Symbol.asyncIterator]() {
     if (this.#hasLoop) throw new ParleyError("usage", "a watch can be iterated only once; call watch again");
     this.#hasLoop = true;
-    let turnEnds = performance.now() + TURN_TIME;
+    let sliceEnds = performance.now() + SLICE_TIME;
     try {
-      while (this.#queue.length > 0 || this.#standing.phase !== "ended") {
+      while (this.#queue.length > 0 || this.#operation.phase !== "ended") {
         const entry = this.#queue.shift();
         if (!entry) {
           this.#arrival = new Deferred();
@@ -56,14 +56,14 @@ export class Changes {
         }
         for (const change of this.#changesOf(entry.frame, entry.body)) {
           yield change;
-          if (performance.now() > turnEnds) {
+          if (performance.now() > sliceEnds) {
             await new Promise((resolve) => this.#platform.defer(() => resolve(undefined)));
-            turnEnds = performance.now() + TURN_TIME;
+            sliceEnds = performance.now() + SLICE_TIME;
           }
         }
       }
-      if (this.#standing.error) throw this.#standing.error;
-      if (this.#standing.isCall) yield* this.#endPass(); // a list has no "ready"
+      if (this.#operation.error) throw this.#operation.error;
+      if (this.#operation.isCall) yield* this.#endPass(); // a list has no "ready"
     } finally {
       this.cancel();
     }
@@ -75,7 +75,7 @@ export class Changes {
    * @returns {Generator<Change>}
    */
   *#changesOf({ type, seq, key = "", deleted, error }, body) {
-    if (seq !== undefined) this.#standing.answer(seq);
+    if (seq !== undefined) this.#operation.answer(seq);
     if (type === "ready") {
       yield* this.#endPass();
       return;

@@ -32,7 +32,7 @@ export const LIMIT = { expected: `${TIMEOUT.expected}, or Infinity for no limit`
 /** @type {Kind} */
 export const TTL = { expected: TIMEOUT.expected, accepts: (value) => TIMEOUT.accepts(isText(value) ? Number(value) : value), toField: duration };
 /** @type {Kind} */
-export const PATIENCE = { expected: "a number of milliseconds, at least 0", accepts: (value) => typeof value === "number" && value >= 0 };
+export const WAIT_TIME = { expected: "a number of milliseconds, at least 0", accepts: (value) => typeof value === "number" && value >= 0 };
 /** @type {Kind} */
 export const DELAY = { expected: TIME.expected, accepts: Number.isFinite, toField: (value) => value > 0 ? duration(value) : "1ns" };
 /** @type {Kind} */

@@ -57,8 +57,8 @@ class Client {
   #hasOnError;
   /** @type {Map<Receiver, Listener | Subscription>} */
   #receivers = new Map();
-  /** @type {Map<import("./standing.js").Standing, import("./api.js").Watch | undefined>} */
-  #standing = new Map(); // the watches and holds
+  /** @type {Map<import("./map-operation.js").MapOperation, import("./api.js").Watch | undefined>} */
+  #mapOperations = new Map(); // the watches and holds
   /** @type {ParleyError | undefined} */
   #receiverError;
   #hasServer = false;
@@ -128,7 +128,7 @@ class Client {
       fields: { type: "members" },
       ...queryOptions("members", options),
       isRepeatable: true,
-      objection: (session) => session.tooOldFor(JOBS_VERSION, "members()"),
+      precheck: (session) => session.tooOldFor(JOBS_VERSION, "members()"),
     });
     return members.map(memberOf);
   }
@@ -172,7 +172,7 @@ class Client {
   }
 
   async #confirmAll() {
-    await this.#connection.waitForLines();
+    await this.#connection.waitForQueues();
     await this.#connection.session?.window.flush();
   }
 
@@ -220,7 +220,7 @@ class Client {
     const consumer = handler ? new Listener(receiver, handler, settings) : new Subscription(receiver);
     const attaching = { fields, body: NO_BYTES, timeout: DEFAULT_TIMEOUT };
     try {
-      await connection.withRoom(attaching, performance.now() + DEFAULT_TIMEOUT, true, (session) => {
+      await connection.withCapacity(attaching, performance.now() + DEFAULT_TIMEOUT, true, (session) => {
         const beginning = receiver.begin(session);
         this.#receivers.set(receiver, consumer);
         return beginning;
@@ -247,16 +247,16 @@ class Client {
   map(name, { timeout = DEFAULT_TIMEOUT, wait = false, ...unknown } = {}) {
     rejectUnknown("map", unknown);
     check("map", "timeout", timeout, TIMEOUT, NOT_DELIVERED);
-    return new SharedMap(new MapAccess(this.#connection, this.#platform, { name, timeout, wait }), async (standing, watch) => {
-      this.#standing.set(standing, watch);
-      await standing.ended.promise;
-      this.#standing.delete(standing);
-      this.#noteEnd(standing.error);
+    return new SharedMap(new MapAccess(this.#connection, this.#platform, { name, timeout, wait }), async (operation, watch) => {
+      this.#mapOperations.set(operation, watch);
+      await operation.ended.promise;
+      this.#mapOperations.delete(operation);
+      this.#noteEnd(operation.error);
     });
   }
 
   get #hasWork() {
-    return this.#receivers.size > 0 || this.#standing.size > 0 || this.#hasServer;
+    return this.#receivers.size > 0 || this.#mapOperations.size > 0 || this.#hasServer;
   }
 
   /** @param {ParleyError | undefined} error */
@@ -305,12 +305,12 @@ class Client {
   /** @type {PublicClient["drain"]} */
   async drain(options) {
     const grace = graceOf("drain", options);
-    for (const watch of this.#standing.values()) watch?.cancel();
+    for (const watch of this.#mapOperations.values()) watch?.cancel();
     const receivers = [...this.#receivers.keys()];
     const allEnded = Promise.all(receivers.map((receiver) => receiver.ended.promise));
     for (const receiver of receivers) receiver.beginDrain();
     await waitAtMost(Promise.race([allEnded, this.#cancelled.promise]), grace);
-    await Promise.all(receivers.map((receiver) => receiver.cutOff()));
+    await Promise.all(receivers.map((receiver) => receiver.abortDrain()));
     for (const receiver of receivers) this.#receivers.delete(receiver);
   }
 

@@ -2,7 +2,7 @@
 // is safe.
 
 import { onAbort } from "./aborts.js";
-import { Dialer, FIRST_PAUSE, jittered } from "./dialer.js";
+import { Dialer, MIN_BACKOFF, jittered } from "./dialer.js";
 import { NOT_DELIVERED, ParleyError, UNKNOWN, UNREACHABLE, atCaller, callBack, errorLog, failure } from "./errors.js";
 import { JOBS_VERSION, duration } from "./frames.js";
 import { UsedKeys, keyScope } from "./keys.js";
@@ -77,7 +77,7 @@ export class Connection {
   #keeper = Promise.resolve();
   #forgetExit = () => {};
   /** @type {Map<string, Queue<Waiter>>} */
-  #lines = new Map(); // waiters by lane; no queue is empty
+  #queues = new Map(); // waiters by lane; no queue is empty
   /** @type {Set<Waiter>} */
   #waiters = new Set();
   /** @type {{first: ParleyError, count: number, outcome: import("./api.js").Outcome} | undefined} */
@@ -136,7 +136,7 @@ export class Connection {
     this.node = session.node;
     this.sharedOutbox = session.sharedOutbox;
     for (const attachment of this.attachments) attachment.attach(session);
-    this.roomFreed();
+    this.capacityFreed();
     if (session.node !== former) {
       this.report(new ParleyError(REPLACED, `the client reconnected as "${session.node}"; messages for "${former}" no longer reach it`));
     }
@@ -172,7 +172,7 @@ export class Connection {
   #redial() {
     /** @type {Map<string, {latest: number, lasted: number}>} */
     const seen = new Map(); // by code
-    return this.#dial(jittered(FIRST_PAUSE), (error) => {
+    return this.#dial(jittered(MIN_BACKOFF), (error) => {
       this.#outage = error.message;
       if (error.code === UNREACHABLE && !error.cause) return true; // the outage has already been reported
       const before = seen.get(error.code);
@@ -232,8 +232,8 @@ export class Connection {
     this.#wakeAll();
   }
 
-  roomFreed() {
-    for (const line of this.#lines.values()) line.first?.woken.resolve();
+  capacityFreed() {
+    for (const queue of this.#queues.values()) queue.first?.woken.resolve();
   }
 
   /** @param {ParleyError} error */
@@ -280,23 +280,23 @@ export class Connection {
    * @param {(session: Session, hasWaited: boolean) => T} write
    * @returns {T | Promise<T>}
    */
-  withRoom(message, deadline, quiet, write) {
-    const isFirst = this.#lines.size === 0 || !this.#lines.has(laneKey(message.fields));
-    if (isFirst && this.session?.hasRoom(message.fields, message.body.length, quiet) && !message.signal?.aborted) {
+  withCapacity(message, deadline, quiet, write) {
+    const isFirst = this.#queues.size === 0 || !this.#queues.has(laneKey(message.fields));
+    if (isFirst && this.session?.hasCapacity(message.fields, message.body.length, quiet) && !message.signal?.aborted) {
       return write(this.session, false);
     }
-    return this.#waitForRoom(message, deadline, quiet, write);
+    return this.#waitForCapacity(message, deadline, quiet, write);
   }
 
   /**
-   * Like withRoom, for a call whose timeout has not started. The timeout limits only the wait for a session.
+   * Like withCapacity, for a call whose timeout has not started. The timeout limits only the wait for a session.
    * @template T
    * @param {Outgoing} message
    * @param {(session: Session) => Promise<T>} write
    * @returns {Promise<T>}
    */
   async withWindow(message, write) {
-    return await this.#waitForRoom(message, Infinity, false, write, message.timeout);
+    return await this.#waitForCapacity(message, Infinity, false, write, message.timeout);
   }
 
   /**
@@ -307,16 +307,16 @@ export class Connection {
    * @param {(session: Session, hasWaited: boolean) => T} write
    * @param {number} [outageTimeout] With this, the only deadline is that long after each loss of the session.
    */
-  async #waitForRoom({ fields, body, signal, hasOwnTimeout }, deadline, quiet, write, outageTimeout) {
+  async #waitForCapacity({ fields, body, signal, hasOwnTimeout }, deadline, quiet, write, outageTimeout) {
     /** @type {(code: string, reason: string) => ParleyError} */
     const refusal = (code, reason) => failure(code, fields, NOT_DELIVERED, reason);
     if (this.isClosed) throw refusal("usage", "the client is closed");
     const waiter = new Waiter();
     const wake = () => waiter.woken.resolve();
     const key = laneKey(fields);
-    const line = this.#lines.get(key) ?? new Queue();
-    this.#lines.set(key, line);
-    line.push(waiter);
+    const queue = this.#queues.get(key) ?? new Queue();
+    this.#queues.set(key, queue);
+    queue.push(waiter);
     this.#waiters.add(waiter);
     const forgetSignal = signal && onAbort(signal, wake);
     try {
@@ -333,8 +333,8 @@ export class Connection {
         }
         if (left <= 0 && !session) throw refusal(UNREACHABLE, this.#outage);
         if (left <= 0 && !quiet) throw refusal("timeout", "it timed out waiting behind earlier calls to the agent");
-        if (session && line.first === waiter) {
-          if (session.hasRoom(fields, body.length, quiet)) return write(session, true);
+        if (session && queue.first === waiter) {
+          if (session.hasCapacity(fields, body.length, quiet)) return write(session, true);
           session.window.flushLane(session.window.lane(fields)); // if other lanes are slow, this one fills up before a flush is due
         }
         waiter.woken = new Deferred();
@@ -349,9 +349,9 @@ export class Connection {
       forgetSignal?.();
       waiter.hasLeft = true;
       this.#waiters.delete(waiter);
-      while (line.first?.hasLeft) line.shift()?.passed?.resolve();
-      if (line.first) line.first.woken.resolve();
-      else this.#lines.delete(key);
+      while (queue.first?.hasLeft) queue.shift()?.passed?.resolve();
+      if (queue.first) queue.first.woken.resolve();
+      else this.#queues.delete(key);
     }
   }
 
@@ -363,9 +363,9 @@ export class Connection {
    * Waits until all currently queued callers have left their queues, so that a flush also covers publishes that were
    * not awaited.
    */
-  async waitForLines() {
+  async waitForQueues() {
     const passings = [];
-    for (const { last } of this.#lines.values()) {
+    for (const { last } of this.#queues.values()) {
       if (!last) continue;
       last.passed ??= new Deferred();
       passings.push(last.passed.promise);
@@ -376,7 +376,7 @@ export class Connection {
   /** @param {Outgoing} message */
   sendQuiet(message) {
     const { fields, body, timeout } = message;
-    return this.withRoom(message, performance.now() + timeout, true, (session) => session.sendQuiet(withTimeout(fields, timeout), body));
+    return this.withCapacity(message, performance.now() + timeout, true, (session) => session.sendQuiet(withTimeout(fields, timeout), body));
   }
 
   /**
@@ -411,15 +411,15 @@ export class Connection {
           if (key) this.#keys.track(key, scope, result);
           return result;
         };
-        return await (admittedBy && !isRepeat ? write(admittedBy, false) : this.withRoom(message, deadline, false, write));
+        return await (admittedBy && !isRepeat ? write(admittedBy, false) : this.withCapacity(message, deadline, false, write));
       } catch (e) {
         if (e instanceof Lost) {
           if (e.written && !mayRepeat(fields, true)) throw failure(UNREACHABLE, fields, UNKNOWN, this.#outage);
           if (e.written) maybeHandledBy = instance;
         } else if (!(e instanceof ParleyError) || e.outcome !== NOT_DELIVERED) {
           throw atCaller(e);
-        } else if (e.code === UNREACHABLE && performance.now() + 2 * FIRST_PAUSE < deadline) {
-          await this.pause(FIRST_PAUSE); // the agent is shutting down, so wait for it to restart
+        } else if (e.code === UNREACHABLE && performance.now() + 2 * MIN_BACKOFF < deadline) {
+          await this.pause(MIN_BACKOFF); // the agent is shutting down, so wait for it to restart
         } else if (maybeHandledBy) {
           const reason = `the connection to the agent closed before the reply arrived, and the retry failed (${e.code})`;
           throw failure(e.code, fields, UNKNOWN, reason);

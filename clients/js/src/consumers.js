@@ -2,7 +2,7 @@
 
 import { NO_BYTES, encodeBody } from "./classes.js";
 import { ParleyError, textOf } from "./errors.js";
-import { TURN_TIME } from "./receivers.js";
+import { SLICE_TIME } from "./receivers.js";
 
 /** @typedef {import("./delivery.js").Delivery} Delivery */
 /** @typedef {import("./receivers.js").Receiver} Receiver */
@@ -80,7 +80,7 @@ export class Listener {
       if (!delivery) break;
       this.#inOwnContext(() => this.#handle(delivery));
       await undefined; // let a finished handler's answer be sent before the next one starts
-      if (receiver.isTurnOver) await receiver.nextTurn();
+      if (receiver.isSliceOver) await receiver.nextSlice();
     }
     this.#isStarting = false;
   }
@@ -96,7 +96,7 @@ export class Listener {
         const reply = encodeBody(result, this.#encode);
         // A write costs more than a quick handler, so after many quick replies, the replies of one time slice share a
         // write.
-        this.#quickReplies = performance.now() - began < TURN_TIME ? this.#quickReplies + 1 : 0;
+        this.#quickReplies = performance.now() - began < SLICE_TIME ? this.#quickReplies + 1 : 0;
         this.#receiver.succeed(delivery, reply, this.#quickReplies > QUICK_REPLIES);
       } else {
         const result = await this.#handler(delivery.message);
@@ -152,7 +152,7 @@ export class Subscription {
         if (delivery) {
           yield delivery.message;
           receiver.succeed(delivery, NO_BYTES);
-          if (receiver.isTurnOver) await receiver.nextTurn();
+          if (receiver.isSliceOver) await receiver.nextSlice();
         } else if (receiver.isExhausted) {
           break;
         } else {

@@ -6,9 +6,9 @@ import { Deferred, waitAtMost } from "./waiting.js";
 
 /** @typedef {import("./session.js").Dial} Dial */
 
-export const FIRST_PAUSE = 50;
+export const MIN_BACKOFF = 50;
 
-const LONGEST_PAUSE = 1000;
+const MAX_BACKOFF = 1000;
 const HEAD_START = 250; // delay before the next address is tried
 const DIAL_TIME = 10000;
 
@@ -69,7 +69,7 @@ export class Dialer {
    */
   async #keepTrying(dial, delay) {
     await this.#pause(delay);
-    for (let pause = 2 * FIRST_PAUSE; !this.#isOver; pause = Math.min(2 * pause, LONGEST_PAUSE)) {
+    for (let pause = 2 * MIN_BACKOFF; !this.#isOver; pause = Math.min(2 * pause, MAX_BACKOFF)) {
       const error = await this.#attempt(dial);
       if (error && !this.#isOver && !this.#mayRetry(error)) return error;
       await this.#pause(jittered(pause));

@@ -106,7 +106,7 @@ export class Fanout {
     const fields = { type: "audience", to, topic, wait, alive: alive || undefined };
     const isRollout = alive || to !== undefined && !to.startsWith("@");
     /** @param {import("./session.js").Session} session */
-    const objection = (session) => {
+    const precheck = (session) => {
       if (body.length > session.messageBytes) {
         return failure("too_large", fields, NOT_DELIVERED, `${body.length} bytes is too large; the limit is ${session.messageBytes}`);
       }
@@ -114,7 +114,7 @@ export class Fanout {
       return session.tooOldFor(QUERIES_VERSION, "requestAll()");
     };
     try {
-      return (await query(this.#connection, { fields, timeout, signal, isRepeatable: true, objection })).audience;
+      return (await query(this.#connection, { fields, timeout, signal, isRepeatable: true, precheck })).audience;
     } catch (e) {
       if (e instanceof ParleyError) e.outcome = NOT_DELIVERED; // no request has been sent yet
       throw e;

@@ -1,6 +1,6 @@
 // The handle of a stored job, at its sender's agent. commonjs/index.d.ts describes its methods.
 
-import { PATIENCE } from "./checks.js";
+import { WAIT_TIME } from "./checks.js";
 import { Reply } from "./classes.js";
 import { DEFAULT_TIMEOUT } from "./connection.js";
 import { HANDLER_FAILED, ParleyError, UNREACHABLE } from "./errors.js";
@@ -53,13 +53,13 @@ export class Job {
 
   /** @type {PublicJob["wait"]} */
   async wait(options) {
-    const { job } = await this.#awaitEnd({}, queryOptions("wait", options, Infinity, PATIENCE));
+    const { job } = await this.#awaitEnd({}, queryOptions("wait", options, Infinity, WAIT_TIME));
     return statusOf(job);
   }
 
   /** @type {PublicJob["result"]} */
   async result(options) {
-    const { job, body } = await this.#awaitEnd({ result: true }, queryOptions("result", options, Infinity, PATIENCE));
+    const { job, body } = await this.#awaitEnd({ result: true }, queryOptions("result", options, Infinity, WAIT_TIME));
     if (!job.has_result) throw Object.assign(whyNoResult(statusOf(job)), { node: job.member });
     return new Reply(job.member ?? job.id.slice(0, job.id.lastIndexOf("/")), body);
   }
@@ -106,12 +106,12 @@ export class Job {
       timeout,
       signal,
       isRepeatable: more.action !== "retry",
-      objection: (session) => this.#objection(session),
+      precheck: (session) => this.#precheck(session),
     });
   }
 
   /** @param {import("./session.js").Session} session */
-  #objection(session) {
+  #precheck(session) {
     const sharesOutbox = this.#sharedOutbox && this.#sharedOutbox === session.sharedOutbox;
     if (session.node === this.#node || sharesOutbox) return session.tooOldFor(JOBS_VERSION, "job handles");
     const where = this.#sharedOutbox ? "in the shared outbox of" : "on";

@@ -60,7 +60,7 @@ export class MapAccess {
     requireText("key", more.key);
     const fields = this.fields(type, more);
     const isRepeatable = type === "map_get";
-    const result = await query(this.connection, { fields, body, timeout: this.timeout, isRepeatable, objection: checkVersion });
+    const result = await query(this.connection, { fields, body, timeout: this.timeout, isRepeatable, precheck: checkVersion });
     this.noteSync(result);
     return result;
   }

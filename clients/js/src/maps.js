@@ -3,12 +3,12 @@
 import { Changes } from "./changes.js";
 import { NOT_DELIVERED, ParleyError } from "./errors.js";
 import { decodeValue, encodeValue, requireText } from "./map-access.js";
-import { Standing } from "./standing.js";
+import { MapOperation } from "./map-operation.js";
 import { waitAtMost } from "./waiting.js";
 
 /** @typedef {import("./api.js").SharedMap} PublicMap */
 /** @typedef {import("./map-access.js").MapAccess} MapAccess */
-/** @typedef {(standing: Standing, watch?: Changes) => void} Serve Makes a watch or a hold part of what the client serves. */
+/** @typedef {(operation: MapOperation, watch?: Changes) => void} Serve Makes a watch or a hold part of what the client serves. */
 
 /** @implements {PublicMap} */
 export class SharedMap {
@@ -61,8 +61,8 @@ export class SharedMap {
   }
 
   async watch(prefix = "") {
-    const { standing, changes } = await this.#read("map_watch", prefix);
-    this.#serve(standing, changes);
+    const { operation, changes } = await this.#read("map_watch", prefix);
+    this.#serve(operation, changes);
     return changes;
   }
 
@@ -71,10 +71,10 @@ export class SharedMap {
    * @param {string} prefix
    */
   async #read(type, prefix) {
-    const standing = new Standing(this.#access, type, { prefix: requireText("prefix", prefix) });
-    const changes = new Changes(standing, this.#access.platform);
-    await standing.begin();
-    return { standing, changes };
+    const operation = new MapOperation(this.#access, type, { prefix: requireText("prefix", prefix) });
+    const changes = new Changes(operation, this.#access.platform);
+    await operation.begin();
+    return { operation, changes };
   }
 
   /** @type {PublicMap["hold"]} */
@@ -89,7 +89,7 @@ class Hold {
   #access;
   #key;
   #serve;
-  /** @type {Standing[]} */
+  /** @type {MapOperation[]} */
   #values = []; // oldest first; more than one only while a value is being replaced
   #isReleased = false;
 
@@ -107,7 +107,7 @@ class Hold {
   /** @param {unknown} value */
   async set(value) {
     if (this.#isReleased) throw new ParleyError("usage", `the key ${JSON.stringify(this.#key)} was released; call hold again`, NOT_DELIVERED);
-    const latest = new Standing(this.#access, "map_hold", { key: this.#key }, encodeValue(value));
+    const latest = new MapOperation(this.#access, "map_hold", { key: this.#key }, encodeValue(value));
     const earlier = this.#values.filter((held) => held.phase !== "ended");
     this.#values = [...earlier, latest];
     await latest.begin();

@@ -1,7 +1,7 @@
 // Calls that the local agent answers itself, about maps, jobs and members.
 
 import { NO_BYTES } from "./classes.js";
-import { FIRST_PAUSE } from "./dialer.js";
+import { MIN_BACKOFF } from "./dialer.js";
 import { NOT_DELIVERED, ParleyError, UNKNOWN, UNREACHABLE, atCaller, failure } from "./errors.js";
 import { duration } from "./frames.js";
 import { Lost } from "./session.js";
@@ -13,7 +13,7 @@ import { Lost } from "./session.js";
  * @property {number} timeout
  * @property {AbortSignal} [signal]
  * @property {boolean} isRepeatable Whether to retry even if the call may have taken effect.
- * @property {(session: import("./session.js").Session) => ParleyError | undefined} objection Returns an error if the
+ * @property {(session: import("./session.js").Session) => ParleyError | undefined} precheck Returns an error if the
  * session cannot make the call.
  */
 
@@ -22,12 +22,12 @@ import { Lost } from "./session.js";
  * @param {import("./connection.js").Connection} connection
  * @param {Query} call
  */
-export async function query(connection, { fields, body, timeout, signal, isRepeatable, objection }) {
+export async function query(connection, { fields, body, timeout, signal, isRepeatable, precheck }) {
   const deadline = performance.now() + timeout;
   while (true) {
     try {
-      return await connection.withRoom({ fields, body: body ?? NO_BYTES, timeout, signal }, deadline, false, (session) => {
-        const error = objection(session);
+      return await connection.withCapacity({ fields, body: body ?? NO_BYTES, timeout, signal }, deadline, false, (session) => {
+        const error = precheck(session);
         if (error) throw error;
         return session.call({ ...fields, timeout: duration(deadline - performance.now()) }, body, deadline, signal).result;
       });
@@ -38,8 +38,8 @@ export async function query(connection, { fields, body, timeout, signal, isRepea
         if (!(e instanceof ParleyError)) throw e;
         if (fields.map !== undefined) e.outcome ??= NOT_DELIVERED; // a fault leaves the map unchanged
         const isOutage = e.code === UNREACHABLE || e.code === "unavailable" && fields.wait;
-        if (!isOutage || performance.now() + 2 * FIRST_PAUSE >= deadline) throw atCaller(e);
-        await connection.pause(FIRST_PAUSE); // the agent is stopping, or the host of its shared outbox is down
+        if (!isOutage || performance.now() + 2 * MIN_BACKOFF >= deadline) throw atCaller(e);
+        await connection.pause(MIN_BACKOFF); // the agent is stopping, or the host of its shared outbox is down
       }
     }
     if (connection.isClosed && fields.type === "job") throw failure("canceled", fields, UNKNOWN, "the client was closed");

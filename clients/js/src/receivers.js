@@ -1,12 +1,12 @@
 // The shared part of listeners and subscriptions, which attach to each session, queue their messages, and answer
 // them.
 
-import { Cut } from "./cut.js";
 import { Delivery } from "./delivery.js";
 import { HANDLER_FAILED, Never, NotNow, ParleyError, UNREACHABLE, callBack, decodeError, textOf } from "./errors.js";
 import { JOBS_VERSION, duration } from "./frames.js";
 import { StoredJobs } from "./jobs.js";
 import { StuckHandlers, TIMEOUT_REASON } from "./stuck.js";
+import { Unhandled } from "./unhandled.js";
 import { Deferred, Queue, waitAtMost } from "./waiting.js";
 
 /** @typedef {import("./frames.js").Frame} Frame */
@@ -29,7 +29,7 @@ const TICK = 1000;
 const ORPHAN_TICKS = 90; // wait for a running stored job to be redelivered; an outbox waits a minute for a silent member
 const SECRET_BYTES = 16;
 const ERROR_CHARACTERS = 2000;
-export const TURN_TIME = 2; // time slice for handling messages before yielding to the event loop
+export const SLICE_TIME = 2; // time slice for handling messages before yielding to the event loop
 
 /** A queue entry that marks missed messages. */
 class Gap {
@@ -71,9 +71,9 @@ export class Receiver {
   #isAttached = false;
   #hasOpenGap = false; // messages are being missed until the receiver reattaches or stops
   #isDraining = false;
-  /** @type {Cut | undefined} */
-  #cut; // set once the drain's grace period has expired
-  #cutting = Promise.resolve();
+  /** @type {Unhandled | undefined} */
+  #unhandled; // set once the drain's grace period has expired
+  #abortingDrain = Promise.resolve();
   /** @type {Deferred<void>} */
   #exhausted = new Deferred();
   #hasEnded = false;
@@ -86,7 +86,7 @@ export class Receiver {
   /** @type {Queue<Delivery | Gap | Mark>} */
   #queue = new Queue();
   #received = 0;
-  #turnEnds = 0;
+  #sliceEnds = 0;
   #messageBytes = 0; // size limit of the latest session
   #hasReportedDelay = false;
 
@@ -129,18 +129,18 @@ export class Receiver {
    * Aborts a drain whose grace period has expired. Cancels the handlers, and counts the unhandled messages here and
    * at the agent.
    */
-  cutOff() {
-    if (!this.#cut && !this.#hasEnded) {
-      this.#cut = new Cut();
-      this.#cutting = this.#cancelAndCount(this.#cut);
+  abortDrain() {
+    if (!this.#unhandled && !this.#hasEnded) {
+      this.#unhandled = new Unhandled();
+      this.#abortingDrain = this.#cancelAndCount(this.#unhandled);
     }
-    return this.#cutting;
+    return this.#abortingDrain;
   }
 
-  /** @param {Cut} cut */
-  async #cancelAndCount(cut) {
-    cut.isComplete = this.isExhausted;
-    cut.lost = [...this.inProgress].filter((delivery) => this.#isLostSilently(delivery)).length;
+  /** @param {Unhandled} unhandled */
+  async #cancelAndCount(unhandled) {
+    unhandled.isComplete = this.isExhausted;
+    unhandled.lost = [...this.inProgress].filter((delivery) => this.#isLostSilently(delivery)).length;
     if (this.#session && this.#isAttached && this.#session.version > 1) {
       this.#session.write({ type: "drain", ref: this.#ref, declined: true });
     } else { // the agent cannot report its count
@@ -148,7 +148,7 @@ export class Receiver {
       this.#detach();
     }
     this.#interrupt("it was cancelled", () => true);
-    this.#discardQueue(cut);
+    this.#discardQueue(unhandled);
 
     // Wait for the agent's "end" frame, for as long as messages keep arriving.
     let receivedBefore = -1;
@@ -158,18 +158,18 @@ export class Receiver {
     }
     this.cancel();
     await waitAtMost(this.ended.promise, CLEANUP_TIME);
-    const loss = cut.error(this.#name);
+    const loss = unhandled.error(this.#name);
     if (loss) this.#settings.connection.report(loss);
   }
 
-  /** @param {Cut} cut */
-  #discardQueue(cut) {
+  /** @param {Unhandled} unhandled */
+  #discardQueue(unhandled) {
     for (let item = this.#queue.shift(); item; item = this.#queue.shift()) {
       if (!(item instanceof Delivery)) {
         this.#reach(item);
         continue;
       }
-      if (this.#isLostSilently(item)) cut.lost++;
+      if (this.#isLostSilently(item)) unhandled.lost++;
       this.#answer(item, { error: "its receiver has stopped", not_now: true }); // the agent sends more only after an answer
     }
   }
@@ -186,16 +186,16 @@ export class Receiver {
   }
 
   /**
-   * @param {Cut} cut
+   * @param {Unhandled} unhandled
    * @param {Frame} frame
    */
-  #countRest(cut, frame) {
+  #countRest(unhandled, frame) {
     if (frame.type === "lagged" && this.#settings.fields.type === "listen" && this.#hasJobs) {
-      cut.kept += frame.lost;
+      unhandled.kept += frame.lost;
     } else if (frame.type === "lagged") {
-      cut.lost += frame.lost;
+      unhandled.lost += frame.lost;
     } else if (frame.type === "end") {
-      cut.isComplete = !frame.error;
+      unhandled.isComplete = !frame.error;
       this.#exhaust(undefined);
     }
   }
@@ -223,7 +223,8 @@ export class Receiver {
     // Keep this session's messages, unless they are jobs. Drop those of earlier sessions, so that one window bounds
     // the queue.
     this.#queue.remove((item) => item instanceof Delivery && (this.#hasJobs || item.session !== session));
-    if (session.refusal && this.#beginning) this.#exhaust(session.refusal); // this receiver's frame may be the cause, and would close the next session too
+    // After a refusal, this receiver's frame may be the cause, and would close the next session too.
+    if (session.refusal && this.#beginning) this.#exhaust(session.refusal);
     else this.#loseAttachment();
     if (this.#hasJobs) this.#interrupt("the connection to the agent closed", (job) => job.session === session);
   }
@@ -233,7 +234,7 @@ export class Receiver {
     this.#received++;
     if (this.#takeRepeat(delivery)) return;
     this.#queue.push(delivery);
-    if (this.#cut) this.#discardQueue(this.#cut);
+    if (this.#unhandled) this.#discardQueue(this.#unhandled);
     else this.wake();
   }
 
@@ -274,8 +275,8 @@ export class Receiver {
   onFrame(frame) {
     const error = frame.error && decodeError(frame.error);
     const session = this.#session;
-    if (this.#cut) {
-      this.#countRest(this.#cut, frame);
+    if (this.#unhandled) {
+      this.#countRest(this.#unhandled, frame);
     } else if (frame.type === "attached") {
       this.#attached(frame.warning);
     } else if (frame.type === "lagged") {
@@ -399,7 +400,7 @@ export class Receiver {
     const isQuiet = this.#received === this.#receivedAtCheck;
     this.#receivedAtCheck = this.#received;
     if (this.#isDraining && isQuiet && count === this.inProgress.size) {
-      await this.cutOff();
+      await this.abortDrain();
       this.inProgress.clear();
       this.#endIfDone();
     } else if (count === this.#settings.fields.slots && !this.#isDraining) {
@@ -440,14 +441,14 @@ export class Receiver {
   /**
    * Whether messages are waiting and the time slice is used up, so that the consumer should yield to the event loop.
    */
-  get isTurnOver() {
-    return this.#queue.length > 0 && performance.now() > this.#turnEnds;
+  get isSliceOver() {
+    return this.#queue.length > 0 && performance.now() > this.#sliceEnds;
   }
 
-  async nextTurn() {
+  async nextSlice() {
     const { defer } = this.#settings.platform;
     await new Promise((resolve) => defer(() => resolve(undefined)));
-    this.#turnEnds = performance.now() + TURN_TIME;
+    this.#sliceEnds = performance.now() + SLICE_TIME;
   }
 
   /**
@@ -456,7 +457,7 @@ export class Receiver {
    * @param {boolean} [mayWait] for the answers to the next messages in the queue
    */
   succeed(delivery, reply, mayWait) {
-    if (this.#cut && this.#isLostSilently(delivery)) this.#cut.lost--; // the handler finished although the grace period had expired
+    if (this.#unhandled && this.#isLostSilently(delivery)) this.#unhandled.lost--; // the handler finished although the grace period had expired
     const limit = this.#messageBytes;
     if (reply.length <= limit) {
       this.#answer(delivery, {}, reply, mayWait && this.#queue.length > 0);

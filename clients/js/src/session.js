@@ -39,7 +39,7 @@ import { SendWindow, isOutsideWindow } from "./window.js";
 /**
  * The callbacks of a Session.
  * @typedef {object} Owner
- * @property {() => void} roomFreed
+ * @property {() => void} capacityFreed
  * @property {(error: ParleyError, count: number) => void} quietFailed Called when count quiet messages have failed,
  * or may have.
  * @property {(error: ParleyError) => void} report
@@ -62,7 +62,7 @@ const TICKS_TO_PROBE = 15;
 const TICKS_TO_GIVE_UP = 60;
 const PROBE_BYTES = 128 << 10; // send a liveness probe after this much output
 const HELLO = { type: "hello", raw: true, pings: true, marks: true, results: true, outputs: true, goodbye: true, language: "javascript" };
-const SIGN_OF_LIFE = Uint8Array.of(10); // an empty line
+const HEARTBEAT = Uint8Array.of(10); // an empty line
 
 /** The session closed before a call was answered. */
 export class Lost {
@@ -170,7 +170,8 @@ export class Session {
   #tick() {
     this.#checkDeadlines();
     this.window.forgetIdleLanes();
-    if (this.#receivers.size > 0 && this.#silentTicks === 0) this.#showLife(); // on a slow link, the agent's ping may be queued behind incoming data
+    // On a slow link, the agent's ping may be queued behind incoming data.
+    if (this.#receivers.size > 0 && this.#silentTicks === 0) this.#sendHeartbeat();
     this.#silentTicks++;
     if (++this.#ticks % TICKS_TO_PROBE === 0) this.write(HELLO); // even while data is arriving, because a gateway's ping is queued behind it
     if (this.#silentTicks === TICKS_TO_GIVE_UP) this.end(`it did not respond for ${TICKS_TO_GIVE_UP} s`);
@@ -218,13 +219,13 @@ export class Session {
    * @param {number} size of the body
    * @param {boolean} quiet
    */
-  hasRoom(fields, size, quiet) {
+  hasCapacity(fields, size, quiet) {
     if (isOutsideWindow(fields)) return true;
-    return size <= this.messageBytes && this.window.hasRoom(this.window.lane(fields), size, quiet);
+    return size <= this.messageBytes && this.window.hasCapacity(this.window.lane(fields), size, quiet);
   }
 
-  #showLife() {
-    this.#output.append(SIGN_OF_LIFE);
+  #sendHeartbeat() {
+    this.#output.append(HEARTBEAT);
     this.writeNow();
   }
 
@@ -346,7 +347,7 @@ export class Session {
     } catch (e) {
       this.end(`it sent an invalid frame: ${textOf(e)}`);
     }
-    this.#owner.roomFreed();
+    this.#owner.capacityFreed();
   }
 
   /**
@@ -362,7 +363,7 @@ export class Session {
     } else if (frame.type === "result" || frame.type === "fault") {
       this.#answered(frame, body);
     } else if (frame.type === "ping") {
-      this.#showLife();
+      this.#sendHeartbeat();
     } else if (frame.type === "goodbye") {
       this.#writtenRef = 0; // the agent has started none of the unanswered calls, so they can be sent again
       this.end("it has shut down");

@@ -55,7 +55,7 @@ export class Lane {
  */
 export class SendWindow {
   #writeFlush;
-  #onDoubt;
+  #onUnconfirmed;
   #freeCalls = 0;
   #freeBytes = 0;
   #flushBytes = 0;
@@ -66,17 +66,17 @@ export class SendWindow {
   /** @type {Map<number, {lane: Lane, sent: number, bytes: number}>} */
   #flushes = new Map();
   /** @type {Queue<Lane>} */
-  #lackACall = new Queue(); // lanes whose flush is waiting for a free call
+  #awaitingCall = new Queue(); // lanes whose flush is waiting for a free call
   /** @type {ReturnType<typeof setTimeout> | undefined} */
   #timer;
 
   /**
    * @param {(lane: Lane) => number} writeFlush Returns the ref.
-   * @param {(error: ParleyError, count: number) => void} onDoubt
+   * @param {(error: ParleyError, count: number) => void} onUnconfirmed
    */
-  constructor(writeFlush, onDoubt) {
+  constructor(writeFlush, onUnconfirmed) {
     this.#writeFlush = writeFlush;
-    this.#onDoubt = onDoubt;
+    this.#onUnconfirmed = onUnconfirmed;
   }
 
   /** @param {Frame} limits of the welcome */
@@ -111,7 +111,7 @@ export class SendWindow {
    * @param {number} size of the body
    * @param {boolean} quiet
    */
-  hasRoom(lane, size, quiet) {
+  hasCapacity(lane, size, quiet) {
     return lane.bytes + size + OVERHEAD <= this.#freeBytes && (quiet || lane.calls < CALLS_SHARE * this.#freeCalls);
   }
 
@@ -177,7 +177,7 @@ export class SendWindow {
     if (lane.unflushedBytes === 0 || lane.flushIsDue) return;
     if (lane.flushes >= LANE_FLUSHES || this.#freeCalls <= -SPARE_CALLS) {
       lane.flushIsDue = true;
-      if (lane.flushes === 0) this.#lackACall.push(lane); // no flush answer will trigger a retry for this lane
+      if (lane.flushes === 0) this.#awaitingCall.push(lane); // no flush answer will trigger a retry for this lane
       return;
     }
     this.#flushes.set(this.#writeFlush(lane), { lane, sent: lane.sent, bytes: lane.unflushedBytes });
@@ -189,9 +189,9 @@ export class SendWindow {
   /**
    * Handles the answer to a flush, and ignores any other ref. If it has an error, the flushed messages may be lost.
    * @param {number} ref
-   * @param {string | undefined} doubt
+   * @param {string | undefined} problem
    */
-  flushed(ref, doubt) {
+  flushed(ref, problem) {
     const flush = this.#flushes.get(ref);
     if (!flush) return;
     const { lane, sent, bytes } = flush;
@@ -200,14 +200,14 @@ export class SendWindow {
     this.#freeBytes += bytes;
     lane.bytes -= bytes;
     lane.flushes--;
-    this.#report(lane.confirm(sent), doubt);
+    this.#report(lane.confirm(sent), problem);
     this.#resumeFlushes();
     this.#flushIfDue(lane);
   }
 
   /** Sends the flushes that have waited for a free call. */
   #resumeFlushes() {
-    while (this.#lackACall.length > 0 && this.#freeCalls > -SPARE_CALLS) this.#flushIfDue(this.#lackACall.shift());
+    while (this.#awaitingCall.length > 0 && this.#freeCalls > -SPARE_CALLS) this.#flushIfDue(this.#awaitingCall.shift());
   }
 
   /** @param {Lane | undefined} lane */
@@ -219,21 +219,22 @@ export class SendWindow {
 
   /**
    * Reports the quiet messages that are not confirmed.
-   * @param {string} doubt
+   * @param {string} problem
    */
-  end(doubt) {
+  end(problem) {
     clearTimeout(this.#timer);
     let count = 0;
     for (const lane of this.#lanes.values()) count += lane.confirm(lane.sent);
-    this.#report(count, doubt);
+    this.#report(count, problem);
   }
 
   /**
    * @param {number} count
-   * @param {string | undefined} doubt
+   * @param {string | undefined} problem
    */
-  #report(count, doubt) {
-    if (count === 0 || doubt === undefined) return;
-    this.#onDoubt(new ParleyError(UNREACHABLE, `${count} of the last pushes and publishes may be lost (${UNKNOWN}): ${doubt}`, UNKNOWN), count);
+  #report(count, problem) {
+    if (count === 0 || problem === undefined) return;
+    const message = `${count} of the last pushes and publishes may be lost (${UNKNOWN}): ${problem}`;
+    this.#onUnconfirmed(new ParleyError(UNREACHABLE, message, UNKNOWN), count);
   }
 }

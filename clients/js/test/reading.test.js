@@ -48,7 +48,7 @@ async function openSession(t) {
   t.mock.method(global, "setInterval", (tick) => {
     made.tick = tick;
   });
-  const session = new Session({ roomFreed() {} }, { defer: setImmediate });
+  const session = new Session({ capacityFreed() {} }, { defer: setImmediate });
   await session.open(dial, new AbortController().signal);
   const types = () => {
     session.writeNow();

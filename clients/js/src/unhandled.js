@@ -6,7 +6,7 @@ import { ParleyError } from "./errors.js";
  * The messages left unhandled when a drain's grace period expires. Only messages whose senders are not notified
  * count.
  */
-export class Cut {
+export class Unhandled {
   lost = 0;
   kept = 0; // kept by the agent for the next listener
   isComplete = false; // the agent has reported its own count

@@ -15,10 +15,10 @@ import { Deferred, LONGEST_TIMER } from "./waiting.js";
 
 const FROZEN_TIME = 2000; // extra time after the timeout to wait for the agent's answer
 const RETRY_TIME = 250;
-const PASSING = [UNREACHABLE, "busy", "timeout"]; // error codes that are worth a retry
+const TRANSIENT_CODES = [UNREACHABLE, "busy", "timeout"]; // error codes that are worth a retry
 
 /** A map list, watch or hold. It lasts from begin until it is cancelled or permanently refused. */
-export class Standing {
+export class MapOperation {
   isBoundToNode = false;
   /** @type {Phase} */
   phase = "waiting";
@@ -41,7 +41,7 @@ export class Standing {
   /** @type {ReturnType<typeof setTimeout> | undefined} */
   #expiry;
   /** @type {ParleyError | undefined} */
-  #obstacle; // error of the latest attempt
+  #lastError; // error of the latest attempt
   /** @type {Deferred<void> | undefined} */
   #beginning = new Deferred();
 
@@ -63,7 +63,7 @@ export class Standing {
     const { connection, timeout } = this.#access;
     const deadline = performance.now() + timeout;
     try {
-      await connection.withRoom({ fields: this.#fields, body: this.#body ?? NO_BYTES, timeout }, deadline, false, (session) => {
+      await connection.withCapacity({ fields: this.#fields, body: this.#body ?? NO_BYTES, timeout }, deadline, false, (session) => {
         if (this.phase !== "waiting") return;
         connection.attachments.add(this);
         this.#expireAfter(deadline - performance.now());
@@ -103,7 +103,7 @@ export class Standing {
         return;
       }
       this.#writeCancel();
-      this.giveUp(this.#obstacle ?? this.#failure("timeout", "the agent has not answered within the timeout"));
+      this.giveUp(this.#lastError ?? this.#failure("timeout", "the agent has not answered within the timeout"));
     }, Math.min(Math.max(milliseconds, 0), LONGEST_TIMER));
   }
 
@@ -138,7 +138,7 @@ export class Standing {
     } else if (session.refusal && this.#beginning) {
       this.giveUp(session.refusal); // this operation's frame may be the cause, and would close the next session too
     } else {
-      this.#obstacle = this.#failure(UNREACHABLE, "the connection to the agent closed");
+      this.#lastError = this.#failure(UNREACHABLE, "the connection to the agent closed");
       this.#pause();
     }
   }
@@ -163,7 +163,7 @@ export class Standing {
       this.onContent(frame, body);
     } else if (this.phase === "asked" && frame.type === "attached") {
       this.phase = "attached";
-      this.#obstacle = undefined;
+      this.#lastError = undefined;
       // Without this, the keys that a restarted agent has yet to fetch would look deleted.
       if (this.#fields.type === "map_watch") this.#fields.again = true;
       this.#endBeginning();
@@ -176,11 +176,11 @@ export class Standing {
   #onLastFrame(error) {
     if (this.phase === "cancelled" || !error) {
       this.giveUp();
-    } else if (!PASSING.includes(error.code) || error.code === "timeout" && this.#beginning) {
+    } else if (!TRANSIENT_CODES.includes(error.code) || error.code === "timeout" && this.#beginning) {
       this.giveUp(error);
     } else {
-      const isRepeat = this.#obstacle?.code === error.code;
-      this.#obstacle = error;
+      const isRepeat = this.#lastError?.code === error.code;
+      this.#lastError = error;
       this.#pause();
       if (!this.#beginning && error.code !== UNREACHABLE && !isRepeat) this.#access.connection.report(error);
     }
