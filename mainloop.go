@@ -89,7 +89,6 @@ func (m *mainLoops) awaitHandOver(ctx context.Context, grace time.Duration) (awa
 	return awaitReturn
 }
 
-// mainLoopError reports that a main loop did not return within the shutdown timeout.
 type mainLoopError struct{ waited time.Duration }
 
 func (e mainLoopError) Error() string {

@@ -23,7 +23,6 @@ const AllNodes = "*"
 // QueryOptions.FailFast, QueryOptions.Parallel or the context had stopped the query.
 var ErrSkipped = fanout.ErrSkipped
 
-// defaultQueryTimeout matches the default of unicast.Config.Timeout.
 const defaultQueryTimeout = 10 * time.Second
 
 // QueryOptions configures [AskAll]. The zero value selects the defaults.
@@ -130,7 +129,6 @@ func (n *Node) planQuery(ctx context.Context, target string, opts QueryOptions) 
 	return plan, err
 }
 
-// queryWatcher returns a Watcher that tracks the remote handlers of the query with the given ID.
 func (n *Node) queryWatcher(id string, timeout time.Duration) *fanout.Watcher {
 	return &fanout.Watcher{
 		MayBeRunning: func(err error) bool {

@@ -9,14 +9,12 @@ import (
 
 type sink = chan<- prometheus.Metric
 
-// collector is a prometheus.Collector that is assembled from tables and individual metrics.
 type collector struct {
 	tables  []table
 	descs   []*prometheus.Desc
 	readers []func(sink)
 }
 
-// table is the interface of a statstable.Table of any type.
 type table interface {
 	Describe(chan<- *prometheus.Desc)
 	Missing(seen map[string]bool) []string
@@ -37,17 +35,14 @@ func (c *collector) Collect(ch sink) {
 	}
 }
 
-// add adds a function to run at each scrape.
 func (c *collector) add(read func(sink)) { c.readers = append(c.readers, read) }
 
-// newTable declares the metrics of rows.
 func newTable[T any](c *collector, prefix string, rows []statstable.Row, labels ...string) *statstable.Table[T] {
 	t := statstable.New[T](prefix, rows, labels...)
 	c.tables = append(c.tables, t)
 	return t
 }
 
-// addStats exports the result of stats as the metrics that rows describe.
 func addStats[T any](c *collector, prefix string, rows []statstable.Row, stats func() T) {
 	t := newTable[T](c, prefix, rows)
 	c.add(func(ch sink) { t.Collect(ch, stats()) })

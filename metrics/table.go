@@ -7,7 +7,6 @@ import "github.com/parley-mesh/parley/internal/monitor/statstable"
 
 const omitted = statstable.Omitted
 
-// clusterRows export cluster.Stats as parley_*.
 var clusterRows = []statstable.Row{
 	{"members", "{status:Alive,Left,Failed}", "Members that this node lists, including itself."},
 	{"observers", "Observers", "Live temporary nodes."},
@@ -131,7 +130,6 @@ var backlogRows = []statstable.Row{
 	{omitted, "Isolated", "Included in the waiting and running jobs. The groups command shows it."},
 }
 
-// peerRows export unicast.PeerStats as parley_peer_*.
 var peerRows = []statstable.Row{
 	{omitted, "Node", "The label peer."},
 	{"connections", "Connections", "Open connections to the peer."},
@@ -161,7 +159,6 @@ var socketRows = []statstable.Row{
 	{"panics_total", "Panics", "Panics recovered."},
 }
 
-// broadcastRows export broadcast.Stats as parley_broadcast_*.
 var broadcastRows = []statstable.Row{
 	{"sent_total", "{kind:GossipSent=best_effort,ReliableSent=reliable}", "Broadcasts sent."},
 	{"unsent_total", "{kind:GossipRefused=best_effort,ReliableRefused=reliable}", "Broadcast calls that sent nothing."},
@@ -181,7 +178,6 @@ var broadcastRows = []statstable.Row{
 	{omitted, "{MaxMessage,MaxGossip,Fanout}", "Settings of one call, which have no present use."},
 }
 
-// netRows export netconn.Stats as parley_net_*.
 var netRows = []statstable.Row{
 	{"listeners", "Listeners", "Open listeners of Node.Listen."},
 	{"connections", "{direction:Outgoing=out,Incoming=in}", "Connections of Node.Dial and Node.Listen."},
@@ -193,7 +189,6 @@ var netRows = []statstable.Row{
 	{"cut_total", "{reason:Lost,Revoked,Abandoned}", "Connections that this node closed because the peer was gone, was no longer trusted, or did not read the last bytes."},
 }
 
-// topicRows export pubsub.Stats as parley_topic_*.
 var topicRows = []statstable.Row{
 	{"published_total", "Published", "Messages published by this node."},
 	{"incomplete_total", "Incomplete", "Messages published while a member's subscriptions were not known."},
@@ -207,7 +202,6 @@ var topicRows = []statstable.Row{
 	{"kept_bytes", "KeptBytes", "Size of the retained messages."},
 }
 
-// outboxRows export outbox.Stats as parley_outbox_*.
 var outboxRows = []statstable.Row{
 	{"messages", "{state:Pending,Delayed,Dead}", "Waiting messages, delayed ones and dead letters."},
 	{"size_bytes", "{state:PendingBytes=pending,DeadBytes=dead}", "Size of the waiting and delayed messages, and of the dead letters."},
@@ -231,7 +225,6 @@ var outboxRows = []statstable.Row{
 	{omitted, "{Disabled,Remedy,WriteError}", "Text. parley_store_faults reports whether it is set."},
 }
 
-// inboxRows export outbox.InboxStats as parley_inbox_*.
 var inboxRows = []statstable.Row{
 	{"waiting_bytes", "Waiting", "Size of the batches queued or being handled."},
 	{"streams", "Streams", "Sender streams remembered."},

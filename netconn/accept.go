@@ -54,8 +54,6 @@ func (n *Network) startHandshake(socket net.Conn) bool {
 	})
 }
 
-// serveHandshake runs the accepting side of the handshake, and then passes the connection to its listener or closes
-// it.
 func (n *Network) serveHandshake(socket net.Conn) {
 	ctx, cancel := context.WithTimeoutCause(n.ctx, n.cfg.DialTimeout, fmt.Errorf("no request within %v", n.cfg.DialTimeout))
 	defer cancel()
@@ -135,7 +133,6 @@ func (n *Network) admit(c *Conn, request codec.DialRequest) (*listener, codec.Di
 	return l, answer
 }
 
-// reserveSlot reserves a slot in the backlog of c's listener, if the listener exists and no limit is exceeded.
 func (n *Network) reserveSlot(c *Conn) (*listener, codec.DialAnswer) {
 	n.mu.Lock()
 	defer n.mu.Unlock()

@@ -63,7 +63,6 @@ func (c *Conn) endReadably(err error) bool {
 	return open
 }
 
-// abort fails c and closes its socket.
 func (c *Conn) abort(err error) {
 	c.mu.Lock()
 	if e := c.ended.Load(); e == nil || e.readable {

@@ -32,7 +32,6 @@ type Config struct {
 	Logger *slog.Logger // the default is slog.Default()
 }
 
-// withDefaults validates c and returns it with its defaults filled in.
 func (c Config) withDefaults() (Config, error) {
 	c.Logger = cmp.Or(c.Logger, slog.Default())
 	err := errors.Join(

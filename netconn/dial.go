@@ -32,7 +32,6 @@ func (n *Network) Dial(ctx context.Context, target, listener string) (net.Conn, 
 	return c, nil
 }
 
-// A route specifies the destination of a dial.
 type route struct {
 	target     string // the node or group
 	member     string // the group member to try first, or "" for any
@@ -94,7 +93,6 @@ func (n *Network) dialFailed(target, listener string, err error) error {
 	return &DialError{Target: target, Listener: listener, Err: err}
 }
 
-// dialNode connects to one node, which is either the target of r or a member of that group.
 func (n *Network) dialNode(ctx context.Context, node, listener string, r route) (*Conn, error) {
 	c, err := n.connect(ctx, node, listener, r)
 	if err != nil {
@@ -203,12 +201,10 @@ func (c *Conn) open(ctx context.Context, member cluster.Member, listener, group 
 	return cause(err)
 }
 
-// noAnswer returns the error for a step of a dial that has exceeded Config.DialTimeout.
 func (n *Network) noAnswer() error {
 	return fmt.Errorf(`no response within %v (check the route with "parley doctor"): %w`, n.cfg.DialTimeout, timeoutError{})
 }
 
-// lookup returns the member record of node, if it is alive and supports connections.
 func (n *Network) lookup(node string) (cluster.Member, error) {
 	member, listed := n.node.Member(node)
 	if !listed || member.Status != cluster.Alive {

@@ -91,7 +91,6 @@ func (e *DialError) Timeout() bool { return errors.Is(e.Err, context.DeadlineExc
 // A groupError reports why no member accepted a connection. Each error begins with a member's name.
 type groupError []error
 
-// membersNamed is how many members the text of a groupError lists.
 const membersNamed = 4
 
 func (e groupError) Error() string {
@@ -107,7 +106,6 @@ func (e groupError) Error() string {
 
 func (e groupError) Unwrap() []error { return e }
 
-// refusal converts a dial reply into an error, or nil if the dial was accepted.
 func refusal(request codec.DialRequest, answer codec.DialAnswer) error {
 	switch answer.Status {
 	case codec.DialAccepted:
@@ -146,7 +144,6 @@ func (e reservedError) Error() string {
 
 func (e reservedError) Unwrap() []error { return []error{e.ReservedListenerError, ErrForbidden} }
 
-// lost wraps reason in ErrLost.
 func lost(reason error) error { return fmt.Errorf("%w: %w", ErrLost, reason) }
 
 // cause strips the operation and the addresses from an error of package net, because the caller's error identifies

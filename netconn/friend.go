@@ -36,7 +36,6 @@ func (a connAPI) Break() { a.c.breakOff() }
 // Reset is like Break, but also discards unsent bytes.
 func (a connAPI) Reset() { a.c.reset(net.ErrClosed) }
 
-// Socket returns the underlying socket, or nil.
 func (a connAPI) Socket() *nonblock.Conn {
 	socket, _ := a.c.records.Conn.(*nonblock.Conn)
 	return socket

@@ -55,7 +55,6 @@ func (n *Network) candidates(ctx context.Context, group, listener string) ([]str
 	return append(preferred, avoided...), nil
 }
 
-// providers returns the members of group that the offer rules allow to provide listener.
 func (n *Network) providers(group, listener string) ([]string, error) {
 	members, err := n.node.GroupMembers(group)
 	if len(members) == 0 {

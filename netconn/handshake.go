@@ -24,7 +24,6 @@ func tlsConfig(id *identity.Identity) *tls.Config {
 	return config
 }
 
-// authenticate runs the TLS handshake, if c uses TLS, and records the peer's identity.
 func (c *Conn) authenticate() error {
 	if c.tls == nil {
 		return nil
@@ -47,7 +46,6 @@ func (c *Conn) authenticate() error {
 	return nil
 }
 
-// readRequest authenticates the dialer and reads its request.
 func (c *Conn) readRequest() (request codec.DialRequest, err error) {
 	if err := c.authenticate(); err != nil {
 		return request, err
@@ -71,7 +69,6 @@ func (c *Conn) readRequest() (request codec.DialRequest, err error) {
 	return request, nil
 }
 
-// sendRequest authenticates the given instance of node and sends it the request.
 func (c *Conn) sendRequest(node string, instance uint64, request codec.DialRequest) error {
 	c.describe(node, instance, request)
 	c.liveness.wasListed = true
@@ -87,7 +84,6 @@ func (c *Conn) sendRequest(node string, instance uint64, request codec.DialReque
 	return writeFrame(c.stream, request.Append(nil))
 }
 
-// readAnswer returns nil if the peer has accepted the request.
 func (c *Conn) readAnswer(request codec.DialRequest) error {
 	frame, err := readFrame(c.stream)
 	if err != nil {
@@ -104,7 +100,6 @@ func (c *Conn) readAnswer(request codec.DialRequest) error {
 	return refusal(request, answer)
 }
 
-// describe fills in the addresses of c and the details of the request.
 func (c *Conn) describe(node string, instance uint64, request codec.DialRequest) {
 	c.remote.Node, c.remote.Listener = node, request.Listener
 	c.local = localAddr{c.network.ownAddr(request.Listener), &c.remote}

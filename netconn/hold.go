@@ -41,7 +41,6 @@ func (c *Conn) awaitPermit(deadline *time.Time) error {
 	return nil
 }
 
-// timerFor returns a channel that fires at deadline, or nil if there is no deadline.
 func (c *Conn) timerFor(deadline *time.Time) <-chan time.Time {
 	c.mu.Lock()
 	defer c.mu.Unlock()

@@ -76,7 +76,6 @@ type otherMember struct{ name string }
 
 func (e *otherMember) Error() string { return "only " + e.name + " accepted a connection" }
 
-// RoundTrip implements http.RoundTripper.
 func (t *transport) RoundTrip(req *http.Request) (*http.Response, error) { return t.send(req, t.pool) }
 
 func (t *transport) send(req *http.Request, pool *http.Transport) (*http.Response, error) {
@@ -133,7 +132,6 @@ func (t *transport) routeOf(req *http.Request) (r route, err error) {
 	return r, nil
 }
 
-// targetOf returns the node or group in the host of u.
 func targetOf(u *url.URL) (string, error) {
 	switch {
 	case u.Scheme != "http":
@@ -170,7 +168,6 @@ func (t *transport) dial(ctx context.Context, _, _ string) (net.Conn, error) {
 	return c, nil
 }
 
-// CloseIdleConnections supports http.Client.CloseIdleConnections.
 func (t *transport) CloseIdleConnections() {
 	t.pool.CloseIdleConnections()
 	t.http2.pool.CloseIdleConnections()

@@ -44,7 +44,6 @@ func newHTTP2Transport(base *transport) *http2Transport {
 	return t
 }
 
-// RoundTrip implements http.RoundTripper.
 func (t *http2Transport) RoundTrip(req *http.Request) (*http.Response, error) {
 	if req.Header.Get("Upgrade") != "" {
 		return t.base.RoundTrip(req)
@@ -52,7 +51,6 @@ func (t *http2Transport) RoundTrip(req *http.Request) (*http.Response, error) {
 	return t.base.send(req, t.pool)
 }
 
-// CloseIdleConnections supports http.Client.CloseIdleConnections.
 func (t *http2Transport) CloseIdleConnections() { t.base.CloseIdleConnections() }
 
 // dial deduplicates concurrent dials for a route. Package http would dial for each request of a burst and keep only

@@ -25,7 +25,6 @@ func holdBody(req *http.Request) *heldBody {
 	return &heldBody{body: req.Body, getBody: req.GetBody}
 }
 
-// forAttempt returns the Body for the next attempt.
 func (h *heldBody) forAttempt() io.ReadCloser {
 	if h == nil {
 		return nil
@@ -56,7 +55,6 @@ func (h *heldBody) Close() error {
 	return body.Close()
 }
 
-// rewind prepares the body for another attempt, and reports whether that is possible.
 func (h *heldBody) rewind() bool {
 	if h == nil {
 		return true

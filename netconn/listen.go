@@ -78,7 +78,6 @@ func (l *listener) Close() error {
 	return nil
 }
 
-// closeFor makes Accept fail with reason, and resets the connections in the backlog.
 func (l *listener) closeFor(reason error) {
 	n := l.network
 	n.mu.Lock()

@@ -87,7 +87,6 @@ func (p *peers) acquireSlot(ctx context.Context, node string, unneeded <-chan st
 	}), nil
 }
 
-// noteConnected records the duration of a successful dial and of its handshake.
 func (p *peers) noteConnected(node string, relayed bool, took, handshake time.Duration) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -108,7 +107,6 @@ func (p *peers) slowThreshold(node string) time.Duration {
 	return minSlowThreshold
 }
 
-// avoid moves node to the end of the candidates for listener, for avoidTime.
 func (p *peers) avoid(node, listener string) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -117,7 +115,6 @@ func (p *peers) avoid(node, listener string) {
 	e.avoided[listener] = e.used.Add(avoidTime)
 }
 
-// splitAvoided separates the avoided members from the others, preserving their order.
 func (p *peers) splitAvoided(members []string, listener string) (preferred, avoided []string) {
 	p.mu.Lock()
 	defer p.mu.Unlock()

@@ -56,7 +56,6 @@ func (n *Network) reach(ctx context.Context, member cluster.Member, r route) (_ 
 	return nil, begun, fmt.Errorf("at %s: %w", member.Addr, cause(err))
 }
 
-// interrupted returns the error for a dial that timed out or was cancelled, including the failures known by then.
 func interrupted(ctx context.Context, directErr, relayErr error) error {
 	err := context.Cause(ctx)
 	if !errors.Is(err, timeoutError{}) { // a timeout must not look like the caller's cancellation

@@ -14,7 +14,6 @@ import (
 )
 
 const (
-	// maxRecord is the maximum plaintext size of a TLS record.
 	maxRecord = 16 << 10
 
 	// maxHeld is enough for one record, plus any control records that TLS sends automatically.

@@ -8,7 +8,6 @@ type restriction struct {
 	allows func(node string) bool
 }
 
-// restrictionOf returns the restriction that applies to a listener name, or nil.
 func (n *Network) restrictionOf(listener string) *restriction {
 	if r := n.restriction.Load(); r != nil && strings.HasPrefix(listener, r.prefix) {
 		return r

@@ -40,7 +40,6 @@ func (n *Network) Stats() Stats {
 	return s
 }
 
-// count adds one to a field of n.stats.
 func (n *Network) count(field *uint64) {
 	n.mu.Lock()
 	defer n.mu.Unlock()

@@ -11,7 +11,6 @@ import (
 // A connection has no heartbeat, because it carries only application data. Dead peers are detected through the member
 // list instead.
 
-// watchInterval is the time between two checks of all connections.
 const watchInterval = time.Second
 
 // liveness tracks whether the instance at the other end of a Conn is alive. Only watch changes it after the

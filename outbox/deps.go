@@ -33,19 +33,16 @@ func messengerOf(s Sender) *unicast.Messenger {
 	return m
 }
 
-// endpointResolver is a Directory that returns the current endpoint of one node.
 type endpointResolver interface {
 	Lookup(node, service string) (codec.Endpoint, error)
 }
 
-// groupSender is a Sender that finds the free members of a group.
 type groupSender interface {
 	Feed(cfg unicast.FeedConfig) *unicast.Feed
 	RoundTrip(node string) time.Duration
 	LastProgress(node string) time.Time
 }
 
-// groupsOf returns nil if s or d does not support groups.
 func groupsOf(s Sender, d Directory) *groups {
 	sender, feeds := s.(groupSender)
 	directory, lists := d.(wiring.GroupWatcher)

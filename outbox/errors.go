@@ -75,7 +75,6 @@ func requestedDelay(err error) time.Duration {
 	return time.Duration(delay)
 }
 
-// clampDelay limits the delay of a NotNowFor error to the range that a sender honors.
 func clampDelay(asked time.Duration) time.Duration {
 	return min(max(asked, notNowBackoff.Min), maxDelay)
 }
@@ -154,7 +153,6 @@ type DamagedError struct {
 // Error describes the damaged part and the symptom.
 func (e *DamagedError) Error() string { return e.What + " is damaged: " + e.Text }
 
-// wrapStoreError converts an error from package store into a *StoreError.
 func wrapStoreError(path string, err error) error {
 	if errors.As(err, new(*StoreError)) {
 		return err

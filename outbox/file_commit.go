@@ -91,7 +91,6 @@ func (c *change) damaged(err error) {
 	c.logs = append(c.logs, func() { c.o.damaged(err) })
 }
 
-// state returns the transaction's mutable copy of the state of node, or nil if there is none.
 func (c *change) state(node string) *state {
 	if _, copied := c.states[node]; !copied && c.o.queues[node] != nil { // no lock is needed, because only this goroutine writes o.queues
 		c.states[node] = new(c.o.queues[node].state)
@@ -99,7 +98,6 @@ func (c *change) state(node string) *state {
 	return c.states[node]
 }
 
-// resize adjusts the message count and size of st and of the totals.
 func (c *change) resize(st *state, messages, size int64) {
 	st.count, st.bytes = st.count+uint64(messages), st.bytes+uint64(size)
 	c.pending, c.used = c.pending+uint64(messages), c.used+size
@@ -277,7 +275,6 @@ func (o *Outbox) allOpsCanWait() bool {
 	return len(o.ops) > 0 && !slices.ContainsFunc(o.ops, func(p *op) bool { return !p.canWait })
 }
 
-// takeOps dequeues the oldest ops, up to the limits of one transaction.
 func (o *Outbox) takeOps() (ops []*op, closed bool) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
@@ -326,7 +323,6 @@ func (o *Outbox) commitTogether(ops []*op) {
 	o.finish(ops, err)
 }
 
-// failOps fails the chosen ops with err, and returns the others.
 func (o *Outbox) failOps(ops []*op, err error, chosen func(*op) bool) []*op {
 	refused := slices.DeleteFunc(slices.Clone(ops), func(p *op) bool { return !chosen(p) })
 	if len(refused) > 0 {

@@ -26,7 +26,6 @@ func parseIDKey(k []byte) (ID, bool) {
 	return ID{Node: string(k[:len(k)-9]), Seq: binary.BigEndian.Uint64(k[len(k)-8:])}, true
 }
 
-// nodeOfKey returns the receiver's name in an idKey.
 func nodeOfKey(k []byte) []byte { return k[:max(len(k)-9, 0)] }
 
 // timeKey returns an index key that identifies a message and sorts by time.
@@ -45,7 +44,6 @@ func parseTimeKey(k []byte) (at instant, id ID, ok bool) {
 // An index is a bucket of keys without values, and can be rebuilt from the records in other buckets. The buckets for
 // jobs and their indexes are created on first use.
 
-// growingBucket returns a bucket, creating it if necessary, and tunes it for mostly ascending keys.
 func growingBucket(tx kv.Tx, name []byte) kv.Bucket {
 	b := tx.EnsureBucket(name)
 	b.ExpectAppends()

@@ -69,7 +69,6 @@ func (o *Outbox) loadOnce(inPlace bool) error {
 	return err
 }
 
-// countAllKeys adds the stored idempotency keys to the totals.
 func (c *change) countAllKeys() {
 	for _, index := range keyIndexes {
 		for k := range c.tx.Bucket(index).Pairs(nil) {
@@ -78,7 +77,6 @@ func (c *change) countAllKeys() {
 	}
 }
 
-// loadJobs loads the delayed jobs and verifies the data that maps IDs to jobs.
 func (c *change) loadJobs() {
 	c.loadDelayed()
 	c.verifyJobIndex()
@@ -182,7 +180,6 @@ func (c *change) restartExpiry() {
 	}
 }
 
-// damaged counts and logs damaged data.
 func (o *Outbox) damaged(err error) {
 	o.count(&o.stats.Damaged, 1)
 	o.log.Error("damaged data found on disk", slog.Any("err", err))

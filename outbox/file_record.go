@@ -43,7 +43,6 @@ type record struct {
 	origin   string // see wiring.PutOptions.Origin; empty in a local outbox
 }
 
-// jobFormat is the format version of a record with a job ID.
 const jobFormat = 3
 
 // recordExtended is a bit in a record's key length, which indicates that flags and headers follow the key.
@@ -65,7 +64,6 @@ func (r *record) flags() byte {
 	return store.BitIf(r.once, flagOnce) | store.BitIf(r.result, flagResult) | store.BitIf(r.origin != "", flagOrigin)
 }
 
-// queuedAt returns when r started waiting for its receiver.
 func (r *record) queuedAt() time.Time { return time.UnixMilli(max(r.put.UnixMilli(), r.begin)) }
 
 // attemptLimit returns the number of failures after which r becomes a dead letter.
@@ -73,7 +71,6 @@ func (r *record) attemptLimit(configured int64) int64 { return cmp.Or(int64(r.at
 
 const recordHeader = store.HeaderSize + 16 + 8 + 8 + 8 + 2
 
-// recordFormat returns the format that a record claims to have.
 func recordFormat(value []byte) int {
 	switch {
 	case len(value) < recordHeader || value[recordHeader-1]&recordExtended == 0:
@@ -97,7 +94,6 @@ func (id ID) checksumScope(value []byte) (version byte, key string) {
 	return jobFormat, "job record " + id.String()
 }
 
-// addRecordChecksum adds the checksum to an encoded record that will be stored under id.
 func addRecordChecksum(id ID, value []byte) []byte {
 	version, key := id.checksumScope(value)
 	store.AddChecksum(key, value)[0] = version
@@ -221,7 +217,6 @@ func recordInFile(tx kv.Tx, id ID) stored {
 	return stored{id, store.SeqKey(id.Seq), queueOf(tx, id.Node).Get(store.SeqKey(id.Seq))}
 }
 
-// records yields the queued messages of node, starting at the key first.
 func records(tx kv.Tx, node string, first []byte) iter.Seq[stored] {
 	if !tx.Bucket(bucketTombstones).Exists() {
 		return recordsInFile(tx, node, first)
@@ -250,7 +245,6 @@ func recordsInFile(tx kv.Tx, node string, first []byte) iter.Seq[stored] {
 	}
 }
 
-// item returns the wire form of r, with the TTL that remains at now.
 func (r *record) item(now instant) codec.OutboxItem {
 	it := codec.OutboxItem{Put: r.put, Topic: r.topic, Key: r.key, Body: r.body, Headers: r.headers}
 	if r.expires > 0 {

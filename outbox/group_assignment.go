@@ -157,7 +157,6 @@ func (c *change) writeAssignment(id ID, a assignment) {
 	c.tx.EnsureBucket(bucketAssignments).Put(idKey(id), a.encode(id))
 }
 
-// dropAssignment deletes the assignment of a message that leaves its group's queue.
 func (c *change) dropAssignment(id ID) {
 	c.then(func() { c.o.forgetMessageLocked(id) })
 	c.tx.EnsureBucket(bucketAssignments).Delete(idKey(id))
@@ -290,7 +289,6 @@ func (c *change) endAttempt(id ID, at *attempt, result codec.OutboxResult) (agai
 	return true
 }
 
-// needsBackoff reports whether the attempt that follows this result is delayed by Config.backoffAfter.
 func needsBackoff(result codec.OutboxResult) bool {
 	return (result.State == codec.AttemptFailed || result.State == codec.AttemptLost) && result.Note != codec.NoteStopped
 }
@@ -302,7 +300,6 @@ func (c *change) expireUnassigned(id ID) {
 	}
 }
 
-// resetFailures implements Retry for a message that is still queued for a group.
 func (c *change) resetFailures(id ID) {
 	a := readAssignment(c.tx, id)
 	a.freeStarts += a.failures // the message keeps its ID, so its attempt number must not repeat

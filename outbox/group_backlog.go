@@ -79,7 +79,6 @@ func (p *pool) topicStateLocked(key topicKey) *topicState {
 	return p.topics[key]
 }
 
-// backlogOf returns the backlog for m and the given members to avoid, creating it if necessary.
 func (ts *topicState) backlogOf(m dueMessage, avoid []string) *backlog {
 	key := backlogKey{strings.Join(slices.Sorted(slices.Values(avoid)), " "), m.crashSensitive, m.crashes.needsIsolation()}
 	if ts.backlogs[key] == nil {

@@ -12,7 +12,6 @@ import (
 	"github.com/parley-mesh/parley/unicast"
 )
 
-// attemptAt returns the current attempt of a group message, or nil if it is not assigned to a member.
 func attemptAt(tx kv.Tx, s stored) *attempt {
 	if !codec.IsGroup(s.Node) {
 		return nil
@@ -38,7 +37,6 @@ func (o *Outbox) watchReceipt(id ID) (mayBeForgotten func() bool) {
 	}
 }
 
-// A cancelOutcome is the effect of a cancellation on a member.
 type cancelOutcome uint8
 
 const (
@@ -108,7 +106,6 @@ func (o *Outbox) repeatCancel(at *attempt) cancelOutcome {
 	return notCancelled
 }
 
-// hasRestarted reports whether the member instance that received the attempt has been replaced.
 func (o *Outbox) hasRestarted(at *attempt) bool {
 	current := o.instanceOf(at.member)
 	return current != 0 && at.query.Instance != 0 && current != at.query.Instance

@@ -32,7 +32,6 @@ func (o *Outbox) forgetCancellation(at *attempt) {
 	})
 }
 
-// resumeCancellations continues the cancellations that earlier leaders did not finish.
 func (o *Outbox) resumeCancellations() {
 	if !o.isReplicated() || o.groups == nil {
 		return

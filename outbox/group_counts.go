@@ -95,7 +95,6 @@ func (o *Outbox) waitingSince(tx kv.Tx, group string) (since time.Time) {
 	return since
 }
 
-// earlier returns the earlier of two times, ignoring a zero time.
 func earlier(a, b time.Time) time.Time {
 	if a.IsZero() || !b.IsZero() && b.Before(a) {
 		return b

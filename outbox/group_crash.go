@@ -36,7 +36,6 @@ func (a *assignment) noteCrash(at *attempt) {
 // that makes its workers shut down, for example by failing their health checks, would be retried forever.
 const maxFreeStarts = 20
 
-// noteShutdown records that a graceful shutdown interrupted an attempt.
 func (a *assignment) noteShutdown(at *attempt) {
 	if a.freeStarts >= maxFreeStarts {
 		a.noteCrash(at)

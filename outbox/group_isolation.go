@@ -40,7 +40,6 @@ type isolation struct {
 
 func (x *isolation) isAt(member string) bool { return slices.Contains(x.members, member) }
 
-// track records whether a queued message is a suspect.
 func (x *isolation) track(m dueMessage) {
 	if !m.crashes.needsIsolation() {
 		delete(x.suspects, m.seq)
@@ -183,7 +182,6 @@ func deleteFirst(names []string, name string) []string {
 	return slices.Delete(names, i, i+1)
 }
 
-// requestIsolation sets the isolation flags of job, if the member's protocol level supports them.
 func (t *task) requestIsolation(job *codec.OutboxJob, level int) {
 	if !t.runsAlone {
 		return

@@ -25,7 +25,6 @@ type groups struct {
 	wiring.GroupWatcher
 }
 
-// members returns the live members of group.
 func (g *groups) members(group string) []string {
 	if g == nil {
 		return nil
@@ -221,7 +220,6 @@ func (o *Outbox) addAcks(member string, ids ...[16]byte) {
 	}
 }
 
-// takeAcks removes and returns up to n acknowledgments for member.
 func (o *Outbox) takeAcks(member string, n int) [][16]byte {
 	o.mu.Lock()
 	defer o.mu.Unlock()

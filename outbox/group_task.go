@@ -55,7 +55,6 @@ const (
 	afterDeferral                 // no member accepts the message at present; back off without counting an attempt
 )
 
-// An attempt describes a message that has been sent to a member.
 type attempt struct {
 	member  string
 	query   codec.OutboxJob
@@ -388,7 +387,6 @@ func (t *task) addUnrecorded(n int) {
 	t.refreshLocked(t.topicState)
 }
 
-// avoidMember directs the next attempt to a different member, if one is available.
 func (t *task) avoidMember(name string) {
 	if !slices.Contains(t.avoid, name) {
 		t.avoid = append(slices.Clip(t.avoid), name)

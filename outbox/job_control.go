@@ -74,7 +74,6 @@ func (o *Outbox) Remove(ctx context.Context, id ID) (Entry, error) {
 	return e, nil
 }
 
-// withdraw takes a removed message out of its queue.
 func (c *change) withdraw(s stored) {
 	if st := c.state(s.Node); st != nil && s.Seq == st.acked+1 {
 		c.then(func() { // the next message need not wait for this one's backoff
@@ -124,7 +123,6 @@ func (o *Outbox) retry(ctx context.Context, id ID, uniqueID bool) (ID, error) {
 	return now, nil
 }
 
-// retryQueued implements Retry for a message that is still queued.
 func (c *change) retryQueued(seqID ID) {
 	if codec.IsGroup(seqID.Node) {
 		c.resetFailures(seqID)

@@ -21,14 +21,12 @@ var bucketJobIndex = []byte("places")
 
 func jobIndexKey(jobID, seqID ID) []byte { return store.Append64(idKey(jobID), seqID.Seq) }
 
-// indexJob maps the job ID of a record, if it has one, to seqID.
 func (c *change) indexJob(seqID ID, value []byte) {
 	if jobID := jobIDOf(seqID, value); jobID != seqID {
 		growingBucket(c.tx, bucketJobIndex).Put(jobIndexKey(jobID, seqID), nil)
 	}
 }
 
-// unindexJob undoes indexJob.
 func (c *change) unindexJob(seqID ID, value []byte) {
 	if jobID := jobIDOf(seqID, value); jobID != seqID {
 		growingBucket(c.tx, bucketJobIndex).Delete(jobIndexKey(jobID, seqID))
@@ -63,7 +61,6 @@ type located struct {
 	order  []byte
 }
 
-// locate finds the message with the job ID id.
 func locate(tx kv.Tx, id ID) located {
 	if s := delayedRecord(tx, id); s.value != nil {
 		return located{location: inDelayed, stored: s}
@@ -83,7 +80,6 @@ func locate(tx kv.Tx, id ID) located {
 	return m
 }
 
-// verifyJobIndex rebuilds bucketJobIndex if it does not match the messages.
 func (c *change) verifyJobIndex() {
 	c.verifyIndex(bucketJobIndex, func(add func(key []byte)) {
 		for _, messages := range messagesBySeq(c.tx, ID{}) {

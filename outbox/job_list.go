@@ -44,7 +44,6 @@ type Entry struct {
 	origin string // see outboxAPI.Origin
 }
 
-// entryOf describes a message that locate has found.
 func (o *Outbox) entryOf(tx kv.Tx, m *located) Entry {
 	switch m.location {
 	case inDeadLetters:
@@ -142,7 +141,6 @@ func (o *Outbox) describe(id ID, r *record) Entry {
 	return e
 }
 
-// describeAttempt completes the entry of a message that is queued for a group.
 func (o *Outbox) describeAttempt(e *Entry, seqID ID, a assignment) {
 	e.Member, e.Attempts = a.member, int(a.failures)
 	e.MaybeHandled = a.member != "" || a.maybeHandled()
@@ -166,7 +164,6 @@ func (o *Outbox) describeAttempt(e *Entry, seqID ID, a assignment) {
 	}
 }
 
-// listChunk is the number of keys that a listing reads at a time from each part of the file.
 const listChunk = 256
 
 // List returns up to limit queued messages, delayed messages and dead letters, without their bodies. Entries

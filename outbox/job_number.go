@@ -76,7 +76,6 @@ func jobIDByClock() uint64 {
 	return uint64(now.UnixMilli())<<randomBits + rand.Uint64N(1<<randomBits)
 }
 
-// newJobID returns a unique number for a job.
 func (o *Outbox) newJobID() uint64 {
 	const maxStep = 1 << 10
 	fresh := jobIDByClock()
@@ -100,7 +99,6 @@ func (c *change) saveLastJobID() {
 	}
 }
 
-// loadLastJobID is the inverse of saveLastJobID.
 func (c *change) loadLastJobID() {
 	c.o.lastJobID = c.tx.Bucket(store.MetaBucket).Sequence()
 	if c.o.lastJobID > jobIDByClock() {

@@ -31,7 +31,6 @@ type jobResult struct {
 	body []byte // the result, or the reason why there is none
 }
 
-// retriedAs returns the new number of a message with fateRetried.
 func (e *jobResult) retriedAs() uint64 { return e.detail }
 
 // firstUnused returns the start of the range of unissued sequence numbers that a result with fateUnused represents.
@@ -93,7 +92,6 @@ func decodeJobResult(id ID, value []byte) (jobResult, error) {
 	}, nil
 }
 
-// resultCost returns how much a job result and its index entry count toward Config.MaxResultBytes.
 func resultCost(key, value []byte) int64 {
 	return store.Cost(len(key)+len(value)) + store.Cost(len(key))
 }
@@ -110,7 +108,6 @@ func (c *change) countResult(key, value []byte, sign int64) {
 	}
 }
 
-// outputsCost returns the op.extraSize that is needed to store outputs.
 func outputsCost(outputs ...codec.OutboxOutput) (size int64) {
 	for _, out := range outputs {
 		size += store.Cost(len(out.Body))
@@ -118,7 +115,6 @@ func outputsCost(outputs ...codec.OutboxOutput) (size int64) {
 	return size
 }
 
-// whyNoOutput is the explanation for a requested result that the receiver's reply did not include.
 const whyNoOutput = "the receiver sent no result: its release does not support results, it had no space to store this one, or this outbox was restored from a backup"
 
 // delivered removes a handled message from its queue, and stores its result if necessary. output may be nil.
@@ -192,7 +188,6 @@ func (c *change) evictResults(size int64) {
 	}
 }
 
-// forgetResult deletes the job result that has this key in bucketResultTimes.
 func (c *change) forgetResult(timeKey []byte) {
 	_, id, _ := parseTimeKey(timeKey)
 	c.tx.Bucket(bucketResultTimes).Delete(timeKey)
@@ -230,14 +225,12 @@ func (o *Outbox) forgetOldResults() {
 	}
 }
 
-// countAllResults adds the stored job results to the totals.
 func (c *change) countAllResults() {
 	for k, v := range c.tx.Bucket(bucketResults).Pairs(nil) {
 		c.countResult(k, v, 1)
 	}
 }
 
-// loadResults counts the job results, and deletes the damaged ones.
 func (c *change) loadResults() {
 	c.countAllResults()
 	damaged := make(map[string]error)

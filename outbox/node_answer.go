@@ -92,7 +92,6 @@ func (c *change) dequeueUpTo(node string, st *state, reply *codec.OutboxReply) {
 	}
 }
 
-// outputOf returns the output of message seq, or nil.
 func outputOf(reply *codec.OutboxReply, seq uint64) *codec.OutboxOutput {
 	i, found := slices.BinarySearchFunc(reply.Outputs, seq, func(out codec.OutboxOutput, seq uint64) int { return cmp.Compare(out.Seq, seq) })
 	if !found {

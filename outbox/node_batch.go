@@ -27,7 +27,6 @@ type batch struct {
 	answeredBefore int // value of flight.answered when the batch was sent
 }
 
-// messageEnd is the size of a batch up to and including one of its messages.
 type messageEnd struct {
 	seq  uint64
 	size int
@@ -50,7 +49,6 @@ func (b *batch) nextBudget(budget int, last uint64) int {
 	return max(budget, 2*used+firstBytes)
 }
 
-// A batchSpec describes the batch to build.
 type batchSpec struct {
 	after     *batch // the preceding batch; if nil, start after the acknowledged messages
 	limit     int    // size limit, which a single message may exceed; 0 applies only the fixed limits
@@ -63,7 +61,6 @@ type batchSpec struct {
 // errNoMemory means that too many bytes are in flight to other receivers.
 var errNoMemory = errors.New("no memory for a batch")
 
-// builder gathers the items of a batch.
 type builder struct {
 	batch
 	spec    batchSpec
@@ -78,7 +75,6 @@ type builder struct {
 	unanswered unanswered
 }
 
-// build reads the next batch for q.
 func (o *Outbox) build(q *queue, spec batchSpec) (*batch, error) {
 	b, isOnline := o.newBuilder(q, spec)
 	if spec.after != nil {

@@ -24,7 +24,6 @@ type carrier interface {
 	Close()
 }
 
-// openCarrier returns a carrier to the receiver of q.
 func (o *Outbox) openCarrier(q *queue) (carrier, error) {
 	if o.mail == nil {
 		return &plainCarrier{sender: o.sender, q: q, protocol: o.cfg.plainProtocol}, nil
@@ -54,7 +53,6 @@ func (o *Outbox) maxReply() int {
 	return (o.cfg.MaxMessage/kib + 2) * kib
 }
 
-// maxResult returns the largest result that this node accepts.
 func (o *Outbox) maxResult() int { return min(o.cfg.MaxMessage, o.maxReply()-delivery.AnswerOverhead) }
 
 // A plainCarrier sends one batch at a time over any Sender.
@@ -101,7 +99,6 @@ var alwaysReady = func() chan struct{} {
 func (*plainCarrier) Ready() <-chan struct{}     { return alwaysReady }
 func (c *plainCarrier) Receive() ([]byte, error) { return c.answer, c.err }
 
-// batchMemory accounts for the memory of all batches in flight.
 type batchMemory struct {
 	account *budget.Shared
 	freed   await.Notifier

@@ -180,7 +180,6 @@ func (o *Outbox) setRunning(q *queue, answer codec.OutboxRun) {
 	q.problem = ""
 }
 
-// removed reports whether a message has left its queue.
 func (o *Outbox) removed(id ID) (gone bool) {
 	_ = o.view(func(tx kv.Tx) error { // on error, treat the message as present
 		gone = queued(tx, id).value == nil
@@ -216,13 +215,11 @@ func (o *Outbox) whereRunning(tx kv.Tx, s stored) (node string, cancel codec.Out
 	return s.Node, cancel
 }
 
-// cancelRun asks node to cancel a running handler, and reports whether it did.
 func (o *Outbox) cancelRun(ctx context.Context, node string, cancel codec.OutboxRun) bool {
 	answer, err := o.askRun(ctx, delivery.AskTime, node, cancel)
 	return err == nil && answer.Seq == cancel.Seq
 }
 
-// isRunning reports whether a handler is known to be running for a message.
 func (o *Outbox) isRunning(id ID) bool {
 	o.mu.Lock()
 	defer o.mu.Unlock()

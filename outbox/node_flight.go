@@ -98,7 +98,6 @@ func (o *Outbox) attempt(q *queue, collect bool) (last answer, err error) {
 	return last, f.finishRecording()
 }
 
-// connect ensures that q has a carrier to the current instance of its receiver.
 func (o *Outbox) connect(q *queue) (err error) {
 	o.mu.Lock()
 	at, rewound := o.online[q.node], q.rewound
@@ -126,7 +125,6 @@ func (o *Outbox) countUnanswered(err error) {
 	}
 }
 
-// firstBatch builds the batch that follows the acknowledged messages, waiting for memory if necessary.
 func (f *flight) firstBatch(collect bool) (*batch, error) {
 	spec := f.spec()
 	// An older receiver would consider a failure reported after replying to an empty batch.

@@ -19,7 +19,6 @@ func (c *change) markPossiblyHandled(id ID) {
 	}
 }
 
-// addFreeStarts increases assignment.freeStarts of a queued message for a node.
 func (c *change) addFreeStarts(id ID, n uint32) {
 	if n > 0 && queued(c.tx, id).value != nil {
 		a := readAssignment(c.tx, id)
@@ -77,7 +76,6 @@ func (u *unanswered) lostStarts(seq uint64) uint32 {
 	return u.crashes
 }
 
-// noteUnanswered records the messages of a flight that has failed with err.
 func (f *flight) noteUnanswered(err error) {
 	failure, ok := errors.AsType[*unicast.Error](err)
 	// ErrBusy does not prove that the batch was not delivered, because a receiver also returns it while its handler

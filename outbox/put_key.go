@@ -83,7 +83,6 @@ func keyOfTimeKey(timeKey []byte) []byte { return timeKey[min(len(timeKey), 8):]
 
 func entryKey(node, key string) []byte { return []byte(node + "\x00" + key) }
 
-// keyCost returns how much an entry and its index count toward Config.maxKeyBytes.
 func keyCost(key []byte) int64 {
 	const valueSize = store.HeaderSize + 8 + 8 + len(fingerprint{})
 	return store.Cost(len(key)+valueSize) + store.Cost(8+len(key))
@@ -140,7 +139,6 @@ func (c *change) forgetKey(timeKey []byte) {
 	c.countKey(key, -1)
 }
 
-// firstKeyExpiry returns when the oldest key expires.
 func firstKeyExpiry(tx kv.Tx) instant {
 	first, more := firstTime(tx, bucketKeyTimes), firstTime(tx, bucketMoreKeyTimes)
 	return min(cmp.Or(first, more), cmp.Or(more, first))
@@ -198,7 +196,6 @@ func (o *Outbox) hasKey(node string, keys putKeys) (found bool) {
 	return found
 }
 
-// admitKey returns a *FullError if the idempotency key of a new message does not fit.
 func (c *change) admitKey(node string, keys putKeys) error {
 	if keys.key == "" {
 		return nil
@@ -207,7 +204,6 @@ func (c *change) admitKey(node string, keys putKeys) error {
 	return checkShare(fullOfKeys, c.share(keyShare, node).bytes, size, c.keysSize, c.o.cfg.maxKeyBytes)
 }
 
-// rememberKey stores the idempotency key of a message, if it has one.
 func (c *change) rememberKey(id ID, keys putKeys) {
 	if keys.key != "" {
 		c.writeKey(keyEntry{entryKey(id.Node, keys.scope+keys.key), id.Seq, c.o.clock.now().add(keyRetention), keys.sum})

@@ -48,7 +48,6 @@ func forwardedPutOf(extra wiring.PutOptions) forwardedPut {
 	return forwardedPut{extra.Request, delivery.OriginName(extra.Origin)}
 }
 
-// session returns the key component that all records of p's session share.
 func (p forwardedPut) session() string {
 	return p.origin + "\x00" + string(store.SeqKey(p.Session))
 }
@@ -123,7 +122,6 @@ func (c *change) rememberRequest(p forwardedPut, id ID) {
 	c.writeRequestRecord(requestKey(session, p.Number), id.Seq)
 }
 
-// forgetRequests deletes the records of a session's requests below floor.
 func (c *change) forgetRequests(session string, floor uint64) {
 	bucket, end := c.tx.Bucket(bucketRequests), requestKey(session, floor)
 	var keys [][]byte

@@ -31,7 +31,6 @@ func (c *change) countDelayed(node string, record []byte, sign int64) {
 	c.shares.add(delayedShare, node, share{bytes: size})
 }
 
-// countDead changes the number of dead letters for node by delta.
 func (c *change) countDead(node string, delta int64) {
 	c.dead += uint64(delta)
 	c.unqueued.add(node, unqueuedCount{dead: delta})

@@ -71,7 +71,6 @@ func decodeDeadLetter(id ID, value []byte) (deadLetter, error) {
 	return a, nil
 }
 
-// makeDeadLetter turns a queued message into a dead letter.
 func (c *change) makeDeadLetter(s stored, reason Reason, text string) {
 	a := readAssignment(c.tx, s.ID)
 	kept := assignment{crashes: a.crashes}
@@ -146,7 +145,6 @@ func (c *change) storeDeadLetter(id ID, a deadLetter) ID {
 	return id
 }
 
-// dropDeadLetter removes a dead letter and its entry in bucketOrder.
 func (c *change) dropDeadLetter(id ID, order []byte) {
 	c.tx.Bucket(bucketOrder).Delete(order)
 	a, _, err := findDeadLetter(c.tx, id)
@@ -189,7 +187,6 @@ func (c *change) dequeue(s stored) {
 	}
 }
 
-// erase deletes a record of a queue from the file.
 func (c *change) erase(s stored) {
 	if c.expiry > 0 { // delete the index entry now, because no quota covers it until it expires
 		r, _ := s.decode()
@@ -198,7 +195,6 @@ func (c *change) erase(s stored) {
 	queueOf(c.tx, s.Node).Delete(s.key)
 }
 
-// damagedRecord reports a corrupt record and dead-letters it.
 func (c *change) damagedRecord(s stored, err error) {
 	c.damaged(err)
 	c.makeDeadLetter(s, Damaged, err.Error())
@@ -242,7 +238,6 @@ func (c *change) loadDeadLetters() {
 	c.damaged(&DamagedError{"list of dead letters", fmt.Sprintf("%d of its %d records cannot be found", len(lost), listed)})
 }
 
-// findDeadLetter returns a dead letter, and its key in bucketOrder if it has one.
 func findDeadLetter(tx kv.Tx, id ID) (a deadLetter, order []byte, err error) {
 	if l, covered := tombstoneOf(tx, id); covered {
 		s := recordInFile(tx, id)

@@ -33,14 +33,12 @@ func hasDelayed(tx kv.Tx, node string) bool {
 	return string(nodeOfKey(firstKey(tx.Bucket(bucketDelayed), idKey(ID{Node: node})))) == node
 }
 
-// delay stores an encoded record as a delayed job that is due at begin.
 func (c *change) delay(id ID, begin int64, value []byte) {
 	growingBucket(c.tx, bucketDelayed).Put(idKey(id), addRecordChecksum(id, value))
 	c.tx.EnsureBucket(bucketDue).Put(dueKey(begin, id), nil)
 	c.countDelayed(id.Node, value, 1)
 }
 
-// undelay removes a delayed job, and returns its attempt history.
 func (c *change) undelay(s stored, begin int64) assignment {
 	c.tx.Bucket(bucketDelayed).Delete(s.key)
 	c.tx.EnsureBucket(bucketDue).Delete(dueKey(begin, s.ID))
@@ -62,7 +60,6 @@ func (c *change) postpone(s stored, r *record, a assignment, delay time.Duration
 	c.writeAssignment(id, a)
 }
 
-// enqueueDelayed moves a delayed job to the end of its queue.
 func (c *change) enqueueDelayed(s stored) {
 	r, err := s.decode()
 	a := c.undelay(s, r.begin)
@@ -92,7 +89,6 @@ func (c *change) damagedDelayed(s stored, err error) {
 	c.indexJob(c.storeDeadLetter(s.ID, deadLetter{when: time.Now(), reason: Damaged, text: err.Error(), value: s.value}), s.value)
 }
 
-// enqueueDue moves up to limit due jobs to their queues.
 func (c *change) enqueueDue(limit int) {
 	size := 0
 	for _, k := range keysUntil(c.tx, bucketDue, instant(time.Now().UnixMilli()), limit) {
@@ -155,14 +151,12 @@ func (o *Outbox) awaitDue() bool {
 	return false
 }
 
-// countAllDelayed adds the stored delayed jobs to the totals.
 func (c *change) countAllDelayed() {
 	for k, v := range c.tx.Bucket(bucketDelayed).Pairs(nil) {
 		c.countDelayed(string(nodeOfKey(k)), v, 1)
 	}
 }
 
-// loadDelayed counts and verifies the delayed jobs.
 func (c *change) loadDelayed() {
 	c.countAllDelayed()
 	var damaged []stored

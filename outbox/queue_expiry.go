@@ -56,10 +56,8 @@ func (c *clock) save(wall time.Time) []byte {
 	return store.AddChecksum("clock", binary.BigEndian.AppendUint64(b, uint64(wall.UnixMilli())))
 }
 
-// clockCheckInterval is how soon a change of the system clock or a suspend is noticed.
 const clockCheckInterval = 10 * time.Second
 
-// hasTimedEntries reports whether the file has any entries that expire or become due over time.
 func (t *totals) hasTimedEntries() bool {
 	return t.expiry > 0 || t.delayed > 0 || t.results > 0 || t.keys > 0
 }
@@ -113,7 +111,6 @@ func (o *Outbox) sweep() {
 	}
 }
 
-// expire processes the messages whose TTL has expired.
 func (c *change) expire() error {
 	expiry := c.tx.Bucket(bucketExpiry)
 	for range commitOps {

@@ -54,7 +54,6 @@ func oldestOf(tx kv.Tx, node string) time.Time {
 	return time.Time{}
 }
 
-// queueStates returns the in-memory details of the receivers that have messages, in any order.
 func (o *Outbox) queueStates() []Receiver {
 	o.mu.Lock()
 	defer o.mu.Unlock()

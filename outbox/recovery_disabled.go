@@ -54,7 +54,6 @@ func remedyFor(path string, err error, loss string) string {
 	return "fix the cause and restart the node, or " + discard
 }
 
-// shellWord quotes path for a POSIX shell if necessary.
 func shellWord(path string) string {
 	if !strings.ContainsAny(path, " \t\n'\"\\$`!&|;<>()[]{}*?#~") {
 		return path

@@ -29,7 +29,6 @@ type incompleteQueue struct {
 	present uint64
 }
 
-// rescue implements store.Rescue for an outbox.
 func rescue(file *bbolt.Tx) func(k, v []byte) {
 	tx := kv.FileTx(file)
 	for _, name := range allBuckets() {
@@ -59,7 +58,6 @@ func (r *rescuer) offer(k, v []byte) {
 	}
 }
 
-// restoreIndexed restores a delayed job, a dead letter or a job result.
 func (r *rescuer) restoreIndexed(id ID, value []byte) {
 	hasKey := func(index, key []byte) bool { return bytes.Equal(firstKey(r.tx.Bucket(index), key), key) }
 	var bucket []byte

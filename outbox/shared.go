@@ -22,7 +22,6 @@ var errWorkerTooOld = errors.New("its version of Parley is too old for jobs from
 
 func (o *Outbox) isShared() bool { return o.cfg.wired().SharedOutbox }
 
-// senderName returns the name under which receivers record this outbox's messages.
 func (o *Outbox) senderName() string {
 	if o.isShared() {
 		return protocol.SharedSender
@@ -46,7 +45,6 @@ func (o *Outbox) maxAcks() int {
 	return codec.MaxOutboxAcks
 }
 
-// maxBody returns the size limit of a message from origin, which is empty for a local outbox.
 func (o *Outbox) maxBody(origin string) int {
 	return o.cfg.MaxMessage - max(len(origin)-originSpace, 0)
 }

@@ -34,7 +34,6 @@ var reclaimBackoff = await.Backoff{Min: 2 * time.Second, Max: time.Minute}
 // needsReclaim reports whether reclaim has work to do. Only the committing goroutine may call either method.
 func (o *Outbox) needsReclaim() bool { return o.tombstones > 0 || o.oversized() }
 
-// oversized reports whether most of the file is unused.
 func (o *Outbox) oversized() bool {
 	content := o.used + o.deadSize + o.resultsSize + o.keysSize + int64(len(o.queues)+int(o.delayed))*entryBytes
 	return o.fileSize > 3*content+shrinkGain
@@ -114,7 +113,6 @@ func (o *Outbox) moveAllDeadLetters(nodes []string, interrupt func() bool) (chan
 	return changed, nil
 }
 
-// hasWaiters reports whether an op or Close is waiting for the committing goroutine.
 func (o *Outbox) hasWaiters() bool {
 	o.mu.Lock()
 	defer o.mu.Unlock()
@@ -133,7 +131,6 @@ func (o *Outbox) nodesWithTombstones() (nodes []string) {
 
 var errNoWork = errors.New("nothing to tidy")
 
-// reclaimStep commits the changes that step makes, and reports whether there were any.
 func (o *Outbox) reclaimStep(step func(*change) (changed bool)) (changed bool, err error) {
 	err = o.commit(func(c *change) error {
 		c.inPlace = false
@@ -151,7 +148,6 @@ func (o *Outbox) reclaimStep(step func(*change) (changed bool)) (changed bool, e
 	return err == nil, err
 }
 
-// eraseGone deletes the records of node that tombstones mark as removed.
 func (c *change) eraseGone(node string) (changed bool) {
 	var gone []rangeTombstone
 	for l := range tombstones(c.tx, ID{Node: node}) {
@@ -182,7 +178,6 @@ func (c *change) eraseGone(node string) (changed bool) {
 	return len(gone) > 0
 }
 
-// moveDeadLetters moves some tombstoned dead letters of node from its queue to bucketDeadLetters.
 func (c *change) moveDeadLetters(node string) (changed bool) {
 	for size := 0; size < moveBytes; changed = true {
 		l, ok := c.firstDeadRange(node)
@@ -201,7 +196,6 @@ func (c *change) moveDeadLetters(node string) (changed bool) {
 	return changed
 }
 
-// firstDeadRange returns node's first range tombstone whose records are dead letters.
 func (c *change) firstDeadRange(node string) (rangeTombstone, bool) {
 	for l := range tombstones(c.tx, ID{Node: node}) {
 		if l.node != node || l.reason != 0 {

@@ -67,7 +67,6 @@ func (s *shares) merge(deltas *shares) {
 	}
 }
 
-// share returns a receiver's usage, including the effects of this change.
 func (c *change) share(kind shareKind, node string) share {
 	return c.o.shares[kind][node].plus(c.shares[kind][node]) // no lock is needed, because only this goroutine writes shares
 }

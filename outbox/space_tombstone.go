@@ -57,12 +57,10 @@ func decodeTombstone(key, value []byte) (rangeTombstone, error) {
 	}, nil
 }
 
-// letter returns the dead letter for a record that l covers.
 func (l rangeTombstone) letter(s stored) deadLetter {
 	return deadLetter{when: l.when, reason: l.reason, text: l.text, value: s.value}
 }
 
-// records yields the records in the queue that l covers.
 func (l rangeTombstone) records(tx kv.Tx) iter.Seq[stored] {
 	return func(yield func(stored) bool) {
 		for s := range recordsInFile(tx, l.node, store.SeqKey(l.first)) {
@@ -84,7 +82,6 @@ func tombstones(tx kv.Tx, from ID) iter.Seq[rangeTombstone] {
 	}
 }
 
-// tombstoneOf returns the tombstone that covers id.
 func tombstoneOf(tx kv.Tx, id ID) (rangeTombstone, bool) {
 	for l := range tombstones(tx, id) {
 		return l, l.node == id.Node && l.first <= id.Seq
@@ -92,7 +89,6 @@ func tombstoneOf(tx kv.Tx, id ID) (rangeTombstone, bool) {
 	return rangeTombstone{}, false
 }
 
-// deadLettersInPlace yields the dead letters that tombstones cover, beginning at from.
 func deadLettersInPlace(tx kv.Tx, from ID) iter.Seq2[ID, deadLetter] {
 	return func(yield func(ID, deadLetter) bool) {
 		for l := range tombstones(tx, from) {

@@ -55,7 +55,6 @@ type counters struct {
 	stats    Stats // counters only; Outbox.Stats fills in the gauges
 }
 
-// count adds n to a field of c.stats.
 func (c *counters) count(field *uint64, n uint64) {
 	c.counting.Lock()
 	defer c.counting.Unlock()

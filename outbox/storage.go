@@ -21,7 +21,6 @@ type storage struct {
 
 func (s *storage) isReplicated() bool { return s.replicated != nil }
 
-// view runs fn in a read transaction.
 func (s *storage) view(fn func(kv.Tx) error) error {
 	if s.isReplicated() {
 		return s.replicated.View(fn)
@@ -73,7 +72,6 @@ func (s *storage) export() (contents *memkv.Map, err error) {
 	return contents, nil
 }
 
-// openStorage loads the configured journal, or else the file in dir.
 func (o *Outbox) openStorage(dir string) error {
 	if journal := o.cfg.wired().Journal; journal != nil {
 		return o.openJournal(journal)

@@ -101,7 +101,6 @@ func (c *change) fitErrorText(text string) string {
 	return strings.ToValidUTF8(text[:shortText], "") + "..."
 }
 
-// commitReplicated commits ops in as few transactions as isLarge allows.
 func (o *Outbox) commitReplicated(ops []*op) {
 	for len(ops) > 0 {
 		part := ops

@@ -30,7 +30,6 @@ func (c *Cluster) Converge() {
 	c.waitForViews(func(a, b *host) bool { return a.hasJoined() && (b.hasJoined() || !b.running()) })
 }
 
-// awaitsJoin reports whether the code under test has yet to start a node, or to join it to a reachable one.
 func (c *Cluster) awaitsJoin() bool {
 	hosts := slices.Collect(maps.Values(c.hosts))
 	return slices.ContainsFunc(hosts, func(h *host) bool {

@@ -21,7 +21,6 @@ func (c *Cluster) SetDialable(name string, dialable bool) {
 
 func (h *host) dialable() bool { return h.endFirewall == nil }
 
-// hasHome reports whether h is dialable, or can reach a running node that is.
 func (c *Cluster) hasHome(h *host) bool {
 	if h.dialable() {
 		return true

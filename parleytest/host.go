@@ -20,7 +20,6 @@ type host struct {
 
 func (h *host) gossipAddr() string { return netip.AddrPortFrom(h.ip, cluster.DefaultPort).String() }
 
-// node returns the node of the latest instance, or nil if that has not started.
 func (h *host) node() *node {
 	if h.instance == nil {
 		return nil

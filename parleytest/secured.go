@@ -33,7 +33,6 @@ type authority struct {
 	dir       string
 }
 
-// identityOf returns the identity directory of a node, creating it on first use.
 func (a *authority) identityOf(name string) (dir string, err error) {
 	dir = filepath.Join(a.dir, name)
 	keys := filepath.Join(dir, identity.FileGossipKeys)

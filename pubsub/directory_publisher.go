@@ -67,7 +67,6 @@ func lackingNames(reported []string) []string {
 	return reported
 }
 
-// usesRendezvousLocked reports whether this node finds subscribing members through gossip and the rendezvous nodes.
 func (x *publisher) usesRendezvousLocked() bool {
 	view := x.declared.view
 	return !view.HasHomes || view.HasOldMembers || !view.IsLeaf && !x.node.IsObserver()
@@ -200,7 +199,6 @@ func (p *peer) mayMatch(topics []string) bool {
 	return false
 }
 
-// updateViewLocked applies the directory's current view, and reports whether the view has changed.
 func (x *publisher) updateViewLocked() (hasChanged bool) {
 	d := &x.declared
 	before, usedRendezvous := d.view, x.usesRendezvousLocked()

@@ -138,7 +138,6 @@ func abortSubscriptions(cause error, grace time.Duration, subs ...*Subscription)
 	return e
 }
 
-// abort closes s, and returns the number of handlers that were running.
 func (s *Subscription) abort() (handlers int) {
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -77,7 +77,6 @@ func (x *localDrain) poll(ctx context.Context, isMet func() bool) {
 	}
 }
 
-// leaveSharedGroups withdraws each group subscription whose messages another node can handle.
 func (x *localDrain) leaveSharedGroups() {
 	for _, s := range x.subs {
 		if s.group != "" && !s.withdrawn.Load() && x.pub.hasOtherMember(s.selector) && !x.pub.hasJobsForSelf(s.group) {
@@ -92,8 +91,6 @@ func (s *Subscription) countPushed() uint64 {
 	return s.pushed
 }
 
-// hasFinished reports whether at least the given number of runs have been handled or dropped, and no group handler is
-// running.
 func (s *Subscription) hasFinished(runs uint64) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -107,7 +104,6 @@ func (x *publisher) countPublished() uint64 {
 	return x.stats.Published
 }
 
-// hasOtherMember reports whether another live node is known to subscribe to s.
 func (x *publisher) hasOtherMember(s selector) bool {
 	x.mu.Lock()
 	defer x.mu.Unlock()
@@ -137,7 +133,6 @@ func (x *publisher) closeToSelf(subs []*Subscription) {
 	x.routesChangedLocked()
 }
 
-// excludeEndedLocked moves the local receivers that the shutdown has closed into r.ended.
 func (x *publisher) excludeEndedLocked(r *route) {
 	r.peers = slices.DeleteFunc(r.peers, func(p *peer) bool { return p.instance == x.self() })
 	for s := range x.ended.Matching(r.topic) {

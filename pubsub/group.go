@@ -76,13 +76,11 @@ func (q *groupQueue) recordDrop(topic string) {
 	q.unreportedTopic = topic
 }
 
-// hasUnfinished reports whether any job up to and including number is unfinished.
 func (q *groupQueue) hasUnfinished(number uint64) bool {
 	oldest := q.unfinished.Front()
 	return oldest != nil && oldest.Value.(*groupJob).number <= number
 }
 
-// queueJobLocked queues j for a group, or drops it and returns the reason.
 func (x *publisher) queueJobLocked(g *groupRoute, j *groupJob, isFull bool) error {
 	q := x.groupQueueLocked(g.name)
 	key, members, err := g.backlogFor(j)
@@ -100,7 +98,6 @@ func (x *publisher) queueJobLocked(g *groupRoute, j *groupJob, isFull bool) erro
 	return nil
 }
 
-// registerLocked makes j the newest unfinished job of q.
 func (x *publisher) registerLocked(q *groupQueue, j *groupJob) {
 	if q.unfinished.Len() == 0 {
 		q.interest = 0 // subscription changes are not tracked while the queue is empty
@@ -226,7 +223,6 @@ func (x *publisher) memberTimeout() time.Duration {
 	return x.cfg.GroupTimeout + x.cfg.GroupTimeout/100
 }
 
-// rejectedLocked requeues or drops a job that was not delivered.
 func (x *publisher) rejectedLocked(j *groupJob, claim *unicast.Claim) {
 	switch {
 	case errors.Is(j.failure, unicast.ErrClosed), errors.As(j.failure, new(*codec.LimitError)):
@@ -258,7 +254,6 @@ func (x *publisher) isOverdueLocked(j *groupJob) bool {
 	return time.Since(j.orphanedAt) >= x.cfg.GroupWait
 }
 
-// abandonLocked drops a job that is not in flight, and records why as its error.
 func (x *publisher) abandonLocked(j *groupJob, why error) {
 	group := j.queue.name
 	j.failure = &unicast.Error{Op: "publish", Node: group, Group: group, Outcome: unicast.NotDelivered, Err: why}

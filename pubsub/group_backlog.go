@@ -16,7 +16,6 @@ import (
 // largeJob is the size in bytes above which a job is sent only after the member has reserved a slot for it.
 const largeJob = 64 << 10
 
-// A groupRoute lists the members of a group that subscribe to one topic.
 type groupRoute struct {
 	name         string
 	members      []*peer
@@ -49,7 +48,6 @@ func (g *groupRoute) add(p *peer, pattern string) {
 	g.class += digestOf(p, pattern)
 }
 
-// group returns the route for the named group, or nil if the group has no live member for the topic.
 func (r *route) group(name string) *groupRoute {
 	for _, g := range r.groups {
 		if g.name == name {
@@ -179,7 +177,6 @@ func (q *groupQueue) stopExpiry() {
 	}
 }
 
-// enqueueLocked adds j to the backlog with the given key.
 func (x *publisher) enqueueLocked(j *groupJob, key backlogKey, members []*peer) {
 	if j.backlog == nil || j.backlog.key != key {
 		// The job is new, or its eligible members have changed.
@@ -208,7 +205,6 @@ func (x *publisher) enqueueLocked(j *groupJob, key backlogKey, members []*peer) 
 	b.offer()
 }
 
-// backlogLocked returns the backlog with the given key, creating it for j if necessary.
 func (x *publisher) backlogLocked(j *groupJob, key backlogKey, members []*peer) *groupBacklog {
 	q := j.queue
 	if b := q.backlogs[key]; b != nil {
@@ -233,7 +229,6 @@ func (x *publisher) backlogLocked(j *groupJob, key backlogKey, members []*peer) 
 	return b
 }
 
-// offer updates the feed with the number of waiting jobs.
 func (b *groupBacklog) offer() {
 	if n := b.waiting.Len(); b.feed != nil && n != b.offered {
 		b.offered += b.feed.Offer(n-b.offered, b.bytes/max(n, 1))
@@ -264,7 +259,6 @@ func (b *groupBacklog) remove(j *groupJob) {
 	b.bytes -= len(j.call)
 }
 
-// leaveBacklogLocked removes j from its backlog, if any, and deletes the backlog if it becomes empty.
 func (x *publisher) leaveBacklogLocked(j *groupJob) {
 	b := j.backlog
 	if b == nil {

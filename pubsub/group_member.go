@@ -24,7 +24,6 @@ func (x *subscriber) groupEntryLocked(group, topic string) (best *entry) {
 	return best
 }
 
-// Slots implements unicast.Limiter.
 func (x *subscriber) Slots(group, topic string) *unicast.Slots {
 	x.mu.Lock()
 	defer x.mu.Unlock()

@@ -148,7 +148,6 @@ func (x *interest) remove(s selector) {
 	x.removals = append(x.removals, removal{s, x.revision})
 }
 
-// hide withdraws all selectors from other nodes.
 func (x *interest) hide() {
 	x.mu.Lock()
 	defer x.mu.Unlock()

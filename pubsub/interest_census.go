@@ -13,7 +13,6 @@ import (
 	"github.com/parley-mesh/parley/unicast"
 )
 
-// maxCensusCalls is how many members Census queries concurrently.
 const maxCensusCalls = 128
 
 // possibleSubscribers returns the members that advertise Service, including failed ones, followed by all other live

@@ -46,7 +46,6 @@ type peerInterest struct {
 
 func (p *peer) needsFetch() bool { return p.expired || p.renewing || p.mustAck || p.want > p.have }
 
-// subscribesTo reports whether p has a non-group subscription that matches topic and is newer than revision.
 func (p *peer) subscribesTo(topic string, revision uint64) bool {
 	for s := range p.index.Matching(topic) {
 		if s.group == "" && p.selectors[s] > revision {
@@ -63,7 +62,6 @@ func (x *publisher) expireLocked(p *peer) {
 	x.startFetchingLocked(p)
 }
 
-// markLackingLocked makes Publish wait for the interest of p.
 func (x *publisher) markLackingLocked(p *peer) {
 	if _, lacks := x.lacking[p]; !lacks && p.presence != down && !p.exempt {
 		x.lacking[p] = time.Now()
@@ -356,7 +354,6 @@ func (x *publisher) installLocked(p *peer, in codec.TopicInterest) error {
 	return nil
 }
 
-// applyLocked updates the selectors of p, and its entries in the publisher's index.
 func (x *publisher) applyLocked(p *peer, in codec.TopicInterest) error {
 	if in.Since != 0 && len(in.Selectors) == 0 && in.Since == p.have {
 		return p.apply(in) // the selectors are the same, as in most renewals

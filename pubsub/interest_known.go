@@ -67,8 +67,6 @@ func (s *Subscription) Known(ctx context.Context) error {
 	return fmt.Errorf("pubsub: the subscription to %q is %w", s.pattern, ErrClosed)
 }
 
-// unconfirmedBy returns the publishers that need revision and have not confirmed it, and a channel that signals
-// progress.
 func (x *interest) unconfirmedBy(revision uint64) (names []string, progress <-chan struct{}) {
 	x.mu.Lock()
 	defer x.mu.Unlock()
@@ -174,7 +172,6 @@ func (x *interest) retireLocked(w *watcher) {
 	x.lapsed[w.name] = w.contact
 }
 
-// hasExited reports whether c has left gracefully or has been replaced by another instance.
 func (x *interest) hasExited(c contact) bool {
 	m, ok := x.node.Member(c.name)
 	if m.Instance == c.id {

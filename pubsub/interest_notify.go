@@ -160,7 +160,6 @@ func (x *interest) notify(w *watcher) {
 	}
 }
 
-// confirm notifies w of revision, and reports whether w has fetched it.
 func (x *interest) confirm(w *watcher, revision uint64) bool {
 	x.count.notified.Add(1)
 	_, err := x.call(x.notifying, w.instance, codec.TopicCall{Op: codec.TopicNotify, Number: revision})

@@ -105,7 +105,6 @@ func (t *Topics) recipients(service string) map[string]bool {
 	return t.deps.directory.Recipients(service)
 }
 
-// instancesWith returns the recipients that advertise service and run a Messenger.
 func (t *Topics) instancesWith(service string) (all []instance) {
 	for name, offers := range t.recipients(service) {
 		if !offers {
@@ -125,7 +124,6 @@ type introduction struct {
 	reliable map[instance]bool // members that have responded; true if the member is steady and its list was complete
 }
 
-// tally counts the rendezvous nodes that have answered reliably, and those that have not answered yet.
 func (in *introduction) tally(rendezvous []instance) (reliable, open int) {
 	for _, i := range rendezvous {
 		isReliable, answered := in.reliable[i]

@@ -45,7 +45,6 @@ func (r *run) isEmpty() bool { return len(r.Bodies) == 1 }
 
 func (r *run) hasMessages() bool { return r.Kind != codec.TopicGap && !r.isStampOnly() }
 
-// lost returns how many messages a subscription misses if r is dropped.
 func (r *run) lost() int {
 	if r.isStampOnly() {
 		return 0
@@ -53,7 +52,6 @@ func (r *run) lost() int {
 	return r.Count
 }
 
-// A peerCall is a peer's request with its runs decoded.
 type peerCall struct {
 	codec.TopicCall
 	runs []*run

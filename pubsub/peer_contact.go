@@ -20,7 +20,6 @@ type instance struct {
 
 func (t *Topics) self() instance { return instance{t.node.Name(), t.node.Instance()} }
 
-// firstCallTime estimates the network time of a call to node, including connection setup.
 func (t *Topics) firstCallTime(node string) time.Duration {
 	const roundTrips = 5 // TCP, TLS, SP's header, the call, and one to spare
 
@@ -96,7 +95,6 @@ func (t *Topics) locate(c *contact) presence {
 	return unlisted
 }
 
-// instancesByName indexes the keys of a table of instances.
 type instancesByName map[string][]uint64
 
 func (ids instancesByName) add(i instance) { ids[i.name] = append(ids[i.name], i.id) }
@@ -127,7 +125,6 @@ func notListed(i instance) error {
 	return fmt.Errorf("%w: this instance of %s is not listed as a member", unicast.ErrBusy, i.name)
 }
 
-// abbreviateNames formats the first few names for an error or a log message.
 func abbreviateNames(names []string) string {
 	const most = 5
 	names = slices.Sorted(slices.Values(names))

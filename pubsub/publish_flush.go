@@ -70,7 +70,6 @@ func (p *peer) delaysFlush(last uint64) bool {
 	return p.presence == alive && (p.holds(last) || p.maySubscribe() && p.held.holds(last))
 }
 
-// queuedLocked counts, by receiver, the messages that a Flush up to last is waiting for.
 func (x *publisher) queuedLocked(last uint64) tally {
 	queued := make(tally)
 	for _, p := range x.peers {
@@ -112,8 +111,6 @@ func (q *groupQueue) countMessages(last uint64) (n int) {
 	return n
 }
 
-// describeInFlightLocked returns an error suffix with the number of unacknowledged messages in flight, or "" if there
-// are none.
 func (x *publisher) describeInFlightLocked(last uint64) string {
 	n := 0
 	for _, p := range x.peers {

@@ -8,7 +8,6 @@ import (
 	"github.com/parley-mesh/parley/internal/wiring"
 )
 
-// interceptPublish runs a Publish call through the configured interceptor.
 func (t *Topics) interceptPublish(ctx context.Context, topic string, body []byte, o PublishOption) (Receipt, error) {
 	copied := bytes.Clone(body) // keeps body from escaping to the heap when there is no interceptor
 	return wiring.Intercept(ctx, t.cfg.wired().Interceptor, wiring.CallInfo{Op: "publish", Topic: topic, Size: len(body)},

@@ -126,7 +126,6 @@ func (x *publisher) awaitLocked(ctx context.Context, d time.Duration) {
 	x.mu.Lock()
 }
 
-// syncMembersLocked updates the peers if the membership has changed.
 func (x *publisher) syncMembersLocked() {
 	if x.members == nil {
 		// This is the first Publish, so start tracking the members.
@@ -162,7 +161,6 @@ func (x *publisher) addFailedSubscribersLocked() {
 	}
 }
 
-// watchMembers applies changes to the membership and the topic directory in the background, between calls to Publish.
 func (x *publisher) watchMembers() {
 	ticker := x.deps.node.Ticker()
 	for lastCheck := time.Now(); await.Sleep(x.ctx, minGap-time.Since(lastCheck)); {
@@ -239,7 +237,6 @@ func (x *publisher) reconcileAllLocked(slept bool) {
 	}
 }
 
-// updatePresenceLocked updates the presence of p from the member list, and acts on any change.
 func (x *publisher) updatePresenceLocked(p *peer, slept bool) {
 	was := p.presence
 	p.presence = x.locate(&p.contact)
@@ -295,7 +292,6 @@ func (x *publisher) findPeersLocked(live map[string]bool, departures bool) {
 	}
 }
 
-// addPeersLocked adds the live members that advertise service.
 func (x *publisher) addPeersLocked(service string) {
 	for _, i := range x.instancesWith(service) {
 		x.peerLocked(i)
@@ -347,7 +343,6 @@ func (x *publisher) removeLocked(p *peer) {
 	delete(x.lacking, p)
 }
 
-// giveUpLocked drops the queued messages and fails the pending results of a peer that is down or has left.
 func (x *publisher) giveUpLocked(p *peer) {
 	why := errPeerGone
 	if x.closed {

@@ -104,14 +104,12 @@ func (h *heldMessages) miss(topic string, groups []string) {
 	}
 }
 
-// noteReported records that count missed messages have been reported to group.
 func (h *heldMessages) noteReported(topic, group string, count int) {
 	if missed := h.missed[topic]; missed != nil {
 		missed.atGroups[group] = min(missed.atGroups[group]+count, missed.count)
 	}
 }
 
-// take removes and returns the messages.
 func (h *heldMessages) take() []*heldMessage {
 	messages := h.messages
 	h.messages = nil
@@ -149,7 +147,6 @@ func (x *publisher) dropUnconfirmedLocked() {
 	}
 }
 
-// maySubscribe reports whether there is any indication that p has subscriptions.
 func (p *peer) maySubscribe() bool { return p.offers || p.reported || len(p.selectors) > 0 }
 
 // holdLocked holds a message for the peers in x.lacking whose patterns are unknown, and for any subscribers that the
@@ -210,7 +207,6 @@ func (x *publisher) inheritHeldLocked(p *peer) {
 	}
 }
 
-// expireHeldLocked drops the messages that have waited longer than holdTime for the interest of p.
 func (x *publisher) expireHeldLocked(p *peer) {
 	if p.isDeclared || !p.held.isExpired() {
 		return

@@ -60,7 +60,6 @@ type arrival struct {
 	err  error
 }
 
-// lag returns how long the oldest unacknowledged batch has been queued.
 func (q *sendQueue) lag() time.Duration {
 	if len(q.batches) == 0 {
 		return 0
@@ -68,7 +67,6 @@ func (q *sendQueue) lag() time.Duration {
 	return time.Since(q.batches[0].created)
 }
 
-// holds reports whether any batch numbered up to number contains messages or gaps.
 func (q *sendQueue) holds(number uint64) bool {
 	return slices.ContainsFunc(q.batches, func(b *batch) bool { return b.number <= number && (b.messages > 0 || b.hasGaps) })
 }
@@ -114,7 +112,6 @@ func (x *publisher) joinRunLocked(p *peer, h *codec.TopicHead, body []byte) bool
 	return true
 }
 
-// appendMessageLocked adds a message to the last batch, or to a new one.
 func (x *publisher) appendMessageLocked(p *peer, h *codec.TopicHead, body []byte, kept *keptMessage) *batch {
 	b := x.tailLocked(p, h.Size()+len(body))
 	if b.last != *h || h.Stamp != 0 {
@@ -133,7 +130,6 @@ func (x *publisher) appendMessageLocked(p *peer, h *codec.TopicHead, body []byte
 	return b
 }
 
-// addBody adds a message to the last run of an unsent batch.
 func (q *sendQueue) addBody(b *batch, body []byte) {
 	count := b.buf[b.countAt:]
 	binary.BigEndian.PutUint32(count, binary.BigEndian.Uint32(count)+1)
@@ -147,7 +143,6 @@ func (q *sendQueue) extend(b *batch, buf []byte) {
 	b.buf = buf
 }
 
-// batchLimitLocked returns the size up to which a batch for p is filled.
 func (x *publisher) batchLimitLocked(p *peer) int {
 	return min(max(p.batchSize, window.MinBatch), p.maxCall, x.cfg.QueueBytes/4)
 }
@@ -196,7 +191,6 @@ func (x *publisher) newBatchLocked(p *peer, size int) *batch {
 	return b
 }
 
-// batchCallLocked returns the call header for b.
 func (x *publisher) batchCallLocked(p *peer, b *batch, previous uint64) codec.TopicCall {
 	c := codec.TopicCall{Op: codec.TopicBatch, From: x.node.Instance(), To: p.id, Number: b.number}
 	if p.extended {
@@ -315,7 +309,6 @@ func (x *publisher) dropQueueLocked(p *peer, why error) {
 	}
 }
 
-// arrival returns the arrival on which callers can wait for b, creating it if necessary.
 func (b *batch) arrival() *arrival {
 	if len(b.arrivals) == 0 {
 		b.arrivals = append(b.arrivals, &arrival{done: make(chan struct{})})

@@ -15,7 +15,6 @@ import (
 // which discard any older message. Second, because not all nodes are peers, a subscription ignores messages that are
 // older than the last value it received.
 
-// keptMessages holds a publisher's retained messages.
 type keptMessages struct {
 	all   []*keptMessage // oldest first; includes up to MaxKept tombstones
 	count int            // number of messages, excluding tombstones
@@ -77,7 +76,6 @@ func (k *keptMessages) replace(h codec.TopicHead, body []byte) (m *keptMessage, 
 	return m, len(old) == 0 || len(body) == 0, nil
 }
 
-// forget cancels the pending replays to a peer that has left.
 func (k *keptMessages) forget(p *peer) {
 	for _, m := range k.all {
 		delete(m.missedBy, p)
@@ -107,7 +105,6 @@ func (m *keptMessage) headFor(p *peer, h codec.TopicHead) *codec.TopicHead {
 	return &h
 }
 
-// keepLocked retains a message that is about to be published on route.
 func (x *publisher) keepLocked(h codec.TopicHead, body []byte, route *route) (*keptMessage, error) {
 	m, isNew, err := x.kept.replace(h, body)
 	if err != nil {

@@ -7,7 +7,6 @@ import (
 
 const maxRoutes = 4096 // cached topics
 
-// A route lists the receivers of one topic.
 type route struct {
 	topic             string
 	version           uint64 // version of the declaration that covers the topic; see declaredTopics
@@ -57,7 +56,6 @@ func (x *publisher) versionOfLocked(topic string) uint64 {
 	return x.declareLocked(topic)
 }
 
-// routeLocked returns the route of a valid topic.
 func (x *publisher) routeLocked(topic string) *route {
 	if r := x.knownRouteLocked(topic); r != nil {
 		return r

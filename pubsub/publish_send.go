@@ -26,7 +26,6 @@ type sender struct {
 	wasNearby bool // see isNearbyLocked
 }
 
-// startSendingLocked wakes the sender of p, if there is something to send.
 func (x *publisher) startSendingLocked(p *peer) {
 	if len(p.batches)+len(p.gaps) == 0 {
 		return

@@ -40,7 +40,6 @@ func (b *pooledBuffer) release() {
 	bufferPools[class].Put(b)
 }
 
-// cost returns the approximate memory use of a queued run.
 func (r *run) cost() int { return 128 + r.Size() + cap(r.Bodies) }
 
 // shareLocked queues r for subs, each of which must call r.finish. x.mu is held.
@@ -89,7 +88,6 @@ func (x *subscriber) fullestLocked() (fullest *Subscription, bytes int) {
 	return fullest, bytes
 }
 
-// copyFor copies the bodies out of the connection's buffer.
 func (r *run) copyFor(subs []*Subscription) {
 	switch {
 	case len(r.Bodies) == 0:

@@ -45,7 +45,6 @@ func wait(ctx context.Context, signal <-chan struct{}, d time.Duration) bool {
 	return ctx.Err() == nil
 }
 
-// newBackoff returns the backoff for retrying a call to a peer.
 func newBackoff() await.Backoff { return await.Backoff{Min: 15 * time.Millisecond, Max: time.Second} }
 
 // attemptsPerWarning is how many consecutive attempts must fail before a warning is logged.

@@ -66,7 +66,6 @@ func (x *subscriber) newResultLocked(from instance, f *feed, op codec.TopicOp, a
 	return r
 }
 
-// finish records the result of one subscription.
 func (r *result) finish(err error) {
 	r.mu.Lock()
 	switch {
@@ -99,7 +98,6 @@ func (r *result) complete() {
 	r.queue.add(ready)
 }
 
-// outcome summarizes a completed result.
 func (r *result) outcome() codec.TopicOutcome {
 	switch {
 	case r.forbidden:
@@ -179,7 +177,6 @@ func (q *resultQueue) forgetBelowLocked(number uint64) {
 	}
 }
 
-// expire discards the results of a publisher that has stopped polling.
 func (q *resultQueue) expire() {
 	q.mu.Lock()
 	defer q.mu.Unlock()
@@ -337,7 +334,6 @@ func (x *subscriber) forgetOldestLocked(c *collectable) {
 	x.collectable--
 }
 
-// takeCollectable removes and returns a result, or nil.
 func (x *subscriber) takeCollectable(id ackID) *result {
 	x.mu.Lock()
 	defer x.mu.Unlock()
@@ -372,7 +368,6 @@ func (x *subscriber) serveCollect(ctx context.Context, id ackID) ([]byte, error)
 	return []byte{byte(outcome)}, nil
 }
 
-// A statusError is an error that sets the status of the reply.
 type statusError struct {
 	error
 	status codec.Status

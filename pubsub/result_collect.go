@@ -93,7 +93,6 @@ func (r *awaitedResults) stopIfIdle() {
 	}
 }
 
-// failResults fails all awaited results with the error why.
 func (r *awaitedResults) failResults(why error) {
 	for _, a := range r.awaited {
 		a.err = why
@@ -168,7 +167,6 @@ func (x *publisher) requestResults(ctx context.Context, p *peer, confirmed uint6
 	return codec.ParseTopicResults(reply)
 }
 
-// deliver passes results to the callers that are still waiting for them.
 func (r *awaitedResults) deliver(results codec.TopicResults) {
 	r.confirmed = results.First + uint64(len(results.Results))
 	for _, result := range results.Results {
@@ -202,7 +200,6 @@ func (x *publisher) collectOne(ctx context.Context, p *peer, ack uint64) (handle
 	return interpret(p.name, codec.TopicOutcome(reply[0]))
 }
 
-// interpret converts a wire outcome other than TopicFailed into the return values of outcome.await.
 func interpret(node string, outcome codec.TopicOutcome) (handledBy string, err error) {
 	switch outcome {
 	case codec.TopicHandled:

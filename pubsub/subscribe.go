@@ -157,7 +157,6 @@ func (s *Subscription) check() error {
 	return errors.Join(CheckPattern(s.pattern), checkGroup(s.group))
 }
 
-// selectors returns one selector for each distinct pattern of s.
 func (s *Subscription) selectors() []selector {
 	all := []selector{s.selector}
 	for _, p := range s.extraPatterns {

@@ -35,7 +35,6 @@ type subscriber struct {
 	swept       time.Time      // see sweepResultsLocked
 }
 
-// An entry holds the subscriptions that share one selector.
 type entry struct {
 	selector
 	subs     []*Subscription
@@ -54,7 +53,6 @@ func (x *subscriber) init(t *Topics) {
 	x.sources = make(map[string]*source)
 }
 
-// subscribe adds s, and ensures that the node advertises Service.
 func (x *subscriber) subscribe(s *Subscription) error {
 	err := x.interest.whileOffered(func() error { return x.add(s) })
 	if err == nil {
@@ -100,7 +98,6 @@ func (e *entry) resize(by int) {
 	e.slots.Resize(e.capacity)
 }
 
-// resize changes the number of slots that s contributes to its entry.
 func (x *subscriber) resize(s *Subscription, parallel int) {
 	x.mu.Lock()
 	defer x.mu.Unlock()
@@ -113,7 +110,6 @@ func (x *subscriber) resize(s *Subscription, parallel int) {
 	s.parallel = parallel
 }
 
-// withdraw stops the delivery of new messages to s.
 func (x *subscriber) withdraw(s *Subscription) {
 	x.mu.Lock()
 	defer x.mu.Unlock()

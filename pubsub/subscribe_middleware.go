@@ -42,7 +42,6 @@ type deliveryKey struct{}
 
 var errForeignContext = errors.New("middleware passed on an unrelated context; derive it from the context that the middleware received")
 
-// callNext calls the next layer, or the subscription's handler if l is the last layer.
 func (l *layer) callNext(ctx context.Context, m unicast.Message) ([]byte, error) {
 	if next := l.next.Load(); next != nil {
 		return next.handler.Handle(ctx, m)
@@ -54,7 +53,6 @@ func (l *layer) callNext(ctx context.Context, m unicast.Message) ([]byte, error)
 	return nil, d.handler(ctx, Message{From: m.From, Topic: m.Topic, Body: m.Body, Headers: m.Headers, Kept: d.kept})
 }
 
-// handlerWithMiddleware returns the subscription's handler, wrapped in any middleware.
 func (s *Subscription) handlerWithMiddleware() Handler {
 	if s.t.middleware.Load() == nil {
 		return s.handler

@@ -22,7 +22,6 @@ const (
 	opRemove = "remove"
 )
 
-// A keyCall is the body of a key request.
 type keyCall struct {
 	Op  string `json:"op"`
 	ID  string `json:"id,omitempty"`  // for use and remove
@@ -58,12 +57,10 @@ type answer struct {
 // validID reports whether id is eight hexadecimal digits. IDs end up in logs and on terminals.
 func validID(id string) bool { return len(id) == 8 && strings.Trim(id, "0123456789abcdef") == "" }
 
-// hasIDs reports whether the answer lists a valid set of key IDs.
 func (a *answer) hasIDs() bool {
 	return len(a.IDs) > 0 && len(a.IDs) <= maxKeys && !slices.ContainsFunc(a.IDs, func(id string) bool { return !validID(id) })
 }
 
-// hasKeys reports whether the answer contains keys, and all of them have a valid size.
 func (a *answer) hasKeys() bool {
 	wrong := func(key []byte) bool { return len(key) != 16 && len(key) != 24 && len(key) != 32 }
 	return len(a.Keys) > 0 && len(a.Keys) <= maxKeys && !slices.ContainsFunc(a.Keys, wrong) && (a.Next == nil || !wrong(a.Next.Key))
@@ -96,7 +93,6 @@ func (k *Keys) mayChange(ctx context.Context) bool {
 	return k.mail.Allows(ctx, "request", Topic) && access.Receiver{Identity: k.identity}.Allows(ctx, "request", Topic)
 }
 
-// decode parses JSON from another node, within the limits of package jsonlimit.
 func decode(body []byte, v any) error {
 	if err := jsonlimit.Check(body); err != nil {
 		return err
@@ -114,7 +110,6 @@ func (forbidden) Error() string {
 
 func (forbidden) ReplyStatus() codec.Status { return codec.StatusForbidden }
 
-// apply performs c on this node's keyring.
 func (k *Keys) apply(c keyCall) (a answer, err error) {
 	k.mu.Lock()
 	defer k.mu.Unlock()

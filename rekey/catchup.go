@@ -22,7 +22,6 @@ const (
 	// majority.
 	minWitnesses = 3
 
-	// witnessTimeout is how long witnesses have to respond.
 	witnessTimeout = 3 * time.Second
 
 	// maxKeys is the capacity of a keyring.

@@ -7,7 +7,6 @@ import (
 )
 
 const (
-	// checkInterval is how often a node checks whether it has missed a key, while there is a reason to.
 	checkInterval = 2 * time.Second
 
 	// aloneCheckInterval applies while the node has no peers, so that a node that returns with an old key is not
@@ -104,7 +103,6 @@ func (k *Keys) isWaiting() bool {
 	return k.next != nil
 }
 
-// catchUp calls CatchUp, and reports whether the key has changed or is about to.
 func (k *Keys) catchUp() (bool, error) {
 	changed, err := k.CatchUp(k.ctx)
 	if changed {

@@ -30,7 +30,6 @@ const keySize = 32
 // withdrawTimeout limits the cleanup after a failed rotation.
 const withdrawTimeout = 10 * time.Second
 
-// maxConcurrent is how many nodes are queried concurrently.
 const maxConcurrent = 32
 
 // Ring holds the gossip keys of one node. *cluster.Keyring implements it and documents the methods. The first

@@ -46,7 +46,6 @@ func dial(ctx context.Context, url string, info wire.Protocol, maxHeader int, cf
 	return c, nil
 }
 
-// clientOf returns a client for a connection that belongs to a Socket.
 func clientOf(l *link) *client {
 	return &client{
 		url: l.name(), cfg: l.s.cfg, stats: &l.s.stats, log: l.s.log, pipe: l.pipe, done: make(chan struct{}),
@@ -58,7 +57,6 @@ func (c *client) markEnded() {
 	close(c.done)
 }
 
-// checkSize returns an error, and counts it, if size exceeds limit.
 func (c *counters) checkSize(size, limit int) error {
 	if size <= limit {
 		return nil

@@ -193,7 +193,6 @@ func (r *RequestConn) parkReader() bool {
 	return true
 }
 
-// readOne reads and delivers one reply.
 func (r *RequestConn) readOne() error {
 	frame, own, err := r.c.pipe.in.Next()
 	if err != nil {
@@ -204,7 +203,6 @@ func (r *RequestConn) readOne() error {
 	return err
 }
 
-// deliver passes a received frame to its call, or handles it as a notice.
 func (r *RequestConn) deliver(frame []byte, own, chained bool) error {
 	if len(frame) < wire.WordSize || frame[0]&wire.IDBit == 0 {
 		return r.handleNotice(frame)

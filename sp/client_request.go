@@ -170,7 +170,6 @@ func (r *RequestConn) Do(ctx context.Context, x *Exchange) error {
 	return r.doAs(ctx, x, plainRequest)
 }
 
-// doAs implements Do for any kind of request.
 func (r *RequestConn) doAs(ctx context.Context, x *Exchange, kind requestKind) error {
 	if err := r.do(ctx, x, kind); err != nil {
 		return callError("request to", r.c.url, err)
@@ -178,7 +177,6 @@ func (r *RequestConn) doAs(ctx context.Context, x *Exchange, kind requestKind) e
 	return nil
 }
 
-// do registers a call, queues its request and waits for the reply.
 func (r *RequestConn) do(ctx context.Context, x *Exchange, kind requestKind) error {
 	if err := r.check(ctx, x); err != nil {
 		return err
@@ -216,7 +214,6 @@ func (r *RequestConn) do(ctx context.Context, x *Exchange, kind requestKind) err
 	return nil
 }
 
-// check returns an error if x is too large, the connection is closed, or ctx is done.
 func (r *RequestConn) check(ctx context.Context, x *Exchange) error {
 	if err := r.c.stats.checkSize(len(x.Head)+len(x.Body), r.c.cfg.MaxMessage); err != nil {
 		return err
@@ -370,7 +367,6 @@ func (r *RequestConn) releaseSlotLocked() {
 	r.inFlight--
 }
 
-// growLocked doubles the table of calls.
 func (r *RequestConn) growLocked() {
 	old := r.calls
 	r.calls = make([]*pendingCall, 2*len(old))
@@ -442,7 +438,6 @@ func (r *RequestConn) failOutstanding() {
 	}
 }
 
-// lossError returns the error for a request whose connection has closed.
 func (r *RequestConn) lossError(c *pendingCall) error {
 	cause := r.c.pipe.closeCause()
 	if r.rejected.Load() || !r.c.pipe.out.IsWritten(c.endOffset.Load()) {

@@ -70,7 +70,6 @@ func (p *pipe) broken(err error) {
 	_ = p.conn.Close()
 }
 
-// closeWrite half-closes the connection.
 func (p *pipe) closeWrite() {
 	_ = underlay.CloseWrite(p.conn) // not every transport supports it
 }
@@ -113,10 +112,8 @@ func (p *pipe) closeCause() error {
 	return ErrClosed
 }
 
-// hasEnded reports whether the pipe has failed or is closed.
 func (p *pipe) hasEnded() bool { return p.cause.Load() != nil }
 
-// rtt returns the value for PeerInfo.RTT.
 func (p *pipe) rtt() time.Duration {
 	// Use the minimum. The mean would include the handler's time, because ACKs are piggybacked on replies.
 	progress, _ := tcp.Progress(stream.Underlying(p.conn))

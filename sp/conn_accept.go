@@ -38,7 +38,6 @@ type listener struct {
 	accepting, handshakes sync.WaitGroup
 }
 
-// listenTCP listens on a tcp or tls+tcp address.
 func (set *settings) listenTCP(addr address) (net.Listener, error) {
 	if set.TLS != nil && !stream.HasCertificate(set.TLS) {
 		return nil, mangos.ErrTLSNoCert
@@ -84,7 +83,6 @@ func (l *listener) acceptLoop() {
 	}
 }
 
-// accept starts the handshake for conn, or closes conn if a limit is reached.
 func (l *listener) accept(conn net.Conn) {
 	if !l.beginHandshake(conn) {
 		_ = conn.Close()
@@ -106,7 +104,6 @@ func (l *listener) accept(conn net.Conn) {
 	}
 }
 
-// beginHandshake acquires a slot for the handshake of conn, and reports whether it succeeded.
 func (l *listener) beginHandshake(conn net.Conn) bool {
 	return l.admit(conn, "", func() error {
 		err := l.slots.BeginHandshake(conn.RemoteAddr(), l.set.namesPeers())

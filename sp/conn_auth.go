@@ -28,7 +28,6 @@ type ConnInfo struct {
 	Dialed bool
 }
 
-// peerInfo is the result of a handshake.
 type peerInfo struct {
 	name         string               // the name from Config.Identify or Config.Identity, or ""
 	node         string               // see Inbound.Node
@@ -134,7 +133,6 @@ func (set *settings) checkPolicy(p *identity.Peer) error {
 	return nil
 }
 
-// checkTrust returns an error if the peer of an established connection is no longer trusted.
 func (set *settings) checkTrust(state *tls.ConnectionState) error {
 	peer, err := set.Identity.Peer(state)
 	if err == nil {
@@ -156,7 +154,6 @@ func (set *settings) permitFor(state *tls.ConnectionState) *gate.Permit {
 	return g.Permit(func() error { return set.checkTrust(state) })
 }
 
-// reauthenticate closes the connection when its peer is no longer trusted.
 func (p *pipe) reauthenticate() {
 	if err := p.set.awaitUntrusted(p.peer.tls, p.closed); err != nil {
 		p.broken(err)

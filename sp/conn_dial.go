@@ -18,7 +18,6 @@ import (
 	"github.com/parley-mesh/parley/sp/internal/wire"
 )
 
-// connect dials addr and performs the handshake.
 func (set *settings) connect(ctx context.Context, addr address) (*pipe, error) {
 	conn, roundTrip, err := set.dialConn(ctx, addr)
 	if err != nil {
@@ -27,7 +26,6 @@ func (set *settings) connect(ctx context.Context, addr address) (*pipe, error) {
 	return set.dialedPipe(ctx, conn, addr.rest, roundTrip)
 }
 
-// dialConn dials addr, and measures the round-trip time.
 func (set *settings) dialConn(ctx context.Context, addr address) (conn net.Conn, roundTrip time.Duration, err error) {
 	if ctx.Err() != nil {
 		return nil, 0, await.Cause(ctx)

@@ -59,7 +59,6 @@ func ServiceName(name, role string) (string, error) {
 	return service, nil
 }
 
-// serviceOf returns the service name that a socket with the protocol info offers or follows under name.
 func serviceOf(name string, info wire.Protocol, follow bool) (string, error) {
 	role := info.SelfName
 	if follow {

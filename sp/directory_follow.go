@@ -75,7 +75,6 @@ func (s *Socket) follow(dir Directory, node, after, name string) error {
 	return nil
 }
 
-// isCluster reports whether the endpoints in dir come from the members of a cluster.
 func isCluster(dir Directory) bool {
 	return resolveDeps(dir).node != nil || access.IsCluster(dir)
 }
@@ -113,7 +112,6 @@ func (f *following) warnWhileUnoffered(providers int) {
 	}
 }
 
-// markListed records that the Directory has listed the providers.
 func (f *following) markListed() {
 	f.s.mu.Lock()
 	defer f.s.mu.Unlock()
@@ -185,7 +183,6 @@ func (f *following) isDead(node string, was codec.Endpoint) bool {
 	return errors.As(err, &failed) && failed.NodeFailed()
 }
 
-// offer is a service that a listener has advertised.
 type offer struct {
 	dir     Directory
 	service string

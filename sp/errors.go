@@ -98,7 +98,6 @@ func causeOrClosed(ctx context.Context) error {
 	return ErrClosed
 }
 
-// wrapCall wraps a non-nil err with the operation and the socket's label.
 func (s *Socket) wrapCall(op string, err error) error {
 	if err == nil {
 		return nil

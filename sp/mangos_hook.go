@@ -140,7 +140,6 @@ func (h *hookSocket) addWhenAsked(ctx context.Context, p *hookPipe, asked <-chan
 // hookPipes generates pipe IDs, which in mangos are nonzero and have 31 bits.
 var hookPipes atomic.Uint32
 
-// hookPipe implements mangos.Pipe for an accepted connection.
 type hookPipe struct {
 	mangosPipe
 	at *hookListener
@@ -159,7 +158,6 @@ func (p *hookPipe) Close() error {
 	return p.pipe.Close()
 }
 
-// hookListener implements mangos.Listener for a listener.
 type hookListener struct {
 	s         *Socket
 	l         *listener

@@ -180,7 +180,6 @@ func (e *NoProvidersError) Error() string {
 	return text
 }
 
-// noProviders returns a *NoProvidersError that lists the other roles in which name is offered, and any overdue nodes.
 func noProviders(dir Directory, name, role, node string) error {
 	e := &NoProvidersError{Name: name, Role: role, Node: node}
 	for other := range roles {
@@ -248,7 +247,6 @@ func (l *namesListener) beginLocked() error {
 // host.
 var errWildcardTLS = errors.New("a TLS endpoint is advertised by its address, but the node is bound to all addresses; bind it to one")
 
-// advertiseLocked starts listening and advertises the address.
 func (l *namesListener) advertiseLocked(o offer, secure bool) error {
 	host := o.dir.BindHost()
 	ip := net.ParseIP(host)

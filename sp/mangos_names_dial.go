@@ -97,7 +97,6 @@ func (d *namesDialer) begin() (p *namedPipe, err error) {
 	return p, nil
 }
 
-// providersNow returns the current providers of service.
 func providersNow(dir Directory, service string) map[string]codec.Endpoint {
 	ctx, cancel := context.WithCancel(context.Background())
 	defer cancel()
@@ -119,7 +118,6 @@ func (d *namesDialer) GetOption(name string) (any, error) {
 	return cmp.Or(d.root, d).options.GetOption(name)
 }
 
-// errNoProvider is the reason for closing a connection whose provider has withdrawn or moved the name.
 var errNoProvider = errors.New("the provider has withdrawn or moved the name")
 
 // followedName keeps a mangos socket connected to all providers of a name.
@@ -288,7 +286,6 @@ func (f *followedName) countUntried(n int32) {
 	}
 }
 
-// awaitFirst returns the first pipe, or the errors of all providers.
 func (f *followedName) awaitFirst() (*namedPipe, error) {
 	if p := <-f.first; p != nil {
 		return p, nil
@@ -307,7 +304,6 @@ func (f *followedName) awaitFirst() (*namedPipe, error) {
 	return nil, &unreachedError{errs}
 }
 
-// unreachedError reports that no provider could be reached, with one error for each.
 type unreachedError struct{ errs []error }
 
 func (e *unreachedError) Error() string {
@@ -328,7 +324,6 @@ func (e *unreachedError) Unwrap() []error { return e.errs }
 // just detached from its protocol, or attaching a new pipe.
 const settleTime = 100 * time.Millisecond
 
-// namedPipe is a connection to a provider of a name.
 type namedPipe struct {
 	mangosPipe
 

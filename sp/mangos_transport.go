@@ -76,7 +76,6 @@ func (t tran) NewListener(addr string, sock mangos.Socket) (mangos.TranListener,
 	return newMangosListener(sock, t.secure, addr, hostport), nil
 }
 
-// mangosPipe adapts a pipe for use by mangos' protocols.
 type mangosPipe struct{ *pipe }
 
 // Recv returns the next message. The mangos protocol closes the pipe at the first error.
@@ -284,7 +283,6 @@ func (o *options) useDirectory(offered string) (dir Directory, secure bool, err 
 	return dir, o.cfg.TLS != nil || o.cfg.Identity != nil, err
 }
 
-// assign stores value in *to, or returns mangos.ErrBadValue if it has the wrong type.
 func assign[T any](to *T, value any) error {
 	v, ok := value.(T)
 	if !ok {
@@ -294,7 +292,6 @@ func assign[T any](to *T, value any) error {
 	return nil
 }
 
-// settings builds the connection settings from the options.
 func (o *options) settings() (*settings, error) {
 	o.mu.Lock()
 	defer o.mu.Unlock()

@@ -16,7 +16,6 @@ import (
 	"github.com/parley-mesh/parley/sp/internal/wire"
 )
 
-// connStates implements socketAPI.ConnStates.
 func (s *Socket) connStates(yield func(any, time.Time) bool) {
 	for _, l := range s.snapshot() {
 		if !l.pipe.hasEnded() && !yield(l.session.Load(), l.in.LastRead()) {
@@ -144,7 +143,6 @@ const (
 
 var errDeclined = errors.New("the provider is busy")
 
-// readAnnouncement checks whether a connection's first request announces support for notices.
 func (l *link) readAnnouncement(header []byte) {
 	l.hadRequest = true
 	l.takesNotices = l.s.role.info.Self == wire.Rep.Self && binary.BigEndian.Uint32(header) == announceID
@@ -155,7 +153,6 @@ func (l *link) notify(kind byte, header []byte) {
 	l.reply(stream.Coalesced, append([]byte{kind}, header[:wire.WordSize]...), nil, nil)
 }
 
-// handleNotice handles a frame that is not a reply.
 func (r *RequestConn) handleNotice(frame []byte) error {
 	if r.onCapacity == nil || len(frame) != noticeSize {
 		return errNoID
@@ -186,7 +183,6 @@ func (r *RequestConn) setCapacity(n int) {
 	r.onCapacity(n)
 }
 
-// failCall fails the request with the given ID, if it is still outstanding.
 func (r *RequestConn) failCall(id uint32, err error) {
 	r.mu.Lock()
 	defer r.mu.Unlock()

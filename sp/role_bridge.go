@@ -96,7 +96,6 @@ func unknownRole(role string) error {
 	return fmt.Errorf("%q is not a role; the roles are bus, pair, pair1, pub, pull, push, rep, req, respondent, star, sub and surveyor", role)
 }
 
-// side is one socket of a bridge.
 type side struct {
 	kind   sideKind
 	other  *side
@@ -119,7 +118,6 @@ func (e *side) role() role {
 	return r
 }
 
-// assignID gives l an unused bridgeID.
 func (e *side) assignID(l *link) {
 	for taken := true; taken; _, taken = e.byID.LoadOrStore(l.bridgeID, l) {
 		e.lastID++
@@ -127,7 +125,6 @@ func (e *side) assignID(l *link) {
 	}
 }
 
-// read forwards one received message to the other side.
 func (e *side) read(l *link, frame []byte, own bool) error {
 	if own {
 		l.in.Keep() // the frame is forwarded without copying
@@ -197,7 +194,6 @@ func (e *side) toAll(_ *link, head, frame []byte) (missed string) {
 	return missed
 }
 
-// toRequester forwards a reply to the connection on which its request arrived.
 func (e *side) toRequester(_ *link, _, frame []byte) string {
 	if len(frame) < 2*wire.WordSize || frame[0]&wire.IDBit != 0 {
 		return reasonBadHeader

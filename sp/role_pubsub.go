@@ -104,7 +104,6 @@ func (t *topics) match(message []byte) bool {
 	return false
 }
 
-// with returns a copy of t in which prefix is added, or removed if has is false.
 func (t *topics) with(prefix string, has bool) *topics {
 	t = &topics{set: maps.Collect(maps.All(t.set))}
 	if t.set[prefix] = true; !has {

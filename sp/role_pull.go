@@ -164,7 +164,6 @@ const (
 	maxBacklogWait  = 30 * time.Second // total time spent waiting for data
 )
 
-// backlog holds a Puller's state for shutdownWithBacklog.
 type backlog struct {
 	handling       context.Context // the handlers' context; once it is canceled, messages are only counted
 	cancelHandlers context.CancelCauseFunc

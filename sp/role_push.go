@@ -99,7 +99,6 @@ func (p *Pusher) send(ctx context.Context, parts ...[]byte) error {
 	}
 }
 
-// waitError adds to cause the reason why no connection could accept the message.
 func (p *Pusher) waitError(cause error) error {
 	if n := p.rotation.count(); n > 0 && !errors.Is(cause, ErrClosed) {
 		return fmt.Errorf("%w: the queues of %d connections are full", cause, n)
@@ -153,7 +152,6 @@ func (p *Pusher) drained(ctx context.Context) error {
 	}
 }
 
-// unsent returns the number and body size of the unwritten messages.
 func (p *Pusher) unsent() (messages, bytes uint64) {
 	for _, l := range p.snapshot() {
 		m, b := l.out.Pending()

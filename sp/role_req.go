@@ -165,7 +165,6 @@ func notResent(lost, cause error) error {
 	return fmt.Errorf("%w; not sent again: %w", lost, cause)
 }
 
-// unconnected adds to cause the reason why the socket has no connection.
 func (s *Socket) unconnected(cause error) error {
 	if errors.Is(cause, ErrClosed) {
 		return cause
@@ -177,7 +176,6 @@ func (s *Socket) unconnected(cause error) error {
 	return fmt.Errorf("%w%s", cause, why)
 }
 
-// failed adds the request's destination to err.
 func (r *Requester) failed(m *member, err error) error {
 	whom := r.label()
 	if m != nil {

@@ -84,7 +84,6 @@ func (v *Surveyor) survey(ctx context.Context, question []byte) (*Survey, error)
 	return sv, nil
 }
 
-// listRespondents fills in the respondents of a new survey.
 func (sv *Survey) listRespondents(s *Socket) {
 	for _, p := range s.overdueNodes() {
 		sv.missing = append(sv.missing, Missing{Node: p.Node, Err: notSent(p.Err)})
@@ -105,14 +104,12 @@ func (sv *Survey) listRespondents(s *Socket) {
 	}
 }
 
-// each calls do for each running survey.
 func (v *Surveyor) each(do func(*Survey)) {
 	for _, sv := range v.surveys.Range {
 		do(sv.(*Survey))
 	}
 }
 
-// read passes an answer to its survey.
 func (v *Surveyor) read(l *link, frame []byte, _ bool) error {
 	header, body, err := wire.SplitRequest(frame)
 	if len(header) != wire.WordSize {
@@ -165,7 +162,6 @@ type Survey struct {
 	changed await.Notifier
 }
 
-// An expectedRespondent is a respondent from which a survey is waiting for an answer.
 type expectedRespondent struct {
 	d         *dialing // nil for an accepted connection
 	conn      *link    // set only for an accepted connection
@@ -339,7 +335,6 @@ func (sv *Survey) expectLocked(rest []*expectedRespondent) {
 	sv.changed.Notify()
 }
 
-// end finishes the survey with cause, or with the cause of sv.ctx if that is already done.
 func (sv *Survey) end(cause error) {
 	sv.cancel(cause)
 	cause = await.Cause(sv.ctx)

@@ -55,7 +55,6 @@ type rotation struct {
 	closing  await.Notifier
 }
 
-// member is one connection of a rotation.
 type member struct {
 	l    *link
 	c    *client
@@ -156,7 +155,6 @@ func (t *rotation) nearLocked(cost int) time.Duration {
 	return nearest + max(nearest/4, nearEnough)
 }
 
-// distance returns the round-trip time, or the maximum duration if it is unknown.
 func (m *member) distance() time.Duration {
 	if m.rtt == 0 {
 		return math.MaxInt64
@@ -193,7 +191,6 @@ func (t *rotation) grantLocked() {
 	}
 }
 
-// unload subtracts cost from the load of a connection.
 func (t *rotation) unload(m *member, cost int) {
 	t.mu.Lock()
 	m.load -= cost
@@ -224,7 +221,6 @@ func (t *rotation) add(m *member) {
 	t.grantLocked()
 }
 
-// remove removes a connection from the rotation, if it is present.
 func (t *rotation) remove(m *member) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -270,7 +266,6 @@ func (t *rotation) count() int {
 	return len(t.members)
 }
 
-// setLimit sets the load limit of a connection.
 func (t *rotation) setLimit(m *member, limit int) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -278,7 +273,6 @@ func (t *rotation) setLimit(m *member, limit int) {
 	t.grantLocked()
 }
 
-// isLimited reports whether any peer has lowered its load limit below the default.
 func (t *rotation) isLimited() bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()

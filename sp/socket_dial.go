@@ -192,7 +192,6 @@ func (d *dialing) drop(dead bool) {
 	}
 }
 
-// retireCause returns the reason why d's connection is retired.
 func (d *dialing) retireCause() error {
 	if d.ctx.Err() == nil {
 		return errAged

@@ -16,7 +16,6 @@ import (
 	"github.com/parley-mesh/parley/sp/internal/wire"
 )
 
-// handlerSlots enforces Config.Handling.
 type handlerSlots struct {
 	used chan struct{} // semaphore with one element for each running handler
 
@@ -54,7 +53,6 @@ func (h *handlerSlots) release() {
 	h.notifyDeclined()
 }
 
-// decline rejects the request with the given header.
 func (h *handlerSlots) decline(l *link, header []byte) {
 	l.s.stats.declined.Add(1)
 	l.notify(noticeDeclined, header) // must precede the noticeFree
@@ -290,7 +288,6 @@ func (l *link) admitRunning(size int) {
 	l.s.total.Take(handlerCost)
 }
 
-// charge adds size to the memory accounted to a request in progress.
 func (l *link) charge(size int) {
 	l.credit.Take(size)
 	l.s.total.Take(size)

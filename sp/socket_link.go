@@ -222,7 +222,6 @@ func (l *link) dropUntilEnd() {
 	}
 }
 
-// name describes the link in errors, by its address and, if known, its node.
 func (l *link) name() string {
 	switch {
 	case l.from == nil:
@@ -257,13 +256,11 @@ func (l *link) readFailed(err error) {
 	}
 }
 
-// drop counts a message that was received and will not be handled.
 func (l *link) drop() {
 	l.s.stats.dropped.Add(1)
 	l.s.log.Warn("sp: message dropped, the endpoint is closing", "peer", l.remote)
 }
 
-// handling returns the number of messages being handled.
 func (l *link) handling() int {
 	n := int(l.running.Load() + l.owed.Load())
 	if l.busy.Load() || l.turn.Load()%2 == 1 {

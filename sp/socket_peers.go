@@ -145,7 +145,6 @@ func (s *Socket) await(ctx context.Context, ok func() bool) error {
 	return await.Cause(ctx)
 }
 
-// missingReason returns why connections are missing, in parentheses, or "".
 func (s *Socket) missingReason() string {
 	for _, p := range s.Peers() {
 		if p.Err != nil {
@@ -176,7 +175,6 @@ func (f *following) hasProvidersLocked() bool {
 	return false
 }
 
-// errUnoffered returns the error for a name that has no provider.
 func (f *following) errUnoffered() error {
 	if f.node != "" {
 		return errors.New(f.node + " does not offer " + f.service)
@@ -184,7 +182,6 @@ func (f *following) errUnoffered() error {
 	return errors.New("no node offers " + f.service)
 }
 
-// label returns the address or name that identifies the socket in errors.
 func (s *Socket) label() string {
 	if url := s.URL(); url != "" {
 		return url

@@ -54,7 +54,6 @@ const keptSlots = 1024
 
 func newInbox() *inbox { return &inbox{ready: make(chan struct{}, 1)} }
 
-// receiving returns a role that receives into the inbox in.
 func receiving(info wire.Protocol, in *inbox, accept accept) role {
 	return role{
 		info: info, maxHeader: roles[info.SelfName].maxHeader, sends: info != wire.Sub, ordered: true, onShutdown: in.close,
@@ -70,7 +69,6 @@ func receiving(info wire.Protocol, in *inbox, accept accept) role {
 	}
 }
 
-// newSocket creates the socket that receives into in.
 func (in *inbox) newSocket(r role, cfg Config) (_ *Socket, err error) {
 	in.s, err = newSocket(r, cfg)
 	return in.s, err
@@ -260,10 +258,8 @@ func (l *link) ownBody(body []byte, own bool) []byte {
 	return b
 }
 
-// ended invalidates the Source of a closed connection.
 func (in *inbox) ended(l *link) { l.sender.Source.from.end(l) }
 
-// close drops the waiting messages and all later ones.
 func (in *inbox) close() {
 	in.mu.Lock()
 	n := in.dropLocked(func([]byte) bool { return true })

@@ -38,7 +38,6 @@ func (s *Socket) countLost(mu *sync.Mutex, take func() (messages, bytes int)) {
 	}
 }
 
-// loseAll counts as lost the messages that were saved for a next connection, and clears them.
 func (s *Socket) loseAll(mu *sync.Mutex, kept *[][]byte) {
 	s.countLost(mu, func() (messages, bytes int) {
 		messages, bytes, *kept = len(*kept), stream.SizeOf(*kept), nil
@@ -67,7 +66,6 @@ func (s *Socket) shutdownSender(ctx context.Context) error {
 	return &DrainError{URL: s.label(), Messages: messages, Bytes: bytes, Err: cause}
 }
 
-// publish implements Send for the roles that send to all peers.
 func (s *Socket) publish(op string, head []byte, parts [][]byte) error {
 	err := s.checkSend(parts)
 	if err == nil {
@@ -134,14 +132,12 @@ func (s *Socket) offerOne(head []byte, parts [][]byte) bool {
 	return false
 }
 
-// skip counts a message that was not queued for a connection.
 func (s *Socket) skip(l *link) {
 	l.skipped.Add(1)
 	s.stats.skipped.Add(1)
 	s.log.Warn("sp: message not sent to a slow peer, its queue is full", "peer", l.remote)
 }
 
-// checkSend returns an error if the message is too large or the socket is shutting down.
 func (s *Socket) checkSend(parts [][]byte) error {
 	if err := s.stats.checkSize(stream.SizeOf(parts), s.cfg.MaxMessage); err != nil {
 		return err
@@ -169,7 +165,6 @@ func immutable(parts [][]byte) [][]byte {
 
 func isLarge(part []byte) bool { return len(part) > stream.InPlace }
 
-// single implements role.full for a Pair.
 func (s *Socket) single() error {
 	if len(s.snapshot()) > 0 {
 		return errors.New("the pair socket already has a peer")

@@ -25,7 +25,6 @@ func (s *Socket) Shutdown(ctx context.Context) error {
 	return s.shutdownLinks(ctx)
 }
 
-// shutdownLinks is the part of Shutdown that the roles share.
 func (s *Socket) shutdownLinks(ctx context.Context) error {
 	if s.role.serves && s.withdraw(s.listening) {
 		s.LetGo(ctx) // waits for the followers to learn of the withdrawal
@@ -56,7 +55,6 @@ func (s *Socket) shutdownLinks(ctx context.Context) error {
 	return nil
 }
 
-// stopReceiving stops dialing and accepting, and interrupts the readers.
 func (s *Socket) stopReceiving() {
 	s.beginDraining()
 	for _, l := range s.snapshot() {

@@ -33,7 +33,6 @@ type address struct {
 	foreign bool   // the address belongs to another mangos transport
 }
 
-// inner returns the address in the form that mangos expects.
 func (a address) inner() string { return a.scheme + "://" + a.rest }
 
 // parseURL parses and validates an address. A listener may use an empty host or *, and port 0. If tlsConfig is set,
@@ -160,7 +159,6 @@ func checkHost(host string, listen bool) string {
 	return ""
 }
 
-// scheme returns the scheme of TCP addresses under cfg.
 func (cfg Config) scheme() string {
 	if cfg.TLS != nil {
 		return schemeTLSTCP

@@ -20,7 +20,6 @@ func (r *Reporter) recordActivity() {
 	r.activity.record(backlog.Merge(groups), r.groupLoads())
 }
 
-// groupLoads returns the current counters of each group that the node is in.
 func (r *Reporter) groupLoads() map[string]backlog.Load {
 	loads := make(map[string]backlog.Load)
 	for group, s := range r.parts.Mail.GroupStats() {
@@ -65,7 +64,6 @@ type handlerScope struct {
 	agentGroups []string
 }
 
-// handlersOf returns the handlers that serve a group.
 func (s handlerScope) handlersOf(group string, all []Handler) (serving []Handler) {
 	isOfNode := !s.isAgent || strings.Contains(group, "=") || slices.Contains(s.agentGroups, group)
 	for _, h := range all {
@@ -77,7 +75,6 @@ func (s handlerScope) handlersOf(group string, all []Handler) (serving []Handler
 	return serving
 }
 
-// applyHandlers sets the fields of load that depend on the health of the group's handlers.
 func applyHandlers(load *backlog.Load, handlers []Handler) {
 	outOfService := 0
 	for _, h := range handlers {

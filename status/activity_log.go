@@ -83,7 +83,6 @@ func (l *activityLog) progressLocked(group string) *progress {
 	return p
 }
 
-// pace returns the Rate and the QuietSeconds for the current counters of a group.
 func (l *activityLog) pace(group string, load backlog.Load) (rate, quietSeconds float64) {
 	l.mu.Lock()
 	defer l.mu.Unlock()

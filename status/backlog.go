@@ -7,7 +7,6 @@ import (
 	"github.com/parley-mesh/parley/internal/monitor/backlog"
 )
 
-// backlog returns the job counts of all groups that the outboxes know, including empty ones.
 func (o *outboxes) backlog() (report backlog.Report) {
 	for _, box := range o.all() {
 		groups, err := friend.Of(box.Outbox).Backlog()

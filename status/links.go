@@ -142,7 +142,6 @@ func (l *Link) setRoute(route underlay.RouteCheck) {
 // isDirect reports whether the member responded without a relay.
 func (l *Link) isDirect() bool { return l.Gossip == Open && l.Error == "" }
 
-// timeConnection measures how long it takes to connect to the gossip port of a member.
 func (r *Reporter) timeConnection(ctx context.Context, member string) (time.Duration, error) {
 	begun := time.Now()
 	err := r.parts.Cluster.ProbeTCP(ctx, member, "")

@@ -23,7 +23,6 @@ func (r *Reporter) allMaps() []Map {
 	return list()
 }
 
-// maps returns up to maxList maps for a report, with conflicting ones first.
 func (r *Reporter) maps() []Map {
 	var conflicting, others []Map
 	for _, m := range r.allMaps() {

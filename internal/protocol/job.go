@@ -21,7 +21,6 @@ func SharedJobNumber(local uint64, hasOptions bool) uint64 {
 	return number
 }
 
-// IsSharedJob reports whether a shared outbox issued number.
 func IsSharedJob(number uint64) bool { return number&sharedJobBit != 0 }
 
 // HasJobOptions reports whether number belongs to a job rather than a plain message; see [FirstJobNumber].

@@ -30,7 +30,6 @@ const (
 // state exchanges.
 const GossipDirectBroadcasts = 1
 
-// IsReserved reports whether topic is reserved for Parley's own protocols.
 func IsReserved(topic string) bool { return strings.HasPrefix(topic, "$") }
 
 // Pings and sends that control the connection between two Messengers.

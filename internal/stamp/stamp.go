@@ -10,8 +10,7 @@ var (
 	// Version is the release version, such as v0.3.0, or a snapshot version, such as
 	// v0.3.0+snapshot.20260102030405.g0123456.
 	Version string
-	// Commit is the hash of the commit that was built.
-	Commit string
+	Commit  string
 	// Time is the time of that commit, in RFC 3339.
 	Time string
 	// Modified is "true" if the sources differed from the commit.

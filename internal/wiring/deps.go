@@ -9,7 +9,6 @@ import (
 	"github.com/parley-mesh/parley/internal/net/underlay"
 )
 
-// NodeOf returns the Node behind a directory, or a default implementation for a user-defined directory.
 func NodeOf(directory any) Node {
 	if n, ok := friend.As[Node](directory); ok {
 		return n
@@ -25,10 +24,8 @@ func RouterOf(directory any) underlay.Router {
 	return nil
 }
 
-// LeafCheckerOf returns directory as a LeafChecker, or one for which every node is a member.
 func LeafCheckerOf(directory any) LeafChecker { return resolve[LeafChecker](directory, standalone{}) }
 
-// LeafTrackerOf returns the LeafTracker behind a directory, or one for a directory that lists all nodes.
 func LeafTrackerOf(directory any) LeafTracker {
 	if t, ok := friend.As[LeafTracker](directory); ok {
 		return t
@@ -36,7 +33,6 @@ func LeafTrackerOf(directory any) LeafTracker {
 	return standalone{}
 }
 
-// FleetSizerOf returns the FleetSizer behind a directory, or one for a small cluster.
 func FleetSizerOf(directory any) FleetSizer {
 	if s, ok := friend.As[FleetSizer](directory); ok {
 		return s
@@ -44,17 +40,14 @@ func FleetSizerOf(directory any) FleetSizer {
 	return standalone{}
 }
 
-// ServiceFetcherOf returns directory as a ServiceFetcher, or one that has nothing to fetch.
 func ServiceFetcherOf(directory any) ServiceFetcher {
 	return resolve[ServiceFetcher](directory, standalone{})
 }
 
-// OverdueListerOf returns directory as an OverdueLister, or one that lists no node.
 func OverdueListerOf(directory any) OverdueLister {
 	return resolve[OverdueLister](directory, standalone{})
 }
 
-// ResultRecorderOf returns mailbox as a ResultRecorder, or one that discards the results.
 func ResultRecorderOf(mailbox any) ResultRecorder {
 	return resolve[ResultRecorder](mailbox, standalone{})
 }

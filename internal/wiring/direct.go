@@ -63,7 +63,6 @@ type DirectPeers struct {
 	NeedsGossip bool
 }
 
-// DirectPeer is one member of DirectPeers.
 type DirectPeer struct {
 	Name       string
 	Key        string // the instance's key in the node's member list

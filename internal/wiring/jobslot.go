@@ -17,7 +17,6 @@ type JobSlot interface {
 
 type jobSlotKey struct{}
 
-// WithJobSlot returns the context for a job that has slot.
 func WithJobSlot(ctx context.Context, slot JobSlot) context.Context {
 	return context.WithValue(ctx, jobSlotKey{}, slot)
 }

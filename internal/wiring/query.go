@@ -4,7 +4,6 @@ import "context"
 
 type queryKey struct{}
 
-// WithQuery marks the context of a handler whose request is part of a query.
 func WithQuery(ctx context.Context) context.Context { return context.WithValue(ctx, queryKey{}, true) }
 
 // IsQuery reports whether WithQuery has marked ctx. The caller of a query treats the handler's return as the

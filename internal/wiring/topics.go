@@ -71,7 +71,6 @@ type TopicQuery struct {
 	Timeout time.Duration // how long a home waits for the other homes
 }
 
-// TopicResult is the answer to a TopicQuery.
 type TopicResult struct {
 	Publishers []TopicInstance // excludes observers
 	Lease      time.Duration   // the longest lease of a matching observer

@@ -59,7 +59,6 @@ const (
 
 func (g ObserverGap) Error() string { return string(g) }
 
-// WhyPartial describes the cause of an error that matches ErrPartialView.
 func WhyPartial(err error) string {
 	if gap, ok := errors.AsType[ObserverGap](err); ok {
 		return string(gap)
@@ -67,7 +66,6 @@ func WhyPartial(err error) string {
 	return "this node is a leaf that cannot reach any home"
 }
 
-// NodeCounts counts the nodes of a cluster by status.
 type NodeCounts struct{ Alive, Left, Failed int }
 
 // HomeLookup is the error of a lookup that is waiting for a home's answer, rather than for a node's services.

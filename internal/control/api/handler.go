@@ -56,7 +56,6 @@ type ReloadOptions struct {
 	Workers bool `json:"workers,omitempty"` // also replace the workers of unchanged handlers
 }
 
-// Reload is the result of an agent's reload.
 type Reload struct {
 	Time  time.Time `json:"time"`
 	Error string    `json:"error,omitempty"` // why all or a part of it did not take effect
@@ -93,13 +92,11 @@ type TokenChange struct {
 	Warning string `json:"warning,omitempty"` // a token looks guessable, or the file was not read and the counts are 0
 }
 
-// EventHandler describes an [[event-handler]] of the agent's configuration.
 type EventHandler struct {
 	Command string `json:"command"`
 	EventHandlerState
 }
 
-// EventHandlerState reports the results of an event handler's runs.
 type EventHandlerState struct {
 	Runs         int       `json:"runs"`                   // successful runs
 	RunningSince time.Time `json:"running_since,omitzero"` // zero between runs

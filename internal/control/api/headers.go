@@ -24,7 +24,6 @@ func ParseHeaders(lines []string) (codec.Headers, error) {
 	return codec.NewHeaders(pairs...)
 }
 
-// HeaderLines is the inverse of ParseHeaders.
 func HeaderLines(h codec.Headers) (lines []string) {
 	for name, value := range h.All() {
 		lines = append(lines, name+"="+value)

@@ -47,7 +47,6 @@ type Info struct {
 	// Replication is nil unless the agent is a server of a replicated outbox.
 	Replication *replication.Status `json:"replication,omitempty"`
 
-	// EventHandlers are the [[event-handler]] tables of the configuration.
 	EventHandlers []EventHandler `json:"event_handlers,omitempty"`
 
 	// NotReadyReason explains NotReady. Agents of earlier releases omit it.

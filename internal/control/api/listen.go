@@ -18,7 +18,6 @@ const MaxSlots = 1024
 // MaxReason bounds the error text of an Answer, in bytes.
 const MaxReason = 4 << 10
 
-// ListenOptions configures a listener.
 type ListenOptions struct {
 	Topics []string // unicast.Mux patterns; none means all topics
 	Answer bool     // the listener answers messages; each message goes to one such listener

@@ -21,7 +21,6 @@ type MapState struct {
 	Warning string `json:"warning,omitempty"`
 }
 
-// MapInfo describes a map that an agent holds.
 type MapInfo struct {
 	Name   string `json:"name"`
 	Owned  bool   `json:"owned,omitempty"`

@@ -127,7 +127,6 @@ func PublicOptions(kind string) []Option {
 	return slices.DeleteFunc(slices.Clone(options), func(o Option) bool { return !slices.Contains(o.public, kind) })
 }
 
-// IsSwitch reports whether the option's value is true or false.
 func (o Option) IsSwitch() bool {
 	if o.field == nil {
 		return false
@@ -141,7 +140,6 @@ func (o Option) In(t *SendOptions) any { return o.field(t) }
 
 func (o Option) longName() string { return cmp.Or(o.long, o.Name) }
 
-// HasOptions reports whether any option is set.
 func (t *SendOptions) HasOptions() bool { return *t != SendOptions{Node: t.Node, Topic: t.Topic} }
 
 // Group returns Node if it is a group, and "" otherwise.
@@ -178,7 +176,6 @@ func (t SendOptions) Query() url.Values {
 	return q
 }
 
-// SendParams returns the names of all parameters that SendOptions.Query can have.
 func SendParams() []string {
 	names := []string{ParamNode, ParamTopic}
 	for _, o := range options {
@@ -198,7 +195,6 @@ func ParseSendOptions(q url.Values) (SendOptions, error) {
 	return t, nil
 }
 
-// parseQuery stores the option's parameter in t, if q has it.
 func (o Option) parseQuery(q url.Values, t *SendOptions) error {
 	if !q.Has(o.Name) {
 		return nil

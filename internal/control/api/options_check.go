@@ -99,7 +99,6 @@ func (t *SendOptions) CheckOptions(op string) error {
 	return Failed(CodeUsage, NotDelivered, op, why, next, nil)
 }
 
-// findConflict returns why the options are invalid for kind, or "" if they are valid.
 func (t *SendOptions) findConflict(kind string) (why string, next Advice) {
 	if !slices.Contains(allKinds, kind) {
 		kind = KindSend
@@ -140,5 +139,4 @@ func (o *Option) fits(kind string) bool {
 	return slices.Contains(o.public, kind) || slices.Contains(o.local, kind)
 }
 
-// isSet reports whether the option has a nonzero value in t.
 func (o *Option) isSet(t *SendOptions) bool { return !reflect.ValueOf(o.field(t)).Elem().IsZero() }

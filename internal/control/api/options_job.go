@@ -25,10 +25,8 @@ const (
 // job.
 const noDelay = time.Nanosecond
 
-// errAttempts rejects a number of attempts that is out of range.
 var errAttempts = fmt.Errorf("attempts must be from 1 to %d", MaxAttempts)
 
-// IsJob reports whether any of the options is set.
 func (o JobOptions) IsJob() bool { return o != JobOptions{} }
 
 // Start returns when a job that is stored now becomes due, or the zero time if it has neither Delay nor At. The
@@ -81,7 +79,6 @@ func (s Stored) WithWarning(warning string) Stored {
 	return s
 }
 
-// findJobConflict is like findConflict, for the JobOptions of t.
 func (t SendOptions) findJobConflict() (why string, next Advice) {
 	if !t.IsJob() {
 		return "", Advice{}

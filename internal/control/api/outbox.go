@@ -25,7 +25,6 @@ type Outbox interface {
 	OutboxRetry(ctx context.Context, id string) (string, error)
 }
 
-// OutboxCount counts the messages for one receiver.
 type OutboxCount struct {
 	Node    string `json:"node"`    // a node or group
 	Waiting uint64 `json:"waiting"` // includes Running
@@ -35,7 +34,6 @@ type OutboxCount struct {
 	Why     string `json:"why,omitempty"` // why the waiting messages are blocked
 }
 
-// OutboxInfo summarizes an agent's outbox.
 type OutboxInfo struct {
 	Waiting   uint64 `json:"waiting"`     // messages
 	Receivers uint64 `json:"receivers"`   // nodes with waiting messages
@@ -67,7 +65,6 @@ const (
 	ReceiverStarting = "starting"
 )
 
-// OutboxEntry is a message in an outbox.
 type OutboxEntry struct {
 	ID           string     `json:"id"`               // such as "node2/17"
 	Node         string     `json:"node"`             // the receiver: a node or a group

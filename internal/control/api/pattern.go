@@ -8,10 +8,8 @@ import (
 	"github.com/parley-mesh/parley/internal/messaging/pattern"
 )
 
-// MaxPatterns bounds the patterns of one listener or subscription.
 const MaxPatterns = 64
 
-// CheckTopics returns a fault if a listener has too many patterns, or an invalid one.
 func CheckTopics(topics []string) error {
 	if len(topics) > MaxPatterns {
 		return NewFault(CodeUsage, "", fmt.Sprintf("too many topics: %d, the limit is %d", len(topics), MaxPatterns), nil)

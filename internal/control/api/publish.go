@@ -91,7 +91,6 @@ func (p Published) check(o SendOptions) error {
 	return f
 }
 
-// whyNoReceivers explains a receipt that has no nodes and no groups.
 func (p Published) whyNoReceivers() (why string, next Advice) {
 	switch {
 	case len(p.Down) > 0:

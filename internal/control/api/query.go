@@ -54,7 +54,6 @@ func CheckQueryTarget(target string, in Syntax) error {
 	return fmt.Errorf("invalid %s: %w", ParamTo, err)
 }
 
-// ForAudience returns the options of t that select the audience of a query.
 func (t SendOptions) ForAudience() SendOptions {
 	if t.Node == queries.AllNodes {
 		t.Node = ""
@@ -100,7 +99,6 @@ func (r Reply) IsSkipped() bool { return r.Fault != nil && errors.Is(r.Fault, fa
 // HasSucceeded reports whether the node's handler has succeeded, even if its output was too large to return.
 func (r Reply) HasSucceeded() bool { return r.Fault == nil || r.Fault.OnlyOutputFailed }
 
-// Check returns a fault if the options of q are invalid.
 func (q Query) Check() error {
 	switch {
 	case q.Parallel < 0 || q.Parallel > MaxParallel:
@@ -114,7 +112,6 @@ func (q Query) Check() error {
 	return each.CheckOptions(KindRequest)
 }
 
-// optionsFor returns the options of the request to one node.
 func (q Query) optionsFor(node string) SendOptions {
 	to := q.SendOptions
 	to.Node, to.Alive = node, false
@@ -137,7 +134,6 @@ func (q Query) Target() string {
 	return display.Some(target.Names)
 }
 
-// Concurrency returns the maximum number of concurrent requests for the audience a.
 func (q Query) Concurrency(a Audience) int {
 	return max(min(cmp.Or(q.Parallel, fanout.DefaultParallel), len(a.Nodes)), 1)
 }
@@ -169,7 +165,6 @@ func (q Query) Run(ctx context.Context, a Audience, deliver func(context.Context
 	}
 }
 
-// watcher returns a Watcher that tracks the remote handlers of the query with the given ID.
 func (q Query) watcher(id string, deliver func(context.Context, Delivery) (Result, error)) *fanout.Watcher {
 	notify := q.OnWatch
 	if notify == nil {
@@ -205,7 +200,6 @@ func unreachedFault(node string, f Failure) *Fault {
 	return Failed(f.Code, f.Outcome, requestTo(node), f.Error, next, nil)
 }
 
-// faultAt returns the fault for the error of a query at one node, or nil.
 func faultAt(node string, err error) *Fault {
 	if err == nil {
 		return nil

@@ -9,7 +9,6 @@ import (
 	"github.com/parley-mesh/parley/internal/text/display"
 )
 
-// Receipt is the result of a broadcast.
 type Receipt struct {
 	ID       string             `json:"id,omitempty"`      // set for a reliable broadcast
 	Reliable bool               `json:"reliable"`          // if false, the message was gossiped and only Members is set
@@ -23,7 +22,6 @@ type Receipt struct {
 	Unreached map[string]Failure `json:"unreached,omitempty"`
 }
 
-// Failure describes why a node did not handle a broadcast.
 type Failure struct {
 	Error   string `json:"error"`            // the reason, as readable text
 	Outcome string `json:"outcome"`          // NotDelivered, Unknown or HandlerFailed
@@ -111,7 +109,6 @@ func (r Receipt) check(to SendOptions) error {
 	return f
 }
 
-// checkHandled returns a fault if a reliable broadcast that no member missed was not confirmed by any handler either.
 func (r Receipt) checkHandled() error {
 	var f *Fault
 	switch {

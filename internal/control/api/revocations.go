@@ -9,14 +9,12 @@ type Publication struct {
 	Signed string `json:"signed,omitempty"` // the CA-signed list in PEM; if empty, only return the current lists
 }
 
-// PublicationReport answers a Publication.
 type PublicationReport struct {
 	Signed  string     `json:"signed,omitempty"`  // the current lists, if the request had none
 	Nodes   []NodeList `json:"nodes,omitempty"`   // the members that should have the new list, sorted by name
 	Unasked []string   `json:"unasked,omitempty"` // the members that are revoked, or have left
 }
 
-// NodeList is one node in a PublicationReport.
 type NodeList struct {
 	Node   string `json:"node"`
 	Status string `json:"status"`          // alive, failed

@@ -6,7 +6,6 @@ import (
 	"github.com/parley-mesh/parley/internal/text/display"
 )
 
-// Identity describes a node's certificate and gossip keys.
 type Identity struct {
 	Dir    string            `json:"dir"`            // the identity directory
 	Serial string            `json:"serial"`         // the certificate's serial number
@@ -47,7 +46,6 @@ type Refusal struct {
 	Remedy string    `json:"remedy"` // what to do next
 }
 
-// Gateway describes an agent's HTTP gateway.
 type Gateway struct {
 	URL       string `json:"url"`                  // for clients on this machine
 	Addr      string `json:"addr"`                 // the bound address
@@ -86,7 +84,6 @@ type Pong struct {
 	Member string `json:"-"` // the group member that was pinged; sent as HeaderNode
 }
 
-// TagChange sets and deletes tags of the agent's node.
 type TagChange struct {
 	Set    map[string]string `json:"set,omitempty"`    // tags to add or replace
 	Delete []string          `json:"delete,omitempty"` // keys to remove
@@ -101,7 +98,6 @@ const (
 	KeysRotate = "rotate" // add, use, and remove the old keys
 )
 
-// KeyChange changes the gossip keys of all nodes.
 type KeyChange struct {
 	Do string `json:"do"`           // one of the Keys constants
 	ID string `json:"id,omitempty"` // ID of the key to use or remove
@@ -115,7 +111,6 @@ type KeyReport struct {
 	Warnings []string `json:"warnings,omitempty"` // warnings about the nodes' revocation lists
 }
 
-// NodeKeys is one node in a KeyReport.
 type NodeKeys struct {
 	Node   string   `json:"node"`
 	Status string   `json:"status"`          // alive, left, failed

@@ -107,7 +107,6 @@ const (
 	HeaderFault   = "Parley-Fault"    // in the trailer: a Fault, as JSON in quotes
 )
 
-// TypeRaw is the content type of a message's body.
 const TypeRaw = "application/octet-stream"
 
 // MaxJSON is the largest JSON body of a request or a Fault, in bytes.

@@ -57,7 +57,6 @@ type FromAgent struct {
 	TimeoutMillis uint64 `json:"-"`
 }
 
-// Limits are the flow control limits of a session.
 type Limits struct {
 	Message int `json:"message_bytes"` // size of one body
 	Calls   int `json:"calls"`         // calls in flight
@@ -75,7 +74,6 @@ func beginHandled(b []byte, ref Ref, member string) []byte {
 // AppendHandled appends the result of a send. member may be empty.
 func AppendHandled(b []byte, ref Ref, member string) []byte { return end(beginHandled(b, ref, member)) }
 
-// AppendReply appends the result of a request.
 func AppendReply(b []byte, ref Ref, member string, reply []byte, raw bool) []byte {
 	b = beginHandled(b, ref, member)
 	if raw {
@@ -84,7 +82,6 @@ func AppendReply(b []byte, ref Ref, member string, reply []byte, raw bool) []byt
 	return end(appendBody(b, reply))
 }
 
-// AppendStored appends the result of a message for the outbox.
 func AppendStored(b []byte, ref Ref, s api.Stored) []byte {
 	b = append(begin(b, TypeResult, ref), `,"outcome":"`+api.OutcomeStored+`"`...)
 	b = appendString(append(b, `,"stored":{"id":`...), s.ID)

@@ -12,7 +12,6 @@ import (
 
 // These functions append the parts of a frame. Each name argument includes its punctuation, as in `,"topic":`.
 
-// begin opens a frame with its type, and its ref if it has one.
 func begin(b []byte, kind string, ref Ref) []byte {
 	b = append(b, `{"type":"`...)
 	b = append(b, kind...)
@@ -23,10 +22,8 @@ func begin(b []byte, kind string, ref Ref) []byte {
 	return ref.append(append(b, `,"ref":`...))
 }
 
-// end closes a frame that has no raw body.
 func end(b []byte) []byte { return append(b, '}', '\n') }
 
-// endWithRaw closes a frame and appends its raw body.
 func endWithRaw(b, body []byte) []byte {
 	b = append(end(appendSize(b, body)), body...)
 	return append(b, '\n')
@@ -70,7 +67,6 @@ func appendString(b []byte, s string) []byte {
 	return append(b, '"')
 }
 
-// appendHeaders appends h as an object.
 func appendHeaders(b []byte, h codec.Headers) []byte {
 	b = append(b, '{')
 	comma := ""

@@ -52,7 +52,6 @@ type FromClient struct {
 // with advice that refers to flags.
 const WordingCommand = "command"
 
-// Message returns a frame that sends d.
 func Message(ref Ref, d api.Delivery, timeout time.Duration) FromClient {
 	return FromClient{Type: d.Kind, Ref: ref, Body: d.Body, SendOptions: d.SendOptions, Headers: d.Headers, Timeout: timeout}
 }

@@ -36,7 +36,6 @@ var (
 	fieldAgain   = field{name: "again", in: func(f *FromClient) any { return &f.Map.Again }}
 )
 
-// mapFields returns the fields that are common to all frames for one map, followed by more.
 func mapFields(more ...field) []field {
 	return append([]field{
 		{name: "map", in: func(f *FromClient) any { return &f.Map.Name }},

@@ -66,7 +66,6 @@ func parse(line []byte, f *FromClient) (size int64, err error) {
 	return size, f.takeFields(layout, given)
 }
 
-// sizeIn returns the size of the raw body that the fields announce.
 func sizeIn(given map[string]json.RawMessage) (size int64, err error) {
 	size = noSize
 	if data, ok := given[fieldSize]; ok && (json.Unmarshal(data, &size) != nil || size < 0) {
@@ -140,7 +139,6 @@ func (f *FromClient) setDefaults() {
 	}
 }
 
-// takeBody decodes a body that is inline in the JSON.
 func (f *FromClient) takeBody(given map[string]json.RawMessage) error {
 	isRaw, isText, isBase64 := isGiven(given, fieldSize), isGiven(given, fieldText), isGiven(given, fieldBase64)
 	delete(given, fieldSize)
@@ -169,7 +167,6 @@ func (f *FromClient) takeBody(given map[string]json.RawMessage) error {
 
 func tooLarge(size int64) error { return api.TooLarge("the body", fmt.Sprintf("%d bytes", size)) }
 
-// isGiven reports whether a field is present and not null.
 func isGiven(given map[string]json.RawMessage, name string) bool {
 	data, ok := given[name]
 	return ok && string(data) != "null"

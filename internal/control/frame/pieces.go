@@ -49,13 +49,10 @@ func newPieces(head, body []byte, raw bool, closing string) Pieces {
 	return Pieces{append(head, `,"body_base64":"`...), body, `"` + closing, asBase64}
 }
 
-// HasStarted reports whether the first piece was taken.
 func (p *Pieces) HasStarted() bool { return p.head == nil }
 
-// HasFinished reports whether the last piece was taken.
 func (p *Pieces) HasFinished() bool { return p.tail == "" }
 
-// AppendNext appends the next piece.
 func (p *Pieces) AppendNext(b []byte) []byte {
 	b = append(b, p.head...)
 	n := min(len(p.body), pieceBytes)

@@ -22,10 +22,8 @@ type Ref struct {
 // NumberRef returns the Ref for n, which must be at most 2^53.
 func NumberRef(n uint64) Ref { return Ref{next: n + 1} }
 
-// TextRef returns the Ref for text, or the zero Ref if text is empty.
 func TextRef(text string) Ref { return Ref{text: text} }
 
-// Number returns r's number, if r is numeric.
 func (r Ref) Number() (n uint64, ok bool) { return r.next - 1, r.next != 0 }
 
 func (r Ref) IsZero() bool { return r.next == 0 && r.text == "" }

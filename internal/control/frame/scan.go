@@ -141,7 +141,6 @@ func (s *scanner) headers() (h codec.Headers, ok bool) {
 	return h, err == nil
 }
 
-// skipPlain skips a string of plain characters.
 func (s *scanner) skipPlain() bool {
 	text, ok := s.quoted()
 	return ok && isPlainText(text)

@@ -96,7 +96,6 @@ func (s *scanner) optionalText(name string, into *string) (ok bool) {
 	return ok
 }
 
-// optionalNumber is like optionalText.
 func (s *scanner) optionalNumber(name string, into *uint64) (ok bool) {
 	if !s.skip(name) {
 		return true

@@ -6,7 +6,6 @@ import "golang.org/x/sys/unix"
 
 const knowsCallers = true
 
-// callerID returns the user ID of the peer of a Unix socket.
 func callerID(fd uintptr) (int, error) {
 	cred, err := unix.GetsockoptXucred(int(fd), unix.SOL_LOCAL, unix.LOCAL_PEERCRED)
 	if err != nil {

@@ -26,10 +26,8 @@ func Dialer(path string) func(context.Context) (net.Conn, error) {
 // Released reports whether the socket at path and its lock are gone, so that another agent can use the path.
 func Released(path string) bool { return missing(path) && missing(lockPath(path)) }
 
-// probeTime bounds the check whether a process listens on a socket.
 const probeTime = time.Second
 
-// Live reports whether a process listens on the socket at path.
 func Live(path string) bool {
 	err := probe(path)
 	// A full backlog means that the process is alive, but may be suspended.

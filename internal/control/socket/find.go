@@ -62,7 +62,6 @@ func loginDir(uid string) string { return filepath.Join(systemRoot, "run/user", 
 
 func serviceDir() string { return filepath.Join(systemRoot, "run/parley") }
 
-// PathIn returns the path of the named agent's socket in dir.
 func PathIn(dir, name string) string { return filepath.Join(dir, name+suffix) }
 
 // sparePath returns where the socket at path moves when the user's last logout removes its
@@ -96,7 +95,6 @@ func trustedUsers() []string {
 	return []string{userID()}
 }
 
-// searchDirs returns the directories that commands search, Dir first.
 func searchDirs() []string {
 	dirs := []string{Dir()}
 	if os.Getenv(EnvSocketDir) != "" || runtime.GOOS == "windows" {
@@ -132,7 +130,6 @@ func checkDir(dir string, owners ...string) error {
 	return nil
 }
 
-// Agent is the name and the socket of a running agent.
 type Agent struct{ Name, Path string }
 
 // Agents lists the running agents that Choose can select, starting with those in Dir. Each name is listed once. It

@@ -44,7 +44,6 @@ func LookupGroup(name string) (*Group, error) {
 	return &Group{name: name, id: int(id)}, nil
 }
 
-// hasAccess reports whether the socket at path is accessible to g, and to no other users.
 func (g *Group) hasAccess(path string) bool {
 	info, err := os.Lstat(path)
 	return err == nil && groupOf(info) == g.id && info.Mode().Perm() == groupSocketMode
@@ -66,7 +65,6 @@ func (g *Group) Admit(path string) error {
 	return os.Chmod(path, info.Mode().Perm()|groupSocketMode)
 }
 
-// grant makes the socket at path accessible to g.
 func (g *Group) grant(path string) error {
 	err := os.Lchown(path, -1, g.id)
 	if errors.Is(err, fs.ErrPermission) {

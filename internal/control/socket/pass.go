@@ -64,7 +64,6 @@ func Take(control *net.UnixConn) (net.Conn, error) {
 	return conn, nil
 }
 
-// unwrap returns the TCP socket underlying conn, or nil.
 func unwrap(conn net.Conn) (tcp *net.TCPConn, onward time.Duration) {
 	onward = notSpliced
 	if s, ok := conn.(*underlay.Spliced); ok {

@@ -15,7 +15,6 @@ func CheckPath(path string) error {
 	return err
 }
 
-// absolutePath returns the path at which an agent creates the socket that the user has specified.
 func absolutePath(path string) (string, error) {
 	if err := CheckNotURL(path); err != nil {
 		return "", err

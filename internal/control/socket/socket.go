@@ -36,7 +36,6 @@ type binding struct {
 	listener net.Listener
 }
 
-// LiveError reports that an agent already listens on the socket at Path.
 type LiveError struct{ Path, Detail string }
 
 func (e *LiveError) Error() string {
@@ -94,7 +93,6 @@ func (s *Socket) KeepToken(token string) error {
 	return nil
 }
 
-// TokenFile returns the current path of the file that KeepToken writes.
 func (s *Socket) TokenFile() string { return tokenPath(s.Current()) }
 
 // Listener returns the listener that Listen has created. Call it before Restore.

@@ -13,7 +13,6 @@ import (
 
 func userID() string { return strconv.Itoa(os.Getuid()) }
 
-// checkOwner is the platform-specific part of checkDir.
 func checkOwner(info fs.FileInfo, owners []string) error {
 	st, ok := info.Sys().(*syscall.Stat_t)
 	if ok && len(owners) > 0 && !slices.Contains(owners, fmt.Sprint(st.Uid)) {

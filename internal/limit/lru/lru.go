@@ -14,7 +14,6 @@ type Map[K comparable, V any] struct {
 	young, old map[K]V
 }
 
-// Get returns the value of key, and marks it as used.
 func (r *Map[K, V]) Get(key K, size int) (V, bool) {
 	if v, ok := r.young[key]; ok {
 		return v, true

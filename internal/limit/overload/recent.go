@@ -50,7 +50,6 @@ func (r *Recent) Add(to, topic string) {
 	r.episodes = append(r.episodes, episode)
 }
 
-// Episodes returns the ongoing episodes.
 func (r *Recent) Episodes() []Episode {
 	r.mu.Lock()
 	defer r.mu.Unlock()

@@ -66,7 +66,6 @@ type Rule struct {
 // WantsSample reports whether the caller should measure a call and pass it to Observe.
 func (r *Rule) WantsSample() bool { return !r.isFast.Load() || rand.N(fastSampling) == 0 }
 
-// Observe records the service time of a call that has completed.
 func (r *Rule) Observe(topic string, start time.Time, took time.Duration) {
 	r.mu.Lock()
 	defer r.mu.Unlock()

@@ -45,7 +45,6 @@ func (q *Queue) run() {
 	}
 }
 
-// put queues write, and reports false if the queue is full or closed.
 func (q *Queue) put(write func()) bool {
 	q.mu.Lock()
 	defer q.mu.Unlock()

@@ -45,7 +45,6 @@ func (l *Log) Info(msg string, args ...any)  { l.Line(msg, slog.LevelInfo, msg, 
 func (l *Log) Warn(msg string, args ...any)  { l.Line(msg, slog.LevelWarn, msg, args...) }
 func (l *Log) Error(msg string, args ...any) { l.Line(msg, slog.LevelError, msg, args...) }
 
-// Line writes a line with an explicit kind.
 func (l *Log) Line(kind string, level slog.Level, msg string, args ...any) {
 	if !l.to.Enabled(context.Background(), level) {
 		return

@@ -135,7 +135,6 @@ func (r *run[T]) callNodes(ctx context.Context, yield func(Result[T]) bool) bool
 	}
 }
 
-// hasMore reports whether any call remains to be started.
 func (r *run[T]) hasMore() bool { return r.started < len(r.Nodes) && r.stopCause() == nil }
 
 func (r *run[T]) watch(ctx context.Context, node string) {

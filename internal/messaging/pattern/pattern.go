@@ -16,7 +16,6 @@ import (
 // ErrReserved is exported as ErrReservedTopic by all packages that take a topic.
 var ErrReserved = errors.New("topics that begin with '$' are reserved")
 
-// Check returns an error if p has a misplaced *.
 func Check(p string) error {
 	for i := range len(p) - 1 {
 		if p[i] == '*' && (p[i+1] != '.' || i > 0 && p[i-1] != '.') {
@@ -26,7 +25,6 @@ func Check(p string) error {
 	return nil
 }
 
-// Match reports whether topic matches the valid pattern p.
 func Match(p, topic string) bool {
 	for {
 		literal, rest, star := strings.Cut(p, "*")
@@ -123,7 +121,6 @@ func (x *Index[V]) Remove(p string, v V) {
 	}
 }
 
-// Matching yields the values whose patterns match topic.
 func (x *Index[V]) Matching(topic string) iter.Seq[V] {
 	return func(yield func(V) bool) {
 		for n := range min(len(topic)+1, len(x.heads)) {

@@ -15,7 +15,6 @@ import (
 // AllNodes is the target that addresses the whole cluster.
 const AllNodes = "*"
 
-// MaxNames is the largest number of node names in a target.
 const MaxNames = 1000
 
 // Target is the set of nodes that a query addresses. The zero value is the whole cluster.
@@ -57,7 +56,6 @@ func ParseTarget(text string) (Target, error) {
 // ErrAllDown means that a query ignores the nodes that are down, and that no other node is left.
 var ErrAllDown = errors.New("all of its nodes have failed or left")
 
-// Audience lists the nodes of a [Target].
 type Audience struct {
 	Nodes     []string         // nodes to send to, in this order
 	Unreached map[string]error // nodes to report as failed without sending

@@ -13,7 +13,6 @@ import (
 	"github.com/parley-mesh/parley/internal/text/display"
 )
 
-// MaxGroups limits the groups in one node's report, and in its metrics.
 const MaxGroups = 256
 
 // Jobs counts stored jobs. Each job is in exactly one of the first four counts.
@@ -40,10 +39,8 @@ func (j *Jobs) Add(other Jobs) {
 	j.OldestSeconds = max(j.OldestSeconds, other.OldestSeconds)
 }
 
-// Total returns the number of jobs in all states.
 func (j Jobs) Total() uint64 { return j.Waiting + j.Delayed + j.Running + j.Dead }
 
-// Group is the backlog of one group.
 type Group struct {
 	Name string `json:"group"` // with its "@"
 	Jobs
@@ -89,7 +86,6 @@ const (
 	TooManyGroups = "too many groups"
 )
 
-// Report is the backlog in the outboxes of one node.
 type Report struct {
 	Groups     []Group `json:"groups,omitempty"`
 	Incomplete string  `json:"incomplete,omitempty"` // why jobs may be missing from Groups
@@ -97,7 +93,6 @@ type Report struct {
 	HasShared  bool    `json:"has_shared,omitempty"` // Groups includes the shared outbox
 }
 
-// Summary is the backlog of a cluster.
 type Summary struct {
 	Groups    []Group `json:"groups,omitempty"`    // sorted by name
 	Uncounted string  `json:"uncounted,omitempty"` // the nodes whose jobs may be missing, as in "web1, web2 (offline)"
@@ -126,7 +121,6 @@ func Summarize(reports map[string]Report) Summary {
 	return Summary{Groups: Merge(groups), Uncounted: strings.Join(uncounted, "; ")}
 }
 
-// absentServers returns the servers of shared outboxes that no report covers, each with the reason.
 func absentServers(reports map[string]Report) map[string]string {
 	counted := make(map[string]bool)
 	for _, r := range reports {

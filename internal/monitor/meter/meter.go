@@ -16,12 +16,10 @@ type Limit struct {
 	Setting    string
 }
 
-// Count returns a Limit on a number of items.
 func Count(name string, used, most int, setting string) Limit {
 	return Limit{name, "", int64(used), int64(most), setting}
 }
 
-// Bytes returns a limit on a size.
 func Bytes[N int | int64](name string, used, most N, setting string) Limit {
 	return Limit{name, "bytes", int64(used), int64(most), setting}
 }
@@ -78,7 +76,6 @@ func (h *Histogram) start(seq uint64) (s Span) {
 	return s
 }
 
-// Stop records a span that h started.
 func (h *Histogram) Stop(s Span) {
 	if s.weight != 0 {
 		h.stop(s)

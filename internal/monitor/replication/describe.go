@@ -2,7 +2,6 @@ package replication
 
 import "fmt"
 
-// Server returns the named server, or the zero value if s does not list it.
 func (s *Status) Server(name string) Server {
 	for _, server := range s.Servers {
 		if server.Name == name {

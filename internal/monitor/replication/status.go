@@ -21,7 +21,6 @@ type Status struct {
 	SnapshotBytes int64 `json:"snapshot_bytes"`
 }
 
-// Server is the condition of one server.
 type Server struct {
 	Name  string `json:"name"`
 	State State  `json:"state"`

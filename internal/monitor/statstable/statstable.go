@@ -118,14 +118,12 @@ func indexOf(typ reflect.Type, path []string) (index []int) {
 	return index
 }
 
-// Describe sends the description of each metric.
 func (t *Table[T]) Describe(ch chan<- *prometheus.Desc) {
 	for _, d := range t.descs {
 		ch <- d
 	}
 }
 
-// Collect sends the series of stats, with these values for the labels that New was given.
 func (t *Table[T]) Collect(ch chan<- prometheus.Metric, stats T, labels ...string) {
 	root := reflect.ValueOf(&stats).Elem()
 	for i := range t.series {

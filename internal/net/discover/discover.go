@@ -46,7 +46,6 @@ func Parse(seed string) Source {
 	return Source{}
 }
 
-// Finder searches Sources.
 type Finder struct {
 	Resolver *net.Resolver                                             // for SRV; nil uses the system's resolver
 	From     netip.Addr                                                // for MDNS: search this address's network; zero searches all IPv4 networks

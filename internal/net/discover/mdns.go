@@ -121,7 +121,6 @@ func (r *Responder) Serve(ctx context.Context) {
 	}
 }
 
-// answer returns the answer to a packet, or nil.
 func (r *Responder) answer(packet []byte, from netip.Addr) []byte {
 	var query dns.Msg
 	if len(packet) > maxPacket || !r.link.Contains(from.Unmap()) || query.Unpack(packet) != nil || query.Response || query.Opcode != dns.OpcodeQuery {
@@ -139,7 +138,6 @@ func (r *Responder) answer(packet []byte, from netip.Addr) []byte {
 	return nil
 }
 
-// browse returns the addresses of the nodes of cluster that answer in the networks of links(from).
 func browse(ctx context.Context, from netip.Addr, cluster string) ([]string, error) {
 	all, err := links(from)
 	if err != nil {

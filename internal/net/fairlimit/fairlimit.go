@@ -15,16 +15,13 @@ type Limiter struct {
 	by    map[netip.Prefix]int
 }
 
-// New returns a Limiter with max free slots.
 func New(max int) Limiter { return Limiter{max: max, by: make(map[netip.Prefix]int)} }
 
-// Full reports whether all slots are taken.
 func (p *Limiter) Full() bool { return p.taken >= p.max }
 
 // Taken returns the number of slots in use.
 func (p *Limiter) Taken() int { return p.taken }
 
-// Owners returns the number of owners that hold slots.
 func (p *Limiter) Owners() int { return len(p.by) }
 
 // Fits reports whether owner may take n more slots.

@@ -2,5 +2,4 @@
 // syscall.RawConn. It is faster than package net, but is supported only on Linux.
 package nonblock
 
-// MaxVector is the maximum number of buffers in one WriteVector call.
 const MaxVector = 16

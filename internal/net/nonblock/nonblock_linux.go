@@ -53,5 +53,4 @@ func result(n, _ uintptr, errno syscall.Errno) (int, error) {
 	return int(n), nil
 }
 
-// WouldBlock reports whether err is EAGAIN.
 func WouldBlock(err error) bool { return errors.Is(err, syscall.EAGAIN) }

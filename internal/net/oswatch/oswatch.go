@@ -21,10 +21,8 @@ type Watch struct {
 // Changes returns a channel that receives one value after any number of changes, and when the Watch stops being live.
 func (w *Watch) Changes() <-chan struct{} { return w.changes }
 
-// IsLive reports whether the Watch receives notifications from the kernel.
 func (w *Watch) IsLive() bool { return w.live.Load() }
 
-// Close stops the Watch, and waits for its goroutine.
 func (w *Watch) Close() {
 	if w.file != nil {
 		_ = w.file.Close()

@@ -147,7 +147,6 @@ func (p *Proxy) dialAs(ctx context.Context, target string) (net.Conn, error) {
 	return conn, nil
 }
 
-// rejection records that the proxy rejected the password.
 type rejection struct {
 	err error
 	at  time.Time
@@ -166,5 +165,4 @@ func (p *Proxy) noteRejection(err *Error) {
 	p.rejections[err.Target] = rejection{err, time.Now()}
 }
 
-// LeafReason is the reason that a node with a proxy gives for being a leaf.
 const LeafReason = wiretext.LeafBehindProxy

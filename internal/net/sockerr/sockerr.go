@@ -21,13 +21,10 @@ func Denied(err error) bool { return is(err, syscall.EACCES) }
 // Refused reports whether nothing listens at the dialed address.
 func Refused(err error) bool { return is(err, syscall.ECONNREFUSED) }
 
-// NoRoute reports whether no route leads to the network of the dialed address.
 func NoRoute(err error) bool { return is(err, syscall.ENETUNREACH) }
 
-// Reset reports whether the peer has reset the connection.
 func Reset(err error) bool { return is(err, syscall.ECONNRESET) }
 
-// NoFiles reports whether the process or the system has too many open files.
 func NoFiles(err error) bool { return is(err, syscall.EMFILE) || is(err, syscall.ENFILE) }
 
 // RaiseFiles is the advice for an error that NoFiles matches.

@@ -36,7 +36,6 @@ func (d *OverloadDetector) Read(b []byte) (int, error) {
 	return n, err
 }
 
-// IsOverloaded reports whether the listener has called ReportOverload.
 func (d *OverloadDetector) IsOverloaded() bool { return bytes.Equal(d.first, overloadAlert) }
 
 const (

@@ -103,7 +103,6 @@ func (s *Slots) Release(from net.Addr, name string) {
 	}
 }
 
-// Count returns the slots in use.
 func (s *Slots) Count() (connections, handshakes int) {
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -99,7 +99,6 @@ func kernelRetransmissions(conn net.Conn) int {
 	return int(max(info.retransmits, info.probes))
 }
 
-// isClosed reports whether a connection was closed in both directions, was reset, or has timed out.
 func isClosed(conn net.Conn) bool {
 	const tcpClose = 7
 	info, _ := kernelInfo(conn)

@@ -38,7 +38,6 @@ func Watch(conn net.Conn, limit time.Duration, vanished func()) (stop func()) {
 	return poll(limit/3, func() bool { return unanswered(conn) >= limit }, vanished)
 }
 
-// poll checks holds at each interval, and calls then the first time that it is true.
 func poll(interval time.Duration, holds func() bool, then func()) (stop func()) {
 	var stopped atomic.Bool
 	var timer *time.Timer
@@ -63,7 +62,6 @@ func Undelivered(conn net.Conn) int {
 	return progress.Pending
 }
 
-// SetKeepAlive configures the socket under conn, if there is one.
 func SetKeepAlive(conn net.Conn, config net.KeepAliveConfig) {
 	if socket := socketOf(conn); socket != nil {
 		_ = socket.SetKeepAliveConfig(config) // an option that fails keeps its previous value
@@ -97,7 +95,6 @@ func Retransmissions(conn net.Conn) int {
 	return kernelRetransmissions(conn)
 }
 
-// socketOf returns the system's socket under conn, or nil.
 func socketOf(conn net.Conn) *net.TCPConn {
 	if s, ok := conn.(*underlay.Spliced); ok {
 		conn = s.Conn
@@ -153,7 +150,6 @@ func (l sharedListener) Accept() (net.Conn, error) {
 	return conn, err
 }
 
-// Dial connects to hostport within ctx and ConnectTimeout.
 func (o Options) Dial(ctx context.Context, hostport string) (net.Conn, error) {
 	ctx, cancel := context.WithTimeout(ctx, ConnectTimeout)
 	defer cancel()

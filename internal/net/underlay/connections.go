@@ -17,7 +17,6 @@ func DialConnections(ctx context.Context, paths Paths, node string, host netip.A
 	return paths.DialWith(ctx, node, "", netip.AddrPortFrom(host, PortConnections).String(), o)
 }
 
-// ListenConnections returns a listener for the connections that DialConnections makes.
 func ListenConnections(router Router) net.Listener {
 	return router.Share(&unbound{closed: make(chan struct{})})
 }

@@ -1,6 +1,5 @@
 package underlay
 
-// PathsOf returns router as Paths, or nil if it is not a cluster's router.
 func PathsOf(router Router) Paths {
 	paths, _ := router.(Paths)
 	return paths
@@ -21,7 +20,6 @@ type noLineages struct{}
 
 func (noLineages) Lineage(string, uint64) Lineage { return Lineage{} }
 
-// MachineOf returns network as a Machine, or nil if it is not one.
 func MachineOf(network Network) Machine {
 	machine, _ := network.(Machine)
 	return machine

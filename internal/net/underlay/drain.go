@@ -110,7 +110,6 @@ func (p *PushSplices) Drain(ctx context.Context) (unfinished int) {
 	return int(unfinishedCount.Load())
 }
 
-// drain reports whether s has relayed everything that it received.
 func (s *pushSplice) drain(ctx context.Context) bool {
 	// Senders of every release treat a half-close as the end of the connection, and send further pushes on a new one.
 	_ = CloseWrite(s.sender)

@@ -112,7 +112,6 @@ func NetworksOf(network Network) []netip.Prefix {
 	return nil
 }
 
-// IsOnLink reports whether ip is in one of the host's networks.
 func IsOnLink(network Network, ip netip.Addr) bool {
 	for _, prefix := range NetworksOf(network) {
 		if prefix.Contains(ip) {

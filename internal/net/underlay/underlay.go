@@ -43,7 +43,6 @@ type Progress struct {
 	Spliced bool
 }
 
-// ProgressConn is a stream of a Network that can report its Progress.
 type ProgressConn interface {
 	Progress() (_ Progress, known bool)
 }

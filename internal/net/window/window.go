@@ -13,7 +13,6 @@ const (
 	Min = 32 << 10
 	Max = 32 << 20
 
-	// MinBatch and MaxBatch bound BatchSize.
 	MinBatch = 8 << 10
 	MaxBatch = 512 << 10
 
@@ -93,7 +92,6 @@ func (w *Window) Answered(m Mark) {
 	}
 }
 
-// Lost records that a message will get no answer.
 func (w *Window) Lost(m Mark) {
 	w.inFlight -= m.bytes
 	w.messages--

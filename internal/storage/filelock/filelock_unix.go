@@ -16,7 +16,6 @@ type Lock struct {
 	info fs.FileInfo
 }
 
-// Acquire creates the file at path if necessary, and locks it.
 func Acquire(path string) (*Lock, error) {
 	for {
 		f, err := os.OpenFile(path, os.O_RDWR|os.O_CREATE|syscall.O_NOFOLLOW, 0o600)

@@ -16,7 +16,6 @@ import (
 // errors, since a parent may be writable but not readable.
 func MkdirAll(dir string, perm os.FileMode) error { return MkdirAllOn(OS{}, dir, perm) }
 
-// MkdirAllOn is [MkdirAll] on the given disk.
 func MkdirAllOn(disk Disk, dir string, perm os.FileMode) error {
 	var parents []string // parents of the directories that do not exist yet
 	for d := filepath.Clean(dir); d != filepath.Dir(d); d = filepath.Dir(d) {
@@ -34,7 +33,6 @@ func MkdirAllOn(disk Disk, dir string, perm os.FileMode) error {
 	return nil
 }
 
-// SyncDir makes the entries of dir durable.
 func SyncDir(dir string) error {
 	if runtime.GOOS == "windows" {
 		return nil // Windows neither supports nor needs syncing a directory

@@ -27,7 +27,6 @@ type Map struct {
 	size int64
 }
 
-// New returns an empty Map.
 func New() *Map {
 	const degree = 16
 	return &Map{tree: btree.NewG(degree, func(a, b pair) bool { return bytes.Compare(a, b) < 0 })}
@@ -45,7 +44,6 @@ func (m *Map) Get(key []byte) []byte {
 	return p.value()
 }
 
-// Put stores copies of key and value.
 func (m *Map) Put(key, value []byte) {
 	p := make(pair, len(key), len(key)+len(value))
 	copy(p, key)
@@ -56,7 +54,6 @@ func (m *Map) Put(key, value []byte) {
 	m.size += p.size()
 }
 
-// Delete removes key if it exists.
 func (m *Map) Delete(key []byte) {
 	if old, ok := m.tree.Delete(key); ok {
 		m.size -= old.size()
@@ -70,7 +67,6 @@ func (m *Map) From(first []byte) iter.Seq2[[]byte, []byte] {
 	}
 }
 
-// KeyBefore returns the highest key that is less than limit, or nil.
 func (m *Map) KeyBefore(limit []byte) (key []byte) {
 	m.tree.DescendLessOrEqual(limit, func(p pair) bool {
 		if bytes.Equal(p, limit) {

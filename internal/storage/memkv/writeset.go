@@ -20,7 +20,6 @@ const (
 
 var errMalformed = errors.New("the write set is malformed or has a newer format")
 
-// Put records that key has the given value.
 func (w *WriteSet) Put(key, value []byte) {
 	*w = appendField(appendField(append(*w, opPut), key), value)
 }

@@ -24,7 +24,6 @@ type Browser struct {
 	session           string
 }
 
-// Object is a JSON object.
 type Object = map[string]any
 
 // New starts a browser that is killed when the test finishes. It skips the test if Chromium is not installed.
@@ -61,7 +60,6 @@ func New(t *testing.T) *Browser {
 	return b
 }
 
-// Check fails the test if err is not nil.
 func (b *Browser) Check(err error) {
 	b.Helper()
 	if err != nil {

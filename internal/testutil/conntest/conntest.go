@@ -21,7 +21,6 @@ import (
 	"time"
 )
 
-// Frame returns body prefixed with its length.
 func Frame(body []byte) []byte {
 	return append(binary.BigEndian.AppendUint64(nil, uint64(len(body))), body...)
 }
@@ -48,7 +47,6 @@ func Fill(t *testing.T, conn net.Conn) {
 	_ = conn.SetWriteDeadline(time.Time{})
 }
 
-// SelfSigned returns a server configuration with a self-signed certificate.
 func SelfSigned(t testing.TB) *tls.Config {
 	t.Helper()
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
@@ -121,7 +119,6 @@ const (
 	IsData      = 23
 )
 
-// Record encrypts one record.
 func (r *Records) Record(kind byte, body ...byte) []byte {
 	body = append(bytes.Clone(body), kind)
 	head := []byte{IsData, 3, 3, 0, byte(len(body) + r.seal.Overhead())}

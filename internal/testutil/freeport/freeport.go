@@ -46,7 +46,6 @@ func claimBlock() (*block, error) {
 	return nil, errors.New("freeport: other processes have all blocks of ports")
 }
 
-// next returns the block's next free port, round-robin.
 func (b *block) next() (string, error) {
 	base := b.claim.Addr().(*net.TCPAddr).Port
 	for range blockSize {

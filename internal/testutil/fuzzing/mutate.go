@@ -14,7 +14,6 @@ import (
 // mutantBytes limits the total size of the mutants of one seed input, so a large input has fewer.
 const mutantBytes = 4 << 20
 
-// generators maps each *testing.F to its *rand.Rand.
 var generators sync.Map
 
 // Add adds a seed input to the corpus of f, like f.Add. With PARLEY_TEST_COUNT=N it also adds N mutants of the input,

@@ -43,7 +43,6 @@ func (c *Checker) Expect(states ...string) {
 	c.check("the last call")
 }
 
-// Images returns the number of different images that have been checked.
 func (c *Checker) Images() int { return len(c.states) }
 
 func (c *Checker) check(after string) {

@@ -24,7 +24,6 @@ type Crash struct {
 	tear      string
 }
 
-// String describes what the crash has lost.
 func (c Crash) String() string {
 	var losses []string
 	for _, lost := range c.lost {

@@ -43,7 +43,6 @@ var _ fsutil.Disk = (*Disk)(nil)
 // NewDisk returns a Disk for the files below root, which must be an empty directory.
 func NewDisk(root string) *Disk { return &Disk{root: root, tree: make(tree)} }
 
-// FullDuring returns a value for [Disk.Fail] with which every operation of one kind finds the disk full.
 func FullDuring(failing Op) func(Op, string) error {
 	return func(op Op, _ string) error {
 		if op == failing {
@@ -84,7 +83,6 @@ func (d *Disk) cutPower(after Op, path string) {
 	}
 }
 
-// entryOf returns the directory entry for a path below the root.
 func (d *Disk) entryOf(path string) entry {
 	return entry{d.inodeOf(filepath.Dir(path)), filepath.Base(path)}
 }
@@ -100,7 +98,6 @@ func (d *Disk) creation(path string, isDir bool) *change {
 	return &change{op: Create, path: path, inode: &inode{isDir: isDir}, to: d.entryOf(path)}
 }
 
-// OpenFile implements fsutil.Disk.
 func (d *Disk) OpenFile(path string, flag int, mode fs.FileMode) (fsutil.File, error) {
 	op := Open
 	if d.inodeOf(path) == nil && flag&os.O_CREATE != 0 {
@@ -121,7 +118,6 @@ func (d *Disk) OpenFile(path string, flag int, mode fs.FileMode) (fsutil.File, e
 	return &file{realFile: real, disk: d, inode: d.inodeOf(path)}, nil
 }
 
-// CreateTemp implements fsutil.Disk.
 func (d *Disk) CreateTemp(dir, pattern string) (fsutil.File, error) {
 	if err := d.injectedError(Create, filepath.Join(dir, pattern)); err != nil {
 		return nil, err
@@ -134,7 +130,6 @@ func (d *Disk) CreateTemp(dir, pattern string) (fsutil.File, error) {
 	return &file{realFile: real, disk: d, inode: d.inodeOf(real.Name())}, nil
 }
 
-// MkdirAll implements fsutil.Disk.
 func (d *Disk) MkdirAll(dir string, mode fs.FileMode) error {
 	dir = filepath.Clean(dir)
 	if existing := d.inodeOf(dir); existing != nil {
@@ -146,13 +141,11 @@ func (d *Disk) MkdirAll(dir string, mode fs.FileMode) error {
 	return d.do(d.creation(dir, true), func() error { return os.Mkdir(dir, mode) })
 }
 
-// Rename implements fsutil.Disk.
 func (d *Disk) Rename(from, to string) error {
 	c := &change{op: Rename, path: to, inode: d.inodeOf(from), from: d.entryOf(from), to: d.entryOf(to)}
 	return d.do(c, func() error { return os.Rename(from, to) })
 }
 
-// Remove implements fsutil.Disk.
 func (d *Disk) Remove(path string) error {
 	c := &change{op: Remove, path: path, inode: d.inodeOf(path), from: d.entryOf(path)}
 	return d.do(c, func() error { return os.Remove(path) })
@@ -172,13 +165,11 @@ func (d *Disk) RemoveAll(path string) error {
 	return nil
 }
 
-// Truncate implements fsutil.Disk.
 func (d *Disk) Truncate(path string, size int64) error {
 	c := &change{op: Truncate, path: path, inode: d.inodeOf(path), offset: int(size)}
 	return d.do(c, func() error { return os.Truncate(path, size) })
 }
 
-// SyncDir implements fsutil.Disk.
 func (d *Disk) SyncDir(dir string) error {
 	if err := d.injectedError(SyncDir, dir); err != nil {
 		return err

@@ -16,7 +16,6 @@ type realFile interface {
 	io.Seeker
 }
 
-// file is an open file of a Disk.
 type file struct {
 	realFile
 	disk  *Disk

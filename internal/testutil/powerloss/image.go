@@ -17,7 +17,6 @@ type inode struct{ isDir bool }
 
 var rootInode = &inode{isDir: true}
 
-// entry is a name in a directory.
 type entry struct {
 	dir  *inode
 	name string
@@ -41,7 +40,6 @@ type change struct {
 
 func (c *change) changesContents() bool { return c.op == Write || c.op == Truncate }
 
-// tree has the entries of all directories.
 type tree map[entry]*inode
 
 func (t tree) apply(c *change) {
@@ -77,7 +75,6 @@ func (f *contents) apply(c *change) {
 // image has the files and directories of a disk, by their relative paths.
 type image map[string]contents
 
-// replay returns the result of the changes on an empty disk.
 func replay(changes []*change) image {
 	entries := make(tree)
 	for _, c := range changes {
@@ -108,7 +105,6 @@ func contentsOf(file *inode, changes []*change) contents {
 	return f
 }
 
-// key returns a string that differs for different images.
 func (m image) key() string {
 	var key strings.Builder
 	for _, path := range slices.Sorted(maps.Keys(m)) {

@@ -19,7 +19,6 @@ type ack struct {
 	roundTrip time.Duration
 }
 
-// expectAckLocked sends the acknowledgement of a segment that has just arrived.
 func (s *stream) expectAckLocked(g segment, now time.Time) {
 	s.countAcksLocked(now)
 	back := s.peer.path
@@ -27,7 +26,6 @@ func (s *stream) expectAckLocked(g segment, now time.Time) {
 	s.returning = append(s.returning, ack{due, len(g.data), due.Sub(g.sent)})
 }
 
-// countAcksLocked processes the acknowledgements that have arrived by now.
 func (s *stream) countAcksLocked(now time.Time) {
 	if s.peer.path.fault.Cut {
 		return
@@ -50,7 +48,6 @@ func (s *stream) measureLocked(roundTrip time.Duration) {
 	p.MinRoundTrip = min(p.MinRoundTrip, roundTrip)
 }
 
-// Progress implements underlay.ProgressConn.
 func (s *stream) Progress() (_ underlay.Progress, known bool) {
 	s.n.mu.Lock()
 	defer s.n.mu.Unlock()
@@ -63,7 +60,6 @@ func (s *stream) Progress() (_ underlay.Progress, known bool) {
 	return p, true
 }
 
-// Retransmissions implements underlay.RetransmittingConn.
 func (s *stream) Retransmissions() int {
 	s.n.mu.Lock()
 	defer s.n.mu.Unlock()

@@ -25,7 +25,6 @@ func (n *Network) Balance(at netip.AddrPort, port uint16, backends ...*Host) (en
 	}
 }
 
-// nextLocked returns the next backend that is listening.
 func (b *balancer) nextLocked() (_ endpoint, ok bool) {
 	for range b.backends {
 		h := b.backends[b.next]

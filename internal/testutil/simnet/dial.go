@@ -69,7 +69,6 @@ func dialError(to netip.AddrPort, err error) error {
 	return &net.OpError{Op: "dial", Net: "tcp", Addr: tcpAddr(to), Err: err}
 }
 
-// bind sets the source address of d, and registers d for a simultaneous open.
 func (d *dial) bind(local netip.AddrPort) error {
 	n, h := d.p.n, d.p.host
 	n.mu.Lock()
@@ -271,7 +270,6 @@ func (d *dial) mirrorsLocked(other *dial) bool {
 	return other != d && other.seenAs == d.to && other.to == d.seenAs && other.from.scope() == d.from.scope()
 }
 
-// crossLocked completes a simultaneous open.
 func (d *dial) crossLocked(other *dial, s syn) error {
 	admitted := other.p.host.admitsLocked(d.from.location, other.port, false) && d.p.host.admitsLocked(other.from.location, d.port, false)
 	if !admitted || other.p.killed || !d.p.n.pathLocked(pair{d.from, other.from}).broken.IsZero() {
@@ -285,7 +283,6 @@ func (d *dial) crossLocked(other *dial, s syn) error {
 	return nil
 }
 
-// connectLocked creates the stream of d, and returns the end that belongs to peer.
 func (d *dial) connectLocked(peer *Process, s syn) *stream {
 	ends := pair{d.from, s.to}
 	near, far := newStream(d.p, ends, d.port, d.to), newStream(peer, ends.reverse(), s.port, d.seenAs)

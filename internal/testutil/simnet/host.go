@@ -6,7 +6,6 @@ import (
 	"slices"
 )
 
-// firstFreePort is the lowest ephemeral port of hosts and routers.
 const firstFreePort = 32768
 
 // Host is a simulated machine. Internally, a Host also represents an address that no machine has.
@@ -154,7 +153,6 @@ func (h *Host) silentLocked() bool { return h.off || h.vacant }
 // allNICsLocked returns the host's addresses followed by its bridges. The caller must not modify the result.
 func (h *Host) allNICsLocked() []nic { return append(slices.Clip(h.nics), h.bridges...) }
 
-// canBindLocked reports whether ip is the wildcard or an address of the host.
 func (h *Host) canBindLocked(ip netip.Addr) bool {
 	return ip.IsUnspecified() || slices.ContainsFunc(h.allNICsLocked(), func(c nic) bool { return c.prefix.Addr() == ip })
 }
@@ -162,7 +160,6 @@ func (h *Host) canBindLocked(ip netip.Addr) bool {
 // covers reports whether a socket bound to the address bound accepts traffic for ip.
 func covers(bound, ip netip.Addr) bool { return bound.IsUnspecified() || bound == ip }
 
-// listenerAtLocked returns the listener for an address of the host, or nil.
 func (h *Host) listenerAtLocked(ip netip.Addr, port uint16) *listener {
 	if l := h.listens[port]; l != nil && covers(l.at.Addr(), ip) {
 		return l
@@ -170,7 +167,6 @@ func (h *Host) listenerAtLocked(ip netip.Addr, port uint16) *listener {
 	return nil
 }
 
-// freePortLocked returns the next free ephemeral port.
 func (h *Host) freePortLocked() uint16 {
 	for {
 		h.port = max(h.port+1, firstFreePort)
@@ -189,10 +185,8 @@ func (h *Host) Power(on bool) {
 	h.n.recomputeLocked()
 }
 
-// Power is [Host.Power] for the host at ip on the internet.
 func (n *Network) Power(ip netip.Addr, on bool) { n.publicHost(ip).Power(on) }
 
-// Firewall is [Host.Firewall] for the host at ip on the internet.
 func (n *Network) Firewall(ip netip.Addr, admits func(port uint16, udp bool) bool) (end func()) {
 	return n.publicHost(ip).Firewall(admits)
 }
@@ -233,10 +227,8 @@ func (h *Host) admitsLocked(from location, port uint16, udp bool) bool {
 	return true
 }
 
-// Host returns the host of the process.
 func (p *Process) Host() *Host { return p.host }
 
-// Addr returns the first current address of the process's host, or zero if it has none.
 func (p *Process) Addr() netip.Addr {
 	p.n.mu.Lock()
 	defer p.n.mu.Unlock()

@@ -9,7 +9,6 @@ import (
 // backlog is the capacity of a listener's accept queue.
 const backlog = 128
 
-// listener is a listening socket for streams.
 type listener struct {
 	p       *Process
 	at      netip.AddrPort

@@ -16,7 +16,6 @@ const (
 	NATRandom             // picks a random port for each destination, and drops unsolicited dials; defeats a simultaneous open
 )
 
-// flowIdle is how long a router keeps an idle UDP mapping.
 const flowIdle = 30 * time.Second
 
 // A flow is a router's UDP mapping.
@@ -25,7 +24,6 @@ type flow struct {
 	used                    time.Time
 }
 
-// outsideLocked returns the address at which the internet sees a host, and whether other hosts share it.
 func (s *Site) outsideLocked(ip netip.Addr) (public netip.Addr, shared bool) {
 	for _, r := range s.rules {
 		if r.private == netip.AddrPortFrom(ip, 0) {
@@ -38,7 +36,6 @@ func (s *Site) outsideLocked(ip netip.Addr) (public netip.Addr, shared bool) {
 	return s.public, true
 }
 
-// insideLocked returns the private address to which a forwarding rule maps a public one.
 func (s *Site) insideLocked(public netip.AddrPort) (private netip.AddrPort, ok bool) {
 	for _, r := range s.rules {
 		switch {
@@ -51,7 +48,6 @@ func (s *Site) insideLocked(public netip.AddrPort) (private netip.AddrPort, ok b
 	return netip.AddrPort{}, false
 }
 
-// translateLocked returns the public source of a new stream or flow.
 func (s *Site) translateLocked(private netip.AddrPort, taken func(public netip.AddrPort) bool) netip.AddrPort {
 	ip, shared := s.outsideLocked(private.Addr())
 	public := netip.AddrPortFrom(ip, private.Port())
@@ -66,7 +62,6 @@ func (s *Site) translateLocked(private netip.AddrPort, taken func(public netip.A
 	}
 }
 
-// streamOutLocked returns the public source of a dial.
 func (s *Site) streamOutLocked(private, remote netip.AddrPort) netip.AddrPort {
 	public := s.translateLocked(private, func(public netip.AddrPort) bool {
 		stands := func(c *stream) bool { return c.peer.remote == public && c.remote == remote && !c.closed }
@@ -77,7 +72,6 @@ func (s *Site) streamOutLocked(private, remote netip.AddrPort) netip.AddrPort {
 	return public
 }
 
-// datagramOutLocked returns the public source of a datagram.
 func (s *Site) datagramOutLocked(private, remote netip.AddrPort) netip.AddrPort {
 	ip, _ := s.outsideLocked(private.Addr())
 	f := s.findFlowLocked(func(f *flow) bool { return f.private == private && f.remote == remote && f.public.Addr() == ip })
@@ -90,7 +84,6 @@ func (s *Site) datagramOutLocked(private, remote netip.AddrPort) netip.AddrPort 
 	return f.public
 }
 
-// datagramInLocked returns the private destination of an incoming datagram.
 func (s *Site) datagramInLocked(public, remote netip.AddrPort) (private netip.AddrPort, ok bool) {
 	f := s.flowAtLocked(public, remote)
 	if f == nil {

@@ -156,7 +156,6 @@ func (n *Network) Reset(rnd *rand.Rand) bool {
 	return true
 }
 
-// pathLocked returns the path between two endpoints, creating it on first use.
 func (n *Network) pathLocked(key pair) *path {
 	p := n.paths[key]
 	if p == nil {
@@ -255,7 +254,6 @@ func (n *Network) failPartitionedStreams(since time.Time) {
 	}
 }
 
-// delay randomly decides how long a packet takes and whether it is lost.
 func (p *path) delay(source *rand.PCG) (d time.Duration, lost bool) {
 	rnd := rand.New(source)
 	d = latency + p.fault.Latency + p.backlog() + time.Duration(rnd.Float64()*float64(jitter+p.fault.Jitter))

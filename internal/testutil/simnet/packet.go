@@ -35,7 +35,6 @@ func newPacketConn(p *Process, at netip.AddrPort) *packetConn {
 	return c
 }
 
-// ReadFromUDPAddrPort implements underlay.PacketConn.
 func (c *packetConn) ReadFromUDPAddrPort(b []byte) (int, netip.AddrPort, error) {
 	c.p.n.mu.Lock()
 	defer c.p.n.mu.Unlock()
@@ -50,7 +49,6 @@ func (c *packetConn) ReadFromUDPAddrPort(b []byte) (int, netip.AddrPort, error) 
 	return copy(b, p.data), p.from, nil
 }
 
-// WriteToUDPAddrPort implements underlay.PacketConn.
 func (c *packetConn) WriteToUDPAddrPort(b []byte, to netip.AddrPort) (int, error) {
 	n := c.p.n
 	n.mu.Lock()
@@ -84,7 +82,6 @@ func (c *packetConn) WriteToUDPAddrPort(b []byte, to netip.AddrPort) (int, error
 	return len(b), nil
 }
 
-// arrive delivers a datagram to the host that has the address now.
 func (n *Network) arrive(ends pair, port uint16, p packet) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -100,7 +97,6 @@ func (n *Network) arrive(ends pair, port uint16, p packet) {
 	c.arrived.Signal()
 }
 
-// Close implements underlay.PacketConn.
 func (c *packetConn) Close() error {
 	c.p.n.mu.Lock()
 	defer c.p.n.mu.Unlock()
@@ -113,7 +109,6 @@ func (c *packetConn) Close() error {
 
 func (c *packetConn) wake() { c.arrived.Broadcast() }
 
-// shutLocked implements socket.
 func (c *packetConn) shutLocked() {
 	if c.closed {
 		return

@@ -51,7 +51,6 @@ func (n *Network) Start(ip netip.Addr) *Process {
 	return h.Start()
 }
 
-// Start starts a process on the host.
 func (h *Host) Start() *Process {
 	return &Process{n: h.n, host: h, sockets: make(map[socket]struct{})}
 }
@@ -94,7 +93,6 @@ func (p *Process) LoseStreams() {
 	}
 }
 
-// Killed reports whether the process was killed.
 func (p *Process) Killed() bool {
 	p.n.mu.Lock()
 	defer p.n.mu.Unlock()
@@ -121,7 +119,6 @@ func (p *Process) Listen(address string) (net.Listener, error) {
 	return l, nil
 }
 
-// ListenPacket implements underlay.Network.
 func (p *Process) ListenPacket(at netip.AddrPort) (underlay.PacketConn, error) {
 	p.n.mu.Lock()
 	defer p.n.mu.Unlock()

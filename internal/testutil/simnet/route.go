@@ -2,7 +2,6 @@ package simnet
 
 import "net/netip"
 
-// An endpoint is one end of a path.
 type endpoint struct {
 	location
 	public netip.Addr // the public address at the site's router, if the path crosses the router
@@ -71,7 +70,6 @@ func (n *Network) destinationLocked(from endpoint, to netip.AddrPort, inside fun
 	return endpoint{location: location{site, meant}, public: to.Addr(), router: true}, to.Port()
 }
 
-// passableLocked reports whether the hosts and routers of a path exist and let traffic through.
 func (n *Network) passableLocked(k pair) bool {
 	for _, e := range []endpoint{k.from, k.to} {
 		if e.public.IsValid() && n.routerOfLocked(e.public) != e.site {

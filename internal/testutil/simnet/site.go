@@ -39,7 +39,6 @@ func (n *Network) AddSite(public netip.Addr, nat NAT) *Site {
 	return s
 }
 
-// claimLocked routes a public address to the site.
 func (s *Site) claimLocked(public netip.Addr) {
 	n := s.n
 	if other := n.routerOfLocked(public); other != nil && other != s || n.hostLocked(location{ip: public}).started {
@@ -50,7 +49,6 @@ func (s *Site) claimLocked(public netip.Addr) {
 	n.recomputeLocked()
 }
 
-// routerOfLocked returns the site that has a public address now, or nil.
 func (n *Network) routerOfLocked(public netip.Addr) *Site {
 	s := n.routers[public]
 	if s == nil {

@@ -153,7 +153,6 @@ func (s *stream) pushLocked(g segment) {
 	s.n.offerLocked(s)
 }
 
-// transmitLocked puts a segment in flight.
 func (s *stream) transmitLocked(g segment) {
 	s.n.counts.Segments++
 	s.p.host.countSentLocked(s.ends, len(g.data))
@@ -234,7 +233,6 @@ func (s *stream) deliver() {
 	s.n.tidyLocked(s)
 }
 
-// resendLocked retransmits the lost first segment under the path's current conditions.
 func (s *stream) resendLocked(g *segment, now time.Time) {
 	s.n.counts.Repeated++
 	route := s.path
@@ -272,7 +270,6 @@ func (s *stream) failLocked(err error) {
 	s.n.tidyLocked(s)
 }
 
-// tidyLocked forgets a stream once both ends are finished.
 func (n *Network) tidyLocked(s *stream) {
 	over := func(s *stream) bool { return s.err != nil || s.closed && len(s.queue)+len(s.unsent) == 0 }
 	if !over(s) || !over(s.peer) {
@@ -298,7 +295,6 @@ func (s *stream) Close() error {
 	return nil
 }
 
-// IsClosed reports whether the stream was closed at this end.
 func (s *stream) IsClosed() bool {
 	s.n.mu.Lock()
 	defer s.n.mu.Unlock()
@@ -350,7 +346,6 @@ func (s *stream) endLocked() {
 	s.n.tidyLocked(s)
 }
 
-// CloseWrite closes the sending direction.
 func (s *stream) CloseWrite() error {
 	s.n.mu.Lock()
 	defer s.n.mu.Unlock()

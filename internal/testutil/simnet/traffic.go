@@ -5,14 +5,12 @@ type Traffic struct {
 	Sent, Received int
 }
 
-// Traffic returns the counters of the host.
 func (h *Host) Traffic() Traffic {
 	h.n.mu.Lock()
 	defer h.n.mu.Unlock()
 	return h.traffic
 }
 
-// Traffic returns the counters of the site's uplink.
 func (s *Site) Traffic() Traffic {
 	s.n.mu.Lock()
 	defer s.n.mu.Unlock()

@@ -9,7 +9,6 @@ import (
 	"sync"
 )
 
-// SeedVariable names the environment variable that [Seed] reads.
 const SeedVariable = "PARLEY_TEST_SEED"
 
 // Seed returns the seed for all random choices in tests: PARLEY_TEST_SEED, or 1 by default. It determines inputs and

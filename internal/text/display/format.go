@@ -7,7 +7,6 @@ import (
 	"unicode/utf8"
 )
 
-// Duration formats d with a precision that is easy to read.
 func Duration(d time.Duration) string {
 	switch {
 	case d < time.Millisecond:

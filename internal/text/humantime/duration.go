@@ -9,7 +9,6 @@ import (
 	"time"
 )
 
-// DurationExamples shows the syntax of durations, for error messages.
 const DurationExamples = "5s, 500ms, 1h30m or 7d"
 
 // maxLength exceeds the length of any sensible input. It exists because package time copies its input into errors

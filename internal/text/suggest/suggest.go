@@ -54,7 +54,6 @@ func Offer(near, rest string) string {
 	return "; " + rest
 }
 
-// distance returns the optimal string alignment distance between a and b, capped at limit.
 func distance(a, b string, limit int) int {
 	if len(a)-len(b) >= limit || len(b)-len(a) >= limit {
 		return limit

@@ -26,7 +26,6 @@ const (
 )
 
 const (
-	// MaxFailText is how much of a handler's error text is retained.
 	MaxFailText = 512
 
 	// AnswerOverhead is an upper bound on the bytes that a reply adds to a single handler result.

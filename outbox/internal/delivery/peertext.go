@@ -10,7 +10,6 @@ import (
 // example because it timed out or was killed. Its work may then be complete.
 func IsUnreported(text string) bool { return strings.HasPrefix(text, wiretext.NoResult) }
 
-// MarkUnreported returns text in a form for which IsUnreported is true.
 func MarkUnreported(text string) string {
 	return wiretext.NoResult + strings.TrimPrefix(text, wiretext.NoResult)
 }

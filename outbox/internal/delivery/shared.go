@@ -20,7 +20,6 @@ type SharedHeader struct {
 	Origin string // set only for a job; see wiring.PutOptions.Origin
 }
 
-// Append appends the encoding to dst.
 func (h SharedHeader) Append(dst []byte) []byte {
 	return AppendText(AppendText(append(dst, sharedMarker), h.Sender), h.Origin)
 }
@@ -44,7 +43,6 @@ func CutSharedHeader(request []byte) (SharedHeader, []byte, error) {
 	return SharedHeader{Sender: sender, Origin: origin}, rest, nil
 }
 
-// OriginName returns the node name in an origin.
 func OriginName(origin string) string {
 	name, _, _ := strings.Cut(origin, " ")
 	return name
@@ -55,7 +53,6 @@ func AppendText(dst []byte, text string) []byte {
 	return append(binary.BigEndian.AppendUint16(dst, uint16(len(text))), text...)
 }
 
-// CutText is the inverse of [AppendText].
 func CutText(b []byte) (text string, rest []byte, ok bool) {
 	if len(b) < 2 {
 		return "", nil, false

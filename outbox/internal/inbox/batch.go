@@ -299,7 +299,6 @@ func (g *sharedCommit) handle(j *op, seq uint64, it *codec.OutboxItem) (handled 
 	}
 }
 
-// setVerdict copies the result of an unsuccessful handler into the reply.
 func (j *op) setVerdict(result codec.OutboxResult) {
 	j.reply.Verdict, j.reply.Note, j.reply.Text = codec.OutboxNotNow, result.Note, result.Text
 	j.reply.Pause = result.Pause
@@ -310,7 +309,6 @@ func (j *op) setVerdict(result codec.OutboxResult) {
 
 var errWatermarkMoved = errors.New("the sender's recorded position has changed")
 
-// commitDetached commits or rolls back the transaction of a detached handler that has returned err.
 func (b *Inbox) commitDetached(r *run, tx *deferredTx, check uint32, err error) codec.OutboxResult {
 	defer tx.rollback()
 	if err != nil {

@@ -102,7 +102,6 @@ func decodeWatermark(key string, value []byte) (m watermark, err error) {
 // backup, it starts a new stream instead; see isConsistentWith.
 const KeptSkips = 32
 
-// skipsUpTo returns the number of ranges that end at acked or earlier.
 func (m *watermark) skipsUpTo(acked uint64) (n int) {
 	for n < len(m.skipped) && m.skipped[n].To <= acked {
 		n++
@@ -166,7 +165,6 @@ func (g *sharedCommit) claimSlot(from string) (oldest []stream, err error) {
 	return nil, nil
 }
 
-// full reports whether the Inbox has reached its stream limit.
 func (g *sharedCommit) full() bool {
 	in := g.inbox
 	in.mu.Lock()
@@ -215,7 +213,6 @@ func (g *sharedCommit) listStreams(prefix string) (all []stream, err error) {
 	return all, tx.err
 }
 
-// forget removes the watermarks of streams.
 func (g *sharedCommit) forget(all []stream) {
 	for _, s := range all {
 		g.layer.put(watermarkBucket, s.key, nil)

@@ -44,13 +44,11 @@ type failureRecorder interface {
 	Failing() *failing.Table
 }
 
-// lingeringMailbox is a mailbox whose shutdown waits for an Inbox.
 type lingeringMailbox interface {
 	Linger(unicast.Lingerer)
 	RoundTrip(node string) time.Duration
 }
 
-// groupMailbox is a mailbox that receives the jobs of groups.
 type groupMailbox interface {
 	Slots(group, topic string) *unicast.Slots
 	ReserveSlots(topic string, l unicast.Limiter)

@@ -55,7 +55,6 @@ type groupMember struct {
 	evicted  map[string]bool              // senders whose results or receipts were evicted, so a missing one proves nothing
 }
 
-// activeJob is a job that is being handled.
 type activeJob struct {
 	done    chan struct{} // closed when the job finishes
 	queried bool          // the sender has queried the result, so it no longer waits for the original call
@@ -82,7 +81,6 @@ func newGroupMember(b *Inbox, limits groupMailbox, instance uint64) *groupMember
 	}
 }
 
-// serveGroups makes b accept jobs, if its mailbox and node support groups.
 func (b *Inbox) serveGroups() error {
 	limits, node := b.deps.groups, b.deps.node
 	if limits == nil || node == nil {
@@ -100,7 +98,6 @@ func (b *Inbox) serveGroups() error {
 	return errors.Join(b.mailbox.Reserve(protocol.TopicOutboxResult, m.answerQuery), b.mailbox.Reserve(protocol.TopicOutboxJob, m.acceptJob))
 }
 
-// stopServingGroups undoes serveGroups.
 func (b *Inbox) stopServingGroups() {
 	if limits := b.deps.groups; limits != nil {
 		_ = b.mailbox.Reserve(protocol.TopicOutboxJob, nil)
@@ -109,7 +106,6 @@ func (b *Inbox) stopServingGroups() {
 	}
 }
 
-// Slots implements unicast.Limiter.
 func (m *groupMember) Slots(group, topic string) *unicast.Slots {
 	if m.isolation.workers.IsReserved(group, topic) {
 		return m.isolation.noSlots
@@ -294,7 +290,6 @@ func (m *groupMember) handle(call context.Context, src source, j *codec.OutboxJo
 	return r.result, r.result.State == codec.AttemptNotBegun && errors.Is(handlerErr, unicast.ErrBusy)
 }
 
-// commitJob commits or rolls back the transaction of a handler that has returned err.
 func (m *groupMember) commitJob(r *run, tx *deferredTx, j *codec.OutboxJob, out *codec.OutboxOutput, err error) codec.OutboxResult {
 	defer tx.rollback()
 	if err != nil {

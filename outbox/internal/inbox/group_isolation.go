@@ -34,7 +34,6 @@ type clearedError struct{ error }
 
 func (e clearedError) Unwrap() error { return e.error }
 
-// isolation is a member's state for isolating jobs.
 type isolation struct {
 	local   *localJobs
 	workers wiring.Isolator

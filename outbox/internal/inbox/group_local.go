@@ -55,7 +55,6 @@ func (l *localJobs) isIdle() bool {
 	return len(l.running) == 0
 }
 
-// Isolate implements wiring.Isolator.
 func (l *localJobs) Isolate(ctx context.Context, id, _, _ string) (release func(), err error) {
 	others, err := l.reserve(id)
 	if err != nil {

@@ -115,7 +115,6 @@ var (
 	keyInbox = []byte("inbox")
 )
 
-// FileName is the name of an inbox's file in its directory.
 const FileName = "inbox.db"
 
 // Open opens or creates the inbox in dir, or a temporary one if dir is empty, and reserves its topics in m.
@@ -164,7 +163,6 @@ func (b *Inbox) openFile(dir string) (err error) {
 	return err
 }
 
-// openStore opens the file in dir, or a temporary file if dir is empty.
 func openStore(dir string, sync bool, wrap store.Wrap) (*store.Store, error) {
 	if dir != "" {
 		return store.Open(dir, FileName, sync, wrap)
@@ -224,7 +222,6 @@ func (b *Inbox) beginCall() bool {
 	return !b.closed
 }
 
-// Update runs fn in a write transaction on the worker, and waits for the commit.
 func (b *Inbox) Update(ctx context.Context, fn func(*Tx) error) error {
 	return b.runUpdate(&op{update: fn, ctx: ctx})
 }
@@ -236,7 +233,6 @@ func (b *Inbox) runUpdate(j *op) error {
 	return b.wait(j)
 }
 
-// Forget deletes the watermarks of sender, and returns their number.
 func (b *Inbox) Forget(ctx context.Context, sender string) (streams int, err error) {
 	err = b.Update(ctx, func(tx *Tx) error {
 		streams = 0
@@ -266,7 +262,6 @@ func (b *Inbox) Close() (err error) {
 	return err
 }
 
-// stop cancels the handlers, stops the worker and closes the file.
 func (b *Inbox) stop() error {
 	b.mu.Lock()
 	b.closed = true

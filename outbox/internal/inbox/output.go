@@ -42,7 +42,6 @@ func outputKey(key string, seq uint64) string { return key + string(store.SeqKey
 // outputCost charges at least 1 KiB per output, which also limits the number of outputs.
 func outputCost(value []byte) int64 { return max(store.Cost(len(value)), 1<<10) }
 
-// decodeOutput returns nil for a nil value, and a missing output for a damaged one.
 func (b *Inbox) decodeOutput(key string, seq uint64, value []byte) *codec.OutboxOutput {
 	if value == nil {
 		return nil
@@ -77,7 +76,6 @@ func limitOutput(out *codec.OutboxOutput, limit int64) *codec.OutboxOutput {
 	return &codec.OutboxOutput{Seq: out.Seq, Missing: true, Body: why}
 }
 
-// maxAnswer returns the size of the largest reply that the mailbox can send.
 func (b *Inbox) maxAnswer() int64 { return int64(cmp.Or(b.maxBatchSize(), codec.MaxBody)) }
 
 // writeOutput stores out, unless it is nil.

@@ -44,7 +44,6 @@ func (b *Inbox) allowsSome(ctx context.Context) bool {
 	return b.policy.AllowsSome(ctx, "outbox")
 }
 
-// countForbidden counts and logs a message that the policy rejects.
 func (b *Inbox) countForbidden(ctx context.Context, from, kind, topic string) {
 	b.count(&b.stats.Forbidden, 1)
 	if m := b.deps.recorder; m != nil {

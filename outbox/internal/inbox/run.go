@@ -68,7 +68,6 @@ var (
 	errTooManyRuns  = fmt.Errorf("the handler is running for %d other senders", maxDirectRuns)
 )
 
-// expiryOf returns when the TTL of an item expires, or the zero time if it has none.
 func expiryOf(it *codec.OutboxItem, arrived time.Time) time.Time {
 	if it.TTL <= 0 {
 		return time.Time{}
@@ -181,7 +180,6 @@ func (x *runs) isClosed() bool {
 	return x.closed
 }
 
-// cancelAll prevents new runs, cancels the active ones and returns them.
 func (x *runs) cancelAll() (cancelled []*run) {
 	x.mu.Lock()
 	defer x.mu.Unlock()
@@ -208,7 +206,6 @@ func notStored(err error) codec.OutboxResult {
 	return codec.OutboxResult{State: codec.AttemptLost, Text: "the result could not be stored: " + err.Error()}
 }
 
-// resultOf counts and logs the error of a handler, and returns the result for its sender.
 func (b *Inbox) resultOf(r *run, err error) codec.OutboxResult {
 	result := codec.OutboxResult{State: codec.AttemptFailed, Text: strings.ToValidUTF8(r.ctx.Explain(err).Error(), "\ufffd")}
 	interrupted := errors.Is(err, unicast.ErrNoResult) || errors.Is(err, context.Canceled)
@@ -272,7 +269,6 @@ func (r *run) jobID() string {
 	return r.key
 }
 
-// failing returns the mailbox's table of failing topics, or nil.
 func (b *Inbox) failing() *failing.Table {
 	if m := b.deps.recorder; m != nil {
 		return m.Failing()

@@ -38,7 +38,6 @@ func (b *Inbox) serveRuns() error {
 	return b.mailbox.Reserve(protocol.TopicOutboxRun, b.answerRun)
 }
 
-// stopServingRuns undoes serveRuns.
 func (b *Inbox) stopServingRuns() {
 	if m := b.deps.lingering; m != nil {
 		m.Linger(nil)
@@ -46,7 +45,6 @@ func (b *Inbox) stopServingRuns() {
 	}
 }
 
-// lingerer implements unicast.Lingerer.
 type lingerer struct {
 	*Inbox
 	links lingeringMailbox
@@ -97,7 +95,6 @@ func (b lingerer) Drain(ctx context.Context) (interrupted int) {
 	return len(stopped)
 }
 
-// tripTime returns the network time that is needed to report to the sender of r.
 func (b lingerer) tripTime(r *run) time.Duration {
 	return reportTrips * max(r.roundTrip, b.links.RoundTrip(r.from))
 }

@@ -32,7 +32,6 @@ type counters struct {
 	stats    Stats // counters only; Inbox.Stats fills in the gauges
 }
 
-// count adds n to a field of c.stats.
 func (c *counters) count(field *uint64, n uint64) {
 	c.counting.Lock()
 	defer c.counting.Unlock()
@@ -55,7 +54,6 @@ func (b *Inbox) Stats() Stats {
 	return s
 }
 
-// Usage returns the limits at which the Inbox makes senders wait, with their current usage.
 func (b *Inbox) Usage() []meter.Limit {
 	s := b.Stats()
 	return []meter.Limit{

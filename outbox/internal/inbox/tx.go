@@ -28,7 +28,6 @@ type Tx struct {
 	result   []byte       // set by SetResult, otherwise nil
 }
 
-// top returns the layer that receives the writes of tx.
 func (tx *Tx) top() *layer { return tx.layers[len(tx.layers)-1] }
 
 // usable begins the transaction if necessary, and reports whether it can be read.
@@ -59,7 +58,6 @@ func (l *layer) put(bucket, key string, value []byte) {
 	l.bytes += len(bucket) + len(key) + len(value) + store.RecordOverhead
 }
 
-// merge moves the writes of top into l.
 func (l *layer) merge(top *layer) {
 	for bucket, pairs := range top.buckets {
 		if l.buckets[bucket] == nil {
@@ -71,7 +69,6 @@ func (l *layer) merge(top *layer) {
 	l.bytes += top.bytes
 }
 
-// Get returns a copy of the value of key, or nil.
 func (tx *Tx) Get(bucket string, key []byte) []byte {
 	if !tx.usable() {
 		return nil
@@ -89,7 +86,6 @@ func (tx *Tx) Get(bucket string, key []byte) []byte {
 // watermarkBucket is the name by which a Tx refers to bucketWatermarks. No application bucket can have this name.
 const watermarkBucket = "\x00marks"
 
-// Put sets the value of key in one of the application's buckets.
 func (tx *Tx) Put(bucket string, key, value []byte) error {
 	top, err := tx.writes(bucket, key)
 	if err != nil {
@@ -102,7 +98,6 @@ func (tx *Tx) Put(bucket string, key, value []byte) error {
 	return nil
 }
 
-// Delete removes key from one of the application's buckets.
 func (tx *Tx) Delete(bucket string, key []byte) error {
 	top, err := tx.writes(bucket, key)
 	if err != nil {
@@ -253,7 +248,6 @@ func (d *deferredTx) submit(canWait bool, last func(*Tx) error) (*op, error) {
 	return j, nil
 }
 
-// commit calls submit and waits for the commit.
 func (d *deferredTx) commit(last func(*Tx) error) error {
 	j, err := d.submit(false, last)
 	if err != nil {

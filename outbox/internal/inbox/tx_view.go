@@ -85,7 +85,6 @@ func (v *view) get(bucket string, key []byte) ([]byte, error) {
 	return value, err
 }
 
-// bucketOf returns the bbolt bucket for a Tx bucket name, or nil.
 func bucketOf(tx *bbolt.Tx, name string) *bbolt.Bucket {
 	if name == watermarkBucket {
 		return tx.Bucket(bucketWatermarks)
@@ -93,7 +92,6 @@ func bucketOf(tx *bbolt.Tx, name string) *bbolt.Bucket {
 	return tx.Bucket(bucketUser).Bucket([]byte(name))
 }
 
-// readCommitted returns a copy of a committed value of an inbox, or nil.
 func readCommitted(s *store.Store, bucket string, key []byte) (value []byte, err error) {
 	err = s.View(func(tx *bbolt.Tx) error {
 		value = bytes.Clone(store.Lookup(bucketOf(tx, bucket), key))
@@ -134,7 +132,6 @@ func (v *view) fill(c *chunk, limit int) error {
 	return cmp.Or(err, v.err)
 }
 
-// overlay applies the writes that fall within the range of c.
 func (c *chunk) overlay(writes map[string][]byte) {
 	for k, value := range writes {
 		if strings.HasPrefix(k, c.prefix) && k >= c.first && (c.next == "" || k < c.next) {

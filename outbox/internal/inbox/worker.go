@@ -98,7 +98,6 @@ func (b *Inbox) wait(j *op) error {
 	return j.Wait(j.ctx, func() bool { return b.withdraw(j) })
 }
 
-// withdraw removes j from the queue, and reports whether it was still there.
 func (b *Inbox) withdraw(j *op) bool {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -158,7 +157,6 @@ func (j *op) isFresh() bool {
 	return j.batch.Streamed && time.Since(j.arrived) < delivery.FreshTime
 }
 
-// putBack returns ops to the front of the queue.
 func (b *Inbox) putBack(ops []*op) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -220,7 +218,6 @@ func (b *Inbox) sortOps(ops []*op) {
 	}
 }
 
-// commitSome runs as many ops as fit in one commit, commits them, and requeues the rest.
 func (b *Inbox) commitSome(ops []*op) {
 	g := &sharedCommit{
 		inbox: b, layer: b.layerWithUnstored(), base: &view{store: b.store, undo: newLayer()},
@@ -273,7 +270,6 @@ func (b *Inbox) commitSome(ops []*op) {
 	b.finish(answered, err)
 }
 
-// commit writes the changes of a sharedCommit to the file.
 func (b *Inbox) commit(l *layer) error {
 	if len(l.buckets) == 0 {
 		return b.store.MakeDurable() // the replies depend on earlier commits

@@ -18,7 +18,6 @@ type Tx struct {
 	memory *memoryBucket // the root
 }
 
-// FileTx wraps a bbolt transaction.
 func FileTx(tx *bbolt.Tx) Tx { return Tx{file: tx} }
 
 func (tx Tx) root() Bucket { return Bucket{memory: tx.memory} }
@@ -31,7 +30,6 @@ func (tx Tx) Bucket(name []byte) Bucket {
 	return tx.root().Bucket(name)
 }
 
-// EnsureBucket returns a top-level bucket, and creates it if necessary.
 func (tx Tx) EnsureBucket(name []byte) Bucket {
 	if tx.file != nil {
 		return Bucket{file: store.EnsureBucket(tx.file, name)}
@@ -39,7 +37,6 @@ func (tx Tx) EnsureBucket(name []byte) Bucket {
 	return tx.root().EnsureBucket(name)
 }
 
-// DeleteBucket deletes an existing top-level bucket and its contents.
 func (tx Tx) DeleteBucket(name []byte) {
 	if tx.file != nil {
 		store.Must(tx.file.DeleteBucket(name))
@@ -76,7 +73,6 @@ type Bucket struct {
 	memory *memoryBucket
 }
 
-// Exists reports whether the bucket existed when it was looked up.
 func (b Bucket) Exists() bool { return b != Bucket{} }
 
 // Bucket returns a nested bucket, which may not exist.
@@ -90,7 +86,6 @@ func (b Bucket) Bucket(name []byte) Bucket {
 	return Bucket{}
 }
 
-// EnsureBucket returns a nested bucket, and creates it if necessary.
 func (b Bucket) EnsureBucket(name []byte) Bucket {
 	if b.file != nil {
 		return Bucket{file: store.EnsureBucket(b.file, name)}
@@ -98,7 +93,6 @@ func (b Bucket) EnsureBucket(name []byte) Bucket {
 	return Bucket{memory: b.memory.ensureChild(name)}
 }
 
-// DeleteBucket deletes an existing nested bucket and its contents.
 func (b Bucket) DeleteBucket(name []byte) {
 	if b.file != nil {
 		store.Must(b.file.DeleteBucket(name))
@@ -124,7 +118,6 @@ func (b Bucket) Put(key, value []byte) {
 	b.memory.put(key, value)
 }
 
-// Delete removes key if it exists.
 func (b Bucket) Delete(key []byte) {
 	if b.file != nil {
 		store.Must(b.file.Delete(key))
@@ -148,7 +141,6 @@ func (b Bucket) each(first []byte, yield func(key, value []byte) bool) {
 	store.Pairs(b.file, first)(yield)
 }
 
-// First returns the pair with the lowest key, or nil if b is empty.
 func (b Bucket) First() (key, value []byte) {
 	for key, value := range b.Pairs(nil) {
 		return key, value
@@ -156,7 +148,6 @@ func (b Bucket) First() (key, value []byte) {
 	return nil, nil
 }
 
-// KeyBefore returns the highest key that is less than limit, or nil.
 func (b Bucket) KeyBefore(limit []byte) []byte {
 	if b.memory != nil {
 		return b.memory.keyBefore(limit)
@@ -185,7 +176,6 @@ func (b Bucket) Sequence() uint64 {
 	return 0
 }
 
-// SetSequence sets the number that Sequence returns.
 func (b Bucket) SetSequence(n uint64) {
 	if b.file != nil {
 		store.Must(b.file.SetSequence(n))
@@ -194,7 +184,6 @@ func (b Bucket) SetSequence(n uint64) {
 	b.memory.setSequence(n)
 }
 
-// NextSequence increments the sequence and returns its new value.
 func (b Bucket) NextSequence() uint64 {
 	next := b.Sequence() + 1
 	b.SetSequence(next)

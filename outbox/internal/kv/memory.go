@@ -17,7 +17,6 @@ import (
 // name-length:uvarint name. Names are not empty, so a length of zero terminates the path.
 const endOfPath = 0
 
-// memoryTx is a transaction on the flat map.
 type memoryTx struct {
 	contents   *memkv.Map
 	changes    memkv.WriteSet
@@ -51,7 +50,6 @@ func (tx *memoryTx) delete(key []byte) {
 	}
 }
 
-// scan yields the pairs whose keys have the given prefix, starting at first.
 func (tx *memoryTx) scan(prefix, first []byte, yield func(key, value []byte) bool) {
 	contents := tx.contents
 	tx.iterations++
@@ -65,7 +63,6 @@ func (tx *memoryTx) scan(prefix, first []byte, yield func(key, value []byte) boo
 	}
 }
 
-// memoryBucket is a bucket within one transaction.
 type memoryBucket struct {
 	tx       *memoryTx
 	path     []byte
@@ -104,7 +101,6 @@ func (b *memoryBucket) sequence() uint64 {
 
 func (b *memoryBucket) setSequence(n uint64) { b.tx.put(b.marker, binary.AppendUvarint(nil, n)) }
 
-// child returns a nested bucket, or nil.
 func (b *memoryBucket) child(name []byte) *memoryBucket {
 	child, isCached := b.children[string(name)]
 	if isCached {

@@ -27,7 +27,6 @@ func OpenReplicated(journal wiring.Journal) (r *Replicated, idle time.Duration) 
 	return r, idle
 }
 
-// View runs fn in a read transaction.
 func (r *Replicated) View(fn func(Tx) error) error {
 	tx := &memoryTx{contents: r.committed.Load()}
 	if tx.contents == nil {
@@ -67,5 +66,4 @@ func (r *Replicated) Update(fn func(Tx) error) error {
 // Space calls wiring.Journal.Space. Only the writing goroutine may call it.
 func (r *Replicated) Space(growth int64) (forJobs, forResults int64) { return r.journal.Space(growth) }
 
-// Close makes all later transactions fail with store.ErrClosed.
 func (r *Replicated) Close() { r.committed.Store(nil) }

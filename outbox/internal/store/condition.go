@@ -27,7 +27,6 @@ func (e *DisabledError) Error() string { return e.Reason }
 // Remedy returns e.Advice, for callers that cannot import this package.
 func (e *DisabledError) Remedy() string { return e.Advice }
 
-// changedFile returns the error for a file that another program has changed.
 func changedFile(how string) *DisabledError {
 	return &DisabledError{
 		Reason: "it was " + how + " while it was in use",
@@ -130,7 +129,6 @@ func (s *Store) verifyBeforeLocked(writable bool) error {
 	return s.verifyFileLocked()
 }
 
-// disable disables the Store permanently, and returns the first cause.
 func (s *Store) disable(cause *DisabledError) error {
 	s.disabled.CompareAndSwap(nil, cause)
 	return s.disabled.Load()
@@ -196,7 +194,6 @@ func (s *Store) Condition() (disabled, remedy, writeError string) {
 	return "", "", ""
 }
 
-// noteWrite records the result of a write.
 func (s *Store) noteWrite(err error) {
 	if err == nil {
 		s.writeError.Store(nil)

@@ -25,17 +25,14 @@ func (closedError) Is(target error) bool { return target == net.ErrClosed }
 // own types. It may be called with an error that it has returned before.
 type Wrap func(path string, err error) error
 
-// DamagedError reports damage to the structure of a file or to one of its values.
 type DamagedError struct{ What, Text string }
 
 func (e *DamagedError) Error() string { return e.What + " is damaged: " + e.Text }
 
-// brokenStructure returns the error for a file whose structure is damaged.
 func brokenStructure(format string, args ...any) error {
 	return &DamagedError{What: "file structure", Text: fmt.Sprintf(format, args...)}
 }
 
-// isDamage reports whether err is a *DamagedError.
 func isDamage(err error) bool {
 	_, ok := errors.AsType[*DamagedError](err)
 	return ok

@@ -103,7 +103,6 @@ func verifyFile(path string) error {
 	return errors.Join(verifyPages(file), Guarded(db.Close))
 }
 
-// verifyPages checks every page that is in use, using the page size recorded in the file.
 func verifyPages(file *os.File) error {
 	p := &pages{
 		pair: func(path [][]byte, k, v []byte, _ uint64) error {

@@ -52,7 +52,6 @@ func (p *pages) readOrphan(id uint64) ([]byte, error) {
 	return leaf, p.readAt(leaf, start)
 }
 
-// eachPair calls found for each pair in a leaf and, if descend is set, in its inline buckets.
 func eachPair(leaf []byte, descend bool, found func(k, v []byte)) {
 	count := impliedCount(leaf, false)
 	for at := pageHeader; count > 0 && at+elementSize <= len(leaf); at, count = at+elementSize, count-1 {

@@ -89,7 +89,6 @@ func (p *pages) readAt(b []byte, offset int64) error {
 	return err
 }
 
-// begin reads the newest valid meta page, which locates the root.
 func (p *pages) begin(file *os.File) error {
 	info, err := file.Stat()
 	if err != nil {
@@ -176,7 +175,6 @@ func (p *pages) read(id uint64) ([]byte, error) {
 	return b, p.readAt(b, int64(id)*p.pageSize)
 }
 
-// elements reads the elements of a page, or of a bucket's inline leaf.
 func (p *pages) elements(path [][]byte, id uint64, b, low, high []byte, depth int) error {
 	kind, count := binary.NativeEndian.Uint16(b[8:]), int(binary.NativeEndian.Uint16(b[10:]))
 	branch := kind == pageBranch
@@ -233,7 +231,6 @@ func (p *pages) elements(path [][]byte, id uint64, b, low, high []byte, depth in
 	return nil
 }
 
-// leaf passes a leaf element to p.pair, and then walks its contents if it is a bucket.
 func (p *pages) leaf(path [][]byte, id uint64, e element, depth int) error {
 	if e.flags == 0 {
 		return p.pair(path, e.key, e.value, 0)
@@ -281,7 +278,6 @@ func isPacked(b []byte, count int, branch bool) bool {
 	return count > 0
 }
 
-// element is one entry of a page.
 type element struct {
 	key   []byte // nil if the key lies outside the page
 	value []byte // non-nil in a leaf

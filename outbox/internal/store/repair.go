@@ -94,7 +94,6 @@ func (s *Store) switchToCopy() error {
 	return s.reopen(old)
 }
 
-// copyTo writes a transaction or a file to a new file and syncs it.
 func copyTo(disk fsutil.Disk, path string, from io.WriterTo) error {
 	f, err := disk.OpenFile(path, os.O_WRONLY|os.O_CREATE|os.O_TRUNC, 0o600)
 	if err != nil {
@@ -119,7 +118,6 @@ type rollbackGuard struct {
 	file                 *os.File
 }
 
-// Errorf receives bbolt's errors.
 func (g *rollbackGuard) Errorf(format string, args ...any) {
 	switch step, _, _ := strings.Cut(format, " "); step {
 	case "spilling", "growing", "writing", "writeMeta": // the steps of Commit that roll back

@@ -40,12 +40,10 @@ func Salvage(dir, name string, cause error, rescue Rescue, wrap Wrap) (kept stri
 
 const damagedSuffix = ".damaged-"
 
-// DamagedName returns the path under which a damaged file is kept.
 func DamagedName(path string) string {
 	return path + damagedSuffix + time.Now().UTC().Format("20060102T150405.000")
 }
 
-// HasDamagedCopy reports whether a file with a DamagedName of path exists.
 func HasDamagedCopy(path string) bool {
 	kept, _ := fs.Glob(os.DirFS(filepath.Dir(path)), filepath.Base(path)+damagedSuffix+"*")
 	return len(kept) > 0
@@ -64,8 +62,6 @@ func keep(path, kept string) error {
 	return copyTo(fsutil.OS{}, kept, from)
 }
 
-// copyReadable copies the readable contents of the file at path to a new file, and returns the number of key-value
-// pairs.
 func copyReadable(path, dir, fresh string, rescue Rescue, wrap Wrap) (count int, err error) {
 	to, err := Open(dir, fresh, true, wrap)
 	if err != nil {

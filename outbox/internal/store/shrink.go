@@ -7,7 +7,6 @@ import (
 	"go.etcd.io/bbolt"
 )
 
-// compactBytes is the size of the transactions that write a compact copy.
 const compactBytes = 4 << 20
 
 // spareBytes is how much free space a compacted file keeps, so that small commits succeed on a full disk.
@@ -50,7 +49,6 @@ func (s *Store) dropCopy() {
 	}
 }
 
-// writeCompact writes a compacted copy of the contents to a new file in the same directory.
 func (s *Store) writeCompact() (size int64, err error) {
 	path := s.path + newSuffix
 	_ = os.Remove(path)

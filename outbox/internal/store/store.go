@@ -145,7 +145,6 @@ func (s *Store) write(fn func(*bbolt.Tx) error) (committed bool, err error) {
 	return committed, s.error(err)
 }
 
-// Close makes the file durable and closes it.
 func (s *Store) Close() error {
 	err := s.MakeDurable()
 	if s.unsynced != nil && !s.locksLost.Load() {
@@ -165,10 +164,8 @@ func (s *Store) Close() error {
 	return s.error(err)
 }
 
-// Path returns the path of the file.
 func (s *Store) Path() string { return s.path }
 
-// WhileIdle calls fn while no transaction is open.
 func (s *Store) WhileIdle(fn func()) {
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -33,7 +33,6 @@ func Must(err error) {
 
 type txFailure struct{ err error }
 
-// EnsureBucket returns the named bucket of a transaction or of another bucket, creating it if necessary.
 func EnsureBucket(in interface {
 	CreateBucketIfNotExists([]byte) (*bbolt.Bucket, error)
 }, name []byte) *bbolt.Bucket {

@@ -7,5 +7,4 @@ import "os"
 // unlock does nothing on platforms where child processes do not share bbolt's lock.
 func unlock(*os.File) {}
 
-// duplicate opens file again for reading.
 func duplicate(file *os.File) (*os.File, error) { return os.Open(file.Name()) }

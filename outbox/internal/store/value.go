@@ -64,7 +64,6 @@ func BitIf(set bool, bit byte) byte {
 	return 0
 }
 
-// SeqKey encodes a sequence number as a key that sorts numerically.
 func SeqKey(seq uint64) []byte { return binary.BigEndian.AppendUint64(nil, seq) }
 
 // RecordOverhead is the approximate size in bytes that bbolt uses for a record in addition to its value.

@@ -11,7 +11,6 @@ import (
 // Queue is a list of waiting goroutines, guarded by its owner's mutex. The zero value is empty.
 type Queue[T any] []*Waiter[T]
 
-// A Waiter is one entry in a Queue.
 type Waiter[T any] struct {
 	Value   T
 	rank    uint64

@@ -18,10 +18,8 @@ type Chunk [ChunkSize]byte
 // chunks pools the unused chunks. A connection holds chunks only while data is in transit, so an idle one uses none.
 var chunks = sync.Pool{New: func() any { return new(Chunk) }}
 
-// GetChunk takes a chunk from the pool.
 func GetChunk() *Chunk { return chunks.Get().(*Chunk) }
 
-// PutChunk returns a chunk to the pool.
 func PutChunk(c *Chunk) { chunks.Put(c) }
 
 // A body is the buffer for one large message. Its size class is ChunkSize times a power of two, plus space for
@@ -33,7 +31,6 @@ const (
 	bodyClasses     = 10
 )
 
-// bodies pools the unused buffers by size class.
 var bodies [bodyClasses]sync.Pool
 
 // bodyClass returns the smallest size class that holds n bytes.

@@ -128,7 +128,6 @@ func (r *Reader) count(n int) {
 	}
 }
 
-// flushCounters adds the consumed messages to the counters that all connections share.
 func (r *Reader) flushCounters() {
 	if r.messages > 0 {
 		r.stats.MessagesIn.Add(r.messages)
@@ -203,7 +202,6 @@ func (r *Reader) beginLarge(n int) {
 // length.
 const readAhead = 1 << 10
 
-// finishLarge reads the remainder of a large message.
 func (r *Reader) finishLarge() (message []byte, own bool, err error) {
 	for r.have < r.want {
 		if r.have == cap(r.large.b) {
@@ -226,7 +224,6 @@ func (r *Reader) finishLarge() (message []byte, own bool, err error) {
 	return r.large.b[:n:n], true, nil
 }
 
-// fill reads more data into the chunk.
 func (r *Reader) fill() error {
 	r.flushCounters()
 	switch {
@@ -241,7 +238,6 @@ func (r *Reader) fill() error {
 	return err
 }
 
-// endError converts io.EOF to io.ErrUnexpectedEOF if the stream ended in the middle of a message.
 func (r *Reader) endError(err error) error {
 	r.flushCounters()
 	if r.midway && errors.Is(err, io.EOF) {
@@ -286,7 +282,6 @@ func (r *Reader) read() (int, error) {
 	return n, err
 }
 
-// target returns the buffer for the next read.
 func (r *Reader) target() []byte {
 	if r.into != nil {
 		return r.into
@@ -324,7 +319,6 @@ func (r *Reader) readNow(fd uintptr) {
 	}
 }
 
-// readPlain reads through conn.Read.
 func (r *Reader) readPlain() {
 	r.ReleaseBuffers()
 	if r.midway {
@@ -396,7 +390,6 @@ func (r *Reader) Resume() {
 	_ = r.conn.SetReadDeadline(time.Time{})
 }
 
-// LastRead returns when the last byte arrived.
 func (r *Reader) LastRead() time.Time { return r.begun.Add(time.Duration(r.lastRead.Load())) }
 
 // Close releases all buffers, including that of the last message.

@@ -16,7 +16,6 @@ import (
 // reading, crypto/tls gets a non-blocking socket, so that a Reader can release its buffers before it waits.
 
 const (
-	// maxRecord is the maximum plaintext size of a TLS record.
 	maxRecord = 16 << 10
 
 	// maxSealed is the most data that is sealed before any of it is written: enough for a large message and its
@@ -51,7 +50,6 @@ func newSealer(conn *tlsConn, raw syscall.RawConn) *sealer {
 	return s
 }
 
-// isIdle reports whether the kernel has accepted all sealed data.
 func (s *sealer) isIdle() bool { return len(s.conn.under.held.unwritten()) == 0 }
 
 // seal encrypts v into records, and does not retain v. The records must be flushed before seal is called again.
@@ -91,7 +89,6 @@ func (s *sealer) flush(wait bool) (n int, err error) {
 	return n, err
 }
 
-// writePlain writes all sealed data with blocking writes on the underlying connection.
 func (s *sealer) writePlain() error {
 	u := s.conn.under
 	for b := u.held.unwritten(); len(b) > 0; b = u.held.unwritten() {

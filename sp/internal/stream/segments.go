@@ -185,7 +185,6 @@ func (w *Writer) Unsent() (messages [][]byte) {
 	return messages
 }
 
-// SizeOf returns the length of the concatenated parts.
 func SizeOf(parts [][]byte) (size int) {
 	for _, p := range parts {
 		size += len(p)

@@ -24,7 +24,6 @@ const closeNotifyTimeout = 100 * time.Millisecond
 // it does not count as a graceful close.
 var ErrTruncated = errors.New("connection truncated: closed without a TLS close_notify")
 
-// HasCertificate reports whether cfg has a certificate for a listener.
 func HasCertificate(cfg *tls.Config) bool {
 	return len(cfg.Certificates) > 0 || cfg.GetCertificate != nil || cfg.GetConfigForClient != nil
 }
@@ -49,7 +48,6 @@ func PrepareTLS(cfg *tls.Config) *tls.Config {
 	return cfg
 }
 
-// ClientTLS returns cfg with ServerName defaulting to the host of hostport.
 func ClientTLS(cfg *tls.Config, hostport string) *tls.Config {
 	if host, _, err := net.SplitHostPort(hostport); err == nil && cfg.ServerName == "" && !cfg.InsecureSkipVerify {
 		cfg = cfg.Clone()
@@ -215,7 +213,6 @@ func (u *underTLS) SetWriteDeadline(t time.Time) error {
 	return u.Conn.SetWriteDeadline(t)
 }
 
-// Underlying returns the connection below TLS, or conn itself.
 func Underlying(conn net.Conn) net.Conn {
 	if c, ok := conn.(*tlsConn); ok {
 		return c.under.Conn

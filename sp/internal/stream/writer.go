@@ -288,7 +288,6 @@ func (w *Writer) hasMoreLocked() bool {
 	return len(w.segments) > 0 || w.sealer != nil && !w.sealer.isIdle()
 }
 
-// Flush writes the deferred messages.
 func (w *Writer) Flush() {
 	w.mu.Lock()
 	w.beginIfIdleLocked(Immediate)
@@ -342,7 +341,6 @@ func (w *Writer) Close(err error) {
 	w.mu.Unlock()
 }
 
-// Wait waits for the goroutine of a closed Writer to exit.
 func (w *Writer) Wait() { w.wg.Wait() }
 
 // ErrClosing is returned by Send after StopAccepting.

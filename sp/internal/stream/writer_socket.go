@@ -10,7 +10,6 @@ import (
 	"github.com/parley-mesh/parley/internal/net/nonblock"
 )
 
-// spawnLocked starts the writing goroutine, which exits when the queue is empty or the connection fails.
 func (w *Writer) spawnLocked() {
 	w.wg.Add(1)
 	go w.goFlush()
@@ -174,7 +173,6 @@ func (w *Writer) writeSealed(all bool) error {
 	}
 }
 
-// writePlain writes the whole queue through conn.Write.
 func (w *Writer) writePlain() error {
 	for {
 		w.mu.Lock()

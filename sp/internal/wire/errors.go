@@ -30,7 +30,6 @@ var (
 	ErrTruncated  = errors.New("closed by the peer in the middle of a message")
 )
 
-// Oversized returns an error that wraps ErrOversized and reports the size and the limit.
 func Oversized(size uint64, limit int) error {
 	return fmt.Errorf("%w: %d bytes, the limit is %d bytes", ErrOversized, size, limit)
 }

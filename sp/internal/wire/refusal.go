@@ -14,7 +14,6 @@ const protocolRefusal = 0xfff1
 
 const maxRefusalText = 255
 
-// Refusal returns the encoding of a refusal with the given reason.
 func Refusal(reason string) []byte {
 	reason = reason[:min(len(reason), maxRefusalText)]
 	header := Header(protocolRefusal)

@@ -38,14 +38,12 @@ type Protocol struct {
 // zero byte, 'S', 'P', the version 0, the sender's protocol (16 bits), and 16 zero bits.
 const HeaderSize = 8
 
-// Header returns the handshake header of a protocol.
 func Header(protocol uint16) (b [HeaderSize]byte) {
 	b[1], b[2] = 'S', 'P'
 	binary.BigEndian.PutUint16(b[4:], protocol)
 	return b
 }
 
-// WriteHeader sends the handshake header.
 func WriteHeader(c io.Writer, info Protocol) error {
 	b := Header(info.Self)
 	if _, err := c.Write(b[:]); err != nil {
@@ -81,7 +79,6 @@ func ReadHeaderOrTunnel(c io.Reader, info Protocol, allowed bool) (tunnel bool, 
 
 var errSpeaksTLS = fmt.Errorf("%w: the peer speaks TLS (use tls+tcp)", ErrHandshake)
 
-// IsTLS reports whether b is the start of a TLS alert or handshake record.
 func IsTLS(b []byte) bool { return len(b) > 2 && (b[0] == 0x15 || b[0] == 0x16) && b[1] == 3 }
 
 func checkHeader(b [HeaderSize]byte, info Protocol) error {

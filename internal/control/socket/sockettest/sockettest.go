@@ -6,7 +6,6 @@ import (
 	"testing"
 )
 
-// ShortDir returns a temporary directory whose path is short enough to contain a socket.
 func ShortDir(t *testing.T) string {
 	dir, err := os.MkdirTemp("", "pc")
 	if err != nil {
