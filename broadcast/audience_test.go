@@ -238,7 +238,7 @@ func (r *changingRoster) Expected(string, time.Duration) map[string]error {
 	return list
 }
 
-func TestNodeThatTurnsOutToBeNoGroupMemberIsNotUnreached(t *testing.T) {
+func TestNodeFoundOutsideGroupIsNotUnreached(t *testing.T) {
 	n := startScripted(t, script{selfInGroup: true})
 	n.all.deps.groups = &changingRoster{n, []map[string]error{
 		{"outsider": await.ErrNotFetched, "unknown": await.ErrNotFetched, "expired": errDown},

@@ -39,7 +39,7 @@ type spread struct {
 	carrier                       uint64
 }
 
-func TestMessageIsHandledOnceAndPassedOnAsItsRoutesRequire(outer *testing.T) {
+func TestMessageIsHandledOnceAndForwardedAsItsRoutesRequire(outer *testing.T) {
 	arrivals := rapid.SliceOfN(rapid.SampledFrom([]arrival{inGossip, inState, fromHome, fromOrigin, fromAdopter}), 1, 4)
 	property.Check(outer, 200, func(t *rapid.T) {
 		copies := arrivals.Draw(t, "copies")

@@ -165,7 +165,7 @@ func TestHandlerOwnsTheBody(t *testing.T) {
 }
 
 // A node passes on what it sees for the first time, and only then.
-func TestRelayOnFirstSight(t *testing.T) {
+func TestMessageIsRelayedOnlyWhenFirstSeen(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n := newNetwork(t)
 		a := n.add("a", nil, Config{})
@@ -207,7 +207,7 @@ func encode(t testing.TB, env codec.Envelope) []byte {
 }
 
 // What a node said itself, in this life or an earlier one, is not news to it.
-func TestOwnMessages(t *testing.T) {
+func TestOwnMessagesAreNotHandledEvenAfterRestart(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n := newNetwork(t)
 		a := n.add("a", nil, Config{})
@@ -255,7 +255,7 @@ func TestCatchUp(t *testing.T) {
 }
 
 // A node that starts, or starts again, is not given what was said before.
-func TestFreshNodeSkipsOldNews(t *testing.T) {
+func TestNewInstanceSkipsOldMessages(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n := newNetwork(t)
 		a, b := n.add("a", nil, Config{}), n.add("b", nil, Config{})
@@ -297,7 +297,7 @@ func gossipCopy(t *testing.T, f *fakeNode) []byte {
 }
 
 // A message is offered for two minutes after it was sent, wherever it went since.
-func TestRecentEndsEverywhere(t *testing.T) {
+func TestRecentMessageExpiresOnAllNodesTogether(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n := newNetwork(t)
 		a, b := n.add("a", nil, Config{}), n.add("b", nil, Config{})

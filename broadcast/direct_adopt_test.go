@@ -13,7 +13,7 @@ import (
 
 type carrierModel struct {
 	held       []heldMessage
-	heard      time.Time
+	lastBatch  time.Time
 	goneChecks int // consecutive sweeps at which the carrier was not alive
 }
 
@@ -62,7 +62,7 @@ func (m *carriersMachine) note(t *rapid.T) {
 		m.model[h.carrier] = new(carrierModel)
 	}
 	c := m.model[h.carrier]
-	c.heard = time.Now()
+	c.lastBatch = time.Now()
 	for _, message := range batch {
 		if !slices.ContainsFunc(c.held, func(held heldMessage) bool { return held.position >= message.position }) {
 			c.held = append(c.held, message)
@@ -84,7 +84,7 @@ func (m *carriersMachine) sweep(t *rapid.T) {
 			c.goneChecks = 0
 		}
 		var want []uint64
-		if time.Since(c.heard) > 2*time.Minute {
+		if time.Since(c.lastBatch) > 2*time.Minute {
 			delete(m.model, instance)
 		} else if c.goneChecks >= 2 {
 			want, c.held = positionsOf(c.held), nil

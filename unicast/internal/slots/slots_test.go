@@ -9,11 +9,11 @@ import (
 	"github.com/parley-mesh/parley/internal/testutil/testwait"
 )
 
-type near struct{ isOld bool }
+type lowLatencyPath struct{ isOld bool }
 
-func (near) FarRoundTrip() time.Duration { return 0 }
-func (n near) HasSpare() bool            { return !n.isOld }
-func (n near) HasExtra() bool            { return !n.isOld }
+func (lowLatencyPath) FarRoundTrip() time.Duration { return 0 }
+func (n lowLatencyPath) HasSpare() bool            { return !n.isOld }
+func (n lowLatencyPath) HasExtra() bool            { return !n.isOld }
 
 func request(p *Pool, path Path, topic string, count int) (waiters []*Waiter) {
 	for range count {
@@ -38,7 +38,7 @@ func TestShares(t *testing.T) {
 		{"a.1", 32}, {"a.2", 32}, {"a.3", 32}, {"a.4", 32}, {"a.5", 0},
 		{"b", 32}, {"c", 32}, {"d", 32}, {"e", 32}, {"f", 0},
 	} {
-		if got := len(held(request(p, near{}, step.topic, 300))); got != step.want {
+		if got := len(held(request(p, lowLatencyPath{}, step.topic, 300))); got != step.want {
 			t.Errorf("%s has %d slots, want %d", step.topic, got, step.want)
 		}
 	}
@@ -48,8 +48,8 @@ func TestShares(t *testing.T) {
 func TestTopicsTakeTurns(t *testing.T) {
 	for _, isOld := range []bool{false, true} {
 		p := &Pool{Config: Config{Calls: 2, Bytes: 1000, Elastic: isOld}}
-		slow := request(p, near{isOld}, "slow", 100)
-		other := request(p, near{isOld}, "other", 1)[0]
+		slow := request(p, lowLatencyPath{isOld}, "slow", 100)
+		other := request(p, lowLatencyPath{isOld}, "other", 1)[0]
 		slow[0].Release()
 		if other.IsHeld() || !slow[2].IsHeld() {
 			t.Error("the first free slot is not the first call's")
@@ -71,7 +71,7 @@ func TestRandomCalls(t *testing.T) {
 		for range 400 {
 			size, w := random.IntN(1<<random.IntN(11)), new(Waiter)
 			topic := fmt.Sprint(random.IntN(3), ".", random.IntN(topics))
-			p.Request(w, Need{Path: near{}, Topic: topic, Size: size, Bulk: size > 50}, make(signal))
+			p.Request(w, Need{Path: lowLatencyPath{}, Topic: topic, Size: size, Bulk: size > 50}, make(signal))
 			open = append(open, w)
 			if i := random.IntN(60); i < len(open) {
 				open[i].Withdraw(nil)
