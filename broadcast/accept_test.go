@@ -41,15 +41,15 @@ func TestAcceptRefuses(t *testing.T) {
 			before := a.all.Stats().Malformed
 			_, err := a.all.accept(t.Context(), "x", payload)
 			if s, ok := status(err); !ok || s != codec.StatusMalformed {
-				t.Errorf("error %v", err)
+				t.Errorf("got %v, want StatusMalformed", err)
 			}
 			if a.all.Stats().Malformed != before+1 {
-				t.Error("not counted")
+				t.Error("Malformed was not incremented")
 			}
 		})
 	}
 	if got := a.got.bodies(); got != nil {
-		t.Errorf("handled %q", got)
+		t.Errorf("handled %q, want nothing", got)
 	}
 }
 
@@ -77,14 +77,14 @@ func TestDuplicatesAreAnsweredAlike(t *testing.T) {
 			close(release)
 			for range 3 {
 				if err := <-errs; err != answer {
-					t.Errorf("error %v, want %v", err, answer)
+					t.Errorf("got %v, want %v", err, answer)
 				}
 			}
 			if _, err := a.all.accept(context.Background(), "x", payload); err != answer {
-				t.Errorf("later: error %v, want %v", err, answer)
+				t.Errorf("later duplicate: got %v, want %v", err, answer)
 			}
 			if s := a.all.Stats(); calls.Load() != 1 || s.ReliableReceived != 1 || s.ReliableDuplicates != 3 {
-				t.Errorf("%d calls, stats %+v", calls.Load(), s)
+				t.Errorf("got %d calls and stats %+v, want 1 call, 1 received and 3 duplicates", calls.Load(), s)
 			}
 		})
 	}
@@ -107,21 +107,21 @@ func TestExpiredInTheQueue(t *testing.T) {
 		defer cancel()
 		_, err := a.all.accept(ctx, "x", broadcastFrom(t, "x", 7, 2, "second"))
 		if s, _ := status(err); s != codec.StatusBusy || err.Error() != "not started before the deadline" {
-			t.Errorf("error %v", err)
+			t.Errorf("got %v, want StatusBusy because it did not start before the deadline", err)
 		}
 		close(release)
 		synctest.Wait()
 		if got := seen.bodies(); !slices.Equal(got, []string{"first"}) {
-			t.Errorf("handled %q", got)
+			t.Errorf("handled %q, want only first", got)
 		}
 		if s := a.all.Stats(); s.Expired != 1 || s.Dropped != 0 {
-			t.Errorf("stats %+v", s)
+			t.Errorf("got stats %+v, want Expired 1 and Dropped 0", s)
 		}
 		if _, err := a.all.accept(context.Background(), "x", broadcastFrom(t, "x", 7, 2, "second")); err != nil {
 			t.Error(err)
 		}
 		if got := seen.bodies(); !slices.Equal(got, []string{"first", "second"}) {
-			t.Errorf("handled %q", got)
+			t.Errorf("handled %q, want first and second", got)
 		}
 	})
 }
@@ -151,7 +151,7 @@ func TestExpiredForCopies(t *testing.T) {
 		_, hasty := a.all.accept(ctx, "x", second)
 		for _, err := range []error{hasty, <-patient} {
 			if s, _ := status(err); s != codec.StatusBusy {
-				t.Errorf("error %v", err)
+				t.Errorf("got %v, want StatusBusy", err)
 			}
 		}
 		again := make(chan error, 1)
@@ -165,10 +165,10 @@ func TestExpiredForCopies(t *testing.T) {
 			t.Error(err)
 		}
 		if got := seen.bodies(); !slices.Equal(got, []string{"first", "second"}) {
-			t.Errorf("handled %q", got)
+			t.Errorf("handled %q, want first and second", got)
 		}
 		if s := a.all.Stats(); s.Expired != 1 || s.Handled != 2 {
-			t.Errorf("stats %+v", s)
+			t.Errorf("got stats %+v, want Expired 1 and Handled 2", s)
 		}
 	})
 }
@@ -186,15 +186,15 @@ func TestExpiredInTheHandler(t *testing.T) {
 		defer cancel()
 		payload := broadcastFrom(t, "x", 7, 1, "b")
 		if _, err := a.all.accept(ctx, "x", payload); !errors.Is(err, context.DeadlineExceeded) {
-			t.Errorf("error %v", err)
+			t.Errorf("got %v, want context.DeadlineExceeded", err)
 		} else if s, ok := status(err); ok {
-			t.Errorf("answered %v", s)
+			t.Errorf("got status %v, want none", s)
 		}
 		if _, err := a.all.accept(context.Background(), "x", payload); err != nil {
-			t.Errorf("a copy: %v", err)
+			t.Errorf("duplicate: %v", err)
 		}
 		if s := a.all.Stats(); s.Handled != 1 || s.Expired != 0 {
-			t.Errorf("stats %+v", s)
+			t.Errorf("got stats %+v, want Handled 1 and Expired 0", s)
 		}
 	})
 }
@@ -222,24 +222,24 @@ func TestReliableOverflow(t *testing.T) {
 			handled = append(handled, accept(context.Background(), seq, big))
 		}
 		if s := a.all.Stats(); s.QueueMessages != 7 || s.QueueWaiting != 0 {
-			t.Fatalf("stats %+v", s)
+			t.Fatalf("got stats %+v, want 7 queued and none waiting", s)
 		}
 		ctx, cancel := context.WithTimeout(context.Background(), time.Second)
 		defer cancel()
 		hasty := accept(ctx, 100, big)
 		patient := accept(context.Background(), 101, big)
 		if s := a.all.Stats(); s.QueueWaiting != 2 {
-			t.Fatalf("stats %+v", s)
+			t.Fatalf("got stats %+v, want 2 waiting", s)
 		}
 		time.Sleep(time.Second)
 		if s, _ := status(<-hasty); s != codec.StatusBusy {
-			t.Error("not busy")
+			t.Error("the expired message was not answered with StatusBusy")
 		}
 		// Gossip does not overtake those that wait.
 		a.post(gossipFrom(t, "y", 8, 1, "hint"))
 		synctest.Wait()
 		if s := a.all.Stats(); s.Dropped != 1 || s.Busy != 1 {
-			t.Errorf("stats %+v", s)
+			t.Errorf("got stats %+v, want Dropped 1 and Busy 1", s)
 		}
 		close(step)
 		for _, done := range append(handled, patient) {
@@ -257,7 +257,7 @@ func TestReliableOverflow(t *testing.T) {
 			accept(context.Background(), 300+i, "small, and it would fit, but others were here before it")
 		}
 		if s, _ := status(<-accept(context.Background(), 999, "small")); s != codec.StatusBusy {
-			t.Error("not busy")
+			t.Error("the message over the limit was not answered with StatusBusy")
 		}
 		close(step)
 	})

@@ -41,7 +41,7 @@ func TestBestEffortReachesEveryoneOnce(t *testing.T) {
 			byGossip += len(f.got.bodies())
 		}
 		if byGossip < 40*11*8/10 {
-			t.Errorf("gossip alone made %d of %d deliveries", byGossip, 40*11)
+			t.Errorf("gossip alone made %d of %d deliveries, want at least 80%%", byGossip, 40*11)
 		}
 		for range 2 {
 			for i, f := range nodes {
@@ -58,12 +58,12 @@ func TestBestEffortReachesEveryoneOnce(t *testing.T) {
 				}
 			}
 			if got := f.got.bodies(); !slices.Equal(got, want) {
-				t.Errorf("%s got %d messages: %q", f.name, len(got), got)
+				t.Errorf("%s got %d messages %q, want %q", f.name, len(got), got, want)
 			}
 		}
 		m := nodes[3].got.last()
 		if m.Topic != "news" || m.Reliable || !strings.HasPrefix(m.From, "node") || m.From == "node4" || m.ID == (codec.ID{}) {
-			t.Errorf("message %+v", m)
+			t.Errorf("got message %+v, want a best-effort message on news from another node, with an ID", m)
 		}
 	})
 }
@@ -96,14 +96,14 @@ func TestBestEffortRefuses(t *testing.T) {
 			}
 			err := a.all.BestEffort(tt.topic, tt.body)
 			if err == nil || !tt.check(err) || !strings.HasPrefix(err.Error(), "broadcast: best effort: ") {
-				t.Errorf("error %v", err)
+				t.Errorf("got %v, want this case's error with the prefix \"broadcast: best effort: \"", err)
 			}
 			if tt.budget == nil && a.gossiped != 0 {
-				t.Error("gossiped all the same")
+				t.Error("the refused message was gossiped")
 			}
 			s := a.all.Stats()
 			if s.GossipRefused != 1 || s.GossipSent != 0 || s.RecentMessages != 0 {
-				t.Errorf("stats %+v", s)
+				t.Errorf("got stats %+v, want GossipRefused 1 and nothing sent or retained", s)
 			}
 		})
 	}
@@ -135,7 +135,7 @@ func TestBestEffortLargest(t *testing.T) {
 		clear(body)
 		synctest.Wait()
 		if got := b.got.bodies(); len(got) != 1 || got[0] != strings.Repeat("x", 1024) {
-			t.Errorf("got %q", got)
+			t.Errorf("got %q, want one message of 1024 x", got)
 		}
 	})
 }
@@ -158,7 +158,7 @@ func TestHandlerOwnsTheBody(t *testing.T) {
 		synctest.Wait()
 		for _, f := range []*fakeNode{c, d} {
 			if got := f.got.bodies(); !slices.Equal(got, []string{"kept"}) {
-				t.Errorf("%s got %q", f.name, got)
+				t.Errorf("%s got %q, want kept", f.name, got)
 			}
 		}
 	})
@@ -179,7 +179,7 @@ func TestMessageIsRelayedOnlyWhenFirstSeen(t *testing.T) {
 			t.Errorf("b gossiped %d times, a %d times, want once each", b.gossiped, a.gossiped)
 		}
 		if s := b.all.Stats(); s.GossipReceived != 1 || s.GossipRelayed != 1 || s.GossipDuplicates != 3 || s.Handled != 1 {
-			t.Errorf("stats %+v", s)
+			t.Errorf("got stats %+v, want 1 received, relayed and handled, and 3 duplicates", s)
 		}
 		// A relay that the cluster refuses is lost and counted, the message delivered.
 		b.mu.Lock()
@@ -188,7 +188,7 @@ func TestMessageIsRelayedOnlyWhenFirstSeen(t *testing.T) {
 		b.post(gossipFrom(t, "x", 7, 2, "world"))
 		synctest.Wait()
 		if s := b.all.Stats(); s.RelaysDropped != 1 || s.Handled != 2 {
-			t.Errorf("stats %+v", s)
+			t.Errorf("got stats %+v, want RelaysDropped 1 and Handled 2", s)
 		}
 	})
 }
@@ -215,7 +215,7 @@ func TestOwnMessagesAreNotHandledEvenAfterRestart(t *testing.T) {
 		a.post(gossipFrom(t, "a", a.instance+1, 1, "mine, before I restarted"))
 		synctest.Wait()
 		if got := a.got.bodies(); got != nil {
-			t.Errorf("got %q", got)
+			t.Errorf("got %q, want nothing", got)
 		}
 		if a.gossiped != 1 { // the others may not have what I said before
 			t.Errorf("relayed %d, want 1", a.gossiped)
@@ -242,14 +242,14 @@ func TestCatchUp(t *testing.T) {
 		synctest.Wait()
 		for _, f := range []*fakeNode{b, c} {
 			if got := f.got.bodies(); !slices.Equal(got, []string{"while cut"}) {
-				t.Errorf("%s got %q", f.name, got)
+				t.Errorf("%s got %q, want the message sent during the partition", f.name, got)
 			}
 		}
 		b.exchange("c")
 		a.exchange("b")
 		synctest.Wait()
 		if s := b.all.Stats(); s.CaughtUp != 1 || s.Handled != 1 {
-			t.Errorf("stats %+v", s)
+			t.Errorf("got stats %+v, want CaughtUp 1 and Handled 1", s)
 		}
 	})
 }
@@ -272,17 +272,17 @@ func TestNewInstanceSkipsOldMessages(t *testing.T) {
 		b.post(gossipCopy(t, a)) // a late copy
 		synctest.Wait()
 		if got := b.got.bodies(); got != nil {
-			t.Errorf("got %q", got)
+			t.Errorf("got %q, want nothing", got)
 		}
 		if s := b.all.Stats(); s.Skipped != 1 {
-			t.Errorf("stats %+v", s)
+			t.Errorf("got stats %+v, want Skipped 1", s)
 		}
 		if err := a.all.BestEffort("t", []byte("new")); err != nil {
 			t.Fatal(err)
 		}
 		synctest.Wait()
 		if got := b.got.bodies(); !slices.Equal(got, []string{"new"}) {
-			t.Errorf("got %q", got)
+			t.Errorf("got %q, want new", got)
 		}
 	})
 }
@@ -311,7 +311,7 @@ func TestRecentMessageExpiresOnAllNodesTogether(t *testing.T) {
 		a.exchange("b")
 		synctest.Wait()
 		if s := b.all.Stats(); s.RecentMessages != 1 || s.Handled != 1 {
-			t.Errorf("stats %+v", s)
+			t.Errorf("got stats %+v, want RecentMessages 1 and Handled 1", s)
 		}
 		time.Sleep(time.Second)
 		for _, f := range []*fakeNode{a, b} {
@@ -319,7 +319,7 @@ func TestRecentMessageExpiresOnAllNodesTogether(t *testing.T) {
 				t.Errorf("%s still offers %d bytes", f.name, len(state))
 			}
 			if s := f.all.Stats(); s.RecentMessages != 0 || s.RecentBytes != 0 {
-				t.Errorf("%s: stats %+v", f.name, s)
+				t.Errorf("%s: got stats %+v, want no recent messages", f.name, s)
 			}
 		}
 	})

@@ -114,7 +114,7 @@ func TestCallsThatTimeOutAreRetriedWithBackoff(t *testing.T) {
 			for i := range len(sent) - 1 {
 				delay, want := sent[i+1].at.Sub(sent[i].at)-time.Second, min(20*ms<<i, time.Second)
 				if delay < want*3/4 || delay > want {
-					t.Fatalf("pause %d is %v, want up to a quarter less than %v", i, delay, want)
+					t.Fatalf("backoff %d is %v, want between 75%% and 100%% of %v", i, delay, want)
 				}
 			}
 		}

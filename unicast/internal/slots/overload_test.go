@@ -32,7 +32,7 @@ func TestExtraSlots(t *testing.T) {
 	} {
 		p := &Pool{Config: Config{Calls: 8, Bytes: 1000, Elastic: c.elastic}}
 		if got := len(held(requestWithin(p, c.need, time.Hour, 50))); got != c.want {
-			t.Errorf("%s: %d slots, want %d", name, got, c.want)
+			t.Errorf("%s: got %d slots, want %d", name, got, c.want)
 		}
 	}
 }
@@ -46,13 +46,13 @@ func TestTimeoutsWithdrawTheExtraSlots(t *testing.T) {
 			w.Release()
 		}
 		if p.Taken() != 8 {
-			t.Errorf("%d calls are in flight after the timeouts", p.Taken())
+			t.Errorf("got %d calls in flight after the timeouts, want 8", p.Taken())
 		}
 		for _, w := range next[:400] {
 			w.Release()
 		}
 		if p.Taken() != 32 {
-			t.Errorf("%d calls are in flight after the recovery", p.Taken())
+			t.Errorf("got %d calls in flight after the recovery, want 32", p.Taken())
 		}
 	})
 }
@@ -67,7 +67,7 @@ func TestSlotSkipsCallsThatCannotFinish(t *testing.T) {
 			hurried[i].Release()
 		}
 		if late.IsHeld() || !errors.Is(late.Err(), overload.ErrShed) || !patient.IsHeld() {
-			t.Errorf("the late call was not skipped: %v", late.Err())
+			t.Errorf("the late call has error %v, want ErrShed and the slot given to the next call", late.Err())
 		}
 	})
 }

@@ -52,11 +52,11 @@ func TestTopicsTakeTurns(t *testing.T) {
 		other := request(p, lowLatencyPath{isOld}, "other", 1)[0]
 		slow[0].Release()
 		if other.IsHeld() || !slow[2].IsHeld() {
-			t.Error("the first free slot is not the first call's")
+			t.Error("the first free slot did not go to the oldest waiting call")
 		}
 		slow[1].Release()
 		if !other.IsHeld() || slow[3].IsHeld() {
-			t.Error("the second free slot is not the other topic's")
+			t.Error("the second free slot did not go to the other topic")
 		}
 	}
 }
@@ -79,7 +79,7 @@ func TestRandomCalls(t *testing.T) {
 				open = slices.Delete(open, i, i+1)
 			}
 			if p.common.calls > 16 || p.spare.calls > 16 || p.common.calls+p.spare.calls != len(held(open)) {
-				t.Fatalf("%d calls hold %+v and %+v", len(held(open)), p.common, p.spare)
+				t.Fatalf("%d calls hold slots, but the pool counts %+v common and %+v spare (limit 16 each)", len(held(open)), p.common, p.spare)
 			}
 		}
 		for len(open) > 0 {
@@ -91,7 +91,7 @@ func TestRandomCalls(t *testing.T) {
 			open = slices.Delete(open, i, i+1)
 		}
 		if p.common != (load{}) || p.spare != (load{}) || p.waiting.Len() > 0 || len(p.topics.byName) > 2*60+idleTopics {
-			t.Fatalf("left: %+v, %+v, %d lines, %d topics", p.common, p.spare, p.waiting.Len(), len(p.topics.byName))
+			t.Fatalf("got loads %+v and %+v, %d queues and %d topics; want an empty pool", p.common, p.spare, p.waiting.Len(), len(p.topics.byName))
 		}
 	}
 }

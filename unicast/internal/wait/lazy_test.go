@@ -50,10 +50,10 @@ func TestLazyContextEnds(t *testing.T) {
 						defer cancelChild()
 					}
 					if deadline, ok := c.Deadline(); !ok || time.Until(deadline) != time.Second {
-						t.Errorf("deadline %v, %v", deadline, ok)
+						t.Errorf("Deadline = %v, %v; want one second from now", deadline, ok)
 					}
 					if c.Err() != nil || c.Value(key("key")) != "value" || context.Cause(c) != nil {
-						t.Errorf("before its end: %v, %v, %v", c.Err(), c.Value(key("key")), context.Cause(c))
+						t.Errorf("before it is done: got Err %v, Value %v, Cause %v; want nil, value, nil", c.Err(), c.Value(key("key")), context.Cause(c))
 					}
 					row.end(c, cancel)
 					synctest.Wait()
@@ -70,7 +70,7 @@ func TestLazyContextEnds(t *testing.T) {
 					}
 					time.Sleep(2 * time.Second)
 					if err := c.Err(); err != row.err || child.Err() != row.err || called != waited {
-						t.Errorf("later Err is %v, that of a child %v; called: %v", err, child.Err(), called)
+						t.Errorf("later: got Err %v, child's Err %v, AfterFunc called %v; want %v, %v, %v", err, child.Err(), called, row.err, row.err, waited)
 					}
 				})
 			})
@@ -88,7 +88,7 @@ func TestLazyContextIsCheap(t *testing.T) {
 		c.Value(key("key"))
 		c.Stop()
 	}); n > 1 {
-		t.Errorf("%v allocations", n)
+		t.Errorf("got %v allocations, want at most 1", n)
 	}
 	goroutines := runtime.NumGoroutine()
 	c := lazily(t.Context())
@@ -98,6 +98,6 @@ func TestLazyContextIsCheap(t *testing.T) {
 		defer cancel()
 	}
 	if now := runtime.NumGoroutine(); now > goroutines+50 {
-		t.Errorf("%d goroutines, there were %d", now, goroutines)
+		t.Errorf("got %d goroutines, want about %d as before", now, goroutines)
 	}
 }
