@@ -26,7 +26,7 @@ func status(err error) (codec.Status, bool) {
 	return 0, false
 }
 
-// The name inside must be the one that the overlay has of the sender.
+// Among other checks, the envelope's sender must match the name that unicast reports.
 func TestAcceptRefuses(t *testing.T) {
 	a := newNetwork(t).add("a", nil, Config{MaxMessage: 100})
 	tests := map[string][]byte{
@@ -53,7 +53,7 @@ func TestAcceptRefuses(t *testing.T) {
 	}
 }
 
-// A copy gets the answer of the first, during and after, and the handler sees one.
+// A duplicate gets the original's answer, both during and after the handler's single run.
 func TestDuplicatesAreAnsweredAlike(t *testing.T) {
 	for _, answer := range []error{nil, errors.New("no")} {
 		synctest.Test(t, func(t *testing.T) {
@@ -90,8 +90,7 @@ func TestDuplicatesAreAnsweredAlike(t *testing.T) {
 	}
 }
 
-// A message whose sender has given up before its turn is not handled. It may be
-// brought again.
+// A message that expires in the queue is not handled, and may be sent again.
 func TestExpiredInTheQueue(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n := newNetwork(t)
@@ -126,8 +125,7 @@ func TestExpiredInTheQueue(t *testing.T) {
 	})
 }
 
-// Whoever brings a message and gives up before its turn ends it for all that
-// brought it: each is told what is true.
+// If one copy of a queued message expires, the message is withdrawn, and every copy is answered as busy.
 func TestExpiredForCopies(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n := newNetwork(t)
@@ -155,7 +153,7 @@ func TestExpiredForCopies(t *testing.T) {
 			}
 		}
 		again := make(chan error, 1)
-		go func() { // while the job that was given up is still in the queue
+		go func() { // while the expired job is still in the queue
 			_, err := a.all.accept(context.Background(), "x", second)
 			again <- err
 		}()
@@ -173,8 +171,8 @@ func TestExpiredForCopies(t *testing.T) {
 	})
 }
 
-// A message that the handler has begun with is not taken back when its sender
-// gives up: the answer says that time is over, not that nothing was delivered.
+// A message whose handler has started is not withdrawn when its sender gives up. The answer is a timeout, not a
+// refusal.
 func TestExpiredInTheHandler(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n := newNetwork(t)
@@ -199,8 +197,8 @@ func TestExpiredInTheHandler(t *testing.T) {
 	})
 }
 
-// With a full queue, reliable messages wait for room, as long as their senders do
-// and as long as not too many of them wait.
+// When the queue is full, reliable messages wait for space until their senders give up. The number of waiting
+// messages is limited.
 func TestReliableOverflow(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n := newNetwork(t)
@@ -218,7 +216,7 @@ func TestReliableOverflow(t *testing.T) {
 			return done
 		}
 		var handled []chan error
-		for seq := range uint64(8) { // one with the handler, seven in 8 MiB (topics count too)
+		for seq := range uint64(8) { // one in the handler and seven in the 8 MiB queue, where topics count too
 			handled = append(handled, accept(context.Background(), seq, big))
 		}
 		if s := a.all.Stats(); s.QueueMessages != 7 || s.QueueWaiting != 0 {
@@ -235,7 +233,7 @@ func TestReliableOverflow(t *testing.T) {
 		if s, _ := status(<-hasty); s != codec.StatusBusy {
 			t.Error("the expired message was not answered with StatusBusy")
 		}
-		// Gossip does not overtake those that wait.
+		// Gossip does not overtake waiting messages.
 		a.post(gossipFrom(t, "y", 8, 1, "hint"))
 		synctest.Wait()
 		if s := a.all.Stats(); s.Dropped != 1 || s.Busy != 1 {
@@ -248,7 +246,7 @@ func TestReliableOverflow(t *testing.T) {
 			}
 		}
 
-		// At the bound of those that wait, the answer comes at once.
+		// Once maxWaiting messages are waiting, the next is refused immediately.
 		step = make(chan struct{})
 		for i := range uint64(9) {
 			accept(context.Background(), 200+i, big)

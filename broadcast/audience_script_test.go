@@ -18,7 +18,7 @@ import (
 	"github.com/parley-mesh/parley/internal/wiring"
 )
 
-// behavior is how a scripted member appears in the member list, and how it responds to a broadcast.
+// A behavior is how a scripted member appears in the member list, and how it responds to a broadcast.
 type behavior string
 
 const (
@@ -46,14 +46,14 @@ type scriptedMember struct {
 	isLeaf   bool
 }
 
-// script describes a cluster as the node "self" sees it.
+// A script describes a cluster as the node "self" sees it.
 type script struct {
 	members     map[string]scriptedMember
 	group       string // the audience; empty for all members
 	selfInGroup bool
 	isObserver  bool
 	isPartial   bool  // lookups report wiring.ErrPartialView
-	downErr     error // with which the members answer a query for the nodes that are down
+	downErr     error // returned by members when asked which nodes are down
 }
 
 var (
@@ -104,7 +104,7 @@ type scriptedNode struct {
 
 	callsMu sync.Mutex
 	sentTo  []string
-	asked   []string // for the nodes that are down
+	asked   []string // the nodes that were asked which nodes are down
 }
 
 func startScripted(t testingT, s script) *scriptedNode {
@@ -174,7 +174,8 @@ func (n *scriptedNode) SendReliable(_ context.Context, node string, _ []byte) er
 	return nil
 }
 
-// RequestReserved lists the nodes that are down. The list is outdated, so it also has the live nodes, and an invalid name.
+// RequestReserved replies with the nodes that are down. The list is deliberately wrong: it also has the live nodes
+// and an invalid name.
 func (n *scriptedNode) RequestReserved(ctx context.Context, node, _ string, group []byte) ([]byte, error) {
 	n.record(&n.asked, node)
 	if !await.Sleep(ctx, 9*time.Second) {

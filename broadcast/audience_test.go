@@ -45,7 +45,7 @@ func (s script) live() []string {
 	return live
 }
 
-// askable returns the members that an observer may ask for the nodes that are down.
+// askable returns the members that an observer may ask which nodes are down.
 func (s script) askable() []string {
 	if !s.isObserver {
 		return nil
@@ -63,7 +63,7 @@ func (s script) unreached() (nodes []string, isIncomplete bool) {
 	return nodes, s.isPartial || asks && s.downErr == errRefused
 }
 
-// checkUnreached also expects the members that are leaving.
+// checkUnreached checks that got lists exactly the script's unreached nodes and the members in leaving.
 func checkUnreached(t *rapid.T, n *scriptedNode, got map[string]error, leaving []string) {
 	causes := map[behavior]error{isDown: errDown, unfetched: await.ErrNotFetched, wasDownBefore: ErrListedDown}
 	want, isIncomplete := n.unreached()
@@ -88,7 +88,7 @@ func checkUnreached(t *rapid.T, n *scriptedNode, got map[string]error, leaving [
 	}
 }
 
-// checkResult checks the error of a broadcast that has missed some entries of its receipt.
+// checkResult checks the error of a broadcast, given the names that it missed.
 func checkResult(t *rapid.T, r Receipt, err error, missed []string) {
 	partial, isPartial := errors.AsType[*PartialError](err)
 	failed := len(slices.DeleteFunc(slices.Clone(missed), func(name string) bool { return name == "*" || name == "@web" }))

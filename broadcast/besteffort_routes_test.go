@@ -12,7 +12,7 @@ import (
 	"github.com/parley-mesh/parley/internal/testutil/property"
 )
 
-// arrival is a route by which a copy of a best-effort message reaches a node.
+// An arrival is a route by which a copy of a best-effort message reaches a node.
 type arrival string
 
 const (
@@ -31,7 +31,7 @@ func stateOf(age time.Duration, payloads ...[]byte) []byte {
 	return r.encode(time.Now())
 }
 
-// spread is what a node has done with the copies of one message.
+// A spread records what a node has done with the copies of one message.
 type spread struct {
 	handled, duplicates, caughtUp uint64
 	relayed                       uint64 // by gossip

@@ -14,8 +14,8 @@ import (
 	"github.com/parley-mesh/parley/codec"
 )
 
-// In a cluster that loses a fifth of the copies and mixes up the rest, everyone
-// else gets everything exactly once, after an exchange or two for stragglers.
+// The network loses a fifth of the copies and reorders the rest. After two rounds of state exchanges, every other
+// node has each message exactly once.
 func TestBestEffortReachesEveryoneOnce(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n := newNetwork(t)
@@ -25,7 +25,7 @@ func TestBestEffortReachesEveryoneOnce(t *testing.T) {
 			nodes = append(nodes, n.add(fmt.Sprintf("node%d", i+1), nil, Config{}))
 		}
 		for _, f := range nodes {
-			f.exchange(nodes[0].name) // the first one of their lives
+			f.exchange(nodes[0].name) // a node skips the messages of its first exchange
 		}
 		var all []string
 		for i := range 40 {
@@ -53,7 +53,7 @@ func TestBestEffortReachesEveryoneOnce(t *testing.T) {
 		for i, f := range nodes {
 			var want []string
 			for j, body := range all {
-				if j%12 != i { // not its own
+				if j%12 != i { // a node does not receive its own messages
 					want = append(want, body)
 				}
 			}
@@ -122,8 +122,7 @@ func is(targets ...error) func(error) bool {
 	}
 }
 
-// The largest message that the limits allow goes through, and the caller may
-// reuse its buffer at once.
+// The largest allowed message is delivered, and the caller may reuse its buffer immediately.
 func TestBestEffortLargest(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n := newNetwork(t)
@@ -140,7 +139,7 @@ func TestBestEffortLargest(t *testing.T) {
 	})
 }
 
-// A handler may do with the body what it likes: what the others get does not change.
+// A handler may modify the body without affecting what other nodes receive.
 func TestHandlerOwnsTheBody(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n := newNetwork(t)
@@ -148,7 +147,7 @@ func TestHandlerOwnsTheBody(t *testing.T) {
 		spoil := HandlerFunc(func(_ context.Context, m Message) error { clear(m.Body); return nil })
 		a, c := n.add("a", nil, Config{}), n.add("c", nil, Config{})
 		b := n.add("b", spoil, Config{})
-		b.exchange("c") // the first one
+		b.exchange("c") // b's first exchange
 		_ = a.all.BestEffort("t", []byte("kept"))
 		synctest.Wait()
 		n.cut = nil
@@ -164,7 +163,6 @@ func TestHandlerOwnsTheBody(t *testing.T) {
 	})
 }
 
-// A node passes on what it sees for the first time, and only then.
 func TestMessageIsRelayedOnlyWhenFirstSeen(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n := newNetwork(t)
@@ -181,7 +179,7 @@ func TestMessageIsRelayedOnlyWhenFirstSeen(t *testing.T) {
 		if s := b.all.Stats(); s.GossipReceived != 1 || s.GossipRelayed != 1 || s.GossipDuplicates != 3 || s.Handled != 1 {
 			t.Errorf("got stats %+v, want 1 received, relayed and handled, and 3 duplicates", s)
 		}
-		// A relay that the cluster refuses is lost and counted, the message delivered.
+		// If the cluster refuses a relay, it is counted as dropped, and the message is still handled.
 		b.mu.Lock()
 		b.budget = errors.New("gossip budget spent")
 		b.mu.Unlock()
@@ -206,7 +204,6 @@ func encode(t testing.TB, env codec.Envelope) []byte {
 	return payload
 }
 
-// What a node said itself, in this life or an earlier one, is not news to it.
 func TestOwnMessagesAreNotHandledEvenAfterRestart(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n := newNetwork(t)
@@ -217,14 +214,13 @@ func TestOwnMessagesAreNotHandledEvenAfterRestart(t *testing.T) {
 		if got := a.got.bodies(); got != nil {
 			t.Errorf("got %q, want nothing", got)
 		}
-		if a.gossiped != 1 { // the others may not have what I said before
+		if a.gossiped != 1 { // other nodes may lack the earlier instance's message
 			t.Errorf("relayed %d, want 1", a.gossiped)
 		}
 	})
 }
 
-// A member that is cut off catches up by push/pull, and passes on what it learns
-// to those that are cut off with it.
+// A partitioned member catches up through a state exchange, and forwards the messages to the nodes on its side.
 func TestCatchUp(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n := newNetwork(t)
@@ -254,7 +250,7 @@ func TestCatchUp(t *testing.T) {
 	})
 }
 
-// A node that starts, or starts again, is not given what was said before.
+// A node that starts or restarts does not handle messages that were sent before.
 func TestNewInstanceSkipsOldMessages(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n := newNetwork(t)
@@ -287,7 +283,7 @@ func TestNewInstanceSkipsOldMessages(t *testing.T) {
 	})
 }
 
-// gossipCopy is the latest message that f offers to others.
+// gossipCopy returns the latest message that f offers in state exchanges.
 func gossipCopy(t *testing.T, f *fakeNode) []byte {
 	t.Helper()
 	f.all.mu.Lock()
@@ -296,7 +292,7 @@ func gossipCopy(t *testing.T, f *fakeNode) []byte {
 	return msgs[len(msgs)-1].payload
 }
 
-// A message is offered for two minutes after it was sent, wherever it went since.
+// A message is offered for two minutes after it was first sent, even by nodes that received it later.
 func TestRecentMessageExpiresOnAllNodesTogether(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n := newNetwork(t)

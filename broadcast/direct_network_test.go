@@ -16,7 +16,7 @@ import (
 	"github.com/parley-mesh/parley/internal/wiring"
 )
 
-// directNetwork extends a network with the transports of direct broadcasts. It needs simulated time.
+// A directNetwork extends a network with the transports of direct broadcasts. It needs simulated time.
 type directNetwork struct {
 	*network
 
@@ -42,7 +42,7 @@ type transmission struct {
 	batch []byte
 }
 
-// link describes how a node is reached. The zero value is instant and loses nothing.
+// A link describes how a node is reached. The zero value is instant and loses nothing.
 type link struct {
 	delay          time.Duration // until a batch arrives; acknowledgments take no time
 	knownRoundTrip time.Duration // as the cluster reports it
@@ -139,7 +139,7 @@ func (d *directNode) outgoingLog() outgoingLog {
 	return o.log
 }
 
-// send broadcasts count messages of the given size, and lets each get as far as it can without time passing.
+// send broadcasts count messages of the given size. After each, it waits for all work that takes no simulated time.
 func (d *directNode) send(count, size int) {
 	d.net.t.Helper()
 	for range count {
@@ -182,7 +182,7 @@ func (d *directNode) transmit(by transport, name string, batch []byte) (*directN
 	return to, l
 }
 
-// carry takes as long as a call or a stream of that size.
+// carry sleeps for as long as a call or a stream of that size takes.
 func (l link) carry(ctx context.Context, size int) error {
 	took, err := l.delay, error(nil)
 	switch {

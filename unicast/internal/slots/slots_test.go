@@ -44,7 +44,7 @@ func TestShares(t *testing.T) {
 	}
 }
 
-// With a limit of the user's, or an old receiver, there are no spare slots.
+// With an explicit limit or an older receiver, there are no spare slots.
 func TestTopicsTakeTurns(t *testing.T) {
 	for _, isOld := range []bool{false, true} {
 		p := &Pool{Config: Config{Calls: 2, Bytes: 1000, Elastic: isOld}}
@@ -61,7 +61,7 @@ func TestTopicsTakeTurns(t *testing.T) {
 	}
 }
 
-// Whatever the order of events, the limits hold, each call gets its slot, and nothing stays behind.
+// In any order of events, the limits hold, each call gets its slot, and nothing leaks.
 func TestRandomCalls(t *testing.T) {
 	random := testwait.Rand(t.Name())
 	for range 100 {

@@ -9,16 +9,15 @@ import (
 	"time"
 )
 
-// key is of the values in these tests.
 type key string
 
-// lazily makes a lazyContext that ends in a second.
+// lazily returns a Lazy that expires in one second.
 func lazily(parent context.Context) *Lazy {
 	return &Lazy{Parent: parent, Until: time.Now().Add(time.Second)}
 }
 
-// TestLazyContextEnds as one of package context would: with its deadline, its
-// parent, or stop, whether or not somebody waited for it before.
+// Like a standard context, a Lazy is done at its deadline, with its parent, or on Stop, whether or not anything
+// waited for it before.
 func TestLazyContextEnds(t *testing.T) {
 	errWhy := errors.New("why")
 	for name, row := range map[string]struct {
@@ -78,8 +77,7 @@ func TestLazyContextEnds(t *testing.T) {
 	}
 }
 
-// TestLazyContextIsCheap: one that nobody waits for makes nothing, and a child
-// needs no goroutine, as under a context of package context.
+// A Lazy that nothing waits for allocates no timer or channel, and a child context needs no goroutine.
 func TestLazyContextIsCheap(t *testing.T) {
 	if n := testing.AllocsPerRun(100, func() {
 		c := Lazy{Parent: t.Context(), Until: time.Now().Add(time.Second)}
