@@ -33,7 +33,7 @@ func TestNamesPatterns(t *testing.T) {
 			t.Parallel()
 			w := newFakeCluster(t)
 			text := []byte(strings.Repeat("named ", 30_000))
-			offers, follows := newEnd(t, r, text, text), newEnd(t, roleNamed(r.peer), text, text)
+			offers, follows := newActor(t, r, text, text), newActor(t, roleNamed(r.peer), text, text)
 			w.node("here").follow(follows.sock, "thing")
 			w.node("there").listen(offers.sock, "thing")
 			meet(offers, follows)

@@ -79,7 +79,7 @@ func bridged(t *testing.T, role string, front, back func() (mangos.Socket, error
 	return b, client, server
 }
 
-func says(t *testing.T, from, to mangos.Socket, body string) {
+func sendAndExpect(t *testing.T, from, to mangos.Socket, body string) {
 	t.Helper()
 	if err := from.Send([]byte(body)); err != nil {
 		t.Fatal(err)
@@ -115,10 +115,10 @@ func TestBridge(t *testing.T) {
 			}
 			for _, body := range []string{"", "hello", big} {
 				if tt.there {
-					says(t, client, server, body)
+					sendAndExpect(t, client, server, body)
 				}
 				if tt.here {
-					says(t, server, client, body)
+					sendAndExpect(t, server, client, body)
 				}
 			}
 		})
@@ -126,7 +126,7 @@ func TestBridge(t *testing.T) {
 }
 
 // Requests go to all servers in turn, and each reply to its own client.
-func TestBridgeSpreads(t *testing.T) {
+func TestBridgeBalancesRequests(t *testing.T) {
 	b := newBridge(t, "rep")
 	for i := range 3 {
 		if err := b.Back.Dial(newReplier(t, func(_ context.Context, in sp.Inbound) []byte {
@@ -186,7 +186,7 @@ func TestBridgeByName(t *testing.T) {
 }
 
 // A ring of bridges passes a message on a few times and no more.
-func TestBridgeRing(t *testing.T) {
+func TestBridgeLoopStopsAtHopLimit(t *testing.T) {
 	for _, tt := range []struct {
 		role string
 		open func() (mangos.Socket, error)
@@ -226,7 +226,7 @@ func TestBridgeRing(t *testing.T) {
 }
 
 // A client that does not read misses its replies and holds up nobody.
-func TestBridgeSlowClient(t *testing.T) {
+func TestBridgeDropsRepliesForNonReadingClient(t *testing.T) {
 	b, err := sp.NewBridge("rep", quiet(sp.Config{QueueBytes: 64 << 10}))
 	if err != nil {
 		t.Fatal(err)
@@ -270,7 +270,7 @@ func TestBridgeGarbage(t *testing.T) {
 }
 
 // Who does not read keeps nothing from the others, and does not hold up the end.
-func TestBridgePassesByWhoDoesNotRead(t *testing.T) {
+func TestBridgeSkipsNonReadingPuller(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b, err := sp.NewBridge("pull", quiet(sp.Config{QueueBytes: 32 << 10}))
 		if err != nil {
@@ -319,7 +319,7 @@ func TestBridgePassesByWhoDoesNotRead(t *testing.T) {
 }
 
 // A server that ends in good order answers what a bridge has passed on to it.
-func TestBridgeGoodbye(t *testing.T) {
+func TestBridgeDeliversRepliesDuringServerShutdown(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		dir := newDirectory("here")
 		asked, release := make(chan struct{}), make(chan struct{})
@@ -354,7 +354,7 @@ func TestBridgeGoodbye(t *testing.T) {
 		ended := make(chan error)
 		go func() { ended <- r.Shutdown(within(t, soon)) }()
 		testwait.For(t, "the bridge lets it go", func() bool { return len(b.Back.Peers()) == 0 })
-		time.Sleep(2 * lingering) // a connection that was given up would be gone
+		time.Sleep(2 * lingerTime) // a connection that was given up would be gone
 		close(release)
 		if err := <-got; err != nil {
 			t.Error(err)
@@ -365,5 +365,5 @@ func TestBridgeGoodbye(t *testing.T) {
 	})
 }
 
-// lingering is how long an orderly end waits for the peer.
-const lingering = time.Second
+// lingerTime is how long an orderly end waits for the peer.
+const lingerTime = time.Second

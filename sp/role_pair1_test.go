@@ -88,7 +88,7 @@ func TestPeerIsFair(t *testing.T) {
 }
 
 // Any number receive, and answer whom they have a message of, now or later.
-func TestPeerAnswersSources(t *testing.T) {
+func TestPeerRepliesToSource(t *testing.T) {
 	const clients, messages, workers = 3, 200, 4
 	a := opened(t, sp.NewPeer, sp.Config{})
 	others := make([]endpoint, clients)

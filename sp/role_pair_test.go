@@ -18,7 +18,7 @@ import (
 )
 
 // A pair has one peer; another one is refused until the first has gone.
-func TestPairRefusesAnother(t *testing.T) {
+func TestPairRefusesSecondPeer(t *testing.T) {
 	a, b, c := opened(t, sp.NewPair, sp.Config{}), opened(t, sp.NewPair, sp.Config{}), opened(t, sp.NewPair, sp.Config{})
 	url := join(t, a, b)
 	must(t, c.Dial(url))
@@ -65,7 +65,7 @@ func TestPairSendWaits(t *testing.T) {
 }
 
 // What one peer has not taken goes to the next one, in order and without a gap.
-func TestPairCarriesOver(t *testing.T) {
+func TestPairMovesUnwrittenMessagesToNextPeer(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		const size = 100_000
 		a := opened(t, sp.NewPair, sp.Config{QueueBytes: 1 << 20})
@@ -116,7 +116,7 @@ func TestPairCarriesOver(t *testing.T) {
 }
 
 // What no peer takes before the end is said.
-func TestPairShutdownTellsWhatIsLeft(t *testing.T) {
+func TestPairShutdownReportsUnsentMessages(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		a := opened(t, sp.NewPair, sp.Config{QueueBytes: 1 << 20})
 		c := dialRaw(t, join(t, a), protoPair)
@@ -142,7 +142,7 @@ func TestPairShutdownTellsWhatIsLeft(t *testing.T) {
 }
 
 // A pair that does not receive presses back on its peer, and does not disconnect it.
-func TestPairPressesBack(t *testing.T) {
+func TestPairAppliesBackpressureWithoutDisconnecting(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		cfg := sp.Config{QueueBytes: 100_000, StallTimeout: 100 * time.Millisecond}
 		a, b := opened(t, sp.NewPair, cfg), opened(t, sp.NewPair, cfg)
@@ -210,7 +210,7 @@ func TestPairFollowsMany(t *testing.T) {
 }
 
 // Who waits for room when the pair ends is told so, or the message arrives: none is accepted and lost.
-func TestPairEndsWhileOthersWait(t *testing.T) {
+func TestPairShutdownWithBlockedSenders(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		a := opened(t, sp.NewPair, sp.Config{QueueBytes: 256 << 10})
 		peer := dialRaw(t, join(t, a), protoPair)

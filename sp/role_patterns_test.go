@@ -35,59 +35,59 @@ import (
 
 // role is one end of a pattern.
 type role struct {
-	name  string
-	open  func() (mangos.Socket, error)
-	does  func(*end)
-	peer  string // the role at the other end
-	hears bool   // it receives
+	name     string
+	open     func() (mangos.Socket, error)
+	run      func(*actor)
+	peer     string // the role at the other end
+	receives bool   // it receives
 }
 
 // Every role there is, played by mangos' own protocols.
 var roles = []role{
-	{"req", req.NewSocket, (*end).ask, "rep", true},
-	{"rep", rep.NewSocket, (*end).answer, "req", true},
-	{"push", push.NewSocket, (*end).say, "pull", false},
-	{"pull", pull.NewSocket, (*end).listen, "push", true},
-	{"pub", pub.NewSocket, (*end).say, "sub", false},
-	{"sub", sub.NewSocket, (*end).listen, "pub", true},
-	{"pair", pair.NewSocket, (*end).converse, "pair", true},
-	{"pair1", pair1.NewSocket, (*end).converse, "pair1", true},
-	{"bus", bus.NewSocket, (*end).converse, "bus", true},
-	{"star", star.NewSocket, (*end).converse, "star", true},
-	{"surveyor", surveyor.NewSocket, (*end).ask, "respondent", true},
-	{"respondent", respondent.NewSocket, (*end).answer, "surveyor", true},
+	{"req", req.NewSocket, (*actor).ask, "rep", true},
+	{"rep", rep.NewSocket, (*actor).answer, "req", true},
+	{"push", push.NewSocket, (*actor).sendLoop, "pull", false},
+	{"pull", pull.NewSocket, (*actor).recvLoop, "push", true},
+	{"pub", pub.NewSocket, (*actor).sendLoop, "sub", false},
+	{"sub", sub.NewSocket, (*actor).recvLoop, "pub", true},
+	{"pair", pair.NewSocket, (*actor).converse, "pair", true},
+	{"pair1", pair1.NewSocket, (*actor).converse, "pair1", true},
+	{"bus", bus.NewSocket, (*actor).converse, "bus", true},
+	{"star", star.NewSocket, (*actor).converse, "star", true},
+	{"surveyor", surveyor.NewSocket, (*actor).ask, "respondent", true},
+	{"respondent", respondent.NewSocket, (*actor).answer, "surveyor", true},
 }
 
 func roleNamed(name string) role {
 	return roles[slices.IndexFunc(roles, func(r role) bool { return r.name == name })]
 }
 
-// end is a socket in a role. It says one thing and waits to hear another; until
+// actor is a socket in a role. It says one thing and waits to hear another; until
 // it is closed it goes on, for what is said before the other end is there is lost
 // in some patterns.
-type end struct {
+type actor struct {
 	role
-	sock mangos.Socket
-	t    *testing.T
-	says []byte
-	want []byte
+	sock    mangos.Socket
+	t       *testing.T
+	payload []byte
+	want    []byte
 
-	heard chan struct{} // closed when it has heard what it wants
-	once  sync.Once
-	over  chan struct{}
-	wg    sync.WaitGroup
+	received chan struct{} // closed when it has heard what it wants
+	once     sync.Once
+	over     chan struct{}
+	wg       sync.WaitGroup
 
-	paused time.Duration // by the one goroutine that speaks
+	backoff time.Duration // by the one goroutine that speaks
 }
 
-func newEnd(t *testing.T, r role, says, want []byte) *end {
+func newActor(t *testing.T, r role, says, want []byte) *actor {
 	t.Helper()
 	sp.RegisterTransport()
 	s, err := r.open()
 	if err != nil {
 		t.Fatal(err)
 	}
-	e := &end{role: r, sock: s, t: t, says: says, want: want, heard: make(chan struct{}), over: make(chan struct{})}
+	e := &actor{role: r, sock: s, t: t, payload: says, want: want, received: make(chan struct{}), over: make(chan struct{})}
 	t.Cleanup(e.close)
 	for _, queue := range []string{mangos.OptionWriteQLen, mangos.OptionReadQLen} {
 		_ = s.SetOption(queue, 4) // where there is one: 128 large messages for each of a crowd are a gigabyte
@@ -107,15 +107,15 @@ func newEnd(t *testing.T, r role, says, want []byte) *end {
 }
 
 // start begins the conversation.
-func (e *end) start() { e.wg.Go(func() { e.does(e) }) }
+func (e *actor) start() { e.wg.Go(func() { e.run(e) }) }
 
-func (e *end) close() {
+func (e *actor) close() {
 	e.once.Do(func() { close(e.over) })
 	_ = e.sock.Close()
 	e.wg.Wait()
 }
 
-func (e *end) done() bool {
+func (e *actor) done() bool {
 	select {
 	case <-e.over:
 		return true
@@ -125,8 +125,8 @@ func (e *end) done() bool {
 }
 
 // send reports whether the message is on its way.
-func (e *end) send() bool {
-	err := e.sock.Send(e.says)
+func (e *actor) send() bool {
+	err := e.sock.Send(e.payload)
 	switch {
 	case err == nil:
 		return true
@@ -138,7 +138,7 @@ func (e *end) send() bool {
 }
 
 // recv reports whether a message came.
-func (e *end) recv() bool {
+func (e *actor) recv() bool {
 	b, err := e.sock.Recv()
 	switch {
 	case err == nil:
@@ -155,23 +155,23 @@ func (e *end) recv() bool {
 		return false
 	}
 	select {
-	case <-e.heard:
+	case <-e.received:
 	default:
-		close(e.heard)
+		close(e.received)
 	}
 	return true
 }
 
-func (e *end) ask() {
+func (e *actor) ask() {
 	for !e.done() {
 		if e.send() {
 			e.recv()
 		}
-		e.pause()
+		e.backOff()
 	}
 }
 
-func (e *end) answer() {
+func (e *actor) answer() {
 	for !e.done() {
 		if e.recv() {
 			e.send()
@@ -179,28 +179,28 @@ func (e *end) answer() {
 	}
 }
 
-func (e *end) say() {
+func (e *actor) sendLoop() {
 	for !e.done() && e.send() {
-		e.pause()
+		e.backOff()
 	}
 }
 
-func (e *end) listen() {
+func (e *actor) recvLoop() {
 	for !e.done() {
 		e.recv()
 	}
 }
 
-func (e *end) converse() {
-	e.wg.Go(e.say)
-	e.listen()
+func (e *actor) converse() {
+	e.wg.Go(e.sendLoop)
+	e.recvLoop()
 }
 
-// pause is as long as one who speaks waits before it says the same again.
+// backOff is as long as one who speaks waits before it says the same again.
 // It grows, or large messages would bury a slow machine.
-func (e *end) pause() {
-	e.paused = min(2*e.paused+20*time.Millisecond, time.Second)
-	timer := time.NewTimer(e.paused)
+func (e *actor) backOff() {
+	e.backoff = min(2*e.backoff+20*time.Millisecond, time.Second)
+	timer := time.NewTimer(e.backoff)
 	defer timer.Stop()
 	select {
 	case <-timer.C:
@@ -221,7 +221,7 @@ func withLog(scheme string, options map[string]any) map[string]any {
 }
 
 // bind listens at a free port, in the scheme, and returns its host:port.
-func (e *end) bind(scheme string, options map[string]any) string {
+func (e *actor) bind(scheme string, options map[string]any) string {
 	e.t.Helper()
 	l, err := e.sock.NewListener(scheme+"://127.0.0.1:0", withLog(scheme, options))
 	if err != nil {
@@ -234,7 +234,7 @@ func (e *end) bind(scheme string, options map[string]any) string {
 }
 
 // dial goes on until there is somebody.
-func (e *end) dial(scheme, addr string, options map[string]any) {
+func (e *actor) dial(scheme, addr string, options map[string]any) {
 	e.t.Helper()
 	d, err := e.sock.NewDialer(scheme+"://"+addr, withLog(scheme, options))
 	if err != nil {
@@ -254,22 +254,22 @@ func (e *end) dial(scheme, addr string, options map[string]any) {
 	}
 }
 
-// waitHeard waits until it has heard what it wants, if it hears at all.
-func (e *end) waitHeard() {
+// waitReceived waits until it has heard what it wants, if it hears at all.
+func (e *actor) waitReceived() {
 	e.t.Helper()
-	if e.hears {
-		testwait.Receive(e.t, e.name+" hears", e.heard)
+	if e.receives {
+		testwait.Receive(e.t, e.name+" hears", e.received)
 	}
 }
 
-// way is how two ends meet: the scheme and options of each.
-type way struct {
+// transportPair is how two ends meet: the scheme and options of each.
+type transportPair struct {
 	name              string
 	listens, dials    string
 	listener, dialing map[string]any
 }
 
-var plainWays = []way{
+var plainTransports = []transportPair{
 	{name: "we listen", listens: sp.Scheme, dials: "tcp"},
 	{name: "we dial", listens: "tcp", dials: sp.Scheme},
 	{name: "ours both", listens: sp.Scheme, dials: sp.Scheme},
@@ -279,7 +279,7 @@ var plainWays = []way{
 func TestPatterns(t *testing.T) {
 	for _, r := range roles {
 		for size, text := range map[string]string{"empty": "", "small": "hello", "large": strings.Repeat("large ", 50_000)} {
-			for _, w := range plainWays {
+			for _, w := range plainTransports {
 				t.Run(r.name+"/"+size+"/"+w.name, func(t *testing.T) {
 					t.Parallel()
 					w.meet(t, r, []byte(text))
@@ -297,7 +297,7 @@ func TestPatternsOverTLS(t *testing.T) {
 	dialing[mangos.OptionTLSConfig].(*tls.Config).ServerName = "node1"
 	const stockTLS = "tls+tcp"
 	for _, r := range roles {
-		for _, w := range []way{
+		for _, w := range []transportPair{
 			{"we listen", sp.SchemeTLS, stockTLS, listener, dialing},
 			{"we dial", stockTLS, sp.SchemeTLS, listener, dialing},
 			{"ours both", sp.SchemeTLS, sp.SchemeTLS, listener, dialing},
@@ -311,23 +311,23 @@ func TestPatternsOverTLS(t *testing.T) {
 }
 
 // meet lets a role that listens and its peer say the text to each other.
-func (w way) meet(t *testing.T, r role, text []byte) {
+func (w transportPair) meet(t *testing.T, r role, text []byte) {
 	t.Helper()
-	listens, dials := newEnd(t, r, text, text), newEnd(t, roleNamed(r.peer), text, text)
+	listens, dials := newActor(t, r, text, text), newActor(t, roleNamed(r.peer), text, text)
 	dials.dial(w.dials, listens.bind(w.listens, w.listener), w.dialing)
 	meet(listens, dials)
 }
 
 // meet lets ends talk until each has heard the other. The one that listens is closed
 // last: mangos' own tcp has a data race when it is closed during a handshake.
-func meet(listens *end, dial ...*end) {
+func meet(listens *actor, dial ...*actor) {
 	listens.start()
 	for _, e := range dial {
 		e.start()
 	}
-	listens.waitHeard()
+	listens.waitReceived()
 	for _, e := range dial {
-		e.waitHeard()
+		e.waitReceived()
 	}
 	for _, e := range dial {
 		e.close()
@@ -339,15 +339,15 @@ func meet(listens *end, dial ...*end) {
 func TestPatternsFanOut(t *testing.T) {
 	for _, name := range []string{"pub", "bus", "star", "surveyor"} {
 		for size, n := range map[string]int{"small": 10, "large": 300_000} {
-			for _, w := range plainWays {
+			for _, w := range plainTransports {
 				t.Run(name+"/"+size+"/"+w.name, func(t *testing.T) {
 					t.Parallel()
 					text := bytes.Repeat([]byte("x"), n)
-					listens := newEnd(t, roleNamed(name), text, text)
+					listens := newActor(t, roleNamed(name), text, text)
 					addr := listens.bind(w.listens, w.listener)
-					var dial []*end
+					var dial []*actor
 					for range 5 {
-						e := newEnd(t, roleNamed(listens.peer), text, text)
+						e := newActor(t, roleNamed(listens.peer), text, text)
 						e.dial(w.dials, addr, w.dialing)
 						dial = append(dial, e)
 					}
@@ -362,7 +362,7 @@ func TestPatternsFanOut(t *testing.T) {
 func TestPatternsRequestIsSentAgain(t *testing.T) {
 	ln := listenRaw(t)
 	text := bytes.Repeat([]byte("again "), 20_000)
-	e := newEnd(t, roleNamed("req"), text, nil)
+	e := newActor(t, roleNamed("req"), text, nil)
 	if err := e.sock.SetOption(mangos.OptionRetryTime, soon); err != nil {
 		t.Fatal(err)
 	}
@@ -385,22 +385,22 @@ func TestPatternsReconnect(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			addr := freeport.Addr(t)
-			dials := newEnd(t, roleNamed(name), text, text)
+			dials := newActor(t, roleNamed(name), text, text)
 			if name == "req" {
 				_ = dials.sock.SetOption(mangos.OptionRetryTime, 50*time.Millisecond)
 			}
 			dials.dial(sp.Scheme, addr, nil)
 			dials.start()
 			for life := range 3 {
-				listens := newEnd(t, roleNamed(dials.peer), text, text)
+				listens := newActor(t, roleNamed(dials.peer), text, text)
 				if err := listens.sock.ListenOptions(sp.Scheme+"://"+addr, withLog(sp.Scheme, nil)); err != nil {
 					t.Fatal(err)
 				}
 				listens.start()
-				if listens.hears {
-					testwait.Receive(t, fmt.Sprintf("life %d hears", life), listens.heard)
+				if listens.receives {
+					testwait.Receive(t, fmt.Sprintf("life %d hears", life), listens.received)
 				} else {
-					dials.waitHeard()
+					dials.waitReceived()
 				}
 				listens.close()
 			}
@@ -412,13 +412,13 @@ func TestPatternsReconnect(t *testing.T) {
 func TestPatternsMaxRecvSize(t *testing.T) {
 	const limit = 100_000
 	options := map[string]any{mangos.OptionMaxRecvSize: limit}
-	for _, w := range []way{
+	for _, w := range []transportPair{
 		{name: "listener", listens: sp.Scheme, dials: "tcp", listener: options},
 		{name: "dialer", listens: "tcp", dials: sp.Scheme, dialing: options},
 	} {
 		t.Run(w.name, func(t *testing.T) {
 			a, b := stock(t, pair.NewSocket), stock(t, pair.NewSocket)
-			la, lb := &end{t: t, sock: a}, &end{t: t, sock: b}
+			la, lb := &actor{t: t, sock: a}, &actor{t: t, sock: b}
 			listens, dials := la, lb
 			lb.dial(w.dials, la.bind(w.listens, w.listener), w.dialing)
 			from, to := dials, listens
@@ -460,12 +460,12 @@ func TestPatternsWithForeignPrograms(t *testing.T) {
 			}
 			t.Run(r.name, func(t *testing.T) {
 				t.Parallel()
-				ours := newEnd(t, r, []byte("from us"), []byte("from them"))
+				ours := newActor(t, r, []byte("from us"), []byte("from them"))
 				c.meet(t, ours, flag, c.dial, "tcp://"+ours.bind(sp.Scheme, nil))
 			})
 			t.Run(r.name+" dials", func(t *testing.T) {
 				t.Parallel()
-				ours := newEnd(t, r, []byte("from us"), []byte("from them"))
+				ours := newActor(t, r, []byte("from us"), []byte("from them"))
 				url := "tcp://" + freeport.Addr(t)
 				ours.dial(sp.Scheme, hostport(url), nil)
 				c.meet(t, ours, flag, c.listen, url)
@@ -486,11 +486,11 @@ func (c cat) flag(role string) string {
 }
 
 // meet lets ours talk with a cat that dials or listens.
-func (c cat) meet(t *testing.T, ours *end, flag, how, url string) {
+func (c cat) meet(t *testing.T, ours *actor, flag, how, url string) {
 	t.Helper()
 	ours.start()
 	args := []string{flag, how, url}
-	if roleNamed(ours.peer).hears {
+	if roleNamed(ours.peer).receives {
 		args = append(args, "--ascii")
 	}
 	switch ours.peer {
@@ -503,8 +503,8 @@ func (c cat) meet(t *testing.T, ours *end, flag, how, url string) {
 		args = append(args, "--data", "from them", "--interval", "1")
 	}
 	output, _ := c.run(t, args...)
-	ours.waitHeard()
-	if roleNamed(ours.peer).hears {
+	ours.waitReceived()
+	if roleNamed(ours.peer).receives {
 		testwait.For(t, "it prints what we say", func() bool { return strings.Contains(output(), "from us") })
 	}
 }

@@ -70,7 +70,7 @@ func TestSlowSubscriber(t *testing.T) {
 }
 
 // A subscriber that has not read for long is disconnected.
-func TestStalledSubscriber(t *testing.T) {
+func TestStalledSubscriberIsDisconnected(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		pub, _, send := slowSubscriber(t, sp.Config{QueueBytes: 256 << 10, StallTimeout: time.Second})
 		// There is always something to be written, or the system might take all that there is.
@@ -85,7 +85,7 @@ func TestStalledSubscriber(t *testing.T) {
 }
 
 // Bodies are the caller's again when Send returns, large ones, too.
-func TestPublishedBodiesAreTheCallers(t *testing.T) {
+func TestPublishedBodyIsReusableAfterSend(t *testing.T) {
 	pub := opened(t, sp.NewPublisher, sp.Config{})
 	subs := make([]*sp.Subscriber, 3)
 	for i := range subs {
@@ -158,7 +158,7 @@ func TestPublisherShutdown(t *testing.T) {
 }
 
 // What was written in time and not acknowledged by the end of the connections is no loss.
-func TestPublisherShutdownIsNotWaitedFor(t *testing.T) {
+func TestCancelledPublisherShutdownReportsNoLossOfWrittenMessages(t *testing.T) {
 	pub := opened(t, sp.NewPublisher, sp.Config{})
 	c := dialRaw(t, join(t, pub), protoSub)
 	must(t, pub.WaitConnected(within(t, soon), 1))

@@ -121,7 +121,7 @@ func TestPullerBackPressure(t *testing.T) {
 
 // What was received is handled, though its sender has gone; its place is taken
 // until then.
-func TestPullerHandsOverAfterTheEnd(t *testing.T) {
+func TestPullerHandlesMessagesAfterDisconnect(t *testing.T) {
 	const n = 100
 	release := make(chan struct{})
 	var handled atomic.Int64
@@ -148,7 +148,7 @@ func TestPullerHandsOverAfterTheEnd(t *testing.T) {
 }
 
 // A peer that ends in good order hears our end when its last message is handled.
-func TestPullerEndsAfterTheLastMessage(t *testing.T) {
+func TestPullerClosesAfterLastMessageIsHandled(t *testing.T) {
 	const n = 20
 	var handled atomic.Int64
 	pull := newPuller(t, func(context.Context, sp.Inbound) {
@@ -170,7 +170,7 @@ func TestPullerEndsAfterTheLastMessage(t *testing.T) {
 }
 
 // A handler may end its goroutine, as t.FailNow does; the next message has another.
-func TestPullerHandlerEndsItsGoroutine(t *testing.T) {
+func TestPullerSurvivesHandlerGoexit(t *testing.T) {
 	const n = 10
 	var handled atomic.Int64
 	pull := newPuller(t, func(context.Context, sp.Inbound) {

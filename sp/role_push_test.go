@@ -25,7 +25,7 @@ func openPusher(t testing.TB, cfg sp.Config) *sp.Pusher {
 }
 
 // Messages go to all pullers in turn, and those sent before there is one wait.
-func TestPusherSpreads(t *testing.T) {
+func TestPusherBalancesAcrossPullers(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		dir := newDirectory("here")
 		p, err := sp.FollowPusher(dir, "work", quiet(sp.Config{}))
@@ -121,8 +121,8 @@ func TestPusherCountsLossWhenClosed(t *testing.T) {
 	})
 }
 
-// unread is a puller that takes no message from its connections.
-func unread(t *testing.T) (url string, conns <-chan *rawConn) {
+// listenNonReading is a puller that takes no message from its connections.
+func listenNonReading(t *testing.T) (url string, conns <-chan *rawConn) {
 	t.Helper()
 	ln := listenRaw(t)
 	accepted := make(chan *rawConn, 10)
@@ -178,7 +178,7 @@ func TestPusherMovesWhatWasNotWritten(t *testing.T) {
 			t.Fatal(err)
 		}
 		defer p.Close()
-		url, conns := unread(t)
+		url, conns := listenNonReading(t)
 		dir.set("a", "work/pull", url)
 		c := <-conns
 		sent := fill(t, p)
@@ -251,9 +251,9 @@ func TestPusherKeepsOrder(t *testing.T) {
 		last = n
 		arrived++
 	}, sp.Config{})
-	way := newProxy(t, pull.URL())
+	link := newProxy(t, pull.URL())
 	p := openPusher(t, sp.Config{QueueBytes: 32 << 10})
-	if err := p.Dial(way.url()); err != nil {
+	if err := p.Dial(link.url()); err != nil {
 		t.Fatal(err)
 	}
 	over := make(chan struct{})
@@ -279,7 +279,7 @@ func TestPusherKeepsOrder(t *testing.T) {
 			defer mu.Unlock()
 			return arrived > before+20
 		})
-		way.resetAndHold(func() { // else an old connection's last messages are handled beside a new one's first
+		link.resetAndHold(func() { // else an old connection's last messages are handled beside a new one's first
 			testwait.For(t, "it has ended there, too", func() bool { return pull.Stats().Pipes == 0 })
 		})
 	}
@@ -301,7 +301,7 @@ func TestPusherKeepsOrder(t *testing.T) {
 func TestPusherShutdownErrors(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		p := openPusher(t, sp.Config{QueueBytes: 64 << 10})
-		url, conns := unread(t)
+		url, conns := listenNonReading(t)
 		if err := p.Dial(url); err != nil {
 			t.Fatal(err)
 		}
@@ -326,7 +326,7 @@ func TestPusherShutdownErrors(t *testing.T) {
 		}
 
 		p = openPusher(t, sp.Config{})
-		url, conns = unread(t)
+		url, conns = listenNonReading(t)
 		if err := p.Dial(url); err != nil {
 			t.Fatal(err)
 		}
@@ -345,10 +345,10 @@ func TestPusherShutdownErrors(t *testing.T) {
 }
 
 // Of several peers it counts those who have not read, and no others.
-func TestPusherShutdownCounts(t *testing.T) {
+func TestPusherShutdownCountsOnlyUnconfirmedPeers(t *testing.T) {
 	for range rounds(5) {
 		p := openPusher(t, sp.Config{})
-		url, conns := unread(t)
+		url, conns := listenNonReading(t)
 		if err := p.Dial(url); err != nil {
 			t.Fatal(err)
 		}

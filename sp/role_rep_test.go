@@ -31,7 +31,7 @@ func TestRequestReply(t *testing.T) {
 	})
 }
 
-func TestReplierGivesRemote(t *testing.T) {
+func TestReplierReportsRemoteAddress(t *testing.T) {
 	got := make(chan net.Addr, 1)
 	rep := newReplier(t, func(_ context.Context, in sp.Inbound) []byte {
 		got <- in.Remote
@@ -81,7 +81,7 @@ func TestReplierKeepsBacktrace(t *testing.T) {
 	}
 }
 
-func TestReplierCutsOffGarbage(t *testing.T) {
+func TestReplierDisconnectsOnInvalidFrames(t *testing.T) {
 	log, text := logged()
 	rep := newReplier(t, echo, sp.Config{MaxMessage: 1000, Logger: log})
 	for _, c := range []struct {
@@ -240,7 +240,7 @@ func TestReplierSlowReader(t *testing.T) {
 	})
 }
 
-func TestReplierContextEndsWithConnection(t *testing.T) {
+func TestReplierCancelsContextOnDisconnect(t *testing.T) {
 	ended := make(chan error, 1)
 	rep := newReplier(t, func(ctx context.Context, in sp.Inbound) []byte {
 		<-ctx.Done()

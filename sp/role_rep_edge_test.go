@@ -15,7 +15,7 @@ import (
 )
 
 // A reply leaves also when what came together with its request needs none.
-func TestReplyLeavesBeforeWhatHasNone(t *testing.T) {
+func TestReplyIsFlushedBeforeUnansweredRequest(t *testing.T) {
 	circle := frame([]byte(strings.Repeat("\x00\x00\x00\x01", 9) + "body"))
 	for _, test := range []struct {
 		name   string
@@ -53,7 +53,7 @@ func TestReplyLeavesBeforeWhatHasNone(t *testing.T) {
 }
 
 // What a handler took is its own, also when its goroutine ends in it.
-func TestTakenInGoexit(t *testing.T) {
+func TestTakenBodySurvivesHandlerGoexit(t *testing.T) {
 	taken := make(chan []byte, 10)
 	handle := func(in sp.Inbound) {
 		taken <- in.Take()
@@ -131,7 +131,7 @@ type anyContext struct {
 }
 
 // Contexts are the callers', of any type.
-func TestRequestWithAnyContext(t *testing.T) {
+func TestRequestWithNonComparableContext(t *testing.T) {
 	rep := newReplier(t, echo, sp.Config{})
 	req := newRequester(t, rep.URL(), sp.Config{})
 	ctx := anyContext{Context: within(t, soon)}
@@ -144,7 +144,7 @@ func TestRequestWithAnyContext(t *testing.T) {
 
 // A reply that is finished does not wait for a handler that takes its time with what
 // came together with its request.
-func TestReplyLeavesBeforeSlowHandler(t *testing.T) {
+func TestReplyIsFlushedBeforeSlowHandler(t *testing.T) {
 	release := make(chan struct{})
 	rep := newReplier(t, func(_ context.Context, in sp.Inbound) []byte {
 		if string(in.Body) == "slow" {
