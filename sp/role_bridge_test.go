@@ -86,7 +86,7 @@ func sendAndExpect(t *testing.T, from, to mangos.Socket, body string) {
 	}
 	got, err := to.Recv()
 	if err != nil || string(got) != body {
-		t.Fatalf("%.20q, %v, want %.20q", got, err, body)
+		t.Fatalf("got %.20q, %v, want %.20q", got, err, body)
 	}
 }
 
@@ -145,13 +145,13 @@ func TestBridgeBalancesRequests(t *testing.T) {
 			got, err := r.Request(within(t, soon), []byte(ask))
 			question, server, _ := strings.Cut(string(got), " from ")
 			if err != nil || question != ask {
-				t.Fatal(string(got), err)
+				t.Fatalf("got %q, %v, want a reply to %q", got, err, ask)
 			}
 			seen[server]++
 		}
 	}
 	if len(seen) != 3 || seen["0"] != 40 || seen["1"] != 40 || seen["2"] != 40 {
-		t.Fatal(seen)
+		t.Fatalf("requests per server = %v, want 40 for each of 3", seen)
 	}
 }
 
@@ -172,16 +172,16 @@ func TestBridgeByName(t *testing.T) {
 	one, two := newReplier(t, upper, sp.Config{}), newReplier(t, upper, sp.Config{})
 	dir.set("a", "shout/rep", one.URL())
 	if s := <-got; s != "HELLO<nil>" {
-		t.Fatal(s)
+		t.Fatalf("got %q, want \"HELLO<nil>\"", s)
 	}
 	dir.kill("a")
 	dir.set("b", "shout/rep", two.URL())
-	testwait.For(t, "it follows", func() bool {
+	testwait.For(t, "the bridge connects to b", func() bool {
 		p := b.Back.Peers()
 		return len(p) == 1 && p[0].Node == "b" && p[0].Connected
 	})
 	if reply, err := r.Request(within(t, soon), []byte("again")); err != nil || string(reply) != "AGAIN" {
-		t.Fatal(string(reply), err)
+		t.Fatalf("got %q, %v, want \"AGAIN\"", reply, err)
 	}
 }
 
@@ -212,14 +212,14 @@ func TestBridgeLoopStopsAtHopLimit(t *testing.T) {
 			testwait.For(t, "it is dropped", func() bool { return b.Front.Stats().Dropped+b.Back.Stats().Dropped > 0 })
 			quietly := func() uint64 { return b.Front.Stats().MessagesIn + b.Back.Stats().MessagesIn }
 			var before uint64
-			testwait.For(t, "it is quiet", func() bool {
+			testwait.For(t, "no more messages circulate", func() bool {
 				now := quietly()
 				same := now == before
 				before = now
 				return same
 			})
 			if n := quietly(); n > 100 {
-				t.Fatalf("%d messages", n)
+				t.Fatalf("the bridge received %d messages, want at most 100", n)
 			}
 		})
 	}
@@ -246,7 +246,7 @@ func TestBridgeDropsRepliesForNonReadingClient(t *testing.T) {
 	good := newRequester(t, front, sp.Config{})
 	testwait.For(t, "replies are dropped", func() bool {
 		if got, err := good.Request(within(t, soon), []byte("!")); err != nil || len(got) != len(reply) {
-			t.Fatal(len(got), err)
+			t.Fatalf("got %d bytes, %v, want %d bytes", len(got), err, len(reply))
 		}
 		return b.Back.Stats().Dropped > 0
 	})
@@ -262,10 +262,10 @@ func TestBridgeGarbage(t *testing.T) {
 	c.send(frame(slices.Repeat([]byte{0, 0, 0, 1}, 9)))
 	testwait.For(t, "all is dropped", func() bool { return b.Front.Stats().Dropped == 3 })
 	if _, err := sp.NewBridge("nonsense", sp.Config{}); err == nil {
-		t.Error("a bridge of no role")
+		t.Error("NewBridge accepted an unknown role")
 	}
 	if _, err := sp.NewBridge("rep", sp.Config{MaxMessage: -1}); err == nil {
-		t.Error("a bridge with a bad Config")
+		t.Error("NewBridge accepted an invalid Config")
 	}
 }
 
@@ -312,7 +312,7 @@ func TestBridgeSkipsNonReadingPuller(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
-		testwait.For(t, "the other has what that one could not take", func() bool {
+		testwait.For(t, "the reading puller gets most messages", func() bool {
 			return stuck.Load() == 1 && b.Front.Stats().MessagesIn == total && b.Back.Stats().MessagesOut >= total/2 && read.Load() > total/2
 		})
 	})
@@ -353,7 +353,7 @@ func TestBridgeDeliversRepliesDuringServerShutdown(t *testing.T) {
 		<-asked
 		ended := make(chan error)
 		go func() { ended <- r.Shutdown(within(t, soon)) }()
-		testwait.For(t, "the bridge lets it go", func() bool { return len(b.Back.Peers()) == 0 })
+		testwait.For(t, "the bridge stops using the server", func() bool { return len(b.Back.Peers()) == 0 })
 		time.Sleep(2 * lingerTime) // a connection that was given up would be gone
 		close(release)
 		if err := <-got; err != nil {

@@ -49,7 +49,7 @@ func TestPeerIsFair(t *testing.T) {
 		for range 1000 {
 			must(t, a.Send(within(t, soon), body))
 		}
-		testwait.For(t, "the others have taken theirs", func() bool {
+		testwait.For(t, "the queues of the reading peers are empty", func() bool {
 			left := 0
 			for _, p := range a.Peers() {
 				if p.Remote.String() != deaf.LocalAddr().String() {
@@ -61,7 +61,7 @@ func TestPeerIsFair(t *testing.T) {
 		stop()
 		wg.Wait()
 		if counts[0] < 300 || counts[1] < 300 {
-			t.Errorf("messages: %v", counts)
+			t.Errorf("messages per peer = %v, want at least 300 each", counts)
 		}
 
 		_, _ = b.Close(), c.Close()
@@ -120,7 +120,7 @@ func TestPeerRepliesToSource(t *testing.T) {
 			for range messages {
 				m, err := p.Recv(within(t, soon))
 				if err != nil || !strings.HasPrefix(string(m.Body), fmt.Sprintf("re: %d/", i)) || seen[string(m.Body)] {
-					t.Errorf("%q, %v", m.Body, err)
+					t.Errorf("got %q, %v, want a new reply for client %d", m.Body, err, i)
 					return
 				}
 				seen[string(m.Body)] = true
@@ -140,7 +140,7 @@ func TestPeerSendToErrors(t *testing.T) {
 	check := func(what string, err, want error, text string) {
 		t.Helper()
 		if !errors.Is(err, sp.ErrNotSent) || want != nil && !errors.Is(err, want) || !strings.Contains(err.Error(), text) {
-			t.Errorf("%s: %v", what, err)
+			t.Errorf("%s: got %v, want ErrNotSent, %v and the text %q", what, err, want, text)
 		}
 	}
 	ended, cancel := context.WithCancel(context.Background())
@@ -148,7 +148,7 @@ func TestPeerSendToErrors(t *testing.T) {
 	check("too large", a.SendTo(within(t, soon), from, make([]byte, 1001)), sp.ErrTooLarge, from.String())
 	check("cancelled", a.SendTo(ended, from, nil), context.Canceled, "")
 	check("another socket's", b.SendTo(within(t, soon), from, nil), nil, "not a source of this socket")
-	check("nobody's", a.SendTo(within(t, soon), sp.Source{}, nil), nil, "not a source of this socket")
+	check("zero Source", a.SendTo(within(t, soon), sp.Source{}, nil), nil, "not a source of this socket")
 	_ = b.Close()
 	testwait.For(t, "it has gone", func() bool { return a.Stats().Pipes == 0 })
 	check("gone", a.SendTo(within(t, soon), from, nil), nil, "closed by the peer")

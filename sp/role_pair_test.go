@@ -43,7 +43,7 @@ func TestPairSendWaits(t *testing.T) {
 			"too big": {within(t, soon), 1001, sp.ErrTooLarge},
 		} {
 			if err := a.Send(tt.ctx, make([]byte, tt.size)); !errors.Is(err, tt.want) || !errors.Is(err, sp.ErrNotSent) {
-				t.Errorf("%s: %v", what, err)
+				t.Errorf("%s: got %v, want %v and ErrNotSent", what, err, tt.want)
 			}
 		}
 		var wg sync.WaitGroup
@@ -99,18 +99,18 @@ func TestPairMovesUnwrittenMessagesToNextPeer(t *testing.T) {
 		for next := -1; next < to; {
 			b, err := second.recv()
 			if err != nil || len(b) != size {
-				t.Fatalf("message %d: %d bytes, %v", next, len(b), err)
+				t.Fatalf("message %d: got %d bytes, %v, want %d bytes", next, len(b), err, size)
 			}
 			i, _ := strconv.Atoi(strings.TrimSpace(string(b[:6])))
 			got = append(got, i)
 			if next >= 0 && i != next || i < from {
-				t.Fatalf("messages %v; %d to %d were left", got, from, n)
+				t.Fatalf("got messages %v, want a sequence within %d to %d", got, from, n)
 			}
 			next = i + 1
 		}
 		wg.Wait()
 		if st := a.Stats(); st.SendLost != 0 {
-			t.Errorf("stats: %+v", st)
+			t.Errorf("stats = %+v, want SendLost 0", st)
 		}
 	})
 }
@@ -130,7 +130,7 @@ func TestPairShutdownReportsUnsentMessages(t *testing.T) {
 		testwait.For(t, "it has gone", func() bool { return a.Stats().Pipes == 0 })
 		err := a.Shutdown(within(t, soon))
 		if d, ok := errors.AsType[*sp.DrainError](err); !ok || d.Messages == 0 || d.Bytes != d.Messages*100_000 || a.Stats().SendLost != d.Messages {
-			t.Errorf("%v; stats: %+v", err, a.Stats())
+			t.Errorf("Shutdown = %v, stats = %+v, want a DrainError that matches SendLost", err, a.Stats())
 		}
 
 		a, b := opened(t, sp.NewPair, sp.Config{}), opened(t, sp.NewPair, sp.Config{})
@@ -164,7 +164,7 @@ func TestPairAppliesBackpressureWithoutDisconnecting(t *testing.T) {
 		must(t, a.Send(within(t, soon), []byte("more")))
 		recv(t, b, "more")
 		if st := a.Stats(); st.Stall != 0 || st.Accepted != 1 {
-			t.Errorf("stats: %+v", st)
+			t.Errorf("stats = %+v, want Stall 0 and Accepted 1", st)
 		}
 	})
 }
@@ -185,7 +185,7 @@ func TestPairFollowsMany(t *testing.T) {
 		must(t, p.Follow(dir, "talk"))
 		for len(all) > 1 {
 			var connected string
-			testwait.For(t, "one has it, and the others are told", func() bool {
+			testwait.For(t, "one provider is connected and the others report why they are not", func() bool {
 				told := 0
 				for _, peer := range p.Peers() {
 					if peer.Connected {
@@ -200,7 +200,7 @@ func TestPairFollowsMany(t *testing.T) {
 			time.Sleep(500 * time.Millisecond) // they would try again and again now
 			// One may have been under way when another one won.
 			if n := p.Stats().DialFailures - failures; n > uint64(len(all)-1) {
-				t.Errorf("%d attempts while it had a peer", n)
+				t.Errorf("%d dials failed while the pair had a peer, want at most %d", n, len(all)-1)
 			}
 			dir.kill(connected)
 			delete(all, connected)
@@ -224,19 +224,19 @@ func TestPairShutdownWithBlockedSenders(t *testing.T) {
 				}
 			})
 		}
-		testwait.For(t, "all wait", func() bool {
+		testwait.For(t, "all senders are blocked", func() bool {
 			before := accepted.Load()
 			time.Sleep(20 * time.Millisecond)
 			return before > 0 && accepted.Load() == before
 		})
 		wg.Go(func() { must(t, a.Shutdown(within(t, soon))) })
-		testwait.For(t, "it is about to end", func() bool {
+		testwait.For(t, "Shutdown has started", func() bool {
 			return errors.Is(a.Send(within(t, time.Millisecond), body), sp.ErrClosed)
 		})
 		got, err := io.Copy(io.Discard, peer)
 		wg.Wait()
 		if want := accepted.Load() * int64(len(frame(body))); got != want || err != nil {
-			t.Errorf("%d of %d bytes arrived, %v", got, want, err)
+			t.Errorf("got %d bytes, want %d; error %v", got, want, err)
 		}
 	})
 }

@@ -151,7 +151,7 @@ func (e *actor) recv() bool {
 		return false
 	}
 	if !bytes.Equal(b, e.want) {
-		e.t.Errorf("%s heard %d bytes, %.20q, not %d bytes, %.20q", e.name, len(b), b, len(e.want), e.want)
+		e.t.Errorf("%s received %d bytes, %.20q, want %d bytes, %.20q", e.name, len(b), b, len(e.want), e.want)
 		return false
 	}
 	select {
@@ -258,7 +258,7 @@ func (e *actor) dial(scheme, addr string, options map[string]any) {
 func (e *actor) waitReceived() {
 	e.t.Helper()
 	if e.receives {
-		testwait.Receive(e.t, e.name+" hears", e.received)
+		testwait.Receive(e.t, e.name+" receives", e.received)
 	}
 }
 
@@ -372,7 +372,7 @@ func TestPatternsRequestIsSentAgain(t *testing.T) {
 		c := ln.accept(protoRep)
 		b, err := c.recv()
 		if err != nil || len(b) < 4 || !bytes.Equal(b[4:], text) {
-			t.Fatalf("try %d: %d bytes, %v", try, len(b), err)
+			t.Fatalf("try %d: got %d bytes, %v, want the original request", try, len(b), err)
 		}
 		_ = c.Close() // instead of an answer
 	}
@@ -398,7 +398,7 @@ func TestPatternsReconnect(t *testing.T) {
 				}
 				listens.start()
 				if listens.receives {
-					testwait.Receive(t, fmt.Sprintf("life %d hears", life), listens.received)
+					testwait.Receive(t, fmt.Sprintf("listener %d receives", life), listens.received)
 				} else {
 					dials.waitReceived()
 				}
@@ -429,7 +429,7 @@ func TestPatternsMaxRecvSize(t *testing.T) {
 				t.Fatal(err)
 			}
 			if got, err := to.sock.Recv(); err != nil || len(got) != limit {
-				t.Fatalf("%d bytes, %v", len(got), err)
+				t.Fatalf("got %d bytes, %v, want %d bytes", len(got), err, limit)
 			}
 			if err := from.sock.Send(make([]byte, limit+1)); err != nil {
 				t.Fatal(err)
@@ -441,7 +441,7 @@ func TestPatternsMaxRecvSize(t *testing.T) {
 				}
 			}()
 			if got, err := to.sock.Recv(); err != nil || string(got) != "next" {
-				t.Errorf("%d bytes, %v", len(got), err)
+				t.Errorf("got %d bytes, %v, want \"next\"", len(got), err)
 			}
 		})
 	}
@@ -505,6 +505,6 @@ func (c cat) meet(t *testing.T, ours *actor, flag, how, url string) {
 	output, _ := c.run(t, args...)
 	ours.waitReceived()
 	if roleNamed(ours.peer).receives {
-		testwait.For(t, "it prints what we say", func() bool { return strings.Contains(output(), "from us") })
+		testwait.For(t, "the tool prints the message", func() bool { return strings.Contains(output(), "from us") })
 	}
 }

@@ -35,7 +35,7 @@ func slowSubscriber(t *testing.T, cfg sp.Config) (pub *sp.Publisher, bad net.Con
 		copy(body, fmt.Sprintf("%10d", sent))
 		must(t, pub.Send(body))
 		if m, err := good.Recv(within(t, soon)); err != nil || !bytes.Equal(m.Body, body) {
-			t.Fatalf("message %d: %.10q, %v", sent, m.Body, err)
+			t.Fatalf("message %d: got %.10q, %v, want the published body", sent, m.Body, err)
 		}
 		sent++
 	}
@@ -47,7 +47,7 @@ func TestSlowSubscriber(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		const queue = 256 << 10
 		pub, bad, send := slowSubscriber(t, sp.Config{QueueBytes: queue, StallTimeout: time.Hour})
-		testwait.For(t, "it misses many", func() bool {
+		testwait.For(t, "over 100 messages are skipped", func() bool {
 			for range 100 {
 				send()
 			}
@@ -56,15 +56,15 @@ func TestSlowSubscriber(t *testing.T) {
 		skipped := uint64(0)
 		for _, p := range pub.Peers() {
 			if p.QueuedBytes > queue+slowBody { // one is on its way
-				t.Errorf("%d bytes are queued", p.QueuedBytes)
+				t.Errorf("%d bytes are queued, want at most %d", p.QueuedBytes, queue+slowBody)
 			}
 			if p.Remote.String() != bad.LocalAddr().String() && p.Skipped > 0 {
-				t.Error("the good one misses messages")
+				t.Error("messages for the reading subscriber were skipped")
 			}
 			skipped += p.Skipped
 		}
 		if st := pub.Stats(); st.Skipped != skipped || st.Pipes != 2 {
-			t.Errorf("%d skipped; stats: %+v", skipped, st)
+			t.Errorf("peers report %d skipped, stats = %+v, want the same Skipped and Pipes 2", skipped, st)
 		}
 	})
 }
@@ -79,7 +79,7 @@ func TestStalledSubscriberIsDisconnected(t *testing.T) {
 			return pub.Stats().SendLost > 0
 		})
 		if st := pub.Stats(); st.Stall != 1 || st.Unheard != 0 {
-			t.Errorf("stats: %+v", st)
+			t.Errorf("stats = %+v, want Stall 1 and Unheard 0", st)
 		}
 	})
 }
@@ -102,7 +102,7 @@ func TestPublishedBodyIsReusableAfterSend(t *testing.T) {
 	for _, sub := range subs {
 		for i, size := range sizes {
 			if m, err := sub.Recv(within(t, soon)); err != nil || !bytes.Equal(m.Body, bytes.Repeat([]byte{byte(i)}, size)) {
-				t.Errorf("message %d: %d bytes, %v", i, len(m.Body), err)
+				t.Errorf("message %d: got %d bytes, %v, want the original %d bytes", i, len(m.Body), err, size)
 			}
 		}
 	}
@@ -112,7 +112,7 @@ func TestPublishErrors(t *testing.T) {
 	pub := opened(t, sp.NewPublisher, sp.Config{MaxMessage: 1000})
 	must(t, pub.Send([]byte("nobody hears it")))
 	if st := pub.Stats(); st.Unheard != 1 {
-		t.Errorf("stats: %+v", st)
+		t.Errorf("stats = %+v, want Unheard 1", st)
 	}
 	if err := pub.Send(make([]byte, 600), make([]byte, 401)); !errors.Is(err, sp.ErrTooLarge) || !errors.Is(err, sp.ErrNotSent) {
 		t.Error(err)
@@ -152,7 +152,7 @@ func TestPublisherShutdown(t *testing.T) {
 		}
 		_ = pub.Close()
 		if st := pub.Stats(); st.SendLost != d.Messages {
-			t.Errorf("%v, stats: %+v", err, st)
+			t.Errorf("Shutdown = %v, stats = %+v, want SendLost to match", err, st)
 		}
 	})
 }
@@ -164,7 +164,7 @@ func TestCancelledPublisherShutdownReportsNoLossOfWrittenMessages(t *testing.T) 
 	must(t, pub.WaitConnected(within(t, soon), 1))
 	must(t, pub.Send([]byte("written")))
 	if b, err := c.recv(); err != nil || string(b) != "written" {
-		t.Fatal(b, err)
+		t.Fatalf("got %q, %v, want \"written\"", b, err)
 	}
 	ctx, cancel := context.WithCancel(context.Background())
 	cancel()
@@ -174,11 +174,11 @@ func TestCancelledPublisherShutdownReportsNoLossOfWrittenMessages(t *testing.T) 
 	}
 }
 
-// jam sends until the system takes no more for the one peer and its queue is full.
+// jam sends until the queue stops draining for the one peer and its queue is full.
 func jam(t *testing.T, s interface{ Peers() []sp.PeerInfo }, send func()) {
 	t.Helper()
 	last, same := 0, 0
-	testwait.For(t, "the system takes no more", func() bool {
+	testwait.For(t, "the queue stops draining", func() bool {
 		send()
 		time.Sleep(10 * time.Millisecond)
 		// A writer that has had no time, or for one message each time, shows the same once or twice.
@@ -216,7 +216,7 @@ func TestSubscriptions(t *testing.T) {
 		}
 	}
 	if st := sub.Stats(); st.Filtered != 5+3+2+3 {
-		t.Errorf("stats: %+v", st)
+		t.Errorf("stats = %+v, want Filtered 13", st)
 	}
 
 	for _, m := range []string{"gone", "stays"} {
@@ -248,7 +248,7 @@ func TestSubscribeByName(t *testing.T) {
 		testwait.For(t, "it is gone", func() bool { return len(pub.Peers()) == 0 })
 	}
 	if _, err := sp.Subscribe(dir, "no such/name", quiet(sp.Config{})); err == nil {
-		t.Error("a bad name")
+		t.Error("Subscribe accepted an invalid name")
 	}
 }
 
@@ -293,7 +293,7 @@ func TestFloodedSubscriber(t *testing.T) {
 			testwait.Receive(t, "the flood ends", stopped)
 		}
 		if st := sub.Stats(); st.Dropped < 2*queue/300 || st.Dropped != st.MessagesIn {
-			t.Errorf("stats: %+v", st)
+			t.Errorf("stats = %+v, want Dropped equal to MessagesIn and at least %d", st, 2*queue/300)
 		}
 	})
 }

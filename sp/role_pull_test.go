@@ -26,13 +26,13 @@ func TestPullerKeepsOrder(t *testing.T) {
 	pull := newPuller(t, func(_ context.Context, in sp.Inbound) {
 		from := in.Remote.String()
 		if _, twice := busy.LoadOrStore(from, true); twice {
-			t.Error("two messages of one connection at once")
+			t.Error("two messages from one connection were handled concurrently")
 		}
 		defer busy.Delete(from)
 		mu.Lock()
 		defer mu.Unlock()
 		if n := binary.BigEndian.Uint32(in.Body); n != next[from] {
-			t.Errorf("%s: %d after %d", from, n, next[from])
+			t.Errorf("%s: got message %d, want %d", from, n, next[from])
 		}
 		next[from]++
 	}, sp.Config{})
@@ -103,12 +103,12 @@ func TestPullerBackPressure(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	testwait.For(t, "the other's are handled", func() bool { return quick.Load() == 1000 })
+	testwait.For(t, "the other connection's messages are handled", func() bool { return quick.Load() == 1000 })
 	if grown := heap() - base; grown > 8<<20 {
-		t.Errorf("%d bytes more in memory", grown)
+		t.Errorf("the heap grew by %d bytes, want at most 8 MiB", grown)
 	}
 	if st := pull.Stats(); st.Handling > 1+(1<<20)/(64<<10) {
-		t.Errorf("%+v", st)
+		t.Errorf("stats = %+v, want Handling at most 17", st)
 	}
 	cancel()
 	wg.Wait()
@@ -128,7 +128,7 @@ func TestPullerHandlesMessagesAfterDisconnect(t *testing.T) {
 	pull := newPuller(t, func(ctx context.Context, in sp.Inbound) {
 		<-release
 		if ctx.Err() != nil {
-			t.Error("the context ended with the connection")
+			t.Error("the handler's context was cancelled when the connection closed")
 		}
 		handled.Add(1)
 	}, sp.Config{})
@@ -164,9 +164,9 @@ func TestPullerClosesAfterLastMessageIsHandled(t *testing.T) {
 		t.Error(err)
 	}
 	if handled.Load() != n {
-		t.Errorf("ended when %d of %d were handled", handled.Load(), n)
+		t.Errorf("the connection closed after %d of %d messages were handled", handled.Load(), n)
 	}
-	testwait.For(t, "its place is free", func() bool { return pull.Stats().Pipes == 0 })
+	testwait.For(t, "the connection's slot is free", func() bool { return pull.Stats().Pipes == 0 })
 }
 
 // A handler may end its goroutine, as t.FailNow does; the next message has another.
@@ -203,7 +203,7 @@ func TestPullerCloseDropsAndCounts(t *testing.T) {
 	<-first
 	_ = pull.Close()
 	if st := pull.Stats(); handled.Load() != 1 || st.Dropped != n-1 || st.MessagesIn != n || st.Handling != 0 {
-		t.Errorf("%d handled, %+v", handled.Load(), st)
+		t.Errorf("%d handled, stats = %+v, want 1 handled, Dropped 9, MessagesIn 10 and Handling 0", handled.Load(), st)
 	}
 	_ = c.waitClosed()
 }
@@ -215,7 +215,7 @@ func TestPullerShutdownHandlesWhatWasSent(t *testing.T) {
 	pull := newPuller(t, func(ctx context.Context, _ sp.Inbound) {
 		<-release
 		if ctx.Err() != nil {
-			t.Error("the context ended before the handler")
+			t.Error("the context was cancelled before the handler returned")
 		}
 		handled.Add(1)
 	}, sp.Config{})
@@ -228,7 +228,7 @@ func TestPullerShutdownHandlesWhatWasSent(t *testing.T) {
 			t.Error(err)
 		}
 	})
-	testwait.For(t, "nobody is accepted", func() bool {
+	testwait.For(t, "the listener is closed", func() bool {
 		late, err := net.Dial("tcp", strings.TrimPrefix(pull.URL(), "tcp://"))
 		if err == nil {
 			_ = late.Close()
@@ -241,7 +241,7 @@ func TestPullerShutdownHandlesWhatWasSent(t *testing.T) {
 	_ = c.Close()
 	wg.Wait()
 	if st := pull.Stats(); handled.Load() != n+1 || st.MessagesIn != n+1 || st.Dropped != 0 {
-		t.Errorf("%d handled of %d, %+v", handled.Load(), n+1, st)
+		t.Errorf("%d handled, want %d with none dropped; stats = %+v", handled.Load(), n+1, st)
 	}
 }
 
@@ -254,7 +254,7 @@ func TestPullerTooLarge(t *testing.T) {
 	_ = c.waitClosed()
 	testwait.For(t, "counted", func() bool { st := pull.Stats(); return st.TooLarge == 1 && st.Pipes == 0 })
 	if handled.Load() != 1 {
-		t.Errorf("%d handled", handled.Load())
+		t.Errorf("%d messages handled, want 1", handled.Load())
 	}
 }
 

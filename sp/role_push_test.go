@@ -66,11 +66,11 @@ func TestPusherBalancesAcrossPullers(t *testing.T) {
 			n := handled[i].Load()
 			sum += n
 			if n < 10 {
-				t.Errorf("%d handled %d", i, n)
+				t.Errorf("puller %d handled %d messages, want at least 10", i, n)
 			}
 		}
 		if sum != 31 {
-			t.Errorf("%d handled", sum)
+			t.Errorf("%d messages handled, want 31", sum)
 		}
 		if err := p.Send(within(t, soon), []byte("late")); !errors.Is(err, sp.ErrClosed) || !errors.Is(err, sp.ErrNotSent) {
 			t.Fatal(err)
@@ -106,7 +106,7 @@ func TestPusherCountsLossWhenClosed(t *testing.T) {
 			t.Fatal(err)
 		}
 		if st := p.Stats(); st.Unsent == 0 || st.SendLost != 0 {
-			t.Fatalf("%d sent, stats: %+v", sent, st)
+			t.Fatalf("%d sent, stats = %+v, want nonzero Unsent and SendLost 0", sent, st)
 		}
 		_ = p.Close()
 		arrived := uint64(0)
@@ -116,7 +116,7 @@ func TestPusherCountsLossWhenClosed(t *testing.T) {
 			}
 		}
 		if st := p.Stats(); st.SendLost+arrived != sent || st.Unsent != 0 {
-			t.Fatalf("%d sent, %d arrived, stats: %+v", sent, arrived, st)
+			t.Fatalf("%d sent, %d arrived, stats = %+v, want the difference in SendLost and Unsent 0", sent, arrived, st)
 		}
 	})
 }
@@ -184,7 +184,7 @@ func TestPusherMovesWhatWasNotWritten(t *testing.T) {
 		sent := fill(t, p)
 		unsent := p.Stats().Unsent
 		if unsent < 32 {
-			t.Fatalf("%d of %d unsent", unsent, sent)
+			t.Fatalf("%d of %d messages unsent, want at least 32", unsent, sent)
 		}
 		next := make(chan error)
 		go func() {
@@ -195,12 +195,12 @@ func TestPusherMovesWhatWasNotWritten(t *testing.T) {
 
 		dir.kill("a")
 		_ = c.Close()
-		testwait.For(t, "nobody is left", func() bool { return len(p.Peers()) == 0 })
+		testwait.For(t, "no peers remain", func() bool { return len(p.Peers()) == 0 })
 		if err := p.Drain(within(t, 10*time.Millisecond)); err == nil || !strings.Contains(err.Error(), "no node offers work/pull") {
 			t.Error(err)
 		}
 		if n := p.Stats().Unsent; n > unsent || n < unsent-16 { // a write of 64 KiB was under way
-			t.Errorf("%d unsent, %d before", n, unsent)
+			t.Errorf("Unsent = %d, want %d or up to 16 fewer", n, unsent)
 		}
 		unsent = p.Stats().Unsent
 		var mu sync.Mutex
@@ -227,11 +227,11 @@ func TestPusherMovesWhatWasNotWritten(t *testing.T) {
 		}
 		for i, n := range got {
 			if want := sent - uint64(unsent) + uint64(i); n != want {
-				t.Fatalf("%d is %d, want %d", i, n, want)
+				t.Fatalf("message %d has number %d, want %d", i, n, want)
 			}
 		}
 		if st := p.Stats(); st.Resent != uint64(unsent) || st.SendLost != 0 || st.Unsent != 0 {
-			t.Errorf("stats: %+v", st)
+			t.Errorf("stats = %+v, want Resent %d, SendLost 0 and Unsent 0", st, unsent)
 		}
 	})
 }
@@ -246,7 +246,7 @@ func TestPusherKeepsOrder(t *testing.T) {
 		defer mu.Unlock()
 		n := binary.BigEndian.Uint64(in.Body)
 		if n <= last {
-			t.Errorf("%d after %d", n, last)
+			t.Errorf("got message %d after %d, want increasing numbers", n, last)
 		}
 		last = n
 		arrived++
@@ -280,7 +280,7 @@ func TestPusherKeepsOrder(t *testing.T) {
 			return arrived > before+20
 		})
 		link.resetAndHold(func() { // else an old connection's last messages are handled beside a new one's first
-			testwait.For(t, "it has ended there, too", func() bool { return pull.Stats().Pipes == 0 })
+			testwait.For(t, "the puller has closed the old connection", func() bool { return pull.Stats().Pipes == 0 })
 		})
 	}
 	testwait.For(t, "the connection is made again", func() bool { return p.Stats().Dialed > uint64(rounds(5)) })
@@ -292,7 +292,7 @@ func TestPusherKeepsOrder(t *testing.T) {
 	mu.Lock()
 	defer mu.Unlock()
 	if last != sent {
-		t.Errorf("the last is %d of %d", last, sent)
+		t.Errorf("the last message is %d, want %d", last, sent)
 	}
 	t.Logf("%d sent, %d arrived, %d moved", sent, arrived, p.Stats().Resent)
 }
@@ -319,7 +319,7 @@ func TestPusherShutdownErrors(t *testing.T) {
 			}
 		}
 		if st := p.Stats(); st.SendLost != drain.Messages || st.SendLost+arrived != sent {
-			t.Errorf("%d sent, %d arrived, %v, stats: %+v", sent, arrived, err, st)
+			t.Errorf("%d sent, %d arrived, Shutdown = %v, stats = %+v, want the difference in both the DrainError and SendLost", sent, arrived, err, st)
 		}
 		if err := p.Drain(within(t, soon)); !errors.Is(err, sp.ErrClosed) {
 			t.Error(err)
@@ -339,7 +339,7 @@ func TestPusherShutdownErrors(t *testing.T) {
 			t.Error(err)
 		}
 		if b, err := c.recv(); err != nil || string(b) != "hello" {
-			t.Errorf("%q, %v", b, err)
+			t.Errorf("got %q, %v, want \"hello\"", b, err)
 		}
 	})
 }
@@ -393,7 +393,7 @@ func TestPusherListens(t *testing.T) {
 		t.Fatal(err)
 	}
 	if b := <-got; b != "hello" {
-		t.Error(b)
+		t.Errorf("got %q, want \"hello\"", b)
 	}
 	if err := p.Shutdown(within(t, soon)); err != nil {
 		t.Error(err)
@@ -402,10 +402,10 @@ func TestPusherListens(t *testing.T) {
 
 func TestPusherErrors(t *testing.T) {
 	if _, err := sp.NewPusher(sp.Config{Balance: -1}); err == nil {
-		t.Error("there is no such balance")
+		t.Error("NewPusher accepted an invalid Balance")
 	}
 	if _, err := sp.FollowPusher(newDirectory("here"), "no/name", sp.Config{}); err == nil {
-		t.Error("a bad name was followed")
+		t.Error("FollowPusher accepted an invalid name")
 	}
 	p := openPusher(t, sp.Config{MaxMessage: 100})
 	if err := p.Send(within(t, soon), make([]byte, 60), make([]byte, 41)); !errors.Is(err, sp.ErrTooLarge) || !errors.Is(err, sp.ErrNotSent) {

@@ -42,11 +42,11 @@ func TestReplyIsFlushedBeforeUnansweredRequest(t *testing.T) {
 			_ = c.SetReadDeadline(time.Now().Add(soon))
 			c.send(slices.Concat(request(1, "one"), test.next))
 			if b, err := c.recv(); err != nil || !bytes.HasSuffix(b, []byte("one")) {
-				t.Fatalf("%q, %v", b, err)
+				t.Fatalf("got %q, %v, want the reply \"one\"", b, err)
 			}
 			c.send(request(3, "three"))
 			if b, err := c.recv(); err != nil || !bytes.HasSuffix(b, []byte("three")) {
-				t.Fatalf("%q, %v", b, err)
+				t.Fatalf("got %q, %v, want the reply \"three\"", b, err)
 			}
 		})
 	}
@@ -83,7 +83,7 @@ func TestTakenBodySurvivesHandlerGoexit(t *testing.T) {
 		}
 		for i, b := range bodies {
 			if want := bytes.Repeat([]byte{byte('a' + i)}, 40_000); !bytes.Equal(b, want) {
-				t.Errorf("protocol %#x, message %d: now it has %q", test.proto, i, b[:1])
+				t.Errorf("protocol %#x, message %d: the body was overwritten and starts with %q", test.proto, i, b[:1])
 			}
 		}
 	}
@@ -114,7 +114,7 @@ func TestPullerShutdownAndGoexit(t *testing.T) {
 			t.Fatal(err)
 		}
 		if n, err := c.Read(make([]byte, 1)); n != 0 || err == nil {
-			t.Fatalf("%d bytes, %v", n, err)
+			t.Fatalf("Read = %d, %v, want 0 and an error", n, err)
 		}
 		c.send(frame([]byte("second")))
 		testwait.Receive(t, "the second is handled", handled)
@@ -137,7 +137,7 @@ func TestRequestWithNonComparableContext(t *testing.T) {
 	ctx := anyContext{Context: within(t, soon)}
 	for i := range 50 {
 		if b, err := req.Request(ctx, fmt.Append(nil, i)); err != nil || string(b) != fmt.Sprint(i) {
-			t.Fatalf("%q, %v", b, err)
+			t.Fatalf("got %q, %v, want %d", b, err, i)
 		}
 	}
 }
@@ -158,9 +158,9 @@ func TestReplyIsFlushedBeforeSlowHandler(t *testing.T) {
 	b, err := c.recv()
 	close(release)
 	if err != nil || !bytes.HasSuffix(b, []byte("quick")) {
-		t.Fatalf("%q, %v", b, err)
+		t.Fatalf("got %q, %v, want the reply \"quick\"", b, err)
 	}
 	if b, err := c.recv(); err != nil || !bytes.HasSuffix(b, []byte("slow")) {
-		t.Errorf("%q, %v", b, err)
+		t.Errorf("got %q, %v, want the reply \"slow\"", b, err)
 	}
 }

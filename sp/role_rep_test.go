@@ -22,7 +22,7 @@ func TestRequestReply(t *testing.T) {
 		body := bytes.Repeat([]byte{byte(n), 1}, n/2+1)[:n]
 		reply, err := req.Request(within(t, soon), body)
 		if err != nil || !bytes.Equal(reply, body) {
-			t.Errorf("%d bytes: %d back, %v", n, len(reply), err)
+			t.Errorf("sent %d bytes, got %d back, %v", n, len(reply), err)
 		}
 	}
 	testwait.For(t, "all is counted", func() bool {
@@ -43,7 +43,7 @@ func TestReplierReportsRemoteAddress(t *testing.T) {
 		t.Errorf("remote is %v, want %v", a, c.LocalAddr())
 	}
 	if reply, err := c.recv(); err != nil || string(reply) != "\x80\x00\x00\x01" {
-		t.Errorf("an empty reply is a reply: % x, %v", reply, err)
+		t.Errorf("got % x, %v, want an empty reply", reply, err)
 	}
 }
 
@@ -57,7 +57,7 @@ func TestReplierNilIsNoReply(t *testing.T) {
 	c := dialRaw(t, rep.URL(), protoReq)
 	c.send(append(request(1, "hush"), request(2, "speak")...))
 	if reply, err := c.recv(); err != nil || string(reply) != "\x80\x00\x00\x02speak" {
-		t.Errorf("%q, %v", reply, err)
+		t.Errorf("got %q, %v, want the reply to request 2", reply, err)
 	}
 }
 
@@ -68,16 +68,16 @@ func TestReplierKeepsBacktrace(t *testing.T) {
 	trace := []byte("\x00\x00\x00\x05\x00\x00\x01\x06\x80\x00\x00\x07")
 	c.send(frame(trace, []byte("body")))
 	if reply, err := c.recv(); err != nil || string(reply) != string(trace)+"body" {
-		t.Errorf("% x, %v", reply, err)
+		t.Errorf("got % x, %v, want the backtrace and the body", reply, err)
 	}
 	// One that runs in a circle is dropped, and harms nobody else behind the device.
 	c.send(frame(bytes.Repeat([]byte{0, 0, 0, 9}, 9), trace))
 	c.send(request(8, "after"))
 	if reply, err := c.recv(); err != nil || string(reply) != "\x80\x00\x00\x08after" {
-		t.Errorf("% x, %v", reply, err)
+		t.Errorf("got % x, %v, want the reply to request 8", reply, err)
 	}
 	if st := rep.Stats(); st.Malformed != 1 {
-		t.Errorf("%+v", st)
+		t.Errorf("stats = %+v, want Malformed 1", st)
 	}
 }
 
@@ -93,16 +93,16 @@ func TestReplierDisconnectsOnInvalidFrames(t *testing.T) {
 		{"no final id", frame([]byte("\x00\x00\x00\x01")), func(s sp.Stats) uint64 { return s.Malformed }},
 		{"too large", []byte{0, 0, 0, 0, 0, 1, 0, 0}, func(s sp.Stats) uint64 { return s.TooLarge }},
 		{"negative length", []byte{255, 0, 0, 0, 0, 0, 0, 0}, func(s sp.Stats) uint64 { return s.TooLarge }},
-		{"larger than the room for words hides", request(1, strings.Repeat("x", 1001)), func(s sp.Stats) uint64 { return s.TooLarge }},
+		{"oversized body within the header allowance", request(1, strings.Repeat("x", 1001)), func(s sp.Stats) uint64 { return s.TooLarge }},
 	} {
 		before := c.count(rep.Stats())
 		raw := dialRaw(t, rep.URL(), protoReq)
 		raw.send(c.frame)
 		if _, err := raw.recv(); err == nil {
-			t.Errorf("%s: answered", c.name)
+			t.Errorf("%s: got a reply, want a disconnect", c.name)
 		}
 		if n := c.count(rep.Stats()); n != before+1 {
-			t.Errorf("%s: counted %d", c.name, n-before)
+			t.Errorf("%s: the counter grew by %d, want 1", c.name, n-before)
 		}
 	}
 	for _, want := range []string{"too large", "malformed"} {
@@ -142,7 +142,7 @@ func TestReplierInFlightIsBounded(t *testing.T) {
 		}
 	}
 	if m := most.Load(); m > 4 {
-		t.Errorf("%d ran at once", m)
+		t.Errorf("%d handlers ran concurrently, want at most 4", m)
 	}
 }
 
@@ -181,7 +181,7 @@ func TestReplierTotalIsBoundedAndFair(t *testing.T) {
 	}
 	wg.Wait()
 	if n := running.Load(); n != 4 {
-		t.Errorf("%d run", n)
+		t.Errorf("%d slow handlers are running, want 4", n)
 	}
 	close(release)
 	for range 20 {
@@ -227,7 +227,7 @@ func TestReplierSlowReader(t *testing.T) {
 			return rep.Stats().Stall > 0
 		})
 		wg.Wait()
-		testwait.For(t, "its place is free", func() bool { st := rep.Stats(); return st.Pipes == 1 && st.Handling == 0 })
+		testwait.For(t, "the connection's slot is free", func() bool { st := rep.Stats(); return st.Pipes == 1 && st.Handling == 0 })
 		testwait.For(t, "all replies are accounted for", func() bool {
 			st := rep.Stats()
 			return st.RepliesLost > 0 && st.MessagesOut-small+st.RepliesLost == uint64(made.Load())
@@ -252,7 +252,7 @@ func TestReplierCancelsContextOnDisconnect(t *testing.T) {
 	testwait.For(t, "it is being handled", func() bool { return rep.Stats().Handling == 1 })
 	_ = c.Close()
 	if err := <-ended; !errors.Is(err, sp.ErrConnectionLost) {
-		t.Errorf("%v", err)
+		t.Errorf("cause after a disconnect = %v, want ErrConnectionLost", err)
 	}
 	testwait.For(t, "the lost reply is counted", func() bool { st := rep.Stats(); return st.RepliesLost == 1 && st.Handling == 0 })
 
@@ -261,7 +261,7 @@ func TestReplierCancelsContextOnDisconnect(t *testing.T) {
 	testwait.For(t, "it is being handled", func() bool { return rep.Stats().Handling == 1 })
 	_ = rep.Close()
 	if err := <-ended; !errors.Is(err, sp.ErrClosed) {
-		t.Errorf("%v", err)
+		t.Errorf("cause after Close = %v, want ErrClosed", err)
 	}
 }
 
@@ -276,7 +276,7 @@ func TestReplierReplyTooLarge(t *testing.T) {
 	c := dialRaw(t, rep.URL(), protoReq)
 	c.send(append(request(1, "large"), request(2, "small")...))
 	if reply, err := c.recv(); err != nil || string(reply) != "\x80\x00\x00\x02small" {
-		t.Errorf("%q, %v", reply, err)
+		t.Errorf("got %q, %v, want the reply to request 2", reply, err)
 	}
 	testwait.For(t, "counted", func() bool { st := rep.Stats(); return st.TooLarge == 1 && st.RepliesLost == 1 })
 	testwait.For(t, "logged", func() bool { return strings.Contains(text(), "1001 bytes") })
@@ -288,15 +288,15 @@ func TestTwoRepliersInOneProcess(t *testing.T) {
 	for rep, want := range map[*sp.Replier]string{one: "one", two: "two"} {
 		reply, err := newRequester(t, rep.URL(), sp.Config{}).Request(within(t, soon), nil)
 		if string(reply) != want || err != nil {
-			t.Errorf("%q, %v", reply, err)
+			t.Errorf("got %q, %v, want %q", reply, err, want)
 		}
 	}
 	_ = one.Close()
 	if reply, err := newRequester(t, two.URL(), sp.Config{}).Request(within(t, soon), nil); string(reply) != "two" || err != nil {
-		t.Errorf("after the other was closed: %q, %v", reply, err)
+		t.Errorf("after the other replier closed: got %q, %v, want \"two\"", reply, err)
 	}
 	if one.Stats().MessagesIn != 1 || two.Stats().MessagesIn != 2 {
-		t.Error("they count together")
+		t.Errorf("MessagesIn = %d and %d, want 1 and 2", one.Stats().MessagesIn, two.Stats().MessagesIn)
 	}
 }
 
@@ -322,7 +322,7 @@ func TestDetach(t *testing.T) {
 			must(t, err)
 		}
 		if d := <-waited; d != 0 {
-			t.Errorf("the second request waited %v", d)
+			t.Errorf("the second request waited %v, want 0", d)
 		}
 	})
 }
