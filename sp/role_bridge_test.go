@@ -61,8 +61,7 @@ func connected(t *testing.T, s *sp.Socket, n int) {
 	}
 }
 
-// bridged are two stock sockets with a bridge between them: one dials its front, and
-// the other is dialed by its back.
+// bridged connects two stock sockets through a bridge. The client dials the front, and the back dials the server.
 func bridged(t *testing.T, role string, front, back func() (mangos.Socket, error)) (b *sp.Bridge, client, server mangos.Socket) {
 	t.Helper()
 	b = newBridge(t, role)
@@ -91,7 +90,7 @@ func sendAndExpect(t *testing.T, from, to mangos.Socket, body string) {
 }
 
 func TestBridge(t *testing.T) {
-	big := strings.Repeat("x", 1<<19) // stock sockets take 1 MiB, headers included
+	big := strings.Repeat("x", 1<<19) // stock sockets accept 1 MiB, including headers
 	for _, tt := range []struct {
 		role        string
 		front, back func() (mangos.Socket, error)
@@ -125,7 +124,7 @@ func TestBridge(t *testing.T) {
 	}
 }
 
-// Requests go to all servers in turn, and each reply to its own client.
+// Requests go to the servers round-robin, and each reply returns to the right client.
 func TestBridgeBalancesRequests(t *testing.T) {
 	b := newBridge(t, "rep")
 	for i := range 3 {
@@ -155,7 +154,7 @@ func TestBridgeBalancesRequests(t *testing.T) {
 	}
 }
 
-// A client may come before its server, and follows a name to where it is.
+// A request waits in the bridge until a server appears, and the bridge follows the name to a new server.
 func TestBridgeByName(t *testing.T) {
 	dir := newDirectory("here")
 	b := newBridge(t, "rep")
@@ -185,7 +184,6 @@ func TestBridgeByName(t *testing.T) {
 	}
 }
 
-// A ring of bridges passes a message on a few times and no more.
 func TestBridgeLoopStopsAtHopLimit(t *testing.T) {
 	for _, tt := range []struct {
 		role string
@@ -225,7 +223,6 @@ func TestBridgeLoopStopsAtHopLimit(t *testing.T) {
 	}
 }
 
-// A client that does not read misses its replies and holds up nobody.
 func TestBridgeDropsRepliesForNonReadingClient(t *testing.T) {
 	b, err := sp.NewBridge("rep", quiet(sp.Config{QueueBytes: 64 << 10}))
 	if err != nil {
@@ -252,7 +249,7 @@ func TestBridgeDropsRepliesForNonReadingClient(t *testing.T) {
 	})
 }
 
-// What is not the protocol's is dropped or ends the connection, and is counted.
+// A bridge drops and counts malformed messages, and NewBridge rejects bad arguments.
 func TestBridgeGarbage(t *testing.T) {
 	b, _, _ := bridged(t, "rep", req.NewSocket, rep.NewSocket)
 	front := bind(t, b.Front)
@@ -269,7 +266,7 @@ func TestBridgeGarbage(t *testing.T) {
 	}
 }
 
-// Who does not read keeps nothing from the others, and does not hold up the end.
+// A puller that does not read must not block the other puller or Close.
 func TestBridgeSkipsNonReadingPuller(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b, err := sp.NewBridge("pull", quiet(sp.Config{QueueBytes: 32 << 10}))
@@ -287,7 +284,7 @@ func TestBridgeSkipsNonReadingPuller(t *testing.T) {
 			},
 			func(context.Context, sp.Inbound) {
 				if read.Add(1)%10 == 0 {
-					time.Sleep(time.Millisecond) // not as fast as they come
+					time.Sleep(time.Millisecond) // slower than the sender
 				}
 			},
 		} {
@@ -318,7 +315,7 @@ func TestBridgeSkipsNonReadingPuller(t *testing.T) {
 	})
 }
 
-// A server that ends in good order answers what a bridge has passed on to it.
+// A server that shuts down gracefully still answers the requests that a bridge has forwarded to it.
 func TestBridgeDeliversRepliesDuringServerShutdown(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		dir := newDirectory("here")
@@ -354,7 +351,7 @@ func TestBridgeDeliversRepliesDuringServerShutdown(t *testing.T) {
 		ended := make(chan error)
 		go func() { ended <- r.Shutdown(within(t, soon)) }()
 		testwait.For(t, "the bridge stops using the server", func() bool { return len(b.Back.Peers()) == 0 })
-		time.Sleep(2 * lingerTime) // a connection that was given up would be gone
+		time.Sleep(2 * lingerTime) // long enough for an abandoned connection to close
 		close(release)
 		if err := <-got; err != nil {
 			t.Error(err)
@@ -365,5 +362,5 @@ func TestBridgeDeliversRepliesDuringServerShutdown(t *testing.T) {
 	})
 }
 
-// lingerTime is how long an orderly end waits for the peer.
+// lingerTime is how long a graceful close waits for the peer.
 const lingerTime = time.Second

@@ -13,8 +13,7 @@ import (
 	"github.com/parley-mesh/parley/sp"
 )
 
-// Messages to one go to the peers in turn, past one that takes none; and when nobody has
-// room, Send waits until somebody has.
+// Send picks peers round-robin and skips one whose queue is full. If all queues are full, Send waits.
 func TestPeerIsFair(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		a := opened(t, sp.NewPeer, sp.Config{QueueBytes: 100_000})
@@ -45,7 +44,7 @@ func TestPeerIsFair(t *testing.T) {
 				}
 			})
 		}
-		// Until the deaf one is full and the others have got most.
+		// This fills the queue of the peer that does not read, so the others get most of the messages.
 		for range 1000 {
 			must(t, a.Send(within(t, soon), body))
 		}
@@ -87,7 +86,7 @@ func TestPeerIsFair(t *testing.T) {
 	})
 }
 
-// Any number receive, and answer whom they have a message of, now or later.
+// Several goroutines can receive concurrently and reply to each message's source.
 func TestPeerRepliesToSource(t *testing.T) {
 	const clients, messages, workers = 3, 200, 4
 	a := opened(t, sp.NewPeer, sp.Config{})
@@ -157,7 +156,7 @@ func TestPeerSendToErrors(t *testing.T) {
 	check("closed", a.Send(within(t, soon), nil), sp.ErrClosed, "")
 }
 
-// A peer has as many connections as it may.
+// MaxPipes limits a Peer's dialed and accepted connections together.
 func TestPeerMaxPipes(t *testing.T) {
 	a := opened(t, sp.NewPeer, sp.Config{MaxPipes: 2})
 	listening := opened(t, sp.NewPeer, sp.Config{})
@@ -178,7 +177,7 @@ func TestPeerMaxPipes(t *testing.T) {
 	recv(t, a, "now")
 }
 
-// A peer that only sends is not held up by what it gets.
+// A SendOnly peer discards incoming messages instead of applying backpressure.
 func TestPeerSendOnly(t *testing.T) {
 	a, b := opened(t, sp.NewPeer, sp.Config{QueueBytes: 10_000}), opened(t, sp.NewPeer, sp.Config{})
 	a.SendOnly()

@@ -17,7 +17,7 @@ import (
 	"github.com/parley-mesh/parley/sp"
 )
 
-// A pair has one peer; another one is refused until the first has gone.
+// A Pair refuses a second peer until the first disconnects.
 func TestPairRefusesSecondPeer(t *testing.T) {
 	a, b, c := opened(t, sp.NewPair, sp.Config{}), opened(t, sp.NewPair, sp.Config{}), opened(t, sp.NewPair, sp.Config{})
 	url := join(t, a, b)
@@ -30,7 +30,7 @@ func TestPairRefusesSecondPeer(t *testing.T) {
 	recv(t, a, "from c")
 }
 
-// Send waits for a peer, as long as its context lasts.
+// Send waits for a peer until its context is done.
 func TestPairSendWaits(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		a := opened(t, sp.NewPair, sp.Config{MaxMessage: 1000})
@@ -64,7 +64,7 @@ func TestPairSendWaits(t *testing.T) {
 	})
 }
 
-// What one peer has not taken goes to the next one, in order and without a gap.
+// Messages that were not written to one peer go to the next, in order and without gaps.
 func TestPairMovesUnwrittenMessagesToNextPeer(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		const size = 100_000
@@ -89,7 +89,7 @@ func TestPairMovesUnwrittenMessagesToNextPeer(t *testing.T) {
 		testwait.For(t, "it has gone", func() bool { return a.Stats().Pipes == 0 })
 		second := dialRaw(t, url, protoPair)
 		var wg sync.WaitGroup
-		to := n + 5 // more wait for it
+		to := n + 5 // five more are sent after the reconnect
 		wg.Go(func() {
 			for range 5 {
 				must(t, send(soon))
@@ -115,7 +115,6 @@ func TestPairMovesUnwrittenMessagesToNextPeer(t *testing.T) {
 	})
 }
 
-// What no peer takes before the end is said.
 func TestPairShutdownReportsUnsentMessages(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		a := opened(t, sp.NewPair, sp.Config{QueueBytes: 1 << 20})
@@ -141,7 +140,6 @@ func TestPairShutdownReportsUnsentMessages(t *testing.T) {
 	})
 }
 
-// A pair that does not receive presses back on its peer, and does not disconnect it.
 func TestPairAppliesBackpressureWithoutDisconnecting(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		cfg := sp.Config{QueueBytes: 100_000, StallTimeout: 100 * time.Millisecond}
@@ -169,8 +167,7 @@ func TestPairAppliesBackpressureWithoutDisconnecting(t *testing.T) {
 	})
 }
 
-// A pair that follows many has one, does not try the others meanwhile, and takes another
-// as soon as that one has gone.
+// A Pair that follows several providers connects to one and stops dialing the others until that connection is lost.
 func TestPairFollowsMany(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		dir := newDirectory("here")
@@ -197,8 +194,8 @@ func TestPairFollowsMany(t *testing.T) {
 				return told == len(all)-1
 			})
 			failures := p.Stats().DialFailures
-			time.Sleep(500 * time.Millisecond) // they would try again and again now
-			// One may have been under way when another one won.
+			time.Sleep(500 * time.Millisecond) // long enough for several redials
+			// One dial per provider may have been in progress when the winner connected.
 			if n := p.Stats().DialFailures - failures; n > uint64(len(all)-1) {
 				t.Errorf("%d dials failed while the pair had a peer, want at most %d", n, len(all)-1)
 			}
@@ -209,7 +206,7 @@ func TestPairFollowsMany(t *testing.T) {
 	})
 }
 
-// Who waits for room when the pair ends is told so, or the message arrives: none is accepted and lost.
+// A Send that is blocked during Shutdown either fails or is delivered. No accepted message is lost.
 func TestPairShutdownWithBlockedSenders(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		a := opened(t, sp.NewPair, sp.Config{QueueBytes: 256 << 10})

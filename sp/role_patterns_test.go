@@ -33,16 +33,16 @@ import (
 	"github.com/parley-mesh/parley/sp"
 )
 
-// role is one end of a pattern.
+// A role is one side of a pattern.
 type role struct {
 	name     string
 	open     func() (mangos.Socket, error)
 	run      func(*actor)
 	peer     string // the role at the other end
-	receives bool   // it receives
+	receives bool   // whether the role receives messages
 }
 
-// Every role there is, played by mangos' own protocols.
+// roles lists every role, implemented by mangos' own protocols.
 var roles = []role{
 	{"req", req.NewSocket, (*actor).ask, "rep", true},
 	{"rep", rep.NewSocket, (*actor).answer, "req", true},
@@ -62,9 +62,8 @@ func roleNamed(name string) role {
 	return roles[slices.IndexFunc(roles, func(r role) bool { return r.name == name })]
 }
 
-// actor is a socket in a role. It says one thing and waits to hear another; until
-// it is closed it goes on, for what is said before the other end is there is lost
-// in some patterns.
+// An actor is a socket that plays a role. It sends one payload and expects another. It keeps sending until it is
+// closed, because some patterns drop messages until the peer connects.
 type actor struct {
 	role
 	sock    mangos.Socket
@@ -72,12 +71,12 @@ type actor struct {
 	payload []byte
 	want    []byte
 
-	received chan struct{} // closed when it has heard what it wants
+	received chan struct{} // closed once want has been received
 	once     sync.Once
 	over     chan struct{}
 	wg       sync.WaitGroup
 
-	backoff time.Duration // by the one goroutine that speaks
+	backoff time.Duration // current backoff; used only by the sending goroutine
 }
 
 func newActor(t *testing.T, r role, says, want []byte) *actor {
@@ -90,7 +89,7 @@ func newActor(t *testing.T, r role, says, want []byte) *actor {
 	e := &actor{role: r, sock: s, t: t, payload: says, want: want, received: make(chan struct{}), over: make(chan struct{})}
 	t.Cleanup(e.close)
 	for _, queue := range []string{mangos.OptionWriteQLen, mangos.OptionReadQLen} {
-		_ = s.SetOption(queue, 4) // where there is one: 128 large messages for each of a crowd are a gigabyte
+		_ = s.SetOption(queue, 4) // the default of 128 large messages per socket would total a gigabyte
 	}
 	switch r.name {
 	case "sub":
@@ -106,7 +105,6 @@ func newActor(t *testing.T, r role, says, want []byte) *actor {
 	return e
 }
 
-// start begins the conversation.
 func (e *actor) start() { e.wg.Go(func() { e.run(e) }) }
 
 func (e *actor) close() {
@@ -124,7 +122,7 @@ func (e *actor) done() bool {
 	}
 }
 
-// send reports whether the message is on its way.
+// send reports whether the socket accepted the message.
 func (e *actor) send() bool {
 	err := e.sock.Send(e.payload)
 	switch {
@@ -137,15 +135,15 @@ func (e *actor) send() bool {
 	return false
 }
 
-// recv reports whether a message came.
+// recv reports whether the expected message arrived.
 func (e *actor) recv() bool {
 	b, err := e.sock.Recv()
 	switch {
 	case err == nil:
 	case errors.Is(err, mangos.ErrClosed), errors.Is(err, mangos.ErrProtoState):
-		return false // also a survey that nobody answered
+		return false // also returned for an unanswered survey
 	case errors.Is(err, mangos.ErrCanceled):
-		return false // what a REQ says that is closed while it waits, and once on a busy machine; it asks again
+		return false // a waiting REQ returns this when closed, and rarely under load; it retries
 	default:
 		e.t.Errorf("%s: receive: %v", e.name, err)
 		return false
@@ -196,8 +194,7 @@ func (e *actor) converse() {
 	e.recvLoop()
 }
 
-// backOff is as long as one who speaks waits before it says the same again.
-// It grows, or large messages would bury a slow machine.
+// backOff waits before the next send. The delay grows so that large messages do not overload a slow machine.
 func (e *actor) backOff() {
 	e.backoff = min(2*e.backoff+20*time.Millisecond, time.Second)
 	timer := time.NewTimer(e.backoff)
@@ -208,7 +205,7 @@ func (e *actor) backOff() {
 	}
 }
 
-// withLog adds to the options of a transport of ours that it should be quiet.
+// withLog returns a copy of options that silences logging if scheme belongs to this package.
 func withLog(scheme string, options map[string]any) map[string]any {
 	all := maps.Clone(options)
 	if scheme == sp.Scheme || scheme == sp.SchemeTLS {
@@ -220,7 +217,7 @@ func withLog(scheme string, options map[string]any) map[string]any {
 	return all
 }
 
-// bind listens at a free port, in the scheme, and returns its host:port.
+// bind listens on a free port and returns its host:port.
 func (e *actor) bind(scheme string, options map[string]any) string {
 	e.t.Helper()
 	l, err := e.sock.NewListener(scheme+"://127.0.0.1:0", withLog(scheme, options))
@@ -233,7 +230,7 @@ func (e *actor) bind(scheme string, options map[string]any) string {
 	return hostport(l.Address())
 }
 
-// dial goes on until there is somebody.
+// dial dials addr in the background and retries until it connects.
 func (e *actor) dial(scheme, addr string, options map[string]any) {
 	e.t.Helper()
 	d, err := e.sock.NewDialer(scheme+"://"+addr, withLog(scheme, options))
@@ -254,7 +251,7 @@ func (e *actor) dial(scheme, addr string, options map[string]any) {
 	}
 }
 
-// waitReceived waits until it has heard what it wants, if it hears at all.
+// waitReceived waits for the expected message if the role receives messages.
 func (e *actor) waitReceived() {
 	e.t.Helper()
 	if e.receives {
@@ -262,7 +259,7 @@ func (e *actor) waitReceived() {
 	}
 }
 
-// transportPair is how two ends meet: the scheme and options of each.
+// A transportPair holds the schemes and options of a listener and a dialer.
 type transportPair struct {
 	name              string
 	listens, dials    string
@@ -275,7 +272,7 @@ var plainTransports = []transportPair{
 	{name: "ours both", listens: sp.Scheme, dials: sp.Scheme},
 }
 
-// Every pattern over our transport, with mangos' own at the other end or ours.
+// Every pattern works over this package's transport, with either it or mangos' tcp on the other side.
 func TestPatterns(t *testing.T) {
 	for _, r := range roles {
 		for size, text := range map[string]string{"empty": "", "small": "hello", "large": strings.Repeat("large ", 50_000)} {
@@ -289,7 +286,7 @@ func TestPatterns(t *testing.T) {
 	}
 }
 
-// The same over TLS, both ends with certificates.
+// This is TestPatterns over mutual TLS.
 func TestPatternsOverTLS(t *testing.T) {
 	ca := newAuthority(t)
 	listener := map[string]any{mangos.OptionTLSConfig: ca.mutual("node1")}
@@ -310,7 +307,7 @@ func TestPatternsOverTLS(t *testing.T) {
 	}
 }
 
-// meet lets a role that listens and its peer say the text to each other.
+// meet exchanges text between a listener in role r and its peer.
 func (w transportPair) meet(t *testing.T, r role, text []byte) {
 	t.Helper()
 	listens, dials := newActor(t, r, text, text), newActor(t, roleNamed(r.peer), text, text)
@@ -318,8 +315,8 @@ func (w transportPair) meet(t *testing.T, r role, text []byte) {
 	meet(listens, dials)
 }
 
-// meet lets ends talk until each has heard the other. The one that listens is closed
-// last: mangos' own tcp has a data race when it is closed during a handshake.
+// meet runs the actors until each has received its message. The listener is closed last, because mangos' tcp has a
+// data race if it is closed during a handshake.
 func meet(listens *actor, dial ...*actor) {
 	listens.start()
 	for _, e := range dial {
@@ -335,7 +332,7 @@ func meet(listens *actor, dial ...*actor) {
 	listens.close()
 }
 
-// One message goes out to many peers: each gets all of it.
+// Every peer receives the complete message.
 func TestPatternsFanOut(t *testing.T) {
 	for _, name := range []string{"pub", "bus", "star", "surveyor"} {
 		for size, n := range map[string]int{"small": 10, "large": 300_000} {
@@ -358,7 +355,7 @@ func TestPatternsFanOut(t *testing.T) {
 	}
 }
 
-// What mangos keeps of a request for another try is not touched by the first.
+// Sending a request must not modify the copy that mangos keeps for retries.
 func TestPatternsRequestIsSentAgain(t *testing.T) {
 	ln := listenRaw(t)
 	text := bytes.Repeat([]byte("again "), 20_000)
@@ -374,11 +371,10 @@ func TestPatternsRequestIsSentAgain(t *testing.T) {
 		if err != nil || len(b) < 4 || !bytes.Equal(b[4:], text) {
 			t.Fatalf("try %d: got %d bytes, %v, want the original request", try, len(b), err)
 		}
-		_ = c.Close() // instead of an answer
+		_ = c.Close() // closes without replying
 	}
 }
 
-// mangos dials again when the peer comes back.
 func TestPatternsReconnect(t *testing.T) {
 	text := []byte("hello")
 	for _, name := range []string{"req", "push", "sub", "pair", "bus"} {
@@ -408,7 +404,7 @@ func TestPatternsReconnect(t *testing.T) {
 	}
 }
 
-// mangos' limit of a received message is ours.
+// The transport honours mangos.OptionMaxRecvSize.
 func TestPatternsMaxRecvSize(t *testing.T) {
 	const limit = 100_000
 	options := map[string]any{mangos.OptionMaxRecvSize: limit}
@@ -434,7 +430,7 @@ func TestPatternsMaxRecvSize(t *testing.T) {
 			if err := from.sock.Send(make([]byte, limit+1)); err != nil {
 				t.Fatal(err)
 			}
-			// It is not delivered; what is said on the next connection is.
+			// The oversized message is dropped, and messages on the next connection arrive.
 			go func() {
 				for from.sock.Send([]byte("next")) == nil {
 					time.Sleep(20 * time.Millisecond)
@@ -447,8 +443,7 @@ func TestPatternsMaxRecvSize(t *testing.T) {
 	}
 }
 
-// Every pattern that the programs of NNG and nanomsg have, each of our roles and
-// theirs, listening and dialing.
+// Every role that nngcat and nanocat support is tested in both dial directions.
 func TestPatternsWithForeignPrograms(t *testing.T) {
 	testwait.LongOnly(t) // test/interop/matrix has the short form
 	t.Parallel()
@@ -474,7 +469,7 @@ func TestPatternsWithForeignPrograms(t *testing.T) {
 	})
 }
 
-// flag is what a cat calls a role; "" when it does not play it.
+// flag returns the tool's flag for role, or "" if the role is not tested with that tool.
 func (c cat) flag(role string) string {
 	switch {
 	case role == "star", role == "pair1" && c.name == "nanocat", role == "bus" && c.name == "nngcat":
@@ -485,7 +480,7 @@ func (c cat) flag(role string) string {
 	return "--" + role
 }
 
-// meet lets ours talk with a cat that dials or listens.
+// meet exchanges messages between ours and the tool, which dials or listens according to how.
 func (c cat) meet(t *testing.T, ours *actor, flag, how, url string) {
 	t.Helper()
 	ours.start()

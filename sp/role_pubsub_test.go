@@ -16,11 +16,11 @@ import (
 	"github.com/parley-mesh/parley/sp"
 )
 
-// slowBody is so large that the system's buffers are full soon.
+// slowBody is a message size that fills the socket buffers quickly.
 const slowBody = 60_000
 
-// slowSubscriber is a publisher, one subscriber that does not read, and send, which sends a message that another one
-// gets.
+// slowSubscriber returns a publisher, the connection of a subscriber that does not read, and a function that
+// publishes one message and checks that a second subscriber receives it.
 func slowSubscriber(t *testing.T, cfg sp.Config) (pub *sp.Publisher, bad net.Conn, send func()) {
 	t.Helper()
 	pub = opened(t, sp.NewPublisher, cfg)
@@ -41,8 +41,8 @@ func slowSubscriber(t *testing.T, cfg sp.Config) (pub *sp.Publisher, bad net.Con
 	}
 }
 
-// A subscriber that does not read misses messages, which is counted; the publisher does not wait for it, and the
-// others get all.
+// Messages for a subscriber that does not read are skipped and counted. The publisher and the other subscribers are
+// unaffected.
 func TestSlowSubscriber(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		const queue = 256 << 10
@@ -55,7 +55,7 @@ func TestSlowSubscriber(t *testing.T) {
 		})
 		skipped := uint64(0)
 		for _, p := range pub.Peers() {
-			if p.QueuedBytes > queue+slowBody { // one is on its way
+			if p.QueuedBytes > queue+slowBody { // plus one message being written
 				t.Errorf("%d bytes are queued, want at most %d", p.QueuedBytes, queue+slowBody)
 			}
 			if p.Remote.String() != bad.LocalAddr().String() && p.Skipped > 0 {
@@ -69,11 +69,10 @@ func TestSlowSubscriber(t *testing.T) {
 	})
 }
 
-// A subscriber that has not read for long is disconnected.
 func TestStalledSubscriberIsDisconnected(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		pub, _, send := slowSubscriber(t, sp.Config{QueueBytes: 256 << 10, StallTimeout: time.Second})
-		// There is always something to be written, or the system might take all that there is.
+		// The test keeps sending, because the socket buffers might absorb any fixed amount.
 		testwait.For(t, "it is disconnected", func() bool {
 			send()
 			return pub.Stats().SendLost > 0
@@ -84,7 +83,6 @@ func TestStalledSubscriberIsDisconnected(t *testing.T) {
 	})
 }
 
-// Bodies are the caller's again when Send returns, large ones, too.
 func TestPublishedBodyIsReusableAfterSend(t *testing.T) {
 	pub := opened(t, sp.NewPublisher, sp.Config{})
 	subs := make([]*sp.Subscriber, 3)
@@ -123,7 +121,7 @@ func TestPublishErrors(t *testing.T) {
 	}
 }
 
-// Shutdown writes what was sent, or says what was not.
+// Shutdown flushes queued messages, or reports those that it could not write.
 func TestPublisherShutdown(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		pub := opened(t, sp.NewPublisher, sp.Config{})
@@ -157,7 +155,7 @@ func TestPublisherShutdown(t *testing.T) {
 	})
 }
 
-// What was written in time and not acknowledged by the end of the connections is no loss.
+// A message that was written does not count as lost, even if Shutdown is cancelled before the peer closes.
 func TestCancelledPublisherShutdownReportsNoLossOfWrittenMessages(t *testing.T) {
 	pub := opened(t, sp.NewPublisher, sp.Config{})
 	c := dialRaw(t, join(t, pub), protoSub)
@@ -174,14 +172,15 @@ func TestCancelledPublisherShutdownReportsNoLossOfWrittenMessages(t *testing.T) 
 	}
 }
 
-// jam sends until the queue stops draining for the one peer and its queue is full.
+// jam sends until the socket buffers and the queue of the only peer are full.
 func jam(t *testing.T, s interface{ Peers() []sp.PeerInfo }, send func()) {
 	t.Helper()
 	last, same := 0, 0
 	testwait.For(t, "the queue stops draining", func() bool {
 		send()
 		time.Sleep(10 * time.Millisecond)
-		// A writer that has had no time, or for one message each time, shows the same once or twice.
+		// The queue size can also repeat once or twice if the writer has not run, or has written one message per
+		// send.
 		queued := s.Peers()[0].QueuedBytes
 		if same++; queued == 0 || queued != last {
 			last, same = queued, 0
@@ -252,8 +251,8 @@ func TestSubscribeByName(t *testing.T) {
 	}
 }
 
-// A publisher is slowed down by nobody, but one that floods a subscriber which does not
-// receive waits; what is held is bounded, and what was not received is counted.
+// A subscriber that does not call Recv stops reading, so its memory is bounded. Close counts the unread messages as
+// dropped.
 func TestFloodedSubscriber(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		const queue = 300_000
@@ -298,7 +297,6 @@ func TestFloodedSubscriber(t *testing.T) {
 	})
 }
 
-// What comes over one connection after the other is received in order.
 func TestSubscriberKeepsOrderOverReconnects(t *testing.T) {
 	t.Parallel()
 	l := listenRaw(t)

@@ -63,8 +63,7 @@ func TestPullerKeepsOrder(t *testing.T) {
 	})
 }
 
-// A handler that hangs on one connection's message stops the reading of that
-// connection, whose sender waits; memory stays bounded and the others go on.
+// A blocked handler applies backpressure only to its own connection, and memory stays bounded.
 func TestPullerBackPressure(t *testing.T) {
 	release := make(chan struct{})
 	var quick atomic.Int64
@@ -119,8 +118,7 @@ func TestPullerBackPressure(t *testing.T) {
 	})
 }
 
-// What was received is handled, though its sender has gone; its place is taken
-// until then.
+// Received messages are handled even after the sender disconnects. The connection keeps its slot until then.
 func TestPullerHandlesMessagesAfterDisconnect(t *testing.T) {
 	const n = 100
 	release := make(chan struct{})
@@ -147,12 +145,12 @@ func TestPullerHandlesMessagesAfterDisconnect(t *testing.T) {
 	testwait.For(t, "all are handled", func() bool { return handled.Load() == n && pull.Stats().Pipes == 0 })
 }
 
-// A peer that ends in good order hears our end when its last message is handled.
+// After a peer half-closes, the Puller closes its side only once the last message is handled.
 func TestPullerClosesAfterLastMessageIsHandled(t *testing.T) {
 	const n = 20
 	var handled atomic.Int64
 	pull := newPuller(t, func(context.Context, sp.Inbound) {
-		time.Sleep(time.Millisecond) // it is slow
+		time.Sleep(time.Millisecond) // a slow handler
 		handled.Add(1)
 	}, sp.Config{})
 	c := dialRaw(t, pull.URL(), protoPush)
@@ -169,7 +167,7 @@ func TestPullerClosesAfterLastMessageIsHandled(t *testing.T) {
 	testwait.For(t, "the connection's slot is free", func() bool { return pull.Stats().Pipes == 0 })
 }
 
-// A handler may end its goroutine, as t.FailNow does; the next message has another.
+// A handler may call runtime.Goexit, as t.FailNow does. Later messages are still handled.
 func TestPullerSurvivesHandlerGoexit(t *testing.T) {
 	const n = 10
 	var handled atomic.Int64
@@ -258,7 +256,7 @@ func TestPullerTooLarge(t *testing.T) {
 	}
 }
 
-// Shutdown reports a backlog that it cut off, but neither a silent peer nor a slow last handler.
+// Shutdown reports an error if it abandons a backlog, but not for an idle peer or a slow last handler.
 func TestPullerShutdownReportsBacklog(t *testing.T) {
 	for messages, want := range map[int]error{0: nil, 1: nil, 2: sp.ErrConnectionLost} {
 		simulate(t, func(t *testing.T) {

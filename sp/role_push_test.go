@@ -24,7 +24,7 @@ func openPusher(t testing.TB, cfg sp.Config) *sp.Pusher {
 	return p
 }
 
-// Messages go to all pullers in turn, and those sent before there is one wait.
+// Send waits for the first puller, and then distributes messages round-robin.
 func TestPusherBalancesAcrossPullers(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		dir := newDirectory("here")
@@ -78,7 +78,6 @@ func TestPusherBalancesAcrossPullers(t *testing.T) {
 	})
 }
 
-// Close counts what was not written.
 func TestPusherCountsLossWhenClosed(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		p := openPusher(t, sp.Config{QueueBytes: 64 << 10})
@@ -91,7 +90,7 @@ func TestPusherCountsLossWhenClosed(t *testing.T) {
 		if err := p.WaitConnected(within(t, soon), 1); err != nil {
 			t.Fatal(err)
 		}
-		peer := <-accepted // and does not read
+		peer := <-accepted // never reads
 		sent := uint64(0)
 		for body := make([]byte, 8<<10); ; sent++ {
 			if err := p.Send(within(t, 50*time.Millisecond), body); err != nil {
@@ -121,7 +120,7 @@ func TestPusherCountsLossWhenClosed(t *testing.T) {
 	})
 }
 
-// listenNonReading is a puller that takes no message from its connections.
+// listenNonReading starts a raw PULL listener that never reads messages.
 func listenNonReading(t *testing.T) (url string, conns <-chan *rawConn) {
 	t.Helper()
 	ln := listenRaw(t)
@@ -151,7 +150,7 @@ func listenNonReading(t *testing.T) (url string, conns <-chan *rawConn) {
 	return ln.url(), accepted
 }
 
-// fill sends numbers until no more are accepted, and returns how many were.
+// fill sends numbered messages until Send times out, and returns how many were accepted.
 func fill(t *testing.T, p *sp.Pusher) (sent uint64) {
 	t.Helper()
 	for {
@@ -167,9 +166,8 @@ func fill(t *testing.T, p *sp.Pusher) (sent uint64) {
 	}
 }
 
-// What was accepted for a connection that breaks goes over another one, before all that is
-// new, in its order and with nothing twice. So it does when a puller is let go and does
-// not read.
+// When a connection breaks, its unwritten messages move to another connection. They keep their order, precede newer
+// messages and are not duplicated.
 func TestPusherMovesWhatWasNotWritten(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		dir := newDirectory("here")
@@ -199,7 +197,7 @@ func TestPusherMovesWhatWasNotWritten(t *testing.T) {
 		if err := p.Drain(within(t, 10*time.Millisecond)); err == nil || !strings.Contains(err.Error(), "no node offers work/pull") {
 			t.Error(err)
 		}
-		if n := p.Stats().Unsent; n > unsent || n < unsent-16 { // a write of 64 KiB was under way
+		if n := p.Stats().Unsent; n > unsent || n < unsent-16 { // a 64 KiB write may have been in progress
 			t.Errorf("Unsent = %d, want %d or up to 16 fewer", n, unsent)
 		}
 		unsent = p.Stats().Unsent
@@ -236,7 +234,7 @@ func TestPusherMovesWhatWasNotWritten(t *testing.T) {
 	})
 }
 
-// Over one connection, however often it breaks, messages keep their order.
+// Messages to one puller keep their order across reconnects.
 func TestPusherKeepsOrder(t *testing.T) {
 	t.Parallel()
 	var mu sync.Mutex
@@ -279,7 +277,7 @@ func TestPusherKeepsOrder(t *testing.T) {
 			defer mu.Unlock()
 			return arrived > before+20
 		})
-		link.resetAndHold(func() { // else an old connection's last messages are handled beside a new one's first
+		link.resetAndHold(func() { // otherwise the old and new connections are handled concurrently
 			testwait.For(t, "the puller has closed the old connection", func() bool { return pull.Stats().Pipes == 0 })
 		})
 	}
@@ -297,7 +295,7 @@ func TestPusherKeepsOrder(t *testing.T) {
 	t.Logf("%d sent, %d arrived, %d moved", sent, arrived, p.Stats().Resent)
 }
 
-// Shutdown says what is not known: that the peer does not read, or did not say that it has.
+// Shutdown distinguishes unwritten messages from written ones whose receipt the peer did not confirm.
 func TestPusherShutdownErrors(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		p := openPusher(t, sp.Config{QueueBytes: 64 << 10})
@@ -344,7 +342,6 @@ func TestPusherShutdownErrors(t *testing.T) {
 	})
 }
 
-// Of several peers it counts those who have not read, and no others.
 func TestPusherShutdownCountsOnlyUnconfirmedPeers(t *testing.T) {
 	for range rounds(5) {
 		p := openPusher(t, sp.Config{})
@@ -373,7 +370,6 @@ func TestPusherShutdownCountsOnlyUnconfirmedPeers(t *testing.T) {
 	}
 }
 
-// A pusher may be the one that listens.
 func TestPusherListens(t *testing.T) {
 	p := openPusher(t, sp.Config{})
 	url, err := p.Listen(anyPort)
@@ -425,8 +421,7 @@ func TestPusherErrors(t *testing.T) {
 	}
 }
 
-// A message that was let in while Shutdown began is written, or its sender hears that it
-// was not.
+// A Send that races with Shutdown either fails or is delivered.
 func TestPusherShutdownWhileMessagesAreSent(t *testing.T) {
 	for range rounds(200) {
 		var handled, accepted atomic.Int64

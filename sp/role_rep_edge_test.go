@@ -14,7 +14,7 @@ import (
 	"github.com/parley-mesh/parley/sp"
 )
 
-// A reply leaves also when what came together with its request needs none.
+// A reply is flushed even if the next request in the same read produces no reply.
 func TestReplyIsFlushedBeforeUnansweredRequest(t *testing.T) {
 	circle := frame([]byte(strings.Repeat("\x00\x00\x00\x01", 9) + "body"))
 	for _, test := range []struct {
@@ -52,7 +52,6 @@ func TestReplyIsFlushedBeforeUnansweredRequest(t *testing.T) {
 	}
 }
 
-// What a handler took is its own, also when its goroutine ends in it.
 func TestTakenBodySurvivesHandlerGoexit(t *testing.T) {
 	taken := make(chan []byte, 10)
 	handle := func(in sp.Inbound) {
@@ -89,8 +88,7 @@ func TestTakenBodySurvivesHandlerGoexit(t *testing.T) {
 	}
 }
 
-// The second that Shutdown gives the peers ends, also when a handler ends its goroutine
-// in it.
+// Shutdown's one-second grace period still expires if a handler calls runtime.Goexit during it.
 func TestPullerShutdownAndGoexit(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		handled := make(chan struct{}, 1)
@@ -104,7 +102,7 @@ func TestPullerShutdownAndGoexit(t *testing.T) {
 			handled <- struct{}{}
 			runtime.Goexit()
 		}, sp.Config{})
-		c := dialRaw(t, pull.URL(), protoPush) // which ignores our end
+		c := dialRaw(t, pull.URL(), protoPush) // ignores the half-close
 		c.send(frame([]byte("first")))
 		testwait.Receive(t, "the first is being handled", first)
 		done := make(chan error, 1)
@@ -124,13 +122,12 @@ func TestPullerShutdownAndGoexit(t *testing.T) {
 	})
 }
 
-// anyContext cannot be compared.
+// anyContext is a context whose type is not comparable.
 type anyContext struct {
 	context.Context
 	_ func()
 }
 
-// Contexts are the callers', of any type.
 func TestRequestWithNonComparableContext(t *testing.T) {
 	rep := newReplier(t, echo, sp.Config{})
 	req := newRequester(t, rep.URL(), sp.Config{})
@@ -142,8 +139,7 @@ func TestRequestWithNonComparableContext(t *testing.T) {
 	}
 }
 
-// A reply that is finished does not wait for a handler that takes its time with what
-// came together with its request.
+// A finished reply does not wait for the slow handler of the next request in the same read.
 func TestReplyIsFlushedBeforeSlowHandler(t *testing.T) {
 	release := make(chan struct{})
 	rep := newReplier(t, func(_ context.Context, in sp.Inbound) []byte {

@@ -10,7 +10,7 @@ import (
 	"github.com/parley-mesh/parley/sp"
 )
 
-// A reply does not wait for what comes after its request, whatever that is.
+// A reply is flushed regardless of what follows its request.
 func TestReplyIsNotHeldBack(t *testing.T) {
 	for name, last := range map[string][]byte{
 		"a request with too many hops":                  frame(bytes.Repeat([]byte{0, 0, 0, 9}, 9)),

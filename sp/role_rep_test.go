@@ -61,7 +61,7 @@ func TestReplierNilIsNoReply(t *testing.T) {
 	}
 }
 
-// Devices put the ids of their pipes before the request's own; they must come back.
+// Devices prepend their pipe IDs to the request ID, and the reply must carry them back.
 func TestReplierKeepsBacktrace(t *testing.T) {
 	rep := newReplier(t, echo, sp.Config{})
 	c := dialRaw(t, rep.URL(), protoReq)
@@ -70,7 +70,8 @@ func TestReplierKeepsBacktrace(t *testing.T) {
 	if reply, err := c.recv(); err != nil || string(reply) != string(trace)+"body" {
 		t.Errorf("got % x, %v, want the backtrace and the body", reply, err)
 	}
-	// One that runs in a circle is dropped, and harms nobody else behind the device.
+	// A request with too many hops is dropped without closing the connection, which other clients of the device
+	// share.
 	c.send(frame(bytes.Repeat([]byte{0, 0, 0, 9}, 9), trace))
 	c.send(request(8, "after"))
 	if reply, err := c.recv(); err != nil || string(reply) != "\x80\x00\x00\x08after" {
@@ -131,7 +132,7 @@ func TestReplierInFlightIsBounded(t *testing.T) {
 		c.send(request(i, "x"))
 	}
 	testwait.For(t, "three run", func() bool { return running.Load() == 3 })
-	// Another connection has its own three.
+	// The limit applies per connection.
 	other := dialRaw(t, rep.URL(), protoReq)
 	other.send(request(1, "x"))
 	testwait.For(t, "another runs, too", func() bool { return running.Load() == 4 })
@@ -146,8 +147,7 @@ func TestReplierInFlightIsBounded(t *testing.T) {
 	}
 }
 
-// The bytes of all connections together are bounded, and still no connection
-// starves behind those that fill the bound and never finish.
+// TotalBytes bounds all connections together, but a connection that fills it does not starve the others.
 func TestReplierTotalIsBoundedAndFair(t *testing.T) {
 	var running atomic.Int64
 	release := make(chan struct{})
@@ -171,7 +171,7 @@ func TestReplierTotalIsBoundedAndFair(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	var wg sync.WaitGroup // also when it asks for several at once
+	var wg sync.WaitGroup // concurrent requests also get through
 	for range 10 {
 		wg.Go(func() {
 			if _, err := meek.Request(within(t, soon), []byte("quick")); err != nil {
@@ -191,8 +191,8 @@ func TestReplierTotalIsBoundedAndFair(t *testing.T) {
 	}
 }
 
-// A client that does not read its replies is cut off; the others notice nothing,
-// and what waits for it in memory is bounded by QueueBytes, replies included.
+// A client that does not read its replies is disconnected without affecting others. QueueBytes bounds its memory,
+// including replies.
 func TestReplierSlowReader(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		const size, queue = 256 << 10, 2 << 20
@@ -206,7 +206,7 @@ func TestReplierSlowReader(t *testing.T) {
 		}, sp.Config{StallTimeout: time.Second, QueueBytes: queue, InFlight: 100})
 		stuck := dialRaw(t, rep.URL(), protoReq)
 		var wg sync.WaitGroup
-		wg.Go(func() { // it asks as long as it is heard
+		wg.Go(func() { // sends the next request once the previous one is handled
 			for i := int64(0); rep.Stats().Stall == 0 && t.Context().Err() == nil; time.Sleep(100 * time.Microsecond) {
 				if made.Load() < i {
 					continue
@@ -233,7 +233,7 @@ func TestReplierSlowReader(t *testing.T) {
 			return st.RepliesLost > 0 && st.MessagesOut-small+st.RepliesLost == uint64(made.Load())
 		})
 		st := rep.Stats()
-		// A few may be under way before the reply of the one before is charged.
+		// A few requests may start before the previous reply is charged to the queue.
 		if st.RepliesLost > queue*5/4/size+4 {
 			t.Errorf("%d replies of %d bytes waited for a client that does not read", st.RepliesLost, size)
 		}

@@ -10,8 +10,8 @@ import (
 	"github.com/parley-mesh/parley/sp"
 )
 
-// Each request that expires interrupts whoever reads, many of them at once; none of
-// that may look like a peer that stalls.
+// Each expiring request interrupts the goroutine that reads the connection. Many simultaneous interrupts must not be
+// mistaken for a stalled peer.
 func TestRequesterManyExpireTogether(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		rep := newReplier(t, func(context.Context, sp.Inbound) []byte { return nil }, sp.Config{})
