@@ -92,7 +92,6 @@ func requestNotSent(to string, cause error) *Error {
 	return &Error{Op: "request", Node: to, Outcome: NotDelivered, Err: cause}
 }
 
-// askEncoded sends a request that is already encoded, and decodes the reply.
 func askEncoded[Res any](ctx context.Context, mail *unicast.Messenger, c codec.Codec, node, topic string, body []byte, opts []CallOption) (Res, error) {
 	var none Res
 	reply, err := mail.Request(ctx, node, topic, body, opts...)

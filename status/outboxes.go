@@ -7,10 +7,8 @@ import (
 	"github.com/parley-mesh/parley/outbox"
 )
 
-// sharedStore is the Store.Name of the shared outbox.
 const sharedStore = "shared_outbox"
 
-// A watchedOutbox is an outbox that a Reporter reports on.
 type watchedOutbox struct {
 	*outbox.Outbox
 	name    string       // see Store.Name

@@ -32,7 +32,6 @@ type Query struct {
 	Peer string `json:"peer,omitempty"`
 }
 
-// wireQuery is the wire form of a Query.
 type wireQuery struct {
 	Query
 	Backlog bool   `json:"backlog,omitempty"` // requests only the job counts

@@ -53,7 +53,6 @@ type Report struct {
 	reportFriend
 }
 
-// wireReport is the wire form of a Report.
 type wireReport struct {
 	*Report
 	Backlog     *backlog.Report     `json:"backlog"` // nil from earlier releases

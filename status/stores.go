@@ -71,7 +71,6 @@ func (r *Reporter) Stores() (all []Store) {
 	return all
 }
 
-// damagedFiles returns the quarantined files with the given prefix in a subdirectory of the data directory.
 func (r *Reporter) damagedFiles(subdirectory, prefix string) []string {
 	if r.parts.DataDir == "" {
 		return nil
@@ -92,7 +91,6 @@ func damagedFilesIn(dir, prefix string) (paths []string) {
 	return first(maxDamagedFiles, paths)
 }
 
-// faultyStores returns the stores that have a fault, for a report.
 func (r *Reporter) faultyStores() []Store {
 	stores := slices.DeleteFunc(r.Stores(), func(s Store) bool { return s.Disabled == "" && s.WriteError == "" && !s.HasDamage() })
 	for i := range stores {

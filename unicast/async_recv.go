@@ -177,7 +177,6 @@ func (p *Pending) beginNew(env *codec.Envelope) bool {
 	return isFirst
 }
 
-// takeSlot admits a job if this node is a member and has a free slot.
 func (p *Pending) takeSlot(env *codec.Envelope) bool {
 	g, j := &p.m.groups, &env.Extras.Job
 	count := g.countersOf(j)

@@ -337,7 +337,6 @@ func (c *Call) Cancel() {
 	}
 }
 
-// causeLocked returns the reason to stop waiting (cancellation, TTL expiry or the deadline), or nil if there is none.
 func (c *Call) causeLocked(now time.Duration) error {
 	switch {
 	case c.canceled:
@@ -426,7 +425,6 @@ func (c *Call) resume(ctx context.Context, frame []byte) (reply []byte, member s
 	return reply, member, failure
 }
 
-// slowPathOptions converts the options of c to the form that Send and Request use.
 func (c *Call) slowPathOptions() callOptions {
 	return callOptions{
 		restartWait: c.m.cfg.RestartWait,

@@ -80,7 +80,6 @@ func (u *asyncCalls) sweepByLocked(deadline, now time.Duration) {
 	}
 }
 
-// wake queues c to be advanced by the run goroutine.
 func (u *asyncCalls) wake(c *Call) {
 	u.readyMu.Lock()
 	u.ready = append(u.ready, c)

@@ -92,7 +92,6 @@ func (m *Messenger) refuseSplice() (_ codec.Status, text string, body []byte) {
 // tunnelTimeout limits how long the peer may take to send its request on a new tunnel.
 const tunnelTimeout = 10 * time.Second
 
-// refuseTunnel reads the relay request at the start of a tunnel, rejects it, and closes the tunnel.
 func (m *Messenger) refuseTunnel(t *sp.Tunnel) {
 	started := m.tasks.Start(func() {
 		ctx, cancel := context.WithTimeout(m.ctx, tunnelTimeout)

@@ -48,7 +48,6 @@ func (messengerAPI) IsDeclined(err error) bool {
 	return errors.Is(err, ErrNoListener) || errors.As(err, new(*RemoteError)) && !errors.Is(err, context.DeadlineExceeded)
 }
 
-// hasWithdrawn reports whether the given instance of node has left the cluster or withdrawn its ServiceRep endpoint.
 func (m *Messenger) hasWithdrawn(node string, instance uint64) bool {
 	_, err := m.dir.Lookup(node, ServiceRep)
 	if instance == 0 || instanceOf(err) != instance || peer.NodeFailed(err) || errors.Is(err, await.ErrNotFetched) {

@@ -208,7 +208,6 @@ const (
 
 var failureTrailer = regexp.MustCompile(`^([^ ]*)( text=([\w-]*))?(?: detail=([\w-]+))?\]$`)
 
-// errorText encodes a handler's error as the text of a reply.
 func errorText(err error) string {
 	// An error may quote its input, so escape anything that looks like a trailer.
 	message := strings.ReplaceAll(fmt.Sprint(err), failureMark, " (failure code=")
@@ -251,7 +250,6 @@ func parseErrorText(s string) (message string, f *Failure) {
 	return message, &Failure{printable(code, maxFailureCode), printable(string(text), maxFailureText), copied(detail)}
 }
 
-// handlerError converts the error text of a reply to a RemoteError.
 func handlerError(node, topic, text string) *RemoteError {
 	message, f := parseErrorText(text)
 	e := &RemoteError{Node: node, Topic: topic, Text: message}

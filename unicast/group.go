@@ -268,10 +268,8 @@ func (g *groups) awaitList(ctx context.Context, group string) ([]jobs.Member, er
 	return members, nil
 }
 
-// withAt adds the prefix '@' to group if it is missing.
 func withAt(group string) string { return "@" + strings.TrimPrefix(group, "@") }
 
-// snapshot returns the current Group, from the cache if possible.
 func (g *groups) snapshot(group string) Group {
 	if !g.cache.enabled {
 		return g.takeSnapshot(group)

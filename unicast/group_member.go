@@ -26,7 +26,6 @@ type runningJob struct {
 
 type jobKey struct{}
 
-// Value implements context.Context.
 func (e *execution) Value(key any) any {
 	if key == (jobKey{}) {
 		return e.job
@@ -129,7 +128,6 @@ func (g *groups) handle(e *execution, env *codec.Envelope, in *sp.Inbound) (s co
 	return g.run(e, slot, env, in)
 }
 
-// takeSlot acquires a slot for a job, or returns the status and text with which to reject the job.
 func (g *groups) takeSlot(e *execution, slots *jobs.Slots, env *codec.Envelope, in *sp.Inbound) (codec.Status, string) {
 	j := &env.Extras.Job
 	if isTooLate(slots, env) {
@@ -229,7 +227,6 @@ func (g *groups) slotsReplaced(slots *jobs.Slots, env *codec.Envelope) bool {
 	return slots != g.background.unwrap() && slots != g.slotsFor(&env.Extras.Job, env.Topic)
 }
 
-// run calls the handler, counts the result and frees the slot.
 func (g *groups) run(ctx context.Context, slot *heldSlot, env *codec.Envelope, in *sp.Inbound) (s codec.Status, text string, body []byte) {
 	s = codec.StatusHandlerPanic // reported if the handler calls runtime.Goexit
 	slot.count.running.Add(1)
@@ -237,7 +234,6 @@ func (g *groups) run(ctx context.Context, slot *heldSlot, env *codec.Envelope, i
 	return g.m.handle(ctx, env, in)
 }
 
-// runInBackground calls run in a new goroutine, for a message whose sender does not wait for the handler.
 func (g *groups) runInBackground(job *runningJob, slot *heldSlot, item backlogItem) codec.Status {
 	m, count := g.m, slot.count
 	// The gate is nil if Shutdown started after the job was admitted.

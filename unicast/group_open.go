@@ -99,7 +99,6 @@ func (g *groups) openStream(ctx context.Context, group, topic string) (s *Stream
 	}
 }
 
-// sortByStreams sorts members by this node's number of open streams with each, fewest first.
 func (x *streams) sortByStreams(members []jobs.Member) {
 	x.mu.Lock()
 	defer x.mu.Unlock()

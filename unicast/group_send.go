@@ -81,7 +81,6 @@ func (r *memberCall) verdict(before jobs.Route) jobs.Verdict {
 	return jobs.Blameless
 }
 
-// result returns the result of attempt a in the form that the job's queue needs.
 func (r *memberCall) result(a *jobs.Attempt) jobs.Result {
 	result := jobs.Result{Route: r.Route, Verdict: r.verdict(a.Route), Capacity: r.capacity}
 	if r.failure != nil {
@@ -99,7 +98,6 @@ type replyInfo struct {
 
 func (g *groups) isSelf(node string) bool { return node == g.m.name && g.m.handler != nil }
 
-// call sends env to a member of the group env.To.
 func (g *groups) call(c *callState, env codec.Envelope) (reply []byte, failure *Error) {
 	c.used = true
 	group := env.To
@@ -224,7 +222,6 @@ func (g *groups) tryMembers(c *callState, env *codec.Envelope, spec *Job, q *job
 	}
 }
 
-// attempt sends env to the member chosen in a, and stores the result in r.
 func (g *groups) attempt(c *callState, env *codec.Envelope, spec *Job, a *jobs.Attempt, r *memberCall) {
 	r.Route, r.capacity = a.Route, -1
 	env.To, env.Extras = a.Member(), c.options.extras
@@ -240,14 +237,12 @@ func (g *groups) attempt(c *callState, env *codec.Envelope, spec *Job, a *jobs.A
 	r.setFailedNode(env.To)
 }
 
-// setFailedNode records member as the node of r.failure, if the attempt failed.
 func (r *memberCall) setFailedNode(member string) {
 	if r.failure != nil {
 		r.failure.Node = member
 	}
 }
 
-// waitFailure converts the error from waiting for a member to an *Error.
 func (g *groups) waitFailure(group, topic string, err error) *Error {
 	if rejection, ok := err.(*Error); ok { // the rejection from the last member that was excluded
 		return rejection
@@ -293,7 +288,6 @@ func (g *groups) prepare(c *callState, env *codec.Envelope, spec *Job) (err erro
 	return err
 }
 
-// send delivers env to one member.
 func (g *groups) send(c *callState, env *codec.Envelope, r *memberCall) {
 	m := g.m
 	c.retry, c.via = retry{}, ""
@@ -377,7 +371,6 @@ func (r *memberCall) statedRTT() time.Duration {
 	return jobs.BoundRTT(r.RTT + r.Lead)
 }
 
-// update records the details of a finished exchange in r.
 func (r *memberCall) update(note replyInfo, class retryClass) {
 	r.capacity = int(note.room) - 1
 	r.unreachable = class != final

@@ -17,7 +17,6 @@ import (
 // it.
 const queuedJobBytes = 256 << 10
 
-// groupHost implements jobs.Host.
 type groupHost struct{ *groups }
 
 func (g groupHost) Members(group string, names []string) (listed jobs.Membership) {
@@ -192,7 +191,6 @@ func (g *groups) mayReserve(in *sp.Inbound, line *codec.Line, topic string) bool
 	return in == nil || slices.ContainsFunc(kinds, func(kind string) bool { return g.m.allows(in.Peer, kind, topic) })
 }
 
-// ticketCount limits the number of tickets that each sender has waiting on this member.
 type ticketCount struct {
 	perSender int
 

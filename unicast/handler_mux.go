@@ -32,7 +32,6 @@ type Mux struct {
 // routeChanges is incremented whenever any Mux changes, which invalidates every knownRoute.
 var routeChanges atomic.Uint64
 
-// routes maps topic patterns to handlers of type H.
 type routes[H any] struct {
 	middleware atomic.Pointer[layer[H]]
 
@@ -118,7 +117,6 @@ func (r *routes[H]) noRoute(topic string) error {
 	return &noRouteError{noListener(topic), topic, r.patterns}
 }
 
-// patterns returns the registered patterns, sorted.
 func (r *routes[H]) patterns() []string {
 	r.mu.RLock()
 	all := slices.Collect(maps.Keys(r.exact))
@@ -156,7 +154,6 @@ func (r *routes[H]) remove(pattern string) bool {
 	return found
 }
 
-// find returns the handler that best matches topic, or the zero H if none matches.
 func (r *routes[H]) find(topic string) H {
 	r.mu.RLock()
 	defer r.mu.RUnlock()

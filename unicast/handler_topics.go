@@ -83,7 +83,6 @@ type noRouteError struct {
 
 func (e *noRouteError) Unwrap() error { return e.error }
 
-// maxNearTopics is the maximum number of patterns that topicHint suggests.
 const maxNearTopics = 3
 
 // topicHint returns a "did you mean" suffix for the text of err, if err comes from a Mux that has no route for the
@@ -118,7 +117,6 @@ func (m *Messenger) topicHint(err error, kind string, in *sp.Inbound) string {
 	return hint + "?"
 }
 
-// isNear reports whether topic matches pattern apart from a typo.
 func isNear(topic, pattern string) bool {
 	prefix, isPrefix := strings.CutSuffix(pattern, "*")
 	candidates := []string{topic}
@@ -140,8 +138,6 @@ func cutForeignWildcard(pattern string) (prefix string, found bool) {
 	return "", false
 }
 
-// warnOfForeignWildcards logs a warning for each route that uses another system's wildcard syntax, which a Mux
-// matches literally.
 func (m *Messenger) warnOfForeignWildcards(x *Mux) {
 	for _, pattern := range append(x.handlers.patterns(), x.streams.patterns()...) {
 		if prefix, found := cutForeignWildcard(pattern); found {

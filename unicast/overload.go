@@ -44,7 +44,6 @@ type callContext struct {
 	neverShed bool
 }
 
-// Value implements context.Context.
 func (c *callContext) Value(key any) any {
 	if key == (overload.ContextKey{}) && !c.neverShed {
 		return overload.Remote(c.Until, c.roundTrip)
@@ -52,7 +51,6 @@ func (c *callContext) Value(key any) any {
 	return c.Lazy.Value(key)
 }
 
-// noteIfShed counts and logs a call to a node or group if err shows that one of this node's queues shed it.
 func (m *Messenger) noteIfShed(to, topic string, err error) {
 	if !errors.Is(err, overload.ErrShed) {
 		return
@@ -62,10 +60,8 @@ func (m *Messenger) noteIfShed(to, topic string, err error) {
 	m.quiet.Warn("call shed because its receiver is overloaded", slog.String("to", to), slog.String("topic", topic), slog.Any("err", err))
 }
 
-// errShedByPeer is the error for a call that its receiver shed.
 var errShedByPeer = fmt.Errorf("%w: %w", ErrBusy, context.DeadlineExceeded)
 
-// wasShed reports whether this node or the receiver has shed a call.
 func wasShed(err error) bool {
 	return errors.Is(err, overload.ErrShed) || errors.Is(err, errShedByPeer)
 }

@@ -264,7 +264,6 @@ func (l *lane) hasEnded() bool {
 	}
 }
 
-// isContinuedBy reports whether next continues the series of l.
 func (l *lane) isContinuedBy(next *lane) bool {
 	return next.instance == l.instance && next.continuesSeries() && l.isOf(next.start.ID)
 }

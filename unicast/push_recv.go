@@ -78,7 +78,6 @@ func (m *Messenger) onPush(ctx context.Context, in sp.Inbound) {
 	}
 }
 
-// pushFrames returns the number of pushes received on the connection, including malformed ones.
 func (conn *inboundConn) pushFrames() uint64 { return conn.fullFrames + conn.shortFrames }
 
 func (conn *inboundConn) endPush() { conn.lane.end(conn.pushFrames()) }
@@ -127,7 +126,6 @@ func (m *Messenger) readPush(conn *inboundConn, r *knownRoute, env *codec.Envelo
 	return m.cfg.checkSize(env.Body) // even if this push is too large, the definition remains valid
 }
 
-// maxPushRun is the maximum number of pushes that handleRun handles between updates of the counters.
 const maxPushRun = 64
 
 // handleRun handles a short frame for r, and any frames for the same topic that are already buffered directly behind

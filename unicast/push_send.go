@@ -50,7 +50,6 @@ func (m *Messenger) queuePush(ctx context.Context, node, topic string, body []by
 // pushAttempts limits the attempts for a push whose connection breaks before it is queued.
 const pushAttempts = 3
 
-// push queues env on the connection to its node.
 func (m *Messenger) push(c *callState, env *codec.Envelope) (failure *Error) {
 	for range pushAttempts {
 		if !env.Headers.IsZero() {

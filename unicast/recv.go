@@ -68,7 +68,6 @@ func (m *Messenger) beginCall(conn *inboundConn, r *knownRoute, seq uint64, size
 	return ctx
 }
 
-// serve runs the handler of an admitted call, and returns the reply.
 func (m *Messenger) serve(ctx *callContext, conn *inboundConn, r *knownRoute, in *sp.Inbound, id *codec.ID, body []byte) (frame []byte) {
 	msg := r.msg
 	msg.ID, msg.Body = *id, body
@@ -93,7 +92,6 @@ func (m *Messenger) serve(ctx *callContext, conn *inboundConn, r *knownRoute, in
 	return m.finishCall(conn, r, in, id, status, text, reply)
 }
 
-// finishCall records the result for any retries of the call, and returns the encoded reply.
 func (m *Messenger) finishCall(conn *inboundConn, r *knownRoute, in *sp.Inbound, id *codec.ID, status codec.Status, text string, body []byte) []byte {
 	conn.run.Context.Stop()
 	m.seen.Finish(&conn.run, once.Answer{Status: status, Text: text, Body: body}, r.borrows)
@@ -315,7 +313,6 @@ func (m *Messenger) admit(ctx context.Context, env *codec.Envelope, in *sp.Inbou
 	return m.handle(ctx, env, in)
 }
 
-// isReceiver reports whether env is addressed to this instance.
 func (m *Messenger) isReceiver(env *codec.Envelope) bool {
 	return env.To == m.name && (env.ToInstance == 0 || env.ToInstance == m.instance)
 }
@@ -357,7 +354,6 @@ func (m *Messenger) onControl(conn *inboundConn, env *codec.Envelope, in *sp.Inb
 	return m.refuseSplice()
 }
 
-// inboundConn is the state of one inbound connection.
 type inboundConn struct {
 	relayed atomic.Pointer[net.Addr]    // a relayedAddr if the connection passes through a relay
 	sender  atomic.Pointer[instanceKey] // the sender of the first authenticated call

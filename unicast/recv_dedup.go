@@ -139,7 +139,6 @@ func (m *Messenger) handleKeyed(e *execution, env *codec.Envelope, in *sp.Inboun
 	}
 }
 
-// goexitText is the error text for a handler that called runtime.Goexit.
 const goexitText = "it exited its goroutine"
 
 func (m *Messenger) handleOrAccept(e *execution, env *codec.Envelope, in *sp.Inbound) (codec.Status, string, []byte) {
@@ -160,7 +159,6 @@ func (m *Messenger) newExecution() *execution {
 	return e
 }
 
-// onCancel cancels the handlers of the calls listed in the cancellation message env.
 func (m *Messenger) onCancel(env *codec.Envelope) {
 	for b := env.Body; len(b) >= 8; b = b[8:] {
 		m.seen.Cancel(env.From, codec.NewID(env.ID.Instance(), binary.BigEndian.Uint64(b)))

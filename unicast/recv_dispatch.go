@@ -18,7 +18,6 @@ import (
 
 // This file finds and calls the handler for a message, and converts its results to a reply.
 
-// handle runs the handler for env, recovers from any panic, and counts the result.
 func (m *Messenger) handle(ctx context.Context, env *codec.Envelope, in *sp.Inbound) (s codec.Status, text string, body []byte) {
 	if in != nil {
 		m.noteHandler()
@@ -39,7 +38,6 @@ func (m *Messenger) handle(ctx context.Context, env *codec.Envelope, in *sp.Inbo
 	return s, text, body
 }
 
-// dispatch passes env to the handler of its topic.
 func (m *Messenger) dispatch(ctx context.Context, env *codec.Envelope, in *sp.Inbound) (reply []byte, err error) {
 	if protocol.IsReserved(env.Topic) {
 		return m.routeReserved(ctx, env, in)
@@ -122,7 +120,6 @@ func handleWithin(ctx context.Context, h Handler, limit time.Duration, msg Messa
 	return reply, limited.Explain(err)
 }
 
-// answerFor converts the results of a handler to the status, text and body of the reply.
 func (m *Messenger) answerFor(ctx context.Context, env *codec.Envelope, in *sp.Inbound, reply []byte, err error) (s codec.Status, text string, body []byte) {
 	switch limit := m.cfg.maxReply(env.Topic); {
 	case err != nil:
@@ -192,7 +189,6 @@ func remoteOf(in *sp.Inbound) string {
 	return fmt.Sprint(in.Remote)
 }
 
-// statusOf returns the reply status for a handler's error.
 func statusOf(ctx context.Context, env *codec.Envelope, err error) codec.Status {
 	if chosen, ok := errors.AsType[replyStatus](err); ok && protocol.IsReserved(env.Topic) {
 		if s := chosen.ReplyStatus(); s > codec.StatusOK && s <= codec.StatusMalformed || s == codec.StatusForbidden {

@@ -41,7 +41,6 @@ func (p *plainEndpoints) init(m *Messenger) {
 	p.pushes = make(chan struct{}, m.cfg.InFlight)
 }
 
-// listen opens the plain endpoints, whose messages have no envelope.
 func (p *plainEndpoints) listen() error {
 	m := p.m
 	cfg := m.cfg.sp()

@@ -27,7 +27,6 @@ type queryTable struct {
 
 type queryKey struct{ from, id string }
 
-// queryIDOf returns the ID of the query that env is part of, or "".
 func queryIDOf(env *codec.Envelope) string {
 	if env.Headers.IsZero() || env.Kind != codec.KindRequest || isJob(env) {
 		return ""
@@ -38,8 +37,6 @@ func queryIDOf(env *codec.Envelope) string {
 	return ""
 }
 
-// callQueryHandler wraps callHandler for a request that is part of a query, and records the handler's state in
-// m.queries.
 func (m *Messenger) callQueryHandler(ctx context.Context, h Handler, env *codec.Envelope, msg Message, id string) ([]byte, error) {
 	key, state := queryKey{env.From, id}, protocol.QueryFailed // recorded if the handler panics
 	m.queries.begin(key)
@@ -85,7 +82,6 @@ func (t *queryTable) end(key queryKey, state string) {
 	t.finished.Put(key, state, maxFinishedQueries)
 }
 
-// answer handles a request on protocol.TopicQuery, and returns the state of the query with the given id.
 func (t *queryTable) answer(_ context.Context, from string, id []byte) ([]byte, error) {
 	key := queryKey{from, string(id)}
 	t.mu.Lock()

@@ -224,7 +224,6 @@ func (x *handoffs) wait(ctx context.Context) {
 // errHandedOff is returned by the handler of a knownRoute for a push that was passed to a taker.
 var errHandedOff = errors.New("the result follows")
 
-// takerFor returns the taker for messages that are routed to h, or nil if there is none.
 func (x *handoffs) takerFor(h Handler) wiring.Taker[Message] {
 	if t, ok := h.(wiring.Taker[Message]); ok {
 		return t
@@ -256,7 +255,6 @@ func (x *handoffs) offer(ctx context.Context, env *codec.Envelope, in *sp.Inboun
 	return true
 }
 
-// give passes msg to t, and counts the result when t reports it.
 func (x *handoffs) give(ctx context.Context, t wiring.Taker[Message], msg Message) {
 	count := &x.pushes
 	if msg.Kind != codec.KindPush {

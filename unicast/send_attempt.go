@@ -18,7 +18,6 @@ import (
 // This file implements one attempt of a call: it connects, acquires a slot, writes the message and interprets the
 // reply.
 
-// attempt tries once to send env to its node.
 func (m *Messenger) attempt(c *callState, env *codec.Envelope) (reply []byte, failure *Error, class retryClass) {
 	c.via = ""
 	l, failure := m.linkFor(c, env)
@@ -134,7 +133,6 @@ func (m *Messenger) exchangeOn(c *callState, l *peer.Link, env *codec.Envelope) 
 	return m.decodeReply(c, l, env, x.Reply)
 }
 
-// encodeHead sets the ID and timeout of env, and encodes its header for a peer with the given protocol level.
 func (m *Messenger) encodeHead(c *callState, l *peer.Link, env *codec.Envelope, level int, now time.Time) error {
 	if err := m.address(c, env, l, now); err != nil {
 		return err
@@ -158,7 +156,6 @@ func (m *Messenger) withoutHeaders(env *codec.Envelope) *codec.Envelope {
 	return &bare
 }
 
-// decodeReply parses a frame received on l, checks that it is the reply to env, and interprets it.
 func (m *Messenger) decodeReply(c *callState, l *peer.Link, env *codec.Envelope, frame []byte) ([]byte, *Error, retryClass) {
 	url := l.Endpoint.URL
 	reply, err := codec.ParseReply(frame, m.cfg.maxReply(env.Topic))
@@ -220,7 +217,6 @@ func (m *Messenger) readReply(c *callState, env *codec.Envelope, reply *codec.Re
 	return body, failure, f
 }
 
-// notAnswered converts an error from RequestConn.Do to a failure and a retry class.
 func (m *Messenger) notAnswered(ctx context.Context, l *peer.Link, begun time.Time, err error) ([]byte, *Error, retryClass) {
 	text := err
 	// A link that was closed normally reports context.Canceled, which adds no information.
@@ -249,7 +245,6 @@ func (m *Messenger) notAnswered(ctx context.Context, l *peer.Link, begun time.Ti
 	return nil, &Error{URL: l.Endpoint.URL, Outcome: Unknown, Err: text}, f
 }
 
-// outcome converts the reply to env into the result of the call.
 func outcome(env *codec.Envelope, reply *codec.Reply) ([]byte, *Error) {
 	if reply.Status == codec.StatusOK {
 		return reply.Body, nil
@@ -290,7 +285,6 @@ func outcome(env *codec.Envelope, reply *codec.Reply) ([]byte, *Error) {
 	return nil, &Error{Outcome: Handled, Err: remote}
 }
 
-// rejections maps the statuses that mean NotDelivered to their sentinel errors.
 var rejections = map[codec.Status]error{
 	codec.StatusNoHandler: ErrNoListener,
 	codec.StatusBusy:      ErrBusy,
@@ -301,7 +295,6 @@ var rejections = map[codec.Status]error{
 	codec.StatusForbidden: ErrForbidden,
 }
 
-// withText adds the peer's text to err, if there is one.
 func withText(err error, text string) error {
 	if text == "" {
 		return err
@@ -309,7 +302,6 @@ func withText(err error, text string) error {
 	return fmt.Errorf("%w: %s", err, text)
 }
 
-// A refusal is an error that has the peer's text and matches a sentinel error.
 type refusal struct {
 	text string
 	err  error

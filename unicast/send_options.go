@@ -15,7 +15,6 @@ import (
 // rejects messages that use them with [ErrNotUnderstood].
 type CallOption interface{ setIn(*callOptions) }
 
-// callOptions holds the options of one call.
 type callOptions struct {
 	idempotent  bool
 	restartWait time.Duration
@@ -32,7 +31,6 @@ type callOptions struct {
 	trace       Trace
 }
 
-// option adapts a function to a CallOption.
 type option func(*callOptions)
 
 func (set option) setIn(o *callOptions) { set(o) }
@@ -95,7 +93,6 @@ func TTL(d time.Duration) CallOption {
 
 var errAcceptedRequest = errors.New("the Accepted option applies only to Send, because a Request waits for a reply")
 
-// begin validates the options at the start of a call, and starts the TTL.
 func (o *callOptions) begin(kind codec.Kind, node string) error {
 	if codec.IsGroup(node) {
 		node = "" // no member has been chosen yet
@@ -172,7 +169,6 @@ func WithHeaders(ctx context.Context, h codec.Headers) context.Context {
 	return codec.WithHeaders(ctx, h)
 }
 
-// headerBytes returns the size that h counts toward the limit of a queue.
 func headerBytes(h codec.Headers) int { return h.Size() - codec.Headers{}.Size() }
 
 // Trace is a [CallOption] for Send, Request and Ping. The function is called on the caller's goroutine after
@@ -191,7 +187,6 @@ type Trace func(step, detail string, err error)
 
 func (t Trace) setIn(o *callOptions) { o.trace = t }
 
-// step reports a step to the call's Trace, if it has one.
 func (c *callState) step(name, detail string, failure *Error) {
 	switch trace := c.options.trace; {
 	case trace == nil:
@@ -202,7 +197,6 @@ func (c *callState) step(name, detail string, failure *Error) {
 	}
 }
 
-// traceRoute reports the connection l and its route to the call's Trace.
 func (c *callState) traceRoute(l *peer.Link) {
 	route := l.Route
 	if route.Via != "" {

@@ -162,7 +162,6 @@ func (p *Pipeline) SendAlone(ctx context.Context, body []byte) error {
 	return p.send(ctx, body, (*sp.RequestConn).Run)
 }
 
-// A writeFunc passes a request to a connection.
 type writeFunc func(conn *sp.RequestConn, ctx context.Context, head, body []byte) (*sp.Pending, error)
 
 func (p *Pipeline) send(ctx context.Context, body []byte, write writeFunc) error {
@@ -220,7 +219,6 @@ func (p *Pipeline) start(ctx context.Context, call *pipelined, write writeFunc) 
 	return nil
 }
 
-// startLoopback starts a call whose receiver is this node.
 func (p *Pipeline) startLoopback(call *pipelined) *Error {
 	m, done := p.m, make(chan struct{})
 	ctx, cancel := context.WithTimeout(context.Background(), unbounded)

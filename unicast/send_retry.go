@@ -35,7 +35,6 @@ const (
 	rejected                   // the node is shutting down, or a different node or instance replied
 )
 
-// retry holds the state of a call between attempts.
 type retry struct {
 	attempts            int
 	backoffs            int // number of backoff delays so far
@@ -209,7 +208,6 @@ func (m *Messenger) expectedUntil(node string, err error, delay time.Duration) (
 // joinWait is how long after a Messenger's first message its handlers wait for unknown nodes.
 const joinWait = 2 * time.Second
 
-// noteHandler records when the first handler ran.
 func (m *Messenger) noteHandler() {
 	if m.firstHandled.Load() == nil {
 		m.firstHandled.CompareAndSwap(nil, new(time.Now()))
@@ -279,7 +277,6 @@ func (r *retry) finalError(ctx context.Context, failure *Error) *Error {
 	return failure
 }
 
-// classOf classifies a failure to connect.
 func classOf(failure *Error, node string) retryClass {
 	switch {
 	case failure == nil:

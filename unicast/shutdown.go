@@ -151,7 +151,6 @@ func (m *Messenger) isIdle() bool {
 		m.handlers.Count()+m.loopback.pushing.Count()+m.lateHandlers.Count()+m.handedOff.open() == 0
 }
 
-// prolong implements wiring.Prolong.
 func (m *Messenger) prolong() (end func()) {
 	if !m.calls.IsClosed() || !m.handlerRuns() {
 		// Shutdown has not started, or no longer admits calls.

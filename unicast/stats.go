@@ -111,7 +111,6 @@ type LostPushes struct {
 	Bytes          uint64 // total size of these pushes, including envelopes
 }
 
-// messages returns the total number of lost pushes.
 func (l *LostPushes) messages() uint64 { return l.ConnectionLost + l.NodeGone + l.Closed }
 
 // DroppedPushes counts received pushes that were not handled, by the causes of [KindStats].
@@ -243,7 +242,6 @@ func (m *Messenger) peerStats(states []peer.State) []PeerStats {
 	return slices.SortedFunc(maps.Values(all), func(a, b PeerStats) int { return strings.Compare(a.Node, b.Node) })
 }
 
-// relayStats combines the relay counters of the Messenger and of the node's dialer.
 func (m *Messenger) relayStats() RelayStats {
 	c := &m.counters
 	s := RelayStats{Sent: c.relayed.Load(), Arrived: c.relayArrived.Load()}

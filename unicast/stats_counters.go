@@ -45,7 +45,6 @@ type kindCounters struct {
 	results                 [codec.StatusForbidden + 1]atomic.Uint64 // received messages, indexed by codec.Status
 }
 
-// timings holds the durations of application calls and handlers, indexed by codec.Kind.
 type timings struct {
 	calls, handlers [codec.KindPing + 1]meter.Histogram
 }
@@ -120,7 +119,6 @@ func (c *counters) addArrival(env *codec.Envelope) {
 	k.bytesReceived.Add(uint64(len(env.Body)))
 }
 
-// countResult counts the result of a received message, and returns s.
 func (m *Messenger) countResult(env *codec.Envelope, s codec.Status) codec.Status {
 	k := m.counters.of(env)
 	if s == codec.StatusNoHandler {
@@ -154,7 +152,6 @@ func (m *Messenger) reportUnhandledPush(env *codec.Envelope, s codec.Status, tex
 		slog.String("topic", env.Topic), slog.String("status", s.String()), slog.String("err", text))
 }
 
-// reportUnawaited logs the failure of a message whose sender does not wait for the result.
 func (m *Messenger) reportUnawaited(env *codec.Envelope, s codec.Status, text string) {
 	switch {
 	case s == codec.StatusOK:
@@ -221,7 +218,6 @@ func (l *losses) dropped(node string, count func(*DroppedPushes)) {
 	count(ofPeer(&l.from, node))
 }
 
-// add counts a push that was dropped with status s.
 func (d *DroppedPushes) add(s codec.Status) {
 	switch s {
 	case codec.StatusNoHandler:
@@ -239,7 +235,6 @@ func (d *DroppedPushes) add(s codec.Status) {
 	}
 }
 
-// ofPeer returns the counters for node, creating them if necessary.
 func ofPeer[V any](peers *lru.Map[string, *V], node string) *V {
 	v, known := peers.Get(node, lossyPeers)
 	if !known {
@@ -249,14 +244,12 @@ func ofPeer[V any](peers *lru.Map[string, *V], node string) *V {
 	return v
 }
 
-// sum returns the total of lost outgoing pushes.
 func (l *losses) sum() LostPushes {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return l.all
 }
 
-// addTo copies the counts for each node into peers.
 func (l *losses) addTo(peers map[string]PeerStats) {
 	l.mu.Lock()
 	defer l.mu.Unlock()

@@ -297,7 +297,6 @@ func (s *Stream) Acked() (messages, bytes uint64) {
 	return s.out.Credit.Messages, s.out.Credit.Bytes
 }
 
-// failure returns the error that the stream failed with, or nil.
 func (s *Stream) failure() error {
 	if s.ctx.Err() == nil || context.Cause(s.ctx) == errStreamOver {
 		return nil
@@ -305,7 +304,6 @@ func (s *Stream) failure() error {
 	return context.Cause(s.ctx)
 }
 
-// failed wraps err in a *StreamError for the operation op.
 func (s *Stream) failed(op string, err error) error {
 	e := &StreamError{Op: op, Node: s.node, Topic: s.topic, Err: err}
 	e.Messages, e.Bytes = s.Acked()

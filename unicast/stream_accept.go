@@ -34,7 +34,6 @@ type StreamHandlerFunc func(ctx context.Context, s *Stream) error
 // HandleStream calls f.
 func (f StreamHandlerFunc) HandleStream(ctx context.Context, s *Stream) error { return f(ctx, s) }
 
-// findStream returns the handler for streams on topic, or an error that matches ErrNoListener.
 func findStream(h any, topic string) (StreamHandler, error) {
 	switch x := h.(type) {
 	case *Mux:
@@ -175,7 +174,6 @@ func (x *streams) accept(key streamKey, f *codec.StreamFrame, headers codec.Head
 	return &codec.StreamAck{Credit: s.in.Credit()}, codec.StatusOK, nil
 }
 
-// handle runs the handler, and ends the Stream with its result.
 func (s *Stream) handle(h StreamHandler) {
 	s.set.m.noteHandler()
 	s.set.handling.Add(1)
@@ -257,7 +255,6 @@ func (m *Messenger) mayEnter(node, group string) bool {
 	return slices.Contains(members, node)
 }
 
-// noteGroup records that the peer was chosen as a member of group.
 func (s *Stream) noteGroup(group string) {
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -203,10 +203,8 @@ var errNotRead = fmt.Errorf("%w: the peer has stopped reading", ErrStreamClosed)
 // it.
 var errSlowMessage = fmt.Errorf("%w: a message did not arrive in time, and other streams are waiting for its memory", ErrBusy)
 
-// errStreamOver is the cancellation cause of a Stream that finished normally.
 var errStreamOver = errors.New("the stream has finished")
 
-// resetError converts a reset from the peer to the error of the Stream.
 func resetError(node, topic string, reset codec.StreamReset, text string) error {
 	switch reset {
 	case codec.StreamResetHandler:

@@ -25,7 +25,6 @@ type carrier interface {
 	Close()
 }
 
-// exchangeFrame sends one frame over a carrier that has none in flight, and returns the reply.
 func exchangeFrame(ctx context.Context, c carrier, frame []byte) ([]byte, error) {
 	if err := c.Send(ctx, frame); err != nil {
 		return nil, err
@@ -185,7 +184,6 @@ func (r *route) close() {
 	}
 }
 
-// dial opens a Pipeline to the peer, and checks that it reaches the expected instance.
 func (s *Stream) dial(ctx context.Context) dialResult {
 	p, err := s.set.m.Pipeline(ctx, s.node, protocol.TopicStream)
 	if err != nil {
@@ -216,7 +214,6 @@ func (c *oneAtATime) InFlight() int {
 	return 1
 }
 
-// loopbackCarrier is the carrier for a stream from this node to itself.
 type loopbackCarrier struct {
 	oneAtATime
 	set     *streams
@@ -241,7 +238,6 @@ func (c *loopbackCarrier) Receive() ([]byte, error) {
 
 func (c *loopbackCarrier) Close() {}
 
-// receiveLoopback delivers a frame from this node to itself, and returns the reply.
 func (x *streams) receiveLoopback(frame []byte, headers codec.Headers) ([]byte, *Error) {
 	name := x.m.name
 	env := codec.Envelope{Kind: codec.KindRequest, From: name, To: name, Topic: protocol.TopicStream, Body: copied(frame), Headers: headers}

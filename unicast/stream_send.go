@@ -110,7 +110,6 @@ func (p *pump) step() error {
 	return nil
 }
 
-// next returns the next encoded frame to send on c, or nil if there is none.
 func (p *pump) next(c carrier) []byte {
 	s := p.s
 	s.mu.Lock()
@@ -260,7 +259,6 @@ func (s *Stream) encode(dst []byte, f codec.StreamFrame) []byte {
 	return dst
 }
 
-// receive applies a frame of this Stream and returns its acknowledgement.
 func (s *Stream) receive(f *codec.StreamFrame, owned bool) codec.StreamAck {
 	s.mu.Lock()
 	defer s.mu.Unlock()

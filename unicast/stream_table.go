@@ -58,7 +58,6 @@ type streams struct {
 // trusted is the owner of the streams that this node or an authenticated peer has opened.
 var trusted = netip.MustParsePrefix("::/0")
 
-// streamPeer holds the state shared by all streams with one node.
 type streamPeer struct {
 	streams  int
 	endpoint codec.Endpoint // the node's last known endpoint
@@ -73,7 +72,6 @@ func (x *streams) init(m *Messenger) {
 	x.messageMemory = await.NewByteSemaphore(m.cfg.StreamBytes / messageMemoryDivisor)
 }
 
-// instanceOf returns the instance of node that accepts streams.
 func (x *streams) instanceOf(node string) (uint64, error) {
 	if node == x.m.name {
 		return x.m.instance, nil
@@ -139,7 +137,6 @@ func (x *streams) removeLocked(s *Stream) {
 	close(s.removed)
 }
 
-// leavePeer stops counting s toward its peer's limit.
 func (x *streams) leavePeer(s *Stream) {
 	x.mu.Lock()
 	defer x.mu.Unlock()
@@ -174,7 +171,6 @@ func (x *streams) allPeers() map[string]*streamPeer {
 	return maps.Clone(x.peers)
 }
 
-// hasPeer reports whether a stream with node is open.
 func (x *streams) hasPeer(node string) bool {
 	x.mu.Lock()
 	defer x.mu.Unlock()
@@ -212,7 +208,6 @@ type StreamStats struct {
 	FramesRefused  uint64 // malformed
 }
 
-// endedBy returns the counter for a Stream that ends with cause.
 func (n *StreamStats) endedBy(cause error) *uint64 {
 	switch {
 	case cause == errStreamOver:

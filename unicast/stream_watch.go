@@ -87,8 +87,6 @@ func (s *Stream) isTransferringLocked(within time.Duration) bool {
 	return time.Since(s.set.m.LastProgressOf(s.node, protocol.TopicStream)) < within
 }
 
-// peerRestarted reports whether the Directory lists a newer instance of the peer than the one that the Stream is
-// connected to.
 func (s *Stream) peerRestarted() bool {
 	if s.node == s.set.m.name {
 		return false
@@ -111,7 +109,6 @@ func (s *Stream) loseLocked() {
 	}
 }
 
-// loseAll ends the open streams with node for which match returns true.
 func (x *streams) loseAll(node string, match func(*Stream) bool) {
 	for _, s := range x.all() {
 		if s.node != node || !match(s) {

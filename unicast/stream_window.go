@@ -36,7 +36,6 @@ const (
 	messageMemoryDivisor = 4
 )
 
-// streamWindows holds the state for growing and shrinking the windows of a Stream.
 type streamWindows struct {
 	first     int            // initial size of the send window; twice this amount is always reserved
 	firstIn   int            // initial size of the receive window
@@ -71,7 +70,6 @@ func (x *streams) firstWindowLocked() (window int, fits bool) {
 	return window, 2*window <= free
 }
 
-// setFirstWindows initializes both directions of s.
 func (s *Stream) setFirstWindows(window int) {
 	m := s.set.m
 	// The peer limits its frames to a quarter of the initial credit, and a frame must not exceed MaxMessage.

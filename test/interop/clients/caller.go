@@ -60,7 +60,6 @@ type Caller struct {
 	waiting map[int]chan Result
 }
 
-// StartCaller starts a Caller, which is killed when the test ends.
 func StartCaller(t testing.TB, l Language, address Address) *Caller {
 	t.Helper()
 	c := &Caller{waiting: make(map[int]chan Result)}

@@ -160,7 +160,6 @@ func (c *conn) inject(at *flow) {
 	})
 }
 
-// end closes both sides, and reports whether this was the first call.
 func (c *conn) end(how Fault) (first bool) {
 	c.endOnce.Do(func() {
 		first = true
@@ -287,7 +286,6 @@ func (c *conn) handle(f, back *flow, b []byte) bool {
 
 func (c *conn) swallowed(n int) { c.p.counts.swallowed.Add(int64(n)) }
 
-// write forwards all of b, and randomly splits it into several writes.
 func (c *conn) write(f *flow, b []byte) error {
 	plan := &c.p.cfg.Plan
 	if len(b) < 2 || plan.Split == 0 || f.rng.Float64() >= plan.Split {

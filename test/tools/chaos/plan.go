@@ -81,7 +81,6 @@ func (f Fault) String() string {
 	return fmt.Sprintf("Fault(%d)", int(f))
 }
 
-// plannedFault is the fault that was drawn for one connection.
 type plannedFault struct {
 	fault    Fault // Orderly means no fault
 	up, down bool  // affected directions
@@ -90,7 +89,6 @@ type plannedFault struct {
 	hole     time.Duration
 }
 
-// draw randomly chooses the fault for a connection.
 func (p Plan) draw(r *rand.Rand) plannedFault {
 	f := plannedFault{up: r.IntN(2) == 0}
 	f.down = !f.up
@@ -114,7 +112,6 @@ func (p Plan) draw(r *rand.Rand) plannedFault {
 	return f
 }
 
-// upTo returns a random duration of at most d.
 func upTo(r *rand.Rand, d time.Duration) time.Duration {
 	if d <= 0 {
 		return 0

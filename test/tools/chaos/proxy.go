@@ -19,10 +19,8 @@ import (
 	"time"
 )
 
-// maxTrace is the number of recent faults that a Proxy keeps for Trace.
 const maxTrace = 24
 
-// Config configures a Proxy.
 type Config struct {
 	Target string // host:port that connections are forwarded to
 	Seed   uint64 // for a given seed, the Nth connection always gets the same fault
@@ -147,7 +145,6 @@ func (p *Proxy) Pause() {
 	}
 }
 
-// Resume ends a Pause.
 func (p *Proxy) Resume() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -164,14 +161,12 @@ func (p *Proxy) resumed() <-chan struct{} {
 	return p.open
 }
 
-// Close closes the listener and all connections, and waits for their goroutines.
 func (p *Proxy) Close() {
 	p.cancel()
 	_ = p.ln.Close()
 	p.wg.Wait()
 }
 
-// Counts returns the Proxy's statistics.
 func (p *Proxy) Counts() Counts { return p.counts.snapshot() }
 
 // Trace describes the most recent faults, for debugging.
@@ -190,7 +185,6 @@ func (p *Proxy) note(format string, args ...any) {
 	p.trace = append(p.trace, fmt.Sprintf("%v ", time.Since(p.started).Round(time.Millisecond))+fmt.Sprintf(format, args...))
 }
 
-// newRand returns a deterministic random source for one purpose within one connection.
 func (p *Proxy) newRand(number, purpose int) *rand.Rand {
 	return rand.New(rand.NewPCG(p.cfg.Seed, uint64(number)<<8|uint64(purpose)))
 }
@@ -222,7 +216,6 @@ func (c *counts) snapshot() Counts {
 // Broken returns the number of connections into which the Proxy injected a fault.
 func (c Counts) Broken() int64 { return c.Cuts + c.Resets + c.HalfCloses + c.BlackHoles }
 
-// Add returns the sum of c and d.
 func (c Counts) Add(d Counts) Counts {
 	return Counts{
 		Connections: c.Connections + d.Connections, Unreachable: c.Unreachable + d.Unreachable,

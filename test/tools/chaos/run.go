@@ -36,7 +36,6 @@ type Times struct {
 	all []time.Duration
 }
 
-// Add adds a time.
 func (t *Times) Add(d time.Duration) {
 	t.mu.Lock()
 	defer t.mu.Unlock()

@@ -92,7 +92,6 @@ func (k *nodeSet) add(n *Node) {
 	k.nodes = append(k.nodes, n)
 }
 
-// seeds returns the gossip addresses of up to three live nodes other than n.
 func (k *nodeSet) seeds(n *Node) (addrs []string) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
@@ -194,7 +193,6 @@ func (n *Node) join(seeds ...string) {
 	}
 }
 
-// handleMail returns a handler that records each message and passes it to Options.Mail.
 func (n *Node) handleMail() unicast.Handler {
 	var next unicast.Handler = Echo
 	if n.opts.Mail != nil {
@@ -215,7 +213,6 @@ func (n *Node) handleMail() unicast.Handler {
 	return keep
 }
 
-// handleCast returns a handler that records each broadcast and passes it to Options.Cast.
 func (n *Node) handleCast() broadcast.Handler {
 	var next broadcast.Handler
 	if n.opts.Cast != nil {
@@ -252,7 +249,6 @@ func (n *Node) isGone() bool {
 	return n.gone
 }
 
-// markGone marks the node as stopped, and reports whether this was the first call.
 func (n *Node) markGone() bool {
 	n.mu.Lock()
 	defer n.mu.Unlock()

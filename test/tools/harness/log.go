@@ -18,7 +18,6 @@ type Log struct {
 	truncated bool
 }
 
-// NewLog returns a debug-level Log for the named node.
 func NewLog(t testing.TB, name string) *Log {
 	l := new(Log)
 	l.Logger = slog.New(slog.NewTextHandler(l, &slog.HandlerOptions{Level: slog.LevelDebug}))
@@ -30,7 +29,6 @@ func NewLog(t testing.TB, name string) *Log {
 	return l
 }
 
-// Write appends one line.
 func (l *Log) Write(line []byte) (int, error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -42,7 +40,6 @@ func (l *Log) Write(line []byte) (int, error) {
 	return l.buf.Write(line)
 }
 
-// String returns the captured log.
 func (l *Log) String() string {
 	l.mu.Lock()
 	defer l.mu.Unlock()

@@ -53,7 +53,6 @@ func environment(more ...string) []string {
 	return slices.Clip(append(env, more...))
 }
 
-// Start starts a program.
 func (m *Machine) Start(path string, args ...string) *Process {
 	m.t.Helper()
 	cmd := m.Host.Command(path, args...)
@@ -61,7 +60,6 @@ func (m *Machine) Start(path string, args ...string) *Process {
 	return Launch(m.t, cmd)
 }
 
-// Parley starts the parley command.
 func (m *Machine) Parley(args ...string) *Process {
 	m.t.Helper()
 	if m.Program != "" {
@@ -70,7 +68,6 @@ func (m *Machine) Parley(args ...string) *Process {
 	return m.Start(Build(m.t), args...)
 }
 
-// Agent is a running "parley agent".
 type Agent struct {
 	*Process
 	Name string // node name
@@ -135,7 +132,6 @@ func (a *Agent) Listen() *Process {
 // Member is a line of "parley members --json".
 type Member struct{ Name, Addr, Status string }
 
-// Members returns the agent's member list by name.
 func (a *Agent) Members() map[string]Member {
 	a.t.Helper()
 	all := make(map[string]Member)

@@ -98,7 +98,6 @@ var dependOnSources = sync.OnceFunc(func() {
 	})
 })
 
-// roleVariable prefixes the environment variable that carries a role's configuration.
 const roleVariable = "PARLEY_TEST_ROLE_"
 
 // Self returns a command that runs this test binary in a [Role]. The configuration

@@ -109,7 +109,6 @@ func (p *Process) String() string {
 	return fmt.Sprintf("%s %.200s", filepath.Base(p.cmd.Path), strings.Join(p.cmd.Args[1:], " "))
 }
 
-// PID returns the id of the process.
 func (p *Process) PID() int { return p.cmd.Process.Pid }
 
 // Out returns the standard output so far.
@@ -151,10 +150,8 @@ func (p *Process) Await(pattern string) (match []string) {
 // Type writes to standard input. If the process has exited, the input is dropped, and the next wait reports the exit.
 func (p *Process) Type(text string) { _, _ = io.WriteString(p.in, text) }
 
-// EndOfInput closes standard input.
 func (p *Process) EndOfInput() { _ = p.in.Close() }
 
-// Signal sends a signal.
 func (p *Process) Signal(s os.Signal) {
 	p.t.Helper()
 	if err := p.cmd.Process.Signal(s); err != nil {
@@ -165,7 +162,6 @@ func (p *Process) Signal(s os.Signal) {
 // Interrupt sends the signal of Ctrl-C. It does not work on Windows.
 func (p *Process) Interrupt() { p.t.Helper(); p.Signal(os.Interrupt) }
 
-// Kill kills the process, and waits for it to exit.
 func (p *Process) Kill() {
 	_ = p.cmd.Process.Kill()
 	<-p.done
@@ -174,7 +170,6 @@ func (p *Process) Kill() {
 // Done is closed when the process has ended and its output is complete.
 func (p *Process) Done() <-chan struct{} { return p.done }
 
-// Ended reports whether Done is closed.
 func (p *Process) Ended() bool {
 	select {
 	case <-p.done:
@@ -218,7 +213,6 @@ type Buffer struct {
 	catchUp func() // drains the process's pipe; may be nil
 }
 
-// Write appends p.
 func (b *Buffer) Write(p []byte) (int, error) {
 	b.mu.Lock()
 	defer b.mu.Unlock()

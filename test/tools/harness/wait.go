@@ -23,7 +23,6 @@ func WaitConverged(t testing.TB, nodes ...*Node) {
 	}
 }
 
-// converged reports whether the nodes converge within timeout.
 func converged(nodes []*Node, timeout time.Duration) bool {
 	deadline := time.Now().Add(timeout)
 	for pause := 5 * time.Millisecond; len(differences(nodes)) > 0; pause = min(2*pause, 200*time.Millisecond) {
@@ -35,7 +34,6 @@ func converged(nodes []*Node, timeout time.Duration) bool {
 	return true
 }
 
-// differences describes each way in which a node's view is wrong.
 func differences(nodes []*Node) (all []string) {
 	for _, n := range nodes {
 		all = append(all, viewErrors(n, nodes)...)
@@ -43,7 +41,6 @@ func differences(nodes []*Node) (all []string) {
 	return all
 }
 
-// viewErrors describes how n's view differs from one in which exactly these nodes are alive.
 func viewErrors(n *Node, nodes []*Node) (wrong []string) {
 	var want, alive []string
 	for _, other := range nodes {

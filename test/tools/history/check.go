@@ -12,7 +12,6 @@ import (
 // maxViolations limits the violations that are kept for each promise. Further ones are only counted.
 const maxViolations = 10
 
-// A Row holds the results for one promise.
 type Row struct {
 	Promise    Promise
 	Checked    int           // number of messages, calls or partitions that were checked
@@ -61,7 +60,6 @@ func validators() []validator {
 	}
 }
 
-// checkFlowLocked checks one sender.
 func (h *History) checkFlowLocked(rows *[promises]Row, f *flow) {
 	for _, v := range validators() {
 		if v.flow != nil {
@@ -101,7 +99,6 @@ func (h *History) Check() Report {
 	return Report{Rows: rows[:], Tally: sum, Kinds: kinds, Errors: failed, Took: time.Duration(h.ended - h.began)}
 }
 
-// Found reports whether a violation has already been detected.
 func (h *History) Found() bool {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -125,7 +122,6 @@ type Report struct {
 	Took time.Duration // from the first event to the last
 }
 
-// Violations returns the violations of all promises, each prefixed with the promise's name.
 func (r Report) Violations() (all []string) {
 	for _, row := range r.Rows {
 		for _, v := range row.Violations {
@@ -214,12 +210,10 @@ func (h *History) wrongLocked(p Promise, format string, args ...any) {
 	h.found[p].wrong(format, args...)
 }
 
-// whenLocked formats a time relative to the first event.
 func (h *History) whenLocked(at int64) string {
 	return time.Duration(at - h.began).Round(time.Microsecond).String()
 }
 
-// describeEventLocked describes the message that e refers to.
 func (h *History) describeEventLocked(e *Event) string {
 	if f := h.flows[e.Sender]; f != nil {
 		return h.describeLocked(f, e.Seq)
@@ -227,7 +221,6 @@ func (h *History) describeEventLocked(e *Event) string {
 	return fmt.Sprintf("number %d of sender %d, who is not known,", e.Seq, e.Sender)
 }
 
-// describeLocked describes everything that is known about a message.
 func (h *History) describeLocked(f *flow, seq uint64) string {
 	var b strings.Builder
 	fmt.Fprintf(&b, "number %d of %s", seq, f.cfg.Name)

@@ -2,7 +2,6 @@ package history
 
 import "fmt"
 
-// What is the type of an Event.
 type What string
 
 const (

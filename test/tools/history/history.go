@@ -63,14 +63,12 @@ type History struct {
 	ended       int64         // time of the last event
 }
 
-// New returns an empty History.
 func New(b Bounds) *History {
 	h := &History{bounds: b.withDefaults(), flows: make(map[uint64]*flow), errors: make(map[Kind][]callError), byName: make(map[instanceName]int32)}
 	h.Recorder = newRecorder("", h.applyLocked)
 	return h
 }
 
-// flow holds the recorded state of one Sender.
 type flow struct {
 	id      uint64
 	cfg     SenderConfig
@@ -84,7 +82,6 @@ type flow struct {
 	tally   Tally
 }
 
-// message holds the recorded state of an unsettled message.
 type message struct {
 	begun    int64 // start of the latest call that sent it
 	returned int64 // 0 if the call has not returned
@@ -96,7 +93,6 @@ type message struct {
 	first    handling // zero if never handled; later runs are in flow.more
 }
 
-// handling is one run of a handler.
 type handling struct {
 	begun, done int64 // done is 0 while the handler runs
 	by          int32 // index into History.instances
@@ -137,7 +133,6 @@ type suspension struct {
 	begun, ended int64 // ended is 0 while it lasts
 }
 
-// maxErrors limits the UNKNOWN and NOT DELIVERED errors that a History keeps for each Kind.
 const maxErrors = 10
 
 type callError struct {
@@ -239,7 +234,6 @@ func (h *History) applyLocked(e Event) {
 	}
 }
 
-// instanceLocked returns the instance that e refers to, creating it if necessary.
 func (h *History) instanceLocked(e *Event) *instance { return h.instances[h.indexLocked(e)] }
 
 func (h *History) indexLocked(e *Event) int32 {
@@ -266,7 +260,6 @@ func (h *History) addSenderLocked(e *Event) {
 	h.ordered = append(h.ordered, f)
 }
 
-// at returns the unsettled message with number seq, or nil.
 func (f *flow) at(seq uint64) *message {
 	if seq <= f.settled || seq > f.settled+uint64(len(f.open)) {
 		return nil
@@ -474,7 +467,6 @@ func (h *History) trimLocked() {
 	}
 }
 
-// isFinished reports whether no more events are expected for a message.
 func (f *flow) isFinished(m *message, seq uint64) bool {
 	if m.state != OK && m.state != Failed {
 		return false
@@ -503,7 +495,6 @@ func (h *History) settleLocked(f *flow, n int) (lost, bytes int) {
 	return lost, bytes
 }
 
-// flowsOfLocked returns the flows of senders, or all flows if senders is empty.
 func (h *History) flowsOfLocked(senders []*Sender) []*flow {
 	if len(senders) == 0 {
 		return h.ordered

@@ -45,7 +45,6 @@ func Follow(b Bounds, streams ...io.Reader) (*History, error) {
 	return merge(b, sources, true)
 }
 
-// trimEvery is the number of events between calls of trimLocked.
 const trimEvery = 1 << 15
 
 func merge(b Bounds, sources []*source, trim bool) (*History, error) {
@@ -121,7 +120,6 @@ func (w *eventHeap) apply(h *History, before int64) {
 	}
 }
 
-// A source reads the events of one process.
 type source struct {
 	name  string
 	size  int64                         // file size when Load started
@@ -146,7 +144,6 @@ func (s *source) close() {
 	}
 }
 
-// at returns the time of the next event.
 func (s *source) at() int64 {
 	if s.next == nil {
 		return math.MaxInt64

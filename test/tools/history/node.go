@@ -24,13 +24,10 @@ func (r *Recorder) NodeAs(name string, instance uint64, identity string) *Node {
 	return &Node{r: r, name: name, instance: instance}
 }
 
-// Name returns the node's name.
 func (n *Node) Name() string { return n.name }
 
-// Down records that the instance has stopped.
 func (n *Node) Down() { n.r.record(Event{What: evDown, Node: n.name, Instance: n.instance}) }
 
-// Handling is one run of a handler.
 type Handling struct {
 	n *Node
 	m *Message

@@ -50,5 +50,4 @@ func (p Promise) String() string {
 	return fmt.Sprintf("P%d", int(p))
 }
 
-// Text returns a short description of the promise.
 func (p Promise) Text() string { return summaries[p] }

@@ -14,7 +14,6 @@ import (
 // pair is the traffic from one node to another.
 type pair struct{ from, to string }
 
-// trafficLocked returns the unsettled messages, grouped by pair.
 func (h *History) trafficLocked() map[pair][]sent {
 	all := make(map[pair][]sent)
 	for _, f := range h.ordered {

@@ -23,10 +23,8 @@ func newRecorder(process string, sink func(Event)) *Recorder {
 	return &Recorder{process: process, began: time.Now(), sink: sink, senders: make(map[uint64]*Sender)}
 }
 
-// now returns the current event time, which advances with the monotonic clock.
 func (r *Recorder) now() int64 { return r.began.UnixNano() + int64(time.Since(r.began)) }
 
-// stamp converts t to an event time.
 func (r *Recorder) stamp(t time.Time) int64 { return r.began.UnixNano() + int64(t.Sub(r.began)) }
 
 func (r *Recorder) record(e Event) {
@@ -37,7 +35,6 @@ func (r *Recorder) record(e Event) {
 	r.sink(e)
 }
 
-// SenderConfig describes a Sender.
 type SenderConfig struct {
 	Name     string   `json:"name"` // unique within a run
 	From     string   `json:"from"` // node
@@ -73,7 +70,6 @@ func (r *Recorder) Sender(cfg SenderConfig) *Sender {
 	return s
 }
 
-// hashName returns the ID by which messages refer to a name.
 func hashName(name string) uint64 {
 	h := fnv.New64a()
 	_, _ = h.Write([]byte(name))
@@ -87,10 +83,8 @@ func (r *Recorder) Of(m *Message) *Sender {
 	return r.senders[m.Sender]
 }
 
-// Name returns the sender's name.
 func (s *Sender) Name() string { return s.cfg.Name }
 
-// Config returns the sender's configuration.
 func (s *Sender) Config() SenderConfig { return s.cfg }
 
 // Next records the start of a call, and returns its message of size bytes (at least MinSize). path identifies the
@@ -116,7 +110,6 @@ func (s *Sender) Resend(seq uint64, path uint32) {
 	s.r.record(Event{What: evBegin, Sender: s.id, Seq: seq, Path: path, Resent: true})
 }
 
-// Return is the result of a call.
 type Return struct {
 	Outcome Outcome
 	Ended   time.Time // when the context was done; zero if it was not
@@ -125,7 +118,6 @@ type Return struct {
 	Err     error     // shown in violations
 }
 
-// Return records the result of the call for m.
 func (s *Sender) Return(m *Message, ret Return) {
 	e := Event{What: evReturn, Sender: s.id, Seq: m.Seq, Outcome: ret.Outcome}
 	if !ret.Ended.IsZero() {
@@ -177,15 +169,12 @@ func (r *Recorder) Wrong(format string, args ...any) {
 // Cut records the start of a one-way partition between two nodes.
 func (r *Recorder) Cut(from, to string) { r.record(Event{What: evCut, From: from, To: to}) }
 
-// Heal records the end of a partition.
 func (r *Recorder) Heal(from, to string) { r.record(Event{What: evHeal, From: from, To: to}) }
 
 // Suspended records that the named process is suspended. Its calls are not blamed for deadlines that they miss until
 // Resumed.
 func (r *Recorder) Suspended(process string) { r.record(Event{What: evSuspend, Text: process}) }
 
-// Resumed records that the named process has resumed.
 func (r *Recorder) Resumed(process string) { r.record(Event{What: evResume, Text: process}) }
 
-// Killed records that the named process was killed.
 func (r *Recorder) Killed(process string) { r.record(Event{What: evKilled, Text: process}) }

@@ -2,7 +2,6 @@ package history
 
 import "fmt"
 
-// Tally counts messages.
 type Tally struct {
 	Sent      int // messages that were attempted at least once
 	Accepted  int // calls
@@ -17,7 +16,6 @@ type Tally struct {
 	LostBytes int
 }
 
-// Add returns the sum of t and u.
 func (t Tally) Add(u Tally) Tally {
 	return Tally{
 		Sent: t.Sent + u.Sent, Accepted: t.Accepted + u.Accepted, OK: t.OK + u.OK, Failed: t.Failed + u.Failed,

@@ -30,7 +30,6 @@ func (s Setup) HasLeaf() bool   { return s == FilesLeaf || s == InvitedLeaf }
 // JoinsOnce reports whether a node exits if no seed answers.
 func (s Setup) JoinsOnce() bool { return s == Star || s == Chain }
 
-// Stop is how a node stops.
 type Stop string
 
 const (

@@ -102,7 +102,6 @@ func (in *In) Accept(f *codec.StreamFrame, owned bool) (codec.StreamState, error
 	return in.keep(f, owned)
 }
 
-// furthest returns the end offset of the furthest data received, ignoring gaps.
 func (in *In) furthest() uint64 {
 	if len(in.early) > 0 {
 		return in.early[len(in.early)-1].end()
@@ -202,7 +201,6 @@ func (in *In) Recv() ([]byte, error) {
 	return msg, nil
 }
 
-// readBody moves the available data of the current message to p.
 func (in *In) readBody(p []byte) (n int) {
 	p = p[:min(len(p), in.left)]
 	for n < len(p) && len(in.pieces) > 0 {
@@ -287,7 +285,6 @@ func (in *In) begin() error {
 	return nil
 }
 
-// done counts the current message and resets the state for the next.
 func (in *In) done() {
 	in.messages++
 	in.length, in.shift = 0, 0
@@ -311,7 +308,6 @@ func (in *In) Stop() {
 	in.pieces, in.early, in.Part = nil, nil, nil
 }
 
-// AllRead reports whether the direction was read to its end.
 func (in *In) AllRead() bool { return in.endKnown && in.consumed == in.end }
 
 // Finished reports whether the direction is complete: it has been read to its end, or the reader has stopped and the

@@ -136,7 +136,6 @@ func (o *Out) Due() bool {
 	return !canGrow || len(o.InFlight) < nagleThreshold
 }
 
-// Next returns the next frame to send, or nil if none is ready.
 func (o *Out) Next() *Chunk {
 	if !o.Due() {
 		return nil
@@ -156,7 +155,6 @@ func (o *Out) Next() *Chunk {
 	return c
 }
 
-// take removes the data of one frame from Chunks.
 func (o *Out) take() *Chunk {
 	if len(o.Chunks) == 0 {
 		// The final frame has no data.
@@ -177,7 +175,6 @@ func (o *Out) take() *Chunk {
 	return part
 }
 
-// drop discards the data that has not been sent.
 func (o *Out) drop() {
 	for _, c := range o.Chunks {
 		o.Kept -= c.Size()
@@ -186,7 +183,6 @@ func (o *Out) drop() {
 	o.Chunks, o.written = nil, o.sent
 }
 
-// Arrived records that the peer has acknowledged the frame c, and recycles its buffer.
 func (o *Out) Arrived(c *Chunk) {
 	i := slices.Index(o.InFlight, c)
 	o.InFlight = slices.Delete(o.InFlight, i, i+1)

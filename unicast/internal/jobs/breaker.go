@@ -94,8 +94,6 @@ func (q *Queue) recordFailureLocked(w *memberView, now time.Time) {
 	q.pauseLocked(w, min(2*w.pause, maxPause), now)
 }
 
-// recordTimeoutLocked records a timeout of attempt a, and pauses its member if too many consecutive timeouts suggest
-// a hang.
 func (q *Queue) recordTimeoutLocked(a *Attempt, now time.Time) {
 	w := a.to
 	if now.Sub(a.begun) > q.typical/4 {
@@ -112,7 +110,6 @@ func (q *Queue) recordTimeoutLocked(a *Attempt, now time.Time) {
 	}
 }
 
-// suggestsHangLocked reports whether the timeout of attempt a suggests that its member is hung.
 func (q *Queue) suggestsHangLocked(a *Attempt, now time.Time) bool {
 	w, took := a.to, now.Sub(a.begun)
 	switch usual := max(q.typical, w.replyTime); {

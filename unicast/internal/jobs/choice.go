@@ -32,7 +32,6 @@ const (
 	maxDownBackoff = time.Second // replaces maxBackoff while the member is unreachable
 )
 
-// Route describes the connection to a member.
 type Route struct {
 	RTT    time.Duration // 0 if not measured yet
 	Lead   time.Duration // added to RTT in a ticket and its jobs; see Result.Recording
@@ -55,7 +54,6 @@ const (
 	Shed                       // the job waited too long for the member
 )
 
-// Result is the result of one attempt to send a job to a member.
 type Result struct {
 	Route
 	Verdict    Verdict
@@ -187,7 +185,6 @@ func (q *Queue) isSlowLocked(w *memberView) bool {
 	return w.slow >= slowAfter && q.attempts-w.lastAttempt < uint64(slowRounds*len(q.members))
 }
 
-// recordResultLocked updates the view of a member with the result of an attempt.
 func (q *Queue) recordResultLocked(a *Attempt, r *Result, now time.Time) {
 	w := a.to
 	w.Route = r.Route
@@ -226,7 +223,6 @@ func (q *Queue) recordResultLocked(a *Attempt, r *Result, now time.Time) {
 	}
 }
 
-// backOff records the failure r, and stops sending to w for a while.
 func (w *memberView) backOff(r *Result, now time.Time) {
 	w.lastErr = r.Err
 	w.down = w.down || r.Verdict == Unreachable
@@ -255,7 +251,6 @@ func (w *memberView) extendBackoff(now time.Time) {
 	w.backoffUntil = now.Add(w.backoff.Next())
 }
 
-// recordLatencyLocked records the latency of a successful reply from w.
 func (q *Queue) recordLatencyLocked(w *memberView, took time.Duration, now time.Time) {
 	w.pause = 0
 	q.answeredAt = now

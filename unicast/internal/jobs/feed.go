@@ -77,7 +77,6 @@ func (f *Feed) Bind(a *Attempt) {
 	*a = oldest
 }
 
-// Finish records the result of a pulled job's attempt.
 func (f *Feed) Finish(a *Attempt, r *Result) {
 	f.q.s.mu.Lock()
 	defer f.q.s.mu.Unlock()
@@ -94,7 +93,6 @@ func (f *Feed) Finish(a *Attempt, r *Result) {
 	f.finishing = nil
 }
 
-// Why returns the reason why the offered jobs are still waiting.
 func (f *Feed) Why() error {
 	f.q.s.mu.Lock()
 	defer f.q.s.mu.Unlock()

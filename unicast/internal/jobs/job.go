@@ -64,7 +64,6 @@ type Attempt struct {
 	waited time.Duration  // time from the start of the call until begun
 }
 
-// Member returns the name of the member.
 func (a *Attempt) Member() string { return a.to.Name }
 
 // Ticket returns the number of the ticket for which the member has reserved a slot, or 0.
@@ -85,7 +84,6 @@ func (a *Attempt) Age() time.Duration { return time.Since(a.begun) }
 // isCall reports whether the job is an application's Send or Request, whose caller waits for the result.
 func (a *Attempt) isCall() bool { return a.rule != nil }
 
-// reportServiceTime reports the handler's duration to the job's overload rule, or that the job timed out or was shed.
 func (a *Attempt) reportServiceTime(v Verdict, now time.Time) {
 	switch {
 	case v == TimedOut:

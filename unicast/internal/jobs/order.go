@@ -21,7 +21,6 @@ type waiter struct {
 	defersTo time.Time // until this time, the job leaves free slots to earlier jobs that have not arrived
 }
 
-// arrivals records which jobs of a ticket have arrived.
 type arrivals struct {
 	before   uint64 // the rank of a job is before plus its position
 	complete int    // all positions up to this one have arrived
@@ -36,7 +35,6 @@ func (p *arrivals) note(position uint8) {
 	}
 }
 
-// firstMissing returns the rank of the first job that is still expected.
 func (p *arrivals) firstMissing() uint64 { return p.before + uint64(p.complete) + 1 }
 
 // newWaiterLocked returns a waiter with the rank for an arriving job. h is the reservation of its ticket, or nil.

@@ -35,10 +35,8 @@ func ownerUnknown(overdue error) error {
 	return fmt.Errorf("the key's owner is not known: %w", overdue)
 }
 
-// weigh returns the weight of a node for the hash of a key.
 func weigh(key uint64, node string) uint64 { return mix(key ^ seedOf(node)) }
 
-// seedOf returns the part of a node's weights that is the same for all keys.
 func seedOf(node string) uint64 { return mix(hashText(node)) }
 
 // hashText is FNV-1a, and mix is the finalizer of SplitMix64. Neither may change, because all releases must compute

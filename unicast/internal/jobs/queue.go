@@ -48,7 +48,6 @@ type Queue struct {
 	alarmAt time.Time     // zero if alarm is not set
 }
 
-// Release drops the reference that Sender.Queue acquired.
 func (q *Queue) Release() { q.users.Add(-1) }
 
 // SetMembers makes q use names instead of the Directory's members, unless it already has a list with a higher
@@ -282,7 +281,6 @@ func (q *Queue) findFreeLocked(j *Job, now time.Time) *memberView {
 	return best
 }
 
-// beginLocked records that a job is being sent to w, and returns its Attempt.
 func (q *Queue) beginLocked(w *memberView, t ticket, now time.Time) Attempt {
 	if q.latest != w {
 		q.latest, q.run = w, 0
@@ -381,7 +379,6 @@ func (q *Queue) failLocked(j *Job, err error) {
 	q.removeLocked(j)
 }
 
-// whyWaitingLocked returns the reason why j has not been assigned to a member.
 func (q *Queue) whyWaitingLocked(j *Job, now time.Time) error {
 	full, why := 0, q.empty
 	for _, w := range q.members {
@@ -409,7 +406,6 @@ func (q *Queue) whyWaitingLocked(j *Job, now time.Time) error {
 	return why
 }
 
-// Finish records the result of an attempt.
 func (q *Queue) Finish(a *Attempt, r *Result) {
 	q.s.mu.Lock()
 	defer q.s.mu.Unlock()

@@ -12,7 +12,6 @@ import (
 // keptQueues is the minimum number of queues before unused ones are dropped.
 const keptQueues = 1024
 
-// Host is the interface through which a Sender uses its Messenger.
 type Host interface {
 	// Members returns the members of group or, if names is not empty, those nodes. It does not block.
 	Members(group string, names []string) Membership
@@ -27,13 +26,11 @@ type Host interface {
 	Probe(member string) Result
 }
 
-// Terms holds the options for sending a ticket.
 type Terms struct {
 	NoPrefetch bool // omit the round-trip time, so that the member reserves only free slots
 	Small      bool // the jobs do not use the bulk connection, so the ticket need not wait for it to drain
 }
 
-// Membership is a snapshot of the members of a group.
 type Membership struct {
 	Members []Member         // in random order
 	Err     error            // why Members is empty, or await.ErrNotFetched if it may be incomplete

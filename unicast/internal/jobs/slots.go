@@ -89,7 +89,6 @@ func (s *Slots) Capacity(rtt time.Duration) int {
 	return s.admitsLocked(horizon(rtt))
 }
 
-// An Admission is the result of admitting a job.
 type Admission struct {
 	// Granted is closed when the job gets its slot. It is nil if the job got a slot immediately.
 	Granted chan struct{}

@@ -9,7 +9,6 @@ const (
 	maxRTT = 5 * time.Second
 )
 
-// BoundRTT clamps a measured or reported round-trip time to the range that the protocol uses.
 func BoundRTT(d time.Duration) time.Duration { return min(max(d, minRTT), maxRTT) }
 
 // horizon returns the prefetch horizon: a member admits a job only if it expects the job to start within this time.
@@ -21,7 +20,6 @@ func horizon(rtt time.Duration) time.Duration {
 	return min(10*rtt, 3*rtt+21*time.Millisecond)
 }
 
-// PrefetchTimeout returns how long a prefetched job waits on the member for a slot.
 func PrefetchTimeout(rtt time.Duration) time.Duration { return 4 * horizon(rtt) }
 
 // MinStoredPrefetchTimeout is the minimum PrefetchTimeout for a stored job. Returning such a job to its sender costs

@@ -27,7 +27,6 @@ type waitQueue struct {
 	ending   bool   // the ticket has been released or answered
 }
 
-// ticket is the sender's record of a request for slots.
 type ticket struct {
 	number   uint32        // 0 if there is no ticket
 	key      *Key          // the key whose topic was sent; the member uses the topic to find the Slots
@@ -36,7 +35,6 @@ type ticket struct {
 	assigned uint8         // number of slots assigned to jobs so far; in an Attempt, the job's position
 }
 
-// quota counts the outstanding tickets at one member.
 type quota struct {
 	used    int
 	waiting []*memberView // views that are waiting to send a ticket, oldest first
@@ -85,7 +83,6 @@ func (s *Sender) hasQuotaLocked(member string) bool {
 	return s.cfg.Tickets > 0 && len(s.quotas) < s.cfg.TicketPeers
 }
 
-// sendTicketLocked asks the member for slots on behalf of all queues of l.
 func (s *Sender) sendTicketLocked(l *waitQueue, now time.Time) {
 	w := l.views[0]
 	at := s.quotas[w.Name]
@@ -152,7 +149,6 @@ func (l *waitQueue) wantLocked(now time.Time) uint8 {
 	return uint8(max(want, 1))
 }
 
-// handleTicketReply processes the reply to the ticket of l, which was sent on behalf of asker.
 func (s *Sender) handleTicketReply(l *waitQueue, asker *memberView, answer codec.LineAnswer, r *Result, sent time.Time) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -195,7 +191,6 @@ func (s *Sender) ticketFailedLocked(l *waitQueue, asker *memberView, r *Result, 
 	s.dissolveLocked(l, now)
 }
 
-// mergeLocked moves the Queues of l to into, whose ticket is waiting for the same slots.
 func (s *Sender) mergeLocked(l, into *waitQueue, now time.Time) {
 	if into == nil || into == l || into.views[0].Name != l.views[0].Name || !into.ticket.key.hasTermsOf(l.ticket.key) {
 		// The other ticket has already finished, belongs to another Messenger with this node's name, or has different
@@ -262,7 +257,6 @@ func (l *waitQueue) nextInTurnLocked(now time.Time) (next *memberView) {
 	return next
 }
 
-// dissolveLocked discards l, which has no outstanding ticket, and reschedules each of its Queues.
 func (s *Sender) dissolveLocked(l *waitQueue, now time.Time) {
 	views := l.views
 	s.forgetLocked(l)

@@ -143,7 +143,6 @@ func (r *answers) extend(l *answerLog, limit, size int, body []byte) *block {
 	return l.last()
 }
 
-// get returns the cached answer for the message with sequence number seq.
 func (r *answers) get(seq uint64) (Answer, bool) {
 	if a, ok := r.small.get(seq); ok {
 		return a, true

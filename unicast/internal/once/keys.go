@@ -39,7 +39,6 @@ type Content struct {
 	hash     [sha256.Size]byte
 }
 
-// ContentOf returns the content of env.
 func ContentOf(env *codec.Envelope) Content {
 	return Content{env.Kind, env.Extras.Accept, env.Topic, len(env.Body), sha256.Sum256(env.Body)}
 }

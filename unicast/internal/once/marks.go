@@ -12,7 +12,6 @@ type markWord struct {
 	ok   uint64 // handled successfully, with no reply
 }
 
-// wordOf returns the word that holds the bits for seq.
 func (m *marks) wordOf(seq uint64) *markWord {
 	position := seq / 64 % windowWords
 	page := &m[position/pageWords]

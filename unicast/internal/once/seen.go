@@ -89,7 +89,6 @@ type window struct {
 // The bitmap needs one extra word, because the word that contains top may be only partly used.
 const windowWords = seenWindow/64 + 1
 
-// runningLists is the number of buckets in window.running.
 const runningLists = 64
 
 // A Run is a Send or Request that is being handled. It may be reused after Finish.
@@ -267,7 +266,6 @@ func callSpace(seq uint64) numberSpace {
 	return numberSpace(seq >> 60)
 }
 
-// keyOf returns the key of the window for a call.
 func keyOf(from string, id codec.ID) windowKey {
 	return windowKey{from, id.Instance(), callSpace(id.Seq())}
 }
@@ -297,7 +295,6 @@ func (s *Seen) First(from string, id codec.ID) bool {
 
 func (s *Seen) maxSenders() int { return cmp.Or(s.limit, seenSenders) }
 
-// of returns the window for key, creating it if necessary.
 func (s *Seen) of(key windowKey) *window {
 	shard := &s.shards[(key.instance^uint64(key.space))%uint64(len(s.shards))]
 	if w := shard.latest.Load(); w != nil && w.key == key {

@@ -41,7 +41,6 @@ type attempt struct {
 	directErr, intermediaryErr error
 }
 
-// run makes the attempt, and reports its progress and result to the link.
 func (a *attempt) run() {
 	ctx, cancel := context.WithCancel(a.ctx)
 	defer cancel()
@@ -112,7 +111,6 @@ func (a *attempt) isFutile() bool {
 	return isSilent && a.link.schedule().isOverloaded
 }
 
-// connect dials the peer and performs the handshake.
 func (a *attempt) connect(ctx context.Context) dialed {
 	l := a.link
 	p, n := l.pool, l.peer

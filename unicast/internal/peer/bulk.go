@@ -21,13 +21,10 @@ const (
 	bulkTrips  = 4               // round trips for a call that opens a bulk connection: protocol query (1), dial (2) and the call itself (1)
 )
 
-// bulkKind returns the kind of a class's bulk connection.
 func bulkKind(class Class) Kind { return firstBulk + Kind(class) }
 
-// IsBulk reports whether l is a bulk connection.
 func (l *Link) IsBulk() bool { return l.kind >= firstBulk }
 
-// NextNumber returns the next sequence number for a call on l.
 func (l *Link) NextNumber() uint64 {
 	n := l.numbers.Add(1)
 	if l.IsBulk() {

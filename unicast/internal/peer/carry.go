@@ -107,7 +107,6 @@ func (l *Link) carryUnwritten(err error) {
 	}
 }
 
-// toCarried converts frames of l to a form that is valid on any link, and returns their total size.
 func (l *Link) toCarried(frames [][]byte) (pushes []carriedPush, size int) {
 	l.topics.mu.Lock()
 	targets := l.topics.byIndex

@@ -40,7 +40,6 @@ type attempts struct {
 	hasRetried atomic.Bool             // see attempt.reportFailure
 }
 
-// start starts a new attempt.
 func (all *attempts) start() {
 	l := all.link
 	limit := l.pool.TimeFor(l.peer.name, dialTrips, DialTimeout)
@@ -51,7 +50,6 @@ func (all *attempts) start() {
 	})
 }
 
-// win passes a connection to the link, or closes it if the link no longer needs one.
 func (all *attempts) win(d dialed) {
 	select {
 	case all.won <- d:

@@ -64,7 +64,6 @@ func Cause(err error) error {
 	return err
 }
 
-// dialCause is like Cause, for an error from the dialer.
 func dialCause(err error) error {
 	if op, ok := err.(*net.OpError); ok {
 		err = op.Err

@@ -21,7 +21,6 @@ type path struct {
 	Via   string         // the relay that forwards the connection; empty for a home or a direct path
 }
 
-// dialOptions returns the options to dial another connection over the same path.
 func (p path) dialOptions() underlay.DialOptions {
 	return underlay.DialOptions{Via: p.Route.Via, DirectOnly: p.Route.Via == ""}
 }
@@ -34,7 +33,6 @@ type dialRouter struct {
 	path    path
 }
 
-// Dial implements underlay.Router.
 func (s *dialRouter) Dial(ctx context.Context, node, service, address string) (net.Conn, error) {
 	conn, err := s.DialWith(ctx, node, service, address, s.options)
 	if err == underlay.ErrDirect && s.options.IntermediariesFailed != nil { // package sp will now dial the address directly, without intermediaries
@@ -47,7 +45,6 @@ func (s *dialRouter) Dial(ctx context.Context, node, service, address string) (n
 	return conn, nil
 }
 
-// pathOf returns the path of a connection that was just dialed.
 func (s *dialRouter) pathOf(conn net.Conn, node string) path {
 	spliced, _ := conn.(*underlay.Spliced)
 	if spliced != nil && spliced.Via != "" {
@@ -68,7 +65,6 @@ func (s *dialRouter) pathOf(conn net.Conn, node string) path {
 	return path{Route: route}
 }
 
-// handshake holds the parameters for establishing one connection.
 type handshake struct {
 	kind    Kind
 	node    string
@@ -121,7 +117,6 @@ func (p *Pool) checkEndpoint(ep codec.Endpoint) error {
 	return nil
 }
 
-// probe makes a connection and closes it.
 func (p *Pool) probe(ctx context.Context, h handshake) (path, error) {
 	d := p.handshake(ctx, h)
 	if d.err == nil {

@@ -113,7 +113,6 @@ func (l *Link) isOpen() bool { return l.open.Load() }
 // IsRetired reports whether l admits no new users.
 func (l *Link) IsRetired() bool { return l.users.IsClosed() }
 
-// Err returns the reason why l was aborted, or nil.
 func (l *Link) Err() error { return context.Cause(l.ctx) }
 
 // run manages a link from the dial until it is closed. It dials once the links in after are closed.

@@ -198,7 +198,6 @@ func (l *Link) ping(ctx context.Context, timeout time.Duration) error {
 	return l.control().heartbeat(ctx)
 }
 
-// pingResult is the result of a ping on a new connection.
 type pingResult int
 
 const (
@@ -271,7 +270,6 @@ func (m *monitor) declareUnresponsive() {
 		slog.Duration("silent", 3*m.Heartbeat), slog.Int("connections", open))
 }
 
-// suspectPaths reports each distinct path of the open links to the dialer as suspect.
 func (m *monitor) suspectPaths() {
 	suspected := make(map[string]bool)
 	for _, l := range m.openLinks(m.peer.name) {
@@ -301,7 +299,6 @@ func (m *monitor) replaceSilentLink(l *Link) {
 	}
 }
 
-// reportSilentLink counts and logs a silent link, at most once per link.
 func (m *monitor) reportSilentLink(l *Link) {
 	if l.reported.Swap(true) {
 		return
@@ -359,7 +356,6 @@ func (l *Link) IsStalled() bool {
 	return since != nil && !l.Conn.LastRead().After(*since)
 }
 
-// Responds reports whether the peer answers a ping on l within timeout.
 func (l *Link) Responds(ctx context.Context, timeout time.Duration) bool {
 	return l.ping(ctx, timeout) == nil
 }

@@ -21,7 +21,6 @@ import (
 	"github.com/parley-mesh/parley/unicast/internal/slots"
 )
 
-// Kind selects one of a peer's connections.
 type Kind uint8
 
 const (
@@ -148,7 +147,6 @@ func (n *peer) noteGoneLocked() {
 	}
 }
 
-// Changed returns a channel that is closed when the set of nodes that accept calls next changes.
 func (p *Pool) Changed() <-chan struct{} {
 	p.mu.Lock()
 	defer p.mu.Unlock()

@@ -236,7 +236,6 @@ func (p *Pool) leastRecentlyUsedLocked() (victim *Link) {
 	return victim
 }
 
-// currentLinks returns the links that accept new users and connect to the endpoint for kind.
 func (p *Pool) currentLinks(kind Kind) []*Link {
 	p.mu.RLock()
 	defer p.mu.RUnlock()
@@ -283,7 +282,6 @@ func (p *Pool) Drain(ctx context.Context) {
 	}
 }
 
-// Close aborts all links and waits for their goroutines.
 func (p *Pool) Close() {
 	p.cancel()
 	p.tasks.Close()
@@ -295,10 +293,8 @@ func (p *Pool) Close() {
 	p.tasks.Wait()
 }
 
-// Closing returns a channel that is closed when Close is called.
 func (p *Pool) Closing() <-chan struct{} { return p.ctx.Done() }
 
-// IsClosing reports whether Close has been called.
 func (p *Pool) IsClosing() bool { return p.ctx.Err() != nil }
 
 // FlushLog waits until the pending warnings have been logged.

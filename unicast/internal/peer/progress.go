@@ -18,7 +18,6 @@ type activity struct {
 	at           time.Time
 }
 
-// Progress returns the transfer statistics of an open link.
 func (l *Link) Progress() sp.Progress {
 	if l.out != nil {
 		return l.out.Progress()
@@ -26,7 +25,6 @@ func (l *Link) Progress() sp.Progress {
 	return l.Conn.Progress()
 }
 
-// LastProgress returns when data was last transferred on an open link, in either direction.
 func (l *Link) LastProgress() time.Time {
 	m := &l.activity
 	m.mu.Lock()
@@ -79,7 +77,6 @@ func (l *Link) whileTransferring(ctx context.Context, silence time.Duration) (_ 
 	}
 }
 
-// openLinks returns the open links to node.
 func (p *Pool) openLinks(node string) []*Link {
 	p.mu.RLock()
 	defer p.mu.RUnlock()
@@ -90,7 +87,6 @@ func (p *Pool) openLinks(node string) []*Link {
 	return slices.DeleteFunc(slices.Clone(n.links), func(l *Link) bool { return !l.isOpen() })
 }
 
-// LastProgress returns when data was last transferred on any link to node, or the zero time if there is no link.
 func (p *Pool) LastProgress(node string) (last time.Time) {
 	for _, l := range p.openLinks(node) {
 		if at := l.LastProgress(); at.After(last) {

@@ -88,7 +88,6 @@ type Encoder struct {
 	writer codec.HeadWriter
 }
 
-// Append appends the header of env to Head.
 func (e *Encoder) Append(env *codec.Envelope) (err error) {
 	e.Head, err = e.writer.Append(e.Head, env)
 	return err

@@ -150,7 +150,6 @@ func (b *resendBuffer) awaitConfirmed(ctx context.Context) bool {
 	return b.changed.Await(&b.mu, ctx.Done(), b.out.Done(), func() bool { return len(b.frames) == 0 })
 }
 
-// wake makes collectConfirmations recheck b.
 func (b *resendBuffer) wake() {
 	select {
 	case b.due <- struct{}{}:

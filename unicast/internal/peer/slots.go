@@ -12,7 +12,6 @@ import (
 // nearby is the round-trip time below which Config.InFlight calls are enough to fill any link.
 const nearby = 2 * time.Millisecond
 
-// newSlots returns a slot pool for each class, for use with one endpoint.
 func (p *Pool) newSlots() *[Classes]slots.Pool {
 	pools := new([Classes]slots.Pool)
 	for class := range pools {

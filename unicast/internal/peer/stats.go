@@ -13,7 +13,6 @@ type Counters struct {
 	Unconfirmed atomic.Uint64 // pushes sent through a home or relay that were never confirmed and will not be resent
 }
 
-// Usage is a snapshot of the state of a Pool.
 type Usage struct {
 	Connections          int
 	Queued, QueuedBytes  int     // unwritten pushes

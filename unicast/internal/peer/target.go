@@ -51,7 +51,6 @@ func (p *Pool) TryCall(node, topic string, size int) (_ *Target, slot slots.Slot
 	return t, slot
 }
 
-// cached returns the cached target for node and topic if it is still valid, or nil.
 func (p *Pool) cached(kind Kind, node, topic string) *Target {
 	t := p.quickCell(kind, node, topic).Load()
 	if !t.is(kind, node, topic) {

@@ -24,13 +24,11 @@ type Start struct {
 	Repeats uint64 // number of pushes, starting at First, that were written before and may have been handled
 }
 
-// Append appends the encoding to dst.
 func (s Start) Append(dst []byte) []byte {
 	dst = append(dst, startMagic, startVersion)
 	return AppendNumber(AppendNumber(AppendNumber(dst, s.ID), s.First), s.Repeats)
 }
 
-// ParseStart decodes b, and reports whether it is a valid Start.
 func ParseStart(b []byte) (_ Start, ok bool) {
 	if len(b) != startSize || b[0] != startMagic || b[1] != startVersion {
 		return Start{}, false
@@ -39,10 +37,8 @@ func ParseStart(b []byte) (_ Start, ok bool) {
 	return s, s.First <= maxNumber && s.Repeats <= maxNumber
 }
 
-// AppendNumber appends the body of a ping to protocol.TopicPushed, or of its reply.
 func AppendNumber(dst []byte, n uint64) []byte { return binary.BigEndian.AppendUint64(dst, n) }
 
-// ParseNumber decodes a body that AppendNumber wrote.
 func ParseNumber(b []byte) (n uint64, ok bool) {
 	if len(b) != 8 {
 		return 0, false

@@ -124,7 +124,6 @@ func (p *Pool) grantLocked(freed *Slot) {
 	p.serveLocked(freed.topic) // the topic may be within its share again
 }
 
-// serveLocked admits the waiting calls of t for as long as slots are available.
 func (p *Pool) serveLocked(t *topic) {
 	for t.queue.Len() > 0 {
 		if !p.admitFirstLocked(t) {

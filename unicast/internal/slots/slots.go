@@ -35,7 +35,6 @@ type Path interface {
 	HasExtra() bool
 }
 
-// Need describes a call that needs a slot.
 type Need struct {
 	Path  Path
 	Topic string
@@ -60,7 +59,6 @@ type Pool struct {
 	backoff       backoff
 }
 
-// load is a number of calls and their total size.
 type load struct{ calls, bytes int }
 
 func (l *load) add(calls, size int) {
@@ -136,7 +134,6 @@ func (p *Pool) TryTake(need Need) Slot {
 	return p.takeLocked(t, &need, common)
 }
 
-// kindForLocked returns the kind of slot that is currently available for a call on t.
 func (p *Pool) kindForLocked(t *topic, need *Need) kind {
 	switch {
 	case p.hasCommonLocked(need) && !p.isCloggedLocked(t, need):

@@ -54,7 +54,6 @@ func (ts *topics) put(t *topic) {
 	ts.families[familyOf(t.name)] = t.family
 }
 
-// sweep evicts the idle topics.
 func (ts *topics) sweep() {
 	all := ts.byName
 	ts.byName, ts.families = make(map[string]*topic), make(map[string]*load)

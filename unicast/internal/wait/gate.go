@@ -32,7 +32,6 @@ func (g *Gate) Enter() bool {
 	}
 }
 
-// Leave removes an operation, and reports whether it was the last.
 func (g *Gate) Leave() (last bool) {
 	s := g.state.Add(-1)
 	if s == gateClosed {
@@ -48,7 +47,6 @@ func (g *Gate) Close() {
 	}
 }
 
-// CloseIfEmpty closes the gate if it is open and empty, and reports whether it did.
 func (g *Gate) CloseIfEmpty() bool {
 	if !g.state.CompareAndSwap(0, gateClosed) {
 		return false
@@ -57,7 +55,6 @@ func (g *Gate) CloseIfEmpty() bool {
 	return true
 }
 
-// IsClosed reports whether the gate is closed.
 func (g *Gate) IsClosed() bool { return g.state.Load()&gateClosed != 0 }
 
 // Count returns the number of operations in progress.

@@ -75,7 +75,6 @@ func (c *Lazy) context() *realContext {
 // still reference c.
 func (c *Lazy) IsReal() bool { return c.real.Load() != nil }
 
-// Stop cancels the context, like a CancelFunc.
 func (c *Lazy) Stop() {
 	if !c.real.CompareAndSwap(nil, stopped) {
 		c.real.Load().cancel()
