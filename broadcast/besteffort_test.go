@@ -90,7 +90,7 @@ func TestBestEffortRefuses(t *testing.T) {
 		t.Run(tt.name, func(t *testing.T) {
 			n := newNetwork(t)
 			a := n.add("a", nil, tt.cfg)
-			a.budget = tt.budget
+			a.gossipErr = tt.budget
 			if tt.closed {
 				a.all.Close()
 			}
@@ -143,14 +143,14 @@ func TestBestEffortLargest(t *testing.T) {
 func TestHandlerOwnsTheBody(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n := newNetwork(t)
-		n.cut = func(a, b string) bool { return a != "b" && b != "b" } // a - b - c
+		n.partitioned = func(a, b string) bool { return a != "b" && b != "b" } // a - b - c
 		spoil := HandlerFunc(func(_ context.Context, m Message) error { clear(m.Body); return nil })
 		a, c := n.add("a", nil, Config{}), n.add("c", nil, Config{})
 		b := n.add("b", spoil, Config{})
 		b.exchange("c") // b's first exchange
 		_ = a.all.BestEffort("t", []byte("kept"))
 		synctest.Wait()
-		n.cut = nil
+		n.partitioned = nil
 		d := n.add("d", nil, Config{})
 		d.fresh = false
 		b.exchange("d")
@@ -181,7 +181,7 @@ func TestMessageIsRelayedOnlyWhenFirstSeen(t *testing.T) {
 		}
 		// If the cluster refuses a relay, it is counted as dropped, and the message is still handled.
 		b.mu.Lock()
-		b.budget = errors.New("gossip budget spent")
+		b.gossipErr = errors.New("gossip budget spent")
 		b.mu.Unlock()
 		b.post(gossipFrom(t, "x", 7, 2, "world"))
 		synctest.Wait()
@@ -228,12 +228,12 @@ func TestCatchUp(t *testing.T) {
 		for _, f := range []*fakeNode{b, c} {
 			f.exchange("a")
 		}
-		n.cut = func(x, y string) bool { return (x == "a") != (y == "a") }
+		n.partitioned = func(x, y string) bool { return (x == "a") != (y == "a") }
 		if err := a.all.BestEffort("t", []byte("while cut")); err != nil {
 			t.Fatal(err)
 		}
 		synctest.Wait()
-		n.cut = func(x, y string) bool { return x == "c" && y == "a" || x == "a" && y == "c" }
+		n.partitioned = func(x, y string) bool { return x == "c" && y == "a" || x == "a" && y == "c" }
 		a.exchange("b")
 		synctest.Wait()
 		for _, f := range []*fakeNode{b, c} {
@@ -298,12 +298,12 @@ func TestRecentMessageExpiresOnAllNodesTogether(t *testing.T) {
 		n := newNetwork(t)
 		a, b := n.add("a", nil, Config{}), n.add("b", nil, Config{})
 		a.exchange("b")
-		n.cut = func(x, y string) bool { return true }
+		n.partitioned = func(x, y string) bool { return true }
 		if err := a.all.BestEffort("t", []byte("m")); err != nil {
 			t.Fatal(err)
 		}
 		time.Sleep(119 * time.Second)
-		n.cut = nil
+		n.partitioned = nil
 		a.exchange("b")
 		synctest.Wait()
 		if s := b.all.Stats(); s.RecentMessages != 1 || s.Handled != 1 {

@@ -284,7 +284,7 @@ func TestSenderRefusesMessagesBeyondHalfALogAndReportsTheRate(t *testing.T) {
 	})
 }
 
-func TestMessageOverTheRateLimitGoesNowhere(t *testing.T) {
+func TestMessageOverTheRateLimitIsNotSent(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n, nodes := startDirect(t, 2)
 		nodes[0].change(func(s *directState) { s.admitErr = errLinkBusy })

@@ -27,13 +27,13 @@ type delivery struct {
 	result  error         // of the handler
 }
 
-var errUnheard = &refusal{codec.StatusNoHandler, "the topic has no listener"}
+var errNoTopicListener = &refusal{codec.StatusNoHandler, "the topic has no listener"}
 
 var anyDelivery = rapid.Custom(func(t *rapid.T) delivery {
 	return delivery{
 		topic:   rapid.SampledFrom([]string{"a", "b"}).Draw(t, "topic"),
 		timeout: rapid.SampledFrom([]time.Duration{0, 500 * ms, 1500 * ms, time.Hour}).Draw(t, "timeout"),
-		result:  rapid.SampledFrom([]error{nil, errRefused, errUnheard}).Draw(t, "result"),
+		result:  rapid.SampledFrom([]error{nil, errRefused, errNoTopicListener}).Draw(t, "result"),
 	}
 })
 
@@ -54,7 +54,7 @@ func startTimes(deliveries []delivery, byTopic bool) (starts []time.Duration, wa
 		}
 		starts = append(starts, busyUntil[lane])
 		busyUntil[lane] += time.Second
-		if isReliable && d.result == errUnheard {
+		if isReliable && d.result == errNoTopicListener {
 			continue
 		}
 		want.Handled++

@@ -74,7 +74,7 @@ func TestClose(t *testing.T) {
 }
 
 // Another Broadcaster on the same node does not use the ids of the first.
-func TestOpenAgain(t *testing.T) {
+func TestReopenedBroadcasterUsesNewIDs(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n := newNetwork(t)
 		a, b := n.add("a", nil, Config{}), n.add("b", nil, Config{})
@@ -99,12 +99,12 @@ func TestOpenAgain(t *testing.T) {
 
 // Another Broadcaster on the same node does not hand over what the first one did,
 // and still catches up on what was said since.
-func TestOpenAgainSkipsOldNews(t *testing.T) {
+func TestReopenedBroadcasterSkipsOldMessages(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n := newNetwork(t)
 		a, b := n.add("a", nil, Config{}), n.add("b", nil, Config{})
 		b.exchange("a") // the first one of the node's life
-		say := func(body string) {
+		send := func(body string) {
 			time.Sleep(time.Second)
 			if err := a.all.BestEffort("t", []byte(body)); err != nil {
 				t.Fatal(err)
@@ -112,12 +112,12 @@ func TestOpenAgainSkipsOldNews(t *testing.T) {
 			synctest.Wait()
 			time.Sleep(time.Second)
 		}
-		say("once")
+		send("once")
 		b.all.Close()
 		b.open(b.got, Config{})
-		n.cut = func(string, string) bool { return true }
-		say("while cut")
-		n.cut = nil
+		n.partitioned = func(string, string) bool { return true }
+		send("while cut")
+		n.partitioned = nil
 		for range 2 {
 			b.exchange("a")
 			synctest.Wait()

@@ -20,10 +20,10 @@ import (
 // lost and arrives out of order; links can be cut. Exchanges of state (push/pull)
 // happen when the test asks for one.
 type network struct {
-	t      testingT
-	copies int                    // of one Gossip call, to members at random; 0: to all
-	loss   float64                // share of the copies that are lost
-	cut    func(a, b string) bool // nil: nothing is cut
+	t           testingT
+	copies      int                    // of one Gossip call, to members at random; 0: to all
+	loss        float64                // share of the copies that are lost
+	partitioned func(a, b string) bool // nil: nothing is cut
 
 	mu    sync.Mutex
 	rand  *rand.Rand
@@ -54,7 +54,7 @@ type fakeNode struct {
 	id      *identity.Identity // the same; nil: names are claims
 
 	mu              sync.Mutex
-	budget          error // what Gossip answers
+	gossipErr       error // what Gossip answers
 	down            bool
 	inbox           [][]byte
 	gossiped        int // Gossip calls, relays included
@@ -141,7 +141,7 @@ func (f *fakeNode) reach(name string) (*fakeNode, bool) {
 	f.net.mu.Lock()
 	defer f.net.mu.Unlock()
 	to := f.net.nodes[name]
-	if to == nil || to.isDown() || f.isDown() || f.net.cut != nil && f.net.cut(f.name, name) {
+	if to == nil || to.isDown() || f.isDown() || f.net.partitioned != nil && f.net.partitioned(f.name, name) {
 		return nil, false
 	}
 	return to, true
@@ -175,7 +175,7 @@ func (f *fakeNode) Instance() uint64 { return f.instance }
 func (f *fakeNode) Gossip(payload []byte, relay bool) error {
 	f.mu.Lock()
 	f.gossiped++
-	err := f.budget
+	err := f.gossipErr
 	f.mu.Unlock()
 	if err != nil {
 		return err

@@ -68,7 +68,7 @@ func provenNames(t *testing.T) {
 		t.Fatal(err)
 	}
 	synctest.Wait()
-	n.cut = func(a, b string) bool { return a != "node2" && b != "node2" } // node3 has it from node2
+	n.partitioned = func(a, b string) bool { return a != "node2" && b != "node2" } // node3 has it from node2
 	if err := nodes[0].all.BestEffort("x", bytes.Repeat([]byte("x"), MaxGossip)); err != nil {
 		t.Fatal(err)
 	}
@@ -166,18 +166,18 @@ func forgedGossip(t *testing.T) {
 	}
 }
 
-// TestKeptGossip: what somebody keeps is no news for longer than some minutes, however long the
+// TestOldSignedGossipIsRejected: what somebody keeps is no news for longer than some minutes, however long the
 // node was there. A clock that is a little behind does no harm, not even after a start.
-func TestKeptGossip(t *testing.T) { synctest.Test(t, keptGossip) }
+func TestOldSignedGossipIsRejected(t *testing.T) { synctest.Test(t, testOldSignedGossipIsRejected) }
 
-func keptGossip(t *testing.T) {
+func testOldSignedGossipIsRejected(t *testing.T) {
 	n := newNetwork(t)
 	nodes := n.certified(t, "", "node1", "node2")
 	sender, victim := nodes[0], nodes[1]
 	sender.open(sender.got, Config{})
 	var log bytes.Buffer
 	victim.open(victim.got, Config{Logger: slog.New(slog.NewTextHandler(&log, nil))})
-	said := func(body string, ago time.Duration) []byte {
+	signedAgo := func(body string, ago time.Duration) []byte {
 		env := codec.Envelope{
 			Kind: codec.KindGossip, ID: codec.NewID(sender.instance, uint64(time.Now().Add(-ago).UnixNano())),
 			From: "node1", Topic: "x", Body: []byte(body),
@@ -188,14 +188,14 @@ func keptGossip(t *testing.T) {
 		}
 		return payload
 	}
-	victim.all.receive(said("from a clock that is behind", maxSkew))
-	victim.all.receive(said("and late", maxSkew+maxRecentAge))
+	victim.all.receive(signedAgo("from a clock that is behind", maxSkew))
+	victim.all.receive(signedAgo("and late", maxSkew+maxRecentAge))
 	synctest.Wait()
 
-	kept := said("stop the pumps", 0)
+	replayed := signedAgo("stop the pumps", 0)
 	time.Sleep(maxSkew + maxRecentAge + 1)
 	for range 100 {
-		victim.all.receive(kept)
+		victim.all.receive(replayed)
 	}
 	synctest.Wait()
 	if got := victim.got.bodies(); !slices.Equal(got, []string{"and late", "from a clock that is behind"}) {
@@ -209,11 +209,13 @@ func keptGossip(t *testing.T) {
 	}
 }
 
-// TestKeptReliable: a reliable message that a node without a mailbox gets may be as late as its
+// TestReliableMessageIsBoundToItsRecipient: a reliable message that a node without a mailbox gets may be as late as its
 // sender likes. No other node can pass on what it got itself.
-func TestKeptReliable(t *testing.T) { synctest.Test(t, keptReliable) }
+func TestReliableMessageIsBoundToItsRecipient(t *testing.T) {
+	synctest.Test(t, testReliableMessageIsBoundToItsRecipient)
+}
 
-func keptReliable(t *testing.T) {
+func testReliableMessageIsBoundToItsRecipient(t *testing.T) {
 	n := newNetwork(t)
 	nodes := n.certified(t, "", "node1", "node2", "node3")
 	sender, mallory, victim := nodes[0], nodes[1], nodes[2]

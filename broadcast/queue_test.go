@@ -9,9 +9,9 @@ import (
 	"github.com/parley-mesh/parley/codec"
 )
 
-// TestOneSenderLeavesRoom: who sends more than the handler bears leaves a quarter of the queue, and of
+// TestOneSenderCannotFillTheQueue: who sends more than the handler bears leaves a quarter of the queue, and of
 // the places of those that wait for it. The others do not notice.
-func TestOneSenderLeavesRoom(t *testing.T) {
+func TestOneSenderCannotFillTheQueue(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		step := make(chan struct{})
 		a := newNetwork(t).add("a", HandlerFunc(func(context.Context, Message) error { <-step; return nil }), Config{})

@@ -12,7 +12,7 @@ import (
 )
 
 // What cannot be read is refused and counted.
-func TestMalformed(t *testing.T) {
+func TestMalformedMessagesAreRefusedAndCounted(t *testing.T) {
 	good := codec.Envelope{Kind: codec.KindGossip, ID: codec.NewID(7, 1), From: "x", Topic: "t", Body: []byte("b")}
 	with := func(change func(*codec.Envelope)) []byte {
 		env := good
@@ -110,7 +110,7 @@ func TestGossipOverflow(t *testing.T) {
 func TestNilHandlerRelays(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n := newNetwork(t)
-		n.cut = func(a, b string) bool { return a != "b" && b != "b" }
+		n.partitioned = func(a, b string) bool { return a != "b" && b != "b" }
 		a, c := n.add("a", nil, Config{}), n.add("c", nil, Config{})
 		b := n.member("b")
 		b.open(nil, Config{})

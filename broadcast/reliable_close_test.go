@@ -18,7 +18,7 @@ func (s closingSender) SendReserved(context.Context, string, string, []byte) err
 	return io.ErrClosedPipe
 }
 
-func TestSendNamesTheCloseWhenTheSenderEndsFirst(t *testing.T) {
+func TestSendReportsCloseEvenIfSenderFailsFirst(t *testing.T) {
 	open, cancel := context.WithCancel(t.Context())
 	defer cancel()
 	b := &Broadcaster{ctx: open, sender: closingSender{closeBroadcaster: cancel}}

@@ -9,10 +9,10 @@ import (
 	"github.com/parley-mesh/parley/codec"
 )
 
-// releases is a wiring.HeaderChecker that knows only the nodes that it lists.
-type releases map[string]bool
+// headerSupport is a wiring.HeaderChecker that knows only the nodes that it lists.
+type headerSupport map[string]bool
 
-func (r releases) ReadsHeaders(_ context.Context, node string) (bool, error) {
+func (r headerSupport) ReadsHeaders(_ context.Context, node string) (bool, error) {
 	reads, ok := r[node]
 	if !ok {
 		return false, errDown
@@ -34,7 +34,7 @@ func TestHeadersGoOnlyToMembersThatReadThem(t *testing.T) {
 			t.Errorf("without a checker: got %v and %v, want %v", old.got.last().Headers, err, headers)
 		}
 
-		sender.all.deps.headers = releases{"current": true, "old": false}
+		sender.all.deps.headers = headerSupport{"current": true, "old": false}
 		receipt, _ := sender.all.Reliable(ctx, "t", nil)
 		if got, gotOld := current.got.last().Headers, old.got.last().Headers; got != headers || !gotOld.IsZero() {
 			t.Errorf("got %v at the current member and %v at the old one, want %v and none", got, gotOld, headers)

@@ -16,7 +16,7 @@ import (
 	"github.com/parley-mesh/parley/internal/wiring"
 )
 
-func TestReliableReceiptNamesEveryone(t *testing.T) {
+func TestReliableReceiptListsEveryMember(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n := newNetwork(t)
 		a := n.add("a", nil, Config{})
@@ -28,12 +28,12 @@ func TestReliableReceiptNamesEveryone(t *testing.T) {
 		mute.open(mute.got, Config{})
 		n.member("g") // a mailbox and no broadcaster
 		dead := n.add("h", nil, Config{})
-		n.cut = func(x, y string) bool { return false }
+		n.partitioned = func(x, y string) bool { return false }
 
 		body := strings.Repeat("large ", 1<<20/6)
 		recipients := a.Recipients("unicast-rep")
 		dead.setDown()
-		a.all.gossip = fixed{a, recipients} // h dies after the call has begun
+		a.all.gossip = fixedRecipients{a, recipients} // h dies after the call has begun
 		receipt, err := a.all.Reliable(t.Context(), "config", []byte(body))
 		synctest.Wait()
 
@@ -84,13 +84,13 @@ func TestReliableReceiptNamesEveryone(t *testing.T) {
 	})
 }
 
-// fixed is a Gossip whose recipients do not change.
-type fixed struct {
+// fixedRecipients is a Gossip whose recipients do not change.
+type fixedRecipients struct {
 	*fakeNode
 	recipients map[string]bool
 }
 
-func (f fixed) Recipients(string) map[string]bool { return f.recipients }
+func (f fixedRecipients) Recipients(string) map[string]bool { return f.recipients }
 
 // A member without a mailbox does not acknowledge, so a broadcast to such members alone is no success.
 func TestReliableThatIsOnlyWritten(t *testing.T) {
@@ -218,7 +218,7 @@ func TestReliableWriteTimeout(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n := newNetwork(t)
 		a := n.add("a", nil, Config{})
-		a.all.gossip = stuck{fixed{a, map[string]bool{"b": false}}}
+		a.all.gossip = stuck{fixedRecipients{a, map[string]bool{"b": false}}}
 		receipt, err := a.all.Reliable(context.Background(), "t", nil)
 		if !errors.Is(err, context.DeadlineExceeded) || receipt.Failed["b"] == nil {
 			t.Errorf("receipt %+v, error %v", receipt, err)
@@ -227,7 +227,7 @@ func TestReliableWriteTimeout(t *testing.T) {
 }
 
 // stuck is a Gossip whose streams take nothing.
-type stuck struct{ fixed }
+type stuck struct{ fixedRecipients }
 
 func (stuck) SendReliable(ctx context.Context, _ string, _ []byte) error {
 	<-ctx.Done()
@@ -290,7 +290,7 @@ func TestReliableRecipientsAreFixed(t *testing.T) {
 
 // Close ends a Reliable call under way, and its handler on the other side is not
 // told that all is well.
-func TestCloseEndsReliable(t *testing.T) {
+func TestCloseAbortsReliable(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n := newNetwork(t)
 		a := n.add("a", nil, Config{})

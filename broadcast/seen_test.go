@@ -113,7 +113,7 @@ func TestNoMessageIsNewTwice(t *testing.T) {
 	})
 }
 
-func TestHeardIDsOutlastAFullQueue(t *testing.T) {
+func TestSeenIDsOutlastAFullQueue(t *testing.T) {
 	heard := newGossipIDs()
 	if got := min(heard.inOrder.size, heard.outOfOrder.size); got < maxQueued {
 		t.Errorf("the smaller window has %d IDs, want at least %d", got, maxQueued)

@@ -150,7 +150,7 @@ var securityClaims = map[string][]string{
 	"On the network path": {
 		"identity.TestNamesAreProven", "cluster.TestPacketEncryption", "cluster.TestGossipKeyBlocksForgedPackets",
 		"unicast.TestImpostorAtNodeAddressGetsNoMessage", "cluster.TestForgedAliveMessagesAreRejected", "test/attack.TestReplay",
-		"broadcast.TestKeptGossip",
+		"broadcast.TestOldSignedGossipIsRejected",
 	},
 	"With access to the ports": {
 		"cluster.TestSilentHandshakesAreBounded", "test/attack.TestMuteConnectionsTLS", "cluster.TestUnauthenticatedPeerCannotForceAllocation",
@@ -173,7 +173,7 @@ var securityClaims = map[string][]string{
 	"Fair shares": {
 		"cluster.TestNewInstancesAreRateLimitedPerName", "cluster.TestChecksOfOneNameAreLimited",
 		"cluster.TestInstancesShareLimits", "cluster.TestMemberLogIsRateLimitedPerName", "unicast/internal/once.TestSenderEvictsOnlyItsOwnKeys",
-		"unicast/internal/once.TestRestartingSenderEvictsOnlyItsOwnInstances", "broadcast.TestOneSenderLeavesRoom", "outbox/internal/inbox.TestStreamsOfOneSender",
+		"unicast/internal/once.TestRestartingSenderEvictsOnlyItsOwnInstances", "broadcast.TestOneSenderCannotFillTheQueue", "outbox/internal/inbox.TestStreamsOfOneSender",
 		"outbox.TestForbiddenSender",
 	},
 	"Relays": {
