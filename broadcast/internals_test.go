@@ -27,7 +27,7 @@ func TestStateFormat(t *testing.T) {
 		"05000100" + "00000002" + hex.EncodeToString([]byte("node1"+"t"+"hi"))
 	got := hex.EncodeToString(r.encode(now))
 	if got != want {
-		t.Errorf("state\n%s, want\n%s", got, want)
+		t.Errorf("got state\n%s, want\n%s", got, want)
 	}
 }
 
@@ -38,7 +38,7 @@ func TestParseStateIsStrict(t *testing.T) {
 	r.add(now, gossipFrom(t, "x", 7, 2, "two"))
 	good := r.encode(now)
 	if records, err := parseState(good, false); err != nil || len(records) != 2 {
-		t.Fatalf("%d records, %v", len(records), err)
+		t.Fatalf("got %d records, %v; want 2", len(records), err)
 	}
 	for i := 1; i < len(good); i++ { // no bytes at all is a state too
 		if _, err := parseState(good[:i], false); err == nil {
@@ -73,7 +73,7 @@ func TestParseStateIsStrict(t *testing.T) {
 	for name, tt := range tests {
 		t.Run(name, func(t *testing.T) {
 			if _, err := parseState(tt.state, false); err == nil || !strings.Contains(err.Error(), tt.text) {
-				t.Errorf("error %v, want one with %q", err, tt.text)
+				t.Errorf("got %v, want an error containing %q", err, tt.text)
 			}
 		})
 	}
@@ -94,24 +94,24 @@ func TestHandlerFailuresAreLogged(t *testing.T) {
 		}), cfg)
 		a.post(gossipFrom(t, "x", 7, 1, "hint"))
 		if _, err := a.all.accept(t.Context(), "x", broadcastFrom(t, "x", 7, 1, "reliable")); err == nil || err.Error() != "no room for reliable" {
-			t.Errorf("error %v", err)
+			t.Errorf("got %v, want the handler's error", err)
 		}
 		synctest.Wait()
 		if s := out.String(); !strings.Contains(s, "no room for hint") || strings.Contains(s, "no room for reliable") ||
 			!strings.Contains(s, "node=a service=broadcast peer=x") {
-			t.Errorf("log:\n%s", s)
+			t.Errorf("want only the best-effort message's error in the log, with its node, service and peer:\n%s", s)
 		}
 		for seq := range uint64(100) {
 			a.post(encode(t, codec.Envelope{Kind: codec.KindGossip, ID: codec.NewID(8, seq+1), From: "x", Topic: "panic"}))
 		}
 		synctest.Wait()
 		if s := out.String(); strings.Count(s, "err=boom") != 1 || !strings.Contains(s, "internals_test.go") {
-			t.Errorf("log:\n%s", s)
+			t.Errorf("want one panic with its stack in the log:\n%s", s)
 		}
 		a.post(gossipFrom(t, "x", 7, 3, "after")) // the worker lives on
 		synctest.Wait()
 		if s := a.all.Stats(); s.Handled != 103 || s.HandlerErrors != 103 || s.HandlerPanics != 100 {
-			t.Errorf("stats %+v", s)
+			t.Errorf("got stats %+v, want 103 handled, 103 errors and 100 panics", s)
 		}
 	})
 }
@@ -166,9 +166,9 @@ func FuzzReceive(f *testing.F) {
 		check := HandlerFunc(func(_ context.Context, m Message) error {
 			switch {
 			case codec.ValidName(m.From) != nil, checkTopic(m.Topic) != nil:
-				t.Errorf("delivered from %q on %q", m.From, m.Topic)
+				t.Errorf("delivered a message with an invalid sender %q or topic %q", m.From, m.Topic)
 			case m.Reliable && len(m.Body) > 2000, !m.Reliable && len(m.Body) > MaxGossip:
-				t.Errorf("delivered %d bytes", len(m.Body))
+				t.Errorf("delivered an oversized body of %d bytes", len(m.Body))
 			}
 			return nil
 		})

@@ -53,22 +53,22 @@ func TestClose(t *testing.T) {
 			}
 		}
 		if err := <-running; err != nil {
-			t.Errorf("running: %v", err)
+			t.Errorf("the running message failed: %v", err)
 		}
 		if s, _ := status(<-queued); s != codec.StatusClosing {
-			t.Error("queued: not closing")
+			t.Error("the queued message was not answered with StatusClosing")
 		}
 		if !errors.Is(cause, ErrClosed) {
-			t.Errorf("the handler's context ended with %v", cause)
+			t.Errorf("the handler's context has cause %v, want ErrClosed", cause)
 		}
 		if s := a.all.Stats(); s.Dropped != 1 || s.Handled != 1 {
-			t.Errorf("stats %+v", s)
+			t.Errorf("got stats %+v, want Dropped 1 and Handled 1", s)
 		}
 		if _, err := a.all.accept(context.Background(), "x", nil); err != errClosing {
-			t.Errorf("after Close: %v", err)
+			t.Errorf("after Close: got %v, want errClosing", err)
 		}
 		if a.receive != nil || a.reserved != nil {
-			t.Error("still attached")
+			t.Error("the Broadcaster is still attached after Close")
 		}
 	})
 }
@@ -92,7 +92,7 @@ func TestReopenedBroadcasterUsesNewIDs(t *testing.T) {
 		}
 		synctest.Wait()
 		if got := b.got.bodies(); !slices.Equal(got, []string{"first", "second", "third"}) {
-			t.Errorf("got %q", got)
+			t.Errorf("got %q, want first, second and third", got)
 		}
 	})
 }
@@ -123,10 +123,10 @@ func TestReopenedBroadcasterSkipsOldMessages(t *testing.T) {
 			synctest.Wait()
 		}
 		if got := b.got.bodies(); !slices.Equal(got, []string{"once", "while cut"}) {
-			t.Errorf("got %q", got)
+			t.Errorf("got %q, want each of the two messages once", got)
 		}
 		if s := b.all.Stats(); s.Skipped != 1 || s.CaughtUp != 1 {
-			t.Errorf("stats %+v", s)
+			t.Errorf("got stats %+v, want Skipped 1 and CaughtUp 1", s)
 		}
 	})
 }
@@ -136,18 +136,18 @@ func TestOpenFails(t *testing.T) {
 		f := newNetwork(t).member("a")
 		if b, err := Open(f, f, f.got, cfg); err == nil {
 			b.Close()
-			t.Errorf("opened with %+v", cfg)
+			t.Errorf("Open succeeded with %+v", cfg)
 		}
 	}
 	if _, err := Open(nil, nil, nil, Config{}); err == nil {
-		t.Error("opened without Gossip")
+		t.Error("Open succeeded without a Gossip")
 	}
 	// A second one on the same node leaves the first alone.
 	n := newNetwork(t)
 	a := n.add("a", nil, Config{})
 	if b, err := Open(a, a, a.got, Config{}); err == nil {
 		b.Close()
-		t.Error("opened twice")
+		t.Error("a second Open succeeded")
 	}
 	if a.receive == nil || a.reserved == nil {
 		t.Error("the failed Open detached the first")
@@ -161,7 +161,7 @@ func TestOpenFails(t *testing.T) {
 	log := slog.New(slog.NewTextHandler(io.Discard, nil))
 	if b, err := Open(c, c, c.got, Config{Logger: log}); err == nil {
 		b.Close()
-		t.Error("opened with the topic taken")
+		t.Error("Open succeeded although the topic is reserved")
 	}
 	if c.receive != nil || c.reserved == nil {
 		t.Error("the failed Open did not leave things as they were")

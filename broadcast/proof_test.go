@@ -75,11 +75,11 @@ func provenNames(t *testing.T) {
 	for _, f := range nodes[1:] {
 		synctest.Wait()
 		if len(f.got.bodies()) != 2 {
-			t.Fatal("not all arrived, or too much")
+			t.Fatalf("%s got %d messages, want 2", f.name, len(f.got.bodies()))
 		}
 		for _, m := range f.got.msgs {
 			if m.From != "node1" || !m.Proven {
-				t.Errorf("%s: from %s, proven: %v", f.name, m.From, m.Proven)
+				t.Errorf("%s: got From %s and Proven %v, want node1 and true", f.name, m.From, m.Proven)
 			}
 		}
 	}
@@ -142,7 +142,7 @@ func forgedGossip(t *testing.T) {
 		victim.all.merge(state.encode(time.Now()), false)
 		victim.all.merge(state.encode(time.Now()), true)
 		if after := victim.all.Stats(); after.Malformed < before+2 || after.GossipReceived != 0 || after.Skipped != 0 {
-			t.Errorf("%s: %+v", name, after)
+			t.Errorf("%s: got stats %+v, want the message counted as malformed and not received", name, after)
 		}
 	}
 	// In its own name mallory takes the number of a message that is to come.
@@ -151,10 +151,10 @@ func forgedGossip(t *testing.T) {
 	victim.all.receive(good)
 	synctest.Wait()
 	if len(victim.got.bodies()) != 2 {
-		t.Fatal("not all arrived, or too much")
+		t.Fatalf("got %d messages, want 2", len(victim.got.bodies()))
 	}
 	if s := victim.all.Stats(); s.GossipReceived != 2 || s.GossipDuplicates != 1 {
-		t.Errorf("%+v", s)
+		t.Errorf("got stats %+v, want 2 received and 1 duplicate", s)
 	}
 	// When it is forgotten, it is old.
 	for i := range victim.all.seen.outOfOrder.size {
@@ -162,7 +162,7 @@ func forgedGossip(t *testing.T) {
 	}
 	victim.all.receive(good)
 	if s := victim.all.Stats(); s.GossipReceived != 2 {
-		t.Error("a message was heard again after it was forgotten")
+		t.Error("a replayed message was accepted after its ID was evicted")
 	}
 }
 
@@ -199,13 +199,13 @@ func testOldSignedGossipIsRejected(t *testing.T) {
 	}
 	synctest.Wait()
 	if got := victim.got.bodies(); !slices.Equal(got, []string{"and late", "from a clock that is behind"}) {
-		t.Errorf("it was told %q", got)
+		t.Errorf("got %q, want only the two messages within the allowed skew", got)
 	}
 	if s := victim.all.Stats(); s.Old != 100 || s.Malformed != 100 || s.GossipRelayed != 2 {
-		t.Errorf("%+v", s)
+		t.Errorf("got stats %+v, want Old 100, Malformed 100 and GossipRelayed 2", s)
 	}
 	if s := log.String(); strings.Count(s, "\n") != 1 || !strings.Contains(s, "sent 7m0s ago") {
-		t.Errorf("the log says %q", s)
+		t.Errorf("got log %q, want one line with the message's age", s)
 	}
 }
 
@@ -233,7 +233,7 @@ func testReliableMessageIsBoundToItsRecipient(t *testing.T) {
 		victim.all.receive(payload)
 		synctest.Wait()
 		if got, want := len(victim.got.bodies()), map[*fakeNode]int{victim: 1}[f]; got != want {
-			t.Errorf("it took %d messages that were written to %s, want %d", got, f.name, want)
+			t.Errorf("handled %d messages signed for %s, want %d", got, f.name, want)
 		}
 	}
 }
@@ -254,17 +254,17 @@ func broadcastPolicy(t *testing.T) {
 	_, err := sender.all.Reliable(t.Context(), "other", []byte("c"))
 	refused, ok := errors.AsType[*remoteError](err)
 	if !ok || refused.status != codec.StatusForbidden {
-		t.Errorf("%v", err)
+		t.Errorf("got %v, want StatusForbidden", err)
 	}
 	if _, err := sender.all.Reliable(t.Context(), "news", []byte("d")); err != nil {
 		t.Error(err)
 	}
 	synctest.Wait()
 	if !slices.Equal(strict.got.bodies(), []string{"b", "d"}) {
-		t.Fatal("not all arrived, or too much")
+		t.Fatalf("got %q, want b and d", strict.got.bodies())
 	}
 	if s := strict.all.Stats(); s.Forbidden != 2 || s.GossipRelayed != 2 {
-		t.Errorf("%+v", s)
+		t.Errorf("got stats %+v, want Forbidden 2 and GossipRelayed 2", s)
 	}
 }
 
@@ -291,7 +291,7 @@ func TestSenderIsToldThatItsClockIsBehind(t *testing.T) {
 			}
 			synctest.Wait()
 			if notices != 1 || strings.Count(log.String(), "peer=node2 behind=") != lines {
-				t.Errorf("%v behind: %d notices, and the log says %q", behind, notices, log.String())
+				t.Errorf("%v behind: got %d notices and log %q, want 1 notice and %d lines", behind, notices, log.String(), lines)
 			}
 		})
 	}

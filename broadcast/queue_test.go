@@ -36,16 +36,16 @@ func TestOneSenderCannotFillTheQueue(t *testing.T) {
 			all = append(all, accept("loud", i+1))
 		}
 		if s, _ := status(<-accept("loud", waiting+1)); s != codec.StatusBusy {
-			t.Errorf("one more is answered %v", s)
+			t.Errorf("one more message got %v, want StatusBusy", s)
 		}
 		if s := a.all.Stats(); s.QueueMessages != queued || s.QueueWaiting != waiting || s.Dropped != 10 || s.Busy != 1 {
-			t.Errorf("stats %+v", s)
+			t.Errorf("got stats %+v, want %d queued, %d waiting, 10 dropped and 1 busy", s, queued, waiting)
 		}
 
 		a.post(gossipFrom(t, "quiet", 8, 1, "hint"))
 		all = append(all, accept("quiet", 1))
 		if s := a.all.Stats(); s.QueueMessages != queued+2 || s.QueueWaiting != waiting || s.Dropped != 10 {
-			t.Errorf("with another sender: stats %+v", s)
+			t.Errorf("with another sender: got stats %+v, want two more queued and nothing else changed", s)
 		}
 		close(step)
 		for _, done := range all {
@@ -55,7 +55,7 @@ func TestOneSenderCannotFillTheQueue(t *testing.T) {
 		}
 		synctest.Wait()
 		if n := len(a.all.queue.from); n != 0 {
-			t.Errorf("%d senders are remembered", n)
+			t.Errorf("got %d remembered senders, want 0", n)
 		}
 	})
 }

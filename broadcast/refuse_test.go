@@ -41,10 +41,10 @@ func TestMalformedMessagesAreRefusedAndCounted(t *testing.T) {
 				a.post(payload)
 				synctest.Wait()
 				if s := a.all.Stats(); s.Malformed != 1 || s.Handled != 0 || s.GossipReceived != 0 || s.ReliableReceived != 0 {
-					t.Errorf("stats %+v", s)
+					t.Errorf("got stats %+v, want Malformed 1 and nothing received", s)
 				}
 				if a.gossiped != 0 {
-					t.Error("relayed")
+					t.Error("a malformed message was relayed")
 				}
 			})
 		})
@@ -54,7 +54,7 @@ func TestMalformedMessagesAreRefusedAndCounted(t *testing.T) {
 		a.mergeFrom(nil)
 		a.mergeFrom([]byte{9})
 		if s := a.all.Stats(); s.Malformed != 1 {
-			t.Errorf("stats %+v", s)
+			t.Errorf("got stats %+v, want Malformed 1", s)
 		}
 	})
 }
@@ -74,7 +74,7 @@ func TestReliableByGossip(t *testing.T) {
 				malformed, handled = 1, 0
 			}
 			if s := f.all.Stats(); s.Malformed != malformed || s.Handled != handled || s.ReliableReceived != handled {
-				t.Errorf("mailbox %v: stats %+v", mailbox, s)
+				t.Errorf("mailbox %v: got stats %+v, want %d malformed and %d handled", mailbox, s, malformed, handled)
 			}
 		})
 	}
@@ -96,12 +96,12 @@ func TestGossipOverflow(t *testing.T) {
 		synctest.Wait()
 		s := a.all.Stats()
 		if s.QueueMessages != maxQueued || s.Dropped != sent-1-maxQueued || s.GossipRelayed != sent {
-			t.Errorf("stats %+v", s)
+			t.Errorf("got stats %+v, want a full queue, the rest dropped and all relayed", s)
 		}
 		close(release)
 		synctest.Wait()
 		if s := a.all.Stats(); s.QueueMessages != 0 || s.QueueBytes != 0 || s.Handled != maxQueued+1 {
-			t.Errorf("stats %+v", s)
+			t.Errorf("got stats %+v, want an empty queue and %d handled", s, maxQueued+1)
 		}
 	})
 }
@@ -119,10 +119,10 @@ func TestNilHandlerRelays(t *testing.T) {
 		}
 		synctest.Wait()
 		if got := c.got.bodies(); !slices.Equal(got, []string{"hello"}) {
-			t.Errorf("c got %q", got)
+			t.Errorf("c got %q, want hello", got)
 		}
 		if s := b.all.Stats(); s.RecentMessages != 1 || s.Dropped != 0 || s.Handled != 0 {
-			t.Errorf("stats %+v", s)
+			t.Errorf("got stats %+v, want RecentMessages 1 and nothing dropped or handled", s)
 		}
 	})
 }

@@ -58,28 +58,28 @@ func TestReliableReceiptListsEveryMember(t *testing.T) {
 		}
 		var partial *PartialError
 		if !errors.As(err, &partial) || partial.Handled != 2 || partial.Written != 1 || len(partial.Failed) != 4 || partial.ID != receipt.ID {
-			t.Errorf("error %#v", err)
+			t.Errorf("got %#v, want a PartialError with 2 handled, 1 written, 4 failed and the receipt's ID", err)
 		}
 		if want := "broadcast: 4 of 7 members failed: d: d: handler error: disk full; e: e: handler panic: panic: oh; g: no listener; and 1 more"; err.Error() != want {
 			t.Errorf("error text\n %v, want\n %v", err, want)
 		}
 		if !errors.Is(err, errDown) || !errors.Is(err, errNoListener) {
-			t.Error("the members' errors cannot be told from the whole")
+			t.Error("the PartialError does not wrap the members' errors")
 		}
 		for _, f := range []*fakeNode{b, c, mute} {
 			if got := f.got.bodies(); len(got) != 1 || got[0] != body {
-				t.Errorf("%s got %d messages", f.name, len(got))
+				t.Errorf("%s got %d messages, want one with the body", f.name, len(got))
 				continue
 			}
 			if m := f.got.last(); m.From != "a" || m.Topic != "config" || !m.Reliable || m.ID != receipt.ID {
-				t.Errorf("%s got %v from %q on %q, reliable %v", f.name, m.ID, m.From, m.Topic, m.Reliable)
+				t.Errorf("%s got %v from %q on %q, reliable %v; want the receipt's ID from a on config, reliable", f.name, m.ID, m.From, m.Topic, m.Reliable)
 			}
 		}
 		if got := a.got.bodies(); got != nil {
 			t.Errorf("the sender's own handler got %d messages", len(got))
 		}
 		if s := a.all.Stats(); s.ReliableSent != 1 || s.MembersHandled != 2 || s.MembersWritten != 1 || s.MembersFailed != 4 {
-			t.Errorf("stats %+v", s)
+			t.Errorf("got stats %+v, want 1 sent, with 2 members handled, 1 written and 4 failed", s)
 		}
 	})
 }
@@ -102,11 +102,11 @@ func TestReliableThatIsOnlyWritten(t *testing.T) {
 	for _, err := range []error{err, receipt.Complete()} {
 		partial, ok := errors.AsType[*PartialError](err)
 		if !ok || !slices.Equal(partial.Names(), []string{"b"}) || !strings.Contains(err.Error(), "no handler confirmed") {
-			t.Errorf("error %v", err)
+			t.Errorf("got %v, want a PartialError for b because no handler confirmed", err)
 		}
 	}
 	if !slices.Equal(receipt.Written, []string{"b"}) || receipt.Failed != nil {
-		t.Errorf("receipt %+v", receipt)
+		t.Errorf("got receipt %+v, want b written and no failure", receipt)
 	}
 	n.add("c", nil, Config{})
 	if _, err := a.all.Reliable(t.Context(), "t", nil); err != nil {
@@ -118,7 +118,7 @@ func TestReliableAlone(t *testing.T) {
 	a := newNetwork(t).add("a", nil, Config{})
 	receipt, err := a.all.Reliable(t.Context(), "t", nil)
 	if !errors.Is(err, ErrAlone) || !errors.Is(receipt.Complete(), ErrAlone) || receipt.Handled != nil || receipt.Written != nil || receipt.Failed != nil {
-		t.Errorf("receipt %+v, error %v", receipt, err)
+		t.Errorf("got receipt %+v and error %v, want an empty receipt and ErrAlone", receipt, err)
 	}
 }
 
@@ -154,13 +154,13 @@ func TestReliableRefuses(t *testing.T) {
 			}
 			receipt, err := a.all.Reliable(tt.ctx, tt.topic, make([]byte, tt.size))
 			if err == nil || !tt.check(err) || !strings.HasPrefix(err.Error(), "broadcast: reliable: ") {
-				t.Errorf("error %v", err)
+				t.Errorf("got %v, want this case's error with the prefix \"broadcast: reliable: \"", err)
 			}
 			if !reflect.DeepEqual(receipt, Receipt{}) || b.all.Stats().ReliableReceived != 0 {
-				t.Error("sent all the same")
+				t.Error("the refused message was sent")
 			}
 			if s := a.all.Stats(); s.ReliableRefused != 1 || s.ReliableSent != 0 {
-				t.Errorf("stats %+v", s)
+				t.Errorf("got stats %+v, want ReliableRefused 1 and ReliableSent 0", s)
 			}
 		})
 	}
@@ -172,7 +172,7 @@ func TestReliableRefuses(t *testing.T) {
 		}
 		defer b.Close()
 		if _, err := b.Reliable(t.Context(), "t", nil); !errors.Is(err, ErrNoSender) {
-			t.Errorf("error %v", err)
+			t.Errorf("got %v, want ErrNoSender", err)
 		}
 	})
 }
@@ -198,17 +198,17 @@ func TestReliableDeadline(t *testing.T) {
 		start := time.Now()
 		receipt, err := a.all.Reliable(ctx, "t", []byte("x"))
 		if took := time.Since(start); took != 3*time.Second {
-			t.Errorf("took %v, the context 3s", took)
+			t.Errorf("took %v, want 3s", took)
 		}
 		if !errors.Is(err, context.DeadlineExceeded) || !slices.Equal(receipt.Handled, []string{"b"}) || len(receipt.Failed) != 3 {
-			t.Errorf("receipt %+v, error %v", receipt, err)
+			t.Errorf("got receipt %+v and error %v, want b handled, 3 failed and DeadlineExceeded", receipt, err)
 		}
 		if e := receipt.Failed["e"]; !errors.As(e, new(*wiring.InterruptedError)) || !strings.HasPrefix(e.Error(), "not sent: ") {
-			t.Errorf("e: %v", e)
+			t.Errorf("e: got %v, want an InterruptedError that reports the message as not sent", e)
 		}
 		synctest.Wait()
 		if got, _ := cause.Load().(error); !errors.Is(got, context.DeadlineExceeded) {
-			t.Errorf("the handler's context ended with %v", got)
+			t.Errorf("the handler's context has cause %v, want DeadlineExceeded", got)
 		}
 	})
 }
@@ -221,7 +221,7 @@ func TestReliableWriteTimeout(t *testing.T) {
 		a.all.gossip = stuck{fixedRecipients{a, map[string]bool{"b": false}}}
 		receipt, err := a.all.Reliable(context.Background(), "t", nil)
 		if !errors.Is(err, context.DeadlineExceeded) || receipt.Failed["b"] == nil {
-			t.Errorf("receipt %+v, error %v", receipt, err)
+			t.Errorf("got receipt %+v and error %v, want b failed with DeadlineExceeded", receipt, err)
 		}
 	})
 }
@@ -251,10 +251,10 @@ func TestReliableFanoutIsBounded(t *testing.T) {
 		start := time.Now()
 		receipt, err := a.all.Reliable(t.Context(), "t", nil)
 		if err != nil || len(receipt.Handled) != 9 {
-			t.Errorf("receipt %+v, error %v", receipt, err)
+			t.Errorf("got receipt %+v and error %v, want 9 handled", receipt, err)
 		}
 		if most.Load() != 3 || time.Since(start) != 3*time.Second {
-			t.Errorf("%d at once, %v", most.Load(), time.Since(start))
+			t.Errorf("got %d concurrent handlers in %v, want 3 in 3s", most.Load(), time.Since(start))
 		}
 	})
 }
@@ -279,11 +279,11 @@ func TestReliableRecipientsAreFixed(t *testing.T) {
 		late := n.add("c", nil, Config{})
 		close(release)
 		if r := <-result; !slices.Equal(r.Handled, []string{"b"}) || r.Failed != nil {
-			t.Errorf("receipt %+v", r)
+			t.Errorf("got receipt %+v, want only b, handled", r)
 		}
 		synctest.Wait()
 		if got := late.got.bodies(); got != nil {
-			t.Errorf("c got %q", got)
+			t.Errorf("c got %q, want nothing", got)
 		}
 	})
 }
@@ -299,7 +299,7 @@ func TestCloseAbortsReliable(t *testing.T) {
 		go func() {
 			r, err := a.all.Reliable(context.Background(), "t", nil)
 			if !errors.Is(r.Failed["b"], ErrClosed) {
-				t.Errorf("receipt %+v", r)
+				t.Errorf("got receipt %+v, want b failed with ErrClosed", r)
 			}
 			result <- err
 		}()
@@ -307,7 +307,7 @@ func TestCloseAbortsReliable(t *testing.T) {
 		a.all.Close()
 		var partial *PartialError
 		if err := <-result; !errors.Is(err, net.ErrClosed) || !errors.As(err, &partial) {
-			t.Errorf("error %v", err)
+			t.Errorf("got %v, want a PartialError that matches net.ErrClosed", err)
 		}
 	})
 }

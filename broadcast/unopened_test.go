@@ -17,6 +17,6 @@ func TestReliableToANodeWithoutABroadcaster(t *testing.T) {
 	join(t.Context(), a, b)
 	_, err := all.Reliable(t.Context(), "t", nil)
 	if !errors.Is(err, unicast.ErrNoListener) || !strings.Contains(err.Error(), "the node does not accept broadcasts") {
-		t.Errorf("got %v", err)
+		t.Errorf("got %v, want ErrNoListener because the node does not accept broadcasts", err)
 	}
 }
