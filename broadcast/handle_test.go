@@ -20,7 +20,7 @@ import (
 	"github.com/parley-mesh/parley/internal/wiring"
 )
 
-// delivery is a message whose handler takes a second.
+// A delivery is a message whose handler takes a second.
 type delivery struct {
 	topic   string
 	timeout time.Duration // of a reliable message; 0 for a best-effort one
@@ -117,7 +117,8 @@ func TestHandlerRunsInOrderAndOnlyWhileTheSenderWaits(outer *testing.T) {
 	})
 }
 
-// checkReply checks that a sender is told the handler's result, and "not started" only if that is true.
+// checkReply checks that a sender gets the handler's result, and gets "not started" only if the handler never
+// started.
 func checkReply(t *rapid.T, d delivery, start time.Duration, got error) {
 	allowed := []error{context.DeadlineExceeded}
 	switch {

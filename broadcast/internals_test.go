@@ -16,7 +16,6 @@ import (
 	"github.com/parley-mesh/parley/internal/testutil/fuzzing"
 )
 
-// The format of the state, byte for byte.
 func TestStateFormat(t *testing.T) {
 	now := time.Now()
 	var r recent
@@ -40,7 +39,7 @@ func TestParseStateIsStrict(t *testing.T) {
 	if records, err := parseState(good, false); err != nil || len(records) != 2 {
 		t.Fatalf("got %d records, %v; want 2", len(records), err)
 	}
-	for i := 1; i < len(good); i++ { // no bytes at all is a state too
+	for i := 1; i < len(good); i++ { // an empty state is valid
 		if _, err := parseState(good[:i], false); err == nil {
 			t.Errorf("accepted %d of %d bytes", i, len(good))
 		}
@@ -79,8 +78,8 @@ func TestParseStateIsStrict(t *testing.T) {
 	}
 }
 
-// A handler's failure is in the log when nobody else is told, and a panic with
-// its stack in any case, but not as often as somebody likes.
+// A handler's error is logged only if no sender receives it. A panic is always logged with its stack. Both are
+// rate-limited.
 func TestHandlerFailuresAreLogged(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var out bytes.Buffer
@@ -108,7 +107,7 @@ func TestHandlerFailuresAreLogged(t *testing.T) {
 		if s := out.String(); strings.Count(s, "err=boom") != 1 || !strings.Contains(s, "internals_test.go") {
 			t.Errorf("want one panic with its stack in the log:\n%s", s)
 		}
-		a.post(gossipFrom(t, "x", 7, 3, "after")) // the worker lives on
+		a.post(gossipFrom(t, "x", 7, 3, "after")) // the worker must survive the panics
 		synctest.Wait()
 		if s := a.all.Stats(); s.Handled != 103 || s.HandlerErrors != 103 || s.HandlerPanics != 100 {
 			t.Errorf("got stats %+v, want 103 handled, 103 errors and 100 panics", s)
@@ -132,7 +131,7 @@ func FuzzParseState(f *testing.F) {
 		if err != nil || len(records) == 0 {
 			return
 		}
-		// What is accepted is what we would have written, byte for byte.
+		// An accepted state must re-encode to the same bytes.
 		again := []byte{stateVersion, byte(len(records) >> 8), byte(len(records))}
 		for _, rec := range records {
 			ms := rec.age.Milliseconds()
@@ -150,8 +149,7 @@ func FuzzParseState(f *testing.F) {
 	})
 }
 
-// Nothing that arrives, by any route, may break a node, and what is
-// delivered is within the limits.
+// No input on any route may crash a node, and every delivered message is within the limits.
 func FuzzReceive(f *testing.F) {
 	fuzzing.Add(f, []byte{}, "x")
 	fuzzing.Add(f, gossipFrom(f, "x", 7, 1, "one"), "x")

@@ -73,7 +73,6 @@ func TestClose(t *testing.T) {
 	})
 }
 
-// Another Broadcaster on the same node does not use the ids of the first.
 func TestReopenedBroadcasterUsesNewIDs(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n := newNetwork(t)
@@ -97,13 +96,13 @@ func TestReopenedBroadcasterUsesNewIDs(t *testing.T) {
 	})
 }
 
-// Another Broadcaster on the same node does not hand over what the first one did,
-// and still catches up on what was said since.
+// A second Broadcaster on the same node does not redeliver what the first one delivered, but still catches up on
+// later messages.
 func TestReopenedBroadcasterSkipsOldMessages(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n := newNetwork(t)
 		a, b := n.add("a", nil, Config{}), n.add("b", nil, Config{})
-		b.exchange("a") // the first one of the node's life
+		b.exchange("a") // the node's first exchange
 		send := func(body string) {
 			time.Sleep(time.Second)
 			if err := a.all.BestEffort("t", []byte(body)); err != nil {
@@ -142,7 +141,7 @@ func TestOpenFails(t *testing.T) {
 	if _, err := Open(nil, nil, nil, Config{}); err == nil {
 		t.Error("Open succeeded without a Gossip")
 	}
-	// A second one on the same node leaves the first alone.
+	// A second Open on the same node must not disturb the first Broadcaster.
 	n := newNetwork(t)
 	a := n.add("a", nil, Config{})
 	if b, err := Open(a, a, a.got, Config{}); err == nil {
@@ -152,7 +151,7 @@ func TestOpenFails(t *testing.T) {
 	if a.receive == nil || a.reserved == nil {
 		t.Error("the failed Open detached the first")
 	}
-	// A topic that is taken: what was attached is detached again.
+	// If the topic is already reserved, Open undoes what it has attached.
 	c := n.member("c")
 	taken := func(context.Context, string, []byte) ([]byte, error) { return nil, nil }
 	if err := c.Reserve("$broadcast", taken); err != nil {

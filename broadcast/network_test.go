@@ -16,14 +16,13 @@ import (
 	"github.com/parley-mesh/parley/internal/protocol"
 )
 
-// network is a cluster in memory. Gossip goes to some members at random, may be
-// lost and arrives out of order; links can be cut. Exchanges of state (push/pull)
-// happen when the test asks for one.
+// A network is an in-memory cluster. Gossip goes to random members, may be lost, and arrives out of order, and links
+// can be partitioned. State exchanges (push/pull) happen only when the test calls exchange.
 type network struct {
 	t           testingT
-	copies      int                    // of one Gossip call, to members at random; 0: to all
-	loss        float64                // share of the copies that are lost
-	partitioned func(a, b string) bool // nil: nothing is cut
+	copies      int                    // random members that one Gossip call reaches; 0 means all
+	loss        float64                // fraction of the copies that are lost
+	partitioned func(a, b string) bool // reports whether a link is partitioned; nil if none is
 
 	mu    sync.Mutex
 	rand  *rand.Rand
@@ -31,7 +30,7 @@ type network struct {
 	order []string
 }
 
-// testingT is what *testing.T and *rapid.T have in common.
+// testingT is the interface that *testing.T and *rapid.T share.
 type testingT interface {
 	Helper()
 	Fatal(args ...any)
@@ -42,7 +41,7 @@ func newNetwork(t testingT) *network {
 	return &network{t: t, rand: rand.New(rand.NewPCG(1, 2)), nodes: make(map[string]*fakeNode)}
 }
 
-// fakeNode is one member: the Gossip and the Sender of a Broadcaster.
+// A fakeNode is one member. It is the Gossip and the Sender of a Broadcaster.
 type fakeNode struct {
 	net      *network
 	name     string
@@ -51,10 +50,10 @@ type fakeNode struct {
 	got      *recorder
 
 	mailbox bool               // fixed before open
-	id      *identity.Identity // the same; nil: names are claims
+	id      *identity.Identity // fixed before open; nil if names are not authenticated
 
 	mu              sync.Mutex
-	gossipErr       error // what Gossip answers
+	gossipErr       error // returned by Gossip
 	down            bool
 	inbox           [][]byte
 	gossiped        int // Gossip calls, relays included
@@ -74,7 +73,7 @@ var (
 	errNoListener = errors.New("no listener")
 )
 
-// remoteError is how the fake overlay reports what the other side's function returned.
+// A remoteError is how SendReserved reports an error from the receiver's function.
 type remoteError struct {
 	node   string
 	status codec.Status
@@ -83,7 +82,7 @@ type remoteError struct {
 
 func (e *remoteError) Error() string { return fmt.Sprintf("%s: %v: %s", e.node, e.status, e.text) }
 
-// add starts a member with a Broadcaster whose handler is h (nil: a recorder).
+// add starts a member with a Broadcaster whose handler is h, or a recorder if h is nil.
 func (n *network) add(name string, h Handler, cfg Config) *fakeNode {
 	n.t.Helper()
 	f := n.member(name)
@@ -136,7 +135,7 @@ func (f *fakeNode) close() {
 	}
 }
 
-// reach is the other member, if messages get from f to it.
+// reach returns the named member, if it is reachable from f.
 func (f *fakeNode) reach(name string) (*fakeNode, bool) {
 	f.net.mu.Lock()
 	defer f.net.mu.Unlock()
@@ -196,7 +195,7 @@ func (f *fakeNode) Gossip(payload []byte, relay bool) error {
 	return nil
 }
 
-// post puts a copy into the inbox, somewhere.
+// post inserts a copy of payload at a random position in the inbox.
 func (f *fakeNode) post(payload []byte) {
 	f.net.mu.Lock()
 	at := f.net.rand.Float64()
@@ -210,7 +209,7 @@ func (f *fakeNode) post(payload []byte) {
 	}
 }
 
-// pump hands over what arrives, on one goroutine, as the cluster does.
+// pump delivers the inbox on one goroutine, as the cluster does.
 func (f *fakeNode) pump() {
 	for {
 		f.mu.Lock()
@@ -244,7 +243,7 @@ func (f *fakeNode) AttachGossip(receive func([]byte), state func() []byte, merge
 	}, nil
 }
 
-// exchange is a push/pull between two members; false when they are cut off.
+// exchange performs a push/pull with the named member, and reports whether it was reachable.
 func (f *fakeNode) exchange(name string) bool {
 	to, ok := f.reach(name)
 	if !ok {
@@ -277,7 +276,7 @@ func (f *fakeNode) Recipients(service string) map[string]bool {
 	return r
 }
 
-// WaitForNode knows this node only, and does not wait.
+// WaitForNode supports only this node, and does not wait.
 func (f *fakeNode) WaitForNode(ctx context.Context, node string, services ...string) error {
 	if node != f.name || !slices.Equal(services, []string{"unicast-rep"}) {
 		panic(fmt.Sprint("waits for ", node, services))
@@ -343,7 +342,7 @@ func (f *fakeNode) SendReserved(ctx context.Context, node, topic string, body []
 	}
 }
 
-// recorder is a Handler that keeps what it gets.
+// A recorder is a Handler that stores the messages that it receives.
 type recorder struct {
 	mu   sync.Mutex
 	msgs []Message

@@ -11,7 +11,7 @@ import (
 	"github.com/parley-mesh/parley/internal/testutil/property"
 )
 
-// restarts is the current instance of each name. Instances are numbered from 1.
+// restarts maps each name to its current instance. Instances are numbered from 1.
 type restarts map[string]uint64
 
 func (r restarts) Lineage(name string, _ uint64) underlay.Lineage {
@@ -29,7 +29,7 @@ func TestOldInstanceIsRejectedOnceTheCurrentOneHasDelivered(outer *testing.T) {
 			a := newNetwork(t).add("a", nil, Config{})
 			current := restarts{"x": 1, "y": 1}
 			a.all.deps.lineages = current
-			hasDelivered := make(map[string]bool) // the current instance of each name
+			hasDelivered := make(map[string]bool) // whether the current instance of each name has delivered a message
 			var seq, rejected uint64
 			var want []key
 			t.Repeat(map[string]func(*rapid.T){

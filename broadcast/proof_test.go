@@ -19,7 +19,7 @@ import (
 	"github.com/parley-mesh/parley/internal/auth/access"
 )
 
-// certified adds members with certificates, with no Broadcaster yet. policy is of the first.
+// certified adds members with certificates and without Broadcasters. policy applies to the first member.
 func (n *network) certified(t *testing.T, policy string, names ...string) (nodes []*fakeNode) {
 	t.Helper()
 	a, err := identity.NewAuthority("town", identity.AuthorityConfig{})
@@ -45,7 +45,7 @@ func (n *network) certified(t *testing.T, policy string, names ...string) (nodes
 	return nodes
 }
 
-// asCallerOf returns the context in which a real overlay would deliver a message of f to another node.
+// asCallerOf returns the context with which a real Messenger would deliver a message from f to another node.
 func (f *fakeNode) asCallerOf(ctx context.Context, to *fakeNode) context.Context {
 	if f.id == nil || to.id == nil {
 		return ctx
@@ -54,7 +54,7 @@ func (f *fakeNode) asCallerOf(ctx context.Context, to *fakeNode) context.Context
 	return access.WithCaller(ctx, access.Caller{Receiver: to.id, Peer: self.String()})
 }
 
-// TestProvenNames: gossip says truly who it is from, over any number of nodes.
+// The sender of a message is authenticated, even if other nodes relay the message.
 func TestProvenNames(t *testing.T) { synctest.Test(t, provenNames) }
 
 func provenNames(t *testing.T) {
@@ -68,7 +68,7 @@ func provenNames(t *testing.T) {
 		t.Fatal(err)
 	}
 	synctest.Wait()
-	n.partitioned = func(a, b string) bool { return a != "node2" && b != "node2" } // node3 has it from node2
+	n.partitioned = func(a, b string) bool { return a != "node2" && b != "node2" } // node3 gets the message through node2
 	if err := nodes[0].all.BestEffort("x", bytes.Repeat([]byte("x"), MaxGossip)); err != nil {
 		t.Fatal(err)
 	}
@@ -85,8 +85,8 @@ func provenNames(t *testing.T) {
 	}
 }
 
-// TestForgedGossip: whoever can gossip, as a member or with the key, can neither speak in
-// another's name, nor change what it carries, nor say it twice, nor keep others from being heard.
+// A member or a holder of the gossip key cannot forge, alter or replay another node's message, or suppress it by
+// taking its ID.
 func TestForgedGossip(t *testing.T) { synctest.Test(t, forgedGossip) }
 
 func forgedGossip(t *testing.T) {
@@ -145,7 +145,7 @@ func forgedGossip(t *testing.T) {
 			t.Errorf("%s: got stats %+v, want the message counted as malformed and not received", name, after)
 		}
 	}
-	// In its own name mallory takes the number of a message that is to come.
+	// Under its own name, mallory uses the ID of a message that has yet to arrive.
 	victim.all.receive(sign(envelope("node2", codec.NewID(honest.instance, now))))
 	victim.all.receive(good)
 	victim.all.receive(good)
@@ -156,7 +156,7 @@ func forgedGossip(t *testing.T) {
 	if s := victim.all.Stats(); s.GossipReceived != 2 || s.GossipDuplicates != 1 {
 		t.Errorf("got stats %+v, want 2 received and 1 duplicate", s)
 	}
-	// When it is forgotten, it is old.
+	// Once its ID has been evicted, a replayed message is rejected as old.
 	for i := range victim.all.seen.outOfOrder.size {
 		victim.all.seen.put(key{"node1", codec.NewID(honest.instance, now+1+uint64(i))}, route{})
 	}
@@ -166,8 +166,8 @@ func forgedGossip(t *testing.T) {
 	}
 }
 
-// TestOldSignedGossipIsRejected: what somebody keeps is no news for longer than some minutes, however long the
-// node was there. A clock that is a little behind does no harm, not even after a start.
+// Signed gossip that is replayed after some minutes is rejected, however long the node has been running. A sender
+// whose clock is slightly behind is accepted, even right after a start.
 func TestOldSignedGossipIsRejected(t *testing.T) { synctest.Test(t, testOldSignedGossipIsRejected) }
 
 func testOldSignedGossipIsRejected(t *testing.T) {
@@ -209,8 +209,8 @@ func testOldSignedGossipIsRejected(t *testing.T) {
 	}
 }
 
-// TestReliableMessageIsBoundToItsRecipient: a reliable message that a node without a mailbox gets may be as late as its
-// sender likes. No other node can pass on what it got itself.
+// A node without a mailbox accepts a reliable message of any age, but only if it was signed for that node. Another
+// recipient cannot replay its own copy.
 func TestReliableMessageIsBoundToItsRecipient(t *testing.T) {
 	synctest.Test(t, testReliableMessageIsBoundToItsRecipient)
 }
@@ -238,7 +238,7 @@ func testReliableMessageIsBoundToItsRecipient(t *testing.T) {
 	}
 }
 
-// TestBroadcastPolicy: both kinds are refused where the policy says so, and passed on.
+// The policy applies to both best-effort and reliable messages. Forbidden gossip is still relayed.
 func TestBroadcastPolicy(t *testing.T) { synctest.Test(t, broadcastPolicy) }
 
 func broadcastPolicy(t *testing.T) {
@@ -269,7 +269,7 @@ func broadcastPolicy(t *testing.T) {
 }
 
 func TestSenderIsToldThatItsClockIsBehind(t *testing.T) {
-	for behind, lines := range map[time.Duration]int{10 * time.Minute: 1, 0: 0} { // 0: the message is a replay
+	for behind, lines := range map[time.Duration]int{10 * time.Minute: 1, 0: 0} { // 0 means that the message is a replay
 		synctest.Test(t, func(t *testing.T) {
 			nodes := newNetwork(t).certified(t, "", "node1", "node2")
 			sender, receiver := nodes[0], nodes[1]

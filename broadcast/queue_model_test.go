@@ -42,8 +42,8 @@ func fitsAfter(jobs []*job, j *job, items, bytes int) bool {
 	return len(jobs) == 0 || len(jobs)+1 <= items && bytesOf(jobs)+bytesOf([]*job{j}) <= bytes
 }
 
-// admit queues the waiting jobs in order of arrival. It passes over only the senders that would take the reserved
-// quarter although they already use a quarter.
+// admit queues the waiting jobs in order of arrival. It skips only senders that already use a quarter of the queue
+// and would need the reserved quarter.
 func (m *queueModel) admit() {
 	passedOver := make(map[string]bool)
 	for _, j := range m.waiting {

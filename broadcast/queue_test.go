@@ -9,8 +9,8 @@ import (
 	"github.com/parley-mesh/parley/codec"
 )
 
-// TestOneSenderCannotFillTheQueue: who sends more than the handler bears leaves a quarter of the queue, and of
-// the places of those that wait for it. The others do not notice.
+// A sender that overloads the handler leaves a quarter of the queue and of the waiting slots free, so other senders
+// are unaffected.
 func TestOneSenderCannotFillTheQueue(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		step := make(chan struct{})
@@ -27,7 +27,7 @@ func TestOneSenderCannotFillTheQueue(t *testing.T) {
 			return done
 		}
 		const queued, waiting = maxQueued / 4 * 3, maxWaiting / 4 * 3
-		for i := range 1 + queued + 10 { // the first one is with the handler
+		for i := range 1 + queued + 10 { // the first message is in the handler
 			a.post(gossipFrom(t, "loud", 7, uint64(i+1), "hint"))
 			synctest.Wait()
 		}

@@ -11,7 +11,6 @@ import (
 	"github.com/parley-mesh/parley/codec"
 )
 
-// What cannot be read is refused and counted.
 func TestMalformedMessagesAreRefusedAndCounted(t *testing.T) {
 	good := codec.Envelope{Kind: codec.KindGossip, ID: codec.NewID(7, 1), From: "x", Topic: "t", Body: []byte("b")}
 	with := func(change func(*codec.Envelope)) []byte {
@@ -59,13 +58,13 @@ func TestMalformedMessagesAreRefusedAndCounted(t *testing.T) {
 	})
 }
 
-// A node with a mailbox takes reliable broadcasts from there, and from nowhere else:
-// nobody gets an answer to what came by gossip.
+// A node with a mailbox accepts reliable broadcasts only through it, because a message that arrives by gossip cannot
+// be acknowledged.
 func TestReliableByGossip(t *testing.T) {
 	for _, mailbox := range []bool{true, false} {
 		synctest.Test(t, func(t *testing.T) {
 			f := newNetwork(t).member("a")
-			f.mailbox = mailbox // without one, the Sender takes the reservation all the same
+			f.mailbox = mailbox // Reserve succeeds even without a mailbox
 			f.open(f.got, Config{})
 			f.post(broadcastFrom(t, "x", 7, 1, "b"))
 			synctest.Wait()
@@ -80,14 +79,13 @@ func TestReliableByGossip(t *testing.T) {
 	}
 }
 
-// A handler that does not keep up costs best-effort messages, counted, and
-// nothing else.
+// When the handler falls behind, best-effort messages are dropped and counted, but still relayed.
 func TestGossipOverflow(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n := newNetwork(t)
 		release := make(chan struct{})
 		a := n.add("a", HandlerFunc(func(context.Context, Message) error { <-release; return nil }), Config{})
-		const sent = maxQueued + 10 // one of them is with the handler
+		const sent = maxQueued + 10 // one of them is in the handler
 		a.post(gossipFrom(t, "x", 7, 1, "first"))
 		synctest.Wait()
 		for i := range sent - 1 {
@@ -106,7 +104,7 @@ func TestGossipOverflow(t *testing.T) {
 	})
 }
 
-// A Broadcaster without a handler relays and keeps for others.
+// A Broadcaster without a handler still relays messages and retains them for state exchanges.
 func TestNilHandlerRelays(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n := newNetwork(t)

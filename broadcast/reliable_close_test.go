@@ -7,7 +7,7 @@ import (
 	"testing"
 )
 
-// closingSender closes its Broadcaster, and fails before the context of the call has learned of that.
+// A closingSender closes its Broadcaster, and fails before the call's context is cancelled.
 type closingSender struct {
 	Sender
 	closeBroadcaster func()

@@ -9,7 +9,7 @@ import (
 	"github.com/parley-mesh/parley/codec"
 )
 
-// headerSupport is a wiring.HeaderChecker that knows only the nodes that it lists.
+// headerSupport is a wiring.HeaderChecker that fails for the nodes that it does not list.
 type headerSupport map[string]bool
 
 func (r headerSupport) ReadsHeaders(_ context.Context, node string) (bool, error) {

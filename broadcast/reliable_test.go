@@ -23,17 +23,17 @@ func TestReliableReceiptListsEveryMember(t *testing.T) {
 		b, c := n.add("b", nil, Config{}), n.add("c", nil, Config{})
 		n.add("d", HandlerFunc(func(context.Context, Message) error { return errors.New("disk full") }), Config{})
 		n.add("e", HandlerFunc(func(context.Context, Message) error { panic("oh") }), Config{})
-		mute := n.member("f") // no mailbox: memberlist's stream
+		mute := n.member("f") // no mailbox, so it gets a memberlist stream
 		mute.mailbox = false
 		mute.open(mute.got, Config{})
-		n.member("g") // a mailbox and no broadcaster
+		n.member("g") // a mailbox but no Broadcaster
 		dead := n.add("h", nil, Config{})
 		n.partitioned = func(x, y string) bool { return false }
 
 		body := strings.Repeat("large ", 1<<20/6)
 		recipients := a.Recipients("unicast-rep")
 		dead.setDown()
-		a.all.gossip = fixedRecipients{a, recipients} // h dies after the call has begun
+		a.all.gossip = fixedRecipients{a, recipients} // h is still a recipient, as if it died after the call started
 		receipt, err := a.all.Reliable(t.Context(), "config", []byte(body))
 		synctest.Wait()
 
@@ -92,7 +92,7 @@ type fixedRecipients struct {
 
 func (f fixedRecipients) Recipients(string) map[string]bool { return f.recipients }
 
-// A member without a mailbox does not acknowledge, so a broadcast to such members alone is no success.
+// A member without a mailbox does not acknowledge, so a broadcast that reaches only such members is an error.
 func TestReliableThatIsOnlyWritten(t *testing.T) {
 	n := newNetwork(t)
 	a, mute := n.add("a", nil, Config{}), n.member("b")
@@ -177,8 +177,8 @@ func TestReliableRefuses(t *testing.T) {
 	})
 }
 
-// When the caller's time is over, the receipt tells those that had answered from
-// those that had not, and those that had not even been sent to.
+// At the deadline, the receipt distinguishes members that answered, members that did not, and members that were never
+// sent the message.
 func TestReliableDeadline(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n := newNetwork(t)
@@ -213,7 +213,7 @@ func TestReliableDeadline(t *testing.T) {
 	})
 }
 
-// Without a deadline, a member that takes no bytes costs ten seconds, not for ever.
+// Without a deadline, a write to a member that reads nothing times out after ten seconds.
 func TestReliableWriteTimeout(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n := newNetwork(t)
@@ -226,7 +226,7 @@ func TestReliableWriteTimeout(t *testing.T) {
 	})
 }
 
-// stuck is a Gossip whose streams take nothing.
+// stuck is a Gossip whose streams block until their context is done.
 type stuck struct{ fixedRecipients }
 
 func (stuck) SendReliable(ctx context.Context, _ string, _ []byte) error {
@@ -288,8 +288,7 @@ func TestReliableRecipientsAreFixed(t *testing.T) {
 	})
 }
 
-// Close ends a Reliable call under way, and its handler on the other side is not
-// told that all is well.
+// Close aborts a Reliable call in progress, and the pending member is reported as failed.
 func TestCloseAbortsReliable(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n := newNetwork(t)
