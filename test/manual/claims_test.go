@@ -189,7 +189,7 @@ var securityClaims = map[string][]string{
 	},
 	"Topics": {"pubsub.TestPolicyLimitsPublishersAndSubscribers", "pubsub.TestOneNameGetsOnlyItsShare"},
 	"Status reports": {
-		"cmd/internal/doctor.TestReportsRespectThePolicy", "cmd/internal/doctor.TestTextOfOthersStaysText", "cmd/internal/doctor.TestPageInChromium",
+		"cmd/internal/doctor.TestReportsRespectThePolicy", "cmd/internal/doctor.TestTextFromOtherNodesIsEscaped", "cmd/internal/doctor.TestPageInChromium",
 		"cmd/internal/doctor.TestWorkInChromium",
 	},
 	"Connections": {

@@ -20,8 +20,8 @@ func (b *browser) press(key string, code int, text string) {
 
 var pictures = flag.String("pictures", "", "a directory for screenshots of the live page")
 
-// look checks the page on a dark phone and a light desktop.
-func (b *browser) look(state string) {
+// checkLayout checks the page on a dark phone and a light desktop.
+func (b *browser) checkLayout(state string) {
 	b.Helper()
 	for _, screen := range []struct {
 		width, height      int

@@ -69,7 +69,7 @@ func revoked(s *site) {
 	s.identityFile(2, "revoked", "node:node3")
 }
 
-func endingAuthority(lifetime time.Duration) func(*site) {
+func expiringCA(lifetime time.Duration) func(*site) {
 	return func(s *site) {
 		var err error
 		s.authority, err = identity.NewAuthority("shop", identity.AuthorityConfig{Lifetime: lifetime})
@@ -181,7 +181,7 @@ var faults = []struct {
 		s.cut(4)
 	}, `FAIL node_failed node4 and node5 are unreachable .* rack=1`},
 	{"partition, from inside", 3, func(s *site) { s.up(3); s.cut(3) }, `FAIL node_failed node3 cannot reach node1 and node2 `},
-	{"split", 0, func(s *site) { strangers(s); time.Sleep(convergeTime) },
+	{"split", 0, func(s *site) { splitPair(s); time.Sleep(convergeTime) },
 		`FAIL split The cluster is split: node2 is disconnected from node3 .* parley join --agent node2 127.1.0.3:7946`},
 	{"missing member", 0, altered(expectsUnlisted), `FAIL node_missing node9 is missing .* node3 expects node9.* no answer.* run this on node3: .* --forget --name node9`},
 	{"another key", 2, otherKey, `FAIL gossip_key A node at 127.1.0.3 has a different gossip key . node1 `},
@@ -225,11 +225,11 @@ var faults = []struct {
 	{"another authority, from inside", 3, otherAuthority, `FAIL certificate_refused node3 and its seed`},
 	{"certificate ends", 0, func(s *site) {
 		s.up(2, s.secured, on(2, func(c *parley.Config) { s.issue(c, 72*time.Hour) }))
-		s.wantWell("with a short certificate that is new")
+		s.wantHealthy("with a short certificate that is new")
 		s.alter(2, func(r *status.Report) { r.ValidFrom = r.Expires.Add(-10 * 24 * time.Hour) })
 	}, `WARN certificate_expiry The certificate of node2 expires in 3 days .* parley ca issue node2`},
-	{"authority ends", 0, endingAuthority(5 * 24 * time.Hour), `WARN authority_expiry The CA of node1, node2 and node3 expires in 5 days .* parley ca init`},
-	{"authority has ended", 0, endingAuthority(30 * time.Second), `FAIL authority_expiry The CA of node1 expired`},
+	{"authority ends", 0, expiringCA(5 * 24 * time.Hour), `WARN authority_expiry The CA of node1, node2 and node3 expires in 5 days .* parley ca init`},
+	{"authority has ended", 0, expiringCA(30 * time.Second), `FAIL authority_expiry The CA of node1 expired`},
 	{"missed policy", 0, func(s *site) {
 		s.up(3, s.secured)
 		s.identityFile(1, "policy", "node:* * *")
@@ -370,7 +370,7 @@ func rows(v View) (all string) {
 	return all
 }
 
-func TestPlantedFaults(t *testing.T) {
+func TestEachFaultYieldsExactlyOneFinding(t *testing.T) {
 	testwait.Heavy(t)
 	for _, fault := range faults {
 		t.Run(fault.name, func(t *testing.T) {
@@ -390,7 +390,7 @@ func TestPlantedFaults(t *testing.T) {
 	}
 }
 
-func TestEveryCheckIsPlantedAndDocumented(t *testing.T) {
+func TestEveryCheckIsTestedAndDocumented(t *testing.T) {
 	manual, err := os.ReadFile("../../../docs/reference/findings.md")
 	if err != nil {
 		t.Fatal(err)
@@ -406,7 +406,7 @@ func TestEveryCheckIsPlantedAndDocumented(t *testing.T) {
 	}
 }
 
-func (s *site) wantWell(when string) View {
+func (s *site) wantHealthy(when string) View {
 	s.Helper()
 	v := s.examine(1, Query{})
 	if len(v.Findings) > 0 || v.Reach != nil || v.Pending > 0 || len(v.Passed) != len(checks) {
@@ -418,7 +418,7 @@ func (s *site) wantWell(when string) View {
 func TestNoFalseFindings(t *testing.T) {
 	simulate(t, func(s *site) {
 		s.up(5)
-		for _, m := range s.wantWell("at first").Members {
+		for _, m := range s.wantHealthy("at first").Members {
 			if m.Version == "" || !m.Self && (m.Median < 1 || m.Median > 2) { // the simulated network's
 				s.Errorf("%+v", m)
 			}
@@ -427,7 +427,7 @@ func TestNoFalseFindings(t *testing.T) {
 		s.kill(3)
 		s.start(6, on(6, func(c *parley.Config) { c.Name = "node3" }))
 		time.Sleep(20 * time.Second)
-		if v := s.wantWell("after a leave and a move"); len(v.Flows) > 0 {
+		if v := s.wantHealthy("after a leave and a move"); len(v.Flows) > 0 {
 			s.Errorf("status queries show as traffic: %v", v.Flows)
 		}
 	})
@@ -437,19 +437,19 @@ func TestOnePortIsEnough(t *testing.T) {
 	simulate(t, func(s *site) {
 		s.drop(func(_, _ int, port string) bool { return port == "data" })
 		s.up(3)
-		s.wantWell("with only the gossip port open")
+		s.wantHealthy("with only the gossip port open")
 	})
 }
 
-func TestMendedMTU(t *testing.T) {
+func TestMTUFindingClearsWithSmallerPackets(t *testing.T) {
 	simulate(t, func(s *site) {
 		s.narrow.Store(2)
 		s.up(3, s.secured, func(_ int, c *parley.Config) { c.Cluster.MTU = tunnelMTU })
-		s.wantWell("with smaller packets")
+		s.wantHealthy("with smaller packets")
 	})
 }
 
-func TestLossIsNoSmallMTU(t *testing.T) {
+func TestPacketLossIsNotReportedAsASmallMTU(t *testing.T) {
 	simulate(t, func(s *site) {
 		s.up(5)
 		s.degrade(3, simnet.Fault{Loss: 0.05})
@@ -462,28 +462,28 @@ func TestLossIsNoSmallMTU(t *testing.T) {
 	})
 }
 
-func TestMendedKey(t *testing.T) {
+func TestKeyFindingClearsWithTheRightKey(t *testing.T) {
 	simulate(t, func(s *site) {
 		otherKey(s)
 		s.kill(3)
 		time.Sleep(time.Second)
 		s.start(3, keyed)
-		s.wantWell("with the right key")
+		s.wantHealthy("with the right key")
 	})
 }
 
-func TestForgottenAfterRevocation(t *testing.T) {
+func TestForgettingARevokedNodeClearsItsFinding(t *testing.T) {
 	simulate(t, func(s *site) {
 		revoked(s)
 		s.kill(3)
 		time.Sleep(time.Second)
 		_, err := s.nodes[1].Cluster.Forget("node3")
 		s.check(err)
-		s.wantWell("after the remedy")
+		s.wantHealthy("after the remedy")
 	})
 }
 
-func TestReachAndFocus(t *testing.T) {
+func TestRelayedLinkIsReportedOnlyForItsNodes(t *testing.T) {
 	simulate(t, func(s *site) {
 		s.up(5)
 		s.drop(func(from, to int, port string) bool { return from == 1 && to == 5 && port == "gossip" })
@@ -502,11 +502,11 @@ func TestReachAndFocus(t *testing.T) {
 		}
 		s.firewall.Store(nil)
 		time.Sleep(2 * time.Second)
-		s.wantWell("with the port open")
+		s.wantHealthy("with the port open")
 	})
 }
 
-func TestHistory(t *testing.T) {
+func TestFlowsAreKeptFor15Minutes(t *testing.T) {
 	simulate(t, func(s *site) {
 		s.up(1)
 		node := s.nodes[1]
@@ -518,7 +518,7 @@ func TestHistory(t *testing.T) {
 			s.Fatalf("at first: %v", flows)
 		}
 		time.Sleep(15*time.Minute - status.Step)
-		if flows := s.wantWell("much later").Flows; len(flows) != 2 || flows[0].Counts != [status.Steps]uint64{3} || flows[0].Rate != 0 {
+		if flows := s.wantHealthy("much later").Flows; len(flows) != 2 || flows[0].Counts != [status.Steps]uint64{3} || flows[0].Rate != 0 {
 			s.Fatalf("in the last step: %v", flows)
 		}
 		time.Sleep(status.Step)
@@ -623,7 +623,7 @@ func hostileReport(r *status.Report) {
 	r.Rejections = []status.Rejection{{Name: hostile, Cause: "certificate", Reason: hostile}}
 }
 
-func TestTextOfOthersStaysText(t *testing.T) {
+func TestTextFromOtherNodesIsEscaped(t *testing.T) {
 	simulate(t, func(s *site) {
 		altered(hostileReport)(s)
 		v := s.examine(1, Query{})

@@ -12,18 +12,18 @@ import (
 	"github.com/parley-mesh/parley/status"
 )
 
-// hides makes the reports of node i omit some members.
-func (s *site) hides(i int, members ...string) {
+// omitMembers makes the reports of node i omit some members.
+func (s *site) omitMembers(i int, members ...string) {
 	s.alter(i, func(r *status.Report) {
 		r.Membership.Alive = slices.DeleteFunc(r.Membership.Alive, func(m string) bool { return slices.Contains(members, m) })
 		r.Links = slices.DeleteFunc(r.Links, func(l status.Link) bool { return slices.Contains(members, l.Peer) })
 	})
 }
 
-func strangers(s *site) {
+func splitPair(s *site) {
 	s.up(3)
-	s.hides(2, "node3")
-	s.hides(3, "node2")
+	s.omitMembers(2, "node3")
+	s.omitMembers(3, "node2")
 }
 
 // expectsUnlisted makes node3 miss a member that no other node lists.
@@ -33,8 +33,8 @@ func expectsUnlisted(r *status.Report) {
 
 func TestListsMayDifferAfterAJoin(t *testing.T) {
 	simulate(t, func(s *site) {
-		strangers(s)
-		s.wantWell("while gossip is under way")
+		splitPair(s)
+		s.wantHealthy("while gossip is under way")
 	})
 }
 
@@ -48,7 +48,7 @@ func TestForgottenMemberIsNotMissing(t *testing.T) {
 		if missing := s.examine(1, Query{Gather: true}).Reports["node2"].Membership.Missing; len(missing) != 1 {
 			s.Errorf("node2 misses %v", missing)
 		}
-		s.wantWell("at the node that has forgotten it")
+		s.wantHealthy("at the node that has forgotten it")
 	})
 }
 
@@ -106,13 +106,13 @@ func TestScaleInRaisesNoFinding(t *testing.T) {
 		time.Sleep(time.Minute)
 		s.check(s.nodes[3].Shutdown(s.Context()))
 		time.Sleep(time.Minute)
-		s.wantWell("after one of two seeds has left")
+		s.wantHealthy("after one of two seeds has left")
 
 		s.kill(1)
 		s.check(s.nodes[4].Shutdown(s.Context()))
 		s.start(1, twoSeeds, storesIn(dir))
 		time.Sleep(time.Minute)
-		s.wantWell("after a member has left while this node was down")
+		s.wantHealthy("after a member has left while this node was down")
 
 		s.check(s.nodes[2].Shutdown(s.Context()))
 		time.Sleep(time.Minute)
@@ -154,7 +154,7 @@ func TestAdviceClearsSeedOfJoinCommand(t *testing.T) {
 		}
 		s.check(s.nodes[1].Shutdown(s.Context()))
 		s.start(1, noSeeds)
-		s.wantWell("after following the advice")
+		s.wantHealthy("after following the advice")
 	})
 }
 

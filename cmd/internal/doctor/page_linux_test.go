@@ -20,8 +20,8 @@ import (
 	"github.com/parley-mesh/parley/unicast"
 )
 
-// story returns the views of one cluster as things go wrong in it.
-func story(t *testing.T) map[string]View {
+// pageViews returns the views of one cluster as things go wrong in it.
+func pageViews(t *testing.T) map[string]View {
 	views := make(map[string]View)
 	simulate(t, func(s *site) {
 		configure := func(i int, c *parley.Config) {
@@ -95,7 +95,7 @@ func story(t *testing.T) map[string]View {
 
 func TestPageInChromium(t *testing.T) {
 	testwait.LongOnly(t)
-	b, views := &browser{browsertest.New(t)}, story(t)
+	b, views := &browser{browsertest.New(t)}, pageViews(t)
 	var state atomic.Value
 	state.Store("alone")
 	server := httptest.NewServer(Page(func(context.Context, Query) View { return views[state.Load().(string)] }))
@@ -105,7 +105,7 @@ func TestPageInChromium(t *testing.T) {
 		t.Helper()
 		state.Store(next)
 		b.Shows("h1", headline)
-		b.look(next)
+		b.checkLayout(next)
 	}
 	becomes("alone", "1 node, healthy")
 	becomes("well", "6 nodes, all healthy")
@@ -144,7 +144,7 @@ func TestPageInChromium(t *testing.T) {
 	for _, part := range []string{"#groups .title button", "#groups .workers", "#queues", "#replicas"} {
 		b.Shows(part, "<img src=x")
 	}
-	b.look("hostile")
+	b.checkLayout("hostile")
 	if b.Eval(`document.images.length > 0 || /[\x1b\u202e]/.test(document.documentElement.textContent)`) != false {
 		t.Error("text of another node became markup or control characters")
 	}

@@ -69,7 +69,7 @@ func TestWorkInChromium(t *testing.T) {
 		state.Store(next)
 		b.Call("Page.navigate", object{"url": server.URL})
 		b.Shows("h1", headline)
-		b.look(next)
+		b.checkLayout(next)
 	}
 
 	open("healthy", "3 nodes, all healthy")
@@ -129,5 +129,5 @@ func TestWorkInChromium(t *testing.T) {
 	b.press("Enter", 13, "\r")
 	b.Shows("#groups .workers", "dev-123-00")
 	b.Shows("#groups", "40 more workers not shown")
-	b.look("fleet-search")
+	b.checkLayout("fleet-search")
 }

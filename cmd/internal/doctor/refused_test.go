@@ -35,7 +35,7 @@ func (s *site) wantRows(from int, want string) {
 	}
 }
 
-func TestInheritedAddressIsNoFault(t *testing.T) {
+func TestReusedAddressCausesNoFinding(t *testing.T) {
 	for _, name := range []string{"node1", "prod"} { // separate clusters often use the same names
 		simulate(t, func(s *site) {
 			s.up(3, s.secured)
@@ -51,7 +51,7 @@ func TestInheritedAddressIsNoFault(t *testing.T) {
 	}
 }
 
-func TestFindingsEndWithARenewal(t *testing.T) {
+func TestFindingsClearAfterARenewal(t *testing.T) {
 	testwait.Heavy(t)
 	simulate(t, func(s *site) {
 		s.up(3, s.secured, on(1, func(c *parley.Config) { s.issue(c, time.Minute) }))
@@ -67,7 +67,7 @@ func TestFindingsEndWithARenewal(t *testing.T) {
 	})
 }
 
-func TestKnockingRevokedNodeIsNoFault(t *testing.T) {
+func TestRevokedNodeThatRedialsCausesNoFinding(t *testing.T) {
 	testwait.Heavy(t)
 	simulate(t, func(s *site) {
 		s.up(3, s.secured)
@@ -105,7 +105,7 @@ func TestLiftedRevocationHidesNothing(t *testing.T) {
 }
 
 // The nodes of one process share a clock, so the reports say what a wrong one leaves behind.
-func TestFindingsEndWithAWrongClock(t *testing.T) {
+func TestFindingsClearAfterTheClockIsCorrected(t *testing.T) {
 	simulate(t, func(s *site) {
 		s.up(3, s.secured)
 		then, expired := time.Now(), identity.ErrExpired.Error()

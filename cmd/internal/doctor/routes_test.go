@@ -17,8 +17,8 @@ import (
 	"github.com/parley-mesh/parley/test/tools/internet"
 )
 
-// wantWellEverywhere runs the doctor on each node, and returns the ways of the last.
-func wantWellEverywhere(t *testing.T, w *internet.World) string {
+// wantHealthyEverywhere runs the doctor on each node, and returns the ways of the last.
+func wantHealthyEverywhere(t *testing.T, w *internet.World) string {
 	t.Helper()
 	w.Settle()
 	var v View
@@ -37,7 +37,7 @@ func wantWellEverywhere(t *testing.T, w *internet.World) string {
 	return strings.Join(ways, " ")
 }
 
-func TestCloudsAndRoutersAreWell(t *testing.T) {
+func TestNodesInCloudsAndBehindNATAreHealthy(t *testing.T) {
 	internet.Simulate(t, func(t *testing.T, w *internet.World) {
 		w.Start("a", w.Cloud("10.0.0.11/24"))
 		w.Start("b", w.Cloud("10.0.0.12/24"))
@@ -45,13 +45,13 @@ func TestCloudsAndRoutersAreWell(t *testing.T) {
 		w.Start("d", internet.At(w.Site(simnet.NATDrops), "192.168.2.10/24"))
 		w.Start("e", internet.At(w.Site(simnet.NATDrops), "192.168.3.10/24"))
 		want := regexp.MustCompile(`^direct@198.51.100.1:7946 direct relayed@[ab] punched -$`)
-		if ways := wantWellEverywhere(t, w); !want.MatchString(ways) {
+		if ways := wantHealthyEverywhere(t, w); !want.MatchString(ways) {
 			t.Errorf("the ways are %s, want %v", ways, want)
 		}
 	})
 }
 
-func TestMembersBehindADoorAreWell(t *testing.T) {
+func TestMembersBehindAnIngressAreHealthy(t *testing.T) {
 	for name, backends := range map[string]int{"load balancer": 3, "bastion": 1} {
 		t.Run(name, func(t *testing.T) {
 			internet.Simulate(t, func(t *testing.T, w *internet.World) {
@@ -65,7 +65,7 @@ func TestMembersBehindADoorAreWell(t *testing.T) {
 				defer w.Net.Balance(door, 7946, hosts[:backends]...)()
 				w.Seeds = []string{door.String()}
 				w.Start("laptop", internet.At(w.Site(simnet.NATDrops), "192.168.1.10/24"))
-				wantWellEverywhere(t, w)
+				wantHealthyEverywhere(t, w)
 			})
 		})
 	}

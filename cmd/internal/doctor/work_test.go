@@ -76,7 +76,7 @@ func TestOutageIsNamedWhileItLasts(t *testing.T) {
 		}
 		mended.Store(true)
 		time.Sleep(time.Minute)
-		s.wantWell("after it")
+		s.wantHealthy("after it")
 	})
 }
 
@@ -84,7 +84,7 @@ func TestFailureWithACodeIsAnAnswer(t *testing.T) {
 	simulate(t, func(s *site) {
 		s.up(3, handles(func() error { return &unicast.Failure{Code: "not_found"} }))
 		s.sendJobs()
-		s.wantWell("after ten such answers")
+		s.wantHealthy("after ten such answers")
 	})
 }
 
