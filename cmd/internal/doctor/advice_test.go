@@ -15,7 +15,7 @@ func TestAdviceForGoneNodesListsThem(t *testing.T) {
 
 	do, cmd := e.adviceForGone([]string{"db.eu", "worker-1"})
 	if !strings.Contains(do, "If `db.eu` is permanently gone, `parley ca revoke") || cmd != `parley members --forget --name '/^(db\.eu|worker-1)$/'` {
-		t.Errorf("for a server and a node of a pattern: %s %s", do, cmd)
+		t.Errorf("a server and a pattern's node: got %s %s, want advice to revoke and forget them", do, cmd)
 	}
 
 	var many []string
@@ -23,6 +23,6 @@ func TestAdviceForGoneNodesListsThem(t *testing.T) {
 		many = append(many, fmt.Sprint("worker-", i))
 	}
 	if do, cmd := e.adviceForGone(many); strings.Contains(do, "revoke") || !strings.HasSuffix(cmd, "--name PATTERN") {
-		t.Errorf("for many nodes of a pattern: %s %s", do, cmd)
+		t.Errorf("many nodes of a pattern: got %s %s, want a placeholder and no revocation", do, cmd)
 	}
 }

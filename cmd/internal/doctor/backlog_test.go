@@ -38,14 +38,14 @@ func TestBacklogOfCluster(t *testing.T) {
 		defer x.Close()
 		for _, got := range []backlog.Summary{x.Backlog(s.Context(), ""), s.examine(1, Query{}).Backlog} {
 			if g := got.Groups; len(g) != 2 || g[0].Jobs != (backlog.Jobs{Dead: 1}) || g[1].Waiting != 5 || g[1].OldestSeconds < 60 {
-				s.Errorf("the groups are %+v", g)
+				s.Errorf("got the groups %+v, want 1 dead job and 5 waiting", g)
 			}
 			if want := "node5 (no response); node6 (offline); node3 (older version)"; got.Uncounted != want {
 				s.Errorf("uncounted: %q, want %q", got.Uncounted, want)
 			}
 		}
 		if g := x.Backlog(s.Context(), "@mail").Groups; len(g) != 1 || g[0].Name != "@mail" {
-			s.Errorf("the backlog of @mail is %+v", g)
+			s.Errorf("got %+v, want only the backlog of @mail", g)
 		}
 	})
 }

@@ -33,7 +33,7 @@ func (b *browser) checkLayout(state string) {
 			b.Errorf("%s is %v pixels wider than %d", state, over, screen.width)
 		}
 		if got := b.Eval("getComputedStyle(document.body).backgroundColor"); got != screen.background {
-			b.Errorf("the %s background is %v", screen.scheme, got)
+			b.Errorf("the %s background is %v, want %s", screen.scheme, got, screen.background)
 		}
 		if dir := *pictures; dir != "" {
 			b.Check(os.WriteFile(filepath.Join(dir, state+"-"+screen.scheme+".png"), b.Call("Page.captureScreenshot", object{}).Data, 0o644))

@@ -401,7 +401,7 @@ func TestEveryCheckIsTestedAndDocumented(t *testing.T) {
 	}
 	for _, c := range checks {
 		if documented := strings.Contains(string(manual), name(c.code)); !documented || !planted[c.code] {
-			t.Errorf("%s: documented %v, planted %v", c.code, documented, planted[c.code])
+			t.Errorf("%s: got documented=%v and tested=%v, want both", c.code, documented, planted[c.code])
 		}
 	}
 }
@@ -420,7 +420,7 @@ func TestNoFalseFindings(t *testing.T) {
 		s.up(5)
 		for _, m := range s.wantHealthy("at first").Members {
 			if m.Version == "" || !m.Self && (m.Median < 1 || m.Median > 2) { // the simulated network's
-				s.Errorf("%+v", m)
+				s.Errorf("got %+v, want a version and a round trip of 1 to 2 ms", m)
 			}
 		}
 		s.check(s.nodes[4].Shutdown(s.Context()))
@@ -629,11 +629,11 @@ func TestTextFromOtherNodesIsEscaped(t *testing.T) {
 		v := s.examine(1, Query{})
 		for _, f := range v.Findings {
 			if strings.ContainsAny(f.Command, "<`$\x1b") || strings.Contains(f.Command, "exec:") || strings.Contains(f.Title+f.Why+f.Do, ">`$") {
-				s.Errorf("%+q", f)
+				s.Errorf("the finding contains unescaped text: %+q", f)
 			}
 		}
 		if len(v.Findings) != 6 {
-			s.Errorf("%q", rows(v))
+			s.Errorf("got %q, want 6 findings", rows(v))
 		}
 	})
 }

@@ -35,7 +35,7 @@ func TestViewSummarizesALargeFleet(t *testing.T) {
 	e.index()
 	v := e.view(Query{})
 	if len(v.Members) != 1+listedLeaves || v.Unlisted[cluster.Alive]+v.Unlisted[away] != 10_000-listedLeaves {
-		t.Errorf("%d nodes are listed, and %v are not", len(v.Members), v.Unlisted)
+		t.Errorf("got %d listed nodes and the unlisted counts %v, want only listedLeaves leaves listed", len(v.Members), v.Unlisted)
 	}
 	if !slices.ContainsFunc(v.Members, func(m Member) bool { return m.Name == "dev-9999" && m.Finding == "dead_letters" }) {
 		t.Errorf("the leaf with a finding is not listed:\n%s", rows(v))
@@ -44,10 +44,10 @@ func TestViewSummarizesALargeFleet(t *testing.T) {
 		t.Errorf("the summary is %q, want %q", v.Summary, want)
 	}
 	if lines := strings.Count(rows(v), "\n"); lines > 20 {
-		t.Errorf("the findings take %d lines", lines)
+		t.Errorf("the findings take %d lines, want at most 20", lines)
 	}
 	if b, _ := json.Marshal(v); len(b) > 100<<10 {
-		t.Errorf("the view takes %d bytes", len(b))
+		t.Errorf("the view takes %d bytes, want at most 100 KiB", len(b))
 	}
 }
 
@@ -70,7 +70,7 @@ func TestOptionalQueriesAreSkippedWhenTimeRunsShort(t *testing.T) {
 		x.mu.Lock()
 		defer x.mu.Unlock()
 		if !optional.skipped || required.Report == nil {
-			t.Errorf("the optional query has %+v, and the required one %+v", optional.result, required.result)
+			t.Errorf("got %+v for the optional query and %+v for the required one, want only the optional one skipped", optional.result, required.result)
 		}
 	})
 }
@@ -127,7 +127,7 @@ func fleetOfWorkers(t *testing.T) *evidence {
 func TestWorkOfALargeFleet(t *testing.T) {
 	v := fleetOfWorkers(t).view(Query{Live: true, Work: true})
 	if len(v.Work.Groups) != 200 {
-		t.Fatalf("%d groups are listed", len(v.Work.Groups))
+		t.Fatalf("got %d groups, want 200", len(v.Work.Groups))
 	}
 	for _, g := range v.Work.Groups {
 		if g.State != flowing || len(g.History) != status.Steps || g.Size != 50 || g.Reported == 0 || len(g.Workers) != 10 || g.Workers[0].Load == nil {
@@ -135,6 +135,6 @@ func TestWorkOfALargeFleet(t *testing.T) {
 		}
 	}
 	if b, _ := json.Marshal(v); len(b) > 400<<10 {
-		t.Errorf("the view takes %d bytes", len(b))
+		t.Errorf("the view takes %d bytes, want at most 400 KiB", len(b))
 	}
 }

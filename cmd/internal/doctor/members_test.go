@@ -34,7 +34,7 @@ func expectsUnlisted(r *status.Report) {
 func TestListsMayDifferAfterAJoin(t *testing.T) {
 	simulate(t, func(s *site) {
 		splitPair(s)
-		s.wantHealthy("while gossip is under way")
+		s.wantHealthy("before gossip has converged")
 	})
 }
 
@@ -171,7 +171,7 @@ func TestIsolationIsOneFinding(t *testing.T) {
 		}
 		e.index()
 		if v := e.view(Query{}); len(v.Findings) != 1 {
-			t.Errorf("with a failed peer %v:\n%s", hasFailedPeer, rows(v))
+			t.Errorf("with a failed peer %v: got\n%s\nwant one finding", hasFailedPeer, rows(v))
 		}
 	}
 }

@@ -34,7 +34,7 @@ func TestObstacles(t *testing.T) {
 		n := new(node)
 		n.Report = &status.Report{Reach: &c.reach}
 		if o := obstacleOf(n); !strings.Contains(o.kind, c.kind) || o.command != c.command {
-			t.Errorf("%s: %+v", name, o)
+			t.Errorf("%s: got %+v, want %q and %q", name, o, c.kind, c.command)
 		}
 	}
 }

@@ -151,7 +151,7 @@ func TestPageInChromium(t *testing.T) {
 	becomes("leaf", "3 nodes, all healthy")
 	b.Shows("#list", "leaf at node")
 	if b.Eval("document.querySelector('#todo li') === null") != true {
-		t.Error("a well cluster shows something to do")
+		t.Error("a healthy cluster shows something to do")
 	}
 	b.Eval("document.querySelector('#note-count').click()")
 	b.Shows("#notes", "node3 is a leaf")

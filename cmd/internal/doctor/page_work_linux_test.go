@@ -86,7 +86,7 @@ func TestWorkInChromium(t *testing.T) {
 	b.Shows("#sub", "@video needs attention")
 	b.Shows("#groups tbody", "@video")
 	if got := b.Eval("document.activeElement.textContent + ' ' + document.activeElement.ariaExpanded"); got != "@pool true" {
-		t.Errorf("after an update, the focus is on %q", got)
+		t.Errorf("after an update, the focus is on %q, want the expanded @pool", got)
 	}
 	b.press(" ", 32, " ")
 	if b.Eval("document.querySelector('#groups .workers') === null") != true {
@@ -98,7 +98,7 @@ func TestWorkInChromium(t *testing.T) {
 	b.Shows("#groups tbody", "no workers")
 	b.Shows("#groups .advice", "parley listen --group video --exec COMMAND")
 	if chart, _ := b.Eval("document.querySelector('#groups .chart title').textContent").(string); !strings.Contains(chart, "to 241") {
-		t.Errorf("the chart reads %q", chart)
+		t.Errorf("the chart reads %q, want it to reach 241", chart)
 	}
 	text, _ := b.Eval("document.body.textContent").(string)
 	for _, wrong := range []string{secretBody, "offline", "no stored messages"} {

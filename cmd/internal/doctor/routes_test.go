@@ -46,7 +46,7 @@ func TestNodesInCloudsAndBehindNATAreHealthy(t *testing.T) {
 		w.Start("e", internet.At(w.Site(simnet.NATDrops), "192.168.3.10/24"))
 		want := regexp.MustCompile(`^direct@198.51.100.1:7946 direct relayed@[ab] punched -$`)
 		if ways := wantHealthyEverywhere(t, w); !want.MatchString(ways) {
-			t.Errorf("the ways are %s, want %v", ways, want)
+			t.Errorf("got the routes %s, want %v", ways, want)
 		}
 	})
 }
@@ -81,7 +81,7 @@ func TestInterferencesMatchTheirErrors(t *testing.T) {
 	} {
 		var f Finding
 		if f.adviseOn(err.Error()); f.Do != want.do {
-			t.Errorf("%v: %q", err, f.Do)
+			t.Errorf("%v: got the advice %q, want %q", err, f.Do, want.do)
 		}
 	}
 }
