@@ -25,7 +25,7 @@ func TestBacklogOfCluster(t *testing.T) {
 		storeJobs(s, 2, "@video", 3, outbox.Options{})
 		storeJobs(s, 2, "@mail", 1, outbox.Options{TTL: time.Second})
 		storeJobs(s, 3, "@video", 1, outbox.Options{})
-		for _, older := range []int{3, 4} { // node4 has no jobs, so nothing of it is missing
+		for _, older := range []int{3, 4} { // node4 has no jobs, so its count is complete
 			s.alter(older, func(*status.Report) {})
 		}
 		s.check(s.nodes[5].Mail.Reserve("$status", nil))

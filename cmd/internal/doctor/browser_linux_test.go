@@ -8,7 +8,7 @@ import (
 	"github.com/parley-mesh/parley/internal/testutil/browsertest"
 )
 
-// browser looks at the page as a person does.
+// browser drives the live page in Chromium.
 type browser struct{ *browsertest.Browser }
 
 type object = browsertest.Object
@@ -20,7 +20,7 @@ func (b *browser) press(key string, code int, text string) {
 
 var pictures = flag.String("pictures", "", "a directory for screenshots of the live page")
 
-// checkLayout checks the page on a dark phone and a light desktop.
+// checkLayout checks the page on a dark phone screen and a light desktop screen.
 func (b *browser) checkLayout(state string) {
 	b.Helper()
 	for _, screen := range []struct {

@@ -42,14 +42,14 @@ func far(roundTrip time.Duration) func(*site) {
 	}
 }
 
-// withLeaf starts two members and the leaf node3.
-// withHiddenMember puts node3 behind a firewall. It may not become a leaf, which would mend that.
+// withHiddenMember puts node3 behind a firewall, and prevents it from recovering by becoming a leaf.
 func withHiddenMember(s *site) {
 	s.up(3, s.secured, on(3, func(c *parley.Config) { c.Cluster.Leaf = cluster.LeafNever }))
 	s.hide(3)
 	time.Sleep(time.Minute)
 }
 
+// withLeaf starts two members and the leaf node3.
 func withLeaf(s *site) {
 	s.up(2, s.secured)
 	s.hide(3)
@@ -79,7 +79,8 @@ func expiringCA(lifetime time.Duration) func(*site) {
 	}
 }
 
-// chartered makes three nodes report a charter, node3 with a change and as the latest. node4 is a temporary node.
+// chartered makes three nodes report a charter. The report of node3 is the latest, and is modified by change. node4
+// is a temporary node.
 func chartered(change func(*status.Trust)) func(*site) {
 	return func(s *site) {
 		s.up(3, s.secured)
@@ -109,7 +110,7 @@ func fillOutbox(s *site, messages int) {
 
 var namedNode3 = on(5, func(c *parley.Config) { c.Name = "node3" })
 
-// faults are planted one at a time. want matches the only finding, as rows writes it.
+// faults are injected one at a time. want must match the only finding, in the format of rows.
 var faults = []struct {
 	name  string
 	from  int // the examining node; default 1
@@ -189,7 +190,7 @@ var faults = []struct {
 	{"another key, with identities", 0, func(s *site) {
 		s.up(3, s.secured)
 		for _, n := range s.nodes {
-			s.check(n.Keys.Close()) // or they would agree on a key by themselves
+			s.check(n.Keys.Close()) // otherwise they would agree on a key automatically
 		}
 		s.check(s.nodes[3].Cluster.Keys().Replace(time.Now(), key(2)))
 	}, `FAIL gossip_key node3 has a different gossip key .* parley keys list`},
@@ -379,7 +380,7 @@ func TestEachFaultYieldsExactlyOneFinding(t *testing.T) {
 				fault.plant(s)
 				time.Sleep(2 * time.Second)
 				v := s.examine(cmp.Or(fault.from, 1), Query{})
-				if len(v.Findings) > 0 { // a fault in one node's policy also makes that differ
+				if len(v.Findings) > 0 { // a fault in one node's policy also causes policy drift
 					v.Notes = slices.DeleteFunc(v.Notes, func(f Finding) bool { return f.Code == "policy_drift" })
 				}
 				if all := slices.Concat(v.Findings, v.Notes); len(all) != 1 || all[0].Command == "" || !regexp.MustCompile("^"+fault.want).MatchString(rows(v)) {
@@ -419,7 +420,7 @@ func TestNoFalseFindings(t *testing.T) {
 	simulate(t, func(s *site) {
 		s.up(5)
 		for _, m := range s.wantHealthy("at first").Members {
-			if m.Version == "" || !m.Self && (m.Median < 1 || m.Median > 2) { // the simulated network's
+			if m.Version == "" || !m.Self && (m.Median < 1 || m.Median > 2) { // the simulated network's round trip
 				s.Errorf("got %+v, want a version and a round trip of 1 to 2 ms", m)
 			}
 		}
@@ -540,7 +541,7 @@ func TestReportsRespectThePolicy(t *testing.T) {
 	})
 }
 
-// Viewers share their queries, and a sample of links still finds a closed port.
+// Viewers share their queries, and sampling the links still finds a closed port.
 func TestLargeCluster(t *testing.T) {
 	testwait.Heavy(t)
 	simulate(t, func(s *site) {
@@ -583,7 +584,7 @@ func TestFarLeaf(t *testing.T) {
 	}
 }
 
-// Many leaves are one row, and cost each a few connections.
+// Many leaves are summarized in one row, and examining each takes only a few connections.
 func TestManyLeaves(t *testing.T) {
 	testwait.Heavy(t)
 	simulate(t, func(s *site) {
@@ -611,7 +612,7 @@ func TestManyLeaves(t *testing.T) {
 	})
 }
 
-// hostile is text that means something to HTML, a shell, a terminal and the sentences of a View.
+// hostile contains characters that are special in HTML, shells, terminals and the sentences of a View.
 const hostile = "<img src=x onerror=alert(1)>`$(id)\x1b[2J\u202e"
 
 func hostileReport(r *status.Report) {

@@ -20,13 +20,14 @@ func (s *site) omitMembers(i int, members ...string) {
 	})
 }
 
+// splitPair starts three nodes, of which node2 and node3 do not list each other.
 func splitPair(s *site) {
 	s.up(3)
 	s.omitMembers(2, "node3")
 	s.omitMembers(3, "node2")
 }
 
-// expectsUnlisted makes node3 miss a member that no other node lists.
+// expectsUnlisted makes a report expect a member that no other node lists.
 func expectsUnlisted(r *status.Report) {
 	r.Membership.Missing = []status.Missing{{Name: "node9", Addr: "127.1.0.9:7946", Error: "no answer"}}
 }

@@ -8,7 +8,7 @@ import (
 	"github.com/parley-mesh/parley/status"
 )
 
-// The namespaces of test/faults/netns have the usual obstacles. These are the odd ones.
+// test/faults/netns covers the common obstacles. These are the unusual ones.
 func TestObstacles(t *testing.T) {
 	reach := func(bound, advertised string, back status.DialBack) status.Reach {
 		return status.Reach{Bound: netip.MustParseAddrPort(bound), Addr: netip.MustParseAddrPort(advertised), DialBack: &back}

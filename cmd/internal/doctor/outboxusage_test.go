@@ -66,7 +66,7 @@ func TestNodesThatBypassTheSharedOutbox(t *testing.T) {
 		}
 	}
 	for name, c := range map[string]struct {
-		outboxAt string // of node2
+		outboxAt string // the --outbox-at of node2
 		use      func(*site)
 		want     string
 	}{

@@ -20,7 +20,7 @@ import (
 	"github.com/parley-mesh/parley/unicast"
 )
 
-// pageViews returns the views of one cluster as things go wrong in it.
+// pageViews returns a series of views of one cluster in which faults accumulate.
 func pageViews(t *testing.T) map[string]View {
 	views := make(map[string]View)
 	simulate(t, func(s *site) {
@@ -101,7 +101,7 @@ func TestPageInChromium(t *testing.T) {
 	server := httptest.NewServer(Page(func(context.Context, Query) View { return views[state.Load().(string)] }))
 	defer server.Close()
 	b.Call("Page.navigate", object{"url": server.URL})
-	becomes := func(next, headline string) { // by the page's own timer
+	becomes := func(next, headline string) { // the page refreshes on its own timer
 		t.Helper()
 		state.Store(next)
 		b.Shows("h1", headline)

@@ -104,7 +104,7 @@ func TestLiftedRevocationHidesNothing(t *testing.T) {
 	})
 }
 
-// The nodes of one process share a clock, so the reports say what a wrong one leaves behind.
+// The nodes of one process share a clock, so the test fakes the rejections that a wrong clock would cause.
 func TestFindingsClearAfterTheClockIsCorrected(t *testing.T) {
 	simulate(t, func(s *site) {
 		s.up(3, s.secured)

@@ -32,7 +32,8 @@ func replicas(leader string, tolerance int, states ...replication.State) *replic
 	return view
 }
 
-// replicated starts a secured node for each list. Those that list themselves among several servers report view.
+// replicated starts a secured node for each --outbox-at list. A node that is one of several servers in its own list
+// reports view.
 func replicated(view *replication.Status, lists ...string) func(*site) {
 	return func(s *site) {
 		s.up(len(lists), s.secured, func(i int, c *parley.Config) { c.Inbox.OutboxAt = lists[i-1] })

@@ -17,7 +17,7 @@ import (
 	"github.com/parley-mesh/parley/test/tools/internet"
 )
 
-// wantHealthyEverywhere runs the doctor on each node, and returns the ways of the last.
+// wantHealthyEverywhere runs the doctor on each node, and returns the routes that the last one reports.
 func wantHealthyEverywhere(t *testing.T, w *internet.World) string {
 	t.Helper()
 	w.Settle()
@@ -111,10 +111,10 @@ func leafExpiresAsleep(s *site) {
 	s.cut(3)
 }
 
-// tampering changes the connections that a node dials from now on.
+// tampering wraps a connection that a node dials.
 type tampering func(from, to int, conn net.Conn) net.Conn
 
-// tamper applies wrap to the new connections of one node: those to another, or with 0 all.
+// tamper applies wrap to the new connections from one node to another. If to is 0, it applies to all destinations.
 func (s *site) tamper(from, to int, wrap func(net.Conn) net.Conn) {
 	s.middlebox.Store(new(tampering(func(a, b int, conn net.Conn) net.Conn {
 		if a != from || to != 0 && b != to {
@@ -141,7 +141,7 @@ func leafBehindPortal(s *site) {
 	time.Sleep(30 * time.Second)
 }
 
-// narrowConn loses its first large write, and all that follows it.
+// narrowConn drops its first large write and everything after it.
 type narrowConn struct {
 	net.Conn
 	stuck bool
