@@ -43,7 +43,7 @@ func newProvider(t testing.TB, handle func(context.Context, sp.Inbound) []byte) 
 }
 
 // Requests go to all providers in turn, and to those who are left when one dies.
-func TestRequesterSpreads(t *testing.T) {
+func TestRequesterBalancesAcrossProviders(t *testing.T) {
 	dir := newDirectory("here")
 	r, err := sp.FollowRequester(dir, "shout", quiet(sp.Config{}))
 	if err != nil {
@@ -83,7 +83,7 @@ func TestRequesterSpreads(t *testing.T) {
 }
 
 // A requester may begin before there is anybody to ask, and says for whom it waits.
-func TestRequesterWaits(t *testing.T) {
+func TestRequesterWaitsForProvider(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		dir := newDirectory("here")
 		r, err := sp.FollowRequester(dir, "shout", quiet(sp.Config{}))
@@ -157,19 +157,19 @@ func TestRequesterConcurrent(t *testing.T) {
 	}
 }
 
-// held is a provider that answers when it is let go.
-type held struct {
+// blockedProvider is a provider that answers when it is let go.
+type blockedProvider struct {
 	*provider
-	began chan struct{} // for each request
-	let   chan struct{} // closed: go on
+	began   chan struct{} // for each request
+	release chan struct{} // closed: go on
 }
 
-func newHeld(t *testing.T) *held {
-	h := &held{began: make(chan struct{}, 100), let: make(chan struct{})}
+func newBlockedProvider(t *testing.T) *blockedProvider {
+	h := &blockedProvider{began: make(chan struct{}, 100), release: make(chan struct{})}
 	h.provider = newProvider(t, func(ctx context.Context, in sp.Inbound) []byte {
 		h.began <- struct{}{}
 		select {
-		case <-h.let:
+		case <-h.release:
 		case <-ctx.Done():
 		}
 		return bytes.ToUpper(in.Body)
@@ -177,7 +177,7 @@ func newHeld(t *testing.T) *held {
 	return h
 }
 
-func asking(r *sp.Requester, ctx context.Context, opts ...sp.RequestOption) <-chan error {
+func requestAsync(r *sp.Requester, ctx context.Context, opts ...sp.RequestOption) <-chan error {
 	done := make(chan error, 1)
 	go func() {
 		got, err := r.Request(ctx, []byte("hello"), opts...)
@@ -201,12 +201,12 @@ func following(t *testing.T, service string, cfg sp.Config) (*sp.Requester, *dir
 }
 
 // Who withdraws gets nothing new, and finishes what it was asked.
-func TestRequesterLetsFinish(t *testing.T) {
+func TestWithdrawnProviderFinishesRequests(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		r, dir := following(t, "work", sp.Config{})
-		old := newHeld(t)
+		old := newBlockedProvider(t)
 		dir.set("a", "work/rep", old.URL())
-		asked := asking(r, within(t, soon))
+		asked := requestAsync(r, within(t, soon))
 		testwait.Receive(t, "it is being handled", old.began)
 		dir.set("a", "work/rep", "")
 		testwait.For(t, "it was let go", func() bool { return len(r.Peers()) == 0 })
@@ -219,10 +219,10 @@ func TestRequesterLetsFinish(t *testing.T) {
 		}
 		now := newProvider(t, upper)
 		dir.set("b", "work/rep", now.URL())
-		if err := <-asking(r, within(t, soon)); err != nil {
+		if err := <-requestAsync(r, within(t, soon)); err != nil {
 			t.Error(err)
 		}
-		close(old.let)
+		close(old.release)
 		if err := <-asked; err != nil {
 			t.Error(err)
 		}
@@ -235,15 +235,15 @@ func TestRequesterLetsFinish(t *testing.T) {
 
 // What is outstanding at a provider that is declared dead is sent again when it is
 // idempotent; of the rest nobody knows.
-func TestRequesterOfTheDead(t *testing.T) {
+func TestRequesterResendsOnlyIdempotentRequestsAfterProviderDies(t *testing.T) {
 	r, dir := following(t, "work", sp.Config{})
-	deaf := newHeld(t)
+	deaf := newBlockedProvider(t)
 	dir.set("a", "work/rep", deaf.URL())
-	again, once := asking(r, within(t, soon), sp.Idempotent()), asking(r, within(t, soon))
+	again, once := requestAsync(r, within(t, soon), sp.Idempotent()), requestAsync(r, within(t, soon))
 	testwait.Receive(t, "one is being handled", deaf.began)
 	testwait.Receive(t, "both are being handled", deaf.began)
 	late, cancel := context.WithCancel(within(t, soon))
-	lost := asking(r, late, sp.Idempotent())
+	lost := requestAsync(r, late, sp.Idempotent())
 	testwait.Receive(t, "the third, too", deaf.began)
 	dir.kill("a")
 	if err := <-once; !errors.Is(err, sp.ErrConnectionLost) || errors.Is(err, sp.ErrNotSent) || !strings.Contains(err.Error(), "a at tcp://") {
@@ -275,7 +275,7 @@ func TestRequesterOfTheDead(t *testing.T) {
 func TestRequesterInFlight(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		r, dir := following(t, "work", sp.Config{InFlight: 2})
-		a, b := newHeld(t), newHeld(t)
+		a, b := newBlockedProvider(t), newBlockedProvider(t)
 		dir.set("a", "work/rep", a.URL())
 		dir.set("b", "work/rep", b.URL())
 		if err := r.WaitConnected(within(t, soon), 2); err != nil {
@@ -283,7 +283,7 @@ func TestRequesterInFlight(t *testing.T) {
 		}
 		var asked []<-chan error
 		for range 4 {
-			asked = append(asked, asking(r, within(t, soon)))
+			asked = append(asked, requestAsync(r, within(t, soon)))
 		}
 		for range 2 {
 			testwait.Receive(t, "a has two", a.began)
@@ -293,12 +293,12 @@ func TestRequesterInFlight(t *testing.T) {
 		if !errors.Is(err, sp.ErrNotSent) || !errors.Is(err, context.DeadlineExceeded) || !strings.Contains(err.Error(), "2 requests are outstanding on each of 2 connections") {
 			t.Error(err)
 		}
-		asked = append(asked, asking(r, within(t, soon)))
+		asked = append(asked, requestAsync(r, within(t, soon)))
 		if st := r.Stats(); st.Handling != 4 {
 			t.Errorf("stats: %+v", st)
 		}
-		close(a.let)
-		close(b.let)
+		close(a.release)
+		close(b.release)
 		for _, done := range asked {
 			if err := <-done; err != nil {
 				t.Error(err)
@@ -312,9 +312,9 @@ func TestRequesterShutdown(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		for _, patient := range []bool{true, false} {
 			r, dir := following(t, "work", sp.Config{})
-			h := newHeld(t)
-			early := asking(r, within(t, soon))
-			waits := asking(r, within(t, soon), sp.Idempotent())
+			h := newBlockedProvider(t)
+			early := requestAsync(r, within(t, soon))
+			waits := requestAsync(r, within(t, soon), sp.Idempotent())
 			dir.set("a", "work/rep", h.URL())
 			testwait.Receive(t, "one is being handled", h.began)
 			testwait.Receive(t, "both are being handled", h.began)
@@ -325,7 +325,7 @@ func TestRequesterShutdown(t *testing.T) {
 					_, err := r.Request(within(t, 5*time.Millisecond), nil)
 					return errors.Is(err, sp.ErrClosed) && errors.Is(err, sp.ErrNotSent)
 				})
-				close(h.let)
+				close(h.release)
 				if err := <-down; err != nil {
 					t.Error(err)
 				}
@@ -371,7 +371,7 @@ func TestRequesterErrors(t *testing.T) {
 		if _, err := r.Request(within(t, 10*time.Millisecond), nil); !errors.Is(err, sp.ErrNotSent) || !strings.Contains(err.Error(), "refused") {
 			t.Error(err)
 		}
-		waits := asking(r, within(t, soon))
+		waits := requestAsync(r, within(t, soon))
 		_ = r.Close()
 		if err := <-waits; !errors.Is(err, sp.ErrClosed) || !errors.Is(err, sp.ErrNotSent) {
 			t.Error(err)
@@ -380,14 +380,14 @@ func TestRequesterErrors(t *testing.T) {
 }
 
 // A thousand changes of the providers leave nothing behind.
-func TestRequesterLeavesNothing(t *testing.T) {
+func TestRequesterLeaksNothingUnderChurn(t *testing.T) {
 	r, dir := following(t, "work", sp.Config{})
 	var urls []string
 	for range 4 {
 		urls = append(urls, newProvider(t, upper).URL())
 	}
 	dir.set("n0", "work/rep", urls[0])
-	if err := <-asking(r, within(t, soon)); err != nil {
+	if err := <-requestAsync(r, within(t, soon)); err != nil {
 		t.Fatal(err)
 	}
 	files, goroutines := openFiles(t), runtime.NumGoroutine()
@@ -396,7 +396,7 @@ func TestRequesterLeavesNothing(t *testing.T) {
 	for range 4 {
 		load.Go(func() {
 			for !isClosed(over) {
-				if err := <-asking(r, within(t, soon)); err != nil {
+				if err := <-requestAsync(r, within(t, soon)); err != nil {
 					t.Error(err)
 					return
 				}
@@ -435,7 +435,7 @@ func connectedTo(r *sp.Requester, node string) string {
 
 // Who waits for a reply of a node that died, or moved, hears that, and not that the
 // requester was closed.
-func TestRequesterSaysWhatBecameOfANode(t *testing.T) {
+func TestRequestErrorReportsNodeFailureOrRestart(t *testing.T) {
 	for what, tt := range map[string]struct {
 		happens func(*directory, string)
 		says    string

@@ -11,7 +11,7 @@ import (
 )
 
 // A message goes through a line of stars, as far as eight of them.
-func TestStarPassesOn(t *testing.T) {
+func TestStarForwardsUpToHopLimit(t *testing.T) {
 	line := make([]*sp.Star, 10)
 	for i := range line {
 		line[i] = opened(t, sp.NewStar, sp.Config{})
@@ -42,7 +42,7 @@ func TestStarPassesOn(t *testing.T) {
 }
 
 // In a circle a message comes again, but not for ever.
-func TestStarCircle(t *testing.T) {
+func TestStarLoopStopsAtHopLimit(t *testing.T) {
 	ring := make([]*sp.Star, 3)
 	urls := make([]string, 3)
 	for i := range ring {

@@ -87,7 +87,7 @@ func TestSurveyIsComplete(t *testing.T) {
 }
 
 // Surveys do not disturb each other.
-func TestSurveysAtOnce(t *testing.T) {
+func TestConcurrentSurveysAreIndependent(t *testing.T) {
 	v := openSurveyor(t, sp.Config{})
 	for range 3 {
 		if err := v.Dial(listenRespondent(t, "x", nil).URL()); err != nil {
@@ -183,7 +183,7 @@ func TestSurveyMissing(t *testing.T) {
 }
 
 // Who offers the name no more, but had been asked, may answer yet.
-func TestSurveyOfOneWhoWithdraws(t *testing.T) {
+func TestWithdrawnRespondentCanStillAnswer(t *testing.T) {
 	dir := newDirectory("here")
 	v := openSurveyor(t, sp.Config{})
 	asked, release := make(chan struct{}), make(chan struct{})
@@ -209,7 +209,7 @@ func TestSurveyOfOneWhoWithdraws(t *testing.T) {
 
 // A respondent that is not there yet is asked when it comes; one that came to a listener
 // is asked, too.
-func TestSurveyWaits(t *testing.T) {
+func TestSurveyWaitsForLateRespondent(t *testing.T) {
 	v := openSurveyor(t, sp.Config{})
 	url, err := v.Listen(anyPort)
 	if err != nil {
@@ -247,7 +247,7 @@ func TestSurveyWaits(t *testing.T) {
 }
 
 // Answers that nobody takes are held within bounds, and nobody loses any.
-func TestSurveyAnswersPressBack(t *testing.T) {
+func TestSurveyLosesNoAnswersUnderBackpressure(t *testing.T) {
 	v := openSurveyor(t, sp.Config{QueueBytes: 1 << 10})
 	const n = 10
 	for range n {

@@ -16,8 +16,8 @@ import (
 
 func quietConfig() Config { return Config{Logger: slog.New(slog.DiscardHandler)} }
 
-// asking is a surveyor that dials url and is connected.
-func asking(t *testing.T, url string) (*Surveyor, *dialing, *link) {
+// connectedSurveyor is a surveyor that dials url and is connected.
+func connectedSurveyor(t *testing.T, url string) (*Surveyor, *dialing, *link) {
 	t.Helper()
 	v, err := NewSurveyor(quietConfig())
 	if err != nil {
@@ -55,10 +55,10 @@ func respondAt(t *testing.T, url string, answer func() []byte) *Respondent {
 
 // A connection that has ended, and is not seen to have, costs nobody the question: it is
 // asked over the next one.
-func TestSurveyBeginsAsAConnectionEnds(t *testing.T) {
+func TestSurveyStartedDuringDisconnectUsesNextConnection(t *testing.T) {
 	yes := func() []byte { return []byte("yes") }
 	r := respondAt(t, "tcp://127.0.0.1:0", yes)
-	v, d, l := asking(t, r.URL())
+	v, d, l := connectedSurveyor(t, r.URL())
 	_ = r.Close()
 	<-l.done
 	testwait.For(t, "its end is seen", func() bool { l, _ := d.current(); return l == nil })
@@ -83,10 +83,10 @@ func TestSurveyBeginsAsAConnectionEnds(t *testing.T) {
 
 // A survey that ends while a question is being handed to a connection waits to see what
 // becomes of it, and does not say that it was not sent when it was.
-func TestSurveyEndsWhileItAsks(t *testing.T) {
+func TestSurveyCancelledWhileSending(t *testing.T) {
 	var heard atomic.Int32
 	r := respondAt(t, "tcp://127.0.0.1:0", func() []byte { heard.Add(1); return nil })
-	v, _, l := asking(t, r.URL())
+	v, _, l := connectedSurveyor(t, r.URL())
 	private[sync.Mutex](l.out, "mu").Lock() // the question has to wait here
 	ctx, cancel := context.WithCancel(t.Context())
 	surveys := make(chan *Survey)

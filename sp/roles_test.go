@@ -42,15 +42,15 @@ func sizeOf(r *rand.Rand) int {
 
 // Kinds of requests.
 const (
-	asks      = 'a' // for its reply
-	asksTwice = '2' // and gets it twice
-	asksLate  = 'l' // and gets it after others
-	asksVain  = 'v' // and gets none
+	replyOnce  = 'a' // for its reply
+	replyTwice = '2' // and gets it twice
+	replyLate  = 'l' // and gets it after others
+	replyNever = 'v' // and gets none
 )
 
-// moody answers requests out of order, some twice and some not at all, and says what
+// erraticReplier answers requests out of order, some twice and some not at all, and says what
 // nobody asked for.
-func moody(t *testing.T, ln *rawListener, over <-chan struct{}) {
+func erraticReplier(t *testing.T, ln *rawListener, over <-chan struct{}) {
 	c := ln.accept(protoRep)
 	if c == nil {
 		return
@@ -99,10 +99,10 @@ func moody(t *testing.T, ln *rawListener, over <-chan struct{}) {
 		mu.Lock()
 		var out []byte
 		switch b[4] {
-		case asksLate:
+		case replyLate:
 			held = append(held, b)
-		case asksVain:
-		case asksTwice:
+		case replyNever:
+		case replyTwice:
 			out = append(frame(b), frame(b)...)
 		default:
 			out = frame(b)
@@ -174,21 +174,21 @@ func requesterUnderStress(t *testing.T, inFlight int, dial func(*testing.T, stri
 	ln := listenRaw(t)
 	over := make(chan struct{})
 	var peer sync.WaitGroup
-	peer.Go(func() { moody(t, ln, over) })
+	peer.Go(func() { erraticReplier(t, ln, over) })
 	req := dial(t, ln.url(), quiet(sp.Config{InFlight: inFlight}))
 	shared, endShared := context.WithCancel(t.Context())
 	defer endShared()
 	var number atomic.Uint64
 	var answered, ended atomic.Int64
 	ask := func(r *rand.Rand) {
-		kind := byte(asks)
+		kind := byte(replyOnce)
 		switch r.IntN(10) {
 		case 0:
-			kind = asksTwice
+			kind = replyTwice
 		case 1, 2, 3:
-			kind = asksLate
+			kind = replyLate
 		case 4:
-			kind = asksVain
+			kind = replyNever
 		}
 		n := number.Add(1)
 		body := question(kind, n, sizeOf(r))
@@ -207,18 +207,18 @@ func requesterUnderStress(t *testing.T, inFlight int, dial func(*testing.T, stri
 		}
 		ctx, cancel := shared, context.CancelFunc(func() {})
 		how := r.IntN(4)
-		if kind == asksVain && how == 0 {
+		if kind == replyNever && how == 0 {
 			how = 1 + r.IntN(3)
 		}
-		patience := time.Duration(1+r.IntN(3000)) * time.Microsecond
+		timeout := time.Duration(1+r.IntN(3000)) * time.Microsecond
 		switch how {
 		case 1:
-			x.Deadline = time.Now().Add(patience)
+			x.Deadline = time.Now().Add(timeout)
 		case 2:
-			ctx, cancel = context.WithTimeout(shared, patience)
+			ctx, cancel = context.WithTimeout(shared, timeout)
 		case 3:
 			ctx, cancel = context.WithCancel(context.Background())
-			time.AfterFunc(patience, cancel)
+			time.AfterFunc(timeout, cancel)
 		}
 		err := req.do(ctx, x)
 		switch {
@@ -280,7 +280,7 @@ func requesterUnderStress(t *testing.T, inFlight int, dial func(*testing.T, stri
 
 // A caller that has its reply has another goroutine read on for those who wait, and at
 // once: not only when it is noticed that nobody does.
-func TestRequesterPassesReading(t *testing.T) {
+func TestRequesterHandsOffReadingImmediately(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		ln := listenRaw(t)
 		answer := make(chan int)
@@ -352,7 +352,7 @@ func TestRequesterPassesReading(t *testing.T) {
 
 // The end of a connection is told to every call, with what is true of it, also to those
 // who wait for their turn.
-func TestRequesterEndsUnderStress(t *testing.T) {
+func TestRequesterDisconnectUnderStress(t *testing.T) {
 	for round := range rounds(15) {
 		ln := listenRaw(t)
 		r := rand.New(rand.NewPCG(uint64(round), 77))
@@ -378,7 +378,7 @@ func TestRequesterEndsUnderStress(t *testing.T) {
 					return
 				}
 				seen[binary.BigEndian.Uint64(b[5:])] = true
-				if b[4] == asks {
+				if b[4] == replyOnce {
 					if _, err := c.Write(frame(b)); err != nil {
 						ends(err)
 						return
@@ -399,13 +399,13 @@ func TestRequesterEndsUnderStress(t *testing.T) {
 					number++
 					n := number
 					mu.Unlock()
-					kind := byte(asks)
+					kind := byte(replyOnce)
 					if r.IntN(200) == 0 {
-						kind = asksVain
+						kind = replyNever
 					}
 					body := question(kind, n, sizeOf(r))
 					ctx, cancel := context.WithTimeout(t.Context(), soon)
-					if kind == asksVain {
+					if kind == replyNever {
 						ctx, cancel = context.WithTimeout(t.Context(), time.Millisecond)
 					}
 					reply, err := req.Request(ctx, body)
@@ -426,7 +426,7 @@ func TestRequesterEndsUnderStress(t *testing.T) {
 						}
 					case errors.Is(err, sp.ErrConnectionLost):
 						return
-					case kind == asksVain && errors.Is(err, context.DeadlineExceeded):
+					case kind == replyNever && errors.Is(err, context.DeadlineExceeded):
 					default:
 						t.Errorf("request %d: %v", n, err)
 						return

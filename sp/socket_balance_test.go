@@ -135,7 +135,7 @@ func TestRotationWaits(t *testing.T) {
 }
 
 // Who leaves does not make another be passed over.
-func TestRotationRemove(t *testing.T) {
+func TestRotationRemoveSkipsNoOtherMember(t *testing.T) {
 	for leaves := range 4 {
 		for after := range 4 {
 			t.Run(fmt.Sprint(leaves, after), func(t *testing.T) {
@@ -162,7 +162,7 @@ func TestRotationRemove(t *testing.T) {
 }
 
 // Requests and messages to a socket allocate no more than those over one connection.
-func TestRotationAllocates(t *testing.T) {
+func TestRotationDoesNotAllocate(t *testing.T) {
 	if raceEnabled {
 		t.Skip("the race detector allocates")
 	}

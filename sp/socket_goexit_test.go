@@ -9,7 +9,7 @@ import (
 )
 
 // What a handler has taken is its own also when it ends its goroutine.
-func TestTakeAndExit(t *testing.T) {
+func TestTakenBodyIsNotReusedAfterGoexit(t *testing.T) {
 	taken := make(chan []byte, 4)
 	t.Run("Puller", func(t *testing.T) {
 		pull := newPuller(t, func(_ context.Context, in sp.Inbound) {

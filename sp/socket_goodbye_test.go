@@ -31,7 +31,7 @@ func (n neighbour) Withdraw(service string) error {
 
 // A provider that ends in good order costs nobody a request, be it one that must not be
 // sent twice.
-func TestGoodbye(t *testing.T) {
+func TestProviderShutdownFailsNoRequests(t *testing.T) {
 	dir := newDirectory("here")
 	open := func(node string) *sp.Replier {
 		r := openReplier(t, sp.Config{})
@@ -76,7 +76,7 @@ func TestGoodbye(t *testing.T) {
 
 // Those who do not follow the name do not hear of it, and hold up the end for no more
 // than half of the time that there is.
-func TestGoodbyeTakesItsTime(t *testing.T) {
+func TestShutdownWithDirectPeerFreesPort(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		r := openReplier(t, sp.Config{})
 		url, err := r.Offer(newDirectory("here"), "shout")
@@ -106,7 +106,7 @@ func newReplierAt(url string) (string, error) {
 
 // A requester to whom its repliers have connected gets the replies that it waits for at
 // its end, and a pusher has its messages handled.
-func TestGoodbyeOfTheOtherSide(t *testing.T) {
+func TestShutdownOfListeningRequesterAndPusher(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		dir := newDirectory("here")
 		asker := openRequester(t, sp.Config{})
@@ -169,8 +169,8 @@ func TestGoodbyeOfTheOtherSide(t *testing.T) {
 	})
 }
 
-// comeAndGo has n clients connect, ask once and leave, until nobody lets them in.
-func comeAndGo(t *testing.T, n int, url string) (clients *sync.WaitGroup, asked *atomic.Int64) {
+// startShortLivedClients has n clients connect, ask once and leave, until nobody lets them in.
+func startShortLivedClients(t *testing.T, n int, url string) (clients *sync.WaitGroup, asked *atomic.Int64) {
 	clients, asked = new(sync.WaitGroup), new(atomic.Int64)
 	for range n {
 		clients.Go(func() {
@@ -191,7 +191,7 @@ func comeAndGo(t *testing.T, n int, url string) (clients *sync.WaitGroup, asked 
 }
 
 // Who has just come when an offer ends is answered, too.
-func TestGoodbyeToNewcomers(t *testing.T) {
+func TestShutdownAnswersNewConnections(t *testing.T) {
 	t.Parallel()
 	for range rounds(100) {
 		r := openReplier(t, sp.Config{})
@@ -199,7 +199,7 @@ func TestGoodbyeToNewcomers(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		clients, asked := comeAndGo(t, 2, url)
+		clients, asked := startShortLivedClients(t, 2, url)
 		testwait.For(t, "they come", func() bool { return asked.Load() > 10 })
 		if err := r.Shutdown(within(t, soon)); err != nil {
 			t.Error(err)
@@ -217,7 +217,7 @@ func TestStopListening(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		clients, asked := comeAndGo(t, 8, r.URL())
+		clients, asked := startShortLivedClients(t, 8, r.URL())
 		testwait.For(t, "they come", func() bool { return asked.Load() > 50 })
 		first, err := sp.DialRequestConn(within(t, soon), r.URL(), quiet(sp.Config{}))
 		if err != nil {

@@ -151,7 +151,7 @@ func TestOtherPeersAreNeverDeclined(t *testing.T) {
 	}
 }
 
-func TestResentRequestKeepsItsTurn(t *testing.T) {
+func TestResentRequestKeepsQueuePosition(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		cfg := quiet(sp.Config{InFlight: 1})
 		first := newReplier(t, func(ctx context.Context, _ sp.Inbound) []byte { <-ctx.Done(); return nil }, cfg)
@@ -170,7 +170,7 @@ func TestResentRequestKeepsItsTurn(t *testing.T) {
 	})
 }
 
-func TestPoisonEndsTwoProvidersAtMost(t *testing.T) {
+func TestPoisonRequestKillsAtMostTwoProviders(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		cfg := quiet(sp.Config{})
 		var ended atomic.Int32

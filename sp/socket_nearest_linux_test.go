@@ -22,10 +22,10 @@ import (
 // farHost is this host, far away: packets to its addresses 2, 3 and so on come back to
 // address 1, after the time that is for each, as if from there.
 type farHost struct {
-	tun   *os.File
-	ways  map[byte]chan delayed
-	wg    sync.WaitGroup
-	after map[byte]time.Duration
+	tun    *os.File
+	queues map[byte]chan delayed
+	wg     sync.WaitGroup
+	delays map[byte]time.Duration
 }
 
 type delayed struct {
@@ -54,7 +54,7 @@ func newFarHost(t *testing.T, after map[byte]time.Duration) *farHost {
 		_ = syscall.Close(fd)
 		t.Skip("no network of one's own:", errno)
 	}
-	h := &farHost{tun: os.NewFile(uintptr(fd), "tun"), ways: make(map[byte]chan delayed), after: after}
+	h := &farHost{tun: os.NewFile(uintptr(fd), "tun"), queues: make(map[byte]chan delayed), delays: after}
 	for _, args := range []string{"address add " + farNet + "1/24 dev " + name, "link set " + name + " up"} {
 		if out, err := exec.Command("ip", strings.Fields(args)...).CombinedOutput(); err != nil {
 			_ = h.tun.Close()
@@ -63,7 +63,7 @@ func newFarHost(t *testing.T, after map[byte]time.Duration) *farHost {
 	}
 	for to := range after {
 		way := make(chan delayed, 10_000)
-		h.ways[to] = way
+		h.queues[to] = way
 		h.wg.Go(func() { h.carry(way) })
 	}
 	h.wg.Go(h.receive)
@@ -77,7 +77,7 @@ func newFarHost(t *testing.T, after map[byte]time.Duration) *farHost {
 // receive turns packets round. What sums over both addresses stays the same.
 func (h *farHost) receive() {
 	defer func() {
-		for _, way := range h.ways {
+		for _, way := range h.queues {
 			close(way)
 		}
 	}()
@@ -90,7 +90,7 @@ func (h *farHost) receive() {
 		if n < 20 || b[0]>>4 != 4 {
 			continue
 		}
-		way := h.ways[b[19]]
+		way := h.queues[b[19]]
 		if way == nil {
 			continue
 		}
@@ -98,7 +98,7 @@ func (h *farHost) receive() {
 		copy(packet[12:16], b[16:20])
 		copy(packet[16:20], b[12:16])
 		select {
-		case way <- delayed{time.Now().Add(h.after[b[19]]), packet}:
+		case way <- delayed{time.Now().Add(h.delays[b[19]]), packet}:
 		default: // as networks do
 		}
 	}
@@ -116,13 +116,13 @@ func (h *farHost) carry(way <-chan delayed) {
 func TestRequesterNearest(t *testing.T) {
 	newFarHost(t, map[byte]time.Duration{2: 20 * time.Millisecond, 3: time.Millisecond, 4: 8 * time.Millisecond})
 	r := openRequester(t, sp.Config{Balance: sp.Nearest, InFlight: 4})
-	var at [5]*held
+	var at [5]*blockedProvider
 	for i := 2; i < 5; i++ {
-		h := &held{began: make(chan struct{}, 100), let: make(chan struct{})}
+		h := &blockedProvider{began: make(chan struct{}, 100), release: make(chan struct{})}
 		rep, err := sp.ListenReplier("tcp://"+farNet+"1:0", func(ctx context.Context, _ sp.Inbound) []byte {
 			h.began <- struct{}{}
 			select {
-			case <-h.let:
+			case <-h.release:
 			case <-ctx.Done():
 			}
 			return []byte("HELLO")
@@ -152,12 +152,12 @@ func TestRequesterNearest(t *testing.T) {
 	var asked []<-chan error
 	for _, i := range []int{3, 4, 2} { // the nearest until it is full, and so on
 		for range 4 {
-			asked = append(asked, asking(r, within(t, soon)))
+			asked = append(asked, requestAsync(r, within(t, soon)))
 			testwait.Receive(t, fmt.Sprintf("%d is asked", i), at[i].began)
 		}
 	}
 	for i := 2; i < 5; i++ {
-		close(at[i].let)
+		close(at[i].release)
 	}
 	for _, done := range asked {
 		if err := <-done; err != nil {
@@ -165,7 +165,7 @@ func TestRequesterNearest(t *testing.T) {
 		}
 	}
 	for range 20 { // it took its time before, and is the nearest still
-		if err := <-asking(r, within(t, soon)); err != nil {
+		if err := <-requestAsync(r, within(t, soon)); err != nil {
 			t.Error(err)
 		}
 	}

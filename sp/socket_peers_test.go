@@ -36,7 +36,7 @@ func TestPeersAreOrdered(t *testing.T) {
 }
 
 // Shutdown and Close of the embedded Socket are those of its role.
-func TestSocketEndsAsItsRole(t *testing.T) {
+func TestEmbeddedSocketShutsDownLikeItsRole(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		cfg := quiet(sp.Config{})
 		pusherTo := func(handle func(context.Context, sp.Inbound)) *sp.Pusher {
@@ -62,7 +62,7 @@ type writerFunc func(line string)
 func (f writerFunc) Write(b []byte) (int, error) { f(string(b)); return len(b), nil }
 
 // The logger may use the socket that it logs for.
-func TestLoggerUsesTheSocket(t *testing.T) {
+func TestLoggerMayCallSocketMethods(t *testing.T) {
 	var bridge *sp.Bridge
 	done := make(chan struct{}, 1)
 	bridge, err := sp.NewBridge("pair", sp.Config{Logger: slog.New(slog.NewTextHandler(writerFunc(func(string) {
@@ -92,7 +92,7 @@ func TestNameWithoutProviderIsLogged(t *testing.T) {
 	})
 }
 
-func TestFailedListenKeepsNothing(t *testing.T) {
+func TestFailedListenLeaksNothing(t *testing.T) {
 	for _, url := range []string{anyPort, "inproc://" + t.Name()} {
 		r := openRequester(t, sp.Config{})
 		url, err := r.Listen(url)

@@ -24,32 +24,32 @@ import (
 
 // These tests stop a Puller whose peer has its header and sends, while it does not count the connection yet.
 
-// hesitation is how long that state lasts in them.
-const hesitation = 100 * time.Millisecond
+// attachDelay is how long that state lasts in them.
+const attachDelay = 100 * time.Millisecond
 
-// hesitantNetwork accepts connections whose writes return late, as on a busy machine.
-type hesitantNetwork struct{ underlay.Network }
+// slowWriteNetwork accepts connections whose writes return late, as on a busy machine.
+type slowWriteNetwork struct{ underlay.Network }
 
-func (n hesitantNetwork) Listen(address string) (net.Listener, error) {
+func (n slowWriteNetwork) Listen(address string) (net.Listener, error) {
 	ln, err := n.Network.Listen(address)
-	return hesitantListener{ln}, err
+	return slowWriteListener{ln}, err
 }
 
-type hesitantListener struct{ net.Listener }
+type slowWriteListener struct{ net.Listener }
 
-func (l hesitantListener) Accept() (net.Conn, error) {
+func (l slowWriteListener) Accept() (net.Conn, error) {
 	conn, err := l.Listener.Accept()
-	return hesitantConn{conn}, err
+	return slowWriteConn{conn}, err
 }
 
-type hesitantConn struct{ net.Conn }
+type slowWriteConn struct{ net.Conn }
 
-func (c hesitantConn) Write(b []byte) (int, error) {
-	defer time.Sleep(hesitation)
+func (c slowWriteConn) Write(b []byte) (int, error) {
+	defer time.Sleep(attachDelay)
 	return c.Conn.Write(b)
 }
 
-func (c hesitantConn) CloseWrite() error { return underlay.CloseWrite(c.Conn) }
+func (c slowWriteConn) CloseWrite() error { return underlay.CloseWrite(c.Conn) }
 
 func countingPuller(t *testing.T, cfg sp.Config) (*sp.Puller, *atomic.Int32) {
 	t.Helper()
@@ -62,15 +62,15 @@ func countingPuller(t *testing.T, cfg sp.Config) (*sp.Puller, *atomic.Int32) {
 	return p, handled
 }
 
-func TestListenerThatStopsKeepsGreetedPeers(t *testing.T) {
+func TestStoppingListenerServesPeersPastHandshake(t *testing.T) {
 	pullers := map[string]func(*testing.T) (*sp.Puller, *atomic.Int32){
 		"late write": func(t *testing.T) (*sp.Puller, *atomic.Int32) {
 			cfg := quiet(sp.Config{})
-			friend.Of(&cfg).Network = hesitantNetwork{simulation.Load().Process}
+			friend.Of(&cfg).Network = slowWriteNetwork{simulation.Load().Process}
 			return countingPuller(t, cfg)
 		},
 		"slow hook": func(t *testing.T) (*sp.Puller, *atomic.Int32) {
-			return hookedPuller(t, func(mangos.Pipe) { time.Sleep(hesitation) })
+			return hookedPuller(t, func(mangos.Pipe) { time.Sleep(attachDelay) })
 		},
 	}
 	stops := map[string]func(*sp.Puller) error{
@@ -87,7 +87,7 @@ func TestListenerThatStopsKeepsGreetedPeers(t *testing.T) {
 				}
 				dialRaw(t, url, mangos.ProtoPush).send(frame([]byte("job")))
 				err = stop(p)
-				time.Sleep(2 * hesitation)
+				time.Sleep(2 * attachDelay)
 				if err != nil || handled.Load() != 1 {
 					t.Errorf("%v, and %d of 1 messages handled", err, handled.Load())
 				}
@@ -124,7 +124,7 @@ func TestPullerThatStopsFinishesItsDial(t *testing.T) {
 			url, peer := unansweredDial(t, p)
 			stopped := make(chan error, 1)
 			go func() { stopped <- stop(p, url) }()
-			time.Sleep(hesitation)
+			time.Sleep(attachDelay)
 			peer.send(append(greeting(mangos.ProtoPush), frame([]byte("job"))...))
 			if err := peer.waitClosed(); err != nil {
 				t.Errorf("the peer was not told to stop: %v", err)
@@ -147,14 +147,14 @@ func TestPullerGivesUpOnAnUnansweredDial(t *testing.T) {
 	}{
 		"Close":    {func(_ *testing.T, p *sp.Puller) error { return p.Close() }, 0, nil},
 		"Shutdown": {func(t *testing.T, p *sp.Puller) error { return p.Shutdown(t.Context()) }, time.Second, nil},
-		"deadline": {func(t *testing.T, p *sp.Puller) error { return p.Shutdown(within(t, hesitation)) }, hesitation, context.DeadlineExceeded},
+		"deadline": {func(t *testing.T, p *sp.Puller) error { return p.Shutdown(within(t, attachDelay)) }, attachDelay, context.DeadlineExceeded},
 	} {
 		t.Run(name, simulated(func(t *testing.T) {
 			p, _ := countingPuller(t, quiet(sp.Config{}))
 			unansweredDial(t, p)
 			begun := time.Now()
 			err := c.stop(t, p)
-			if took := time.Since(begun); !errors.Is(err, c.want) || took.Round(hesitation) != c.takes {
+			if took := time.Since(begun); !errors.Is(err, c.want) || took.Round(attachDelay) != c.takes {
 				t.Errorf("%v after %v; want %v after %v", err, took, c.want, c.takes)
 			}
 		}))
@@ -173,7 +173,7 @@ func hookedPuller(t *testing.T, attaching func(mangos.Pipe)) (*sp.Puller, *atomi
 }
 
 func TestPullerReportsPeersBehindAStuckHook(t *testing.T) {
-	for limit, want := range map[time.Duration]error{hesitation: context.DeadlineExceeded, time.Minute: sp.ErrConnectionLost} {
+	for limit, want := range map[time.Duration]error{attachDelay: context.DeadlineExceeded, time.Minute: sp.ErrConnectionLost} {
 		t.Run(limit.String(), simulated(func(t *testing.T) {
 			p, _ := hookedPuller(t, func(mangos.Pipe) { <-t.Context().Done() })
 			for range 3 {
@@ -190,7 +190,7 @@ func TestPullerReportsPeersBehindAStuckHook(t *testing.T) {
 	}
 }
 
-func TestPullerFinishesAFarDial(t *testing.T) {
+func TestPullerShutdownFinishesHighLatencyDial(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		const oneWay = 300 * time.Millisecond
 		simulation.Load().network.Add(simnet.Fault{Latency: oneWay, Hits: func(_, _ netip.Addr) bool { return true }})
@@ -203,24 +203,24 @@ func TestPullerFinishesAFarDial(t *testing.T) {
 		go func() { _ = push.Send(t.Context(), []byte("job")) }()
 		p, handled := countingPuller(t, cfg)
 		must(t, p.Dial(url))
-		time.Sleep(2*oneWay + hesitation) // TLS has just begun
+		time.Sleep(2*oneWay + attachDelay) // TLS has just begun
 		if err := p.Shutdown(t.Context()); err != nil || handled.Load() != 1 {
 			t.Errorf("%v, and %d of 1 messages handled", err, handled.Load())
 		}
 	})
 }
 
-func TestPullerFinishesNoDialToADeadProvider(t *testing.T) {
+func TestPullerAbortsDialToDeadProvider(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		p, handled := countingPuller(t, quiet(sp.Config{}))
 		ln, dir := listenRaw(t), newDirectory("b")
 		dir.set("a", "thing/push", ln.url())
 		must(t, p.Follow(dir, "thing"))
-		time.Sleep(hesitation)
+		time.Sleep(attachDelay)
 		dir.kill("a")
-		time.Sleep(hesitation)
+		time.Sleep(attachDelay)
 		_, _ = ln.accept(mangos.ProtoPush).Write(frame([]byte("late")))
-		time.Sleep(hesitation)
+		time.Sleep(attachDelay)
 		if pipes := p.Stats().Pipes; pipes != 0 || handled.Load() != 0 {
 			t.Errorf("%d connections, %d messages handled", pipes, handled.Load())
 		}
