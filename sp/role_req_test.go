@@ -61,7 +61,7 @@ func TestRequesterBalancesAcrossProviders(t *testing.T) {
 	ask := func() {
 		t.Helper()
 		if got, err := r.Request(within(t, soon), []byte("hello"), sp.Idempotent()); err != nil || string(got) != "HELLO" {
-			t.Fatalf("%q, %v", got, err)
+			t.Fatalf("got %q, %v, want \"HELLO\"", got, err)
 		}
 	}
 	for range 30 {
@@ -69,7 +69,7 @@ func TestRequesterBalancesAcrossProviders(t *testing.T) {
 	}
 	for node, p := range providers {
 		if n := p.handled.Load(); n != 10 {
-			t.Errorf("%s handled %d", node, n)
+			t.Errorf("%s handled %d requests, want 10", node, n)
 		}
 	}
 	_ = providers["b"].Close()
@@ -78,7 +78,7 @@ func TestRequesterBalancesAcrossProviders(t *testing.T) {
 		ask()
 	}
 	if n := providers["b"].handled.Load(); n != 10 {
-		t.Errorf("the dead handled %d", n)
+		t.Errorf("the dead provider handled %d requests in total, want 10", n)
 	}
 }
 
@@ -126,7 +126,7 @@ func TestRequesterListens(t *testing.T) {
 		t.Fatal(err)
 	}
 	if got, err := r.Request(within(t, soon), []byte("hello")); err != nil || string(got) != "HELLO" {
-		t.Fatalf("%q, %v", got, err)
+		t.Fatalf("got %q, %v, want \"HELLO\"", got, err)
 	}
 }
 
@@ -142,7 +142,7 @@ func TestRequesterConcurrent(t *testing.T) {
 		wg.Go(func() {
 			for range 20 {
 				if got, err := r.Request(within(t, soon), []byte("hello")); err != nil || string(got) != "HELLO" {
-					t.Errorf("%q, %v", got, err)
+					t.Errorf("got %q, %v, want \"HELLO\"", got, err)
 					return
 				}
 			}
@@ -209,9 +209,9 @@ func TestWithdrawnProviderFinishesRequests(t *testing.T) {
 		asked := requestAsync(r, within(t, soon))
 		testwait.Receive(t, "it is being handled", old.began)
 		dir.set("a", "work/rep", "")
-		testwait.For(t, "it was let go", func() bool { return len(r.Peers()) == 0 })
+		testwait.For(t, "the provider is removed", func() bool { return len(r.Peers()) == 0 })
 		if err := r.WaitConnected(within(t, 10*time.Millisecond), 1); err == nil {
-			t.Error("one who was let go counts as connected")
+			t.Error("a withdrawn provider counts as connected")
 		}
 		_, err := r.Request(within(t, 10*time.Millisecond), []byte("hello"))
 		if !errors.Is(err, sp.ErrNotSent) || !strings.Contains(err.Error(), "no node offers work/rep") {
@@ -228,7 +228,7 @@ func TestWithdrawnProviderFinishesRequests(t *testing.T) {
 		}
 		testwait.For(t, "the connection to it ends", func() bool { return old.Stats().Pipes == 0 })
 		if old.handled.Load() != 1 || now.handled.Load() != 1 {
-			t.Error(old.handled.Load(), now.handled.Load())
+			t.Errorf("the old and new providers handled %d and %d requests, want 1 each", old.handled.Load(), now.handled.Load())
 		}
 	})
 }
@@ -244,12 +244,12 @@ func TestRequesterResendsOnlyIdempotentRequestsAfterProviderDies(t *testing.T) {
 	testwait.Receive(t, "both are being handled", deaf.began)
 	late, cancel := context.WithCancel(within(t, soon))
 	lost := requestAsync(r, late, sp.Idempotent())
-	testwait.Receive(t, "the third, too", deaf.began)
+	testwait.Receive(t, "the third is being handled", deaf.began)
 	dir.kill("a")
 	if err := <-once; !errors.Is(err, sp.ErrConnectionLost) || errors.Is(err, sp.ErrNotSent) || !strings.Contains(err.Error(), "a at tcp://") {
 		t.Error(err)
 	}
-	testwait.For(t, "the others have heard of the loss", func() bool { return r.Stats().Handling == 0 })
+	testwait.For(t, "no request is in flight", func() bool { return r.Stats().Handling == 0 })
 	cancel()
 	err := <-lost
 	if !errors.Is(err, sp.ErrConnectionLost) || !errors.Is(err, context.Canceled) || errors.Is(err, sp.ErrNotSent) {
@@ -264,10 +264,10 @@ func TestRequesterResendsOnlyIdempotentRequestsAfterProviderDies(t *testing.T) {
 		t.Error(err)
 	}
 	if n := now.handled.Load(); n != 1 {
-		t.Errorf("%d were sent again", n)
+		t.Errorf("%d requests were resent, want 1", n)
 	}
 	if st := r.Stats(); st.Resent != 1 || st.Handling != 0 {
-		t.Errorf("stats: %+v", st)
+		t.Errorf("stats = %+v, want Resent 1 and Handling 0", st)
 	}
 }
 
@@ -295,7 +295,7 @@ func TestRequesterInFlight(t *testing.T) {
 		}
 		asked = append(asked, requestAsync(r, within(t, soon)))
 		if st := r.Stats(); st.Handling != 4 {
-			t.Errorf("stats: %+v", st)
+			t.Errorf("stats = %+v, want Handling 4", st)
 		}
 		close(a.release)
 		close(b.release)
@@ -350,10 +350,10 @@ func TestRequesterShutdown(t *testing.T) {
 func TestRequesterErrors(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		if _, err := sp.NewRequester(sp.Config{Balance: 3}); err == nil {
-			t.Error("there is no such balance")
+			t.Error("NewRequester accepted an invalid Balance")
 		}
 		if _, err := sp.FollowRequester(newDirectory("here"), "no/name", sp.Config{}); err == nil {
-			t.Error("a bad name was followed")
+			t.Error("FollowRequester accepted an invalid name")
 		}
 		r := openRequester(t, sp.Config{MaxMessage: 100})
 		if _, err := r.Request(within(t, soon), make([]byte, 101)); !errors.Is(err, sp.ErrTooLarge) || !errors.Is(err, sp.ErrNotSent) {
@@ -409,7 +409,7 @@ func TestRequesterLeaksNothingUnderChurn(t *testing.T) {
 			url = ""
 		}
 		dir.set(node, "work/rep", url)
-		testwait.For(t, "it follows", func() bool { return connectedTo(r, node) == url })
+		testwait.For(t, "the requester follows the change", func() bool { return connectedTo(r, node) == url })
 	}
 	close(over)
 	load.Wait()
@@ -440,8 +440,8 @@ func TestRequestErrorReportsNodeFailureOrRestart(t *testing.T) {
 		happens func(*directory, string)
 		says    string
 	}{
-		"dies": {func(dir *directory, _ string) { dir.kill("a") }, "node has failed"},
-		"anew": {func(dir *directory, url string) { dir.restart("a", "shout/rep", url) }, "restarted"},
+		"dies":     {func(dir *directory, _ string) { dir.kill("a") }, "node has failed"},
+		"restarts": {func(dir *directory, url string) { dir.restart("a", "shout/rep", url) }, "restarted"},
 	} {
 		t.Run(what, func(t *testing.T) {
 			dir := newDirectory("here")

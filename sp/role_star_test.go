@@ -36,7 +36,7 @@ func TestStarForwardsUpToHopLimit(t *testing.T) {
 	testwait.For(t, "the last one has dropped them", func() bool { return line[9].Stats().Expired == 3 })
 	for _, s := range line[:9] {
 		if st := s.Stats(); st.Malformed+st.Expired+st.Skipped+st.Unheard > 0 {
-			t.Errorf("stats: %+v", st)
+			t.Errorf("stats = %+v, want Malformed, Expired, Skipped and Unheard 0", st)
 		}
 	}
 }
@@ -60,7 +60,7 @@ func TestStarLoopStopsAtHopLimit(t *testing.T) {
 	must(t, ring[0].Send([]byte("round")))
 	recv(t, ring[1], "round")
 	recv(t, ring[2], "round")
-	testwait.For(t, "it has come too far, both ways", func() bool {
+	testwait.For(t, "the message expires in both directions", func() bool {
 		return ring[0].Stats().Expired+ring[1].Stats().Expired+ring[2].Stats().Expired == 2
 	})
 }
@@ -89,14 +89,14 @@ func TestHopHeaders(t *testing.T) {
 			c.send(frame([]byte{0, 0, 0, 1}))
 			recv(t, s, "")
 			if st := s.Stats(); st.Expired != 3 || st.Malformed != 0 {
-				t.Errorf("stats: %+v", st)
+				t.Errorf("stats = %+v, want Expired 3 and Malformed 0", st)
 			}
 			for i, bad := range []string{"", "\x00", "\x00\x00\x00", "\x01\x00\x00\x00body", "\x00\x00\x01\x00", "\x80\x00\x00\x01"} {
 				c := dialRaw(t, url, proto)
 				c.send(frame([]byte(bad)))
 				_ = c.waitClosed()
 				if st := s.Stats(); st.Malformed != uint64(i+1) {
-					t.Errorf("%q: stats: %+v", bad, st)
+					t.Errorf("%q: stats = %+v, want Malformed %d", bad, st, i+1)
 				}
 			}
 		})
@@ -123,14 +123,14 @@ func TestSendToAllErrors(t *testing.T) {
 	} {
 		must(t, s.send([]byte("nobody hears it")))
 		if err := s.send(make([]byte, 1001)); !errors.Is(err, sp.ErrTooLarge) || !errors.Is(err, sp.ErrNotSent) {
-			t.Errorf("%s: %v", what, err)
+			t.Errorf("%s: oversized send = %v, want ErrTooLarge and ErrNotSent", what, err)
 		}
 		if st := s.stats(); st.Unheard != 1 || st.TooLarge != 1 {
-			t.Errorf("%s: %+v", what, st)
+			t.Errorf("%s: stats = %+v, want Unheard 1 and TooLarge 1", what, st)
 		}
 		must(t, s.down(within(t, soon)))
 		if err := s.send(nil); !errors.Is(err, sp.ErrClosed) || !errors.Is(err, sp.ErrNotSent) {
-			t.Errorf("%s: %v", what, err)
+			t.Errorf("%s: send after Shutdown = %v, want ErrClosed and ErrNotSent", what, err)
 		}
 	}
 }

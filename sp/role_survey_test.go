@@ -81,7 +81,7 @@ func TestSurveyIsComplete(t *testing.T) {
 	for range 100 {
 		answers, missing := collect(newSurvey(t, v, t.Context(), "how much?"))
 		if got, want := strings.Join(answers, ","), "a=a: how much?,b=b: how much?,c=c: how much?"; got != want || len(missing) > 0 {
-			t.Fatalf("%s, missing %v", got, missing)
+			t.Fatalf("got %s, missing %v, want %s and none missing", got, missing, want)
 		}
 	}
 }
@@ -144,7 +144,7 @@ func TestSurveyMissing(t *testing.T) {
 	for range 4 {
 		<-asked
 	}
-	testwait.For(t, "absent is known to be absent", func() bool {
+	testwait.For(t, "the dial to absent has failed", func() bool {
 		return slices.ContainsFunc(v.Peers(), func(p sp.PeerInfo) bool { return p.Node == "absent" && p.Err != nil })
 	})
 	dir.kill("dead")
@@ -160,7 +160,7 @@ func TestSurveyMissing(t *testing.T) {
 	cancel(impatience)
 	answers, missing := collect(sv)
 	if len(answers) > 0 {
-		t.Error(answers)
+		t.Errorf("got further answers %q, want none", answers)
 	}
 	for node, want := range map[string]struct {
 		is   error
@@ -174,11 +174,11 @@ func TestSurveyMissing(t *testing.T) {
 		"coded":  {sp.ErrNotSent, "TLS"},
 	} {
 		if err := missing[node]; !errors.Is(err, want.is) || !strings.Contains(err.Error(), want.text) {
-			t.Errorf("%s: %v", node, err)
+			t.Errorf("%s: got %v, want %v with the text %q", node, err, want.is, want.text)
 		}
 	}
 	if len(missing) != 6 {
-		t.Errorf("%d missing: %v", len(missing), missing)
+		t.Errorf("%d missing, want 6: %v", len(missing), missing)
 	}
 }
 
@@ -199,10 +199,10 @@ func TestWithdrawnRespondentCanStillAnswer(t *testing.T) {
 	sv := newSurvey(t, v, t.Context(), "?")
 	<-asked
 	dir.set("a", "load/respondent", "")
-	testwait.For(t, "it is let go", func() bool { return len(v.Peers()) == 0 })
+	testwait.For(t, "the respondent is removed", func() bool { return len(v.Peers()) == 0 })
 	close(release)
 	if answers, missing := collect(sv); len(answers) != 1 || answers[0] != "a=after all" || len(missing) > 0 {
-		t.Fatal(answers, missing)
+		t.Fatalf("got %q, missing %v, want one answer from a", answers, missing)
 	}
 	testwait.For(t, "the connection ends", func() bool { return v.Stats().Pipes == 0 })
 }
@@ -242,7 +242,7 @@ func TestSurveyWaitsForLateRespondent(t *testing.T) {
 		t.Fatal(err)
 	}
 	if answers, missing := collect(sv); len(answers) != 1 || answers[0] != "=late: well" || len(missing) > 0 {
-		t.Fatal(answers, missing)
+		t.Fatalf("got %q, missing %v, want one answer from the late respondent", answers, missing)
 	}
 }
 
@@ -258,7 +258,7 @@ func TestSurveyLosesNoAnswersUnderBackpressure(t *testing.T) {
 	sv := newSurvey(t, v, t.Context(), "?")
 	testwait.For(t, "somebody has answered", func() bool { return v.Stats().MessagesIn > 0 })
 	if answers, missing := collect(sv); len(answers) != n || len(missing) > 0 {
-		t.Fatalf("%d answers, %d missing", len(answers), len(missing))
+		t.Fatalf("%d answers, %d missing, want 10 and 0", len(answers), len(missing))
 	}
 }
 
@@ -268,7 +268,7 @@ func TestSurveyErrors(t *testing.T) {
 		t.Error(err)
 	}
 	if answers, missing := collect(newSurvey(t, v, t.Context(), "anybody?")); len(answers)+len(missing) > 0 {
-		t.Error(answers, missing)
+		t.Errorf("survey without peers: got %q, missing %v, want neither", answers, missing)
 	}
 	if err := v.Dial("tcp://127.0.0.1:1"); err != nil {
 		t.Fatal(err)
@@ -276,7 +276,7 @@ func TestSurveyErrors(t *testing.T) {
 	sv := newSurvey(t, v, t.Context(), "?")
 	_ = v.Close()
 	if answers, missing := collect(sv); len(answers) > 0 || !errors.Is(missing[""], sp.ErrClosed) {
-		t.Error(answers, missing)
+		t.Errorf("after Close: got %q, missing %v, want no answers and ErrClosed", answers, missing)
 	}
 	if _, err := v.Survey(t.Context(), nil); !errors.Is(err, sp.ErrClosed) {
 		t.Error(err)

@@ -61,7 +61,7 @@ func TestSurveyStartedDuringDisconnectUsesNextConnection(t *testing.T) {
 	v, d, l := connectedSurveyor(t, r.URL())
 	_ = r.Close()
 	<-l.done
-	testwait.For(t, "its end is seen", func() bool { l, _ := d.current(); return l == nil })
+	testwait.For(t, "the disconnect is noticed", func() bool { l, _ := d.current(); return l == nil })
 	v.Socket.mu.Lock()
 	d.link = l // as if the dialing had not heard of it yet
 	v.Socket.mu.Unlock()
@@ -77,7 +77,7 @@ func TestSurveyStartedDuringDisconnectUsesNextConnection(t *testing.T) {
 		n++
 	}
 	if n != 1 || len(sv.Missing()) > 0 {
-		t.Errorf("%d answers, missing %v", n, sv.Missing())
+		t.Errorf("%d answers, missing %v, want 1 and none", n, sv.Missing())
 	}
 }
 
@@ -95,7 +95,7 @@ func TestSurveyCancelledWhileSending(t *testing.T) {
 		surveys <- sv
 	}()
 	var sv *Survey
-	testwait.For(t, "it is under way", func() bool {
+	testwait.For(t, "the question is being queued", func() bool {
 		v.each(func(under *Survey) {
 			if under.mu.TryLock() {
 				under.mu.Unlock()
@@ -118,9 +118,9 @@ func TestSurveyCancelledWhileSending(t *testing.T) {
 	private[sync.Mutex](l.out, "mu").Unlock()
 	<-surveys
 	<-ended
-	testwait.For(t, "it was asked", func() bool { return heard.Load() > 0 })
+	testwait.For(t, "the respondent gets the question", func() bool { return heard.Load() > 0 })
 	if m := sv.Missing(); len(m) != 1 || !errors.Is(m[0].Err, ErrNoAnswer) || errors.Is(m[0].Err, ErrNotSent) {
-		t.Errorf("missing %v", m)
+		t.Errorf("Missing = %v, want one ErrNoAnswer without ErrNotSent", m)
 	}
 }
 

@@ -93,7 +93,7 @@ func erraticReplier(t *testing.T, ln *rawListener, over <-chan struct{}) {
 			return
 		}
 		if len(b) < 13 {
-			t.Errorf("a request of %d bytes", len(b))
+			t.Errorf("got a request of %d bytes, want at least 13", len(b))
 			return
 		}
 		mu.Lock()
@@ -225,17 +225,17 @@ func requesterUnderStress(t *testing.T, inFlight int, dial func(*testing.T, stri
 		case err == nil && bytes.Equal(x.Reply, want):
 			answered.Add(1)
 		case err == nil:
-			t.Errorf("request %d, %c: another's reply, of %d bytes, want %d", n, kind, len(x.Reply), len(want))
+			t.Errorf("request %d, kind %c: got a wrong reply of %d bytes, want %d", n, kind, len(x.Reply), len(want))
 		case (how == 1 || how == 2) && errors.Is(err, context.DeadlineExceeded), how == 3 && errors.Is(err, context.Canceled):
 			ended.Add(1)
 			if errors.Is(err, sp.ErrConnectionLost) {
-				t.Errorf("request %d: %v", n, err)
+				t.Errorf("request %d: got %v, want no ErrConnectionLost", n, err)
 			}
 			if early := time.Until(x.Deadline); how == 1 && early > 0 {
-				t.Errorf("request %d: %v before its deadline: %v", n, early, err)
+				t.Errorf("request %d failed %v before its deadline: %v", n, early, err)
 			}
 		default:
-			t.Errorf("request %d, %c, %d: %v", n, kind, how, err)
+			t.Errorf("request %d, kind %c, mode %d: %v", n, kind, how, err)
 		}
 		cancel()
 		for i := range x.Head {
@@ -264,14 +264,14 @@ func requesterUnderStress(t *testing.T, inFlight int, dial func(*testing.T, stri
 		}
 		wg.Wait()
 		if n := req.inFlight(); n != 0 {
-			t.Errorf("%d in flight", n)
+			t.Errorf("%d requests in flight, want 0", n)
 		}
 	}
 	if answered.Load() == 0 || ended.Load() == 0 {
-		t.Errorf("%d answered, %d ended", answered.Load(), ended.Load())
+		t.Errorf("%d answered, %d cancelled, want some of each", answered.Load(), ended.Load())
 	}
 	if req.lost() {
-		t.Error("the connection has ended")
+		t.Error("the connection was lost")
 	}
 	_ = req.close()
 	close(over)
@@ -329,7 +329,7 @@ func TestRequesterHandsOffReadingImmediately(t *testing.T) {
 					done <- err
 				}()
 				if held := <-answer; held != n+1 {
-					t.Fatalf("%d requests are there", held)
+					t.Fatalf("the peer holds %d requests, want %d", held, n+1)
 				}
 			}
 			for range 2 {
@@ -345,7 +345,7 @@ func TestRequesterHandsOffReadingImmediately(t *testing.T) {
 		peer.Wait()
 		slices.Sort(took)
 		if middle := took[len(took)/2]; middle > 40*time.Millisecond {
-			t.Errorf("it takes %v", middle)
+			t.Errorf("median reply latency = %v, want at most 40ms", middle)
 		}
 	})
 }
@@ -413,7 +413,7 @@ func TestRequesterDisconnectUnderStress(t *testing.T) {
 					switch {
 					case err == nil && bytes.Equal(reply, body):
 					case err == nil:
-						t.Errorf("request %d: another's reply", n)
+						t.Errorf("request %d got the wrong reply", n)
 					case errors.Is(err, sp.ErrNotSent):
 						mu.Lock()
 						notSent[n] = true
@@ -442,11 +442,11 @@ func TestRequesterDisconnectUnderStress(t *testing.T) {
 		peer.Wait()
 		for n := range notSent {
 			if seen[n] {
-				t.Errorf("request %d was not sent, and the peer has seen it", n)
+				t.Errorf("request %d failed with ErrNotSent, but the peer received it", n)
 			}
 		}
 		if n := req.InFlight(); n != 0 {
-			t.Errorf("%d in flight", n)
+			t.Errorf("%d requests in flight, want 0", n)
 		}
 	}
 }
@@ -503,7 +503,7 @@ func replierUnderStress(t *testing.T, callers int) {
 			go func() { // it is ours for good
 				runtime.Gosched()
 				if !bytes.Equal(b, before) {
-					text := "what was taken changed"
+					text := "a taken body was modified"
 					wrong.Store(&text)
 				}
 			}()
@@ -550,7 +550,7 @@ func replierUnderStress(t *testing.T, callers int) {
 					switch {
 					case kind >= byNothing:
 						if !errors.Is(err, context.DeadlineExceeded) {
-							t.Errorf("kind %d: %v", kind, err)
+							t.Errorf("kind %d: got %v, want DeadlineExceeded", kind, err)
 						}
 					case err != nil:
 						t.Errorf("kind %d: %v", kind, err)
@@ -575,6 +575,6 @@ func replierUnderStress(t *testing.T, callers int) {
 		t.Error(*text)
 	}
 	if st := rep.Stats(); st.Dropped != 0 || st.Malformed != 0 {
-		t.Errorf("%+v", st)
+		t.Errorf("stats = %+v, want Dropped and Malformed 0", st)
 	}
 }

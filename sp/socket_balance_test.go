@@ -43,17 +43,17 @@ func TestBalance(t *testing.T) {
 		give  int // to this one after each time; -1: to nobody
 		want  []int
 	}{
-		{"in turn", RoundRobin, 100, []time.Duration{3 * ms, ms, 2 * ms}, 30, -1, []int{10, 10, 10}},
-		{"in turn while there is room", RoundRobin, 4, []time.Duration{0, 0, 0}, 12, -1, []int{4, 4, 4}},
-		{"in turn, however quick one is", RoundRobin, 100, []time.Duration{0, 0}, 20, 0, []int{10, 10}},
+		{"round-robin", RoundRobin, 100, []time.Duration{3 * ms, ms, 2 * ms}, 30, -1, []int{10, 10, 10}},
+		{"round-robin up to the limit", RoundRobin, 4, []time.Duration{0, 0, 0}, 12, -1, []int{4, 4, 4}},
+		{"round-robin ignores speed", RoundRobin, 100, []time.Duration{0, 0}, 20, 0, []int{10, 10}},
 		{"to the least loaded", LeastInFlight, 100, []time.Duration{0, 0, 0}, 30, -1, []int{10, 10, 10}},
 		{"to the quick one", LeastInFlight, 100, []time.Duration{0, 0}, 20, 0, []int{19, 1}},
 		{"to the nearest", Nearest, 100, []time.Duration{9 * ms, ms, 9 * ms}, 30, -1, []int{0, 30, 0}},
-		{"to the nearest with room", Nearest, 10, []time.Duration{9 * ms, ms, 5 * ms}, 25, -1, []int{5, 10, 10}},
-		{"to the near ones in turn", Nearest, 100, []time.Duration{9 * ms, 8 * ms, 80 * ms}, 30, -1, []int{15, 15, 0}},
+		{"to the nearest with capacity", Nearest, 10, []time.Duration{9 * ms, ms, 5 * ms}, 25, -1, []int{5, 10, 10}},
+		{"round-robin among the nearest", Nearest, 100, []time.Duration{9 * ms, 8 * ms, 80 * ms}, 30, -1, []int{15, 15, 0}},
 		{"all are near on one host", Nearest, 100, []time.Duration{30_000, 90_000, 150_000}, 30, -1, []int{10, 10, 10}},
-		{"how far is not known", Nearest, 10, []time.Duration{0, 2 * ms, 0}, 26, -1, []int{8, 10, 8}},
-		{"of none is known how far", Nearest, 100, []time.Duration{0, 0, 0}, 30, -1, []int{10, 10, 10}},
+		{"some RTTs unknown", Nearest, 10, []time.Duration{0, 2 * ms, 0}, 26, -1, []int{8, 10, 8}},
+		{"all RTTs unknown", Nearest, 100, []time.Duration{0, 0, 0}, 30, -1, []int{10, 10, 10}},
 	} {
 		t.Run(c.what, func(t *testing.T) {
 			r, members := newRotation(c.by, c.limit, c.rtt...)
@@ -66,7 +66,7 @@ func TestBalance(t *testing.T) {
 				}
 			}
 			if !slices.Equal(got, c.want) {
-				t.Errorf("%v, want %v", got, c.want)
+				t.Errorf("requests per member = %v, want %v", got, c.want)
 			}
 		})
 	}
@@ -77,7 +77,7 @@ func TestBalance(t *testing.T) {
 func TestRotationWaits(t *testing.T) {
 	r, members := newRotation(LeastInFlight, 10, 0, 0)
 	if take(t, r, members, 100) == take(t, r, members, 8) {
-		t.Fatal("both on one")
+		t.Fatal("both messages went to the same connection")
 	}
 	got := make(chan string, 4)
 	queue := func(name string, cost int) {
@@ -110,24 +110,24 @@ func TestRotationWaits(t *testing.T) {
 	r.unload(members[1], 8)
 	select {
 	case name := <-got:
-		t.Fatal(name, "was not held up")
+		t.Fatalf("%s proceeded while the rotation was held", name)
 	default:
 	}
 	r.requeue(nil)
 	if names := []string{<-got, <-got}; !slices.Contains(names, "large") || !slices.Contains(names, "small") {
-		t.Fatal(names)
+		t.Fatalf("got %q, want large and small", names)
 	}
 	r.unload(members[0], 100)
 	members[1].l.retired.Store(true)
 	for range 10 {
 		if take(t, r, members, 1) != 0 {
-			t.Fatal("something new for one who is not wanted any more")
+			t.Fatal("a retired connection got a new message")
 		}
 	}
 	queue("late", 1)
 	r.close()
 	if name := <-got; name != ErrClosed.Error() {
-		t.Fatal(name)
+		t.Fatalf("waiter after close got %q, want ErrClosed", name)
 	}
 	if _, err := r.take(t.Context(), time.Time{}, 1, new(uint64)); err != ErrClosed {
 		t.Fatal(err)
@@ -154,7 +154,7 @@ func TestRotationRemoveSkipsNoOtherMember(t *testing.T) {
 					}
 				}
 				if !slices.Equal(got, want) {
-					t.Errorf("%v, want %v", got, want)
+					t.Errorf("order = %v, want %v", got, want)
 				}
 			})
 		}
@@ -198,7 +198,7 @@ func TestRotationDoesNotAllocate(t *testing.T) {
 	}
 	for _, p := range r.Peers() {
 		if p.RTT <= 0 || p.RTT > waitLimit {
-			t.Errorf("%s is %v away", p.URL, p.RTT)
+			t.Errorf("%s: RTT = %v, want a plausible positive value", p.URL, p.RTT)
 		}
 	}
 	x := Exchange{Body: make([]byte, 64), Reply: make([]byte, 0, 64), Deadline: time.Now().Add(time.Minute)}
@@ -208,6 +208,6 @@ func TestRotationDoesNotAllocate(t *testing.T) {
 			t.Error(err)
 		}
 	}); n >= 1 {
-		t.Errorf("%v allocations", n)
+		t.Errorf("%v allocations per run, want 0", n)
 	}
 }

@@ -23,7 +23,7 @@ func TestTakenBodyIsNotReusedAfterGoexit(t *testing.T) {
 			}
 		}
 		if a, b := <-taken, <-taken; &a[0] == &b[0] {
-			t.Error("two messages in the same memory")
+			t.Error("two taken bodies share memory")
 		}
 	})
 	t.Run("Replier", func(t *testing.T) {
@@ -35,7 +35,7 @@ func TestTakenBodyIsNotReusedAfterGoexit(t *testing.T) {
 		c := dialRaw(t, rep.URL(), protoReq)
 		c.send(append(request(1, string(make([]byte, 20000))), request(2, string(make([]byte, 20001)))...))
 		if a, b := <-taken, <-taken; &a[0] == &b[0] {
-			t.Error("two messages in the same memory")
+			t.Error("two taken bodies share memory")
 		}
 	})
 }

@@ -159,7 +159,7 @@ func TestShutdownOfListeningRequesterAndPusher(t *testing.T) {
 				}
 			})
 		}
-		testwait.For(t, "they are let go", func() bool { return len(rep.Peers())+len(pull.Peers()) == 0 })
+		testwait.For(t, "both followers drop their peers", func() bool { return len(rep.Peers())+len(pull.Peers()) == 0 })
 		time.Sleep(20 * time.Millisecond) // too early an end would be heard of now
 		close(goOn)
 		wg.Wait()
@@ -200,7 +200,7 @@ func TestShutdownAnswersNewConnections(t *testing.T) {
 			t.Fatal(err)
 		}
 		clients, asked := startShortLivedClients(t, 2, url)
-		testwait.For(t, "they come", func() bool { return asked.Load() > 10 })
+		testwait.For(t, "clients are being served", func() bool { return asked.Load() > 10 })
 		if err := r.Shutdown(within(t, soon)); err != nil {
 			t.Error(err)
 		}
@@ -218,17 +218,17 @@ func TestStopListening(t *testing.T) {
 			t.Fatal(err)
 		}
 		clients, asked := startShortLivedClients(t, 8, r.URL())
-		testwait.For(t, "they come", func() bool { return asked.Load() > 50 })
+		testwait.For(t, "clients are being served", func() bool { return asked.Load() > 50 })
 		first, err := sp.DialRequestConn(within(t, soon), r.URL(), quiet(sp.Config{}))
 		if err != nil {
 			t.Fatal(err)
 		}
 		r.StopListening()
 		if _, err := first.Request(within(t, soon), []byte("x")); err != nil {
-			t.Error("who is there:", err)
+			t.Errorf("request on an existing connection: %v", err)
 		}
 		if late, err := sp.DialRequestConn(within(t, soon), r.URL(), quiet(sp.Config{})); err == nil {
-			t.Error("one more gets in")
+			t.Error("a dial succeeded after StopListening")
 			_ = late.Close()
 		}
 		_ = first.Close()

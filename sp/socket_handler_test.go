@@ -44,7 +44,7 @@ func requesterOf(t *testing.T, cfg sp.Config, workers ...*sp.Replier) *sp.Reques
 
 func runJob(t *testing.T, r *sp.Requester, job string, limit time.Duration) {
 	if reply, err := r.Request(within(t, limit), []byte(job)); err != nil || string(reply) != job {
-		t.Errorf("job of %s: %q, %v", job, reply, err)
+		t.Errorf("job %s: got %q, %v, want an echo", job, reply, err)
 	}
 }
 
@@ -59,14 +59,14 @@ func TestRequestGoesToAFreeProvider(t *testing.T) {
 		time.Sleep(time.Second)
 		r := requesterOf(t, cfg, a, b)
 		if _, err := r.Request(within(t, time.Second), []byte("0s")); !errors.Is(err, sp.ErrNotSent) || !strings.Contains(err.Error(), "busy") {
-			t.Errorf("while both are busy: %v", err)
+			t.Errorf("while both are busy: got %v, want ErrNotSent that mentions \"busy\"", err)
 		}
 		runJob(t, r, "1ms", 9*time.Second)
 		for range 10 {
 			runJob(t, r, "1ms", 40*time.Millisecond)
 		}
 		if r.Stats().Declined != 2 || a.Stats().Declined != 1 {
-			t.Errorf("%+v\n%+v", r.Stats(), a.Stats())
+			t.Errorf("requester stats = %+v, want Declined 2\nworker stats = %+v, want Declined 1", r.Stats(), a.Stats())
 		}
 	})
 }
@@ -105,7 +105,7 @@ func TestHandlingWithManyRequesters(t *testing.T) {
 	must(t, a.Close(), b.Close())
 	declined := a.Stats().Declined + b.Stats().Declined
 	if handled := a.Stats().MessagesIn + b.Stats().MessagesIn - declined; handled != 150 || declined > 1500 {
-		t.Errorf("%d handled, %d declined", handled, declined)
+		t.Errorf("%d handled, %d declined, want 150 and at most 1500", handled, declined)
 	}
 }
 
@@ -138,7 +138,7 @@ func TestOtherPeersAreNeverDeclined(t *testing.T) {
 	} {
 		peers.Go(func() {
 			if b, err := reply(); err != nil || string(b) != "x" {
-				t.Errorf("%q, %v", b, err)
+				t.Errorf("got %q, %v, want \"x\"", b, err)
 			}
 		})
 	}
@@ -147,7 +147,7 @@ func TestOtherPeersAreNeverDeclined(t *testing.T) {
 	peers.Wait()
 	must(t, rep.Close())
 	if st := rep.Stats(); st.MessagesOut != 4 || st.Declined != 0 {
-		t.Errorf("%+v", st)
+		t.Errorf("stats = %+v, want MessagesOut 4 and Declined 0", st)
 	}
 }
 
@@ -165,7 +165,7 @@ func TestResentRequestKeepsQueuePosition(t *testing.T) {
 		order := make(chan byte, 5)
 		must(t, r.Dial(newReplier(t, func(_ context.Context, in sp.Inbound) []byte { order <- in.Body[0]; return in.Body }, cfg).URL()))
 		if got := string([]byte{<-order, <-order, <-order, <-order, <-order}); got != "01234" {
-			t.Error(got)
+			t.Errorf("order = %q, want \"01234\"", got)
 		}
 	})
 }
@@ -184,11 +184,11 @@ func TestPoisonRequestKillsAtMostTwoProviders(t *testing.T) {
 		}
 		_, err := requesterOf(t, cfg, workers...).Request(within(t, soon), nil, sp.Idempotent())
 		if ended.Load() != 2 || !errors.Is(err, sp.ErrConnectionLost) || errors.Is(err, sp.ErrNotSent) {
-			t.Errorf("%d providers ended: %v", ended.Load(), err)
+			t.Errorf("%d providers closed, error %v, want 2 and ErrConnectionLost", ended.Load(), err)
 		}
 		_, err = requesterOf(t, cfg, workers[2:]...).Request(within(t, soon), nil, sp.Resend(2))
 		if ended.Load() != 5 {
-			t.Errorf("with Resend(2), %d providers ended in all: %v", ended.Load(), err)
+			t.Errorf("with Resend(2): %d providers closed in total, want 5; error %v", ended.Load(), err)
 		}
 	})
 }
@@ -203,10 +203,10 @@ func TestPanicsAreRecovered(t *testing.T) {
 			t.Error(err)
 		}
 		if reply, err := r.Request(within(t, soon), []byte("xy")); err != nil || string(reply) != "y" {
-			t.Errorf("%q, %v", reply, err)
+			t.Errorf("request after the panic: got %q, %v, want \"y\"", reply, err)
 		}
 		if rep.Stats().Panics != 1 || !strings.Contains(text(), "out of range") || !strings.Contains(text(), t.Name()) {
-			t.Errorf("%+v\n%s", rep.Stats(), text())
+			t.Errorf("want Panics 1 and a logged stack trace; stats = %+v\n%s", rep.Stats(), text())
 		}
 	}
 
@@ -214,11 +214,11 @@ func TestPanicsAreRecovered(t *testing.T) {
 	pull := newPuller(t, func(ctx context.Context, in sp.Inbound) { got <- second(ctx, in) }, sp.Config{})
 	dialRaw(t, pull.URL(), protoPush).send(append(frame([]byte("x")), frame([]byte("xy"))...))
 	if b := <-got; string(b) != "y" || pull.Stats().Panics != 1 {
-		t.Errorf("%q, %+v", b, pull.Stats())
+		t.Errorf("got %q, stats = %+v, want \"y\" and Panics 1", b, pull.Stats())
 	}
 
 	rep := newReplier(t, echo, sp.Config{Identify: func(_ context.Context, c sp.ConnInfo) (string, error) { return c.TLS.ServerName, nil }})
 	if _, err := sp.DialRequestConn(within(t, soon), rep.URL(), sp.Config{}); err == nil || rep.Stats().Panics != 1 {
-		t.Errorf("Identify: %v, %+v", err, rep.Stats())
+		t.Errorf("panic in Identify: got %v, stats = %+v, want an error and Panics 1", err, rep.Stats())
 	}
 }

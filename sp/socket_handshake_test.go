@@ -89,7 +89,7 @@ func TestStoppingListenerServesPeersPastHandshake(t *testing.T) {
 				err = stop(p)
 				time.Sleep(2 * attachDelay)
 				if err != nil || handled.Load() != 1 {
-					t.Errorf("%v, and %d of 1 messages handled", err, handled.Load())
+					t.Errorf("got %v and %d messages handled, want nil and 1", err, handled.Load())
 				}
 			}))
 		}
@@ -127,13 +127,13 @@ func TestPullerThatStopsFinishesItsDial(t *testing.T) {
 			time.Sleep(attachDelay)
 			peer.send(append(greeting(mangos.ProtoPush), frame([]byte("job"))...))
 			if err := peer.waitClosed(); err != nil {
-				t.Errorf("the peer was not told to stop: %v", err)
+				t.Errorf("the Puller did not close gracefully: %v", err)
 			}
 			_ = peer.Close()
 			err := <-stopped
 			synctest.Wait()
 			if err != nil || handled.Load() != 1 {
-				t.Errorf("%v, and %d of 1 messages handled", err, handled.Load())
+				t.Errorf("got %v and %d messages handled, want nil and 1", err, handled.Load())
 			}
 		}))
 	}
@@ -155,7 +155,7 @@ func TestPullerGivesUpOnAnUnansweredDial(t *testing.T) {
 			begun := time.Now()
 			err := c.stop(t, p)
 			if took := time.Since(begun); !errors.Is(err, c.want) || took.Round(attachDelay) != c.takes {
-				t.Errorf("%v after %v; want %v after %v", err, took, c.want, c.takes)
+				t.Errorf("got %v after %v, want %v after %v", err, took, c.want, c.takes)
 			}
 		}))
 	}
@@ -184,7 +184,7 @@ func TestPullerReportsPeersBehindAStuckHook(t *testing.T) {
 			begun := time.Now()
 			err := p.Shutdown(within(t, limit))
 			if took := time.Since(begun); !errors.Is(err, want) || took != min(limit, time.Second) {
-				t.Errorf("%v after %v; want %v", err, took, want)
+				t.Errorf("got %v after %v, want %v after %v", err, took, want, min(limit, time.Second))
 			}
 		}))
 	}
@@ -205,7 +205,7 @@ func TestPullerShutdownFinishesHighLatencyDial(t *testing.T) {
 		must(t, p.Dial(url))
 		time.Sleep(2*oneWay + attachDelay) // TLS has just begun
 		if err := p.Shutdown(t.Context()); err != nil || handled.Load() != 1 {
-			t.Errorf("%v, and %d of 1 messages handled", err, handled.Load())
+			t.Errorf("got %v and %d messages handled, want nil and 1", err, handled.Load())
 		}
 	})
 }
@@ -222,7 +222,7 @@ func TestPullerAbortsDialToDeadProvider(t *testing.T) {
 		_, _ = ln.accept(mangos.ProtoPush).Write(frame([]byte("late")))
 		time.Sleep(attachDelay)
 		if pipes := p.Stats().Pipes; pipes != 0 || handled.Load() != 0 {
-			t.Errorf("%d connections, %d messages handled", pipes, handled.Load())
+			t.Errorf("%d connections, %d messages handled, want 0 and 0", pipes, handled.Load())
 		}
 	})
 }

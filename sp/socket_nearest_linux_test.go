@@ -40,7 +40,7 @@ func newFarHost(t *testing.T, after map[byte]time.Duration) *farHost {
 	t.Helper()
 	fd, err := syscall.Open("/dev/net/tun", syscall.O_RDWR|syscall.O_NONBLOCK|syscall.O_CLOEXEC, 0)
 	if err != nil {
-		t.Skip("no network of one's own:", err)
+		t.Skip("cannot create a TUN device:", err)
 	}
 	var request struct {
 		name  [16]byte
@@ -52,7 +52,7 @@ func newFarHost(t *testing.T, after map[byte]time.Duration) *farHost {
 	request.flags = syscall.IFF_TUN | syscall.IFF_NO_PI
 	if _, _, errno := syscall.Syscall(syscall.SYS_IOCTL, uintptr(fd), syscall.TUNSETIFF, uintptr(unsafe.Pointer(&request))); errno != 0 {
 		_ = syscall.Close(fd)
-		t.Skip("no network of one's own:", errno)
+		t.Skip("cannot create a TUN device:", errno)
 	}
 	h := &farHost{tun: os.NewFile(uintptr(fd), "tun"), queues: make(map[byte]chan delayed), delays: after}
 	for _, args := range []string{"address add " + farNet + "1/24 dev " + name, "link set " + name + " up"} {
@@ -170,7 +170,7 @@ func TestRequesterNearest(t *testing.T) {
 		}
 	}
 	if len(at[3].began) != 20 {
-		t.Errorf("the nearest was asked %d of 20 times; %+v", len(at[3].began), r.Peers())
+		t.Errorf("the nearest provider got %d requests, want 20; peers = %+v", len(at[3].began), r.Peers())
 	}
 	t.Log(rtt)
 }

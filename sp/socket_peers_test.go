@@ -30,7 +30,7 @@ func TestPeersAreOrdered(t *testing.T) {
 			got = append(got, p.URL)
 		}
 		if !slices.Equal(got, append(want, "")) {
-			t.Errorf("%q", got)
+			t.Errorf("peers = %q, want the dialed URLs in order, then the accepted connection", got)
 		}
 	})
 }
@@ -87,7 +87,7 @@ func TestNameWithoutProviderIsLogged(t *testing.T) {
 		followRequester(t, dir, "jbos", cfg)
 		time.Sleep(time.Hour)
 		if strings.Count(text(), "jbos/rep") != 1 || strings.Contains(text(), "jobs/rep") {
-			t.Errorf("log: %s", text())
+			t.Errorf("want one log entry for jbos/rep and none for jobs/rep, got: %s", text())
 		}
 	})
 }
@@ -101,11 +101,11 @@ func TestFailedListenLeaksNothing(t *testing.T) {
 		before := heap()
 		for range 1000 {
 			if _, err := r.Listen(url); err == nil {
-				t.Fatal("two listeners at", url)
+				t.Fatalf("a second Listen on %s succeeded", url)
 			}
 		}
 		if kept := heap() - before; kept > 150<<10 {
-			t.Errorf("%s: %d bytes kept", url, kept)
+			t.Errorf("%s: failed Listen calls retained %d bytes, want at most 150 KiB", url, kept)
 		}
 	}
 }
