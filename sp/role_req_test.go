@@ -26,7 +26,7 @@ func openRequester(t testing.TB, cfg sp.Config) *sp.Requester {
 	return r
 }
 
-// provider is a replier that counts.
+// A provider is a Replier that counts the requests it handles.
 type provider struct {
 	*sp.Replier
 	handled atomic.Int64
@@ -42,7 +42,7 @@ func newProvider(t testing.TB, handle func(context.Context, sp.Inbound) []byte) 
 	return p
 }
 
-// Requests go to all providers in turn, and to those who are left when one dies.
+// Requests go to the providers round-robin, and to the survivors after one dies.
 func TestRequesterBalancesAcrossProviders(t *testing.T) {
 	dir := newDirectory("here")
 	r, err := sp.FollowRequester(dir, "shout", quiet(sp.Config{}))
@@ -82,7 +82,7 @@ func TestRequesterBalancesAcrossProviders(t *testing.T) {
 	}
 }
 
-// A requester may begin before there is anybody to ask, and says for whom it waits.
+// A request waits for the first provider. If it times out, the error names the service.
 func TestRequesterWaitsForProvider(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		dir := newDirectory("here")
@@ -114,7 +114,6 @@ func TestRequesterWaitsForProvider(t *testing.T) {
 	})
 }
 
-// A requester may be the one that listens.
 func TestRequesterListens(t *testing.T) {
 	r := openRequester(t, sp.Config{})
 	url, err := r.Listen(anyPort)
@@ -157,11 +156,11 @@ func TestRequesterConcurrent(t *testing.T) {
 	}
 }
 
-// blockedProvider is a provider that answers when it is let go.
+// A blockedProvider replies only after its release channel is closed.
 type blockedProvider struct {
 	*provider
-	began   chan struct{} // for each request
-	release chan struct{} // closed: go on
+	began   chan struct{} // receives a value for each request
+	release chan struct{}
 }
 
 func newBlockedProvider(t *testing.T) *blockedProvider {
@@ -200,7 +199,7 @@ func following(t *testing.T, service string, cfg sp.Config) (*sp.Requester, *dir
 	return r, dir
 }
 
-// Who withdraws gets nothing new, and finishes what it was asked.
+// A provider that withdraws gets no new requests but finishes those in flight.
 func TestWithdrawnProviderFinishesRequests(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		r, dir := following(t, "work", sp.Config{})
@@ -233,8 +232,8 @@ func TestWithdrawnProviderFinishesRequests(t *testing.T) {
 	})
 }
 
-// What is outstanding at a provider that is declared dead is sent again when it is
-// idempotent; of the rest nobody knows.
+// When a provider is declared dead, idempotent requests in flight are resent and the others fail with
+// ErrConnectionLost.
 func TestRequesterResendsOnlyIdempotentRequestsAfterProviderDies(t *testing.T) {
 	r, dir := following(t, "work", sp.Config{})
 	deaf := newBlockedProvider(t)
@@ -271,7 +270,7 @@ func TestRequesterResendsOnlyIdempotentRequestsAfterProviderDies(t *testing.T) {
 	}
 }
 
-// Callers beyond what may be outstanding wait in turn, and hear what they wait for.
+// Requests beyond InFlight wait, and a timeout error explains why.
 func TestRequesterInFlight(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		r, dir := following(t, "work", sp.Config{InFlight: 2})
@@ -307,7 +306,7 @@ func TestRequesterInFlight(t *testing.T) {
 	})
 }
 
-// Shutdown waits for the replies, and no longer than its context.
+// Shutdown waits for pending replies until its context is done.
 func TestRequesterShutdown(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		for _, patient := range []bool{true, false} {
@@ -379,7 +378,6 @@ func TestRequesterErrors(t *testing.T) {
 	})
 }
 
-// A thousand changes of the providers leave nothing behind.
 func TestRequesterLeaksNothingUnderChurn(t *testing.T) {
 	r, dir := following(t, "work", sp.Config{})
 	var urls []string
@@ -404,7 +402,7 @@ func TestRequesterLeaksNothingUnderChurn(t *testing.T) {
 		})
 	}
 	for i := range testwait.Size(64, 1000) {
-		node, url := fmt.Sprint("n", i/4%4), urls[(i/4+i)%4] // comes, moves twice, and goes
+		node, url := fmt.Sprint("n", i/4%4), urls[(i/4+i)%4] // joins, moves twice and withdraws
 		if i%4 == 3 && node != "n0" {
 			url = ""
 		}
@@ -423,7 +421,7 @@ func TestRequesterLeaksNothingUnderChurn(t *testing.T) {
 	t.Logf("%d connections were made", r.Stats().Dialed)
 }
 
-// connectedTo is where r is connected to a node; "" when it is not.
+// connectedTo returns the URL at which r is connected to node, or "".
 func connectedTo(r *sp.Requester, node string) string {
 	for _, p := range r.Peers() {
 		if p.Node == node && p.Connected {
@@ -433,8 +431,7 @@ func connectedTo(r *sp.Requester, node string) string {
 	return ""
 }
 
-// Who waits for a reply of a node that died, or moved, hears that, and not that the
-// requester was closed.
+// A pending request reports that its node failed or restarted, rather than ErrClosed.
 func TestRequestErrorReportsNodeFailureOrRestart(t *testing.T) {
 	for what, tt := range map[string]struct {
 		happens func(*directory, string)

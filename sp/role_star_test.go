@@ -10,7 +10,7 @@ import (
 	"github.com/parley-mesh/parley/sp"
 )
 
-// A message goes through a line of stars, as far as eight of them.
+// A message is forwarded along a chain of stars for at most eight hops.
 func TestStarForwardsUpToHopLimit(t *testing.T) {
 	line := make([]*sp.Star, 10)
 	for i := range line {
@@ -41,7 +41,6 @@ func TestStarForwardsUpToHopLimit(t *testing.T) {
 	}
 }
 
-// In a circle a message comes again, but not for ever.
 func TestStarLoopStopsAtHopLimit(t *testing.T) {
 	ring := make([]*sp.Star, 3)
 	urls := make([]string, 3)
@@ -65,12 +64,12 @@ func TestStarLoopStopsAtHopLimit(t *testing.T) {
 	})
 }
 
-// Peers that speak nonsense are disconnected, and what has come too far is dropped.
+// A malformed hop header closes the connection. A message with too many hops is dropped.
 func TestHopHeaders(t *testing.T) {
 	for _, tt := range []struct {
 		name  string
 		open  func(*testing.T) (receiverEndpoint, uint16)
-		limit byte // the first number of hops that is too many
+		limit byte // the lowest hop count that is dropped
 	}{
 		{"star", func(t *testing.T) (receiverEndpoint, uint16) { return opened(t, sp.NewStar, sp.Config{}), protoStar }, 8},
 		{"peer", func(t *testing.T) (receiverEndpoint, uint16) { return opened(t, sp.NewPeer, sp.Config{}), protoPeer }, 9},

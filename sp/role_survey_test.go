@@ -26,8 +26,8 @@ func openSurveyor(t *testing.T, cfg sp.Config) *sp.Surveyor {
 	return v
 }
 
-// listenRespondent is a respondent that answers with its name and the question, or, when
-// answer is not nil, with what that returns.
+// listenRespondent returns a listening Respondent. It replies with the result of answer or, if answer is nil, with
+// its name and the question.
 func listenRespondent(t *testing.T, name string, answer func(context.Context) []byte) *sp.Respondent {
 	t.Helper()
 	r, err := sp.NewRespondent(func(ctx context.Context, in sp.Inbound) []byte {
@@ -46,7 +46,7 @@ func listenRespondent(t *testing.T, name string, answer func(context.Context) []
 	return r
 }
 
-// collect takes the answers until the survey ends.
+// collect returns the sorted answers of a survey, and the errors of missing respondents by node.
 func collect(sv *sp.Survey) (answers []string, missing map[string]error) {
 	for a := range sv.Answers() {
 		answers = append(answers, a.Node+"="+string(a.Body))
@@ -68,7 +68,7 @@ func newSurvey(t *testing.T, v *sp.Surveyor, ctx context.Context, question strin
 	return sv
 }
 
-// A survey of a name ends with the last answer, and again and again.
+// A survey finishes as soon as every provider has answered.
 func TestSurveyIsComplete(t *testing.T) {
 	dir := newDirectory("here")
 	v := openSurveyor(t, sp.Config{})
@@ -86,7 +86,6 @@ func TestSurveyIsComplete(t *testing.T) {
 	}
 }
 
-// Surveys do not disturb each other.
 func TestConcurrentSurveysAreIndependent(t *testing.T) {
 	v := openSurveyor(t, sp.Config{})
 	for range 3 {
@@ -117,7 +116,7 @@ func TestConcurrentSurveysAreIndependent(t *testing.T) {
 	}
 }
 
-// Who does not answer is named, and why.
+// Missing lists each respondent that did not answer, with the reason.
 func TestSurveyMissing(t *testing.T) {
 	dir := newDirectory("here")
 	v := openSurveyor(t, sp.Config{})
@@ -182,7 +181,6 @@ func TestSurveyMissing(t *testing.T) {
 	}
 }
 
-// Who offers the name no more, but had been asked, may answer yet.
 func TestWithdrawnRespondentCanStillAnswer(t *testing.T) {
 	dir := newDirectory("here")
 	v := openSurveyor(t, sp.Config{})
@@ -207,8 +205,7 @@ func TestWithdrawnRespondentCanStillAnswer(t *testing.T) {
 	testwait.For(t, "the connection ends", func() bool { return v.Stats().Pipes == 0 })
 }
 
-// A respondent that is not there yet is asked when it comes; one that came to a listener
-// is asked, too.
+// A survey reaches accepted respondents, and dialed ones that connect after it has started.
 func TestSurveyWaitsForLateRespondent(t *testing.T) {
 	v := openSurveyor(t, sp.Config{})
 	url, err := v.Listen(anyPort)
@@ -246,7 +243,7 @@ func TestSurveyWaitsForLateRespondent(t *testing.T) {
 	}
 }
 
-// Answers that nobody takes are held within bounds, and nobody loses any.
+// No answer is lost when unread answers exceed QueueBytes.
 func TestSurveyLosesNoAnswersUnderBackpressure(t *testing.T) {
 	v := openSurveyor(t, sp.Config{QueueBytes: 1 << 10})
 	const n = 10
@@ -283,7 +280,6 @@ func TestSurveyErrors(t *testing.T) {
 	}
 }
 
-// Stock surveyors ask our respondents.
 func TestStockSurveyor(t *testing.T) {
 	t.Parallel()
 	s := stock(t, surveyor.NewSocket)

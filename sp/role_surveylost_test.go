@@ -16,7 +16,7 @@ import (
 
 func quietConfig() Config { return Config{Logger: slog.New(slog.DiscardHandler)} }
 
-// connectedSurveyor is a surveyor that dials url and is connected.
+// connectedSurveyor returns a Surveyor that has dialed url, with its dial state and connection.
 func connectedSurveyor(t *testing.T, url string) (*Surveyor, *dialing, *link) {
 	t.Helper()
 	v, err := NewSurveyor(quietConfig())
@@ -53,8 +53,8 @@ func respondAt(t *testing.T, url string, answer func() []byte) *Respondent {
 	return r
 }
 
-// A connection that has ended, and is not seen to have, costs nobody the question: it is
-// asked over the next one.
+// If a survey starts on a connection whose close has not been noticed yet, the question is sent on the next
+// connection.
 func TestSurveyStartedDuringDisconnectUsesNextConnection(t *testing.T) {
 	yes := func() []byte { return []byte("yes") }
 	r := respondAt(t, "tcp://127.0.0.1:0", yes)
@@ -63,7 +63,7 @@ func TestSurveyStartedDuringDisconnectUsesNextConnection(t *testing.T) {
 	<-l.done
 	testwait.For(t, "the disconnect is noticed", func() bool { l, _ := d.current(); return l == nil })
 	v.Socket.mu.Lock()
-	d.link = l // as if the dialing had not heard of it yet
+	d.link = l // as if the close had not been noticed yet
 	v.Socket.mu.Unlock()
 	ctx, cancel := context.WithTimeout(t.Context(), testwait.Limit)
 	defer cancel()
@@ -81,13 +81,13 @@ func TestSurveyStartedDuringDisconnectUsesNextConnection(t *testing.T) {
 	}
 }
 
-// A survey that ends while a question is being handed to a connection waits to see what
-// becomes of it, and does not say that it was not sent when it was.
+// A survey that is cancelled while it queues a question waits for the outcome, so that it does not report ErrNotSent
+// for a sent question.
 func TestSurveyCancelledWhileSending(t *testing.T) {
 	var heard atomic.Int32
 	r := respondAt(t, "tcp://127.0.0.1:0", func() []byte { heard.Add(1); return nil })
 	v, _, l := connectedSurveyor(t, r.URL())
-	private[sync.Mutex](l.out, "mu").Lock() // the question has to wait here
+	private[sync.Mutex](l.out, "mu").Lock() // blocks the question
 	ctx, cancel := context.WithCancel(t.Context())
 	surveys := make(chan *Survey)
 	go func() {
@@ -113,7 +113,7 @@ func TestSurveyCancelledWhileSending(t *testing.T) {
 	}()
 	select {
 	case <-ended:
-	case <-time.After(20 * time.Millisecond): // it may wait
+	case <-time.After(20 * time.Millisecond): // end may block
 	}
 	private[sync.Mutex](l.out, "mu").Unlock()
 	<-surveys
@@ -124,7 +124,7 @@ func TestSurveyCancelledWhileSending(t *testing.T) {
 	}
 }
 
-// waitsIn reports whether a goroutine is in a method of that name.
+// waitsIn reports whether any goroutine is executing the named method.
 func waitsIn(method string) bool {
 	stacks := make([]byte, 1<<20)
 	return bytes.Contains(stacks[:runtime.Stack(stacks, true)], []byte(")."+method+"("))

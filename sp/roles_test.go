@@ -20,8 +20,7 @@ import (
 
 var rounds = sp.Rounds
 
-// question is a request that its reply can be told by: what it asks for, a number and
-// some bytes that follow from it.
+// question builds a unique request body from a kind, a number and padding derived from the number.
 func question(kind byte, n uint64, size int) []byte {
 	b := binary.BigEndian.AppendUint64([]byte{kind}, n)
 	for i := len(b); i < size; i++ {
@@ -40,27 +39,26 @@ func sizeOf(r *rand.Rand) int {
 	return r.IntN(400)
 }
 
-// Kinds of requests.
+// A request's kind selects how erraticReplier answers it.
 const (
-	replyOnce  = 'a' // for its reply
-	replyTwice = '2' // and gets it twice
-	replyLate  = 'l' // and gets it after others
-	replyNever = 'v' // and gets none
+	replyOnce  = 'a'
+	replyTwice = '2'
+	replyLate  = 'l' // out of order
+	replyNever = 'v'
 )
 
-// erraticReplier answers requests out of order, some twice and some not at all, and says what
-// nobody asked for.
+// erraticReplier answers requests out of order, twice or never, and also sends replies with unknown IDs.
 func erraticReplier(t *testing.T, ln *rawListener, over <-chan struct{}) {
 	c := ln.accept(protoRep)
 	if c == nil {
 		return
 	}
-	var mu sync.Mutex // of writing and held
+	var mu sync.Mutex // guards held and writes to c
 	var held [][]byte
 	r := rand.New(rand.NewPCG(11, 12))
 	var wg sync.WaitGroup
 	defer wg.Wait()
-	wg.Go(func() { // what is held leaves, also when no more comes
+	wg.Go(func() { // flushes held replies even if no more requests arrive
 		tick := time.NewTicker(500 * time.Microsecond)
 		defer tick.Stop()
 		for {
@@ -107,7 +105,7 @@ func erraticReplier(t *testing.T, ln *rawListener, over <-chan struct{}) {
 		default:
 			out = frame(b)
 		}
-		if r.IntN(10) == 0 { // for nobody: an id that was not, or is not yet
+		if r.IntN(10) == 0 { // a reply with an unknown ID
 			stray := bytes.Clone(b[:4])
 			binary.BigEndian.PutUint32(stray, (binary.BigEndian.Uint32(b)+1000+r.Uint32N(1<<30))|1<<31)
 			out = append(out, frame(stray, []byte("stray"))...)
@@ -128,8 +126,8 @@ func erraticReplier(t *testing.T, ln *rawListener, over <-chan struct{}) {
 	}
 }
 
-// Every call has its own reply or a true error, whoever reads, whatever ends, and in
-// whatever order the replies come.
+// Every call gets its own reply or an accurate error, regardless of cancellations, reply order and which goroutine
+// reads the connection.
 func TestRequesterUnderStress(t *testing.T) {
 	t.Parallel()
 	for _, inFlight := range []int{1, 5, 256} {
@@ -138,7 +136,7 @@ func TestRequesterUnderStress(t *testing.T) {
 	}
 }
 
-// stressed is a requester of either kind.
+// stressed wraps a RequestConn or a Requester.
 type stressed struct {
 	do       func(context.Context, *sp.Exchange) error
 	inFlight func() int
@@ -247,11 +245,11 @@ func requesterUnderStress(t *testing.T, inFlight int, dial func(*testing.T, stri
 	}
 	for round := 0; round < rounds(8) || round < 100 && (answered.Load() == 0 || ended.Load() == 0); round++ {
 		r := rand.New(rand.NewPCG(uint64(round), 0))
-		for range r.IntN(30) { // alone
+		for range r.IntN(30) { // sequential requests
 			ask(r)
 		}
 		if r.IntN(3) == 0 {
-			time.Sleep(time.Duration(r.IntN(50)) * time.Millisecond) // until nobody reads
+			time.Sleep(time.Duration(r.IntN(50)) * time.Millisecond) // lets the reader go idle
 		}
 		var wg sync.WaitGroup
 		for g := range 1 + r.IntN(16) {
@@ -278,8 +276,8 @@ func requesterUnderStress(t *testing.T, inFlight int, dial func(*testing.T, stri
 	peer.Wait()
 }
 
-// A caller that has its reply has another goroutine read on for those who wait, and at
-// once: not only when it is noticed that nobody does.
+// When the caller that reads the connection gets its reply, it hands reading to another goroutine immediately,
+// without waiting for the idle check.
 func TestRequesterHandsOffReadingImmediately(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		ln := listenRaw(t)
@@ -339,7 +337,7 @@ func TestRequesterHandsOffReadingImmediately(t *testing.T) {
 				}
 			}
 			took = append(took, time.Since(began)-time.Duration(answered.Load()))
-			time.Sleep(time.Millisecond) // nobody reads by now, mostly, and the first of the next round will
+			time.Sleep(time.Millisecond) // lets the reader go idle, so that the next round's first caller reads
 		}
 		_ = req.Close()
 		peer.Wait()
@@ -350,15 +348,14 @@ func TestRequesterHandsOffReadingImmediately(t *testing.T) {
 	})
 }
 
-// The end of a connection is told to every call, with what is true of it, also to those
-// who wait for their turn.
+// When the connection closes, every call gets an accurate error, including calls that wait for a slot.
 func TestRequesterDisconnectUnderStress(t *testing.T) {
 	for round := range rounds(15) {
 		ln := listenRaw(t)
 		r := rand.New(rand.NewPCG(uint64(round), 77))
-		seen := make(map[uint64]bool) // read by the peer
+		seen := make(map[uint64]bool) // requests that the peer has read
 		after := r.IntN(200)
-		weEnd := round%3 == 0 // or else the peer does
+		weEnd := round%3 == 0 // otherwise the peer closes
 		ends := func(err error) {
 			if !weEnd {
 				t.Error(err)
@@ -451,8 +448,8 @@ func TestRequesterDisconnectUnderStress(t *testing.T) {
 	}
 }
 
-// Handlers that are quick and slow, end their goroutines and use each other's memory if
-// they can: every reply is the one to its request.
+// Each reply must match its request while handlers are slow, call runtime.Goexit and reuse their buffers in every
+// permitted manner.
 func TestReplierUnderStress(t *testing.T) {
 	t.Parallel()
 	for _, callers := range []int{1, 12} {
@@ -463,8 +460,8 @@ func TestReplierUnderStress(t *testing.T) {
 // Kinds of handlers.
 const (
 	byBody    = iota // replies with its Body
-	byPart           // with a part of it, changed
-	byScratch        // with its Scratch
+	byPart           // replies with a modified part of Body
+	byScratch        // replies with Scratch
 	byCopy
 	byTake
 	byNothing // does not reply
@@ -473,7 +470,7 @@ const (
 )
 
 func replierUnderStress(t *testing.T, callers int) {
-	var slowness atomic.Int32 // one in so many handlers is slow
+	var slowness atomic.Int32 // every nth handler is slow
 	slowness.Store(1 << 20)
 	var count atomic.Int32
 	var wrong atomic.Pointer[string]
@@ -481,7 +478,7 @@ func replierUnderStress(t *testing.T, callers int) {
 		kind := in.Body[0]
 		before := bytes.Clone(in.Body)
 		if n := count.Add(1); n%slowness.Load() == 0 {
-			// Some end at the very moment when another goroutine takes over.
+			// Some handlers return just as another goroutine takes over reading.
 			time.Sleep(time.Duration(500+100*(n%20)) * time.Microsecond)
 		}
 		if len(in.Scratch) != 0 || !bytes.Equal(before, in.Body) {
@@ -500,7 +497,7 @@ func replierUnderStress(t *testing.T, callers int) {
 			return before
 		case byTake:
 			b := in.Take()
-			go func() { // it is ours for good
+			go func() { // a taken body stays valid after the handler returns
 				runtime.Gosched()
 				if !bytes.Equal(b, before) {
 					text := "a taken body was modified"
@@ -562,7 +559,7 @@ func replierUnderStress(t *testing.T, callers int) {
 		}
 		wg.Wait()
 	}
-	// Requests whose callers gave up may still be on their way, and Shutdown would drop them. This one follows them.
+	// Timed-out requests may still be in transit, and Shutdown would drop them. This request arrives after them.
 	if _, err := req.Request(within(t, soon), question(byCopy, number.Add(1), 64)); err != nil {
 		t.Error(err)
 	}

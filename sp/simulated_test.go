@@ -11,7 +11,7 @@ import (
 	"github.com/parley-mesh/parley/internal/testutil/simnet"
 )
 
-// simulation is the network of the running simulate, or nil.
+// simulation holds the simulated host while simulate is running, and nil otherwise.
 var simulation atomic.Pointer[simulatedHost]
 
 type simulatedHost struct {
@@ -19,8 +19,8 @@ type simulatedHost struct {
 	network *simnet.Network
 }
 
-// simulate runs test in simulated time. Meanwhile quiet, listenRaw and dialTCP use a simulated
-// network, so the test must not be parallel.
+// simulate runs test in simulated time, with quiet, listenRaw and dialTCP using a simulated network. The test must
+// not be parallel.
 func simulate(t *testing.T, test func(*testing.T)) {
 	t.Setenv("NOT_PARALLEL", "1") // panics in a parallel test
 	defer simulation.Store(nil)
@@ -31,7 +31,7 @@ func simulate(t *testing.T, test func(*testing.T)) {
 	})
 }
 
-// simulated is simulate for t.Run.
+// simulated adapts simulate for t.Run.
 func simulated(test func(*testing.T)) func(*testing.T) {
 	return func(t *testing.T) { simulate(t, test) }
 }

@@ -10,7 +10,7 @@ import (
 	"time"
 )
 
-// newRotation is a rotation of connections at these distances.
+// newRotation returns a rotation of connections with the given round-trip times.
 func newRotation(by Balance, limit int, rtt ...time.Duration) (*rotation, []*member) {
 	t := &rotation{s: &Socket{closing: make(chan struct{})}, by: by, limit: limit}
 	var members []*member
@@ -40,7 +40,7 @@ func TestBalance(t *testing.T) {
 		limit int
 		rtt   []time.Duration
 		takes int
-		give  int // to this one after each time; -1: to nobody
+		give  int // the member that finishes each request immediately, or -1
 		want  []int
 	}{
 		{"round-robin", RoundRobin, 100, []time.Duration{3 * ms, ms, 2 * ms}, 30, -1, []int{10, 10, 10}},
@@ -72,8 +72,7 @@ func TestBalance(t *testing.T) {
 	}
 }
 
-// What does not fit waits, and whoever comes after it, too; but a connection with nothing
-// on it takes anything.
+// A message that does not fit waits, and so do later ones. An idle connection accepts a message of any size.
 func TestRotationWaits(t *testing.T) {
 	r, members := newRotation(LeastInFlight, 10, 0, 0)
 	if take(t, r, members, 100) == take(t, r, members, 8) {
@@ -134,7 +133,6 @@ func TestRotationWaits(t *testing.T) {
 	}
 }
 
-// Who leaves does not make another be passed over.
 func TestRotationRemoveSkipsNoOtherMember(t *testing.T) {
 	for leaves := range 4 {
 		for after := range 4 {
@@ -161,7 +159,6 @@ func TestRotationRemoveSkipsNoOtherMember(t *testing.T) {
 	}
 }
 
-// Requests and messages to a socket allocate no more than those over one connection.
 func TestRotationDoesNotAllocate(t *testing.T) {
 	if raceEnabled {
 		t.Skip("the race detector allocates")

@@ -15,8 +15,8 @@ import (
 	"github.com/parley-mesh/parley/sp/internal/wire"
 )
 
-// Shutdown may be called twice, and a connection may come while it begins: a second
-// interrupt does not shorten the time in which the peer may end.
+// A second interrupt must not shorten the peer's grace period. It can occur if Shutdown is called twice or a
+// connection arrives as Shutdown starts.
 func TestPullerInterruptedTwice(t *testing.T) {
 	handled := make(chan string, 1)
 	pull, err := ListenPuller("tcp://127.0.0.1:0", func(_ context.Context, in Inbound) {
@@ -46,7 +46,7 @@ func TestPullerInterruptedTwice(t *testing.T) {
 	})
 	down := make(chan error, 1)
 	go func() { down <- pull.Shutdown(context.Background()) }()
-	if _, err := c.Read(g[:]); err != io.EOF { // it was told that we end
+	if _, err := c.Read(g[:]); err != io.EOF { // the Puller has half-closed
 		t.Fatal(err)
 	}
 	l.in.Interrupt()

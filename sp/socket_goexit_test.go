@@ -8,7 +8,6 @@ import (
 	"github.com/parley-mesh/parley/sp"
 )
 
-// What a handler has taken is its own also when it ends its goroutine.
 func TestTakenBodyIsNotReusedAfterGoexit(t *testing.T) {
 	taken := make(chan []byte, 4)
 	t.Run("Puller", func(t *testing.T) {

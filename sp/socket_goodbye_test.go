@@ -13,7 +13,7 @@ import (
 	"github.com/parley-mesh/parley/sp"
 )
 
-// neighbour is another node's directory.
+// A neighbour is another node's view of a directory.
 type neighbour struct {
 	*directory
 	node string
@@ -29,8 +29,7 @@ func (n neighbour) Withdraw(service string) error {
 	return nil
 }
 
-// A provider that ends in good order costs nobody a request, be it one that must not be
-// sent twice.
+// A provider's graceful shutdown fails no request, even without resending.
 func TestProviderShutdownFailsNoRequests(t *testing.T) {
 	dir := newDirectory("here")
 	open := func(node string) *sp.Replier {
@@ -74,8 +73,8 @@ func TestProviderShutdownFailsNoRequests(t *testing.T) {
 	wg.Wait()
 }
 
-// Those who do not follow the name do not hear of it, and hold up the end for no more
-// than half of the time that there is.
+// Peers that dialed the address do not see the name being withdrawn. They may delay Shutdown by at most half of its
+// timeout.
 func TestShutdownWithDirectPeerFreesPort(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		r := openReplier(t, sp.Config{})
@@ -104,8 +103,7 @@ func newReplierAt(url string) (string, error) {
 	return r.Listen(url)
 }
 
-// A requester to whom its repliers have connected gets the replies that it waits for at
-// its end, and a pusher has its messages handled.
+// A listening Requester gets its pending replies during Shutdown, and a listening Pusher's messages are handled.
 func TestShutdownOfListeningRequesterAndPusher(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		dir := newDirectory("here")
@@ -160,7 +158,7 @@ func TestShutdownOfListeningRequesterAndPusher(t *testing.T) {
 			})
 		}
 		testwait.For(t, "both followers drop their peers", func() bool { return len(rep.Peers())+len(pull.Peers()) == 0 })
-		time.Sleep(20 * time.Millisecond) // too early an end would be heard of now
+		time.Sleep(20 * time.Millisecond) // a premature close would be noticed by now
 		close(goOn)
 		wg.Wait()
 		if handled.Load() != 1 {
@@ -169,7 +167,8 @@ func TestShutdownOfListeningRequesterAndPusher(t *testing.T) {
 	})
 }
 
-// startShortLivedClients has n clients connect, ask once and leave, until nobody lets them in.
+// startShortLivedClients starts n clients that repeatedly connect, send one request and disconnect, until a dial
+// fails.
 func startShortLivedClients(t *testing.T, n int, url string) (clients *sync.WaitGroup, asked *atomic.Int64) {
 	clients, asked = new(sync.WaitGroup), new(atomic.Int64)
 	for range n {
@@ -177,7 +176,7 @@ func startShortLivedClients(t *testing.T, n int, url string) (clients *sync.Wait
 			for {
 				c, err := sp.DialRequestConn(within(t, soon), url, quiet(sp.Config{}))
 				if err != nil {
-					return // it has nothing to lose
+					return // no request was sent
 				}
 				if _, err := c.Request(within(t, soon), []byte("x")); err != nil {
 					t.Error(err)
@@ -190,7 +189,7 @@ func startShortLivedClients(t *testing.T, n int, url string) (clients *sync.Wait
 	return clients, asked
 }
 
-// Who has just come when an offer ends is answered, too.
+// A client that connects just as the name is withdrawn still gets its reply.
 func TestShutdownAnswersNewConnections(t *testing.T) {
 	t.Parallel()
 	for range rounds(100) {
@@ -208,8 +207,7 @@ func TestShutdownAnswersNewConnections(t *testing.T) {
 	}
 }
 
-// Clients come all the time, each with one request. Whoever gets a connection gets its reply, though the
-// replier ends as soon as it has none.
+// Every client that connects gets its reply, even though the replier closes as soon as it has no connections.
 func TestStopListening(t *testing.T) {
 	t.Parallel()
 	for range rounds(20) {

@@ -15,7 +15,7 @@ import (
 	"github.com/parley-mesh/parley/sp"
 )
 
-// newWorker handles one request at a time. The body says how long that takes.
+// newWorker returns a Replier that handles one request at a time. The request body is the duration of the job.
 func newWorker(t *testing.T, cfg sp.Config) *sp.Replier {
 	var running atomic.Int32
 	cfg.Handling = 1
@@ -71,7 +71,7 @@ func TestRequestGoesToAFreeProvider(t *testing.T) {
 	})
 }
 
-// Peers that wait at the replier keep it busy for good. A Requester still gets its turn.
+// A Requester is still served while requests that queue at the replier keep it permanently busy.
 func TestDeclinedRequestDoesNotStarve(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		cfg := quiet(sp.Config{})
@@ -91,7 +91,7 @@ func TestDeclinedRequestDoesNotStarve(t *testing.T) {
 	})
 }
 
-// Every job is handled once, and a long line is not sent again for each free slot.
+// Every job is handled once, and a free slot does not cause every queued request to be resent.
 func TestHandlingWithManyRequesters(t *testing.T) {
 	a, b := newWorker(t, sp.Config{}), newWorker(t, sp.Config{})
 	var jobs sync.WaitGroup
@@ -109,7 +109,7 @@ func TestHandlingWithManyRequesters(t *testing.T) {
 	}
 }
 
-// Other SP programs, a RequestConn and the clients of a bridge get replies and nothing else.
+// Other SP programs, a RequestConn and the clients of a bridge receive only replies, never notices.
 func TestOtherPeersAreNeverDeclined(t *testing.T) {
 	release := make(chan struct{})
 	rep := newReplier(t, func(_ context.Context, in sp.Inbound) []byte {
@@ -195,7 +195,7 @@ func TestPoisonRequestKillsAtMostTwoProviders(t *testing.T) {
 
 func TestPanicsAreRecovered(t *testing.T) {
 	second := func(_ context.Context, in sp.Inbound) []byte { return []byte{in.Body[1]} }
-	for handling := range 2 { // on the reading goroutine, and on its own
+	for handling := range 2 { // on the reading goroutine, and on a separate one
 		log, text := logged()
 		rep := newReplier(t, second, sp.Config{Handling: handling, Logger: log})
 		r := requesterOf(t, sp.Config{}, rep)

@@ -22,12 +22,13 @@ import (
 	"github.com/parley-mesh/parley/sp"
 )
 
-// These tests stop a Puller whose peer has its header and sends, while it does not count the connection yet.
+// These tests stop a Puller after its peer has received the SP header and started to send, but before the Puller has
+// registered the connection.
 
-// attachDelay is how long that state lasts in them.
+// attachDelay is how long the tests hold a connection in that state.
 const attachDelay = 100 * time.Millisecond
 
-// slowWriteNetwork accepts connections whose writes return late, as on a busy machine.
+// A slowWriteNetwork accepts connections whose writes return late, as on a busy machine.
 type slowWriteNetwork struct{ underlay.Network }
 
 func (n slowWriteNetwork) Listen(address string) (net.Listener, error) {
@@ -203,7 +204,7 @@ func TestPullerShutdownFinishesHighLatencyDial(t *testing.T) {
 		go func() { _ = push.Send(t.Context(), []byte("job")) }()
 		p, handled := countingPuller(t, cfg)
 		must(t, p.Dial(url))
-		time.Sleep(2*oneWay + attachDelay) // TLS has just begun
+		time.Sleep(2*oneWay + attachDelay) // the TLS handshake has just started
 		if err := p.Shutdown(t.Context()); err != nil || handled.Load() != 1 {
 			t.Errorf("got %v and %d messages handled, want nil and 1", err, handled.Load())
 		}

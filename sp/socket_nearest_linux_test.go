@@ -19,8 +19,8 @@ import (
 	"github.com/parley-mesh/parley/sp"
 )
 
-// farHost is this host, far away: packets to its addresses 2, 3 and so on come back to
-// address 1, after the time that is for each, as if from there.
+// A farHost simulates distant hosts with a TUN device. A packet to address 2, 3 and so on is delayed and then
+// delivered to address 1, as if it came from its original destination.
 type farHost struct {
 	tun    *os.File
 	queues map[byte]chan delayed
@@ -33,7 +33,7 @@ type delayed struct {
 	packet []byte
 }
 
-// farNet is of a network for measurements (RFC 2544), another one for each process.
+// farNet is a per-process subnet of the RFC 2544 benchmarking range.
 var farNet = fmt.Sprintf("198.18.%d.", os.Getpid()%256)
 
 func newFarHost(t *testing.T, after map[byte]time.Duration) *farHost {
@@ -74,7 +74,7 @@ func newFarHost(t *testing.T, after map[byte]time.Duration) *farHost {
 	return h
 }
 
-// receive turns packets round. What sums over both addresses stays the same.
+// receive swaps the source and destination of each packet, which leaves the checksums valid.
 func (h *farHost) receive() {
 	defer func() {
 		for _, way := range h.queues {
@@ -99,7 +99,7 @@ func (h *farHost) receive() {
 		copy(packet[16:20], b[12:16])
 		select {
 		case way <- delayed{time.Now().Add(h.delays[b[19]]), packet}:
-		default: // as networks do
+		default: // drops the packet if the queue is full
 		}
 	}
 }
@@ -111,8 +111,7 @@ func (h *farHost) carry(way <-chan delayed) {
 	}
 }
 
-// Nearest goes by what the system measures, not by how long a reply takes, and to the next
-// when the nearest is full.
+// Nearest uses the kernel's RTT rather than the reply time, and overflows to the next nearest provider.
 func TestRequesterNearest(t *testing.T) {
 	newFarHost(t, map[byte]time.Duration{2: 20 * time.Millisecond, 3: time.Millisecond, 4: 8 * time.Millisecond})
 	r := openRequester(t, sp.Config{Balance: sp.Nearest, InFlight: 4})
@@ -144,13 +143,13 @@ func TestRequesterNearest(t *testing.T) {
 	for _, p := range r.Peers() {
 		rtt[p.Remote.(*net.TCPAddr).IP.To4()[3]] = p.RTT
 	}
-	// The kernel reports the shortest round trip so far, which can only fall towards twice the delay.
-	// The order is certain if each is below that floor of the next by more than Nearest's quarter.
+	// The kernel reports the minimum RTT, which converges on twice the delay. The order is certain only if each RTT
+	// is below the next host's floor by more than Nearest's 25% tolerance.
 	if rtt[3] > 12*time.Millisecond || rtt[4] > 30*time.Millisecond {
 		t.Skipf("this machine is too busy to tell: %v", rtt)
 	}
 	var asked []<-chan error
-	for _, i := range []int{3, 4, 2} { // the nearest until it is full, and so on
+	for _, i := range []int{3, 4, 2} { // in order of distance, each until it is full
 		for range 4 {
 			asked = append(asked, requestAsync(r, within(t, soon)))
 			testwait.Receive(t, fmt.Sprintf("%d is asked", i), at[i].began)
@@ -164,7 +163,7 @@ func TestRequesterNearest(t *testing.T) {
 			t.Error(err)
 		}
 	}
-	for range 20 { // it took its time before, and is the nearest still
+	for range 20 { // the earlier slow replies do not affect the choice
 		if err := <-requestAsync(r, within(t, soon)); err != nil {
 			t.Error(err)
 		}

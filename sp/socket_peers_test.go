@@ -35,7 +35,6 @@ func TestPeersAreOrdered(t *testing.T) {
 	})
 }
 
-// Shutdown and Close of the embedded Socket are those of its role.
 func TestEmbeddedSocketShutsDownLikeItsRole(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		cfg := quiet(sp.Config{})
@@ -61,7 +60,6 @@ type writerFunc func(line string)
 
 func (f writerFunc) Write(b []byte) (int, error) { f(string(b)); return len(b), nil }
 
-// The logger may use the socket that it logs for.
 func TestLoggerMayCallSocketMethods(t *testing.T) {
 	var bridge *sp.Bridge
 	done := make(chan struct{}, 1)
