@@ -14,18 +14,18 @@ import (
 
 // Each route sees services that the agent had not fetched when it was called.
 func TestRoutesFetchServices(t *testing.T) {
-	const further = "name-19/pub"
+	const unfetched = "name-19/pub"
 	for name, sees := range map[string]func(ctx context.Context, a *Agent, owner *parley.Node) (bool, error){
 		"members": func(ctx context.Context, a *Agent, _ *parley.Node) (bool, error) {
 			members, err := a.Members(ctx)
-			return len(members) == 2 && members[1].Services[further] != "", err
+			return len(members) == 2 && members[1].Services[unfetched] != "", err
 		},
 		"lookup": func(ctx context.Context, a *Agent, _ *parley.Node) (bool, error) {
-			p, err := a.Lookup(ctx, "owner", further)
+			p, err := a.Lookup(ctx, "owner", unfetched)
 			return p.URL == "tcp://127.0.0.1:1", err
 		},
 		"providers": func(ctx context.Context, a *Agent, _ *parley.Node) (bool, error) {
-			for set, err := range a.Providers(ctx, further) {
+			for set, err := range a.Providers(ctx, unfetched) {
 				return len(set.Providers) == 1, err
 			}
 			return false, nil
@@ -44,7 +44,7 @@ func TestRoutesFetchServices(t *testing.T) {
 		},
 		"events, which begin before the fetch": func(ctx context.Context, a *Agent, _ *parley.Node) (bool, error) {
 			for e, err := range a.Events(ctx) {
-				if err != nil || e.Member.Services[further] != "" {
+				if err != nil || e.Member.Services[unfetched] != "" {
 					return true, err
 				}
 			}

@@ -35,7 +35,7 @@ func storeAnother(t *testing.T, a *Agent) error {
 }
 
 // wantFailedDrain runs a drain that must fail, and calls meanwhile for each report of progress.
-func wantFailedDrain(t *testing.T, a *Agent, timeout time.Duration, code api.Code, words string, meanwhile func()) {
+func wantFailedDrain(t *testing.T, a *Agent, timeout time.Duration, code api.Code, words string, onProgress func()) {
 	t.Helper()
 	for _, err := range a.Drain(t.Context(), timeout) {
 		if f, ok := errors.AsType[*api.Fault](err); ok {
@@ -44,7 +44,7 @@ func wantFailedDrain(t *testing.T, a *Agent, timeout time.Duration, code api.Cod
 			}
 			return
 		}
-		meanwhile()
+		onProgress()
 	}
 	t.Error("the drain succeeded")
 }
@@ -90,7 +90,7 @@ func TestDrainTimesOutWhileItsCallerIsSuspended(t *testing.T) {
 	wantInService(t, a)
 }
 
-func TestDrainEndsWithItsCaller(t *testing.T) {
+func TestDrainIsCancelledWhenItsCallerStopsReading(t *testing.T) {
 	a, _ := startWithJob(t, "true", api.JobOptions{Delay: time.Hour})
 	for range a.Drain(t.Context(), time.Hour) {
 		break

@@ -9,7 +9,7 @@ import (
 	"github.com/parley-mesh/parley/status"
 )
 
-func TestEndingNamesItsCause(t *testing.T) {
+func TestExpiryWarningStatesItsCause(t *testing.T) {
 	now := time.Now()
 	in := func(days int) time.Time { return now.Add(time.Duration(days) * 24 * time.Hour) }
 	for name, c := range map[string]struct {

@@ -20,7 +20,7 @@ func TestEveryHTTPFieldIsExported(t *testing.T) {
 	}
 }
 
-func TestHungSelfCheck(t *testing.T) {
+func TestHungSelfCheckFailsAndIsNotStartedAgain(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var s selfCheck
 		var started atomic.Int32

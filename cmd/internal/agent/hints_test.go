@@ -11,7 +11,7 @@ import (
 	"github.com/parley-mesh/parley/unicast"
 )
 
-func TestALoopOfPublishesSeldomLooks(t *testing.T) {
+func TestHintLookupsAreRateLimited(t *testing.T) {
 	for _, c := range []struct {
 		duration time.Duration // of a look
 		want     int           // looks in a minute

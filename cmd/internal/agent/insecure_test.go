@@ -19,7 +19,7 @@ func withoutDNS(t *testing.T) {
 	t.Cleanup(func() { resolver = net.DefaultResolver })
 }
 
-func TestMistypedAddressIsNoOpenDoor(t *testing.T) {
+func TestMistypedAddressIsNotReportedAsInsecure(t *testing.T) {
 	withoutDNS(t)
 	for _, addr := range []string{"eth0", "30110", "tcp://127.0.0.1:1", "127.0.0.0/8", "127.0.0.1::1", `"127.0.0.1:1"`, "127.0.0.1,127.0.0.2", "lcoalhost"} {
 		for flag, cfg := range map[string]cluster.Config{"--bind": {Bind: addr}, "--advertise": {Bind: ":0", Advertise: addr}} {
@@ -37,7 +37,7 @@ func TestMistypedAddressIsNoOpenDoor(t *testing.T) {
 	}
 }
 
-func TestOpenNodeNeedsAnIdentity(t *testing.T) {
+func TestNodeOutsideLoopbackNeedsAnIdentity(t *testing.T) {
 	for want, cfg := range map[string]cluster.Config{
 		"parley init a --bind [::]:1":        {Name: "a", Bind: "[::]:1"},
 		"parley init a --advertise 10.0.0.4": {Name: "a", Bind: "127.0.0.1", Advertise: "10.0.0.4"},

@@ -10,7 +10,7 @@ import (
 )
 
 // A service that does not take part keeps all keys as they are, and whoever runs it learns what it lacks.
-func TestKeysFaultOfAService(t *testing.T) {
+func TestKeysFaultExplainsServiceWithoutRekey(t *testing.T) {
 	nodes := rekey.Report{"billing": {Err: &unicast.Error{Node: "billing", Err: unicast.ErrNoListener}}}
 	f := keysFault(api.KeyChange{Do: api.KeysRotate}, nodes, &rekey.LockoutError{Nodes: []string{"billing"}, Why: "did not say"})
 	if f.Code != api.CodeRefused || !strings.Contains(f.Error(), "billing: its program") || !strings.Contains(f.Error(), "rekey.Open") {

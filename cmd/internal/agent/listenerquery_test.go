@@ -84,7 +84,7 @@ func TestEmbeddingPeer(t *testing.T) {
 	}
 }
 
-func TestWaitOutlastsAStoppingNode(t *testing.T) {
+func TestWaitRetriesWhileTheNodeShutsDown(t *testing.T) {
 	t.Parallel()
 	a := startAgent(t)
 	a.Listen(t.Context(), api.ListenOptions{Topics: []string{"t"}})

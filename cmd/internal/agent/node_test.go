@@ -8,7 +8,7 @@ import (
 )
 
 // Package api repeats the constant, so that it does not import the node.
-func TestMaxMessageIsThatOfTheNode(t *testing.T) {
+func TestMaxMessageMatchesNodeLimit(t *testing.T) {
 	if api.MaxMessage != preset.MaxMessage {
 		t.Errorf("MaxMessage is %d, and the node's limit is %d", api.MaxMessage, preset.MaxMessage)
 	}

@@ -15,7 +15,7 @@ import (
 )
 
 // The lists of groups and providers name a live node whose services cannot be fetched.
-func TestListsNameOverdueNode(t *testing.T) {
+func TestListsIncludeOverdueNode(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := parleytest.New(t)
 		onDemand := cluster.Config{FetchOnDemand: true}

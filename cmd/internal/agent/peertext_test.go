@@ -8,7 +8,7 @@ import (
 )
 
 // Nodes of earlier releases recognise these words too.
-func TestPeerTexts(t *testing.T) {
+func TestHubErrorTextsAreRecognized(t *testing.T) {
 	if !peerCouldNotStart(errors.New(hub.NotStartedText + "why")) {
 		t.Errorf("the hub says %q", hub.NotStartedText)
 	}

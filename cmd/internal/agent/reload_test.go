@@ -47,7 +47,7 @@ func ask(t *testing.T, a *Agent, topic string) string {
 	return strings.TrimSpace(string(reply))
 }
 
-func TestReloadSaysWhatItDid(t *testing.T) {
+func TestReloadReportsChanges(t *testing.T) {
 	t.Parallel()
 	file := &configFile{}
 	a := file.start(t)
@@ -121,7 +121,7 @@ func TestAgentIsNotReadyBeforeItsHandlers(t *testing.T) {
 	testwait.For(t, "the agent is ready", func() bool { return a.checkReady(t.Context(), true) == nil })
 }
 
-func TestInfoAppliesTheTestOfReadyz(t *testing.T) {
+func TestInfoAndReadyzAgree(t *testing.T) {
 	t.Parallel()
 	a := new(configFile).start(t)
 	testwait.For(t, "a lone agent is ready", func() bool { return a.checkReady(t.Context(), true) == nil })
@@ -138,7 +138,7 @@ func TestInfoAppliesTheTestOfReadyz(t *testing.T) {
 	}
 }
 
-func TestStopAfterGraceIsNoFailure(t *testing.T) {
+func TestShutdownSucceedsAfterStoppingAJobAtGraceExpiry(t *testing.T) {
 	t.Parallel()
 	begun := filepath.Join(t.TempDir(), "begun")
 	said := make(chan string, 10)
@@ -196,7 +196,7 @@ func TestReloadIgnoresAHandlerThatALaterOneRemoves(t *testing.T) {
 	}
 }
 
-func TestStopThatDropsPushesIsAFailure(t *testing.T) {
+func TestShutdownThatDropsPushesFails(t *testing.T) {
 	t.Parallel()
 	a := startAgentWith(t, Config{Handlers: []runner.Spec{handlerOf("t", "sleep 3600", false)}, Grace: 2 * time.Second})
 	for range 3 {
@@ -210,7 +210,7 @@ func TestStopThatDropsPushesIsAFailure(t *testing.T) {
 	}
 }
 
-func TestLeaveThatTimesOutNamesTheLongestStop(t *testing.T) {
+func TestLeaveTimeoutReportsMaximumShutdownTime(t *testing.T) {
 	t.Parallel()
 	finish := filepath.Join(t.TempDir(), "finish")
 	job := handlerOf("t", "until [ -e '"+finish+"' ]; do sleep 0.1; done", false)

@@ -6,7 +6,7 @@ import (
 	"github.com/parley-mesh/parley/cluster"
 )
 
-func TestOnePeersWordShutsNoMemberOut(t *testing.T) {
+func TestRefusalByOnePeerIsNotRevocation(t *testing.T) {
 	revoked := cluster.Refusal{Node: "liar", Reason: `rejects this node's certificate: "it is revoked"`}
 	if isRevoked(cluster.Stats{Alive: 2, Refusal: revoked}, false) {
 		t.Error("a node that a member accepts is shut out")

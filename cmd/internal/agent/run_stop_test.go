@@ -7,7 +7,7 @@ import (
 	"time"
 )
 
-func TestOnlyADisabledStoreCutsAShutdownShort(t *testing.T) {
+func TestShutdownIsAbandonedOnlyForADisabledStore(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		done, begun := make(chan struct{}), time.Now()
 		err := awaitStop(done, 8*time.Second, func() string { return "file outbox.db" })

@@ -13,7 +13,7 @@ import (
 	"github.com/parley-mesh/parley/netconn"
 )
 
-func TestLimitIsNotTakenForADeadNode(t *testing.T) {
+func TestResourceLimitIsReportedAsBusy(t *testing.T) {
 	for _, err := range []error{syscall.EMFILE, errors.Join(context.DeadlineExceeded, underlay.ErrRelayFull)} {
 		f := explainDial(t.Context(), sender{}, api.PortTarget{Node: "b", Name: "web"}, err)
 		if f.Code != api.CodeBusy || f.Cause != err.Error() {
@@ -22,7 +22,7 @@ func TestLimitIsNotTakenForADeadNode(t *testing.T) {
 	}
 }
 
-func TestReservedPortIsExplainedByTheOwnPolicy(t *testing.T) {
+func TestReservedPortErrorCitesLocalPolicy(t *testing.T) {
 	err := errors.Join(&wiring.ReservedListenerError{Node: "laptop", Listener: "postgres"}, netconn.ErrForbidden)
 	for target, want := range map[string]api.Code{"laptop": api.CodeRefused, "@db": api.CodeEmptyGroup} {
 		f := explainDial(t.Context(), sender{}, api.PortTarget{Node: target, Name: "postgres"}, err)

@@ -133,7 +133,7 @@ func TestBodyOverTheLimit(t *testing.T) {
 }
 
 // The agent knows best what became of a message, so the client waits for its word.
-func TestTimeoutIsTheAgentsWord(t *testing.T) {
+func TestTimeoutIsReportedByTheAgent(t *testing.T) {
 	c := serve(t, &apitest.Scripted{Block: true})
 	ctx, cancel := context.WithTimeout(t.Context(), 20*time.Millisecond)
 	defer cancel()
@@ -144,7 +144,7 @@ func TestTimeoutIsTheAgentsWord(t *testing.T) {
 	}
 }
 
-func TestCancelEndsACall(t *testing.T) {
+func TestCancelInterruptsACall(t *testing.T) {
 	a := &apitest.Scripted{Block: true}
 	ctx, cancel := context.WithTimeout(t.Context(), time.Hour)
 	a.Blocked = cancel
@@ -157,7 +157,7 @@ func TestCancelEndsACall(t *testing.T) {
 }
 
 // An agent that is stopped accepts (its kernel does) and says nothing.
-func TestMuteAgent(t *testing.T) {
+func TestUnresponsiveAgentIsUnreachable(t *testing.T) {
 	path := filepath.Join(sockettest.ShortDir(t), "a.sock")
 	l, err := net.Listen("unix", path)
 	if err != nil {

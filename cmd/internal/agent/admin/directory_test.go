@@ -31,20 +31,20 @@ type registry struct {
 	offers  map[string]api.Offer
 	others  map[string]api.Provider // on other nodes
 	overdue []string
-	news    chan struct{} // closed when something changes
-	ends    chan struct{} // closed when the agent ends
+	changed chan struct{} // closed when something changes
+	stopped chan struct{} // closed when the agent ends
 }
 
 func newRegistry() *registry {
-	return &registry{offers: map[string]api.Offer{}, others: map[string]api.Provider{}, news: make(chan struct{}), ends: make(chan struct{})}
+	return &registry{offers: map[string]api.Offer{}, others: map[string]api.Provider{}, changed: make(chan struct{}), stopped: make(chan struct{})}
 }
 
 func (r *registry) change(do func()) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	do()
-	close(r.news)
-	r.news = make(chan struct{})
+	close(r.changed)
+	r.changed = make(chan struct{})
 }
 
 func (r *registry) Info(context.Context) (api.Info, error) {
@@ -74,7 +74,7 @@ func (r *registry) Offer(ctx context.Context, o api.Offer) iter.Seq2[api.Provide
 		}
 		select {
 		case <-ctx.Done():
-		case <-r.ends:
+		case <-r.stopped:
 			yield(api.Provider{}, api.NewFault(api.CodeUnreachable, "", "stopping", nil))
 		}
 	}
@@ -84,13 +84,13 @@ func (r *registry) Providers(ctx context.Context, service string) iter.Seq2[api.
 	return func(yield func(api.Providers, error) bool) {
 		for {
 			r.mu.Lock()
-			set, overdue, news := maps.Clone(r.others), r.overdue, r.news
+			set, overdue, news := maps.Clone(r.others), r.overdue, r.changed
 			if o, ok := r.offers[service]; ok {
 				set["self"] = api.Provider{URL: "tcp://127.0.0.9" + o.Endpoint, Instance: "ff"}
 			}
 			r.mu.Unlock()
 			select {
-			case <-r.ends: // set may already lack the offers that end with the agent
+			case <-r.stopped: // set may already lack the offers that end with the agent
 			default:
 				if !yield(api.Providers{Providers: set, Overdue: overdue}, nil) {
 					return
@@ -100,7 +100,7 @@ func (r *registry) Providers(ctx context.Context, service string) iter.Seq2[api.
 			case <-news:
 			case <-ctx.Done():
 				return
-			case <-r.ends:
+			case <-r.stopped:
 				yield(api.Providers{}, api.NewFault(api.CodeUnreachable, "", "stopping", nil))
 				return
 			}
@@ -123,7 +123,7 @@ func (r *registry) start(t *testing.T, path string) (stop func()) {
 	}
 	srv := server.Serve(s, r, slog.New(slog.NewTextHandler(io.Discard, nil)))
 	return sync.OnceFunc(func() {
-		close(r.ends)
+		close(r.stopped)
 		if err := srv.Close(); err != nil {
 			t.Errorf("close: %v", err)
 		}
@@ -132,20 +132,20 @@ func (r *registry) start(t *testing.T, path string) (stop func()) {
 
 // notes are what a Directory has said.
 type notes struct {
-	mu   sync.Mutex
-	said []string
+	mu    sync.Mutex
+	lines []string
 }
 
-func (n *notes) say(s string) {
+func (n *notes) add(s string) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	n.said = append(n.said, s)
+	n.lines = append(n.lines, s)
 }
 
 func (n *notes) has(part string) bool {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	return slices.ContainsFunc(n.said, func(s string) bool { return strings.Contains(s, part) })
+	return slices.ContainsFunc(n.lines, func(s string) bool { return strings.Contains(s, part) })
 }
 
 func openDirectory(t *testing.T, path string) (*admin.Directory, *notes) {
@@ -154,7 +154,7 @@ func openDirectory(t *testing.T, path string) (*admin.Directory, *notes) {
 	c := admin.New(path)
 	c.Grace = testwait.Limit
 	t.Cleanup(c.Close)
-	d, err := admin.OpenDirectory(t.Context(), c, n.say)
+	d, err := admin.OpenDirectory(t.Context(), c, n.add)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -226,7 +226,7 @@ func TestDirectoryOffers(t *testing.T) {
 }
 
 // Many goroutines advertise and withdraw; in the end nothing is left.
-func TestDirectoryOffersAtOnce(t *testing.T) {
+func TestDirectoryConcurrentOffersLeaveNothingBehind(t *testing.T) {
 	t.Parallel()
 	r := newRegistry()
 	path := filepath.Join(sockettest.ShortDir(t), "a.sock")
@@ -272,7 +272,7 @@ func (s *sets) names() string {
 	return strings.Join(slices.Sorted(maps.Keys(s.last)), " ")
 }
 
-func TestDirectoryFollows(t *testing.T) {
+func TestDirectoryTracksProviders(t *testing.T) {
 	t.Parallel()
 	r := newRegistry()
 	path := filepath.Join(sockettest.ShortDir(t), "a.sock")
@@ -358,7 +358,7 @@ func TestDirectoryOutlivesTheAgent(t *testing.T) {
 }
 
 // What an agent that came back still does not know after some time is gone.
-func TestDirectorySettles(t *testing.T) {
+func TestDirectoryDropsStaleProvidersAfterAgentRestart(t *testing.T) {
 	t.Parallel()
 	r := newRegistry()
 	r.others["n2"] = api.Provider{URL: "tcp://10.0.0.2:5", Instance: "2a"}
@@ -379,7 +379,7 @@ func TestDirectorySettles(t *testing.T) {
 }
 
 // Another process may be quicker when the agent is back.
-func TestDirectoryLosesItsPlace(t *testing.T) {
+func TestDirectoryRetriesOfferTakenDuringAgentRestart(t *testing.T) {
 	t.Parallel()
 	r := newRegistry()
 	path := filepath.Join(sockettest.ShortDir(t), "a.sock")

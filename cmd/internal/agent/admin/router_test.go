@@ -81,7 +81,7 @@ func startRouting(t *testing.T, path string) (r *routing, stop func()) {
 	}
 	srv := server.Serve(s, r, slog.New(slog.DiscardHandler))
 	stop = sync.OnceFunc(func() {
-		close(r.ends)
+		close(r.stopped)
 		_ = srv.Close()
 	})
 	t.Cleanup(stop)
