@@ -13,7 +13,7 @@ func TestOnlyAnInvitedNodeListensEverywhere(t *testing.T) {
 	for invited, want := range map[bool]string{false: "127.0.0.1:7946", true: "0.0.0.0:7946"} {
 		cfg := Config{Invited: invited}
 		if got := cfg.defaultBind(cfg.defaultPort()); got != want {
-			t.Errorf("invited: %v; it binds %s, want %s", invited, got, want)
+			t.Errorf("invited %v: got bind address %s, want %s", invited, got, want)
 		}
 	}
 }
@@ -39,10 +39,10 @@ func TestAgentWithDataDirectoryKeepsItsPort(t *testing.T) {
 		t.Fatal(err)
 	}
 	if port := cfg.defaultPort(); port != cluster.DefaultPort {
-		t.Errorf("without a seed it uses port %d", port)
+		t.Errorf("without a seed: got port %d, want the default port", port)
 	}
 	cfg.Join = []string{"127.0.0.1"}
 	if port := cfg.defaultPort(); port != 7950 {
-		t.Errorf("it uses port %d", port)
+		t.Errorf("with a seed: got port %d, want the stored port 7950", port)
 	}
 }

@@ -42,7 +42,7 @@ func TestRoutesFetchServices(t *testing.T) {
 			to, err := a.resolveOwner(ctx, api.SendOptions{Node: "@workers", Owner: "key"})
 			return to.Node == "owner", err
 		},
-		"events, which begin before the fetch": func(ctx context.Context, a *Agent, _ *parley.Node) (bool, error) {
+		"events subscribed before the fetch": func(ctx context.Context, a *Agent, _ *parley.Node) (bool, error) {
 			for e, err := range a.Events(ctx) {
 				if err != nil || e.Member.Services[unfetched] != "" {
 					return true, err
@@ -93,6 +93,6 @@ func TestRoutesFetchServices(t *testing.T) {
 func TestUnfetchedServicesAreNoReply(t *testing.T) {
 	err := &cluster.LookupError{Node: "owner", Err: cluster.ErrNotFetched}
 	if code := explain(t.Context(), sender{name: "node"}, "lookup", api.SendOptions{Node: "owner"}, err).Code; code != api.CodeNoReply {
-		t.Errorf("the code is %s", code)
+		t.Errorf("got code %s, want no_reply", code)
 	}
 }

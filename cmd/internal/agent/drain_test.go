@@ -66,7 +66,7 @@ func TestDrainDeliversDelayedJobsAndLeaves(t *testing.T) {
 		last = p
 		f, _ := errors.AsType[*api.Fault](storeAnother(t, a))
 		if f == nil || f.Outcome != api.NotDelivered || f.HTTPStatus() != http.StatusServiceUnavailable {
-			t.Fatalf("a store while %s: %v", p.Phase, f)
+			t.Fatalf("storing a job in phase %s: got %v, want an undelivered fault with status 503", p.Phase, f)
 		}
 		if a.checkReady(t.Context(), false) == nil {
 			t.Errorf("the agent is ready while %s", p.Phase)
@@ -78,7 +78,7 @@ func TestDrainDeliversDelayedJobsAndLeaves(t *testing.T) {
 		}
 	}
 	if last.Phase != api.DrainLeft || !strings.Contains(last.Warning(), "holds 1 job result;") {
-		t.Errorf("%+v", last)
+		t.Errorf("got final progress %+v, want DrainLeft with a warning about 1 job result", last)
 	}
 }
 
@@ -127,6 +127,6 @@ func TestRetryByAClientReturnsAUniqueID(t *testing.T) {
 	testwait.For(t, "the dead letter", func() bool { return a.OutboxContents().Dead == 1 })
 	job, err := a.Job(t.Context(), api.JobCall{ID: short, Action: api.JobRetry})
 	if short != "agent/1" || len(job.ID) != len("agent/")+18 || job.HasOptions {
-		t.Errorf("%s became %+v, %v", short, job, err)
+		t.Errorf("retry of %s: got %+v, %v; want agent/1 to get an 18-character ID and no options", short, job, err)
 	}
 }

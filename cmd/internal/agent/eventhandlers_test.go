@@ -47,11 +47,11 @@ func TestEventHandlerThatFailsAndThenHangs(t *testing.T) {
 
 				time.Sleep(time.Minute)
 				if got := set.failing(); len(got) != 1 || got[0].FailedInARow != 2 || got[0].Running != 0 {
-					t.Errorf("while the retry may just be slow: %+v", got)
+					t.Errorf("before the default timeout: got %+v, want one handler with 2 failures and no hung run", got)
 				}
 				time.Sleep(eventhandler.DefaultTimeout)
 				if got := set.failing(); len(got) != 1 || (got[0].Running == 1) != c.isHung {
-					t.Errorf("after the default timeout: %+v", got)
+					t.Errorf("after the default timeout: got %+v, want one handler with hung = %v", got, c.isHung)
 				}
 			})
 		})

@@ -89,7 +89,7 @@ func testFaults(t *testing.T) {
 		{"closed", "send", wrap(unicast.NotDelivered, unicast.ErrClosed), api.CodeUnreachable, api.NotDelivered, []string{"shutting down"}},
 		{"caller gone", "send", wrap(unicast.Unknown, context.Canceled), api.CodeCanceled, api.Unknown, []string{"interrupted"}},
 		{"ping", "ping", wrap(unicast.Unknown, context.DeadlineExceeded), api.CodeTimeout, "", []string{"ping to n2 failed: "}},
-		{"unheard of", "broadcast", os.ErrProcessDone, api.CodeInternal, api.NotDelivered, []string{"log"}},
+		{"unrecognized error", "broadcast", os.ErrProcessDone, api.CodeInternal, api.NotDelivered, []string{"log"}},
 	} {
 		to := api.SendOptions{Node: "n2", Topic: "t"}
 		if c.op == "broadcast" {
@@ -97,7 +97,7 @@ func testFaults(t *testing.T) {
 		}
 		got := fault(t.Context(), sender{name: "n1"}, c.op, to, c.err)
 		if got.Code != c.code || got.Outcome != c.outcome || got.Exit != api.ExitCode(c.code) {
-			t.Errorf("%s: code %s, exit %d, outcome %q", c.name, got.Code, got.Exit, got.Outcome)
+			t.Errorf("%s: got code %s, exit %d, outcome %q; want code %s, outcome %q", c.name, got.Code, got.Exit, got.Outcome, c.code, c.outcome)
 		}
 		if !errors.Is(got, c.err) {
 			t.Errorf("%s: the cause is lost", c.name)
@@ -117,7 +117,7 @@ func TestStreamOfARevokedNodeIsRefused(t *testing.T) {
 	cause := &unicast.Error{Op: "request", Node: "n2", Outcome: unicast.NotDelivered, Err: unicast.ErrIdentity}
 	got := pipeFault(t.Context(), sender{name: "n1"}, api.SendOptions{Node: "n2"}, &unicast.StreamError{Bytes: 100, Err: cause})
 	if got.Code != api.CodeRefused || strings.Contains(got.Message, api.NotDelivered) {
-		t.Errorf("%s: %s", got.Code, got.Message)
+		t.Errorf("got %s: %s; want a refusal that does not claim NOT DELIVERED", got.Code, got.Message)
 	}
 }
 
@@ -141,7 +141,7 @@ func TestJoinFaults(t *testing.T) {
 	} {
 		got := joinFault(t.Context(), []string{"10.0.0.9:7946"}, c.err)
 		if got.Code != c.code || !strings.Contains(got.Message, c.word) || !strings.HasPrefix(got.Message, "join via 10.0.0.9:7946 failed: ") {
-			t.Errorf("%v: %s %q", c.err, got.Code, got.Message)
+			t.Errorf("%v: got %s %q, want %s with %q", c.err, got.Code, got.Message, c.code, c.word)
 		}
 	}
 }
@@ -150,7 +150,7 @@ func TestEmptyTagNamesTheKindOfTag(t *testing.T) {
 	for group, want := range map[string]string{"@role=web": "gossip tags", "@workers": "lists the groups"} {
 		next := explain(t.Context(), sender{}, "send", api.SendOptions{Node: group}, &cluster.LookupError{Node: group, Err: cluster.ErrEmptyGroup}).Advice
 		if !strings.Contains(next, want) {
-			t.Errorf("%s: %s", group, next)
+			t.Errorf("%s: got advice %q, want %q in it", group, next, want)
 		}
 	}
 }
@@ -166,7 +166,7 @@ func TestReceiversSuggestionBecomesAField(t *testing.T) {
 	} {
 		f := fault(t.Context(), sender{}, "send", api.SendOptions{Node: "n2", Topic: "t"}, &unicast.Error{Outcome: unicast.NotDelivered, Err: c.err})
 		if f.Cause != c.cause || f.Suggestion != c.suggestion || !strings.HasSuffix(f.Reason, c.err.Error()) {
-			t.Errorf("%v: %#v", c.err, f)
+			t.Errorf("%v: got %#v, want cause %q and suggestion %q", c.err, f, c.cause, c.suggestion)
 		}
 	}
 }

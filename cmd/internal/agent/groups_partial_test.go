@@ -31,7 +31,7 @@ func TestGroupsOfAnObserverThatReachesNoHomeAreIncomplete(t *testing.T) {
 			t.Helper()
 			for _, group := range []string{"@workers", ""} {
 				if rows, err := n.Groups(t.Context(), group); err != nil || slices.ContainsFunc(rows, marksGap) != isPartial {
-					t.Errorf("groups %q: %+v, %v", group, rows, err)
+					t.Errorf("groups %q: got %+v, %v; want partial = %v", group, rows, err, isPartial)
 				}
 			}
 		}

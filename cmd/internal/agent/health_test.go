@@ -28,13 +28,13 @@ func TestHungSelfCheckFailsAndIsNotStartedAgain(t *testing.T) {
 		check := func() error { started.Add(1); <-release; return nil }
 		for range 3 {
 			if err := s.run(t.Context(), check); err == nil || started.Load() != 1 {
-				t.Errorf("%v, with %d checks in progress", err, started.Load())
+				t.Errorf("got %v with %d checks started, want an error and 1 check", err, started.Load())
 			}
 		}
 		close(release)
 		synctest.Wait()
 		if err := s.run(t.Context(), check); err != nil || started.Load() != 2 {
-			t.Errorf("%v after %d checks", err, started.Load())
+			t.Errorf("got %v after %d checks, want nil after 2", err, started.Load())
 		}
 	})
 }
@@ -45,7 +45,7 @@ func TestReasonsNotToBeReady(t *testing.T) {
 	w := httptest.NewRecorder()
 	healthHandler("ready", func(ctx context.Context) error { return a.checkReady(ctx, true) })(w, httptest.NewRequest("GET", "/", nil))
 	if w.Code != 503 || w.Body.String() != "not ready: the agent is shutting down\n" {
-		t.Errorf("%d %s", w.Code, w.Body)
+		t.Errorf("got %d %s, want 503 because the agent is shutting down", w.Code, w.Body)
 	}
 	cert := &x509.Certificate{NotBefore: time.Unix(10, 0), NotAfter: time.Unix(20, 0)}
 	for now, want := range map[int64]string{5: "clock", 15: "<nil>", 25: "expired"} {

@@ -22,12 +22,12 @@ func TestHintLookupsAreRateLimited(t *testing.T) {
 			for begun := time.Now(); time.Since(begun) < time.Minute; time.Sleep(10 * time.Millisecond) {
 				budget.try(func() {
 					looks++
-					budget.try(func() { t.Error("two looks at a time") })
+					budget.try(func() { t.Error("two lookups ran concurrently") })
 					time.Sleep(c.duration)
 				})
 			}
 			if looks != c.want {
-				t.Errorf("%d looks of %v in a minute, want %d", looks, c.duration, c.want)
+				t.Errorf("got %d lookups of %v in a minute, want %d", looks, c.duration, c.want)
 			}
 		})
 	}

@@ -24,13 +24,13 @@ func TestMistypedAddressIsNotReportedAsInsecure(t *testing.T) {
 	for _, addr := range []string{"eth0", "30110", "tcp://127.0.0.1:1", "127.0.0.0/8", "127.0.0.1::1", `"127.0.0.1:1"`, "127.0.0.1,127.0.0.2", "lcoalhost"} {
 		for flag, cfg := range map[string]cluster.Config{"--bind": {Bind: addr}, "--advertise": {Bind: ":0", Advertise: addr}} {
 			if f := StartFault(cfg, checkLoopbackOnly(cfg)); f.Exit != 1 || !strings.Contains(f.Message, flag) || strings.Contains(f.Message, "insecure") {
-				t.Errorf("%s %s: exit code %d, %v", flag, addr, f.Exit, f)
+				t.Errorf("%s %s: got exit code %d, %v; want a usage error about the flag", flag, addr, f.Exit, f)
 			}
 		}
 	}
 	_, err := Dial(t.Context(), TemporaryConfig{Seeds: []string{"lcoalhost"}})
 	if err == nil || !strings.Contains(err.Error(), "lookup lcoalhost") || strings.Contains(err.Error(), "insecure") {
-		t.Errorf("a misspelt seed: %v", err)
+		t.Errorf("misspelt seed: got %v, want a lookup error", err)
 	}
 	if bind, _, err := localAddr(t.Context(), []string{"lcoalhost", freeport.Addr(t)}); bind != "127.0.0.1:0" {
 		t.Errorf("with a second seed on loopback the node binds to %q: %v", bind, err)

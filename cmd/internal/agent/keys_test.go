@@ -14,6 +14,6 @@ func TestKeysFaultExplainsServiceWithoutRekey(t *testing.T) {
 	nodes := rekey.Report{"billing": {Err: &unicast.Error{Node: "billing", Err: unicast.ErrNoListener}}}
 	f := keysFault(api.KeyChange{Do: api.KeysRotate}, nodes, &rekey.LockoutError{Nodes: []string{"billing"}, Why: "did not say"})
 	if f.Code != api.CodeRefused || !strings.Contains(f.Error(), "billing: its program") || !strings.Contains(f.Error(), "rekey.Open") {
-		t.Errorf("%s: %v", f.Code, f)
+		t.Errorf("got %s: %v; want a refusal that mentions billing and rekey.Open", f.Code, f)
 	}
 }

@@ -74,13 +74,13 @@ func TestEmbeddingPeer(t *testing.T) {
 	a.Listen(t.Context(), api.ListenOptions{Topics: []string{"orders.*"}})
 	err = service.Mail.Send(t.Context(), "agent", "oders.new", nil, unicast.Accepted)
 	if !errors.Is(err, unicast.ErrNoListener) || !strings.Contains(err.Error(), "did you mean orders.new?") {
-		t.Errorf("an accepted send with a typo: %v", err)
+		t.Errorf("accepted send with a typo: got %v, want ErrNoListener with a suggestion", err)
 	}
 	if _, err := a.Deliver(t.Context(), api.Delivery{Kind: api.KindPush, SendOptions: api.SendOptions{Node: "service", Topic: "t", Wait: true}}); err != nil {
 		t.Fatal(err)
 	}
 	if topic := testwait.Receive(t, "the push", pushed); topic != "t" {
-		t.Errorf("the service got topic %q", topic)
+		t.Errorf("the service got topic %q, want t", topic)
 	}
 }
 
@@ -136,7 +136,7 @@ func TestPingWaitsWhileTheNodeStops(t *testing.T) {
 	ctx, cancel := context.WithCancel(t.Context())
 	time.AfterFunc(200*time.Millisecond, cancel)
 	if _, err := a.Ping(ctx, api.SendOptions{Node: "service", Wait: true}); ctx.Err() == nil {
-		t.Errorf("it did not wait: %v", err)
+		t.Errorf("Ping returned %v before it was cancelled, want it to wait", err)
 	}
 }
 
@@ -149,7 +149,7 @@ func FuzzQueryReply(f *testing.F) {
 			return
 		}
 		if len(e.Near) > hub.MaxNear || len(hub.NearTopics(topic, e.Near)) > len(e.Near) || strings.ContainsAny(e.Error(), "\x1b\r\n") {
-			t.Errorf("%q", e)
+			t.Errorf("got %q, want a bounded list of topics without control characters", e)
 		}
 	})
 }
@@ -158,7 +158,7 @@ func FuzzTopicsReply(f *testing.F) {
 	fuzzing.Add(f, []byte("orders.*\x00\x1b[2J\x00a*b\x00shout\x00"))
 	f.Fuzz(func(t *testing.T, reply []byte) {
 		if got := parseTopicsReply(reply); len(got) > maxNearbyTopics || strings.ContainsAny(strings.Join(got, ""), "\x00\x1b\r\n") {
-			t.Errorf("%q", got)
+			t.Errorf("got %q, want a bounded list of topics without control characters", got)
 		}
 	})
 }
@@ -169,7 +169,7 @@ func FuzzQuery(f *testing.F) {
 	f.Fuzz(func(t *testing.T, body []byte) {
 		kind, topic, group, ok := parseQuery(body)
 		if again := queryBody(kind, topic, group); ok && !bytes.Equal(again, body) {
-			t.Errorf("%q is read as %q", body, again)
+			t.Errorf("%q is re-encoded as %q", body, again)
 		}
 	})
 }

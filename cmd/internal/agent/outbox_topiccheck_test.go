@@ -31,7 +31,7 @@ func TestTopicCheckDoesNotWaitForSlowWorkers(t *testing.T) {
 			start := time.Now()
 			got := checks.start(groupTopic{"@g", step.topic}).result(t.Context())
 			if got != step.want || time.Since(start) != step.waited {
-				t.Errorf("%s: got %v after %v", step.name, got, time.Since(start))
+				t.Errorf("%s: got %v after %v, want %v after %v", step.name, got, time.Since(start), step.want, step.waited)
 			}
 			checks.tasks.Wait()
 			time.Sleep(topicCheckValid)

@@ -40,13 +40,13 @@ func TestListsIncludeOverdueNode(t *testing.T) {
 				rows, err := a.Groups(ctx, group)
 				cancel()
 				if !slices.ContainsFunc(rows, func(m api.GroupMember) bool { return m.Node == "w2" && m.Error != "" }) || len(rows) != 2 {
-					t.Errorf("%q within %v: %+v, %v", group, timeout, rows, err)
+					t.Errorf("groups %q within %v: got %+v, %v; want 2 rows, with an error for w2", group, timeout, rows, err)
 				}
 			}
 		}
 		for set := range a.Providers(t.Context(), "name-19/pub") {
 			if len(set.Providers) != 1 || !slices.Equal(set.Overdue, []string{"w2"}) {
-				t.Errorf("providers: %+v", set)
+				t.Errorf("got providers %+v, want one provider and w2 overdue", set)
 			}
 			break
 		}

@@ -10,12 +10,12 @@ import (
 // Nodes of earlier releases recognise these words too.
 func TestHubErrorTextsAreRecognized(t *testing.T) {
 	if !peerCouldNotStart(errors.New(hub.NotStartedText + "why")) {
-		t.Errorf("the hub says %q", hub.NotStartedText)
+		t.Errorf("peerCouldNotStart does not recognize %q", hub.NotStartedText)
 	}
 	if !peerHadNoFreeListener(hub.ErrNotStarted) {
-		t.Errorf("the hub says %q", hub.ErrNotStarted)
+		t.Errorf("peerHadNoFreeListener does not recognize %q", hub.ErrNotStarted)
 	}
 	if text := (&hub.NoListenerError{Topic: "t"}).Error(); !peerNamesTopic(text) {
-		t.Errorf("the hub says %q", text)
+		t.Errorf("peerNamesTopic does not recognize %q", text)
 	}
 }

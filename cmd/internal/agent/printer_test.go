@@ -33,10 +33,10 @@ func TestPrinter(t *testing.T) {
 	}
 	p.close()
 	if got := strings.Count(out.String(), "send from n t 1B \"x\"\n"); got != 2 {
-		t.Errorf("printed %q", out.String())
+		t.Errorf("printed %q, want the message twice", out.String())
 	}
 	if err := p.print(t.Context(), api.Message{}); !errors.Is(err, hub.ErrStopping) {
-		t.Errorf("after close: %v", err)
+		t.Errorf("after close: got %v, want ErrStopping", err)
 	}
 }
 
@@ -47,7 +47,7 @@ func TestPrinterBlocked(t *testing.T) {
 	for range 3 {
 		ctx, cancel := context.WithTimeout(t.Context(), time.Millisecond)
 		if err := p.print(ctx, api.Message{}); !errors.Is(err, context.DeadlineExceeded) {
-			t.Errorf("got %v", err)
+			t.Errorf("got %v, want DeadlineExceeded", err)
 		}
 		cancel()
 	}
@@ -61,7 +61,7 @@ func TestPrinterFailing(t *testing.T) {
 	p := newPrinter(linesTo(w), slog.New(slog.DiscardHandler))
 	defer p.close()
 	if err := p.print(t.Context(), api.Message{}); err == nil || !strings.Contains(err.Error(), "could not print") {
-		t.Errorf("got %v", err)
+		t.Errorf("got %v, want a print error", err)
 	}
 }
 

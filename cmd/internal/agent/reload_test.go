@@ -62,7 +62,7 @@ func TestReloadReportsChanges(t *testing.T) {
 	}
 	reload("+2 ~0 -0 =0 <nil>", handlerOf("a", "echo 1", false), handlerOf("b", "echo b", false))
 	if a.grace() != handlersGrace {
-		t.Errorf("with handlers of a reload the grace is %v", a.grace())
+		t.Errorf("after a reload added handlers: got grace %v, want handlersGrace", a.grace())
 	}
 	reload("+0 ~1 -0 =1 <nil>", handlerOf("b", "echo b", false), handlerOf("a", "echo 2", false))
 	reload("./missing does not exist", handlerOf("a", "./missing", false))
@@ -70,12 +70,12 @@ func TestReloadReportsChanges(t *testing.T) {
 	file.err = errors.New("line 3 is wrong")
 	reload("the old configuration remains in effect: line 3 is wrong")
 	if got := ask(t, a, "a"); got != "2" || a.lastReload().Error == "" {
-		t.Errorf("after two failed reloads the reply is %q, and the last reload %+v", got, a.lastReload())
+		t.Errorf("after two failed reloads: got reply %q and last reload %+v, want 2 and an error", got, a.lastReload())
 	}
 	file.err = nil
 	reload("+0 ~0 -1 =0 <nil>")
 	if a.lastReload().Error != "" {
-		t.Errorf("the refusal outlasts its cause: %+v", a.lastReload())
+		t.Errorf("after a successful reload: got %+v, want no error", a.lastReload())
 	}
 }
 
@@ -98,7 +98,7 @@ func TestReloadReplacesWorkersOnDemand(t *testing.T) {
 	}{{false, "v1"}, {true, "v2"}} {
 		_, err := a.Reload(t.Context(), api.ReloadOptions{Workers: step.workers})
 		if got := ask(t, a, "t"); got != step.want || err != nil {
-			t.Errorf("with Workers %v: got %q, %v", step.workers, got, err)
+			t.Errorf("with Workers %v: got %q, %v; want %q", step.workers, got, err, step.want)
 		}
 	}
 }
@@ -109,7 +109,7 @@ func TestAgentIsNotReadyBeforeItsHandlers(t *testing.T) {
 	a := file.start(t)
 	testwait.For(t, "two failures", func() bool { return a.handlerStates()[0].Failures >= 2 })
 	if err := a.checkReady(t.Context(), true); err == nil || !strings.Contains(err.Error(), "has not started") {
-		t.Errorf("got %v", err)
+		t.Errorf("got %v, want an error that the handler has not started", err)
 	}
 	if info, _ := a.Info(t.Context()); info.NotReady {
 		t.Errorf("info --ready waits for handlers without --handlers: %s", info.NotReadyReason)
@@ -163,7 +163,7 @@ func TestShutdownSucceedsAfterStoppingAJobAtGraceExpiry(t *testing.T) {
 		t.Error(err)
 	}
 	if got := testwait.Receive(t, "a note", said); !strings.HasPrefix(got, "stopped 1 job that had not finished within --grace") {
-		t.Errorf("it says %q", got)
+		t.Errorf("got notice %q, want one about 1 stopped job", got)
 	}
 }
 
@@ -174,7 +174,7 @@ func TestStoppingAgentRefusesAReload(t *testing.T) {
 		t.Fatal(err)
 	}
 	if _, err := a.Reload(t.Context(), api.ReloadOptions{}); !errors.Is(err, hub.ErrStopping) {
-		t.Errorf("got %v", err)
+		t.Errorf("got %v, want ErrStopping", err)
 	}
 }
 

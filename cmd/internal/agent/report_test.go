@@ -14,6 +14,6 @@ func TestReportHasNoCommandLine(t *testing.T) {
 	h.Error, h.LastFailure = "sh: syntax error in `"+h.Command+"'", h.Command
 	reported := reportedHandler(h)
 	if b, _ := json.Marshal(reported); strings.Contains(string(b), "secret") || reported.Topics[0] != "*" {
-		t.Errorf("%s", b)
+		t.Errorf("got %s, want topic * and no command line", b)
 	}
 }

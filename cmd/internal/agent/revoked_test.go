@@ -9,10 +9,10 @@ import (
 func TestRefusalByOnePeerIsNotRevocation(t *testing.T) {
 	revoked := cluster.Refusal{Node: "liar", Reason: `rejects this node's certificate: "it is revoked"`}
 	if isRevoked(cluster.Stats{Alive: 2, Refusal: revoked}, false) {
-		t.Error("a node that a member accepts is shut out")
+		t.Error("a node that a member accepts counts as revoked")
 	}
 	if isRevoked(cluster.Stats{Alive: 1}, false) {
-		t.Error("a node that is only alone is shut out")
+		t.Error("a node that is merely alone counts as revoked")
 	}
 }
 

@@ -36,12 +36,12 @@ func TestTemporaryNodeKnowsAMemberThatLeftBeforeItJoined(t *testing.T) {
 	members, err := lister.Members(ctx)
 	_ = lister.Close(ctx)
 	if !slices.ContainsFunc(members, func(m api.Member) bool { return m.Name == "gone" && m.Status == "left" }) {
-		t.Errorf("members: %+v, %v", members, err)
+		t.Errorf("got members %+v, %v; want gone listed as left", members, err)
 	}
 	sender := dial()
 	defer sender.Close(ctx)
 	_, err = sender.Deliver(ctx, api.Delivery{Kind: api.KindSend, SendOptions: api.SendOptions{Node: "gone", Topic: api.DefaultTopic}})
 	if !errors.Is(err, cluster.ErrLeft) {
-		t.Errorf("send: %v", err)
+		t.Errorf("send: got %v, want ErrLeft", err)
 	}
 }

@@ -49,35 +49,35 @@ func TestLeafWithoutAHomeReportsItsPartialView(t *testing.T) {
 
 	for _, to := range []string{"neighbor", "@printers"} {
 		if _, _, err := deliver(api.KindSend, api.SendOptions{Node: to}); !hasCode(err, api.CodeNodeFailed) || !strings.Contains(err.Error(), "cannot look up") {
-			t.Errorf("send to %s: %v", to, err)
+			t.Errorf("send to %s: got %v, want CodeNodeFailed from the lookup", to, err)
 		}
 		if _, r, err := deliver(api.KindOutbox, api.SendOptions{Node: to}); err != nil || r.Stored.Receiver != "failed" || r.Stored.Warning == "" {
-			t.Errorf("outbox for %s: %+v, %v", to, r.Stored, err)
+			t.Errorf("outbox for %s: got %+v, %v; want a failed receiver and a warning", to, r.Stored, err)
 		}
 	}
 	for group, key := range map[string]string{"": "*", "@tills": "@tills"} {
 		d, r, err := deliver(api.KindBroadcast, api.SendOptions{Node: group, Reliable: true, Alive: true})
 		if err != nil || r.Receipt.Unreached[key].Code != api.CodeNoReply || !hasCode(d.Check(r), api.CodePartial) {
-			t.Errorf("broadcast to %s: %+v, %v", key, r.Receipt, err)
+			t.Errorf("broadcast to %s: got %+v, %v; want a partial result", key, r.Receipt, err)
 		}
 		audience, err := a.Audience(ctx, api.SendOptions{Node: group, Topic: api.DefaultTopic})
 		if audience = audience.IncludingDown(); err != nil || !slices.Equal(audience.Nodes, []string{"agent"}) || audience.Unreached[key].Error == "" {
-			t.Errorf("query to %s: %+v, %v", key, audience, err)
+			t.Errorf("query to %s: got %+v, %v; want only the agent, and an unreached entry", key, audience, err)
 		}
 		if rows, err := a.Groups(ctx, group); err != nil || len(rows) != 2 || rows[1].Node != "*" || rows[1].Error == "" {
-			t.Errorf("groups %s: %+v, %v", group, rows, err)
+			t.Errorf("groups %s: got %+v, %v; want 2 rows, the last an error for *", group, rows, err)
 		}
 	}
 	if r, err := a.Recipients(ctx, api.SendOptions{Node: "@tills"}); err != nil || len(r.Alive) != 1 || len(api.Missed(r.Unreached, true)) != 1 {
-		t.Errorf("cp: %+v, %v", r, err)
+		t.Errorf("recipients: got %+v, %v; want 1 alive and 1 missed", r, err)
 	}
 	if members, err := a.Members(ctx); err != nil || len(members) != 1 || !members[0].Leaf || len(members[0].Homes) > 0 {
-		t.Errorf("members: %+v, %v", members, err)
+		t.Errorf("members: got %+v, %v; want one leaf without homes", members, err)
 	}
 	if maps := a.Maps().Describe(); maps[0].Sync != api.SyncBehind {
-		t.Errorf("map: %+v", maps)
+		t.Errorf("maps: got %+v, want SyncBehind", maps)
 	}
 	if _, err := a.Keys(ctx, api.KeyChange{Do: api.KeysRotate}); !hasCode(err, api.CodeNodeFailed) {
-		t.Errorf("keys rotate: %v", err)
+		t.Errorf("keys rotate: got %v, want CodeNodeFailed", err)
 	}
 }

@@ -17,7 +17,7 @@ func TestResourceLimitIsReportedAsBusy(t *testing.T) {
 	for _, err := range []error{syscall.EMFILE, errors.Join(context.DeadlineExceeded, underlay.ErrRelayFull)} {
 		f := explainDial(t.Context(), sender{}, api.PortTarget{Node: "b", Name: "web"}, err)
 		if f.Code != api.CodeBusy || f.Cause != err.Error() {
-			t.Errorf("%q is explained as %s: %s", err, f.Code, f.Cause)
+			t.Errorf("%q: got %s: %s; want CodeBusy with the same cause", err, f.Code, f.Cause)
 		}
 	}
 }

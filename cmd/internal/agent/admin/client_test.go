@@ -85,7 +85,7 @@ func TestCallsCrossTheSocket(t *testing.T) {
 				t.Errorf("the agent was asked %s, want %s", a.Asked, test.asked)
 			}
 			if test.name == "ping" && (a.Time > time.Hour || a.Time < time.Minute) {
-				t.Errorf("the agent was given %v of an hour", a.Time)
+				t.Errorf("the agent got a timeout of %v, want about an hour", a.Time)
 			}
 		})
 	}
@@ -111,7 +111,7 @@ func TestFaultsCrossTheSocket(t *testing.T) {
 	err := send(t.Context(), c, "n", nil)
 	var got *api.Fault
 	if !errors.As(err, &got) || got.Code != api.CodeInternal || got.Message != "no fault" {
-		t.Errorf("an error that is no fault arrives as %v", err)
+		t.Errorf("plain error: got %v, want CodeInternal with the same text", err)
 	}
 }
 
@@ -125,10 +125,10 @@ func TestBodyOverTheLimit(t *testing.T) {
 	err := send(t.Context(), c, "n", make([]byte, api.MaxMessage+1))
 	var f *api.Fault
 	if !errors.As(err, &f) || f.Code != api.CodeTooLarge || f.Outcome != api.NotDelivered || !strings.Contains(f.Message, "1048577 bytes") {
-		t.Errorf("one byte more: %v", err)
+		t.Errorf("one byte over the limit: got %v, want CodeTooLarge", err)
 	}
 	if a.Asked != "" {
-		t.Error("the agent was asked all the same")
+		t.Error("the oversized message reached the agent")
 	}
 }
 
@@ -140,7 +140,7 @@ func TestTimeoutIsReportedByTheAgent(t *testing.T) {
 	err := send(ctx, c, "n", nil)
 	var f *api.Fault
 	if !errors.As(err, &f) || f.Code != api.CodeTimeout || f.Message != "timed out at the agent" {
-		t.Errorf("got %v", err)
+		t.Errorf("got %v, want the agent's timeout fault", err)
 	}
 }
 
@@ -152,7 +152,7 @@ func TestCancelInterruptsACall(t *testing.T) {
 	err := send(ctx, c, "n", nil)
 	var f *api.Fault
 	if !errors.As(err, &f) || f.Code != api.CodeCanceled || f.Outcome != api.Unknown {
-		t.Errorf("got %v", err)
+		t.Errorf("got %v, want CodeCanceled with an unknown outcome", err)
 	}
 }
 
@@ -172,7 +172,7 @@ func TestUnresponsiveAgentIsUnreachable(t *testing.T) {
 	err = send(ctx, c, "n", nil)
 	var f *api.Fault
 	if !errors.As(err, &f) || f.Code != api.CodeUnreachable || f.Outcome != api.NotDelivered { // it never asked for the body
-		t.Errorf("got %v", err)
+		t.Errorf("got %v, want CodeUnreachable, not delivered", err)
 	}
 }
 
@@ -181,14 +181,14 @@ func TestNoAgent(t *testing.T) {
 	err := send(t.Context(), c, "n", nil)
 	var f *api.Fault
 	if !errors.As(err, &f) || f.Code != api.CodeUnreachable || f.Outcome != api.NotDelivered {
-		t.Errorf("got %v", err)
+		t.Errorf("got %v, want CodeUnreachable, not delivered", err)
 	}
 }
 
 func TestStreams(t *testing.T) {
 	stopping := api.NewFault(api.CodeUnreachable, "", "stopping", nil)
 
-	t.Run("the reader ends it", func(t *testing.T) {
+	t.Run("the reader cancels", func(t *testing.T) {
 		events := []api.Event{{Type: "joined", Member: &api.Member{Name: "n1"}}, {Type: "lagged", Lost: 3}}
 		c := serve(t, &apitest.Scripted{EventList: events})
 		ctx, cancel := context.WithCancel(t.Context())
@@ -203,10 +203,10 @@ func TestStreams(t *testing.T) {
 			}
 		}
 		if !reflect.DeepEqual(got, events) {
-			t.Errorf("got %+v", got)
+			t.Errorf("got %+v, want %+v", got, events)
 		}
 	})
-	t.Run("the agent ends it with a fault", func(t *testing.T) {
+	t.Run("the agent sends a final fault", func(t *testing.T) {
 		records := []api.ListenerEvent{
 			{Type: api.ListenerAttached, ListenerID: "s"},
 			{Type: api.ListenerMessage, Seq: 1, Message: &api.Message{From: "n2", Body: bytes.Repeat([]byte{0xff}, 300_000)}},
@@ -223,10 +223,10 @@ func TestStreams(t *testing.T) {
 			got = append(got, r)
 		}
 		if !reflect.DeepEqual(got, records) {
-			t.Errorf("got %d records", len(got))
+			t.Errorf("got %d records, want the 2 scripted records unchanged", len(got))
 		}
 		if last == nil || last.Error() != "stopping" {
-			t.Errorf("the last error is %v", last)
+			t.Errorf("got last error %v, want stopping", last)
 		}
 		if want := "listen {Topics:[a b.*] Answer:true Slots:3 Paused:false Limit:5 Watch:true Groups:[] Timeout:0s Resume: Held:[] ReturnTime:0s Process:<nil> Sink:<nil>}"; a.Asked != want {
 			t.Errorf("asked %s, want %s", a.Asked, want)
@@ -239,14 +239,14 @@ func TestStreams(t *testing.T) {
 			n++
 			var f *api.Fault
 			if !errors.As(err, &f) || f.Message != "stopping" {
-				t.Errorf("got %v", err)
+				t.Errorf("got %v, want stopping", err)
 			}
 		}
 		if n != 1 {
-			t.Errorf("%d errors", n)
+			t.Errorf("got %d errors, want 1", n)
 		}
 	})
-	t.Run("a list that ends", func(t *testing.T) {
+	t.Run("finite list", func(t *testing.T) {
 		a := &apitest.Scripted{Entries: []api.OutboxEntry{{ID: "n2/1", State: api.StateWaiting}, {ID: "n2/2", State: "expired"}}}
 		c := serve(t, a)
 		var got []api.OutboxEntry
@@ -263,25 +263,25 @@ func TestStreams(t *testing.T) {
 		n := 0
 		for _, err := range c.OutboxList(t.Context(), "", false) {
 			if n++; n == 3 && (err == nil || err.Error() != "stopping") {
-				t.Errorf("the last error is %v", err)
+				t.Errorf("got last error %v, want stopping", err)
 			}
 		}
 		if n != 3 {
-			t.Errorf("%d records", n)
+			t.Errorf("got %d records, want 3", n)
 		}
 	})
-	t.Run("the agent just ends", func(t *testing.T) {
+	t.Run("the agent closes the stream without a fault", func(t *testing.T) {
 		c := serve(t, &apitest.Scripted{})
 		n := 0
 		for _, err := range c.Listen(t.Context(), api.ListenOptions{}) {
 			n++
 			var f *api.Fault
 			if !errors.As(err, &f) || f.Code != api.CodeUnreachable {
-				t.Errorf("got %v", err)
+				t.Errorf("got %v, want CodeUnreachable", err)
 			}
 		}
 		if n != 1 {
-			t.Errorf("%d errors", n)
+			t.Errorf("got %d errors, want 1", n)
 		}
 	})
 }
@@ -292,18 +292,18 @@ func TestBadCalls(t *testing.T) {
 		err := c.Call(t.Context(), "", "POST", path, nil, nil, nil)
 		var f *api.Fault
 		if !errors.As(err, &f) || f.Code != api.CodeUsage {
-			t.Errorf("%s: %v", path, err)
+			t.Errorf("%s: got %v, want CodeUsage", path, err)
 		}
 	}
 	for _, q := range []map[string][]string{{api.OptionWait.Name: {"maybe"}}, {api.ParamTimeout: {"soon"}}, {api.OptionReliable.Name: {"2"}}} {
 		err := c.Call(t.Context(), "", "POST", api.PathBroadcast, q, nil, nil)
 		var f *api.Fault
 		if !errors.As(err, &f) || f.Code != api.CodeUsage {
-			t.Errorf("%v: %v", q, err)
+			t.Errorf("%v: got %v, want CodeUsage", q, err)
 		}
 	}
 	if err := c.Call(t.Context(), "", "POST", api.PathTags, nil, []byte(`{"sett":{}}`), nil); err == nil {
-		t.Error("an unknown key in the JSON was taken")
+		t.Error("an unknown JSON key was accepted")
 	}
 }
 

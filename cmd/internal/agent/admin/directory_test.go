@@ -171,7 +171,7 @@ func TestDirectoryKnowsOverdueNodes(t *testing.T) {
 	d, _ := openDirectory(t, path)
 	for range d.Providers(t.Context(), "load/respondent") {
 		if got := d.Overdue("load/respondent"); len(got) != 1 || got["node2"] == nil {
-			t.Errorf("with the first set: %v", got)
+			t.Errorf("with the first set: got overdue nodes %v, want node2", got)
 		}
 		r.change(func() { r.overdue = nil })
 		testwait.For(t, "node2 is no longer overdue", func() bool { return len(d.Overdue("load/respondent")) == 0 })
@@ -186,28 +186,28 @@ func TestDirectoryOffers(t *testing.T) {
 	defer r.start(t, path)()
 	d, _ := openDirectory(t, path)
 	if d.BindHost() != "127.0.0.9" || d.Name() != "self" {
-		t.Errorf("%q is to listen on %q", d.Name(), d.BindHost())
+		t.Errorf("got name %q and bind host %q, want self and 127.0.0.9", d.Name(), d.BindHost())
 	}
 	if err := d.Advertise("prices/pub", ":1"); err != nil {
 		t.Fatal(err)
 	}
 	if got := r.offered("prices/pub"); got != ":1" {
-		t.Errorf("the agent offers %q", got)
+		t.Errorf("the agent offers %q, want :1", got)
 	}
 	if err := d.Advertise("prices/pub", ":2"); err != nil { // the same once more replaces it
 		t.Fatal(err)
 	}
 	if got := r.offered("prices/pub"); got != ":2" {
-		t.Errorf("the agent offers %q", got)
+		t.Errorf("the agent offers %q, want :2", got)
 	}
 
 	other, _ := openDirectory(t, path)
 	var f *api.Fault
 	if err := other.Advertise("prices/pub", ":3"); !errors.As(err, &f) || f.Code != api.CodeTaken || f.Exit != 8 {
-		t.Errorf("a second process: %v", err)
+		t.Errorf("Advertise by a second process: got %v, want CodeTaken", err)
 	}
 	if err := other.Withdraw("prices/pub"); err != nil || r.offered("prices/pub") != ":2" {
-		t.Errorf("withdrawing what is not one's own: %v, %q", err, r.offered("prices/pub"))
+		t.Errorf("withdrawing another process's offer: got %v, offer %q; want nil, :2", err, r.offered("prices/pub"))
 	}
 	if err := d.Withdraw("prices/pub"); err != nil {
 		t.Error(err)
@@ -221,7 +221,7 @@ func TestDirectoryOffers(t *testing.T) {
 	}
 	testwait.For(t, "Close withdraws", func() bool { return r.offered("prices/pub") == "" })
 	if err := other.Advertise("prices/pub", ":3"); !errors.As(err, &f) || f.Code != api.CodeCanceled {
-		t.Errorf("after Close: %v", err)
+		t.Errorf("after Close: got %v, want CodeCanceled", err)
 	}
 }
 
@@ -283,16 +283,16 @@ func TestDirectoryTracksProviders(t *testing.T) {
 	s := read(ctx, d, "prices/pub")
 	testwait.For(t, "the first set, which is empty", func() bool { s.mu.Lock(); defer s.mu.Unlock(); return s.n == 1 })
 	r.change(func() { r.others["n2"] = api.Provider{URL: "tcp://10.0.0.2:5", Instance: "2a"} })
-	testwait.For(t, "n2 comes", func() bool { return s.names() == "n2" })
+	testwait.For(t, "n2 appears", func() bool { return s.names() == "n2" })
 	if e := s.last["n2"]; e.URL != "tcp://10.0.0.2:5" || e.Instance != 0x2a {
-		t.Errorf("n2 is at %+v", e)
+		t.Errorf("got %+v for n2, want tcp://10.0.0.2:5, instance 0x2a", e)
 	}
 	if err := d.Advertise("prices/pub", ":1"); err != nil {
 		t.Fatal(err)
 	}
-	testwait.For(t, "this node comes", func() bool { return s.names() == "n2 self" })
+	testwait.For(t, "this node appears", func() bool { return s.names() == "n2 self" })
 	r.change(func() { delete(r.others, "n2") })
-	testwait.For(t, "n2 goes", func() bool { return s.names() == "self" })
+	testwait.For(t, "n2 disappears", func() bool { return s.names() == "self" })
 	cancel()
 	<-s.done
 
@@ -310,18 +310,18 @@ func TestDirectoryLooksUp(t *testing.T) {
 	defer stop()
 	d, _ := openDirectory(t, path)
 	if e, err := d.Lookup("n2", "x/rep"); err != nil || e != (codec.Endpoint{URL: "tcp://127.0.0.1:1", Instance: 7}) {
-		t.Errorf("got %+v, %v", e, err)
+		t.Errorf("got %+v, %v; want tcp://127.0.0.1:1, instance 7", e, err)
 	}
 	for code, dead := range map[api.Code]bool{api.CodeNodeFailed: true, api.CodeNodeLeft: false, api.CodeNoService: false, api.CodeUnknownNode: false} {
 		r.Err = api.NewFault(code, "", "gone", nil)
 		_, err := d.Lookup("n2", "x/rep")
 		if f, ok := errors.AsType[*api.Fault](err); !ok || f.Code != code || f.NodeFailed() != dead {
-			t.Errorf("%s: %v", code, err)
+			t.Errorf("%s: got %v, want that code with NodeFailed = %v", code, err, dead)
 		}
 	}
 	stop()
 	if _, err := d.Lookup("n2", "x/rep"); err == nil || err.(*api.Fault).NodeFailed() {
-		t.Errorf("without an agent: %v", err)
+		t.Errorf("without an agent: got %v, want a fault that does not blame the node", err)
 	}
 }
 
@@ -341,18 +341,18 @@ func TestDirectoryOutlivesTheAgent(t *testing.T) {
 	testwait.For(t, "both", func() bool { return s.names() == "n2 self" })
 
 	stop()
-	testwait.For(t, "it is said", func() bool { return said.has("retrying") })
+	testwait.For(t, "the notice", func() bool { return said.has("retrying") })
 	if s.names() != "n2 self" {
-		t.Errorf("without the agent the set is %q", s.names())
+		t.Errorf("without the agent: got providers %q, want n2 and self", s.names())
 	}
 	r = newRegistry()
 	r.others["n3"] = api.Provider{URL: "tcp://10.0.0.3:5", Instance: "3a"}
 	stop = r.start(t, path)
 	defer stop()
 	testwait.For(t, "it is offered again", func() bool { return r.offered("prices/pub") == ":1" })
-	testwait.For(t, "it is said", func() bool { return said.has("reconnected to the agent") })
+	testwait.For(t, "the notice", func() bool { return said.has("reconnected to the agent") })
 	// n2 may only be unknown to the new agent yet.
-	testwait.For(t, "n3 comes", func() bool { return s.names() == "n2 n3 self" })
+	testwait.For(t, "n3 appears", func() bool { return s.names() == "n2 n3 self" })
 	_ = d.Close()
 	<-s.done
 }
@@ -394,7 +394,7 @@ func TestDirectoryRetriesOfferTakenDuringAgentRestart(t *testing.T) {
 	r.offers["prices/pub"] = api.Offer{Session: "another", Service: "prices/pub", Endpoint: ":9"}
 	stop = r.start(t, path)
 	defer stop()
-	testwait.For(t, "it is said", func() bool { return said.has("somebody has it; retrying") })
+	testwait.For(t, "the notice", func() bool { return said.has("somebody has it; retrying") })
 	r.change(func() { delete(r.offers, "prices/pub") })
 	testwait.For(t, "it is offered again", func() bool { return r.offered("prices/pub") == ":1" })
 	_ = d.Close()
@@ -406,6 +406,6 @@ func TestDirectoryWithoutAgent(t *testing.T) {
 	_, err := admin.OpenDirectory(t.Context(), c, nil)
 	var f *api.Fault
 	if !errors.As(err, &f) || f.Code != api.CodeUnreachable {
-		t.Errorf("got %v", err)
+		t.Errorf("got %v, want CodeUnreachable", err)
 	}
 }
