@@ -12,7 +12,7 @@ import (
 	"github.com/parley-mesh/parley/internal/testutil/testwait"
 )
 
-// Each route sees services that the agent had not fetched when it was called.
+// Each route must see services that the agent had not yet fetched when the route was called.
 func TestRoutesFetchServices(t *testing.T) {
 	const unfetched = "name-19/pub"
 	for name, sees := range map[string]func(ctx context.Context, a *Agent, owner *parley.Node) (bool, error){
@@ -89,7 +89,7 @@ func TestRoutesFetchServices(t *testing.T) {
 	}
 }
 
-// no_service would say that the service does not exist.
+// The code no_service would wrongly claim that the service does not exist.
 func TestUnfetchedServicesAreNoReply(t *testing.T) {
 	err := &cluster.LookupError{Node: "owner", Err: cluster.ErrNotFetched}
 	if code := explain(t.Context(), sender{name: "node"}, "lookup", api.SendOptions{Node: "owner"}, err).Code; code != api.CodeNoReply {

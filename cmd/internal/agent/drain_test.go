@@ -34,7 +34,7 @@ func storeAnother(t *testing.T, a *Agent) error {
 	return err
 }
 
-// wantFailedDrain runs a drain that must fail, and calls meanwhile for each report of progress.
+// wantFailedDrain runs a drain that must fail, and calls onProgress for each progress report.
 func wantFailedDrain(t *testing.T, a *Agent, timeout time.Duration, code api.Code, words string, onProgress func()) {
 	t.Helper()
 	for _, err := range a.Drain(t.Context(), timeout) {

@@ -20,9 +20,9 @@ import (
 	"github.com/parley-mesh/parley/unicast"
 )
 
-// Each way to fail gets its code, the outcome that the overlay reported, and a
-// sentence with what was tried, on whom, and what to do.
-func TestFaults(t *testing.T) { synctest.Test(t, testFaults) } // some texts have an age in seconds
+// Each kind of failure gets its code, the outcome that the overlay reported, and a message that states the operation,
+// the target and the remedy.
+func TestFaults(t *testing.T) { synctest.Test(t, testFaults) } // some messages include an age in seconds
 
 func testFaults(t *testing.T) {
 	wrap := func(o unicast.Outcome, err error) error {

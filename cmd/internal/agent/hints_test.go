@@ -13,8 +13,8 @@ import (
 
 func TestHintLookupsAreRateLimited(t *testing.T) {
 	for _, c := range []struct {
-		duration time.Duration // of a look
-		want     int           // looks in a minute
+		duration time.Duration // duration of one lookup
+		want     int           // lookups per minute
 	}{{0, 60}, {750 * time.Millisecond, 4}} {
 		synctest.Test(t, func(t *testing.T) {
 			var budget hintLimiter
@@ -33,7 +33,7 @@ func TestHintLookupsAreRateLimited(t *testing.T) {
 	}
 }
 
-// Each query counts at such a node as a message without a listener.
+// Such a node counts each query as a message without a listener.
 func TestANodeWithoutTheTopicsQueryIsAskedOnce(t *testing.T) {
 	t.Parallel()
 	a := startAgent(t)

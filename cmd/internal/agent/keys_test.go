@@ -9,7 +9,8 @@ import (
 	"github.com/parley-mesh/parley/unicast"
 )
 
-// A service that does not take part keeps all keys as they are, and whoever runs it learns what it lacks.
+// A service that does not take part in key rotation blocks every key change, so the fault explains what its program
+// lacks.
 func TestKeysFaultExplainsServiceWithoutRekey(t *testing.T) {
 	nodes := rekey.Report{"billing": {Err: &unicast.Error{Node: "billing", Err: unicast.ErrNoListener}}}
 	f := keysFault(api.KeyChange{Do: api.KeysRotate}, nodes, &rekey.LockoutError{Nodes: []string{"billing"}, Why: "did not say"})

@@ -51,8 +51,8 @@ func startAgentWith(t *testing.T, cfg Config) *Agent {
 	return a
 }
 
-// A service that embeds Parley is told of a missing listener before its message is accepted.
-// It does not know listener queries, and gets pushes all the same.
+// A service that embeds Parley learns of a missing listener before its message is accepted. It receives pushes
+// although it does not support listener queries.
 func TestEmbeddingPeer(t *testing.T) {
 	t.Parallel()
 	a := startAgent(t)

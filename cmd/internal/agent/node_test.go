@@ -7,7 +7,7 @@ import (
 	"github.com/parley-mesh/parley/internal/preset"
 )
 
-// Package api repeats the constant, so that it does not import the node.
+// Package api duplicates the constant to avoid importing the node.
 func TestMaxMessageMatchesNodeLimit(t *testing.T) {
 	if api.MaxMessage != preset.MaxMessage {
 		t.Errorf("MaxMessage is %d, and the node's limit is %d", api.MaxMessage, preset.MaxMessage)

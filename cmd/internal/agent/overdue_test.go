@@ -14,7 +14,7 @@ import (
 	"github.com/parley-mesh/parley/parleytest"
 )
 
-// The lists of groups and providers name a live node whose services cannot be fetched.
+// The lists of groups and providers include a live node whose services cannot be fetched.
 func TestListsIncludeOverdueNode(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := parleytest.New(t)

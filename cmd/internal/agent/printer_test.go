@@ -40,7 +40,7 @@ func TestPrinter(t *testing.T) {
 	}
 }
 
-// A terminal that was stopped holds nobody up for longer than they want to wait.
+// A suspended terminal must not block a caller beyond its deadline.
 func TestPrinterBlocked(t *testing.T) {
 	r, w := io.Pipe()
 	p := newPrinter(linesTo(w), slog.New(slog.DiscardHandler))

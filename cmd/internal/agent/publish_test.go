@@ -9,7 +9,7 @@ import (
 	"github.com/parley-mesh/parley/internal/testutil/testwait"
 )
 
-// An event stream without a client declines its messages, and stores them for the client's return.
+// An event stream whose client is disconnected defers its messages and stores them until the client reconnects.
 func TestMessageForAnAbsentClientIsNotUndelivered(t *testing.T) {
 	t.Parallel()
 	a := startAgent(t)

@@ -21,7 +21,7 @@ import (
 	"github.com/parley-mesh/parley/internal/testutil/testwait"
 )
 
-// configFile stands in for the configuration file of an agent.
+// configFile is a fake configuration file for an agent.
 type configFile struct {
 	handlers []runner.Spec
 	err      error

@@ -91,7 +91,6 @@ func TestCallsCrossTheSocket(t *testing.T) {
 	}
 }
 
-// Every kind of fault means the same at both ends.
 func TestFaultsCrossTheSocket(t *testing.T) {
 	a := &apitest.Scripted{}
 	c := serve(t, a)
@@ -132,7 +131,7 @@ func TestBodyOverTheLimit(t *testing.T) {
 	}
 }
 
-// The agent knows best what became of a message, so the client waits for its word.
+// Only the agent knows the outcome of a message, so the client waits for the agent to report the timeout.
 func TestTimeoutIsReportedByTheAgent(t *testing.T) {
 	c := serve(t, &apitest.Scripted{Block: true})
 	ctx, cancel := context.WithTimeout(t.Context(), 20*time.Millisecond)
@@ -156,7 +155,7 @@ func TestCancelInterruptsACall(t *testing.T) {
 	}
 }
 
-// An agent that is stopped accepts (its kernel does) and says nothing.
+// The kernel accepts connections for a suspended agent, which never responds.
 func TestUnresponsiveAgentIsUnreachable(t *testing.T) {
 	path := filepath.Join(sockettest.ShortDir(t), "a.sock")
 	l, err := net.Listen("unix", path)
@@ -171,7 +170,7 @@ func TestUnresponsiveAgentIsUnreachable(t *testing.T) {
 	defer cancel()
 	err = send(ctx, c, "n", nil)
 	var f *api.Fault
-	if !errors.As(err, &f) || f.Code != api.CodeUnreachable || f.Outcome != api.NotDelivered { // it never asked for the body
+	if !errors.As(err, &f) || f.Code != api.CodeUnreachable || f.Outcome != api.NotDelivered { // the agent never requested the body
 		t.Errorf("got %v, want CodeUnreachable, not delivered", err)
 	}
 }
@@ -259,7 +258,7 @@ func TestStreams(t *testing.T) {
 		if !reflect.DeepEqual(got, a.Entries) || a.Asked != "outbox list n2 true" {
 			t.Errorf("asked %s, got %+v", a.Asked, got)
 		}
-		a.Err = stopping // after what there is
+		a.Err = stopping // returned after the entries
 		n := 0
 		for _, err := range c.OutboxList(t.Context(), "", false) {
 			if n++; n == 3 && (err == nil || err.Error() != "stopping") {
@@ -307,7 +306,7 @@ func TestBadCalls(t *testing.T) {
 	}
 }
 
-// "parley leave && parley agent" works while a stream delays the end of the old agent.
+// "parley leave && parley agent" must work even if an open stream delays the exit of the old agent.
 func TestSocketIsFreeAfterWaitGone(t *testing.T) {
 	t.Parallel()
 	s, err := socket.Listen(socket.PathIn(sockettest.ShortDir(t), "a"))

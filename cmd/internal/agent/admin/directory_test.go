@@ -24,15 +24,15 @@ import (
 	"github.com/parley-mesh/parley/internal/testutil/testwait"
 )
 
-// registry is an Agent that keeps offers as a node does.
+// registry is a fake agent that tracks offers as a node does.
 type registry struct {
 	apitest.Scripted
 	mu      sync.Mutex
 	offers  map[string]api.Offer
-	others  map[string]api.Provider // on other nodes
+	others  map[string]api.Provider // providers on other nodes
 	overdue []string
 	changed chan struct{} // closed when something changes
-	stopped chan struct{} // closed when the agent ends
+	stopped chan struct{} // closed when the agent stops
 }
 
 func newRegistry() *registry {
@@ -90,7 +90,7 @@ func (r *registry) Providers(ctx context.Context, service string) iter.Seq2[api.
 			}
 			r.mu.Unlock()
 			select {
-			case <-r.stopped: // set may already lack the offers that end with the agent
+			case <-r.stopped: // set may already lack the offers that the shutdown withdrew
 			default:
 				if !yield(api.Providers{Providers: set, Overdue: overdue}, nil) {
 					return
@@ -114,7 +114,7 @@ func (r *registry) offered(service string) string {
 	return r.offers[service].Endpoint
 }
 
-// start puts r behind the socket at path until stop is called.
+// start serves r on the socket at path until stop is called.
 func (r *registry) start(t *testing.T, path string) (stop func()) {
 	t.Helper()
 	s, err := socket.Listen(path)
@@ -130,7 +130,7 @@ func (r *registry) start(t *testing.T, path string) (stop func()) {
 	})
 }
 
-// notes are what a Directory has said.
+// notes records the notices of a Directory.
 type notes struct {
 	mu    sync.Mutex
 	lines []string
@@ -194,7 +194,7 @@ func TestDirectoryOffers(t *testing.T) {
 	if got := r.offered("prices/pub"); got != ":1" {
 		t.Errorf("the agent offers %q, want :1", got)
 	}
-	if err := d.Advertise("prices/pub", ":2"); err != nil { // the same once more replaces it
+	if err := d.Advertise("prices/pub", ":2"); err != nil { // advertising again replaces the offer
 		t.Fatal(err)
 	}
 	if got := r.offered("prices/pub"); got != ":2" {
@@ -225,7 +225,6 @@ func TestDirectoryOffers(t *testing.T) {
 	}
 }
 
-// Many goroutines advertise and withdraw; in the end nothing is left.
 func TestDirectoryConcurrentOffersLeaveNothingBehind(t *testing.T) {
 	t.Parallel()
 	r := newRegistry()
@@ -236,7 +235,7 @@ func TestDirectoryConcurrentOffersLeaveNothingBehind(t *testing.T) {
 	for range 4 {
 		wg.Go(func() {
 			for range 5 {
-				_ = d.Advertise("x/rep", ":1") // may be withdrawn by another
+				_ = d.Advertise("x/rep", ":1") // another goroutine may withdraw it
 				_ = d.Withdraw("x/rep")
 			}
 		})
@@ -245,7 +244,7 @@ func TestDirectoryConcurrentOffersLeaveNothingBehind(t *testing.T) {
 	testwait.For(t, "all is withdrawn", func() bool { return r.offered("x/rep") == "" })
 }
 
-// sets reads what a sequence of providers says.
+// sets records the latest set of providers from a Directory.
 type sets struct {
 	mu   sync.Mutex
 	last map[string]codec.Endpoint
@@ -255,7 +254,7 @@ type sets struct {
 
 func read(ctx context.Context, d *admin.Directory, service string) *sets {
 	s := &sets{done: make(chan struct{})}
-	go func() { // ends with ctx or d
+	go func() { // exits when ctx is cancelled or d is closed
 		defer close(s.done)
 		for set := range d.Providers(ctx, service) {
 			s.mu.Lock()
@@ -351,13 +350,12 @@ func TestDirectoryOutlivesTheAgent(t *testing.T) {
 	defer stop()
 	testwait.For(t, "it is offered again", func() bool { return r.offered("prices/pub") == ":1" })
 	testwait.For(t, "the notice", func() bool { return said.has("reconnected to the agent") })
-	// n2 may only be unknown to the new agent yet.
+	// n2 stays listed, because the new agent may not have discovered it yet.
 	testwait.For(t, "n3 appears", func() bool { return s.names() == "n2 n3 self" })
 	_ = d.Close()
 	<-s.done
 }
 
-// What an agent that came back still does not know after some time is gone.
 func TestDirectoryDropsStaleProvidersAfterAgentRestart(t *testing.T) {
 	t.Parallel()
 	r := newRegistry()
@@ -378,7 +376,7 @@ func TestDirectoryDropsStaleProvidersAfterAgentRestart(t *testing.T) {
 	<-s.done
 }
 
-// Another process may be quicker when the agent is back.
+// Another process may take the service first when the agent restarts.
 func TestDirectoryRetriesOfferTakenDuringAgentRestart(t *testing.T) {
 	t.Parallel()
 	r := newRegistry()
