@@ -103,7 +103,7 @@ var deliveryClaims = map[string][4]string{
 	},
 	"the caller sends twice": {
 		noPromise,
-		"unicast.TestKey cmd/parley.TestOnce",
+		"unicast.TestGossipKeySources cmd/parley.TestOnce",
 		noPromise,
 		"outbox.TestKeys",
 	},
@@ -348,7 +348,7 @@ var securityClaims = map[string][]string{
 	"A process that reaches only revoked nodes": {noPromise},
 	"The network": {noPromise},
 	"Secrets": {
-		"cmd/parley.TestAuthority", "cmd/internal/cli.TestKey", "cmd/parley.TestHTTPFlags",
+		"cmd/parley.TestAuthority", "cmd/internal/cli.TestGossipKeySources", "cmd/parley.TestHTTPFlags",
 		"cmd/parley.TestSecretsAreNotTold", "cmd/parley.TestSeedCommandRevealsNoInvitation",
 	},
 }

@@ -8,7 +8,7 @@ import (
 	"github.com/parley-mesh/parley/cmd/internal/agent"
 )
 
-func TestTokenAsToolsWriteIt(t *testing.T) {
+func TestTokenMayHaveQuotesAndLineEndings(t *testing.T) {
 	const token = "0123456789abcdef"
 	want, _, _ := parseTokens(agent.EnvToken, token)
 	for _, text := range []string{token, token + "\n", "\uFEFF" + token + "\r\n", ` "` + token + "\"\r", "'" + token + "'"} {

@@ -54,7 +54,7 @@ func allCommands(t *testing.T) (all []*command.Command) {
 	return all
 }
 
-func TestArrange(t *testing.T) {
+func TestFlagsAndArgumentsMayComeInAnyOrder(t *testing.T) {
 	for _, c := range []struct{ in, want string }{
 		{"", "help --"},
 		{"-h", "help --"},
@@ -109,14 +109,14 @@ func TestArrange(t *testing.T) {
 }
 
 // An empty argument is an argument.
-func TestArrangeEmptyBody(t *testing.T) {
+func TestEmptyArgumentIsKept(t *testing.T) {
 	got, err := parsed("send", "node2", "", "--topic", "")
 	if want := []string{"send", "--topic=", "--", "node2", ""}; err != nil || !slices.Equal(got, want) {
 		t.Errorf("got %q, %v", got, err)
 	}
 }
 
-func TestArrangeComplains(t *testing.T) {
+func TestInvalidCommandLineIsExplained(t *testing.T) {
 	for _, c := range []struct{ in, want string }{
 		{"sned node2 x", "did you mean send?"},
 		{"xyzzy", `unknown command "xyzzy"; "parley help" lists them`},
@@ -136,15 +136,15 @@ func TestArrangeComplains(t *testing.T) {
 	}
 }
 
-func TestDeclarations(t *testing.T) {
+func TestCommandDeclarationsAreValid(t *testing.T) {
 	if err := newProgram().Check(); err != nil {
 		t.Error(err)
 	}
 }
 
-// TestCompletionRunsNothing: a question of a completion script is never taken
+// TestCompletionRequestNeverRunsTheCommand: a question of a completion script is never taken
 // for an argument, wherever a "--" stands.
-func TestCompletionRunsNothing(t *testing.T) {
+func TestCompletionRequestNeverRunsTheCommand(t *testing.T) {
 	t.Setenv("XDG_RUNTIME_DIR", t.TempDir())
 	t.Setenv("PARLEY_SOCKET_DIR", t.TempDir()) // no agent here
 	const completionFlag = "--generate-bash-completion"

@@ -40,7 +40,7 @@ func write(t *testing.T, text string) string {
 	return path
 }
 
-func TestPrecedence(t *testing.T) {
+func TestFlagOverridesEnvironmentAndFile(t *testing.T) {
 	file := write(t, `timeout = "4s"`)
 	for _, c := range []struct {
 		name string
@@ -68,7 +68,7 @@ func TestPrecedence(t *testing.T) {
 	}
 }
 
-func TestLists(t *testing.T) {
+func TestListComesFromOneSource(t *testing.T) {
 	file := write(t, `join = ["a:1", "b:2"]`)
 	for _, c := range []struct {
 		name string
@@ -94,7 +94,7 @@ func TestLists(t *testing.T) {
 
 // What the environment of a container says to its agent is not for the commands
 // that somebody runs in there.
-func TestAgentsSettingsAreItsOwn(t *testing.T) {
+func TestAgentSettingsDoNotApplyToOtherCommands(t *testing.T) {
 	env := map[string]string{
 		"PARLEY_NAME": "node1", "PARLEY_JOIN": "seed:7946", "PARLEY_TAG": "role=web",
 		"PARLEY_SEND_TOPIC": "orders", "PARLEY_MEMBERS_STATUS": "alive,left",
@@ -167,7 +167,7 @@ func TestBadConfiguration(t *testing.T) {
 	}
 }
 
-func TestKey(t *testing.T) {
+func TestGossipKeySources(t *testing.T) {
 	good := base64.StdEncoding.EncodeToString(make([]byte, 32))
 	other := base64.StdEncoding.EncodeToString(make([]byte, 16))
 	file := func(s string) string {

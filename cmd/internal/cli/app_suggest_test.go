@@ -9,8 +9,8 @@ import (
 	"github.com/parley-mesh/parley/cmd/internal/cli/command"
 )
 
-// complaint returns the error of a command line that must be invalid.
-func complaint(t *testing.T, p *command.Program, args ...string) string {
+// parseError returns the error of a command line that must be invalid.
+func parseError(t *testing.T, p *command.Program, args ...string) string {
 	t.Helper()
 	_, _, err := p.Parse(testConsole(nil), append([]string{"parley"}, args...))
 	if err == nil {
@@ -30,7 +30,7 @@ func TestNoDangerousSuggestions(t *testing.T) {
 	p := newProgram()
 	check := func(args ...string) {
 		t.Helper()
-		if said := complaint(t, p, args...); dangerous.MatchString(said) {
+		if said := parseError(t, p, args...); dangerous.MatchString(said) {
 			t.Errorf("%q: %s", args, said)
 		}
 	}
@@ -70,7 +70,7 @@ func TestJSONIsSuggestedForFormatFlags(t *testing.T) {
 			if name := strings.FieldsFunc(typed, func(r rune) bool { return strings.ContainsRune("-= ", r) })[0]; c.HasFlag(name) {
 				continue
 			}
-			said := complaint(t, p, strings.Fields(c.Path()+" "+typed)...)
+			said := parseError(t, p, strings.Fields(c.Path()+" "+typed)...)
 			if strings.Contains(said, "did you mean --json?") != c.HasFlag("json") {
 				t.Errorf("%s %s: %s", c.Path(), typed, said)
 			}
@@ -92,7 +92,7 @@ func TestSuggestions(t *testing.T) {
 		"leaves":                `"leaves"; "parley help" lists them`,
 		"events --command x":    "did you mean --exec?",
 	} {
-		if said := complaint(t, p, strings.Fields(line)...); !strings.Contains(said, want) {
+		if said := parseError(t, p, strings.Fields(line)...); !strings.Contains(said, want) {
 			t.Errorf("%s: %s, want %s", line, said, want)
 		}
 	}
@@ -109,7 +109,7 @@ func TestSuggestions(t *testing.T) {
 		"forget = true":                    noGuess,
 		"[[port]]\ninsecure = true":        noGuess,
 	} {
-		if said := complaint(t, p, "members", "--config", write(t, config)); !strings.Contains(said, want) {
+		if said := parseError(t, p, "members", "--config", write(t, config)); !strings.Contains(said, want) {
 			t.Errorf("%q: %s, want %s", config, said, want)
 		}
 	}

@@ -34,7 +34,7 @@ func runMain(t *testing.T, args ...string) (stdout, stderr string, code int) {
 	return out.String(), errOut.String(), code
 }
 
-func TestValuesAsPeopleTypeThem(t *testing.T) {
+func TestCommonSpellingsOfValuesAreAccepted(t *testing.T) {
 	for _, c := range []struct{ args, env, file, flag, want string }{
 		{args: "send --timeout 5", flag: "timeout", want: "5s"},
 		{args: "ping -i0.2", flag: "interval", want: "200ms"},
@@ -65,7 +65,7 @@ func TestValuesAsPeopleTypeThem(t *testing.T) {
 	}
 }
 
-func TestRejectedValuesNameTheCure(t *testing.T) {
+func TestRejectedValuesGetAdvice(t *testing.T) {
 	for _, c := range []struct{ args, env, file, want string }{
 		{args: "agent", file: "name = 1.10", want: "in quotes"},
 		{args: "agent", file: "name = 4e2", want: "in quotes"},

@@ -254,7 +254,7 @@ func TestGroupStates(t *testing.T) {
 	}
 }
 
-func TestBatchesThatDrainAreNoProblem(t *testing.T) {
+func TestDrainingBatchesAreNotAProblem(t *testing.T) {
 	simulate(t, func(s *site) {
 		startFarm(s)
 		for range 2 {

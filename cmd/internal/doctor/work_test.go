@@ -80,7 +80,7 @@ func TestOutageIsNamedWhileItLasts(t *testing.T) {
 	})
 }
 
-func TestFailureWithACodeIsAnAnswer(t *testing.T) {
+func TestFailureWithACodeCausesNoFinding(t *testing.T) {
 	simulate(t, func(s *site) {
 		s.up(3, handles(func() error { return &unicast.Failure{Code: "not_found"} }))
 		s.sendJobs()
@@ -88,7 +88,7 @@ func TestFailureWithACodeIsAnAnswer(t *testing.T) {
 	})
 }
 
-func TestMendedPolicy(t *testing.T) {
+func TestPolicyFindingClearsOnceTheRuleIsAdded(t *testing.T) {
 	simulate(t, func(s *site) {
 		forbiddenSend(s)
 		if got := rows(s.examine(3, Query{})); !strings.Contains(got, "from node1") || strings.Contains(got, "payroll") {
