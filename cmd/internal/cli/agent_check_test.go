@@ -69,6 +69,6 @@ func TestAgentCheck(t *testing.T) {
 		}
 	}
 	if files, _ := filepath.Glob("*"); len(files) != 3 {
-		t.Errorf("the check has made files: %q", files)
+		t.Errorf("the check created files: %q", files)
 	}
 }

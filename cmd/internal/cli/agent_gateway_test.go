@@ -13,12 +13,12 @@ func TestTokenMayHaveQuotesAndLineEndings(t *testing.T) {
 	want, _, _ := parseTokens(agent.EnvToken, token)
 	for _, text := range []string{token, token + "\n", "\uFEFF" + token + "\r\n", ` "` + token + "\"\r", "'" + token + "'"} {
 		if got, _, err := parseTokens(agent.EnvToken, text); err != nil || !reflect.DeepEqual(got, want) {
-			t.Errorf("%q: %v, %v", text, got, err)
+			t.Errorf("%q: got %v, %v; want the token", text, got, err)
 		}
 	}
 	for _, text := range []string{"\n", `""`, token + "\n" + token} {
 		if _, _, err := parseTokens(agent.EnvToken, text); err == nil || !strings.Contains(err.Error(), agent.EnvToken) || strings.Contains(err.Error(), token) {
-			t.Errorf("%q: %v", text, err)
+			t.Errorf("%q: got %v, want an error that names the variable and hides the token", text, err)
 		}
 	}
 }

@@ -33,7 +33,7 @@ func TestOnlyAnInvitedIdentityChangesTheDefaults(t *testing.T) {
 	makeIdentities(t)
 	for dir, want := range map[string]bool{"founded/identity": true, "issued": false, "missing": false, "": false} {
 		if got := isInvited(dir); got != want {
-			t.Errorf("%q is invited: %v", dir, got)
+			t.Errorf("isInvited(%q) = %v, want %v", dir, got, want)
 		}
 	}
 }
@@ -58,10 +58,10 @@ func TestRetryJoinWaitsForTheClock(t *testing.T) {
 		}
 		seeds := []string{"127.0.0.1:1"}
 		if err := open(agentOptions{join: seeds}); err == nil || !strings.Contains(err.Error(), "correct the clock") {
-			t.Errorf("with --join: %v", err)
+			t.Errorf("with --join: got %v, want advice to correct the clock", err)
 		}
 		if err := open(agentOptions{retryJoin: seeds}); err != nil || strings.Count(log.String(), "waiting for the clock") != 1 {
-			t.Errorf("with --retry-join: %v; %s", err, &log)
+			t.Errorf("with --retry-join: got %v, want success after one log line: %s", err, &log)
 		}
 	})
 }
@@ -100,7 +100,7 @@ func TestJoinOutlastsBusySeeds(t *testing.T) {
 				return membership{}, c.then
 			})
 			if !errors.Is(err, c.want) || time.Since(begun) > c.within {
-				t.Errorf("%s: after %v: %v", c.name, time.Since(begun), err)
+				t.Errorf("%s: got %v after %v, want %v within %v", c.name, err, time.Since(begun), c.want, c.within)
 			}
 		})
 	}

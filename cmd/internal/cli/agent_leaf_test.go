@@ -49,7 +49,7 @@ func TestLeafFlags(t *testing.T) {
 		got := cluster.Config{Security: secured}
 		err := c.options.readLeaves(&got)
 		if err != nil || got.Leaf != c.want.Leaf || got.MaxLeaves != c.want.MaxLeaves || got.LeafRate != c.want.LeafRate || got.SavePower != c.want.SavePower {
-			t.Errorf("--leaf %s: %+v, %v", c.options.leaf, got, err)
+			t.Errorf("--leaf %s: got %+v, %v; want %+v", c.options.leaf, got, err, c.want)
 		}
 	}
 	for want, options := range map[string]agentOptions{
@@ -74,7 +74,7 @@ func TestLeafDirectFlag(t *testing.T) {
 		}
 		var cfg cluster.Config
 		if err := options.(*agentOptions).readLeaves(&cfg); err != nil || cfg.NoLeafDirect != want {
-			t.Errorf("%q: NoLeafDirect is %v, %v", value, cfg.NoLeafDirect, err)
+			t.Errorf("%q: got NoLeafDirect=%v, %v; want %v", value, cfg.NoLeafDirect, err, want)
 		}
 	}
 	if _, err := parsed("members", "--leaf-direct", "of"); err == nil {

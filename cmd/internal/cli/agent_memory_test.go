@@ -52,7 +52,7 @@ func TestOnlyReplicatingServersWarnOfLowMemory(t *testing.T) {
 		node := cluster.Config{Name: "s1", Logger: slog.New(slog.NewTextHandler(&log, nil))}
 		warnOfLowMemory(agent.Config{OutboxAt: c.outboxAt, Cluster: node}, c.usable)
 		if warned := strings.Contains(log.String(), "too little memory"); warned != c.warns {
-			t.Errorf("%+v: %q", c, &log)
+			t.Errorf("%+v: got the log %q", c, &log)
 		}
 	}
 }

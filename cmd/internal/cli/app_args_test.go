@@ -112,7 +112,7 @@ func TestFlagsAndArgumentsMayComeInAnyOrder(t *testing.T) {
 func TestEmptyArgumentIsKept(t *testing.T) {
 	got, err := parsed("send", "node2", "", "--topic", "")
 	if want := []string{"send", "--topic=", "--", "node2", ""}; err != nil || !slices.Equal(got, want) {
-		t.Errorf("got %q, %v", got, err)
+		t.Errorf("got %q, %v; want %q", got, err, want)
 	}
 }
 
@@ -157,7 +157,7 @@ func TestCompletionRequestNeverRunsTheCommand(t *testing.T) {
 				t.Errorf("%q: exit code %d, %q, %q", args[1:], code, out.String(), errOut.String())
 			}
 			if finished := len(words) > 1 && words[len(words)-1] != "--"; finished && out.Len() > 0 {
-				t.Errorf("%q: %q", args[1:], out.String())
+				t.Errorf("%q: got %q, want no candidates", args[1:], out.String())
 			}
 		}
 	}
@@ -176,7 +176,7 @@ func FuzzArrange(f *testing.F) {
 		}
 		_, _, err := p.Parse(testConsole(nil), strings.Split("parley "+line, " "))
 		if fault, ok := errors.AsType[*api.Fault](err); err != nil && (!ok || fault.Code != api.CodeUsage) {
-			t.Errorf("%T %v", err, err)
+			t.Errorf("got %T %v, want a usage error", err, err)
 		}
 	})
 }

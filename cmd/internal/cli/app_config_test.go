@@ -102,36 +102,36 @@ func TestAgentSettingsDoNotApplyToOtherCommands(t *testing.T) {
 	file := write(t, "name = \"node1\"\njoin = [\"seed\"]\ntag = [\"role=db\"]\n[members]\njson = true\n[ping]\ncount = 5\ninterval = \"1m\"\n")
 	// A shared flag is no command's own.
 	if err := setting(t, nil, func(*command.Invocation) {}, "members", "--config", file); err == nil || !strings.Contains(err.Error(), `"members.json"`) {
-		t.Errorf("a shared flag in a verb's table: %v", err)
+		t.Errorf("a global flag in a command's table: got %v, want an error", err)
 	}
 	file = write(t, "name = \"node1\"\njoin = [\"seed\"]\ntag = [\"role=db\"]\njson = true\n[ping]\ncount = 5\ninterval = \"1m\"\n")
 	if err := setting(t, env, func(c *command.Invocation) {
 		if valueOf(c, "name") != "" || len(c.Settings()["tag"].Values) > 0 || len(c.Settings()["join"].Values) > 0 {
-			t.Error("members filters by what the agent is called")
+			t.Error("members inherited the agent's name, tags or seeds")
 		}
 		if !slices.Equal(c.Settings()["status"].Values, []string{"alive", "left"}) || valueOf(c, "json") != "true" {
-			t.Errorf("status %q, json %v", c.Settings()["status"].Values, valueOf(c, "json"))
+			t.Errorf("got status %q and json %v, want alive, left and true", c.Settings()["status"].Values, valueOf(c, "json"))
 		}
 	}, "members", "--config", file); err != nil {
 		t.Error(err)
 	}
 	if err := setting(t, env, func(c *command.Invocation) {
 		if valueOf(c, "topic") != "orders" || len(c.Settings()["join"].Values) > 0 {
-			t.Errorf("topic %q, join %q", valueOf(c, "topic"), c.Settings()["join"].Values)
+			t.Errorf("got topic %q and join %q, want orders and none", valueOf(c, "topic"), c.Settings()["join"].Values)
 		}
 	}, "send", "n", "x"); err != nil {
 		t.Error(err)
 	}
 	if err := setting(t, env, func(c *command.Invocation) {
 		if valueOf(c, "count") != "5" || valueOf(c, "interval") != "1m0s" {
-			t.Errorf("count %s, interval %v", valueOf(c, "count"), valueOf(c, "interval"))
+			t.Errorf("got count %s and interval %v, want 5 and 1m0s", valueOf(c, "count"), valueOf(c, "interval"))
 		}
 	}, "ping", "n", "--config", file); err != nil {
 		t.Error(err)
 	}
 	if err := setting(t, env, func(c *command.Invocation) {
 		if valueOf(c, "name") != "node1" || !slices.Equal(c.Settings()["tag"].Values, []string{"role=web"}) {
-			t.Errorf("name %q, tag %q", valueOf(c, "name"), c.Settings()["tag"].Values)
+			t.Errorf("got name %q and tag %q, want node1 and role=web", valueOf(c, "name"), c.Settings()["tag"].Values)
 		}
 	}, "agent", "--config", file); err != nil {
 		t.Error(err)
@@ -155,7 +155,7 @@ func TestBadConfiguration(t *testing.T) {
 		{"config in the file", `config = "x"`, nil, []string{`"config"`}},
 		{"bad environment", "", map[string]string{"PARLEY_TIMEOUT": "soon"}, []string{"PARLEY_TIMEOUT", `"soon"`}},
 	} {
-		err := setting(t, c.env, func(*command.Invocation) { t.Errorf("%s: taken", c.name) }, "send", "n", "x", "--config", write(t, c.file))
+		err := setting(t, c.env, func(*command.Invocation) { t.Errorf("%s: the configuration was accepted", c.name) }, "send", "n", "x", "--config", write(t, c.file))
 		for _, want := range c.want {
 			if err == nil || !strings.Contains(err.Error(), want) {
 				t.Errorf("%s: %v, want %s in it", c.name, err, want)
@@ -163,7 +163,7 @@ func TestBadConfiguration(t *testing.T) {
 		}
 	}
 	if err := setting(t, nil, func(*command.Invocation) {}, "send", "n", "x", "--config", "/does/not/exist"); err == nil {
-		t.Error("a file that is not there was read")
+		t.Error("a missing file was accepted")
 	}
 }
 
@@ -201,7 +201,7 @@ func TestGossipKeySources(t *testing.T) {
 			key, err := gossipKey(got, gossipOptions(got))
 			switch {
 			case c.err == "" && (err != nil || len(key) != c.size):
-				t.Errorf("%s: %d bytes, %v", c.name, len(key), err)
+				t.Errorf("%s: got %d bytes, %v; want %d", c.name, len(key), err, c.size)
 			case c.err != "" && (err == nil || !strings.Contains(err.Error(), c.err)):
 				t.Errorf("%s: %v, want %s", c.name, err, c.err)
 			case err != nil && (strings.Contains(err.Error(), "s3cr3t") || strings.Contains(err.Error(), good)):

@@ -57,14 +57,14 @@ func TestHelpLeadsWithTheCommonCommands(t *testing.T) {
 	t.Setenv("COLUMNS", "80")
 	help, _, _ := runMain(t, "help")
 	if n := strings.Count(help, "\n"); n > 35 {
-		t.Errorf("the help has %d lines", n)
+		t.Errorf("the help has %d lines, want at most 35", n)
 	}
 	common, others, _ := strings.Cut(help, "OTHER COMMANDS:")
 	all, _, _ := runMain(t, "help", "all")
 	for _, c := range newProgram().Commands {
 		isCommon := slices.Contains(commonCommands, c.Name)
 		if isCommon != strings.Contains(common, "\n   "+c.Name+" ") || !isCommon && !strings.Contains(others, " "+c.Name) {
-			t.Errorf("%s is not in its place:\n%s", c.Name, help)
+			t.Errorf("%s is in the wrong section:\n%s", c.Name, help)
 		}
 		if !strings.Contains(all, "\n   "+c.Name+" ") {
 			t.Errorf("help all lacks %s", c.Name)
@@ -82,7 +82,7 @@ func TestHelpTopics(t *testing.T) {
 			}
 		}
 		if _, said, code := runMain(t, topic); code != 1 || !strings.Contains(said, `"parley help `+topic+`"`) {
-			t.Errorf("parley %s: exit code %d, %s", topic, code, said)
+			t.Errorf("parley %s: got exit code %d and %s, want 1 and a pointer to the help", topic, code, said)
 		}
 	}
 }
@@ -90,7 +90,7 @@ func TestHelpTopics(t *testing.T) {
 func TestHelpHasNoPrivateWords(t *testing.T) {
 	manual, _, _ := runMain(t, "man")
 	if found := regexp.MustCompile(`(?i).*\b(verbs?|mailbox|epoch|earlier releases?)\b.*`).FindAllString(manual, -1); found != nil {
-		t.Errorf("%q", found)
+		t.Errorf("the manual uses internal terms: %q", found)
 	}
 }
 
@@ -162,7 +162,7 @@ func TestMistakenCommandLinesGetASuggestion(t *testing.T) {
 		"send node2 hello world":         `unexpected argument "world"; usage: parley send NODE [BODY]`,
 	} {
 		if _, said, code := runMain(t, strings.Fields(line)...); code != 1 || !strings.Contains(said, want) {
-			t.Errorf("parley %s: exit code %d, %s", line, code, said)
+			t.Errorf("parley %s: got exit code %d and %s, want 1 and %s", line, code, said, want)
 		}
 	}
 }
@@ -195,7 +195,7 @@ func TestReferenceDescribesSharedFlagsOnce(t *testing.T) {
 	reference := newProgram().Reference(updateCommand)
 	for _, row := range []string{"| `--json, -j` |", "| `--header, -H NAME=VALUE` |", "| `--data-dir DIRECTORY` |", "| `--cacert FILE` |"} {
 		if n := strings.Count(reference, row); n != 1 {
-			t.Errorf("the row %s occurs %d times", row, n)
+			t.Errorf("the row %s occurs %d times, want once", row, n)
 		}
 	}
 	for _, c := range allCommands(t) {

@@ -31,7 +31,7 @@ func TestNoDangerousSuggestions(t *testing.T) {
 	check := func(args ...string) {
 		t.Helper()
 		if said := parseError(t, p, args...); dangerous.MatchString(said) {
-			t.Errorf("%q: %s", args, said)
+			t.Errorf("%q: got a dangerous suggestion: %s", args, said)
 		}
 	}
 	if err := p.Check(); err != nil {

@@ -97,12 +97,12 @@ func TestRejectedValuesGetAdvice(t *testing.T) {
 	} {
 		err := setting(t, environment(c.env), func(*command.Invocation) {}, append(strings.Fields(c.args), "--config", write(t, c.file))...)
 		if err == nil || !strings.Contains(err.Error(), c.want) || strings.Contains(err.Error(), "secret") {
-			t.Errorf("%+v: %v", c, err)
+			t.Errorf("%+v: got %v", c, err)
 		}
 	}
 	for verb, want := range map[string]string{"agent": "--name node9", "leave": "--agent node9", "listen": "--topic node9"} {
 		if _, said, code := runMain(t, verb, "node9"); code != 1 || !strings.Contains(said, want) {
-			t.Errorf("%s node9: exit code %d, %s", verb, code, said)
+			t.Errorf("%s node9: got exit code %d and %s, want 1 and %s", verb, code, said, want)
 		}
 	}
 }
@@ -126,13 +126,13 @@ func TestFileDashIsStandardInput(t *testing.T) {
 	tooLarge := strings.NewReader(strings.Repeat("x", api.MaxMessage+1))
 	Run(t.Context(), strings.Fields("parley send node2 --file -"), Streams{Stdin: tooLarge, Stdout: &said, Stderr: &said})
 	if !strings.Contains(said.String(), "the body from standard input") {
-		t.Error(said.String())
+		t.Errorf("got %q, want an error about the body from standard input", said.String())
 	}
 }
 
 func TestVersionIgnoresBadConfiguration(t *testing.T) {
 	if _, said, code := runMain(t, "version", "--config", write(t, "future = 1")); code != 0 {
-		t.Error(said)
+		t.Errorf("version failed: %s", said)
 	}
 }
 

@@ -19,6 +19,6 @@ func TestLostAuthorityKeyAsksForTheBackup(t *testing.T) {
 	}
 	_, err := openAuthority(dir, "")
 	if err == nil || !strings.Contains(err.Error(), "backup") || strings.Contains(err.Error(), "parley init") {
-		t.Errorf("got %v", err)
+		t.Errorf("got %v, want advice to restore the backup", err)
 	}
 }

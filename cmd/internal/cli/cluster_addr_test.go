@@ -43,12 +43,12 @@ func TestFindEndpoint(t *testing.T) {
 func TestFindEndpointInStaleServices(t *testing.T) {
 	m := api.Member{Name: "node1", Stale: true, Services: map[string]string{"rep/rep": "tcp://a:1", "prices/pub": "tcp://a:4"}}
 	if e, err := findEndpoint(m, "rep"); err != nil || e.URL != "tcp://a:1" {
-		t.Errorf("the mailbox is at %s, %v", e.URL, err)
+		t.Errorf("got %s, %v; want tcp://a:1", e.URL, err)
 	}
 	for _, name := range []string{"prices", "jobs"} {
 		e, err := findEndpoint(m, name)
 		if f, ok := errors.AsType[*api.Fault](err); !ok || f.Code != api.CodeNoReply {
-			t.Errorf("%s is at %s, %v", name, e.URL, err)
+			t.Errorf("%s: got %s, %v; want CodeNoReply", name, e.URL, err)
 		}
 	}
 }
@@ -69,7 +69,7 @@ func TestAddrDeniesANodeOnlyIfTheAgentDoes(t *testing.T) {
 	for _, want := range []*api.Fault{{Code: api.CodeTimeout}, {Code: api.CodeUnreachable}, {Code: api.CodeUnknownNode}} {
 		_, err := findMemberAfterJoin(t.Context(), loneAgent{pingErr: want}, "b")
 		if got, ok := errors.AsType[*api.Fault](err); !ok || got.Code != want.Code {
-			t.Errorf("after a ping with %v: %v", want.Code, err)
+			t.Errorf("after a ping that failed with %v: got %v, want the same code", want.Code, err)
 		}
 	}
 }

@@ -19,13 +19,13 @@ func TestDrainDoesNotStopAnOlderAgent(t *testing.T) {
 		json.NewEncoder(w).Encode(api.NewFault(api.CodeUsage, "", wiretext.UnknownRoute+r.URL.Path, nil))
 	}
 	if exit := runAgainst(t, older, io.Discard, "leave", "--drain"); exit != 1 {
-		t.Errorf("exit %d", exit)
+		t.Errorf("got exit code %d, want 1", exit)
 	}
 }
 
 func TestDrainFailsIfTheAgentDies(t *testing.T) {
 	dying := func(w http.ResponseWriter, _ *http.Request) { io.WriteString(w, `{"phase":"delivering","waiting":3}`) }
 	if exit := runAgainst(t, dying, io.Discard, "leave", "--drain"); exit != 2 {
-		t.Errorf("exit %d", exit)
+		t.Errorf("got exit code %d, want 2", exit)
 	}
 }

@@ -29,7 +29,7 @@ func TestTemporaryNodeWarnsOfAPartialMemberList(t *testing.T) {
 			t.Fatal(err)
 		}
 		if warning := partialViewWarning(t.Context(), node, members); (warning != "") != isSeedGone {
-			t.Errorf("the seed is gone: %t; warning: %q", isSeedGone, warning)
+			t.Errorf("seed gone=%t: got the warning %q, want one only if it is gone", isSeedGone, warning)
 		}
 	}
 }

@@ -46,7 +46,7 @@ func TestContextPrecedence(t *testing.T) {
 		err := setting(t, environment(c.env), func(got *command.Invocation) {
 			for flag, want := range environment(c.want) {
 				if v := valueOf(got, flag); v != want {
-					t.Errorf("%+v: --%s is %q", c, flag, v)
+					t.Errorf("%+v: --%s is %q, want %q", c, flag, v, want)
 				}
 			}
 			if m, err := openMembership(t.Context(), got, gossipOptions(got), nil, cluster.Config{}); err != nil || m.insecure != (m.cluster == "1.10") {

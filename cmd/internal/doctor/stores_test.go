@@ -60,7 +60,7 @@ func TestFullDiskIsOneFinding(t *testing.T) {
 	e.byName["a"].Disk = status.Disk{Size: 1 << 30}
 	e.byName["a"].Stores = []status.Store{{Name: "outbox", WriteError: "the disk is full"}}
 	if found := append(fullDisks(e), failingStores(e)...); len(found) != 1 {
-		t.Errorf("got %v", found)
+		t.Errorf("got %v, want one finding", found)
 	}
 }
 
@@ -68,7 +68,7 @@ func TestDamageToAnOpenFileNeedsARestart(t *testing.T) {
 	e := reported([]string{"a"})
 	e.byName["a"].Stores = []status.Store{{Name: "outbox", WriteError: "file structure is damaged", Remedy: "restart the node"}}
 	if found := failingStores(e); len(found) != 1 || found[0].Result != Fail || !strings.Contains(found[0].Do, "restart the node") {
-		t.Errorf("got %v", found)
+		t.Errorf("got %v, want one failure that advises a restart", found)
 	}
 }
 

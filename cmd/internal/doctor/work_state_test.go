@@ -244,7 +244,7 @@ func TestGroupStates(t *testing.T) {
 				c.plant(s)
 				groups := s.examine(1, Query{Work: true}).Work.Groups
 				if len(groups) != 1 {
-					s.Fatalf("the groups are %+v", groups)
+					s.Fatalf("got the groups %+v, want one", groups)
 				}
 				if got := describeGroup(groups[0]); !regexp.MustCompile("^" + c.want + "$").MatchString(got) {
 					s.Errorf("got  %s\nwant %s", got, c.want)
@@ -341,10 +341,10 @@ func TestStoredMessagesForNodes(t *testing.T) {
 		time.Sleep(time.Minute)
 		w := s.examine(3, Query{Work: true}).Work
 		if len(w.Queues) != 1 || w.NodeDeadLetters != 1 {
-			s.Fatalf("got %+v", w)
+			s.Fatalf("got %+v, want 1 queue and 1 dead letter", w)
 		}
 		if q := w.Queues[0]; q.Messages != 5 || !q.Stuck || q.Why != "the receiver is offline" || !slices.Equal(q.StoredAt, []string{"node1", "node2"}) {
-			s.Errorf("got %+v", q)
+			s.Errorf("got %+v, want 5 stuck messages for an offline receiver", q)
 		}
 	})
 }

@@ -121,11 +121,11 @@ func TestErrorsOfHandlersStayPrivate(t *testing.T) {
 func TestSubscriptionGroupIsNotWrittenAsAGroup(t *testing.T) {
 	h := status.Handler{Topics: []string{"bills"}, Groups: []string{"@audit"}}
 	if got := Plain(handlerName(h)); got != "handler for bills in @audit" {
-		t.Errorf("a listener is called %q", got)
+		t.Errorf("got %q for a listener, want a group name with @", got)
 	}
 	h.Subscribes = true
 	if got := Plain(handlerName(h)); got != "subscriber for bills in the subscription group audit" {
-		t.Errorf("a subscriber is called %q", got)
+		t.Errorf("got %q for a subscriber, want a subscription group", got)
 	}
 }
 
