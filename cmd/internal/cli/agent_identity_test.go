@@ -17,7 +17,7 @@ import (
 	"github.com/parley-mesh/parley/internal/auth/trust"
 )
 
-// makeIdentities makes "founded/identity" as for an invited node, and "issued" by files.
+// makeIdentities creates an invited identity in "founded/identity", and a manually issued one in "issued".
 func makeIdentities(t *testing.T) {
 	for _, line := range []string{"parley init --setup --ca first --data-dir founded --bind 127.0.0.1 host1", "parley ca issue --init --ca second issued"} {
 		var out strings.Builder
@@ -41,8 +41,8 @@ func TestOnlyAnInvitedIdentityChangesTheDefaults(t *testing.T) {
 func TestRetryJoinWaitsForTheClock(t *testing.T) {
 	t.Chdir(t.TempDir())
 	t.Setenv("PARLEY_SOCKET_DIR", "sockets")
-	synctest.Test(t, func(t *testing.T) { // each bubble begins at the same time
-		time.Sleep(time.Hour + time.Minute) // certificates begin an hour early
+	synctest.Test(t, func(t *testing.T) { // each bubble starts at the same time
+		time.Sleep(time.Hour + time.Minute) // certificates are backdated by an hour
 		makeIdentities(t)
 	})
 	synctest.Test(t, func(t *testing.T) {

@@ -23,7 +23,7 @@ func testConsole(env map[string]string) *command.Console {
 	}
 }
 
-// parsed returns how a command line is understood: the command, its flags by name, "--" and the arguments.
+// parsed returns a command line in normal form: the command, its flags sorted by name, "--" and the arguments.
 func parsed(args ...string) ([]string, error) {
 	c, _, err := newProgram().Parse(testConsole(nil), append([]string{"parley"}, args...))
 	if err != nil {
@@ -83,7 +83,7 @@ func TestFlagsAndArgumentsMayComeInAnyOrder(t *testing.T) {
 		{"listen --topic a -t b --topic=c", "listen --topic=a --topic=b --topic=c --"},
 		{"listen --exec tr", "listen --exec=tr --"},
 
-		// What begins with "-" and is no flag.
+		// Arguments that start with "-" but are not flags.
 		{"send node2 -- -x", "send -- node2 -x"},
 		{"send node2 -- --timeout", "send -- node2 --timeout"},
 		{"send --json node2 -- -- x", "send --json -- node2 -- x"},
@@ -108,7 +108,6 @@ func TestFlagsAndArgumentsMayComeInAnyOrder(t *testing.T) {
 	}
 }
 
-// An empty argument is an argument.
 func TestEmptyArgumentIsKept(t *testing.T) {
 	got, err := parsed("send", "node2", "", "--topic", "")
 	if want := []string{"send", "--topic=", "--", "node2", ""}; err != nil || !slices.Equal(got, want) {
@@ -142,8 +141,6 @@ func TestCommandDeclarationsAreValid(t *testing.T) {
 	}
 }
 
-// TestCompletionRequestNeverRunsTheCommand: a question of a completion script is never taken
-// for an argument, wherever a "--" stands.
 func TestCompletionRequestNeverRunsTheCommand(t *testing.T) {
 	t.Setenv("XDG_RUNTIME_DIR", t.TempDir())
 	t.Setenv("PARLEY_SOCKET_DIR", t.TempDir()) // no agent here

@@ -12,7 +12,7 @@ import (
 	"github.com/parley-mesh/parley/cmd/internal/cli/command"
 )
 
-// setting parses a command line with an environment, and passes the call to check.
+// setting parses a command line with an environment, and passes the Invocation to check.
 func setting(t *testing.T, env map[string]string, check func(*command.Invocation), args ...string) error {
 	t.Helper()
 	c, _, err := newProgram().Parse(testConsole(env), append([]string{"parley"}, args...))
@@ -92,15 +92,13 @@ func TestListComesFromOneSource(t *testing.T) {
 	}
 }
 
-// What the environment of a container says to its agent is not for the commands
-// that somebody runs in there.
 func TestAgentSettingsDoNotApplyToOtherCommands(t *testing.T) {
 	env := map[string]string{
 		"PARLEY_NAME": "node1", "PARLEY_JOIN": "seed:7946", "PARLEY_TAG": "role=web",
 		"PARLEY_SEND_TOPIC": "orders", "PARLEY_MEMBERS_STATUS": "alive,left",
 	}
 	file := write(t, "name = \"node1\"\njoin = [\"seed\"]\ntag = [\"role=db\"]\n[members]\njson = true\n[ping]\ncount = 5\ninterval = \"1m\"\n")
-	// A shared flag is no command's own.
+	// A global flag is not valid in a command's table.
 	if err := setting(t, nil, func(*command.Invocation) {}, "members", "--config", file); err == nil || !strings.Contains(err.Error(), `"members.json"`) {
 		t.Errorf("a global flag in a command's table: got %v, want an error", err)
 	}

@@ -9,7 +9,7 @@ import (
 	"github.com/parley-mesh/parley/cmd/internal/cli/command"
 )
 
-// parseError returns the error of a command line that must be invalid.
+// parseError returns the error for a command line that must be invalid.
 func parseError(t *testing.T, p *command.Program, args ...string) string {
 	t.Helper()
 	_, _, err := p.Parse(testConsole(nil), append([]string{"parley"}, args...))

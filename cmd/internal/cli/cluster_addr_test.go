@@ -39,7 +39,7 @@ func TestFindEndpoint(t *testing.T) {
 	}
 }
 
-// An outdated copy proves neither an address nor the absence of a name.
+// A stale service list proves neither a service's address nor its absence.
 func TestFindEndpointInStaleServices(t *testing.T) {
 	m := api.Member{Name: "node1", Stale: true, Services: map[string]string{"rep/rep": "tcp://a:1", "prices/pub": "tcp://a:4"}}
 	if e, err := findEndpoint(m, "rep"); err != nil || e.URL != "tcp://a:1" {

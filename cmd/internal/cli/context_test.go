@@ -41,7 +41,7 @@ func TestContextPrecedence(t *testing.T) {
 		{args: "send --join a", env: "PARLEY_CONTEXT=prod", want: "join=a;key-file="},
 		{args: "send --context=", env: "PARLEY_CONTEXT=prod", want: "join="},
 		{args: "agent", env: "PARLEY_CONTEXT=prod", want: "join=;cluster="},
-		{args: "sp --context prod", want: "cluster=1.10;insecure=false"}, // TLS stays checked
+		{args: "sp --context prod", want: "cluster=1.10;insecure=false"}, // TLS verification stays on
 	} {
 		err := setting(t, environment(c.env), func(got *command.Invocation) {
 			for flag, want := range environment(c.want) {

@@ -55,7 +55,8 @@ func produce(s *site, group string, perSecond int, d time.Duration) {
 	}
 }
 
-// flood sends node1's calls to a group at three times the farm's capacity. It returns while the last ones are waiting.
+// flood calls a group from node1 at three times the workers' capacity. It returns while the last calls are still
+// waiting.
 func flood(s *site, group string) {
 	const perSecond = 12
 	for range 20*perSecond + 4 {
@@ -307,7 +308,7 @@ func TestGroupFigures(t *testing.T) {
 			s.Errorf("at three jobs a second: %+v", g)
 		}
 
-		// The history is recorded while nobody looks, and is summed over the outboxes.
+		// The history is recorded even without a viewer, and is summed over the outboxes.
 		storeJobs(s, 1, "@video", 5, outbox.Options{})
 		time.Sleep(2 * status.Step)
 		storeJobs(s, 2, "@video", 2, outbox.Options{})
