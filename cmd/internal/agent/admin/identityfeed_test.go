@@ -125,15 +125,15 @@ func TestDirectoryGetsTheCharterFromItsAgent(t *testing.T) {
 	t.Parallel()
 	c, authority := newCertified(t)
 	agent := feeding{c, make(chan chan api.IdentityFeed, 8)}
-	desk := charter.NewEditor(friend.Of(authority).Signer())
+	editor := charter.NewEditor(friend.Of(authority).Signer())
 	revoking := func(name string) api.IdentityFeed {
-		if err := desk.Revoke(name); err != nil {
+		if err := editor.Revoke(name); err != nil {
 			t.Fatal(err)
 		}
-		if _, err := desk.Sign(); err != nil {
+		if _, err := editor.Sign(); err != nil {
 			t.Fatal(err)
 		}
-		return api.IdentityFeed{Charter: desk.State().MissingFrom(nil).Public().Encode()}
+		return api.IdentityFeed{Charter: editor.State().MissingFrom(nil).Public().Encode()}
 	}
 
 	first := revoking("a")

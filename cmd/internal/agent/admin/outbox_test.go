@@ -8,17 +8,17 @@ import (
 	"github.com/parley-mesh/parley/internal/control/api"
 )
 
-// releasedOutbox answers as an agent that predates OutboxEntry.Behind.
-type releasedOutbox struct {
+// oldOutbox answers as an agent that predates OutboxEntry.Behind.
+type oldOutbox struct {
 	*apitest.Scripted
 	entry api.OutboxEntry
 }
 
-func (r releasedOutbox) OutboxShow(context.Context, string) (api.OutboxEntry, error) {
+func (r oldOutbox) OutboxShow(context.Context, string) (api.OutboxEntry, error) {
 	return r.entry, nil
 }
 
-func TestReleasedAgentSaysWhatHoldsUpAMessage(t *testing.T) {
+func TestBehindIsParsedFromAnOlderAgentsReason(t *testing.T) {
 	for _, c := range []struct {
 		why      string
 		attempts int
@@ -28,7 +28,7 @@ func TestReleasedAgentSaysWhatHoldsUpAMessage(t *testing.T) {
 		{why: "no listener for topic a"},
 		{why: "behind n2/1: says the handler", attempts: 1},
 	} {
-		agent := releasedOutbox{new(apitest.Scripted), api.OutboxEntry{ID: "n2/2", Node: "n2", Why: c.why, Attempts: c.attempts}}
+		agent := oldOutbox{new(apitest.Scripted), api.OutboxEntry{ID: "n2/2", Node: "n2", Why: c.why, Attempts: c.attempts}}
 		e, err := serve(t, agent).OutboxShow(t.Context(), "n2/2")
 		if err != nil || e.Behind != c.behind {
 			t.Errorf("%q: behind %q, %v", c.why, e.Behind, err)

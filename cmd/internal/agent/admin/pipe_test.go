@@ -46,10 +46,10 @@ func TestPipe(t *testing.T) {
 	}
 }
 
-// hasty ends a pipe that is still being written to.
-type hasty struct{ apitest.Scripted }
+// failingPipe ends a pipe that is still being written to.
+type failingPipe struct{ apitest.Scripted }
 
-func (a *hasty) Pipe(_ context.Context, _ api.SendOptions, _ time.Duration, in io.ReadCloser, _ io.Writer, begun func(string)) error {
+func (a *failingPipe) Pipe(_ context.Context, _ api.SendOptions, _ time.Duration, in io.ReadCloser, _ io.Writer, begun func(string)) error {
 	begun("n2")
 	_, _ = io.CopyN(io.Discard, in, 1<<20)
 	_ = in.Close()
@@ -57,8 +57,8 @@ func (a *hasty) Pipe(_ context.Context, _ api.SendOptions, _ time.Duration, in i
 }
 
 // What the agent says of a pipe's end arrives, although the caller has more to write.
-func TestPipeEndsWhileItIsWritten(t *testing.T) {
-	c := serve(t, &hasty{})
+func TestPipeFaultArrivesWhileCallerIsWriting(t *testing.T) {
+	c := serve(t, &failingPipe{})
 	for range testwait.Size(40, 200) {
 		err := c.Pipe(t.Context(), api.SendOptions{Node: "n2"}, time.Minute, io.NopCloser(endless{}), io.Discard, func(string) {})
 		if f, ok := err.(*api.Fault); !ok || f.Code != api.CodeHandlerFailed {

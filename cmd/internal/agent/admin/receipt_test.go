@@ -50,7 +50,7 @@ func TestAgentKeepsItsCopyUntilTheReceipt(t *testing.T) {
 	const receipts = socket.HeaderReceipts + ": 1\r\n"
 	// On Linux a plain read discards the descriptor. The connection is then open only while the agent has its copy.
 	discard := func(control net.Conn) { _, _ = io.ReadFull(control, make([]byte, 8)) }
-	ends := func(far net.Conn, within time.Duration) bool {
+	closes := func(far net.Conn, within time.Duration) bool {
 		_ = far.SetReadDeadline(time.Now().Add(within))
 		_, err := far.Read(make([]byte, 1))
 		return err == io.EOF
@@ -58,11 +58,11 @@ func TestAgentKeepsItsCopyUntilTheReceipt(t *testing.T) {
 	for _, route := range []string{api.PathDial, api.PathAccept} {
 		control, far := startPassing(t, route, receipts)
 		discard(control)
-		if ends(far, 20*time.Millisecond) {
+		if closes(far, 20*time.Millisecond) {
 			t.Errorf("%s: the copy is closed before the receipt", route)
 		}
 		_ = control.Close()
-		if !ends(far, time.Minute) {
+		if !closes(far, time.Minute) {
 			t.Errorf("%s: the copy outlives the caller", route)
 		}
 
@@ -72,13 +72,13 @@ func TestAgentKeepsItsCopyUntilTheReceipt(t *testing.T) {
 			t.Fatal(err)
 		}
 		_ = conn.Close()
-		if !ends(far, time.Minute) {
+		if !closes(far, time.Minute) {
 			t.Errorf("%s: the copy outlives the receipt", route)
 		}
 
 		control, far = startPassing(t, route, "")
 		discard(control)
-		if !ends(far, time.Minute) {
+		if !closes(far, time.Minute) {
 			t.Errorf("%s: the agent awaits the receipt of a released command", route)
 		}
 	}

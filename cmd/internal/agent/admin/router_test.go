@@ -141,7 +141,7 @@ func TestDialedConnectionsOutliveTheAgent(t *testing.T) {
 	exchange(t, spliced, r.peer)
 }
 
-func TestDialedConnectionEndsWithItsWay(t *testing.T) {
+func TestDialedConnectionClosesWithItsStandIn(t *testing.T) {
 	needDescriptors(t)
 	path := filepath.Join(sockettest.ShortDir(t), "a.sock")
 	r, _ := startRouting(t, path)
@@ -155,7 +155,7 @@ func TestDialedConnectionEndsWithItsWay(t *testing.T) {
 	}
 }
 
-func TestStandInEndsWithItsConnection(t *testing.T) {
+func TestStandInClosesWithItsConnection(t *testing.T) {
 	needDescriptors(t)
 	t.Parallel()
 	path := filepath.Join(sockettest.ShortDir(t), "a.sock")
@@ -255,9 +255,9 @@ func TestSharedListenerGetsConnectionsAcrossRestarts(t *testing.T) {
 	d, _ := openDirectory(t, path)
 	ln := d.Router().Share(listen(t, "tcp", "127.0.0.1:0"))
 	defer ln.Close()
-	comeBy := func(door net.Listener) {
+	connectVia := func(entry net.Listener) {
 		t.Helper()
-		conn, err := net.Dial("tcp", door.Addr().String())
+		conn, err := net.Dial("tcp", entry.Addr().String())
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -265,12 +265,12 @@ func TestSharedListenerGetsConnectionsAcrossRestarts(t *testing.T) {
 			t.Errorf("a connection from %s is seen as from %s", conn.LocalAddr(), seenAs)
 		}
 	}
-	comeBy(ln)
-	comeBy(testwait.Receive(t, "the port is shared", r.shared))
+	connectVia(ln)
+	connectVia(testwait.Receive(t, "the port is shared", r.shared))
 	stop()
 	r, _ = startRouting(t, path)
 	gossipPort := testwait.Receive(t, "the port is shared again", r.shared)
-	comeBy(gossipPort)
+	connectVia(gossipPort)
 
 	_ = ln.Close()
 	testwait.For(t, "the sharing ends", func() bool {

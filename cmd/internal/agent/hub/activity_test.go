@@ -40,8 +40,8 @@ func TestFailuresInARow(t *testing.T) {
 
 func TestRejectionDoesNotQuoteAnotherMessage(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w := newWorld()
-		report := w.attachReporting(t, say("ok"))
+		w := newTestHub()
+		report := w.attachReporting(t, replyWith("ok"))
 		send := func() string {
 			_, err := w.Handle(t.Context(), mail(codec.KindRequest, "t", "a salary"))
 			return err.Error()
@@ -57,8 +57,8 @@ func TestRejectionDoesNotQuoteAnotherMessage(t *testing.T) {
 	})
 }
 
-func TestListenerWhoseHandlersNeverEndIsReportedAsFrozen(t *testing.T) {
-	simulate(t, func(t *testing.T, w *world) {
+func TestListenerWithAllSlotsStuckIsReportedAsFrozen(t *testing.T) {
+	simulate(t, func(t *testing.T, w *testHub) {
 		l, _ := w.Hub.attach(api.ListenOptions{Answer: true, Slots: 2, Timeout: time.Minute})
 		isReported := func() bool { return !w.described(l).FrozenSince.IsZero() }
 		first := w.push("n2", "t", "1")

@@ -11,7 +11,7 @@ import (
 	"github.com/parley-mesh/parley/unicast"
 )
 
-func TestWhoDecides(t *testing.T) {
+func TestDeciderDependsOnListeners(t *testing.T) {
 	with := func(h *Hub, opts api.ListenOptions) *listener {
 		l, _ := h.attach(opts)
 		return l
@@ -61,15 +61,15 @@ func TestWhoDecides(t *testing.T) {
 	}
 }
 
-func TestLookAtAFailingJobDoesNotHandleIt(t *testing.T) {
+func TestPrintingAFailingJobDoesNotHandleIt(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w := newWorld()
+		w := newTestHub()
 		w.mode = PrintOff
 		job := outbox.Message{ID: "n2/s/1", From: "n2", Topic: "t"}
 		w.attach(t.Context(), api.ListenOptions{Answer: true, Limit: 1}, func(api.ListenerEvent) *api.Answer {
 			return &api.Answer{Verdict: api.NotNow, Err: "no database"}
 		})
-		looked := w.attach(t.Context(), api.ListenOptions{Limit: 1}, say(""))
+		looked := w.attach(t.Context(), api.ListenOptions{Limit: 1}, replyWith(""))
 		for range 2 { // at the second attempt both have ended
 			if err := w.HandleOutbox(t.Context(), nil, job); !errors.Is(err, outbox.ErrNotNow) {
 				t.Errorf("got %v", err)
@@ -93,13 +93,13 @@ func TestListenerWithOverlappingPatternsGetsOneCopy(t *testing.T) {
 func BenchmarkRequestBesideListeners(b *testing.B) {
 	for _, others := range []int{0, 2000} {
 		b.Run(fmt.Sprint(others), func(b *testing.B) {
-			w := newWorld()
-			w.member = entered{}
+			w := newTestHub()
+			w.member = fakeMembership{}
 			for i := range others {
 				l := oneSlot(w.Hub, fmt.Sprint("*.device", i), fmt.Sprint("@g", i))
 				w.Slots(l.opts.Groups[0], fmt.Sprint("a.device", i))
 			}
-			gone := w.attach(b.Context(), api.ListenOptions{Topics: []string{"t"}, Answer: true}, say(""))
+			gone := w.attach(b.Context(), api.ListenOptions{Topics: []string{"t"}, Answer: true}, replyWith(""))
 			defer func() { <-gone }()
 			defer w.Close()
 			for b.Loop() {
@@ -111,8 +111,8 @@ func BenchmarkRequestBesideListeners(b *testing.B) {
 	}
 }
 
-func TestPrinterDoesNotTakeWhatAHandlerLeaves(t *testing.T) {
-	simulate(t, func(t *testing.T, w *world) {
+func TestPrinterDoesNotHandleMessageOfDetachedHandler(t *testing.T) {
+	simulate(t, func(t *testing.T, w *testHub) {
 		handler := w.withSlots(1, "t")
 		printer, _ := w.Hub.attach(api.ListenOptions{})
 		done := submit(t, w.Hub, "", "t")

@@ -12,21 +12,21 @@ import (
 // offerSink takes each message that it is offered, and notes its topic.
 type offerSink struct {
 	api.Sink
-	heard chan string
+	topics chan string
 }
 
 func (s offerSink) Offer(_ uint64, m *api.Message, _ *flush.Batch) bool {
-	s.heard <- "offered " + m.Topic
+	s.topics <- "offered " + m.Topic
 	return true
 }
 
-func TestOfferOvertakesNoEvent(t *testing.T) {
+func TestOfferDoesNotOvertakeQueuedEvents(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w, heard, room := newWorld(), make(chan string, 4), make(chan struct{})
-		w.attach(t.Context(), api.ListenOptions{Sink: offerSink{heard: heard}}, func(r api.ListenerEvent) *api.Answer {
+		w, topics, unblock := newTestHub(), make(chan string, 4), make(chan struct{})
+		w.attach(t.Context(), api.ListenOptions{Sink: offerSink{topics: topics}}, func(r api.ListenerEvent) *api.Answer {
 			if r.Message != nil {
-				<-room
-				heard <- "yielded " + r.Message.Topic
+				<-unblock
+				topics <- "yielded " + r.Message.Topic
 			}
 			return nil
 		})
@@ -37,10 +37,10 @@ func TestOfferOvertakesNoEvent(t *testing.T) {
 		pushAtRest("first", 1)
 		pushAtRest("large", maxOffered+1)
 		pushAtRest("behind", 1)
-		close(room)
+		close(unblock)
 		pushAtRest("last", 1)
 		for _, want := range []string{"offered first", "yielded large", "yielded behind", "offered last"} {
-			expect(t, "the next message", <-heard, want)
+			expect(t, "the next message", <-topics, want)
 		}
 	})
 }

@@ -13,12 +13,12 @@ import (
 	"github.com/parley-mesh/parley/unicast"
 )
 
-// entered is a membership whose policy reserves @admins.
-type entered map[string]bool
+// fakeMembership is a membership whose policy reserves @admins.
+type fakeMembership map[string]bool
 
-func (e entered) Exit(group string) error { delete(e, group); return nil }
+func (e fakeMembership) Exit(group string) error { delete(e, group); return nil }
 
-func (e entered) Enter(group string) error {
+func (e fakeMembership) Enter(group string) error {
 	if group == "@admins" {
 		return cluster.ErrMayNotEnter
 	}
@@ -26,8 +26,8 @@ func (e entered) Enter(group string) error {
 	return nil
 }
 
-func groupHub() (*Hub, entered) {
-	h, in := newWorld().Hub, entered{}
+func groupHub() (*Hub, fakeMembership) {
+	h, in := newTestHub().Hub, fakeMembership{}
 	h.member = in
 	return h, in
 }

@@ -16,15 +16,15 @@ import (
 	"github.com/parley-mesh/parley/unicast"
 )
 
-// world is a hub whose printer remembers.
-type world struct {
+// testHub is a hub whose printer remembers.
+type testHub struct {
 	*Hub
 	mu      sync.Mutex
 	printed []string
 }
 
-func newWorld() *world {
-	w := &world{}
+func newTestHub() *testHub {
+	w := &testHub{}
 	w.Hub = New(Config{Mode: PrintOn, Print: func(_ context.Context, m api.Message) error {
 		w.mu.Lock()
 		defer w.mu.Unlock()
@@ -34,7 +34,7 @@ func newWorld() *world {
 	return w
 }
 
-func (w *world) hasPrinted() []string {
+func (w *testHub) printedLines() []string {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	return slices.Clone(w.printed)
@@ -42,7 +42,7 @@ func (w *world) hasPrinted() []string {
 
 // attach starts a listener that answers each message with what fn says; a nil
 // answer means that it keeps the message.
-func (w *world) attach(ctx context.Context, opts api.ListenOptions, fn func(api.ListenerEvent) *api.Answer) (gone <-chan struct{}) {
+func (w *testHub) attach(ctx context.Context, opts api.ListenOptions, fn func(api.ListenerEvent) *api.Answer) (gone <-chan struct{}) {
 	events := w.Listen(ctx, "n", opts)
 	done := make(chan struct{})
 	go func() {
@@ -63,7 +63,7 @@ func (w *world) attach(ctx context.Context, opts api.ListenOptions, fn func(api.
 	return done
 }
 
-func say(s string) func(api.ListenerEvent) *api.Answer {
+func replyWith(s string) func(api.ListenerEvent) *api.Answer {
 	return func(r api.ListenerEvent) *api.Answer {
 		if r.Message == nil {
 			return nil
@@ -81,15 +81,15 @@ func push(from, topic, body string) unicast.Message {
 }
 
 // push brings a push as the mailbox does, and returns where its result arrives.
-func (w *world) push(from, topic, body string) <-chan error {
+func (w *testHub) push(from, topic, body string) <-chan error {
 	done := make(chan error, 1)
 	w.Take(context.Background(), push(from, topic, body), func(err error) { done <- err })
 	return done
 }
 
-func TestNobodyListens(t *testing.T) {
+func TestWithoutListenersAgentPrintsAllButRequests(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w := newWorld()
+		w := newTestHub()
 		for _, kind := range []codec.Kind{codec.KindSend, codec.KindPush} {
 			if _, err := w.Handle(t.Context(), mail(kind, "t", "x")); err != nil {
 				t.Errorf("%v: %v", kind, err)
@@ -101,7 +101,7 @@ func TestNobodyListens(t *testing.T) {
 		if _, err := w.Handle(t.Context(), mail(codec.KindRequest, "t", "x")); !errors.Is(err, unicast.ErrNoListener) {
 			t.Errorf("a request: %v", err)
 		}
-		if got := w.hasPrinted(); !slices.Equal(got, []string{"send x", "push x", "broadcast x"}) {
+		if got := w.printedLines(); !slices.Equal(got, []string{"send x", "push x", "broadcast x"}) {
 			t.Errorf("printed %q", got)
 		}
 	})
@@ -117,7 +117,7 @@ func TestPrinterFails(t *testing.T) {
 
 func TestPrintingListeners(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w := newWorld()
+		w := newTestHub()
 		ctx, cancel := context.WithCancel(t.Context())
 		var mu sync.Mutex
 		heard := map[string][]string{}
@@ -156,14 +156,14 @@ func TestPrintingListeners(t *testing.T) {
 		if want := []string{"send 1", "push 2", "request 4"}; !slices.Equal(heard["orders"], want) {
 			t.Errorf("the one for orders heard %q", heard["orders"])
 		}
-		if got := w.hasPrinted(); got != nil {
+		if got := w.printedLines(); got != nil {
 			t.Errorf("the agent printed %q", got)
 		}
 		// They are gone, so the agent prints again.
 		if _, err := w.Handle(t.Context(), mail(codec.KindSend, "x", "5")); err != nil {
 			t.Error(err)
 		}
-		if got := w.hasPrinted(); !slices.Equal(got, []string{"send 5"}) {
+		if got := w.printedLines(); !slices.Equal(got, []string{"send 5"}) {
 			t.Errorf("the agent printed %q", got)
 		}
 	})
@@ -174,7 +174,7 @@ func TestPrintingListeners(t *testing.T) {
 func TestPrintingListenerFails(t *testing.T) {
 	for _, how := range []string{"says so", "goes away"} {
 		synctest.Test(t, func(t *testing.T) {
-			w := newWorld()
+			w := newTestHub()
 			ctx, cancel := context.WithCancel(t.Context())
 			defer cancel()
 			w.attach(ctx, api.ListenOptions{}, func(r api.ListenerEvent) *api.Answer {
@@ -191,22 +191,22 @@ func TestPrintingListenerFails(t *testing.T) {
 			if _, err := w.Handle(t.Context(), mail(codec.KindSend, "t", "x")); err != nil {
 				t.Error(err)
 			}
-			if got := w.hasPrinted(); !slices.Equal(got, []string{"send x"}) {
+			if got := w.printedLines(); !slices.Equal(got, []string{"send x"}) {
 				t.Errorf("%s: the agent printed %q", how, got)
 			}
 		})
 	}
 }
 
-func TestAnsweringListenersTakeTurns(t *testing.T) {
+func TestAnsweringListenersAreUsedRoundRobin(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w := newWorld()
+		w := newTestHub()
 		ctx, cancel := context.WithCancel(t.Context())
 		defer cancel()
 		for _, who := range []string{"a", "b", "c"} {
-			w.attach(ctx, api.ListenOptions{Answer: true, Slots: 1}, say(who))
+			w.attach(ctx, api.ListenOptions{Answer: true, Slots: 1}, replyWith(who))
 		}
-		w.attach(ctx, api.ListenOptions{Answer: true, Topics: []string{"other"}}, say("other"))
+		w.attach(ctx, api.ListenOptions{Answer: true, Topics: []string{"other"}}, replyWith("other"))
 		synctest.Wait()
 		count := map[string]int{}
 		for i := range 30 {
@@ -223,15 +223,15 @@ func TestAnsweringListenersTakeTurns(t *testing.T) {
 		if count["a"] != 10 || count["b"] != 10 || count["c"] != 10 || len(count) != 3 {
 			t.Errorf("turns: %v", count)
 		}
-		if w.hasPrinted() != nil {
+		if w.printedLines() != nil {
 			t.Error("the agent printed what was answered")
 		}
 	})
 }
 
-func TestAnswerIsAnError(t *testing.T) {
+func TestListenerErrorReachesTheSender(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w := newWorld()
+		w := newTestHub()
 		ctx, cancel := context.WithCancel(t.Context())
 		defer cancel()
 		w.attach(ctx, api.ListenOptions{Answer: true}, func(api.ListenerEvent) *api.Answer { return &api.Answer{Err: "no such order"} })
@@ -248,7 +248,7 @@ func TestAnswerIsAnError(t *testing.T) {
 func TestWaitingMessagesKeepTheirOrder(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const messages = 50
-		w := newWorld()
+		w := newTestHub()
 		ctx, cancel := context.WithCancel(t.Context())
 		defer cancel()
 		release := make(chan struct{})

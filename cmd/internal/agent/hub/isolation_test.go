@@ -14,21 +14,21 @@ import (
 	"github.com/parley-mesh/parley/unicast"
 )
 
-// workshop is a hub with workers in the group @g.
-type workshop struct {
+// workerHub is a hub with workers in the group @g.
+type workerHub struct {
 	*Hub
 	t *testing.T
 }
 
-func inWorkshop(t *testing.T, test func(*testing.T, workshop)) {
+func withWorkerHub(t *testing.T, test func(*testing.T, workerHub)) {
 	synctest.Test(t, func(t *testing.T) {
 		h, _ := groupHub()
 		defer h.Close()
-		test(t, workshop{h, t})
+		test(t, workerHub{h, t})
 	})
 }
 
-func (w workshop) worker(process, topic string) *listener {
+func (w workerHub) worker(process, topic string) *listener {
 	l, _ := w.attach(api.ListenOptions{Topics: []string{topic}, Groups: []string{"@g"}, Answer: true, Slots: 4, Timeout: time.Minute, Process: process})
 	return l
 }
@@ -38,7 +38,7 @@ func storedID(job, retries int) string {
 	return fmt.Sprintf("n2/%016x%016x/%d", job, retries, job+retries)
 }
 
-func (w workshop) bring(group, topic, id string) <-chan error {
+func (w workerHub) startJob(group, topic, id string) <-chan error {
 	done := make(chan error, 1)
 	go func() { done <- w.HandleOutbox(w.t.Context(), nil, outbox.Message{ID: id, Group: group, Topic: topic}) }()
 	synctest.Wait()
@@ -46,7 +46,7 @@ func (w workshop) bring(group, topic, id string) <-chan error {
 }
 
 // receive returns the sequence number of the next message of l.
-func (w workshop) receive(l *listener) uint64 {
+func (w workerHub) receive(l *listener) uint64 {
 	w.t.Helper()
 	for ev, ok := w.next(l); ok; ev, ok = w.next(l) {
 		if ev.Type == api.ListenerMessage {
@@ -57,7 +57,7 @@ func (w workshop) receive(l *listener) uint64 {
 	return 0
 }
 
-func (w workshop) expect(result <-chan error, want error) {
+func (w workerHub) expect(result <-chan error, want error) {
 	w.t.Helper()
 	if err := <-result; !errors.Is(err, want) {
 		w.t.Fatalf("got %v, want %v", err, want)
@@ -66,35 +66,35 @@ func (w workshop) expect(result <-chan error, want error) {
 
 func TestHungJobTakesOneSlot(t *testing.T) {
 	for group, retry := range map[string]string{"": storedID(1, 0), "@g": storedID(1, 1)} {
-		inWorkshop(t, func(t *testing.T, w workshop) {
+		withWorkerHub(t, func(t *testing.T, w workerHub) {
 			l := w.worker("p", "t")
-			first := w.bring(group, "t", storedID(1, 0))
+			first := w.startJob(group, "t", storedID(1, 0))
 			hung := w.receive(l)
 			w.expect(first, unicast.ErrNoResult)
 			for range 2 { // it uses up one attempt per timeout
-				w.expect(w.bring(group, "t", retry), errStillRunning)
-				w.expect(w.bring(group, "t", retry), outbox.ErrNotNow)
+				w.expect(w.startJob(group, "t", retry), errStillRunning)
+				w.expect(w.startJob(group, "t", retry), outbox.ErrNotNow)
 				time.Sleep(time.Minute + stopTimeout)
-				w.expect(w.bring(group, "t", retry), unicast.ErrNoResult)
+				w.expect(w.startJob(group, "t", retry), unicast.ErrNoResult)
 			}
-			good := w.bring(group, "t", storedID(2, 0))
+			good := w.startJob(group, "t", storedID(2, 0))
 			w.Answer(l.listenerID, w.receive(l), api.Answer{})
 			w.expect(good, nil)
 
 			other := w.worker("q", "t")
-			w.bring(group, "t", retry)
+			w.startJob(group, "t", retry)
 			w.receive(other)
 			w.detach(other)
 
 			w.Answer(l.listenerID, hung, api.Answer{Err: "late"})
-			w.bring(group, "t", retry)
+			w.startJob(group, "t", retry)
 			w.receive(l)
 		})
 	}
 }
 
-func TestJobThatItsListenerDoesNotFinish(t *testing.T) {
-	inWorkshop(t, func(t *testing.T, w workshop) {
+func TestOutcomeOfUnfinishedJob(t *testing.T) {
+	withWorkerHub(t, func(t *testing.T, w workerHub) {
 		drain := func(l *listener) { w.Answer(l.listenerID, api.SeqDrain, api.Answer{}) }
 		abort := func(l *listener) { w.Answer(l.listenerID, api.SeqDrain, api.Answer{Verdict: api.Declined}) }
 		answer := func(text string) func(*listener) {
@@ -120,7 +120,7 @@ func TestJobThatItsListenerDoesNotFinish(t *testing.T) {
 			{"command killed while the agent stops", []func(*listener){stopAgent, killed}, "interruption"}, // must be last
 		} {
 			l := w.worker(c.name, c.name)
-			result := w.bring("@g", c.name, storedID(1, 0))
+			result := w.startJob("@g", c.name, storedID(1, 0))
 			w.receive(l)
 			for _, step := range c.steps {
 				step(l)
@@ -148,9 +148,9 @@ func outcomeOf(err error) string {
 }
 
 func TestIsolationReservesOneProcess(t *testing.T) {
-	inWorkshop(t, func(t *testing.T, w workshop) {
+	withWorkerHub(t, func(t *testing.T, w workerHub) {
 		l, sibling := w.worker("p", "a"), w.worker("p", "b")
-		w.bring("@g", "b", storedID(1, 0))
+		w.startJob("@g", "b", storedID(1, 0))
 		reserved := make(chan func(), 1)
 		go func() {
 			release, _ := w.Isolate(t.Context(), storedID(2, 0), "@g", "a")
@@ -165,24 +165,24 @@ func TestIsolationReservesOneProcess(t *testing.T) {
 		if _, err := w.Isolate(t.Context(), storedID(3, 0), "@g", "b"); !errors.Is(err, unicast.ErrBusy) {
 			t.Errorf("a second suspect: %v", err)
 		}
-		w.expect(w.bring("@g", "a", storedID(4, 0)), unicast.ErrBusy)
-		w.expect(w.bring("", "b", storedID(4, 0)), unicast.ErrBusy)
+		w.expect(w.startJob("@g", "a", storedID(4, 0)), unicast.ErrBusy)
+		w.expect(w.startJob("", "b", storedID(4, 0)), unicast.ErrBusy)
 		submit(t, w.Hub, "@g", "b") // messages that are not stored still arrive
 		w.receive(sibling)
 
 		other := w.worker("q", "a")
-		w.bring("@g", "a", storedID(4, 0))
+		w.startJob("@g", "a", storedID(4, 0))
 		w.receive(other)
-		w.bring("@g", "a", storedID(2, 0))
+		w.startJob("@g", "a", storedID(2, 0))
 		w.Answer(l.listenerID, w.receive(l), api.Answer{})
 		release()
-		w.bring("@g", "b", storedID(5, 0))
+		w.startJob("@g", "b", storedID(5, 0))
 		w.receive(sibling)
 	})
 }
 
 func TestHeldJobNeedsNoIsolation(t *testing.T) {
-	inWorkshop(t, func(t *testing.T, w workshop) {
+	withWorkerHub(t, func(t *testing.T, w workerHub) {
 		_, _ = w.attach(api.ListenOptions{Groups: []string{"@g"}, Answer: true, Resume: "secret", Held: []string{storedID(1, 0)}})
 		if _, err := w.Isolate(t.Context(), storedID(1, 0), "@g", "t"); !errors.Is(err, wiring.ErrWorkerSurvived) {
 			t.Error(err)

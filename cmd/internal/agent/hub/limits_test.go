@@ -18,9 +18,9 @@ import (
 )
 
 // A listener gets no more than it can do at a time; the rest waits.
-func TestSlots(t *testing.T) {
+func TestMessagesBeyondSlotsWait(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w := newWorld()
+		w := newTestHub()
 		ctx, cancel := context.WithCancel(t.Context())
 		defer cancel()
 		var mu sync.Mutex
@@ -62,9 +62,9 @@ func TestSlots(t *testing.T) {
 }
 
 // The one that waits for a free listener gives up when its sender does.
-func TestWaitEndsWithTheSender(t *testing.T) {
+func TestWaitForAListenerStopsAtSendersDeadline(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w := newWorld()
+		w := newTestHub()
 		ctx, cancel := context.WithCancel(t.Context())
 		defer cancel()
 		var mu sync.Mutex
@@ -97,9 +97,9 @@ func TestWaitEndsWithTheSender(t *testing.T) {
 
 // What a listener that goes away was not given yet goes to another; what it was
 // given fails, and says that it may have been done.
-func TestListenerGoesAway(t *testing.T) {
+func TestListenerDetachesWithMessagesPending(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w := newWorld()
+		w := newTestHub()
 		ctx, leave := context.WithCancel(t.Context())
 		w.attach(ctx, api.ListenOptions{Answer: true, Slots: 1}, func(api.ListenerEvent) *api.Answer { return nil })
 		synctest.Wait()
@@ -120,7 +120,7 @@ func TestListenerGoesAway(t *testing.T) {
 
 		ctx2, cancel := context.WithCancel(t.Context())
 		defer cancel()
-		w.attach(ctx2, api.ListenOptions{Answer: true, Topics: []string{"t"}}, say("b"))
+		w.attach(ctx2, api.ListenOptions{Answer: true, Topics: []string{"t"}}, replyWith("b"))
 		if r := <-second; r.err != nil || r.reply != "b 2" {
 			t.Errorf("the one that waited: %+v", r)
 		}
@@ -131,9 +131,9 @@ func TestListenerGoesAway(t *testing.T) {
 	})
 }
 
-func TestLastListenerGoesAway(t *testing.T) {
+func TestLastListenerDetachesWithMessagesWaiting(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w := newWorld()
+		w := newTestHub()
 		ctx, leave := context.WithCancel(t.Context())
 		w.attach(ctx, api.ListenOptions{Answer: true, Slots: 1}, func(api.ListenerEvent) *api.Answer { return nil })
 		synctest.Wait()
@@ -150,16 +150,16 @@ func TestLastListenerGoesAway(t *testing.T) {
 		if err := <-send; err != nil {
 			t.Errorf("the send: %v", err)
 		}
-		if got := w.hasPrinted(); !slices.Equal(got, []string{"send s"}) {
+		if got := w.printedLines(); !slices.Equal(got, []string{"send s"}) {
 			t.Errorf("printed %q", got)
 		}
 	})
 }
 
-func TestLimit(t *testing.T) {
+func TestListenerDetachesAtItsMessageLimit(t *testing.T) {
 	for _, answer := range []bool{false, true} {
 		synctest.Test(t, func(t *testing.T) {
-			w := newWorld()
+			w := newTestHub()
 			var mu sync.Mutex
 			var types []string
 			gone := w.attach(t.Context(), api.ListenOptions{Answer: answer, Slots: 9, Limit: 2}, func(r api.ListenerEvent) *api.Answer {
@@ -179,7 +179,7 @@ func TestLimit(t *testing.T) {
 			if !slices.Equal(types, want) {
 				t.Errorf("answer %v: told %q, want %q", answer, types, want)
 			}
-			if got := w.hasPrinted(); !slices.Equal(got, []string{"send 2"}) {
+			if got := w.printedLines(); !slices.Equal(got, []string{"send 2"}) {
 				t.Errorf("answer %v: the agent printed %q, want what came after the limit", answer, got)
 			}
 		})
@@ -190,7 +190,7 @@ func TestLimit(t *testing.T) {
 // nobody.
 func TestSlowPrintingListener(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w := newWorld()
+		w := newTestHub()
 		ctx, cancel := context.WithCancel(t.Context())
 		defer cancel()
 		resume := make(chan struct{})
@@ -221,7 +221,7 @@ func TestSlowPrintingListener(t *testing.T) {
 			synctest.Wait()
 		}
 		// It was given one, six wait, the agent printed the others itself.
-		if got := len(w.hasPrinted()); got != n-7 {
+		if got := len(w.printedLines()); got != n-7 {
 			t.Errorf("the agent printed %d, want %d", got, n-7)
 		}
 		close(resume)
@@ -237,9 +237,9 @@ func TestSlowPrintingListener(t *testing.T) {
 
 // A printing listener that has stopped holds up pushes only once and gossip never, and what
 // waits for it is bounded even when the messages are empty.
-func TestStoppedListenerHoldsUpNobody(t *testing.T) {
+func TestStalledListenerDoesNotBlockSenders(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w := newWorld()
+		w := newTestHub()
 		ctx, cancel := context.WithCancel(t.Context())
 		defer cancel()
 		w.attach(ctx, api.ListenOptions{}, func(api.ListenerEvent) *api.Answer {
@@ -263,16 +263,16 @@ func TestStoppedListenerHoldsUpNobody(t *testing.T) {
 		default:
 			t.Fatal("a stopped listener holds up pushes and broadcasts")
 		}
-		if len(w.hasPrinted()) == 0 {
+		if len(w.printedLines()) == 0 {
 			t.Error("its queue takes any number of empty messages")
 		}
 	})
 }
 
 // A printing listener that works slows a flood of pushes down, and misses none.
-func TestPushesWaitForListenerThatWorks(t *testing.T) {
+func TestSlowListenerThrottlesPushesAndMissesNone(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w := newWorld()
+		w := newTestHub()
 		ctx, cancel := context.WithCancel(t.Context())
 		const pushes = 40
 		got := 0
@@ -299,9 +299,9 @@ func TestPushesWaitForListenerThatWorks(t *testing.T) {
 
 // What listeners that do not read hold together is bounded, each has a message in any
 // case, and one that reads gets all. A body that they share counts once.
-func TestQueuesOfAllAreBounded(t *testing.T) {
+func TestTotalQueueMemoryIsBounded(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w := newWorld()
+		w := newTestHub()
 		ctx, cancel := context.WithCancel(t.Context())
 		const listeners, size = 20, 1 << 20
 		topics := func(i int) []string { return []string{fmt.Sprint("own", i), "all"} }
@@ -376,7 +376,7 @@ func TestQueuesOfAllAreBounded(t *testing.T) {
 
 func TestClose(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w := newWorld()
+		w := newTestHub()
 		gone := w.attach(t.Context(), api.ListenOptions{Answer: true}, func(api.ListenerEvent) *api.Answer { return nil })
 		synctest.Wait()
 		got := make(chan error, 1)

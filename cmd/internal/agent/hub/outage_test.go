@@ -14,7 +14,7 @@ import (
 )
 
 // attachReporting attaches an answering listener, and returns the function by which it reports.
-func (w *world) attachReporting(t *testing.T, fn func(api.ListenerEvent) *api.Answer) func(slots int, state api.CommandState) {
+func (w *testHub) attachReporting(t *testing.T, fn func(api.ListenerEvent) *api.Answer) func(slots int, state api.CommandState) {
 	w.attach(t.Context(), api.ListenOptions{Answer: true, Paused: true}, fn)
 	listenerID := w.Handlers()[0].ListenerID
 	return func(slots int, state api.CommandState) {
@@ -40,8 +40,8 @@ func TestPushWaitsForACommandThatIsDown(t *testing.T) {
 		"never came up": {state: api.CommandState{Down: true}, outage: time.Second, rejected: true},
 	} {
 		synctest.Test(t, func(t *testing.T) {
-			w := newWorld()
-			report := w.attachReporting(t, say("ok"))
+			w := newTestHub()
+			report := w.attachReporting(t, replyWith("ok"))
 			report(0, c.state)
 			defer time.AfterFunc(c.outage, func() { report(1, api.CommandState{CameUp: true}) }).Stop()
 
@@ -61,7 +61,7 @@ func TestPushWaitsForACommandThatIsDown(t *testing.T) {
 
 func TestSuspendedListenerDoesNotKeepAStoredJob(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w := newWorld()
+		w := newTestHub()
 		report := w.attachReporting(t, func(api.ListenerEvent) *api.Answer { return nil })
 		report(1, api.CommandState{Timeout: time.Hour})
 		began := time.Now()

@@ -17,18 +17,18 @@ import (
 // An outbox brings again what fails, and gives up on it after some failures, so what is no
 // fault of the message must not count as one.
 func TestOutboxMessages(t *testing.T) {
-	bring := func(ctx context.Context, h *Hub) error {
+	deliver := func(ctx context.Context, h *Hub) error {
 		ctx, cancel := context.WithTimeout(ctx, 10*time.Second) // as an Inbox does
 		defer cancel()
 		return h.HandleOutbox(ctx, nil, outbox.Message{ID: "n2/s/1", From: "n2", Seq: 1, Topic: "t", Body: []byte("x")})
 	}
-	run := func(name string, test func(*testing.T, *world, context.Context)) {
+	run := func(name string, test func(*testing.T, *testHub, context.Context)) {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				ctx, cancel := context.WithCancel(t.Context())
 				defer synctest.Wait()
 				defer cancel()
-				test(t, newWorld(), ctx)
+				test(t, newTestHub(), ctx)
 			})
 		})
 	}
@@ -43,58 +43,58 @@ func TestOutboxMessages(t *testing.T) {
 	}
 	silent := func(api.ListenerEvent) *api.Answer { return nil }
 
-	run("nobody listens, with --print on", func(t *testing.T, w *world, ctx context.Context) {
-		if err := bring(ctx, w.Hub); err != nil || !slices.Equal(w.hasPrinted(), []string{"outbox x"}) {
-			t.Errorf("it says %v, and printed %q", err, w.hasPrinted())
+	run("nobody listens, with --print on", func(t *testing.T, w *testHub, ctx context.Context) {
+		if err := deliver(ctx, w.Hub); err != nil || !slices.Equal(w.printedLines(), []string{"outbox x"}) {
+			t.Errorf("it says %v, and printed %q", err, w.printedLines())
 		}
 	})
-	run("a listener answers", func(t *testing.T, w *world, ctx context.Context) {
+	run("a listener answers", func(t *testing.T, w *testHub, ctx context.Context) {
 		w.attach(ctx, api.ListenOptions{Answer: true}, answer(""))
-		if err := bring(ctx, w.Hub); err != nil || len(w.hasPrinted()) > 0 {
-			t.Errorf("it says %v, and printed %q", err, w.hasPrinted())
+		if err := deliver(ctx, w.Hub); err != nil || len(w.printedLines()) > 0 {
+			t.Errorf("it says %v, and printed %q", err, w.printedLines())
 		}
 	})
-	run("a listener fails", func(t *testing.T, w *world, ctx context.Context) {
+	run("a listener fails", func(t *testing.T, w *testHub, ctx context.Context) {
 		w.attach(ctx, api.ListenOptions{Answer: true}, answer("no"))
-		if err := bring(ctx, w.Hub); err == nil || errors.Is(err, outbox.ErrNotNow) || err.Error() != "no" {
+		if err := deliver(ctx, w.Hub); err == nil || errors.Is(err, outbox.ErrNotNow) || err.Error() != "no" {
 			t.Errorf("it says %v", err)
 		}
 	})
-	run("a listener does not answer", func(t *testing.T, w *world, ctx context.Context) {
+	run("a listener does not answer", func(t *testing.T, w *testHub, ctx context.Context) {
 		w.attach(ctx, api.ListenOptions{Answer: true}, silent)
-		if err := bring(ctx, w.Hub); !errors.Is(err, context.DeadlineExceeded) || errors.Is(err, outbox.ErrNotNow) {
+		if err := deliver(ctx, w.Hub); !errors.Is(err, context.DeadlineExceeded) || errors.Is(err, outbox.ErrNotNow) {
 			t.Errorf("it says %v", err)
 		}
-		notNow(t, bring(ctx, w.Hub)) // now that it is busy
+		notNow(t, deliver(ctx, w.Hub)) // now that it is busy
 	})
-	run("a printing listener does not confirm", func(t *testing.T, w *world, ctx context.Context) {
+	run("a printing listener does not confirm", func(t *testing.T, w *testHub, ctx context.Context) {
 		w.attach(ctx, api.ListenOptions{}, silent)
-		notNow(t, bring(ctx, w.Hub))
+		notNow(t, deliver(ctx, w.Hub))
 	})
-	run("a printing listener is stopped for an hour", func(t *testing.T, w *world, ctx context.Context) {
+	run("a printing listener is stopped for an hour", func(t *testing.T, w *testHub, ctx context.Context) {
 		l, _ := w.Hub.attach(api.ListenOptions{Limit: 1})
 		done := make(chan error, 1)
 		go func() { done <- w.HandleOutbox(ctx, nil, outbox.Message{ID: "n2/s/1", From: "n2"}) }()
 		time.Sleep(time.Hour)
 		ev, _ := w.next(l)
 		w.Answer(l.listenerID, ev.Seq, api.Answer{})
-		if err := <-done; err != nil || len(w.hasPrinted()) > 0 {
-			t.Errorf("it says %v, and printed %q", err, w.hasPrinted())
+		if err := <-done; err != nil || len(w.printedLines()) > 0 {
+			t.Errorf("it says %v, and printed %q", err, w.printedLines())
 		}
 	})
-	run("a confirmation comes between two attempts", func(t *testing.T, w *world, ctx context.Context) {
+	run("a confirmation comes between two attempts", func(t *testing.T, w *testHub, ctx context.Context) {
 		w.mode = PrintOff
 		l, _ := w.Hub.attach(api.ListenOptions{Limit: 1})
-		notNow(t, bring(ctx, w.Hub))
+		notNow(t, deliver(ctx, w.Hub))
 		ev, _ := w.next(l)
 		w.Answer(l.listenerID, ev.Seq, api.Answer{})
 		w.detach(l)
-		notNow(t, bring(ctx, w.Hub))
+		notNow(t, deliver(ctx, w.Hub))
 	})
-	run("a handler comes when a printing listener is stopped", func(t *testing.T, w *world, ctx context.Context) {
+	run("a handler comes when a printing listener is stopped", func(t *testing.T, w *testHub, ctx context.Context) {
 		printer, _ := w.Hub.attach(api.ListenOptions{})
 		done := make(chan error, 1)
-		go func() { done <- bring(ctx, w.Hub) }()
+		go func() { done <- deliver(ctx, w.Hub) }()
 		synctest.Wait()
 		handler, _ := w.Hub.attach(api.ListenOptions{Answer: true})
 		copied, _ := w.next(printer)
@@ -105,29 +105,29 @@ func TestOutboxMessages(t *testing.T) {
 			t.Errorf("it says %v", err)
 		}
 	})
-	run("another one comes when a printing listener is stopped", func(t *testing.T, w *world, ctx context.Context) {
+	run("another one comes when a printing listener is stopped", func(t *testing.T, w *testHub, ctx context.Context) {
 		w.attach(ctx, api.ListenOptions{}, silent)
 		synctest.Wait()
 		done := make(chan error, 1)
-		go func() { done <- bring(ctx, w.Hub) }()
+		go func() { done <- deliver(ctx, w.Hub) }()
 		synctest.Wait()
 		w.attach(ctx, api.ListenOptions{}, answer(""))
-		if err := <-done; err != nil || len(w.hasPrinted()) > 0 {
-			t.Errorf("it says %v, and printed %q", err, w.hasPrinted())
+		if err := <-done; err != nil || len(w.printedLines()) > 0 {
+			t.Errorf("it says %v, and printed %q", err, w.printedLines())
 		}
 	})
-	run("a printing listener goes away with it", func(t *testing.T, w *world, ctx context.Context) {
+	run("a printing listener goes away with it", func(t *testing.T, w *testHub, ctx context.Context) {
 		l, err := w.Hub.attach(api.ListenOptions{})
 		if err != nil {
 			t.Fatal(err)
 		}
-		notNow(t, bring(ctx, w.Hub))
+		notNow(t, deliver(ctx, w.Hub))
 		w.detach(l)
-		if err := bring(ctx, w.Hub); err != nil || !slices.Equal(w.hasPrinted(), []string{"outbox x"}) {
-			t.Errorf("it says %v, and printed %q", err, w.hasPrinted())
+		if err := deliver(ctx, w.Hub); err != nil || !slices.Equal(w.printedLines(), []string{"outbox x"}) {
+			t.Errorf("it says %v, and printed %q", err, w.printedLines())
 		}
 	})
-	run("a listener fails again and again", func(t *testing.T, w *world, ctx context.Context) {
+	run("a listener fails again and again", func(t *testing.T, w *testHub, ctx context.Context) {
 		heard := 0
 		w.attach(ctx, api.ListenOptions{}, func(r api.ListenerEvent) *api.Answer {
 			if r.Type == api.ListenerMessage {
@@ -138,7 +138,7 @@ func TestOutboxMessages(t *testing.T) {
 		w.attach(ctx, api.ListenOptions{Answer: true}, answer("no"))
 		synctest.Wait()
 		for range 3 {
-			if err := bring(ctx, w.Hub); err == nil || err.Error() != "no" {
+			if err := deliver(ctx, w.Hub); err == nil || err.Error() != "no" {
 				t.Errorf("it says %v", err)
 			}
 			synctest.Wait()
@@ -153,11 +153,11 @@ func TestOutboxMessages(t *testing.T) {
 			t.Errorf("%d messages that failed are remembered", n)
 		}
 	})
-	run("it waits for a free listener", func(t *testing.T, w *world, ctx context.Context) {
+	run("it waits for a free listener", func(t *testing.T, w *testHub, ctx context.Context) {
 		w.attach(ctx, api.ListenOptions{Answer: true}, silent)
 		for _, waits := range []bool{false, true} { // the listener has the first
 			limited := timeout.Start(ctx, "", timeout.None)
-			go bring(limited, w.Hub)
+			go deliver(limited, w.Hub)
 			synctest.Wait()
 			if _, paused := limited.Elapsed(); paused != waits {
 				t.Errorf("the inbox sees it waiting: %v", paused)
@@ -165,21 +165,21 @@ func TestOutboxMessages(t *testing.T) {
 		}
 		w.Close()
 	})
-	run("the printer fails", func(t *testing.T, w *world, ctx context.Context) {
+	run("the printer fails", func(t *testing.T, w *testHub, ctx context.Context) {
 		w.print = func(context.Context, api.Message) error { return errors.New("disk full") }
-		notNow(t, bring(ctx, w.Hub))
+		notNow(t, deliver(ctx, w.Hub))
 	})
-	run("the agent stops", func(t *testing.T, w *world, ctx context.Context) {
+	run("the agent stops", func(t *testing.T, w *testHub, ctx context.Context) {
 		w.attach(ctx, api.ListenOptions{Answer: true}, silent)
 		done := make(chan error, 2)
 		for range 2 { // the listener has one, the other waits
-			go func() { done <- bring(ctx, w.Hub) }()
+			go func() { done <- deliver(ctx, w.Hub) }()
 			synctest.Wait()
 		}
 		start := time.Now()
 		w.Drain()
 		notNow(t, <-done)
-		notNow(t, bring(ctx, w.Hub))
+		notNow(t, deliver(ctx, w.Hub))
 		w.Close() // when the time for answers is over
 		notNow(t, <-done)
 		if took := time.Since(start); took > 0 {

@@ -18,7 +18,7 @@ import (
 )
 
 func TestOverloadedListenerShedsOnlyCalls(t *testing.T) {
-	simulate(t, func(t *testing.T, w *world) {
+	simulate(t, func(t *testing.T, w *testHub) {
 		const work, timeout, capacity = 40 * time.Millisecond, 200 * time.Millisecond, 200
 		var last string
 		w.attach(t.Context(), api.ListenOptions{Answer: true, Slots: 1}, func(ev api.ListenerEvent) *api.Answer {
@@ -65,7 +65,7 @@ func TestOverloadedListenerShedsOnlyCalls(t *testing.T) {
 }
 
 func TestCallsThatStartTooLateDoNotMakeAHandlerFailing(t *testing.T) {
-	simulate(t, func(t *testing.T, w *world) {
+	simulate(t, func(t *testing.T, w *testHub) {
 		l := w.withSlots(1)
 		call := func(timeout, took time.Duration, a api.Answer) {
 			ctx, cancel := context.WithTimeout(t.Context(), timeout)

@@ -22,10 +22,10 @@ func plainMessage(kind codec.Kind, body string) unicast.Message {
 	}
 }
 
-// TestPlainMessages: they are for those who listen to everything, or to the empty topic.
-func TestPlainMessages(t *testing.T) {
+// TestPlainMessagesReachListenersOfAllTopicsOrTheEmptyTopic: they are for those who listen to everything, or to the empty topic.
+func TestPlainMessagesReachListenersOfAllTopicsOrTheEmptyTopic(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w := newWorld()
+		w := newTestHub()
 		ctx, cancel := context.WithCancel(t.Context())
 		var mu sync.Mutex
 		var heard []string
@@ -37,13 +37,13 @@ func TestPlainMessages(t *testing.T) {
 			}
 			return &api.Answer{}
 		}
-		orders := w.attach(ctx, api.ListenOptions{Topics: []string{"orders.*", "default"}, Answer: true}, say("never"))
+		orders := w.attach(ctx, api.ListenOptions{Topics: []string{"orders.*", "default"}, Answer: true}, replyWith("never"))
 		all := w.attach(ctx, api.ListenOptions{}, keep)
 		synctest.Wait()
 		if _, err := w.Handle(ctx, plainMessage(codec.KindRequest, "x")); !errors.Is(err, unicast.ErrNoListener) {
 			t.Errorf("a request that nobody answers: %v", err)
 		}
-		empty := w.attach(ctx, api.ListenOptions{Topics: []string{""}, Answer: true}, say("yes"))
+		empty := w.attach(ctx, api.ListenOptions{Topics: []string{""}, Answer: true}, replyWith("yes"))
 		synctest.Wait()
 		if reply, err := w.Handle(ctx, plainMessage(codec.KindRequest, "x")); string(reply) != "yes x" || err != nil {
 			t.Errorf("%q, %v", reply, err)
@@ -60,20 +60,20 @@ func TestPlainMessages(t *testing.T) {
 		if want := []string{one, one, "push true 192.0.2.1:4000"}; !slices.Equal(heard, want) {
 			t.Errorf("heard %q, want %q", heard, want)
 		}
-		if len(w.hasPrinted()) > 0 {
-			t.Errorf("printed %q", w.hasPrinted())
+		if len(w.printedLines()) > 0 {
+			t.Errorf("printed %q", w.printedLines())
 		}
-		if _, err := w.Handle(t.Context(), plainMessage(codec.KindPush, "x")); err != nil || len(w.hasPrinted()) != 1 {
-			t.Errorf("with no listener: %v, printed %q", err, w.hasPrinted())
+		if _, err := w.Handle(t.Context(), plainMessage(codec.KindPush, "x")); err != nil || len(w.printedLines()) != 1 {
+			t.Errorf("with no listener: %v, printed %q", err, w.printedLines())
 		}
 	})
 }
 
-// TestNodesGoFirst: a flood of plain messages does not keep those of nodes from the
+// TestNodeMessagesTakePriorityOverPlainMessages: a flood of plain messages does not keep those of nodes from the
 // listeners.
-func TestNodesGoFirst(t *testing.T) {
+func TestNodeMessagesTakePriorityOverPlainMessages(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w := newWorld()
+		w := newTestHub()
 		ctx, cancel := context.WithCancel(t.Context())
 		var mu sync.Mutex
 		var listenerID string
@@ -91,8 +91,8 @@ func TestNodesGoFirst(t *testing.T) {
 		synctest.Wait()
 		var wg sync.WaitGroup
 		defer wg.Wait()
-		const strangers, nodes = 20, 5
-		for range strangers {
+		const plainClients, nodes = 20, 5
+		for range plainClients {
 			wg.Go(func() {
 				if reply, err := w.Handle(t.Context(), plainMessage(codec.KindRequest, "stranger")); string(reply) != "ok" || err != nil {
 					t.Errorf("%q, %v", reply, err)
@@ -117,7 +117,7 @@ func TestNodesGoFirst(t *testing.T) {
 		synctest.Wait()
 		giveUp()
 		var order []string
-		for range strangers + nodes {
+		for range plainClients + nodes {
 			synctest.Wait()
 			mu.Lock()
 			r := held[len(held)-1]

@@ -19,16 +19,16 @@ import (
 )
 
 // simulate runs test in simulated time, on a hub that prints nothing.
-func simulate(t *testing.T, test func(t *testing.T, w *world)) {
+func simulate(t *testing.T, test func(t *testing.T, w *testHub)) {
 	synctest.Test(t, func(t *testing.T) {
-		w := newWorld()
-		w.mode, w.member = PrintOff, entered{}
+		w := newTestHub()
+		w.mode, w.member = PrintOff, fakeMembership{}
 		defer w.Close()
 		test(t, w)
 	})
 }
 
-func (w *world) withSlots(slots int, topics ...string) *listener {
+func (w *testHub) withSlots(slots int, topics ...string) *listener {
 	l, _ := w.Hub.attach(api.ListenOptions{Topics: topics, Answer: true, Slots: slots})
 	return l
 }
@@ -64,7 +64,7 @@ func text(events []api.ListenerEvent) string {
 }
 
 // workOff answers all that l gets, and returns its text.
-func (w *world) workOff(l *listener) string {
+func (w *testHub) workOff(l *listener) string {
 	var all []api.ListenerEvent
 	for {
 		events := take(w.Hub, l)
@@ -80,14 +80,14 @@ func (w *world) workOff(l *listener) string {
 	}
 }
 
-func (w *world) pushAll(from, topic string, bodies ...string) (results []<-chan error) {
+func (w *testHub) pushAll(from, topic string, bodies ...string) (results []<-chan error) {
 	for _, body := range bodies {
 		results = append(results, w.push(from, topic, body))
 	}
 	return results
 }
 
-func (w *world) described(l *listener) Handler {
+func (w *testHub) described(l *listener) Handler {
 	all := w.Handlers()
 	return all[slices.IndexFunc(all, func(h Handler) bool { return h.ListenerID == l.listenerID })]
 }
@@ -100,7 +100,7 @@ func expect[T comparable](t *testing.T, what string, got, want T) {
 }
 
 func TestEachListenerKeepsASendersOrder(t *testing.T) {
-	simulate(t, func(t *testing.T, w *world) {
+	simulate(t, func(t *testing.T, w *testHub) {
 		both, other := w.withSlots(8, "a", "b"), w.withSlots(1, "c")
 		w.push("n2", "a", "1")
 		w.push("n2", "b", "2")
@@ -116,7 +116,7 @@ func TestEachListenerKeepsASendersOrder(t *testing.T) {
 }
 
 func TestBroadcastsWaitOnlyForTheirListener(t *testing.T) {
-	simulate(t, func(t *testing.T, w *world) {
+	simulate(t, func(t *testing.T, w *testHub) {
 		slow, quick := w.withSlots(8, "slow"), w.withSlots(1, "quick")
 		var results []error
 		for i, topic := range []string{"slow", "slow", "quick"} {
@@ -137,7 +137,7 @@ func TestBroadcastsWaitOnlyForTheirListener(t *testing.T) {
 }
 
 func TestFrozenListenerLeavesItsTopicToAnother(t *testing.T) {
-	simulate(t, func(t *testing.T, w *world) {
+	simulate(t, func(t *testing.T, w *testHub) {
 		frozen, well := w.withSlots(4, "t"), w.withSlots(1, "t")
 		w.pushAll("n2", "t", "1", "2", "3", "4")
 		expect(t, "the listener that is well", w.workOff(well), "2 3 4")
@@ -154,7 +154,7 @@ func TestFrozenListenerLeavesItsTopicToAnother(t *testing.T) {
 }
 
 func TestFrozenListenerIsNoFreeMember(t *testing.T) {
-	simulate(t, func(t *testing.T, w *world) {
+	simulate(t, func(t *testing.T, w *testHub) {
 		l := oneSlot(w.Hub, "t", "@g")
 		slots := w.Slots("@g", "t")
 		for _, frozen := range []bool{true, false} {
@@ -168,7 +168,7 @@ func TestFrozenListenerIsNoFreeMember(t *testing.T) {
 }
 
 func TestGivenBackPushOvertakesNothing(t *testing.T) {
-	simulate(t, func(t *testing.T, w *world) {
+	simulate(t, func(t *testing.T, w *testHub) {
 		first, second := w.withSlots(1, "t"), w.withSlots(1, "t")
 		w.pushAll("n2", "t", "1", "2")
 		expect(t, "the second listener", w.workOff(second), "2")
@@ -181,9 +181,9 @@ func TestGivenBackPushOvertakesNothing(t *testing.T) {
 }
 
 func TestFullQueueHoldsUpOnlyItsSender(t *testing.T) {
-	simulate(t, func(t *testing.T, w *world) {
+	simulate(t, func(t *testing.T, w *testHub) {
 		memory := budget.New(512 << 20)
-		_ = w.Bind(entered{}, nil, memory)
+		_ = w.Bind(fakeMembership{}, nil, memory)
 		slow, other := w.withSlots(1, "slow"), w.withSlots(1, "other")
 		const pushes = 30
 		body := strings.Repeat("x", api.MaxMessage)
@@ -213,7 +213,7 @@ func TestFullQueueHoldsUpOnlyItsSender(t *testing.T) {
 }
 
 func TestStoppedOutputHoldsUpNoListener(t *testing.T) {
-	simulate(t, func(t *testing.T, w *world) {
+	simulate(t, func(t *testing.T, w *testHub) {
 		resume, print := make(chan struct{}), w.print
 		w.mode = PrintOn
 		w.print = func(ctx context.Context, m api.Message) error {
@@ -226,12 +226,12 @@ func TestStoppedOutputHoldsUpNoListener(t *testing.T) {
 		expect(t, "the listener", w.workOff(l), "3")
 		close(resume)
 		expect(t, "the result", <-printed[1], nil)
-		expect(t, "printed", fmt.Sprint(w.hasPrinted()), "[push 1 push 2]")
+		expect(t, "printed", fmt.Sprint(w.printedLines()), "[push 1 push 2]")
 	})
 }
 
 func TestAcceptedSendExpiresInTheQueue(t *testing.T) {
-	simulate(t, func(t *testing.T, w *world) {
+	simulate(t, func(t *testing.T, w *testHub) {
 		l := w.withSlots(1)
 		w.push("n2", "t", "1")
 		var result error
@@ -243,7 +243,7 @@ func TestAcceptedSendExpiresInTheQueue(t *testing.T) {
 }
 
 func TestDrainGetsWhatHadArrived(t *testing.T) {
-	simulate(t, func(t *testing.T, w *world) {
+	simulate(t, func(t *testing.T, w *testHub) {
 		l := w.withSlots(1, "t")
 		w.pushAll("n2", "t", "1", "2", "3")
 		awaited := submit(t, w.Hub, "", "t")
@@ -263,7 +263,7 @@ func TestDrainGetsWhatHadArrived(t *testing.T) {
 }
 
 func TestDrainLeavesItsQueueToASuccessor(t *testing.T) {
-	simulate(t, func(t *testing.T, w *world) {
+	simulate(t, func(t *testing.T, w *testHub) {
 		old := w.withSlots(1, "a", "b")
 		w.pushAll("n2", "a", "1", "2", "3")
 		w.push("n2", "b", "4")
@@ -275,7 +275,7 @@ func TestDrainLeavesItsQueueToASuccessor(t *testing.T) {
 }
 
 func TestDrainLeavesNothingToAFrozenListener(t *testing.T) {
-	simulate(t, func(t *testing.T, w *world) {
+	simulate(t, func(t *testing.T, w *testHub) {
 		old := w.withSlots(1, "t")
 		w.SetFrozen(w.withSlots(1, "t").listenerID, true)
 		w.pushAll("n2", "t", "1", "2", "3")
@@ -285,7 +285,7 @@ func TestDrainLeavesNothingToAFrozenListener(t *testing.T) {
 }
 
 func TestGivenBackMessageDoesNotCountTowardTheLimit(t *testing.T) {
-	simulate(t, func(t *testing.T, w *world) {
+	simulate(t, func(t *testing.T, w *testHub) {
 		l, _ := w.Hub.attach(api.ListenOptions{Answer: true, Limit: 1})
 		w.pushAll("n2", "t", "1", "2")
 		w.Answer(l.listenerID, take(w.Hub, l)[0].Seq, api.Answer{Verdict: api.Returned, Err: "the worker has ended"})
@@ -294,7 +294,7 @@ func TestGivenBackMessageDoesNotCountTowardTheLimit(t *testing.T) {
 }
 
 func TestReplyIsNotKept(t *testing.T) {
-	simulate(t, func(t *testing.T, w *world) {
+	simulate(t, func(t *testing.T, w *testHub) {
 		l := w.withSlots(1)
 		replies := make(chan []byte)
 		go func() {
@@ -310,7 +310,7 @@ func TestReplyIsNotKept(t *testing.T) {
 }
 
 func TestEndOfADrainCountsWhatIsLeft(t *testing.T) {
-	simulate(t, func(t *testing.T, w *world) {
+	simulate(t, func(t *testing.T, w *testHub) {
 		l := w.withSlots(1, "t")
 		results := w.pushAll("n2", "t", "1", "2", "3")
 		take(w.Hub, l)
@@ -327,7 +327,7 @@ func TestEndOfADrainCountsWhatIsLeft(t *testing.T) {
 }
 
 func TestPushesWaitForThePrintersSuccessor(t *testing.T) {
-	simulate(t, func(t *testing.T, w *world) {
+	simulate(t, func(t *testing.T, w *testHub) {
 		old, _ := w.Hub.attach(api.ListenOptions{})
 		seen := w.push("n2", "t", "1")
 		take(w.Hub, old)
@@ -341,7 +341,7 @@ func TestPushesWaitForThePrintersSuccessor(t *testing.T) {
 }
 
 func TestStopCountsWhatWaitedForAnEndedListener(t *testing.T) {
-	simulate(t, func(t *testing.T, w *world) {
+	simulate(t, func(t *testing.T, w *testHub) {
 		gone, working := w.withSlots(1, "a"), w.withSlots(1, "b")
 		w.detach(gone)
 		w.pushAll("n2", "a", "1", "2")
@@ -355,7 +355,7 @@ func TestStopCountsWhatWaitedForAnEndedListener(t *testing.T) {
 }
 
 func TestEndedListenersAreForgotten(t *testing.T) {
-	simulate(t, func(t *testing.T, w *world) {
+	simulate(t, func(t *testing.T, w *testHub) {
 		w.detach(w.withSlots(1, "t"))
 		w.push("n2", "t", "1")
 		for i := range 10 * maxEnded {
@@ -379,7 +379,7 @@ func TestTimeoutOfAClient(t *testing.T) {
 		"it still finishes": {&api.Answer{}, time.Minute, "<nil>"},
 		"it is frozen":      {nil, time.Minute + stopTimeout, errListenerStuck.Error()},
 	} {
-		simulate(t, func(t *testing.T, w *world) {
+		simulate(t, func(t *testing.T, w *testHub) {
 			l, _ := w.Hub.attach(api.ListenOptions{Answer: true, Timeout: time.Minute})
 			w.push("n2", "t", "1")
 			time.Sleep(time.Minute / 2)
@@ -407,8 +407,8 @@ func TestTimeoutOfAClient(t *testing.T) {
 }
 
 func TestEndedPrinterHoldsUpNoSender(t *testing.T) {
-	simulate(t, func(t *testing.T, w *world) {
-		_ = w.Bind(entered{}, nil, budget.New(512<<20))
+	simulate(t, func(t *testing.T, w *testHub) {
+		_ = w.Bind(fakeMembership{}, nil, budget.New(512<<20))
 		look, _ := w.Hub.attach(api.ListenOptions{})
 		w.detach(look)
 		began, body := time.Now(), strings.Repeat("x", api.MaxMessage)

@@ -62,7 +62,7 @@ func TestRemovedJobCountsAsCancelledOnlyIfItsRemoteClientStops(t *testing.T) {
 		for _, to := range []string{"n", "@g"} {
 			t.Run(name+" at "+to, func(t *testing.T) {
 				synctest.Test(t, func(t *testing.T) {
-					w := &resumeWorld{world: &world{Hub: New(Config{Mode: PrintOff})}, T: t}
+					w := &resumeWorld{testHub: &testHub{Hub: New(Config{Mode: PrintOff})}, T: t}
 					defer w.Close()
 					w.first = w.listen("t", "mine")
 					handler := outbox.HandlerFunc(func(ctx context.Context, tx *outbox.Tx, m outbox.Message) error {

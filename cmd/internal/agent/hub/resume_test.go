@@ -16,7 +16,7 @@ const returnTime = 10 * time.Second
 
 // resumeWorld begins with the job "1" at the listener first, whose secret is "mine".
 type resumeWorld struct {
-	*world
+	*testHub
 	*testing.T
 	first  *listener
 	result <-chan error
@@ -150,7 +150,7 @@ func TestStoredJobOfAReturningClient(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				ctx, cancel := context.WithCancelCause(t.Context())
-				w := &resumeWorld{world: newWorld(), T: t, cancel: cancel}
+				w := &resumeWorld{testHub: newTestHub(), T: t, cancel: cancel}
 				defer w.Close()
 				w.first = w.listen("t", "mine")
 				w.result = w.bring(ctx, "t", "1")

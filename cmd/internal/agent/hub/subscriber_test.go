@@ -16,7 +16,7 @@ import (
 )
 
 // subscribe subscribes at a new node, and returns that and the name of the subscriber.
-func (w *world) subscribe(t *testing.T, opts api.ListenOptions, fn func(api.ListenerEvent)) (node *parley.Node, listenerID string) {
+func (w *testHub) subscribe(t *testing.T, opts api.ListenOptions, fn func(api.ListenerEvent)) (node *parley.Node, listenerID string) {
 	node = parleytest.New(t).Start(parley.Config{Name: "a"})
 	if err := w.Bind(node.Cluster, node.Topics, nil); err != nil {
 		t.Fatal(err)
@@ -54,7 +54,7 @@ func (s *countingSink) Put(_ context.Context, ev api.ListenerEvent) bool {
 }
 
 func TestStreamGoesOnAsItsMarksAreAnswered(t *testing.T) {
-	simulate(t, func(t *testing.T, w *world) {
+	simulate(t, func(t *testing.T, w *testHub) {
 		const messages, window = 3 * maxMarks, maxMarks
 		sink := &countingSink{marks: make(chan uint64, messages)}
 		node, listenerID := w.subscribe(t, api.ListenOptions{Topics: []string{"t"}, Sink: sink}, func(api.ListenerEvent) {})
@@ -74,7 +74,7 @@ func TestStreamGoesOnAsItsMarksAreAnswered(t *testing.T) {
 }
 
 func TestFrozenSubscriberIsNoFreeMember(t *testing.T) {
-	simulate(t, func(t *testing.T, w *world) {
+	simulate(t, func(t *testing.T, w *testHub) {
 		var got atomic.Int32
 		opts := api.ListenOptions{Topics: []string{"t"}, Groups: []string{"@g"}, Answer: true}
 		node, listenerID := w.subscribe(t, opts, func(api.ListenerEvent) { got.Add(1) })
@@ -91,7 +91,7 @@ func TestFrozenSubscriberIsNoFreeMember(t *testing.T) {
 }
 
 func TestSuspendedSubscriberDoesNotKeepAMessage(t *testing.T) {
-	simulate(t, func(t *testing.T, w *world) {
+	simulate(t, func(t *testing.T, w *testHub) {
 		node, listenerID := w.subscribe(t, api.ListenOptions{Topics: []string{"t"}, Answer: true, Paused: true}, func(api.ListenerEvent) {})
 		_ = w.Report(listenerID, api.ListenerReport{Slots: 1, CommandState: api.CommandState{Timeout: time.Minute}})
 		synctest.Wait()

@@ -21,7 +21,7 @@ func TestPrintModes(t *testing.T) {
 		PrintTerminal: "send default,push default,broadcast default,outbox default",
 		PrintOn:       "send default,push default,broadcast default,outbox default,send t,push t,broadcast t,outbox t",
 	} {
-		w := newWorld()
+		w := newTestHub()
 		w.mode = mode
 		var handled []string
 		for _, topic := range []string{api.DefaultTopic, "t"} {
@@ -37,8 +37,8 @@ func TestPrintModes(t *testing.T) {
 				}
 			}
 		}
-		if strings.Join(handled, ",") != want || !slices.Equal(handled, w.hasPrinted()) {
-			t.Errorf("mode %d: handled %q, printed %q, want %s", mode, handled, w.hasPrinted(), want)
+		if strings.Join(handled, ",") != want || !slices.Equal(handled, w.printedLines()) {
+			t.Errorf("mode %d: handled %q, printed %q, want %s", mode, handled, w.printedLines(), want)
 		}
 	}
 }
@@ -59,7 +59,7 @@ func TestNearTopics(t *testing.T) {
 // A watching listener sees an outbox message once, and the message still waits for its worker.
 func TestWatchingIsNotHandling(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w := newWorld()
+		w := newTestHub()
 		w.mode = PrintLog
 		seen := 0
 		w.attach(t.Context(), api.ListenOptions{Watch: true}, func(r api.ListenerEvent) *api.Answer {
@@ -75,7 +75,7 @@ func TestWatchingIsNotHandling(t *testing.T) {
 			}
 			synctest.Wait()
 		}
-		w.attach(t.Context(), api.ListenOptions{Answer: true}, say("done"))
+		w.attach(t.Context(), api.ListenOptions{Answer: true}, replyWith("done"))
 		err := w.HandleOutbox(t.Context(), nil, order)
 		synctest.Wait()
 		if err != nil || seen != 1 {
@@ -87,7 +87,7 @@ func TestWatchingIsNotHandling(t *testing.T) {
 // NOT DELIVERED would be untrue of a message that a listener has received.
 func TestReceivedCopyIsNoMissingListener(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w := newWorld()
+		w := newTestHub()
 		w.mode = PrintLog
 		ctx, leave := context.WithCancel(t.Context())
 		defer leave()
