@@ -95,7 +95,7 @@ func TestDirectoryGetsRevocationsFromItsAgent(t *testing.T) {
 	go func() { <-agent.calls <- api.IdentityFeed{Revoked: lists[0]} }()
 	id := directoryOf(t, agent).Identity()
 	if !identity.HasPublished(id.Published(), lists[0]) {
-		t.Error("the Directory is open without the list")
+		t.Error("the Directory opened without the revocation list")
 	}
 	<-agent.calls <- api.IdentityFeed{Revoked: lists[1]}
 	testwait.For(t, "a change arrives", func() bool { return identity.HasPublished(id.Published(), lists[1]) })
@@ -104,12 +104,12 @@ func TestDirectoryGetsRevocationsFromItsAgent(t *testing.T) {
 	g.Pause()
 	again := <-agent.calls
 	if g.IsOpen() {
-		t.Error("after a sleep the gate opens without an answer")
+		t.Error("after a pause the gate opened before the agent answered")
 	}
 	again <- api.IdentityFeed{Revoked: lists[2]}
 	testwait.For(t, "the gate opens", g.IsOpen)
 	if !identity.HasPublished(id.Published(), lists[2]) {
-		t.Error("the gate is open without the list")
+		t.Error("the gate opened without the latest revocation list")
 	}
 }
 
@@ -140,7 +140,7 @@ func TestDirectoryGetsTheCharterFromItsAgent(t *testing.T) {
 	go func() { <-agent.calls <- first }()
 	id := directoryOf(t, agent).Identity()
 	if !friend.Of(id).Charter.State().Exists() {
-		t.Error("the Directory is open without the charter")
+		t.Error("the Directory opened without the charter")
 	}
 	<-agent.calls <- revoking("self")
 	testwait.For(t, "a revocation arrives", func() bool {

@@ -31,7 +31,7 @@ func TestBehindIsParsedFromAnOlderAgentsReason(t *testing.T) {
 		agent := oldOutbox{new(apitest.Scripted), api.OutboxEntry{ID: "n2/2", Node: "n2", Why: c.why, Attempts: c.attempts}}
 		e, err := serve(t, agent).OutboxShow(t.Context(), "n2/2")
 		if err != nil || e.Behind != c.behind {
-			t.Errorf("%q: behind %q, %v", c.why, e.Behind, err)
+			t.Errorf("%q: got Behind %q, %v; want %q", c.why, e.Behind, err, c.behind)
 		}
 	}
 }

@@ -23,7 +23,7 @@ func TestPipe(t *testing.T) {
 	node := ""
 	err := c.Pipe(t.Context(), to, time.Minute, io.NopCloser(strings.NewReader(body)), &out, func(n string) { node = n })
 	if err != nil || node != "n2" || out.String() != "to n2 on x y: "+body || a.Asked != fmt.Sprintf("pipe %+v 1m0s", to) {
-		t.Errorf("%v, joined with %s, %d bytes came back, asked %s", err, node, out.Len(), a.Asked)
+		t.Errorf("got %v, node %s, %d bytes, call %s; want the body echoed by n2", err, node, out.Len(), a.Asked)
 	}
 
 	// Before it is there, and after it.
@@ -31,7 +31,7 @@ func TestPipe(t *testing.T) {
 	for _, node := range []string{"nobody", "n2"} {
 		err := c.Pipe(t.Context(), api.SendOptions{Node: node}, time.Minute, io.NopCloser(strings.NewReader("")), io.Discard, func(string) {})
 		if f, ok := err.(*api.Fault); !ok || f.Code != api.CodeNoListener || f.Message != "nobody there \u00fc" || f.Exit != 7 {
-			t.Errorf("to %s: %v", node, err)
+			t.Errorf("to %s: got %v, want the scripted fault", node, err)
 		}
 	}
 	a.Err = nil
@@ -42,7 +42,7 @@ func TestPipe(t *testing.T) {
 	defer feed.Close()
 	err = c.Pipe(ctx, to, time.Minute, in, io.Discard, func(string) { cancel() })
 	if f, ok := err.(*api.Fault); !ok || f.Code != api.CodeCanceled {
-		t.Errorf("after it was given up: %v", err)
+		t.Errorf("after cancellation: got %v, want CodeCanceled", err)
 	}
 }
 

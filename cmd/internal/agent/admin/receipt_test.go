@@ -31,7 +31,7 @@ func startPassing(t *testing.T, route, header string) (control *net.UnixConn, fa
 	query := map[string]string{api.PathDial: "node=member", api.PathAccept: "port=1"}[route]
 	fmt.Fprintf(control, "POST %s?%s HTTP/1.1\r\nHost: agent\r\nUpgrade: %s\r\n%s\r\n", route, query, api.UpgradeDescriptors, header)
 	if resp, err := http.ReadResponse(bufio.NewReader(control), nil); err != nil || resp.StatusCode != http.StatusSwitchingProtocols {
-		t.Fatal(resp, err)
+		t.Fatalf("got %v, %v; want status 101", resp, err)
 	}
 	_, _ = control.Write([]byte{0})
 	if route == api.PathDial {
@@ -79,7 +79,7 @@ func TestAgentKeepsItsCopyUntilTheReceipt(t *testing.T) {
 		control, far = startPassing(t, route, "")
 		discard(control)
 		if !closes(far, time.Minute) {
-			t.Errorf("%s: the agent awaits the receipt of a released command", route)
+			t.Errorf("%s: the agent waits for a receipt from a client of an older release", route)
 		}
 	}
 }

@@ -103,7 +103,7 @@ func exchange(t *testing.T, near net.Conn, far net.Listener) (seenAs net.Addr) {
 			t.Fatal(err)
 		}
 		if got, err := io.ReadAll(ends[1]); string(got) != "bare bytes" {
-			t.Fatalf("%q, %v", got, err)
+			t.Fatalf("got %q, %v; want bare bytes", got, err)
 		}
 	}
 	return conn.RemoteAddr()
@@ -120,7 +120,7 @@ func dialThrough(t *testing.T, d *admin.Directory, node string) net.Conn {
 
 func needDescriptors(t *testing.T) {
 	if !socket.PassesDescriptors {
-		t.Skip("this system passes no descriptors")
+		t.Skip("this system cannot pass descriptors")
 	}
 }
 
@@ -132,10 +132,10 @@ func TestDialedConnectionsOutliveTheAgent(t *testing.T) {
 	plain, spliced := dialThrough(t, d, "member"), dialThrough(t, d, "spliced")
 	stop()
 	if _, ok := plain.(*net.TCPConn); !ok {
-		t.Errorf("the connection is a %T", plain)
+		t.Errorf("got a %T, want a *net.TCPConn", plain)
 	}
 	if s, ok := spliced.(*underlay.Spliced); !ok || s.OnwardRoundTrip != time.Second {
-		t.Errorf("the connection through a home is %#v", spliced)
+		t.Errorf("connection through a home: got %#v, want a Spliced with a round trip of 1s", spliced)
 	}
 	exchange(t, plain, r.peer)
 	exchange(t, spliced, r.peer)
@@ -150,7 +150,7 @@ func TestDialedConnectionClosesWithItsStandIn(t *testing.T) {
 		conn := dialThrough(t, d, node)
 		_ = testwait.Receive(t, "the stand-in", r.standIns).Close()
 		if _, err := conn.Read(make([]byte, 1)); !errors.Is(err, net.ErrClosed) {
-			t.Errorf("%s: %v", node, err)
+			t.Errorf("%s: got %v, want net.ErrClosed", node, err)
 		}
 	}
 }
@@ -163,7 +163,7 @@ func TestStandInClosesWithItsConnection(t *testing.T) {
 	d, _ := openDirectory(t, path)
 	exchange(t, dialThrough(t, d, "member"), r.peer)
 	standIn := testwait.Receive(t, "the stand-in", r.standIns)
-	testwait.For(t, "the agent has let go", func() bool { return underlay.IsClosed(standIn) })
+	testwait.For(t, "the agent closes the stand-in", func() bool { return underlay.IsClosed(standIn) })
 }
 
 func TestAgentCopiesWhatItCannotPass(t *testing.T) {
@@ -226,14 +226,14 @@ func TestDialsThatTheAgentDoesNotMake(t *testing.T) {
 		return err
 	}
 	if err := dial("asleep"); err == nil || !strings.Contains(err.Error(), "no home of asleep answers") {
-		t.Errorf("a dial that fails: %v", err)
+		t.Errorf("failing dial: got %v, want the agent's error", err)
 	}
 	if err := dial("released"); err != underlay.ErrDirect {
-		t.Errorf("a provider without one port: %v", err)
+		t.Errorf("provider without a shared port: got %v, want ErrDirect", err)
 	}
 	stop()
 	if err := dial("member"); err != underlay.ErrDirect {
-		t.Errorf("without an agent: %v", err)
+		t.Errorf("without an agent: got %v, want ErrDirect", err)
 	}
 
 	released := &http.Server{Handler: http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
@@ -244,7 +244,7 @@ func TestDialsThatTheAgentDoesNotMake(t *testing.T) {
 	go released.Serve(ln)
 	defer released.Close()
 	if err := dial("member"); err != underlay.ErrDirect {
-		t.Errorf("an agent without the route: %v", err)
+		t.Errorf("agent without the route: got %v, want ErrDirect", err)
 	}
 }
 
@@ -291,7 +291,7 @@ func TestOnlyOffersOfSharedListenersAreShared(t *testing.T) {
 	}
 	r.change(func() {
 		if !r.offers["own/rep"].Shared || r.offers["foreign/rep"].Shared {
-			t.Errorf("the offers are %+v", r.offers)
+			t.Errorf("got offers %+v, want only own/rep shared", r.offers)
 		}
 	})
 }

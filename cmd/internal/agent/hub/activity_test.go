@@ -33,7 +33,7 @@ func TestFailuresInARow(t *testing.T) {
 			a.count(new(m), api.Answer{Err: "failed", Verdict: c.verdict})
 		}
 		if a.counts.FailedInARow != c.inARow || a.counts.FewJobs != c.few {
-			t.Errorf("%s: got %+v", name, a.counts)
+			t.Errorf("%s: got %+v, want FailedInARow %d, FewJobs %v", name, a.counts, c.inARow, c.few)
 		}
 	}
 }
@@ -48,11 +48,11 @@ func TestRejectionDoesNotQuoteAnotherMessage(t *testing.T) {
 		}
 		report(0, api.CommandState{Down: true, Error: "no such module", AtStart: true})
 		if got := send(); !strings.Contains(got, "no such module") {
-			t.Errorf("before any message: %s", got)
+			t.Errorf("before any message: got %s, want the startup error", got)
 		}
 		report(0, api.CommandState{Down: true, Error: "ValueError: a salary"})
 		if got := send(); strings.Contains(got, "salary") || !strings.Contains(got, "cannot run") {
-			t.Errorf("after a crash: %s", got)
+			t.Errorf("after a crash: got %s, want a generic error without the message body", got)
 		}
 	})
 }
@@ -67,7 +67,7 @@ func TestListenerWithAllSlotsStuckIsReportedAsFrozen(t *testing.T) {
 		expect(t, "with a free slot", isReported(), false)
 		second := w.push("n2", "t", "2")
 		take(w.Hub, l)
-		expect(t, "with a message within its time", isReported(), false)
+		expect(t, "with a message within its timeout", isReported(), false)
 		<-second
 		expect(t, "with all slots stuck", isReported(), true)
 		w.Answer(l.listenerID, stuck.Seq, api.Answer{})

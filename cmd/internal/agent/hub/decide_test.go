@@ -31,20 +31,20 @@ func TestDeciderDependsOnListeners(t *testing.T) {
 		group   string
 		want    decider
 	}{
-		"nothing":                          {want: byAgent},
-		"a watcher":                        {present: present{watcher}, want: byAgent},
-		"a printer":                        {present: present{printer}, want: byPrinters},
-		"a printer and a handler":          {present: present{printer, handler}, want: byHandlers},
-		"a handler beside one that's down": {present: present{downHandler, handler}, want: byHandlers},
-		"a handler that is down":           {present: present{printer, downHandler}, want: byAwayHandler},
-		"a handler that drains":            {present: present{printer, drainingHandler}, want: byAwayHandler},
-		"a handler that has ended":         {present: present{printer, endedHandler}, want: byPrinters},
-		"a configured handler":             {present: present{printer, configured(Scope{Topics: []string{"t"}})}, want: byAwayHandler},
-		"one for all topics":               {present: present{printer, configured(Scope{})}, want: byAwayHandler},
-		"one for another topic":            {present: present{printer, configured(Scope{Topics: []string{"u"}})}, want: byPrinters},
-		"a group without listeners":        {present: present{handler}, group: "@g", want: byNobody},
-		"a handler outside the group":      {present: present{printer, downHandler, configured(Scope{})}, group: "@g", want: byPrinters},
-		"a configured handler in it":       {present: present{printer, configured(Scope{Groups: []string{"@g"}})}, group: "@g", want: byAwayHandler},
+		"nothing":                     {want: byAgent},
+		"a watcher":                   {present: present{watcher}, want: byAgent},
+		"a printer":                   {present: present{printer}, want: byPrinters},
+		"a printer and a handler":     {present: present{printer, handler}, want: byHandlers},
+		"one handler up and one down": {present: present{downHandler, handler}, want: byHandlers},
+		"a handler that is down":      {present: present{printer, downHandler}, want: byAwayHandler},
+		"a handler that drains":       {present: present{printer, drainingHandler}, want: byAwayHandler},
+		"a detached handler":          {present: present{printer, endedHandler}, want: byPrinters},
+		"a configured handler":        {present: present{printer, configured(Scope{Topics: []string{"t"}})}, want: byAwayHandler},
+		"one for all topics":          {present: present{printer, configured(Scope{})}, want: byAwayHandler},
+		"one for another topic":       {present: present{printer, configured(Scope{Topics: []string{"u"}})}, want: byPrinters},
+		"a group without listeners":   {present: present{handler}, group: "@g", want: byNobody},
+		"a handler outside the group": {present: present{printer, downHandler, configured(Scope{})}, group: "@g", want: byPrinters},
+		"a configured handler in it":  {present: present{printer, configured(Scope{Groups: []string{"@g"}})}, group: "@g", want: byAwayHandler},
 	} {
 		h, _ := groupHub()
 		for _, add := range c.present {
@@ -55,7 +55,7 @@ func TestDeciderDependsOnListeners(t *testing.T) {
 		got := h.decideLocked(h.audienceOfLocked(c.group, "t"), api.KindSend, unclaimed)
 		h.mu.Unlock()
 		if got != c.want || (h.Check(api.KindSend, c.group, "t") == nil) != c.want.delivers() {
-			t.Errorf("with %s the decider is %d, want %d; a query says %v", name, got, c.want, h.Check(api.KindSend, c.group, "t"))
+			t.Errorf("with %s: got decider %d, want %d; Check returned %v", name, got, c.want, h.Check(api.KindSend, c.group, "t"))
 		}
 		h.Close()
 	}
@@ -72,7 +72,7 @@ func TestPrintingAFailingJobDoesNotHandleIt(t *testing.T) {
 		looked := w.attach(t.Context(), api.ListenOptions{Limit: 1}, replyWith(""))
 		for range 2 { // at the second attempt both have ended
 			if err := w.HandleOutbox(t.Context(), nil, job); !errors.Is(err, outbox.ErrNotNow) {
-				t.Errorf("got %v", err)
+				t.Errorf("got %v, want ErrNotNow", err)
 			}
 			<-looked
 			synctest.Wait()
@@ -86,7 +86,7 @@ func TestListenerWithOverlappingPatternsGetsOneCopy(t *testing.T) {
 	l, _ := h.attach(api.ListenOptions{Topics: []string{"a.*", "a.b", "a.b", "*.b"}, Watch: true})
 	h.Take(t.Context(), push("n2", "a.b", ""), func(error) {})
 	if got := take(h, l); len(got) != 1 {
-		t.Errorf("it has %d copies", len(got))
+		t.Errorf("got %d copies, want 1", len(got))
 	}
 }
 
@@ -120,7 +120,7 @@ func TestPrinterDoesNotHandleMessageOfDetachedHandler(t *testing.T) {
 		w.detach(handler) // before it was sent the message
 		expect(t, "a second copy", len(take(w.Hub, printer)), 0)
 		if err := <-done; !errors.Is(err, unicast.ErrNoListener) {
-			t.Errorf("got %v", err)
+			t.Errorf("got %v, want ErrNoListener", err)
 		}
 	})
 }

@@ -57,10 +57,10 @@ func TestMembershipFollowsListeners(t *testing.T) {
 	one, two := oneSlot(h, "*", "@g", "@own"), oneSlot(h, "*", "@g")
 	_, err := h.attach(api.ListenOptions{Groups: []string{"@g", "@new", "@admins"}})
 	if f, ok := errors.AsType[*api.Fault](err); !ok || f.Code != api.CodeRefused {
-		t.Errorf("a reserved group: %v", err)
+		t.Errorf("reserved group: got %v, want CodeRefused", err)
 	}
 	if h.detach(one); !in["@g"] || !in["@own"] || in["@new"] {
-		t.Errorf("with one listener left the node is in %v", in)
+		t.Errorf("with one listener left: got groups %v, want @g and @own but not @new", in)
 	}
 	if h.Answer(two.listenerID, api.SeqDrain, api.Answer{}); in["@g"] {
 		t.Error("a draining listener keeps the node in its group")
@@ -110,7 +110,7 @@ func TestSlotsCountAllWork(t *testing.T) {
 			offers("a", 1, "busy")
 			offers("b", own, "busy")
 			if err := <-submit(t, h, "@g", "b"); !errors.Is(err, unicast.ErrBusy) {
-				t.Errorf("a job without a slot: %v", err)
+				t.Errorf("job without a slot: got %v, want ErrBusy", err)
 			}
 			<-done
 			h.next(wide)
@@ -138,7 +138,7 @@ func TestDeclinedMessageIsNotDelivered(t *testing.T) {
 			synctest.Wait()
 		}
 		if err := <-done; !errors.Is(err, unicast.ErrNoListener) || in["@g"] {
-			t.Errorf("got %v, and the node is in %v", err, in)
+			t.Errorf("got %v and groups %v, want ErrNoListener and no @g", err, in)
 		}
 	})
 }

@@ -99,10 +99,10 @@ func TestWithoutListenersAgentPrintsAllButRequests(t *testing.T) {
 			t.Error(err)
 		}
 		if _, err := w.Handle(t.Context(), mail(codec.KindRequest, "t", "x")); !errors.Is(err, unicast.ErrNoListener) {
-			t.Errorf("a request: %v", err)
+			t.Errorf("request: got %v, want ErrNoListener", err)
 		}
 		if got := w.printedLines(); !slices.Equal(got, []string{"send x", "push x", "broadcast x"}) {
-			t.Errorf("printed %q", got)
+			t.Errorf("printed %q, want the send, the push and the broadcast", got)
 		}
 	})
 }
@@ -111,7 +111,7 @@ func TestPrinterFails(t *testing.T) {
 	broken := errors.New("disk full")
 	h := New(Config{Mode: PrintOn, Print: func(context.Context, api.Message) error { return broken }})
 	if _, err := h.Handle(t.Context(), mail(codec.KindSend, "t", "x")); !errors.Is(err, broken) {
-		t.Errorf("a send that could not be printed: %v", err)
+		t.Errorf("send that could not be printed: got %v, want the print error", err)
 	}
 }
 
@@ -145,26 +145,26 @@ func TestPrintingListeners(t *testing.T) {
 		}
 		// A request is shown too, but printing it is no answer.
 		if _, err := w.Handle(t.Context(), mail(codec.KindRequest, "x", "4")); !errors.Is(err, unicast.ErrNoListener) {
-			t.Errorf("a request: %v", err)
+			t.Errorf("request: got %v, want ErrNoListener", err)
 		}
 		synctest.Wait()
 		cancel()
 		synctest.Wait()
 		if want := []string{"send 1", "push 2", "send 3", "request 4"}; !slices.Equal(heard["all"], want) {
-			t.Errorf("the one for all heard %q", heard["all"])
+			t.Errorf("the listener for all topics got %q, want %q", heard["all"], want)
 		}
 		if want := []string{"send 1", "push 2", "request 4"}; !slices.Equal(heard["orders"], want) {
-			t.Errorf("the one for orders heard %q", heard["orders"])
+			t.Errorf("the listener for orders got %q, want %q", heard["orders"], want)
 		}
 		if got := w.printedLines(); got != nil {
-			t.Errorf("the agent printed %q", got)
+			t.Errorf("the agent printed %q, want nothing", got)
 		}
 		// They are gone, so the agent prints again.
 		if _, err := w.Handle(t.Context(), mail(codec.KindSend, "x", "5")); err != nil {
 			t.Error(err)
 		}
 		if got := w.printedLines(); !slices.Equal(got, []string{"send 5"}) {
-			t.Errorf("the agent printed %q", got)
+			t.Errorf("the agent printed %q, want send 5", got)
 		}
 	})
 }
@@ -192,7 +192,7 @@ func TestPrintingListenerFails(t *testing.T) {
 				t.Error(err)
 			}
 			if got := w.printedLines(); !slices.Equal(got, []string{"send x"}) {
-				t.Errorf("%s: the agent printed %q", how, got)
+				t.Errorf("%s: the agent printed %q, want send x", how, got)
 			}
 		})
 	}
@@ -221,7 +221,7 @@ func TestAnsweringListenersAreUsedRoundRobin(t *testing.T) {
 			count[who]++
 		}
 		if count["a"] != 10 || count["b"] != 10 || count["c"] != 10 || len(count) != 3 {
-			t.Errorf("turns: %v", count)
+			t.Errorf("got message counts %v, want 10 each for a, b and c", count)
 		}
 		if w.printedLines() != nil {
 			t.Error("the agent printed what was answered")
@@ -238,7 +238,7 @@ func TestListenerErrorReachesTheSender(t *testing.T) {
 		synctest.Wait()
 		for _, kind := range []codec.Kind{codec.KindSend, codec.KindRequest} {
 			if _, err := w.Handle(t.Context(), mail(kind, "t", "x")); err == nil || err.Error() != "no such order" {
-				t.Errorf("%v: %v", kind, err)
+				t.Errorf("%v: got %v, want no such order", kind, err)
 			}
 		}
 	})
@@ -271,7 +271,7 @@ func TestWaitingMessagesKeepTheirOrder(t *testing.T) {
 		cancel()
 		<-gone
 		if !slices.Equal(got, want) {
-			t.Errorf("the order is %v", got)
+			t.Errorf("got order %v, want %v", got, want)
 		}
 	})
 }

@@ -163,7 +163,7 @@ func TestIsolationReservesOneProcess(t *testing.T) {
 		w.Answer(sibling.listenerID, w.receive(sibling), api.Answer{})
 		release := <-reserved
 		if _, err := w.Isolate(t.Context(), storedID(3, 0), "@g", "b"); !errors.Is(err, unicast.ErrBusy) {
-			t.Errorf("a second suspect: %v", err)
+			t.Errorf("isolating a second job: got %v, want ErrBusy", err)
 		}
 		w.expect(w.startJob("@g", "a", storedID(4, 0)), unicast.ErrBusy)
 		w.expect(w.startJob("", "b", storedID(4, 0)), unicast.ErrBusy)

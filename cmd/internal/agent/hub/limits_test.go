@@ -49,7 +49,7 @@ func TestMessagesBeyondSlotsWait(t *testing.T) {
 			synctest.Wait()
 			mu.Lock()
 			if want := min(2+done, 5); len(given) != want {
-				t.Fatalf("after %d answers it was given %d messages, want %d", done, len(given), want)
+				t.Fatalf("after %d answers the listener got %d messages, want %d", done, len(given), want)
 			}
 			seq := given[done].Seq
 			mu.Unlock()
@@ -81,7 +81,7 @@ func TestWaitForAListenerStopsAtSendersDeadline(t *testing.T) {
 				ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 				defer cancel()
 				if _, err := w.Handle(ctx, mail(codec.KindRequest, "t", "x")); !errors.Is(err, context.DeadlineExceeded) {
-					t.Errorf("got %v", err)
+					t.Errorf("got %v, want DeadlineExceeded", err)
 				}
 			}()
 		}
@@ -90,7 +90,7 @@ func TestWaitForAListenerStopsAtSendersDeadline(t *testing.T) {
 		mu.Lock()
 		defer mu.Unlock()
 		if want := []string{api.ListenerAttached, api.ListenerMessage, api.ListenerCancel}; !slices.Equal(types, want) {
-			t.Errorf("the listener was told %q, want %q", types, want)
+			t.Errorf("the listener got events %q, want %q", types, want)
 		}
 	})
 }
@@ -122,11 +122,11 @@ func TestListenerDetachesWithMessagesPending(t *testing.T) {
 		defer cancel()
 		w.attach(ctx2, api.ListenOptions{Answer: true, Topics: []string{"t"}}, replyWith("b"))
 		if r := <-second; r.err != nil || r.reply != "b 2" {
-			t.Errorf("the one that waited: %+v", r)
+			t.Errorf("waiting request: got %+v, want the reply b 2", r)
 		}
 		leave()
 		if r := <-first; !errors.Is(r.err, errListenerGone) {
-			t.Errorf("the one that was given away: %+v", r)
+			t.Errorf("request held by the detached listener: got %+v, want errListenerGone", r)
 		}
 	})
 }
@@ -145,13 +145,13 @@ func TestLastListenerDetachesWithMessagesWaiting(t *testing.T) {
 		synctest.Wait()
 		leave()
 		if err := <-request; !errors.Is(err, unicast.ErrNoListener) {
-			t.Errorf("the request: %v", err)
+			t.Errorf("request: got %v, want ErrNoListener", err)
 		}
 		if err := <-send; err != nil {
-			t.Errorf("the send: %v", err)
+			t.Errorf("send: got %v, want nil", err)
 		}
 		if got := w.printedLines(); !slices.Equal(got, []string{"send s"}) {
-			t.Errorf("printed %q", got)
+			t.Errorf("printed %q, want send s", got)
 		}
 	})
 }
@@ -177,7 +177,7 @@ func TestListenerDetachesAtItsMessageLimit(t *testing.T) {
 			<-gone
 			want := []string{api.ListenerAttached, api.ListenerMessage, api.ListenerMessage, api.ListenerEnd}
 			if !slices.Equal(types, want) {
-				t.Errorf("answer %v: told %q, want %q", answer, types, want)
+				t.Errorf("answer %v: got events %q, want %q", answer, types, want)
 			}
 			if got := w.printedLines(); !slices.Equal(got, []string{"send 2"}) {
 				t.Errorf("answer %v: the agent printed %q, want what came after the limit", answer, got)
@@ -230,7 +230,7 @@ func TestSlowPrintingListener(t *testing.T) {
 		mu.Lock()
 		defer mu.Unlock()
 		if heard != 7 || lost != n-7 {
-			t.Errorf("the listener heard %d and missed %d, want 7 and %d", heard, lost, n-7)
+			t.Errorf("the listener received %d and missed %d, want 7 and %d", heard, lost, n-7)
 		}
 	})
 }
@@ -261,10 +261,10 @@ func TestStalledListenerDoesNotBlockSenders(t *testing.T) {
 		select {
 		case <-returned:
 		default:
-			t.Fatal("a stopped listener holds up pushes and broadcasts")
+			t.Fatal("a stalled listener blocks pushes and broadcasts")
 		}
 		if len(w.printedLines()) == 0 {
-			t.Error("its queue takes any number of empty messages")
+			t.Error("the queue accepts an unlimited number of empty messages")
 		}
 	})
 }
@@ -292,7 +292,7 @@ func TestSlowListenerThrottlesPushesAndMissesNone(t *testing.T) {
 		}
 		cancel()
 		if <-gone; got != pushes {
-			t.Errorf("it got %d of %d", got, pushes)
+			t.Errorf("the listener got %d pushes, want %d", got, pushes)
 		}
 	})
 }
@@ -336,7 +336,7 @@ func TestTotalQueueMemoryIsBounded(t *testing.T) {
 			push("all")
 		}
 		if got := held(); got != 2*(size+listeners*messageBytes) {
-			t.Errorf("two messages to all hold %d bytes", got)
+			t.Errorf("two shared messages hold %d bytes, want %d", got, 2*(size+listeners*messageBytes))
 		}
 		for i := range listeners {
 			for range 8 {
@@ -344,7 +344,7 @@ func TestTotalQueueMemoryIsBounded(t *testing.T) {
 			}
 		}
 		if got := held(); got > copiesBytes || got < copiesBytes-2*size {
-			t.Errorf("all hold %d bytes", got)
+			t.Errorf("the queues hold %d bytes, want just under %d", got, copiesBytes)
 		}
 		late, stop := context.WithCancel(t.Context())
 		gone = append(gone, w.attach(late, api.ListenOptions{Topics: []string{"late"}}, func(r api.ListenerEvent) *api.Answer {
@@ -358,10 +358,10 @@ func TestTotalQueueMemoryIsBounded(t *testing.T) {
 		push("late")
 		push("late")
 		if got := held(); got != before+size+messageBytes {
-			t.Errorf("one that comes when all is full has %d bytes, want a message", got-before)
+			t.Errorf("a listener attached at the limit holds %d bytes, want one message", got-before)
 		}
 		if want := 2 + 8*listeners + 2; heard != want {
-			t.Errorf("the one that reads got %d messages, want %d", heard, want)
+			t.Errorf("the reading listener got %d messages, want %d", heard, want)
 		}
 		cancel()
 		stop()
@@ -369,7 +369,7 @@ func TestTotalQueueMemoryIsBounded(t *testing.T) {
 			<-g
 		}
 		if got := held(); got != 0 {
-			t.Errorf("%d bytes are held by nobody", got)
+			t.Errorf("%d bytes are held after the listeners detached, want 0", got)
 		}
 	})
 }
@@ -384,12 +384,12 @@ func TestClose(t *testing.T) {
 		synctest.Wait()
 		w.Close()
 		if err := <-got; !errors.Is(err, ErrStopping) {
-			t.Errorf("what was under way: %v", err)
+			t.Errorf("request in progress: got %v, want ErrStopping", err)
 		}
 		<-gone
 		for _, err := range w.Listen(t.Context(), "n", api.ListenOptions{}) {
 			if err == nil {
-				t.Error("a closed hub takes listeners")
+				t.Error("a closed hub accepted a listener")
 			}
 		}
 		w.Answer("nobody", 1, api.Answer{}) // a late answer is ignored
@@ -408,7 +408,7 @@ func TestMatchTopic(t *testing.T) {
 		{"orders*", "orders.new", true}, {"orders.*.new", "orders.eu.new", true}, {"orders.*.new", "orders.eu.de.new", false},
 	} {
 		if got := matchAny([]string{c.pattern}, c.topic); got != c.want {
-			t.Errorf("matchAny(%q, %q) = %v", c.pattern, c.topic, got)
+			t.Errorf("matchAny(%q, %q) = %v, want %v", c.pattern, c.topic, got, c.want)
 		}
 	}
 }

@@ -16,7 +16,7 @@ func TestOnlyATimeoutIsBlamedOnTheListeners(t *testing.T) {
 	} {
 		err := new(message).notStartedError(cause)
 		if errors.Is(err, ErrNotStarted) != isTimeout || !unicast.IsRejection(err) || !errors.Is(err, cause) {
-			t.Errorf("%v becomes %v", cause, err)
+			t.Errorf("%v: got %v, want a rejection that wraps the cause, with ErrNotStarted = %v", cause, err, isTimeout)
 		}
 	}
 }

@@ -49,11 +49,11 @@ func TestPushWaitsForACommandThatIsDown(t *testing.T) {
 			ctx, cancel := context.WithTimeout(t.Context(), time.Hour)
 			defer cancel()
 			if _, err := w.Handle(ctx, mail(codec.KindSend, "t", "x")); !errors.Is(err, unicast.ErrNoListener) {
-				t.Errorf("%s: a send got %v", name, err)
+				t.Errorf("%s: send: got %v, want ErrNoListener", name, err)
 			}
 			_, err := w.Handle(t.Context(), mail(codec.KindPush, "t", "x"))
 			if (err != nil) != c.rejected || time.Since(began) != c.waits {
-				t.Errorf("%s: a push got %v after %v", name, err, time.Since(began))
+				t.Errorf("%s: push: got %v after %v, want rejected = %v after %v", name, err, time.Since(began), c.rejected, c.waits)
 			}
 		})
 	}
@@ -67,7 +67,7 @@ func TestSuspendedListenerDoesNotKeepAStoredJob(t *testing.T) {
 		began := time.Now()
 		err := w.HandleOutbox(t.Context(), nil, outbox.Message{Topic: "t"})
 		if took := time.Since(began); !errors.Is(err, errListenerStuck) || took < time.Hour+stopTimeout || took > 61*time.Minute {
-			t.Errorf("got %v after %v", err, took)
+			t.Errorf("got %v after %v, want errListenerStuck after just over an hour", err, took)
 		}
 	})
 }

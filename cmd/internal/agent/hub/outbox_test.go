@@ -35,7 +35,7 @@ func TestOutboxMessages(t *testing.T) {
 	notNow := func(t *testing.T, err error) {
 		t.Helper()
 		if !errors.Is(err, outbox.ErrNotNow) {
-			t.Errorf("it says %v", err)
+			t.Errorf("got %v, want ErrNotNow", err)
 		}
 	}
 	answer := func(text string) func(api.ListenerEvent) *api.Answer {
@@ -45,25 +45,25 @@ func TestOutboxMessages(t *testing.T) {
 
 	run("nobody listens, with --print on", func(t *testing.T, w *testHub, ctx context.Context) {
 		if err := deliver(ctx, w.Hub); err != nil || !slices.Equal(w.printedLines(), []string{"outbox x"}) {
-			t.Errorf("it says %v, and printed %q", err, w.printedLines())
+			t.Errorf("got %v and printed %q, want nil and the message", err, w.printedLines())
 		}
 	})
 	run("a listener answers", func(t *testing.T, w *testHub, ctx context.Context) {
 		w.attach(ctx, api.ListenOptions{Answer: true}, answer(""))
 		if err := deliver(ctx, w.Hub); err != nil || len(w.printedLines()) > 0 {
-			t.Errorf("it says %v, and printed %q", err, w.printedLines())
+			t.Errorf("got %v and printed %q, want nil and nothing", err, w.printedLines())
 		}
 	})
 	run("a listener fails", func(t *testing.T, w *testHub, ctx context.Context) {
 		w.attach(ctx, api.ListenOptions{Answer: true}, answer("no"))
 		if err := deliver(ctx, w.Hub); err == nil || errors.Is(err, outbox.ErrNotNow) || err.Error() != "no" {
-			t.Errorf("it says %v", err)
+			t.Errorf("got %v, want the listener's error", err)
 		}
 	})
 	run("a listener does not answer", func(t *testing.T, w *testHub, ctx context.Context) {
 		w.attach(ctx, api.ListenOptions{Answer: true}, silent)
 		if err := deliver(ctx, w.Hub); !errors.Is(err, context.DeadlineExceeded) || errors.Is(err, outbox.ErrNotNow) {
-			t.Errorf("it says %v", err)
+			t.Errorf("got %v, want DeadlineExceeded without ErrNotNow", err)
 		}
 		notNow(t, deliver(ctx, w.Hub)) // now that it is busy
 	})
@@ -79,7 +79,7 @@ func TestOutboxMessages(t *testing.T) {
 		ev, _ := w.next(l)
 		w.Answer(l.listenerID, ev.Seq, api.Answer{})
 		if err := <-done; err != nil || len(w.printedLines()) > 0 {
-			t.Errorf("it says %v, and printed %q", err, w.printedLines())
+			t.Errorf("got %v and printed %q, want nil and nothing", err, w.printedLines())
 		}
 	})
 	run("a confirmation comes between two attempts", func(t *testing.T, w *testHub, ctx context.Context) {
@@ -91,7 +91,7 @@ func TestOutboxMessages(t *testing.T) {
 		w.detach(l)
 		notNow(t, deliver(ctx, w.Hub))
 	})
-	run("a handler comes when a printing listener is stopped", func(t *testing.T, w *testHub, ctx context.Context) {
+	run("a handler attaches while a printing listener is stalled", func(t *testing.T, w *testHub, ctx context.Context) {
 		printer, _ := w.Hub.attach(api.ListenOptions{})
 		done := make(chan error, 1)
 		go func() { done <- deliver(ctx, w.Hub) }()
@@ -102,10 +102,10 @@ func TestOutboxMessages(t *testing.T) {
 		job, _ := w.next(handler)
 		w.Answer(handler.listenerID, job.Seq, api.Answer{Err: "no"})
 		if err := <-done; err == nil || err.Error() != "no" {
-			t.Errorf("it says %v", err)
+			t.Errorf("got %v, want the handler's error", err)
 		}
 	})
-	run("another one comes when a printing listener is stopped", func(t *testing.T, w *testHub, ctx context.Context) {
+	run("a second printing listener attaches while the first is stalled", func(t *testing.T, w *testHub, ctx context.Context) {
 		w.attach(ctx, api.ListenOptions{}, silent)
 		synctest.Wait()
 		done := make(chan error, 1)
@@ -113,10 +113,10 @@ func TestOutboxMessages(t *testing.T) {
 		synctest.Wait()
 		w.attach(ctx, api.ListenOptions{}, answer(""))
 		if err := <-done; err != nil || len(w.printedLines()) > 0 {
-			t.Errorf("it says %v, and printed %q", err, w.printedLines())
+			t.Errorf("got %v and printed %q, want nil and nothing", err, w.printedLines())
 		}
 	})
-	run("a printing listener goes away with it", func(t *testing.T, w *testHub, ctx context.Context) {
+	run("a printing listener detaches without confirming", func(t *testing.T, w *testHub, ctx context.Context) {
 		l, err := w.Hub.attach(api.ListenOptions{})
 		if err != nil {
 			t.Fatal(err)
@@ -124,7 +124,7 @@ func TestOutboxMessages(t *testing.T) {
 		notNow(t, deliver(ctx, w.Hub))
 		w.detach(l)
 		if err := deliver(ctx, w.Hub); err != nil || !slices.Equal(w.printedLines(), []string{"outbox x"}) {
-			t.Errorf("it says %v, and printed %q", err, w.printedLines())
+			t.Errorf("got %v and printed %q, want nil and the message", err, w.printedLines())
 		}
 	})
 	run("a listener fails again and again", func(t *testing.T, w *testHub, ctx context.Context) {
@@ -139,18 +139,18 @@ func TestOutboxMessages(t *testing.T) {
 		synctest.Wait()
 		for range 3 {
 			if err := deliver(ctx, w.Hub); err == nil || err.Error() != "no" {
-				t.Errorf("it says %v", err)
+				t.Errorf("got %v, want the listener's error", err)
 			}
 			synctest.Wait()
 		}
 		if heard != 1 {
-			t.Errorf("one that prints heard it %d times", heard)
+			t.Errorf("the printing listener got the message %d times, want 1", heard)
 		}
 		for i := range 2 * maxShown {
 			_ = w.HandleOutbox(ctx, nil, outbox.Message{ID: fmt.Sprint("n2/s/", 2+i), From: fmt.Sprint("n", i)})
 		}
 		if n := len(w.shown); n > maxShown {
-			t.Errorf("%d messages that failed are remembered", n)
+			t.Errorf("%d failed messages are remembered, want at most %d", n, maxShown)
 		}
 	})
 	run("it waits for a free listener", func(t *testing.T, w *testHub, ctx context.Context) {
@@ -160,7 +160,7 @@ func TestOutboxMessages(t *testing.T) {
 			go deliver(limited, w.Hub)
 			synctest.Wait()
 			if _, paused := limited.Elapsed(); paused != waits {
-				t.Errorf("the inbox sees it waiting: %v", paused)
+				t.Errorf("got timeout paused = %v, want %v", paused, waits)
 			}
 		}
 		w.Close()
@@ -183,7 +183,7 @@ func TestOutboxMessages(t *testing.T) {
 		w.Close() // when the time for answers is over
 		notNow(t, <-done)
 		if took := time.Since(start); took > 0 {
-			t.Errorf("that took %v", took)
+			t.Errorf("shutdown took %v, want 0", took)
 		}
 	})
 }

@@ -59,7 +59,7 @@ func TestOverloadedListenerShedsOnlyCalls(t *testing.T) {
 		}
 		calls.Wait()
 		if succeeded.Load() < capacity*95/100 || shed.Load() < 2*capacity*95/100 {
-			t.Errorf("%d calls succeeded, and %d were shed in time", succeeded.Load(), shed.Load())
+			t.Errorf("%d calls succeeded and %d were shed in time, want at least 190 and 380", succeeded.Load(), shed.Load())
 		}
 	})
 }
@@ -81,7 +81,7 @@ func TestCallsThatStartTooLateDoNotMakeAHandlerFailing(t *testing.T) {
 		for wantInARow, timeout := range []time.Duration{time.Second / 2, 5 * time.Second} {
 			call(timeout, timeout, api.Answer{Err: "killed"})
 			if got := w.Handlers()[0].FailedInARow; got != wantInARow {
-				t.Errorf("%d consecutive failures after a timeout of %v", got, timeout)
+				t.Errorf("got %d consecutive failures after a timeout of %v, want %d", got, timeout, wantInARow)
 			}
 		}
 	})

@@ -41,12 +41,12 @@ func TestPlainMessagesReachListenersOfAllTopicsOrTheEmptyTopic(t *testing.T) {
 		all := w.attach(ctx, api.ListenOptions{}, keep)
 		synctest.Wait()
 		if _, err := w.Handle(ctx, plainMessage(codec.KindRequest, "x")); !errors.Is(err, unicast.ErrNoListener) {
-			t.Errorf("a request that nobody answers: %v", err)
+			t.Errorf("unanswered request: got %v, want ErrNoListener", err)
 		}
 		empty := w.attach(ctx, api.ListenOptions{Topics: []string{""}, Answer: true}, replyWith("yes"))
 		synctest.Wait()
 		if reply, err := w.Handle(ctx, plainMessage(codec.KindRequest, "x")); string(reply) != "yes x" || err != nil {
-			t.Errorf("%q, %v", reply, err)
+			t.Errorf("got %q, %v; want yes x", reply, err)
 		}
 		if _, err := w.Handle(ctx, plainMessage(codec.KindPush, "x")); err != nil {
 			t.Error(err)
@@ -58,13 +58,13 @@ func TestPlainMessagesReachListenersOfAllTopicsOrTheEmptyTopic(t *testing.T) {
 		<-empty
 		one := "request true 192.0.2.1:4000"
 		if want := []string{one, one, "push true 192.0.2.1:4000"}; !slices.Equal(heard, want) {
-			t.Errorf("heard %q, want %q", heard, want)
+			t.Errorf("got %q, want %q", heard, want)
 		}
 		if len(w.printedLines()) > 0 {
-			t.Errorf("printed %q", w.printedLines())
+			t.Errorf("printed %q, want nothing", w.printedLines())
 		}
 		if _, err := w.Handle(t.Context(), plainMessage(codec.KindPush, "x")); err != nil || len(w.printedLines()) != 1 {
-			t.Errorf("with no listener: %v, printed %q", err, w.printedLines())
+			t.Errorf("with no listener: got %v and printed %q, want nil and one line", err, w.printedLines())
 		}
 	})
 }
@@ -95,7 +95,7 @@ func TestNodeMessagesTakePriorityOverPlainMessages(t *testing.T) {
 		for range plainClients {
 			wg.Go(func() {
 				if reply, err := w.Handle(t.Context(), plainMessage(codec.KindRequest, "stranger")); string(reply) != "ok" || err != nil {
-					t.Errorf("%q, %v", reply, err)
+					t.Errorf("got %q, %v; want ok", reply, err)
 				}
 			})
 		}
@@ -103,7 +103,7 @@ func TestNodeMessagesTakePriorityOverPlainMessages(t *testing.T) {
 		for i := range nodes {
 			wg.Go(func() {
 				if reply, err := w.Handle(t.Context(), mail(codec.KindRequest, fmt.Sprint(i), "node")); string(reply) != "ok" || err != nil {
-					t.Errorf("%q, %v", reply, err)
+					t.Errorf("got %q, %v; want ok", reply, err)
 				}
 			})
 		}
@@ -111,7 +111,7 @@ func TestNodeMessagesTakePriorityOverPlainMessages(t *testing.T) {
 		brief, giveUp := context.WithCancel(t.Context())
 		wg.Go(func() {
 			if _, err := w.Handle(brief, mail(codec.KindRequest, "brief", "node")); !errors.Is(err, context.Canceled) {
-				t.Errorf("it gave up, and got %v", err)
+				t.Errorf("cancelled request: got %v, want Canceled", err)
 			}
 		})
 		synctest.Wait()
@@ -127,7 +127,7 @@ func TestNodeMessagesTakePriorityOverPlainMessages(t *testing.T) {
 		}
 		for i, who := range order {
 			if want := i >= 1 && i <= nodes; want != (who == "node") {
-				t.Errorf("the messages came in this order: %q", order)
+				t.Errorf("got order %q, want all node messages right after the first message", order)
 				break
 			}
 		}
