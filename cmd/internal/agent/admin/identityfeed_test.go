@@ -22,7 +22,7 @@ import (
 	"github.com/parley-mesh/parley/internal/testutil/testwait"
 )
 
-// certified is an agent that has an identity, and no feed.
+// certified is a fake agent that has an identity but no identity feed.
 type certified struct {
 	*registry
 	dir string
@@ -32,7 +32,7 @@ func (c certified) Info(context.Context) (api.Info, error) {
 	return api.Info{Name: "self", Identity: &api.Identity{Dir: c.dir}}, nil
 }
 
-// feeding hands the test a channel for each call of IdentityFeed.
+// feeding is a fake agent that gives the test a channel for each call of IdentityFeed.
 type feeding struct {
 	certified
 	calls chan chan api.IdentityFeed

@@ -8,7 +8,7 @@ import (
 	"github.com/parley-mesh/parley/internal/control/api"
 )
 
-// oldOutbox answers as an agent that predates OutboxEntry.Behind.
+// oldOutbox is a fake agent that predates OutboxEntry.Behind.
 type oldOutbox struct {
 	*apitest.Scripted
 	entry api.OutboxEntry

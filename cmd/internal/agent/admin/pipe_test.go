@@ -26,7 +26,7 @@ func TestPipe(t *testing.T) {
 		t.Errorf("got %v, node %s, %d bytes, call %s; want the body echoed by n2", err, node, out.Len(), a.Asked)
 	}
 
-	// Before it is there, and after it.
+	// A fault arrives intact both before and after the pipe has opened.
 	a.Err = api.NewFault(api.CodeNoListener, "", "nobody there \u00fc", nil)
 	for _, node := range []string{"nobody", "n2"} {
 		err := c.Pipe(t.Context(), api.SendOptions{Node: node}, time.Minute, io.NopCloser(strings.NewReader("")), io.Discard, func(string) {})
@@ -36,7 +36,7 @@ func TestPipe(t *testing.T) {
 	}
 	a.Err = nil
 
-	// A caller that gives up does not wait for the end of its input.
+	// A cancelled caller does not wait for its input to reach EOF.
 	ctx, cancel := context.WithCancel(t.Context())
 	in, feed := io.Pipe()
 	defer feed.Close()
@@ -46,7 +46,7 @@ func TestPipe(t *testing.T) {
 	}
 }
 
-// failingPipe ends a pipe that is still being written to.
+// failingPipe is a fake agent that fails a pipe while the caller is still writing.
 type failingPipe struct{ apitest.Scripted }
 
 func (a *failingPipe) Pipe(_ context.Context, _ api.SendOptions, _ time.Duration, in io.ReadCloser, _ io.Writer, begun func(string)) error {
@@ -56,7 +56,6 @@ func (a *failingPipe) Pipe(_ context.Context, _ api.SendOptions, _ time.Duration
 	return api.NewFault(api.CodeHandlerFailed, "", "no space left", nil)
 }
 
-// What the agent says of a pipe's end arrives, although the caller has more to write.
 func TestPipeFaultArrivesWhileCallerIsWriting(t *testing.T) {
 	c := serve(t, &failingPipe{})
 	for range testwait.Size(40, 200) {

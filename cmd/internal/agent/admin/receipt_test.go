@@ -18,7 +18,8 @@ import (
 	"github.com/parley-mesh/parley/internal/testutil/testwait"
 )
 
-// startPassing makes the agent pass a connection. It returns the control connection, and the far end of the passed one.
+// startPassing makes the agent pass a connection's descriptor. It returns the control connection and the remote end
+// of the passed connection.
 func startPassing(t *testing.T, route, header string) (control *net.UnixConn, far net.Conn) {
 	t.Helper()
 	path := filepath.Join(sockettest.ShortDir(t), "a.sock")

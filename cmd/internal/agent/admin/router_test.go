@@ -22,12 +22,12 @@ import (
 	"github.com/parley-mesh/parley/internal/testutil/testwait"
 )
 
-// routing is an agent with a Router. The node's name says what a dial does.
+// routing is a fake agent with a Router. The dialed node's name selects the behavior of Dial.
 type routing struct {
 	*registry
-	peer     net.Listener      // where dials end
-	shared   chan net.Listener // stand for the gossip port, one for each call of Share
-	standIns chan net.Conn     // of the first dials
+	peer     net.Listener      // the target of all dials
+	shared   chan net.Listener // fake gossip ports, one for each call of Share
+	standIns chan net.Conn     // stand-in connections of the first dials
 }
 
 func (r *routing) Router() underlay.Router { return r }
@@ -88,7 +88,7 @@ func startRouting(t *testing.T, path string) (r *routing, stop func()) {
 	return r, stop
 }
 
-// exchange fails unless bytes and the end of the input pass from near to the next connection of far, and bytes back.
+// exchange checks that data and EOF pass in both directions between near and the next connection that far accepts.
 func exchange(t *testing.T, near net.Conn, far net.Listener) (seenAs net.Addr) {
 	t.Helper()
 	defer near.Close()
@@ -184,7 +184,7 @@ func TestAgentCopiesWhatItCannotPass(t *testing.T) {
 	}
 }
 
-// A socket that ssh forwards carries bytes, and drops descriptors.
+// A socket forwarded by ssh carries bytes but drops descriptors.
 func TestDialThroughAForwardedSocket(t *testing.T) {
 	dir := sockettest.ShortDir(t)
 	r, _ := startRouting(t, filepath.Join(dir, "a.sock"))
@@ -208,7 +208,7 @@ func TestDialThroughAForwardedSocket(t *testing.T) {
 	})
 	d, _ := openDirectory(t, front.Addr().String())
 	conn := dialThrough(t, d, "member")
-	if socket.PassesDescriptors { // the first attempt
+	if socket.PassesDescriptors { // discard the connection of the first attempt
 		if lost, err := r.peer.Accept(); err == nil {
 			_ = lost.Close()
 		}
@@ -278,7 +278,7 @@ func TestSharedListenerGetsConnectionsAcrossRestarts(t *testing.T) {
 	})
 }
 
-// A plain program that is exposed has no listener in this process.
+// An exposed external program has no listener in this process.
 func TestOnlyOffersOfSharedListenersAreShared(t *testing.T) {
 	path := filepath.Join(sockettest.ShortDir(t), "a.sock")
 	r, _ := startRouting(t, path)

@@ -48,7 +48,7 @@ func TestDeciderDependsOnListeners(t *testing.T) {
 	} {
 		h, _ := groupHub()
 		for _, add := range c.present {
-			h.Check(api.KindSend, c.group, "t") // what the hub remembers of the topic must not outlast the change
+			h.Check(api.KindSend, c.group, "t") // fill the topic cache, which the change must invalidate
 			add(h)
 		}
 		h.mu.Lock()
@@ -70,7 +70,7 @@ func TestPrintingAFailingJobDoesNotHandleIt(t *testing.T) {
 			return &api.Answer{Verdict: api.NotNow, Err: "no database"}
 		})
 		looked := w.attach(t.Context(), api.ListenOptions{Limit: 1}, replyWith(""))
-		for range 2 { // at the second attempt both have ended
+		for range 2 { // both listeners have detached by the second attempt
 			if err := w.HandleOutbox(t.Context(), nil, job); !errors.Is(err, outbox.ErrNotNow) {
 				t.Errorf("got %v, want ErrNotNow", err)
 			}
@@ -117,7 +117,7 @@ func TestPrinterDoesNotHandleMessageOfDetachedHandler(t *testing.T) {
 		printer, _ := w.Hub.attach(api.ListenOptions{})
 		done := submit(t, w.Hub, "", "t")
 		w.workOff(printer)
-		w.detach(handler) // before it was sent the message
+		w.detach(handler) // before the handler receives the message
 		expect(t, "a second copy", len(take(w.Hub, printer)), 0)
 		if err := <-done; !errors.Is(err, unicast.ErrNoListener) {
 			t.Errorf("got %v, want ErrNoListener", err)

@@ -9,7 +9,7 @@ import (
 	"github.com/parley-mesh/parley/internal/net/flush"
 )
 
-// offerSink takes each message that it is offered, and notes its topic.
+// offerSink accepts every offered message and records its topic.
 type offerSink struct {
 	api.Sink
 	topics chan string

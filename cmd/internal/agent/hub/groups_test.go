@@ -13,7 +13,7 @@ import (
 	"github.com/parley-mesh/parley/unicast"
 )
 
-// fakeMembership is a membership whose policy reserves @admins.
+// fakeMembership records the groups that the node has entered. Its policy reserves @admins.
 type fakeMembership map[string]bool
 
 func (e fakeMembership) Exit(group string) error { delete(e, group); return nil }
@@ -38,7 +38,7 @@ func oneSlot(h *Hub, topic string, groups ...string) *listener {
 	return l
 }
 
-// submit delivers a send until the hub blocks. Its sender gives up after a minute.
+// submit starts a send with a one-minute timeout, and returns once the hub blocks.
 func submit(t *testing.T, h *Hub, group, topic string) <-chan error {
 	done := make(chan error, 1)
 	go func() {

@@ -16,7 +16,7 @@ import (
 	"github.com/parley-mesh/parley/unicast"
 )
 
-// testHub is a hub whose printer remembers.
+// testHub is a Hub that records what it prints.
 type testHub struct {
 	*Hub
 	mu      sync.Mutex
@@ -40,8 +40,8 @@ func (w *testHub) printedLines() []string {
 	return slices.Clone(w.printed)
 }
 
-// attach starts a listener that answers each message with what fn says; a nil
-// answer means that it keeps the message.
+// attach starts a listener that answers each message with the result of fn. A nil result leaves the message
+// unanswered.
 func (w *testHub) attach(ctx context.Context, opts api.ListenOptions, fn func(api.ListenerEvent) *api.Answer) (gone <-chan struct{}) {
 	events := w.Listen(ctx, "n", opts)
 	done := make(chan struct{})
@@ -80,7 +80,7 @@ func push(from, topic, body string) unicast.Message {
 	return unicast.Message{Kind: codec.KindPush, From: from, Topic: topic, Body: []byte(body)}
 }
 
-// push brings a push as the mailbox does, and returns where its result arrives.
+// push delivers a push as the mailbox does, and returns a channel for its result.
 func (w *testHub) push(from, topic, body string) <-chan error {
 	done := make(chan error, 1)
 	w.Take(context.Background(), push(from, topic, body), func(err error) { done <- err })
@@ -143,7 +143,7 @@ func TestPrintingListeners(t *testing.T) {
 				t.Error(err)
 			}
 		}
-		// A request is shown too, but printing it is no answer.
+		// A request is printed too, but printing does not answer it.
 		if _, err := w.Handle(t.Context(), mail(codec.KindRequest, "x", "4")); !errors.Is(err, unicast.ErrNoListener) {
 			t.Errorf("request: got %v, want ErrNoListener", err)
 		}
@@ -159,7 +159,7 @@ func TestPrintingListeners(t *testing.T) {
 		if got := w.printedLines(); got != nil {
 			t.Errorf("the agent printed %q, want nothing", got)
 		}
-		// They are gone, so the agent prints again.
+		// The listeners have detached, so the agent prints again.
 		if _, err := w.Handle(t.Context(), mail(codec.KindSend, "x", "5")); err != nil {
 			t.Error(err)
 		}
@@ -169,8 +169,7 @@ func TestPrintingListeners(t *testing.T) {
 	})
 }
 
-// A listener that could not print, or went away, does not count as having
-// handled the message.
+// A listener that fails to print or detaches has not handled the message.
 func TestPrintingListenerFails(t *testing.T) {
 	for _, how := range []string{"says so", "goes away"} {
 		synctest.Test(t, func(t *testing.T) {
@@ -244,7 +243,7 @@ func TestListenerErrorReachesTheSender(t *testing.T) {
 	})
 }
 
-// Otherwise a stream of messages lets some wait until their time ends.
+// Without FIFO order, a steady stream of messages could starve some until they time out.
 func TestWaitingMessagesKeepTheirOrder(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const messages = 50

@@ -14,7 +14,7 @@ import (
 	"github.com/parley-mesh/parley/unicast"
 )
 
-// workerHub is a hub with workers in the group @g.
+// workerHub is a Hub with workers in the group @g.
 type workerHub struct {
 	*Hub
 	t *testing.T
@@ -33,7 +33,7 @@ func (w workerHub) worker(process, topic string) *listener {
 	return l
 }
 
-// storedID returns the message ID of a job whose dead letter was retried that often.
+// storedID returns the message ID of a job whose dead letter was retried the given number of times.
 func storedID(job, retries int) string {
 	return fmt.Sprintf("n2/%016x%016x/%d", job, retries, job+retries)
 }
@@ -71,7 +71,7 @@ func TestHungJobTakesOneSlot(t *testing.T) {
 			first := w.startJob(group, "t", storedID(1, 0))
 			hung := w.receive(l)
 			w.expect(first, unicast.ErrNoResult)
-			for range 2 { // it uses up one attempt per timeout
+			for range 2 { // the job uses up one attempt per timeout
 				w.expect(w.startJob(group, "t", retry), errStillRunning)
 				w.expect(w.startJob(group, "t", retry), outbox.ErrNotNow)
 				time.Sleep(time.Minute + stopTimeout)
@@ -132,7 +132,7 @@ func TestOutcomeOfUnfinishedJob(t *testing.T) {
 	})
 }
 
-// outcomeOf names the way in which an inbox treats an error of HandleOutbox.
+// outcomeOf classifies an error of HandleOutbox as an inbox would.
 func outcomeOf(err error) string {
 	switch {
 	case err == nil || errors.Is(err, outbox.ErrNotNow):

@@ -17,7 +17,6 @@ import (
 	"github.com/parley-mesh/parley/unicast"
 )
 
-// A listener gets no more than it can do at a time; the rest waits.
 func TestMessagesBeyondSlotsWait(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newTestHub()
@@ -61,7 +60,6 @@ func TestMessagesBeyondSlotsWait(t *testing.T) {
 	})
 }
 
-// The one that waits for a free listener gives up when its sender does.
 func TestWaitForAListenerStopsAtSendersDeadline(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newTestHub()
@@ -73,10 +71,10 @@ func TestWaitForAListenerStopsAtSendersDeadline(t *testing.T) {
 			mu.Lock()
 			defer mu.Unlock()
 			types = append(types, r.Type)
-			return nil // never
+			return nil // never answer
 		})
 		synctest.Wait()
-		for range 2 { // the first is given to it, the second waits
+		for range 2 { // the listener gets the first request, and the second waits
 			go func() {
 				ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 				defer cancel()
@@ -85,7 +83,7 @@ func TestWaitForAListenerStopsAtSendersDeadline(t *testing.T) {
 				}
 			}()
 		}
-		time.Sleep(2 * time.Second) // of the bubble
+		time.Sleep(2 * time.Second)
 		synctest.Wait()
 		mu.Lock()
 		defer mu.Unlock()
@@ -95,8 +93,8 @@ func TestWaitForAListenerStopsAtSendersDeadline(t *testing.T) {
 	})
 }
 
-// What a listener that goes away was not given yet goes to another; what it was
-// given fails, and says that it may have been done.
+// A waiting message goes to another listener. A message that the detached listener had received fails, because it may
+// have been handled.
 func TestListenerDetachesWithMessagesPending(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newTestHub()
@@ -186,8 +184,7 @@ func TestListenerDetachesAtItsMessageLimit(t *testing.T) {
 	}
 }
 
-// A printing listener that does not read is told what it missed, and holds up
-// nobody.
+// A printing listener that does not read blocks no sender, and is notified of how many messages it missed.
 func TestSlowPrintingListener(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newTestHub()
@@ -220,7 +217,7 @@ func TestSlowPrintingListener(t *testing.T) {
 			})
 			synctest.Wait()
 		}
-		// It was given one, six wait, the agent printed the others itself.
+		// The listener has one message, six are queued, and the agent printed the rest.
 		if got := len(w.printedLines()); got != n-7 {
 			t.Errorf("the agent printed %d, want %d", got, n-7)
 		}
@@ -235,8 +232,8 @@ func TestSlowPrintingListener(t *testing.T) {
 	})
 }
 
-// A printing listener that has stopped holds up pushes only once and gossip never, and what
-// waits for it is bounded even when the messages are empty.
+// A stalled printing listener blocks pushes only once and gossip never. Its queue is bounded even when the messages
+// are empty.
 func TestStalledListenerDoesNotBlockSenders(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newTestHub()
@@ -269,7 +266,6 @@ func TestStalledListenerDoesNotBlockSenders(t *testing.T) {
 	})
 }
 
-// A printing listener that works slows a flood of pushes down, and misses none.
 func TestSlowListenerThrottlesPushesAndMissesNone(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newTestHub()
@@ -297,8 +293,8 @@ func TestSlowListenerThrottlesPushesAndMissesNone(t *testing.T) {
 	})
 }
 
-// What listeners that do not read hold together is bounded, each has a message in any
-// case, and one that reads gets all. A body that they share counts once.
+// The total memory queued for stalled listeners is bounded, and a shared body counts once. Every listener can still
+// queue one message, and a listener that reads gets all messages.
 func TestTotalQueueMemoryIsBounded(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newTestHub()

@@ -13,7 +13,7 @@ import (
 	"github.com/parley-mesh/parley/unicast"
 )
 
-// attachReporting attaches an answering listener, and returns the function by which it reports.
+// attachReporting attaches an answering listener, and returns a function that reports its state to the hub.
 func (w *testHub) attachReporting(t *testing.T, fn func(api.ListenerEvent) *api.Answer) func(slots int, state api.CommandState) {
 	w.attach(t.Context(), api.ListenOptions{Answer: true, Paused: true}, fn)
 	listenerID := w.Handlers()[0].ListenerID

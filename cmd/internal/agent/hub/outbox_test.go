@@ -14,8 +14,8 @@ import (
 	"github.com/parley-mesh/parley/outbox"
 )
 
-// An outbox brings again what fails, and gives up on it after some failures, so what is no
-// fault of the message must not count as one.
+// An outbox retries a failed message and gives up after several failures, so a problem that the message did not cause
+// must not count as a failure.
 func TestOutboxMessages(t *testing.T) {
 	deliver := func(ctx context.Context, h *Hub) error {
 		ctx, cancel := context.WithTimeout(ctx, 10*time.Second) // as an Inbox does
@@ -65,7 +65,7 @@ func TestOutboxMessages(t *testing.T) {
 		if err := deliver(ctx, w.Hub); !errors.Is(err, context.DeadlineExceeded) || errors.Is(err, outbox.ErrNotNow) {
 			t.Errorf("got %v, want DeadlineExceeded without ErrNotNow", err)
 		}
-		notNow(t, deliver(ctx, w.Hub)) // now that it is busy
+		notNow(t, deliver(ctx, w.Hub)) // the listener is still busy
 	})
 	run("a printing listener does not confirm", func(t *testing.T, w *testHub, ctx context.Context) {
 		w.attach(ctx, api.ListenOptions{}, silent)
@@ -155,7 +155,7 @@ func TestOutboxMessages(t *testing.T) {
 	})
 	run("it waits for a free listener", func(t *testing.T, w *testHub, ctx context.Context) {
 		w.attach(ctx, api.ListenOptions{Answer: true}, silent)
-		for _, waits := range []bool{false, true} { // the listener has the first
+		for _, waits := range []bool{false, true} { // the listener takes the first message
 			limited := timeout.Start(ctx, "", timeout.None)
 			go deliver(limited, w.Hub)
 			synctest.Wait()
@@ -172,7 +172,7 @@ func TestOutboxMessages(t *testing.T) {
 	run("the agent stops", func(t *testing.T, w *testHub, ctx context.Context) {
 		w.attach(ctx, api.ListenOptions{Answer: true}, silent)
 		done := make(chan error, 2)
-		for range 2 { // the listener has one, the other waits
+		for range 2 { // the listener takes one message, and the other waits
 			go func() { done <- deliver(ctx, w.Hub) }()
 			synctest.Wait()
 		}
@@ -180,7 +180,7 @@ func TestOutboxMessages(t *testing.T) {
 		w.Drain()
 		notNow(t, <-done)
 		notNow(t, deliver(ctx, w.Hub))
-		w.Close() // when the time for answers is over
+		w.Close() // as when the grace period expires
 		notNow(t, <-done)
 		if took := time.Since(start); took > 0 {
 			t.Errorf("shutdown took %v, want 0", took)

@@ -22,7 +22,6 @@ func plainMessage(kind codec.Kind, body string) unicast.Message {
 	}
 }
 
-// TestPlainMessagesReachListenersOfAllTopicsOrTheEmptyTopic: they are for those who listen to everything, or to the empty topic.
 func TestPlainMessagesReachListenersOfAllTopicsOrTheEmptyTopic(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newTestHub()
@@ -69,8 +68,6 @@ func TestPlainMessagesReachListenersOfAllTopicsOrTheEmptyTopic(t *testing.T) {
 	})
 }
 
-// TestNodeMessagesTakePriorityOverPlainMessages: a flood of plain messages does not keep those of nodes from the
-// listeners.
 func TestNodeMessagesTakePriorityOverPlainMessages(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newTestHub()
@@ -107,7 +104,7 @@ func TestNodeMessagesTakePriorityOverPlainMessages(t *testing.T) {
 				}
 			})
 		}
-		// One that gives up does not leave the others waiting.
+		// A cancelled request must not leave the others waiting.
 		brief, giveUp := context.WithCancel(t.Context())
 		wg.Go(func() {
 			if _, err := w.Handle(brief, mail(codec.KindRequest, "brief", "node")); !errors.Is(err, context.Canceled) {
