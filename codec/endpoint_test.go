@@ -72,7 +72,7 @@ func TestInvalidEndpoints(t *testing.T) {
 	}
 }
 
-func TestErrorOfAnEndpointHidesCredentials(t *testing.T) {
+func TestEndpointErrorHidesCredentials(t *testing.T) {
 	for _, endpoint := range []string{
 		"postgres://me:secret@host/db", "tcp://me:secret@10.0.0.5:1", "me:secret@host:1", "http://secret@host",
 		"http://me:secret/+@host", "me:secret://@host", "http://me:secret@host/" + strings.Repeat("a", MaxURL),

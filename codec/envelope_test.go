@@ -21,8 +21,8 @@ func fromHex(t testing.TB, fields ...string) []byte {
 	return b
 }
 
-// sendEnvelope is a valid envelope, encoded.
-func sendEnvelope(t testing.TB) []byte {
+// encodedEnvelope is a valid envelope, encoded.
+func encodedEnvelope(t testing.TB) []byte {
 	t.Helper()
 	e := goldenEnvelopes["envelope-send"]
 	b, err := e.Append(nil)
@@ -46,14 +46,14 @@ func TestEnvelopeLayout(t *testing.T) {
 		"6f7264657273", // orders
 		"68656c6c6f",   // hello
 	)
-	got := sendEnvelope(t)
+	got := encodedEnvelope(t)
 	if !bytes.Equal(got, want) {
 		t.Errorf("\n got %x\nwant %x", got, want)
 	}
 }
 
 func TestEnvelopeTimeout(t *testing.T) {
-	const most = math.MaxUint32 * time.Millisecond
+	const maxTimeout = math.MaxUint32 * time.Millisecond
 	for _, row := range []struct{ in, out time.Duration }{
 		{0, 0},
 		{-time.Hour, time.Millisecond},
@@ -61,10 +61,10 @@ func TestEnvelopeTimeout(t *testing.T) {
 		{1, time.Millisecond},
 		{time.Millisecond, time.Millisecond},
 		{time.Millisecond + 1, 2 * time.Millisecond},
-		{most - 1, most},
-		{most, most},
-		{most + 1, most},
-		{math.MaxInt64, most},
+		{maxTimeout - 1, maxTimeout},
+		{maxTimeout, maxTimeout},
+		{maxTimeout + 1, maxTimeout},
+		{math.MaxInt64, maxTimeout},
 	} {
 		e := Envelope{Kind: KindSend, From: "a", To: "b", Timeout: row.in}
 		b, err := e.Append(nil)
@@ -95,13 +95,13 @@ func TestEnvelopeAppend(t *testing.T) {
 	for kind := KindPush; kind <= KindBroadcast; kind++ {
 		e := Envelope{Kind: kind, From: strings.Repeat("n", MaxName), To: strings.Repeat("n", MaxName),
 			Topic: strings.Repeat("t", MaxTopic), Body: []byte(body)}
-		most := EnvelopeOverhead
+		overhead := EnvelopeOverhead
 		if kind == KindSend || kind == KindRequest {
 			e.Extras = Extras{Key: strings.Repeat("k", MaxKey)}
 		} else {
-			most -= extrasHeader + MaxKey
+			overhead -= extrasHeader + MaxKey
 		}
-		if e.Size() != most+len(body) {
+		if e.Size() != overhead+len(body) {
 			t.Errorf("the largest %v adds %d, EnvelopeOverhead is %d", kind, e.Size()-len(body), EnvelopeOverhead)
 		}
 		if _, err := e.Append(nil); err != nil {
@@ -200,7 +200,7 @@ func TestParseEnvelopeRefuses(t *testing.T) {
 		"huge body":       {at(36, 0xff), new(*LimitError), fmt.Sprintf("body is %d bytes, the limit is 100 bytes", min(4278190085, math.MaxInt))},
 	} {
 		t.Run(name, func(t *testing.T) {
-			e, err := ParseEnvelope(row.change(sendEnvelope(t)), 100)
+			e, err := ParseEnvelope(row.change(encodedEnvelope(t)), 100)
 			wantError(t, err, row.want, row.text)
 			if e.Kind != 0 || e.From != "" || e.Body != nil {
 				t.Errorf("an envelope beside the error: %+v", e)
@@ -247,8 +247,8 @@ func TestParseExtrasRefuses(t *testing.T) {
 	}
 }
 
-// TestEnvelopeToNobody: only what is for all may leave its receiver out.
-func TestEnvelopeToNobody(t *testing.T) {
+// TestOnlyGossipAndBroadcastMayOmitReceiver: only what is for all may leave its receiver out.
+func TestOnlyGossipAndBroadcastMayOmitReceiver(t *testing.T) {
 	for kind := KindPush; kind <= KindBroadcast; kind++ {
 		forAll := kind == KindGossip || kind == KindBroadcast
 		e := Envelope{Kind: kind, From: "node1"}
@@ -262,9 +262,9 @@ func TestEnvelopeToNobody(t *testing.T) {
 	}
 }
 
-// TestParseEnvelopeEveryCut: no prefix of a message is a message.
-func TestParseEnvelopeEveryCut(t *testing.T) {
-	b := sendEnvelope(t)
+// TestParseEnvelopeRejectsEveryTruncation: no prefix of a message is a message.
+func TestParseEnvelopeRejectsEveryTruncation(t *testing.T) {
+	b := encodedEnvelope(t)
 	for n := range b {
 		if _, err := ParseEnvelope(b[:n:n], MaxBody); err == nil {
 			t.Errorf("the first %d bytes of %d parse", n, len(b))
@@ -273,7 +273,7 @@ func TestParseEnvelopeEveryCut(t *testing.T) {
 }
 
 func TestParseEnvelopeLimit(t *testing.T) {
-	b := sendEnvelope(t) // its body has 5 bytes
+	b := encodedEnvelope(t) // its body has 5 bytes
 	for limit, ok := range map[int]bool{-1: false, 0: false, 4: false, 5: true, math.MaxInt: true} {
 		if _, err := ParseEnvelope(b, limit); (err == nil) != ok {
 			t.Errorf("limit %d: %v", limit, err)
@@ -298,7 +298,7 @@ func TestParseEnvelopeLimit(t *testing.T) {
 // TestParseEnvelopeAliases: Body is the input's memory, but appending to it
 // cannot reach what lies behind.
 func TestParseEnvelopeAliases(t *testing.T) {
-	b := sendEnvelope(t)
+	b := encodedEnvelope(t)
 	e, err := ParseEnvelope(b[:len(b):cap(b)], MaxBody)
 	if err != nil {
 		t.Fatal(err)
@@ -313,7 +313,7 @@ func TestParseEnvelopeAliases(t *testing.T) {
 }
 
 func TestEnvelopeID(t *testing.T) {
-	b := sendEnvelope(t)
+	b := encodedEnvelope(t)
 	want := goldenEnvelopes["envelope-send"].ID
 	b[2] = 99 // a kind that the parser refuses
 	if id, ok := EnvelopeID(b[:20]); !ok || id != want {

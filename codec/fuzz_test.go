@@ -182,7 +182,7 @@ func FuzzUnmarshalMsgpack(f *testing.F) {
 			}
 			return
 		}
-		if hasOddTime(v) {
+		if hasOverflowingTime(v) {
 			return
 		}
 		first, err := Msgpack{}.Marshal(v)
@@ -200,21 +200,21 @@ func FuzzUnmarshalMsgpack(f *testing.F) {
 	})
 }
 
-// hasOddTime finds times whose seconds since the year 1 overflow: they have no
+// hasOverflowingTime finds times whose seconds since the year 1 overflow: they have no
 // stable form in Go.
-func hasOddTime(v any) bool {
+func hasOverflowingTime(v any) bool {
 	switch v := v.(type) {
 	case interface{ Unix() int64 }:
 		return v.Unix() > math.MaxInt64/2 || v.Unix() < math.MinInt64/2
 	case []any:
 		for _, element := range v {
-			if hasOddTime(element) {
+			if hasOverflowingTime(element) {
 				return true
 			}
 		}
 	case map[string]any:
 		for _, element := range v {
-			if hasOddTime(element) {
+			if hasOverflowingTime(element) {
 				return true
 			}
 		}

@@ -30,10 +30,10 @@ func TestServiceFilter(t *testing.T) {
 	if passed > 400 {
 		t.Errorf("%d of 10,000 other names pass", passed)
 	}
-	for room := range 120 {
-		m.SetFilter(slices.Values(services), len(services), room)
-		if b, _ := m.Append(nil); m.Filter != "" && (len(b) > room || len(m.Filter) < 8) {
-			t.Errorf("in %d bytes of room, a filter of %d makes %d", room, len(m.Filter), len(b))
+	for limit := range 120 {
+		m.SetFilter(slices.Values(services), len(services), limit)
+		if b, _ := m.Append(nil); m.Filter != "" && (len(b) > limit || len(m.Filter) < 8) {
+			t.Errorf("in %d bytes of room, a filter of %d makes %d", limit, len(m.Filter), len(b))
 		}
 	}
 	if m.SetFilter(slices.Values(services), 129, MaxMetadata); m.Filter != "" || !m.Filter.MayHave("other") {
@@ -42,7 +42,7 @@ func TestServiceFilter(t *testing.T) {
 }
 
 // The first release lets an operator set the filter's tag.
-func TestFilterTagOfAnOperator(t *testing.T) {
+func TestUserTagWithFilterKeyIsPreserved(t *testing.T) {
 	for _, value := range []string{"", "yes", "1.", "1.AB", "2.AA", "AAAA"} {
 		want := Metadata{Name: "a", Instance: 1, Revision: 1, Tags: map[string]string{filterTag: value}}
 		m := want
@@ -59,7 +59,7 @@ func TestFilterTagOfAnOperator(t *testing.T) {
 }
 
 // Peers would take such a tag for the filter, and miss the node's services.
-func TestFilterTagThatLooksReal(t *testing.T) {
+func TestUserTagThatParsesAsFilterIsRejected(t *testing.T) {
 	m := Metadata{Name: "a", Instance: 1, Tags: map[string]string{filterTag: "1.AAAA"}}
 	if _, err := m.Append(nil); err != nil {
 		t.Errorf("without further services: %v", err)

@@ -218,7 +218,7 @@ func TestParseMetadataRefuses(t *testing.T) {
 	}
 }
 
-func TestParseMetadataEveryCut(t *testing.T) {
+func TestParseMetadataRejectsEveryTruncation(t *testing.T) {
 	for _, b := range goldenFiles(t, "metadata-") {
 		for n := range b {
 			if _, err := ParseMetadata(b[:n:n]); err == nil {
@@ -228,8 +228,8 @@ func TestParseMetadataEveryCut(t *testing.T) {
 	}
 }
 
-// TestParseMetadataAnyForm: other encoders take longer forms and other orders.
-func TestParseMetadataAnyForm(t *testing.T) {
+// TestParseMetadataAcceptsNonCanonicalForms: other encoders take longer forms and other orders.
+func TestParseMetadataAcceptsNonCanonicalForms(t *testing.T) {
 	b := fromHex(t,
 		"dd00000007",                // array 32
 		"cc01", "d000", "da0001 6e", // uint 8, int 8, str 16
@@ -260,8 +260,8 @@ func TestParseMetadataDoesNotAlias(t *testing.T) {
 	}
 }
 
-// TestParseMetadataAllocates: a claim of 2^32 entries costs no more than an error.
-func TestParseMetadataAllocates(t *testing.T) {
+// TestParseMetadataBoundsAllocation: a claim of 2^32 entries costs no more than an error.
+func TestParseMetadataBoundsAllocation(t *testing.T) {
 	for _, hex := range []string{
 		"97 01 00 a16e 01 00 dfffffffff",
 		"97 01 00 a16e 01 00 80 dfffffffff",

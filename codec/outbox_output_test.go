@@ -37,7 +37,7 @@ func TestGoldenAttemptsAndOutputs(t *testing.T) {
 	}
 }
 
-func TestTextCannotPassForAPause(t *testing.T) {
+func TestResultTextIsNotParsedAsPause(t *testing.T) {
 	got, err := ParseOutboxResult(OutboxResult{State: AttemptNotBegun, Text: "[for 1h0m0s] x"}.Append(nil))
 	if err != nil || got.Pause != 0 {
 		t.Errorf("%+v, %v", got, err)

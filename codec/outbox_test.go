@@ -59,7 +59,7 @@ func TestGoldenOutbox(t *testing.T) {
 }
 
 // Both directions are held to the same rules.
-func TestOutboxRefusals(t *testing.T) {
+func TestOutboxRejectsInvalidBatchesAndReplies(t *testing.T) {
 	item := func(it OutboxItem) OutboxBatch {
 		return OutboxBatch{Stream: someStream, First: 1, Items: []OutboxItem{it}}
 	}

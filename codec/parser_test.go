@@ -15,9 +15,9 @@ func parse(p *Parser, b []byte, maxBody int) (Envelope, error) {
 	return e, err
 }
 
-// TestParserRemembers: what it remembers is that of the same names and topics
+// TestParserCachesNamesAndTopics: what it remembers is that of the same names and topics
 // only, and costs nothing.
-func TestParserRemembers(t *testing.T) {
+func TestParserCachesNamesAndTopics(t *testing.T) {
 	p := NewParser()
 	envelope := func(kind Kind, from, to, topic string) ([]byte, Envelope) {
 		e := Envelope{Kind: kind, ID: NewID(1, 2), From: from, To: to, Topic: topic, Body: []byte("b")}

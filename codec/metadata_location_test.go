@@ -7,7 +7,7 @@ import (
 	"testing"
 )
 
-func TestPlaceTravelsInTags(t *testing.T) {
+func TestLocationRoundTripsThroughTags(t *testing.T) {
 	for _, m := range []Metadata{
 		{Leaf: true},
 		{Also: []netip.Addr{netip.MustParseAddr("192.0.2.1"), netip.MustParseAddr("2001:db8::1")}},
@@ -30,7 +30,7 @@ func TestPlaceTravelsInTags(t *testing.T) {
 	}
 }
 
-func TestTagsCannotFeignAPlace(t *testing.T) {
+func TestUserTagsCannotForgeLocation(t *testing.T) {
 	for _, m := range []Metadata{
 		{Tags: map[string]string{homeTag: homeValue}},
 		{Tags: map[string]string{alsoTag: "10.0.0.9"}},
