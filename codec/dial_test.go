@@ -15,10 +15,10 @@ var (
 
 func TestGoldenDial(t *testing.T) {
 	if got, err := ParseDialRequest(golden(t, "dial-request", goldenDialRequest.Append(nil))); got != goldenDialRequest {
-		t.Errorf("got %+v, %v", got, err)
+		t.Errorf("got %+v, %v; want %+v", got, err, goldenDialRequest)
 	}
 	if got, err := ParseDialAnswer(golden(t, "dial-answer", goldenDialAnswer.Append(nil))); got != goldenDialAnswer {
-		t.Errorf("got %+v, %v", got, err)
+		t.Errorf("got %+v, %v; want %+v", got, err, goldenDialAnswer)
 	}
 }
 
@@ -26,11 +26,11 @@ func TestLargestDialFramesFit(t *testing.T) {
 	name := strings.Repeat("n", MaxName)
 	request := DialRequest{From: name, Listener: name, Group: "@" + name + "=" + strings.Repeat("v", MaxTagValue)}.Append(nil)
 	if _, err := ParseDialRequest(request); err != nil || len(request) > MaxDialFrame {
-		t.Errorf("a request of %d bytes: %v", len(request), err)
+		t.Errorf("got a request of %d bytes and error %v, want at most MaxDialFrame bytes and no error", len(request), err)
 	}
 	answer := DialAnswer{Text: strings.Repeat("t", 2*MaxText)}.Append(nil)
 	if _, err := ParseDialAnswer(answer); err != nil || len(answer) > MaxDialFrame {
-		t.Errorf("an answer of %d bytes: %v", len(answer), err)
+		t.Errorf("got an answer of %d bytes and error %v, want at most MaxDialFrame bytes and no error", len(answer), err)
 	}
 }
 

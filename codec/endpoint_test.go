@@ -58,7 +58,7 @@ func TestEndpointHostAndPort(t *testing.T) {
 			t.Error(err)
 		}
 		if e := (Endpoint{URL: row.url}); e.Host() != row.host || e.HostPort() != row.hostPort {
-			t.Errorf("%s has host %q, and with its port %q", row.url, e.Host(), e.HostPort())
+			t.Errorf("%s: got host %q and address %q, want %q and %q", row.url, e.Host(), e.HostPort(), row.host, row.hostPort)
 		}
 	}
 }
@@ -67,7 +67,7 @@ func TestInvalidEndpoints(t *testing.T) {
 	for _, row := range invalidEndpoints {
 		bad, ok := errors.AsType[*NameError](ValidEndpoint(row.url))
 		if !ok || !strings.Contains(bad.Reason, row.reason) {
-			t.Errorf("%q: %v, want %q", row.url, bad, row.reason)
+			t.Errorf("%q: got %v, want a NameError whose reason contains %q", row.url, bad, row.reason)
 		}
 	}
 }
@@ -78,7 +78,7 @@ func TestEndpointErrorHidesCredentials(t *testing.T) {
 		"http://me:secret/+@host", "me:secret://@host", "http://me:secret@host/" + strings.Repeat("a", MaxURL),
 	} {
 		if err := ValidEndpoint(endpoint); err == nil || strings.Contains(err.Error(), "secret") {
-			t.Errorf("%s: %v", endpoint, err)
+			t.Errorf("%s: got %v, want an error without the password", endpoint, err)
 		}
 	}
 }
@@ -96,12 +96,12 @@ func FuzzEndpoint(f *testing.F) {
 		host, hostPort := e.Host(), e.HostPort()
 		if err := ValidEndpoint(e.URL); err != nil {
 			if !errors.As(err, new(*NameError)) || strings.ContainsFunc(err.Error(), unicode.IsControl) {
-				t.Errorf("%T %q", err, err)
+				t.Errorf("got %T %q, want a NameError without control characters", err, err)
 			}
 			return
 		}
 		if strings.ContainsFunc(e.URL, func(r rune) bool { return r <= ' ' || r > '~' }) {
-			t.Errorf("%q is valid", e.URL)
+			t.Errorf("%q was accepted although it contains a space, control or non-ASCII character", e.URL)
 		}
 		text := e.URL
 		if !strings.Contains(text, "://") {

@@ -89,7 +89,7 @@ func TestEnvelopeAppend(t *testing.T) {
 		t.Fatal(err)
 	}
 	if !bytes.HasPrefix(b, []byte("before")) || len(b) != len("before")+e.Size() || &b[0] != &dst[0] {
-		t.Errorf("appended %q, Size %d", b, e.Size())
+		t.Errorf("got %q, want the prefix followed by %d bytes in the same buffer", b, e.Size())
 	}
 	body := strings.Repeat("x", 10)
 	for kind := KindPush; kind <= KindBroadcast; kind++ {
@@ -124,14 +124,14 @@ func TestEnvelopeAppendRefuses(t *testing.T) {
 		"sender's name":   {func(e *Envelope) { e.From = "a b" }, new(*NameError), `contains ' ' at byte 1`},
 		"receiver's name": {func(e *Envelope) { e.To = "a\n" }, new(*NameError), `contains '\n' at byte 1`},
 		"long name":       {func(e *Envelope) { e.To = strings.Repeat("a", 64) }, new(*LimitError), "is 64 bytes long; allowed: 1 to 63 bytes"},
-		"gossip to nobody valid": {func(e *Envelope) { e.Kind, e.To = KindGossip, "-" },
+		"gossip with invalid receiver": {func(e *Envelope) { e.Kind, e.To = KindGossip, "-" },
 			new(*NameError), `begins with '-'`},
 		"topic":      {func(e *Envelope) { e.Topic = "a\x00" }, new(*NameError), "contains U+0000 at byte 1"},
 		"long topic": {func(e *Envelope) { e.Topic = strings.Repeat("a", 256) }, new(*LimitError), "is 256 bytes long; allowed: 0 to 255 bytes"},
 		"body":       {func(e *Envelope) { e.Body = make([]byte, MaxBody+1) }, new(*LimitError), "body is 16777217 bytes, the limit is 16777216 bytes"},
 		"key":        {func(e *Envelope) { e.Extras.Key = "a\n" }, new(*NameError), "contains U+000A at byte 1"},
 		"long key":   {func(e *Envelope) { e.Extras.Key = strings.Repeat("a", 65) }, new(*LimitError), "is 65 bytes long; allowed: 0 to 64 bytes"},
-		"age of one sent once": {func(e *Envelope) { e.Extras.Age = time.Second },
+		"age without resent flag": {func(e *Envelope) { e.Extras.Age = time.Second },
 			ErrFlags, "extras: unknown flags for a send"},
 		"accept a request":   {func(e *Envelope) { e.Kind, e.Extras.Accept = KindRequest, true }, ErrFlags, "for a request"},
 		"extras of a push":   {func(e *Envelope) { e.Kind, e.Extras.TTL = KindPush, time.Second }, ErrFlags, "for a push"},
@@ -143,7 +143,7 @@ func TestEnvelopeAppendRefuses(t *testing.T) {
 			b, err := e.Append([]byte("dst"))
 			wantError(t, err, row.want, row.text)
 			if string(b) != "dst" {
-				t.Errorf("dst became %q", b)
+				t.Errorf("got dst %q, want it unchanged", b)
 			}
 		})
 	}
@@ -153,7 +153,7 @@ func TestEnvelopeAppendRefuses(t *testing.T) {
 func wantError(t *testing.T, err error, want any, text string) {
 	t.Helper()
 	if err == nil {
-		t.Fatal("no error")
+		t.Fatal("got nil, want an error")
 	}
 	if sentinel, ok := want.(error); ok {
 		if !errors.Is(err, sentinel) {
@@ -163,7 +163,7 @@ func wantError(t *testing.T, err error, want any, text string) {
 		t.Errorf("error %T %q is not a %T", err, err, want)
 	}
 	if !strings.Contains(err.Error(), text) {
-		t.Errorf("error %q does not say %q", err, text)
+		t.Errorf("error %q does not contain %q", err, text)
 	}
 }
 
@@ -176,34 +176,34 @@ func TestParseEnvelopeRefuses(t *testing.T) {
 		want   any
 		text   string
 	}{
-		"nothing":         {func([]byte) []byte { return nil }, ErrNotEnvelope, ""},
-		"one byte":        {func(b []byte) []byte { return b[:1] }, ErrNotEnvelope, ""},
-		"foreign":         {func([]byte) []byte { return []byte("hello") }, ErrNotEnvelope, ""},
-		"foreign with P":  {func([]byte) []byte { return []byte("PING") }, ErrNotEnvelope, ""},
-		"a reply":         {at(0, replyMagic), ErrNotEnvelope, ""},
-		"version 0":       {at(1, 0), new(*VersionError), "envelope has format version 0, this release reads versions 1 to 4"},
-		"version 9":       {at(1, 9), new(*VersionError), "version 9"},
-		"kind 0":          {at(2, 0), ErrKind, "malformed envelope: kind: unknown kind 0"},
-		"kind 7":          {at(2, 7), ErrKind, "unknown kind 7"},
-		"flags":           {at(3, 1), ErrFlags, "flags: unknown flags 0x1"},
-		"reserved":        {at(35, 1), ErrFlags, "reserved byte"},
-		"no sender":       {func(b []byte) []byte { b[32] = 0; return append(b[:40], b[45:]...) }, new(*NameError), "node name"},
-		"no receiver":     {func(b []byte) []byte { b[33] = 0; return append(b[:45], b[50:]...) }, new(*NameError), "node name"},
-		"sender's name":   {at(41, ' '), new(*NameError), `node name "n de1" contains ' ' at byte 1`},
-		"receiver's name": {at(45, '.'), new(*NameError), `begins with '.'`},
-		"topic":           {at(50, 0x1b), new(*NameError), `topic "\x1brders" contains U+001B at byte 0`},
-		"topic not UTF-8": {at(50, 0xff), new(*NameError), "is not UTF-8 at byte 0"},
-		"header cut":      {func(b []byte) []byte { return b[:39] }, ErrTruncated, "39 bytes of 40"},
-		"body cut":        {func(b []byte) []byte { return b[:len(b)-1] }, ErrTruncated, "60 bytes of 61"},
-		"trailing":        {func(b []byte) []byte { return append(b, 0) }, ErrTrailing, "62 bytes, but its length fields add up to 61"},
-		"body over limit": {at(39, 101), new(*LimitError), "body is 101 bytes, the limit is 100 bytes"},
-		"huge body":       {at(36, 0xff), new(*LimitError), fmt.Sprintf("body is %d bytes, the limit is 100 bytes", min(4278190085, math.MaxInt))},
+		"nothing":          {func([]byte) []byte { return nil }, ErrNotEnvelope, ""},
+		"one byte":         {func(b []byte) []byte { return b[:1] }, ErrNotEnvelope, ""},
+		"foreign":          {func([]byte) []byte { return []byte("hello") }, ErrNotEnvelope, ""},
+		"foreign with P":   {func([]byte) []byte { return []byte("PING") }, ErrNotEnvelope, ""},
+		"a reply":          {at(0, replyMagic), ErrNotEnvelope, ""},
+		"version 0":        {at(1, 0), new(*VersionError), "envelope has format version 0, this release reads versions 1 to 4"},
+		"version 9":        {at(1, 9), new(*VersionError), "version 9"},
+		"kind 0":           {at(2, 0), ErrKind, "malformed envelope: kind: unknown kind 0"},
+		"kind 7":           {at(2, 7), ErrKind, "unknown kind 7"},
+		"flags":            {at(3, 1), ErrFlags, "flags: unknown flags 0x1"},
+		"reserved":         {at(35, 1), ErrFlags, "reserved byte"},
+		"no sender":        {func(b []byte) []byte { b[32] = 0; return append(b[:40], b[45:]...) }, new(*NameError), "node name"},
+		"no receiver":      {func(b []byte) []byte { b[33] = 0; return append(b[:45], b[50:]...) }, new(*NameError), "node name"},
+		"sender's name":    {at(41, ' '), new(*NameError), `node name "n de1" contains ' ' at byte 1`},
+		"receiver's name":  {at(45, '.'), new(*NameError), `begins with '.'`},
+		"topic":            {at(50, 0x1b), new(*NameError), `topic "\x1brders" contains U+001B at byte 0`},
+		"topic not UTF-8":  {at(50, 0xff), new(*NameError), "is not UTF-8 at byte 0"},
+		"truncated header": {func(b []byte) []byte { return b[:39] }, ErrTruncated, "39 bytes of 40"},
+		"truncated body":   {func(b []byte) []byte { return b[:len(b)-1] }, ErrTruncated, "60 bytes of 61"},
+		"trailing":         {func(b []byte) []byte { return append(b, 0) }, ErrTrailing, "62 bytes, but its length fields add up to 61"},
+		"body over limit":  {at(39, 101), new(*LimitError), "body is 101 bytes, the limit is 100 bytes"},
+		"huge body":        {at(36, 0xff), new(*LimitError), fmt.Sprintf("body is %d bytes, the limit is 100 bytes", min(4278190085, math.MaxInt))},
 	} {
 		t.Run(name, func(t *testing.T) {
 			e, err := ParseEnvelope(row.change(encodedEnvelope(t)), 100)
 			wantError(t, err, row.want, row.text)
 			if e.Kind != 0 || e.From != "" || e.Body != nil {
-				t.Errorf("an envelope beside the error: %+v", e)
+				t.Errorf("got %+v with the error, want a zero Envelope", e)
 			}
 		})
 	}
@@ -225,23 +225,23 @@ func TestParseExtrasRefuses(t *testing.T) {
 		want   any
 		text   string
 	}{
-		"flags":       {at(3, 4), ErrFlags, "flags: unknown flags 0x4"},
-		"accept":      {at(3, 2), ErrFlags, "for a request"},
-		"age of new":  {at(43, 1), ErrFlags, "for a request"},
-		"kind":        {at(2, byte(KindPing)), ErrFlags, "for a ping"},
-		"key":         {at(48+5+5+6, 0x1b), new(*NameError), "contains U+001B at byte 0"},
-		"long key":    {func(b []byte) []byte { b[35] = 65; return append(b, make([]byte, 65)...) }, new(*FormatError), ""},
-		"header cut":  {func(b []byte) []byte { return b[:47] }, ErrTruncated, "3 bytes left of 4"},
-		"key cut":     {func(b []byte) []byte { b[35]++; return b }, ErrTruncated, ""},
-		"trailing":    {func(b []byte) []byte { return append(b, 0) }, ErrTrailing, ""},
-		"none at all": {func(b []byte) []byte { b[35] = 0; return append(b[:64], b[64+7:]...) }, ErrFlags, "none in version 2"},
+		"flags":                   {at(3, 4), ErrFlags, "flags: unknown flags 0x4"},
+		"accept":                  {at(3, 2), ErrFlags, "for a request"},
+		"age without resent flag": {at(43, 1), ErrFlags, "for a request"},
+		"kind":                    {at(2, byte(KindPing)), ErrFlags, "for a ping"},
+		"key":                     {at(48+5+5+6, 0x1b), new(*NameError), "contains U+001B at byte 0"},
+		"long key":                {func(b []byte) []byte { b[35] = 65; return append(b, make([]byte, 65)...) }, new(*FormatError), ""},
+		"truncated header":        {func(b []byte) []byte { return b[:47] }, ErrTruncated, "3 bytes left of 4"},
+		"truncated key":           {func(b []byte) []byte { b[35]++; return b }, ErrTruncated, ""},
+		"trailing":                {func(b []byte) []byte { return append(b, 0) }, ErrTrailing, ""},
+		"no extras":               {func(b []byte) []byte { b[35] = 0; return append(b[:64], b[64+7:]...) }, ErrFlags, "none in version 2"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			b := row.change(bytes.Clone(full))
 			got, err := ParseEnvelope(b, 100)
 			wantError(t, err, row.want, row.text)
 			if got.Kind != 0 || got.Extras != (Extras{}) {
-				t.Errorf("an envelope beside the error: %+v", got)
+				t.Errorf("got %+v with the error, want a zero Envelope", got)
 			}
 		})
 	}
@@ -253,10 +253,10 @@ func TestOnlyGossipAndBroadcastMayOmitReceiver(t *testing.T) {
 		forAll := kind == KindGossip || kind == KindBroadcast
 		e := Envelope{Kind: kind, From: "node1"}
 		if b, err := e.Append(nil); (err == nil) != forAll {
-			t.Errorf("%v: %v", kind, err)
+			t.Errorf("%v: got error %v, want success = %t", kind, err, forAll)
 		} else if forAll {
 			if got, err := ParseEnvelope(b, 0); err != nil || got.To != "" {
-				t.Errorf("%v: to %q, %v", kind, got.To, err)
+				t.Errorf("%v: got To %q, %v; want an empty To and no error", kind, got.To, err)
 			}
 		}
 	}
@@ -267,7 +267,7 @@ func TestParseEnvelopeRejectsEveryTruncation(t *testing.T) {
 	b := encodedEnvelope(t)
 	for n := range b {
 		if _, err := ParseEnvelope(b[:n:n], MaxBody); err == nil {
-			t.Errorf("the first %d bytes of %d parse", n, len(b))
+			t.Errorf("the first %d of %d bytes parsed without an error", n, len(b))
 		}
 	}
 }
@@ -276,7 +276,7 @@ func TestParseEnvelopeLimit(t *testing.T) {
 	b := encodedEnvelope(t) // its body has 5 bytes
 	for limit, ok := range map[int]bool{-1: false, 0: false, 4: false, 5: true, math.MaxInt: true} {
 		if _, err := ParseEnvelope(b, limit); (err == nil) != ok {
-			t.Errorf("limit %d: %v", limit, err)
+			t.Errorf("limit %d: got error %v, want success = %t", limit, err, ok)
 		}
 	}
 	e := Envelope{Kind: KindPush, From: "a", To: "b", Body: make([]byte, MaxBody)}
@@ -291,7 +291,7 @@ func TestParseEnvelopeLimit(t *testing.T) {
 	b[39] = 1
 	var limit *LimitError
 	if _, err := ParseEnvelope(b, math.MaxInt); !errors.As(err, &limit) || limit.Limit != MaxBody {
-		t.Errorf("a body over MaxBody: %v", err)
+		t.Errorf("body larger than MaxBody: got %v, want a LimitError for MaxBody", err)
 	}
 }
 
@@ -317,11 +317,11 @@ func TestEnvelopeID(t *testing.T) {
 	want := goldenEnvelopes["envelope-send"].ID
 	b[2] = 99 // a kind that the parser refuses
 	if id, ok := EnvelopeID(b[:20]); !ok || id != want {
-		t.Errorf("%v, %v", id, ok)
+		t.Errorf("got %v, %v; want %v, true", id, ok, want)
 	}
 	for name, b := range map[string][]byte{"short": b[:19], "foreign": []byte(strings.Repeat("x", 40)), "version": {0x50, 9, 39: 0}} {
 		if id, ok := EnvelopeID(b); ok || id != (ID{}) {
-			t.Errorf("%s: %v, %v", name, id, ok)
+			t.Errorf("%s: got %v, %v; want a zero ID and false", name, id, ok)
 		}
 	}
 }
@@ -331,7 +331,7 @@ func TestEnvelopeAllocs(t *testing.T) {
 	e.Body = make([]byte, 64<<10)
 	buf := make([]byte, 0, e.Size())
 	if n := testing.AllocsPerRun(100, func() { buf, _ = e.Append(buf[:0]) }); n != 0 {
-		t.Errorf("Append into enough room allocates %v times", n)
+		t.Errorf("Append to a large enough buffer allocates %v times, want 0", n)
 	}
 	// Once; twice under the race detector, where slices.Grow keeps its temporary.
 	if n := testing.AllocsPerRun(100, func() { _, _ = e.Append(nil) }); n > 2 {
@@ -349,10 +349,10 @@ func TestEnvelopeAllocs(t *testing.T) {
 func TestID(t *testing.T) {
 	id := NewID(0x0102030405060708, 0x090a0b0c0d0e0f10)
 	if id.Instance() != 0x0102030405060708 || id.Seq() != 0x090a0b0c0d0e0f10 {
-		t.Errorf("%x %x", id.Instance(), id.Seq())
+		t.Errorf("got instance %x and sequence number %x, want 102030405060708 and 90a0b0c0d0e0f10", id.Instance(), id.Seq())
 	}
 	if id.String() != "0102030405060708090a0b0c0d0e0f10" {
-		t.Error(id)
+		t.Errorf("got %v, want 0102030405060708090a0b0c0d0e0f10", id)
 	}
 }
 
@@ -365,10 +365,10 @@ func TestKindAndStatusNames(t *testing.T) {
 		seen[s.String()] = true
 	}
 	if len(seen) != 19 || seen[""] {
-		t.Errorf("names are missing or double: %v", seen)
+		t.Errorf("got names %v, want 19 distinct non-empty names", seen)
 	}
 	if got := Kind(0).String() + " " + Kind(7).String() + " " + Status(13).String(); got != "kind(0) kind(7) status(13)" {
-		t.Error(got)
+		t.Errorf("got %q, want kind(0) kind(7) status(13)", got)
 	}
 }
 
@@ -389,11 +389,11 @@ func TestHeadWriter(t *testing.T) {
 			want, wantErr := e.AppendHead([]byte("before"))
 			got, err := w.Append([]byte("before"), &e)
 			if !bytes.Equal(got, want) || fmt.Sprint(err) != fmt.Sprint(wantErr) {
-				t.Errorf("%s: %q, %v; want %q, %v", name, got, err, want, wantErr)
+				t.Errorf("%s: got %q, %v; want %q, %v", name, got, err, want, wantErr)
 			}
 		}
 	}
 	if _, err := new(HeadWriter).Append(nil, &Envelope{}); err == nil {
-		t.Error("an empty envelope passes")
+		t.Error("an empty envelope was accepted")
 	}
 }

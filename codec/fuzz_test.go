@@ -20,7 +20,7 @@ func wantTyped(t *testing.T, err error) {
 	if errors.Is(err, ErrNotEnvelope) || errors.Is(err, ErrNotReply) ||
 		errors.As(err, new(*VersionError)) || errors.As(err, new(*LimitError)) || errors.As(err, new(*FormatError)) {
 		if len(err.Error()) > 1024 {
-			t.Errorf("an error of %d bytes", len(err.Error()))
+			t.Errorf("got an error text of %d bytes, want at most 1024", len(err.Error()))
 		}
 		return
 	}
@@ -41,7 +41,7 @@ func FuzzParseEnvelope(f *testing.F) {
 		for range 2 { // the second time it may remember the first
 			got, gotErr := parse(parser, b, fuzzBodyLimit)
 			if !reflect.DeepEqual(got, e) || !reflect.DeepEqual(gotErr, err) {
-				t.Errorf("the Parser says %+v, %v; without it %+v, %v", got, gotErr, e, err)
+				t.Errorf("Parser.Envelope returned %+v, %v; ParseEnvelope returned %+v, %v", got, gotErr, e, err)
 			}
 		}
 		if err != nil {
@@ -50,20 +50,20 @@ func FuzzParseEnvelope(f *testing.F) {
 		}
 		head, err := e.AppendHead(nil)
 		if err != nil || !bytes.Equal(append(head, e.Body...), b) {
-			t.Errorf("%v\n    %x\nwas %x", err, head, b)
+			t.Errorf("AppendHead: error %v\n got %x\nwant the head of %x", err, head, b)
 		}
 		if len(e.Body) > fuzzBodyLimit {
-			t.Errorf("a body of %d bytes", len(e.Body))
+			t.Errorf("got a body of %d bytes, want at most fuzzBodyLimit", len(e.Body))
 		}
 		if id, ok := EnvelopeID(b); !ok || id != e.ID {
-			t.Errorf("EnvelopeID %v, %v", id, ok)
+			t.Errorf("EnvelopeID = %v, %v; want %v, true", id, ok, e.ID)
 		}
 		again, err := e.Append(nil)
 		if err != nil || !bytes.Equal(again, b) || e.Size() != len(b) {
-			t.Errorf("%v\n    %x\nwas %x", err, again, b)
+			t.Errorf("round trip: error %v\n got %x\nwant %x", err, again, b)
 		}
 		if _, err := ParseReply(b, fuzzBodyLimit); !errors.Is(err, ErrNotReply) {
-			t.Errorf("an envelope is read as a reply: %v", err)
+			t.Errorf("ParseReply of an envelope: got %v, want ErrNotReply", err)
 		}
 	})
 }
@@ -83,18 +83,18 @@ func FuzzParseReply(f *testing.F) {
 			return
 		}
 		if len(r.Body) > fuzzBodyLimit || len(r.Text) > MaxText {
-			t.Errorf("a body of %d bytes, a text of %d", len(r.Body), len(r.Text))
+			t.Errorf("got a body of %d bytes and a text of %d, want at most fuzzBodyLimit and MaxText", len(r.Body), len(r.Text))
 		}
 		head, err := r.AppendHead(nil)
 		if err != nil || !bytes.Equal(append(head, r.Body...), b) {
-			t.Errorf("%v\n    %x\nwas %x", err, head, b)
+			t.Errorf("AppendHead: error %v\n got %x\nwant the head of %x", err, head, b)
 		}
 		again, err := r.Append(nil)
 		if err != nil || !bytes.Equal(again, b) || r.Size() != len(b) {
-			t.Errorf("%v\n    %x\nwas %x", err, again, b)
+			t.Errorf("round trip: error %v\n got %x\nwant %x", err, again, b)
 		}
 		if _, err := ParseEnvelope(b, fuzzBodyLimit); !errors.Is(err, ErrNotEnvelope) {
-			t.Errorf("a reply is read as an envelope: %v", err)
+			t.Errorf("ParseEnvelope of a reply: got %v, want ErrNotEnvelope", err)
 		}
 	})
 }
@@ -108,14 +108,14 @@ func FuzzReplyText(f *testing.F) {
 		r := Reply{Status: StatusHandlerError, Text: text}
 		b, err := r.Append(nil)
 		if err != nil || len(b) != r.Size() || len(b) > ReplyOverhead {
-			t.Fatalf("%v: %d bytes, Size %d", err, len(b), r.Size())
+			t.Fatalf("got error %v and %d bytes, want Size = %d bytes and at most ReplyOverhead", err, len(b), r.Size())
 		}
 		got, err := ParseReply(b, 0)
 		if err != nil {
 			t.Fatal(err)
 		}
 		if again, err := got.Append(nil); err != nil || !bytes.Equal(again, b) {
-			t.Errorf("%v: cleaning twice changes %q", err, got.Text)
+			t.Errorf("round trip: error %v, or sanitizing %q a second time changed it", err, got.Text)
 		}
 	})
 }
@@ -135,18 +135,18 @@ func FuzzParseMetadata(f *testing.F) {
 			return
 		}
 		if err := scanMsgpack(b); err != nil {
-			t.Errorf("metadata that is not msgpack: %v", err)
+			t.Errorf("ParseMetadata accepted invalid msgpack: %v", err)
 		}
 		shortest, err := m.Append(nil)
 		if err != nil {
 			t.Fatalf("%+v: %v", m, err)
 		}
 		if len(shortest) > len(b) {
-			t.Errorf("the shortest form has %d bytes, there was one of %d", len(shortest), len(b))
+			t.Errorf("Append wrote %d bytes, want no more than the %d of the input", len(shortest), len(b))
 		}
 		again, err := ParseMetadata(shortest)
 		if err != nil || !reflect.DeepEqual(again, m) {
-			t.Errorf("%v\n    %+v\nwas %+v", err, again, m)
+			t.Errorf("round trip: error %v\n got %+v\nwant %+v", err, again, m)
 		}
 	})
 }
@@ -195,7 +195,7 @@ func FuzzUnmarshalMsgpack(f *testing.F) {
 		}
 		second, err := Msgpack{}.Marshal(again)
 		if err != nil || !bytes.Equal(first, second) {
-			t.Errorf("%v\n    %x\nwas %x", err, second, first)
+			t.Errorf("round trip: error %v\n got %x\nwant %x", err, second, first)
 		}
 	})
 }

@@ -15,19 +15,19 @@ const traceparent = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01"
 func TestHeaders(t *testing.T) {
 	h, err := NewHeaders("TraceParent", traceparent, "empty", "", "city", "Zürich")
 	if err != nil || h.Get("traceparent") != traceparent || h.Get("CITY") != "Zürich" || len(h.Map()) != 3 {
-		t.Fatal(h, err)
+		t.Fatalf("got %v, %v; want the three headers", h, err)
 	}
 	var back Headers
 	if text, _ := json.Marshal(h); json.Unmarshal(text, &back) != nil || back != h {
-		t.Errorf("%s became %v", text, back)
+		t.Errorf("JSON %s decoded to %v, want %v", text, back, h)
 	}
 	e := Envelope{Kind: KindSend, ID: NewID(1, 2), From: "node1", To: "node2", Topic: "t", Body: []byte("b"), Headers: h}
 	b, _ := e.Append(nil)
 	if got, err := ParseEnvelope(golden(t, "envelope-headers", b), MaxBody); err != nil || !reflect.DeepEqual(got, e) || e.Size() != len(b) {
-		t.Errorf("parsed %+v, %v", got, err)
+		t.Errorf("got %+v, %v; want %+v", got, err, e)
 	}
 	if id, _ := EnvelopeID(b); id != e.ID {
-		t.Errorf("id %v", id)
+		t.Errorf("got ID %v, want %v", id, e.ID)
 	}
 }
 
@@ -37,7 +37,7 @@ func TestHeaderLimits(t *testing.T) {
 		full = append(full, string(rune('a'+i)), strings.Repeat("v", MaxHeaderBytes/MaxHeaders-1))
 	}
 	if h, err := NewHeaders(full...); err != nil || h.prefixSize() != HeadersOverhead {
-		t.Errorf("%d bytes, %v", h.prefixSize(), err)
+		t.Errorf("largest headers: got %d bytes, %v; want HeadersOverhead bytes", h.prefixSize(), err)
 	}
 	for _, bad := range [][]string{
 		{"a"}, {"", "v"}, {"a b", "v"}, {"ü", "v"}, {"a", "\r\n"}, {"a", "\xff"}, {"a", "1", "A", "2"},
@@ -64,7 +64,7 @@ func FuzzHeaders(f *testing.F) {
 			pairs = append(pairs, name, value)
 		}
 		if again, err := NewHeaders(pairs...); err != nil || !bytes.Equal(append(again.Append(nil), rest...), b) {
-			t.Fatalf("%x became %v, %v", b, again, err)
+			t.Fatalf("%x re-encodes differently: %v, %v", b, again, err)
 		}
 	})
 }
@@ -74,11 +74,11 @@ func TestGoldenShortFrames(t *testing.T) {
 	d := Definition{Index: 7, Base: 0xc102030405060708}
 	d.Envelope, _ = push.Append(nil)
 	if got, _ := ParseDefinition(golden(t, "short-definition", d.Append(nil))); !reflect.DeepEqual(got, d) {
-		t.Errorf("parsed %+v", got)
+		t.Errorf("got %+v, want %+v", got, d)
 	}
 	head := ShortHead(7)
 	if index, body, _ := ParseShort(golden(t, "short-push", append(head[:], "hello"...))); index != 7 || string(body) != "hello" {
-		t.Errorf("parsed %d %q", index, body)
+		t.Errorf("got index %d and body %q, want 7 and hello", index, body)
 	}
 }
 
@@ -94,7 +94,7 @@ func FuzzShortFrames(f *testing.F) {
 			again = append(head[:], body...)
 		}
 		if !bytes.Equal(again, b) {
-			t.Fatalf("%x became %x", b, again)
+			t.Fatalf("round trip: got %x, want %x", again, b)
 		}
 	})
 }
@@ -108,7 +108,7 @@ func TestHeadersAsCarrier(t *testing.T) {
 	h.Set("no name", "x")
 	h.Set("baggage", strings.Repeat("x", MaxHeaderBytes))
 	if want, _ := NewHeaders("traceparent", "new", "baggage", "user=ann"); h != want || before.Get("traceparent") != "old" {
-		t.Errorf("got %v, and the copy has become %v", h, before)
+		t.Errorf("got %v and the earlier copy %v, want %v and an unchanged copy", h, before, want)
 	}
 	if keys := strings.Join(h.Keys(), " "); keys != "baggage traceparent" {
 		t.Errorf("keys: %s", keys)

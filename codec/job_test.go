@@ -16,10 +16,10 @@ func TestJobOnTheWire(t *testing.T) {
 		Extras: Extras{Key: "k", Job: Job{Group: "@g", Topic: "job", RTT: 9 * time.Microsecond, Ticket: 7, Unlisted: true}}}
 	b, err := want.Append(nil)
 	if err != nil || len(b) != want.Size() || b[1] != 3 || string(b[48:]) != "\x00\x00\x00\x07\x00\x00\x00\x09\x02\x03\x01\x00ab$tk@gjobbody" {
-		t.Fatalf("%q, %v", b, err)
+		t.Fatalf("got unexpected encoding %q, error %v", b, err)
 	}
 	if got, err := ParseEnvelope(b, MaxBody); !reflect.DeepEqual(got, want) {
-		t.Errorf("%+v, %v", got, err)
+		t.Errorf("got %+v, %v; want %+v", got, err, want)
 	}
 	for n := range b {
 		if _, err := ParseEnvelope(b[:n], MaxBody); err == nil {
@@ -28,7 +28,7 @@ func TestJobOnTheWire(t *testing.T) {
 	}
 	b, _ = (&Reply{Room: 258}).Append(nil)
 	if got, err := ParseReply(b, MaxBody); got.Room != 258 || b[1] != 2 || b[22] != 1 || b[23] != 2 {
-		t.Errorf("%q: %+v, %v", b, got, err)
+		t.Errorf("%q: got %+v, %v; want a version 2 reply with Room 258", b, got, err)
 	}
 }
 
@@ -36,11 +36,11 @@ func TestGoldenLine(t *testing.T) {
 	want := Line{Release: true, Kind: KindRequest, Slots: 5, Reserved: "$x"}
 	b := golden(t, "line-release", want.Append(nil))
 	if got, err := ParseLine(b); err != nil || got != want {
-		t.Errorf("%+v, %v", got, err)
+		t.Errorf("got %+v, %v; want %+v", got, err, want)
 	}
 	for bad, reason := range map[string]error{"": ErrTruncated, "\x01\x01": ErrTruncated, "\x04\x01\x01": ErrFlags, "\x01\x04\x01": ErrKind} {
 		if _, err := ParseLine([]byte(bad)); !errors.Is(err, reason) {
-			t.Errorf("%q: %v", bad, err)
+			t.Errorf("%q: got %v, want %v", bad, err, reason)
 		}
 	}
 }
@@ -48,16 +48,16 @@ func TestGoldenLine(t *testing.T) {
 func TestGoldenSharedLine(t *testing.T) {
 	line := Line{MayShare: true, Kind: KindSend, Slots: 2}
 	if got, err := ParseLine(golden(t, "line-share", line.Append(nil))); err != nil || got != line {
-		t.Errorf("%+v, %v", got, err)
+		t.Errorf("got %+v, %v; want %+v", got, err, line)
 	}
 	for name, want := range map[string]LineAnswer{"lineanswer-slots": {Slots: 7}, "lineanswer-shared": {Shared: 0x01020304}} {
 		if got, err := ParseLineAnswer(golden(t, name, want.Append(nil))); err != nil || got != want {
-			t.Errorf("%s: %+v, %v", name, got, err)
+			t.Errorf("%s: got %+v, %v; want %+v", name, got, err, want)
 		}
 	}
 	for bad, reason := range map[string]error{"": ErrTruncated, "\x00\x01": ErrTruncated, "\x01\x00": ErrTrailing, "\x00\x00\x00\x00\x00": ErrFlags} {
 		if _, err := ParseLineAnswer([]byte(bad)); !errors.Is(err, reason) {
-			t.Errorf("%q: %v", bad, err)
+			t.Errorf("%q: got %v, want %v", bad, err, reason)
 		}
 	}
 }
@@ -69,7 +69,7 @@ func TestValidTarget(t *testing.T) {
 		"": false, "@": false, "@@a": false, "@a/b": false, "@=web": false, "@a=\n": false, longest + "g": false,
 	} {
 		if err := ValidTarget(s); (err == nil) != valid {
-			t.Errorf("%q: %v", s, err)
+			t.Errorf("%q: got error %v, want valid = %t", s, err, valid)
 		}
 	}
 }
@@ -82,14 +82,14 @@ func FuzzJob(f *testing.F) {
 	fuzzing.Add(f, LineAnswer{Shared: 9}.Append(nil))
 	f.Fuzz(func(t *testing.T, b []byte) {
 		if a, err := ParseLineAnswer(b); err == nil && !bytes.Equal(a.Append(nil), b) {
-			t.Errorf("%q became %+v", b, a)
+			t.Errorf("%q parses to %+v, which encodes differently", b, a)
 		}
 		if l, err := ParseLine(b); err == nil && !bytes.Equal(l.Append(nil), b) {
-			t.Errorf("%q became %+v", b, l)
+			t.Errorf("%q parses to %+v, which encodes differently", b, l)
 		}
 		if e, err := ParseEnvelope(b, MaxBody); err == nil {
 			if again, err := e.Append(nil); !bytes.Equal(again, b) {
-				t.Errorf("%q became %q, %v", b, again, err)
+				t.Errorf("round trip of %q: got %q, %v", b, again, err)
 			}
 		}
 	})

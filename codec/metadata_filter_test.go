@@ -19,7 +19,7 @@ func TestServiceFilter(t *testing.T) {
 	f, passed := m.Filter, 0
 	for _, s := range services {
 		if !f.MayHave(s.Name) {
-			t.Errorf("%s is excluded", s.Name)
+			t.Errorf("the filter excludes %s, which was added to it", s.Name)
 		}
 	}
 	for i := range 10000 {
@@ -28,16 +28,16 @@ func TestServiceFilter(t *testing.T) {
 		}
 	}
 	if passed > 400 {
-		t.Errorf("%d of 10,000 other names pass", passed)
+		t.Errorf("got %d false positives in 10,000 names, want at most 400", passed)
 	}
 	for limit := range 120 {
 		m.SetFilter(slices.Values(services), len(services), limit)
 		if b, _ := m.Append(nil); m.Filter != "" && (len(b) > limit || len(m.Filter) < 8) {
-			t.Errorf("in %d bytes of room, a filter of %d makes %d", limit, len(m.Filter), len(b))
+			t.Errorf("limit %d: got a filter of %d bytes in metadata of %d, want at least 8 bytes within the limit", limit, len(m.Filter), len(b))
 		}
 	}
 	if m.SetFilter(slices.Values(services), 129, MaxMetadata); m.Filter != "" || !m.Filter.MayHave("other") {
-		t.Errorf("the filter of too many names is %q", m.Filter)
+		t.Errorf("got filter %q for too many names, want an empty filter that matches everything", m.Filter)
 	}
 }
 
@@ -49,12 +49,12 @@ func TestUserTagWithFilterKeyIsPreserved(t *testing.T) {
 		m.Filter = "\x01"
 		b, err := m.Append(nil)
 		if got, invalid := ParseMetadata(b); err != nil || invalid != nil || !reflect.DeepEqual(got, want) {
-			t.Errorf("%q: %+v, %v, %v", value, got, err, invalid)
+			t.Errorf("%q: got %+v, Append error %v, parse error %v; want %+v", value, got, err, invalid, want)
 		}
 	}
 	m := Metadata{Name: "a", Instance: 1, Revision: 1, Filter: ServiceFilter(strings.Repeat("x", 95))}
 	if _, err := m.Append(nil); !errors.As(err, new(*LimitError)) {
-		t.Errorf("a filter that no tag holds: %v", err)
+		t.Errorf("filter too long for a tag: got %v, want a LimitError", err)
 	}
 }
 
@@ -62,12 +62,12 @@ func TestUserTagWithFilterKeyIsPreserved(t *testing.T) {
 func TestUserTagThatParsesAsFilterIsRejected(t *testing.T) {
 	m := Metadata{Name: "a", Instance: 1, Tags: map[string]string{filterTag: "1.AAAA"}}
 	if _, err := m.Append(nil); err != nil {
-		t.Errorf("without further services: %v", err)
+		t.Errorf("without a service revision: got %v, want nil", err)
 	}
 	m.Revision = 1
 	m.SetFilter(slices.Values([]Service{{Name: "orders"}}), 1, MaxMetadata)
 	if b, err := m.Append(nil); !errors.As(err, new(*NameError)) {
 		got, _ := ParseMetadata(b)
-		t.Errorf("%v; peers may find the service: %t", err, got.Filter.MayHave("orders"))
+		t.Errorf("got %v, want a NameError (peers may find the service: %t)", err, got.Filter.MayHave("orders"))
 	}
 }

@@ -25,7 +25,7 @@ func TestLocationRoundTripsThroughTags(t *testing.T) {
 			t.Fatal(err)
 		}
 		if got, err := ParseMetadata(b); err != nil || !reflect.DeepEqual(got, m) {
-			t.Errorf("%+v became %+v, %v", m, got, err)
+			t.Errorf("round trip of %+v: got %+v, %v", m, got, err)
 		}
 	}
 }
@@ -40,7 +40,7 @@ func TestUserTagsCannotForgeLocation(t *testing.T) {
 	} {
 		m.Name, m.Instance = "n", 1
 		if _, err := m.Append(nil); !errors.As(err, new(*NameError)) {
-			t.Errorf("%+v: %v", m, err)
+			t.Errorf("%+v: got %v, want a NameError", m, err)
 		}
 	}
 }

@@ -59,7 +59,7 @@ func TestMetadataIsSmall(t *testing.T) {
 		t.Fatal(err)
 	}
 	if len(b) >= 100 {
-		t.Errorf("%d bytes", len(b))
+		t.Errorf("got %d bytes, want fewer than 100", len(b))
 	}
 }
 
@@ -82,7 +82,7 @@ func TestMetadataIsDeterministic(t *testing.T) {
 	first := build(true)
 	for range 20 {
 		if !bytes.Equal(first, build(false)) {
-			t.Fatal("equal values, different bytes")
+			t.Fatal("equal values have different encodings")
 		}
 	}
 }
@@ -112,7 +112,7 @@ func TestMetadataAppendRefuses(t *testing.T) {
 			b, err := m.Append([]byte("dst"))
 			wantError(t, err, row.want, row.text)
 			if string(b) != "dst" {
-				t.Errorf("dst became %q", b)
+				t.Errorf("got dst %q, want it unchanged", b)
 			}
 		})
 	}
@@ -120,10 +120,10 @@ func TestMetadataAppendRefuses(t *testing.T) {
 	fill(&m, MaxMetadata)
 	b, err := m.Append([]byte("dst"))
 	if err != nil || len(b) != 3+MaxMetadata || !bytes.HasPrefix(b, []byte("dst")) {
-		t.Fatalf("exactly 512 bytes: %d, %v", len(b), err)
+		t.Fatalf("metadata of exactly 512 bytes: got %d bytes, %v; want 515 with the prefix", len(b), err)
 	}
 	if got, err := ParseMetadata(b[3:]); err != nil || !reflect.DeepEqual(got, m) {
-		t.Errorf("exactly 512 bytes: %+v, %v", got, err)
+		t.Errorf("metadata of exactly 512 bytes: got %+v, %v; want %+v", got, err, m)
 	}
 }
 
@@ -209,12 +209,12 @@ func TestParseMetadataRefuses(t *testing.T) {
 			m, err := ParseMetadata(row.b)
 			wantError(t, err, row.want, row.text)
 			if !reflect.DeepEqual(m, Metadata{}) {
-				t.Errorf("metadata beside the error: %+v", m)
+				t.Errorf("got %+v with the error, want zero Metadata", m)
 			}
 		})
 	}
 	if _, err := ParseMetadata(fromHex(t, head, none, none)); err != nil {
-		t.Errorf("the valid one that the rows are made of: %v", err)
+		t.Errorf("the valid input on which the cases are based was rejected: %v", err)
 	}
 }
 
@@ -222,7 +222,7 @@ func TestParseMetadataRejectsEveryTruncation(t *testing.T) {
 	for _, b := range goldenFiles(t, "metadata-") {
 		for n := range b {
 			if _, err := ParseMetadata(b[:n:n]); err == nil {
-				t.Errorf("the first %d bytes of %x parse", n, b)
+				t.Errorf("the first %d bytes of %x parsed without an error", n, b)
 			}
 		}
 	}
@@ -244,7 +244,7 @@ func TestParseMetadataAcceptsNonCanonicalForms(t *testing.T) {
 	}
 	want := Metadata{Name: "n", Instance: 1, Tags: map[string]string{"a": "x", "b": ""}, Services: map[string]string{"s": ":65535"}}
 	if !reflect.DeepEqual(got, want) {
-		t.Errorf("got %+v", got)
+		t.Errorf("got %+v, want %+v", got, want)
 	}
 }
 
@@ -256,7 +256,7 @@ func TestParseMetadataDoesNotAlias(t *testing.T) {
 	}
 	clear(b)
 	if !reflect.DeepEqual(m, goldenMetadata["metadata-full"]) {
-		t.Errorf("changed with the input: %+v", m)
+		t.Errorf("clearing the input changed the metadata to %+v", m)
 	}
 }
 
@@ -277,6 +277,6 @@ func TestMetadataErrorsAreTyped(t *testing.T) {
 	_, err := ParseMetadata([]byte{0x97, 1, 0, 0xa1, ' '})
 	var format *FormatError
 	if !errors.As(err, &format) || format.What != "metadata" || format.Field != "name" {
-		t.Errorf("%#v", err)
+		t.Errorf("got %#v, want a FormatError for the name field of metadata", err)
 	}
 }

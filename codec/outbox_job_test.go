@@ -27,13 +27,13 @@ func TestOutboxJobBytes(t *testing.T) {
 	job := sampleOutboxJob()
 	b, err := job.Append(nil)
 	if err != nil || hex.EncodeToString(b) != want || len(b) != 42+16+job.Item.Size() {
-		t.Fatalf("%x, %v", b, err)
+		t.Fatalf("got %x, %v; want %s", b, err, want)
 	}
 	if got, err := ParseOutboxJob(b); err != nil || !reflect.DeepEqual(got, job) {
-		t.Errorf("%+v, %v", got, err)
+		t.Errorf("got %+v, %v; want %+v", got, err, job)
 	}
 	if b := (OutboxResult{State: AttemptLost, Most: 258, Text: "no"}).Append(nil); hex.EncodeToString(b) != "0104000001026e6f" {
-		t.Errorf("a result is %x", b)
+		t.Errorf("got result %x, want 0104000001026e6f", b)
 	}
 }
 
@@ -46,7 +46,7 @@ func TestIsolatedOutboxJobBytes(t *testing.T) {
 		*job.flags() = flags
 		b, _ := job.Append(nil)
 		if got, err := ParseOutboxJob(b); err != nil || string(b) != string(want) || !reflect.DeepEqual(got, job) {
-			t.Errorf("%x decodes to %+v, %v", b, got, err)
+			t.Errorf("%x decodes to %+v, %v; want %x and %+v", b, got, err, want, job)
 		}
 	}
 }
@@ -56,12 +56,12 @@ func TestOutboxItemWithJobNumberBytes(t *testing.T) {
 	item.job().Number = 7
 	want := "04" + "00000002" + "00000000" + "05" + "0000000000000007" + "01" + "00000000" + "0000000000000004" + "01000000000074"
 	if b := item.append(nil); hex.EncodeToString(b) != want || len(b) != item.Size() {
-		t.Errorf("got %x, and the size %d", b, item.Size())
+		t.Errorf("got %x with Size %d, want %s", b, item.Size(), want)
 	}
 	batch := OutboxBatch{Stream: OutboxStream{1}, First: 1, Items: []OutboxItem{item}}
 	b, _ := batch.Append(nil)
 	if got, err := ParseOutboxBatch(b); err != nil || !reflect.DeepEqual(got, batch) {
-		t.Errorf("%x decodes to %+v, %v", b, got, err)
+		t.Errorf("%x decodes to %+v, %v; want %+v", b, got, err, batch)
 	}
 }
 
@@ -76,7 +76,7 @@ func FuzzParseOutboxJob(f *testing.F) {
 		if j, err := ParseOutboxJob(b); err != nil {
 			wantTyped(t, err)
 		} else if again, err := j.Append(nil); err != nil || !bytes.Equal(again, b) {
-			t.Errorf("%v\n    %x\nwas %x", err, again, b)
+			t.Errorf("round trip: error %v\n got %x\nwant %x", err, again, b)
 		}
 	})
 }
@@ -90,7 +90,7 @@ func FuzzParseOutboxResult(f *testing.F) {
 		if r, err := ParseOutboxResult(b); err != nil {
 			wantTyped(t, err)
 		} else if again := r.Append(nil); !bytes.Equal(again, b) {
-			t.Errorf("%x\nwas %x", again, b)
+			t.Errorf("round trip:\n got %x\nwant %x", again, b)
 		}
 	})
 }
@@ -99,10 +99,10 @@ func TestOutboxRunBytes(t *testing.T) {
 	run := OutboxRun{ID: [16]byte{1}, Seq: 2, Cancel: true, Queued: true, Elapsed: time.Second}
 	b := run.Append(nil)
 	if hex.EncodeToString(b) != "0103"+"01000000000000000000000000000000"+"0000000000000002"+"000003e8" {
-		t.Errorf("%x", b)
+		t.Errorf("got unexpected encoding %x", b)
 	}
 	if got, err := ParseOutboxRun(b); err != nil || got != run {
-		t.Errorf("%+v, %v", got, err)
+		t.Errorf("got %+v, %v; want %+v", got, err, run)
 	}
 }
 
@@ -114,7 +114,7 @@ func FuzzParseOutboxRun(f *testing.F) {
 		if run, err := ParseOutboxRun(b); err != nil {
 			wantTyped(t, err)
 		} else if again := run.Append(nil); !bytes.Equal(again, b) {
-			t.Errorf("%x\nwas %x", again, b)
+			t.Errorf("round trip:\n got %x\nwant %x", again, b)
 		}
 	})
 }

@@ -14,10 +14,10 @@ func TestGoldenAttemptsAndOutputs(t *testing.T) {
 	batch := OutboxBatch{Stream: OutboxStream{1}, First: 1, ReplyKiB: 1026, Items: []OutboxItem{item}}
 	b, err := batch.Append(nil)
 	if err != nil || len(b) != OutboxBatchSize+item.Size() {
-		t.Fatalf("%x, %v", b, err)
+		t.Fatalf("got %x, %v; want %d bytes", b, err, OutboxBatchSize+item.Size())
 	}
 	if got, err := ParseOutboxBatch(golden(t, "outbox-batch-attempt", b)); err != nil || !reflect.DeepEqual(got, batch) {
-		t.Errorf("%+v, %v", got, err)
+		t.Errorf("got %+v, %v; want %+v", got, err, batch)
 	}
 
 	reply := OutboxReply{Verdict: OutboxNotNow, Last: 3, Pause: 90 * time.Second, Text: "later", Outputs: []OutboxOutput{
@@ -28,18 +28,18 @@ func TestGoldenAttemptsAndOutputs(t *testing.T) {
 		t.Fatal(err)
 	}
 	if got, err := ParseOutboxReply(golden(t, "outbox-reply-outputs", b)); err != nil || !reflect.DeepEqual(got, reply) {
-		t.Errorf("%+v, %v", got, err)
+		t.Errorf("got %+v, %v; want %+v", got, err, reply)
 	}
 
 	b = OutboxResult{State: AttemptHandled, Output: &OutboxOutput{Body: []byte("9")}}.Append(nil)
 	if hex.EncodeToString(b) != "0201"+"00000000"+"0000000000000000"+"00"+"00000001"+"39" {
-		t.Errorf("a result is %x", b)
+		t.Errorf("got unexpected result encoding %x", b)
 	}
 }
 
 func TestResultTextIsNotParsedAsPause(t *testing.T) {
 	got, err := ParseOutboxResult(OutboxResult{State: AttemptNotBegun, Text: "[for 1h0m0s] x"}.Append(nil))
 	if err != nil || got.Pause != 0 {
-		t.Errorf("%+v, %v", got, err)
+		t.Errorf("got %+v, %v; want Pause 0", got, err)
 	}
 }

@@ -64,37 +64,37 @@ func TestOutboxRejectsInvalidBatchesAndReplies(t *testing.T) {
 		return OutboxBatch{Stream: someStream, First: 1, Items: []OutboxItem{it}}
 	}
 	for name, b := range map[string]OutboxBatch{
-		"no stream":       {First: 1},
-		"a gap":           {Stream: someStream, Acked: 1, First: 3},
-		"numbers end":     {Stream: someStream, Acked: math.MaxUint64, First: 0},
-		"too many":        {Stream: someStream, First: 1, Items: make([]OutboxItem, MaxOutboxItems+1)},
-		"skips too far":   item(OutboxItem{Skip: math.MaxUint64, Reason: SkipExpired}),
-		"no reason":       item(OutboxItem{Skip: 1}),
-		"unknown reason":  item(OutboxItem{Skip: 1, Reason: SkipLost + 1}),
-		"long topic":      item(OutboxItem{Put: time.UnixMilli(1), Topic: strings.Repeat("x", MaxTopic+1)}),
-		"long key":        item(OutboxItem{Put: time.UnixMilli(1), Key: strings.Repeat("x", MaxOutboxKey+1)}),
-		"key of controls": item(OutboxItem{Put: time.UnixMilli(1), Key: "\n"}),
-		"before 1970":     item(OutboxItem{}),
+		"no stream":                {First: 1},
+		"a gap":                    {Stream: someStream, Acked: 1, First: 3},
+		"sequence overflow":        {Stream: someStream, Acked: math.MaxUint64, First: 0},
+		"too many":                 {Stream: someStream, First: 1, Items: make([]OutboxItem, MaxOutboxItems+1)},
+		"skips too far":            item(OutboxItem{Skip: math.MaxUint64, Reason: SkipExpired}),
+		"no reason":                item(OutboxItem{Skip: 1}),
+		"unknown reason":           item(OutboxItem{Skip: 1, Reason: SkipLost + 1}),
+		"long topic":               item(OutboxItem{Put: time.UnixMilli(1), Topic: strings.Repeat("x", MaxTopic+1)}),
+		"long key":                 item(OutboxItem{Put: time.UnixMilli(1), Key: strings.Repeat("x", MaxOutboxKey+1)}),
+		"control character in key": item(OutboxItem{Put: time.UnixMilli(1), Key: "\n"}),
+		"before 1970":              item(OutboxItem{}),
 	} {
 		if got, err := b.Append([]byte("as it was")); !errors.As(err, new(*FormatError)) || string(got) != "as it was" {
-			t.Errorf("%s: %q, %v", name, got, err)
+			t.Errorf("%s: got %q, %v; want dst unchanged and a FormatError", name, got, err)
 		}
 	}
 	for name, r := range map[string]OutboxReply{
 		"unknown verdict": {Verdict: OutboxDiverged + 1},
 		"backwards":       {Last: 9, Skipped: []OutboxRange{{5, 4}}},
 		"overlap":         {Last: 9, Skipped: []OutboxRange{{1, 4}, {4, 5}}},
-		"beyond":          {Last: 9, Skipped: []OutboxRange{{9, 10}}},
-		"of nothing":      {Last: 9, Skipped: []OutboxRange{{0, 1}}},
+		"beyond Last":     {Last: 9, Skipped: []OutboxRange{{9, 10}}},
+		"starts at zero":  {Last: 9, Skipped: []OutboxRange{{0, 1}}},
 	} {
 		if _, err := r.Append(nil); !errors.As(err, new(*FormatError)) {
-			t.Errorf("%s: %v", name, err)
+			t.Errorf("%s: got %v, want a FormatError", name, err)
 		}
 	}
 	if b := goldenFiles(t, "outbox-batch-one")[0]; true {
 		b[0] = streamedVersion + 1
 		if _, err := ParseOutboxBatch(b); !errors.As(err, new(*VersionError)) {
-			t.Errorf("another version: %v", err)
+			t.Errorf("unknown version: got %v, want a VersionError", err)
 		}
 	}
 }
@@ -108,12 +108,12 @@ func TestOutboxCheck(t *testing.T) {
 		{Put: time.UnixMilli(5), Topic: "ab", Key: "c", Body: []byte("e")},
 	} {
 		if OutboxCheck(&other) == sum {
-			t.Errorf("%+v has the check of %+v", other, base)
+			t.Errorf("%+v has the same checksum as %+v", other, base)
 		}
 	}
 	base.TTL = time.Second
 	if OutboxCheck(&base) != sum {
-		t.Error("the time that is left is no part of a message")
+		t.Error("changing the TTL changed the checksum")
 	}
 }
 
@@ -146,7 +146,7 @@ func FuzzParseOutboxBatch(f *testing.F) {
 		}
 		again, err := o.Append(nil)
 		if err != nil || !bytes.Equal(again, b) {
-			t.Errorf("%v\n    %x\nwas %x", err, again, b)
+			t.Errorf("round trip: error %v\n got %x\nwant %x", err, again, b)
 		}
 	})
 }
@@ -165,7 +165,7 @@ func FuzzParseOutboxReply(f *testing.F) {
 		}
 		again, err := r.Append(nil)
 		if err != nil || !bytes.Equal(again, b) {
-			t.Errorf("%v\n    %x\nwas %x", err, again, b)
+			t.Errorf("round trip: error %v\n got %x\nwant %x", err, again, b)
 		}
 	})
 }

@@ -47,10 +47,10 @@ func TestParserCachesNamesAndTopics(t *testing.T) {
 	first, _ := parse(p, b, 1)
 	second, _ := parse(p, b, 1)
 	if unsafe.StringData(first.Topic) != unsafe.StringData(second.Topic) {
-		t.Error("a topic seen before was not remembered")
+		t.Error("a repeated topic was not cached")
 	}
 	if n := testing.AllocsPerRun(100, func() { p.Envelope(new(Envelope), b, 1) }); n != 0 {
-		t.Errorf("%v allocations for an envelope like the last", n)
+		t.Errorf("got %v allocations for a repeated envelope, want 0", n)
 	}
 }
 
@@ -67,7 +67,7 @@ func TestParserChecksEveryKind(t *testing.T) {
 		want, wantErr := ParseEnvelope(b, 0)
 		got, err := parse(p, b, 0)
 		if !reflect.DeepEqual(got, want) || !reflect.DeepEqual(err, wantErr) {
-			t.Errorf("%v: %+v, %v; want %+v, %v", kind, got, err, want, wantErr)
+			t.Errorf("%v: got %+v, %v; want %+v, %v", kind, got, err, want, wantErr)
 		}
 	}
 }

@@ -23,28 +23,28 @@ func TestRecord(t *testing.T) {
 		r := Record{Addr: netip.MustParseAddrPort(addr), Stamp: 1 << 40, Metadata: inner, Seal: []byte("seal")}
 		b, err := r.Append([]byte("x"))
 		if err != nil || b[0] != 'x' || !IsRecord(b[1:]) || len(b)-1 != RecordSize(r.Addr.Addr(), len(inner), 4) {
-			t.Fatalf("%v, %x", err, b)
+			t.Fatalf("got error %v and %x, want the prefix followed by a record of RecordSize bytes", err, b)
 		}
 		again, err := ParseRecord(golden(t, name, b[1:]))
 		if err != nil || !reflect.DeepEqual(again, r) {
-			t.Errorf("%+v, %v instead of %+v", again, err, r)
+			t.Errorf("got %+v, %v; want %+v", again, err, r)
 		}
 		for i := range len(b) - len(r.Seal) - 1 {
 			if _, err := ParseRecord(b[1 : 1+i]); !errors.As(err, new(*FormatError)) {
-				t.Errorf("%d bytes of it: %v", i, err)
+				t.Errorf("first %d bytes: got %v, want a FormatError", i, err)
 			}
 		}
 	}
 	for _, addr := range []netip.AddrPort{{}, netip.MustParseAddrPort("10.0.0.1:0"), netip.MustParseAddrPort("[::ffff:10.0.0.1]:1"), netip.MustParseAddrPort("[fe80::1%eth0]:1")} {
 		r := Record{Addr: addr, Metadata: inner}
 		if b, err := r.Append(nil); !errors.As(err, new(*FormatError)) || b != nil {
-			t.Errorf("%v: %v", addr, err)
+			t.Errorf("%v: got %v, want a FormatError and no bytes", addr, err)
 		}
 	}
 	r := Record{Addr: netip.MustParseAddrPort("10.0.0.1:7946"), Metadata: inner, Seal: make([]byte, MaxMetadata)}
 	var limit *LimitError
 	if _, err := r.Append(nil); !errors.As(err, &limit) || limit.Size <= limit.Limit {
-		t.Errorf("a record that is too long: %v", err)
+		t.Errorf("oversized record: got %v, want a LimitError", err)
 	}
 }
 
@@ -74,7 +74,7 @@ func FuzzParseRecord(f *testing.F) {
 			return
 		}
 		if again, err := r.Append(nil); err != nil || !bytes.Equal(again, b) {
-			t.Errorf("%v\n    %x\nwas %x", err, again, b)
+			t.Errorf("round trip: error %v\n got %x\nwant %x", err, again, b)
 		}
 	})
 }

@@ -28,11 +28,11 @@ func TestParseRelay(t *testing.T) {
 		b := []byte(row.in)
 		hop, envelope, err := ParseRelay(b)
 		if hop != row.hop || !errors.Is(err, row.err) || err == nil && !bytes.Equal(envelope, b[1:]) {
-			t.Errorf("%q: %v, %q, %v", row.in, hop, envelope, err)
+			t.Errorf("ParseRelay(%q) = %v, %q, %v; want hop %v and error %v", row.in, hop, envelope, err, row.hop, row.err)
 		}
 		result, rest, err := ParseRelayAnswer(b)
 		if result != row.result || (err == nil) != (row.result != 0) || err == nil && !bytes.Equal(rest, b[1:]) {
-			t.Errorf("%q as an answer: %v, %q, %v", row.in, result, rest, err)
+			t.Errorf("ParseRelayAnswer(%q) = %v, %q, %v; want result %v", row.in, result, rest, err, row.result)
 		}
 		if err != nil {
 			wantTyped(t, err)
@@ -44,11 +44,11 @@ func TestSealed(t *testing.T) {
 	b := AppendSealed([]byte("x"), []byte("seal"), []byte("message"))
 	seal, message, err := ParseSealed(b[1:])
 	if string(seal) != "seal" || string(message) != "message" || err != nil {
-		t.Errorf("%q %q %v", seal, message, err)
+		t.Errorf("got %q, %q, %v; want seal, message, nil", seal, message, err)
 	}
 	for _, cut := range []int{0, 1, SealedOverhead + 3} {
 		if _, _, err := ParseSealed(b[1 : 1+cut]); !errors.Is(err, ErrTruncated) {
-			t.Errorf("%d bytes: %v", cut, err)
+			t.Errorf("first %d bytes: got %v, want ErrTruncated", cut, err)
 		}
 	}
 }
@@ -69,7 +69,7 @@ func FuzzRelay(f *testing.F) {
 		if err != nil {
 			wantTyped(t, err)
 		} else if !bytes.Equal(append([]byte{byte(hop)}, rest...), b) {
-			t.Errorf("%x: %v and %x", b, hop, rest)
+			t.Errorf("%x parses to hop %v and %x, which encode differently", b, hop, rest)
 		}
 		if result, _, err := ParseRelayAnswer(b); (err == nil) != (hop != 0) || uint8(result) != uint8(hop) {
 			t.Errorf("%x: %v as a message, %v (%v) as an answer", b, hop, result, err)
@@ -77,7 +77,7 @@ func FuzzRelay(f *testing.F) {
 		if seal, message, err := ParseSealed(b); err != nil {
 			wantTyped(t, err)
 		} else if !bytes.Equal(AppendSealed(nil, seal, message), b) {
-			t.Errorf("%x: %x and %x", b, seal, message)
+			t.Errorf("%x parses to seal %x and message %x, which encode differently", b, seal, message)
 		}
 	})
 }
