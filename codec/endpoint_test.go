@@ -83,7 +83,7 @@ func TestEndpointErrorHidesCredentials(t *testing.T) {
 	}
 }
 
-// Members check the host that Host returns, and programs dial the one that package url finds. The two must agree.
+// Members validate the host that Host returns, but programs dial the host that net/url parses. The two must agree.
 func FuzzEndpoint(f *testing.F) {
 	for _, row := range validEndpoints {
 		fuzzing.Add(f, []byte(row.url))

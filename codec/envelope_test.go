@@ -11,7 +11,7 @@ import (
 	"time"
 )
 
-// fromHex reads the hex of a layout, written field by field.
+// fromHex concatenates and decodes the hex fields, ignoring spaces.
 func fromHex(t testing.TB, fields ...string) []byte {
 	t.Helper()
 	b, err := hex.DecodeString(strings.ReplaceAll(strings.Join(fields, ""), " ", ""))
@@ -21,7 +21,7 @@ func fromHex(t testing.TB, fields ...string) []byte {
 	return b
 }
 
-// encodedEnvelope is a valid envelope, encoded.
+// encodedEnvelope returns the encoding of a valid envelope of KindSend.
 func encodedEnvelope(t testing.TB) []byte {
 	t.Helper()
 	e := goldenEnvelopes["envelope-send"]
@@ -32,7 +32,7 @@ func encodedEnvelope(t testing.TB) []byte {
 	return b
 }
 
-// TestEnvelopeLayout holds the encoder to the table in format.go.
+// The expected bytes follow the table in format.go.
 func TestEnvelopeLayout(t *testing.T) {
 	want := fromHex(t,
 		"50", "01", "02", "00", // magic, version, kind send, flags
@@ -149,7 +149,8 @@ func TestEnvelopeAppendRefuses(t *testing.T) {
 	}
 }
 
-// wantError asserts an error by kind and by a part of its text.
+// wantError checks that err contains text and matches want: with errors.Is if want is an error, otherwise with
+// errors.As.
 func wantError(t *testing.T, err error, want any, text string) {
 	t.Helper()
 	if err == nil {
@@ -209,8 +210,7 @@ func TestParseEnvelopeRefuses(t *testing.T) {
 	}
 }
 
-// TestParseExtrasRefuses: version 2 is as strict as version 1, and only for those who
-// need it.
+// Version 2 is parsed as strictly as version 1, and is valid only for an envelope that has extras.
 func TestParseExtrasRefuses(t *testing.T) {
 	at := func(offset int, value byte) func([]byte) []byte {
 		return func(b []byte) []byte { b[offset] = value; return b }
@@ -247,7 +247,6 @@ func TestParseExtrasRefuses(t *testing.T) {
 	}
 }
 
-// TestOnlyGossipAndBroadcastMayOmitReceiver: only what is for all may leave its receiver out.
 func TestOnlyGossipAndBroadcastMayOmitReceiver(t *testing.T) {
 	for kind := KindPush; kind <= KindBroadcast; kind++ {
 		forAll := kind == KindGossip || kind == KindBroadcast
@@ -262,7 +261,6 @@ func TestOnlyGossipAndBroadcastMayOmitReceiver(t *testing.T) {
 	}
 }
 
-// TestParseEnvelopeRejectsEveryTruncation: no prefix of a message is a message.
 func TestParseEnvelopeRejectsEveryTruncation(t *testing.T) {
 	b := encodedEnvelope(t)
 	for n := range b {
@@ -295,8 +293,7 @@ func TestParseEnvelopeLimit(t *testing.T) {
 	}
 }
 
-// TestParseEnvelopeAliases: Body is the input's memory, but appending to it
-// cannot reach what lies behind.
+// Body aliases the input, but its capacity is limited so that an append cannot overwrite the following bytes.
 func TestParseEnvelopeAliases(t *testing.T) {
 	b := encodedEnvelope(t)
 	e, err := ParseEnvelope(b[:len(b):cap(b)], MaxBody)
@@ -333,7 +330,8 @@ func TestEnvelopeAllocs(t *testing.T) {
 	if n := testing.AllocsPerRun(100, func() { buf, _ = e.Append(buf[:0]) }); n != 0 {
 		t.Errorf("Append to a large enough buffer allocates %v times, want 0", n)
 	}
-	// Once; twice under the race detector, where slices.Grow keeps its temporary.
+	// Append allocates once, or twice under the race detector, where the temporary slice in slices.Grow is not
+	// optimized away.
 	if n := testing.AllocsPerRun(100, func() { _, _ = e.Append(nil) }); n > 2 {
 		t.Errorf("Append to nil allocates %v times, want once", n)
 	}
@@ -372,7 +370,7 @@ func TestKindAndStatusNames(t *testing.T) {
 	}
 }
 
-// TestHeadWriter: it checks what changes, and forgets nothing that was wrong.
+// A HeadWriter validates the fields that change between calls, and rejects an invalid envelope every time.
 func TestHeadWriter(t *testing.T) {
 	good := Envelope{Kind: KindSend, From: "node1", To: "node2", Topic: "orders", Body: []byte("x")}
 	var w HeadWriter

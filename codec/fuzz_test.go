@@ -14,7 +14,7 @@ import (
 // fuzzBodyLimit is the body limit under fuzzing.
 const fuzzBodyLimit = 1 << 10
 
-// wantTyped asserts that a refusal is of a kind that callers can tell.
+// wantTyped checks that err is one of the package's parse errors and that its text is at most 1,024 bytes long.
 func wantTyped(t *testing.T, err error) {
 	t.Helper()
 	if errors.Is(err, ErrNotEnvelope) || errors.Is(err, ErrNotReply) ||
@@ -38,7 +38,7 @@ func FuzzParseEnvelope(f *testing.F) {
 	f.Fuzz(func(t *testing.T, b []byte) {
 		fuzzing.Allocs(t, len(b), func() { _, _ = ParseEnvelope(b, fuzzBodyLimit) })
 		e, err := ParseEnvelope(b, fuzzBodyLimit)
-		for range 2 { // the second time it may remember the first
+		for range 2 { // the second call may hit the Parser's cache
 			got, gotErr := parse(parser, b, fuzzBodyLimit)
 			if !reflect.DeepEqual(got, e) || !reflect.DeepEqual(gotErr, err) {
 				t.Errorf("Parser.Envelope returned %+v, %v; ParseEnvelope returned %+v, %v", got, gotErr, e, err)
@@ -99,7 +99,7 @@ func FuzzParseReply(f *testing.F) {
 	})
 }
 
-// FuzzReplyText: whatever a handler's error says, the reply can be read.
+// FuzzReplyText checks that a reply can be parsed whatever text the handler's error contains.
 func FuzzReplyText(f *testing.F) {
 	fuzzing.Add(f, "no such invoice: № 7\n")
 	fuzzing.Add(f, "\x1b[2J\xff"+strings.Repeat("😀", MaxText/4))
@@ -162,15 +162,16 @@ func FuzzUnmarshalMsgpack(f *testing.F) {
 	}
 	for _, s := range []string{"\xc0", "\xdd\xff\xff\xff\xff\x01", "\x81\x92\x01\x02\xca\x7f\xc0\x00\x00", "\xd6\xff\x00\x00\x00\x01",
 		"\xc7\x0c\xff\x00\x00\x00\x01\xff\xff\xff\xff\xff\xff\xff\xff", "\x91\x91\x91\x91\xc4\x01\xff", "\x82\xa1a\xd3\x80\x00\x00\x00\x00\x00\x00\x00\xa1b\xdf\x00\x00\x00\x01\xa0\xc3",
-		"\x83\xa00\xcc0\xa10\xcc0\xa10", // an empty key, which the library trips over
-		"\xcf\xdd0000000",               // a number, in which it finds a length
+		"\x83\xa00\xcc0\xa10\xcc0\xa10", // an empty key, which go-msgpack mishandles
+		"\xcf\xdd0000000",               // a number that go-msgpack misreads as a length
 	} {
 		fuzzing.Add(f, []byte(s))
 	}
 	f.Fuzz(func(t *testing.T, b []byte) {
-		// A byte may be an element of 120 bytes in memory, and go-msgpack copies a slice whenever it grows: that
-		// has been 610 bytes for each one of the input. What does not fit the Go type may have it take a number for
-		// a length: it makes room for 4,096 elements or 256 KiB then, finds the end, and gives up.
+		// One input byte can decode to a 120-byte element, and go-msgpack copies a slice whenever it grows; up to 610
+		// bytes per input byte have been measured. If the input does not match the Go type, go-msgpack may misread a
+		// number as a length. It then allocates 4,096 elements or 256 KiB before it reaches the end of the input and
+		// fails.
 		limit := 640*len(b) + 1<<20
 		for _, target := range []any{new(order), new([]order), new(map[string]order), new(string), new([]byte), new(int8), new(any)} {
 			fuzzing.AllocsWithin(t, limit, func() { _ = (Msgpack{}).Unmarshal(b, target) })
@@ -200,8 +201,8 @@ func FuzzUnmarshalMsgpack(f *testing.F) {
 	})
 }
 
-// hasOverflowingTime finds times whose seconds since the year 1 overflow: they have no
-// stable form in Go.
+// hasOverflowingTime reports whether v contains a time whose seconds since the year 1 may overflow. Go cannot
+// represent such a time consistently.
 func hasOverflowingTime(v any) bool {
 	switch v := v.(type) {
 	case interface{ Unix() int64 }:

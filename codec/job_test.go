@@ -74,7 +74,7 @@ func TestValidTarget(t *testing.T) {
 	}
 }
 
-// FuzzJob checks that the messages of groups have one encoding each.
+// FuzzJob checks that each group message has exactly one encoding.
 func FuzzJob(f *testing.F) {
 	job, _ := (&Envelope{Kind: KindSend, From: "a", To: "b", Extras: Extras{Job: Job{Group: "@g", Topic: "t"}}}).Append(nil)
 	fuzzing.Add(f, job)

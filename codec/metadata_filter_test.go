@@ -41,7 +41,7 @@ func TestServiceFilter(t *testing.T) {
 	}
 }
 
-// The first release lets an operator set the filter's tag.
+// The first release allows an operator to set a tag with the key of the filter tag.
 func TestUserTagWithFilterKeyIsPreserved(t *testing.T) {
 	for _, value := range []string{"", "yes", "1.", "1.AB", "2.AA", "AAAA"} {
 		want := Metadata{Name: "a", Instance: 1, Revision: 1, Tags: map[string]string{filterTag: value}}
@@ -58,7 +58,7 @@ func TestUserTagWithFilterKeyIsPreserved(t *testing.T) {
 	}
 }
 
-// Peers would take such a tag for the filter, and miss the node's services.
+// Peers would mistake such a tag for the filter and miss the node's services.
 func TestUserTagThatParsesAsFilterIsRejected(t *testing.T) {
 	m := Metadata{Name: "a", Instance: 1, Tags: map[string]string{filterTag: "1.AAAA"}}
 	if _, err := m.Append(nil); err != nil {

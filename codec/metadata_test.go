@@ -11,7 +11,7 @@ import (
 	"github.com/parley-mesh/parley/internal/testutil/fuzzing"
 )
 
-// TestMetadataLayout holds the encoder to the description in format.go.
+// The expected bytes follow the description in format.go.
 func TestMetadataLayout(t *testing.T) {
 	m := Metadata{Name: "node1", Instance: 0x1122334455667788, Epoch: 300, Observer: true,
 		Tags:     map[string]string{"z": "1", "a": ""},
@@ -38,7 +38,7 @@ func TestMetadataLayout(t *testing.T) {
 	}
 }
 
-// TestMetadataIsMsgpack reads the bytes with the library instead of our reader.
+// The test decodes the metadata with go-msgpack instead of ParseMetadata.
 func TestMetadataIsMsgpack(t *testing.T) {
 	var got any
 	if err := (Msgpack{}).Unmarshal(readGolden(t, "testdata/metadata-node1.hex"), &got); err != nil {
@@ -51,7 +51,7 @@ func TestMetadataIsMsgpack(t *testing.T) {
 	}
 }
 
-// TestMetadataIsSmall: joins slow down when metadata is large.
+// Large metadata slows down joins.
 func TestMetadataIsSmall(t *testing.T) {
 	m := goldenMetadata["metadata-node1"]
 	b, err := m.Append(nil)
@@ -127,12 +127,12 @@ func TestMetadataAppendRefuses(t *testing.T) {
 	}
 }
 
-// fill adds tags until a Metadata{Name: "node1", Instance: 1} has size bytes.
+// fill adds tags to m so that it encodes to size bytes. m must be Metadata{Name: "node1", Instance: 1}.
 func fill(m *Metadata, size int) {
 	m.Tags = map[string]string{}
-	size -= 1 + 1 + 1 + 6 + 1 + 1 + 1 + 1 // all else
+	size -= 1 + 1 + 1 + 6 + 1 + 1 + 1 + 1 // the size without tags
 	for i := 0; size > 0; i++ {
-		n := min(size-5, 100) // two bytes before a value of 32 bytes and more, three for the key
+		n := min(size-5, 100) // three bytes for the key and two for the header of a value of at least 32 bytes
 		if left := size - 5 - n; left > 0 && left < 40 {
 			n -= 40
 		}
@@ -228,7 +228,7 @@ func TestParseMetadataRejectsEveryTruncation(t *testing.T) {
 	}
 }
 
-// TestParseMetadataAcceptsNonCanonicalForms: other encoders take longer forms and other orders.
+// Other encoders may use longer forms and a different key order.
 func TestParseMetadataAcceptsNonCanonicalForms(t *testing.T) {
 	b := fromHex(t,
 		"dd00000007",                // array 32
@@ -260,7 +260,7 @@ func TestParseMetadataDoesNotAlias(t *testing.T) {
 	}
 }
 
-// TestParseMetadataBoundsAllocation: a claim of 2^32 entries costs no more than an error.
+// Input that claims 2^32 entries must allocate little more than the error.
 func TestParseMetadataBoundsAllocation(t *testing.T) {
 	for _, hex := range []string{
 		"97 01 00 a16e 01 00 dfffffffff",

@@ -58,7 +58,7 @@ func TestGoldenOutbox(t *testing.T) {
 	}
 }
 
-// Both directions are held to the same rules.
+// Append validates both batches and replies.
 func TestOutboxRejectsInvalidBatchesAndReplies(t *testing.T) {
 	item := func(it OutboxItem) OutboxBatch {
 		return OutboxBatch{Stream: someStream, First: 1, Items: []OutboxItem{it}}
@@ -117,8 +117,8 @@ func TestOutboxCheck(t *testing.T) {
 	}
 }
 
-// batchMemory is what the items of a batch may take beyond what Allocs allows: they are larger in
-// memory than on the wire, and there are only so many.
+// batchMemory is the memory that a batch's items may use in addition to what Allocs allows. Items are larger in
+// memory than on the wire, but their number is bounded.
 const batchMemory = MaxOutboxItems * int(unsafe.Sizeof(OutboxItem{}))
 
 func TestOutboxBatchMemory(t *testing.T) {

@@ -8,15 +8,14 @@ import (
 	"unsafe"
 )
 
-// parse parses b over an Envelope that is not empty.
+// parse parses b into a prefilled Envelope, which exposes any field that the Parser fails to overwrite.
 func parse(p *Parser, b []byte, maxBody int) (Envelope, error) {
 	e := Envelope{Kind: 99, ID: NewID(9, 9), ToInstance: 9, Timeout: 9, From: "x", To: "x", Topic: "x", Body: []byte("x")}
 	err := p.Envelope(&e, b, maxBody)
 	return e, err
 }
 
-// TestParserCachesNamesAndTopics: what it remembers is that of the same names and topics
-// only, and costs nothing.
+// The cache matches only identical names and topics, and a hit does not allocate.
 func TestParserCachesNamesAndTopics(t *testing.T) {
 	p := NewParser()
 	envelope := func(kind Kind, from, to, topic string) ([]byte, Envelope) {
@@ -27,7 +26,8 @@ func TestParserCachesNamesAndTopics(t *testing.T) {
 		}
 		return b, e
 	}
-	// The same text with other bounds, and more texts than there are slots.
+	// The rows have the same concatenation with different field boundaries, followed by more topics than the cache
+	// has slots.
 	rows := [][3]string{{"ab", "c", "d"}, {"a", "bc", "d"}, {"a", "b", "cd"}, {"abc", "d", ""}}
 	for i := range 2 * len(p.slots) {
 		rows = append(rows, [3]string{"node1", "node2", fmt.Sprint(i)})
@@ -54,7 +54,7 @@ func TestParserCachesNamesAndTopics(t *testing.T) {
 	}
 }
 
-// TestParserChecksEveryKind: names that were good for one kind are not for all.
+// Cached names that are valid for one kind may be invalid for another.
 func TestParserChecksEveryKind(t *testing.T) {
 	p := NewParser()
 	gossip := Envelope{Kind: KindGossip, From: "node1", Topic: "x"}

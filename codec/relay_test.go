@@ -13,7 +13,7 @@ func TestParseRelay(t *testing.T) {
 		in     string
 		hop    RelayHop
 		result RelayResult
-		err    error // of the hop
+		err    error // the expected error of ParseRelay
 	}{
 		{in: "", err: ErrTruncated},
 		{in: "\x00x", err: ErrKind},
@@ -53,7 +53,7 @@ func TestSealed(t *testing.T) {
 	}
 }
 
-// FuzzRelay: what others carry is taken apart without a loss.
+// FuzzRelay checks that parsing a relayed message loses no bytes.
 func FuzzRelay(f *testing.F) {
 	fuzzing.Add(f, []byte{})
 	fuzzing.Add(f, []byte{byte(HopToRelay), envelopeMagic, Version})
