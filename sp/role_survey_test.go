@@ -151,7 +151,7 @@ func TestSurveyMissing(t *testing.T) {
 	testwait.For(t, "dead, cut and coded are missing", func() bool { return len(sv.Missing()) == 3 })
 	for a := range sv.Answers() {
 		if a.Node != "good" || string(a.Body) != "good: ?" {
-			t.Errorf("%s says %s", a.Node, a.Body)
+			t.Errorf("%s answered %q, want only \"good: ?\" from good", a.Node, a.Body)
 		}
 		break
 	}
