@@ -33,7 +33,7 @@ func newTestInbox(t *testing.T, cfg Config) *inbox {
 	return in
 }
 
-func (in *inbox) bringing(name string, last *lane) *link {
+func (in *inbox) fakeLink(name string, last *lane) *link {
 	l := &link{s: in.s, remote: &net.UnixAddr{Name: name}, pipe: &pipe{}, credit: await.NewByteSemaphore(in.s.cfg.QueueBytes)}
 	l.ctx, l.cancel = context.WithCancelCause(context.Background())
 	if last == nil {
@@ -68,9 +68,9 @@ func (in *inbox) takeAll(t *testing.T, n int) (got []string) {
 }
 
 // Connections take turns, and the messages of each are in order.
-func TestInboxTakesTurns(t *testing.T) {
+func TestInboxServesConnectionsRoundRobin(t *testing.T) {
 	in := newTestInbox(t, Config{})
-	a, b, c := in.bringing("a", nil), in.bringing("b", nil), in.bringing("c", nil)
+	a, b, c := in.fakeLink("a", nil), in.fakeLink("b", nil), in.fakeLink("c", nil)
 	in.put(a, numbered("a%d", 0, 5))
 	in.put(b, numbered("b%d", 0, 1))
 	in.put(c, numbered("c%d", 0, 2))
@@ -91,13 +91,13 @@ func TestInboxTakesTurns(t *testing.T) {
 func TestInboxKeepsOrderOfConnections(t *testing.T) {
 	in := newTestInbox(t, Config{})
 	var last lane
-	other := in.bringing("other", nil)
+	other := in.fakeLink("other", nil)
 	n := 0
 	for range 3 {
-		l := in.bringing("peer", &last)
+		l := in.fakeLink("peer", &last)
 		in.put(l, numbered("a%d", n, n+2))
 		n += 2
-		in.bringing("peer", &last) // brings nothing
+		in.fakeLink("peer", &last) // brings nothing
 	}
 	in.put(other, numbered("o%d", 0, 2))
 	want := []string{"a0", "o0", "a1", "o1", "a2", "a3", "a4", "a5"}
@@ -111,16 +111,16 @@ func TestInboxDrop(t *testing.T) {
 	in := newTestInbox(t, Config{})
 	var last lane
 	for i, keep := range []string{"+", "-", "+"} {
-		in.put(in.bringing("peer", &last), numbered("a"+keep+"%d", 2*i, 2*i+2))
+		in.put(in.fakeLink("peer", &last), numbered("a"+keep+"%d", 2*i, 2*i+2))
 	}
-	in.put(in.bringing("other", nil), numbered("o-%d", 0, 3))
+	in.put(in.fakeLink("other", nil), numbered("o-%d", 0, 3))
 	in.mu.Lock()
 	n := in.dropLocked(func(b []byte) bool { return b[1] == '-' })
 	in.mu.Unlock()
 	if n != 5 {
 		t.Error(n)
 	}
-	in.put(in.bringing("peer", &last), numbered("a+%d", 6, 7))
+	in.put(in.fakeLink("peer", &last), numbered("a+%d", 6, 7))
 	want := []string{"a+0", "a+1", "a+4", "a+5", "a+6"}
 	if got := in.takeAll(t, 5); !slices.Equal(got, want) || *private[int](in.s.total, "used") != 0 {
 		t.Errorf("got  %v\nwant %v; %d bytes", got, want, *private[int](in.s.total, "used"))
@@ -128,9 +128,9 @@ func TestInboxDrop(t *testing.T) {
 }
 
 // What was accepted, and is not wanted any more when there is room for it, is dropped.
-func TestInboxAsksAgain(t *testing.T) {
+func TestInboxFiltersOnPut(t *testing.T) {
 	in := newTestInbox(t, Config{})
-	l := in.bringing("a", nil)
+	l := in.fakeLink("a", nil)
 	in.wanted = func(b []byte) bool { return b[0] == '+' }
 	in.put(l, [][]byte{[]byte("-")})
 	in.put(l, [][]byte{[]byte("+1"), []byte("-"), []byte("+2")})
@@ -144,11 +144,11 @@ func TestInboxAsksAgain(t *testing.T) {
 
 // Who brings more than there is room for waits, for its own room or for that of all. A
 // connection that has ended is not waited for: what it brought within the total is kept.
-func TestInboxPressesBack(t *testing.T) {
+func TestInboxAppliesBackpressure(t *testing.T) {
 	const each = messageCost + 100
 	in := newTestInbox(t, Config{QueueBytes: 4 * each, TotalBytes: 6 * each})
 	body := func() [][]byte { return [][]byte{make([]byte, 100)} }
-	a, b := in.bringing("a", nil), in.bringing("b", nil)
+	a, b := in.fakeLink("a", nil), in.fakeLink("b", nil)
 	for range 4 {
 		in.put(a, body())
 	}
@@ -203,7 +203,7 @@ func TestInboxManyReceivers(t *testing.T) {
 	random := testwait.Rand(t.Name())
 	var bring, receive sync.WaitGroup
 	for c := range connections {
-		l := in.bringing(fmt.Sprint(c), nil)
+		l := in.fakeLink(fmt.Sprint(c), nil)
 		bring.Go(func() {
 			for at := 0; at < messages; {
 				n := min(1+random.IntN(20), messages-at)
@@ -259,7 +259,7 @@ func TestInboxManyReceivers(t *testing.T) {
 }
 
 // The end wakes receivers, and drops and counts what was not received.
-func TestInboxEnd(t *testing.T) {
+func TestInboxClose(t *testing.T) {
 	in := newTestInbox(t, Config{})
 	var wg sync.WaitGroup
 	for range 3 {
@@ -273,7 +273,7 @@ func TestInboxEnd(t *testing.T) {
 	go func() { _ = in.s.Close() }()
 	wg.Wait()
 	in = newTestInbox(t, Config{})
-	l := in.bringing("a", nil)
+	l := in.fakeLink("a", nil)
 	in.put(l, numbered("%d", 0, 3))
 	_ = in.s.Close()
 	in.put(l, numbered("%d", 3, 5))
@@ -286,9 +286,9 @@ func TestInboxEnd(t *testing.T) {
 }
 
 // A receiver that gives up as a message comes does not keep the others from it.
-func TestReceiverGivesUpAtTheSameMoment(t *testing.T) {
+func TestCancelledReceiverLosesNoWakeup(t *testing.T) {
 	in := newTestInbox(t, Config{})
-	l := in.bringing("x", nil)
+	l := in.fakeLink("x", nil)
 	for range 2000 {
 		stays, end := context.WithTimeout(context.Background(), testwait.Limit)
 		goes, goAway := context.WithCancel(stays)

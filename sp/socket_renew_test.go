@@ -38,7 +38,7 @@ func certificates(t *testing.T) func(lifetime time.Duration) sp.Config {
 }
 
 // A connection ends with the certificate of its peer, whichever side made it.
-func TestExpiredPeersEnd(t *testing.T) {
+func TestExpiredPeersAreDisconnected(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		config := certificates(t)
 		lasting, brief := config(time.Hour), config(2*time.Second)
@@ -62,7 +62,7 @@ func TestExpiredPeersEnd(t *testing.T) {
 }
 
 // Before that its dialer replaces it, and what was begun on it is finished.
-func TestRenewedInTime(t *testing.T) {
+func TestConnectionIsReplacedBeforeCertificateExpires(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		config := certificates(t)
 		var r *sp.Replier
@@ -106,7 +106,7 @@ func TestRenewedInTime(t *testing.T) {
 
 // A connection that was replaced ends with the others when its provider is known to be dead: who asked over
 // it need not wait longer.
-func TestReplacedEndWithTheirProvider(t *testing.T) {
+func TestReplacedConnectionClosesWhenProviderRestarts(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		config := certificates(t)
 		began, release := make(chan struct{}), make(chan struct{})
@@ -172,7 +172,7 @@ func TestPusherShutdownWaitsForReplaced(t *testing.T) {
 
 // What is pushed meanwhile arrives, all of it and in its order, whoever dials, though the receiver is
 // behind.
-func TestPushesWhileReplaced(t *testing.T) {
+func TestPushesDuringRenewal(t *testing.T) {
 	for _, pullerDials := range []bool{true, false} {
 		t.Run(fmt.Sprintf("puller dials %v", pullerDials), simulated(func(t *testing.T) {
 			config := certificates(t)
@@ -220,7 +220,7 @@ func TestPushesWhileReplaced(t *testing.T) {
 }
 
 // Who is surveyed meanwhile is asked once, and answers.
-func TestSurveysWhileReplaced(t *testing.T) {
+func TestSurveysDuringRenewal(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		config := certificates(t)
 		var asked atomic.Int64
@@ -359,7 +359,7 @@ func TestPusherSendsDuringRenewal(t *testing.T) {
 
 // A listener that is no Pusher of this release would spread its messages over both connections.
 // A Puller retires the old one first there.
-func TestPullerRenewsAtAnotherListener(t *testing.T) {
+func TestPullerRenewalAtNonPusherListener(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		config := certificates(t)
 		bridge, err := sp.NewBridge(sp.RolePush, config(time.Hour))

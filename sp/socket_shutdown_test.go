@@ -78,7 +78,7 @@ func TestReplierShutdownFlushes(t *testing.T) {
 	}
 }
 
-func TestReplierShutdownGivesUp(t *testing.T) {
+func TestReplierShutdownTimesOut(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		release := make(chan struct{})
 		rep := newReplier(t, func(_ context.Context, in sp.Inbound) []byte {
@@ -103,7 +103,7 @@ func TestReplierShutdownGivesUp(t *testing.T) {
 	})
 }
 
-func TestReplierCloseTwiceAndAtOnce(t *testing.T) {
+func TestReplierConcurrentClose(t *testing.T) {
 	rep := newReplier(t, func(ctx context.Context, in sp.Inbound) []byte {
 		<-ctx.Done()
 		return nil

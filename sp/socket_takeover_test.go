@@ -12,7 +12,7 @@ import (
 
 // Close waits for whoever reads a connection, also between the goroutine that was left
 // alone with a slow handler and the one that reads on.
-func TestTakeOverIsWaitedFor(t *testing.T) {
+func TestCloseWaitsForReaderTakeover(t *testing.T) {
 	links, release := make(chan *link, 1), make(chan struct{})
 	rep, err := ListenReplier("tcp://127.0.0.1:0", func(_ context.Context, in Inbound) []byte {
 		if string(in.Body) == "slow" {

@@ -223,7 +223,7 @@ func TestOffer(t *testing.T) {
 }
 
 // The end of a socket does not take back what another one offers in its place.
-func TestOfferInItsPlace(t *testing.T) {
+func TestCloseKeepsAnotherSocketsOffer(t *testing.T) {
 	dir := member{newDirectory("here"), "here"}
 	former, latter := openReplier(t, sp.Config{}), openReplier(t, sp.Config{})
 	for _, r := range []*sp.Replier{former, latter} {

@@ -31,9 +31,9 @@ func wantErr(t *testing.T, got, want error) {
 }
 
 // Each undo lets a running request finish and ends the connection for good.
-func TestUndo(t *testing.T) {
-	for _, way := range []string{"Hangup", "Hangup by the replier", "Unfollow", "Withdraw"} {
-		t.Run(way, simulated(func(t *testing.T) {
+func TestRemovingEndpointFinishesRequests(t *testing.T) {
+	for _, method := range []string{"Hangup", "Hangup by the replier", "Unfollow", "Withdraw"} {
+		t.Run(method, simulated(func(t *testing.T) {
 			dir := newDirectory("a")
 			rep := made(sp.NewReplier(func(_ context.Context, in sp.Inbound) []byte {
 				time.Sleep(2 * time.Second)
@@ -43,7 +43,7 @@ func TestUndo(t *testing.T) {
 			url, err := rep.Offer(dir, "work")
 			must(t, err)
 			var undo func() error
-			switch way {
+			switch method {
 			case "Hangup":
 				err, undo = req.Dial(url), func() error { return req.Hangup(url) }
 			case "Hangup by the replier":
@@ -59,7 +59,7 @@ func TestUndo(t *testing.T) {
 			time.AfterFunc(time.Second, func() { undone <- undo() })
 			_, err = req.Request(within(t, time.Minute), []byte("x"))
 			must(t, errors.Join(err, <-undone))
-			if way == "Unfollow" {
+			if method == "Unfollow" {
 				dir.set("b", "work/rep", url)
 			}
 			time.Sleep(2 * time.Second)

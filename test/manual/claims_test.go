@@ -271,7 +271,7 @@ var securityClaims = map[string][]string{
 	},
 	"Expiry": {
 		"test/sim/trust.TestAdoptionWithoutDowntime",
-		"sp.TestExpiredPeersEnd", "unicast.TestRenewedInTime", "sp.TestPushesWhileReplaced",
+		"sp.TestExpiredPeersAreDisconnected", "unicast.TestConnectionIsReplacedBeforeCertificateExpires", "sp.TestPushesDuringRenewal",
 	},
 	"On the same machine": {
 		"internal/control/socket.TestSocketModes", "cmd/internal/agent/server.TestOtherUsersAreRefused", "cmd/parley.TestBadIdentities",

@@ -225,7 +225,7 @@ func (c *lateDeadline) SetReadDeadline(t time.Time) error {
 }
 
 // A reader that waits for a message has no memory.
-func TestReaderIdleHasNoMemory(t *testing.T) {
+func TestIdleReaderHoldsNoMemory(t *testing.T) {
 	everyWay(t, func(t *testing.T, way way) {
 		here, there, raw := way.pair(t)
 		in := testReader(here, raw, 1<<20, time.Minute)
@@ -254,7 +254,7 @@ func TestReaderIdleHasNoMemory(t *testing.T) {
 }
 
 // A claim costs what came of it, and the whole of it no more than twice its size.
-func TestReaderClaims(t *testing.T) {
+func TestReaderAllocatesForReceivedBytesOnly(t *testing.T) {
 	const limit = 8 << 20
 	everyWay(t, func(t *testing.T, way way) {
 		if way.tiny {

@@ -16,8 +16,8 @@ import (
 	"github.com/parley-mesh/parley/sp/internal/wire"
 )
 
-// strange is tlsOver a connection to a client that sends records of its own.
-func strange(t *testing.T) (ours *tlsConn, here, there *net.TCPConn, theirs *tls.Conn, out *conntest.Records) {
+// rawTLSPeer is tlsOver a connection to a client that sends records of its own.
+func rawTLSPeer(t *testing.T) (ours *tlsConn, here, there *net.TCPConn, theirs *tls.Conn, out *conntest.Records) {
 	t.Helper()
 	here, there = loopback(t)
 	theirs, out = conntest.RawClient(t, func(cfg *tls.Config) (client *tls.Conn) {
@@ -30,7 +30,7 @@ func strange(t *testing.T) (ours *tlsConn, here, there *net.TCPConn, theirs *tls
 // A peer may ask for new keys at any time.
 func TestKeyUpdate(t *testing.T) {
 	for _, raw := range []func(net.Conn) syscall.RawConn{RawConn, func(net.Conn) syscall.RawConn { return nil }} {
-		ours, _, there, theirs, out := strange(t)
+		ours, _, there, theirs, out := rawTLSPeer(t)
 		w := testWriter(ours, raw(ours), 1<<18, 0)
 		defer w.endForTest()
 		r := testReader(ours, raw(ours), 1<<18, 0)
@@ -67,7 +67,7 @@ func TestKeyUpdatesUnread(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			ours, here, there, _, out := strange(t)
+			ours, here, there, _, out := rawTLSPeer(t)
 			w := testWriter(ours, c.raw(ours), 1<<18, 0)
 			defer w.endForTest()
 			r := testReader(ours, c.raw(ours), 1<<18, 0)
@@ -116,7 +116,7 @@ func TestKeyUpdatesUnread(t *testing.T) {
 
 // What crypto/tls has to say after a message is not forgotten, though it says it once.
 func TestErrorAfterMessage(t *testing.T) {
-	ours, _, there, _, out := strange(t)
+	ours, _, there, _, out := rawTLSPeer(t)
 	r := testReader(ours, RawConn(ours), 1<<18, 0)
 	const finished = 20
 	b := out.Record(conntest.IsData, conntest.Frame([]byte("one"))...)
@@ -158,7 +158,7 @@ func (c *slowCaller) Write(f func(uintptr) bool) error {
 }
 
 // A peer that has let a writer wait once, and reads well since, is not cut off, however long the queue is never empty.
-func TestStallIsOver(t *testing.T) {
+func TestStallTimerResetsWhenPeerReads(t *testing.T) {
 	testwait.LongOnly(t) // a busy machine stalls the reader
 	t.Parallel()
 	a, b := loopback(t)

@@ -19,7 +19,7 @@ func (c *dueConn) SetWriteDeadline(t time.Time) error { c.due = t; return nil }
 
 // When all that was queued at first is written in time, what came after it has the time
 // of a step and of its own whole, not what was left of the first whole.
-func TestStallDeadlineOfWhatComesAfter(t *testing.T) {
+func TestLaterDataGetsNewStallDeadline(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const stall = 10 * time.Second
 		c := &dueConn{}

@@ -99,7 +99,7 @@ func TestTLSConnCloseDoesNotWait(t *testing.T) {
 
 // An end in good order waits for a slow peer for as long as it takes, and holds up
 // nobody.
-func TestTLSConnCloseWriteIsPatient(t *testing.T) {
+func TestTLSConnCloseWriteReachesSlowPeer(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		ours, theirs, under := tlsPair(t)
 		began := time.Now()
@@ -119,7 +119,7 @@ func TestTLSConnCloseWriteIsPatient(t *testing.T) {
 }
 
 // The end of the connection under TLS is not the peer's word that this was all.
-func TestTLSConnCut(t *testing.T) {
+func TestTLSConnReportsTruncation(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		ours, theirs, under := tlsPair(t)
 		go func() {
@@ -138,7 +138,7 @@ func TestTLSConnCut(t *testing.T) {
 }
 
 // What a server chooses for a client is held to the same.
-func TestOwnTLSOfClients(t *testing.T) {
+func TestPrepareTLSAppliesToPerClientConfigs(t *testing.T) {
 	cfg := PrepareTLS(&tls.Config{GetConfigForClient: func(*tls.ClientHelloInfo) (*tls.Config, error) { return &tls.Config{}, nil }})
 	its, err := cfg.GetConfigForClient(nil)
 	if err != nil || !its.DynamicRecordSizingDisabled || its.MinVersion != tls.VersionTLS13 {
@@ -151,7 +151,7 @@ func TestOwnTLSOfClients(t *testing.T) {
 }
 
 // With TLS 1.2, crypto/tls returns the last bytes together with the io.EOF of a close_notify behind them.
-func TestReaderKeepsWhatCameWithTheEnd(t *testing.T) {
+func TestReaderKeepsDataReturnedWithEOF(t *testing.T) {
 	for _, size := range []int{5, InPlace + 100} {
 		synctest.Test(t, func(t *testing.T) {
 			here, there := net.Pipe()

@@ -23,36 +23,36 @@ import (
 	"github.com/parley-mesh/parley/sp/internal/wire"
 )
 
-// strangerLimit is the largest message of the roles below. It is much more than a
+// fuzzMaxMessage is the largest message of the roles below. It is much more than a
 // stranger's bytes may cost that do not fill it.
-const strangerLimit = 4 << 20
+const fuzzMaxMessage = 4 << 20
 
-// strangerCost is what n bytes of a stranger may have us allocate: themselves, twice
+// allocBudget is what n bytes of a stranger may have us allocate: themselves, twice
 // what they grow into, replies, copies of the tests, and a few chunks.
-func strangerCost(n int) uint64 { return uint64(24*n + 640<<10) }
+func allocBudget(n int) uint64 { return uint64(24*n + 640<<10) }
 
-// strangerConn is a connection whose other side the fuzzer plays: it says what is in
+// scriptedConn is a connection whose other side the fuzzer plays: it says what is in
 // say, in pieces, and no more until the test hangs up.
-type strangerConn struct {
+type scriptedConn struct {
 	piece int // largest
 
 	mu      sync.Mutex
 	cond    sync.Cond
-	say     []byte
-	heard   []byte
+	input   []byte
+	output  []byte
 	hungUp  bool
 	isShut  bool // CloseWrite
 	closed  bool
 	expired bool // the read deadline has passed
 }
 
-func newStranger(say []byte, piece int) *strangerConn {
-	c := &strangerConn{say: say, piece: piece}
+func newScriptedConn(say []byte, piece int) *scriptedConn {
+	c := &scriptedConn{input: say, piece: piece}
 	c.cond.L = &c.mu
 	return c
 }
 
-func (c *strangerConn) Read(b []byte) (int, error) {
+func (c *scriptedConn) Read(b []byte) (int, error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	for {
@@ -61,9 +61,9 @@ func (c *strangerConn) Read(b []byte) (int, error) {
 			return 0, net.ErrClosed
 		case c.expired:
 			return 0, os.ErrDeadlineExceeded
-		case len(c.say) > 0:
-			n := copy(b[:min(len(b), c.piece)], c.say)
-			c.say = c.say[n:]
+		case len(c.input) > 0:
+			n := copy(b[:min(len(b), c.piece)], c.input)
+			c.input = c.input[n:]
 			c.cond.Broadcast()
 			return n, nil
 		case c.hungUp:
@@ -73,43 +73,43 @@ func (c *strangerConn) Read(b []byte) (int, error) {
 	}
 }
 
-func (c *strangerConn) Write(b []byte) (int, error) {
+func (c *scriptedConn) Write(b []byte) (int, error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.closed || c.isShut {
 		return 0, net.ErrClosed
 	}
-	c.heard = append(c.heard, b...)
+	c.output = append(c.output, b...)
 	c.cond.Broadcast()
 	return len(b), nil
 }
 
-func (c *strangerConn) change(f func()) {
+func (c *scriptedConn) change(f func()) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	f()
 	c.cond.Broadcast()
 }
 
-func (c *strangerConn) Close() error      { c.change(func() { c.closed = true }); return nil }
-func (c *strangerConn) CloseWrite() error { c.change(func() { c.isShut = true }); return nil }
-func (c *strangerConn) hangUp()           { c.change(func() { c.hungUp = true }) }
-func (c *strangerConn) tell(b []byte)     { c.change(func() { c.say = append(c.say, b...) }) }
+func (c *scriptedConn) Close() error      { c.change(func() { c.closed = true }); return nil }
+func (c *scriptedConn) CloseWrite() error { c.change(func() { c.isShut = true }); return nil }
+func (c *scriptedConn) hangUp()           { c.change(func() { c.hungUp = true }) }
+func (c *scriptedConn) feed(b []byte)     { c.change(func() { c.input = append(c.input, b...) }) }
 
 // Stall timeouts are no matter here: only an interrupt's deadline passes.
-func (c *strangerConn) SetReadDeadline(t time.Time) error {
+func (c *scriptedConn) SetReadDeadline(t time.Time) error {
 	c.change(func() { c.expired = t.Equal(time.Unix(1, 0)) })
 	return nil
 }
-func (c *strangerConn) SetDeadline(t time.Time) error  { return c.SetReadDeadline(t) }
-func (*strangerConn) SetWriteDeadline(time.Time) error { return nil }
-func (*strangerConn) RemoteAddr() net.Addr {
+func (c *scriptedConn) SetDeadline(t time.Time) error  { return c.SetReadDeadline(t) }
+func (*scriptedConn) SetWriteDeadline(time.Time) error { return nil }
+func (*scriptedConn) RemoteAddr() net.Addr {
 	return &net.TCPAddr{IP: net.IPv4(192, 0, 2, 1), Port: 1}
 }
-func (*strangerConn) LocalAddr() net.Addr { return &net.TCPAddr{IP: net.IPv4(192, 0, 2, 2), Port: 2} }
+func (*scriptedConn) LocalAddr() net.Addr { return &net.TCPAddr{IP: net.IPv4(192, 0, 2, 2), Port: 2} }
 
 // await waits until ok, which may look at all fields, and reports whether it came.
-func (c *strangerConn) await(ok func() bool) bool {
+func (c *scriptedConn) await(ok func() bool) bool {
 	wake := time.AfterFunc(waitLimit, func() { c.change(func() {}) })
 	defer wake.Stop()
 	end := time.Now().Add(waitLimit - time.Second)
@@ -155,23 +155,23 @@ func simpleRequest(b []byte) int {
 	return 0
 }
 
-type strangerServer struct {
+type fuzzServer struct {
 	s       *Socket
 	mu      sync.Mutex
 	handled [][]byte
 }
 
-func (v *strangerServer) take(b []byte) {
+func (v *fuzzServer) take(b []byte) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	v.handled = append(v.handled, bytes.Clone(b))
 }
 
-var strangerConfig = Config{MaxMessage: strangerLimit, Logger: slog.New(slog.DiscardHandler), StallTimeout: time.Hour, HandshakeTimeout: time.Hour}
+var fuzzConfig = Config{MaxMessage: fuzzMaxMessage, Logger: slog.New(slog.DiscardHandler), StallTimeout: time.Hour, HandshakeTimeout: time.Hour}
 
-// meet has the stranger come to the listener with what it says, and checks what comes
+// check has the stranger come to the listener with what it says, and checks what comes
 // of it. greets puts a good greeting before it.
-func (v *strangerServer) meet(t *testing.T, say []byte, piece byte, greets bool, limit int, judge func(frames [][]byte, broken bool) (handled [][]byte, replies []byte, ends bool)) {
+func (v *fuzzServer) check(t *testing.T, say []byte, piece byte, greets bool, limit int, judge func(frames [][]byte, broken bool) (handled [][]byte, replies []byte, ends bool)) {
 	info := v.s.role.info
 	ours := wire.Header(info.Self)
 	theirs := wire.Header(info.Peer)
@@ -195,15 +195,15 @@ func (v *strangerServer) meet(t *testing.T, say []byte, piece byte, greets bool,
 	goroutines := runtime.NumGoroutine()
 	var before, after runtime.MemStats
 	runtime.ReadMemStats(&before)
-	c := newStranger(bytes.Clone(say), 1+int(piece)*int(piece))
+	c := newScriptedConn(bytes.Clone(say), 1+int(piece)*int(piece))
 	v.s.listeners[0].accept(c)
 	if ends {
 		if !c.await(func() bool { return c.closed }) {
 			t.Fatal("not cut off")
 		}
 	} else {
-		if !c.await(func() bool { return len(c.say) == 0 && (len(c.heard) >= len(heard) || len(say) < wire.HeaderSize) }) {
-			t.Fatalf("%d bytes of %d were answered", len(c.heard), len(heard))
+		if !c.await(func() bool { return len(c.input) == 0 && (len(c.output) >= len(heard) || len(say) < wire.HeaderSize) }) {
+			t.Fatalf("%d bytes of %d were answered", len(c.output), len(heard))
 		}
 		c.hangUp()
 		if !c.await(func() bool { return c.closed }) {
@@ -215,7 +215,7 @@ func (v *strangerServer) meet(t *testing.T, say []byte, piece byte, greets bool,
 		return pipes == 0 && pending == 0 && len(v.s.snapshot()) == 0
 	})
 	runtime.ReadMemStats(&after)
-	if got := after.TotalAlloc - before.TotalAlloc; !raceEnabled && got > strangerCost(len(say)) {
+	if got := after.TotalAlloc - before.TotalAlloc; !raceEnabled && got > allocBudget(len(say)) {
 		t.Errorf("%d bytes had %d allocated", len(say), got)
 	}
 	testwait.For(t, "no goroutine is left", func() bool { return runtime.NumGoroutine() <= goroutines })
@@ -230,12 +230,12 @@ func (v *strangerServer) meet(t *testing.T, say []byte, piece byte, greets bool,
 		}
 	}
 	// Replies that are not yet written when the stranger breaks the rules are lost.
-	if ends && heard != nil && !bytes.HasPrefix(heard, c.heard) || !ends && !bytes.Equal(heard, c.heard) {
-		t.Fatalf("it heard % x, want % x", c.heard, heard)
+	if ends && heard != nil && !bytes.HasPrefix(heard, c.output) || !ends && !bytes.Equal(heard, c.output) {
+		t.Fatalf("it heard % x, want % x", c.output, heard)
 	}
 }
 
-func seedStrangers(f *testing.F, header string) {
+func seedListenerInputs(f *testing.F, header string) {
 	frame := func(parts ...string) string { return string(conntest.Frame([]byte(strings.Join(parts, "")))) }
 	id := "\x80\x00\x00\x01"
 	for _, s := range []string{
@@ -260,8 +260,8 @@ func seedStrangers(f *testing.F, header string) {
 }
 
 func FuzzStrangerReplier(f *testing.F) {
-	seedStrangers(f, "\x00SP\x00\x00\x30\x00\x00")
-	v := &strangerServer{}
+	seedListenerInputs(f, "\x00SP\x00\x00\x30\x00\x00")
+	v := &fuzzServer{}
 	rep, err := ListenReplier("tcp://127.0.0.1:0", func(_ context.Context, in Inbound) []byte {
 		v.take(in.Body)
 		switch len(in.Body) % 4 {
@@ -273,17 +273,17 @@ func FuzzStrangerReplier(f *testing.F) {
 			return in.Take()
 		}
 		return bytes.Clone(in.Body)
-	}, strangerConfig)
+	}, fuzzConfig)
 	if err != nil {
 		f.Fatal(err)
 	}
 	f.Cleanup(func() { _ = rep.Close() })
 	v.s = rep.Socket
 	f.Fuzz(func(t *testing.T, say []byte, piece byte, greets bool) {
-		v.meet(t, say, piece, greets, strangerLimit+32, func(frames [][]byte, broken bool) (handled [][]byte, replies []byte, ends bool) {
+		v.check(t, say, piece, greets, fuzzMaxMessage+32, func(frames [][]byte, broken bool) (handled [][]byte, replies []byte, ends bool) {
 			for _, b := range frames {
 				switch n := simpleRequest(b); {
-				case n < 0, n > 0 && len(b)-n > strangerLimit:
+				case n < 0, n > 0 && len(b)-n > fuzzMaxMessage:
 					return handled, replies, true
 				case n > 0:
 					handled = append(handled, b[n:])
@@ -298,30 +298,30 @@ func FuzzStrangerReplier(f *testing.F) {
 }
 
 func FuzzStrangerPuller(f *testing.F) {
-	seedStrangers(f, "\x00SP\x00\x00\x50\x00\x00")
-	v := &strangerServer{}
-	pull, err := ListenPuller("tcp://127.0.0.1:0", func(_ context.Context, in Inbound) { v.take(in.Body) }, strangerConfig)
+	seedListenerInputs(f, "\x00SP\x00\x00\x50\x00\x00")
+	v := &fuzzServer{}
+	pull, err := ListenPuller("tcp://127.0.0.1:0", func(_ context.Context, in Inbound) { v.take(in.Body) }, fuzzConfig)
 	if err != nil {
 		f.Fatal(err)
 	}
 	f.Cleanup(func() { _ = pull.Close() })
 	v.s = pull.Socket
 	f.Fuzz(func(t *testing.T, say []byte, piece byte, greets bool) {
-		v.meet(t, say, piece, greets, strangerLimit, func(frames [][]byte, broken bool) ([][]byte, []byte, bool) {
+		v.check(t, say, piece, greets, fuzzMaxMessage, func(frames [][]byte, broken bool) ([][]byte, []byte, bool) {
 			return frames, nil, broken
 		})
 	})
 }
 
-// dialStranger is dial with the stranger at the other end. It returns an error when the
+// dialScripted is dial with the stranger at the other end. It returns an error when the
 // greeting is none; said is what is left to say after it.
-func dialStranger(t *testing.T, c *strangerConn, info wire.Protocol, room int) (*client, error) {
-	cfg, err := strangerConfig.normalized()
+func dialScripted(t *testing.T, c *scriptedConn, info wire.Protocol, headerSize int) (*client, error) {
+	cfg, err := fuzzConfig.normalized()
 	if err != nil {
 		t.Fatal(err)
 	}
 	cl := &client{url: "tcp://stranger", cfg: cfg, stats: new(counters), log: ratelog.New(cfg.Logger), done: make(chan struct{})}
-	cl.pipe, err = newSettings(cfg, info, cfg.MaxMessage+room, cl.stats, cl.log).dialedPipe(t.Context(), c, "", 0)
+	cl.pipe, err = newSettings(cfg, info, cfg.MaxMessage+headerSize, cl.stats, cl.log).dialedPipe(t.Context(), c, "", 0)
 	if err != nil {
 		return nil, err
 	}
@@ -330,17 +330,17 @@ func dialStranger(t *testing.T, c *strangerConn, info wire.Protocol, room int) (
 }
 
 // greeted checks the greeting, and returns the client when it was good.
-func greeted(t *testing.T, c *strangerConn, say []byte, greets bool, info wire.Protocol, room int) *client {
+func greeted(t *testing.T, c *scriptedConn, say []byte, greets bool, info wire.Protocol, headerSize int) *client {
 	theirs := wire.Header(info.Peer)
 	if greets {
 		say = theirs[:]
 	}
 	good := bytes.HasPrefix(say, theirs[:])
-	c.tell(say)
+	c.feed(say)
 	if !good {
 		c.hangUp()
 	}
-	cl, err := dialStranger(t, c, info, room)
+	cl, err := dialScripted(t, c, info, headerSize)
 	if (err == nil) != good {
 		t.Fatalf("a greeting % x: %v", say[:min(len(say), 8)], err)
 	}
@@ -357,12 +357,12 @@ func requesterOn(c *client) *RequestConn {
 
 func FuzzStrangerRequester(f *testing.F) {
 	for _, calls := range testwait.Size([]byte{3}, []byte{0, 1, 2, 3}) {
-		seedStrangersDialed(f, calls, "\x00SP\x00\x00\x31\x00\x00")
+		seedDialerInputs(f, calls, "\x00SP\x00\x00\x31\x00\x00")
 	}
 	f.Fuzz(func(t *testing.T, say []byte, piece byte, greets bool, calls byte) {
 		goroutines := runtime.NumGoroutine()
 		n := int(calls % 4)
-		c := newStranger(nil, 1+int(piece)*int(piece))
+		c := newScriptedConn(nil, 1+int(piece)*int(piece))
 		cl := greeted(t, c, say, greets, wire.Req, wire.WordSize)
 		if cl == nil {
 			return
@@ -385,11 +385,11 @@ func FuzzStrangerRequester(f *testing.F) {
 				results[i] <- result{reply, err}
 			}()
 			heard += wire.LengthSize + wire.WordSize + len(body)
-			if !c.await(func() bool { return len(c.heard) >= heard }) {
+			if !c.await(func() bool { return len(c.output) >= heard }) {
 				t.Fatal("a request was not sent")
 			}
 		}
-		frames, broken := simpleFrames(say, strangerLimit+wire.WordSize)
+		frames, broken := simpleFrames(say, fuzzMaxMessage+wire.WordSize)
 		want := make([][]byte, n)
 		var lateReplies uint64
 		for _, b := range frames {
@@ -407,7 +407,7 @@ func FuzzStrangerRequester(f *testing.F) {
 		var before, after runtime.MemStats
 		runtime.ReadMemStats(&before)
 		if greets {
-			c.tell(say)
+			c.feed(say)
 		}
 		if broken {
 			select {
@@ -416,7 +416,7 @@ func FuzzStrangerRequester(f *testing.F) {
 				t.Fatal("not cut off")
 			}
 		} else {
-			if !c.await(func() bool { return len(c.say) == 0 }) {
+			if !c.await(func() bool { return len(c.input) == 0 }) {
 				t.Fatal("not all was read")
 			}
 			c.hangUp()
@@ -441,7 +441,7 @@ func FuzzStrangerRequester(f *testing.F) {
 		}
 		_ = r.Close()
 		runtime.ReadMemStats(&after)
-		if got := after.TotalAlloc - before.TotalAlloc; !raceEnabled && got > strangerCost(len(say)) {
+		if got := after.TotalAlloc - before.TotalAlloc; !raceEnabled && got > allocBudget(len(say)) {
 			t.Errorf("%d bytes had %d allocated", len(say), got)
 		}
 		if st := r.Stats(); st.LateReplies != lateReplies || st.Handling != 0 {
@@ -451,7 +451,7 @@ func FuzzStrangerRequester(f *testing.F) {
 	})
 }
 
-func seedStrangersDialed(f *testing.F, calls byte, header string) {
+func seedDialerInputs(f *testing.F, calls byte, header string) {
 	frame := func(parts ...string) string { return string(conntest.Frame([]byte(strings.Join(parts, "")))) }
 	one, two, three := "\x80\x00\x00\x01", "\x80\x00\x00\x02", "\x80\x00\x00\x03"
 	for _, s := range []string{
@@ -470,11 +470,11 @@ func seedStrangersDialed(f *testing.F, calls byte, header string) {
 
 func FuzzStrangerPusher(f *testing.F) {
 	for calls := range byte(3) {
-		seedStrangersDialed(f, calls, "\x00SP\x00\x00\x51\x00\x00")
+		seedDialerInputs(f, calls, "\x00SP\x00\x00\x51\x00\x00")
 	}
 	f.Fuzz(func(t *testing.T, say []byte, piece byte, greets bool, pushes byte) {
 		goroutines := runtime.NumGoroutine()
-		c := newStranger(nil, 1+int(piece)*int(piece))
+		c := newScriptedConn(nil, 1+int(piece)*int(piece))
 		cl := greeted(t, c, say, greets, wire.Push, 0)
 		if cl == nil {
 			return
@@ -487,7 +487,7 @@ func FuzzStrangerPusher(f *testing.F) {
 		var before, after runtime.MemStats
 		runtime.ReadMemStats(&before)
 		if greets {
-			c.tell(say)
+			c.feed(say)
 		}
 		ours := wire.Header(wire.Push.Self)
 		stream := bytes.Clone(ours[:])
@@ -501,8 +501,8 @@ func FuzzStrangerPusher(f *testing.F) {
 				t.Error(err)
 			}
 		}
-		if _, broken := simpleFrames(say, strangerLimit); !broken {
-			if !c.await(func() bool { return len(c.say) == 0 && len(c.heard) == len(stream) }) {
+		if _, broken := simpleFrames(say, fuzzMaxMessage); !broken {
+			if !c.await(func() bool { return len(c.input) == 0 && len(c.output) == len(stream) }) {
 				t.Fatal("not all was read and written")
 			}
 			c.hangUp()
@@ -515,16 +515,16 @@ func FuzzStrangerPusher(f *testing.F) {
 		unsent := p.Unsent()
 		_ = p.Close()
 		runtime.ReadMemStats(&after)
-		if got := after.TotalAlloc - before.TotalAlloc; !raceEnabled && got > strangerCost(len(say)+4*len(stream)) {
+		if got := after.TotalAlloc - before.TotalAlloc; !raceEnabled && got > allocBudget(len(say)+4*len(stream)) {
 			t.Errorf("%d bytes had %d allocated", len(say), got)
 		}
 		c.mu.Lock()
-		heard := c.heard
+		heard := c.output
 		c.mu.Unlock()
 		if !bytes.HasPrefix(stream, heard) {
 			t.Error("it heard what was not sent")
 		}
-		frames, _ := simpleFrames(heard[wire.HeaderSize:], strangerLimit)
+		frames, _ := simpleFrames(heard[wire.HeaderSize:], fuzzMaxMessage)
 		if len(frames)+len(unsent) != accepted {
 			t.Errorf("%d accepted, %d heard, %d unsent", accepted, len(frames), len(unsent))
 		}
