@@ -199,24 +199,24 @@ func (v *fuzzServer) check(t *testing.T, say []byte, piece byte, greets bool, li
 	v.s.listeners[0].accept(c)
 	if ends {
 		if !c.await(func() bool { return c.closed }) {
-			t.Fatal("not cut off")
+			t.Fatal("the connection was not closed")
 		}
 	} else {
 		if !c.await(func() bool { return len(c.input) == 0 && (len(c.output) >= len(heard) || len(say) < wire.HeaderSize) }) {
-			t.Fatalf("%d bytes of %d were answered", len(c.output), len(heard))
+			t.Fatalf("got %d reply bytes, want %d", len(c.output), len(heard))
 		}
 		c.hangUp()
 		if !c.await(func() bool { return c.closed }) {
-			t.Fatal("it hung up, and is still there")
+			t.Fatal("the connection stayed open after the peer hung up")
 		}
 	}
-	testwait.For(t, "nothing is left of it", func() bool {
+	testwait.For(t, "the connection is released", func() bool {
 		pipes, pending := v.s.listeners[0].slots.Count()
 		return pipes == 0 && pending == 0 && len(v.s.snapshot()) == 0
 	})
 	runtime.ReadMemStats(&after)
 	if got := after.TotalAlloc - before.TotalAlloc; !raceEnabled && got > allocBudget(len(say)) {
-		t.Errorf("%d bytes had %d allocated", len(say), got)
+		t.Errorf("%d bytes of input allocated %d bytes, over the budget", len(say), got)
 	}
 	testwait.For(t, "no goroutine is left", func() bool { return runtime.NumGoroutine() <= goroutines })
 	v.mu.Lock()
@@ -231,7 +231,7 @@ func (v *fuzzServer) check(t *testing.T, say []byte, piece byte, greets bool, li
 	}
 	// Replies that are not yet written when the stranger breaks the rules are lost.
 	if ends && heard != nil && !bytes.HasPrefix(heard, c.output) || !ends && !bytes.Equal(heard, c.output) {
-		t.Fatalf("it heard % x, want % x", c.output, heard)
+		t.Fatalf("the peer received % x, want % x", c.output, heard)
 	}
 }
 
@@ -342,7 +342,7 @@ func greeted(t *testing.T, c *scriptedConn, say []byte, greets bool, info wire.P
 	}
 	cl, err := dialScripted(t, c, info, headerSize)
 	if (err == nil) != good {
-		t.Fatalf("a greeting % x: %v", say[:min(len(say), 8)], err)
+		t.Fatalf("header % x: got error %v, want success = %v", say[:min(len(say), 8)], err, good)
 	}
 	return cl
 }
@@ -413,11 +413,11 @@ func FuzzStrangerRequester(f *testing.F) {
 			select {
 			case <-r.Done():
 			case <-time.After(waitLimit):
-				t.Fatal("not cut off")
+				t.Fatal("the connection was not closed")
 			}
 		} else {
 			if !c.await(func() bool { return len(c.input) == 0 }) {
-				t.Fatal("not all was read")
+				t.Fatal("the input was not read completely")
 			}
 			c.hangUp()
 		}
@@ -425,10 +425,10 @@ func FuzzStrangerRequester(f *testing.F) {
 			select {
 			case got := <-ch:
 				if want[i] != nil && (got.err != nil || !bytes.Equal(got.reply, want[i])) {
-					t.Errorf("call %d: % x, %v; want % x", i, got.reply, got.err, want[i])
+					t.Errorf("call %d: got % x, %v, want % x", i, got.reply, got.err, want[i])
 				}
 				if want[i] == nil && !errors.Is(got.err, ErrConnectionLost) {
-					t.Errorf("call %d: % x, %v; want none", i, got.reply, got.err)
+					t.Errorf("call %d: got % x, %v, want ErrConnectionLost", i, got.reply, got.err)
 				}
 			case <-time.After(waitLimit):
 				t.Fatalf("call %d hangs", i)
@@ -437,12 +437,12 @@ func FuzzStrangerRequester(f *testing.F) {
 		select {
 		case <-r.Done():
 		case <-time.After(waitLimit):
-			t.Fatal("it hung up, and that was not noticed")
+			t.Fatal("the peer's hangup was not noticed")
 		}
 		_ = r.Close()
 		runtime.ReadMemStats(&after)
 		if got := after.TotalAlloc - before.TotalAlloc; !raceEnabled && got > allocBudget(len(say)) {
-			t.Errorf("%d bytes had %d allocated", len(say), got)
+			t.Errorf("%d bytes of input allocated %d bytes, over the budget", len(say), got)
 		}
 		if st := r.Stats(); st.LateReplies != lateReplies || st.Handling != 0 {
 			t.Errorf("%d late replies, want %d; %d outstanding", st.LateReplies, lateReplies, st.Handling)
@@ -503,36 +503,36 @@ func FuzzStrangerPusher(f *testing.F) {
 		}
 		if _, broken := simpleFrames(say, fuzzMaxMessage); !broken {
 			if !c.await(func() bool { return len(c.input) == 0 && len(c.output) == len(stream) }) {
-				t.Fatal("not all was read and written")
+				t.Fatal("the input was not read or the messages were not written")
 			}
 			c.hangUp()
 		}
 		select {
 		case <-p.Done():
 		case <-time.After(waitLimit):
-			t.Fatal("its end is not noticed")
+			t.Fatal("the disconnect was not noticed")
 		}
 		unsent := p.Unsent()
 		_ = p.Close()
 		runtime.ReadMemStats(&after)
 		if got := after.TotalAlloc - before.TotalAlloc; !raceEnabled && got > allocBudget(len(say)+4*len(stream)) {
-			t.Errorf("%d bytes had %d allocated", len(say), got)
+			t.Errorf("%d bytes of input allocated %d bytes, over the budget", len(say), got)
 		}
 		c.mu.Lock()
 		heard := c.output
 		c.mu.Unlock()
 		if !bytes.HasPrefix(stream, heard) {
-			t.Error("it heard what was not sent")
+			t.Error("the peer received bytes that were not sent")
 		}
 		frames, _ := simpleFrames(heard[wire.HeaderSize:], fuzzMaxMessage)
 		if len(frames)+len(unsent) != accepted {
-			t.Errorf("%d accepted, %d heard, %d unsent", accepted, len(frames), len(unsent))
+			t.Errorf("%d accepted, %d received, %d unsent, want accepted = received + unsent", accepted, len(frames), len(unsent))
 		}
 		for _, b := range unsent {
 			heard = append(heard[:len(heard):len(heard)], conntest.Frame(b)...)
 		}
 		if len(frames)+len(unsent) > 0 && len(heard) == len(stream) && !bytes.Equal(heard, stream) {
-			t.Error("unsent has other messages")
+			t.Error("Unsent returned the wrong messages")
 		}
 		testwait.For(t, "no goroutine is left", func() bool { return runtime.NumGoroutine() <= goroutines })
 	})

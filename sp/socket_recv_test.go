@@ -62,7 +62,7 @@ func (in *inbox) takeAll(t *testing.T, n int) (got []string) {
 		got = append(got, string(m.Body))
 	}
 	if len(in.active) > 0 {
-		t.Fatal("there is more")
+		t.Fatal("the inbox has more messages than expected")
 	}
 	return got
 }
@@ -81,7 +81,7 @@ func TestInboxServesConnectionsRoundRobin(t *testing.T) {
 	}
 	for _, l := range []*link{a, b, c} {
 		if *private[int](l.credit, "used") != 0 || *private[int](in.s.total, "used") != 0 {
-			t.Errorf("room not given back: %d, %d", *private[int](l.credit, "used"), *private[int](in.s.total, "used"))
+			t.Errorf("%d bytes of credit and %d of the total are in use, want 0", *private[int](l.credit, "used"), *private[int](in.s.total, "used"))
 		}
 	}
 }
@@ -118,12 +118,12 @@ func TestInboxDrop(t *testing.T) {
 	n := in.dropLocked(func(b []byte) bool { return b[1] == '-' })
 	in.mu.Unlock()
 	if n != 5 {
-		t.Error(n)
+		t.Errorf("dropped %d messages, want 5", n)
 	}
 	in.put(in.fakeLink("peer", &last), numbered("a+%d", 6, 7))
 	want := []string{"a+0", "a+1", "a+4", "a+5", "a+6"}
 	if got := in.takeAll(t, 5); !slices.Equal(got, want) || *private[int](in.s.total, "used") != 0 {
-		t.Errorf("got  %v\nwant %v; %d bytes", got, want, *private[int](in.s.total, "used"))
+		t.Errorf("got %v\nwant %v; %d bytes in use, want 0", got, want, *private[int](in.s.total, "used"))
 	}
 }
 
@@ -135,10 +135,10 @@ func TestInboxFiltersOnPut(t *testing.T) {
 	in.put(l, [][]byte{[]byte("-")})
 	in.put(l, [][]byte{[]byte("+1"), []byte("-"), []byte("+2")})
 	if got := in.takeAll(t, 2); !slices.Equal(got, []string{"+1", "+2"}) || *private[int](in.s.total, "used") != 0 || *private[int](l.credit, "used") != 0 {
-		t.Errorf("%v; %d and %d bytes", got, *private[int](in.s.total, "used"), *private[int](l.credit, "used"))
+		t.Errorf("got %v with %d total and %d connection bytes in use, want [+1 +2], 0 and 0", got, *private[int](in.s.total, "used"), *private[int](l.credit, "used"))
 	}
 	if n := in.s.stats.filtered.Load(); n != 2 {
-		t.Errorf("%d filtered", n)
+		t.Errorf("%d messages filtered, want 2", n)
 	}
 }
 
@@ -161,12 +161,12 @@ func TestInboxAppliesBackpressure(t *testing.T) {
 	}
 	testwait.For(t, "both wait", func() bool { return a.credit.Waiting() == 2 && in.s.total.Waiting() == 2 })
 	if *private[int](in.s.total, "used") != 6*each {
-		t.Fatal(*private[int](in.s.total, "used"))
+		t.Fatalf("%d bytes in use, want %d", *private[int](in.s.total, "used"), 6*each)
 	}
 	in.takeAllConcurrently(t, 10)
 	wg.Wait()
 	if *private[int](in.s.total, "used") != 0 {
-		t.Fatal(*private[int](in.s.total, "used"))
+		t.Fatalf("%d bytes in use, want 0", *private[int](in.s.total, "used"))
 	}
 
 	for range 4 {
@@ -177,7 +177,7 @@ func TestInboxAppliesBackpressure(t *testing.T) {
 	in.put(a, body())
 	in.put(a, body()) // over the total
 	if n := in.s.stats.dropped.Load(); n != 1 {
-		t.Errorf("%d dropped", n)
+		t.Errorf("%d messages dropped, want 1", n)
 	}
 	in.takeAll(t, 6)
 }
@@ -231,7 +231,7 @@ func TestInboxManyReceivers(t *testing.T) {
 				var i int
 				_, _ = fmt.Sscan(string(m.Body), &i)
 				if before, ok := last[m.Source]; ok && before >= i {
-					t.Errorf("%d after %d", i, before)
+					t.Errorf("got message %d after %d, want increasing numbers", i, before)
 				}
 				last[m.Source] = i
 				mu.Lock()
@@ -250,11 +250,11 @@ func TestInboxManyReceivers(t *testing.T) {
 	receive.Wait()
 	for m, n := range seen {
 		if n != 1 {
-			t.Errorf("%s came %d times", m, n)
+			t.Errorf("%s was received %d times, want once", m, n)
 		}
 	}
 	if *private[int](in.s.total, "used") != 0 || in.waiting != 0 {
-		t.Errorf("%d bytes, %d receivers", *private[int](in.s.total, "used"), in.waiting)
+		t.Errorf("%d bytes in use and %d receivers waiting, want 0", *private[int](in.s.total, "used"), in.waiting)
 	}
 }
 
@@ -278,7 +278,7 @@ func TestInboxClose(t *testing.T) {
 	_ = in.s.Close()
 	in.put(l, numbered("%d", 3, 5))
 	if n := in.s.stats.dropped.Load(); n != 5 || *private[int](in.s.total, "used") != 0 {
-		t.Errorf("%d dropped, %d bytes", n, *private[int](in.s.total, "used"))
+		t.Errorf("%d dropped and %d bytes in use, want 5 and 0", n, *private[int](in.s.total, "used"))
 	}
 	if _, err := in.Recv(context.Background()); !errors.Is(err, ErrClosed) {
 		t.Error(err)
@@ -312,7 +312,7 @@ func TestCancelledReceiverLosesNoWakeup(t *testing.T) {
 		wg.Wait()
 		end()
 		if received.Load() != 1 {
-			t.Fatal("one receives, and nobody has the message")
+			t.Fatalf("%d receivers got the message, want 1", received.Load())
 		}
 	}
 }

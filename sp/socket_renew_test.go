@@ -53,7 +53,7 @@ func TestExpiredPeersAreDisconnected(t *testing.T) {
 				t.Fatal(err)
 			}
 			defer conn.Close()
-			defer testwait.Receive(t, "it ends", conn.Done())
+			defer testwait.Receive(t, "the connection closes", conn.Done())
 			if _, err := conn.Request(within(t, soon), nil); err != nil {
 				t.Error(err)
 			}
@@ -91,7 +91,7 @@ func TestConnectionIsReplacedBeforeCertificateExpires(t *testing.T) {
 			_, err := q.Request(within(t, soon), []byte("slow"))
 			slow <- err
 		}()
-		testwait.Receive(t, "it is asked", began)
+		testwait.Receive(t, "the handler starts", began)
 		for ; len(slow) == 0; time.Sleep(10 * time.Millisecond) {
 			if _, err := q.Request(within(t, soon), nil); err != nil {
 				t.Fatal(err)
@@ -129,7 +129,7 @@ func TestReplacedConnectionClosesWhenProviderRestarts(t *testing.T) {
 			_, err := f.Request(within(t, soon), nil)
 			slow <- err
 		}()
-		testwait.Receive(t, "it is asked", began)
+		testwait.Receive(t, "the handler starts", began)
 		testwait.For(t, "there is another connection", func() bool { return r.Stats().Accepted == 2 })
 		w.set("a", "thing/rep", r.URL(), 2)
 		if err := <-slow; !errors.Is(err, sp.ErrConnectionLost) || !strings.Contains(err.Error(), "restarted") {
@@ -165,7 +165,7 @@ func TestPusherShutdownWaitsForReplaced(t *testing.T) {
 		testwait.For(t, "its connection is to be replaced", func() bool { return from.Stats().Dialed == 2 })
 		time.AfterFunc(1500*time.Millisecond, open) // later than the second that one has which is not wanted
 		if err := from.Shutdown(within(t, soon)); err != nil || handled.Load() != 1 {
-			t.Errorf("%v, %d handled", err, handled.Load())
+			t.Errorf("Shutdown = %v with %d handled, want nil and 1", err, handled.Load())
 		}
 	})
 }
@@ -180,7 +180,7 @@ func TestPushesDuringRenewal(t *testing.T) {
 			to, err := sp.NewPuller(func(_ context.Context, in sp.Inbound) {
 				time.Sleep(2 * time.Millisecond)
 				if n := int64(binary.BigEndian.Uint64(in.Body)); !next.CompareAndSwap(n, n+1) {
-					t.Errorf("%d came when %d was next", n, next.Load())
+					t.Errorf("got message %d, want %d", n, next.Load())
 				}
 			}, config(10*time.Second))
 			if err != nil {
@@ -247,14 +247,14 @@ func TestSurveysDuringRenewal(t *testing.T) {
 		for last := int64(-1); surveys != last; surveys++ {
 			time.Sleep(10 * time.Millisecond)
 			if answers, missing := collect(newSurvey(t, v, within(t, soon), "?")); len(answers) != 1 || len(missing) > 0 {
-				t.Fatal(answers, missing)
+				t.Fatalf("got %q, missing %v, want one answer", answers, missing)
 			}
 			if last < 0 && r.Stats().Accepted == 2 {
 				last = surveys + 100
 			}
 		}
 		if asked.Load() != surveys {
-			t.Errorf("%d surveys, and it was asked %d times", surveys, asked.Load())
+			t.Errorf("sent %d surveys, but the respondent got %d", surveys, asked.Load())
 		}
 	})
 }
@@ -295,7 +295,7 @@ func TestRenewalAtAFullListener(t *testing.T) {
 		must(t, openRequester(t, config(time.Hour)).Dial(rep.URL()))
 		time.Sleep(55 * time.Minute)
 		if st := rep.Stats(); st.Accepted < 2 {
-			t.Errorf("%+v", st)
+			t.Errorf("stats = %+v, want Accepted at least 2", st)
 		}
 	})
 }
@@ -322,7 +322,7 @@ func TestPusherSendsDuringRenewal(t *testing.T) {
 			pull, err := sp.ListenPuller(anyTLSPort, func(_ context.Context, in sp.Inbound) {
 				n := int64(in.Body[0])
 				if before := last.Swap(n); before >= n {
-					t.Errorf("%d after %d", n, before)
+					t.Errorf("got message %d after %d, want increasing numbers", n, before)
 				}
 				handled.Add(1)
 				if n == 1 {
@@ -351,7 +351,7 @@ func TestPusherSendsDuringRenewal(t *testing.T) {
 			must(t, push.Shutdown(within(t, time.Hour)))
 			expired := stuck > time.Hour
 			if st := push.Stats(); last.Load() != 50 || expired != (st.Resent > 0) || !expired && handled.Load() != 50 {
-				t.Errorf("last %d, %d handled, %+v", last.Load(), handled.Load(), st)
+				t.Errorf("last %d, %d handled, stats = %+v, want last 50, and resends after expiry or else 50 handled", last.Load(), handled.Load(), st)
 			}
 		}))
 	}
@@ -372,7 +372,7 @@ func TestPullerRenewalAtNonPusherListener(t *testing.T) {
 		must(t, err, pull.Dial(url))
 		time.Sleep(31 * time.Minute)
 		if st := bridge.Front.Stats(); st.Accepted != 2 || st.Pipes != 1 {
-			t.Errorf("%+v", st)
+			t.Errorf("stats = %+v, want Accepted 2 and Pipes 1", st)
 		}
 	})
 }

@@ -60,21 +60,21 @@ func TestReplierShutdownFlushes(t *testing.T) {
 	close(release)
 	for i := range asked {
 		if reply, err := c.recv(); err != nil || len(reply) != 4+1+200<<10 {
-			t.Fatalf("reply %d: %d bytes, %v", i, len(reply), err)
+			t.Fatalf("reply %d: got %d bytes, %v, want the complete reply", i, len(reply), err)
 		}
 	}
 	if _, err := c.recv(); !errors.Is(err, io.EOF) {
-		t.Errorf("after the last reply: %v", err)
+		t.Errorf("after the last reply: got %v, want EOF", err)
 	}
 	close(stop)
 	<-asking
 	_ = c.Close()
 	wg.Wait()
 	if st := rep.Stats(); st.Handling != 0 || st.Pipes != 0 || st.RepliesLost != 0 {
-		t.Errorf("%+v", st)
+		t.Errorf("stats = %+v, want Handling, Pipes and RepliesLost 0", st)
 	}
 	if err := rep.Shutdown(within(t, soon)); err != nil {
-		t.Errorf("a second time: %v", err)
+		t.Errorf("second Shutdown = %v, want nil", err)
 	}
 }
 
@@ -90,15 +90,15 @@ func TestReplierShutdownTimesOut(t *testing.T) {
 		testwait.For(t, "both are being handled", func() bool { return rep.Stats().Handling == 2 })
 		err := rep.Shutdown(within(t, 30*time.Millisecond))
 		if !errors.Is(err, context.DeadlineExceeded) || !strings.Contains(err.Error(), "2 messages") {
-			t.Errorf("%v", err)
+			t.Errorf("Shutdown = %v, want DeadlineExceeded that mentions 2 messages", err)
 		}
 		if _, err := c.recv(); err == nil {
-			t.Error("the connection lives")
+			t.Error("the connection is still open")
 		}
 		close(release)
 		_ = rep.Close()
 		if st := rep.Stats(); st.Handling != 0 || st.RepliesLost != 2 {
-			t.Errorf("%+v", st)
+			t.Errorf("stats = %+v, want Handling 0 and RepliesLost 2", st)
 		}
 	})
 }
@@ -114,24 +114,24 @@ func TestReplierConcurrentClose(t *testing.T) {
 		reqs[i] = newRequester(t, rep.URL(), sp.Config{})
 		wg.Go(func() {
 			if _, err := reqs[i].Request(within(t, soon), nil); !errors.Is(err, sp.ErrConnectionLost) {
-				t.Errorf("%v", err)
+				t.Errorf("Request = %v, want ErrConnectionLost", err)
 			}
 		})
 	}
 	mute := dialTCP(t, rep.URL()) // in the handshake
-	testwait.For(t, "all is under way", func() bool { st := rep.Stats(); return st.Handling == 5 && st.Pending == 1 })
+	testwait.For(t, "five requests and one handshake are pending", func() bool { st := rep.Stats(); return st.Handling == 5 && st.Pending == 1 })
 	for range 4 {
 		wg.Go(func() {
 			if err := rep.Close(); err != nil {
 				t.Error(err)
 			}
 			if st := rep.Stats(); st.Handling != 0 || st.Pipes != 0 || st.Pending != 0 {
-				t.Errorf("after Close: %+v", st)
+				t.Errorf("stats after Close = %+v, want Handling, Pipes and Pending 0", st)
 			}
 		})
 	}
 	wg.Wait()
 	if err := (&rawConn{mute, t}).waitClosed(); err != nil && !strings.Contains(err.Error(), "reset") {
-		t.Errorf("the pending handshake: %v", err)
+		t.Errorf("pending handshake: got %v, want a close or a reset", err)
 	}
 }

@@ -50,7 +50,7 @@ func TestCloseWaitsForReaderTakeover(t *testing.T) {
 	}()
 	for taken := false; !taken; time.Sleep(time.Millisecond) {
 		if ctx.Err() != nil {
-			t.Fatal("nobody takes over")
+			t.Fatal("no goroutine took over reading")
 		}
 		l.taking.Lock()
 		taken = l.slow.Load() > 0
@@ -77,7 +77,7 @@ func TestCloseWaitsForReaderTakeover(t *testing.T) {
 		t.Error(err)
 	}
 	if await.IsClosed(over) {
-		t.Error("Close would not have waited for the goroutine that reads on")
+		t.Error("Close would not have waited for the new reader")
 	}
 	_ = rep.Close()
 	<-over

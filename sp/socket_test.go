@@ -50,7 +50,7 @@ func (a asker) ask(t *testing.T, body, want string) {
 	}
 	got, err := a.Recv()
 	if err != nil || string(got) != want {
-		t.Fatalf("%q, %v, want %q", got, err, want)
+		t.Fatalf("got %q, %v, want %q", got, err, want)
 	}
 }
 
@@ -78,7 +78,7 @@ func TestDial(t *testing.T) {
 	}
 	testwait.For(t, "an attempt has failed", func() bool { return r.Stats().DialFailures > 0 && r.Peers()[0].Err != nil })
 	if p := r.Peers(); len(p) != 1 || p[0].Connected || p[0].Err == nil || p[0].URL != url {
-		t.Fatalf("peers: %+v", p)
+		t.Fatalf("peers = %+v, want one disconnected peer with an error", p)
 	}
 	if err := r.WaitConnected(within(t, time.Millisecond), 1); !errors.Is(err, context.DeadlineExceeded) || !strings.Contains(err.Error(), "refused") {
 		t.Fatal(err)
@@ -90,13 +90,13 @@ func TestDial(t *testing.T) {
 		}
 		a.ask(t, "hello", "HELLO")
 		if p := r.Peers(); len(p) != 1 || !p[0].Connected || p[0].Remote.String() != addr {
-			t.Fatalf("peers: %+v", p)
+			t.Fatalf("peers = %+v, want one connected to %s", p, addr)
 		}
 		_ = a.Close()
 		testwait.For(t, "the connection is lost", func() bool { return r.Stats().Dialing == 1 })
 	}
 	if st := r.Stats(); st.Dialed != 3 {
-		t.Fatalf("stats: %+v", st)
+		t.Fatalf("stats = %+v, want Dialed 3", st)
 	}
 }
 
@@ -118,20 +118,20 @@ func TestManyEndpoints(t *testing.T) {
 		}
 		got, err := newRequester(t, url, sp.Config{}).Request(within(t, soon), []byte("there"))
 		if err != nil || string(got) != "THERE" {
-			t.Fatal(got, err)
+			t.Fatalf("got %q, %v, want \"THERE\"", got, err)
 		}
 	}
 	for _, a := range askers {
 		a.ask(t, "here", "HERE")
 	}
 	if st := r.Stats(); st.Dialed != 3 || st.Accepted != 3 || st.Pipes != 6 {
-		t.Fatalf("stats: %+v", st)
+		t.Fatalf("stats = %+v, want Dialed 3, Accepted 3 and Pipes 6", st)
 	}
 	if err := r.Shutdown(within(t, soon)); err != nil {
 		t.Fatal(err)
 	}
 	if len(r.Peers()) != 3 || r.Stats().Pipes != 0 {
-		t.Fatalf("peers after the end: %+v", r.Peers())
+		t.Fatalf("peers after Shutdown = %+v, want 3 without connections", r.Peers())
 	}
 }
 
@@ -196,7 +196,7 @@ func TestFollowNode(t *testing.T) {
 	dir.set("b", "work/req", b.url)
 	b.ask(t, "hello", "HELLO")
 	if p := r.Peers(); len(p) != 1 || p[0].Node != "b" {
-		t.Fatalf("peers: %+v", p)
+		t.Fatalf("peers = %+v, want only b", p)
 	}
 }
 
@@ -210,15 +210,15 @@ func TestOffer(t *testing.T) {
 	}
 	where, err := dir.Lookup("here", "shout/rep")
 	if err != nil || where.URL != url {
-		t.Fatal(where, err, url)
+		t.Fatalf("Lookup = %v, %v, want %s", where, err, url)
 	}
 	got, err := newRequester(t, url, sp.Config{}).Request(within(t, soon), []byte("hello"))
 	if err != nil || string(got) != "HELLO" {
-		t.Fatal(got, err)
+		t.Fatalf("got %q, %v, want \"HELLO\"", got, err)
 	}
 	_ = r.Close()
 	if where, err := dir.Lookup("here", "shout/rep"); err == nil {
-		t.Fatal(where)
+		t.Fatalf("Lookup after Close = %v, want an error", where)
 	}
 }
 
@@ -233,11 +233,11 @@ func TestCloseKeepsAnotherSocketsOffer(t *testing.T) {
 	}
 	_ = former.Close()
 	if where, err := dir.Lookup("here", "shout/rep"); err != nil || where.URL != latter.URL() {
-		t.Error(where, err, latter.URL())
+		t.Errorf("Lookup = %v, %v, want %s", where, err, latter.URL())
 	}
 	_ = latter.Close()
 	if where, err := dir.Lookup("here", "shout/rep"); err == nil {
-		t.Error(where)
+		t.Errorf("Lookup after Close = %v, want an error", where)
 	}
 }
 
@@ -251,10 +251,10 @@ func TestSocketErrors(t *testing.T) {
 		t.Error(err)
 	}
 	if _, ok := errors.AsType[*codec.NameError](r.Follow(dir, "no such/name")); !ok {
-		t.Error("a bad name was followed")
+		t.Error("Follow of an invalid name returned no NameError")
 	}
 	if _, err := r.Offer(dir, ""); err == nil {
-		t.Error("no name was offered")
+		t.Error("Offer accepted an empty name")
 	}
 	_ = r.Close()
 	for what, err := range map[string]error{
@@ -263,7 +263,7 @@ func TestSocketErrors(t *testing.T) {
 		"WaitConnected": r.WaitConnected(context.Background(), 1),
 	} {
 		if !errors.Is(err, sp.ErrClosed) {
-			t.Errorf("%s of a closed socket: %v", what, err)
+			t.Errorf("%s on a closed socket = %v, want ErrClosed", what, err)
 		}
 	}
 }

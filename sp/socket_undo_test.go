@@ -66,7 +66,7 @@ func TestRemovingEndpointFinishesRequests(t *testing.T) {
 			_, err = req.Request(within(t, time.Minute), []byte("x"))
 			wantErr(t, err, sp.ErrNotSent)
 			if left := append(req.Peers(), rep.Peers()...); len(left) > 0 {
-				t.Errorf("left: %+v", left)
+				t.Errorf("peers = %+v, want none", left)
 			}
 			wantErr(t, undo(), sp.ErrNoEndpoint)
 			_, _ = req.Close(), rep.Close()
@@ -96,7 +96,7 @@ func TestHangupLosesNoPush(t *testing.T) {
 			must(t, dialer.Hangup(url))
 			time.Sleep(5 * time.Second)
 			if st := push.Stats(); int(handled.Load())+st.Unsent != 200 || st.Pipes != 0 {
-				t.Errorf("%d handled, %+v", handled.Load(), st)
+				t.Errorf("%d handled, stats = %+v, want handled + Unsent = 200 and Pipes 0", handled.Load(), st)
 			}
 		})
 	}
@@ -111,12 +111,12 @@ func TestUnlisten(t *testing.T) {
 		must(t, rep.Unlisten(url))
 		wantErr(t, rep.Unlisten(url), sp.ErrNoEndpoint)
 		if _, err := netDial(strings.TrimPrefix(url, "tcp://")); err == nil || rep.URL() != "" {
-			t.Error("it still listens")
+			t.Error("the socket still listens after Unlisten")
 		}
 		_, err := req.Request(t.Context(), []byte("x"))
 		must(t, err)
 		if _, err := rep.Listen(url); err != nil || rep.Stats().Pipes != 1 {
-			t.Errorf("%v, %+v", err, rep.Stats())
+			t.Errorf("Listen = %v, stats = %+v, want nil and Pipes 1", err, rep.Stats())
 		}
 	})
 }

@@ -69,7 +69,7 @@ func TestParseURL(t *testing.T) {
 		if !ok || !strings.Contains(ue.Reason, c.reason) {
 			t.Errorf("%q: got %q, %v; want a *URLError with %q", c.url, got, err, c.reason)
 		} else if len(ue.Error()) > 500 {
-			t.Errorf("%q: an error of %d bytes", c.url, len(ue.Error()))
+			t.Errorf("%q: the error is %d bytes long, want at most 500", c.url, len(ue.Error()))
 		}
 	}
 }
@@ -88,12 +88,12 @@ func FuzzParseURL(f *testing.F) {
 		fuzzing.Allocs(t, len(url), func() { _, _ = parseURL(url, listen, cfg) })
 		a, err := parseURL(url, listen, cfg)
 		if (err == nil) == (a == address{}) {
-			t.Fatalf("%+v, %v", a, err)
+			t.Fatalf("got %+v, %v, want either an address or an error", a, err)
 		}
 		if err == nil && !a.foreign {
 			again, err := parseURL(strings.TrimPrefix(a.inner(), "parley+"), listen, cfg)
 			if again.family = a.family; err != nil || again != a {
-				t.Fatalf("%+v became %+v, %v", a, again, err)
+				t.Fatalf("%+v round-tripped to %+v, %v", a, again, err)
 			}
 		}
 	})

@@ -114,13 +114,13 @@ func readerModel(t *testing.T, way way, poll time.Duration) {
 			t.Fatalf("message %d of %d, after %d interrupts: %v", seq, n, interrupts, err)
 		}
 		if s, got, err := checkContent(b); err != nil || s != 1 || int(got) != seq {
-			t.Fatalf("message %d, want %d: %v", got, seq, err)
+			t.Fatalf("got message %d, want %d; error %v", got, seq, err)
 		}
 		if own != (len(b) > InPlace) {
-			t.Fatalf("%d bytes: own memory %v", len(b), own)
+			t.Fatalf("%d bytes: own = %v, want true only above InPlace", len(b), own)
 		}
 		if cap(b) != len(b) && !own {
-			t.Fatal("a message that can be appended to, into what comes after it")
+			t.Fatal("the message has spare capacity, so append would overwrite the next one")
 		}
 		seq++
 		switch r.IntN(10) {
@@ -140,19 +140,19 @@ func readerModel(t *testing.T, way way, poll time.Duration) {
 			all = checkKept(t, all)
 		}
 		if in.Ready() != (in.w-in.r >= wire.LengthSize && int(binary.BigEndian.Uint64(in.chunk[in.r:])) <= in.w-in.r-wire.LengthSize) {
-			t.Error("ready is not right")
+			t.Error("Ready disagrees with the buffer's contents")
 		}
 	}
 	checkKept(t, all)
 	if interrupts == 0 {
-		t.Error("nothing interrupted it")
+		t.Error("the reader was never interrupted")
 	}
 	in.Close()
 	if in.chunk != nil || in.large != nil {
-		t.Error("memory after the end")
+		t.Error("the reader holds memory after Close")
 	}
 	if c := in.stats.MessagesIn.Load(); c != uint64(n) {
-		t.Errorf("%d counted", c)
+		t.Errorf("MessagesIn = %d, want %d", c, n)
 	}
 }
 
@@ -160,7 +160,7 @@ func checkKept(t *testing.T, all []kept) []kept {
 	t.Helper()
 	for _, k := range all {
 		if _, _, err := checkContent(k.b); err != nil {
-			t.Fatalf("kept memory was used again: %v", err)
+			t.Fatalf("kept memory was reused: %v", err)
 		}
 		if k.left != nil {
 			PutChunk(k.left)
@@ -198,7 +198,7 @@ func TestReaderResumeAndInterrupt(t *testing.T) {
 				continue
 			}
 			if err != nil || string(b) != "x" {
-				t.Errorf("%q, %v", b, err)
+				t.Errorf("got %q, %v, want \"x\"", b, err)
 			}
 			break
 		}
@@ -247,7 +247,7 @@ func TestIdleReaderHoldsNoMemory(t *testing.T) {
 				in.Resume()
 			}
 			if in.chunk != nil || in.large != nil || in.scratch != nil {
-				t.Errorf("after %d bytes: chunk %v, large %v, scratch %v", size, in.chunk != nil, in.large != nil, in.scratch != nil)
+				t.Errorf("after %d bytes: holds chunk %v, large %v, scratch %v, want none", size, in.chunk != nil, in.large != nil, in.scratch != nil)
 			}
 		}
 	})
@@ -281,12 +281,12 @@ func TestReaderAllocatesForReceivedBytesOnly(t *testing.T) {
 				others *= 4 // crypto/tls has buffers at both ends
 			}
 			if got := after.TotalAlloc - before.TotalAlloc; got > uint64(5*came)+others {
-				t.Errorf("%d bytes of %d: allocated %d", came, limit, got)
+				t.Errorf("received %d of %d bytes and allocated %d, over the budget", came, limit, got)
 			}
 			if in.large != nil && cap(in.large.b) > max(2*came, ChunkSize)+ChunkSize {
 				// but for what somebody else has left
 				if got := after.TotalAlloc - before.TotalAlloc; got >= uint64(cap(in.large.b)) {
-					t.Errorf("%d bytes of %d: has %d", came, limit, cap(in.large.b))
+					t.Errorf("received %d of %d bytes, but the buffer holds %d", came, limit, cap(in.large.b))
 				}
 			}
 			in.Close()
@@ -367,7 +367,7 @@ func TestReaderStall(t *testing.T) {
 				case test.after == 0 && !errors.Is(err, io.EOF),
 					test.after != 0 && !errors.Is(err, os.ErrDeadlineExceeded),
 					test.after > 0 && took != test.after:
-					t.Errorf("after %v: %v", took, err)
+					t.Errorf("Next failed after %v with %v, want %v (0: EOF, otherwise a timeout)", took, err, test.after)
 				}
 				_ = here.Close()
 				_ = there.Close()
@@ -398,7 +398,7 @@ func TestReaderStallOnSocket(t *testing.T) {
 	}()
 	for _, want := range []string{"a", "b"} {
 		if b, _, err := in.Next(); err != nil || string(b) != want {
-			t.Fatalf("%q, %v", b, err)
+			t.Fatalf("got %q, %v, want %q", b, err, want)
 		}
 	}
 	_, _, err := in.Next()

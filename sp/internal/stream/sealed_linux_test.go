@@ -38,7 +38,7 @@ func TestKeyUpdate(t *testing.T) {
 			t.Fatal(err)
 		}
 		if m, _, err := r.Next(); err != nil || string(m) != "hello" {
-			t.Fatalf("%q, %v", m, err)
+			t.Fatalf("got %q, %v, want \"hello\"", m, err)
 		}
 		// The answer comes before what is sent under the new keys.
 		if _, err := w.Send(t.Context(), time.Time{}, Immediate, nil, []byte("hello")); err != nil {
@@ -46,7 +46,7 @@ func TestKeyUpdate(t *testing.T) {
 		}
 		got := make([]byte, wire.LengthSize+5)
 		if _, err := io.ReadFull(theirs, got); err != nil || string(got[wire.LengthSize:]) != "hello" {
-			t.Errorf("%q, %v", got, err)
+			t.Errorf("the peer got %q, %v, want \"hello\"", got, err)
 		}
 	}
 }
@@ -93,7 +93,7 @@ func TestKeyUpdatesUnread(t *testing.T) {
 					b = append(b, out.Update()...)
 				}
 				if _, err := there.Write(b); err != nil || time.Now().After(late) {
-					t.Fatalf("it asks for ever: %v", err)
+					t.Fatalf("the key updates never broke the connection; write error: %v", err)
 				}
 			}
 			if h := &ours.under.held; len(h.unwritten()) > 2*maxSealed {
@@ -101,7 +101,7 @@ func TestKeyUpdatesUnread(t *testing.T) {
 			}
 			r.Interrupt()
 			if err := <-over; !errors.Is(err, ErrInterrupted) && !errors.Is(err, errUnread) {
-				t.Errorf("the reader: %v", err)
+				t.Errorf("Next = %v, want ErrInterrupted or errUnread", err)
 			}
 			ctx, cancel := context.WithTimeout(t.Context(), 100*time.Millisecond)
 			defer cancel()
@@ -126,10 +126,10 @@ func TestErrorAfterMessage(t *testing.T) {
 		t.Fatal(err)
 	}
 	if m, _, err := r.Next(); err != nil || string(m) != "one" {
-		t.Fatalf("%q, %v", m, err)
+		t.Fatalf("got %q, %v, want \"one\"", m, err)
 	}
 	if m, _, err := r.Next(); err == nil {
-		t.Errorf("%q after an error", m)
+		t.Errorf("got message %q, want an error", m)
 	}
 }
 
@@ -191,7 +191,7 @@ func TestUnsentWaitsForCallers(t *testing.T) {
 	everyWay(t, func(t *testing.T, way way) {
 		here, there, raw := way.pair(t)
 		if raw == nil {
-			t.Skip("callers write nothing themselves")
+			t.Skip("callers do not write directly on this connection type")
 		}
 		late := lateCaller{raw, make(chan struct{}), make(chan struct{})}
 		w := testWriter(here, late, 1<<18, 0)
@@ -207,7 +207,7 @@ func TestUnsentWaitsForCallers(t *testing.T) {
 		w.endForTest()
 		time.AfterFunc(10*time.Millisecond, func() { close(late.on) })
 		if left := w.Unsent(); len(left) > 0 {
-			t.Errorf("%q was read, and is unsent", left)
+			t.Errorf("Unsent returned %q, which the peer has read", left)
 		}
 		if err := <-sent; err != nil {
 			t.Error(err)

@@ -30,7 +30,7 @@ func TestLaterDataGetsNewStallDeadline(t *testing.T) {
 			t.Helper()
 			w.watchStallLocked()
 			if got := c.due.Sub(begun); got != want {
-				t.Errorf("after %v: %v, want %v", time.Since(begun), got, want)
+				t.Errorf("after %v: deadline = %v, want %v", time.Since(begun), got, want)
 			}
 		}
 		queue(2*StallStep + 100)

@@ -57,19 +57,19 @@ func TestTLSConnCloseDoesNotWait(t *testing.T) {
 		before func(c *tlsConn, wg *sync.WaitGroup)
 		atMost time.Duration
 	}{
-		"nothing under way": {func(*tlsConn, *sync.WaitGroup) {}, closeNotifyTimeout},
+		"idle": {func(*tlsConn, *sync.WaitGroup) {}, closeNotifyTimeout},
 		"a write": {func(c *tlsConn, wg *sync.WaitGroup) {
 			wg.Go(func() {
 				if _, err := c.Write(make([]byte, 100000)); err == nil {
-					t.Error("it was written")
+					t.Error("Write succeeded, want an error")
 				}
 			})
 		}, 0},
-		"an end in good order": {func(c *tlsConn, wg *sync.WaitGroup) { _ = c.CloseWrite() }, 0},
+		"a CloseWrite": {func(c *tlsConn, wg *sync.WaitGroup) { _ = c.CloseWrite() }, 0},
 		"a write that failed": {func(c *tlsConn, _ *sync.WaitGroup) {
 			_ = c.SetWriteDeadline(time.Now().Add(time.Millisecond))
 			if _, err := c.Write([]byte("x")); err == nil {
-				t.Error("it was written")
+				t.Error("Write succeeded, want an error")
 			}
 		}, 0},
 	} {
@@ -82,13 +82,13 @@ func TestTLSConnCloseDoesNotWait(t *testing.T) {
 				began := time.Now()
 				_ = ours.Close()
 				if d := time.Since(began); d > c.atMost {
-					t.Errorf("it took %v", d)
+					t.Errorf("Close took %v, want at most %v", d, c.atMost)
 				}
 				if err := ours.Close(); !errors.Is(err, net.ErrClosed) {
-					t.Errorf("the second close: %v", err)
+					t.Errorf("second Close = %v, want ErrClosed", err)
 				}
 				if err := ours.CloseWrite(); !errors.Is(err, net.ErrClosed) {
-					t.Errorf("an end after the end: %v", err)
+					t.Errorf("CloseWrite after Close = %v, want ErrClosed", err)
 				}
 				wg.Wait()
 				_ = under.Close()
@@ -104,15 +104,15 @@ func TestTLSConnCloseWriteReachesSlowPeer(t *testing.T) {
 		ours, theirs, under := tlsPair(t)
 		began := time.Now()
 		if err := ours.CloseWrite(); err != nil || time.Since(began) > 0 {
-			t.Errorf("%v after %v", err, time.Since(began))
+			t.Errorf("CloseWrite = %v after %v, want nil immediately", err, time.Since(began))
 		}
 		time.Sleep(time.Hour)
 		if n, err := theirs.Read(make([]byte, 1)); n != 0 || err != io.EOF {
-			t.Errorf("the peer reads %d, %v", n, err)
+			t.Errorf("the peer's Read = %d, %v, want 0, EOF", n, err)
 		}
 		go func() { _ = theirs.CloseWrite() }()
 		if _, err := ours.Read(make([]byte, 1)); err != io.EOF {
-			t.Errorf("the peer's end: %v", err)
+			t.Errorf("Read after the peer's CloseWrite = %v, want EOF", err)
 		}
 		_, _ = ours.Close(), under.Close()
 	})
@@ -128,10 +128,10 @@ func TestTLSConnReportsTruncation(t *testing.T) {
 		}()
 		b := make([]byte, 10)
 		if n, err := ours.Read(b); n != 1 || err != nil {
-			t.Errorf("%d, %v", n, err)
+			t.Errorf("Read = %d, %v, want 1, nil", n, err)
 		}
 		if _, err := ours.Read(b); !errors.Is(err, ErrTruncated) {
-			t.Errorf("%v", err)
+			t.Errorf("Read = %v, want ErrTruncated", err)
 		}
 		_ = ours.Close()
 	})
@@ -142,11 +142,11 @@ func TestPrepareTLSAppliesToPerClientConfigs(t *testing.T) {
 	cfg := PrepareTLS(&tls.Config{GetConfigForClient: func(*tls.ClientHelloInfo) (*tls.Config, error) { return &tls.Config{}, nil }})
 	its, err := cfg.GetConfigForClient(nil)
 	if err != nil || !its.DynamicRecordSizingDisabled || its.MinVersion != tls.VersionTLS13 {
-		t.Errorf("%+v, %v", its, err)
+		t.Errorf("got %+v, %v, want DynamicRecordSizingDisabled and TLS 1.3", its, err)
 	}
 	cfg = PrepareTLS(&tls.Config{GetConfigForClient: func(*tls.ClientHelloInfo) (*tls.Config, error) { return nil, nil }})
 	if its, err := cfg.GetConfigForClient(nil); its != nil || err != nil {
-		t.Errorf("%+v, %v, which stands for the same", its, err)
+		t.Errorf("got %+v, %v, want nil, nil", its, err)
 	}
 }
 
@@ -170,7 +170,7 @@ func TestReaderKeepsDataReturnedWithEOF(t *testing.T) {
 				t.Errorf("%d of %d bytes: %v", len(message), size, err)
 			}
 			if _, _, err := in.Next(); err != io.EOF {
-				t.Errorf("after the message: %v", err)
+				t.Errorf("after the message: got %v, want EOF", err)
 			}
 		})
 	}
