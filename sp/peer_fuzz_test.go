@@ -23,25 +23,25 @@ import (
 	"github.com/parley-mesh/parley/sp/internal/wire"
 )
 
-// fuzzMaxMessage is the largest message of the roles below. It is much more than a
-// stranger's bytes may cost that do not fill it.
+// fuzzMaxMessage is the MaxMessage of the fuzzed roles. It is far above allocBudget for a short input, so trusting a
+// length prefix fails the test.
 const fuzzMaxMessage = 4 << 20
 
-// allocBudget is what n bytes of a stranger may have us allocate: themselves, twice
-// what they grow into, replies, copies of the tests, and a few chunks.
+// allocBudget is how much n bytes of input may allocate. It covers the bytes, buffer doubling, replies, the test's
+// copies and a few chunks.
 func allocBudget(n int) uint64 { return uint64(24*n + 640<<10) }
 
-// scriptedConn is a connection whose other side the fuzzer plays: it says what is in
-// say, in pieces, and no more until the test hangs up.
+// A scriptedConn is a connection whose peer is the fuzzer. Read returns input in pieces, and then blocks until the
+// test calls hangUp.
 type scriptedConn struct {
-	piece int // largest
+	piece int // maximum bytes per Read
 
 	mu      sync.Mutex
 	cond    sync.Cond
 	input   []byte
 	output  []byte
 	hungUp  bool
-	isShut  bool // CloseWrite
+	isShut  bool // CloseWrite was called
 	closed  bool
 	expired bool // the read deadline has passed
 }
@@ -96,7 +96,7 @@ func (c *scriptedConn) CloseWrite() error { c.change(func() { c.isShut = true })
 func (c *scriptedConn) hangUp()           { c.change(func() { c.hungUp = true }) }
 func (c *scriptedConn) feed(b []byte)     { c.change(func() { c.input = append(c.input, b...) }) }
 
-// Stall timeouts are no matter here: only an interrupt's deadline passes.
+// SetReadDeadline ignores stall timeouts. Only the deadline that Interrupt sets expires.
 func (c *scriptedConn) SetReadDeadline(t time.Time) error {
 	c.change(func() { c.expired = t.Equal(time.Unix(1, 0)) })
 	return nil
@@ -108,7 +108,7 @@ func (*scriptedConn) RemoteAddr() net.Addr {
 }
 func (*scriptedConn) LocalAddr() net.Addr { return &net.TCPAddr{IP: net.IPv4(192, 0, 2, 2), Port: 2} }
 
-// await waits until ok, which may look at all fields, and reports whether it came.
+// await waits until ok returns true and reports whether it did so in time. ok runs with the mutex locked.
 func (c *scriptedConn) await(ok func() bool) bool {
 	wake := time.AfterFunc(waitLimit, func() { c.change(func() {}) })
 	defer wake.Stop()
@@ -124,8 +124,8 @@ func (c *scriptedConn) await(ok func() bool) bool {
 	return true
 }
 
-// simpleFrames is what a decoder without any art makes of a stream: its messages up to
-// limit bytes, and whether it breaks with a larger one then.
+// simpleFrames is a reference decoder. It returns the complete frames in b and reports whether it stopped at one
+// larger than limit.
 func simpleFrames(b []byte, limit int) (frames [][]byte, broken bool) {
 	for len(b) >= 8 {
 		n := binary.BigEndian.Uint64(b)
@@ -141,8 +141,8 @@ func simpleFrames(b []byte, limit int) (frames [][]byte, broken bool) {
 	return frames, false
 }
 
-// simpleRequest finds the end of a request's words: -1 for a request without an id, 0
-// for one with too many of them.
+// simpleRequest returns the length of a request's backtrace, -1 if it has no request ID, or 0 if it has too many
+// hops.
 func simpleRequest(b []byte) int {
 	for n := 4; n <= 32; n += 4 {
 		if len(b) < n {
@@ -169,8 +169,8 @@ func (v *fuzzServer) take(b []byte) {
 
 var fuzzConfig = Config{MaxMessage: fuzzMaxMessage, Logger: slog.New(slog.DiscardHandler), StallTimeout: time.Hour, HandshakeTimeout: time.Hour}
 
-// check has the stranger come to the listener with what it says, and checks what comes
-// of it. greets puts a good greeting before it.
+// check feeds say to the listener and compares the outcome with the prediction of judge. If greets is set, a valid SP
+// header is sent first.
 func (v *fuzzServer) check(t *testing.T, say []byte, piece byte, greets bool, limit int, judge func(frames [][]byte, broken bool) (handled [][]byte, replies []byte, ends bool)) {
 	info := v.s.role.info
 	ours := wire.Header(info.Self)
@@ -187,7 +187,7 @@ func (v *fuzzServer) check(t *testing.T, say []byte, piece byte, greets bool, li
 		handled, replies, ends = judge(frames, broken)
 		heard = append(ours[:], replies...)
 	} else if ends || wire.IsTLS(say) {
-		heard = ours[:] // so that it knows who we are
+		heard = ours[:] // the listener sends its header even to a rejected peer
 	}
 	v.mu.Lock()
 	v.handled = v.handled[:0]
@@ -229,7 +229,7 @@ func (v *fuzzServer) check(t *testing.T, say []byte, piece byte, greets bool, li
 			t.Fatalf("message %d: % x, want % x", i, v.handled[i], b)
 		}
 	}
-	// Replies that are not yet written when the stranger breaks the rules are lost.
+	// Replies that are still unwritten when the peer violates the protocol are lost.
 	if ends && heard != nil && !bytes.HasPrefix(heard, c.output) || !ends && !bytes.Equal(heard, c.output) {
 		t.Fatalf("the peer received % x, want % x", c.output, heard)
 	}
@@ -287,7 +287,7 @@ func FuzzStrangerReplier(f *testing.F) {
 					return handled, replies, true
 				case n > 0:
 					handled = append(handled, b[n:])
-					if len(b) > n || len(b[n:])%4 != 3 { // an empty reply is one, too, unless it is nil
+					if len(b) > n || len(b[n:])%4 != 3 { // the handler's reply to an empty body is non-nil, so it is sent
 						replies = append(replies, conntest.Frame(b)...)
 					}
 				}
@@ -313,8 +313,7 @@ func FuzzStrangerPuller(f *testing.F) {
 	})
 }
 
-// dialScripted is dial with the stranger at the other end. It returns an error when the
-// greeting is none; said is what is left to say after it.
+// dialScripted performs the dialer's handshake on c. It returns an error if the peer's SP header is invalid.
 func dialScripted(t *testing.T, c *scriptedConn, info wire.Protocol, headerSize int) (*client, error) {
 	cfg, err := fuzzConfig.normalized()
 	if err != nil {
@@ -329,7 +328,7 @@ func dialScripted(t *testing.T, c *scriptedConn, info wire.Protocol, headerSize 
 	return cl, nil
 }
 
-// greeted checks the greeting, and returns the client when it was good.
+// greeted performs the handshake and checks its outcome. It returns nil if the SP header is invalid.
 func greeted(t *testing.T, c *scriptedConn, say []byte, greets bool, info wire.Protocol, headerSize int) *client {
 	theirs := wire.Header(info.Peer)
 	if greets {
@@ -347,7 +346,7 @@ func greeted(t *testing.T, c *scriptedConn, say []byte, greets bool, info wire.P
 	return cl
 }
 
-// requesterOn is the rest of DialRequestConn. Its first request has the id 1.
+// requesterOn completes the setup that DialRequestConn would do. The first request has ID 1.
 func requesterOn(c *client) *RequestConn {
 	r := newRequestConn(c)
 	r.lastID = 0
@@ -368,7 +367,7 @@ func FuzzStrangerRequester(f *testing.F) {
 			return
 		}
 		if !greets {
-			say, n = say[wire.HeaderSize:], 0 // it has been said
+			say, n = say[wire.HeaderSize:], 0 // greeted already sent the input
 		}
 		r := requesterOn(cl)
 		type result struct {
@@ -482,7 +481,7 @@ func FuzzStrangerPusher(f *testing.F) {
 		p := &PushConn{c: cl}
 		cl.wg.Go(p.read)
 		if !greets {
-			say = say[wire.HeaderSize:] // it has been said
+			say = say[wire.HeaderSize:] // greeted already sent the input
 		}
 		var before, after runtime.MemStats
 		runtime.ReadMemStats(&before)

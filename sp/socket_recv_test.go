@@ -18,8 +18,7 @@ import (
 	"github.com/parley-mesh/parley/sp/internal/wire"
 )
 
-// newTestInbox is an inbox of a socket without connections; bringing is a link of it that
-// never had one.
+// newTestInbox returns the inbox of a socket without connections.
 func newTestInbox(t *testing.T, cfg Config) *inbox {
 	t.Helper()
 	in := newInbox()
@@ -67,7 +66,7 @@ func (in *inbox) takeAll(t *testing.T, n int) (got []string) {
 	return got
 }
 
-// Connections take turns, and the messages of each are in order.
+// Recv serves connections round-robin and keeps each connection's messages in order.
 func TestInboxServesConnectionsRoundRobin(t *testing.T) {
 	in := newTestInbox(t, Config{})
 	a, b, c := in.fakeLink("a", nil), in.fakeLink("b", nil), in.fakeLink("c", nil)
@@ -86,8 +85,7 @@ func TestInboxServesConnectionsRoundRobin(t *testing.T) {
 	}
 }
 
-// What connections to one peer have brought, one after the other, is in order; others take
-// their turns meanwhile.
+// Messages from successive connections to one peer stay in order and share one position in the round-robin.
 func TestInboxKeepsOrderOfConnections(t *testing.T) {
 	in := newTestInbox(t, Config{})
 	var last lane
@@ -97,7 +95,7 @@ func TestInboxKeepsOrderOfConnections(t *testing.T) {
 		l := in.fakeLink("peer", &last)
 		in.put(l, numbered("a%d", n, n+2))
 		n += 2
-		in.fakeLink("peer", &last) // brings nothing
+		in.fakeLink("peer", &last) // a connection without messages
 	}
 	in.put(other, numbered("o%d", 0, 2))
 	want := []string{"a0", "o0", "a1", "o1", "a2", "a3", "a4", "a5"}
@@ -106,7 +104,7 @@ func TestInboxKeepsOrderOfConnections(t *testing.T) {
 	}
 }
 
-// What is dropped from the middle leaves the order of the rest.
+// Dropping messages preserves the order of the rest.
 func TestInboxDrop(t *testing.T) {
 	in := newTestInbox(t, Config{})
 	var last lane
@@ -127,7 +125,7 @@ func TestInboxDrop(t *testing.T) {
 	}
 }
 
-// What was accepted, and is not wanted any more when there is room for it, is dropped.
+// put applies the filter again, because subscriptions can change while a message waits for capacity.
 func TestInboxFiltersOnPut(t *testing.T) {
 	in := newTestInbox(t, Config{})
 	l := in.fakeLink("a", nil)
@@ -142,8 +140,8 @@ func TestInboxFiltersOnPut(t *testing.T) {
 	}
 }
 
-// Who brings more than there is room for waits, for its own room or for that of all. A
-// connection that has ended is not waited for: what it brought within the total is kept.
+// put blocks on the connection's limit and on the total limit. For a closed connection it does not block, and keeps
+// only what fits in the total.
 func TestInboxAppliesBackpressure(t *testing.T) {
 	const each = messageCost + 100
 	in := newTestInbox(t, Config{QueueBytes: 4 * each, TotalBytes: 6 * each})
@@ -155,7 +153,7 @@ func TestInboxAppliesBackpressure(t *testing.T) {
 	in.put(b, body())
 	in.put(b, body())
 	var wg sync.WaitGroup
-	for range 2 { // one for want of its own room, one for the total's
+	for range 2 { // a waits for its own limit, b for the total
 		wg.Go(func() { in.put(a, body()) })
 		wg.Go(func() { in.put(b, body()) })
 	}
@@ -195,8 +193,8 @@ func (in *inbox) takeAllConcurrently(t *testing.T, n int) {
 	wg.Wait()
 }
 
-// Many bring, many receive: each message comes once, and those of a connection in order
-// for each receiver. Some receivers give up again and again, and take nothing with them.
+// With many senders and receivers, each message is received once, and in order per connection and receiver. Receivers
+// that time out must not lose messages.
 func TestInboxManyReceivers(t *testing.T) {
 	const connections, messages, receivers = 5, 2000, 7
 	in := newTestInbox(t, Config{QueueBytes: 20_000, TotalBytes: 50_000})
@@ -258,7 +256,7 @@ func TestInboxManyReceivers(t *testing.T) {
 	}
 }
 
-// The end wakes receivers, and drops and counts what was not received.
+// Close wakes receivers, and drops and counts unread messages.
 func TestInboxClose(t *testing.T) {
 	in := newTestInbox(t, Config{})
 	var wg sync.WaitGroup
@@ -285,7 +283,7 @@ func TestInboxClose(t *testing.T) {
 	}
 }
 
-// A receiver that gives up as a message comes does not keep the others from it.
+// If a receiver is cancelled just as a message arrives, another receiver gets the message.
 func TestCancelledReceiverLosesNoWakeup(t *testing.T) {
 	in := newTestInbox(t, Config{})
 	l := in.fakeLink("x", nil)

@@ -16,7 +16,7 @@ import (
 	"github.com/parley-mesh/parley/sp"
 )
 
-// certificates returns a maker of configurations with one authority.
+// certificates returns a function that creates a Config with a new certificate. All certificates come from one CA.
 func certificates(t *testing.T) func(lifetime time.Duration) sp.Config {
 	t.Helper()
 	a, err := identity.NewAuthority("cluster", identity.AuthorityConfig{})
@@ -37,7 +37,7 @@ func certificates(t *testing.T) func(lifetime time.Duration) sp.Config {
 	}
 }
 
-// A connection ends with the certificate of its peer, whichever side made it.
+// Both dialed and accepted connections close when the peer's certificate expires.
 func TestExpiredPeersAreDisconnected(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		config := certificates(t)
@@ -61,7 +61,7 @@ func TestExpiredPeersAreDisconnected(t *testing.T) {
 	})
 }
 
-// Before that its dialer replaces it, and what was begun on it is finished.
+// The dialer replaces a connection before its certificate expires. Requests in flight on the old connection finish.
 func TestConnectionIsReplacedBeforeCertificateExpires(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		config := certificates(t)
@@ -104,8 +104,7 @@ func TestConnectionIsReplacedBeforeCertificateExpires(t *testing.T) {
 	})
 }
 
-// A connection that was replaced ends with the others when its provider is known to be dead: who asked over
-// it need not wait longer.
+// When a provider restarts, its replaced connections close too, so their pending requests fail promptly.
 func TestReplacedConnectionClosesWhenProviderRestarts(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		config := certificates(t)
@@ -138,7 +137,7 @@ func TestReplacedConnectionClosesWhenProviderRestarts(t *testing.T) {
 	})
 }
 
-// Shutdown of a Pusher waits for the peer to read what came over a connection that was replaced, too.
+// A Pusher's Shutdown also waits for the peer to read the messages on a replaced connection.
 func TestPusherShutdownWaitsForReplaced(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		config := certificates(t)
@@ -163,15 +162,14 @@ func TestPusherShutdownWaitsForReplaced(t *testing.T) {
 			t.Fatal(err)
 		}
 		testwait.For(t, "its connection is to be replaced", func() bool { return from.Stats().Dialed == 2 })
-		time.AfterFunc(1500*time.Millisecond, open) // later than the second that one has which is not wanted
+		time.AfterFunc(1500*time.Millisecond, open) // after the one-second grace period of a retired connection
 		if err := from.Shutdown(within(t, soon)); err != nil || handled.Load() != 1 {
 			t.Errorf("Shutdown = %v with %d handled, want nil and 1", err, handled.Load())
 		}
 	})
 }
 
-// What is pushed meanwhile arrives, all of it and in its order, whoever dials, though the receiver is
-// behind.
+// Messages pushed during renewal all arrive in order, even if the receiver lags, regardless of which side dials.
 func TestPushesDuringRenewal(t *testing.T) {
 	for _, pullerDials := range []bool{true, false} {
 		t.Run(fmt.Sprintf("puller dials %v", pullerDials), simulated(func(t *testing.T) {
@@ -211,7 +209,7 @@ func TestPushesDuringRenewal(t *testing.T) {
 				if last < 0 && listener.Stats().Accepted == 2 {
 					last = sent + 100
 				}
-				// Else it may be behind for longer than its certificate lasts.
+				// Otherwise the backlog could outlast the receiver's certificate.
 				testwait.For(t, "it is not too far behind", func() bool { return next.Load() > sent-200 })
 			}
 			testwait.For(t, "all arrive", func() bool { return next.Load() == sent })
@@ -219,7 +217,7 @@ func TestPushesDuringRenewal(t *testing.T) {
 	}
 }
 
-// Who is surveyed meanwhile is asked once, and answers.
+// During renewal, a respondent gets each survey exactly once and answers it.
 func TestSurveysDuringRenewal(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		config := certificates(t)
@@ -259,7 +257,7 @@ func TestSurveysDuringRenewal(t *testing.T) {
 	})
 }
 
-// A connection stays in use while its listener accepts no successor.
+// The old connection stays in use while the listener accepts no replacement.
 func TestRenewalKeepsTheOldConnection(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		config := certificates(t)
@@ -283,7 +281,7 @@ func TestRenewalKeepsTheOldConnection(t *testing.T) {
 	})
 }
 
-// A listener that allows one connection gets the successor before the certificate expires.
+// A listener with MaxPipes 1 still gets a replacement connection before the certificate expires.
 func TestRenewalAtAFullListener(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		config := certificates(t)
@@ -300,8 +298,8 @@ func TestRenewalAtAFullListener(t *testing.T) {
 	})
 }
 
-// Send does not wait for the backlog of a replaced connection. The order holds, also when
-// that connection expires with messages unwritten.
+// Send does not wait for the backlog of a replaced connection. Order is preserved even if that connection expires
+// with unwritten messages.
 func TestPusherSendsDuringRenewal(t *testing.T) {
 	for _, c := range []struct {
 		stuck       time.Duration
@@ -357,8 +355,8 @@ func TestPusherSendsDuringRenewal(t *testing.T) {
 	}
 }
 
-// A listener that is no Pusher of this release would spread its messages over both connections.
-// A Puller retires the old one first there.
+// A listener other than a Pusher of this release would spread its messages over both connections, so the Puller
+// retires the old connection first.
 func TestPullerRenewalAtNonPusherListener(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		config := certificates(t)

@@ -14,7 +14,7 @@ import (
 	"github.com/parley-mesh/parley/sp"
 )
 
-// What was taken before Shutdown is answered, also to a client that goes on asking.
+// Requests accepted before Shutdown are answered, even if the client keeps sending.
 func TestReplierShutdownFlushes(t *testing.T) {
 	const asked = 20
 	release := make(chan struct{})
@@ -42,7 +42,7 @@ func TestReplierShutdownFlushes(t *testing.T) {
 	})
 	stop := make(chan struct{})
 	asking := make(chan struct{})
-	tooLate := strings.Repeat("too late", 32<<10) // so that some of it is always on its way
+	tooLate := strings.Repeat("too late", 32<<10) // large, so that data is always in transit
 	go func() {
 		defer close(asking)
 		for i := uint32(1000); ; i++ {
@@ -82,7 +82,7 @@ func TestReplierShutdownTimesOut(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		release := make(chan struct{})
 		rep := newReplier(t, func(_ context.Context, in sp.Inbound) []byte {
-			<-release // deaf to its context
+			<-release // ignores its context
 			return in.Body
 		}, sp.Config{})
 		c := dialRaw(t, rep.URL(), protoReq)

@@ -10,14 +10,14 @@ import (
 	"github.com/parley-mesh/parley/internal/await"
 )
 
-// Close waits for whoever reads a connection, also between the goroutine that was left
-// alone with a slow handler and the one that reads on.
+// When a handler is slow, a new goroutine takes over reading. Close must wait for that goroutine, even during the
+// handover.
 func TestCloseWaitsForReaderTakeover(t *testing.T) {
 	links, release := make(chan *link, 1), make(chan struct{})
 	rep, err := ListenReplier("tcp://127.0.0.1:0", func(_ context.Context, in Inbound) []byte {
 		if string(in.Body) == "slow" {
 			l := <-links
-			private[sync.Mutex](l.out, "mu").Lock() // who takes over stops where it flushes
+			private[sync.Mutex](l.out, "mu").Lock() // blocks the new reader in its flush
 			<-release
 			return nil
 		}
@@ -39,7 +39,7 @@ func TestCloseWaitsForReaderTakeover(t *testing.T) {
 	}
 	l := rep.snapshot()[0]
 	l.handlers.Wait()
-	l.slow.Store(0) // on a busy machine the first handler was slow, too
+	l.slow.Store(0) // on a busy machine the first handler may have counted as slow
 	links <- l
 
 	slow, giveUp := context.WithCancel(ctx)
@@ -66,10 +66,10 @@ func TestCloseWaitsForReaderTakeover(t *testing.T) {
 			runtime.Gosched()
 		}
 	}
-	yield() // it waits
+	yield() // lets the goroutine reach Wait
 	close(release)
 	l.handlers.Wait()
-	yield() // it might return
+	yield() // gives Wait a chance to return early
 	private[sync.Mutex](l.out, "mu").Unlock()
 	giveUp()
 	<-asked

@@ -17,7 +17,7 @@ import (
 	"github.com/parley-mesh/parley/sp"
 )
 
-// asker is a stock requester that listens.
+// An asker is a listening stock REQ socket.
 type asker struct {
 	mangos.Socket
 	url string
@@ -66,8 +66,7 @@ func openReplier(t *testing.T, cfg sp.Config) *sp.Replier {
 	return r
 }
 
-// A replier that dials answers, connects when somebody listens, and again when the
-// connection is lost.
+// A dialing Replier retries until a listener appears, and reconnects after a disconnect.
 func TestDial(t *testing.T) {
 	t.Parallel()
 	r := openReplier(t, sp.Config{})
@@ -100,7 +99,7 @@ func TestDial(t *testing.T) {
 	}
 }
 
-// A socket has many listeners and dials many addresses at once.
+// A socket can have several listeners and dialers at the same time.
 func TestManyEndpoints(t *testing.T) {
 	r := openReplier(t, sp.Config{})
 	var askers []asker
@@ -135,7 +134,7 @@ func TestManyEndpoints(t *testing.T) {
 	}
 }
 
-// A follower is connected to those who offer the name, and to nobody else.
+// A follower connects to exactly the providers of the name.
 func TestFollow(t *testing.T) {
 	dir := newDirectory("here")
 	r := openReplier(t, sp.Config{})
@@ -178,13 +177,13 @@ func TestFollow(t *testing.T) {
 		p := r.Peers()
 		return len(p) == 1 && !p[0].Connected && p[0].Err != nil && strings.Contains(p[0].Err.Error(), "TLS")
 	})
-	_ = a.Close()     // what it was asked there it might still answer, for a while
-	_ = moved.Close() // it is no peer any more, and need not have noticed
+	_ = a.Close()     // otherwise its retired connection would linger
+	_ = moved.Close() // also closes its connection immediately
 	dir.set("a", "work/req", "")
 	testwait.For(t, "nobody is left", func() bool { return len(r.Peers()) == 0 && r.Stats().Pipes == 0 })
 }
 
-// Who follows one node's name asks nobody else.
+// FollowNode connects only to the given node.
 func TestFollowNode(t *testing.T) {
 	dir := newDirectory("here")
 	r := openReplier(t, sp.Config{})
@@ -200,7 +199,7 @@ func TestFollowNode(t *testing.T) {
 	}
 }
 
-// What is offered stands in the directory until the end.
+// An offer stays in the directory until the socket closes.
 func TestOffer(t *testing.T) {
 	dir := newDirectory("here")
 	r := openReplier(t, sp.Config{})
@@ -222,7 +221,6 @@ func TestOffer(t *testing.T) {
 	}
 }
 
-// The end of a socket does not take back what another one offers in its place.
 func TestCloseKeepsAnotherSocketsOffer(t *testing.T) {
 	dir := member{newDirectory("here"), "here"}
 	former, latter := openReplier(t, sp.Config{}), openReplier(t, sp.Config{})

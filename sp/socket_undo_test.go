@@ -30,7 +30,7 @@ func wantErr(t *testing.T, got, want error) {
 	}
 }
 
-// Each undo lets a running request finish and ends the connection for good.
+// Hangup, Unfollow and Withdraw let a running request finish, and then close the connection permanently.
 func TestRemovingEndpointFinishesRequests(t *testing.T) {
 	for _, method := range []string{"Hangup", "Hangup by the replier", "Unfollow", "Withdraw"} {
 		t.Run(method, simulated(func(t *testing.T) {

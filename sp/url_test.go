@@ -13,7 +13,7 @@ func TestParseURL(t *testing.T) {
 	for _, c := range []struct {
 		url    string
 		listen bool
-		want   string // "" with a reason
+		want   string // empty if an error is expected
 		reason string
 	}{
 		{url: "tcp://127.0.0.1:7950", want: "127.0.0.1:7950"},

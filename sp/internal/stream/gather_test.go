@@ -10,7 +10,7 @@ func TestOnlyFloodsPause(t *testing.T) {
 	const others = floodWriters - 1
 	for name, c := range map[string]struct {
 		others, writes, limit, queued int
-		pauses                        time.Duration // of two
+		pauses                        time.Duration // how many of the two calls pause
 	}{
 		"flood to several":  {others, floodWrites, floodQueue, InPlace, 2},
 		"sender that waits": {others, floodWrites, floodQueue, InPlace - 1, 1},

@@ -26,14 +26,14 @@ func testReader(conn net.Conn, raw syscall.RawConn, most int, stall time.Duratio
 	return NewReader(conn, raw, most, stall, 0, &Counters{})
 }
 
-// kept is memory that its reader must leave alone.
+// A kept is a message whose memory the Reader must not reuse.
 type kept struct {
 	b    []byte
 	left *Chunk
 }
 
-// Whatever comes in whatever pieces, and whoever interrupts: all messages are returned
-// once and in order, and what was kept or split off stays as it was.
+// Messages are returned once and in order, however the input is split and interrupted. Memory that was kept or split
+// off is not reused.
 func TestReaderModel(t *testing.T) {
 	t.Parallel()
 	everyWay(t, func(t *testing.T, way way) {
@@ -131,7 +131,7 @@ func readerModel(t *testing.T, way way, poll time.Duration) {
 			}
 		case 1:
 			all = append(all, kept{b: b, left: in.Split()})
-		default: // a handler may change it
+		default: // handlers may modify the message
 			for i := range min(len(b), 64) {
 				b[i] = 0xDD
 			}
@@ -169,7 +169,7 @@ func checkKept(t *testing.T, all []kept) []kept {
 	return all[:0]
 }
 
-// An interrupt and a resume at the same moment do not look like a stall.
+// A concurrent Interrupt and Resume must not be mistaken for a stall.
 func TestReaderResumeAndInterrupt(t *testing.T) {
 	t.Parallel()
 	everyWay(t, func(t *testing.T, way way) {
@@ -181,12 +181,12 @@ func TestReaderResumeAndInterrupt(t *testing.T) {
 		in := testReader(here, raw, 1<<10, time.Minute)
 		in.conn = c
 		var wg sync.WaitGroup
-		in.Interrupt() // the first, for which the reader resumes
+		in.Interrupt() // the interrupt that Resume clears
 		if _, _, err := in.Next(); !errors.Is(err, ErrInterrupted) {
 			t.Fatal(err)
 		}
 		c.armed.Store(true)
-		wg.Go(in.Interrupt) // the second comes between
+		wg.Go(in.Interrupt) // a second interrupt races with Resume
 		<-c.late
 		wg.Go(func() { in.Resume(); close(c.resumed) })
 		wg.Wait()
@@ -205,8 +205,7 @@ func TestReaderResumeAndInterrupt(t *testing.T) {
 	})
 }
 
-// lateDeadline sets the deadline of an interrupt as late as can be: after a resume, if
-// that does not wait for it.
+// A lateDeadline delays an interrupt's SetReadDeadline until after Resume, unless Resume waits for it.
 type lateDeadline struct {
 	net.Conn
 	armed         atomic.Bool
@@ -224,7 +223,6 @@ func (c *lateDeadline) SetReadDeadline(t time.Time) error {
 	return c.Conn.SetReadDeadline(t)
 }
 
-// A reader that waits for a message has no memory.
 func TestIdleReaderHoldsNoMemory(t *testing.T) {
 	everyWay(t, func(t *testing.T, way way) {
 		here, there, raw := way.pair(t)
@@ -239,7 +237,7 @@ func TestIdleReaderHoldsNoMemory(t *testing.T) {
 				}
 			}
 			in.scratch = GetChunk()
-			for wait := time.Millisecond; in.scratch != nil && wait < late; wait *= 2 { // until it comes to wait
+			for wait := time.Millisecond; in.scratch != nil && wait < late; wait *= 2 { // retries until the reader has become idle
 				time.AfterFunc(wait, in.Interrupt)
 				if _, _, err := in.Next(); !errors.Is(err, ErrInterrupted) {
 					t.Fatal(err)
@@ -253,7 +251,7 @@ func TestIdleReaderHoldsNoMemory(t *testing.T) {
 	})
 }
 
-// A claim costs what came of it, and the whole of it no more than twice its size.
+// Allocation is proportional to the bytes received, not to the announced length.
 func TestReaderAllocatesForReceivedBytesOnly(t *testing.T) {
 	const limit = 8 << 20
 	everyWay(t, func(t *testing.T, way way) {
@@ -275,7 +273,7 @@ func TestReaderAllocatesForReceivedBytesOnly(t *testing.T) {
 			if came < limit && !errors.Is(err, io.ErrUnexpectedEOF) || came == limit && err != nil {
 				t.Fatal(err)
 			}
-			// Memory doubles, so that all the steps together are twice the last.
+			// The buffer doubles, so all allocations together are twice the last one.
 			others := uint64(300 << 10)
 			if strings.HasPrefix(way.name, "tls") {
 				others *= 4 // crypto/tls has buffers at both ends
@@ -284,7 +282,7 @@ func TestReaderAllocatesForReceivedBytesOnly(t *testing.T) {
 				t.Errorf("received %d of %d bytes and allocated %d, over the budget", came, limit, got)
 			}
 			if in.large != nil && cap(in.large.b) > max(2*came, ChunkSize)+ChunkSize {
-				// but for what somebody else has left
+				// A large buffer is acceptable if it came from the pool.
 				if got := after.TotalAlloc - before.TotalAlloc; got >= uint64(cap(in.large.b)) {
 					t.Errorf("received %d of %d bytes, but the buffer holds %d", came, limit, cap(in.large.b))
 				}
@@ -294,15 +292,15 @@ func TestReaderAllocatesForReceivedBytesOnly(t *testing.T) {
 	})
 }
 
-// A peer may rest between messages, and in one only for the stall timeout.
+// A peer may be idle between messages, but within a message only for the stall timeout.
 func TestReaderStall(t *testing.T) {
 	const stall = 10 * time.Second
 	large := conntest.Frame(make([]byte, 5*StallStep))
 	for _, test := range []struct {
 		name  string
 		write func(c net.Conn)
-		n     int           // messages
-		after time.Duration // the error; 0: an orderly end
+		n     int           // expected number of messages
+		after time.Duration // time until the timeout; 0 means EOF, -1 any time
 	}{
 		{"pauses between", func(c net.Conn) {
 			for range 3 {

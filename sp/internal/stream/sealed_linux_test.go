@@ -16,7 +16,7 @@ import (
 	"github.com/parley-mesh/parley/sp/internal/wire"
 )
 
-// rawTLSPeer is tlsOver a connection to a client that sends records of its own.
+// rawTLSPeer is like tlsOver, but the test can write the client's TLS records itself.
 func rawTLSPeer(t *testing.T) (ours *tlsConn, here, there *net.TCPConn, theirs *tls.Conn, out *conntest.Records) {
 	t.Helper()
 	here, there = loopback(t)
@@ -27,7 +27,7 @@ func rawTLSPeer(t *testing.T) (ours *tlsConn, here, there *net.TCPConn, theirs *
 	return ours, here, there, theirs, out
 }
 
-// A peer may ask for new keys at any time.
+// A peer may request a TLS key update at any time.
 func TestKeyUpdate(t *testing.T) {
 	for _, raw := range []func(net.Conn) syscall.RawConn{RawConn, func(net.Conn) syscall.RawConn { return nil }} {
 		ours, _, there, theirs, out := rawTLSPeer(t)
@@ -40,7 +40,7 @@ func TestKeyUpdate(t *testing.T) {
 		if m, _, err := r.Next(); err != nil || string(m) != "hello" {
 			t.Fatalf("got %q, %v, want \"hello\"", m, err)
 		}
-		// The answer comes before what is sent under the new keys.
+		// The KeyUpdate response must precede data that uses the new keys.
 		if _, err := w.Send(t.Context(), time.Time{}, Immediate, nil, []byte("hello")); err != nil {
 			t.Fatal(err)
 		}
@@ -51,14 +51,14 @@ func TestKeyUpdate(t *testing.T) {
 	}
 }
 
-// When it does not read the answers, neither who reads nor who sends waits for it, and they take no more memory
-// than a message.
+// If the peer never reads the KeyUpdate responses, they block neither the reader nor the writer, and their memory is
+// bounded.
 func TestKeyUpdatesUnread(t *testing.T) {
 	testwait.Heavy(t)
 	t.Parallel()
 	for name, c := range map[string]struct {
 		raw     func(net.Conn) syscall.RawConn
-		waiting bool // with a message that the peer does not read
+		waiting bool // whether a message is also waiting to be written
 	}{
 		"nothing waits":              {RawConn, false},
 		"a message waits":            {RawConn, true},
@@ -87,7 +87,7 @@ func TestKeyUpdatesUnread(t *testing.T) {
 				}
 			}
 			for late := time.Now().Add(testwait.Limit); !ours.under.broken.Load(); {
-				// Messages between them, since crypto/tls suffers no more than 16 in a row.
+				// crypto/tls allows only 16 consecutive key updates, so data records separate them.
 				b := out.Record(conntest.IsData, conntest.Frame(nil)...)
 				for range 15 {
 					b = append(b, out.Update()...)
@@ -107,14 +107,14 @@ func TestKeyUpdatesUnread(t *testing.T) {
 			defer cancel()
 			for {
 				if _, err := w.Send(ctx, time.Time{}, Streaming, nil, make([]byte, 1000)); err != nil {
-					break // full, or ended
+					break // full or closed
 				}
 			}
 		})
 	}
 }
 
-// What crypto/tls has to say after a message is not forgotten, though it says it once.
+// crypto/tls reports an error only once, so the reader must remember one that follows a message.
 func TestErrorAfterMessage(t *testing.T) {
 	ours, _, there, _, out := rawTLSPeer(t)
 	r := testReader(ours, RawConn(ours), 1<<18, 0)
@@ -133,7 +133,7 @@ func TestErrorAfterMessage(t *testing.T) {
 	}
 }
 
-// lateCaller is stopped between a system call and what it does about it.
+// A lateCaller pauses after each write system call, before the caller can record the result.
 type lateCaller struct {
 	syscall.RawConn
 	written, on chan struct{}
@@ -146,7 +146,7 @@ func (c lateCaller) Write(f func(uintptr) bool) error {
 	return err
 }
 
-// slowCaller takes its time for each call, as on a busy machine.
+// A slowCaller delays each write, as on a busy machine.
 type slowCaller struct {
 	syscall.RawConn
 	pause atomic.Int64
@@ -157,7 +157,7 @@ func (c *slowCaller) Write(f func(uintptr) bool) error {
 	return c.RawConn.Write(f)
 }
 
-// A peer that has let a writer wait once, and reads well since, is not cut off, however long the queue is never empty.
+// A peer that blocked the writer once and then reads steadily is not disconnected, even if the queue never empties.
 func TestStallTimerResetsWhenPeerReads(t *testing.T) {
 	testwait.LongOnly(t) // a busy machine stalls the reader
 	t.Parallel()
@@ -186,7 +186,7 @@ func TestStallTimerResetsWhenPeerReads(t *testing.T) {
 	}
 }
 
-// What the peer has read is not among the unsent, however late the caller is who has written it.
+// Unsent must exclude a message that the peer has read, even if its sender has not recorded the write yet.
 func TestUnsentWaitsForCallers(t *testing.T) {
 	everyWay(t, func(t *testing.T, way way) {
 		here, there, raw := way.pair(t)

@@ -9,7 +9,7 @@ import (
 	"github.com/parley-mesh/parley/sp/internal/wire"
 )
 
-// dueConn notes its deadline.
+// A dueConn records its write deadline.
 type dueConn struct {
 	net.Conn
 	due time.Time
@@ -17,8 +17,8 @@ type dueConn struct {
 
 func (c *dueConn) SetWriteDeadline(t time.Time) error { c.due = t; return nil }
 
-// When all that was queued at first is written in time, what came after it has the time
-// of a step and of its own whole, not what was left of the first whole.
+// The writer has a deadline per step and one for all data that was queued when it blocked. Data queued later gets a
+// new overall deadline.
 func TestLaterDataGetsNewStallDeadline(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const stall = 10 * time.Second
@@ -35,16 +35,16 @@ func TestLaterDataGetsNewStallDeadline(t *testing.T) {
 		}
 		queue(2*StallStep + 100)
 		check(stall)
-		queue(StallStep) // is not in the whole
+		queue(StallStep) // not covered by the first overall deadline
 		time.Sleep(9 * time.Second)
 		w.advanceLocked(StallStep)
 		check(9*time.Second + stall)
 		time.Sleep(9 * time.Second)
 		w.advanceLocked(StallStep)
-		check(2 * stall) // the whole
+		check(2 * stall) // the overall deadline
 		time.Sleep(time.Second)
 		w.advanceLocked(100)
-		check(18*time.Second + stall) // the step that began with the last bytes
+		check(18*time.Second + stall) // the step that started at 18s
 		time.Sleep(8 * time.Second)
 		w.advanceLocked(StallStep - 100)
 		check(27*time.Second + stall)

@@ -14,8 +14,8 @@ import (
 	"github.com/parley-mesh/parley/internal/testutil/conntest"
 )
 
-// tlsPair is our side of a TLS connection that has shaken hands, and the other side
-// with the connection under it. A write waits until it is read.
+// tlsPair returns both ends of an established TLS connection over a net.Pipe, and the peer's underlying connection.
+// Writes block until they are read.
 func tlsPair(t *testing.T) (ours *tlsConn, theirs *tls.Conn, under net.Conn) {
 	t.Helper()
 	here, there := net.Pipe()
@@ -23,13 +23,13 @@ func tlsPair(t *testing.T) (ours *tlsConn, theirs *tls.Conn, under net.Conn) {
 	return ours, theirs, there
 }
 
-// tlsOver has the two ends of a connection shake hands.
+// tlsOver performs a TLS handshake between here and there.
 func tlsOver(t testing.TB, here, there net.Conn) (ours *tlsConn, theirs *tls.Conn) {
 	t.Helper()
 	return tlsWith(t, here, there, &tls.Config{InsecureSkipVerify: true})
 }
 
-// tlsWith is tlsOver with what the other side wants.
+// tlsWith is like tlsOver, but the client uses cfg.
 func tlsWith(t testing.TB, here, there net.Conn, cfg *tls.Config) (ours *tlsConn, theirs *tls.Conn) {
 	t.Helper()
 	theirs = tls.Client(there, cfg)
@@ -40,8 +40,8 @@ func tlsWith(t testing.TB, here, there net.Conn, cfg *tls.Config) (ours *tlsConn
 		}
 	})
 	own := conntest.SelfSigned(t)
-	own.SessionTicketsDisabled = true      // which the other side would have to read
-	own.DynamicRecordSizingDisabled = true // as Config has it
+	own.SessionTicketsDisabled = true      // the client would have to read them
+	own.DynamicRecordSizingDisabled = true // as in sp.Config
 	ours, _, err := StartTLS(here, own, false)
 	if err != nil {
 		t.Fatal(err)
@@ -50,8 +50,7 @@ func tlsWith(t testing.TB, here, there net.Conn, cfg *tls.Config) (ours *tlsConn
 	return ours, theirs
 }
 
-// A close waits for nobody: neither for a peer that does not read what it would say,
-// nor for what is being written, nor for an end in good order that is under way.
+// Close does not wait for a peer that is not reading, for a blocked Write or for a pending CloseWrite.
 func TestTLSConnCloseDoesNotWait(t *testing.T) {
 	for name, c := range map[string]struct {
 		before func(c *tlsConn, wg *sync.WaitGroup)
@@ -97,8 +96,7 @@ func TestTLSConnCloseDoesNotWait(t *testing.T) {
 	}
 }
 
-// An end in good order waits for a slow peer for as long as it takes, and holds up
-// nobody.
+// CloseWrite returns immediately, and its close_notify waits for a slow peer indefinitely.
 func TestTLSConnCloseWriteReachesSlowPeer(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		ours, theirs, under := tlsPair(t)
@@ -118,7 +116,6 @@ func TestTLSConnCloseWriteReachesSlowPeer(t *testing.T) {
 	})
 }
 
-// The end of the connection under TLS is not the peer's word that this was all.
 func TestTLSConnReportsTruncation(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		ours, theirs, under := tlsPair(t)
@@ -137,7 +134,6 @@ func TestTLSConnReportsTruncation(t *testing.T) {
 	})
 }
 
-// What a server chooses for a client is held to the same.
 func TestPrepareTLSAppliesToPerClientConfigs(t *testing.T) {
 	cfg := PrepareTLS(&tls.Config{GetConfigForClient: func(*tls.ClientHelloInfo) (*tls.Config, error) { return &tls.Config{}, nil }})
 	its, err := cfg.GetConfigForClient(nil)
@@ -150,7 +146,7 @@ func TestPrepareTLSAppliesToPerClientConfigs(t *testing.T) {
 	}
 }
 
-// With TLS 1.2, crypto/tls returns the last bytes together with the io.EOF of a close_notify behind them.
+// With TLS 1.2, crypto/tls returns the last bytes together with the io.EOF of a following close_notify.
 func TestReaderKeepsDataReturnedWithEOF(t *testing.T) {
 	for _, size := range []int{5, InPlace + 100} {
 		synctest.Test(t, func(t *testing.T) {
@@ -176,7 +172,7 @@ func TestReaderKeepsDataReturnedWithEOF(t *testing.T) {
 	}
 }
 
-// gathering is a connection that writes to held, once that is set.
+// gathering is a connection that diverts writes to held once it is set.
 type gathering struct {
 	net.Conn
 	held *bytes.Buffer
