@@ -66,8 +66,8 @@ var deliveryClaims = map[string][4]string{
 		"outbox.TestPutRefuses outbox.TestReceiversDoNotWaitForEachOther",
 	},
 	"a listener shuts down gracefully": {
-		"test/faults/processes.TestReceiverStopsUnderABacklog cmd/internal/handler/runner.TestModelOfHubAndRunners cmd/internal/agent/hub.TestDrainGetsWhatHadArrived cmd/internal/handler/runner.TestEndOfGraceCountsThePushes",
-		"cmd/internal/agent/hub.TestDrainGetsWhatHadArrived",
+		"test/faults/processes.TestReceiverStopsUnderABacklog cmd/internal/handler/runner.TestModelOfHubAndRunners cmd/internal/agent/hub.TestDrainingListenerGetsQueuedPushes cmd/internal/handler/runner.TestEndOfGraceCountsThePushes",
+		"cmd/internal/agent/hub.TestDrainingListenerGetsQueuedPushes",
 		noPromise,
 		"cmd/internal/handler/runner.TestModelOfHubAndRunners",
 	},
@@ -78,8 +78,8 @@ var deliveryClaims = map[string][4]string{
 		noPromise,
 	},
 	"a listener is frozen": {
-		"cmd/internal/agent/hub.TestFrozenListenerLeavesItsTopicToAnother cmd/internal/agent/hub.TestFullQueueHoldsUpOnlyItsSender",
-		"cmd/internal/agent/hub.TestFrozenListenerIsNoFreeMember cmd/internal/agent/session.TestSilentClientIsFrozenUntilItsNextByte",
+		"cmd/internal/agent/hub.TestFrozenListenerLeavesItsTopicToAnother cmd/internal/agent/hub.TestFullQueueBlocksOnlyItsSender",
+		"cmd/internal/agent/hub.TestFrozenListenerOffersNoSlotToItsGroup cmd/internal/agent/session.TestSilentClientIsFrozenUntilItsNextByte",
 		noPromise,
 		"cmd/internal/agent/hub.TestTimeoutOfAClient",
 	},
@@ -277,7 +277,7 @@ var securityClaims = map[string][]string{
 		"internal/control/socket.TestSocketModes", "cmd/internal/agent/server.TestOtherUsersAreRefused", "cmd/parley.TestBadIdentities",
 	},
 	"In the socket's Unix group": {
-		"cmd/internal/agent/server.TestGroupAgainstEveryRoute", "internal/control/socket.TestGroupCountsOnlyWhileTheModeHolds",
+		"cmd/internal/agent/server.TestSocketGroupPermissionsOnEveryRoute", "internal/control/socket.TestGroupCountsOnlyWhileTheModeHolds",
 		"cmd/parley.TestProgramUnderItsOwnUser",
 	},
 	"With a scoped token or ticket": {

@@ -116,7 +116,7 @@ func TestPrinterDoesNotHandleMessageOfDetachedHandler(t *testing.T) {
 		handler := w.withSlots(1, "t")
 		printer, _ := w.Hub.attach(api.ListenOptions{})
 		done := submit(t, w.Hub, "", "t")
-		w.workOff(printer)
+		w.answerAll(printer)
 		w.detach(handler) // before the handler receives the message
 		expect(t, "a second copy", len(take(w.Hub, printer)), 0)
 		if err := <-done; !errors.Is(err, unicast.ErrNoListener) {

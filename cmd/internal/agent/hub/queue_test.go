@@ -63,8 +63,8 @@ func text(events []api.ListenerEvent) string {
 	return strings.Join(words, " ")
 }
 
-// workOff answers all that l gets, and returns its text.
-func (w *testHub) workOff(l *listener) string {
+// answerAll answers all that l gets, and returns its text.
+func (w *testHub) answerAll(l *listener) string {
 	var all []api.ListenerEvent
 	for {
 		events := take(w.Hub, l)
@@ -109,9 +109,9 @@ func TestEachListenerKeepsASendersOrder(t *testing.T) {
 		w.push("n2", "a", "4")
 		first := take(w.Hub, both)
 		expect(t, "at once", text(first), "1 x")
-		expect(t, "the other listener", w.workOff(other), "3")
+		expect(t, "the other listener", w.answerAll(other), "3")
 		w.Answer(both.listenerID, first[0].Seq, api.Answer{Err: "failed"})
-		expect(t, "later", w.workOff(both), "2 4")
+		expect(t, "later", w.answerAll(both), "2 4")
 	})
 }
 
@@ -124,7 +124,7 @@ func TestBroadcastsWaitOnlyForTheirListener(t *testing.T) {
 			w.TakeBroadcast(t.Context(), m, func(err error) { results = append(results, err) })
 		}
 		expect(t, "the slow listener", text(take(w.Hub, slow)), "0")
-		expect(t, "the quick listener", w.workOff(quick), "2")
+		expect(t, "the quick listener", w.answerAll(quick), "2")
 
 		results = nil
 		for range 2 * queueBytes / api.MaxMessage {
@@ -138,22 +138,22 @@ func TestBroadcastsWaitOnlyForTheirListener(t *testing.T) {
 
 func TestFrozenListenerLeavesItsTopicToAnother(t *testing.T) {
 	simulate(t, func(t *testing.T, w *testHub) {
-		frozen, well := w.withSlots(4, "t"), w.withSlots(1, "t")
+		frozen, healthy := w.withSlots(4, "t"), w.withSlots(1, "t")
 		w.pushAll("n2", "t", "1", "2", "3", "4")
-		expect(t, "the listener that is well", w.workOff(well), "2 3 4")
+		expect(t, "the listener that is well", w.answerAll(healthy), "2 3 4")
 		w.SetFrozen(frozen.listenerID, true)
 		w.pushAll("n3", "t", "5", "6")
-		expect(t, "once the other is known to be frozen", w.workOff(well), "5 6")
+		expect(t, "once the other is known to be frozen", w.answerAll(healthy), "5 6")
 		expect(t, "the report says so", w.described(frozen).FrozenSince.IsZero(), false)
-		w.detach(well)
+		w.detach(healthy)
 		w.push("n3", "t", "7")
 		expect(t, "the frozen one", text(take(w.Hub, frozen)), "1")
 		w.SetFrozen(frozen.listenerID, false)
-		expect(t, "after its thaw", w.workOff(frozen), "7")
+		expect(t, "after its thaw", w.answerAll(frozen), "7")
 	})
 }
 
-func TestFrozenListenerIsNoFreeMember(t *testing.T) {
+func TestFrozenListenerOffersNoSlotToItsGroup(t *testing.T) {
 	simulate(t, func(t *testing.T, w *testHub) {
 		l := oneSlot(w.Hub, "t", "@g")
 		slots := w.Slots("@g", "t")
@@ -167,20 +167,20 @@ func TestFrozenListenerIsNoFreeMember(t *testing.T) {
 	})
 }
 
-func TestGivenBackPushOvertakesNothing(t *testing.T) {
+func TestReturnedPushIsNotDeliveredOutOfOrder(t *testing.T) {
 	simulate(t, func(t *testing.T, w *testHub) {
 		first, second := w.withSlots(1, "t"), w.withSlots(1, "t")
 		w.pushAll("n2", "t", "1", "2")
-		expect(t, "the second listener", w.workOff(second), "2")
+		expect(t, "the second listener", w.answerAll(second), "2")
 		_ = w.Report(first.listenerID, api.ListenerReport{})
 		w.Answer(first.listenerID, take(w.Hub, first)[0].Seq, api.Answer{Verdict: api.Returned, Err: "the worker has ended"})
-		expect(t, "the second listener", w.workOff(second), "")
+		expect(t, "the second listener", w.answerAll(second), "")
 		_ = w.Report(first.listenerID, api.ListenerReport{Slots: 1})
-		expect(t, "the first listener", w.workOff(first), "1")
+		expect(t, "the first listener", w.answerAll(first), "1")
 	})
 }
 
-func TestFullQueueHoldsUpOnlyItsSender(t *testing.T) {
+func TestFullQueueBlocksOnlyItsSender(t *testing.T) {
 	simulate(t, func(t *testing.T, w *testHub) {
 		memory := budget.New(512 << 20)
 		_ = w.Bind(fakeMembership{}, nil, memory)
@@ -199,12 +199,12 @@ func TestFullQueueHoldsUpOnlyItsSender(t *testing.T) {
 		expect(t, "it is reported as full", w.described(slow).Full, true)
 		expect(t, "the node's budget has them", memory.Used() > queueBytes*3/4, true)
 		w.push("n3", "other", "1")
-		expect(t, "another listener", w.workOff(other), "1")
+		expect(t, "another listener", w.answerAll(other), "1")
 		w.push("n3", "slow", body) // it would block if the flood kept it out
 
 		handled := 0
 		for range pushes + 1 {
-			handled += strings.Count(w.workOff(slow), body)
+			handled += strings.Count(w.answerAll(slow), body)
 			synctest.Wait()
 		}
 		expect(t, "handled", handled, pushes+1)
@@ -212,7 +212,7 @@ func TestFullQueueHoldsUpOnlyItsSender(t *testing.T) {
 	})
 }
 
-func TestStoppedOutputHoldsUpNoListener(t *testing.T) {
+func TestStalledOutputDoesNotBlockListeners(t *testing.T) {
 	simulate(t, func(t *testing.T, w *testHub) {
 		resume, print := make(chan struct{}), w.print
 		w.mode = PrintOn
@@ -223,7 +223,7 @@ func TestStoppedOutputHoldsUpNoListener(t *testing.T) {
 		l := w.withSlots(1, "t")
 		printed := w.pushAll("n2", "u", "1", "2")
 		w.push("n2", "t", "3")
-		expect(t, "the listener", w.workOff(l), "3")
+		expect(t, "the listener", w.answerAll(l), "3")
 		close(resume)
 		expect(t, "the result", <-printed[1], nil)
 		expect(t, "printed", fmt.Sprint(w.printedLines()), "[push 1 push 2]")
@@ -237,12 +237,12 @@ func TestAcceptedSendExpiresInTheQueue(t *testing.T) {
 		var result error
 		w.Take(t.Context(), unicast.Message{Kind: codec.KindSend, Expires: time.Now().Add(time.Second)}, func(err error) { result = err })
 		time.Sleep(time.Minute)
-		expect(t, "handled", w.workOff(l), "1")
+		expect(t, "handled", w.answerAll(l), "1")
 		expect(t, "the result", result, unicast.ErrExpired)
 	})
 }
 
-func TestDrainGetsWhatHadArrived(t *testing.T) {
+func TestDrainingListenerGetsQueuedPushes(t *testing.T) {
 	simulate(t, func(t *testing.T, w *testHub) {
 		l := w.withSlots(1, "t")
 		w.pushAll("n2", "t", "1", "2", "3")
@@ -252,12 +252,12 @@ func TestDrainGetsWhatHadArrived(t *testing.T) {
 			t.Errorf("a send that its sender can repeat: %v", err)
 		}
 		late := w.push("n2", "t", "4")
-		expect(t, "the draining listener", w.workOff(l), "1 2 3 end")
+		expect(t, "the draining listener", w.answerAll(l), "1 2 3 end")
 		w.detach(l)
 		looker, _ := w.Hub.attach(api.ListenOptions{})
 		time.Sleep(recoveryTimeout - time.Second)
-		expect(t, "a look", w.workOff(looker), "")
-		expect(t, "its successor", w.workOff(w.withSlots(1, "t")), "4")
+		expect(t, "a look", w.answerAll(looker), "")
+		expect(t, "its successor", w.answerAll(w.withSlots(1, "t")), "4")
 		expect(t, "the result", <-late, nil)
 	})
 }
@@ -269,8 +269,8 @@ func TestDrainLeavesItsQueueToASuccessor(t *testing.T) {
 		w.push("n2", "b", "4")
 		successor := w.withSlots(1, "a")
 		w.Answer(old.listenerID, api.SeqDrain, api.Answer{})
-		expect(t, "the old listener", w.workOff(old), "1 4 end")
-		expect(t, "its successor", w.workOff(successor), "2 3")
+		expect(t, "the old listener", w.answerAll(old), "1 4 end")
+		expect(t, "its successor", w.answerAll(successor), "2 3")
 	})
 }
 
@@ -280,20 +280,20 @@ func TestDrainLeavesNothingToAFrozenListener(t *testing.T) {
 		w.SetFrozen(w.withSlots(1, "t").listenerID, true)
 		w.pushAll("n2", "t", "1", "2", "3")
 		w.Answer(old.listenerID, api.SeqDrain, api.Answer{})
-		expect(t, "the draining listener", w.workOff(old), "1 2 3 end")
+		expect(t, "the draining listener", w.answerAll(old), "1 2 3 end")
 	})
 }
 
-func TestGivenBackMessageDoesNotCountTowardTheLimit(t *testing.T) {
+func TestReturnedMessageDoesNotCountTowardTheLimit(t *testing.T) {
 	simulate(t, func(t *testing.T, w *testHub) {
 		l, _ := w.Hub.attach(api.ListenOptions{Answer: true, Limit: 1})
 		w.pushAll("n2", "t", "1", "2")
 		w.Answer(l.listenerID, take(w.Hub, l)[0].Seq, api.Answer{Verdict: api.Returned, Err: "the worker has ended"})
-		expect(t, "it then gets", w.workOff(l), "1 end")
+		expect(t, "it then gets", w.answerAll(l), "1 end")
 	})
 }
 
-func TestReplyIsNotKept(t *testing.T) {
+func TestAnswerNowCopiesTheReply(t *testing.T) {
 	simulate(t, func(t *testing.T, w *testHub) {
 		l := w.withSlots(1)
 		replies := make(chan []byte)
@@ -309,7 +309,7 @@ func TestReplyIsNotKept(t *testing.T) {
 	})
 }
 
-func TestEndOfADrainCountsWhatIsLeft(t *testing.T) {
+func TestAbortedDrainReportsRemainingMessages(t *testing.T) {
 	simulate(t, func(t *testing.T, w *testHub) {
 		l := w.withSlots(1, "t")
 		results := w.pushAll("n2", "t", "1", "2", "3")
@@ -336,11 +336,11 @@ func TestPushesWaitForThePrintersSuccessor(t *testing.T) {
 		expect(t, "a push that it may have printed", <-seen, errListenerGone)
 		w.push("n2", "t", "3")
 		successor, _ := w.Hub.attach(api.ListenOptions{})
-		expect(t, "its successor", w.workOff(successor), "2 3")
+		expect(t, "its successor", w.answerAll(successor), "2 3")
 	})
 }
 
-func TestStopCountsWhatWaitedForAnEndedListener(t *testing.T) {
+func TestShutdownCountsPushesForDetachedListenerAsLost(t *testing.T) {
 	simulate(t, func(t *testing.T, w *testHub) {
 		gone, working := w.withSlots(1, "a"), w.withSlots(1, "b")
 		w.detach(gone)
@@ -349,12 +349,12 @@ func TestStopCountsWhatWaitedForAnEndedListener(t *testing.T) {
 		w.Drain()
 		w.push("n2", "nobody", "6")
 		w.Answer(working.listenerID, take(w.Hub, working)[0].Seq, api.Answer{Err: "its own failure"})
-		expect(t, "a listener that goes on", w.workOff(working), "4 5")
+		expect(t, "a listener that goes on", w.answerAll(working), "4 5")
 		expect(t, "lost", w.Lost(), 2)
 	})
 }
 
-func TestEndedListenersAreForgotten(t *testing.T) {
+func TestDetachedListenersAreForgotten(t *testing.T) {
 	simulate(t, func(t *testing.T, w *testHub) {
 		w.detach(w.withSlots(1, "t"))
 		w.push("n2", "t", "1")
@@ -362,7 +362,7 @@ func TestEndedListenersAreForgotten(t *testing.T) {
 			w.detach(w.withSlots(1, fmt.Sprint("reply", i)))
 		}
 		expect(t, "remembered", len(w.index.byID), maxEnded)
-		expect(t, "the successor of the first", w.workOff(w.withSlots(1, "t")), "1")
+		expect(t, "the successor of the first", w.answerAll(w.withSlots(1, "t")), "1")
 		time.Sleep(recoveryTimeout)
 		synctest.Wait()
 		expect(t, "remembered later", len(w.index.byID), 1)
@@ -383,7 +383,7 @@ func TestTimeoutOfAClient(t *testing.T) {
 			l, _ := w.Hub.attach(api.ListenOptions{Answer: true, Timeout: time.Minute})
 			w.push("n2", "t", "1")
 			time.Sleep(time.Minute / 2)
-			w.workOff(l) // the time of an earlier message must not count
+			w.answerAll(l) // the time of an earlier message must not count
 			began := time.Now()
 			done := make(chan error, 1)
 			go func() { done <- w.HandleOutbox(t.Context(), nil, outbox.Message{}) }()
@@ -406,7 +406,7 @@ func TestTimeoutOfAClient(t *testing.T) {
 	}
 }
 
-func TestEndedPrinterHoldsUpNoSender(t *testing.T) {
+func TestDetachedPrinterDoesNotBlockSenders(t *testing.T) {
 	simulate(t, func(t *testing.T, w *testHub) {
 		_ = w.Bind(fakeMembership{}, nil, budget.New(512<<20))
 		look, _ := w.Hub.attach(api.ListenOptions{})

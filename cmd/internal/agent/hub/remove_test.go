@@ -12,8 +12,8 @@ import (
 	"github.com/parley-mesh/parley/parleytest"
 )
 
-// obey lets the client of l stop the next job that it is told to stop.
-func (w *resumeWorld) obey(l *listener) {
+// stopOnCancel lets the client of l stop the next job that it is told to stop.
+func (w *resumeFixture) stopOnCancel(l *listener) {
 	go func() {
 		for w.Context().Err() == nil {
 			ev, ok := w.next(l)
@@ -33,36 +33,36 @@ func (w *resumeWorld) obey(l *listener) {
 
 func TestRemovedJobCountsAsCancelledOnlyIfItsRemoteClientStops(t *testing.T) {
 	for name, c := range map[string]struct {
-		story     func(w *resumeWorld, id string)
+		story     func(w *resumeFixture, id string)
 		cancelled bool
 	}{
-		"it stops":     {func(w *resumeWorld, _ string) { w.obey(w.first) }, true},
-		"it is silent": {func(*resumeWorld, string) {}, false},
-		"it is away":   {func(w *resumeWorld, _ string) { w.lose(w.first) }, false},
-		"its time to return ends meanwhile": {func(w *resumeWorld, _ string) {
+		"it stops":     {func(w *resumeFixture, _ string) { w.stopOnCancel(w.first) }, true},
+		"it is silent": {func(*resumeFixture, string) {}, false},
+		"it is away":   {func(w *resumeFixture, _ string) { w.lose(w.first) }, false},
+		"its time to return ends meanwhile": {func(w *resumeFixture, _ string) {
 			w.lose(w.first)
 			time.Sleep(returnTime - time.Second/2)
 		}, false},
-		"it returns meanwhile": {func(w *resumeWorld, id string) {
+		"it returns meanwhile": {func(w *resumeFixture, id string) {
 			w.lose(w.first)
-			time.AfterFunc(time.Second/2, func() { w.obey(w.listen("t", "mine", id)) })
+			time.AfterFunc(time.Second/2, func() { w.stopOnCancel(w.listen("t", "mine", id)) })
 		}, true},
-		"it has returned late": {func(w *resumeWorld, id string) {
+		"it has returned late": {func(w *resumeFixture, id string) {
 			w.lose(w.first)
 			time.Sleep(returnTime + time.Second)
-			w.obey(w.listen("t", "mine", id))
+			w.stopOnCancel(w.listen("t", "mine", id))
 			time.Sleep(time.Minute)
 		}, true},
-		"only the next attempt stops": {func(w *resumeWorld, _ string) {
+		"only the next attempt stops": {func(w *resumeFixture, _ string) {
 			w.lose(w.first)
-			w.obey(w.listen("t", "other"))
+			w.stopOnCancel(w.listen("t", "other"))
 			time.Sleep(time.Minute)
 		}, false},
 	} {
 		for _, to := range []string{"n", "@g"} {
 			t.Run(name+" at "+to, func(t *testing.T) {
 				synctest.Test(t, func(t *testing.T) {
-					w := &resumeWorld{testHub: &testHub{Hub: New(Config{Mode: PrintOff})}, T: t}
+					w := &resumeFixture{testHub: &testHub{Hub: New(Config{Mode: PrintOff})}, T: t}
 					defer w.Close()
 					w.first = w.listen("t", "mine")
 					handler := outbox.HandlerFunc(func(ctx context.Context, tx *outbox.Tx, m outbox.Message) error {

@@ -14,8 +14,8 @@ import (
 
 const returnTime = 10 * time.Second
 
-// resumeWorld begins with the job "1" at the listener first, whose secret is "mine".
-type resumeWorld struct {
+// resumeFixture begins with the job "1" at the listener first, whose secret is "mine".
+type resumeFixture struct {
 	*testHub
 	*testing.T
 	first  *listener
@@ -23,21 +23,21 @@ type resumeWorld struct {
 	cancel context.CancelCauseFunc
 }
 
-func (w *resumeWorld) listen(topic, secret string, held ...string) *listener {
+func (w *resumeFixture) listen(topic, secret string, held ...string) *listener {
 	l, _ := w.Hub.attach(api.ListenOptions{
 		Topics: []string{topic}, Answer: true, Timeout: time.Hour, Resume: secret, Held: held, ReturnTime: returnTime,
 	})
 	return l
 }
 
-func (w *resumeWorld) bring(ctx context.Context, topic, id string) <-chan error {
+func (w *resumeFixture) startJob(ctx context.Context, topic, id string) <-chan error {
 	result := make(chan error, 1)
 	go func() { result <- w.HandleOutbox(ctx, nil, outbox.Message{ID: id, From: id, Topic: topic}) }()
 	synctest.Wait()
 	return result
 }
 
-func (w *resumeWorld) gets(l *listener, id string) (seq uint64) {
+func (w *resumeFixture) gets(l *listener, id string) (seq uint64) {
 	w.Helper()
 	synctest.Wait()
 	ev, _ := w.next(l)
@@ -47,7 +47,7 @@ func (w *resumeWorld) gets(l *listener, id string) (seq uint64) {
 	return ev.Seq
 }
 
-func (w *resumeWorld) getsNothing(l *listener) {
+func (w *resumeFixture) getsNothing(l *listener) {
 	w.Helper()
 	synctest.Wait()
 	if ev, ok := w.next(l); ok {
@@ -55,7 +55,7 @@ func (w *resumeWorld) getsNothing(l *listener) {
 	}
 }
 
-func (w *resumeWorld) ends(want error, after time.Duration) {
+func (w *resumeFixture) wantResult(want error, after time.Duration) {
 	w.Helper()
 	begun := time.Now()
 	if err := <-w.result; !errors.Is(err, want) || errors.Is(err, outbox.ErrNotNow) != (want == ErrStopping) || time.Since(begun) != after {
@@ -64,45 +64,45 @@ func (w *resumeWorld) ends(want error, after time.Duration) {
 }
 
 func TestStoredJobOfAReturningClient(t *testing.T) {
-	for name, story := range map[string]func(*resumeWorld){
-		"it returns in time": func(w *resumeWorld) {
+	for name, story := range map[string]func(*resumeFixture){
+		"it returns in time": func(w *resumeFixture) {
 			w.lose(w.first)
 			time.Sleep(returnTime - time.Second)
 			l := w.listen("t", "mine")
 			seq := w.gets(l, "1")
 			time.Sleep(time.Minute)
 			w.Answer(l.listenerID, seq, api.Answer{})
-			w.ends(nil, 0)
+			w.wantResult(nil, 0)
 		},
-		"it returns before it is missed": func(w *resumeWorld) {
+		"it returns before it is missed": func(w *resumeFixture) {
 			l := w.listen("t", "mine")
 			w.lose(w.first)
 			w.Answer(l.listenerID, w.gets(l, "1"), api.Answer{})
-			w.ends(nil, 0)
+			w.wantResult(nil, 0)
 		},
-		"it is lost again before it reads": func(w *resumeWorld) {
+		"it is lost again before it reads": func(w *resumeFixture) {
 			w.lose(w.first)
 			w.lose(w.listen("t", "mine"))
-			w.ends(errListenerGone, returnTime)
+			w.wantResult(errListenerGone, returnTime)
 		},
-		"another client names the job": func(w *resumeWorld) {
+		"another client names the job": func(w *resumeFixture) {
 			w.lose(w.first)
 			w.getsNothing(w.listen("t", "other", "1"))
-			w.ends(errListenerGone, returnTime)
+			w.wantResult(errListenerGone, returnTime)
 		},
-		"it returns with another topic": func(w *resumeWorld) {
+		"it returns with another topic": func(w *resumeFixture) {
 			w.lose(w.first)
 			w.getsNothing(w.listen("u", "mine", "1"))
-			w.ends(errListenerGone, 0)
+			w.wantResult(errListenerGone, 0)
 		},
-		"the job keeps its time limit": func(w *resumeWorld) {
+		"the job keeps its time limit": func(w *resumeFixture) {
 			time.Sleep(time.Hour - time.Minute)
 			w.gets(w.listen("t", "mine"), "1")
-			w.ends(errListenerStuck, time.Minute+stopTimeout)
+			w.wantResult(errListenerStuck, time.Minute+stopTimeout)
 		},
-		"it has missed the removal of its job": func(w *resumeWorld) {
+		"it has missed the removal of its job": func(w *resumeFixture) {
 			w.cancel(context.Canceled)
-			w.ends(context.Canceled, stopTimeout)
+			w.wantResult(context.Canceled, stopTimeout)
 			w.lose(w.first)
 			l := w.listen("t", "mine", "1")
 			seq := w.gets(l, "1")
@@ -110,50 +110,50 @@ func TestStoredJobOfAReturningClient(t *testing.T) {
 				w.Errorf("the listener got %+v", ev)
 			}
 		},
-		"it does not hold the removed job": func(w *resumeWorld) {
+		"it does not hold the removed job": func(w *resumeFixture) {
 			w.lose(w.first)
 			w.cancel(context.Canceled)
 			synctest.Wait()
 			w.getsNothing(w.listen("t", "mine"))
-			w.ends(context.Canceled, 0)
+			w.wantResult(context.Canceled, 0)
 		},
-		"it cancels the listener": func(w *resumeWorld) {
+		"it cancels the listener": func(w *resumeFixture) {
 			ctx, cancel := context.WithCancelCause(w.Context())
 			cancel(api.ErrListenerCancelled)
 			w.disconnect(ctx, w.first)
-			w.ends(wiring.ErrInterrupted, 0)
+			w.wantResult(wiring.ErrInterrupted, 0)
 		},
-		"the hub closes meanwhile": func(w *resumeWorld) {
+		"the hub closes meanwhile": func(w *resumeFixture) {
 			w.lose(w.first)
 			w.Drain()
 			w.Close()
-			w.ends(ErrStopping, 0)
+			w.wantResult(ErrStopping, 0)
 		},
-		"a stop does not cancel the work": func(w *resumeWorld) {
+		"a stop does not cancel the work": func(w *resumeFixture) {
 			w.cancel(outbox.ErrClosed)
-			w.ends(outbox.ErrClosed, 0)
+			w.wantResult(outbox.ErrClosed, 0)
 			w.getsNothing(w.first)
 		},
-		"after a restart each gets its own": func(w *resumeWorld) {
+		"after a restart each gets its own": func(w *resumeFixture) {
 			early := w.listen("u", "early", "2")
-			w.bring(w.Context(), "u", "3")
+			w.startJob(w.Context(), "u", "3")
 			time.Sleep(time.Second)
 			late := w.listen("u", "late", "3")
 			time.Sleep(reconnectWindow)
 			w.gets(late, "3")
-			w.bring(w.Context(), "u", "4")
+			w.startJob(w.Context(), "u", "4")
 			w.gets(early, "4")
-			w.bring(w.Context(), "u", "2")
+			w.startJob(w.Context(), "u", "2")
 			w.gets(early, "2")
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				ctx, cancel := context.WithCancelCause(t.Context())
-				w := &resumeWorld{testHub: newTestHub(), T: t, cancel: cancel}
+				w := &resumeFixture{testHub: newTestHub(), T: t, cancel: cancel}
 				defer w.Close()
 				w.first = w.listen("t", "mine")
-				w.result = w.bring(ctx, "t", "1")
+				w.result = w.startJob(ctx, "t", "1")
 				w.gets(w.first, "1")
 				story(w)
 			})

@@ -53,7 +53,7 @@ func (s *countingSink) Put(_ context.Context, ev api.ListenerEvent) bool {
 	return true
 }
 
-func TestStreamGoesOnAsItsMarksAreAnswered(t *testing.T) {
+func TestStreamAdvancesAsMarksAreAnswered(t *testing.T) {
 	simulate(t, func(t *testing.T, w *testHub) {
 		const messages, window = 3 * maxMarks, maxMarks
 		sink := &countingSink{marks: make(chan uint64, messages)}
@@ -73,7 +73,7 @@ func TestStreamGoesOnAsItsMarksAreAnswered(t *testing.T) {
 	})
 }
 
-func TestFrozenSubscriberIsNoFreeMember(t *testing.T) {
+func TestFrozenSubscriberGetsNoGroupMessages(t *testing.T) {
 	simulate(t, func(t *testing.T, w *testHub) {
 		var got atomic.Int32
 		opts := api.ListenOptions{Topics: []string{"t"}, Groups: []string{"@g"}, Answer: true}

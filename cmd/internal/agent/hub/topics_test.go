@@ -85,7 +85,7 @@ func TestWatchingIsNotHandling(t *testing.T) {
 }
 
 // NOT DELIVERED would be untrue of a message that a listener has received.
-func TestReceivedCopyIsNoMissingListener(t *testing.T) {
+func TestReceivedMessageIsNotReportedAsNoListener(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newTestHub()
 		w.mode = PrintLog

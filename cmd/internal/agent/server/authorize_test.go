@@ -15,7 +15,7 @@ import (
 	"github.com/parley-mesh/parley/internal/control/api"
 )
 
-func TestGroupAgainstEveryRoute(t *testing.T) {
+func TestSocketGroupPermissionsOnEveryRoute(t *testing.T) {
 	allowed := map[string]string{
 		"GET": "members events info session recipients audience listen subscribe watch enter providers lookup jobs/{job} jobs/{job}/result",
 		"POST": "send request push outbox broadcast broadcast/group publish groups ping rtt subscriptions backlog nearby " +

@@ -224,7 +224,7 @@ func TestUnreadLocalResponsesAreBounded(t *testing.T) {
 	}
 }
 
-func TestLargeJobResultWaitsForItsTurn(t *testing.T) {
+func TestLargeJobResultWaitsForAWriteSlot(t *testing.T) {
 	r := newLocalRig(t, slog.New(slog.DiscardHandler), func(l *limits) { l.unread, l.unreadTime = 0, time.Hour })
 	var conns []net.Conn
 	for range maxResultWrites + 4 {

@@ -17,8 +17,8 @@ import (
 	"github.com/parley-mesh/parley/internal/control/socket"
 )
 
-// TestStrangerCalls is the process of another user in TestOtherUsersAreRefused.
-func TestStrangerCalls(t *testing.T) {
+// TestOtherUserHelperProcess is the process of another user in TestOtherUsersAreRefused.
+func TestOtherUserHelperProcess(t *testing.T) {
 	path := os.Getenv("PARLEY_CHILD_CALL")
 	if path == "" {
 		return // not started as the helper process
@@ -63,7 +63,7 @@ func TestOtherUsersAreRefused(t *testing.T) {
 		t.Fatal(err)
 	}
 	answer := func(user uint32) string {
-		cmd := exec.Command(program, "-test.run=^TestStrangerCalls$", "-test.v")
+		cmd := exec.Command(program, "-test.run=^TestOtherUserHelperProcess$", "-test.v")
 		cmd.Env, cmd.Dir = append(os.Environ(), "PARLEY_CHILD_CALL="+s.Path), dir
 		cmd.SysProcAttr = &syscall.SysProcAttr{Credential: &syscall.Credential{Uid: user, Gid: user}}
 		out, err := cmd.CombinedOutput()

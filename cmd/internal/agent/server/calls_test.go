@@ -52,7 +52,7 @@ func TestCallsReachTheAgent(t *testing.T) {
 	}
 }
 
-func TestParameters(t *testing.T) {
+func TestInvalidParametersAreRejected(t *testing.T) {
 	t.Parallel()
 	r := newRig(t, nil)
 	for path, words := range map[string]string{
@@ -94,7 +94,7 @@ func TestParameters(t *testing.T) {
 }
 
 // Every way to fail has its status, and what became of the message is told.
-func TestFaults(t *testing.T) {
+func TestFaultsCarryStatusAndOutcome(t *testing.T) {
 	t.Parallel()
 	r := newRig(t, nil)
 	for _, code := range api.Codes() {
@@ -150,7 +150,7 @@ func TestTimeout(t *testing.T) {
 	}
 }
 
-func TestPanic(t *testing.T) {
+func TestPanicIsRecoveredAndHidden(t *testing.T) {
 	t.Parallel()
 	r := newRig(t, nil)
 	r.g.agent = panicking{r.agent}
@@ -166,7 +166,7 @@ type panicking struct{ *puppet }
 
 func (panicking) Members(context.Context) ([]api.Member, error) { panic("secret") }
 
-func TestMethods(t *testing.T) {
+func TestWrongMethodIsRejected(t *testing.T) {
 	t.Parallel()
 	r := newRig(t, nil)
 	methods := make(map[string][]string)

@@ -106,8 +106,8 @@ func TestIdleConnections(t *testing.T) {
 	})
 }
 
-// isCutOff checks that a stream whose client stalls is ended and acknowledges no message.
-func isCutOff(t *testing.T, request string, before func(*puppet, net.Conn)) {
+// wantCutOff checks that a stream whose client stalls is ended and acknowledges no message.
+func wantCutOff(t *testing.T, request string, before func(*puppet, net.Conn)) {
 	synctest.Test(t, func(t *testing.T) {
 		a := newPuppet()
 		g, c := simulate(t, a, request)
@@ -124,7 +124,7 @@ func isCutOff(t *testing.T, request string, before func(*puppet, net.Conn)) {
 func readSome(c net.Conn) { c.Read(make([]byte, 4096)) }
 
 func TestSlowReader(t *testing.T) {
-	isCutOff(t, "GET /v1/messages HTTP/1.1\r\n"+auth+"\r\n", func(a *puppet, _ net.Conn) { a.records <- message(1, "x") })
+	wantCutOff(t, "GET /v1/messages HTTP/1.1\r\n"+auth+"\r\n", func(a *puppet, _ net.Conn) { a.records <- message(1, "x") })
 }
 
 const openWebsocket = "GET /v1/ws HTTP/1.1\r\n" + auth +
@@ -137,8 +137,8 @@ func writeFrame(c net.Conn, text string) {
 
 // A client that answers no ping, or does not read, is cut off.
 func TestDeadWebsocket(t *testing.T) {
-	isCutOff(t, openWebsocket, func(_ *puppet, c net.Conn) { readSome(c) })
-	isCutOff(t, openWebsocket, func(a *puppet, c net.Conn) {
+	wantCutOff(t, openWebsocket, func(_ *puppet, c net.Conn) { readSome(c) })
+	wantCutOff(t, openWebsocket, func(a *puppet, c net.Conn) {
 		writeFrame(c, `{"type":"listen"}`)
 		readSome(c)
 		a.records <- message(1, "x")
