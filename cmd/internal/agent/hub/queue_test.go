@@ -108,7 +108,7 @@ func TestEachListenerKeepsASendersOrder(t *testing.T) {
 		w.push("n2", "c", "3")
 		w.push("n2", "a", "4")
 		first := take(w.Hub, both)
-		expect(t, "at once", text(first), "1 x")
+		expect(t, "first batch", text(first), "1 x")
 		expect(t, "the other listener", w.answerAll(other), "3")
 		w.Answer(both.listenerID, first[0].Seq, api.Answer{Err: "failed"})
 		expect(t, "later", w.answerAll(both), "2 4")
@@ -131,7 +131,7 @@ func TestBroadcastsWaitOnlyForTheirListener(t *testing.T) {
 			w.TakeBroadcast(t.Context(), broadcast.Message{Topic: "slow", Body: make([]byte, api.MaxMessage)}, func(err error) { results = append(results, err) })
 		}
 		if len(results) != 9 || !errors.Is(results[0], unicast.ErrBusy) {
-			t.Errorf("beyond its queue: %v", results)
+			t.Errorf("beyond the queue limit: got %v, want 9 results that start with ErrBusy", results)
 		}
 	})
 }
@@ -140,11 +140,11 @@ func TestFrozenListenerLeavesItsTopicToAnother(t *testing.T) {
 	simulate(t, func(t *testing.T, w *testHub) {
 		frozen, healthy := w.withSlots(4, "t"), w.withSlots(1, "t")
 		w.pushAll("n2", "t", "1", "2", "3", "4")
-		expect(t, "the listener that is well", w.answerAll(healthy), "2 3 4")
+		expect(t, "the healthy listener", w.answerAll(healthy), "2 3 4")
 		w.SetFrozen(frozen.listenerID, true)
 		w.pushAll("n3", "t", "5", "6")
 		expect(t, "once the other is known to be frozen", w.answerAll(healthy), "5 6")
-		expect(t, "the report says so", w.described(frozen).FrozenSince.IsZero(), false)
+		expect(t, "FrozenSince is zero", w.described(frozen).FrozenSince.IsZero(), false)
 		w.detach(healthy)
 		w.push("n3", "t", "7")
 		expect(t, "the frozen one", text(take(w.Hub, frozen)), "1")
@@ -249,14 +249,14 @@ func TestDrainingListenerGetsQueuedPushes(t *testing.T) {
 		awaited := submit(t, w.Hub, "", "t")
 		w.Answer(l.listenerID, api.SeqDrain, api.Answer{})
 		if err := <-awaited; !errors.Is(err, unicast.ErrNoListener) {
-			t.Errorf("a send that its sender can repeat: %v", err)
+			t.Errorf("send that the sender can retry: got %v, want ErrNoListener", err)
 		}
 		late := w.push("n2", "t", "4")
 		expect(t, "the draining listener", w.answerAll(l), "1 2 3 end")
 		w.detach(l)
 		looker, _ := w.Hub.attach(api.ListenOptions{})
 		time.Sleep(recoveryTimeout - time.Second)
-		expect(t, "a look", w.answerAll(looker), "")
+		expect(t, "a printing listener", w.answerAll(looker), "")
 		expect(t, "its successor", w.answerAll(w.withSlots(1, "t")), "4")
 		expect(t, "the result", <-late, nil)
 	})
@@ -321,7 +321,7 @@ func TestAbortedDrainReportsRemainingMessages(t *testing.T) {
 		expect(t, "listeners", w.Size(), 0)
 		began := time.Now()
 		if err := <-results[2]; !errors.Is(err, unicast.ErrNoListener) || time.Since(began) != recoveryTimeout {
-			t.Errorf("without a successor: %v after %v", err, time.Since(began))
+			t.Errorf("without a successor: got %v after %v, want ErrNoListener after recoveryTimeout", err, time.Since(began))
 		}
 	})
 }
@@ -349,7 +349,7 @@ func TestShutdownCountsPushesForDetachedListenerAsLost(t *testing.T) {
 		w.Drain()
 		w.push("n2", "nobody", "6")
 		w.Answer(working.listenerID, take(w.Hub, working)[0].Seq, api.Answer{Err: "its own failure"})
-		expect(t, "a listener that goes on", w.answerAll(working), "4 5")
+		expect(t, "the attached listener", w.answerAll(working), "4 5")
 		expect(t, "lost", w.Lost(), 2)
 	})
 }
@@ -394,13 +394,13 @@ func TestTimeoutOfAClient(t *testing.T) {
 			time.Sleep(time.Second)
 			synctest.Wait()
 			if !slices.ContainsFunc(take(w.Hub, l), func(r api.ListenerEvent) bool { return r.Seq == job.Seq && r.Reason != "" }) {
-				t.Errorf("%s: the client is not told to stop", name)
+				t.Errorf("%s: the client got no cancel event", name)
 			}
 			if c.answer != nil {
 				w.Answer(l.listenerID, job.Seq, *c.answer)
 			}
 			if err := <-done; !strings.Contains(fmt.Sprint(err), c.want) || errors.Is(err, outbox.ErrNotNow) || time.Since(began) != c.took {
-				t.Errorf("%s: got %v after %v", name, err, time.Since(began))
+				t.Errorf("%s: got %v after %v, want %s after %v", name, err, time.Since(began), c.want, c.took)
 			}
 		})
 	}

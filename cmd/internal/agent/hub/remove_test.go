@@ -36,18 +36,18 @@ func TestRemovedJobCountsAsCancelledOnlyIfItsRemoteClientStops(t *testing.T) {
 		story     func(w *resumeFixture, id string)
 		cancelled bool
 	}{
-		"it stops":     {func(w *resumeFixture, _ string) { w.stopOnCancel(w.first) }, true},
-		"it is silent": {func(*resumeFixture, string) {}, false},
-		"it is away":   {func(w *resumeFixture, _ string) { w.lose(w.first) }, false},
-		"its time to return ends meanwhile": {func(w *resumeFixture, _ string) {
+		"the client stops":            {func(w *resumeFixture, _ string) { w.stopOnCancel(w.first) }, true},
+		"the client does not respond": {func(*resumeFixture, string) {}, false},
+		"the client is disconnected":  {func(w *resumeFixture, _ string) { w.lose(w.first) }, false},
+		"the return time expires during removal": {func(w *resumeFixture, _ string) {
 			w.lose(w.first)
 			time.Sleep(returnTime - time.Second/2)
 		}, false},
-		"it returns meanwhile": {func(w *resumeFixture, id string) {
+		"the client reconnects during removal": {func(w *resumeFixture, id string) {
 			w.lose(w.first)
 			time.AfterFunc(time.Second/2, func() { w.stopOnCancel(w.listen("t", "mine", id)) })
 		}, true},
-		"it has returned late": {func(w *resumeFixture, id string) {
+		"the client reconnects late": {func(w *resumeFixture, id string) {
 			w.lose(w.first)
 			time.Sleep(returnTime + time.Second)
 			w.stopOnCancel(w.listen("t", "mine", id))
@@ -83,7 +83,7 @@ func TestRemovedJobCountsAsCancelledOnlyIfItsRemoteClientStops(t *testing.T) {
 					job, _ := w.next(w.first)
 					c.story(w, job.Message.ID)
 					if e, err := node.Outbox.Remove(t.Context(), id); err != nil || e.Running.IsZero() || e.Cancelled != c.cancelled {
-						t.Errorf("cancelled: %t, running since %v, %v", e.Cancelled, e.Running, err)
+						t.Errorf("got cancelled %t, running since %v, %v; want a running job with cancelled %t", e.Cancelled, e.Running, err, c.cancelled)
 					}
 				})
 			})

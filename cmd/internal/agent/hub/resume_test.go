@@ -74,7 +74,7 @@ func TestStoredJobOfAReturningClient(t *testing.T) {
 			w.Answer(l.listenerID, seq, api.Answer{})
 			w.wantResult(nil, 0)
 		},
-		"it returns before it is missed": func(w *resumeFixture) {
+		"it reconnects before the loss is noticed": func(w *resumeFixture) {
 			l := w.listen("t", "mine")
 			w.lose(w.first)
 			w.Answer(l.listenerID, w.gets(l, "1"), api.Answer{})
@@ -85,7 +85,7 @@ func TestStoredJobOfAReturningClient(t *testing.T) {
 			w.lose(w.listen("t", "mine"))
 			w.wantResult(errListenerGone, returnTime)
 		},
-		"another client names the job": func(w *resumeFixture) {
+		"another client claims the job": func(w *resumeFixture) {
 			w.lose(w.first)
 			w.getsNothing(w.listen("t", "other", "1"))
 			w.wantResult(errListenerGone, returnTime)
@@ -123,18 +123,18 @@ func TestStoredJobOfAReturningClient(t *testing.T) {
 			w.disconnect(ctx, w.first)
 			w.wantResult(wiring.ErrInterrupted, 0)
 		},
-		"the hub closes meanwhile": func(w *resumeFixture) {
+		"the hub closes while it is disconnected": func(w *resumeFixture) {
 			w.lose(w.first)
 			w.Drain()
 			w.Close()
 			w.wantResult(ErrStopping, 0)
 		},
-		"a stop does not cancel the work": func(w *resumeFixture) {
+		"a shutdown does not cancel the work": func(w *resumeFixture) {
 			w.cancel(outbox.ErrClosed)
 			w.wantResult(outbox.ErrClosed, 0)
 			w.getsNothing(w.first)
 		},
-		"after a restart each gets its own": func(w *resumeFixture) {
+		"after a restart each client gets the job that it holds": func(w *resumeFixture) {
 			early := w.listen("u", "early", "2")
 			w.startJob(w.Context(), "u", "3")
 			time.Sleep(time.Second)

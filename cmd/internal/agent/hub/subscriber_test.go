@@ -100,7 +100,7 @@ func TestSuspendedSubscriberDoesNotKeepAMessage(t *testing.T) {
 		began := time.Now()
 		receipt, _ := node.Topics.Publish(ctx, "t", nil, pubsub.Acked)
 		if err := receipt.Failed["a"]; err == nil || !strings.Contains(err.Error(), "may be suspended") || time.Since(began) > 2*time.Minute {
-			t.Errorf("got %v after %v", err, time.Since(began))
+			t.Errorf("got %v after %v, want a suspension error within 2 minutes", err, time.Since(began))
 		}
 	})
 }

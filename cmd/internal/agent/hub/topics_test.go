@@ -30,10 +30,10 @@ func TestPrintModes(t *testing.T) {
 				if err == nil {
 					handled = append(handled, kind+" "+topic)
 				} else if !errors.Is(err, unicast.ErrNoListener) {
-					t.Errorf("mode %d, %s %s: %v", mode, kind, topic, err)
+					t.Errorf("mode %d, %s %s: got %v, want nil or ErrNoListener", mode, kind, topic, err)
 				}
 				if predicted := w.Check(kind, "", topic); (predicted == nil) != (err == nil) {
-					t.Errorf("mode %d, %s %s: a query says %v, the delivery %v", mode, kind, topic, predicted, err)
+					t.Errorf("mode %d, %s %s: Check returned %v, but the delivery returned %v", mode, kind, topic, predicted, err)
 				}
 			}
 		}
@@ -71,7 +71,7 @@ func TestWatchingIsNotHandling(t *testing.T) {
 		order := outbox.Message{ID: "n2/s/1", From: "n2", Topic: "t"}
 		for range 3 {
 			if err := w.HandleOutbox(t.Context(), nil, order); !errors.Is(err, outbox.ErrNotNow) || !errors.Is(err, unicast.ErrNoListener) {
-				t.Errorf("without a worker: %v", err)
+				t.Errorf("without a worker: got %v, want ErrNotNow and ErrNoListener", err)
 			}
 			synctest.Wait()
 		}
@@ -79,7 +79,7 @@ func TestWatchingIsNotHandling(t *testing.T) {
 		err := w.HandleOutbox(t.Context(), nil, order)
 		synctest.Wait()
 		if err != nil || seen != 1 {
-			t.Errorf("with a worker: %v, seen %d times", err, seen)
+			t.Errorf("with a worker: got %v, seen %d times; want nil, seen once", err, seen)
 		}
 	})
 }
@@ -98,7 +98,7 @@ func TestReceivedMessageIsNotReportedAsNoListener(t *testing.T) {
 			return nil
 		})
 		if _, err := w.Handle(t.Context(), mail(codec.KindSend, "t", "x")); !errors.Is(err, errListenerGone) {
-			t.Errorf("got %v", err)
+			t.Errorf("got %v, want errListenerGone", err)
 		}
 	})
 }

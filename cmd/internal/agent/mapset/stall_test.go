@@ -41,14 +41,14 @@ func TestStalledClientsStayWithinTheBudget(t *testing.T) {
 		}
 		time.Sleep(time.Hour)
 		if len(ended) != clients-fitting {
-			t.Errorf("%d clients were ended, want %d", len(ended), clients-fitting)
+			t.Errorf("%d clients were disconnected, want %d", len(ended), clients-fitting)
 		}
 		cancel()
 		if f, ok := errors.AsType[*api.Fault](<-ended); !ok || f.Code != api.CodeBusy {
-			t.Errorf("the first ended with %v", f)
+			t.Errorf("the first client got %v, want CodeBusy", f)
 		}
 	})
 	if used := memory.Used(); used >= stallOverhead {
-		t.Errorf("%d bytes stay in use", used)
+		t.Errorf("%d bytes remain in use, want less than stallOverhead", used)
 	}
 }

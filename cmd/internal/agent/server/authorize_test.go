@@ -43,7 +43,7 @@ func TestSocketGroupPermissionsOnEveryRoute(t *testing.T) {
 		srv := &Server{base: &base{agent: agent, log: slog.New(slog.DiscardHandler)}}
 		srv.ServeHTTP(w, httptest.NewRequestWithContext(gone, rt.method, "/v1/"+name, strings.NewReader("null")))
 		if isAllowed == (w.Code == http.StatusForbidden) || !isAllowed && agent.Asked != "" {
-			t.Errorf("%s %s: %d %s; the agent was asked %q", rt.method, name, w.Code, w.Body, agent.Asked)
+			t.Errorf("%s %s: got %d %s and agent call %q, want allowed = %v", rt.method, name, w.Code, w.Body, agent.Asked, isAllowed)
 		}
 	}
 }
@@ -111,7 +111,7 @@ func TestScopesAgainstEveryRoute(t *testing.T) {
 		untested = slices.DeleteFunc(untested, func(rt route) bool { return rt.method == method && rt.public == c.route.public })
 		unscoped := r.status(method, path)
 		if unscoped >= 300 && unscoped != http.StatusUpgradeRequired {
-			t.Errorf("%s without scopes: %d", request, unscoped)
+			t.Errorf("%s without scopes: got status %d, want success", request, unscoped)
 		}
 		for _, scope := range scopes {
 			parts := strings.Split(scope, ";")
@@ -141,7 +141,7 @@ func TestScopesAgainstEveryRoute(t *testing.T) {
 
 	r.setTokens(token + " send default")
 	if got := r.status("POST", "/v1/nodes/n/send", "Parley-Topic: other"); got != http.StatusForbidden {
-		t.Errorf("a topic in the header: %d", got)
+		t.Errorf("topic in the header: got status %d, want 403", got)
 	}
 }
 
@@ -154,7 +154,7 @@ func TestMisspeltScopeGetsNoTicket(t *testing.T) {
 		{body: "scope=send+a"}, {body: `{"scopes":["send a"]}`},
 	} {
 		if got := r.do("POST", "/v1/tickets?"+call.query, call.body); got.status != http.StatusBadRequest {
-			t.Errorf("%.80v: %d %s", call, got.status, got.body)
+			t.Errorf("%.80v: got %d %s, want 400", call, got.status, got.body)
 		}
 	}
 }

@@ -163,7 +163,7 @@ func TestStalledLocalBodyLosesItsReservation(t *testing.T) {
 	r := newLocalRig(t, slog.New(slog.DiscardHandler), func(l *limits) { l.body = time.Millisecond })
 	resp, err := http.ReadResponse(bufio.NewReader(r.write(requestHead("n", api.MaxMessage)+"the start")), nil)
 	if err != nil || resp.StatusCode != http.StatusRequestTimeout {
-		t.Fatalf("got %v, %v", resp, err)
+		t.Fatalf("got %v, %v; want status 408", resp, err)
 	}
 	r.awaitBodies(0, 0)
 }
@@ -230,7 +230,7 @@ func TestLargeJobResultWaitsForAWriteSlot(t *testing.T) {
 	for range maxResultWrites + 4 {
 		conns = append(conns, r.write("GET "+api.PathJobs+"/@g/1/result HTTP/1.1\r\nHost: parley\r\n\r\n"))
 	}
-	testwait.For(t, "all turns are taken", func() bool { return len(r.resultSlots) == maxResultWrites })
+	testwait.For(t, "all write slots are taken", func() bool { return len(r.resultSlots) == maxResultWrites })
 	sizes := make(chan int64, len(conns))
 	for _, conn := range conns {
 		go func() {
@@ -243,7 +243,7 @@ func TestLargeJobResultWaitsForAWriteSlot(t *testing.T) {
 	}
 	for range conns {
 		if size := testwait.Receive(t, "a result", sizes); size != api.MaxMessage {
-			t.Errorf("a result has %d bytes", size)
+			t.Errorf("got a result of %d bytes, want MaxMessage", size)
 		}
 	}
 }

@@ -36,7 +36,7 @@ func TestOtherUserHelperProcess(t *testing.T) {
 // Whoever gets past the modes of the socket and its directory is refused all the same.
 func TestOtherUsersAreRefused(t *testing.T) {
 	if os.Geteuid() != 0 {
-		t.Skip("needs root, to be another user")
+		t.Skip("needs root to switch users")
 	}
 	dir, err := os.MkdirTemp("", "pc")
 	if err != nil {
@@ -74,15 +74,15 @@ func TestOtherUsersAreRefused(t *testing.T) {
 		return after
 	}
 	if got := answer(0); !strings.HasPrefix(got, `"HTTP/1.0 200`) {
-		t.Errorf("this user gets %s", got)
+		t.Errorf("the agent's user got %s, want status 200", got)
 	}
 	if got := answer(65534); !strings.HasPrefix(got, `""`) {
-		t.Errorf("another user gets %s", got)
+		t.Errorf("another user got %s, want no response", got)
 	}
 	if err := srv.Close(); err != nil {
 		t.Error(err)
 	}
 	if !strings.Contains(log.String(), "uid=65534") {
-		t.Errorf("the log does not tell: %s", &log)
+		t.Errorf("the log lacks uid=65534: %s", &log)
 	}
 }

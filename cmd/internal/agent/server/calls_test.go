@@ -46,7 +46,7 @@ func TestCallsReachTheAgent(t *testing.T) {
 				t.Errorf("the agent was asked %q, want %q", asked, test.asked)
 			}
 			if got.header.Get("Cache-Control") != "no-store" || got.header.Get("X-Content-Type-Options") != "nosniff" {
-				t.Errorf("headers: %v", got.header)
+				t.Errorf("got headers %v, want no-store and nosniff", got.header)
 			}
 		})
 	}
@@ -74,22 +74,22 @@ func TestInvalidParametersAreRejected(t *testing.T) {
 	} {
 		got := r.do("POST", path, "x")
 		if f := got.fault(t); got.status != 400 || f.Code != api.CodeUsage || !strings.Contains(f.Message, words) {
-			t.Errorf("%s: %d %s", path, got.status, got.body)
+			t.Errorf("%s: got %d %s, want 400 with %q", path, got.status, got.body, words)
 		} else if carries := !strings.HasPrefix(path, "/v1/tickets"); carries != (f.Outcome == api.NotDelivered) {
-			t.Errorf("%s: the outcome is %q", path, f.Outcome)
+			t.Errorf("%s: got outcome %q, want NOT DELIVERED only for calls that carry a message", path, f.Outcome)
 		}
 	}
 	for _, path := range []string{"/v1/members?x", "/v1/events?topic=a", "/v1/messages?topic=a*b", "/v1/messages?" + strings.Repeat("topic=a&", 64+1), "/v1/openapi.json?x=y"} {
 		if got := r.do("GET", path, ""); got.status != 400 {
-			t.Errorf("%s: %d %s", path, got.status, got.body)
+			t.Errorf("%s: got %d %s, want 400", path, got.status, got.body)
 		}
 	}
 	got := r.do("POST", "/v1/nodes/n/send?topic=a", "x", "Parley-Topic: b")
 	if got.status != 400 || !strings.Contains(got.body, "more than one topic") {
-		t.Errorf("two topics: %d %s", got.status, got.body)
+		t.Errorf("two topics: got %d %s, want 400", got.status, got.body)
 	}
 	if asked := r.agent.wasAsked(); len(asked) > 0 {
-		t.Errorf("the agent was asked %q", asked)
+		t.Errorf("got agent calls %q, want none", asked)
 	}
 }
 
@@ -103,16 +103,16 @@ func TestFaultsCarryStatusAndOutcome(t *testing.T) {
 			got := r.do("POST", "/v1/nodes/n/send", "x")
 			want := api.Fault{Code: code, Message: "what, whom\uFFFD", Outcome: outcome}
 			if f := got.fault(t); outcome == api.NotDelivered && got.status != statusOf(code) || !reflect.DeepEqual(f, want) {
-				t.Errorf("%s: %d %+v", code, got.status, f)
+				t.Errorf("%s: got %d %+v, want %+v", code, got.status, f, want)
 			}
 		}
 	}
 	r.agent.say(errors.New("out of the blue"))
 	if got := r.do("POST", "/v1/nodes/n/send", "x"); got.status != 424 || got.fault(t).Outcome != api.Unknown {
-		t.Errorf("another error: %d %s", got.status, got.body)
+		t.Errorf("plain error: got %d %s, want 424 with an unknown outcome", got.status, got.body)
 	}
 	if got := r.do("GET", "/v1/members", ""); got.status != 500 || got.fault(t).Outcome != "" {
-		t.Errorf("members: %d %s", got.status, got.body)
+		t.Errorf("members: got %d %s, want 500 without an outcome", got.status, got.body)
 	}
 }
 
@@ -123,7 +123,7 @@ func TestPartialBroadcast(t *testing.T) {
 	got := r.do("POST", "/v1/broadcast?reliable=true", "x")
 	f := got.fault(t)
 	if got.status != 424 || f.Code != api.CodePartial || f.Receipt == nil || f.Receipt.Failed["b"].Error != "why" || f.Receipt.Handled[0] != "a" {
-		t.Errorf("%d %s", got.status, got.body)
+		t.Errorf("got %d %s, want 424 with CodePartial and the receipt", got.status, got.body)
 	}
 }
 
@@ -132,7 +132,7 @@ func TestBroadcastWithoutListeners(t *testing.T) {
 	r.agent.receipt = api.Receipt{Reliable: true, Members: 1, Failed: map[string]api.Failure{"b": {Outcome: api.NotDelivered, Code: api.CodeNoListener}}}
 	got := r.do("POST", "/v1/broadcast?reliable=true", "x")
 	if f := got.fault(t); got.status != 502 || f.Code != api.CodeNoListener || f.Outcome != api.NotDelivered || f.Receipt == nil {
-		t.Errorf("%d %s", got.status, got.body)
+		t.Errorf("got %d %s, want 502 with CodeNoListener and the receipt", got.status, got.body)
 	}
 }
 
@@ -143,10 +143,10 @@ func TestTimeout(t *testing.T) {
 	start := time.Now()
 	got := r.do("POST", "/v1/nodes/n/request?timeout=30ms", "x")
 	if f := got.fault(t); got.status != 424 || f.Code != api.CodeTimeout || f.Outcome != api.Unknown {
-		t.Errorf("%d %s", got.status, got.body)
+		t.Errorf("got %d %s, want 424 with CodeTimeout and an unknown outcome", got.status, got.body)
 	}
 	if took := time.Since(start); took < 30*time.Millisecond {
-		t.Errorf("it gave up after %v", took)
+		t.Errorf("timed out after %v, want at least 30ms", took)
 	}
 }
 
@@ -155,10 +155,10 @@ func TestPanicIsRecoveredAndHidden(t *testing.T) {
 	r := newRig(t, nil)
 	r.g.agent = panicking{r.agent}
 	if got := r.do("GET", "/v1/members", ""); got.status != 500 || got.fault(t).Code != api.CodeInternal || strings.Contains(got.body, "secret") {
-		t.Errorf("%d %s", got.status, got.body)
+		t.Errorf("got %d %s, want 500 without the panic value", got.status, got.body)
 	}
 	if got := r.do("POST", "/v1/tickets", ""); got.status != 201 || r.g.Stats().Panics != 1 {
-		t.Errorf("after it: %d, %+v", got.status, r.g.Stats())
+		t.Errorf("after the panic: got %d, %+v; want 201 and 1 panic", got.status, r.g.Stats())
 	}
 }
 
@@ -181,15 +181,15 @@ func TestWrongMethodIsRejected(t *testing.T) {
 			}
 			got := r.do(method, path, "")
 			if got.status != http.StatusMethodNotAllowed || method != "HEAD" && got.fault(t).Code != api.CodeMethod {
-				t.Errorf("%s %s: %d %s", method, path, got.status, got.body)
+				t.Errorf("%s %s: got %d %s, want 405", method, path, got.status, got.body)
 			}
 			if got.header.Get("Allow") != allow {
-				t.Errorf("%s %s: Allow is %q", method, path, got.header.Get("Allow"))
+				t.Errorf("%s %s: got Allow %q, want %q", method, path, got.header.Get("Allow"), allow)
 			}
 		}
 	}
 	if asked := r.agent.wasAsked(); len(asked) > 0 {
-		t.Errorf("the agent was asked %q", asked)
+		t.Errorf("got agent calls %q, want none", asked)
 	}
 }
 
@@ -201,7 +201,7 @@ func TestNoRetryStatusAfterHandling(t *testing.T) {
 			r.agent.say(api.NewFault(code, outcome, "why", nil))
 			for _, path := range []string{"/v1/nodes/n/send", "/v1/nodes/n/request", "/v1/broadcast"} {
 				if got := r.do("POST", path, "x"); got.status != 424 || got.header.Get("Retry-After") != "" || got.fault(t).Code != code {
-					t.Errorf("%s, %s, %s: %d %v", path, code, outcome, got.status, got.header)
+					t.Errorf("%s, %s, %s: got %d %v, want 424 without Retry-After", path, code, outcome, got.status, got.header)
 				}
 			}
 		}
@@ -222,17 +222,17 @@ func TestIdempotencyKey(t *testing.T) {
 			return lastKey()
 		}
 		if bare, quoted := key("k1"), key(`"k2"`); bare != "k1" || quoted != "k2" {
-			t.Errorf("%s: the keys are %q and %q", path, bare, quoted)
+			t.Errorf("%s: got keys %q and %q, want k1 and k2", path, bare, quoted)
 		}
 		long := strings.Repeat("k", 200)
 		if k := key(long); len(k) != 64 || k != key(long) || k == key(long+"2") {
-			t.Errorf("%s: a long key becomes %q", path, k)
+			t.Errorf("%s: a long key became %q, want a stable 64-character hash", path, k)
 		}
 	}
 	c := r.dial("/v1/ws")
 	c.say(`{"type":"send","node":"n","key":"k3","body":"x"}`)
 	if c.hear(); lastKey() != "k3" {
-		t.Errorf("the key of a frame is %q", lastKey())
+		t.Errorf("got frame key %q, want k3", lastKey())
 	}
 	for name, got := range map[string]answer{
 		"broadcast": r.do("POST", "/v1/broadcast", "x", "Idempotency-Key: k"),
@@ -240,7 +240,7 @@ func TestIdempotencyKey(t *testing.T) {
 		"two":       r.do("POST", "/v1/nodes/n/send", "x", "Idempotency-Key: a", "Idempotency-Key: b"),
 	} {
 		if got.status != 400 || got.fault(t).Outcome != api.NotDelivered {
-			t.Errorf("%s: %d %s", name, got.status, got.body)
+			t.Errorf("%s: got %d %s, want 400, not delivered", name, got.status, got.body)
 		}
 	}
 }
@@ -252,11 +252,11 @@ func TestBroadcastWithUnreachedMembers(t *testing.T) {
 	c := r.dial("/v1/ws")
 	for alive, status := range map[string]int{"false": 424, "true": 200} {
 		if got := r.do("POST", "/v1/broadcast?reliable=true&alive="+alive, "x"); got.status != status || !strings.Contains(got.body, `"b":{`) {
-			t.Errorf("alive=%s: %d %s", alive, got.status, got.body)
+			t.Errorf("alive=%s: got %d %s, want %d and node b listed", alive, got.status, got.body, status)
 		}
 		c.say(`{"type":"broadcast","reliable":true,"alive":` + alive + `}`)
 		if got := c.hear(); (got.Error == nil) != (status == 200) {
-			t.Errorf("alive=%s: %+v", alive, got)
+			t.Errorf("alive=%s: got frame %+v, want an error only for alive=false", alive, got)
 		}
 	}
 }
@@ -271,11 +271,11 @@ func TestAdviceIsWordedByTheEntryPoint(t *testing.T) {
 
 	f := r.do("POST", "/v1/nodes/n/send", "x").fault(t)
 	if want := reason + `; try wait=true, owner, Idempotency-Key or "parley listen --topic t"`; f.Message != want || f.Reason != "" {
-		t.Errorf("the gateway says %+v, want %s", f, want)
+		t.Errorf("gateway: got %+v, want %s", f, want)
 	}
 	c := r.dial("/v1/ws")
 	c.say(`{"type":"send","node":"n"}`)
 	if got, want := c.hear().Error.Message, reason+`; try "wait":true, "owner", "key" or "parley listen --topic t"`; got != want {
-		t.Errorf("the websocket says %s, want %s", got, want)
+		t.Errorf("websocket: got %s, want %s", got, want)
 	}
 }

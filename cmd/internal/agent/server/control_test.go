@@ -29,7 +29,7 @@ func TestOlderAgentRejectsWatch(t *testing.T) {
 	defer c.Close()
 	for _, err := range c.Listen(t.Context(), api.ListenOptions{Watch: true}) {
 		if err == nil || !strings.Contains(err.Error(), "a different version") {
-			t.Errorf("got %v", err)
+			t.Errorf("got %v, want a version mismatch error", err)
 		}
 	}
 }

@@ -75,7 +75,7 @@ func TestSlowRequests(t *testing.T) {
 			start := time.Now()
 			status, _, _ := strings.Cut(untilClosed(t, c), "\r\n")
 			if !strings.Contains(status, test.status) || time.Since(start) > g.limits.body+time.Second || (g.Stats().TooSlow == 1) != (test.status == "408") {
-				t.Errorf("%q: %q after %v, %+v", test.request, status, time.Since(start), g.Stats())
+				t.Errorf("%q: got %q after %v, stats %+v; want status %q within the body timeout", test.request, status, time.Since(start), g.Stats(), test.status)
 			}
 		})
 	}
@@ -90,7 +90,7 @@ func TestSlowAnswer(t *testing.T) {
 		time.Sleep(time.Minute)
 		close(a.block)
 		if got := untilClosed(t, c); !strings.HasPrefix(got, "HTTP/1.1 200") {
-			t.Error(got)
+			t.Errorf("got %q, want status 200", got)
 		}
 	})
 }
@@ -101,7 +101,7 @@ func TestIdleConnections(t *testing.T) {
 		_, c := simulate(t, newPuppet(), "GET /v1/members HTTP/1.1\r\n"+auth+"\r\n")
 		start := time.Now()
 		if got := untilClosed(t, c); !strings.HasPrefix(got, "HTTP/1.1 200") || time.Since(start) <= time.Minute {
-			t.Errorf("closed after %v: %s", time.Since(start), got)
+			t.Errorf("closed after %v with %s, want status 200 and more than a minute", time.Since(start), got)
 		}
 	})
 }
@@ -116,7 +116,7 @@ func wantCutOff(t *testing.T, request string, before func(*puppet, net.Conn)) {
 		time.Sleep(time.Minute)
 		untilClosed(t, c)
 		if s := g.Stats(); s.StreamsCutOff != 1 || s.Streams != 0 || len(a.answers) > 0 {
-			t.Errorf("%+v, %d acknowledged", s, len(a.answers))
+			t.Errorf("got %+v and %d acknowledgements, want 1 stream cut off and no acknowledgement", s, len(a.answers))
 		}
 	})
 }
@@ -172,7 +172,7 @@ func TestCallWithKeyOutlivesItsClient(t *testing.T) {
 			time.Sleep(test.runs - min(test.runs, time.Millisecond))
 			synctest.Wait()
 			if isRunning := g.abandoned.left < g.limits.abandoned; isRunning != (test.runs > 0) || time.Since(start) > test.runs {
-				t.Errorf("%+v: ran for %v", test, time.Since(start))
+				t.Errorf("%+v: the call ran for %v, want %v", test, time.Since(start), test.runs)
 			}
 		})
 	}

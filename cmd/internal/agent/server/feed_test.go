@@ -62,11 +62,11 @@ func TestTopicStreamResumes(t *testing.T) {
 	late.expect("lagged", `"lost":2`)
 	late.expect("message", `"m4"`)
 	if e, ok := s.next(); ok {
-		t.Errorf("the replaced stream got %+v", e)
+		t.Errorf("the replaced stream got %+v, want it closed", e)
 	}
 	r.stream("/v1/topics/other", "Last-Event-ID: "+first).expect("lagged", "")
 	if got := r.do("GET", "/v1/topics/orders.%3E", ""); got.status != 400 || !strings.Contains(got.body, "orders.*") {
-		t.Errorf("%+v", got)
+		t.Errorf("got %+v, want 400 with a suggestion of orders.*", got)
 	}
 }
 
