@@ -47,7 +47,7 @@ func take(h *Hub, l *listener) (all []api.ListenerEvent) {
 	}
 }
 
-// text shows the bodies of messages, and the types of other events.
+// text joins the bodies of message events and the types of other events.
 func text(events []api.ListenerEvent) string {
 	var words []string
 	for _, ev := range events {
@@ -63,7 +63,7 @@ func text(events []api.ListenerEvent) string {
 	return strings.Join(words, " ")
 }
 
-// answerAll answers all that l gets, and returns its text.
+// answerAll answers every message that l receives, and returns the text of its events.
 func (w *testHub) answerAll(l *listener) string {
 	var all []api.ListenerEvent
 	for {
@@ -200,7 +200,7 @@ func TestFullQueueBlocksOnlyItsSender(t *testing.T) {
 		expect(t, "the node's budget has them", memory.Used() > queueBytes*3/4, true)
 		w.push("n3", "other", "1")
 		expect(t, "another listener", w.answerAll(other), "1")
-		w.push("n3", "slow", body) // it would block if the flood kept it out
+		w.push("n3", "slow", body) // this would block if the flood could keep other senders out
 
 		handled := 0
 		for range pushes + 1 {
@@ -371,7 +371,7 @@ func TestDetachedListenersAreForgotten(t *testing.T) {
 
 func TestTimeoutOfAClient(t *testing.T) {
 	for name, c := range map[string]struct {
-		answer *api.Answer // to the cancel
+		answer *api.Answer // the answer to the cancel event
 		took   time.Duration
 		want   string
 	}{

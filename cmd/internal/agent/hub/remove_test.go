@@ -12,7 +12,7 @@ import (
 	"github.com/parley-mesh/parley/parleytest"
 )
 
-// stopOnCancel lets the client of l stop the next job that it is told to stop.
+// stopOnCancel makes the client of l stop the next job that the hub cancels.
 func (w *resumeFixture) stopOnCancel(l *listener) {
 	go func() {
 		for w.Context().Err() == nil {
@@ -66,7 +66,7 @@ func TestRemovedJobCountsAsCancelledOnlyIfItsRemoteClientStops(t *testing.T) {
 					defer w.Close()
 					w.first = w.listen("t", "mine")
 					handler := outbox.HandlerFunc(func(ctx context.Context, tx *outbox.Tx, m outbox.Message) error {
-						m.Group = "" // this hub has no node whose groups it could enter
+						m.Group = "" // this hub has no node, so it cannot enter groups
 						return w.HandleOutbox(ctx, tx, m)
 					})
 					node := parleytest.New(t).Start(parley.Config{

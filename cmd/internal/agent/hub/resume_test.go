@@ -14,7 +14,7 @@ import (
 
 const returnTime = 10 * time.Second
 
-// resumeFixture begins with the job "1" at the listener first, whose secret is "mine".
+// resumeFixture starts with job "1" running at the listener first, whose resume secret is "mine".
 type resumeFixture struct {
 	*testHub
 	*testing.T

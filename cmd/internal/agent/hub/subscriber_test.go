@@ -15,7 +15,7 @@ import (
 	"github.com/parley-mesh/parley/pubsub"
 )
 
-// subscribe subscribes at a new node, and returns that and the name of the subscriber.
+// subscribe starts a node and subscribes on it. It returns the node and the subscriber's listener ID.
 func (w *testHub) subscribe(t *testing.T, opts api.ListenOptions, fn func(api.ListenerEvent)) (node *parley.Node, listenerID string) {
 	node = parleytest.New(t).Start(parley.Config{Name: "a"})
 	if err := w.Bind(node.Cluster, node.Topics, nil); err != nil {
@@ -34,7 +34,7 @@ func (w *testHub) subscribe(t *testing.T, opts api.ListenOptions, fn func(api.Li
 	return node, <-attached
 }
 
-// countingSink is the connection of a stream. It keeps the seq of each mark.
+// countingSink is a fake stream connection. It counts messages and records the sequence number of each mark.
 type countingSink struct {
 	messages atomic.Int32
 	marks    chan uint64

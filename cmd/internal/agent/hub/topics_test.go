@@ -84,7 +84,7 @@ func TestWatchingIsNotHandling(t *testing.T) {
 	})
 }
 
-// NOT DELIVERED would be untrue of a message that a listener has received.
+// A message that a listener has received must not be reported as NOT DELIVERED.
 func TestReceivedMessageIsNotReportedAsNoListener(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newTestHub()

@@ -25,7 +25,8 @@ func openAt(t *testing.T, node *cluster.Node, text string) *Map {
 	return m
 }
 
-// watchAgain returns a function that lets time pass, and compares what the watch has yielded since its last call.
+// watchAgain starts a watch. The returned function sleeps, and then checks what the watch has yielded since the
+// previous call.
 func watchAgain(t *testing.T, m *Map) (yields func(within time.Duration, want ...string)) {
 	lines := make(chan string, 100)
 	go func() {

@@ -44,7 +44,7 @@ func TestTopicMayHaveTheNameOfAKind(t *testing.T) {
 	}
 }
 
-// words returns all words of up to n of the letters.
+// words returns all strings of up to n characters from letters.
 func words(letters string, n int) (all []string) {
 	for _, letter := range letters {
 		all = append(all, string(letter))
@@ -57,7 +57,7 @@ func words(letters string, n int) (all []string) {
 	return all
 }
 
-// The stars of a subscription differ from those of a scope.
+// A star has a different meaning in a subscription than in a scope.
 func TestAllowedPatternMatchesOnlyAllowedTopics(t *testing.T) {
 	patterns, topics := words("a.*", 4), words("ab.", 5)
 	for _, name := range patterns {

@@ -38,7 +38,7 @@ func TestSocketGroupPermissionsOnEveryRoute(t *testing.T) {
 			continue
 		}
 		gone, cancel := context.WithCancel(context.WithValue(t.Context(), callerKey{}, localCaller{rights: rights.Program}))
-		cancel() // streams end at once
+		cancel() // make streams return immediately
 		w, agent := httptest.NewRecorder(), &apitest.Scripted{}
 		srv := &Server{base: &base{agent: agent, log: slog.New(slog.DiscardHandler)}}
 		srv.ServeHTTP(w, httptest.NewRequestWithContext(gone, rt.method, "/v1/"+name, strings.NewReader("null")))
@@ -48,7 +48,7 @@ func TestSocketGroupPermissionsOnEveryRoute(t *testing.T) {
 	}
 }
 
-// status makes a call, and does not wait for the end of a stream.
+// status returns the status code of a call without reading the response body.
 func (r *rig) status(method, path string, headers ...string) int {
 	r.t.Helper()
 	resp, err := r.client.Do(r.request(method, path, "", headers...))

@@ -17,7 +17,7 @@ import (
 	"github.com/parley-mesh/parley/internal/control/socket"
 )
 
-// TestOtherUserHelperProcess is the process of another user in TestOtherUsersAreRefused.
+// TestOtherUserHelperProcess runs as the child process of TestOtherUsersAreRefused.
 func TestOtherUserHelperProcess(t *testing.T) {
 	path := os.Getenv("PARLEY_CHILD_CALL")
 	if path == "" {
@@ -28,12 +28,12 @@ func TestOtherUserHelperProcess(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer conn.Close()
-	_, _ = io.WriteString(conn, "GET "+api.PathInfo+" HTTP/1.0\r\n\r\n") // it may be closed already
+	_, _ = io.WriteString(conn, "GET "+api.PathInfo+" HTTP/1.0\r\n\r\n") // the agent may already have closed the connection
 	answer, _ := io.ReadAll(conn)
 	t.Logf("answer: %q", answer)
 }
 
-// Whoever gets past the modes of the socket and its directory is refused all the same.
+// Another user is refused even if the file modes of the socket and its directory allow access.
 func TestOtherUsersAreRefused(t *testing.T) {
 	if os.Geteuid() != 0 {
 		t.Skip("needs root to switch users")
@@ -49,7 +49,7 @@ func TestOtherUsersAreRefused(t *testing.T) {
 	}
 	var log bytes.Buffer
 	srv := Serve(s, &apitest.Scripted{}, slog.New(slog.NewTextHandler(&log, nil)))
-	program := filepath.Join(dir, "program") // where the other user can run it
+	program := filepath.Join(dir, "program") // a copy that the other user can execute
 	b, err := os.ReadFile(os.Args[0])
 	if err == nil {
 		err = os.WriteFile(program, b, 0o755)

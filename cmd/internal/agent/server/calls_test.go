@@ -23,7 +23,7 @@ func TestCallsReachTheAgent(t *testing.T) {
 		name, method, path, body, header string
 		asked                            string
 		status                           int
-		answer                           string // begins with
+		answer                           string // prefix of the response body
 	}{
 		{"send", "POST", "/v1/nodes/node2/send", "hello", "", `send {Node:node2 Topic:default Wait:false} "hello"`, 200, `{"node":"node2","topic":"default","bytes":5,"outcome":"handled","time_ms":`},
 		{"send nothing", "POST", "/v1/nodes/node2/send", "", "", `send {Node:node2 Topic:default Wait:false} ""`, 200, `{"node":"node2"`},
@@ -93,7 +93,6 @@ func TestInvalidParametersAreRejected(t *testing.T) {
 	}
 }
 
-// Every way to fail has its status, and what became of the message is told.
 func TestFaultsCarryStatusAndOutcome(t *testing.T) {
 	t.Parallel()
 	r := newRig(t, nil)
@@ -261,7 +260,8 @@ func TestBroadcastWithUnreachedMembers(t *testing.T) {
 	}
 }
 
-// Each entry point words the advice, and none touches the reason, which may quote another program.
+// Each entry point formats the advice in its own syntax. The reason stays unchanged, because it may quote another
+// program.
 func TestAdviceIsWordedByTheEntryPoint(t *testing.T) {
 	t.Parallel()
 	r := newRig(t, nil)

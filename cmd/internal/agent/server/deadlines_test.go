@@ -52,7 +52,7 @@ func untilClosed(t *testing.T, c net.Conn) string {
 	return string(b)
 }
 
-// A slow header or body is cut off, with or without the token, however steadily its bytes drip.
+// A slow header or body times out, with or without a token, even if its bytes keep trickling in.
 func TestSlowRequests(t *testing.T) {
 	const post, long = "POST /v1/nodes/n/send HTTP/1.1\r\n", "Content-Length: 100000\r\n\r\n"
 	for _, test := range []struct{ request, status string }{
@@ -106,7 +106,7 @@ func TestIdleConnections(t *testing.T) {
 	})
 }
 
-// wantCutOff checks that a stream whose client stalls is ended and acknowledges no message.
+// wantCutOff checks that the gateway closes the stream of a stalled client and acknowledges no message.
 func wantCutOff(t *testing.T, request string, before func(*puppet, net.Conn)) {
 	synctest.Test(t, func(t *testing.T) {
 		a := newPuppet()

@@ -99,7 +99,7 @@ func TestIdleFeedsAreBounded(t *testing.T) {
 	}
 }
 
-// topics meets the responses and events that only topics have.
+// topics exercises the responses and events that are specific to topics.
 func (w *witness) topics() {
 	const publish = "POST " + pathTopic
 	w.call(publish, 202, "?keep=true&require=true", "x")
