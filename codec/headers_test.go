@@ -111,6 +111,6 @@ func TestHeadersAsCarrier(t *testing.T) {
 		t.Errorf("got %v and the earlier copy %v, want %v and an unchanged copy", h, before, want)
 	}
 	if keys := strings.Join(h.Keys(), " "); keys != "baggage traceparent" {
-		t.Errorf("keys: %s", keys)
+		t.Errorf("got keys %q, want baggage and traceparent", keys)
 	}
 }
