@@ -84,13 +84,13 @@ func TestNoMessageIsNewTwice(t *testing.T) {
 	keys := keysOf(12, "x", "y")
 	property.Check(t, 300, func(t *rapid.T) {
 		const size = 3
-		heard := gossipIDs{inOrder: newWindow[uint64](size), outOfOrder: newWindow[uint64](size)}
+		received := gossipIDs{inOrder: newWindow[uint64](size), outOfOrder: newWindow[uint64](size)}
 		comparesClocks := rapid.Bool().Draw(t, "comparesClocks")
 		accepted := make(map[bool][]key) // by route.isInOrder
 		t.Repeat(map[string]func(*rapid.T){"arrive": func(t *rapid.T) {
 			k := rapid.SampledFrom(keys).Draw(t, "key")
-			_, isKnown := heard.get(k)
-			isNew := !isKnown && !heard.isOld(k, comparesClocks)
+			_, isKnown := received.get(k)
+			isNew := !isKnown && !received.isOld(k, comparesClocks)
 
 			// A message is rejected only if it is a duplicate, or if a later one of its sender has been evicted.
 			want := true
@@ -106,7 +106,7 @@ func TestNoMessageIsNewTwice(t *testing.T) {
 			}
 			if isNew {
 				by := route{isInOrder: rapid.Bool().Draw(t, "isInOrder")}
-				heard.put(k, by)
+				received.put(k, by)
 				accepted[by.isInOrder] = append(accepted[by.isInOrder], k)
 			}
 		}})
@@ -114,8 +114,8 @@ func TestNoMessageIsNewTwice(t *testing.T) {
 }
 
 func TestSeenIDsOutlastAFullQueue(t *testing.T) {
-	heard := newGossipIDs()
-	if got := min(heard.inOrder.size, heard.outOfOrder.size); got < maxQueued {
+	received := newGossipIDs()
+	if got := min(received.inOrder.size, received.outOfOrder.size); got < maxQueued {
 		t.Errorf("the smaller window has %d IDs, want at least %d", got, maxQueued)
 	}
 }

@@ -123,7 +123,7 @@ func TestParseReplyRefuses(t *testing.T) {
 	}
 }
 
-func TestParseReplyEveryCut(t *testing.T) {
+func TestParseReplyRejectsEveryTruncation(t *testing.T) {
 	b := errorReply(t)
 	for n := range b {
 		if _, err := ParseReply(b[:n:n], MaxBody); err == nil {

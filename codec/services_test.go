@@ -137,7 +137,7 @@ func manyServices(count, length int) ServiceAnswer {
 	return a
 }
 
-func TestParseServicesRefuse(t *testing.T) {
+func TestParseServicesRejectsInvalidInput(t *testing.T) {
 	const head = "01 00 0000 0000000000000001 0000000000000002"
 	whole := func(total, count, entries string) []byte {
 		return fromHex(t, head, "0000000000000000 0000000000000005", total, count, entries)

@@ -94,7 +94,7 @@ func TestStreamFrameRefuses(t *testing.T) {
 	}
 }
 
-func TestStreamEveryCut(t *testing.T) {
+func TestParseStreamRejectsEveryTruncation(t *testing.T) {
 	for name, f := range goldenStreamFrames {
 		b, _ := f.Append(nil)
 		for n := range StreamOverhead + len(f.Text) {

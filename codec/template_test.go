@@ -29,7 +29,7 @@ func FuzzParseOK(f *testing.F) {
 		id := NewID(1, 2)
 		r, err := ParseReply(b, 10)
 		body, ok := ParseOK(b, id, 10)
-		if usual := err == nil && reflect.DeepEqual(r, Reply{ID: id, Body: r.Body}); ok != usual || ok && !bytes.Equal(body, r.Body) {
+		if wantOK := err == nil && reflect.DeepEqual(r, Reply{ID: id, Body: r.Body}); ok != wantOK || ok && !bytes.Equal(body, r.Body) {
 			t.Fatalf("%x: %q, %v; in full %+v, %v", b, body, ok, r, err)
 		}
 	})
@@ -48,9 +48,9 @@ func FuzzTemplateMatch(f *testing.F) {
 	}
 	f.Fuzz(func(t *testing.T, b []byte) {
 		e, err := ParseEnvelope(b, 100)
-		usual := err == nil && bytes.Equal(b, append(template.AppendHead(nil, known.Kind, e.ID.Seq(), e.Timeout, len(e.Body)), e.Body...))
+		wantOK := err == nil && bytes.Equal(b, append(template.AppendHead(nil, known.Kind, e.ID.Seq(), e.Timeout, len(e.Body)), e.Body...))
 		seq, timeout, body, ok := template.Match(b, 100)
-		if ok != usual || ok && (seq != e.ID.Seq() || timeout != e.Timeout || !reflect.DeepEqual(body, e.Body)) {
+		if ok != wantOK || ok && (seq != e.ID.Seq() || timeout != e.Timeout || !reflect.DeepEqual(body, e.Body)) {
 			t.Fatalf("%x: %d, %v, %q, %v; in full %+v, %v", b, seq, timeout, body, ok, e, err)
 		}
 	})

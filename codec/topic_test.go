@@ -18,10 +18,10 @@ func encodeRuns(runs ...TopicRun) (b []byte) {
 }
 
 var (
-	ackedRun   = TopicRun{TopicHead{Topic: "a.b", Ack: 4, Through: 5}, 1, AppendTopicBody(nil, []byte("hi"))}
-	gapRun     = TopicRun{TopicHead{Kind: TopicGap}, 7, []byte{}}
-	stampedRun = TopicRun{TopicHead{Kind: TopicReplay, Topic: "lamp", After: 1, Through: 2, Stamp: 1 << 60}, 1, AppendTopicBody(nil, []byte("on"))}
-	witnessed  = TopicInstances{Unsteady: true, Named: []TopicInstance{{"n", 7}}}
+	ackedRun        = TopicRun{TopicHead{Topic: "a.b", Ack: 4, Through: 5}, 1, AppendTopicBody(nil, []byte("hi"))}
+	gapRun          = TopicRun{TopicHead{Kind: TopicGap}, 7, []byte{}}
+	stampedRun      = TopicRun{TopicHead{Kind: TopicReplay, Topic: "lamp", After: 1, Through: 2, Stamp: 1 << 60}, 1, AppendTopicBody(nil, []byte("on"))}
+	sampleInstances = TopicInstances{Unsteady: true, Named: []TopicInstance{{"n", 7}}}
 )
 
 func checkGolden[T any](t *testing.T, name string, value T, encoded []byte, parse func([]byte) (T, error)) {
@@ -43,18 +43,18 @@ func TestGoldenTopics(t *testing.T) {
 		checkGolden(t, name, c, c.Append(nil), ParseTopicCall)
 	}
 	for name, in := range map[string]TopicInterest{
-		"topic-interest-whole":   {Revision: 9, MaxCall: 100, Selectors: []TopicSelector{{"a.*", "@g", 8}}, Newcomers: witnessed},
+		"topic-interest-whole":   {Revision: 9, MaxCall: 100, Selectors: []TopicSelector{{"a.*", "@g", 8}}, Newcomers: sampleInstances},
 		"topic-interest-changes": {Extended: true, Since: 7, Revision: 9, MaxCall: 100, Selectors: []TopicSelector{{"a", "", 8}, {"b", "", 0}}},
 	} {
 		checkGolden(t, name, in, in.Append(nil), ParseTopicInterest)
 	}
-	publishers := TopicPublishers{Leased: 5, Publishers: witnessed}
+	publishers := TopicPublishers{Leased: 5, Publishers: sampleInstances}
 	checkGolden(t, "topic-publishers", publishers, publishers.Append(nil, 100), ParseTopicPublishers)
 	results := TopicResults{First: 300, Results: []TopicResult{{Ack: 4}, {Ack: 2, Outcome: TopicFailed, Status: StatusHandlerError, Text: "no"}}}
 	checkGolden(t, "topic-results", results, results.Append(nil), ParseTopicResults)
 }
 
-func TestTopicRunsAreCutOneByOne(t *testing.T) {
+func TestCutTopicRunReturnsRunsInOrder(t *testing.T) {
 	runs := []TopicRun{ackedRun, gapRun, stampedRun}
 	rest := encodeRuns(runs...)
 	for _, want := range runs {
@@ -83,8 +83,8 @@ func TestContradictoryTopicRunsAreRejected(t *testing.T) {
 	}
 }
 
-func TestTopicInstancesAreCutAtTheLimit(t *testing.T) {
-	got, err := ParseTopicPublishers(TopicPublishers{Leased: 5, Publishers: witnessed}.Append(nil, 11))
+func TestTopicInstancesAreTruncatedAtLimit(t *testing.T) {
+	got, err := ParseTopicPublishers(TopicPublishers{Leased: 5, Publishers: sampleInstances}.Append(nil, 11))
 	if err != nil || !got.Publishers.Cut || got.Publishers.Named != nil {
 		t.Errorf("got %+v, %v", got, err)
 	}

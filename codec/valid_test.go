@@ -74,8 +74,8 @@ func TestValid(t *testing.T) {
 	}
 }
 
-// TestNameErrorIsFitForALog: the value is a stranger's.
-func TestNameErrorIsFitForALog(t *testing.T) {
+// TestNameErrorIsSafeToLog: the value is a stranger's.
+func TestNameErrorIsSafeToLog(t *testing.T) {
 	text := ValidName("\x1b[31m\n" + strings.Repeat("ü", 1<<20)).Error()
 	if len(text) > 600 || strings.ContainsAny(text, "\x1b\n") {
 		t.Errorf("%d bytes: %.200q", len(text), text)

@@ -209,8 +209,8 @@ type panics struct{}
 func (panics) MarshalBinary() ([]byte, error) { panic("ouch") }
 func (*panics) UnmarshalBinary([]byte) error  { panic("ouch") }
 
-// TestMsgpackForgetsTheOld: what the target held has no say.
-func TestMsgpackForgetsTheOld(t *testing.T) {
+// TestMsgpackDiscardsPreviousTargetValue: what the target held has no say.
+func TestMsgpackDiscardsPreviousTargetValue(t *testing.T) {
 	var v any = &order{}
 	if err := (Msgpack{}).Unmarshal(fromHex(t, "a178"), &v); err != nil || v != "x" {
 		t.Errorf("%#v, %v", v, err)

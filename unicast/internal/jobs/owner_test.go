@@ -40,8 +40,8 @@ func TestOverdueNodeMakesOnlyItsOwnKeysUncertain(t *testing.T) {
 			want = errDown
 		}
 		_, err := ranking.Owner(key)
-		if doubt := SuspectOwnerError("a", overdue, key); !errors.Is(err, want) || !errors.Is(doubt, want) {
-			t.Errorf("key %s: got %v and %v, want %v", key, err, doubt, want)
+		if uncertain := SuspectOwnerError("a", overdue, key); !errors.Is(err, want) || !errors.Is(uncertain, want) {
+			t.Errorf("key %s: got %v and %v, want %v", key, err, uncertain, want)
 		}
 		if owners := ranking.AppendOwners(nil, key, 1); (len(owners) == 0) != (want != nil) {
 			t.Errorf("key %s: got owners %v, want none exactly if the overdue node owns the key", key, owners)
