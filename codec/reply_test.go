@@ -34,19 +34,19 @@ func TestReplyLayout(t *testing.T) {
 
 func TestReplyText(t *testing.T) {
 	for name, row := range map[string]struct{ in, out string }{
-		"plain":             {"no such invoice: № 7\n\tat line 1", "no such invoice: № 7\n\tat line 1"},
-		"at the limit":      {strings.Repeat("a", MaxText), strings.Repeat("a", MaxText)},
-		"over it":           {strings.Repeat("a", MaxText+1), strings.Repeat("a", MaxText)},
-		"rune at the edge":  {strings.Repeat("a", MaxText-1) + "€", strings.Repeat("a", MaxText-1)},
-		"rune fits exactly": {strings.Repeat("a", MaxText-3) + "€€", strings.Repeat("a", MaxText-3) + "€"},
-		"four-byte rune":    {strings.Repeat("a", MaxText-3) + "😀", strings.Repeat("a", MaxText-3)},
-		"not UTF-8":         {"a\xffb", "a\ufffdb"},
-		"half a rune":       {"a\xe2\x82", "a\ufffd\ufffd"},
-		"replacement rune":  {"a\ufffdb", "a\ufffdb"},
-		"escape sequence":   {"\x1b[2Jgone\r", "\ufffd[2Jgone\ufffd"},
-		"C1 control":        {"\u009b2J", "\ufffd2J"},
-		"only tails":        {strings.Repeat("\x80", MaxText+1), strings.Repeat("\ufffd", MaxText/3)},
-		"grows when clean":  {strings.Repeat("\xff", MaxText), strings.Repeat("\ufffd", MaxText/3)},
+		"plain":                   {"no such invoice: № 7\n\tat line 1", "no such invoice: № 7\n\tat line 1"},
+		"at the limit":            {strings.Repeat("a", MaxText), strings.Repeat("a", MaxText)},
+		"over the limit":          {strings.Repeat("a", MaxText+1), strings.Repeat("a", MaxText)},
+		"rune at the edge":        {strings.Repeat("a", MaxText-1) + "€", strings.Repeat("a", MaxText-1)},
+		"rune fits exactly":       {strings.Repeat("a", MaxText-3) + "€€", strings.Repeat("a", MaxText-3) + "€"},
+		"four-byte rune":          {strings.Repeat("a", MaxText-3) + "😀", strings.Repeat("a", MaxText-3)},
+		"not UTF-8":               {"a\xffb", "a\ufffdb"},
+		"half a rune":             {"a\xe2\x82", "a\ufffd\ufffd"},
+		"replacement rune":        {"a\ufffdb", "a\ufffdb"},
+		"escape sequence":         {"\x1b[2Jgone\r", "\ufffd[2Jgone\ufffd"},
+		"C1 control":              {"\u009b2J", "\ufffd2J"},
+		"only continuation bytes": {strings.Repeat("\x80", MaxText+1), strings.Repeat("\ufffd", MaxText/3)},
+		"grows when sanitized":    {strings.Repeat("\xff", MaxText), strings.Repeat("\ufffd", MaxText/3)},
 	} {
 		t.Run(name, func(t *testing.T) {
 			r := Reply{Status: StatusHandlerError, Text: row.in, Body: []byte("body")}
@@ -62,10 +62,10 @@ func TestReplyText(t *testing.T) {
 				t.Fatal(err)
 			}
 			if got.Text != row.out || string(got.Body) != "body" {
-				t.Errorf("got %q %q", got.Text, got.Body)
+				t.Errorf("got text %q and body %q, want %q and body", got.Text, got.Body, row.out)
 			}
 			if !utf8.ValidString(got.Text) {
-				t.Error("not UTF-8")
+				t.Error("the parsed text is not valid UTF-8")
 			}
 		})
 	}
@@ -79,12 +79,12 @@ func TestReplyAppend(t *testing.T) {
 	b, err := (&Reply{Status: 13}).Append([]byte("dst"))
 	wantError(t, err, ErrStatus, "malformed reply: status: unknown status 13, known are 0 to 12")
 	if string(b) != "dst" {
-		t.Errorf("dst became %q", b)
+		t.Errorf("got dst %q, want it unchanged", b)
 	}
 	b, err = (&Reply{Body: make([]byte, MaxBody+1)}).Append([]byte("dst"))
 	wantError(t, err, new(*LimitError), "body is 16777217 bytes, the limit is 16777216 bytes")
 	if string(b) != "dst" {
-		t.Errorf("dst became %q", b)
+		t.Errorf("got dst %q, want it unchanged", b)
 	}
 }
 
@@ -97,27 +97,27 @@ func TestParseReplyRefuses(t *testing.T) {
 		want   any
 		text   string
 	}{
-		"nothing":         {func([]byte) []byte { return nil }, ErrNotReply, ""},
-		"foreign":         {func([]byte) []byte { return []byte("Right") }, ErrNotReply, ""},
-		"an envelope":     {at(0, envelopeMagic), ErrNotReply, ""},
-		"version 2":       {at(1, 2), new(*VersionError), "reply has format version 2"},
-		"status":          {at(2, 13), ErrStatus, "unknown status 13"},
-		"flags":           {at(3, 0x80), ErrFlags, "flags: unknown flags 0x80"},
-		"reserved high":   {at(22, 1), ErrFlags, "reserved bytes"},
-		"reserved low":    {at(23, 1), ErrFlags, "reserved bytes"},
-		"text over limit": {func(b []byte) []byte { b[20], b[21] = 0x10, 0x01; return b }, new(*LimitError), "text is 4097 bytes, the limit is 4096 bytes"},
-		"text not UTF-8":  {at(28, 0xff), new(*FormatError), "malformed reply: text: not UTF-8"},
-		"text control":    {at(28, 0x1b), new(*FormatError), "control characters"},
-		"header cut":      {func(b []byte) []byte { return b[:27] }, ErrTruncated, "27 bytes of 28"},
-		"body cut":        {func(b []byte) []byte { return b[:len(b)-1] }, ErrTruncated, "34 bytes of 35"},
-		"trailing":        {func(b []byte) []byte { return append(b, 0) }, ErrTrailing, "36 bytes, but its length fields add up to 35"},
-		"body over limit": {at(27, 101), new(*LimitError), "body is 101 bytes, the limit is 100 bytes"},
+		"nothing":          {func([]byte) []byte { return nil }, ErrNotReply, ""},
+		"foreign":          {func([]byte) []byte { return []byte("Right") }, ErrNotReply, ""},
+		"an envelope":      {at(0, envelopeMagic), ErrNotReply, ""},
+		"version 2":        {at(1, 2), new(*VersionError), "reply has format version 2"},
+		"status":           {at(2, 13), ErrStatus, "unknown status 13"},
+		"flags":            {at(3, 0x80), ErrFlags, "flags: unknown flags 0x80"},
+		"reserved high":    {at(22, 1), ErrFlags, "reserved bytes"},
+		"reserved low":     {at(23, 1), ErrFlags, "reserved bytes"},
+		"text over limit":  {func(b []byte) []byte { b[20], b[21] = 0x10, 0x01; return b }, new(*LimitError), "text is 4097 bytes, the limit is 4096 bytes"},
+		"text not UTF-8":   {at(28, 0xff), new(*FormatError), "malformed reply: text: not UTF-8"},
+		"text control":     {at(28, 0x1b), new(*FormatError), "control characters"},
+		"truncated header": {func(b []byte) []byte { return b[:27] }, ErrTruncated, "27 bytes of 28"},
+		"truncated body":   {func(b []byte) []byte { return b[:len(b)-1] }, ErrTruncated, "34 bytes of 35"},
+		"trailing":         {func(b []byte) []byte { return append(b, 0) }, ErrTrailing, "36 bytes, but its length fields add up to 35"},
+		"body over limit":  {at(27, 101), new(*LimitError), "body is 101 bytes, the limit is 100 bytes"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			r, err := ParseReply(row.change(errorReply(t)), 100)
 			wantError(t, err, row.want, row.text)
 			if r.ID != (ID{}) || r.Status != 0 || r.Text != "" || r.Body != nil {
-				t.Errorf("a reply beside the error: %+v", r)
+				t.Errorf("got %+v with the error, want a zero Reply", r)
 			}
 		})
 	}
@@ -127,7 +127,7 @@ func TestParseReplyRejectsEveryTruncation(t *testing.T) {
 	b := errorReply(t)
 	for n := range b {
 		if _, err := ParseReply(b[:n:n], MaxBody); err == nil {
-			t.Errorf("the first %d bytes of %d parse", n, len(b))
+			t.Errorf("the first %d of %d bytes parsed without an error", n, len(b))
 		}
 	}
 }
@@ -151,7 +151,7 @@ func TestReplyAllocs(t *testing.T) {
 	r := Reply{Status: StatusHandlerError, Text: strings.Repeat("é", 3000), Body: make([]byte, 64<<10)}
 	buf := make([]byte, 0, r.Size())
 	if n := testing.AllocsPerRun(100, func() { buf, _ = r.Append(buf[:0]) }); n != 0 {
-		t.Errorf("Append into enough room allocates %v times", n)
+		t.Errorf("Append to a large enough buffer allocates %v times, want 0", n)
 	}
 	if n := testing.AllocsPerRun(100, func() {
 		if _, err := ParseReply(buf, MaxBody); err != nil {

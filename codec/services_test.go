@@ -34,7 +34,7 @@ func TestGoldenServices(t *testing.T) {
 			t.Fatal(err)
 		}
 		if got, err := ParseServiceQuery(golden(t, name, b[1:])); err != nil || got != q {
-			t.Errorf("%s: parsed %+v, %v", name, got, err)
+			t.Errorf("%s: got %+v, %v; want %+v", name, got, err, q)
 		}
 	}
 	for name, a := range goldenAnswers {
@@ -44,10 +44,10 @@ func TestGoldenServices(t *testing.T) {
 		}
 		got, err := ParseServiceAnswer(golden(t, name, b[1:]))
 		if err != nil || !reflect.DeepEqual(got, a) {
-			t.Errorf("%s: parsed %+v, %v", name, got, err)
+			t.Errorf("%s: got %+v, %v; want %+v", name, got, err, a)
 		}
 		if token, ok := ServiceAnswerToken(b[1:]); !ok || token != a.Token {
-			t.Errorf("%s: token %d, %v", name, token, ok)
+			t.Errorf("%s: got token %d, %v; want %d, true", name, token, ok, a.Token)
 		}
 		size := 0
 		for _, s := range a.Services {
@@ -58,7 +58,7 @@ func TestGoldenServices(t *testing.T) {
 			}
 		}
 		if size != len(b)-1-serviceAnswerHeader {
-			t.Errorf("%s: ServiceSize adds up to %d of %d bytes", name, size, len(b)-1-serviceAnswerHeader)
+			t.Errorf("%s: ServiceSize adds up to %d bytes, want %d", name, size, len(b)-1-serviceAnswerHeader)
 		}
 	}
 }
@@ -87,22 +87,22 @@ func TestServicesAppendRefuses(t *testing.T) {
 		want   any
 		text   string
 	}{
-		"token":            {func(a *ServiceAnswer) { a.Token = 0 }, new(*FormatError), "must not be 0"},
-		"owner":            {func(a *ServiceAnswer) { a.Owner = 0 }, new(*FormatError), "owner"},
-		"revision":         {func(a *ServiceAnswer) { a.Revision = 0 }, new(*FormatError), "revision"},
-		"back":             {func(a *ServiceAnswer) { a.Base = 9 }, new(*FormatError), "5 upon 9"},
-		"no step":          {func(a *ServiceAnswer) { a.Base = 5 }, new(*FormatError), "2 changes within 5"},
-		"total":            {func(a *ServiceAnswer) { a.Total = 3 }, new(*FormatError), "2 of 3 services"},
-		"large total":      {func(a *ServiceAnswer) { a.Base, a.Total = 1, MaxServices+1 }, new(*LimitError), "is 4097 services, the limit is 4096 services"},
-		"negative total":   {func(a *ServiceAnswer) { a.Base, a.Total = 1, -1 }, new(*LimitError), "total"},
-		"name":             {func(a *ServiceAnswer) { a.Services[0].Name = "a b" }, new(*NameError), "service name"},
-		"endpoint":         {func(a *ServiceAnswer) { a.Services[0].Endpoint = ":0" }, new(*NameError), "endpoint"},
-		"none in a whole":  {func(a *ServiceAnswer) { a.Services[0].Endpoint = "" }, new(*FormatError), "no endpoint"},
-		"order":            {func(a *ServiceAnswer) { a.Services[0].Name = "c" }, new(*FormatError), `not in order: "b" after "c"`},
-		"twice":            {func(a *ServiceAnswer) { a.Services[0].Name = "b" }, new(*FormatError), "not in order"},
-		"too many":         {func(a *ServiceAnswer) { *a = manyServices(MaxServices+1, 5) }, new(*LimitError), "4097 services"},
-		"too many bytes":   {func(a *ServiceAnswer) { *a = manyServices(MaxServices, MaxService) }, new(*LimitError), "the limit is 262144 bytes"},
-		"many but allowed": {func(a *ServiceAnswer) { *a = manyServices(MaxServices, 61) }, nil, ""},
+		"token":                          {func(a *ServiceAnswer) { a.Token = 0 }, new(*FormatError), "must not be 0"},
+		"owner":                          {func(a *ServiceAnswer) { a.Owner = 0 }, new(*FormatError), "owner"},
+		"revision":                       {func(a *ServiceAnswer) { a.Revision = 0 }, new(*FormatError), "revision"},
+		"base after revision":            {func(a *ServiceAnswer) { a.Base = 9 }, new(*FormatError), "5 upon 9"},
+		"changes without a new revision": {func(a *ServiceAnswer) { a.Base = 5 }, new(*FormatError), "2 changes within 5"},
+		"total":                          {func(a *ServiceAnswer) { a.Total = 3 }, new(*FormatError), "2 of 3 services"},
+		"large total":                    {func(a *ServiceAnswer) { a.Base, a.Total = 1, MaxServices+1 }, new(*LimitError), "is 4097 services, the limit is 4096 services"},
+		"negative total":                 {func(a *ServiceAnswer) { a.Base, a.Total = 1, -1 }, new(*LimitError), "total"},
+		"name":                           {func(a *ServiceAnswer) { a.Services[0].Name = "a b" }, new(*NameError), "service name"},
+		"endpoint":                       {func(a *ServiceAnswer) { a.Services[0].Endpoint = ":0" }, new(*NameError), "endpoint"},
+		"no endpoint in a complete set":  {func(a *ServiceAnswer) { a.Services[0].Endpoint = "" }, new(*FormatError), "no endpoint"},
+		"order":                          {func(a *ServiceAnswer) { a.Services[0].Name = "c" }, new(*FormatError), `not in order: "b" after "c"`},
+		"twice":                          {func(a *ServiceAnswer) { a.Services[0].Name = "b" }, new(*FormatError), "not in order"},
+		"too many":                       {func(a *ServiceAnswer) { *a = manyServices(MaxServices+1, 5) }, new(*LimitError), "4097 services"},
+		"too many bytes":                 {func(a *ServiceAnswer) { *a = manyServices(MaxServices, MaxService) }, new(*LimitError), "the limit is 262144 bytes"},
+		"many but allowed":               {func(a *ServiceAnswer) { *a = manyServices(MaxServices, 61) }, nil, ""},
 	} {
 		t.Run(name, func(t *testing.T) {
 			a := ServiceAnswer{Token: 1, Owner: 1, Revision: 5, Total: 2, Services: []Service{{"a", ":1"}, {"b", ":2"}}}
@@ -110,20 +110,20 @@ func TestServicesAppendRefuses(t *testing.T) {
 			b, err := a.Append([]byte("dst"))
 			if row.want == nil {
 				if got, parseErr := ParseServiceAnswer(b[3:]); err != nil || parseErr != nil || !reflect.DeepEqual(got, a) {
-					t.Errorf("%v, %v", err, parseErr)
+					t.Errorf("round trip failed: Append error %v, parse error %v", err, parseErr)
 				}
 				return
 			}
 			wantError(t, err, row.want, row.text)
 			if string(b) != "dst" {
-				t.Errorf("dst became %q", b)
+				t.Errorf("got dst %q, want it unchanged", b)
 			}
 		})
 	}
 	for _, q := range []ServiceQuery{{Owner: 1, From: "a", FromInstance: 1}, {Token: 1, From: "a", FromInstance: 1},
 		{Token: 1, Owner: 1, From: "a b", FromInstance: 1}, {Token: 1, Owner: 1, From: "a"}} {
 		if b, err := q.Append([]byte("dst")); !errors.As(err, new(*FormatError)) || string(b) != "dst" {
-			t.Errorf("%+v: %q, %v", q, b, err)
+			t.Errorf("%+v: got %q, %v; want dst unchanged and a FormatError", q, b, err)
 		}
 	}
 }
@@ -157,7 +157,7 @@ func TestParseServicesRejectsInvalidInput(t *testing.T) {
 		"reserved":          {append([]byte{1, 0, 1}, make([]byte, 41)...), ErrFlags, "reserved"},
 		"zeros":             {append([]byte{1}, make([]byte, 43)...), new(*FormatError), "must not be 0"},
 		"2^32 entries":      {whole("ffffffff", "ffffffff", ""), new(*LimitError), "4097 services"},
-		"4096 of them":      {whole("00001000", "00001000", "01610001"), ErrTruncated, "4096 entries in 4 bytes"},
+		"4096 entries":      {whole("00001000", "00001000", "01610001"), ErrTruncated, "4096 entries in 4 bytes"},
 		"total":             {whole("00000002", "00000001", "01610001"), new(*FormatError), "1 of 2 services"},
 		"missing":           {whole("00000001", "00000001", "01610000 00"), new(*FormatError), "no endpoint"},
 		"long name":         {whole("00000001", "00000001", "05616161"), ErrTruncated, "services: truncated"},
@@ -176,7 +176,7 @@ func TestParseServicesRejectsInvalidInput(t *testing.T) {
 			a, err := ParseServiceAnswer(row.b)
 			wantError(t, err, row.want, row.text)
 			if !reflect.DeepEqual(a, ServiceAnswer{}) {
-				t.Errorf("an answer beside the error: %+v", a)
+				t.Errorf("got %+v with the error, want a zero ServiceAnswer", a)
 			}
 			wantTyped(t, err)
 		})
@@ -194,7 +194,7 @@ func TestParseServicesRejectsInvalidInput(t *testing.T) {
 	} {
 		_, err := ParseServiceQuery(row.b)
 		if err == nil {
-			t.Errorf("query, %s: accepted", name)
+			t.Errorf("query %q was accepted", name)
 			continue
 		}
 		wantError(t, err, row.want, "")
@@ -203,10 +203,10 @@ func TestParseServicesRejectsInvalidInput(t *testing.T) {
 		for _, b := range goldenFiles(t, prefix) {
 			for n := range b {
 				if _, err := ParseServiceAnswer(b[:n:n]); err == nil {
-					t.Errorf("the first %d bytes of %x are an answer", n, b)
+					t.Errorf("the first %d bytes of %x parsed as an answer", n, b)
 				}
 				if _, err := ParseServiceQuery(b[:n:n]); err == nil {
-					t.Errorf("the first %d bytes of %x are a query", n, b)
+					t.Errorf("the first %d bytes of %x parsed as a query", n, b)
 				}
 			}
 		}
@@ -225,7 +225,7 @@ func FuzzParseServiceQuery(f *testing.F) {
 			return
 		}
 		if again, err := q.Append(nil); err != nil || !bytes.Equal(again, b) {
-			t.Errorf("%v\n    %x\nwas %x", err, again, b)
+			t.Errorf("round trip: error %v\n got %x\nwant %x", err, again, b)
 		}
 	})
 }
@@ -267,7 +267,7 @@ func FuzzParseServiceAnswer(f *testing.F) {
 			return
 		}
 		if again, err := a.Append(nil); err != nil || !bytes.Equal(again, b) {
-			t.Errorf("%v\n    %x\nwas %x", err, again, b)
+			t.Errorf("round trip: error %v\n got %x\nwant %x", err, again, b)
 		}
 	})
 }

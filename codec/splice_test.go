@@ -12,7 +12,7 @@ var goldenSplice = SpliceFrame{SplicePushes, 64 << 10, 0x0102030405060708, []byt
 
 func TestGoldenSplice(t *testing.T) {
 	if got, err := ParseSpliceFrame(golden(t, "splice-open", goldenSplice.Append(nil))); !reflect.DeepEqual(got, goldenSplice) {
-		t.Errorf("parsed %+v, %v", got, err)
+		t.Errorf("got %+v, %v; want %+v", got, err, goldenSplice)
 	}
 }
 
@@ -20,7 +20,7 @@ func FuzzSplice(f *testing.F) {
 	fuzzing.Add(f, goldenSplice.Append(nil))
 	f.Fuzz(func(t *testing.T, b []byte) {
 		if frame, err := ParseSpliceFrame(b); err == nil && !bytes.Equal(frame.Append(nil), b) {
-			t.Fatalf("%x became %+v", b, frame)
+			t.Fatalf("%x parses to %+v, which encodes differently", b, frame)
 		}
 	})
 }

@@ -37,7 +37,7 @@ func TestGoldenStreams(t *testing.T) {
 				t.Errorf("parsed %+v, %v\n  want %+v", got, err, f)
 			}
 			if f.Text == "" && len(b) != StreamOverhead+len(f.Data) {
-				t.Errorf("%d bytes around %d of data, StreamOverhead is %d", len(b), len(f.Data), StreamOverhead)
+				t.Errorf("got %d bytes for %d bytes of data, want an overhead of %d", len(b), len(f.Data), StreamOverhead)
 			}
 		})
 	}
@@ -61,21 +61,21 @@ func TestStreamFrameRefuses(t *testing.T) {
 		change func(*StreamFrame)
 		want   any
 	}{
-		"no instance":          {func(f *StreamFrame) { f.ToInstance = 0 }, errZero},
-		"open from the other":  {func(f *StreamFrame) { f.Open, f.Opener, f.Offset, f.Sum, f.Data = true, false, 0, 0, nil }, ErrFlags},
-		"open with data":       {func(f *StreamFrame) { f.Open, f.Offset, f.Sum = true, 0, 0 }, ErrTrailing},
-		"open and fin":         {func(f *StreamFrame) { f.Open, f.Fin, f.Offset, f.Sum, f.Data = true, true, 0, 0, nil }, ErrFlags},
-		"topic":                {func(f *StreamFrame) { f.Open, f.Offset, f.Sum, f.Data, f.Text = true, 0, 0, nil, "a\x00" }, new(*NameError)},
-		"reset with data":      {func(f *StreamFrame) { f.Reset = StreamResetProgram }, ErrTrailing},
-		"reset and fin":        {func(f *StreamFrame) { f.Reset, f.Fin, f.Data = StreamResetProgram, true, nil }, ErrFlags},
-		"unknown reset":        {func(f *StreamFrame) { f.Reset, f.Data = StreamResetClosing+1, nil }, ErrStatus},
-		"window":               {func(f *StreamFrame) { f.Window = maxStreamWindow + 1 }, new(*LimitError)},
-		"text":                 {func(f *StreamFrame) { f.Text = "x" }, ErrTrailing},
-		"offset":               {func(f *StreamFrame) { f.Offset = maxStream + 1 }, new(*LimitError)},
-		"offset that overflow": {func(f *StreamFrame) { f.Offset = math.MaxUint64 }, new(*LimitError)},
-		"limit under consumed": {func(f *StreamFrame) { f.Credit.Limit = 299 }, errCredit},
-		"more bytes than sent": {func(f *StreamFrame) { f.Credit.Bytes = 301 }, errCredit},
-		"credit overflow":      {func(f *StreamFrame) { f.Credit.Limit = math.MaxUint64 }, errCredit},
+		"no instance":            {func(f *StreamFrame) { f.ToInstance = 0 }, errZero},
+		"open from the acceptor": {func(f *StreamFrame) { f.Open, f.Opener, f.Offset, f.Sum, f.Data = true, false, 0, 0, nil }, ErrFlags},
+		"open with data":         {func(f *StreamFrame) { f.Open, f.Offset, f.Sum = true, 0, 0 }, ErrTrailing},
+		"open and fin":           {func(f *StreamFrame) { f.Open, f.Fin, f.Offset, f.Sum, f.Data = true, true, 0, 0, nil }, ErrFlags},
+		"topic":                  {func(f *StreamFrame) { f.Open, f.Offset, f.Sum, f.Data, f.Text = true, 0, 0, nil, "a\x00" }, new(*NameError)},
+		"reset with data":        {func(f *StreamFrame) { f.Reset = StreamResetProgram }, ErrTrailing},
+		"reset and fin":          {func(f *StreamFrame) { f.Reset, f.Fin, f.Data = StreamResetProgram, true, nil }, ErrFlags},
+		"unknown reset":          {func(f *StreamFrame) { f.Reset, f.Data = StreamResetClosing+1, nil }, ErrStatus},
+		"window":                 {func(f *StreamFrame) { f.Window = maxStreamWindow + 1 }, new(*LimitError)},
+		"text":                   {func(f *StreamFrame) { f.Text = "x" }, ErrTrailing},
+		"offset":                 {func(f *StreamFrame) { f.Offset = maxStream + 1 }, new(*LimitError)},
+		"offset overflow":        {func(f *StreamFrame) { f.Offset = math.MaxUint64 }, new(*LimitError)},
+		"limit under consumed":   {func(f *StreamFrame) { f.Credit.Limit = 299 }, errCredit},
+		"more bytes than sent":   {func(f *StreamFrame) { f.Credit.Bytes = 301 }, errCredit},
+		"credit overflow":        {func(f *StreamFrame) { f.Credit.Limit = math.MaxUint64 }, errCredit},
 	} {
 		t.Run(name, func(t *testing.T) {
 			f := data
@@ -83,14 +83,14 @@ func TestStreamFrameRefuses(t *testing.T) {
 			b, err := f.Append([]byte("dst"))
 			wantError(t, err, row.want, "malformed stream frame: ")
 			if string(b) != "dst" {
-				t.Errorf("dst became %q", b)
+				t.Errorf("got dst %q, want it unchanged", b)
 			}
 		})
 	}
 	long := StreamFrame{ID: data.ID, ToInstance: 1, Reset: StreamResetHandler, Text: strings.Repeat("x", 2*MaxText) + "\x1b"}
 	b, err := long.Append(nil)
 	if err != nil || len(b) != StreamOverhead+MaxText {
-		t.Errorf("a long reason: %d bytes, %v", len(b), err)
+		t.Errorf("long reset text: got %d bytes, %v; want StreamOverhead+MaxText bytes", len(b), err)
 	}
 }
 
@@ -99,7 +99,7 @@ func TestParseStreamRejectsEveryTruncation(t *testing.T) {
 		b, _ := f.Append(nil)
 		for n := range StreamOverhead + len(f.Text) {
 			if _, err := ParseStreamFrame(b[:n:n]); err == nil {
-				t.Errorf("%s: the first %d bytes parse", name, n)
+				t.Errorf("%s: the first %d bytes parsed without an error", name, n)
 			}
 		}
 	}
@@ -107,11 +107,11 @@ func TestParseStreamRejectsEveryTruncation(t *testing.T) {
 		b, _ := a.Append(nil)
 		for n := range b {
 			if _, err := ParseStreamAck(b[:n:n]); err == nil {
-				t.Errorf("%s: the first %d bytes parse", name, n)
+				t.Errorf("%s: the first %d bytes parsed without an error", name, n)
 			}
 		}
 		if _, err := ParseStreamAck(append(b, 0)); err == nil {
-			t.Errorf("%s: trailing bytes parse", name)
+			t.Errorf("%s: a trailing byte was accepted", name)
 		}
 	}
 }
@@ -130,12 +130,12 @@ func FuzzParseStream(f *testing.F) {
 		if frame, err := ParseStreamFrame(b); err != nil {
 			wantTyped(t, err)
 		} else if again, err := frame.Append(nil); err != nil || !bytes.Equal(again, b) {
-			t.Errorf("%v\n    %x\nwas %x", err, again, b)
+			t.Errorf("frame round trip: error %v\n got %x\nwant %x", err, again, b)
 		}
 		if ack, err := ParseStreamAck(b); err != nil {
 			wantTyped(t, err)
 		} else if again, err := ack.Append(nil); err != nil || !bytes.Equal(again, b) {
-			t.Errorf("%v\n    %x\nwas %x", err, again, b)
+			t.Errorf("ack round trip: error %v\n got %x\nwant %x", err, again, b)
 		}
 	})
 }

@@ -15,7 +15,7 @@ func TestTemplate(t *testing.T) {
 	e.Kind, e.ID, e.Timeout, e.Body = KindRequest, NewID(e.ID.Instance(), 77), time.Hour, []byte("other")
 	want, _ := e.AppendHead([]byte("before"))
 	if got := template.AppendHead([]byte("before"), e.Kind, 77, e.Timeout, len(e.Body)); !bytes.Equal(got, want) {
-		t.Errorf("%x, want %x", got, want)
+		t.Errorf("got %x, want %x", got, want)
 	}
 }
 
@@ -30,7 +30,7 @@ func FuzzParseOK(f *testing.F) {
 		r, err := ParseReply(b, 10)
 		body, ok := ParseOK(b, id, 10)
 		if wantOK := err == nil && reflect.DeepEqual(r, Reply{ID: id, Body: r.Body}); ok != wantOK || ok && !bytes.Equal(body, r.Body) {
-			t.Fatalf("%x: %q, %v; in full %+v, %v", b, body, ok, r, err)
+			t.Fatalf("%x: ParseOK returned %q, %v; ParseReply returned %+v, %v", b, body, ok, r, err)
 		}
 	})
 }
@@ -51,7 +51,7 @@ func FuzzTemplateMatch(f *testing.F) {
 		wantOK := err == nil && bytes.Equal(b, append(template.AppendHead(nil, known.Kind, e.ID.Seq(), e.Timeout, len(e.Body)), e.Body...))
 		seq, timeout, body, ok := template.Match(b, 100)
 		if ok != wantOK || ok && (seq != e.ID.Seq() || timeout != e.Timeout || !reflect.DeepEqual(body, e.Body)) {
-			t.Fatalf("%x: %d, %v, %q, %v; in full %+v, %v", b, seq, timeout, body, ok, e, err)
+			t.Fatalf("%x: Match returned %d, %v, %q, %v; ParseEnvelope returned %+v, %v", b, seq, timeout, body, ok, e, err)
 		}
 	})
 }
@@ -60,6 +60,6 @@ func TestAppendOK(t *testing.T) {
 	r := Reply{ID: NewID(1, 2), Body: []byte("body")}
 	want, _ := r.AppendHead([]byte("before"))
 	if got := AppendOK([]byte("before"), r.ID, len(r.Body)); !bytes.Equal(got, want) {
-		t.Errorf("%x, want %x", got, want)
+		t.Errorf("got %x, want %x", got, want)
 	}
 }

@@ -78,7 +78,7 @@ func TestContradictoryTopicRunsAreRejected(t *testing.T) {
 		"a control topic": {TopicHead{Topic: "\x00"}, 2, two},
 	} {
 		if _, _, err := CutTopicRun(encodeRuns(run)); !errors.As(err, new(*FormatError)) {
-			t.Errorf("%s: %v", name, err)
+			t.Errorf("%s: got %v, want a FormatError", name, err)
 		}
 	}
 }
@@ -86,7 +86,7 @@ func TestContradictoryTopicRunsAreRejected(t *testing.T) {
 func TestTopicInstancesAreTruncatedAtLimit(t *testing.T) {
 	got, err := ParseTopicPublishers(TopicPublishers{Leased: 5, Publishers: sampleInstances}.Append(nil, 11))
 	if err != nil || !got.Publishers.Cut || got.Publishers.Named != nil {
-		t.Errorf("got %+v, %v", got, err)
+		t.Errorf("got %+v, %v; want Cut set and no named publishers", got, err)
 	}
 }
 
@@ -101,7 +101,7 @@ func FuzzTopicCall(f *testing.F) {
 			return
 		}
 		if again := c.Append(nil); !bytes.Equal(again, b) {
-			t.Errorf("%x became %x", b, again)
+			t.Errorf("round trip: got %x, want %x", again, b)
 		}
 		for rest := c.Runs; len(rest) > 0; {
 			fuzzing.Allocs(t, len(rest), func() { _, _, _ = CutTopicRun(rest) })
@@ -116,7 +116,7 @@ func FuzzTopicCall(f *testing.F) {
 				_, bodies = CutTopicBody(bodies)
 			}
 			if run.Kind != TopicGap && n != run.Count {
-				t.Errorf("%d bodies in a run of %d", n, run.Count)
+				t.Errorf("got %d bodies, want %d", n, run.Count)
 			}
 		}
 	})
@@ -132,7 +132,7 @@ func checkReparsed[T any](t *testing.T, b []byte, parse func([]byte) (T, error),
 		return
 	}
 	if again, err := parse(encode(value)); err != nil || !reflect.DeepEqual(again, value) {
-		t.Errorf("%+v became %+v, %v", value, again, err)
+		t.Errorf("round trip of %+v: got %+v, %v", value, again, err)
 	}
 }
 

@@ -55,22 +55,22 @@ func TestValid(t *testing.T) {
 			err := row.valid(s)
 			var name *NameError
 			if !errors.As(err, &name) {
-				t.Errorf("%s %q: %T %v", row.what, s, err, err)
+				t.Errorf("%s %q: got %T %v, want a NameError", row.what, s, err, err)
 				continue
 			}
 			if name.What != row.what || name.Value != s || !strings.Contains(err.Error(), text) || !strings.Contains(err.Error(), "; allowed: ") {
-				t.Errorf("%s %q: %v", row.what, s, err)
+				t.Errorf("%s %q: got %v, want an error for this value that contains %q and lists what is allowed", row.what, s, err, text)
 			}
 			var limit *LimitError
 			if tooLong := strings.Contains(text, "bytes long"); errors.As(err, &limit) != tooLong {
-				t.Errorf("%s %q: a LimitError inside: %v, want %v", row.what, s, !tooLong, tooLong)
+				t.Errorf("%s %q: wraps a LimitError = %v, want %v", row.what, s, !tooLong, tooLong)
 			} else if tooLong && (limit.Size != len(s) || limit.Limit != len(s)-1) {
-				t.Errorf("%s %q: %+v", row.what, s, limit)
+				t.Errorf("%s %q: got %+v, want the value's length as Size and one less as Limit", row.what, s, limit)
 			}
 		}
 	}
 	if err := ValidTag("a b", "v"); err == nil {
-		t.Error("ValidTag takes any key")
+		t.Error("ValidTag accepted a key with a space")
 	}
 }
 
@@ -78,16 +78,16 @@ func TestValid(t *testing.T) {
 func TestNameErrorIsSafeToLog(t *testing.T) {
 	text := ValidName("\x1b[31m\n" + strings.Repeat("ü", 1<<20)).Error()
 	if len(text) > 600 || strings.ContainsAny(text, "\x1b\n") {
-		t.Errorf("%d bytes: %.200q", len(text), text)
+		t.Errorf("got %d bytes, want at most 600 without control characters: %.200q", len(text), text)
 	}
 }
 
 func TestValidAllocatesNothing(t *testing.T) {
 	if n := testing.AllocsPerRun(100, func() {
 		if ValidName("node-1") != nil || ValidTopic("Büro") != nil || ValidTag("a/b", "ü") != nil || ValidEndpoint("tcp://10.0.0.5:1") != nil {
-			t.Fatal("refused")
+			t.Fatal("a valid value was rejected")
 		}
 	}); n != 0 {
-		t.Errorf("%v allocations", n)
+		t.Errorf("got %v allocations, want 0", n)
 	}
 }

@@ -52,22 +52,22 @@ func TestCodecsRoundTrip(t *testing.T) {
 			}
 			again, err := c.Marshal(got)
 			if err != nil || !bytes.Equal(again, b) {
-				t.Errorf("equal values, different bytes: %v\n%x\n%x", err, again, b)
+				t.Errorf("equal values have different encodings: error %v\n got %x\nwant %x", err, again, b)
 			}
 			if err := c.Unmarshal(append(b, b[0]), &got); err == nil {
-				t.Error("trailing bytes are taken")
+				t.Error("trailing bytes were accepted")
 			}
 			if err := c.Unmarshal(nil, &got); err == nil {
-				t.Error("nothing is taken")
+				t.Error("empty input was accepted")
 			}
 			if err := c.Unmarshal(b, nil); err == nil {
-				t.Error("nil as a target is taken")
+				t.Error("a nil target was accepted")
 			}
 			if err := c.Unmarshal(b, (*order)(nil)); err == nil {
-				t.Error("a nil pointer as a target is taken")
+				t.Error("a nil pointer target was accepted")
 			}
 			if err := c.Unmarshal(b, got); err == nil {
-				t.Error("a value as a target is taken")
+				t.Error("a non-pointer target was accepted")
 			}
 		})
 	}
@@ -77,7 +77,7 @@ func TestRaw(t *testing.T) {
 	for _, v := range []any{[]byte("x\x00"), "x\x00"} {
 		b, err := Raw{}.Marshal(v)
 		if err != nil || string(b) != "x\x00" {
-			t.Errorf("%T: %q, %v", v, b, err)
+			t.Errorf("%T: got %q, %v; want the input unchanged", v, b, err)
 		}
 	}
 	in := []byte("body")
@@ -91,7 +91,7 @@ func TestRaw(t *testing.T) {
 	}
 	clear(in)
 	if text != "body" || string(data) != "body" {
-		t.Errorf("%q %q", text, data)
+		t.Errorf("got %q and %q, want body twice", text, data)
 	}
 	var typeErr *TypeError
 	_, err := Raw{}.Marshal(7)
@@ -100,11 +100,11 @@ func TestRaw(t *testing.T) {
 	}
 	for _, v := range []any{nil, text, new(int), (*string)(nil), (*[]byte)(nil)} {
 		if err := (Raw{}).Unmarshal([]byte("x"), v); !errors.As(err, &typeErr) {
-			t.Errorf("into a %T: %v", v, err)
+			t.Errorf("Unmarshal into %T: got %v, want a TypeError", v, err)
 		}
 	}
 	if (Raw{}).Name() != "raw" {
-		t.Error("name")
+		t.Errorf("got name %q, want raw", (Raw{}).Name())
 	}
 }
 
@@ -134,11 +134,11 @@ func TestMsgpackBytes(t *testing.T) {
 	} {
 		b, err := Msgpack{}.Marshal(row.in)
 		if err != nil || !bytes.Equal(b, fromHex(t, row.want)) {
-			t.Errorf("%#v: %x, %v, want %s", row.in, b, err, row.want)
+			t.Errorf("%#v: got %x, %v; want %s", row.in, b, err, row.want)
 		}
 		var out any
 		if err := (Msgpack{}).Unmarshal(b, &out); err != nil || !reflect.DeepEqual(out, row.out) {
-			t.Errorf("%x: %#v, %v, want %#v", b, out, err, row.out)
+			t.Errorf("%x: got %#v, %v; want %#v", b, out, err, row.out)
 		}
 	}
 }
@@ -157,17 +157,17 @@ func TestMsgpackRefuses(t *testing.T) {
 		"bin too long":               {fromHex(t, "c6ffffffff 61"), ErrTruncated, "1 bytes left of 4294967295"},
 		"array too long":             {fromHex(t, "ddffffffff 01"), ErrTruncated, "4294967295 values in 1 bytes"},
 		"map too long":               {fromHex(t, "dfffffffff 01"), ErrTruncated, "8589934590 values in 1 bytes"},
-		"map without last":           {fromHex(t, "82 a16101 a162"), ErrTruncated, ""},
+		"map without last value":     {fromHex(t, "82 a16101 a162"), ErrTruncated, ""},
 		"bin without length":         {fromHex(t, "c4"), ErrTruncated, ""},
 		"ext without length":         {fromHex(t, "c7"), ErrTruncated, ""},
 		"ext without type":           {fromHex(t, "d4"), ErrTruncated, ""},
-		"length cut":                 {fromHex(t, "dd ffff"), ErrTruncated, ""},
-		"integer cut":                {fromHex(t, "cf 01"), ErrTruncated, ""},
-		"float cut":                  {fromHex(t, "cb 01"), ErrTruncated, ""},
+		"truncated length":           {fromHex(t, "dd ffff"), ErrTruncated, ""},
+		"truncated integer":          {fromHex(t, "cf 01"), ErrTruncated, ""},
+		"truncated float":            {fromHex(t, "cb 01"), ErrTruncated, ""},
 		"extension":                  {fromHex(t, "d4 05 01"), ErrType, "extension 5 of 1 bytes"},
 		"extension like a timestamp": {fromHex(t, "d6 05 00000001"), ErrType, "extension 5 of 4 bytes"},
 		"extension 32":               {fromHex(t, "c9 ffffffff 05"), ErrType, "extension 5"},
-		"extension cut":              {fromHex(t, "d6 ff 01"), ErrTruncated, ""},
+		"truncated extension":        {fromHex(t, "d6 ff 01"), ErrTruncated, ""},
 		"odd timestamp":              {fromHex(t, "d8 ff", strings.Repeat("00", 16)), ErrType, "extension -1 of 16 bytes"},
 		"too deep":                   {append(bytes.Repeat([]byte{0x91}, maxMsgpackDepth+1), 0), new(*FormatError), "nested more than 100 deep"},
 		"very deep":                  {bytes.Repeat([]byte{0x91}, 1<<20), new(*FormatError), "nested more than 100 deep"},
@@ -176,31 +176,31 @@ func TestMsgpackRefuses(t *testing.T) {
 			var v any
 			wantError(t, (Msgpack{}).Unmarshal(row.b, &v), row.want, row.text)
 			if v != nil {
-				t.Errorf("a value beside the error: %v", v)
+				t.Errorf("got %v with the error, want nil", v)
 			}
 		})
 	}
 	deepest := append(bytes.Repeat([]byte{0x91}, maxMsgpackDepth), 0)
 	var v any
 	if err := (Msgpack{}).Unmarshal(deepest, &v); err != nil {
-		t.Errorf("the deepest that is allowed: %v", err)
+		t.Errorf("maximum nesting depth was rejected: %v", err)
 	}
 	var small int8
 	if err := (Msgpack{}).Unmarshal(fromHex(t, "cd0100"), &small); err == nil {
-		t.Errorf("256 in an int8: %d", small)
+		t.Errorf("decoding 256 into an int8 gave %d, want an error", small)
 	}
 	var o order
 	if err := (Msgpack{}).Unmarshal(fromHex(t, "81 a26964 a178"), &o); err == nil {
-		t.Errorf("a string in a number: %+v", o)
+		t.Errorf("decoding a string into a number gave %+v, want an error", o)
 	}
 	if _, err := (Msgpack{}).Marshal(func() any { type loop struct{ L *loop }; l := &loop{}; l.L = l; return l }()); err == nil {
-		t.Error("a value that contains itself is encoded")
+		t.Error("a cyclic value was encoded without an error")
 	}
 	if _, err := (Msgpack{}).Marshal(panics{}); err == nil || !strings.Contains(err.Error(), "ouch") {
-		t.Errorf("a value that panics: %v", err)
+		t.Errorf("panic in MarshalBinary: got %v, want an error with the panic value", err)
 	}
 	if err := (Msgpack{}).Unmarshal(fromHex(t, "c40101"), new(panics)); err == nil || !strings.Contains(err.Error(), "ouch") {
-		t.Errorf("a target that panics: %v", err)
+		t.Errorf("panic in UnmarshalBinary: got %v, want an error with the panic value", err)
 	}
 }
 
@@ -213,15 +213,15 @@ func (*panics) UnmarshalBinary([]byte) error  { panic("ouch") }
 func TestMsgpackDiscardsPreviousTargetValue(t *testing.T) {
 	var v any = &order{}
 	if err := (Msgpack{}).Unmarshal(fromHex(t, "a178"), &v); err != nil || v != "x" {
-		t.Errorf("%#v, %v", v, err)
+		t.Errorf("got %#v, %v; want the string x", v, err)
 	}
 	byName := map[string]*order{"x": {Name: "old"}}
 	if err := (Msgpack{}).Unmarshal(fromHex(t, "81 a178 81 a26964 07"), &byName); err != nil || !reflect.DeepEqual(byName["x"], &order{ID: 7}) {
-		t.Errorf("%+v, %v", byName["x"], err)
+		t.Errorf("got %+v, %v; want only ID 7", byName["x"], err)
 	}
 	list := []order{{Name: "old"}}
 	if err := (Msgpack{}).Unmarshal(fromHex(t, "91 81 a26964 07"), &list); err != nil || !reflect.DeepEqual(list, []order{{ID: 7}}) {
-		t.Errorf("%+v, %v", list, err)
+		t.Errorf("got %+v, %v; want one order with only ID 7", list, err)
 	}
 }
 
@@ -247,7 +247,7 @@ func TestMsgpackDoesNotAlias(t *testing.T) {
 	clear(c)
 	want := []any{[]byte("bytes"), "string", map[string]any{"key": []byte("deep")}}
 	if !reflect.DeepEqual(loose, want) || !reflect.DeepEqual(typed, want) || string(raw) != "abc" {
-		t.Errorf("changed with the input: %q %q %q", loose, typed, raw)
+		t.Errorf("clearing the input changed the values to %q, %q and %q", loose, typed, raw)
 	}
 }
 
@@ -272,7 +272,7 @@ func TestMsgpackAllocatesInProportion(t *testing.T) {
 				least = min(least, allocated(func() { _ = (Msgpack{}).Unmarshal(b, v) }))
 			}
 			if least > 4<<10 {
-				t.Errorf("%s into %s: %d bytes allocated", hex, name, least)
+				t.Errorf("%s into %s: allocated %d bytes, want at most 4 KiB", hex, name, least)
 			}
 		}
 	}
@@ -298,7 +298,7 @@ func TestMsgpackAllocatesInProportion(t *testing.T) {
 		n := allocated(func() { err = (Msgpack{}).Unmarshal(row.b, v) })
 		t.Logf("%s: %d times the input", name, n/size)
 		if err != nil || n > row.factor*size {
-			t.Errorf("%s: %v, %d bytes allocated for %d", name, err, n, len(row.b))
+			t.Errorf("%s: got error %v and %d bytes allocated for %d of input, want at most %d times the input", name, err, n, len(row.b), row.factor)
 		}
 	}
 }
