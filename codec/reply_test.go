@@ -17,7 +17,7 @@ func errorReply(t testing.TB) []byte {
 	return b
 }
 
-// TestReplyLayout holds the encoder to the table in format.go.
+// The expected bytes follow the table in format.go.
 func TestReplyLayout(t *testing.T) {
 	want := fromHex(t,
 		"52", "01", "01", "00", // magic, version, status handler error, flags

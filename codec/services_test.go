@@ -63,7 +63,7 @@ func TestGoldenServices(t *testing.T) {
 	}
 }
 
-// TestServicesLayout holds the encoders to the tables in format.go.
+// The expected bytes follow the tables in format.go.
 func TestServicesLayout(t *testing.T) {
 	q := ServiceQuery{Token: 0x0102030405060708, Owner: 0x1112131415161718, Since: 0x21, Stream: true, From: "node1", FromInstance: 0x31}
 	got, err := q.Append(nil)
@@ -128,7 +128,7 @@ func TestServicesAppendRefuses(t *testing.T) {
 	}
 }
 
-// manyServices is a whole set of names of length bytes.
+// manyServices returns a complete answer with count services, whose names are length bytes long.
 func manyServices(count, length int) ServiceAnswer {
 	a := ServiceAnswer{Token: 1, Owner: 1, Revision: 1, Total: count}
 	for i := range count {
@@ -230,8 +230,8 @@ func FuzzParseServiceQuery(f *testing.F) {
 	})
 }
 
-// answerMemory is what the services of an answer may take beyond what Allocs allows: they are larger
-// in memory than on the wire, and there are only so many.
+// answerMemory is the memory that an answer's services may use in addition to what Allocs allows. Services are larger
+// in memory than on the wire, but their number is bounded.
 const answerMemory = MaxServices * int(unsafe.Sizeof(Service{}))
 
 func TestServiceAnswerMemory(t *testing.T) {

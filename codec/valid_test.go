@@ -12,7 +12,7 @@ func TestValid(t *testing.T) {
 		what  string
 		valid func(string) error
 		yes   []string
-		no    map[string]string // value -> a part of the error
+		no    map[string]string // maps an invalid value to a substring of its error
 	}{
 		{"node name", ValidName,
 			[]string{"a", "Z", "0", "node1", "billing-1.eu_west", long(63)},
@@ -74,7 +74,7 @@ func TestValid(t *testing.T) {
 	}
 }
 
-// TestNameErrorIsSafeToLog: the value is a stranger's.
+// The invalid value may come from an untrusted peer.
 func TestNameErrorIsSafeToLog(t *testing.T) {
 	text := ValidName("\x1b[31m\n" + strings.Repeat("ü", 1<<20)).Error()
 	if len(text) > 600 || strings.ContainsAny(text, "\x1b\n") {

@@ -12,7 +12,7 @@ import (
 	"time"
 )
 
-// allocated returns the bytes that f allocates.
+// allocated returns the number of bytes that f allocates.
 func allocated(f func()) uint64 {
 	var before, after runtime.MemStats
 	runtime.ReadMemStats(&before)
@@ -108,12 +108,12 @@ func TestRaw(t *testing.T) {
 	}
 }
 
-// TestMsgpackBytes pins the choices among msgpack's forms.
+// TestMsgpackBytes pins which of msgpack's alternative encodings Marshal chooses.
 func TestMsgpackBytes(t *testing.T) {
 	for _, row := range []struct {
 		in   any
 		want string
-		out  any // in an empty interface
+		out  any // the result of decoding into an empty interface
 	}{
 		{nil, "c0", nil},
 		{true, "c3", true},
@@ -209,7 +209,6 @@ type panics struct{}
 func (panics) MarshalBinary() ([]byte, error) { panic("ouch") }
 func (*panics) UnmarshalBinary([]byte) error  { panic("ouch") }
 
-// TestMsgpackDiscardsPreviousTargetValue: what the target held has no say.
 func TestMsgpackDiscardsPreviousTargetValue(t *testing.T) {
 	var v any = &order{}
 	if err := (Msgpack{}).Unmarshal(fromHex(t, "a178"), &v); err != nil || v != "x" {
@@ -251,8 +250,7 @@ func TestMsgpackDoesNotAlias(t *testing.T) {
 	}
 }
 
-// TestMsgpackAllocatesInProportion: hostile lengths cost an error, and the worst
-// that valid bytes can cost is bounded.
+// A false length allocates little more than the error, and valid input allocates a bounded multiple of its size.
 func TestMsgpackAllocatesInProportion(t *testing.T) {
 	targets := map[string]func() any{
 		"any":     func() any { return new(any) },
@@ -266,7 +264,7 @@ func TestMsgpackAllocatesInProportion(t *testing.T) {
 		"dd7fffffff dd7fffffff", "91 dd7fffffff", "81 a161 dbffffffff"} {
 		b := fromHex(t, hex)
 		for name, target := range targets {
-			least := uint64(math.MaxUint64) // others of this process allocate, too, now and then
+			least := uint64(math.MaxUint64) // other goroutines occasionally allocate too
 			for range 3 {
 				v := target()
 				least = min(least, allocated(func() { _ = (Msgpack{}).Unmarshal(b, v) }))
