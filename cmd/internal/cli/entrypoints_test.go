@@ -34,13 +34,13 @@ type deliveryCase struct {
 	timeout  time.Duration // default: testwait.Limit
 	tooLarge bool
 	killed   bool                              // its first caller goes away while the handler runs, and the message is sent again
-	meantime func(m *mesh, to api.SendOptions) // runs while the call is under way; to has a topic and group of its own
+	during   func(m *mesh, to api.SendOptions) // runs while the call is under way; to has a topic and group of its own
 
-	code    api.Code // empty: success
-	outcome string
-	words   string // of the error
-	mixUp   bool   // its sender may have taken a subscriber for a listener, or the reverse
-	ran     string // the nodes whose listeners get the message
+	code     api.Code // empty: success
+	outcome  string
+	words    string // of the error
+	wantHint bool   // its sender may have taken a subscriber for a listener, or the reverse
+	ran      string // the nodes whose listeners get the message
 }
 
 func deliveryCases(m *mesh) []deliveryCase {
@@ -58,7 +58,7 @@ func deliveryCases(m *mesh) []deliveryCase {
 		{name: "handled by a member", to: api.SendOptions{Node: "@pair", Topic: "only-c"}, ran: "c"},
 		{name: "unknown node", to: api.SendOptions{Node: "nobody", Topic: "ok"}, code: api.CodeUnknownNode, outcome: api.NotDelivered, words: "no node with that name"},
 		{name: "empty group", to: api.SendOptions{Node: "@nobody", Topic: "ok"}, code: api.CodeEmptyGroup, outcome: api.NotDelivered},
-		{name: "no listener", to: api.SendOptions{Node: "b", Topic: "unheard"}, code: api.CodeNoListener, outcome: api.NotDelivered, words: "no listener for topic unheard", mixUp: true},
+		{name: "no listener", to: api.SendOptions{Node: "b", Topic: "unheard"}, code: api.CodeNoListener, outcome: api.NotDelivered, words: "no listener for topic unheard", wantHint: true},
 		{name: "listener outside the group", to: api.SendOptions{Node: "@pair", Topic: "ok"}, code: api.CodeNoListener, outcome: api.NotDelivered, words: "no listener for topic ok"},
 		{name: "reserved topic", to: api.SendOptions{Node: "b", Topic: "$x"}, code: api.CodeUsage, outcome: api.NotDelivered, words: "reserved"},
 		{name: "handler failed", to: api.SendOptions{Node: "b", Topic: "fails"}, code: api.CodeHandlerFailed, outcome: api.HandlerFailed, words: handlerError, ran: "b"},
@@ -71,7 +71,7 @@ func deliveryCases(m *mesh) []deliveryCase {
 		{name: "key for a group", to: api.SendOptions{Node: "@pair", Topic: "job", Key: "k"}, code: api.CodeUsage, outcome: api.NotDelivered, words: "its own idempotency keys"},
 		{name: "key, killed and repeated", to: api.SendOptions{Node: "b", Topic: "held", Key: "k"}, killed: true, ran: "b"},
 		{name: "request with a key, killed and repeated", kind: api.KindRequest, to: api.SendOptions{Node: "b", Topic: "held", Key: "k"}, killed: true, ran: "b"},
-		{name: "wait for a member", to: api.SendOptions{Wait: true}, meantime: listenLate, ran: "c"},
+		{name: "wait for a member", to: api.SendOptions{Wait: true}, during: listenLate, ran: "c"},
 		{name: "wait in vain", to: api.SendOptions{Node: "nobody", Topic: "ok", Wait: true}, timeout: shortTimeout, code: api.CodeTimeout, outcome: api.NotDelivered, words: "the node did not appear"},
 
 		{name: "request", kind: api.KindRequest, to: api.SendOptions{Node: "@pair", Topic: "only-c"}, ran: "c"},
@@ -97,7 +97,7 @@ func deliveryCases(m *mesh) []deliveryCase {
 		{name: "publish", kind: publish, to: api.SendOptions{Topic: "news", Acked: true}, ran: "b"},
 		{name: "publish that fails", kind: publish, to: api.SendOptions{Topic: "fails", Acked: true}, code: api.CodePartial, words: "1 of 1", ran: "b"},
 		{name: "publish to nobody", kind: publish, to: api.SendOptions{Topic: "unheard"}},
-		{name: "publish that requires a subscriber", kind: publish, to: api.SendOptions{Topic: "unheard", Require: true}, code: api.CodeNoListener, outcome: api.NotDelivered, mixUp: true},
+		{name: "publish that requires a subscriber", kind: publish, to: api.SendOptions{Topic: "unheard", Require: true}, code: api.CodeNoListener, outcome: api.NotDelivered, wantHint: true},
 	}
 }
 
@@ -186,7 +186,7 @@ func checkCases(t *testing.T, m *mesh, entries []entryPoint) {
 	}
 	for _, c := range deliveryCases(m) {
 		for _, e := range entries {
-			if e.takes(c) {
+			if e.supports(c) {
 				run(c.name, e, c.check)
 			}
 		}
@@ -200,7 +200,7 @@ func checkCases(t *testing.T, m *mesh, entries []entryPoint) {
 	}
 }
 
-func (e entryPoint) takes(c deliveryCase) bool {
+func (e entryPoint) supports(c deliveryCase) bool {
 	switch {
 	case e.noKeys && c.to.Key != "", e.onlyKilled && !c.killed, e.immortal && c.killed:
 		return false
@@ -229,9 +229,9 @@ func (c deliveryCase) check(t *testing.T, m *mesh, e entryPoint) {
 		d.Key = d.Kind + "-" + e.name
 		e.killCaller(t, m, d)
 	}
-	if c.meantime != nil {
+	if c.during != nil {
 		d.Node, d.Topic = "@late-"+e.name, "late-"+e.name
-		to, meantime, done := d.SendOptions, c.meantime, make(chan struct{})
+		to, meantime, done := d.SendOptions, c.during, make(chan struct{})
 		defer func() { <-done }()
 		time.AfterFunc(100*time.Millisecond, func() {
 			defer close(done)
@@ -266,7 +266,7 @@ func (c deliveryCase) check(t *testing.T, m *mesh, e entryPoint) {
 		d.Body = append(d.Body, '+')
 		got = e.deliver(m.ctx, d, timeout)
 	}
-	if c.mixUp && e.program != strings.Contains(got.message, "subscribers only published") {
+	if c.wantHint && e.program != strings.Contains(got.message, "subscribers only published") {
 		t.Errorf("programs, and only they, are told the rule; the error says %q", got.message)
 	}
 	if !matches(got) {

@@ -91,7 +91,7 @@ func TestInfoOfAnotherNode(t *testing.T) {
 	}
 }
 
-func TestInfoOfAnotherNodeThroughAReleasedAgent(t *testing.T) {
+func TestRemoteInfoReportsThatAgentIsTooOld(t *testing.T) {
 	agent := cannedAgent(t, map[string]string{
 		api.PathExamine: `{"code":"usage","exit":1,"message":"cannot parse the request's JSON: json: unknown field \"report\""}`,
 	})

@@ -11,7 +11,7 @@ import (
 	"github.com/parley-mesh/parley/internal/testutil/fuzzing"
 )
 
-func TestPlainJSONKnowsEachField(t *testing.T) {
+func TestPlainJSONCoversEveryField(t *testing.T) {
 	if n := reflect.TypeFor[api.MessageJSON]().NumField(); n != 16 {
 		t.Errorf("api.MessageJSON has %d fields; teach appendPlainJSON the new ones", n)
 	}

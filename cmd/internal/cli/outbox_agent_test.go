@@ -30,7 +30,7 @@ func runAgainst(t *testing.T, agent http.HandlerFunc, stdout io.Writer, args ...
 	return cli.Run(context.Background(), args, cli.Streams{Stdin: strings.NewReader(""), Stdout: stdout, Stderr: t.Output()})
 }
 
-func TestWaitForAJobOutlastsItsAgent(t *testing.T) {
+func TestWaitForJobSurvivesAgentRestart(t *testing.T) {
 	const waiting, killed = `{"id":"n/1","state":"waiting"}`, ""
 	responses := []string{waiting, killed, killed, waiting, `{"id":"n/1","state":"done","has_result":true}`, "9"}
 	var calls atomic.Int32
@@ -47,7 +47,7 @@ func TestWaitForAJobOutlastsItsAgent(t *testing.T) {
 	}
 }
 
-func TestListGivesUpOnASilentAgent(t *testing.T) {
+func TestListTimesOutOnUnresponsiveAgent(t *testing.T) {
 	silent := func(_ http.ResponseWriter, r *http.Request) { <-r.Context().Done() }
 	if exit := runAgainst(t, silent, io.Discard, "outbox", "ls", "--timeout", "10ms"); exit != 5 {
 		t.Errorf("exit %d", exit)

@@ -17,7 +17,7 @@ func newHome(t *testing.T) string {
 	return home
 }
 
-func TestHomeInEverySource(t *testing.T) {
+func TestHomeIsExpandedInEverySource(t *testing.T) {
 	home := newHome(t)
 	want := filepath.Join(home, "id")
 	if err := (Context{Join: []string{"a:1"}, Identity: "~/id"}).Save(filepath.Join(home, "parley/contexts/c.toml")); err != nil {

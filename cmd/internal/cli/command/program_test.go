@@ -293,7 +293,7 @@ func TestCheckFindsMistakes(t *testing.T) {
 	}
 }
 
-func TestJSONMovesNoCursor(t *testing.T) {
+func TestJSONEscapesControlCharacters(t *testing.T) {
 	var out bytes.Buffer
 	console := &Console{Stdout: &out}
 	const text = "a\u009b2J\x7f\u202ebc\u2028d é 漢 \U000e0001"

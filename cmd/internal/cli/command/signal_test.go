@@ -9,7 +9,7 @@ import (
 )
 
 // A process that stands still between the two signals of timeout(1) gets one tick for all that time.
-func TestLateEchoIsNoSecondSignal(t *testing.T) {
+func TestDelayedDuplicateSignalIsIgnored(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		signals, ticks, over := make(chan os.Signal, 1), make(chan time.Time), make(chan struct{})
 		go func() {

@@ -199,7 +199,7 @@ func TestSummaryIsBounded(t *testing.T) {
 	}
 }
 
-func TestRestBeginsAtTheLinesThatNoHandlerHasSeen(t *testing.T) {
+func TestResumePointsAtTrailingUndeliveredLines(t *testing.T) {
 	away := api.Stopping(api.NotDelivered, nil)
 	var s Summary
 	for _, c := range []struct {
