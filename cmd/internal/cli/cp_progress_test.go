@@ -35,7 +35,7 @@ func TestProgressLine(t *testing.T) {
 		terminal.Reset()
 		line.erase()
 		if got := terminal.String(); strings.TrimSpace(got) != "" || !strings.HasSuffix(got, " \r") {
-			t.Errorf("erased with %q", got)
+			t.Errorf("erase wrote %q, want only spaces and a carriage return", got)
 		}
 	})
 }

@@ -22,12 +22,12 @@ func TestProxyComesOnlyFromItsOwnSettings(t *testing.T) {
 func TestProxyPasswordIsNotPrinted(t *testing.T) {
 	err := setting(t, nil, func(*command.Invocation) {}, "agent", "--proxy", "socks5://ann:s3cret@proxy:1080")
 	if err == nil || strings.Contains(err.Error(), "s3cret") {
-		t.Errorf("a proxy of another kind: %v", err)
+		t.Errorf("got error %v for a SOCKS proxy, want one without the password", err)
 	}
 	var o agentOptions
 	o.Proxy = "ann:s3cret@proxy:3128"
 	if flags := o.flagsToRepeat(); !strings.Contains(flags, "USER:PASSWORD@proxy:3128") {
-		t.Errorf("a setup prints%s", flags)
+		t.Errorf("got flags%s, want the credentials replaced by placeholders", flags)
 	}
 }
 
@@ -36,12 +36,12 @@ func TestMisplacedProxyIsQuotedWithoutItsPassword(t *testing.T) {
 		for _, before := range []string{"agent --proxy=", "members --json --timeout"} {
 			stdout, stderr, _ := runMain(t, append(strings.Fields(before), proxy)...)
 			if out := stdout + stderr; strings.Contains(out, "s3cret") || !strings.Contains(out, "ann:PASSWORD@") {
-				t.Errorf("%s %s: %s", before, proxy, out)
+				t.Errorf("%s %s: got %s, want the password redacted", before, proxy, out)
 			}
 		}
 	}
 	const harmless = "send:@workers, node2:logo@2x.png, direct@10.0.0.1:7946, http://localhost:8080/v1/send/@workers"
 	if got := command.Redact(harmless); got != harmless {
-		t.Errorf("a text without a password becomes %q", got)
+		t.Errorf("Redact changed a text without a password to %q", got)
 	}
 }

@@ -30,7 +30,7 @@ func TestOnlyCommandsGetShortIDs(t *testing.T) {
 				id = e.ID
 			}
 			if !regexp.MustCompile(c.want).MatchString(id) || c.want == unique && got.body != id {
-				t.Errorf("%s: the outbox lists %q after %+v", receiver, id, got)
+				t.Errorf("%s: the outbox lists ID %q after %+v, want a match of %s", receiver, id, got, c.want)
 			}
 		}
 	}

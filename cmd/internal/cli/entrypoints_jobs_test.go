@@ -55,7 +55,7 @@ func (c jobCase) check(t *testing.T, m *mesh, e entryPoint) {
 	d := api.Delivery{Kind: api.KindOutbox, SendOptions: to, Body: []byte(t.Name())}
 	got := e.deliver(m.ctx, d, testwait.Limit)
 	if isStored := got.exit == 0; isStored == (c.code == api.CodeUsage) {
-		t.Fatalf("storing: %+v", got)
+		t.Fatalf("storing the job: got %+v, want a rejection only for CodeUsage", got)
 	}
 	if c.cancelled {
 		if _, err := m.agents["a"].OutboxRemove(m.ctx, got.body); err != nil {

@@ -72,7 +72,7 @@ func deliveryCases(m *mesh) []deliveryCase {
 		{name: "key, killed and repeated", to: api.SendOptions{Node: "b", Topic: "held", Key: "k"}, killed: true, ran: "b"},
 		{name: "request with a key, killed and repeated", kind: api.KindRequest, to: api.SendOptions{Node: "b", Topic: "held", Key: "k"}, killed: true, ran: "b"},
 		{name: "wait for a member", to: api.SendOptions{Wait: true}, during: listenLate, ran: "c"},
-		{name: "wait in vain", to: api.SendOptions{Node: "nobody", Topic: "ok", Wait: true}, timeout: shortTimeout, code: api.CodeTimeout, outcome: api.NotDelivered, words: "the node did not appear"},
+		{name: "wait times out", to: api.SendOptions{Node: "nobody", Topic: "ok", Wait: true}, timeout: shortTimeout, code: api.CodeTimeout, outcome: api.NotDelivered, words: "the node did not appear"},
 
 		{name: "request", kind: api.KindRequest, to: api.SendOptions{Node: "@pair", Topic: "only-c"}, ran: "c"},
 		{name: "request that fails", kind: api.KindRequest, to: api.SendOptions{Node: "b", Topic: "fails"}, code: api.CodeHandlerFailed, outcome: api.HandlerFailed, words: handlerError, ran: "b"},
@@ -267,7 +267,7 @@ func (c deliveryCase) check(t *testing.T, m *mesh, e entryPoint) {
 		got = e.deliver(m.ctx, d, timeout)
 	}
 	if c.wantHint && e.program != strings.Contains(got.message, "subscribers only published") {
-		t.Errorf("programs, and only they, are told the rule; the error says %q", got.message)
+		t.Errorf("got error %q, want the hint about subscribers for programs only", got.message)
 	}
 	if !matches(got) {
 		t.Errorf("got %+v, received by %q; want exit %d, outcome %q, %q, received by %q", got, m.receivers(d.Body), exit, c.outcome, c.words, c.ran)

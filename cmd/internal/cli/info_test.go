@@ -96,6 +96,6 @@ func TestRemoteInfoReportsThatAgentIsTooOld(t *testing.T) {
 		api.PathExamine: `{"code":"usage","exit":1,"message":"cannot parse the request's JSON: json: unknown field \"report\""}`,
 	})
 	if _, err := askNode(t.Context(), agent, "node2"); err == nil || !strings.Contains(err.Error(), "too old") {
-		t.Errorf("got %v", err)
+		t.Errorf("got error %v, want one that says the agent is too old", err)
 	}
 }

@@ -13,7 +13,7 @@ import (
 
 func TestPlainJSONCoversEveryField(t *testing.T) {
 	if n := reflect.TypeFor[api.MessageJSON]().NumField(); n != 16 {
-		t.Errorf("api.MessageJSON has %d fields; teach appendPlainJSON the new ones", n)
+		t.Errorf("api.MessageJSON has %d fields, want 16; add the new ones to appendPlainJSON", n)
 	}
 }
 

@@ -43,14 +43,14 @@ func TestWaitForJobSurvivesAgentRestart(t *testing.T) {
 		io.WriteString(w, response)
 	}, &out, "outbox", "result", "n/1")
 	if exit != 0 || out.String() != "9" {
-		t.Errorf("exit %d, %q", exit, &out)
+		t.Errorf("got exit %d and output %q, want 0 and \"9\"", exit, &out)
 	}
 }
 
 func TestListTimesOutOnUnresponsiveAgent(t *testing.T) {
 	silent := func(_ http.ResponseWriter, r *http.Request) { <-r.Context().Done() }
 	if exit := runAgainst(t, silent, io.Discard, "outbox", "ls", "--timeout", "10ms"); exit != 5 {
-		t.Errorf("exit %d", exit)
+		t.Errorf("got exit %d, want 5", exit)
 	}
 }
 
@@ -58,12 +58,12 @@ func TestTimesAreNormalizedForOlderAgents(t *testing.T) {
 	var out bytes.Buffer
 	exit := runAgainst(t, func(w http.ResponseWriter, r *http.Request) {
 		if q := r.URL.Query(); q.Get("at") != "2020-01-01T09:00:00Z" || q.Get("ttl") != "36h0m0s" {
-			t.Errorf("the agent got %v", q)
+			t.Errorf("got query %v, want the time in RFC 3339 and the TTL as a Go duration", q)
 		}
 		io.Copy(io.Discard, r.Body)
 		io.WriteString(w, `{"id":"n/1"}`)
 	}, &out, "send", "--outbox", "--json", "--at", "Wed Jan  1 10:00:00 CET 2020", "--ttl", "1d12h", "n", "x")
 	if exit != 0 || !strings.Contains(out.String(), "is in the past") {
-		t.Errorf("exit %d, %q", exit, &out)
+		t.Errorf("got exit %d and output %q, want 0 and a note that the time is in the past", exit, &out)
 	}
 }

@@ -37,7 +37,7 @@ func TestRetriesOverlapAndPrintInOrder(t *testing.T) {
 		fmt.Fprintf(&want, `{"id":"@w/999","was":"@w/%d"}`+"\n", i+1)
 	}
 	if exit != 0 || out.String() != want.String() {
-		t.Errorf("exit %d:\n%s", exit, &out)
+		t.Errorf("got exit %d, want 0 and the results in argument order:\n%s", exit, &out)
 	}
 }
 
@@ -50,7 +50,7 @@ func TestRetriesForANodeKeepTheirOrder(t *testing.T) {
 		io.WriteString(w, `"n/999"`)
 	}, io.Discard, retryArgs("n", 100)...)
 	if exit != 0 {
-		t.Errorf("exit %d", exit)
+		t.Errorf("got exit %d, want 0", exit)
 	}
 }
 
@@ -61,7 +61,7 @@ func TestRetriesStopWithoutAnAgent(t *testing.T) {
 		panic(http.ErrAbortHandler)
 	}, io.Discard, retryArgs("@w", 200)...)
 	if exit != 2 || calls.Load() > 64 {
-		t.Errorf("exit %d after %d calls", exit, calls.Load())
+		t.Errorf("got exit %d after %d calls, want 2 after at most 64", exit, calls.Load())
 	}
 }
 
@@ -83,7 +83,7 @@ func TestSocketGroupControlsJobs(t *testing.T) {
 			fmt.Fprintf(w, `{"id":"n/1","state":%q}`, c.state)
 		}, io.Discard, "outbox", c.action, "n/1")
 		if (exit == 0) != c.succeeds {
-			t.Errorf("%+v: exit %d", c, exit)
+			t.Errorf("%+v: got exit %d", c, exit)
 		}
 	}
 }

@@ -89,7 +89,7 @@ func TestMemberFilter(t *testing.T) {
 		status, tags []string
 	}{{"[", nil, nil}, {"/(/", nil, nil}, {"", []string{"dead"}, nil}, {"", nil, []string{"a=["}}} {
 		if _, err := memberFilter(bad.name, bad.status, bad.tags); err == nil {
-			t.Errorf("%+v was taken", bad)
+			t.Errorf("invalid filter %+v was accepted", bad)
 		}
 	}
 }
@@ -97,7 +97,7 @@ func TestMemberFilter(t *testing.T) {
 func TestPingStatistics(t *testing.T) {
 	var s pingStats
 	if got := s.String(); got != "0 sent, 0 received, 0% lost" {
-		t.Error(got)
+		t.Errorf("got %q, want all counts zero", got)
 	}
 	s.add(1e6, nil)
 	s.add(3e6, nil)

@@ -9,7 +9,7 @@ import (
 func TestScreenFrameFits(t *testing.T) {
 	for rows, foot := range map[int]string{3: "\nPress Ctrl-C", 22: "\nPress Ctrl-C", 23: "\n1 more line.", 1000: "\n978 more lines."} {
 		if frame := screenFrame(strings.Repeat("row\n", rows), 24); strings.Count(frame, "\n") > 22 || !strings.Contains(frame, foot) {
-			t.Errorf("%d rows: %q", rows, frame)
+			t.Errorf("%d rows: got frame %q, want at most 22 lines and the footer", rows, frame)
 		}
 	}
 }

@@ -25,11 +25,11 @@ func TestCountIncludesAMessageAtTheStart(t *testing.T) {
 	ask := onListening(func(url string) {
 		args := strings.Fields("parley sp req --data question --dial " + url)
 		if code := Run(ctx, args, Streams{Stdout: io.Discard, Stderr: io.Discard}); code != 0 {
-			t.Errorf("req ends with exit code %d", code)
+			t.Errorf("req exited with %d, want 0", code)
 		}
 	})
 	args := strings.Fields("parley sp rep --listen tcp://127.0.0.1:0 --count 1 --data answer")
 	if code := Run(ctx, args, Streams{Stdout: io.Discard, Stderr: ask}); code != 0 {
-		t.Errorf("rep ends with exit code %d", code)
+		t.Errorf("rep exited with %d, want 0", code)
 	}
 }

@@ -33,12 +33,12 @@ func TestHomeIsExpandedInEverySource(t *testing.T) {
 	} {
 		_, options, err := parseWith(t, "send --topic ~/t "+c.flags, c.config, c.env)
 		if o, _ := options.(*sendOptions); err != nil || o.Identity != want || o.topic != "~/t" {
-			t.Errorf("%+v: %+v, %v", c, o, err)
+			t.Errorf("%+v: got %+v, %v; want ~ expanded in the identity but not in the topic", c, o, err)
 		}
 	}
 	got, err := new(Flags).SeedsOrInvitation(new([]string), "join", "").d.check("file:~/id")
 	if !slices.Equal(got, []string{"file:" + want}) {
-		t.Errorf("an invitation's file: %q, %v", got, err)
+		t.Errorf("got invitation %q, %v; want ~ expanded", got, err)
 	}
 	if _, _, err := parseWith(t, "send", "", "PARLEY_SOCKET_DIR=~/run"); err == nil {
 		t.Error("PARLEY_SOCKET_DIR=~/run is accepted")
@@ -56,12 +56,12 @@ func TestHomeIsNotGuessed(t *testing.T) {
 		"~ann/x": "only ~ and $HOME", "$HOMES/x": "only ~ and $HOME", `%APPDATA%\x`: "only ~ and $HOME",
 	} {
 		if got, err := ExpandHome(path); err == nil || !strings.Contains(err.Error(), want) {
-			t.Errorf("%s: %q, %v", path, got, err)
+			t.Errorf("%s: got %q, %v; want an error that contains %q", path, got, err, want)
 		}
 	}
 	for _, path := range []string{"", "-", "./~/data", "~/data", "$HOME/data", "a~", "/a/$HOME", "~draft", "$1"} {
 		if got, err := ExpandHome(path); got != path || err != nil {
-			t.Errorf("%s: %q, %v", path, got, err)
+			t.Errorf("%s: got %q, %v; want it unchanged", path, got, err)
 		}
 	}
 }

@@ -140,7 +140,7 @@ func TestOnlyGlobalFlagsShareSettings(t *testing.T) {
 			got, from = o.timeout, o.timeoutFrom
 		}
 		if err != nil || got != c.want || from != c.from {
-			t.Errorf("%+v: got %v from %v, %v", c, got, from, err)
+			t.Errorf("%+v: got %v from source %v, error %v", c, got, from, err)
 		}
 	}
 }
@@ -149,11 +149,11 @@ func TestWhiteSpaceAndQuotes(t *testing.T) {
 	_, options, err := parseWith(t, "listen", "[listen]\ntopic = [' a ', 'b']", `PARLEY_LISTEN_EXEC="x" `, "PARLEY_LISTEN_CHECK=yes")
 	want := &listenOptions{topics: []string{"a", "b"}, exec: `"x" `, timeout: time.Hour}
 	if err != nil || !reflect.DeepEqual(options, want) {
-		t.Errorf("got %+v, %v", options, err)
+		t.Errorf("got %+v, %v; want %+v", options, err, want)
 	}
 	_, options, err = parseWith(t, "send", "[send]\nheader = 'x=v '", `PARLEY_SEND_TOPIC="t" `)
 	if o, _ := options.(*sendOptions); err != nil || o.topic != "t" || o.headers[0] != "x=v " {
-		t.Errorf("got %+v, %v", options, err)
+		t.Errorf("got %+v, %v; want the topic trimmed and the header unchanged", options, err)
 	}
 }
 
@@ -165,7 +165,7 @@ func TestTables(t *testing.T) {
 	got, err := Tables[listenOptions](c, "handler")
 	want := []*listenOptions{{exec: "a", timeout: 2 * time.Second, timeoutFrom: FromFile}, {timeout: time.Hour}}
 	if err != nil || !reflect.DeepEqual(got, want) {
-		t.Errorf("got %+v, %v", got, err)
+		t.Errorf("got %+v, %v; want %+v", got, err, want)
 	}
 	for config, want := range map[string]string{
 		"[handler]":                                  "each handler must begin with the line [[handler]]",
@@ -193,12 +193,12 @@ func TestReload(t *testing.T) {
 	var fresh listenOptions
 	again, err := c.Reload(&fresh)
 	if want := (listenOptions{topics: []string{"typed"}, exec: "variable", timeout: time.Hour}); err != nil || !reflect.DeepEqual(fresh, want) {
-		t.Fatalf("got %+v, %v", fresh, err)
+		t.Fatalf("got %+v, %v; want %+v", fresh, err, want)
 	}
 	before, _ := Tables[listenOptions](c, "handler")
 	after, _ := Tables[listenOptions](again, "handler")
 	if len(before) != 0 || len(after) != 1 {
-		t.Errorf("%d handlers before the reload, and %d after it", len(before), len(after))
+		t.Errorf("got %d handlers before the reload and %d after it, want 0 and 1", len(before), len(after))
 	}
 	writeConfig(t, c.ConfigPath, "[listen]\ntimeout = 'soon'")
 	if _, err := c.Reload(new(listenOptions)); err == nil {
@@ -256,7 +256,7 @@ ENVIRONMENT:
    PARLEY_CONFIG, PARLEY_LISTEN_EXEC, PARLEY_LISTEN_TIMEOUT, PARLEY_LISTEN_TOPIC
 `
 	if got := output(t, "listen -h"); got != want {
-		t.Errorf("got\n%s", got)
+		t.Errorf("got\n%s\nwant\n%s", got, want)
 	}
 }
 
@@ -301,14 +301,14 @@ func TestJSONEscapesControlCharacters(t *testing.T) {
 		t.Fatal(err)
 	}
 	if strings.ContainsFunc(strings.TrimSuffix(out.String(), "\n"), func(r rune) bool { return !strconv.IsPrint(r) }) {
-		t.Errorf("%q", out.String())
+		t.Errorf("output %q contains unprintable characters", out.String())
 	}
 	var back string
 	if err := json.Unmarshal(out.Bytes(), &back); err != nil || back != text {
 		t.Errorf("%q became %q: %v", text, back, err)
 	}
 	if !strings.Contains(out.String(), "é 漢") {
-		t.Errorf("what can be printed is escaped: %s", out.String())
+		t.Errorf("printable characters were escaped: %s", out.String())
 	}
 }
 
@@ -332,7 +332,7 @@ func FuzzConfig(f *testing.F) {
 		// key: up to 800 bytes for each one of the file, which may be decoded twice.
 		fuzzing.AllocsWithin(t, 2048*len(b)+128<<10, func() { _, err = p.readConfig(path) })
 		if fault, ok := errors.AsType[*api.Fault](err); err != nil && (!ok || fault.Code != api.CodeUsage) {
-			t.Errorf("%T %v", err, err)
+			t.Errorf("got %T %v, want a usage fault", err, err)
 		}
 	})
 }

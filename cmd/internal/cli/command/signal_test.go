@@ -21,7 +21,7 @@ func TestDelayedDuplicateSignalIsIgnored(t *testing.T) {
 		signals <- syscall.SIGTERM
 		synctest.Wait()
 		if len(signals) > 0 {
-			t.Error("the echo was left for a second signal")
+			t.Error("the duplicate signal was not consumed, so it would count as a second signal")
 		}
 		for range time.Second/echoTick - 1 {
 			ticks <- time.Now()

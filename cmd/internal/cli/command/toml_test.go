@@ -35,7 +35,7 @@ func TestLineEndingsInContext(t *testing.T) {
 	saved := Context{File: filepath.Join(t.TempDir(), "prod.toml")}
 	writeConfig(t, saved.File, "join = '''exec:echo a\r\necho b'''\r\n")
 	if err := saved.read(); err != nil || saved.Join[0] != "exec:echo a\necho b" {
-		t.Errorf("got %q, %v", saved.Join, err)
+		t.Errorf("got %q, %v; want CRLF converted to LF", saved.Join, err)
 	}
 }
 
@@ -53,7 +53,7 @@ func TestUnderscoresInKeysAndTables(t *testing.T) {
 	}
 	got, err := read("[[my_table]]\nkey_file = 'a'\n[[my_table]]\nkey-file = 'b'")
 	if err != nil || len(got) != 2 || got[0].KeyFile != "a" || got[1].KeyFile != "b" {
-		t.Errorf("got %+v, %v", got, err)
+		t.Errorf("got %+v, %v; want key files a and b", got, err)
 	}
 	for config, want := range map[string]string{
 		"[[my_table]]\n[[my-table]]":                   "both [[my-table]] and [[my_table]]",

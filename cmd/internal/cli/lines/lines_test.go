@@ -80,7 +80,7 @@ func TestResultsComeInOrder(t *testing.T) {
 			cfg.Message.Kind, cfg.Parallel = c.kind, c.parallel
 			s := Send(t.Context(), numbers(1000), cfg)
 			if s.Succeeded != 1000 || s.Stop != nil || len(r.reported) != 1000 || !slices.IsSorted(r.reported) || r.most != c.most {
-				t.Errorf("%+v: %+v with %d at once", c, s, r.most)
+				t.Errorf("%+v: got %+v with %d concurrent calls, want 1000 successes in order", c, s, r.most)
 			}
 		})
 	}
@@ -98,7 +98,7 @@ func TestSlowHandlerGetsFewLines(t *testing.T) {
 				return ctx.Err()
 			}}
 			if s := Send(t.Context(), numbers(300), r.config()); s.Succeeded != 300 {
-				t.Errorf("%v for each: %+v", each, s)
+				t.Errorf("%v per line: got %+v, want 300 successes", each, s)
 			}
 		})
 	}
@@ -150,13 +150,13 @@ func TestTimeoutCountsFromTheLatestAnswer(t *testing.T) {
 			}).config()
 			cfg.Report = func(r Result) error {
 				if f, ok := errors.AsType[*api.Fault](r.Err); ok && f.Code != api.CodeTimeout {
-					t.Errorf("%s: line %d: %v", name, r.Line, f)
+					t.Errorf("%s: line %d: got %v, want a timeout", name, r.Line, f)
 				}
 				return nil
 			}
 			began := time.Now()
 			if s := Send(t.Context(), numbers(230), cfg); s.Succeeded != c.succeeded || time.Since(began) > c.within {
-				t.Errorf("%s: %d lines have succeeded, after %v", name, s.Succeeded, time.Since(began))
+				t.Errorf("%s: got %d successes after %v, want %d within %v", name, s.Succeeded, time.Since(began), c.succeeded, c.within)
 			}
 		})
 	}
@@ -172,7 +172,7 @@ func TestFailures(t *testing.T) {
 	}{
 		"the first line": {false, map[int]error{1: errRejected}, 1, api.CodeHandlerFailed, "HANDLER FAILED: line 1"},
 		"a later line":   {false, map[int]error{3: errTimeout}, 3, api.CodePartial, "UNKNOWN: line 3"},
-		"going on": {
+		"keep going": {
 			true, map[int]error{1: errRejected, 2: errRejected, 3: errTimeout, 5: errRejected},
 			6, api.CodePartial, "HANDLER FAILED: lines 1-2, 5; UNKNOWN: line 3",
 		},
@@ -183,7 +183,7 @@ func TestFailures(t *testing.T) {
 		s := Send(t.Context(), numbers(6), cfg)
 		failures := strings.Join(s.Failures(), "; ")
 		if s.Lines != c.lines || len(r.keys) != int(c.lines) || s.Code() != c.code || failures != c.failures || (s.Stop == nil) != c.keepGoing {
-			t.Errorf("%s: %+v, %s", name, s, failures)
+			t.Errorf("%s: got %+v with failures %q, want %d lines and %q", name, s, failures, c.lines, c.failures)
 		}
 	}
 }
@@ -208,7 +208,7 @@ func TestResumePointsAtTrailingUndeliveredLines(t *testing.T) {
 	}{{away, 1}, {nil, 3}, {errTimeout, 4}, {away, 4}, {away, 4}, {api.TooLarge("the line", "2 MiB"), 7}} {
 		s.add(1, c.err)
 		if s.Resume() != c.resume {
-			t.Errorf("after line %d the rest begins at %d, want %d", s.Lines, s.Resume(), c.resume)
+			t.Errorf("after line %d: Resume() = %d, want %d", s.Lines, s.Resume(), c.resume)
 		}
 	}
 }
@@ -219,7 +219,7 @@ func TestSkippedLinesKeepTheirNumbers(t *testing.T) {
 	cfg.Message.Key, cfg.Skip, cfg.Parallel = "k", 20_000, 1
 	s := Send(t.Context(), numbers(20_002), cfg)
 	if !slices.Equal(r.keys, []string{"k/20001", "k/20002"}) || !slices.Equal(r.reported, []int64{20_001, 20_002}) || s.Last() != 20_002 {
-		t.Errorf("%q, %v, %+v", r.keys, r.reported, s)
+		t.Errorf("got keys %q, lines %v, summary %+v; want lines 20001 and 20002", r.keys, r.reported, s)
 	}
 }
 
@@ -241,7 +241,7 @@ func TestInterruptLetsQuickLinesFinish(t *testing.T) {
 		start := time.Now()
 		s := Send(ctx, numbers(9), cfg)
 		if s.Lines != 3 || s.Succeeded != 2 || !errors.Is(s.Stop, ctx.Err()) || time.Since(start) > 2*interruptGrace {
-			t.Errorf("%+v after %v", s, time.Since(start))
+			t.Errorf("got %+v after %v, want 2 of 3 lines to succeed within the grace period", s, time.Since(start))
 		}
 	})
 }
