@@ -21,7 +21,7 @@ func TestProgressLine(t *testing.T) {
 		}{
 			{files.StepWaiting, 0, 0, "f [............]   0% of 1000 KiB  waiting for b"},
 			{files.StepChecking, 100, 0, "f [............]   0% of 1000 KiB  verifying the partial copy: 100 KiB"},
-			{files.StepCopying, 400, 0, "f [####........]  40% of 1000 KiB"}, // resumed bytes are no rate
+			{files.StepCopying, 400, 0, "f [####........]  40% of 1000 KiB"}, // resumed bytes do not count toward the rate
 			{files.StepCopying, 500, 0, "f [######......]  50% of 1000 KiB  20 KiB/s  26s left"},
 			{files.StepCopying, 500, 5 * time.Second, "f [######......]  50% of 1000 KiB  no progress for 5s"},
 		} {

@@ -16,7 +16,7 @@ import (
 	"github.com/parley-mesh/parley/internal/testutil/testwait"
 )
 
-// goEntry is the public Go client as an entry point.
+// goEntry adapts the public Go client to an entryPoint.
 type goEntry struct {
 	*client.Client
 	ctx context.Context
@@ -107,7 +107,7 @@ func (g goEntry) result(id string, timeout time.Duration) report {
 		ctx, cancel := context.WithTimeout(g.ctx, timeout)
 		result, err := g.JobResult(ctx, id)
 		cancel()
-		// On a starved machine, the client returns at a short deadline before the agent has reported the job's state.
+		// On an overloaded machine, a short deadline can expire before the agent reports the job's state.
 		if !errors.Is(err, client.ErrNoAgent) || timeout > testwait.Limit/2 {
 			return reportOfGo(string(result), err)
 		}

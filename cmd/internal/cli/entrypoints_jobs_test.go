@@ -13,16 +13,16 @@ import (
 	"github.com/parley-mesh/parley/test/interop/clients"
 )
 
-// jobCase is a job, and what every entry point must report when it is asked for the result.
+// A jobCase describes a job and the result that every entry point must report for it.
 type jobCase struct {
 	name      string
 	topic     string // default: ok
 	options   api.JobOptions
 	once      bool
-	cancelled bool // right after it is stored
+	cancelled bool // cancel the job right after storing it
 
-	code  api.Code // empty: it has a result; CodeUsage: it is not stored
-	words string   // of the result or the error
+	code  api.Code // empty if the job has a result; CodeUsage if it must be rejected
+	words string   // expected substring of the result or error
 	ran   string
 }
 
@@ -47,7 +47,6 @@ func jobCases() []jobCase {
 	}
 }
 
-// resultFunc waits for the result of a job.
 type resultFunc func(id string, timeout time.Duration) report
 
 func (c jobCase) check(t *testing.T, m *mesh, e entryPoint) {
@@ -72,11 +71,11 @@ func (c jobCase) check(t *testing.T, m *mesh, e entryPoint) {
 	switch id := got.body; c.code {
 	case api.CodeUsage:
 	case api.CodeTimeout:
-		// On a starved machine a short timeout can end before the agent has answered.
+		// On an overloaded machine, a short timeout can expire before the agent answers.
 		for timeout := 50 * time.Millisecond; !matches(got) && timeout < testwait.Limit/2; timeout *= 4 {
 			got = e.result(id, timeout)
 			if got.exit != api.ExitCode(api.CodeTimeout) && got.exit != api.ExitCode(api.CodeUnreachable) {
-				break // starvation does not explain this result
+				break // load does not explain this result
 			}
 		}
 	default:

@@ -22,7 +22,8 @@ import (
 	"github.com/parley-mesh/parley/internal/testutil/testwait"
 )
 
-// handlerError is what listeners answer on the topic "fails". It names flags, which nothing may rewrite.
+// handlerError is the error that listeners return for the topic "fails". It contains flag names, which entry points
+// must not rewrite.
 const handlerError = "usage: tool --timeout N --wait"
 
 // mesh is a cluster of agents in this process:
@@ -37,12 +38,12 @@ type mesh struct {
 	dir     string
 	running sync.WaitGroup
 	agents  map[string]*admin.Client
-	info    api.Info // of a
+	info    api.Info // of agent a
 	token   string
 	http    *http.Client
 
 	mu       sync.Mutex
-	received map[string][]string // nodes, by body
+	received map[string][]string // the nodes that received each body
 	released sync.Map            // the bodies of messages on the topic "held" that may be answered
 }
 
@@ -59,7 +60,8 @@ func startMesh(t *testing.T) *mesh {
 			agent.Close()
 		}
 	})
-	// Another test process may reuse the port of a node that has gone. A shared cluster name would merge the clusters.
+	// Another test process may reuse the port of a stopped node. A unique cluster name keeps the two clusters from
+	// merging.
 	t.Setenv("PARLEY_CLUSTER", filepath.Base(m.dir))
 	m.info = m.startAgent("a", "--http", "127.0.0.1:0", "--data-dir", filepath.Join(m.dir, "data"))
 	token, err := os.ReadFile(m.info.HTTP.TokenFile)
@@ -112,7 +114,7 @@ func (m *mesh) hasSubscriber(topic string) bool {
 	return r.Published.Nodes == 1
 }
 
-// keyOwnedBy returns a key that belongs to a member of @pair.
+// keyOwnedBy returns an owner key that maps to the given member of @pair.
 func (m *mesh) keyOwnedBy(member string) string {
 	for i := range 100 {
 		key := strconv.Itoa(i)
@@ -124,13 +126,12 @@ func (m *mesh) keyOwnedBy(member string) string {
 	return ""
 }
 
-// listen attaches a listener to an agent.
 func (m *mesh) listen(node string, opts api.ListenOptions) {
 	opts.Answer, opts.Slots = true, 64
 	m.answer(node, m.agents[node].Listen(m.ctx, opts))
 }
 
-// answer records each message of a listener, and answers it as its topic says.
+// answer records each message that a listener receives. The topic selects the reply.
 func (m *mesh) answer(node string, records iter.Seq2[api.ListenerEvent, error]) {
 	m.running.Go(func() {
 		var session string
@@ -171,7 +172,7 @@ func (m *mesh) answerWhenReleased(node, session string, r api.ListenerEvent) {
 	}
 }
 
-// receivers names the nodes whose listeners got body, sorted.
+// receivers returns the sorted names of the nodes whose listeners received body.
 func (m *mesh) receivers(body []byte) string {
 	m.mu.Lock()
 	defer m.mu.Unlock()

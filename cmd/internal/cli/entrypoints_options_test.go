@@ -18,7 +18,7 @@ import (
 // rawFunc sends d with the raw options of c.
 type rawFunc func(c apitest.OptionCase, d api.Delivery) report
 
-// inexpressible is the report of a typed entry point for a value such as an empty duration.
+// inexpressible is reported by a typed entry point that cannot express an option value, such as an empty duration.
 var inexpressible = report{exit: -2}
 
 var jobID = regexp.MustCompile(`/\d{19}$`)

@@ -26,20 +26,20 @@ import (
 	"github.com/parley-mesh/parley/test/interop/clients"
 )
 
-// deliveryCase is a message, and what every entry point must report of it.
+// A deliveryCase describes a message and the outcome that every entry point must report for it.
 type deliveryCase struct {
 	name     string
 	kind     string // default: send
 	to       api.SendOptions
 	timeout  time.Duration // default: testwait.Limit
 	tooLarge bool
-	killed   bool                              // its first caller goes away while the handler runs, and the message is sent again
-	during   func(m *mesh, to api.SendOptions) // runs while the call is under way; to has a topic and group of its own
+	killed   bool                              // the first caller is killed while the handler runs, and the message is sent again
+	during   func(m *mesh, to api.SendOptions) // runs during the call, which then uses a unique topic and group
 
 	code     api.Code // empty: success
 	outcome  string
-	words    string // of the error
-	wantHint bool   // its sender may have taken a subscriber for a listener, or the reverse
+	words    string // expected substring of the error
+	wantHint bool   // the sender may have confused subscribers with listeners, so programs get a hint
 	ran      string // the nodes whose listeners get the message
 }
 
@@ -50,7 +50,8 @@ func deliveryCases(m *mesh) []deliveryCase {
 		m.listen("c", api.ListenOptions{Topics: []string{to.Topic}, Groups: []string{to.Node}})
 	}
 	return []deliveryCase{
-		// These come first: a node that has left counts as down only within broadcast.RestartWindow.
+		// These cases must run first, because a node that has left counts as down only within
+		// broadcast.RestartWindow.
 		{name: "broadcast with a member down", kind: broadcast, to: api.SendOptions{Node: "@role=web", Topic: "ok"}, code: api.CodePartial, words: "1 of 2 nodes", ran: "b"},
 		{name: "broadcast with a member down, alive", kind: broadcast, to: api.SendOptions{Node: "@role=web", Topic: "ok", Alive: true}, ran: "b"},
 
@@ -101,7 +102,7 @@ func deliveryCases(m *mesh) []deliveryCase {
 	}
 }
 
-// report is what an entry point says of a message.
+// A report is the outcome of a message, as an entry point reports it.
 type report struct {
 	exit    int
 	outcome string
@@ -114,12 +115,12 @@ func (r report) subscribersUnknown() bool {
 	return strings.Contains(r.message, "may have missed subscribers") || strings.Contains(r.message, "its subscribers are unknown")
 }
 
-// entryPoint is one way into the program.
+// An entryPoint is an interface for sending messages, such as the command line, the gateway or a client.
 type entryPoint struct {
 	name       string
 	kinds      []string
 	dryRun     bool
-	program    bool // it has no command line
+	program    bool // an API rather than a command line
 	noKeys     bool
 	onlyKilled bool
 	immortal   bool // its caller cannot be killed
@@ -127,13 +128,14 @@ type entryPoint struct {
 	result     resultFunc // nil if it stores no jobs
 }
 
-// deliverFunc sends a message. The end of ctx kills the caller.
+// A deliverFunc sends a message. Canceling ctx kills the caller.
 type deliverFunc func(ctx context.Context, d api.Delivery, timeout time.Duration) report
 
-// allKinds has send first, and last the outbox, which a temporary node lacks.
+// allKinds is ordered so that tests can slice it: send comes first, and outbox, which a temporary node lacks, comes
+// last.
 var allKinds = []string{api.KindSend, api.KindRequest, api.KindBroadcast, api.KindPublish, api.KindPush, api.KindOutbox}
 
-// The same message has the same outcome, and reaches the same listeners, whichever way it takes.
+// A message has the same outcome and reaches the same listeners through every entry point.
 func TestEntryPointsAgree(t *testing.T) {
 	m := startMesh(t)
 	all, goClient := allKinds, m.goClient()
@@ -154,7 +156,7 @@ func TestEntryPointsAgree(t *testing.T) {
 	checkRawOptions(t, m, "go", goClient.raw)
 }
 
-// So it does through each client, by the socket and by the gateway.
+// The Python and JavaScript clients pass the same cases, through the socket and through the gateway.
 func TestClientsAgreeWithEntryPoints(t *testing.T) {
 	clients.Dir(t)
 	for _, language := range []clients.Language{clients.Python, clients.JavaScript} {
@@ -172,8 +174,8 @@ func TestClientsAgreeWithEntryPoints(t *testing.T) {
 }
 
 func checkCases(t *testing.T, m *mesh, entries []entryPoint) {
-	// The calls mostly wait, so more of them run at once than t.Parallel would allow.
-	// Too many would starve the agents, which share this process.
+	// The calls mostly wait, so run more of them concurrently than t.Parallel would allow. The limit protects the
+	// agents, which share this process.
 	var calls sync.WaitGroup
 	defer calls.Wait()
 	slots := make(chan struct{}, min(8*runtime.GOMAXPROCS(0), 32))
@@ -208,7 +210,7 @@ func (e entryPoint) supports(c deliveryCase) bool {
 	return slices.Contains(e.kinds, cmp.Or(c.kind, api.KindSend))
 }
 
-// killCaller sends d, and ends the caller while the handler runs. The handler goes on until the caller has gone.
+// killCaller sends d and kills the caller while the handler is running. It releases the handler afterward.
 func (e entryPoint) killCaller(t *testing.T, m *mesh, d api.Delivery) {
 	ctx, kill := context.WithCancel(m.ctx)
 	var caller sync.WaitGroup
@@ -216,7 +218,7 @@ func (e entryPoint) killCaller(t *testing.T, m *mesh, d api.Delivery) {
 	testwait.For(t, "the handler runs", func() bool { return m.receivers(d.Body) != "" })
 	kill()
 	caller.Wait()
-	time.Sleep(100 * time.Millisecond) // for a wrong cancellation to arrive
+	time.Sleep(100 * time.Millisecond) // give an erroneous cancellation time to arrive
 	m.release(d.Body)
 }
 
@@ -238,7 +240,7 @@ func (c deliveryCase) check(t *testing.T, m *mesh, e entryPoint) {
 			meantime(m, to)
 		})
 	}
-	if e.dryRun && c.ran != "" { // it cannot know what the handler would do
+	if e.dryRun && c.ran != "" { // a dry run cannot predict the handler's result
 		c = deliveryCase{}
 	}
 	exit := 0
@@ -253,13 +255,13 @@ func (c deliveryCase) check(t *testing.T, m *mesh, e entryPoint) {
 	if (d.Kind == api.KindPush || d.Kind == api.KindOutbox) && c.ran != "" && got.exit == 0 {
 		testwait.For(t, "the message arrives", func() bool { return m.receivers(d.Body) != "" })
 	}
-	// On a starved machine a short timeout can end before the step that the case is about.
+	// On an overloaded machine, a short timeout can expire before the call reaches the step under test.
 	for c.timeout > 0 && !matches(got) && timeout < testwait.Limit/2 {
 		timeout *= 4
 		d.Body = append(d.Body, '+')
 		got = e.deliver(m.ctx, d, timeout)
 	}
-	// Starved nodes can also take longer than pubsub.Config.InterestWait to report their subscribers.
+	// Overloaded nodes can also take longer than pubsub.Config.InterestWait to report their subscribers.
 	for start := time.Now(); got.subscribersUnknown() && time.Since(start) < testwait.Limit; {
 		t.Logf("retrying after: %s", got.message)
 		time.Sleep(100 * time.Millisecond) // a repeated publish fails immediately while a node is silent
@@ -287,7 +289,8 @@ func options(d api.Delivery) url.Values {
 	return q
 }
 
-// command returns an entry point that runs the command name, or else that of the message's kind.
+// command returns a deliverFunc that runs the named command. If name is empty, the message's kind selects the
+// command.
 func (m *mesh) command(name string, flags ...string) deliverFunc {
 	return func(ctx context.Context, d api.Delivery, timeout time.Duration) report {
 		return reportOfCommand(ctx, d.Body, commandLine(name, d, options(d), timeout, flags...)...)
@@ -323,7 +326,7 @@ func reportOfCommand(ctx context.Context, input []byte, args ...string) report {
 	return report{exit, outcomeInText.FindString(stderr.String()), stderr.String(), lines[len(lines)-1]}
 }
 
-// secondLine sends d with --lines. The first line goes by a route, and later ones by a session.
+// secondLine sends d as the second line of --lines, because only lines after the first use the streaming session.
 func (m *mesh) secondLine(ctx context.Context, d api.Delivery, timeout time.Duration) report {
 	m.release([]byte("first"))
 	d.Body = append([]byte("first\n"), d.Body...)
@@ -392,7 +395,7 @@ func (m *mesh) reportOfRequest(req *http.Request) report {
 	return reportOf(&f)
 }
 
-// fields returns the node and the options of d as frames and clients take them.
+// fields returns the node and options of d in the form that frames and clients accept.
 func fields(d api.Delivery) (node string, set map[string]any) {
 	set = make(map[string]any)
 	for name, value := range options(d) {

@@ -16,10 +16,10 @@ import (
 	"github.com/parley-mesh/parley/status"
 )
 
-// cannedAgent answers each path with its text, which may be a fault.
+// cannedAgent returns a client of a fake agent that answers each path with a fixed JSON text, which may be a fault.
 func cannedAgent(t *testing.T, answers map[string]string) *admin.Client {
 	t.Helper()
-	t.Chdir(t.TempDir()) // the path of a socket is short
+	t.Chdir(t.TempDir()) // keeps the socket path short
 	socket, err := net.Listen("unix", "agent.sock")
 	if err != nil {
 		t.Fatal(err)

@@ -17,7 +17,7 @@ func TestPlainJSONCoversEveryField(t *testing.T) {
 	}
 }
 
-// FuzzPlainJSON compares the fast path to print a message with the general one.
+// FuzzPlainJSON compares the fast path for printing a message with the general path.
 func FuzzPlainJSON(f *testing.F) {
 	fuzzing.Add(f, []byte(`publish|7|node1|10.0.0.5:1|@g|a.b|{"x":"\\ <&>"}`))
 	fuzzing.Add(f, []byte("||||||"))

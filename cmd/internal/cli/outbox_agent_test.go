@@ -16,7 +16,7 @@ import (
 	"github.com/parley-mesh/parley/internal/control/socket/sockettest"
 )
 
-// runAgainst runs a command against a socket at which agent answers, and returns the exit code.
+// runAgainst runs a command against a fake agent and returns the exit code.
 func runAgainst(t *testing.T, agent http.HandlerFunc, stdout io.Writer, args ...string) int {
 	path := filepath.Join(sockettest.ShortDir(t), "a.sock")
 	l, err := net.Listen("unix", path)

@@ -23,8 +23,7 @@ func TestTable(t *testing.T) {
 	}
 }
 
-// An error is one line, and nothing in it can move a cursor: parts of it come
-// from other nodes.
+// An error is printed as one line with control characters escaped, because parts of it come from other nodes.
 func TestReport(t *testing.T) {
 	for _, c := range []struct {
 		err  error

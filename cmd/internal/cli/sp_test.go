@@ -9,7 +9,8 @@ import (
 	"github.com/parley-mesh/parley/internal/testutil/testwait"
 )
 
-// onListening calls its function with the address in a note of "parley sp", before that goes on.
+// onListening is a writer that calls itself with the address when "parley sp" prints "listening at". The command is
+// blocked during the call.
 type onListening func(url string)
 
 func (f onListening) Write(p []byte) (int, error) {

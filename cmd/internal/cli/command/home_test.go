@@ -8,7 +8,7 @@ import (
 	"testing"
 )
 
-// newHome gives the test a home directory, and another working directory.
+// newHome sets a temporary home directory and a separate working directory.
 func newHome(t *testing.T) string {
 	home := t.TempDir()
 	t.Setenv("HOME", home)

@@ -18,7 +18,7 @@ import (
 	"github.com/parley-mesh/parley/internal/testutil/fuzzing"
 )
 
-// sendOptions have the global --timeout.
+// sendOptions uses the global --timeout.
 type sendOptions struct {
 	AgentOptions
 	JoinOptions
@@ -46,7 +46,7 @@ func (o *sendOptions) Flags(f *Flags) {
 
 func (*sendOptions) Run(context.Context, *Invocation) error { return nil }
 
-// listenOptions have a --timeout of their own. They are also the keys of a [[handler]].
+// listenOptions defines a local --timeout. It also provides the keys of a [[handler]] table.
 type listenOptions struct {
 	topics      []string
 	exec        string
@@ -77,7 +77,7 @@ func testProgram() *Program {
 	}
 }
 
-// testConsole has the variables of env, which are NAME=VALUE.
+// testConsole returns a Console with the given NAME=VALUE environment.
 func testConsole(env ...string) *Console {
 	return &Console{Stdout: new(bytes.Buffer), Stderr: new(bytes.Buffer), LookupEnv: func(name string) (string, bool) {
 		for _, pair := range env {
@@ -271,7 +271,7 @@ func TestCompletion(t *testing.T) {
 		{line: "__complete=s", want: "send"},
 		{line: "__complete=--t listen", want: "--timeout --topic"},
 		{line: "__complete=--topic=o send", want: "--topic=orders"},
-		{line: "__complete= send -a x", want: "node-of-x"}, // and nothing that a shell would interpret
+		{line: "__complete= send -a x", want: "node-of-x"}, // candidates with shell syntax are omitted
 		{line: "__complete= send", env: "PARLEY_AGENT=y", want: "node-of-y"},
 		{line: "__complete= send", env: "PARLEY_TIMEOUT=soon", want: ""},
 		{line: "__complete= send -t", env: "PARLEY_TIMEOUT=soon", want: "alerts orders"},
@@ -312,7 +312,8 @@ func TestJSONEscapesControlCharacters(t *testing.T) {
 	}
 }
 
-// FuzzConfig checks that a configuration file is either read or a usage error, in memory that is linear in its size.
+// FuzzConfig checks that reading a configuration file succeeds or returns a usage error, and that memory use is
+// linear in the file size.
 func FuzzConfig(f *testing.F) {
 	fuzzing.Add(f, []byte("agent = \"node1\"\nsend.join = [\"a:1\", \"b\"]\ntimeout = \"4s\"\n[[handler]]\ntopic = 1\n"))
 	fuzzing.Add(f, []byte("timeout = 1979-05-27T07:32:00Z\n[[agent]]\nname = 'x'"))
@@ -328,8 +329,8 @@ func FuzzConfig(f *testing.F) {
 			t.Fatal(err)
 		}
 		var err error
-		// Package toml copies the name of the table for each
-		// key: up to 800 bytes for each one of the file, which may be decoded twice.
+		// Package toml copies the table name for each key, which costs up to 800 bytes per input byte. The file may
+		// be decoded twice.
 		fuzzing.AllocsWithin(t, 2048*len(b)+128<<10, func() { _, err = p.readConfig(path) })
 		if fault, ok := errors.AsType[*api.Fault](err); err != nil && (!ok || fault.Code != api.CodeUsage) {
 			t.Errorf("got %T %v, want a usage fault", err, err)

@@ -8,7 +8,8 @@ import (
 	"time"
 )
 
-// A process that stands still between the two signals of timeout(1) gets one tick for all that time.
+// timeout(1) sends its signal twice. A process that is suspended between the two receives only one tick for the whole
+// delay.
 func TestDelayedDuplicateSignalIsIgnored(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		signals, ticks, over := make(chan os.Signal, 1), make(chan time.Time), make(chan struct{})

@@ -27,8 +27,7 @@ func TestRun(t *testing.T) {
 	}
 }
 
-// TestInterrupted: Ctrl-C ends the demo with an error and closes its nodes,
-// whichever step it hits.
+// Ctrl-C makes the demo return an error and close its nodes.
 func TestInterrupted(t *testing.T) {
 	t.Parallel()
 	ctx, cancel := context.WithCancel(t.Context())
@@ -38,7 +37,7 @@ func TestInterrupted(t *testing.T) {
 	}
 }
 
-// cancelAfter cancels when a text was written.
+// cancelAfter is a writer that calls cancel when text is written.
 type cancelAfter struct {
 	cancel func()
 	text   []byte

@@ -31,7 +31,7 @@ func numbers(n int) io.Reader {
 	return strings.NewReader(b.String())
 }
 
-// receiver handles the lines of numbers, and records what it sees.
+// A receiver handles the lines that numbers produces and records the calls.
 type receiver struct {
 	handle func(ctx context.Context, n int) error
 
@@ -86,7 +86,7 @@ func TestResultsComeInOrder(t *testing.T) {
 	}
 }
 
-// Lines that wait for one slow handler must not use up their timeout.
+// Lines that are queued behind a slow handler must not time out.
 func TestSlowHandlerGetsFewLines(t *testing.T) {
 	for _, each := range []time.Duration{50 * time.Millisecond, 600 * time.Millisecond, 4 * time.Second} {
 		synctest.Test(t, func(t *testing.T) {
@@ -104,11 +104,11 @@ func TestSlowHandlerGetsFewLines(t *testing.T) {
 	}
 }
 
-// oneSlot is a handler that takes one line at a time, in order.
+// oneSlot returns a receiver that handles one line at a time, in order.
 func oneSlot(timeOf func(n int) time.Duration) *receiver {
 	slot := make(chan struct{}, 1)
 	return &receiver{handle: func(ctx context.Context, n int) error {
-		time.Sleep(time.Duration(n)) // lines that begin together arrive in order
+		time.Sleep(time.Duration(n)) // makes lines that start together arrive in order
 		outcome := api.NotDelivered
 		select {
 		case slot <- struct{}{}:
@@ -126,7 +126,7 @@ func oneSlot(timeOf func(n int) time.Duration) *receiver {
 	}}
 }
 
-// The first 200 lines are quick, so the window is wide when the others come.
+// The first 200 lines are fast, so the window is large when the slow lines start.
 func TestTimeoutCountsFromTheLatestAnswer(t *testing.T) {
 	const timeout = 5 * time.Second
 	for name, c := range map[string]struct {
