@@ -282,7 +282,7 @@ var securityClaims = map[string][]string{
 	},
 	"With a scoped token or ticket": {
 		"cmd/internal/agent/server.TestScopesAgainstEveryRoute", "cmd/internal/agent/session.TestScopesAgainstEveryFrame",
-		"cmd/internal/agent/server.TestNewTokensEndWhatLostARight", "cmd/parley.TestReloadAppliesTokens",
+		"cmd/internal/agent/server.TestReplacingTokensClosesStreamsThatLostRights", "cmd/parley.TestReloadAppliesTokens",
 		"cmd/internal/agent/session.TestScopesReachOnlyJobsOfTheirTopics",
 	},
 	"At the monitor": {"cmd/parley.TestMonitor"},
@@ -290,7 +290,7 @@ var securityClaims = map[string][]string{
 		"internal/net/discover.TestMulticastStaysInItsNetwork", "cluster.TestSeedCommand", "cmd/parley.TestSeedsFromACommand",
 	},
 	"At the HTTP gateway": {
-		"cmd/internal/agent/server.TestToken", "cmd/internal/agent/server.TestSecurityOrder", "cmd/internal/agent/server.TestHost",
+		"cmd/internal/agent/server.TestToken", "cmd/internal/agent/server.TestUnauthenticatedRequestsAllGetTheSameResponse", "cmd/internal/agent/server.TestUnknownHostIsRejected",
 		"cmd/internal/agent/server.TestOrigin", "cmd/internal/agent/server.TestPaths", "cmd/internal/agent/server.TestTickets",
 		"cmd/internal/agent/server.TestConnectionsAreBounded", "cmd/internal/agent/server.TestStreamsAreBounded", "cmd/internal/agent/server.TestBodiesAreBounded",
 		"cmd/internal/agent/server.TestSlowRequests",

@@ -37,12 +37,12 @@ func TestCallsReachTheAgent(t *testing.T) {
 		{"members", "GET", "/v1/members", "", "", "members", 200, `{"members":[{"name":"node1","addr":"127.0.0.1:7946","status":"alive","tags":{"role":"web"},"services":{"unicast-rep":"tcp://127.0.0.1:1"},"instance":"1f","epoch":7,"since":"2026-07-01T12:00:00.5Z","self":true,"stale":true}`},
 	} {
 		t.Run(test.name, func(t *testing.T) {
-			before := len(r.agent.wasAsked())
+			before := len(r.agent.recordedCalls())
 			got := r.do(test.method, test.path, test.body, test.header)
 			if got.status != test.status || !strings.HasPrefix(got.body, test.answer) {
 				t.Errorf("%d %s, want %d %s", got.status, got.body, test.status, test.answer)
 			}
-			if asked := r.agent.wasAsked()[before:]; !slices.Equal(asked, []string{test.asked}) {
+			if asked := r.agent.recordedCalls()[before:]; !slices.Equal(asked, []string{test.asked}) {
 				t.Errorf("the agent was asked %q, want %q", asked, test.asked)
 			}
 			if got.header.Get("Cache-Control") != "no-store" || got.header.Get("X-Content-Type-Options") != "nosniff" {
@@ -88,7 +88,7 @@ func TestInvalidParametersAreRejected(t *testing.T) {
 	if got.status != 400 || !strings.Contains(got.body, "more than one topic") {
 		t.Errorf("two topics: got %d %s, want 400", got.status, got.body)
 	}
-	if asked := r.agent.wasAsked(); len(asked) > 0 {
+	if asked := r.agent.recordedCalls(); len(asked) > 0 {
 		t.Errorf("got agent calls %q, want none", asked)
 	}
 }
@@ -98,7 +98,7 @@ func TestFaultsCarryStatusAndOutcome(t *testing.T) {
 	r := newRig(t, nil)
 	for _, code := range api.Codes() {
 		for _, outcome := range []string{api.NotDelivered, api.Unknown, api.HandlerFailed} {
-			r.agent.say(fmt.Errorf("wrapped: %w", api.NewFault(code, outcome, "what, whom\xff", errors.New("cause"))))
+			r.agent.setErr(fmt.Errorf("wrapped: %w", api.NewFault(code, outcome, "what, whom\xff", errors.New("cause"))))
 			got := r.do("POST", "/v1/nodes/n/send", "x")
 			want := api.Fault{Code: code, Message: "what, whom\uFFFD", Outcome: outcome}
 			if f := got.fault(t); outcome == api.NotDelivered && got.status != statusOf(code) || !reflect.DeepEqual(f, want) {
@@ -106,7 +106,7 @@ func TestFaultsCarryStatusAndOutcome(t *testing.T) {
 			}
 		}
 	}
-	r.agent.say(errors.New("out of the blue"))
+	r.agent.setErr(errors.New("out of the blue"))
 	if got := r.do("POST", "/v1/nodes/n/send", "x"); got.status != 424 || got.fault(t).Outcome != api.Unknown {
 		t.Errorf("plain error: got %d %s, want 424 with an unknown outcome", got.status, got.body)
 	}
@@ -161,7 +161,7 @@ func TestPanicIsRecoveredAndHidden(t *testing.T) {
 	}
 }
 
-type panicking struct{ *puppet }
+type panicking struct{ *fakeAgent }
 
 func (panicking) Members(context.Context) ([]api.Member, error) { panic("secret") }
 
@@ -187,7 +187,7 @@ func TestWrongMethodIsRejected(t *testing.T) {
 			}
 		}
 	}
-	if asked := r.agent.wasAsked(); len(asked) > 0 {
+	if asked := r.agent.recordedCalls(); len(asked) > 0 {
 		t.Errorf("got agent calls %q, want none", asked)
 	}
 }
@@ -197,7 +197,7 @@ func TestNoRetryStatusAfterHandling(t *testing.T) {
 	r := newRig(t, nil)
 	for _, code := range api.Codes() {
 		for _, outcome := range []string{api.Unknown, api.HandlerFailed} {
-			r.agent.say(api.NewFault(code, outcome, "why", nil))
+			r.agent.setErr(api.NewFault(code, outcome, "why", nil))
 			for _, path := range []string{"/v1/nodes/n/send", "/v1/nodes/n/request", "/v1/broadcast"} {
 				if got := r.do("POST", path, "x"); got.status != 424 || got.header.Get("Retry-After") != "" || got.fault(t).Code != code {
 					t.Errorf("%s, %s, %s: got %d %v, want 424 without Retry-After", path, code, outcome, got.status, got.header)
@@ -211,7 +211,7 @@ func TestIdempotencyKey(t *testing.T) {
 	t.Parallel()
 	r := newRig(t, nil)
 	lastKey := func() string {
-		asked := r.agent.wasAsked()
+		asked := r.agent.recordedCalls()
 		_, key, _ := strings.Cut(asked[len(asked)-1], `"x"`)
 		return key
 	}
@@ -267,7 +267,7 @@ func TestAdviceIsWordedByTheEntryPoint(t *testing.T) {
 	r := newRig(t, nil)
 	const reason = "usage: tool --timeout N --wait"
 	advice := api.Advise("try %s, %s, %s or %s", api.OptionWait, api.OptionOwner, api.OptionKey, api.Command("listen --topic t"))
-	r.agent.say(api.Explain(api.CodeNoListener, api.NotDelivered, reason, advice, nil))
+	r.agent.setErr(api.Explain(api.CodeNoListener, api.NotDelivered, reason, advice, nil))
 
 	f := r.do("POST", "/v1/nodes/n/send", "x").fault(t)
 	if want := reason + `; try wait=true, owner, Idempotency-Key or "parley listen --topic t"`; f.Message != want || f.Reason != "" {

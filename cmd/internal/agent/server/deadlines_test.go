@@ -24,7 +24,7 @@ func (l pipeListener) Addr() net.Addr { return &net.TCPAddr{} }
 
 // simulate sends request to a gateway with the default limits, in simulated time.
 // The connection has no buffer, so a write waits for its reader.
-func simulate(t *testing.T, a *puppet, request string) (*HTTPServer, net.Conn) {
+func simulate(t *testing.T, a *fakeAgent, request string) (*HTTPServer, net.Conn) {
 	l, err := ListenHTTP(HTTPConfig{Addr: "127.0.0.1:0", Tokens: oneToken})
 	noError(t, err)
 	l.Close() // a real Accept would stop the clock
@@ -66,7 +66,7 @@ func TestSlowRequests(t *testing.T) {
 		{"GET /v1/members HTTP/1.1\r\n" + auth + long, ""},
 	} {
 		synctest.Test(t, func(t *testing.T) {
-			g, c := simulate(t, newPuppet(), test.request)
+			g, c := simulate(t, newFakeAgent(), test.request)
 			go func() {
 				for err := error(nil); err == nil; time.Sleep(700 * time.Millisecond) {
 					_, err = io.WriteString(c, "x")
@@ -84,7 +84,7 @@ func TestSlowRequests(t *testing.T) {
 // A call may take longer than the deadlines for its body and its response.
 func TestSlowAnswer(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		a := newPuppet()
+		a := newFakeAgent()
 		a.block = make(chan struct{})
 		_, c := simulate(t, a, "POST /v1/nodes/n/request?timeout=2m HTTP/1.1\r\n"+auth+"Content-Length: 1\r\n\r\nx")
 		time.Sleep(time.Minute)
@@ -98,7 +98,7 @@ func TestSlowAnswer(t *testing.T) {
 // Proxies reuse a connection for a minute.
 func TestIdleConnections(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		_, c := simulate(t, newPuppet(), "GET /v1/members HTTP/1.1\r\n"+auth+"\r\n")
+		_, c := simulate(t, newFakeAgent(), "GET /v1/members HTTP/1.1\r\n"+auth+"\r\n")
 		start := time.Now()
 		if got := untilClosed(t, c); !strings.HasPrefix(got, "HTTP/1.1 200") || time.Since(start) <= time.Minute {
 			t.Errorf("closed after %v with %s, want status 200 and more than a minute", time.Since(start), got)
@@ -107,9 +107,9 @@ func TestIdleConnections(t *testing.T) {
 }
 
 // wantCutOff checks that the gateway closes the stream of a stalled client and acknowledges no message.
-func wantCutOff(t *testing.T, request string, before func(*puppet, net.Conn)) {
+func wantCutOff(t *testing.T, request string, before func(*fakeAgent, net.Conn)) {
 	synctest.Test(t, func(t *testing.T) {
-		a := newPuppet()
+		a := newFakeAgent()
 		g, c := simulate(t, a, request)
 		readSome(c)
 		before(a, c)
@@ -124,7 +124,7 @@ func wantCutOff(t *testing.T, request string, before func(*puppet, net.Conn)) {
 func readSome(c net.Conn) { c.Read(make([]byte, 4096)) }
 
 func TestSlowReader(t *testing.T) {
-	wantCutOff(t, "GET /v1/messages HTTP/1.1\r\n"+auth+"\r\n", func(a *puppet, _ net.Conn) { a.records <- message(1, "x") })
+	wantCutOff(t, "GET /v1/messages HTTP/1.1\r\n"+auth+"\r\n", func(a *fakeAgent, _ net.Conn) { a.records <- message(1, "x") })
 }
 
 const openWebsocket = "GET /v1/ws HTTP/1.1\r\n" + auth +
@@ -137,8 +137,8 @@ func writeFrame(c net.Conn, text string) {
 
 // A client that answers no ping, or does not read, is cut off.
 func TestDeadWebsocket(t *testing.T) {
-	wantCutOff(t, openWebsocket, func(_ *puppet, c net.Conn) { readSome(c) })
-	wantCutOff(t, openWebsocket, func(a *puppet, c net.Conn) {
+	wantCutOff(t, openWebsocket, func(_ *fakeAgent, c net.Conn) { readSome(c) })
+	wantCutOff(t, openWebsocket, func(a *fakeAgent, c net.Conn) {
 		writeFrame(c, `{"type":"listen"}`)
 		readSome(c)
 		a.records <- message(1, "x")
@@ -158,7 +158,7 @@ func TestCallWithKeyOutlivesItsClient(t *testing.T) {
 		{openWebsocket, `{"type":"send","node":"n","key":"k"}`, defaultCallTimeout},
 	} {
 		synctest.Test(t, func(t *testing.T) {
-			a := newPuppet()
+			a := newFakeAgent()
 			a.block = make(chan struct{})
 			g, c := simulate(t, a, test.request)
 			if test.frame != "" {

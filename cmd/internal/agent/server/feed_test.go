@@ -12,12 +12,12 @@ import (
 	"github.com/parley-mesh/parley/internal/testutil/testwait"
 )
 
-func (s *puppet) Subscribe(ctx context.Context, opts api.ListenOptions) iter.Seq2[api.ListenerEvent, error] {
+func (s *fakeAgent) Subscribe(ctx context.Context, opts api.ListenOptions) iter.Seq2[api.ListenerEvent, error] {
 	return s.Listen(ctx, opts)
 }
 
 // publish fails for the body "partial".
-func (s *puppet) publish(ctx context.Context, d api.Delivery) (api.Published, error) {
+func (s *fakeAgent) publish(ctx context.Context, d api.Delivery) (api.Published, error) {
 	p := api.Published{Topic: d.Topic, Nodes: 1, Complete: true}
 	if d.Acked {
 		p.Handled = []string{"a"}
@@ -25,7 +25,7 @@ func (s *puppet) publish(ctx context.Context, d api.Delivery) (api.Published, er
 	if some := []string{"a"}; string(d.Body) == "partial" {
 		p = api.Published{Handled: some, Lacking: some, Down: some, Denied: some, Similar: "t", Failed: map[string]api.Failure{"b": {Error: "why", Outcome: api.Unknown}}}
 	}
-	return p, s.note(ctx, "publish %+v %q", d.SendOptions, d.Body)
+	return p, s.record(ctx, "publish %+v %q", d.SendOptions, d.Body)
 }
 
 func (s *stream) expect(name, part string) (id string) {
@@ -100,7 +100,7 @@ func TestIdleFeedsAreBounded(t *testing.T) {
 }
 
 // topics exercises the responses and events that are specific to topics.
-func (w *witness) topics() {
+func (w *specChecker) topics() {
 	const publish = "POST " + pathTopic
 	w.call(publish, 202, "?keep=true&require=true", "x")
 	w.call(publish, 200, "?acked=true", "x")

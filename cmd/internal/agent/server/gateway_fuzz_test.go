@@ -36,7 +36,7 @@ func FuzzGatewayRequest(f *testing.F) {
 	if err != nil {
 		f.Fatal(err)
 	}
-	g := serveGateway(l, newPuppet(), slog.New(slog.DiscardHandler), defaultLimits())
+	g := serveGateway(l, newFakeAgent(), slog.New(slog.DiscardHandler), defaultLimits())
 	f.Cleanup(func() { g.Close() })
 	g.abandoned.left = 0 // no call outlives its request
 	gone, cancel := context.WithCancel(context.Background())
@@ -46,17 +46,17 @@ func FuzzGatewayRequest(f *testing.F) {
 		if err != nil {
 			return
 		}
-		var a *puppet
+		var a *fakeAgent
 		var w *httptest.ResponseRecorder
 		fuzzing.LibraryAllocs(t, len(data), func() {
-			a, w = newPuppet(), httptest.NewRecorder()
+			a, w = newFakeAgent(), httptest.NewRecorder()
 			g.agent = a
 			g.ServeHTTP(w, request().WithContext(gone)) // streams end at once
 		})
 		r := request()
 		known := strings.HasSuffix(strings.TrimSpace(r.Header.Get("Authorization")), token)
-		if !known && (w.Code < 400 && r.Method != "OPTIONS" || len(a.wasAsked()) > 0) {
-			t.Errorf("a stranger gets %d, and the agent was asked %q", w.Code, a.wasAsked())
+		if !known && (w.Code < 400 && r.Method != "OPTIONS" || len(a.recordedCalls()) > 0) {
+			t.Errorf("a stranger gets %d, and the agent was asked %q", w.Code, a.recordedCalls())
 		}
 		if r.Host != "" && !hostAllowed(r.Host, l.hosts) && w.Code != 403 {
 			t.Errorf("at %q there is a %d", r.Host, w.Code)

@@ -32,9 +32,9 @@ var (
 	lasting  = grant{rights.Program, context.Background()}
 )
 
-// puppet is an Agent that says what it is told to, and remembers what it was asked.
+// fakeAgent is an Agent that says what it is told to, and remembers what it was asked.
 // It hands events and records to one stream after the other.
-type puppet struct {
+type fakeAgent struct {
 	joining atomic.Bool
 
 	Backend // nil: the gateway must call no other method
@@ -52,27 +52,27 @@ type puppet struct {
 	ended   error // what streams end with when their channel is closed
 }
 
-func (*puppet) FastPath() session.FastPath     { return nil }
-func (*puppet) SessionMemory() *session.Memory { return nil }
-func (*puppet) Maps() *mapset.Set              { return nil }
+func (*fakeAgent) FastPath() session.FastPath     { return nil }
+func (*fakeAgent) SessionMemory() *session.Memory { return nil }
+func (*fakeAgent) Maps() *mapset.Set              { return nil }
 
-func newPuppet() *puppet {
-	return &puppet{events: make(chan api.Event), records: make(chan api.ListenerEvent), answers: make(chan string, 1024)}
+func newFakeAgent() *fakeAgent {
+	return &fakeAgent{events: make(chan api.Event), records: make(chan api.ListenerEvent), answers: make(chan string, 1024)}
 }
 
-func (s *puppet) say(err error) {
+func (s *fakeAgent) setErr(err error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.err = err
 }
 
-func (s *puppet) wasAsked() []string {
+func (s *fakeAgent) recordedCalls() []string {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return append([]string(nil), s.asked...)
 }
 
-func (s *puppet) note(ctx context.Context, format string, args ...any) error {
+func (s *fakeAgent) record(ctx context.Context, format string, args ...any) error {
 	s.mu.Lock()
 	s.asked = append(s.asked, fmt.Sprintf(format, args...))
 	block, err := s.block, s.err
@@ -91,7 +91,7 @@ func (s *puppet) note(ctx context.Context, format string, args ...any) error {
 	return err
 }
 
-func (s *puppet) Members(ctx context.Context) ([]api.Member, error) {
+func (s *fakeAgent) Members(ctx context.Context) ([]api.Member, error) {
 	since := time.Date(2026, 7, 1, 12, 0, 0, 5e8, time.UTC)
 	return []api.Member{
 		{Name: "node1", Addr: "127.0.0.1:7946", Status: "alive", Tags: map[string]string{"role": "web"},
@@ -99,40 +99,40 @@ func (s *puppet) Members(ctx context.Context) ([]api.Member, error) {
 		{Name: "node2", Addr: "127.0.0.1:7947", Status: "failed", Tags: map[string]string{}, Services: map[string]string{}, Instance: "2", Since: since,
 			Leaf: true, Homes: []string{"node1"},
 			Away: true, Route: display.Route{Kind: "relayed", Addr: "10.0.0.2:7946", Via: "node1"}},
-	}, s.note(ctx, "members")
+	}, s.record(ctx, "members")
 }
 
-func (s *puppet) Deliver(ctx context.Context, d api.Delivery) (r api.Result, err error) {
+func (s *fakeAgent) Deliver(ctx context.Context, d api.Delivery) (r api.Result, err error) {
 	switch {
 	case d.Kind == api.KindPublish:
 		r.Published, err = s.publish(ctx, d)
 		return r, err
 	case d.Kind == api.KindBroadcast && d.Node != "":
-		return api.Result{Receipt: s.receipt}, s.note(ctx, "broadcast to %s %s %q", d.Node, d.Topic, d.Body)
+		return api.Result{Receipt: s.receipt}, s.record(ctx, "broadcast to %s %s %q", d.Node, d.Topic, d.Body)
 	case d.Kind == api.KindBroadcast:
-		return api.Result{Receipt: s.receipt}, s.note(ctx, "broadcast %s %v %q", d.Topic, !d.IsGossip(), d.Body)
+		return api.Result{Receipt: s.receipt}, s.record(ctx, "broadcast %s %v %q", d.Topic, !d.IsGossip(), d.Body)
 	case d.Group() != "":
 		r.Member = "w2"
 	}
 	r.Reply = s.reply
 	r.Stored = api.Stored{ID: d.Node + "/1", Receiver: api.ReceiverUnknown, Similar: []string{"node3"}, Warning: "why"}
-	return r, s.note(ctx, "%s {Node:%s Topic:%s Wait:%v} %q%s", d.Kind, d.Node, d.Topic, d.Wait, d.Body, d.Key)
+	return r, s.record(ctx, "%s {Node:%s Topic:%s Wait:%v} %q%s", d.Kind, d.Node, d.Topic, d.Wait, d.Body, d.Key)
 }
 
-func (s *puppet) Self() (name, instance string) { return "node1", "1f" }
+func (s *fakeAgent) Self() (name, instance string) { return "node1", "1f" }
 
-func (s *puppet) SharedOutbox() string { return "shop/store" }
+func (s *fakeAgent) SharedOutbox() string { return "shop/store" }
 
-func (s *puppet) Events(ctx context.Context) iter.Seq2[api.Event, error] {
+func (s *fakeAgent) Events(ctx context.Context) iter.Seq2[api.Event, error] {
 	return fromChannel(ctx, s, s.events)
 }
 
-func (s *puppet) Listen(ctx context.Context, opts api.ListenOptions) iter.Seq2[api.ListenerEvent, error] {
+func (s *fakeAgent) Listen(ctx context.Context, opts api.ListenOptions) iter.Seq2[api.ListenerEvent, error] {
 	opts.Sink = nil
 	if opts.Process != nil {
 		opts.Process = fmt.Sprintf("%T", opts.Process) // its address differs between runs
 	}
-	_ = s.note(context.Background(), "listen %+v", opts)
+	_ = s.record(context.Background(), "listen %+v", opts)
 	s.mu.Lock()
 	rest := fromChannel(ctx, s, s.records)
 	s.mu.Unlock()
@@ -144,14 +144,14 @@ func (s *puppet) Listen(ctx context.Context, opts api.ListenOptions) iter.Seq2[a
 }
 
 // feed changes where listeners that come get their records from.
-func (s *puppet) feed(records chan api.ListenerEvent) (before chan api.ListenerEvent) {
+func (s *fakeAgent) feed(records chan api.ListenerEvent) (before chan api.ListenerEvent) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	before, s.records = s.records, records
 	return before
 }
 
-func fromChannel[T any](ctx context.Context, s *puppet, in chan T) iter.Seq2[T, error] {
+func fromChannel[T any](ctx context.Context, s *fakeAgent, in chan T) iter.Seq2[T, error] {
 	return func(yield func(T, error) bool) {
 		for {
 			select {
@@ -170,7 +170,7 @@ func fromChannel[T any](ctx context.Context, s *puppet, in chan T) iter.Seq2[T, 
 	}
 }
 
-func (s *puppet) Answer(_ context.Context, listenerID string, seq uint64, a api.Answer) error {
+func (s *fakeAgent) Answer(_ context.Context, listenerID string, seq uint64, a api.Answer) error {
 	s.answers <- fmt.Sprintf("%s %d %q %q", listenerID, seq, a.Reply, a.Err)
 	return nil
 }
@@ -185,7 +185,7 @@ func message(seq uint64, body string) api.ListenerEvent {
 // rig is a gateway with a puppet agent behind it, and a client.
 type rig struct {
 	t      *testing.T
-	agent  *puppet
+	agent  *fakeAgent
 	g      *HTTPServer
 	addr   string
 	client *http.Client
@@ -203,7 +203,7 @@ func newRig(t *testing.T, change func(*HTTPConfig, *limits)) *rig {
 	if err != nil {
 		t.Fatal(err)
 	}
-	a := newPuppet()
+	a := newFakeAgent()
 	r := &rig{t: t, agent: a, g: serveGateway(l, a, slog.New(slog.DiscardHandler), lim), addr: l.tcp.Addr().String()}
 	r.client = &http.Client{Transport: &http.Transport{DisableCompression: true}, Timeout: testwait.Limit}
 	t.Cleanup(func() {
@@ -289,8 +289,8 @@ func (r *rig) raw(text string) net.Conn {
 	return c
 }
 
-// say is raw with an answer.
-func (r *rig) say(text string) answer {
+// doRaw is raw with an answer.
+func (r *rig) doRaw(text string) answer {
 	r.t.Helper()
 	c := r.raw(text)
 	defer c.Close()

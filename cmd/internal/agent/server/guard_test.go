@@ -18,7 +18,7 @@ import (
 
 // A page can make its own name point at this machine; that name is refused whatever
 // else the request has.
-func TestHost(t *testing.T) {
+func TestUnknownHostIsRejected(t *testing.T) {
 	t.Parallel()
 	r := newRig(t, func(c *HTTPConfig, _ *limits) { c.Hosts = []string{"gw.example.org", "Node_1"} })
 	_, port, _ := strings.Cut(r.addr, ":")
@@ -49,12 +49,12 @@ func TestHost(t *testing.T) {
 		"in the line":       "GET http://evil.example/v1/members HTTP/1.1\r\nHost: localhost\r\n",
 		"smuggled by a tab": "GET /v1/members HTTP/1.1\r\nHost: localhost\t.evil.example\r\n",
 	} {
-		got := r.say(text + "Authorization: Bearer " + token + "\r\n\r\n")
+		got := r.doRaw(text + "Authorization: Bearer " + token + "\r\n\r\n")
 		if got.status != 400 && got.status != 403 {
 			t.Errorf("%s: %d %s", name, got.status, got.body)
 		}
 	}
-	if asked := r.agent.wasAsked(); strings.Join(asked, "") != strings.Repeat("members", len(asked)) || len(asked) != 12 {
+	if asked := r.agent.recordedCalls(); strings.Join(asked, "") != strings.Repeat("members", len(asked)) || len(asked) != 12 {
 		t.Errorf("the agent was asked %q", asked)
 	}
 }
@@ -107,7 +107,7 @@ func TestPreflight(t *testing.T) {
 	if got := r.do("OPTIONS", "/v1/broadcast", "", ask...); got.status != 401 {
 		t.Errorf("no page: %d", got.status)
 	}
-	if got := r.say("OPTIONS * HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n"); got.status != 401 {
+	if got := r.doRaw("OPTIONS * HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n"); got.status != 401 {
 		t.Errorf("OPTIONS *: %d", got.status)
 	}
 }
@@ -139,7 +139,7 @@ func TestToken(t *testing.T) {
 			}
 		}
 	}
-	if asked := r.agent.wasAsked(); len(asked) > 0 {
+	if asked := r.agent.recordedCalls(); len(asked) > 0 {
 		t.Errorf("the agent was asked %q", asked)
 	}
 	if r.g.Stats().Unauthorized != 12*8 {
@@ -212,23 +212,23 @@ func TestPaths(t *testing.T) {
 		"/v1/nodes/a/b/send", "/v1/nodes/../send/send/..", "/v1/openapi.json/..", "/v1/members%2f..", "/v1/info", "/v1/leave", "/debug/pprof/",
 	} {
 		for _, method := range []string{"GET", "POST"} {
-			got := r.say(method + " " + path + " HTTP/1.1\r\nHost: localhost\r\nAuthorization: Bearer " + token + "\r\nContent-Length: 0\r\nConnection: close\r\n\r\n")
+			got := r.doRaw(method + " " + path + " HTTP/1.1\r\nHost: localhost\r\nAuthorization: Bearer " + token + "\r\nContent-Length: 0\r\nConnection: close\r\n\r\n")
 			if got.status != 404 || got.fault(t).Code != api.CodeNoPath {
 				t.Errorf("%s %s: %d %s", method, path, got.status, got.body)
 			}
 		}
 	}
-	if asked := r.agent.wasAsked(); len(asked) > 0 {
+	if asked := r.agent.recordedCalls(); len(asked) > 0 {
 		t.Errorf("the agent was asked %q", asked)
 	}
 	// A name that has such things in it is no name.
 	for _, name := range []string{"a%2Fb", "..%2f..", "%2e%2e", "..", "%00", "a%0d%0aX", "a+b", "%c3%a4", "%ff", "-x", strings.Repeat("x", 300)} {
-		got := r.say("POST /v1/nodes/" + name + "/send HTTP/1.1\r\nHost: localhost\r\nAuthorization: Bearer " + token + "\r\nContent-Length: 0\r\nConnection: close\r\n\r\n")
+		got := r.doRaw("POST /v1/nodes/" + name + "/send HTTP/1.1\r\nHost: localhost\r\nAuthorization: Bearer " + token + "\r\nContent-Length: 0\r\nConnection: close\r\n\r\n")
 		if got.status != 400 || got.fault(t).Code != api.CodeUsage {
 			t.Errorf("%s: %d %s", name, got.status, got.body)
 		}
 	}
-	if asked := r.agent.wasAsked(); len(asked) > 0 {
+	if asked := r.agent.recordedCalls(); len(asked) > 0 {
 		t.Errorf("the agent was asked %q", asked)
 	}
 }
@@ -302,7 +302,7 @@ func TestListen(t *testing.T) {
 	l.Close()
 }
 
-func TestSecurityOrder(t *testing.T) {
+func TestUnauthenticatedRequestsAllGetTheSameResponse(t *testing.T) {
 	t.Parallel()
 	// A stranger learns nothing of what there is: every path and method is refused alike.
 	r := newRig(t, nil)

@@ -13,7 +13,7 @@ import (
 
 // slowAgent delivers each message in a minute, and reports how each delivery has ended.
 type slowAgent struct {
-	*puppet
+	*fakeAgent
 	ended chan error
 }
 
@@ -30,7 +30,7 @@ func TestOnlyAMessageWithAKeyOutlivesItsCaller(t *testing.T) {
 	for name, c := range map[string]struct {
 		key      string
 		timeout  time.Duration
-		room     int
+		capacity int
 		closes   bool
 		waited   time.Duration // by the caller, who gives up after a second
 		delivery error
@@ -42,8 +42,8 @@ func TestOnlyAMessageWithAKeyOutlivesItsCaller(t *testing.T) {
 		"the agent stops": {"k", time.Hour, 1 << 20, true, time.Second, context.Canceled},
 	} {
 		synctest.Test(t, func(t *testing.T) {
-			a := slowAgent{newPuppet(), make(chan error, 1)}
-			b := newBase(nil, a, slog.New(slog.DiscardHandler), limits{abandoned: c.room}, 0)
+			a := slowAgent{newFakeAgent(), make(chan error, 1)}
+			b := newBase(nil, a, slog.New(slog.DiscardHandler), limits{abandoned: c.capacity}, 0)
 			defer b.stop()
 			caller, giveUp := context.WithTimeout(t.Context(), c.timeout)
 			time.AfterFunc(time.Second, giveUp)
@@ -56,7 +56,7 @@ func TestOnlyAMessageWithAKeyOutlivesItsCaller(t *testing.T) {
 				b.stop()
 			}
 			b.serving.Wait()
-			if got := <-a.ended; got != c.delivery || b.abandoned.left != c.room {
+			if got := <-a.ended; got != c.delivery || b.abandoned.left != c.capacity {
 				t.Errorf("%s: the delivery ended with %v, and left room for %d bytes", name, got, b.abandoned.left)
 			}
 		})

@@ -11,22 +11,22 @@ import (
 	"github.com/parley-mesh/parley/internal/control/api"
 )
 
-func (s *puppet) setJob(job api.Job) {
+func (s *fakeAgent) setJob(job api.Job) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.job = job
 }
 
-func (s *puppet) Job(ctx context.Context, call api.JobCall) (api.Job, error) {
+func (s *fakeAgent) Job(ctx context.Context, call api.JobCall) (api.Job, error) {
 	s.mu.Lock()
 	job := s.job
 	s.mu.Unlock()
 	job.ID = call.ID
-	return job, s.note(ctx, "job")
+	return job, s.record(ctx, "job")
 }
 
 // jobs makes the calls on a job answer with each of their own statuses.
-func (w *witness) jobs() {
+func (w *specChecker) jobs() {
 	const state, cancel, result, retry = "GET " + pathJob, "DELETE " + pathJob, "GET " + pathJobResult, "POST " + pathJobRetry
 	for name, status := range map[string]int{"delayed": 504, "waiting": 504, "running": 504, "done": 424, "failed": 424, "cancelled": 410} {
 		w.agent.setJob(api.Job{State: name, Why: "why", Topic: "t", At: time.Now(), Ended: time.Now(), Member: "n", MaybeHandled: true})
@@ -46,26 +46,26 @@ func (w *witness) jobs() {
 	} {
 		w.call(op, 200, "", "")
 		for _, code := range append(codes, api.CodeNoMessage, api.CodeStorage) {
-			w.agent.say(api.NewFault(code, "", "why", nil))
+			w.agent.setErr(api.NewFault(code, "", "why", nil))
 			w.call(op, statusOf(code), "", "")
 		}
-		w.agent.say(nil)
+		w.agent.setErr(nil)
 	}
 }
 
 // jobFrames is frames for jobs and members.
-func (w *witness) jobFrames(say, hear func(string)) {
+func (w *specChecker) jobFrames(send, expect func(string)) {
 	for _, result := range []string{"9", "\xff"} {
 		w.agent.setJob(api.Job{State: api.StateDone, HasResult: true, Result: []byte(result)})
 		for _, fields := range []string{`"wait":true,"result":true`, `"action":"cancel"`, `"action":"retry"`} {
-			say(`{"type":"job","ref":1,"id":"n/1","timeout":"1s",` + fields + `}`)
-			hear("result")
+			send(`{"type":"job","ref":1,"id":"n/1","timeout":"1s",` + fields + `}`)
+			expect("result")
 		}
 	}
-	say(`{"type":"outbox","node":"n","at":"2020-01-01T00:00:00Z"}`)
-	hear("result")
-	say(`{"type":"members","ref":1,"timeout":"1s"}`)
-	hear("result")
+	send(`{"type":"outbox","node":"n","at":"2020-01-01T00:00:00Z"}`)
+	expect("result")
+	send(`{"type":"members","ref":1,"timeout":"1s"}`)
+	expect("result")
 }
 
 func TestJobIDNeedsNoEscape(t *testing.T) {

@@ -9,7 +9,7 @@ import (
 
 var errJoining = api.NewFault(api.CodeUnreachable, api.NotDelivered, "still joining", nil)
 
-func (s *puppet) AwaitJoin(ctx context.Context) error {
+func (s *fakeAgent) AwaitJoin(ctx context.Context) error {
 	if s.joining.Load() {
 		<-ctx.Done()
 		return errJoining
@@ -17,7 +17,7 @@ func (s *puppet) AwaitJoin(ctx context.Context) error {
 	return nil
 }
 
-func (s *puppet) CheckJoined() error {
+func (s *fakeAgent) CheckJoined() error {
 	if s.joining.Load() {
 		return errJoining
 	}
@@ -40,7 +40,7 @@ func TestCallsOfAJoiningAgent(t *testing.T) {
 	wantNotReady("/v1/broadcast")
 	wantNotReady("/v1/topics/news")
 	wantNotReady("/v1/request-all")
-	if asked := r.agent.wasAsked(); len(asked) > 0 {
+	if asked := r.agent.recordedCalls(); len(asked) > 0 {
 		t.Errorf("the agent was asked %q", asked)
 	}
 
@@ -48,7 +48,7 @@ func TestCallsOfAJoiningAgent(t *testing.T) {
 		t.Errorf("a send that succeeds: %d %s", got.status, got.body)
 	}
 	for _, code := range []api.Code{api.CodeUnknownNode, api.CodeEmptyGroup} {
-		r.agent.say(api.NewFault(code, api.NotDelivered, "there is none", nil))
+		r.agent.setErr(api.NewFault(code, api.NotDelivered, "there is none", nil))
 		wantNotReady("/v1/nodes/n/request")
 	}
 }

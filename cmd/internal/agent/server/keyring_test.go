@@ -10,7 +10,7 @@ import (
 	"github.com/parley-mesh/parley/internal/testutil/testwait"
 )
 
-func TestNewTokensEndWhatLostARight(t *testing.T) {
+func TestReplacingTokensClosesStreamsThatLostRights(t *testing.T) {
 	t.Parallel()
 	const before, other = token + " subscribe,listen a b", "the-token-of-another"
 	for name, row := range map[string]struct {

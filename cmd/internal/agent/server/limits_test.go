@@ -28,9 +28,9 @@ func TestBodySize(t *testing.T) {
 			t.Errorf("%d bytes: %d %s", size, got.status, got.body)
 		}
 	}
-	before := len(r.agent.wasAsked())
+	before := len(r.agent.recordedCalls())
 	// Told beforehand it is refused before it is sent.
-	got := r.say("POST /v1/nodes/n/send HTTP/1.1\r\n" + auth + "Content-Length: 1048577\r\nExpect: 100-continue\r\n\r\n")
+	got := r.doRaw("POST /v1/nodes/n/send HTTP/1.1\r\n" + auth + "Content-Length: 1048577\r\nExpect: 100-continue\r\n\r\n")
 	if f := got.fault(t); got.status != 413 || f.Code != api.CodeTooLarge || f.Outcome != api.NotDelivered || !strings.Contains(f.Message, "1048577") {
 		t.Errorf("%d %s", got.status, got.body)
 	}
@@ -45,7 +45,7 @@ func TestBodySize(t *testing.T) {
 	if resp.StatusCode != 413 || !resp.Close {
 		t.Errorf("in chunks: %s", resp.Status)
 	}
-	if asked := len(r.agent.wasAsked()); asked != before || r.g.Stats().TooLarge != 2 {
+	if asked := len(r.agent.recordedCalls()); asked != before || r.g.Stats().TooLarge != 2 {
 		t.Errorf("the agent was asked %d times, and %d counted", asked-before, r.g.Stats().TooLarge)
 	}
 	testwait.For(t, "the memory is released", func() bool { return r.g.bodies.take(r.g.limits.bodies) })
@@ -63,7 +63,7 @@ func TestBodiesAreBounded(t *testing.T) {
 	for range 3 {
 		calls.Go(func() { r.do("POST", "/v1/nodes/n/send?timeout=1m", "0123456789") })
 	}
-	testwait.For(t, "three calls are there", func() bool { return len(r.agent.wasAsked()) == 3 })
+	testwait.For(t, "three calls are there", func() bool { return len(r.agent.recordedCalls()) == 3 })
 	got := r.do("POST", "/v1/nodes/n/send", "x")
 	if f := got.fault(t); got.status != 429 || f.Code != api.CodeBusy || f.Outcome != api.NotDelivered || got.header.Get("Retry-After") == "" {
 		t.Errorf("%d %s", got.status, got.body)
@@ -99,7 +99,7 @@ func TestSlowBodyTakesOnlyWhatHasArrived(t *testing.T) {
 	quick := r.raw(head)
 	expect(quick, http.StatusContinue)
 	io.WriteString(quick, body)
-	testwait.For(t, "the quick call is there", func() bool { return len(r.agent.wasAsked()) == 1 })
+	testwait.For(t, "the quick call is there", func() bool { return len(r.agent.recordedCalls()) == 1 })
 
 	// The bound holds all the same.
 	expect(r.raw(head), http.StatusTooManyRequests)
@@ -124,7 +124,7 @@ func TestHeaderSize(t *testing.T) {
 			t.Errorf("%v %v", resp, err)
 		}
 	}
-	if asked := r.agent.wasAsked(); len(asked) > 0 {
+	if asked := r.agent.recordedCalls(); len(asked) > 0 {
 		t.Errorf("the agent was asked %q", asked)
 	}
 }
@@ -152,7 +152,7 @@ func TestConnectionsAreBounded(t *testing.T) {
 	}
 }
 
-func TestPlaces(t *testing.T) {
+func TestConnLimiterSharesSlotsBetweenNetworks(t *testing.T) {
 	t.Parallel()
 	l := newConnLimiter(nil, 32, new(counters))
 	from := func(ip string, n int) (taken []*conn) {
@@ -209,7 +209,7 @@ func TestStreamsAreBounded(t *testing.T) {
 }
 
 // Close ends everything: calls are told, streams end, nobody is let in.
-func TestClose(t *testing.T) {
+func TestCloseAbortsCallsStreamsAndConnections(t *testing.T) {
 	testwait.Heavy(t)
 	t.Parallel()
 	r := newRig(t, func(_ *HTTPConfig, l *limits) { l.closeGrace = testwait.Limit })
@@ -219,7 +219,7 @@ func TestClose(t *testing.T) {
 	r.agent.block = make(chan struct{})
 	done := make(chan answer, 1)
 	go func() { done <- r.do("POST", "/v1/nodes/n/send?timeout=1m", "x") }()
-	testwait.For(t, "the call is there", func() bool { return len(r.agent.wasAsked()) == 2 })
+	testwait.For(t, "the call is there", func() bool { return len(r.agent.recordedCalls()) == 2 })
 
 	closed := make(chan error, 2)
 	go func() { closed <- r.g.Close() }()
@@ -253,8 +253,8 @@ func TestClose(t *testing.T) {
 	}
 }
 
-// TestClose cannot check the close status: its short drain may end before the frame is written.
-func TestCloseTellsWebsockets(t *testing.T) {
+// TestCloseAbortsCallsStreamsAndConnections cannot check the close status: its short drain may end before the frame is written.
+func TestCloseSendsGoingAwayToWebsockets(t *testing.T) {
 	t.Parallel()
 	r := newRig(t, func(_ *HTTPConfig, l *limits) { l.drain = testwait.Limit })
 	ws := r.dial("/v1/ws")
@@ -269,7 +269,7 @@ func TestCloseTellsWebsockets(t *testing.T) {
 }
 
 // A client that takes its time does not hold up the end.
-func TestCloseIsNotHeldUp(t *testing.T) {
+func TestSlowClientsDoNotBlockClose(t *testing.T) {
 	t.Parallel()
 	r := newRig(t, nil)
 	half := r.raw("POST /v1/nodes/n/send HTTP/1.1\r\n" + auth + "Content-Length: 10\r\n\r\n")

@@ -12,7 +12,7 @@ import (
 )
 
 // frames has every kind of frame said and heard over a websocket.
-func (w *witness) frames() {
+func (w *specChecker) frames() {
 	t, a := w.rig.t, w.agent
 	t.Helper()
 	resp := w.response("GET /v1/ws", http.StatusSwitchingProtocols)
@@ -21,12 +21,12 @@ func (w *witness) frames() {
 	}
 	c := w.dial("/v1/ws")
 	defer c.CloseNow()
-	say := func(frame string) {
+	send := func(frame string) {
 		t.Helper()
 		w.valid("ClientFrame", []byte(frame))
 		c.say(frame)
 	}
-	hear := func(kind string) {
+	expect := func(kind string) {
 		t.Helper()
 		_, data, err := c.Read(t.Context())
 		if err != nil {
@@ -38,8 +38,8 @@ func (w *witness) frames() {
 			t.Errorf("%s, want %s", data, kind)
 		}
 	}
-	say(`{"type":"hello","ref":0,"raw":false,"pings":false,"marks":true,"results":true,"outputs":true,"goodbye":true,"unordered":false,"language":"python"}`)
-	hear("welcome")
+	send(`{"type":"hello","ref":0,"raw":false,"pings":false,"marks":true,"results":true,"outputs":true,"goodbye":true,"unordered":false,"language":"python"}`)
+	expect("welcome")
 	ping := frame.FromAgent{Type: frame.TypePing} // a real one takes seconds
 	w.valid("ServerFrame", ping.Append(nil))
 	goodbye := frame.FromAgent{Type: frame.TypeGoodbye} // a real one ends the session
@@ -56,74 +56,74 @@ func (w *witness) frames() {
 		"publish":   `"acked":true,"keep":true,"require":true`,
 	} {
 		for _, body := range []string{`"body":"x"`, `"body_base64":"/w=="`} {
-			say(`{"type":"` + kind + `","ref":"1","topic":"t","headers":{"a":"b"},"timeout":"1s",` + options + "," + body + `}`)
-			hear("result")
+			send(`{"type":"` + kind + `","ref":"1","topic":"t","headers":{"a":"b"},"timeout":"1s",` + options + "," + body + `}`)
+			expect("result")
 		}
 	}
-	say(`{"type":"publish","ref":1,"topic":"t"}`)
-	hear("result")
+	send(`{"type":"publish","ref":1,"topic":"t"}`)
+	expect("result")
 	a.reply = []byte("text")
-	say(`{"type":"request","node":"n"}`)
-	hear("result")
-	a.say(api.NewFault(api.CodeNoReply, api.Unknown, "why", nil))
-	say(`{"type":"send","ref":1,"node":"@g"}`)
-	hear("fault")
-	say(`{"type":"push","node":"n"}`)
-	say(`{"type":"flush","ref":2,"kind":"push","node":"n"}`)
-	hear("fault")
-	hear("result")
-	a.say(nil)
+	send(`{"type":"request","node":"n"}`)
+	expect("result")
+	a.setErr(api.NewFault(api.CodeNoReply, api.Unknown, "why", nil))
+	send(`{"type":"send","ref":1,"node":"@g"}`)
+	expect("fault")
+	send(`{"type":"push","node":"n"}`)
+	send(`{"type":"flush","ref":2,"kind":"push","node":"n"}`)
+	expect("fault")
+	expect("result")
+	a.setErr(nil)
 
-	w.mapFrames(say, hear)
-	w.jobFrames(say, hear)
-	w.queryFrames(say, hear)
+	w.mapFrames(send, expect)
+	w.jobFrames(send, expect)
+	w.queryFrames(send, expect)
 
 	// The stream beside it takes records too, so the listeners get their own.
 	records := make(chan api.ListenerEvent)
 	defer a.feed(a.feed(records))
-	say(`{"type":"subscribe","ref":3,"topic":"t.*","group":"@g","answer":true,"slots":3,"limit":9}`)
-	hear("attached")
+	send(`{"type":"subscribe","ref":3,"topic":"t.*","group":"@g","answer":true,"slots":3,"limit":9}`)
+	expect("attached")
 	headers, _ := api.ParseHeaders([]string{"a=b"})
 	for seq, body := range []string{"text", "\xff"} {
 		streamed := api.Message{Kind: api.KindPublish, From: "node2", Proven: true, Topic: "t.1", Headers: headers, Body: []byte(body)}
 		records <- api.ListenerEvent{Type: api.ListenerMessage, Seq: uint64(seq), Message: &streamed}
-		hear("message")
+		expect("message")
 	}
 	records <- api.ListenerEvent{Type: api.ListenerMark, Seq: 2}
-	hear("mark")
-	say(`{"type":"drain","ref":3,"declined":true}`)
-	say(`{"type":"cancel","ref":3}`)
-	hear("end")
-	say(`{"type":"listen","ref":4,"topics":["t.*"],"groups":["@g"],"answer":true,"watch":false,"resume":"0123456789abcdef","held":["id"],"timeout":"1m","slots":3,"limit":9}`)
-	hear("attached")
+	expect("mark")
+	send(`{"type":"drain","ref":3,"declined":true}`)
+	send(`{"type":"cancel","ref":3}`)
+	expect("end")
+	send(`{"type":"listen","ref":4,"topics":["t.*"],"groups":["@g"],"answer":true,"watch":false,"resume":"0123456789abcdef","held":["id"],"timeout":"1m","slots":3,"limit":9}`)
+	expect("attached")
 	records <- api.ListenerEvent{Type: api.ListenerAttached, ListenerID: "session", Agent: "node1", Warning: "why"}
-	hear("attached")
+	expect("attached")
 	awaited := message(1, "x")
 	awaited.Message.Deadline = time.Now().Add(time.Minute)
 	records <- awaited
-	hear("message")
-	say(`{"type":"answer","ref":4,"seq":1,"body":"x"}`)
-	say(`{"type":"answer","ref":4,"seq":1,"body_base64":"/w=="}`)
-	say(`{"type":"answer","ref":4,"seq":1,"error":"no","not_now":true,"never":false,"delay":"1s","no_result":false}`)
+	expect("message")
+	send(`{"type":"answer","ref":4,"seq":1,"body":"x"}`)
+	send(`{"type":"answer","ref":4,"seq":1,"body_base64":"/w=="}`)
+	send(`{"type":"answer","ref":4,"seq":1,"error":"no","not_now":true,"never":false,"delay":"1s","no_result":false}`)
 	records <- api.ListenerEvent{Type: api.ListenerCancel, Seq: 1, Reason: "why"}
-	hear("cancel")
+	expect("cancel")
 	records <- api.ListenerEvent{Type: api.ListenerLagged, Lost: 1}
-	hear("lagged")
+	expect("lagged")
 	close(records)
-	hear("end")
+	expect("end")
 }
 
 // mapFrames is frames for maps. This agent holds none, so its other frames are made here.
-func (w *witness) mapFrames(say, hear func(string)) {
-	say(`{"type":"maps","ref":1}`)
-	hear("result")
+func (w *specChecker) mapFrames(send, expect func(string)) {
+	send(`{"type":"maps","ref":1}`)
+	expect("result")
 	for _, fields := range []string{
 		`"map_get","key":"k"`, `"map_delete","key":"k"`, `"map_list","prefix":"k"`, `"map_watch","prefix":"k","again":false`,
 		`"map_set","key":"k","body":"1","default":true`, `"map_set","key":"k","body_base64":"MQ=="`,
 		`"map_hold","key":"k","body":"1"`, `"map_hold","key":"k","body_base64":"MQ=="`,
 	} {
-		say(`{"type":` + fields + `,"ref":1,"map":"m","timeout":"1s","wait":true}`)
-		hear("fault")
+		send(`{"type":` + fields + `,"ref":1,"map":"m","timeout":"1s","wait":true}`)
+		expect("fault")
 	}
 	valid := func(f frame.FromAgent, value []byte) {
 		f.Ref = frame.NumberRef(1)

@@ -106,8 +106,8 @@ func TestOpenAPIRoutes(t *testing.T) {
 	}
 }
 
-// foreign are codes that no call of the gateway can have, so they are not described.
-var foreign = map[api.Code]string{
+// nonGatewayCodes are codes that no call of the gateway can have, so they are not described.
+var nonGatewayCodes = map[api.Code]string{
 	api.CodeAmbiguous:    "the command line chooses among agents",
 	api.CodeNameConflict: "it ends the agent",
 	api.CodeTaken:        "the gateway offers nothing",
@@ -118,7 +118,7 @@ func TestOpenAPICodes(t *testing.T) {
 	d := openDocument(t)
 	var want []string
 	for _, c := range api.Codes() {
-		if foreign[c] == "" {
+		if nonGatewayCodes[c] == "" {
 			want = append(want, string(c))
 		}
 	}
@@ -148,15 +148,15 @@ func TestOpenAPICodes(t *testing.T) {
 	}
 }
 
-// witness checks answers against openapi.json, and remembers which it has seen.
-type witness struct {
+// specChecker checks answers against openapi.json, and remembers which it has seen.
+type specChecker struct {
 	*document
 	*rig
 	ops  map[string]operation
 	seen map[string]bool // "POST /v1/broadcast 200"
 }
 
-func (w *witness) response(op string, status int) map[string]any {
+func (w *specChecker) response(op string, status int) map[string]any {
 	w.rig.t.Helper()
 	responses := w.ops[op]["responses"].(map[string]any)
 	resp, ok := responses[strconv.Itoa(status)].(map[string]any)
@@ -169,8 +169,8 @@ func (w *witness) response(op string, status int) map[string]any {
 	return resp
 }
 
-// saw checks one answer.
-func (w *witness) saw(op string, got answer) {
+// checkResponse checks one answer.
+func (w *specChecker) checkResponse(op string, got answer) {
 	w.rig.t.Helper()
 	resp := w.response(op, got.status)
 	content, _ := resp["content"].(map[string]any)
@@ -188,14 +188,14 @@ func (w *witness) saw(op string, got answer) {
 }
 
 // call makes a call and checks its answer.
-func (w *witness) call(op string, status int, query, body string, headers ...string) {
+func (w *specChecker) call(op string, status int, query, body string, headers ...string) {
 	w.rig.t.Helper()
 	method, path, _ := strings.Cut(op, " ")
 	got := w.do(method, strings.Replace(path, "{node}", "node2", 1)+query, body, headers...)
 	if got.status != status {
 		w.rig.t.Errorf("%s%s: %d %s, want %d", op, query, got.status, got.body, status)
 	}
-	w.saw(op, got)
+	w.checkResponse(op, got)
 }
 
 // TestOpenAPIResponses makes every operation answer with every status that is
@@ -205,7 +205,7 @@ func TestOpenAPIResponses(t *testing.T) {
 	d := openDocument(t)
 	r := newRig(t, func(_ *HTTPConfig, l *limits) { l.streams, l.tickets = 4, 1 })
 	hasty := newRig(t, func(_ *HTTPConfig, l *limits) { l.body = time.Millisecond })
-	w := &witness{document: d, rig: r, ops: d.operations(), seen: make(map[string]bool)}
+	w := &specChecker{document: d, rig: r, ops: d.operations(), seen: make(map[string]bool)}
 	a := r.agent
 	const send, request, broadcast = "POST /v1/nodes/{node}/send", "POST /v1/nodes/{node}/request", "POST /v1/broadcast"
 	const push, outbox = "POST /v1/nodes/{node}/push", "POST /v1/nodes/{node}/outbox"
@@ -214,10 +214,10 @@ func TestOpenAPIResponses(t *testing.T) {
 	// What succeeds.
 	a.reply = []byte("re\xff")
 	w.call(send, 200, "?topic=t&timeout=1m&wait=true", "x")
-	w.saw(send, w.do("POST", "/v1/nodes/@workers/send?owner=k&idempotent=true", "x"))
+	w.checkResponse(send, w.do("POST", "/v1/nodes/@workers/send?owner=k&idempotent=true", "x"))
 	w.call(request, 200, "", "x", "Parley-Topic: t")
 	w.call(push, 202, "?wait=true", "x")
-	w.saw(push, w.do("POST", "/v1/nodes/@workers/push", "x"))
+	w.checkResponse(push, w.do("POST", "/v1/nodes/@workers/push", "x"))
 	w.call(outbox, 202, "?ttl=1h&force=true", "x", "Idempotency-Key: k")
 	a.receipt = api.Receipt{Members: 1}
 	w.call(broadcast, 202, "", "x")
@@ -245,8 +245,8 @@ func TestOpenAPIResponses(t *testing.T) {
 	w.call("GET /v1/ws", 426, "", "")
 	for _, op := range append(messages, "POST "+pathRequestAll) {
 		_, path, _ := strings.Cut(op, " ")
-		w.saw(op, r.say("POST "+strings.Replace(path, "{node}", "n", 1)+" HTTP/1.1\r\n"+auth+"Content-Length: 2000000\r\n\r\n")) // 413
-		w.saw(op, hasty.say("POST "+strings.Replace(path, "{node}", "n", 1)+" HTTP/1.1\r\n"+auth+"Content-Length: 10\r\n\r\nx")) // 408
+		w.checkResponse(op, r.doRaw("POST "+strings.Replace(path, "{node}", "n", 1)+" HTTP/1.1\r\n"+auth+"Content-Length: 2000000\r\n\r\n")) // 413
+		w.checkResponse(op, hasty.doRaw("POST "+strings.Replace(path, "{node}", "n", 1)+" HTTP/1.1\r\n"+auth+"Content-Length: 10\r\n\r\nx")) // 408
 		testwait.For(t, "the memory is released", func() bool { return r.g.bodies.take(r.g.limits.bodies) })
 		w.call(op, 429, "", "x")
 		r.g.bodies.give(r.g.limits.bodies)
@@ -258,8 +258,8 @@ func TestOpenAPIResponses(t *testing.T) {
 
 	// What the agent says.
 	for _, code := range api.Codes() {
-		a.say(api.NewFault(code, api.NotDelivered, "why", nil))
-		if foreign[code] != "" || code == api.CodeMethod || code == api.CodeCanceled {
+		a.setErr(api.NewFault(code, api.NotDelivered, "why", nil))
+		if nonGatewayCodes[code] != "" || code == api.CodeMethod || code == api.CodeCanceled {
 			continue // and of one that is canceled the caller is gone
 		}
 		for _, op := range messages {
@@ -273,13 +273,13 @@ func TestOpenAPIResponses(t *testing.T) {
 	}
 	denial := api.Explain(api.CodeRefused, api.NotDelivered, "why", api.Advise("add a rule"), nil).Suggesting("did you mean this?")
 	denial.Denied = true
-	a.say(denial)
+	a.setErr(denial)
 	w.call(send, 502, "", "x")
 	line, _, _ := strings.Cut(r.do("POST", pathRequestAll+"?to=@live", "").body, "\n")
 	d.valid("Reply", []byte(line))
-	a.say(errors.New("out of the blue"))
+	a.setErr(errors.New("out of the blue"))
 	w.call("GET /v1/members", 500, "", "")
-	a.say(nil)
+	a.setErr(nil)
 
 	// Streams.
 	member := &api.Member{Name: "node2", Status: "alive", Tags: map[string]string{}, Services: map[string]string{}, Instance: "1f"}
@@ -338,7 +338,7 @@ func TestOpenAPIResponses(t *testing.T) {
 		if rec.Code != 503 {
 			t.Errorf("%s: %d", op, rec.Code)
 		}
-		w.saw(op, answer{rec.Code, rec.Header(), rec.Body.String(), true})
+		w.checkResponse(op, answer{rec.Code, rec.Header(), rec.Body.String(), true})
 	}
 
 	for op, o := range w.ops {
@@ -360,14 +360,14 @@ func TestOpenAPIResponses(t *testing.T) {
 	d.allMet()
 }
 
-// seenStream is a stream of an operation.
-type seenStream struct {
+// opStream is a stream of an operation.
+type opStream struct {
 	*stream
 	op     string
 	events map[string]any // that are described
 }
 
-func (w *witness) watch(op string) seenStream {
+func (w *specChecker) watch(op string) opStream {
 	w.rig.t.Helper()
 	_, path, _ := strings.Cut(op, " ")
 	var headers []string
@@ -375,10 +375,10 @@ func (w *witness) watch(op string) seenStream {
 		headers = []string{"Last-Event-ID: x"}
 	}
 	content := w.response(op, http.StatusOK)["content"].(map[string]any)
-	return seenStream{w.stream(path, headers...), op, content["text/event-stream"].(map[string]any)["x-events"].(map[string]any)}
+	return opStream{w.stream(path, headers...), op, content["text/event-stream"].(map[string]any)["x-events"].(map[string]any)}
 }
 
-func (w *witness) event(s seenStream, name string) {
+func (w *specChecker) event(s opStream, name string) {
 	w.rig.t.Helper()
 	e, ok := s.next()
 	schema, described := s.events[e.name].(map[string]any)

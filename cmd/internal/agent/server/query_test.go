@@ -14,7 +14,7 @@ import (
 )
 
 // Audience returns two live nodes and one that has failed. The groups @none and @self are empty, and have only node1.
-func (s *puppet) Audience(_ context.Context, to api.SendOptions) (api.Audience, error) {
+func (s *fakeAgent) Audience(_ context.Context, to api.SendOptions) (api.Audience, error) {
 	switch to.Node {
 	case "@none":
 		return api.Audience{}, api.NewFault(api.CodeEmptyGroup, api.NotDelivered, "no members", nil).Suggesting("did you mean @secret?")
@@ -63,39 +63,39 @@ func outcomesIn(t *testing.T, body string) (outcomes []string) {
 }
 
 // queries checks the responses of a query against openapi.json.
-func (w *witness) queries() {
+func (w *specChecker) queries() {
 	const op = "POST " + pathRequestAll
 	a := w.agent
 	defer func(reply []byte) { a.reply = reply }(a.reply)
 	for _, text := range []string{"text", "\xff"} {
 		a.reply = []byte(text)
 		for _, err := range []error{nil, commandFailure(text)} {
-			a.say(err)
+			a.setErr(err)
 			got := w.do("POST", pathRequestAll+"?to=@g&parallel=2&fail_fast=false", "x")
-			w.saw(op, got)
+			w.checkResponse(op, got)
 			for line := range strings.Lines(got.body) {
 				w.valid("Reply", []byte(line))
 			}
 		}
 		w.call("POST /v1/nodes/{node}/request", 424, "", "x")
 	}
-	a.say(nil)
+	a.setErr(nil)
 	for group, status := range map[string]int{"@none": 404, "@slow": 504, "@unfetched": 502, "@broken": 500} {
 		w.call(op, status, "?to="+group, "x")
 	}
 }
 
-func (w *witness) queryFrames(say, hear func(string)) {
-	say(`{"type":"audience","ref":1,"to":"@g","topic":"t","wait":true,"timeout":"1s"}`)
-	hear("result")
-	say(`{"type":"audience","ref":1,"to":"a,b,c","alive":true}`)
-	hear("result")
+func (w *specChecker) queryFrames(send, expect func(string)) {
+	send(`{"type":"audience","ref":1,"to":"@g","topic":"t","wait":true,"timeout":"1s"}`)
+	expect("result")
+	send(`{"type":"audience","ref":1,"to":"a,b,c","alive":true}`)
+	expect("result")
 	for _, output := range []string{"text", "\xff"} {
-		w.agent.say(commandFailure(output))
-		say(`{"type":"request","ref":1,"node":"n"}`)
-		hear("fault")
+		w.agent.setErr(commandFailure(output))
+		send(`{"type":"request","ref":1,"node":"n"}`)
+		expect("fault")
 	}
-	w.agent.say(nil)
+	w.agent.setErr(nil)
 }
 
 func TestQueryWritesOneLineForEachNode(t *testing.T) {
@@ -108,11 +108,11 @@ func TestQueryWritesOneLineForEachNode(t *testing.T) {
 		t.Errorf("got %v and %s", got.header, got.body)
 	}
 	wantAsked := []string{`request {Node:a Topic:t Wait:false} "ping"k`, `request {Node:b Topic:t Wait:false} "ping"k`}
-	if asked := r.agent.wasAsked(); !slices.Equal(asked, wantAsked) {
+	if asked := r.agent.recordedCalls(); !slices.Equal(asked, wantAsked) {
 		t.Errorf("the agent was asked %q", asked)
 	}
 
-	r.agent.say(commandFailure("so far"))
+	r.agent.setErr(commandFailure("so far"))
 	got = r.do("POST", pathRequestAll+"?to=@live&parallel=1&fail_fast=true", "")
 	first := repliesIn(t, got.body)[0]
 	want = []string{"a HANDLER FAILED handler_failed", "b NOT DELIVERED canceled"}
@@ -138,19 +138,19 @@ func TestInvalidQueriesSendNothing(t *testing.T) {
 			t.Errorf("%s: %d %s", query, got.status, got.body)
 		}
 	}
-	if asked := r.agent.wasAsked(); len(asked) > 0 {
+	if asked := r.agent.recordedCalls(); len(asked) > 0 {
 		t.Errorf("the agent was asked %q", asked)
 	}
 }
 
 // aloneAgent has tried its seeds, and none has answered.
-type aloneAgent struct{ *puppet }
+type aloneAgent struct{ *fakeAgent }
 
 func (aloneAgent) CheckJoined() error { return errJoining }
 
 func TestQueryOfAnAgentThatHasNotSeenItsCluster(t *testing.T) {
 	t.Parallel()
-	b := &base{agent: aloneAgent{newPuppet()}}
+	b := &base{agent: aloneAgent{newFakeAgent()}}
 	for group, want := range map[string]error{"@self": errJoining, "@none": errJoining, "@remembered": nil} {
 		if _, err := b.audience(t.Context(), api.SendOptions{Node: group}); err != want {
 			t.Errorf("%s: got %v, want %v", group, err, want)
@@ -162,7 +162,7 @@ func TestQueryKeepsSuggestionsFromScopedTokens(t *testing.T) {
 	t.Parallel()
 	r := newRig(t, nil)
 	r.setTokens(token, "a-token-with-two-scopes request t", "a-token-with-two-scopes members *")
-	r.agent.say(api.NewFault(api.CodeNoListener, api.NotDelivered, "no listener", nil).Suggesting("did you mean secret?"))
+	r.agent.setErr(api.NewFault(api.CodeNoListener, api.NotDelivered, "no listener", nil).Suggesting("did you mean secret?"))
 	for group, status := range map[string]int{"@none": 404, "@live": 200} {
 		got := r.do("POST", pathRequestAll+"?topic=t&to="+group, "", "Authorization", "Authorization: Bearer a-token-with-two-scopes")
 		if got.status != status || strings.Contains(got.body, "secret") {
@@ -184,7 +184,7 @@ func TestRunningQueryHoldsItsSlotsAndStopsWithItsToken(t *testing.T) {
 	if !lines.Scan() || repliesIn(t, lines.Text())[0].Node != "c" {
 		t.Fatalf("the first line did not arrive before the query finished: %q", lines.Text())
 	}
-	testwait.For(t, "the first request has started", func() bool { return len(r.agent.wasAsked()) == 1 })
+	testwait.For(t, "the first request has started", func() bool { return len(r.agent.recordedCalls()) == 1 })
 	if got := r.do("POST", pathRequestAll+"?parallel=1", ""); got.status != http.StatusTooManyRequests {
 		t.Errorf("a second query: %d %s", got.status, got.body)
 	}

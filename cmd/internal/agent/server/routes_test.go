@@ -53,7 +53,7 @@ func TestPublicRoutes(t *testing.T) {
 		t.Errorf("the public routes are %q, want %q", public, want)
 	}
 	// An absolute URL can have an empty path, as the table has for "not public".
-	if got := r.say("GET http://localhost HTTP/1.1\r\n" + auth + "\r\n"); got.status != 404 {
+	if got := r.doRaw("GET http://localhost HTTP/1.1\r\n" + auth + "\r\n"); got.status != 404 {
 		t.Errorf("an empty path: %d", got.status)
 	}
 }

@@ -34,7 +34,7 @@ func TestWebsocketOnThinLink(t *testing.T) {
 	const text, bytes = 1, 2
 	for _, kind := range []byte{text, bytes} {
 		synctest.Test(t, func(t *testing.T) {
-			a := newPuppet()
+			a := newFakeAgent()
 			body := strings.Repeat("x", api.MaxMessage)
 			a.reply = []byte(body)
 			g, c := simulate(t, a, openWebsocket)
@@ -58,7 +58,7 @@ func TestWebsocketOnThinLink(t *testing.T) {
 // Behind a proxy with large buffers, a client that reads takes nothing from the gateway for a long time.
 func TestWebsocketThatWritesIsNotCutOff(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		g, c := simulate(t, newPuppet(), openWebsocket)
+		g, c := simulate(t, newFakeAgent(), openWebsocket)
 		readSome(c)
 		for range 20 {
 			writeFrame(c, `{"type":"hello"}`)

@@ -47,8 +47,8 @@ func TestMessages(t *testing.T) {
 	t.Parallel()
 	r := newRig(t, nil)
 	s := r.stream("/v1/messages?topic=orders.*&topic=alerts&watch=true")
-	testwait.For(t, "it listens", func() bool { return len(r.agent.wasAsked()) == 1 })
-	if got := r.agent.wasAsked()[0]; got != "listen {Topics:[orders.* alerts] Answer:false Slots:0 Paused:false Limit:0 Watch:true Groups:[] Timeout:0s Resume: Held:[] ReturnTime:0s Process:<nil> Sink:<nil>}" {
+	testwait.For(t, "it listens", func() bool { return len(r.agent.recordedCalls()) == 1 })
+	if got := r.agent.recordedCalls()[0]; got != "listen {Topics:[orders.* alerts] Answer:false Slots:0 Paused:false Limit:0 Watch:true Groups:[] Timeout:0s Resume: Held:[] ReturnTime:0s Process:<nil> Sink:<nil>}" {
 		t.Errorf("the agent was asked %s", got)
 	}
 	for i, body := range []string{"hello\n\ndata: not ours\nid: 9", "\xff", ""} {
@@ -106,7 +106,7 @@ func TestClientGoes(t *testing.T) {
 		r.stream("/v1/events").close()
 	}
 	c := r.raw("GET /v1/messages HTTP/1.1\r\n" + auth + "\r\n")
-	testwait.For(t, "it listens", func() bool { return len(r.agent.wasAsked()) == 1 })
+	testwait.For(t, "it listens", func() bool { return len(r.agent.recordedCalls()) == 1 })
 	c.Close()
 	testwait.For(t, "all are gone", func() bool { return r.g.Stats().Streams == 0 })
 	if r.g.Stats().StreamsCutOff != 0 {

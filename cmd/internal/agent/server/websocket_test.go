@@ -90,12 +90,12 @@ func TestWebsocketCalls(t *testing.T) {
 		`{"type":"broadcast","ref":"4","reliable":true}`:                                                  {`broadcast default true ""`, `{"type":"result","ref":"4","outcome":"handled","receipt":{"id":"1","reliable":false,"members":2}}`},
 		`{"type":"send","ref":"5","node":"node2","body":"` + strings.Repeat(`\u0000`, 10) + `"}`:          {`send {Node:node2 Topic:default Wait:false} "` + strings.Repeat(`\x00`, 10) + `"`, `{"type":"result","ref":"5","outcome":"handled"}`},
 	} {
-		before := len(r.agent.wasAsked())
+		before := len(r.agent.recordedCalls())
 		c.say(frame)
 		if got, _ := json.Marshal(c.hear()); string(got) != want.answer {
 			t.Errorf("%s: %s, want %s", frame, got, want.answer)
 		}
-		if asked := r.agent.wasAsked()[before:]; len(asked) != 1 || asked[0] != want.asked {
+		if asked := r.agent.recordedCalls()[before:]; len(asked) != 1 || asked[0] != want.asked {
 			t.Errorf("%s: asked %q, want %q", frame, asked, want.asked)
 		}
 	}
@@ -110,7 +110,7 @@ func TestWebsocketCalls(t *testing.T) {
 	if got := c.hear(); got.Type != "fault" || got.Ref != "big" || got.Error.Code != api.CodeTooLarge || got.Error.Outcome != api.NotDelivered {
 		t.Errorf("one more byte: %+v", got)
 	}
-	r.agent.say(api.NewFault(api.CodeUnknownNode, api.NotDelivered, "no such node", nil))
+	r.agent.setErr(api.NewFault(api.CodeUnknownNode, api.NotDelivered, "no such node", nil))
 	c.say(`{"type":"send","ref":"e","node":"x"}`)
 	if got := c.hear(); got.Type != "fault" || got.Ref != "e" || !reflect.DeepEqual(*got.Error, api.Fault{Code: api.CodeUnknownNode, Message: "no such node", Outcome: api.NotDelivered}) {
 		t.Errorf("a fault: %+v", got.Error)
@@ -159,7 +159,7 @@ func TestWebsocketAnswers(t *testing.T) {
 	c := r.dial("/v1/ws")
 	c.say(`{"type":"listen","answer":true,"slots":4}`)
 	c.hear()
-	if got := r.agent.wasAsked()[0]; got != "listen {Topics:[] Answer:true Slots:4 Paused:false Limit:0 Watch:false Groups:[] Timeout:1h0m0s Resume: Held:[] ReturnTime:10s Process:*session.session Sink:<nil>}" {
+	if got := r.agent.recordedCalls()[0]; got != "listen {Topics:[] Answer:true Slots:4 Paused:false Limit:0 Watch:false Groups:[] Timeout:1h0m0s Resume: Held:[] ReturnTime:10s Process:*session.session Sink:<nil>}" {
 		t.Errorf("the agent was asked %s", got)
 	}
 	for i, test := range []struct{ frame, answer string }{
@@ -220,7 +220,7 @@ func TestBadFrames(t *testing.T) {
 			t.Errorf("%.80s: the ref is %.20q", frame, got.Ref)
 		}
 	}
-	if asked := r.agent.wasAsked(); len(asked) > 0 {
+	if asked := r.agent.recordedCalls(); len(asked) > 0 {
 		t.Errorf("the agent was asked %q", asked)
 	}
 }
@@ -233,7 +233,7 @@ func TestWebsocketLimits(t *testing.T) {
 	for range 2 {
 		c.say(`{"type":"send","ref":"w","node":"n","timeout":"1m"}`)
 	}
-	testwait.For(t, "the calls are there", func() bool { return len(r.agent.wasAsked()) == 2 })
+	testwait.For(t, "the calls are there", func() bool { return len(r.agent.recordedCalls()) == 2 })
 	c.say(`{"type":"send","ref":"x","node":"n"}`)
 	if got := c.hear(); got.Ref != "x" || got.Error == nil || got.Error.Code != api.CodeBusy {
 		t.Errorf("a third call: %+v", got)
@@ -275,7 +275,7 @@ func TestWebsocketClientGoes(t *testing.T) {
 	r.agent.block = make(chan struct{})
 	c := r.dial("/v1/ws")
 	c.say(`{"type":"send","node":"n","timeout":"5m"}`)
-	testwait.For(t, "the call is there", func() bool { return len(r.agent.wasAsked()) == 1 })
+	testwait.For(t, "the call is there", func() bool { return len(r.agent.recordedCalls()) == 1 })
 	c.CloseNow()
 	testwait.For(t, "it is gone", func() bool { return r.g.Stats().Streams == 0 })
 	if !r.g.bodies.take(r.g.limits.bodies) {

@@ -10,7 +10,7 @@ import (
 func TestOnlyAClientWithoutPingsMustAnswerTheWebsocket(t *testing.T) {
 	for hello, want := range map[string]uint64{`{"type":"hello"}`: 1, `{"type":"hello","pings":true}`: 0} {
 		synctest.Test(t, func(t *testing.T) {
-			g, c := simulate(t, newPuppet(), openWebsocket)
+			g, c := simulate(t, newFakeAgent(), openWebsocket)
 			readSome(c)
 			writeFrame(c, hello)
 			go io.Copy(io.Discard, c) // as the kernel of a busy client does
