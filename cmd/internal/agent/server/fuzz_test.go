@@ -65,10 +65,10 @@ func FuzzRequest(f *testing.F) {
 		}
 		var fault api.Fault
 		if err := json.Unmarshal(w.Body.Bytes(), &fault); err != nil || fault.Message == "" || fault.Exit == 0 {
-			t.Errorf("%d with %q", w.Code, w.Body)
+			t.Errorf("got %d with body %q, want a Fault", w.Code, w.Body)
 		}
 		if a.Asked != "" {
-			t.Errorf("%d, and the agent was asked to %s", w.Code, a.Asked)
+			t.Errorf("a request rejected with %d reached the agent: %s", w.Code, a.Asked)
 		}
 	})
 }

@@ -56,17 +56,17 @@ func FuzzGatewayRequest(f *testing.F) {
 		r := request()
 		known := strings.HasSuffix(strings.TrimSpace(r.Header.Get("Authorization")), token)
 		if !known && (w.Code < 400 && r.Method != "OPTIONS" || len(a.recordedCalls()) > 0) {
-			t.Errorf("a stranger gets %d, and the agent was asked %q", w.Code, a.recordedCalls())
+			t.Errorf("without the token: got status %d and agent calls %q, want a rejection and no calls", w.Code, a.recordedCalls())
 		}
 		if r.Host != "" && !hostAllowed(r.Host, l.hosts) && w.Code != 403 {
-			t.Errorf("at %q there is a %d", r.Host, w.Code)
+			t.Errorf("forbidden host %q: got status %d, want 403", r.Host, w.Code)
 		}
 		var e api.Fault
 		if w.Code >= 400 && (json.Unmarshal(w.Body.Bytes(), &e) != nil || e.Code == "" || e.Message == "") {
-			t.Errorf("%d with %q", w.Code, w.Body)
+			t.Errorf("got %d with body %q, want a Fault", w.Code, w.Body)
 		}
 		if g.streams.left != g.limits.streams || g.bodies.left != g.limits.bodies {
-			t.Errorf("not given back: %d streams, %d bytes", g.limits.streams-g.streams.left, g.limits.bodies-g.bodies.left)
+			t.Errorf("leaked %d stream slots and %d bytes", g.limits.streams-g.streams.left, g.limits.bodies-g.bodies.left)
 		}
 	})
 }

@@ -228,7 +228,7 @@ func (a answer) fault(t *testing.T) api.Fault {
 	t.Helper()
 	var e api.Fault
 	if err := json.Unmarshal([]byte(a.body), &e); err != nil || e.Code == "" || a.header.Get("Content-Type") != "application/json" {
-		t.Fatalf("status %d with %q (%s) is no error of ours: %v", a.status, a.body, a.header.Get("Content-Type"), err)
+		t.Fatalf("got status %d with %q (%s), want a JSON Fault: %v", a.status, a.body, a.header.Get("Content-Type"), err)
 	}
 	return e
 }
@@ -330,7 +330,7 @@ func (r *rig) stream(path string, headers ...string) *stream {
 	s.lines.Buffer(nil, 4<<20)
 	r.t.Cleanup(s.close)
 	if resp.StatusCode != http.StatusOK || resp.Header.Get("Content-Type") != "text/event-stream" {
-		r.t.Fatalf("GET %s: %s, %s", path, resp.Status, resp.Header.Get("Content-Type"))
+		r.t.Fatalf("GET %s: got %s, %s; want 200 and text/event-stream", path, resp.Status, resp.Header.Get("Content-Type"))
 	}
 	return s
 }

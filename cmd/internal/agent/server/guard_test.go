@@ -32,14 +32,14 @@ func TestUnknownHostIsRejected(t *testing.T) {
 	} {
 		got := r.do("GET", "/v1/members", "", "Host: "+host)
 		if ok && got.status != 200 {
-			t.Errorf("%s: %d %s", host, got.status, got.body)
+			t.Errorf("%s: got %d %s, want 200", host, got.status, got.body)
 		}
 		if !ok && got.status != 400 && (got.status != 403 || got.fault(t).Code != api.CodeForbidden) {
-			t.Errorf("%s: %d %s", host, got.status, got.body)
+			t.Errorf("%s: got %d %s, want 400 or 403", host, got.status, got.body)
 		}
 	}
 	if r.g.Stats().HostRefused == 0 {
-		t.Error("nothing was counted")
+		t.Error("HostRefused is 0, want the rejections counted")
 	}
 	for name, text := range map[string]string{
 		"none in HTTP/1.0":  "GET /v1/members HTTP/1.0\r\n",
@@ -51,11 +51,11 @@ func TestUnknownHostIsRejected(t *testing.T) {
 	} {
 		got := r.doRaw(text + "Authorization: Bearer " + token + "\r\n\r\n")
 		if got.status != 400 && got.status != 403 {
-			t.Errorf("%s: %d %s", name, got.status, got.body)
+			t.Errorf("%s: got %d %s, want 400 or 403", name, got.status, got.body)
 		}
 	}
 	if asked := r.agent.recordedCalls(); strings.Join(asked, "") != strings.Repeat("members", len(asked)) || len(asked) != 12 {
-		t.Errorf("the agent was asked %q", asked)
+		t.Errorf("got agent calls %q, want members 12 times", asked)
 	}
 }
 
@@ -72,24 +72,24 @@ func TestOrigin(t *testing.T) {
 	} {
 		got := r.do("POST", "/v1/tickets", "", "Origin: "+origin)
 		if ok && (got.status != 201 || got.header.Get("Access-Control-Allow-Origin") != origin || got.header.Get("Vary") != "Origin") {
-			t.Errorf("%s: %d %v", origin, got.status, got.header)
+			t.Errorf("%s: got %d %v, want 201 with CORS headers", origin, got.status, got.header)
 		}
 		if !ok && (got.status != 403 || got.fault(t).Code != api.CodeForbidden || got.header.Get("Access-Control-Allow-Origin") != "") {
-			t.Errorf("%s: %d %s %v", origin, got.status, got.body, got.header)
+			t.Errorf("%s: got %d %s %v, want 403 without CORS headers", origin, got.status, got.body, got.header)
 		}
 	}
 	if got := r.do("GET", "/v1/members", "", "Origin: https://app.example.org", "Origin: https://evil.example"); got.status != 403 {
-		t.Errorf("two origins: %d", got.status)
+		t.Errorf("two origins: got %d, want 403", got.status)
 	}
 	// A browser that sends no origin, as for an <img>, says where it comes from all the same.
 	for site, status := range map[string]int{"cross-site": 403, "same-site": 403, "same-origin": 200, "none": 200} {
 		if got := r.do("GET", "/v1/members", "", "Sec-Fetch-Site: "+site); got.status != status {
-			t.Errorf("Sec-Fetch-Site %s: %d", site, got.status)
+			t.Errorf("Sec-Fetch-Site %s: got %d, want %d", site, got.status, status)
 		}
 	}
 	// An allowed page without the token is nobody.
 	if got := r.do("GET", "/v1/members", "", "Origin: https://app.example.org", "Authorization"); got.status != 401 || got.header.Get("Access-Control-Allow-Origin") == "" {
-		t.Errorf("without a token: %d %v", got.status, got.header)
+		t.Errorf("without a token: got %d %v, want 401 with CORS headers", got.status, got.header)
 	}
 }
 
@@ -99,16 +99,16 @@ func TestPreflight(t *testing.T) {
 	ask := []string{"Authorization", "Access-Control-Request-Method: POST", "Access-Control-Request-Headers: authorization"}
 	got := r.do("OPTIONS", "/v1/broadcast", "", append(ask, "Origin: https://app.example.org")...)
 	if got.status != 204 || got.header.Get("Access-Control-Allow-Origin") != "https://app.example.org" || !strings.Contains(got.header.Get("Access-Control-Allow-Headers"), "Authorization") {
-		t.Errorf("%d %v", got.status, got.header)
+		t.Errorf("got %d %v, want 204 with CORS headers", got.status, got.header)
 	}
 	if got := r.do("OPTIONS", "/v1/broadcast", "", append(ask, "Origin: https://evil.example")...); got.status != 403 || got.header.Get("Access-Control-Allow-Methods") != "" {
-		t.Errorf("another page: %d %v", got.status, got.header)
+		t.Errorf("forbidden origin: got %d %v, want 403 without CORS headers", got.status, got.header)
 	}
 	if got := r.do("OPTIONS", "/v1/broadcast", "", ask...); got.status != 401 {
-		t.Errorf("no page: %d", got.status)
+		t.Errorf("no origin: got %d, want 401", got.status)
 	}
 	if got := r.doRaw("OPTIONS * HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n"); got.status != 401 {
-		t.Errorf("OPTIONS *: %d", got.status)
+		t.Errorf("OPTIONS *: got %d, want 401", got.status)
 	}
 }
 
@@ -132,26 +132,26 @@ func TestToken(t *testing.T) {
 		for _, path := range []string{"/v1/members", "/v1/openapi.json", "/v1/events", "/", "/nothing", "/v1/members?token=" + token, "/v1/events?ticket=" + token, "/v1/ws?access_token=" + token} {
 			got := r.do("GET", path, "", headers...)
 			if f := got.fault(t); got.status != 401 || f.Code != api.CodeUnauthorized || strings.Contains(got.body, token) {
-				t.Errorf("%q %s: %d %s", headers, path, got.status, got.body)
+				t.Errorf("%q %s: got %d %s, want 401 without the token in the body", headers, path, got.status, got.body)
 			}
 			if got.header.Get("WWW-Authenticate") == "" || !got.last {
-				t.Errorf("%q: %v", headers, got.header)
+				t.Errorf("%q: got headers %v, want WWW-Authenticate and a closed connection", headers, got.header)
 			}
 		}
 	}
 	if asked := r.agent.recordedCalls(); len(asked) > 0 {
-		t.Errorf("the agent was asked %q", asked)
+		t.Errorf("got agent calls %q, want none", asked)
 	}
 	if r.g.Stats().Unauthorized != 12*8 {
-		t.Errorf("counted %d", r.g.Stats().Unauthorized)
+		t.Errorf("got %d unauthorized requests, want 96", r.g.Stats().Unauthorized)
 	}
 	for _, good := range []string{"bearer " + token, "Bearer  " + token} {
 		if got := r.do("GET", "/v1/members", "", "Authorization", "Authorization: "+good); got.status != 200 {
-			t.Errorf("%q: %d", good, got.status)
+			t.Errorf("%q: got %d, want 200", good, got.status)
 		}
 	}
 	if s := fmt.Sprintf("%v %+[1]v %#[1]v %[1]s", newSecret(token)); strings.Contains(s, "99") || !strings.Contains(s, "(secret)") {
-		t.Errorf("it prints itself: %s", s)
+		t.Errorf("formatting reveals the secret: %s", s)
 	}
 }
 
@@ -162,7 +162,7 @@ func TestTickets(t *testing.T) {
 		t.Helper()
 		got := r.do("POST", "/v1/tickets", "")
 		if got.status != 201 {
-			t.Fatalf("%d %s", got.status, got.body)
+			t.Fatalf("got %d %s, want 201", got.status, got.body)
 		}
 		_, rest, _ := strings.Cut(got.body, `"ticket":"`)
 		ticket, _, _ := strings.Cut(rest, `"`)
@@ -176,29 +176,29 @@ func TestTickets(t *testing.T) {
 		"elsewhere": "/v1/members?ticket=" + get(),
 	} {
 		if got := r.do("GET", path, "", "Authorization"); got.status != 401 {
-			t.Errorf("%s: %d %s", name, got.status, got.body)
+			t.Errorf("%s: got %d %s, want 401", name, got.status, got.body)
 		}
 	}
 	get()
 	if got := r.do("POST", "/v1/tickets", ""); got.status != 429 || got.header.Get("Retry-After") == "" {
-		t.Errorf("one too many: %d", got.status)
+		t.Errorf("ticket beyond the limit: got %d, want 429 with Retry-After", got.status)
 	}
 	tk := newTickets(1, time.Minute)
 	now := time.Now()
 	late, until, _ := tk.issue(lasting, now)
 	if _, _, ok := tk.issue(lasting, until.Add(-1)); ok {
-		t.Error("there is a second one")
+		t.Error("a second ticket was issued beyond the limit")
 	}
 	if _, _, ok := tk.issue(lasting, until); !ok {
-		t.Error("one that is too old takes a place")
+		t.Error("an expired ticket still counts toward the limit")
 	}
 	if tk.redeem(late, "/", "", now, nil) != nil {
-		t.Error("one that was taken away is good")
+		t.Error("an evicted ticket was accepted")
 	}
 	tk = newTickets(1, time.Minute)
 	late, until, _ = tk.issue(lasting, now)
 	if tk.redeem(late, "/", "", until, nil) != nil {
-		t.Error("one that is too old is good")
+		t.Error("an expired ticket was accepted")
 	}
 }
 
@@ -214,22 +214,22 @@ func TestPaths(t *testing.T) {
 		for _, method := range []string{"GET", "POST"} {
 			got := r.doRaw(method + " " + path + " HTTP/1.1\r\nHost: localhost\r\nAuthorization: Bearer " + token + "\r\nContent-Length: 0\r\nConnection: close\r\n\r\n")
 			if got.status != 404 || got.fault(t).Code != api.CodeNoPath {
-				t.Errorf("%s %s: %d %s", method, path, got.status, got.body)
+				t.Errorf("%s %s: got %d %s, want 404", method, path, got.status, got.body)
 			}
 		}
 	}
 	if asked := r.agent.recordedCalls(); len(asked) > 0 {
-		t.Errorf("the agent was asked %q", asked)
+		t.Errorf("got agent calls %q, want none", asked)
 	}
 	// A name that has such things in it is no name.
 	for _, name := range []string{"a%2Fb", "..%2f..", "%2e%2e", "..", "%00", "a%0d%0aX", "a+b", "%c3%a4", "%ff", "-x", strings.Repeat("x", 300)} {
 		got := r.doRaw("POST /v1/nodes/" + name + "/send HTTP/1.1\r\nHost: localhost\r\nAuthorization: Bearer " + token + "\r\nContent-Length: 0\r\nConnection: close\r\n\r\n")
 		if got.status != 400 || got.fault(t).Code != api.CodeUsage {
-			t.Errorf("%s: %d %s", name, got.status, got.body)
+			t.Errorf("%s: got %d %s, want 400", name, got.status, got.body)
 		}
 	}
 	if asked := r.agent.recordedCalls(); len(asked) > 0 {
-		t.Errorf("the agent was asked %q", asked)
+		t.Errorf("got agent calls %q, want none", asked)
 	}
 }
 
@@ -251,18 +251,18 @@ func TestListen(t *testing.T) {
 	info, statErr := os.Stat(file)
 	_, isInForce := l.keyring.find(strings.TrimSpace(string(b)))
 	if err != nil || statErr != nil || checkToken(strings.TrimSpace(string(b))) != nil || !isInForce {
-		t.Errorf("the file has %q: %v", b, err)
+		t.Errorf("the token file has %q, %v; want the active token", b, err)
 	} else if runtime.GOOS != "windows" && info.Mode().Perm() != 0o600 {
-		t.Errorf("its mode is %v", info.Mode())
+		t.Errorf("the token file has mode %v, want 0600", info.Mode())
 	}
 	if got := l.Info(); got.TokenFile != file || !strings.HasPrefix(got.URL, "http://") {
-		t.Errorf("info: %+v", got)
+		t.Errorf("got info %+v, want the token file and an http URL", got)
 	}
 	if err := errors.Join(l.Close(), control.Close()); err != nil {
 		t.Error(err)
 	}
 	if _, err := os.Stat(file); err == nil {
-		t.Error("the token is left behind")
+		t.Error("the token file remains after Close")
 	}
 
 	for name, test := range map[string]struct {
@@ -285,9 +285,9 @@ func TestListen(t *testing.T) {
 		l, err := ListenHTTP(test.cfg)
 		if err == nil {
 			l.Close()
-			t.Errorf("%s: it listens", name)
+			t.Errorf("%s: ListenHTTP succeeded, want an error", name)
 		} else if !strings.Contains(err.Error(), test.words) || strings.Contains(err.Error(), "secret") {
-			t.Errorf("%s: %v", name, err)
+			t.Errorf("%s: got %v, want an error with %q", name, err, test.words)
 		}
 	}
 	// With a token it may be open, and says that it is not protected.
@@ -309,7 +309,7 @@ func TestUnauthenticatedRequestsAllGetTheSameResponse(t *testing.T) {
 	want := r.do("GET", "/v1/members", "", "Authorization")
 	for _, path := range []string{"/nothing", "/v1/broadcast", "/v1/members?bad=1"} {
 		if got := r.do(http.MethodPost, path, "", "Authorization"); got.status != want.status || got.body != want.body {
-			t.Errorf("%s: %d %s", path, got.status, got.body)
+			t.Errorf("%s: got %d %s, want %d %s", path, got.status, got.body, want.status, want.body)
 		}
 	}
 }
@@ -336,11 +336,11 @@ func TestOwnOrigin(t *testing.T) {
 		{"rebound.example", "http://rebound.example", "same-origin", 403},
 	} {
 		if got := r.do("POST", "/v1/tickets", "", "Host: "+test.host, "Origin: "+test.origin, "Sec-Fetch-Site: "+test.site); got.status != test.status {
-			t.Errorf("%+v: %d", test, got.status)
+			t.Errorf("%+v: got %d, want %d", test, got.status, test.status)
 		}
 	}
 	got := r.do("POST", "/v1/tickets", "", "Origin: http://"+r.addr, "Authorization", "Authorization: Bearer wrong")
 	if got.status != 401 || !strings.Contains(got.header.Get("WWW-Authenticate"), "invalid_token") {
-		t.Errorf("own origin, wrong token: %d %v", got.status, got.header)
+		t.Errorf("own origin, wrong token: got %d %v, want 401 with invalid_token", got.status, got.header)
 	}
 }

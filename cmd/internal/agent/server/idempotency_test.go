@@ -38,7 +38,7 @@ func TestOnlyAMessageWithAKeyOutlivesItsCaller(t *testing.T) {
 		"no key":          {"", time.Hour, 1 << 20, false, time.Second, context.Canceled},
 		"a key":           {"k", time.Hour, 1 << 20, false, time.Second, nil},
 		"its timeout":     {"k", 2 * time.Second, 1 << 20, false, time.Second, context.DeadlineExceeded},
-		"no room":         {"k", time.Hour, 0, false, time.Minute, nil},
+		"no capacity":     {"k", time.Hour, 0, false, time.Minute, nil},
 		"the agent stops": {"k", time.Hour, 1 << 20, true, time.Second, context.Canceled},
 	} {
 		synctest.Test(t, func(t *testing.T) {
@@ -50,14 +50,14 @@ func TestOnlyAMessageWithAKeyOutlivesItsCaller(t *testing.T) {
 			began := time.Now()
 			_, err := b.deliver(caller, api.Delivery{Kind: api.KindSend, SendOptions: api.SendOptions{Node: "n", Key: c.key}})
 			if waited := time.Since(began); waited != c.waited || errors.Is(err, context.Canceled) != (waited == time.Second) {
-				t.Errorf("%s: the caller got %v after %v", name, err, waited)
+				t.Errorf("%s: the caller got %v after %v, want a return after %v", name, err, waited, c.waited)
 			}
 			if c.closes {
 				b.stop()
 			}
 			b.serving.Wait()
 			if got := <-a.ended; got != c.delivery || b.abandoned.left != c.capacity {
-				t.Errorf("%s: the delivery ended with %v, and left room for %d bytes", name, got, b.abandoned.left)
+				t.Errorf("%s: got delivery result %v and %d bytes of capacity, want %v and the full capacity", name, got, b.abandoned.left, c.delivery)
 			}
 		})
 	}

@@ -75,13 +75,13 @@ func TestJobIDNeedsNoEscape(t *testing.T) {
 		for _, written := range []string{id, url.QueryEscape(id)} {
 			for method, suffix := range map[string]string{"GET": "", "DELETE": "", "POST": "/retry"} {
 				if got := r.do(method, "/v1/jobs/"+written+suffix, ""); !strings.Contains(got.body, `"id":"`+id+`"`) {
-					t.Errorf("%s %s: %d %s", method, written, got.status, got.body)
+					t.Errorf("%s %s: got %d %s, want job %s", method, written, got.status, got.body, id)
 				}
 			}
 		}
 	}
 	if got := r.status("DELETE", "/v1/jobs/n/1/result"); got != http.StatusMethodNotAllowed {
-		t.Errorf("deleting a result: %d", got)
+		t.Errorf("deleting a result: got %d, want 405", got)
 	}
 }
 
@@ -90,7 +90,7 @@ func TestEmptyJobOptionIsRejected(t *testing.T) {
 	r := newRig(t, nil)
 	for _, query := range []string{"attempts=0", "attempts=", "delay=", "at=", "result"} {
 		if got := r.status("POST", "/v1/nodes/n/outbox?"+query); got != http.StatusBadRequest {
-			t.Errorf("%s: %d", query, got)
+			t.Errorf("%s: got %d, want 400", query, got)
 		}
 	}
 }
@@ -109,7 +109,7 @@ func TestWaitsAreBounded(t *testing.T) {
 	}
 	expect("true", `"result"`)
 	if !r.g.waits.take(1) {
-		t.Fatal("a wait that has ended keeps its place")
+		t.Fatal("a finished wait did not release its slot")
 	}
 	expect("true", `"busy"`)
 	expect("false", `"result"`)

@@ -32,7 +32,7 @@ func TestCallsOfAJoiningAgent(t *testing.T) {
 		t.Helper()
 		got := r.do("POST", path+"?timeout=20ms", "x")
 		if got.status != 503 || got.fault(t).Outcome != api.NotDelivered || got.header.Get("Retry-After") == "" {
-			t.Errorf("%s: %d %s", path, got.status, got.body)
+			t.Errorf("%s: got %d %s, want 503 with Retry-After, not delivered", path, got.status, got.body)
 		}
 	}
 
@@ -41,11 +41,11 @@ func TestCallsOfAJoiningAgent(t *testing.T) {
 	wantNotReady("/v1/topics/news")
 	wantNotReady("/v1/request-all")
 	if asked := r.agent.recordedCalls(); len(asked) > 0 {
-		t.Errorf("the agent was asked %q", asked)
+		t.Errorf("got agent calls %q, want none", asked)
 	}
 
 	if got := r.do("POST", "/v1/nodes/itself/send?timeout=20ms", "x"); got.status != 200 {
-		t.Errorf("a send that succeeds: %d %s", got.status, got.body)
+		t.Errorf("deliverable send: got %d %s, want 200", got.status, got.body)
 	}
 	for _, code := range []api.Code{api.CodeUnknownNode, api.CodeEmptyGroup} {
 		r.agent.setErr(api.NewFault(code, api.NotDelivered, "there is none", nil))

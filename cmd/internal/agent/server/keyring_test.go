@@ -49,10 +49,10 @@ func TestReplacingTokensClosesStreamsThatLostRights(t *testing.T) {
 				ws.hear()
 			}
 			if got := r.status("GET", unused, "Authorization"); got != want {
-				t.Errorf("an unused ticket: %d", got)
+				t.Errorf("unused ticket: got %d, want %d", got, want)
 			}
 			if got := r.status("GET", used, "Authorization", "Last-Event-ID: "+id); got != want {
-				t.Errorf("a resumed stream: %d", got)
+				t.Errorf("resumed stream: got %d, want %d", got, want)
 			}
 		})
 	}
@@ -81,11 +81,11 @@ func FuzzTokens(f *testing.F) {
 	f.Fuzz(func(t *testing.T, text []byte) {
 		tokens, _, err := ParseTokens(string(text))
 		if (err == nil) != (len(tokens) > 0) {
-			t.Errorf("%d tokens, %v", len(tokens), err)
+			t.Errorf("got %d tokens and error %v, want exactly one of the two", len(tokens), err)
 		}
 		for _, r := range tokens {
 			if r.IsOwner() || r.CheckCovers(r) != nil {
-				t.Errorf("a token has %+v", r)
+				t.Errorf("a token has invalid rights %+v", r)
 			}
 		}
 	})

@@ -25,14 +25,14 @@ func TestBodySize(t *testing.T) {
 	r := newRig(t, nil)
 	for _, size := range []int{0, 1, api.MaxMessage} {
 		if got := r.do("POST", "/v1/nodes/n/send", strings.Repeat("x", size)); got.status != 200 || !strings.Contains(got.body, fmt.Sprintf(`"bytes":%d,`, size)) {
-			t.Errorf("%d bytes: %d %s", size, got.status, got.body)
+			t.Errorf("%d bytes: got %d %s, want 200 with that size", size, got.status, got.body)
 		}
 	}
 	before := len(r.agent.recordedCalls())
 	// Told beforehand it is refused before it is sent.
 	got := r.doRaw("POST /v1/nodes/n/send HTTP/1.1\r\n" + auth + "Content-Length: 1048577\r\nExpect: 100-continue\r\n\r\n")
 	if f := got.fault(t); got.status != 413 || f.Code != api.CodeTooLarge || f.Outcome != api.NotDelivered || !strings.Contains(f.Message, "1048577") {
-		t.Errorf("%d %s", got.status, got.body)
+		t.Errorf("got %d %s, want 413 with the size", got.status, got.body)
 	}
 	// Not told, when it has come.
 	req := r.request("POST", "/v1/nodes/n/send", "")
@@ -43,10 +43,10 @@ func TestBodySize(t *testing.T) {
 	}
 	resp.Body.Close()
 	if resp.StatusCode != 413 || !resp.Close {
-		t.Errorf("in chunks: %s", resp.Status)
+		t.Errorf("chunked: got %s, want 413 and a closed connection", resp.Status)
 	}
 	if asked := len(r.agent.recordedCalls()); asked != before || r.g.Stats().TooLarge != 2 {
-		t.Errorf("the agent was asked %d times, and %d counted", asked-before, r.g.Stats().TooLarge)
+		t.Errorf("got %d agent calls and TooLarge = %d, want 0 and 2", asked-before, r.g.Stats().TooLarge)
 	}
 	testwait.For(t, "the memory is released", func() bool { return r.g.bodies.take(r.g.limits.bodies) })
 }
@@ -66,17 +66,17 @@ func TestBodiesAreBounded(t *testing.T) {
 	testwait.For(t, "three calls are there", func() bool { return len(r.agent.recordedCalls()) == 3 })
 	got := r.do("POST", "/v1/nodes/n/send", "x")
 	if f := got.fault(t); got.status != 429 || f.Code != api.CodeBusy || f.Outcome != api.NotDelivered || got.header.Get("Retry-After") == "" {
-		t.Errorf("%d %s", got.status, got.body)
+		t.Errorf("got %d %s, want 429 with Retry-After", got.status, got.body)
 	}
 	if got := r.do("GET", "/v1/members?x", ""); got.status != 400 {
-		t.Errorf("others: %d", got.status)
+		t.Errorf("request without a body: got %d, want 400", got.status)
 	}
 	close(r.agent.block)
 	calls.Wait()
 	testwait.For(t, "the memory is released", func() bool { return r.g.bodies.take(r.g.limits.bodies) })
 	r.g.bodies.give(r.g.limits.bodies)
 	if got := r.do("POST", "/v1/nodes/n/send", "x"); got.status != 200 || r.g.Stats().Busy != 1 {
-		t.Errorf("afterwards: %d, %+v", got.status, r.g.Stats())
+		t.Errorf("after the calls finished: got %d, %+v; want 200 and Busy = 1", got.status, r.g.Stats())
 	}
 }
 
@@ -121,11 +121,11 @@ func TestHeaderSize(t *testing.T) {
 			resp.Body.Close()
 		}
 		if err != nil && !errors.Is(err, syscall.ECONNRESET) || err == nil && resp.StatusCode != 431 {
-			t.Errorf("%v %v", resp, err)
+			t.Errorf("got %v, %v; want 431 or a connection reset", resp, err)
 		}
 	}
 	if asked := r.agent.recordedCalls(); len(asked) > 0 {
-		t.Errorf("the agent was asked %q", asked)
+		t.Errorf("got agent calls %q, want none", asked)
 	}
 }
 
@@ -137,18 +137,18 @@ func TestConnectionsAreBounded(t *testing.T) {
 	for range 16 {
 		held = append(held, r.raw("GET "))
 	}
-	testwait.For(t, "they are there", func() bool { return r.g.Stats().Connections == 16 })
+	testwait.For(t, "the clients are connected", func() bool { return r.g.Stats().Connections == 16 })
 	more := r.raw("")
 	if b, err := io.ReadAll(more); len(b) > 0 || errors.Is(err, os.ErrDeadlineExceeded) {
-		t.Errorf("one more: %q %v", b, err)
+		t.Errorf("connection beyond the limit: got %q, %v; want it closed", b, err)
 	}
 	if got := r.g.Stats(); got.ConnectionsRefused != 1 || got.Connections != 16 {
-		t.Errorf("%+v", got)
+		t.Errorf("got %+v, want 16 connections and 1 refused", got)
 	}
 	held[0].Close()
-	testwait.For(t, "there is a place", func() bool { return r.g.Stats().Connections == 15 })
+	testwait.For(t, "a slot is free", func() bool { return r.g.Stats().Connections == 15 })
 	if got := r.do("GET", "/v1/members", ""); got.status != 200 {
-		t.Errorf("then: %d", got.status)
+		t.Errorf("after a slot was freed: got %d, want 200", got.status)
 	}
 }
 
@@ -164,26 +164,26 @@ func TestConnLimiterSharesSlotsBetweenNetworks(t *testing.T) {
 		return taken
 	}
 	if n := len(from("10.0.0.1", 40)); n != 16 {
-		t.Errorf("one network has %d of 32 places", n)
+		t.Errorf("the first network got %d of 32 slots, want 16", n)
 	}
 	if n := len(from("10.0.0.2", 40)); n != 2 {
-		t.Errorf("another one then has %d", n)
+		t.Errorf("the second network got %d slots, want 2", n)
 	}
 	if n := len(from("2001:db8::1", 1)) + len(from("2001:db8::2", 40)); n != 2 {
-		t.Errorf("an IPv6 network has %d", n)
+		t.Errorf("an IPv6 network got %d slots, want 2", n)
 	}
 	for i := range 20 {
 		from(fmt.Sprintf("10.1.0.%d", i), 2)
 	}
 	if l.count() != 32 {
-		t.Errorf("there are %d in all", l.count())
+		t.Errorf("got %d connections in total, want 32", l.count())
 	}
 	for c := range l.conns {
 		l.release(c)
 		l.release(c)
 	}
 	if l.count() != 0 || l.slots.Owners() != 0 {
-		t.Errorf("left over: %d, %v", l.count(), l.slots.Owners())
+		t.Errorf("after release: got %d connections and %v owners, want 0", l.count(), l.slots.Owners())
 	}
 }
 
@@ -194,11 +194,11 @@ func TestStreamsAreBounded(t *testing.T) {
 	ws := r.dial("/v1/ws")
 	for _, path := range []string{"/v1/events", "/v1/messages", "/v1/ws"} {
 		if got := r.do("GET", path, ""); got.status != 429 || got.fault(t).Code != api.CodeBusy {
-			t.Errorf("%s: %d %s", path, got.status, got.body)
+			t.Errorf("%s: got %d %s, want 429", path, got.status, got.body)
 		}
 	}
 	if got := r.g.Stats(); got.Streams != 3 || got.StreamsRefused != 3 {
-		t.Errorf("%+v", got)
+		t.Errorf("got %+v, want 3 streams and 3 refused", got)
 	}
 	for _, s := range streams {
 		s.close()
@@ -225,7 +225,7 @@ func TestCloseAbortsCallsStreamsAndConnections(t *testing.T) {
 	go func() { closed <- r.g.Close() }()
 	go func() { closed <- r.g.Close() }()
 	if got := <-done; got.status != 424 || got.fault(t).Code != api.CodeUnreachable || got.fault(t).Outcome != api.Unknown {
-		t.Errorf("the call under way: %d %s", got.status, got.body)
+		t.Errorf("call in progress: got %d %s, want 424 with an unknown outcome", got.status, got.body)
 	}
 	for range 2 {
 		if err := <-closed; err != nil {
@@ -234,11 +234,11 @@ func TestCloseAbortsCallsStreamsAndConnections(t *testing.T) {
 	}
 	for _, s := range []*stream{events, messages} {
 		if e, ok := s.next(); ok {
-			t.Errorf("the stream has %+v", e)
+			t.Errorf("the stream delivered %+v, want it closed", e)
 		}
 	}
 	if _, data, err := ws.Read(t.Context()); err == nil {
-		t.Errorf("the websocket has %q", data)
+		t.Errorf("the websocket delivered %q, want it closed", data)
 	}
 	for _, c := range idle {
 		if b, err := io.ReadAll(c); errors.Is(err, os.ErrDeadlineExceeded) {
@@ -246,10 +246,10 @@ func TestCloseAbortsCallsStreamsAndConnections(t *testing.T) {
 		}
 	}
 	if err := r.g.tcp.Close(); !errors.Is(err, net.ErrClosed) {
-		t.Error("it still listens")
+		t.Error("the listener is still open")
 	}
 	if s := r.g.Stats(); s.Connections != 0 || s.Streams != 0 {
-		t.Errorf("%+v", s)
+		t.Errorf("got %+v, want no connections or streams", s)
 	}
 }
 
@@ -261,7 +261,7 @@ func TestCloseSendsGoingAwayToWebsockets(t *testing.T) {
 	closed := make(chan error, 1)
 	go func() { closed <- r.g.Close() }()
 	if _, _, err := ws.Read(t.Context()); !strings.Contains(fmt.Sprint(err), "StatusGoingAway") {
-		t.Errorf("the websocket: %v", err)
+		t.Errorf("got %v, want StatusGoingAway", err)
 	}
 	if err := testwait.Receive(t, "the end of Close", closed); err != nil {
 		t.Error(err)
@@ -274,7 +274,7 @@ func TestSlowClientsDoNotBlockClose(t *testing.T) {
 	r := newRig(t, nil)
 	half := r.raw("POST /v1/nodes/n/send HTTP/1.1\r\n" + auth + "Content-Length: 10\r\n\r\n")
 	mute := r.raw("GET /v1/ws HTTP/1.1\r\n" + auth + "Connection: Upgrade\r\nUpgrade: websocket\r\nSec-WebSocket-Version: 13\r\nSec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\n\r\n")
-	testwait.For(t, "they are there", func() bool { return r.g.Stats().Streams == 1 && r.g.Stats().Requests == 2 })
+	testwait.For(t, "the clients are connected", func() bool { return r.g.Stats().Streams == 1 && r.g.Stats().Requests == 2 })
 	if err := r.g.Close(); err != nil {
 		t.Error(err)
 	}

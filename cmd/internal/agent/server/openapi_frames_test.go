@@ -17,7 +17,7 @@ func (w *specChecker) frames() {
 	t.Helper()
 	resp := w.response("GET /v1/ws", http.StatusSwitchingProtocols)
 	if frames := fmt.Sprint(resp["x-frames"]); !strings.Contains(frames, "ClientFrame") || !strings.Contains(frames, "ServerFrame") {
-		t.Errorf("frames: %s", frames)
+		t.Errorf("got x-frames %s, want ClientFrame and ServerFrame", frames)
 	}
 	c := w.dial("/v1/ws")
 	defer c.CloseNow()
@@ -35,7 +35,7 @@ func (w *specChecker) frames() {
 		w.valid("ServerFrame", data)
 		var f struct{ Type string }
 		if err := json.Unmarshal(data, &f); err != nil || f.Type != kind {
-			t.Errorf("%s, want %s", data, kind)
+			t.Errorf("got frame %s, want type %s", data, kind)
 		}
 	}
 	send(`{"type":"hello","ref":0,"raw":false,"pings":false,"marks":true,"results":true,"outputs":true,"goodbye":true,"unordered":false,"language":"python"}`)

@@ -55,7 +55,7 @@ func (d *document) parameters(op operation) map[string][]string {
 func TestOpenAPIRoutes(t *testing.T) {
 	d := openDocument(t)
 	if d.at("openapi") != "3.1.0" {
-		t.Error("it is of another version")
+		t.Error("the OpenAPI version is not 3.1.0")
 	}
 	ops := d.operations()
 	all := map[string]bool{}
@@ -76,33 +76,33 @@ func TestOpenAPIRoutes(t *testing.T) {
 		ids[op["operationId"].(string)] = true
 		params := d.parameters(op)
 		if has := slices.Contains(params["path"], "node"); has != strings.Contains(rt.public, "{node}") || len(params["path"]) > 1 {
-			t.Errorf("%s: parameters of the path: %v", name, params["path"])
+			t.Errorf("%s: path parameters %v do not match the path", name, params["path"])
 		}
 		if _, body := op["requestBody"]; body != rt.isMessage() {
-			t.Errorf("%s: that it has a body is %v", name, body)
+			t.Errorf("%s: got requestBody = %v, want the opposite", name, body)
 		}
 		events := strings.Contains(fmt.Sprint(op["responses"]), "text/event-stream")
 		if slices.Contains(params["header"], headerTopic) != (rt.isMessage() && rt.public != pathTopic) || slices.Contains(params["header"], "Last-Event-ID") != events {
-			t.Errorf("%s: headers: %v", name, params["header"])
+			t.Errorf("%s: header parameters %v do not match the route", name, params["header"])
 		}
 		// What it takes, it takes, and nothing else.
 		for param := range all {
 			err := rt.checkPublicQuery(url.Values{param: {"x"}})
 			if described := slices.Contains(params["query"], param); described != (err == nil) {
-				t.Errorf("%s: that %s is described is %v, and then: %v", name, param, described, err)
+				t.Errorf("%s: parameter %s has documented = %v, but the route returns %v", name, param, described, err)
 			}
 		}
 		for _, param := range params["query"] {
 			if !all[param] {
-				t.Errorf("%s: there is no %s", name, param)
+				t.Errorf("%s: no route accepts the documented parameter %s", name, param)
 			}
 		}
 	}
 	for name := range ops {
-		t.Errorf("%s is described and not there", name)
+		t.Errorf("%s is documented but has no route", name)
 	}
 	if len(ids) != len(publicRoutes()) {
-		t.Errorf("ids: %v", ids)
+		t.Errorf("got operation IDs %v, want a unique one for each route", ids)
 	}
 }
 
@@ -128,7 +128,7 @@ func TestOpenAPICodes(t *testing.T) {
 		got = append(got, c.(string))
 	}
 	if !slices.Equal(got, want) {
-		t.Errorf("described are %q, and there are %q", got, want)
+		t.Errorf("got documented codes %q, want %q", got, want)
 	}
 	for _, kind := range frame.ClientTypes() {
 		known := frame.Fields(kind)
@@ -138,7 +138,7 @@ func TestOpenAPICodes(t *testing.T) {
 			if properties["type"].(map[string]any)["const"] == kind {
 				found = true
 				if fields := slices.Sorted(maps.Keys(properties)); !slices.Equal(fields, known) {
-					t.Errorf("%s: described are %q, and there are %q", kind, fields, known)
+					t.Errorf("%s: got documented fields %q, want %q", kind, fields, known)
 				}
 			}
 		}
@@ -320,7 +320,7 @@ func TestOpenAPIResponses(t *testing.T) {
 
 	testwait.For(t, "the streams have ended", func() bool { return r.g.Stats().Streams == 0 })
 	if !r.g.streams.take(r.g.limits.streams) {
-		t.Fatal("their places are not given back")
+		t.Fatal("the streams did not release their slots")
 	}
 	for _, op := range []string{"GET /v1/events", "GET /v1/messages", "GET /v1/ws", "GET " + pathTopic, "GET " + pathJobResult} {
 		w.call(op, 429, "", "")
@@ -336,7 +336,7 @@ func TestOpenAPIResponses(t *testing.T) {
 		rec := httptest.NewRecorder()
 		closed.g.ServeHTTP(rec, httptest.NewRequest(method, path, nil))
 		if rec.Code != 503 {
-			t.Errorf("%s: %d", op, rec.Code)
+			t.Errorf("%s: got %d, want 503", op, rec.Code)
 		}
 		w.checkResponse(op, answer{rec.Code, rec.Header(), rec.Body.String(), true})
 	}
@@ -344,7 +344,7 @@ func TestOpenAPIResponses(t *testing.T) {
 	for op, o := range w.ops {
 		for status, resp := range o["responses"].(map[string]any) {
 			if !w.seen[op+" "+status] {
-				t.Errorf("%s: %s is described and did not come", op, status)
+				t.Errorf("%s: status %s is documented but never occurred", op, status)
 			}
 			described, _ := w.follow(resp.(map[string]any))
 			content, _ := described["content"].(map[string]any)
@@ -352,7 +352,7 @@ func TestOpenAPIResponses(t *testing.T) {
 			names, _ := events["x-events"].(map[string]any)
 			for name := range names {
 				if !w.seen[op+" "+name] {
-					t.Errorf("%s: event %s is described and did not come", op, name)
+					t.Errorf("%s: event %s is documented but never occurred", op, name)
 				}
 			}
 		}

@@ -105,11 +105,11 @@ func TestQueryWritesOneLineForEachNode(t *testing.T) {
 	got := r.do("POST", pathRequestAll+"?parallel=1&topic=t", "ping", "Idempotency-Key: k")
 	want := []string{"c NOT DELIVERED node_failed", "a handled", "b handled"}
 	if !slices.Equal(outcomesIn(t, got.body), want) || got.header.Get(headerNodes) != "3" || *repliesIn(t, got.body)[1].Body != "pong" {
-		t.Errorf("got %v and %s", got.header, got.body)
+		t.Errorf("got %v and %s, want 3 nodes with the outcomes %q", got.header, got.body, want)
 	}
 	wantAsked := []string{`request {Node:a Topic:t Wait:false} "ping"k`, `request {Node:b Topic:t Wait:false} "ping"k`}
 	if asked := r.agent.recordedCalls(); !slices.Equal(asked, wantAsked) {
-		t.Errorf("the agent was asked %q", asked)
+		t.Errorf("got agent calls %q, want %q", asked, wantAsked)
 	}
 
 	r.agent.setErr(commandFailure("so far"))
@@ -117,7 +117,7 @@ func TestQueryWritesOneLineForEachNode(t *testing.T) {
 	first := repliesIn(t, got.body)[0]
 	want = []string{"a HANDLER FAILED handler_failed", "b NOT DELIVERED canceled"}
 	if !slices.Equal(outcomesIn(t, got.body), want) || first.ExitCode != 3 || *first.Body != "so far" {
-		t.Errorf("with fail_fast: %s", got.body)
+		t.Errorf("with fail_fast: got %s, want the outcomes %q and the command's output", got.body, want)
 	}
 }
 
@@ -135,11 +135,11 @@ func TestInvalidQueriesSendNothing(t *testing.T) {
 	r := newRig(t, nil)
 	for _, query := range []string{"to=", "to=role%3Dweb", "parallel=", "parallel=0", "parallel=-1", "parallel=1025", "fail_fast=maybe", "fail_fast=", "owner=k", "timeout=0s", "topic=a&topic=b"} {
 		if got := r.do("POST", pathRequestAll+"?"+query, "x"); got.status != 400 || got.fault(t).Outcome != api.NotDelivered {
-			t.Errorf("%s: %d %s", query, got.status, got.body)
+			t.Errorf("%s: got %d %s, want 400, not delivered", query, got.status, got.body)
 		}
 	}
 	if asked := r.agent.recordedCalls(); len(asked) > 0 {
-		t.Errorf("the agent was asked %q", asked)
+		t.Errorf("got agent calls %q, want none", asked)
 	}
 }
 
@@ -166,7 +166,7 @@ func TestQueryKeepsSuggestionsFromScopedTokens(t *testing.T) {
 	for group, status := range map[string]int{"@none": 404, "@live": 200} {
 		got := r.do("POST", pathRequestAll+"?topic=t&to="+group, "", "Authorization", "Authorization: Bearer a-token-with-two-scopes")
 		if got.status != status || strings.Contains(got.body, "secret") {
-			t.Errorf("%s: %d %s", group, got.status, got.body)
+			t.Errorf("%s: got %d %s, want %d without a suggestion", group, got.status, got.body, status)
 		}
 	}
 }
@@ -186,7 +186,7 @@ func TestRunningQueryHoldsItsSlotsAndStopsWithItsToken(t *testing.T) {
 	}
 	testwait.For(t, "the first request has started", func() bool { return len(r.agent.recordedCalls()) == 1 })
 	if got := r.do("POST", pathRequestAll+"?parallel=1", ""); got.status != http.StatusTooManyRequests {
-		t.Errorf("a second query: %d %s", got.status, got.body)
+		t.Errorf("second query: got %d %s, want 429", got.status, got.body)
 	}
 
 	r.setTokens("another-token-than-the-first")
@@ -195,7 +195,7 @@ func TestRunningQueryHoldsItsSlotsAndStopsWithItsToken(t *testing.T) {
 		rest += lines.Text() + "\n"
 	}
 	if want := []string{"a UNKNOWN canceled", "b NOT DELIVERED canceled"}; !slices.Equal(outcomesIn(t, rest), want) {
-		t.Errorf("after the token was removed: %s", rest)
+		t.Errorf("after the token was removed: got %s, want %q", rest, want)
 	}
 	testwait.For(t, "the slot is free", func() bool { return r.g.queries.take(1) })
 }
