@@ -16,8 +16,8 @@ import (
 	"github.com/parley-mesh/parley/internal/testutil/fuzzing"
 )
 
-// FuzzRequest gives an agent calls of any kind. What is refused is refused with a Fault, and the
-// agent is not asked.
+// FuzzRequest sends arbitrary requests to the control socket's handler. A rejected request must get a Fault and must
+// not reach the agent.
 func FuzzRequest(f *testing.F) {
 	post := func(path, body string) {
 		var b bytes.Buffer
@@ -58,7 +58,7 @@ func FuzzRequest(f *testing.F) {
 		var w *httptest.ResponseRecorder
 		fuzzing.LibraryAllocs(t, len(b), func() {
 			a.Asked, w = "", httptest.NewRecorder()
-			routes.ServeHTTP(w, request().WithContext(gone)) // streams end at once
+			routes.ServeHTTP(w, request().WithContext(gone)) // makes streams return immediately
 		})
 		if w.Code < 400 {
 			return

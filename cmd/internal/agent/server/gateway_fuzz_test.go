@@ -12,8 +12,8 @@ import (
 	"github.com/parley-mesh/parley/internal/testutil/fuzzing"
 )
 
-// FuzzGatewayRequest gives the gateway requests of strangers. Nothing is done for who does
-// not name the token, and every answer is in JSON.
+// FuzzGatewayRequest sends arbitrary requests to the gateway. A request without the token must not reach the agent,
+// and every error must be JSON.
 func FuzzGatewayRequest(f *testing.F) {
 	for _, text := range []string{
 		"GET /v1/members HTTP/1.1\r\nHost: localhost\r\n\r\n",
@@ -51,7 +51,7 @@ func FuzzGatewayRequest(f *testing.F) {
 		fuzzing.LibraryAllocs(t, len(data), func() {
 			a, w = newFakeAgent(), httptest.NewRecorder()
 			g.agent = a
-			g.ServeHTTP(w, request().WithContext(gone)) // streams end at once
+			g.ServeHTTP(w, request().WithContext(gone)) // makes streams return immediately
 		})
 		r := request()
 		known := strings.HasSuffix(strings.TrimSpace(r.Header.Get("Authorization")), token)

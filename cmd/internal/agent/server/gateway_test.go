@@ -32,8 +32,8 @@ var (
 	lasting  = grant{rights.Program, context.Background()}
 )
 
-// fakeAgent is an Agent that says what it is told to, and remembers what it was asked.
-// It hands events and records to one stream after the other.
+// fakeAgent is a Backend that returns configured results and records its calls. Each event goes to only one of its
+// open streams.
 type fakeAgent struct {
 	joining atomic.Bool
 
@@ -44,12 +44,12 @@ type fakeAgent struct {
 	reply   []byte
 	receipt api.Receipt
 	job     api.Job
-	block   chan struct{} // calls wait for it, within their contexts
+	block   chan struct{} // if set, calls block until it is closed or their context is done
 
 	events  chan api.Event
 	records chan api.ListenerEvent
 	answers chan string
-	ended   error // what streams end with when their channel is closed
+	ended   error // the final error of a stream whose channel is closed
 }
 
 func (*fakeAgent) FastPath() session.FastPath     { return nil }
@@ -143,7 +143,7 @@ func (s *fakeAgent) Listen(ctx context.Context, opts api.ListenOptions) iter.Seq
 	}
 }
 
-// feed changes where listeners that come get their records from.
+// feed sets the channel from which new listeners read their events, and returns the previous one.
 func (s *fakeAgent) feed(records chan api.ListenerEvent) (before chan api.ListenerEvent) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -175,14 +175,13 @@ func (s *fakeAgent) Answer(_ context.Context, listenerID string, seq uint64, a a
 	return nil
 }
 
-// message is a record for streams.
 func message(seq uint64, body string) api.ListenerEvent {
 	return api.ListenerEvent{Type: api.ListenerMessage, Seq: seq, Message: &api.Message{
 		Time: time.Now(), Kind: "send", ID: "id", From: "node2", Topic: "orders", Body: []byte(body),
 	}}
 }
 
-// rig is a gateway with a puppet agent behind it, and a client.
+// rig is a gateway backed by a fakeAgent, with an HTTP client.
 type rig struct {
 	t      *testing.T
 	agent  *fakeAgent
@@ -215,15 +214,15 @@ func newRig(t *testing.T, change func(*HTTPConfig, *limits)) *rig {
 	return r
 }
 
-// answer is what came back.
+// answer is an HTTP response with its body read.
 type answer struct {
 	status int
 	header http.Header
 	body   string
-	last   bool // the connection is closed after it
+	last   bool // whether the server closes the connection afterwards
 }
 
-// fault is the JSON of an answer that is an error.
+// fault decodes the body of an error response.
 func (a answer) fault(t *testing.T) api.Fault {
 	t.Helper()
 	var e api.Fault
@@ -233,8 +232,8 @@ func (a answer) fault(t *testing.T) api.Fault {
 	return e
 }
 
-// do makes one call with the token, and with headers as "Name: value". It may be
-// called by any goroutine; when it fails the answer is empty.
+// do makes one call with the token and with headers given as "Name: value". It is safe to call from any goroutine,
+// and returns an empty answer on failure.
 func (r *rig) do(method, path, body string, headers ...string) answer {
 	r.t.Helper()
 	resp, err := r.client.Do(r.request(method, path, body, headers...))
@@ -272,7 +271,7 @@ func (r *rig) request(method, path, body string, headers ...string) *http.Reques
 	return req
 }
 
-// raw writes bytes as they are to a new connection.
+// raw opens a connection and writes text to it verbatim.
 func (r *rig) raw(text string) net.Conn {
 	r.t.Helper()
 	c, err := net.Dial("tcp", r.addr)
@@ -289,7 +288,7 @@ func (r *rig) raw(text string) net.Conn {
 	return c
 }
 
-// doRaw is raw with an answer.
+// doRaw sends text as a raw request and reads the response.
 func (r *rig) doRaw(text string) answer {
 	r.t.Helper()
 	c := r.raw(text)
@@ -309,12 +308,12 @@ func (r *rig) doRaw(text string) answer {
 // event is one server-sent event.
 type event struct{ id, name, data string }
 
-// stream is an event stream that is open.
+// stream is an open server-sent event stream.
 type stream struct {
 	t       *testing.T
 	lines   *bufio.Scanner
 	close   func()
-	comment int // lines seen
+	comment int // number of comment lines seen
 }
 
 func (r *rig) stream(path string, headers ...string) *stream {
@@ -335,7 +334,7 @@ func (r *rig) stream(path string, headers ...string) *stream {
 	return s
 }
 
-// next is the next event; ok is false at the end of the stream.
+// next returns the next event, or false at the end of the stream.
 func (s *stream) next() (e event, ok bool) {
 	for s.lines.Scan() {
 		name, value, _ := strings.Cut(s.lines.Text(), ": ")

@@ -16,8 +16,8 @@ import (
 	"github.com/parley-mesh/parley/internal/control/socket/sockettest"
 )
 
-// A page can make its own name point at this machine; that name is refused whatever
-// else the request has.
+// A web page can use DNS rebinding to point its own name at this machine, so an unknown Host is rejected even with a
+// valid token.
 func TestUnknownHostIsRejected(t *testing.T) {
 	t.Parallel()
 	r := newRig(t, func(c *HTTPConfig, _ *limits) { c.Hosts = []string{"gw.example.org", "Node_1"} })
@@ -81,13 +81,13 @@ func TestOrigin(t *testing.T) {
 	if got := r.do("GET", "/v1/members", "", "Origin: https://app.example.org", "Origin: https://evil.example"); got.status != 403 {
 		t.Errorf("two origins: got %d, want 403", got.status)
 	}
-	// A browser that sends no origin, as for an <img>, says where it comes from all the same.
+	// A browser that sends no Origin, as for an <img>, still sends Sec-Fetch-Site.
 	for site, status := range map[string]int{"cross-site": 403, "same-site": 403, "same-origin": 200, "none": 200} {
 		if got := r.do("GET", "/v1/members", "", "Sec-Fetch-Site: "+site); got.status != status {
 			t.Errorf("Sec-Fetch-Site %s: got %d, want %d", site, got.status, status)
 		}
 	}
-	// An allowed page without the token is nobody.
+	// An allowed origin still needs the token.
 	if got := r.do("GET", "/v1/members", "", "Origin: https://app.example.org", "Authorization"); got.status != 401 || got.header.Get("Access-Control-Allow-Origin") == "" {
 		t.Errorf("without a token: got %d %v, want 401 with CORS headers", got.status, got.header)
 	}
@@ -125,7 +125,7 @@ func TestToken(t *testing.T) {
 		{"Authorization", "Authorization: " + token},
 		{"Authorization", "Authorization: Basic " + token},
 		{"Authorization", "Authorization: Bearer wrong " + token},
-		{"Authorization: Bearer wrong"}, // beside the right one
+		{"Authorization: Bearer wrong"}, // in addition to the valid header
 		{"Authorization", "Cookie: token=" + token},
 		{"Authorization", "Proxy-Authorization: Bearer " + token},
 	} {
@@ -202,7 +202,7 @@ func TestTickets(t *testing.T) {
 	}
 }
 
-// Paths are what they are, letter by letter; only the node's name may be escaped.
+// Paths must match exactly. Only the node name may be percent-encoded.
 func TestPaths(t *testing.T) {
 	t.Parallel()
 	r := newRig(t, nil)
@@ -221,7 +221,7 @@ func TestPaths(t *testing.T) {
 	if asked := r.agent.recordedCalls(); len(asked) > 0 {
 		t.Errorf("got agent calls %q, want none", asked)
 	}
-	// A name that has such things in it is no name.
+	// These node names are invalid.
 	for _, name := range []string{"a%2Fb", "..%2f..", "%2e%2e", "..", "%00", "a%0d%0aX", "a+b", "%c3%a4", "%ff", "-x", strings.Repeat("x", 300)} {
 		got := r.doRaw("POST /v1/nodes/" + name + "/send HTTP/1.1\r\nHost: localhost\r\nAuthorization: Bearer " + token + "\r\nContent-Length: 0\r\nConnection: close\r\n\r\n")
 		if got.status != 400 || got.fault(t).Code != api.CodeUsage {
@@ -290,12 +290,12 @@ func TestListen(t *testing.T) {
 			t.Errorf("%s: got %v, want an error with %q", name, err, test.words)
 		}
 	}
-	// With a token it may be open, and says that it is not protected.
+	// With a token the gateway may listen on all interfaces.
 	l, err = ListenHTTP(HTTPConfig{Addr: "0.0.0.0:0", Tokens: oneToken})
 	if err != nil {
 		t.Fatal(err)
 	}
-	// All of IPv4 is not all of IPv6.
+	// 0.0.0.0 must not also bind IPv6.
 	if addr := l.Info().Addr; !strings.HasPrefix(addr, "0.0.0.0:") {
 		t.Errorf("0.0.0.0 is bound to %s", addr)
 	}
@@ -304,7 +304,6 @@ func TestListen(t *testing.T) {
 
 func TestUnauthenticatedRequestsAllGetTheSameResponse(t *testing.T) {
 	t.Parallel()
-	// A stranger learns nothing of what there is: every path and method is refused alike.
 	r := newRig(t, nil)
 	want := r.do("GET", "/v1/members", "", "Authorization")
 	for _, path := range []string{"/nothing", "/v1/broadcast", "/v1/members?bad=1"} {

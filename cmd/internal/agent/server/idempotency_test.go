@@ -11,7 +11,7 @@ import (
 	"github.com/parley-mesh/parley/internal/control/api"
 )
 
-// slowAgent delivers each message in a minute, and reports how each delivery has ended.
+// slowAgent takes a minute to deliver each message, and reports the outcome of each delivery.
 type slowAgent struct {
 	*fakeAgent
 	ended chan error
@@ -32,7 +32,7 @@ func TestOnlyAMessageWithAKeyOutlivesItsCaller(t *testing.T) {
 		timeout  time.Duration
 		capacity int
 		closes   bool
-		waited   time.Duration // by the caller, who gives up after a second
+		waited   time.Duration // how long the caller waits; it cancels after a second
 		delivery error
 	}{
 		"no key":          {"", time.Hour, 1 << 20, false, time.Second, context.Canceled},

@@ -25,7 +25,7 @@ func (s *fakeAgent) Job(ctx context.Context, call api.JobCall) (api.Job, error) 
 	return job, s.record(ctx, "job")
 }
 
-// jobs makes the calls on a job answer with each of their own statuses.
+// jobs provokes every status that is specific to the job operations.
 func (w *specChecker) jobs() {
 	const state, cancel, result, retry = "GET " + pathJob, "DELETE " + pathJob, "GET " + pathJobResult, "POST " + pathJobRetry
 	for name, status := range map[string]int{"delayed": 504, "waiting": 504, "running": 504, "done": 424, "failed": 424, "cancelled": 410} {
@@ -53,7 +53,7 @@ func (w *specChecker) jobs() {
 	}
 }
 
-// jobFrames is frames for jobs and members.
+// jobFrames exercises the frames for jobs and members.
 func (w *specChecker) jobFrames(send, expect func(string)) {
 	for _, result := range []string{"9", "\xff"} {
 		w.agent.setJob(api.Job{State: api.StateDone, HasResult: true, Result: []byte(result)})

@@ -36,7 +36,7 @@ func TestCallsOfAJoiningAgent(t *testing.T) {
 		}
 	}
 
-	// These would succeed, and reach nobody.
+	// Before the join, these calls would succeed without reaching any node.
 	wantNotReady("/v1/broadcast")
 	wantNotReady("/v1/topics/news")
 	wantNotReady("/v1/request-all")

@@ -37,7 +37,7 @@ func TestReplacingTokensClosesStreamsThatLostRights(t *testing.T) {
 			want, alive := http.StatusOK, []wsClient{bystander}
 			if row.ends {
 				want = http.StatusUnauthorized
-				ctx, cancel := context.WithTimeout(t.Context(), testwait.Limit/2) // before the test's own streams end
+				ctx, cancel := context.WithTimeout(t.Context(), testwait.Limit/2) // expires before the test's own streams time out
 				defer cancel()
 				testwait.For(t, "only the bystander is left", func() bool { return r.g.Stats().Streams == 1 })
 				noError(t, ctx.Err())

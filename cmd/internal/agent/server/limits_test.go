@@ -29,12 +29,12 @@ func TestBodySize(t *testing.T) {
 		}
 	}
 	before := len(r.agent.recordedCalls())
-	// Told beforehand it is refused before it is sent.
+	// With a Content-Length, an oversized body is rejected before it is sent.
 	got := r.doRaw("POST /v1/nodes/n/send HTTP/1.1\r\n" + auth + "Content-Length: 1048577\r\nExpect: 100-continue\r\n\r\n")
 	if f := got.fault(t); got.status != 413 || f.Code != api.CodeTooLarge || f.Outcome != api.NotDelivered || !strings.Contains(f.Message, "1048577") {
 		t.Errorf("got %d %s, want 413 with the size", got.status, got.body)
 	}
-	// Not told, when it has come.
+	// A chunked body is rejected once it exceeds the limit.
 	req := r.request("POST", "/v1/nodes/n/send", "")
 	req.Body, req.ContentLength = io.NopCloser(io.LimitReader(zeros{}, api.MaxMessage+1)), -1
 	resp, err := r.client.Do(req)
@@ -101,7 +101,7 @@ func TestSlowBodyTakesOnlyWhatHasArrived(t *testing.T) {
 	io.WriteString(quick, body)
 	testwait.For(t, "the quick call is there", func() bool { return len(r.agent.recordedCalls()) == 1 })
 
-	// The bound holds all the same.
+	// The memory limit still applies.
 	expect(r.raw(head), http.StatusTooManyRequests)
 	io.WriteString(slow, body)
 	expect(slow, http.StatusTooManyRequests)
@@ -115,7 +115,7 @@ func TestHeaderSize(t *testing.T) {
 	r := newRig(t, nil)
 	for _, header := range []string{"X: " + strings.Repeat("x", 2*maxHeader), strings.Repeat("X: x\r\n", maxHeader)} {
 		c := r.raw("GET /v1/members HTTP/1.1\r\n" + auth)
-		go io.WriteString(c, header+"\r\n\r\n") // the other side may not read all of it
+		go io.WriteString(c, header+"\r\n\r\n") // the server may not read all of it
 		resp, err := http.ReadResponse(bufio.NewReader(c), nil)
 		if err == nil {
 			resp.Body.Close()
@@ -132,7 +132,7 @@ func TestHeaderSize(t *testing.T) {
 func TestConnectionsAreBounded(t *testing.T) {
 	t.Parallel()
 	r := newRig(t, func(_ *HTTPConfig, l *limits) { l.conns = 32 })
-	// All from one network, so that is half of them.
+	// One network may use half of the connections.
 	var held []net.Conn
 	for range 16 {
 		held = append(held, r.raw("GET "))
@@ -208,7 +208,6 @@ func TestStreamsAreBounded(t *testing.T) {
 	r.stream("/v1/events")
 }
 
-// Close ends everything: calls are told, streams end, nobody is let in.
 func TestCloseAbortsCallsStreamsAndConnections(t *testing.T) {
 	testwait.Heavy(t)
 	t.Parallel()
@@ -253,7 +252,7 @@ func TestCloseAbortsCallsStreamsAndConnections(t *testing.T) {
 	}
 }
 
-// TestCloseAbortsCallsStreamsAndConnections cannot check the close status: its short drain may end before the frame is written.
+// This test is separate because a short drain may finish before the close frame is written.
 func TestCloseSendsGoingAwayToWebsockets(t *testing.T) {
 	t.Parallel()
 	r := newRig(t, func(_ *HTTPConfig, l *limits) { l.drain = testwait.Limit })
@@ -268,7 +267,6 @@ func TestCloseSendsGoingAwayToWebsockets(t *testing.T) {
 	}
 }
 
-// A client that takes its time does not hold up the end.
 func TestSlowClientsDoNotBlockClose(t *testing.T) {
 	t.Parallel()
 	r := newRig(t, nil)

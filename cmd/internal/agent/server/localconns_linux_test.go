@@ -90,7 +90,7 @@ func TestLocalClientsLeaveDescriptorsForTheNode(t *testing.T) {
 func TestLocalClientsKeepAShareOfTheDescriptors(t *testing.T) {
 	r := newLocalRig(t, slog.New(slog.DiscardHandler), func(*limits) {})
 	limitFiles(t)
-	occupyDescriptors(t, testFileLimit-testFileLimit/16) // as many as the node accepts peers for
+	occupyDescriptors(t, testFileLimit-testFileLimit/16) // the most that the node uses for peer connections
 	if err := r.request("n", nil, testwait.Limit); err != nil {
 		t.Error(err)
 	}

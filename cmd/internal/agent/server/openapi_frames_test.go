@@ -11,7 +11,7 @@ import (
 	"github.com/parley-mesh/parley/internal/control/frame"
 )
 
-// frames has every kind of frame said and heard over a websocket.
+// frames exercises every type of websocket frame in both directions.
 func (w *specChecker) frames() {
 	t, a := w.rig.t, w.agent
 	t.Helper()
@@ -42,7 +42,7 @@ func (w *specChecker) frames() {
 	expect("welcome")
 	ping := frame.FromAgent{Type: frame.TypePing} // a real one takes seconds
 	w.valid("ServerFrame", ping.Append(nil))
-	goodbye := frame.FromAgent{Type: frame.TypeGoodbye} // a real one ends the session
+	goodbye := frame.FromAgent{Type: frame.TypeGoodbye} // a real one would close the session
 	w.valid("ServerFrame", goodbye.Append(nil))
 	rejected := frame.FromAgent{Type: frame.TypeFault, Error: &api.Fault{Code: api.CodeBusy, Message: "why"}, WindowFull: true}
 	w.valid("ServerFrame", rejected.Append(nil))
@@ -78,7 +78,7 @@ func (w *specChecker) frames() {
 	w.jobFrames(send, expect)
 	w.queryFrames(send, expect)
 
-	// The stream beside it takes records too, so the listeners get their own.
+	// An open event stream reads from the current channel, so these listeners need a separate one.
 	records := make(chan api.ListenerEvent)
 	defer a.feed(a.feed(records))
 	send(`{"type":"subscribe","ref":3,"topic":"t.*","group":"@g","answer":true,"slots":3,"limit":9}`)
@@ -113,7 +113,8 @@ func (w *specChecker) frames() {
 	expect("end")
 }
 
-// mapFrames is frames for maps. This agent holds none, so its other frames are made here.
+// mapFrames exercises the frames for maps. The fake agent has no maps, so the test constructs the successful
+// responses itself.
 func (w *specChecker) mapFrames(send, expect func(string)) {
 	send(`{"type":"maps","ref":1}`)
 	expect("result")

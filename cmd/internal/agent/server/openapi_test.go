@@ -18,10 +18,10 @@ import (
 	"github.com/parley-mesh/parley/internal/testutil/testwait"
 )
 
-// operation is what openapi.json says of a method and a path.
+// operation is the entry of openapi.json for one method and path.
 type operation map[string]any
 
-// operations are all of them, by "POST /v1/broadcast".
+// operations returns all operations, with keys such as "POST /v1/broadcast".
 func (d *document) operations() map[string]operation {
 	out := make(map[string]operation)
 	for path, item := range d.at("paths").(map[string]any) {
@@ -32,7 +32,7 @@ func (d *document) operations() map[string]operation {
 	return out
 }
 
-// parameters are the names that an operation takes, by where they stand.
+// parameters returns the parameter names of op by location: path, query or header.
 func (d *document) parameters(op operation) map[string][]string {
 	out := make(map[string][]string)
 	for _, p := range op["parameters"].([]any) {
@@ -51,7 +51,7 @@ func (d *document) parameters(op operation) map[string][]string {
 	return out
 }
 
-// The file has the routes that there are, and each with the parameters that it takes.
+// openapi.json must list exactly the public routes and their parameters.
 func TestOpenAPIRoutes(t *testing.T) {
 	d := openDocument(t)
 	if d.at("openapi") != "3.1.0" {
@@ -85,7 +85,7 @@ func TestOpenAPIRoutes(t *testing.T) {
 		if slices.Contains(params["header"], headerTopic) != (rt.isMessage() && rt.public != pathTopic) || slices.Contains(params["header"], "Last-Event-ID") != events {
 			t.Errorf("%s: header parameters %v do not match the route", name, params["header"])
 		}
-		// What it takes, it takes, and nothing else.
+		// The route must accept exactly the documented query parameters.
 		for param := range all {
 			err := rt.checkPublicQuery(url.Values{param: {"x"}})
 			if described := slices.Contains(params["query"], param); described != (err == nil) {
@@ -106,7 +106,7 @@ func TestOpenAPIRoutes(t *testing.T) {
 	}
 }
 
-// nonGatewayCodes are codes that no call of the gateway can have, so they are not described.
+// nonGatewayCodes lists the codes that the gateway never returns, with the reason. openapi.json omits them.
 var nonGatewayCodes = map[api.Code]string{
 	api.CodeAmbiguous:    "the command line chooses among agents",
 	api.CodeNameConflict: "it ends the agent",
@@ -148,12 +148,12 @@ func TestOpenAPICodes(t *testing.T) {
 	}
 }
 
-// specChecker checks answers against openapi.json, and remembers which it has seen.
+// specChecker validates responses against openapi.json and records which ones it has seen.
 type specChecker struct {
 	*document
 	*rig
 	ops  map[string]operation
-	seen map[string]bool // "POST /v1/broadcast 200"
+	seen map[string]bool // keys such as "POST /v1/broadcast 200"
 }
 
 func (w *specChecker) response(op string, status int) map[string]any {
@@ -169,7 +169,7 @@ func (w *specChecker) response(op string, status int) map[string]any {
 	return resp
 }
 
-// checkResponse checks one answer.
+// checkResponse validates one response of op.
 func (w *specChecker) checkResponse(op string, got answer) {
 	w.rig.t.Helper()
 	resp := w.response(op, got.status)
@@ -187,7 +187,7 @@ func (w *specChecker) checkResponse(op string, got answer) {
 	}
 }
 
-// call makes a call and checks its answer.
+// call makes a call and validates its response.
 func (w *specChecker) call(op string, status int, query, body string, headers ...string) {
 	w.rig.t.Helper()
 	method, path, _ := strings.Cut(op, " ")
@@ -198,9 +198,8 @@ func (w *specChecker) call(op string, status int, query, body string, headers ..
 	w.checkResponse(op, got)
 }
 
-// TestOpenAPIResponses makes every operation answer with every status that is
-// described for it, and finds each answer, event and frame as it is described, and
-// nothing described that does not come.
+// TestOpenAPIResponses provokes every documented status of every operation. Each response, event and frame must match
+// its description, and everything documented must occur.
 func TestOpenAPIResponses(t *testing.T) {
 	d := openDocument(t)
 	r := newRig(t, func(_ *HTTPConfig, l *limits) { l.streams, l.tickets = 4, 1 })
@@ -211,7 +210,7 @@ func TestOpenAPIResponses(t *testing.T) {
 	const push, outbox = "POST /v1/nodes/{node}/push", "POST /v1/nodes/{node}/outbox"
 	messages := []string{send, request, push, outbox, broadcast, "POST " + pathTopic}
 
-	// What succeeds.
+	// Successful calls.
 	a.reply = []byte("re\xff")
 	w.call(send, 200, "?topic=t&timeout=1m&wait=true", "x")
 	w.checkResponse(send, w.do("POST", "/v1/nodes/@workers/send?owner=k&idempotent=true", "x"))
@@ -235,7 +234,7 @@ func TestOpenAPIResponses(t *testing.T) {
 	w.jobs()
 	w.queries()
 
-	// What the gateway refuses.
+	// Requests that the gateway rejects.
 	for op := range w.ops {
 		w.call(op, 400, "?no=1", "")
 		w.call(op, 401, "", "", "Authorization")
@@ -251,16 +250,16 @@ func TestOpenAPIResponses(t *testing.T) {
 		w.call(op, 429, "", "x")
 		r.g.bodies.give(r.g.limits.bodies)
 	}
-	// Another path or method has no place in the file but the words in front.
+	// Errors for unknown paths and methods belong to no operation, so only their schema is checked.
 	for method, path := range map[string]string{"GET": "/nothing", "PUT": "/v1/members"} {
 		d.valid("Error", []byte(r.do(method, path, "").body))
 	}
 
-	// What the agent says.
+	// Faults from the agent.
 	for _, code := range api.Codes() {
 		a.setErr(api.NewFault(code, api.NotDelivered, "why", nil))
 		if nonGatewayCodes[code] != "" || code == api.CodeMethod || code == api.CodeCanceled {
-			continue // and of one that is canceled the caller is gone
+			continue // a cancelled call has no client left to read the response
 		}
 		for _, op := range messages {
 			needsNode, hasKey := op == send || op == request || op == push, op == send || op == request || op == outbox
@@ -326,7 +325,7 @@ func TestOpenAPIResponses(t *testing.T) {
 		w.call(op, 429, "", "")
 	}
 
-	// A gateway that closes answers nothing else.
+	// A closed gateway answers every operation with 503.
 	closed := newRig(t, nil)
 	if err := closed.g.Close(); err != nil {
 		t.Fatal(err)
@@ -360,11 +359,11 @@ func TestOpenAPIResponses(t *testing.T) {
 	d.allMet()
 }
 
-// opStream is a stream of an operation.
+// opStream is an open stream together with its operation.
 type opStream struct {
 	*stream
 	op     string
-	events map[string]any // that are described
+	events map[string]any // the documented events
 }
 
 func (w *specChecker) watch(op string) opStream {

@@ -13,7 +13,8 @@ import (
 	"github.com/parley-mesh/parley/internal/testutil/testwait"
 )
 
-// Audience returns two live nodes and one that has failed. The groups @none and @self are empty, and have only node1.
+// Audience returns two live nodes and one failed node by default. The group @none is empty, and @self contains only
+// node1.
 func (s *fakeAgent) Audience(_ context.Context, to api.SendOptions) (api.Audience, error) {
 	switch to.Node {
 	case "@none":

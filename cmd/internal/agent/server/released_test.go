@@ -8,7 +8,7 @@ import (
 	"testing"
 )
 
-// The program of a release talks to today's agent while a machine is upgraded.
+// During an upgrade, the command of an older release talks to the current agent.
 func TestSocketRoutesOfReleases(t *testing.T) {
 	releases, _ := filepath.Glob("../../../../test/released/testdata/*")
 	if len(releases) == 0 {
@@ -16,7 +16,7 @@ func TestSocketRoutesOfReleases(t *testing.T) {
 	}
 	fill := strings.NewReplacer("{", "", "}", "")
 	for _, release := range releases {
-		if filepath.Ext(release) != "" { // a file beside the releases' folders
+		if filepath.Ext(release) != "" { // a file, not a release directory
 			continue
 		}
 		list, err := os.ReadFile(filepath.Join(release, "socket.txt"))
