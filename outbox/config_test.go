@@ -5,7 +5,7 @@ import (
 	"time"
 )
 
-func TestAttemptsFollowFromTheirSpread(t *testing.T) {
+func TestDefaultAttemptsDeriveFromRetryDuration(t *testing.T) {
 	for _, c := range []struct {
 		cfg         Config
 		node, group int64

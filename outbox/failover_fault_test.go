@@ -57,7 +57,7 @@ func TestFailoverAtEachCommitOfAJob(t *testing.T) {
 	forEachFault(t, func(t *testing.T, s *servers, fault outbox.Fault) {
 		id := s.store("2s", outbox.Options{Once: true, Result: true})
 		s.log.FailNext(fault) // the assignment
-		s.worker("w1", 1, takesItsBody)
+		s.worker("w1", 1, sleepsForBody)
 		s.expectRuns(0)
 		s.elect()
 		s.expectAfter(time.Second, id, outbox.JobRunning)
@@ -109,7 +109,7 @@ func TestCancellationSurvivesFailover(t *testing.T) {
 
 func TestDeposedOutboxStopsQuietly(t *testing.T) {
 	onServers(t, func(t *testing.T, s *servers) {
-		s.worker("w1", 1, takesItsBody)
+		s.worker("w1", 1, sleepsForBody)
 		running := s.store("3s", outbox.Options{})
 		s.store("0s", outbox.Options{At: time.Now().Add(4 * time.Second)})
 		s.expectAfter(time.Second, running, outbox.JobRunning)

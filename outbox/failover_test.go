@@ -104,15 +104,15 @@ func (w failOnWrite) Write(line []byte) (int, error) {
 	return len(line), nil
 }
 
-// takesItsBody is a handler whose job's body is its duration.
-func takesItsBody(ctx context.Context, m unicast.Message) error {
+// sleepsForBody is a handler whose job's body is its duration.
+func sleepsForBody(ctx context.Context, m unicast.Message) error {
 	d, _ := time.ParseDuration(string(m.Body))
 	return takes(d)(ctx, m)
 }
 
 func TestRunningJobsSurviveFailovers(t *testing.T) {
 	onServers(t, func(t *testing.T, s *servers) {
-		s.worker("w1", 4, takesItsBody)
+		s.worker("w1", 4, sleepsForBody)
 		ids := map[string]outbox.ID{}
 		for _, body := range []string{"0s", "2s", "20s", "5m"} {
 			ids[body] = s.store(body, outbox.Options{Once: true, Result: true})
@@ -259,7 +259,7 @@ func TestJobsAreListedInOrderAcrossLeaders(t *testing.T) {
 func TestExportedFileContinuesOnServers(t *testing.T) {
 	onServers(t, func(t *testing.T, s *servers) {
 		s.hostShared(s.Node("front"))
-		s.worker("w1", 1, takesItsBody)
+		s.worker("w1", 1, sleepsForBody)
 		ids := map[string]outbox.ID{}
 		for _, body := range []string{"0s", "10s", "1s"} { // done, running and waiting
 			ids[body] = s.store(body, outbox.Options{Key: body, Result: true, Once: true})

@@ -181,7 +181,7 @@ func TestOtherPageSizes(t *testing.T) {
 	}
 }
 
-func TestFailedCommitMeetsDamagedPage(t *testing.T) {
+func TestFailedCommitWithDamagedPageReportsBoth(t *testing.T) {
 	t.Parallel()
 	o := newNetwork().node("node1").open(t, t.TempDir(), Config{})
 	put(t, o, "node3", string(make([]byte, 64<<10)))
@@ -205,7 +205,7 @@ func TestFailedCommitMeetsDamagedPage(t *testing.T) {
 }
 
 // No quota counts the index of times to live, so it must shrink with the queues.
-func TestExpiryLeavesWithItsMessage(t *testing.T) {
+func TestExpiryEntryIsRemovedWithItsMessage(t *testing.T) {
 	o := newNetwork().node("node1").open(t, t.TempDir(), Config{noSync: true})
 	id, err := o.Put(t.Context(), "node2", "t", nil, Options{TTL: 1000 * time.Hour})
 	if err == nil {

@@ -36,18 +36,18 @@ type kept struct {
 // off is not reused.
 func TestReaderModel(t *testing.T) {
 	t.Parallel()
-	everyWay(t, func(t *testing.T, way way) {
+	forEachConnKind(t, func(t *testing.T, kind connKind) {
 		for _, poll := range []time.Duration{0, 50 * time.Microsecond} {
-			if way.name != "plain" || poll == 0 {
-				readerModel(t, way, poll)
+			if kind.name != "plain" || poll == 0 {
+				readerModel(t, kind, poll)
 			}
 		}
 	})
 }
 
-func readerModel(t *testing.T, way way, poll time.Duration) {
+func readerModel(t *testing.T, kind connKind, poll time.Duration) {
 	n := Rounds(300)
-	here, there, raw := way.pair(t)
+	here, there, raw := kind.pair(t)
 	in := testReader(here, raw, 1<<19, time.Minute)
 	in.poll.limit = poll
 	var helpers sync.WaitGroup
@@ -172,11 +172,11 @@ func checkKept(t *testing.T, all []kept) []kept {
 // A concurrent Interrupt and Resume must not be mistaken for a stall.
 func TestReaderResumeAndInterrupt(t *testing.T) {
 	t.Parallel()
-	everyWay(t, func(t *testing.T, way way) {
-		if way.tiny {
+	forEachConnKind(t, func(t *testing.T, kind connKind) {
+		if kind.tiny {
 			return
 		}
-		here, there, raw := way.pair(t)
+		here, there, raw := kind.pair(t)
 		c := &lateDeadline{Conn: here, late: make(chan struct{}), resumed: make(chan struct{})}
 		in := testReader(here, raw, 1<<10, time.Minute)
 		in.conn = c
@@ -224,8 +224,8 @@ func (c *lateDeadline) SetReadDeadline(t time.Time) error {
 }
 
 func TestIdleReaderHoldsNoMemory(t *testing.T) {
-	everyWay(t, func(t *testing.T, way way) {
-		here, there, raw := way.pair(t)
+	forEachConnKind(t, func(t *testing.T, kind connKind) {
+		here, there, raw := kind.pair(t)
 		in := testReader(here, raw, 1<<20, time.Minute)
 		for _, size := range []int{0, 5, InPlace, InPlace + 1, 300_000} {
 			go func() {
@@ -254,12 +254,12 @@ func TestIdleReaderHoldsNoMemory(t *testing.T) {
 // Allocation is proportional to the bytes received, not to the announced length.
 func TestReaderAllocatesForReceivedBytesOnly(t *testing.T) {
 	const limit = 8 << 20
-	everyWay(t, func(t *testing.T, way way) {
-		if way.tiny {
+	forEachConnKind(t, func(t *testing.T, kind connKind) {
+		if kind.tiny {
 			return
 		}
 		for _, came := range []int{0, 1, 60_000, 70_000, 200_000, 1 << 20, limit} {
-			here, there, raw := way.pair(t)
+			here, there, raw := kind.pair(t)
 			in := testReader(here, raw, limit, time.Minute)
 			go func() {
 				_, _ = there.Write(binary.BigEndian.AppendUint64(nil, limit))
@@ -275,7 +275,7 @@ func TestReaderAllocatesForReceivedBytesOnly(t *testing.T) {
 			}
 			// The buffer doubles, so all allocations together are twice the last one.
 			others := uint64(300 << 10)
-			if strings.HasPrefix(way.name, "tls") {
+			if strings.HasPrefix(kind.name, "tls") {
 				others *= 4 // crypto/tls has buffers at both ends
 			}
 			if got := after.TotalAlloc - before.TotalAlloc; got > uint64(5*came)+others {

@@ -188,8 +188,8 @@ func TestStallTimerResetsWhenPeerReads(t *testing.T) {
 
 // Unsent must exclude a message that the peer has read, even if its sender has not recorded the write yet.
 func TestUnsentWaitsForCallers(t *testing.T) {
-	everyWay(t, func(t *testing.T, way way) {
-		here, there, raw := way.pair(t)
+	forEachConnKind(t, func(t *testing.T, kind connKind) {
+		here, there, raw := kind.pair(t)
 		if raw == nil {
 			t.Skip("callers do not write directly on this connection type")
 		}

@@ -45,14 +45,14 @@ func loopback(t testing.TB) (here, there *net.TCPConn) {
 	return a.(*net.TCPConn), b.(*net.TCPConn)
 }
 
-// way is how a writer or reader gets at its connection.
-type way struct {
+// connKind is how a writer or reader gets at its connection.
+type connKind struct {
 	name string
 	tiny bool // socket buffers
 	pair func(t testing.TB) (here, there net.Conn, raw syscall.RawConn)
 }
 
-var ways = []way{
+var connKinds = []connKind{
 	{"plain", false, func(t testing.TB) (net.Conn, net.Conn, syscall.RawConn) {
 		a, b := net.Pipe()
 		t.Cleanup(func() { _ = a.Close(); _ = b.Close() })
@@ -87,8 +87,8 @@ var ways = []way{
 	}},
 }
 
-func everyWay(t *testing.T, test func(t *testing.T, way way)) {
-	for _, w := range ways {
+func forEachConnKind(t *testing.T, test func(t *testing.T, kind connKind)) {
+	for _, w := range connKinds {
 		t.Run(w.name, func(t *testing.T) { test(t, w) })
 	}
 }
@@ -160,8 +160,8 @@ func someSize(r *rand.Rand, most int) int {
 	return min(n, most)
 }
 
-// cut divides b at random; every part is a copy.
-func cut(r *rand.Rand, b []byte) [][]byte {
+// splitRandomly divides b at random; every part is a copy.
+func splitRandomly(r *rand.Rand, b []byte) [][]byte {
 	var parts [][]byte
 	for len(b) > 0 {
 		n := len(b)
@@ -237,19 +237,19 @@ func readSome(r *rand.Rand, conn io.Reader, n int, frame func(b []byte) error) e
 // the order of each sender, and as they were when send was called.
 func TestWriterModel(t *testing.T) {
 	t.Parallel()
-	everyWay(t, func(t *testing.T, way way) {
+	forEachConnKind(t, func(t *testing.T, kind connKind) {
 		for round := range Rounds(1) {
-			writerModel(t, way, uint64(round))
+			writerModel(t, kind, uint64(round))
 		}
 	})
 }
 
-func writerModel(t *testing.T, way way, seed uint64) {
+func writerModel(t *testing.T, kind connKind, seed uint64) {
 	senders, each, most, limit := 4, testwait.Size(40, 200), 1<<20, 1<<18
-	if way.tiny {
+	if kind.tiny {
 		each, most = each/5, 40<<10
 	}
-	here, there, raw := way.pair(t)
+	here, there, raw := kind.pair(t)
 	w := testWriter(here, raw, limit, 0)
 	defer w.endForTest()
 	var helpers sync.WaitGroup
@@ -265,7 +265,7 @@ func writerModel(t *testing.T, way way, seed uint64) {
 			unflushed := false
 			for seq := range each {
 				body := content(byte(s), uint32(seq), someSize(r, most))
-				parts := cut(r, body)
+				parts := splitRandomly(r, body)
 				var head []byte
 				if r.IntN(2) == 0 {
 					head, parts = parts[0], parts[1:]
@@ -344,13 +344,13 @@ func writerModel(t *testing.T, way way, seed uint64) {
 func TestWriterLoneMessage(t *testing.T) {
 	t.Parallel()
 	sizes := []int{0, 1, InPlace - wire.LengthSize, InPlace - wire.LengthSize + 1, InPlace, InPlace + 1, ChunkSize - 4, ChunkSize, 3 * ChunkSize}
-	everyWay(t, func(t *testing.T, way way) {
-		here, there, raw := way.pair(t)
+	forEachConnKind(t, func(t *testing.T, kind connKind) {
+		here, there, raw := kind.pair(t)
 		w := testWriter(here, raw, 1<<20, 0)
 		defer w.endForTest()
 		_ = there.SetReadDeadline(time.Now().Add(2 * late))
 		for _, size := range sizes {
-			if way.tiny && size > testwait.Size(InPlace-wire.LengthSize, ChunkSize) {
+			if kind.tiny && size > testwait.Size(InPlace-wire.LengthSize, ChunkSize) {
 				continue
 			}
 			for _, u := range []Urgency{Immediate, Coalesced, Streaming, Deferred} {
@@ -400,9 +400,9 @@ func TestWriterLoneMessage(t *testing.T) {
 }
 
 // What was left for later leaves when somebody waits for its room, or drains.
-func TestWriterLaterMakesRoom(t *testing.T) {
-	everyWay(t, func(t *testing.T, way way) {
-		here, there, raw := way.pair(t)
+func TestWriterFlushesDeferredMessagesWhenFull(t *testing.T) {
+	forEachConnKind(t, func(t *testing.T, kind connKind) {
+		here, there, raw := kind.pair(t)
 		w := testWriter(here, raw, 100, 0)
 		defer w.endForTest()
 		go func() { _, _ = io.Copy(io.Discard, there) }()
@@ -421,7 +421,7 @@ func TestWriterLaterMakesRoom(t *testing.T) {
 
 // While nobody reads, limit bytes are queued and no more, but for one that is larger;
 // who waits is served in order, and room goes to nobody who has given up.
-func TestWriterRoom(t *testing.T) {
+func TestWriterQueueLimit(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		here, there := net.Pipe()
 		w := testWriter(here, nil, 1000, 0)
@@ -438,7 +438,7 @@ func TestWriterRoom(t *testing.T) {
 			}()
 			synctest.Wait()
 		}
-		told := func(id int) error {
+		errOf := func(id int) error {
 			mu.Lock()
 			defer mu.Unlock()
 			return errs[id]
@@ -476,14 +476,14 @@ func TestWriterRoom(t *testing.T) {
 		check(0, 1, 2)
 		cancel()
 		check(0, 1, 2, 3)
-		if !errors.Is(told(3), context.Canceled) {
-			t.Errorf("3: %v", told(3))
+		if !errors.Is(errOf(3), context.Canceled) {
+			t.Errorf("3: %v", errOf(3))
 		}
 		began := time.Now()
 		time.Sleep(time.Second)
 		check(0, 1, 2, 3, 4)
-		if took := time.Since(began); !errors.Is(told(4), context.DeadlineExceeded) || took != time.Second {
-			t.Errorf("4: %v after %v", told(4), took)
+		if took := time.Since(began); !errors.Is(errOf(4), context.DeadlineExceeded) || took != time.Second {
+			t.Errorf("4: %v after %v", errOf(4), took)
 		}
 		read(10) // 990 are left: no room for 5, and 6 and 7 must not overtake it
 		check(0, 1, 2, 3, 4)
@@ -516,16 +516,16 @@ func TestWriterRoom(t *testing.T) {
 		slices.Sort(order)
 		mu.Unlock()
 		check(9, 10)
-		if !errors.Is(told(9), context.Canceled) || told(10) != nil {
-			t.Errorf("9: %v, 10: %v", told(9), told(10))
+		if !errors.Is(errOf(9), context.Canceled) || errOf(10) != nil {
+			t.Errorf("9: %v, 10: %v", errOf(9), errOf(10))
 		}
 		// The end is told to all who wait.
 		send(bg, time.Time{}, 11, 900)
 		send(bg, time.Time{}, 12, 900)
 		w.endForTest()
 		synctest.Wait()
-		if told(11) == nil || told(12) == nil || w.reserved != 0 || len(w.claims) != 0 {
-			t.Errorf("after the end: %v, %v, %d reserved, %d claims", told(11), told(12), w.reserved, len(w.claims))
+		if errOf(11) == nil || errOf(12) == nil || w.reserved != 0 || len(w.claims) != 0 {
+			t.Errorf("after the end: %v, %v, %d reserved, %d claims", errOf(11), errOf(12), w.reserved, len(w.claims))
 		}
 		if n, _ := w.Pending(); n != 2 {
 			t.Errorf("%d pending", n)
@@ -536,7 +536,7 @@ func TestWriterRoom(t *testing.T) {
 
 // Those who wait for room when no more is accepted hear so as the queue empties, one
 // after the other.
-func TestWriterShutTellsAllWhoWait(t *testing.T) {
+func TestStopAcceptingFailsWaitingSenders(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		here, there := net.Pipe()
 		w := testWriter(here, nil, 100, 0)
@@ -564,10 +564,10 @@ func TestWriterShutTellsAllWhoWait(t *testing.T) {
 }
 
 // Many who wait, and give up at random: the limit holds and nothing is lost of it.
-func TestWriterRoomAddsUp(t *testing.T) {
-	everyWay(t, func(t *testing.T, way way) {
+func TestWriterLeaksNoCapacity(t *testing.T) {
+	forEachConnKind(t, func(t *testing.T, kind connKind) {
 		const limit, most = 20 << 10, 8 << 10
-		here, there, raw := way.pair(t)
+		here, there, raw := kind.pair(t)
 		w := testWriter(here, raw, limit, 0)
 		defer w.endForTest()
 		var got atomic.Int64
@@ -639,7 +639,7 @@ type brokenConn struct {
 	out      bytes.Buffer
 	left     int
 	slow     bool
-	beside   bool
+	nearEnd  bool
 	by       int // bytes
 	frame    int // where the message begins that is being written
 }
@@ -647,10 +647,10 @@ type brokenConn struct {
 // aim says where to break, once the length of the message that comes then is known.
 func (c *brokenConn) aim(b []byte) {
 	all := append(bytes.Clone(c.out.Bytes()), b...)
-	for c.beside && len(all) >= c.frame+wire.LengthSize {
+	for c.nearEnd && len(all) >= c.frame+wire.LengthSize {
 		next := c.frame + wire.LengthSize + int(binary.BigEndian.Uint64(all[c.frame:]))
 		if next > c.out.Len()+c.left {
-			c.left, c.beside = next+c.by-c.out.Len(), false
+			c.left, c.nearEnd = next+c.by-c.out.Len(), false
 			return
 		}
 		c.frame = next
@@ -665,7 +665,7 @@ func (c *brokenConn) Write(b []byte) (int, error) {
 	}
 	c.aim(b)
 	n := len(b)
-	if c.left -= n; c.left < 0 && !c.beside {
+	if c.left -= n; c.left < 0 && !c.nearEnd {
 		n += c.left
 		c.left = 0
 	}
@@ -678,11 +678,11 @@ func (c *brokenConn) Write(b []byte) (int, error) {
 
 // However a connection breaks, every message accepted is either written as a whole, or
 // returned by unsent, and never in part seen as one.
-func TestWriterBreaks(t *testing.T) {
+func TestWriterAccountsForMessagesAfterWriteError(t *testing.T) {
 	t.Parallel()
-	everyWay(t, func(t *testing.T, way way) {
+	forEachConnKind(t, func(t *testing.T, kind connKind) {
 		n := 60
-		if way.tiny {
+		if kind.tiny {
 			n = 8
 		}
 		for round := range Rounds(n) {
@@ -691,20 +691,20 @@ func TestWriterBreaks(t *testing.T) {
 			var w *Writer
 			var received func() []byte
 			exact := false
-			if way.name == "plain" && round%2 == 0 {
+			if kind.name == "plain" && round%2 == 0 {
 				exact = true
-				c := &brokenConn{left: after, slow: round%4 == 0, beside: round%8 > 2, by: round/8%3 - 1}
+				c := &brokenConn{left: after, slow: round%4 == 0, nearEnd: round%8 > 2, by: round/8%3 - 1}
 				w = testWriter(c, nil, 1<<18, 0)
 				received = c.out.Bytes
-				if c.beside {
+				if c.nearEnd {
 					after = -1
 				}
 			} else {
-				here, there, raw := way.pair(t)
+				here, there, raw := kind.pair(t)
 				w = testWriter(here, raw, 1<<18, 0)
 				var buf []byte
 				over := make(chan struct{})
-				if way.tiny {
+				if kind.tiny {
 					after = min(after, 64<<10)
 				}
 				abrupt := r.IntN(2) == 0
@@ -739,7 +739,7 @@ func breakOne(t *testing.T, w *Writer, received func() []byte, after int, exact 
 			r := rand.New(rand.NewPCG(seed, uint64(s)))
 			for seq := range 100_000 {
 				body := content(byte(s), uint32(seq), someSize(r, 1<<18))
-				parts := cut(r, body)
+				parts := splitRandomly(r, body)
 				at, err := w.Send(t.Context(), time.Time{}, Urgency(r.IntN(3)), nil, parts...)
 				for _, p := range parts {
 					clear(p)
@@ -867,7 +867,7 @@ func TestWriterDrain(t *testing.T) {
 
 // A sender has its large parts back soon, also when the peer takes nothing; and the
 // peer gets them as they were.
-func TestWriterLendsNotForLong(t *testing.T) {
+func TestWriterReleasesCallerBuffersPromptly(t *testing.T) {
 	here, there := loopback(t)
 	raw := RawConn(here)
 	if raw == nil {
@@ -900,7 +900,7 @@ func TestWriterLendsNotForLong(t *testing.T) {
 		t.Error(err)
 	}
 }
-func TestWriterForgetsWhatIsWritten(t *testing.T) {
+func TestWriterReleasesWrittenSegments(t *testing.T) {
 	for name, parts := range map[string][][]byte{
 		"across chunks":           {make([]byte, InPlace)},
 		"small after large":       {make([]byte, 2*InPlace), make([]byte, 100)},

@@ -10,7 +10,7 @@ import (
 	"github.com/parley-mesh/parley/internal/testutil/fuzzing"
 )
 
-func TestRefusalKeepsItsBytes(t *testing.T) {
+func TestRefusalWireFormat(t *testing.T) {
 	const golden = "\x00SP\x00\xff\xf1\x00\x00\x04full"
 	if got := string(Refusal("full")); got != golden {
 		t.Errorf("a refusal is %q, want %q", got, golden)
