@@ -16,7 +16,7 @@ func TestOlderReceiversGetNoHeaders(t *testing.T) {
 	w := newNetwork()
 	w.node("old").inbox(t, "", func(_ context.Context, _ *Tx, m Message) error {
 		if !m.Headers.IsZero() || string(m.Body) != "body" {
-			t.Errorf("%+v", m)
+			t.Errorf("got %+v, want \"body\" without headers", m)
 		}
 		return nil
 	})

@@ -18,7 +18,7 @@ func TestDefaultAttemptsDeriveFromRetryDuration(t *testing.T) {
 	} {
 		cfg, err := c.cfg.withDefaults()
 		if err != nil || cfg.nodeAttempts != c.node || cfg.groupAttempts != c.group {
-			t.Errorf("%+v: %v", cfg, err)
+			t.Errorf("got %+v, %v, want %d node attempts and %d group attempts", cfg, err, c.node, c.group)
 		}
 	}
 }

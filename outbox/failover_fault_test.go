@@ -41,7 +41,7 @@ func TestForwardedPutIsStoredOnceAcrossFailover(t *testing.T) {
 		s.log.FailNext(fault)
 		_, err := s.forward(1, outbox.Options{})
 		if !errors.Is(err, outbox.ErrClosed) || errors.Is(err, outbox.ErrUncertain) == (fault == outbox.NotAppended) {
-			t.Errorf("got %v", err)
+			t.Errorf("Put = %v, want ErrClosed, with ErrUncertain unless the entry was not appended", err)
 		}
 		s.handOver(time.Second)
 		id, err := s.forward(1, outbox.Options{})
@@ -67,7 +67,7 @@ func TestFailoverAtEachCommitOfAJob(t *testing.T) {
 		time.Sleep(3 * time.Second)
 		s.elect()
 		if job := s.expectAfter(time.Second, id, outbox.JobDone); string(job.Result) != "w1: 2s" {
-			t.Errorf("got %+v", job)
+			t.Errorf("got %+v, want the result \"w1: 2s\"", job)
 		}
 		s.expectRuns(2)
 	})
@@ -85,12 +85,12 @@ func TestCancellationSurvivesFailover(t *testing.T) {
 		s.expectAfter(time.Second, id, outbox.JobRunning)
 		s.log.FailNext(fault)
 		if _, err := s.front.Remove(t.Context(), id); !errors.Is(err, outbox.ErrClosed) || cancelled.Load() {
-			t.Fatalf("got %v; handler cancelled: %t", err, cancelled.Load())
+			t.Fatalf("Remove = %v, handler cancelled = %t, want ErrClosed and false", err, cancelled.Load())
 		}
 		s.Cut("w1") // the next leader cannot finish the cancellation either
 		s.handOver(0)
 		if _, err := s.front.Remove(t.Context(), id); (err == nil) == (fault == outbox.UncertainCommitted) {
-			t.Errorf("the second Remove returned %v", err)
+			t.Errorf("second Remove = %v, want an error only if the first was committed", err)
 		}
 		s.handOver(0)
 		s.Heal()
@@ -119,7 +119,7 @@ func TestDeposedOutboxStopsQuietly(t *testing.T) {
 		ctx, cancel := context.WithTimeout(t.Context(), 5*time.Second)
 		defer cancel()
 		if _, err := old.Wait(ctx, running); !errors.Is(err, outbox.ErrClosed) || ctx.Err() != nil {
-			t.Errorf("Wait returned %v, and its context has %v", err, ctx.Err())
+			t.Errorf("Wait = %v with context error %v, want ErrClosed before the timeout", err, ctx.Err())
 		}
 		s.expectAfter(time.Minute, running, outbox.JobDone)
 		s.expectRuns(2)
@@ -140,7 +140,7 @@ func TestConfirmFailsWithoutLeadership(t *testing.T) {
 		synctest.Wait()
 		s.log.FailNext(fault)
 		if err := friend.Of(s.front).Confirm(t.Context()); err != outbox.ErrClosed {
-			t.Errorf("got %v", err)
+			t.Errorf("Confirm = %v, want ErrClosed", err)
 		}
 	})
 }
@@ -193,7 +193,7 @@ func TestThawedLeaderCannotRepeatAJobOnANewWorker(t *testing.T) {
 			defer thaw()
 			s.worker("w1", 2, takes(0))
 			if isAssigned := len(s.log.Appends()) > commits; isAssigned == lookupFails {
-				t.Errorf("job assigned: %t; lookup fails: %t", isAssigned, lookupFails)
+				t.Errorf("job assigned = %t, lookup fails = %t, want them to differ", isAssigned, lookupFails)
 			}
 			s.log.StallNext()() // the next leader must not inherit an unused stall
 			s.elect()
@@ -240,7 +240,7 @@ func TestRandomFailovers(t *testing.T) {
 		for i, id := range ids {
 			job, body := s.expectAfter(0, id, outbox.JobDone), strconv.Itoa(i+1)
 			if string(job.Result) != s.ran(body)[0].worker+": "+body || job.Attempts != 0 {
-				t.Errorf("job %s: %+v", body, job)
+				t.Errorf("job %s = %+v, want its worker's result and Attempts 0", body, job)
 			}
 		}
 	})

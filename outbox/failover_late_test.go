@@ -82,7 +82,7 @@ func TestClosedAttemptStaysClosed(t *testing.T) {
 				thaw()
 				s.expectAfter(10*time.Second, s.store("new", outbox.Options{Once: true}), outbox.JobDone)
 				if runs := len(s.ran("once")); runs != 1 {
-					t.Errorf("the job ran %d times", runs)
+					t.Errorf("the job ran %d times, want once", runs)
 				}
 			})
 		})
@@ -108,7 +108,7 @@ func TestEachLeaderNumbersItsAttemptsConsecutively(t *testing.T) {
 		first, second := outbox.NextAttempt(s.front), outbox.NextAttempt(s.front)
 		s.elect()
 		if successor := outbox.NextAttempt(s.front); second != first+1 || successor == first {
-			t.Errorf("got %d and %d, and %d from the next leader", first, second, successor)
+			t.Errorf("got %d and %d, and %d from the next leader, want two consecutive numbers and a different one", first, second, successor)
 		}
 	})
 }

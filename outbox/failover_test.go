@@ -67,7 +67,7 @@ func (s *servers) handOver(pause time.Duration) {
 	s.t.Helper()
 	started := time.Now()
 	if err := s.front.Close(); err != nil || time.Since(started) > 0 {
-		s.t.Errorf("Close took %v: %v", time.Since(started), err)
+		s.t.Errorf("Close took %v and returned %v, want nil immediately", time.Since(started), err)
 	}
 	time.Sleep(pause)
 	s.elect()
@@ -129,7 +129,7 @@ func TestRunningJobsSurviveFailovers(t *testing.T) {
 		s.flush(5 * time.Minute)
 		for body, id := range ids {
 			if job := s.expectAfter(0, id, outbox.JobDone); string(job.Result) != "w1: "+body || job.Attempts != 0 {
-				t.Errorf("job %s: %+v", body, job)
+				t.Errorf("job %s = %+v, want the result from w1 and Attempts 0", body, job)
 			}
 		}
 		s.expectRuns(len(ids))
@@ -207,7 +207,7 @@ func TestReplicatedClockIgnoresTheSystemClock(t *testing.T) {
 	onServers(t, func(t *testing.T, s *servers) {
 		time.Sleep(time.Minute)
 		if n := len(s.log.Appends()); n != 1 {
-			t.Errorf("an empty outbox made %d commits", n)
+			t.Errorf("an empty outbox made %d commits, want 1", n)
 		}
 		id := s.store("x", outbox.Options{TTL: 2 * time.Minute})
 		time.Sleep(65 * time.Second)
@@ -236,7 +236,7 @@ func TestFailoversKeepAttemptsAndBackoff(t *testing.T) {
 			s.handOver(0)
 		}
 		if job := s.expectAfter(0, id, outbox.JobFailed); job.Attempts != attempts || !strings.HasSuffix(job.Text, "at w1: broken") {
-			t.Errorf("got %+v", job)
+			t.Errorf("got %+v, want Attempts 10 and the handler's error", job)
 		}
 		s.expectRuns(attempts)
 	})
@@ -308,7 +308,7 @@ func TestLogEntriesAreBounded(t *testing.T) {
 				}
 				s.flush(time.Minute)
 				if largest, dead := slices.Max(s.log.Appends()), s.front.Stats().Dead; largest > 6<<20 || dead != jobs {
-					t.Errorf("%d dead letters were written in entries of up to %d bytes", dead, largest)
+					t.Errorf("%d dead letters were written in entries of up to %d bytes, want 12 and at most 6 MiB", dead, largest)
 				}
 			})
 		})

@@ -83,12 +83,12 @@ func TestNoWriteAfterFailedSync(t *testing.T) {
 		t.Fatal(err)
 	}
 	if _, err := o.Put(t.Context(), "node2", "topic", []byte("rejected"), Options{}); err == nil || errors.Is(err, ErrUncertain) {
-		t.Errorf("a Put while no new file can be made: %v", err)
+		t.Errorf("Put while no new file can be created = %v, want an error other than ErrUncertain", err)
 	}
 	unblock()
 	put(t, o, "node2", "3")
 	if err := o.Close(); err != nil || written() {
-		t.Errorf("close: %v; the old file was written to: %v", err, written())
+		t.Errorf("Close = %v, old file written = %v, want nil and false", err, written())
 	}
 	b := w.node("node2").inbox(t, t.TempDir(), journal)
 	flush(t, w.node("node1").open(t, dir, Config{}))
@@ -111,7 +111,7 @@ func TestNoAcknowledgementAfterFailedSync(t *testing.T) {
 	flush(t, o)
 	wantEffects(t, b, "1")
 	if s := b.Stats(); s.Handled != 1 || s.Streams != 1 {
-		t.Errorf("%+v", s)
+		t.Errorf("stats = %+v, want Handled 1 and Streams 1", s)
 	}
 }
 
@@ -176,7 +176,7 @@ func TestOtherPageSizes(t *testing.T) {
 			t.Fatal(err)
 		}
 		if _, err := store.Open(dir, inbox.FileName, false, wrapStoreError); !errors.As(err, new(*DamagedError)) {
-			t.Errorf("less than two pages of %d bytes: %v", size, err)
+			t.Errorf("file shorter than two pages of %d bytes: got %v, want a DamagedError", size, err)
 		}
 	}
 }
@@ -198,7 +198,7 @@ func TestFailedCommitWithDamagedPageReportsBoth(t *testing.T) {
 	})
 	_, err := o.Put(t.Context(), "node2", "topic", nil, Options{})
 	if !errors.As(err, new(*DamagedError)) || !errors.Is(err, ErrDiskFull) {
-		t.Errorf("the error should name both causes: %v", err)
+		t.Errorf("Put = %v, want both a DamagedError and ErrDiskFull", err)
 	}
 	o.store.SetCommit((*bbolt.Tx).Commit)
 	put(t, o, "node2", "other queues still work")

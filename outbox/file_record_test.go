@@ -21,7 +21,7 @@ func TestRecordHasTheLowestFormat(t *testing.T) {
 	for i, tail := range []string{"0101746b78", "0181746b01000078", "0181746b03" + "0000000000000007" + "0000000000000008" + "00000009" + "000078"} {
 		value := sampleRecords[i].encode(id)
 		if recordFormat(value) != i+1 || fmt.Sprintf("%x", value[recordHeader-2:]) != tail {
-			t.Errorf("format %d is %x", i+1, value)
+			t.Errorf("format %d encodes as %x, want the suffix %s", i+1, value, tail)
 		}
 	}
 }
@@ -34,7 +34,7 @@ func TestRecordWithUnknownFlagsIsRejected(t *testing.T) {
 			value[recordHeader+2] |= 1 << bit
 			_, err := decodeRecord(id, addRecordChecksum(id, value))
 			if known := r.flags()&(1<<bit) != 0; known != (err == nil) {
-				t.Errorf("format %d with bit %d: %v", recordFormat(value), bit, err)
+				t.Errorf("format %d with bit %d: got %v, want an error only for an unknown flag", recordFormat(value), bit, err)
 			}
 		}
 	}

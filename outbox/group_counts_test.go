@@ -17,7 +17,7 @@ func (f *farm) backlog() backlog.Jobs {
 	f.t.Helper()
 	groups, err := friend.Of(f.front).Backlog()
 	if err != nil || len(groups) != 1 {
-		f.t.Fatalf("got the groups %+v, %v", groups, err)
+		f.t.Fatalf("Backlog = %+v, %v, want one group", groups, err)
 	}
 	return groups[0].Jobs
 }

@@ -115,7 +115,7 @@ func TestAttemptCountsEveryStart(t *testing.T) {
 		_ = shutdown(t, w1, 5*time.Second) // the error reports the interrupted handler
 		f.worker("w1", 1, log.before(returns(wiring.ErrInterrupted, outbox.ErrNotNow, errors.New("no good"))))
 		if j := f.wait(id); j.State != outbox.JobDone || j.Attempts != 1 {
-			t.Errorf("got %+v", j)
+			t.Errorf("got %+v, want JobDone with Attempts 1", j)
 		}
 		log.want(t, 1, 2, 3, 4, 4, 5)
 	})
@@ -132,7 +132,7 @@ func TestAttemptContinuesAfterARetryAndARestart(t *testing.T) {
 		f.restartFront(outbox.Config{})
 		f.worker("w1", 1, log.before(returns(errors.New("no good"))))
 		if j := f.wait(id); j.State != outbox.JobDone {
-			t.Errorf("got %+v", j)
+			t.Errorf("got %+v, want JobDone", j)
 		}
 		log.want(t, 1, 2, 3, 3, 4)
 	})
@@ -142,7 +142,7 @@ func TestShutdownOfAListenerUsesNoAttempt(t *testing.T) {
 	toBoth(t, func(t *testing.T, f *farm, to string) {
 		f.worker("w1", 1, returns(slices.Repeat([]error{wiring.ErrInterrupted}, 10)...))
 		if j := f.wait(f.put(to, "job", "report", outbox.Options{Attempts: 1})); j.State != outbox.JobDone || j.Attempts != 0 {
-			t.Errorf("got %+v", j)
+			t.Errorf("got %+v, want JobDone with Attempts 0", j)
 		}
 	})
 }
@@ -152,7 +152,7 @@ func TestShutdownOfAListenerDoesNotRepeatAOnceJob(t *testing.T) {
 		f.worker("w1", 1, returns(wiring.ErrInterrupted))
 		j := f.wait(f.put("@workers", "job", "charge", outbox.Options{Once: true}))
 		if j.State != outbox.JobFailed || j.Reason != outbox.Failed || !j.MaybeHandled || len(f.ran("")) != 1 {
-			t.Errorf("after %d runs: %+v", len(f.ran("")), j)
+			t.Errorf("got %d runs and %+v, want 1 run and JobFailed with MaybeHandled", len(f.ran("")), j)
 		}
 	})
 }
@@ -162,7 +162,7 @@ func TestJobThatAlwaysShutsItsWorkerDownFails(t *testing.T) {
 		f.worker("w1", 1, func(context.Context, unicast.Message) error { return wiring.ErrInterrupted })
 		j := f.wait(f.put(to, "job", "poison", outbox.Options{Attempts: 1}))
 		if runs := len(f.ran("")); j.State != outbox.JobFailed || !j.MaybeHandled || runs <= 20 || runs > 23 {
-			t.Errorf("after %d runs: %+v", runs, j)
+			t.Errorf("got %d runs and %+v, want 21 to 23 runs and JobFailed with MaybeHandled", runs, j)
 		}
 	})
 }

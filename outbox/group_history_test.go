@@ -124,7 +124,7 @@ func checkHistory(f *farm, workers map[string]*parley.Node, ids map[string]outbo
 		case once && e.Reason == outbox.Unknown:
 			unknown++
 		case err == nil || effects[body] == 0:
-			t.Errorf("%q is lost or set aside: %+v after %v", body, e, runs)
+			t.Errorf("%q was lost or became a dead letter: %+v after %v", body, e, runs)
 		}
 		longFaults := 0
 		for i := 1; i < len(runs); i++ {
@@ -133,14 +133,14 @@ func checkHistory(f *farm, workers map[string]*parley.Node, ids map[string]outbo
 				return x.worker != last.worker || x.until.Before(last.begun) || x.from.After(next.begun)
 			})
 			if repeated++; len(causes) == 0 || next.id != last.id {
-				t.Errorf("a repeat without a fault of the member, or with another id: %v", runs)
+				t.Errorf("a job was repeated without a worker fault or with a different ID: %v", runs)
 			}
 			if slices.ContainsFunc(causes, func(x fault) bool { return x.until.Sub(x.from) >= time.Minute }) {
 				longFaults++
 			}
 		}
 		if twice += max(effects[body]-1, 0); effects[body] > 1+longFaults {
-			t.Errorf("a second effect, although no member was away for a minute: %v", runs)
+			t.Errorf("a job took effect twice although no worker was down for a minute: %v", runs)
 		}
 	}
 	t.Logf("%d messages: %d ran again, %d took effect at a second member, %d unknown", len(ids), repeated, twice, unknown)
@@ -156,7 +156,7 @@ func checkResults(f *farm, workers map[string]*parley.Node, ids map[string]outbo
 		}
 		checked++
 		if worker, of, _ := strings.Cut(string(j.Result), ": "); of != body || f.effectsAt(workers[worker])[body] == 0 {
-			f.t.Errorf("%q has the result %q; %s", body, j.Result, j.Text)
+			f.t.Errorf("%q has the result %q, want one from a worker that ran it; %s", body, j.Result, j.Text)
 		}
 	}
 	if checked < len(ids)/3 {

@@ -328,12 +328,12 @@ func writerModel(t *testing.T, kind connKind, seed uint64) {
 		t.Error(err)
 	}
 	if n, b := w.Pending(); n != 0 || b != 0 || w.queuedLocked() != 0 || w.reserved != 0 || len(w.claims) != 0 {
-		t.Errorf("left: %d messages, %d bytes, %d queued, %d reserved, %d claims", n, b, w.queuedLocked(), w.reserved, len(w.claims))
+		t.Errorf("after Drain: %d messages, %d bytes, %d queued, %d reserved, %d claims, want all 0", n, b, w.queuedLocked(), w.reserved, len(w.claims))
 	}
 	if n := w.stats.MessagesOut.Load(); n != uint64(senders*each) {
-		t.Errorf("%d counted", n)
+		t.Errorf("MessagesOut = %d, want %d", n, senders*each)
 	}
-	testwait.For(t, "the writer rests", func() bool {
+	testwait.For(t, "the writer is idle", func() bool {
 		w.mu.Lock()
 		defer w.mu.Unlock()
 		return !w.busy && w.tail == nil
@@ -378,7 +378,7 @@ func TestWriterLoneMessage(t *testing.T) {
 						lent := raw != nil && size-size/3 > InPlace
 						if (u == Deferred || u <= Coalesced && collecting) && !lent {
 							if n, _ := w.Pending(); n != 1 {
-								t.Fatalf("%d bytes, urgency %d: it did not wait for the flush", size, u)
+								t.Fatalf("%d bytes, urgency %d: the message was written before Flush", size, u)
 							}
 							w.Collecting.Store(false)
 							w.Flush()
@@ -386,12 +386,12 @@ func TestWriterLoneMessage(t *testing.T) {
 						select {
 						case b := <-got:
 							if !bytes.Equal(b, conntest.Frame(body)) {
-								t.Fatalf("%d bytes, urgency %d: not what was sent", size, u)
+								t.Fatalf("%d bytes, urgency %d: received different bytes", size, u)
 							}
 						case <-time.After(late):
-							t.Fatalf("%d bytes, urgency %d, collecting %v: it does not leave", size, u, collecting)
+							t.Fatalf("%d bytes, urgency %d, collecting %v: the message was never written", size, u, collecting)
 						}
-						testwait.For(t, "the writer rests", func() bool { w.mu.Lock(); defer w.mu.Unlock(); return !w.busy })
+						testwait.For(t, "the writer is idle", func() bool { w.mu.Lock(); defer w.mu.Unlock(); return !w.busy })
 					}
 				}
 			}
@@ -449,7 +449,7 @@ func TestWriterQueueLimit(t *testing.T) {
 			mu.Lock()
 			defer mu.Unlock()
 			if !slices.Equal(order, want) {
-				t.Fatalf("done: %v, want %v", order, want)
+				t.Fatalf("finished sends = %v, want %v", order, want)
 			}
 		}
 		read := func(n int) {
@@ -477,13 +477,13 @@ func TestWriterQueueLimit(t *testing.T) {
 		cancel()
 		check(0, 1, 2, 3)
 		if !errors.Is(errOf(3), context.Canceled) {
-			t.Errorf("3: %v", errOf(3))
+			t.Errorf("send 3 = %v, want context.Canceled", errOf(3))
 		}
 		began := time.Now()
 		time.Sleep(time.Second)
 		check(0, 1, 2, 3, 4)
 		if took := time.Since(began); !errors.Is(errOf(4), context.DeadlineExceeded) || took != time.Second {
-			t.Errorf("4: %v after %v", errOf(4), took)
+			t.Errorf("send 4 = %v after %v, want DeadlineExceeded after 1s", errOf(4), took)
 		}
 		read(10) // 990 are left: no room for 5, and 6 and 7 must not overtake it
 		check(0, 1, 2, 3, 4)
@@ -496,7 +496,7 @@ func TestWriterQueueLimit(t *testing.T) {
 		check(0, 1, 2, 3, 4, 5, 6, 7)
 		read(18)
 		if w.reserved != 0 || len(w.claims) != 0 || w.queuedLocked() != 0 {
-			t.Errorf("left: %d reserved, %d claims, %d queued", w.reserved, len(w.claims), w.queuedLocked())
+			t.Errorf("%d reserved, %d claims, %d queued, want all 0", w.reserved, len(w.claims), w.queuedLocked())
 		}
 		mu.Lock()
 		order = nil
@@ -517,7 +517,7 @@ func TestWriterQueueLimit(t *testing.T) {
 		mu.Unlock()
 		check(9, 10)
 		if !errors.Is(errOf(9), context.Canceled) || errOf(10) != nil {
-			t.Errorf("9: %v, 10: %v", errOf(9), errOf(10))
+			t.Errorf("send 9 = %v and send 10 = %v, want context.Canceled and nil", errOf(9), errOf(10))
 		}
 		// The end is told to all who wait.
 		send(bg, time.Time{}, 11, 900)
@@ -525,10 +525,10 @@ func TestWriterQueueLimit(t *testing.T) {
 		w.endForTest()
 		synctest.Wait()
 		if errOf(11) == nil || errOf(12) == nil || w.reserved != 0 || len(w.claims) != 0 {
-			t.Errorf("after the end: %v, %v, %d reserved, %d claims", errOf(11), errOf(12), w.reserved, len(w.claims))
+			t.Errorf("after Close: sends = %v, %v, %d reserved, %d claims, want two errors, 0 and 0", errOf(11), errOf(12), w.reserved, len(w.claims))
 		}
 		if n, _ := w.Pending(); n != 2 {
-			t.Errorf("%d pending", n)
+			t.Errorf("%d messages pending, want 2", n)
 		}
 		_ = there.Close()
 	})
@@ -556,7 +556,7 @@ func TestStopAcceptingFailsWaitingSenders(t *testing.T) {
 		_, _ = io.CopyN(io.Discard, there, 100)
 		synctest.Wait()
 		if n := shut.Load(); n != 3 {
-			t.Errorf("%d of 3 heard of it", n)
+			t.Errorf("%d senders got ErrClosing, want 3", n)
 		}
 		w.endForTest()
 		_ = there.Close()
@@ -604,12 +604,12 @@ func TestWriterLeaksNoCapacity(t *testing.T) {
 						sent.Add(int64(size + wire.LengthSize))
 					case i%4 == 0 && errors.Is(err, context.Canceled), i%4 == 1 && errors.Is(err, context.DeadlineExceeded):
 					default:
-						t.Errorf("%v", err)
+						t.Errorf("Send: %v", err)
 					}
 					cancel()
 					w.mu.Lock()
 					if q := w.queuedLocked() + w.reserved; q > limit || q < 0 || w.reserved < 0 {
-						t.Errorf("%d queued, %d reserved", w.queuedLocked(), w.reserved)
+						t.Errorf("%d queued, %d reserved, want a total from 0 to %d", w.queuedLocked(), w.reserved, limit)
 					}
 					w.mu.Unlock()
 				}
@@ -622,7 +622,7 @@ func TestWriterLeaksNoCapacity(t *testing.T) {
 		testwait.For(t, "all has come", func() bool { return got.Load() == sent.Load() })
 		w.mu.Lock()
 		if w.reserved != 0 || len(w.claims) != 0 {
-			t.Errorf("left: %d reserved, %d claims", w.reserved, len(w.claims))
+			t.Errorf("%d reserved, %d claims, want 0", w.reserved, len(w.claims))
 		}
 		w.mu.Unlock()
 		w.endForTest()
@@ -751,7 +751,7 @@ func breakOne(t *testing.T, w *Writer, received func() []byte, after int, exact 
 				all = append(all, sent{at, body})
 				mu.Unlock()
 			}
-			t.Error("it does not break")
+			t.Error("the connection never broke")
 		})
 	}
 	wg.Wait()
@@ -761,12 +761,12 @@ func breakOne(t *testing.T, w *Writer, received func() []byte, after int, exact 
 	for _, m := range all {
 		stream = append(stream, conntest.Frame(m.body)...)
 		if uint64(len(stream)) != m.at {
-			t.Fatalf("a message ends at %d, by its own account at %d", len(stream), m.at)
+			t.Fatalf("a message ends at offset %d, but Send returned %d", len(stream), m.at)
 		}
 	}
 	got := received()
 	if !bytes.HasPrefix(stream, got) {
-		t.Error("what was received is no prefix of what was accepted")
+		t.Error("the received bytes are not a prefix of the accepted messages")
 	}
 	if exact && after < 0 {
 		after = len(got)
@@ -775,13 +775,13 @@ func breakOne(t *testing.T, w *Writer, received func() []byte, after int, exact 
 		t.Errorf("%d bytes received, %d written, broken after %d", len(got), w.written, after)
 	}
 	if exact && w.written != uint64(after) {
-		t.Errorf("%d written of %d", w.written, after)
+		t.Errorf("%d bytes written, want %d", w.written, after)
 	}
 	written := 0
 	for i, m := range all {
 		is := w.IsWritten(m.at)
 		if is != (m.at <= w.written) {
-			t.Errorf("message to %d: written %v, of %d", m.at, is, w.written)
+			t.Errorf("IsWritten(%d) = %v with %d bytes written", m.at, is, w.written)
 		}
 		if is {
 			written = i + 1
@@ -790,23 +790,23 @@ func breakOne(t *testing.T, w *Writer, received func() []byte, after int, exact 
 	messages, size := w.Pending()
 	unsent := w.Unsent()
 	if messages != len(unsent) || len(unsent) != len(all)-written {
-		t.Errorf("%d accepted, %d written, %d pending, %d unsent", len(all), written, messages, len(unsent))
+		t.Errorf("%d accepted, %d written, %d pending, %d unsent, want pending = unsent = accepted - written", len(all), written, messages, len(unsent))
 		return
 	}
 	for i, b := range unsent {
 		size -= len(b)
 		if !bytes.Equal(b, all[written+i].body) {
-			t.Errorf("unsent message %d is another than was sent", i)
+			t.Errorf("unsent message %d differs from the original", i)
 		}
 	}
 	if size != 0 {
-		t.Errorf("pending was %d bytes more than unsent", size)
+		t.Errorf("Pending reported %d bytes more than Unsent returned", size)
 	}
 	if n := w.Unsent(); len(n) != 0 {
-		t.Errorf("%d once more", len(n))
+		t.Errorf("a second Unsent returned %d messages, want 0", len(n))
 	}
 	if err := w.Drain(t.Context()); written < len(all) && err == nil {
-		t.Error("drained")
+		t.Error("Drain succeeded although messages were not written")
 	}
 }
 
@@ -842,24 +842,24 @@ func TestWriterDrain(t *testing.T) {
 		_, _ = io.CopyN(io.Discard, there, 100)
 		synctest.Wait()
 		if len(first) != 1 || <-first != nil || len(second) != 0 {
-			t.Error("the first message alone is written")
+			t.Error("after the first message, want only the first Drain to succeed")
 		}
 		time.Sleep(time.Second)
 		synctest.Wait()
 		if len(third) != 1 || !errors.Is(<-third, context.DeadlineExceeded) || len(w.waits) != 1 {
-			t.Error("the third drain does not end with its context")
+			t.Error("the third Drain did not return when its context expired")
 		}
 		_, _ = io.CopyN(io.Discard, there, 200)
 		synctest.Wait()
 		if len(second) != 1 || <-second != nil {
-			t.Error("all is written")
+			t.Error("the second Drain did not succeed after all messages were written")
 		}
 		send(300)
 		fourth := drain(t.Context())
 		w.endForTest()
 		synctest.Wait()
 		if len(fourth) != 1 || !errors.Is(<-fourth, net.ErrClosed) {
-			t.Error("the fourth drain does not end with the writer")
+			t.Error("the fourth Drain did not return ErrClosed after Close")
 		}
 		_ = there.Close()
 	})
@@ -871,7 +871,7 @@ func TestWriterReleasesCallerBuffersPromptly(t *testing.T) {
 	here, there := loopback(t)
 	raw := RawConn(here)
 	if raw == nil {
-		t.Skip("nothing is lent here")
+		t.Skip("this platform does not write from the caller's buffers")
 	}
 	w := testWriter(here, raw, 64<<20, 0)
 	defer w.endForTest()
@@ -923,7 +923,7 @@ func TestWriterReleasesWrittenSegments(t *testing.T) {
 			most = max(most, len(w.segments))
 		}
 		if most > 8*queued {
-			t.Errorf("%s: %d pieces of memory for %d messages", name, most, queued)
+			t.Errorf("%s: %d segments for %d queued messages, want at most 8 each", name, most, queued)
 		}
 		if n := stats.MessagesOut.Load(); n < messages-2*queued {
 			t.Errorf("%s: %d of %d messages counted", name, n, messages)
@@ -940,6 +940,6 @@ func TestPendingReadsOneSegment(t *testing.T) {
 		clear(s.buf)
 	}
 	if messages, size := w.Pending(); messages != 9997 || size != 9997*64 {
-		t.Errorf("%d messages, %d bytes", messages, size)
+		t.Errorf("Pending = %d messages, %d bytes, want 9997 of 64 bytes each", messages, size)
 	}
 }

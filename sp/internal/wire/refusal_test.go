@@ -17,7 +17,7 @@ func TestRefusalWireFormat(t *testing.T) {
 	}
 	err := ReadHeader(strings.NewReader(golden), Req)
 	if full, ok := errors.AsType[*tcp.FullError](err); !ok || full.Reason != "full" {
-		t.Errorf("reading a refusal returned %v", err)
+		t.Errorf("ReadHeader = %v, want a FullError with Reason \"full\"", err)
 	}
 }
 
@@ -26,7 +26,7 @@ func FuzzRefusal(f *testing.F) {
 	f.Fuzz(func(t *testing.T, b []byte) {
 		full, ok := errors.AsType[*tcp.FullError](ReadHeader(bytes.NewReader(b), Req))
 		if ok && (len(full.Reason) > maxRefusalText || strings.ContainsAny(full.Reason, "\x1b\n")) {
-			t.Errorf("the reason is %q", full.Reason)
+			t.Errorf("Reason = %q, want bounded text without escapes or newlines", full.Reason)
 		}
 	})
 }

@@ -17,10 +17,10 @@ func TestHandshakeBytes(t *testing.T) {
 		t.Fatal(err)
 	}
 	if out.String() != "\x00SP\x00\x00\x30\x00\x00" {
-		t.Errorf("sent % x", out.Bytes())
+		t.Errorf("sent % x, want the REQ header", out.Bytes())
 	}
 	if rest, _ := io.ReadAll(in); string(rest) != "rest" {
-		t.Errorf("read beyond the greeting, %q is left", rest)
+		t.Errorf("%q is left after the header, want \"rest\"", rest)
 	}
 }
 
@@ -38,10 +38,10 @@ func TestHandshakeRefuses(t *testing.T) {
 		"TLS":              {"\x16\x03\x01\x02\x00\x01\x00\x01", errSpeaksTLS},
 		"a TLS alert":      {"\x15\x03\x03\x00\x02\x02\x46", errSpeaksTLS},
 		"hung up":          {"", ErrPeerClosed},
-		"cut":              {"\x00SP\x00", ErrTruncated},
+		"truncated":        {"\x00SP\x00", ErrTruncated},
 	} {
 		if err := ReadHeader(strings.NewReader(c.in), Req); !errors.Is(err, c.want) {
-			t.Errorf("%s: %v, want %v", name, err, c.want)
+			t.Errorf("%s: got %v, want %v", name, err, c.want)
 		}
 	}
 }
@@ -56,7 +56,7 @@ func FuzzHandshake(f *testing.F) {
 		err := ReadHeader(bytes.NewReader(b), Req)
 		want := bytes.HasPrefix(b, []byte("\x00SP\x00\x00\x31\x00\x00"))
 		if (err == nil) != want {
-			t.Fatalf("% x: %v", b, err)
+			t.Fatalf("% x: got error %v, want success = %v", b, err, want)
 		}
 	})
 }
@@ -71,12 +71,12 @@ func FuzzSplitHops(f *testing.F) {
 		hops, body, err := SplitHops(frame)
 		if err != nil {
 			if !errors.Is(err, ErrMalformed) || body != nil {
-				t.Errorf("%x: %v", frame, err)
+				t.Errorf("%x: got %v, want ErrMalformed and a nil body", frame, err)
 			}
 			return
 		}
 		if again := append([]byte{0, 0, 0, byte(hops)}, body...); !bytes.Equal(again, frame) || body == nil {
-			t.Errorf("%x: %d hops and %x", frame, hops, body)
+			t.Errorf("%x: got %d hops and body %x, which do not round-trip", frame, hops, body)
 		}
 	})
 }
@@ -92,7 +92,7 @@ func FuzzSplitRequest(f *testing.F) {
 			return
 		}
 		if !bytes.Equal(append(bytes.Clone(header), body...), b) || len(header)%4 != 0 || len(header) > MaxHops*4 || header[len(header)-4] < 0x80 {
-			t.Fatalf("% x: % x and % x", b, header, body)
+			t.Fatalf("% x: invalid split into header % x and body % x", b, header, body)
 		}
 	})
 }
@@ -105,12 +105,12 @@ func TestSplitRequestHops(t *testing.T) {
 			t.Fatal(err)
 		}
 		if ok := len(header) == 4*words && string(body) == "body"; ok != (words <= MaxHops) {
-			t.Errorf("%d words: % x, %q", words, header, body)
+			t.Errorf("%d words: got header % x, body %q, want a split only up to MaxHops", words, header, body)
 		}
 	}
 	for _, short := range []string{"", "\x80\x00\x00", "\x00\x00\x00\x01", "\x00\x00\x00\x01\x80"} {
 		if _, _, err := SplitRequest([]byte(short)); !errors.Is(err, ErrMalformed) {
-			t.Errorf("% x: %v", short, err)
+			t.Errorf("% x: got %v, want ErrMalformed", short, err)
 		}
 	}
 }
