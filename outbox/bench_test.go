@@ -18,8 +18,8 @@ func BenchmarkPut(b *testing.B) {
 	}
 }
 
-// BenchmarkDelivered is until the messages have had their effect in the inbox of another
-// node, and are out of the outbox.
+// BenchmarkDelivered measures the time until messages are handled by another node's inbox and removed from the
+// outbox.
 func BenchmarkDelivered(b *testing.B) {
 	for _, writers := range []int{1, 16, 256} {
 		b.Run(fmt.Sprintf("writers=%d", writers), func(b *testing.B) {

@@ -6,10 +6,10 @@ import (
 	"go.etcd.io/bbolt"
 )
 
-// WithoutSync spares the disk where a test kills only processes.
+// WithoutSync disables fsync, for tests that kill only processes.
 func WithoutSync(out *Config, in *InboxConfig) { out.noSync, in.noSync = true, true }
 
-// LimitTasks makes the pool of a group small.
+// LimitTasks sets the size of a group's task pool.
 func LimitTasks(c *Config, n int) { c.maxTasks = n }
 
 // NextAttempt allocates an attempt number.
@@ -34,7 +34,7 @@ func Receipts(b *Inbox) (n int) {
 	return n
 }
 
-// SmallDisk and Fill are smallDisk and fill.
+// SmallDisk and Fill export smallDisk and fill to external tests.
 var SmallDisk, Fill = smallDisk, fill
 
 // Outputs returns the keys of the results that b keeps for their senders.
@@ -46,7 +46,7 @@ func Outputs(b *Inbox) (keys []string) {
 	return slices.DeleteFunc(keys, func(k string) bool { return k == outputTotal })
 }
 
-// BeforeCommit calls disk before each commit, which fails with its error.
+// BeforeCommit calls disk before each commit. If disk returns an error, the commit fails with it.
 func BeforeCommit(o *Outbox, disk func() error) { o.store.SetCommit(commitAfter(disk)) }
 
 // BeforeInboxCommit is BeforeCommit for an Inbox.

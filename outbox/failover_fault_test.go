@@ -56,14 +56,14 @@ func TestForwardedPutIsStoredOnceAcrossFailover(t *testing.T) {
 func TestFailoverAtEachCommitOfAJob(t *testing.T) {
 	forEachFault(t, func(t *testing.T, s *servers, fault outbox.Fault) {
 		id := s.store("2s", outbox.Options{Once: true, Result: true})
-		s.log.FailNext(fault) // the assignment
+		s.log.FailNext(fault) // fails the commit of the assignment
 		s.worker("w1", 1, sleepsForBody)
 		s.expectRuns(0)
 		s.elect()
 		s.expectAfter(time.Second, id, outbox.JobRunning)
 
 		s.store("0s", outbox.Options{Once: true}) // would carry a premature acknowledgment
-		s.log.FailNext(fault)                     // the result
+		s.log.FailNext(fault)                     // fails the commit of the result
 		time.Sleep(3 * time.Second)
 		s.elect()
 		if job := s.expectAfter(time.Second, id, outbox.JobDone); string(job.Result) != "w1: 2s" {

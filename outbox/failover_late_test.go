@@ -72,7 +72,7 @@ func TestClosedAttemptStaysClosed(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			onServers(t, func(t *testing.T, s *servers) {
 				id := s.store("once", outbox.Options{Once: true})
-				thaw := s.log.StallNext() // the assignment
+				thaw := s.log.StallNext() // stalls the commit of the assignment
 				defer thaw()
 				w := s.startManualWorker()
 				s.elect()
@@ -92,7 +92,7 @@ func TestClosedAttemptStaysClosed(t *testing.T) {
 func TestCurrentLeaderReassignsAnOvertakenJob(t *testing.T) {
 	onServers(t, func(t *testing.T, s *servers) {
 		id := s.store("once", outbox.Options{Once: true})
-		thaw := s.log.StallNext() // the assignment
+		thaw := s.log.StallNext() // stalls the commit of the assignment
 		defer thaw()
 		s.startManualWorker().closeManyAttempts()
 		thaw()

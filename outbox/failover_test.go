@@ -19,7 +19,7 @@ import (
 	"github.com/parley-mesh/parley/unicast"
 )
 
-// servers is a farm whose front is a replicated outbox. The leadership rotates among three nodes.
+// servers is a farm whose outbox is replicated. Leadership rotates among three nodes.
 type servers struct {
 	*farm
 	log  *outbox.FakeLog
@@ -104,7 +104,7 @@ func (w failOnWrite) Write(line []byte) (int, error) {
 	return len(line), nil
 }
 
-// sleepsForBody is a handler whose job's body is its duration.
+// sleepsForBody is a handler that runs for the duration in the job's body.
 func sleepsForBody(ctx context.Context, m unicast.Message) error {
 	d, _ := time.ParseDuration(string(m.Body))
 	return takes(d)(ctx, m)
@@ -223,7 +223,7 @@ func TestReplicatedClockIgnoresTheSystemClock(t *testing.T) {
 
 func TestFailoversKeepAttemptsAndBackoff(t *testing.T) {
 	onServers(t, func(t *testing.T, s *servers) {
-		const attempts = 10 // the pauses between them add up to about 50 s
+		const attempts = 10 // the backoffs add up to about 50 s
 		s.worker("w1", 1, func(context.Context, unicast.Message) error { return errors.New("broken") })
 		id := s.store("x", outbox.Options{Attempts: attempts})
 		for range 30 {

@@ -65,7 +65,7 @@ func failMetaSync(t *testing.T, s *store.Store) (written func() bool) {
 	}
 }
 
-// blockCopy keeps the store from making a new file until unblock is called.
+// blockCopy prevents the store from creating a new file until unblock is called.
 func blockCopy(t *testing.T, s *store.Store) (unblock func()) {
 	if err := os.MkdirAll(filepath.Join(s.Path()+".new", "x"), 0o700); err != nil {
 		t.Fatal(err)
@@ -115,7 +115,7 @@ func TestNoAcknowledgementAfterFailedSync(t *testing.T) {
 	}
 }
 
-// loseMapping leaves s as a shortage of memory does.
+// loseMapping makes s lose its memory mapping, as it would when memory runs out.
 func loseMapping(t *testing.T, s *store.Store) {
 	if runtime.GOOS != "linux" {
 		t.Skip("relies on Linux rejecting unknown mmap flags")
@@ -139,7 +139,7 @@ func TestReopenIsTriedAgain(t *testing.T) {
 	if err := errors.Join(os.Rename(path, path+".away"), os.Mkdir(path, 0o700)); err != nil {
 		t.Fatal(err)
 	}
-	for range 2 { // a directory in the file's stead, then nothing
+	for range 2 { // first a directory at the path, then no file
 		if _, err := o.Put(t.Context(), "node2", "topic", nil, Options{}); err == nil || errors.Is(err, ErrClosed) {
 			t.Fatal(err)
 		}
@@ -204,7 +204,7 @@ func TestFailedCommitWithDamagedPageReportsBoth(t *testing.T) {
 	put(t, o, "node2", "other queues still work")
 }
 
-// No quota counts the index of times to live, so it must shrink with the queues.
+// The expiry index counts against no quota, so it must shrink with the queues.
 func TestExpiryEntryIsRemovedWithItsMessage(t *testing.T) {
 	o := newNetwork().node("node1").open(t, t.TempDir(), Config{noSync: true})
 	id, err := o.Put(t.Context(), "node2", "t", nil, Options{TTL: 1000 * time.Hour})

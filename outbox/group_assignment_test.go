@@ -27,7 +27,7 @@ func TestAssignmentRoundTrip(t *testing.T) {
 	}
 }
 
-// Release 0.5 ignores the two highest flags, and takes all bytes after the fields that it knows for the text.
+// Release 0.5 ignores the two highest flags, and treats all bytes after its known fields as the text.
 func TestAssignmentAfterARollback(t *testing.T) {
 	want := sampleAssignments[1]
 	b := assignmentBytes(want)

@@ -15,13 +15,13 @@ import (
 	"github.com/parley-mesh/parley/unicast"
 )
 
-// fault is a time in which a worker was down or cut off.
+// A fault is a period in which a worker was down or partitioned.
 type fault struct {
 	worker      string
 	from, until time.Time
 }
 
-// TestGroupHistory kills, stops and cuts off workers and kills the front end, all under load.
+// TestGroupHistory kills, stops and partitions workers and kills the sender, all under load.
 func TestGroupHistory(t *testing.T) {
 	seeds, steps := 1, 8
 	if testwait.Long() {
@@ -146,7 +146,7 @@ func checkHistory(f *farm, workers map[string]*parley.Node, ids map[string]outbo
 	t.Logf("%d messages: %d ran again, %d took effect at a second member, %d unknown", len(ids), repeated, twice, unknown)
 }
 
-// checkResults demands of each job that is done and wants a result that of a worker at which it took effect.
+// checkResults checks that each finished job that wants a result has one from a worker where it took effect.
 func checkResults(f *farm, workers map[string]*parley.Node, ids map[string]outbox.ID) {
 	checked := 0
 	for body, id := range ids {

@@ -23,7 +23,7 @@ import (
 	"github.com/parley-mesh/parley/sp/internal/wire"
 )
 
-// late is when something that takes milliseconds will not happen any more.
+// late is the timeout for operations that normally take milliseconds.
 const late = testwait.Limit
 
 func loopback(t testing.TB) (here, there *net.TCPConn) {
@@ -45,10 +45,10 @@ func loopback(t testing.TB) (here, there *net.TCPConn) {
 	return a.(*net.TCPConn), b.(*net.TCPConn)
 }
 
-// connKind is how a writer or reader gets at its connection.
+// A connKind is a type of connection on which readers and writers are tested.
 type connKind struct {
 	name string
-	tiny bool // socket buffers
+	tiny bool // whether the socket buffers are small
 	pair func(t testing.TB) (here, there net.Conn, raw syscall.RawConn)
 }
 
@@ -65,7 +65,7 @@ var connKinds = []connKind{
 	{"tiny", true, func(t testing.TB) (net.Conn, net.Conn, syscall.RawConn) {
 		a, b := loopback(t)
 		_ = a.SetWriteBuffer(4 << 10)
-		_ = b.SetReadBuffer(256 << 10) // a window below a segment of loopback's would cost 200 ms each
+		_ = b.SetReadBuffer(256 << 10) // a window below one loopback segment would add 200 ms per write
 		return a, b, RawConn(a)
 	}},
 	{"tls", false, func(t testing.TB) (net.Conn, net.Conn, syscall.RawConn) {
@@ -93,19 +93,19 @@ func forEachConnKind(t *testing.T, test func(t *testing.T, kind connKind)) {
 	}
 }
 
-// testWriter is a writer on conn, as a pipe has it.
+// testWriter returns a Writer that closes conn on failure, as a pipe's Writer does.
 func testWriter(conn net.Conn, raw syscall.RawConn, limit int, stall time.Duration) *Writer {
 	return NewWriter(conn, raw, limit, stall, &Counters{}, func(error) { _ = conn.Close() })
 }
 
-// end ends a writer as a pipe does.
+// endForTest closes the Writer and its connection, as closing a pipe does.
 func (w *Writer) endForTest() {
 	w.Close(net.ErrClosed)
 	_ = w.conn.Close()
 	w.Wait()
 }
 
-// content is what message seq of a sender has, at least 9 bytes.
+// content returns the deterministic body of a sender's message seq. It is at least 9 bytes long.
 func content(sender byte, seq uint32, size int) []byte {
 	b := make([]byte, max(size, 9))
 	b[0] = sender
@@ -118,7 +118,7 @@ func content(sender byte, seq uint32, size int) []byte {
 	return b
 }
 
-// noise is long, and of no power of two.
+// noise is filler data whose length is deliberately not a power of two.
 var noise = func() []byte {
 	b := make([]byte, 1<<17+13)
 	_, _ = rand.NewChaCha8([32]byte{1}).Read(b)
@@ -140,7 +140,7 @@ func checkContent(b []byte) (sender byte, seq uint32, err error) {
 	return sender, seq, nil
 }
 
-// someSize is a size around the steps of reader and writer.
+// someSize returns a random size, biased towards the buffer thresholds of Reader and Writer.
 func someSize(r *rand.Rand, most int) int {
 	var n int
 	switch r.IntN(12) {
@@ -160,7 +160,7 @@ func someSize(r *rand.Rand, most int) int {
 	return min(n, most)
 }
 
-// splitRandomly divides b at random; every part is a copy.
+// splitRandomly splits b at random offsets and returns copies of the parts.
 func splitRandomly(r *rand.Rand, b []byte) [][]byte {
 	var parts [][]byte
 	for len(b) > 0 {
@@ -174,8 +174,7 @@ func splitRandomly(r *rand.Rand, b []byte) [][]byte {
 	return parts
 }
 
-// scribbler takes memory without an owner and writes into it, so that who uses some
-// that it gave back too early sees it.
+// scribbler keeps overwriting pooled buffers, which exposes any use of a buffer after its release.
 func scribbler(wg *sync.WaitGroup) (stop func()) {
 	var ended atomic.Bool
 	wg.Go(func() {
@@ -192,13 +191,13 @@ func scribbler(wg *sync.WaitGroup) (stop func()) {
 				b.b[i] = 0xEE
 			}
 			putBody(b)
-			time.Sleep(50 * time.Microsecond) // lest it takes a whole processor
+			time.Sleep(50 * time.Microsecond) // avoids occupying a whole CPU
 		}
 	})
 	return func() { ended.Store(true) }
 }
 
-// readSome reads frames from conn in random steps until n have come.
+// readSome reads n frames from conn, using reads of random size.
 func readSome(r *rand.Rand, conn io.Reader, n int, frame func(b []byte) error) error {
 	var buf []byte
 	step := make([]byte, 128<<10)
@@ -233,8 +232,8 @@ func readSome(r *rand.Rand, conn io.Reader, n int, frame func(b []byte) error) e
 	return nil
 }
 
-// Whatever senders, sizes, parts and urgencies there are, all messages leave once, in
-// the order of each sender, and as they were when send was called.
+// For any mix of senders, sizes, parts and urgencies, each message is written once, in its sender's order, with the
+// contents it had when Send was called.
 func TestWriterModel(t *testing.T) {
 	t.Parallel()
 	forEachConnKind(t, func(t *testing.T, kind connKind) {
@@ -270,7 +269,7 @@ func writerModel(t *testing.T, kind connKind, seed uint64) {
 				if r.IntN(2) == 0 {
 					head, parts = parts[0], parts[1:]
 				}
-				if len(head) > InPlace { // no role has a large one
+				if len(head) > InPlace { // no role uses a large head
 					head, parts = nil, slices.Insert(parts, 0, head)
 				}
 				u := Urgency(r.IntN(4))
@@ -287,13 +286,13 @@ func writerModel(t *testing.T, kind connKind, seed uint64) {
 					unflushed = false
 				}
 				if r.IntN(20) == 0 {
-					time.Sleep(time.Duration(r.IntN(300)) * time.Microsecond) // the queue rests
+					time.Sleep(time.Duration(r.IntN(300)) * time.Microsecond) // lets the writer go idle
 				}
 			}
 			w.Flush()
 		})
 	}
-	wg.Go(func() { // as readBatch collects
+	wg.Go(func() { // imitates readBatch
 		for left.Load() > 0 {
 			w.Collecting.Store(true)
 			runtime.Gosched()
@@ -318,7 +317,7 @@ func writerModel(t *testing.T, kind connKind, seed uint64) {
 	})
 	if err != nil {
 		t.Error(err)
-		w.endForTest() // nobody waits on
+		w.endForTest() // unblocks the senders
 	}
 	wg.Wait()
 	if err != nil {
@@ -340,7 +339,7 @@ func writerModel(t *testing.T, kind connKind, seed uint64) {
 	})
 }
 
-// A message needs no other one to leave.
+// A single message is written without waiting for another.
 func TestWriterLoneMessage(t *testing.T) {
 	t.Parallel()
 	sizes := []int{0, 1, InPlace - wire.LengthSize, InPlace - wire.LengthSize + 1, InPlace, InPlace + 1, ChunkSize - 4, ChunkSize, 3 * ChunkSize}
@@ -356,7 +355,7 @@ func TestWriterLoneMessage(t *testing.T) {
 			for _, u := range []Urgency{Immediate, Coalesced, Streaming, Deferred} {
 				for _, collecting := range []bool{false, true} {
 					for _, soon := range []bool{false, true} {
-						if !soon { // as after a pause
+						if !soon { // as after an idle period
 							w.mu.Lock()
 							w.idleSince = 0
 							w.mu.Unlock()
@@ -399,7 +398,7 @@ func TestWriterLoneMessage(t *testing.T) {
 	})
 }
 
-// What was left for later leaves when somebody waits for its room, or drains.
+// Deferred messages are flushed when a sender waits for capacity or calls Drain.
 func TestWriterFlushesDeferredMessagesWhenFull(t *testing.T) {
 	forEachConnKind(t, func(t *testing.T, kind connKind) {
 		here, there, raw := kind.pair(t)
@@ -419,8 +418,8 @@ func TestWriterFlushesDeferredMessagesWhenFull(t *testing.T) {
 	})
 }
 
-// While nobody reads, limit bytes are queued and no more, but for one that is larger;
-// who waits is served in order, and room goes to nobody who has given up.
+// The queue holds at most limit bytes, or one larger message. Waiting senders are served in order, and a cancelled
+// sender reserves nothing.
 func TestWriterQueueLimit(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		here, there := net.Pipe()
@@ -457,11 +456,11 @@ func TestWriterQueueLimit(t *testing.T) {
 			synctest.Wait()
 		}
 		bg := t.Context()
-		send(bg, time.Time{}, 0, 5000) // larger than the limit, and alone
+		send(bg, time.Time{}, 0, 5000) // over the limit, but the queue is empty
 		send(bg, time.Time{}, 1, 10)
 		check(0)
 		read(4999)
-		// A write of up to stallStep ends as a whole.
+		// A write of up to StallStep bytes frees its capacity only when it completes.
 		check(0)
 		read(1)
 		check(0, 1)
@@ -485,7 +484,7 @@ func TestWriterQueueLimit(t *testing.T) {
 		if took := time.Since(began); !errors.Is(errOf(4), context.DeadlineExceeded) || took != time.Second {
 			t.Errorf("send 4 = %v after %v, want DeadlineExceeded after 1s", errOf(4), took)
 		}
-		read(10) // 990 are left: no room for 5, and 6 and 7 must not overtake it
+		read(10) // 990 bytes remain queued, so 5 does not fit, and 6 and 7 must not overtake it
 		check(0, 1, 2, 3, 4)
 		read(990)
 		check(0, 1, 2, 3, 4, 5)
@@ -501,7 +500,7 @@ func TestWriterQueueLimit(t *testing.T) {
 		mu.Lock()
 		order = nil
 		mu.Unlock()
-		// One that gives up makes way for those behind it.
+		// A cancelled sender unblocks the senders behind it.
 		send(bg, time.Time{}, 8, 900)
 		check(8)
 		ctx, cancel = context.WithCancel(bg)
@@ -519,7 +518,7 @@ func TestWriterQueueLimit(t *testing.T) {
 		if !errors.Is(errOf(9), context.Canceled) || errOf(10) != nil {
 			t.Errorf("send 9 = %v and send 10 = %v, want context.Canceled and nil", errOf(9), errOf(10))
 		}
-		// The end is told to all who wait.
+		// Close fails all waiting senders.
 		send(bg, time.Time{}, 11, 900)
 		send(bg, time.Time{}, 12, 900)
 		w.endForTest()
@@ -534,8 +533,7 @@ func TestWriterQueueLimit(t *testing.T) {
 	})
 }
 
-// Those who wait for room when no more is accepted hear so as the queue empties, one
-// after the other.
+// After StopAccepting, every waiting sender fails with ErrClosing as the queue drains.
 func TestStopAcceptingFailsWaitingSenders(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		here, there := net.Pipe()
@@ -563,7 +561,7 @@ func TestStopAcceptingFailsWaitingSenders(t *testing.T) {
 	})
 }
 
-// Many who wait, and give up at random: the limit holds and nothing is lost of it.
+// When many senders wait and are cancelled at random, the limit holds and no capacity leaks.
 func TestWriterLeaksNoCapacity(t *testing.T) {
 	forEachConnKind(t, func(t *testing.T, kind connKind) {
 		const limit, most = 20 << 10, 8 << 10
@@ -632,19 +630,19 @@ func TestWriterLeaksNoCapacity(t *testing.T) {
 
 var errBroken = errors.New("broken")
 
-// brokenConn takes so many bytes and breaks then; or else beside the end of the message
-// that comes then.
+// A brokenConn fails after accepting left bytes. If nearEnd is set, it fails near the end of the message that
+// contains that offset instead.
 type brokenConn struct {
 	net.Conn // nil
 	out      bytes.Buffer
 	left     int
 	slow     bool
 	nearEnd  bool
-	by       int // bytes
-	frame    int // where the message begins that is being written
+	by       int // offset of the failure from the message's end
+	frame    int // offset of the message being written
 }
 
-// aim says where to break, once the length of the message that comes then is known.
+// aim sets the failure offset once the length of the target message is known.
 func (c *brokenConn) aim(b []byte) {
 	all := append(bytes.Clone(c.out.Bytes()), b...)
 	for c.nearEnd && len(all) >= c.frame+wire.LengthSize {
@@ -676,8 +674,7 @@ func (c *brokenConn) Write(b []byte) (int, error) {
 	return n, nil
 }
 
-// However a connection breaks, every message accepted is either written as a whole, or
-// returned by unsent, and never in part seen as one.
+// Wherever the connection breaks, each accepted message is either written completely or returned by Unsent.
 func TestWriterAccountsForMessagesAfterWriteError(t *testing.T) {
 	t.Parallel()
 	forEachConnKind(t, func(t *testing.T, kind connKind) {
@@ -810,7 +807,7 @@ func breakOne(t *testing.T, w *Writer, received func() []byte, after int, exact 
 	}
 }
 
-// drain waits for what was accepted before it, and not for more.
+// Drain waits only for messages that were accepted before it was called.
 func TestWriterDrain(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		here, there := net.Pipe()
@@ -865,8 +862,7 @@ func TestWriterDrain(t *testing.T) {
 	})
 }
 
-// A sender has its large parts back soon, also when the peer takes nothing; and the
-// peer gets them as they were.
+// Send returns promptly with large parts even if the peer does not read, and the caller may then overwrite them.
 func TestWriterReleasesCallerBuffersPromptly(t *testing.T) {
 	here, there := loopback(t)
 	raw := RawConn(here)
@@ -890,7 +886,7 @@ func TestWriterReleasesCallerBuffersPromptly(t *testing.T) {
 			}
 		})
 	}
-	senders.Wait() // nobody reads yet
+	senders.Wait() // the peer is not reading yet
 	_ = there.SetReadDeadline(time.Now().Add(2 * late))
 	err := readSome(rand.New(rand.NewPCG(1, 1)), there, n, func(b []byte) error {
 		_, _, err := checkContent(b)
@@ -931,7 +927,7 @@ func TestWriterReleasesWrittenSegments(t *testing.T) {
 	}
 }
 
-// Stats and Peers call pending under the writer's lock, so it must not walk the queue.
+// Stats and Peers call Pending, which holds the Writer's lock, so it must not walk the queue.
 func TestPendingReadsOneSegment(t *testing.T) {
 	w := NewWriter(nil, nil, 8<<20, 0, new(Counters), nil)
 	w.Restore(slices.Repeat([][]byte{make([]byte, 64)}, 10000))

@@ -61,7 +61,7 @@ func FuzzHandshake(f *testing.F) {
 	})
 }
 
-// A frame is hops and a body, or malformed.
+// SplitHops either round-trips a frame or returns ErrMalformed.
 func FuzzSplitHops(f *testing.F) {
 	for _, s := range []string{"", "\x00", "\x00\x00\x00", "\x00\x00\x00\x00", "\x00\x00\x00\x01body", "\x00\x00\x00\xff", "\x00\x00\x01\x00", "\xff\xff\xff\xff"} {
 		fuzzing.Add(f, []byte(s))
