@@ -61,7 +61,7 @@ func TestShutdownWithNonReadingTLSPeer(t *testing.T) {
 			link := s.snapshot()[0]
 			conntest.Fill(t, stream.Underlying(link.pipe.conn))
 			go func() {
-				for !private[atomic.Bool](link.pipe.conn, "under", "patient").Load() { // until the socket starts to close
+				for !private[atomic.Bool](link.pipe.conn, "under", "mayBlock").Load() { // until the socket starts to close
 					time.Sleep(time.Millisecond)
 				}
 				_, _ = there.Write(out.Update())
