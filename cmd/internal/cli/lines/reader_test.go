@@ -45,7 +45,7 @@ func sources(input string) []io.Reader {
 	}
 }
 
-func TestWhatALineIs(t *testing.T) {
+func TestLineSplitting(t *testing.T) {
 	for input, want := range map[string][]string{
 		"":                            nil,
 		"\ufeff":                      nil,

@@ -62,7 +62,7 @@ func nngcatBodies() [][]byte {
 }
 
 // Each format matches the output of the real nngcat, byte for byte.
-func TestFormatsAsNngcat(t *testing.T) {
+func TestFormatsMatchNngcat(t *testing.T) {
 	nngcat, err := exec.LookPath("nngcat")
 	if err != nil {
 		t.Skip("no nngcat here, of Debian's nng-utils")

@@ -72,7 +72,7 @@ func TestLinesTooLong(t *testing.T) {
 }
 
 // The wait for a line ends with its context.
-func TestLinesEndWithTheContext(t *testing.T) {
+func TestLinesReturnsWhenContextIsCanceled(t *testing.T) {
 	r, w := io.Pipe()
 	defer w.Close() // ends the blocked read
 	ctx, cancel := context.WithCancelCause(t.Context())

@@ -15,8 +15,8 @@ import (
 	"github.com/parley-mesh/parley/internal/await"
 )
 
-// wire is a socket whose other side is the test.
-type wire struct {
+// fakeSocket is a socket whose other side is the test.
+type fakeSocket struct {
 	mu   sync.Mutex
 	sent []string
 	in   chan Message
@@ -24,15 +24,15 @@ type wire struct {
 	slow time.Duration // the duration of send
 }
 
-func newWire(bodies ...string) *wire {
-	w := &wire{in: make(chan Message, 100)}
+func newFakeSocket(bodies ...string) *fakeSocket {
+	w := &fakeSocket{in: make(chan Message, 100)}
 	for _, b := range bodies {
 		w.in <- Message{Body: []byte(b)}
 	}
 	return w
 }
 
-func (w *wire) send(ctx context.Context, body []byte) error {
+func (w *fakeSocket) send(ctx context.Context, body []byte) error {
 	if w.slow > 0 && !await.Sleep(ctx, w.slow) {
 		return context.Cause(ctx)
 	}
@@ -45,7 +45,7 @@ func (w *wire) send(ctx context.Context, body []byte) error {
 	return nil
 }
 
-func (w *wire) receive(ctx context.Context) (Message, error) {
+func (w *fakeSocket) receive(ctx context.Context) (Message, error) {
 	select {
 	case m := <-w.in:
 		return m, nil
@@ -59,7 +59,7 @@ func (w *wire) receive(ctx context.Context) (Message, error) {
 	}
 }
 
-func (w *wire) has() string {
+func (w *fakeSocket) sentText() string {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	return strings.Join(w.sent, " ")
@@ -68,17 +68,17 @@ func (w *wire) has() string {
 func quoted(out io.Writer) *Printer { return &Printer{Out: out, Format: Quoted} }
 
 func TestSend(t *testing.T) {
-	w := newWire()
+	w := newFakeSocket()
 	s, err := Send(t.Context(), Lines(t.Context(), strings.NewReader("a\nbc\n"), 9, 0, 0), w.send, Times{})
-	if err != nil || s != (Sent{Messages: 2, Bytes: 3, Complete: true}) || w.has() != "a bc" {
-		t.Errorf("%+v, %v, %q", s, err, w.has())
+	if err != nil || s != (Sent{Messages: 2, Bytes: 3, Complete: true}) || w.sentText() != "a bc" {
+		t.Errorf("%+v, %v, %q", s, err, w.sentText())
 	}
 	w.err = errors.New("no")
 	if s, err := Send(t.Context(), Repeat([]byte("x"), 3, 0), w.send, Times{}); !errors.Is(err, w.err) || s.Messages != 0 || s.Complete {
 		t.Errorf("%+v, %v", s, err)
 	}
 	synctest.Test(t, func(t *testing.T) {
-		w := newWire()
+		w := newFakeSocket()
 		w.slow = time.Hour
 		began := time.Now()
 		var timeout *TimeoutError
@@ -91,7 +91,7 @@ func TestSend(t *testing.T) {
 func TestReceive(t *testing.T) {
 	var out bytes.Buffer
 	in := &Intake{Printer: quoted(&out), Count: 2}
-	w := newWire("a", "b", "c")
+	w := newFakeSocket("a", "b", "c")
 	if err := in.Receive(t.Context(), w.receive); err != nil || out.String() != "\"a\"\n\"b\"\n" || in.Taken() != 2 {
 		t.Errorf("%v, %q", err, out.String())
 	}
@@ -102,18 +102,18 @@ func TestReceive(t *testing.T) {
 	}
 	ctx, cancel := context.WithCancelCause(t.Context())
 	cancel(lost)
-	if err := in.Receive(ctx, newWire().receive); !errors.Is(err, lost) {
+	if err := in.Receive(ctx, newFakeSocket().receive); !errors.Is(err, lost) {
 		t.Error(err)
 	}
 }
 
-func TestReceiveUntilSilence(t *testing.T) {
+func TestReceiveStopsAtIdleTimeout(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		for _, test := range []struct {
 			come, count int
 			fails       string
 		}{{0, 0, "no message"}, {2, 0, ""}, {2, 3, "2 messages of 3"}, {3, 3, ""}, {0, 3, "no message"}, {1, 2, "1 message of 2"}} {
-			w := newWire()
+			w := newFakeSocket()
 			go func() {
 				for range test.come {
 					time.Sleep(900 * time.Millisecond)
@@ -139,11 +139,11 @@ func TestReceiveUntilSilence(t *testing.T) {
 	})
 }
 
-// broken is a writer that fails after some bytes.
-type broken int
+// failingWriter is a writer that fails after some bytes.
+type failingWriter int
 
-func (b *broken) Write(p []byte) (int, error) {
-	if *b -= broken(len(p)); *b < 0 {
+func (b *failingWriter) Write(p []byte) (int, error) {
+	if *b -= failingWriter(len(p)); *b < 0 {
 		return 0, io.ErrClosedPipe
 	}
 	return len(p), nil
@@ -152,7 +152,7 @@ func (b *broken) Write(p []byte) (int, error) {
 // Concurrent calls of Take accept at most Count messages, and none after printing has failed.
 func TestTake(t *testing.T) {
 	for _, test := range []struct {
-		room broken
+		room failingWriter
 		want int
 		err  error
 	}{{1 << 20, 100, nil}, {50 * 4, 50, io.ErrClosedPipe}} {
@@ -183,7 +183,7 @@ func TestTake(t *testing.T) {
 }
 
 // Wait returns only after the last message is answered.
-func TestEnoughIsWhenAllIsFinished(t *testing.T) {
+func TestWaitReturnsAfterLastMessageIsFinished(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		in := &Intake{Printer: quoted(io.Discard), Count: 1}
 		in.Take(Message{})
@@ -215,7 +215,7 @@ func TestAsk(t *testing.T) {
 	if err != nil || asked != 2 || answers != 4 || out.String() != "\"q00\"\n\"q01\"\n\"q10\"\n\"q11\"\n" {
 		t.Errorf("%d, %d, %v, %q", asked, answers, err, out.String())
 	}
-	full := broken(0)
+	full := failingWriter(0)
 	if _, _, err := Ask(t.Context(), Repeat(nil, 1, 0), ask, quoted(&full), Times{}); !errors.Is(err, io.ErrClosedPipe) {
 		t.Error(err)
 	}
@@ -238,7 +238,7 @@ func TestAsk(t *testing.T) {
 
 func TestTalk(t *testing.T) {
 	var out bytes.Buffer
-	w := newWire("x", "y")
+	w := newFakeSocket("x", "y")
 	s, err := Talk(t.Context(), nil, w.send, w.receive, &Intake{Printer: quoted(&out), Count: 2}, Times{}, 0)
 	if err != nil || s.Messages != 0 || out.String() != "\"x\"\n\"y\"\n" {
 		t.Errorf("%+v, %v, %q", s, err, out.String())
@@ -246,7 +246,7 @@ func TestTalk(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		// It receives while it sends, and for a while after.
 		var out bytes.Buffer
-		w := newWire()
+		w := newFakeSocket()
 		first := w
 		for i, body := range []string{"a", "b", "c"} {
 			time.AfterFunc(time.Duration(i)*time.Second+1500*time.Millisecond, func() { first.in <- Message{Body: []byte(body)} })
@@ -258,13 +258,13 @@ func TestTalk(t *testing.T) {
 		}
 		// The receive timeout ends it.
 		out.Reset()
-		w = newWire("a")
+		w = newFakeSocket("a")
 		s, err = Talk(t.Context(), Repeat([]byte("hi"), 0, 0), w.send, w.receive, &Intake{Printer: quoted(&out), Idle: time.Minute}, Times{}, 0)
 		if err != nil || s != (Sent{1, 2, true}) || out.String() != "\"a\"\n" {
 			t.Errorf("%+v, %v, %q", s, err, out.String())
 		}
 		// A failure to send does, too.
-		w = newWire()
+		w = newFakeSocket()
 		w.err = errors.New("no")
 		if _, err := Talk(t.Context(), Repeat(nil, 1, 0), w.send, w.receive, &Intake{Printer: quoted(&out)}, Times{}, 0); !errors.Is(err, w.err) {
 			t.Error(err)
@@ -272,7 +272,7 @@ func TestTalk(t *testing.T) {
 		// So does ctx.
 		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 		defer cancel()
-		w = newWire()
+		w = newFakeSocket()
 		if s, err := Talk(ctx, Repeat(nil, 0, 300*time.Millisecond), w.send, w.receive, &Intake{Printer: quoted(&out)}, Times{}, 0); !errors.Is(err, context.DeadlineExceeded) || s.Messages != 4 {
 			t.Error(s, err)
 		}
