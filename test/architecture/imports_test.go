@@ -236,7 +236,7 @@ func TestImports(t *testing.T) {
 	}
 	for lib := range importers {
 		if !used[lib] {
-			t.Errorf("nobody imports %s", lib)
+			t.Errorf("no package imports %s; remove it from importers", lib)
 		}
 	}
 }

@@ -25,7 +25,7 @@ func TestVariablesOfTestsAreListed(t *testing.T) {
 		for name := range variablesIn(t, file) {
 			delete(unused, name)
 			if !listed[name] && !slices.Contains(releasedVariables, name) {
-				t.Errorf("%s names %s; take a variable that test/README.md lists, or a flag", file, name)
+				t.Errorf("%s uses %s; use a flag, or a variable that test/README.md lists", file, name)
 			}
 		}
 	}

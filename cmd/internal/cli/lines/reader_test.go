@@ -70,7 +70,7 @@ func TestLineSplitting(t *testing.T) {
 func TestUTF16IsRejected(t *testing.T) {
 	for _, source := range append(sources("\xff\xfea\x00\n\x00"), sources("\xfe\xff\x00a\x00\n")...) {
 		if got, err := readAll(source); err != errUTF16 || got != nil {
-			t.Errorf("%q, %v", got, err)
+			t.Errorf("got %q, %v; want no lines and errUTF16", got, err)
 		}
 	}
 }
@@ -79,7 +79,7 @@ func TestPartOfALineIsNotSentAfterAnError(t *testing.T) {
 	broken := errors.New("broken")
 	got, err := readAll(io.MultiReader(strings.NewReader("a\nb"), iotest.ErrReader(broken)))
 	if err != broken || !slices.Equal(got, []string{"a"}) {
-		t.Errorf("%q, %v", got, err)
+		t.Errorf("got %q, %v; want only the complete line and the read error", got, err)
 	}
 }
 

@@ -33,21 +33,21 @@ func TestSPAddresses(t *testing.T) {
 		switch {
 		case test.fails != "":
 			if err == nil || !strings.Contains(err.Error(), test.fails) {
-				t.Errorf("%q: %v", test.word, err)
+				t.Errorf("%q: got error %v, want one that contains %q", test.word, err, test.fails)
 			}
 		case err != nil || got != test.want:
-			t.Errorf("%q: %+v, %v", test.word, got, err)
+			t.Errorf("%q: got %+v, %v; want %+v", test.word, got, err, test.want)
 		}
 	}
 	if url, err := localURL("5555"); err != nil || url != "tcp://127.0.0.1:5555" {
-		t.Error(url, err)
+		t.Errorf("localURL(\"5555\") = %q, %v; want tcp://127.0.0.1:5555", url, err)
 	}
 	for _, bad := range []string{"", "0", "65536", "x", "-1"} {
 		if _, err := localURL(bad); err == nil {
-			t.Errorf("%q is a port", bad)
+			t.Errorf("invalid port %q was accepted", bad)
 		}
 	}
 	if url, err := ipcURL("a b"); err != nil || !filepath.IsAbs(strings.TrimPrefix(url, "ipc://")) || !strings.HasSuffix(url, "a b") {
-		t.Error(url, err)
+		t.Errorf("ipcURL(\"a b\") = %q, %v; want an absolute path", url, err)
 	}
 }

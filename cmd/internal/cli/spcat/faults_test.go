@@ -25,7 +25,7 @@ func TestTimeoutNamesItsFlag(t *testing.T) {
 		"--recv-timeout": &TimeoutError{What: "no answer was taken"}, // the wording decides nothing
 	} {
 		if got := s.explain(t.Context(), err); !strings.Contains(got.Error(), "raise "+flag) {
-			t.Errorf("%v, want %s", got, flag)
+			t.Errorf("got %v, want advice to raise %s", got, flag)
 		}
 	}
 }

@@ -44,7 +44,7 @@ func TestFormats(t *testing.T) {
 	}
 	for _, bad := range []string{"", "RAW", "xml"} {
 		if _, err := ParseFormat(bad); err == nil || !strings.Contains(err.Error(), "msgpack") {
-			t.Errorf("%q: %v", bad, err)
+			t.Errorf("ParseFormat(%q) returned %v, want an error that lists the formats", bad, err)
 		}
 	}
 }
@@ -65,7 +65,7 @@ func nngcatBodies() [][]byte {
 func TestFormatsMatchNngcat(t *testing.T) {
 	nngcat, err := exec.LookPath("nngcat")
 	if err != nil {
-		t.Skip("no nngcat here, of Debian's nng-utils")
+		t.Skip("nngcat is not installed (Debian package nng-utils)")
 	}
 	bodies := nngcatBodies()
 	for _, f := range []Format{No, Raw, ASCII, Quoted, Hex, Msgpack} {
@@ -125,7 +125,7 @@ func TestTerminal(t *testing.T) {
 		var out bytes.Buffer
 		p := Printer{Out: &out, Format: Line, Terminal: true}
 		if err := p.Print(Message{Body: []byte(body)}); err != nil || out.String() != want {
-			t.Errorf("%q: %q, %v", body, out.String(), err)
+			t.Errorf("%q: got %q, %v; want %q", body, out.String(), err, want)
 		}
 	}
 }
@@ -140,7 +140,7 @@ func TestJSON(t *testing.T) {
 		var got []byte
 		p := Printer{Format: JSON, Kind: "pull", JSON: func(r Record) (err error) { got, err = json.Marshal(r); return err }}
 		if err := p.Print(Message{Body: []byte(body), From: "1.2.3.4:5", Node: "n", Peer: "p", Time: now}); err != nil || string(got) != want {
-			t.Errorf("%q: %s, %v", body, got, err)
+			t.Errorf("%q: got %s, %v; want %s", body, got, err, want)
 		}
 	}
 }

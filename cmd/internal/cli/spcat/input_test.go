@@ -42,15 +42,15 @@ func TestLines(t *testing.T) {
 		in := Lines(t.Context(), strings.NewReader(test.text), 1<<20, 0, 0)
 		got, err := drain(t, in)
 		if err != nil || strings.Join(got, "|") != strings.Join(test.want, "|") || len(got) != len(test.want) {
-			t.Errorf("%.20q: %.20q, %v", test.text, got, err)
+			t.Errorf("%.20q: got %.20q, %v; want %.20q", test.text, got, err, test.want)
 		}
 		if in.Unfinished() {
-			t.Errorf("%.20q: unfinished at the end", test.text)
+			t.Errorf("%.20q: Unfinished() = true at EOF", test.text)
 		}
 	}
 	in := Lines(t.Context(), strings.NewReader("a\nb\nc\n"), 10, 2, 0)
 	if got, err := drain(t, in); err != nil || strings.Join(got, "|") != "a|b" || in.Unfinished() {
-		t.Errorf("two of three: %q, %v", got, err)
+		t.Errorf("with a count of 2: got %q, %v; want a and b", got, err)
 	}
 }
 
@@ -59,11 +59,11 @@ func TestLinesTooLong(t *testing.T) {
 		_, err := drain(t, Lines(t.Context(), strings.NewReader(text), 8, 0, 0))
 		var long *TooLongError
 		if ok != (err == nil) || !ok && !errors.As(err, &long) {
-			t.Errorf("%q: %v", text, err)
+			t.Errorf("%q: got error %v, want success = %v", text, err, ok)
 		}
 	}
 	if b, err := ReadAll("f", strings.NewReader("12345678"), 8); err != nil || len(b) != 8 {
-		t.Errorf("%q, %v", b, err)
+		t.Errorf("got %q, %v; want all 8 bytes", b, err)
 	}
 	var long *TooLongError
 	if _, err := ReadAll("f", strings.NewReader("123456789"), 8); !errors.As(err, &long) {
@@ -83,11 +83,11 @@ func TestLinesReturnsWhenContextIsCanceled(t *testing.T) {
 		t.Error(err)
 	}
 	if in.Unfinished() {
-		t.Error("there was nothing to send, and it says that there was")
+		t.Error("Unfinished() = true although no input was pending")
 	}
 	in = Lines(t.Context(), strings.NewReader("a\nb\n"), 10, 0, 0)
 	if _, err := in.Next(t.Context()); err != nil || !in.Unfinished() {
-		t.Error("after one of two lines:", err, in.Unfinished())
+		t.Errorf("after one of two lines: got error %v and Unfinished() = %v, want nil and true", err, in.Unfinished())
 	}
 }
 
@@ -103,7 +103,7 @@ func TestRepeat(t *testing.T) {
 			in := Repeat([]byte("x"), test.count, test.interval)
 			got, err := drain(t, in)
 			if took := time.Since(began); err != nil || len(got) != test.want || took != test.took || in.Unfinished() {
-				t.Errorf("%+v: %d in %v, %v", test, len(got), took, err)
+				t.Errorf("%+v: got %d messages in %v, error %v", test, len(got), took, err)
 			}
 		}
 		// Without a count there is no limit, and the time of sending counts toward the interval.
@@ -116,7 +116,7 @@ func TestRepeat(t *testing.T) {
 			time.Sleep(300 * time.Millisecond)
 		}
 		if took := time.Since(began); took != 9300*time.Millisecond {
-			t.Errorf("ten took %v", took)
+			t.Errorf("ten messages took %v, want 9.3s", took)
 		}
 		ctx, cancel := context.WithTimeout(t.Context(), 100*time.Millisecond)
 		defer cancel()

@@ -71,11 +71,11 @@ func TestSend(t *testing.T) {
 	w := newFakeSocket()
 	s, err := Send(t.Context(), Lines(t.Context(), strings.NewReader("a\nbc\n"), 9, 0, 0), w.send, Times{})
 	if err != nil || s != (Sent{Messages: 2, Bytes: 3, Complete: true}) || w.sentText() != "a bc" {
-		t.Errorf("%+v, %v, %q", s, err, w.sentText())
+		t.Errorf("got %+v, %v and sent %q; want a and bc sent completely", s, err, w.sentText())
 	}
 	w.err = errors.New("no")
 	if s, err := Send(t.Context(), Repeat([]byte("x"), 3, 0), w.send, Times{}); !errors.Is(err, w.err) || s.Messages != 0 || s.Complete {
-		t.Errorf("%+v, %v", s, err)
+		t.Errorf("got %+v, %v; want the send error and no messages", s, err)
 	}
 	synctest.Test(t, func(t *testing.T) {
 		w := newFakeSocket()
@@ -93,7 +93,7 @@ func TestReceive(t *testing.T) {
 	in := &Intake{Printer: quoted(&out), Count: 2}
 	w := newFakeSocket("a", "b", "c")
 	if err := in.Receive(t.Context(), w.receive); err != nil || out.String() != "\"a\"\n\"b\"\n" || in.Taken() != 2 {
-		t.Errorf("%v, %q", err, out.String())
+		t.Errorf("got %v and output %q, want the first two messages", err, out.String())
 	}
 	lost := errors.New("lost")
 	in = &Intake{Printer: quoted(&out)}
@@ -125,7 +125,7 @@ func TestReceiveStopsAtIdleTimeout(t *testing.T) {
 			err := in.Receive(t.Context(), w.receive)
 			var timeout *TimeoutError
 			if (test.fails == "") != (err == nil) || test.fails != "" && (!errors.As(err, &timeout) || !strings.Contains(err.Error(), test.fails)) {
-				t.Errorf("%+v: %v", test, err)
+				t.Errorf("%+v: got error %v", test, err)
 			}
 			want := time.Duration(test.come) * 900 * time.Millisecond
 			if test.come != test.count || test.count == 0 {
@@ -194,7 +194,7 @@ func TestWaitReturnsAfterLastMessageIsFinished(t *testing.T) {
 			in.Finish()
 		}()
 		if err := in.Wait(t.Context()); err != nil || !done {
-			t.Error(err, done)
+			t.Errorf("got error %v and finished = %v, want nil and true", err, done)
 		}
 	})
 }
@@ -213,7 +213,7 @@ func TestAsk(t *testing.T) {
 	}
 	asked, answers, err := Ask(t.Context(), Repeat([]byte("q"), 2, 0), ask, quoted(&out), Times{})
 	if err != nil || asked != 2 || answers != 4 || out.String() != "\"q00\"\n\"q01\"\n\"q10\"\n\"q11\"\n" {
-		t.Errorf("%d, %d, %v, %q", asked, answers, err, out.String())
+		t.Errorf("got %d questions, %d answers, error %v and output %q; want 2 questions and 4 answers", asked, answers, err, out.String())
 	}
 	full := failingWriter(0)
 	if _, _, err := Ask(t.Context(), Repeat(nil, 1, 0), ask, quoted(&full), Times{}); !errors.Is(err, io.ErrClosedPipe) {
@@ -241,7 +241,7 @@ func TestTalk(t *testing.T) {
 	w := newFakeSocket("x", "y")
 	s, err := Talk(t.Context(), nil, w.send, w.receive, &Intake{Printer: quoted(&out), Count: 2}, Times{}, 0)
 	if err != nil || s.Messages != 0 || out.String() != "\"x\"\n\"y\"\n" {
-		t.Errorf("%+v, %v, %q", s, err, out.String())
+		t.Errorf("got %+v, %v and output %q; want x and y received and nothing sent", s, err, out.String())
 	}
 	synctest.Test(t, func(t *testing.T) {
 		// It receives while it sends, and for a while after.
@@ -254,14 +254,14 @@ func TestTalk(t *testing.T) {
 		began := time.Now()
 		s, err := Talk(t.Context(), Repeat([]byte("hi"), 3, time.Second), w.send, w.receive, &Intake{Printer: quoted(&out)}, Times{}, time.Second)
 		if err != nil || s != (Sent{3, 6, true}) || out.String() != "\"a\"\n\"b\"\n" || time.Since(began) != 3*time.Second {
-			t.Errorf("%+v, %v, %q, %v", s, err, out.String(), time.Since(began))
+			t.Errorf("got %+v, %v and output %q after %v; want 3 sent and a and b received after 3s", s, err, out.String(), time.Since(began))
 		}
 		// The receive timeout ends it.
 		out.Reset()
 		w = newFakeSocket("a")
 		s, err = Talk(t.Context(), Repeat([]byte("hi"), 0, 0), w.send, w.receive, &Intake{Printer: quoted(&out), Idle: time.Minute}, Times{}, 0)
 		if err != nil || s != (Sent{1, 2, true}) || out.String() != "\"a\"\n" {
-			t.Errorf("%+v, %v, %q", s, err, out.String())
+			t.Errorf("got %+v, %v and output %q; want 1 sent and a received", s, err, out.String())
 		}
 		// A failure to send does, too.
 		w = newFakeSocket()
@@ -274,7 +274,7 @@ func TestTalk(t *testing.T) {
 		defer cancel()
 		w = newFakeSocket()
 		if s, err := Talk(ctx, Repeat(nil, 0, 300*time.Millisecond), w.send, w.receive, &Intake{Printer: quoted(&out)}, Times{}, 0); !errors.Is(err, context.DeadlineExceeded) || s.Messages != 4 {
-			t.Error(s, err)
+			t.Errorf("got %+v, %v; want 4 messages and DeadlineExceeded", s, err)
 		}
 	})
 }

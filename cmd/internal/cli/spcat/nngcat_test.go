@@ -35,7 +35,7 @@ func TestNngcatForms(t *testing.T) {
 		"-data -Dx -D=x --socket s --sub": "",
 	} {
 		if got := strings.Join(nngcatForms(strings.Fields(given), known), " "); got != cmp.Or(want, given) {
-			t.Errorf("%s became %s", given, got)
+			t.Errorf("%s was rewritten to %s, want %s", given, got, cmp.Or(want, given))
 		}
 	}
 	for _, name := range nngcatNames {
@@ -51,7 +51,7 @@ func FuzzNngcatForms(f *testing.F) {
 	f.Fuzz(func(t *testing.T, line string) {
 		once := nngcatForms(strings.Split(line, " "), known)
 		if twice := nngcatForms(once, known); !slices.Equal(once, twice) {
-			t.Errorf("%q became %q", once, twice)
+			t.Errorf("a second rewrite changed %q to %q", once, twice)
 		}
 	})
 }
