@@ -23,8 +23,8 @@ func TestNoPackageIsWiredThroughGlobals(t *testing.T) {
 	}.enforce(t)
 }
 
-// findGlobalHooks finds the init functions that assign to another package, and the exported function variables
-// that invite it.
+// findGlobalHooks finds init functions that assign to another package's variables, and exported variables of function
+// type.
 func findGlobalHooks(sources []source) (found []finding) {
 	for _, s := range sources {
 		for _, fn := range s.functions() {
@@ -180,7 +180,7 @@ func TestOptionalInterfacesHaveCompileTimeAssertions(t *testing.T) {
 	}.enforce(t)
 }
 
-// findInterfaceAssertions finds the run-time checks for an anonymous interface, or for one that sources declare.
+// findInterfaceAssertions finds type assertions to an anonymous interface or to an interface declared in sources.
 func findInterfaceAssertions(sources []source) (found []finding) {
 	declared := make(map[string]bool)
 	for _, s := range sources {
@@ -202,7 +202,7 @@ func findInterfaceAssertions(sources []source) (found []finding) {
 	return found
 }
 
-// assertedTypes returns the types for which node tests a value.
+// assertedTypes returns the types named in a type assertion, type switch or friend.As call.
 func assertedTypes(node ast.Node) (asserted []ast.Expr) {
 	switch n := node.(type) {
 	case *ast.TypeAssertExpr:
@@ -221,7 +221,8 @@ func assertedTypes(node ast.Node) (asserted []ast.Expr) {
 	return asserted
 }
 
-// Earlier releases exported some names only for sibling packages, and marked them as deprecated. Those must stay.
+// Earlier releases exported some names only for sibling packages and marked them as deprecated. They must stay, but
+// no more may be added.
 func TestNoNewNameIsExportedForSiblings(t *testing.T) {
 	const released = 115
 	count := 0

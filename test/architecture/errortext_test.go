@@ -126,7 +126,8 @@ var faultText = regexp.MustCompile(`\.(Message|Reason|Cause|Advice|Suggestion|Wh
 // isFaultText reports whether expr is a text field of a fault, a receipt or a job, or the start of a suggestion.
 func isFaultText(expr ast.Expr) bool { return faultText.MatchString(types.ExprString(expr)) }
 
-// A message that is edited no longer agrees with the fault's other fields, and the next rendering undoes the edit.
+// Editing a fault's Message directly makes it disagree with the other fields, and the next rendering discards the
+// edit.
 func TestOnlyOneFunctionRendersAFault(t *testing.T) {
 	find := inFunctions(func(node ast.Node) bool {
 		assignment, ok := node.(*ast.AssignStmt)
@@ -148,7 +149,7 @@ func TestOnlyOneFunctionRendersAFault(t *testing.T) {
 		return false
 	})
 	rule{
-		find: func(sources []source) []finding { // the Message of a client.Error has no parts
+		find: func(sources []source) []finding { // client.Error.Message is plain text, not rendered from parts
 			return slices.DeleteFunc(find(sources), func(f finding) bool { return path.Dir(f.path) == "client" })
 		},
 		advice:     "change the fault's parts with a method such as Prefixed or WithAdvice",
@@ -164,7 +165,8 @@ func TestOnlyOneFunctionRendersAFault(t *testing.T) {
 
 var makesText = regexp.MustCompile(`^(strings|fmt)\.|^sprintf$`)
 
-// apiCall.fault removes the suggestion for a caller with scopes. A route that converted an error itself would skip that.
+// apiCall.fault removes name suggestions for callers with restricted scopes. A route that converted an error itself
+// would bypass that filter.
 func TestEveryFaultOfTheServerPassesOneFilter(t *testing.T) {
 	rule{
 		find: inFunctions(func(node ast.Node) bool {
@@ -180,7 +182,8 @@ func TestEveryFaultOfTheServerPassesOneFilter(t *testing.T) {
 	}.enforce(t)
 }
 
-// The filter finds a suggestion only in a fault's field, so the agent must not write one into any other text.
+// The filter in apiCall.fault removes only the fault's Suggestion field, so the agent must not put a suggestion in
+// any other text.
 func TestAgentKeepsSuggestionsInTheirField(t *testing.T) {
 	find := inFunctions(func(node ast.Node) bool {
 		if literal, ok := node.(*ast.BasicLit); ok {
@@ -208,7 +211,7 @@ func TestAgentKeepsSuggestionsInTheirField(t *testing.T) {
 var answersCallers = regexp.MustCompile(
 	`^(cmd/internal/agent/([^/]*$|(hub|mapset|server|session)/)|(cmd/internal/replicated/sharedoutbox|internal/control/api|unicast)/)`)
 
-// inFunctions returns a finder of the functions that have a node for which matches is true.
+// inFunctions returns a finder that reports each function containing a matching syntax node.
 func inFunctions(matches func(ast.Node) bool) func([]source) []finding {
 	return func(sources []source) (found []finding) {
 		for _, s := range sources {

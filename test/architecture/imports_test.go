@@ -1,4 +1,4 @@
-// Package architecture checks the rules of ARCHITECTURE.md: which package may import which, and that the layers fit together.
+// Package architecture checks the rules in ARCHITECTURE.md, such as which packages may import which.
 package architecture
 
 import (
@@ -41,7 +41,7 @@ var importers = map[string][]string{
 	"golang.org/x/sys/unix":                 {"cmd", "outbox", "internal/control/socket"},
 }
 
-// flagUsers are the only packages that know about flags.
+// flagUsers lists the only packages that may import the command framework.
 var flagUsers = []string{"cmd/internal/cli", "cmd/internal/cli/command", "cmd/internal/cli/spcat"}
 
 // layers lists the layers that each layer of the library may import. The others (the
@@ -83,7 +83,7 @@ var (
 	}
 )
 
-// otherModules have dependencies that the library does not.
+// otherModules lists the nested modules, which may have additional dependencies.
 var otherModules = []string{"bench", "examples/grpc", "examples/raft"}
 
 // goFile holds the imports of one file.
@@ -101,9 +101,9 @@ func (f goFile) within(dirs []string) bool {
 	return slices.ContainsFunc(dirs, func(dir string) bool { return strings.HasPrefix(f.path, dir+"/") })
 }
 
-// layerOf returns the first element of a path. internal/preset configures a whole node, so it
-// counts as a part of the program. The packages in internal/auth use the lowest layers, and those in
-// internal/control, which define the control socket, use codec, as does internal/messaging/queries.
+// layerOf returns the layer of a path, which is normally its first element. internal/preset configures a whole node,
+// so it belongs to the program. internal/auth, internal/control and internal/messaging/queries import low public
+// layers such as codec, so each is a separate layer.
 func layerOf(path string) string {
 	if strings.HasPrefix(path, "internal/preset/") {
 		return "cmd"
@@ -176,7 +176,7 @@ func files(t *testing.T, root string) (all []goFile) {
 				return filepath.SkipDir
 			}
 			if slices.Contains(otherModules, filepath.ToSlash(strings.TrimPrefix(p, root+string(filepath.Separator)))) {
-				return filepath.SkipDir // a module of its own, with other dependencies
+				return filepath.SkipDir // a nested module
 			}
 			return nil
 		}
@@ -228,7 +228,7 @@ func TestImports(t *testing.T) {
 			t.Error(v)
 		}
 	}
-	// A rule for a layer or a dependency that is gone must go too.
+	// Report rules for layers and dependencies that no longer exist.
 	for layer := range layers {
 		if !seen[layer] {
 			t.Errorf("there is no package %s", layer)

@@ -9,8 +9,8 @@ import (
 	"github.com/parley-mesh/parley/unicast"
 )
 
-// cluster, sp, unicast, broadcast, outbox and rekey do not know each other, but for unicast sp. That they fit is proved
-// here, at compile time.
+// cluster, sp, unicast, broadcast, outbox and rekey are mostly connected by interfaces rather than imports. These
+// assertions check that the implementations match.
 var (
 	_ unicast.Directory = (*cluster.Node)(nil)
 	_ sp.Node           = (*cluster.Node)(nil)

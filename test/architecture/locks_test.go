@@ -15,7 +15,7 @@ import (
 // lockName matches a mutex as comments name it: mu, writeMu, or any field, such as k.changing.
 const lockName = `(\bmu|\wMu|\w\.\w+|'s lock)`
 
-// What a doc comment says about the caller's locks.
+// These patterns match what a doc comment says about the caller's locks.
 var (
 	saysHeld    = regexp.MustCompile(lockName + ` (is|are|must be) held|caller (holds|must hold) (the )?\w*` + lockName + `\b`)
 	saysNotHeld = regexp.MustCompile(`[Nn]o lock is held`)
@@ -23,8 +23,8 @@ var (
 
 // TestLockedSuffix checks that a function ends in Locked if its comment says that the caller holds a lock.
 //
-// The suffix alone means the receiver's lock. The parts of a cluster.Node mostly need that of the Node, so in that
-// package the comment must name the lock.
+// The suffix alone refers to the receiver's lock. Most parts of a cluster.Node need Node.mu instead, so comments in
+// that package must name the lock.
 func TestLockedSuffix(t *testing.T) {
 	root := filepath.Join("..", "..")
 	for _, f := range files(t, root) {
@@ -54,7 +54,7 @@ func TestLockedSuffix(t *testing.T) {
 	}
 }
 
-// takesLock reports whether fn gets the lock as an argument, so that each call shows it.
+// takesLock reports whether fn receives the mutex as an argument, which makes the lock visible at each call.
 func takesLock(fn *ast.FuncDecl) bool {
 	return slices.ContainsFunc(fn.Type.Params.List, func(param *ast.Field) bool {
 		return len(param.Names) == 1 && param.Names[0].Name == "mu"

@@ -76,16 +76,17 @@ func TestPartsOfCluster(t *testing.T) {
 	}
 }
 
-// findPartUses returns, for each part, the others that it uses, with one place where it does.
+// findPartUses maps each part to the other parts that it uses, with the position of one such use.
 func findPartUses(t *testing.T) map[string]map[string]token.Position {
 	fset := token.NewFileSet()
 	sources := parsePackage(t, fset, filepath.Join("..", "..", "cluster"))
-	// Without an importer nothing has to be compiled. The package's own types resolve despite the errors.
+	// Omitting the importer avoids compiling dependencies. The package's own types resolve despite the resulting
+	// errors.
 	info := &types.Info{Types: make(map[ast.Expr]types.TypeAndValue)}
 	config := types.Config{Error: func(error) {}}
 	pkg, _ := config.Check("cluster", fset, sources, info)
 
-	// A part is a type of the package that a field of Node points to. The settings are only data.
+	// A part is a type in the package that a field of Node points to. settings is excluded because it is only data.
 	uses := make(map[string]map[string]token.Position)
 	for field := range pkg.Scope().Lookup("Node").Type().Underlying().(*types.Struct).Fields() {
 		if part := pointedTo(field.Type()); part != "" && part != "settings" {

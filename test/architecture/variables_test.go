@@ -11,7 +11,7 @@ import (
 
 var testVariable = regexp.MustCompile(`PARLEY_TEST_[A-Z_]+`)
 
-// releasedVariables are read by the test binaries of releases, which today's tests start as workers.
+// releasedVariables are read by the test binaries of older releases, which the current tests start as workers.
 var releasedVariables = []string{"PARLEY_TEST_FAULTS_WORKER", "PARLEY_TEST_ROLE_"}
 
 func TestVariablesOfTestsAreListed(t *testing.T) {

@@ -14,10 +14,10 @@ import (
 
 const testLimit = 8
 
-// readAll returns the lines of source, with "#SIZE" for one over testLimit.
+// readAll returns the lines of source. A line longer than testLimit is returned as "#SIZE".
 func readAll(source io.Reader) (all []string, err error) {
 	r := &reader{source: source, limit: testLimit}
-	var kept []line // the bodies must outlast later reads
+	var kept []line // checks that later reads do not overwrite earlier bodies
 	for err == nil {
 		var lines []line
 		lines, err = r.read()
@@ -36,7 +36,7 @@ func readAll(source io.Reader) (all []string, err error) {
 	return all, err
 }
 
-// sources returns input as it may arrive.
+// sources returns readers that deliver input in different chunks.
 func sources(input string) []io.Reader {
 	return []io.Reader{
 		strings.NewReader(input),
@@ -83,7 +83,7 @@ func TestPartOfALineIsNotSentAfterAnError(t *testing.T) {
 	}
 }
 
-// FuzzReader compares the reader with a splitting of the whole input.
+// FuzzReader compares the streaming reader with splitting the whole input.
 func FuzzReader(f *testing.F) {
 	fuzzing.Add(f, []byte("\ufeffa\r\n\n12345678\r\n1234567890123\r\n\x00\xff\r"))
 	fuzzing.Add(f, []byte("\xef\xbb\n\r\r\n"))

@@ -22,7 +22,7 @@ func TestTimeoutNamesItsFlag(t *testing.T) {
 	}
 	for flag, err := range map[string]error{
 		"--send-timeout": sendOne(t.Context(), blocked, nil, time.Nanosecond),
-		"--recv-timeout": &TimeoutError{What: "no answer was taken"}, // the wording decides nothing
+		"--recv-timeout": &TimeoutError{What: "no answer was taken"}, // the flag is chosen by type, not by text
 	} {
 		if got := s.explain(t.Context(), err); !strings.Contains(got.Error(), "raise "+flag) {
 			t.Errorf("got %v, want advice to raise %s", got, flag)

@@ -15,7 +15,7 @@ import (
 	"github.com/parley-mesh/parley/sp"
 )
 
-// everyByte has each byte once.
+// everyByte returns all 256 byte values.
 func everyByte() []byte {
 	all := make([]byte, 256)
 	for i := range all {
@@ -83,7 +83,7 @@ func TestFormatsMatchNngcat(t *testing.T) {
 			}
 			push, err := sp.DialPushConn(ctx, url, sp.Config{})
 			for err != nil && ctx.Err() == nil {
-				time.Sleep(10 * time.Millisecond) // until it listens
+				time.Sleep(10 * time.Millisecond) // retry until nngcat listens
 				push, err = sp.DialPushConn(ctx, url, sp.Config{})
 			}
 			if err != nil {

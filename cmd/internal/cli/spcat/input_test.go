@@ -10,7 +10,7 @@ import (
 	"time"
 )
 
-// drain reads in to its end.
+// drain returns all remaining messages of an Input.
 func drain(t *testing.T, in Input) (all []string, err error) {
 	t.Helper()
 	for {
@@ -71,7 +71,6 @@ func TestLinesTooLong(t *testing.T) {
 	}
 }
 
-// The wait for a line ends with its context.
 func TestLinesReturnsWhenContextIsCanceled(t *testing.T) {
 	r, w := io.Pipe()
 	defer w.Close() // ends the blocked read
@@ -106,7 +105,7 @@ func TestRepeat(t *testing.T) {
 				t.Errorf("%+v: got %d messages in %v, error %v", test, len(got), took, err)
 			}
 		}
-		// Without a count there is no limit, and the time of sending counts toward the interval.
+		// Without a count, Repeat never ends. The time spent sending counts toward the interval.
 		in := Repeat([]byte("x"), 0, time.Second)
 		began := time.Now()
 		for range 10 {

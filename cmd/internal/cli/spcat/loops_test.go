@@ -15,7 +15,7 @@ import (
 	"github.com/parley-mesh/parley/internal/await"
 )
 
-// fakeSocket is a socket whose other side is the test.
+// A fakeSocket records sent messages and receives those that the test queues.
 type fakeSocket struct {
 	mu   sync.Mutex
 	sent []string
@@ -139,7 +139,7 @@ func TestReceiveStopsAtIdleTimeout(t *testing.T) {
 	})
 }
 
-// failingWriter is a writer that fails after some bytes.
+// A failingWriter fails after accepting that many bytes.
 type failingWriter int
 
 func (b *failingWriter) Write(p []byte) (int, error) {
@@ -182,7 +182,6 @@ func TestTake(t *testing.T) {
 	}
 }
 
-// Wait returns only after the last message is answered.
 func TestWaitReturnsAfterLastMessageIsFinished(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		in := &Intake{Printer: quoted(io.Discard), Count: 1}
@@ -244,7 +243,7 @@ func TestTalk(t *testing.T) {
 		t.Errorf("got %+v, %v and output %q; want x and y received and nothing sent", s, err, out.String())
 	}
 	synctest.Test(t, func(t *testing.T) {
-		// It receives while it sends, and for a while after.
+		// Talk receives while sending, and for the linger time afterward.
 		var out bytes.Buffer
 		w := newFakeSocket()
 		first := w
@@ -256,20 +255,20 @@ func TestTalk(t *testing.T) {
 		if err != nil || s != (Sent{3, 6, true}) || out.String() != "\"a\"\n\"b\"\n" || time.Since(began) != 3*time.Second {
 			t.Errorf("got %+v, %v and output %q after %v; want 3 sent and a and b received after 3s", s, err, out.String(), time.Since(began))
 		}
-		// The receive timeout ends it.
+		// The idle timeout stops Talk.
 		out.Reset()
 		w = newFakeSocket("a")
 		s, err = Talk(t.Context(), Repeat([]byte("hi"), 0, 0), w.send, w.receive, &Intake{Printer: quoted(&out), Idle: time.Minute}, Times{}, 0)
 		if err != nil || s != (Sent{1, 2, true}) || out.String() != "\"a\"\n" {
 			t.Errorf("got %+v, %v and output %q; want 1 sent and a received", s, err, out.String())
 		}
-		// A failure to send does, too.
+		// A send error stops Talk.
 		w = newFakeSocket()
 		w.err = errors.New("no")
 		if _, err := Talk(t.Context(), Repeat(nil, 1, 0), w.send, w.receive, &Intake{Printer: quoted(&out)}, Times{}, 0); !errors.Is(err, w.err) {
 			t.Error(err)
 		}
-		// So does ctx.
+		// The context's deadline stops Talk.
 		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 		defer cancel()
 		w = newFakeSocket()

@@ -10,7 +10,7 @@ import (
 	"github.com/parley-mesh/parley/internal/testutil/fuzzing"
 )
 
-// spFlags returns what nngcatForms gets to know of the flags of "sp".
+// spFlags returns the flag table that the "sp" command passes to nngcatForms.
 func spFlags() (takesValue map[string]bool) {
 	c := SPCommand(nil)
 	c.Rewrite = func(args []string, known map[string]bool) []string {
