@@ -229,8 +229,8 @@ func TestIdempotencyKey(t *testing.T) {
 		}
 	}
 	c := r.dial("/v1/ws")
-	c.say(`{"type":"send","node":"n","key":"k3","body":"x"}`)
-	if c.hear(); lastKey() != "k3" {
+	c.send(`{"type":"send","node":"n","key":"k3","body":"x"}`)
+	if c.receive(); lastKey() != "k3" {
 		t.Errorf("got frame key %q, want k3", lastKey())
 	}
 	for name, got := range map[string]answer{
@@ -253,8 +253,8 @@ func TestBroadcastWithUnreachedMembers(t *testing.T) {
 		if got := r.do("POST", "/v1/broadcast?reliable=true&alive="+alive, "x"); got.status != status || !strings.Contains(got.body, `"b":{`) {
 			t.Errorf("alive=%s: got %d %s, want %d and node b listed", alive, got.status, got.body, status)
 		}
-		c.say(`{"type":"broadcast","reliable":true,"alive":` + alive + `}`)
-		if got := c.hear(); (got.Error == nil) != (status == 200) {
+		c.send(`{"type":"broadcast","reliable":true,"alive":` + alive + `}`)
+		if got := c.receive(); (got.Error == nil) != (status == 200) {
 			t.Errorf("alive=%s: got frame %+v, want an error only for alive=false", alive, got)
 		}
 	}
@@ -274,8 +274,8 @@ func TestAdviceIsWordedByTheEntryPoint(t *testing.T) {
 		t.Errorf("gateway: got %+v, want %s", f, want)
 	}
 	c := r.dial("/v1/ws")
-	c.say(`{"type":"send","node":"n"}`)
-	if got, want := c.hear().Error.Message, reason+`; try "wait":true, "owner", "key" or "parley listen --topic t"`; got != want {
+	c.send(`{"type":"send","node":"n"}`)
+	if got, want := c.receive().Error.Message, reason+`; try "wait":true, "owner", "key" or "parley listen --topic t"`; got != want {
 		t.Errorf("websocket: got %s, want %s", got, want)
 	}
 }

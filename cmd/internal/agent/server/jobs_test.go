@@ -102,7 +102,7 @@ func TestWaitsAreBounded(t *testing.T) {
 	defer c.CloseNow()
 	expect := func(wait, text string) {
 		t.Helper()
-		c.say(`{"type":"job","ref":1,"id":"n/1","wait":` + wait + `}`)
+		c.send(`{"type":"job","ref":1,"id":"n/1","wait":` + wait + `}`)
 		if _, got, err := c.Read(t.Context()); !strings.Contains(string(got), text) {
 			t.Errorf("got %s, %v; want %s", got, err, text)
 		}

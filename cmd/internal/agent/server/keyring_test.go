@@ -45,8 +45,8 @@ func TestReplacingTokensClosesStreamsThatLostRights(t *testing.T) {
 				alive = append(alive, sockets...)
 			}
 			for _, ws := range alive {
-				ws.say(`{"type":"hello"}`)
-				ws.hear()
+				ws.send(`{"type":"hello"}`)
+				ws.receive()
 			}
 			if got := r.status("GET", unused, "Authorization"); got != want {
 				t.Errorf("unused ticket: got %d, want %d", got, want)

@@ -24,7 +24,7 @@ func (w *specChecker) frames() {
 	send := func(frame string) {
 		t.Helper()
 		w.valid("ClientFrame", []byte(frame))
-		c.say(frame)
+		c.send(frame)
 	}
 	expect := func(kind string) {
 		t.Helper()

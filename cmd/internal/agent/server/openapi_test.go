@@ -356,7 +356,7 @@ func TestOpenAPIResponses(t *testing.T) {
 			}
 		}
 	}
-	d.allMet()
+	d.checkAllSeen()
 }
 
 // opStream is an open stream together with its operation.

@@ -98,7 +98,7 @@ func TestSocketRejectsUnknownOptions(t *testing.T) {
 }
 
 // The commands of the releases have sent these parameters.
-func TestSocketTakesTheOptionsOfReleases(t *testing.T) {
+func TestSocketAcceptsOptionsOfOlderReleases(t *testing.T) {
 	const listener = "?topic=t&group=@g&answer=true&watch=false&paused=false&slots=1&limit=0"
 	for _, request := range []string{
 		"POST send?node=@g&topic=t&wait=false&ttl=1h&owner=o&idempotent=true&header=a=b&force=true",

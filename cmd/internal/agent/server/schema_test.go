@@ -72,7 +72,7 @@ func (d *document) check(schema map[string]any, v any, where, name string) (bad 
 	if target, refName := d.follow(schema); refName != "" {
 		return d.check(target, v, where, refName)
 	}
-	no := func(format string, args ...any) { bad = append(bad, where+": "+fmt.Sprintf(format, args...)) }
+	fail := func(format string, args ...any) { bad = append(bad, where+": "+fmt.Sprintf(format, args...)) }
 	number := func(x any) float64 { f, _ := x.(json.Number).Float64(); return f }
 	text, isText := v.(string)
 	for _, keyword := range slices.Sorted(maps.Keys(schema)) {
@@ -85,20 +85,20 @@ func (d *document) check(schema map[string]any, v any, where, name string) (bad 
 				names = []any{arg}
 			}
 			if !slices.ContainsFunc(names, func(name any) bool { return isType(name.(string), v) }) {
-				no("%v is no %s", v, arg)
+				fail("%v is no %s", v, arg)
 			}
 		case "const":
 			if !reflect.DeepEqual(arg, v) {
-				no("%v is not %v", v, arg)
+				fail("%v is not %v", v, arg)
 			}
 		case "enum":
 			if !slices.ContainsFunc(arg.([]any), func(e any) bool { return reflect.DeepEqual(e, v) }) {
-				no("%v is none of %v", v, arg)
+				fail("%v is none of %v", v, arg)
 			}
 		case "required":
 			for _, key := range arg.([]any) {
 				if m, ok := v.(map[string]any); ok && m[key.(string)] == nil {
-					no("there is no %s", key)
+					fail("there is no %s", key)
 				}
 			}
 		case "properties":
@@ -118,7 +118,7 @@ func (d *document) check(schema map[string]any, v any, where, name string) (bad 
 				if sub, ok := arg.(map[string]any); ok {
 					bad = append(bad, d.check(sub, value, where+"."+key, name)...)
 				} else {
-					no("there is a %s, which is not described", key)
+					fail("there is a %s, which is not described", key)
 				}
 			}
 		case "items":
@@ -128,31 +128,31 @@ func (d *document) check(schema map[string]any, v any, where, name string) (bad 
 			}
 		case "maxItems":
 			if list, ok := v.([]any); ok && float64(len(list)) > number(arg) {
-				no("%d are more than %v", len(list), arg)
+				fail("%d are more than %v", len(list), arg)
 			}
 		case "minimum":
 			if n, ok := v.(json.Number); ok && number(n) < number(arg) {
-				no("%v is less than %v", v, arg)
+				fail("%v is less than %v", v, arg)
 			}
 		case "maximum":
 			if n, ok := v.(json.Number); ok && number(n) > number(arg) {
-				no("%v is more than %v", v, arg)
+				fail("%v is more than %v", v, arg)
 			}
 		case "maxLength":
 			if isText && float64(utf8.RuneCountInString(text)) > number(arg) {
-				no("it is longer than %v", arg)
+				fail("it is longer than %v", arg)
 			}
 		case "pattern":
 			if isText && !regexp.MustCompile(arg.(string)).MatchString(text) {
-				no("%q does not match %v", text, arg)
+				fail("%q does not match %v", text, arg)
 			}
 		case "format":
 			if _, err := time.Parse(time.RFC3339Nano, text); arg != "date-time" || isText && err != nil {
-				no("%q is no %v", text, arg)
+				fail("%q is no %v", text, arg)
 			}
 		case "contentEncoding":
 			if _, err := base64.StdEncoding.DecodeString(text); arg != "base64" || isText && err != nil {
-				no("%q is no %v", text, arg)
+				fail("%q is no %v", text, arg)
 			}
 		case "oneOf":
 			matches, reasons := 0, []string{}
@@ -167,7 +167,7 @@ func (d *document) check(schema map[string]any, v any, where, name string) (bad 
 				maps.Copy(d.seen, trial.seen)
 			}
 			if matches != 1 {
-				no("it is %d of the kinds: %v", matches, reasons)
+				fail("it is %d of the kinds: %v", matches, reasons)
 			}
 		default:
 			d.t.Fatalf("openapi.json: the test does not know the keyword %s (%s)", keyword, name)
@@ -201,8 +201,8 @@ func (d *document) valid(name string, b []byte) {
 	}
 }
 
-// allMet fails the test for properties of the schemas that no answer had.
-func (d *document) allMet() {
+// checkAllSeen fails the test for properties of the schemas that no answer had.
+func (d *document) checkAllSeen() {
 	d.t.Helper()
 	var walk func(name string, schema map[string]any)
 	walk = func(name string, schema map[string]any) {
@@ -223,7 +223,7 @@ func (d *document) allMet() {
 }
 
 // The validator refuses what it is there to refuse.
-func TestSchemaCheck(t *testing.T) {
+func TestSchemaValidator(t *testing.T) {
 	d := &document{t: t, seen: make(map[string]bool)}
 	for _, test := range []struct {
 		schema, value string

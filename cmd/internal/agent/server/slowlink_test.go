@@ -12,17 +12,17 @@ import (
 	"github.com/parley-mesh/parley/internal/control/api"
 )
 
-// A link of 250 kbit/s moves thinPiece bytes in thinPause.
+// A link of 250 kbit/s moves slowChunk bytes in slowInterval.
 const (
-	thinPiece = 3125
-	thinPause = 100 * time.Millisecond
+	slowChunk    = 3125
+	slowInterval = 100 * time.Millisecond
 )
 
-// writeThinly writes a long message of that kind, masked with zeros.
-func writeThinly(t *testing.T, c net.Conn, kind byte, text string) {
+// writeSlowly writes a long message of that kind, masked with zeros.
+func writeSlowly(t *testing.T, c net.Conn, kind byte, text string) {
 	head := binary.BigEndian.AppendUint64([]byte{0x80 | kind, 0x80 | 127}, uint64(len(text)))
-	for piece := range slices.Chunk(append(append(head, 0, 0, 0, 0), text...), thinPiece) {
-		time.Sleep(thinPause)
+	for piece := range slices.Chunk(append(append(head, 0, 0, 0, 0), text...), slowChunk) {
+		time.Sleep(slowInterval)
 		if _, err := c.Write(piece); err != nil {
 			t.Fatal(err)
 		}
@@ -30,7 +30,7 @@ func writeThinly(t *testing.T, c net.Conn, kind byte, text string) {
 }
 
 // The largest request and its reply each take half a minute there, which is longer than any limit of a websocket.
-func TestWebsocketOnThinLink(t *testing.T) {
+func TestWebsocketOnLowBandwidthLink(t *testing.T) {
 	const text, bytes = 1, 2
 	for _, kind := range []byte{text, bytes} {
 		synctest.Test(t, func(t *testing.T) {
@@ -39,14 +39,14 @@ func TestWebsocketOnThinLink(t *testing.T) {
 			a.reply = []byte(body)
 			g, c := simulate(t, a, openWebsocket)
 			readSome(c)
-			writeThinly(t, c, kind, `{"type":"request","node":"n","body":"`+body+`"}`+"\n")
-			for got, piece := 0, make([]byte, thinPiece); got < len(body); {
+			writeSlowly(t, c, kind, `{"type":"request","node":"n","body":"`+body+`"}`+"\n")
+			for got, piece := 0, make([]byte, slowChunk); got < len(body); {
 				n, err := c.Read(piece)
 				if err != nil {
 					t.Fatalf("kind %d, after %d bytes: %v", kind, got, err)
 				}
 				got += n
-				time.Sleep(thinPause * time.Duration(n) / thinPiece)
+				time.Sleep(slowInterval * time.Duration(n) / slowChunk)
 			}
 			if cut := g.Stats().StreamsCutOff; cut > 0 {
 				t.Errorf("kind %d: %d cut off", kind, cut)

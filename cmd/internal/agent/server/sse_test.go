@@ -73,7 +73,7 @@ func TestMessages(t *testing.T) {
 }
 
 // Who comes back is told that something may be missing.
-func TestResumedStream(t *testing.T) {
+func TestResumedStreamReportsAPossibleGap(t *testing.T) {
 	t.Parallel()
 	r := newRig(t, nil)
 	for _, path := range []string{"/v1/events", "/v1/messages"} {
@@ -99,7 +99,7 @@ func TestKeepalive(t *testing.T) {
 }
 
 // A client that goes is noticed without anything to tell it.
-func TestClientGoes(t *testing.T) {
+func TestDisconnectOfIdleStreamIsNoticed(t *testing.T) {
 	t.Parallel()
 	r := newRig(t, nil)
 	for range 3 {

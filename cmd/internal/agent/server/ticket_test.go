@@ -59,21 +59,21 @@ func TestTicketResumesItsStream(t *testing.T) {
 
 func TestUsedTicketsAreBounded(t *testing.T) {
 	all, now := newTickets(2, time.Minute), time.Now()
-	var tickets, passes []string
+	var tickets, resumeKeys []string
 	for range 3 {
 		now = now.Add(time.Second)
 		ticket, _, _ := all.issue(lasting, now)
 		use := all.redeem(ticket, "/", "", now, nil)
 		all.release(use, true, now)
-		tickets, passes = append(tickets, ticket), append(passes, use.resumeKey)
+		tickets, resumeKeys = append(tickets, ticket), append(resumeKeys, use.resumeKey)
 	}
-	if all.redeem(tickets[0], "/", passes[0], now, nil) != nil {
+	if all.redeem(tickets[0], "/", resumeKeys[0], now, nil) != nil {
 		t.Error("the oldest of three still resumes")
 	}
-	if all.redeem(tickets[1], "/", passes[1], now.Add(resumeKeyLife), nil) != nil {
+	if all.redeem(tickets[1], "/", resumeKeys[1], now.Add(resumeKeyLife), nil) != nil {
 		t.Error("an expired ticket resumes")
 	}
-	if all.redeem(tickets[2], "/", passes[2], now.Add(resumeKeyLife-1), nil) == nil {
+	if all.redeem(tickets[2], "/", resumeKeys[2], now.Add(resumeKeyLife-1), nil) == nil {
 		t.Error("a ticket does not resume within its time")
 	}
 }

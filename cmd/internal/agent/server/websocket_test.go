@@ -53,7 +53,7 @@ func (r *rig) dial(path string, headers ...string) wsClient {
 	return wsClient{ws, r.t}
 }
 
-func (c wsClient) say(text string) {
+func (c wsClient) send(text string) {
 	c.t.Helper()
 	ctx, cancel := context.WithTimeout(c.t.Context(), testwait.Limit)
 	defer cancel()
@@ -62,7 +62,7 @@ func (c wsClient) say(text string) {
 	}
 }
 
-func (c wsClient) hear() (f serverFrame) {
+func (c wsClient) receive() (f serverFrame) {
 	c.t.Helper()
 	ctx, cancel := context.WithTimeout(c.t.Context(), testwait.Limit)
 	defer cancel()
@@ -91,8 +91,8 @@ func TestWebsocketCalls(t *testing.T) {
 		`{"type":"send","ref":"5","node":"node2","body":"` + strings.Repeat(`\u0000`, 10) + `"}`:          {`send {Node:node2 Topic:default Wait:false} "` + strings.Repeat(`\x00`, 10) + `"`, `{"type":"result","ref":"5","outcome":"handled"}`},
 	} {
 		before := len(r.agent.recordedCalls())
-		c.say(frame)
-		if got, _ := json.Marshal(c.hear()); string(got) != want.answer {
+		c.send(frame)
+		if got, _ := json.Marshal(c.receive()); string(got) != want.answer {
 			t.Errorf("%s: %s, want %s", frame, got, want.answer)
 		}
 		if asked := r.agent.recordedCalls()[before:]; len(asked) != 1 || asked[0] != want.asked {
@@ -101,18 +101,18 @@ func TestWebsocketCalls(t *testing.T) {
 	}
 	// A message of full size, as text and as bytes.
 	for _, body := range []string{`"body":"` + strings.Repeat("x", api.MaxMessage), `"body_base64":"` + strings.Repeat("AAAA", api.MaxMessage/3)} {
-		c.say(`{"type":"send","node":"node2",` + body + `"}`)
-		if got := c.hear(); got.Outcome != "handled" {
+		c.send(`{"type":"send","node":"node2",` + body + `"}`)
+		if got := c.receive(); got.Outcome != "handled" {
 			t.Errorf("%.30s: %+v", body, got)
 		}
 	}
-	c.say(`{"type":"send","ref":"big","node":"node2","body":"` + strings.Repeat("x", api.MaxMessage+1) + `"}`)
-	if got := c.hear(); got.Type != "fault" || got.Ref != "big" || got.Error.Code != api.CodeTooLarge || got.Error.Outcome != api.NotDelivered {
+	c.send(`{"type":"send","ref":"big","node":"node2","body":"` + strings.Repeat("x", api.MaxMessage+1) + `"}`)
+	if got := c.receive(); got.Type != "fault" || got.Ref != "big" || got.Error.Code != api.CodeTooLarge || got.Error.Outcome != api.NotDelivered {
 		t.Errorf("one more byte: %+v", got)
 	}
 	r.agent.setErr(api.NewFault(api.CodeUnknownNode, api.NotDelivered, "no such node", nil))
-	c.say(`{"type":"send","ref":"e","node":"x"}`)
-	if got := c.hear(); got.Type != "fault" || got.Ref != "e" || !reflect.DeepEqual(*got.Error, api.Fault{Code: api.CodeUnknownNode, Message: "no such node", Outcome: api.NotDelivered}) {
+	c.send(`{"type":"send","ref":"e","node":"x"}`)
+	if got := c.receive(); got.Type != "fault" || got.Ref != "e" || !reflect.DeepEqual(*got.Error, api.Fault{Code: api.CodeUnknownNode, Message: "no such node", Outcome: api.NotDelivered}) {
 		t.Errorf("a fault: %+v", got.Error)
 	}
 }
@@ -121,34 +121,34 @@ func TestWebsocketListens(t *testing.T) {
 	t.Parallel()
 	r := newRig(t, nil)
 	c := r.dial("/v1/ws")
-	c.say(`{"type":"answer","seq":1}`)
-	if got := c.hear(); got.Type != "fault" {
+	c.send(`{"type":"answer","seq":1}`)
+	if got := c.receive(); got.Type != "fault" {
 		t.Errorf("an answer to nothing: %+v", got)
 	}
-	c.say(`{"type":"listen","ref":"l","topics":["orders.*"]}`)
-	if got := c.hear(); got.Type != "attached" || got.Ref != "l" || got.Node != "node1" {
+	c.send(`{"type":"listen","ref":"l","topics":["orders.*"]}`)
+	if got := c.receive(); got.Type != "attached" || got.Ref != "l" || got.Node != "node1" {
 		t.Errorf("%+v", got)
 	}
 	r.agent.records <- message(1, "hello")
-	if got := c.hear(); got.Type != "message" || got.Seq != 1 || *got.Message.Body != "hello" {
+	if got := c.receive(); got.Type != "message" || got.Seq != 1 || *got.Message.Body != "hello" {
 		t.Errorf("%+v", got)
 	}
 	if got := <-r.agent.answers; got != `session 1 "" ""` {
 		t.Errorf("it was confirmed with %s", got)
 	}
 	r.agent.records <- api.ListenerEvent{Type: api.ListenerLagged, Lost: 3}
-	if got := c.hear(); got.Type != "lagged" || got.Lost != 3 || r.g.Stats().StreamsLost != 3 {
+	if got := c.receive(); got.Type != "lagged" || got.Lost != 3 || r.g.Stats().StreamsLost != 3 {
 		t.Errorf("%+v", got)
 	}
 	for _, f := range []string{`{"type":"listen"}`, `{"type":"answer","seq":1}`} {
-		c.say(f)
-		if got := c.hear(); got.Type != "fault" || got.Error.Code != api.CodeUsage {
+		c.send(f)
+		if got := c.receive(); got.Type != "fault" || got.Error.Code != api.CodeUsage {
 			t.Errorf("%s: %+v", f, got)
 		}
 	}
 	r.agent.ended = api.NewFault(api.CodeUnreachable, "", "the agent is shutting down", nil)
 	close(r.agent.records)
-	if got := c.hear(); got.Type != "fault" || got.Ref != "" || got.Error.Code != api.CodeUnreachable {
+	if got := c.receive(); got.Type != "fault" || got.Ref != "" || got.Error.Code != api.CodeUnreachable {
 		t.Errorf("at the end: %+v", got)
 	}
 }
@@ -157,8 +157,8 @@ func TestWebsocketAnswers(t *testing.T) {
 	t.Parallel()
 	r := newRig(t, nil)
 	c := r.dial("/v1/ws")
-	c.say(`{"type":"listen","answer":true,"slots":4}`)
-	c.hear()
+	c.send(`{"type":"listen","answer":true,"slots":4}`)
+	c.receive()
 	if got := r.agent.recordedCalls()[0]; got != "listen {Topics:[] Answer:true Slots:4 Paused:false Limit:0 Watch:false Groups:[] Timeout:1h0m0s Resume: Held:[] ReturnTime:10s Process:*session.session Sink:<nil>}" {
 		t.Errorf("the agent was asked %s", got)
 	}
@@ -170,20 +170,20 @@ func TestWebsocketAnswers(t *testing.T) {
 		{`"error":"` + strings.Repeat("x", api.MaxReason+1) + `"`, `"" "` + strings.Repeat("x", api.MaxReason) + `"`},
 	} {
 		r.agent.records <- message(uint64(i+1), "hello")
-		if got := c.hear(); got.Seq != uint64(i+1) {
+		if got := c.receive(); got.Seq != uint64(i+1) {
 			t.Fatalf("%+v", got)
 		}
-		c.say(fmt.Sprintf(`{"type":"answer","seq":%d,%s}`, i+1, test.frame))
+		c.send(fmt.Sprintf(`{"type":"answer","seq":%d,%s}`, i+1, test.frame))
 		if got := <-r.agent.answers; got != fmt.Sprintf("session %d %s", i+1, test.answer) {
 			t.Errorf("it was answered with %s", got)
 		}
 	}
 	r.agent.records <- api.ListenerEvent{Type: api.ListenerCancel, Seq: 9}
-	if got := c.hear(); got.Type != "cancel" || got.Seq != 9 {
+	if got := c.receive(); got.Type != "cancel" || got.Seq != 9 {
 		t.Errorf("%+v", got)
 	}
-	c.say(`{"type":"answer"}`)
-	if got := c.hear(); got.Type != "fault" {
+	c.send(`{"type":"answer"}`)
+	if got := c.receive(); got.Type != "fault" {
 		t.Errorf("an answer to nothing: %+v", got)
 	}
 }
@@ -211,8 +211,8 @@ func TestBadFrames(t *testing.T) {
 		"{\"type\":\"send\",\"body\":\"\xff\"}":           "UTF-8",
 		`{"ref":"` + strings.Repeat("r", maxRef+1) + `"}`: "ref",
 	} {
-		c.say(frame)
-		got := c.hear()
+		c.send(frame)
+		got := c.receive()
 		if got.Type != "fault" || got.Error.Code != api.CodeUsage || !strings.Contains(got.Error.Message, words) {
 			t.Errorf("%.80s: %+v %+v", frame, got, got.Error)
 		}
@@ -231,21 +231,21 @@ func TestWebsocketLimits(t *testing.T) {
 	r.agent.block = make(chan struct{})
 	c := r.dial("/v1/ws")
 	for range 2 {
-		c.say(`{"type":"send","ref":"w","node":"n","timeout":"1m"}`)
+		c.send(`{"type":"send","ref":"w","node":"n","timeout":"1m"}`)
 	}
 	testwait.For(t, "the calls are there", func() bool { return len(r.agent.recordedCalls()) == 2 })
-	c.say(`{"type":"send","ref":"x","node":"n"}`)
-	if got := c.hear(); got.Ref != "x" || got.Error == nil || got.Error.Code != api.CodeBusy {
+	c.send(`{"type":"send","ref":"x","node":"n"}`)
+	if got := c.receive(); got.Ref != "x" || got.Error == nil || got.Error.Code != api.CodeBusy {
 		t.Errorf("a third call: %+v", got)
 	}
 	other := r.dial("/v1/ws")
-	other.say(`{"type":"send","ref":"y","node":"n","body":"x"}`)
-	if got := other.hear(); got.Ref != "y" || got.Error == nil || got.Error.Code != api.CodeBusy {
+	other.send(`{"type":"send","ref":"y","node":"n","body":"x"}`)
+	if got := other.receive(); got.Ref != "y" || got.Error == nil || got.Error.Code != api.CodeBusy {
 		t.Errorf("another body: %+v", got)
 	}
 	close(r.agent.block)
 	for range 2 {
-		if got := c.hear(); got.Ref != "w" || got.Outcome != "handled" {
+		if got := c.receive(); got.Ref != "w" || got.Outcome != "handled" {
 			t.Errorf("%+v", got)
 		}
 	}
@@ -256,7 +256,7 @@ func TestWebsocketLimits(t *testing.T) {
 	}
 
 	// More than a frame can be, or another kind of it, ends the websocket.
-	c.say(`{"type":"send","body":"` + strings.Repeat("x", frame.MaxLine) + `"}`)
+	c.send(`{"type":"send","body":"` + strings.Repeat("x", frame.MaxLine) + `"}`)
 	if _, _, err := c.Read(t.Context()); websocket.CloseStatus(err) != websocket.StatusMessageTooBig {
 		t.Errorf("too big: %v", err)
 	}
@@ -269,12 +269,12 @@ func TestWebsocketLimits(t *testing.T) {
 }
 
 // The end of a websocket ends its calls.
-func TestWebsocketClientGoes(t *testing.T) {
+func TestClosingAWebsocketCancelsItsCalls(t *testing.T) {
 	t.Parallel()
 	r := newRig(t, nil)
 	r.agent.block = make(chan struct{})
 	c := r.dial("/v1/ws")
-	c.say(`{"type":"send","node":"n","timeout":"5m"}`)
+	c.send(`{"type":"send","node":"n","timeout":"5m"}`)
 	testwait.For(t, "the call is there", func() bool { return len(r.agent.recordedCalls()) == 1 })
 	c.CloseNow()
 	testwait.For(t, "it is gone", func() bool { return r.g.Stats().Streams == 0 })

@@ -70,7 +70,7 @@ func TestMembershipEndsWithItsListener(t *testing.T) {
 	}
 }
 
-func TestWrongAttachments(t *testing.T) {
+func TestInvalidAttachmentsAreRejected(t *testing.T) {
 	t.Parallel()
 	a := startAgent(t, "a")
 	p := a.connectWebsocket()
@@ -229,7 +229,7 @@ func TestStoppingAgentWaitsForTheReaderOfAStream(t *testing.T) {
 	}
 }
 
-func TestStoppingAgentSaysThatPushesWereNotRead(t *testing.T) {
+func TestShutdownReportsUnhandledPushes(t *testing.T) {
 	t.Parallel()
 	a := startAgent(t, "a") // the count must fit into a quarter of the grace, so a short one fails on a busy machine
 	p := a.connect()
@@ -244,7 +244,7 @@ func TestStoppingAgentSaysThatPushesWereNotRead(t *testing.T) {
 	}
 }
 
-func TestStopDeliversWhatTheLastHandlerHasSent(t *testing.T) {
+func TestShutdownDeliversMessagesOfTheLastHandler(t *testing.T) {
 	t.Parallel()
 	for kind, row := range map[string]struct{ attach, send string }{
 		"push":    {`{"type":"listen","ref":1,"topics":["next"]}`, `{"type":"push","node":"a","topic":"next"}`},
@@ -269,7 +269,7 @@ func TestStopDeliversWhatTheLastHandlerHasSent(t *testing.T) {
 	}
 }
 
-func TestStopWaitsForTheHandlersOfAStream(t *testing.T) {
+func TestShutdownWaitsForTheHandlersOfAStream(t *testing.T) {
 	t.Parallel()
 	a := startAgent(t, "a", "--grace", testwait.Limit.String())
 	service, unmarked := a.connectWith(`{"type":"hello","marks":true}`), a.connect()
@@ -291,7 +291,7 @@ func TestStopWaitsForTheHandlersOfAStream(t *testing.T) {
 	service.hear(frame.TypeEnd)
 }
 
-func TestStopCountsWhatAFrozenSubscriberDoesNotGet(t *testing.T) {
+func TestShutdownCountsMessagesLostToAFrozenSubscriber(t *testing.T) {
 	t.Parallel()
 	const messages, streams = 200, 2
 	a := startAgent(t, "a", "--grace", "1s")

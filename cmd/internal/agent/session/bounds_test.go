@@ -147,7 +147,7 @@ func TestUnreadRepliesAreBounded(t *testing.T) {
 	})
 }
 
-func TestCallsBeyondTheWindowOfBytes(t *testing.T) {
+func TestCallsBeyondTheByteWindowAreBusy(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		release := make(chan struct{})
 		p, _ := serveFake(t, stuckAt("n", release))
@@ -161,7 +161,7 @@ func TestCallsBeyondTheWindowOfBytes(t *testing.T) {
 	})
 }
 
-func TestSlowNodeHoldsUpOnlyItsLane(t *testing.T) {
+func TestSlowNodeBlocksOnlyItsLane(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		release := make(chan struct{})
 		p, _ := serveFake(t, stuckAt("slow", release))
@@ -217,12 +217,12 @@ func TestQuietPushesOfAStuckLaneShareTheirWait(t *testing.T) {
 	})
 }
 
-func TestQuietPushWaitsWhileItsLinkMoves(t *testing.T) {
+func TestQuietPushWaitsWhileItsLinkMakesProgress(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		room := time.After(time.Minute)
+		hasCapacity := time.After(time.Minute)
 		p, _ := serveFake(t, func(ctx context.Context, _ api.Delivery) (api.Result, error) {
 			select {
-			case <-room:
+			case <-hasCapacity:
 				return api.Result{}, nil
 			case <-ctx.Done():
 				return api.Result{}, api.NewFault(api.CodeBusy, api.NotDelivered, "no room", nil)
@@ -320,7 +320,7 @@ func TestWaitingMessageKeepsItsBody(t *testing.T) {
 	}
 }
 
-func TestWhatOutlivesItsConnection(t *testing.T) {
+func TestOutboxCallOutlivesItsConnectionButSendDoesNot(t *testing.T) {
 	for kind, want := range map[string]error{api.KindOutbox: nil, api.KindSend: context.Canceled} {
 		synctest.Test(t, func(t *testing.T) {
 			got := errors.New("it has not begun")
