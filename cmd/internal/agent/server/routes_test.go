@@ -32,7 +32,7 @@ func TestPublicRoutes(t *testing.T) {
 	for _, rt := range routes {
 		if rt.local != "" && !slices.Contains(want, rt.method+" "+rt.local) {
 			if got := r.do(rt.method, fillPath(rt.local), ""); got.status != 404 {
-				t.Errorf("%s %s at the gateway: %d", rt.method, rt.local, got.status)
+				t.Errorf("%s %s at the gateway: got %d, want 404", rt.method, rt.local, got.status)
 			}
 		}
 		if rt.public == "" {
@@ -40,12 +40,12 @@ func TestPublicRoutes(t *testing.T) {
 		}
 		public = append(public, rt.method+" "+rt.public)
 		if got := r.do(rt.method, fillPath(rt.public), "", "Authorization"); got.status != 401 {
-			t.Errorf("%s without the token: %d", rt.public, got.status)
+			t.Errorf("%s without the token: got %d, want 401", rt.public, got.status)
 		}
 		if rt.public != rt.local {
 			w := httptest.NewRecorder()
 			if local.ServeHTTP(w, httptest.NewRequest(rt.method, fillPath(rt.public), nil)); w.Code != 400 {
-				t.Errorf("%s at the socket: %d", rt.public, w.Code)
+				t.Errorf("%s at the socket: got %d, want 400", rt.public, w.Code)
 			}
 		}
 	}
@@ -54,7 +54,7 @@ func TestPublicRoutes(t *testing.T) {
 	}
 	// An absolute URL can have an empty path, as the table has for "not public".
 	if got := r.doRaw("GET http://localhost HTTP/1.1\r\n" + auth + "\r\n"); got.status != 404 {
-		t.Errorf("an empty path: %d", got.status)
+		t.Errorf("empty path: got %d, want 404", got.status)
 	}
 }
 
@@ -67,7 +67,7 @@ func TestLocalRoutesAreStable(t *testing.T) {
 	} {
 		for path := range strings.FieldsSeq(paths) {
 			if w := askSocket(t, method, "/v1/"+path+"?timeout=24h"); w.Code != 200 {
-				t.Errorf("%s %s: %d %s", method, path, w.Code, w.Body)
+				t.Errorf("%s %s: got %d %s, want 200", method, path, w.Code, w.Body)
 			}
 		}
 	}
@@ -89,11 +89,11 @@ func TestSocketRejectsUnknownOptions(t *testing.T) {
 		}
 		w := askSocket(t, rt.method, fillPath(rt.local)+"?priority=1")
 		if w.Code != 400 || !strings.Contains(w.Body.String(), "priority") || rt.isMessage() != strings.Contains(w.Body.String(), api.NotDelivered) {
-			t.Errorf("%s %s: %d %s", rt.method, rt.local, w.Code, w.Body)
+			t.Errorf("%s %s: got %d %s, want 400 about priority", rt.method, rt.local, w.Code, w.Body)
 		}
 	}
 	if w := askSocket(t, "POST", "/v1/send?node=n&topic=t&keep=true"); w.Code != 400 {
-		t.Errorf("an option of another kind of message: %d %s", w.Code, w.Body)
+		t.Errorf("option of another message kind: got %d %s, want 400", w.Code, w.Body)
 	}
 }
 
@@ -115,7 +115,7 @@ func TestSocketAcceptsOptionsOfOlderReleases(t *testing.T) {
 	} {
 		method, target, _ := strings.Cut(request, " ")
 		if w := askSocket(t, method, "/v1/"+target); w.Code != 200 {
-			t.Errorf("%s: %d %s", request, w.Code, w.Body)
+			t.Errorf("%s: got %d %s, want 200", request, w.Code, w.Body)
 		}
 	}
 }

@@ -60,7 +60,7 @@ func (d *document) follow(v map[string]any) (target map[string]any, name string)
 		return v, ""
 	}
 	if len(v) != 1 || !strings.HasPrefix(ref, "#/") {
-		d.t.Fatalf("openapi.json: a $ref with something beside it, or elsewhere: %v", v)
+		d.t.Fatalf("openapi.json: a $ref has sibling keys or is external: %v", v)
 	}
 	keys := strings.Split(ref[2:], "/")
 	return d.at(keys...).(map[string]any), keys[len(keys)-1]
@@ -85,7 +85,7 @@ func (d *document) check(schema map[string]any, v any, where, name string) (bad 
 				names = []any{arg}
 			}
 			if !slices.ContainsFunc(names, func(name any) bool { return isType(name.(string), v) }) {
-				fail("%v is no %s", v, arg)
+				fail("%v is not of type %s", v, arg)
 			}
 		case "const":
 			if !reflect.DeepEqual(arg, v) {
@@ -98,7 +98,7 @@ func (d *document) check(schema map[string]any, v any, where, name string) (bad 
 		case "required":
 			for _, key := range arg.([]any) {
 				if m, ok := v.(map[string]any); ok && m[key.(string)] == nil {
-					fail("there is no %s", key)
+					fail("%s is missing", key)
 				}
 			}
 		case "properties":
@@ -118,7 +118,7 @@ func (d *document) check(schema map[string]any, v any, where, name string) (bad 
 				if sub, ok := arg.(map[string]any); ok {
 					bad = append(bad, d.check(sub, value, where+"."+key, name)...)
 				} else {
-					fail("there is a %s, which is not described", key)
+					fail("%s is not documented", key)
 				}
 			}
 		case "items":
@@ -148,11 +148,11 @@ func (d *document) check(schema map[string]any, v any, where, name string) (bad 
 			}
 		case "format":
 			if _, err := time.Parse(time.RFC3339Nano, text); arg != "date-time" || isText && err != nil {
-				fail("%q is no %v", text, arg)
+				fail("%q is not valid %v", text, arg)
 			}
 		case "contentEncoding":
 			if _, err := base64.StdEncoding.DecodeString(text); arg != "base64" || isText && err != nil {
-				fail("%q is no %v", text, arg)
+				fail("%q is not valid %v", text, arg)
 			}
 		case "oneOf":
 			matches, reasons := 0, []string{}
@@ -167,7 +167,7 @@ func (d *document) check(schema map[string]any, v any, where, name string) (bad 
 				maps.Copy(d.seen, trial.seen)
 			}
 			if matches != 1 {
-				fail("it is %d of the kinds: %v", matches, reasons)
+				fail("matches %d oneOf alternatives, want 1: %v", matches, reasons)
 			}
 		default:
 			d.t.Fatalf("openapi.json: the test does not know the keyword %s (%s)", keyword, name)
@@ -209,7 +209,7 @@ func (d *document) checkAllSeen() {
 		properties, _ := schema["properties"].(map[string]any)
 		for key := range properties {
 			if !d.seen[name+"."+key] {
-				d.t.Errorf("openapi.json: nothing has a %s.%s", name, key)
+				d.t.Errorf("openapi.json: no response contained %s.%s", name, key)
 			}
 		}
 		kinds, _ := schema["oneOf"].([]any)
@@ -249,7 +249,7 @@ func TestSchemaValidator(t *testing.T) {
 	} {
 		bad := d.check(decodeJSON(t, []byte(test.schema)).(map[string]any), decodeJSON(t, []byte(test.value)), "it", "")
 		if (len(bad) == 0) != test.ok {
-			t.Errorf("%s for %s: %v", test.value, test.schema, bad)
+			t.Errorf("%s against %s: got violations %v, want valid = %v", test.value, test.schema, bad, test.ok)
 		}
 	}
 }

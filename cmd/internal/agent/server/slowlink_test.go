@@ -49,7 +49,7 @@ func TestWebsocketOnLowBandwidthLink(t *testing.T) {
 				time.Sleep(slowInterval * time.Duration(n) / slowChunk)
 			}
 			if cut := g.Stats().StreamsCutOff; cut > 0 {
-				t.Errorf("kind %d: %d cut off", kind, cut)
+				t.Errorf("kind %d: got %d streams cut off, want 0", kind, cut)
 			}
 		})
 	}
@@ -65,11 +65,11 @@ func TestWebsocketThatWritesIsNotCutOff(t *testing.T) {
 			time.Sleep(15 * time.Second)
 		}
 		if cut := g.Stats().StreamsCutOff; cut > 0 {
-			t.Fatal("it was cut off")
+			t.Fatal("the websocket was cut off while its client was writing")
 		}
 		time.Sleep(time.Minute)
 		if s := g.Stats(); s.StreamsCutOff != 1 || s.Streams != 0 {
-			t.Errorf("after a minute of silence: %+v", s)
+			t.Errorf("after a minute of silence: got %+v, want 1 stream cut off and none open", s)
 		}
 	})
 }

@@ -25,21 +25,21 @@ func TestEvents(t *testing.T) {
 			t.Fatalf("%+v, want %s", e, want)
 		}
 		if want == "lagged" && (!strings.Contains(e.data, `"lost":7`) || strings.Contains(e.data, "member")) {
-			t.Errorf("%+v", e)
+			t.Errorf("got %+v, want lost = 7 and no member", e)
 		}
 		ids[e.id] = true
 	}
 	if len(ids) != 3 || r.g.Stats().StreamsLost != 7 {
-		t.Errorf("ids %v, %+v", ids, r.g.Stats())
+		t.Errorf("got IDs %v and %+v, want 3 IDs and StreamsLost = 7", ids, r.g.Stats())
 	}
 	r.agent.ended = api.NewFault(api.CodeUnreachable, "", "the agent is shutting down", nil)
 	close(r.agent.events)
 	e, ok := s.next()
 	if !ok || e.name != "fault" || !strings.Contains(e.data, `{"code":"agent_unreachable"`) {
-		t.Errorf("at the end: %+v", e)
+		t.Errorf("got last event %+v, want an agent_unreachable fault", e)
 	}
 	if _, ok := s.next(); ok {
-		t.Error("something follows the fault")
+		t.Error("an event follows the fault")
 	}
 }
 
@@ -49,26 +49,26 @@ func TestMessages(t *testing.T) {
 	s := r.stream("/v1/messages?topic=orders.*&topic=alerts&watch=true")
 	testwait.For(t, "it listens", func() bool { return len(r.agent.recordedCalls()) == 1 })
 	if got := r.agent.recordedCalls()[0]; got != "listen {Topics:[orders.* alerts] Answer:false Slots:0 Paused:false Limit:0 Watch:true Groups:[] Timeout:0s Resume: Held:[] ReturnTime:0s Process:<nil> Sink:<nil>}" {
-		t.Errorf("the agent was asked %s", got)
+		t.Errorf("got agent call %s, want a watching listener for orders.* and alerts", got)
 	}
 	for i, body := range []string{"hello\n\ndata: not ours\nid: 9", "\xff", ""} {
 		r.agent.records <- message(uint64(i+1), body)
 		e, ok := s.next()
 		var heard api.MessageJSON
 		if err := json.Unmarshal([]byte(e.data), &heard); err != nil || !ok || e.name != "message" || heard.From != "node2" || heard.Size != len(body) {
-			t.Fatalf("%+v: %v", e, err)
+			t.Fatalf("got %+v, %v; want a message from node2", e, err)
 		}
 		if body == "\xff" && *heard.Base64 != "/w==" || body != "\xff" && *heard.Body != body {
-			t.Errorf("%q came as %s", body, e.data)
+			t.Errorf("body %q arrived as %s", body, e.data)
 		}
 		if got := <-r.agent.answers; got != strings.Replace(`session N "" ""`, "N", string(rune('1'+i)), 1) {
-			t.Errorf("it was confirmed with %s", got)
+			t.Errorf("got answer %s, want an empty answer to message %d", got, i+1)
 		}
 	}
 	r.agent.records <- api.ListenerEvent{Type: api.ListenerCancel, Seq: 2}
 	r.agent.records <- api.ListenerEvent{Type: api.ListenerLagged, Lost: 3}
 	if e, _ := s.next(); e.name != "lagged" || !strings.Contains(e.data, `"lost":3`) {
-		t.Errorf("%+v", e)
+		t.Errorf("got %+v, want a lagged event with lost = 3", e)
 	}
 }
 
@@ -79,7 +79,7 @@ func TestResumedStreamReportsAPossibleGap(t *testing.T) {
 	for _, path := range []string{"/v1/events", "/v1/messages"} {
 		s := r.stream(path, "Last-Event-ID: ABCDEFGH-7")
 		if e, ok := s.next(); !ok || e.name != "lagged" || strings.Contains(e.data, "lost") || strings.HasPrefix(e.id, "ABCDEFGH") {
-			t.Errorf("%s: %+v", path, e)
+			t.Errorf("%s: got %+v, want a lagged event with a new ID and no count", path, e)
 		}
 	}
 }
@@ -110,7 +110,7 @@ func TestDisconnectOfIdleStreamIsNoticed(t *testing.T) {
 	c.Close()
 	testwait.For(t, "all are gone", func() bool { return r.g.Stats().Streams == 0 })
 	if r.g.Stats().StreamsCutOff != 0 {
-		t.Errorf("%+v", r.g.Stats())
+		t.Errorf("got %+v, want no stream cut off", r.g.Stats())
 	}
 }
 

@@ -33,13 +33,13 @@ func TestTicketResumesItsStream(t *testing.T) {
 	refused := func(what, path, id string) {
 		t.Helper()
 		if got := r.do("GET", path, "", noToken, "Last-Event-ID: "+id); got.status != 401 {
-			t.Errorf("%s: %d %s", what, got.status, got.body)
+			t.Errorf("%s: got %d %s, want 401", what, got.status, got.body)
 		}
 	}
 	_, position := cutResumeKey(id)
 	refused("a reader of the logs", path, "")
 	refused("an id of a client with the token", path, position)
-	refused("another pass", path, "A"+id)
+	refused("a wrong resume key", path, "A"+id)
 	refused("another topic", strings.Replace(path, "hall", "safe", 1), id)
 
 	s = r.stream(path, noToken, "Last-Event-ID: "+id)
@@ -49,12 +49,12 @@ func TestTicketResumesItsStream(t *testing.T) {
 	next := r.stream(path, noToken, "Last-Event-ID: "+id)
 	next.expect("message", `"two"`)
 	if e, ok := s.next(); ok {
-		t.Errorf("the earlier connection goes on with %+v", e)
+		t.Errorf("the earlier connection delivered %+v, want it closed", e)
 	}
 	next.close()
 
 	r.stream("/v1/topics/home/hall?ticket="+r.ticket()+"&last_event_id="+url.QueryEscape(id), noToken).expect("message", `"two"`)
-	refused("a pass that was in a URL", path, id)
+	refused("a resume key that was in a URL", path, id)
 }
 
 func TestUsedTicketsAreBounded(t *testing.T) {
@@ -74,6 +74,6 @@ func TestUsedTicketsAreBounded(t *testing.T) {
 		t.Error("an expired ticket resumes")
 	}
 	if all.redeem(tickets[2], "/", resumeKeys[2], now.Add(resumeKeyLife-1), nil) == nil {
-		t.Error("a ticket does not resume within its time")
+		t.Error("a ticket does not resume before it expires")
 	}
 }

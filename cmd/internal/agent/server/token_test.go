@@ -19,11 +19,11 @@ func TestGuessableTokenDrawsAWarning(t *testing.T) {
 	} {
 		tokens, warnings, err := ParseTokens(randomToken + "\n" + heading + "\n")
 		if err != nil || len(tokens) != 2 || len(warnings) != 1 || !strings.HasPrefix(warnings[0], "line 2 ") || strings.Contains(warnings[0], heading) {
-			t.Errorf("%s: %d tokens, %q, %v", heading, len(tokens), warnings, err)
+			t.Errorf("%s: got %d tokens, %q, %v; want 2 tokens and one warning for line 2", heading, len(tokens), warnings, err)
 		}
 		for _, harmless := range []string{"# " + heading, heading + " subscribe news"} {
 			if _, warnings, err := ParseTokens(randomToken + "\n" + harmless); err != nil || len(warnings) > 0 {
-				t.Errorf("%s: %q, %v", harmless, warnings, err)
+				t.Errorf("%s: got %q, %v; want no warning", harmless, warnings, err)
 			}
 		}
 	}
@@ -47,9 +47,9 @@ func TestGeneratedTokensLookRandom(t *testing.T) {
 func TestTokenFileWithCRLineEnds(t *testing.T) {
 	text := "# shop\r" + randomToken + " subscribe orders.*\r" + randomToken + "2\r"
 	if tokens, _, err := ParseTokens(text); err != nil || len(tokens) != 2 {
-		t.Errorf("%d tokens, %v", len(tokens), err)
+		t.Errorf("got %d tokens, %v; want 2", len(tokens), err)
 	}
 	if _, _, err := ParseTokens(text + "short\r"); err == nil || !strings.HasPrefix(err.Error(), "line 4:") {
-		t.Errorf("a mistake in line 4: %v", err)
+		t.Errorf("got %v, want an error for line 4", err)
 	}
 }

@@ -49,7 +49,7 @@ func TestMessageHeaders(t *testing.T) {
 		a, err := parseArgs(query)
 		h := withTraceContext(a.headers, &http.Request{Header: http.Header{"Traceparent": {row.parent}}})
 		if got := strings.Join(api.HeaderLines(h), " "); err != nil || got != row.want {
-			t.Errorf("%s: %q, %v", row.query, got, err)
+			t.Errorf("%s: got %q, %v; want %q", row.query, got, err, row.want)
 		}
 	}
 	if _, err := parseArgs(url.Values{api.ParamHeader: {"name"}}); err == nil {

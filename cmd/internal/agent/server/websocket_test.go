@@ -103,17 +103,17 @@ func TestWebsocketCalls(t *testing.T) {
 	for _, body := range []string{`"body":"` + strings.Repeat("x", api.MaxMessage), `"body_base64":"` + strings.Repeat("AAAA", api.MaxMessage/3)} {
 		c.send(`{"type":"send","node":"node2",` + body + `"}`)
 		if got := c.receive(); got.Outcome != "handled" {
-			t.Errorf("%.30s: %+v", body, got)
+			t.Errorf("%.30s: got %+v, want handled", body, got)
 		}
 	}
 	c.send(`{"type":"send","ref":"big","node":"node2","body":"` + strings.Repeat("x", api.MaxMessage+1) + `"}`)
 	if got := c.receive(); got.Type != "fault" || got.Ref != "big" || got.Error.Code != api.CodeTooLarge || got.Error.Outcome != api.NotDelivered {
-		t.Errorf("one more byte: %+v", got)
+		t.Errorf("one byte over the limit: got %+v, want CodeTooLarge", got)
 	}
 	r.agent.setErr(api.NewFault(api.CodeUnknownNode, api.NotDelivered, "no such node", nil))
 	c.send(`{"type":"send","ref":"e","node":"x"}`)
 	if got := c.receive(); got.Type != "fault" || got.Ref != "e" || !reflect.DeepEqual(*got.Error, api.Fault{Code: api.CodeUnknownNode, Message: "no such node", Outcome: api.NotDelivered}) {
-		t.Errorf("a fault: %+v", got.Error)
+		t.Errorf("got fault %+v, want CodeUnknownNode", got.Error)
 	}
 }
 
@@ -123,33 +123,33 @@ func TestWebsocketListens(t *testing.T) {
 	c := r.dial("/v1/ws")
 	c.send(`{"type":"answer","seq":1}`)
 	if got := c.receive(); got.Type != "fault" {
-		t.Errorf("an answer to nothing: %+v", got)
+		t.Errorf("answer without a listener: got %+v, want a fault", got)
 	}
 	c.send(`{"type":"listen","ref":"l","topics":["orders.*"]}`)
 	if got := c.receive(); got.Type != "attached" || got.Ref != "l" || got.Node != "node1" {
-		t.Errorf("%+v", got)
+		t.Errorf("got %+v, want attached to node1 with ref l", got)
 	}
 	r.agent.records <- message(1, "hello")
 	if got := c.receive(); got.Type != "message" || got.Seq != 1 || *got.Message.Body != "hello" {
-		t.Errorf("%+v", got)
+		t.Errorf("got %+v, want message 1 with body hello", got)
 	}
 	if got := <-r.agent.answers; got != `session 1 "" ""` {
-		t.Errorf("it was confirmed with %s", got)
+		t.Errorf("got answer %s, want an empty answer to message 1", got)
 	}
 	r.agent.records <- api.ListenerEvent{Type: api.ListenerLagged, Lost: 3}
 	if got := c.receive(); got.Type != "lagged" || got.Lost != 3 || r.g.Stats().StreamsLost != 3 {
-		t.Errorf("%+v", got)
+		t.Errorf("got %+v, want lagged with 3 lost", got)
 	}
 	for _, f := range []string{`{"type":"listen"}`, `{"type":"answer","seq":1}`} {
 		c.send(f)
 		if got := c.receive(); got.Type != "fault" || got.Error.Code != api.CodeUsage {
-			t.Errorf("%s: %+v", f, got)
+			t.Errorf("%s: got %+v, want a usage fault", f, got)
 		}
 	}
 	r.agent.ended = api.NewFault(api.CodeUnreachable, "", "the agent is shutting down", nil)
 	close(r.agent.records)
 	if got := c.receive(); got.Type != "fault" || got.Ref != "" || got.Error.Code != api.CodeUnreachable {
-		t.Errorf("at the end: %+v", got)
+		t.Errorf("got last frame %+v, want CodeUnreachable without a ref", got)
 	}
 }
 
@@ -160,7 +160,7 @@ func TestWebsocketAnswers(t *testing.T) {
 	c.send(`{"type":"listen","answer":true,"slots":4}`)
 	c.receive()
 	if got := r.agent.recordedCalls()[0]; got != "listen {Topics:[] Answer:true Slots:4 Paused:false Limit:0 Watch:false Groups:[] Timeout:1h0m0s Resume: Held:[] ReturnTime:10s Process:*session.session Sink:<nil>}" {
-		t.Errorf("the agent was asked %s", got)
+		t.Errorf("got agent call %s, want an answering listener with 4 slots", got)
 	}
 	for i, test := range []struct{ frame, answer string }{
 		{`"body":"HELLO"`, `"HELLO" ""`},
@@ -171,20 +171,20 @@ func TestWebsocketAnswers(t *testing.T) {
 	} {
 		r.agent.records <- message(uint64(i+1), "hello")
 		if got := c.receive(); got.Seq != uint64(i+1) {
-			t.Fatalf("%+v", got)
+			t.Fatalf("got %+v, want seq %d", got, i+1)
 		}
 		c.send(fmt.Sprintf(`{"type":"answer","seq":%d,%s}`, i+1, test.frame))
 		if got := <-r.agent.answers; got != fmt.Sprintf("session %d %s", i+1, test.answer) {
-			t.Errorf("it was answered with %s", got)
+			t.Errorf("got answer %s, want %s", got, test.answer)
 		}
 	}
 	r.agent.records <- api.ListenerEvent{Type: api.ListenerCancel, Seq: 9}
 	if got := c.receive(); got.Type != "cancel" || got.Seq != 9 {
-		t.Errorf("%+v", got)
+		t.Errorf("got %+v, want a cancel for seq 9", got)
 	}
 	c.send(`{"type":"answer"}`)
 	if got := c.receive(); got.Type != "fault" {
-		t.Errorf("an answer to nothing: %+v", got)
+		t.Errorf("answer without a seq: got %+v, want a fault", got)
 	}
 }
 
@@ -214,14 +214,14 @@ func TestBadFrames(t *testing.T) {
 		c.send(frame)
 		got := c.receive()
 		if got.Type != "fault" || got.Error.Code != api.CodeUsage || !strings.Contains(got.Error.Message, words) {
-			t.Errorf("%.80s: %+v %+v", frame, got, got.Error)
+			t.Errorf("%.80s: got %+v %+v, want a usage fault with %q", frame, got, got.Error, words)
 		}
 		if strings.Contains(frame, `"ref":"r",`) && got.Ref != "r" || len(got.Ref) > maxRef {
-			t.Errorf("%.80s: the ref is %.20q", frame, got.Ref)
+			t.Errorf("%.80s: got ref %.20q, want the frame's ref if it is valid", frame, got.Ref)
 		}
 	}
 	if asked := r.agent.recordedCalls(); len(asked) > 0 {
-		t.Errorf("the agent was asked %q", asked)
+		t.Errorf("got agent calls %q, want none", asked)
 	}
 }
 
@@ -236,35 +236,35 @@ func TestWebsocketLimits(t *testing.T) {
 	testwait.For(t, "the calls are there", func() bool { return len(r.agent.recordedCalls()) == 2 })
 	c.send(`{"type":"send","ref":"x","node":"n"}`)
 	if got := c.receive(); got.Ref != "x" || got.Error == nil || got.Error.Code != api.CodeBusy {
-		t.Errorf("a third call: %+v", got)
+		t.Errorf("third call: got %+v, want CodeBusy", got)
 	}
 	other := r.dial("/v1/ws")
 	other.send(`{"type":"send","ref":"y","node":"n","body":"x"}`)
 	if got := other.receive(); got.Ref != "y" || got.Error == nil || got.Error.Code != api.CodeBusy {
-		t.Errorf("another body: %+v", got)
+		t.Errorf("body beyond the memory limit: got %+v, want CodeBusy", got)
 	}
 	close(r.agent.block)
 	for range 2 {
 		if got := c.receive(); got.Ref != "w" || got.Outcome != "handled" {
-			t.Errorf("%+v", got)
+			t.Errorf("got %+v, want handled with ref w", got)
 		}
 	}
 	testwait.For(t, "the memory is given back", func() bool { return r.g.bodies.take(3 * bodyCost) })
 	r.g.bodies.give(3 * bodyCost)
 	if r.g.Stats().Busy != 2 {
-		t.Errorf("%+v", r.g.Stats())
+		t.Errorf("got %+v, want Busy = 2", r.g.Stats())
 	}
 
 	// More than a frame can be, or another kind of it, ends the websocket.
 	c.send(`{"type":"send","body":"` + strings.Repeat("x", frame.MaxLine) + `"}`)
 	if _, _, err := c.Read(t.Context()); websocket.CloseStatus(err) != websocket.StatusMessageTooBig {
-		t.Errorf("too big: %v", err)
+		t.Errorf("oversized frame: got %v, want StatusMessageTooBig", err)
 	}
 	if err := other.Write(t.Context(), websocket.MessageBinary, []byte("{}")); err != nil {
 		t.Fatal(err)
 	}
 	if _, _, err := other.Read(t.Context()); websocket.CloseStatus(err) != websocket.StatusUnsupportedData {
-		t.Errorf("binary: %v", err)
+		t.Errorf("binary message: got %v, want StatusUnsupportedData", err)
 	}
 }
 
@@ -279,7 +279,7 @@ func TestClosingAWebsocketCancelsItsCalls(t *testing.T) {
 	c.CloseNow()
 	testwait.For(t, "it is gone", func() bool { return r.g.Stats().Streams == 0 })
 	if !r.g.bodies.take(r.g.limits.bodies) {
-		t.Error("its memory is not given back")
+		t.Error("the call's memory was not released")
 	}
 }
 
@@ -299,7 +299,7 @@ func TestWebsocketHandshake(t *testing.T) {
 		"other port":  {append([]string{"Origin: http://127.0.0.1:1"}, upgrade...), 403},
 	} {
 		if got := r.do("GET", "/v1/ws", "", test.headers...); got.status != test.status || got.fault(t).Message == "" {
-			t.Errorf("%s: %d %s", name, got.status, got.body)
+			t.Errorf("%s: got %d %s, want %d", name, got.status, got.body, test.status)
 		}
 	}
 	r.dial("/v1/ws", "Origin: https://app.example.org")
@@ -310,6 +310,6 @@ func TestWebsocketHandshake(t *testing.T) {
 	}
 	r.dial("/v1/ws?ticket="+ticket.Ticket, "Authorization")
 	if s := r.g.Stats(); s.Streams != 3 || s.OriginRefused != 2 || s.Unauthorized != 1 {
-		t.Errorf("%+v", s)
+		t.Errorf("got %+v, want 3 streams, 2 refused origins and 1 unauthorized request", s)
 	}
 }

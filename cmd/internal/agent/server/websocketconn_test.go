@@ -16,7 +16,7 @@ func TestOnlyAClientWithoutPingsMustAnswerTheWebsocket(t *testing.T) {
 			go io.Copy(io.Discard, c) // as the kernel of a busy client does
 			time.Sleep(5 * time.Minute)
 			if cutOff, open := g.stats.streamsCutOff.Load(), g.Stats().Streams; cutOff != want || (open == 1) != (want == 0) {
-				t.Errorf("%s: %d websockets were cut off, and %d are open", hello, cutOff, open)
+				t.Errorf("%s: got %d websockets cut off and %d open, want %d cut off", hello, cutOff, open, want)
 			}
 		})
 	}

@@ -30,11 +30,11 @@ func TestListenersOfOneSession(t *testing.T) {
 	for _, m := range messages {
 		service.answer(m, []byte(m.Ref.String()))
 		if got := service.hear(frame.TypeEnd); got.Ref != m.Ref {
-			t.Errorf("%s has ended, and not %s", got.Ref, m.Ref)
+			t.Errorf("got an end frame for %s, want %s", got.Ref, m.Ref)
 		}
 	}
 	if got := caller.hear(frame.TypeResult); string(got.Reply) != "1" {
-		t.Errorf("the reply is %q", got.Reply)
+		t.Errorf("got reply %q, want 1", got.Reply)
 	}
 }
 
@@ -90,7 +90,7 @@ func TestInvalidAttachmentsAreRejected(t *testing.T) {
 	} {
 		p.say(line)
 		if got := p.hearFault(api.CodeUsage, ""); !strings.Contains(got.Error.Message, words) {
-			t.Errorf("%s: %s", line, got.Error.Message)
+			t.Errorf("%s: got %s, want %q", line, got.Error.Message, words)
 		}
 	}
 }
@@ -123,7 +123,7 @@ func TestStreamWaitsForAnswers(t *testing.T) {
 		}
 		m := subscriber.hear(frame.TypeMessage)
 		if string(m.Message.Body) != fmt.Sprint(i) {
-			t.Fatalf("message %d is %+v", i, m)
+			t.Fatalf("message %d: got %+v, want its index as the body", i, m)
 		}
 		if m.Seq != 0 {
 			marks = append(marks, m)
@@ -156,7 +156,7 @@ func TestAckedPublishWaitsForTheProgram(t *testing.T) {
 		publisher.sync()
 		subscriber.say(`{"type":"answer","ref":1,"seq":%d,"error":"no tea"}`, m.Seq)
 		if got := publisher.hearFault(api.CodePartial, ""); !strings.Contains(fmt.Sprint(got.Error.Published.Failed), api.HandlerFailed) {
-			t.Errorf("%+v", got.Error.Published)
+			t.Errorf("got %+v, want a handler failure", got.Error.Published)
 		}
 		subscriber.say(`{"type":"drain","ref":1}`)
 		subscriber.hear(frame.TypeEnd)
@@ -183,7 +183,7 @@ func TestStreamEndsAtItsLimit(t *testing.T) {
 		p.hear(frame.TypeMessage)
 	}
 	if got := p.hear(frame.TypeEnd); got.Error != nil {
-		t.Errorf("%+v", got.Error)
+		t.Errorf("got error %+v at the end, want none", got.Error)
 	}
 }
 
@@ -223,7 +223,7 @@ func TestStoppingAgentWaitsForTheReaderOfAStream(t *testing.T) {
 				subscriber.hear(frame.TypeEnd)
 			}
 			if err := <-left; (err == nil) != reads {
-				t.Errorf("the agent has left with %v", err)
+				t.Errorf("Leave returned %v, want an error only if the client does not read", err)
 			}
 		})
 	}
@@ -240,7 +240,7 @@ func TestShutdownReportsUnhandledPushes(t *testing.T) {
 	control := admin.New(a.info.Socket)
 	defer control.Close()
 	if err := control.Leave(t.Context()); err == nil || !strings.Contains(err.Error(), "1 received push") {
-		t.Errorf("the agent has left with %v", err)
+		t.Errorf("Leave returned %v, want an error about 1 received push", err)
 	}
 }
 
@@ -321,6 +321,6 @@ func TestShutdownCountsMessagesLostToAFrozenSubscriber(t *testing.T) {
 		}
 	}
 	if got+lost != messages*streams {
-		t.Errorf("%d of %d have arrived: %s", got, messages*streams, report)
+		t.Errorf("got %d of %d messages, want the report to count the rest: %s", got, messages*streams, report)
 	}
 }

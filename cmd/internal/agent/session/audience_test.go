@@ -14,7 +14,7 @@ func TestAudienceFrame(t *testing.T) {
 	p := a.connect()
 	p.say(`{"type":"audience","ref":1}`)
 	if got := p.hear(frame.TypeResult).Audience; got == nil || !slices.Equal(got.Nodes, []string{"a", "b"}) {
-		t.Errorf("all nodes: got %+v", got)
+		t.Errorf("all nodes: got %+v, want a and b", got)
 	}
 	p.say(`{"type":"audience","ref":2,"to":"@none"}`)
 	p.hearFault(api.CodeEmptyGroup, api.NotDelivered)
@@ -37,7 +37,7 @@ func TestOutputOfAFailedCommandReachesOnlyClientsThatAskForIt(t *testing.T) {
 			command.say(`{"type":"answer","ref":1,"seq":%d,"error":"why","exit_code":3,"body":%q}`, command.hear(frame.TypeMessage).Seq, output)
 			got := caller.hearFault(api.CodeHandlerFailed, api.HandlerFailed)
 			if got.Error.ExitCode != 3 || string(got.Reply) != want {
-				t.Errorf("after %s: exit code %d and %d bytes", hello, got.Error.ExitCode, len(got.Reply))
+				t.Errorf("after %s: got exit code %d and %d bytes, want 3 and %d", hello, got.Error.ExitCode, len(got.Reply), len(want))
 			}
 		}
 	}

@@ -120,7 +120,7 @@ func TestScopesAgainstEveryFrame(t *testing.T) {
 			untested = slices.DeleteFunc(untested, func(kind string) bool { return kind == row.kind })
 			line := `{"type":"` + row.kind + `",` + row.fields + "}"
 			if forbidden := p.isForbidden(line); forbidden == slices.Contains(row.allowedBy, scope) {
-				t.Errorf("%s with %q: forbidden is %v", line, scope, forbidden)
+				t.Errorf("%s with %q: got forbidden = %v, want the opposite", line, scope, forbidden)
 			}
 		}
 	}
@@ -162,7 +162,7 @@ func TestRetryWithOtherRightsIsNotHandledAgain(t *testing.T) {
 			ids = append(ids, p.hear(frame.TypeResult).Stored.ID)
 		}
 		if ids[0] != ids[1] {
-			t.Errorf("the message was stored as %s", ids)
+			t.Errorf("got IDs %s, want the same ID twice", ids)
 		}
 	}
 
@@ -222,7 +222,7 @@ func TestScopedClientGetsNoSuggestions(t *testing.T) {
 		// An outbox does without its suggestion if the receiver is slow to give one.
 		testwait.For(t, fields+" suggests "+name, func() bool { return strings.Contains(answerTo(whole), name) })
 		if text := answerTo(scoped); strings.Contains(text, name) {
-			t.Errorf("%s: %s", fields, text)
+			t.Errorf("%s: the response reveals a name: %s", fields, text)
 		}
 	}
 }

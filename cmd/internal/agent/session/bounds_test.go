@@ -112,7 +112,7 @@ func TestQuietMessagesAreHeldBackByTheWindow(t *testing.T) {
 			p, _ := serveFake(t, stuckAt("", release))
 			defer p.conn.Close()
 			if taken := p.flood(`{` + fields + `,"body":"` + strings.Repeat("x", 1000) + `"}`); taken > 2*fakeWindow {
-				t.Errorf("%s: it has taken %d bytes", fields, taken)
+				t.Errorf("%s: the session read %d bytes, want at most twice the window", fields, taken)
 			}
 		})
 	}
@@ -123,7 +123,7 @@ func TestClientThatDoesNotReadIsNotRead(t *testing.T) {
 		p, _ := serveFake(t, nil)
 		line := `{"type":"wrong","ref":"` + strings.Repeat("r", 128) + `"}`
 		if taken := p.flood(strings.Repeat(line+"\n", 100)); taken > 8<<20 {
-			t.Errorf("it has taken %d bytes", taken)
+			t.Errorf("the session read %d bytes, want at most 8 MiB", taken)
 		}
 	})
 }
@@ -142,7 +142,7 @@ func TestUnreadRepliesAreBounded(t *testing.T) {
 		close(release)
 		synctest.Wait()
 		if got := p.countReplies(70); got != 64 {
-			t.Errorf("got %d replies", got)
+			t.Errorf("got %d replies, want 64", got)
 		}
 	})
 }
@@ -207,7 +207,7 @@ func TestQuietPushesOfAStuckLaneShareTheirWait(t *testing.T) {
 		}
 		p.hear(frame.TypeResult)
 		if took := time.Since(start); took != timeout {
-			t.Errorf("they have failed after %v", took)
+			t.Errorf("the pushes failed after %v, want %v", took, timeout)
 		}
 
 		// In a lane that moves, each has its whole time.
@@ -232,12 +232,12 @@ func TestQuietPushWaitsWhileItsLinkMakesProgress(t *testing.T) {
 		p.say(`{"type":"push","node":"stuck","timeout":"7s"}`)
 		p.say(`{"type":"flush","ref":1}`)
 		if got := p.hearFault(api.CodeBusy, api.NotDelivered); got.Number != 2 {
-			t.Errorf("%+v", got)
+			t.Errorf("got %+v, want a fault for push 2", got)
 		}
 		p.conn.SetReadDeadline(time.Time{})
 		var got frame.FromAgent
 		if err := p.frames.ReadAgent(&got); err != nil || got.Type != frame.TypeResult {
-			t.Errorf("%+v, %v", got, err)
+			t.Errorf("got %+v, %v; want the flush result", got, err)
 		}
 	})
 }
@@ -266,7 +266,7 @@ func TestLossAfterTheClientHasGoneIsLogged(t *testing.T) {
 		})
 		p.say(`{"type":"push","node":"n"}` + "\n" + `{"type":"publish","topic":"t"}`)
 		if log := end(); !strings.Contains(log, `messages=2 err="no way"`) {
-			t.Errorf("the log is %q", log)
+			t.Errorf("got log %q, want 2 lost messages", log)
 		}
 	})
 }
@@ -294,7 +294,7 @@ func TestFlushOfOneLane(t *testing.T) {
 			p.say(`{"type":"flush","ref":1,"kind":%s}`, lane)
 			p.hear(frame.TypeResult)
 			if took := time.Since(start); took != time.Duration(seconds)*time.Second {
-				t.Errorf("%s: flushed after %v", lane, took)
+				t.Errorf("%s: flushed after %v, want %ds", lane, took, seconds)
 			}
 		}
 		p.say(`{"type":"flush","ref":1,"node":"slow"}`)
