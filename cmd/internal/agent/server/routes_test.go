@@ -52,13 +52,13 @@ func TestPublicRoutes(t *testing.T) {
 	if !slices.Equal(public, want) {
 		t.Errorf("the public routes are %q, want %q", public, want)
 	}
-	// An absolute URL can have an empty path, as the table has for "not public".
+	// An absolute URL can have an empty path, which the route table uses to mean "not public".
 	if got := r.doRaw("GET http://localhost HTTP/1.1\r\n" + auth + "\r\n"); got.status != 404 {
 		t.Errorf("empty path: got %d, want 404", got.status)
 	}
 }
 
-// Command lines of other versions send these requests.
+// Other versions of the parley command send these requests.
 func TestLocalRoutesAreStable(t *testing.T) {
 	for method, paths := range map[string]string{
 		"GET":    "info members events listen providers lookup outbox outbox/n/1",
@@ -75,13 +75,13 @@ func TestLocalRoutesAreStable(t *testing.T) {
 
 func askSocket(t *testing.T, method, target string) *httptest.ResponseRecorder {
 	gone, cancel := context.WithCancel(context.WithValue(t.Context(), callerKey{}, localCaller{rights: rights.Owner}))
-	cancel() // streams end at once
+	cancel() // makes streams return immediately
 	w, srv := httptest.NewRecorder(), &Server{base: &base{agent: &apitest.Scripted{}}}
 	srv.ServeHTTP(w, httptest.NewRequestWithContext(gone, method, target, strings.NewReader("null")))
 	return w
 }
 
-// A call of a newer command must not succeed with another meaning.
+// If an unknown option were ignored, a call from a newer command would succeed with the wrong meaning.
 func TestSocketRejectsUnknownOptions(t *testing.T) {
 	for _, rt := range routes {
 		if rt.local == "" {
@@ -97,7 +97,6 @@ func TestSocketRejectsUnknownOptions(t *testing.T) {
 	}
 }
 
-// The commands of the releases have sent these parameters.
 func TestSocketAcceptsOptionsOfOlderReleases(t *testing.T) {
 	const listener = "?topic=t&group=@g&answer=true&watch=false&paused=false&slots=1&limit=0"
 	for _, request := range []string{

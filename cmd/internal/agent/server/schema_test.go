@@ -16,11 +16,11 @@ import (
 	"unicode/utf8"
 )
 
-// document is openapi.json, and what of its schemas was met.
+// document is the parsed openapi.json. It records which schema properties have been seen.
 type document struct {
 	t    *testing.T
 	root map[string]any
-	seen map[string]bool // "Member.name", "ServerFrame/3.seq"
+	seen map[string]bool // keys such as "Member.name" and "ServerFrame/3.seq"
 }
 
 func openDocument(t *testing.T) *document {
@@ -40,7 +40,7 @@ func decodeJSON(t *testing.T, b []byte) (v any) {
 	return v
 }
 
-// at follows a path of keys.
+// at returns the value at a path of keys.
 func (d *document) at(keys ...string) any {
 	var v any = d.root
 	for _, k := range keys {
@@ -53,7 +53,7 @@ func (d *document) at(keys ...string) any {
 	return v
 }
 
-// follow resolves a $ref; name is the last part of it.
+// follow resolves a $ref, and returns its target and its last path element.
 func (d *document) follow(v map[string]any) (target map[string]any, name string) {
 	ref, ok := v["$ref"].(string)
 	if !ok {
@@ -66,8 +66,8 @@ func (d *document) follow(v map[string]any) (target map[string]any, name string)
 	return d.at(keys...).(map[string]any), keys[len(keys)-1]
 }
 
-// check tells what is wrong with v by schema, if something is. where is for people,
-// name says whose properties are met.
+// check validates v against schema and returns the violations. where prefixes each violation, and name is the schema
+// under which properties are recorded as seen.
 func (d *document) check(schema map[string]any, v any, where, name string) (bad []string) {
 	if target, refName := d.follow(schema); refName != "" {
 		return d.check(target, v, where, refName)
@@ -193,7 +193,7 @@ func isType(name string, v any) bool {
 	return false
 }
 
-// valid fails the test unless b is JSON as the named schema describes it.
+// valid fails the test unless the JSON in b matches the named schema.
 func (d *document) valid(name string, b []byte) {
 	d.t.Helper()
 	for _, bad := range d.check(map[string]any{"$ref": "#/components/schemas/" + name}, decodeJSON(d.t, b), name, "") {
@@ -201,7 +201,7 @@ func (d *document) valid(name string, b []byte) {
 	}
 }
 
-// checkAllSeen fails the test for properties of the schemas that no answer had.
+// checkAllSeen fails the test for each schema property that no response contained.
 func (d *document) checkAllSeen() {
 	d.t.Helper()
 	var walk func(name string, schema map[string]any)
@@ -222,7 +222,6 @@ func (d *document) checkAllSeen() {
 	}
 }
 
-// The validator refuses what it is there to refuse.
 func TestSchemaValidator(t *testing.T) {
 	d := &document{t: t, seen: make(map[string]bool)}
 	for _, test := range []struct {

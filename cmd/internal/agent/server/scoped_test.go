@@ -38,7 +38,7 @@ const (
 // secrets are a node, a group, a topic and a map that a caller with scopes must not learn from its typos.
 var secrets = []string{"payroll", "@auditors", "salaries", "bonuses"}
 
-// reveals says what a route or a frame reveals about the secrets to a caller without scopes.
+// reveals classifies what a route or frame reveals about the secrets to a caller without scopes.
 type reveals int
 
 const (
@@ -108,7 +108,7 @@ func TestNoFrameRevealsNamesToAScopedToken(t *testing.T) {
 	}
 }
 
-// gateway is that of the agent "front", in a cluster with the agents "desk" and "payroll".
+// gateway is the HTTP gateway of the agent "front", in a cluster with the agents "desk" and "payroll".
 type gateway struct {
 	t   *testing.T
 	url string

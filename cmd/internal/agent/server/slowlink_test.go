@@ -12,13 +12,13 @@ import (
 	"github.com/parley-mesh/parley/internal/control/api"
 )
 
-// A link of 250 kbit/s moves slowChunk bytes in slowInterval.
+// A link of 250 kbit/s transfers slowChunk bytes per slowInterval.
 const (
 	slowChunk    = 3125
 	slowInterval = 100 * time.Millisecond
 )
 
-// writeSlowly writes a long message of that kind, masked with zeros.
+// writeSlowly writes a long websocket message of the given kind at that rate, masked with zeros.
 func writeSlowly(t *testing.T, c net.Conn, kind byte, text string) {
 	head := binary.BigEndian.AppendUint64([]byte{0x80 | kind, 0x80 | 127}, uint64(len(text)))
 	for piece := range slices.Chunk(append(append(head, 0, 0, 0, 0), text...), slowChunk) {
@@ -29,7 +29,7 @@ func writeSlowly(t *testing.T, c net.Conn, kind byte, text string) {
 	}
 }
 
-// The largest request and its reply each take half a minute there, which is longer than any limit of a websocket.
+// On this link the largest request and its reply each take half a minute, which exceeds every websocket timeout.
 func TestWebsocketOnLowBandwidthLink(t *testing.T) {
 	const text, bytes = 1, 2
 	for _, kind := range []byte{text, bytes} {
@@ -55,7 +55,7 @@ func TestWebsocketOnLowBandwidthLink(t *testing.T) {
 	}
 }
 
-// Behind a proxy with large buffers, a client that reads takes nothing from the gateway for a long time.
+// Behind a proxy with large buffers, the gateway may see no reads for a long time although the client is reading.
 func TestWebsocketThatWritesIsNotCutOff(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		g, c := simulate(t, newFakeAgent(), openWebsocket)

@@ -72,7 +72,6 @@ func TestMessages(t *testing.T) {
 	}
 }
 
-// Who comes back is told that something may be missing.
 func TestResumedStreamReportsAPossibleGap(t *testing.T) {
 	t.Parallel()
 	r := newRig(t, nil)
@@ -98,7 +97,6 @@ func TestKeepalive(t *testing.T) {
 	}
 }
 
-// A client that goes is noticed without anything to tell it.
 func TestDisconnectOfIdleStreamIsNoticed(t *testing.T) {
 	t.Parallel()
 	r := newRig(t, nil)
@@ -114,7 +112,7 @@ func TestDisconnectOfIdleStreamIsNoticed(t *testing.T) {
 	}
 }
 
-// Without an ID a client would reconnect as a new one, and not learn of the gap.
+// Without an ID, a client would reconnect as a new client and never learn of the gap.
 func TestStreamBeginsWithAnID(t *testing.T) {
 	t.Parallel()
 	r := newRig(t, nil)

@@ -15,7 +15,7 @@ import (
 	"github.com/parley-mesh/parley/internal/testutil/testwait"
 )
 
-// serverFrame is what a client of the first releases reads of a frame.
+// serverFrame has the frame fields that clients of the first releases read.
 type serverFrame struct {
 	Type    string           `json:"type"`
 	Ref     string           `json:"ref,omitempty"`
@@ -33,7 +33,6 @@ type serverFrame struct {
 // maxRef bounds a ref, in bytes.
 const maxRef = 128
 
-// wsClient is a websocket of a test.
 type wsClient struct {
 	*websocket.Conn
 	t *testing.T
@@ -99,7 +98,7 @@ func TestWebsocketCalls(t *testing.T) {
 			t.Errorf("%s: asked %q, want %q", frame, asked, want.asked)
 		}
 	}
-	// A message of full size, as text and as bytes.
+	// Send a message of the maximum size, as text and as base64.
 	for _, body := range []string{`"body":"` + strings.Repeat("x", api.MaxMessage), `"body_base64":"` + strings.Repeat("AAAA", api.MaxMessage/3)} {
 		c.send(`{"type":"send","node":"node2",` + body + `"}`)
 		if got := c.receive(); got.Outcome != "handled" {
@@ -188,7 +187,7 @@ func TestWebsocketAnswers(t *testing.T) {
 	}
 }
 
-// Frames that are not good are answered with what is wrong, and the websocket stays.
+// An invalid frame gets a fault that explains it, and the websocket stays open.
 func TestBadFrames(t *testing.T) {
 	t.Parallel()
 	r := newRig(t, nil)
@@ -255,7 +254,7 @@ func TestWebsocketLimits(t *testing.T) {
 		t.Errorf("got %+v, want Busy = 2", r.g.Stats())
 	}
 
-	// More than a frame can be, or another kind of it, ends the websocket.
+	// An oversized frame or an unexpected binary message closes the websocket.
 	c.send(`{"type":"send","body":"` + strings.Repeat("x", frame.MaxLine) + `"}`)
 	if _, _, err := c.Read(t.Context()); websocket.CloseStatus(err) != websocket.StatusMessageTooBig {
 		t.Errorf("oversized frame: got %v, want StatusMessageTooBig", err)
@@ -268,7 +267,6 @@ func TestWebsocketLimits(t *testing.T) {
 	}
 }
 
-// The end of a websocket ends its calls.
 func TestClosingAWebsocketCancelsItsCalls(t *testing.T) {
 	t.Parallel()
 	r := newRig(t, nil)

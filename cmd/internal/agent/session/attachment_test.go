@@ -26,7 +26,7 @@ func TestListenersOfOneSession(t *testing.T) {
 	caller.call(1, api.KindRequest, "b", "t", nil)
 	messages := []frame.FromAgent{service.hear(frame.TypeMessage), service.hear(frame.TypeMessage)}
 	service.say(`{"type":"drain","ref":1}`)
-	service.sync() // neither ends before its answer
+	service.sync() // neither listener detaches before its message is answered
 	for _, m := range messages {
 		service.answer(m, []byte(m.Ref.String()))
 		if got := service.hear(frame.TypeEnd); got.Ref != m.Ref {
@@ -38,7 +38,7 @@ func TestListenersOfOneSession(t *testing.T) {
 	}
 }
 
-// A copy counts as handled when the program says so, not when it is written.
+// A copy counts as handled when the program answers it, not when it is written.
 func TestCopiesAreAnswered(t *testing.T) {
 	t.Parallel()
 	p := startAgent(t, "a").connect()
@@ -104,7 +104,7 @@ func publishNumbers(p *peer, from, to int) {
 	p.write(frames)
 }
 
-// A stream stops while its client answers nothing, and then goes on in order.
+// A stream pauses while its client does not answer, and then resumes in order.
 func TestStreamWaitsForAnswers(t *testing.T) {
 	a, b := startPair(t)
 	publisher, subscriber := a.connect(), b.connect()
@@ -187,10 +187,11 @@ func TestStreamEndsAtItsLimit(t *testing.T) {
 	}
 }
 
-// The messages of a stream count as handled while they wait for its client, so the agent must not end without a word.
+// A stream's messages count as handled while they wait for the client, so the agent must not drop them silently at
+// shutdown.
 func TestStoppingAgentWaitsForTheReaderOfAStream(t *testing.T) {
 	const messages = 2
-	// As base64 they are more than a socket holds.
+	// In base64 the messages exceed the socket buffer.
 	body := bytes.Repeat([]byte{0xff}, api.MaxMessage)
 	for _, reads := range []bool{true, false} {
 		t.Run(fmt.Sprint("reads=", reads), func(t *testing.T) {

@@ -20,7 +20,7 @@ import (
 	"github.com/parley-mesh/parley/internal/testutil/testwait"
 )
 
-// connectScoped opens a websocket by a ticket with those scopes.
+// connectScoped opens a websocket with a ticket that has the given scopes.
 func (a *agent) connectScoped(scopes ...string) *peer {
 	token, readErr := os.ReadFile(a.info.HTTP.TokenFile)
 	req, err := http.NewRequest("POST", a.info.HTTP.URL+"/v1/tickets?"+url.Values{"scope": scopes}.Encode(), nil)
@@ -46,7 +46,8 @@ func (a *agent) connectScoped(scopes ...string) *peer {
 	return p
 }
 
-// isForbidden says a frame. The agent refuses one before it reads the next.
+// isForbidden sends a frame and reports whether the agent forbids it. It relies on the agent rejecting a frame before
+// reading the next.
 func (p *peer) isForbidden(line string) (forbidden bool) {
 	p.say("%s\n"+`{"type":"hello","ref":99}`, line)
 	for {
@@ -144,7 +145,7 @@ func TestScopedClientCannotUseUpOthersKeys(t *testing.T) {
 		service.answer(service.hear(frame.TypeMessage), nil)
 		p.hear(frame.TypeResult)
 	}
-	retry := a.connectScoped("send chat") // nobody answers a second time
+	retry := a.connectScoped("send chat") // the service does not answer a second time
 	retry.say(send, "chat", testwait.Limit)
 	retry.hear(frame.TypeResult)
 }
@@ -179,7 +180,7 @@ func TestRetryWithOtherRightsIsNotHandledAgain(t *testing.T) {
 			})
 		}
 	}
-	go func() { // a second run fails
+	go func() { // a second delivery closes the service, which fails the retry
 		_, _ = service.read()
 		service.conn.Close()
 	}()
@@ -219,7 +220,7 @@ func TestScopedClientGetsNoSuggestions(t *testing.T) {
 			f := p.hear(frame.TypeFault, frame.TypeResult)
 			return string(f.Append(nil))
 		}
-		// An outbox does without its suggestion if the receiver is slow to give one.
+		// An outbox call omits its suggestion if the receiver is slow to provide one.
 		testwait.For(t, fields+" suggests "+name, func() bool { return strings.Contains(answerTo(whole), name) })
 		if text := answerTo(scoped); strings.Contains(text, name) {
 			t.Errorf("%s: the response reveals a name: %s", fields, text)

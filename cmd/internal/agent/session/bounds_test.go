@@ -18,7 +18,7 @@ import (
 	"github.com/parley-mesh/parley/internal/control/frame"
 )
 
-// These tests have a made-up agent and simulated time, so they can tell that a session waits.
+// The tests in this file use a fake agent and simulated time, so they can detect that a session blocks.
 
 type deliverFunc func(context.Context, api.Delivery) (api.Result, error)
 
@@ -39,12 +39,12 @@ func (fakeAgent) LinkIsFull(node string) bool { return node == "far" }
 
 const fakeWindow = 64 << 10
 
-// serveFake serves a session over a connection without a buffer. The result of end is its log.
+// serveFake serves a session over an unbuffered connection. end closes the session and returns its log.
 func serveFake(t *testing.T, deliver deliverFunc) (p *peer, end func() string) {
 	return serveFakeWith(t, hello, deliver, func(*session.Config) {})
 }
 
-// serveFakeWith is serveFake with another first frame and Config.
+// serveFakeWith is like serveFake, with a custom hello frame and Config.
 func serveFakeWith(t *testing.T, hello string, deliver deliverFunc, change func(*session.Config)) (p *peer, end func() string) {
 	ours, theirs := net.Pipe()
 	var log strings.Builder
@@ -78,7 +78,8 @@ func serveFakeWith(t *testing.T, hello string, deliver deliverFunc, change func(
 	return p, end
 }
 
-// stuckAt delivers at once, but holds the messages for node until release is closed.
+// stuckAt returns a deliverFunc that blocks messages for node until release is closed, and delivers all others
+// immediately.
 func stuckAt(node string, release chan struct{}) deliverFunc {
 	return func(_ context.Context, d api.Delivery) (api.Result, error) {
 		if d.Node == node {
@@ -88,7 +89,7 @@ func stuckAt(node string, release chan struct{}) deliverFunc {
 	}
 }
 
-// flood writes a line again and again, and returns how many bytes were taken when the session has come to rest.
+// flood writes a line repeatedly, and returns how many bytes the session read before it blocked.
 func (p *peer) flood(line string) (taken int64) {
 	var count atomic.Int64
 	p.conn.SetWriteDeadline(time.Time{})
@@ -210,7 +211,7 @@ func TestQuietPushesOfAStuckLaneShareTheirWait(t *testing.T) {
 			t.Errorf("the pushes failed after %v, want %v", took, timeout)
 		}
 
-		// In a lane that moves, each has its whole time.
+		// In a lane that makes progress, each push gets its full timeout.
 		isStuck.Store(false)
 		send(3)
 		p.hear(frame.TypeResult)
@@ -242,7 +243,7 @@ func TestQuietPushWaitsWhileItsLinkMakesProgress(t *testing.T) {
 	})
 }
 
-// NOT DELIVERED would be untrue of the messages before the flush.
+// Rejecting the flush as NOT DELIVERED would misreport the messages before it.
 func TestStoppingSessionAnswersAFlush(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		release, closing := make(chan struct{}), make(chan struct{})
@@ -302,7 +303,7 @@ func TestFlushOfOneLane(t *testing.T) {
 	})
 }
 
-// The reader uses its buffer again for the next frame.
+// The reader reuses its buffer for the next frame.
 func TestWaitingMessageKeepsItsBody(t *testing.T) {
 	for _, fields := range []string{`"type":"send","ref":1`, `"type":"push"`} {
 		synctest.Test(t, func(t *testing.T) {
