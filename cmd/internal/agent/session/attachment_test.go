@@ -21,19 +21,19 @@ func TestListenersOfOneSession(t *testing.T) {
 	a, b := startPair(t)
 	caller, service := a.connect(), b.connect()
 	serve(caller, service, "b", 1)
-	service.say(`{"type":"listen","ref":"watcher","watch":true,"limit":1}`)
-	service.hear(frame.TypeAttached)
+	service.send(`{"type":"listen","ref":"watcher","watch":true,"limit":1}`)
+	service.expect(frame.TypeAttached)
 	caller.call(1, api.KindRequest, "b", "t", nil)
-	messages := []frame.FromAgent{service.hear(frame.TypeMessage), service.hear(frame.TypeMessage)}
-	service.say(`{"type":"drain","ref":1}`)
+	messages := []frame.FromAgent{service.expect(frame.TypeMessage), service.expect(frame.TypeMessage)}
+	service.send(`{"type":"drain","ref":1}`)
 	service.sync() // neither listener detaches before its message is answered
 	for _, m := range messages {
 		service.answer(m, []byte(m.Ref.String()))
-		if got := service.hear(frame.TypeEnd); got.Ref != m.Ref {
+		if got := service.expect(frame.TypeEnd); got.Ref != m.Ref {
 			t.Errorf("got an end frame for %s, want %s", got.Ref, m.Ref)
 		}
 	}
-	if got := caller.hear(frame.TypeResult); string(got.Reply) != "1" {
+	if got := caller.expect(frame.TypeResult); string(got.Reply) != "1" {
 		t.Errorf("got reply %q, want 1", got.Reply)
 	}
 }
@@ -42,13 +42,13 @@ func TestListenersOfOneSession(t *testing.T) {
 func TestCopiesAreAnswered(t *testing.T) {
 	t.Parallel()
 	p := startAgent(t, "a").connect()
-	p.say(`{"type":"listen","ref":1,"topics":["t"]}`)
-	p.hear(frame.TypeAttached)
+	p.send(`{"type":"listen","ref":1,"topics":["t"]}`)
+	p.expect(frame.TypeAttached)
 	p.call(2, api.KindSend, "a", "t", nil)
-	m := p.hear(frame.TypeMessage)
+	m := p.expect(frame.TypeMessage)
 	p.sync()
 	p.answer(m, nil)
-	p.hear(frame.TypeResult)
+	p.expect(frame.TypeResult)
 }
 
 func TestMembershipEndsWithItsListener(t *testing.T) {
@@ -56,8 +56,8 @@ func TestMembershipEndsWithItsListener(t *testing.T) {
 	caller, control := a.connect(), admin.New(a.info.Socket)
 	defer control.Close()
 	for _, end := range []func(*peer){
-		func(p *peer) { p.say(`{"type":"drain","ref":1}`) },
-		func(p *peer) { p.say(`{"type":"cancel","ref":1}`) },
+		func(p *peer) { p.send(`{"type":"drain","ref":1}`) },
+		func(p *peer) { p.send(`{"type":"cancel","ref":1}`) },
 		func(p *peer) { p.conn.Close() },
 	} {
 		service := b.connect()
@@ -74,8 +74,8 @@ func TestInvalidAttachmentsAreRejected(t *testing.T) {
 	t.Parallel()
 	a := startAgent(t, "a")
 	p := a.connectWebsocket()
-	p.say(`{"type":"listen","ref":1}`)
-	p.hear(frame.TypeAttached)
+	p.send(`{"type":"listen","ref":1}`)
+	p.expect(frame.TypeAttached)
 	for line, words := range map[string]string{
 		`{"type":"listen"}`:                                    "requires a ref",
 		`{"type":"listen","ref":1}`:                            "belongs to another",
@@ -88,8 +88,8 @@ func TestInvalidAttachmentsAreRejected(t *testing.T) {
 		`{"type":"answer","seq":1}`:                            "requires the ref",
 		`{"type":"answer","ref":1,"seq":1,"never":true}`:       "require an error",
 	} {
-		p.say(line)
-		if got := p.hearFault(api.CodeUsage, ""); !strings.Contains(got.Error.Message, words) {
+		p.send(line)
+		if got := p.expectFault(api.CodeUsage, ""); !strings.Contains(got.Error.Message, words) {
 			t.Errorf("%s: got %s, want %q", line, got.Error.Message, words)
 		}
 	}
@@ -108,8 +108,8 @@ func publishNumbers(p *peer, from, to int) {
 func TestStreamWaitsForAnswers(t *testing.T) {
 	a, b := startPair(t)
 	publisher, subscriber := a.connect(), b.connect()
-	subscriber.say(`{"type":"subscribe","ref":1,"topic":"n"}`)
-	subscriber.hear(frame.TypeAttached)
+	subscriber.send(`{"type":"subscribe","ref":1,"topic":"n"}`)
+	subscriber.expect(frame.TypeAttached)
 	const window, count = 8192 + 255, 20_000
 	publishNumbers(publisher, 0, count)
 	publisher.conn.Close() // without a flush
@@ -121,7 +121,7 @@ func TestStreamWaitsForAnswers(t *testing.T) {
 		for ; i >= window && len(marks) > 0; marks = marks[1:] {
 			subscriber.answer(marks[0], nil)
 		}
-		m := subscriber.hear(frame.TypeMessage)
+		m := subscriber.expect(frame.TypeMessage)
 		if string(m.Message.Body) != fmt.Sprint(i) {
 			t.Fatalf("message %d: got %+v, want its index as the body", i, m)
 		}
@@ -134,55 +134,55 @@ func TestStreamWaitsForAnswers(t *testing.T) {
 func TestStreamOfLargeMessagesWaitsSooner(t *testing.T) {
 	t.Parallel()
 	p := startAgent(t, "a").connect()
-	p.say(`{"type":"subscribe","ref":1,"topic":"n"}`)
-	p.hear(frame.TypeAttached)
+	p.send(`{"type":"subscribe","ref":1,"topic":"n"}`)
+	p.expect(frame.TypeAttached)
 	large := frame.Message(frame.Ref{}, api.Delivery{Kind: api.KindPublish, SendOptions: api.SendOptions{Topic: "n"}, Body: make([]byte, api.MaxMessage)}, 0)
 	p.write(slices.Repeat(large.Append(nil), 3))
-	first, _ := p.hear(frame.TypeMessage), p.hear(frame.TypeMessage)
+	first, _ := p.expect(frame.TypeMessage), p.expect(frame.TypeMessage)
 	p.sync()
 	p.answer(first, nil)
-	p.hear(frame.TypeMessage)
+	p.expect(frame.TypeMessage)
 }
 
 func TestAckedPublishWaitsForTheProgram(t *testing.T) {
 	a, b := startPair(t)
 	publisher, subscriber := a.connect(), b.connect()
 	for i, group := range []string{"", "@g"} {
-		subscriber.say(`{"type":"subscribe","ref":1,"topic":"n%d","group":%q}`, i, group)
-		subscriber.hear(frame.TypeAttached)
+		subscriber.send(`{"type":"subscribe","ref":1,"topic":"n%d","group":%q}`, i, group)
+		subscriber.expect(frame.TypeAttached)
 		publisher.awaitInterest()
-		publisher.say(`{"type":"publish","ref":1,"topic":"n%d","acked":true,"timeout":%q}`, i, testwait.Limit)
-		m := subscriber.hear(frame.TypeMessage)
+		publisher.send(`{"type":"publish","ref":1,"topic":"n%d","acked":true,"timeout":%q}`, i, testwait.Limit)
+		m := subscriber.expect(frame.TypeMessage)
 		publisher.sync()
-		subscriber.say(`{"type":"answer","ref":1,"seq":%d,"error":"no tea"}`, m.Seq)
-		if got := publisher.hearFault(api.CodePartial, ""); !strings.Contains(fmt.Sprint(got.Error.Published.Failed), api.HandlerFailed) {
+		subscriber.send(`{"type":"answer","ref":1,"seq":%d,"error":"no tea"}`, m.Seq)
+		if got := publisher.expectFault(api.CodePartial, ""); !strings.Contains(fmt.Sprint(got.Error.Published.Failed), api.HandlerFailed) {
 			t.Errorf("got %+v, want a handler failure", got.Error.Published)
 		}
-		subscriber.say(`{"type":"drain","ref":1}`)
-		subscriber.hear(frame.TypeEnd)
+		subscriber.send(`{"type":"drain","ref":1}`)
+		subscriber.expect(frame.TypeEnd)
 	}
 }
 
 func TestSkippedMessageIsNotHandled(t *testing.T) {
 	t.Parallel()
 	p := startAgent(t, "a").connect()
-	p.say(`{"type":"subscribe","ref":1,"topic":"n"}`)
-	p.hear(frame.TypeAttached)
-	p.say(`{"type":"publish","ref":2,"topic":"n","acked":true,"require":true,"timeout":%q}`, testwait.Limit)
-	p.say(`{"type":"answer","ref":1,"seq":%d,"skipped":true}`, p.hear(frame.TypeMessage).Seq)
-	p.hearFault(api.CodeNoListener, api.NotDelivered)
+	p.send(`{"type":"subscribe","ref":1,"topic":"n"}`)
+	p.expect(frame.TypeAttached)
+	p.send(`{"type":"publish","ref":2,"topic":"n","acked":true,"require":true,"timeout":%q}`, testwait.Limit)
+	p.send(`{"type":"answer","ref":1,"seq":%d,"skipped":true}`, p.expect(frame.TypeMessage).Seq)
+	p.expectFault(api.CodeNoListener, api.NotDelivered)
 }
 
 func TestStreamEndsAtItsLimit(t *testing.T) {
 	t.Parallel()
 	p := startAgent(t, "a").connect()
-	p.say(`{"type":"subscribe","ref":1,"topic":"n","limit":3}`)
-	p.hear(frame.TypeAttached)
+	p.send(`{"type":"subscribe","ref":1,"topic":"n","limit":3}`)
+	p.expect(frame.TypeAttached)
 	publishNumbers(p, 0, 5)
 	for range 3 {
-		p.hear(frame.TypeMessage)
+		p.expect(frame.TypeMessage)
 	}
-	if got := p.hear(frame.TypeEnd); got.Error != nil {
+	if got := p.expect(frame.TypeEnd); got.Error != nil {
 		t.Errorf("got error %+v at the end, want none", got.Error)
 	}
 }
@@ -202,26 +202,26 @@ func TestStoppingAgentWaitsForTheReaderOfAStream(t *testing.T) {
 			}
 			a := startAgent(t, "a", "--grace", grace.String())
 			publisher, subscriber := a.connect(), a.connectWith(`{"type":"hello"}`)
-			subscriber.say(`{"type":"subscribe","ref":1,"topic":"t"}`)
-			subscriber.hear(frame.TypeAttached)
+			subscriber.send(`{"type":"subscribe","ref":1,"topic":"t"}`)
+			subscriber.expect(frame.TypeAttached)
 			for i := range uint64(messages) {
 				publisher.call(i, api.KindPublish, "", "t", body)
-				publisher.hear(frame.TypeResult)
+				publisher.expect(frame.TypeResult)
 			}
 			// A later message shows that these have reached their subscription.
-			publisher.say(`{"type":"subscribe","ref":"later","topic":"later"}`)
-			publisher.hear(frame.TypeAttached)
-			publisher.say(`{"type":"publish","topic":"later"}`)
-			publisher.hear(frame.TypeMessage)
+			publisher.send(`{"type":"subscribe","ref":"later","topic":"later"}`)
+			publisher.expect(frame.TypeAttached)
+			publisher.send(`{"type":"publish","topic":"later"}`)
+			publisher.expect(frame.TypeMessage)
 			control := admin.New(a.info.Socket)
 			defer control.Close()
 			left := make(chan error, 1)
 			go func() { left <- control.Leave(t.Context()) }()
 			if reads {
 				for range messages {
-					subscriber.hear(frame.TypeMessage)
+					subscriber.expect(frame.TypeMessage)
 				}
-				subscriber.hear(frame.TypeEnd)
+				subscriber.expect(frame.TypeEnd)
 			}
 			if err := <-left; (err == nil) != reads {
 				t.Errorf("Leave returned %v, want an error only if the client does not read", err)
@@ -234,10 +234,10 @@ func TestShutdownReportsUnhandledPushes(t *testing.T) {
 	t.Parallel()
 	a := startAgent(t, "a") // the count must fit into a quarter of the grace, so a short one fails on a busy machine
 	p := a.connect()
-	p.say(`{"type":"listen","ref":1}`)
-	p.hear(frame.TypeAttached)
-	p.say(`{"type":"push","node":"a"}`)
-	p.hear(frame.TypeMessage)
+	p.send(`{"type":"listen","ref":1}`)
+	p.expect(frame.TypeAttached)
+	p.send(`{"type":"push","node":"a"}`)
+	p.expect(frame.TypeMessage)
 	control := admin.New(a.info.Socket)
 	defer control.Close()
 	if err := control.Leave(t.Context()); err == nil || !strings.Contains(err.Error(), "1 received push") {
@@ -256,15 +256,15 @@ func TestShutdownDeliversMessagesOfTheLastHandler(t *testing.T) {
 			a, b := startPair(t)
 			caller, service, receiver := a.connect(), b.connect(), a.connect()
 			serve(caller, service, "b", 1)
-			receiver.say("%s", row.attach)
-			receiver.hear(frame.TypeAttached)
+			receiver.send("%s", row.attach)
+			receiver.expect(frame.TypeAttached)
 			caller.call(1, api.KindSend, "b", "t", nil)
-			last := service.hear(frame.TypeMessage)
+			last := service.expect(frame.TypeMessage)
 
 			beginStop(b, caller)
-			service.say(`%s{"type":"answer","ref":1,"seq":%d}`, strings.Repeat(row.send+"\n", count), last.Seq)
+			service.send(`%s{"type":"answer","ref":1,"seq":%d}`, strings.Repeat(row.send+"\n", count), last.Seq)
 			for range count {
-				receiver.hear(frame.TypeMessage)
+				receiver.expect(frame.TypeMessage)
 			}
 		})
 	}
@@ -274,22 +274,22 @@ func TestShutdownWaitsForTheHandlersOfAStream(t *testing.T) {
 	t.Parallel()
 	a := startAgent(t, "a", "--grace", testwait.Limit.String())
 	service, unmarked := a.connectWith(`{"type":"hello","marks":true}`), a.connect()
-	service.say(`{"type":"subscribe","ref":1,"topic":"t"}`)
-	service.hear(frame.TypeAttached)
-	service.say(`{"type":"subscribe","ref":2,"topic":"silent"}`)
-	service.hear(frame.TypeAttached)
-	unmarked.say(`{"type":"subscribe","ref":1,"topic":"next"}`)
-	unmarked.hear(frame.TypeAttached)
-	service.say(`{"type":"publish","topic":"t"}`)
-	service.hear(frame.TypeMessage)
+	service.send(`{"type":"subscribe","ref":1,"topic":"t"}`)
+	service.expect(frame.TypeAttached)
+	service.send(`{"type":"subscribe","ref":2,"topic":"silent"}`)
+	service.expect(frame.TypeAttached)
+	unmarked.send(`{"type":"subscribe","ref":1,"topic":"next"}`)
+	unmarked.expect(frame.TypeAttached)
+	service.send(`{"type":"publish","topic":"t"}`)
+	service.expect(frame.TypeMessage)
 
 	go a.stop()
-	mark := service.hear(frame.TypeMark)
-	service.say(`{"type":"publish","topic":"next"}`+"\n"+`{"type":"answer","ref":1,"seq":%d}`, mark.Seq)
-	unmarked.hear(frame.TypeMessage)
-	unmarked.hear(frame.TypeEnd)
-	service.hear(frame.TypeEnd)
-	service.hear(frame.TypeEnd)
+	mark := service.expect(frame.TypeMark)
+	service.send(`{"type":"publish","topic":"next"}`+"\n"+`{"type":"answer","ref":1,"seq":%d}`, mark.Seq)
+	unmarked.expect(frame.TypeMessage)
+	unmarked.expect(frame.TypeEnd)
+	service.expect(frame.TypeEnd)
+	service.expect(frame.TypeEnd)
 }
 
 func TestShutdownCountsMessagesLostToAFrozenSubscriber(t *testing.T) {
@@ -298,12 +298,12 @@ func TestShutdownCountsMessagesLostToAFrozenSubscriber(t *testing.T) {
 	a := startAgent(t, "a", "--grace", "1s")
 	publisher, frozen := a.connect(), a.connect()
 	for ref := range streams {
-		frozen.say(`{"type":"subscribe","ref":%d,"topic":"t"}`, ref)
-		frozen.hear(frame.TypeAttached)
+		frozen.send(`{"type":"subscribe","ref":%d,"topic":"t"}`, ref)
+		frozen.expect(frame.TypeAttached)
 	}
 	for i := range uint64(messages) {
 		publisher.call(i, api.KindPublish, "", "t", make([]byte, 20_000))
-		publisher.hear(frame.TypeResult)
+		publisher.expect(frame.TypeResult)
 	}
 	control := admin.New(a.info.Socket)
 	defer control.Close()

@@ -49,7 +49,7 @@ func (a *agent) connectScoped(scopes ...string) *peer {
 // isForbidden sends a frame and reports whether the agent forbids it. It relies on the agent rejecting a frame before
 // reading the next.
 func (p *peer) isForbidden(line string) (forbidden bool) {
-	p.say("%s\n"+`{"type":"hello","ref":99}`, line)
+	p.send("%s\n"+`{"type":"hello","ref":99}`, line)
 	for {
 		f, err := p.read()
 		if err != nil {
@@ -133,34 +133,34 @@ func TestScopesAgainstEveryFrame(t *testing.T) {
 func TestScopedClientCannotUseUpOthersKeys(t *testing.T) {
 	a, b := startPair(t)
 	service := b.connect()
-	service.say(`{"type":"listen","ref":1,"answer":true}`)
-	service.hear(frame.TypeAttached)
+	service.send(`{"type":"listen","ref":1,"answer":true}`)
+	service.expect(frame.TypeAttached)
 	first := a.connect() // its message opens the fast path
-	first.say(`{"type":"send","ref":1,"node":"b","wait":true,"timeout":%q}`, testwait.Limit)
-	service.answer(service.hear(frame.TypeMessage), nil)
-	first.hear(frame.TypeResult)
+	first.send(`{"type":"send","ref":1,"node":"b","wait":true,"timeout":%q}`, testwait.Limit)
+	service.answer(service.expect(frame.TypeMessage), nil)
+	first.expect(frame.TypeResult)
 	const send = `{"type":"send","ref":1,"node":"b","topic":%q,"key":"order-17","wait":true,"timeout":%q}`
 	for topic, p := range map[string]*peer{"chat": a.connectScoped("send chat"), "orders": a.connect()} {
-		p.say(send, topic, testwait.Limit)
-		service.answer(service.hear(frame.TypeMessage), nil)
-		p.hear(frame.TypeResult)
+		p.send(send, topic, testwait.Limit)
+		service.answer(service.expect(frame.TypeMessage), nil)
+		p.expect(frame.TypeResult)
 	}
 	retry := a.connectScoped("send chat") // the service does not answer a second time
-	retry.say(send, "chat", testwait.Limit)
-	retry.hear(frame.TypeResult)
+	retry.send(send, "chat", testwait.Limit)
+	retry.expect(frame.TypeResult)
 }
 
 func TestRetryWithOtherRightsIsNotHandledAgain(t *testing.T) {
 	a, b := startPair(t)
 	service := b.connect()
-	service.say(`{"type":"listen","ref":1,"topics":["t"],"groups":["@g"],"answer":true}`)
-	service.hear(frame.TypeAttached)
+	service.send(`{"type":"listen","ref":1,"topics":["t"],"groups":["@g"],"answer":true}`)
+	service.expect(frame.TypeAttached)
 	whole, scoped := a.connectWebsocket(), a.connectScoped("* t")
 	for i, tries := range [][2]*peer{{whole, scoped}, {scoped, whole}} {
 		var ids []string
 		for _, p := range tries {
-			p.say(`{"type":"outbox","ref":1,"node":"away","topic":"t","key":"%d","timeout":%q}`, i, testwait.Limit)
-			ids = append(ids, p.hear(frame.TypeResult).Stored.ID)
+			p.send(`{"type":"outbox","ref":1,"node":"away","topic":"t","key":"%d","timeout":%q}`, i, testwait.Limit)
+			ids = append(ids, p.expect(frame.TypeResult).Stored.ID)
 		}
 		if ids[0] != ids[1] {
 			t.Errorf("got IDs %s, want the same ID twice", ids)
@@ -171,12 +171,12 @@ func TestRetryWithOtherRightsIsNotHandledAgain(t *testing.T) {
 	for _, fields := range []string{`"type":"send","node":"b"`, `"type":"request","node":"b"`, `"type":"request","node":"@g","owner":"o"`} {
 		for _, tries := range [][2]*peer{{whole, scoped}, {scoped, whole}} {
 			line := fmt.Sprintf(`{%s,"ref":1,"topic":"t","key":"%d","wait":true,"timeout":%q}`, fields, len(retries), testwait.Limit)
-			tries[0].say("%s", line)
-			service.answer(service.hear(frame.TypeMessage), nil)
-			tries[0].hear(frame.TypeResult)
+			tries[0].send("%s", line)
+			service.answer(service.expect(frame.TypeMessage), nil)
+			tries[0].expect(frame.TypeResult)
 			retries = append(retries, func() {
-				tries[1].say("%s", line)
-				tries[1].hear(frame.TypeResult)
+				tries[1].send("%s", line)
+				tries[1].expect(frame.TypeResult)
 			})
 		}
 	}
@@ -193,10 +193,10 @@ func TestScopedClientGetsNoSuggestions(t *testing.T) {
 	t.Parallel()
 	a := startAgent(t, "payroll", "--data-dir", t.TempDir(), "--group", "auditors")
 	service := a.connect()
-	service.say(`{"type":"listen","ref":1,"topics":["salaries"],"answer":true}`)
-	service.hear(frame.TypeAttached)
-	service.say(`{"type":"subscribe","ref":2,"topic":"salaries"}`)
-	service.hear(frame.TypeAttached)
+	service.send(`{"type":"listen","ref":1,"topics":["salaries"],"answer":true}`)
+	service.expect(frame.TypeAttached)
+	service.send(`{"type":"subscribe","ref":2,"topic":"salaries"}`)
+	service.expect(frame.TypeAttached)
 	whole, scoped := a.connectWebsocket(), a.connectScoped("* salariez")
 	for fields, name := range map[string]string{
 		`"type":"send","node":"payrolk"`:    "payroll",
@@ -216,8 +216,8 @@ func TestScopedClientGetsNoSuggestions(t *testing.T) {
 			timeout = 300 * time.Millisecond
 		}
 		answerTo := func(p *peer) string {
-			p.say(`{%s,"ref":1,"topic":"salariez","timeout":%q}`, fields, timeout)
-			f := p.hear(frame.TypeFault, frame.TypeResult)
+			p.send(`{%s,"ref":1,"topic":"salariez","timeout":%q}`, fields, timeout)
+			f := p.expect(frame.TypeFault, frame.TypeResult)
 			return string(f.Append(nil))
 		}
 		// An outbox call omits its suggestion if the receiver is slow to provide one.

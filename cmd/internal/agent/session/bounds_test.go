@@ -67,8 +67,8 @@ func serveFakeWith(t *testing.T, hello string, deliver deliverFunc, change func(
 		session.Serve(context.Background(), session.NewSocketConn(theirs, nil), cfg)
 	}()
 	p = newPeer(t, ours, ours)
-	p.say("%s", hello)
-	p.hear(frame.TypeWelcome)
+	p.send("%s", hello)
+	p.expect(frame.TypeWelcome)
 	end = func() string {
 		ours.Close()
 		<-ended
@@ -154,11 +154,11 @@ func TestCallsBeyondTheByteWindowAreBusy(t *testing.T) {
 		p, _ := serveFake(t, stuckAt("n", release))
 		p.call(1, api.KindSend, "n", "t", make([]byte, fakeWindow))
 		p.call(2, api.KindSend, "n", "t", []byte("x"))
-		p.hearFault(api.CodeBusy, api.NotDelivered)
+		p.expectFault(api.CodeBusy, api.NotDelivered)
 		close(release)
-		p.hear(frame.TypeResult)
+		p.expect(frame.TypeResult)
 		p.call(3, api.KindSend, "n", "t", make([]byte, fakeWindow))
-		p.hear(frame.TypeResult)
+		p.expect(frame.TypeResult)
 	})
 }
 
@@ -166,16 +166,16 @@ func TestSlowNodeBlocksOnlyItsLane(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		release := make(chan struct{})
 		p, _ := serveFake(t, stuckAt("slow", release))
-		p.say(`{"type":"push","node":"slow"}`)
-		p.say(`{"type":"flush","ref":"flush"}`)
-		p.say(`{"type":"push","ref":"hasty","node":"slow","timeout":"1s"}`)
-		p.say(`{"type":"push","ref":"unwanted","node":"slow"}`)
-		p.say(`{"type":"push","ref":"other","node":"quick"}`)
-		refs := []frame.Ref{p.hear(frame.TypeResult).Ref}
-		p.say(`{"type":"cancel","ref":"unwanted"}`)
-		refs = append(refs, p.hearFault(api.CodeCanceled, api.NotDelivered).Ref, p.hearFault(api.CodeTimeout, api.NotDelivered).Ref)
+		p.send(`{"type":"push","node":"slow"}`)
+		p.send(`{"type":"flush","ref":"flush"}`)
+		p.send(`{"type":"push","ref":"hasty","node":"slow","timeout":"1s"}`)
+		p.send(`{"type":"push","ref":"unwanted","node":"slow"}`)
+		p.send(`{"type":"push","ref":"other","node":"quick"}`)
+		refs := []frame.Ref{p.expect(frame.TypeResult).Ref}
+		p.send(`{"type":"cancel","ref":"unwanted"}`)
+		refs = append(refs, p.expectFault(api.CodeCanceled, api.NotDelivered).Ref, p.expectFault(api.CodeTimeout, api.NotDelivered).Ref)
 		close(release)
-		refs = append(refs, p.hear(frame.TypeResult).Ref)
+		refs = append(refs, p.expect(frame.TypeResult).Ref)
 		if got, want := fmt.Sprint(refs), `["other" "unwanted" "hasty" "flush"]`; got != want {
 			t.Errorf("got %s, want %s", got, want)
 		}
@@ -198,15 +198,15 @@ func TestQuietPushesOfAStuckLaneShareTheirWait(t *testing.T) {
 			return api.Result{}, nil
 		})
 		send := func(n int) {
-			p.say("%s"+`{"type":"flush","ref":1}`, strings.Repeat(`{"type":"push","node":"n","timeout":"5s"}`+"\n", n))
+			p.send("%s"+`{"type":"flush","ref":1}`, strings.Repeat(`{"type":"push","node":"n","timeout":"5s"}`+"\n", n))
 		}
 		isStuck.Store(true)
 		send(pushes)
 		start := time.Now()
 		for range pushes {
-			p.hearFault(api.CodeTimeout, api.NotDelivered)
+			p.expectFault(api.CodeTimeout, api.NotDelivered)
 		}
-		p.hear(frame.TypeResult)
+		p.expect(frame.TypeResult)
 		if took := time.Since(start); took != timeout {
 			t.Errorf("the pushes failed after %v, want %v", took, timeout)
 		}
@@ -214,7 +214,7 @@ func TestQuietPushesOfAStuckLaneShareTheirWait(t *testing.T) {
 		// In a lane that makes progress, each push gets its full timeout.
 		isStuck.Store(false)
 		send(3)
-		p.hear(frame.TypeResult)
+		p.expect(frame.TypeResult)
 	})
 }
 
@@ -229,10 +229,10 @@ func TestQuietPushWaitsWhileItsLinkMakesProgress(t *testing.T) {
 				return api.Result{}, api.NewFault(api.CodeBusy, api.NotDelivered, "no room", nil)
 			}
 		})
-		p.say(`{"type":"push","node":"far","timeout":"7s"}`)
-		p.say(`{"type":"push","node":"stuck","timeout":"7s"}`)
-		p.say(`{"type":"flush","ref":1}`)
-		if got := p.hearFault(api.CodeBusy, api.NotDelivered); got.Number != 2 {
+		p.send(`{"type":"push","node":"far","timeout":"7s"}`)
+		p.send(`{"type":"push","node":"stuck","timeout":"7s"}`)
+		p.send(`{"type":"flush","ref":1}`)
+		if got := p.expectFault(api.CodeBusy, api.NotDelivered); got.Number != 2 {
 			t.Errorf("got %+v, want a fault for push 2", got)
 		}
 		p.conn.SetReadDeadline(time.Time{})
@@ -248,14 +248,14 @@ func TestStoppingSessionAnswersAFlush(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		release, closing := make(chan struct{}), make(chan struct{})
 		p, _ := serveFakeWith(t, hello, stuckAt("slow", release), func(c *session.Config) { c.Closing = closing })
-		p.say(`{"type":"push","node":"slow"}`)
+		p.send(`{"type":"push","node":"slow"}`)
 		synctest.Wait()
 		close(closing)
 		synctest.Wait()
-		p.say(`{"type":"flush","ref":1}`)
+		p.send(`{"type":"flush","ref":1}`)
 		synctest.Wait()
 		close(release)
-		p.hear(frame.TypeResult)
+		p.expect(frame.TypeResult)
 	})
 }
 
@@ -265,7 +265,7 @@ func TestLossAfterTheClientHasGoneIsLogged(t *testing.T) {
 			time.Sleep(time.Second)
 			return api.Result{}, errors.New("no way")
 		})
-		p.say(`{"type":"push","node":"n"}` + "\n" + `{"type":"publish","topic":"t"}`)
+		p.send(`{"type":"push","node":"n"}` + "\n" + `{"type":"publish","topic":"t"}`)
 		if log := end(); !strings.Contains(log, `messages=2 err="no way"`) {
 			t.Errorf("got log %q, want 2 lost messages", log)
 		}
@@ -276,7 +276,7 @@ func TestPanicFailsOnlyItsCall(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p, _ := serveFake(t, func(context.Context, api.Delivery) (api.Result, error) { panic("a bug") })
 		p.call(1, api.KindSend, "n", "t", nil)
-		p.hearFault(api.CodeInternal, "")
+		p.expectFault(api.CodeInternal, "")
 		p.sync()
 	})
 }
@@ -287,19 +287,19 @@ func TestFlushOfOneLane(t *testing.T) {
 			time.Sleep(map[string]time.Duration{"quick": time.Second, "": 2 * time.Second, "slow": 3 * time.Second}[d.Node])
 			return api.Result{}, nil
 		})
-		p.say(`{"type":"push","node":"slow"}`)
-		p.say(`{"type":"push","node":"quick"}`)
-		p.say(`{"type":"publish","topic":"t"}`)
+		p.send(`{"type":"push","node":"slow"}`)
+		p.send(`{"type":"push","node":"quick"}`)
+		p.send(`{"type":"publish","topic":"t"}`)
 		start := time.Now()
 		for seconds, lane := range []string{`"push","node":"idle"`, `"push","node":"quick"`, `"publish"`, `"push","node":"slow"`} {
-			p.say(`{"type":"flush","ref":1,"kind":%s}`, lane)
-			p.hear(frame.TypeResult)
+			p.send(`{"type":"flush","ref":1,"kind":%s}`, lane)
+			p.expect(frame.TypeResult)
 			if took := time.Since(start); took != time.Duration(seconds)*time.Second {
 				t.Errorf("%s: flushed after %v, want %ds", lane, took, seconds)
 			}
 		}
-		p.say(`{"type":"flush","ref":1,"node":"slow"}`)
-		p.hearFault(api.CodeUsage, "")
+		p.send(`{"type":"flush","ref":1,"node":"slow"}`)
+		p.expectFault(api.CodeUsage, "")
 	})
 }
 
@@ -315,7 +315,7 @@ func TestWaitingMessageKeepsItsBody(t *testing.T) {
 				return api.Result{}, nil
 			})
 			for _, node := range []string{"one", "two"} {
-				p.say(`{%s,"node":%q,"size":3}`+"\n%[2]s", fields, node)
+				p.send(`{%s,"node":%q,"size":3}`+"\n%[2]s", fields, node)
 			}
 		})
 	}

@@ -20,68 +20,68 @@ import (
 )
 
 // A timeout of more than an hour keeps a call off the sender's fast path.
-const fastTimeout, generalTimeout = "1h", "2h"
+const fastTimeout, slowPathTimeout = "1h", "2h"
 
-// optionStories returns all that a caller hears of requests with options.
-func optionStories(a, b *agent, timeout string) (heard []string) {
+// runOptionScenarios returns all that a caller hears of requests with options.
+func runOptionScenarios(a, b *agent, timeout string) (responses []string) {
 	caller, service := a.connect(), b.connect()
 	serve(caller, service, "b", 1)
 	ask := func(p *peer, topic, fields, body string) {
-		p.say(`{"type":"request","ref":1,"node":"b","topic":%q,"timeout":%q,%s,"size":%d}`+"\n%s", topic, timeout, fields, len(body), body)
+		p.send(`{"type":"request","ref":1,"node":"b","topic":%q,"timeout":%q,%s,"size":%d}`+"\n%s", topic, timeout, fields, len(body), body)
 	}
-	note := func(f frame.FromAgent) { heard = append(heard, string(f.Append(f.Reply))) }
+	note := func(f frame.FromAgent) { responses = append(responses, string(f.Append(f.Reply))) }
 
 	// A message with a key outlives a cancel, while its place in the window is used again.
 	ask(caller, "t", `"key":"1"`, "x")
-	held := service.hear(frame.TypeMessage)
-	caller.say(`{"type":"cancel","ref":1}`)
-	note(caller.hearFault(api.CodeCanceled, api.Unknown))
+	held := service.expect(frame.TypeMessage)
+	caller.send(`{"type":"cancel","ref":1}`)
+	note(caller.expectFault(api.CodeCanceled, api.Unknown))
 	ask(caller, "t", `"key":"1"`, "other")
-	note(caller.hearFault(api.CodeKeyReused, api.NotDelivered))
+	note(caller.expectFault(api.CodeKeyReused, api.NotDelivered))
 	ask(caller, "t", `"key":"1"`, "x")
 	service.answer(held, []byte("one"))
-	note(caller.hear(frame.TypeResult))
+	note(caller.expect(frame.TypeResult))
 
 	// It also outlives its connection. Meanwhile another message expires behind it.
 	gone := a.connect()
 	ask(gone, "t", `"key":"2"`, "x")
-	held = service.hear(frame.TypeMessage)
+	held = service.expect(frame.TypeMessage)
 	gone.conn.Close()
 	ask(caller, "t", `"ttl":"100ms"`, "x")
-	note(caller.hearFault(api.CodeTimeout, api.NotDelivered))
+	note(caller.expectFault(api.CodeTimeout, api.NotDelivered))
 	service.answer(held, []byte("two"))
 	ask(caller, "t", `"key":"2"`, "x")
-	note(caller.hear(frame.TypeResult))
+	note(caller.expect(frame.TypeResult))
 
 	// The rejection of the second message shows that the first has been rejected too, and waits.
 	ask(caller, "later", `"wait":true,"key":"3","headers":{"a":"b"}`, "x")
 	ask(caller, "later", `"idempotent":true`, "overwrites")
-	note(caller.hearFault(api.CodeNoListener, api.NotDelivered))
-	service.say(`{"type":"listen","ref":2,"topics":["later"],"answer":true}`)
-	service.hear(frame.TypeAttached)
-	late := service.hear(frame.TypeMessage)
+	note(caller.expectFault(api.CodeNoListener, api.NotDelivered))
+	service.send(`{"type":"listen","ref":2,"topics":["later"],"answer":true}`)
+	service.expect(frame.TypeAttached)
+	late := service.expect(frame.TypeMessage)
 	service.answer(late, fmt.Append(late.Message.Body, late.Message.Headers))
-	note(caller.hear(frame.TypeResult))
+	note(caller.expect(frame.TypeResult))
 
 	ask(caller, "never", `"wait":true`, "x")
-	caller.say(`{"type":"cancel","ref":1}`)
-	heard = append(heard, string(caller.hear(frame.TypeFault).Error.Code)) // its outcome depends on the moment
+	caller.send(`{"type":"cancel","ref":1}`)
+	responses = append(responses, string(caller.expect(frame.TypeFault).Error.Code)) // its outcome depends on the moment
 
 	ask(caller, "t", `"owner":"o"`, "x")
-	note(caller.hearFault(api.CodeUsage, api.NotDelivered))
+	note(caller.expectFault(api.CodeUsage, api.NotDelivered))
 	ask(caller, "t", `"node":"@g","key":"4"`, "x")
-	note(caller.hearFault(api.CodeUsage, api.NotDelivered))
-	return heard
+	note(caller.expectFault(api.CodeUsage, api.NotDelivered))
+	return responses
 }
 
-func TestOptionsEndAlikeOnBothWays(t *testing.T) {
+func TestFastAndSlowPathsAgree(t *testing.T) {
 	t.Parallel()
 	play := func(timeout string) []string {
 		a := startAgent(t, "a")
-		return optionStories(a, startAgent(t, "b", "--join", a.info.Addr), timeout)
+		return runOptionScenarios(a, startAgent(t, "b", "--join", a.info.Addr), timeout)
 	}
-	if fast, general := play(fastTimeout), play(generalTimeout); !slices.Equal(fast, general) {
-		t.Errorf("fast:\n%s\ngeneral:\n%s", fast, general)
+	if fast, slow := play(fastTimeout), play(slowPathTimeout); !slices.Equal(fast, slow) {
+		t.Errorf("fast:\n%s\ngeneral:\n%s", fast, slow)
 	}
 }
 
@@ -92,14 +92,14 @@ func TestCancelRacesWithAnAttempt(t *testing.T) {
 	serve(caller, service, "b", 4)
 	random := testwait.Rand(t.Name())
 	for i := range uint64(100) {
-		caller.say(`{"type":"request","ref":%d,"node":"b","topic":"t","timeout":"1h","key":"%[1]d","body":"%[1]d"}`, i)
-		m := service.hear(frame.TypeMessage)
+		caller.send(`{"type":"request","ref":%d,"node":"b","topic":"t","timeout":"1h","key":"%[1]d","body":"%[1]d"}`, i)
+		m := service.expect(frame.TypeMessage)
 		service.answer(m, m.Message.Body)
 		for range random.IntN(3) {
 			service.sync()
 		}
-		caller.say(`{"type":"cancel","ref":%d}`, i)
-		got := caller.hear(frame.TypeResult, frame.TypeFault)
+		caller.send(`{"type":"cancel","ref":%d}`, i)
+		got := caller.expect(frame.TypeResult, frame.TypeFault)
 		isCanceled := got.Error != nil && got.Error.Code == api.CodeCanceled
 		if got.Ref != frame.NumberRef(i) || !isCanceled && string(got.Reply) != fmt.Sprint(i) {
 			t.Fatalf("call %d: %+v", i, got)
@@ -109,12 +109,12 @@ func TestCancelRacesWithAnAttempt(t *testing.T) {
 }
 
 // Quiet messages keep their order and their own headers while they change between the ways.
-func TestQuietMessagesOnBothWays(t *testing.T) {
+func TestQuietMessagesKeepOrderAndHeadersAcrossPaths(t *testing.T) {
 	a, b := startPair(t)
 	caller, service := a.connect(), b.connect()
 	serve(caller, service, "b", 4)
-	service.say(`{"type":"subscribe","ref":2,"topic":"t"}`)
-	service.hear(frame.TypeAttached)
+	service.send(`{"type":"subscribe","ref":2,"topic":"t"}`)
+	service.expect(frame.TypeAttached)
 	for head, option := range map[string]string{`"push","node":"b"`: `"wait":true`, `"publish"`: `"require":true`} {
 		var frames []byte
 		var want []string
@@ -126,7 +126,7 @@ func TestQuietMessagesOnBothWays(t *testing.T) {
 		}
 		caller.write(frames)
 		for _, want := range want {
-			m := service.hear(frame.TypeMessage)
+			m := service.expect(frame.TypeMessage)
 			if got := string(m.Message.Body) + m.Message.Headers.Get("n"); got != want {
 				t.Fatalf("%s: got %s, want %s", head, got, want)
 			}
@@ -172,21 +172,21 @@ func TestHeadersAndOptionsTakeTheFastPath(t *testing.T) {
 			t.Errorf("%+v has taken the slow path", d)
 			return api.Result{}, nil
 		})
-		p.say(`{"type":"request","ref":1,"node":"b","headers":{"a":"b"},"wait":true,"ttl":"1s","key":"k","idempotent":true}`)
+		p.send(`{"type":"request","ref":1,"node":"b","headers":{"a":"b"},"wait":true,"ttl":"1s","key":"k","idempotent":true}`)
 		(<-fast.calls).Complete(nil, "", nil, nil)
-		p.hear(frame.TypeResult)
-		p.say(`{"type":"publish","topic":"t","headers":{"a":"b"}}`)
+		p.expect(frame.TypeResult)
+		p.send(`{"type":"publish","topic":"t","headers":{"a":"b"}}`)
 		<-fast.quiet
-		p.say(`{"type":"push","node":"b","headers":{"a":"b"}}`)
+		p.send(`{"type":"push","node":"b","headers":{"a":"b"}}`)
 		<-fast.quiet
 	})
 }
 
-func TestPushesShareOnlyAnEqualLimit(t *testing.T) {
+func TestPushesShareAContextOnlyWithEqualTimeouts(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p, fast, _ := serveFastPath(t, nil)
 		const push = `{"type":"push","node":"b","timeout":%q}` + "\n"
-		p.say(push+push+push+push, "2s", "2s", "1s", "3s")
+		p.send(push+push+push+push, "2s", "2s", "1s", "3s")
 		if first, second := <-fast.quiet, <-fast.quiet; first != second {
 			t.Error("each push has its own context")
 		}
@@ -206,7 +206,7 @@ func TestSessionEndsBeforeItsKeyedAttempt(t *testing.T) {
 			isTakenOver.Store(d.First != nil)
 			return api.Result{}, ctx.Err()
 		})
-		p.say(`{"type":"send","ref":1,"node":"b","key":"k"}`)
+		p.send(`{"type":"send","ref":1,"node":"b","key":"k"}`)
 		attempt := <-fast.calls
 		end()
 		if !isTakenOver.Load() {
@@ -226,10 +226,10 @@ func TestCancelledListenerGetsNoFurtherPush(t *testing.T) {
 				t.Error("it has taken a push, which is lost with it")
 			}
 		}
-		p.say(`{"type":"listen","ref":1,"answer":true}`)
-		p.hear(frame.TypeAttached)
-		p.say(`{"type":"cancel","ref":1}`)
-		p.hear(frame.TypeEnd)
+		p.send(`{"type":"listen","ref":1,"answer":true}`)
+		p.expect(frame.TypeAttached)
+		p.send(`{"type":"cancel","ref":1}`)
+		p.expect(frame.TypeEnd)
 	})
 }
 
@@ -252,10 +252,10 @@ func TestFastPathValidatesOptions(t *testing.T) {
 				return api.Result{Receipt: api.Receipt{Members: 1, Handled: []string{"b"}}}, err
 			}
 			p, _ := serveFakeWith(t, hello, slowPath, func(cfg *session.Config) { cfg.FastPath = acceptingFastPath{} })
-			p.say("%s", c.Frame(nil))
+			p.send("%s", c.Frame(nil))
 			if c.WantAt("frame") != apitest.Rejected {
-				p.hear(frame.TypeResult)
-			} else if f := p.hear(frame.TypeFault); f.Error.Code != api.CodeUsage {
+				p.expect(frame.TypeResult)
+			} else if f := p.expect(frame.TypeFault); f.Error.Code != api.CodeUsage {
 				t.Errorf("got %+v, want a usage error", f.Error)
 			}
 		})

@@ -55,8 +55,8 @@ func listenAtFake(t *testing.T, hello, fields string, deliver deliverFunc) (*pee
 	p, _ := serveFakeWith(t, hello, deliver, func(c *session.Config) {
 		c.Agent, c.FastPath, c.IsLocal, c.HandlerTimeout = h, h, true, time.Hour
 	})
-	p.say(`{"type":"listen","ref":1,"answer":true%s}`, fields)
-	p.hear(frame.TypeAttached)
+	p.send(`{"type":"listen","ref":1,"answer":true%s}`, fields)
+	p.expect(frame.TypeAttached)
 	return p, h
 }
 
@@ -68,8 +68,8 @@ func TestSilentClientIsFrozenUntilItsNextByte(t *testing.T) {
 			if !h.isFrozen.Load() {
 				t.Fatal("it is not frozen")
 			}
-			p.hear(frame.TypePing)
-			p.say("")
+			p.expect(frame.TypePing)
+			p.send("")
 			synctest.Wait()
 			if h.isFrozen.Load() {
 				t.Fatal("it is still frozen")
@@ -89,13 +89,13 @@ func TestWorkingClientIsNeverFrozen(t *testing.T) {
 		}},
 		"it answers slowly": {helloWithPings, func(p *peer) {
 			for range 10 {
-				p.hear(frame.TypePing)
+				p.expect(frame.TypePing)
 				time.Sleep(5 * time.Second)
-				p.say("")
+				p.send("")
 			}
 		}},
 		"its one frame takes long": {helloWithPings, func(p *peer) {
-			p.say(`{"type":"push","node":"n","size":100}`)
+			p.send(`{"type":"push","node":"n","size":100}`)
 			for range 50 {
 				time.Sleep(5 * time.Second)
 				p.write([]byte("x"))
@@ -140,7 +140,7 @@ func TestSilentRemoteClientKeepsGettingPings(t *testing.T) {
 		p, _ := serveFakeWith(t, helloWithPings, nil, func(c *session.Config) { c.FastPath, c.IsLocal = new(fakeHub), false })
 		for range 5 {
 			begun := time.Now()
-			p.hear(frame.TypePing)
+			p.expect(frame.TypePing)
 			if pause := time.Since(begun); pause > 15*time.Second {
 				t.Fatalf("a ping came after %v", pause)
 			}

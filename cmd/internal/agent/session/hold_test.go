@@ -12,13 +12,13 @@ import (
 func (p *peer) hold(ref int, key, value string) {
 	p.t.Helper()
 	p.useMap("hold", ref, `"key":%q,"body":%q`, key, value)
-	p.hear(frame.TypeAttached)
+	p.expect(frame.TypeAttached)
 }
 
 func (p *peer) release(ref int) {
 	p.t.Helper()
-	p.say(`{"type":"cancel","ref":%d}`, ref)
-	p.hear(frame.TypeEnd)
+	p.send(`{"type":"cancel","ref":%d}`, ref)
+	p.expect(frame.TypeEnd)
 }
 
 func TestKeyLastsUntilItsLastHold(t *testing.T) {
@@ -42,9 +42,9 @@ func TestKeyLastsUntilItsLastHold(t *testing.T) {
 	p.set("k", "4")
 	p.set("k", "5")
 	p.useMap("delete", 1, `"key":"k"`)
-	p.hear(frame.TypeResult)
+	p.expect(frame.TypeResult)
 	p.useMap("delete", 1, `"key":"k"`)
-	p.hearFault(api.CodeRefused, "")
+	p.expectFault(api.CodeRefused, "")
 	has("2")
 
 	young.set("agent's", "6")
@@ -55,14 +55,14 @@ func TestKeyLastsUntilItsLastHold(t *testing.T) {
 	}
 }
 
-func TestHoldsLeaveRoomForWatches(t *testing.T) {
+func TestHoldsDoNotUseUpWatchCapacity(t *testing.T) {
 	t.Parallel()
 	p := startAgent(t, "a", "--map", "m:owned").connect()
 	for ref := range 300 {
 		p.hold(ref, fmt.Sprint(ref), "1")
 	}
 	p.useMap("watch", 300, `"prefix":"x"`)
-	p.hear(frame.TypeAttached)
+	p.expect(frame.TypeAttached)
 }
 
 func TestHoldsOfOneKeyAreBounded(t *testing.T) {
@@ -73,7 +73,7 @@ func TestHoldsOfOneKeyAreBounded(t *testing.T) {
 		p.hold(ref, "k", value)
 	}
 	p.useMap("hold", 63, `"key":"k","body":%q`, value)
-	p.hearFault(api.CodeBusy, "")
+	p.expectFault(api.CodeBusy, "")
 	p.release(0)
 	p.hold(63, "k", value)
 }

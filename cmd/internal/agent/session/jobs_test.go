@@ -22,28 +22,28 @@ func startWithOutbox(t *testing.T) *agent {
 // worker returns a client that answers the topic t, also in @g.
 func (a *agent) worker(hello string) *peer {
 	p := a.connectWith(hello)
-	p.say(`{"type":"listen","ref":1,"topics":["t"],"groups":["@g"],"answer":true}`)
-	p.hear(frame.TypeAttached)
+	p.send(`{"type":"listen","ref":1,"topics":["t"],"groups":["@g"],"answer":true}`)
+	p.expect(frame.TypeAttached)
 	return p
 }
 
 // store returns the ID of a new stored message.
 func (p *peer) store(fields string) string {
 	p.t.Helper()
-	p.say(`{"type":"outbox","timeout":%q,%s}`, testwait.Limit, fields)
-	return p.hear(frame.TypeResult).Stored.ID
+	p.send(`{"type":"outbox","timeout":%q,%s}`, testwait.Limit, fields)
+	return p.expect(frame.TypeResult).Stored.ID
 }
 
 // askJob writes a job frame. fields is empty, or begins with a comma.
 func (p *peer) askJob(id, fields string) {
-	p.say(`{"type":"job","ref":"job","id":%q,"timeout":%q%s}`, id, testwait.Limit, fields)
+	p.send(`{"type":"job","ref":"job","id":%q,"timeout":%q%s}`, id, testwait.Limit, fields)
 }
 
 // expectJob is askJob that returns the result, which must have that state.
 func (p *peer) expectJob(id, fields, state string) frame.FromAgent {
 	p.t.Helper()
 	p.askJob(id, fields)
-	f := p.hear(frame.TypeResult)
+	f := p.expect(frame.TypeResult)
 	if f.Job.State != state {
 		p.t.Fatalf("got %+v, want %s", f.Job, state)
 	}
@@ -67,7 +67,7 @@ func TestWhichAnswerIsAResult(t *testing.T) {
 			a := startWithOutbox(t)
 			worker, caller := a.worker(c.hello), a.connect()
 			id := caller.store(`"node":"@g","topic":"t","result":true,"attempts":1`)
-			worker.say(`{"type":"answer","ref":1,"seq":%d%s}`, worker.hear(frame.TypeMessage).Seq, c.answer)
+			worker.send(`{"type":"answer","ref":1,"seq":%d%s}`, worker.expect(frame.TypeMessage).Seq, c.answer)
 			job := caller.expectJob(id, `,"wait":true`, c.state).Job
 			if job.HasResult != c.hasResult || !c.hasResult && job.Why == "" {
 				t.Errorf("%+v", job)
@@ -79,10 +79,10 @@ func TestWhichAnswerIsAResult(t *testing.T) {
 func TestCopyGivesNoResult(t *testing.T) {
 	a := startWithOutbox(t)
 	printer, caller := a.connectWith(resultsHello), a.connect()
-	printer.say(`{"type":"listen","ref":1}`)
-	printer.hear(frame.TypeAttached)
+	printer.send(`{"type":"listen","ref":1}`)
+	printer.expect(frame.TypeAttached)
 	id := caller.store(`"node":"a","topic":"t","result":true`)
-	printer.answer(printer.hear(frame.TypeMessage), []byte("seen"))
+	printer.answer(printer.expect(frame.TypeMessage), []byte("seen"))
 	if job := caller.expectJob(id, `,"wait":true`, api.StateDone).Job; job.HasResult {
 		t.Errorf("%+v", job)
 	}
@@ -94,22 +94,22 @@ func TestJobThroughAllItsStates(t *testing.T) {
 	id := caller.store(`"node":"@g","topic":"t","result":true,"attempts":2,"delay":"1h"`)
 	attempt := func(number int, answer string) {
 		t.Helper()
-		f := worker.hear(frame.TypeMessage)
+		f := worker.expect(frame.TypeMessage)
 		if f.Message.Attempt != number || !f.Message.WantsResult {
 			t.Errorf("got %+v, want attempt %d", f.Message, number)
 		}
-		worker.say(`{"type":"answer","ref":1,"seq":%d,%s}`, f.Seq, answer)
+		worker.send(`{"type":"answer","ref":1,"seq":%d,%s}`, f.Seq, answer)
 	}
 	retry := func() {
 		caller.askJob(id, `,"action":"retry"`)
-		caller.hear(frame.TypeResult)
+		caller.expect(frame.TypeResult)
 	}
 	caller.expectJob(id, `,"wait":true,"timeout":"1ms"`, api.StateDelayed)
 	retry()
 	attempt(1, `"error":"later","not_now":true,"delay":"3h"`)
 	testwait.For(t, "the job is put off", func() bool {
 		caller.askJob(id, "")
-		return time.Until(caller.hear(frame.TypeResult).Job.At) > 2*time.Hour
+		return time.Until(caller.expect(frame.TypeResult).Job.At) > 2*time.Hour
 	})
 	retry()
 	attempt(1, `"error":"first"`)
@@ -124,31 +124,31 @@ func TestJobThroughAllItsStates(t *testing.T) {
 		t.Errorf("the result is %q", f.Reply)
 	}
 	caller.askJob(id, `,"action":"retry"`)
-	caller.hearFault(api.CodeRefused, "")
+	caller.expectFault(api.CodeRefused, "")
 }
 
-func TestWaitsFillNoWindowAndHoldUpNoStop(t *testing.T) {
+func TestJobWaitsBlockNeitherCallsNorShutdown(t *testing.T) {
 	const waits = 1100
 	a := startWithOutbox(t)
 	p := a.connect()
 	id := p.store(`"node":"away","result":true`)
 	for ref := range waits {
-		p.say(`{"type":"job","ref":%d,"id":%q,"wait":true,"timeout":"1h"}`, ref, id)
+		p.send(`{"type":"job","ref":%d,"id":%q,"wait":true,"timeout":"1h"}`, ref, id)
 	}
-	p.say(`{"type":"members"}`)
-	if members := p.hear(frame.TypeResult).Members; len(members) != 1 {
+	p.send(`{"type":"members"}`)
+	if members := p.expect(frame.TypeResult).Members; len(members) != 1 {
 		t.Errorf("%+v", members)
 	}
-	p.say(`{"type":"cancel","ref":7}`)
-	p.hearFault(api.CodeCanceled, "")
+	p.send(`{"type":"cancel","ref":7}`)
+	p.expectFault(api.CodeCanceled, "")
 
 	// This message keeps the agent stopping until the waits have ended.
 	worker := a.worker(hello)
 	p.store(`"node":"a","topic":"t"`)
-	running := worker.hear(frame.TypeMessage)
+	running := worker.expect(frame.TypeMessage)
 	go a.stop()
 	for range waits - 1 {
-		p.hearFault(api.CodeUnreachable, "")
+		p.expectFault(api.CodeUnreachable, "")
 	}
 	worker.answer(running, nil)
 }
@@ -159,12 +159,12 @@ func TestEachWaitGetsALargeResult(t *testing.T) {
 	worker, caller := a.worker(hello), a.connect()
 	id := caller.store(`"node":"a","topic":"t","result":true`)
 	for ref := range waits {
-		caller.say(`{"type":"job","ref":%d,"id":%q,"wait":true,"result":true,"timeout":"1h"}`, ref, id)
+		caller.send(`{"type":"job","ref":%d,"id":%q,"wait":true,"result":true,"timeout":"1h"}`, ref, id)
 	}
 	result := bytes.Repeat([]byte{0xff}, api.MaxMessage)
-	worker.answer(worker.hear(frame.TypeMessage), result)
+	worker.answer(worker.expect(frame.TypeMessage), result)
 	for range waits {
-		if f := caller.hear(frame.TypeResult); !bytes.Equal(f.Reply, result) {
+		if f := caller.expect(frame.TypeResult); !bytes.Equal(f.Reply, result) {
 			t.Fatalf("%d bytes, %+v", len(f.Reply), f.Job)
 		}
 	}
@@ -179,7 +179,7 @@ func TestScopesReachOnlyJobsOfTheirTopics(t *testing.T) {
 	refusals := make(map[string]bool)
 	for _, id := range []string{other, plain, "a/99"} {
 		scoped.askJob(id, `,"action":"cancel"`)
-		refusals[scoped.hearFault(api.CodeNoMessage, "").Error.Message] = true
+		refusals[scoped.expectFault(api.CodeNoMessage, "").Error.Message] = true
 	}
 	if len(refusals) != 1 {
 		t.Errorf("the refusals differ: %v", refusals)
@@ -196,21 +196,21 @@ func TestScopesReachOnlyJobsOfTheirTopics(t *testing.T) {
 	program.expectJob(plain, `,"action":"cancel"`, api.StateCancelled)
 }
 
-func TestWrongJobFrames(t *testing.T) {
+func TestInvalidJobFramesAreRejected(t *testing.T) {
 	p := startWithOutbox(t).connect()
 	for _, fields := range []string{`,"id":""`, `,"action":"stop"`, `,"action":"retry","wait":true`, `,"wait":true,"ref":null`, `,"timeout":"25h"`} {
 		p.askJob("a/1", fields)
-		p.hearFault(api.CodeUsage, "")
+		p.expectFault(api.CodeUsage, "")
 	}
 	for _, id := range []string{"17", "@g/x", strings.Repeat("x", 2000)} {
 		p.askJob(id, "")
-		p.hearFault(api.CodeNoMessage, "")
+		p.expectFault(api.CodeNoMessage, "")
 	}
-	p.say(`{"type":"outbox","node":"a","attempts":0}`)
-	p.hearFault(api.CodeUsage, api.NotDelivered)
+	p.send(`{"type":"outbox","node":"a","attempts":0}`)
+	p.expectFault(api.CodeUsage, api.NotDelivered)
 }
 
-func TestAdviceIsInTheWordsOfTheClient(t *testing.T) {
+func TestAdviceUsesTheClientsLanguage(t *testing.T) {
 	a := startWithOutbox(t)
 	for language, words := range map[string]string{
 		"python":     "members(), or use wait=True",
@@ -219,13 +219,13 @@ func TestAdviceIsInTheWordsOfTheClient(t *testing.T) {
 	} {
 		p := a.connectWith(fmt.Sprintf(`{"type":"hello","language":%q}`, language))
 		p.call(1, api.KindSend, "nobody", "t", nil)
-		if text := p.hearFault(api.CodeUnknownNode, api.NotDelivered).Error.Message; !strings.Contains(text, words) {
+		if text := p.expectFault(api.CodeUnknownNode, api.NotDelivered).Error.Message; !strings.Contains(text, words) {
 			t.Errorf("%s: %s", language, text)
 		}
 	}
 	p := a.worker(hello)
 	p.call(2, api.KindOutbox, "g", "t", nil)
-	if warning := p.hear(frame.TypeResult).Stored.Warning; !strings.Contains(warning, "@g") {
+	if warning := p.expect(frame.TypeResult).Stored.Warning; !strings.Contains(warning, "@g") {
 		t.Errorf("a group without its @ has the warning %q", warning)
 	}
 }

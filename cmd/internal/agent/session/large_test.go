@@ -75,8 +75,8 @@ func (c *crowd) connect() *peer {
 // subscribe returns a client for which these messages are on their way.
 func (c *crowd) subscribe(answers bool, bodies ...[]byte) (*peer, api.Sink) {
 	p := c.connect()
-	p.say(`{"type":"subscribe","ref":1,"topic":"t","answer":%t}`, answers)
-	p.hear(frame.TypeAttached)
+	p.send(`{"type":"subscribe","ref":1,"topic":"t","answer":%t}`, answers)
+	p.expect(frame.TypeAttached)
 	sink := <-c.sinks
 	go func() {
 		for _, body := range bodies {
@@ -96,7 +96,7 @@ func (c *crowd) checkBounds() {
 	}
 	p, began := c.connect(), time.Now()
 	p.call(1, api.KindRequest, "n", "small", make([]byte, 4000))
-	p.hear(frame.TypeResult)
+	p.expect(frame.TypeResult)
 	if waited := time.Since(began); waited > 0 {
 		c.t.Errorf("a small request has waited for %s", waited)
 	}
@@ -104,10 +104,10 @@ func (c *crowd) checkBounds() {
 
 func largeOf(n int) []byte { return bytes.Repeat([]byte{byte(n)}, large) }
 
-func (p *peer) hearBodies(bodies ...[]byte) {
+func (p *peer) expectBodies(bodies ...[]byte) {
 	p.t.Helper()
 	for i, body := range bodies {
-		if !bytes.Equal(p.hear(frame.TypeMessage).Message.Body, body) {
+		if !bytes.Equal(p.expect(frame.TypeMessage).Message.Body, body) {
 			p.t.Fatalf("message %d has another body", i)
 		}
 	}
@@ -134,34 +134,34 @@ func TestStalledSubscribersShareTheirMessages(t *testing.T) {
 		c.checkBounds()
 		time.Sleep(time.Hour)
 		for _, p := range slices.Backward(clients) {
-			p.hearBodies(bodies...)
+			p.expectBodies(bodies...)
 		}
 	})
 }
 
-func TestStalledWorkerIsTheLastToLoseItsPlace(t *testing.T) {
+func TestStalledWorkerIsEvictedLast(t *testing.T) {
 	inCrowd(t, func(t *testing.T, c *crowd) {
 		worker, _ := c.subscribe(true, largeOf(0))
 		time.Sleep(time.Hour)
-		inTheWay, _ := c.subscribe(false, largeOf(1), largeOf(2))
+		stalled, _ := c.subscribe(false, largeOf(1), largeOf(2))
 		waiting, _ := c.subscribe(false, largeOf(3))
 		time.Sleep(time.Hour)
-		if f, err := inTheWay.read(); err == nil {
+		if f, err := stalled.read(); err == nil {
 			t.Errorf("the client that was in the way got %s", f.Type)
 		}
-		waiting.hearBodies(largeOf(3))
-		worker.hearBodies(largeOf(0))
+		waiting.expectBodies(largeOf(3))
+		worker.expectBodies(largeOf(0))
 	})
 }
 
-func TestThinLinkKeepsItsPlace(t *testing.T) {
+func TestSlowReaderIsNotEvicted(t *testing.T) {
 	inCrowd(t, func(t *testing.T, c *crowd) {
-		thin, _ := c.subscribe(false, largeOf(0), largeOf(1), largeOf(2))
+		slow, _ := c.subscribe(false, largeOf(0), largeOf(1), largeOf(2))
 		c.subscribe(false, largeOf(3))
-		thin.conn.SetReadDeadline(time.Time{})
+		slow.conn.SetReadDeadline(time.Time{})
 		for range 3 * large >> 10 {
 			time.Sleep(time.Second)
-			if _, err := io.CopyN(io.Discard, thin.conn, 1<<10); err != nil {
+			if _, err := io.CopyN(io.Discard, slow.conn, 1<<10); err != nil {
 				t.Fatal(err)
 			}
 		}
@@ -173,7 +173,7 @@ func TestAbandonCountsLargeMessages(t *testing.T) {
 		bodies := [][]byte{{1}, largeOf(2), {3}, largeOf(4), {5}}
 		for read := range len(bodies) + 1 {
 			p, sink := c.subscribe(false, bodies...)
-			p.hearBodies(bodies[:read]...)
+			p.expectBodies(bodies[:read]...)
 			ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 			isWritten := sink.AwaitWritten(ctx)
 			cancel()
@@ -193,10 +193,10 @@ func TestRepliesForACrowdAreBounded(t *testing.T) {
 			synctest.Wait()
 		}
 		c.checkBounds()
-		p.hearFault(api.CodeBusy, api.Unknown)
+		p.expectFault(api.CodeBusy, api.Unknown)
 		time.Sleep(time.Minute)
 		p.call(2, api.KindRequest, "n", "t", nil)
-		p.hear(frame.TypeResult)
+		p.expect(frame.TypeResult)
 	})
 }
 
@@ -270,11 +270,11 @@ func TestUploadThatWaitsGetsPings(t *testing.T) {
 		}
 		time.Sleep(2 * time.Minute)
 		p, _ := serveFakeWith(t, helloWithPings, nil, func(cfg *session.Config) { cfg.Memory = c.memory })
-		p.say(`{"type":"push","node":"n","size":%d}`, large)
+		p.send(`{"type":"push","node":"n","size":%d}`, large)
 		time.Sleep(2 * time.Second)
 		go p.conn.Write(make([]byte, large))
 		for range 5 {
-			p.hear(frame.TypePing)
+			p.expect(frame.TypePing)
 		}
 	})
 }
@@ -303,7 +303,7 @@ func TestIncomingFramesAreBounded(t *testing.T) {
 				time.Sleep(time.Hour)
 				p := c.connect()
 				p.call(1, api.KindSend, "n", "t", largeOf(1))
-				p.hear(frame.TypeResult)
+				p.expect(frame.TypeResult)
 			}
 		})
 	}

@@ -86,11 +86,11 @@ func (a *agent) connectWith(hello string) *peer {
 	}
 	in := bufio.NewReader(conn)
 	p := newPeer(a.t, conn, in)
-	p.say("GET /v1/session HTTP/1.1\r\nHost: localhost\r\nConnection: Upgrade\r\nUpgrade: parley\r\n\r\n" + hello)
+	p.send("GET /v1/session HTTP/1.1\r\nHost: localhost\r\nConnection: Upgrade\r\nUpgrade: parley\r\n\r\n" + hello)
 	if response, err := http.ReadResponse(in, nil); err != nil || response.StatusCode != http.StatusSwitchingProtocols {
 		a.t.Fatalf("%+v, %v", response, err)
 	}
-	p.hear(frame.TypeWelcome)
+	p.expect(frame.TypeWelcome)
 	return p
 }
 
@@ -107,8 +107,8 @@ func (a *agent) connectWebsocket() *peer {
 	}
 	conn := websocket.NetConn(context.Background(), ws, websocket.MessageBinary)
 	p := newPeer(a.t, conn, conn)
-	p.say(hello)
-	p.hear(frame.TypeWelcome)
+	p.send(hello)
+	p.expect(frame.TypeWelcome)
 	return p
 }
 
@@ -117,8 +117,8 @@ func newPeer(t *testing.T, conn net.Conn, in io.Reader) *peer {
 	return &peer{t, conn, frame.NewReader(in)}
 }
 
-// say writes a line.
-func (p *peer) say(format string, args ...any) {
+// send writes a line.
+func (p *peer) send(format string, args ...any) {
 	p.t.Helper()
 	p.write(fmt.Appendf(nil, format+"\n", args...))
 }
@@ -151,8 +151,8 @@ func (p *peer) read() (f frame.FromAgent, err error) {
 	return f, err
 }
 
-// hear returns the next frame, which must be of one of these types.
-func (p *peer) hear(kinds ...string) frame.FromAgent {
+// expect returns the next frame, which must be of one of these types.
+func (p *peer) expect(kinds ...string) frame.FromAgent {
 	p.t.Helper()
 	f, err := p.read()
 	if err != nil || !slices.Contains(kinds, f.Type) {
@@ -161,10 +161,10 @@ func (p *peer) hear(kinds ...string) frame.FromAgent {
 	return f
 }
 
-// hearFault returns the next frame, which must be this fault.
-func (p *peer) hearFault(code api.Code, outcome string) frame.FromAgent {
+// expectFault returns the next frame, which must be this fault.
+func (p *peer) expectFault(code api.Code, outcome string) frame.FromAgent {
 	p.t.Helper()
-	f := p.hear(frame.TypeFault)
+	f := p.expect(frame.TypeFault)
 	if f.Error.Code != code || f.Error.Outcome != outcome {
 		p.t.Fatalf("got %+v, want %s and %q", f.Error, code, outcome)
 	}
@@ -174,30 +174,30 @@ func (p *peer) hearFault(code api.Code, outcome string) frame.FromAgent {
 // sync returns when the agent has read all earlier frames, and fails if another frame comes first.
 func (p *peer) sync() {
 	p.t.Helper()
-	p.say(hello)
-	p.hear(frame.TypeWelcome)
+	p.send(hello)
+	p.expect(frame.TypeWelcome)
 }
 
 // awaitInterest returns when the agent knows what the members subscribe to. A publish waits only a second for that.
 func (p *peer) awaitInterest() {
 	p.t.Helper()
 	testwait.For(p.t, "the subscriptions of all members are known", func() bool {
-		p.say(`{"type":"publish","topic":"unheard","acked":true,"timeout":%q}`, testwait.Limit)
-		return p.hear(frame.TypeResult, frame.TypeFault).Type == frame.TypeResult
+		p.send(`{"type":"publish","topic":"unheard","acked":true,"timeout":%q}`, testwait.Limit)
+		return p.expect(frame.TypeResult, frame.TypeFault).Type == frame.TypeResult
 	})
 }
 
 // serve makes service answer topic "t" with so many slots, also in @g, and opens the fast path from caller to it.
 func serve(caller, service *peer, to string, slots int) {
 	caller.t.Helper()
-	service.say(`{"type":"listen","ref":1,"topics":["t"],"groups":["@g"],"answer":true,"slots":%d}`, slots)
-	service.hear(frame.TypeAttached)
-	caller.say(`{"type":"request","node":%q,"topic":"t","wait":true,"timeout":%q}`, to, testwait.Limit)
+	service.send(`{"type":"listen","ref":1,"topics":["t"],"groups":["@g"],"answer":true,"slots":%d}`, slots)
+	service.expect(frame.TypeAttached)
+	caller.send(`{"type":"request","node":%q,"topic":"t","wait":true,"timeout":%q}`, to, testwait.Limit)
 	for range 20 {
-		service.answer(service.hear(frame.TypeMessage), nil)
-		caller.hear(frame.TypeResult)
+		service.answer(service.expect(frame.TypeMessage), nil)
+		caller.expect(frame.TypeResult)
 		caller.call(0, api.KindRequest, to, "t", nil)
 	}
-	service.answer(service.hear(frame.TypeMessage), nil)
-	caller.hear(frame.TypeResult)
+	service.answer(service.expect(frame.TypeMessage), nil)
+	caller.expect(frame.TypeResult)
 }

@@ -13,7 +13,7 @@ import (
 )
 
 // The request and the sessions of the protocol's page are what an agent takes and says.
-func TestSessionOfTheManual(t *testing.T) {
+func TestSessionMatchesProtocolReference(t *testing.T) {
 	t.Parallel()
 	page, err := os.ReadFile("../../../../docs/reference/protocol.md")
 	if err != nil {

@@ -17,27 +17,27 @@ import (
 // useMap says a frame for the map m, whose time does not end in a test.
 func (p *peer) useMap(verb string, ref int, fields string, args ...any) {
 	p.t.Helper()
-	p.say(`{"type":"map_%s","ref":%d,"map":"m","timeout":%q,%s}`, verb, ref, testwait.Limit, fmt.Sprintf(fields, args...))
+	p.send(`{"type":"map_%s","ref":%d,"map":"m","timeout":%q,%s}`, verb, ref, testwait.Limit, fmt.Sprintf(fields, args...))
 }
 
 func (p *peer) set(key, value string) {
 	p.t.Helper()
 	p.useMap("set", 0, `"key":%q,"body":%q`, key, value)
-	p.hear(frame.TypeResult)
+	p.expect(frame.TypeResult)
 }
 
 // get returns the value of a key, or "".
 func (p *peer) get(key string) string {
 	p.t.Helper()
 	p.useMap("get", 0, `"key":%q`, key)
-	return string(p.hear(frame.TypeResult).Reply)
+	return string(p.expect(frame.TypeResult).Reply)
 }
 
 func (p *peer) watchEmpty(ref int) {
 	p.t.Helper()
 	p.useMap("watch", ref, `"prefix":""`)
-	p.hear(frame.TypeAttached)
-	p.hear(frame.TypeReady)
+	p.expect(frame.TypeAttached)
+	p.expect(frame.TypeReady)
 }
 
 func jsonText(size int) string { return `"` + strings.Repeat("x", size-2) + `"` }
@@ -51,8 +51,8 @@ func TestMapFramesKeepTheirOrder(t *testing.T) {
 		p.useMap("get", 2*i+1, `"key":""`)
 	}
 	for i := range 100 {
-		p.hear(frame.TypeResult)
-		if f := p.hear(frame.TypeResult); string(f.Reply) != fmt.Sprint(large, i) || f.Sync != api.SyncAlone {
+		p.expect(frame.TypeResult)
+		if f := p.expect(frame.TypeResult); string(f.Reply) != fmt.Sprint(large, i) || f.Sync != api.SyncAlone {
 			t.Fatalf("get %d has %s, and is %s", i, f.Reply, f.Sync)
 		}
 	}
@@ -62,7 +62,7 @@ func TestMapFramesKeepTheirOrder(t *testing.T) {
 	}
 }
 
-func TestWrongMapFrames(t *testing.T) {
+func TestInvalidMapFramesAreRejected(t *testing.T) {
 	t.Parallel()
 	p := startAgent(t, "a", "--map", "m").connect()
 	for _, row := range []struct {
@@ -79,7 +79,7 @@ func TestWrongMapFrames(t *testing.T) {
 		{"watch", `"map":"other"`, api.CodeNoMap},
 	} {
 		p.useMap(row.verb, 1, "%s", row.fields)
-		p.hearFault(row.code, "")
+		p.expectFault(row.code, "")
 	}
 	p.watchEmpty(1)
 }
@@ -87,12 +87,12 @@ func TestWrongMapFrames(t *testing.T) {
 func TestScopesHideOtherMaps(t *testing.T) {
 	t.Parallel()
 	p := startAgent(t, "a", "--map", "m", "--map", "salaries").connectScoped("read m salariez")
-	p.say(`{"type":"maps"}`)
-	if maps := p.hear(frame.TypeResult).Maps; len(maps) != 1 || maps[0].Name != "m" {
+	p.send(`{"type":"maps"}`)
+	if maps := p.expect(frame.TypeResult).Maps; len(maps) != 1 || maps[0].Name != "m" {
 		t.Errorf("it sees %+v", maps)
 	}
-	p.say(`{"type":"map_get","map":"salariez","key":"k"}`)
-	if why := p.hearFault(api.CodeNoMap, "").Error.Message; strings.Contains(why, "salaries") {
+	p.send(`{"type":"map_get","map":"salariez","key":"k"}`)
+	if why := p.expectFault(api.CodeNoMap, "").Error.Message; strings.Contains(why, "salaries") {
 		t.Error(why)
 	}
 }
@@ -108,18 +108,18 @@ func TestSlowWatcherGetsTheLatestValue(t *testing.T) {
 	var last frame.FromAgent
 	for i := range 4 { // each is a quarter of the window
 		writer.set(fmt.Sprint(i), jsonText(256<<10))
-		last = slow.hear(frame.TypeEntry)
+		last = slow.expect(frame.TypeEntry)
 	}
 	for i := range 20 {
 		writer.set("k", fmt.Sprint(i))
 	}
 	slow.sync()
 	slow.answer(last, nil)
-	if f := slow.hear(frame.TypeEntry); string(f.Reply) != "19" {
+	if f := slow.expect(frame.TypeEntry); string(f.Reply) != "19" {
 		t.Errorf("%s is %s", *f.Key, f.Reply)
 	}
 	for seen := 0; seen < 4; {
-		f := frozen.hear(frame.TypeEntry)
+		f := frozen.expect(frame.TypeEntry)
 		if f.Seq != 0 {
 			frozen.answer(f, nil)
 		}
@@ -139,7 +139,7 @@ func TestLargeValuesReachACrowd(t *testing.T) {
 	p.watchEmpty(1)
 	value := jsonText(100 << 10)
 	a.connect().set("k", value)
-	if string(p.hear(frame.TypeEntry).Reply) != value || p.get("k") != value {
+	if string(p.expect(frame.TypeEntry).Reply) != value || p.get("k") != value {
 		t.Error("the value has changed on its way")
 	}
 }
@@ -167,7 +167,7 @@ func TestWatchEndsWithItsMapOrAgent(t *testing.T) {
 	p := a.connect()
 	endsWith := func(code api.Code) {
 		t.Helper()
-		if why := p.hear(frame.TypeEnd).Error; why == nil || why.Code != code {
+		if why := p.expect(frame.TypeEnd).Error; why == nil || why.Code != code {
 			t.Errorf("it ends with %v, want %s", why, code)
 		}
 	}

@@ -63,7 +63,7 @@ func (p *peer) countReplies(requests int) (replies int) {
 	p.t.Helper()
 	answered := make(map[frame.Ref]bool)
 	for range requests {
-		f := p.hear(frame.TypeResult, frame.TypeFault)
+		f := p.expect(frame.TypeResult, frame.TypeFault)
 		if answered[f.Ref] || f.Error != nil && (f.Error.Code != api.CodeBusy || f.Error.Outcome != api.Unknown) {
 			p.t.Fatalf("got %s", f.Append(nil))
 		}
@@ -93,9 +93,9 @@ func TestBodiesOfAllSessionsAreBounded(t *testing.T) {
 		p := connect()
 		p.call(1, api.KindSend, "slow", "t", []byte("small"))
 		p.call(2, api.KindSend, "quick", "t", make([]byte, api.MaxMessage))
-		p.hear(frame.TypeResult)
+		p.expect(frame.TypeResult)
 		p.call(3, api.KindSend, "slow", "t", make([]byte, api.MaxMessage))
 		p.call(4, api.KindSend, "slow", "t", make([]byte, api.MaxMessage))
-		p.hearFault(api.CodeBusy, api.NotDelivered)
+		p.expectFault(api.CodeBusy, api.NotDelivered)
 	})
 }
