@@ -16,7 +16,7 @@ import (
 func TestOutcomesMatchOnFastAndSlowPaths(t *testing.T) {
 	t.Parallel()
 	for _, path := range []struct{ name, to, fields string }{
-		{"name", "b", ""}, {"group", "@g", ""}, {"general", "@g", `,"owner":"o"`},
+		{"name", "b", ""}, {"group", "@g", ""}, {"slow path", "@g", `,"owner":"o"`},
 		{"options", "b", `,"headers":{"a":"b"},"wait":true,"ttl":"1h","idempotent":true`},
 	} {
 		t.Run(path.name, func(t *testing.T) {
@@ -34,19 +34,19 @@ func TestOutcomesMatchOnFastAndSlowPaths(t *testing.T) {
 			// Two slots: answers come in any order, and a third request waits for one.
 			first, second := ask(1), ask(2)
 			if m := first.Message; m.From != "a" || m.Kind != api.KindRequest || string(m.Body) != "1" || m.ID == "" || m.Remote == "" || m.Time.IsZero() {
-				t.Errorf("%+v", m)
+				t.Errorf("got %+v, want request 1 from a with an ID, address and time", m)
 			}
 			askWithin(3, testwait.Limit)
 			caller.sync()
 			service.sync()
 			service.answer(second, []byte("two"))
 			if got := caller.expect(frame.TypeResult); got.Ref != frame.NumberRef(2) || string(got.Reply) != "two" || (got.Node == "b") != (path.to == "@g") {
-				t.Errorf("%+v", got)
+				t.Errorf("got %+v, want the reply two for ref 2", got)
 			}
 			third := service.expect(frame.TypeMessage)
 			service.send(`{"type":"answer","ref":1,"seq":%d,"error":"no tea"}`, first.Seq)
 			if got := caller.expectFault(api.CodeHandlerFailed, api.HandlerFailed); got.Ref != frame.NumberRef(1) || !strings.Contains(got.Error.Message, "no tea") {
-				t.Errorf("%+v", got.Error)
+				t.Errorf("got %+v, want the handler's error for ref 1", got.Error)
 			}
 
 			service.answer(third, make([]byte, api.MaxMessage+1))
@@ -57,7 +57,7 @@ func TestOutcomesMatchOnFastAndSlowPaths(t *testing.T) {
 			caller.send(`{"type":"cancel","ref":4}`)
 			caller.expectFault(api.CodeCanceled, api.Unknown)
 			if got := service.expect(frame.TypeCancel); got.Seq != cancelled.Seq || got.Ref != cancelled.Ref {
-				t.Errorf("%+v", got)
+				t.Errorf("got %+v, want a cancel for seq %d", got, cancelled.Seq)
 			}
 			service.answer(cancelled, []byte("late"))
 			service.sync()
@@ -73,7 +73,7 @@ func TestOutcomesMatchOnFastAndSlowPaths(t *testing.T) {
 			ask(6)
 			service.conn.Close()
 			if got := caller.expect(frame.TypeFault); got.Error.Outcome != api.Unknown {
-				t.Errorf("after the end of the service: %+v", got.Error)
+				t.Errorf("after the service disconnected: got %+v, want an unknown outcome", got.Error)
 			}
 			testwait.For(t, "a request without a service is not delivered", func() bool {
 				askWithin(7, "200ms") // a group that has just lost its member is waited for
@@ -153,7 +153,7 @@ func TestPushesAndStoredMessagesKeepTheirOrder(t *testing.T) {
 			}
 			m := service.expect(frame.TypeMessage)
 			if m.Message.Kind != kind || string(m.Message.Body) != fmt.Sprint(i) {
-				t.Fatalf("%s %d: %+v", kind, i, m.Message)
+				t.Fatalf("%s %d: got %+v, want that kind and body", kind, i, m.Message)
 			}
 			service.answer(m, nil)
 		}
@@ -196,7 +196,7 @@ func TestFrameBeyondALimitFailsAlone(t *testing.T) {
 		p.send(`{"type":"push","node":"a","body":%q}`, strings.Repeat("x", 2*api.MaxMessage))
 		pushing := p.expectFault(api.CodeTooLarge, api.NotDelivered)
 		if listening.Ref != frame.NumberRef(1) || pushing.Number != 1 {
-			t.Errorf("%+v, %+v", listening, pushing)
+			t.Errorf("got faults %+v and %+v, want ref 1 and number 1", listening, pushing)
 		}
 		p.sync()
 	}
@@ -211,7 +211,7 @@ func TestBrokenFrameClosesTheSession(t *testing.T) {
 		p.send(`{"type":"send","size":1}` + "\nmore than one")
 		p.expectFault(api.CodeUsage, "")
 		if f, err := p.read(); err == nil {
-			t.Errorf("it goes on with %+v", f)
+			t.Errorf("got %+v, want the session closed", f)
 		}
 	}
 }
@@ -226,13 +226,13 @@ func TestShutdownWaitsForPendingAnswers(t *testing.T) {
 	beginStop(b, caller)
 	service.answer(m, []byte("done"))
 	if got := caller.expect(frame.TypeResult); string(got.Reply) != "done" {
-		t.Errorf("%+v", got)
+		t.Errorf("got %+v, want the reply done", got)
 	}
 	if got := service.expect(frame.TypeEnd); got.Error == nil || got.Error.Code != api.CodeUnreachable {
-		t.Errorf("%+v", got)
+		t.Errorf("got %+v, want CodeUnreachable", got)
 	}
 	if f, err := service.read(); err == nil {
-		t.Errorf("it goes on with %+v", f)
+		t.Errorf("got %+v, want the session closed", f)
 	}
 }
 
@@ -278,6 +278,6 @@ func TestCancelledWaitForAListener(t *testing.T) {
 	watcher.expect(frame.TypeMessage)
 	p.send(`{"type":"cancel","ref":1}`)
 	if f := p.expect(frame.TypeFault); f.Error.Code != api.CodeCanceled {
-		t.Errorf("%+v", f.Error)
+		t.Errorf("got %+v, want CodeCanceled", f.Error)
 	}
 }

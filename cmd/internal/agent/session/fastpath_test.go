@@ -81,7 +81,7 @@ func TestFastAndSlowPathsAgree(t *testing.T) {
 		return runOptionScenarios(a, startAgent(t, "b", "--join", a.info.Addr), timeout)
 	}
 	if fast, slow := play(fastTimeout), play(slowPathTimeout); !slices.Equal(fast, slow) {
-		t.Errorf("fast:\n%s\ngeneral:\n%s", fast, slow)
+		t.Errorf("the paths differ; fast:\n%s\nslow:\n%s", fast, slow)
 	}
 }
 
@@ -102,7 +102,7 @@ func TestCancelRacesWithAnAttempt(t *testing.T) {
 		got := caller.expect(frame.TypeResult, frame.TypeFault)
 		isCanceled := got.Error != nil && got.Error.Code == api.CodeCanceled
 		if got.Ref != frame.NumberRef(i) || !isCanceled && string(got.Reply) != fmt.Sprint(i) {
-			t.Fatalf("call %d: %+v", i, got)
+			t.Fatalf("call %d: got %+v, want its own reply or a cancellation", i, got)
 		}
 	}
 	caller.sync()
@@ -188,11 +188,11 @@ func TestPushesShareAContextOnlyWithEqualTimeouts(t *testing.T) {
 		const push = `{"type":"push","node":"b","timeout":%q}` + "\n"
 		p.send(push+push+push+push, "2s", "2s", "1s", "3s")
 		if first, second := <-fast.quiet, <-fast.quiet; first != second {
-			t.Error("each push has its own context")
+			t.Error("pushes with equal timeouts do not share a context")
 		}
 		for _, want := range []time.Duration{time.Second, 3 * time.Second} {
 			if deadline, _ := (<-fast.quiet).Deadline(); time.Until(deadline) != want {
-				t.Errorf("a push has %v, want %v", time.Until(deadline), want)
+				t.Errorf("got a push timeout of %v, want %v", time.Until(deadline), want)
 			}
 		}
 	})
@@ -210,7 +210,7 @@ func TestSessionEndsBeforeItsKeyedAttempt(t *testing.T) {
 		attempt := <-fast.calls
 		end()
 		if !isTakenOver.Load() {
-			t.Error("Deliver has not got the attempt")
+			t.Error("Deliver did not take over the attempt")
 		}
 		attempt.Complete(nil, "", nil, nil)
 	})
@@ -223,7 +223,7 @@ func TestCancelledListenerGetsNoFurtherPush(t *testing.T) {
 		p, _ := serveFakeWith(t, hello, nil, func(c *session.Config) { c.Agent = h })
 		h.onCancel = func(sink api.Sink) {
 			if sink.Offer(1, &api.Message{Kind: api.KindPush}, nil) {
-				t.Error("it has taken a push, which is lost with it")
+				t.Error("the cancelled listener accepted a push, which would be lost")
 			}
 		}
 		p.send(`{"type":"listen","ref":1,"answer":true}`)

@@ -66,13 +66,13 @@ func TestSilentClientIsFrozenUntilItsNextByte(t *testing.T) {
 		for range 2 {
 			time.Sleep(13 * time.Second)
 			if !h.isFrozen.Load() {
-				t.Fatal("it is not frozen")
+				t.Fatal("the silent client is not marked frozen")
 			}
 			p.expect(frame.TypePing)
 			p.send("")
 			synctest.Wait()
 			if h.isFrozen.Load() {
-				t.Fatal("it is still frozen")
+				t.Fatal("the client is still frozen after it sent a byte")
 			}
 		}
 	})
@@ -83,7 +83,7 @@ func TestWorkingClientIsNeverFrozen(t *testing.T) {
 		hello string
 		act   func(*peer)
 	}{
-		"it knows no pings": {hello, func(p *peer) {
+		"it does not support pings": {hello, func(p *peer) {
 			time.Sleep(time.Hour)
 			p.sync()
 		}},
@@ -113,7 +113,7 @@ func TestWorkingClientIsNeverFrozen(t *testing.T) {
 			defer p.conn.Close()
 			c.act(p)
 			if h.freezes.Load() > 0 {
-				t.Errorf("%s: it was taken for frozen", name)
+				t.Errorf("%s: the client was marked frozen", name)
 			}
 		})
 	}
@@ -129,7 +129,7 @@ func TestTimeoutOfAListener(t *testing.T) {
 		{`{"type":"hello","wording":"command"}`, "", 0},
 	} {
 		if _, h := listenAtFake(t, c.hello, c.fields, nil); h.timeout != c.want {
-			t.Errorf("%+v: it is %v", c, h.timeout)
+			t.Errorf("%+v: got timeout %v, want %v", c, h.timeout, c.want)
 		}
 	}
 }
@@ -142,7 +142,7 @@ func TestSilentRemoteClientKeepsGettingPings(t *testing.T) {
 			begun := time.Now()
 			p.expect(frame.TypePing)
 			if pause := time.Since(begun); pause > 15*time.Second {
-				t.Fatalf("a ping came after %v", pause)
+				t.Fatalf("got a ping after %v, want at most 15s", pause)
 			}
 		}
 	})

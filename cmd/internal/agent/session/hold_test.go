@@ -49,9 +49,9 @@ func TestKeyLastsUntilItsLastHold(t *testing.T) {
 
 	young.set("agent's", "6")
 	young.conn.Close()
-	testwait.For(t, "the key goes with its connection", func() bool { return p.get("k") == "" })
+	testwait.For(t, "the key is deleted with its connection", func() bool { return p.get("k") == "" })
 	if p.get("agent's") != "6" {
-		t.Error("a key that was set has gone with the connection")
+		t.Error("a key that was set, not held, was deleted with the connection")
 	}
 }
 

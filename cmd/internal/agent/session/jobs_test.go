@@ -70,7 +70,7 @@ func TestWhichAnswerIsAResult(t *testing.T) {
 			worker.send(`{"type":"answer","ref":1,"seq":%d%s}`, worker.expect(frame.TypeMessage).Seq, c.answer)
 			job := caller.expectJob(id, `,"wait":true`, c.state).Job
 			if job.HasResult != c.hasResult || !c.hasResult && job.Why == "" {
-				t.Errorf("%+v", job)
+				t.Errorf("got %+v, want HasResult = %v, and a reason if there is no result", job, c.hasResult)
 			}
 		})
 	}
@@ -84,7 +84,7 @@ func TestCopyGivesNoResult(t *testing.T) {
 	id := caller.store(`"node":"a","topic":"t","result":true`)
 	printer.answer(printer.expect(frame.TypeMessage), []byte("seen"))
 	if job := caller.expectJob(id, `,"wait":true`, api.StateDone).Job; job.HasResult {
-		t.Errorf("%+v", job)
+		t.Errorf("got %+v, want no result", job)
 	}
 }
 
@@ -107,7 +107,7 @@ func TestJobThroughAllItsStates(t *testing.T) {
 	caller.expectJob(id, `,"wait":true,"timeout":"1ms"`, api.StateDelayed)
 	retry()
 	attempt(1, `"error":"later","not_now":true,"delay":"3h"`)
-	testwait.For(t, "the job is put off", func() bool {
+	testwait.For(t, "the job is postponed", func() bool {
 		caller.askJob(id, "")
 		return time.Until(caller.expect(frame.TypeResult).Job.At) > 2*time.Hour
 	})
@@ -115,13 +115,13 @@ func TestJobThroughAllItsStates(t *testing.T) {
 	attempt(1, `"error":"first"`)
 	attempt(2, `"error":"second"`)
 	if job := caller.expectJob(id, `,"wait":true`, api.StateFailed).Job; job.Reason != "failed" || !strings.Contains(job.Why, "second") {
-		t.Errorf("%+v", job)
+		t.Errorf("got %+v, want a job that failed with the second error", job)
 	}
 	retry()
 	attempt(1, `"body":"9"`)
 	caller.expectJob(id, `,"wait":true`, api.StateDone)
 	if f := caller.expectJob(id, `,"action":"cancel","result":true`, api.StateDone); string(f.Reply) != "9" {
-		t.Errorf("the result is %q", f.Reply)
+		t.Errorf("got result %q, want 9", f.Reply)
 	}
 	caller.askJob(id, `,"action":"retry"`)
 	caller.expectFault(api.CodeRefused, "")
@@ -137,7 +137,7 @@ func TestJobWaitsBlockNeitherCallsNorShutdown(t *testing.T) {
 	}
 	p.send(`{"type":"members"}`)
 	if members := p.expect(frame.TypeResult).Members; len(members) != 1 {
-		t.Errorf("%+v", members)
+		t.Errorf("got members %+v, want one", members)
 	}
 	p.send(`{"type":"cancel","ref":7}`)
 	p.expectFault(api.CodeCanceled, "")
@@ -165,7 +165,7 @@ func TestEachWaitGetsALargeResult(t *testing.T) {
 	worker.answer(worker.expect(frame.TypeMessage), result)
 	for range waits {
 		if f := caller.expect(frame.TypeResult); !bytes.Equal(f.Reply, result) {
-			t.Fatalf("%d bytes, %+v", len(f.Reply), f.Job)
+			t.Fatalf("got %d bytes and %+v, want the full result", len(f.Reply), f.Job)
 		}
 	}
 }
@@ -189,7 +189,7 @@ func TestScopesReachOnlyJobsOfTheirTopics(t *testing.T) {
 	})
 	for _, f := range []frame.FromAgent{scoped.expectJob(own, "", api.StateWaiting), scoped.expectJob(own, `,"action":"cancel"`, api.StateCancelled)} {
 		if text := f.Append(nil); bytes.Contains(text, []byte("secret")) {
-			t.Errorf("%s", text)
+			t.Errorf("the response reveals the secret: %s", text)
 		}
 	}
 	program.expectJob(plain, "", api.StateWaiting)
@@ -220,12 +220,12 @@ func TestAdviceUsesTheClientsLanguage(t *testing.T) {
 		p := a.connectWith(fmt.Sprintf(`{"type":"hello","language":%q}`, language))
 		p.call(1, api.KindSend, "nobody", "t", nil)
 		if text := p.expectFault(api.CodeUnknownNode, api.NotDelivered).Error.Message; !strings.Contains(text, words) {
-			t.Errorf("%s: %s", language, text)
+			t.Errorf("%s: got %s, want %q", language, text, words)
 		}
 	}
 	p := a.worker(hello)
 	p.call(2, api.KindOutbox, "g", "t", nil)
 	if warning := p.expect(frame.TypeResult).Stored.Warning; !strings.Contains(warning, "@g") {
-		t.Errorf("a group without its @ has the warning %q", warning)
+		t.Errorf("group name without @: got warning %q, want a suggestion of @g", warning)
 	}
 }

@@ -48,7 +48,7 @@ func inCrowdWith(t *testing.T, memory int, test func(*testing.T, *crowd)) {
 		}
 		t.Cleanup(func() {
 			if used := c.node.Used(); used != 0 {
-				t.Errorf("the ended sessions hold %d bytes", used)
+				t.Errorf("the closed sessions hold %d bytes, want 0", used)
 			}
 		})
 		for range 64 {
@@ -92,13 +92,13 @@ func (c *crowd) checkBounds() {
 	c.t.Helper()
 	synctest.Wait()
 	if used := c.node.Used(); used > c.node.Limit()*3/4 {
-		c.t.Errorf("the sessions hold %d bytes", used)
+		c.t.Errorf("the sessions hold %d bytes, want at most 3/4 of the budget", used)
 	}
 	p, began := c.connect(), time.Now()
 	p.call(1, api.KindRequest, "n", "small", make([]byte, 4000))
 	p.expect(frame.TypeResult)
 	if waited := time.Since(began); waited > 0 {
-		c.t.Errorf("a small request has waited for %s", waited)
+		c.t.Errorf("a small request waited for %s, want no wait", waited)
 	}
 }
 
@@ -108,7 +108,7 @@ func (p *peer) expectBodies(bodies ...[]byte) {
 	p.t.Helper()
 	for i, body := range bodies {
 		if !bytes.Equal(p.expect(frame.TypeMessage).Message.Body, body) {
-			p.t.Fatalf("message %d has another body", i)
+			p.t.Fatalf("message %d has the wrong body", i)
 		}
 	}
 }
@@ -147,7 +147,7 @@ func TestStalledWorkerIsEvictedLast(t *testing.T) {
 		waiting, _ := c.subscribe(false, largeOf(3))
 		time.Sleep(time.Hour)
 		if f, err := stalled.read(); err == nil {
-			t.Errorf("the client that was in the way got %s", f.Type)
+			t.Errorf("the stalled subscriber got %s, want it disconnected", f.Type)
 		}
 		waiting.expectBodies(largeOf(3))
 		worker.expectBodies(largeOf(0))
@@ -178,7 +178,7 @@ func TestAbandonCountsLargeMessages(t *testing.T) {
 			isWritten := sink.AwaitWritten(ctx)
 			cancel()
 			if unwritten := sink.Abandon(); unwritten != len(bodies)-read || isWritten != (unwritten == 0) {
-				t.Errorf("after %d messages: %d are unwritten, and AwaitWritten is %t", read, unwritten, isWritten)
+				t.Errorf("after reading %d messages: got %d unwritten and AwaitWritten = %t, want %d unwritten", read, unwritten, isWritten, len(bodies)-read)
 			}
 		}
 	})
@@ -248,7 +248,7 @@ func TestSlowUploadsDelayNoQuickOne(t *testing.T) {
 				}
 				for _, done := range quick {
 					if ok := <-done; !ok || time.Since(began) > time.Second/2 {
-						t.Errorf("%+v: a quick upload took %v; result: %t", slow, time.Since(began), ok)
+						t.Errorf("%+v: a quick upload took %v with success = %t, want success within 500ms", slow, time.Since(began), ok)
 					}
 				}
 			}
@@ -297,7 +297,7 @@ func TestIncomingFramesAreBounded(t *testing.T) {
 			}
 			c.checkBounds()
 			if taken.Load() > nodeMemory*3/4 {
-				t.Errorf("%.50s: the sessions have read %d bytes", text, taken.Load())
+				t.Errorf("%.50s: the sessions read %d bytes, want at most 3/4 of the budget", text, taken.Load())
 			}
 			if !strings.Contains(text, "stuck") {
 				time.Sleep(time.Hour)

@@ -88,7 +88,7 @@ func (a *agent) connectWith(hello string) *peer {
 	p := newPeer(a.t, conn, in)
 	p.send("GET /v1/session HTTP/1.1\r\nHost: localhost\r\nConnection: Upgrade\r\nUpgrade: parley\r\n\r\n" + hello)
 	if response, err := http.ReadResponse(in, nil); err != nil || response.StatusCode != http.StatusSwitchingProtocols {
-		a.t.Fatalf("%+v, %v", response, err)
+		a.t.Fatalf("got %+v, %v; want status 101", response, err)
 	}
 	p.expect(frame.TypeWelcome)
 	return p

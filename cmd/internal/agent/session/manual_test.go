@@ -39,7 +39,7 @@ func TestSessionMatchesProtocolReference(t *testing.T) {
 		}
 		in.Scan()
 		if got := "< " + in.Text() + "\n"; varying.ReplaceAllString(got, "$1") != varying.ReplaceAllString(line, "$1") {
-			t.Fatalf("the agent says\n%sand the page\n%s(%v)", got, line, in.Err())
+			t.Fatalf("got\n%swant, as on the page,\n%s(%v)", got, line, in.Err())
 		}
 	}
 }

@@ -53,7 +53,7 @@ func TestMapFramesKeepTheirOrder(t *testing.T) {
 	for i := range 100 {
 		p.expect(frame.TypeResult)
 		if f := p.expect(frame.TypeResult); string(f.Reply) != fmt.Sprint(large, i) || f.Sync != api.SyncAlone {
-			t.Fatalf("get %d has %s, and is %s", i, f.Reply, f.Sync)
+			t.Fatalf("get %d: got %s with sync state %s, want the value just set and SyncAlone", i, f.Reply, f.Sync)
 		}
 	}
 	p.set("k", "null")
@@ -89,11 +89,11 @@ func TestScopesHideOtherMaps(t *testing.T) {
 	p := startAgent(t, "a", "--map", "m", "--map", "salaries").connectScoped("read m salariez")
 	p.send(`{"type":"maps"}`)
 	if maps := p.expect(frame.TypeResult).Maps; len(maps) != 1 || maps[0].Name != "m" {
-		t.Errorf("it sees %+v", maps)
+		t.Errorf("got maps %+v, want only m", maps)
 	}
 	p.send(`{"type":"map_get","map":"salariez","key":"k"}`)
 	if why := p.expectFault(api.CodeNoMap, "").Error.Message; strings.Contains(why, "salaries") {
-		t.Error(why)
+		t.Errorf("the fault reveals another map: %s", why)
 	}
 }
 
@@ -116,7 +116,7 @@ func TestSlowWatcherGetsTheLatestValue(t *testing.T) {
 	slow.sync()
 	slow.answer(last, nil)
 	if f := slow.expect(frame.TypeEntry); string(f.Reply) != "19" {
-		t.Errorf("%s is %s", *f.Key, f.Reply)
+		t.Errorf("got %s = %s, want the latest value 19", *f.Key, f.Reply)
 	}
 	for seen := 0; seen < 4; {
 		f := frozen.expect(frame.TypeEntry)
@@ -140,7 +140,7 @@ func TestLargeValuesReachACrowd(t *testing.T) {
 	value := jsonText(100 << 10)
 	a.connect().set("k", value)
 	if string(p.expect(frame.TypeEntry).Reply) != value || p.get("k") != value {
-		t.Error("the value has changed on its way")
+		t.Error("the value was corrupted in transit")
 	}
 }
 
@@ -168,19 +168,19 @@ func TestWatchEndsWithItsMapOrAgent(t *testing.T) {
 	endsWith := func(code api.Code) {
 		t.Helper()
 		if why := p.expect(frame.TypeEnd).Error; why == nil || why.Code != code {
-			t.Errorf("it ends with %v, want %s", why, code)
+			t.Errorf("the watch closed with %v, want %s", why, code)
 		}
 	}
 
 	p.watchEmpty(1)
 	if keys := reload(`map = ["m:1h"]`); len(keys) != 1 {
-		t.Errorf("after a new option, %q need a restart", keys)
+		t.Errorf("after a new map option: got NeedRestart %q, want one key", keys)
 	}
 	p.sync()
 	reload("")
 	endsWith(api.CodeNoMap)
 	if keys := reload(`map = ["m", "n"]`); len(keys) != 0 {
-		t.Errorf("after a new map, %q need a restart", keys)
+		t.Errorf("after a new map: got NeedRestart %q, want none", keys)
 	}
 	p.watchEmpty(1)
 	a.stop()

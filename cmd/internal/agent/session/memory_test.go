@@ -21,7 +21,7 @@ func shareMemory(t *testing.T, deliver deliverFunc) (node *budget.Budget, connec
 	memory := session.NewMemory(node)
 	t.Cleanup(func() {
 		if node.Used() != 0 {
-			t.Errorf("the ended sessions hold %d bytes", node.Used())
+			t.Errorf("the closed sessions hold %d bytes, want 0", node.Used())
 		}
 	})
 	return node, func() *peer {
@@ -47,10 +47,10 @@ func TestFrozenClientsLoseTheirRepliesToOneThatReads(t *testing.T) {
 			clients = append(clients, p)
 		}
 		if used := node.Used(); used < requests*size || used > nodeMemory/2 {
-			t.Errorf("the sessions hold %d bytes", used)
+			t.Errorf("the sessions hold %d bytes, want %d to %d", used, requests*size, nodeMemory/2)
 		}
 		if got := clients[9].countReplies(requests); got != requests {
-			t.Errorf("the latest client got %d replies", got)
+			t.Errorf("the latest client got %d replies, want %d", got, requests)
 		}
 		if got := clients[0].countReplies(requests); got == requests {
 			t.Error("the first client has kept all its replies")
@@ -65,7 +65,7 @@ func (p *peer) countReplies(requests int) (replies int) {
 	for range requests {
 		f := p.expect(frame.TypeResult, frame.TypeFault)
 		if answered[f.Ref] || f.Error != nil && (f.Error.Code != api.CodeBusy || f.Error.Outcome != api.Unknown) {
-			p.t.Fatalf("got %s", f.Append(nil))
+			p.t.Fatalf("got %s, want one reply or busy fault per request", f.Append(nil))
 		}
 		answered[f.Ref] = true
 		if f.Error == nil {
@@ -87,7 +87,7 @@ func TestBodiesOfAllSessionsAreBounded(t *testing.T) {
 			taken += p.flood(`{"type":"push","node":"slow","size":10000}` + "\n" + strings.Repeat("x", 10000))
 		}
 		if taken > nodeMemory/2 {
-			t.Errorf("they have taken %d bytes", taken)
+			t.Errorf("the sessions read %d bytes, want at most half of the budget", taken)
 		}
 
 		p := connect()

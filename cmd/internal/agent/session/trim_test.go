@@ -30,7 +30,7 @@ func TestIdleSessionKeepsNoLargeBuffers(t *testing.T) {
 			synctest.Wait()
 			frames, publishes := cap(o.buf)+cap(o.spare), l.waiting.capacity()+l.spare.capacity()
 			if frames > assuredBytes || publishes > assuredBytes {
-				t.Errorf("after burst %d it keeps %d bytes for frames and %d for publishes", burst, frames, publishes)
+				t.Errorf("after burst %d the session keeps %d bytes for frames and %d for publishes, want at most assuredBytes each", burst, frames, publishes)
 			}
 		}
 	})
