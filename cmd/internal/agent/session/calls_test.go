@@ -12,7 +12,6 @@ import (
 	"github.com/parley-mesh/parley/internal/testutil/testwait"
 )
 
-// The fast path, by name and by group, and the slow path give the same outcomes.
 func TestOutcomesMatchOnFastAndSlowPaths(t *testing.T) {
 	t.Parallel()
 	for _, path := range []struct{ name, to, fields string }{
@@ -31,7 +30,7 @@ func TestOutcomesMatchOnFastAndSlowPaths(t *testing.T) {
 				return service.expect(frame.TypeMessage)
 			}
 
-			// Two slots: answers come in any order, and a third request waits for one.
+			// With two slots, answers may arrive in any order, and a third request waits for a free slot.
 			first, second := ask(1), ask(2)
 			if m := first.Message; m.From != "a" || m.Kind != api.KindRequest || string(m.Body) != "1" || m.ID == "" || m.Remote == "" || m.Time.IsZero() {
 				t.Errorf("got %+v, want request 1 from a with an ID, address and time", m)
@@ -76,7 +75,7 @@ func TestOutcomesMatchOnFastAndSlowPaths(t *testing.T) {
 				t.Errorf("after the service disconnected: got %+v, want an unknown outcome", got.Error)
 			}
 			testwait.For(t, "a request without a service is not delivered", func() bool {
-				askWithin(7, "200ms") // a group that has just lost its member is waited for
+				askWithin(7, "200ms") // a call waits for a group that has just lost its last member
 				return caller.expect(frame.TypeFault).Error.Outcome == api.NotDelivered
 			})
 		})
@@ -87,7 +86,7 @@ func TestTimeout(t *testing.T) {
 	a, b := startPair(t)
 	caller, service := a.connect(), b.connect()
 	serve(caller, service, "b", 1)
-	for timeout := 100; ; timeout *= 2 { // on a starved machine it can end before the service has the message
+	for timeout := 100; ; timeout *= 2 { // on a starved machine the timeout can expire before the service gets the message
 		caller.send(`{"type":"request","ref":1,"node":"b","topic":"t","timeout":"%dms"}`, timeout)
 		if got := caller.expect(frame.TypeFault); got.Error.Code == api.CodeTimeout && got.Error.Outcome == api.Unknown {
 			break
@@ -101,7 +100,7 @@ func TestTimeout(t *testing.T) {
 	}
 }
 
-// Each reply belongs to its request, with the whole window in use and bodies up to the limit.
+// Each reply must match its request, even with the whole window in use and bodies of the maximum size.
 func TestFullWindow(t *testing.T) {
 	a, b := startPair(t)
 	for transport, connect := range map[string]func(*agent) *peer{"socket": (*agent).connect, "websocket": (*agent).connectWebsocket} {
@@ -125,7 +124,7 @@ func TestFullWindow(t *testing.T) {
 			m := service.expect(frame.TypeMessage)
 			service.answer(m, m.Message.Body)
 		}
-		for range calls { // not in turns: on a starved machine, so many round trips outlast the calls' timeout
+		for range calls { // not interleaved, because on a starved machine that many round trips would exceed the calls' timeout
 			got := caller.expect(frame.TypeResult)
 			if i, _ := got.Ref.Number(); !bytes.Equal(got.Reply, body(i)) {
 				t.Fatalf("%s: call %d has the reply %.20q", transport, i, got.Reply)
@@ -216,7 +215,7 @@ func TestBrokenFrameClosesTheSession(t *testing.T) {
 	}
 }
 
-// A stopping agent waits for the answers under way, and then ends its sessions in order.
+// A stopping agent waits for pending answers, and then closes its sessions gracefully.
 func TestShutdownWaitsForPendingAnswers(t *testing.T) {
 	a, b := startPair(t)
 	caller, service := a.connect(), b.connect()
@@ -236,7 +235,7 @@ func TestShutdownWaitsForPendingAnswers(t *testing.T) {
 	}
 }
 
-// beginStop stops the agent b, and returns when it rejects calls.
+// beginStop starts the shutdown of b, and returns once b rejects calls.
 func beginStop(b *agent, caller *peer) {
 	go b.stop()
 	testwait.For(b.t, "b rejects calls", func() bool {
@@ -245,7 +244,8 @@ func beginStop(b *agent, caller *peer) {
 	})
 }
 
-// A goodbye promises that the unanswered calls were not started, so it must follow even a reply that waits for the client.
+// A goodbye promises that the unanswered calls were not started, so it must come after every reply, even one that the
+// client has yet to read.
 func TestGoodbyeFollowsEveryResponse(t *testing.T) {
 	t.Parallel()
 	a := startAgent(t, "a")

@@ -22,7 +22,7 @@ import (
 // A timeout of more than an hour keeps a call off the sender's fast path.
 const fastTimeout, slowPathTimeout = "1h", "2h"
 
-// runOptionScenarios returns all that a caller hears of requests with options.
+// runOptionScenarios makes requests with various options, and returns every response that the caller receives.
 func runOptionScenarios(a, b *agent, timeout string) (responses []string) {
 	caller, service := a.connect(), b.connect()
 	serve(caller, service, "b", 1)
@@ -31,7 +31,7 @@ func runOptionScenarios(a, b *agent, timeout string) (responses []string) {
 	}
 	note := func(f frame.FromAgent) { responses = append(responses, string(f.Append(f.Reply))) }
 
-	// A message with a key outlives a cancel, while its place in the window is used again.
+	// A keyed message outlives a cancel, and its slot in the window is reused.
 	ask(caller, "t", `"key":"1"`, "x")
 	held := service.expect(frame.TypeMessage)
 	caller.send(`{"type":"cancel","ref":1}`)
@@ -42,7 +42,7 @@ func runOptionScenarios(a, b *agent, timeout string) (responses []string) {
 	service.answer(held, []byte("one"))
 	note(caller.expect(frame.TypeResult))
 
-	// It also outlives its connection. Meanwhile another message expires behind it.
+	// A keyed message also outlives its connection. Another message expires in the queue behind it.
 	gone := a.connect()
 	ask(gone, "t", `"key":"2"`, "x")
 	held = service.expect(frame.TypeMessage)
@@ -53,7 +53,7 @@ func runOptionScenarios(a, b *agent, timeout string) (responses []string) {
 	ask(caller, "t", `"key":"2"`, "x")
 	note(caller.expect(frame.TypeResult))
 
-	// The rejection of the second message shows that the first has been rejected too, and waits.
+	// The rejection of the second message shows that the first was rejected too and is waiting for a listener.
 	ask(caller, "later", `"wait":true,"key":"3","headers":{"a":"b"}`, "x")
 	ask(caller, "later", `"idempotent":true`, "overwrites")
 	note(caller.expectFault(api.CodeNoListener, api.NotDelivered))
@@ -65,7 +65,7 @@ func runOptionScenarios(a, b *agent, timeout string) (responses []string) {
 
 	ask(caller, "never", `"wait":true`, "x")
 	caller.send(`{"type":"cancel","ref":1}`)
-	responses = append(responses, string(caller.expect(frame.TypeFault).Error.Code)) // its outcome depends on the moment
+	responses = append(responses, string(caller.expect(frame.TypeFault).Error.Code)) // the outcome depends on timing, so record only the code
 
 	ask(caller, "t", `"owner":"o"`, "x")
 	note(caller.expectFault(api.CodeUsage, api.NotDelivered))
@@ -85,7 +85,7 @@ func TestFastAndSlowPathsAgree(t *testing.T) {
 	}
 }
 
-// Each call gets one answer, and that is its own, whenever it is cancelled.
+// Each call gets exactly one response, its own, no matter when it is cancelled.
 func TestCancelRacesWithAnAttempt(t *testing.T) {
 	a, b := startPair(t)
 	caller, service := a.connect(), b.connect()
@@ -108,7 +108,6 @@ func TestCancelRacesWithAnAttempt(t *testing.T) {
 	caller.sync()
 }
 
-// Quiet messages keep their order and their own headers while they change between the ways.
 func TestQuietMessagesKeepOrderAndHeadersAcrossPaths(t *testing.T) {
 	a, b := startPair(t)
 	caller, service := a.connect(), b.connect()
@@ -137,7 +136,7 @@ func TestQuietMessagesKeepOrderAndHeadersAcrossPaths(t *testing.T) {
 	}
 }
 
-// fakeFastPath takes all messages, and leaves the completion of calls to the test.
+// fakeFastPath accepts all messages, and lets the test complete the calls.
 type fakeFastPath struct {
 	session.FastPath
 	calls chan unicast.Completion
@@ -198,7 +197,7 @@ func TestPushesShareAContextOnlyWithEqualTimeouts(t *testing.T) {
 	})
 }
 
-// The server, which has a budget for them, takes over the keyed messages of a client that has gone.
+// When a client disconnects, the server takes over its keyed messages and charges them to its own budget.
 func TestSessionEndsBeforeItsKeyedAttempt(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var isTakenOver atomic.Bool
@@ -216,7 +215,7 @@ func TestSessionEndsBeforeItsKeyedAttempt(t *testing.T) {
 	})
 }
 
-// An answer can free the slot before the hub has learnt of the cancel.
+// An answer can free the slot before the hub has seen the cancel.
 func TestCancelledListenerGetsNoFurtherPush(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		h := new(fakeHub)

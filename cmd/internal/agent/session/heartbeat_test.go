@@ -134,7 +134,7 @@ func TestTimeoutOfAListener(t *testing.T) {
 	}
 }
 
-// A proxy closes a connection on which nothing moves, also that of a client that only sends.
+// Proxies close idle connections, so even a client that only sends messages needs pings.
 func TestSilentRemoteClientKeepsGettingPings(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p, _ := serveFakeWith(t, helloWithPings, nil, func(c *session.Config) { c.FastPath, c.IsLocal = new(fakeHub), false })

@@ -27,7 +27,7 @@ func (a *agent) worker(hello string) *peer {
 	return p
 }
 
-// store returns the ID of a new stored message.
+// store stores a message in the outbox and returns its ID.
 func (p *peer) store(fields string) string {
 	p.t.Helper()
 	p.send(`{"type":"outbox","timeout":%q,%s}`, testwait.Limit, fields)
@@ -39,7 +39,7 @@ func (p *peer) askJob(id, fields string) {
 	p.send(`{"type":"job","ref":"job","id":%q,"timeout":%q%s}`, id, testwait.Limit, fields)
 }
 
-// expectJob is askJob that returns the result, which must have that state.
+// expectJob calls askJob and returns the result, which must have the given state.
 func (p *peer) expectJob(id, fields, state string) frame.FromAgent {
 	p.t.Helper()
 	p.askJob(id, fields)
@@ -142,7 +142,7 @@ func TestJobWaitsBlockNeitherCallsNorShutdown(t *testing.T) {
 	p.send(`{"type":"cancel","ref":7}`)
 	p.expectFault(api.CodeCanceled, "")
 
-	// This message keeps the agent stopping until the waits have ended.
+	// This running job delays the shutdown until the waits have been answered.
 	worker := a.worker(hello)
 	p.store(`"node":"a","topic":"t"`)
 	running := worker.expect(frame.TypeMessage)

@@ -19,16 +19,17 @@ import (
 	"github.com/parley-mesh/parley/internal/limit/budget"
 )
 
-// large is a body of which the rooms of nodeMemory hold three to six.
+// large is a body size such that each memory pool of a nodeMemory budget holds three to six bodies.
 const large = 256 << 10
 
-// crowd is more remote clients than may have large buffers. Its agent's replies are large, unless their topic is "small".
+// crowd is a fake agent with more remote clients than may have large buffers. Its replies are large unless the topic
+// is "small".
 type crowd struct {
 	fakeAgent
 	t      *testing.T
 	node   *budget.Budget
 	memory *session.Memory
-	sinks  chan api.Sink // of the subscriptions
+	sinks  chan api.Sink // receives the sink of each subscription
 }
 
 func inCrowd(t *testing.T, test func(*testing.T, *crowd)) { inCrowdWith(t, nodeMemory, test) }
@@ -72,7 +73,7 @@ func (c *crowd) connect() *peer {
 	return p
 }
 
-// subscribe returns a client for which these messages are on their way.
+// subscribe connects a subscriber and queues the given messages for it.
 func (c *crowd) subscribe(answers bool, bodies ...[]byte) (*peer, api.Sink) {
 	p := c.connect()
 	p.send(`{"type":"subscribe","ref":1,"topic":"t","answer":%t}`, answers)
@@ -87,7 +88,7 @@ func (c *crowd) subscribe(answers bool, bodies ...[]byte) (*peer, api.Sink) {
 	return p, sink
 }
 
-// checkBounds fails if the sessions hold too much, or a small request has to wait.
+// checkBounds fails the test if the sessions hold too much memory or a small request has to wait.
 func (c *crowd) checkBounds() {
 	c.t.Helper()
 	synctest.Wait()
@@ -200,7 +201,8 @@ func TestRepliesForACrowdAreBounded(t *testing.T) {
 	})
 }
 
-// upload sends a large frame: the burst at once, and then 4 KiB after each pause. The channel tells whether it had a result.
+// upload sends a large frame: burst bytes first, and then 4 KiB after each pause. The channel reports whether the
+// call succeeded.
 func (c *crowd) upload(isRaw bool, burst int, pause time.Duration) <-chan bool {
 	const head = `{"type":"send","ref":1,"node":"n",`
 	body := strings.Repeat("x", large)
@@ -212,7 +214,7 @@ func (c *crowd) upload(isRaw bool, burst int, pause time.Duration) <-chan bool {
 	p.conn.SetWriteDeadline(time.Time{})
 	go func() {
 		for n := burst; text != ""; n = min(len(text), 4<<10) {
-			_, _ = io.WriteString(p.conn, text[:n]) // the read fails too
+			_, _ = io.WriteString(p.conn, text[:n]) // if this fails, so does the read below
 			text = text[n:]
 			time.Sleep(pause)
 		}
@@ -261,7 +263,7 @@ func TestSlowUploadsDelayNoQuickOne(t *testing.T) {
 	}
 }
 
-// A client gives up an agent that is silent for a minute.
+// A client disconnects from an agent that is silent for a minute.
 func TestUploadThatWaitsGetsPings(t *testing.T) {
 	inCrowd(t, func(t *testing.T, c *crowd) {
 		for range 10 {

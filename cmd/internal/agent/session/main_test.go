@@ -33,7 +33,7 @@ func TestMain(m *testing.M) {
 type agent struct {
 	t    *testing.T
 	info api.Info
-	stop func() // returns when it has ended
+	stop func() // returns once the agent has exited
 }
 
 func startAgent(t *testing.T, name string, flags ...string) *agent {
@@ -76,7 +76,7 @@ type peer struct {
 
 const hello = `{"type":"hello","raw":true}`
 
-// connect opens a session at the unix socket, with its first frame right behind the request.
+// connect opens a session on the Unix socket, and sends the hello frame together with the upgrade request.
 func (a *agent) connect() *peer { return a.connectWith(hello) }
 
 func (a *agent) connectWith(hello string) *peer {
@@ -117,7 +117,7 @@ func newPeer(t *testing.T, conn net.Conn, in io.Reader) *peer {
 	return &peer{t, conn, frame.NewReader(in)}
 }
 
-// send writes a line.
+// send writes a formatted line.
 func (p *peer) send(format string, args ...any) {
 	p.t.Helper()
 	p.write(fmt.Appendf(nil, format+"\n", args...))
@@ -131,7 +131,7 @@ func (p *peer) write(b []byte) {
 	}
 }
 
-// call writes a message whose time does not end in a test.
+// call sends a message with a timeout that is long enough for any test.
 func (p *peer) call(ref uint64, kind, node, topic string, body []byte) {
 	p.t.Helper()
 	f := frame.Message(frame.NumberRef(ref), api.Delivery{Kind: kind, SendOptions: api.SendOptions{Node: node, Topic: topic}, Body: body}, testwait.Limit)
@@ -151,7 +151,7 @@ func (p *peer) read() (f frame.FromAgent, err error) {
 	return f, err
 }
 
-// expect returns the next frame, which must be of one of these types.
+// expect returns the next frame, which must have one of the given types.
 func (p *peer) expect(kinds ...string) frame.FromAgent {
 	p.t.Helper()
 	f, err := p.read()
@@ -161,7 +161,7 @@ func (p *peer) expect(kinds ...string) frame.FromAgent {
 	return f
 }
 
-// expectFault returns the next frame, which must be this fault.
+// expectFault returns the next frame, which must be a fault with the given code and outcome.
 func (p *peer) expectFault(code api.Code, outcome string) frame.FromAgent {
 	p.t.Helper()
 	f := p.expect(frame.TypeFault)
@@ -178,7 +178,8 @@ func (p *peer) sync() {
 	p.expect(frame.TypeWelcome)
 }
 
-// awaitInterest returns when the agent knows what the members subscribe to. A publish waits only a second for that.
+// awaitInterest waits until the agent knows the subscriptions of all members. A publish itself waits only a second
+// for that.
 func (p *peer) awaitInterest() {
 	p.t.Helper()
 	testwait.For(p.t, "the subscriptions of all members are known", func() bool {
@@ -187,7 +188,8 @@ func (p *peer) awaitInterest() {
 	})
 }
 
-// serve makes service answer topic "t" with so many slots, also in @g, and opens the fast path from caller to it.
+// serve makes service answer topic "t" with the given number of slots, also in @g, and warms up the fast path from
+// caller to service.
 func serve(caller, service *peer, to string, slots int) {
 	caller.t.Helper()
 	service.send(`{"type":"listen","ref":1,"topics":["t"],"groups":["@g"],"answer":true,"slots":%d}`, slots)

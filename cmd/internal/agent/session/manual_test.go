@@ -12,7 +12,6 @@ import (
 	"github.com/parley-mesh/parley/internal/testutil/testwait"
 )
 
-// The request and the sessions of the protocol's page are what an agent takes and says.
 func TestSessionMatchesProtocolReference(t *testing.T) {
 	t.Parallel()
 	page, err := os.ReadFile("../../../../docs/reference/protocol.md")

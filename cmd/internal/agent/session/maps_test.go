@@ -14,7 +14,7 @@ import (
 	"github.com/parley-mesh/parley/internal/testutil/testwait"
 )
 
-// useMap says a frame for the map m, whose time does not end in a test.
+// useMap sends a frame for the map m, with a timeout that is long enough for any test.
 func (p *peer) useMap(verb string, ref int, fields string, args ...any) {
 	p.t.Helper()
 	p.send(`{"type":"map_%s","ref":%d,"map":"m","timeout":%q,%s}`, verb, ref, testwait.Limit, fmt.Sprintf(fields, args...))

@@ -15,7 +15,8 @@ import (
 
 const nodeMemory = 8 << 20
 
-// shareMemory returns a node's budget, and a function that opens sessions in it. They must give all back.
+// shareMemory returns a node's budget and a function that opens sessions charged to it. The test fails unless the
+// sessions release all memory.
 func shareMemory(t *testing.T, deliver deliverFunc) (node *budget.Budget, connect func() *peer) {
 	node = budget.New(nodeMemory)
 	memory := session.NewMemory(node)
@@ -58,7 +59,8 @@ func TestFrozenClientsLoseTheirRepliesToOneThatReads(t *testing.T) {
 	})
 }
 
-// countReplies reads the answers to so many requests, each a reply or the fault for its loss.
+// countReplies reads the responses to the given number of requests and counts the replies. Any other response must be
+// the fault for a dropped reply.
 func (p *peer) countReplies(requests int) (replies int) {
 	p.t.Helper()
 	answered := make(map[frame.Ref]bool)

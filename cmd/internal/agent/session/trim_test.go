@@ -8,7 +8,7 @@ import (
 	"github.com/parley-mesh/parley/internal/limit/budget"
 )
 
-// quickConn takes all that is written.
+// quickConn accepts every write immediately.
 type quickConn struct{ Conn }
 
 func (quickConn) TryWrite(b []byte) int { return len(b) }
