@@ -16,11 +16,11 @@ import (
 )
 
 var (
-	thinLink    = parleytest.Link{RoundTrip: 100 * time.Millisecond, Rate: 200_000, Buffer: 2 * time.Second}
-	distantLink = parleytest.Link{RoundTrip: 1500 * time.Millisecond}
+	lowBandwidthLink = parleytest.Link{RoundTrip: 100 * time.Millisecond, Rate: 200_000, Buffer: 2 * time.Second}
+	highLatencyLink  = parleytest.Link{RoundTrip: 1500 * time.Millisecond}
 )
 
-func TestGroupFillsTheSlotsOfAFarMember(t *testing.T) {
+func TestGroupFillsSlotsOverHighLatencyLink(t *testing.T) {
 	onFarm(t, func(t *testing.T, f *farm) {
 		f.worker("w1", 4, takes(10*time.Millisecond))
 		f.SetLink("front", "w1", parleytest.Link{RoundTrip: 120 * time.Millisecond})
@@ -79,11 +79,11 @@ func TestGroupBusyTopicsDelayNoOther(t *testing.T) {
 }
 
 // A near sender keeps the member busy, so the slots that it reserves lapse while the jobs are on their way.
-func TestGroupJobsCrossAThinLinkOnce(t *testing.T) {
+func TestGroupSendsJobsOnceOverLowBandwidthLink(t *testing.T) {
 	onFarm(t, func(t *testing.T, f *farm) {
 		f.worker("w1", 1, takes(2*time.Second))
 		near := f.Start(f.config("near"))
-		f.SetLink("front", "w1", thinLink)
+		f.SetLink("front", "w1", lowBandwidthLink)
 		ctx, stop := context.WithCancel(t.Context())
 		var load sync.WaitGroup
 		for range 2 {
@@ -113,12 +113,12 @@ func TestGroupJobsCrossAThinLinkOnce(t *testing.T) {
 	})
 }
 
-func TestGroupSparesAMemberBehindAThinLink(t *testing.T) {
+func TestGroupAvoidsLowBandwidthMember(t *testing.T) {
 	testwait.Heavy(t)
 	onFarm(t, func(t *testing.T, f *farm) {
 		f.worker("thin", 1, takes(0))
 		f.worker("near", 1, takes(time.Second))
-		f.SetLink("front", "thin", thinLink)
+		f.SetLink("front", "thin", lowBandwidthLink)
 		for i := range 20 {
 			f.put("@workers", "job", fmt.Sprintf("%03d", i)+strings.Repeat("x", 400<<10), outbox.Options{})
 		}
@@ -132,7 +132,7 @@ func TestGroupSparesAMemberBehindAThinLink(t *testing.T) {
 func TestGroupServesADistantMember(t *testing.T) {
 	onFarm(t, func(t *testing.T, f *farm) {
 		w1 := f.worker("w1", 2, takes(40*time.Second))
-		f.SetLink("front", "w1", distantLink)
+		f.SetLink("front", "w1", highLatencyLink)
 		f.putJobs(4)
 		time.Sleep(70 * time.Second)
 		if err := shutdown(t, w1, time.Minute); err != nil {
@@ -144,10 +144,10 @@ func TestGroupServesADistantMember(t *testing.T) {
 	})
 }
 
-func TestGroupMemberReportsACutOffJobFromAfar(t *testing.T) {
+func TestDistantMemberReportsJobInterruptedByShutdown(t *testing.T) {
 	onFarm(t, func(t *testing.T, f *farm) {
 		w1 := f.worker("w1", 1, takes(time.Hour))
-		f.SetLink("front", "w1", distantLink)
+		f.SetLink("front", "w1", highLatencyLink)
 		f.putJobs(1)
 		time.Sleep(15 * time.Second)
 		f.worker("w2", 1, takes(0))
@@ -163,7 +163,7 @@ func TestRemoveReachesTheMemberOfAGroup(t *testing.T) {
 		cut      time.Duration
 		reported bool
 	}{
-		"distant": {link: distantLink, reported: true},
+		"distant": {link: highLatencyLink, reported: true},
 		"cut off": {cut: 20 * time.Second},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -194,10 +194,10 @@ func TestRemoveReachesTheMemberOfAGroup(t *testing.T) {
 	}
 }
 
-func TestRemoveStopsAJobThatIsOnItsWay(t *testing.T) {
+func TestRemoveStopsJobInTransit(t *testing.T) {
 	onFarm(t, func(t *testing.T, f *farm) {
 		f.worker("w1", 1, takes(0))
-		f.SetLink("front", "w1", thinLink)
+		f.SetLink("front", "w1", lowBandwidthLink)
 		id := f.put("@workers", "job", strings.Repeat("x", 500<<10), outbox.Options{})
 		time.Sleep(5 * time.Second)
 		f.put("@workers", "job", strings.Repeat("y", 100<<10), outbox.Options{})
@@ -211,7 +211,7 @@ func TestRemoveStopsAJobThatIsOnItsWay(t *testing.T) {
 	})
 }
 
-func TestGroupJobsThatWaitAtAStoppingMemberMoveOn(t *testing.T) {
+func TestJobsQueuedAtStoppingMemberAreReassigned(t *testing.T) {
 	onFarm(t, func(t *testing.T, f *farm) {
 		f.worker("w1", 2, takes(20*time.Millisecond))
 		f.worker("w2", 2, takes(20*time.Millisecond))

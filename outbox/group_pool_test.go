@@ -19,7 +19,7 @@ import (
 	"github.com/parley-mesh/parley/unicast"
 )
 
-func TestGroupTopicsThatBackOffLeaveRoom(t *testing.T) {
+func TestTopicsInBackoffDoNotBlockOthers(t *testing.T) {
 	for name, c := range map[string]struct {
 		tasks, topics, messages int
 		err                     error

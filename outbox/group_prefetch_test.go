@@ -73,7 +73,7 @@ func (f *farm) cutPower(name string, disk *slowDisk) {
 	f.Heal()
 }
 
-func TestWorkersWaitForNoDisk(t *testing.T) {
+func TestWorkersDoNotWaitForDisk(t *testing.T) {
 	for _, c := range []struct {
 		slots int
 		job   time.Duration
@@ -113,7 +113,7 @@ func TestAStreamOfJobsSharesTheCommitsOfItsPuts(t *testing.T) {
 	})
 }
 
-func TestPowerCutAtAMemberWithJobsAhead(t *testing.T) {
+func TestPowerLossAtMemberWithPrefetchedJobs(t *testing.T) {
 	for name, opts := range map[string]outbox.Options{"once": {Once: true}, "one attempt": {Attempts: 1}, "short life": {TTL: time.Minute}, "plain": {}} {
 		t.Run(name, func(t *testing.T) {
 			onFarm(t, func(t *testing.T, f *farm) {
@@ -139,7 +139,7 @@ func TestPowerCutAtAMemberWithJobsAhead(t *testing.T) {
 }
 
 // One of them may be what has killed the member, and would use up the attempts of all.
-func TestJobsThatACrashHasHitDoNotGoAheadAgain(t *testing.T) {
+func TestJobsAreNotPrefetchedAfterACrash(t *testing.T) {
 	onFarm(t, func(t *testing.T, f *farm) {
 		const jobs = 100
 		f.putJobs(jobs)
@@ -207,7 +207,7 @@ func TestAJobExpiresOrIsRemovedWhileItWaitsAtItsMember(t *testing.T) {
 	})
 }
 
-func TestTheNextTransactionHoldsUpNoReceipt(t *testing.T) {
+func TestNextTransactionDoesNotBlockReceipts(t *testing.T) {
 	onFarm(t, func(t *testing.T, f *farm) {
 		const jobs = 50
 		f.putJobs(jobs)
@@ -227,7 +227,7 @@ func TestTheNextTransactionHoldsUpNoReceipt(t *testing.T) {
 	})
 }
 
-func TestOtherMessagesTakeTurnsWithJobsThatWentAhead(t *testing.T) {
+func TestPrefetchedJobsDoNotStarveOtherMessages(t *testing.T) {
 	onFarm(t, func(t *testing.T, f *farm) {
 		const jobs = 200
 		caller := f.Start(f.config("caller"))
@@ -258,7 +258,7 @@ func TestOtherMessagesTakeTurnsWithJobsThatWentAhead(t *testing.T) {
 }
 
 // The next job acknowledges the receipt, so the member has forgotten the removed one when it is asked.
-func TestRemoveDoesNotDenyAJobThatHasJustEnded(t *testing.T) {
+func TestRemoveReportsJustFinishedJobAsMaybeHandled(t *testing.T) {
 	onFarm(t, func(t *testing.T, f *farm) {
 		const oneWay = 50 * time.Millisecond
 		f.worker("w1", 4, func(ctx context.Context, m unicast.Message) error {

@@ -266,7 +266,7 @@ func TestGroupMemberKeepsItsReceipt(t *testing.T) {
 	})
 }
 
-func TestGroupFailuresHoldUpNothing(t *testing.T) {
+func TestGroupFailuresDoNotBlockOtherJobs(t *testing.T) {
 	onFarm(t, func(t *testing.T, f *farm) {
 		fails := func(always bool) work {
 			return func(ctx context.Context, m unicast.Message) error {
@@ -306,7 +306,7 @@ func TestGroupFailuresHoldUpNothing(t *testing.T) {
 	})
 }
 
-func TestGroupMemberWithoutAListenerHoldsNothing(t *testing.T) {
+func TestGroupMemberWithoutListenerKeepsNoJobs(t *testing.T) {
 	onFarm(t, func(t *testing.T, f *farm) {
 		f.worker("deaf", 1, func(context.Context, unicast.Message) error { return unicast.ErrNoListener })
 		f.worker("w1", 1, takes(time.Minute))
@@ -421,7 +421,7 @@ func TestGroupCommitDoesNotWaitForANamedMessage(t *testing.T) {
 }
 
 // The HandleTimeout of a serial handler begins when it is a job's turn.
-func TestGroupJobsWaitOutsideTheirTimeout(t *testing.T) {
+func TestHandleTimeoutExcludesQueueTime(t *testing.T) {
 	onFarm(t, func(t *testing.T, f *farm) {
 		cfg := f.config("w1")
 		cfg.InboxHandler = outbox.HandlerFunc(func(ctx context.Context, _ *outbox.Tx, _ outbox.Message) error {

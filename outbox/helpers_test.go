@@ -33,10 +33,10 @@ type network struct {
 	fault func(n int) (lose, loseAnswer bool)
 	// policy, if set, says what may be sent.
 	policy func(kind, topic string) bool
-	// most, if set, is how many bytes are sent at once.
-	most int
-	// keep, if set, gets a copy of each body that was sent.
-	keep func(from, to string, body []byte)
+	// maxBody, if set, is how many bytes are sent at once.
+	maxBody int
+	// record, if set, gets a copy of each body that was sent.
+	record func(from, to string, body []byte)
 }
 
 var errLost = errors.New("connection lost")
@@ -119,7 +119,7 @@ func (r fakeNode) RequestReserved(ctx context.Context, node, topic string, body 
 	w := r.network
 	w.mu.Lock()
 	_, known := w.nodes[node]
-	box, fault, keep, most := w.boxes[node], w.fault, w.keep, w.most
+	box, fault, keep, most := w.boxes[node], w.fault, w.record, w.maxBody
 	w.sent++
 	n := w.sent
 	w.mu.Unlock()
@@ -224,9 +224,9 @@ func put(t testing.TB, o *Outbox, node, body string, opts ...Options) ID {
 	return id
 }
 
-// hurry ends the back-off of a message, unless that ended by itself and the message is delivered.
+// skipBackoff ends the back-off of a message, unless that ended by itself and the message is delivered.
 // The outbox has one receiver, which has handled all messages before id.
-func hurry(t testing.TB, o *Outbox, id ID) {
+func skipBackoff(t testing.TB, o *Outbox, id ID) {
 	t.Helper()
 	_, err := o.Retry(t.Context(), id)
 	if delivered := errors.Is(err, ErrNotFound) && o.Stats().Delivered >= id.Seq; err != nil && !delivered {

@@ -149,7 +149,7 @@ func TestUpdate(t *testing.T) {
 
 // Close ends the context of a handler that is at work, whose message comes again to the next
 // Inbox.
-func TestInboxCloses(t *testing.T) {
+func TestInboxCloseCancelsHandler(t *testing.T) {
 	t.Parallel()
 	w, dir := newNetwork(), t.TempDir()
 	o := w.node("node1").open(t, t.TempDir(), Config{MaxAttempts: 1})
@@ -198,7 +198,7 @@ func TestHandleTimeout(t *testing.T) {
 }
 
 // A second Inbox on one mailbox is refused, and leaves the first alone.
-func TestOneInbox(t *testing.T) {
+func TestSecondInboxIsRejected(t *testing.T) {
 	t.Parallel()
 	w := newNetwork()
 	node2 := w.node("node2")
@@ -213,7 +213,7 @@ func TestOneInbox(t *testing.T) {
 }
 
 // An Inbox that starts from nothing gets what was not acknowledged, and no more.
-func TestNewInbox(t *testing.T) {
+func TestEmptyInboxGetsOnlyUnacknowledgedMessages(t *testing.T) {
 	t.Parallel()
 	w, outDir := newNetwork(), t.TempDir()
 	o := w.node("node1").open(t, outDir, Config{})
@@ -254,7 +254,7 @@ func TestNewInbox(t *testing.T) {
 
 // The file of an Inbox is replaced by an older copy: what it had acknowledged since is gone,
 // and both sides say how much. What comes after goes on, in order.
-func TestInboxIsAnOlderCopy(t *testing.T) {
+func TestInboxRestoredFromOlderCopy(t *testing.T) {
 	t.Parallel()
 	w, dir, older := newNetwork(), t.TempDir(), t.TempDir()
 	o := w.node("node1").open(t, t.TempDir(), Config{})
@@ -281,7 +281,7 @@ func TestInboxIsAnOlderCopy(t *testing.T) {
 }
 
 // The file of an Outbox is replaced by an older copy, and written to: the new messages are delivered.
-func TestOutboxIsAnOlderCopy(t *testing.T) {
+func TestOutboxRestoredFromOlderCopy(t *testing.T) {
 	t.Parallel()
 	for _, name := range []string{"fewer", "as many", "more"} {
 		t.Run(name, func(t *testing.T) {
@@ -405,7 +405,7 @@ func TestMessage(t *testing.T) {
 }
 
 // An Inbox without a directory leaves nothing behind.
-func TestVolatileInbox(t *testing.T) {
+func TestVolatileInboxLeavesNoFiles(t *testing.T) {
 	t.Setenv("TMPDIR", t.TempDir())
 	b := newNetwork().node("node2").inbox(t, "", journal)
 	if found, _ := filepath.Glob(filepath.Join(os.TempDir(), "parley-inbox-*")); len(found) != 0 && runtime.GOOS != "windows" {
@@ -436,7 +436,7 @@ func TestForbiddenSender(t *testing.T) {
 		items[i] = codec.OutboxItem{Skip: 1, Reason: codec.SkipLost}
 	}
 	for range 10 {
-		if _, err := offers(t, b, "mallory", newStream(), items...); err != nil {
+		if _, err := sendBatch(t, b, "mallory", newStream(), items...); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -464,9 +464,9 @@ func TestForbiddenSender(t *testing.T) {
 	}
 }
 
-// offers brings a batch of a stream to b, as an outbox of that node does. The numbers of the
+// sendBatch brings a batch of a stream to b, as an outbox of that node does. The numbers of the
 // items begin with 1.
-func offers(t *testing.T, b *Inbox, from string, stream codec.OutboxStream, items ...codec.OutboxItem) (codec.OutboxReply, error) {
+func sendBatch(t *testing.T, b *Inbox, from string, stream codec.OutboxStream, items ...codec.OutboxItem) (codec.OutboxReply, error) {
 	t.Helper()
 	batch := codec.OutboxBatch{Stream: stream, First: 1, Items: items}
 	body, err := batch.Append(nil)

@@ -82,7 +82,7 @@ func TestOnlyADeliveredMessageIsDone(t *testing.T) {
 	})
 }
 
-func TestSequenceNumberOfAJobIsNoID(t *testing.T) {
+func TestSequenceNumberIsNotAJobID(t *testing.T) {
 	w := newNetwork()
 	o := w.node("node1").open(t, t.TempDir(), forJobs)
 	places := []JobState{forgotten, JobDone, JobDone, forgotten, forgotten, JobDone, forgotten}
@@ -111,7 +111,7 @@ func TestDroppedLetterIsNotDone(t *testing.T) {
 	}
 }
 
-func TestResultNeedsTheRightToRequest(t *testing.T) {
+func TestResultRequiresRequestPermission(t *testing.T) {
 	w := newNetwork()
 	w.policy = func(kind, _ string) bool { return kind == "outbox" }
 	o, b := w.node("node1").open(t, t.TempDir(), forJobs), w.node("node2").inbox(t, "", journal)

@@ -165,7 +165,7 @@ func TestLargeResultCrossesAThinLinkOnce(t *testing.T) {
 		id := f.put(to, "job", "1048576 a", withResult)
 		time.Sleep(time.Second)
 		f.Kill("front")
-		f.SetLinks(thinLink)
+		f.SetLinks(lowBandwidthLink)
 		f.startFront()
 		f.wantResult(id, strings.Repeat("a", 1<<20))
 		if sent := f.Traffic(); sent > 3<<19 {

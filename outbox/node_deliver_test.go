@@ -16,7 +16,7 @@ func TestBatchesFollowTheHandler(t *testing.T) {
 		const slow, fast, size = 100, 200, 1 << 10
 		w := newNetwork()
 		sent, batches := 0, 0
-		w.keep = func(_, _ string, body []byte) { sent += len(body); batches++ }
+		w.record = func(_, _ string, body []byte) { sent += len(body); batches++ }
 		o := w.node("node1").open(t, t.TempDir(), Config{noSync: true})
 		for range slow + fast {
 			put(t, o, "node2", strings.Repeat("x", size))

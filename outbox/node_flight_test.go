@@ -146,8 +146,8 @@ func TestBacklogCrossesAThinLinkOnce(t *testing.T) {
 	for _, c := range []struct{ count, size int }{{40, 60 << 10}, {2, 1 << 20}, {1000, 1 << 10}} {
 		t.Run(fmt.Sprint(c), func(t *testing.T) {
 			onPair(t, func(t *testing.T, p *pair) {
-				took, traffic := p.deliver(thinLink, c.count, c.size)
-				if took > timeOnLink(thinLink, c.count*c.size)*13/10 || traffic > 1.15 {
+				took, traffic := p.deliver(lowBandwidthLink, c.count, c.size)
+				if took > timeOnLink(lowBandwidthLink, c.count*c.size)*13/10 || traffic > 1.15 {
 					t.Fail()
 				}
 			})
@@ -359,7 +359,7 @@ func TestOwnSenderGetsAllBatchesAndTimeForThem(t *testing.T) {
 		defer out.Close()
 		p.out = out
 		p.start("b")
-		p.SetLink("own", "b", thinLink)
+		p.SetLink("own", "b", lowBandwidthLink)
 		p.put(2, 1<<20) // each takes over 40 s
 		p.flush(2)
 		if calls, batches := sender.calls.Load(), out.Stats().Batches; calls != int64(batches) || calls > 6 {

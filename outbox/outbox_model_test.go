@@ -67,7 +67,7 @@ func runMachine(t *testing.T, rt *rapid.T) {
 		n := m.lose.Add(-1)
 		return n >= 0 && n%2 == 0, n >= 0 && n%2 == 1
 	}
-	m.network.keep = func(_, _ string, body []byte) {
+	m.network.record = func(_, _ string, body []byte) {
 		m.mu.Lock()
 		defer m.mu.Unlock()
 		m.copies = append(m.copies, slices.Clone(body))

@@ -284,7 +284,7 @@ func TestLimitIsLowered(t *testing.T) {
 	put(t, o, "node2", want[0])
 	testwait.For(t, "it is handled", func() bool { return b.Stats().Handled == 1 })
 	away.Store(true)
-	w.change(func() { w.most = 500 })
+	w.change(func() { w.maxBody = 500 })
 	for range 50 { // of which the skips alone are too much for one batch
 		put(t, o, "node2", strings.Repeat("x", 500))
 		if _, err := o.Remove(t.Context(), put(t, o, "node2", "removed")); err != nil {
@@ -329,7 +329,7 @@ func TestNotNow(t *testing.T) {
 		t.Errorf("%+v", r)
 	}
 	ready.Store(true)
-	hurry(t, o, id)
+	skipBackoff(t, o, id)
 	flush(t, o)
 	wantEffects(t, b, "1", "2")
 }
@@ -700,7 +700,7 @@ func TestBatchesFit(t *testing.T) {
 	w := newNetwork()
 	const most = 300
 	var largest atomic.Int64
-	w.keep = func(_, _ string, body []byte) { largest.Store(max(largest.Load(), int64(len(body)))) }
+	w.record = func(_, _ string, body []byte) { largest.Store(max(largest.Load(), int64(len(body)))) }
 	o := w.node("node1").open(t, t.TempDir(), Config{MaxMessage: most, noSync: true})
 	var want []string
 	for i := range 200 {

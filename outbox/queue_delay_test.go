@@ -47,7 +47,7 @@ func TestDelayedJobsCostNoCommitWhileTheyWait(t *testing.T) {
 			t.Errorf("%+v became %+v", before, o.Stats())
 		}
 		remove(t, o, ids[2])
-		hurry(t, o, ids[3])
+		skipBackoff(t, o, ids[3])
 		time.Sleep(2 * time.Second)
 		wantEffects(t, b, "hurried", "a", "b")
 		if s := o.Stats(); s.Delayed+s.PendingBytes != 0 {
