@@ -59,7 +59,7 @@ func (f *farm) crashAndRerun(slots int) {
 	f.worker("w1", slots, takes(time.Hour))
 	time.Sleep(3 * time.Second)
 	if runs := f.ran(""); len(runs) != 2*running {
-		f.t.Fatalf("%d jobs were interrupted, and these are all runs: %v", running, runs)
+		f.t.Fatalf("%d jobs were interrupted, want each to run twice; runs: %v", running, runs)
 	}
 }
 
@@ -77,11 +77,11 @@ func TestOnlyTheJobThatCrashesItsNodeIsCharged(t *testing.T) {
 				supervise()
 				for _, id := range good {
 					if j := f.wait(id); j.State != outbox.JobDone || j.Attempts != 0 {
-						t.Errorf("a good job: %+v", j)
+						t.Errorf("good job = %+v, want JobDone with Attempts 0", j)
 					}
 				}
 				if e := f.show(poison); e.Attempts != 2 || !e.MaybeHandled || len(f.ran("poison")) != 4 || len(f.ran("once")) != 1 {
-					t.Errorf("poison ran %v and once ran %v: %+v", f.ran("poison"), f.ran("once"), e)
+					t.Errorf("poison ran %v and once ran %v, want 4 runs and 1; entry = %+v, want Attempts 2 and MaybeHandled", f.ran("poison"), f.ran("once"), e)
 				}
 
 				// The dead letter is still isolated when it is retried, even after a restart of the sender.
@@ -92,7 +92,7 @@ func TestOnlyTheJobThatCrashesItsNodeIsCharged(t *testing.T) {
 				}
 				supervise()
 				if len(f.ran("later")) != 1 || len(f.ran("poison")) != 6 {
-					t.Errorf("later ran %v and poison ran %v", f.ran("later"), f.ran("poison"))
+					t.Errorf("later ran %v and poison ran %v, want 1 run and 6", f.ran("later"), f.ran("poison"))
 				}
 			})
 		})
@@ -126,14 +126,14 @@ func TestIsolationStarvesNoJob(t *testing.T) {
 		f.put("@workers", "job", "short", outbox.Options{})
 		time.Sleep(40 * time.Second)
 		if len(f.ran("short")) != 1 || len(f.ran("suspect")) != 2 {
-			t.Fatalf("during the long job: %v", f.ran(""))
+			t.Fatalf("runs during the long job = %v, want short once and suspect twice", f.ran(""))
 		}
 		for i := 0; i < 20 && len(f.ran("suspect")) == 2; i++ { // the worker would never become idle on its own
 			f.put("@workers", "job", "long", outbox.Options{})
 			time.Sleep(90 * time.Second)
 		}
 		if len(f.ran("suspect")) != 3 {
-			t.Errorf("%+v", f.show(id))
+			t.Errorf("the suspect did not run exactly three times: %+v", f.show(id))
 		}
 	})
 }
@@ -152,7 +152,7 @@ func TestSuspectsLeaveAMemberForOtherJobs(t *testing.T) {
 		f.put("@workers", "a", "ordinary", outbox.Options{})
 		time.Sleep(5 * time.Second)
 		if len(f.ran("ordinary")) != 1 || len(f.ran("suspect")) != 7 {
-			t.Error(f.ran(""))
+			t.Errorf("runs = %v, want ordinary once and suspect 7 times", f.ran(""))
 		}
 	})
 }
@@ -163,7 +163,7 @@ func TestSuspectIsNotChargedWhileItWaits(t *testing.T) {
 		f.Kill("w2")
 		f.worker("w2", 4, takes(0))
 		if j := f.wait(id); j.State != outbox.JobDone {
-			t.Errorf("%+v", j)
+			t.Errorf("got %+v, want JobDone", j)
 		}
 	})
 }
@@ -204,7 +204,7 @@ func TestRetriedDeadLetterWaitsForItsOldHandler(t *testing.T) {
 		}
 		f.flush(10 * time.Minute)
 		if runs := f.ran("slow"); len(runs) != 2 || runs[1].begun.Sub(runs[0].begun) < 4*time.Minute || runs[0].id == runs[1].id {
-			t.Error(runs)
+			t.Errorf("runs = %v, want 2 with different IDs, at least 4m apart", runs)
 		}
 	})
 }
@@ -227,7 +227,7 @@ func TestMaybeHandledOutlastsLaterFailures(t *testing.T) {
 		f.restartFront(outbox.Config{})
 		for _, id := range ids {
 			if e := f.show(id); e.Reason != outbox.Failed || e.MaybeHandled != (e.Topic == "unreported") {
-				t.Errorf("%+v", e)
+				t.Errorf("got %+v, want Failed, with MaybeHandled only for the unreported topic", e)
 			}
 		}
 	})
@@ -243,7 +243,7 @@ func TestMessageThatExpiresAfterItsNodeCrashedMayBeHandled(t *testing.T) {
 		f.worker("w1", 1, takes(0))
 		f.flush(time.Minute)
 		if e := f.show(id); !e.MaybeHandled {
-			t.Errorf("%+v", e)
+			t.Errorf("got %+v, want MaybeHandled", e)
 		}
 	})
 }
@@ -257,7 +257,7 @@ func TestGroupCountsOnlySuccessAsHandled(t *testing.T) {
 		}
 		time.Sleep(time.Second)
 		if s := w1.Mail.GroupStats()["@workers"]; s.Handled != 1 || s.Failed != 1 {
-			t.Errorf("%+v", s)
+			t.Errorf("stats = %+v, want Handled 1 and Failed 1", s)
 		}
 	})
 }
@@ -267,7 +267,7 @@ func TestFailedOnceJobMayBeHandled(t *testing.T) {
 		f.worker("w1", 1, func(context.Context, unicast.Message) error { return errors.New("charged, but not recorded") })
 		id := f.put("@workers", "job", "order", outbox.Options{Once: true})
 		if job := f.wait(id); job.State != outbox.JobFailed || !job.MaybeHandled {
-			t.Errorf("got %+v", job)
+			t.Errorf("got %+v, want JobFailed with MaybeHandled", job)
 		}
 	})
 }

@@ -29,7 +29,7 @@ func TestGroupFillsSlotsOverHighLatencyLink(t *testing.T) {
 		before := len(f.ran(""))
 		time.Sleep(time.Second / 2)
 		if rate := 2 * (len(f.ran("")) - before); rate < 350 {
-			t.Errorf("%d jobs in a second, of a possible 400", rate)
+			t.Errorf("%d jobs per second, want at least 350 of a possible 400", rate)
 		}
 		f.flush(2 * time.Second)
 		if s := f.front.Stats(); s.Batches != 600 {
@@ -52,7 +52,7 @@ func TestGroupTopicsWithAnIDNeedNoPolling(t *testing.T) {
 			overtaken = max(overtaken, at-number)
 		}
 		if s := f.front.Stats(); s.Batches != jobs || s.Commits > 3*jobs+10 || overtaken > 10 {
-			t.Errorf("%d attempts and %d commits; one job was overtaken by %d", s.Batches, s.Commits, overtaken)
+			t.Errorf("%d attempts, %d commits, one job overtaken by %d, want 200, at most 610 and at most 10", s.Batches, s.Commits, overtaken)
 		}
 	})
 }
@@ -73,7 +73,7 @@ func TestGroupBusyTopicsDelayNoOther(t *testing.T) {
 		f.put("@workers", "mail", "", outbox.Options{})
 		time.Sleep(100 * time.Millisecond)
 		if s := f.front.Stats(); s.Delivered != 1 || s.Batches != 2 {
-			t.Errorf("%+v", s)
+			t.Errorf("stats = %+v, want Delivered 1 and Batches 2", s)
 		}
 	})
 }
@@ -105,10 +105,10 @@ func TestGroupSendsJobsOnceOverLowBandwidthLink(t *testing.T) {
 		stop()
 		load.Wait()
 		if s, sent := f.front.Stats(), f.Traffic()-before; s.Batches != jobs || s.Delivered != jobs || sent > jobs*size*115/100 {
-			t.Errorf("%d bytes were sent: %+v", sent, s)
+			t.Errorf("%d bytes were sent, stats = %+v, want each job sent and delivered once", sent, s)
 		}
 		if worked := time.Duration(len(f.ran("near"))) * 2 * time.Second; worked < took*7/10 {
-			t.Errorf("in %v the member worked for the near sender for only %v", took, worked)
+			t.Errorf("in %v the worker spent only %v on the nearby sender, want 70%%", took, worked)
 		}
 	})
 }
@@ -124,7 +124,7 @@ func TestGroupAvoidsLowBandwidthMember(t *testing.T) {
 		}
 		f.flush(2 * time.Minute)
 		if n := len(f.ran("thin")); n > 4 {
-			t.Errorf("%d of 20 jobs took the thin link", n)
+			t.Errorf("%d of 20 jobs used the low-bandwidth link, want at most 4", n)
 		}
 	})
 }
@@ -139,7 +139,7 @@ func TestGroupServesADistantMember(t *testing.T) {
 			t.Error(err)
 		}
 		if s := f.front.Stats(); s.Delivered != 4 || s.Batches != 4 || len(f.ran("")) != 4 {
-			t.Errorf("%d runs: %+v", len(f.ran("")), s)
+			t.Errorf("%d runs, stats = %+v, want 4 runs, Delivered 4 and Batches 4", len(f.ran("")), s)
 		}
 	})
 }
@@ -163,8 +163,8 @@ func TestRemoveReachesTheMemberOfAGroup(t *testing.T) {
 		cut      time.Duration
 		reported bool
 	}{
-		"distant": {link: highLatencyLink, reported: true},
-		"cut off": {cut: 20 * time.Second},
+		"distant":     {link: highLatencyLink, reported: true},
+		"partitioned": {cut: 20 * time.Second},
 	} {
 		t.Run(name, func(t *testing.T) {
 			onFarm(t, func(t *testing.T, f *farm) {
@@ -181,7 +181,7 @@ func TestRemoveReachesTheMemberOfAGroup(t *testing.T) {
 					f.Cut("w1")
 				}
 				if e, err := f.front.Remove(t.Context(), id); err != nil || e.Cancelled != c.reported {
-					t.Errorf("%+v, %v", e, err)
+					t.Errorf("Remove = %+v, %v, want Cancelled = %v", e, err, c.reported)
 				}
 				time.Sleep(c.cut)
 				f.Heal()
@@ -202,11 +202,11 @@ func TestRemoveStopsJobInTransit(t *testing.T) {
 		time.Sleep(5 * time.Second)
 		f.put("@workers", "job", strings.Repeat("y", 100<<10), outbox.Options{})
 		if e, err := f.front.Remove(t.Context(), id); err != nil || e.Member != "w1" {
-			t.Errorf("%+v, %v", e, err)
+			t.Errorf("Remove = %+v, %v, want Member w1", e, err)
 		}
 		f.flush(time.Minute)
 		if runs := f.ran(""); len(runs) != 1 || runs[0].body[0] != 'y' {
-			t.Errorf("%d runs", len(runs))
+			t.Errorf("got %d runs, want only the second job", len(runs))
 		}
 	})
 }
@@ -221,7 +221,7 @@ func TestJobsQueuedAtStoppingMemberAreReassigned(t *testing.T) {
 		f.Stop("w1")
 		f.flush(5 * time.Second)
 		if s := f.front.Stats(); s.Delivered != 400 || len(f.ran("")) != 400 || s.Batches == 400 || s.Failures+s.Lost > 0 {
-			t.Errorf("%d runs: %+v", len(f.ran("")), s)
+			t.Errorf("%d runs, stats = %+v, want 400 runs and deliveries, some resends and no failures", len(f.ran("")), s)
 		}
 	})
 }
@@ -245,7 +245,7 @@ func TestOnceJobsWaitAtTheirSender(t *testing.T) {
 				f.worker("w2", slots, takes(0))
 				f.flush(5 * time.Minute)
 				if begun := len(f.ran("")) - len(f.ran("other")); begun < jobs-slots {
-					t.Errorf("%d of %d jobs have begun", begun, jobs)
+					t.Errorf("%d of %d jobs started, want all but at most 2", begun, jobs)
 				}
 			})
 		})

@@ -51,12 +51,12 @@ func TestTopicsInBackoffDoNotBlockOthers(t *testing.T) {
 					t.Errorf("%d of 10 messages of another topic were delivered", n)
 				}
 				if n := len(f.ran("bad")); n > 10*c.messages {
-					t.Errorf("%d attempts for %d messages", n, c.messages)
+					t.Errorf("%d attempts for %d messages, want at most 10 each", n, c.messages)
 				}
 				repaired.Store(true)
 				f.flush(time.Minute)
 				if n := f.effectsAt(w1)["bad"]; n != c.messages {
-					t.Errorf("%d effects of %d messages", n, c.messages)
+					t.Errorf("%d messages took effect, want %d", n, c.messages)
 				}
 			})
 		})
@@ -100,11 +100,11 @@ func TestGroupDeadLettersWhatThePolicyRejects(t *testing.T) {
 		f.flush(time.Minute)
 		for _, id := range rejected {
 			if e := f.show(id); e.Reason != outbox.Failed || e.MaybeHandled || !strings.Contains(e.Text, "policy") || !strings.Contains(e.Text, "w1") {
-				t.Errorf("%+v", e)
+				t.Errorf("got %+v, want Failed by w1's policy, without MaybeHandled", e)
 			}
 		}
 		if s := f.front.Stats(); s.Delivered != 1 {
-			t.Errorf("%+v", s)
+			t.Errorf("stats = %+v, want Delivered 1", s)
 		}
 	})
 }
@@ -129,7 +129,7 @@ func TestGroupIsServedFromAFullDisk(t *testing.T) {
 		f.worker("w1", 32, takes(time.Second))
 		f.flush(10 * time.Minute)
 		if s := f.front.Stats(); s.Delivered != jobs || len(f.runs) != jobs {
-			t.Errorf("%d runs; %+v", len(f.runs), s)
+			t.Errorf("%d runs, stats = %+v, want 60 runs and Delivered 60", len(f.runs), s)
 		}
 	})
 }

@@ -87,7 +87,7 @@ func TestWorkersDoNotWaitForDisk(t *testing.T) {
 				runs := f.ran("")
 				took, least := runs[warm+jobs].begun.Sub(runs[warm].begun), jobs*c.job/time.Duration(c.slots)
 				if took > least*21/20 {
-					t.Errorf("the jobs took %v of simulated time, and the slots allow %v", took, least)
+					t.Errorf("the jobs took %v of simulated time, want within 5%% of %v", took, least)
 				}
 				if c.slots == 1 && !slices.IsSortedFunc(runs, func(a, b run) int { return strings.Compare(a.body, b.body) }) {
 					t.Errorf("the jobs began out of order: %v", runs)
@@ -108,7 +108,7 @@ func TestAStreamOfJobsSharesTheCommitsOfItsPuts(t *testing.T) {
 		}
 		f.flush(time.Minute)
 		if out, in := f.front.Stats().Commits, w.Inbox.Stats().Commits; out > jobs*12/10 || in > jobs*9/10 {
-			t.Errorf("%d jobs took %d commits at their sender and %d at their member", jobs, out, in)
+			t.Errorf("%d jobs took %d commits at the sender and %d at the worker, want at most 120 and 90", jobs, out, in)
 		}
 	})
 }
@@ -128,10 +128,10 @@ func TestPowerLossAtMemberWithPrefetchedJobs(t *testing.T) {
 				f.flush(time.Minute)
 				s, runs := f.front.Stats(), len(f.ran(""))
 				if name == "plain" && (s.Delivered != jobs || s.Lost < 2 || runs == jobs) {
-					t.Errorf("all must be delivered, some by a second run; %d runs: %+v", runs, s)
+					t.Errorf("want every job delivered, some by a second run; got %d runs and %+v", runs, s)
 				}
 				if name != "plain" && (s.Lost > 1 || s.Delivered < jobs-1 || opts.Once && runs > jobs) {
-					t.Errorf("one slot may cost one job; %d runs: %+v", runs, s)
+					t.Errorf("want at most one lost job; got %d runs and %+v", runs, s)
 				}
 			})
 		})
@@ -150,13 +150,13 @@ func TestJobsAreNotPrefetchedAfterACrash(t *testing.T) {
 			waiting, _ := f.front.List("", outbox.ID{}, jobs)
 			exposed := slices.DeleteFunc(waiting, func(e outbox.Entry) bool { return e.Member == "" || e.Attempts == 0 })
 			if len(exposed) > 2 { // the end of the job before may not be recorded yet
-				t.Errorf("%d such jobs are at the member", len(exposed))
+				t.Errorf("%d retried jobs are at the worker, want at most 2", len(exposed))
 			}
 			return takes(time.Millisecond)(ctx, m)
 		})
 		f.flush(time.Minute)
 		if s := f.front.Stats(); s.Delivered != jobs || s.Lost < 10 {
-			t.Errorf("%+v", s)
+			t.Errorf("stats = %+v, want Delivered 100 and Lost at least 10", s)
 		}
 	})
 }
@@ -169,12 +169,12 @@ func TestJobsWithoutAReceiptAreBounded(t *testing.T) {
 		disk.stalled.Store(true)
 		time.Sleep(5 * time.Second)
 		if runs, s := len(f.ran("")), f.front.Stats(); runs != 256+1 || s.Delivered > 0 {
-			t.Errorf("%d runs while the disk stalls: %+v", runs, s)
+			t.Errorf("%d runs while the disk stalls, stats = %+v, want 257 runs and Delivered 0", runs, s)
 		}
 		disk.stalled.Store(false)
 		f.flush(time.Minute)
 		if runs := len(f.ran("")); runs != jobs {
-			t.Errorf("%d runs of %d jobs", runs, jobs)
+			t.Errorf("got %d runs, want %d", runs, jobs)
 		}
 	})
 }
@@ -195,14 +195,14 @@ func TestAJobExpiresOrIsRemovedWhileItWaitsAtItsMember(t *testing.T) {
 		removed := f.put("@workers", "job", "brief", outbox.Options{})
 		time.Sleep(50 * time.Millisecond)
 		if e, err := f.front.Remove(t.Context(), removed); err != nil || e.Member != "w1" || e.MaybeHandled || !e.Running.IsZero() {
-			t.Errorf("%+v, %v", e, err)
+			t.Errorf("Remove = %+v, %v, want a job queued at w1 that has not started", e, err)
 		}
 		if e := f.show(id); e.Member != "w1" {
-			t.Errorf("it has not gone ahead: %+v", e)
+			t.Errorf("the job was not prefetched by w1: %+v", e)
 		}
 		f.flush(time.Minute)
 		if e := f.show(id); e.Reason != outbox.Expired || len(f.ran("brief")) > 0 {
-			t.Errorf("%+v after %v", e, f.ran("brief"))
+			t.Errorf("got %+v and the runs %v, want Expired and no runs", e, f.ran("brief"))
 		}
 	})
 }
@@ -222,7 +222,7 @@ func TestNextTransactionDoesNotBlockReceipts(t *testing.T) {
 		f.awaitRuns("long", 1)
 		time.Sleep(time.Second)
 		if s := f.front.Stats(); s.Delivered != jobs {
-			t.Errorf("%+v", s)
+			t.Errorf("stats = %+v, want Delivered 50", s)
 		}
 	})
 }
@@ -240,7 +240,7 @@ func TestPrefetchedJobsDoNotStarveOtherMessages(t *testing.T) {
 				t.Fatal(err)
 			}
 			if passed := len(f.ran("")) - before; passed > 5 && i > 0 { // the first needs a connection
-				t.Errorf("%d jobs began during one call", passed)
+				t.Errorf("%d jobs started during one call, want at most 5", passed)
 			}
 		}
 		for range 10 {
@@ -248,11 +248,11 @@ func TestPrefetchedJobsDoNotStarveOtherMessages(t *testing.T) {
 		}
 		f.awaitRuns("once", 10)
 		if runs := len(f.ran("")); runs > jobs {
-			t.Errorf("the jobs with Once have waited for %d others", runs)
+			t.Errorf("the Once jobs finished only after %d runs, want at most 200", runs)
 		}
 		f.flush(time.Minute)
 		if s := f.front.Stats(); s.Batches != s.Delivered {
-			t.Errorf("jobs came back from their member: %+v", s)
+			t.Errorf("the worker returned jobs: stats = %+v, want Batches equal to Delivered", s)
 		}
 	})
 }
@@ -274,7 +274,7 @@ func TestRemoveReportsJustFinishedJobAsMaybeHandled(t *testing.T) {
 		f.put("@workers", "job", "next", outbox.Options{}) // its slot takes a round trip
 		time.Sleep(oneWay * 8 / 5)                         // the result is about to arrive
 		if e, err := f.front.Remove(t.Context(), id); err != nil || !e.MaybeHandled {
-			t.Errorf("%+v, %v", e, err)
+			t.Errorf("Remove = %+v, %v, want MaybeHandled", e, err)
 		}
 	})
 }

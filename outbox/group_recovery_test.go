@@ -29,11 +29,11 @@ func TestHungSuspectReleasesItsWorker(t *testing.T) {
 		f.put("@workers", "job", "ordinary", outbox.Options{})
 		time.Sleep(5 * time.Second)
 		if n := f.front.Stats().Pending; n != 5 {
-			t.Errorf("%d jobs are pending during the isolation", n)
+			t.Errorf("%d jobs are pending during the isolation, want 5", n)
 		}
 		time.Sleep(25 * time.Second)
 		if n := f.front.Stats().Pending; n != 1 {
-			t.Errorf("%d jobs are pending after the isolation", n)
+			t.Errorf("%d jobs are pending after the isolation, want 1", n)
 		}
 	})
 }
@@ -49,7 +49,7 @@ func TestLateCrashIsChargedOnlyToItsCause(t *testing.T) {
 			supervise()
 			for body, id := range ids {
 				if j := f.wait(id); (j.State == outbox.JobDone) == (body == "poison") || len(f.ran(body)) > 4 {
-					t.Errorf("crash after %v: %s ran %d times: %+v", crashAfter, body, len(f.ran(body)), j)
+					t.Errorf("crash after %v: %s ran %d times, want at most 4 and only poison to fail: %+v", crashAfter, body, len(f.ran(body)), j)
 				}
 			}
 		})
@@ -75,7 +75,7 @@ func TestSuspectsRunBackToBack(t *testing.T) {
 			}
 		}
 		if bursts < 3 || bursts > slots/2 {
-			t.Errorf("%d suspects ran in %d bursts", slots, bursts)
+			t.Errorf("%d suspects ran in %d bursts, want 3 to 8", slots, bursts)
 		}
 	})
 }
@@ -91,7 +91,7 @@ func TestListExplainsIsolation(t *testing.T) {
 		f.Start(cfg) // not in the group
 		time.Sleep(20 * time.Second)
 		if e := f.show(id); !strings.HasPrefix(e.Text, "waiting to run in isolation after a crash; w1: it restarted") {
-			t.Errorf("%+v", e)
+			t.Errorf("got %+v, want a Text that explains the isolation", e)
 		}
 	})
 }
@@ -114,7 +114,7 @@ func TestListKeepsTheReasonOfAHungJob(t *testing.T) {
 		f.Stop("w1")
 		time.Sleep(time.Second)
 		if e := f.show(id); e.Text != "w1: not now: it is still running" {
-			t.Errorf("%+v", e)
+			t.Errorf("got %+v, want the Text \"w1: not now: it is still running\"", e)
 		}
 	})
 }
@@ -136,13 +136,13 @@ func TestMaybeHandledSurvivesRetry(t *testing.T) {
 		f.wait(id)
 		retry()
 		if j := f.wait(id); !j.MaybeHandled || len(f.ran("")) != 2 {
-			t.Errorf("after %d runs: %+v", len(f.ran("")), j)
+			t.Errorf("got %d runs and %+v, want 2 runs and MaybeHandled", len(f.ran("")), j)
 		}
 		f.Stop("w1")
 		time.Sleep(5 * time.Second)
 		retry()
 		if e, err := f.front.Remove(t.Context(), id); err != nil || !e.MaybeHandled {
-			t.Errorf("removed: %+v, %v", e, err)
+			t.Errorf("Remove = %+v, %v, want MaybeHandled", e, err)
 		}
 	})
 }

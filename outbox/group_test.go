@@ -125,7 +125,7 @@ func (f *farm) flush(within time.Duration) {
 	defer cancel()
 	if err := f.front.Flush(ctx); err != nil {
 		left, _ := f.front.List("", outbox.ID{}, 3)
-		f.t.Fatalf("%v: %+v", err, left)
+		f.t.Fatalf("Flush: %v; first remaining entries: %+v", err, left)
 	}
 }
 
@@ -172,7 +172,7 @@ func TestGroupUsesFreeMembersAcrossACrash(t *testing.T) {
 		f.startFront()
 		f.flush(time.Until(end))
 		if len(f.ran("")) != 12 || len(f.ran("slow")) != 1 {
-			t.Error(f.ran(""))
+			t.Errorf("runs = %v, want 12, of which 1 at the slow worker", f.ran(""))
 		}
 	})
 }
@@ -183,11 +183,11 @@ func TestGroupFillsAllSlots(t *testing.T) {
 		f.worker("w1", 4, takes(70*time.Second))
 		time.Sleep(2 * time.Second)
 		if e := f.show(outbox.ID{Node: "@workers", Seq: 4}); len(f.ran("")) != 4 || e.Member != "w1" || !e.MaybeHandled {
-			t.Fatalf("%v, and the fourth is %+v", f.ran(""), e)
+			t.Fatalf("runs = %v, fourth job = %+v, want 4 runs and the job at w1 with MaybeHandled", f.ran(""), e)
 		}
 		f.flush(141 * time.Second)
 		if s := f.front.Stats(); len(f.ran("")) != 8 || s.Delivered != 8 {
-			t.Errorf("%v, %+v", f.ran(""), s)
+			t.Errorf("runs = %v, stats = %+v, want 8 runs and Delivered 8", f.ran(""), s)
 		}
 	})
 }
@@ -202,14 +202,14 @@ func TestGroupFailsOverAfterAMinute(t *testing.T) {
 		f.Kill("w1")
 		time.Sleep(59 * time.Second)
 		if e := f.show(again); len(f.ran("w2")) > 0 || !strings.Contains(e.Text, "w1 has the job but is not responding") {
-			t.Errorf("within the minute: %v, %+v", f.ran("w2"), e)
+			t.Errorf("within the minute: runs at w2 = %v, entry = %+v, want no runs and w1 reported as not responding", f.ran("w2"), e)
 		}
 		f.flush(20 * time.Second)
 		if runs := f.ran("again"); len(runs) != 2 || runs[1].worker != "w2" || runs[0].id != runs[1].id {
-			t.Error(runs)
+			t.Errorf("runs = %v, want a second run at w2 with the same ID", runs)
 		}
 		if e := f.show(once); len(f.ran("once")) != 1 || e.Reason != outbox.Unknown || !e.MaybeHandled {
-			t.Errorf("%v, %+v", f.ran("once"), e)
+			t.Errorf("runs = %v, entry = %+v, want 1 run and Unknown with MaybeHandled", f.ran("once"), e)
 		}
 	})
 }
@@ -234,10 +234,10 @@ func TestGroupFailsOverFromADisabledInbox(t *testing.T) {
 		}
 		f.flush(2 * time.Minute)
 		if runs := f.ran("again"); len(runs) != 2 || runs[1].worker != "w2" {
-			t.Error(runs)
+			t.Errorf("runs = %v, want a second run at w2", runs)
 		}
 		if e := f.show(once); len(f.ran("once")) != 1 || e.Reason != outbox.Unknown {
-			t.Errorf("%v, %+v", f.ran("once"), e)
+			t.Errorf("runs = %v, entry = %+v, want 1 run and Unknown", f.ran("once"), e)
 		}
 	})
 }
@@ -254,14 +254,14 @@ func TestGroupMemberKeepsItsReceipt(t *testing.T) {
 		f.startFront()
 		f.flush(5 * time.Second)
 		if len(f.ran("")) != 1 {
-			t.Error(f.ran(""))
+			t.Errorf("runs = %v, want 1", f.ran(""))
 		}
 		f.putJobs(20)
 		f.flush(5 * time.Second)
 		f.putJobs(1)
 		f.flush(5 * time.Second)
 		if n := outbox.Receipts(w1.Inbox); n > 2 {
-			t.Errorf("%d receipts are left", n)
+			t.Errorf("%d receipts are left, want at most 2", n)
 		}
 	})
 }
@@ -291,17 +291,17 @@ func TestGroupFailuresDoNotBlockOtherJobs(t *testing.T) {
 		f.putJobs(12)
 		time.Sleep(3500 * time.Millisecond)
 		if s := f.front.Stats(); s.Delivered != 12 {
-			t.Errorf("%+v", s)
+			t.Errorf("stats = %+v, want Delivered 12", s)
 		}
 		f.flush(2 * time.Minute)
 		if e := f.show(poison); e.Reason != outbox.Failed || len(f.ran("poison")) != 10 || !strings.Contains(e.Text, "no good") {
-			t.Errorf("after %d runs: %+v", len(f.ran("poison")), e)
+			t.Errorf("got %d runs and %+v, want 10 runs and Failed with the handler's error", len(f.ran("poison")), e)
 		}
 		if e := f.show(once); e.Reason != outbox.Failed || len(f.ran("once")) != 1 {
-			t.Errorf("after %d runs: %+v", len(f.ran("once")), e)
+			t.Errorf("got %d runs and %+v, want 1 run and Failed", len(f.ran("once")), e)
 		}
 		if e := f.show(typo); e.Reason != outbox.Expired || e.MaybeHandled {
-			t.Errorf("%+v", e)
+			t.Errorf("got %+v, want Expired without MaybeHandled", e)
 		}
 	})
 }
@@ -315,7 +315,7 @@ func TestGroupMemberWithoutListenerKeepsNoJobs(t *testing.T) {
 		all, _ := f.front.List("@workers", outbox.ID{}, 40)
 		given := slices.DeleteFunc(all, func(e outbox.Entry) bool { return !e.MaybeHandled && e.Attempts == 0 })
 		if len(given) != 1 || given[0].Member != "w1" || len(f.ran("deaf")) > 40 {
-			t.Errorf("after %d rejections these are at members: %+v", len(f.ran("deaf")), given)
+			t.Errorf("after %d rejections, assigned jobs = %+v, want at most 40 rejections and one job at w1", len(f.ran("deaf")), given)
 		}
 	})
 }
@@ -328,7 +328,7 @@ func TestGroupDeadLettersWhatIsTooLargeForItsMembers(t *testing.T) {
 		id := f.put("@workers", "job", strings.Repeat("x", 200<<10), outbox.Options{Once: true})
 		f.flush(time.Minute)
 		if e := f.show(id); e.Reason != outbox.Failed || e.MaybeHandled {
-			t.Errorf("%+v", e)
+			t.Errorf("got %+v, want Failed without MaybeHandled", e)
 		}
 	})
 }
@@ -343,7 +343,7 @@ func TestGroupSharesSlotsAndTransactionsWithNamedMessages(t *testing.T) {
 		}
 		f.flush(5 * time.Second)
 		if n := f.effectsAt(w1)["counter"]; n != 60 || len(f.ran("")) != 60 {
-			t.Errorf("%d effects of %d runs", n, len(f.ran("")))
+			t.Errorf("%d effects and %d runs, want 60 each", n, len(f.ran("")))
 		}
 	})
 }
@@ -385,7 +385,7 @@ func TestGroupOfATagWithASerialHandler(t *testing.T) {
 		serial.Lock()
 		defer serial.Unlock()
 		if got[group] != "023" || got[""] != "4" {
-			t.Error(got)
+			t.Errorf("bodies by group = %v, want \"023\" for the group and \"4\" for the node", got)
 		}
 	})
 }
@@ -415,7 +415,7 @@ func TestGroupCommitDoesNotWaitForANamedMessage(t *testing.T) {
 		f.put("w1", "job", "", outbox.Options{})
 		f.flush(5 * time.Second)
 		if st := w1.Inbox.Stats(); st.Handled != 3 || st.NotNow != 0 {
-			t.Errorf("%+v", st)
+			t.Errorf("stats = %+v, want Handled 3 and NotNow 0", st)
 		}
 	})
 }
@@ -433,7 +433,7 @@ func TestHandleTimeoutExcludesQueueTime(t *testing.T) {
 		f.putJobs(2)
 		f.flush(30 * time.Second)
 		if st := w1.Inbox.Stats(); st.Handled != 3 || st.Failures != 0 {
-			t.Errorf("%+v", st)
+			t.Errorf("stats = %+v, want Handled 3 and Failures 0", st)
 		}
 	})
 }
@@ -462,7 +462,7 @@ func TestGroupOnceSurvivesAReopenedInbox(t *testing.T) {
 		defer open().Close()
 		time.Sleep(5 * time.Second)
 		if e := f.show(id); len(runs) != 1 || e.Reason != outbox.Unknown {
-			t.Errorf("%d runs: %+v", len(runs), e)
+			t.Errorf("got %d runs and %+v, want 1 run and Unknown", len(runs), e)
 		}
 	})
 }

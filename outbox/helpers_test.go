@@ -239,6 +239,6 @@ func flush(t testing.TB, o *Outbox) {
 	ctx, cancel := context.WithTimeout(t.Context(), testwait.Limit)
 	defer cancel()
 	if err := o.Flush(ctx); err != nil {
-		t.Fatalf("%v; %+v; %+v", err, o.Receivers(), o.Stats())
+		t.Fatalf("Flush: %v; receivers = %+v; stats = %+v", err, o.Receivers(), o.Stats())
 	}
 }

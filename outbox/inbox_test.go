@@ -45,7 +45,7 @@ func TestTx(t *testing.T) {
 				return errors.New("once")
 			}
 			if tx.Get("b", []byte("k1")) != nil || string(tx.Get("b", []byte("k9"))) != "no" {
-				t.Error("it does not read what it has written")
+				t.Error("the Tx does not see its own writes")
 			}
 			tx.Put("b", []byte("k0"), []byte("new"))
 			tx.Put("b", []byte("k2"), []byte("changed"))
@@ -54,21 +54,21 @@ func TestTx(t *testing.T) {
 				got = append(got, string(k)+"="+string(v))
 			}
 			if want := []string{"k0=new", "k2=changed", "k4=", "k9=no"}; !slices.Equal(got, want) {
-				t.Errorf("it ranges over %q, want %q", got, want)
+				t.Errorf("Range = %q, want %q", got, want)
 			}
 			for k := range tx.Range("b", []byte("k2")) {
 				if string(k) != "k2" {
-					t.Errorf("a range of k2 has %q", k)
+					t.Errorf("Range with prefix k2 returned %q", k)
 				}
 				break
 			}
 			if v := tx.Get("b", []byte("k4")); v == nil || len(v) != 0 {
-				t.Errorf("an empty value is %v", v)
+				t.Errorf("Get of an empty value = %v, want an empty non-nil slice", v)
 			}
 			for _, err := range []error{tx.Put("", []byte("k"), nil), tx.Put("b", nil, nil), tx.Put("\x00marks", []byte("k"), nil),
 				tx.Put("b", make([]byte, 40<<10), nil), tx.Put("b", []byte("k"), make([]byte, 16<<20+1))} {
 				if err == nil {
-					t.Error("a bad key is accepted")
+					t.Error("Put accepted an invalid bucket, key or value")
 				}
 			}
 		}
@@ -84,7 +84,7 @@ func TestTx(t *testing.T) {
 			got = append(got, string(k)+"="+string(v))
 		}
 		if want := []string{"k0=new", "k2=changed", "k4=", "k9=no"}; !slices.Equal(got, want) {
-			t.Errorf("committed is %q, want %q", got, want)
+			t.Errorf("committed data = %q, want %q", got, want)
 		}
 		if string(tx.Get("other", []byte("k3"))) != "x" || tx.Get("none", []byte("k")) != nil {
 			t.Error("buckets are mixed up")
@@ -99,7 +99,7 @@ func TestTx(t *testing.T) {
 		t.Fatal(err)
 	}
 	if err := kept.Put("b", []byte("k"), nil); !errors.Is(err, ErrTxOver) || kept.Get("other", []byte("k3")) != nil {
-		t.Errorf("a Tx lives on: %v", err)
+		t.Errorf("the Tx is usable after View returned: Put = %v, want ErrTxOver", err)
 	}
 }
 
@@ -120,7 +120,7 @@ func TestUpdate(t *testing.T) {
 		t.Error(err)
 	}
 	if err := b.Update(ctx, func(*Tx) error { runtime.Goexit(); return nil }); err == nil {
-		t.Error("a goroutine that was ended has returned nil")
+		t.Error("Update returned nil after runtime.Goexit")
 	}
 	over, cancel := context.WithCancel(ctx)
 	cancel()
@@ -139,7 +139,7 @@ func TestUpdate(t *testing.T) {
 	b = w.node("node2").inbox(t, dir, journal)
 	if err := b.View(func(tx *Tx) error {
 		if string(tx.Get("b", []byte("k"))) != "v" {
-			t.Error("it is not there after a restart")
+			t.Error("the value is missing after a restart")
 		}
 		return nil
 	}); err != nil {
@@ -193,7 +193,7 @@ func TestHandleTimeout(t *testing.T) {
 	id := put(t, o, "node2", "1")
 	flush(t, o)
 	if e, err := o.Show(id); err != nil || e.Reason != Failed || !strings.Contains(e.Text, "1ms (InboxConfig.HandleTimeout)") {
-		t.Errorf("%+v, %v", e, err)
+		t.Errorf("got %+v, %v, want Failed with a Text that names HandleTimeout", e, err)
 	}
 }
 
@@ -204,7 +204,7 @@ func TestSecondInboxIsRejected(t *testing.T) {
 	node2 := w.node("node2")
 	b := node2.inbox(t, "", journal)
 	if _, err := OpenInbox("", node2, node2, HandlerFunc(journal), InboxConfig{Logger: silent}); err == nil {
-		t.Error("there are two")
+		t.Error("a second OpenInbox succeeded")
 	}
 	o := w.node("node1").open(t, t.TempDir(), Config{})
 	put(t, o, "node2", "1")
@@ -227,7 +227,7 @@ func TestEmptyInboxGetsOnlyUnacknowledgedMessages(t *testing.T) {
 	flush(t, o)
 	wantEffects(t, b, "3")
 	if s := o.Stats(); s.Missed != 0 || s.Diverged != 0 || s.Delivered != 3 {
-		t.Errorf("%+v", s)
+		t.Errorf("stats = %+v, want Missed 0, Diverged 0 and Delivered 3", s)
 	}
 
 	// The sender is killed after it was told so, and before it could act on it.
@@ -241,14 +241,14 @@ func TestEmptyInboxGetsOnlyUnacknowledgedMessages(t *testing.T) {
 		}
 	})
 	b = w.node("node2").inbox(t, t.TempDir(), journal)
-	testwait.For(t, "it was told, and asked again", func() bool { return len(requests) > 1 })
+	testwait.For(t, "the sender's second request", func() bool { return len(requests) > 1 })
 	o.Close()
 	w.change(func() { w.fault = nil })
 	o = w.node("node1").open(t, outDir, Config{})
 	flush(t, o)
 	wantEffects(t, b, "4")
 	if s := o.Stats(); s.Missed != 0 || b.Stats().Missed != 0 {
-		t.Errorf("%+v; %+v", s, b.Stats())
+		t.Errorf("outbox stats = %+v, inbox stats = %+v, want Missed 0 in both", s, b.Stats())
 	}
 }
 
@@ -273,10 +273,10 @@ func TestInboxRestoredFromOlderCopy(t *testing.T) {
 	flush(t, o)
 	wantEffects(t, b, "1", "4")
 	if s := o.Stats(); s.Missed != 2 {
-		t.Errorf("%+v", s)
+		t.Errorf("outbox stats = %+v, want Missed 2", s)
 	}
 	if s := b.Stats(); s.Missed != 2 {
-		t.Errorf("%+v", s)
+		t.Errorf("inbox stats = %+v, want Missed 2", s)
 	}
 }
 
@@ -310,7 +310,7 @@ func TestOutboxRestoredFromOlderCopy(t *testing.T) {
 			flush(t, o)
 			wantEffects(t, b, want...)
 			if s := o.Stats(); s.Diverged != 1 || s.Missed != 0 {
-				t.Errorf("%+v", s)
+				t.Errorf("stats = %+v, want Diverged 1 and Missed 0", s)
 			}
 		})
 	}
@@ -345,10 +345,10 @@ func TestDamagedWatermark(t *testing.T) {
 	flush(t, other)
 	flush(t, o)
 	if got := slices.Sorted(slices.Values(effects(t, b))); !slices.Equal(got, []string{"1", "2", "of another"}) {
-		t.Errorf("the effects are %q", got)
+		t.Errorf("effects = %q, want each of the three messages once", got)
 	}
 	if s := b.Stats(); s.Damaged != 1 || s.Streams != 2 || s.Missed+o.Stats().Missed != 0 {
-		t.Errorf("%+v; %+v", s, o.Stats())
+		t.Errorf("inbox stats = %+v, outbox stats = %+v, want Damaged 1, Streams 2 and Missed 0", s, o.Stats())
 	}
 	b.Close()
 	b = w.node("node2").inbox(t, dir, journal)
@@ -356,7 +356,7 @@ func TestDamagedWatermark(t *testing.T) {
 		t.Errorf("the damaged mark is still there: %+v", s)
 	}
 	if n, err := b.Forget(t.Context(), "node1"); n != 1 || err != nil {
-		t.Error(n, err)
+		t.Errorf("Forget = %d, %v, want 1, nil", n, err)
 	}
 }
 
@@ -389,7 +389,7 @@ func TestMessage(t *testing.T) {
 	w.node("node2").inbox(t, "", func(_ context.Context, _ *Tx, m Message) error {
 		ids = append(ids, m.ID)
 		if m.From != "node1" || m.Topic != "topic" || m.Key != "key" || m.Seq != 1 || time.Since(m.Put) > time.Hour || string(m.Body) != "body" {
-			t.Errorf("%+v", m)
+			t.Errorf("got %+v, want the fields that were put", m)
 		}
 		m.Body[0] = 'x'
 		if calls.Add(1) == 1 {
@@ -400,7 +400,7 @@ func TestMessage(t *testing.T) {
 	put(t, o, "node2", "body", Options{Key: "key"})
 	flush(t, o)
 	if len(ids) != 2 || ids[0] != ids[1] || !strings.HasPrefix(ids[0], "node1/") {
-		t.Errorf("the IDs are %q", ids)
+		t.Errorf("IDs = %q, want the same node1/ ID twice", ids)
 	}
 }
 
@@ -409,11 +409,11 @@ func TestVolatileInboxLeavesNoFiles(t *testing.T) {
 	t.Setenv("TMPDIR", t.TempDir())
 	b := newNetwork().node("node2").inbox(t, "", journal)
 	if found, _ := filepath.Glob(filepath.Join(os.TempDir(), "parley-inbox-*")); len(found) != 0 && runtime.GOOS != "windows" {
-		t.Errorf("a process that is killed leaves behind %v", found)
+		t.Errorf("a killed process would leave %v behind", found)
 	}
 	b.Close()
 	if found, _ := filepath.Glob(filepath.Join(os.TempDir(), "parley-inbox-*")); len(found) != 0 {
-		t.Errorf("left behind are %v", found)
+		t.Errorf("files left after Close: %v", found)
 	}
 }
 
@@ -446,21 +446,21 @@ func TestForbiddenSender(t *testing.T) {
 	}
 	flush(t, o)
 	if s := o.Stats(); s.Failed != 3 || s.Missed != 0 || s.Diverged != 0 {
-		t.Errorf("%+v", s)
+		t.Errorf("stats = %+v, want Failed 3, Missed 0 and Diverged 0", s)
 	}
 	if s := b.Stats(); s.Streams != 0 || s.Commits != 0 || s.Forbidden != 6 {
-		t.Errorf("%+v", s)
+		t.Errorf("stats = %+v, want Streams 0, Commits 0 and Forbidden 6", s)
 	}
 	w.change(func() { w.policy = nil })
 	put(t, o, "node2", "4")
 	flush(t, o)
 	wantEffects(t, b, "4")
 	if s := o.Stats(); s.Missed != 0 || s.Delivered != 1 {
-		t.Errorf("%+v", s)
+		t.Errorf("stats = %+v, want Missed 0 and Delivered 1", s)
 	}
 	b.Close()
 	if n := strings.Count(log.String(), "acknowledged are missing"); n > 100 {
-		t.Errorf("the log has %d lines for %d messages", n, 10*len(items))
+		t.Errorf("the log has %d lines for %d messages, want at most 100", n, 10*len(items))
 	}
 }
 
@@ -487,7 +487,7 @@ func sendBatch(t *testing.T, b *Inbox, from string, stream codec.OutboxStream, i
 func TestOpenInboxChecksItsArguments(t *testing.T) {
 	node2 := newNetwork().node("node2")
 	if _, err := OpenInbox("", node2, node2, nil, InboxConfig{}); err == nil {
-		t.Error("no handler")
+		t.Error("OpenInbox accepted a nil handler")
 	}
 	for _, cfg := range []InboxConfig{{MaxWaiting: -1}} {
 		if _, err := OpenInbox("", node2, node2, HandlerFunc(journal), cfg); err == nil {
@@ -512,6 +512,6 @@ func TestDamagedInboxValueHasPublicErrorTypes(t *testing.T) {
 	_, err = OpenInbox(dir, node, node, HandlerFunc(journal), InboxConfig{Logger: silent})
 	damage, ok := errors.AsType[*DamagedError](err)
 	if !ok || *damage != (DamagedError{"number of the inbox", "it has 3 bytes"}) || !errors.As(err, new(*StoreError)) {
-		t.Errorf("got %v", err)
+		t.Errorf("got %v, want a DamagedError for the inbox number and a StoreError", err)
 	}
 }

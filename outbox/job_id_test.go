@@ -14,7 +14,7 @@ func TestJobIDsDifferAcrossStartsWithAClockThatIsNotSet(t *testing.T) {
 			for range 500 {
 				handle := o.newJobID()
 				if seen[handle] || handle < firstJobID {
-					t.Fatalf("start %d has made the handle %d", start, handle)
+					t.Fatalf("start %d: job ID %d is a duplicate or below firstJobID", start, handle)
 				}
 				seen[handle] = true
 			}

@@ -67,18 +67,18 @@ func TestShortIDsOutliveTheFirstUniqueID(t *testing.T) {
 	o := w.node("node1").open(t, t.TempDir(), Config{noSync: true})
 	ids := []ID{put(t, o, "depot", "1"), putUnique(t, o, "depot", "2"), putUnique(t, o, "depot", "3")}
 	if ids[0].Seq != 1 || ids[1].Seq < firstUniqueSeq || ids[2].Seq != ids[1].Seq+1 {
-		t.Errorf("the IDs are %v", ids)
+		t.Errorf("IDs = %v, want 1 and then two consecutive unique IDs", ids)
 	}
 	b := w.node("depot").inbox(t, "", journal)
 	flush(t, o)
 	wantEffects(t, b, "1", "2", "3")
 	for _, id := range ids {
 		if j, err := o.Job(id); j.State != JobDone {
-			t.Errorf("%v is %q: %v", id, j.State, err)
+			t.Errorf("%v is %q, want done; error %v", id, j.State, err)
 		}
 	}
 	if s := b.Stats(); s.Skipped != 0 || o.Stats().Diverged != 0 {
-		t.Errorf("%+v; %+v", s, o.Stats())
+		t.Errorf("inbox stats = %+v, outbox stats = %+v, want Skipped 0 and Diverged 0", s, o.Stats())
 	}
 }
 
@@ -91,7 +91,7 @@ func TestRetryWithUniqueID(t *testing.T) {
 		flush(t, o)
 		id, err := friend.Of(o).RetryWithUniqueID(t.Context(), short)
 		if j, _ := o.Job(short); id.Seq < firstUniqueSeq || j.ID != id {
-			t.Errorf("the retry returned %v, %v, and %v leads to %v", id, err, short, j.ID)
+			t.Errorf("retry = %v, %v, and %v resolves to %v, want the same unique ID", id, err, short, j.ID)
 		}
 	})
 }
@@ -104,7 +104,7 @@ func TestJobIDsOfBusyNodesDiffer(t *testing.T) {
 			for range 20_000 {
 				id := o.newJobID()
 				if seen[id] || id < firstJobID || id >= 1<<63 {
-					t.Fatalf("%s issued %d", o.name, id)
+					t.Fatalf("%s issued %d, which is a duplicate or out of range", o.name, id)
 				}
 				seen[id] = true
 			}
@@ -116,14 +116,14 @@ func TestNumberAfterJump(t *testing.T) {
 	now := time.Date(2030, 1, 1, 0, 0, 0, 0, time.UTC)
 	const want = 762861300893253417 // pins nodeOffset
 	if got := numberAfterJump("node1", 17, now); got != want {
-		t.Errorf("with a correct clock it is %d", got)
+		t.Errorf("with a correct clock: got %d, want %d", got, uint64(want))
 	}
 	for _, clock := range []time.Time{{}, time.Unix(60, 0), now.Add(-time.Hour), now, now.AddDate(40_000, 0, 0)} {
 		if got := numberAfterJump("node1", want, clock); got < want+delivery.MinJump || got > want+1<<37 {
-			t.Errorf("at %v it is %d", clock, got)
+			t.Errorf("at %v: got %d, want between MinJump and 2^37 above the previous number", clock, got)
 		}
 		if got := numberAfterJump("node1", 17, clock); got < firstUniqueSeq || got > want {
-			t.Errorf("at %v the first jump is to %d", clock, got)
+			t.Errorf("at %v: the first jump is to %d, want between firstUniqueSeq and the value for a correct clock", clock, got)
 		}
 	}
 }

@@ -57,12 +57,12 @@ func TestOnlyADeliveredMessageIsDone(t *testing.T) {
 
 		again, err := o.Retry(t.Context(), expired)
 		if j := wantJob(t, o, expired, JobWaiting); err != nil || again == expired || j.ID != again {
-			t.Errorf("%v became %v, and leads to %v: %v", expired, again, j.ID, err)
+			t.Errorf("%v was retried as %v and resolves to %v, want the same new ID; error %v", expired, again, j.ID, err)
 		}
 		var waiter sync.WaitGroup
 		waiter.Go(func() {
 			if j, err := o.Wait(t.Context(), expired); j.State != JobDone {
-				t.Errorf("%+v, %v", j, err)
+				t.Errorf("Wait = %+v, %v, want JobDone", j, err)
 			}
 		})
 		synctest.Wait()
@@ -77,7 +77,7 @@ func TestOnlyADeliveredMessageIsDone(t *testing.T) {
 		flush(t, o)
 		wantJob(t, o, usual, JobDone)
 		if o.Stats().Results != before || len(o.watched) != 0 {
-			t.Errorf("a plain message or a wait has left something: %+v, %v", o.Stats(), o.watched)
+			t.Errorf("a plain message or a Wait left state behind: %+v, %v", o.Stats(), o.watched)
 		}
 	})
 }
@@ -107,7 +107,7 @@ func TestDroppedLetterIsNotDone(t *testing.T) {
 	wantJob(t, o, first, forgotten)
 	wantJob(t, o, second, JobFailed)
 	if j := wantJob(t, o, job, JobFailed); j.Reason != Failed || !strings.Contains(j.Text, ErrNever.Error()+"; its body was evicted to make space") {
-		t.Errorf("%+v", j)
+		t.Errorf("got %+v, want Failed with a note that the body was evicted", j)
 	}
 }
 
@@ -120,7 +120,7 @@ func TestResultRequiresRequestPermission(t *testing.T) {
 	flush(t, o)
 	wantEffects(t, b, "without")
 	if j := wantJob(t, o, id, JobFailed); !strings.Contains(j.Text, "allow request") {
-		t.Errorf("%+v", j)
+		t.Errorf("got %+v, want a Text that mentions \"allow request\"", j)
 	}
 }
 
@@ -156,7 +156,7 @@ func TestResultsAreKeptForADayWithinTheirBound(t *testing.T) {
 		flush(t, o)
 		wantJob(t, o, ids[0], forgotten)
 		if s := o.Stats(); s.Results != 2 || s.ResultsDropped != 1 {
-			t.Errorf("%+v", s)
+			t.Errorf("stats = %+v, want Results 2 and ResultsDropped 1", s)
 		}
 		o.Close()
 		time.Sleep(24*time.Hour - time.Minute)
@@ -166,7 +166,7 @@ func TestResultsAreKeptForADayWithinTheirBound(t *testing.T) {
 		time.Sleep(2 * clockCheckInterval)
 		wantJob(t, o, ids[2], forgotten)
 		if s := o.Stats(); s.Results+s.ResultBytes+s.ResultsDropped != 0 {
-			t.Errorf("%+v", s)
+			t.Errorf("stats = %+v, want Results, ResultBytes and ResultsDropped 0", s)
 		}
 	})
 }
@@ -184,7 +184,7 @@ func TestMissingResultIsNotAnEmptyOne(t *testing.T) {
 	w.node("node2").inbox(t, "", journal)
 	j, err := o.Wait(t.Context(), put(t, o, "node2", "a", Options{Result: true}))
 	if err != nil || j.State != JobDone || j.Result != nil || !strings.Contains(j.Text, "returned no result") {
-		t.Errorf("%+v, %v", j, err)
+		t.Errorf("Wait = %+v, %v, want JobDone with a nil Result and \"returned no result\"", j, err)
 	}
 }
 
@@ -199,7 +199,7 @@ func TestResultThatIsDamagedAtItsReceiverIsMissing(t *testing.T) {
 	w.change(func() { w.fault = nil })
 	w.node("node2").inbox(t, dir, echo)
 	if j, err := o.Wait(t.Context(), id); j.State != JobDone || j.Result != nil || !strings.Contains(j.Text, "at node2 is damaged") {
-		t.Errorf("%+v, %v", j, err)
+		t.Errorf("Wait = %+v, %v, want JobDone with a nil Result and a note about the damage", j, err)
 	}
 }
 
@@ -209,7 +209,7 @@ func FuzzJobResult(f *testing.F) {
 	f.Fuzz(func(t *testing.T, content []byte) {
 		value := store.AddChecksum("ending "+id.String(), append(make([]byte, store.HeaderSize), content...))
 		if e, err := decodeJobResult(id, value); err == nil && !bytes.Equal(e.encode(id), value) {
-			t.Errorf("%x is read as %+v", value, e)
+			t.Errorf("%x decodes as %+v, which encodes differently", value, e)
 		}
 	})
 }
