@@ -49,8 +49,8 @@ func (f *farm) crashableAfter(delay time.Duration, w work, names ...string) (sup
 	}
 }
 
-// crashAndRerun kills w1, which is the only worker, and returns when its replacement runs the same jobs again. They
-// are isolated after the next crash.
+// crashAndRerun kills w1, the only worker, and returns once its replacement is running the same jobs. Another crash
+// then isolates those jobs.
 func (f *farm) crashAndRerun(slots int) {
 	f.t.Helper()
 	time.Sleep(time.Second)

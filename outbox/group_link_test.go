@@ -25,7 +25,7 @@ func TestGroupFillsSlotsOverHighLatencyLink(t *testing.T) {
 		f.worker("w1", 4, takes(10*time.Millisecond))
 		f.SetLink("front", "w1", parleytest.Link{RoundTrip: 120 * time.Millisecond})
 		f.putJobs(600)
-		time.Sleep(time.Second) // for the connection, and for the member to time its jobs
+		time.Sleep(time.Second) // lets the connection open and the worker measure its jobs
 		before := len(f.ran(""))
 		time.Sleep(time.Second / 2)
 		if rate := 2 * (len(f.ran("")) - before); rate < 350 {
@@ -78,7 +78,7 @@ func TestGroupBusyTopicsDelayNoOther(t *testing.T) {
 	})
 }
 
-// A near sender keeps the member busy, so the slots that it reserves lapse while the jobs are on their way.
+// A nearby sender keeps the worker busy, so slot reservations expire while the large jobs are in transit.
 func TestGroupSendsJobsOnceOverLowBandwidthLink(t *testing.T) {
 	onFarm(t, func(t *testing.T, f *farm) {
 		f.worker("w1", 1, takes(2*time.Second))
@@ -89,7 +89,7 @@ func TestGroupSendsJobsOnceOverLowBandwidthLink(t *testing.T) {
 		for range 2 {
 			load.Go(func() {
 				for ctx.Err() == nil {
-					_, _ = near.Outbox.Put(ctx, "@workers", "job", []byte("near"), outbox.Options{}) // it fails when ctx ends
+					_, _ = near.Outbox.Put(ctx, "@workers", "job", []byte("near"), outbox.Options{}) // fails once ctx is cancelled
 					time.Sleep(3 * time.Second)
 				}
 			})
@@ -226,7 +226,7 @@ func TestJobsQueuedAtStoppingMemberAreReassigned(t *testing.T) {
 	})
 }
 
-// A job that a member may have begun is not repeated, so a crash must find few of them there.
+// A Once job that may have started is never repeated, so few of them may be queued at a worker when it crashes.
 func TestOnceJobsWaitAtTheirSender(t *testing.T) {
 	for name, others := range map[string]int{"alone": 0, "among other jobs": 1} {
 		t.Run(name, func(t *testing.T) {

@@ -18,7 +18,7 @@ import (
 
 const commitTime = 4 * time.Millisecond
 
-// slowDisk takes commitTime for each commit, which is lost if the disk has failed by then.
+// A slowDisk takes commitTime for each commit. The commit is lost if the disk has failed by then.
 type slowDisk struct{ stalled, failed atomic.Bool }
 
 func (d *slowDisk) commit() error {
@@ -32,13 +32,13 @@ func (d *slowDisk) commit() error {
 	return nil
 }
 
-// slowFront makes the disk of the front end slow, also after a restart.
+// slowFront makes the sender's disk slow, including after restarts.
 func (f *farm) slowFront() {
 	f.slow = true
 	outbox.BeforeCommit(f.front, new(slowDisk).commit)
 }
 
-// slowWorker starts a member whose handler uses no transaction, and makes its disk and that of the front end slow.
+// slowWorker starts a worker whose handler uses no transaction, and slows down its disk and the sender's.
 func (f *farm) slowWorker(name string, slots int, w work) (*parley.Node, *slowDisk) {
 	cfg := f.config(name)
 	cfg.Handler = unicast.Limit(slots, unicast.HandlerFunc(func(ctx context.Context, m unicast.Message) ([]byte, error) {
@@ -65,7 +65,7 @@ func (f *farm) awaitRuns(key string, n int) {
 	}
 }
 
-// cutPower kills a worker, whose receipts are lost unless they are on its disk.
+// cutPower kills a worker so that it loses the receipts that are not yet on disk.
 func (f *farm) cutPower(name string, disk *slowDisk) {
 	f.Cut(name)
 	disk.failed.Store(true)
@@ -138,7 +138,8 @@ func TestPowerLossAtMemberWithPrefetchedJobs(t *testing.T) {
 	}
 }
 
-// One of them may be what has killed the member, and would use up the attempts of all.
+// Jobs that were at a crashed worker are not prefetched again. One of them may have caused the crash, and would use
+// up the attempts of the others.
 func TestJobsAreNotPrefetchedAfterACrash(t *testing.T) {
 	onFarm(t, func(t *testing.T, f *farm) {
 		const jobs = 100
@@ -149,7 +150,7 @@ func TestJobsAreNotPrefetchedAfterACrash(t *testing.T) {
 		f.slowWorker("w1", 1, func(ctx context.Context, m unicast.Message) error {
 			waiting, _ := f.front.List("", outbox.ID{}, jobs)
 			exposed := slices.DeleteFunc(waiting, func(e outbox.Entry) bool { return e.Member == "" || e.Attempts == 0 })
-			if len(exposed) > 2 { // the end of the job before may not be recorded yet
+			if len(exposed) > 2 { // the previous job's completion may not be recorded yet
 				t.Errorf("%d retried jobs are at the worker, want at most 2", len(exposed))
 			}
 			return takes(time.Millisecond)(ctx, m)
@@ -239,7 +240,7 @@ func TestPrefetchedJobsDoNotStarveOtherMessages(t *testing.T) {
 			if err := caller.Mail.Send(t.Context(), "w1", "job", nil); err != nil {
 				t.Fatal(err)
 			}
-			if passed := len(f.ran("")) - before; passed > 5 && i > 0 { // the first needs a connection
+			if passed := len(f.ran("")) - before; passed > 5 && i > 0 { // the first call has to connect
 				t.Errorf("%d jobs started during one call, want at most 5", passed)
 			}
 		}
@@ -257,7 +258,8 @@ func TestPrefetchedJobsDoNotStarveOtherMessages(t *testing.T) {
 	})
 }
 
-// The next job acknowledges the receipt, so the member has forgotten the removed one when it is asked.
+// The next job acknowledges the receipt, so the worker has forgotten the removed job by the time Remove asks about
+// it.
 func TestRemoveReportsJustFinishedJobAsMaybeHandled(t *testing.T) {
 	onFarm(t, func(t *testing.T, f *farm) {
 		const oneWay = 50 * time.Millisecond
@@ -271,7 +273,7 @@ func TestRemoveReportsJustFinishedJobAsMaybeHandled(t *testing.T) {
 		id := f.put("@workers", "job", "removed", outbox.Options{})
 		f.awaitRuns("removed", 1)
 		time.Sleep(time.Second - oneWay*4/5)
-		f.put("@workers", "job", "next", outbox.Options{}) // its slot takes a round trip
+		f.put("@workers", "job", "next", outbox.Options{}) // reserving its slot takes a round trip
 		time.Sleep(oneWay * 8 / 5)                         // the result is about to arrive
 		if e, err := f.front.Remove(t.Context(), id); err != nil || !e.MaybeHandled {
 			t.Errorf("Remove = %+v, %v, want MaybeHandled", e, err)

@@ -22,13 +22,13 @@ import (
 	"github.com/parley-mesh/parley/unicast"
 )
 
-// farm is a front end with an outbox, and workers. It records each call of a handler.
+// A farm is a simulated cluster with a sender, named front, and workers. It records every handler call.
 type farm struct {
 	*parleytest.Cluster
 	t     *testing.T
 	dir   string
 	front *outbox.Outbox
-	slow  bool // its disk; see slowFront
+	slow  bool // whether the sender's disk is slow; see slowFront
 
 	mu   sync.Mutex
 	runs []run
@@ -74,8 +74,8 @@ func (f *farm) startFront() {
 	}
 }
 
-// worker starts a member of @workers. After w, its handler appends a byte to the key of the message's body.
-// Its result is its name and that key.
+// worker starts a member of @workers. Its handler calls w and then records an effect by appending a byte to the value
+// stored under the message body. The result is the worker's name and that key.
 func (f *farm) worker(name string, slots int, w work) *parley.Node {
 	cfg := f.config(name)
 	cfg.Handler = unicast.Limit(slots, unicast.HandlerFunc(func(ctx context.Context, m unicast.Message) ([]byte, error) {
@@ -138,7 +138,7 @@ func (f *farm) show(id outbox.ID) outbox.Entry {
 	return e
 }
 
-// ran returns the runs at a worker or with a body; all for "".
+// ran returns the runs whose worker or body equals key, or all runs if key is empty.
 func (f *farm) ran(key string) []run {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -214,7 +214,7 @@ func TestGroupFailsOverAfterAMinute(t *testing.T) {
 	})
 }
 
-// A member with a disabled inbox stays alive, but can never report how its jobs ended.
+// A member with a disabled inbox stays alive, but can never report the outcome of its jobs.
 func TestGroupFailsOverFromADisabledInbox(t *testing.T) {
 	onFarm(t, func(t *testing.T, f *farm) {
 		cfg := f.config("w1")
@@ -333,7 +333,8 @@ func TestGroupDeadLettersWhatIsTooLargeForItsMembers(t *testing.T) {
 	})
 }
 
-// A message by name waits for a slot on the inbox's worker, which the slot's holder needs for its commit.
+// A message addressed to the node waits for a slot on the inbox's worker goroutine, which the slot's holder needs for
+// its commit.
 func TestGroupSharesSlotsAndTransactionsWithNamedMessages(t *testing.T) {
 	onFarm(t, func(t *testing.T, f *farm) {
 		w1 := f.worker("w1", 2, takes(5*time.Millisecond))
@@ -420,7 +421,7 @@ func TestGroupCommitDoesNotWaitForANamedMessage(t *testing.T) {
 	})
 }
 
-// The HandleTimeout of a serial handler begins when it is a job's turn.
+// With a serial handler, HandleTimeout does not include the time that a job waits for earlier ones.
 func TestHandleTimeoutExcludesQueueTime(t *testing.T) {
 	onFarm(t, func(t *testing.T, f *farm) {
 		cfg := f.config("w1")
@@ -438,7 +439,7 @@ func TestHandleTimeoutExcludesQueueTime(t *testing.T) {
 	})
 }
 
-// A second Inbox of one instance does not know which jobs the first has begun.
+// An Inbox that is reopened in the same node instance does not know which jobs its predecessor started.
 func TestGroupOnceSurvivesAReopenedInbox(t *testing.T) {
 	onFarm(t, func(t *testing.T, f *farm) {
 		w1, dir, runs := f.enter(f.config("w1")), t.TempDir(), make(chan struct{}, 2)

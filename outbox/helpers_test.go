@@ -19,23 +19,22 @@ import (
 	"github.com/parley-mesh/parley/internal/testutil/testwait"
 )
 
-// network is a cluster in memory, whose nodes see every change at once.
+// A network is an in-memory cluster whose nodes see every change immediately.
 type network struct {
 	mu      sync.Mutex
 	nodes   map[string]codec.Endpoint
 	boxes   map[string]func(ctx context.Context, from string, body []byte) ([]byte, error)
 	changed chan struct{}
 	last    uint64
-	sent    int // requests that arrived
+	sent    int // number of requests so far
 
-	// fault, if set, decides about each request: whether it is lost on its way, and whether
-	// its answer is. It is called with the number of the request.
+	// fault, if set, is called with each request's number and reports whether the request or its reply is lost.
 	fault func(n int) (lose, loseAnswer bool)
-	// policy, if set, says what may be sent.
+	// policy, if set, reports whether a message is allowed.
 	policy func(kind, topic string) bool
-	// maxBody, if set, is how many bytes are sent at once.
+	// maxBody, if set, is the size limit of a request.
 	maxBody int
-	// record, if set, gets a copy of each body that was sent.
+	// record, if set, is called with the body of each request.
 	record func(from, to string, body []byte)
 }
 
@@ -48,7 +47,6 @@ func newNetwork() *network {
 	}
 }
 
-// fakeNode is a node of the network.
 type fakeNode struct {
 	network *network
 	name    string
@@ -56,7 +54,7 @@ type fakeNode struct {
 
 func (w *network) node(name string) fakeNode { return fakeNode{w, name} }
 
-// appear makes the node known, anew if it is.
+// appear adds the node to the directory as a new instance.
 func (r fakeNode) appear() {
 	r.network.change(func() {
 		r.network.last++
@@ -110,7 +108,7 @@ func (r fakeNode) Allows(_ context.Context, kind, topic string) bool {
 	return r.network.policy == nil || r.network.policy(kind, topic)
 }
 
-// AllowsSome is about the topic of put.
+// AllowsSome checks the topic that the put helper uses.
 func (r fakeNode) AllowsSome(ctx context.Context, kind string) bool {
 	return r.Allows(ctx, kind, "topic")
 }
@@ -148,7 +146,7 @@ func (r fakeNode) RequestReserved(ctx context.Context, node, topic string, body 
 
 var silent = slog.New(slog.NewTextHandler(io.Discard, nil))
 
-// open opens an Outbox that is closed with the test.
+// open opens an Outbox that is closed when the test finishes.
 func (r fakeNode) open(t testing.TB, dir string, cfg Config) *Outbox {
 	t.Helper()
 	if cfg.Logger == nil {
@@ -165,7 +163,7 @@ func (r fakeNode) open(t testing.TB, dir string, cfg Config) *Outbox {
 	return o
 }
 
-// inbox opens an Inbox that is closed with the test, and makes the node known.
+// inbox opens an Inbox that is closed when the test finishes, and adds the node to the directory.
 func (r fakeNode) inbox(t testing.TB, dir string, h HandlerFunc) *Inbox {
 	t.Helper()
 	b, err := OpenInbox(dir, r, r, h, InboxConfig{Logger: silent})
@@ -177,7 +175,7 @@ func (r fakeNode) inbox(t testing.TB, dir string, h HandlerFunc) *Inbox {
 	return b
 }
 
-// journal is a handler whose effect is a list: one entry for each message, numbered.
+// journal is a handler that appends each message body to a list in the inbox.
 func journal(_ context.Context, tx *Tx, m Message) error {
 	n := len(slices.Collect(keysOf(tx.Range("journal", nil))))
 	return tx.Put("journal", fmt.Appendf(nil, "%06d", n), m.Body)
@@ -193,7 +191,7 @@ func keysOf(pairs iter.Seq2[[]byte, []byte]) iter.Seq[string] {
 	}
 }
 
-// effects is what journal has written.
+// effects returns the bodies that journal has recorded.
 func effects(t testing.TB, b *Inbox) (all []string) {
 	t.Helper()
 	err := b.View(func(tx *Tx) error {
@@ -224,8 +222,8 @@ func put(t testing.TB, o *Outbox, node, body string, opts ...Options) ID {
 	return id
 }
 
-// skipBackoff ends the back-off of a message, unless that ended by itself and the message is delivered.
-// The outbox has one receiver, which has handled all messages before id.
+// skipBackoff retries a message immediately, and tolerates its having been delivered already. The outbox must have a
+// single receiver that has handled all messages before id.
 func skipBackoff(t testing.TB, o *Outbox, id ID) {
 	t.Helper()
 	_, err := o.Retry(t.Context(), id)

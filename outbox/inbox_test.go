@@ -23,8 +23,8 @@ import (
 	"github.com/parley-mesh/parley/outbox/internal/store"
 )
 
-// A Tx reads what it has written, what others of its group have, and what is committed; an
-// error takes all of it back.
+// A Tx sees its own writes, those of earlier messages in the same commit, and committed data. A handler error rolls
+// its writes back.
 func TestTx(t *testing.T) {
 	t.Parallel()
 	w := newNetwork()
@@ -103,7 +103,7 @@ func TestTx(t *testing.T) {
 	}
 }
 
-// Update is a transaction of the program itself.
+// Update runs a transaction outside any handler.
 func TestUpdate(t *testing.T) {
 	t.Parallel()
 	w, dir := newNetwork(), t.TempDir()
@@ -147,8 +147,7 @@ func TestUpdate(t *testing.T) {
 	}
 }
 
-// Close ends the context of a handler that is at work, whose message comes again to the next
-// Inbox.
+// Close cancels a running handler, and its message is redelivered to the next Inbox.
 func TestInboxCloseCancelsHandler(t *testing.T) {
 	t.Parallel()
 	w, dir := newNetwork(), t.TempDir()
@@ -175,7 +174,6 @@ func TestInboxCloseCancelsHandler(t *testing.T) {
 	}
 }
 
-// A handler that is too slow for HandleTimeout has failed.
 func TestHandleTimeout(t *testing.T) {
 	t.Parallel()
 	w := newNetwork()
@@ -197,7 +195,6 @@ func TestHandleTimeout(t *testing.T) {
 	}
 }
 
-// A second Inbox on one mailbox is refused, and leaves the first alone.
 func TestSecondInboxIsRejected(t *testing.T) {
 	t.Parallel()
 	w := newNetwork()
@@ -212,7 +209,6 @@ func TestSecondInboxIsRejected(t *testing.T) {
 	wantEffects(t, b, "1")
 }
 
-// An Inbox that starts from nothing gets what was not acknowledged, and no more.
 func TestEmptyInboxGetsOnlyUnacknowledgedMessages(t *testing.T) {
 	t.Parallel()
 	w, outDir := newNetwork(), t.TempDir()
@@ -230,7 +226,7 @@ func TestEmptyInboxGetsOnlyUnacknowledgedMessages(t *testing.T) {
 		t.Errorf("stats = %+v, want Missed 0, Diverged 0 and Delivered 3", s)
 	}
 
-	// The sender is killed after it was told so, and before it could act on it.
+	// The sender stops after it learns that the inbox is new, but before it can act on that.
 	b.Close()
 	put(t, o, "node2", "4")
 	requests := make(chan int, 100)
@@ -252,8 +248,8 @@ func TestEmptyInboxGetsOnlyUnacknowledgedMessages(t *testing.T) {
 	}
 }
 
-// The file of an Inbox is replaced by an older copy: what it had acknowledged since is gone,
-// and both sides say how much. What comes after goes on, in order.
+// If an Inbox is restored from an older copy, both sides count the acknowledged messages that were lost. Later
+// messages are delivered in order.
 func TestInboxRestoredFromOlderCopy(t *testing.T) {
 	t.Parallel()
 	w, dir, older := newNetwork(), t.TempDir(), t.TempDir()
@@ -280,7 +276,7 @@ func TestInboxRestoredFromOlderCopy(t *testing.T) {
 	}
 }
 
-// The file of an Outbox is replaced by an older copy, and written to: the new messages are delivered.
+// If an Outbox is restored from an older copy, new messages are still delivered.
 func TestOutboxRestoredFromOlderCopy(t *testing.T) {
 	t.Parallel()
 	for _, name := range []string{"fewer", "as many", "more"} {
@@ -360,7 +356,7 @@ func TestDamagedWatermark(t *testing.T) {
 	}
 }
 
-// A damaged file of an Inbox is refused: nobody but its owner can say what to do.
+// A damaged file is rejected rather than replaced, because only the operator can decide what to do with it.
 func TestDamagedInbox(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
@@ -379,7 +375,7 @@ func TestDamagedInbox(t *testing.T) {
 	}
 }
 
-// A handler sees all there is to know of a message, and owns the body.
+// A handler sees the message's metadata and may modify its body.
 func TestMessage(t *testing.T) {
 	t.Parallel()
 	w := newNetwork()
@@ -404,7 +400,6 @@ func TestMessage(t *testing.T) {
 	}
 }
 
-// An Inbox without a directory leaves nothing behind.
 func TestVolatileInboxLeavesNoFiles(t *testing.T) {
 	t.Setenv("TMPDIR", t.TempDir())
 	b := newNetwork().node("node2").inbox(t, "", journal)
@@ -417,8 +412,8 @@ func TestVolatileInboxLeavesNoFiles(t *testing.T) {
 	}
 }
 
-// A node that may send nothing leaves no trace, and a line in the log now and then. Its own
-// outbox gets rid of what it holds all the same, and goes on when it is allowed to.
+// A sender that the policy rejects creates no state at the inbox and only rate-limited log lines. Its outbox still
+// dead-letters the messages, and delivery resumes once it is allowed.
 func TestForbiddenSender(t *testing.T) {
 	t.Parallel()
 	w := newNetwork()
@@ -464,8 +459,7 @@ func TestForbiddenSender(t *testing.T) {
 	}
 }
 
-// sendBatch brings a batch of a stream to b, as an outbox of that node does. The numbers of the
-// items begin with 1.
+// sendBatch delivers items to b as the outbox of node from would. The first item has number 1.
 func sendBatch(t *testing.T, b *Inbox, from string, stream codec.OutboxStream, items ...codec.OutboxItem) (codec.OutboxReply, error) {
 	t.Helper()
 	batch := codec.OutboxBatch{Stream: stream, First: 1, Items: items}

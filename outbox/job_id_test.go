@@ -5,7 +5,7 @@ import (
 	"testing/synctest"
 )
 
-// The simulated clock begins in 2000, as that of a device without a battery may at each start.
+// The simulated clock starts in 2000, like the clock of a device without a battery after each boot.
 func TestJobIDsDifferAcrossStartsWithAClockThatIsNotSet(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		seen := make(map[uint64]bool)

@@ -15,7 +15,7 @@ import (
 // untilClockIsSet is how long a test must sleep in simulated time, which starts in 2000.
 const untilClockIsSet = 30 * 365 * 24 * time.Hour
 
-// putUnique is put on behalf of a client.
+// putUnique is like put, but requests a unique ID, as a Put on behalf of a client does.
 func putUnique(t testing.TB, o *Outbox, node, body string, opts ...Options) ID {
 	t.Helper()
 	opts = append(opts, Options{})
