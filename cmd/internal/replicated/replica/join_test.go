@@ -95,7 +95,7 @@ func TestServerStartsRaftOnlyAfterAPeerCouldReportARollback(t *testing.T) {
 	})
 }
 
-func TestServerLeavesItsFilesOnlyForAReason(t *testing.T) {
+func TestServerAbandonsItsFilesOnlyForAReason(t *testing.T) {
 	const stays, leaves = false, true
 	s := &Server{name: "a", limitedLog: ratelog.NewLimited(silent, 1, time.Minute)}
 	mustLeave := func(v *view) bool {
