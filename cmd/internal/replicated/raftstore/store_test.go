@@ -93,7 +93,7 @@ func TestEveryFlipAndTruncationIsDetected(t *testing.T) {
 			zeroed := slices.Concat(content[:i], make([]byte, 4096))
 			for _, bad := range [][]byte{flipped, content[:i], zeroed} {
 				if err := read(bad); !errors.Is(err, ErrUntrusted) && !bytes.HasPrefix(bad, content) {
-					t.Fatalf("%s, byte %d: %v", name, i, err)
+					t.Fatalf("%s, byte %d: got %v, want ErrUntrusted", name, i, err)
 				}
 			}
 		}
@@ -106,7 +106,7 @@ func TestMissingFileIsDetected(t *testing.T) {
 		s.Close()
 		must(t, os.Remove(filepath.Join(s.dir, name)))
 		if _, err := Open(s.dir, noSync); !errors.Is(err, ErrUntrusted) {
-			t.Errorf("without the %s: %v", name, err)
+			t.Errorf("without the %s: got %v, want ErrUntrusted", name, err)
 		}
 	}
 }
@@ -232,7 +232,7 @@ func TestDamagedSnapshotIsNotInstalled(t *testing.T) {
 	_, err = io.WriteString(sink, "damaged at its sender")
 	must(t, err)
 	if sink.Close() == nil || s.Healthy().Err() != nil {
-		t.Error("the snapshot was accepted, or has stopped its receiver")
+		t.Error("the damaged snapshot was accepted, or it stopped the store")
 	}
 	wantRange(t, reopen(t, s), 2, 6)
 }
@@ -252,7 +252,7 @@ func FuzzFiles(f *testing.F) {
 			t.Error("the log has a gap")
 		}
 		if info, _, _ := verifySnapshot(bytes.NewReader(content)); info.Size > int64(len(content)) {
-			t.Errorf("the snapshot has %d bytes", info.Size)
+			t.Errorf("got a snapshot size of %d, want at most %d", info.Size, len(content))
 		}
 	})
 }
@@ -293,7 +293,7 @@ func TestReopenWithoutSpaceForACopy(t *testing.T) {
 	_ = saveSnapshot(s, 20, 3)
 	s.Close()
 	if _, err := Open(s.dir, noCopy); !errors.Is(err, syscall.ENOSPC) {
-		t.Errorf("an obsolete log was continued: %v", err)
+		t.Errorf("opening an obsolete log: got %v, want ENOSPC", err)
 	}
 	wantRange(t, reopen(t, s), 20, 20)
 }
@@ -309,7 +309,7 @@ func TestSnapshotVersions(t *testing.T) {
 	var current bytes.Buffer
 	must(t, WriteChunks(&current, slices.Values([][]byte{[]byte("data")})))
 	if !bytes.Equal(current.Bytes(), body(snapshotMagic+"\x01", "data")) {
-		t.Errorf("the snapshot is %q", current.Bytes())
+		t.Errorf("got snapshot %q, want a version 1 header and the data", current.Bytes())
 	}
 	for _, readable := range [][]byte{current.Bytes(), body("data")} {
 		var got []byte
@@ -318,7 +318,7 @@ func TestSnapshotVersions(t *testing.T) {
 			return nil
 		}))
 		if string(got) != "data" {
-			t.Errorf("read %q from %q", got, readable)
+			t.Errorf("read %q from %q, want data", got, readable)
 		}
 	}
 	if m := memkv.New(); m.Apply([]byte(snapshotMagic+"\x01")) != nil || m.Size() != 0 {
@@ -332,7 +332,7 @@ func TestSnapshotVersions(t *testing.T) {
 	_, err = sink.Write(newer)
 	must(t, err)
 	if err := sink.Close(); !errors.Is(err, ErrNewerFormat) || s.Healthy().Err() == nil {
-		t.Errorf("receiving a newer snapshot: %v", err)
+		t.Errorf("receiving a newer snapshot: got %v, want ErrNewerFormat and a stopped store", err)
 	}
 	s = reopen(t, s)
 	wantRange(t, s, 2, 6)
@@ -340,6 +340,6 @@ func TestSnapshotVersions(t *testing.T) {
 	s.Close()
 	must(t, os.WriteFile(filepath.Join(s.dir, snapshotName), append(headerRecord([]byte("{}")), newer...), 0o600))
 	if _, err := Open(s.dir, noSync); !errors.Is(err, ErrNewerFormat) || errors.Is(err, ErrUntrusted) {
-		t.Errorf("opening a newer snapshot: %v", err)
+		t.Errorf("opening a newer snapshot: got %v, want ErrNewerFormat without ErrUntrusted", err)
 	}
 }

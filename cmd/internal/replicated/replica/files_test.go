@@ -31,7 +31,7 @@ func (l *lab) fill() {
 		err := l.tryPut(10*time.Second, make([]byte, largeJob))
 		if fault, ok := errors.AsType[*api.Fault](err); ok && fault.Code == api.CodeDiskFull && fault.Outcome == api.NotDelivered {
 			if !strings.Contains(fault.Message, "was not stored") || !strings.Contains(fault.Message, "add disk space") {
-				l.t.Errorf("the refusal is unclear: %v", err)
+				l.t.Errorf("got %v, want a refusal that says to add disk space", err)
 			}
 			return
 		}
@@ -75,7 +75,7 @@ func TestNearlyFullDisksRefuseJobsAndDrain(t *testing.T) {
 				l.resizeDisks(smallDisk, "a", "b", "c")
 				l.fill()
 				if len(l.stored) < 20 {
-					t.Errorf("only %d jobs fit", len(l.stored))
+					t.Errorf("got %d stored jobs, want at least 20", len(l.stored))
 				}
 				afterFilling(l)
 				l.wantProblem("a", "too little space")
@@ -85,7 +85,7 @@ func TestNearlyFullDisksRefuseJobsAndDrain(t *testing.T) {
 				time.Sleep(shrinkInterval + time.Second)
 				for name, s := range l.servers {
 					if used, status := diskUsage(l.path(name)), s.Status(); used > 2<<20 || status.Term != 1 {
-						t.Errorf("%s uses %d bytes: %+v", name, used, status)
+						t.Errorf("%s: got %d bytes used and %+v, want at most 2 MiB in term 1", name, used, status)
 					}
 				}
 				l.resizeDisks(smallDisk, "a", "b", "c")
@@ -102,7 +102,7 @@ func TestLargeResultsWaitForDiskSpace(t *testing.T) {
 		l.startWorker(largeJob)
 		time.Sleep(20 * time.Second)
 		if status := l.servers["a"].Status(); status.FailureTolerance != 1 || status.Term != 1 {
-			t.Fatalf("the results have stopped a server: %+v", status)
+			t.Fatalf("got %+v, want all servers running in term 1", status)
 		}
 		l.resizeDisks(0, "a", "b", "c")
 		l.awaitDrained()
@@ -113,7 +113,7 @@ func TestEveryServerCountsTheSpaceThatIsSetAsideForJobs(t *testing.T) {
 	withJobs(t, func(_ *testing.T, l *lab) {
 		l.resizeDisks(smallDisk, "a", "b", "c")
 		leader, followers := l.awaitHealthy()
-		l.eventually("the followers know the leader's figure", func() bool {
+		l.eventually("the followers report the leader's Growth", func() bool {
 			growth := l.servers[leader].report().Growth
 			return growth > 0 && l.servers[followers[0]].report().Growth == growth && l.servers[followers[1]].report().Growth == growth
 		})

@@ -29,7 +29,7 @@ func (l *lab) startFakeServer(name string, report any) {
 func TestNewerPollIsRefused(t *testing.T) {
 	withJobs(t, func(t *testing.T, l *lab) {
 		if _, err := l.servers["a"].answerPoll(t.Context(), "b", []byte(`{"version":2}`)); !errors.Is(err, errNewerPoll) {
-			t.Errorf("a newer request: %v", err)
+			t.Errorf("newer request: got %v, want errNewerPoll", err)
 		}
 		_, err := l.servers["a"].answerPoll(t.Context(), "b", []byte(`{}`))
 		l.must(err)

@@ -34,7 +34,7 @@ func TestRaftErrorsAreRateLimited(t *testing.T) {
 		logger.Error("failed during the shutdown")
 		const want = `level=ERROR msg="raft: failed to open snapshot" id=7 error="bad disk"`
 		if got := out.String(); strings.Count(got, want) != 2 || strings.Count(got, "\n") != 2 {
-			t.Errorf("got:\n%s", got)
+			t.Errorf("got:\n%swant 2 lines with %s", got, want)
 		}
 	})
 }

@@ -67,7 +67,7 @@ func TestRestartedServerIsReadyOnceItHasCaughtUp(t *testing.T) {
 		l.stop(leader)
 		time.Sleep(5 * time.Second)
 		if err := l.servers[followers[0]].CheckReady(); err != nil {
-			t.Errorf("after the loss of the majority: %v", err)
+			t.Errorf("after the loss of the majority: got %v, want ready", err)
 		}
 	})
 }

@@ -28,7 +28,7 @@ func TestRecoveryFromTheSurvivor(t *testing.T) {
 		l.start("a", "b")
 		l.wantUnavailable("a has no copy")
 		if _, err := Recover(l.path("c"), true); !errors.Is(err, filelock.ErrLocked) {
-			t.Errorf("recovering a running server: %v", err)
+			t.Errorf("recovering a running server: got %v, want ErrLocked", err)
 		}
 		l.stop("c")
 		l.recover("c")
@@ -113,7 +113,7 @@ func TestRecoveryReportsDamage(t *testing.T) {
 		whole := l.recover("a")
 		l.must(os.Truncate(l.path("a", replicaDir, "log"), 3000))
 		if part := l.recover("a"); whole.Damage != "" || part.Damage == "" || part.Index >= whole.Index {
-			t.Errorf("before: %+v; after: %+v", whole, part)
+			t.Errorf("got %+v before the truncation and %+v after, want damage and a lower index only after", whole, part)
 		}
 		l.edit("a", "snapshot", flipBit)
 		if _, err := Recover(l.path("a"), true); err == nil {
@@ -182,7 +182,7 @@ func TestFormerServersCauseFewFailedRequests(t *testing.T) {
 		before := l.Node("c").Mail.Stats().Ping.NotDelivered
 		time.Sleep(10 * time.Second)
 		if failed := l.Node("c").Mail.Stats().Ping.NotDelivered - before; failed > 1 {
-			t.Errorf("%d requests of a healthy server failed", failed)
+			t.Errorf("got %d failed requests in 10 s, want at most 1", failed)
 		}
 
 		l.Stop("a")

@@ -23,7 +23,7 @@ func TestGracefulRestartsNeedNoElectionTimeout(t *testing.T) {
 			l.servers[leader].Close()
 			l.put(1)
 			if pause := time.Since(started); pause >= l.servers[leader].cfg.Timeout {
-				t.Errorf("the pause was %v", pause)
+				t.Errorf("the failover took %v, want less than the election timeout", pause)
 			}
 			l.servers[leader].log.wantCount(t, "disk is slow", 0)
 			l.stop(leader)
@@ -48,7 +48,7 @@ func TestFollowerIsUsableRightAfterALongAbsence(t *testing.T) {
 		l.stop(followers[0])
 		time.Sleep(time.Minute + 3*time.Second)
 		if status := l.servers[leader].Status(); status.FailureTolerance != 0 || status.Leader != leader {
-			t.Errorf("status without a follower: %+v", status)
+			t.Errorf("without a follower: got %+v, want the same leader and a failure tolerance of 0", status)
 		}
 		l.start(followers[0])
 		time.Sleep(time.Second)
@@ -138,7 +138,7 @@ func TestLargeJobsKeepTheLogBoundedAndCrossASlowLink(t *testing.T) {
 		l.awaitHealthy()
 		for name, s := range l.servers {
 			if status := s.Status(); status.LogBytes > 6<<20 || status.SnapshotBytes < 9<<20 {
-				t.Errorf("%s: %+v", name, status)
+				t.Errorf("%s: got %+v, want a log of at most 6 MiB and a snapshot of at least 9 MiB", name, status)
 			}
 		}
 	})
@@ -159,7 +159,7 @@ func TestFrozenLeaderServesNoStaleRead(t *testing.T) {
 		}
 		_, err = l.job(old.client, l.stored[len(l.stored)-1], time.Second)
 		if fault, ok := errors.AsType[*api.Fault](err); !ok || fault.Code != api.CodeUnavailable {
-			t.Errorf("got %v", err)
+			t.Errorf("got %v, want CodeUnavailable", err)
 		}
 	})
 }
@@ -188,7 +188,7 @@ func TestOnlyServersReachRaft(t *testing.T) {
 	withJobs(t, func(t *testing.T, l *lab) {
 		self := l.servers["a"].report()
 		if _, err := l.Node("web").Dial(t.Context(), "a", listenerOf(self.Voter)); !errors.Is(err, netconn.ErrNoListener) {
-			t.Errorf("dial: %v", err)
+			t.Errorf("dial: got %v, want ErrNoListener", err)
 		}
 		outsider := &Server{cfg: Config{Mail: l.Node("web").Mail, Timeout: time.Second}}
 		r, err := outsider.poll(t.Context(), "a", pollRequest{Lineage: raftstore.Lineage{ID: "guess", Generation: 1 << 62}})
