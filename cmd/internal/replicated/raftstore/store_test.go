@@ -115,7 +115,7 @@ func TestCopyIsDetected(t *testing.T) {
 	s := filled(t)
 	born := birthTime(s.file.File)
 	if born == 0 {
-		s.MarkRestored() // on this file system, only a peer can tell
+		s.MarkRestored() // without birth times, only a peer can detect a copy
 	}
 	for range 1000 { // file times advance in ticks of several milliseconds
 		dir := t.TempDir()
@@ -246,7 +246,7 @@ func FuzzFiles(f *testing.F) {
 	f.Fuzz(func(t *testing.T, content []byte) {
 		var c Contents
 		_ = c.readLog(bytes.NewReader(content))
-		c.applyRecord(content) // behind the checksum
+		c.applyRecord(content) // bypasses the checksum
 		_ = ReadChunks(bytes.NewReader(headerRecord(content)), func([]byte) error { return nil })
 		if n := uint64(len(c.entries)); n > 0 && c.entries.lastIndex()-c.entries[0].Index != n-1 {
 			t.Error("the log has a gap")

@@ -37,7 +37,7 @@ func writeDurably(disk fsutil.Disk, dir, text string, names ...string) error {
 	return disk.SyncDir(dir)
 }
 
-// layout has the texts of the files in a directory.
+// layout holds the contents of the files in a directory.
 type layout struct {
 	snapshot, log, marker, host                    string
 	discardedSnapshot, discardedLog, discardedHost string

@@ -42,7 +42,7 @@ type lab struct {
 	web     *sharedoutbox.Client
 	stored  []string // the IDs from put
 
-	wrapJournal func(wiring.Journal) wiring.Journal // plants a bug
+	wrapJournal func(wiring.Journal) wiring.Journal // lets a test inject a bug
 }
 
 type labServer struct {
@@ -54,7 +54,7 @@ type labServer struct {
 	diskSize  atomic.Int64 // 0 is unlimited
 	syncDelay atomic.Int64 // a time.Duration
 
-	failedSyncs atomic.Int64 // because of isFull
+	failedSyncs atomic.Int64 // syncs that failed because of isFull
 }
 
 type logBuffer struct {
@@ -310,7 +310,8 @@ func (l *lab) wantAllJobs() {
 	}
 }
 
-// wantUnavailable checks that a store is certainly not delivered once the servers have had time to elect a leader.
+// wantUnavailable gives the servers time to elect a leader, and then checks that storing a job fails as NOT DELIVERED
+// with the given text.
 func (l *lab) wantUnavailable(text string) {
 	l.t.Helper()
 	time.Sleep(12 * time.Second)

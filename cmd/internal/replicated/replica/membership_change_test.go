@@ -111,7 +111,7 @@ func checkRemoval(g group, node, disk int) error {
 	return nil
 }
 
-// remainingWork must decrease with every change. It is never negative, so the changes end.
+// remainingWork must decrease with every change. It is never negative, so the changes terminate.
 func remainingWork(g group) (steps int) {
 	for _, n := range g.nodes {
 		for disk, r := range n.roles {
@@ -158,7 +158,7 @@ func TestLeaderServesWithTwoVotersOnceTheGroupHasFormed(t *testing.T) {
 		for _, c := range []struct {
 			term   uint64
 			uptime time.Duration
-			waits  bool // for the other running servers
+			waits  bool // whether the leader waits for the other running servers
 		}{{1, 0, true}, {1, 10*time.Second - 1, true}, {1, 10 * time.Second, false}, {2, 0, false}} {
 			v.self.Term = c.term
 			want := voters >= 2 && (!c.waits || voters >= len(v.reports))

@@ -122,7 +122,7 @@ func TestLagIsMeasuredAgainstTheLeadersPositionOfASecondAgo(t *testing.T) {
 func TestWitnessProvesExactlyTheRollbacksThatItHasSeen(t *testing.T) {
 	property.Check(t, 300, func(t *rapid.T) {
 		var w witness
-		var seen []report // of the current disk
+		var seen []report // reports seen from the current disk
 		self := report{Voter: "b/0", Run: 1}
 		for range 12 {
 			switch rapid.SampledFrom([]string{"write", "restart", "new disk", "close"}).Draw(t, "event") {

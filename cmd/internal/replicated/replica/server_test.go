@@ -57,7 +57,8 @@ func TestFollowerIsUsableRightAfterALongAbsence(t *testing.T) {
 	})
 }
 
-// Two servers have some jobs. One loses them while the other is away, and must not form a majority with the third.
+// Only two servers have the latest jobs. One of them loses the jobs while the other is down, and must not form a
+// majority with the third server.
 func TestServerThatLostJobsCannotVote(t *testing.T) {
 	t.Parallel()
 	for name, lose := range map[string]func(l *lab, server string, oldLog []byte){
