@@ -31,10 +31,10 @@ type reservedFunc = func(context.Context, string, []byte) ([]byte, error)
 // gossip can be embedded, which broadcast.Gossip cannot: that field would hide the method Gossip.
 type gossip interface{ broadcast.Gossip }
 
-// forgetful is a decorator that replaces the context of the messages that it receives.
-type forgetful struct{ *unicast.Messenger }
+// contextDropper is a decorator that replaces the context of the messages that it receives.
+type contextDropper struct{ *unicast.Messenger }
 
-func (f forgetful) Reserve(topic string, fn reservedFunc) error {
+func (f contextDropper) Reserve(topic string, fn reservedFunc) error {
 	if fn == nil {
 		return f.Messenger.Reserve(topic, nil)
 	}
@@ -77,9 +77,9 @@ func (m detachedMail) Allows(_ context.Context, kind, topic string) bool {
 	return m.Mail.Allows(context.Background(), kind, topic)
 }
 
-// guarded is a secured node whose parts a test assembles. Its policy lets the node guest use the topic "own",
+// policyServer is a secured node whose parts a test assembles. Its policy lets the node guest use the topic "own",
 // and every node the topic "public".
-type guarded struct {
+type policyServer struct {
 	cluster *parleytest.Cluster
 	node    *cluster.Node
 	mail    *unicast.Messenger
@@ -88,10 +88,10 @@ type guarded struct {
 	handled []string // topics
 }
 
-func withGuarded(t *testing.T, name string, test func(*testing.T, *guarded)) {
+func withPolicyServer(t *testing.T, name string, test func(*testing.T, *policyServer)) {
 	t.Run(name, func(t *testing.T) {
 		synctest.Test(t, func(t *testing.T) {
-			g := &guarded{cluster: parleytest.NewSecured(t)}
+			g := &policyServer{cluster: parleytest.NewSecured(t)}
 			g.node = g.cluster.StartBare(cluster.Config{Name: "server"})
 			setPolicy(t, g.node, "node:guest * own\nnode:* * public\n")
 			var err error
@@ -109,7 +109,7 @@ func setPolicy(t *testing.T, node *cluster.Node, text string) {
 	must(t, node.ReloadIdentity())
 }
 
-func (g *guarded) note(topic string) error {
+func (g *policyServer) record(topic string) error {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	g.handled = append(g.handled, topic)
@@ -117,7 +117,7 @@ func (g *guarded) note(topic string) error {
 }
 
 // expect lets a new guest send on one topic at a time, and checks which topics the server has handled.
-func (g *guarded) expect(t *testing.T, send func(guest *parley.Node, topic string), want ...string) {
+func (g *policyServer) expect(t *testing.T, send func(guest *parley.Node, topic string), want ...string) {
 	t.Helper()
 	guest := g.cluster.Start(parley.Config{Name: "guest", DataDir: t.TempDir()})
 	g.cluster.Converge()
@@ -133,8 +133,8 @@ func (g *guarded) expect(t *testing.T, send func(guest *parley.Node, topic strin
 }
 
 func TestDecoratedMailboxKeepsThePolicy(t *testing.T) {
-	check := func(t *testing.T, g *guarded, mailbox outbox.Mailbox, node outbox.Named, want ...string) {
-		handler := outbox.HandlerFunc(func(_ context.Context, _ *outbox.Tx, m outbox.Message) error { return g.note(m.Topic) })
+	check := func(t *testing.T, g *policyServer, mailbox outbox.Mailbox, node outbox.Named, want ...string) {
+		handler := outbox.HandlerFunc(func(_ context.Context, _ *outbox.Tx, m outbox.Message) error { return g.record(m.Topic) })
 		inbox, err := outbox.OpenInbox(t.TempDir(), mailbox, node, handler, outbox.InboxConfig{})
 		must(t, err)
 		defer inbox.Close()
@@ -143,33 +143,33 @@ func TestDecoratedMailboxKeepsThePolicy(t *testing.T) {
 			must(t, err)
 		}, want...)
 	}
-	withGuarded(t, "hides methods", func(t *testing.T, g *guarded) {
+	withPolicyServer(t, "hides methods", func(t *testing.T, g *policyServer) {
 		check(t, g, struct{ outbox.Mailbox }{g.mail}, struct{ outbox.Named }{g.node}, "public", "own")
 	})
-	withGuarded(t, "replaces the context", func(t *testing.T, g *guarded) {
-		check(t, g, forgetful{g.mail}, g.node, "public")
+	withPolicyServer(t, "replaces the context", func(t *testing.T, g *policyServer) {
+		check(t, g, contextDropper{g.mail}, g.node, "public")
 	})
-	withGuarded(t, "replaces the context and hides the node", func(t *testing.T, g *guarded) {
-		check(t, g, forgetful{g.mail}, struct{ outbox.Named }{g.node}, "public")
+	withPolicyServer(t, "replaces the context and hides the node", func(t *testing.T, g *policyServer) {
+		check(t, g, contextDropper{g.mail}, struct{ outbox.Named }{g.node}, "public")
 	})
-	withGuarded(t, "replaces errors and hides the node", func(t *testing.T, g *guarded) {
+	withPolicyServer(t, "replaces errors and hides the node", func(t *testing.T, g *policyServer) {
 		check(t, g, opaqueMailbox{g.mail}, struct{ outbox.Named }{g.node}, "public", "own")
 	})
-	withGuarded(t, "replaces the context and errors, and hides the node", func(t *testing.T, g *guarded) {
-		check(t, g, opaqueMailbox{forgetful{g.mail}}, struct{ outbox.Named }{g.node})
+	withPolicyServer(t, "replaces the context and errors, and hides the node", func(t *testing.T, g *policyServer) {
+		check(t, g, opaqueMailbox{contextDropper{g.mail}}, struct{ outbox.Named }{g.node})
 	})
 }
 
 // The policy allows the message, so the log must name the real cause of the rejection.
 func TestLostCallerIsExplained(t *testing.T) {
-	withGuarded(t, "inbox and broadcaster", func(t *testing.T, g *guarded) {
+	withPolicyServer(t, "inbox and broadcaster", func(t *testing.T, g *policyServer) {
 		var inboxLog, broadcastLog harness.Buffer
-		inbox, err := outbox.OpenInbox(t.TempDir(), forgetful{g.mail}, g.node,
+		inbox, err := outbox.OpenInbox(t.TempDir(), contextDropper{g.mail}, g.node,
 			outbox.HandlerFunc(func(context.Context, *outbox.Tx, outbox.Message) error { return nil }),
 			outbox.InboxConfig{Logger: slog.New(slog.NewTextHandler(&inboxLog, nil))})
 		must(t, err)
 		defer inbox.Close()
-		b, err := broadcast.Open(g.node, forgetful{g.mail},
+		b, err := broadcast.Open(g.node, contextDropper{g.mail},
 			broadcast.HandlerFunc(func(context.Context, broadcast.Message) error { return nil }),
 			broadcast.Config{Logger: slog.New(slog.NewTextHandler(&broadcastLog, nil))})
 		must(t, err)
@@ -188,7 +188,7 @@ func TestLostCallerIsExplained(t *testing.T) {
 }
 
 func TestDecoratorThatHidesTheIdentityIsRefused(t *testing.T) {
-	withGuarded(t, "gossip", func(t *testing.T, g *guarded) {
+	withPolicyServer(t, "gossip", func(t *testing.T, g *policyServer) {
 		b, err := broadcast.Open(detachedGossip{g.node}, nil, nil, broadcast.Config{})
 		if err == nil {
 			b.Close()
@@ -200,7 +200,7 @@ func TestDecoratorThatHidesTheIdentityIsRefused(t *testing.T) {
 		must(t, err)
 		b.Close()
 	})
-	withGuarded(t, "rekey", func(t *testing.T, g *guarded) {
+	withPolicyServer(t, "rekey", func(t *testing.T, g *policyServer) {
 		keys, err := rekey.Open(struct{ rekey.Directory }{g.node}, detachedMail{g.mail}, g.node.Keys(), nil)
 		if err == nil {
 			keys.Close()
@@ -213,7 +213,7 @@ func TestDecoratorThatHidesTheIdentityIsRefused(t *testing.T) {
 
 func TestDecoratorsNeedNothingWithoutAnIdentity(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		g := &guarded{cluster: parleytest.New(t)}
+		g := &policyServer{cluster: parleytest.New(t)}
 		node := g.cluster.StartBare(cluster.Config{Name: "server"})
 		mail, err := unicast.Listen(node, unicast.NewMux(), unicast.Config{})
 		must(t, err)
@@ -221,8 +221,8 @@ func TestDecoratorsNeedNothingWithoutAnIdentity(t *testing.T) {
 		b, err := broadcast.Open(detachedGossip{node}, nil, nil, broadcast.Config{})
 		must(t, err)
 		defer b.Close()
-		handler := outbox.HandlerFunc(func(_ context.Context, _ *outbox.Tx, m outbox.Message) error { return g.note(m.Topic) })
-		inbox, err := outbox.OpenInbox(t.TempDir(), opaqueMailbox{forgetful{mail}}, struct{ outbox.Named }{node}, handler, outbox.InboxConfig{})
+		handler := outbox.HandlerFunc(func(_ context.Context, _ *outbox.Tx, m outbox.Message) error { return g.record(m.Topic) })
+		inbox, err := outbox.OpenInbox(t.TempDir(), opaqueMailbox{contextDropper{mail}}, struct{ outbox.Named }{node}, handler, outbox.InboxConfig{})
 		must(t, err)
 		defer inbox.Close()
 		g.expect(t, func(guest *parley.Node, topic string) {
@@ -237,32 +237,32 @@ func TestDecoratedBroadcasterKeepsThePolicy(t *testing.T) {
 		_, _ = guest.Broadcast.Reliable(context.Background(), topic, nil)
 	}
 	bestEffort := func(guest *parley.Node, topic string) { _ = guest.Broadcast.BestEffort(topic, nil) }
-	check := func(t *testing.T, g *guarded, sender broadcast.Sender, send func(*parley.Node, string), want ...string) {
+	check := func(t *testing.T, g *policyServer, sender broadcast.Sender, send func(*parley.Node, string), want ...string) {
 		handler := broadcast.HandlerFunc(func(_ context.Context, m broadcast.Message) error {
 			if !m.Proven {
 				t.Errorf("the sender of %s is not authenticated", m.Topic)
 			}
-			return g.note(m.Topic)
+			return g.record(m.Topic)
 		})
 		b, err := broadcast.Open(struct{ gossip }{g.node}, sender, handler, broadcast.Config{})
 		must(t, err)
 		defer b.Close()
 		g.expect(t, send, want...)
 	}
-	withGuarded(t, "reliable", func(t *testing.T, g *guarded) {
+	withPolicyServer(t, "reliable", func(t *testing.T, g *policyServer) {
 		check(t, g, struct{ broadcast.Sender }{g.mail}, reliable, "public", "own")
 	})
-	withGuarded(t, "best effort", func(t *testing.T, g *guarded) {
+	withPolicyServer(t, "best effort", func(t *testing.T, g *policyServer) {
 		check(t, g, nil, bestEffort, "public", "own")
 	})
-	withGuarded(t, "replaces the context", func(t *testing.T, g *guarded) {
-		check(t, g, forgetful{g.mail}, reliable, "public")
+	withPolicyServer(t, "replaces the context", func(t *testing.T, g *policyServer) {
+		check(t, g, contextDropper{g.mail}, reliable, "public")
 	})
 }
 
 func TestDecoratedRekeyKeepsThePolicy(t *testing.T) {
-	withGuarded(t, "replaces the context", func(t *testing.T, g *guarded) {
-		keys, err := rekey.Open(struct{ rekey.Directory }{g.node}, forgetful{g.mail}, g.node.Keys(), nil)
+	withPolicyServer(t, "replaces the context", func(t *testing.T, g *policyServer) {
+		keys, err := rekey.Open(struct{ rekey.Directory }{g.node}, contextDropper{g.mail}, g.node.Keys(), nil)
 		must(t, err)
 		defer keys.Close()
 		guest := g.cluster.Start(parley.Config{Name: "guest"})

@@ -22,8 +22,8 @@ import (
 	"github.com/parley-mesh/parley/unicast"
 )
 
-// castReplica returns the configuration of a member of @role=web that passes broadcasts to handle.
-func castReplica(name string, handle broadcast.HandlerFunc) parley.Config {
+// webReplica returns the configuration of a member of @role=web that passes broadcasts to handle.
+func webReplica(name string, handle broadcast.HandlerFunc) parley.Config {
 	if handle == nil {
 		handle = func(context.Context, broadcast.Message) error { return nil }
 	}
@@ -67,12 +67,12 @@ func TestBroadcastIncludesANodeThatHasJoined(t *testing.T) {
 			withAndWithoutCertificates(t, func(t *testing.T, c *parleytest.Cluster) {
 				var members []*parley.Node
 				for i := range 12 {
-					members = append(members, c.Start(castReplica(fmt.Sprint("r", i), nil)))
+					members = append(members, c.Start(webReplica(fmt.Sprint("r", i), nil)))
 				}
 				c.SetLinks(variant.link)
 				for i := range 3 {
 					time.Sleep(3 * time.Second)
-					cfg := castReplica(fmt.Sprint("new", i), nil)
+					cfg := webReplica(fmt.Sprint("new", i), nil)
 					cfg.Cluster.Tags = variant.tags
 					n := joinNow(t, c, cfg, members[0])
 					var wg sync.WaitGroup
@@ -95,7 +95,7 @@ func TestRollingDeployCausesNoBroadcastErrors(t *testing.T) {
 		random := testwait.Rand(t.Name())
 		var handled sync.Map // by node and message ID
 		replica := func(name string) parley.Config {
-			return castReplica(name, func(_ context.Context, m broadcast.Message) error {
+			return webReplica(name, func(_ context.Context, m broadcast.Message) error {
 				handled.Store(name+m.ID.String(), true)
 				time.Sleep(time.Duration(random.IntN(3)) * time.Millisecond)
 				return nil
@@ -151,8 +151,8 @@ func TestRollingDeployCausesNoBroadcastErrors(t *testing.T) {
 func TestBroadcastDuringALongShutdown(t *testing.T) {
 	withAndWithoutCertificates(t, func(t *testing.T, c *parleytest.Cluster) {
 		sender := c.Start(parley.Config{Name: "sender"})
-		c.Start(castReplica("steady", nil))
-		cfg := castReplica("leaving", nil)
+		c.Start(webReplica("steady", nil))
+		cfg := webReplica("leaving", nil)
 		cfg.Cluster.Tags["role"] = "single"
 		cfg.Handler = parley.HandlerFunc(func(context.Context, parley.Message) ([]byte, error) {
 			time.Sleep(10 * time.Second)
@@ -205,25 +205,25 @@ func TestBroadcastInterruptedAtAMember(t *testing.T) {
 		"leave and restart unnoticed": {interrupt: func(t *testing.T, c *parleytest.Cluster) {
 			c.SetLink("sender", "busy", parleytest.Link{Loss: 1})
 			leaveAbruptly(t, c)
-			joinNow(t, c, castReplica("busy", nil), c.Node("steady"))
+			joinNow(t, c, webReplica("busy", nil), c.Node("steady"))
 			time.Sleep(time.Second)
 			c.SetLink("sender", "busy", parleytest.Link{})
 		}},
 		"crash": {isFailure: true, interrupt: func(_ *testing.T, c *parleytest.Cluster) { c.Kill("busy") }},
 		"crash and restart": {isFailure: true, interrupt: func(t *testing.T, c *parleytest.Cluster) {
 			c.Kill("busy")
-			joinNow(t, c, castReplica("busy", nil), c.Node("steady"))
+			joinNow(t, c, webReplica("busy", nil), c.Node("steady"))
 		}},
 	} {
 		t.Run(name, func(t *testing.T) {
 			withAndWithoutCertificates(t, func(t *testing.T, c *parleytest.Cluster) {
 				sender := c.Start(parley.Config{Name: "sender"})
-				c.Start(castReplica("busy", func(ctx context.Context, _ broadcast.Message) error {
+				c.Start(webReplica("busy", func(ctx context.Context, _ broadcast.Message) error {
 					<-ctx.Done()
 					return ctx.Err()
 				}))
 				if !test.isAlone {
-					c.Start(castReplica("steady", nil))
+					c.Start(webReplica("steady", nil))
 				}
 				var wg sync.WaitGroup
 				defer wg.Wait()
@@ -250,8 +250,8 @@ func TestBroadcastInterruptedAtAMember(t *testing.T) {
 func TestBroadcastToAMemberThatIsReplacedBeforeItLeaves(t *testing.T) {
 	simulate(t, func(t *testing.T, c *parleytest.Cluster) {
 		sender := c.Start(parley.Config{Name: "sender"})
-		c.Start(castReplica("steady", nil))
-		c.Start(castReplica("busy", func(ctx context.Context, _ broadcast.Message) error {
+		c.Start(webReplica("steady", nil))
+		c.Start(webReplica("busy", func(ctx context.Context, _ broadcast.Message) error {
 			<-ctx.Done()
 			return ctx.Err()
 		}))
@@ -264,7 +264,7 @@ func TestBroadcastToAMemberThatIsReplacedBeforeItLeaves(t *testing.T) {
 			}
 		})
 		time.Sleep(time.Second)
-		cfg := c.Config(castReplica("second-host", nil))
+		cfg := c.Config(webReplica("second-host", nil))
 		cfg.Name = "busy"
 		must(t, open(t, cfg).Join(t.Context()))
 	})
@@ -274,8 +274,8 @@ func TestHandlerErrorDuringAShutdownIsAFailure(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := parleytest.New(t)
 		sender := c.Start(parley.Config{Name: "sender"})
-		c.Start(castReplica("steady", nil))
-		leaving := c.Start(castReplica("leaving", func(context.Context, broadcast.Message) error {
+		c.Start(webReplica("steady", nil))
+		leaving := c.Start(webReplica("leaving", func(context.Context, broadcast.Message) error {
 			time.Sleep(3 * time.Second)
 			return fmt.Errorf("a nested call failed: %w", unicast.ErrClosing)
 		}))

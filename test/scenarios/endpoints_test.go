@@ -15,7 +15,7 @@ import (
 )
 
 // A URL of another protocol is never dialed as SP, not even if a transport of SP has its scheme.
-func TestURLOfAnotherProtocolIsNoSPAddress(t *testing.T) {
+func TestForeignURLIsNotDialedAsSP(t *testing.T) {
 	for _, endpoint := range []string{"http://0.0.0.0:1/api", "ws://0.0.0.0:1", "inproc://0.0.0.0", "0.0.0.0:1"} {
 		t.Run(endpoint, func(t *testing.T) {
 			c := parleytest.New(t)

@@ -91,7 +91,7 @@ func TestGroupKeepsLongJobsAtTheirSenderOnAFarLink(t *testing.T) {
 }
 
 // The member has admitted short jobs ahead, and then cannot begin them.
-func TestGroupJobsThatWaitAtAMemberComeBack(t *testing.T) {
+func TestGroupReassignsJobsQueuedAtAMember(t *testing.T) {
 	for name, fault := range map[string]func(*workerPool, *atomic.Int64){
 		"stops":  func(p *workerPool, _ *atomic.Int64) { p.Stop("w1") },
 		"exits":  func(p *workerPool, _ *atomic.Int64) { must(p.t, p.workers[0].Exit(p.t.Context(), "workers")) },
@@ -146,7 +146,7 @@ func TestGroupReachesADistantMember(t *testing.T) {
 	})
 }
 
-func TestGroupTopicsShareTheLineOfTheirSlots(t *testing.T) {
+func TestGroupTopicsWithSameSlotsShareAQueue(t *testing.T) {
 	withWorkers(t, oneSlot(50*time.Millisecond), func(t *testing.T, p *workerPool) {
 		var wg sync.WaitGroup
 		for i := range 200 {
@@ -181,7 +181,7 @@ func (h *byTopic) Slots(_, topic string) *unicast.Slots {
 	return h.common
 }
 
-func TestGroupTopicLeavesASharedLineForSlotsOfItsOwn(t *testing.T) {
+func TestGroupTopicLeavesSharedQueueWhenGivenOwnSlots(t *testing.T) {
 	h := &byTopic{Handler: returning(nil), common: unicast.NewSlots(0)}
 	withWorkers(t, []unicast.Handler{h}, func(t *testing.T, p *workerPool) {
 		var video sync.WaitGroup

@@ -106,7 +106,7 @@ func TestGroupPausesOnlyHungReplicas(t *testing.T) {
 	}
 }
 
-func TestIdempotentCallsLeaveAKilledOwner(t *testing.T) {
+func TestIdempotentCallsFailOverFromAKilledOwner(t *testing.T) {
 	for name, warmUp := range map[string]time.Duration{"connected": time.Second, "first contact": 0} {
 		t.Run(name, func(t *testing.T) {
 			withService(t, 1, func(t *testing.T, s *service) {
@@ -145,7 +145,7 @@ func TestIdempotentCallsWaitForADistantOwner(t *testing.T) {
 	})
 }
 
-func TestSmallGroupCallsPassLargeOnes(t *testing.T) {
+func TestSmallGroupCallsOvertakeLargeOnes(t *testing.T) {
 	testwait.Heavy(t)
 	for _, slots := range []int{0, 1, 4} {
 		t.Run(fmt.Sprint(slots, " slots"), func(t *testing.T) {

@@ -165,7 +165,7 @@ func TestGroupKeepsAllMembersBusy(t *testing.T) {
 	}
 }
 
-func TestGroupServesSendersInTurn(t *testing.T) {
+func TestGroupServesSendersFairly(t *testing.T) {
 	withWorkers(t, oneSlot(time.Second), func(t *testing.T, p *workerPool) {
 		other := p.Start(parley.Config{Name: "other"})
 		var flood sync.WaitGroup
@@ -188,7 +188,7 @@ func TestGroupSharesEvenly(t *testing.T) {
 	})
 }
 
-func TestGroupSparesASlowMember(t *testing.T) {
+func TestGroupAvoidsASlowMember(t *testing.T) {
 	const quick = 2 * time.Millisecond
 	withWorkers(t, oneSlot(10*quick, quick, quick, quick, quick), func(t *testing.T, p *workerPool) {
 		p.run(2, 100)
@@ -488,7 +488,7 @@ func TestGroupPolicy(t *testing.T) {
 }
 
 // More topics wait than the lines may take of Config.InFlight.
-func TestGroupPollsBeyondItsLines(t *testing.T) {
+func TestGroupPollsWhenQueuesAreExhausted(t *testing.T) {
 	for _, inFlight := range [][2]int{{1, 256}, {8, 8}, {256, 8}} {
 		simulate(t, func(t *testing.T, c *parleytest.Cluster) {
 			w := c.Start(parley.Config{Name: "w", Handler: oneSlot(100 * time.Millisecond)[0], Mail: unicast.Config{InFlight: inFlight[1]}})
@@ -528,7 +528,7 @@ func TestGroupFollowsItsLimiter(t *testing.T) {
 	})
 }
 
-func TestGroupSlotOfAVanishedSenderLapses(t *testing.T) {
+func TestGroupSlotOfPartitionedSenderExpires(t *testing.T) {
 	withWorkers(t, oneSlot(time.Second), func(t *testing.T, p *workerPool) {
 		must(t, p.front.Mail.Push(t.Context(), "@workers", "job", nil))
 		var waiting sync.WaitGroup

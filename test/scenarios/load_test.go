@@ -70,16 +70,16 @@ func (l *ledger) feed(mail *unicast.Messenger, node string, batch int, tick time
 // One service sends to ten nodes: 100,000 messages a second in the long form. One node is cut off,
 // one restarts, and one is slow. Every result is true, and the others notice nothing.
 // The sender counts every lost push, except those already written to the connection that broke.
-func TestTenReceiversThreeInTrouble(t *testing.T) {
+func TestFaultyReceiversDoNotAffectOthers(t *testing.T) {
 	testwait.Heavy(t)
 	t.Run("short cut", func(t *testing.T) { tenReceivers(t, 6*time.Second) })
-	t.Run("long cut", func(t *testing.T) { tenReceivers(t, longCut) })
+	t.Run("long cut", func(t *testing.T) { tenReceivers(t, longPartition) })
 }
 
 const (
-	longCut    = 25 * time.Second // gossip lists the node as failed, so its queued pushes are lost
-	sendBuffer = 256 << 10        // bytes that a simulated connection accepts while nothing arrives
-	frameHead  = 10               // least bytes that precede a body on the wire
+	longPartition = 25 * time.Second // gossip lists the node as failed, so its queued pushes are lost
+	sendBuffer    = 256 << 10        // bytes that a simulated connection accepts while nothing arrives
+	frameHead     = 10               // least bytes that precede a body on the wire
 )
 
 // pushesLost returns how many pushes for node the sender has counted as lost.
@@ -151,7 +151,7 @@ func tenReceivers(t *testing.T, cut time.Duration) {
 			if written := sendBuffer / (frameHead + size); counted > missing || missing > counted+written {
 				t.Errorf("%s: %d pushes are missing, %d counted as lost, at most %d written", name, missing, counted, written)
 			}
-			if name == "cut" && cut == longCut && counted == 0 {
+			if name == "cut" && cut == longPartition && counted == 0 {
 				t.Error("the long cut lost no queued push")
 			}
 			if l.reordered > 0 || n >= 3 && l.slowest > tick {

@@ -16,13 +16,13 @@ import (
 	"github.com/parley-mesh/parley/unicast"
 )
 
-// diary is a handler that notes each message when it ends. The body is the time that it takes, "panic" or "exit".
-type diary struct {
+// completionLog is a handler that notes each message when it ends. The body is the time that it takes, "panic" or "exit".
+type completionLog struct {
 	mu    sync.Mutex
 	ended []string
 }
 
-func (d *diary) Handle(ctx context.Context, m unicast.Message) ([]byte, error) {
+func (d *completionLog) Handle(ctx context.Context, m unicast.Message) ([]byte, error) {
 	switch string(m.Body) {
 	case "panic":
 		panic("oh")
@@ -41,7 +41,7 @@ func (d *diary) Handle(ctx context.Context, m unicast.Message) ([]byte, error) {
 	return nil, nil
 }
 
-func (d *diary) read() []string {
+func (d *completionLog) read() []string {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	return slices.Clone(d.ended)
@@ -66,7 +66,7 @@ func TestOrderByTopic(t *testing.T) {
 			true:  "quick 2ms, quick 1ms, slow 1m, slow 1ms",
 		} {
 			synctest.Test(t, func(t *testing.T) {
-				c, d := parleytest.New(t), new(diary)
+				c, d := parleytest.New(t), new(completionLog)
 				a := c.Start(parley.Config{Name: "a"})
 				c.Start(parley.Config{Name: "b", Handler: d, OrderByTopic: byTopic})
 				for _, m := range []string{"slow 1m", "quick 2ms", "slow 1ms", "quick 1ms"} {
@@ -84,9 +84,9 @@ func TestOrderByTopic(t *testing.T) {
 	}
 }
 
-func TestTopicGoesOnAfterAPanic(t *testing.T) {
+func TestTopicContinuesAfterPanic(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c, d := parleytest.New(t), new(diary)
+		c, d := parleytest.New(t), new(completionLog)
 		a, b := c.Start(parley.Config{Name: "a"}), c.Start(parley.Config{Name: "b", Handler: d, OrderByTopic: true})
 		for _, body := range []string{"panic", "exit", "1s"} {
 			if err := a.Mail.Push(t.Context(), "b", "t", []byte(body)); err != nil {
@@ -100,11 +100,11 @@ func TestTopicGoesOnAfterAPanic(t *testing.T) {
 	})
 }
 
-func TestStopHandlesOrCountsTheQueuesOfTopics(t *testing.T) {
+func TestShutdownDrainsOrCountsTopicQueues(t *testing.T) {
 	for grace, lost := range map[time.Duration]bool{time.Hour: false, 30 * time.Second: true} {
 		synctest.Test(t, func(t *testing.T) {
 			const pushes = 20
-			c, d := parleytest.New(t), new(diary)
+			c, d := parleytest.New(t), new(completionLog)
 			a, b := c.Start(parley.Config{Name: "a"}), c.Start(parley.Config{Name: "b", Handler: d, OrderByTopic: true})
 			for i := range pushes {
 				if err := a.Mail.Push(t.Context(), "b", fmt.Sprint("t", i%2), []byte("10s")); err != nil {
