@@ -41,7 +41,7 @@ func TestBroadcastToAGroup(t *testing.T) {
 		for _, n := range []*parley.Node{web1, observer} {
 			r, err := n.Broadcast.To(codec.WithHeaders(t.Context(), headers), "@web", "config", nil)
 			if err != nil || !slices.Equal(r.Handled, []string{"web1", "web2"}) || len(r.Unreached) != 1 || r.Unreached["web3"] == nil {
-				t.Errorf("from %s: %+v, %v", n.Name(), r, err)
+				t.Errorf("from %s: got %+v, %v; want web1 and web2 handled and web3 unreached", n.Name(), r, err)
 			}
 		}
 		if _, err := web1.Broadcast.To(t.Context(), "@wbe", "config", nil); !errors.Is(err, cluster.ErrEmptyGroup) {

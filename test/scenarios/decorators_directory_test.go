@@ -75,7 +75,7 @@ func TestDecoratedDirectoryKeepsTLSAndThePolicy(t *testing.T) {
 			must(t, guest.WaitForNode(t.Context(), "server", unicast.ServiceRep))
 			must(t, mail.Send(t.Context(), "server", "own", nil))
 			if err := mail.Send(t.Context(), "server", "deploy", nil); !errors.Is(err, unicast.ErrForbidden) {
-				t.Errorf("a forbidden message: %v", err)
+				t.Errorf("got %v for a forbidden message, want ErrForbidden", err)
 			}
 		})
 	}
@@ -89,13 +89,13 @@ func TestDirectoryThatHidesTheIdentityIsRefused(t *testing.T) {
 		mail.Close()
 	}
 	if err == nil || !strings.Contains(err.Error(), "add the method Identity") {
-		t.Fatalf("a mailbox without TLS on a secured node: %v", err)
+		t.Fatalf("Listen returned %v, want advice to add the method Identity", err)
 	}
 	replier, err := sp.NewReplier(func(context.Context, sp.Inbound) []byte { return nil }, sp.Config{Logger: discard})
 	must(t, err)
 	defer replier.Close()
 	if _, err := replier.Offer(opaque, "prices"); err == nil || !strings.Contains(err.Error(), "add the method Identity") {
-		t.Errorf("an SP service without TLS on a secured node: %v", err)
+		t.Errorf("Offer returned %v, want advice to add the method Identity", err)
 	}
 	mailboxOf(t, identifiedDirectory{opaque, server.Identity()}, requireProof)
 }
@@ -108,14 +108,14 @@ func TestDecoratedDirectoryKeepsTLSForSP(t *testing.T) {
 	bound, err := replier.Offer(struct{ sp.Directory }{server}, "prices")
 	must(t, err)
 	if !strings.HasPrefix(bound, "tls+tcp://") {
-		t.Fatalf("the service listens at %s", bound)
+		t.Fatalf("the service listens at %s, want a TLS address", bound)
 	}
 	requester, err := sp.NewRequester(sp.Config{Logger: discard})
 	must(t, err)
 	defer requester.Close()
 	must(t, requester.Follow(struct{ sp.Directory }{guest}, "prices"))
 	if caller, err := requester.Request(t.Context(), nil); err != nil || string(caller) != "guest" {
-		t.Errorf("the caller is %q, %v", caller, err)
+		t.Errorf("got caller %q, %v; want guest", caller, err)
 	}
 }
 
@@ -153,7 +153,7 @@ func TestDecoratedDirectoryClosesAForbiddenStream(t *testing.T) {
 		failure <- err
 	}()
 	if err := testwait.Receive(t, "the end of the stream", failure); !errors.Is(err, unicast.ErrForbidden) {
-		t.Errorf("the stream ended with %v", err)
+		t.Errorf("the stream ended with %v, want ErrForbidden", err)
 	}
 }
 

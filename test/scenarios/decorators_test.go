@@ -194,7 +194,7 @@ func TestDecoratorThatHidesTheIdentityIsRefused(t *testing.T) {
 			b.Close()
 		}
 		if err == nil || !strings.Contains(err.Error(), "add the method Identity") {
-			t.Fatalf("a Broadcaster without signatures on a secured node: %v", err)
+			t.Fatalf("broadcast.Open returned %v, want advice to add the method Identity", err)
 		}
 		b, err = broadcast.Open(identifiedGossip{detachedGossip{g.node}, g.node.Identity()}, nil, nil, broadcast.Config{})
 		must(t, err)
@@ -206,7 +206,7 @@ func TestDecoratorThatHidesTheIdentityIsRefused(t *testing.T) {
 			keys.Close()
 		}
 		if err == nil || !strings.Contains(err.Error(), "add the method Identity") {
-			t.Fatalf("Keys without the policy on a secured node: %v", err)
+			t.Fatalf("rekey.Open returned %v, want advice to add the method Identity", err)
 		}
 	})
 }
@@ -269,7 +269,7 @@ func TestDecoratedRekeyKeepsThePolicy(t *testing.T) {
 		g.cluster.Converge()
 		_, err = guest.Mail.RequestReserved(t.Context(), "server", rekey.Topic, []byte(`{"op":"remove","id":"00000000"}`))
 		if !errors.Is(err, unicast.ErrForbidden) {
-			t.Errorf("a forbidden change of keys: %v", err)
+			t.Errorf("got %v for a forbidden key change, want ErrForbidden", err)
 		}
 		reply, err := guest.Mail.RequestReserved(t.Context(), "server", rekey.Topic, []byte(`{"op":"list"}`))
 		if err != nil || !strings.Contains(string(reply), `"revoked"`) {

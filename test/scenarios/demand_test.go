@@ -91,7 +91,7 @@ func TestBroadcastNamesUnfetchedMember(t *testing.T) {
 		c.Kill("w2")
 		r, _ := front.Broadcast.To(t.Context(), "@workers", "job", nil)
 		if len(r.Handled) != 1 || r.Unreached["w2"] == nil {
-			t.Errorf("handled by %v, unreached %v", r.Handled, r.Unreached)
+			t.Errorf("got handled %v and unreached %v, want w1 handled and w2 unreached", r.Handled, r.Unreached)
 		}
 	})
 }

@@ -110,7 +110,7 @@ func TestRollingDeployCausesNoBroadcastErrors(t *testing.T) {
 
 		check := func(r broadcast.Receipt, err error) {
 			if all := slices.AppendSeq(slices.Clone(r.Handled), maps.Keys(r.Unreached)); err != nil || len(all) != len(names) {
-				t.Errorf("%+v, %v", r, err)
+				t.Errorf("got %+v, %v; want no error and every replica in the receipt", r, err)
 			}
 			for name, why := range r.Unreached {
 				e, wasSent := errors.AsType[*unicast.Error](why)
@@ -163,10 +163,10 @@ func TestBroadcastDuringALongShutdown(t *testing.T) {
 			begun := time.Now()
 			r, err := sender.Broadcast.Reliable(t.Context(), "drop", nil)
 			if err != nil || r.Unreached["leaving"] == nil || r.Complete() == nil || time.Since(begun) > 100*time.Millisecond {
-				t.Errorf("%s: %+v, %v after %v", phase, r, err, time.Since(begun))
+				t.Errorf("%s: got %+v, %v after %v; want the node reported as unreached immediately", phase, r, err, time.Since(begun))
 			}
 			if r, err := sender.Broadcast.To(t.Context(), "@role=single", "drop", nil); !errors.Is(err, broadcast.ErrAlone) && !errors.Is(err, cluster.ErrEmptyGroup) {
-				t.Errorf("%s, as the only recipient: %+v, %v", phase, r, err)
+				t.Errorf("%s, as the only recipient: got %+v, %v; want ErrAlone or ErrEmptyGroup", phase, r, err)
 			}
 		}
 
@@ -184,7 +184,7 @@ func TestBroadcastDuringALongShutdown(t *testing.T) {
 
 		c.StartBare(cluster.Config{Name: "leaving"})
 		if r, err := sender.Broadcast.Reliable(t.Context(), "drop", nil); err != nil || !slices.Equal(r.Written, []string{"leaving"}) {
-			t.Errorf("the next instance has no mailbox: %+v, %v", r, err)
+			t.Errorf("got %+v, %v; want the message written to the new instance, which has no mailbox", r, err)
 		}
 	})
 }
@@ -236,7 +236,7 @@ func TestBroadcastInterruptedAtAMember(t *testing.T) {
 						why = r.Failed["busy"]
 					}
 					if e, _ := errors.AsType[*unicast.Error](why); e == nil || e.Outcome != unicast.Unknown || (err != nil) != test.isFailure {
-						t.Errorf("%+v, %v", r, err)
+						t.Errorf("got %+v, %v; want an unknown outcome for busy", r, err)
 					}
 				})
 				time.Sleep(time.Second)
@@ -260,7 +260,7 @@ func TestBroadcastToAMemberThatIsReplacedBeforeItLeaves(t *testing.T) {
 		wg.Go(func() {
 			r, err := sender.Broadcast.Reliable(t.Context(), "drop", nil)
 			if e, _ := errors.AsType[*unicast.Error](r.Unreached["busy"]); err != nil || e == nil || e.Outcome != unicast.Unknown {
-				t.Errorf("%+v, %v", r, err)
+				t.Errorf("got %+v, %v; want busy unreached with an unknown outcome", r, err)
 			}
 		})
 		time.Sleep(time.Second)
@@ -286,7 +286,7 @@ func TestHandlerErrorDuringAShutdownIsAFailure(t *testing.T) {
 			_ = leaving.Mail.Shutdown(t.Context())
 		})
 		if r, err := sender.Broadcast.Reliable(t.Context(), "drop", nil); !errors.As(r.Failed["leaving"], new(*unicast.RemoteError)) {
-			t.Errorf("%+v, %v", r, err)
+			t.Errorf("got %+v, %v; want a RemoteError from the leaving node", r, err)
 		}
 	})
 }

@@ -34,7 +34,7 @@ func TestForeignURLIsNotDialedAsSP(t *testing.T) {
 			defer cancel()
 			err := client.Mail.Send(ctx, "server", "topic", nil)
 			if !errors.As(err, new(*sp.URLError)) || !strings.Contains(err.Error(), "as its messaging endpoint") {
-				t.Errorf("Send: %v", err)
+				t.Errorf("Send returned %v, want a URLError about the messaging endpoint", err)
 			}
 
 			req, err := sp.FollowRequester(client.Cluster, "prices", sp.Config{})

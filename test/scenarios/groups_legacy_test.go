@@ -37,7 +37,7 @@ func TestGroupWithAnOlderNode(t *testing.T) {
 			must(t, front.Mail.Send(t.Context(), "@role=web", "large", make([]byte, 65<<10)))
 		}
 		if n := unread.Load(); n != 2 {
-			t.Errorf("%d envelopes of version 3, want one for each topic", n)
+			t.Errorf("got %d version 3 envelopes, want 2: one per topic", n)
 		}
 	})
 }

@@ -74,7 +74,7 @@ func TestGroupServesFarSendersEvenly(t *testing.T) {
 		flood.Go(func() { p.run(300, 6) })
 		time.Sleep(time.Second)
 		if _, took := other.run(8, 4); took > 3500*time.Millisecond {
-			t.Errorf("beside a flood, four jobs in a row took %v", took)
+			t.Errorf("four sequential jobs took %v during a flood, want at most 3.5s", took)
 		}
 		flood.Wait()
 	})
@@ -85,7 +85,7 @@ func TestGroupKeepsLongJobsAtTheirSenderOnAFarLink(t *testing.T) {
 		p.SetLinks(farLink)
 		p.run(2, 1)
 		if counts, _ := p.run(12, 1); counts["w1"] != 1 || counts["w2"] != 11 {
-			t.Error(counts)
+			t.Errorf("got %v, want 1 job at w1 and 11 at w2", counts)
 		}
 	})
 }
@@ -105,7 +105,7 @@ func TestGroupReassignsJobsQueuedAtAMember(t *testing.T) {
 				var load sync.WaitGroup
 				load.Go(func() {
 					if counts, _ := p.run(100, 3); counts["w1"] != int(first.Load()) || counts["w1"]+counts["w2"] != 300 {
-						t.Errorf("%v, and %d began at w1", counts, first.Load())
+						t.Errorf("got %v with %d started at w1, want 300 jobs that each ran once", counts, first.Load())
 					}
 				})
 				time.Sleep(2 * time.Second)
@@ -114,7 +114,7 @@ func TestGroupReassignsJobsQueuedAtAMember(t *testing.T) {
 				time.Sleep(10 * time.Second)
 				// The caller of a stalled job has up to two more.
 				if first.Load() > before+1 || first.Load()+second.Load() < 298 {
-					t.Errorf("w1 began %d more jobs, and %d of 300 have begun", first.Load()-before, first.Load()+second.Load())
+					t.Errorf("w1 started %d more jobs and %d of 300 have started, want at most 1 and at least 298", first.Load()-before, first.Load()+second.Load())
 				}
 				load.Wait()
 			})
@@ -132,7 +132,7 @@ func TestGroupJobThatTimesOutAtAMemberIsNotDelivered(t *testing.T) {
 		must(t, p.front.Mail.Push(t.Context(), "@workers", "job", nil))
 		err := p.front.Mail.Send(p.within(time.Second), "@workers", "job", nil)
 		if e, ok := errors.AsType[*unicast.Error](err); !ok || e.Outcome != unicast.NotDelivered || begun.Load() != 4 {
-			t.Errorf("%d jobs began: %v", begun.Load(), err)
+			t.Errorf("got %d started jobs and error %v, want 4 and NOT DELIVERED", begun.Load(), err)
 		}
 	})
 }
@@ -141,7 +141,7 @@ func TestGroupReachesADistantMember(t *testing.T) {
 	withWorkers(t, oneSlot(time.Second), func(t *testing.T, p *workerPool) {
 		p.SetLinks(parleytest.Link{RoundTrip: 1500 * time.Millisecond})
 		if counts, took := p.run(4, 2); counts["w1"] != 8 || took > 25*time.Second {
-			t.Errorf("%v in %v", counts, took)
+			t.Errorf("got %v in %v, want 8 jobs at w1 within 25s", counts, took)
 		}
 	})
 }
@@ -158,7 +158,7 @@ func TestGroupTopicsWithSameSlotsShareAQueue(t *testing.T) {
 		}
 		time.Sleep(time.Second / 2)
 		if s := p.workers[0].Mail.GroupStats()["@workers"]; s.Waiting > 1 {
-			t.Errorf("%d tickets are in line", s.Waiting)
+			t.Errorf("%d tickets are queued, want at most 1", s.Waiting)
 		}
 		wg.Wait()
 		if s := p.workers[0].Mail.GroupStats()["@workers"]; s.Rejected > 200 {

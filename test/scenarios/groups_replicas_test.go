@@ -64,7 +64,7 @@ func TestGroupAvoidsADeadlockedReplica(t *testing.T) {
 		})))
 		s.addReplicas(2, 2, constant(5*ms))
 		if r := s.offer(10, time.Minute, 200*ms, sendTo("@api")).wait(); r.failed > 12 {
-			t.Error(r)
+			t.Errorf("got %v, want at most 12 failures", r)
 		}
 	})
 }
@@ -99,7 +99,7 @@ func TestGroupPausesOnlyHungReplicas(t *testing.T) {
 				s.offer(10, time.Second, time.Second, sendTo("@api")).wait()
 				r := s.offer(c.rate, 10*time.Second, c.timeout, sendTo("@api")).wait()
 				if r.failed == 0 || pauses.Load() > 0 != c.wantPause {
-					t.Errorf("%d pauses: %v", pauses.Load(), r)
+					t.Errorf("got %d pauses, want pauses = %v: %v", pauses.Load(), c.wantPause, r)
 				}
 			})
 		})
@@ -118,7 +118,7 @@ func TestIdempotentCallsFailOverFromAKilledOwner(t *testing.T) {
 					var member string
 					err := sendToOwner(unicast.Idempotent, unicast.ReportNode(&member))(ctx, mail, i)
 					if owners := group.Owners(fmt.Sprint(i), 2); member != owners[0] && (owners[0] != "r1" || member != owners[1]) {
-						t.Errorf("a key of %v went to %q", owners, member)
+						t.Errorf("a key with owners %v went to %q", owners, member)
 					}
 					return err
 				}).wantNoFailure(t)
@@ -138,7 +138,7 @@ func TestIdempotentCallsWaitForADistantOwner(t *testing.T) {
 			var member string
 			err := sendToOwner(unicast.Idempotent, unicast.ReportNode(&member))(ctx, mail, i)
 			if owner, _ := mail.OwnerOf("@api", fmt.Sprint(i)); member != owner {
-				t.Errorf("a key of %s went to %q", owner, member)
+				t.Errorf("a key owned by %s went to %q", owner, member)
 			}
 			return err
 		}).wantNoFailure(t)

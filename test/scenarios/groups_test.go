@@ -123,11 +123,11 @@ func TestGroupGivesJobsToFreeMembers(t *testing.T) {
 	withWorkers(t, oneSlot(8*time.Second, 300*time.Millisecond, 300*time.Millisecond), func(t *testing.T, p *workerPool) {
 		counts, took := p.run(12, 1)
 		if counts["w1"] != 1 || counts["w2"]+counts["w3"] != 11 || took > 8100*time.Millisecond {
-			t.Errorf("%v in %v", counts, took)
+			t.Errorf("got %v in %v, want 1 job at w1 and 11 at the others within 8.1s", counts, took)
 		}
 		all, err := p.front.Mail.GroupStatsOf(t.Context(), "w1")
 		if s := all["@workers"]; err != nil || s.Slots != 1 || s.Handled != 1 || s.Running != 0 || s.Waiting != 0 {
-			t.Errorf("%+v, %v", all, err)
+			t.Errorf("got stats %+v, %v; want one slot with one handled job", all, err)
 		}
 	})
 }
@@ -183,7 +183,7 @@ func TestGroupSharesEvenly(t *testing.T) {
 		jobs := testwait.Size(2000, 100_000)
 		counts, _ := p.run(1, jobs)
 		if len(counts) != 10 || slices.Max(slices.Collect(maps.Values(counts))) > jobs/10*11/10 {
-			t.Error(counts)
+			t.Errorf("got %v, want all 10 members within 10%% of an even share", counts)
 		}
 	})
 }
@@ -210,7 +210,7 @@ func TestGroupFailsOverWhatWasNotDelivered(t *testing.T) {
 			withWorkers(t, handlers, func(t *testing.T, p *workerPool) {
 				fault(p)
 				if counts, took := p.run(4, 5); counts["w2"] != 20 || took > time.Second/2 {
-					t.Errorf("%v in %v", counts, took)
+					t.Errorf("got %v in %v, want all 20 jobs at w2 within 0.5s", counts, took)
 				}
 			})
 		})
@@ -248,7 +248,7 @@ func TestGroupRepeatsOnlyIdempotentJobs(t *testing.T) {
 				}
 				e, failed := errors.AsType[*unicast.Error](<-done)
 				if len(ran) != c.runs || member != ran[c.runs-1] || failed != (c.kills >= c.runs) || failed && e.Outcome != unicast.Unknown {
-					t.Errorf("ran at %v, reported %q, error %v", ran, member, e)
+					t.Errorf("job ran at %v, reported %q, error %v; want %d runs", ran, member, e, c.runs)
 				}
 			})
 		})
@@ -259,14 +259,14 @@ func TestGroupPausesAFailingMember(t *testing.T) {
 	broken := returning(errors.New("disk full"))
 	withWorkers(t, []unicast.Handler{broken, broken}, func(t *testing.T, p *workerPool) {
 		if counts, took := p.run(1, 30); counts["HANDLER FAILED"] != 30 || took > time.Second/2 {
-			t.Errorf("when all fail: %v in %v", counts, took)
+			t.Errorf("with only failing members: got %v in %v, want 30 handler failures within 0.5s", counts, took)
 		}
 		if n := p.workers[0].Mail.GroupStats()["@workers"].Failed + p.workers[1].Mail.GroupStats()["@workers"].Failed; n != 30 {
 			t.Errorf("30 messages ran %d times", n)
 		}
 		p.add(oneSlot(10 * time.Millisecond)...)
 		if counts, _ := p.run(2, 40); counts["w3"] < 74 {
-			t.Errorf("beside a sound member: %v", counts)
+			t.Errorf("with a healthy member: got %v, want at least 74 jobs at w3", counts)
 		}
 	})
 }
@@ -300,14 +300,14 @@ func TestGroupOwner(t *testing.T) {
 		key := slices.Index(after, "w4")
 		owner := unicast.Owner(fmt.Sprint(key))
 		if counts, _ := p.run(3, 1, owner); counts["w4"] != 3 {
-			t.Error(counts)
+			t.Errorf("got %v, want all 3 jobs at w4", counts)
 		}
 		if _, took := p.run(1, 3, owner, unicast.Key("once")); took > 1100*time.Millisecond {
-			t.Errorf("one key took %v", took)
+			t.Errorf("three calls with one idempotency key took %v, want the time of one", took)
 		}
 		must(t, p.workers[3].Exit(t.Context(), "workers"))
 		if counts, _ := p.run(2, 1, owner); counts[before[key]] != 2 {
-			t.Errorf("after Exit: %v", counts)
+			t.Errorf("after Exit: got %v, want both jobs at the previous owner", counts)
 		}
 	})
 }
@@ -325,10 +325,10 @@ func TestGroupErrors(t *testing.T) {
 		wantUndelivered(t, mail.Send(ctx, "@workers", "", nil, unicast.Key("k")), nil, "also set an owner")
 		wantUndelivered(t, mail.Send(ctx, "w1", "", nil, unicast.Owner("k")), nil, "requires a group")
 		if dials := mail.Stats().Dials; dials != 0 {
-			t.Errorf("%d dials for local errors", dials)
+			t.Errorf("got %d dials, want none for errors that are detected locally", dials)
 		}
 		if p.front.Enter("role=web") == nil || p.front.Enter("a b") == nil {
-			t.Error("entered a tag, or an invalid name")
+			t.Error("Enter accepted a tag or an invalid name")
 		}
 		wantUndelivered(t, mail.Push(ctx, "@workers", "oders", nil), unicast.ErrNoListener, `did you mean "orders"`)
 		must(t, mail.Push(ctx, "@workers", "orders", nil))
@@ -368,7 +368,7 @@ func TestGroupPushPingAndStream(t *testing.T) {
 		}
 		time.Sleep(time.Millisecond)
 		if pushes.Load() != 6 || streams["w1"] != 3 || streams["w2"] != 3 {
-			t.Errorf("%d pushes, streams %v", pushes.Load(), streams)
+			t.Errorf("got %d pushes and streams %v, want 6 pushes and 3 streams each at w1 and w2", pushes.Load(), streams)
 		}
 	})
 }
@@ -378,11 +378,11 @@ func TestGroupExitWaitsForItsJobs(t *testing.T) {
 		must(t, p.front.Mail.Push(t.Context(), "@workers", "job", nil))
 		begun := time.Now()
 		if err := p.workers[0].Exit(p.within(time.Millisecond), "workers"); !errors.Is(err, context.DeadlineExceeded) {
-			t.Errorf("Exit while a job runs: %v", err)
+			t.Errorf("Exit during a job returned %v, want DeadlineExceeded", err)
 		}
 		must(t, p.workers[0].Exit(t.Context(), "@workers"))
 		if took := time.Since(begun); took < 990*time.Millisecond {
-			t.Errorf("Exit returned after %v", took)
+			t.Errorf("Exit returned after %v, before the 1s job finished", took)
 		}
 	})
 }
@@ -393,7 +393,7 @@ func TestGroupWaitingJobsReachANewMember(t *testing.T) {
 		var waiting sync.WaitGroup
 		waiting.Go(func() {
 			if counts, _ := p.run(3, 1); counts["w2"] != 3 {
-				t.Error(counts)
+				t.Errorf("got %v, want all 3 jobs at w2", counts)
 			}
 		})
 		time.Sleep(time.Second)
@@ -407,7 +407,7 @@ func TestGroupThroughARelay(t *testing.T) {
 		p.Start(parley.Config{Name: "relay"})
 		p.CutLink("front", "w1")
 		if counts, took := p.run(3, 1); counts["w1"] != 3 {
-			t.Errorf("%v in %v", counts, took)
+			t.Errorf("got %v in %v, want 3 jobs at w1", counts, took)
 		}
 	})
 }
@@ -463,7 +463,7 @@ func TestGroupPolicy(t *testing.T) {
 		}
 		p := &workerPool{Cluster: c, t: t, front: start("front", "node:w* enter @workers role=web")}
 		if err := p.front.Enter("workers"); !errors.Is(err, cluster.ErrMayNotEnter) {
-			t.Errorf("entered against its own policy: %v", err)
+			t.Errorf("Enter returned %v, want ErrMayNotEnter", err)
 		}
 		guest := start("guest", "node:* enter *")
 		must(t, guest.Enter("workers"))
@@ -475,14 +475,14 @@ func TestGroupPolicy(t *testing.T) {
 		must(t, w1.Enter("workers"))
 		p.awaitMember(p.front, w1)
 		if counts, _ := p.run(3, 1); counts["w1"] != 3 {
-			t.Error(counts)
+			t.Errorf("got %v, want all 3 jobs at w1", counts)
 		}
 		wantUndelivered(t, p.front.Mail.Push(t.Context(), "@workers", "job", make([]byte, 65<<10)), unicast.ErrForbidden, "")
 
 		must(t, os.WriteFile(filepath.Join(p.front.Cluster.Identity().Dir(), identity.FilePolicy), []byte("node:guest enter workers"), 0o600))
 		must(t, p.front.Cluster.ReloadIdentity())
 		if counts, _ := p.run(2, 1); counts["guest"] != 2 {
-			t.Errorf("with a new policy: %v", counts)
+			t.Errorf("after the policy change: got %v, want both jobs at guest", counts)
 		}
 	})
 }
@@ -498,7 +498,7 @@ func TestGroupPollsWhenQueuesAreExhausted(t *testing.T) {
 			for topic := range 12 {
 				wg.Go(func() {
 					if err := front.Mail.Send(t.Context(), "@workers", fmt.Sprint(topic), nil); err != nil {
-						t.Error(inFlight, err)
+						t.Errorf("InFlight %v: %v", inFlight, err)
 					}
 				})
 			}
@@ -522,7 +522,7 @@ func TestGroupFollowsItsLimiter(t *testing.T) {
 			e.slots.Store(unicast.NewSlots(0))
 			time.AfterFunc(time.Second, change)
 			if counts, took := p.run(2, 1); counts["w1"] != 2 || took < time.Second || took > 1500*time.Millisecond {
-				t.Errorf("%v in %v", counts, took)
+				t.Errorf("got %v in %v, want 2 jobs at w1 after 1s to 1.5s", counts, took)
 			}
 		}
 	})
@@ -549,7 +549,7 @@ func TestGroupFailsOverFromARelayedMember(t *testing.T) {
 		p.Kill("w1")
 		time.Sleep(time.Second / 2) // until the reset is read
 		if counts, took := p.run(1, 4); counts["w2"] != 4 || took > time.Second {
-			t.Errorf("%v in %v", counts, took)
+			t.Errorf("got %v in %v, want 4 jobs at w2 within 1s", counts, took)
 		}
 	})
 }
@@ -566,10 +566,10 @@ func TestGroupStatsReadOnlyTheNodesOwnGroups(t *testing.T) {
 
 		var stats map[string]unicast.GroupStats
 		if allocs := testing.AllocsPerRun(100, func() { stats = w1.Mail.GroupStats() }); allocs >= groups {
-			t.Errorf("GroupStats makes %v allocations", allocs)
+			t.Errorf("GroupStats made %v allocations, want fewer than one per foreign group", allocs)
 		}
 		if got := slices.Collect(maps.Keys(stats)); !slices.Equal(got, []string{"@workers"}) {
-			t.Errorf("w1 reports %v", got)
+			t.Errorf("w1 reports groups %v, want only @workers", got)
 		}
 		must(t, w2.Cluster.Exit("workers"))
 		if got := len(w2.Mail.GroupStats()); got != groups {

@@ -72,8 +72,8 @@ func (l *ledger) feed(mail *unicast.Messenger, node string, batch int, tick time
 // The sender counts every lost push, except those already written to the connection that broke.
 func TestFaultyReceiversDoNotAffectOthers(t *testing.T) {
 	testwait.Heavy(t)
-	t.Run("short cut", func(t *testing.T) { tenReceivers(t, 6*time.Second) })
-	t.Run("long cut", func(t *testing.T) { tenReceivers(t, longPartition) })
+	t.Run("short partition", func(t *testing.T) { tenReceivers(t, 6*time.Second) })
+	t.Run("long partition", func(t *testing.T) { tenReceivers(t, longPartition) })
 }
 
 const (
@@ -152,7 +152,7 @@ func tenReceivers(t *testing.T, cut time.Duration) {
 				t.Errorf("%s: %d pushes are missing, %d counted as lost, at most %d written", name, missing, counted, written)
 			}
 			if name == "cut" && cut == longPartition && counted == 0 {
-				t.Error("the long cut lost no queued push")
+				t.Error("the long partition lost no queued push")
 			}
 			if l.reordered > 0 || n >= 3 && l.slowest > tick {
 				t.Errorf("%s: %d pushes out of order, slowest %v", name, l.reordered, l.slowest)

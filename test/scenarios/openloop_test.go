@@ -199,6 +199,6 @@ func (r *tally) String() string {
 func (r *tally) wantNoFailure(t *testing.T) {
 	t.Helper()
 	if r.wait().failed > 0 {
-		t.Error(r)
+		t.Errorf("got %v, want no failures", r)
 	}
 }

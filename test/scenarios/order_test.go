@@ -77,7 +77,7 @@ func TestOrderByTopic(t *testing.T) {
 				}
 				time.Sleep(2 * time.Minute)
 				if got := strings.Join(d.read(), ", "); got != want {
-					t.Errorf("%s, by topic %v: handled %s", way, byTopic, got)
+					t.Errorf("%s, by topic %v: handled %s, want %s", way, byTopic, got, want)
 				}
 			})
 		}
@@ -95,7 +95,7 @@ func TestTopicContinuesAfterPanic(t *testing.T) {
 		}
 		time.Sleep(time.Minute)
 		if got, dropped := d.read(), b.Mail.Stats().Peers[0].PushesDropped; len(got) != 1 || dropped.HandlerFailed != 2 {
-			t.Errorf("handled %q, and counted %+v", got, dropped)
+			t.Errorf("handled %q and dropped %+v, want one handled and two handler failures", got, dropped)
 		}
 	})
 }

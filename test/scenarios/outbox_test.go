@@ -39,7 +39,7 @@ func TestShutdownDoesNotWaitForOutboxReceivers(t *testing.T) {
 			t.Error(err)
 		}
 		if err := <-sent; err != nil {
-			t.Errorf("the Put of a handler during Shutdown: %v", err)
+			t.Errorf("a handler's Put during Shutdown failed: %v", err)
 		}
 		ctx, cancel = context.WithTimeout(t.Context(), time.Minute)
 		defer cancel()
@@ -77,7 +77,7 @@ func TestOutboxReachesAReceiverKilledWhileLeaving(t *testing.T) {
 				})})
 				time.Sleep(3 * time.Second)
 				if next.Inbox.Stats().Handled != 1 {
-					t.Fatalf("killed after %v, away for %v: %+v", delay, away, shop.Outbox.Receivers())
+					t.Fatalf("killed after %v, down for %v: the new instance did not handle the message: %+v", delay, away, shop.Outbox.Receivers())
 				}
 				c.Stop("billing")
 			}
