@@ -19,7 +19,7 @@ import (
 	"github.com/parley-mesh/parley/unicast"
 )
 
-// These tests use loopback sockets, because a decorated Directory does not pass on the simulated network.
+// These tests use loopback sockets, because a decorator hides the simulated network of its Directory.
 
 var discard = slog.New(slog.DiscardHandler)
 
@@ -119,7 +119,7 @@ func TestDecoratedDirectoryKeepsTLSForSP(t *testing.T) {
 	}
 }
 
-// A member can advertise any URL, so a follower must not take it for a local socket.
+// A member can advertise any URL, so a follower must not dial transports other than TCP.
 func TestDecoratedDirectoryDialsOnlyTCPForSP(t *testing.T) {
 	node, err := cluster.Start(cluster.Config{Name: "node", Bind: "127.0.0.1:0", Logger: discard})
 	must(t, err)
@@ -157,7 +157,7 @@ func TestDecoratedDirectoryClosesAForbiddenStream(t *testing.T) {
 	}
 }
 
-// filteringDirectory looks up only the nodes that it knows.
+// filteringDirectory rejects lookups of nodes other than server and guest.
 type filteringDirectory struct{ unicast.Directory }
 
 func (d filteringDirectory) Lookup(node, service string) (codec.Endpoint, error) {
@@ -184,7 +184,7 @@ func (d opaqueDirectory) Lookup(node, service string) (codec.Endpoint, error) {
 	return at, nil
 }
 
-// identifiedDirectory follows the advice of the error for an opaqueDirectory.
+// identifiedDirectory adds the Identity method that the error for an opaqueDirectory recommends.
 type identifiedDirectory struct {
 	opaqueDirectory
 	id *identity.Identity
@@ -192,7 +192,7 @@ type identifiedDirectory struct {
 
 func (d identifiedDirectory) Identity() *identity.Identity { return d.id }
 
-// groupsDirectory forwards the groups of a node, but not its method MayEnter.
+// groupsDirectory forwards a node's group methods, except MayEnter.
 type groupsDirectory interface {
 	unicast.Directory
 	GroupMembers(group string) ([]string, error)

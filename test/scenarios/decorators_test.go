@@ -28,10 +28,10 @@ import (
 
 type reservedFunc = func(context.Context, string, []byte) ([]byte, error)
 
-// gossip can be embedded, which broadcast.Gossip cannot: that field would hide the method Gossip.
+// gossip allows embedding broadcast.Gossip. Embedded directly, its field name would hide the method Gossip.
 type gossip interface{ broadcast.Gossip }
 
-// contextDropper is a decorator that replaces the context of the messages that it receives.
+// contextDropper is a decorator that replaces the context of received messages.
 type contextDropper struct{ *unicast.Messenger }
 
 func (f contextDropper) Reserve(topic string, fn reservedFunc) error {
@@ -43,7 +43,7 @@ func (f contextDropper) Reserve(topic string, fn reservedFunc) error {
 	})
 }
 
-// opaqueMailbox also replaces the errors of Reserve.
+// opaqueMailbox is a decorator that replaces the errors of Reserve.
 type opaqueMailbox struct{ outbox.Mailbox }
 
 func (m opaqueMailbox) Reserve(topic string, fn reservedFunc) error {
@@ -62,7 +62,7 @@ func (g detachedGossip) WaitForNode(_ context.Context, node string, services ...
 	return g.gossip.WaitForNode(ctx, node, services...)
 }
 
-// identifiedGossip follows the advice of the error for a detachedGossip.
+// identifiedGossip adds the Identity method that the error for a detachedGossip recommends.
 type identifiedGossip struct {
 	detachedGossip
 	id *identity.Identity
@@ -77,8 +77,8 @@ func (m detachedMail) Allows(_ context.Context, kind, topic string) bool {
 	return m.Mail.Allows(context.Background(), kind, topic)
 }
 
-// policyServer is a secured node whose parts a test assembles. Its policy lets the node guest use the topic "own",
-// and every node the topic "public".
+// A policyServer is a secured node that a test assembles from parts. Its policy lets the node guest use the topic
+// "own", and every node the topic "public".
 type policyServer struct {
 	cluster *parleytest.Cluster
 	node    *cluster.Node
@@ -116,7 +116,7 @@ func (g *policyServer) record(topic string) error {
 	return nil
 }
 
-// expect lets a new guest send on one topic at a time, and checks which topics the server has handled.
+// expect starts a guest, has it send on each topic, and checks which topics the server handled.
 func (g *policyServer) expect(t *testing.T, send func(guest *parley.Node, topic string), want ...string) {
 	t.Helper()
 	guest := g.cluster.Start(parley.Config{Name: "guest", DataDir: t.TempDir()})

@@ -16,7 +16,8 @@ import (
 
 var onDemand = cluster.Config{FetchOnDemand: true}
 
-// startUnfetchedWorkers starts w1 and w2 in the group "workers", after services that fill their metadata.
+// startUnfetchedWorkers starts w1 and w2 in the group "workers". Other services fill their gossip metadata first, so
+// the group is not in it.
 func startUnfetchedWorkers(t *testing.T, c *parleytest.Cluster, h unicast.Handler) {
 	for _, name := range []string{"w1", "w2"} {
 		w := c.Start(parley.Config{Name: name, Handler: h, Cluster: onDemand})
@@ -28,7 +29,7 @@ func startUnfetchedWorkers(t *testing.T, c *parleytest.Cluster, h unicast.Handle
 	time.Sleep(time.Minute)
 }
 
-// With FetchOnDemand, the first call to a group finds members whose membership does not fit their metadata.
+// With FetchOnDemand, the first call to a group finds members whose group entry did not fit in their gossip metadata.
 func TestFirstCallFetchesTheGroup(t *testing.T) {
 	for name, call := range map[string]func(context.Context, *parley.Node) error{
 		"send": func(ctx context.Context, n *parley.Node) error { return n.Mail.Send(ctx, "@workers", "job", nil) },
@@ -82,7 +83,7 @@ func TestFirstCallFetchesTheGroup(t *testing.T) {
 	}
 }
 
-// A node that has crashed, and is not yet known to have, cannot say whether it is in the group.
+// A node that has crashed but is still listed as alive cannot answer a query about its groups.
 func TestBroadcastNamesUnfetchedMember(t *testing.T) {
 	simulate(t, func(t *testing.T, c *parleytest.Cluster) {
 		h := unicast.HandlerFunc(func(context.Context, unicast.Message) ([]byte, error) { return nil, nil })

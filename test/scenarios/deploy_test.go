@@ -30,7 +30,8 @@ func webReplica(name string, handle broadcast.HandlerFunc) parley.Config {
 	return parley.Config{Name: name, Cluster: cluster.Config{Tags: map[string]string{"role": "web"}}, BroadcastHandler: handle}
 }
 
-// joinNow starts a node and returns when its Join does. Cluster.Start would also wait until the members list it.
+// joinNow starts a node and returns as soon as it has joined. Unlike Cluster.Start, it does not wait until the other
+// members list it.
 func joinNow(t *testing.T, c *parleytest.Cluster, cfg parley.Config, seed *parley.Node) *parley.Node {
 	t.Helper()
 	cfg = c.Config(cfg)
@@ -189,7 +190,7 @@ func TestBroadcastDuringALongShutdown(t *testing.T) {
 	})
 }
 
-// In each case the member's handler is running when the member goes away.
+// In each case the member leaves or crashes while its handler is running.
 func TestBroadcastInterruptedAtAMember(t *testing.T) {
 	leaveAbruptly := func(_ *testing.T, c *parleytest.Cluster) {
 		n := c.Node("busy")
@@ -246,7 +247,7 @@ func TestBroadcastInterruptedAtAMember(t *testing.T) {
 	}
 }
 
-// The new instance interrupts the call, and the goodbye of the old one arrives only afterwards.
+// The new instance interrupts the call before the old instance's leave message arrives.
 func TestBroadcastToAMemberThatIsReplacedBeforeItLeaves(t *testing.T) {
 	simulate(t, func(t *testing.T, c *parleytest.Cluster) {
 		sender := c.Start(parley.Config{Name: "sender"})

@@ -14,7 +14,8 @@ import (
 	"github.com/parley-mesh/parley/unicast"
 )
 
-// A URL of another protocol is never dialed as SP, not even if a transport of SP has its scheme.
+// A URL that a node advertises for another protocol is never dialed as SP, even if an SP transport has the same
+// scheme.
 func TestForeignURLIsNotDialedAsSP(t *testing.T) {
 	for _, endpoint := range []string{"http://0.0.0.0:1/api", "ws://0.0.0.0:1", "inproc://0.0.0.0", "0.0.0.0:1"} {
 		t.Run(endpoint, func(t *testing.T) {

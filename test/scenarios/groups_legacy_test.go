@@ -13,7 +13,7 @@ import (
 	"github.com/parley-mesh/parley/unicast"
 )
 
-// The tagged node answers as a release without groups: it reads envelopes up to version 2.
+// The tagged node imitates a release without groups, which reads envelopes only up to version 2.
 func TestGroupWithAnOlderNode(t *testing.T) {
 	simulate(t, func(t *testing.T, c *parleytest.Cluster) {
 		old := c.Start(parley.Config{Name: "old", Cluster: cluster.Config{Tags: map[string]string{"role": "web"}}})

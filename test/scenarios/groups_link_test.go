@@ -17,7 +17,7 @@ import (
 
 var farLink = parleytest.Link{RoundTrip: 120 * time.Millisecond}
 
-// timed returns a handler with so many slots, whose jobs take what *d is when they begin. It counts them in begun.
+// timed returns a handler with the given number of slots. Each job increments begun and then takes the duration in d.
 func timed(slots int, d *atomic.Int64, begun *atomic.Int32) unicast.Handler {
 	return unicast.Limit(slots, unicast.HandlerFunc(func(ctx context.Context, _ unicast.Message) ([]byte, error) {
 		begun.Add(1)
@@ -90,7 +90,7 @@ func TestGroupKeepsLongJobsAtTheirSenderOnAFarLink(t *testing.T) {
 	})
 }
 
-// The member has admitted short jobs ahead, and then cannot begin them.
+// The member has prefetched short jobs and then cannot start them.
 func TestGroupReassignsJobsQueuedAtAMember(t *testing.T) {
 	for name, fault := range map[string]func(*workerPool, *atomic.Int64){
 		"stops":  func(p *workerPool, _ *atomic.Int64) { p.Stop("w1") },
@@ -112,7 +112,7 @@ func TestGroupReassignsJobsQueuedAtAMember(t *testing.T) {
 				before := first.Load()
 				fault(p, d)
 				time.Sleep(10 * time.Second)
-				// The caller of a stalled job has up to two more.
+				// The caller of the stalled job has up to two jobs left to send.
 				if first.Load() > before+1 || first.Load()+second.Load() < 298 {
 					t.Errorf("w1 started %d more jobs and %d of 300 have started, want at most 1 and at least 298", first.Load()-before, first.Load()+second.Load())
 				}
@@ -167,7 +167,7 @@ func TestGroupTopicsWithSameSlotsShareAQueue(t *testing.T) {
 	})
 }
 
-// byTopic gives the topic "mail" slots of its own once those are set.
+// byTopic is a handler that uses separate slots for the topic "mail" once they are set.
 type byTopic struct {
 	unicast.Handler
 	common *unicast.Slots

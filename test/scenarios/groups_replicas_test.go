@@ -69,7 +69,7 @@ func TestGroupAvoidsADeadlockedReplica(t *testing.T) {
 	})
 }
 
-// pauseCounter is a log that counts the pauses of the circuit breaker.
+// A pauseCounter is a log writer that counts the circuit breaker's pauses.
 type pauseCounter struct{ atomic.Int32 }
 
 func (c *pauseCounter) Write(line []byte) (int, error) {

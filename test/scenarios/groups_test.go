@@ -23,7 +23,7 @@ import (
 	"github.com/parley-mesh/parley/unicast"
 )
 
-// workerPool is a sender, front, and the members w1, w2, ... of "@workers" and "@role=web".
+// A workerPool has one sender, front, and the workers w1, w2, ..., which belong to "@workers" and "@role=web".
 type workerPool struct {
 	*parleytest.Cluster
 	t       *testing.T
@@ -66,7 +66,8 @@ func (p *workerPool) send(options ...unicast.CallOption) (member string, err err
 	return member, err
 }
 
-// run has each of so many callers send so many jobs. It counts them by member, and failures by outcome.
+// run starts concurrent callers, each of which sends each jobs. It counts successes by member and failures by
+// outcome.
 func (p *workerPool) run(callers, each int, options ...unicast.CallOption) (counts map[string]int, took time.Duration) {
 	counts, begun := make(map[string]int), time.Now()
 	var mu sync.Mutex
@@ -88,7 +89,7 @@ func (p *workerPool) run(callers, each int, options ...unicast.CallOption) (coun
 	return counts, time.Since(begun)
 }
 
-// oneSlot returns a handler with one slot for each duration, which its jobs take.
+// oneSlot returns one single-slot handler per duration. Each job takes that long.
 func oneSlot(durations ...time.Duration) (handlers []unicast.Handler) {
 	for _, d := range durations {
 		var running atomic.Int32
@@ -132,7 +133,7 @@ func TestGroupGivesJobsToFreeMembers(t *testing.T) {
 	})
 }
 
-// Each worker sends, too, so some jobs stay on their node.
+// The workers are also the senders, so some jobs run locally.
 func TestGroupKeepsAllMembersBusy(t *testing.T) {
 	for name, job := range map[string]func(context.Context, *unicast.Messenger, int) error{
 		"small": func(ctx context.Context, m *unicast.Messenger, _ int) error {
@@ -200,7 +201,7 @@ func TestGroupAvoidsASlowMember(t *testing.T) {
 
 func TestGroupFailsOverWhatWasNotDelivered(t *testing.T) {
 	for name, fault := range map[string]func(*workerPool){
-		"killed":      func(p *workerPool) { p.run(2, 1); p.Kill("w1"); time.Sleep(time.Second / 2) }, // until the reset is read
+		"killed":      func(p *workerPool) { p.run(2, 1); p.Kill("w1"); time.Sleep(time.Second / 2) }, // wait until the sender reads the reset
 		"unreachable": func(p *workerPool) { p.Cut("w1") },
 		"stopped":     func(p *workerPool) { p.Stop("w1") },
 		"exited":      func(p *workerPool) { must(p.t, p.workers[0].Exit(p.t.Context(), "workers")) },
@@ -416,7 +417,7 @@ func TestGroupDispatch(t *testing.T) {
 	withWorkers(t, oneSlot(0, 0), func(t *testing.T, p *workerPool) {
 		for _, w := range p.workers {
 			must(t, w.Mail.Reserve("$test", func(ctx context.Context, _ string, body []byte) ([]byte, error) {
-				release, err := w.Mail.Slots("", "job").Acquire(ctx) // which the job holds already
+				release, err := w.Mail.Slots("", "job").Acquire(ctx) // the job already holds this slot
 				if err == nil {
 					release()
 				}
@@ -432,7 +433,7 @@ func TestGroupDispatch(t *testing.T) {
 			j.Prepare = func(string) ([]byte, error) { return nil, errDisk }
 			_, _, err := p.front.Mail.Dispatch(t.Context(), j)
 			wantUndelivered(t, err, errDisk, "")
-			// The slot of that job is released, and does not merely lapse.
+			// The failed job's slot must be released immediately, not by its lease expiring.
 			j.Prepare = func(member string) ([]byte, error) { return []byte(member), nil }
 			reply, member, err := p.front.Mail.Dispatch(p.within(100*time.Millisecond), j)
 			if string(reply) != want || member != want[:2] {
@@ -487,7 +488,7 @@ func TestGroupPolicy(t *testing.T) {
 	})
 }
 
-// More topics wait than the lines may take of Config.InFlight.
+// More topics are waiting than Config.InFlight allows to queue at the member.
 func TestGroupPollsWhenQueuesAreExhausted(t *testing.T) {
 	for _, inFlight := range [][2]int{{1, 256}, {8, 8}, {256, 8}} {
 		simulate(t, func(t *testing.T, c *parleytest.Cluster) {
@@ -547,7 +548,7 @@ func TestGroupFailsOverFromARelayedMember(t *testing.T) {
 			t.Fatal("nothing was relayed: ", counts)
 		}
 		p.Kill("w1")
-		time.Sleep(time.Second / 2) // until the reset is read
+		time.Sleep(time.Second / 2) // wait until the sender reads the reset
 		if counts, took := p.run(1, 4); counts["w2"] != 4 || took > time.Second {
 			t.Errorf("got %v in %v, want 4 jobs at w2 within 1s", counts, took)
 		}

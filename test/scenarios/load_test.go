@@ -18,17 +18,18 @@ import (
 	"github.com/parley-mesh/parley/unicast"
 )
 
-// ledger is what the sender and one receiver know about each message. Every tenth is a Send.
+// A ledger records the sender's result and the receiver's handling count for each message. Every tenth message is a
+// Send, and the rest are pushes.
 type ledger struct {
-	delay time.Duration // of the handler
-	size  int           // of a body, at least 16
+	delay time.Duration // time per handler call
+	size  int           // body size; at least 16
 
 	mu        sync.Mutex
 	results   []error
 	handled   []int
 	lastPush  int
 	reordered int
-	slowest   time.Duration // from the call to the handler
+	slowest   time.Duration // longest time from when a message was due until it was handled
 }
 
 func (l *ledger) Handle(_ context.Context, m unicast.Message) ([]byte, error) {
@@ -47,7 +48,7 @@ func (l *ledger) Handle(_ context.Context, m unicast.Message) ([]byte, error) {
 	return nil, nil
 }
 
-// feed sends batch messages in each tick. A message has a second from when it is due.
+// feed sends batch messages per tick. Each message's deadline is one second after it is due.
 func (l *ledger) feed(mail *unicast.Messenger, node string, batch int, tick time.Duration) {
 	var sends sync.WaitGroup
 	defer sends.Wait()
@@ -67,9 +68,9 @@ func (l *ledger) feed(mail *unicast.Messenger, node string, batch int, tick time
 	}
 }
 
-// One service sends to ten nodes: 100,000 messages a second in the long form. One node is cut off,
-// one restarts, and one is slow. Every result is true, and the others notice nothing.
-// The sender counts every lost push, except those already written to the connection that broke.
+// One service sends to ten nodes, at 100,000 messages per second in the long run. One node is partitioned, one
+// restarts, and one is slow. Every result must be accurate, and the other nodes must be unaffected. The sender must
+// count every lost push, except those already written to the broken connection.
 func TestFaultyReceiversDoNotAffectOthers(t *testing.T) {
 	testwait.Heavy(t)
 	t.Run("short partition", func(t *testing.T) { tenReceivers(t, 6*time.Second) })
@@ -77,9 +78,9 @@ func TestFaultyReceiversDoNotAffectOthers(t *testing.T) {
 }
 
 const (
-	longPartition = 25 * time.Second // gossip lists the node as failed, so its queued pushes are lost
-	sendBuffer    = 256 << 10        // bytes that a simulated connection accepts while nothing arrives
-	frameHead     = 10               // least bytes that precede a body on the wire
+	longPartition = 25 * time.Second // long enough for the node to be declared failed, which drops its queued pushes
+	sendBuffer    = 256 << 10        // bytes that a simulated connection buffers during a partition
+	frameHead     = 10               // minimum bytes before a body on the wire
 )
 
 // pushesLost returns how many pushes for node the sender has counted as lost.
@@ -96,9 +97,10 @@ func tenReceivers(t *testing.T, cut time.Duration) {
 	synctest.Test(t, func(t *testing.T) {
 		const ticks, tick = 150, 100 * time.Millisecond
 		batch := testwait.Size(10, 1000)
-		size := 16_000 / batch // both forms overfill the send buffer
+		size := 16_000 / batch // overfills the send buffer in both short and long runs
 		c, log := parleytest.New(t), slog.New(slog.DiscardHandler)
-		// Without identities the cut node's verdicts on the others would be believed after the heal.
+		// Without identities, the partitioned node's failure reports about the others would be accepted after the
+		// partition heals.
 		ca, err := identity.NewAuthority("test", identity.AuthorityConfig{})
 		must(t, err)
 		start := func(name string, h unicast.Handler) *parley.Node {

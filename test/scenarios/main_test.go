@@ -11,7 +11,7 @@ import (
 	"github.com/parley-mesh/parley/parleytest"
 )
 
-// simulate runs f in a bubble, which also fails for a goroutine that is left over.
+// simulate runs f in a synctest bubble, which also detects leaked goroutines.
 func simulate(t *testing.T, f func(*testing.T, *parleytest.Cluster)) {
 	synctest.Test(t, func(t *testing.T) { f(t, parleytest.New(t)) })
 }

@@ -23,7 +23,7 @@ import (
 
 const ms = time.Millisecond
 
-// service is a cluster of callers, and of the replicas r0, r1, ... in the group @api.
+// A service is a cluster with callers and the replicas r0, r1, ..., which form the group @api.
 type service struct {
 	*parleytest.Cluster
 	t                 *testing.T
@@ -80,7 +80,7 @@ func working(duration func() time.Duration) unicast.Handler {
 
 func constant(d time.Duration) unicast.Handler { return working(func() time.Duration { return d }) }
 
-// longTailed takes log-normal times, whose 99th percentile is 6.4 times the median.
+// longTailed returns a handler with log-normal durations, whose 99th percentile is 6.4 times the median.
 func longTailed(mean time.Duration) unicast.Handler {
 	const sigma = 0.8
 	var mu sync.Mutex
@@ -109,7 +109,7 @@ type errorSink chan error
 
 func (c errorSink) Complete(_ []byte, _ string, err error, _ *flush.Batch) { c <- err }
 
-// startTo calls as the agent does: asynchronously, unless there is no connection yet.
+// startTo sends as the agent does: asynchronously, unless there is no connection yet.
 func startTo(to string) callFunc {
 	return func(ctx context.Context, mail *unicast.Messenger, i int) error {
 		deadline, _ := ctx.Deadline()

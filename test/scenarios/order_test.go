@@ -16,7 +16,8 @@ import (
 	"github.com/parley-mesh/parley/unicast"
 )
 
-// completionLog is a handler that notes each message when it ends. The body is the time that it takes, "panic" or "exit".
+// A completionLog is a handler that records each message when it finishes. The body is a duration to sleep, "panic"
+// or "exit".
 type completionLog struct {
 	mu    sync.Mutex
 	ended []string
@@ -56,7 +57,7 @@ func TestOrderByTopic(t *testing.T) {
 			return from.Mail.Send(ctx, "b", topic, []byte(body), unicast.Accepted)
 		},
 		"broadcast": func(_ context.Context, from *parley.Node, topic, body string) error {
-			defer time.Sleep(5 * time.Second) // gossip has no order of its own
+			defer time.Sleep(5 * time.Second) // gossip does not preserve order
 			return from.Broadcast.BestEffort(topic, []byte(body))
 		},
 	}

@@ -52,7 +52,7 @@ func TestShutdownDoesNotWaitForOutboxReceivers(t *testing.T) {
 	})
 }
 
-// The receiver is killed at some point of its shutdown, while it holds a message.
+// The receiver is killed at different points of its shutdown, while it is handling a message.
 func TestOutboxReachesAReceiverKilledWhileLeaving(t *testing.T) {
 	simulate(t, func(t *testing.T, c *parleytest.Cluster) {
 		shop := c.Start(parley.Config{Name: "shop", DataDir: t.TempDir()})
