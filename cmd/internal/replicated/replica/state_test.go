@@ -91,7 +91,7 @@ func TestUnreadableDataStopsTheStateMachine(t *testing.T) {
 	}
 }
 
-func TestJournalIsToldOnlyOfItsOwnCommits(t *testing.T) {
+func TestJournalIsNotifiedOnlyOfItsOwnCommits(t *testing.T) {
 	for _, c := range []struct {
 		engineTerm, entryTerm uint64
 		want                  int

@@ -244,7 +244,7 @@ func TestClientUsesASlowLeader(t *testing.T) {
 	})
 }
 
-func TestClientDoubtsAListOfUnknownNodes(t *testing.T) {
+func TestClientSuspectsAListOfOnlyUnknownNodes(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		servers := &scriptedServers{roles: map[string]string{"10.0.0.1": "unknown", "10.0.0.2": "unknown", "10.0.0.3": "unknown"}}
 		wantFault(t, errOf(putWithin(servers.client(t, "10.0.0.1,10.0.0.2,10.0.0.3"), time.Second)), api.CodeUnavailable, api.NotDelivered, "not addresses")
