@@ -34,7 +34,7 @@ func TestSlowLeaderHandsOver(t *testing.T) {
 				l.keepStoring(25*time.Second, time.Second)
 				after := l.servers[followers[0]].Status()
 				if after.Leader == slow || after.Leader == "" || after.Server(slow).Problem == "" && delay < 9*time.Second {
-					t.Fatalf("%s is slow: %+v", slow, after)
+					t.Fatalf("%s is slow: got %+v, want another leader and a reported problem", slow, after)
 				}
 				if failed := l.keepStoring(5*time.Second, 100*time.Millisecond); failed > 0 {
 					t.Errorf("%d stores failed after the handover", failed)
@@ -55,7 +55,7 @@ func TestIdleServerKeepsMeasuringItsDisk(t *testing.T) {
 		time.Sleep(time.Minute)
 		leader, _ := l.awaitHealthy()
 		if got := l.servers[leader].Status().Server(slow); leader == slow || !strings.Contains(got.Problem, "a sync takes 2s") {
-			t.Fatalf("the leader is %s, and sees %+v", leader, got)
+			t.Fatalf("got leader %s and status %+v for the slow server, want another leader and a slow-sync problem", leader, got)
 		}
 
 		l.stop(leader)
@@ -67,7 +67,7 @@ func TestIdleServerKeepsMeasuringItsDisk(t *testing.T) {
 		l.slowDown(0, slow)
 		time.Sleep(20 * time.Second)
 		if p := l.servers[slow].report().Problem; p != (problem{}) {
-			t.Errorf("the problem outlasts its cause: %v", p)
+			t.Errorf("got the problem %v after the disk recovered, want none", p)
 		}
 	})
 }
@@ -82,7 +82,7 @@ func TestLeaderStaysWithoutAFastMajority(t *testing.T) {
 				l.slowDown(700*time.Millisecond, append([]string{leader}, followers...)[:slow]...)
 				failed := l.keepStoring(3*slowDiskTimeout, 15*time.Second)
 				if now := l.servers[leader].Status(); failed > 0 || now.Leader != leader || now.Term != term {
-					t.Errorf("%d stores failed; %s led in term %d, and now reports %+v", failed, leader, term, now)
+					t.Errorf("got %d failed stores, want 0 and %s still leading in term %d; status %+v", failed, leader, term, now)
 				}
 			})
 		})
@@ -97,7 +97,7 @@ func TestBriefStallCausesNoHandover(t *testing.T) {
 		l.slowDown(0, leader)
 		l.keepStoring(20*time.Second, time.Second)
 		if now, _ := l.awaitHealthy(); now != leader {
-			t.Errorf("%s has replaced %s", now, leader)
+			t.Errorf("got leader %s, want %s", now, leader)
 		}
 	})
 }

@@ -24,7 +24,7 @@ func TestCommitOfAnEarlierTermIsSkipped(t *testing.T) {
 		s := state{contents: memkv.New()}
 		isApplied, err := s.apply(&raft.Log{Term: term, Data: encodeEntry(3, changes)})
 		if err != nil || isApplied != want || (s.contents.Get([]byte("k")) != nil) != want {
-			t.Errorf("in term %d: %v, %v", term, isApplied, err)
+			t.Errorf("in term %d: got applied = %v, %v; want %v", term, isApplied, err, want)
 		}
 	}
 }
@@ -109,7 +109,7 @@ func TestOneClockThatJumpedAheadExpiresNothing(t *testing.T) {
 	v := &view{self: self, reports: map[string]*report{"a": self, "b": {Voter: "b/1", Idle: time.Second}, "c": {Voter: "c/1"}}}
 	j := journal{latest: &state{changed: time.Now().Add(-self.Idle)}, maxIdle: v.shortestIdle()}
 	if _, idle := j.Load(); idle != time.Second {
-		t.Errorf("the outbox's clock advances by %v", idle)
+		t.Errorf("the outbox's clock advances by %v, want 1s", idle)
 	}
 }
 
@@ -124,7 +124,7 @@ func FuzzReport(f *testing.F) {
 		self := &report{Servers: []string{"a", "b", "c"}, Voter: "a/1", Leader: "a/1", Members: []raft.Server{{ID: "a/1"}}}
 		v := &view{self: self, reports: map[string]*report{"a": self, "b": r}}
 		if c := v.nextChange(); c != nil && nodeOf(c.id) != "b" || v.stateOf("b") == "" {
-			t.Errorf("got %+v", c)
+			t.Errorf("got change %+v, want none or one for b, and a state for b", c)
 		}
 	})
 }

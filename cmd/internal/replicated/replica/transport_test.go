@@ -49,7 +49,7 @@ func TestTransport(t *testing.T) {
 		batch := &raft.AppendEntriesRequest{Entries: []*raft.Log{large, large, large}}
 		l.must(from.AppendEntries("b/1", "b/1", batch, new(raft.AppendEntriesResponse)))
 		if len(batch.Entries) != 2 {
-			t.Errorf("the batch had %d entries", len(batch.Entries))
+			t.Errorf("got %d entries in the batch, want 2", len(batch.Entries))
 		}
 
 		batch.Entries = []*raft.Log{{Data: make([]byte, maxBatchBytes+1)}, large}

@@ -181,7 +181,7 @@ func TestAppliedEntriesAreNeverOverwritten(t *testing.T) {
 		v.machine.applied.Store(c.applied)
 
 		if err := (guardedLog{store, v}).DeleteRange(c.first, 4); err != c.want || context.Cause(v.running) != c.want {
-			t.Errorf("%+v: got %v, and the voter's failure %v", c, err, context.Cause(v.running))
+			t.Errorf("%+v: got %v, and the voter's failure %v; want %v for both", c, err, context.Cause(v.running), c.want)
 		}
 		if c.want != nil {
 			log.wantCount(t, fmt.Sprint("entries=", 5-c.first), 1)
@@ -192,7 +192,7 @@ func TestAppliedEntriesAreNeverOverwritten(t *testing.T) {
 			store.Close()
 		}
 		if err != c.wantOpen {
-			t.Errorf("%+v: got %v from Open", c, err)
+			t.Errorf("%+v: got %v from Open, want %v", c, err, c.wantOpen)
 		}
 	}
 }

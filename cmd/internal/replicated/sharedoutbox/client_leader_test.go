@@ -213,11 +213,11 @@ func TestClientLeavesAFrozenLeader(t *testing.T) {
 		_, _ = putWithin(c, time.Second)
 		servers.set(map[string]string{"a": "frozen", "b": "leader"})
 		if got, err := putWithin(c, time.Second); got != "b" {
-			t.Errorf("stored at %q, %v", got, err)
+			t.Errorf("got a store at %q and %v, want it at b", got, err)
 		}
 		servers.set(map[string]string{"b": "frozen", "c": "leader"})
 		if got, err := c.Retry(t.Context(), "@g/1"); got != "c" {
-			t.Errorf("retried at %q, %v", got, err)
+			t.Errorf("got a retry at %q and %v, want it at c", got, err)
 		}
 
 		servers.set(map[string]string{"a": "follows", "c": "frozen"})
@@ -234,11 +234,11 @@ func TestClientUsesASlowLeader(t *testing.T) {
 		servers := &scriptedServers{roles: map[string]string{"a": "slow", "b": "follows a", "c": "follows a"}}
 		c := servers.client(t, "a,b,c")
 		if got, err := putWithin(c, 15*time.Second); got != "a" {
-			t.Fatalf("stored at %q, %v", got, err)
+			t.Fatalf("got a store at %q and %v, want it at a", got, err)
 		}
 		for range 5 {
 			if got, err := putWithin(c, 5*time.Second); got != "a" {
-				t.Errorf("stored at %q, %v", got, err)
+				t.Errorf("got a store at %q and %v, want it at a", got, err)
 			}
 		}
 	})

@@ -23,7 +23,7 @@ func TestStoreIsRepeatedAsTheSameRequest(t *testing.T) {
 			}
 		}
 		if len(f.puts) != 3 || f.puts[0].Request != f.puts[1].Request || f.puts[2].Request.Floor != 2 || f.puts[0].Origin != "web1" {
-			t.Errorf("the host received %+v", f.puts)
+			t.Errorf("the host received %+v, want the first request twice, and then one with floor 2", f.puts)
 		}
 	})
 }
@@ -111,7 +111,7 @@ func TestListingWithoutADeadlineReportsAnAbsentHost(t *testing.T) {
 			client, start := (&scriptedServers{roundTrip: c.roundTrip}).client(t, c.list), time.Now()
 			wantFault(t, errOf(client.List(t.Context(), ListQuery{Cursor: c.cursor})), api.CodeUnavailable, "", "cannot list")
 			if got := time.Since(start); got != c.want {
-				t.Errorf("%+v: got the error after %v", c, got)
+				t.Errorf("%+v: got the error after %v, want %v", c, got, c.want)
 			}
 		})
 	}
@@ -192,7 +192,7 @@ func TestWaitForJob(t *testing.T) {
 				time.AfterFunc(eventTime, func() { c.event(f) })
 				job, err := f.client.Job(ctx, api.JobCall{ID: "mail", Wait: true})
 				if late := time.Since(start) - eventTime; job.State != c.state || late < 0 || late > c.within {
-					t.Errorf("%v after the event: %+v, %v", late, job, err)
+					t.Errorf("%v after the event: got %+v, %v; want state %q within %v", late, job, err, c.state, c.within)
 				}
 				if c.code != "" {
 					wantFault(t, err, c.code, "", "")

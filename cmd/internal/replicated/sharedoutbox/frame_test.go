@@ -26,7 +26,7 @@ func TestOnlyAPutCountsAsAMessage(t *testing.T) {
 func TestFrameFormat(t *testing.T) {
 	req := &request{Op: opPut, Message: Message{To: "@g", Topic: "t", TTL: time.Microsecond}, Put: wiring.PutRequest{Session: 7, Number: 2, Floor: 1}}
 	if got, err := encodeFrame(req, payload{body: []byte("body")}); string(got) != goldenPut {
-		t.Errorf("got %q, %v", got, err)
+		t.Errorf("got %q, %v; want %q", got, err, goldenPut)
 	}
 	if _, err := parseRequest([]byte(strings.Replace(goldenPut, "ttl_ns", "future", 1))); err == nil {
 		t.Error("an unknown option was ignored")
@@ -38,7 +38,7 @@ func FuzzParseFrame(f *testing.F) {
 	f.Fuzz(func(t *testing.T, frame []byte) {
 		fuzzing.LibraryAllocs(t, len(frame), func() {
 			if r, err := parseRequest(frame); err == nil && !strings.HasSuffix(string(frame), string(r.body)) {
-				t.Errorf("the body of %q is %q", frame, r.body)
+				t.Errorf("frame %q: got body %q, want a suffix of the frame", frame, r.body)
 			}
 			_, _ = parseReply(frame)
 		})

@@ -34,12 +34,12 @@ func TestHostAppliesThePolicyToEveryCall(t *testing.T) {
 		}
 
 		if job, err := c.Job(ctx, api.JobCall{ID: "mail"}); job.State != api.StateDone || job.HasResult || !strings.Contains(job.Why, "request") {
-			t.Errorf("without the right to request: %+v, %v", job, err)
+			t.Errorf("without the right to request: got %+v, %v; want a done job with its result withheld", job, err)
 		}
 		page, _ := c.List(ctx, ListQuery{})
 		counts, _ := c.Counts(ctx)
 		if seen := fmt.Sprint(page, counts); len(page.Entries) != 1 || len(counts) != 1 || strings.Contains(seen, "deploy") {
-			t.Errorf("the caller sees %s", seen)
+			t.Errorf("got %s, want one entry and one count that do not mention deploy", seen)
 		}
 
 		f.rules = []string{}
