@@ -81,8 +81,8 @@ type simulation struct {
 
 type jobHistory struct {
 	isOnce         bool
-	id, outcome    string // one of them is set
-	result         string // the first that was read
+	id, outcome    string // exactly one is set
+	result         string // the first result that was read
 	starts         int
 	mayHaveCrashed bool // its worker was killed soon after it started
 	lastStart      time.Time
@@ -198,7 +198,7 @@ func (s *simulation) checkStarts() {
 	s.t.Logf("%d jobs acknowledged, %d not delivered, %d unknown", outcomes[""], outcomes[api.NotDelivered], outcomes[api.Unknown])
 }
 
-// injectFault affects as many servers as may fail, usually including the leader, and then ends the fault.
+// injectFault breaks as many servers as the outbox can tolerate, usually including the leader, and then repairs them.
 func (s *simulation) injectFault(random *rand.Rand) {
 	pause := func(limit time.Duration) { time.Sleep(time.Duration(random.Int64N(int64(limit)))) }
 	leader, followers := s.awaitHealthy()

@@ -104,7 +104,7 @@ func TestClientFindsTheLeaderWhateverTheOthersDo(t *testing.T) {
 				for _, name := range []string{"a", "b", "c", "d"} {
 					roles[name] = rapid.SampledFrom([]string{"down", "frozen", "unknown", "follows", "follows a", "follows x"}).Draw(t, name)
 				}
-				if leader == "d" { // it is not listed
+				if leader == "d" { // d is not in the client's list
 					roles["b"] = "follows d"
 				}
 				roles[leader] = "leader"

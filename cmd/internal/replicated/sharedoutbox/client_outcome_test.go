@@ -25,7 +25,7 @@ type attemptResult struct {
 	name        string
 	mayHaveRun  bool
 	isTransient bool
-	err         error  // of the transport
+	err         error  // the transport's error
 	reply       *reply // nil for a malformed one
 }
 
@@ -56,7 +56,7 @@ func attemptResults(isPut bool) []attemptResult {
 type scriptedAttempts struct {
 	scriptedServers
 	script []attemptResult
-	frames []string // of the attempts
+	frames []string // the request of each attempt
 }
 
 func (s *scriptedAttempts) RequestReserved(_ context.Context, node, _ string, frame []byte) ([]byte, error) {

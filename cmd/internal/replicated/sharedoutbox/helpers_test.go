@@ -26,8 +26,8 @@ type fixture struct {
 	finished chan struct{}
 
 	mu       sync.Mutex
-	failures []error // of the next attempts; the last one repeats
-	storeErr error   // of Put and Job
+	failures []error // results of the next attempts; the last one repeats
+	storeErr error   // returned by Put and Job
 	puts     []wiring.PutOptions
 	changes  int
 }
