@@ -40,18 +40,18 @@ func dial(to *target, from string) (net.Conn, error) {
 }
 
 // connect is dial for one connection, which ends with the test at last.
-func connect(t testing.TB, to *target, from string) *stranger {
+func connect(t testing.TB, to *target, from string) *rawConn {
 	t.Helper()
 	c, err := dial(to, from)
 	if err != nil {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { _ = c.Close() })
-	return &stranger{c, c.(*net.TCPConn), t}
+	return &rawConn{c, c.(*net.TCPConn), t}
 }
 
-// enter connects and shakes hands, as a peer that the target wants.
-func enter(t testing.TB, to *target, from string) *stranger {
+// connectAndGreet connects and shakes hands, as a peer that the target wants.
+func connectAndGreet(t testing.TB, to *target, from string) *rawConn {
 	t.Helper()
 	c := connect(t, to, from)
 	if err := c.startTLS(to); err != nil {
@@ -64,7 +64,7 @@ func enter(t testing.TB, to *target, from string) *stranger {
 }
 
 // startTLS shakes hands as TLS clients do, if the target wants that.
-func (c *stranger) startTLS(to *target) error {
+func (c *rawConn) startTLS(to *target) error {
 	if to.hello.Cert == nil {
 		return nil
 	}
@@ -108,22 +108,22 @@ func request(id uint32, body []byte) []byte {
 	return frame(append(binary.BigEndian.AppendUint32(nil, id|1<<31), body...))
 }
 
-// stranger is one connection of the attacker.
-type stranger struct {
+// rawConn is one connection of the attacker.
+type rawConn struct {
 	net.Conn
 	tcp *net.TCPConn // the same, or what is under its TLS
 	t   testing.TB
 }
 
-func (c *stranger) send(b []byte) {
+func (c *rawConn) send(b []byte) {
 	c.t.Helper()
 	if _, err := c.Write(b); err != nil {
 		c.t.Error(err)
 	}
 }
 
-// disconnected waits until the target has ended the connection.
-func (c *stranger) disconnected() {
+// waitClosed waits until the target has ended the connection.
+func (c *rawConn) waitClosed() {
 	c.t.Helper()
 	_ = c.SetReadDeadline(time.Now().Add(soon))
 	if _, err := io.Copy(io.Discard, c); errors.Is(err, os.ErrDeadlineExceeded) {
@@ -133,7 +133,7 @@ func (c *stranger) disconnected() {
 
 // trickle sends the bytes one by one until the target ends the connection, which it
 // should do before there are no more.
-func (c *stranger) trickle(b []byte, pause time.Duration) {
+func (c *rawConn) trickle(b []byte, pause time.Duration) {
 	c.t.Helper()
 	ended := make(chan struct{})
 	go func() {
@@ -160,14 +160,14 @@ func (c *stranger) trickle(b []byte, pause time.Duration) {
 }
 
 // reset closes the connection the hard way.
-func (c *stranger) reset() {
+func (c *rawConn) reset() {
 	_ = c.tcp.SetLinger(0)
 	_ = c.tcp.Close()
 }
 
-// ready waits for the target's greeting, ours being sent, and reports whether it
+// readGreeting waits for the target's greeting, ours being sent, and reports whether it
 // came.
-func (c *stranger) ready() bool {
+func (c *rawConn) readGreeting() bool {
 	_ = c.SetReadDeadline(time.Now().Add(soon))
 	_, err := io.ReadFull(c, make([]byte, 8))
 	return err == nil

@@ -38,7 +38,7 @@ type securedCluster struct {
 func newCluster(t testing.TB) *securedCluster {
 	t.Helper()
 	w := &securedCluster{t: t, name: "attack-" + rand.Text()[:8], key: make([]byte, 32), dir: t.TempDir()}
-	_, w.elsewhere = listenAside(t)
+	_, w.elsewhere = listenBystander(t)
 	_, _ = rand.Read(w.key)
 	var err error
 	if w.authority, err = identity.NewAuthority(w.name, identity.AuthorityConfig{}); err != nil {
@@ -85,8 +85,8 @@ func (w *securedCluster) identity(name string, leaf identity.Leaf) *identity.Ide
 // node is a node in a process of its own.
 type node struct {
 	*process
-	name     string
-	believes []cluster.Member // since the first attack; see bear
+	name           string
+	initialMembers []cluster.Member // since the first attack; see bear
 }
 
 // start starts a node, has it join the first one, and waits until all know all.
@@ -129,7 +129,7 @@ func (n *node) settle() (r nodeReport) {
 	return r
 }
 
-func (n *node) do(cmd string, args ...any) (s sent) {
+func (n *node) do(cmd string, args ...any) (s sendResult) {
 	n.t.Helper()
 	n.call(fmt.Sprintln(append([]any{cmd}, args...)...), &s)
 	return s
@@ -155,22 +155,22 @@ func (n *node) service(name string) string {
 
 // attack is one that a node has to bear.
 type attack struct {
-	name   string
-	does   func(t testing.TB)
-	count  func(*nodeStats) *uint64 // it has to move
-	beside func(*nodeStats)         // sets to zero what may move, too; nil: nothing may
+	name    string
+	run     func(t testing.TB)
+	counter func(*nodeStats) *uint64 // it has to move
+	ignore  func(*nodeStats)         // sets to zero what may move, too; nil: nothing may
 }
 
-// bear shows that an attack moves nothing at a node but a counter. What the node believes of others is compared with
+// withstand shows that an attack moves nothing at a node but a counter. What the node believes of others is compared with
 // what it believed before the first one, so that an effect that comes late is seen at the next.
-func (n *node) bear(t *testing.T, a attack) {
+func (n *node) withstand(t *testing.T, a attack) {
 	t.Run(a.name, func(t *testing.T) {
 		defer func(t testing.TB) { n.t = t }(n.t)
 		n.t = t
 		// A late packet or a slow probe moves counters, too, but not each time.
 		var before, after nodeStats
 		for range 3 {
-			if before, after = n.bearOnce(t, a); before == after {
+			if before, after = n.withstandOnce(t, a); before == after {
 				return
 			}
 		}
@@ -178,16 +178,16 @@ func (n *node) bear(t *testing.T, a attack) {
 	})
 }
 
-// bearOnce returns the counters that must not move, before and after the attack.
-func (n *node) bearOnce(t *testing.T, a attack) (nodeStats, nodeStats) {
+// withstandOnce returns the counters that must not move, before and after the attack.
+func (n *node) withstandOnce(t *testing.T, a attack) (nodeStats, nodeStats) {
 	before := n.look()
-	if n.believes == nil {
-		n.believes = before.Members
+	if n.initialMembers == nil {
+		n.initialMembers = before.Members
 	}
-	after, had := before, *a.count(&before.Stats)
-	moved := func() bool { after = n.look(); return *a.count(&after.Stats) > had }
+	after, had := before, *a.counter(&before.Stats)
+	moved := func() bool { after = n.look(); return *a.counter(&after.Stats) > had }
 	n.eventually("it is counted", func() bool { // packets may get lost
-		a.does(t)
+		a.run(t)
 		for pause := time.Millisecond; pause < time.Second; pause *= 2 {
 			if moved() {
 				return true
@@ -197,23 +197,23 @@ func (n *node) bearOnce(t *testing.T, a attack) (nodeStats, nodeStats) {
 		return false
 	}, func() any { return after.Stats })
 	for _, r := range []*nodeReport{&before, &after} {
-		*a.count(&r.Stats) = 0
+		*a.counter(&r.Stats) = 0
 		r.Stats.Gossip.HealthScore = 0 // the machine's
 		for _, listener := range []*sp.Stats{&r.Stats.Rep, &r.Stats.Pull} {
 			listener.Pipes, listener.Pending = 0, 0 // connections of the attack before this one may be ending
 		}
-		if a.beside != nil {
-			a.beside(&r.Stats)
+		if a.ignore != nil {
+			a.ignore(&r.Stats)
 		}
 	}
-	if !reflect.DeepEqual(n.believes, after.Members) || !slices.Equal(before.Heard, after.Heard) {
-		t.Errorf("before:\n%+v %q\nafter:\n%+v %q", n.believes, before.Heard, after.Members, after.Heard)
+	if !reflect.DeepEqual(n.initialMembers, after.Members) || !slices.Equal(before.Heard, after.Heard) {
+		t.Errorf("before:\n%+v %q\nafter:\n%+v %q", n.initialMembers, before.Heard, after.Members, after.Heard)
 	}
 	return before.Stats, after.Stats
 }
 
-// enterGossip opens a stream of gossip with a certificate.
-func enterGossip(t testing.TB, to *node, cfg *tls.Config) *tls.Conn {
+// dialGossip opens a stream of gossip with a certificate.
+func dialGossip(t testing.TB, to *node, cfg *tls.Config) *tls.Conn {
 	t.Helper()
 	c, err := net.DialTimeout("tcp", to.addr(), soon)
 	if err != nil {
@@ -230,11 +230,11 @@ func enterGossip(t testing.TB, to *node, cfg *tls.Config) *tls.Conn {
 	return over
 }
 
-// overhear returns what a node gossips of itself and of others. A certificate is the simplest way to
+// fetchRecords returns what a node gossips of itself and of others. A certificate is the simplest way to
 // it; whoever has the key finds the same in every packet.
-func (w *securedCluster) overhear(from *node, id *identity.Identity) map[string]record {
+func (w *securedCluster) fetchRecords(from *node, id *identity.Identity) map[string]record {
 	w.t.Helper()
-	c := enterGossip(w.t, from, id.TLS())
+	c := dialGossip(w.t, from, id.TLS())
 	defer c.Close()
 	if _, err := c.Write(labeled(w.name, message(kindPushPull, field{"Nodes", 0}, field{"UserStateLen", 0}))); err != nil {
 		w.t.Fatal(err)

@@ -17,10 +17,10 @@ func TestNoDescriptorsLeft(t *testing.T) {
 	const free, strangers = 64, 120
 	to := newTarget(t, targetSpec{FreeFiles: free})
 	honest := newAsker(t, to)
-	honest.calm()
+	honest.baseline()
 	base := to.settle()
 
-	var conns []*stranger
+	var conns []*rawConn
 	for range strangers { // those that are not accepted wait in the system's queue
 		c := connect(t, to, address(0))
 		c.send(greeting(protoReq))
@@ -34,7 +34,7 @@ func TestNoDescriptorsLeft(t *testing.T) {
 	if r.Files > base.Files+free {
 		t.Errorf("%+v, %d descriptors of %d", r.Stats, r.Files, base.Files+free)
 	}
-	honest.tell("without descriptors")
+	honest.check("without descriptors")
 
 	// An endless loop would take the seconds that it lasts. The honest peer is quiet
 	// meanwhile.
@@ -48,7 +48,7 @@ func TestNoDescriptorsLeft(t *testing.T) {
 	} else {
 		t.Logf("%v of CPU time in %v", spent, r.Age-before.Age)
 	}
-	if !conns[0].ready() || !conns[0].answered(1) {
+	if !conns[0].readGreeting() || !conns[0].answered(1) {
 		t.Error("the first is not served any more")
 	}
 
@@ -56,12 +56,12 @@ func TestNoDescriptorsLeft(t *testing.T) {
 		_ = c.Close()
 	}
 	last := conns[len(conns)-1]
-	if !last.ready() || !last.answered(2) {
+	if !last.readGreeting() || !last.answered(2) {
 		t.Error("the last is not served though there is room")
 	}
-	newAsker(t, to).calm()
+	newAsker(t, to).baseline()
 	r = to.look()
-	to.rarelyLogged(r)
+	to.checkLogRate(r)
 	_ = last.Close()
 	to.eventually("all is as it was", func() bool {
 		r = to.settle()

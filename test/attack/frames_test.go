@@ -18,7 +18,7 @@ const (
 )
 
 // A length over the limit ends the connection before anything is made of it.
-func TestTooLongALength(t *testing.T) {
+func TestOversizedLengthClosesConnection(t *testing.T) {
 	t.Parallel()
 	for _, tt := range []struct {
 		name   string
@@ -37,9 +37,9 @@ func TestTooLongALength(t *testing.T) {
 			to := newTarget(t, targetSpec{Puller: tt.puller, MaxMessage: limit})
 			base := to.settle()
 			for range strangers {
-				c := enter(t, to, address(0))
+				c := connectAndGreet(t, to, address(0))
 				c.send(append(length(tt.length), make([]byte, 100)...))
-				c.disconnected()
+				c.waitClosed()
 			}
 			r := to.waitFor("all are gone and counted", func(st sp.Stats) bool { return st.Pipes == 0 && st.TooLarge == strangers })
 			if each := (r.Allocated - base.Allocated) / strangers; each > 2*ahead {
@@ -48,8 +48,8 @@ func TestTooLongALength(t *testing.T) {
 			if st := r.Stats; st.MessagesIn != 0 || st.Stall != 0 {
 				t.Errorf("%+v", st)
 			}
-			to.rarelyLogged(r)
-			to.backTo(base)
+			to.checkLogRate(r)
+			to.waitForBaseline(base)
 		})
 	}
 }
@@ -74,13 +74,13 @@ func TestLengthWithoutABody(t *testing.T) {
 		t.Run(tt.name, func(t *testing.T) {
 			t.Parallel()
 			to := newTarget(t, targetSpec{Puller: true, MaxMessage: tt.limit, StallTimeout: 2 * time.Second})
-			_ = enter(t, to, address(0)).Close() // what is made once is made now
+			_ = connectAndGreet(t, to, address(0)).Close() // what is made once is made now
 			to.waitFor("the first is gone", func(st sp.Stats) bool { return st.Accepted == 1 && st.Pipes == 0 })
 			base := to.settle()
 			began := time.Now()
-			var conns []*stranger
+			var conns []*rawConn
 			for range strangers {
-				c := enter(t, to, address(0))
+				c := connectAndGreet(t, to, address(0))
 				c.send(tt.sent)
 				conns = append(conns, c)
 			}
@@ -109,20 +109,20 @@ func TestLengthWithoutABody(t *testing.T) {
 				t.Errorf("%d bytes held for each, want at most %d", held, most)
 			}
 			for _, c := range conns {
-				c.disconnected()
+				c.waitClosed()
 			}
 			r := to.waitFor("all are gone and counted", func(st sp.Stats) bool { return st.Pipes == 0 && st.Stall == strangers })
 			if r.Stats.MessagesIn != 0 || r.Stats.TooLarge != 0 {
 				t.Errorf("%+v", r.Stats)
 			}
-			to.rarelyLogged(r)
-			to.backTo(base)
+			to.checkLogRate(r)
+			to.waitForBaseline(base)
 		})
 	}
 }
 
 // A peer that drips is disconnected like one that stops.
-func TestTrickle(t *testing.T) {
+func TestTricklingPeerIsDisconnected(t *testing.T) {
 	testwait.LongOnly(t)
 	t.Parallel()
 	const timeout = time.Second
@@ -145,7 +145,7 @@ func TestTrickle(t *testing.T) {
 				spec.HandshakeTimeout = timeout
 			}
 			to := newTarget(t, spec)
-			var honest *stranger
+			var honest *rawConn
 			tries := uint64(0)
 			testwait.For(t, "an honest handshake within the timeout", func() bool {
 				honest = connect(t, to, address(0))
@@ -155,11 +155,11 @@ func TestTrickle(t *testing.T) {
 			})
 			base := to.settle()
 			began := time.Now()
-			var c *stranger
+			var c *rawConn
 			if tt.begin == nil {
 				c = connect(t, to, address(0))
 			} else {
-				c = enter(t, to, address(0))
+				c = connectAndGreet(t, to, address(0))
 				c.send(tt.begin)
 			}
 			c.trickle(tt.drip, tt.pause)
@@ -174,8 +174,8 @@ func TestTrickle(t *testing.T) {
 			if failed := r.Stats.HandshakeFailed; failed != 0 && tt.begin != nil || failed != tries && tt.begin == nil {
 				t.Errorf("%+v", r.Stats)
 			}
-			to.rarelyLogged(r)
-			to.backTo(base)
+			to.checkLogRate(r)
+			to.waitForBaseline(base)
 
 			// A silent connection is not a stalled one.
 			before := to.look().Stats.MessagesIn

@@ -86,7 +86,7 @@ func gone(kind byte, key, from string) []byte {
 	return message(kind, field{"Incarnation", lastIncarnation}, field{"Node", key}, field{"From", from})
 }
 
-func ours(kind byte, payload ...[]byte) []byte {
+func parleyFrame(kind byte, payload ...[]byte) []byte {
 	return append([]byte{kindUser, 1, kind}, slices.Concat(payload...)...)
 }
 
@@ -157,8 +157,8 @@ func findRecords(b []byte) (found []record) {
 	return found
 }
 
-// throw sends packets from a socket of its own.
-func throw(t testing.TB, to string, packets ...[]byte) {
+// sendPackets sends packets from a socket of its own.
+func sendPackets(t testing.TB, to string, packets ...[]byte) {
 	t.Helper()
 	conn, err := net.Dial("udp", to)
 	if err != nil {

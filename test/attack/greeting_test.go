@@ -39,7 +39,7 @@ func TestGarbageGreetings(t *testing.T) {
 			for range strangers {
 				c := connect(t, to, address(0))
 				_, _ = io.WriteString(c, tt.greeting) // it may be cut off in the middle of it
-				c.disconnected()
+				c.waitClosed()
 			}
 			r := to.waitFor("all are gone and counted", func(st sp.Stats) bool {
 				return st.Pending == 0 && st.HandshakeFailed == strangers
@@ -47,9 +47,9 @@ func TestGarbageGreetings(t *testing.T) {
 			if st := r.Stats; st.Accepted != 0 || st.MessagesIn != 0 || st.Stall != 0 {
 				t.Errorf("%+v", st)
 			}
-			to.rarelyLogged(r)
-			to.backTo(base)
-			c := enter(t, to, address(0))
+			to.checkLogRate(r)
+			to.waitForBaseline(base)
+			c := connectAndGreet(t, to, address(0))
 			c.send(request(1, []byte("hello")))
 			to.waitFor("an honest peer is let in", func(st sp.Stats) bool { return st.MessagesOut == 1 })
 		})

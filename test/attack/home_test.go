@@ -42,13 +42,13 @@ func newTap(t *testing.T, to string) *tap {
 			if err != nil {
 				return
 			}
-			running.Go(func() { p.pass(outside, to) })
+			running.Go(func() { p.forward(outside, to) })
 		}
 	})
 	return p
 }
 
-func (p *tap) pass(outside net.Conn, to string) {
+func (p *tap) forward(outside net.Conn, to string) {
 	defer outside.Close()
 	inside, err := net.Dial("tcp", to)
 	if err != nil {
@@ -68,7 +68,7 @@ func (p *tap) pass(outside net.Conn, to string) {
 }
 
 // Between two leaves a home passes on the very ciphertext that it gets, so TLS does not end there.
-func TestHomeReadsNothing(t *testing.T) {
+func TestHomeCannotReadRelayedTraffic(t *testing.T) {
 	t.Parallel()
 	w := newCluster(t)
 	bind := freeport.Addr(t)

@@ -26,26 +26,26 @@ type keyHolder struct {
 	aead cipher.AEAD
 }
 
-func (k *keyHolder) say(to *node, messages ...[]byte) func(testing.TB) {
+func (k *keyHolder) sender(to *node, messages ...[]byte) func(testing.TB) {
 	var packets [][]byte
 	for _, m := range messages {
 		packets = append(packets, sealed(k.aead, labeled(k.name, m)))
 	}
-	return func(t testing.TB) { throw(t, to.addr(), packets...) }
+	return func(t testing.TB) { sendPackets(t, to.addr(), packets...) }
 }
 
 // goodbye is one that nobody has signed. It is always refused, and so tells when what was sent before it has been
 // looked at.
-var goodbye = ours(frameGoodbye, []byte{0, 0, 0, 0, 0, 0, 0, 1}, []byte("honest"))
+var goodbye = parleyFrame(frameGoodbye, []byte{0, 0, 0, 0, 0, 0, 0, 1}, []byte("honest"))
 
 // An attacker that has the key of gossip, and no certificate, may say anything, and is not believed.
-func TestKeyHolder(t *testing.T) {
+func TestGossipKeyAloneCannotForge(t *testing.T) {
 	t.Parallel()
 	w := newCluster(t)
 	victim, _ := w.pair()
-	honest := w.overhear(victim, w.identity("spy", identity.Leaf{}))["honest"]
+	honest := w.fetchRecords(victim, w.identity("spy", identity.Leaf{}))["honest"]
 	k := &keyHolder{w, sealer(t, w.key)}
-	say := func(messages ...[]byte) func(testing.TB) { return k.say(victim, messages...) }
+	say := func(messages ...[]byte) func(testing.TB) { return k.sender(victim, messages...) }
 	plain := func(md codec.Metadata) []byte {
 		b, err := md.Append(nil)
 		if err != nil {
@@ -74,11 +74,11 @@ func TestKeyHolder(t *testing.T) {
 		{"a goodbye in a node's name", say(goodbye), unsigned, nil},
 		{"a compressed packet", say(squeezed), refused, nil},
 		{"a compressed part", say(compound(message(kindPing), squeezed)), refused, nil},
-		{"nothing at all", func(t testing.TB) { throw(t, victim.addr(), sealed(k.aead, nil)) }, refused, nil},
+		{"nothing at all", func(t testing.TB) { sendPackets(t, victim.addr(), sealed(k.aead, nil)) }, refused, nil},
 		{"padding of memberlist's first encryption", say(make([]byte, 45), append([]byte{kindEncrypt}, make([]byte, 45)...), goodbye), unsigned, nil},
 		{"another cluster's label, and two of them", func(t testing.TB) {
 			believed := alive(honest.key(), w.elsewhere, honest.raw, versions)
-			throw(t, victim.addr(), sealed(k.aead, labeled("other", believed)), sealed(k.aead, labeled(w.name, labeled(w.name, believed))))
+			sendPackets(t, victim.addr(), sealed(k.aead, labeled("other", believed)), sealed(k.aead, labeled(w.name, labeled(w.name, believed))))
 			say(goodbye)(t)
 		}, unsigned, nil},
 		{"a stream with the key only", func(t testing.TB) {
@@ -94,7 +94,7 @@ func TestKeyHolder(t *testing.T) {
 			_, _ = io.Copy(io.Discard, c)
 		}, func(s *nodeStats) *uint64 { return &s.Gossip.Strangers.ForeignStreams }, nil},
 	} {
-		victim.bear(t, a)
+		victim.withstand(t, a)
 	}
 }
 
@@ -120,10 +120,10 @@ func TestForgedDeath(t *testing.T) {
 			t.Parallel()
 			w := newCluster(t)
 			victim, honest := w.pair()
-			known := w.overhear(victim, w.identity("spy", identity.Leaf{}))["honest"]
+			known := w.fetchRecords(victim, w.identity("spy", identity.Leaf{}))["honest"]
 			k := &keyHolder{w, sealer(t, w.key)}
 			before := victim.look().Members
-			victim.bear(t, attack{"at first", k.say(victim, tt.does(w, known)...), func(s *nodeStats) *uint64 { return &s.Gossip.Asked },
+			victim.withstand(t, attack{"at first", k.sender(victim, tt.does(w, known)...), func(s *nodeStats) *uint64 { return &s.Gossip.Asked },
 				func(s *nodeStats) { // a state exchange follows a passed check
 					g := &s.Gossip
 					g.Rejected.Address, g.Repairs, g.RejoinAttempts, g.RejoinSuccesses, g.Strangers.Pending = 0, 0, 0, 0, 0
@@ -149,16 +149,16 @@ func TestReflection(t *testing.T) {
 	w := newCluster(t)
 	victim, _ := w.pair()
 	k := &keyHolder{w, sealer(t, w.key)}
-	bystander, at := listenAside(t)
+	bystander, at := listenBystander(t)
 	ip, port := at.Addr().AsSlice(), int(at.Port())
 	refused := func(s *nodeStats) *uint64 { return &s.Gossip.PacketsRefused }
 	for _, a := range []attack{
-		{"ping", k.say(victim, message(kindPing, field{"SeqNo", 1}, field{"SourceAddr", ip}, field{"SourcePort", port})), refused, nil},
-		{"ping in a member's name", k.say(victim, message(kindPing, field{"SeqNo", 1}, field{"SourceAddr", ip}, field{"SourcePort", port},
-			field{"SourceNode", w.overhear(victim, w.identity("spy", identity.Leaf{}))["honest"].key()})), refused, nil},
-		{"ping on behalf of another", k.say(victim, message(kindIndirectPing, field{"SeqNo", 1}, field{"Target", ip}, field{"Port", port})), refused, nil},
+		{"ping", k.sender(victim, message(kindPing, field{"SeqNo", 1}, field{"SourceAddr", ip}, field{"SourcePort", port})), refused, nil},
+		{"ping in a member's name", k.sender(victim, message(kindPing, field{"SeqNo", 1}, field{"SourceAddr", ip}, field{"SourcePort", port},
+			field{"SourceNode", w.fetchRecords(victim, w.identity("spy", identity.Leaf{}))["honest"].key()})), refused, nil},
+		{"ping on behalf of another", k.sender(victim, message(kindIndirectPing, field{"SeqNo", 1}, field{"Target", ip}, field{"Port", port})), refused, nil},
 	} {
-		victim.bear(t, a)
+		victim.withstand(t, a)
 	}
 	_ = bystander.SetReadDeadline(time.Now().Add(100 * time.Millisecond)) // all was refused before
 	if n, from, err := bystander.ReadFrom(make([]byte, 2000)); err == nil {
@@ -166,8 +166,8 @@ func TestReflection(t *testing.T) {
 	}
 }
 
-// listenAside is a bystander: a socket that has nothing to do with any of it.
-func listenAside(t testing.TB) (*net.UDPConn, netip.AddrPort) {
+// listenBystander is a bystander: a socket that has nothing to do with any of it.
+func listenBystander(t testing.TB) (*net.UDPConn, netip.AddrPort) {
 	t.Helper()
 	addr := netip.MustParseAddrPort(freeport.Addr(t)) // no ended node had it, so no stray gossip comes
 	c, err := net.ListenUDP("udp", net.UDPAddrFromAddrPort(addr))

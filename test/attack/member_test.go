@@ -59,15 +59,15 @@ func (m *member) record(addr netip.AddrPort, stamp uint64, meta any) []byte {
 	return append(r.Signed(nil), r.Seal...)
 }
 
-func (m *member) speak(to *node, name string, meta any) func(testing.TB) {
+func (m *member) announce(to *node, name string, meta any) func(testing.TB) {
 	m.t.Helper()
-	return m.say(to, alive(name+"~0000000000000001", m.elsewhere, m.record(m.elsewhere, 1, meta), versions))
+	return m.sender(to, alive(name+"~0000000000000001", m.elsewhere, m.record(m.elsewhere, 1, meta), versions))
 }
 
 // stream says something over a stream of gossip, and waits until the node ends it.
 func (m *member) stream(to *node, said ...[]byte) func(testing.TB) {
 	return func(t testing.TB) {
-		c := enterGossip(t, to, m.id.TLS())
+		c := dialGossip(t, to, m.id.TLS())
 		defer c.Close()
 		if _, err := c.Write(labeled(m.name, bytes.Join(said, nil))); err == nil {
 			_, _ = io.Copy(io.Discard, c)
@@ -76,12 +76,12 @@ func (m *member) stream(to *node, said ...[]byte) func(testing.TB) {
 }
 
 // An attacker that has a certificate is a member, and only itself.
-func TestMember(t *testing.T) {
+func TestForgedGossipFromMemberIsRejected(t *testing.T) {
 	t.Parallel()
 	w := newCluster(t)
 	victim, _ := w.pair()
 	m := newMember(w)
-	honest := w.overhear(victim, m.id)["honest"]
+	honest := w.fetchRecords(victim, m.id)["honest"]
 	mallory, err := (&codec.Metadata{Name: "mallory", Instance: 1, Epoch: 1}).Append(nil)
 	if err != nil {
 		t.Fatal(err)
@@ -92,14 +92,14 @@ func TestMember(t *testing.T) {
 		streams  = func(s *nodeStats) *uint64 { return &s.Gossip.StreamsRefused }
 	)
 	for _, a := range []attack{
-		{"another's name", m.speak(victim, "honest", honest.meta), proof, nil},
-		{"a name of two lines", m.speak(victim, "mal\nory", bytes.Replace(mallory, []byte("mallory"), []byte("mal\nory"), 1)), metadata, nil},
-		{"metadata of 2 KiB", m.speak(victim, "mallory", append(mallory, make([]byte, 2<<10)...)), metadata, nil},
+		{"another's name", m.announce(victim, "honest", honest.meta), proof, nil},
+		{"a name of two lines", m.announce(victim, "mal\nory", bytes.Replace(mallory, []byte("mallory"), []byte("mal\nory"), 1)), metadata, nil},
+		{"metadata of 2 KiB", m.announce(victim, "mallory", append(mallory, make([]byte, 2<<10)...)), metadata, nil},
 		{"versions that nobody speaks, in a state", func(t testing.TB) {
 			m.stream(victim, message(kindPushPull, field{"Nodes", 1}, field{"UserStateLen", 0}), message(0, field{"Name", honest.key()},
 				field{"Addr", m.elsewhere.Addr().AsSlice()}, field{"Port", int(m.elsewhere.Port())}, field{"Meta", honest.raw}, field{"Incarnation", lastIncarnation}, field{"State", 0},
 				field{"Vsn", []byte{9, 9, 9, 9, 9, 9}})[1:])(t)
-			m.say(victim, goodbye)(t)
+			m.sender(victim, goodbye)(t)
 		}, func(s *nodeStats) *uint64 { return &s.Gossip.Rejected.Unsigned }, nil},
 		{"a state of two thousand million nodes", m.stream(victim, message(kindPushPull, field{"Nodes", 0x7fffffff}, field{"UserStateLen", 0})), streams, nil},
 		{"a message of 2^62 bytes", m.stream(victim, []byte{kindUser, 0x81, 0xaa}, []byte("UserMsgLen"), []byte{0xcf, 0x40, 0, 0, 0, 0, 0, 0, 0}), streams, nil},
@@ -107,7 +107,7 @@ func TestMember(t *testing.T) {
 		{"one node with metadata of a gigabyte", m.stream(victim, message(kindPushPull, field{"Nodes", 1}, field{"UserStateLen", 0}),
 			[]byte{0x81, 0xa4}, []byte("Meta"), []byte{0xdb, 0x40, 0, 0, 0}, make([]byte, 1<<20)), streams, nil},
 	} {
-		victim.bear(t, a)
+		victim.withstand(t, a)
 	}
 }
 
@@ -124,7 +124,7 @@ func (m *member) question(kind byte, number uint64, text []byte) []byte {
 
 // A member announces many instances at a bystander's address. All together get the packets of one. Liveness checks
 // use TCP; cluster.TestChecksOfOneNameAreLimited counts those.
-func TestMemberAtABystander(t *testing.T) {
+func TestMemberCannotFloodBystander(t *testing.T) {
 	testwait.LongOnly(t)
 	t.Parallel()
 	const (
@@ -140,17 +140,17 @@ func TestMemberAtABystander(t *testing.T) {
 		}
 	}
 	m := newMember(w)
-	instance := w.overhear(victim, m.id)["victim"].meta.Instance
+	instance := w.fetchRecords(victim, m.id)["victim"].meta.Instance
 	latest := codec.Metadata{Name: "mallory", Instance: 1, Epoch: 2}
 	for _, tt := range []struct {
 		name string
 		most int // bytes a second; 0: no packet is expected
 		says func(start uint64, record []byte, at netip.AddrPort) []byte
 	}{
-		{"records", 0, func(_ uint64, record []byte, _ netip.AddrPort) []byte { return ours(frameRecord, record) }},
+		{"records", 0, func(_ uint64, record []byte, _ netip.AddrPort) []byte { return parleyFrame(frameRecord, record) }},
 		{"questions whether a node lives", answers, func(start uint64, record []byte, _ netip.AddrPort) []byte {
 			text := binary.BigEndian.AppendUint64(binary.BigEndian.AppendUint64(nil, start), instance)
-			return ours(frameAsk, m.question(frameAsk, 1, append(text, record...)))
+			return parleyFrame(frameAsk, m.question(frameAsk, 1, append(text, record...)))
 		}},
 		{"questions for services", 0, func(start uint64, record []byte, _ netip.AddrPort) []byte {
 			q := codec.ServiceQuery{Token: start, Owner: instance, From: "mallory", FromInstance: start}
@@ -158,7 +158,7 @@ func TestMemberAtABystander(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			return ours(frameGuestQuery, binary.BigEndian.AppendUint16(nil, uint16(len(record))), record, m.question(frameQuery, 1, text))
+			return parleyFrame(frameGuestQuery, binary.BigEndian.AppendUint16(nil, uint16(len(record))), record, m.question(frameQuery, 1, text))
 		}},
 		{"earlier starts", answers, func(start uint64, record []byte, at netip.AddrPort) []byte {
 			return alive(fmt.Sprintf("mallory~%016x", start), at, record, versions)
@@ -166,10 +166,10 @@ func TestMemberAtABystander(t *testing.T) {
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			if tt.name == "earlier starts" {
-				m.say(victim, alive("mallory~0000000000000001", m.elsewhere, m.record(m.elsewhere, 1, latest), versions))(t)
+				m.sender(victim, alive("mallory~0000000000000001", m.elsewhere, m.record(m.elsewhere, 1, latest), versions))(t)
 				victim.wait("the latest start is listed", func(r nodeReport) bool { return len(r.Members) == 3 })
 			}
-			bystander, at := listenAside(t)
+			bystander, at := listenBystander(t)
 			began, got := time.Now(), make(chan int, 1)
 			go func() {
 				sum, b := 0, make([]byte, 2000)
@@ -189,7 +189,7 @@ func TestMemberAtABystander(t *testing.T) {
 			}()
 			for i := range testwait.Size[uint64](100, 1000) {
 				record := m.record(at, i+1, codec.Metadata{Name: "mallory", Instance: i + 2, Epoch: 1})
-				m.say(victim, tt.says(i+2, record, at))(t)
+				m.sender(victim, tt.says(i+2, record, at))(t)
 			}
 			sum, took := <-got, time.Since(began)
 			t.Logf("the bystander got %d bytes in %v", sum, took)
@@ -201,7 +201,7 @@ func TestMemberAtABystander(t *testing.T) {
 }
 
 // A member that offers its services at a third party's address has nobody sent there.
-func TestEndpointOfAThirdParty(t *testing.T) {
+func TestServiceAtThirdPartyAddressIsRejected(t *testing.T) {
 	t.Parallel()
 	w := newCluster(t)
 	victim, _ := w.pair()
@@ -212,7 +212,7 @@ func TestEndpointOfAThirdParty(t *testing.T) {
 	}
 	defer third.Close()
 	mallory := w.start("mallory", nodeSpec{})
-	victim.bear(t, attack{"advertise", func(t testing.TB) {
+	victim.withstand(t, attack{"advertise", func(t testing.TB) {
 		if s := mallory.do(cmdAdvertise, "mail", "tls+tcp://"+third.Addr().String()); s.Error != "" {
 			t.Error(s.Error)
 		}
@@ -220,7 +220,7 @@ func TestEndpointOfAThirdParty(t *testing.T) {
 }
 
 // A member speaks to another one in the name of a third.
-func TestAnothersName(t *testing.T) {
+func TestForgedSenderIsRejected(t *testing.T) {
 	t.Parallel()
 	w := newCluster(t)
 	victim, _ := w.pair()
@@ -274,12 +274,12 @@ func TestAnothersName(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			m.say(victim, ours(frameGossip, codec.AppendSealed(nil, seal, text)))(t)
+			m.sender(victim, parleyFrame(frameGossip, codec.AppendSealed(nil, seal, text)))(t)
 		}, func(s *nodeStats) *uint64 { return &s.Broadcast.Unproven }, func(s *nodeStats) {
 			s.Broadcast.Malformed, s.Gossip.GossipReceived = 0, 0
 		}},
 	} {
-		victim.bear(t, a)
+		victim.withstand(t, a)
 	}
 }
 
@@ -361,7 +361,7 @@ func TestWrongNodeAtTheAddress(t *testing.T) {
 }
 
 // Certificates that do not count are good for neither door of a node.
-func TestCertificates(t *testing.T) {
+func TestInvalidCertificatesAreRejected(t *testing.T) {
 	t.Parallel()
 	w, foreign := newCluster(t), newCluster(t)
 	brief := w.issue("late", identity.Leaf{Lifetime: time.Second})
@@ -408,8 +408,8 @@ func TestCertificates(t *testing.T) {
 			}
 			return &s.Gossip.Strangers.ForeignStreams
 		}
-		victim.bear(t, attack{name + ", gossip", knock(victim.addr(), "parley/certified"), rejected, nil})
-		victim.bear(t, attack{name + ", messages", knock(rep, ""), func(s *nodeStats) *uint64 { return &s.Rep.HandshakeFailed },
+		victim.withstand(t, attack{name + ", gossip", knock(victim.addr(), "parley/certified"), rejected, nil})
+		victim.withstand(t, attack{name + ", messages", knock(rep, ""), func(s *nodeStats) *uint64 { return &s.Rep.HandshakeFailed },
 			func(s *nodeStats) { s.Rep.Unidentified = 0 }})
 	}
 }

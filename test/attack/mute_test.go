@@ -10,7 +10,7 @@ import (
 )
 
 // Strangers connect and send nothing. They hold no more than the slots for handshakes,
-// and connected peers are still served. TestTrickle shows that handshakes time out.
+// and connected peers are still served. TestTricklingPeerIsDisconnected shows that handshakes time out.
 func TestMuteConnections(t *testing.T) {
 	t.Parallel()
 	const slots = 128
@@ -29,10 +29,10 @@ func TestMuteConnections(t *testing.T) {
 			needAddresses(t)
 			to := newTarget(t, targetSpec{MaxPending: slots})
 			honest := newAsker(t, to)
-			honest.calm()
+			honest.baseline()
 			base := to.settle()
 
-			var conns []*stranger
+			var conns []*rawConn
 			for i := range strangers {
 				conns = append(conns, connect(t, to, address(i%tt.addresses)))
 			}
@@ -43,17 +43,17 @@ func TestMuteConnections(t *testing.T) {
 				t.Errorf("%d goroutines more than before", more)
 			}
 			if tt.addresses == 1 {
-				_ = enter(t, to, address(1)).Close()
+				_ = connectAndGreet(t, to, address(1)).Close()
 			}
-			honest.tell("during")
+			honest.check("during")
 
 			for _, c := range conns {
 				_ = c.Close()
 			}
-			to.backTo(base)
-			to.rarelyLogged(to.look())
-			_ = enter(t, to, address(0)).Close()
-			honest.tell("after")
+			to.waitForBaseline(base)
+			to.checkLogRate(to.look())
+			_ = connectAndGreet(t, to, address(0)).Close()
+			honest.check("after")
 		})
 	}
 }

@@ -58,8 +58,8 @@ const (
 	cmdLeave     = "leave"
 )
 
-// sent is what became of a message.
-type sent struct{ Outcome, Error string }
+// sendResult is what became of a message.
+type sendResult struct{ Outcome, Error string }
 
 // runNode lives until standard input ends.
 func runNode(spec nodeSpec) error {
@@ -78,7 +78,7 @@ func runNode(spec nodeSpec) error {
 		return err
 	}
 	defer node.Close()
-	heard := &heard{}
+	heard := &inbox{}
 	mail, err := unicast.Listen(node, heard, unicast.Config{Logger: log})
 	if err != nil {
 		return err
@@ -138,17 +138,17 @@ func runNode(spec nodeSpec) error {
 			answer = d.tell()
 		case cmdAdvertise:
 			service, url, _ := strings.Cut(rest, " ")
-			answer = said(node.Advertise(service, url))
+			answer = resultOf(node.Advertise(service, url))
 		case cmdBroadcast:
-			answer = said(all.BestEffort("news", []byte(rest)))
+			answer = resultOf(all.BestEffort("news", []byte(rest)))
 		case cmdSend:
 			to, within, _ := strings.Cut(rest, " ")
 			timeout, _ := time.ParseDuration(within)
 			ctx, cancel := context.WithTimeout(context.Background(), timeout)
-			answer = said(mail.Send(ctx, to, "secret", []byte("for "+to+" only")))
+			answer = resultOf(mail.Send(ctx, to, "secret", []byte("for "+to+" only")))
 			cancel()
 		case cmdLeave:
-			answer = said(node.Leave(context.Background()))
+			answer = resultOf(node.Leave(context.Background()))
 		}
 		if err := answers.Encode(answer); err != nil {
 			return err
@@ -157,7 +157,7 @@ func runNode(spec nodeSpec) error {
 	return nil
 }
 
-func said(err error) (s sent) {
+func resultOf(err error) (s sendResult) {
 	if err != nil {
 		s.Error = err.Error()
 	}
@@ -170,32 +170,32 @@ func said(err error) (s sent) {
 // topicProbe is of the requests that are not noted down.
 const topicProbe = "probe"
 
-// heard is a program that notes down what it gets.
-type heard struct {
+// inbox is a program that notes down what it gets.
+type inbox struct {
 	mu    sync.Mutex
 	texts []string
 }
 
-func (h *heard) note(from, topic string, body []byte) {
+func (h *inbox) note(from, topic string, body []byte) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	h.texts = append(h.texts, fmt.Sprintf("%s %s %s", from, topic, body))
 }
 
-func (h *heard) list() []string {
+func (h *inbox) list() []string {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	return append([]string{}, h.texts...)
 }
 
-func (h *heard) Handle(_ context.Context, m unicast.Message) ([]byte, error) {
+func (h *inbox) Handle(_ context.Context, m unicast.Message) ([]byte, error) {
 	if m.Topic != topicProbe {
 		h.note(m.From, m.Topic, m.Body)
 	}
 	return m.Body, nil
 }
 
-func (h *heard) all(_ context.Context, m broadcast.Message) error {
+func (h *inbox) all(_ context.Context, m broadcast.Message) error {
 	h.note(m.From, m.Topic, m.Body)
 	return nil
 }

@@ -127,9 +127,9 @@ func (p *process) eventually(what string, ok func() bool, seen func() any) {
 	met = true
 }
 
-// backTo waits until nothing is left of what came after base but a little memory.
+// waitForBaseline waits until nothing is left of what came after base but a little memory.
 // The pipes of base are still there.
-func (p *target) backTo(base report) {
+func (p *target) waitForBaseline(base report) {
 	p.t.Helper()
 	const slack = 512 << 10 // tables that have grown
 	var r report
@@ -141,9 +141,9 @@ func (p *target) backTo(base report) {
 	}, func() any { return []report{base, r} })
 }
 
-// rarelyLogged fails the test when a kind of line was logged more than once a
+// checkLogRate fails the test when a kind of line was logged more than once a
 // second, or when nothing was.
-func (p *target) rarelyLogged(r report) {
+func (p *target) checkLogRate(r report) {
 	p.t.Helper()
 	if len(r.Lines) == 0 { // a line is written after its counter has moved
 		p.eventually("something is logged", func() bool {
@@ -166,9 +166,9 @@ func newAsker(t testing.TB, of *target) *asker {
 	return &asker{spawn(t, "asker", of.hello)}
 }
 
-// tell returns what the asker has seen since it was last asked. What it sees must
+// check returns what the asker has seen since it was last asked. What it sees must
 // be good enough whatever goes on beside it.
-func (p *asker) tell(when string) latencies {
+func (p *asker) check(when string) latencies {
 	p.t.Helper()
 	var l latencies
 	p.Until("an honest request", func() bool { p.call(cmdTell, &l); return l.Requests > 0 })
@@ -182,13 +182,13 @@ func (p *asker) tell(when string) latencies {
 	return l
 }
 
-// calm is what the asker sees of the target when nothing else goes on.
-func (p *asker) calm() latencies {
+// baseline is what the asker sees of the target when nothing else goes on.
+func (p *asker) baseline() latencies {
 	p.t.Helper()
 	var l latencies
 	p.call(cmdTell, &l)
 	time.Sleep(testwait.Size(0, 300*time.Millisecond)) // the measurement's length
-	return p.tell("before")
+	return p.check("before")
 }
 
 func summary(took []time.Duration) latencies {

@@ -37,7 +37,7 @@ func TestReaderThatStops(t *testing.T) {
 				TLS: tt.tls, ReplySize: answer, MaxMessage: answer, QueueBytes: queue, InFlight: inFlight, StallTimeout: timeout,
 			})
 			honest := newAsker(t, to)
-			honest.calm()
+			honest.baseline()
 			base := to.settle()
 
 			began := time.Now()
@@ -60,7 +60,7 @@ func TestReaderThatStops(t *testing.T) {
 				for id := range uint32(questions) {
 					c.send(request(id, nil))
 				}
-				wg.Go(func() { c.sip(tt.pause, stop) })
+				wg.Go(func() { c.readSlowly(tt.pause, stop) })
 			}
 			var held int64
 			for to.look().Stats.Stall == 0 {
@@ -82,17 +82,17 @@ func TestReaderThatStops(t *testing.T) {
 			if d := time.Since(began); d < timeout {
 				t.Errorf("all are gone after %v", d)
 			}
-			honest.tell("during")
-			to.rarelyLogged(r)
-			to.backTo(base) // though the other ends are still open
+			honest.check("during")
+			to.checkLogRate(r)
+			to.waitForBaseline(base) // though the other ends are still open
 			hangUp()
-			honest.tell("after")
+			honest.check("after")
 		})
 	}
 }
 
-// sip reads a byte now and then, or none.
-func (c *stranger) sip(pause time.Duration, stop <-chan struct{}) {
+// readSlowly reads a byte now and then, or none.
+func (c *rawConn) readSlowly(pause time.Duration, stop <-chan struct{}) {
 	if pause == 0 {
 		<-stop
 		return

@@ -17,8 +17,8 @@ import (
 	"github.com/parley-mesh/parley/internal/testutil/testwait"
 )
 
-// road is an attacker on the way to a node. It passes everything on, and keeps a copy.
-type road struct {
+// recordingProxy is an attacker on the way to a node. It passes everything on, and keeps a copy.
+type recordingProxy struct {
 	udp, on *net.UDPConn // from others, to the node
 	tcp     net.Listener
 	to      string
@@ -31,9 +31,9 @@ type road struct {
 	conns   []net.Conn
 }
 
-// newRoad stands at the address where others believe the node to be that is at to.
-func newRoad(at, to string) (r *road, err error) {
-	road := &road{to: to}
+// newRecordingProxy stands at the address where others believe the node to be that is at to.
+func newRecordingProxy(at, to string) (r *recordingProxy, err error) {
+	road := &recordingProxy{to: to}
 	defer func() {
 		if err != nil {
 			road.close()
@@ -70,13 +70,13 @@ func newRoad(at, to string) (r *road, err error) {
 			if err != nil {
 				return
 			}
-			r.wg.Go(func() { r.carry(c) })
+			r.wg.Go(func() { r.forward(c) })
 		}
 	})
 	return r, nil
 }
 
-func (r *road) carry(from net.Conn) {
+func (r *recordingProxy) forward(from net.Conn) {
 	defer from.Close()
 	on, err := net.Dial("tcp", r.to)
 	if err != nil {
@@ -96,7 +96,7 @@ func (r *road) carry(from net.Conn) {
 }
 
 // close returns when copies of all that passed are there.
-func (r *road) close() {
+func (r *recordingProxy) close() {
 	for _, c := range r.open {
 		_ = c.Close()
 	}
@@ -116,14 +116,14 @@ func TestReplay(t *testing.T) {
 	var (
 		w      *securedCluster
 		victim *node
-		r      *road
+		r      *recordingProxy
 	)
 	for try := 0; r == nil; try++ { // the port may be somebody else's at the other address
 		w = newCluster(t)
 		victim = w.start("victim", nodeSpec{Advertise: address(1)})
 		at := netip.MustParseAddrPort(victim.addr())
 		var err error
-		if r, err = newRoad(at.String(), fmt.Sprint(address(0), ":", at.Port())); err != nil && try == 5 {
+		if r, err = newRecordingProxy(at.String(), fmt.Sprint(address(0), ":", at.Port())); err != nil && try == 5 {
 			t.Fatal(err)
 		}
 	}
@@ -161,11 +161,11 @@ func TestReplay(t *testing.T) {
 		t.Fatalf("only %d packets and %d streams passed", len(packets), streams)
 	}
 	for range 3 {
-		throw(t, r.to, packets...)
+		sendPackets(t, r.to, packets...)
 	}
 	had := before.Stats.Gossip.Rejected.Unsigned
 	victim.wait("it has looked at all of them", func(now nodeReport) bool {
-		throw(t, r.to, sealed(sealer(t, w.key), labeled(w.name, goodbye)))
+		sendPackets(t, r.to, sealed(sealer(t, w.key), labeled(w.name, goodbye)))
 		return now.Stats.Gossip.Rejected.Unsigned > had
 	})
 	do(honest, cmdBroadcast, "twice")

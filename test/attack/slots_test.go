@@ -22,13 +22,13 @@ func TestConnectionSlots(t *testing.T) {
 	needAddresses(t)
 	to := newTarget(t, targetSpec{MaxPipes: slots})
 	base := to.settle()
-	var in []*stranger
+	var in []*rawConn
 	crowd := func(from string) (got int) {
 		t.Helper()
 		for {
 			refused := to.look().Stats.Refused
 			c := connect(t, to, from)
-			if c.letIn(to) {
+			if c.admitted(to) {
 				in = append(in, c)
 				got++
 				continue
@@ -60,26 +60,26 @@ func TestConnectionSlots(t *testing.T) {
 	}
 	_ = in[0].Close()
 	to.waitFor("one has left", func(st sp.Stats) bool { return st.Pipes == slots-1 })
-	if c := connect(t, to, address(20)); !c.letIn(to) {
+	if c := connect(t, to, address(20)); !c.admitted(to) {
 		t.Error("no room after one has left")
 	} else {
 		in = append(in, c)
 	}
-	to.rarelyLogged(to.look())
+	to.checkLogRate(to.look())
 	for _, c := range in {
 		_ = c.Close()
 	}
-	to.backTo(base)
+	to.waitForBaseline(base)
 }
 
-// letIn shakes hands and reports whether the target answers a request then.
-func (c *stranger) letIn(to *target) bool {
+// admitted shakes hands and reports whether the target answers a request then.
+func (c *rawConn) admitted(to *target) bool {
 	c.t.Helper()
 	return greet(c, to) == nil && c.answered(0)
 }
 
 // answered sends a request and reports whether there is an answer.
-func (c *stranger) answered(id uint32) bool {
+func (c *rawConn) answered(id uint32) bool {
 	c.t.Helper()
 	q := request(id, []byte("hello"))
 	if _, err := c.Write(q); err != nil {

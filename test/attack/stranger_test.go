@@ -22,12 +22,12 @@ func TestStranger(t *testing.T) {
 	t.Parallel()
 	w := newCluster(t)
 	victim, _ := w.pair()
-	honest := w.overhear(victim, w.identity("spy", identity.Leaf{}))["honest"]
+	honest := w.fetchRecords(victim, w.identity("spy", identity.Leaf{}))["honest"]
 	other := make([]byte, 32)
 	_, _ = rand.Read(other)
 	believed := labeled(w.name, alive(honest.key(), w.elsewhere, honest.raw, versions))
 	packet := func(b []byte) func(testing.TB) {
-		return func(t testing.TB) { throw(t, victim.addr(), b) }
+		return func(t testing.TB) { sendPackets(t, victim.addr(), b) }
 	}
 	stream := func(b []byte) func(testing.TB) {
 		return func(t testing.TB) {
@@ -58,7 +58,7 @@ func TestStranger(t *testing.T) {
 		{"memberlist's encryption, two gigabytes of it", stream([]byte{kindEncrypt, 0x7f, 0xff, 0xff, 0xff, 1}), streams, nil},
 		{"a compressed stream", stream([]byte{kindCompress, 0x82}), streams, nil},
 	} {
-		victim.bear(t, a)
+		victim.withstand(t, a)
 	}
 }
 
@@ -122,7 +122,7 @@ func TestCrowd(t *testing.T) {
 	w := newCluster(t)
 	victim := w.start("victim", nodeSpec{})
 	honest := &asker{w.start("honest", nodeSpec{Asks: "victim"}).process}
-	before := honest.calm()
+	before := honest.baseline()
 	base := victim.settle()
 	half := clientHello(t)[:150]
 	var (
@@ -164,7 +164,7 @@ func TestCrowd(t *testing.T) {
 		s := look().Stats
 		return s.Gossip.Strangers.MuteStreams+s.Gossip.Strangers.SurplusStreams >= strangers && s.Rep.Refused+s.Rep.HandshakeFailed >= strangers
 	}, func() any { return victim.look().Stats })
-	during := honest.tell("during")
+	during := honest.check("during")
 	victim.eventually("nothing is left of them", func() bool {
 		r := victim.settle()
 		return r.Goroutines <= base.Goroutines && r.Heap < base.Heap+1<<20

@@ -23,17 +23,17 @@ func TestMuteConnectionsTLS(t *testing.T) {
 	)
 	for _, tt := range []struct {
 		name string
-		does func(*stranger, *target) // until the target ends the connection
+		does func(*rawConn, *target) // until the target ends the connection
 	}{
-		{"nothing", func(*stranger, *target) {}},
-		{"half a ClientHello", func(c *stranger, _ *target) { _, _ = c.Write(clientHello(t)[:150]) }},
-		{"no greeting", func(c *stranger, to *target) { _ = c.startTLS(to) }},
-		{"half a greeting", func(c *stranger, to *target) {
+		{"nothing", func(*rawConn, *target) {}},
+		{"half a ClientHello", func(c *rawConn, _ *target) { _, _ = c.Write(clientHello(t)[:150]) }},
+		{"no greeting", func(c *rawConn, to *target) { _ = c.startTLS(to) }},
+		{"half a greeting", func(c *rawConn, to *target) {
 			if c.startTLS(to) == nil {
 				_, _ = c.Write(greeting(protoReq)[:5])
 			}
 		}},
-		{"dripping", func(c *stranger, _ *target) {
+		{"dripping", func(c *rawConn, _ *target) {
 			for _, b := range clientHello(t) {
 				if _, err := c.Write([]byte{b}); err != nil {
 					return
@@ -45,7 +45,7 @@ func TestMuteConnectionsTLS(t *testing.T) {
 	} {
 		besiege := func(t *testing.T, to *target) (hangUp func()) {
 			var wg sync.WaitGroup
-			var conns []*stranger
+			var conns []*rawConn
 			hangUp = func() {
 				for _, c := range conns {
 					_ = c.tcp.Close()
@@ -64,16 +64,16 @@ func TestMuteConnectionsTLS(t *testing.T) {
 			t.Parallel()
 			to := newTarget(t, targetSpec{TLS: true, MaxPending: slots})
 			honest := newAsker(t, to)
-			honest.calm()
+			honest.baseline()
 			base := to.settle()
 			hangUp := besiege(t, to)
 			to.waitFor("one network has half of the slots", func(st sp.Stats) bool {
 				return st.Pending == slots/2 && st.Refused == strangers-slots/2
 			})
-			honest.tell("during")
+			honest.check("during")
 			hangUp()
-			to.backTo(base)
-			_ = enter(t, to, address(0)).Close()
+			to.waitForBaseline(base)
+			_ = connectAndGreet(t, to, address(0)).Close()
 		})
 		t.Run(tt.name+"/timeout", func(t *testing.T) {
 			t.Parallel()
@@ -86,8 +86,8 @@ func TestMuteConnectionsTLS(t *testing.T) {
 			if st := r.Stats; st.Accepted != 0 || st.Stall != st.HandshakeFailed {
 				t.Errorf("%+v", st)
 			}
-			to.rarelyLogged(r)
-			to.backTo(base) // though the other ends are still open
+			to.checkLogRate(r)
+			to.waitForBaseline(base) // though the other ends are still open
 		})
 	}
 }
@@ -97,8 +97,8 @@ func TestGarbageGreetingsTLS(t *testing.T) {
 	testwait.LongOnly(t)
 	t.Parallel()
 	const strangers = 20
-	over := func(said []byte) func(*stranger, *target) {
-		return func(c *stranger, to *target) {
+	over := func(said []byte) func(*rawConn, *target) {
+		return func(c *rawConn, to *target) {
 			if err := c.startTLS(to); err != nil {
 				c.t.Error(err)
 			}
@@ -107,12 +107,12 @@ func TestGarbageGreetingsTLS(t *testing.T) {
 	}
 	for _, tt := range []struct {
 		name string
-		does func(*stranger, *target)
+		does func(*rawConn, *target)
 	}{
-		{"SP without TLS", func(c *stranger, _ *target) { c.send(greeting(protoReq)) }},
-		{"HTTP", func(c *stranger, _ *target) { c.send([]byte("GET / HTTP/1.1\r\nHost: example.org\r\n\r\n")) }},
-		{"a record of 64 KiB", func(c *stranger, _ *target) { c.send([]byte("\x16\x03\x01\xff\xff\x01\x00\xff\xfb")) }},
-		{"an older TLS", func(c *stranger, _ *target) {
+		{"SP without TLS", func(c *rawConn, _ *target) { c.send(greeting(protoReq)) }},
+		{"HTTP", func(c *rawConn, _ *target) { c.send([]byte("GET / HTTP/1.1\r\nHost: example.org\r\n\r\n")) }},
+		{"a record of 64 KiB", func(c *rawConn, _ *target) { c.send([]byte("\x16\x03\x01\xff\xff\x01\x00\xff\xfb")) }},
+		{"an older TLS", func(c *rawConn, _ *target) {
 			cfg := &tls.Config{InsecureSkipVerify: true, MaxVersion: tls.VersionTLS12}
 			if err := tls.Client(c.tcp, cfg).Handshake(); err == nil {
 				c.t.Error("TLS 1.2 was good enough")
@@ -128,7 +128,7 @@ func TestGarbageGreetingsTLS(t *testing.T) {
 			for range strangers {
 				c := connect(t, to, address(0))
 				tt.does(c, to)
-				c.disconnected()
+				c.waitClosed()
 			}
 			r := to.waitFor("all are gone and counted", func(st sp.Stats) bool {
 				return st.Pending == 0 && st.HandshakeFailed == strangers
@@ -136,9 +136,9 @@ func TestGarbageGreetingsTLS(t *testing.T) {
 			if st := r.Stats; st.Accepted != 0 || st.MessagesIn != 0 || st.Stall != 0 {
 				t.Errorf("%+v", st)
 			}
-			to.rarelyLogged(r)
-			to.backTo(base)
-			if c := enter(t, to, address(0)); !c.answered(1) {
+			to.checkLogRate(r)
+			to.waitForBaseline(base)
+			if c := connectAndGreet(t, to, address(0)); !c.answered(1) {
 				t.Error("an honest peer is not answered")
 			}
 		})
@@ -151,19 +151,19 @@ func TestLengthsTLS(t *testing.T) {
 	t.Parallel()
 	const strangers = 10
 	to := newTarget(t, targetSpec{TLS: true, Puller: true, MaxMessage: limit, StallTimeout: 2 * time.Second})
-	_ = enter(t, to, address(0)).Close()
+	_ = connectAndGreet(t, to, address(0)).Close()
 	to.waitFor("the first is gone", func(st sp.Stats) bool { return st.Accepted == 1 && st.Pipes == 0 })
 	base := to.settle()
 	for range strangers {
-		c := enter(t, to, address(0))
+		c := connectAndGreet(t, to, address(0))
 		c.send(length(1 << 62))
-		c.disconnected()
+		c.waitClosed()
 	}
 	r := to.waitFor("all are gone and counted", func(st sp.Stats) bool { return st.Pipes == 0 && st.TooLarge == strangers })
-	to.rarelyLogged(r)
+	to.checkLogRate(r)
 
 	for range strangers {
-		enter(t, to, address(0)).send(length(limit))
+		connectAndGreet(t, to, address(0)).send(length(limit))
 	}
 	r = to.settle()
 	if r.Stats.Stall > 0 {
@@ -175,7 +175,7 @@ func TestLengthsTLS(t *testing.T) {
 		t.Errorf("%d bytes held for each", each)
 	}
 	to.waitFor("all are gone and counted", func(st sp.Stats) bool { return st.Pipes == 0 && st.Stall == strangers })
-	to.backTo(base)
+	to.waitForBaseline(base)
 }
 
 // A handshake that does not end is not kept, however much of it there is.
@@ -197,11 +197,11 @@ func TestEndlessHandshakeTLS(t *testing.T) {
 				t.Fatal("16 MiB of a ClientHello were let in")
 			}
 		}
-		c.disconnected()
+		c.waitClosed()
 	}
 	r := to.waitFor("all are gone and counted", func(st sp.Stats) bool { return st.Pending == 0 && st.HandshakeFailed == strangers })
 	if each := (r.Allocated - base.Allocated) / strangers; each > 512<<10 {
 		t.Errorf("%d bytes allocated for each", each)
 	}
-	to.backTo(base)
+	to.waitForBaseline(base)
 }

@@ -131,7 +131,7 @@ var securityClaims = map[string][]string{
 		"identity.TestNamesAreProven", "cluster.TestOnlyNodesWithCertificatesJoin",
 	},
 	"Policy": {
-		"test/attack.TestCertificates", "unicast.TestPolicy", "broadcast.TestBroadcastPolicy",
+		"test/attack.TestInvalidCertificatesAreRejected", "unicast.TestPolicy", "broadcast.TestBroadcastPolicy",
 		"outbox.TestPolicy", "sp.TestPolicyRestrictsFollowers",
 	},
 	"Other entry points": {
@@ -181,7 +181,7 @@ var securityClaims = map[string][]string{
 		"unicast.TestCallFailsWhenNoRelayReachesNode", "unicast.TestSplicedRelay", "cluster.TestSplicesOfOneNameAreLimited",
 	},
 	"Malformed input": {
-		"test/attack.TestMember", "test/attack.TestEndpointOfAThirdParty", "test/attack.TestMemberAtABystander",
+		"test/attack.TestForgedGossipFromMemberIsRejected", "test/attack.TestServiceAtThirdPartyAddressIsRejected", "test/attack.TestMemberCannotFloodBystander",
 		"rekey.TestNobodyIsShutOut",
 	},
 	"Remaining capabilities": {
@@ -295,7 +295,7 @@ var securityClaims = map[string][]string{
 		"cmd/internal/agent/server.TestConnectionsAreBounded", "cmd/internal/agent/server.TestStreamsAreBounded", "cmd/internal/agent/server.TestBodiesAreBounded",
 		"cmd/internal/agent/server.TestSlowRequests",
 	},
-	"What a home sees": {"test/attack.TestHomeReadsNothing", "cluster.TestHomeCannotAlterLeafRecord"},
+	"What a home sees": {"test/attack.TestHomeCannotReadRelayedTraffic", "cluster.TestHomeCannotAlterLeafRecord"},
 	"Call-back requests": {
 		"cluster.TestConnectRequestMustBeSignedFreshAndUnused", "cluster.TestCallBacksOfOneNameAreLimited", "cluster.TestReplayedSpliceRequestsDoNotUseUpRateLimit",
 	},
