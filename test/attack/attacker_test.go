@@ -55,10 +55,10 @@ func connectAndGreet(t testing.TB, to *target, from string) *rawConn {
 	t.Helper()
 	c := connect(t, to, from)
 	if err := c.startTLS(to); err != nil {
-		t.Fatalf("not let in: %v", err)
+		t.Fatalf("TLS handshake: %v", err)
 	}
 	if err := greet(c, to); err != nil {
-		t.Fatalf("not let in: %v", err)
+		t.Fatalf("SP handshake: %v", err)
 	}
 	return c
 }
@@ -156,7 +156,7 @@ func (c *rawConn) trickle(b []byte, pause time.Duration) {
 			return
 		}
 	}
-	c.t.Errorf("all %d bytes were let in", len(b))
+	c.t.Errorf("the target accepted all %d bytes, want a disconnect", len(b))
 }
 
 // reset closes the connection the hard way.

@@ -36,7 +36,7 @@ func churn(t *testing.T, tls bool, strangers int) {
 		func(t *testing.T, to *target) { // asks and is answered
 			c := connectAndGreet(t, to, address(0))
 			if !c.answered(1) {
-				t.Error("not answered")
+				t.Error("the request got no reply")
 			}
 			_ = c.Close()
 		},
@@ -78,7 +78,7 @@ func churn(t *testing.T, tls bool, strangers int) {
 	for _, behavior := range behaviors {
 		behavior(t, to)
 	}
-	to.waitFor("the first are gone", func(st sp.Stats) bool { return st.Pipes == 1 && st.Pending == 0 })
+	to.waitFor("the warm-up connections are closed", func(st sp.Stats) bool { return st.Pipes == 1 && st.Pending == 0 })
 	honest.baseline()
 	base := to.settle()
 
@@ -95,9 +95,9 @@ func churn(t *testing.T, tls bool, strangers int) {
 	honest.check("during")
 	st := to.look().Stats
 	if st.Refused != 0 {
-		t.Errorf("%d of them were refused", st.Refused)
+		t.Errorf("got %d refused connections, want 0", st.Refused)
 	}
 	if st.TooLarge+st.Malformed+st.Stall != 0 {
-		t.Errorf("%+v", st)
+		t.Errorf("got %+v, want no TooLarge, Malformed or Stall", st)
 	}
 }

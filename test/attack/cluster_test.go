@@ -102,7 +102,7 @@ func (w *securedCluster) start(name string, spec nodeSpec) *node {
 	n := &node{process: spawn(w.t, "node", spec), name: name}
 	w.nodes = append(w.nodes, n)
 	for _, of := range w.nodes {
-		of.wait("all know all", func(r nodeReport) bool {
+		of.wait("every node lists all others", func(r nodeReport) bool {
 			complete := 0
 			for _, m := range r.Members {
 				if _, ok := m.Services[unicast.ServicePull]; ok && m.Status == cluster.Alive {
@@ -174,7 +174,7 @@ func (n *node) withstand(t *testing.T, a attack) {
 				return
 			}
 		}
-		t.Errorf("other counters moved; before:\n%+v\nafter:\n%+v", before, after)
+		t.Errorf("other counters changed; before:\n%+v\nafter:\n%+v", before, after)
 	})
 }
 
@@ -186,7 +186,7 @@ func (n *node) withstandOnce(t *testing.T, a attack) (nodeStats, nodeStats) {
 	}
 	after, had := before, *a.counter(&before.Stats)
 	moved := func() bool { after = n.look(); return *a.counter(&after.Stats) > had }
-	n.eventually("it is counted", func() bool { // packets may get lost
+	n.eventually("the attack is counted", func() bool { // packets may get lost
 		a.run(t)
 		for pause := time.Millisecond; pause < time.Second; pause *= 2 {
 			if moved() {
@@ -207,7 +207,7 @@ func (n *node) withstandOnce(t *testing.T, a attack) (nodeStats, nodeStats) {
 		}
 	}
 	if !reflect.DeepEqual(n.initialMembers, after.Members) || !slices.Equal(before.Heard, after.Heard) {
-		t.Errorf("before:\n%+v %q\nafter:\n%+v %q", n.initialMembers, before.Heard, after.Members, after.Heard)
+		t.Errorf("members or received messages changed; before:\n%+v %q\nafter:\n%+v %q", n.initialMembers, before.Heard, after.Members, after.Heard)
 	}
 	return before.Stats, after.Stats
 }

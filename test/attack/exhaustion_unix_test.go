@@ -27,12 +27,12 @@ func TestNoDescriptorsLeft(t *testing.T) {
 		conns = append(conns, c)
 	}
 	var r report
-	to.eventually("it cannot accept, and has greeted those before", func() bool {
+	to.eventually("Accept fails and the earlier connections are established", func() bool {
 		r = to.look()
 		return r.Lines["sp: cannot accept connections"] > 0 && r.Stats.Pipes >= free/2
 	}, func() any { return r })
 	if r.Files > base.Files+free {
-		t.Errorf("%+v, %d descriptors of %d", r.Stats, r.Files, base.Files+free)
+		t.Errorf("stats %+v: got %d descriptors, want at most %d", r.Stats, r.Files, base.Files+free)
 	}
 	honest.check("without descriptors")
 
@@ -44,12 +44,12 @@ func TestNoDescriptorsLeft(t *testing.T) {
 	time.Sleep(exhausted) // the measurement's length
 	r = to.look()
 	if spent := r.CPU - before.CPU; spent > exhausted/5 {
-		t.Errorf("%v of CPU time in %v of having nothing to do", spent, r.Age-before.Age)
+		t.Errorf("the idle target used %v of CPU time in %v", spent, r.Age-before.Age)
 	} else {
 		t.Logf("%v of CPU time in %v", spent, r.Age-before.Age)
 	}
 	if !conns[0].readGreeting() || !conns[0].answered(1) {
-		t.Error("the first is not served any more")
+		t.Error("the first connection is no longer served")
 	}
 
 	for _, c := range conns[:len(conns)-1] {
@@ -57,13 +57,13 @@ func TestNoDescriptorsLeft(t *testing.T) {
 	}
 	last := conns[len(conns)-1]
 	if !last.readGreeting() || !last.answered(2) {
-		t.Error("the last is not served though there is room")
+		t.Error("the last connection is not served although descriptors are free")
 	}
 	newAsker(t, to).baseline()
 	r = to.look()
 	to.checkLogRate(r)
 	_ = last.Close()
-	to.eventually("all is as it was", func() bool {
+	to.eventually("resource usage returns to the baseline", func() bool {
 		r = to.settle()
 		return r.Stats.Pending == 0 && r.Stats.Pipes <= base.Stats.Pipes && r.Files <= base.Files && r.Goroutines <= base.Goroutines
 	}, func() any { return []report{base, r} })

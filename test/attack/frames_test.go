@@ -41,12 +41,12 @@ func TestOversizedLengthClosesConnection(t *testing.T) {
 				c.send(append(length(tt.length), make([]byte, 100)...))
 				c.waitClosed()
 			}
-			r := to.waitFor("all are gone and counted", func(st sp.Stats) bool { return st.Pipes == 0 && st.TooLarge == strangers })
+			r := to.waitFor("all connections are closed and counted", func(st sp.Stats) bool { return st.Pipes == 0 && st.TooLarge == strangers })
 			if each := (r.Allocated - base.Allocated) / strangers; each > 2*ahead {
-				t.Errorf("%d bytes allocated for each", each)
+				t.Errorf("got %d bytes allocated per connection, want at most %d", each, 2*ahead)
 			}
 			if st := r.Stats; st.MessagesIn != 0 || st.Stall != 0 {
-				t.Errorf("%+v", st)
+				t.Errorf("got %+v, want no MessagesIn or Stall", st)
 			}
 			to.checkLogRate(r)
 			to.waitForBaseline(base)
@@ -75,7 +75,7 @@ func TestLengthWithoutABody(t *testing.T) {
 			t.Parallel()
 			to := newTarget(t, targetSpec{Puller: true, MaxMessage: tt.limit, StallTimeout: 2 * time.Second})
 			_ = connectAndGreet(t, to, address(0)).Close() // what is made once is made now
-			to.waitFor("the first is gone", func(st sp.Stats) bool { return st.Accepted == 1 && st.Pipes == 0 })
+			to.waitFor("the warm-up connection is closed", func(st sp.Stats) bool { return st.Accepted == 1 && st.Pipes == 0 })
 			base := to.settle()
 			began := time.Now()
 			var conns []*rawConn
@@ -97,23 +97,23 @@ func TestLengthWithoutABody(t *testing.T) {
 				}
 				time.Sleep(300 * time.Millisecond)
 				if time.Since(began) > soon {
-					t.Fatalf("nobody is disconnected: %+v", r.Stats)
+					t.Fatalf("no connection was closed as stalled: %+v", r.Stats)
 				}
 			}
 			if held < 0 {
-				t.Skip("this machine is too slow to look before the first is disconnected")
+				t.Skip("this machine is too slow to measure before the first disconnect")
 			}
-			t.Logf("%d bytes held for each", held)
+			t.Logf("%d bytes held per connection", held)
 			// On top come what a connection costs, and a share for the noise of a heap. A second copy would double it.
 			if most := tt.most + 32<<10 + tt.most/16; held > most {
-				t.Errorf("%d bytes held for each, want at most %d", held, most)
+				t.Errorf("got %d bytes held per connection, want at most %d", held, most)
 			}
 			for _, c := range conns {
 				c.waitClosed()
 			}
-			r := to.waitFor("all are gone and counted", func(st sp.Stats) bool { return st.Pipes == 0 && st.Stall == strangers })
+			r := to.waitFor("all connections are closed and counted", func(st sp.Stats) bool { return st.Pipes == 0 && st.Stall == strangers })
 			if r.Stats.MessagesIn != 0 || r.Stats.TooLarge != 0 {
-				t.Errorf("%+v", r.Stats)
+				t.Errorf("got %+v, want no MessagesIn or TooLarge", r.Stats)
 			}
 			to.checkLogRate(r)
 			to.waitForBaseline(base)
@@ -151,7 +151,7 @@ func TestTricklingPeerIsDisconnected(t *testing.T) {
 				honest = connect(t, to, address(0))
 				_ = greet(honest, to)
 				tries++
-				return to.waitFor("it is counted", func(st sp.Stats) bool { return uint64(st.Pipes)+st.Stall == tries }).Stats.Pipes == 1
+				return to.waitFor("the handshake is counted", func(st sp.Stats) bool { return uint64(st.Pipes)+st.Stall == tries }).Stats.Pipes == 1
 			})
 			base := to.settle()
 			began := time.Now()
@@ -164,15 +164,15 @@ func TestTricklingPeerIsDisconnected(t *testing.T) {
 			}
 			c.trickle(tt.drip, tt.pause)
 			if d := time.Since(began); d < timeout {
-				t.Errorf("disconnected after %v, want %v", d, timeout)
+				t.Errorf("disconnected after %v, want at least %v", d, timeout)
 			} else {
 				t.Logf("disconnected after %v", d)
 			}
-			r := to.waitFor("it is gone and counted", func(st sp.Stats) bool {
+			r := to.waitFor("the connection is closed and counted", func(st sp.Stats) bool {
 				return st.Pipes == 1 && st.Pending == 0 && st.Stall == tries
 			})
 			if failed := r.Stats.HandshakeFailed; failed != 0 && tt.begin != nil || failed != tries && tt.begin == nil {
-				t.Errorf("%+v", r.Stats)
+				t.Errorf("got %+v, want HandshakeFailed to count only the stalled handshakes", r.Stats)
 			}
 			to.checkLogRate(r)
 			to.waitForBaseline(base)
@@ -180,7 +180,7 @@ func TestTricklingPeerIsDisconnected(t *testing.T) {
 			// A silent connection is not a stalled one.
 			before := to.look().Stats.MessagesIn
 			honest.send(frame([]byte("hello")))
-			to.waitFor("the honest peer is heard", func(st sp.Stats) bool { return st.MessagesIn == before+1 })
+			to.waitFor("the honest peer's message arrives", func(st sp.Stats) bool { return st.MessagesIn == before+1 })
 		})
 	}
 }

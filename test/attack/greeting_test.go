@@ -41,17 +41,17 @@ func TestGarbageGreetings(t *testing.T) {
 				_, _ = io.WriteString(c, tt.greeting) // it may be cut off in the middle of it
 				c.waitClosed()
 			}
-			r := to.waitFor("all are gone and counted", func(st sp.Stats) bool {
+			r := to.waitFor("all connections are closed and counted", func(st sp.Stats) bool {
 				return st.Pending == 0 && st.HandshakeFailed == strangers
 			})
 			if st := r.Stats; st.Accepted != 0 || st.MessagesIn != 0 || st.Stall != 0 {
-				t.Errorf("%+v", st)
+				t.Errorf("got %+v, want no Accepted, MessagesIn or Stall", st)
 			}
 			to.checkLogRate(r)
 			to.waitForBaseline(base)
 			c := connectAndGreet(t, to, address(0))
 			c.send(request(1, []byte("hello")))
-			to.waitFor("an honest peer is let in", func(st sp.Stats) bool { return st.MessagesOut == 1 })
+			to.waitFor("an honest peer gets a reply", func(st sp.Stats) bool { return st.MessagesOut == 1 })
 		})
 	}
 }

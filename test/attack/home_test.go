@@ -76,7 +76,7 @@ func TestHomeCannotReadRelayedTraffic(t *testing.T) {
 	w.start("home", nodeSpec{Bind: bind, Advertise: p.Addr().String()})
 	from, to := w.start("from", nodeSpec{Leaf: cluster.LeafAlways}), w.start("to", nodeSpec{Leaf: cluster.LeafAlways})
 	if s := from.do(cmdSend, "to", soon); s.Error != "" || len(to.look().Heard) != 1 {
-		t.Fatalf("%+v; heard %q", s, to.look().Heard)
+		t.Fatalf("Send = %+v, received %q; want no error and one message", s, to.look().Heard)
 	}
 
 	p.mu.Lock()
@@ -86,7 +86,7 @@ func TestHomeCannotReadRelayedTraffic(t *testing.T) {
 	for i := range p.received {
 		received := p.received[i].String()
 		if strings.Contains(received+p.sent[i].String(), "for to only") {
-			t.Error("the message has passed the home in the clear")
+			t.Error("the message passed through the home in plaintext")
 		}
 		if !strings.HasPrefix(received, splice) {
 			continue
@@ -96,6 +96,6 @@ func TestHomeCannotReadRelayedTraffic(t *testing.T) {
 			slices.ContainsFunc(p.sent, func(sent *harness.Buffer) bool { return sent.String() == session })
 	}
 	if !passedOn {
-		t.Error("the home has passed on no TLS session unchanged")
+		t.Error("the home relayed no TLS session unchanged")
 	}
 }

@@ -50,7 +50,7 @@ func TestIdleConnections(t *testing.T) {
 						case tt.puller:
 							s.send(frame([]byte("hello")))
 						case !s.answered(1):
-							t.Error("not answered")
+							t.Error("the request got no reply")
 						}
 					}
 				})
@@ -66,7 +66,7 @@ func TestIdleConnections(t *testing.T) {
 			if t.Failed() {
 				return
 			}
-			to.waitFor("all are in", func(st sp.Stats) bool {
+			to.waitFor("all connections have delivered their message", func(st sp.Stats) bool {
 				return st.Pipes == strangers && st.Handling == 0 && st.MessagesIn == strangers
 			})
 			r := to.settle()
@@ -75,7 +75,7 @@ func TestIdleConnections(t *testing.T) {
 				time.Since(began).Round(time.Millisecond), heap, stack, (r.RSS-base.RSS)/strangers,
 				float64(r.Goroutines-base.Goroutines)/strangers)
 			if heap+stack > 64<<10 {
-				t.Errorf("%d bytes for an idle connection", heap+stack)
+				t.Errorf("got %d bytes per idle connection, want at most 64 KiB", heap+stack)
 			}
 			before := to.look()
 			time.Sleep(300 * time.Millisecond) // the measurement's length

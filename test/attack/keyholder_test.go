@@ -89,7 +89,7 @@ func TestGossipKeyAloneCannotForge(t *testing.T) {
 			defer c.Close()
 			cfg := &tls.Config{InsecureSkipVerify: true, NextProtos: []string{"parley/" + cluster.KeyID(w.key)}}
 			if err := tls.Client(c, cfg).Handshake(); err == nil {
-				t.Error("it was let in")
+				t.Error("the handshake succeeded without a certificate")
 			}
 			_, _ = io.Copy(io.Discard, c)
 		}, func(s *nodeStats) *uint64 { return &s.Gossip.Strangers.ForeignStreams }, nil},
@@ -128,15 +128,15 @@ func TestForgedDeath(t *testing.T) {
 					g := &s.Gossip
 					g.Rejected.Address, g.Repairs, g.RejoinAttempts, g.RejoinSuccesses, g.Strangers.Pending = 0, 0, 0, 0, 0
 				}})
-			r := victim.wait("it asks again", func(r nodeReport) bool { return r.Stats.Gossip.Asked > 1 })
+			r := victim.wait("a second liveness check", func(r nodeReport) bool { return r.Stats.Gossip.Asked > 1 })
 			if !reflect.DeepEqual(r.Members, before) {
-				t.Errorf("%+v became\n%+v", before, r.Members)
+				t.Errorf("members changed from %+v to\n%+v", before, r.Members)
 			}
 			if s := victim.do(cmdSend, "honest", soon); s.Error != "" {
 				t.Error(s.Error)
 			}
 			if got := honest.look().Heard; len(got) != 1 {
-				t.Errorf("honest heard %q", got)
+				t.Errorf("honest received %q, want one message", got)
 			}
 		})
 	}
@@ -162,7 +162,7 @@ func TestReflection(t *testing.T) {
 	}
 	_ = bystander.SetReadDeadline(time.Now().Add(100 * time.Millisecond)) // all was refused before
 	if n, from, err := bystander.ReadFrom(make([]byte, 2000)); err == nil {
-		t.Errorf("%d bytes came from %v", n, from)
+		t.Errorf("the bystander got %d bytes from %v, want none", n, from)
 	}
 }
 

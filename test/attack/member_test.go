@@ -148,11 +148,11 @@ func TestMemberCannotFloodBystander(t *testing.T) {
 		says func(start uint64, record []byte, at netip.AddrPort) []byte
 	}{
 		{"records", 0, func(_ uint64, record []byte, _ netip.AddrPort) []byte { return parleyFrame(frameRecord, record) }},
-		{"questions whether a node lives", answers, func(start uint64, record []byte, _ netip.AddrPort) []byte {
+		{"liveness queries", answers, func(start uint64, record []byte, _ netip.AddrPort) []byte {
 			text := binary.BigEndian.AppendUint64(binary.BigEndian.AppendUint64(nil, start), instance)
 			return parleyFrame(frameAsk, m.question(frameAsk, 1, append(text, record...)))
 		}},
-		{"questions for services", 0, func(start uint64, record []byte, _ netip.AddrPort) []byte {
+		{"service queries", 0, func(start uint64, record []byte, _ netip.AddrPort) []byte {
 			q := codec.ServiceQuery{Token: start, Owner: instance, From: "mallory", FromInstance: start}
 			text, err := q.Append(nil)
 			if err != nil {
@@ -194,7 +194,7 @@ func TestMemberCannotFloodBystander(t *testing.T) {
 			sum, took := <-got, time.Since(began)
 			t.Logf("the bystander got %d bytes in %v", sum, took)
 			if sum > burst+int(float64(tt.most)*took.Seconds()) || sum == 0 && tt.most > 0 {
-				t.Errorf("the bystander got %d bytes in %v", sum, took)
+				t.Errorf("the bystander got %d bytes in %v, want %d bytes/s at most after the burst, and some if that is not 0", sum, took, tt.most)
 			}
 		})
 	}
@@ -247,7 +247,7 @@ func TestForgedSenderIsRejected(t *testing.T) {
 				t.Fatal(err)
 			}
 			if r, err := codec.ParseReply(answer, codec.MaxBody); err != nil || r.Status != codec.StatusUnproven {
-				t.Errorf("%+v, %v", r, err)
+				t.Errorf("got reply %+v, %v; want StatusUnproven", r, err)
 			}
 		}, func(s *nodeStats) *uint64 { return &s.Request.Unproven }, func(s *nodeStats) {
 			connections(s)
@@ -286,7 +286,7 @@ func TestForgedSenderIsRejected(t *testing.T) {
 func takeAddress(t *testing.T, at string) net.Listener {
 	there, err := net.Listen("tcp", at)
 	if errors.Is(err, syscall.EADDRINUSE) {
-		t.Skip("another process has got the port")
+		t.Skip("another process has taken the port")
 	}
 	if err != nil {
 		t.Fatal(err)
@@ -325,13 +325,13 @@ func TestWrongNodeAtTheAddress(t *testing.T) {
 			go passMailboxDials(takeAddress(t, at), hostport(there.URL()))
 			t.Cleanup(func() {
 				if s := there.Stats(); s.MessagesIn > 0 {
-					t.Errorf("it got a message: %+v", s)
+					t.Errorf("the impostor received a message: %+v", s)
 				}
 				_ = there.Close()
 			})
 			return func() bool { s := there.Stats(); return s.Accepted+s.HandshakeFailed > 0 }
 		},
-		"somebody who says nothing": func(t *testing.T, _ *securedCluster, at string) func() bool {
+		"a silent listener": func(t *testing.T, _ *securedCluster, at string) func() bool {
 			there := takeAddress(t, at)
 			_ = there.(*net.TCPListener).SetDeadline(time.Now().Add(soon))
 			return func() bool {
@@ -353,9 +353,9 @@ func TestWrongNodeAtTheAddress(t *testing.T) {
 			s := victim.do(cmdSend, "honest", 2*time.Second)
 			t.Log(s.Error)
 			if s.Outcome != unicast.NotDelivered.String() {
-				t.Errorf("%+v", s)
+				t.Errorf("Send = %+v, want NotDelivered", s)
 			}
-			victim.eventually("it was asked", asked, func() any { return s })
+			victim.eventually("the sender connected to the impostor", asked, func() any { return s })
 		})
 	}
 }
@@ -378,10 +378,10 @@ func TestInvalidCertificatesAreRejected(t *testing.T) {
 	}
 	time.Sleep(time.Until(late.Leaf.NotAfter.Add(time.Second))) // it has to expire
 	for name, cfg := range map[string]*tls.Config{
-		"none":                 {InsecureSkipVerify: true},
-		"of another authority": show(foreign.identity("honest", identity.Leaf{})),
-		"expired":              {InsecureSkipVerify: true, Certificates: []tls.Certificate{late}},
-		"revoked":              show(w.identity("outcast", identity.Leaf{})),
+		"none":            {InsecureSkipVerify: true},
+		"from another CA": show(foreign.identity("honest", identity.Leaf{})),
+		"expired":         {InsecureSkipVerify: true, Certificates: []tls.Certificate{late}},
+		"revoked":         show(w.identity("outcast", identity.Leaf{})),
 	} {
 		knock := func(addr, protocol string) func(testing.TB) {
 			return func(t testing.TB) {

@@ -40,7 +40,7 @@ func TestMuteConnections(t *testing.T) {
 				return st.Pending == tt.most && int(st.Refused) == strangers-tt.most
 			})
 			if more := r.Goroutines - base.Goroutines; more > tt.most+16 {
-				t.Errorf("%d goroutines more than before", more)
+				t.Errorf("got %d additional goroutines, want at most %d", more, tt.most+16)
 			}
 			if tt.addresses == 1 {
 				_ = connectAndGreet(t, to, address(1)).Close()

@@ -42,7 +42,7 @@ func askForPort(t *testing.T, addr string, instance uint64, port uint16) byte {
 	_, _ = io.ReadFull(c, answer)
 	if answer[0] != portAccepted {
 		if rest, err := io.ReadAll(c); len(rest) > 0 || err != nil {
-			t.Errorf("after the refusal of port %d: %q, %v", port, rest, err)
+			t.Errorf("read after port %d was refused = %q, %v; want a clean EOF", port, rest, err)
 		}
 	}
 	return answer[0]
@@ -115,7 +115,7 @@ func checkPorts(t *testing.T, a *harness.Agent, secured bool) {
 		}
 	}
 	if got := askForPort(t, a.Addr, instance+1, offered); got != portHungUp {
-		t.Errorf("for another instance the answer is %d", got)
+		t.Errorf("got answer %d for another instance, want portHungUp", got)
 	}
 	offer.Kill()
 	a.Until("the port of a killed command is closed", func() bool { return askForPort(t, a.Addr, instance, offered) == portNotShared })

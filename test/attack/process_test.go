@@ -133,7 +133,7 @@ func (p *target) waitForBaseline(base report) {
 	p.t.Helper()
 	const slack = 512 << 10 // tables that have grown
 	var r report
-	p.eventually("all is as it was before", func() bool {
+	p.eventually("resource usage returns to the baseline", func() bool {
 		r = p.settle()
 		st := r.Stats
 		return st.Pipes == base.Stats.Pipes && st.Pending == 0 && r.Goroutines <= base.Goroutines &&
@@ -153,7 +153,7 @@ func (p *target) checkLogRate(r report) {
 	}
 	for what, n := range r.Lines {
 		if most := 1 + int(r.Age/time.Second); n > most {
-			p.t.Errorf("%d lines %q in %v", n, what, r.Age)
+			p.t.Errorf("got %d log lines %q in %v, want at most one per second", n, what, r.Age)
 		}
 	}
 }

@@ -27,8 +27,8 @@ func TestReaderThatStops(t *testing.T) {
 		tls   bool
 		pause time.Duration // between the bytes read; 0 reads none
 	}{
-		{"at once", false, 0},
-		{"almost", false, 50 * time.Millisecond},
+		{"reads nothing", false, 0},
+		{"reads slowly", false, 50 * time.Millisecond},
 		{"over TLS", true, 0},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
@@ -68,19 +68,19 @@ func TestReaderThatStops(t *testing.T) {
 					held = r.Heap - base.Heap // at last without what was garbage at once
 				}
 				if time.Since(began) > soon {
-					t.Fatalf("nobody is disconnected: %+v", to.look().Stats)
+					t.Fatalf("no connection was closed as stalled: %+v", to.look().Stats)
 				}
 				time.Sleep(200 * time.Millisecond)
 			}
-			t.Logf("%.1f MiB held for each", float64(held)/strangers/(1<<20))
+			t.Logf("%.1f MiB held per connection", float64(held)/strangers/(1<<20))
 			if held > strangers*(queue+inFlight*answer+1<<20) {
-				t.Errorf("%d bytes held", held)
+				t.Errorf("got %d bytes held, want no more than the queues and in-flight replies", held)
 			}
-			r := to.waitFor("all are gone and counted", func(st sp.Stats) bool {
+			r := to.waitFor("all connections are closed and counted", func(st sp.Stats) bool {
 				return st.Pipes == 1 && st.Stall == strangers && st.RepliesLost >= strangers
 			})
 			if d := time.Since(began); d < timeout {
-				t.Errorf("all are gone after %v", d)
+				t.Errorf("all connections were closed after %v, want at least %v", d, timeout)
 			}
 			honest.check("during")
 			to.checkLogRate(r)

@@ -146,11 +146,11 @@ func TestReplay(t *testing.T) {
 	}
 	for _, port := range []string{":25", ":26"} {
 		do(honest, cmdAdvertise, "mail", port)
-		victim.wait("it knows where honest's mail is", func(r nodeReport) bool { return mailAt(r) == "tls+tcp://"+address(0)+port })
+		victim.wait("honest's mail service is listed", func(r nodeReport) bool { return mailAt(r) == "tls+tcp://"+address(0)+port })
 	}
 	do(honest, cmdBroadcast, "once")
 	do(guest, cmdLeave)
-	before := victim.wait("it has heard everything", func(r nodeReport) bool {
+	before := victim.wait("the broadcast and the leave have arrived", func(r nodeReport) bool {
 		return len(r.Heard) == 1 && slices.ContainsFunc(r.Members, func(m cluster.Member) bool { return m.Status == cluster.Left })
 	})
 
@@ -158,20 +158,20 @@ func TestReplay(t *testing.T) {
 	packets, streams := slices.Clone(r.packets), len(r.streams)
 	r.mu.Unlock()
 	if len(packets) < 10 || streams == 0 {
-		t.Fatalf("only %d packets and %d streams passed", len(packets), streams)
+		t.Fatalf("recorded %d packets and %d streams, want at least 10 and 1", len(packets), streams)
 	}
 	for range 3 {
 		sendPackets(t, r.to, packets...)
 	}
 	had := before.Stats.Gossip.Rejected.Unsigned
-	victim.wait("it has looked at all of them", func(now nodeReport) bool {
+	victim.wait("all replayed packets are processed", func(now nodeReport) bool {
 		sendPackets(t, r.to, sealed(sealer(t, w.key), labeled(w.name, goodbye)))
 		return now.Stats.Gossip.Rejected.Unsigned > had
 	})
 	do(honest, cmdBroadcast, "twice")
-	after := victim.wait("it hears what is new", func(r nodeReport) bool { return len(r.Heard) > 1 })
+	after := victim.wait("a new broadcast arrives", func(r nodeReport) bool { return len(r.Heard) > 1 })
 	if !reflect.DeepEqual(before.Members, after.Members) || len(after.Heard) != 2 {
-		t.Errorf("%d packets changed\n%+v\nto\n%+v %q", len(packets), before.Members, after.Members, after.Heard)
+		t.Errorf("replaying %d packets changed the state from\n%+v\nto\n%+v %q", len(packets), before.Members, after.Members, after.Heard)
 	}
 
 	closed()
@@ -195,7 +195,7 @@ func TestReplay(t *testing.T) {
 		case !bytes.HasPrefix(s.Bytes(), []byte{dialBack}):
 			refused++
 		case answered > 0:
-			t.Errorf("the copy of a dial back has got %d bytes", answered)
+			t.Errorf("a replayed dial-back got %d bytes, want 0", answered)
 		}
 	}
 	last := victim.wait("the streams are refused", func(now nodeReport) bool { return strangers(now) == refused })

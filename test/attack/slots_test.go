@@ -49,7 +49,7 @@ func TestConnectionSlots(t *testing.T) {
 		t.Errorf("%d connections over MaxPipes", n)
 	}
 	if st := to.look().Stats; st.Pipes != slots || st.Accepted != slots || st.Refused != 10 {
-		t.Errorf("%+v", st)
+		t.Errorf("got %+v, want all slots in use and 10 refusals", st)
 	}
 
 	// Those who are in are served, and whoever leaves makes room.
@@ -61,7 +61,7 @@ func TestConnectionSlots(t *testing.T) {
 	_ = in[0].Close()
 	to.waitFor("one has left", func(st sp.Stats) bool { return st.Pipes == slots-1 })
 	if c := connect(t, to, address(20)); !c.admitted(to) {
-		t.Error("no room after one has left")
+		t.Error("no slot is free after a connection closed")
 	} else {
 		in = append(in, c)
 	}
