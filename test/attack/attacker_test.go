@@ -14,16 +14,16 @@ import (
 	"time"
 )
 
-// Protocol numbers as they are on the wire.
+// These are the SP protocol numbers on the wire.
 const (
 	protoReq  = 0x30
 	protoPush = 0x50
 )
 
-// address is the attacker's nth address, of which the loopback network has many.
+// address returns the nth loopback address, counting from 127.0.0.1.
 func address(n int) string { return fmt.Sprintf("127.0.0.%d", 1+n) }
 
-// needAddresses skips the test where the loopback network has one address only.
+// needAddresses skips the test if the host has only one loopback address.
 func needAddresses(t testing.TB) {
 	t.Helper()
 	ln, err := net.Listen("tcp", address(1)+":0")
@@ -33,13 +33,12 @@ func needAddresses(t testing.TB) {
 	_ = ln.Close()
 }
 
-// dial connects from one of the attacker's addresses.
 func dial(to *target, from string) (net.Conn, error) {
 	d := net.Dialer{Timeout: soon, LocalAddr: &net.TCPAddr{IP: net.ParseIP(from)}}
 	return d.Dial("tcp", hostport(to.url()))
 }
 
-// connect is dial for one connection, which ends with the test at last.
+// connect dials the target and closes the connection when the test finishes.
 func connect(t testing.TB, to *target, from string) *rawConn {
 	t.Helper()
 	c, err := dial(to, from)
@@ -50,7 +49,7 @@ func connect(t testing.TB, to *target, from string) *rawConn {
 	return &rawConn{c, c.(*net.TCPConn), t}
 }
 
-// connectAndGreet connects and shakes hands, as a peer that the target wants.
+// connectAndGreet connects and completes the TLS and SP handshakes.
 func connectAndGreet(t testing.TB, to *target, from string) *rawConn {
 	t.Helper()
 	c := connect(t, to, from)
@@ -63,7 +62,7 @@ func connectAndGreet(t testing.TB, to *target, from string) *rawConn {
 	return c
 }
 
-// startTLS shakes hands as TLS clients do, if the target wants that.
+// startTLS performs the client handshake if the target uses TLS.
 func (c *rawConn) startTLS(to *target) error {
 	if to.hello.Cert == nil {
 		return nil
@@ -80,8 +79,7 @@ func (c *rawConn) startTLS(to *target) error {
 	return over.Handshake()
 }
 
-// greet exchanges SP's greetings. The target may still close the connection then, for
-// want of a place.
+// greet exchanges SP greetings. The target may still close the connection afterwards if it has no free slot.
 func greet(c net.Conn, to *target) error {
 	proto := uint16(protoReq)
 	if to.puller {
@@ -108,10 +106,10 @@ func request(id uint32, body []byte) []byte {
 	return frame(append(binary.BigEndian.AppendUint32(nil, id|1<<31), body...))
 }
 
-// rawConn is one connection of the attacker.
+// A rawConn is a client connection on which a test writes arbitrary bytes.
 type rawConn struct {
 	net.Conn
-	tcp *net.TCPConn // the same, or what is under its TLS
+	tcp *net.TCPConn // Conn itself, or the connection under its TLS
 	t   testing.TB
 }
 
@@ -122,7 +120,7 @@ func (c *rawConn) send(b []byte) {
 	}
 }
 
-// waitClosed waits until the target has ended the connection.
+// waitClosed waits until the target closes the connection.
 func (c *rawConn) waitClosed() {
 	c.t.Helper()
 	_ = c.SetReadDeadline(time.Now().Add(soon))
@@ -131,8 +129,7 @@ func (c *rawConn) waitClosed() {
 	}
 }
 
-// trickle sends the bytes one by one until the target ends the connection, which it
-// should do before there are no more.
+// trickle sends b one byte at a time and fails the test unless the target closes the connection before the last byte.
 func (c *rawConn) trickle(b []byte, pause time.Duration) {
 	c.t.Helper()
 	ended := make(chan struct{})
@@ -159,14 +156,11 @@ func (c *rawConn) trickle(b []byte, pause time.Duration) {
 	c.t.Errorf("the target accepted all %d bytes, want a disconnect", len(b))
 }
 
-// reset closes the connection the hard way.
 func (c *rawConn) reset() {
 	_ = c.tcp.SetLinger(0)
 	_ = c.tcp.Close()
 }
 
-// readGreeting waits for the target's greeting, ours being sent, and reports whether it
-// came.
 func (c *rawConn) readGreeting() bool {
 	_ = c.SetReadDeadline(time.Now().Add(soon))
 	_, err := io.ReadFull(c, make([]byte, 8))

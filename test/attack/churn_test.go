@@ -10,7 +10,7 @@ import (
 	"github.com/parley-mesh/parley/sp"
 )
 
-// Strangers come and go, each in its own way; nothing of them stays.
+// Clients connect and disconnect at every stage of the protocol.
 func TestConnectionChurnLeaksNothing(t *testing.T) {
 	testwait.LongOnly(t)
 	t.Parallel()
@@ -33,14 +33,14 @@ func churn(t *testing.T, tls bool, strangers int) {
 		func(t *testing.T, to *target) { connect(t, to, address(0)).reset() },
 		func(t *testing.T, to *target) { _ = connectAndGreet(t, to, address(0)).Close() },
 		func(t *testing.T, to *target) { connectAndGreet(t, to, address(0)).reset() },
-		func(t *testing.T, to *target) { // asks and is answered
+		func(t *testing.T, to *target) { // completes a request
 			c := connectAndGreet(t, to, address(0))
 			if !c.answered(1) {
 				t.Error("the request got no reply")
 			}
 			_ = c.Close()
 		},
-		func(t *testing.T, to *target) { // asks and does not wait
+		func(t *testing.T, to *target) { // resets without waiting for the reply
 			c := connectAndGreet(t, to, address(0))
 			c.send(request(1, make([]byte, 10<<10)))
 			c.reset()
@@ -55,7 +55,7 @@ func churn(t *testing.T, tls bool, strangers int) {
 			c.send(append(request(1, nil), append(length(500<<10), make([]byte, 200<<10)...)...))
 			c.reset()
 		},
-		func(t *testing.T, to *target) { // ends in good order in the middle of a body
+		func(t *testing.T, to *target) { // half-closes in the middle of a body
 			c := connectAndGreet(t, to, address(0))
 			c.send(append(length(100), 1, 2, 3))
 			_ = c.Conn.(interface{ CloseWrite() error }).CloseWrite()
@@ -67,7 +67,7 @@ func churn(t *testing.T, tls bool, strangers int) {
 			c.send(greeting(protoReq)[:4])
 			_ = c.Close()
 		},
-		func(t *testing.T, to *target) { // half of what TLS begins with
+		func(t *testing.T, to *target) { // part of a ClientHello
 			c := connect(t, to, address(0))
 			c.send(clientHello(t)[:100])
 			c.reset()

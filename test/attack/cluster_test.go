@@ -23,16 +23,16 @@ import (
 	"github.com/parley-mesh/parley/unicast"
 )
 
-// securedCluster is a secured cluster whose nodes are processes. An attacker gets what it is said to have.
+// A securedCluster runs each node in a separate process and issues the credentials that a test gives to its attacker.
 type securedCluster struct {
 	t         testing.TB
 	name      string
 	authority *identity.Authority
-	key       []byte // of gossip
+	key       []byte // gossip key
 	dir       string
-	profile   cluster.Profile // default LAN: Local lists a node as failed that stands still for 3 s
+	profile   cluster.Profile // defaults to LAN, because Local marks a node as failed after a 3 s stall
 	nodes     []*node
-	elsewhere netip.AddrPort // where an attacker would like to have messages sent
+	elsewhere netip.AddrPort // the address to which an attacker tries to redirect traffic
 }
 
 func newCluster(t testing.TB) *securedCluster {
@@ -54,7 +54,7 @@ func (w *securedCluster) pair() (victim, honest *node) {
 	return victim, w.start("honest", nodeSpec{})
 }
 
-// issue makes the directory of a node.
+// issue creates the identity directory of a node and returns its path.
 func (w *securedCluster) issue(name string, leaf identity.Leaf) string {
 	w.t.Helper()
 	dir := filepath.Join(w.dir, name)
@@ -72,7 +72,7 @@ func (w *securedCluster) write(name, file, text string) {
 	}
 }
 
-// identity is a certificate in the hands of an attacker.
+// identity issues and loads a certificate for an attacker.
 func (w *securedCluster) identity(name string, leaf identity.Leaf) *identity.Identity {
 	w.t.Helper()
 	id, err := identity.Load(w.issue(name, leaf))
@@ -82,14 +82,13 @@ func (w *securedCluster) identity(name string, leaf identity.Leaf) *identity.Ide
 	return id
 }
 
-// node is a node in a process of its own.
 type node struct {
 	*process
 	name           string
-	initialMembers []cluster.Member // since the first attack; see bear
+	initialMembers []cluster.Member // the members before the first attack; see withstand
 }
 
-// start starts a node, has it join the first one, and waits until all know all.
+// start starts a node, joins it to the first node, and waits until every node lists all others.
 func (w *securedCluster) start(name string, spec nodeSpec) *node {
 	w.t.Helper()
 	if spec.Dir == "" {
@@ -141,7 +140,7 @@ func (n *node) wait(what string, ok func(nodeReport) bool) (r nodeReport) {
 	return r
 }
 
-// service is where a node offers one, as HOST:PORT.
+// service returns the HOST:PORT at which n offers the named service.
 func (n *node) service(name string) string {
 	n.t.Helper()
 	for _, m := range n.look().Members {
@@ -153,21 +152,20 @@ func (n *node) service(name string) string {
 	return ""
 }
 
-// attack is one that a node has to bear.
 type attack struct {
 	name    string
 	run     func(t testing.TB)
-	counter func(*nodeStats) *uint64 // it has to move
-	ignore  func(*nodeStats)         // sets to zero what may move, too; nil: nothing may
+	counter func(*nodeStats) *uint64 // selects the counter that must increase
+	ignore  func(*nodeStats)         // zeroes other counters that may change; nil if none may
 }
 
-// withstand shows that an attack moves nothing at a node but a counter. What the node believes of others is compared with
-// what it believed before the first one, so that an effect that comes late is seen at the next.
+// withstand checks that an attack changes nothing on n except a counter. It compares the member list with the list
+// before the first attack, so that the next call detects a delayed effect.
 func (n *node) withstand(t *testing.T, a attack) {
 	t.Run(a.name, func(t *testing.T) {
 		defer func(t testing.TB) { n.t = t }(n.t)
 		n.t = t
-		// A late packet or a slow probe moves counters, too, but not each time.
+		// Retry, because a late packet or a slow probe occasionally changes other counters.
 		var before, after nodeStats
 		for range 3 {
 			if before, after = n.withstandOnce(t, a); before == after {
@@ -178,7 +176,7 @@ func (n *node) withstand(t *testing.T, a attack) {
 	})
 }
 
-// withstandOnce returns the counters that must not move, before and after the attack.
+// withstandOnce returns the counters that must not change, from before and after the attack.
 func (n *node) withstandOnce(t *testing.T, a attack) (nodeStats, nodeStats) {
 	before := n.look()
 	if n.initialMembers == nil {
@@ -198,9 +196,9 @@ func (n *node) withstandOnce(t *testing.T, a attack) (nodeStats, nodeStats) {
 	}, func() any { return after.Stats })
 	for _, r := range []*nodeReport{&before, &after} {
 		*a.counter(&r.Stats) = 0
-		r.Stats.Gossip.HealthScore = 0 // the machine's
+		r.Stats.Gossip.HealthScore = 0 // depends on the machine's load
 		for _, listener := range []*sp.Stats{&r.Stats.Rep, &r.Stats.Pull} {
-			listener.Pipes, listener.Pending = 0, 0 // connections of the attack before this one may be ending
+			listener.Pipes, listener.Pending = 0, 0 // the previous attack's connections may still be closing
 		}
 		if a.ignore != nil {
 			a.ignore(&r.Stats)
@@ -212,7 +210,7 @@ func (n *node) withstandOnce(t *testing.T, a attack) (nodeStats, nodeStats) {
 	return before.Stats, after.Stats
 }
 
-// dialGossip opens a stream of gossip with a certificate.
+// dialGossip opens a gossip stream with the certificate in cfg.
 func dialGossip(t testing.TB, to *node, cfg *tls.Config) *tls.Conn {
 	t.Helper()
 	c, err := net.DialTimeout("tcp", to.addr(), soon)
@@ -230,8 +228,8 @@ func dialGossip(t testing.TB, to *node, cfg *tls.Config) *tls.Conn {
 	return over
 }
 
-// fetchRecords returns what a node gossips of itself and of others. A certificate is the simplest way to
-// it; whoever has the key finds the same in every packet.
+// fetchRecords returns the records that a node gossips, by node name. It uses a certificate for simplicity; a holder
+// of the gossip key could read the same records from packets.
 func (w *securedCluster) fetchRecords(from *node, id *identity.Identity) map[string]record {
 	w.t.Helper()
 	c := dialGossip(w.t, from, id.TLS())

@@ -9,8 +9,8 @@ import (
 	"github.com/parley-mesh/parley/internal/testutil/testwait"
 )
 
-// The target has no descriptors left. It serves those it has, waits for better
-// times without turning in circles, and takes the next when they come.
+// A target that runs out of file descriptors keeps serving its connections, does not spin, and accepts again once
+// descriptors are free.
 func TestNoDescriptorsLeft(t *testing.T) {
 	testwait.LongOnly(t)
 	t.Parallel()
@@ -21,7 +21,7 @@ func TestNoDescriptorsLeft(t *testing.T) {
 	base := to.settle()
 
 	var conns []*rawConn
-	for range strangers { // those that are not accepted wait in the system's queue
+	for range strangers { // connections that are not accepted wait in the listen backlog
 		c := connect(t, to, address(0))
 		c.send(greeting(protoReq))
 		conns = append(conns, c)
@@ -36,12 +36,12 @@ func TestNoDescriptorsLeft(t *testing.T) {
 	}
 	honest.check("without descriptors")
 
-	// An endless loop would take the seconds that it lasts. The honest peer is quiet
-	// meanwhile.
+	// A busy loop would use CPU time for the whole interval. Stop the honest peer so that the target has no other
+	// work.
 	honest.quit()
 	before := to.look()
 	const exhausted = time.Second
-	time.Sleep(exhausted) // the measurement's length
+	time.Sleep(exhausted) // measurement interval
 	r = to.look()
 	if spent := r.CPU - before.CPU; spent > exhausted/5 {
 		t.Errorf("the idle target used %v of CPU time in %v", spent, r.Age-before.Age)

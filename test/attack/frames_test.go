@@ -10,14 +10,13 @@ import (
 	"github.com/parley-mesh/parley/sp"
 )
 
-// Limits of the targets in this file. What one connection may make a target hold is
-// a message and a little.
+// One connection may make a target hold one message of up to limit bytes, plus a little read-ahead.
 const (
 	limit = 4 << 20
 	ahead = 64 << 10
 )
 
-// A length over the limit ends the connection before anything is made of it.
+// A length over the limit closes the connection before the body is allocated.
 func TestOversizedLengthClosesConnection(t *testing.T) {
 	t.Parallel()
 	for _, tt := range []struct {
@@ -29,7 +28,7 @@ func TestOversizedLengthClosesConnection(t *testing.T) {
 		{"2^64-1", true, 1<<64 - 1},
 		{"limit+1", true, limit + 1},
 		{"2^62 for a request", false, 1 << 62},
-		{"limit+1 for a request", false, limit + 8*4 + 1}, // with the longest header there is
+		{"limit+1 for a request", false, limit + 8*4 + 1}, // allows for the longest possible header
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			t.Parallel()
@@ -54,7 +53,7 @@ func TestOversizedLengthClosesConnection(t *testing.T) {
 	}
 }
 
-// A length is only a claim, and what follows it, however much, is held once.
+// An announced length alone allocates little memory, and the target holds only one copy of a partial body.
 func TestLengthWithoutABody(t *testing.T) {
 	t.Parallel()
 	const strangers = 10
@@ -63,7 +62,7 @@ func TestLengthWithoutABody(t *testing.T) {
 		name  string
 		limit int
 		sent  []byte
-		most  int64 // bytes held for each, beside what a connection costs
+		most  int64 // bytes held per connection, excluding its fixed cost
 	}{
 		{"half a length", limit, length(limit)[:4], ahead},
 		{"no body", limit, claim(limit, 0), 2 * ahead},
@@ -74,7 +73,7 @@ func TestLengthWithoutABody(t *testing.T) {
 		t.Run(tt.name, func(t *testing.T) {
 			t.Parallel()
 			to := newTarget(t, targetSpec{Puller: true, MaxMessage: tt.limit, StallTimeout: 2 * time.Second})
-			_ = connectAndGreet(t, to, address(0)).Close() // what is made once is made now
+			_ = connectAndGreet(t, to, address(0)).Close() // triggers one-time allocations
 			to.waitFor("the warm-up connection is closed", func(st sp.Stats) bool { return st.Accepted == 1 && st.Pipes == 0 })
 			base := to.settle()
 			began := time.Now()
@@ -93,7 +92,7 @@ func TestLengthWithoutABody(t *testing.T) {
 				}
 				// A body that grows during the collections leaves its smaller buffer in a pool, where it would count.
 				if r.Allocated-before.Allocated < ahead {
-					held = (r.Heap - base.Heap) / strangers // at last all has arrived
+					held = (r.Heap - base.Heap) / strangers // the last sample includes all the data
 				}
 				time.Sleep(300 * time.Millisecond)
 				if time.Since(began) > soon {
@@ -104,7 +103,8 @@ func TestLengthWithoutABody(t *testing.T) {
 				t.Skip("this machine is too slow to measure before the first disconnect")
 			}
 			t.Logf("%d bytes held per connection", held)
-			// On top come what a connection costs, and a share for the noise of a heap. A second copy would double it.
+			// Allow for the fixed cost of a connection and for heap noise. A second copy of the body would double the
+			// result.
 			if most := tt.most + 32<<10 + tt.most/16; held > most {
 				t.Errorf("got %d bytes held per connection, want at most %d", held, most)
 			}
@@ -121,14 +121,13 @@ func TestLengthWithoutABody(t *testing.T) {
 	}
 }
 
-// A peer that drips is disconnected like one that stops.
 func TestTricklingPeerIsDisconnected(t *testing.T) {
 	testwait.LongOnly(t)
 	t.Parallel()
 	const timeout = time.Second
 	for _, tt := range []struct {
 		name  string
-		begin []byte // sent at once after the handshake; nil is no handshake
+		begin []byte // sent right after the handshake; nil skips the handshake
 		drip  []byte
 		pause time.Duration
 	}{
@@ -177,7 +176,7 @@ func TestTricklingPeerIsDisconnected(t *testing.T) {
 			to.checkLogRate(r)
 			to.waitForBaseline(base)
 
-			// A silent connection is not a stalled one.
+			// An idle connection does not count as stalled.
 			before := to.look().Stats.MessagesIn
 			honest.send(frame([]byte("hello")))
 			to.waitFor("the honest peer's message arrives", func(st sp.Stats) bool { return st.MessagesIn == before+1 })

@@ -18,10 +18,9 @@ import (
 	"github.com/parley-mesh/parley/codec"
 )
 
-// This file writes gossip as an attacker does that has read the sources: memberlist's messages,
-// and the seal that nodes put around them.
+// This file builds raw gossip for the tests: memberlist's messages and the encryption that nodes wrap them in.
 
-// Kinds of memberlist's messages, the first byte of each.
+// The first byte of a memberlist message is its kind.
 const (
 	kindPing         = 0
 	kindIndirectPing = 1
@@ -34,10 +33,10 @@ const (
 	kindCompress     = 9
 	kindEncrypt      = 10
 	kindLabel        = 244
-	kindSealed       = 0xa1 // ours
+	kindSealed       = 0xa1 // added by Parley
 )
 
-// Kinds of our own messages in memberlist's kindUser, behind the version, 1.
+// Parley's frames travel in kindUser messages. The frame kind follows the version byte, 1.
 const (
 	frameGossip     = 1
 	frameGoodbye    = 3
@@ -47,13 +46,13 @@ const (
 	frameGuestQuery = 10
 )
 
-// lastIncarnation is one that nothing can follow.
+// lastIncarnation is the highest incarnation number, so no later message can refute it.
 const lastIncarnation = math.MaxUint32
 
-// versions is what a node says of the protocols that it speaks.
+// versions is the protocol version list that a node announces.
 var versions = []byte{1, 5, 2, 0, 0, 0}
 
-// field is one of a message in msgpack.
+// A field is a key and value of a msgpack message.
 type field struct {
 	name  string
 	value any
@@ -75,13 +74,13 @@ func message(kind byte, fields ...field) []byte {
 	return b
 }
 
-// alive says that the node whose metadata that is lives at addr.
+// alive builds a message that announces a node at addr.
 func alive(key string, addr netip.AddrPort, meta, versions []byte) []byte {
 	return message(kindAlive, field{"Incarnation", lastIncarnation}, field{"Node", key}, field{"Addr", addr.Addr().AsSlice()},
 		field{"Port", int(addr.Port())}, field{"Meta", meta}, field{"Vsn", versions})
 }
 
-// gone says that a node is suspected or dead, or that it left when it says so itself.
+// gone builds a suspect or dead message. A dead message from the node itself means that it left.
 func gone(kind byte, key, from string) []byte {
 	return message(kind, field{"Incarnation", lastIncarnation}, field{"Node", key}, field{"From", from})
 }
@@ -102,7 +101,7 @@ func labeled(label string, b []byte) []byte {
 	return slices.Concat([]byte{kindLabel, byte(len(label))}, []byte(label), b)
 }
 
-// sealer returns what nodes encrypt packets with that have a gossip key.
+// sealer derives the packet cipher from a gossip key.
 func sealer(t testing.TB, secret []byte) cipher.AEAD {
 	t.Helper()
 	key, err := hkdf.Key(sha256.New, secret, nil, "parley gossip packets 1", 32)
@@ -122,17 +121,17 @@ func sealer(t testing.TB, secret []byte) cipher.AEAD {
 
 func sealed(aead cipher.AEAD, b []byte) []byte { return aead.Seal([]byte{kindSealed}, nil, b, nil) }
 
-// record is what a node says of itself, with its signature.
+// A record is a node's signed description of itself.
 type record struct {
 	raw  []byte
 	addr netip.AddrPort
 	meta codec.Metadata
 }
 
-// key is what memberlist calls it.
+// key returns the node's name in memberlist.
 func (r record) key() string { return fmt.Sprintf("%s~%016x", r.meta.Name, r.meta.Instance) }
 
-// findRecords returns the records that are somewhere in b, as memberlist writes metadata.
+// findRecords scans b for records that are encoded as memberlist metadata.
 func findRecords(b []byte) (found []record) {
 	for i := 3; i < len(b); i++ {
 		size := 0
@@ -157,7 +156,7 @@ func findRecords(b []byte) (found []record) {
 	return found
 }
 
-// sendPackets sends packets from a socket of its own.
+// sendPackets sends packets from a new UDP socket.
 func sendPackets(t testing.TB, to string, packets ...[]byte) {
 	t.Helper()
 	conn, err := net.Dial("udp", to)
@@ -166,6 +165,6 @@ func sendPackets(t testing.TB, to string, packets ...[]byte) {
 	}
 	defer conn.Close()
 	for _, b := range packets {
-		_, _ = conn.Write(b) // a refusal would be of an earlier one
+		_, _ = conn.Write(b) // an error would refer to an earlier packet
 	}
 }

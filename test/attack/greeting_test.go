@@ -15,8 +15,7 @@ import (
 	"github.com/parley-mesh/parley/sp"
 )
 
-// What does not begin as an SP peer of the right protocol is refused at once, is
-// counted, and cannot fill the log.
+// A connection without a valid SP greeting is closed immediately and counted, and cannot flood the log.
 func TestGarbageGreetings(t *testing.T) {
 	t.Parallel()
 	for _, tt := range []struct{ name, greeting string }{
@@ -38,7 +37,7 @@ func TestGarbageGreetings(t *testing.T) {
 			base := to.settle()
 			for range strangers {
 				c := connect(t, to, address(0))
-				_, _ = io.WriteString(c, tt.greeting) // it may be cut off in the middle of it
+				_, _ = io.WriteString(c, tt.greeting) // the target may close the connection during the write
 				c.waitClosed()
 			}
 			r := to.waitFor("all connections are closed and counted", func(st sp.Stats) bool {
@@ -56,7 +55,6 @@ func TestGarbageGreetings(t *testing.T) {
 	}
 }
 
-// clientHello is how a TLS client begins.
 func clientHello(t *testing.T) []byte {
 	t.Helper()
 	here, there := net.Pipe()

@@ -17,11 +17,11 @@ import (
 	"github.com/parley-mesh/parley/test/tools/harness"
 )
 
-// tap stands before a node's gossip port, and records all that the node receives and sends over TCP.
+// A tap is a TCP proxy in front of a node's gossip port that records both directions.
 type tap struct {
 	net.Listener
 	mu             sync.Mutex
-	received, sent []*harness.Buffer // of each connection
+	received, sent []*harness.Buffer // one buffer per connection
 }
 
 func newTap(t *testing.T, to string) *tap {
@@ -32,7 +32,7 @@ func newTap(t *testing.T, to string) *tap {
 	}
 	p := &tap{Listener: ln}
 	var running sync.WaitGroup
-	t.Cleanup(func() { // after the nodes have ended, and with them the connections
+	t.Cleanup(func() { // runs after the nodes have exited and closed their connections
 		_ = ln.Close()
 		running.Wait()
 	})
@@ -67,7 +67,7 @@ func (p *tap) forward(outside net.Conn, to string) {
 	})
 }
 
-// Between two leaves a home passes on the very ciphertext that it gets, so TLS does not end there.
+// A home relays the ciphertext between two leaves unchanged, so it does not terminate TLS.
 func TestHomeCannotReadRelayedTraffic(t *testing.T) {
 	t.Parallel()
 	w := newCluster(t)

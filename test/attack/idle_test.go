@@ -12,7 +12,7 @@ import (
 	"github.com/parley-mesh/parley/sp"
 )
 
-// What an idle connection that has carried a message costs a listener.
+// This test measures a listener's memory per idle connection, after each has carried one message.
 func TestIdleConnections(t *testing.T) {
 	testwait.LongOnly(t)
 	t.Parallel()
@@ -78,7 +78,7 @@ func TestIdleConnections(t *testing.T) {
 				t.Errorf("got %d bytes per idle connection, want at most 64 KiB", heap+stack)
 			}
 			before := to.look()
-			time.Sleep(300 * time.Millisecond) // the measurement's length
+			time.Sleep(300 * time.Millisecond) // measurement interval
 			r = to.look()
 			t.Logf("%v of CPU time in %v", r.CPU-before.CPU, r.Age-before.Age)
 		})

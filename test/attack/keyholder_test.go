@@ -20,7 +20,7 @@ import (
 	"github.com/parley-mesh/parley/internal/testutil/testwait"
 )
 
-// keyHolder has the key of gossip, and no certificate.
+// A keyHolder is an attacker with the gossip key but no certificate.
 type keyHolder struct {
 	*securedCluster
 	aead cipher.AEAD
@@ -34,11 +34,11 @@ func (k *keyHolder) sender(to *node, messages ...[]byte) func(testing.TB) {
 	return func(t testing.TB) { sendPackets(t, to.addr(), packets...) }
 }
 
-// goodbye is one that nobody has signed. It is always refused, and so tells when what was sent before it has been
-// looked at.
+// goodbye is an unsigned leave message. A node always rejects and counts it, which shows that earlier packets have
+// been processed.
 var goodbye = parleyFrame(frameGoodbye, []byte{0, 0, 0, 0, 0, 0, 0, 1}, []byte("honest"))
 
-// An attacker that has the key of gossip, and no certificate, may say anything, and is not believed.
+// A node rejects forged gossip from an attacker that has the gossip key but no certificate.
 func TestGossipKeyAloneCannotForge(t *testing.T) {
 	t.Parallel()
 	w := newCluster(t)
@@ -98,8 +98,8 @@ func TestGossipKeyAloneCannotForge(t *testing.T) {
 	}
 }
 
-// An attacker that has the key says that a node is dead or has left, and can never be contradicted in
-// memberlist. The node is asked, and stays where it is.
+// An attacker with the gossip key reports a node as dead or left, with an incarnation that memberlist cannot refute.
+// The victim checks the node directly and keeps it as a member.
 func TestForgedDeath(t *testing.T) {
 	t.Parallel()
 	for _, tt := range []struct {
@@ -124,7 +124,7 @@ func TestForgedDeath(t *testing.T) {
 			k := &keyHolder{w, sealer(t, w.key)}
 			before := victim.look().Members
 			victim.withstand(t, attack{"at first", k.sender(victim, tt.does(w, known)...), func(s *nodeStats) *uint64 { return &s.Gossip.Asked },
-				func(s *nodeStats) { // a state exchange follows a passed check
+				func(s *nodeStats) { // a state exchange follows a successful check
 					g := &s.Gossip
 					g.Rejected.Address, g.Repairs, g.RejoinAttempts, g.RejoinSuccesses, g.Strangers.Pending = 0, 0, 0, 0, 0
 				}})
@@ -142,7 +142,8 @@ func TestForgedDeath(t *testing.T) {
 	}
 }
 
-// An attacker that has the key asks in somebody's name, who gets none of the answers. They are several times as long.
+// An attacker with the gossip key sends pings with a bystander's address. The bystander must get no replies, which
+// would be several times larger.
 func TestReflection(t *testing.T) {
 	testwait.LongOnly(t)
 	t.Parallel()
@@ -160,16 +161,16 @@ func TestReflection(t *testing.T) {
 	} {
 		victim.withstand(t, a)
 	}
-	_ = bystander.SetReadDeadline(time.Now().Add(100 * time.Millisecond)) // all was refused before
+	_ = bystander.SetReadDeadline(time.Now().Add(100 * time.Millisecond)) // all packets have already been rejected
 	if n, from, err := bystander.ReadFrom(make([]byte, 2000)); err == nil {
 		t.Errorf("the bystander got %d bytes from %v, want none", n, from)
 	}
 }
 
-// listenBystander is a bystander: a socket that has nothing to do with any of it.
+// listenBystander opens a UDP socket that is not part of the cluster.
 func listenBystander(t testing.TB) (*net.UDPConn, netip.AddrPort) {
 	t.Helper()
-	addr := netip.MustParseAddrPort(freeport.Addr(t)) // no ended node had it, so no stray gossip comes
+	addr := netip.MustParseAddrPort(freeport.Addr(t)) // no earlier node used this port, so no stray gossip arrives
 	c, err := net.ListenUDP("udp", net.UDPAddrFromAddrPort(addr))
 	if err != nil {
 		t.Fatal(err)

@@ -1,13 +1,11 @@
 //go:build integration
 
-// Package attack shows from outside the process what is promised about strangers, and about
-// members that mean harm: README.md says which attack is where.
+// Package attack tests, from outside the process, Parley's guarantees against unauthenticated peers and malicious
+// members. README.md maps each attack to its test.
 //
-// The target is this test's own binary, started again: a listener of package sp (see
-// targetSpec), or a node with a certificate (see nodeSpec). It tells on request how it fares:
-// its Stats, goroutines, memory, and what it believes of others. Where the question is what
-// others notice, a third process asks it questions all the while and measures how long the
-// answers take.
+// The target is this test binary, re-executed as an sp listener (see targetSpec) or as a node with a certificate (see
+// nodeSpec). On request it reports its Stats, goroutines, memory and member list. To measure the effect on other
+// clients, a third process continuously sends requests and records their latency.
 package attack
 
 import (

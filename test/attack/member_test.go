@@ -28,7 +28,7 @@ import (
 	"github.com/parley-mesh/parley/unicast"
 )
 
-// member is an attacker with the certificate of a node, which is called mallory, and the key.
+// A member is an attacker with the gossip key and a valid certificate for the node name mallory.
 type member struct {
 	keyHolder
 	id *identity.Identity
@@ -39,7 +39,7 @@ func newMember(w *securedCluster) *member {
 	return &member{keyHolder{w, sealer(w.t, w.key)}, w.identity("mallory", identity.Leaf{})}
 }
 
-// record is what says that mallory is what the metadata says, with its good signature.
+// record returns a node record with the given metadata and mallory's valid signature.
 func (m *member) record(addr netip.AddrPort, stamp uint64, meta any) []byte {
 	m.t.Helper()
 	r := codec.Record{Addr: addr, Stamp: stamp}
@@ -64,7 +64,7 @@ func (m *member) announce(to *node, name string, meta any) func(testing.TB) {
 	return m.sender(to, alive(name+"~0000000000000001", m.elsewhere, m.record(m.elsewhere, 1, meta), versions))
 }
 
-// stream says something over a stream of gossip, and waits until the node ends it.
+// stream returns an attack that writes to a gossip stream and waits until the node closes it.
 func (m *member) stream(to *node, said ...[]byte) func(testing.TB) {
 	return func(t testing.TB) {
 		c := dialGossip(t, to, m.id.TLS())
@@ -75,7 +75,7 @@ func (m *member) stream(to *node, said ...[]byte) func(testing.TB) {
 	}
 }
 
-// An attacker that has a certificate is a member, and only itself.
+// A node rejects impersonation and malformed gossip even from a member with a valid certificate.
 func TestForgedGossipFromMemberIsRejected(t *testing.T) {
 	t.Parallel()
 	w := newCluster(t)
@@ -111,7 +111,7 @@ func TestForgedGossipFromMemberIsRejected(t *testing.T) {
 	}
 }
 
-// question is one that mallory has signed.
+// question returns a query signed by mallory.
 func (m *member) question(kind byte, number uint64, text []byte) []byte {
 	m.t.Helper()
 	signed := binary.BigEndian.AppendUint64([]byte{kind}, number)
@@ -122,19 +122,19 @@ func (m *member) question(kind byte, number uint64, text []byte) []byte {
 	return slices.Concat(signed[1:], binary.BigEndian.AppendUint16(nil, uint16(len(seal))), seal, text)
 }
 
-// A member announces many instances at a bystander's address. All together get the packets of one. Liveness checks
-// use TCP; cluster.TestChecksOfOneNameAreLimited counts those.
+// A member announces many instances at a bystander's address. Together they cause no more packets than one instance.
+// Liveness checks use TCP; cluster.TestChecksOfOneNameAreLimited counts those.
 func TestMemberCannotFloodBystander(t *testing.T) {
 	testwait.LongOnly(t)
 	t.Parallel()
 	const (
-		answers = 25 * 1 << 10 // one each 40 ms
-		burst   = 8 << 10      // eight of them at once
+		answers = 25 * 1 << 10 // bytes per second: one reply every 40 ms
+		burst   = 8 << 10      // eight replies
 	)
 	w := newCluster(t)
-	w.profile = cluster.Local // the silence below outlasts the pauses of this profile
+	w.profile = cluster.Local // the silence below is longer than this profile's intervals
 	victim, _ := w.pair()
-	for i := range 20 { // more than there is room for in its metadata
+	for i := range 20 { // more services than fit in the metadata
 		if s := victim.do(cmdAdvertise, fmt.Sprint("service-", i), ":1"); s.Error != "" {
 			t.Fatal(s.Error)
 		}
@@ -144,7 +144,7 @@ func TestMemberCannotFloodBystander(t *testing.T) {
 	latest := codec.Metadata{Name: "mallory", Instance: 1, Epoch: 2}
 	for _, tt := range []struct {
 		name string
-		most int // bytes a second; 0: no packet is expected
+		most int // bytes per second; 0 if no packet is expected
 		says func(start uint64, record []byte, at netip.AddrPort) []byte
 	}{
 		{"records", 0, func(_ uint64, record []byte, _ netip.AddrPort) []byte { return parleyFrame(frameRecord, record) }},
@@ -174,7 +174,7 @@ func TestMemberCannotFloodBystander(t *testing.T) {
 			go func() {
 				sum, b := 0, make([]byte, 2000)
 				for {
-					silence := time.Second // more than there is between two questions
+					silence := time.Second // longer than the interval between two queries
 					if sum == 0 && tt.most > 0 {
 						silence = soon
 					}
@@ -200,7 +200,6 @@ func TestMemberCannotFloodBystander(t *testing.T) {
 	}
 }
 
-// A member that offers its services at a third party's address has nobody sent there.
 func TestServiceAtThirdPartyAddressIsRejected(t *testing.T) {
 	t.Parallel()
 	w := newCluster(t)
@@ -219,7 +218,7 @@ func TestServiceAtThirdPartyAddressIsRejected(t *testing.T) {
 	}, func(s *nodeStats) *uint64 { return &s.Gossip.Services.Elsewhere }, nil})
 }
 
-// A member speaks to another one in the name of a third.
+// A member sends messages with another member's name as the sender.
 func TestForgedSenderIsRejected(t *testing.T) {
 	t.Parallel()
 	w := newCluster(t)
@@ -295,7 +294,7 @@ func takeAddress(t *testing.T, at string) net.Listener {
 	return there
 }
 
-// passMailboxDials connects whoever asks ln for a port to the mailbox, whichever instance is meant.
+// passMailboxDials forwards every port request on ln to mailbox, regardless of the requested instance.
 func passMailboxDials(ln net.Listener, mailbox string) {
 	for conn, err := ln.Accept(); err == nil; conn, err = ln.Accept() {
 		go func() {
@@ -312,7 +311,8 @@ func passMailboxDials(ln net.Listener, mailbox string) {
 	}
 }
 
-// Somebody takes the address of a node that has just died. It is asked, told nothing, and holds up nobody.
+// Another process takes the address of a node that has just died. The sender connects to it, sends no message, and
+// does not block.
 func TestWrongNodeAtTheAddress(t *testing.T) {
 	t.Parallel()
 	for name, listen := range map[string]func(t *testing.T, w *securedCluster, at string) (asked func() bool){
@@ -360,7 +360,7 @@ func TestWrongNodeAtTheAddress(t *testing.T) {
 	}
 }
 
-// Certificates that do not count are good for neither door of a node.
+// Both the gossip port and the message port reject invalid certificates.
 func TestInvalidCertificatesAreRejected(t *testing.T) {
 	t.Parallel()
 	w, foreign := newCluster(t), newCluster(t)
@@ -376,7 +376,7 @@ func TestInvalidCertificatesAreRejected(t *testing.T) {
 	show := func(id *identity.Identity) *tls.Config {
 		return &tls.Config{InsecureSkipVerify: true, GetClientCertificate: id.TLS().GetClientCertificate}
 	}
-	time.Sleep(time.Until(late.Leaf.NotAfter.Add(time.Second))) // it has to expire
+	time.Sleep(time.Until(late.Leaf.NotAfter.Add(time.Second))) // wait for the certificate to expire
 	for name, cfg := range map[string]*tls.Config{
 		"none":            {InsecureSkipVerify: true},
 		"from another CA": show(foreign.identity("honest", identity.Leaf{})),
@@ -398,7 +398,7 @@ func TestInvalidCertificatesAreRejected(t *testing.T) {
 				over := tls.Client(c, cfg)
 				if over.Handshake() == nil {
 					_, _ = over.Write(greeting(protoReq))
-					_, _ = over.Read(make([]byte, 1)) // it is told why, or nothing
+					_, _ = over.Read(make([]byte, 1)) // waits for an alert or a close
 				}
 			}
 		}

@@ -9,15 +9,15 @@ import (
 	"github.com/parley-mesh/parley/sp"
 )
 
-// Strangers connect and send nothing. They hold no more than the slots for handshakes,
-// and connected peers are still served. TestTricklingPeerIsDisconnected shows that handshakes time out.
+// Clients connect and send nothing. They occupy only the handshake slots, and connected peers are still served.
+// TestTricklingPeerIsDisconnected shows that handshakes time out.
 func TestMuteConnections(t *testing.T) {
 	t.Parallel()
 	const slots = 128
 	for _, tt := range []struct {
 		name      string
 		addresses int
-		most      int // handshakes at once
+		most      int // concurrent handshakes
 	}{
 		{"from one address", 1, slots / 2}, // the other half is for other networks
 		{"from thirty addresses", 30, slots},

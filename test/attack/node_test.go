@@ -20,29 +20,28 @@ import (
 	"github.com/parley-mesh/parley/unicast"
 )
 
-// nodeSpec is a node with a certificate, put together as a program would do it.
+// A nodeSpec configures a node process that has a certificate.
 type nodeSpec struct {
-	Dir       string // of its identity
-	Bind      string // default: a free port of loopback
+	Dir       string // identity directory
+	Bind      string // default: a free loopback port
 	Advertise string
-	Profile   cluster.Profile // that of its cluster
+	Profile   cluster.Profile
 	Leaf      cluster.LeafMode
-	Seed      string // whom it joins; "" for the first one
-	Asks      string // a node that it asks about a thousand times a second
+	Seed      string // address to join; "" for the first node
+	Asks      string // a node to send about 1,000 requests per second to
 }
 
-// nodeReport is what a node says of itself.
 type nodeReport struct {
 	Members    []cluster.Member
-	Heard      []string // what its program got: who said it, and what
+	Heard      []string // received messages: sender, topic and body
 	Stats      nodeStats
 	Goroutines int
-	Heap       int64 // bytes of objects; after settle those alive
-	RSS        int64 // bytes; -1 where it is not known
+	Heap       int64 // heap bytes; only live objects after settle
+	RSS        int64 // bytes; -1 if unknown
 	Lines      map[string]int
 }
 
-// nodeStats is all that a node counts, but for what it sends.
+// nodeStats holds a node's counters.
 type nodeStats struct {
 	Gossip              cluster.Stats
 	Send, Request, Push unicast.KindStats
@@ -50,18 +49,17 @@ type nodeStats struct {
 	Broadcast           broadcast.Stats
 }
 
-// Commands to a node, beside those to a target and to an asker. What follows is behind a space.
+// A node accepts these commands in addition to those of a target and an asker. Arguments follow after a space.
 const (
-	cmdAdvertise = "advertise" // a service and its URL
-	cmdSend      = "send"      // a node; the answer is a sent
-	cmdBroadcast = "broadcast" // a text
+	cmdAdvertise = "advertise" // takes a service and its URL
+	cmdSend      = "send"      // takes a node and a timeout; returns a sendResult
+	cmdBroadcast = "broadcast" // takes a text
 	cmdLeave     = "leave"
 )
 
-// sendResult is what became of a message.
 type sendResult struct{ Outcome, Error string }
 
-// runNode lives until standard input ends.
+// runNode runs until standard input is closed.
 func runNode(spec nodeSpec) error {
 	sys := openSystem()
 	lines := &lineCounter{lines: make(map[string]int)}
@@ -115,7 +113,7 @@ func runNode(spec nodeSpec) error {
 	}
 	report := func(settled bool) nodeReport {
 		if settled {
-			for range 3 { // pools keep what they have for two
+			for range 3 { // a sync.Pool keeps objects for two collections
 				runtime.GC()
 			}
 		}
@@ -167,10 +165,10 @@ func resultOf(err error) (s sendResult) {
 	return s
 }
 
-// topicProbe is of the requests that are not noted down.
+// Requests on topicProbe are not recorded.
 const topicProbe = "probe"
 
-// inbox is a program that notes down what it gets.
+// An inbox is a handler that records the messages it receives.
 type inbox struct {
 	mu    sync.Mutex
 	texts []string

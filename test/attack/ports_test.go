@@ -17,7 +17,7 @@ import (
 	"github.com/parley-mesh/parley/test/tools/harness"
 )
 
-// What a gossip port answers to a request for another port of its host.
+// A gossip port gives these answers to a request for another port on its host.
 const (
 	portHungUp    = 0
 	portAccepted  = 1
@@ -48,7 +48,7 @@ func askForPort(t *testing.T, addr string, instance uint64, port uint16) byte {
 	return answer[0]
 }
 
-// The gossip port leads to the mailbox and to names while they are offered, and to no other port of the host.
+// The gossip port forwards to the mailbox and to currently offered names, but to no other port on the host.
 func TestOnlySharedPortsAreOpen(t *testing.T) {
 	t.Parallel()
 	for name, secured := range map[string]bool{"secured": true, "insecure": false} {
@@ -94,7 +94,7 @@ func checkPorts(t *testing.T, a *harness.Agent, secured bool) {
 	defer other.Close()
 
 	exposed := byte(portNotShared)
-	if secured { // a bridge that authenticates its peers stands before the program
+	if secured { // an authenticating bridge is in front of the program
 		exposed = portAccepted
 	}
 	for what, c := range map[string]struct {

@@ -15,7 +15,7 @@ import (
 	"github.com/parley-mesh/parley/test/tools/harness"
 )
 
-// soon bounds what should take milliseconds, on a machine that is busy.
+// soon is the timeout for operations that should take milliseconds. It allows for a busy machine.
 const soon = testwait.Limit
 
 // never is a timeout that outlasts every wait of a test.
@@ -30,7 +30,7 @@ type process struct {
 	killed  bool
 }
 
-// spawn starts this binary in a role. The process must end well when the test does.
+// spawn starts this binary in a role. The process must exit successfully when the test finishes.
 func spawn(t testing.TB, role string, config any) *process {
 	t.Helper()
 	p := &process{t: t, answers: make(chan string, 1)}
@@ -78,7 +78,7 @@ func (p *process) call(cmd string, to any) {
 	p.answer(to)
 }
 
-// target is a listener in a process of its own.
+// A target is a listener in a separate process.
 type target struct {
 	*process
 	puller bool
@@ -104,7 +104,7 @@ func (p *target) settle() (r report) {
 	return r
 }
 
-// waitFor looks until the Stats are as they should be.
+// waitFor polls the target until its Stats satisfy ok.
 func (p *target) waitFor(what string, ok func(sp.Stats) bool) report {
 	p.t.Helper()
 	var r report
@@ -127,11 +127,10 @@ func (p *process) eventually(what string, ok func() bool, seen func() any) {
 	met = true
 }
 
-// waitForBaseline waits until nothing is left of what came after base but a little memory.
-// The pipes of base are still there.
+// waitForBaseline waits until connections, goroutines, files and heap have returned to the levels in base.
 func (p *target) waitForBaseline(base report) {
 	p.t.Helper()
-	const slack = 512 << 10 // tables that have grown
+	const slack = 512 << 10 // allows for tables that have grown
 	var r report
 	p.eventually("resource usage returns to the baseline", func() bool {
 		r = p.settle()
@@ -141,11 +140,10 @@ func (p *target) waitForBaseline(base report) {
 	}, func() any { return []report{base, r} })
 }
 
-// checkLogRate fails the test when a kind of line was logged more than once a
-// second, or when nothing was.
+// checkLogRate fails the test if nothing was logged, or if any message was logged more than once per second.
 func (p *target) checkLogRate(r report) {
 	p.t.Helper()
-	if len(r.Lines) == 0 { // a line is written after its counter has moved
+	if len(r.Lines) == 0 { // a line is logged after its counter is incremented
 		p.eventually("something is logged", func() bool {
 			r = p.look()
 			return len(r.Lines) > 0
@@ -158,7 +156,7 @@ func (p *target) checkLogRate(r report) {
 	}
 }
 
-// asker is an honest peer in a process of its own.
+// An asker is an honest peer in a separate process.
 type asker struct{ *process }
 
 func newAsker(t testing.TB, of *target) *asker {
@@ -166,8 +164,8 @@ func newAsker(t testing.TB, of *target) *asker {
 	return &asker{spawn(t, "asker", of.hello)}
 }
 
-// check returns what the asker has seen since it was last asked. What it sees must
-// be good enough whatever goes on beside it.
+// check returns the latencies since the previous call. It fails the test if a request failed or, in timed runs, was
+// too slow.
 func (p *asker) check(when string) latencies {
 	p.t.Helper()
 	var l latencies
@@ -182,12 +180,12 @@ func (p *asker) check(when string) latencies {
 	return l
 }
 
-// baseline is what the asker sees of the target when nothing else goes on.
+// baseline measures the latencies while the target is otherwise idle.
 func (p *asker) baseline() latencies {
 	p.t.Helper()
 	var l latencies
 	p.call(cmdTell, &l)
-	time.Sleep(testwait.Size(0, 300*time.Millisecond)) // the measurement's length
+	time.Sleep(testwait.Size(0, 300*time.Millisecond)) // measurement interval
 	return p.check("before")
 }
 

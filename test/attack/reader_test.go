@@ -10,13 +10,13 @@ import (
 	"github.com/parley-mesh/parley/sp"
 )
 
-// Peers ask for much and read nothing, or a byte now and then. They are cut off, and
-// until then hold what the Config lets them, while others are answered.
+// Peers request large replies and read them very slowly or not at all. The target disconnects them, limits their
+// memory as configured until then, and keeps serving others.
 func TestReaderThatStops(t *testing.T) {
 	t.Parallel()
 	const (
 		strangers = 4
-		questions = 200 // of each
+		questions = 200 // per connection
 		answer    = 1 << 20
 		queue     = 4 << 20
 		inFlight  = 4
@@ -65,7 +65,7 @@ func TestReaderThatStops(t *testing.T) {
 			var held int64
 			for to.look().Stats.Stall == 0 {
 				if r := to.settle(); r.Stats.Stall == 0 {
-					held = r.Heap - base.Heap // at last without what was garbage at once
+					held = r.Heap - base.Heap // the last sample excludes short-lived garbage
 				}
 				if time.Since(began) > soon {
 					t.Fatalf("no connection was closed as stalled: %+v", to.look().Stats)
@@ -84,14 +84,14 @@ func TestReaderThatStops(t *testing.T) {
 			}
 			honest.check("during")
 			to.checkLogRate(r)
-			to.waitForBaseline(base) // though the other ends are still open
+			to.waitForBaseline(base) // although the client ends are still open
 			hangUp()
 			honest.check("after")
 		})
 	}
 }
 
-// readSlowly reads a byte now and then, or none.
+// readSlowly reads one byte per pause, or nothing if pause is 0.
 func (c *rawConn) readSlowly(pause time.Duration, stop <-chan struct{}) {
 	if pause == 0 {
 		<-stop

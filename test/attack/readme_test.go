@@ -10,7 +10,7 @@ import (
 	"testing"
 )
 
-// The table in README.md names tests that exist, and all tests that there are here.
+// The table in README.md must list every test in this package, and only tests that exist.
 func TestReadme(t *testing.T) {
 	t.Parallel()
 	readme, err := os.ReadFile("README.md")
@@ -27,7 +27,7 @@ func TestReadme(t *testing.T) {
 		for _, quoted := range regexp.MustCompile("`([^`]+)`").FindAllStringSubmatch(line, -1) {
 			name := quoted[1]
 			if !strings.HasPrefix(name, "Test") {
-				dir = filepath.Join("..", "..", name) // of the tests after it
+				dir = filepath.Join("..", "..", name) // applies to the test names that follow
 				continue
 			}
 			if tests[dir] == nil {

@@ -17,9 +17,9 @@ import (
 	"github.com/parley-mesh/parley/internal/testutil/testwait"
 )
 
-// recordingProxy is an attacker on the way to a node. It passes everything on, and keeps a copy.
+// A recordingProxy forwards traffic to a node and keeps a copy.
 type recordingProxy struct {
-	udp, on *net.UDPConn // from others, to the node
+	udp, on *net.UDPConn // udp receives from peers; on sends to the node
 	tcp     net.Listener
 	to      string
 	open    []io.Closer
@@ -27,11 +27,11 @@ type recordingProxy struct {
 
 	mu      sync.Mutex
 	packets [][]byte
-	streams []*bytes.Buffer // what came to the node
+	streams []*bytes.Buffer // bytes sent to the node
 	conns   []net.Conn
 }
 
-// newRecordingProxy stands at the address where others believe the node to be that is at to.
+// newRecordingProxy listens on the node's advertised address, at, and forwards to its real address, to.
 func newRecordingProxy(at, to string) (r *recordingProxy, err error) {
 	road := &recordingProxy{to: to}
 	defer func() {
@@ -95,7 +95,7 @@ func (r *recordingProxy) forward(from net.Conn) {
 	_, _ = io.Copy(io.MultiWriter(on, copied), from)
 }
 
-// close returns when copies of all that passed are there.
+// close returns once the recording is complete.
 func (r *recordingProxy) close() {
 	for _, c := range r.open {
 		_ = c.Close()
@@ -108,7 +108,7 @@ func (r *recordingProxy) close() {
 	r.wg.Wait()
 }
 
-// Whoever can read and write on the way to a node repeats all that it has ever got.
+// An on-path attacker replays everything that a node has received.
 func TestReplay(t *testing.T) {
 	testwait.LongOnly(t)
 	t.Parallel()
@@ -118,7 +118,7 @@ func TestReplay(t *testing.T) {
 		victim *node
 		r      *recordingProxy
 	)
-	for try := 0; r == nil; try++ { // the port may be somebody else's at the other address
+	for try := 0; r == nil; try++ { // the port may be in use on the other address
 		w = newCluster(t)
 		victim = w.start("victim", nodeSpec{Advertise: address(1)})
 		at := netip.MustParseAddrPort(victim.addr())
@@ -188,7 +188,7 @@ func TestReplay(t *testing.T) {
 		_ = c.(*net.TCPConn).CloseWrite()
 		answered, _ := io.Copy(io.Discard, c)
 		_ = c.Close()
-		const dialBack = 0xb1 // it brings a token that nobody waits for any more, and no handshake
+		const dialBack = 0xb1 // carries an expired token and no handshake
 		const unicast = 0xb0  // a broadcast may have opened one; its handshake fails at the Messenger, not at the gossip port
 		switch {
 		case bytes.HasPrefix(s.Bytes(), []byte{unicast}):

@@ -13,8 +13,8 @@ import (
 	"github.com/parley-mesh/parley/sp"
 )
 
-// A listener keeps as many connections as it was told to. One network gets half of
-// the slots and no more, each of the others is sure of a sixteenth.
+// A listener accepts at most MaxPipes connections. One network gets at most half of the slots, and each further
+// network gets a sixteenth while slots remain.
 func TestConnectionSlots(t *testing.T) {
 	testwait.LongOnly(t)
 	t.Parallel()
@@ -52,7 +52,7 @@ func TestConnectionSlots(t *testing.T) {
 		t.Errorf("got %+v, want all slots in use and 10 refusals", st)
 	}
 
-	// Those who are in are served, and whoever leaves makes room.
+	// Admitted connections are served, and closing one frees a slot.
 	for i, c := range in {
 		if !c.answered(uint32(i)) {
 			t.Errorf("connection %d is not served", i)
@@ -72,7 +72,7 @@ func TestConnectionSlots(t *testing.T) {
 	to.waitForBaseline(base)
 }
 
-// admitted shakes hands and reports whether the target answers a request then.
+// admitted performs the handshake and reports whether the target then answers a request.
 func (c *rawConn) admitted(to *target) bool {
 	c.t.Helper()
 	return greet(c, to) == nil && c.answered(0)
