@@ -150,7 +150,7 @@ func (s *simulation) produce(running context.Context, timeout time.Duration) {
 			h.outcome = fault.Outcome
 		}
 		if err != nil && timeout > time.Minute {
-			s.violationLocked("a patient caller got an error: %v", err)
+			s.violationLocked("a caller with a long timeout got an error: %v", err)
 		}
 		s.mu.Unlock()
 		if err == nil {
