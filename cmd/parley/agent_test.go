@@ -65,7 +65,7 @@ func TestAgentLeaves(t *testing.T) {
 	}
 }
 
-func TestSecondSignalEndsAtOnce(t *testing.T) {
+func TestSecondSignalExitsImmediately(t *testing.T) {
 	t.Parallel()
 	for sig, code := range map[syscall.Signal]int{syscall.SIGINT: 130, syscall.SIGTERM: 143} {
 		t.Run(sig.String(), func(t *testing.T) {
@@ -102,7 +102,7 @@ func TestAgentIsKilled(t *testing.T) {
 	two.prints(`"again"`)
 }
 
-func TestAgentIsStopped(t *testing.T) {
+func TestSuspendedAgentFailsAndRecovers(t *testing.T) {
 	h := newHost(t)
 	one, two := h.pair()
 	one.suspend()
@@ -120,7 +120,7 @@ func TestAgentIsStopped(t *testing.T) {
 	two.prints(`"awake"`)
 }
 
-func TestHangup(t *testing.T) {
+func TestSIGHUPReloadsTheConfiguration(t *testing.T) {
 	h := newHost(t)
 	config := filepath.Join(h.dir, "parley.toml")
 	set := func(text string) {
@@ -252,7 +252,7 @@ func TestDefaultPortInUse(t *testing.T) {
 	}
 }
 
-func TestNameTaken(t *testing.T) {
+func TestNewerNodeTakesOverADuplicateName(t *testing.T) {
 	h := newHost(t)
 	one := h.agent("node1")
 	older := h.agent("twin", "--join", one.addr, "--socket", filepath.Join(h.dir, "older.sock"))
@@ -290,7 +290,7 @@ func TestSocketFlag(t *testing.T) {
 }
 
 // The reader of an agent's output may go away; the agent stays.
-func TestOutputIsClosed(t *testing.T) {
+func TestAgentSurvivesAClosedStdout(t *testing.T) {
 	h := newHost(t)
 	ready := filepath.Join(h.dir, "node1.ready")
 	r, w, err := os.Pipe()

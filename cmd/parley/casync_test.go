@@ -21,8 +21,8 @@ func (h *host) remove(path string) {
 	}
 }
 
-// follows runs the last command with that beginning which a failed or warning command has advised.
-func (h *host) follows(r result, beginning string) result {
+// runSuggested runs the last command with that beginning which a failed or warning command has advised.
+func (h *host) runSuggested(r result, beginning string) result {
 	h.t.Helper()
 	start := strings.LastIndex(r.err, `"parley `+beginning)
 	if start < 0 {
@@ -36,7 +36,7 @@ func (h *host) follows(r result, beginning string) result {
 	return followed
 }
 
-func (h *host) wants(text string, words ...string) {
+func (h *host) wantContains(text string, words ...string) {
 	h.t.Helper()
 	for _, word := range words {
 		if !strings.Contains(text, word) {
@@ -55,14 +55,14 @@ func TestPendingChangesAreMarkedUntilSync(t *testing.T) {
 	h.says(2, []string{"parley ca sync"}, "ca", "policy", noAgent, "policy.txt")
 
 	listed := h.do("ca", "list", "--join", one.addr)
-	h.wants(listed.out, "revoked; NOT IN FORCE")
-	h.wants(listed.err, "the policy, the revocation of alice")
+	h.wantContains(listed.out, "revoked; NOT IN FORCE")
+	h.wantContains(listed.err, "the policy, the revocation of alice")
 	h.says(0, []string{`"parley ca sync --context prod"`}, "ca", "list", "--context", "prod")
-	h.wants(h.must("ca", "list", "--json"), `"state":"revoked","pending":true`)
-	h.wants(h.must("ca", "policy", "--json"), `"pending":true`)
+	h.wantContains(h.must("ca", "list", "--json"), `"state":"revoked","pending":true`)
+	h.wantContains(h.must("ca", "policy", "--json"), `"pending":true`)
 	h.must("send", "--context", "stolen", "host1", "reading has published nothing")
 
-	h.wants(h.follows(listed, "ca sync").err, "the policy, the revocation of alice", "in effect at 1 of 1")
+	h.wantContains(h.runSuggested(listed, "ca sync").err, "the policy, the revocation of alice", "in effect at 1 of 1")
 	h.says(8, []string{"revoked"}, "send", "--context", "stolen", "host1", "hello")
 	if after := h.do("ca", "list"); after.err != "" || strings.Contains(after.out, "NOT IN FORCE") {
 		t.Errorf("after the sync: %s%s", after.out, after.err)
@@ -73,13 +73,13 @@ func TestSyncRestoresTheCAsCharter(t *testing.T) {
 	h := newHost(t)
 	one, _ := h.founded("host1")
 	h.invitation("alice")
-	const signed = ownAuthority + "/charter.signed"
+	const signed = defaultCADir + "/charter.signed"
 	h.script(signed, "damaged")
 	damaged := h.do("ca", "list")
 	h.remove(signed)
-	h.follows(damaged, "ca sync")
+	h.runSuggested(damaged, "ca sync")
 	h.script(signed, "")
-	h.follows(h.do("ca", "issue", "byfile"), "ca sync")
+	h.runSuggested(h.do("ca", "issue", "byfile"), "ca sync")
 
 	// The CA now has the charter without its gossip key.
 	h.must("ca", "issue", "byfile")
@@ -88,14 +88,14 @@ func TestSyncRestoresTheCAsCharter(t *testing.T) {
 	h.says(0, []string{"alice", "only from the directory"}, "ca", "list")
 }
 
-func TestSyncCuresAnAgentWithoutItsCharter(t *testing.T) {
-	for _, way := range []string{"agent", "join"} {
-		t.Run(way, func(t *testing.T) {
+func TestSyncRepairsAnAgentWithoutItsCharter(t *testing.T) {
+	for _, via := range []string{"agent", "join"} {
+		t.Run(via, func(t *testing.T) {
 			h := newHost(t)
 			h.runs("host1", "init", "--data-dir", "data", "host1").stop()
 			h.remove("data/identity/trust")
 			one := h.runs("host1", "agent", "--data-dir", "data")
-			flag := map[string]string{"agent": "--agent=host1", "join": "--join=" + one.addr}[way]
+			flag := map[string]string{"agent": "--agent=host1", "join": "--join=" + one.addr}[via]
 			h.says(0, []string{"in effect at 1 of 1"}, "ca", "sync", flag)
 			h.must("agent", "--setup", "--join", h.invitation("host2"))
 		})
@@ -121,14 +121,14 @@ func TestCAAuthenticatesItself(t *testing.T) {
 	h.fails(8, []string{"another cluster", "--ca"}, "ca", "list", "--ca", "other", "--join", one.addr)
 	h.must("ca", "init", "--dir", "namesake", "--cluster", filepath.Base(h.dir))
 	h.fails(8, []string{"--ca"}, "ca", "list", "--ca", "namesake", "--join", one.addr)
-	if f := h.finds("host1", "certificate_refused", "A command used a CA"); f.Result != doctor.Note {
+	if f := h.awaitFinding("host1", "certificate_refused", "A command used a CA"); f.Result != doctor.Note {
 		t.Errorf("the failed command is a fault of the cluster: %+v", f)
 	}
 
-	h.copy(ownAuthority, "old")
+	h.copy(defaultCADir, "old")
 	refusal := h.do("ca", "replace", "--join", one.addr, "new")
 	h.must("context", "add", "admin", "--join", strings.TrimSpace(h.must("ca", "invite", "--join", one.addr, "admin")))
-	h.wants(refusal.err, "--context")
+	h.wantContains(refusal.err, "--context")
 	h.must("ca", "replace", "--context", "admin", "new")
 	h.fails(8, []string{"replaced", "--ca"}, "ca", "revoke", "--ca", "old", "--join", one.addr, "laptop")
 	h.says(0, []string{"laptop is revoked"}, "ca", "revoke", "--ca", "new", "--join", one.addr, "laptop")

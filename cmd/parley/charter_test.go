@@ -9,8 +9,8 @@ import (
 	"testing"
 )
 
-// ownAuthority is where "parley init" puts that of a host.
-const ownAuthority = ".state/parley/ca"
+// defaultCADir is where "parley init" puts that of a host.
+const defaultCADir = ".state/parley/ca"
 
 // vanishedTemporaries matches the output of a cp that missed only temporary files, such as ".trust.123".
 var vanishedTemporaries = regexp.MustCompile(`^(cp: .*/\.[\w.-]+\.\d+\b.*: No such file or directory\n)+$`)
@@ -56,7 +56,7 @@ func TestPolicyIsPublishedByOneCommand(t *testing.T) {
 	h.must("send", "--context", "prod", "host1", "hello")
 }
 
-func TestAuthorityWithoutANetwork(t *testing.T) {
+func TestCAWithoutANetwork(t *testing.T) {
 	h := newHost(t)
 	h.must("init", "--setup", "--identity", "host1", "--bind", "127.0.0.1:1", "--seed", "127.0.0.1:1", "host1", "host2")
 	h.fails(1, []string{"whether it was used"}, "ca", "invite", "host2")
@@ -69,17 +69,17 @@ func TestAuthorityWithoutANetwork(t *testing.T) {
 		p.ends(2)
 	}
 	h.caLists("a .* invited", "b .* invited", "c .* invited", "d .* invited", "host2 .* revoked")
-	h.copy(ownAuthority+"/charter.signed", "host1")
+	h.copy(defaultCADir+"/charter.signed", "host1")
 	one := h.runs("host1", "agent", "--identity", "host1")
 	h.must("agent", "--setup", "--join", commands[0].out.String(), "--join", one.addr)
 }
 
-func TestReplaceTheAuthority(t *testing.T) {
+func TestReplaceTheCA(t *testing.T) {
 	h := newHost(t)
 	one, lines := h.founded("host1", "host2")
 	h.must("ca", "issue", "byfiles")
 	h.fails(1, []string{"lock out byfiles"}, "ca", "replace", "new", "--join", one.addr, "--identity", "byfiles")
-	h.copy(ownAuthority, "stolen")
+	h.copy(defaultCADir, "stolen")
 	h.says(0, []string{"replaced at 1 of 1", "now rejected: byfiles", "parley ca list"}, "ca", "replace", "new")
 	h.says(0, []string{"already", "replaced at 1 of 1"}, "ca", "replace", "new")
 	h.fails(8, []string{"has been replaced"}, "ca", "invite", "thief")

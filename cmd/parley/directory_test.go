@@ -25,8 +25,8 @@ var (
 	_ sp.Node = (*cluster.Node)(nil)
 )
 
-// names are the names of a cluster, as the agent of this host sees them.
-func (h *host) names(agent string) *admin.Directory {
+// directory are the names of a cluster, as the agent of this host sees them.
+func (h *host) directory(agent string) *admin.Directory {
 	h.t.Helper()
 	c := admin.New(filepath.Join(h.dir, "parley", agent+".sock"))
 	d, err := admin.OpenDirectory(h.t.Context(), c, func(s string) { h.t.Logf("directory of %s: %s", agent, s) })
@@ -48,15 +48,15 @@ func (h *host) lookup(d *admin.Directory, node, service string) (e codec.Endpoin
 	return e, err
 }
 
-// followed is what a follower sees at last.
-type followed struct {
+// providerWatch is what a follower sees at last.
+type providerWatch struct {
 	t    *testing.T
 	mu   sync.Mutex
 	last map[string]codec.Endpoint
 }
 
-func (h *host) follow(d sp.Directory, service string) *followed {
-	f := &followed{t: h.t}
+func (h *host) follow(d sp.Directory, service string) *providerWatch {
+	f := &providerWatch{t: h.t}
 	ctx, cancel := context.WithCancel(h.t.Context())
 	done := make(chan struct{})
 	go func() {
@@ -72,7 +72,7 @@ func (h *host) follow(d sp.Directory, service string) *followed {
 }
 
 // sees waits until exactly these nodes offer it, each as NODE=URL.
-func (f *followed) sees(want ...string) {
+func (f *providerWatch) sees(want ...string) {
 	f.t.Helper()
 	eventually(f.t, fmt.Sprintf("the providers are %q", want), func() bool {
 		f.mu.Lock()
@@ -87,10 +87,10 @@ func (f *followed) sees(want ...string) {
 	})
 }
 
-func TestNamesThroughAnAgent(t *testing.T) {
+func TestServiceDirectoryThroughAnAgent(t *testing.T) {
 	h := newHost(t)
 	one, two := h.pair()
-	d1, d2 := h.names("node1"), h.names("node2")
+	d1, d2 := h.directory("node1"), h.directory("node2")
 	if d1.BindHost() != "127.0.0.1" {
 		t.Errorf("services are to listen on %q", d1.BindHost())
 	}
@@ -120,7 +120,7 @@ func TestNamesThroughAnAgent(t *testing.T) {
 
 	// What somebody else on the node has is not to be had.
 	for _, service := range []string{"prices/pub", "unicast-rep"} {
-		err := h.names("node2").Advertise(service, ":5003")
+		err := h.directory("node2").Advertise(service, ":5003")
 		var f *api.Fault
 		if !errors.As(err, &f) || f.Code != api.CodeTaken || !strings.Contains(f.Message, "node2 already offers it at tcp://127.0.0.1:") {
 			t.Errorf("%s once more: %v", service, err)

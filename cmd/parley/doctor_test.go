@@ -16,7 +16,7 @@ import (
 
 // The checks themselves are tested in package doctor. A loaded machine can add
 // findings here, so the test looks only for those that it plants.
-func TestDoctorAndItsNeighbours(t *testing.T) {
+func TestDoctorTraceRTTAndTop(t *testing.T) {
 	const key, secret = "c2VjcmV0c2VjcmV0c2VjcmV0c2VjcmV0c2VjcmV0MTI=", "hunter2"
 	h := newHost(t)
 	h.installProgram()

@@ -47,8 +47,8 @@ func (h *host) awaitDiagnosis(agent, what string, accept func([]doctor.Finding) 
 	})
 }
 
-// finds waits for a finding with that code and with text in its title.
-func (h *host) finds(agent, code, text string) (found doctor.Finding) {
+// awaitFinding waits for a finding with that code and with text in its title.
+func (h *host) awaitFinding(agent, code, text string) (found doctor.Finding) {
 	h.t.Helper()
 	h.awaitDiagnosis(agent, "the finding "+code+": "+text, func(all []doctor.Finding) bool {
 		for _, f := range all {
@@ -62,8 +62,8 @@ func (h *host) finds(agent, code, text string) (found doctor.Finding) {
 	return found
 }
 
-// isCured waits until the doctor reports no fault at all, and no note with the title of f.
-func (h *host) isCured(agent string, f doctor.Finding) {
+// awaitResolved waits until the doctor reports no fault at all, and no note with the title of f.
+func (h *host) awaitResolved(agent string, f doctor.Finding) {
 	h.t.Helper()
 	h.awaitDiagnosis(agent, "the end of "+f.Title, func(all []doctor.Finding) bool {
 		for _, other := range all {
@@ -107,14 +107,14 @@ func TestAdviceForIssuers(t *testing.T) {
 	}
 	h.invited("node2", h.invitation("node2"))
 	h.invited("node3", h.invitation("node3"))
-	sole := h.finds("node1", "issuer", "node1 is the only issuer")
+	sole := h.awaitFinding("node1", "issuer", "node1 is the only issuer")
 	h.must("doctor", "--agent", "node1") // a note is no fault
 	h.runAdvice(sole)
-	h.isCured("node1", sole)
+	h.awaitResolved("node1", sole)
 
 	h.must("leave", "--agent", "node2")
 	one.stop()
-	none := h.finds("node3", "issuer", "No issuer is alive")
+	none := h.awaitFinding("node3", "issuer", "No issuer is alive")
 	h.runAdvice(none, "NAME", "node3")
 	h.awaitDiagnosis("node3", "an issuer is alive", func(all []doctor.Finding) bool { return !strings.Contains(fmt.Sprint(all), none.Title) })
 	h.invited("node4", h.invitation("node4"))
@@ -128,7 +128,7 @@ func TestAdviceForAClonedDisk(t *testing.T) {
 	h.copy("web1", "clone")
 	clone := h.invited("clone", invitation, "--socket", filepath.Join(h.dir, "clone.sock"))
 	original.ends(10)
-	f := h.finds("node1", "name_twice", "web1")
+	f := h.awaitFinding("node1", "name_twice", "web1")
 	if !strings.Contains(f.Why, "cloned") {
 		t.Errorf("the doctor does not give the cause: %s", f.Why)
 	}
@@ -142,7 +142,7 @@ func TestAdviceForAClonedDisk(t *testing.T) {
 	h.remove("clone")
 	h.invited("clone", h.runAdvice(f, "NEW-NAME", "web2"))
 	h.invited("web1", invitation)
-	h.isCured("node1", f)
+	h.awaitResolved("node1", f)
 	h.must("send", "--agent", "web2", "--wait", "web1", "hello")
 }
 
@@ -153,8 +153,8 @@ func TestAdviceForTwoMachinesWithOneHostName(t *testing.T) {
 	first := h.invited("first", invitation, "--name", "worker-1")
 	second := h.invited("second", invitation, "--name", "worker-1", "--socket", filepath.Join(h.dir, "second.sock"))
 	first.ends(10)
-	f := h.finds("node1", "name_twice", "worker-1")
-	h.wants(f.Why, "same host name")
+	f := h.awaitFinding("node1", "name_twice", "worker-1")
+	h.wantContains(f.Why, "same host name")
 	for _, n := range []*node{first, second} {
 		n.says("same host name")
 		n.says("--name NEW-NAME")
@@ -164,7 +164,7 @@ func TestAdviceForTwoMachinesWithOneHostName(t *testing.T) {
 	h.remove("second")
 	h.runs("second", append(argsOf(f.Command, "NEW-NAME", "worker-2", "INVITATION", invitation), "--data-dir", "second")...)
 	h.invited("first", invitation)
-	h.isCured("node1", f)
+	h.awaitResolved("node1", f)
 	h.must("send", "--agent", "worker-2", "--wait", "worker-1", "hello")
 }
 
@@ -176,7 +176,7 @@ func TestAdviceForACopiedCertificate(t *testing.T) {
 	h.copy("web1", "clone")
 	clone := h.runs("clone", "agent", "--identity", "clone", "--join", one.addr, "--socket", filepath.Join(h.dir, "clone.sock"))
 	original.ends(10)
-	f := h.finds("node1", "name_twice", "web1")
+	f := h.awaitFinding("node1", "name_twice", "web1")
 	original.says(f.Command)
 	clone.says(f.Command)
 
@@ -184,7 +184,7 @@ func TestAdviceForACopiedCertificate(t *testing.T) {
 	h.runAdvice(f, "NEW-NAME", "web2")
 	h.secured("web2", "--join", one.addr)
 	h.secured("web1", "--join", one.addr)
-	h.isCured("node1", f)
+	h.awaitResolved("node1", f)
 }
 
 func TestAdviceForARevokedNode(t *testing.T) {
@@ -192,10 +192,10 @@ func TestAdviceForARevokedNode(t *testing.T) {
 	h.founded("node1")
 	two := h.invited("node2", h.invitation("node2"))
 	h.must("ca", "revoke", "node2", "--agent", "node1")
-	f := h.finds("node1", "certificate_refused", "node2")
+	f := h.awaitFinding("node1", "certificate_refused", "node2")
 	two.stop()
 	h.invited("node2", h.runAdvice(f))
-	h.isCured("node1", f)
+	h.awaitResolved("node1", f)
 	h.must("send", "--agent", "node2", "--wait", "node1", "hello")
 }
 
@@ -213,10 +213,10 @@ func TestAdviceForAnInvitationThatWasUsedTwice(t *testing.T) {
 	h.must("agent", "--setup", "--data-dir", "thief", "--join", invitation, "--join", two.addr)
 	h.runs("node1", "init", "node1", "--join", two.addr)
 
-	f := h.finds("node1", "charter", "used twice")
+	f := h.awaitFinding("node1", "charter", "used twice")
 	h.remove("web")
 	h.invited("web", h.runAdvice(f))
-	h.isCured("node1", f)
+	h.awaitResolved("node1", f)
 }
 
 func TestAdviceForGoneNodes(t *testing.T) {
@@ -232,7 +232,7 @@ func TestAdviceForGoneNodes(t *testing.T) {
 		h.becomes(agent, "node3", "failed")
 		h.becomes(agent, "node4", "failed")
 	}
-	f := h.finds("node1", "node_failed", "node3 and node4")
+	f := h.awaitFinding("node1", "node_failed", "node3 and node4")
 	if !strings.Contains(f.Do, "on each node") {
 		t.Errorf("the advice does not cover node2: %s", f.Do)
 	}
@@ -240,8 +240,8 @@ func TestAdviceForGoneNodes(t *testing.T) {
 	for _, agent := range []string{"node1", "node2"} {
 		h.runAdvice(f, "--forget", "--forget --agent "+agent)
 	}
-	h.isCured("node1", f)
-	h.isCured("node2", f)
+	h.awaitResolved("node1", f)
+	h.awaitResolved("node2", f)
 }
 
 // forgetAdvice returns the command that forgets a failed node, which belongs in the text and must not be highlighted.
@@ -270,7 +270,7 @@ func TestAdviceForGoneNodesOfAPattern(t *testing.T) {
 		n.kill()
 	}
 	h.becomes("node1", "worker-db", "failed")
-	away := h.finds("node1", "leaf_away", "worker-1 and worker-2")
+	away := h.awaitFinding("node1", "leaf_away", "worker-1 and worker-2")
 	if strings.Contains(away.Do, "ca revoke") {
 		t.Errorf("the advice would bar the next machine with that host name: %s", away.Do)
 	}
@@ -278,11 +278,11 @@ func TestAdviceForGoneNodesOfAPattern(t *testing.T) {
 	if status := h.status("node1", "worker-db"); status != "failed" {
 		t.Fatalf("after %s, the failed server has the status %q", away.Command, status)
 	}
-	server := h.finds("node1", "node_failed", "worker-db")
-	h.wants(server.Do, "ca revoke")
+	server := h.awaitFinding("node1", "node_failed", "worker-db")
+	h.wantContains(server.Do, "ca revoke")
 	server.Command = forgetAdvice(t, server.Do, server.Command)
 	h.runAdvice(server)
-	h.isCured("node1", away)
+	h.awaitResolved("node1", away)
 	h.invited("recycled", invitation, "--name", "worker-1")
 }
 
@@ -293,25 +293,25 @@ func TestAdviceForPolicies(t *testing.T) {
 
 	h.identityFile("node2/identity", "policy", "node:* * *\n")
 	h.must("reload", "--agent", "node2")
-	drift := h.finds("node1", "policy_drift", "different policies")
+	drift := h.awaitFinding("node1", "policy_drift", "different policies")
 	h.script("policy.txt", "node:node1 * *\n")
 	h.runAdvice(drift, "FILE", "policy.txt")
-	h.isCured("node1", drift)
+	h.awaitResolved("node1", drift)
 
-	leftover := h.finds("node1", "policy_drift", "file in addition to the published policy")
+	leftover := h.awaitFinding("node1", "policy_drift", "file in addition to the published policy")
 	h.remove("node2/identity/policy")
 	two.stop()
 	h.invited("node2", invitations[0])
 	h.runAdvice(leftover, "NODE", "node2 --agent node1")
-	h.isCured("node1", leftover)
+	h.awaitResolved("node1", leftover)
 
 	h.says(8, []string{"policy"}, "send", "--agent", "node2", "node1", "hello")
-	rejects := h.finds("node1", "policy", "denies")
+	rejects := h.awaitFinding("node1", "policy", "denies")
 	_, rule, _ := strings.Cut(rejects.Do, "add the line ")
 	rule, _, _ = strings.Cut(rule, " to the ")
 	h.script("policy.txt", "node:node1 * *\n"+rule+"\n")
 	h.runAdvice(rejects, "FILE", "policy.txt")
-	h.isCured("node1", rejects)
+	h.awaitResolved("node1", rejects)
 	h.must("send", "--agent", "node2", "node1", "hello")
 }
 
@@ -320,23 +320,23 @@ func TestAdviceForAMisspeltPolicy(t *testing.T) {
 	h.issued("node1")
 	h.identityFile("node1", "policy", "node:* * *\nnode:worker-* enter payments,billing\n")
 	h.secured("node1")
-	f := h.finds("node1", "protection", "does not work as written")
+	f := h.awaitFinding("node1", "protection", "does not work as written")
 	h.says(0, []string{"line 2"}, argsOf(f.Command, "DIRECTORY", "node1")...)
 	h.identityFile("node1", "policy", "node:* * *\nnode:worker-* enter payments\n")
 	h.must("reload")
-	h.isCured("node1", f)
+	h.awaitResolved("node1", f)
 }
 
 func TestAdviceForANodeWithoutTheGossipKey(t *testing.T) {
 	h := newHost(t)
 	h.must("keygen", "--out", "key")
 	keyed := h.agent("node1", "--key-file", "key")
-	stranger := h.start("", "agent", "--name", "node2", "--bind", "127.0.0.1:0", "--retry-join", keyed.addr)
-	f := h.finds("node1", "gossip_key", "has no gossip key")
-	stranger.kill()
-	stranger.wait()
+	keyless := h.start("", "agent", "--name", "node2", "--bind", "127.0.0.1:0", "--retry-join", keyed.addr)
+	f := h.awaitFinding("node1", "gossip_key", "has no gossip key")
+	keyless.kill()
+	keyless.wait()
 	h.runs("node2", append(argsOf(f.Command, "KEY-FILE", "key"), "--name", "node2", "--join", keyed.addr)...)
-	h.isCured("node1", f)
+	h.awaitResolved("node1", f)
 }
 
 func TestAdviceForDifferingRevocationLists(t *testing.T) {
@@ -347,9 +347,9 @@ func TestAdviceForDifferingRevocationLists(t *testing.T) {
 	h.must("ca", "revoke", "thief")
 	h.copy("ca/revoked", "node1")
 	h.must("reload", "--agent", "node1")
-	f := h.finds("node1", "revocation", "node2")
+	f := h.awaitFinding("node1", "revocation", "node2")
 	h.runAdvice(f, "NODE", "node1")
-	h.isCured("node1", f)
+	h.awaitResolved("node1", f)
 }
 
 func TestAdviceForALostTrustFile(t *testing.T) {
@@ -362,14 +362,14 @@ func TestAdviceForALostTrustFile(t *testing.T) {
 			h.runs("node1", "init", "node1", "--identity", "node1").stop()
 			damage(h)
 			h.secured("node1")
-			f := h.finds("node1", "charter", "node1 has lost the charter")
+			f := h.awaitFinding("node1", "charter", "node1 has lost the charter")
 			for _, other := range h.diagnosis("node1") {
 				if other.Command != f.Command {
 					t.Errorf("a symptom has other advice: %+v", other)
 				}
 			}
 			h.runAdvice(f)
-			h.isCured("node1", f)
+			h.awaitResolved("node1", f)
 			h.invited("node2", h.invitation("node2"))
 		})
 	}
@@ -380,10 +380,10 @@ func TestAdviceForADamagedCopyOfTheCharter(t *testing.T) {
 	h.runs("node1", "init", "node1", "--identity", "node1")
 	h.identityFile("node1", "charter.signed", "{")
 	h.must("reload")
-	f := h.finds("node1", "protection", "damaged copy of the charter")
+	f := h.awaitFinding("node1", "protection", "damaged copy of the charter")
 	h.remove("node1/charter.signed")
 	h.runAdvice(f)
-	h.isCured("node1", f)
+	h.awaitResolved("node1", f)
 }
 
 func TestAdviceForAnInvitationThatIsNotKnown(t *testing.T) {
@@ -391,26 +391,26 @@ func TestAdviceForAnInvitationThatIsNotKnown(t *testing.T) {
 	one, _ := h.founded("node1")
 	r := h.do("ca", "invite", noAgent, "--seed", one.addr, "node2") // the CA alone knows this invitation
 	waiting := h.agentNotReady("node2", "--retry-join", strings.TrimSpace(r.out))
-	f := h.finds("node1", "certificate_refused", "node2")
+	f := h.awaitFinding("node1", "certificate_refused", "node2")
 	if f.Command != "parley ca sync" {
 		t.Fatalf("the advice is %+v", f)
 	}
 	h.runAdvice(f)
 	waiting.isReady()
-	h.isCured("node1", f)
+	h.awaitResolved("node1", f)
 }
 
 func TestAdviceForCopiesOfTheCAThatHaveDiverged(t *testing.T) {
 	h := newHost(t)
 	one := h.runs("node1", "init", "node1", "--identity", "node1")
-	h.copy(ownAuthority, "copy")
+	h.copy(defaultCADir, "copy")
 	h.invitation("alice")
 	h.says(2, []string{"ca sync"}, "ca", "invite", "--ca", "copy", noAgent, "--seed", one.addr, "bob")
 	h.copy("copy/charter.signed", "node1")
 	h.must("reload")
-	f := h.finds("node1", "charter", "Two copies")
+	f := h.awaitFinding("node1", "charter", "Two copies")
 	h.runAdvice(f)
-	h.isCured("node1", f)
+	h.awaitResolved("node1", f)
 }
 
 func TestAdviceForAPolicyThatAllowsTooMuch(t *testing.T) {
@@ -418,11 +418,11 @@ func TestAdviceForAPolicyThatAllowsTooMuch(t *testing.T) {
 	h.issued("node1")
 	h.identityFile("node1", "policy", "node:* send * !deploy\n")
 	h.secured("node1")
-	f := h.finds("node1", "policy_excess", "allows too much")
+	f := h.awaitFinding("node1", "policy_excess", "allows too much")
 	h.says(0, []string{"line 1"}, argsOf(f.Command, "DIRECTORY", "node1")...)
 	h.identityFile("node1", "policy", "node:* send orders.*\n")
 	h.must("reload")
-	h.isCured("node1", f)
+	h.awaitResolved("node1", f)
 }
 
 func TestAdviceForARevokedCertificate(t *testing.T) {
@@ -431,7 +431,7 @@ func TestAdviceForARevokedCertificate(t *testing.T) {
 	one := h.secured("node1")
 	two := h.secured("node2", "--join", one.addr)
 	h.must("ca", "revoke", "node2", "--agent", "node1")
-	f := h.finds("node1", "certificate_refused", "node2")
+	f := h.awaitFinding("node1", "certificate_refused", "node2")
 	two.stop()
 	h.remove("node2")
 
@@ -441,33 +441,33 @@ func TestAdviceForARevokedCertificate(t *testing.T) {
 	h.do("ca", "revoke", "--agent", "node1") // the stopped node does not confirm
 	h.runAdvice(f)
 	h.secured("node2", "--join", one.addr)
-	h.isCured("node1", f)
+	h.awaitResolved("node1", f)
 }
 
 func TestAdviceForAClusterWithOnlyAGossipKey(t *testing.T) {
 	h := newHost(t)
 	h.must("keygen", "--out", "key")
 	keyed := h.agent("node1", "--key-file", "key", "--insecure", "--bind", "0.0.0.0:0", "--advertise", "127.0.0.1")
-	f := h.finds("node1", "protection", "without the gossip key")
+	f := h.awaitFinding("node1", "protection", "without the gossip key")
 	keyed.stop()
 	h.runAdvice(f)
 	h.secured("node1")
-	h.isCured("node1", f)
+	h.awaitResolved("node1", f)
 }
 
 func TestAdviceForAMissingGossipKeyOfTheCharter(t *testing.T) {
 	h := newHost(t)
 	h.runs("node1", "init", "node1", "--identity", "node1")
-	desk := h.desk()
-	desk.ReplaceGossipKey()
-	if _, err := desk.Sign(); err != nil {
+	editor := h.editor()
+	editor.ReplaceGossipKey()
+	if _, err := editor.Sign(); err != nil {
 		t.Fatal(err)
 	}
-	h.identityFile("node1", "charter.signed", string(desk.State().MissingFrom(nil).Public().Encode()))
+	h.identityFile("node1", "charter.signed", string(editor.State().MissingFrom(nil).Public().Encode()))
 	h.must("reload")
-	f := h.finds("node1", "charter", "does not have the charter's gossip key")
+	f := h.awaitFinding("node1", "charter", "does not have the charter's gossip key")
 	h.runAdvice(f)
-	h.isCured("node1", f)
+	h.awaitResolved("node1", f)
 }
 
 func TestAdviceForARevokedSeed(t *testing.T) {
@@ -478,10 +478,10 @@ func TestAdviceForARevokedSeed(t *testing.T) {
 	one, stolen := h.secured("node1"), h.secured("stolen")
 	two := h.agentNotReady("node2", "--identity", "node2", "--retry-join", stolen.addr)
 	two.says("still trying")
-	f := h.finds("node2", "certificate_refused", "is revoked")
+	f := h.awaitFinding("node2", "certificate_refused", "is revoked")
 	h.runAdvice(f, "HOST:PORT", one.addr+" --agent node2")
 	two.isReady()
 	two.stop()
 	h.secured("node2", "--retry-join", one.addr)
-	h.isCured("node2", f)
+	h.awaitResolved("node2", f)
 }

@@ -23,15 +23,15 @@ func (h *host) authority(dir string) *identity.Authority {
 	return authority
 }
 
-// desk returns a desk that has the charter of the CA of "parley init". Nothing that it signs is stored.
-func (h *host) desk() *charter.Editor {
+// editor returns a desk that has the charter of the CA of "parley init". Nothing that it signs is stored.
+func (h *host) editor() *charter.Editor {
 	h.t.Helper()
-	desk := charter.NewEditor(friend.Of(h.authority(ownAuthority)).Signer())
-	stored, err := os.ReadFile(filepath.Join(h.dir, ownAuthority, charter.FileSigned))
-	if err := errors.Join(err, desk.Merge(stored)); err != nil {
+	editor := charter.NewEditor(friend.Of(h.authority(defaultCADir)).Signer())
+	stored, err := os.ReadFile(filepath.Join(h.dir, defaultCADir, charter.FileSigned))
+	if err := errors.Join(err, editor.Merge(stored)); err != nil {
 		h.t.Fatal(err)
 	}
-	return desk
+	return editor
 }
 
 // shortenCertificate replaces the certificate of an identity by one that is in the last third of its lifetime.
@@ -52,24 +52,24 @@ func TestAdviceForAnExpiringCertificate(t *testing.T) {
 	h.secured("node2", "--join", one.addr)
 	h.secured("node3", "--join", one.addr).stop()
 
-	running := h.finds("node1", "certificate_expiry", "node2 expires in")
-	stopped := h.finds("node1", "certificate_expiry", "node3, which is not running, expires in")
+	running := h.awaitFinding("node1", "certificate_expiry", "node2 expires in")
+	stopped := h.awaitFinding("node1", "certificate_expiry", "node3, which is not running, expires in")
 	h.runAdvice(running)
 	h.must("reload", "--agent", "node2")
 	h.runAdvice(stopped)
 	h.secured("node3", "--join", one.addr)
-	h.isCured("node1", running)
+	h.awaitResolved("node1", running)
 }
 
 func TestAdviceForAnExpiringCertificateAmongInvitedNodes(t *testing.T) {
 	h := newHost(t)
 	one, _ := h.founded("node1")
 	h.must("ca", "issue", "node2")
-	h.shortenCertificate(ownAuthority, "node2")
+	h.shortenCertificate(defaultCADir, "node2")
 	h.secured("node2", "--join", one.addr)
-	f := h.finds("node1", "certificate_expiry", "node2 expires in")
+	f := h.awaitFinding("node1", "certificate_expiry", "node2 expires in")
 	h.runAdvice(f)
-	h.isCured("node1", f)
+	h.awaitResolved("node1", f)
 }
 
 func TestAdviceForAnExpiringCAAmongInvitedNodes(t *testing.T) {
@@ -78,9 +78,9 @@ func TestAdviceForAnExpiringCAAmongInvitedNodes(t *testing.T) {
 	one, _ := h.founded("node1")
 	h.must("ca", "issue", "node2")
 	h.secured("node2", "--join", one.addr)
-	f := h.finds("node1", "authority_expiry", "node2")
+	f := h.awaitFinding("node1", "authority_expiry", "node2")
 	h.runAdvice(f)
-	h.isCured("node1", f)
+	h.awaitResolved("node1", f)
 }
 
 func TestAdviceForAnExpiringCA(t *testing.T) {
@@ -88,12 +88,12 @@ func TestAdviceForAnExpiringCA(t *testing.T) {
 	h.must("ca", "init", "--days", "5")
 	h.must("ca", "issue", "node1")
 	h.secured("node1")
-	f := h.finds("node1", "authority_expiry", "node1")
+	f := h.awaitFinding("node1", "authority_expiry", "node1")
 	h.runAdvice(f, "NAME", h.authority("ca").Cluster(), "DIRECTORY", "newca")
 	h.must("ca", "issue", "--ca", "newca", "--out", "new", "node1")
 	h.bash("cat newca/ca.crt >>node1/ca.crt && cp new/node1/node.* node1").ends(0)
 	h.must("reload")
-	h.isCured("node1", f)
+	h.awaitResolved("node1", f)
 }
 
 func TestAdviceForAnOverdueRenewal(t *testing.T) {
@@ -103,18 +103,18 @@ func TestAdviceForAnOverdueRenewal(t *testing.T) {
 	h.must("ca", "issuer", "--dismiss", "node1")
 
 	// With twice the lifetime in the charter, the present certificates are as if they were a month old.
-	desk := h.desk()
-	desk.SetLifetime(60 * 24 * time.Hour)
-	signed, err := desk.Sign()
+	editor := h.editor()
+	editor.SetLifetime(60 * 24 * time.Hour)
+	signed, err := editor.Sign()
 	if err != nil {
 		t.Fatal(err)
 	}
 	h.identityFile("node1", charter.FileSigned, string(signed))
 	h.must("reload", "--agent", "node1")
 
-	f := h.finds("node1", "certificate_expiry", "node2 is overdue")
+	f := h.awaitFinding("node1", "certificate_expiry", "node2 is overdue")
 	h.runAdvice(f, "NAME", "node1")
-	h.isCured("node1", f)
+	h.awaitResolved("node1", f)
 }
 
 func TestAdviceForACertificateOfAnotherCA(t *testing.T) {
@@ -122,11 +122,11 @@ func TestAdviceForACertificateOfAnotherCA(t *testing.T) {
 	h.issued("node1")
 	h.must("ca", "issue", "--init", "--ca", "otherca", "node2")
 	one := h.secured("node1")
-	stranger := h.agentNotReady("node2", "--identity", "node2", "--retry-join", one.addr)
-	f := h.finds("node1", "certificate_refused", "")
-	stranger.stop()
+	foreign := h.agentNotReady("node2", "--identity", "node2", "--retry-join", one.addr)
+	f := h.awaitFinding("node1", "certificate_refused", "")
+	foreign.stop()
 	h.remove("node2")
 	h.runAdvice(f, "NAME", "node2")
 	h.secured("node2", "--join", one.addr)
-	h.isCured("node1", f)
+	h.awaitResolved("node1", f)
 }

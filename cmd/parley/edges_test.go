@@ -30,7 +30,7 @@ func (h *host) create(file, text string) {
 // untilGo is a command that waits for the test.
 const untilGo = "until [ -e go ]; do sleep 0.05; done"
 
-func TestJoiningAgentDeniesNothing(t *testing.T) {
+func TestJoiningAgentReportsNotReadyInsteadOfUnknownNode(t *testing.T) {
 	h := newHost(t)
 	b := h.agent("b", "--group", "w")
 	b.suspend()
@@ -52,7 +52,7 @@ func TestJoiningAgentDeniesNothing(t *testing.T) {
 	h.fails(3, []string{"no node with that name"}, "send", "--agent", "a", "c", "x")
 }
 
-func TestAgentWithoutAnsweringSeedDeniesNothing(t *testing.T) {
+func TestAgentWithSilentSeedsDoesNotReportUnknownNode(t *testing.T) {
 	h := newHost(t)
 	h.agent("a", "--retry-join", freeport.Addr(t))
 	for _, call := range []string{"send b x", "trace b", "trace b --dry-run"} {
@@ -61,7 +61,7 @@ func TestAgentWithoutAnsweringSeedDeniesNothing(t *testing.T) {
 	h.must("send", "--agent", "a", "a", "x")
 }
 
-func TestKeyOfAnotherMessage(t *testing.T) {
+func TestReusedIdempotencyKeyIsRejected(t *testing.T) {
 	h := newHost(t)
 	b := h.agent("b")
 	h.agent("a", "--join", b.addr, "--http", "127.0.0.1:0")

@@ -124,11 +124,11 @@ func TestAdviceForARevokedAgent(t *testing.T) {
 func TestAdviceForNodesThatDoNotKnowEachOther(t *testing.T) {
 	h := newHost(t)
 	h.must("init", "--setup", "--data-dir", "server", "--bind", "127.0.0.1:0", "--seed", "127.0.0.1:1", "server")
-	h.copy(ownAuthority, "ca-backup")
+	h.copy(defaultCADir, "ca-backup")
 	for _, name := range []string{"one", "two"} {
 		h.copy("server", "server-"+name)
-		h.remove(ownAuthority)
-		h.copy("ca-backup", ownAuthority)
+		h.remove(defaultCADir)
+		h.copy("ca-backup", defaultCADir)
 		server := h.runs("server", "agent", "--data-dir", "server-"+name)
 		h.enrolled(name, h.invitation("--seed", server.addr, name))
 		server.stop()
@@ -146,9 +146,9 @@ func TestAdviceForNodesThatDoNotKnowEachOther(t *testing.T) {
 func TestAdviceForADiscardedInvitation(t *testing.T) {
 	h := newHost(t)
 	server, _ := h.founded("server")
-	h.copy(ownAuthority, "outdated")
+	h.copy(defaultCADir, "outdated")
 	h.enrolled("old", h.invitation("db1"))
 	h.says(2, []string{"parley ca sync"}, "ca", "invite", "--ca", "outdated", noAgent, "--seed", server.addr, "db1")
-	h.follows(h.do("ca", "sync", "--ca", "outdated"), "ca revoke")
+	h.runSuggested(h.do("ca", "sync", "--ca", "outdated"), "ca revoke")
 	h.enrolled("new", h.invitation("db1"))
 }

@@ -24,7 +24,7 @@ func TestMissingOutboxFlagIsReported(t *testing.T) {
 
 	h.must("send", "--agent", "web", "--outbox", "@workers", "local")
 	web.says("the same --outbox-at as store")
-	h.finds("store", "shared_outbox", "stores group jobs locally")
+	h.awaitFinding("store", "shared_outbox", "stores group jobs locally")
 
 	web.stop()
 	web = h.runs("web", "agent", "--join", invitation, "--outbox-at", "store")

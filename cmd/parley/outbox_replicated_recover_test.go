@@ -23,7 +23,7 @@ func TestReplicatedOutboxRecoversFromASurvivor(t *testing.T) {
 	// Neither a dry run nor an empty server restores the majority.
 	c.interrupt(survivor)
 	report := c.do("outbox", "recover", "--data-dir", survivor)
-	c.wants(report.out+report.err, "lost", "--yes")
+	c.wantContains(report.out+report.err, "lost", "--yes")
 	c.startAgents(list, survivor, lost[0])
 	c.cannotStore("web")
 
@@ -52,7 +52,7 @@ func TestReplicatedOutboxRecoversFromABackup(t *testing.T) {
 	c.copy("backup", restored+"/shared-outbox")
 	c.must("outbox", "recover", "--data-dir", restored, "--yes")
 	c.startAgents(list, survivor, restored)
-	c.wants(c.finds("web", "outbox_server", "has stopped").Why, "has a later copy")
+	c.wantContains(c.awaitFinding("web", "outbox_server", "has stopped").Why, "has a later copy")
 
 	// The operator accepts the loss. The later copy returns after the recovery, and is fenced.
 	c.interrupt(survivor, restored)

@@ -212,7 +212,7 @@ func TestReplicatedOutboxWaitsForMatchingLists(t *testing.T) {
 	c := newOutboxCluster(t, "a,b,c")
 	c.startAgents("a,b,c", "a", "b")
 	c.startAgents("b,c,d", "c", "d")
-	c.finds("web", "shared_outbox", "--outbox-at")
+	c.awaitFinding("web", "shared_outbox", "--outbox-at")
 	c.cannotStore("a")
 	c.cannotStore("d")
 
@@ -225,7 +225,7 @@ func TestReplicatedOutboxWaitsForMatchingLists(t *testing.T) {
 func TestReplicatedOutboxIsNotCreatedTwice(t *testing.T) {
 	c := startWithJobs(t, "a,b,c")
 	c.startAgents("d,e,f", "d", "e", "f")
-	c.finds("web", "shared_outbox", "--outbox-at")
+	c.awaitFinding("web", "shared_outbox", "--outbox-at")
 	c.cannotStore("d")
 	c.cannotStore("e")
 	c.checkJobs()

@@ -14,7 +14,7 @@ func TestFirstMachineIsRebuiltThroughAnotherServer(t *testing.T) {
 	h := newHost(t)
 	h.env = append(h.env, "PARLEY_PROFILE=local")
 	one, lines := h.founded("host1", "--data-dir=lost", "host2", "host3")
-	h.copy(ownAuthority, "backup") // it does not know that the others have joined
+	h.copy(defaultCADir, "backup") // it does not know that the others have joined
 	two := h.runs("host2", "agent", "--join", lines[0])
 	h.must("agent", "--setup", "--join", lines[1])
 	h.must("context", "add", "old", "--join", two.addr, "--identity", "lost/identity")
@@ -43,7 +43,7 @@ func TestInitDoesNotCreateAClusterNextToItsSeed(t *testing.T) {
 	h.fails(8, []string{"the CA in unrelated"}, append(setup, "--ca", "unrelated")...)
 	h.fails(8, []string{"no CA in missing"}, append(setup, "--ca", "missing", "--cluster", "other")...)
 	r := h.do(append(setup, "--ca", "missing")...)
-	h.check(r, 8, []string{"no CA in missing", ownAuthority})
+	h.check(r, 8, []string{"no CA in missing", defaultCADir})
 	for _, path := range []string{"missing", "new", "unrelated/charter.signed"} {
 		if _, err := os.Stat(filepath.Join(h.dir, path)); err == nil {
 			t.Errorf("%s was created", path)
@@ -92,29 +92,29 @@ func TestRebuiltServerKeepsItsTags(t *testing.T) {
 func TestOnlyServerIsRebuiltFromAnOldBackup(t *testing.T) {
 	h := newHost(t)
 	one, lines := h.founded("host1", "laptop")
-	h.copy(ownAuthority, "backup")
+	h.copy(defaultCADir, "backup")
 	h.must("agent", "--setup", "--join", lines[0])
 	h.runs("late", "agent", "--leaf", "--join", h.invitation("late"))
 	h.must("ca", "revoke", "node:stolen")
 	one.kill()
-	h.remove(ownAuthority)
-	h.copy("backup", ownAuthority)
+	h.remove(defaultCADir)
+	h.copy("backup", defaultCADir)
 
 	rebuild := []string{"init", "--data-dir", "new", "host1", "laptop", "late"}
-	h.wants(h.do(rebuild...).err, `"parley ca revoke host1"`)
+	h.wantContains(h.do(rebuild...).err, `"parley ca revoke host1"`)
 	h.says(2, []string{`"parley init host1"`}, "ca", "revoke", "-a", "host1", "host1")
 	rebuilt := h.runs("rebuilt", rebuild...)
 	if said := rebuilt.Err() + rebuilt.out.String(); strings.Contains(said, "parley1+") || strings.Contains(said, "has not joined") {
 		t.Errorf("the backup's knowledge is taken for the cluster's: %s", said)
 	}
 	rebuilt.says("has no record of late; if that is a new machine")
-	homeless := h.finds("late", "leaf_homes", "has no home")
-	h.wants(homeless.Do, "parley join HOST:PORT")
+	homeless := h.awaitFinding("late", "leaf_homes", "has no home")
+	h.wantContains(homeless.Do, "parley join HOST:PORT")
 	h.must("join", "-a", "late", rebuilt.addr)
 	h.must("send", "-a", "late", "--wait", "host1", "hello")
-	diverged := h.finds("host1", "charter", "Two copies")
+	diverged := h.awaitFinding("host1", "charter", "Two copies")
 	h.must(argsOf(quotedCommand(t, rebuilt.Err(), "parley ca sync"))...)
-	h.isCured("host1", diverged)
+	h.awaitResolved("host1", diverged)
 	h.caLists("host1 .* alive, issuer", "late .* alive", "stolen .* revoked$")
 }
 
@@ -141,7 +141,7 @@ func TestInitGivesARestoredServerTheCAsChanges(t *testing.T) {
 	h.remove("data/identity")
 	h.says(0, []string{"has a new identity"}, setup...)
 
-	h.remove(ownAuthority)
+	h.remove(defaultCADir)
 	if r := h.do(setup...); r.code != 0 || strings.Contains(r.err, "warning") {
 		t.Errorf("without the CA: %d, %s", r.code, r.err)
 	}
