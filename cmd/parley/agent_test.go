@@ -52,7 +52,7 @@ func TestAgentLeaves(t *testing.T) {
 			listener := h.listen("node2")
 			end(h, two)
 			if code := two.wait(); code != 0 {
-				t.Errorf("the exit code is %d", code)
+				t.Errorf("got exit code %d, want 0", code)
 			}
 			if !gone(two.ready) || !gone(socket) || !gone(socket+".lock") {
 				t.Error("files were left behind")
@@ -94,7 +94,7 @@ func TestAgentIsKilled(t *testing.T) {
 	h.fails(4, []string{"NOT DELIVERED", "failed"}, "send", "--agent", "node1", "node2", "x")
 	// It left its socket behind, which is no agent, and no obstacle.
 	if got := h.must("info"); !strings.Contains(got, "node1") {
-		t.Errorf("the dead agent's socket counts: %s", got)
+		t.Errorf("got %s, want the info of node1 despite the stale socket", got)
 	}
 	two = h.agent("node2", "--join", one.addr)
 	h.becomes("node1", "node2", "alive")
@@ -110,7 +110,7 @@ func TestSuspendedAgentFailsAndRecovers(t *testing.T) {
 	// It is there all the same: its name and its socket are taken.
 	second := h.agentNotReady("node1")
 	if code := second.wait(); code != 1 || !strings.Contains(second.errOut.String(), "already running") {
-		t.Errorf("a second one of that name: exit code %d, %s", code, second.errOut.String())
+		t.Errorf("second agent with the same name: got exit code %d, %s; want 1 and already running", code, second.errOut.String())
 	}
 	h.becomes("node2", "node1", "failed")
 	one.signal(syscall.SIGCONT)
@@ -134,7 +134,7 @@ func TestSIGHUPReloadsTheConfiguration(t *testing.T) {
 	one := &node{process: h.start("", "agent", "--config", config, "--ready-file", ready), name: "node1", ready: ready}
 	one.isReady()
 	if got := h.must("tags"); got != "role=web\n" {
-		t.Errorf("tags at the start: %q", got)
+		t.Errorf("got initial tags %q, want role=web", got)
 	}
 	set("name = \"node1\"\ntag = [\"role=db\"]\nlog-level = \"debug\"\n")
 	one.signal(syscall.SIGHUP)
@@ -149,7 +149,7 @@ func TestSIGHUPReloadsTheConfiguration(t *testing.T) {
 	}
 	one.signal(syscall.SIGTERM)
 	if code := one.wait(); code != 0 {
-		t.Errorf("the exit code is %d", code)
+		t.Errorf("got exit code %d, want 0", code)
 	}
 }
 
@@ -157,7 +157,7 @@ func TestSeeds(t *testing.T) {
 	h := newHost(t)
 	dead := h.agentNotReady("node1", "--join", "127.0.0.1:9")
 	if code := dead.wait(); code != 5 || !strings.Contains(dead.errOut.String(), "join via 127.0.0.1:9 failed") {
-		t.Errorf("a dead seed: exit code %d, %s", code, dead.errOut.String())
+		t.Errorf("dead seed: got exit code %d, %s; want 5 and a join error", code, dead.errOut.String())
 	}
 	if !gone(dead.ready) || !gone(filepath.Join(h.dir, "parley", "node1.sock")) {
 		t.Error("files were left behind")
@@ -167,7 +167,7 @@ func TestSeeds(t *testing.T) {
 	addr := freeport.Addr(t)
 	h.agent("node2", "--retry-join", addr).says("alone so far")
 	if got := h.must("info"); !strings.Contains(got, addr+" failed") || !strings.Contains(got, "refused") {
-		t.Errorf("info does not say why it is alone:\n%s", got)
+		t.Errorf("info does not explain why the node is alone:\n%s", got)
 	}
 	h.agent("node3", "--bind", addr)
 	h.becomes("node2", "node3", "alive")
@@ -193,7 +193,7 @@ func TestKeys(t *testing.T) {
 	for _, args := range [][]string{nil, {"--key-file", b}} {
 		other := h.agentNotReady("node3", append(args, "--join", one.addr)...)
 		if code := other.wait(); code != 8 || !strings.Contains(other.errOut.String(), "--key-file") {
-			t.Errorf("another key %q: exit code %d, %s", args, code, other.errOut.String())
+			t.Errorf("wrong key %q: got exit code %d, %s; want 8 and advice about --key-file", args, code, other.errOut.String())
 		}
 		h.fails(8, []string{"key"}, append([]string{"send", "node2", "x", "--join", one.addr}, args...)...)
 	}
@@ -248,7 +248,7 @@ func TestDefaultPortInUse(t *testing.T) {
 	three.isReady()
 	three.says("port 7946 is taken")
 	if strings.HasSuffix(three.addr, ":7946") || !strings.HasPrefix(three.addr, "127.0.0.1:") {
-		t.Errorf("it is at %s", three.addr)
+		t.Errorf("got address %s, want another port on 127.0.0.1", three.addr)
 	}
 }
 
@@ -262,10 +262,10 @@ func TestNewerNodeTakesOverADuplicateName(t *testing.T) {
 	}
 	newer := h.agent("twin", "--join", one.addr, "--socket", filepath.Join(h.dir, "newer.sock"))
 	if code := older.wait(); code != 10 || !strings.Contains(older.errOut.String(), "rename one of the two nodes") {
-		t.Errorf("the older one: exit code %d, %s", code, older.errOut.String())
+		t.Errorf("older agent: got exit code %d, %s; want 10 and advice to rename", code, older.errOut.String())
 	}
 	if gone(newer.ready) {
-		t.Error("the older one removed the newer one's ready file")
+		t.Error("the older agent removed the newer agent's ready file")
 	}
 	h.must("send", "--agent", "node1", "twin", "which one?", "--wait")
 	newer.prints("which one?")
@@ -276,16 +276,16 @@ func TestSocketFlag(t *testing.T) {
 	socket := filepath.Join(h.dir, "sub", "ctl")
 	h.agent("node1", "--socket", socket)
 	if got := h.must("info", "--socket", socket); !strings.Contains(got, socket) {
-		t.Errorf("info prints\n%s", got)
+		t.Errorf("info lacks the socket path:\n%s", got)
 	}
 	h.fails(1, []string{"shorter"}, "agent", "--name", "node2", "--bind", "127.0.0.1:0", "--socket", filepath.Join(h.dir, strings.Repeat("x", 120)))
 	// Nor does a second one take anything from the first.
 	second := h.start("", "agent", "--name", "node2", "--bind", "127.0.0.1:0", "--socket", socket, "--ready-file", filepath.Join(h.dir, "node1.ready"))
 	if code := second.wait(); code != 1 || !strings.Contains(second.errOut.String(), "already running") {
-		t.Errorf("a second one on that socket: exit code %d, %s", code, second.errOut.String())
+		t.Errorf("second agent on the socket: got exit code %d, %s; want 1 and already running", code, second.errOut.String())
 	}
 	if gone(filepath.Join(h.dir, "node1.ready")) {
-		t.Error("the second one removed the first one's ready file")
+		t.Error("the second agent removed the first agent's ready file")
 	}
 }
 
@@ -310,7 +310,7 @@ func TestAgentSurvivesAClosedStdout(t *testing.T) {
 	h.must("ping", "node1", "-c", "1")
 	one.signal(syscall.SIGTERM)
 	if code := one.wait(); code != 0 {
-		t.Errorf("the exit code is %d", code)
+		t.Errorf("got exit code %d, want 0", code)
 	}
 }
 
@@ -369,7 +369,7 @@ func TestLogIsAllJSON(t *testing.T) {
 	h.must("send", "node1", "hello")
 	failed := h.do("agent", "--log-format", "json", "--print", "maybe")
 	if !strings.Contains(failed.err, `"level":"ERROR"`) || !strings.Contains(failed.err, "auto, on or off") {
-		t.Errorf("a wrong flag: %+v", failed)
+		t.Errorf("invalid flag: got %+v, want a JSON error that lists the valid values", failed)
 	}
 	one.signal(syscall.SIGTERM)
 	one.ends(0)
@@ -390,6 +390,6 @@ func TestForgetMembers(t *testing.T) {
 		t.Errorf("a filter that matches only a live node forgot %q", got)
 	}
 	if got := h.must("members", "--forget"); !strings.Contains(got, "node2") || h.status("node1", "node2") != "" {
-		t.Errorf("--forget prints %q", got)
+		t.Errorf("--forget printed %q, want node2 printed and forgotten", got)
 	}
 }

@@ -17,7 +17,7 @@ func TestGroupsShowStoredJobs(t *testing.T) {
 	h.comesToShow(`OLDEST\n@video +0 +2 +1 +0 +1 +\w+s\n`, "groups")
 	h.comesToShow(`^{"group":"@video","jobs":{"waiting":2,"delayed":1,"running":0,"dead":1,"oldest_seconds":[\d.]+}}\n$`, "groups", "--json", "--join", one.addr)
 	if r := h.do("groups", "@video"); r.code != 3 || !matches(`@video +0 `, r.out) {
-		t.Errorf("a group without members: %+v", r)
+		t.Errorf("group without members: got %+v, want exit code 3 and a row for @video", r)
 	}
 
 	h.listen("web2", "--group", "video", "--parallel", "1", "--exec", untilReleased)

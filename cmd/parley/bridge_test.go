@@ -21,7 +21,7 @@ func TestBridge(t *testing.T) {
 	cat := program(t, "nngcat", "--rep", "--listen", url, "--data", "one", "--raw")
 	first := h.start("", "expose", "answers", "--agent", "node2", "--pattern", "rep", "--listen", url, "--interval", "100ms")
 	if got := answerOf(t, front); got != "one" {
-		t.Errorf("%q", got)
+		t.Errorf("got %q, want one", got)
 	}
 	elsewhere := "tcp://" + freeport.Addr(t)
 	program(t, "nngcat", "--rep", "--listen", elsewhere, "--data", "two", "--raw")
@@ -30,11 +30,11 @@ func TestBridge(t *testing.T) {
 	_ = cat.Wait()
 	first.says("withdrew")
 	if got := answerOf(t, front); got != "two" {
-		t.Errorf("%q", got)
+		t.Errorf("got %q, want two", got)
 	}
 	b.signal(syscall.SIGINT)
 	if code := b.wait(); code != 0 {
-		t.Errorf("exit code %d", code)
+		t.Errorf("got exit code %d, want 0", code)
 	}
 }
 
@@ -46,7 +46,7 @@ func TestBridgeToTheSameNameElsewhere(t *testing.T) {
 	h.fails(1, []string{"would loop back"}, "bridge", "--agent", "node2", "--pattern", "rep", "--listen", "answers", "--to", "parley://node2/answers")
 	h.start("", "bridge", "--agent", "node1", "--pattern", "rep", "--listen", "answers", "--to", "parley://node2/answers").prints("tcp://")
 	if got := h.must("sp", "req", "--agent", "node1", "--dial", "parley://node1/answers", "-D", "x"); got != "of node2\n" {
-		t.Errorf("%q", got)
+		t.Errorf("got %q, want the reply of node2", got)
 	}
 }
 

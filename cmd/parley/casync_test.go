@@ -65,7 +65,7 @@ func TestPendingChangesAreMarkedUntilSync(t *testing.T) {
 	h.wantContains(h.runSuggested(listed, "ca sync").err, "the policy, the revocation of alice", "in effect at 1 of 1")
 	h.says(8, []string{"revoked"}, "send", "--context", "stolen", "host1", "hello")
 	if after := h.do("ca", "list"); after.err != "" || strings.Contains(after.out, "NOT IN FORCE") {
-		t.Errorf("after the sync: %s%s", after.out, after.err)
+		t.Errorf("after the sync: got %s%s, want no pending changes", after.out, after.err)
 	}
 }
 
@@ -122,7 +122,7 @@ func TestCAAuthenticatesItself(t *testing.T) {
 	h.must("ca", "init", "--dir", "namesake", "--cluster", filepath.Base(h.dir))
 	h.fails(8, []string{"--ca"}, "ca", "list", "--ca", "namesake", "--join", one.addr)
 	if f := h.awaitFinding("host1", "certificate_refused", "A command used a CA"); f.Result != doctor.Note {
-		t.Errorf("the failed command is a fault of the cluster: %+v", f)
+		t.Errorf("got %+v, want a note instead of a fault", f)
 	}
 
 	h.copy(defaultCADir, "old")

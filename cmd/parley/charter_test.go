@@ -21,7 +21,7 @@ func (h *host) copy(from, to string) {
 	cp := exec.Command("cp", "-Rp", from, to)
 	cp.Dir, cp.Env = h.dir, append(os.Environ(), "LC_ALL=C")
 	if out, err := cp.CombinedOutput(); err != nil && !vanishedTemporaries.Match(out) {
-		h.t.Fatal(err, string(out))
+		h.t.Fatalf("cp: %v\n%s", err, string(out))
 	}
 }
 

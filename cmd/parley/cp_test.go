@@ -57,7 +57,7 @@ func TestCopySeveralFiles(t *testing.T) {
 	h.fails(1, []string{"without a name"}, "cp", "a", "b", "node1:both")
 	h.fails(1, []string{"would overwrite"}, "cp", "a", "./a", "node1:")
 	if entries, _ := os.ReadDir(incoming); len(entries) > 0 {
-		t.Errorf("a wrong command line has sent %v", entries)
+		t.Errorf("an invalid command line sent %v, want nothing", entries)
 	}
 
 	if err := os.Mkdir(filepath.Join(incoming, "b"), 0o700); err != nil {
@@ -65,7 +65,7 @@ func TestCopySeveralFiles(t *testing.T) {
 	}
 	r := h.do("cp", "--json", "a", "b", "c", "node1:")
 	if r.code != 6 || !strings.HasSuffix(r.err, "1 of 3 files; send these again: b\n") || isOld("a") || isOld("c") {
-		t.Errorf("%+v", r)
+		t.Errorf("got %+v, want exit code 6, only b failed, and new modification times", r)
 	}
 	wantField(t, r.out, "file", "a", "b", "c")
 	wantField(t, r.out, "code", "", "handler_failed", "")

@@ -92,7 +92,7 @@ func TestServiceDirectoryThroughAnAgent(t *testing.T) {
 	one, two := h.pair()
 	d1, d2 := h.directory("node1"), h.directory("node2")
 	if d1.BindHost() != "127.0.0.1" {
-		t.Errorf("services are to listen on %q", d1.BindHost())
+		t.Errorf("got bind host %q, want 127.0.0.1", d1.BindHost())
 	}
 	seen := h.follow(d1, "prices/pub")
 	seen.sees()
@@ -105,13 +105,13 @@ func TestServiceDirectoryThroughAnAgent(t *testing.T) {
 	}
 	seen.sees("node1=tls+tcp://10.1.2.3:5002", "node2=tcp://127.0.0.1:5001")
 	if got := h.must("addr", "--agent", "node1", "node2", "prices/pub"); got != "tcp://127.0.0.1:5001\n" {
-		t.Errorf("parley addr says %q", got)
+		t.Errorf("parley addr printed %q, want tcp://127.0.0.1:5001", got)
 	}
 	if e, err := h.lookup(d1, "node2", "prices/pub"); err != nil || e.URL != "tcp://127.0.0.1:5001" || e.Instance == 0 {
-		t.Errorf("looked up: %+v, %v", e, err)
+		t.Errorf("lookup: got %+v, %v; want port 5001 and an instance", e, err)
 	}
 	if _, err := h.lookup(d1, "node2", "prices/rep"); !errors.As(err, new(*api.Fault)) || !strings.Contains(err.Error(), "does not offer that") {
-		t.Errorf("looked up: %v", err)
+		t.Errorf("lookup of a missing service: got %v, want a fault", err)
 	}
 	if err := d1.Withdraw("prices/pub"); err != nil {
 		t.Fatal(err)
@@ -123,15 +123,15 @@ func TestServiceDirectoryThroughAnAgent(t *testing.T) {
 		err := h.directory("node2").Advertise(service, ":5003")
 		var f *api.Fault
 		if !errors.As(err, &f) || f.Code != api.CodeTaken || !strings.Contains(f.Message, "node2 already offers it at tcp://127.0.0.1:") {
-			t.Errorf("%s once more: %v", service, err)
+			t.Errorf("advertising %s again: got %v, want CodeTaken", service, err)
 		}
 	}
 	var f *api.Fault
 	if err := d1.Advertise("no name", ":1"); !errors.As(err, &f) || f.Code != api.CodeUsage {
-		t.Errorf("no name: %v", err)
+		t.Errorf("invalid name: got %v, want CodeUsage", err)
 	}
 	if err := d1.Advertise("x/rep", "http://user@10.1.2.3:1"); !errors.As(err, &f) || f.Code != api.CodeUsage {
-		t.Errorf("no endpoint: %v", err)
+		t.Errorf("invalid endpoint: got %v, want CodeUsage", err)
 	}
 
 	// The agent dies, and followers keep what they had until it is back.
@@ -139,7 +139,7 @@ func TestServiceDirectoryThroughAnAgent(t *testing.T) {
 	h.becomes("node1", "node2", "failed")
 	seen.sees()
 	if _, err := h.lookup(d1, "node2", "prices/pub"); !errors.As(err, &f) || !f.NodeFailed() {
-		t.Errorf("of a node that died: %v", err)
+		t.Errorf("lookup at a failed node: got %v, want NodeFailed", err)
 	}
 	two = h.agent("node2", "--join", one.addr)
 	seen.sees("node2=tcp://127.0.0.1:5001")

@@ -22,7 +22,7 @@ func TestDoctorIsBriefInTerminal(t *testing.T) {
 	})
 	count := fmt.Sprintf("%d checks passed; %d did not apply.", strings.Count(piped, "PASS  "), strings.Count(piped, "SKIP  "))
 	if !strings.Contains(piped, "PASS  ") || strings.Contains(piped, "checks passed") {
-		t.Errorf("a pipe gets:\n%s", piped)
+		t.Errorf("piped output:\n%s\nwant PASS lines without a summary", piped)
 	}
 	p, _ := h.inTerminal("doctor")
 	p.ends(6)

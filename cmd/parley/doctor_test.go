@@ -57,7 +57,7 @@ func TestDoctorTraceRTTAndTop(t *testing.T) {
 	prints(6, `no_listener +The topic oders.*mean orders\?.*WARN +file_descriptors +node2.*\$ prlimit`, "doctor", "--gather", "report.json")
 	report, err := os.ReadFile(filepath.Join(h.dir, "report.json"))
 	if err != nil || !json.Valid(report) || !matches(`(?s)"reports".*"node2".*"stats"`, string(report)) || matches(key+"|"+secret, string(report)) {
-		t.Errorf("%v: %s", err, report)
+		t.Errorf("got %v and %s, want a JSON report that includes node2 and no secrets", err, report)
 	}
 	prints(0, `file_descriptors.*NAME.*node2 +alive`, "top", "--count", "1")
 

@@ -21,7 +21,7 @@ func (h *host) diagnosis(agent string) (all []doctor.Finding) {
 	for line := range strings.Lines(r.out) {
 		var f doctor.Finding
 		if err := json.Unmarshal([]byte(line), &f); err != nil || f.Code == "" {
-			h.t.Fatalf("the doctor at %s: %+v", agent, r)
+			h.t.Fatalf("doctor at %s: got %+v, want JSON findings", agent, r)
 		}
 		if f.Result != doctor.Pass && f.Result != doctor.Skip {
 			all = append(all, f)
@@ -103,7 +103,7 @@ func TestAdviceForIssuers(t *testing.T) {
 	h.invited("laptop", h.invitation("laptop"), "--leaf")
 	h.invited("worker-1", h.invitation("worker-*"), "--name", "worker-1")
 	if all := h.diagnosis("node1"); strings.Contains(fmt.Sprint(all), "only issuer") {
-		t.Errorf("with one server: %+v", all)
+		t.Errorf("with one server: got %+v, want no note about the only issuer", all)
 	}
 	h.invited("node2", h.invitation("node2"))
 	h.invited("node3", h.invitation("node3"))
@@ -249,7 +249,7 @@ func forgetAdvice(t *testing.T, do, highlighted string) string {
 	t.Helper()
 	_, rest, ok := strings.Cut(do, "parley members --forget")
 	if !ok || strings.Contains(highlighted, "--forget") {
-		t.Fatalf("the advice is %q, with the command %q", do, highlighted)
+		t.Fatalf("got advice %q and command %q, want --forget only in the advice", do, highlighted)
 	}
 	flags, _, _ := strings.Cut(rest, ". ")
 	return "parley members --forget" + flags
@@ -276,7 +276,7 @@ func TestAdviceForGoneNodesOfAPattern(t *testing.T) {
 	}
 	h.runAdvice(away)
 	if status := h.status("node1", "worker-db"); status != "failed" {
-		t.Fatalf("after %s, the failed server has the status %q", away.Command, status)
+		t.Fatalf("after %s: got status %q for worker-db, want failed", away.Command, status)
 	}
 	server := h.awaitFinding("node1", "node_failed", "worker-db")
 	h.wantContains(server.Do, "ca revoke")
@@ -393,7 +393,7 @@ func TestAdviceForAnInvitationThatIsNotKnown(t *testing.T) {
 	waiting := h.agentNotReady("node2", "--retry-join", strings.TrimSpace(r.out))
 	f := h.awaitFinding("node1", "certificate_refused", "node2")
 	if f.Command != "parley ca sync" {
-		t.Fatalf("the advice is %+v", f)
+		t.Fatalf("got %+v, want the command parley ca sync", f)
 	}
 	h.runAdvice(f)
 	waiting.isReady()

@@ -29,6 +29,6 @@ func TestDrainIsCancelledWithItsCommand(t *testing.T) {
 	}
 	h.stores("away", "second")
 	if r := h.do("leave"); r.code != 0 || !strings.Contains(r.err, h.dataDir("node1")+" still holds 2 waiting messages") {
-		t.Errorf("%+v", r)
+		t.Errorf("got %+v, want success and a warning about 2 waiting messages", r)
 	}
 }

@@ -42,7 +42,7 @@ func TestJoiningAgentReportsNotReadyInsteadOfUnknownNode(t *testing.T) {
 		eventually(t, call+" says that the agent is not ready", func() bool { // a starved agent may miss the timeout
 			r := h.do(append(strings.Fields(call), "--agent", "a", "--timeout", "200ms")...)
 			if r.code != 2 && r.code != 5 {
-				t.Fatalf("%s: %+v", call, r)
+				t.Fatalf("%s: got %+v, want exit code 2 or 5", call, r)
 			}
 			return r.code == 2 && strings.Contains(r.err, "not ready")
 		})
@@ -77,7 +77,7 @@ func TestReusedIdempotencyKeyIsRejected(t *testing.T) {
 	gateway.call(422, "a unique Idempotency-Key", "POST", "/v1/nodes/b/send?topic=other", "tea")
 	gateway.call(400, "also set owner", "POST", "/v1/nodes/@w/send", "tea")
 	if seen, _ := os.ReadFile(filepath.Join(h.dir, "seen")); string(seen) != "tea" {
-		t.Errorf("the handler saw %q", seen)
+		t.Errorf("the handler saw %q, want tea once", seen)
 	}
 }
 
@@ -122,6 +122,6 @@ func TestStoppingAgentHandlesItsPushes(t *testing.T) {
 	h.create("go", "")
 	b.ends(0)
 	if seen, _ := os.ReadFile(filepath.Join(h.dir, "seen")); string(seen) != "123" {
-		t.Errorf("the handler saw %q", seen)
+		t.Errorf("the handler saw %q, want 123", seen)
 	}
 }

@@ -124,7 +124,7 @@ func TestEventsExecRetriesAndStops(t *testing.T) {
 	r := h.do("events", "--json", "--count", "1", "--exec", "test -e tried && exec cat; touch tried; echo no disk >&2; exit 3")
 	if r.code != 0 || !strings.Contains(r.err, "no disk (exit status 3); retrying in") ||
 		!strings.HasPrefix(r.out, `{"type":"lagged",`) || strings.Count(r.out, "\n") != 2 {
-		t.Errorf("got %+v", r)
+		t.Errorf("got %+v, want one retry and then the initial events", r)
 	}
 	h.awaitFile("started")
 	hung.signal(syscall.SIGINT)
@@ -167,7 +167,7 @@ func TestEventHandlersWaitForTheSeeds(t *testing.T) {
 	testwait.For(t, "both runs", func() bool { return len(h.recordedRuns()) >= 2 })
 	const want = "lagged joined:lb joined:web lb web"
 	if runs := h.recordedRuns(); !slices.Equal(runs, []string{want, want}) {
-		t.Errorf("the runs are %q", runs)
+		t.Errorf("got runs %q, want %q twice", runs, want)
 	}
 }
 
@@ -188,7 +188,7 @@ func TestEventHandlerFinishesDuringShutdown(t *testing.T) {
 
 	// The second try records no events, because the first has read them.
 	if runs := h.recordedRuns(); len(runs) != 1 || !slices.Contains(strings.Fields(runs[0]), "web") {
-		t.Errorf("the runs are %q", runs)
+		t.Errorf("got runs %q, want one that lists web", runs)
 	}
 }
 
