@@ -71,7 +71,7 @@ func TestSecondSignalExitsImmediately(t *testing.T) {
 		t.Run(sig.String(), func(t *testing.T) {
 			h := newHost(t)
 			one := h.agent("node1")
-			// A message that takes long keeps it from leaving.
+			// A long-running handler blocks the graceful shutdown.
 			busy := filepath.Join(h.dir, "busy")
 			h.listen("node1", "--exec", "touch "+busy+"; exec sleep 1000")
 			h.start("", "request", "node1", "x", "--timeout", "50s")
@@ -92,7 +92,7 @@ func TestAgentIsKilled(t *testing.T) {
 	two.dies()
 	h.becomes("node1", "node2", "failed")
 	h.fails(4, []string{"NOT DELIVERED", "failed"}, "send", "--agent", "node1", "node2", "x")
-	// It left its socket behind, which is no agent, and no obstacle.
+	// The stale socket of the killed agent must not count as a running agent or prevent a restart.
 	if got := h.must("info"); !strings.Contains(got, "node1") {
 		t.Errorf("got %s, want the info of node1 despite the stale socket", got)
 	}
@@ -107,7 +107,7 @@ func TestSuspendedAgentFailsAndRecovers(t *testing.T) {
 	one, two := h.pair()
 	one.suspend()
 	h.fails(2, []string{"does not respond", "NOT DELIVERED"}, "send", "--agent", "node1", "node2", "x", "--timeout", "100ms")
-	// It is there all the same: its name and its socket are taken.
+	// A suspended agent still owns its name and its socket.
 	second := h.agentNotReady("node1")
 	if code := second.wait(); code != 1 || !strings.Contains(second.errOut.String(), "already running") {
 		t.Errorf("second agent with the same name: got exit code %d, %s; want 1 and already running", code, second.errOut.String())
@@ -163,7 +163,7 @@ func TestSeeds(t *testing.T) {
 		t.Error("files were left behind")
 	}
 
-	// A seed that is not there yet.
+	// The seed has not started yet.
 	addr := freeport.Addr(t)
 	h.agent("node2", "--retry-join", addr).says("alone so far")
 	if got := h.must("info"); !strings.Contains(got, addr+" failed") || !strings.Contains(got, "refused") {
@@ -172,7 +172,7 @@ func TestSeeds(t *testing.T) {
 	h.agent("node3", "--bind", addr)
 	h.becomes("node2", "node3", "alive")
 
-	// A node that is its own seed has nobody to wait for.
+	// A node that is its own seed does not wait.
 	addr = freeport.Addr(t)
 	h.agent("node4", "--bind", addr, "--retry-join", addr)
 	addr = freeport.Addr(t)
@@ -198,7 +198,7 @@ func TestKeys(t *testing.T) {
 		h.fails(8, []string{"key"}, append([]string{"send", "node2", "x", "--join", one.addr}, args...)...)
 	}
 	h.must("send", "node2", "x", "--join", one.addr, "--key-file", a)
-	// A rejected node is not ready, whatever a killed agent left behind.
+	// A rejected node is not ready, even if a killed agent left a ready file behind.
 	h.touch("node4.ready")
 	rejected := h.agentNotReady("node4", "--key-file", b, "--retry-join", one.addr)
 	rejected.says("not ready")
@@ -220,7 +220,7 @@ func TestPorts(t *testing.T) {
 
 	h.fails(1, []string{"in use", "--rep-port"}, "agent", "--name", "node5", "--bind", "127.0.0.1:0", "--rep-port", one.addr[strings.LastIndex(one.addr, ":")+1:])
 
-	// Ports for the overlay that somebody wants to know before.
+	// The overlay's ports can be fixed with flags.
 	var flags []string
 	ports := map[string]string{"unicast-rep": "--rep-port", "unicast-pull": "--pull-port", "rep": "--plain-rep-port", "pull": "--plain-pull-port"}
 	for name, flag := range ports {
@@ -235,7 +235,7 @@ func TestPorts(t *testing.T) {
 	}
 }
 
-// Without --bind another port will do.
+// Without --bind, the agent falls back to another port.
 func TestDefaultPortInUse(t *testing.T) {
 	h := newHost(t)
 	l, err := net.Listen("tcp", "127.0.0.1:7946")
@@ -279,7 +279,7 @@ func TestSocketFlag(t *testing.T) {
 		t.Errorf("info lacks the socket path:\n%s", got)
 	}
 	h.fails(1, []string{"shorter"}, "agent", "--name", "node2", "--bind", "127.0.0.1:0", "--socket", filepath.Join(h.dir, strings.Repeat("x", 120)))
-	// Nor does a second one take anything from the first.
+	// A second agent on the same socket must not disturb the first.
 	second := h.start("", "agent", "--name", "node2", "--bind", "127.0.0.1:0", "--socket", socket, "--ready-file", filepath.Join(h.dir, "node1.ready"))
 	if code := second.wait(); code != 1 || !strings.Contains(second.errOut.String(), "already running") {
 		t.Errorf("second agent on the socket: got exit code %d, %s; want 1 and already running", code, second.errOut.String())
@@ -289,7 +289,6 @@ func TestSocketFlag(t *testing.T) {
 	}
 }
 
-// The reader of an agent's output may go away; the agent stays.
 func TestAgentSurvivesAClosedStdout(t *testing.T) {
 	h := newHost(t)
 	ready := filepath.Join(h.dir, "node1.ready")
@@ -302,7 +301,7 @@ func TestAgentSurvivesAClosedStdout(t *testing.T) {
 	eventually(t, "it is ready", func() bool { return !gone(ready) })
 	r.Close()
 	var sent result
-	eventually(t, "the pipe has no reader", func() bool { // a child of another test has it until its exec
+	eventually(t, "the pipe has no reader", func() bool { // a child process of another test holds the pipe until it calls exec
 		sent = h.do("send", "node1", "x")
 		return sent.code != 0
 	})
@@ -314,8 +313,7 @@ func TestAgentSurvivesAClosedStdout(t *testing.T) {
 	}
 }
 
-// TestStartAgainAfterLeave: when "parley leave" has ended, the socket is free,
-// also when somebody had a connection to it.
+// When "parley leave" returns, the socket is free, even if a client still had a connection to it.
 func TestStartAgainAfterLeave(t *testing.T) {
 	h := newHost(t)
 	h.agent("node1")

@@ -10,7 +10,7 @@ import (
 	"github.com/parley-mesh/parley/internal/testutil/freeport"
 )
 
-// A foreign client reaches whoever offers a name through one fixed address.
+// A third-party client reaches the current provider of a service through one fixed address.
 func TestBridge(t *testing.T) {
 	h := newHost(t)
 	h.pair()
@@ -38,7 +38,7 @@ func TestBridge(t *testing.T) {
 	}
 }
 
-// What one node offers is offered by another under the same name, too.
+// A bridge can offer another node's service under the same name.
 func TestBridgeToTheSameNameElsewhere(t *testing.T) {
 	h := newHost(t)
 	h.pair()

@@ -21,7 +21,7 @@ func (h *host) remove(path string) {
 	}
 }
 
-// runSuggested runs the last command with that beginning which a failed or warning command has advised.
+// runSuggested runs the last command that the standard error of r suggests and that starts with the given words.
 func (h *host) runSuggested(r result, beginning string) result {
 	h.t.Helper()
 	start := strings.LastIndex(r.err, `"parley `+beginning)

@@ -9,13 +9,13 @@ import (
 	"testing"
 )
 
-// defaultCADir is where "parley init" puts that of a host.
+// defaultCADir is the directory in which "parley init" creates a host's CA.
 const defaultCADir = ".state/parley/ca"
 
 // vanishedTemporaries matches the output of a cp that missed only temporary files, such as ".trust.123".
 var vanishedTemporaries = regexp.MustCompile(`^(cp: .*/\.[\w.-]+\.\d+\b.*: No such file or directory\n)+$`)
 
-// copy copies a file or directory. A running agent may rename its temporary files meanwhile.
+// copy copies a file or directory. It tolerates temporary files that a running agent renames during the copy.
 func (h *host) copy(from, to string) {
 	h.t.Helper()
 	cp := exec.Command("cp", "-Rp", from, to)
@@ -52,7 +52,7 @@ func TestPolicyIsPublishedByOneCommand(t *testing.T) {
 	h.says(0, []string{"node:bob"}, "ca", "policy")
 	h.says(8, []string{"policy"}, "send", "--context", "prod", "host1", "hello")
 	h.script("policy.txt", "node:* * *\n")
-	h.must("ca", "policy", "policy.txt", "--context", "prod") // no policy locks the authority out
+	h.must("ca", "policy", "policy.txt", "--context", "prod") // no policy can lock out the CA
 	h.must("send", "--context", "prod", "host1", "hello")
 }
 
@@ -62,7 +62,7 @@ func TestCAWithoutANetwork(t *testing.T) {
 	h.fails(1, []string{"whether it was used"}, "ca", "invite", "host2")
 	h.says(2, []string{"no node has confirmed the change", "charter.signed"}, "ca", "revoke", "host2")
 	var commands []*process
-	for _, name := range []string{"a", "b", "c", "d"} { // at once
+	for _, name := range []string{"a", "b", "c", "d"} { // concurrently
 		commands = append(commands, h.start("", "ca", "invite", name))
 	}
 	for _, p := range commands {
@@ -104,7 +104,8 @@ func TestAdoptARunningCluster(t *testing.T) {
 	h.caLists("node1 .* 30 days +alive, issuer", "away .* renews when it returns", "thief .* revoked")
 	h.must("send", "-a", "node2", "node1", "hello")
 
-	// The copies block no widening, and the old list no new machine.
+	// The nodes' policy files must not block a wider policy, and the old revocation list must not block a new
+	// machine.
 	h.must("context", "add", "new", "--join", h.invitation("thief"))
 	h.script("wider", "node:* * *\n")
 	h.must("ca", "policy", "wider")

@@ -13,7 +13,7 @@ import (
 	"time"
 )
 
-// fieldOfEach returns one field of each line of JSON, as JSON without quotes. It is empty where the field is absent.
+// fieldOfEach returns the given field of each JSON line, without quotes. An absent field yields an empty string.
 func fieldOfEach(t *testing.T, lines, field string) (values []string) {
 	t.Helper()
 	for line := range strings.Lines(lines) {

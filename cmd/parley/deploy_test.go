@@ -40,7 +40,7 @@ func checkWith(t *testing.T, input string, command ...string) {
 	})
 }
 
-// Every metric and label value in dashboards, rules and manual is one that an agent exports.
+// Every metric and label value in the dashboards, alert rules and manual must be exported by an agent.
 func TestDeployedNamesAreExported(t *testing.T) {
 	h := newHost(t)
 	h.env = append(h.env, "PARLEY_CLUSTER=")

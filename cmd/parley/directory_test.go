@@ -25,7 +25,7 @@ var (
 	_ sp.Node = (*cluster.Node)(nil)
 )
 
-// directory are the names of a cluster, as the agent of this host sees them.
+// directory opens the service directory through an agent of this host.
 func (h *host) directory(agent string) *admin.Directory {
 	h.t.Helper()
 	c := admin.New(filepath.Join(h.dir, "parley", agent+".sock"))
@@ -37,7 +37,7 @@ func (h *host) directory(agent string) *admin.Directory {
 	return d
 }
 
-// lookup is d.Lookup, which gives the agent one second, repeated until the agent answers.
+// lookup repeats d.Lookup, which has a timeout of one second, until the agent answers.
 func (h *host) lookup(d *admin.Directory, node, service string) (e codec.Endpoint, err error) {
 	h.t.Helper()
 	eventually(h.t, "the agent answers a lookup", func() bool {
@@ -48,7 +48,7 @@ func (h *host) lookup(d *admin.Directory, node, service string) (e codec.Endpoin
 	return e, err
 }
 
-// providerWatch is what a follower sees at last.
+// providerWatch holds the latest set of providers of a service.
 type providerWatch struct {
 	t    *testing.T
 	mu   sync.Mutex
@@ -71,7 +71,7 @@ func (h *host) follow(d sp.Directory, service string) *providerWatch {
 	return f
 }
 
-// sees waits until exactly these nodes offer it, each as NODE=URL.
+// sees waits until the providers are exactly want, each given as NODE=URL.
 func (f *providerWatch) sees(want ...string) {
 	f.t.Helper()
 	eventually(f.t, fmt.Sprintf("the providers are %q", want), func() bool {
@@ -118,7 +118,7 @@ func TestServiceDirectoryThroughAnAgent(t *testing.T) {
 	}
 	seen.sees("node2=tcp://127.0.0.1:5001")
 
-	// What somebody else on the node has is not to be had.
+	// A service that another process on the node offers cannot be advertised.
 	for _, service := range []string{"prices/pub", "unicast-rep"} {
 		err := h.directory("node2").Advertise(service, ":5003")
 		var f *api.Fault
@@ -134,7 +134,7 @@ func TestServiceDirectoryThroughAnAgent(t *testing.T) {
 		t.Errorf("invalid endpoint: got %v, want CodeUsage", err)
 	}
 
-	// The agent dies, and followers keep what they had until it is back.
+	// When an agent is killed, its services disappear until it restarts.
 	two.kill()
 	h.becomes("node1", "node2", "failed")
 	seen.sees()
@@ -146,7 +146,7 @@ func TestServiceDirectoryThroughAnAgent(t *testing.T) {
 	also := h.follow(d2, "prices/pub")
 	also.sees("node2=tcp://127.0.0.1:5001")
 
-	// A goodbye takes everything with it.
+	// A graceful leave withdraws all services.
 	h.must("leave", "--agent", "node2")
 	two.wait()
 	seen.sees()

@@ -14,8 +14,8 @@ import (
 	"github.com/parley-mesh/parley/test/tools/harness"
 )
 
-// The checks themselves are tested in package doctor. A loaded machine can add
-// findings here, so the test looks only for those that it plants.
+// Package doctor tests the checks themselves. A loaded machine can add findings, so this test looks only for those
+// that it causes.
 func TestDoctorTraceRTTAndTop(t *testing.T) {
 	const key, secret = "c2VjcmV0c2VjcmV0c2VjcmV0c2VjcmV0c2VjcmV0MTI=", "hunter2"
 	h := newHost(t)

@@ -47,7 +47,7 @@ func (h *host) awaitDiagnosis(agent, what string, accept func([]doctor.Finding) 
 	})
 }
 
-// awaitFinding waits for a finding with that code and with text in its title.
+// awaitFinding waits for a finding with the given code and with text in its title.
 func (h *host) awaitFinding(agent, code, text string) (found doctor.Finding) {
 	h.t.Helper()
 	h.awaitDiagnosis(agent, "the finding "+code+": "+text, func(all []doctor.Finding) bool {
@@ -91,7 +91,7 @@ func (h *host) runAdvice(f doctor.Finding, placeholders ...string) (out string) 
 	return strings.TrimSpace(out)
 }
 
-// invited runs an agent with an invitation. Its data directory has the name of the node.
+// invited runs an agent that joins with an invitation. Its data directory is named after the node.
 func (h *host) invited(name, invitation string, args ...string) *node {
 	h.t.Helper()
 	return h.runs(name, append([]string{"agent", "--data-dir", name, "--join", invitation}, args...)...)
@@ -108,7 +108,7 @@ func TestAdviceForIssuers(t *testing.T) {
 	h.invited("node2", h.invitation("node2"))
 	h.invited("node3", h.invitation("node3"))
 	sole := h.awaitFinding("node1", "issuer", "node1 is the only issuer")
-	h.must("doctor", "--agent", "node1") // a note is no fault
+	h.must("doctor", "--agent", "node1") // a note does not fail the command
 	h.runAdvice(sole)
 	h.awaitResolved("node1", sole)
 
@@ -389,7 +389,7 @@ func TestAdviceForADamagedCopyOfTheCharter(t *testing.T) {
 func TestAdviceForAnInvitationThatIsNotKnown(t *testing.T) {
 	h := newHost(t)
 	one, _ := h.founded("node1")
-	r := h.do("ca", "invite", noAgent, "--seed", one.addr, "node2") // the CA alone knows this invitation
+	r := h.do("ca", "invite", noAgent, "--seed", one.addr, "node2") // only the CA knows this invitation
 	waiting := h.agentNotReady("node2", "--retry-join", strings.TrimSpace(r.out))
 	f := h.awaitFinding("node1", "certificate_refused", "node2")
 	if f.Command != "parley ca sync" {

@@ -23,7 +23,7 @@ func (h *host) authority(dir string) *identity.Authority {
 	return authority
 }
 
-// editor returns a desk that has the charter of the CA of "parley init". Nothing that it signs is stored.
+// editor returns an editor for the charter of the default CA. Nothing that it signs is stored.
 func (h *host) editor() *charter.Editor {
 	h.t.Helper()
 	editor := charter.NewEditor(friend.Of(h.authority(defaultCADir)).Signer())
@@ -102,7 +102,7 @@ func TestAdviceForAnOverdueRenewal(t *testing.T) {
 	h.invited("node2", h.invitation("node2"))
 	h.must("ca", "issuer", "--dismiss", "node1")
 
-	// With twice the lifetime in the charter, the present certificates are as if they were a month old.
+	// Doubling the lifetime in the charter makes the current certificates look a month old.
 	editor := h.editor()
 	editor.SetLifetime(60 * 24 * time.Hour)
 	signed, err := editor.Sign()

@@ -27,7 +27,7 @@ func (h *host) create(file, text string) {
 	}
 }
 
-// untilGo is a command that waits for the test.
+// untilGo is a shell command that blocks until the test creates the file "go".
 const untilGo = "until [ -e go ]; do sleep 0.05; done"
 
 func TestJoiningAgentReportsNotReadyInsteadOfUnknownNode(t *testing.T) {
@@ -37,7 +37,7 @@ func TestJoiningAgentReportsNotReadyInsteadOfUnknownNode(t *testing.T) {
 	a := h.agentNotReady("a", "--retry-join", b.addr)
 	a.says("gossip")
 
-	// It is still joining, or it has given up on its first attempt and is alone.
+	// The agent is still joining, or its first attempt has failed and it is alone.
 	for _, call := range []string{"send b x", "request @w x", "push b x", "ping b", "rtt b", "addr b"} {
 		eventually(t, call+" says that the agent is not ready", func() bool { // a starved agent may miss the timeout
 			r := h.do(append(strings.Fields(call), "--agent", "a", "--timeout", "200ms")...)
@@ -96,7 +96,7 @@ func TestCommandThatNeverStarted(t *testing.T) {
 	h.httpOf("web").call(424, "try --wait", "POST", "/v1/nodes/node2/send?topic=single&wait=true", "x")
 }
 
-// A deployment removes a script while it runs. It is missing afterwards, yet it has seen its message.
+// A deployment may remove a script while it runs. The script is then missing, although it has received its message.
 func TestCommandThatVanishedHasStarted(t *testing.T) {
 	h := newHost(t)
 	h.agent("a")

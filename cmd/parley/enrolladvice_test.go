@@ -12,7 +12,7 @@ import (
 	"github.com/parley-mesh/parley/internal/auth/charter"
 )
 
-// These tests cause an error of a node that is not admitted, run the commands that it quotes, and expect the node to join.
+// These tests make a node's enrollment fail, run the commands that the error suggests, and expect the node to join.
 
 var quotedCACommand = regexp.MustCompile(`\\?"parley (ca [^"\\]+)\\?"`)
 
@@ -30,7 +30,7 @@ func (h *host) followQuotedAdvice(message string, placeholders ...string) (out s
 	return strings.TrimSpace(out)
 }
 
-// notEnrolled returns the error of a setup that must fail for that cause.
+// notEnrolled runs a setup that must fail with the given cause, and returns its error output.
 func (h *host) notEnrolled(cause, dir, invitation string, args ...string) string {
 	h.t.Helper()
 	r := h.do(append([]string{"agent", "--setup", "--data-dir", dir, "--join", invitation}, args...)...)
@@ -69,7 +69,7 @@ func TestAdviceForARejectedInvitation(t *testing.T) {
 	h.invitation("web-3")
 	h.notEnrolled("web-3 has a separate invitation, so", "web3", pattern, "--name", "web-3")
 
-	h.must("ca", "issuer", "--dismiss", "db2") // it is off, so it could not confirm a withdrawal
+	h.must("ca", "issuer", "--dismiss", "db2") // db2 is not running, so it could not confirm a withdrawal
 	h.must("ca", "withdraw", "web-*")
 	h.enrolled("late", h.followQuotedAdvice(h.notEnrolled("withdrawn", "late", pattern)))
 }
