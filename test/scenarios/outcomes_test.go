@@ -132,7 +132,7 @@ func subscribeKnown(t *testing.T, n *parley.Node, h pubsub.Handler, options ...p
 	return s
 }
 
-func TestClosedSubscriptionHasNotFailed(t *testing.T) {
+func TestClosingSubscriptionIsNotAHandlerFailure(t *testing.T) {
 	simulate(t, func(t *testing.T, c *parleytest.Cluster) {
 		a, b := c.Start(parley.Config{Name: "a"}), c.Start(parley.Config{Name: "b"})
 		stuck := func(ctx context.Context, _ pubsub.Message) error {
@@ -158,7 +158,7 @@ func TestClosedSubscriptionHasNotFailed(t *testing.T) {
 	})
 }
 
-func TestSubscriberThatCannotBegin(t *testing.T) {
+func TestUnseenMessageIsNotDelivered(t *testing.T) {
 	simulate(t, func(t *testing.T, c *parleytest.Cluster) {
 		a, b := c.Start(parley.Config{Name: "a"}), c.Start(parley.Config{Name: "b"})
 		ctx, cancel := context.WithCancel(t.Context())
@@ -176,7 +176,7 @@ func TestSubscriberThatCannotBegin(t *testing.T) {
 }
 
 // A handler that returns the failure of its own publish has seen its message.
-func TestSubscriberPassesOnAFailure(t *testing.T) {
+func TestForwardedErrUnseenCountsAsHandled(t *testing.T) {
 	simulate(t, func(t *testing.T, c *parleytest.Cluster) {
 		a, b := c.Start(parley.Config{Name: "a"}), c.Start(parley.Config{Name: "b"})
 		_, err := b.Topics.Subscribe("next", func(context.Context, pubsub.Message) error { return pubsub.ErrUnseen })

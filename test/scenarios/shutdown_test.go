@@ -32,7 +32,7 @@ func wantCount(t *testing.T, err error, count int64, what string) {
 }
 
 // Each backlog needs 17 s of a grace of 20 s, and each handler calls and publishes.
-func TestPartsOfAStopShareTheGrace(t *testing.T) {
+func TestShutdownDrainsAllBacklogsConcurrently(t *testing.T) {
 	const backlog = 6
 	kinds := []string{"received pushes", "accepted messages", "published messages", "received broadcasts"}
 	for _, stuck := range append(kinds, "nothing") {
@@ -97,7 +97,7 @@ func TestPartsOfAStopShareTheGrace(t *testing.T) {
 	}
 }
 
-func TestStopHandlesThePushesThatWaitAtTheirSender(t *testing.T) {
+func TestShutdownHandlesPushesQueuedAtTheSender(t *testing.T) {
 	simulate(t, func(t *testing.T, c *parleytest.Cluster) {
 		var pushed, handled atomic.Int64
 		a := c.Start(parley.Config{Name: "a"})
@@ -117,7 +117,7 @@ func TestStopHandlesThePushesThatWaitAtTheirSender(t *testing.T) {
 	})
 }
 
-func TestStopCountsBehindHandlersThatIgnoreTheirContext(t *testing.T) {
+func TestShutdownCountsBacklogOfHandlersThatIgnoreCancellation(t *testing.T) {
 	for _, size := range []int{1, 4 << 10} {
 		simulate(t, func(t *testing.T, c *parleytest.Cluster) {
 			const backlog = 51
@@ -146,7 +146,7 @@ func TestStopCountsBehindHandlersThatIgnoreTheirContext(t *testing.T) {
 	}
 }
 
-func TestStopCountsWhatItHasNotPublished(t *testing.T) {
+func TestShutdownCountsUnpublishedMessages(t *testing.T) {
 	for _, row := range []struct {
 		group, want string
 		grace       time.Duration

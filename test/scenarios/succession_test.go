@@ -14,7 +14,7 @@ import (
 )
 
 // The successor's mailbox stands in for the kernel, which goes on sending for a killed process.
-func TestDeadInstanceDoesNotFollowItsSuccessor(t *testing.T) {
+func TestMessagesOfReplacedInstanceAreRejected(t *testing.T) {
 	simulate(t, func(t *testing.T, c *parleytest.Cluster) {
 		published, cast := make(chan string, 10), make(chan string, 10)
 		b := c.Start(parley.Config{Name: "b", BroadcastHandler: broadcast.HandlerFunc(func(_ context.Context, m broadcast.Message) error {

@@ -124,7 +124,7 @@ func TestWatchHonoursThePolicy(t *testing.T) {
 	})
 }
 
-func TestOwnersEndAtAnOverdueNode(t *testing.T) {
+func TestOwnersStopAtAnUnfetchedNode(t *testing.T) {
 	simulate(t, func(t *testing.T, c *parleytest.Cluster) {
 		front, informed := c.Start(parley.Config{Name: "front", Cluster: onDemand}), c.Start(parley.Config{Name: "informed"})
 		startUnfetchedWorkers(t, c, acceptAll)

@@ -98,7 +98,7 @@ func TestReliableBroadcastLargest(t *testing.T) {
 
 // A node that dies with the message in its hands is named, with the reason, and
 // long before the caller's time is over.
-func TestReliableBroadcastNamesTheDead(t *testing.T) {
+func TestReliableBroadcastReportsCrashedMember(t *testing.T) {
 	harness.Simulate(t, func(t *testing.T) {
 		reached := make(chan struct{})
 		nodes := harness.Start(t, 3, harness.Options{Cast: func(node string) broadcast.Handler {

@@ -32,7 +32,7 @@ func TestBusJoinsByName(t *testing.T) {
 		// said has everybody say something, which all others hear once. What else they hear is
 		// a message that came twice.
 		round := 0
-		said := func(what string) {
+		exchange := func(what string) {
 			t.Helper()
 			round++
 			for name, bus := range buses {
@@ -75,18 +75,18 @@ func TestBusJoinsByName(t *testing.T) {
 		for _, n := range nodes {
 			join(n)
 		}
-		said("all four")
+		exchange("all four")
 
 		nodes[1].Kill()
 		_ = buses["node2"].Close()
 		delete(buses, "node2")
-		said("without node2")
+		exchange("without node2")
 		join(nodes[1].Restart())
-		said("with node2 again")
+		exchange("with node2 again")
 
 		_ = buses["node3"].Close()
 		delete(buses, "node3")
 		nodes[2].Leave()
-		said("without node3")
+		exchange("without node3")
 	})
 }

@@ -17,7 +17,7 @@ import (
 // Three nodes talk, to all and to node4, while node4 crashes, leaves and comes
 // back under load. Whatever a caller was told must agree with what the handlers
 // of every life of node4 have seen.
-func TestPromisesWhileANodeComesAndGoes(t *testing.T) {
+func TestOutcomesAreAccurateDuringChurn(t *testing.T) {
 	harness.Simulate(t, func(t *testing.T) {
 		nodes := harness.Start(t, 4, harness.Options{})
 		senders, lives := nodes[:3], nodes[3:]
