@@ -119,7 +119,7 @@ func TestInterruptedHandlerIsUnknown(t *testing.T) {
 			wantOutcome(t, from.Mail.Send(ctx, "w1", "nested", nil), unicast.Handled, nil, "")
 		}
 		if n := p.workers[0].Mail.Stats().Send.Received; n != 12 {
-			t.Errorf("12 sends arrived %d times", n)
+			t.Errorf("the receiver counted %d sends, want 12", n)
 		}
 	})
 }
@@ -193,7 +193,7 @@ func TestForwardedErrUnseenCountsAsHandled(t *testing.T) {
 		wantOutcome(t, r.Failed["b"], unicast.Handled, nil, "")
 		wantOutcome(t, r.Failed["@g"], unicast.Handled, nil, "")
 		if runs.Load() != 2 {
-			t.Errorf("two handlers ran %d times", runs.Load())
+			t.Errorf("the two handlers ran %d times, want 2", runs.Load())
 		}
 	})
 }
@@ -250,14 +250,14 @@ func TestPublishWhileStopping(t *testing.T) {
 						case errors.Is(err, pubsub.ErrClosed):
 							refused.Add(1)
 						default:
-							t.Errorf("neither accepted nor refused: %v", err)
+							t.Errorf("Publish returned %v, want nil or ErrClosed", err)
 						}
 					})
 					time.Sleep(10 * time.Millisecond)
 				}
 				all.Wait()
 				if n := accepted.Load(); n != plain.Load() || n != inGroup.Load() || n < int64(job/(11*time.Millisecond)) || refused.Load() == 0 {
-					t.Errorf("%d accepted and %d refused; %d handled, and %d in the group", n, refused.Load(), plain.Load(), inGroup.Load())
+					t.Errorf("%d accepted and %d refused; %d handled, and %d in the group; want every accepted message handled by both", n, refused.Load(), plain.Load(), inGroup.Load())
 				}
 			})
 		})
@@ -275,7 +275,7 @@ func TestFlushReportsWhatCloseDrops(t *testing.T) {
 		must(t, err)
 		time.AfterFunc(100*time.Millisecond, func() { _ = a.Topics.Close() })
 		if err := a.Topics.Flush(t.Context()); !errors.Is(err, pubsub.ErrClosed) {
-			t.Errorf("Flush: %v", err)
+			t.Errorf("Flush returned %v, want ErrClosed", err)
 		}
 	})
 }

@@ -37,18 +37,18 @@ func TestOwnerWhoseFetchIsOverdue(t *testing.T) {
 		c.CutLink("front", "w2")
 		to, err := send(keyOf["w2"], 4*time.Second)
 		if !errors.Is(err, cluster.ErrNotFetched) || !errors.Is(err, context.DeadlineExceeded) || !strings.Contains(err.Error(), "w2") {
-			t.Errorf("a key of w2 went to %q: %v", to, err)
+			t.Errorf("w2's key went to %q with error %v, want ErrNotFetched naming w2", to, err)
 		}
 		if owner, err := front.Mail.OwnerOf("@workers", keyOf["w2"]); !errors.Is(err, cluster.ErrNotFetched) {
-			t.Errorf("a key of w2 belongs to %q: %v", owner, err)
+			t.Errorf("OwnerOf(w2's key) = %q, %v; want ErrNotFetched", owner, err)
 		}
 		if to, err := send(keyOf["w1"], time.Second); to != "w1" {
-			t.Errorf("a key of w1 went to %q: %v", to, err)
+			t.Errorf("w1's key went to %q with error %v, want w1", to, err)
 		}
 		must(t, front.Mail.Send(t.Context(), "@workers", "job", nil))
 		c.Heal()
 		if to, err := send(keyOf["w2"], time.Minute); to != "w2" {
-			t.Errorf("after the fetch a key of w2 went to %q: %v", to, err)
+			t.Errorf("after the fetch, w2's key went to %q with error %v, want w2", to, err)
 		}
 	})
 }
@@ -72,12 +72,12 @@ func TestSurveyNamesOverdueNode(t *testing.T) {
 		must(t, err)
 		defer sv.Close()
 		if m := sv.Missing(); len(m) != 1 || m[0].Node != "w" || !errors.Is(m[0].Err, sp.ErrNotSent) || !errors.Is(m[0].Err, cluster.ErrNotFetched) {
-			t.Errorf("missing: %v", m)
+			t.Errorf("Missing() = %v, want only w, with ErrNotFetched", m)
 		}
 		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 		defer cancel()
 		if err := v.WaitConnected(ctx, 1); err == nil || !strings.Contains(err.Error(), "not been fetched") {
-			t.Errorf("waiting for a provider: %v", err)
+			t.Errorf("WaitConnected returned %v, want an error about the fetch", err)
 		}
 	})
 }

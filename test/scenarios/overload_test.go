@@ -160,7 +160,7 @@ func TestBatchesThatFitLoseNothingAfterAnOverload(t *testing.T) {
 			var calls atomic.Int32
 			s.addReplicas(1, 4, working(func() time.Duration { return 100*ms + time.Duration(calls.Add(1)%2)*900*ms }))
 			if r := s.burst(60, 5*time.Second, sendTo(to)).wait(); r.shed == 0 {
-				t.Error(r)
+				t.Errorf("got %v, want some calls shed", r)
 			}
 			for range 3 {
 				s.burst(24, 5*time.Second, sendTo(to)).wantNoFailure(t)
@@ -177,7 +177,7 @@ func TestMemberShedsForSendersThatCannotSeeTheOverload(t *testing.T) {
 			return mail.Send(ctx, "@api", fmt.Sprint("user.", i), nil)
 		}).wait()
 		if len(r.latencies) < 54 || r.shed < r.failed*9/10 {
-			t.Error(r)
+			t.Errorf("got %v, want at least 54 successes and 90%% of the failures shed", r)
 		}
 	})
 }
@@ -195,7 +195,7 @@ func TestOverloadInBurstsKeepsGoodput(t *testing.T) {
 					time.Sleep(period)
 				}
 				if len(all.wait().latencies) < 20*capacity*9/10 {
-					t.Errorf("the capacity is %d calls: %v", 20*capacity, all)
+					t.Errorf("want at least 90%% of the capacity of %d calls, got %v", 20*capacity, all)
 				}
 			})
 		})
@@ -225,7 +225,7 @@ func TestSheddingStopsAfterAStall(t *testing.T) {
 			during := failed.Swap(0)
 			callers.Wait()
 			if during == 0 || failed.Load() > 0 {
-				t.Errorf("%s: %d calls failed around the stall, and %d long after it", to, during, failed.Load())
+				t.Errorf("%s: %d calls failed around the stall and %d long after it, want some and none", to, during, failed.Load())
 			}
 		})
 	}
@@ -241,7 +241,7 @@ func TestOverloadStarvesNoCallWithoutADeadline(t *testing.T) {
 			for range 10 {
 				begun := time.Now()
 				if err := s.callers[0].Mail.Send(context.Background(), to, "get", nil); err != nil || time.Since(begun) > 300*ms {
-					t.Errorf("%s: %v after %v", to, err, time.Since(begun))
+					t.Errorf("%s: got %v after %v, want success within 300ms", to, err, time.Since(begun))
 				}
 			}
 		})
@@ -272,7 +272,7 @@ func TestShedCallsAreReported(t *testing.T) {
 			wantUndelivered(t, r.lastErr, unicast.ErrBusy, limit)
 			counted := s.callers[0].Mail.Stats().Shed + s.replicas[0].Mail.Stats().Shed
 			if r.shed != 5 || counted != 5 || begun.Load() != 2 || !errors.Is(r.lastErr, context.DeadlineExceeded) {
-				t.Errorf("%d handlers ran and %d calls count as shed: %v", begun.Load(), counted, r)
+				t.Errorf("%d handlers ran and %d calls were counted as shed, want 2 and 5: %v", begun.Load(), counted, r)
 			}
 		})
 	}

@@ -87,10 +87,10 @@ func TestShutdownDrainsAllBacklogsConcurrently(t *testing.T) {
 					wantCount(t, err, backlog, stuck)
 				}
 				if got := reports.Load(); got != int64(finished*backlog) || status(a, "b") != cluster.Left {
-					t.Errorf("%d handlers have finished, and b is %s: %v", got, status(a, "b"), err)
+					t.Errorf("%d handlers finished and b is %s, want %d and left: %v", got, status(a, "b"), finished*backlog, err)
 				}
 				if stuck == "published messages" && missed.Load() != backlog {
-					t.Errorf("the subscriber was told of %d", missed.Load())
+					t.Errorf("OnLagged reported %d missed messages, want %d", missed.Load(), backlog)
 				}
 			})
 		})
@@ -208,7 +208,7 @@ func TestStopHandlesTheBacklogOfItsOwnGroup(t *testing.T) {
 
 				err := stopWithin(a, row.grace)
 				if own.Load() != row.wantOwn {
-					t.Errorf("it has handled %d, want %d: %v", own.Load(), row.wantOwn, err)
+					t.Errorf("the stopping node handled %d messages, want %d: %v", own.Load(), row.wantOwn, err)
 				}
 				if left := backlog - own.Load() - others.Load(); left > 0 {
 					wantCount(t, err, 1, "published messages not handled")

@@ -64,7 +64,7 @@ func TestStartBetweenNodes(t *testing.T) {
 						must(t, <-result)
 					}
 					if fast := h.started.Load() > before; fast != row.fast || to == "w1" && begins != row.begins {
-						t.Errorf("to %s: Start returned %v, and the Starter got it: %v", to, begins, fast)
+						t.Errorf("to %s: Start returned %v and the Starter ran = %v, want %v and %v", to, begins, fast, row.begins, row.fast)
 					}
 				}
 			})

@@ -48,7 +48,7 @@ func TestMessagesOfReplacedInstanceAreRejected(t *testing.T) {
 			}
 		}
 		if dropped := b.Broadcast.Stats().Dropped; dropped != 1 {
-			t.Errorf("%d broadcasts count as dropped", dropped)
+			t.Errorf("%d broadcasts were counted as dropped, want 1", dropped)
 		}
 	})
 }

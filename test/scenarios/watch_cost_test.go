@@ -34,12 +34,12 @@ func lookups(c *parleytest.Cluster) map[string]func() int {
 func TestLookupOfOwnersAllocatesNothing(t *testing.T) {
 	testwait.Heavy(t)
 	if testing.CoverMode() != "" {
-		t.Skip("counters keep Owners from being inlined")
+		t.Skip("coverage counters prevent inlining of Owners")
 	}
 	simulate(t, func(t *testing.T, c *parleytest.Cluster) {
 		for name, lookup := range lookups(c) {
 			if allocs := testing.AllocsPerRun(1000, func() { lookup() }); allocs > 0 || lookup() == 0 {
-				t.Errorf("%s: %v allocations, result %d", name, allocs, lookup())
+				t.Errorf("%s: got %v allocations and result %d, want none and a nonzero result", name, allocs, lookup())
 			}
 		}
 	})

@@ -47,7 +47,7 @@ func TestWatchYieldsEachChange(t *testing.T) {
 		front := c.Start(parley.Config{Name: "front"})
 		next := watch(t, front, "cache")
 		if g := next(); g.Name() != "@cache" || !errors.Is(g.Err(), parley.ErrEmptyGroup) || len(g.Owners("key", 1)) > 0 {
-			t.Errorf("%s without members: %v", g.Name(), g.Err())
+			t.Errorf("empty group %s has error %v, want ErrEmptyGroup", g.Name(), g.Err())
 		}
 		a := startMember(t, c, "a", "cache")
 		first := next("a")
@@ -62,7 +62,7 @@ func TestWatchYieldsEachChange(t *testing.T) {
 		startMember(t, c, "b", "cache")
 		c.Converge()
 		if after, isMember := next("a", "b").Instance("b"); !isMember || after == before {
-			t.Error("the restart of b does not show")
+			t.Error("b's instance did not change after its restart")
 		}
 
 		must(t, a.Exit(t.Context(), "cache"))
@@ -82,17 +82,17 @@ func TestWatchEnds(t *testing.T) {
 		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 		defer cancel()
 		if all := slices.Collect(a.Watch(ctx, "@cache")); len(all) != 1 {
-			t.Errorf("%d values until the context ended", len(all))
+			t.Errorf("got %d values before the context ended, want 1", len(all))
 		}
 		if all := slices.Collect(a.Watch(t.Context(), "no name")); len(all) != 1 || !errors.As(all[0].Err(), new(*codec.NameError)) {
-			t.Errorf("for an invalid name: %v", all)
+			t.Errorf("got %v for an invalid name, want one value with a NameError", all)
 		}
 		time.AfterFunc(time.Second, func() { _ = a.Close() })
 		if all := slices.Collect(a.Watch(t.Context(), "@cache")); len(all) != 1 {
-			t.Errorf("%d values until the node closed", len(all))
+			t.Errorf("got %d values before the node closed, want 1", len(all))
 		}
 		if err := a.Group("cache").Err(); !errors.Is(err, parley.ErrClosed) {
-			t.Errorf("after Close: %v", err)
+			t.Errorf("got %v after Close, want ErrClosed", err)
 		}
 	})
 }
@@ -130,7 +130,7 @@ func TestOwnersStopAtAnUnfetchedNode(t *testing.T) {
 		startUnfetchedWorkers(t, c, acceptAll)
 		c.CutLink("front", "w2")
 		if err := front.Group("workers").Err(); !errors.Is(err, cluster.ErrNotFetched) {
-			t.Errorf("before the fetch: %v", err)
+			t.Errorf("got %v before the fetch, want ErrNotFetched", err)
 		}
 		next := watch(t, front, "workers")
 		partial := next("w1")
@@ -140,7 +140,7 @@ func TestOwnersStopAtAnUnfetchedNode(t *testing.T) {
 			certain := all[:slices.Index(all, "w2")]
 			_, err := partial.Owner(key)
 			if got := partial.Owners(key, 2); !slices.Equal(got, certain) || errors.Is(err, cluster.ErrNotFetched) != (len(got) == 0) {
-				t.Errorf("key %s has the owners %v, and without an answer of w2 %v: %v", key, all, got, err)
+				t.Errorf("key %s has owners %v; with w2 unfetched got %v, %v, want only the owners ranked before w2", key, all, got, err)
 			}
 		}
 		c.Heal()
@@ -160,7 +160,7 @@ func TestFirstOwnerGetsTheMessage(t *testing.T) {
 			must(t, parley.Send(t.Context(), a, "@cache", "get", key, parley.Owner(key), parley.ReportNode(&to)))
 			owner, err := a.Mail.OwnerOf("cache", key)
 			if owners := a.Group("@cache").Owners(key, 2); owner != to || len(owners) != 2 || owners[0] != to {
-				t.Errorf("%s went to %s; OwnerOf says %s (%v), and Owners %v", key, to, owner, err, owners)
+				t.Errorf("%s went to %s, but OwnerOf returned %s (%v) and Owners %v", key, to, owner, err, owners)
 			}
 		}
 	})

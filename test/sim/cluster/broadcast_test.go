@@ -45,17 +45,17 @@ func TestReliableBroadcast(t *testing.T) {
 		}
 		for _, n := range nodes[1:3] { // now, without waiting
 			if got := bodies(n, "config"); !slices.Equal(got, []string{"v2"}) {
-				t.Errorf("%s has %q", n.Name, got)
+				t.Errorf("%s got %q, want v2", n.Name, got)
 			}
 		}
 		testwait.For(t, "node4 gets what was written to it", func() bool { return len(nodes[3].Casts()) == 1 })
 		for _, n := range nodes[1:] {
 			if m := n.Casts()[0]; m.From != "node1" || !m.Reliable || m.ID != receipt.ID {
-				t.Errorf("%s got %+v", n.Name, m)
+				t.Errorf("%s got %+v, want the reliable broadcast from node1", n.Name, m)
 			}
 		}
 		if got := nodes[0].Casts(); len(got) != 0 {
-			t.Errorf("the sender got %+v", got)
+			t.Errorf("the sender received its own broadcast: %+v", got)
 		}
 		// A node without a mailbox can send all the same.
 		receipt, err = nodes[3].Cast.Reliable(t.Context(), "config", []byte("v3"))
@@ -80,17 +80,17 @@ func TestReliableBroadcastLargest(t *testing.T) {
 		_, err := nodes[0].Cast.Reliable(t.Context(), "blob", body)
 		var limit *codec.LimitError
 		if !errors.As(err, &limit) || limit.Limit != broadcast.DefaultMaxMessage || limit.Size != len(body) {
-			t.Errorf("one byte over: %v", err)
+			t.Errorf("got %v for one byte over the limit, want a LimitError", err)
 		}
 		body = body[:broadcast.DefaultMaxMessage]
 		receipt, err := nodes[0].Cast.Reliable(t.Context(), "blob", body)
 		if err != nil || len(receipt.Handled) != 1 || len(receipt.Written) != 1 {
-			t.Fatalf("receipt %+v, error %v", receipt, err)
+			t.Fatalf("got receipt %+v, %v; want one member handled and one written", receipt, err)
 		}
 		for _, n := range nodes[1:] {
 			testwait.For(t, fmt.Sprintf("%s gets it", n.Name), func() bool { return len(n.Casts()) == 1 })
 			if !bytes.Equal(n.Casts()[0].Body, body) {
-				t.Errorf("%s got another body", n.Name)
+				t.Errorf("%s got a different body", n.Name)
 			}
 		}
 	})
@@ -127,10 +127,10 @@ func TestReliableBroadcastReportsCrashedMember(t *testing.T) {
 		r := <-done
 		var partial *broadcast.PartialError
 		if !errors.As(r.err, &partial) || !slices.Equal(partial.Names(), []string{"node3"}) {
-			t.Errorf("error %v", r.err)
+			t.Errorf("got error %v, want a PartialError for node3", r.err)
 		}
 		if !slices.Equal(r.receipt.Handled, []string{"node2"}) || r.receipt.Failed["node3"] == nil || ctx.Err() != nil {
-			t.Errorf("receipt %+v", r.receipt)
+			t.Errorf("got receipt %+v, want node2 handled and node3 failed before the deadline", r.receipt)
 		}
 
 		// Once the node is listed as failed, it is no recipient, but the receipt still names it.
@@ -139,10 +139,10 @@ func TestReliableBroadcastReportsCrashedMember(t *testing.T) {
 		harness.WaitStatus(t, nodes[0], "node2", cluster.Left)
 		receipt, err := nodes[0].Cast.Reliable(ctx, "t", nil)
 		if !errors.Is(err, broadcast.ErrAlone) || !errors.Is(receipt.Unreached["node2"], cluster.ErrLeft) || !errors.Is(receipt.Complete(), cluster.ErrFailed) {
-			t.Errorf("receipt %+v, error %v", receipt, err)
+			t.Errorf("got receipt %+v, %v; want ErrAlone, with node2 left and node3 failed", receipt, err)
 		}
 		if expected := nodes[0].Cluster.Expected("", 0); len(expected) != 1 || expected["node3"] == nil {
-			t.Errorf("a member that left is expected for a limited time only: %v", expected)
+			t.Errorf("Expected() = %v, want only the failed node3", expected)
 		}
 	})
 }
@@ -156,7 +156,7 @@ func TestBestEffortBroadcast(t *testing.T) {
 			t.Fatal(err)
 		}
 		for _, n := range nodes[1:] {
-			testwait.For(t, fmt.Sprintf("%s hears of it", n.Name), func() bool { return len(n.Casts()) > 0 })
+			testwait.For(t, fmt.Sprintf("%s receives the broadcast", n.Name), func() bool { return len(n.Casts()) > 0 })
 		}
 		nodes = append(nodes, nodes[0].Add("node4", harness.Options{}))
 		harness.WaitConverged(t, nodes...)
@@ -164,7 +164,7 @@ func TestBestEffortBroadcast(t *testing.T) {
 			t.Fatal(err)
 		}
 		for _, n := range []*harness.Node{nodes[0], nodes[2], nodes[3]} {
-			testwait.For(t, fmt.Sprintf("%s hears of it", n.Name), func() bool { return slices.Contains(bodies(n, "news"), "second") })
+			testwait.For(t, fmt.Sprintf("%s receives the broadcast", n.Name), func() bool { return slices.Contains(bodies(n, "news"), "second") })
 		}
 		want := [][]string{{"second"}, {"first"}, {"first", "second"}, {"second"}}
 		for i, n := range nodes {
@@ -173,7 +173,7 @@ func TestBestEffortBroadcast(t *testing.T) {
 			}
 			for _, m := range n.Casts() {
 				if from := map[string]string{"first": "node1", "second": "node2"}[string(m.Body)]; m.From != from || m.Reliable {
-					t.Errorf("%s got %+v", n.Name, m)
+					t.Errorf("%s got %+v, want a best-effort message from %s", n.Name, m, from)
 				}
 			}
 		}
@@ -194,7 +194,7 @@ func TestBestEffortAfterAPartition(t *testing.T) {
 				t.Fatal(err)
 			}
 			for _, n := range side[1:] {
-				testwait.For(t, fmt.Sprintf("%s hears of it", n.Name), func() bool { return len(n.Casts()) == 1 })
+				testwait.For(t, fmt.Sprintf("%s receives the broadcast", n.Name), func() bool { return len(n.Casts()) == 1 })
 			}
 		}
 		if _, err := east[2].Cluster.Join(t.Context(), west[2].Cluster.Addr()); err != nil {
@@ -209,13 +209,13 @@ func TestBestEffortAfterAPartition(t *testing.T) {
 					want = append(want, from)
 				}
 			}
-			testwait.For(t, fmt.Sprintf("%s hears of %q", n.Name, want), func() bool { return len(n.Casts()) >= len(want) })
+			testwait.For(t, fmt.Sprintf("%s receives %q", n.Name, want), func() bool { return len(n.Casts()) >= len(want) })
 			if got := bodies(n, "news"); !slices.Equal(got, want) {
 				t.Errorf("%s got %q, want %q", n.Name, got, want)
 			}
 		}
 		if east[2].Cast.Stats().CaughtUp+west[2].Cast.Stats().CaughtUp == 0 {
-			t.Error("the two that met learned nothing from each other")
+			t.Error("no message was caught up by the two nodes that joined")
 		}
 	})
 }
@@ -235,7 +235,7 @@ func TestBestEffortBudget(t *testing.T) {
 			accepted++
 		}
 		if !errors.Is(err, cluster.ErrGossipBusy) {
-			t.Fatalf("after %d messages: %v", accepted, err)
+			t.Fatalf("after %d messages: got %v, want ErrGossipBusy", accepted, err)
 		}
 		t.Logf("%d accepted, then: %v", accepted, err)
 		testwait.For(t, fmt.Sprintf("all %d arrive", accepted), func() bool { return len(bodies(nodes[1], "flood")) == accepted })
@@ -264,7 +264,7 @@ func TestBestEffortFortyNodes(t *testing.T) {
 			if i%7 == 0 && i/7 < hints {
 				want--
 			}
-			testwait.For(t, fmt.Sprintf("%s hears all %d hints", n.Name, want), func() bool { return len(bodies(n, "hint")) >= want })
+			testwait.For(t, fmt.Sprintf("%s receives all %d hints", n.Name, want), func() bool { return len(bodies(n, "hint")) >= want })
 		}
 		took := time.Since(start)
 		var late uint64

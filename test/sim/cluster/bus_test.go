@@ -62,12 +62,12 @@ func TestBusJoinsByName(t *testing.T) {
 				}
 				for from := range buses {
 					if from != name && !heard[fmt.Sprintf("%s %d", from, round)] {
-						t.Errorf("%s: %s heard %v", what, name, heard)
+						t.Errorf("%s: %s received %v, want a message from %s", what, name, heard, from)
 					}
 				}
 				ctx, cancel := context.WithTimeout(t.Context(), 10*time.Millisecond)
 				if m, err := bus.Recv(ctx); err == nil {
-					t.Errorf("%s: %s heard %q as well", what, name, m.Body)
+					t.Errorf("%s: %s received the extra message %q", what, name, m.Body)
 				}
 				cancel()
 			}

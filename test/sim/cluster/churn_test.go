@@ -105,7 +105,7 @@ func TestOutcomesAreAccurateDuringChurn(t *testing.T) {
 			case s.err != nil && !errors.As(s.err, &partial):
 				t.Errorf("%q: %v", s.body, s.err)
 			case s.err != nil && !slices.Equal(partial.Names(), []string{"node4"}):
-				t.Errorf("%q failed on others than node4: %v", s.body, s.err)
+				t.Errorf("%q failed at nodes other than node4: %v", s.body, s.err)
 			}
 			for name, seen := range casts {
 				if seen[s.body] > 1 {
@@ -134,7 +134,7 @@ func TestOutcomesAreAccurateDuringChurn(t *testing.T) {
 				t.Errorf("%q: %v", s.body, s.err)
 			case u.Outcome == unicast.NotDelivered:
 				if notDelivered++; seen != 0 {
-					t.Errorf("%q was handled, its sender told: %v", s.body, s.err)
+					t.Errorf("%q was handled, but its sender got %v", s.body, s.err)
 				}
 			default:
 				unknown++
