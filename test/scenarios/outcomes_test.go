@@ -91,7 +91,7 @@ func TestKeyBelongsToOneMessage(t *testing.T) {
 	})
 }
 
-// A key makes the receiver's verdict visible, which otherwise races with the caller's own clock.
+// Repeating the call with a key reveals the receiver's outcome, which otherwise races with the caller's deadline.
 func TestInterruptedHandlerIsUnknown(t *testing.T) {
 	handler := unicast.HandlerFunc(func(ctx context.Context, m unicast.Message) ([]byte, error) {
 		switch m.Topic {
@@ -152,7 +152,7 @@ func TestClosingSubscriptionIsNotAHandlerFailure(t *testing.T) {
 			wantOutcome(t, r.Failed["b"], queued, pubsub.ErrUnseen, "")
 			running.Wait()
 
-			// In the second round this one has handled the message.
+			// This second subscription handles the messages of the next round, so their outcome becomes UNKNOWN.
 			subscribeKnown(t, b, func(context.Context, pubsub.Message) error { return nil })
 		}
 	})
@@ -165,7 +165,7 @@ func TestUnseenMessageIsNotDelivered(t *testing.T) {
 		defer cancel()
 		var attempts atomic.Int64
 		subscribeKnown(t, b, func(context.Context, pubsub.Message) error {
-			if attempts.Add(1) == 20 { // give up in the pause that follows; during an attempt the outcome is UNKNOWN
+			if attempts.Add(1) == 20 { // cancel during the following backoff; canceling during an attempt would give UNKNOWN
 				time.AfterFunc(20*time.Millisecond, cancel)
 			}
 			return fmt.Errorf("%w: no such program", pubsub.ErrUnseen)
@@ -175,7 +175,7 @@ func TestUnseenMessageIsNotDelivered(t *testing.T) {
 	})
 }
 
-// A handler that returns the failure of its own publish has seen its message.
+// A handler that returns the ErrUnseen of its own publish has still seen its message, so it must not be retried.
 func TestForwardedErrUnseenCountsAsHandled(t *testing.T) {
 	simulate(t, func(t *testing.T, c *parleytest.Cluster) {
 		a, b := c.Start(parley.Config{Name: "a"}), c.Start(parley.Config{Name: "b"})
@@ -218,7 +218,7 @@ func TestBroadcastHandlerSendsWhileStopping(t *testing.T) {
 	})
 }
 
-// A node publishes all through its shutdown, with and without a handler that delays it.
+// A node publishes throughout its shutdown, with and without a running handler that delays it.
 func TestPublishWhileStopping(t *testing.T) {
 	for _, job := range []time.Duration{0, 3 * time.Second} {
 		t.Run(fmt.Sprint("job of ", job), func(t *testing.T) {

@@ -53,7 +53,7 @@ func TestOwnerWhoseFetchIsOverdue(t *testing.T) {
 	})
 }
 
-// A survey names a live node that may offer the name and has not said so.
+// A survey reports a live node as missing if its services could not be fetched, because it may offer the name.
 func TestSurveyNamesOverdueNode(t *testing.T) {
 	simulate(t, func(t *testing.T, c *parleytest.Cluster) {
 		front := c.Start(parley.Config{Name: "front", Cluster: onDemand})

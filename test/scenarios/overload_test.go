@@ -34,7 +34,7 @@ func limitInMiddleware(slots int, h unicast.Handler) parley.Config {
 	return parley.Config{Handler: unicast.HandlerFunc(unicast.Limit(slots, h).Handle)}
 }
 
-// limitInHandler stands for a pool of database connections, which Parley cannot see at all.
+// limitInHandler models a database connection pool, a limit that is invisible to Parley.
 func limitInHandler(slots int, h unicast.Handler) parley.Config {
 	pool := make(chan struct{}, slots)
 	return parley.Config{Handler: unicast.HandlerFunc(func(ctx context.Context, m unicast.Message) ([]byte, error) {
@@ -72,7 +72,8 @@ var variedOverloads = map[string]overloadCase{
 	"async group, no limit": {call: startTo("@api"), replicas: 1, limit: noLimit, slots: 1024, work: time.Second, timeout: 1500 * ms},
 }
 
-// run offers load times the capacity for as long as the service needs for the given number of calls, and then half of it.
+// run offers load times the service's capacity for the time needed to serve the given number of calls. It then offers
+// half the capacity to check recovery.
 func (c overloadCase) run(t *testing.T, load float64, calls int) {
 	slots, work, timeout := cmp.Or(c.slots, 4), cmp.Or(c.work, 40*ms), cmp.Or(c.timeout, 200*ms)
 	withService(t, max(c.callers, 1), func(t *testing.T, s *service) {
@@ -137,7 +138,8 @@ func TestOverloadInsideAHandler(t *testing.T) {
 	overloadCase{call: sendTo("r0"), replicas: 1, limit: limitInHandler, timeout: 5 * time.Second}.run(t, 3, 0)
 }
 
-// The burst needs 96% of its timeout. Neither later calls nor the failures of an impatient caller may displace it.
+// The burst needs 96% of its timeout. Neither later calls nor the timeouts of a caller with a short deadline may
+// cause it to be shed.
 func TestBurstThatFitsLosesNothing(t *testing.T) {
 	for name, c := range basicOverloads {
 		t.Run(name, func(t *testing.T) {
@@ -202,7 +204,7 @@ func TestOverloadInBurstsKeepsGoodput(t *testing.T) {
 	}
 }
 
-// Callers that wait for their replies keep a standing queue, which fits within their timeout.
+// Closed-loop callers keep a standing queue that fits within their timeout, so shedding must stop.
 func TestSheddingStopsAfterAStall(t *testing.T) {
 	for _, to := range []string{"r0", "@api"} {
 		withService(t, 1, func(t *testing.T, s *service) {

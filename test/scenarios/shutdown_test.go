@@ -31,7 +31,7 @@ func wantCount(t *testing.T, err error, count int64, what string) {
 	}
 }
 
-// Each backlog needs 17 s of a grace of 20 s, and each handler calls and publishes.
+// Each backlog needs 17 s of the 20 s grace period, and each handler makes a call and publishes.
 func TestShutdownDrainsAllBacklogsConcurrently(t *testing.T) {
 	const backlog = 6
 	kinds := []string{"received pushes", "accepted messages", "published messages", "received broadcasts"}
@@ -221,7 +221,7 @@ func TestStopHandlesTheBacklogOfItsOwnGroup(t *testing.T) {
 	}
 }
 
-// Each message passes a first handler and two subscriptions of the stopping node.
+// Each message passes through one handler and then two subscriptions of the stopping node.
 func TestStopHandlesWhatItsHandlersPublish(t *testing.T) {
 	const backlog = 30
 	for _, kind := range []string{"push", "accepted", "broadcast", "publish"} {

@@ -38,7 +38,7 @@ func TestStartBetweenNodes(t *testing.T) {
 		name         string
 		intercept    parley.Interceptor
 		leaf, cut    bool
-		begins, fast bool // Start takes the call; the Starter gets it
+		begins, fast bool // whether Start accepts the call, and whether the Starter receives it
 	}{
 		{name: "members", begins: true, fast: true},
 		{name: "to a leaf", leaf: true, begins: true, fast: true},

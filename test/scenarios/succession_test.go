@@ -13,7 +13,8 @@ import (
 	"github.com/parley-mesh/parley/pubsub"
 )
 
-// The successor's mailbox stands in for the kernel, which goes on sending for a killed process.
+// The kernel can keep sending a killed process's data after its successor has started. The test imitates that with
+// the successor's mailbox.
 func TestMessagesOfReplacedInstanceAreRejected(t *testing.T) {
 	simulate(t, func(t *testing.T, c *parleytest.Cluster) {
 		published, cast := make(chan string, 10), make(chan string, 10)

@@ -10,7 +10,7 @@ import (
 	"github.com/parley-mesh/parley/parleytest"
 )
 
-// lookups returns the ways to find the owners of a key in a cluster of 40 members.
+// lookups returns each method of finding the owners of a key, in a cluster of 40 members.
 func lookups(c *parleytest.Cluster) map[string]func() int {
 	const group, key = "@role=cache", "user:1234567"
 	var n *parley.Node

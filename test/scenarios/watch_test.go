@@ -27,7 +27,7 @@ func startMember(t *testing.T, c *parleytest.Cluster, name, group string) *parle
 	return n
 }
 
-// watch returns a function that waits for the next Group, which must have these members.
+// watch returns a function that waits for the next Group and checks its members.
 func watch(t *testing.T, n *parley.Node, group string) func(members ...string) parley.Group {
 	ctx, cancel := context.WithTimeout(t.Context(), time.Hour)
 	next, stop := iter.Pull(n.Watch(ctx, group))
@@ -53,12 +53,12 @@ func TestWatchYieldsEachChange(t *testing.T) {
 		first := next("a")
 		first.Members()[0] = "changed by its reader"
 
-		startMember(t, c, "other", "elsewhere") // no change of this group
+		startMember(t, c, "other", "elsewhere") // must not produce a value for this group
 		c.Converge()
 		startMember(t, c, "b", "cache")
 		before, _ := next("a", "b").Instance("b")
 
-		c.Kill("b") // a slow reader gets only the latest
+		c.Kill("b") // a slow reader gets only the latest value
 		startMember(t, c, "b", "cache")
 		c.Converge()
 		if after, isMember := next("a", "b").Instance("b"); !isMember || after == before {
@@ -67,7 +67,7 @@ func TestWatchYieldsEachChange(t *testing.T) {
 
 		must(t, a.Exit(t.Context(), "cache"))
 		next("b")
-		time.Sleep(time.Minute) // until its failure is detected, b's earlier instance would stand for the name again
+		time.Sleep(time.Minute) // wait until the earlier instance of b is declared failed, or it would take over the name again
 		c.Kill("b")
 		next()
 		if _, isMember := first.Instance("b"); isMember || !slices.Equal(first.Members(), []string{"a"}) {

@@ -165,7 +165,7 @@ func TestBacklogIsAcceptedAfterAFloodFromAnotherSender(t *testing.T) {
 		w := newWorld(t, false)
 		nodes := w.members(3, withoutRelays)
 		w.CutLink("node0", "node2")
-		w.burst(nodes[0], 1000) // gossip takes some of the newest past the others
+		w.burst(nodes[0], 1000) // gossip delivers some of the newest messages before the older ones
 		time.Sleep(3 * time.Second)
 		for range 34 {
 			w.burst(nodes[1], 2000)
@@ -215,7 +215,7 @@ func TestNewMemberGetsOnlyLaterMessages(t *testing.T) {
 	})
 }
 
-// Members that run throughout get every message of the senders that run throughout, and nobody gets one twice.
+// Members that stay up receive every message from senders that stay up, and no node receives a duplicate.
 func TestRandomFaultsLoseNothing(t *testing.T) {
 	random := testwait.Rand("broadcast faults")
 	simulate(t, func(t *testing.T, w *world) {

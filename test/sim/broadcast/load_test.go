@@ -166,7 +166,7 @@ func TestFloodDoesNotDelayMembershipChanges(t *testing.T) {
 	})
 }
 
-// watchFailures returns a function that fails the test if any of the nodes has listed a member as failed meanwhile.
+// watchFailures returns a function that fails the test if any of the nodes has since listed a member as failed.
 func watchFailures(t *testing.T, nodes []*parley.Node) (check func()) {
 	ctx, cancel := context.WithCancel(t.Context())
 	failures := make(chan string, len(nodes))

@@ -149,7 +149,7 @@ func (w *world) burst(from *parley.Node, count int) {
 	}
 }
 
-// offer sends at a fixed rate per second. The senders take turns.
+// offer sends at a fixed rate per second, rotating through the senders.
 func (w *world) offer(rate int, length time.Duration, senders ...*parley.Node) {
 	for i := range int(length.Seconds() * float64(rate)) {
 		w.send(senders[i%len(senders)])

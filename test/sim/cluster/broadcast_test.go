@@ -17,7 +17,7 @@ import (
 	"github.com/parley-mesh/parley/test/tools/harness"
 )
 
-// bodies are the bodies of what came by broadcast to n on a topic, sorted.
+// bodies returns the sorted bodies of the broadcasts that n received on a topic.
 func bodies(n *harness.Node, topic string) (s []string) {
 	for _, m := range n.Casts() {
 		if m.Topic == topic {
@@ -28,8 +28,8 @@ func bodies(n *harness.Node, topic string) (s []string) {
 	return s
 }
 
-// A reliable broadcast is with everyone when the call returns, and the receipt
-// says with whom: those that acknowledge, and those that cannot.
+// When Reliable returns, the receipt lists the members that handled the message, and separately those without a
+// mailbox, which cannot acknowledge it.
 func TestReliableBroadcast(t *testing.T) {
 	harness.Simulate(t, func(t *testing.T) {
 		nodes := harness.Start(t, 4, harness.Options{NoMailbox: func(node string) bool { return node == "node4" }})
@@ -43,7 +43,7 @@ func TestReliableBroadcast(t *testing.T) {
 		if want := []string{"node4"}; !slices.Equal(receipt.Written, want) {
 			t.Errorf("written to %v, want %v", receipt.Written, want)
 		}
-		for _, n := range nodes[1:3] { // now, without waiting
+		for _, n := range nodes[1:3] { // no waiting is needed
 			if got := bodies(n, "config"); !slices.Equal(got, []string{"v2"}) {
 				t.Errorf("%s got %q, want v2", n.Name, got)
 			}
@@ -57,7 +57,7 @@ func TestReliableBroadcast(t *testing.T) {
 		if got := nodes[0].Casts(); len(got) != 0 {
 			t.Errorf("the sender received its own broadcast: %+v", got)
 		}
-		// A node without a mailbox can send all the same.
+		// A node without a mailbox can still send.
 		receipt, err = nodes[3].Cast.Reliable(t.Context(), "config", []byte("v3"))
 		if want := []string{"node1", "node2", "node3"}; err != nil || !slices.Equal(receipt.Handled, want) {
 			t.Errorf("handled by %v, want %v, error %v", receipt.Handled, want, err)
@@ -65,8 +65,8 @@ func TestReliableBroadcast(t *testing.T) {
 	})
 }
 
-// The largest message passes with the defaults of every package, encrypted gossip
-// and members without a mailbox included, and the next larger one is refused here.
+// The largest allowed message is delivered with default settings, even with encrypted gossip and a member without a
+// mailbox. One more byte is rejected by the sender.
 func TestReliableBroadcastLargest(t *testing.T) {
 	harness.Simulate(t, func(t *testing.T) {
 		nodes := harness.Start(t, 3, harness.Options{
@@ -96,8 +96,7 @@ func TestReliableBroadcastLargest(t *testing.T) {
 	})
 }
 
-// A node that dies with the message in its hands is named, with the reason, and
-// long before the caller's time is over.
+// If a node crashes while handling the message, the error names it well before the caller's deadline.
 func TestReliableBroadcastReportsCrashedMember(t *testing.T) {
 	harness.Simulate(t, func(t *testing.T) {
 		reached := make(chan struct{})
@@ -133,7 +132,7 @@ func TestReliableBroadcastReportsCrashedMember(t *testing.T) {
 			t.Errorf("got receipt %+v, want node2 handled and node3 failed before the deadline", r.receipt)
 		}
 
-		// Once the node is listed as failed, it is no recipient, but the receipt still names it.
+		// A node that is listed as failed is no longer a recipient, but the receipt still names it.
 		harness.WaitStatus(t, nodes[0], "node3", cluster.Failed)
 		nodes[1].Leave()
 		harness.WaitStatus(t, nodes[0], "node2", cluster.Left)
@@ -147,8 +146,7 @@ func TestReliableBroadcastReportsCrashedMember(t *testing.T) {
 	})
 }
 
-// Best effort reaches everyone else, once, and who comes later is not given what
-// was said before, but what is said from then on.
+// A best-effort broadcast reaches every other member once. A member that joins later receives only later messages.
 func TestBestEffortBroadcast(t *testing.T) {
 	harness.Simulate(t, func(t *testing.T) {
 		nodes := harness.Start(t, 3, harness.Options{})
@@ -180,12 +178,11 @@ func TestBestEffortBroadcast(t *testing.T) {
 	})
 }
 
-// Two clusters that become one, as after a partition: what was said on either side
-// while they were apart reaches the other by push/pull, once, and from the node
-// that learns it there all of its side.
+// When two halves of a cluster merge, push/pull carries each side's earlier broadcasts to the other side, where they
+// spread to every node exactly once.
 func TestBestEffortAfterAPartition(t *testing.T) {
 	harness.Simulate(t, func(t *testing.T) {
-		name := rand.Text()[:8] // one cluster, whose halves do not know each other yet
+		name := rand.Text()[:8] // one cluster name for both halves
 		same := func(c *cluster.Config) { c.Cluster = name }
 		east := harness.Start(t, 3, harness.Options{Prefix: "east", Cluster: same})
 		west := harness.Start(t, 3, harness.Options{Prefix: "west", Cluster: same})
@@ -220,8 +217,7 @@ func TestBestEffortAfterAPartition(t *testing.T) {
 	})
 }
 
-// The gossip budget is known: beyond it the caller is told, nothing is queued and
-// what was accepted arrives.
+// Beyond the gossip budget, BestEffort returns ErrGossipBusy. Every accepted message still arrives.
 func TestBestEffortBudget(t *testing.T) {
 	harness.Simulate(t, func(t *testing.T) {
 		nodes := harness.Start(t, 2, harness.Options{})
@@ -245,9 +241,8 @@ func TestBestEffortBudget(t *testing.T) {
 	})
 }
 
-// In a quiet cluster of forty with the profile of a local network, everybody has
-// every hint: normally after a second, and after the next push/pull in the worst
-// case.
+// In an idle cluster of forty nodes with the LAN profile, every node receives every message: normally within a
+// second, and at worst after the next push/pull.
 func TestBestEffortFortyNodes(t *testing.T) {
 	testwait.LongOnly(t)
 	harness.Simulate(t, func(t *testing.T) {

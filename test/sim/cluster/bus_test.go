@@ -11,8 +11,8 @@ import (
 	"github.com/parley-mesh/parley/test/tools/harness"
 )
 
-// Nodes that join a bus by its name through a real cluster hear each other, each message
-// once: from the first, after one crashed, after it came back, and after another left.
+// Nodes that join a bus by name receive each other's messages exactly once, also after a crash, a restart and a
+// leave.
 func TestBusJoinsByName(t *testing.T) {
 	harness.Simulate(t, func(t *testing.T) {
 		nodes := harness.Start(t, 4, harness.Options{})
@@ -29,8 +29,7 @@ func TestBusJoinsByName(t *testing.T) {
 			}
 			buses[n.Name] = bus
 		}
-		// said has everybody say something, which all others hear once. What else they hear is
-		// a message that came twice.
+		// exchange has every node send one message, and checks that every other node receives it exactly once.
 		round := 0
 		exchange := func(what string) {
 			t.Helper()

@@ -14,9 +14,8 @@ import (
 	"github.com/parley-mesh/parley/unicast"
 )
 
-// Three nodes talk, to all and to node4, while node4 crashes, leaves and comes
-// back under load. Whatever a caller was told must agree with what the handlers
-// of every life of node4 have seen.
+// Three nodes broadcast and send to node4 while it crashes, leaves and restarts. Every reported outcome must match
+// what the handlers of all instances of node4 saw.
 func TestOutcomesAreAccurateDuringChurn(t *testing.T) {
 	harness.Simulate(t, func(t *testing.T) {
 		nodes := harness.Start(t, 4, harness.Options{})
@@ -31,7 +30,7 @@ func TestOutcomesAreAccurateDuringChurn(t *testing.T) {
 		var all, direct []sent
 		stop := make(chan struct{})
 		var talk sync.WaitGroup
-		const most = 100_000 // of each kind and sender; the churn is over long before
+		const most = 100_000 // limit per kind and sender, which is not reached in practice
 		for _, n := range senders {
 			talk.Go(func() {
 				for i := range most {
@@ -81,7 +80,7 @@ func TestOutcomesAreAccurateDuringChurn(t *testing.T) {
 		close(stop)
 		talk.Wait()
 
-		// What the handlers saw: how often each body, by node, all lives together.
+		// Count how often each body was handled at each node, across all its instances.
 		casts, mails := make(map[string]map[string]int), make(map[string]int)
 		for _, n := range append(slices.Clone(senders), lives...) {
 			if casts[n.Name] == nil {
