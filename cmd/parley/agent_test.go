@@ -313,7 +313,8 @@ func TestAgentSurvivesAClosedStdout(t *testing.T) {
 	}
 }
 
-// When "parley leave" returns, the socket is free, even if a client still had a connection to it.
+// TestStartAgainAfterLeave checks that the socket is free when "parley leave" returns, even if a client was still
+// connected to it.
 func TestStartAgainAfterLeave(t *testing.T) {
 	h := newHost(t)
 	h.agent("node1")
