@@ -14,14 +14,14 @@ func TestGroupsShowStoredJobs(t *testing.T) {
 	h.storesJob("--delay", "1d", "@video", "c")
 	h.storesJob("--ttl", "1ms", "@video", "d")
 
-	h.comesToShow(`OLDEST\n@video +0 +2 +1 +0 +1 +\w+s\n`, "groups")
-	h.comesToShow(`^{"group":"@video","jobs":{"waiting":2,"delayed":1,"running":0,"dead":1,"oldest_seconds":[\d.]+}}\n$`, "groups", "--json", "--join", one.addr)
+	h.eventuallyShows(`OLDEST\n@video +0 +2 +1 +0 +1 +\w+s\n`, "groups")
+	h.eventuallyShows(`^{"group":"@video","jobs":{"waiting":2,"delayed":1,"running":0,"dead":1,"oldest_seconds":[\d.]+}}\n$`, "groups", "--json", "--join", one.addr)
 	if r := h.do("groups", "@video"); r.code != 3 || !matches(`@video +0 `, r.out) {
 		t.Errorf("group without members: got %+v, want exit code 3 and a row for @video", r)
 	}
 
 	h.listen("web2", "--group", "video", "--parallel", "1", "--exec", untilReleased)
-	h.comesToShow(`"node":"web2","slots":1,.*"jobs":{"waiting":1,"delayed":1,"running":1,`, "groups", "--json", "@video")
+	h.eventuallyShows(`"node":"web2","slots":1,.*"jobs":{"waiting":1,"delayed":1,"running":1,`, "groups", "--json", "@video")
 	h.script("release", "")
 }
 

@@ -47,7 +47,7 @@ func (h *host) wantContains(text string, words ...string) {
 
 func TestPendingChangesAreMarkedUntilSync(t *testing.T) {
 	h := newHost(t)
-	one, _ := h.founded("host1")
+	one, _ := h.initCluster("host1")
 	h.must("context", "add", "stolen", "--join", h.invitation("alice"))
 	h.must("context", "add", "prod", "--join", h.invitation("admin"))
 	h.script("policy.txt", "node:* * *\n")
@@ -71,7 +71,7 @@ func TestPendingChangesAreMarkedUntilSync(t *testing.T) {
 
 func TestSyncRestoresTheCAsCharter(t *testing.T) {
 	h := newHost(t)
-	one, _ := h.founded("host1")
+	one, _ := h.initCluster("host1")
 	h.invitation("alice")
 	const signed = defaultCADir + "/charter.signed"
 	h.script(signed, "damaged")
@@ -104,7 +104,7 @@ func TestSyncRepairsAnAgentWithoutItsCharter(t *testing.T) {
 
 func TestCAAuthenticatesItself(t *testing.T) {
 	h := newHost(t)
-	one, _ := h.founded("host1")
+	one, _ := h.initCluster("host1")
 	h.runs("laptop", "agent", "--leaf", "--join", h.invitation("laptop"))
 	if err := os.Mkdir(filepath.Join(h.dir, "tmp"), 0o700); err != nil {
 		t.Fatal(err)

@@ -27,7 +27,7 @@ func (h *host) copy(from, to string) {
 
 func TestRevokedNameAdmitsOnlyTheNewMachine(t *testing.T) {
 	h := newHost(t)
-	h.founded("host1")
+	h.initCluster("host1")
 	h.must("context", "add", "stolen", "--identity", "stolen", "--join", h.invitation("alice"))
 	h.fails(1, []string{"did you mean alice"}, "ca", "revoke", "alcie")
 	h.fails(8, []string{"cannot publish through host1"}, "ca", "revoke", "host1")
@@ -43,7 +43,7 @@ func TestRevokedNameAdmitsOnlyTheNewMachine(t *testing.T) {
 
 func TestPolicyIsPublishedByOneCommand(t *testing.T) {
 	h := newHost(t)
-	h.founded("host1")
+	h.initCluster("host1")
 	h.must("context", "add", "prod", "--join", h.invitation("--tag", "role=admin", "alice"))
 	h.script("policy.txt", "nonsense\n")
 	h.fails(1, []string{"line 1"}, "ca", "policy", "policy.txt")
@@ -76,7 +76,7 @@ func TestCAWithoutANetwork(t *testing.T) {
 
 func TestReplaceTheCA(t *testing.T) {
 	h := newHost(t)
-	one, lines := h.founded("host1", "host2")
+	one, lines := h.initCluster("host1", "host2")
 	h.must("ca", "issue", "byfiles")
 	h.fails(1, []string{"lock out byfiles"}, "ca", "replace", "new", "--join", one.addr, "--identity", "byfiles")
 	h.copy(defaultCADir, "stolen")

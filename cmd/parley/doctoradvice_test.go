@@ -99,7 +99,7 @@ func (h *host) invited(name, invitation string, args ...string) *node {
 
 func TestAdviceForIssuers(t *testing.T) {
 	h := newHost(t)
-	one, _ := h.founded("node1")
+	one, _ := h.initCluster("node1")
 	h.invited("laptop", h.invitation("laptop"), "--leaf")
 	h.invited("worker-1", h.invitation("worker-*"), "--name", "worker-1")
 	if all := h.diagnosis("node1"); strings.Contains(fmt.Sprint(all), "only issuer") {
@@ -122,7 +122,7 @@ func TestAdviceForIssuers(t *testing.T) {
 
 func TestAdviceForAClonedDisk(t *testing.T) {
 	h := newHost(t)
-	h.founded("node1")
+	h.initCluster("node1")
 	invitation := h.invitation("web1")
 	original := h.invited("web1", invitation)
 	h.copy("web1", "clone")
@@ -148,7 +148,7 @@ func TestAdviceForAClonedDisk(t *testing.T) {
 
 func TestAdviceForTwoMachinesWithOneHostName(t *testing.T) {
 	h := newHost(t)
-	h.founded("node1")
+	h.initCluster("node1")
 	invitation := h.invitation("worker-*")
 	first := h.invited("first", invitation, "--name", "worker-1")
 	second := h.invited("second", invitation, "--name", "worker-1", "--socket", filepath.Join(h.dir, "second.sock"))
@@ -189,7 +189,7 @@ func TestAdviceForACopiedCertificate(t *testing.T) {
 
 func TestAdviceForARevokedNode(t *testing.T) {
 	h := newHost(t)
-	h.founded("node1")
+	h.initCluster("node1")
 	two := h.invited("node2", h.invitation("node2"))
 	h.must("ca", "revoke", "node2", "--agent", "node1")
 	f := h.awaitFinding("node1", "certificate_refused", "node2")
@@ -201,7 +201,7 @@ func TestAdviceForARevokedNode(t *testing.T) {
 
 func TestAdviceForAnInvitationThatWasUsedTwice(t *testing.T) {
 	h := newHost(t)
-	one, invitations := h.founded("node1", "node2")
+	one, invitations := h.initCluster("node1", "node2")
 	two := h.invited("node2", invitations[0])
 	invitation := h.invitation("web")
 
@@ -222,7 +222,7 @@ func TestAdviceForAnInvitationThatWasUsedTwice(t *testing.T) {
 func TestAdviceForGoneNodes(t *testing.T) {
 	h := newHost(t)
 	h.env = append(h.env, "PARLEY_PROFILE=local")
-	_, invitations := h.founded("node1", "node2", "node3", "node4")
+	_, invitations := h.initCluster("node1", "node2", "node3", "node4")
 	h.invited("node2", invitations[0])
 	three, four := h.invited("node3", invitations[1]), h.invited("node4", invitations[2])
 	h.becomes("node2", "node4", "alive")
@@ -258,7 +258,7 @@ func forgetAdvice(t *testing.T, do, highlighted string) string {
 func TestAdviceForGoneNodesOfAPattern(t *testing.T) {
 	h := newHost(t)
 	h.env = append(h.env, "PARLEY_PROFILE=local")
-	h.founded("node1")
+	h.initCluster("node1")
 	invitation := h.invitation("worker-*")
 	gone := []*node{
 		h.invited("worker-1", invitation, "--name", "worker-1", "--leaf"),
@@ -288,7 +288,7 @@ func TestAdviceForGoneNodesOfAPattern(t *testing.T) {
 
 func TestAdviceForPolicies(t *testing.T) {
 	h := newHost(t)
-	_, invitations := h.founded("node1", "node2")
+	_, invitations := h.initCluster("node1", "node2")
 	two := h.invited("node2", invitations[0])
 
 	h.identityFile("node2/identity", "policy", "node:* * *\n")
@@ -388,7 +388,7 @@ func TestAdviceForADamagedCopyOfTheCharter(t *testing.T) {
 
 func TestAdviceForAnInvitationThatIsNotKnown(t *testing.T) {
 	h := newHost(t)
-	one, _ := h.founded("node1")
+	one, _ := h.initCluster("node1")
 	r := h.do("ca", "invite", noAgent, "--seed", one.addr, "node2") // only the CA knows this invitation
 	waiting := h.agentNotReady("node2", "--retry-join", strings.TrimSpace(r.out))
 	f := h.awaitFinding("node1", "certificate_refused", "node2")

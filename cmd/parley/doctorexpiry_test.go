@@ -63,7 +63,7 @@ func TestAdviceForAnExpiringCertificate(t *testing.T) {
 
 func TestAdviceForAnExpiringCertificateAmongInvitedNodes(t *testing.T) {
 	h := newHost(t)
-	one, _ := h.founded("node1")
+	one, _ := h.initCluster("node1")
 	h.must("ca", "issue", "node2")
 	h.shortenCertificate(defaultCADir, "node2")
 	h.secured("node2", "--join", one.addr)
@@ -75,7 +75,7 @@ func TestAdviceForAnExpiringCertificateAmongInvitedNodes(t *testing.T) {
 func TestAdviceForAnExpiringCAAmongInvitedNodes(t *testing.T) {
 	h := newHost(t)
 	h.must("ca", "init", "--days", "5")
-	one, _ := h.founded("node1")
+	one, _ := h.initCluster("node1")
 	h.must("ca", "issue", "node2")
 	h.secured("node2", "--join", one.addr)
 	f := h.awaitFinding("node1", "authority_expiry", "node2")

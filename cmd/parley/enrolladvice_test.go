@@ -47,7 +47,7 @@ func (h *host) enrolled(dir, invitation string, args ...string) {
 
 func TestAdviceForARejectedInvitation(t *testing.T) {
 	h := newHost(t)
-	h.founded("server")
+	h.initCluster("server")
 
 	used := h.invitation("db1")
 	h.enrolled("lost", used)
@@ -76,7 +76,7 @@ func TestAdviceForARejectedInvitation(t *testing.T) {
 
 func TestAdviceForAnUnpublishedInvitation(t *testing.T) {
 	h := newHost(t)
-	server, _ := h.founded("server")
+	server, _ := h.initCluster("server")
 	invitation := strings.TrimSpace(h.do("ca", "invite", "--agent", "absent", "--seed", server.addr, "laptop").out)
 	laptop := h.start("", "agent", "--setup", "--data-dir", "laptop", "--retry-join", invitation)
 	laptop.says("is not known here")
@@ -86,7 +86,7 @@ func TestAdviceForAnUnpublishedInvitation(t *testing.T) {
 
 func TestAdviceWithoutALiveIssuer(t *testing.T) {
 	h := newHost(t)
-	issuer, _ := h.founded("issuer")
+	issuer, _ := h.initCluster("issuer")
 	other := h.runs("other", "agent", "--join", h.invitation("other"))
 	invitation := h.invitation("--seed", other.addr, "laptop")
 	issuer.stop()
@@ -110,7 +110,7 @@ func TestAdviceForALostCharter(t *testing.T) {
 
 func TestAdviceForARevokedAgent(t *testing.T) {
 	h := newHost(t)
-	h.founded("server")
+	h.initCluster("server")
 	laptop := h.runs("laptop", "agent", "--data-dir", "laptop", "--join", h.invitation("laptop"))
 	h.must("ca", "revoke", "--agent", "server", "laptop")
 	laptop.says("no member accepts it")
@@ -145,7 +145,7 @@ func TestAdviceForNodesThatDoNotKnowEachOther(t *testing.T) {
 
 func TestAdviceForADiscardedInvitation(t *testing.T) {
 	h := newHost(t)
-	server, _ := h.founded("server")
+	server, _ := h.initCluster("server")
 	h.copy(defaultCADir, "outdated")
 	h.enrolled("old", h.invitation("db1"))
 	h.says(2, []string{"parley ca sync"}, "ca", "invite", "--ca", "outdated", noAgent, "--seed", server.addr, "db1")

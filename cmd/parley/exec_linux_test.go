@@ -10,7 +10,7 @@ import (
 )
 
 // A killed process leaves no command behind.
-func TestKilledLeavesNoCommand(t *testing.T) {
+func TestKilledProcessLeavesNoCommandRunning(t *testing.T) {
 	h := newHost(t)
 	node := h.agent("node1")
 	file := filepath.Join(h.dir, "pid")

@@ -11,7 +11,7 @@ import (
 // A leaf agent tracks only the leaves that it uses, but its commands must answer as those of a member do.
 func TestCommandsOfALeafCoverTheFleet(t *testing.T) {
 	h := newHost(t)
-	h.founded("hub")
+	h.initCluster("hub")
 	invitation := h.invitation("dev-*")
 	leaf := func(name string) *node { return h.invited(name, invitation, "--name", name, "--leaf") }
 	leaf("dev-1")
@@ -50,7 +50,7 @@ func TestCommandsOfALeafCoverTheFleet(t *testing.T) {
 
 func TestContextReportsAnOfflineDevice(t *testing.T) {
 	h := newHost(t)
-	h.founded("hub")
+	h.initCluster("hub")
 	device := h.invited("dev-1", h.invitation("dev-*"), "--name", "dev-1", "--leaf")
 	h.subscriber("dev-1", "commands")
 	h.says(0, nil, "context", "add", "prod", "--join", h.invitation("laptop"))

@@ -55,7 +55,7 @@ func TestAgentOnAFullVolume(t *testing.T) {
 	})
 }
 
-func TestGatewayTokenWaitsForRoom(t *testing.T) {
+func TestGatewayTokenIsWrittenOnceThereIsDiskSpace(t *testing.T) {
 	h, vol := newHost(t), volume(t)
 	filler := filepath.Join(vol, "filler")
 	if os.WriteFile(filler, make([]byte, 5<<20), 0o600) == nil {

@@ -76,8 +76,8 @@ func TestGroupOfProcessesUnderFaults(t *testing.T) {
 	}
 	start("steady")
 	w1, w2 := start("w1"), start("w2")
-	h.comesToShow("steady", "groups", "-a", "front0")
-	h.comesToShow("steady", "groups", "-a", "front1")
+	h.eventuallyShows("steady", "groups", "-a", "front0")
+	h.eventuallyShows("steady", "groups", "-a", "front1")
 
 	var senders sync.WaitGroup
 	defer senders.Wait()

@@ -28,7 +28,7 @@ func (h *host) shows(pattern string, args ...string) {
 	}
 }
 
-func (h *host) comesToShow(pattern string, args ...string) {
+func (h *host) eventuallyShows(pattern string, args ...string) {
 	h.t.Helper()
 	eventually(h.t, args[0]+" shows "+pattern, func() bool { return matches(pattern, h.do(args...).out) })
 }
@@ -46,7 +46,7 @@ func TestGroupVerbs(t *testing.T) {
 	slow := h.listen("w1", "--group", "workers", "--parallel", "1", "--grace", "1h", "--exec", untilReleased+"; echo $PARLEY_TO")
 	slow.prints("first")
 	waiting := h.start("", "request", "--timeout", "1h", "@workers", "second")
-	h.comesToShow(`@workers +w1 +1/1 +1 +0 +0`, "groups")
+	h.eventuallyShows(`@workers +w1 +1/1 +1 +0 +0`, "groups")
 	h.listen("w2", "--group", "@workers", "--exec", "grep -v poison")
 	waiting.says("handled by w2")
 
@@ -62,7 +62,7 @@ func TestGroupVerbs(t *testing.T) {
 
 	// A listener that is told to end leaves the group first, and finishes its job.
 	slow.signal(syscall.SIGTERM)
-	h.comesToShow(`FAILED\n@workers +w2 +0/4 +0 +3 +1\n$`, "groups", "workers")
+	h.eventuallyShows(`FAILED\n@workers +w2 +0/4 +0 +3 +1\n$`, "groups", "workers")
 	h.script("release", "")
 	parked.ends(0)
 	parked.says("handled by w1")
@@ -101,7 +101,7 @@ exec = "./process old"
 	h.fails(7, []string{"NOT DELIVERED", "cannot run"}, "send", "w1", "x")
 	h.script("process", "#!/bin/sh\nif grep -q hold; then "+untilReleased+"; fi; echo $1")
 	held := h.start("", "request", "--timeout", "1h", "--wait", "@workers", "hold")
-	h.comesToShow(`1/4`, "groups")
+	h.eventuallyShows(`1/4`, "groups")
 	h.shows(`^1$`, "request", "-t", "count", "w1", "x")
 
 	// A wrong file changes nothing. A right one changes only what differs, and cuts nothing off.
@@ -110,7 +110,7 @@ exec = "./process old"
 	n.says("handler[2].parallel is 0")
 	h.script("parley.toml", strings.Replace(config, "old", "new", 1))
 	n.signal(syscall.SIGHUP)
-	h.comesToShow(`new`, "request", "@workers", "x")
+	h.eventuallyShows(`new`, "request", "@workers", "x")
 	h.shows(`^2$`, "request", "-t", "count", "w1", "x")
 
 	h.fails(7, []string{"HANDLER FAILED", "out of luck"}, "request", "-t", "count", "w1", "crash")

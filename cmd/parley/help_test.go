@@ -104,7 +104,7 @@ func newStage(h *host, verb, script string) *stage {
 	case verb == "ca adopt":
 		start("node1")
 	case matches(`^ca( (invite|list|revoke|policy|issuer|replace|sync|withdraw))?$`, verb):
-		s.founded("host1", "host2")
+		s.initCluster("host1", "host2")
 	case verb == "outbox recover":
 		s.leaveReplica("store1.data")
 	case verb == "agent" && remote:

@@ -98,7 +98,7 @@ func (w *web) lines(path string) *bufio.Scanner {
 	return s
 }
 
-func finds(t *testing.T, s *bufio.Scanner, words ...string) {
+func scanUntil(t *testing.T, s *bufio.Scanner, words ...string) {
 	t.Helper()
 	for _, w := range words {
 		for {
@@ -144,12 +144,12 @@ func TestHTTP(t *testing.T) {
 	// What arrives at node1 goes to whoever watches, and counts as handled.
 	messages, events := w.lines("/v1/messages?topic=news.*"), w.lines("/v1/events")
 	h.must("send", "--agent", "node2", "node1", "it rains", "--topic", "news.weather")
-	finds(t, messages, "id: ", "event: message", `"topic":"news.weather","size":8,"body":"it rains"`)
+	scanUntil(t, messages, "id: ", "event: message", `"topic":"news.weather","size":8,"body":"it rains"`)
 	if strings.Contains(one.out.String(), "it rains") {
 		t.Error("the agent printed it too")
 	}
 	two.signal(syscall.SIGTERM)
-	finds(t, events, "event: left", `"name":"node2"`)
+	scanUntil(t, events, "event: left", `"name":"node2"`)
 	w.call(410, `"code":"node_left"`, "POST", "/v1/nodes/node2/send", "hello")
 
 	if got := h.must("info", "--agent", "node1"); !strings.Contains(got, w.url+" (token in ") {
@@ -161,8 +161,8 @@ func TestHTTP(t *testing.T) {
 
 	// Streams are told that it ends, and nothing is left behind.
 	one.signal(syscall.SIGTERM)
-	finds(t, messages, "event: fault", `"agent_unreachable"`)
-	finds(t, events, "event: fault", `"agent_unreachable"`)
+	scanUntil(t, messages, "event: fault", `"agent_unreachable"`)
+	scanUntil(t, events, "event: fault", `"agent_unreachable"`)
 	if code := one.wait(); code != 0 {
 		t.Errorf("the exit code is %d", code)
 	}
@@ -228,7 +228,7 @@ func TestHTTPFromForeignPages(t *testing.T) {
 }
 
 // The agent ends in time whatever its gateway's clients do.
-func TestHTTPDoesNotHoldUpTheEnd(t *testing.T) {
+func TestHTTPClientsDoNotBlockShutdown(t *testing.T) {
 	h := newHost(t)
 	one := h.agent("node1", "--http", "127.0.0.1:0")
 	w := h.httpOf("node1")

@@ -79,7 +79,7 @@ func TestSecuredCluster(t *testing.T) {
 }
 
 // Plain endpoints, HTTP and file transfer are off by default in a secured cluster.
-func TestSecuredOffersNothingElse(t *testing.T) {
+func TestSecuredClusterDisablesExtraEndpoints(t *testing.T) {
 	h := newHost(t)
 	h.issued("node1", "node2")
 	one := h.secured("node1")
@@ -98,10 +98,10 @@ func TestSecuredOffersNothingElse(t *testing.T) {
 }
 
 // No secret appears in the debug log, in the output or errors of verbs, or in HTTP responses.
-func TestSecretsAreNotTold(t *testing.T) {
+func TestSecretsAreNotRevealed(t *testing.T) {
 	h := newHost(t)
 	h.issued("node1", "node2")
-	var secrets, told []string
+	var secrets, outputs []string
 	hide := func(files ...string) {
 		t.Helper()
 		for _, file := range files {
@@ -136,7 +136,7 @@ func TestSecretsAreNotTold(t *testing.T) {
 			verb += " --agent node1"
 		}
 		r := h.do(strings.Fields(verb)...)
-		told = append(told, r.out, r.err)
+		outputs = append(outputs, r.out, r.err)
 	}
 	for _, path := range []string{"/v1/info", "/v1/members", "/v1/nothing", "/v1/members?token=" + w.token} {
 		for _, token := range []string{w.token, "wrong"} {
@@ -145,7 +145,7 @@ func TestSecretsAreNotTold(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			told = append(told, fmt.Sprint(resp.Header), string(b))
+			outputs = append(outputs, fmt.Sprint(resp.Header), string(b))
 		}
 	}
 	hide(in("node1", "gossip.key"), in("node1", "node.key")) // the new ones
@@ -157,9 +157,9 @@ func TestSecretsAreNotTold(t *testing.T) {
 		if !strings.Contains(n.errOut.String(), "DEBUG") {
 			t.Errorf("%s has no log for debugging", n.name)
 		}
-		told = append(told, n.out.String(), n.errOut.String())
+		outputs = append(outputs, n.out.String(), n.errOut.String())
 	}
-	for _, text := range told {
+	for _, text := range outputs {
 		for _, secret := range secrets {
 			if at := strings.Index(text, strings.TrimRight(secret, "=")); at >= 0 {
 				t.Errorf("a secret is in ...%s", text[max(0, at-200):at])
@@ -169,23 +169,23 @@ func TestSecretsAreNotTold(t *testing.T) {
 }
 
 // A listener learns whether the sender's name is proven.
-func TestListenersKnowWhatIsProven(t *testing.T) {
+func TestListenersSeeWhetherTheSenderIsProven(t *testing.T) {
 	h := newHost(t)
 	h.issued("node1", "node2")
 	one := h.secured("node1")
 	h.secured("node2", "--join", one.addr, "--data-dir", "data")
 	open := h.agent("open")
-	heard := map[string]*process{"node1": h.listen("node1", "--json"), "open": h.listen("open", "--json")}
+	listeners := map[string]*process{"node1": h.listen("node1", "--json"), "open": h.listen("open", "--json")}
 	h.must("push", "--agent", "node2", "node1", "x")
 	h.must("send", "--agent", "node2", "node1", "x")
 	h.must("send", "--agent", "node2", "--outbox", "node1", "x")
 	h.must("broadcast", "--agent", "node2", "x")
 	for _, kind := range []string{"push", "send", "outbox", "broadcast"} {
 		eventually(t, "a "+kind, func() bool {
-			return strings.Contains(heard["node1"].out.String(), `"kind":"`+kind+`"`)
+			return strings.Contains(listeners["node1"].out.String(), `"kind":"`+kind+`"`)
 		})
 	}
-	if out := heard["node1"].out.String(); strings.Count(out, `"from":"node2","proven":true`) != 4 {
+	if out := listeners["node1"].out.String(); strings.Count(out, `"from":"node2","proven":true`) != 4 {
 		t.Errorf("of a secured node: %s", out)
 	}
 	h.listen("node2", "--exec", `printf %s "$PARLEY_FROM $PARLEY_PROVEN"`)
@@ -193,14 +193,14 @@ func TestListenersKnowWhatIsProven(t *testing.T) {
 		t.Errorf("a command sees %q", got)
 	}
 	h.must("send", "--join", open.addr, "--cluster", filepath.Base(h.dir), "--profile", "lan", "open", "x")
-	heard["open"].prints(`"kind":"send"`)
-	if out := heard["open"].out.String(); strings.Contains(out, "proven") {
+	listeners["open"].prints(`"kind":"send"`)
+	if out := listeners["open"].out.String(); strings.Contains(out, "proven") {
 		t.Errorf("of an open one: %s", out)
 	}
 }
 
 // sp, expose and bridge authenticate as their agent's node.
-func TestSPBesideSecuredAgents(t *testing.T) {
+func TestSPWithSecuredAgents(t *testing.T) {
 	h := newHost(t)
 	h.issued("node1", "node2")
 	one := h.secured("node1")
@@ -222,9 +222,9 @@ func TestSPBesideSecuredAgents(t *testing.T) {
 	h.start("", "expose", "--agent", "node1", "--pattern", "rep", "--listen", program, "answers").says("offering answers")
 	asks("pong", "answers", "--agent", "node2")
 
-	door := "tcp://" + freeport.Addr(t)
-	h.start("", "bridge", "--agent", "node2", "--pattern", "rep", "--listen", door, "--to", "who").prints(door)
-	asks("node2", door)
+	front := "tcp://" + freeport.Addr(t)
+	h.start("", "bridge", "--agent", "node2", "--pattern", "rep", "--listen", front, "--to", "who").prints(front)
+	asks("node2", front)
 }
 
 // Every invalid identity gives exit code 8 and a command to run.
@@ -355,7 +355,7 @@ func TestRenewalKeepsWhatTheNodeHas(t *testing.T) {
 	h.fails(1, []string{"node2 is revoked", "node2/revoked"}, "ca", "issue", "node2")
 }
 
-func TestInsecureIsLoud(t *testing.T) {
+func TestInsecureAgentWarns(t *testing.T) {
 	h := newHost(t)
 	one := h.agent("node1", "--bind", "0.0.0.0:0", "--advertise", "127.0.0.1", "--insecure", "--profile", "local")
 	one.says("INSECURE")
@@ -365,7 +365,7 @@ func TestInsecureIsLoud(t *testing.T) {
 	}
 }
 
-func TestAuthority(t *testing.T) {
+func TestCACommands(t *testing.T) {
 	h := newHost(t)
 	h.env = append(h.env, "PARLEY_CLUSTER=")
 	h.must("ca", "init", "--cluster", "shop")
@@ -463,7 +463,7 @@ func (h *host) gossipKey(name string) string {
 }
 
 // Gossip keys are replaced while nodes run.
-func TestGossipKeys(t *testing.T) {
+func TestGossipKeysRotateWhileNodesRun(t *testing.T) {
 	h := newHost(t)
 	one, two, three := h.securedTrio()
 	key := h.gossipKey

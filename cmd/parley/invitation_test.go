@@ -25,8 +25,8 @@ func (h *host) runs(label string, args ...string) *node {
 	return n
 }
 
-// founded runs "parley init", and returns the invitations that it has printed.
-func (h *host) founded(names ...string) (*node, []string) {
+// initCluster runs "parley init", and returns the invitations that it has printed.
+func (h *host) initCluster(names ...string) (*node, []string) {
 	h.t.Helper()
 	n := h.runs(names[0], append([]string{"init"}, names...)...)
 	if len(names) > 1 {
@@ -57,7 +57,7 @@ func (h *host) caLists(patterns ...string) {
 
 func TestOneCommandOnEachMachine(t *testing.T) {
 	h := newHost(t)
-	one, lines := h.founded("host1", "host2", "host3")
+	one, lines := h.initCluster("host1", "host2", "host3")
 	one.says("the seeds are loopback addresses")
 	two := h.runs("host2", "agent", "--join", lines[0])
 	h.must("send", "-a", "host2", "host1", "hello")
@@ -79,7 +79,7 @@ func TestOneCommandOnEachMachine(t *testing.T) {
 
 func TestWorkersOfOnePatternShareAMachine(t *testing.T) {
 	h := newHost(t)
-	h.founded("host1")
+	h.initCluster("host1")
 	h.script("invitation", "\ufeff\""+h.invitation("--tag", "role=worker", "--for", "365d", "*")+"\"\r\n") // it matches the host's name
 	start := func(label string) *node {
 		n := h.runs(label, "agent", "--retry-join", "file:invitation")
@@ -100,7 +100,7 @@ func TestWorkersOfOnePatternShareAMachine(t *testing.T) {
 
 func TestContextOutlivesItsSeed(t *testing.T) {
 	h := newHost(t)
-	one, _ := h.founded("host1")
+	one, _ := h.initCluster("host1")
 	h.must("context", "add", "prod", "--join", h.invitation("alice"), "--identity", "alice")
 	h.must("send", "--context", "prod", "host1", "hello")
 	h.must("send", "--join", "exec:exit 1", "--identity", "alice", "host1", "by memory")
@@ -109,7 +109,7 @@ func TestContextOutlivesItsSeed(t *testing.T) {
 
 func TestInvitationIsShownNowhere(t *testing.T) {
 	h := newHost(t)
-	h.founded("host1")
+	h.initCluster("host1")
 	secret := h.invitation("worker-*")
 	conceals := func(text string) {
 		t.Helper()

@@ -22,7 +22,7 @@ func mustNotReveal(t *testing.T, invitation, what, text string) {
 
 func TestSeedCommandRevealsNoInvitation(t *testing.T) {
 	h := newHost(t)
-	h.founded("server")
+	h.initCluster("server")
 	invitation := h.invitation("worker-*")
 	h.create("secret", invitation+"\n")
 	// The error of a command quotes only the end of its standard error. That end starts within the invitation here.
@@ -44,7 +44,7 @@ func TestSeedCommandRevealsNoInvitation(t *testing.T) {
 
 func TestReloadRevealsNoInvitation(t *testing.T) {
 	h := newHost(t)
-	h.founded("server")
+	h.initCluster("server")
 	invitation := h.invitation("worker-*")
 	h.create("agent.toml", "# empty\n")
 	h.issued("web")
@@ -61,7 +61,7 @@ func TestReloadRevealsNoInvitation(t *testing.T) {
 
 func TestReadableInvitationFileDrawsAWarning(t *testing.T) {
 	h := newHost(t)
-	h.founded("server")
+	h.initCluster("server")
 	for name, command := range map[string][]string{"worker": {"agent", "--setup"}, "alice": {"context", "add", "prod"}} {
 		path := filepath.Join(h.dir, name+".invitation")
 		h.create(name+".invitation", h.invitation(name))

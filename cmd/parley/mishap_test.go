@@ -11,7 +11,7 @@ import (
 
 func TestRevokedAgentSaysSoAndIsNotReady(t *testing.T) {
 	h := newHost(t)
-	_, lines := h.founded("host1", "host2")
+	_, lines := h.initCluster("host1", "host2")
 	two := h.runs("host2", "agent", "--join", lines[0], "--monitor", "127.0.0.1:0", "--profile", "local")
 	h.says(0, []string{"parley ca invite --issuer host2"}, "ca", "revoke", "host2")
 	const revoked = "reports that this node is revoked"
@@ -29,7 +29,7 @@ func TestRevokedAgentSaysSoAndIsNotReady(t *testing.T) {
 
 func TestDamagedInvitedIdentityNamesItsCure(t *testing.T) {
 	h := newHost(t)
-	h.founded("host1")
+	h.initCluster("host1")
 	invitation := h.invitation("worker-*")
 	for _, file := range []string{"node.crt", "node.key"} {
 		data := "without-" + file
@@ -51,7 +51,7 @@ func TestDamagedInvitedIdentityNamesItsCure(t *testing.T) {
 
 func TestSetupRepeatsAFurtherSeed(t *testing.T) {
 	h := newHost(t)
-	one, lines := h.founded("host1", "host2")
+	one, lines := h.initCluster("host1", "host2")
 	h.says(0, []string{"--retry-join " + one.addr}, "agent", "--setup", "--join", lines[0], "--join", one.addr)
 }
 

@@ -15,7 +15,7 @@ const (
 
 func TestPolicyThatAllowsTooMuchIsRefused(t *testing.T) {
 	h := newHost(t)
-	h.founded("node1")
+	h.initCluster("node1")
 	h.create("policy.txt", joinedRules+"node:* push * !deploy\n")
 	h.fails(1, []string{"nothing was changed", "line 1", `new line before "tag:role=admin"`, "line 2", "!deploy"}, "ca", "policy", "policy.txt")
 	h.says(0, []string{"no policy is published"}, "ca", "policy")

@@ -40,7 +40,7 @@ func newWorkerPool(t *testing.T, configured bool, first string) *workerPool {
 			p.listen(name, "--group", "workers", "--parallel", "1", "--exec", command)
 		}
 	}
-	p.comesToShow(`(?s)w1.*w2.*w3`, "groups")
+	p.eventuallyShows(`(?s)w1.*w2.*w3`, "groups")
 	return p
 }
 

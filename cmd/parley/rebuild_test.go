@@ -13,7 +13,7 @@ import (
 func TestFirstMachineIsRebuiltThroughAnotherServer(t *testing.T) {
 	h := newHost(t)
 	h.env = append(h.env, "PARLEY_PROFILE=local")
-	one, lines := h.founded("host1", "--data-dir=lost", "host2", "host3")
+	one, lines := h.initCluster("host1", "--data-dir=lost", "host2", "host3")
 	h.copy(defaultCADir, "backup") // it does not know that the others have joined
 	two := h.runs("host2", "agent", "--join", lines[0])
 	h.must("agent", "--setup", "--join", lines[1])
@@ -37,7 +37,7 @@ func TestFirstMachineIsRebuiltThroughAnotherServer(t *testing.T) {
 
 func TestInitDoesNotCreateAClusterNextToItsSeed(t *testing.T) {
 	h := newHost(t)
-	one, _ := h.founded("host1")
+	one, _ := h.initCluster("host1")
 	setup := []string{"init", "--setup", "--bind", "127.0.0.1:1", "--data-dir", "new", "--join", one.addr, "host2"}
 	h.must("ca", "init", "--dir", "unrelated")
 	h.fails(8, []string{"the CA in unrelated"}, append(setup, "--ca", "unrelated")...)
@@ -63,7 +63,7 @@ func TestInitCreatesAClusterIfNoSeedAnswers(t *testing.T) {
 func TestInitWarnsOfAnIdentityFromAnotherCA(t *testing.T) {
 	h := newHost(t)
 	h.env = append(h.env, "PARLEY_CLUSTER=") // so that an identity may be of any cluster
-	one, _ := h.founded("host1")
+	one, _ := h.initCluster("host1")
 	for _, cluster := range []string{"default", "other"} {
 		setup := []string{"init", "--setup", "--bind", "127.0.0.1:1", "--data-dir", cluster, "host-" + cluster}
 		mistake := append(setup, "--ca", cluster+".ca")
@@ -82,7 +82,7 @@ func TestInitWarnsOfAnIdentityFromAnotherCA(t *testing.T) {
 
 func TestRebuiltServerKeepsItsTags(t *testing.T) {
 	h := newHost(t)
-	one, _ := h.founded("host1")
+	one, _ := h.initCluster("host1")
 	h.must("agent", "--setup", "--data-dir", "lost", "--join", h.invitation("--tag", "role=db", "db1"))
 	h.says(0, []string{"with the tags role=db"}, "init", "--setup", "--bind", "127.0.0.1:1", "--retry-join", one.addr, "--data-dir", "new", "db1")
 	h.runs("db1", "agent", "--data-dir", "new").says("joined: 2 nodes")
@@ -91,7 +91,7 @@ func TestRebuiltServerKeepsItsTags(t *testing.T) {
 
 func TestOnlyServerIsRebuiltFromAnOldBackup(t *testing.T) {
 	h := newHost(t)
-	one, lines := h.founded("host1", "laptop")
+	one, lines := h.initCluster("host1", "laptop")
 	h.copy(defaultCADir, "backup")
 	h.must("agent", "--setup", "--join", lines[0])
 	h.runs("late", "agent", "--leaf", "--join", h.invitation("late"))
@@ -150,7 +150,7 @@ func TestInitGivesARestoredServerTheCAsChanges(t *testing.T) {
 func TestCABelievesNoRevokedHost(t *testing.T) {
 	h := newHost(t)
 	h.env = append(h.env, "PARLEY_PROFILE=local")
-	one, lines := h.founded("host1", "stolen")
+	one, lines := h.initCluster("host1", "stolen")
 	stolen := h.runs("stolen", "agent", "--join", lines[0])
 	stolen.suspend()
 	h.must("ca", "revoke", "--agent", "host1", "stolen")

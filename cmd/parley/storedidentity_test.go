@@ -20,7 +20,7 @@ func quotedCommand(t *testing.T, text, prefix string) string {
 
 func TestAgentWithoutItsInvitationPointsToItsIdentity(t *testing.T) {
 	h := newHost(t)
-	one, invitations := h.founded("node1", "node2")
+	one, invitations := h.initCluster("node1", "node2")
 	h.runs("node2", "agent", "--join", invitations[0]).stop()
 	const prefix = "parley agent --identity"
 

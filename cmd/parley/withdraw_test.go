@@ -14,7 +14,7 @@ func enrolls(name, invitation string) []string {
 
 func TestPatternInvitationIsRotated(t *testing.T) {
 	h := newHost(t)
-	one, _ := h.founded("host1")
+	one, _ := h.initCluster("host1")
 	old := h.invitation("--tag", "role=worker", "worker-*")
 	h.must(enrolls("worker-1", old)...)
 	h.must(enrolls("worker-7", old)...)
@@ -37,7 +37,7 @@ func TestPatternInvitationIsRotated(t *testing.T) {
 
 func TestSingleInvitationIsWithdrawnOnlyIfUnused(t *testing.T) {
 	h := newHost(t)
-	h.founded("host1")
+	h.initCluster("host1")
 	unused := h.invitation("unused")
 	h.must(enrolls("used", h.invitation("used"))...)
 	h.must("ca", "withdraw", "unused")

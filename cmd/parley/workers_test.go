@@ -50,7 +50,7 @@ func TestBroadcastAndCopyToAGroup(t *testing.T) {
 	dirs := []string{t.TempDir(), t.TempDir()}
 	one := h.agent("web1", "--tag", "role=web", "--tag", "first=yes", "--files", dirs[0], "--http", "127.0.0.1:0")
 	two := h.agent("web2", "--tag", "role=web", "--files", dirs[1], "--join", one.addr)
-	h.comesToShow(`web2 .*alive`, "members")
+	h.eventuallyShows(`web2 .*alive`, "members")
 	h.script("file", "content")
 
 	h.shows(`web1 +handled\s+web2 +handled`, "broadcast", "--to", "@role=web", "hello")
@@ -63,7 +63,7 @@ func TestBroadcastAndCopyToAGroup(t *testing.T) {
 	w.call(400, "invalid to", "POST", "/v1/broadcast?to=", "x")
 
 	two.kill()
-	h.comesToShow(`web2 .*failed`, "members")
+	h.eventuallyShows(`web2 .*failed`, "members")
 	for _, tt := range []struct {
 		code  int
 		words string

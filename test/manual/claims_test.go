@@ -124,7 +124,7 @@ var deliveryClaims = map[string][4]string{
 // securityClaims follows the list items of SECURITY.md, by their bold titles.
 var securityClaims = map[string][]string{
 	"Loopback": {
-		"cmd/parley.TestPorts", "cmd/parley.TestBadIdentities", "cmd/parley.TestInsecureIsLoud",
+		"cmd/parley.TestPorts", "cmd/parley.TestBadIdentities", "cmd/parley.TestInsecureAgentWarns",
 		"unicast.TestNodeWithoutCertificateCannotCallSecuredNode",
 	},
 	"TLS": {
@@ -135,7 +135,7 @@ var securityClaims = map[string][]string{
 		"outbox.TestPolicy", "sp.TestPolicyRestrictsFollowers",
 	},
 	"Other entry points": {
-		"cmd/parley.TestSecuredOffersNothingElse",
+		"cmd/parley.TestSecuredClusterDisablesExtraEndpoints",
 	},
 	"One port": {"test/attack.TestOnlySharedPortsAreOpen"},
 	"A restored or rebuilt node": {
@@ -146,7 +146,7 @@ var securityClaims = map[string][]string{
 		"test/scenarios.TestDecoratedMailboxKeepsThePolicy", "test/scenarios.TestDecoratedBroadcasterKeepsThePolicy",
 		"test/scenarios.TestDecoratedDirectoryKeepsTLSAndThePolicy", "test/scenarios.TestDecoratorThatHidesTheIdentityIsRefused",
 	},
-	"An old gossip key": {"cmd/parley.TestGossipKeys"},
+	"An old gossip key": {"cmd/parley.TestGossipKeysRotateWhileNodesRun"},
 	"On the network path": {
 		"identity.TestNamesAreProven", "cluster.TestPacketEncryption", "cluster.TestGossipKeyBlocksForgedPackets",
 		"unicast.TestImpostorAtNodeAddressGetsNoMessage", "cluster.TestForgedAliveMessagesAreRejected", "test/attack.TestReplay",
@@ -163,7 +163,7 @@ var securityClaims = map[string][]string{
 		"cluster.TestOnlyNodesWithCertificatesJoin", "cluster.TestForgedAliveMessagesAreRejected", "cluster.TestMemberSurvivesForgedVerdict",
 		"cluster.TestLiveMemberSurvivesFloodOfVerdicts", "cluster.TestRestartInFullCluster", "cluster.TestCheckProvesNameAndInstance",
 		"cluster.TestReplayedInstancesDoNotHideRealInstance", "test/attack.TestReflection",
-		"broadcast.TestForgedGossip", "cmd/parley.TestGossipKeys",
+		"broadcast.TestForgedGossip", "cmd/parley.TestGossipKeysRotateWhileNodesRun",
 	},
 	"Impersonation": {
 		"unicast.TestForgedSenderNameIsRejected", "unicast.TestMessageIDOfAnotherNodeGivesNoAccess", "unicast.TestStreamIDsOfOthers",
@@ -207,7 +207,7 @@ var securityClaims = map[string][]string{
 		"identity.TestPublishedListCannotBeForged", "identity.TestPublishedListNeverGoesBack",
 		"test/sim/state.TestMemberCannotForgeARevocation", "cmd/parley.TestRevokePublishesTheList",
 		"cmd/parley.TestRotateNamesDifferingLists",
-		"unicast.TestRevoked", "cluster.TestRevoked", "cmd/parley.TestGossipKeys",
+		"unicast.TestRevoked", "cluster.TestRevoked", "cmd/parley.TestGossipKeysRotateWhileNodesRun",
 		"cluster.TestNodeWithInvalidCertificateReceivesNoGossip", "internal/auth/trust.TestRevokedNodeNeverGetsTheNewKey",
 	},
 	"Nodes that were offline": {
@@ -324,7 +324,7 @@ var securityClaims = map[string][]string{
 	"Who can be a home": {"cluster.TestPolicyRestrictsHomes", "identity.TestMayBeHome"},
 	"A stolen leaf":     {"cluster.TestRevocationClosesLeafConnections"},
 	"Clusters without identities": {
-		"cmd/parley.TestListenersKnowWhatIsProven", "cmd/parley.TestKeys",
+		"cmd/parley.TestListenersSeeWhetherTheSenderIsProven", "cmd/parley.TestKeys",
 	},
 	"Plain SP programs": {
 		"unicast.TestPlainEndpointIsOptInAndAnonymous", "unicast.TestPlainMessagesAreRoutedByEmptyTopic",
@@ -348,7 +348,7 @@ var securityClaims = map[string][]string{
 	"A process that reaches only revoked nodes": {noPromise},
 	"The network": {noPromise},
 	"Secrets": {
-		"cmd/parley.TestAuthority", "cmd/internal/cli.TestGossipKeySources", "cmd/parley.TestHTTPFlags",
-		"cmd/parley.TestSecretsAreNotTold", "cmd/parley.TestSeedCommandRevealsNoInvitation",
+		"cmd/parley.TestCACommands", "cmd/internal/cli.TestGossipKeySources", "cmd/parley.TestHTTPFlags",
+		"cmd/parley.TestSecretsAreNotRevealed", "cmd/parley.TestSeedCommandRevealsNoInvitation",
 	},
 }
