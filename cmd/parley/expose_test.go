@@ -51,23 +51,23 @@ func TestExpose(t *testing.T) {
 	found := func() string { return h.do("addr", "--agent", "node1", "node2", "answers/rep").out }
 	eventually(t, "node1 finds it", func() bool { return strings.TrimSpace(found()) == url })
 	if got := answerOf(t, strings.TrimSpace(found())); got != "pong" {
-		t.Errorf("%q", got)
+		t.Errorf("got %q, want pong", got)
 	}
 
 	_ = cat.Process.Kill()
 	_ = cat.Wait()
 	x.says("withdrew answers/rep")
-	eventually(t, "node1 finds it no more", func() bool { return found() == "" })
+	eventually(t, "node1 no longer finds it", func() bool { return found() == "" })
 	program(t, "nngcat", "--rep", "--listen", url, "--data", "pong again", "--raw")
 	eventually(t, "node1 finds it again", func() bool { return strings.TrimSpace(found()) == url })
 
 	x.signal(syscall.SIGINT)
 	if code := x.wait(); code != 0 {
-		t.Errorf("exit code %d", code)
+		t.Errorf("got exit code %d, want 0", code)
 	}
-	eventually(t, "node1 finds it no more", func() bool { return found() == "" })
+	eventually(t, "node1 no longer finds it", func() bool { return found() == "" })
 	if err := sp.Probe(t.Context(), url, "rep", sp.Config{}); err != nil {
-		t.Errorf("the program has ended, too: %v", err)
+		t.Errorf("the program stopped with expose, want it still running: %v", err)
 	}
 }
 

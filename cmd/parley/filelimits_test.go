@@ -32,7 +32,7 @@ func TestLargeFilesAreRejected(t *testing.T) {
 		"sp pull --listen tls+tcp://127.0.0.1:0 --cert node1/node.crt --key big",
 	} {
 		if r := h.do(strings.Fields(line)...); r.code == 0 || !strings.Contains(r.err, "the file is too large: the limit is") {
-			t.Errorf("%s: %+v", line, r)
+			t.Errorf("%s: got %+v, want an error that the file is too large", line, r)
 		}
 	}
 }
@@ -42,7 +42,7 @@ func TestDevicesAsFiles(t *testing.T) {
 	h := newHost(t)
 	for _, flag := range []string{"--config=/dev/zero", "--key-file=/dev/zero", "--http-token-file=/dev/zero", "--http-token-file=/dev/null"} {
 		if r := h.do("agent", "--check", "--http", "127.0.0.1:0", flag); r.code != 1 || !strings.Contains(r.err, "/dev/") || strings.Contains(r.err, "chmod") {
-			t.Errorf("%s: %+v", flag, r)
+			t.Errorf("%s: got %+v, want exit code 1 and the path, without chmod", flag, r)
 		}
 	}
 }
@@ -63,6 +63,6 @@ func TestConfigurationFromPipe(t *testing.T) {
 	one.signal(syscall.SIGHUP)
 	one.says("a pipe can be read only once")
 	if out := h.must("request", "--agent", "node1", "--wait", "node1", "x"); !strings.Contains(out, "piped") {
-		t.Errorf("the handler answered %q", out)
+		t.Errorf("got reply %q, want piped", out)
 	}
 }

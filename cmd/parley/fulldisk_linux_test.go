@@ -15,7 +15,7 @@ func volume(t *testing.T) string {
 	t.Helper()
 	dir := t.TempDir()
 	if err := syscall.Mount("tmpfs", dir, "tmpfs", 0, "size=4m,mode=700"); err != nil {
-		t.Skipf("no file system can be mounted to be filled: %v", err)
+		t.Skipf("cannot mount a tmpfs: %v", err)
 	}
 	t.Cleanup(func() {
 		if err := syscall.Unmount(dir, syscall.MNT_DETACH); err != nil {
@@ -45,7 +45,7 @@ func TestAgentOnAFullVolume(t *testing.T) {
 		return err == nil
 	})
 	if now, _ := os.ReadFile(filepath.Join(data, "epoch")); string(now) <= string(epoch) {
-		t.Errorf("the stored epoch went from %q to %q", epoch, now)
+		t.Errorf("the stored epoch went from %q to %q, want an increase", epoch, now)
 	}
 	h.must("outbox", "rm", "--agent", "node1", "node2/2")
 	h.must("join", "--agent", "node1", two.addr)

@@ -61,7 +61,7 @@ func TestMisspeltTopic(t *testing.T) {
 	for _, verb := range []string{"send node2", "request node2", "push node2", "send --outbox node2", "broadcast --reliable"} {
 		r := h.checked("node1", append(strings.Fields(verb), "-a", "node1", "--topic", "oders.new", "typo")...)
 		if said := r.out + r.err; r.code != 7 || !strings.Contains(said, "NOT DELIVERED") || !strings.Contains(said, "did you mean orders.new?") {
-			t.Errorf("%s: %+v", verb, r)
+			t.Errorf("%s: got %+v, want exit code 7, NOT DELIVERED and a suggestion", verb, r)
 		}
 	}
 	push := []string{"push", "--join", one.addr, "node2", "--topic", "oders.new", "typo"}
@@ -96,7 +96,7 @@ func TestMisspeltTopicOverHTTP(t *testing.T) {
 		got, err := io.ReadAll(resp.Body)
 		resp.Body.Close()
 		if err != nil || resp.StatusCode < 400 || !strings.Contains(string(got), `"no_listener"`) || !strings.Contains(string(got), "did you mean orders.new?") {
-			t.Errorf("%s: %s, %s, %v", path, resp.Status, got, err)
+			t.Errorf("%s: got %s, %s, %v; want no_listener with a suggestion", path, resp.Status, got, err)
 		}
 	}
 }
@@ -110,12 +110,12 @@ func TestOutboxWaitsForItsWorker(t *testing.T) {
 	worker.ends(0)
 	for _, topic := range []string{"orders", "default"} {
 		if said := h.stores("node1", "--topic", topic, "tea"); !strings.Contains(said, "no listener") {
-			t.Fatalf("send --outbox says %q", said)
+			t.Fatalf("send --outbox printed %q, want a warning about no listener", said)
 		}
 		eventually(t, "the outbox says why it waits", func() bool {
 			all := h.waiting("node1")
 			if len(all) != 1 || all[0].Attempts > 0 {
-				t.Fatalf("the outbox has %+v", all)
+				t.Fatalf("got outbox entries %+v, want one without attempts", all)
 			}
 			return strings.Contains(all[0].Why, "no listener for topic "+topic)
 		})
@@ -123,7 +123,7 @@ func TestOutboxWaitsForItsWorker(t *testing.T) {
 		h.empties("node1")
 	}
 	if out := one.out.String(); out != "" {
-		t.Errorf("the agent printed %s", out)
+		t.Errorf("the agent printed %s, want nothing", out)
 	}
 }
 
@@ -145,7 +145,7 @@ func TestListenerReattaches(t *testing.T) {
 	send()
 	l.ends(0)
 	if n := strings.Count(l.out.String(), "\n"); n != 3 {
-		t.Errorf("it printed %d messages", n)
+		t.Errorf("the listener printed %d messages, want 3", n)
 	}
 }
 

@@ -46,11 +46,11 @@ func TestIsolatedNodeIsReported(t *testing.T) {
 
 	h.agentNotReady("node2", "--data-dir", h.dataDir("node2"), "--retry-join", one.addr).says("retrying")
 	if out := h.do("doctor").out; !strings.Contains(out, "node2 cannot reach any of its known peers") {
-		t.Errorf("doctor prints:\n%s", out)
+		t.Errorf("doctor does not report the isolation:\n%s", out)
 	}
 	h.says(0, []string{"forgot 1 node"}, "members", "--forget", "--name", "node1")
 	if out := h.do("doctor").out; strings.Contains(out, "FAIL  node_missing") {
-		t.Errorf("after following the advice, doctor prints:\n%s", out)
+		t.Errorf("doctor still reports node_missing after its advice was followed:\n%s", out)
 	}
 }
 
@@ -66,7 +66,7 @@ func TestFailingEventHandlerIsAFinding(t *testing.T) {
 
 	r := h.do("doctor", "--gather", "report.json")
 	if r.code != 6 || !matches(`FAIL +handler_failing +The event handler #2 on lb keeps failing`, r.out) || !strings.Contains(r.err, "1 finding.") {
-		t.Errorf("doctor: %+v", r)
+		t.Errorf("doctor: got %+v, want exit code 6 and one handler_failing finding", r)
 	}
 	remote, local := h.must("info", "lb"), h.must("info", "--agent", "lb")
 	if !matches(`event-handler +#2: no success for`, remote) || !matches(`no success for .* last error: cat: hunter2`, local) {

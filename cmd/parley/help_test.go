@@ -62,7 +62,7 @@ func TestHelpExamples(t *testing.T) {
 			for line := range strings.SplitSeq(script, "\n") {
 				command, ok := strings.CutPrefix(line, "$ ")
 				if !ok {
-					t.Fatalf("%q is no command", line)
+					t.Fatalf("%q is not a command", line)
 				}
 				s.play(command)
 			}
@@ -78,7 +78,7 @@ func TestSampleConfiguration(t *testing.T) {
 	s.start("", "agent", "--config", "parley.toml")
 	s.becomes("seed", "node3", "alive")
 	if out := s.must("ping", "--config", "parley.toml", "-a", "node3", "-i", "1ms", "seed"); strings.Count(out, "reply") != 5 {
-		t.Errorf("ping printed %s", out)
+		t.Errorf("ping printed %s, want 5 replies", out)
 	}
 }
 

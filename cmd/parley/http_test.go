@@ -91,7 +91,7 @@ func (w *web) lines(path string) *bufio.Scanner {
 	w.t.Helper()
 	resp := w.open("GET", path, "")
 	if resp.StatusCode != 200 {
-		w.t.Fatalf("%s: %s", path, resp.Status)
+		w.t.Fatalf("%s: got %s, want 200", path, resp.Status)
 	}
 	s := bufio.NewScanner(resp.Body)
 	s.Buffer(nil, 4<<20)
@@ -146,17 +146,17 @@ func TestHTTP(t *testing.T) {
 	h.must("send", "--agent", "node2", "node1", "it rains", "--topic", "news.weather")
 	scanUntil(t, messages, "id: ", "event: message", `"topic":"news.weather","size":8,"body":"it rains"`)
 	if strings.Contains(one.out.String(), "it rains") {
-		t.Error("the agent printed it too")
+		t.Error("the agent printed a message that the stream had handled")
 	}
 	two.signal(syscall.SIGTERM)
 	scanUntil(t, events, "event: left", `"name":"node2"`)
 	w.call(410, `"code":"node_left"`, "POST", "/v1/nodes/node2/send", "hello")
 
 	if got := h.must("info", "--agent", "node1"); !strings.Contains(got, w.url+" (token in ") {
-		t.Errorf("info prints\n%s", got)
+		t.Errorf("info lacks the gateway's URL and token file:\n%s", got)
 	}
 	if strings.Contains(one.errOut.String(), w.token) || strings.Contains(h.must("info", "--agent", "node1", "--json"), w.token) {
-		t.Error("the token is told")
+		t.Error("the token appears in the log or in info")
 	}
 
 	// Streams are told that it ends, and nothing is left behind.
@@ -164,7 +164,7 @@ func TestHTTP(t *testing.T) {
 	scanUntil(t, messages, "event: fault", `"agent_unreachable"`)
 	scanUntil(t, events, "event: fault", `"agent_unreachable"`)
 	if code := one.wait(); code != 0 {
-		t.Errorf("the exit code is %d", code)
+		t.Errorf("got exit code %d, want 0", code)
 	}
 	if !gone(filepath.Join(h.dir, "parley", "node1.token")) {
 		t.Error("the token was left behind")
@@ -185,7 +185,7 @@ func TestHTTPRetriesAreHandledOnce(t *testing.T) {
 			"-H", "Authorization: Bearer "+w.token, w.url+"/v1/nodes/node2/send?wait=true&timeout=2m")
 		curl.Args = append(curl.Args, args...)
 		if out, err := curl.CombinedOutput(); !strings.Contains(string(out), "424") {
-			t.Errorf("curl %q: %v, %s", args, err, out)
+			t.Errorf("curl %q: got %v, %s; want status 424", args, err, out)
 		}
 	}
 	if runs, err := os.ReadFile(filepath.Join(h.dir, "runs")); string(runs) != "ab" {
@@ -217,13 +217,13 @@ func TestHTTPFromForeignPages(t *testing.T) {
 			t.Fatal(err)
 		}
 		if resp.Body.Close(); resp.StatusCode != http.StatusForbidden {
-			t.Errorf("%s: %s", header, resp.Status)
+			t.Errorf("%s: got %s, want 403", header, resp.Status)
 		}
 	}
 	w.call(200, `"outcome":"handled"`, "POST", "/v1/nodes/node1/send", "the truth")
 	one.prints(`"the truth"`)
 	if strings.Contains(one.out.String(), "a lie") {
-		t.Error("a page had something sent")
+		t.Error("a foreign page's message was delivered")
 	}
 }
 
@@ -247,7 +247,7 @@ func TestHTTPClientsDoNotBlockShutdown(t *testing.T) {
 	})
 	h.must("leave")
 	if code := one.wait(); code != 0 {
-		t.Errorf("exit code %d", code)
+		t.Errorf("got exit code %d, want 0", code)
 	}
 }
 
@@ -264,11 +264,11 @@ func TestHTTPFlags(t *testing.T) {
 	one := h.agent("node1", "--http", "0.0.0.0:0", "--http-token-file", key, "--http-host", "gw.example.org")
 	one.says("put a TLS proxy in front of it")
 	if strings.Contains(one.errOut.String(), "chmod") {
-		t.Errorf("the token is ours alone, and it says %s", one.errOut.String())
+		t.Errorf("the agent suggests chmod for a private token file: %s", one.errOut.String())
 	}
 	w := h.httpOf("node1")
 	if w.token != "" {
-		t.Error("a token was made though one was given")
+		t.Error("the agent generated a token although one was given")
 	}
 	b, err := os.ReadFile(key)
 	if err != nil {

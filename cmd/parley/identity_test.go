@@ -59,7 +59,7 @@ func TestSecuredCluster(t *testing.T) {
 		t.Fatal(err)
 	}
 	if info.Insecure || len(info.Identity.Keys) != 1 || time.Until(info.Identity.Until) < 364*24*time.Hour {
-		t.Errorf("info: %+v", info)
+		t.Errorf("got info %+v, want a secured node with one key and a certificate valid for a year", info)
 	}
 
 	// A new certificate takes effect without a restart.
@@ -87,10 +87,10 @@ func TestSecuredClusterDisablesExtraEndpoints(t *testing.T) {
 	path, _ := h.noise("noise", 10)
 	for name, on := range map[string]bool{"node1": false, "node2": true} {
 		if url := h.httpOf(name).url; (url != "") != on {
-			t.Errorf("%s has a gateway at %q", name, url)
+			t.Errorf("%s: got gateway %q, want enabled = %v", name, url, on)
 		}
 		if out := h.do("addr", "--agent", name, name).out; (out != "") != on {
-			t.Errorf("%s has plain endpoints at %q", name, out)
+			t.Errorf("%s: got plain endpoints %q, want enabled = %v", name, out, on)
 		}
 	}
 	h.fails(7, []string{"does not accept files", "--files"}, "cp", "--agent", "node2", path, "node1:")
@@ -155,7 +155,7 @@ func TestSecretsAreNotRevealed(t *testing.T) {
 		n.signal(syscall.SIGTERM)
 		n.ends(0)
 		if !strings.Contains(n.errOut.String(), "DEBUG") {
-			t.Errorf("%s has no log for debugging", n.name)
+			t.Errorf("%s wrote no debug log", n.name)
 		}
 		outputs = append(outputs, n.out.String(), n.errOut.String())
 	}
@@ -186,16 +186,16 @@ func TestListenersSeeWhetherTheSenderIsProven(t *testing.T) {
 		})
 	}
 	if out := listeners["node1"].out.String(); strings.Count(out, `"from":"node2","proven":true`) != 4 {
-		t.Errorf("of a secured node: %s", out)
+		t.Errorf("secured node: got %s, want 4 proven messages from node2", out)
 	}
 	h.listen("node2", "--exec", `printf %s "$PARLEY_FROM $PARLEY_PROVEN"`)
 	if got := h.must("request", "--agent", "node1", "node2", "x"); got != "node1 yes" {
-		t.Errorf("a command sees %q", got)
+		t.Errorf("the command got %q, want node1 yes", got)
 	}
 	h.must("send", "--join", open.addr, "--cluster", filepath.Base(h.dir), "--profile", "lan", "open", "x")
 	listeners["open"].prints(`"kind":"send"`)
 	if out := listeners["open"].out.String(); strings.Contains(out, "proven") {
-		t.Errorf("of an open one: %s", out)
+		t.Errorf("unsecured node: got %s, want no proven field", out)
 	}
 }
 
@@ -213,7 +213,7 @@ func TestSPWithSecuredAgents(t *testing.T) {
 	}
 	who := h.start("", "sp", "rep", "--agent", "node1", "--listen", "who", "--exec", `printf %s "$PARLEY_FROM"`)
 	if url := who.listens(); !strings.HasPrefix(url, "tls+tcp://") {
-		t.Errorf("it listens at %s", url)
+		t.Errorf("got URL %s, want tls+tcp", url)
 	}
 	asks("node2", "who", "--agent", "node2")
 
@@ -340,7 +340,7 @@ func TestRenewalKeepsWhatTheNodeHas(t *testing.T) {
 	write("ca/policy", given)
 	r := h.do("ca", "issue", "node1", "node2")
 	if r.code != 0 || strings.Count(r.err, "differs from ca/policy") != 1 || !strings.Contains(r.err, "node1/policy") {
-		t.Errorf("exit code %d: %s", r.code, r.err)
+		t.Errorf("got exit code %d, %s; want 0 and one warning about node1/policy", r.code, r.err)
 	}
 	has("node1/revoked", "# ours\nnode:mallory # a stolen laptop\nnode:eve\nnode:trudy # left\n")
 	has("node1/policy", own)
@@ -361,7 +361,7 @@ func TestInsecureAgentWarns(t *testing.T) {
 	one.says("INSECURE")
 	one.Await("--join " + one.addr + " --cluster " + filepath.Base(h.dir) + " --profile local .*--insecure$")
 	if out := h.must("info"); !strings.Contains(out, "INSECURE") {
-		t.Errorf("info: %s", out)
+		t.Errorf("info lacks INSECURE: %s", out)
 	}
 }
 
@@ -375,17 +375,17 @@ func TestCACommands(t *testing.T) {
 	}
 	h.fails(1, []string{"already"}, "ca", "init", "--cluster", "shop")
 	if again, err := os.ReadFile(filepath.Join(h.dir, "ca", "ca.key")); err != nil || string(again) != string(key) {
-		t.Errorf("the authority's key was replaced: %v", err)
+		t.Errorf("the CA's key was replaced: %v", err)
 	}
 	h.must("ca", "issue", "--tag", "role=db", "--days", "3", "--key-type", "p256", "node1")
 	for _, file := range []string{"ca/ca.key", "ca/gossip.key", "node1/node.key", "node1/gossip.key"} {
 		info, err := os.Stat(filepath.Join(h.dir, file))
 		if err != nil || info.Mode().Perm() != 0o600 {
-			t.Errorf("%s: %v, %v", file, info, err)
+			t.Errorf("%s: got %v, %v; want mode 0600", file, info, err)
 		}
 	}
 	if out := h.must("ca", "show", "node1"); !strings.Contains(out, "node1") || !strings.Contains(out, "shop") || !strings.Contains(out, "role=db") || !strings.Contains(out, "2 days") {
-		t.Errorf("show: %s", out)
+		t.Errorf("ca show printed %s, want the name, cluster, tag and remaining days", out)
 	}
 	h.fails(1, []string{"ca init"}, "ca", "issue", "--ca", "nowhere", "node1")
 	h.fails(1, []string{"CA's directory"}, "ca", "issue", "ca")
@@ -437,7 +437,7 @@ func TestOwnPKI(t *testing.T) {
 	one := h.secured("node1")
 	h.must("send", "--join", one.addr, "--identity", "node2", "node1", "hello")
 	if out := h.must("ca", "show", "node1"); !strings.Contains(out, "Example Inc.") || !strings.Contains(out, "shop") {
-		t.Errorf("show: %s", out)
+		t.Errorf("ca show printed %s, want the issuer and the cluster", out)
 	}
 }
 
@@ -475,7 +475,7 @@ func TestGossipKeysRotateWhileNodesRun(t *testing.T) {
 	}
 	first := key("node1")
 	if out := h.must("keys", "rotate", "--agent", "node2"); strings.Count(out, "alive") != 3 {
-		t.Errorf("rotate says %s", out)
+		t.Errorf("rotate printed %s, want 3 live nodes", out)
 	}
 	second := key("node1")
 	if second == first || key("node2") != second || key("node3") != second {

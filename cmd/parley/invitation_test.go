@@ -90,7 +90,7 @@ func TestWorkersOfOnePatternShareAMachine(t *testing.T) {
 	first, second := start("first"), start("second")
 	second.stop()
 	if again := start("second"); again.name != second.name || again.name == first.name {
-		t.Fatalf("the workers are %s and %s, and then %s", first.name, second.name, again.name)
+		t.Fatalf("got workers %s and %s, and %s after a restart; want two names that survive restarts", first.name, second.name, again.name)
 	}
 	h.caLists(`\* +role=worker +365 days +invited`, second.name+` +role=worker .* alive, of \*`)
 	h.says(0, []string{"still works"}, "ca", "revoke", second.name)
@@ -134,7 +134,7 @@ func TestInvitationIsShownNowhere(t *testing.T) {
 	}
 	h.must("agent", "--check", "--leaf", "--save-power", "--data-dir", "checked", "--join", secret[:41]+"\r\n "+secret[41:])
 	if _, err := os.Stat(filepath.Join(h.dir, "checked")); err == nil {
-		t.Error("--check has made an identity")
+		t.Error("--check created an identity")
 	}
 	h.must("context", "add", "prod", "--join", secret)
 	conceals(h.must("context", "show", "prod"))
@@ -152,6 +152,6 @@ func TestInitKeepsInvitationsOutOfItsLog(t *testing.T) {
 	p := h.bash("parley init host1 host2 --bind 127.0.0.1:0 1>&2")
 	p.says("parley ca invite --issuer host2")
 	if charter.HasInvitation(p.Err()) {
-		t.Error(p.Err())
+		t.Errorf("the log contains an invitation: %s", p.Err())
 	}
 }

@@ -74,7 +74,7 @@ func TestReadableInvitationFileDrawsAWarning(t *testing.T) {
 			t.Fatal(err)
 		}
 		if r := h.do(args...); strings.Contains(r.err, "can read") {
-			t.Errorf("after chmod: %+v", r)
+			t.Errorf("after chmod: got %+v, want no warning", r)
 		}
 	}
 }
