@@ -13,7 +13,7 @@ import (
 	"github.com/parley-mesh/parley/internal/testutil/browsertest"
 )
 
-// The page has no code for reconnecting.
+// eventSourcePage deliberately has no code for reconnecting.
 const eventSourcePage = `<pre id=news></pre><pre id=events></pre><script>
 async function follow(path, into) {
   const response = await fetch("/v1/tickets", { method: "POST", headers: { Authorization: "Bearer %s" } });

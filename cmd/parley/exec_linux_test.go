@@ -9,7 +9,6 @@ import (
 	"testing"
 )
 
-// A killed process leaves no command behind.
 func TestKilledProcessLeavesNoCommandRunning(t *testing.T) {
 	h := newHost(t)
 	node := h.agent("node1")
@@ -31,7 +30,7 @@ func TestKilledProcessLeavesNoCommandRunning(t *testing.T) {
 		t.Helper()
 		eventually(t, "the command has ended", func() bool {
 			b, err := os.ReadFile("/proc/" + pid + "/stat")
-			return err != nil || strings.Contains(string(b), ") Z ") // nobody may collect it in a container
+			return err != nil || strings.Contains(string(b), ") Z ") // a container may have no init process that reaps zombies
 		})
 	}
 
@@ -41,7 +40,7 @@ func TestKilledProcessLeavesNoCommandRunning(t *testing.T) {
 	listener.kill()
 	ended(pid)
 
-	// A second signal also ends the programs that the command has started.
+	// A second signal also kills the command's child processes.
 	listener = h.listen("node1", "--exec", "trap '' TERM; sh -c '"+command+"'; true")
 	h.must("push", "node1", "x")
 	pid = runs()

@@ -12,7 +12,7 @@ import (
 	"github.com/parley-mesh/parley/sp"
 )
 
-// program starts a program that is not ours.
+// program starts a third-party program, or skips the test if it is not installed.
 func program(t *testing.T, name string, args ...string) *exec.Cmd {
 	t.Helper()
 	path, err := exec.LookPath(name)
@@ -30,7 +30,7 @@ func program(t *testing.T, name string, args ...string) *exec.Cmd {
 	return cmd
 }
 
-// answerOf asks a replier at url with nngcat.
+// answerOf sends a request to url with nngcat and returns the reply.
 func answerOf(t *testing.T, url string) string {
 	t.Helper()
 	out, err := exec.Command("nngcat", "--req", "--dial", url, "--data", "ping", "--raw", "--recv-timeout", "120").Output()
@@ -40,7 +40,7 @@ func answerOf(t *testing.T, url string) string {
 	return string(out)
 }
 
-// A program that knows nothing of Parley is found under a name while it is there.
+// An exposed third-party program can be found by name for as long as it runs.
 func TestExpose(t *testing.T) {
 	h := newHost(t)
 	h.pair()
@@ -84,7 +84,7 @@ func TestExposeErrors(t *testing.T) {
 	h.fails(1, []string{"is not a role"}, "expose", "x", "--pattern", "boss", "--listen", "tcp://127.0.0.1:1")
 }
 
-// In a secured cluster expose reports the peers that it rejects, and its counters at the end.
+// In a secured cluster, expose logs the peers that it rejects, and prints its counters on exit.
 func TestExposeReportsTrouble(t *testing.T) {
 	h := newHost(t)
 	h.issued("node1")

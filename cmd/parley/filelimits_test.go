@@ -10,7 +10,7 @@ import (
 	"testing"
 )
 
-// Every flag that names a file stops reading at a limit.
+// Every flag that takes a file has a size limit.
 func TestLargeFilesAreRejected(t *testing.T) {
 	h := newHost(t)
 	h.issued("node1")
@@ -37,7 +37,7 @@ func TestLargeFilesAreRejected(t *testing.T) {
 	}
 }
 
-// Nobody is told to change the mode of a device.
+// The error for a device must not suggest chmod.
 func TestDevicesAsFiles(t *testing.T) {
 	h := newHost(t)
 	for _, flag := range []string{"--config=/dev/zero", "--key-file=/dev/zero", "--http-token-file=/dev/zero", "--http-token-file=/dev/null"} {
@@ -47,7 +47,7 @@ func TestDevicesAsFiles(t *testing.T) {
 	}
 }
 
-// A pipe gives its configuration once, handlers included, and a reload keeps it.
+// A configuration in a pipe, including its handlers, is read once and survives a reload.
 func TestConfigurationFromPipe(t *testing.T) {
 	h := newHost(t)
 	pipe := filepath.Join(h.dir, "pipe")

@@ -10,7 +10,7 @@ import (
 	"testing"
 )
 
-// volume mounts a file system of 4 MiB until the test ends.
+// volume mounts a 4 MiB file system until the test finishes.
 func volume(t *testing.T) string {
 	t.Helper()
 	dir := t.TempDir()

@@ -21,7 +21,7 @@ import (
 	"github.com/parley-mesh/parley/test/tools/history"
 )
 
-// requestUntil makes one request after the other through an agent, and records them.
+// requestUntil makes sequential requests through an agent and records them, until stop is cancelled.
 func requestUntil(stop context.Context, agent *admin.Client, s *history.Sender) {
 	defer agent.Close()
 	outcomes := map[string]history.Outcome{api.NotDelivered: history.Refused, api.Unknown: history.Unknown, api.HandlerFailed: history.Failed}
@@ -40,8 +40,8 @@ func requestUntil(stop context.Context, agent *admin.Client, s *history.Sender) 
 	}
 }
 
-// Two front ends keep all members busy while these are killed, restarted, stopped, added and
-// ended. One member stays untouched, so no request may end as NOT DELIVERED.
+// Two front ends keep all members busy while members are killed, restarted, suspended, added and shut down. One
+// member stays untouched, so no request may fail as NOT DELIVERED.
 func TestGroupOfProcessesUnderFaults(t *testing.T) {
 	testwait.LongOnly(t)
 	h := newHost(t)
@@ -57,11 +57,11 @@ func TestGroupOfProcessesUnderFaults(t *testing.T) {
 		_ = os.Remove(filepath.Join(h.dir, name+".ready"))
 		return h.agent(name, "--join", seed, "--config", name+".toml")
 	}
-	works := func(name string) { // waits until it has handled twenty more jobs
+	works := func(name string) { // waits until the member has handled twenty more jobs
 		handled := func() uint64 {
 			agent := admin.New(socket.PathIn(filepath.Join(h.dir, "parley"), name))
 			defer agent.Close()
-			ctx, cancel := context.WithTimeout(t.Context(), time.Second) // a stopped member does not report
+			ctx, cancel := context.WithTimeout(t.Context(), time.Second) // a suspended member does not respond
 			defer cancel()
 			members, _ := agent.Groups(ctx, "")
 			for _, m := range members {

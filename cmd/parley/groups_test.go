@@ -20,7 +20,7 @@ func (h *host) script(name, text string) {
 	}
 }
 
-// shows runs a verb that must succeed and write a match of pattern, to standard error and output in this order.
+// shows runs a command that must succeed. Its standard error, followed by its standard output, must match pattern.
 func (h *host) shows(pattern string, args ...string) {
 	h.t.Helper()
 	if r := h.do(args...); r.code != 0 || !matches(pattern, r.err+r.out) {
@@ -60,7 +60,7 @@ func TestGroupVerbs(t *testing.T) {
 	h.fails(3, []string{"NOT DELIVERED", "did you mean @workers"}, "send", "@wrokers", "x")
 	h.fails(1, []string{"--owner"}, "send", "--idempotency-key", "k", "@workers", "x")
 
-	// A listener that is told to end leaves the group first, and finishes its job.
+	// On SIGTERM, a listener leaves the group first and then finishes its job.
 	slow.signal(syscall.SIGTERM)
 	h.eventuallyShows(`FAILED\n@workers +w2 +0/4 +0 +3 +1\n$`, "groups", "workers")
 	h.script("release", "")
@@ -93,7 +93,7 @@ exec = "./process old"
 	h.script("parley.toml", config)
 	n := h.agent("w1", "--config", "parley.toml", "--grace", "1h")
 
-	// A handler that cannot run is no member, and the agent does not print in its place.
+	// A handler that cannot run does not enter its group, and the agent does not print its messages instead.
 	h.shows(`"./process old" for orders.\*, default in @workers, 0 of 4 slots ready.*does not exist`, "info")
 	h.must("info", "--ready")
 	h.fails(1, []string{"has not started"}, "info", "--ready", "--handlers")
@@ -104,7 +104,7 @@ exec = "./process old"
 	h.eventuallyShows(`1/4`, "groups")
 	h.shows(`^1$`, "request", "-t", "count", "w1", "x")
 
-	// A wrong file changes nothing. A right one changes only what differs, and cuts nothing off.
+	// An invalid file changes nothing. A valid file replaces only the changed handlers, and interrupts no job.
 	h.script("parley.toml", config+"parallel = 0")
 	n.signal(syscall.SIGHUP)
 	n.says("handler[2].parallel is 0")

@@ -16,7 +16,7 @@ import (
 	"github.com/parley-mesh/parley/internal/testutil/freeport"
 )
 
-// newWorkerHost is newHost with agents that print only what they print by default.
+// newWorkerHost is like newHost, but its agents use the default --print setting.
 func newWorkerHost(t *testing.T) *host {
 	t.Helper()
 	h := newHost(t)
@@ -24,7 +24,7 @@ func newWorkerHost(t *testing.T) *host {
 	return h
 }
 
-// touch creates a file in the host's directory, where commands of listeners run.
+// touch creates an empty file in the host's directory, which is the working directory of listeners' commands.
 func (h *host) touch(name string) {
 	h.t.Helper()
 	if err := os.WriteFile(filepath.Join(h.dir, name), nil, 0o600); err != nil {
@@ -32,9 +32,9 @@ func (h *host) touch(name string) {
 	}
 }
 
-// checked runs a verb whose topic agent or the verb itself checks by a query. A query that
-// gets no answer within 2 s lets the message pass, and for a while the next ones, too.
-// Only after so slow a call is the verb repeated, and what it has stored removed.
+// checked runs a command whose topic is checked by a listener query. A query that is not answered within 2 s lets
+// this message pass, and later ones for a while. After such a slow call, checked removes what was stored and repeats
+// the command.
 func (h *host) checked(agent string, args ...string) result {
 	h.t.Helper()
 	begun := time.Now()
@@ -104,7 +104,7 @@ func TestMisspeltTopicOverHTTP(t *testing.T) {
 func TestOutboxWaitsForItsWorker(t *testing.T) {
 	h := newWorkerHost(t)
 	one := h.agent("node1", "--data-dir", h.dataDir("node1"))
-	h.listen("node1", "--topic", "order") // near "orders", which is no typo all the same
+	h.listen("node1", "--topic", "order") // similar to "orders", which must still not count as a typo
 	worker := h.listen("node1", "--topic", "orders", "--exec", "cat")
 	worker.signal(syscall.SIGTERM)
 	worker.ends(0)
@@ -127,7 +127,7 @@ func TestOutboxWaitsForItsWorker(t *testing.T) {
 	}
 }
 
-// A listener returns to its own agent, and --count goes on counting.
+// A listener reattaches to the same agent after a restart, and --count continues where it was.
 func TestListenerReattaches(t *testing.T) {
 	h := newWorkerHost(t)
 	one := h.agent("node1")
@@ -178,7 +178,7 @@ func TestWaitForListener(t *testing.T) {
 	request.ends(0)
 }
 
-// An outbox message under way is safe on disk, so it does not spoil the end of its sender.
+// An outbox message in delivery is safe on disk, so its sender still exits successfully.
 func TestSenderLeavesDuringDelivery(t *testing.T) {
 	h := newWorkerHost(t)
 	one := h.agent("node1", "--data-dir", h.dataDir("node1"))

@@ -11,7 +11,7 @@ import (
 	"github.com/parley-mesh/parley/internal/testutil/testwait"
 )
 
-// Doctor and the metrics report a map that cannot be stored, until it can. The agent stays ready.
+// Doctor and the metrics report a map for as long as it cannot be stored. The agent stays ready.
 func TestFailingMapWritesAreReported(t *testing.T) {
 	h := newHost(t)
 	obstacle := filepath.Join(h.dataDir("node1"), "maps") // a file where the directory belongs

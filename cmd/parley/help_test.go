@@ -40,8 +40,8 @@ func helpSection(t *testing.T, heading string, verb ...string) (lines []string) 
 //   - a secured seed at 10.0.0.5, and the identities alice and node3;
 //   - the input files, ./scripts, outbox messages and gossip keys that they name.
 //
-// All addresses are replaced by free loopback ports. The short form has the
-// pages that a new user reads first.
+// All addresses are replaced by free loopback ports. A short test run covers only the pages that a new user reads
+// first.
 func TestHelpExamples(t *testing.T) {
 	t.Parallel()
 	pages := [][]string{nil}
@@ -82,11 +82,11 @@ func TestSampleConfiguration(t *testing.T) {
 	}
 }
 
-// stage is a host with what the examples of one page need.
+// stage is a host that is prepared for the examples of one help page.
 type stage struct {
 	*host
-	addresses map[string]string // as written, to loopback
-	agents    int               // started by examples
+	addresses map[string]string // maps each address in the examples to a loopback address
+	agents    int               // number of agents that the examples have started
 }
 
 func matches(pattern, s string) bool { return regexp.MustCompile(pattern).MatchString(s) }
@@ -170,7 +170,7 @@ func (h *host) installProgram() {
 	h.env = append(h.env, "PATH="+bin+":"+os.Getenv("PATH"))
 }
 
-// bash starts a command line, with an input that stays open and silent.
+// bash starts a shell command whose standard input stays open and empty.
 func (h *host) bash(line string, env ...string) *process {
 	in, keyboard, err := os.Pipe()
 	if err != nil {
@@ -190,8 +190,8 @@ func (h *host) bash(line string, env ...string) *process {
 	return p
 }
 
-// onLoopback replaces the addresses in text. It ends the test at anything else
-// that could lead out of the stage.
+// onLoopback replaces the addresses in text with loopback addresses. It fails the test if text has a host name or
+// absolute path that could reach outside the test.
 func (s *stage) onLoopback(text string) string {
 	if matches(`://[\w.-]*[a-z]:\d|\.(org|com|net)\b|join[ =][a-z]|[ <>=](~|/[a-z])|:///`, strings.ReplaceAll(text, "/dev/null", "")) {
 		s.t.Fatalf("a host name or an absolute path is in: %s", text)
@@ -210,7 +210,7 @@ func (s *stage) onLoopback(text string) string {
 	})
 }
 
-// prepare makes the files, messages and keys that command names, and returns it with their real names.
+// prepare creates the files, messages and keys that command refers to, and returns the command with their real IDs.
 func (s *stage) prepare(command string) string {
 	for _, m := range regexp.MustCompile(`(?:--file |parley cp |tar c |< ?|\./)(\w[\w.-]*)`).FindAllStringSubmatch(command, -1) {
 		s.script(m[1], "#!/bin/sh\ncat\n")
@@ -271,8 +271,8 @@ func (s *stage) play(example string) {
 	}
 }
 
-// playAgent starts an agent and waits until it is ready. The first one gets the
-// address that stands for the default port.
+// playAgent starts an agent and waits until it is ready. The first agent gets the address that replaces the default
+// port.
 func (s *stage) playAgent(command string) {
 	bind, ready := "127.0.0.1:0", fmt.Sprint(s.agents, ".ready")
 	if s.agents++; s.agents == 1 {

@@ -16,7 +16,7 @@ import (
 	"testing"
 )
 
-// web is an agent's HTTP gateway, seen from outside.
+// web is a client of an agent's HTTP gateway.
 type web struct {
 	t           *testing.T
 	url, token  string
@@ -25,7 +25,7 @@ type web struct {
 	key         string // for Idempotency-Key
 }
 
-// httpOf asks an agent where its gateway is.
+// httpOf returns a client for the gateway of an agent.
 func (h *host) httpOf(agent string) *web {
 	h.t.Helper()
 	var info struct {
@@ -76,7 +76,7 @@ func (w *web) open(method, path, body string) *http.Response {
 	return resp
 }
 
-// call makes a call that has to end with that status and those words.
+// call makes a request whose response must have the given status and contain words.
 func (w *web) call(status int, words, method, path, body string) {
 	w.t.Helper()
 	resp := w.open(method, path, body)
@@ -86,7 +86,7 @@ func (w *web) call(status int, words, method, path, body string) {
 	}
 }
 
-// lines reads a stream line by line.
+// lines opens a stream and returns a scanner for its lines.
 func (w *web) lines(path string) *bufio.Scanner {
 	w.t.Helper()
 	resp := w.open("GET", path, "")
@@ -141,7 +141,7 @@ func TestHTTP(t *testing.T) {
 	w.call(424, `"outcome":"HANDLER FAILED"`, "POST", "/v1/nodes/node2/send?topic=odd", "x")
 	w.call(424, `"receipt":{`, "POST", "/v1/broadcast?reliable=true&topic=odd", "x")
 
-	// What arrives at node1 goes to whoever watches, and counts as handled.
+	// A message for node1 goes to the open stream, and counts as handled.
 	messages, events := w.lines("/v1/messages?topic=news.*"), w.lines("/v1/events")
 	h.must("send", "--agent", "node2", "node1", "it rains", "--topic", "news.weather")
 	scanUntil(t, messages, "id: ", "event: message", `"topic":"news.weather","size":8,"body":"it rains"`)
@@ -159,7 +159,7 @@ func TestHTTP(t *testing.T) {
 		t.Error("the token appears in the log or in info")
 	}
 
-	// Streams are told that it ends, and nothing is left behind.
+	// At shutdown, streams get a fault and the token file is removed.
 	one.signal(syscall.SIGTERM)
 	scanUntil(t, messages, "event: fault", `"agent_unreachable"`)
 	scanUntil(t, events, "event: fault", `"agent_unreachable"`)
@@ -171,7 +171,7 @@ func TestHTTP(t *testing.T) {
 	}
 }
 
-// curl repeats some statuses by itself, and with --retry-all-errors every failure.
+// curl retries some statuses automatically, and every failure with --retry-all-errors.
 func TestHTTPRetriesAreHandledOnce(t *testing.T) {
 	if exec.Command("curl", "--retry-all-errors", "--version").Run() != nil {
 		t.Skip("needs curl 7.71 or later")
@@ -193,8 +193,8 @@ func TestHTTPRetriesAreHandledOnce(t *testing.T) {
 	}
 }
 
-// A page in a browser on this machine reaches the gateway, by its own name made to point here or from its
-// own origin, and gets nothing done, not even if it has the token.
+// A web page in a local browser can reach the gateway, by DNS rebinding or a cross-origin request. It must be
+// rejected even if it has the token.
 func TestHTTPFromForeignPages(t *testing.T) {
 	h := newHost(t)
 	one := h.agent("node1", "--http", "127.0.0.1:0")
@@ -227,7 +227,6 @@ func TestHTTPFromForeignPages(t *testing.T) {
 	}
 }
 
-// The agent ends in time whatever its gateway's clients do.
 func TestHTTPClientsDoNotBlockShutdown(t *testing.T) {
 	h := newHost(t)
 	one := h.agent("node1", "--http", "127.0.0.1:0")
@@ -235,7 +234,7 @@ func TestHTTPClientsDoNotBlockShutdown(t *testing.T) {
 	for range 3 {
 		w.lines("/v1/events")
 	}
-	go func() { // ended by the agent
+	go func() { // returns when the agent shuts down
 		req, _ := http.NewRequestWithContext(t.Context(), "POST", w.url+"/v1/nodes/node9/send?wait=true&timeout=5m", nil)
 		req.Header.Set("Authorization", "Bearer "+w.token)
 		if resp, err := w.client.Do(req); err == nil {
@@ -279,7 +278,7 @@ func TestHTTPFlags(t *testing.T) {
 	w.call(200, "node1", "GET", "/v1/members", "")
 	h.fails(1, []string{"in use", "--http"}, "agent", "--name", "node2", "--bind", "127.0.0.1:0", "--http", strings.TrimPrefix(w.url, "http://"), "--http-token-file", key)
 
-	// A token that others can read is taken, and somebody told.
+	// A token file that others can read is accepted with a warning.
 	loose := filepath.Join(h.dir, "loose")
 	if err := os.WriteFile(loose, b, 0o644); err != nil {
 		t.Fatal(err)
@@ -289,7 +288,7 @@ func TestHTTPFlags(t *testing.T) {
 	}
 	h.agent("node2", "--http", "127.0.0.1:0", "--http-token-file", loose).says("chmod 600 " + loose)
 
-	// The environment and the configuration file say the same as flags.
+	// The environment and the configuration file work like the flags.
 	config := filepath.Join(h.dir, "parley.toml")
 	if err := os.WriteFile(config, []byte("http = \"127.0.0.1:0\"\nhttp-host = [\"a.example\", \"b.example\"]\n"), 0o600); err != nil {
 		t.Fatal(err)

@@ -25,7 +25,7 @@ import (
 	"github.com/parley-mesh/parley/internal/testutil/testwait"
 )
 
-// issued makes an authority and identities in the host's directory.
+// issued creates a CA and the given identities in the host's directory.
 func (h *host) issued(names ...string) {
 	h.t.Helper()
 	h.must(append([]string{"ca", "issue", "--init"}, names...)...)
@@ -69,7 +69,7 @@ func TestSecuredCluster(t *testing.T) {
 	if out := h.must("info", "--agent", "node1", "--json"); strings.Contains(out, info.Identity.Serial) {
 		t.Errorf("the old certificate is in use: %s", out)
 	}
-	// A bad one does not.
+	// An invalid certificate is ignored.
 	if err := os.WriteFile(filepath.Join(h.dir, "node1", "node.crt"), []byte("x"), 0o644); err != nil {
 		t.Fatal(err)
 	}
@@ -148,7 +148,7 @@ func TestSecretsAreNotRevealed(t *testing.T) {
 			outputs = append(outputs, fmt.Sprint(resp.Header), string(b))
 		}
 	}
-	hide(in("node1", "gossip.key"), in("node1", "node.key")) // the new ones
+	hide(in("node1", "gossip.key"), in("node1", "node.key")) // the rotated and reissued keys
 	one.signal(syscall.SIGHUP)
 	one.says("reloaded the identity")
 	for _, n := range []*node{one, two} {
@@ -168,7 +168,6 @@ func TestSecretsAreNotRevealed(t *testing.T) {
 	}
 }
 
-// A listener learns whether the sender's name is proven.
 func TestListenersSeeWhetherTheSenderIsProven(t *testing.T) {
 	h := newHost(t)
 	h.issued("node1", "node2")
@@ -290,13 +289,13 @@ func TestHintsForIdentities(t *testing.T) {
 		t.Helper()
 		h.fails(8, words, "agent", "--identity", dir)
 	}
-	// "parley ca issue" leaves these as they are.
+	// "parley ca issue" does not repair these files, so the advice differs.
 	write("node1/gossip.key", "x")
 	agent("node1", "node1/gossip.key", "copy it from another node")
 	write("node2/policy", "node:node1 sends orders")
 	agent("node2", "node2/policy: line 1", "correct that file")
 
-	// It makes directories of the node's name, and the identity may be in another one.
+	// "parley ca issue" names its directories after the node, but the identity may be in a different directory.
 	write("etc/node1/node.key", "x")
 	agent("etc/node1", `"parley ca issue --out etc node1"`)
 	if err := os.Rename(filepath.Join(h.dir, "etc", "node1"), filepath.Join(h.dir, "etc", "identity")); err != nil {
@@ -313,7 +312,7 @@ func TestHintsForIdentities(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	agent("etc/identity", "etc/identity/gossip.key", "copy it from another node") // all else is good again
+	agent("etc/identity", "etc/identity/gossip.key", "copy it from another node") // the other files are valid again
 	agent("etc/node3", `"parley ca issue --out etc node3"`)
 }
 
@@ -391,16 +390,16 @@ func TestCACommands(t *testing.T) {
 	h.fails(1, []string{"CA's directory"}, "ca", "issue", "ca")
 	h.fails(1, []string{"serial:"}, "ca", "revoke", "no name")
 
-	// Again, and the authority stays.
+	// Repeating --init keeps the existing CA.
 	h.must("ca", "issue", "--init", "--ca", "new", "--out", "nodes", "node1")
 	h.must("ca", "issue", "--init", "--ca", "new", "--out", "nodes", "node1", "node2")
-	// Nor does another authority spoil what this one has made.
+	// A CA does not overwrite an identity from another CA.
 	h.fails(1, []string{"another CA"}, "ca", "issue", "--out", "nodes", "node1")
 	first := h.secured("node1", "--identity", "nodes/node1")
 	h.must("send", "--join", first.addr, "--identity", "nodes/node2", "node1", "hello")
 }
 
-// The authority of a PKI of one's own does not say which cluster it is for.
+// The CA of an external PKI has no cluster name, so --cluster is required.
 func TestOwnPKI(t *testing.T) {
 	h := newHost(t)
 	h.env = append(h.env, "PARLEY_CLUSTER=")
@@ -441,7 +440,7 @@ func TestOwnPKI(t *testing.T) {
 	}
 }
 
-// securedTrio is three secured agents that know each other.
+// securedTrio starts a cluster of three secured agents.
 func (h *host) securedTrio() (one, two, three *node) {
 	h.t.Helper()
 	h.issued("node1", "node2", "node3")
@@ -452,7 +451,7 @@ func (h *host) securedTrio() (one, two, three *node) {
 	return one, two, three
 }
 
-// gossipKey is the file of a secured node's gossip keys.
+// gossipKey returns the contents of a secured node's gossip key file.
 func (h *host) gossipKey(name string) string {
 	h.t.Helper()
 	b, err := os.ReadFile(filepath.Join(h.dir, name, "gossip.key"))
@@ -462,7 +461,6 @@ func (h *host) gossipKey(name string) string {
 	return string(b)
 }
 
-// Gossip keys are replaced while nodes run.
 func TestGossipKeysRotateWhileNodesRun(t *testing.T) {
 	h := newHost(t)
 	one, two, three := h.securedTrio()
@@ -497,7 +495,7 @@ func TestGossipKeysRotateWhileNodesRun(t *testing.T) {
 		t.Error("an old key came back")
 	}
 
-	// So does one that got the key before it went, and was not told to use it.
+	// So does a node that had received the new key, but left before the switch to it.
 	h.must("keys", "add", "--agent", "node1")
 	ids := strings.Fields(h.must("keys", "list", "--agent", "node1"))[5:7]
 	leave(three)
@@ -548,7 +546,7 @@ func TestGossipKeysAfterRevocation(t *testing.T) {
 	h.fails(8, []string{"NOT DELIVERED", "rejects this node's certificate", "it is revoked", "parley ca issue"}, "send", "--agent", "node3", "node1", "hello")
 }
 
-// A node that only some members have revoked blocks a rotation, and the error names the file.
+// A node that only some members have revoked blocks a rotation, and the error mentions the "revoked" file.
 func TestGossipKeysWhileRevokedBySome(t *testing.T) {
 	testwait.LongOnly(t)
 	h := newHost(t)

@@ -15,7 +15,7 @@ import (
 	"github.com/parley-mesh/parley/internal/auth/charter"
 )
 
-// runs starts a command that runs an agent, and waits until that is ready.
+// runs starts a command that runs an agent, and waits until the agent is ready.
 func (h *host) runs(label string, args ...string) *node {
 	h.t.Helper()
 	n := &node{name: label, ready: filepath.Join(h.dir, label+".ready")}
@@ -25,7 +25,7 @@ func (h *host) runs(label string, args ...string) *node {
 	return n
 }
 
-// initCluster runs "parley init", and returns the invitations that it has printed.
+// initCluster runs "parley init", and returns the agent and the invitations that it printed.
 func (h *host) initCluster(names ...string) (*node, []string) {
 	h.t.Helper()
 	n := h.runs(names[0], append([]string{"init"}, names...)...)
@@ -66,7 +66,7 @@ func TestOneCommandOnEachMachine(t *testing.T) {
 	h.fails(1, []string{"parley ca revoke host2"}, "ca", "invite", "host2")
 	h.fails(1, []string{"already has a cluster"}, "init", "--setup", "host9")
 
-	// The same lines serve for restarts, without the seed, and void no invitation.
+	// The same commands restart the nodes, even without the seed, and invalidate no invitation.
 	one.stop()
 	two.stop()
 	h.runs("host2", "agent", "--join", lines[0]).stop()

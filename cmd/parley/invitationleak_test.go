@@ -25,7 +25,8 @@ func TestSeedCommandRevealsNoInvitation(t *testing.T) {
 	h.initCluster("server")
 	invitation := h.invitation("worker-*")
 	h.create("secret", invitation+"\n")
-	// The error of a command quotes only the end of its standard error. That end starts within the invitation here.
+	// A command's error quotes only the tail of its standard error. Here the tail starts in the middle of the
+	// invitation.
 	h.create("long", invitation[:50]+"\n"+strings.Repeat(".", shell.TailBytes-30))
 
 	for i, seed := range []string{"exec:cat secret", "exec:cat secret >&2; exit 1", "exec:tr -d '\\n' <long >&2; exit 1"} {
