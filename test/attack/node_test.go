@@ -94,13 +94,13 @@ func runNode(spec nodeSpec) error {
 			return err
 		}
 	}
-	d := &diary{}
+	d := &prober{}
 	if spec.Asks != "" {
 		if err := node.WaitForNode(ctx, spec.Asks, unicast.ServiceRep); err != nil {
 			return err
 		}
 		body := make([]byte, probeSize)
-		d = newDiary(func(ctx context.Context) error {
+		d = newProber(func(ctx context.Context) error {
 			_, err := mail.Request(ctx, spec.Asks, topicProbe, body)
 			return err
 		})
@@ -132,8 +132,8 @@ func runNode(spec nodeSpec) error {
 		switch verb {
 		case cmdLook, cmdSettle:
 			answer = report(verb == cmdSettle)
-		case cmdTell:
-			answer = d.tell()
+		case cmdLatencies:
+			answer = d.drain()
 		case cmdAdvertise:
 			service, url, _ := strings.Cut(rest, " ")
 			answer = resultOf(node.Advertise(service, url))

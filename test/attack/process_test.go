@@ -169,7 +169,7 @@ func newAsker(t testing.TB, of *target) *asker {
 func (p *asker) check(when string) latencies {
 	p.t.Helper()
 	var l latencies
-	p.Until("an honest request", func() bool { p.call(cmdTell, &l); return l.Requests > 0 })
+	p.Until("an honest request", func() bool { p.call(cmdLatencies, &l); return l.Requests > 0 })
 	p.t.Logf("%s: %v", when, l)
 	if l.Failed > 0 {
 		p.t.Errorf("%s: %d of %d honest requests failed: %s", when, l.Failed, l.Requests, l.Error)
@@ -184,7 +184,7 @@ func (p *asker) check(when string) latencies {
 func (p *asker) baseline() latencies {
 	p.t.Helper()
 	var l latencies
-	p.call(cmdTell, &l)
+	p.call(cmdLatencies, &l)
 	time.Sleep(testwait.Size(0, 300*time.Millisecond)) // measurement interval
 	return p.check("before")
 }

@@ -213,7 +213,7 @@ func (l latencies) String() string {
 }
 
 // Commands to an asker, which answers each with what it saw since the last.
-const cmdTell = "tell"
+const cmdLatencies = "tell"
 
 // runAsker asks a target about a hundred times a second, and tells how long it took.
 func runAsker(of hello) error {
@@ -232,7 +232,7 @@ func runAsker(of hello) error {
 	}
 	defer req.Close()
 	body := make([]byte, probeSize)
-	d := newDiary(func(ctx context.Context) error {
+	d := newProber(func(ctx context.Context) error {
 		_, err := req.Request(ctx, body)
 		return err
 	})
@@ -244,15 +244,15 @@ func runAsker(of hello) error {
 	}
 	commands := bufio.NewScanner(os.Stdin)
 	for commands.Scan() {
-		if err := answers.Encode(d.tell()); err != nil {
+		if err := answers.Encode(d.drain()); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-// diary is of somebody who asks about a hundred times a second.
-type diary struct {
+// prober is of somebody who asks about a hundred times a second.
+type prober struct {
 	mu   sync.Mutex
 	took []time.Duration
 	seen latencies // Failed and Error count
@@ -261,8 +261,8 @@ type diary struct {
 	wg   sync.WaitGroup
 }
 
-func newDiary(ask func(context.Context) error) *diary {
-	d := &diary{}
+func newProber(ask func(context.Context) error) *prober {
+	d := &prober{}
 	d.wg.Go(func() {
 		for !d.stop.Load() {
 			ctx, cancel := context.WithTimeout(context.Background(), soon)
@@ -282,8 +282,8 @@ func newDiary(ask func(context.Context) error) *diary {
 	return d
 }
 
-// tell returns what it has seen since it was last asked.
-func (d *diary) tell() latencies {
+// drain returns what it has seen since it was last asked.
+func (d *prober) drain() latencies {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	l := summary(d.took)
@@ -292,7 +292,7 @@ func (d *diary) tell() latencies {
 	return l
 }
 
-func (d *diary) close() {
+func (d *prober) close() {
 	d.stop.Store(true)
 	d.wg.Wait()
 }

@@ -154,7 +154,7 @@ var securityClaims = map[string][]string{
 	},
 	"With access to the ports": {
 		"cluster.TestSilentHandshakesAreBounded", "test/attack.TestMuteConnectionsTLS", "cluster.TestUnauthenticatedPeerCannotForceAllocation",
-		"test/attack.TestEndlessHandshakeTLS", "test/attack.TestCrowd", "cluster.TestTransportLimitsStreams",
+		"test/attack.TestEndlessHandshakeTLS", "test/attack.TestHandshakeFloodDoesNotBlockMembers", "cluster.TestTransportLimitsStreams",
 		"netconn.TestMuteAndMalformedDialersAreDropped", "netconn.TestHandshakesAreBounded",
 		"internal/auth/trust.TestUnknownPeerLearnsAndChangesNothing", "internal/auth/trust.TestOfferFromAnUnknownPeerIsBounded",
 		"internal/auth/trust.TestCharterIsNotSentToAnUnknownPeer", "internal/auth/charter.TestIntroductionHasOnlyOneGrant",

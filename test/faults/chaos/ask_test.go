@@ -30,14 +30,14 @@ func parts(rnd *rand.Rand, body []byte) (all [][]byte) {
 
 // ask sends a request in one of the ways there are. A reply that room is given for may
 // be put there.
-func ask(ctx context.Context, rnd *rand.Rand, q *sp.RequestConn, body, room []byte, deadline time.Time) ([]byte, error) {
+func ask(ctx context.Context, rnd *rand.Rand, q *sp.RequestConn, body, replyBuf []byte, deadline time.Time) ([]byte, error) {
 	if deadline.IsZero() && rnd.IntN(2) == 0 {
 		return q.Request(ctx, body)
 	}
 	n := rnd.IntN(len(body) + 1)
 	x := sp.Exchange{Head: body[:n], Body: body[n:], Deadline: deadline}
 	if rnd.IntN(2) == 0 {
-		x.Reply = room[:0]
+		x.Reply = replyBuf[:0]
 	}
 	err := q.Do(ctx, &x)
 	return x.Reply, err

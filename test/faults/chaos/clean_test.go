@@ -19,8 +19,8 @@ import (
 	"github.com/parley-mesh/parley/unicast"
 )
 
-// slowness is what a run over a slow network must have seen.
-var slowness = floor{splits: 50, delays: 10, stalls: 5, handled: 500}
+// slowFloor is what a run over a slow network must have seen.
+var slowFloor = floor{splits: 50, delays: 10, stalls: 5, handled: 500}
 
 // drainedInTime reports whether a Shutdown that began then must have lost nothing.
 // Shutdown gives its peers one second, which they can miss on a busy machine.
@@ -28,11 +28,11 @@ func drainedInTime(begun time.Time) bool { return testwait.Timed() || time.Since
 
 // Over a network that is slow but breaks nothing, a Pusher that is shut down, or
 // drained and closed, loses nothing at all.
-func TestCleanPush(t *testing.T) {
+func TestSlowNetworkPush(t *testing.T) {
 	t.Parallel()
 	r := newRun(t)
-	rnd := r.chance("rounds")
-	configs := []sp.Config{{Logger: silent}, {Logger: silent, TLS: secret(t)}}
+	rnd := r.newRand("rounds")
+	configs := []sp.Config{{Logger: silent}, {Logger: silent, TLS: selfSignedTLS(t)}}
 	var urls []string
 	for i, cfg := range configs {
 		puller, err := sp.ListenPuller(anyPort(cfg), func(_ context.Context, in sp.Inbound) { r.node.Handled(in.Body) }, cfg)
@@ -41,12 +41,12 @@ func TestCleanPush(t *testing.T) {
 		}
 		t.Cleanup(func() { _ = puller.Close() })
 		proxy := r.listen(fmt.Sprintf("clean %d", i), chaos.Config{Target: target(puller.URL()), Plan: chaos.Slow(), Buffer: socketBuffer})
-		urls = append(urls, by(proxy.Addr(), puller.URL()))
+		urls = append(urls, viaProxy(proxy.Addr(), puller.URL()))
 	}
 	var wg sync.WaitGroup
-	wg.Go(func() { r.watch(slowness) })
+	wg.Go(func() { r.watch(slowFloor) })
 	for path := uint32(1); !r.over(); path++ {
-		p, err := sp.DialPushConn(within(t, patience), urls[path%2], configs[path%2])
+		p, err := sp.DialPushConn(within(t, waitLimit), urls[path%2], configs[path%2])
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -55,7 +55,7 @@ func TestCleanPush(t *testing.T) {
 		for range 1 + rnd.IntN(500) {
 			m := s.Next(path, size(rnd))
 			buf = m.Append(buf[:0])
-			if err := p.Send(within(t, patience), buf); err != nil {
+			if err := p.Send(within(t, waitLimit), buf); err != nil {
 				t.Fatal(err)
 			}
 			scribble(buf)
@@ -63,9 +63,9 @@ func TestCleanPush(t *testing.T) {
 		}
 		shut := rnd.IntN(2) == 0
 		if shut {
-			err = p.Shutdown(within(t, patience))
+			err = p.Shutdown(within(t, waitLimit))
 		} else {
-			err = p.Drain(within(t, patience))
+			err = p.Drain(within(t, waitLimit))
 		}
 		queued, _ := p.Queued()
 		lost, _ := p.Lost()
@@ -89,23 +89,23 @@ func TestCleanPush(t *testing.T) {
 
 // Over a slow network, what a Pusher has sent to a Puller that is shut down meanwhile
 // is handled, or the Pusher still has it.
-func TestCleanPull(t *testing.T) {
+func TestSlowNetworkPull(t *testing.T) {
 	t.Parallel()
 	r := newRun(t)
-	rnd := r.chance("rounds")
+	rnd := r.newRand("rounds")
 	var watching sync.WaitGroup
-	watching.Go(func() { r.watch(slowness) })
+	watching.Go(func() { r.watch(slowFloor) })
 	for path := uint32(1); !r.over(); path++ {
 		cfg := sp.Config{Logger: silent}
 		if path%2 == 0 {
-			cfg.TLS = secret(t)
+			cfg.TLS = selfSignedTLS(t)
 		}
 		puller, err := sp.ListenPuller(anyPort(cfg), func(_ context.Context, in sp.Inbound) { r.node.Handled(in.Body) }, cfg)
 		if err != nil {
 			t.Fatal(err)
 		}
 		proxy := r.listen(fmt.Sprintf("clean %d", path), chaos.Config{Target: target(puller.URL()), Plan: chaos.Slow(), Buffer: socketBuffer})
-		p, err := sp.DialPushConn(within(t, patience), by(proxy.Addr(), puller.URL()), cfg)
+		p, err := sp.DialPushConn(within(t, waitLimit), viaProxy(proxy.Addr(), puller.URL()), cfg)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -114,7 +114,7 @@ func TestCleanPull(t *testing.T) {
 		for i := range 2 {
 			s := r.sender(history.Push, "round %d sender %d", path, i)
 			senders = append(senders, s)
-			rnd := r.chance("round %d sender %d", path, i)
+			rnd := r.newRand("round %d sender %d", path, i)
 			wg.Go(func() {
 				for i := 0; ; i++ {
 					n := 40 + rnd.IntN(2000)
@@ -123,7 +123,7 @@ func TestCleanPull(t *testing.T) {
 					}
 					m := s.Next(path, n)
 					if err := p.Send(context.Background(), m.Append(nil)); err != nil {
-						r.refusal(err)
+						r.checkRefusal(err)
 						s.Returned(m.Seq, history.Refused)
 						return
 					}
@@ -136,13 +136,13 @@ func TestCleanPull(t *testing.T) {
 		}
 		time.Sleep(time.Duration(rnd.Int64N(int64(100 * time.Millisecond))))
 		begun := time.Now()
-		if err := puller.Shutdown(within(t, patience)); err != nil && (drainedInTime(begun) || !errors.Is(err, sp.ErrConnectionLost)) {
+		if err := puller.Shutdown(within(t, waitLimit)); err != nil && (drainedInTime(begun) || !errors.Is(err, sp.ErrConnectionLost)) {
 			t.Errorf("round %d: %v", path, err)
 		}
 		inTime := drainedInTime(begun)
 		r.wait("sends return", &wg)
 		_ = p.Close()
-		r.sound("the puller", puller.Stats())
+		r.checkStats("the puller", puller.Stats())
 		for _, b := range p.Unsent() {
 			if m, err := history.Parse(b); err != nil {
 				t.Errorf("round %d: unsent: %v", path, err)
@@ -166,16 +166,16 @@ func TestCleanPull(t *testing.T) {
 
 // Over a slow network every request is answered, and a Replier that is shut down
 // answers all that it has handled.
-func TestCleanRequest(t *testing.T) {
+func TestSlowNetworkRequest(t *testing.T) {
 	t.Parallel()
 	r := newRun(t)
-	rnd := r.chance("rounds")
+	rnd := r.newRand("rounds")
 	var watching sync.WaitGroup
 	watching.Go(func() { r.watch(floor{splits: 50, delays: 10, stalls: 5, handled: 200}) })
 	for path := uint32(1); !r.over(); path++ {
 		cfg := sp.Config{Logger: silent}
 		if path%2 == 0 {
-			cfg.TLS = secret(t)
+			cfg.TLS = selfSignedTLS(t)
 		}
 		replier, err := sp.ListenReplier(anyPort(cfg), func(_ context.Context, in sp.Inbound) []byte {
 			m, ok := r.node.Handled(in.Body)
@@ -196,7 +196,7 @@ func TestCleanRequest(t *testing.T) {
 			t.Fatal(err)
 		}
 		proxy := r.listen(fmt.Sprintf("clean %d", path), chaos.Config{Target: target(replier.URL()), Plan: chaos.Slow(), Buffer: socketBuffer})
-		q, err := sp.DialRequestConn(within(t, patience), by(proxy.Addr(), replier.URL()), cfg)
+		q, err := sp.DialRequestConn(within(t, waitLimit), viaProxy(proxy.Addr(), replier.URL()), cfg)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -206,13 +206,13 @@ func TestCleanRequest(t *testing.T) {
 		for i := range 24 {
 			s := r.sender(history.Request, "round %d caller %d", path, i)
 			senders = append(senders, s)
-			rnd := r.chance("round %d caller %d", path, i)
+			rnd := r.newRand("round %d caller %d", path, i)
 			callers.Go(func() {
 				var buf []byte
-				for !ended(stop) {
+				for !isClosed(stop) {
 					m := s.Next(path, size(rnd))
 					buf = m.Append(buf[:0])
-					ctx, cancel := context.WithTimeout(context.Background(), patience)
+					ctx, cancel := context.WithTimeout(context.Background(), waitLimit)
 					reply, err := q.Request(ctx, buf)
 					cancel()
 					scribble(buf)
@@ -234,12 +234,12 @@ func TestCleanRequest(t *testing.T) {
 		}
 		shutting.Store(true)
 		begun := time.Now()
-		if err := replier.Shutdown(within(t, patience)); err != nil {
+		if err := replier.Shutdown(within(t, waitLimit)); err != nil {
 			t.Errorf("round %d: %v", path, err)
 		}
 		callers.Wait() // their connection has ended
-		r.sound("the replier", replier.Stats())
-		r.sound("the requester", q.Stats())
+		r.checkStats("the replier", replier.Stats())
+		r.checkStats("the requester", q.Stats())
 		var sum history.Tally
 		for _, s := range senders {
 			r.h.Settle(s)
@@ -260,7 +260,7 @@ func TestCleanRequest(t *testing.T) {
 
 // Over a slow network a Messenger that is shut down has sent all its pushes, and
 // in their order; every call succeeds, or its handler failed.
-func TestCleanUnicast(t *testing.T) {
+func TestSlowNetworkUnicast(t *testing.T) {
 	t.Parallel()
 	r := newRun(t)
 	w := newRegistry(func(node, service, hostport string) string {
@@ -272,17 +272,17 @@ func TestCleanUnicast(t *testing.T) {
 	var wg sync.WaitGroup
 	a.work(&wg, "b", r.over)
 	b.work(&wg, "a", r.over)
-	r.watch(slowness)
+	r.watch(slowFloor)
 	wg.Wait()
 	begun := time.Now()
-	err := a.m.Shutdown(within(t, patience))
+	err := a.m.Shutdown(within(t, waitLimit))
 	a.node.Shutdown(begun, err)
 	if err != nil {
 		t.Error(err)
 	}
 	testwait.For(t, "all pushes of a are handled", func() bool { sum := a.pushTally(); return sum.Handled == sum.Accepted })
 	// b's pushes to a were on their way when a closed.
-	if err := b.m.Shutdown(within(t, patience)); err != nil {
+	if err := b.m.Shutdown(within(t, waitLimit)); err != nil {
 		t.Logf("b: %v", err)
 	}
 	if tally := a.pushTally(); tally.Handled != tally.Accepted {

@@ -17,7 +17,7 @@ import (
 // Handlers that take about as long as it takes a Replier to lose patience with them,
 // and have another goroutine read on. Many requests come at once, so that there is
 // something to read, and connections come and go, so that memory changes hands.
-func TestHandlersAtTheEdge(t *testing.T) {
+func TestHandlersNearReaderHandoff(t *testing.T) {
 	t.Parallel()
 	r := newRun(t)
 	replier, err := sp.ListenReplier("tcp://127.0.0.1:0", func(_ context.Context, in sp.Inbound) []byte {
@@ -45,9 +45,9 @@ func TestHandlersAtTheEdge(t *testing.T) {
 	var lanes sync.WaitGroup
 	for lane := range 3 {
 		lanes.Go(func() {
-			rnd := r.chance("lane %d", lane)
+			rnd := r.newRand("lane %d", lane)
 			for path := uint32(1); !r.over(); path++ {
-				ctx, cancel := context.WithTimeout(context.Background(), patience)
+				ctx, cancel := context.WithTimeout(context.Background(), waitLimit)
 				q, err := sp.DialRequestConn(ctx, replier.URL(), sp.Config{Logger: silent})
 				cancel()
 				if err != nil {
@@ -61,7 +61,7 @@ func TestHandlersAtTheEdge(t *testing.T) {
 					callers.Go(func() {
 						for range n {
 							m := s.Next(path, 300)
-							ctx, cancel := context.WithTimeout(context.Background(), patience)
+							ctx, cancel := context.WithTimeout(context.Background(), waitLimit)
 							reply, err := q.Request(ctx, m.Append(nil))
 							cancel()
 							switch {
@@ -75,7 +75,7 @@ func TestHandlersAtTheEdge(t *testing.T) {
 							}
 							select {
 							case <-q.Done():
-							case <-time.After(patience):
+							case <-time.After(waitLimit):
 								r.h.Wrong("%v, and the connection does not end", err)
 							}
 							return
@@ -100,7 +100,7 @@ func TestHandlersAtTheEdge(t *testing.T) {
 
 // Contexts and deadlines that end when the reply comes: whoever reads is interrupted again
 // and again, by two at a time, and the connection lasts.
-func TestContextsAtTheEdge(t *testing.T) {
+func TestContextsExpiringAsReplyArrives(t *testing.T) {
 	t.Parallel()
 	r := newRun(t)
 	replier, err := sp.ListenReplier("tcp://127.0.0.1:0", func(_ context.Context, in sp.Inbound) []byte {
@@ -114,7 +114,7 @@ func TestContextsAtTheEdge(t *testing.T) {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { _ = replier.Close() })
-	q, err := sp.DialRequestConn(within(t, patience), replier.URL(), sp.Config{Logger: silent})
+	q, err := sp.DialRequestConn(within(t, waitLimit), replier.URL(), sp.Config{Logger: silent})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -122,7 +122,7 @@ func TestContextsAtTheEdge(t *testing.T) {
 	var callers sync.WaitGroup
 	for i := range 2 {
 		s := r.sender(history.Request, "caller %d", i)
-		rnd := r.chance("caller %d", i)
+		rnd := r.newRand("caller %d", i)
 		callers.Go(func() {
 			micros := func(n int) time.Duration { return time.Duration(rnd.IntN(n)) * time.Microsecond }
 			for !r.over() {
@@ -154,6 +154,6 @@ func TestContextsAtTheEdge(t *testing.T) {
 	_ = q.Close()
 	_ = replier.Close()
 	r.h.Settle()
-	r.sound("the requester", q.Stats())
+	r.checkStats("the requester", q.Stats())
 	r.report()
 }

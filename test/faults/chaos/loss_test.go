@@ -65,7 +65,7 @@ func (tr trial) lost(t *testing.T) int {
 	}
 	defer puller.Close()
 	proxy := listen(t, chaos.Config{Target: target(puller.URL()), Buffer: socketBuffer})
-	p, err := sp.DialPushConn(within(t, patience), "tcp://"+proxy.Addr(), sp.Config{Logger: silent})
+	p, err := sp.DialPushConn(within(t, waitLimit), "tcp://"+proxy.Addr(), sp.Config{Logger: silent})
 	if err != nil {
 		t.Fatal(err)
 	}

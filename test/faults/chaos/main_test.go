@@ -19,8 +19,8 @@ func TestMain(m *testing.M) {
 	os.Exit(testwait.Main(m))
 }
 
-// patience bounds what must happen; nothing is asserted about how fast it does.
-const patience = testwait.Limit / 2
+// waitLimit bounds what must happen; nothing is asserted about how fast it does.
+const waitLimit = testwait.Limit / 2
 
 var silent = slog.New(slog.DiscardHandler)
 

@@ -45,7 +45,7 @@ func newPushLane(r *run, name string, senders int, plan chaos.Plan, cfg sp.Confi
 	l := &pushLane{run: r, name: name, records: make(chan chaos.Record, 16), cfg: cfg, size: size, pending: make([]*history.Message, senders)}
 	l.cfg.Logger = silent
 	l.keep.r = r
-	rnd := r.chance("%s puller", name)
+	rnd := r.newRand("%s puller", name)
 	var err error
 	l.puller, err = sp.ListenPuller(anyPort(cfg), func(_ context.Context, in sp.Inbound) { l.handle(rnd, in) }, l.cfg)
 	if err != nil {
@@ -82,15 +82,15 @@ func (l *pushLane) handle(rnd *rand.Rand, in sp.Inbound) {
 	scribble(in.Body)
 }
 
-// carry makes connections and has messages sent over them until the run is over.
-func (l *pushLane) carry() {
-	rnd := l.chance("%s pusher", l.name)
+// loop makes connections and has messages sent over them until the run is over.
+func (l *pushLane) loop() {
+	rnd := l.newRand("%s pusher", l.name)
 	var resend [][]byte
 	for path := uint32(1); !l.over(); path++ {
 		l.wire.Store(0)
 		l.accepted.Store(0)
-		ctx, cancel := context.WithTimeout(context.Background(), patience)
-		p, err := sp.DialPushConn(ctx, by(l.proxy.Addr(), l.puller.URL()), l.cfg)
+		ctx, cancel := context.WithTimeout(context.Background(), waitLimit)
+		p, err := sp.DialPushConn(ctx, viaProxy(l.proxy.Addr(), l.puller.URL()), l.cfg)
 		cancel()
 		l.connections++
 		if err == nil {
@@ -108,7 +108,7 @@ func (l *pushLane) use(rnd *rand.Rand, p *sp.PushConn, path uint32, resend [][]b
 	finish := make(chan struct{})
 	seed := rnd.Uint64()
 	wg.Go(func() {
-		if !l.again(p, path, resend) {
+		if !l.resend(p, path, resend) {
 			return
 		}
 		for i := range l.senders {
@@ -133,10 +133,10 @@ func (l *pushLane) use(rnd *rand.Rand, p *sp.PushConn, path uint32, resend [][]b
 	if how != 7 && !l.wait(fmt.Sprintf("%s: the calls of connection %d return", l.name, path), &wg) {
 		return nil
 	}
-	if ended(p.Done()) {
+	if isClosed(p.Done()) {
 		l.late.Add(time.Since(began))
 	}
-	ctx, cancel := context.WithTimeout(context.Background(), patience)
+	ctx, cancel := context.WithTimeout(context.Background(), waitLimit)
 	defer cancel()
 	switch how {
 	case 5:
@@ -151,7 +151,7 @@ func (l *pushLane) use(rnd *rand.Rand, p *sp.PushConn, path uint32, resend [][]b
 		return nil
 	}
 	_ = p.Close()
-	l.sound(fmt.Sprintf("%s: pusher %d", l.name, path), p.Stats())
+	l.checkStats(fmt.Sprintf("%s: pusher %d", l.name, path), p.Stats())
 	bodies := p.Unsent()
 	if n, bytes := p.Lost(); n != 0 || bytes != 0 {
 		l.h.Wrong("%s connection %d: %d messages and %d bytes are lost beside the unsent", l.name, path, n, bytes)
@@ -166,9 +166,9 @@ func (l *pushLane) use(rnd *rand.Rand, p *sp.PushConn, path uint32, resend [][]b
 	return bodies
 }
 
-// again sends what the last connection accepted and never wrote; false when this
+// resend sends what the last connection accepted and never wrote; false when this
 // one ends over it.
-func (l *pushLane) again(p *sp.PushConn, path uint32, bodies [][]byte) bool {
+func (l *pushLane) resend(p *sp.PushConn, path uint32, bodies [][]byte) bool {
 	for _, b := range bodies {
 		m, err := history.Parse(b)
 		if err != nil {
@@ -177,7 +177,7 @@ func (l *pushLane) again(p *sp.PushConn, path uint32, bodies [][]byte) bool {
 		s := l.h.Of(&m)
 		s.Resend(m.Seq, path)
 		if err := p.Send(context.Background(), b); err != nil {
-			l.refusal(err)
+			l.checkRefusal(err)
 			s.Returned(m.Seq, history.Refused)
 			return false // what follows is lost: with it there would be a gap
 		}
@@ -191,7 +191,7 @@ func (l *pushLane) again(p *sp.PushConn, path uint32, bodies [][]byte) bool {
 func (l *pushLane) send(rnd *rand.Rand, p *sp.PushConn, path uint32, i int, finish <-chan struct{}) {
 	s := l.senders[i]
 	var buf []byte
-	for !ended(finish) {
+	for !isClosed(finish) {
 		var m *history.Message
 		if l.pending[i] != nil {
 			m = s.Again(l.pending[i], path)
@@ -210,7 +210,7 @@ func (l *pushLane) send(rnd *rand.Rand, p *sp.PushConn, path uint32, i int, fini
 			s.Returned(m.Seq, history.Accepted)
 			continue
 		}
-		l.refusal(err)
+		l.checkRefusal(err)
 		s.Returned(m.Seq, history.Refused)
 		if !gaveUp { // so the connection ends, or is shut down
 			began := time.Now()
@@ -218,15 +218,15 @@ func (l *pushLane) send(rnd *rand.Rand, p *sp.PushConn, path uint32, i int, fini
 			case <-p.Done():
 				l.late.Add(time.Since(began))
 			case <-finish:
-			case <-time.After(patience):
+			case <-time.After(waitLimit):
 				l.abort("%s: %v, and the connection does not end", l.name, err)
 				return
 			}
 		}
-		if ended(p.Done()) || rnd.IntN(2) == 0 {
+		if isClosed(p.Done()) || rnd.IntN(2) == 0 {
 			l.pending[i] = m
 		}
-		if ended(p.Done()) {
+		if isClosed(p.Done()) {
 			return
 		}
 	}
@@ -238,7 +238,7 @@ func (l *pushLane) settle() {
 	var rec chaos.Record
 	select {
 	case rec = <-l.records:
-	case <-time.After(patience):
+	case <-time.After(waitLimit):
 		l.abort("%s: the proxy's connection does not end", l.name)
 		return
 	}
@@ -248,7 +248,7 @@ func (l *pushLane) settle() {
 	}) {
 		return
 	}
-	l.sound(l.name+": the puller", l.puller.Stats())
+	l.checkStats(l.name+": the puller", l.puller.Stats())
 	var lost, lostBytes int
 	for _, s := range l.senders {
 		n, b := l.h.Settle(s)
@@ -297,13 +297,13 @@ func TestPush(t *testing.T) {
 		newPushLane(r, "tight push", 3, chaos.Rough(), sp.Config{QueueBytes: 32 << 10}),
 		newPushLane(r, "single push", 1, chaos.Rough(), sp.Config{}),
 		newPushLane(r, "fast push", 2, brisk(), sp.Config{}),
-		newPushLane(r, "secret push", 2, brisk(), sp.Config{TLS: secret(t)}),
+		newPushLane(r, "secret push", 2, brisk(), sp.Config{TLS: selfSignedTLS(t)}),
 		newPushLane(r, "polling push", 1, chaos.Rough(), sp.Config{Poll: 20 * time.Microsecond}),
 	}
 	lanes[3].size = func(rnd *rand.Rand) int { return history.MinSize + rnd.IntN(100) }
 	var wg sync.WaitGroup
 	for _, l := range lanes {
-		wg.Go(l.carry)
+		wg.Go(l.loop)
 	}
 	r.watch(floor{cuts: 10, resets: 5, halfCloses: 5, blackHoles: 2, orderly: 5, splits: 50, delays: 20, stalls: 10, handled: 5000})
 	wg.Wait()

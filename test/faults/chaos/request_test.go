@@ -85,12 +85,12 @@ func (l *requestLane) handle(ctx context.Context, in sp.Inbound) []byte {
 	return reply.Append(in.Scratch)
 }
 
-// carry makes connections and has requests sent over them until the run is over.
-func (l *requestLane) carry() {
-	rnd := l.chance("%s requester", l.name)
+// loop makes connections and has requests sent over them until the run is over.
+func (l *requestLane) loop() {
+	rnd := l.newRand("%s requester", l.name)
 	for path := uint32(1); !l.over(); path++ {
-		ctx, cancel := context.WithTimeout(context.Background(), patience)
-		q, err := sp.DialRequestConn(ctx, by(l.proxy.Addr(), l.replier.URL()), l.cfg)
+		ctx, cancel := context.WithTimeout(context.Background(), waitLimit)
+		q, err := sp.DialRequestConn(ctx, viaProxy(l.proxy.Addr(), l.replier.URL()), l.cfg)
 		cancel()
 		l.connections++
 		if err == nil {
@@ -120,7 +120,7 @@ func (l *requestLane) use(rnd *rand.Rand, q *sp.RequestConn, path uint32) {
 	case <-due:
 	}
 	switch {
-	case ended(q.Done()):
+	case isClosed(q.Done()):
 	case how < 2: // everybody waits for replies
 		_ = q.Close()
 	case how < 4: // nobody does
@@ -143,7 +143,7 @@ func (l *requestLane) use(rnd *rand.Rand, q *sp.RequestConn, path uint32) {
 	}
 	l.late.Add(time.Since(began))
 	_ = q.Close()
-	l.sound(fmt.Sprintf("%s: requester %d", l.name, path), q.Stats())
+	l.checkStats(fmt.Sprintf("%s: requester %d", l.name, path), q.Stats())
 	if n := q.InFlight(); n != 0 {
 		l.h.Wrong("%s connection %d: %d requests are in flight after Close", l.name, path, n)
 	}
@@ -152,8 +152,8 @@ func (l *requestLane) use(rnd *rand.Rand, q *sp.RequestConn, path uint32) {
 // call sends one request after the other until q has ended or finish is closed.
 func (l *requestLane) call(rnd *rand.Rand, q *sp.RequestConn, path uint32, i int, finish <-chan struct{}) {
 	s := l.callers[i]
-	var buf, room []byte
-	for !ended(finish) {
+	var buf, replyBuf []byte
+	for !isClosed(finish) {
 		var m *history.Message
 		if l.pending[i] != nil {
 			m = s.Again(l.pending[i], path)
@@ -167,7 +167,7 @@ func (l *requestLane) call(rnd *rand.Rand, q *sp.RequestConn, path uint32, i int
 		if rnd.IntN(20) == 0 {
 			deadline = time.Now().Add(time.Duration(rnd.Int64N(int64(8 * time.Millisecond))))
 		}
-		reply, err := ask(ctx, rnd, q, buf, room, deadline)
+		reply, err := ask(ctx, rnd, q, buf, replyBuf, deadline)
 		if !deadline.IsZero() && errors.Is(err, context.DeadlineExceeded) {
 			l.late.Add(max(0, time.Since(deadline)))
 		}
@@ -176,14 +176,14 @@ func (l *requestLane) call(rnd *rand.Rand, q *sp.RequestConn, path uint32, i int
 		switch {
 		case err == nil:
 			s.Return(m, history.Return{Outcome: history.OK, Reply: reply})
-			room = reply
+			replyBuf = reply
 		case errors.Is(err, sp.ErrNotSent):
-			l.refusal(err)
+			l.checkRefusal(err)
 			s.Returned(m.Seq, history.Refused)
 			l.pending[i] = m
 		case errors.Is(err, sp.ErrConnectionLost):
 			s.Returned(m.Seq, history.Unknown)
-			if !ended(q.Done()) {
+			if !isClosed(q.Done()) {
 				l.h.Wrong("%s: %v, and the connection has not ended", l.name, err)
 			}
 		case ctx.Err() != nil && errors.Is(err, ctx.Err()), !deadline.IsZero() && errors.Is(err, context.DeadlineExceeded) && !time.Now().Before(deadline):
@@ -192,7 +192,7 @@ func (l *requestLane) call(rnd *rand.Rand, q *sp.RequestConn, path uint32, i int
 			s.Returned(m.Seq, history.Unknown)
 			l.h.Wrong("%s: an error of no kind: %v", l.name, err)
 		}
-		if ended(q.Done()) {
+		if isClosed(q.Done()) {
 			return
 		}
 	}
@@ -206,7 +206,7 @@ func (l *requestLane) settle() {
 		if rec.Ended == chaos.Orderly {
 			l.orderly.Add(1)
 		}
-	case <-time.After(patience):
+	case <-time.After(waitLimit):
 		l.abort("%s: the proxy's connection does not end", l.name)
 		return
 	}
@@ -214,7 +214,7 @@ func (l *requestLane) settle() {
 		st := l.replier.Stats()
 		return st.Pipes == 0 && st.Pending == 0 && st.Handling == 0
 	}) {
-		l.sound(l.name+": the replier", l.replier.Stats())
+		l.checkStats(l.name+": the replier", l.replier.Stats())
 		for _, s := range l.callers {
 			l.h.Settle(s)
 		}
@@ -233,12 +233,12 @@ func TestRequest(t *testing.T) {
 		newRequestLane(r, "tight request", 16, chaos.Rough(), sp.Config{InFlight: 4, QueueBytes: 32 << 10}),
 		newRequestLane(r, "single request", 1, chaos.Rough(), sp.Config{}),
 		newRequestLane(r, "fast request", 32, brisk(), sp.Config{}),
-		newRequestLane(r, "secret request", 8, chaos.Rough(), sp.Config{TLS: secret(t)}),
+		newRequestLane(r, "secret request", 8, chaos.Rough(), sp.Config{TLS: selfSignedTLS(t)}),
 		newRequestLane(r, "polling request", 2, brisk(), sp.Config{Poll: 20 * time.Microsecond}),
 	}
 	var wg sync.WaitGroup
 	for _, l := range lanes {
-		wg.Go(l.carry)
+		wg.Go(l.loop)
 	}
 	r.watch(floor{cuts: 10, resets: 5, halfCloses: 5, blackHoles: 2, orderly: 5, splits: 50, delays: 20, stalls: 10, handled: 2000})
 	wg.Wait()

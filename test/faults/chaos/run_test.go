@@ -132,9 +132,9 @@ func (r *run) abort(format string, args ...any) {
 
 // eventually is testwait.For for goroutines that are not the test's.
 func (r *run) eventually(what string, ok func() bool) bool {
-	for end := time.Now().Add(patience); !ok(); time.Sleep(200 * time.Microsecond) {
+	for end := time.Now().Add(waitLimit); !ok(); time.Sleep(200 * time.Microsecond) {
 		if time.Now().After(end) {
-			r.abort("not within %v: %s", patience, what)
+			r.abort("not within %v: %s", waitLimit, what)
 			return false
 		}
 	}
@@ -152,11 +152,11 @@ func (r *run) wait(what string, wg *sync.WaitGroup) bool {
 	select {
 	case <-done:
 		return true
-	case <-time.After(patience):
+	case <-time.After(waitLimit):
 	}
 	stacks := make([]byte, 1<<20)
 	r.t.Logf("%s", stacks[:runtime.Stack(stacks, true)])
-	r.abort("not within %v: %s", patience, what)
+	r.abort("not within %v: %s", waitLimit, what)
 	return false
 }
 
@@ -170,11 +170,11 @@ func anyPort(cfg sp.Config) string {
 
 // target is the address of url for a Proxy, and by what URL to reach what listens
 // there through the Proxy at addr.
-func target(url string) string   { return url[strings.Index(url, "://")+len("://"):] }
-func by(addr, url string) string { return strings.TrimSuffix(url, target(url)) + addr }
+func target(url string) string         { return url[strings.Index(url, "://")+len("://"):] }
+func viaProxy(addr, url string) string { return strings.TrimSuffix(url, target(url)) + addr }
 
-// secret is a TLS configuration for both sides.
-func secret(t testing.TB) *tls.Config {
+// selfSignedTLS is a TLS configuration for both sides.
+func selfSignedTLS(t testing.TB) *tls.Config {
 	t.Helper()
 	public, key, err := ed25519.GenerateKey(nil)
 	if err != nil {
@@ -217,7 +217,7 @@ func (k *kept) swap(body []byte, m history.Message) {
 }
 
 // maxLate bounds how late a call may return on a machine that is busy with other things.
-const maxLate = patience
+const maxLate = waitLimit
 
 // report checks what a run has found, and says how it went.
 func (r *run) report() {
@@ -233,8 +233,8 @@ func (r *run) report() {
 	}
 }
 
-// chance is the source of one purpose of this run.
-func (r *run) chance(purpose string, args ...any) *rand.Rand {
+// newRand is the source of one purpose of this run.
+func (r *run) newRand(purpose string, args ...any) *rand.Rand {
 	return rand.New(rand.NewPCG(chaos.Derive(r.seed, fmt.Sprintf(purpose, args...)), 1))
 }
 
@@ -255,7 +255,7 @@ func size(rnd *rand.Rand) int {
 // returns when the context had ended, and zero if it had not.
 func (r *run) limit(rnd *rand.Rand, soon int) (ctx context.Context, done func() time.Time) {
 	if soon == 0 || rnd.IntN(soon) != 0 {
-		ctx, cancel := context.WithTimeout(context.Background(), 2*patience)
+		ctx, cancel := context.WithTimeout(context.Background(), 2*waitLimit)
 		return ctx, func() time.Time { cancel(); return time.Time{} }
 	}
 	d := time.Duration(rnd.Int64N(int64(8 * time.Millisecond)))
@@ -283,8 +283,8 @@ func (r *run) limit(rnd *rand.Rand, soon int) (ctx context.Context, done func() 
 	}
 }
 
-// refusal checks an error that says that nothing was sent.
-func (r *run) refusal(err error) {
+// checkRefusal checks an error that says that nothing was sent.
+func (r *run) checkRefusal(err error) {
 	switch {
 	case !errors.Is(err, sp.ErrNotSent):
 		r.h.Wrong("an error that does not match ErrNotSent: %v", err)
@@ -293,16 +293,16 @@ func (r *run) refusal(err error) {
 	}
 }
 
-// sound checks the counters of an endpoint: whatever happens to connections, all that
+// checkStats checks the counters of an endpoint: whatever happens to connections, all that
 // comes over them is the beginning of what an honest peer said.
-func (r *run) sound(what string, st sp.Stats) {
+func (r *run) checkStats(what string, st sp.Stats) {
 	if st.TooLarge != 0 || st.Malformed != 0 || st.Stall != 0 {
 		r.h.Wrong("%s: received what nobody has sent: %+v", what, st)
 	}
 }
 
-// ended reports whether a channel is closed.
-func ended(ch <-chan struct{}) bool {
+// isClosed reports whether a channel is closed.
+func isClosed(ch <-chan struct{}) bool {
 	select {
 	case <-ch:
 		return true

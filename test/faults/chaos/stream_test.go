@@ -74,7 +74,7 @@ func TestStreams(t *testing.T) {
 			}
 		}
 	}
-	a, b := streamPair(r, "echo", echo, unicast.Config{StreamWindow: 128 << 10, StreamTimeout: patience})
+	a, b := streamPair(r, "echo", echo, unicast.Config{StreamWindow: 128 << 10, StreamTimeout: waitLimit})
 	var wg sync.WaitGroup
 	var ended atomic.Int64
 	for i := range 6 {
@@ -116,11 +116,11 @@ func TestStreams(t *testing.T) {
 
 // echoStream opens a stream, sends messages and receives the answer to each in its order.
 func (r *run) echoStream(from *unicast.Messenger, at, to string, path uint32, took *atomic.Int64) error {
-	rnd := r.chance("stream %d", path)
+	rnd := r.newRand("stream %d", path)
 	sender := r.h.Sender(history.SenderConfig{
 		Name: fmt.Sprintf("stream %d", path), From: at, To: to, Kind: history.Stream, Sequence: history.NoGaps,
 	})
-	ctx, cancel := context.WithTimeout(context.Background(), 2*patience)
+	ctx, cancel := context.WithTimeout(context.Background(), 2*waitLimit)
 	defer cancel()
 	var s *unicast.Stream
 	for { // an opening whose answer is lost is unknown, and is made anew
@@ -201,11 +201,11 @@ func TestStreamBodies(t *testing.T) {
 		}
 		return s.Send(ctx, fmt.Appendf(nil, "%d %08x", n, sum.Sum32()))
 	}
-	a, _ := streamPair(r, "sum", sum, unicast.Config{StreamTimeout: patience})
+	a, _ := streamPair(r, "sum", sum, unicast.Config{StreamTimeout: waitLimit})
 	end := time.Now().Add(testwait.Duration(short / 2))
 	bodies := 0
 	for ; bodies == 0 || time.Now().Before(end) || r.counts().Broken() < 5; bodies++ {
-		ctx := within(t, 3*patience)
+		ctx := within(t, 3*waitLimit)
 		var s *unicast.Stream
 		for s == nil {
 			var err error

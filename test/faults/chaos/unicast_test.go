@@ -104,7 +104,7 @@ func (n *mail) handle(ctx context.Context, in unicast.Message) (reply []byte, er
 
 // call has a caller Send and Request until over. With Idempotent it may repeat.
 func (n *mail) call(c caller, to string, over func() bool, options ...unicast.CallOption) {
-	rnd := n.chance("calls of %s", c.send.Name())
+	rnd := n.newRand("calls of %s", c.send.Name())
 	again := make(map[*history.Sender]*history.Message)
 	for attempt := uint32(1); !over(); attempt++ {
 		s := c.send
@@ -153,7 +153,7 @@ func (n *mail) call(c caller, to string, over func() bool, options ...unicast.Ca
 
 // push has a pusher Push until over.
 func (n *mail) push(s *history.Sender, to string, over func() bool) {
-	rnd := n.chance("pushes of %s", s.Name())
+	rnd := n.newRand("pushes of %s", s.Name())
 	var again *history.Message
 	for !over() {
 		m := again
@@ -227,15 +227,15 @@ func TestUnicast(t *testing.T) {
 	r.watch(floor{cuts: 10, resets: 5, halfCloses: 5, blackHoles: 2, splits: 50, delays: 20, stalls: 10, handled: 500, also: pushed})
 	wg.Wait()
 	for _, n := range []*mail{a, b} {
-		if err := n.m.Shutdown(within(t, patience)); err != nil && !errors.Is(err, unicast.ErrPushesLost) {
+		if err := n.m.Shutdown(within(t, waitLimit)); err != nil && !errors.Is(err, unicast.ErrPushesLost) {
 			t.Errorf("%s: %v", n.name, err)
 		}
 	}
 	r.h.Settle()
 	for _, n := range []*mail{a, b} {
 		st := n.m.Stats()
-		r.sound(n.name+": for requests", st.RepListener)
-		r.sound(n.name+": for pushes", st.PullListener)
+		r.checkStats(n.name+": for requests", st.RepListener)
+		r.checkStats(n.name+": for pushes", st.PullListener)
 		if st.NotUnderstood != 0 || st.Foreign != 0 {
 			t.Errorf("%s received what nobody has sent: %+v", n.name, st)
 		}

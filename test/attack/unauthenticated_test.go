@@ -18,7 +18,7 @@ import (
 )
 
 // An attacker that has neither key nor certificate gets nothing but a place in a counter.
-func TestStranger(t *testing.T) {
+func TestUnauthenticatedGossipIsRejected(t *testing.T) {
 	t.Parallel()
 	w := newCluster(t)
 	victim, _ := w.pair()
@@ -63,7 +63,7 @@ func TestStranger(t *testing.T) {
 }
 
 // Strangers announce what they like, and send as much as they can. They get no memory.
-func TestStrangersSendMuch(t *testing.T) {
+func TestUnauthenticatedDataIsNotBuffered(t *testing.T) {
 	testwait.LongOnly(t)
 	t.Parallel()
 	const strangers = 20
@@ -107,7 +107,7 @@ func TestStrangersSendMuch(t *testing.T) {
 // Strangers come to both doors of a node, half of them say nothing, and half the beginning of
 // a greeting. They have the slots that there are for strangers, for as long as it takes, and those who belong here
 // notice little.
-func TestCrowd(t *testing.T) {
+func TestHandshakeFloodDoesNotBlockMembers(t *testing.T) {
 	testwait.LongOnly(t)
 	t.Parallel()
 	strangers := uint64(3000) // at each door
@@ -131,11 +131,11 @@ func TestCrowd(t *testing.T) {
 		next  atomic.Uint64
 		wg    sync.WaitGroup
 	)
-	doors := []string{victim.addr(), victim.service(unicast.ServiceRep)}
+	ports := []string{victim.addr(), victim.service(unicast.ServiceRep)}
 	for range 8 {
 		wg.Go(func() {
 			for i := next.Add(1); i <= 2*strangers; i = next.Add(1) {
-				c, err := from.Dial("tcp", doors[i%2])
+				c, err := from.Dial("tcp", ports[i%2])
 				if err != nil {
 					t.Errorf("stranger %d: %v", i, err)
 					return
