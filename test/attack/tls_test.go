@@ -40,7 +40,7 @@ func TestMuteConnectionsTLS(t *testing.T) {
 				}
 				time.Sleep(50 * time.Millisecond) // it is its pace
 			}
-			t.Error("all was let in")
+			t.Error("the target accepted the whole ClientHello, want a disconnect")
 		}},
 	} {
 		besiege := func(t *testing.T, to *target) (hangUp func()) {
@@ -80,11 +80,11 @@ func TestMuteConnectionsTLS(t *testing.T) {
 			to := newTarget(t, targetSpec{TLS: true, MaxPending: slots, HandshakeTimeout: 300 * time.Millisecond})
 			base := to.settle()
 			defer besiege(t, to)()
-			r := to.waitFor("all are gone and counted", func(st sp.Stats) bool {
+			r := to.waitFor("all connections are closed and counted", func(st sp.Stats) bool {
 				return st.Pending == 0 && st.Refused+st.HandshakeFailed == strangers
 			})
 			if st := r.Stats; st.Accepted != 0 || st.Stall != st.HandshakeFailed {
-				t.Errorf("%+v", st)
+				t.Errorf("got %+v, want no Accepted and Stall equal to HandshakeFailed", st)
 			}
 			to.checkLogRate(r)
 			to.waitForBaseline(base) // though the other ends are still open
@@ -115,7 +115,7 @@ func TestGarbageGreetingsTLS(t *testing.T) {
 		{"an older TLS", func(c *rawConn, _ *target) {
 			cfg := &tls.Config{InsecureSkipVerify: true, MaxVersion: tls.VersionTLS12}
 			if err := tls.Client(c.tcp, cfg).Handshake(); err == nil {
-				c.t.Error("TLS 1.2 was good enough")
+				c.t.Error("the TLS 1.2 handshake succeeded")
 			}
 		}},
 		{"HTTP over TLS", over([]byte("GET / HTTP/1.1\r\nHost: example.org\r\n\r\n"))},
@@ -130,11 +130,11 @@ func TestGarbageGreetingsTLS(t *testing.T) {
 				tt.does(c, to)
 				c.waitClosed()
 			}
-			r := to.waitFor("all are gone and counted", func(st sp.Stats) bool {
+			r := to.waitFor("all connections are closed and counted", func(st sp.Stats) bool {
 				return st.Pending == 0 && st.HandshakeFailed == strangers
 			})
 			if st := r.Stats; st.Accepted != 0 || st.MessagesIn != 0 || st.Stall != 0 {
-				t.Errorf("%+v", st)
+				t.Errorf("got %+v, want no Accepted, MessagesIn or Stall", st)
 			}
 			to.checkLogRate(r)
 			to.waitForBaseline(base)
@@ -152,14 +152,14 @@ func TestLengthsTLS(t *testing.T) {
 	const strangers = 10
 	to := newTarget(t, targetSpec{TLS: true, Puller: true, MaxMessage: limit, StallTimeout: 2 * time.Second})
 	_ = connectAndGreet(t, to, address(0)).Close()
-	to.waitFor("the first is gone", func(st sp.Stats) bool { return st.Accepted == 1 && st.Pipes == 0 })
+	to.waitFor("the warm-up connection is closed", func(st sp.Stats) bool { return st.Accepted == 1 && st.Pipes == 0 })
 	base := to.settle()
 	for range strangers {
 		c := connectAndGreet(t, to, address(0))
 		c.send(length(1 << 62))
 		c.waitClosed()
 	}
-	r := to.waitFor("all are gone and counted", func(st sp.Stats) bool { return st.Pipes == 0 && st.TooLarge == strangers })
+	r := to.waitFor("all connections are closed and counted", func(st sp.Stats) bool { return st.Pipes == 0 && st.TooLarge == strangers })
 	to.checkLogRate(r)
 
 	for range strangers {
@@ -167,14 +167,14 @@ func TestLengthsTLS(t *testing.T) {
 	}
 	r = to.settle()
 	if r.Stats.Stall > 0 {
-		t.Skip("this machine is too slow to look before the first is disconnected")
+		t.Skip("this machine is too slow to measure before the first disconnect")
 	}
 	each := (r.Heap - base.Heap) / strangers
-	t.Logf("%d bytes held for each", each)
+	t.Logf("%d bytes held per connection", each)
 	if each > 2*ahead+96<<10 { // with what TLS costs
-		t.Errorf("%d bytes held for each", each)
+		t.Errorf("got %d bytes held per connection, want at most %d", each, 2*ahead+96<<10)
 	}
-	to.waitFor("all are gone and counted", func(st sp.Stats) bool { return st.Pipes == 0 && st.Stall == strangers })
+	to.waitFor("all connections are closed and counted", func(st sp.Stats) bool { return st.Pipes == 0 && st.Stall == strangers })
 	to.waitForBaseline(base)
 }
 
@@ -194,14 +194,14 @@ func TestEndlessHandshakeTLS(t *testing.T) {
 				break
 			}
 			if i > 1000 {
-				t.Fatal("16 MiB of a ClientHello were let in")
+				t.Fatal("the target accepted 16 MiB of a ClientHello")
 			}
 		}
 		c.waitClosed()
 	}
-	r := to.waitFor("all are gone and counted", func(st sp.Stats) bool { return st.Pending == 0 && st.HandshakeFailed == strangers })
+	r := to.waitFor("all connections are closed and counted", func(st sp.Stats) bool { return st.Pending == 0 && st.HandshakeFailed == strangers })
 	if each := (r.Allocated - base.Allocated) / strangers; each > 512<<10 {
-		t.Errorf("%d bytes allocated for each", each)
+		t.Errorf("got %d bytes allocated per connection, want at most 512 KiB", each)
 	}
 	to.waitForBaseline(base)
 }

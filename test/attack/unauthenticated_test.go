@@ -98,9 +98,9 @@ func TestUnauthenticatedDataIsNotBuffered(t *testing.T) {
 		return s.PlainStreams+s.ForeignStreams+s.MuteStreams == strangers
 	})
 	wg.Wait()
-	t.Logf("%d KiB more were held, RSS is %d MiB", (most-base.Heap)>>10, r.RSS>>20)
+	t.Logf("the heap grew by %d KiB, RSS is %d MiB", (most-base.Heap)>>10, r.RSS>>20)
 	if most-base.Heap > 16<<20 {
-		t.Errorf("%d bytes more were held", most-base.Heap)
+		t.Errorf("the heap grew by %d bytes, want at most 16 MiB", most-base.Heap)
 	}
 }
 
@@ -137,7 +137,7 @@ func TestHandshakeFloodDoesNotBlockMembers(t *testing.T) {
 			for i := next.Add(1); i <= 2*strangers; i = next.Add(1) {
 				c, err := from.Dial("tcp", ports[i%2])
 				if err != nil {
-					t.Errorf("stranger %d: %v", i, err)
+					t.Errorf("connection %d: %v", i, err)
 					return
 				}
 				if i%4 < 2 {
@@ -160,25 +160,25 @@ func TestHandshakeFloodDoesNotBlockMembers(t *testing.T) {
 		most.goroutines = max(most.goroutines, r.Goroutines-base.Goroutines)
 		return r
 	}
-	victim.eventually("all are sent away", func() bool {
+	victim.eventually("all connections are rejected", func() bool {
 		s := look().Stats
 		return s.Gossip.Strangers.MuteStreams+s.Gossip.Strangers.SurplusStreams >= strangers && s.Rep.Refused+s.Rep.HandshakeFailed >= strangers
 	}, func() any { return victim.look().Stats })
 	during := honest.check("during")
-	victim.eventually("nothing is left of them", func() bool {
+	victim.eventually("goroutines and heap return to the baseline", func() bool {
 		r := victim.settle()
 		return r.Goroutines <= base.Goroutines && r.Heap < base.Heap+1<<20
 	}, func() any { return fmt.Sprint(base.Goroutines, base.Heap, victim.look()) })
-	t.Logf("p99 %v, %v before; at most %+v pending; all over after %v", during.P99, before.P99, most, time.Since(began))
+	t.Logf("p99 %v, %v before; at most %+v pending; finished after %v", during.P99, before.P99, most, time.Since(began))
 	if most.gossip > gossip+2 || most.messages > messages+1 || // with the honest one's
 		most.goroutines > 2*(gossip+surplus+messages) { // a reader for each slot, and a closer at its deadline
-		t.Errorf("there were too many at once: %+v", most)
+		t.Errorf("too many concurrent handshakes or goroutines: %+v", most)
 	}
 	<-arrived
 	for _, c := range conns {
 		_ = c.Close()
 	}
 	if r := victim.look(); r.Stats.Gossip.Alive != 2 || r.Stats.Gossip.Failed != 0 {
-		t.Errorf("%+v", r.Members)
+		t.Errorf("got members %+v, want 2 alive and none failed", r.Members)
 	}
 }

@@ -31,14 +31,14 @@ func TestUnicastIsAnswered(t *testing.T) {
 	r.h.Settle()
 	tally := a.callTally().Add(b.callTally())
 	if tally.OK+tally.Failed != tally.Sent || tally.Handled != tally.Sent || tally.Repeated != 0 {
-		t.Errorf("calls: %v", tally)
+		t.Errorf("calls: %v; want each answered and handled once", tally)
 	}
 	again := uint64(0)
 	for _, n := range []*mail{a, b} {
 		st := n.m.Stats()
 		again += st.Send.Resent + st.Request.Resent
 		if st.Send.Forgotten+st.Request.Forgotten > 0 {
-			t.Errorf("%s has forgotten what became of messages: %+v", n.name, st)
+			t.Errorf("%s forgot the outcome of messages: %+v", n.name, st)
 		}
 	}
 	t.Logf("%d messages were sent again", again)

@@ -70,19 +70,19 @@ func TestSlowNetworkPush(t *testing.T) {
 		queued, _ := p.Queued()
 		lost, _ := p.Lost()
 		if err != nil || queued != 0 || lost != 0 {
-			t.Errorf("connection %d: %v, %d messages queued, %d lost", path, err, queued, lost)
+			t.Errorf("connection %d: %v, %d messages queued, %d lost; want no error and none of either", path, err, queued, lost)
 		}
 		_ = p.Close()
 		done := func() bool { tally := r.h.Tally(s); return tally.Handled == tally.Accepted }
 		if shut && !done() { // the Puller ends the connection when it has handled the last
-			t.Errorf("connection %d: %v after Shutdown", path, r.h.Tally(s))
+			t.Errorf("connection %d: %v after Shutdown, want all accepted messages handled", path, r.h.Tally(s))
 		}
 		testwait.For(t, "all is handled", done)
 		r.h.Settle(s)
 	}
 	wg.Wait()
 	if tally := r.h.Tally(); tally.Lost != 0 || tally.Handled != tally.Sent {
-		t.Error(tally)
+		t.Errorf("got %v, want every message handled", tally)
 	}
 	r.report()
 }
@@ -246,7 +246,7 @@ func TestSlowNetworkRequest(t *testing.T) {
 			sum = sum.Add(r.h.Tally(s))
 		}
 		if sum.Handled != sum.OK && drainedInTime(begun) {
-			t.Errorf("round %d: %v", path, sum)
+			t.Errorf("round %d: %v, want a reply for every handled request", path, sum)
 		}
 		_ = q.Close()
 		proxy.Close()
@@ -286,10 +286,10 @@ func TestSlowNetworkUnicast(t *testing.T) {
 		t.Logf("b: %v", err)
 	}
 	if tally := a.pushTally(); tally.Handled != tally.Accepted {
-		t.Errorf("pushes of a: %v", tally)
+		t.Errorf("pushes of a: %v; want all accepted ones handled", tally)
 	}
 	if tally := a.callTally().Add(b.callTally()); tally.OK+tally.Failed != tally.Sent || tally.Handled != tally.Sent {
-		t.Errorf("calls: %v", tally)
+		t.Errorf("calls: %v; want all handled and answered", tally)
 	}
 	t.Logf("pushes: %v", a.pushTally().Add(b.pushTally()))
 	r.report()

@@ -143,7 +143,7 @@ func TestContextsExpiringAsReplyArrives(t *testing.T) {
 					s.Returned(m.Seq, history.Unknown)
 				}
 				if err != nil && (errors.Is(err, sp.ErrConnectionLost) || ctx.Err() == nil && !errors.Is(err, context.DeadlineExceeded)) {
-					r.abort("nobody cut anything: %v", err)
+					r.abort("unexpected error on a healthy connection: %v", err)
 				}
 				cancel()
 			}

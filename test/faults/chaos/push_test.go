@@ -259,7 +259,7 @@ func (l *pushLane) settle() {
 		l.orderly.Add(1)
 	}
 	if rec.Ended == chaos.Orderly && lost != 0 {
-		l.h.Wrong("%s: nobody cut it, and %d messages (%d bytes) that were written were not handled", where, lost, lostBytes)
+		l.h.Wrong("%s: it closed cleanly, but %d messages (%d bytes) that were written were not handled", where, lost, lostBytes)
 	}
 	swallowed := int(rec.Up.Read - rec.Up.Written)
 	if most := held(); most > 0 && lostBytes+lengthSize*lost > most+swallowed {

@@ -190,7 +190,7 @@ func (l *requestLane) call(rnd *rand.Rand, q *sp.RequestConn, path uint32, i int
 			s.Returned(m.Seq, history.Unknown)
 		default:
 			s.Returned(m.Seq, history.Unknown)
-			l.h.Wrong("%s: an error of no kind: %v", l.name, err)
+			l.h.Wrong("%s: unclassified error: %v", l.name, err)
 		}
 		if isClosed(q.Done()) {
 			return

@@ -114,7 +114,7 @@ func (r *run) watch(f floor) {
 		case now.After(end) && reached:
 			r.enough.Store(true)
 		case now.After(end.Add(2 * time.Minute)):
-			r.t.Errorf("not enough has happened: %v; %v", r.counts(), r.h.Tally())
+			r.t.Errorf("the run did not reach its floor: %v; %v", r.counts(), r.h.Tally())
 			r.enough.Store(true)
 		default:
 			time.Sleep(10 * time.Millisecond)
@@ -210,7 +210,7 @@ func (k *kept) swap(body []byte, m history.Message) {
 	defer k.mu.Unlock()
 	if k.body != nil {
 		if again, err := history.Parse(k.body); err != nil || again != k.m {
-			k.r.h.Wrong("a body that was given for good changed: %+v became %+v, %v", k.m, again, err)
+			k.r.h.Wrong("a body changed after Take: %+v became %+v, %v", k.m, again, err)
 		}
 	}
 	k.body, k.m = body, m

@@ -97,7 +97,7 @@ func TestStreams(t *testing.T) {
 	streams = ended.Load()
 	r.h.Settle()
 	if tally := r.h.Tally(); tally.Lost != 0 || tally.Handled != tally.Sent {
-		t.Error(tally)
+		t.Errorf("got %v, want every message handled", tally)
 	}
 	for name, m := range map[string]*unicast.Messenger{"a": a, "b": b} {
 		r.eventually(name+" has no stream left", func() bool { return m.Stats().Streams.Open == 0 })
@@ -107,9 +107,9 @@ func TestStreams(t *testing.T) {
 			t.Errorf("%s: streams failed: %+v", name, s)
 		}
 	}
-	t.Logf("%d streams came to their end, %d messages there, %d back", streams, took[0].Load(), took[1].Load())
+	t.Logf("%d streams completed, %d messages sent, %d echoed", streams, took[0].Load(), took[1].Load())
 	if streams == 0 {
-		t.Error("no stream came to its end")
+		t.Error("no stream completed")
 	}
 	r.report()
 }
@@ -217,7 +217,7 @@ func TestStreamBodies(t *testing.T) {
 		sum := crc32.NewIEEE()
 		size := int64(1 + rand.New(rnd).IntN(8<<20))
 		if n, err := io.Copy(io.MultiWriter(s.Writer(ctx), sum), io.LimitReader(rnd, size)); n != size || err != nil {
-			t.Fatalf("%d bytes of %d, %v", n, size, err)
+			t.Fatalf("copied %d bytes, want %d: %v", n, size, err)
 		}
 		if err := s.CloseWrite(ctx); err != nil {
 			t.Fatal(err)
