@@ -14,8 +14,8 @@ import (
 	"time"
 )
 
-// system counts what the system gives to this process. The files of /proc are
-// opened in good time: later there may be no descriptors left.
+// system reports this process's resource usage. It opens the /proc files in advance because descriptors may run out
+// later.
 type system struct{ fds, statm *os.File }
 
 func openSystem() *system {
@@ -63,7 +63,7 @@ func (*system) cpu() time.Duration {
 	return time.Duration(u.Utime.Nano() + u.Stime.Nano())
 }
 
-// limitFiles lets this process open n descriptors more than it has.
+// limitFiles allows this process to open only n more descriptors.
 func (s *system) limitFiles(n int) error {
 	open := s.files()
 	if open < 0 {
@@ -80,8 +80,8 @@ func (s *system) limitFiles(n int) error {
 	return nil
 }
 
-// needFiles skips the test where neither this process nor the target can have so
-// many descriptors. Go programs have their limit raised as far as it goes.
+// needFiles skips the test unless a process can open n descriptors. The Go runtime has already raised the soft limit
+// to the maximum.
 func needFiles(t testing.TB, n uint64) {
 	t.Helper()
 	var lim syscall.Rlimit

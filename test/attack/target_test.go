@@ -25,10 +25,9 @@ import (
 	"github.com/parley-mesh/parley/sp"
 )
 
-// targetSpec is what a target is. Its fields are those of sp.Config, but for the
-// first two and the last two.
+// A targetSpec configures a target. All but the first two and last two fields are copied to sp.Config.
 type targetSpec struct {
-	Puller           bool // else a Replier, which says the request again
+	Puller           bool // if false, a Replier that echoes requests
 	TLS              bool
 	MaxMessage       int
 	QueueBytes       int
@@ -38,39 +37,37 @@ type targetSpec struct {
 	MaxPending       int
 	HandshakeTimeout time.Duration
 	StallTimeout     time.Duration
-	ReplySize        int // Replier: replies have this size, but for an asker's
-	FreeFiles        int // it may open only so many descriptors more
+	ReplySize        int // size of a Replier's replies, except those to an asker
+	FreeFiles        int // number of additional descriptors that the target may open
 }
 
-// report is what a target says of itself.
 type report struct {
 	Stats      sp.Stats
 	Goroutines int
-	Files      int           // open descriptors; -1 where they cannot be counted
-	Heap       int64         // bytes of objects; after settle those alive
+	Files      int           // open descriptors; -1 if unknown
+	Heap       int64         // heap bytes; only live objects after settle
 	Stack      int64         // bytes
-	Allocated  int64         // bytes, since the process began
-	RSS        int64         // bytes; -1 where it is not known
-	CPU        time.Duration // since the process began; -1 where it is not known
+	Allocated  int64         // bytes since the process started
+	RSS        int64         // bytes; -1 if unknown
+	CPU        time.Duration // since the process started; -1 if unknown
 	Age        time.Duration // of the listener
 	Lines      map[string]int
 }
 
-// Commands to a target. It answers each with a report.
+// A target answers each of these commands with a report.
 const (
-	cmdLook   = "look"   // as things are
-	cmdSettle = "settle" // after the garbage was collected
+	cmdLook   = "look"   // reports immediately
+	cmdSettle = "settle" // collects garbage first
 )
 
-// hello is the first line of either process; Error says why there are no more.
+// hello is the first line that a child process prints. Error is set if the process cannot play its role.
 type hello struct {
 	URL   string
 	Cert  []byte // of a target with TLS
 	Error string
 }
 
-// runTarget lives until standard input ends, as it does when the test is over or
-// was killed.
+// runTarget runs until standard input is closed, which happens when the test finishes or is killed.
 func runTarget(spec targetSpec) error {
 	sys := openSystem()
 	lines := &lineCounter{lines: make(map[string]int)}
@@ -109,7 +106,7 @@ func runTarget(spec targetSpec) error {
 	commands := bufio.NewScanner(os.Stdin)
 	for commands.Scan() {
 		if commands.Text() == cmdSettle {
-			for range 3 { // pools keep what they have for two
+			for range 3 { // a sync.Pool keeps objects for two collections
 				runtime.GC()
 			}
 		}
@@ -145,7 +142,7 @@ func listen(url string, spec targetSpec, cfg sp.Config) (server, error) {
 	}, cfg)
 }
 
-// newCertificate makes a certificate that signs itself.
+// newCertificate returns a self-signed certificate.
 func newCertificate() (tls.Certificate, error) {
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	if err != nil {
@@ -160,7 +157,6 @@ func newCertificate() (tls.Certificate, error) {
 	return tls.Certificate{Certificate: [][]byte{der}, PrivateKey: key}, err
 }
 
-// clientTLS trusts that certificate alone.
 func clientTLS(cert []byte) (*tls.Config, error) {
 	c, err := x509.ParseCertificate(cert)
 	if err != nil {
@@ -171,7 +167,7 @@ func clientTLS(cert []byte) (*tls.Config, error) {
 	return &tls.Config{RootCAs: pool}, nil
 }
 
-// lineCounter is a log of which only the number of lines of each kind is kept.
+// A lineCounter is a slog.Handler that only counts how often each message is logged.
 type lineCounter struct {
 	mu    sync.Mutex
 	lines map[string]int
@@ -201,21 +197,20 @@ func (c *lineCounter) snapshot() map[string]int {
 // probeSize is the length of an asker's requests.
 const probeSize = 64
 
-// latencies is what an asker has seen.
 type latencies struct {
 	Requests, Failed int
 	P50, P99, Max    time.Duration
-	Error            string // of the last that failed
+	Error            string // the most recent failure
 }
 
 func (l latencies) String() string {
 	return fmt.Sprintf("%d requests, p50 %v, p99 %v, max %v", l.Requests, l.P50, l.P99, l.Max)
 }
 
-// Commands to an asker, which answers each with what it saw since the last.
+// cmdLatencies makes an asker report its latencies since the previous command.
 const cmdLatencies = "tell"
 
-// runAsker asks a target about a hundred times a second, and tells how long it took.
+// runAsker sends a target about 100 requests per second and reports their latencies.
 func runAsker(of hello) error {
 	var cfg sp.Config
 	if of.Cert != nil {
@@ -251,11 +246,11 @@ func runAsker(of hello) error {
 	return nil
 }
 
-// prober is of somebody who asks about a hundred times a second.
+// A prober sends about 100 requests per second and records the results.
 type prober struct {
 	mu   sync.Mutex
 	took []time.Duration
-	seen latencies // Failed and Error count
+	seen latencies // only Failed and Error are used
 
 	stop atomic.Bool
 	wg   sync.WaitGroup
@@ -276,13 +271,13 @@ func newProber(ask func(context.Context) error) *prober {
 				d.seen.Error = err.Error()
 			}
 			d.mu.Unlock()
-			time.Sleep(10 * time.Millisecond) // it is its pace
+			time.Sleep(10 * time.Millisecond) // paces the requests
 		}
 	})
 	return d
 }
 
-// drain returns what it has seen since it was last asked.
+// drain returns the latencies since the previous call.
 func (d *prober) drain() latencies {
 	d.mu.Lock()
 	defer d.mu.Unlock()

@@ -12,8 +12,7 @@ import (
 	"github.com/parley-mesh/parley/sp"
 )
 
-// A handshake over TLS has two halves. A peer that stops or drips in either holds one slot,
-// until the handshake times out.
+// A peer that stalls in either the TLS or the SP handshake holds one slot until the handshake times out.
 func TestMuteConnectionsTLS(t *testing.T) {
 	testwait.LongOnly(t)
 	t.Parallel()
@@ -23,7 +22,7 @@ func TestMuteConnectionsTLS(t *testing.T) {
 	)
 	for _, tt := range []struct {
 		name string
-		does func(*rawConn, *target) // until the target ends the connection
+		does func(*rawConn, *target) // runs until the target closes the connection
 	}{
 		{"nothing", func(*rawConn, *target) {}},
 		{"half a ClientHello", func(c *rawConn, _ *target) { _, _ = c.Write(clientHello(t)[:150]) }},
@@ -38,7 +37,7 @@ func TestMuteConnectionsTLS(t *testing.T) {
 				if _, err := c.Write([]byte{b}); err != nil {
 					return
 				}
-				time.Sleep(50 * time.Millisecond) // it is its pace
+				time.Sleep(50 * time.Millisecond) // paces the bytes
 			}
 			t.Error("the target accepted the whole ClientHello, want a disconnect")
 		}},
@@ -87,12 +86,12 @@ func TestMuteConnectionsTLS(t *testing.T) {
 				t.Errorf("got %+v, want no Accepted and Stall equal to HandshakeFailed", st)
 			}
 			to.checkLogRate(r)
-			to.waitForBaseline(base) // though the other ends are still open
+			to.waitForBaseline(base) // although the client ends are still open
 		})
 	}
 }
 
-// What is not TLS, or not the TLS or the SP that is wanted, is refused at once.
+// A TLS listener immediately rejects non-TLS data, old TLS versions and the wrong SP protocol.
 func TestGarbageGreetingsTLS(t *testing.T) {
 	testwait.LongOnly(t)
 	t.Parallel()
@@ -145,7 +144,7 @@ func TestGarbageGreetingsTLS(t *testing.T) {
 	}
 }
 
-// Lengths that lie do so over TLS as well.
+// Oversized lengths and lengths without a body are handled over TLS as over TCP.
 func TestLengthsTLS(t *testing.T) {
 	testwait.LongOnly(t)
 	t.Parallel()
@@ -171,14 +170,14 @@ func TestLengthsTLS(t *testing.T) {
 	}
 	each := (r.Heap - base.Heap) / strangers
 	t.Logf("%d bytes held per connection", each)
-	if each > 2*ahead+96<<10 { // with what TLS costs
+	if each > 2*ahead+96<<10 { // allows for TLS buffers
 		t.Errorf("got %d bytes held per connection, want at most %d", each, 2*ahead+96<<10)
 	}
 	to.waitFor("all connections are closed and counted", func(st sp.Stats) bool { return st.Pipes == 0 && st.Stall == strangers })
 	to.waitForBaseline(base)
 }
 
-// A handshake that does not end is not kept, however much of it there is.
+// The target does not buffer an endless handshake.
 func TestEndlessHandshakeTLS(t *testing.T) {
 	testwait.LongOnly(t)
 	t.Parallel()
@@ -186,7 +185,7 @@ func TestEndlessHandshakeTLS(t *testing.T) {
 	base := to.settle()
 	const strangers = 20
 	record := append([]byte("\x16\x03\x01\x40\x00"), make([]byte, 16<<10)...)
-	copy(record[5:], "\x01\xff\xff\xff") // a ClientHello of 16 MiB begins
+	copy(record[5:], "\x01\xff\xff\xff") // the header of a 16 MiB ClientHello
 	for range strangers {
 		c := connect(t, to, address(0))
 		for i := 0; ; i++ {

@@ -17,7 +17,7 @@ import (
 	"github.com/parley-mesh/parley/unicast"
 )
 
-// An attacker that has neither key nor certificate gets nothing but a place in a counter.
+// Gossip from an attacker with neither the key nor a certificate only increments a counter.
 func TestUnauthenticatedGossipIsRejected(t *testing.T) {
 	t.Parallel()
 	w := newCluster(t)
@@ -62,7 +62,7 @@ func TestUnauthenticatedGossipIsRejected(t *testing.T) {
 	}
 }
 
-// Strangers announce what they like, and send as much as they can. They get no memory.
+// Unauthenticated peers announce huge messages and send as much as they can. The node must not buffer the data.
 func TestUnauthenticatedDataIsNotBuffered(t *testing.T) {
 	testwait.LongOnly(t)
 	t.Parallel()
@@ -104,20 +104,19 @@ func TestUnauthenticatedDataIsNotBuffered(t *testing.T) {
 	}
 }
 
-// Strangers come to both doors of a node, half of them say nothing, and half the beginning of
-// a greeting. They have the slots that there are for strangers, for as long as it takes, and those who belong here
-// notice little.
+// Unauthenticated peers flood both ports of a node. Half send nothing and half send part of a ClientHello. They
+// occupy only the handshake slots, and members are still served.
 func TestHandshakeFloodDoesNotBlockMembers(t *testing.T) {
 	testwait.LongOnly(t)
 	t.Parallel()
-	strangers := uint64(3000) // at each door
+	strangers := uint64(3000) // per port
 	const (
 		gossip   = 256 / 2
-		surplus  = 256 / 2 // connections that may briefly wait to show a preamble
+		surplus  = 256 / 2 // connections that may briefly wait to send a preamble
 		messages = 128 / 2 // the other half is for other addresses
 	)
 	needFiles(t, 2*strangers+500)
-	needAddresses(t) // who belongs here has another one
+	needAddresses(t) // the flood needs a different address from the members
 	from := net.Dialer{Timeout: soon, LocalAddr: &net.TCPAddr{IP: net.ParseIP(address(1))}}
 	w := newCluster(t)
 	victim := w.start("victim", nodeSpec{})
@@ -170,7 +169,7 @@ func TestHandshakeFloodDoesNotBlockMembers(t *testing.T) {
 		return r.Goroutines <= base.Goroutines && r.Heap < base.Heap+1<<20
 	}, func() any { return fmt.Sprint(base.Goroutines, base.Heap, victim.look()) })
 	t.Logf("p99 %v, %v before; at most %+v pending; finished after %v", during.P99, before.P99, most, time.Since(began))
-	if most.gossip > gossip+2 || most.messages > messages+1 || // with the honest one's
+	if most.gossip > gossip+2 || most.messages > messages+1 || // allows for the honest node's handshakes
 		most.goroutines > 2*(gossip+surplus+messages) { // a reader for each slot, and a closer at its deadline
 		t.Errorf("too many concurrent handshakes or goroutines: %+v", most)
 	}

@@ -11,8 +11,8 @@ import (
 	"github.com/parley-mesh/parley/unicast"
 )
 
-// Two nodes whose connections break in every way, all the time, and whose callers have
-// time: every call is answered, and every message handled, once.
+// Connections between two nodes break constantly. With generous timeouts, every call is answered and every message is
+// handled exactly once.
 func TestUnicastIsAnswered(t *testing.T) {
 	t.Parallel()
 	r := newRun(t)
@@ -21,7 +21,7 @@ func TestUnicastIsAnswered(t *testing.T) {
 	})
 	a := newMail(r, w, "a", "b", history.AnyOrder, 8, 0, unicast.Config{})
 	b := newMail(r, w, "b", "a", history.AnyOrder, 8, 0, unicast.Config{InFlight: 4})
-	a.soon, b.soon = [2]int{}, [2]int{} // what fails then is a violation
+	a.soon, b.soon = [2]int{}, [2]int{} // no short deadlines, so every failure is a violation
 	var wg sync.WaitGroup
 	a.work(&wg, "b", r.over)
 	b.work(&wg, "a", r.over)

@@ -10,15 +10,14 @@ import (
 	"github.com/parley-mesh/parley/sp"
 )
 
-// scribble overwrites a body that is the caller's again: whoever still uses it will be
-// found out.
+// scribble overwrites a buffer that the caller owns again, to expose code that still uses it.
 func scribble(body []byte) {
 	for i := range body {
 		body[i] = 0xee
 	}
 }
 
-// parts cuts a message into one to four, of which some may be empty.
+// parts splits a message into one to four parts, some of which may be empty.
 func parts(rnd *rand.Rand, body []byte) (all [][]byte) {
 	for range rnd.IntN(4) {
 		n := rnd.IntN(len(body) + 1)
@@ -28,8 +27,7 @@ func parts(rnd *rand.Rand, body []byte) (all [][]byte) {
 	return append(all, body)
 }
 
-// ask sends a request in one of the ways there are. A reply that room is given for may
-// be put there.
+// ask sends a request with either Request or Do, at random. The reply may be stored in replyBuf.
 func ask(ctx context.Context, rnd *rand.Rand, q *sp.RequestConn, body, replyBuf []byte, deadline time.Time) ([]byte, error) {
 	if deadline.IsZero() && rnd.IntN(2) == 0 {
 		return q.Request(ctx, body)

@@ -19,15 +19,14 @@ import (
 	"github.com/parley-mesh/parley/unicast"
 )
 
-// slowFloor is what a run over a slow network must have seen.
+// slowFloor is the minimum activity of a run over a slow network.
 var slowFloor = floor{splits: 50, delays: 10, stalls: 5, handled: 500}
 
-// drainedInTime reports whether a Shutdown that began then must have lost nothing.
-// Shutdown gives its peers one second, which they can miss on a busy machine.
+// drainedInTime reports whether a Shutdown that started at begun must have lost nothing. Shutdown gives its peers one
+// second, which they can miss on a busy machine.
 func drainedInTime(begun time.Time) bool { return testwait.Timed() || time.Since(begun) < time.Second }
 
-// Over a network that is slow but breaks nothing, a Pusher that is shut down, or
-// drained and closed, loses nothing at all.
+// Over a slow but reliable network, a PushConn that is shut down, or drained and closed, loses nothing.
 func TestSlowNetworkPush(t *testing.T) {
 	t.Parallel()
 	r := newRun(t)
@@ -74,7 +73,7 @@ func TestSlowNetworkPush(t *testing.T) {
 		}
 		_ = p.Close()
 		done := func() bool { tally := r.h.Tally(s); return tally.Handled == tally.Accepted }
-		if shut && !done() { // the Puller ends the connection when it has handled the last
+		if shut && !done() { // the Puller closes the connection only after handling the last message
 			t.Errorf("connection %d: %v after Shutdown, want all accepted messages handled", path, r.h.Tally(s))
 		}
 		testwait.For(t, "all is handled", done)
@@ -87,8 +86,7 @@ func TestSlowNetworkPush(t *testing.T) {
 	r.report()
 }
 
-// Over a slow network, what a Pusher has sent to a Puller that is shut down meanwhile
-// is handled, or the Pusher still has it.
+// When a Puller shuts down over a slow network, each accepted message is either handled or returned by Unsent.
 func TestSlowNetworkPull(t *testing.T) {
 	t.Parallel()
 	r := newRun(t)
@@ -128,7 +126,7 @@ func TestSlowNetworkPull(t *testing.T) {
 						return
 					}
 					s.Returned(m.Seq, history.Accepted)
-					if i%50 == 0 { // a Puller has a second for what is under way
+					if i%50 == 0 { // limits the backlog, which the Puller must drain in one second
 						time.Sleep(time.Millisecond)
 					}
 				}
@@ -164,8 +162,8 @@ func TestSlowNetworkPull(t *testing.T) {
 	r.report()
 }
 
-// Over a slow network every request is answered, and a Replier that is shut down
-// answers all that it has handled.
+// Over a slow network every request is answered, and a Replier that shuts down replies to every request that it has
+// handled.
 func TestSlowNetworkRequest(t *testing.T) {
 	t.Parallel()
 	r := newRun(t)
@@ -187,7 +185,7 @@ func TestSlowNetworkRequest(t *testing.T) {
 				time.Sleep(time.Duration(rnd.Int64N(int64(3 * time.Millisecond))))
 			}
 			n := size(rnd)
-			if rnd.IntN(4) == 0 { // so that some are still on their way out at the end
+			if rnd.IntN(4) == 0 { // so that some replies are still being written at shutdown
 				n = 300 << 10
 			}
 			return m.Reply(r.node.Name(), n).Append(in.Scratch)
@@ -237,7 +235,7 @@ func TestSlowNetworkRequest(t *testing.T) {
 		if err := replier.Shutdown(within(t, waitLimit)); err != nil {
 			t.Errorf("round %d: %v", path, err)
 		}
-		callers.Wait() // their connection has ended
+		callers.Wait() // their connection is closed
 		r.checkStats("the replier", replier.Stats())
 		r.checkStats("the requester", q.Stats())
 		var sum history.Tally
@@ -258,8 +256,8 @@ func TestSlowNetworkRequest(t *testing.T) {
 	r.report()
 }
 
-// Over a slow network a Messenger that is shut down has sent all its pushes, and
-// in their order; every call succeeds, or its handler failed.
+// Over a slow network, Shutdown delivers all of a Messenger's pushes in order, and a call fails only if its handler
+// does.
 func TestSlowNetworkUnicast(t *testing.T) {
 	t.Parallel()
 	r := newRun(t)
@@ -281,7 +279,7 @@ func TestSlowNetworkUnicast(t *testing.T) {
 		t.Error(err)
 	}
 	testwait.For(t, "all pushes of a are handled", func() bool { sum := a.pushTally(); return sum.Handled == sum.Accepted })
-	// b's pushes to a were on their way when a closed.
+	// b may still have had pushes in flight when a closed.
 	if err := b.m.Shutdown(within(t, waitLimit)); err != nil {
 		t.Logf("b: %v", err)
 	}

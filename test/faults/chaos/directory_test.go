@@ -22,8 +22,7 @@ var (
 	errNoService = errors.New("no such service")
 )
 
-// registry is a cluster in one map, in which nobody finds the others but by way of a
-// proxy of their own for each service.
+// A registry is an in-memory cluster that routes each service of each node through a separate proxy.
 type registry struct {
 	reroute func(node, service, hostport string) string // returns the proxy's host:port
 
@@ -36,7 +35,6 @@ func newRegistry(reroute func(node, service, hostport string) string) *registry 
 	return &registry{reroute: reroute, nodes: make(map[string]map[string]codec.Endpoint), changed: make(chan struct{})}
 }
 
-// node adds a node.
 func (w *registry) node(name string) *directory {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -52,7 +50,6 @@ func (w *registry) change(edit func()) {
 	w.changed = make(chan struct{})
 }
 
-// directory is the Directory of one node.
 type directory struct {
 	w        *registry
 	name     string

@@ -14,9 +14,8 @@ import (
 	"github.com/parley-mesh/parley/test/tools/history"
 )
 
-// Handlers that take about as long as it takes a Replier to lose patience with them,
-// and have another goroutine read on. Many requests come at once, so that there is
-// something to read, and connections come and go, so that memory changes hands.
+// Handlers take about as long as a Replier waits before it hands reading to another goroutine. Concurrent requests
+// give that goroutine something to read, and connection churn makes buffers get reused.
 func TestHandlersNearReaderHandoff(t *testing.T) {
 	t.Parallel()
 	r := newRun(t)
@@ -98,8 +97,8 @@ func TestHandlersNearReaderHandoff(t *testing.T) {
 	r.report()
 }
 
-// Contexts and deadlines that end when the reply comes: whoever reads is interrupted again
-// and again, by two at a time, and the connection lasts.
+// Contexts and deadlines expire just as the reply arrives. Both repeatedly interrupt the reading caller, and the
+// connection must survive.
 func TestContextsExpiringAsReplyArrives(t *testing.T) {
 	t.Parallel()
 	r := newRun(t)
@@ -128,7 +127,7 @@ func TestContextsExpiringAsReplyArrives(t *testing.T) {
 			for !r.over() {
 				n := 200
 				if rnd.IntN(20) == 0 {
-					n = 20 << 10 // on its way in several steps
+					n = 20 << 10 // takes several reads and writes
 				}
 				m := s.Next(1, n)
 				ctx, cancel := context.WithTimeout(context.Background(), micros(300))

@@ -15,10 +15,10 @@ import (
 	"github.com/parley-mesh/parley/test/tools/chaos"
 )
 
-// trial is how one connection is treated.
+// A trial describes how one connection is broken.
 type trial struct {
-	size    int  // of its messages, bytes
-	pressed bool // the receiver does not read before the cut, so that all sockets are full
+	size    int  // message size in bytes
+	pressed bool // the receiver stops reading before the cut, so all socket buffers are full
 	reset   bool
 }
 
@@ -33,20 +33,20 @@ func (tr trial) String() string {
 	return s + ", cut"
 }
 
-// cut lets messages flow, and cuts.
+// cut waits until messages flow and then breaks the connection.
 func (tr trial) cut(t *testing.T, proxy *chaos.Proxy) {
 	begin := proxy.Counts().Up
 	testwait.For(t, "messages flow", func() bool { return proxy.Counts().Up > begin+64<<10 })
 	if tr.pressed {
 		proxy.Pause()
 		last, since := proxy.Counts(), time.Now()
-		for time.Since(since) < 30*time.Millisecond { // what came before the pause is through
+		for time.Since(since) < 30*time.Millisecond { // wait until the proxy has stopped forwarding
 			if now := proxy.Counts(); now != last {
 				last, since = now, time.Now()
 			}
 			time.Sleep(time.Millisecond)
 		}
-		time.Sleep(30 * time.Millisecond) // for the senders to fill everything up
+		time.Sleep(30 * time.Millisecond) // lets the senders fill the buffers
 	}
 	if tr.reset {
 		proxy.ResetAll()

@@ -1,6 +1,7 @@
 //go:build integration
 
-// Package chaos_test checks the promises of sp and unicast while the proxy of test/tools/chaos breaks their connections.
+// Package chaos_test checks the guarantees of sp and unicast while the proxy in test/tools/chaos breaks their
+// connections.
 package chaos_test
 
 import (
@@ -19,7 +20,7 @@ func TestMain(m *testing.M) {
 	os.Exit(testwait.Main(m))
 }
 
-// waitLimit bounds what must happen; nothing is asserted about how fast it does.
+// waitLimit is the timeout for events that must happen. It is not a performance requirement.
 const waitLimit = testwait.Limit / 2
 
 var silent = slog.New(slog.DiscardHandler)
@@ -30,8 +31,7 @@ func within(t testing.TB, d time.Duration) context.Context {
 	return ctx
 }
 
-// listen starts a Proxy that is closed with the test, and shows its last faults
-// when the test has failed.
+// listen starts a Proxy that closes when the test finishes and logs its last faults if the test failed.
 func listen(t testing.TB, cfg chaos.Config) *chaos.Proxy {
 	t.Helper()
 	p, err := chaos.Listen(cfg)

@@ -16,10 +16,10 @@ import (
 	"github.com/parley-mesh/parley/test/tools/history"
 )
 
-const greetingSize, lengthSize = 8, 8 // of SP on the wire, bytes
+const greetingSize, lengthSize = 8, 8 // SP wire sizes in bytes
 
-// pushLane is one Pusher after the other, with a Proxy and a Puller of their own, so
-// that one can tell at both ends when a connection is over.
+// A pushLane runs a sequence of PushConns through a dedicated Proxy and Puller, so that the test can tell at both
+// ends when a connection has finished.
 type pushLane struct {
 	*run
 	name    string
@@ -29,7 +29,7 @@ type pushLane struct {
 	cfg     sp.Config
 	size    func(*rand.Rand) int
 	senders []*history.Sender
-	pending []*history.Message // by sender: what the last connection refused, to be sent on the next
+	pending []*history.Message // per sender: a refused message to retry
 
 	keep     kept
 	wire     atomic.Int64 // bytes handled on this connection, with their lengths
@@ -37,8 +37,8 @@ type pushLane struct {
 
 	connections, dialed int
 	lost, lostBytes     int // written and not handled
-	worst               int // bytes of one connection that the proxy did not swallow
-	reported            int // never written
+	worst               int // most bytes lost on one connection, excluding those that the proxy dropped
+	reported            int // messages reported as unsent
 }
 
 func newPushLane(r *run, name string, senders int, plan chaos.Plan, cfg sp.Config) *pushLane {
@@ -62,14 +62,14 @@ func newPushLane(r *run, name string, senders int, plan chaos.Plan, cfg sp.Confi
 	return l
 }
 
-// handle is called for one message at a time: there is one connection.
+// handle is never called concurrently, because there is only one connection.
 func (l *pushLane) handle(rnd *rand.Rand, in sp.Inbound) {
 	m, ok := l.node.Handled(in.Body)
 	l.wire.Add(int64(lengthSize + len(in.Body)))
 	if !ok {
 		return
 	}
-	if rnd.IntN(3000) == 0 { // presses back
+	if rnd.IntN(3000) == 0 { // applies backpressure
 		time.Sleep(time.Duration(rnd.Int64N(int64(3 * time.Millisecond))))
 		if again, err := history.Parse(in.Body); err != nil || again != *m {
 			l.h.Wrong("%s: a body changed while it was handled: %v, %v", l.name, again, err)
@@ -82,7 +82,7 @@ func (l *pushLane) handle(rnd *rand.Rand, in sp.Inbound) {
 	scribble(in.Body)
 }
 
-// loop makes connections and has messages sent over them until the run is over.
+// loop dials connections and sends on them until the run is over.
 func (l *pushLane) loop() {
 	rnd := l.newRand("%s pusher", l.name)
 	var resend [][]byte
@@ -102,7 +102,7 @@ func (l *pushLane) loop() {
 	}
 }
 
-// use sends over p until it ends, or ends it, and returns what was not written.
+// use sends on p until it breaks or is closed at random, and returns the unsent messages.
 func (l *pushLane) use(rnd *rand.Rand, p *sp.PushConn, path uint32, resend [][]byte) [][]byte {
 	var wg sync.WaitGroup
 	finish := make(chan struct{})
@@ -125,7 +125,7 @@ func (l *pushLane) use(rnd *rand.Rand, p *sp.PushConn, path uint32, resend [][]b
 		case <-time.After(time.Duration(rnd.Int64N(int64(60 * time.Millisecond)))):
 		}
 	}
-	if how == 4 { // everybody sends while it closes
+	if how == 4 { // close while the senders are active
 		_ = p.Close()
 	}
 	close(finish)
@@ -141,7 +141,7 @@ func (l *pushLane) use(rnd *rand.Rand, p *sp.PushConn, path uint32, resend [][]b
 	switch how {
 	case 5:
 		_ = p.Drain(ctx)
-	case 6, 7: // 7: while they send
+	case 6, 7: // in case 7 the senders are still active
 		_ = p.Shutdown(ctx)
 	}
 	if ctx.Err() != nil {
@@ -166,20 +166,19 @@ func (l *pushLane) use(rnd *rand.Rand, p *sp.PushConn, path uint32, resend [][]b
 	return bodies
 }
 
-// resend sends what the last connection accepted and never wrote; false when this
-// one ends over it.
+// resend sends the previous connection's unsent messages. It returns false if p fails first.
 func (l *pushLane) resend(p *sp.PushConn, path uint32, bodies [][]byte) bool {
 	for _, b := range bodies {
 		m, err := history.Parse(b)
 		if err != nil {
-			continue // was told
+			continue // already reported
 		}
 		s := l.h.Of(&m)
 		s.Resend(m.Seq, path)
 		if err := p.Send(context.Background(), b); err != nil {
 			l.checkRefusal(err)
 			s.Returned(m.Seq, history.Refused)
-			return false // what follows is lost: with it there would be a gap
+			return false // drop the rest, because sending it would leave a gap
 		}
 		l.accepted.Add(1)
 		s.Returned(m.Seq, history.Accepted)
@@ -187,7 +186,7 @@ func (l *pushLane) resend(p *sp.PushConn, path uint32, bodies [][]byte) bool {
 	return true
 }
 
-// send sends until p has ended or finish is closed.
+// send sends until p is done or finish is closed.
 func (l *pushLane) send(rnd *rand.Rand, p *sp.PushConn, path uint32, i int, finish <-chan struct{}) {
 	s := l.senders[i]
 	var buf []byte
@@ -212,7 +211,7 @@ func (l *pushLane) send(rnd *rand.Rand, p *sp.PushConn, path uint32, i int, fini
 		}
 		l.checkRefusal(err)
 		s.Returned(m.Seq, history.Refused)
-		if !gaveUp { // so the connection ends, or is shut down
+		if !gaveUp { // the connection is closing or shutting down
 			began := time.Now()
 			select {
 			case <-p.Done():
@@ -232,8 +231,8 @@ func (l *pushLane) send(rnd *rand.Rand, p *sp.PushConn, path uint32, i int, fini
 	}
 }
 
-// settle waits until the connection is over at both ends, and holds against each
-// other what was written, what came through the proxy and what was handled.
+// settle waits until both ends have finished with the connection, then compares what was written, forwarded and
+// handled.
 func (l *pushLane) settle() {
 	var rec chaos.Record
 	select {
@@ -265,8 +264,8 @@ func (l *pushLane) settle() {
 	if most := held(); most > 0 && lostBytes+lengthSize*lost > most+swallowed {
 		l.h.Wrong("%s: lost %d messages (%d bytes), more than sockets hold (%d) and the proxy swallowed (%d)", where, lost, lostBytes, most, swallowed)
 	}
-	// Of what came to the puller, all is handled but the message that was cut.
-	// After a reset, before the greetings are over, and in secret, one cannot know what came.
+	// The puller must handle everything that it received except a truncated last message. The amount received is
+	// unknown after a reset, before the greetings complete, and with TLS.
 	if l.cfg.TLS == nil && rec.Ended != chaos.Reset && rec.Ended != chaos.Broken && rec.Down.Read >= greetingSize {
 		if rest := rec.Up.Written - greetingSize - l.wire.Load(); rest >= 1<<19 || rest < 0 && rec.Up.Written >= greetingSize {
 			l.h.Wrong("%s: %d bytes came, and of messages that were handled only %d", where, rec.Up.Written-greetingSize, l.wire.Load())
@@ -277,18 +276,19 @@ func (l *pushLane) settle() {
 	l.worst = max(l.worst, lostBytes-swallowed)
 }
 
-// brisk is rough, and holds little up, so that much is under way.
+// brisk is chaos.Rough with fewer delays, so that more data is in flight.
 func brisk() chaos.Plan {
 	p := chaos.Rough()
 	p.Split, p.Delay, p.Stall, p.MaxBytes = 0.02, 0.001, 0.001, 64<<20
 	return p
 }
 
-// Push and pull over connections that break in every way, all the time: nothing is
-// invented, altered or doubled, the order of each sender is kept, also over
-// reconnects, what is missing is the end of what a connection took, and no more than
-// the sockets held; what is reported as never written, is not handled; and when
-// nobody cuts, nothing is missing.
+// Over connections that break constantly:
+//   - No message is invented, altered or duplicated.
+//   - Each sender's order is kept, even across reconnects.
+//   - A connection loses only its last messages, and no more than the sockets held.
+//   - A message reported as unsent is not handled.
+//   - An unbroken connection loses nothing.
 func TestPush(t *testing.T) {
 	t.Parallel()
 	r := newRun(t)

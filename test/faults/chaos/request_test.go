@@ -16,8 +16,8 @@ import (
 	"github.com/parley-mesh/parley/test/tools/history"
 )
 
-// requestLane is one Requester after the other, with a Proxy and a Replier of their
-// own, so that one can tell at both ends when a connection is over.
+// A requestLane runs a sequence of RequestConns through a dedicated Proxy and Replier, so that the test can tell at
+// both ends when a connection has finished.
 type requestLane struct {
 	*run
 	name    string
@@ -26,7 +26,7 @@ type requestLane struct {
 	records chan chaos.Record
 	cfg     sp.Config
 	callers []*history.Sender
-	pending []*history.Message // by caller: what was not sent, to be sent on the next connection
+	pending []*history.Message // per caller: an unsent request to retry
 
 	connections, dialed int
 }
@@ -49,7 +49,7 @@ func newRequestLane(r *run, name string, callers int, plan chaos.Plan, cfg sp.Co
 	return l
 }
 
-// handle echoes. What it does besides follows from the message.
+// handle replies to a request. The message seeds the random delay and the choice of buffer.
 func (l *requestLane) handle(ctx context.Context, in sp.Inbound) []byte {
 	m, ok := l.node.Handled(in.Body)
 	if !ok {
@@ -57,12 +57,12 @@ func (l *requestLane) handle(ctx context.Context, in sp.Inbound) []byte {
 	}
 	rnd := rand.New(rand.NewPCG(l.seed, m.Seq<<8^m.Sender))
 	switch rnd.IntN(100) {
-	case 0: // for long, or as long as anyone waits
+	case 0: // a long delay, unless cancelled
 		select {
 		case <-ctx.Done():
 		case <-time.After(time.Duration(rnd.Int64N(int64(40 * time.Millisecond)))):
 		}
-	case 1, 2, 3, 4: // for a while
+	case 1, 2, 3, 4: // a short delay
 		time.Sleep(time.Duration(rnd.Int64N(int64(4 * time.Millisecond))))
 	}
 	if again, err := history.Parse(in.Body); err != nil || again != *m {
@@ -76,7 +76,7 @@ func (l *requestLane) handle(ctx context.Context, in sp.Inbound) []byte {
 	case 0: // in the request's memory
 		reply.Size = min(reply.Size, len(in.Body))
 		return reply.Append(in.Body[:0:len(in.Body)])
-	case 1: // in what is ours for good
+	case 1: // in a buffer that the handler owns
 		body := in.Take()
 		return reply.Append(body[:0])
 	case 2:
@@ -85,7 +85,7 @@ func (l *requestLane) handle(ctx context.Context, in sp.Inbound) []byte {
 	return reply.Append(in.Scratch)
 }
 
-// loop makes connections and has requests sent over them until the run is over.
+// loop dials connections and sends requests on them until the run is over.
 func (l *requestLane) loop() {
 	rnd := l.newRand("%s requester", l.name)
 	for path := uint32(1); !l.over(); path++ {
@@ -101,7 +101,7 @@ func (l *requestLane) loop() {
 	}
 }
 
-// use sends requests over q until it ends, or ends it.
+// use sends requests on q until it breaks or is closed at random.
 func (l *requestLane) use(rnd *rand.Rand, q *sp.RequestConn, path uint32) {
 	var wg sync.WaitGroup
 	finish := make(chan struct{})
@@ -121,12 +121,12 @@ func (l *requestLane) use(rnd *rand.Rand, q *sp.RequestConn, path uint32) {
 	}
 	switch {
 	case isClosed(q.Done()):
-	case how < 2: // everybody waits for replies
+	case how < 2: // close while the callers wait for replies
 		_ = q.Close()
-	case how < 4: // nobody does
+	case how < 4: // stop the callers first
 		close(finish)
 		waited := make(chan struct{})
-		go func() { // ends with the callers, whom the connection's end frees
+		go func() { // exits with the callers, which Close unblocks
 			wg.Wait()
 			close(waited)
 		}()
@@ -149,7 +149,7 @@ func (l *requestLane) use(rnd *rand.Rand, q *sp.RequestConn, path uint32) {
 	}
 }
 
-// call sends one request after the other until q has ended or finish is closed.
+// call sends requests sequentially until q is done or finish is closed.
 func (l *requestLane) call(rnd *rand.Rand, q *sp.RequestConn, path uint32, i int, finish <-chan struct{}) {
 	s := l.callers[i]
 	var buf, replyBuf []byte
@@ -198,8 +198,7 @@ func (l *requestLane) call(rnd *rand.Rand, q *sp.RequestConn, path uint32, i int
 	}
 }
 
-// settle waits until the connection is over at both ends: whatever may be handled,
-// has been.
+// settle waits until both ends have finished with the connection, after which no more requests can be handled.
 func (l *requestLane) settle() {
 	select {
 	case rec := <-l.records:
@@ -221,10 +220,10 @@ func (l *requestLane) settle() {
 	}
 }
 
-// Requests and replies over connections that break in every way, all the time: each
-// request is handled once at most, a reply belongs to its request, what was not sent
-// is not handled, also not later, and is safe to send again; every call returns soon
-// after its context or its connection has ended.
+// Over connections that break constantly:
+//   - Each request is handled at most once, and each reply matches its request.
+//   - A request reported as not sent is never handled, so it is safe to retry.
+//   - Every call returns soon after its context is done or its connection closes.
 func TestRequest(t *testing.T) {
 	t.Parallel()
 	r := newRun(t)

@@ -26,25 +26,24 @@ import (
 	"github.com/parley-mesh/parley/test/tools/history"
 )
 
-// short is the default minimum duration of a run. A run goes on until its floor is reached.
+// short is the default minimum duration of a run. A run continues until its floor is reached.
 const short = 200 * time.Millisecond
 
-// socketBuffer is the Proxy's, each way, on each of its sockets. The system takes
-// twice as much.
+// socketBuffer is the size of each of the Proxy's send and receive buffers. The kernel doubles it.
 const socketBuffer = 256 << 10
 
-// run is what the lanes of a test have in common: an end, which comes when the
-// time is over and enough has happened.
+// A run is the state that a test's lanes share. It finishes when the minimum duration has passed and its floor is
+// reached.
 type run struct {
 	t       *testing.T
 	seed    uint64
 	h       *history.History
-	node    *history.Node // that receives, where there is but one
+	node    *history.Node // the receiver, in tests that have only one
 	began   time.Time
 	enough  atomic.Bool
 	aborted atomic.Bool
-	orderly atomic.Int64 // connections that nobody cut, with something to check
-	late    chaos.Times  // how much later than their contexts, or their connection, calls returned
+	orderly atomic.Int64 // connections that closed without a fault
+	late    chaos.Times  // how long calls took to return after their context or connection finished
 
 	mu      sync.Mutex
 	proxies []*chaos.Proxy
@@ -56,8 +55,7 @@ func newRun(t *testing.T) *run {
 	return r
 }
 
-// sender is a new one, that sends to the receiver. One-way messages are to come in
-// order, and of those of a connection the beginning.
+// sender returns a new Sender for r.node. Pushes must arrive in order, and a connection may lose only its last ones.
 func (r *run) sender(kind history.Kind, name string, args ...any) *history.Sender {
 	cfg := history.SenderConfig{Name: fmt.Sprintf(name, args...), From: "sender", To: r.node.Name(), Kind: kind}
 	if kind == history.Push {
@@ -85,11 +83,11 @@ func (r *run) counts() (sum chaos.Counts) {
 	return sum
 }
 
-// floor is what must have happened for a run to prove anything.
+// A floor is the minimum activity that makes a run meaningful.
 type floor struct {
-	cuts, resets, halfCloses, blackHoles int64 // of each
+	cuts, resets, halfCloses, blackHoles int64
 	splits, delays, stalls               int64
-	orderly                              int64       // connections that nobody cut
+	orderly                              int64       // connections that closed without a fault
 	handled                              int         // messages
 	also                                 func() bool // anything else; may be nil
 }
@@ -101,8 +99,7 @@ func (r *run) reached(f floor) bool {
 		(f.also == nil || f.also())
 }
 
-// watch ends the run when its time is over and the floor is reached, or when
-// something is wrong already.
+// watch stops the run once the minimum duration has passed and f is reached, or on the first violation.
 func (r *run) watch(f floor) {
 	end := r.began.Add(testwait.Duration(short))
 	for !r.over() {
@@ -124,13 +121,13 @@ func (r *run) watch(f floor) {
 
 func (r *run) over() bool { return r.enough.Load() || r.aborted.Load() }
 
-// abort says what went on without end.
+// abort records a violation and stops the run.
 func (r *run) abort(format string, args ...any) {
 	r.h.Wrong(format, args...)
 	r.aborted.Store(true)
 }
 
-// eventually is testwait.For for goroutines that are not the test's.
+// eventually is like testwait.For but may be called from any goroutine.
 func (r *run) eventually(what string, ok func() bool) bool {
 	for end := time.Now().Add(waitLimit); !ok(); time.Sleep(200 * time.Microsecond) {
 		if time.Now().After(end) {
@@ -141,8 +138,7 @@ func (r *run) eventually(what string, ok func() bool) bool {
 	return true
 }
 
-// wait waits for a group of calls that have no reason to go on. When they do, it
-// says where they are and ends the run without them.
+// wait waits for calls that should return promptly. On timeout it logs all stacks and aborts the run.
 func (r *run) wait(what string, wg *sync.WaitGroup) bool {
 	done := make(chan struct{})
 	go func() {
@@ -160,7 +156,7 @@ func (r *run) wait(what string, wg *sync.WaitGroup) bool {
 	return false
 }
 
-// anyPort is an address to listen at, as cfg wants it.
+// anyPort returns a listen URL with the scheme that cfg requires.
 func anyPort(cfg sp.Config) string {
 	if cfg.TLS != nil {
 		return "tls+tcp://127.0.0.1:0"
@@ -168,12 +164,11 @@ func anyPort(cfg sp.Config) string {
 	return "tcp://127.0.0.1:0"
 }
 
-// target is the address of url for a Proxy, and by what URL to reach what listens
-// there through the Proxy at addr.
+// target returns the host:port of url.
 func target(url string) string         { return url[strings.Index(url, "://")+len("://"):] }
 func viaProxy(addr, url string) string { return strings.TrimSuffix(url, target(url)) + addr }
 
-// selfSignedTLS is a TLS configuration for both sides.
+// selfSignedTLS returns a TLS configuration for both client and server.
 func selfSignedTLS(t testing.TB) *tls.Config {
 	t.Helper()
 	public, key, err := ed25519.GenerateKey(nil)
@@ -196,7 +191,7 @@ func selfSignedTLS(t testing.TB) *tls.Config {
 	return &tls.Config{Certificates: []tls.Certificate{{Certificate: [][]byte{der}, PrivateKey: key}}, RootCAs: roots}
 }
 
-// kept is one message that was given for good, to see whether it stays as it is.
+// kept holds a body that a handler has taken ownership of, to check that it is never overwritten.
 type kept struct {
 	r    *run
 	mu   sync.Mutex
@@ -204,7 +199,7 @@ type kept struct {
 	m    history.Message
 }
 
-// swap checks the body that it kept, and keeps another.
+// swap checks the previous body and replaces it.
 func (k *kept) swap(body []byte, m history.Message) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
@@ -216,10 +211,10 @@ func (k *kept) swap(body []byte, m history.Message) {
 	k.body, k.m = body, m
 }
 
-// maxLate bounds how late a call may return on a machine that is busy with other things.
+// maxLate bounds how late a call may return on a busy machine.
 const maxLate = waitLimit
 
-// report checks what a run has found, and says how it went.
+// report verifies the history and logs the run's statistics.
 func (r *run) report() {
 	r.t.Helper()
 	r.h.Verify(r.t, history.Floor{})
@@ -233,12 +228,12 @@ func (r *run) report() {
 	}
 }
 
-// newRand is the source of one purpose of this run.
+// newRand returns a random source derived from the run's seed and a purpose.
 func (r *run) newRand(purpose string, args ...any) *rand.Rand {
 	return rand.New(rand.NewPCG(chaos.Derive(r.seed, fmt.Sprintf(purpose, args...)), 1))
 }
 
-// size is the size of a message: most are small, few have hundreds of kilobytes.
+// size returns a random message size. Most are small, and a few are hundreds of kilobytes.
 func size(rnd *rand.Rand) int {
 	top := 12.0
 	switch rnd.IntN(100) {
@@ -250,16 +245,16 @@ func size(rnd *rand.Rand) int {
 	return int(math.Exp2(5 + rnd.Float64()*(top-5)))
 }
 
-// limit is a context that ends soon, once in soon times (never if that is 0), and
-// otherwise not while anyone waits. done must be called when the call has returned; it
-// returns when the context had ended, and zero if it had not.
+// limit returns a context that expires within milliseconds with probability 1/soon (never if soon is 0), and
+// otherwise has a long timeout. Call done after the call returns; it returns the time at which the context expired,
+// or zero.
 func (r *run) limit(rnd *rand.Rand, soon int) (ctx context.Context, done func() time.Time) {
 	if soon == 0 || rnd.IntN(soon) != 0 {
 		ctx, cancel := context.WithTimeout(context.Background(), 2*waitLimit)
 		return ctx, func() time.Time { cancel(); return time.Time{} }
 	}
 	d := time.Duration(rnd.Int64N(int64(8 * time.Millisecond)))
-	var at atomic.Pointer[time.Time] // when it ended
+	var at atomic.Pointer[time.Time] // when ctx expired
 	var cancel context.CancelFunc
 	if rnd.IntN(2) == 0 {
 		ctx, cancel = context.WithTimeout(context.Background(), d)
@@ -283,7 +278,7 @@ func (r *run) limit(rnd *rand.Rand, soon int) (ctx context.Context, done func() 
 	}
 }
 
-// checkRefusal checks an error that says that nothing was sent.
+// checkRefusal checks that err matches ErrNotSent but not ErrConnectionLost.
 func (r *run) checkRefusal(err error) {
 	switch {
 	case !errors.Is(err, sp.ErrNotSent):
@@ -293,15 +288,14 @@ func (r *run) checkRefusal(err error) {
 	}
 }
 
-// checkStats checks the counters of an endpoint: whatever happens to connections, all that
-// comes over them is the beginning of what an honest peer said.
+// checkStats checks that an endpoint saw no protocol errors. A fault may truncate a connection's data but never
+// corrupts it.
 func (r *run) checkStats(what string, st sp.Stats) {
 	if st.TooLarge != 0 || st.Malformed != 0 || st.Stall != 0 {
 		r.h.Wrong("%s: received what nobody has sent: %+v", what, st)
 	}
 }
 
-// isClosed reports whether a channel is closed.
 func isClosed(ch <-chan struct{}) bool {
 	select {
 	case <-ch:
@@ -311,13 +305,13 @@ func isClosed(ch <-chan struct{}) bool {
 	}
 }
 
-// held is how many bytes of ours the sockets between a sender and a Proxy's target can
-// hold, the Proxy included; 0 where the system does not let us bound that.
+// held returns how many bytes the sockets and the Proxy between a sender and its target can buffer, or 0 if this
+// system gives no bound.
 func held() int {
 	if runtime.GOOS != "linux" {
 		return 0
 	}
-	const unsent = 512 << 10 // what a sender's socket takes beyond what the Proxy's has room for; see package sp
-	const packet = 64 << 10  // by which the system may exceed each
+	const unsent = 512 << 10 // the limit on unsent data in the sender's socket; see package sp
+	const packet = 64 << 10  // the kernel may exceed each buffer by this much
 	return unsent + 2*2*socketBuffer + chaos.PieceSize + 5*packet
 }

@@ -21,8 +21,8 @@ import (
 	"github.com/parley-mesh/parley/unicast"
 )
 
-// streamPair is two nodes that take streams to topic, and reach each other through
-// proxies. handle is told which of them it is at.
+// streamPair starts two nodes that accept streams on topic and reach each other through proxies. handle receives the
+// node on which it runs.
 func streamPair(r *run, topic string, handle func(context.Context, *history.Node, *unicast.Stream) error, cfg unicast.Config) (a, b *unicast.Messenger) {
 	w := newRegistry(func(node, service, hostport string) string {
 		return r.listen(node+" "+service, chaos.Config{Target: hostport, Plan: chaos.Rough(), Buffer: socketBuffer}).Addr()
@@ -46,14 +46,13 @@ func streamPair(r *run, topic string, handle func(context.Context, *history.Node
 	return listen("a"), listen("b")
 }
 
-// Over connections that break in every way, all the time, streams lose nothing, double
-// nothing and reorder nothing, both ways; and none of them fails, since the other side
-// is there.
+// Over connections that break constantly, streams never lose, duplicate or reorder messages in either direction, and
+// never fail while both nodes run.
 func TestStreams(t *testing.T) {
 	t.Parallel()
 	r := newRun(t)
-	var took [2]atomic.Int64 // messages, by handlers and openers
-	streams := int64(0)      // that came to their end
+	var took [2]atomic.Int64 // messages received by handlers and by openers
+	streams := int64(0)      // completed streams
 	// echo records what it receives, and answers each message.
 	echo := func(ctx context.Context, node *history.Node, s *unicast.Stream) error {
 		for {
@@ -114,7 +113,7 @@ func TestStreams(t *testing.T) {
 	r.report()
 }
 
-// echoStream opens a stream, sends messages and receives the answer to each in its order.
+// echoStream opens a stream, sends messages and checks that the replies arrive in order.
 func (r *run) echoStream(from *unicast.Messenger, at, to string, path uint32, took *atomic.Int64) error {
 	rnd := r.newRand("stream %d", path)
 	sender := r.h.Sender(history.SenderConfig{
@@ -123,7 +122,7 @@ func (r *run) echoStream(from *unicast.Messenger, at, to string, path uint32, to
 	ctx, cancel := context.WithTimeout(context.Background(), 2*waitLimit)
 	defer cancel()
 	var s *unicast.Stream
-	for { // an opening whose answer is lost is unknown, and is made anew
+	for { // retry if the reply to the open request is lost
 		var err error
 		if s, err = from.Stream(ctx, to, "echo"); err == nil {
 			break
@@ -137,7 +136,7 @@ func (r *run) echoStream(from *unicast.Messenger, at, to string, path uint32, to
 	n := 50 + rnd.IntN(300)
 	sent := make(chan *history.Message, n)
 	result := make(chan error, 1)
-	go func() { // ends with ctx, and is waited for
+	go func() { // exits when ctx is done; awaited below
 		defer close(sent)
 		result <- func() error {
 			for range n {
@@ -181,15 +180,14 @@ func (r *run) echoStream(from *unicast.Messenger, at, to string, path uint32, to
 	if messages, _ := s.Acked(); int(messages) != n {
 		return fmt.Errorf("%d messages of %d are acknowledged", messages, n)
 	}
-	// Not before: a message is acknowledged when it is taken, and the handler that took it
-	// says so to the history a little later.
+	// Record OK only here, because a message is acknowledged slightly before its handler adds it to the history.
 	for seq := range uint64(n) {
 		sender.Returned(seq+1, history.OK)
 	}
 	return nil
 }
 
-// A body of some megabytes arrives whole, whatever breaks meanwhile.
+// A body of several megabytes arrives intact despite broken connections.
 func TestStreamBodies(t *testing.T) {
 	t.Parallel()
 	r := newRun(t)
