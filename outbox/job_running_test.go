@@ -25,7 +25,7 @@ func toBoth(t *testing.T, test func(t *testing.T, f *farm, to string)) {
 	}
 }
 
-func TestNeverMakesADeadLetterAtOnce(t *testing.T) {
+func TestErrNeverDeadLettersImmediately(t *testing.T) {
 	toBoth(t, func(t *testing.T, f *farm, to string) {
 		f.worker("w1", 1, func(_ context.Context, m unicast.Message) error {
 			switch body := string(m.Body); {
@@ -142,7 +142,7 @@ func (f *farm) workerWith(cfg outbox.InboxConfig, w work) *parley.Node {
 	return f.enter(node)
 }
 
-func TestLongFailuresCount(t *testing.T) {
+func TestHandlerTimeoutsCountAsAttempts(t *testing.T) {
 	for _, concurrent := range []bool{false, true} {
 		toBoth(t, func(t *testing.T, f *farm, to string) {
 			f.restartFront(outbox.Config{MaxAttempts: 2})
@@ -164,7 +164,7 @@ func (f *farm) restartFront(box outbox.Config) {
 	f.front = f.Start(cfg).Outbox
 }
 
-func TestWaitForASlotDoesNotCount(t *testing.T) {
+func TestHandleTimeoutExcludesWaitForSlot(t *testing.T) {
 	onFarm(t, func(t *testing.T, f *farm) {
 		cfg := f.config("w1")
 		cfg.Inbox.HandleTimeout = 10 * time.Second
@@ -191,7 +191,7 @@ func TestWaitForASlotDoesNotCount(t *testing.T) {
 	})
 }
 
-func TestTTLEndsTheWaitForASlot(t *testing.T) {
+func TestMessageExpiresWhileWaitingForSlot(t *testing.T) {
 	onFarm(t, func(t *testing.T, f *farm) {
 		f.worker("w1", 1, takes(20*time.Second))
 		f.put("@workers", "job", "begun in time", outbox.Options{TTL: 5 * time.Second})
@@ -235,7 +235,7 @@ func TestRemoveCancelsTheHandler(t *testing.T) {
 	}
 }
 
-func TestAttemptsSpread(t *testing.T) {
+func TestAttemptsAreSpreadOverRetryFor(t *testing.T) {
 	toBoth(t, func(t *testing.T, f *farm, to string) {
 		f.restartFront(outbox.Config{RetryFor: 20 * time.Second, GroupRetryFor: 20 * time.Second, MaxBackoff: 4 * time.Second})
 		f.worker("w1", 1, func(context.Context, unicast.Message) error { return errors.New("no database") })
@@ -249,7 +249,7 @@ func TestAttemptsSpread(t *testing.T) {
 	})
 }
 
-func TestStuckJobsLeaveRoomInTheirTopic(t *testing.T) {
+func TestStuckJobsDoNotBlockTheirTopic(t *testing.T) {
 	for _, stuck := range []error{outbox.ErrNotNow, errors.New("no good")} {
 		onFarm(t, func(t *testing.T, f *farm) {
 			var cfg outbox.Config
@@ -320,7 +320,7 @@ func TestStoppingNodeTakesNoPushesWhileItsJobRuns(t *testing.T) {
 	})
 }
 
-func TestJobThatIsCutOffMovesOnAndUsesNoAttempt(t *testing.T) {
+func TestInterruptedJobIsReassignedWithoutUsingAnAttempt(t *testing.T) {
 	deaf := func(context.Context, unicast.Message) error {
 		time.Sleep(45 * time.Second)
 		return nil
@@ -347,7 +347,7 @@ func TestJobThatIsCutOffMovesOnAndUsesNoAttempt(t *testing.T) {
 	}
 }
 
-func TestNextInstanceReportsAJobThatWasCutOff(t *testing.T) {
+func TestRestartedWorkerReportsInterruptedJob(t *testing.T) {
 	onFarm(t, func(t *testing.T, f *farm) {
 		w1 := f.worker("w1", 1, takes(time.Hour))
 		f.putJobs(1)

@@ -106,7 +106,7 @@ func TestJobGoesThroughItsStates(t *testing.T) {
 	})
 }
 
-func TestResultOutlivesBothNodesBeforeItIsReported(t *testing.T) {
+func TestUnreportedResultSurvivesRestartOfBothNodes(t *testing.T) {
 	toNodeAndGroup(t, func(t *testing.T, f *farm, to string) {
 		f.repeater(2 * time.Second)
 		id := f.put(to, "job", "3 a", withResult)
@@ -150,7 +150,7 @@ func TestResultsOfAllSizes(t *testing.T) {
 	})
 }
 
-func TestLargestJobHasRoomForItsOptions(t *testing.T) {
+func TestLargestJobFitsWithAllOptions(t *testing.T) {
 	toNodeAndGroup(t, func(t *testing.T, f *farm, to string) {
 		f.repeater(0)
 		text := strings.Repeat("x", 1<<20-2)
@@ -159,7 +159,7 @@ func TestLargestJobHasRoomForItsOptions(t *testing.T) {
 }
 
 // The link needs longer for the result than a silent member gets for an answer.
-func TestLargeResultCrossesAThinLinkOnce(t *testing.T) {
+func TestLargeResultIsSentOnceOverLowBandwidthLink(t *testing.T) {
 	toNodeAndGroup(t, func(t *testing.T, f *farm, to string) {
 		f.repeater(2 * time.Second)
 		id := f.put(to, "job", "1048576 a", withResult)
@@ -174,7 +174,7 @@ func TestLargeResultCrossesAThinLinkOnce(t *testing.T) {
 	})
 }
 
-func TestDelayedJobHoldsUpNoOther(t *testing.T) {
+func TestDelayedJobBlocksNoOther(t *testing.T) {
 	toNodeAndGroup(t, func(t *testing.T, f *farm, to string) {
 		f.worker("w1", 1, takes(0))
 		now := time.Now()
@@ -226,7 +226,7 @@ func TestJobHasItsOwnAttempts(t *testing.T) {
 	})
 }
 
-func TestNotNowForATime(t *testing.T) {
+func TestNotNowForDelaysJob(t *testing.T) {
 	const pause = 20 * time.Second
 	toNodeAndGroup(t, func(t *testing.T, f *farm, to string) {
 		f.worker("w1", 1, func(_ context.Context, m unicast.Message) error {
@@ -315,7 +315,7 @@ func TestResultComesThroughARelay(t *testing.T) {
 	})
 }
 
-func TestResultsWaitForRoomOnAFullDisk(t *testing.T) {
+func TestResultsWaitForDiskSpace(t *testing.T) {
 	for _, to := range []string{"w1", "@workers"} {
 		disk := outbox.SmallDisk(t, "32m")
 		synctest.Test(t, func(t *testing.T) {

@@ -16,7 +16,7 @@ import (
 
 // A receiver that takes less than its sender sends, and less than it took before it was started anew,
 // gets all that it takes. No connection is broken for that, and others still get what is larger.
-func TestReceiverTakesLess(t *testing.T) {
+func TestReceiverWithLowerMaxMessage(t *testing.T) {
 	testwait.Heavy(t)
 	t.Parallel()
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)

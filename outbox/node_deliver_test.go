@@ -10,7 +10,7 @@ import (
 	"time"
 )
 
-func TestBatchesFollowTheHandler(t *testing.T) {
+func TestBatchSizeAdaptsToHandlerSpeed(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		const slow, fast, size = 100, 200, 1 << 10
@@ -36,7 +36,7 @@ func TestBatchesFollowTheHandler(t *testing.T) {
 }
 
 // A message that no listener takes is kept, and the messages behind it name it.
-func TestHeldQueueSaysWhy(t *testing.T) {
+func TestBlockedQueueReportsReason(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		var log strings.Builder

@@ -125,7 +125,7 @@ func timeOnLink(link parleytest.Link, bytes int) time.Duration {
 	return time.Duration(float64(8*bytes) / float64(link.Rate) * float64(time.Second))
 }
 
-func TestBacklogFillsAFarLink(t *testing.T) {
+func TestBacklogSaturatesHighLatencyLink(t *testing.T) {
 	testwait.Heavy(t)
 	for _, roundTrip := range []time.Duration{30 * time.Millisecond, 120 * time.Millisecond} {
 		t.Run(roundTrip.String(), func(t *testing.T) {
@@ -141,7 +141,7 @@ func TestBacklogFillsAFarLink(t *testing.T) {
 	}
 }
 
-func TestBacklogCrossesAThinLinkOnce(t *testing.T) {
+func TestBacklogIsSentOnceOverLowBandwidthLink(t *testing.T) {
 	testwait.Heavy(t)
 	for _, c := range []struct{ count, size int }{{40, 60 << 10}, {2, 1 << 20}, {1000, 1 << 10}} {
 		t.Run(fmt.Sprint(c), func(t *testing.T) {
@@ -227,7 +227,7 @@ func TestMessageRemovedBehindAStuckOneIsNotHandled(t *testing.T) {
 }
 
 // Such a handler leaves the worker of a concurrent Inbox.
-func TestHandlerThatIsSlowNowAndThenRepeatsNoBatch(t *testing.T) {
+func TestOccasionallySlowHandlerCausesNoResend(t *testing.T) {
 	onPair(t, func(t *testing.T, p *pair) {
 		p.inbox.Concurrent = true
 		p.work = func(_ context.Context, m outbox.Message) error {
@@ -243,7 +243,7 @@ func TestHandlerThatIsSlowNowAndThenRepeatsNoBatch(t *testing.T) {
 	})
 }
 
-func TestSlowHandlerBehindAThinLinkGetsFewMessagesTwice(t *testing.T) {
+func TestSlowHandlerOnLowBandwidthLinkCausesFewResends(t *testing.T) {
 	testwait.Heavy(t)
 	const count = 16
 	for _, c := range []struct {
@@ -345,7 +345,7 @@ func (w *wrapped) RequestReserved(ctx context.Context, node, topic string, body 
 	return w.Messenger.RequestReserved(ctx, node, topic, body)
 }
 
-func TestOwnSenderGetsAllBatchesAndTimeForThem(t *testing.T) {
+func TestCustomSenderGetsAllBatchesWithEnoughTime(t *testing.T) {
 	testwait.Heavy(t)
 	onPair(t, func(t *testing.T, p *pair) {
 		n := p.Start(parley.Config{Name: "own", Logger: slog.New(slog.DiscardHandler)})

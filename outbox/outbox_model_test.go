@@ -163,13 +163,13 @@ func copyFile(t interface{ Fatal(...any) }, from, to string) {
 	}
 }
 
-// mortal is a node whose process may have ended.
-type mortal struct {
+// crashableNode is a node whose process may have ended.
+type crashableNode struct {
 	fakeNode
 	alive *atomic.Bool
 }
 
-func (s mortal) RequestReserved(ctx context.Context, node, topic string, body []byte) ([]byte, error) {
+func (s crashableNode) RequestReserved(ctx context.Context, node, topic string, body []byte) ([]byte, error) {
 	if !s.alive.Load() {
 		return nil, errLost
 	}
@@ -177,7 +177,7 @@ func (s mortal) RequestReserved(ctx context.Context, node, topic string, body []
 }
 
 // Reserve is of a mortal, too: what it has not answered it never will.
-func (s mortal) Reserve(topic string, fn func(context.Context, string, []byte) ([]byte, error)) error {
+func (s crashableNode) Reserve(topic string, fn func(context.Context, string, []byte) ([]byte, error)) error {
 	if fn == nil {
 		return s.fakeNode.Reserve(topic, nil)
 	}
@@ -195,7 +195,7 @@ func (m *machine) openOut() {
 	m.outAlive.Store(true)
 	node := m.network.node("node1")
 	var err error
-	m.out, err = Open(m.outDir, mortal{node, m.outAlive}, node,
+	m.out, err = Open(m.outDir, crashableNode{node, m.outAlive}, node,
 		Config{MaxMessage: 1 << 10, KeepResults: 1000 * time.Hour, plainProtocol: protocol.LevelJobResults,
 			MaxAttempts: 1000, MaxBackoff: time.Millisecond, Logger: silent, noSync: true})
 	if err != nil {
@@ -208,7 +208,7 @@ func (m *machine) openIn() {
 	m.inAlive = new(atomic.Bool)
 	m.inAlive.Store(true)
 	var err error
-	m.in, err = OpenInbox(m.inDir, mortal{node, m.inAlive}, node, HandlerFunc(func(ctx context.Context, tx *Tx, msg Message) error {
+	m.in, err = OpenInbox(m.inDir, crashableNode{node, m.inAlive}, node, HandlerFunc(func(ctx context.Context, tx *Tx, msg Message) error {
 		result := fmt.Appendf(nil, "%900d", m.runs.Add(1)) // a reply holds few of them
 		tx.SetResult(result)
 		err := errors.Join(journal(ctx, tx, msg), tx.Put("results", msg.Body, result))

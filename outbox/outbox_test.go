@@ -101,7 +101,7 @@ func TestReceiversDoNotWaitForEachOther(t *testing.T) {
 }
 
 // Puts that come during a commit share the next one.
-func TestGroupCommit(t *testing.T) {
+func TestConcurrentPutsShareOneCommit(t *testing.T) {
 	t.Parallel()
 	const puts = 64
 	o := newNetwork().node("node1").open(t, t.TempDir(), Config{})
@@ -196,7 +196,7 @@ func TestPutRefuses(t *testing.T) {
 
 // A message that its handler fails on is tried again, holds up those behind it, and is
 // dead-lettered in the end. Those behind it keep their order.
-func TestPoison(t *testing.T) {
+func TestPoisonMessageBecomesDeadLetter(t *testing.T) {
 	t.Parallel()
 	w := newNetwork()
 	o := w.node("node1").open(t, t.TempDir(), Config{MaxAttempts: 3, MaxBackoff: time.Millisecond})
@@ -378,7 +378,7 @@ func TestExpiry(t *testing.T) {
 
 // What was handled, and whose answer was lost, is delivered, although its time is over when
 // that is found out.
-func TestExpiredInDoubt(t *testing.T) {
+func TestExpiredMessageWithLostReplyIsDelivered(t *testing.T) {
 	t.Parallel()
 	w, dir := newNetwork(), t.TempDir()
 	var cut atomic.Bool
@@ -542,7 +542,7 @@ func TestKeys(t *testing.T) {
 }
 
 // A key stands for a message that is there, or was delivered: never for one that was removed.
-func TestKeysOfWhatWasRemoved(t *testing.T) {
+func TestRemoveReleasesKey(t *testing.T) {
 	t.Parallel()
 	o := newNetwork().node("node1").open(t, t.TempDir(), Config{})
 	first := put(t, o, "node2", "1", Options{Key: "order-1"})
@@ -650,7 +650,7 @@ func TestList(t *testing.T) {
 }
 
 // Dead letters have a bound, and the oldest give way, which is counted.
-func TestDeadLettersGiveWay(t *testing.T) {
+func TestOldestDeadLettersAreEvicted(t *testing.T) {
 	t.Parallel()
 	o := newNetwork().node("node1").open(t, t.TempDir(), Config{MaxDeadBytes: 1000})
 	for range 20 {

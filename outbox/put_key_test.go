@@ -98,7 +98,7 @@ func TestKeyWithoutAFingerprint(t *testing.T) {
 }
 
 // A caller that repeats a Put must not hear that its message is not stored, when it is.
-func TestKeyIsKnownWithoutRoom(t *testing.T) {
+func TestRepeatedPutSucceedsWhenFull(t *testing.T) {
 	body := strings.Repeat("x", 60_000)
 	check := func(t *testing.T, o *Outbox, first ID) {
 		if again, err := o.Put(t.Context(), "node2", "topic", []byte(body), Options{Key: "k"}); again != first || err != nil {

@@ -93,7 +93,7 @@ var deliveryClaims = map[string][4]string{
 		"unicast.TestPushesDroppedAreCounted",
 		"unicast.TestHandlerOutcomes",
 		"unicast.TestOpenerSeesHowHandlerFinished",
-		"outbox.TestPoison",
+		"outbox.TestPoisonMessageBecomesDeadLetter",
 	},
 	"the timeout expires": {
 		"unicast.TestPushesToSlowNodeAreBoundedAndBlockNothingElse",
