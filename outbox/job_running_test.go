@@ -40,10 +40,10 @@ func TestErrNeverDeadLettersImmediately(t *testing.T) {
 		f.put(to, "job", "good", outbox.Options{})
 		f.flush(time.Second)
 		if e := f.show(bad); e.Reason != outbox.Failed || len(f.ran("bad")) != 1 || !strings.Contains(e.Text, "no such order") {
-			t.Errorf("after %d runs: %+v", len(f.ran("bad")), e)
+			t.Errorf("got %d runs and %+v, want 1 run and Failed with the handler's error", len(f.ran("bad")), e)
 		}
 		if s := f.front.Stats(); s.Delivered != 1 {
-			t.Errorf("%+v", s)
+			t.Errorf("stats = %+v, want Delivered 1", s)
 		}
 	})
 }
@@ -65,7 +65,7 @@ func TestNoMessageWaitsBehindARemovedOne(t *testing.T) {
 		remove(ids[0])
 		time.Sleep(10 * time.Second)
 		if e := f.show(ids[2]); e.Behind != ids[1] {
-			t.Errorf("while the receiver answers: %+v", e)
+			t.Errorf("while the receiver responds: got %+v, want Behind %v", e, ids[1])
 		}
 
 		f.Cut("w1") // so that it cannot confirm the gap
@@ -75,7 +75,7 @@ func TestNoMessageWaitsBehindARemovedOne(t *testing.T) {
 			time.Sleep(100 * time.Millisecond)
 			e := f.show(ids[3])
 			if e.Behind == ids[1] {
-				t.Fatalf("while the receiver is silent: %+v", e)
+				t.Fatalf("while the receiver is unreachable, the message waits behind a removed one: %+v", e)
 			}
 			hadReason = hadReason || e.Text != ""
 		}
@@ -100,15 +100,15 @@ func TestLongJobRunsOnceAndIsShown(t *testing.T) {
 			t.Helper()
 			time.Sleep(4 * time.Second)
 			if e := f.show(long); e.Running.Sub(begun).Abs() > time.Second || e.Attempts != 0 || e.Text != "" {
-				t.Errorf("%+v", e)
+				t.Errorf("got %+v, want Running since the start, Attempts 0 and no Text", e)
 			}
 			if r := f.front.Receivers()[0]; r.Running != 1 || r.Problem != "" {
-				t.Errorf("%+v", r)
+				t.Errorf("receiver = %+v, want Running 1 and no Problem", r)
 			}
 		}
 		wantRunning()
 		if to == "w1" && f.show(after).Behind != long {
-			t.Errorf("%+v", f.show(after))
+			t.Errorf("got %+v, want Behind %v", f.show(after), long)
 		}
 		other := f.Start(f.config("other")).Outbox
 		if _, err := other.Put(t.Context(), "w1", "job", []byte("other"), outbox.Options{}); err != nil {
@@ -116,14 +116,14 @@ func TestLongJobRunsOnceAndIsShown(t *testing.T) {
 		}
 		time.Sleep(time.Second)
 		if other.Stats().Delivered != 1 {
-			t.Error("the long job holds up another sender")
+			t.Error("the long job blocks another sender")
 		}
 		f.Stop("front")
 		f.startFront()
 		wantRunning()
 		f.flush(3 * time.Minute)
 		if n, s := f.effectsAt(w1)["long"], f.front.Stats(); n != 1 || len(f.ran("")) != 4 || s.Failures+s.Lost > 0 {
-			t.Errorf("%d effects of %v; %+v", n, f.ran(""), s)
+			t.Errorf("%d effects, runs = %v, stats = %+v, want 1 effect, 4 runs and no failures", n, f.ran(""), s)
 		}
 	})
 }
@@ -150,7 +150,7 @@ func TestHandlerTimeoutsCountAsAttempts(t *testing.T) {
 			id := f.put(to, "job", "", outbox.Options{})
 			f.flush(75 * time.Second)
 			if e := f.show(id); len(f.ran("")) != 2 || !strings.Contains(e.Text, "time limit of 35s (InboxConfig.") {
-				t.Errorf("after %d runs: %+v", len(f.ran("")), e)
+				t.Errorf("got %d runs and %+v, want 2 runs and a Text that names the time limit", len(f.ran("")), e)
 			}
 		})
 	}
@@ -178,15 +178,15 @@ func TestHandleTimeoutExcludesWaitForSlot(t *testing.T) {
 		id := f.put("w1", "job", "9s", outbox.Options{})
 		time.Sleep(10 * time.Second)
 		if e := f.show(id); !e.Running.IsZero() || e.Text != "it is waiting for a free slot" {
-			t.Errorf("%+v", e)
+			t.Errorf("got %+v, want a message that waits for a free slot", e)
 		}
 		time.Sleep(12 * time.Second)
 		if e := f.show(id); time.Since(e.Running).Round(time.Second) != 3*time.Second {
-			t.Errorf("%+v", e)
+			t.Errorf("got %+v, want Running for 3s", e)
 		}
 		f.flush(10 * time.Second)
 		if s := f.front.Stats(); s.Delivered != 2 || s.Failures != 0 {
-			t.Errorf("%+v", s)
+			t.Errorf("stats = %+v, want Delivered 2 and Failures 0", s)
 		}
 	})
 }
@@ -199,11 +199,11 @@ func TestMessageExpiresWhileWaitingForSlot(t *testing.T) {
 		late := f.put("w1", "job", "late", outbox.Options{TTL: 5 * time.Second})
 		time.Sleep(7 * time.Second)
 		if e := f.show(late); e.Reason != outbox.Expired {
-			t.Errorf("%+v", e)
+			t.Errorf("got %+v, want Expired", e)
 		}
 		f.flush(time.Minute)
 		if s := f.front.Stats(); s.Delivered != 1 || s.Failures != 0 || len(f.ran("")) != 1 {
-			t.Errorf("%v, %+v", f.ran(""), s)
+			t.Errorf("runs = %v, stats = %+v, want 1 run, Delivered 1 and Failures 0", f.ran(""), s)
 		}
 	})
 }
@@ -224,11 +224,11 @@ func TestRemoveCancelsTheHandler(t *testing.T) {
 				time.Sleep(after)
 				f.put(to, "job", "next", outbox.Options{})
 				if e, err := f.front.Remove(t.Context(), id); err != nil || !e.Cancelled {
-					t.Fatalf("%+v, %v", e, err)
+					t.Fatalf("Remove = %+v, %v, want Cancelled", e, err)
 				}
 				f.flush(time.Second)
 				if cause, s := <-causes, w1.Inbox.Stats(); cause != outbox.ErrRemoved || s.Handled != 1 || s.Failures != 0 {
-					t.Errorf("%v, %+v", cause, s)
+					t.Errorf("cause = %v, stats = %+v, want ErrRemoved, Handled 1 and Failures 0", cause, s)
 				}
 			})
 		}
@@ -244,7 +244,7 @@ func TestAttemptsAreSpreadOverRetryFor(t *testing.T) {
 		runs := f.ran("")
 		first, all := runs[1].begun.Sub(runs[0].begun), runs[len(runs)-1].begun.Sub(runs[0].begun)
 		if e := f.show(id); e.Reason != outbox.Failed || first > 200*time.Millisecond || all < 20*time.Second {
-			t.Errorf("the first retry came after %v, the last after %v: %+v", first, all, e)
+			t.Errorf("first retry after %v, last after %v, entry = %+v, want at most 200ms, at least 20s and Failed", first, all, e)
 		}
 	})
 }
@@ -268,7 +268,7 @@ func TestStuckJobsDoNotBlockTheirTopic(t *testing.T) {
 			f.putJobs(5)
 			time.Sleep(15 * time.Second)
 			if s := f.front.Stats(); s.Delivered != 5 || len(f.ran("stuck")) > 500 {
-				t.Errorf("%v: after %d attempts: %+v", stuck, len(f.ran("stuck")), s)
+				t.Errorf("%v: %d attempts, stats = %+v, want at most 500 and Delivered 5", stuck, len(f.ran("stuck")), s)
 			}
 			repaired.Store(true)
 			f.flush(15 * time.Second)
@@ -294,10 +294,10 @@ func TestStoppingNodeReportsItsJob(t *testing.T) {
 		time.Sleep(28 * time.Second)
 		begun := time.Now()
 		if err := shutdown(t, w1, time.Minute); err != nil || time.Since(begun) > 29*time.Second {
-			t.Errorf("after %v: %v", time.Since(begun), err)
+			t.Errorf("Shutdown took %v and returned %v, want at most 29s and nil", time.Since(begun), err)
 		}
 		if s := f.front.Stats(); s.Delivered != 1 || len(f.ran("")) != 1 {
-			t.Errorf("%v, %+v", f.ran(""), s)
+			t.Errorf("runs = %v, stats = %+v, want 1 run and Delivered 1", f.ran(""), s)
 		}
 	})
 }
@@ -312,10 +312,10 @@ func TestStoppingNodeTakesNoPushesWhileItsJobRuns(t *testing.T) {
 		go func() { stopped <- shutdown(t, w1, 30*time.Second) }()
 		time.Sleep(10 * time.Second)
 		if err := pusher.Mail.Push(t.Context(), "w1", "job", []byte("too late")); !errors.Is(err, cluster.ErrNoService) {
-			t.Errorf("push: %v", err)
+			t.Errorf("Push = %v, want ErrNoService", err)
 		}
 		if err := <-stopped; err != nil || f.front.Stats().Delivered != 1 {
-			t.Errorf("%v, %+v", err, f.front.Stats())
+			t.Errorf("Shutdown = %v, stats = %+v, want nil and Delivered 1", err, f.front.Stats())
 		}
 	})
 }
@@ -340,7 +340,7 @@ func TestInterruptedJobIsReassignedWithoutUsingAnAttempt(t *testing.T) {
 				}
 				f.flush(time.Second)
 				if e := f.show(once); e.Reason != outbox.Unknown || len(f.ran("w2")) != 1 || f.front.Stats().Delivered != 1 {
-					t.Errorf("%v, %+v", f.ran(""), e)
+					t.Errorf("runs = %v, Once job = %+v, want 1 run at w2 and Unknown", f.ran(""), e)
 				}
 			})
 		}
@@ -361,7 +361,7 @@ func TestRestartedWorkerReportsInterruptedJob(t *testing.T) {
 		f.front = f.Start(cfg).Outbox
 		f.flush(5 * time.Second)
 		if s := f.front.Stats(); s.Delivered != 1 {
-			t.Errorf("%+v", s)
+			t.Errorf("stats = %+v, want Delivered 1", s)
 		}
 	})
 }

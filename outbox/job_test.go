@@ -37,7 +37,7 @@ func (f *farm) wait(id outbox.ID) outbox.Job {
 	defer cancel()
 	j, err := f.front.Wait(ctx, id)
 	if err = cmp.Or(err, ctx.Err()); err != nil {
-		f.t.Fatalf("%v: %+v", err, j.Entry)
+		f.t.Fatalf("Wait: %v; entry = %+v", err, j.Entry)
 	}
 	return j
 }
@@ -61,7 +61,7 @@ func (f *farm) wantResult(id outbox.ID, want string) {
 func (f *farm) retry(id outbox.ID) {
 	f.t.Helper()
 	if now, err := f.front.Retry(f.t.Context(), id); err != nil || now != id {
-		f.t.Fatalf("the retry of %v is %v, %v", id, now, err)
+		f.t.Fatalf("Retry(%v) = %v, %v, want the same ID", id, now, err)
 	}
 }
 
@@ -86,7 +86,7 @@ func TestJobGoesThroughItsStates(t *testing.T) {
 		at := time.Now().Add(time.Second)
 		id := f.put(to, "job", "a", outbox.Options{Result: true, At: at})
 		if j := f.wantState(id, outbox.JobDelayed); j.At.Sub(at).Abs() > time.Millisecond {
-			t.Errorf("it is delayed until %v, want %v", j.At, at)
+			t.Errorf("the job is delayed until %v, want %v", j.At, at)
 		}
 		time.Sleep(2 * time.Second)
 		f.wantState(id, outbox.JobWaiting)
@@ -94,11 +94,11 @@ func TestJobGoesThroughItsStates(t *testing.T) {
 		ctx, cancel := context.WithTimeout(t.Context(), 3*time.Second)
 		defer cancel()
 		if j, err := f.front.Wait(ctx, id); !errors.Is(err, context.DeadlineExceeded) || j.State != outbox.JobRunning {
-			t.Errorf("%+v, %v", j, err)
+			t.Errorf("Wait = %+v, %v, want JobRunning and DeadlineExceeded", j, err)
 		}
 		f.wantResult(id, "w1: a")
 		if _, err := f.front.Remove(t.Context(), id); !errors.Is(err, outbox.ErrNotFound) {
-			t.Errorf("the removal of a job that is done: %v", err)
+			t.Errorf("Remove of a finished job = %v, want ErrNotFound", err)
 		}
 		f.Kill("front")
 		f.startFront()
@@ -118,7 +118,7 @@ func TestUnreportedResultSurvivesRestartOfBothNodes(t *testing.T) {
 		f.repeater(0)
 		f.wantResult(id, "aaa")
 		if runs := f.ran(""); len(runs) != 1 {
-			t.Errorf("the runs are %v", runs)
+			t.Errorf("runs = %v, want 1", runs)
 		}
 	})
 }
@@ -136,16 +136,16 @@ func TestResultsOfAllSizes(t *testing.T) {
 			if size <= 1<<20 {
 				f.wantResult(ids[i], strings.Repeat(fmt.Sprint(i), size))
 			} else if j := f.wait(ids[i]); j.State != outbox.JobDone || j.Result != nil || !strings.Contains(j.Text, "was 1048577 bytes") {
-				t.Errorf("%s: %+v", j.State, j.Entry)
+				t.Errorf("oversized result: state %s, entry %+v, want done without a result", j.State, j.Entry)
 			}
 		}
 		f.flush(time.Minute)
 		if s := f.front.Stats(); len(f.ran("")) != 2*len(sizes) || s.Missed+s.Unanswered != 0 {
-			t.Errorf("%d runs; %+v", len(f.ran("")), s)
+			t.Errorf("%d runs, stats = %+v, want 14 runs, Missed 0 and Unanswered 0", len(f.ran("")), s)
 		}
 		f.wait(f.put(to, "job", "it acknowledges the others", outbox.Options{}))
 		if left := outbox.Outputs(f.Node("w1").Inbox); len(left) > 0 {
-			t.Errorf("the receiver keeps %d results", len(left))
+			t.Errorf("the receiver keeps %d results, want 0", len(left))
 		}
 	})
 }
@@ -169,7 +169,7 @@ func TestLargeResultIsSentOnceOverLowBandwidthLink(t *testing.T) {
 		f.startFront()
 		f.wantResult(id, strings.Repeat("a", 1<<20))
 		if sent := f.Traffic(); sent > 3<<19 {
-			t.Errorf("%d bytes were sent", sent)
+			t.Errorf("%d bytes were sent, want at most 1.5 MiB", sent)
 		}
 	})
 }
@@ -188,7 +188,7 @@ func TestDelayedJobBlocksNoOther(t *testing.T) {
 		for body, delay := range map[string]time.Duration{"now": 0, "soon": time.Second, "late": 25 * time.Second} {
 			runs := f.ran(body)
 			if len(runs) != 1 || runs[0].begun.Sub(now) < delay || runs[0].begun.Sub(now) > delay+100*time.Millisecond {
-				t.Errorf("%q was put at %v, and ran %v", body, now, runs)
+				t.Errorf("%q was put at %v and ran %v, want one run after %v", body, now, runs, delay)
 			}
 		}
 	})
@@ -213,15 +213,15 @@ func TestJobHasItsOwnAttempts(t *testing.T) {
 		id := f.put(to, "job", "a", opts)
 		_, err := parley.Result[int](t.Context(), f.Node("front"), id)
 		if !errors.Is(err, parley.ErrNoJobResult) || !strings.Contains(err.Error(), "a plain bug") {
-			t.Errorf("the result of a failed job: %v", err)
+			t.Errorf("Result of a failed job = %v, want ErrNoJobResult with the handler's error", err)
 		}
 		if j := f.wantState(id, outbox.JobFailed); j.Attempts != 3 {
-			t.Errorf("%+v", j)
+			t.Errorf("got %+v, want Attempts 3", j)
 		}
 		f.retry(id)
 		f.wantResult(id, "w1: a")
 		if !slices.Equal(seen, []int{1, 2, 2, 2, 3, 1, 2}) || f.wait(id).Attempts != 1 || f.put(to, "job", "a", opts) != id {
-			t.Errorf("the attempts were %v; %+v", seen, f.wait(id))
+			t.Errorf("attempts = %v, job = %+v, want [1 2 2 2 3 1 2], Attempts 1 and the same ID for its key", seen, f.wait(id))
 		}
 	})
 }
@@ -238,7 +238,7 @@ func TestNotNowForDelaysJob(t *testing.T) {
 		id, next := f.put(to, "job", "a", outbox.Options{}), f.put(to, "job", "next", outbox.Options{})
 		time.Sleep(time.Second)
 		if j := f.wantState(id, outbox.JobDelayed); !strings.Contains(j.Text, "quota") {
-			t.Errorf("%+v", j)
+			t.Errorf("got %+v, want a Text that mentions the quota", j)
 		}
 		if codec.IsGroup(to) {
 			f.wantState(next, outbox.JobDone)
@@ -249,13 +249,13 @@ func TestNotNowForDelaysJob(t *testing.T) {
 		}
 		f.wait(id)
 		if runs := f.ran("a"); len(runs) != 2 || runs[0].id != runs[1].id || runs[1].begun.Sub(runs[0].begun).Truncate(time.Second) != pause {
-			t.Errorf("the runs are %v", runs)
+			t.Errorf("runs = %v, want 2 with the same ID, 20s apart", runs)
 		}
 
 		// Each of these ends the pause.
 		begun := time.Now()
 		if j := f.wait(f.put(to, "job", "expires", outbox.Options{TTL: time.Second})); j.Reason != outbox.Expired {
-			t.Errorf("%+v", j)
+			t.Errorf("got %+v, want Expired", j)
 		}
 		id = f.put(to, "job", "removed", outbox.Options{})
 		time.Sleep(time.Second)
@@ -268,12 +268,12 @@ func TestNotNowForDelaysJob(t *testing.T) {
 		oldest, _ := f.front.Oldest()
 		report, _ := f.Node("front").Status.Report(t.Context(), status.Query{})
 		if queues := report.Waiting; !oldest.IsZero() || len(queues) > 0 && queues[0].Stuck {
-			t.Errorf("a pause that holds up nothing counts as a fault since %v: %+v", oldest, queues)
+			t.Errorf("a delay that blocks nothing is reported as a fault since %v: %+v", oldest, queues)
 		}
 		f.retry(id)
 		f.wantResult(id, "w1: retried")
 		if took := time.Since(begun); took > pause/2 {
-			t.Errorf("that took %v", took)
+			t.Errorf("expiry, Remove and Retry took %v, want at most 10s", took)
 		}
 	})
 }
@@ -287,11 +287,11 @@ func TestRunningJobIsCancelledByItsID(t *testing.T) {
 		remover.Go(func() {
 			time.Sleep(3 * time.Second)
 			if e, err := f.front.Remove(t.Context(), id); err != nil || !e.Cancelled {
-				t.Errorf("%+v, %v", e, err)
+				t.Errorf("Remove = %+v, %v, want Cancelled", e, err)
 			}
 		})
 		if j := f.wait(id); j.State != outbox.JobCancelled || !j.MaybeHandled {
-			t.Errorf("%+v", j)
+			t.Errorf("got %+v, want JobCancelled with MaybeHandled", j)
 		}
 	})
 }
@@ -330,10 +330,10 @@ func TestResultsWaitForDiskSpace(t *testing.T) {
 			f.repeater(0)
 			time.Sleep(3 * time.Second)
 			if j := f.wantState(first, outbox.JobWaiting); !strings.Contains(j.Text, outbox.ErrDiskFull.Error()) {
-				t.Errorf("%+v", j)
+				t.Errorf("got %+v, want a Text with ErrDiskFull", j)
 			}
 			if j := f.wantState(delayed, outbox.JobDelayed); !strings.Contains(j.Text, outbox.ErrDiskFull.Error()) {
-				t.Errorf("%+v", j)
+				t.Errorf("got %+v, want a Text with ErrDiskFull", j)
 			}
 			if _, err := f.front.Remove(t.Context(), other); err != nil {
 				t.Error(err)
@@ -344,7 +344,7 @@ func TestResultsWaitForDiskSpace(t *testing.T) {
 			f.wantResult(first, strings.Repeat("a", 500_000))
 			f.wantResult(delayed, strings.Repeat("b", 500_000))
 			if runs := len(f.ran("")); runs != 2 {
-				t.Errorf("%d runs", runs)
+				t.Errorf("got %d runs, want 2", runs)
 			}
 		})
 	}
@@ -364,7 +364,7 @@ func TestJobRunsOnceAtAReceiverWithAFullDisk(t *testing.T) {
 				f.wantResult(f.put(to, "job", "900000 "+letter, withResult), strings.Repeat(letter, 900_000))
 			}
 			if runs := len(f.ran("")); runs != 6 {
-				t.Errorf("%d runs", runs)
+				t.Errorf("got %d runs, want 6", runs)
 			}
 		})
 	}

@@ -76,7 +76,7 @@ func TestReceiverWithLowerMaxMessage(t *testing.T) {
 	}
 	flush := func() {
 		if err := out.Flush(ctx); err != nil {
-			t.Fatalf("%v; %+v; %+v", err, out.Receivers(), out.Stats())
+			t.Fatalf("Flush: %v; receivers = %+v; stats = %+v", err, out.Receivers(), out.Stats())
 		}
 	}
 
@@ -84,7 +84,7 @@ func TestReceiverWithLowerMaxMessage(t *testing.T) {
 	put("node2", "large", 1<<20)
 	flush()
 	if got := end(); len(got) != 1 {
-		t.Errorf("handled %q", got)
+		t.Errorf("handled %q, want one message", got)
 	}
 	var want []string
 	var bad outbox.ID
@@ -98,18 +98,18 @@ func TestReceiverWithLowerMaxMessage(t *testing.T) {
 	end = receive("node2", 64<<10)
 	flush()
 	if got := end(); !slices.Equal(got, want) {
-		t.Errorf("handled %q", got)
+		t.Errorf("handled %q, want %q", got, want)
 	}
 	if e, err := out.Show(bad); err != nil || e.Reason != outbox.Failed || e.MaybeHandled || !strings.Contains(e.Text, "exceeds the limit of node2") {
-		t.Errorf("what is too large is shown as %v %q, %v", e.Reason, e.Text, err)
+		t.Errorf("oversized message: got %v %q, %v, want Failed because of node2's limit", e.Reason, e.Text, err)
 	}
 	end = receive("node3", 1<<20)
 	put("node3", "large", 1<<20)
 	flush()
 	if got := end(); len(got) != 1 {
-		t.Errorf("handled %q", got)
+		t.Errorf("handled %q, want one message", got)
 	}
 	if s := out.Stats(); s.Failed != 1 || s.Unanswered != 0 {
-		t.Errorf("%+v", s)
+		t.Errorf("stats = %+v, want Failed 1 and Unanswered 0", s)
 	}
 }

@@ -30,7 +30,7 @@ func TestBatchSizeAdaptsToHandlerSpeed(t *testing.T) {
 		})
 		flush(t, o)
 		if stored := (slow + fast) * size; sent > 3*stored || batches > 10 {
-			t.Errorf("sent %d bytes for %d; %d batches after the handler became fast", sent, stored, batches)
+			t.Errorf("sent %d bytes for %d stored, and %d batches after the handler became fast, want at most 3 times the bytes and 10 batches", sent, stored, batches)
 		}
 	})
 }
@@ -53,7 +53,7 @@ func TestBlockedQueueReportsReason(t *testing.T) {
 		time.Sleep(5 * time.Minute)
 		all, err := o.List("", ID{}, 10)
 		if err != nil || len(all) != 2 || all[0].Text != "not now: no listener" || all[1].Text != "behind node2/1: not now: no listener" {
-			t.Errorf("%+v, %v", all, err)
+			t.Errorf("List = %+v, %v, want two entries that report the missing listener", all, err)
 		}
 		if _, err := o.Remove(t.Context(), typo); err != nil {
 			t.Fatal(err)

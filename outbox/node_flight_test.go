@@ -61,7 +61,7 @@ func (p *pair) handle(ctx context.Context, tx *outbox.Tx, m outbox.Message) erro
 	}
 	last, count := effectOf(tx)
 	if m.Seq <= last {
-		p.t.Errorf("message %d after %d", m.Seq, last)
+		p.t.Errorf("got message %d after %d, want increasing numbers", m.Seq, last)
 	}
 	p.handled.Add(1)
 	return tx.Put("effects", []byte("all"), binary.BigEndian.AppendUint64(binary.BigEndian.AppendUint64(nil, m.Seq), count+1))
@@ -94,7 +94,7 @@ func (p *pair) flush(effects int) {
 	ctx, cancel := context.WithTimeout(p.t.Context(), time.Hour)
 	defer cancel()
 	if err := p.out.Flush(ctx); err != nil {
-		p.t.Fatalf("%v; %+v", err, p.out.Receivers())
+		p.t.Fatalf("Flush: %v; receivers = %+v", err, p.out.Receivers())
 	}
 	_ = p.in.View(func(tx *outbox.Tx) error {
 		if _, count := effectOf(tx); count != uint64(effects) {
@@ -104,7 +104,7 @@ func (p *pair) flush(effects int) {
 	})
 	synctest.Wait()
 	if used := p.mail.Budget().Used(); used != 0 {
-		p.t.Errorf("%d bytes of the budget are still taken", used)
+		p.t.Errorf("%d bytes of the budget are in use, want 0", used)
 	}
 }
 
@@ -195,7 +195,7 @@ func TestFailureAmongStreamedBatchesKeepsTheOrder(t *testing.T) {
 		p.put(1000, 1<<10)
 		p.flush(999)
 		if st := p.out.Stats(); st.Failures != 3 || st.Delivered != 999 || calls[300] != 3 || calls[600] != 1 {
-			t.Errorf("%d and %d calls; %+v", calls[300], calls[600], st)
+			t.Errorf("messages 300 and 600 had %d and %d calls, stats = %+v, want 3, 1, Failures 3 and Delivered 999", calls[300], calls[600], st)
 		}
 	})
 }
@@ -238,7 +238,7 @@ func TestOccasionallySlowHandlerCausesNoResend(t *testing.T) {
 		}
 		_, traffic := p.deliver(parleytest.Link{RoundTrip: 50 * time.Millisecond, Rate: 20e6}, 1000, 2<<10)
 		if duplicates := p.in.Stats().Duplicates; traffic > 1.05 || duplicates > 0 {
-			t.Errorf("%d duplicates", duplicates)
+			t.Errorf("%d duplicates and %.2f times the bytes, want 0 and at most 1.05", duplicates, traffic)
 		}
 	})
 }
@@ -291,7 +291,7 @@ func TestMessagesBeforeALongOneInItsBatchAreAcknowledged(t *testing.T) {
 		p.put(500, 1<<10)
 		time.Sleep(30 * time.Second)
 		if delivered := p.out.Stats().Delivered; delivered != 299 {
-			t.Errorf("%d are delivered", delivered)
+			t.Errorf("Delivered = %d, want 299", delivered)
 		}
 		p.flush(500)
 	})
@@ -363,7 +363,7 @@ func TestCustomSenderGetsAllBatchesWithEnoughTime(t *testing.T) {
 		p.put(2, 1<<20) // each takes over 40 s
 		p.flush(2)
 		if calls, batches := sender.calls.Load(), out.Stats().Batches; calls != int64(batches) || calls > 6 {
-			t.Errorf("%d calls for %d batches", calls, batches)
+			t.Errorf("%d calls for %d batches, want equal numbers of at most 6", calls, batches)
 		}
 	})
 }

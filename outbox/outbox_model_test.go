@@ -120,14 +120,14 @@ func runMachine(t *testing.T, rt *rapid.T) {
 	ctx, cancel := context.WithTimeout(context.Background(), testwait.Limit)
 	defer cancel()
 	if err := m.out.Flush(ctx); err != nil {
-		rt.Fatalf("%v: %+v", err, m.out.Receivers())
+		rt.Fatalf("Flush: %v; receivers = %+v", err, m.out.Receivers())
 	}
 	m.late(rt)
 	m.check()
 	m.checkMissing()
 	m.checkJobs()
 	if s := m.out.Stats(); s.Damaged+s.Vanished+s.Missed+s.Diverged != 0 || m.in.Stats().Missed != 0 {
-		rt.Fatalf("%+v", s)
+		rt.Fatalf("stats = %+v, want Damaged, Vanished, Missed and Diverged 0, and Missed 0 at the inbox", s)
 	}
 }
 
@@ -264,11 +264,11 @@ func (m *machine) check() {
 		case got[next] == body:
 			next++
 		case !strings.HasPrefix(body, "mortal"):
-			m.rt.Fatalf("the effects are %v\nof %v", got, m.want)
+			m.rt.Fatalf("effects = %v\nwant a prefix of %v", got, m.want)
 		}
 	}
 	if next < len(got) {
-		m.rt.Fatalf("the effects are %v\nof %v", got, m.want)
+		m.rt.Fatalf("effects = %v\nwant a prefix of %v", got, m.want)
 	}
 }
 
@@ -290,7 +290,7 @@ func (m *machine) checkMissing() {
 	for _, body := range m.want {
 		reason, dead := reasons[body]
 		if handled := slices.Contains(got, body); !handled && !dead || handled && dead && reason != Unknown {
-			m.rt.Fatalf("%s: handled %v, set aside %v as %v", body, handled, dead, reason)
+			m.rt.Fatalf("%s: handled = %v, dead letter = %v, reason = %v, which is inconsistent", body, handled, dead, reason)
 		}
 	}
 }

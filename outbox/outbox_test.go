@@ -40,13 +40,13 @@ func TestReceiverJoinsLater(t *testing.T) {
 	}
 	o = node1.open(t, dir, Config{})
 	if s := o.Stats(); s.Pending != 10 || s.Receivers != 1 {
-		t.Errorf("after the restart: %+v", s)
+		t.Errorf("stats after the restart = %+v, want Pending 10 and Receivers 1", s)
 	}
 	b := node2.inbox(t, t.TempDir(), journal)
 	flush(t, o)
 	wantEffects(t, b, want...)
 	if s := o.Stats(); s.Delivered != 10 || s.Pending != 0 || s.PendingBytes != 0 {
-		t.Errorf("%+v", s)
+		t.Errorf("stats = %+v, want Delivered 10 and nothing pending", s)
 	}
 	put(t, o, "node2", "another")
 	flush(t, o)
@@ -68,7 +68,7 @@ func TestLostAnswers(t *testing.T) {
 	flush(t, o)
 	wantEffects(t, b, want...)
 	if s := b.Stats(); s.Duplicates == 0 {
-		t.Errorf("nothing came twice: %+v", s)
+		t.Errorf("stats = %+v, want some Duplicates", s)
 	}
 }
 
@@ -91,10 +91,10 @@ func TestReceiversDoNotWaitForEachOther(t *testing.T) {
 			put(t, o, fmt.Sprint("other", i), "y")
 		}
 	}
-	testwait.For(t, "the others have all", func() bool { return o.Stats().Pending == 2 })
+	testwait.For(t, "the other receivers have all their messages", func() bool { return o.Stats().Pending == 2 })
 	for _, b := range boxes {
 		if got := len(effects(t, b)); got != 20 {
-			t.Errorf("%d effects", got)
+			t.Errorf("got %d effects, want 20", got)
 		}
 	}
 	close(stuck)
@@ -134,7 +134,7 @@ func TestConcurrentPutsShareOneCommit(t *testing.T) {
 	finish()
 	writers.Wait()
 	if s := o.Stats(); s.Puts != puts || s.Pending != puts || s.Commits-before != 1 {
-		t.Errorf("%d commits: %+v", s.Commits-before, s)
+		t.Errorf("%d commits, stats = %+v, want 1 commit and 64 Puts pending", s.Commits-before, s)
 	}
 }
 
@@ -151,27 +151,27 @@ func TestPutRefuses(t *testing.T) {
 		opts        Options
 		want        any
 	}{
-		"a bad name":       {ctx, "node 2", "t", "", Options{}, new(*codec.NameError)},
-		"a long body":      {ctx, "node2", "t", "12345678901", Options{}, new(*codec.LimitError)},
-		"a long topic":     {ctx, "node2", strings.Repeat("t", 256), "", Options{}, new(*codec.NameError)},
-		"a long key":       {ctx, "node2", "t", "", Options{Key: strings.Repeat("k", 65)}, new(*codec.LimitError)},
-		"a reserved topic": {ctx, "node2", "$t", "", Options{}, ErrReservedTopic},
-		"an ended context": {over, "node2", "t", "", Options{}, context.Canceled},
+		"a bad name":          {ctx, "node 2", "t", "", Options{}, new(*codec.NameError)},
+		"a long body":         {ctx, "node2", "t", "12345678901", Options{}, new(*codec.LimitError)},
+		"a long topic":        {ctx, "node2", strings.Repeat("t", 256), "", Options{}, new(*codec.NameError)},
+		"a long key":          {ctx, "node2", "t", "", Options{Key: strings.Repeat("k", 65)}, new(*codec.LimitError)},
+		"a reserved topic":    {ctx, "node2", "$t", "", Options{}, ErrReservedTopic},
+		"a cancelled context": {over, "node2", "t", "", Options{}, context.Canceled},
 	} {
 		_, err := o.Put(c.ctx, c.node, c.topic, []byte(c.body), c.opts)
 		if target, is := c.want.(error); is && !errors.Is(err, target) || !is && !errors.As(err, c.want) {
-			t.Errorf("%s: %v", name, err)
+			t.Errorf("%s: got %v, want %v (%T)", name, err, c.want, c.want)
 		}
 	}
 	if s := o.Stats(); s.Puts != 0 || s.PutsFailed != 6 || s.Pending != 0 {
-		t.Errorf("%+v", s)
+		t.Errorf("stats = %+v, want Puts 0, PutsFailed 6 and Pending 0", s)
 	}
 	put(t, o, "node2", "1")
 	put(t, o, "node2", "2")
 	id := put(t, o, "node2", "3")
 	_, err := o.Put(ctx, "node2", "t", []byte("4"), Options{})
 	if full, ok := errors.AsType[*FullError](err); !ok || full.Limit != 300 || full.Used == 0 || full.Size == 0 {
-		t.Fatalf("a full outbox: %v", err)
+		t.Fatalf("Put to a full outbox = %v, want a FullError with Limit 300", err)
 	}
 	if _, err := o.Remove(ctx, id); err != nil {
 		t.Fatal(err)
@@ -181,13 +181,13 @@ func TestPutRefuses(t *testing.T) {
 		t.Fatal(err)
 	}
 	if _, err := o.Put(ctx, "node2", "t", nil, Options{}); !errors.Is(err, ErrClosed) || !errors.Is(err, net.ErrClosed) {
-		t.Errorf("a closed outbox: %v", err)
+		t.Errorf("Put after Close = %v, want ErrClosed", err)
 	}
 	if _, err := o.List("", ID{}, 10); !errors.Is(err, ErrClosed) {
-		t.Errorf("a closed outbox: %v", err)
+		t.Errorf("List after Close = %v, want ErrClosed", err)
 	}
 	if err := o.Flush(ctx); !errors.Is(err, ErrClosed) {
-		t.Errorf("a closed outbox: %v", err)
+		t.Errorf("Flush after Close = %v, want ErrClosed", err)
 	}
 	if err := o.Close(); err != nil {
 		t.Error(err)
@@ -220,27 +220,27 @@ func TestPoisonMessageBecomesDeadLetter(t *testing.T) {
 	flush(t, o)
 	wantEffects(t, b, "1", "2", "3")
 	if n := tries.Load(); n != 3 {
-		t.Errorf("it was tried %d times", n)
+		t.Errorf("got %d attempts, want 3", n)
 	}
 	e, err := o.Show(bad)
 	if err != nil || e.Reason != Failed || string(e.Body) != "bad" || !strings.Contains(e.Text, "this one is bad") || e.MaybeHandled {
-		t.Errorf("it is shown as %+v, %v", e, err)
+		t.Errorf("Show = %+v, %v, want Failed with the handler's error", e, err)
 	}
 	if s := o.Stats(); s.Failed != 1 || s.Dead != 1 || s.Failures != 3 || s.Delivered != 3 {
-		t.Errorf("%+v", s)
+		t.Errorf("outbox stats = %+v, want Failed 1, Dead 1, Failures 3 and Delivered 3", s)
 	}
 	if s := b.Stats(); s.Failures != 3 || s.Skipped != 1 || s.Handled != 3 {
-		t.Errorf("%+v", s)
+		t.Errorf("inbox stats = %+v, want Failures 3, Skipped 1 and Handled 3", s)
 	}
 	cured.Store(true)
 	again, err := o.Retry(t.Context(), bad)
 	if err != nil || again != (ID{"node2", 5}) {
-		t.Fatal(again, err)
+		t.Fatalf("Retry = %v, %v, want node2/5", again, err)
 	}
 	flush(t, o)
 	wantEffects(t, b, "1", "2", "3", "bad")
 	if s := o.Stats(); s.Dead != 0 || s.DeadBytes != 0 {
-		t.Errorf("%+v", s)
+		t.Errorf("stats = %+v, want no dead letters", s)
 	}
 	if _, err := o.Show(bad); !errors.Is(err, ErrNotFound) {
 		t.Error(err)
@@ -263,10 +263,10 @@ func TestPolicy(t *testing.T) {
 	flush(t, o)
 	wantEffects(t, b, "1", "2")
 	if e, err := o.Show(bad); err != nil || e.Reason != Failed || !strings.Contains(e.Text, "policy") {
-		t.Errorf("it is shown as %+v, %v", e, err)
+		t.Errorf("Show = %+v, %v, want Failed because of the policy", e, err)
 	}
 	if s := b.Stats(); s.Forbidden != 2 || s.Failures != 0 {
-		t.Errorf("%+v", s)
+		t.Errorf("stats = %+v, want Forbidden 2 and Failures 0", s)
 	}
 }
 
@@ -301,10 +301,10 @@ func TestLimitIsLowered(t *testing.T) {
 	flush(t, o)
 	wantEffects(t, b, want...)
 	if e, err := o.Show(bad); err != nil || e.Reason != Failed || e.MaybeHandled || !strings.Contains(e.Text, "500 bytes") {
-		t.Errorf("it is shown as %+v, %v", e, err)
+		t.Errorf("Show = %+v, %v, want Failed because of the 500-byte limit", e, err)
 	}
 	if s := o.Stats(); s.Delivered != 31 || s.Failed != 51 {
-		t.Errorf("%+v", s)
+		t.Errorf("stats = %+v, want Delivered 31 and Failed 51", s)
 	}
 }
 
@@ -326,7 +326,7 @@ func TestNotNow(t *testing.T) {
 	put(t, o, "node2", "2")
 	testwait.For(t, "it was asked some times", func() bool { return asked.Load() >= 3 })
 	if r := o.Receivers(); len(r) != 1 || !strings.Contains(r[0].Problem, "nobody listens") || !r[0].Present || r[0].Messages != 2 {
-		t.Errorf("%+v", r)
+		t.Errorf("receivers = %+v, want one that is present, with 2 messages and the handler's error", r)
 	}
 	ready.Store(true)
 	skipBackoff(t, o, id)
@@ -346,7 +346,7 @@ func TestExpiry(t *testing.T) {
 		testwait.For(t, "it expires", func() bool { return o.Stats().Expired == 1 })
 		e, err := o.Show(absent)
 		if err != nil || e.Reason != Expired || e.MaybeHandled || e.TTL != 20*time.Millisecond || string(e.Body) != "absent" {
-			t.Errorf("%+v, %v", e, err)
+			t.Errorf("Show = %+v, %v, want Expired without MaybeHandled", e, err)
 		}
 		var ready atomic.Bool
 		b := w.node("node2").inbox(t, "", func(ctx context.Context, tx *Tx, m Message) error {
@@ -362,7 +362,7 @@ func TestExpiry(t *testing.T) {
 		ready.Store(true)
 		wantEffects(t, b, "stays", "behind")
 		if e, err := o.Show(seen); err != nil || e.Reason != Expired || e.MaybeHandled {
-			t.Errorf("%+v, %v", e, err)
+			t.Errorf("Show = %+v, %v, want Expired without MaybeHandled", e, err)
 		}
 		again, err := o.Retry(t.Context(), seen)
 		if err != nil {
@@ -392,13 +392,13 @@ func TestExpiredMessageWithLostReplyIsDelivered(t *testing.T) {
 	twoHoursLater(t, dir)
 	o = w.node("node1").open(t, dir, Config{})
 	if e, err := o.Show(id); err != nil || e.Left != 0 || e.Reason != 0 || !e.MaybeHandled {
-		t.Errorf("%+v, %v", e, err)
+		t.Errorf("Show = %+v, %v, want a pending message with MaybeHandled and no time left", e, err)
 	}
 	cut.Store(false)
 	flush(t, o)
 	wantEffects(t, b, "1")
 	if s := o.Stats(); s.Delivered != 1 || s.Dead != 0 {
-		t.Errorf("%+v", s)
+		t.Errorf("stats = %+v, want Delivered 1 and Dead 0", s)
 	}
 }
 
@@ -415,7 +415,7 @@ func twoHoursLater(t *testing.T, dir string) {
 // expiredAll waits until nothing is left to expire now.
 func (o *Outbox) expiredAll(t *testing.T) {
 	t.Helper()
-	testwait.For(t, "what is over has expired", func() bool {
+	testwait.For(t, "all due messages have expired", func() bool {
 		o.mu.Lock()
 		defer o.mu.Unlock()
 		return o.expiry == 0 || o.expiry > o.clock.now()
@@ -445,12 +445,12 @@ func TestExpiredUnknown(t *testing.T) {
 			o = w.node("node1").open(t, dir, cfg)
 			var e Entry
 			var err error
-			testwait.For(t, "it is set aside", func() bool {
+			testwait.For(t, "the message becomes a dead letter", func() bool {
 				e, err = o.Show(id)
 				return err != nil || e.Reason != 0 && o.Stats().PendingBytes == 0
 			})
 			if err != nil || e.Reason != Unknown || !e.MaybeHandled || string(e.Body) != "1" {
-				t.Fatalf("%+v, %v; %+v", e, err, o.Stats())
+				t.Fatalf("Show = %+v, %v, want Unknown with MaybeHandled; stats = %+v", e, err, o.Stats())
 			}
 			cut.Store(false)
 			w.node("node2").appear()
@@ -467,7 +467,7 @@ func TestExpiredUnknown(t *testing.T) {
 			flush(t, o)
 			wantEffects(t, b, append(want, "1")...)
 			if s := o.Stats(); s.Dead+s.Diverged+s.Missed+s.Vanished != 0 {
-				t.Errorf("%+v", s)
+				t.Errorf("stats = %+v, want Dead, Diverged, Missed and Vanished 0", s)
 			}
 		}
 	})
@@ -493,7 +493,7 @@ func TestExpiryWaitsForAnAnswer(t *testing.T) {
 		id := put(t, o, "node2", "2", Options{TTL: time.Millisecond})
 		var last instant
 		for range 5 {
-			testwait.For(t, "it is looked at again", func() bool {
+			testwait.For(t, "the expiry check is rescheduled", func() bool {
 				o.mu.Lock()
 				defer o.mu.Unlock()
 				before := last
@@ -502,12 +502,12 @@ func TestExpiryWaitsForAnAnswer(t *testing.T) {
 			})
 		}
 		if e, err := o.Show(id); err != nil || e.Reason != 0 {
-			t.Fatalf("%+v, %v", e, err)
+			t.Fatalf("Show = %+v, %v, want a pending message", e, err)
 		}
 		busy.Store(false)
 		testwait.For(t, "the answer is there", func() bool { return o.Stats().Delivered == 1 && o.Stats().Expired == 1 })
 		if e, err := o.Show(id); err != nil || e.Reason != Expired || e.MaybeHandled {
-			t.Errorf("%+v, %v", e, err)
+			t.Errorf("Show = %+v, %v, want Expired without MaybeHandled", e, err)
 		}
 	})
 }
@@ -518,10 +518,10 @@ func TestKeys(t *testing.T) {
 	o := w.node("node1").open(t, dir, Config{})
 	first := put(t, o, "node2", "1", Options{Key: "order-1"})
 	if again := put(t, o, "node2", "1", Options{Key: "order-1"}); again != first {
-		t.Errorf("again it is %v", again)
+		t.Errorf("repeated Put = %v, want %v", again, first)
 	}
 	if other := put(t, o, "node3", "1", Options{Key: "order-1"}); other == first {
-		t.Error("another node has the same key")
+		t.Error("the key also matched a message for another node")
 	}
 	b := w.node("node2").inbox(t, "", func(ctx context.Context, tx *Tx, m Message) error {
 		if m.Key != "order-1" {
@@ -533,10 +533,10 @@ func TestKeys(t *testing.T) {
 	o.Close()
 	o = w.node("node1").open(t, dir, Config{})
 	if again := put(t, o, "node2", "1", Options{Key: "order-1"}); again != first {
-		t.Errorf("after the delivery it is %v", again)
+		t.Errorf("Put after delivery = %v, want %v", again, first)
 	}
 	if s := o.Stats(); s.Keys != 2 {
-		t.Errorf("%+v", s)
+		t.Errorf("stats = %+v, want Keys 2", s)
 	}
 	wantEffects(t, b, "1")
 }
@@ -551,20 +551,20 @@ func TestRemoveReleasesKey(t *testing.T) {
 	}
 	again := put(t, o, "node2", "1", Options{Key: "order-1"})
 	if _, err := o.Show(again); err != nil {
-		t.Errorf("after the first one was removed Put says that it has stored %v, and: %v", again, err)
+		t.Errorf("Put after Remove returned %v, but Show failed: %v", again, err)
 	}
 
 	dead := put(t, o, "node3", "2", Options{Key: "order-2", TTL: time.Millisecond})
 	testwait.For(t, "it expires", func() bool { return o.Stats().Expired == 1 })
 	if same := put(t, o, "node3", "2", Options{Key: "order-2", TTL: time.Hour}); same != dead {
-		t.Errorf("of a message that was set aside the key is %v, want %v", same, dead)
+		t.Errorf("Put with the key of a dead letter = %v, want %v", same, dead)
 	}
 	tried, err := o.Retry(t.Context(), dead)
 	if err != nil {
 		t.Fatal(err)
 	}
 	if same := put(t, o, "node3", "2", Options{Key: "order-2"}); same != tried {
-		t.Errorf("of a message that is tried again the key is %v, want %v", same, tried)
+		t.Errorf("Put with the key of a retried message = %v, want %v", same, tried)
 	}
 	testwait.For(t, "it expires again", func() bool { return o.Stats().Expired == 2 })
 	if _, err := o.Remove(t.Context(), tried); err != nil {
@@ -572,10 +572,10 @@ func TestRemoveReleasesKey(t *testing.T) {
 	}
 	again = put(t, o, "node3", "2", Options{Key: "order-2"})
 	if _, err := o.Show(again); err != nil {
-		t.Errorf("after the dead letter was removed Put says that it has stored %v, and: %v", again, err)
+		t.Errorf("Put after removing the dead letter returned %v, but Show failed: %v", again, err)
 	}
 	if s := o.Stats(); s.Keys != 2 || s.Pending != 2 {
-		t.Errorf("%+v", s)
+		t.Errorf("stats = %+v, want Keys 2 and Pending 2", s)
 	}
 }
 
@@ -600,10 +600,10 @@ func TestList(t *testing.T) {
 	}
 	want := []string{"a/1", "a/2", "a/3", "a.b/1", "a.b/2", "a.b/3", "b/1", "b/2", "b/3"}
 	if got := ids(o.List("", ID{}, 100)); !slices.Equal(got, want) {
-		t.Errorf("all are %v", got)
+		t.Errorf("List = %v, want %v", got, want)
 	}
 	if got := ids(o.List("a", ID{}, 100)); !slices.Equal(got, want[:3]) {
-		t.Errorf("of a there are %v", got)
+		t.Errorf("List for a = %v, want %v", got, want[:3])
 	}
 	var paged []string
 	for after := (ID{}); ; {
@@ -614,18 +614,18 @@ func TestList(t *testing.T) {
 		after = page[len(page)-1].ID
 	}
 	if !slices.Equal(paged, want) {
-		t.Errorf("in pages they are %v", paged)
+		t.Errorf("paged List = %v, want %v", paged, want)
 	}
 	all, _ := o.List("b", ID{}, 100)
 	if e := all[0]; e.Reason != Expired || e.When.IsZero() || e.Body != nil || e.Size != 4 {
-		t.Errorf("%+v", e)
+		t.Errorf("got %+v, want Expired with a time, Size 4 and no Body", e)
 	}
 	if e := all[2]; e.Reason != 0 || e.Topic != "topic" || e.Size != 2 || e.MaybeHandled {
-		t.Errorf("%+v", e)
+		t.Errorf("got %+v, want a pending message of Size 2", e)
 	}
 	for _, id := range []ID{{"a", 1}, {"a", 2}} {
 		if e, err := o.Remove(t.Context(), id); err != nil || e.ID != id {
-			t.Error(e, err)
+			t.Errorf("Remove = %+v, %v, want the entry of %v", e, err, id)
 		}
 		if _, err := o.Remove(t.Context(), id); !errors.Is(err, ErrNotFound) {
 			t.Error(err)
@@ -639,12 +639,12 @@ func TestList(t *testing.T) {
 	wantEffects(t, b, "yy")
 	for _, s := range []string{"node2/17", "a.b/1"} {
 		if id, err := ParseID(s); err != nil || id.String() != s {
-			t.Error(id, err)
+			t.Errorf("ParseID = %v, %v, want %s", id, err, s)
 		}
 	}
 	for _, s := range []string{"", "node2", "node2/", "node2/0", "node2/-1", "/1", "a b/1"} {
 		if id, err := ParseID(s); err == nil {
-			t.Errorf("%q is %v", s, id)
+			t.Errorf("ParseID(%q) = %v, want an error", s, id)
 		}
 	}
 }
@@ -659,11 +659,11 @@ func TestOldestDeadLettersAreEvicted(t *testing.T) {
 	testwait.For(t, "all expire", func() bool { return o.Stats().Expired == 20 })
 	s := o.Stats()
 	if s.Dead+s.Dropped != 20 || s.DeadBytes > 1000 || s.Dead < 3 {
-		t.Errorf("%+v", s)
+		t.Errorf("stats = %+v, want Dead + Dropped = 20, Dead at least 3 and DeadBytes at most 1000", s)
 	}
 	all, err := o.List("", ID{}, 100)
 	if err != nil || uint64(len(all)) != s.Dead || all[len(all)-1].ID.Seq != 20 {
-		t.Errorf("%+v, %v", all, err)
+		t.Errorf("List = %+v, %v, want the newest dead letters", all, err)
 	}
 }
 
@@ -675,15 +675,15 @@ func TestDirectoryIsOwned(t *testing.T) {
 		o := w.node("node1").open(t, dir, Config{})
 		b := w.node("node1").inbox(t, dir, journal) // a file of its own, in the same one
 		if _, err := Open(dir, w.node("node1"), w.node("node1"), Config{Logger: silent}); !errors.Is(err, ErrInUse) {
-			t.Errorf("twice: %v", err)
+			t.Errorf("second Open = %v, want ErrInUse", err)
 		}
 		o.Close()
 		b.Close()
 		if _, err := Open(dir, w.node("node9"), w.node("node9"), Config{Logger: silent}); !errors.Is(err, ErrOtherNode) {
-			t.Errorf("of another node: %v", err)
+			t.Errorf("Open by another node = %v, want ErrOtherNode", err)
 		}
 		if _, err := OpenInbox(dir, w.node("node9"), w.node("node9"), HandlerFunc(journal), InboxConfig{Logger: silent}); !errors.Is(err, ErrOtherNode) {
-			t.Errorf("of another node: %v", err)
+			t.Errorf("OpenInbox by another node = %v, want ErrOtherNode", err)
 		}
 		for _, cfg := range []Config{{MaxMessage: -1}, {MaxMessage: codec.MaxBody}, {MaxBytes: -1}, {MaxDeadBytes: -1}, {MaxAttempts: -1}, {MaxBackoff: -1}} {
 			if _, err := Open(dir, w.node("node1"), w.node("node1"), cfg); err == nil {
@@ -724,6 +724,6 @@ func TestBatchesFit(t *testing.T) {
 	flush(t, o)
 	wantEffects(t, b, want...)
 	if n := largest.Load(); n > most+1<<10 {
-		t.Errorf("a batch has %d bytes", n)
+		t.Errorf("the largest batch has %d bytes, want at most %d", n, most+1<<10)
 	}
 }

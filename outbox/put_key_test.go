@@ -48,7 +48,7 @@ func TestKeyBelongsToOneMessage(t *testing.T) {
 	}
 	again, err := o.Put(codec.WithHeaders(t.Context(), headers), "node2", "topic", []byte("body"), Options{Key: "k", TTL: time.Hour})
 	if again != first || err != nil {
-		t.Errorf("a retry with headers and a time to live: %v, %v", again, err)
+		t.Errorf("repeat with headers and a TTL = %v, %v, want %v", again, err, first)
 	}
 
 	b := w.node("node2").inbox(t, "", journal)
@@ -63,7 +63,7 @@ func TestKeyBelongsToOneMessage(t *testing.T) {
 	wantReused(t, o, "node3", "topic", "other", letter.String()+", which is a dead letter (expired)")
 	retried, err := o.Retry(t.Context(), letter)
 	if err != nil || retried == letter {
-		t.Fatal(retried, err)
+		t.Fatalf("Retry = %v, %v, want a new ID", retried, err)
 	}
 	wantReused(t, o, "node3", "topic", "other", retried.String())
 }
@@ -102,7 +102,7 @@ func TestRepeatedPutSucceedsWhenFull(t *testing.T) {
 	body := strings.Repeat("x", 60_000)
 	check := func(t *testing.T, o *Outbox, first ID) {
 		if again, err := o.Put(t.Context(), "node2", "topic", []byte(body), Options{Key: "k"}); again != first || err != nil {
-			t.Errorf("the repeat: %v, %v", again, err)
+			t.Errorf("repeated Put = %v, %v, want %v", again, err, first)
 		}
 		wantReused(t, o, "node2", "topic", body+"y", "node2/1, which is waiting")
 	}
@@ -110,7 +110,7 @@ func TestRepeatedPutSucceedsWhenFull(t *testing.T) {
 		o := newNetwork().node("node1").open(t, t.TempDir(), Config{noSync: true, MaxBytes: 100_000, MaxMessage: 70_000})
 		check(t, o, put(t, o, "node2", body, Options{Key: "k"}))
 		if _, err := o.Put(t.Context(), "node2", "topic", []byte(body), Options{Key: "new"}); !errors.As(err, new(*FullError)) {
-			t.Errorf("a new message: %v", err)
+			t.Errorf("Put of a new message = %v, want a FullError", err)
 		}
 	})
 	// A repeat needs no room, but the Puts that share its commit do.
@@ -213,7 +213,7 @@ func TestStaleIndexEntryDoesNotExpireAKey(t *testing.T) {
 		o = node.open(t, dir, Config{noSync: true})
 		time.Sleep(2 * clockCheckInterval)
 		if again := put(t, o, "node2", "", Options{Key: "k"}); again != first || o.Stats().Keys != 1 {
-			t.Errorf("the repeat of %v is %v; %+v", first, again, o.Stats())
+			t.Errorf("the repeat of %v returned %v, want the same ID and Keys 1; stats = %+v", first, again, o.Stats())
 		}
 	})
 }
@@ -233,11 +233,11 @@ func TestKeysAreRefusedAtTheirLimit(t *testing.T) {
 		o = node.open(t, dir, cfg)
 		_, err := keyedPut(o, "import", "new")
 		if full, ok := errors.AsType[*FullError](err); !ok || full.What != "keys" || full.Used < 8_800 || !strings.Contains(err.Error(), "idempotency keys") {
-			t.Fatalf("a new key: %v", err)
+			t.Fatalf("Put with a new key = %v, want a FullError for keys", err)
 		}
 		for i, id := range ids {
 			if again, err := keyedPut(o, "import", strconv.Itoa(i)); again != id || err != nil {
-				t.Errorf("the repeat of %v: %v, %v", id, again, err)
+				t.Errorf("the repeat of %v returned %v, %v, want the same ID", id, again, err)
 			}
 		}
 		if pending := o.Stats().Pending; pending != uint64(len(ids)) {
@@ -259,7 +259,7 @@ func TestExpiredKeysReturnTheirDiskSpace(t *testing.T) {
 		addKeys(t, o, "node2", 5000)
 		time.Sleep(keyRetention + time.Minute)
 		if size := len(contentOf(t, o.store.Path())); size > shrinkGain {
-			t.Errorf("the file of an idle outbox has %d bytes", size)
+			t.Errorf("the file of an idle outbox has %d bytes, want at most shrinkGain", size)
 		}
 	})
 }

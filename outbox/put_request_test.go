@@ -35,7 +35,7 @@ func TestRepeatedRequestStoresOneJob(t *testing.T) {
 	wantFirst("with a renewed certificate")
 	for origin, session := range map[string]uint64{"web2": 7, "web1": 8} {
 		if id, err := forward(t, o, origin, session, 1, 1); err != nil || id == first {
-			t.Errorf("session %d of %s: %v, %v", session, origin, id, err)
+			t.Errorf("session %d of %s: got %v, %v, want a new ID", session, origin, id, err)
 		}
 	}
 
@@ -53,7 +53,7 @@ func TestRepeatedRequestStoresOneJob(t *testing.T) {
 		t.Fatal(err)
 	}
 	if id, err := forward(t, o, "web1", 7, 1, 1); !errors.Is(err, errRequestAbandoned) {
-		t.Errorf("a late copy: %v, %v", id, err)
+		t.Errorf("late duplicate: got %v, %v, want errRequestAbandoned", id, err)
 	}
 }
 
