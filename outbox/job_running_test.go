@@ -15,7 +15,7 @@ import (
 	"github.com/parley-mesh/parley/unicast"
 )
 
-// toBoth runs a test for a message to the node w1, and for one to its group.
+// toBoth runs test in parallel for a message to node w1 and for one to its group.
 func toBoth(t *testing.T, test func(t *testing.T, f *farm, to string)) {
 	for _, to := range []string{"w1", "@workers"} {
 		t.Run(to, func(t *testing.T) {
@@ -71,7 +71,7 @@ func TestNoMessageWaitsBehindARemovedOne(t *testing.T) {
 		f.Cut("w1") // so that it cannot confirm the gap
 		remove(ids[1])
 		hadReason := false
-		for range 1200 { // until it is listed as failed, which ends the attempts
+		for range 1200 { // until the receiver is declared failed, which stops the attempts
 			time.Sleep(100 * time.Millisecond)
 			e := f.show(ids[3])
 			if e.Behind == ids[1] {
@@ -128,7 +128,8 @@ func TestLongJobRunsOnceAndIsShown(t *testing.T) {
 	})
 }
 
-// workerWith starts w1 with an InboxHandler. One that is not concurrent holds the inbox's worker.
+// workerWith starts w1 with an InboxHandler. Unless cfg.Concurrent is set, the handler occupies the inbox's worker
+// goroutine.
 func (f *farm) workerWith(cfg outbox.InboxConfig, w work) *parley.Node {
 	node := f.config("w1")
 	node.Inbox = cfg
@@ -287,7 +288,7 @@ func TestStoppingNodeReportsItsJob(t *testing.T) {
 		var w1 *parley.Node
 		w1 = f.worker("w1", 1, func(ctx context.Context, m unicast.Message) error {
 			time.Sleep(55 * time.Second)
-			_, err := w1.Mail.Ping(ctx, "front") // a handler can still call
+			_, err := w1.Mail.Ping(ctx, "front") // a handler can still make calls during shutdown
 			return err
 		})
 		f.put(to, "job", "job", outbox.Options{})

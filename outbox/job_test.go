@@ -24,7 +24,7 @@ import (
 	"github.com/parley-mesh/parley/unicast"
 )
 
-// toNodeAndGroup runs test for both ways of delivery to w1.
+// toNodeAndGroup runs test for a message to node w1 and for one to its group.
 func toNodeAndGroup(t *testing.T, test func(t *testing.T, f *farm, to string)) {
 	for _, to := range []string{"w1", "@workers"} {
 		t.Run(to, func(t *testing.T) { onFarm(t, func(t *testing.T, f *farm) { test(t, f, to) }) })
@@ -158,7 +158,7 @@ func TestLargestJobFitsWithAllOptions(t *testing.T) {
 	})
 }
 
-// The link needs longer for the result than a silent member gets for an answer.
+// Transferring the result takes longer than the timeout for an unresponsive member.
 func TestLargeResultIsSentOnceOverLowBandwidthLink(t *testing.T) {
 	toNodeAndGroup(t, func(t *testing.T, f *farm, to string) {
 		f.repeater(2 * time.Second)
@@ -252,7 +252,7 @@ func TestNotNowForDelaysJob(t *testing.T) {
 			t.Errorf("runs = %v, want 2 with the same ID, 20s apart", runs)
 		}
 
-		// Each of these ends the pause.
+		// Expiry, Remove and Retry each end the delay early.
 		begun := time.Now()
 		if j := f.wait(f.put(to, "job", "expires", outbox.Options{TTL: time.Second})); j.Reason != outbox.Expired {
 			t.Errorf("got %+v, want Expired", j)
@@ -356,7 +356,7 @@ func TestJobRunsOnceAtAReceiverWithAFullDisk(t *testing.T) {
 		onFarm(t, func(t *testing.T, f *farm) {
 			f.dir = disk
 			f.repeater(time.Second)
-			for range 3 { // the file has free pages from then on
+			for range 3 { // leaves free pages in the file
 				f.wait(f.put(to, "job", "plain", outbox.Options{}))
 			}
 			outbox.Fill(t, disk)

@@ -12,7 +12,7 @@ import (
 	"github.com/parley-mesh/parley/internal/wiring"
 )
 
-// FakeLog stands in for Raft. Only the journal of the latest election can append to it.
+// A FakeLog replaces Raft in tests. Only the most recently elected journal can append to it.
 type FakeLog struct {
 	mu         sync.Mutex
 	contents   *memkv.Map
@@ -23,7 +23,7 @@ type FakeLog struct {
 	appends    []int
 
 	DisksAreFull atomic.Bool
-	Capacity     atomic.Int64 // of the disks, in bytes; 0 means unlimited
+	Capacity     atomic.Int64 // disk size in bytes; 0 means unlimited
 }
 
 // Fault is the outcome of an Append.

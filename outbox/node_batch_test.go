@@ -14,8 +14,8 @@ import (
 	"github.com/parley-mesh/parley/unicast"
 )
 
-// A receiver that takes less than its sender sends, and less than it took before it was started anew,
-// gets all that it takes. No connection is broken for that, and others still get what is larger.
+// A receiver restarts with a MaxMessage below its sender's. It still gets every message within its limit, no
+// connection breaks, and other receivers still get larger messages.
 func TestReceiverWithLowerMaxMessage(t *testing.T) {
 	testwait.Heavy(t)
 	t.Parallel()
@@ -35,7 +35,8 @@ func TestReceiverWithLowerMaxMessage(t *testing.T) {
 		t.Cleanup(func() { mail.Close() })
 		return node, mail
 	}
-	// receive starts a node with an inbox, and returns what ends it and says what it has handled.
+	// receive starts a node with an inbox. The returned function stops the node and returns the messages that it
+	// handled.
 	receive := func(name string, most int) (end func() []string) {
 		node, mail := start(name, most)
 		var handled []string

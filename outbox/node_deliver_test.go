@@ -35,7 +35,7 @@ func TestBatchSizeAdaptsToHandlerSpeed(t *testing.T) {
 	})
 }
 
-// A message that no listener takes is kept, and the messages behind it name it.
+// A message without a listener stays queued, and List reports it as the reason why later messages wait.
 func TestBlockedQueueReportsReason(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {

@@ -19,17 +19,18 @@ import (
 	"github.com/parley-mesh/parley/unicast"
 )
 
-// pair is an outbox at "a" and its receiver "b". The receiver's effect checks that messages come in order, each once.
+// A pair is an outbox on node a and its receiver b. The receiver's handler checks that messages arrive in order and
+// take effect once.
 type pair struct {
 	*parleytest.Cluster
 	t       *testing.T
 	dirs    map[string]string
 	inbox   outbox.InboxConfig
-	work    func(ctx context.Context, m outbox.Message) error // before the effect; may be nil
+	work    func(ctx context.Context, m outbox.Message) error // called before the effect; may be nil
 	out     *outbox.Outbox
 	in      *outbox.Inbox
-	mail    *unicast.Messenger // of a
-	handled atomic.Int64       // calls of the handler that succeeded
+	mail    *unicast.Messenger // node a's Messenger
+	handled atomic.Int64       // successful handler calls
 }
 
 func onPair(t *testing.T, test func(*testing.T, *pair)) {
@@ -74,7 +75,7 @@ func effectOf(tx *outbox.Tx) (last, count uint64) {
 	return 0, 0
 }
 
-// put stores messages for b. Many callers share their commits.
+// put stores count messages for b concurrently, so that they share commits.
 func (p *pair) put(count, size int) {
 	var wg sync.WaitGroup
 	body := make([]byte, size)
@@ -88,7 +89,7 @@ func (p *pair) put(count, size int) {
 	wg.Wait()
 }
 
-// flush waits for the delivery, and checks the number of effects.
+// flush waits for delivery and checks the number of effects.
 func (p *pair) flush(effects int) {
 	p.t.Helper()
 	ctx, cancel := context.WithTimeout(p.t.Context(), time.Hour)
@@ -185,7 +186,7 @@ func TestFailureAmongStreamedBatchesKeepsTheOrder(t *testing.T) {
 			case m.Seq == 300 && calls[m.Seq] < 3:
 				return errors.New("not yet")
 			case m.Seq == 600:
-				time.Sleep(30 * time.Millisecond) // it fails after it has left the worker
+				time.Sleep(30 * time.Millisecond) // long enough to be detached from the worker goroutine
 				return outbox.ErrNever
 			}
 			return nil
@@ -226,7 +227,7 @@ func TestMessageRemovedBehindAStuckOneIsNotHandled(t *testing.T) {
 	}
 }
 
-// Such a handler leaves the worker of a concurrent Inbox.
+// A concurrent Inbox detaches a slow handler from its worker goroutine.
 func TestOccasionallySlowHandlerCausesNoResend(t *testing.T) {
 	onPair(t, func(t *testing.T, p *pair) {
 		p.inbox.Concurrent = true
@@ -248,14 +249,14 @@ func TestSlowHandlerOnLowBandwidthLinkCausesFewResends(t *testing.T) {
 	const count = 16
 	for _, c := range []struct {
 		takes   time.Duration
-		every   uint64 // so many messages, the handler takes that long
+		every   uint64 // the handler is slow on every nth message
 		repeats float64
 	}{
 		{300 * time.Millisecond, 10, 0},
 		{900 * time.Millisecond, 10, 0},
 		{300 * time.Millisecond, 1, 0},
 		{900 * time.Millisecond, 1, 0},
-		{1500 * time.Millisecond, 1, 3}, // those of the first flight go stale, and the rest come one at a time
+		{1500 * time.Millisecond, 1, 3}, // the first batches go stale, and the rest are sent one at a time
 	} {
 		for _, concurrent := range []bool{false, true} {
 			t.Run(fmt.Sprint(c.takes, " every ", c.every, " concurrent ", concurrent), func(t *testing.T) {
@@ -334,7 +335,7 @@ func TestKillsAmongStreamedBatchesLoseAndRepeatNoEffect(t *testing.T) {
 	})
 }
 
-// wrapped is a program's own Sender around a Messenger.
+// wrapped is a custom Sender that counts its calls to a Messenger.
 type wrapped struct {
 	*unicast.Messenger
 	calls atomic.Int64

@@ -23,11 +23,10 @@ import (
 	"github.com/parley-mesh/parley/outbox/internal/store"
 )
 
-// TestMachine compares an Outbox and an Inbox with a list: whatever is lost, repeated, comes
-// late, fails, expires or crashes, the effects are the messages that were put, in their order, each once.
-// Those with a time to live may be missing, and then they were dead-lettered; if that says that they were not
-// handled, it is true. Each job that wants a result has that of the run which took effect.
-// PARLEY_TEST_COUNT sets the number of runs.
+// TestMachine is a state-machine test that compares an Outbox and an Inbox with a list. Despite losses, duplicates,
+// late packets, failures, expiry and crashes, each message must take effect once and in order. A message with a TTL
+// may be missing, but must then be a dead letter with an accurate reason. A job's result must come from the run that
+// took effect. PARLEY_TEST_COUNT sets the number of runs.
 func TestMachine(t *testing.T) {
 	testwait.Heavy(t)
 	property.Check(t, 25, func(rt *rapid.T) { runMachine(t, rt) })
@@ -36,23 +35,23 @@ func TestMachine(t *testing.T) {
 type machine struct {
 	t       *testing.T
 	rt      *rapid.T
-	dir     string // for the directories of all incarnations
+	dir     string // parent of all data directories
 	network *network
 
 	out      *Outbox
 	outDir   string
-	outAlive *atomic.Bool // what this incarnation sends goes out
+	outAlive *atomic.Bool // false once the current Outbox has crashed
 	in       *Inbox
 	inDir    string
-	inAlive  *atomic.Bool // what this incarnation answers goes out
+	inAlive  *atomic.Bool // false once the current Inbox has crashed
 
-	lose    atomic.Int64 // how many of the next requests get lost, every second of them on the way back
-	fail    atomic.Int64 // how many of the next calls of the handler fail
-	refuse  atomic.Int64 // how many it does not want now
+	lose    atomic.Int64 // upcoming requests to lose; alternately the request or its reply
+	fail    atomic.Int64 // upcoming handler calls that fail
+	refuse  atomic.Int64 // upcoming handler calls that return ErrNotNow
 	mu      sync.Mutex
-	copies  [][]byte // of what was sent
+	copies  [][]byte // every request sent so far
 	want    []string
-	ids     []ID // of want
+	ids     []ID // parallel to want
 	runs    atomic.Int64
 	lastDir int
 }
@@ -136,8 +135,7 @@ func (m *machine) newDir() string {
 	return filepath.Join(m.dir, fmt.Sprint(m.lastDir))
 }
 
-// crash copies the file of a store as kill -9 would leave it between two commits, and
-// returns the directory that it is in.
+// crash copies a store's file as kill -9 between two commits would leave it, and returns the copy's directory.
 func (m *machine) crash(s *store.Store) string {
 	dir := m.newDir()
 	if err := os.Mkdir(dir, 0o700); err != nil {
@@ -163,7 +161,7 @@ func copyFile(t interface{ Fatal(...any) }, from, to string) {
 	}
 }
 
-// crashableNode is a node whose process may have ended.
+// A crashableNode stops sending and replying once alive is false.
 type crashableNode struct {
 	fakeNode
 	alive *atomic.Bool
@@ -176,7 +174,7 @@ func (s crashableNode) RequestReserved(ctx context.Context, node, topic string, 
 	return s.fakeNode.RequestReserved(ctx, node, topic, body)
 }
 
-// Reserve is of a mortal, too: what it has not answered it never will.
+// Reserve drops the replies that complete after a crash.
 func (s crashableNode) Reserve(topic string, fn func(context.Context, string, []byte) ([]byte, error)) error {
 	if fn == nil {
 		return s.fakeNode.Reserve(topic, nil)
@@ -209,7 +207,7 @@ func (m *machine) openIn() {
 	m.inAlive.Store(true)
 	var err error
 	m.in, err = OpenInbox(m.inDir, crashableNode{node, m.inAlive}, node, HandlerFunc(func(ctx context.Context, tx *Tx, msg Message) error {
-		result := fmt.Appendf(nil, "%900d", m.runs.Add(1)) // a reply holds few of them
+		result := fmt.Appendf(nil, "%900d", m.runs.Add(1)) // large, so that few fit in one reply
 		tx.SetResult(result)
 		err := errors.Join(journal(ctx, tx, msg), tx.Put("results", msg.Body, result))
 		if m.fail.Add(-1) >= 0 {
@@ -240,7 +238,7 @@ func (m *machine) put(rt *rapid.T) {
 	}
 }
 
-// late brings a copy of something that was sent at some time.
+// late redelivers a random earlier request.
 func (m *machine) late(rt *rapid.T) {
 	m.mu.Lock()
 	copies := m.copies
@@ -250,11 +248,11 @@ func (m *machine) late(rt *rapid.T) {
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), testwait.Limit)
 	defer cancel()
-	n := rapid.IntRange(0, 1000).Draw(rt, "copy") // how many there are is not the same each time
+	n := rapid.IntRange(0, 1000).Draw(rt, "copy") // a fixed range, because the number of copies is not deterministic
 	_, _ = m.in.impl.Accept(ctx, "node1", slices.Clone(copies[n%len(copies)]))
 }
 
-// check: what has had its effect is what was put, in order, but for some with a time to live.
+// check verifies that the effects are a prefix of the messages that were put, apart from missing messages with a TTL.
 func (m *machine) check() {
 	got, next := effects(m.t, m.in), 0
 	for _, body := range m.want {
@@ -272,8 +270,8 @@ func (m *machine) check() {
 	}
 }
 
-// checkMissing: in the end, what has had no effect was dead-lettered, and what was dead-lettered as
-// certainly not handled has had none.
+// checkMissing verifies that each message without an effect is a dead letter, and that a dead letter with an effect
+// has the reason Unknown.
 func (m *machine) checkMissing() {
 	reasons := make(map[string]Reason)
 	all, err := m.out.List("", ID{}, len(m.want)+1)
@@ -295,7 +293,7 @@ func (m *machine) checkMissing() {
 	}
 }
 
-// checkJobs: in the end, each message is a dead letter or done, and a result is the one that was committed.
+// checkJobs verifies that each message is failed or done, and that each result is the committed one.
 func (m *machine) checkJobs() {
 	for i, id := range m.ids {
 		j, err := m.out.Job(id)

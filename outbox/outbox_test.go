@@ -20,8 +20,7 @@ import (
 	"github.com/parley-mesh/parley/outbox/internal/store"
 )
 
-// A message for a node that never was waits for it, through a restart of its sender, and
-// arrives in order.
+// Messages for a node that has never joined survive a restart of the sender and arrive in order.
 func TestReceiverJoinsLater(t *testing.T) {
 	t.Parallel()
 	w, dir := newNetwork(), t.TempDir()
@@ -53,7 +52,7 @@ func TestReceiverJoinsLater(t *testing.T) {
 	wantEffects(t, b, append(want, "another")...)
 }
 
-// Requests and answers are lost all the time; effects happen once and in order.
+// Effects happen once and in order even when requests and replies are frequently lost.
 func TestLostAnswers(t *testing.T) {
 	t.Parallel()
 	w := newNetwork()
@@ -72,7 +71,6 @@ func TestLostAnswers(t *testing.T) {
 	}
 }
 
-// Many batches to many receivers, one of which does not answer.
 func TestReceiversDoNotWaitForEachOther(t *testing.T) {
 	t.Parallel()
 	w := newNetwork()
@@ -100,7 +98,6 @@ func TestReceiversDoNotWaitForEachOther(t *testing.T) {
 	close(stuck)
 }
 
-// Puts that come during a commit share the next one.
 func TestConcurrentPutsShareOneCommit(t *testing.T) {
 	t.Parallel()
 	const puts = 64
@@ -194,8 +191,8 @@ func TestPutRefuses(t *testing.T) {
 	}
 }
 
-// A message that its handler fails on is tried again, holds up those behind it, and is
-// dead-lettered in the end. Those behind it keep their order.
+// A failing message is retried, blocking later messages, until it becomes a dead letter. The later messages keep
+// their order.
 func TestPoisonMessageBecomesDeadLetter(t *testing.T) {
 	t.Parallel()
 	w := newNetwork()
@@ -247,7 +244,7 @@ func TestPoisonMessageBecomesDeadLetter(t *testing.T) {
 	}
 }
 
-// What the receiver's policy refuses is dead-lettered, with the reason, and holds up nobody.
+// A message that the receiver's policy rejects becomes a dead letter and does not block later ones.
 func TestPolicy(t *testing.T) {
 	t.Parallel()
 	w := newNetwork()
@@ -270,8 +267,8 @@ func TestPolicy(t *testing.T) {
 	}
 }
 
-// What is larger than the node sends since it was started with other limits is dead-lettered and
-// holds up nobody, unless it was handled before.
+// After the sender's size limit is lowered, larger stored messages become dead letters without blocking others. One
+// that was already handled counts as delivered.
 func TestLimitIsLowered(t *testing.T) {
 	t.Parallel()
 	w := newNetwork()
@@ -285,14 +282,14 @@ func TestLimitIsLowered(t *testing.T) {
 	testwait.For(t, "it is handled", func() bool { return b.Stats().Handled == 1 })
 	away.Store(true)
 	w.change(func() { w.maxBody = 500 })
-	for range 50 { // of which the skips alone are too much for one batch
+	for range 50 { // the skip records alone exceed one batch
 		put(t, o, "node2", strings.Repeat("x", 500))
 		if _, err := o.Remove(t.Context(), put(t, o, "node2", "removed")); err != nil {
 			t.Fatal(err)
 		}
 	}
 	bad := put(t, o, "node2", strings.Repeat("x", 500))
-	for i := range 30 { // which are too much for one batch
+	for i := range 30 { // more than fits in one batch
 		want = append(want, fmt.Sprint("small ", i))
 		put(t, o, "node2", want[i+1])
 	}
@@ -308,7 +305,7 @@ func TestLimitIsLowered(t *testing.T) {
 	}
 }
 
-// A handler that does not want a message yet gets it later, however often it says so.
+// ErrNotNow does not use up attempts.
 func TestNotNow(t *testing.T) {
 	t.Parallel()
 	w := newNetwork()
@@ -334,8 +331,8 @@ func TestNotNow(t *testing.T) {
 	wantEffects(t, b, "1", "2")
 }
 
-// Times to live end for a receiver that does not come, and for one that has seen the message
-// and does not handle it; both are dead letters, and certain.
+// A message expires if its receiver is absent or keeps returning ErrNotNow. In both cases it is known not to have
+// been handled.
 func TestExpiry(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -376,8 +373,7 @@ func TestExpiry(t *testing.T) {
 	})
 }
 
-// What was handled, and whose answer was lost, is delivered, although its time is over when
-// that is found out.
+// A handled message whose reply was lost counts as delivered, even if its TTL passes before the sender finds out.
 func TestExpiredMessageWithLostReplyIsDelivered(t *testing.T) {
 	t.Parallel()
 	w, dir := newNetwork(), t.TempDir()
@@ -402,7 +398,7 @@ func TestExpiredMessageWithLostReplyIsDelivered(t *testing.T) {
 	}
 }
 
-// twoHoursLater moves the clock of an outbox that is closed.
+// twoHoursLater advances the stored clock of a closed outbox by two hours.
 func twoHoursLater(t *testing.T, dir string) {
 	t.Helper()
 	edit(t, dir, func(tx *bbolt.Tx) error {
@@ -412,7 +408,7 @@ func twoHoursLater(t *testing.T, dir string) {
 	})
 }
 
-// expiredAll waits until nothing is left to expire now.
+// expiredAll waits until every message that is due has expired.
 func (o *Outbox) expiredAll(t *testing.T) {
 	t.Helper()
 	testwait.For(t, "all due messages have expired", func() bool {
@@ -422,8 +418,8 @@ func (o *Outbox) expiredAll(t *testing.T) {
 	})
 }
 
-// What was sent to a receiver that does not come back leaves the queue, as a dead letter of
-// which it is not known whether it was handled. The receiver may come back all the same.
+// An expired message that was sent to an absent receiver becomes a dead letter with the reason Unknown. The receiver
+// may still return later.
 func TestExpiredUnknown(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -473,8 +469,8 @@ func TestExpiredUnknown(t *testing.T) {
 	})
 }
 
-// A receiver that is there and has no time yet says later what became of a message, however
-// long that takes.
+// While the receiver is present but busy, an expired message waits indefinitely for the receiver to report its
+// outcome.
 func TestExpiryWaitsForAnAnswer(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -541,7 +537,6 @@ func TestKeys(t *testing.T) {
 	wantEffects(t, b, "1")
 }
 
-// A key stands for a message that is there, or was delivered: never for one that was removed.
 func TestRemoveReleasesKey(t *testing.T) {
 	t.Parallel()
 	o := newNetwork().node("node1").open(t, t.TempDir(), Config{})
@@ -649,7 +644,6 @@ func TestList(t *testing.T) {
 	}
 }
 
-// Dead letters have a bound, and the oldest give way, which is counted.
 func TestOldestDeadLettersAreEvicted(t *testing.T) {
 	t.Parallel()
 	o := newNetwork().node("node1").open(t, t.TempDir(), Config{MaxDeadBytes: 1000})
@@ -667,13 +661,13 @@ func TestOldestDeadLettersAreEvicted(t *testing.T) {
 	}
 }
 
-// A node that is two processes, or another node, does not get the directory.
+// A directory cannot be opened twice or by another node.
 func TestDirectoryIsOwned(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		w, dir := newNetwork(), t.TempDir()
 		o := w.node("node1").open(t, dir, Config{})
-		b := w.node("node1").inbox(t, dir, journal) // a file of its own, in the same one
+		b := w.node("node1").inbox(t, dir, journal) // an Inbox may share the directory
 		if _, err := Open(dir, w.node("node1"), w.node("node1"), Config{Logger: silent}); !errors.Is(err, ErrInUse) {
 			t.Errorf("second Open = %v, want ErrInUse", err)
 		}
@@ -693,8 +687,7 @@ func TestDirectoryIsOwned(t *testing.T) {
 	})
 }
 
-// A batch is never larger than what the Messenger of a smaller configuration takes, whatever
-// is in the queue.
+// A batch exceeds MaxMessage by at most 1 KiB of overhead, whatever the queue contains.
 func TestBatchesFit(t *testing.T) {
 	t.Parallel()
 	w := newNetwork()

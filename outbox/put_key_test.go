@@ -23,7 +23,7 @@ import (
 	"github.com/parley-mesh/parley/unicast"
 )
 
-// wantReused puts a message with the key "k", and expects a refusal that contains fate.
+// wantReused puts a message with the key "k" and expects an ErrKeyReused whose text contains fate.
 func wantReused(t *testing.T, o *Outbox, node, topic, body, fate string) {
 	t.Helper()
 	before := o.Stats().Pending
@@ -97,7 +97,7 @@ func TestKeyWithoutAFingerprint(t *testing.T) {
 	wantEffects(t, b, "body")
 }
 
-// A caller that repeats a Put must not hear that its message is not stored, when it is.
+// A repeated Put must succeed even if the outbox is full, because its message is already stored.
 func TestRepeatedPutSucceedsWhenFull(t *testing.T) {
 	body := strings.Repeat("x", 60_000)
 	check := func(t *testing.T, o *Outbox, first ID) {
@@ -113,7 +113,7 @@ func TestRepeatedPutSucceedsWhenFull(t *testing.T) {
 			t.Errorf("Put of a new message = %v, want a FullError", err)
 		}
 	})
-	// A repeat needs no room, but the Puts that share its commit do.
+	// A repeat needs no disk space, but the Puts that share its commit do.
 	t.Run("on the disk", func(t *testing.T) {
 		o := newNetwork().node("node1").open(t, t.TempDir(), Config{noSync: true})
 		first, commits := put(t, o, "node2", body, Options{Key: "k"}), 0
