@@ -24,8 +24,8 @@ var deliveryClaims = map[string][4]string{
 		"outbox.TestLostAnswers",
 	},
 	"the node name is unknown": {
-		"test/sim/cluster.TestSendToWhoIsNotThere",
-		"test/sim/cluster.TestSendToWhoIsNotThere",
+		"test/sim/cluster.TestSendToUnavailableNodeFailsLocally",
+		"test/sim/cluster.TestSendToUnavailableNodeFailsLocally",
 		"unicast.TestStreamsAreRefused",
 		"cmd/parley.TestOutboxOutlivesItsNodes",
 	},

@@ -15,8 +15,8 @@ import (
 	"github.com/parley-mesh/parley/test/tools/harness"
 )
 
-// shop is a node that offers work: it counts how often each request was handled.
-type shop struct {
+// provider is a node that offers work: it counts how often each request was handled.
+type provider struct {
 	*harness.Node
 	rep   *sp.Replier
 	hangs atomic.Bool // and answers nothing
@@ -39,9 +39,9 @@ func (c *counts) of(n uint64) int {
 	return c.times[n]
 }
 
-func openShop(t *testing.T, n *harness.Node, handled *counts) *shop {
+func startProvider(t *testing.T, n *harness.Node, handled *counts) *provider {
 	t.Helper()
-	s := &shop{Node: n}
+	s := &provider{Node: n}
 	rep, err := sp.NewReplier(func(ctx context.Context, in sp.Inbound) []byte {
 		handled.add(in.Body)
 		if s.hangs.Load() {
@@ -72,19 +72,19 @@ func TestRequesterFollowsProviders(t *testing.T) {
 			t.Fatal(err)
 		}
 		defer r.Close()
-		shops := make(map[string]*shop)
-		open := func(n *harness.Node) { shops[n.Name] = openShop(t, n, handled) }
+		providers := make(map[string]*provider)
+		open := func(n *harness.Node) { providers[n.Name] = startProvider(t, n, handled) }
 		settled := func(what string) {
 			t.Helper()
 			began := time.Now()
 			testwait.For(t, fmt.Sprintf("%s is followed", what), func() bool {
 				peers := r.Peers()
 				for _, p := range peers {
-					if s := shops[p.Node]; !p.Connected || s == nil || s.rep.URL() != p.URL {
+					if s := providers[p.Node]; !p.Connected || s == nil || s.rep.URL() != p.URL {
 						return false
 					}
 				}
-				return len(peers) == len(shops)
+				return len(peers) == len(providers)
 			})
 			t.Logf("%s: followed after %v", what, time.Since(began).Round(time.Millisecond))
 		}
@@ -134,17 +134,17 @@ func TestRequesterFollowsProviders(t *testing.T) {
 		settled("the first three")
 		used()
 
-		crashed := shops["node2"]
-		delete(shops, "node2")
+		crashed := providers["node2"]
+		delete(providers, "node2")
 		_ = crashed.rep.Close()
 		crashed.Kill()
 		settled("a crash")
 		used()
 
-		hung := shops["node3"]
+		hung := providers["node3"]
 		hung.hangs.Store(true)
 		testwait.For(t, "all callers wait for node3", func() bool { return hung.rep.Stats().Handling == 4 })
-		delete(shops, "node3")
+		delete(providers, "node3")
 		hung.Kill() // its replier lives on
 		settled("a node that hangs")
 		used()
@@ -154,8 +154,8 @@ func TestRequesterFollowsProviders(t *testing.T) {
 		settled("a node that came back")
 		used()
 
-		withdrawn := shops["node4"]
-		delete(shops, "node4")
+		withdrawn := providers["node4"]
+		delete(providers, "node4")
 		down := make(chan error)
 		go func() { down <- withdrawn.rep.Shutdown(within(t)) }()
 		settled("an offer taken back")
@@ -166,8 +166,8 @@ func TestRequesterFollowsProviders(t *testing.T) {
 		settled("an offer elsewhere")
 		used()
 
-		left := shops["node2"]
-		delete(shops, "node2")
+		left := providers["node2"]
+		delete(providers, "node2")
 		left.Leave()
 		settled("a node that left")
 		used()

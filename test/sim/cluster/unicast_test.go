@@ -62,7 +62,7 @@ func TestSendByName(t *testing.T) {
 
 // Who is not there is known here: the error comes without asking the network, says
 // why, and the message has not been delivered.
-func TestSendToWhoIsNotThere(t *testing.T) {
+func TestSendToUnavailableNodeFailsLocally(t *testing.T) {
 	harness.Simulate(t, func(t *testing.T) {
 		nodes := harness.Start(t, 4, harness.Options{
 			NoMailbox: func(node string) bool { return node == "node4" },
@@ -107,7 +107,7 @@ func TestSendToWhoIsNotThere(t *testing.T) {
 
 // A node that comes back under its name elsewhere is found there, by those that
 // had links to its old place and by those that had not.
-func TestRestartElsewhere(t *testing.T) {
+func TestRestartAtNewAddress(t *testing.T) {
 	harness.Simulate(t, func(t *testing.T) {
 		nodes := harness.Start(t, 3, harness.Options{})
 		node1, node2, node3 := nodes[0], nodes[1], nodes[2]

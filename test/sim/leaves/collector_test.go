@@ -121,7 +121,7 @@ func TestNewCollectorDialsFewPublishers(t *testing.T) {
 	})
 }
 
-func TestLeafFindsACollectorThatAcceptsAgain(t *testing.T) {
+func TestLeafReconnectsPromptlyAfterCollectorOutage(t *testing.T) {
 	simulate(t, func(t *testing.T, w *world) {
 		w.quiet = true
 		w.members(2)

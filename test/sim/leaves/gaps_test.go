@@ -81,7 +81,7 @@ func TestHomeGoesSilent(t *testing.T) {
 	}
 }
 
-func TestBothHomesGo(t *testing.T) {
+func TestLeafReplacesBothLostHomes(t *testing.T) {
 	for name, end := range map[string]func(*world, *node){
 		"killed": func(_ *world, n *node) { n.process.Kill() },
 		"silent": func(w *world, n *node) { w.cut(n) },
@@ -278,7 +278,7 @@ func TestSlowLeafIsNotDead(t *testing.T) {
 	}
 }
 
-func TestMoveDuringTheJoinMakesNoLeaf(t *testing.T) {
+func TestMoveDuringJoinKeepsNodeAMember(t *testing.T) {
 	simulate(t, func(t *testing.T, w *world) {
 		w.member("hub")
 		n := w.prepare("mover", false)
@@ -290,7 +290,7 @@ func TestMoveDuringTheJoinMakesNoLeaf(t *testing.T) {
 	})
 }
 
-func TestHomesGoWhileTheLeafIsAway(t *testing.T) {
+func TestLeafReplacesHomesLostWhileOffline(t *testing.T) {
 	simulate(t, func(t *testing.T, w *world) {
 		w.members(5)
 		leaf := w.leaf("a")
@@ -363,7 +363,7 @@ func TestLeafDoesNotRejoinADeadSeed(t *testing.T) {
 	})
 }
 
-func TestLeafWithoutAHomeBlamesNoPeer(t *testing.T) {
+func TestLeafWithoutAHomeReportsThatAsTheCause(t *testing.T) {
 	simulate(t, func(t *testing.T, w *world) {
 		hub, a := w.member("hub"), w.leaf("a")
 		w.cut(a)
@@ -401,7 +401,7 @@ func TestErrorSaysThatALeafHasNotCalledBack(t *testing.T) {
 }
 
 // The leaf has the old record in one half of the buckets, and its homes have the goodbye in the other.
-func TestLeafLearnsTheGoodbyeOfAFormerLeaf(t *testing.T) {
+func TestLeafLearnsThatAFormerLeafHasLeft(t *testing.T) {
 	simulate(t, func(t *testing.T, w *world) {
 		s := w.site()
 		heal := w.cut(s.a)

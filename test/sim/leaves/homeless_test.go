@@ -15,7 +15,7 @@ import (
 
 func withoutSeeds(cfg *parley.Config) { cfg.Seeds = nil }
 
-func TestRestingLeafDialsASeedThatItHasNeverMet(t *testing.T) {
+func TestPowerSavingLeafDialsANewSeed(t *testing.T) {
 	for _, outage := range []time.Duration{70 * time.Second, 100 * time.Second} {
 		t.Run(outage.String(), func(t *testing.T) {
 			simulate(t, func(t *testing.T, w *world) {
@@ -48,7 +48,7 @@ func TestLeafThatSavesPowerDialsForTenSecondsAfterItsLastHome(t *testing.T) {
 	}
 }
 
-func TestRestingLeafThatWasRefusedDialsWithANewCertificate(t *testing.T) {
+func TestPowerSavingLeafRedialsWhenItsCertificateChanges(t *testing.T) {
 	simulate(t, func(t *testing.T, w *world) {
 		var id *identity.Identity
 		home := w.member("home")
@@ -66,8 +66,8 @@ func TestRestingLeafThatWasRefusedDialsWithANewCertificate(t *testing.T) {
 	})
 }
 
-// partedNeighbours returns two leaves at a site without an uplink, just as b returns from an absence.
-func (w *world) partedNeighbours(absence time.Duration, changesOfA ...func(*parley.Config)) (a, b *node) {
+// separatedNeighbors returns two leaves at a site without an uplink, just as b returns from an absence.
+func (w *world) separatedNeighbors(absence time.Duration, changesOfA ...func(*parley.Config)) (a, b *node) {
 	w.office = w.net.AddSite(netip.MustParseAddr("203.0.113.1"), simnet.NATDrops)
 	w.member("home")
 	a, b = w.leaf("a", changesOfA...), w.leaf("b")
@@ -82,17 +82,17 @@ func (w *world) partedNeighbours(absence time.Duration, changesOfA ...func(*parl
 
 func TestLeafWithoutAHomeFindsANeighbourThatWasLongAway(t *testing.T) {
 	simulate(t, func(t *testing.T, w *world) {
-		a, b := w.partedNeighbours(400 * time.Second)
+		a, b := w.separatedNeighbors(400 * time.Second)
 		w.within(8*time.Second, "they list each other", func() bool { return list([]*node{a, b}, []*node{a, b}, cluster.Alive) })
 		must(t, a.Mail.Send(t.Context(), "b", "hello", nil))
 	})
 }
 
-func TestRestingLeafListsANeighbourThatItHears(t *testing.T) {
+func TestPowerSavingLeafListsANeighborThatContactsIt(t *testing.T) {
 	for _, absence := range []time.Duration{96 * time.Second, 108 * time.Second} {
 		t.Run(absence.String(), func(t *testing.T) {
 			simulate(t, func(t *testing.T, w *world) {
-				a, b := w.partedNeighbours(absence, savePower)
+				a, b := w.separatedNeighbors(absence, savePower)
 				w.until("a message arrives", func() bool { return b.Mail.Send(t.Context(), "a", "hello", nil) == nil })
 				w.within(6*time.Second, "its sender is listed", func() bool { return list([]*node{a}, []*node{b}, cluster.Alive) })
 				must(t, a.Mail.Send(t.Context(), "b", "hello", nil))

@@ -40,7 +40,7 @@ func TestIdleMembersExchangeNoStates(t *testing.T) {
 	})
 }
 
-func TestIdleMembersSpreadNewsAndNoticeFailures(t *testing.T) {
+func TestIdleMembersSpreadUpdatesAndDetectFailures(t *testing.T) {
 	simulate(t, func(t *testing.T, w *world) {
 		const round = 250 * time.Millisecond // with a step of until
 		members := w.idleMembers()
@@ -80,7 +80,7 @@ func TestIdleMemberGetsTheBroadcastThatItMissed(t *testing.T) {
 	})
 }
 
-func TestIdleMemberNoticesThatOnlyPacketsReachIt(t *testing.T) {
+func TestIdleMemberDetectsThatTCPIsBlocked(t *testing.T) {
 	simulate(t, func(t *testing.T, w *world) {
 		deaf := w.idleMembers()[2]
 		w.net.Firewall(deaf.first, func(_ uint16, udp bool) bool { return udp })

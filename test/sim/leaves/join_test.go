@@ -38,7 +38,7 @@ func TestConnectionBreaksDuringTheFirstCheck(t *testing.T) {
 }
 
 // A seed on the node's own host makes no check, and answers before the dial back of another seed has timed out.
-func TestSeedOnTheOwnHostOutrunsTheFirstCheck(t *testing.T) {
+func TestLocalSeedDoesNotBypassReachabilityCheck(t *testing.T) {
 	simulate(t, func(t *testing.T, w *world) {
 		hub, sibling := w.member("hub"), w.member("sibling")
 		w.settle()

@@ -349,7 +349,7 @@ func TestCostOfALeafDoesNotDependOnTheFleet(t *testing.T) {
 	}
 }
 
-func TestLeafThatUsesVeryMuchTracksAllLeaves(t *testing.T) {
+func TestLeafWithTooManySelectorsTracksAllLeaves(t *testing.T) {
 	for prefix, count := range map[string]int{"name": 3000, "@group": 300} {
 		t.Run(prefix, func(t *testing.T) {
 			simulate(t, func(t *testing.T, w *world) {

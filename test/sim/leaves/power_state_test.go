@@ -57,7 +57,7 @@ func TestMapIsRepairedWithLeavesThatSavePower(t *testing.T) {
 	}
 }
 
-func TestNewPolicyEndsTheRestOfALeaf(t *testing.T) {
+func TestNewPolicyWakesAPowerSavingLeaf(t *testing.T) {
 	simulate(t, func(t *testing.T, w *world) {
 		home := w.member("home")
 		leaf := w.leaf("leaf", savePower)

@@ -15,7 +15,7 @@ import (
 
 // A node that shuts its mailbox down and then leaves lets others end what they have begun,
 // and costs nobody a message: what comes too late is for its next instance.
-func TestGoodbye(t *testing.T) {
+func TestGracefulLeaveLosesNoMessage(t *testing.T) {
 	harness.Simulate(t, func(t *testing.T) {
 		taken := make(chan string, 1)
 		opts := harness.Options{
