@@ -51,7 +51,7 @@ func TestGracefulLeaveLosesNoMessage(t *testing.T) {
 			defer close(ended)
 			two.Leave()
 		}()
-		testwait.For(t, "node2 takes no new stream", func() bool {
+		testwait.For(t, "node2 rejects new streams", func() bool {
 			ctx, cancel := context.WithTimeout(t.Context(), time.Second) // or it waits for the next instance
 			defer cancel()
 			late, err := one.Mail.Stream(ctx, two.Name, "take")
@@ -69,7 +69,7 @@ func TestGracefulLeaveLosesNoMessage(t *testing.T) {
 			t.Error(err)
 		}
 		if got := <-taken; got != "begun, and ended" {
-			t.Errorf("node2 took %q", got)
+			t.Errorf("node2 read %q, want the whole stream", got)
 		}
 		<-ended
 		two.Add(two.Name, opts)

@@ -158,7 +158,7 @@ func TestRequesterFollowsProviders(t *testing.T) {
 		delete(providers, "node4")
 		down := make(chan error)
 		go func() { down <- withdrawn.rep.Shutdown(within(t)) }()
-		settled("an offer taken back")
+		settled("a withdrawn offer")
 		if err := <-down; err != nil {
 			t.Error(err)
 		}
@@ -175,11 +175,11 @@ func TestRequesterFollowsProviders(t *testing.T) {
 		close(over)
 		load.Wait()
 		if n := hung.rep.Stats().MessagesIn; n != gone {
-			t.Errorf("%d requests came to a node after it was declared dead", n-gone)
+			t.Errorf("%d requests reached a node after it was declared dead", n-gone)
 		}
 		if err := r.Shutdown(within(t)); err != nil {
 			t.Error(err)
 		}
-		t.Logf("%d requests, %d with an end that nobody knows; %+v", id.Load(), unknown.Load(), r.Stats())
+		t.Logf("%d requests, %d with an unknown outcome; %+v", id.Load(), unknown.Load(), r.Stats())
 	})
 }

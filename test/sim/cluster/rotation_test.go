@@ -73,7 +73,7 @@ func TestRotationUnderTraffic(t *testing.T) {
 		watch.Go(func() {
 			for e := range events {
 				if e.Type != cluster.EventUpdated && e.Type != cluster.EventJoined {
-					t.Errorf("%s: %s", e.Member.Name, e.Type)
+					t.Errorf("unexpected event for %s: %s", e.Member.Name, e.Type)
 				}
 			}
 		})
@@ -125,7 +125,7 @@ func TestRotationUnderTraffic(t *testing.T) {
 		}
 		for name, s := range secured {
 			if ids := s.Keys.IDs(); len(ids) != 1 || ids[0] != secured["node1"].Keys.IDs()[0] || ids[0] == cluster.KeyID(secret) {
-				t.Errorf("%s has keys %v", name, ids)
+				t.Errorf("%s has keys %v, want only the latest key", name, ids)
 			}
 		}
 		t.Logf("%d rotations and %d new certificates in %v, %d messages, %.0f a second", rotations, rotations*nodes, took.Round(time.Millisecond),

@@ -29,25 +29,25 @@ func TestSendByName(t *testing.T) {
 	}
 	m := node2.Mails()[0]
 	if m.From != "node1" || m.Topic != "greeting" || string(m.Body) != "hello" {
-		t.Errorf("node2 got %+v", m)
+		t.Errorf("node2 got %+v, want hello from node1 on topic greeting", m)
 	}
 	body := bytes.Repeat([]byte{0, 1, 2, 255}, 1<<18) // 1 MiB
 	reply, err := node3.Mail.Request(within(t), "node1", "echo", body)
 	if err != nil || !bytes.Equal(reply, body) {
-		t.Errorf("reply of %d bytes, error %v", len(reply), err)
+		t.Errorf("got a reply of %d bytes and error %v, want the body echoed", len(reply), err)
 	}
 	if err := node2.Mail.Push(within(t), "node3", "note", []byte("one way")); err != nil {
 		t.Error(err)
 	}
 	testwait.For(t, "node3 gets the push", func() bool { return len(node3.Mails()) == 1 })
 	if err := node1.Mail.Send(within(t), "node1", "self", nil); err != nil {
-		t.Errorf("to oneself: %v", err)
+		t.Errorf("send to self: %v", err)
 	}
 
 	err = node1.Mail.Send(within(t), "node2", "fail", []byte("out of paper"))
 	var remote *unicast.RemoteError
 	if !errors.As(err, &remote) || remote.Text != "out of paper" || remote.Node != "node2" {
-		t.Errorf("handler's error: %v", err)
+		t.Errorf("got %v, want the handler's error from node2", err)
 	}
 
 	for _, want := range []struct {
@@ -98,7 +98,7 @@ func TestSendToUnavailableNodeFailsLocally(t *testing.T) {
 				err := call()
 				var u *unicast.Error
 				if !errors.Is(err, tt.want) || !errors.As(err, &u) || u.Node != tt.node || u.Op != op || u.Outcome != unicast.NotDelivered {
-					t.Errorf("%s to %s: %v (%#v)", op, tt.node, err, u)
+					t.Errorf("%s to %s: got %v (%#v), want %v", op, tt.node, err, u, tt.want)
 				}
 			}
 		}
@@ -122,7 +122,7 @@ func TestRestartAtNewAddress(t *testing.T) {
 		harness.WaitConverged(t, node1, again, node3)
 		now, err := node1.Cluster.Lookup("node2", unicast.ServiceRep)
 		if err != nil || now.Instance == old.Instance {
-			t.Fatalf("endpoint %+v, before %+v, error %v", now, old, err)
+			t.Fatalf("got endpoint %+v after %+v, error %v; want a new instance", now, old, err)
 		}
 		for _, n := range []*harness.Node{node1, node3} {
 			if err := n.Mail.Send(within(t), "node2", "t", []byte("after")); err != nil {
@@ -130,13 +130,13 @@ func TestRestartAtNewAddress(t *testing.T) {
 			}
 		}
 		if got := again.Mails(); len(got) != 2 {
-			t.Errorf("it got %+v", got)
+			t.Errorf("the new instance got %+v, want 2 messages", got)
 		}
 		if got := node2.Mails(); len(got) != 1 {
-			t.Errorf("its earlier life got %+v", got)
+			t.Errorf("the old instance got %+v, want 1 message", got)
 		}
 		if err := again.Mail.Send(within(t), "node1", "t", nil); err != nil {
-			t.Errorf("from its new place: %v", err)
+			t.Errorf("send from the new address: %v", err)
 		}
 	})
 }

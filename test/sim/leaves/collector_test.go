@@ -134,7 +134,7 @@ func TestLeafReconnectsPromptlyAfterCollectorOutage(t *testing.T) {
 			took := timed(func() { must(t, leaf.Mail.Send(ctx, "collector", "reading", nil)) })
 			cancel()
 			if took < outage {
-				t.Fatalf("the message has passed the firewall after %v", took)
+				t.Fatalf("the send succeeded after %v, before the outage ended", took)
 			}
 		}
 	})

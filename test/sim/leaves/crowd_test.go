@@ -120,7 +120,7 @@ func measureCrowd(t *testing.T, memberCount, leafCount int) (f crowdFigures) {
 			time.Sleep(30*time.Second - f.back)
 		})
 		if !aliveAt(w.nodes, len(w.nodes)) {
-			t.Error("some have failed again")
+			t.Error("some nodes failed again after the partition healed")
 		}
 		for i, now := range homesOf(leaves) {
 			if now != homes[i] {
@@ -135,7 +135,7 @@ func measureCrowd(t *testing.T, memberCount, leafCount int) (f crowdFigures) {
 			time.Sleep(30*time.Second - f.crash)
 		})
 		if !aliveAt(w.running(), len(w.nodes)-1) {
-			t.Error("leaves have failed with their home")
+			t.Error("leaves were listed as failed when one home crashed")
 		}
 		for _, leaf := range leaves[:min(leafCount, 20)] {
 			must(t, members[0].Mail.Send(t.Context(), leaf.Name(), "", nil))
@@ -154,7 +154,7 @@ func TestCrowdVanishesAndReturns(t *testing.T) {
 	}
 	none, small, large := measureCrowd(t, members, 0), measureCrowd(t, members, few), measureCrowd(t, members, many)
 	if large.failed > 10*time.Second || large.back > 30*time.Second {
-		t.Errorf("failed after %v, back after %v", large.failed, large.back)
+		t.Errorf("leaves failed after %v and returned after %v, want at most 10s and 30s", large.failed, large.back)
 	}
 	if large.comeBack > small.comeBack*3/2 {
 		t.Errorf("the return costs each of %d leaves %d bytes, and each of %d leaves %d", few, small.comeBack, many, large.comeBack)
@@ -163,7 +163,7 @@ func TestCrowdVanishesAndReturns(t *testing.T) {
 		t.Errorf("%d leaves have changed their homes", large.rehomed)
 	}
 	if large.gossip > none.gossip*6/5 || large.tag > none.tag+time.Second {
-		t.Errorf("without leaves the members have %+v", none)
+		t.Errorf("with leaves the members have %+v, want about the same gossip and tag delay as without: %+v", large, none)
 	}
 }
 
@@ -182,7 +182,7 @@ func TestIdleLeafIsQuiet(t *testing.T) {
 				before := w.meter.Load()
 				time.Sleep(2 * time.Minute)
 				if rate := (w.meter.Load() - before) / 120 / int64(len(leaves)); rate > 150 {
-					t.Errorf("%d bytes a second", rate)
+					t.Errorf("got %d bytes per second, want at most 150", rate)
 				}
 				late := w.member("late")
 				w.within(3*time.Second, "a new member is the second home", func() bool {

@@ -29,10 +29,10 @@ func TestGroupCallsInALargeFleetAvoidAStalledMember(t *testing.T) {
 		dials := leaf.Mail.Stats().Dials
 		go worker.process.Stall(4500 * time.Millisecond)
 		if failures := call("during"); failures != 1 {
-			t.Errorf("%d calls have failed, want only the one that revealed the stall", failures)
+			t.Errorf("%d calls failed, want only the one that revealed the stall", failures)
 		}
 		if failures := call("after"); failures > 0 || !worker.has("after job") {
-			t.Errorf("after the stall, %d calls have failed, or the member has got none", failures)
+			t.Errorf("%d calls failed after the stall; want none, and some handled by the stalled member", failures)
 		}
 		if dials = leaf.Mail.Stats().Dials - dials; dials > 0 {
 			t.Errorf("the stall has caused %d dials", dials)

@@ -60,7 +60,7 @@ func TestHomeIsKilled(t *testing.T) {
 		wantGaps(t, s.pairs(), s.home.process.Kill, noGap, noGap, time.Second)
 		wantNoFailureOf(t, "a", s.member, s.b)
 		if m, _ := s.b.Cluster.Member("a"); !slices.Equal(m.Homes, []string{"hub1"}) {
-			t.Errorf("the homes of a are %v", m.Homes)
+			t.Errorf("a has homes %v, want only hub1", m.Homes)
 		}
 	})
 }
@@ -134,7 +134,7 @@ func TestLeafMoves(t *testing.T) {
 		wantGaps(t, s.pairs(), func() { s.a.process.Move(to) }, 3*time.Second)
 		wantNoFailureOf(t, "a", s.member, s.b)
 		if m, _ := s.member.Cluster.Member("a"); m.Addr != to.String()+":7946" || s.a.Cluster.Reach().Moves != 1 {
-			t.Errorf("listed at %s, after %d moves", m.Addr, s.a.Cluster.Reach().Moves)
+			t.Errorf("listed at %s after %d moves, want the new address after 1", m.Addr, s.a.Cluster.Reach().Moves)
 		}
 	})
 }
@@ -167,7 +167,7 @@ func TestMemberMoves(t *testing.T) {
 		time.Sleep(time.Minute)
 		wantNoFailureOf(t, "server", s.home, s.a)
 		if s.member.Cluster.Reach().Leaf {
-			t.Error("it has become a leaf")
+			t.Error("the member became a leaf")
 		}
 		late := w.member("late")
 		must(t, late.Mail.Send(t.Context(), "server", "", nil))
@@ -215,7 +215,7 @@ func TestHomeMoves(t *testing.T) {
 		s := w.site()
 		wantGaps(t, s.pairs(), func() { s.home.process.Move(w.newAddress(false)) }, noGap, noGap, 3*time.Second)
 		if homes := s.a.Cluster.Reach().Homes; len(homes) != 2 {
-			t.Errorf("the homes are %v", homes)
+			t.Errorf("got homes %v, want 2", homes)
 		}
 	})
 }
@@ -232,7 +232,7 @@ func TestMemberMovesBehindNAT(t *testing.T) {
 		time.Sleep(time.Minute)
 		must(t, s.a.Cluster.FetchServices(t.Context(), "server", ""))
 		if m, _ := s.a.Cluster.Member("server"); !m.Leaf || m.Status != cluster.Alive {
-			t.Errorf("listed as %+v", m)
+			t.Errorf("listed as %+v, want a live leaf", m)
 		}
 		must(t, s.a.Mail.Send(t.Context(), "server", "", nil))
 		open()
@@ -285,7 +285,7 @@ func TestMoveDuringJoinKeepsNodeAMember(t *testing.T) {
 		n.process.Move(w.newAddress(false)) // which it has not noticed when it asks for the dial back
 		must(t, n.Join(t.Context()))
 		if strings.Contains(n.log.String(), "is a leaf") {
-			t.Error("it has become a leaf")
+			t.Error("the member became a leaf")
 		}
 	})
 }
@@ -358,7 +358,7 @@ func TestLeafDoesNotRejoinADeadSeed(t *testing.T) {
 		_ = s.home.Close()
 		time.Sleep(11 * time.Minute)
 		if count := strings.Count(s.a.log.String()[before:], "rejoined"); count > 0 {
-			t.Errorf("the leaf says %d times that it has rejoined", count)
+			t.Errorf("the leaf logged %d rejoins, want none", count)
 		}
 	})
 }
@@ -370,7 +370,7 @@ func TestLeafWithoutAHomeReportsThatAsTheCause(t *testing.T) {
 		w.until("it is alone", func() bool { return list([]*node{a}, []*node{hub}, cluster.Failed) })
 		for _, target := range []string{"hub", "@workers"} {
 			if err := a.Mail.Send(t.Context(), target, "", nil); err == nil || !strings.Contains(err.Error(), "has no home") {
-				t.Errorf("%s: got %v", target, err)
+				t.Errorf("%s: got %v, want an error that says the leaf has no home", target, err)
 			}
 		}
 	})
@@ -395,7 +395,7 @@ func TestErrorSaysThatALeafHasNotCalledBack(t *testing.T) {
 		defer cancel()
 		err := s.member.Mail.Send(ctx, "a", "", nil)
 		if err == nil || !strings.Contains(err.Error(), "has not called back") || !strings.Contains(err.Error(), "NOT DELIVERED") {
-			t.Errorf("got %v", err)
+			t.Errorf("got %v, want NOT DELIVERED because the leaf has not called back", err)
 		}
 	})
 }
@@ -423,7 +423,7 @@ func TestMemberDoesNotAskItselfToBeItsHome(t *testing.T) {
 		w.net.Firewall(server.first, nil)
 		w.until("it warns", func() bool { return strings.Contains(server.log.String(), "no longer receives inbound traffic") })
 		if !strings.Contains(server.log.String(), "hub: the node is configured not to accept leaves") {
-			t.Error("the warning does not say why the hub is no home")
+			t.Error("the warning does not say why the hub rejected the leaf")
 		}
 	})
 }
@@ -438,7 +438,7 @@ func TestSeedThatIsALeafCanBeJoinedAfterAllMembersHaveLeft(t *testing.T) {
 		must(t, other.Cluster.Leave(t.Context()))
 		time.Sleep(time.Minute)
 		if !seed.Cluster.Reach().Leaf {
-			t.Error("it is a member, though nobody has dialed it")
+			t.Error("the seed became a member although no node dialed it")
 		}
 		open()
 		both := []*node{seed, w.member("other")}
@@ -459,7 +459,7 @@ func TestLeafWaitsForItsSeedThoughANeighbourDialsIt(t *testing.T) {
 			time.Sleep(3 * time.Second)
 		}
 		if !a.Cluster.Reach().Leaf {
-			t.Error("it has become a member")
+			t.Error("the leaf became a member")
 		}
 	})
 }

@@ -31,11 +31,11 @@ func TestIdleMembersExchangeNoStates(t *testing.T) {
 		time.Sleep(10 * time.Second)
 		before := w.net.Counts().Dials
 		if rate := members[0].bytesPerSecond(100 * time.Second); rate > 800 {
-			t.Errorf("%d bytes a second", rate)
+			t.Errorf("got %d bytes per second, want at most 800", rate)
 		}
 		const dialBacks = 3 * 3 * 2 // members, checks of each, and connections of a check
 		if dials := w.net.Counts().Dials - before; dials > dialBacks {
-			t.Errorf("%d connections", dials)
+			t.Errorf("got %d connections, want at most %d", dials, dialBacks)
 		}
 	})
 }
@@ -75,7 +75,7 @@ func TestIdleMemberGetsTheBroadcastThatItMissed(t *testing.T) {
 		heal()
 		w.within(7*time.Second, "it arrives", func() bool { return missed.has("news ") })
 		if missed.Broadcast.Stats().CaughtUp != 1 {
-			t.Error("it was no state exchange that brought it")
+			t.Error("the broadcast did not arrive by a state exchange")
 		}
 	})
 }

@@ -90,13 +90,13 @@ func TestUnknownNodeIsReportedOnlyAfterTheAnswer(t *testing.T) {
 	forEachViewer(t, func(t *testing.T, w *world, viewer *node, _ []*node) {
 		for _, name := range []string{"dev0", "late"} {
 			if _, err := viewer.Cluster.Lookup(name, "unicast-rep"); !errors.Is(err, cluster.ErrNotFetched) {
-				t.Errorf("the first lookup of %s: %v", name, err)
+				t.Errorf("first lookup of %s: got %v, want ErrNotFetched", name, err)
 			}
 		}
 		var err error
 		took := timed(func() { err = viewer.Mail.Send(t.Context(), "late", "", nil) })
 		if !errors.Is(err, cluster.ErrUnknownNode) || took > 3*leafTrip {
-			t.Errorf("got %v after %v", err, took)
+			t.Errorf("got %v after %v, want ErrUnknownNode within three round trips", err, took)
 		}
 		w.leaf("late")
 		time.Sleep(time.Second)
@@ -111,11 +111,11 @@ func TestGroupsAreTrackedOnDemand(t *testing.T) {
 		time.Sleep(time.Second)
 		for group, want := range map[string]string{"@workers": "dev0", "@role=camera": "dev1"} {
 			if reply, err := viewer.Mail.Request(t.Context(), group, "", nil); err != nil || string(reply) != want {
-				t.Errorf("%s: got %q, %v", group, reply, err)
+				t.Errorf("%s: got %q, %v; want %q", group, reply, err, want)
 			}
 		}
 		if err := viewer.Mail.Send(t.Context(), "@nobody", "", nil); !errors.Is(err, cluster.ErrEmptyGroup) {
-			t.Errorf("@nobody: %v", err)
+			t.Errorf("@nobody: got %v, want ErrEmptyGroup", err)
 		}
 		w.wantTracked(viewer, "dev0", "dev1")
 	})
@@ -143,7 +143,7 @@ func TestWatchedGroupDoesNotExpire(t *testing.T) {
 		for end := time.After(2 * pastExpiry); ; {
 			changed := viewer.Cluster.GroupsChanged()
 			if members, err := viewer.Cluster.GroupMembers("@workers"); err != nil || len(members) != 1 {
-				t.Fatalf("the group has %v, %v", members, err)
+				t.Fatalf("got members %v, %v; want one", members, err)
 			}
 			select {
 			case <-changed:
@@ -165,7 +165,7 @@ func TestReliableBroadcastCoversTheWholeFleet(t *testing.T) {
 		time.Sleep(20 * time.Second)
 		receipt, _ := devices[0].Broadcast.Reliable(t.Context(), "", nil)
 		if !slices.Equal(receipt.Handled, []string{"dev1", "dev2", "hub"}) || !errors.Is(receipt.Unreached["dev3"], cluster.ErrFailed) {
-			t.Errorf("the receipt is %+v", receipt)
+			t.Errorf("got receipt %+v, want every live node handled and dev3 failed", receipt)
 		}
 		time.Sleep(4 * time.Minute)
 		w.wantTracked(devices[0])
@@ -229,7 +229,7 @@ func TestFrozenHomeDelaysAFirstContactOnlyBriefly(t *testing.T) {
 		var err error
 		took := timed(func() { err = viewer.Mail.Send(t.Context(), "nobody", "", nil) })
 		if !errors.Is(err, cluster.ErrUnknownNode) || took > time.Second {
-			t.Errorf("got %v after %v", err, took)
+			t.Errorf("got %v after %v, want ErrUnknownNode within 1s", err, took)
 		}
 	})
 }
@@ -242,7 +242,7 @@ func TestLeafWithoutAHomeDoesNotCallALeafUnknown(t *testing.T) {
 		time.Sleep(20 * time.Second)
 		err := devices[0].Mail.Send(t.Context(), "dev1", "", nil)
 		if lookup, ok := errors.AsType[*cluster.LookupError](err); !ok || !lookup.NoHome || errors.Is(err, cluster.ErrUnknownNode) {
-			t.Errorf("got %v", err)
+			t.Errorf("got %v, want a LookupError with NoHome", err)
 		}
 		heal()
 		w.within(5*time.Second, "a send succeeds", func() bool { return devices[0].Mail.Send(t.Context(), "dev1", "", nil) == nil })
@@ -269,7 +269,7 @@ func TestNeighborsFirstTalkWhileTheirUplinkIsDown(t *testing.T) {
 		devices := []*node{a, b}
 		time.Sleep(pastExpiry)
 		if tracked := a.trackedLeaves(); slices.Contains(tracked, "elsewhere") {
-			t.Errorf("a tracks %v", tracked)
+			t.Errorf("a tracks %v, want no leaf of the other site", tracked)
 		}
 		w.office.SetUplink(simnet.Fault{Cut: true})
 		time.Sleep(2 * time.Minute)
@@ -387,7 +387,7 @@ func TestObserverReachesTheLeafWhoseNameItHas(t *testing.T) {
 		w.members(2)
 		w.devices(1)
 		if reply, err := w.member("dev0", asObserver).Mail.Request(t.Context(), "dev0", "", nil); err != nil || string(reply) != "dev0" {
-			t.Errorf("got %q, %v", reply, err)
+			t.Errorf("got %q, %v; want a reply from dev0", reply, err)
 		}
 	})
 }
@@ -416,7 +416,7 @@ func TestRestartedHomeExpectsItsLeaves(t *testing.T) {
 		w.receives(readings, "[] missed 1")
 		time.Sleep(10 * time.Second)
 		if r := w.publish(early, "other", ""); len(r.Lacking) > 0 {
-			t.Errorf("after all leaves have returned, the receipt is %+v", r)
+			t.Errorf("got receipt %+v after all leaves returned, want nothing lacking", r)
 		}
 	})
 }
@@ -478,7 +478,7 @@ func TestObserverDoesNotWaitForAFailedSubscriber(t *testing.T) {
 		time.Sleep(time.Minute)
 		observer := w.member("command", asObserver)
 		if r := w.publish(observer, "config", "new"); len(r.Lacking) > 0 {
-			t.Errorf("the receipt is %+v", r)
+			t.Errorf("got receipt %+v, want nothing lacking", r)
 		}
 		w.receives(present, "[new]")
 	})

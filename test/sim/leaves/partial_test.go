@@ -48,7 +48,7 @@ func TestObserverReportsThatNoMemberListedTheNodesThatAreDown(t *testing.T) {
 		}))
 		err := complete()
 		if !errors.Is(err, wiring.ErrPartialView) || !strings.Contains(err.Error(), "is incomplete: @role=till: ") {
-			t.Errorf("with a hung member: %v", err)
+			t.Errorf("with a hung member: got %v, want ErrPartialView", err)
 		}
 
 		must(t, hub.Mail.Reserve(protocol.TopicBroadcastDown, nil)) // as in an older version
@@ -64,7 +64,7 @@ func TestLookupDuringAStartWaitsForTheFirstHome(t *testing.T) {
 		sent := make(chan error)
 		go func() { sent <- leaf.Mail.Send(t.Context(), "device", "early", nil) }()
 		if took := timed(func() { must(t, leaf.Join(t.Context())) }); took > time.Second {
-			t.Errorf("the join took %v", took)
+			t.Errorf("the join took %v, want at most 1s", took)
 		}
 		must(t, <-sent)
 	})
@@ -85,7 +85,7 @@ func TestObserverThatReachesNoHomeHasAPartialView(t *testing.T) {
 			t.Errorf("the device was neither reached nor reported: %+v", r)
 		}
 		if err := wiring.LeafTrackerOf(observer.Cluster).AwaitTracked(t.Context(), "*"); !errors.Is(err, wiring.ErrPartialView) {
-			t.Errorf("the member list passes for complete: %v", err)
+			t.Errorf("AwaitTracked returned %v, want ErrPartialView", err)
 		}
 	})
 }
@@ -187,7 +187,7 @@ func TestObserverThatReachesSomeHomes(t *testing.T) {
 			sendErr := observer.Mail.Send(t.Context(), "device", "hello", nil)
 			for _, err := range []error{r.Complete(), sendErr} {
 				if lost == 1 && (err != nil || !device.has("prices ")) || lost == 2 && !errors.Is(err, wiring.ErrPartialView) {
-					t.Errorf("without %d of the device's 2 homes: %v", lost, err)
+					t.Errorf("with %d of the device's 2 homes unreachable: got %v, want success for 1 and ErrPartialView for 2", lost, err)
 				}
 			}
 			if err := observer.Mail.Send(t.Context(), "nobody", "hello", nil); !errors.Is(err, cluster.ErrUnknownNode) {

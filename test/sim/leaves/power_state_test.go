@@ -39,7 +39,7 @@ func TestMapIsRepairedWithLeavesThatSavePower(t *testing.T) {
 				}
 				time.Sleep(2 * time.Minute)
 				if rate := leaf.bytesPerSecond(time.Minute); rate > 30 {
-					t.Errorf("%d bytes a second", rate)
+					t.Errorf("got %d bytes per second, want at most 30", rate)
 				}
 				heal := w.cut(leaf)
 				time.Sleep(70 * time.Second)
@@ -77,7 +77,7 @@ func TestLeafTakesAHomeThatANewPolicyAllows(t *testing.T) {
 		must(t, leaf.Join(t.Context()))
 		time.Sleep(3 * time.Second)
 		if homes := leaf.Cluster.Reach().Homes; len(homes) != 1 {
-			t.Fatalf("homes: %v", homes)
+			t.Fatalf("got homes %v, want 1", homes)
 		}
 		w.setPolicy(leaf, "node:* home *\n")
 		w.within(time.Second, "a second home", func() bool { return len(leaf.Cluster.Reach().Homes) == 2 })

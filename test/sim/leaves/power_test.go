@@ -33,10 +33,10 @@ func TestLeafThatSavesPowerIsQuietAndReached(t *testing.T) {
 				leaf := w.leaf("leaf", withProfile, savePower)
 				time.Sleep(time.Minute)
 				if rate := leaf.bytesPerSecond(2 * time.Minute); rate > 8 {
-					t.Errorf("%d bytes a second", rate)
+					t.Errorf("got %d bytes per second, want at most 8", rate)
 				}
 				if took := timed(func() { must(t, homes[0].Mail.Send(t.Context(), "leaf", "hello", nil)) }); took > 10*leafTrip {
-					t.Errorf("a message took %v", took)
+					t.Errorf("a message took %v, want at most 10 round trips", took)
 				}
 				time.Sleep(90 * time.Second) // its connection closes
 				heal := w.cut(leaf)
@@ -45,7 +45,7 @@ func TestLeafThatSavesPowerIsQuietAndReached(t *testing.T) {
 				before := leaf.Cluster.Stats().RejoinAttempts
 				time.Sleep(time.Minute)
 				if attempts := leaf.Cluster.Stats().RejoinAttempts - before; attempts > 4 {
-					t.Errorf("%d attempts to join in a minute without a network", attempts)
+					t.Errorf("got %d join attempts in a minute without a network, want at most 4", attempts)
 				}
 				heal()
 				w.within(30*time.Second, "back", func() bool { return list(homes, []*node{leaf}, cluster.Alive) })
@@ -63,7 +63,7 @@ func TestLeafThatSavesPowerLeavesAFrozenHome(t *testing.T) {
 		frozen, other := w.named(homes[0]), w.named(homes[1])
 		go frozen.process.Stall(time.Minute)
 		if took := timed(func() { must(t, other.Mail.Send(t.Context(), "leaf", "hello", nil)) }); took > 10*leafTrip {
-			t.Errorf("a message took %v", took)
+			t.Errorf("a message took %v, want at most 10 round trips", took)
 		}
 		w.until("the other home notices", func() bool { return list([]*node{other}, []*node{frozen}, cluster.Failed) })
 		w.within(12*time.Second, "the home is given up", func() bool { return !slices.Contains(leaf.Cluster.Reach().Homes, frozen.Name()) })
