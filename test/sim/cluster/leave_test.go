@@ -13,8 +13,8 @@ import (
 	"github.com/parley-mesh/parley/unicast"
 )
 
-// A node that shuts its mailbox down and then leaves lets others end what they have begun,
-// and costs nobody a message: what comes too late is for its next instance.
+// A node that shuts down its mailbox and then leaves lets open streams finish. A message sent during the shutdown is
+// delivered to its next instance.
 func TestGracefulLeaveLosesNoMessage(t *testing.T) {
 	harness.Simulate(t, func(t *testing.T) {
 		taken := make(chan string, 1)
@@ -52,7 +52,7 @@ func TestGracefulLeaveLosesNoMessage(t *testing.T) {
 			two.Leave()
 		}()
 		testwait.For(t, "node2 rejects new streams", func() bool {
-			ctx, cancel := context.WithTimeout(t.Context(), time.Second) // or it waits for the next instance
+			ctx, cancel := context.WithTimeout(t.Context(), time.Second) // without a deadline, Stream waits for the next instance
 			defer cancel()
 			late, err := one.Mail.Stream(ctx, two.Name, "take")
 			if late != nil {

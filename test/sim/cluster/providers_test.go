@@ -15,11 +15,11 @@ import (
 	"github.com/parley-mesh/parley/test/tools/harness"
 )
 
-// provider is a node that offers work: it counts how often each request was handled.
+// A provider is a node that offers the service "work" and counts how often each request is handled.
 type provider struct {
 	*harness.Node
 	rep   *sp.Replier
-	hangs atomic.Bool // and answers nothing
+	hangs atomic.Bool // makes the handler block
 }
 
 type counts struct {
@@ -60,9 +60,8 @@ func startProvider(t *testing.T, n *harness.Node, handled *counts) *provider {
 	return s
 }
 
-// A requester follows its providers through a real cluster: one crashes, one hangs and is
-// declared dead, one takes its offer back, one moves, one leaves, and some come. No
-// idempotent request is lost, no other is handled twice, and nobody is asked who is gone.
+// A requester tracks its providers as they crash, hang, withdraw, move, leave and join. No idempotent request is
+// lost, no other request is handled twice, and no request goes to a dead provider.
 func TestRequesterFollowsProviders(t *testing.T) {
 	harness.Simulate(t, func(t *testing.T) {
 		nodes := harness.Start(t, 4, harness.Options{})

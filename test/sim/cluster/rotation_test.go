@@ -17,9 +17,9 @@ import (
 	"github.com/parley-mesh/parley/unicast"
 )
 
-// TestRotationUnderTraffic replaces the gossip keys, and the certificate of every node, again and
-// again while three nodes send up to a thousand messages a second. Each of them is acknowledged and
-// handled once, and nobody takes anybody for dead.
+// TestRotationUnderTraffic repeatedly rotates the gossip keys and every node's certificate while three nodes send up
+// to 1,000 messages per second. Each message must be acknowledged and handled once, and no node may be declared
+// failed.
 func TestRotationUnderTraffic(t *testing.T) {
 	harness.Simulate(t, func(t *testing.T) {
 		rotations := testwait.Size(4, 100)
@@ -30,7 +30,7 @@ func TestRotationUnderTraffic(t *testing.T) {
 		}
 		dir, secret := t.TempDir(), make([]byte, 32)
 		secured := make(map[string]*cluster.Security)
-		var handled sync.Map // number to how often
+		var handled sync.Map // handler calls by message number
 		members := harness.Start(t, nodes, harness.Options{
 			Cluster: func(c *cluster.Config) {
 				own := filepath.Join(dir, c.Name)
@@ -109,11 +109,11 @@ func TestRotationUnderTraffic(t *testing.T) {
 				if _, err := authority.Issue(s.Identity.Dir(), name, identity.Leaf{}); err != nil {
 					t.Fatal(err)
 				}
-				if _, err := s.Identity.Reload(); err != nil { // or the node was quicker
+				if _, err := s.Identity.Reload(); err != nil { // the node may have reloaded it already
 					t.Fatal(err)
 				}
 			}
-			time.Sleep(time.Until(begun.Add(time.Duration(i+1) * 50 * time.Millisecond))) // so that there is traffic between them
+			time.Sleep(time.Until(begun.Add(time.Duration(i+1) * 50 * time.Millisecond))) // allow traffic between rotations
 		}
 		close(stop)
 		senders.Wait()

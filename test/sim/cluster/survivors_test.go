@@ -10,7 +10,7 @@ import (
 	"github.com/parley-mesh/parley/parleytest"
 )
 
-// Failed members get gossip for a while. They must not use up the few transmissions that each piece of news has.
+// Failed members still receive gossip for a while. They must not use up an update's limited number of transmissions.
 func TestGossipReachesTheSurvivorAmongFailedMembers(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := parleytest.New(t)

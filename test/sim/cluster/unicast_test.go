@@ -12,14 +12,14 @@ import (
 	"github.com/parley-mesh/parley/unicast"
 )
 
-// within is a context for one call that should take milliseconds.
+// within returns a context for one call that should finish quickly.
 func within(t *testing.T) context.Context {
 	ctx, cancel := context.WithTimeout(t.Context(), testwait.Limit)
 	t.Cleanup(cancel)
 	return ctx
 }
 
-// A message for a node goes to that node, and what its handler says comes back.
+// A message reaches the named node, and the handler's reply or error is returned.
 func TestSendByName(t *testing.T) {
 	nodes := harness.Start(t, 3, harness.Options{})
 	node1, node2, node3 := nodes[0], nodes[1], nodes[2]
@@ -60,15 +60,15 @@ func TestSendByName(t *testing.T) {
 	}
 }
 
-// Who is not there is known here: the error comes without asking the network, says
-// why, and the message has not been delivered.
+// A call to an unknown, departed or failed node, or to one without a mailbox, fails locally with the reason and the
+// outcome NOT DELIVERED.
 func TestSendToUnavailableNodeFailsLocally(t *testing.T) {
 	harness.Simulate(t, func(t *testing.T) {
 		nodes := harness.Start(t, 4, harness.Options{
 			NoMailbox: func(node string) bool { return node == "node4" },
 		})
 		node1 := nodes[0]
-		for _, name := range []string{"node2", "node3"} { // with links that are open already
+		for _, name := range []string{"node2", "node3"} { // open the connections first
 			if err := node1.Mail.Send(within(t), name, "t", nil); err != nil {
 				t.Fatal(err)
 			}
@@ -105,8 +105,7 @@ func TestSendToUnavailableNodeFailsLocally(t *testing.T) {
 	})
 }
 
-// A node that comes back under its name elsewhere is found there, by those that
-// had links to its old place and by those that had not.
+// A node that restarts at a new address is reachable from peers with and without a connection to its old address.
 func TestRestartAtNewAddress(t *testing.T) {
 	harness.Simulate(t, func(t *testing.T) {
 		nodes := harness.Start(t, 3, harness.Options{})

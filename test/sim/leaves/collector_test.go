@@ -33,8 +33,8 @@ func (w *world) largeFleet() (home *node) {
 	return home
 }
 
-// collector starts a member that is no home, and counts the SYNs that reach its host. Its host accepts one connection
-// per gap after a burst of two, and drops the other SYNs.
+// collector starts a member that accepts no leaves, and counts the SYNs that reach its host. After a burst of two,
+// the host accepts one connection per gap and drops the other SYNs.
 func (w *world) collector(gap time.Duration) (_ *node, syns *atomic.Int64) {
 	n := w.prepare("collector", false, func(cfg *parley.Config) { cfg.Cluster.MaxLeaves = -1 })
 	syns = new(atomic.Int64)
@@ -75,7 +75,7 @@ func TestSlowCollectorIsNotStormed(t *testing.T) {
 		}
 		w.until("all readings arrive", func() bool { return in.count() == len(sensors) })
 		took := time.Since(begun)
-		time.Sleep(time.Minute) // nothing may keep dialing
+		time.Sleep(time.Minute) // count any dials that continue
 		t.Logf("%d SYNs, and all readings after %v", syns.Load(), took)
 		if syns.Load() > 2100 || took > 80*time.Second {
 			t.Error("want at most 2,100 SYNs and 80 s")
@@ -97,7 +97,7 @@ func TestLargeFleetSpreadsItsFirstFetches(t *testing.T) {
 		if early := syns.Load() - before; early > 150 {
 			t.Errorf("%d of %d publishers have dialed within 150 ms", early, len(sensors))
 		}
-		// A publisher with a message does not wait for its turn.
+		// A publisher with a message to send skips its random delay.
 		for _, n := range sensors[:20] {
 			go func() { _, _ = n.Topics.Publish(t.Context(), "readings", []byte("after")) }()
 		}

@@ -48,12 +48,12 @@ func (c meteredConn) Write(b []byte) (int, error) {
 	return n, err
 }
 
-// crowdFigures are what a crowd of leaves costs.
+// crowdFigures holds the measured costs of many leaves.
 type crowdFigures struct {
-	idle, comeBack, homeKilled int64         // bytes for each leaf; idle in a second
-	tag, crash                 time.Duration // until all members know; the mean of some tags, while the leaves are away
-	rehomed                    int           // leaves that have returned to other homes, which is news for all
-	gossip                     int           // packets of the members in a minute, while the leaves are away
+	idle, comeBack, homeKilled int64         // bytes per leaf; idle is per second
+	tag, crash                 time.Duration // time until all members know of a tag change (mean, with the leaves partitioned) or a crash
+	rehomed                    int           // leaves that returned to different homes, which every node must learn
+	gossip                     int           // packets among members in one minute, with the leaves partitioned
 	failed, back               time.Duration
 }
 
@@ -70,7 +70,8 @@ func homesOf(leaves []*node) (homes []string) {
 
 const tagRounds = 20
 
-// measureCrowd lets all leaves vanish and return. They track each other, as a Go program does by default.
+// measureCrowd partitions all leaves and then heals the partition. The leaves track each other, which is the
+// library's default.
 func measureCrowd(t *testing.T, memberCount, leafCount int) (f crowdFigures) {
 	simulate(t, func(t *testing.T, w *world) {
 		w.quiet, w.meter = true, new(atomic.Int64)
@@ -145,8 +146,8 @@ func measureCrowd(t *testing.T, memberCount, leafCount int) (f crowdFigures) {
 	return f
 }
 
-// PARLEY_TEST_COUNT sets the size of the large crowd. A thousand take about 15 GB and twenty minutes, since
-// each of them verifies every other's certificate.
+// PARLEY_TEST_COUNT sets the number of leaves in the large run. A thousand need about 15 GB and twenty minutes,
+// because each verifies every other's certificate.
 func TestCrowdVanishesAndReturns(t *testing.T) {
 	members, few, many := testwait.Size(4, 10), testwait.Size(20, 30), testwait.Size(40, 150)
 	if size := testwait.Count(0); size > 0 {
@@ -167,7 +168,7 @@ func TestCrowdVanishesAndReturns(t *testing.T) {
 	}
 }
 
-// Members that take no leaves, or that have failed, are not asked again and again.
+// An idle leaf does not keep contacting members that accept no leaves or have failed.
 func TestIdleLeafIsQuiet(t *testing.T) {
 	for _, homes := range []int{1, 2} {
 		t.Run(fmt.Sprint(homes, " homes"), func(t *testing.T) {

@@ -13,7 +13,7 @@ import (
 	"github.com/parley-mesh/parley/internal/wiring"
 )
 
-// agrees fails the test unless viewer lists the same nodes as down as the server does, and since the same time.
+// agrees fails the test unless viewer and server list the same nodes as down, with the same times.
 func (w *world) agrees(viewer, server *node) {
 	w.t.Helper()
 	must(w.t, wiring.LeafTrackerOf(viewer.Cluster).AwaitTracked(w.t.Context(), ""))

@@ -17,7 +17,7 @@ import (
 	"github.com/parley-mesh/parley/internal/testutil/simnet"
 )
 
-// site has two leaves whose homes are hub0 and hub1, and a member that is no home.
+// A site has two leaves whose homes are hub0 and hub1, and a member that accepts no leaves.
 type site struct{ home, member, a, b *node }
 
 func noHome(cfg *parley.Config) { cfg.Cluster.MaxLeaves = -1 }
@@ -65,7 +65,8 @@ func TestHomeIsKilled(t *testing.T) {
 	})
 }
 
-// The gap is longest if the home has just answered a heartbeat, so it is cut at several moments between two.
+// The gap is longest if the home has just answered a heartbeat, so the test partitions it at several points of the
+// heartbeat interval.
 func TestHomeGoesSilent(t *testing.T) {
 	for delay := time.Duration(0); delay < 2*time.Second; delay += 500 * time.Millisecond {
 		simulate(t, func(t *testing.T, w *world) {
@@ -105,7 +106,7 @@ func TestLeafReplacesBothLostHomes(t *testing.T) {
 	}
 }
 
-// Members that stay silent must not make the leaf wait for its former homes again and again.
+// A leaf must not keep waiting on its unresponsive former homes while another member is reachable.
 func TestLeafFindsTheOneMemberThatAnswers(t *testing.T) {
 	for i := range 3 {
 		t.Run(fmt.Sprint(i), func(t *testing.T) {
@@ -282,7 +283,7 @@ func TestMoveDuringJoinKeepsNodeAMember(t *testing.T) {
 	simulate(t, func(t *testing.T, w *world) {
 		w.member("hub")
 		n := w.prepare("mover", false)
-		n.process.Move(w.newAddress(false)) // which it has not noticed when it asks for the dial back
+		n.process.Move(w.newAddress(false)) // the node has not noticed the move when it requests the dial-back
 		must(t, n.Join(t.Context()))
 		if strings.Contains(n.log.String(), "is a leaf") {
 			t.Error("the member became a leaf")
@@ -305,7 +306,7 @@ func TestLeafReplacesHomesLostWhileOffline(t *testing.T) {
 	})
 }
 
-// The second move cuts off the search for a first home.
+// The second move interrupts the search for a first home.
 func TestMemberMovesTwiceBehindNAT(t *testing.T) {
 	simulate(t, func(t *testing.T, w *world) {
 		w.members(2)
@@ -319,7 +320,7 @@ func TestMemberMovesTwiceBehindNAT(t *testing.T) {
 	})
 }
 
-// Homes do not feed a new leaf what they have forgotten.
+// Homes do not send forgotten nodes to a new leaf, so the leaf must learn of one that returns.
 func TestForgottenNodeReturnsToNewLeaves(t *testing.T) {
 	simulate(t, func(t *testing.T, w *world) {
 		hubs, sleeper := w.members(2), w.leaf("sleeper")
@@ -400,7 +401,8 @@ func TestErrorSaysThatALeafHasNotCalledBack(t *testing.T) {
 	})
 }
 
-// The leaf has the old record in one half of the buckets, and its homes have the goodbye in the other.
+// Leaves and members use different halves of the digest buckets, so the leaf's old record of b and its homes' record
+// of b's departure are in different buckets.
 func TestLeafLearnsThatAFormerLeafHasLeft(t *testing.T) {
 	simulate(t, func(t *testing.T, w *world) {
 		s := w.site()
@@ -414,7 +416,7 @@ func TestLeafLearnsThatAFormerLeafHasLeft(t *testing.T) {
 	})
 }
 
-// A refusal names other members, and among them the one that has asked.
+// A home's rejection suggests other members, which may include the requester itself.
 func TestMemberDoesNotAskItselfToBeItsHome(t *testing.T) {
 	simulate(t, func(t *testing.T, w *world) {
 		w.member("hub", noHome)
@@ -428,7 +430,7 @@ func TestMemberDoesNotAskItselfToBeItsHome(t *testing.T) {
 	})
 }
 
-// The seed has no seeds of its own, and no home is left that could dial it back.
+// The seed has no seeds configured, and no home remains to dial it back.
 func TestSeedThatIsALeafCanBeJoinedAfterAllMembersHaveLeft(t *testing.T) {
 	simulate(t, func(t *testing.T, w *world) {
 		seed, other := w.member("seed"), w.member("other")
@@ -447,7 +449,7 @@ func TestSeedThatIsALeafCanBeJoinedAfterAllMembersHaveLeft(t *testing.T) {
 	})
 }
 
-// A neighbour behind the same router can dial it, which says nothing about the seed.
+// A neighbor behind the same router can dial the leaf, but that does not prove that the seed can.
 func TestLeafWaitsForItsSeedThoughANeighbourDialsIt(t *testing.T) {
 	simulate(t, func(t *testing.T, w *world) {
 		hub, a := w.member("hub"), w.leaf("a")
@@ -455,7 +457,7 @@ func TestLeafWaitsForItsSeedThoughANeighbourDialsIt(t *testing.T) {
 		a.open()
 		w.prepare("neighbour", true, func(c *parley.Config) { c.Seeds = []string{a.Addr()} }).open()
 		for range 20 {
-			_, _ = w.named("neighbour").Cluster.Join(t.Context(), a.Addr()) // it is refused
+			_, _ = w.named("neighbour").Cluster.Join(t.Context(), a.Addr()) // the leaf rejects the join
 			time.Sleep(3 * time.Second)
 		}
 		if !a.Cluster.Reach().Leaf {

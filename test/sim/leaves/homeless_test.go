@@ -39,7 +39,7 @@ func TestLeafThatSavesPowerDialsForTenSecondsAfterItsLastHome(t *testing.T) {
 				time.Sleep(uptime)
 				home.process.Kill()
 				time.Sleep(7 * time.Second)
-				w.hosts = 0 // the same address again
+				w.hosts = 0 // reuse the address
 				w.dir = t.TempDir()
 				home = w.member("home", withoutSeeds)
 				w.within(3*time.Second, "back", func() bool { return list([]*node{home}, []*node{leaf}, cluster.Alive) })
@@ -55,7 +55,7 @@ func TestPowerSavingLeafRedialsWhenItsCertificateChanges(t *testing.T) {
 		leaf := w.leaf("leaf", savePower, func(cfg *parley.Config) { id = cfg.Cluster.Security.Identity })
 		home.process.Kill()
 		time.Sleep(99 * time.Second) // just after an attempt
-		w.hosts = 0                  // the same address again
+		w.hosts = 0                  // reuse the address
 		w.dir = t.TempDir()
 		home = w.member("home", withoutSeeds)
 		_, err := w.authority.Issue(id.Dir(), "leaf", w.certificate)
@@ -66,7 +66,8 @@ func TestPowerSavingLeafRedialsWhenItsCertificateChanges(t *testing.T) {
 	})
 }
 
-// separatedNeighbors returns two leaves at a site without an uplink, just as b returns from an absence.
+// separatedNeighbors returns two leaves at a site without an uplink, at the moment when b reconnects after the given
+// absence.
 func (w *world) separatedNeighbors(absence time.Duration, changesOfA ...func(*parley.Config)) (a, b *node) {
 	w.office = w.net.AddSite(netip.MustParseAddr("203.0.113.1"), simnet.NATDrops)
 	w.member("home")

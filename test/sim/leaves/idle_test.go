@@ -19,7 +19,7 @@ func (w *world) idleMembers() []*node {
 	return members
 }
 
-// awaitProbes returns just after the next probes of idleMembers, which would carry news too.
+// awaitProbes sleeps until just after the next probes of idleMembers, so that no probe carries the update under test.
 func awaitProbes() {
 	time.Sleep(time.Until(time.Now().Truncate(time.Second).Add(1100 * time.Millisecond)))
 }
@@ -27,13 +27,13 @@ func awaitProbes() {
 func TestIdleMembersExchangeNoStates(t *testing.T) {
 	simulate(t, func(t *testing.T, w *world) {
 		members := w.idleMembers()
-		must(t, members[0].Broadcast.BestEffort("news", nil)) // all have it in their state from now on
+		must(t, members[0].Broadcast.BestEffort("news", nil)) // becomes part of every member's state
 		time.Sleep(10 * time.Second)
 		before := w.net.Counts().Dials
 		if rate := members[0].bytesPerSecond(100 * time.Second); rate > 800 {
 			t.Errorf("got %d bytes per second, want at most 800", rate)
 		}
-		const dialBacks = 3 * 3 * 2 // members, checks of each, and connections of a check
+		const dialBacks = 3 * 3 * 2 // members, checks per member, connections per check
 		if dials := w.net.Counts().Dials - before; dials > dialBacks {
 			t.Errorf("got %d connections, want at most %d", dials, dialBacks)
 		}
@@ -42,7 +42,7 @@ func TestIdleMembersExchangeNoStates(t *testing.T) {
 
 func TestIdleMembersSpreadUpdatesAndDetectFailures(t *testing.T) {
 	simulate(t, func(t *testing.T, w *world) {
-		const round = 250 * time.Millisecond // with a step of until
+		const round = 250 * time.Millisecond // a gossip interval plus one polling step
 		members := w.idleMembers()
 		awaitProbes()
 		must(t, members[0].Cluster.SetTags(map[string]string{"new": "yes"}))
@@ -67,7 +67,7 @@ func TestIdleMemberGetsTheBroadcastThatItMissed(t *testing.T) {
 		gossiper := w.start("observer", false, func(cfg *parley.Config) { cfg.Cluster.Observer = true })
 		time.Sleep(30 * time.Second)
 
-		// All transmissions fall between two probes, so only the digest of the broadcasts shows the loss.
+		// All transmissions happen between two probes, so only the broadcast digest can reveal the loss.
 		awaitProbes()
 		heal := w.net.Add(simnet.Fault{Hits: func(_, to netip.Addr) bool { return to == missed.first }, Cut: true})
 		must(t, gossiper.Broadcast.BestEffort("news", nil))

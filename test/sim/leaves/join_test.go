@@ -10,10 +10,10 @@ import (
 	"github.com/parley-mesh/parley/internal/testutil/testwait"
 )
 
-// A seed whose connection breaks during the dial back looks like one of an earlier release, so the node joins
-// first and has itself checked afterwards. The answer of another seed must not end that check.
+// A seed whose connection breaks during the dial-back looks like an older release, so the node joins first and checks
+// its reachability afterward. Another seed's answer must not cancel that check.
 func TestConnectionBreaksDuringTheFirstCheck(t *testing.T) {
-	// The first seeds have been asked by then, and the last one has not.
+	// At these delays the first seeds have been contacted, but not the last one.
 	for delay := 110 * time.Millisecond; delay < 200*time.Millisecond; delay += 30 * time.Millisecond {
 		simulate(t, func(t *testing.T, w *world) {
 			hubs := w.members(4)
@@ -37,7 +37,7 @@ func TestConnectionBreaksDuringTheFirstCheck(t *testing.T) {
 	}
 }
 
-// A seed on the node's own host makes no check, and answers before the dial back of another seed has timed out.
+// A seed on the same host skips the dial-back, so it answers before another seed's dial-back times out.
 func TestLocalSeedDoesNotBypassReachabilityCheck(t *testing.T) {
 	simulate(t, func(t *testing.T, w *world) {
 		hub, sibling := w.member("hub"), w.member("sibling")

@@ -23,7 +23,7 @@ import (
 	"github.com/parley-mesh/parley/outbox"
 )
 
-// pastExpiry outlasts every selector that nothing reads.
+// pastExpiry is long enough for an unused selector to expire.
 const pastExpiry = 13 * time.Minute
 
 func asObserver(cfg *parley.Config) { cfg.Cluster.Observer, cfg.Handler = true, nil }
@@ -253,10 +253,10 @@ func TestNeighborsFirstTalkWhileTheirUplinkIsDown(t *testing.T) {
 	simulate(t, func(t *testing.T, w *world) {
 		w.members(6)
 		w.office = w.net.AddSite(netip.MustParseAddr("203.0.113.2"), simnet.NATDrops)
-		w.leaf("elsewhere") // in a network with the same addresses
+		w.leaf("elsewhere") // at another site with the same private addresses
 		w.office = w.net.AddSite(netip.MustParseAddr("203.0.113.1"), simnet.NATDrops)
 		a := w.leaf("a", savePower)
-		var b *node // its site is known only through the other members
+		var b *node // shares no home with a, so a learns of it only through other members
 		for i := 0; b == nil; i++ {
 			b = w.leaf(fmt.Sprint("b", i), savePower)
 			time.Sleep(5 * time.Second)
@@ -320,7 +320,7 @@ func TestMapsOnDemand(t *testing.T) {
 	}
 }
 
-// TestCostOfALeafDoesNotDependOnTheFleet checks promise P26 for the member list.
+// The traffic that a leaf spends on its member list does not grow with the number of leaves.
 func TestCostOfALeafDoesNotDependOnTheFleet(t *testing.T) {
 	type cost struct{ start, churn int64 }
 	measure := func(size int) (c cost) {
@@ -392,7 +392,7 @@ func TestObserverReachesTheLeafWhoseNameItHas(t *testing.T) {
 	})
 }
 
-// The only server restarts, and one leaf reconnects before the other, which it has never used.
+// The only server restarts. One leaf reconnects first and then sends to the other, which it has never contacted.
 func TestRestartedHomeExpectsItsLeaves(t *testing.T) {
 	simulate(t, func(t *testing.T, w *world) {
 		dir := t.TempDir()
@@ -404,7 +404,7 @@ func TestRestartedHomeExpectsItsLeaves(t *testing.T) {
 		heal := w.cut(late)
 		hub.process.Kill()
 		_ = hub.Close()
-		w.hosts, w.dir = 0, t.TempDir() // the same address again
+		w.hosts, w.dir = 0, t.TempDir() // reuse the address
 		hub = w.member("hub", withData)
 		w.until("one leaf is back", func() bool { return list([]*node{hub}, []*node{early}, cluster.Alive) })
 
@@ -493,16 +493,16 @@ func TestRestartedHomeRemembersTheSubscriptionsOfAnOfflineLeaf(t *testing.T) {
 			publisher, sleeper := w.leaf("publisher"), w.leaf("sleeper")
 			w.subscribe(sleeper, "earlier")
 			time.Sleep(time.Minute)
-			readings := w.subscribe(sleeper, "readings") // which does not change the member list
+			readings := w.subscribe(sleeper, "readings") // a second subscription does not change the member list
 			time.Sleep(time.Minute)
 			heal := w.cut(sleeper)
 			time.Sleep(offline)
-			atCrash := t.TempDir() // without what Close would save
+			atCrash := t.TempDir() // a copy from before Close saves anything
 			must(t, os.CopyFS(atCrash, os.DirFS(dir)))
 			dir = atCrash
 			hub.process.Kill()
 			_ = hub.Close()
-			w.hosts, w.dir = 0, t.TempDir() // the same address again
+			w.hosts, w.dir = 0, t.TempDir() // reuse the address
 			hub = w.member("hub", withData)
 			w.until("one leaf is back", func() bool { return list([]*node{hub}, []*node{publisher}, cluster.Alive) })
 			time.Sleep(5 * time.Second)

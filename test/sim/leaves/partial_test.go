@@ -115,7 +115,7 @@ func TestObserverWithoutHomesListsTheMembersThatAreDown(t *testing.T) {
 	})
 }
 
-// Such a server remembers the addresses of members but no records, just as a former leaf does.
+// A server whose peers have all expired remembers member addresses but no records, just like a former leaf.
 func TestLastServerIsNotMistakenForALeafAfterARestart(t *testing.T) {
 	dir := t.TempDir()
 	simulate(t, func(t *testing.T, w *world) {

@@ -62,7 +62,7 @@ func TestNewPolicyWakesAPowerSavingLeaf(t *testing.T) {
 		home := w.member("home")
 		leaf := w.leaf("leaf", savePower)
 		heal := w.cut(leaf)
-		time.Sleep(130 * time.Second) // in the middle of a rest
+		time.Sleep(130 * time.Second) // midway between two dial attempts
 		heal()
 		w.setPolicy(leaf, "node:* home *\n")
 		w.within(5*time.Second, "back", func() bool { return list([]*node{home}, []*node{leaf}, cluster.Alive) })

@@ -16,7 +16,7 @@ func savePower(cfg *parley.Config) {
 	cfg.Cluster.SavePower = true
 }
 
-// bytesPerSecond returns what a node sends and receives from now on, without the headers of IP, TCP and UDP.
+// bytesPerSecond measures a node's traffic in both directions over span, excluding IP, TCP and UDP headers.
 func (n *node) bytesPerSecond(span time.Duration) int {
 	before := n.process.Host().Traffic()
 	time.Sleep(span)
@@ -38,7 +38,7 @@ func TestLeafThatSavesPowerIsQuietAndReached(t *testing.T) {
 				if took := timed(func() { must(t, homes[0].Mail.Send(t.Context(), "leaf", "hello", nil)) }); took > 10*leafTrip {
 					t.Errorf("a message took %v, want at most 10 round trips", took)
 				}
-				time.Sleep(90 * time.Second) // its connection closes
+				time.Sleep(90 * time.Second) // let the idle connection close
 				heal := w.cut(leaf)
 				w.within(failedAfter, "listed as failed", func() bool { return list(homes, []*node{leaf}, cluster.Failed) })
 				time.Sleep(time.Minute)
@@ -58,7 +58,7 @@ func TestLeafThatSavesPowerLeavesAFrozenHome(t *testing.T) {
 	simulate(t, func(t *testing.T, w *world) {
 		w.members(3)
 		leaf := w.leaf("leaf", savePower)
-		time.Sleep(49 * time.Second) // just after a beat
+		time.Sleep(49 * time.Second) // just after a heartbeat
 		homes := leaf.Cluster.Reach().Homes
 		frozen, other := w.named(homes[0]), w.named(homes[1])
 		go frozen.process.Stall(time.Minute)
@@ -75,7 +75,7 @@ func TestLeafThatSavesPowerFollowsItsHost(t *testing.T) {
 	simulate(t, func(t *testing.T, w *world) {
 		home := w.member("home")
 		leaf := w.leaf("leaf", savePower)
-		time.Sleep(49 * time.Second) // just after a beat
+		time.Sleep(49 * time.Second) // just after a heartbeat
 		leaf.process.Move(w.newAddress(true))
 		w.within(3*time.Second, "reached at the new address", func() bool { return home.Mail.Send(t.Context(), "leaf", "hello", nil) == nil })
 	})
