@@ -28,7 +28,7 @@ type nodeSpec struct {
 	Profile   cluster.Profile
 	Leaf      cluster.LeafMode
 	Seed      string // address to join; "" for the first node
-	Asks      string // a node to send about 1,000 requests per second to
+	Asks      string // a node to send about 100 requests per second to
 }
 
 type nodeReport struct {
