@@ -89,7 +89,7 @@ func TestSecondSignalExitsImmediately(t *testing.T) {
 func TestAgentIsKilled(t *testing.T) {
 	h := newHost(t)
 	one, two := h.pair()
-	two.dies()
+	two.crash()
 	h.becomes("node1", "node2", "failed")
 	h.fails(4, []string{"NOT DELIVERED", "failed"}, "send", "--agent", "node1", "node2", "x")
 	// The stale socket of the killed agent must not count as a running agent or prevent a restart.

@@ -32,7 +32,7 @@ func TestAgentOnAFullVolume(t *testing.T) {
 	for range 15 {
 		h.stores("node2", strings.Repeat("x", 100_000))
 	}
-	one.dies()
+	one.crash()
 	epoch, _ := os.ReadFile(filepath.Join(data, "epoch"))
 	if os.WriteFile(filepath.Join(vol, "filler"), make([]byte, 4<<20), 0o600) == nil {
 		t.Fatal("the volume is not full")
@@ -49,7 +49,7 @@ func TestAgentOnAFullVolume(t *testing.T) {
 	}
 	h.must("outbox", "rm", "--agent", "node1", "node2/2")
 	h.must("join", "--agent", "node1", two.addr)
-	h.empties("node1")
+	h.awaitEmptyOutbox("node1")
 	eventually(t, "the space comes back", func() bool {
 		return os.WriteFile(filepath.Join(vol, "other"), make([]byte, 1<<20), 0o600) == nil
 	})

@@ -120,7 +120,7 @@ func TestOutboxWaitsForItsWorker(t *testing.T) {
 			return strings.Contains(all[0].Why, "no listener for topic "+topic)
 		})
 		h.listen("node1", "--topic", topic, "--exec", "cat").prints(`"tea"`)
-		h.empties("node1")
+		h.awaitEmptyOutbox("node1")
 	}
 	if out := one.out.String(); out != "" {
 		t.Errorf("the agent printed %s, want nothing", out)
@@ -140,7 +140,7 @@ func TestListenerReattaches(t *testing.T) {
 	one.ends(0)
 	one = h.agent("node1")
 	send()
-	one.dies()
+	one.crash()
 	h.agent("node1")
 	send()
 	l.ends(0)

@@ -50,7 +50,7 @@ func TestRenewalKeepsTagsLifetimeAndKeyType(t *testing.T) {
 	h.hasCertificate("node1", "", 365, x509.Ed25519)
 }
 
-func TestRenewalTakesNoTagsOfAnotherAuthority(t *testing.T) {
+func TestRenewalDoesNotInheritTagsFromAnotherCA(t *testing.T) {
 	h := newHost(t)
 	h.must("ca", "issue", "--init", "--ca", "other", "--tag", "role=admin", "node1")
 	if err := os.Remove(filepath.Join(h.dir, "node1", "ca.crt")); err != nil {
@@ -60,7 +60,7 @@ func TestRenewalTakesNoTagsOfAnotherAuthority(t *testing.T) {
 	h.hasCertificate("node1", "", 365, x509.Ed25519)
 }
 
-func TestIssueNamesTheEndOfTheAuthority(t *testing.T) {
+func TestIssueWarnsOfTheCAsExpiry(t *testing.T) {
 	h := newHost(t)
 	h.must("ca", "init", "--days", "5")
 	for range 2 {

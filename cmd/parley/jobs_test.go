@@ -23,7 +23,7 @@ func (h *host) outputHas(text string, args ...string) {
 	eventually(h.t, strings.Join(args, " ")+" shows "+text, func() bool { return strings.Contains(h.do(args...).out, text) })
 }
 
-func TestEndsOfAJob(t *testing.T) {
+func TestJobOutcomes(t *testing.T) {
 	h := newHost(t)
 	h.agent("node1", "--data-dir", h.dataDir("node1"))
 	h.listen("node1", "--group", "g", "--exec", "sh")
@@ -90,7 +90,7 @@ func TestGroupsShowsIsolatedJobs(t *testing.T) {
 	}
 }
 
-func TestShorterKeepResultsHoldsFromTheStart(t *testing.T) {
+func TestShorterKeepResultsAppliesToExistingJobs(t *testing.T) {
 	h := newHost(t)
 	dir := h.dataDir("node1")
 	first := h.agent("node1", "--data-dir", dir)

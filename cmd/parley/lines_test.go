@@ -88,8 +88,8 @@ func (h *host) withoutSessions(agent string) (socket string) {
 	return socket
 }
 
-// ended checks the exit code, and that standard error has the texts.
-func (r result) ended(t *testing.T, code int, texts ...string) {
+// wantExit checks the exit code, and that standard error has the texts.
+func (r result) wantExit(t *testing.T, code int, texts ...string) {
 	t.Helper()
 	if r.code != code {
 		t.Errorf("exit code %d, want %d: %s", r.code, code, r.err)
@@ -121,7 +121,7 @@ func TestLinesArriveInOrder(t *testing.T) {
 			receive = func(args ...string) *process { return h.listen("node2", args...) }
 		}
 		receiver := receive("-a", "node2", "--raw", "--topic", topic, "--count", fmt.Sprint(c.lines))
-		h.feed(input, append(strings.Fields(c.command), "--lines", "--topic", topic)...).ended(t, 0)
+		h.feed(input, append(strings.Fields(c.command), "--lines", "--topic", topic)...).wantExit(t, 0)
 		receiver.ends(0)
 		if got := receiver.out.String(); got != input {
 			t.Errorf("%s: %d bytes of %d arrived: %.200q", c.command, len(got), len(input), got)
@@ -143,13 +143,13 @@ func TestRequestLines(t *testing.T) {
 	}
 
 	r := h.feed(numbered(1, 4), "request", "--lines", "--keep-going", "-t", "odd", "node1")
-	r.ended(t, 6, "2 of 4 lines handled; HANDLER FAILED: lines 2, 4\n", "line 2: request to node1 failed", "several lines")
+	r.wantExit(t, 6, "2 of 4 lines handled; HANDLER FAILED: lines 2, 4\n", "line 2: request to node1 failed", "several lines")
 	if r.out != "1\\nis odd\n\n3\\nis odd\n\n" {
 		t.Errorf("the replies are %q", r.out)
 	}
 
 	r = h.feed(numbered(1, 4), "request", "--lines", "--json", "--parallel", "1", "-t", "odd", "node1")
-	r.ended(t, 6, "HANDLER FAILED: line 2. Nothing after line 2 was sent. Use --from-line 3")
+	r.wantExit(t, 6, "HANDLER FAILED: line 2. Nothing after line 2 was sent. Use --from-line 3")
 	wantField(t, r.out, "line", "1", "2")
 	wantField(t, r.out, "body", `1\nis odd\r\n`, "")
 	wantField(t, r.out, "code", "", "handler_failed")
@@ -161,16 +161,16 @@ func TestLinesThatFail(t *testing.T) {
 	h.listen("node1", "--topic", "default", "--raw")
 	three := numbered(1, 3)
 
-	h.feed("", "send", "--lines", "node1").ended(t, 0, "0 lines")
-	h.feed(three, "send", "--lines", "nobody").ended(t, 3, "NOT DELIVERED: line 1. Nothing after line 1")
-	h.feed(three, "push", "--lines", "--keep-going", "-t", "unheard", "node1").ended(t, 7, "NOT DELIVERED: lines 1-3\n")
-	h.feed(three, "publish", "--lines", "--keep-going", "--require", "unheard").ended(t, 7, "NOT DELIVERED: lines 1-3\n")
-	h.feed(three, "publish", "--lines", "unheard").ended(t, 0, "line 1 went to no subscriber", "3 lines queued")
-	h.feed(three, "publish", "--lines", "--acked", "unheard").ended(t, 0, "3 lines published (3 to no subscriber)")
+	h.feed("", "send", "--lines", "node1").wantExit(t, 0, "0 lines")
+	h.feed(three, "send", "--lines", "nobody").wantExit(t, 3, "NOT DELIVERED: line 1. Nothing after line 1")
+	h.feed(three, "push", "--lines", "--keep-going", "-t", "unheard", "node1").wantExit(t, 7, "NOT DELIVERED: lines 1-3\n")
+	h.feed(three, "publish", "--lines", "--keep-going", "--require", "unheard").wantExit(t, 7, "NOT DELIVERED: lines 1-3\n")
+	h.feed(three, "publish", "--lines", "unheard").wantExit(t, 0, "line 1 went to no subscriber", "3 lines queued")
+	h.feed(three, "publish", "--lines", "--acked", "unheard").wantExit(t, 0, "3 lines published (3 to no subscriber)")
 	if r := h.feed(three, "publish", "--lines", "--acked", "--json", "unheard"); strings.Count(r.out, `"outcome":"queued"`) != 3 {
 		t.Errorf("acknowledged lines without a subscriber: %s", r.out)
 	}
-	h.feed("\xff\xfea\x00", "send", "--lines", "node1").ended(t, 1, "no line was sent", "UTF-16")
+	h.feed("\xff\xfea\x00", "send", "--lines", "node1").wantExit(t, 1, "no line was sent", "UTF-16")
 	h.fails(1, []string{"--file"}, "send", "--lines", "node1", "jobs.txt")
 	h.fails(1, []string{"require --lines"}, "send", "--parallel", "1", "node1", "x")
 	h.fails(1, []string{"cannot read"}, "send", "--lines", "--file", ".", "node1")
@@ -178,11 +178,11 @@ func TestLinesThatFail(t *testing.T) {
 	largest := strings.Repeat("x", api.MaxMessage)
 	for _, verb := range []string{"send", "push"} {
 		r := h.feed("a\n"+largest+"\r\n"+largest+"x\nb\n", verb, "--lines", "--keep-going", "node1")
-		r.ended(t, 6, "line 3: the line is too large", "3 of 4 lines", "NOT DELIVERED: line 3\n")
+		r.wantExit(t, 6, "line 3: the line is too large", "3 of 4 lines", "NOT DELIVERED: line 3\n")
 	}
 
 	h.subscribe("jobs", "--exec", `[ "$(cat)" != 2 ]`)
-	h.feed(three, "publish", "--lines", "--acked", "--keep-going", "jobs").ended(t, 6, "PARTIAL: line 2\n", "node1 (HANDLER FAILED)")
+	h.feed(three, "publish", "--lines", "--acked", "--keep-going", "jobs").wantExit(t, 6, "PARTIAL: line 2\n", "node1 (HANDLER FAILED)")
 }
 
 func TestLinesWithAKeyAreHandledOnce(t *testing.T) {
@@ -190,9 +190,9 @@ func TestLinesWithAKeyAreHandledOnce(t *testing.T) {
 	h.agent("node1")
 	listener := h.listen("node1", "--raw")
 	send := []string{"send", "--lines", "--parallel", "1", "--idempotency-key", "k", "node1"}
-	h.feed(numbered(1, 3), send...).ended(t, 0)
-	h.feed(numbered(1, 5), append(send, "--from-line", "2")...).ended(t, 0, "4 lines handled")
-	h.feed(numbered(2, 3), send...).ended(t, 8, "NOT DELIVERED: line 1")
+	h.feed(numbered(1, 3), send...).wantExit(t, 0)
+	h.feed(numbered(1, 5), append(send, "--from-line", "2")...).wantExit(t, 0, "4 lines handled")
+	h.feed(numbered(2, 3), send...).wantExit(t, 8, "NOT DELIVERED: line 1")
 	listener.prints("5\n")
 	if got := listener.out.String(); got != numbered(1, 5) {
 		t.Errorf("the listener got %q", got)
@@ -220,7 +220,7 @@ func TestOpenInputOutlastsTheAgent(t *testing.T) {
 	publisher.says("4 of 4 lines queued. Nothing after line 4 was sent")
 }
 
-func TestLinesUnderWayAreUnknown(t *testing.T) {
+func TestLinesInFlightAreReportedAsUnknown(t *testing.T) {
 	t.Parallel()
 	for name, code := range map[string]int{"kill": 6, "interrupt": 130} {
 		t.Run(name, func(t *testing.T) {
@@ -272,7 +272,7 @@ func TestSubscribeToSeveralPatterns(t *testing.T) {
 
 	handler := h.subscribe("--count", "20", "--exec", "mkdir running && cat >> handled && rmdir running", "jobs.*", "*.a", "chores")
 	for _, topic := range []string{"jobs.a", "chores"} {
-		h.feed(strings.Repeat("x\n", 15), "publish", "--lines", topic).ended(t, 0)
+		h.feed(strings.Repeat("x\n", 15), "publish", "--lines", topic).wantExit(t, 0)
 	}
 	handler.ends(0)
 	if got, err := os.ReadFile(filepath.Join(h.dir, "handled")); len(got) != 20 {
@@ -298,12 +298,12 @@ func TestListenersAtAnAgentWithoutSessions(t *testing.T) {
 	h.fails(1, []string{"older release"}, "subscribe", "--socket", earlier, "a", "b")
 }
 
-func TestFrozenSubscriberLearnsOfTheLossAtAStop(t *testing.T) {
+func TestFrozenSubscriberReportsMessagesLostAtShutdown(t *testing.T) {
 	h := linesHost(t)
 	agent := h.agent("node1", "--grace", "500ms")
 	subscriber := h.subscribe("--raw", "news")
 	subscriber.suspend()
-	h.feed(strings.Repeat(strings.Repeat("x", 250)+"\n", 10_000), "publish", "--lines", "news").ended(t, 0)
+	h.feed(strings.Repeat(strings.Repeat("x", 250)+"\n", 10_000), "publish", "--lines", "news").wantExit(t, 0)
 	agent.signal(syscall.SIGTERM)
 	agent.ends(1)
 	subscriber.signal(syscall.SIGCONT)

@@ -80,16 +80,16 @@ func TestListen(t *testing.T) {
 	if code := l.wait(); code != 0 {
 		t.Errorf("after --count the exit code is %d", code)
 	}
-	type heard struct {
+	type message struct {
 		Kind, From, Topic string
 		Time              time.Time
 		Size              int
 		Body              *string
 		Base64            *string `json:"body_base64"`
 	}
-	var got []heard
+	var got []message
 	for line := range strings.Lines(l.out.String()) {
-		var m heard
+		var m message
 		if err := json.Unmarshal([]byte(line), &m); err != nil {
 			t.Fatalf("%q: %v", line, err)
 		}

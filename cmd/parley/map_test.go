@@ -94,7 +94,7 @@ func TestMapAtAReaderWithoutAWriter(t *testing.T) {
 	h.must("map", "get", "flags", "k", "--join", reader.addr, "--identity", "alice")
 }
 
-func TestReloadNamesTheMapsThatComeAndGo(t *testing.T) {
+func TestReloadListsAddedAndRemovedMaps(t *testing.T) {
 	h := newHost(t)
 	file := filepath.Join(h.dir, "agent.toml")
 	configure := func(maps string) {

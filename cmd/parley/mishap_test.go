@@ -9,7 +9,7 @@ import (
 	"testing"
 )
 
-func TestRevokedAgentSaysSoAndIsNotReady(t *testing.T) {
+func TestRevokedAgentReportsItAndIsNotReady(t *testing.T) {
 	h := newHost(t)
 	_, lines := h.initCluster("host1", "host2")
 	two := h.runs("host2", "agent", "--join", lines[0], "--monitor", "127.0.0.1:0", "--profile", "local")
@@ -27,7 +27,7 @@ func TestRevokedAgentSaysSoAndIsNotReady(t *testing.T) {
 	h.runs("host2", "agent", "--join", h.invitation("host2")).says("joined: 2 nodes")
 }
 
-func TestDamagedInvitedIdentityNamesItsCure(t *testing.T) {
+func TestDamagedInvitedIdentitySuggestsAFix(t *testing.T) {
 	h := newHost(t)
 	h.initCluster("host1")
 	invitation := h.invitation("worker-*")
@@ -49,23 +49,23 @@ func TestDamagedInvitedIdentityNamesItsCure(t *testing.T) {
 	h.runs("intact", "agent", "--join", "file:deleted", "--data-dir", "intact").says("joined: 2 nodes")
 }
 
-func TestSetupRepeatsAFurtherSeed(t *testing.T) {
+func TestSetupSuggestsRetryJoinForAnExtraSeed(t *testing.T) {
 	h := newHost(t)
 	one, lines := h.initCluster("host1", "host2")
 	h.says(0, []string{"--retry-join " + one.addr}, "agent", "--setup", "--join", lines[0], "--join", one.addr)
 }
 
-func TestAuthorityOnAFullDiskIsMadeLater(t *testing.T) {
+func TestInitSucceedsOnceAFullDiskHasSpace(t *testing.T) {
 	h := newHost(t)
 	const pages = 16
 	for free := range 4 {
 		disk := fmt.Sprint("disk", free)
 		h.smallDisk(filepath.Join(h.dir, disk), fmt.Sprint(pages*os.Getpagesize()))
 		h.script(disk+"/filler", string(make([]byte, (pages-free)*os.Getpagesize())))
-		found := []string{"init", "--setup", "--bind", "127.0.0.1", "--ca", disk + "/ca", "--data-dir", disk + ".data", "host1"}
-		h.fails(1, []string{"no space"}, found...)
+		initArgs := []string{"init", "--setup", "--bind", "127.0.0.1", "--ca", disk + "/ca", "--data-dir", disk + ".data", "host1"}
+		h.fails(1, []string{"no space"}, initArgs...)
 		h.script(disk+"/filler", "")
-		h.must(found...)
+		h.must(initArgs...)
 		h.must("agent", "--check", "--key-file", disk+"/ca/gossip.key")
 	}
 }

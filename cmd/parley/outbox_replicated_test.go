@@ -109,7 +109,7 @@ func (c *outboxCluster) checkJobs() {
 		}
 		c.store(body)
 	}
-	c.empties("web")
+	c.awaitEmptyOutbox("web")
 	worker.Interrupt()
 	worker.ends(0)
 	if runs, _ := os.ReadFile(filepath.Join(c.dir, "runs")); bytes.Count(runs, []byte("\n")) != len(c.jobs) {

@@ -39,14 +39,14 @@ func (h *host) waiting(agent string, args ...string) (all []entry) {
 	return all
 }
 
-// empties waits until nothing waits in the outbox of an agent.
-func (h *host) empties(agent string) {
+// awaitEmptyOutbox waits until nothing waits in the outbox of an agent.
+func (h *host) awaitEmptyOutbox(agent string) {
 	h.t.Helper()
 	eventually(h.t, "the outbox of "+agent+" is empty", func() bool { return len(h.waiting(agent)) == 0 })
 }
 
-// dies kills an agent, which leaves its ready file behind.
-func (n *node) dies() {
+// crash kills an agent, which leaves its ready file behind.
+func (n *node) crash() {
 	n.t.Helper()
 	n.kill()
 	if err := os.Remove(n.ready); err != nil {
@@ -80,7 +80,7 @@ func TestOutboxOutlivesItsNodes(t *testing.T) {
 	if said := h.stores("node2", "second", "--topic", "t2", "--idempotency-key", "k"); !strings.HasPrefix(said, "stored as node2/2;") {
 		t.Errorf("with the same idempotency key it says %q", said)
 	}
-	one.dies()
+	one.crash()
 	one = h.agent("node1", "--data-dir", h.dataDir("node1"))
 	r := h.feed("third", "send", "--outbox", "--json", "node2")
 	all := h.waiting("node1")
@@ -102,15 +102,15 @@ func TestOutboxOutlivesItsNodes(t *testing.T) {
 	if strings.Count(out, "\n") != 3 || strings.Index(out, `"first"`) > strings.Index(out, `"second"`) || strings.Index(out, `"second"`) > strings.Index(out, `"third"`) {
 		t.Errorf("node2 printed\n%s", out)
 	}
-	h.empties("node1")
-	two.dies()
+	h.awaitEmptyOutbox("node1")
+	two.crash()
 	h.becomes("node1", "node2", "failed")
 	if said := h.stores("--agent", "node1", "node2", "fourth"); !regexp.MustCompile(`stored as node2/\d+; node2 has failed`).MatchString(said) {
 		t.Errorf("for a node that failed it says %q", said)
 	}
 	two = h.agent("node2", "--data-dir", h.dataDir("node2"), "--join", one.addr)
 	two.prints(`"fourth"`)
-	h.empties("node1")
+	h.awaitEmptyOutbox("node1")
 	if out := two.out.String(); strings.Count(out, "\n") != 1 {
 		t.Errorf("node2 printed again\n%s", out)
 	}
@@ -140,7 +140,7 @@ func TestOutboxListener(t *testing.T) {
 	if err := os.WriteFile(log+".good", nil, 0o600); err != nil {
 		t.Fatal(err)
 	}
-	h.empties("node1")
+	h.awaitEmptyOutbox("node1")
 	b, err := os.ReadFile(log)
 	if err != nil {
 		t.Fatal(err)
@@ -185,7 +185,7 @@ func TestOutboxWaitsForListeners(t *testing.T) {
 	}
 	two = h.agent("node2", "--data-dir", h.dataDir("node2"), "--join", one.addr)
 	two.prints(`"patient"`)
-	h.empties("node1")
+	h.awaitEmptyOutbox("node1")
 }
 
 func TestOutboxVerbs(t *testing.T) {
@@ -280,7 +280,7 @@ func TestDataDirectories(t *testing.T) {
 		}
 	}
 	refused(1, []string{"another process", "inbox.db", "--data-dir"}, "node2", h.dataDir("node1"))
-	one.dies()
+	one.crash()
 	refused(1, []string{"node with a different name: node1", "--name"}, "node2", h.dataDir("node1"))
 
 	outbox := filepath.Join(h.dataDir("node1"), "outbox", "outbox.db")
@@ -348,7 +348,7 @@ func TestDiskFull(t *testing.T) {
 	}
 	// What had been stored is delivered, which makes room.
 	two := h.agent("node2", "--join", one.addr)
-	h.empties("node1")
+	h.awaitEmptyOutbox("node1")
 	if got := strings.Count(two.out.String(), "outbox from node1"); got != stored {
 		t.Errorf("stored were %d, and delivered %d", stored, got)
 	}
@@ -357,7 +357,7 @@ func TestDiskFull(t *testing.T) {
 }
 
 // The options of calls that are not stored.
-func TestOnce(t *testing.T) {
+func TestIdempotencyKeyAndTTLOfDirectCalls(t *testing.T) {
 	h := newHost(t)
 	_, two := h.pair()
 	for range 2 {

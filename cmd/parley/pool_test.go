@@ -112,7 +112,7 @@ func TestPoolOutlivesItsFrontEnd(t *testing.T) {
 	p.front.kill()
 	_ = os.Remove(p.front.ready)
 	p.agent("front", "--data-dir", "front", "--join", p.seed)
-	p.empties("front")
+	p.awaitEmptyOutbox("front")
 	p.eachRanOnce(start, "w1", "w2", "w3")
 }
 
@@ -128,7 +128,7 @@ func TestPoolWithFailingWorker(t *testing.T) {
 	t.Run("outbox", func(t *testing.T) {
 		p, start := newWorkerPool(t, true, broken), time.Now()
 		p.submit("send", "--outbox")
-		p.empties("front")
+		p.awaitEmptyOutbox("front")
 		p.eachRanOnce(start, "w2", "w3")
 	})
 }

@@ -160,7 +160,7 @@ func (d *day) awaitWorkers() {
 
 func (d *day) misspell() {
 	d.send("oders.new").ends(7)
-	d.cron.empties("shop") // checked may remove what waits there
+	d.cron.awaitEmptyOutbox("shop") // checked may remove what waits there
 	args := []string{"send", "--agent", "shop", "--topic", "oders.new", "--outbox", "plant", "typo"}
 	d.cron.check(d.cron.checked("shop", args...), 7, []string{"NOT DELIVERED"}, args...)
 }
@@ -169,7 +169,7 @@ func (d *day) compare() {
 	for _, o := range d.orders {
 		o.wait()
 	}
-	d.cron.empties("shop")
+	d.cron.awaitEmptyOutbox("shop")
 	log, err := os.ReadFile(filepath.Join(d.cron.dir, "handled"))
 	if err != nil {
 		d.t.Fatal(err)

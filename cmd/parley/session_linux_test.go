@@ -80,7 +80,7 @@ func TestAgentInTerminal(t *testing.T) {
 	two, hangUp := h.inTerminal("agent", "--name", "node2", "--bind", "127.0.0.1:0", "--join", one.addr, "--config", "empty.toml")
 	h.stores("-a", "node1", "node2", "read me")
 	two.says(`"read me"`)
-	h.empties("node1")
+	h.awaitEmptyOutbox("node1")
 	hangUp()
 	two.ends(0)
 	h.becomes("node1", "node2", "left")
@@ -113,7 +113,7 @@ func TestNamedAfterHost(t *testing.T) {
 	}
 	named("web.fra.example.com")
 	// A data directory of the short name keeps working.
-	h.agent("web", "--data-dir", "data").dies()
+	h.agent("web", "--data-dir", "data").crash()
 	named("web", "--data-dir", "data")
 }
 

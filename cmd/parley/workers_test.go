@@ -34,10 +34,10 @@ func TestOutboxForAGroup(t *testing.T) {
 	}
 	eventually(t, "both jobs run at once", begun)
 	h.shows(`@workers/2 +running .* w1 has been running it`, "outbox", "ls", "--node", "@workers")
-	front.dies()
+	front.crash()
 	h.agent("front", "--data-dir", h.dataDir("front"), "--join", w1.addr)
 	h.script("release", "")
-	h.empties("front")
+	h.awaitEmptyOutbox("front")
 	if !begun() {
 		t.Error("a job ran again")
 	}

@@ -103,7 +103,7 @@ var deliveryClaims = map[string][4]string{
 	},
 	"the caller sends twice": {
 		noPromise,
-		"unicast.TestGossipKeySources cmd/parley.TestOnce",
+		"unicast.TestGossipKeySources cmd/parley.TestIdempotencyKeyAndTTLOfDirectCalls",
 		noPromise,
 		"outbox.TestKeys",
 	},
