@@ -112,6 +112,6 @@ func TestIncompleteRecordAdvisesAnotherName(t *testing.T) {
 	h.must("ca", "issue", "laptop")
 	h.must("ca", "revoke", "laptop")
 	if r := h.do("ca", "issue", "laptop"); r.code != 1 || !strings.Contains(r.err, "another name") || strings.Contains(r.err, "delete") {
-		t.Errorf("%+v", r)
+		t.Errorf("got %+v, want exit code 1 and advice to use another name instead of deleting a line", r)
 	}
 }

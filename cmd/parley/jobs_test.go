@@ -31,7 +31,7 @@ func TestJobOutcomes(t *testing.T) {
 
 	done := job(`echo "attempt $PARLEY_ATTEMPT"; [ "$PARLEY_ATTEMPT" = 2 ]`)
 	if out := h.must("outbox", "result", done); out != "attempt 2\n" {
-		t.Errorf("the result is %q", out)
+		t.Errorf("got result %q, want attempt 2", out)
 	}
 	h.fails(1, []string{"it is done"}, "outbox", "rm", done)
 	h.outputHas(`"body":""`, "outbox", "result", "--json", job("true"))
@@ -69,7 +69,7 @@ func TestDeployOfAListenerUsesNoAttempt(t *testing.T) {
 			case $m in *'"job_id":"`+id+`","attempt":3'*) echo "${m%?},\"body\":\"third\"}" ;; *) echo "$m" ;; esac
 		done`)
 		if out := h.must("outbox", "result", id); strings.TrimSpace(out) != "third" {
-			t.Errorf("the result of %s is %q", id, out)
+			t.Errorf("result of %s: got %q, want third", id, out)
 		}
 		worker.Signal(syscall.SIGTERM)
 		worker.Wait()
@@ -86,7 +86,7 @@ func TestGroupsShowsIsolatedJobs(t *testing.T) {
 	crash()
 	h.outputHas(`"isolated":1`, "groups", "--json")
 	if r := h.do("groups"); !strings.Contains(r.err, "@g: 1 job in isolation") {
-		t.Errorf("got %+v", r)
+		t.Errorf("got %+v, want a note about 1 job in isolation", r)
 	}
 }
 
@@ -115,7 +115,7 @@ func TestJobsOfAWorker(t *testing.T) {
 	done`)
 	ids := strings.Fields(h.feed("later\nwrong\nright\n", "send", "--outbox", "--result", "--lines", "@g").out)
 	if len(ids) != 3 {
-		t.Fatalf("the IDs are %q", ids)
+		t.Fatalf("got IDs %q, want 3", ids)
 	}
 	h.outputHas(`"state":"delayed"`, "outbox", "result", "--json", "--no-wait", ids[0])
 	h.fails(6, []string{"no result"}, "outbox", "result", ids[1])
@@ -128,7 +128,7 @@ func TestLargeOutboxIsCounted(t *testing.T) {
 	h.feed(strings.Repeat("x\n", 300), "send", "--outbox", "--lines", "away")
 	h.storesJob("--delay", "1h", "away", "x")
 	if out := h.must("outbox"); !strings.Contains(strings.Join(strings.Fields(out), " "), "WHY away 300 0 1 0 no node") {
-		t.Errorf("the counts are:\n%.500s", out)
+		t.Errorf("got counts:\n%.500s\nwant 300 waiting and 1 delayed", out)
 	}
 	for arg, want := range map[string]int{"ls": 302, "--json": 301, "--dead": 0} {
 		if got := strings.Count(h.must("outbox", arg), "\n"); got != want {

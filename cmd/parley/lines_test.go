@@ -138,14 +138,14 @@ func TestRequestLines(t *testing.T) {
 	for _, agent := range []string{"--agent=node1", "--socket=" + h.withoutSessions("node1")} {
 		r := h.feed("\ufeffa\r\n\n\xff\x00\n"+numbered(1, 30)+"last", "request", "--lines", agent, "node1")
 		if r.code != 0 || r.out != "a\n\n\xff\x00\n"+numbered(1, 30)+"last\n" {
-			t.Errorf("%s: %+v", agent, r)
+			t.Errorf("%s: got %+v, want each line echoed", agent, r)
 		}
 	}
 
 	r := h.feed(numbered(1, 4), "request", "--lines", "--keep-going", "-t", "odd", "node1")
 	r.wantExit(t, 6, "2 of 4 lines handled; HANDLER FAILED: lines 2, 4\n", "line 2: request to node1 failed", "several lines")
 	if r.out != "1\\nis odd\n\n3\\nis odd\n\n" {
-		t.Errorf("the replies are %q", r.out)
+		t.Errorf("got replies %q, want escaped replies for lines 1 and 3, and empty lines for 2 and 4", r.out)
 	}
 
 	r = h.feed(numbered(1, 4), "request", "--lines", "--json", "--parallel", "1", "-t", "odd", "node1")
@@ -168,7 +168,7 @@ func TestLinesThatFail(t *testing.T) {
 	h.feed(three, "publish", "--lines", "unheard").wantExit(t, 0, "line 1 went to no subscriber", "3 lines queued")
 	h.feed(three, "publish", "--lines", "--acked", "unheard").wantExit(t, 0, "3 lines published (3 to no subscriber)")
 	if r := h.feed(three, "publish", "--lines", "--acked", "--json", "unheard"); strings.Count(r.out, `"outcome":"queued"`) != 3 {
-		t.Errorf("acknowledged lines without a subscriber: %s", r.out)
+		t.Errorf("acknowledged lines without a subscriber: got %s, want 3 queued", r.out)
 	}
 	h.feed("\xff\xfea\x00", "send", "--lines", "node1").wantExit(t, 1, "no line was sent", "UTF-16")
 	h.fails(1, []string{"--file"}, "send", "--lines", "node1", "jobs.txt")
@@ -195,7 +195,7 @@ func TestLinesWithAKeyAreHandledOnce(t *testing.T) {
 	h.feed(numbered(2, 3), send...).wantExit(t, 8, "NOT DELIVERED: line 1")
 	listener.prints("5\n")
 	if got := listener.out.String(); got != numbered(1, 5) {
-		t.Errorf("the listener got %q", got)
+		t.Errorf("the listener got %q, want lines 1 to 5 once each", got)
 	}
 }
 
@@ -267,7 +267,7 @@ func TestSubscribeToSeveralPatterns(t *testing.T) {
 	subscriber.ends(0)
 	wantField(t, subscriber.out.String(), "topic", "orders.new", "users.new", "alerts")
 	if ids := fieldOfEach(t, subscriber.out.String(), "id"); len(ids) != 3 || ids[1] == ids[2] || ids[2] == "" {
-		t.Errorf("the IDs are %q", ids)
+		t.Errorf("got IDs %q, want 3 distinct ones", ids)
 	}
 
 	handler := h.subscribe("--count", "20", "--exec", "mkdir running && cat >> handled && rmdir running", "jobs.*", "*.a", "chores")
@@ -276,7 +276,7 @@ func TestSubscribeToSeveralPatterns(t *testing.T) {
 	}
 	handler.ends(0)
 	if got, err := os.ReadFile(filepath.Join(h.dir, "handled")); len(got) != 20 {
-		t.Errorf("the commands have handled %q, %v: %s", got, err, handler.Err())
+		t.Errorf("the commands handled %q, %v; want 20 messages: %s", got, err, handler.Err())
 	}
 
 	draining := h.subscribe("a", "b")
@@ -293,7 +293,7 @@ func TestListenersAtAnAgentWithoutSessions(t *testing.T) {
 	h.must("publish", "--acked", "news", "first")
 	subscriber.prints("first\n")
 	if got := h.must("request", "node1", "shout"); got != "SHOUT" {
-		t.Errorf("the reply is %q", got)
+		t.Errorf("got reply %q, want SHOUT", got)
 	}
 	h.fails(1, []string{"older release"}, "subscribe", "--socket", earlier, "a", "b")
 }

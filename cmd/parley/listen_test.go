@@ -28,26 +28,26 @@ func TestBodies(t *testing.T) {
 	full := bytes.Repeat([]byte("x"), 1<<20)
 	for name, body := range map[string]string{"text": "hello", "binary": string(all), "a line": "line\n", "full size": string(full)} {
 		if r := h.feed(body, "request", "node1"); r.code != 0 || r.out != body {
-			t.Errorf("%s from standard input: %d bytes, exit code %d, %s", name, len(r.out), r.code, r.err)
+			t.Errorf("%s from standard input: got %d bytes, exit code %d, %s; want the body echoed", name, len(r.out), r.code, r.err)
 		}
 		if err := os.WriteFile(file, []byte(body), 0o600); err != nil {
 			t.Fatal(err)
 		}
 		if r := h.do("request", "node1", "--file", file); r.code != 0 || r.out != body {
-			t.Errorf("%s from a file: %d bytes, exit code %d, %s", name, len(r.out), r.code, r.err)
+			t.Errorf("%s from a file: got %d bytes, exit code %d, %s; want the body echoed", name, len(r.out), r.code, r.err)
 		}
 	}
 	if r := h.feed("stdin", "request", "node1", "-"); r.out != "stdin" {
-		t.Errorf(`"-": %+v`, r)
+		t.Errorf(`"-": got %+v, want stdin`, r)
 	}
 	if r := h.feed("stdin", "request", "node1", "argument"); r.out != "argument" {
-		t.Errorf("an argument beside standard input: %+v", r)
+		t.Errorf("both an argument and standard input: got %+v, want the argument", r)
 	}
 	if r := h.do("request", "node1", "--", "-dash"); r.out != "-dash" {
-		t.Errorf("a body that begins with a dash: %+v", r)
+		t.Errorf("body that starts with a dash: got %+v, want -dash", r)
 	}
 	if r := h.do("request", "node1", ""); r.code != 0 || r.out != "" {
-		t.Errorf("an empty body: %+v", r)
+		t.Errorf("empty body: got %+v, want an empty reply", r)
 	}
 	h.fails(1, []string{"empty", `""`}, "request", "node1")
 	h.fails(1, []string{"cannot be combined with --file"}, "request", "node1", "x", "--file", file)
@@ -78,7 +78,7 @@ func TestListen(t *testing.T) {
 		t.Errorf("binary: %s", r.err)
 	}
 	if code := l.wait(); code != 0 {
-		t.Errorf("after --count the exit code is %d", code)
+		t.Errorf("after --count: got exit code %d, want 0", code)
 	}
 	type message struct {
 		Kind, From, Topic string
@@ -96,19 +96,19 @@ func TestListen(t *testing.T) {
 		got = append(got, m)
 	}
 	if len(got) != 4 {
-		t.Fatalf("heard %d messages", len(got))
+		t.Fatalf("got %d messages, want 4", len(got))
 	}
 	if m := got[0]; m.Kind != "send" || m.From != "node1" || m.Topic != "orders.new" || *m.Body != "a" || m.Size != 1 || m.Time.IsZero() {
-		t.Errorf("the first is %+v", m)
+		t.Errorf("got first message %+v, want a send of a on orders.new", m)
 	}
 	if m := got[1]; m.Kind != "push" || *m.Body != "b" {
-		t.Errorf("the second is %+v", m)
+		t.Errorf("got second message %+v, want a push of b", m)
 	}
 	if m := got[2]; m.Body == nil || *m.Body != "" || m.Size != 0 {
-		t.Errorf("the empty one is %+v", m)
+		t.Errorf("got third message %+v, want an empty body", m)
 	}
 	if m := got[3]; m.Body != nil || *m.Base64 != "/wA=" || m.Size != 2 {
-		t.Errorf("the binary one is %+v", m)
+		t.Errorf("got fourth message %+v, want 2 bytes in base64", m)
 	}
 	// The agent prints again.
 	h.must("send", "node1", "afterwards", "--topic", "x")
@@ -120,11 +120,11 @@ func TestListenExec(t *testing.T) {
 	h.pair()
 	l := h.listen("node2", "--topic", "env", "--exec", `printf '%s %s %s %s' "$PARLEY_FROM" "$PARLEY_TOPIC" "$PARLEY_KIND" "${#PARLEY_ID}$PARLEY_HEADER_X_TRACE"; cat`)
 	if got := h.must("request", "--agent", "node1", "node2", "!", "--topic", "env", "--header", "X-Trace=a,b"); got != "node1 env request 32a,b!" {
-		t.Errorf("the command saw %q", got)
+		t.Errorf("the command saw %q, want the message's variables and body", got)
 	}
 	h.listen("node2", "--topic", "fail", "--exec", "echo no such order >&2; exit 3")
 	h.must("push", "--agent", "node1", "node2", "x", "--topic", "fail")
-	eventually(t, "what came to nothing is counted by sender", func() bool {
+	eventually(t, "the failed push is counted", func() bool {
 		return strings.Contains(h.must("info", "--agent", "node2", "--json"), `"handler_failed":1`)
 	})
 	for _, verb := range []string{"send", "request"} {
@@ -134,7 +134,7 @@ func TestListenExec(t *testing.T) {
 	h.fails(7, []string{"limit of 1048576"}, "request", "--agent", "node1", "node2", "x", "--topic", "much")
 	h.listen("node2", "--topic", "deaf", "--exec", "exec 0<&-; echo hi")
 	if r := h.feed(strings.Repeat("x", 1<<20), "request", "--agent", "node1", "node2", "--topic", "deaf"); r.code != 0 || r.out != "hi\n" {
-		t.Errorf("a command that reads nothing: %+v", r)
+		t.Errorf("command that reads no input: got %+v, want hi", r)
 	}
 
 	// The sender's time is over.
@@ -148,7 +148,7 @@ func TestListenExec(t *testing.T) {
 	eventually(t, "the command runs", func() bool { _, err := os.Stat(pid); return err == nil })
 	r.signal(syscall.SIGINT)
 	if code := r.wait(); code != 130 || !strings.Contains(r.errOut.String(), "interrupted (UNKNOWN)") {
-		t.Errorf("an interrupted request: exit code %d, %s", code, r.errOut.String())
+		t.Errorf("interrupted request: got exit code %d, %s; want 130 and UNKNOWN", code, r.errOut.String())
 	}
 	eventually(t, "the command has ended", func() bool {
 		b, err := os.ReadFile(pid)
@@ -166,7 +166,7 @@ func TestListenExec(t *testing.T) {
 
 	l.signal(syscall.SIGTERM)
 	if code := l.wait(); code != 0 {
-		t.Errorf("a listen that was terminated ends with %d", code)
+		t.Errorf("after SIGTERM: got exit code %d, want 0", code)
 	}
 }
 
@@ -174,7 +174,7 @@ func TestListenExec(t *testing.T) {
 // the listener runs go too.
 func TestListenerWithoutATerminal(t *testing.T) {
 	if signal.Ignored(syscall.SIGHUP) {
-		t.Skip("SIGHUP is ignored here, as under nohup, and so it is in what the test starts")
+		t.Skip("SIGHUP is ignored, as under nohup, and child processes inherit that")
 	}
 	h := newHost(t)
 	h.pair()
@@ -188,7 +188,7 @@ func TestListenerWithoutATerminal(t *testing.T) {
 	})
 	l.signal(syscall.SIGHUP)
 	if code := l.wait(); code != 0 { // as after an interrupt
-		t.Errorf("the listener's exit code is %d", code)
+		t.Errorf("got exit code %d, want 0", code)
 	}
 	eventually(t, "the command is gone", func() bool { return syscall.Kill(-pid, 0) != nil })
 }

@@ -40,7 +40,7 @@ func TestMapValuesAndMistakes(t *testing.T) {
 	h.fails(3, []string{"with the same --join"}, "map", "get", "flags", "other", "--join", one.addr)
 	h.fails(1, []string{"only an agent"}, "map", "set", "flags", "k", "1", "--join", one.addr)
 	if r := h.do("map", "get", "flags", "other", "--json"); r.code != 3 || !strings.Contains(r.out, "no_such_key") || !strings.Contains(r.err, "no other copy") {
-		t.Errorf("a missing key gives %+v", r)
+		t.Errorf("missing key: got %+v, want exit code 3 and no_such_key", r)
 	}
 }
 
@@ -52,7 +52,7 @@ func TestMapBeyondTheWindow(t *testing.T) {
 		h.feed(strings.Repeat("x", 300_000), "map", "set", "m", fmt.Sprint(i), "--text")
 	}
 	if got := strings.Count(h.must("map", "ls", "m"), "\n"); got != keys {
-		t.Errorf("it lists %d of %d keys", got, keys)
+		t.Errorf("got %d keys, want %d", got, keys)
 	}
 	watch := h.start("", "map", "watch", "m")
 	watch.prints("\nready\n")
@@ -118,7 +118,7 @@ func TestReloadListsAddedAndRemovedMaps(t *testing.T) {
 	}
 	configure(`"new"`)
 	if out := h.must("reload", "--json"); !strings.Contains(out, `"maps":{"added":["new"],"removed":["flags"]}`) {
-		t.Errorf("with --json it prints %s", out)
+		t.Errorf("reload --json printed %s, want new added and flags removed", out)
 	}
 }
 
@@ -133,6 +133,6 @@ func TestMapWithOtherOptions(t *testing.T) {
 		return r.out == "1\n" && strings.Contains(r.err, "node2")
 	})
 	if r := h.do("doctor", "--agent", "node1"); !strings.Contains(r.out, "The map m has different options") {
-		t.Errorf("doctor prints %s", r.out)
+		t.Errorf("doctor does not report the different options: %s", r.out)
 	}
 }

@@ -71,7 +71,7 @@ func TestMonitor(t *testing.T) {
 	one.monitored("GET /livez", 200, "live", "Host", "balancer.test")
 	one.monitored("GET /readyz", 200, "ready", "Host", "balancer.test")
 	if strings.Contains(one.Err(), "other machines can read") {
-		t.Error("a port alone is not on loopback")
+		t.Error("a monitor with only a port is not bound to loopback")
 	}
 	h.fails(1, []string{"--monitor", "HOST:PORT"}, "agent", "--name", "node3", "--bind", "127.0.0.1:0", "--monitor", "on")
 }
@@ -126,7 +126,7 @@ func TestSystemdNotifications(t *testing.T) {
 	reloadWith("not toml", "the last reload failed.*line 1.*")
 	reloadWith("[[handler]]\nexec = 'echo x$NOTIFY_SOCKET$WATCHDOG_USEC'\n", "")
 	if inherited := h.must("request", "--wait", "-a", "node1", "node1", "body"); strings.TrimSpace(inherited) != "x" {
-		t.Errorf("a handler inherits %s", inherited)
+		t.Errorf("the handler printed %s, want no systemd variables", inherited)
 	}
 	n.signal(syscall.SIGTERM)
 	expect("STOPPING=1\nSTATUS=")

@@ -51,7 +51,7 @@ func TestUnreadableStoresAreDisabled(t *testing.T) {
 	h.agent("node1", "--data-dir", dir)
 	h.stores("node9", "x")
 	if kept, _ := filepath.Glob(filepath.Join(dir, "*", "*.damaged-*")); len(kept) != 2 {
-		t.Errorf("the files that were kept are %q", kept)
+		t.Errorf("got damaged files %q, want 2 kept", kept)
 	}
 }
 

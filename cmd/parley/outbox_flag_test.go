@@ -14,7 +14,7 @@ func TestMissingOutboxFlagIsReported(t *testing.T) {
 		t.Helper()
 		r := h.do(append([]string{"ca", "invite", name}, flags...)...)
 		if r.code != 0 || !strings.Contains(r.err, "--outbox-at store\n") || len(strings.Fields(r.out)) != 1 {
-			t.Fatalf("ca invite %s: exit %d, output %q, errors %q", name, r.code, r.out, r.err)
+			t.Fatalf("ca invite %s: got exit code %d, output %q, errors %q; want one invitation and a hint about --outbox-at", name, r.code, r.out, r.err)
 		}
 		return strings.TrimSpace(r.out)
 	}
@@ -30,6 +30,6 @@ func TestMissingOutboxFlagIsReported(t *testing.T) {
 	web = h.runs("web", "agent", "--join", invitation, "--outbox-at", "store")
 	h.must("send", "--agent", "web", "--outbox", "@workers", "shared")
 	if out := h.do("doctor", "--agent", "store").out; strings.Contains(out+web.Err()+host.Err(), "group job was stored") || strings.Contains(out, "jobs locally") {
-		t.Errorf("the flag has not fixed the warning:\n%s%s", out, web.Err())
+		t.Errorf("the warning remains with the flag set:\n%s%s", out, web.Err())
 	}
 }

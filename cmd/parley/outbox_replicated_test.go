@@ -105,7 +105,7 @@ func (c *outboxCluster) checkJobs() {
 	worker := c.listen("web", "--group", "g", "--exec", `body=$(cat); echo "$body" | tee -a runs`)
 	for body, id := range c.jobs {
 		if result := c.must("outbox", "result", id); result != body+"\n" {
-			c.t.Errorf("the result of %q is %q", body, result)
+			c.t.Errorf("result of %q: got %q, want the body", body, result)
 		}
 		c.store(body)
 	}
@@ -113,7 +113,7 @@ func (c *outboxCluster) checkJobs() {
 	worker.Interrupt()
 	worker.ends(0)
 	if runs, _ := os.ReadFile(filepath.Join(c.dir, "runs")); bytes.Count(runs, []byte("\n")) != len(c.jobs) {
-		c.t.Errorf("%d jobs were stored, and these ran:\n%s", len(c.jobs), runs)
+		c.t.Errorf("want %d jobs to run once each, got:\n%s", len(c.jobs), runs)
 	}
 }
 

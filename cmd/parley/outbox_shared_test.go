@@ -20,7 +20,7 @@ func TestSharedJobsWorkFromAnyAgent(t *testing.T) {
 	web2.Kill()
 	h.agent("web2", append(web2Flags, "--outbox-at", "store")...)
 	if again := h.storesJob(earlierJob...); again != earlier {
-		t.Errorf("the key of the local job %s also stored %s", earlier, again)
+		t.Errorf("got local job %s and then %s, want the same ID for one key", earlier, again)
 	}
 	store.says(" --outbox-at store\n")
 
@@ -29,13 +29,13 @@ func TestSharedJobsWorkFromAnyAgent(t *testing.T) {
 	}
 	id := job("web1")
 	if second, third := job("web2"), job("store"); second != id || third != id {
-		t.Errorf("one key stored %s, %s and %s", id, second, third)
+		t.Errorf("got IDs %s, %s and %s, want the same ID for one key", id, second, third)
 	}
 	h.fails(8, []string{id, "NOT DELIVERED"}, "send", "--agent", "web2", "--outbox", "--idempotency-key", "cron", "@g", "other")
 	h.must("send", "--agent", "web2", "--outbox", "away", "x")
 	for agent, want := range map[string]int{"web1": 1, "web2": 3, "store": 1} {
 		if list := h.must("outbox", "--agent", agent, "--json"); strings.Count(list, "\n") != want || !strings.Contains(list, `"origin":"web1"`) {
-			t.Errorf("%s lists:\n%s", agent, list)
+			t.Errorf("%s lists:\n%s\nwant %d entries, including the job from web1", agent, list, want)
 		}
 	}
 	h.outputHas("PARLEY_FROM", "outbox", "show", "--agent", "web2", id)
@@ -49,7 +49,7 @@ func TestSharedJobsWorkFromAnyAgent(t *testing.T) {
 	h.fails(5, []string{"delayed until"}, "outbox", "result", "--agent", "web2", "--no-wait", delayed)
 	h.must("outbox", "retry", "--agent", "web2", delayed)
 	if size := len(h.must("outbox", "result", "--agent", "web1", delayed)); size != 1<<20 {
-		t.Errorf("the largest result has %d bytes", size)
+		t.Errorf("got a result of %d bytes, want 1 MiB", size)
 	}
 
 	canceled := h.storesJob("--agent", "web1", "--delay", "1h", "@g", "true")

@@ -61,7 +61,7 @@ func (h *host) stores(args ...string) string {
 	h.t.Helper()
 	r := h.do(append([]string{"send", "--outbox"}, args...)...)
 	if r.code != 0 || r.out != "" {
-		h.t.Fatalf("send --outbox %q: %+v", args, r)
+		h.t.Fatalf("send --outbox %q: got %+v, want exit code 0 and no output", args, r)
 	}
 	return r.err
 }
@@ -73,50 +73,50 @@ func TestOutboxOutlivesItsNodes(t *testing.T) {
 	one := h.agent("node1", "--data-dir", h.dataDir("node1"))
 	if said := h.stores("node2", "first"); !strings.Contains(said, "stored as node2/1; no node named node2 is known") ||
 		!strings.Contains(said, "did you mean node1?") {
-		t.Errorf("for a node that never was it says %q", said)
+		t.Errorf("unknown node: got %q, want node2/1 stored and a suggestion", said)
 	}
 	h.stores("node2", "second", "--topic", "t2", "--ttl", "1h", "--idempotency-key", "k")
 	h.fails(8, []string{"NOT DELIVERED", "node2/2, which is waiting"}, "send", "--outbox", "node2", "another", "--topic", "t2", "--idempotency-key", "k")
 	if said := h.stores("node2", "second", "--topic", "t2", "--idempotency-key", "k"); !strings.HasPrefix(said, "stored as node2/2;") {
-		t.Errorf("with the same idempotency key it says %q", said)
+		t.Errorf("same idempotency key: got %q, want node2/2", said)
 	}
 	one.crash()
 	one = h.agent("node1", "--data-dir", h.dataDir("node1"))
 	r := h.feed("third", "send", "--outbox", "--json", "node2")
 	all := h.waiting("node1")
 	if len(all) != 3 {
-		t.Fatalf("listed are %+v", all)
+		t.Fatalf("got entries %+v, want 3", all)
 	}
 	if r.code != 0 || r.err != "" || !strings.Contains(r.out, `"outcome":"stored"`) ||
 		!strings.Contains(r.out, `"id":"`+all[2].ID+`","receiver":"unknown","similar":["node1"]`) {
-		t.Errorf("send --outbox --json: %+v", r)
+		t.Errorf("send --outbox --json: got %+v, want the ID, an unknown receiver and a suggestion", r)
 	}
 	if all[0].ID != "node2/1" || all[0].State != "waiting" || !strings.Contains(all[0].Why, "no node with that name") ||
 		all[1].ID != "node2/2" || all[1].Topic != "t2" || all[1].Key != "k" || all[1].TTL != 3600_000 || all[1].Expires == nil || all[1].Size != 6 {
-		t.Errorf("listed are %+v", all)
+		t.Errorf("got entries %+v, want node2/1 waiting and node2/2 with its options", all)
 	}
 
 	two := h.agent("node2", "--data-dir", h.dataDir("node2"), "--join", one.addr)
 	two.prints("outbox from node1 default 5B \"third\"\n")
 	out := two.out.String()
 	if strings.Count(out, "\n") != 3 || strings.Index(out, `"first"`) > strings.Index(out, `"second"`) || strings.Index(out, `"second"`) > strings.Index(out, `"third"`) {
-		t.Errorf("node2 printed\n%s", out)
+		t.Errorf("node2 printed\n%s\nwant first, second and third in order", out)
 	}
 	h.awaitEmptyOutbox("node1")
 	two.crash()
 	h.becomes("node1", "node2", "failed")
 	if said := h.stores("--agent", "node1", "node2", "fourth"); !regexp.MustCompile(`stored as node2/\d+; node2 has failed`).MatchString(said) {
-		t.Errorf("for a node that failed it says %q", said)
+		t.Errorf("failed node: got %q, want a warning that node2 has failed", said)
 	}
 	two = h.agent("node2", "--data-dir", h.dataDir("node2"), "--join", one.addr)
 	two.prints(`"fourth"`)
 	h.awaitEmptyOutbox("node1")
 	if out := two.out.String(); strings.Count(out, "\n") != 1 {
-		t.Errorf("node2 printed again\n%s", out)
+		t.Errorf("node2 printed\n%s\nwant only the fourth message", out)
 	}
 	h.must("leave", "--agent", "node1")
 	if code := one.wait(); code != 0 {
-		t.Errorf("node1 ends with exit code %d", code)
+		t.Errorf("node1 exited with %d, want 0", code)
 	}
 }
 
@@ -132,7 +132,7 @@ func TestOutboxListener(t *testing.T) {
 	h.stores("--agent", "node1", "node2", "bad", "--topic", "x")
 	h.stores("--agent", "node1", "node2", "good", "--topic", "x")
 	l.says("not today")
-	eventually(t, "the failure is told", func() bool {
+	eventually(t, "the failure is listed", func() bool {
 		all := h.waiting("node1")
 		return len(all) == 2 && all[0].Attempts > 0 && strings.Contains(all[0].Why, "not today") && all[0].MaybeHandled
 	})
@@ -150,17 +150,17 @@ func TestOutboxListener(t *testing.T) {
 		words := strings.Fields(line)
 		switch {
 		case len(words) != 5 || words[1] != "outbox" || words[2] != "node1" || words[3] != "x" || !strings.HasPrefix(words[4], "node1/"):
-			t.Errorf("the command knew %q", line)
+			t.Errorf("the command logged %q, want the body, outbox, node1, x and an ID", line)
 		case i == len(lines)-1:
 			if words[0] != "good" {
-				t.Errorf("the last one is %q", line)
+				t.Errorf("got last line %q, want good", line)
 			}
 		case line != lines[0]:
-			t.Errorf("a copy is %q, and the first was %q", line, lines[0])
+			t.Errorf("got retry %q, want the same as the first attempt %q", line, lines[0])
 		}
 	}
 	if len(lines) < 3 {
-		t.Errorf("handled were\n%s", b)
+		t.Errorf("got runs\n%s\nwant at least 3", b)
 	}
 }
 
@@ -174,14 +174,14 @@ func TestOutboxWaitsForListeners(t *testing.T) {
 	h.start("", "request", "--agent", "node1", "node2", "x", "--timeout", "50s")
 	eventually(t, "the listener is busy", func() bool { return !gone(busy) })
 	h.stores("--agent", "node1", "node2", "patient")
-	eventually(t, "it is on its way", func() bool { return h.waiting("node1")[0].MaybeHandled })
+	eventually(t, "the message has been sent", func() bool { return h.waiting("node1")[0].MaybeHandled })
 	// The agent that ends does not handle it, and keeps nobody waiting.
 	two.signal(syscall.SIGTERM)
 	two.says("leaving")
 	two.insist(syscall.SIGTERM)
 	l.kill()
 	if all := h.waiting("node1"); len(all) != 1 || all[0].Attempts != 0 {
-		t.Errorf("after the end of its receiver there is %+v", all)
+		t.Errorf("after the receiver exited: got %+v, want one entry without attempts", all)
 	}
 	two = h.agent("node2", "--data-dir", h.dataDir("node2"), "--join", one.addr)
 	two.prints(`"patient"`)
@@ -192,47 +192,47 @@ func TestOutboxVerbs(t *testing.T) {
 	h := newHost(t)
 	h.agent("node1", "--data-dir", h.dataDir("node1"))
 	if r := h.do("outbox"); r.code != 0 || r.out != "" || r.err != "the outbox is empty\n" {
-		t.Errorf("an empty outbox: %+v", r)
+		t.Errorf("empty outbox: got %+v, want only a note that it is empty", r)
 	}
 	if got := h.must("info"); !strings.Contains(got, "outbox") || !strings.Contains(got, "empty") || !strings.Contains(got, h.dataDir("node1")) {
-		t.Errorf("info prints\n%s", got)
+		t.Errorf("info lacks the empty outbox or its directory:\n%s", got)
 	}
 	if r := h.feed("a\x00b\xff", "send", "--outbox", "node7"); r.code != 0 {
-		t.Errorf("a body that is not text: %+v", r)
+		t.Errorf("binary body: got %+v, want exit code 0", r)
 	}
 	h.stores("node8", "short", "--ttl", "1ms")
 	h.stores("node9", "x")
 	eventually(t, "it has expired", func() bool { return len(h.waiting("node1", "--dead")) == 1 })
 	if e := h.waiting("node1", "--dead")[0]; e.ID != "node8/1" || e.State != "expired" || e.Why == "" || e.SetAside == nil || e.MaybeHandled {
-		t.Errorf("set aside is %+v", e)
+		t.Errorf("got dead letter %+v, want node8/1 expired", e)
 	}
 	if all := h.waiting("node1", "--node", "node7"); len(all) != 1 || all[0].ID != "node7/1" {
-		t.Errorf("for node7 there is %+v", all)
+		t.Errorf("for node7: got %+v, want only node7/1", all)
 	}
 	table := h.must("outbox")
 	if !strings.HasPrefix(table, "ID ") || strings.Count(table, "\n") != 4 || !strings.Contains(table, "node8/1  expired  default  5 ") {
-		t.Errorf("the table is\n%s", table)
+		t.Errorf("got table\n%s\nwant 3 rows with node8/1 expired", table)
 	}
 	if got := h.must("info"); !strings.Contains(got, "2 messages for 2 nodes") || !strings.Contains(got, "1 set aside") {
-		t.Errorf("info prints\n%s", got)
+		t.Errorf("info lacks 2 waiting messages and 1 set aside:\n%s", got)
 	}
 	if got := h.must("info", "--json"); !strings.Contains(got, `"waiting":2`) || !strings.Contains(got, `"puts":3`) || !strings.Contains(got, `"inbox":{`) {
-		t.Errorf("info --json prints\n%s", got)
+		t.Errorf("info --json lacks the outbox and inbox counters:\n%s", got)
 	}
 
 	if got := h.must("outbox", "show", "node7/1"); got != "a\x00b\xff" {
-		t.Errorf("show prints %q", got)
+		t.Errorf("show printed %q, want the raw body", got)
 	}
 	if got := h.must("outbox", "show", "node7/1", "--json"); !strings.Contains(got, `"body_base64":"YQBi/w=="`) || strings.Contains(got, "content") {
-		t.Errorf("show --json prints %s", got)
+		t.Errorf("show --json printed %s, want only body_base64", got)
 	}
 	if got := h.must("outbox", "retry", "--json", "node8/1"); got != `{"id":"node8/2","was":"node8/1"}`+"\n" {
-		t.Errorf("retry --json prints %s", got)
+		t.Errorf("retry --json printed %s, want node8/2 replacing node8/1", got)
 	}
 	eventually(t, "it has expired again", func() bool { return len(h.waiting("node1", "--dead")) == 1 })
 	r := h.do("outbox", "rm", "node8/2", "node7/1", "node7/2")
 	if r.code != 6 || r.out != "" || !strings.Contains(r.err, "removed node8/2\nremoved node7/1\nparley: removed 2 of 3: node7/2") {
-		t.Errorf("rm of three, one of which is not there: %+v", r)
+		t.Errorf("rm with one missing ID: got %+v, want exit code 6 and 2 of 3 removed", r)
 	}
 	h.fails(1, []string{"node7/1", "no longer exists", "cancelled"}, "outbox", "rm", "node7/1")
 	h.fails(1, []string{"no longer exists"}, "outbox", "show", "node7/1")
@@ -263,7 +263,7 @@ func TestDataDirectories(t *testing.T) {
 	for _, box := range []string{"inbox", "outbox"} {
 		info, err := os.Stat(filepath.Join(h.dataDir("node1"), box, box+".db"))
 		if err != nil || info.Mode().Perm() != 0o600 {
-			t.Errorf("others may read the %s: %v, %v", box, info, err)
+			t.Errorf("%s: got %v, %v; want mode 0600", box, info, err)
 		}
 	}
 	refused := func(code int, words []string, name, dir string) {
@@ -297,7 +297,7 @@ func TestDataDirectories(t *testing.T) {
 	one = h.agent("node1", "--data-dir", h.dataDir("node1"))
 	one.says("record 1 for node9 is damaged")
 	if all := h.waiting("node1"); len(all) != 1 || all[0].State != "damaged" || !strings.Contains(all[0].Why, "checksum") {
-		t.Errorf("after damage there is %+v", all)
+		t.Errorf("got %+v, want one damaged entry", all)
 	}
 	h.fails(1, []string{"node9/1 cannot be shown", "damaged"}, "outbox", "show", "node9/1")
 	h.fails(1, []string{"node9/1 was not retried", "damaged"}, "outbox", "retry", "node9/1")
@@ -309,7 +309,7 @@ func TestDataDirectories(t *testing.T) {
 	}
 	p := h.agentNotReady("node3", "--data-dir", file)
 	if got := p.wait(); got != 1 || !strings.Contains(p.errOut.String(), file) {
-		t.Errorf("a data directory that is a file: exit code %d, %s", got, p.errOut.String())
+		t.Errorf("data directory is a file: got exit code %d, %s; want 1 and the path", got, p.errOut.String())
 	}
 }
 
@@ -344,13 +344,13 @@ func TestDiskFull(t *testing.T) {
 	}
 	h.check(r, 8, []string{"for node2 is not in the outbox (NOT DELIVERED)", "disk is full", "free some disk space"}, "send --outbox")
 	if stored == 0 || len(h.waiting("node1")) != stored {
-		t.Errorf("stored were %d, and there are %d", stored, len(h.waiting("node1")))
+		t.Errorf("stored %d messages and got %d waiting, want the same nonzero number", stored, len(h.waiting("node1")))
 	}
 	// What had been stored is delivered, which makes room.
 	two := h.agent("node2", "--join", one.addr)
 	h.awaitEmptyOutbox("node1")
 	if got := strings.Count(two.out.String(), "outbox from node1"); got != stored {
-		t.Errorf("stored were %d, and delivered %d", stored, got)
+		t.Errorf("stored %d messages, but %d were delivered", stored, got)
 	}
 	h.stores("--agent", "node1", "node2", "room again")
 	two.prints(`"room again"`)
@@ -366,13 +366,13 @@ func TestIdempotencyKeyAndTTLOfDirectCalls(t *testing.T) {
 	h.must("send", "--agent", "node1", "node2", "another", "--idempotency-key", "k2")
 	two.prints(`"another"`)
 	if out := two.out.String(); strings.Count(out, `"once"`) != 1 {
-		t.Errorf("node2 printed\n%s", out)
+		t.Errorf("node2 printed\n%s\nwant the keyed message once", out)
 	}
 	count := filepath.Join(h.dir, "count")
 	h.listen("node2", "--topic", "n", "--exec", "echo x >> "+count+"; wc -l < "+count)
 	for range 2 {
 		if got := h.must("request", "--agent", "node1", "node2", "x", "--topic", "n", "--idempotency-key", "k3"); strings.TrimSpace(got) != "1" {
-			t.Errorf("the reply is %q", got)
+			t.Errorf("got reply %q, want 1", got)
 		}
 	}
 	h.fails(5, []string{"NOT DELIVERED", "time to live", "--ttl"}, "send", "--agent", "node1", "node2", "late", "--ttl", "1ns")
