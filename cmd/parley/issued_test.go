@@ -13,7 +13,7 @@ import (
 	"github.com/parley-mesh/parley/identity"
 )
 
-// forgetIssued makes the authority one of a release that kept no record.
+// forgetIssued deletes the CA's log of issued certificates, which older releases did not keep.
 func (h *host) forgetIssued() {
 	h.t.Helper()
 	if err := os.Remove(filepath.Join(h.dir, "ca", "issued")); err != nil {

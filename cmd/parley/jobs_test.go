@@ -11,7 +11,7 @@ import (
 	"testing"
 )
 
-// storesJob returns the ID that "parley send --outbox" prints for a job.
+// storesJob stores a job with "parley send --outbox" and returns its ID.
 func (h *host) storesJob(args ...string) string {
 	h.t.Helper()
 	return strings.TrimSpace(h.must(append([]string{"send", "--outbox"}, args...)...))

@@ -19,7 +19,7 @@ import (
 	"github.com/parley-mesh/parley/internal/control/api"
 )
 
-// numbered returns the lines first to last.
+// numbered returns the numbers from first to last, one per line.
 func numbered(first, last int) string {
 	var b strings.Builder
 	for i := first; i <= last; i++ {
@@ -28,7 +28,7 @@ func numbered(first, last int) string {
 	return b.String()
 }
 
-// linesHost returns a host whose commands go to node1, and have time for a busy machine.
+// linesHost returns a host whose commands use node1, with a timeout that is long enough for a busy machine.
 func linesHost(t *testing.T) *host {
 	h := newHost(t)
 	h.env = append(h.env, "PARLEY_AGENT=node1", "PARLEY_PRINT=off", "PARLEY_TIMEOUT="+patience.String())
@@ -43,7 +43,7 @@ func (h *host) subscribe(args ...string) *process {
 	return p
 }
 
-// startOpen starts parley with an input that stays open, as behind tail -f.
+// startOpen starts parley with a standard input that stays open, like a pipe from tail -f.
 func (h *host) startOpen(args ...string) (p *process, write func(string)) {
 	h.t.Helper()
 	in, keyboard, err := os.Pipe()
@@ -63,7 +63,7 @@ func (h *host) startOpen(args ...string) (p *process, write func(string)) {
 	}
 }
 
-// withoutSessions returns a socket that leads to an agent, and rejects sessions as earlier releases do.
+// withoutSessions returns the socket of a proxy for an agent. The proxy rejects sessions, as older releases do.
 func (h *host) withoutSessions(agent string) (socket string) {
 	socket = filepath.Join(h.dir, "earlier")
 	ln, err := net.Listen("unix", socket)
@@ -88,7 +88,7 @@ func (h *host) withoutSessions(agent string) (socket string) {
 	return socket
 }
 
-// wantExit checks the exit code, and that standard error has the texts.
+// wantExit checks the exit code, and that standard error contains each of texts.
 func (r result) wantExit(t *testing.T, code int, texts ...string) {
 	t.Helper()
 	if r.code != code {

@@ -18,7 +18,7 @@ import (
 func TestBodies(t *testing.T) {
 	h := newHost(t)
 	h.agent("node1")
-	// A listener that gives back what it gets.
+	// The listener echoes each body.
 	h.listen("node1", "--exec", "cat")
 	all := make([]byte, 256)
 	for i := range all {
@@ -137,11 +137,11 @@ func TestListenExec(t *testing.T) {
 		t.Errorf("command that reads no input: got %+v, want hi", r)
 	}
 
-	// The sender's time is over.
+	// The sender's timeout expires.
 	h.listen("node2", "--topic", "late", "--exec", "sleep 1000")
 	h.timesOut([]string{"request to node2", "before the timeout", "--timeout"}, "request", "--agent", "node1", "node2", "x", "--topic", "late", "--timeout", "2s")
 
-	// The sender is interrupted, and the command ends.
+	// Interrupting the sender stops the command.
 	pid := filepath.Join(h.dir, "pid")
 	h.listen("node2", "--topic", "slow", "--exec", "echo $$ > "+pid+".new; mv "+pid+".new "+pid+"; sleep 1000")
 	r := h.start("", "request", "--agent", "node1", "node2", "x", "--topic", "slow", "--timeout", "50s")
@@ -170,8 +170,7 @@ func TestListenExec(t *testing.T) {
 	}
 }
 
-// TestListenerWithoutATerminal: when the terminal goes away, the commands that
-// the listener runs go too.
+// TestListenerWithoutATerminal checks that SIGHUP stops a listener and its running commands.
 func TestListenerWithoutATerminal(t *testing.T) {
 	if signal.Ignored(syscall.SIGHUP) {
 		t.Skip("SIGHUP is ignored, as under nohup, and child processes inherit that")

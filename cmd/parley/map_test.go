@@ -82,7 +82,7 @@ func TestMapAtAReaderWithoutAWriter(t *testing.T) {
 		{"set flags k 1 --wait", 8, `cannot set "k"`},
 		{"delete flags k --wait", 8, `cannot delete "k"`},
 	} {
-		eventually(t, row.args+" says "+row.says, func() bool { // a busy machine may miss so short a time
+		eventually(t, row.args+" says "+row.says, func() bool { // a busy machine may miss the short timeout
 			r := h.do(strings.Fields("map " + row.args + " --timeout 100ms")...)
 			return r.code == row.code && strings.Contains(r.err, row.says)
 		})

@@ -76,7 +76,7 @@ func TestMonitor(t *testing.T) {
 	h.fails(1, []string{"--monitor", "HOST:PORT"}, "agent", "--name", "node3", "--bind", "127.0.0.1:0", "--monitor", "on")
 }
 
-// The agent is live while a seed rejects it, and ready once it has joined. It tells systemd the same.
+// The agent is live while a seed rejects it, and ready once it has joined. It reports the same states to systemd.
 func TestSystemdNotifications(t *testing.T) {
 	h := newHost(t)
 	h.must("keygen", "--out", filepath.Join(h.dir, "key"))

@@ -39,13 +39,13 @@ func (h *host) waiting(agent string, args ...string) (all []entry) {
 	return all
 }
 
-// awaitEmptyOutbox waits until nothing waits in the outbox of an agent.
+// awaitEmptyOutbox waits until an agent's outbox has no waiting messages.
 func (h *host) awaitEmptyOutbox(agent string) {
 	h.t.Helper()
 	eventually(h.t, "the outbox of "+agent+" is empty", func() bool { return len(h.waiting(agent)) == 0 })
 }
 
-// crash kills an agent, which leaves its ready file behind.
+// crash kills an agent and removes the ready file that it leaves behind.
 func (n *node) crash() {
 	n.t.Helper()
 	n.kill()
@@ -56,7 +56,7 @@ func (n *node) crash() {
 
 func (h *host) dataDir(node string) string { return filepath.Join(h.dir, node+".data") }
 
-// stores is a "parley send --outbox" that has to succeed; it returns what it says.
+// stores runs "parley send --outbox", which must succeed, and returns its standard error.
 func (h *host) stores(args ...string) string {
 	h.t.Helper()
 	r := h.do(append([]string{"send", "--outbox"}, args...)...)
@@ -66,8 +66,8 @@ func (h *host) stores(args ...string) string {
 	return r.err
 }
 
-// A message for a node that never was is delivered when it joins, in order, although the
-// sender was killed in between; and once, although the receiver was.
+// Messages for a node that has never joined are delivered in order when it joins, even if the sender was killed in
+// between. They are not repeated after the receiver is killed.
 func TestOutboxOutlivesItsNodes(t *testing.T) {
 	h := newHost(t)
 	one := h.agent("node1", "--data-dir", h.dataDir("node1"))
@@ -120,12 +120,11 @@ func TestOutboxOutlivesItsNodes(t *testing.T) {
 	}
 }
 
-// An answering listener's failure keeps a message, and those behind it. It is known again
-// by its ID.
+// When a listener fails, the message stays in the outbox and blocks those behind it. Every retry has the same ID.
 func TestOutboxListener(t *testing.T) {
 	h := newHost(t)
 	one := h.agent("node1", "--data-dir", h.dataDir("node1"))
-	h.agent("node2", "--join", one.addr) // without a data directory it takes them, too
+	h.agent("node2", "--join", one.addr) // a receiver needs no data directory
 	log := filepath.Join(h.dir, "log")
 	l := h.listen("node2", "--exec", `read line; echo "$line $PARLEY_KIND $PARLEY_FROM $PARLEY_TOPIC $PARLEY_ID" >> `+log+
 		`; test "$line" != bad -o -e `+log+`.good || { echo not today >&2; exit 1; }`)
@@ -164,7 +163,7 @@ func TestOutboxListener(t *testing.T) {
 	}
 }
 
-// A listener that has stopped keeps messages from being handled; that is no fault of theirs.
+// Waiting for a busy listener does not count as an attempt.
 func TestOutboxWaitsForListeners(t *testing.T) {
 	h := newHost(t)
 	one := h.agent("node1", "--data-dir", h.dataDir("node1"))
@@ -175,7 +174,7 @@ func TestOutboxWaitsForListeners(t *testing.T) {
 	eventually(t, "the listener is busy", func() bool { return !gone(busy) })
 	h.stores("--agent", "node1", "node2", "patient")
 	eventually(t, "the message has been sent", func() bool { return h.waiting("node1")[0].MaybeHandled })
-	// The agent that ends does not handle it, and keeps nobody waiting.
+	// The receiver shuts down without handling the message.
 	two.signal(syscall.SIGTERM)
 	two.says("leaving")
 	two.insist(syscall.SIGTERM)
@@ -255,7 +254,7 @@ func TestOutboxVerbs(t *testing.T) {
 	h.fails(1, []string{"node2 has no outbox", "--data-dir"}, "outbox", "rm", "--agent", "node2", "node7/1")
 }
 
-// What is wrong with a data directory is said in one sentence, and not with a crash.
+// A problem with the data directory is reported in one line instead of a crash.
 func TestDataDirectories(t *testing.T) {
 	h := newHost(t)
 	one := h.agent("node1", "--data-dir", h.dataDir("node1"))
@@ -289,7 +288,7 @@ func TestDataDirectories(t *testing.T) {
 		t.Fatal(err)
 	}
 
-	// One record that is not what was written: the rest goes on.
+	// One damaged record does not prevent the agent from starting.
 	damaged := []byte(strings.ReplaceAll(string(whole), "kept", "kxpt"))
 	if err := os.WriteFile(outbox, damaged, 0o600); err != nil {
 		t.Fatal(err)
@@ -313,7 +312,7 @@ func TestDataDirectories(t *testing.T) {
 	}
 }
 
-// smallDisk makes dir a file system of that size.
+// smallDisk mounts a file system of the given size at dir.
 func (h *host) smallDisk(dir, size string) {
 	h.t.Helper()
 	if err := os.Mkdir(dir, 0o700); err != nil {
@@ -322,7 +321,7 @@ func (h *host) smallDisk(dir, size string) {
 	if out, err := exec.Command("mount", "-t", "tmpfs", "-o", "mode=700,size="+size, "parley-test", dir).CombinedOutput(); err != nil {
 		h.t.Skipf("needs to mount a small tmpfs, as root on Linux can: %v %s", err, out)
 	}
-	h.t.Cleanup(func() { // after the agents have ended
+	h.t.Cleanup(func() { // runs after the agents have exited
 		if out, err := exec.Command("umount", "-l", dir).CombinedOutput(); err != nil {
 			h.t.Errorf("umount: %v %s", err, out)
 		}
@@ -346,7 +345,7 @@ func TestDiskFull(t *testing.T) {
 	if stored == 0 || len(h.waiting("node1")) != stored {
 		t.Errorf("stored %d messages and got %d waiting, want the same nonzero number", stored, len(h.waiting("node1")))
 	}
-	// What had been stored is delivered, which makes room.
+	// Delivering the stored messages frees disk space.
 	two := h.agent("node2", "--join", one.addr)
 	h.awaitEmptyOutbox("node1")
 	if got := strings.Count(two.out.String(), "outbox from node1"); got != stored {
@@ -356,7 +355,6 @@ func TestDiskFull(t *testing.T) {
 	two.prints(`"room again"`)
 }
 
-// The options of calls that are not stored.
 func TestIdempotencyKeyAndTTLOfDirectCalls(t *testing.T) {
 	h := newHost(t)
 	_, two := h.pair()
