@@ -19,9 +19,9 @@ func TestUnicastIsAnswered(t *testing.T) {
 	w := newRegistry(func(node, service, hostport string) string {
 		return r.listen(node+" "+service, chaos.Config{Target: hostport, Plan: chaos.Rough(), Buffer: socketBuffer}).Addr()
 	})
-	a := newMail(r, w, "a", "b", history.AnyOrder, 8, 0, unicast.Config{})
-	b := newMail(r, w, "b", "a", history.AnyOrder, 8, 0, unicast.Config{InFlight: 4})
-	a.soon, b.soon = [2]int{}, [2]int{} // no short deadlines, so every failure is a violation
+	a := newMailNode(r, w, "a", "b", history.AnyOrder, 8, 0, unicast.Config{})
+	b := newMailNode(r, w, "b", "a", history.AnyOrder, 8, 0, unicast.Config{InFlight: 4})
+	a.shortOneIn, b.shortOneIn = [2]int{}, [2]int{} // no short deadlines, so every failure is a violation
 	var wg sync.WaitGroup
 	a.work(&wg, "b", r.over)
 	b.work(&wg, "a", r.over)
@@ -34,7 +34,7 @@ func TestUnicastIsAnswered(t *testing.T) {
 		t.Errorf("calls: %v; want each answered and handled once", tally)
 	}
 	again := uint64(0)
-	for _, n := range []*mail{a, b} {
+	for _, n := range []*mailNode{a, b} {
 		st := n.m.Stats()
 		again += st.Send.Resent + st.Request.Resent
 		if st.Send.Forgotten+st.Request.Forgotten > 0 {

@@ -264,9 +264,9 @@ func TestSlowNetworkUnicast(t *testing.T) {
 	w := newRegistry(func(node, service, hostport string) string {
 		return r.listen(node+" "+service, chaos.Config{Target: hostport, Plan: chaos.Slow(), Buffer: socketBuffer}).Addr()
 	})
-	a := newMail(r, w, "a", "b", history.NoGaps, 8, 1, unicast.Config{QueueBytes: 256 << 10})
-	b := newMail(r, w, "b", "a", history.NoGaps, 8, 1, unicast.Config{QueueBytes: 256 << 10})
-	a.soon, b.soon = [2]int{}, [2]int{}
+	a := newMailNode(r, w, "a", "b", history.NoGaps, 8, 1, unicast.Config{QueueBytes: 256 << 10})
+	b := newMailNode(r, w, "b", "a", history.NoGaps, 8, 1, unicast.Config{QueueBytes: 256 << 10})
+	a.shortOneIn, b.shortOneIn = [2]int{}, [2]int{}
 	var wg sync.WaitGroup
 	a.work(&wg, "b", r.over)
 	b.work(&wg, "a", r.over)

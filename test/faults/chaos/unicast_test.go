@@ -18,16 +18,16 @@ import (
 	"github.com/parley-mesh/parley/unicast"
 )
 
-// mail is a node with a Messenger whose every connection leads through a proxy.
-type mail struct {
+// mailNode is a node with a Messenger whose every connection leads through a proxy.
+type mailNode struct {
 	*run
-	name    string
-	m       *unicast.Messenger
-	node    *history.Node
-	callers []caller
-	pushers []*history.Sender
-	keep    kept
-	soon    [2]int // of how many calls, and pushes, one has a context that ends soon
+	name       string
+	m          *unicast.Messenger
+	node       *history.Node
+	callers    []caller
+	pushers    []*history.Sender
+	keep       kept
+	shortOneIn [2]int // of how many calls, and pushes, one has a context that ends soon
 }
 
 // caller calls Send and Request, by chance.
@@ -35,10 +35,10 @@ type caller struct{ send, ask *history.Sender }
 
 const topic = "chaos"
 
-// newMail starts the node name, which sends to the node to: its pushes are to come in
+// newMailNode starts the node name, which sends to the node to: its pushes are to come in
 // that sequence.
-func newMail(r *run, w *registry, name, to string, sequence history.Sequence, callers, pushers int, cfg unicast.Config) *mail {
-	n := &mail{run: r, name: name, node: r.h.Node(name, 1), soon: [2]int{20, 200}}
+func newMailNode(r *run, w *registry, name, to string, sequence history.Sequence, callers, pushers int, cfg unicast.Config) *mailNode {
+	n := &mailNode{run: r, name: name, node: r.h.Node(name, 1), shortOneIn: [2]int{20, 200}}
 	sender := func(kind history.Kind, number int, more history.SenderConfig) *history.Sender {
 		more.Name, more.From, more.To, more.Kind = fmt.Sprintf("%s of %s, %d", kind, name, number), name, to, kind
 		return r.h.Sender(more)
@@ -65,7 +65,7 @@ var errFails = errors.New("this one fails")
 // fails decides, for both ends, which messages the handler does not like.
 func fails(m *history.Message) bool { return m.Sum%16 == 0 }
 
-func (n *mail) handle(ctx context.Context, in unicast.Message) (reply []byte, err error) {
+func (n *mailNode) handle(ctx context.Context, in unicast.Message) (reply []byte, err error) {
 	m, handling, ok := n.node.Handle(in.Body)
 	if !ok {
 		return nil, nil
@@ -103,7 +103,7 @@ func (n *mail) handle(ctx context.Context, in unicast.Message) (reply []byte, er
 }
 
 // call has a caller Send and Request until over. With Idempotent it may repeat.
-func (n *mail) call(c caller, to string, over func() bool, options ...unicast.CallOption) {
+func (n *mailNode) call(c caller, to string, over func() bool, options ...unicast.CallOption) {
 	rnd := n.newRand("calls of %s", c.send.Name())
 	again := make(map[*history.Sender]*history.Message)
 	for attempt := uint32(1); !over(); attempt++ {
@@ -119,7 +119,7 @@ func (n *mail) call(c caller, to string, over func() bool, options ...unicast.Ca
 		}
 		again[s] = nil
 		body := m.Append(nil)
-		ctx, done := n.limit(rnd, n.soon[0])
+		ctx, done := n.limit(rnd, n.shortOneIn[0])
 		var ret history.Return
 		var err error
 		if s == c.ask {
@@ -145,14 +145,14 @@ func (n *mail) call(c caller, to string, over func() bool, options ...unicast.Ca
 			}
 		}
 		s.Return(m, ret)
-		if n.soon[0] == 0 && ok && e.Outcome != unicast.Handled {
+		if n.shortOneIn[0] == 0 && ok && e.Outcome != unicast.Handled {
 			n.h.Wrong("%s: nobody cut anything: %v", n.name, err)
 		}
 	}
 }
 
 // push has a pusher Push until over.
-func (n *mail) push(s *history.Sender, to string, over func() bool) {
+func (n *mailNode) push(s *history.Sender, to string, over func() bool) {
 	rnd := n.newRand("pushes of %s", s.Name())
 	var again *history.Message
 	for !over() {
@@ -163,7 +163,7 @@ func (n *mail) push(s *history.Sender, to string, over func() bool) {
 			m = s.Next(1, size(rnd))
 		}
 		again = nil
-		ctx, done := n.limit(rnd, n.soon[1])
+		ctx, done := n.limit(rnd, n.shortOneIn[1])
 		body := m.Append(nil)
 		err := n.m.Push(ctx, to, topic, body)
 		ret := history.Return{Outcome: history.Accepted, Ended: done(), Err: err}
@@ -175,7 +175,7 @@ func (n *mail) push(s *history.Sender, to string, over func() bool) {
 		if err == nil {
 			continue
 		}
-		if n.soon[1] == 0 {
+		if n.shortOneIn[1] == 0 {
 			n.h.Wrong("%s: nobody cut anything: %v", n.name, err)
 		}
 		if e, ok := errors.AsType[*unicast.Error](err); !ok || e.Outcome != unicast.NotDelivered {
@@ -185,7 +185,7 @@ func (n *mail) push(s *history.Sender, to string, over func() bool) {
 }
 
 // work has everyone send to the node to until over.
-func (n *mail) work(wg *sync.WaitGroup, to string, over func() bool) {
+func (n *mailNode) work(wg *sync.WaitGroup, to string, over func() bool) {
 	for i, c := range n.callers {
 		var options []unicast.CallOption
 		if i%2 == 1 {
@@ -199,10 +199,10 @@ func (n *mail) work(wg *sync.WaitGroup, to string, over func() bool) {
 }
 
 // pushTally is that of one node's pushers.
-func (n *mail) pushTally() history.Tally { return n.h.Tally(n.pushers...) }
+func (n *mailNode) pushTally() history.Tally { return n.h.Tally(n.pushers...) }
 
 // callTally is that of one node's callers.
-func (n *mail) callTally() (sum history.Tally) {
+func (n *mailNode) callTally() (sum history.Tally) {
 	for _, c := range n.callers {
 		sum = sum.Add(n.h.Tally(c.send, c.ask))
 	}
@@ -218,21 +218,21 @@ func TestUnicast(t *testing.T) {
 	w := newRegistry(func(node, service, hostport string) string {
 		return r.listen(node+" "+service, chaos.Config{Target: hostport, Plan: chaos.Rough(), Buffer: socketBuffer}).Addr()
 	})
-	a := newMail(r, w, "a", "b", history.AnyOrder, 8, 1, unicast.Config{QueueBytes: 256 << 10})
-	b := newMail(r, w, "b", "a", history.AnyOrder, 8, 1, unicast.Config{InFlight: 4, QueueBytes: 64 << 10})
+	a := newMailNode(r, w, "a", "b", history.AnyOrder, 8, 1, unicast.Config{QueueBytes: 256 << 10})
+	b := newMailNode(r, w, "b", "a", history.AnyOrder, 8, 1, unicast.Config{InFlight: 4, QueueBytes: 64 << 10})
 	var wg sync.WaitGroup
 	a.work(&wg, "b", r.over)
 	b.work(&wg, "a", r.over)
 	pushed := func() bool { return a.pushTally().Add(b.pushTally()).Handled >= 200 }
 	r.watch(floor{cuts: 10, resets: 5, halfCloses: 5, blackHoles: 2, splits: 50, delays: 20, stalls: 10, handled: 500, also: pushed})
 	wg.Wait()
-	for _, n := range []*mail{a, b} {
+	for _, n := range []*mailNode{a, b} {
 		if err := n.m.Shutdown(within(t, waitLimit)); err != nil && !errors.Is(err, unicast.ErrPushesLost) {
 			t.Errorf("%s: %v", n.name, err)
 		}
 	}
 	r.h.Settle()
-	for _, n := range []*mail{a, b} {
+	for _, n := range []*mailNode{a, b} {
 		st := n.m.Stats()
 		r.checkStats(n.name+": for requests", st.RepListener)
 		r.checkStats(n.name+": for pushes", st.PullListener)

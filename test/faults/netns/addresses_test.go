@@ -41,7 +41,7 @@ func TestSecondCloudTakesOver(t *testing.T) {
 }
 
 // A guest cannot dial the private address of the only server. The cluster must not come to depend on the guest.
-func TestGuestMakesNoLeafOfTheSeed(t *testing.T) {
+func TestGuestDoesNotTurnSeedIntoLeaf(t *testing.T) {
 	t.Parallel()
 	w := newInternet(t, 5)
 	machine, mapped := w.cloud("cloud")
@@ -83,7 +83,7 @@ func TestBootWithDocker0(t *testing.T) {
 }
 
 // A laptop has joined through a forwarded port, which does not work from inside. Then it moves there.
-func TestLaptopComesHome(t *testing.T) {
+func TestLaptopMovesIntoServersLAN(t *testing.T) {
 	t.Parallel()
 	w := newInternet(t, 4)
 	house, cafe := w.natSite("house", "192.168.1"), w.natSite("cafe", "192.168.7")

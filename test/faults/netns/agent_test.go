@@ -23,7 +23,7 @@ func TestMain(m *testing.M) {
 // host is a network namespace that agents run on.
 type host struct {
 	*harness.Host
-	authority string // directory of the network's certificate authority
+	caDir string // directory of the network's certificate authority
 }
 
 func newNetwork(t *testing.T, n int) (hosts []*host) {
@@ -55,14 +55,14 @@ type agent struct {
 func (h *host) start(t *testing.T, name string, flags ...string) *agent {
 	t.Helper()
 	m := newMachine(t)
-	m.Parley("ca", "issue", "--ca", h.authority, "--out", m.Dir, name).End(0)
+	m.Parley("ca", "issue", "--ca", h.caDir, "--out", m.Dir, name).End(0)
 	m.Host = h.Host
 	a := m.Agent(name, append(flags, "--identity", filepath.Join(m.Dir, name))...)
 	return &agent{a, h, a.Listen()}
 }
 
-// sees waits until a lists all of agents with that status.
-func (a *agent) sees(t *testing.T, status string, agents ...*agent) {
+// waitStatus waits until a lists all of agents with that status.
+func (a *agent) waitStatus(t *testing.T, status string, agents ...*agent) {
 	t.Helper()
 	var names []string
 	for _, other := range agents {
@@ -71,16 +71,16 @@ func (a *agent) sees(t *testing.T, status string, agents ...*agent) {
 	a.WaitStatus(status, names...)
 }
 
-// sends fails unless one call delivers the message.
-func (a *agent) sends(t *testing.T, to *agent, body string) {
+// mustSend fails unless one call delivers the message.
+func (a *agent) mustSend(t *testing.T, to *agent, body string) {
 	t.Helper()
 	a.Parley("send", to.Name, body, "--timeout", "1m").End(0)
 	to.inbox.Await(body)
 }
 
-// reaches repeats a message until it is delivered. For some seconds after a cut the
+// sendWithRetry repeats a message until it is delivered. For some seconds after a cut the
 // kernel may still report that there is no route to the host.
-func (a *agent) reaches(t *testing.T, to *agent, body string) {
+func (a *agent) sendWithRetry(t *testing.T, to *agent, body string) {
 	t.Helper()
 	testwait.For(t, a.Name+" sends to "+to.Name, harness.Paced(func() bool {
 		_, errs, code := a.Run("send", to.Name, body, "--timeout", "1m")

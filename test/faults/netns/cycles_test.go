@@ -53,7 +53,7 @@ func TestLinkCycles(t *testing.T) {
 	for i := range cycles {
 		f := faults[i%len(faults)]
 		sent++
-		one.sends(t, two, fmt.Sprintf("calm-%d;", sent))
+		one.mustSend(t, two, fmt.Sprintf("calm-%d;", sent))
 		push()
 		f.begin()
 		begun := time.Now()

@@ -12,9 +12,9 @@ import (
 	"github.com/parley-mesh/parley/test/tools/harness"
 )
 
-// bypasses fails unless a file between two peers avoids the uplink of a station. A busy machine can miss the
+// wantBypass fails unless a file between two peers avoids the uplink of a station. A busy machine can miss the
 // time that the first connection waits for a direct way, so there a later file will do.
-func bypasses(s *station, from, to *peer) {
+func wantBypass(s *station, from, to *peer) {
 	t := s.net.t
 	t.Helper()
 	what := fmt.Sprintf("a file from %s to %s bypasses %s", from.Name, to.Name, s.name)
@@ -37,18 +37,18 @@ func (w *internet) leavesOfOneServer(left, right *station) (server, a, b *peer) 
 }
 
 // Two leaves connect directly through their NAT routers.
-func TestPunch(t *testing.T) {
+func TestHolePunching(t *testing.T) {
 	t.Parallel()
 	w := newQuickInternet(t, 5)
 	left, _ := w.laptop("a")
 	right, _ := w.laptop("b")
 	server, a, b := w.leavesOfOneServer(left, right)
-	bypasses(server.at, a, b)
-	bypasses(server.at, b, a)
+	wantBypass(server.at, a, b)
+	wantBypass(server.at, b, a)
 }
 
 // The same with a delay, so that the two SYNs cross on their way.
-func TestPunchThroughKindsOfRouters(t *testing.T) {
+func TestHolePunchingByRouterType(t *testing.T) {
 	t.Parallel()
 	for name, rules := range map[string][2]string{
 		"both drop":           {natDrops, natDrops},
@@ -64,8 +64,8 @@ func TestPunchThroughKindsOfRouters(t *testing.T) {
 			rightRouter.iptables("%s", rules[1])
 			w.delay(20*time.Millisecond, leftRouter.station, rightRouter.station)
 			server, a, b := w.leavesOfOneServer(left, right)
-			bypasses(server.at, a, b)
-			bypasses(server.at, b, a)
+			wantBypass(server.at, a, b)
+			wantBypass(server.at, b, a)
 		})
 	}
 }
@@ -100,7 +100,7 @@ func TestLeavesOnOneSwitch(t *testing.T) {
 	w := newInternet(t, 4)
 	house := w.natSite("house", "192.168.1")
 	server, a, b := w.leavesOfOneServer(house.add("a", 10), house.add("b", 11))
-	bypasses(house.station, a, b)
+	wantBypass(house.station, a, b)
 
 	w.router.iptables("-A FORWARD -j DROP")
 	a.WaitStatus("failed", server.Name)
@@ -116,7 +116,7 @@ func TestDirectFileOutlastsTheHome(t *testing.T) {
 	left, router := w.laptop("a")
 	right, _ := w.laptop("b")
 	server, a, b := w.leavesOfOneServer(left, right)
-	bypasses(server.at, a, b)
+	wantBypass(server.at, a, b)
 
 	const seconds = 30
 	router.throttle(fileSize / seconds)

@@ -44,8 +44,8 @@ func parseFindings(t *testing.T, out string) (all []finding) {
 	return all
 }
 
-// diagnoses waits until the doctor has one row for each pattern, in that order, and no other. It returns the rows.
-func diagnoses(t *testing.T, a *harness.Agent, patterns ...string) []finding {
+// wantFindings waits until the doctor has one row for each pattern, in that order, and no other. It returns the rows.
+func wantFindings(t *testing.T, a *harness.Agent, patterns ...string) []finding {
 	t.Helper()
 	return awaitDiagnosis(t, func() *harness.Process { return a.Parley("doctor", "--json") }, patterns...)
 }
@@ -116,20 +116,20 @@ func TestDoctorOnDroppedFragments(t *testing.T) {
 	}
 	agents := cluster(t, hosts, "0.0.0.0:7946")
 	const want = `WARN mtu \[node3\] Packets over 1280 bytes are lost between node3 and node1 and node2 `
-	diagnoses(t, agents[2].Agent, want)
-	flags := diagnoses(t, agents[0].Agent, want)[0].agentFlags(t)
+	wantFindings(t, agents[2].Agent, want)
+	flags := wantFindings(t, agents[0].Agent, want)[0].agentFlags(t)
 
 	for i, a := range agents {
 		a.stop()
 		agents[i] = a.host.start(t, a.Name, append(flags, "--bind", "0.0.0.0:7946", "--join", hosts[(i+1)%len(hosts)].IP)...)
 	}
-	agents[0].sees(t, "alive", agents...)
+	agents[0].waitStatus(t, "alive", agents...)
 	hosts[2].shell(t, "nft flush chain ip mtu in; nft 'add rule ip mtu in ip frag-off & 0x3fff != 0 counter drop'")
 	for i := range 4 {
 		agents[0].Parley("broadcast", fmt.Sprint("burst", i, strings.Repeat("x", 480))).End(0)
 	}
 	agents[2].inbox.Await("burst3")
-	diagnoses(t, agents[0].Agent)
+	wantFindings(t, agents[0].Agent)
 	if out, _ := hosts[2].Command("nft", "list", "table", "ip", "mtu").Output(); !strings.Contains(string(out), "packets 0 ") {
 		t.Errorf("fragments were sent: %s", out)
 	}
@@ -146,9 +146,9 @@ func TestDoctorOnBlackHole(t *testing.T) {
 	for _, chain := range []string{"PREROUTING -i", "POSTROUTING -o"} {
 		hosts[2].iptables(t, strings.Fields("-t mangle -A "+chain+" eth0 -m length --length 1281: -j DROP")...)
 	}
-	found := diagnoses(t, agents[0].Agent, `FAIL mtu \[node3\] Packets over 1280 bytes .* interface on node3`)
+	found := wantFindings(t, agents[0].Agent, `FAIL mtu \[node3\] Packets over 1280 bytes .* interface on node3`)
 	hosts[2].shell(t, strings.Replace(found[0].Command, "DEVICE", "eth0", 1))
-	diagnoses(t, agents[0].Agent, `WARN mtu \[node3\] .* --mtu 1280$`)
+	wantFindings(t, agents[0].Agent, `WARN mtu \[node3\] .* --mtu 1280$`)
 	large := strings.Repeat("large", 1000)
 	agents[0].Parley("send", "node3", large).End(0)
 	agents[2].Parley("send", "node1", large).End(0)
@@ -171,11 +171,11 @@ func TestDoctorOnLongLink(t *testing.T) {
 				agents = append(agents, h.start(t, fmt.Sprint("node", i+1), flags...))
 			}
 			for _, a := range agents {
-				a.sees(t, "alive", agents...)
+				a.waitStatus(t, "alive", agents...)
 			}
 			want := `NOTE long_link \[node3\] node3 is on a high-latency link to node1 and node2: a round trip takes ` + reported
-			diagnoses(t, agents[2].Agent, want)
-			found := diagnoses(t, agents[0].Agent, want)
+			wantFindings(t, agents[2].Agent, want)
+			found := wantFindings(t, agents[0].Agent, want)
 
 			m := hosts[2].visitor(t)
 			m.Env = append(m.Env, strings.TrimPrefix(found[0].Command, "export "))
@@ -188,7 +188,7 @@ func TestDoctorOnLongLink(t *testing.T) {
 func (h *host) visitor(t *testing.T) *harness.Machine {
 	t.Helper()
 	m := newMachine(t)
-	m.Parley("ca", "issue", "--ca", h.authority, "--out", m.Dir, "alice").End(0)
+	m.Parley("ca", "issue", "--ca", h.caDir, "--out", m.Dir, "alice").End(0)
 	m.Host = h.Host
 	m.Env = append(m.Env, "PARLEY_PROFILE=lan")
 	return m
@@ -270,22 +270,22 @@ func (e *edge) start(flags ...string) {
 	e.Agent = e.machine.Agent("edge", append([]string{"--identity", "edge", "--bind", "0.0.0.0:7946", "--join", seed}, flags...)...)
 }
 
-// mend restarts the agent as a finding says, and expects a member without any finding.
-func (e *edge) mend(f finding, hub *peer) {
+// applyFix restarts the agent as a finding says, and expects a member without any finding.
+func (e *edge) applyFix(f finding, hub *peer) {
 	e.t.Helper()
 	e.Interrupt()
 	e.End(0)
 	e.start(f.agentFlags(e.t)...)
 	e.Await("Another node joins with")
-	diagnoses(e.t, hub.Agent)
-	diagnoses(e.t, e.Agent)
+	wantFindings(e.t, hub.Agent)
+	wantFindings(e.t, e.Agent)
 }
 
 // seenByBoth expects the same rows at the edge and at the hub, and returns the first.
 func (e *edge) seenByBoth(hub *peer, patterns ...string) finding {
 	e.t.Helper()
-	diagnoses(e.t, hub.Agent, patterns...)
-	return diagnoses(e.t, e.Agent, patterns...)[0]
+	wantFindings(e.t, hub.Agent, patterns...)
+	return wantFindings(e.t, e.Agent, patterns...)[0]
 }
 
 func (f finding) withPort(port string) finding {
@@ -332,7 +332,7 @@ func TestDoctorOnNAT(t *testing.T) {
 
 	nat.publish("tcp", 17946, inside, 7946)
 	nat.publish("udp", 17946, inside, 7946)
-	e.mend(found.withPort("17946"), hub)
+	e.applyFix(found.withPort("17946"), hub)
 }
 
 // doctorByJoin runs the doctor on a station without an agent.
@@ -363,7 +363,7 @@ func TestDoctorOnPublishedPort(t *testing.T) {
 			hub, _ := w.hubs()
 			e := startEdge(container, c.flags...)
 			found := e.seenByBoth(hub, `NOTE leaf \[edge\] edge is a leaf: `+c.want)
-			e.mend(found.withPort(fmt.Sprint(c.outer)), hub)
+			e.applyFix(found.withPort(fmt.Sprint(c.outer)), hub)
 		})
 	}
 }
@@ -376,8 +376,8 @@ func TestDoctorOnPortPublishedUnderItsOwnNumber(t *testing.T) {
 	nat.publish("udp", 7946, container, 7946)
 	hub, _ := w.hubs()
 	e := startEdge(container)
-	diagnoses(t, hub.Agent)
-	diagnoses(t, e.Agent)
+	wantFindings(t, hub.Agent)
+	wantFindings(t, e.Agent)
 }
 
 // closeFirewall lets only answers reach the station.
@@ -402,7 +402,7 @@ func TestDoctorOnFirewallOfLeaf(t *testing.T) {
 	server.shell(e.seenByBoth(hub, `NOTE leaf \[edge\] edge is a leaf: a firewall blocks its port .* on edge: \| iptables -I INPUT`).Command)
 
 	hub.Until("edge is a member", harness.Paced(func() bool { return !strings.Contains(hub.Parley("members").End(0), "leaf") }))
-	diagnoses(t, hub.Agent)
+	wantFindings(t, hub.Agent)
 }
 
 func TestDoctorOnFirewallOfMember(t *testing.T) {
@@ -412,11 +412,11 @@ func TestDoctorOnFirewallOfMember(t *testing.T) {
 	hub, _ := w.hubs()
 	e := startEdge(server, "--leaf=false")
 	server.closeFirewall()
-	diagnoses(t, hub.Agent, `FAIL node_failed \[edge\] edge cannot be dialed .* parley doctor --agent edge$`)
-	found := diagnoses(t, e.Agent, `FAIL unreachable \[edge\] edge cannot be dialed: a firewall blocks its port .* on edge: \| iptables -I INPUT`)
+	wantFindings(t, hub.Agent, `FAIL node_failed \[edge\] edge cannot be dialed .* parley doctor --agent edge$`)
+	found := wantFindings(t, e.Agent, `FAIL unreachable \[edge\] edge cannot be dialed: a firewall blocks its port .* on edge: \| iptables -I INPUT`)
 	server.shell(found[0].Command)
-	diagnoses(t, hub.Agent)
-	diagnoses(t, e.Agent)
+	wantFindings(t, hub.Agent)
+	wantFindings(t, e.Agent)
 }
 
 func TestDoctorOnVanishedAddress(t *testing.T) {
@@ -426,8 +426,8 @@ func TestDoctorOnVanishedAddress(t *testing.T) {
 	hub, _ := w.hubs()
 	e := startEdge(server, "--advertise", openIP, "--leaf=false")
 	server.renumber("10.77.3.9", w.router)
-	found := diagnoses(t, e.Agent, `FAIL unreachable \[edge\] edge cannot be dialed: no interface has its address .* --advertise 10.77.3.9:7946$`)
-	e.mend(found[0], hub)
+	found := wantFindings(t, e.Agent, `FAIL unreachable \[edge\] edge cannot be dialed: no interface has its address .* --advertise 10.77.3.9:7946$`)
+	e.applyFix(found[0], hub)
 }
 
 func TestDoctorOnAgentWithoutBind(t *testing.T) {
@@ -439,8 +439,8 @@ func TestDoctorOnAgentWithoutBind(t *testing.T) {
 	e.Await("this node is a leaf")
 	e.Await("cannot join through a leaf")
 	hub.Parley("send", "--wait", "edge", "to the laptop").End(0)
-	found := diagnoses(t, hub.Agent, `NOTE leaf \[edge\] edge is a leaf: it listens only on loopback .* --bind 0.0.0.0:7946$`)
-	e.mend(found[0], hub)
+	found := wantFindings(t, hub.Agent, `NOTE leaf \[edge\] edge is a leaf: it listens only on loopback .* --bind 0.0.0.0:7946$`)
+	e.applyFix(found[0], hub)
 }
 
 func TestDoctorOnHomes(t *testing.T) {
@@ -462,13 +462,13 @@ func TestDoctorOnHomes(t *testing.T) {
 
 	w.router.iptables("-A FORWARD -i to-edge -j DROP")
 	hub.WaitStatus("failed", "edge")
-	diagnoses(t, hub.Agent, `NOTE leaf_away \[edge\] edge is away \| Such a leaf is asleep`)
+	wantFindings(t, hub.Agent, `NOTE leaf_away \[edge\] edge is away \| Such a leaf is asleep`)
 	wantOutput(t, hub.Parley("members"), `^edge .* failed .* away$`)
 	wantOutput(t, hub.Parley("info"), `0 failed, 1 away$`)
-	diagnoses(t, e.Agent, `FAIL leaf_homes \[edge\] The leaf edge has no home \| No member responds to`)
+	wantFindings(t, e.Agent, `FAIL leaf_homes \[edge\] The leaf edge has no home \| No member responds to`)
 	w.router.iptables("-F FORWARD")
 	hub.WaitStatus("alive", "edge")
-	e.mend(found, hub)
+	e.applyFix(found, hub)
 }
 
 // A node that cannot be dialed and may not be a leaf is told so in the words of the command line.

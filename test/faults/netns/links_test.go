@@ -56,8 +56,8 @@ func (h *host) iptables(t *testing.T, args ...string) {
 	}
 }
 
-// pings returns through which node a ping goes to another one; false: it does not.
-func (a *agent) pings(t *testing.T, to *agent) (via string, ok bool) {
+// ping returns through which node a ping goes to another one; false: it does not.
+func (a *agent) ping(t *testing.T, to *agent) (via string, ok bool) {
 	t.Helper()
 	out, _, code := a.Run("ping", to.Name, "-c", "1", "--timeout", "30s", "--json")
 	if code != 0 {
@@ -77,23 +77,23 @@ func TestOneWayFirewall(t *testing.T) {
 	agents := cluster(t, newNetwork(t, 3), "0.0.0.0:7946")
 	one, two := agents[0], agents[1]
 	one.drop(t, two.host, true)
-	one.sends(t, two, "past-the-firewall")
-	if via, ok := one.pings(t, two); !ok || via != "node3" {
+	one.mustSend(t, two, "past-the-firewall")
+	if via, ok := one.ping(t, two); !ok || via != "node3" {
 		t.Errorf("ping: %v, via %q", ok, via)
 	}
-	if via, ok := two.pings(t, one); !ok || via != "" {
+	if via, ok := two.ping(t, one); !ok || via != "" {
 		t.Errorf("the other way: %v, via %q", ok, via)
 	}
 	one.heal(t)
 	testwait.For(t, "node1 reaches node2 directly", harness.Paced(func() bool {
-		via, ok := one.pings(t, two)
+		via, ok := one.ping(t, two)
 		return ok && via == ""
 	}))
-	one.sends(t, two, "directly")
+	one.mustSend(t, two, "directly")
 }
 
 // A firewall stops only IPv4, and there is no third node: messages take IPv6.
-func TestOtherFamilyPassesAFirewall(t *testing.T) {
+func TestIPv6BypassesIPv4Firewall(t *testing.T) {
 	t.Parallel()
 	hosts := newNetwork(t, 2)
 	for _, h := range hosts {
@@ -102,19 +102,19 @@ func TestOtherFamilyPassesAFirewall(t *testing.T) {
 	agents := cluster(t, hosts, "0.0.0.0:7946")
 	one, two := agents[0], agents[1]
 	one.drop(t, two.host, false)
-	one.sends(t, two, "over-six")
+	one.mustSend(t, two, "over-six")
 }
 
 // Two nodes that can no longer say anything to each other, but by gossip, while they
 // have connections: those are found dead, messages go through the third node, and when
 // the cut ends directly again.
-func TestLinksAreCut(t *testing.T) {
+func TestBlockedLinkIsRelayedUntilHealed(t *testing.T) {
 	t.Parallel()
 	testwait.LongOnly(t)
 	agents := cluster(t, newNetwork(t, 3), "0.0.0.0:7946")
 	one, two := agents[0], agents[1]
-	one.sends(t, two, "before")
-	two.sends(t, one, "before-too")
+	one.mustSend(t, two, "before")
+	two.mustSend(t, one, "before-too")
 	one.drop(t, two.host, false)
 	two.drop(t, one.host, false)
 	began := time.Now()
@@ -126,14 +126,14 @@ func TestLinksAreCut(t *testing.T) {
 		t.Errorf("exit %d: %s", code, errs)
 	}
 	for _, a := range agents {
-		a.sees(t, "alive", agents...) // gossip sees nothing of it
+		a.waitStatus(t, "alive", agents...) // gossip sees nothing of it
 	}
 	one.heal(t)
 	two.heal(t)
 	healed := time.Now()
 	for _, pair := range [][2]*agent{{one, two}, {two, one}} {
 		testwait.For(t, fmt.Sprintf("%s reaches %s directly", pair[0].Name, pair[1].Name), harness.Paced(func() bool {
-			via, ok := pair[0].pings(t, pair[1])
+			via, ok := pair[0].ping(t, pair[1])
 			return ok && via == ""
 		}))
 		t.Logf("%s reaches %s directly %v after the cut", pair[0].Name, pair[1].Name, time.Since(healed).Round(time.Millisecond))
@@ -146,7 +146,7 @@ func TestLinkHeals(t *testing.T) {
 	testwait.LongOnly(t)
 	agents := cluster(t, newNetwork(t, 2), "0.0.0.0:7946")
 	one, two := agents[0], agents[1]
-	one.sends(t, two, "before")
+	one.mustSend(t, two, "before")
 	one.drop(t, two.host, false)
 	two.drop(t, one.host, false)
 	sent := make(chan int, 1)

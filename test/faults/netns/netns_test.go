@@ -28,7 +28,7 @@ func cluster(t *testing.T, hosts []*host, bind string) []*agent {
 		agents = append(agents, h.start(t, "node"+strings.TrimPrefix(h.Name, "h"), flags...))
 	}
 	for _, a := range agents {
-		a.sees(t, "alive", agents...)
+		a.waitStatus(t, "alive", agents...)
 	}
 	return agents
 }
@@ -53,7 +53,7 @@ func TestAdvertisedAddress(t *testing.T) {
 			t.Errorf("%s was told that %s is at %s, want %s:7946", from.Name, to.Name, got, to.IP)
 		}
 		endpoints(t, from, to)
-		from.sends(t, to, "from-"+from.Name+"-to-"+to.Name)
+		from.mustSend(t, to, "from-"+from.Name+"-to-"+to.Name)
 	})
 }
 
@@ -80,13 +80,13 @@ func TestIPv6(t *testing.T) {
 	}
 	one := hosts[0].start(t, "node1", "--bind", "[::]:7946", "--advertise", hosts[0].IP6)
 	two := hosts[1].start(t, "node2", "--bind", "[::]:7946", "--advertise", hosts[1].IP6, "--join", "["+hosts[0].IP6+"]:7946")
-	one.sees(t, "alive", one, two)
-	two.sees(t, "alive", one, two)
+	one.waitStatus(t, "alive", one, two)
+	two.waitStatus(t, "alive", one, two)
 	if got, want := one.Members()["node2"].Addr, "["+hosts[1].IP6+"]:7946"; got != want {
 		t.Errorf("node2 is at %s, want %s", got, want)
 	}
-	one.sends(t, two, "over-six")
-	two.sends(t, one, "over-six-back")
+	one.mustSend(t, two, "over-six")
+	two.mustSend(t, one, "over-six-back")
 }
 
 // A node that was killed and comes back under its name on a host with another address
@@ -103,9 +103,9 @@ func TestNewAddress(t *testing.T) {
 			m := other.Members()["node2"]
 			return m.Status == "alive" && m.Addr == moved.IP+":7946"
 		}))
-		other.reaches(t, two, "moved-"+other.Name)
+		other.sendWithRetry(t, two, "moved-"+other.Name)
 		endpoints(t, other, two)
-		two.sends(t, other, "from-the-new-address")
+		two.mustSend(t, other, "from-the-new-address")
 	}
 }
 
@@ -117,18 +117,18 @@ func TestOneHostCutOff(t *testing.T) {
 	agents := cluster(t, newNetwork(t, 3), "0.0.0.0:7946")
 	one, two, three := agents[0], agents[1], agents[2]
 	three.Unplug(true)
-	one.sees(t, "failed", three)
-	two.sees(t, "failed", three)
-	three.sees(t, "failed", one, two)
-	one.sends(t, two, "without-three")
+	one.waitStatus(t, "failed", three)
+	two.waitStatus(t, "failed", three)
+	three.waitStatus(t, "failed", one, two)
+	one.mustSend(t, two, "without-three")
 	if _, errs, code := one.Run("send", "node3", "nobody-hears"); code != 4 || !strings.Contains(errs, "NOT DELIVERED") {
 		t.Errorf("send to a failed node: exit %d, %q; want 4 and NOT DELIVERED", code, errs)
 	}
 	three.Unplug(false)
 	for _, a := range agents {
-		a.sees(t, "alive", agents...)
+		a.waitStatus(t, "alive", agents...)
 	}
-	everyPair(agents, func(from, to *agent) { from.reaches(t, to, "again-from-"+from.Name) })
+	everyPair(agents, func(from, to *agent) { from.sendWithRetry(t, to, "again-from-"+from.Name) })
 	if strings.Contains(three.inbox.Out(), "nobody-hears") {
 		t.Error("node3 got what was reported as not delivered")
 	}
@@ -143,7 +143,7 @@ func TestFullPartitionHeals(t *testing.T) {
 	for _, a := range agents {
 		a.Isolate(true)
 	}
-	everyPair(agents, func(from, to *agent) { from.sees(t, "failed", to) })
+	everyPair(agents, func(from, to *agent) { from.waitStatus(t, "failed", to) })
 	// The profile "local" forgets the dead after 15 s, and there is nothing to see it by.
 	time.Sleep(20 * time.Second)
 	everyPair(agents, func(from, to *agent) {
@@ -154,6 +154,6 @@ func TestFullPartitionHeals(t *testing.T) {
 	for _, a := range agents {
 		a.Isolate(false)
 	}
-	everyPair(agents, func(from, to *agent) { from.sees(t, "alive", to) })
-	everyPair(agents, func(from, to *agent) { from.reaches(t, to, "healed-"+from.Name+"-"+to.Name) })
+	everyPair(agents, func(from, to *agent) { from.waitStatus(t, "alive", to) })
+	everyPair(agents, func(from, to *agent) { from.sendWithRetry(t, to, "healed-"+from.Name+"-"+to.Name) })
 }

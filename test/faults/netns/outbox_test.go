@@ -21,7 +21,7 @@ func TestOutboxThroughAThirdNode(t *testing.T) {
 	two := hosts[1].start(t, "node2", "--bind", "0.0.0.0:7946", "--join", one.IP)
 	three := hosts[2].start(t, "node3", "--bind", "0.0.0.0:7946", "--join", one.IP)
 	for _, a := range []*agent{one, two, three} {
-		a.sees(t, "alive", one, two, three)
+		a.waitStatus(t, "alive", one, two, three)
 	}
 	one.drop(t, two.host, true)
 	bodies := []string{"first", "second", "third"}
@@ -30,7 +30,7 @@ func TestOutboxThroughAThirdNode(t *testing.T) {
 			t.Fatalf("exit %d: %s", code, errs)
 		}
 	}
-	if via, ok := one.pings(t, two); !ok || via != "node3" {
+	if via, ok := one.ping(t, two); !ok || via != "node3" {
 		t.Errorf("ping: %v, via %q", ok, via)
 	}
 	delivered := func() bool {
@@ -47,7 +47,7 @@ func TestOutboxThroughAThirdNode(t *testing.T) {
 		}
 		at = now
 	}
-	if via, ok := one.pings(t, two); !ok || via != "node3" {
+	if via, ok := one.ping(t, two); !ok || via != "node3" {
 		t.Errorf("ping afterwards: %v, via %q", ok, via)
 	}
 	one.heal(t)

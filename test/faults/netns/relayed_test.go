@@ -17,7 +17,7 @@ func TestRelayedConnectionEndsWithItsFarLeg(t *testing.T) {
 	two := hosts[1].start(t, "node2", "--bind", "0.0.0.0:7946", "--join", one.IP)
 	relay := hosts[2].start(t, "node3", "--bind", "0.0.0.0:7946", "--join", one.IP)
 	for _, a := range []*agent{one, two, relay} {
-		a.sees(t, "alive", one, two, relay)
+		a.waitStatus(t, "alive", one, two, relay)
 	}
 	program, err := net.Listen("unix", filepath.Join(t.TempDir(), "s"))
 	if err != nil {

@@ -45,7 +45,7 @@ func copyThroughSleep(t *testing.T, senderSleeps, leaves bool) {
 	flags := []string{"--bind", "0.0.0.0:7946", "--join", server.IP, "--files", incoming}
 	sender := hosts[1].start(t, "sender", flags...)
 	receiver := hosts[2].start(t, "receiver", flags...)
-	sender.sees(t, "alive", receiver)
+	sender.waitStatus(t, "alive", receiver)
 
 	// Without the stall, the copy could end before a starved test has looked at it.
 	resume := hosts[2].stallAfter(t, 2*before)
@@ -61,7 +61,7 @@ func copyThroughSleep(t *testing.T, senderSleeps, leaves bool) {
 	sleeper.Unplug(true)
 	resume()
 	wake := time.After(time.Minute)
-	server.sees(t, "failed", sleeper)
+	server.waitStatus(t, "failed", sleeper)
 	<-wake
 	kept := partialSize(incoming)
 	sleeper.Move("10.77.0.44")

@@ -47,7 +47,7 @@ func TestSPCommandsBehindFirewalls(t *testing.T) {
 func useSPCommands(t *testing.T, agents []*agent) {
 	const program, bridge = "tcp://127.0.0.1:5555", "tcp://127.0.0.1:7000"
 	for _, a := range agents {
-		a.sees(t, "alive", agents...)
+		a.waitStatus(t, "alive", agents...)
 		a.Parley("sp", "rep", "--listen", "who", "--data", "offered by "+a.Name)
 		a.Parley("sp", "respondent", "--listen", "all", "--data", "answer of "+a.Name)
 		a.Parley("sp", "rep", "--listen", program, "--data", "exposed by "+a.Name)
