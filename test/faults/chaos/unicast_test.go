@@ -134,7 +134,7 @@ func (n *mailNode) call(c caller, to string, over func() bool, options ...unicas
 		case err == nil:
 			ret.Outcome = history.OK
 		case !ok:
-			n.h.Wrong("%s: an error of no kind: %v", n.name, err)
+			n.h.Wrong("%s: unclassified error: %v", n.name, err)
 		case e.Outcome == unicast.NotDelivered:
 			ret.Outcome = history.Refused
 			again[s] = m
@@ -146,7 +146,7 @@ func (n *mailNode) call(c caller, to string, over func() bool, options ...unicas
 		}
 		s.Return(m, ret)
 		if n.shortOneIn[0] == 0 && ok && e.Outcome != unicast.Handled {
-			n.h.Wrong("%s: nobody cut anything: %v", n.name, err)
+			n.h.Wrong("%s: failed despite a long timeout: %v", n.name, err)
 		}
 	}
 }
@@ -176,7 +176,7 @@ func (n *mailNode) push(s *history.Sender, to string, over func() bool) {
 			continue
 		}
 		if n.shortOneIn[1] == 0 {
-			n.h.Wrong("%s: nobody cut anything: %v", n.name, err)
+			n.h.Wrong("%s: failed despite a long timeout: %v", n.name, err)
 		}
 		if e, ok := errors.AsType[*unicast.Error](err); !ok || e.Outcome != unicast.NotDelivered {
 			n.h.Wrong("%s: an error of Push that is not NOT DELIVERED: %v", n.name, err)
@@ -237,14 +237,14 @@ func TestUnicast(t *testing.T) {
 		r.checkStats(n.name+": for requests", st.RepListener)
 		r.checkStats(n.name+": for pushes", st.PullListener)
 		if st.NotUnderstood != 0 || st.Foreign != 0 {
-			t.Errorf("%s received what nobody has sent: %+v", n.name, st)
+			t.Errorf("%s received messages that were never sent: %+v", n.name, st)
 		}
 		lost := st.PushesLost
 		known := int(lost.ConnectionLost + lost.NodeGone + lost.Closed)
 		missing := n.pushTally().Lost
-		t.Logf("%s: %d pushes were not handled, of which it knows %d", n.name, missing, known)
+		t.Logf("%s: %d pushes were not handled, of which it counted %d", n.name, missing, known)
 		if known > missing {
-			t.Errorf("%s counts %d pushes lost, and %d are missing", n.name, known, missing)
+			t.Errorf("%s counted %d lost pushes, want at most the %d that are missing", n.name, known, missing)
 		}
 	}
 	tally := a.pushTally().Add(b.pushTally())

@@ -74,7 +74,7 @@ func TestBootWithDocker0(t *testing.T) {
 	}
 
 	office.plug(booting, 12)
-	first.Until("it has its address in the office", harness.Paced(func() bool {
+	first.Until("it advertises its office address", harness.Paced(func() bool {
 		return first.Members()["first"].Addr == booting.IP+":7946"
 	}))
 	second := office.add("second", 13).start("--join", booting.IP)

@@ -21,7 +21,7 @@ import (
 func TestLinkCycles(t *testing.T) {
 	cycles := testwait.Count(0)
 	if cycles == 0 {
-		t.Skip("set PARLEY_TEST_COUNT to the number of cycles, of some ten seconds each")
+		t.Skip("set PARLEY_TEST_COUNT to the number of cycles, which take about ten seconds each")
 	}
 	agents := cluster(t, newNetwork(t, 2), "0.0.0.0:7946")
 	one, two := agents[0], agents[1]
@@ -68,14 +68,14 @@ func TestLinkCycles(t *testing.T) {
 		f.end()
 		healed := time.Now()
 		if code := <-answered; code != 0 {
-			t.Fatalf("%s for %v: exit %d", f.name, lasted, code)
+			t.Fatalf("%s for %v: send exited with %d, want 0", f.name, lasted, code)
 		}
 		after := time.Since(healed)
 		took[f.name] = append(took[f.name], after)
 		push()
 		t.Logf("%d: %s for %v, answered %v later", i+1, f.name, lasted.Round(time.Millisecond), after.Round(time.Millisecond))
 		if n := strings.Count(two.inbox.Out(), fmt.Sprintf("rough-%d;", sent)); n != 1 {
-			t.Errorf("%s: the message came %d times", f.name, n)
+			t.Errorf("%s: the message arrived %d times, want 1", f.name, n)
 		}
 	}
 	for name, all := range took {

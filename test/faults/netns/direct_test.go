@@ -21,7 +21,7 @@ func wantBypass(s *station, from, to *peer) {
 	testwait.For(t, what, harness.Paced(func() bool {
 		carried := s.carries(from, to)
 		if carried && testwait.Timed() {
-			t.Fatalf("%s has carried the first file from %s to %s", s.name, from.Name, to.Name)
+			t.Fatalf("%s relayed the first file from %s to %s", s.name, from.Name, to.Name)
 		}
 		return !carried
 	}))
@@ -87,7 +87,7 @@ func TestRandomPortsTakeTheNearHome(t *testing.T) {
 		near.asks("a", "hello")
 		far.asks("a", "hello")
 		if !near.at.carries(a, b) {
-			t.Fatal("the file has not gone through the near home")
+			t.Fatal("the file did not go through the near home")
 		}
 		a.Parley("leave").End(0)
 		a.End(0)

@@ -83,7 +83,7 @@ func TestFourPodsThatMeetInPairs(t *testing.T) {
 	resolver := writeFile(t, admin.Dir+"/resolv.conf", "search shop.svc.cluster.test svc.cluster.test cluster.test\noptions ndots:5\nnameserver "+server.IP+"\n")
 	inPod := []string{"--mount", "sh", "-c", `mount --bind "$0" /etc/resolv.conf && exec "$@"`, resolver}
 	if out, err := server.Command("unshare", append(inPod, "true")...).CombinedOutput(); err != nil {
-		t.Skipf("a process cannot have a resolv.conf of its own here: %v: %s", err, out)
+		t.Skipf("cannot give a process a private resolv.conf: %v: %s", err, out)
 	}
 	var agents []*harness.Process
 	var machines []*harness.Machine
@@ -159,7 +159,7 @@ func TestMulticastDiscovery(t *testing.T) {
 	for name, agents := range clusters {
 		agents[0].WaitStatus("alive", agents[len(agents)-1].Name)
 		if members := agents[0].Members(); len(members) != len(agents) {
-			t.Errorf("%s has the members %v", name, members)
+			t.Errorf("cluster %s has members %v, want only its own agents", name, members)
 		}
 	}
 	testwait.For(t, "a command without an agent finds a node", harness.Paced(func() bool {

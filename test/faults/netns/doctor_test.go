@@ -318,7 +318,7 @@ func TestDoctorOnNAT(t *testing.T) {
 	}
 
 	if strings.Contains(e.Err(), "Another node joins") {
-		t.Errorf("the banner of a leaf invites others:\n%s", e.Err())
+		t.Errorf("a leaf's banner invites other nodes to join:\n%s", e.Err())
 	}
 	const homes = `(hub,hub2|hub2,hub)`
 	wantOutput(t, hub.Parley("members"), `^edge +leaf@`+homes+` +alive .* call-back$`)
@@ -481,6 +481,6 @@ func TestJoinErrorNamesFlags(t *testing.T) {
 	p.End(1)
 	p.Await(`hub cannot dial this node at 192.168.1.2:7946.* --leaf.* --advertise 10.77.11.2:PORT`)
 	if strings.Contains(p.Err(), "Config.") {
-		t.Errorf("the error names a field of Go: %s", p.Err())
+		t.Errorf("the error mentions a Go field: %s", p.Err())
 	}
 }

@@ -44,7 +44,7 @@ func TestInitAcrossClouds(t *testing.T) {
 	joinLine := regexp.MustCompile(`parley agent .*--join parley1\S+`)
 	lines := joinLine.FindAllString(founder.Out()+founder.Err(), -1)
 	if len(lines) != 2 {
-		t.Fatalf("init has printed %q, want a line for each of two machines", lines)
+		t.Fatalf("init printed %q, want two join commands", lines)
 	}
 
 	all := []newcomer{first}

@@ -60,7 +60,7 @@ func newQuickInternet(t *testing.T, n int) *internet {
 func (w *internet) station(name string) *station {
 	w.t.Helper()
 	if len(w.spare) == 0 {
-		w.t.Fatalf("no room for the station %s; ask newInternet for more", name)
+		w.t.Fatalf("no host left for station %s; pass a larger n to newInternet", name)
 	}
 	s := &station{Host: w.spare[0], net: w, name: name}
 	w.spare = w.spare[1:]

@@ -41,7 +41,7 @@ func TestLaptopSleepsDuringAFile(t *testing.T) {
 
 	cp.End(0)
 	if readFile(t, filepath.Join(edge.dir, "files", "large")) != string(content) {
-		t.Fatal("the file has changed on its way")
+		t.Fatal("the received file differs from the original")
 	}
 	edge2.asks("@at-edge", "job after", "--wait")
 	bothWays(edge, hub2)

@@ -79,10 +79,10 @@ func TestOneWayFirewall(t *testing.T) {
 	one.drop(t, two.host, true)
 	one.mustSend(t, two, "past-the-firewall")
 	if via, ok := one.ping(t, two); !ok || via != "node3" {
-		t.Errorf("ping: %v, via %q", ok, via)
+		t.Errorf("ping: ok %v, via %q; want success via node3", ok, via)
 	}
 	if via, ok := two.ping(t, one); !ok || via != "" {
-		t.Errorf("the other way: %v, via %q", ok, via)
+		t.Errorf("reverse ping: ok %v, via %q; want a direct success", ok, via)
 	}
 	one.heal(t)
 	testwait.For(t, "node1 reaches node2 directly", harness.Paced(func() bool {
@@ -157,7 +157,7 @@ func TestLinkHeals(t *testing.T) {
 	time.Sleep(10 * time.Second) // past the heartbeats, and some dials
 	select {
 	case code := <-sent:
-		t.Fatalf("send: exit %d during the cut", code)
+		t.Fatalf("send exited with %d during the partition, want it to wait", code)
 	default:
 	}
 	one.heal(t)
@@ -169,6 +169,6 @@ func TestLinkHeals(t *testing.T) {
 	t.Logf("answered %v after the cut", time.Since(healed).Round(time.Millisecond))
 	two.inbox.Await("queued")
 	if n := strings.Count(two.inbox.Out(), "queued"); n != 1 {
-		t.Errorf("it arrived %d times", n)
+		t.Errorf("the message arrived %d times, want 1", n)
 	}
 }
