@@ -18,7 +18,7 @@ import (
 	"github.com/parley-mesh/parley/unicast"
 )
 
-// mailNode is a node with a Messenger whose every connection leads through a proxy.
+// A mailNode is a node whose Messenger makes all connections through a proxy.
 type mailNode struct {
 	*run
 	name       string
@@ -27,16 +27,15 @@ type mailNode struct {
 	callers    []caller
 	pushers    []*history.Sender
 	keep       kept
-	shortOneIn [2]int // of how many calls, and pushes, one has a context that ends soon
+	shortOneIn [2]int // one in this many calls, and pushes, gets a short deadline
 }
 
-// caller calls Send and Request, by chance.
+// A caller calls Send or Request at random.
 type caller struct{ send, ask *history.Sender }
 
 const topic = "chaos"
 
-// newMailNode starts the node name, which sends to the node to: its pushes are to come in
-// that sequence.
+// newMailNode starts a node that sends to the node named to. sequence is the order required of its pushes.
 func newMailNode(r *run, w *registry, name, to string, sequence history.Sequence, callers, pushers int, cfg unicast.Config) *mailNode {
 	n := &mailNode{run: r, name: name, node: r.h.Node(name, 1), shortOneIn: [2]int{20, 200}}
 	sender := func(kind history.Kind, number int, more history.SenderConfig) *history.Sender {
@@ -62,7 +61,7 @@ func newMailNode(r *run, w *registry, name, to string, sequence history.Sequence
 
 var errFails = errors.New("this one fails")
 
-// fails decides, for both ends, which messages the handler does not like.
+// fails reports whether the handler returns an error for m. Both ends can compute it.
 func fails(m *history.Message) bool { return m.Sum%16 == 0 }
 
 func (n *mailNode) handle(ctx context.Context, in unicast.Message) (reply []byte, err error) {
@@ -94,7 +93,7 @@ func (n *mailNode) handle(ctx context.Context, in unicast.Message) (reply []byte
 	if rnd.IntN(20) == 0 {
 		n.keep.swap(in.Body, *m)
 	} else {
-		defer scribble(in.Body) // it is the handler's own
+		defer scribble(in.Body) // the handler owns the body
 	}
 	if fails(m) {
 		return nil, errFails
@@ -102,7 +101,7 @@ func (n *mailNode) handle(ctx context.Context, in unicast.Message) (reply []byte
 	return m.Reply(n.name, size(rnd)).Append(nil), nil
 }
 
-// call has a caller Send and Request until over. With Idempotent it may repeat.
+// call sends and requests until over returns true.
 func (n *mailNode) call(c caller, to string, over func() bool, options ...unicast.CallOption) {
 	rnd := n.newRand("calls of %s", c.send.Name())
 	again := make(map[*history.Sender]*history.Message)
@@ -128,7 +127,7 @@ func (n *mailNode) call(c caller, to string, over func() bool, options ...unicas
 			err = n.m.Send(ctx, to, topic, body, options...)
 		}
 		ret.Ended, ret.Err, ret.Outcome = done(), err, history.Unknown
-		scribble(body) // it is not used after the return
+		scribble(body) // the Messenger must not use it after returning
 		e, ok := errors.AsType[*unicast.Error](err)
 		switch {
 		case err == nil:
@@ -151,7 +150,6 @@ func (n *mailNode) call(c caller, to string, over func() bool, options ...unicas
 	}
 }
 
-// push has a pusher Push until over.
 func (n *mailNode) push(s *history.Sender, to string, over func() bool) {
 	rnd := n.newRand("pushes of %s", s.Name())
 	var again *history.Message
@@ -184,7 +182,7 @@ func (n *mailNode) push(s *history.Sender, to string, over func() bool) {
 	}
 }
 
-// work has everyone send to the node to until over.
+// work starts all callers and pushers.
 func (n *mailNode) work(wg *sync.WaitGroup, to string, over func() bool) {
 	for i, c := range n.callers {
 		var options []unicast.CallOption
@@ -198,10 +196,8 @@ func (n *mailNode) work(wg *sync.WaitGroup, to string, over func() bool) {
 	}
 }
 
-// pushTally is that of one node's pushers.
 func (n *mailNode) pushTally() history.Tally { return n.h.Tally(n.pushers...) }
 
-// callTally is that of one node's callers.
 func (n *mailNode) callTally() (sum history.Tally) {
 	for _, c := range n.callers {
 		sum = sum.Add(n.h.Tally(c.send, c.ask))
@@ -209,9 +205,8 @@ func (n *mailNode) callTally() (sum history.Tally) {
 	return sum
 }
 
-// Two nodes that send each other messages over connections that break in every way,
-// all the time: what a call says of its message is true, and nothing is handled twice
-// that was not said to be harmless then.
+// Two nodes exchange messages over connections that break constantly. Every reported outcome is true, and only
+// idempotent messages are handled twice.
 func TestUnicast(t *testing.T) {
 	t.Parallel()
 	r := newRun(t)

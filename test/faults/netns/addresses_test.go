@@ -9,7 +9,7 @@ import (
 	"github.com/parley-mesh/parley/test/tools/harness"
 )
 
-// A server joins a cloud machine, which does not know the public address that is mapped to it.
+// A server joins a cloud machine that does not know its mapped public address.
 func TestCloudSeed(t *testing.T) {
 	t.Parallel()
 	w := newQuickInternet(t, 3)
@@ -21,7 +21,7 @@ func TestCloudSeed(t *testing.T) {
 	server.wantMember()
 }
 
-// Both cloud machines are homes, so a laptop can lose the first. All nodes have the same list of seeds.
+// Both cloud machines are homes, so a laptop survives the loss of the first. All nodes have the same seeds.
 func TestSecondCloudTakesOver(t *testing.T) {
 	t.Parallel()
 	w := newInternet(t, 6)
@@ -51,7 +51,7 @@ func TestGuestDoesNotTurnSeedIntoLeaf(t *testing.T) {
 	guest := w.public("guest").start("--retry-join", mapped)
 	meet(cloud, edge, guest)
 
-	// A member checks within two minutes whether it can be dialed, and shows nothing if it can.
+	// A member checks within two minutes whether it can be dialed. Success leaves no trace to wait for.
 	time.Sleep(2 * time.Minute)
 	cloud.wantMember()
 	guest.Kill()
@@ -59,7 +59,7 @@ func TestGuestDoesNotTurnSeedIntoLeaf(t *testing.T) {
 	bothWays(edge, cloud)
 }
 
-// The first node starts while only docker0 has an address, and follows its host when the network comes.
+// The first node starts while only docker0 has an address, and switches address when the real network comes up.
 func TestBootWithDocker0(t *testing.T) {
 	t.Parallel()
 	w := newInternet(t, 3)
@@ -82,7 +82,7 @@ func TestBootWithDocker0(t *testing.T) {
 	first.wantMember()
 }
 
-// A laptop has joined through a forwarded port, which does not work from inside. Then it moves there.
+// A laptop joins through a forwarded port that works only from outside, and then moves into the server's LAN.
 func TestLaptopMovesIntoServersLAN(t *testing.T) {
 	t.Parallel()
 	w := newInternet(t, 4)
@@ -99,7 +99,7 @@ func TestLaptopMovesIntoServersLAN(t *testing.T) {
 	bothWays(edge, server)
 }
 
-// Three members share one public address, which deals connections out in turn.
+// Three members share one public address, which distributes connections round-robin.
 func TestLoadBalancerAsSeed(t *testing.T) {
 	t.Parallel()
 	w := newInternet(t, 7)
@@ -108,7 +108,7 @@ func TestLoadBalancerAsSeed(t *testing.T) {
 	s2 := vpc.add("s2", 12).start("--join", s1.Addr)
 	s3 := vpc.add("s3", 13).start("--join", s1.Addr)
 	for i, backend := range []*peer{s1, s2, s3} {
-		// Each rule sees only what those before it have left.
+		// Each rule sees only the connections that earlier rules did not match.
 		vpc.iptables("-t nat -A PREROUTING -i to-net -p tcp --dport 7946 -m statistic --mode nth --every %d --packet 0 -j DNAT --to %s", 3-i, backend.at.IP)
 	}
 	a := house.add("a", 10).start("--retry-join", vpc.IP)

@@ -36,15 +36,14 @@ func newNetwork(t *testing.T, n int) (hosts []*host) {
 	return hosts
 }
 
-// newMachine returns one that leaves the cluster's name to the certificates.
+// newMachine returns a machine that takes the cluster name from its certificates.
 func newMachine(t *testing.T) *harness.Machine {
 	m := harness.NewMachine(t)
 	m.Env = slices.DeleteFunc(m.Env, func(kv string) bool { return strings.HasPrefix(kv, "PARLEY_CLUSTER=") })
-	m.Env = append(m.Env, "PARLEY_PROFILE=local") // these tests wait for failures, and for the dead to be forgotten
+	m.Env = append(m.Env, "PARLEY_PROFILE=local") // these tests wait for failure detection and for failed nodes to be removed
 	return m
 }
 
-// agent is an agent on a host.
 type agent struct {
 	*harness.Agent
 	*host
@@ -61,7 +60,7 @@ func (h *host) start(t *testing.T, name string, flags ...string) *agent {
 	return &agent{a, h, a.Listen()}
 }
 
-// waitStatus waits until a lists all of agents with that status.
+// waitStatus waits until a lists all of agents with the given status.
 func (a *agent) waitStatus(t *testing.T, status string, agents ...*agent) {
 	t.Helper()
 	var names []string
@@ -71,15 +70,15 @@ func (a *agent) waitStatus(t *testing.T, status string, agents ...*agent) {
 	a.WaitStatus(status, names...)
 }
 
-// mustSend fails unless one call delivers the message.
+// mustSend fails the test unless a single send delivers the message.
 func (a *agent) mustSend(t *testing.T, to *agent, body string) {
 	t.Helper()
 	a.Parley("send", to.Name, body, "--timeout", "1m").End(0)
 	to.inbox.Await(body)
 }
 
-// sendWithRetry repeats a message until it is delivered. For some seconds after a cut the
-// kernel may still report that there is no route to the host.
+// sendWithRetry repeats a message until it is delivered. For some seconds after a partition, the kernel may still
+// report no route to the host.
 func (a *agent) sendWithRetry(t *testing.T, to *agent, body string) {
 	t.Helper()
 	testwait.For(t, a.Name+" sends to "+to.Name, harness.Paced(func() bool {

@@ -14,10 +14,8 @@ import (
 	"github.com/parley-mesh/parley/internal/testutil/testwait"
 )
 
-// Links are cut, or the other node is stopped, again and again, for times that gossip
-// notices or does not, while messages are sent all the time. The long form: as many
-// cycles as PARLEY_TEST_COUNT says. It prints how long after each the first message
-// was answered that had been begun before.
+// This test repeatedly cuts the link or suspends the peer for random durations while messages are sent. It runs
+// PARLEY_TEST_COUNT cycles and logs how long after each fault the pending message was answered.
 func TestLinkCycles(t *testing.T) {
 	cycles := testwait.Count(0)
 	if cycles == 0 {
@@ -27,7 +25,7 @@ func TestLinkCycles(t *testing.T) {
 	one, two := agents[0], agents[1]
 	faults := []struct {
 		name       string
-		most       time.Duration // gossip has both alive after it
+		most       time.Duration // longest duration; gossip still lists both nodes as alive
 		begin, end func()
 	}{
 		{"cut", 14 * time.Second,

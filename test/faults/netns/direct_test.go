@@ -12,8 +12,8 @@ import (
 	"github.com/parley-mesh/parley/test/tools/harness"
 )
 
-// wantBypass fails unless a file between two peers avoids the uplink of a station. A busy machine can miss the
-// time that the first connection waits for a direct way, so there a later file will do.
+// wantBypass checks that a file between two peers avoids the uplink of s. On a busy machine the first connection may
+// time out waiting for a direct path, so untimed runs accept a later file.
 func wantBypass(s *station, from, to *peer) {
 	t := s.net.t
 	t.Helper()
@@ -27,7 +27,7 @@ func wantBypass(s *station, from, to *peer) {
 	}))
 }
 
-// leavesOfOneServer starts a new server, and its leaves on two stations.
+// leavesOfOneServer starts a server and one leaf on each of two stations.
 func (w *internet) leavesOfOneServer(left, right *station) (server, a, b *peer) {
 	w.t.Helper()
 	server = w.public("server").start()
@@ -47,7 +47,7 @@ func TestHolePunching(t *testing.T) {
 	wantBypass(server.at, b, a)
 }
 
-// The same with a delay, so that the two SYNs cross on their way.
+// The link delay makes the two SYNs cross in flight.
 func TestHolePunchingByRouterType(t *testing.T) {
 	t.Parallel()
 	for name, rules := range map[string][2]string{
@@ -70,7 +70,8 @@ func TestHolePunchingByRouterType(t *testing.T) {
 	}
 }
 
-// A router with random ports cannot be passed. The nearer home copies, although the other is the seed.
+// Hole punching fails with a router that randomizes ports. The nearer home relays, although the other one is the
+// seed.
 func TestRandomPortsTakeTheNearHome(t *testing.T) {
 	t.Parallel()
 	w := newInternet(t, 6)
@@ -81,7 +82,7 @@ func TestRandomPortsTakeTheNearHome(t *testing.T) {
 	w.delay(200*time.Millisecond, far.at)
 	near := w.public("near").start("--join", far.Addr)
 	b := right.start("--join", far.Addr)
-	for range 6 { // a choice by chance would pass once in 64 runs
+	for range 6 { // a random choice would pass once in 64 runs
 		a := left.start("--join", far.Addr, "--leaf=on")
 		meet(far, near, a, b)
 		near.asks("a", "hello")
@@ -94,7 +95,7 @@ func TestRandomPortsTakeTheNearHome(t *testing.T) {
 	}
 }
 
-// Two leaves on one switch spare their uplink, and go on without it.
+// Two leaves on one switch communicate without using their uplink, even after it fails.
 func TestLeavesOnOneSwitch(t *testing.T) {
 	t.Parallel()
 	w := newInternet(t, 4)
@@ -109,7 +110,7 @@ func TestLeavesOnOneSwitch(t *testing.T) {
 	b.copies(a)
 }
 
-// The only home dies during a direct transfer, which lasts longer than the leaves need to notice.
+// The only home dies during a direct transfer that lasts longer than failure detection.
 func TestDirectFileOutlastsTheHome(t *testing.T) {
 	t.Parallel()
 	w := newInternet(t, 5)

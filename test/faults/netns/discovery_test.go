@@ -40,8 +40,8 @@ func writeFile(t *testing.T, path, text string) string {
 
 const headless = "parley.shop.svc.cluster.test."
 
-// serveHeadless is the name server of a headless Service with pods at these addresses. Until its
-// input ends, it shows each pod only its own pair.
+// serveHeadless is the DNS server of a headless Service with pods at the given addresses. Until stdin is closed, each
+// pod sees only its own pair.
 func serveHeadless(pods []string) error {
 	conn, err := net.ListenPacket("udp4", ":53")
 	if err != nil {
@@ -69,8 +69,8 @@ func serveHeadless(pods []string) error {
 	}))
 }
 
-// The pods have the arguments, ports and probes of deploy/kubernetes/parley.yaml. Their volumes have identities
-// already, since an invitation would introduce them to each other.
+// The pods use the arguments, ports and probes of deploy/kubernetes/parley.yaml. Their volumes already hold
+// identities, because an invitation would introduce the pods to each other.
 func TestFourPodsThatMeetInPairs(t *testing.T) {
 	testwait.LongOnly(t)
 	t.Parallel()

@@ -18,7 +18,7 @@ import (
 	"github.com/parley-mesh/parley/test/tools/harness"
 )
 
-// These tests plant a fault in the network, expect the one diagnosis of "parley doctor", and apply its command.
+// These tests inject a network fault, check the diagnosis of "parley doctor", and apply the command that it suggests.
 
 // finding is a row of "parley doctor --json" that is neither PASS nor SKIP.
 type finding struct {
@@ -44,13 +44,13 @@ func parseFindings(t *testing.T, out string) (all []finding) {
 	return all
 }
 
-// wantFindings waits until the doctor has one row for each pattern, in that order, and no other. It returns the rows.
+// wantFindings waits until the doctor reports exactly one row per pattern, in order, and returns the rows.
 func wantFindings(t *testing.T, a *harness.Agent, patterns ...string) []finding {
 	t.Helper()
 	return awaitDiagnosis(t, func() *harness.Process { return a.Parley("doctor", "--json") }, patterns...)
 }
 
-// awaitDiagnosis is diagnoses for any way to run "parley doctor --json".
+// awaitDiagnosis is like wantFindings but runs "parley doctor --json" through the given function.
 func awaitDiagnosis(t *testing.T, doctor func() *harness.Process, patterns ...string) []finding {
 	t.Helper()
 	matches := func(f finding, pattern string) bool { return regexp.MustCompile("^" + pattern).MatchString(f.String()) }
@@ -70,11 +70,10 @@ func awaitDiagnosis(t *testing.T, doctor func() *harness.Process, patterns ...st
 		if attempt == attempts {
 			t.Fatalf("want the rows %q", patterns)
 		}
-		time.Sleep(time.Second) // until the nodes check their links anew
+		time.Sleep(time.Second) // until the nodes recheck their links
 	}
 }
 
-// shell runs a command line on the host.
 func (h *host) shell(t *testing.T, line string) {
 	t.Helper()
 	if out, err := h.Command("sh", "-ec", line).CombinedOutput(); err != nil {
@@ -99,7 +98,7 @@ func (a *agent) stop() {
 	a.End(0)
 }
 
-// A tunnel of 1280 bytes leads to one host. TCP knows of it, and fragments are dropped.
+// One host is behind a tunnel with an MTU of 1280. TCP knows the MTU, and fragments are dropped.
 func TestDoctorOnDroppedFragments(t *testing.T) {
 	t.Parallel()
 	hosts := newNetwork(t, 3)
@@ -135,7 +134,7 @@ func TestDoctorOnDroppedFragments(t *testing.T) {
 	}
 }
 
-// Packets over 1280 bytes vanish on their way to and from one host, and no ICMP says so.
+// Packets over 1280 bytes to and from one host are dropped without an ICMP error.
 func TestDoctorOnBlackHole(t *testing.T) {
 	t.Parallel()
 	hosts := newNetwork(t, 3)
@@ -184,7 +183,7 @@ func TestDoctorOnLongLink(t *testing.T) {
 	}
 }
 
-// visitor returns a machine on the host that has no agent, and the identity "alice".
+// visitor returns a machine on the host with the identity "alice" and no agent.
 func (h *host) visitor(t *testing.T) *harness.Machine {
 	t.Helper()
 	m := newMachine(t)
@@ -194,7 +193,7 @@ func (h *host) visitor(t *testing.T) *harness.Machine {
 	return m
 }
 
-// delay holds back all that the host sends to the others. Not every kernel has netem, so a process does that.
+// delay adds latency to everything that the host sends. It uses a helper process because not every kernel has netem.
 func (h *host) delay(t *testing.T, by time.Duration) {
 	t.Helper()
 	if _, err := os.Stat(tunDevice); err != nil {
@@ -212,7 +211,7 @@ const tunDevice = "/dev/net/tun"
 
 func init() { harness.Role("delay", delayPackets) }
 
-// delayPackets makes the device "slow", which returns each packet to the kernel after a delay.
+// delayPackets creates the TUN device "slow", which returns each packet to the kernel after a delay.
 func delayPackets(by time.Duration) error {
 	fd, err := syscall.Open(tunDevice, syscall.O_RDWR, 0)
 	if err != nil {
@@ -233,8 +232,8 @@ func delayPackets(by time.Duration) error {
 		bytes []byte
 		due   time.Time
 	}
-	queue := make(chan packet, 4096) // when it is full, the kernel drops
-	go func() {                      // ends with the process
+	queue := make(chan packet, 4096) // when it is full, the kernel drops packets
+	go func() {                      // runs until the process exits
 		for p := range queue {
 			time.Sleep(time.Until(p.due))
 			_, _ = syscall.Write(fd, p.bytes) // an error is a lost packet
@@ -250,7 +249,7 @@ func delayPackets(by time.Duration) error {
 	}
 }
 
-// edge is an agent that is restarted with the flags that the doctor names.
+// An edge is an agent that the test restarts with the flags that the doctor suggests.
 type edge struct {
 	*harness.Agent
 	t       *testing.T
@@ -270,7 +269,7 @@ func (e *edge) start(flags ...string) {
 	e.Agent = e.machine.Agent("edge", append([]string{"--identity", "edge", "--bind", "0.0.0.0:7946", "--join", seed}, flags...)...)
 }
 
-// applyFix restarts the agent as a finding says, and expects a member without any finding.
+// applyFix restarts the agent with the finding's flags and checks that no findings remain.
 func (e *edge) applyFix(f finding, hub *peer) {
 	e.t.Helper()
 	e.Interrupt()
@@ -380,7 +379,7 @@ func TestDoctorOnPortPublishedUnderItsOwnNumber(t *testing.T) {
 	wantFindings(t, e.Agent)
 }
 
-// closeFirewall lets only answers reach the station.
+// closeFirewall blocks all inbound traffic except established TCP connections.
 func (s *station) closeFirewall() {
 	s.net.t.Helper()
 	s.iptables("-A INPUT -i to-net -p tcp ! --syn -j ACCEPT")
@@ -471,7 +470,7 @@ func TestDoctorOnHomes(t *testing.T) {
 	e.applyFix(found, hub)
 }
 
-// A node that cannot be dialed and may not be a leaf is told so in the words of the command line.
+// When a node cannot be dialed and may not be a leaf, the join error refers to command-line flags.
 func TestJoinErrorNamesFlags(t *testing.T) {
 	t.Parallel()
 	w := newInternet(t, 3)

@@ -13,7 +13,7 @@ import (
 	"github.com/parley-mesh/parley/test/tools/harness"
 )
 
-// newcomer is a machine of a new user, without an identity or settings.
+// A newcomer is a new user's machine, without an identity or settings.
 type newcomer struct {
 	*harness.Machine
 	name string

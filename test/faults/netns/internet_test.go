@@ -13,15 +13,15 @@ import (
 	"github.com/parley-mesh/parley/test/tools/harness"
 )
 
-// The addresses of an internet.
+// These addresses are fixed in every internet.
 const (
-	seed     = "10.77.1.2"  // of hub
-	openIP   = "10.77.3.2"  // of a host that is not behind NAT
-	publicIP = "10.77.11.2" // of the first NAT
+	seed     = "10.77.1.2"  // the hub
+	openIP   = "10.77.3.2"  // a host that is not behind NAT
+	publicIP = "10.77.11.2" // the first NAT router
 )
 
-// internet is a router, and hosts that are wired to it directly or through NAT. As on the real one,
-// private addresses lead nowhere.
+// An internet is a router with hosts that are connected directly or through NAT. As on the real Internet, private
+// addresses are not routable.
 type internet struct {
 	t         *testing.T
 	router    *station
@@ -31,22 +31,22 @@ type internet struct {
 	publics   int
 }
 
-// station is a host of an internet. Its interface towards another station is named to-OTHER.
+// A station is a host of an internet. Its interface to another station is named to-OTHER.
 type station struct {
 	*harness.Host
 	net     *internet
 	name    string
-	program string // the parley command; empty means today's
+	program string // the parley binary; empty means the current build
 }
 
-// newInternet makes one with room for n stations beside the router. Each NAT counts as one.
+// newInternet creates an internet with capacity for n stations besides the router. Each NAT counts as a station.
 func newInternet(t *testing.T, n int) *internet {
 	t.Helper()
 	testwait.LongOnly(t)
 	return newQuickInternet(t, n)
 }
 
-// newQuickInternet is newInternet for the few tests that the gate has time for.
+// newQuickInternet is like newInternet, but the test also runs in the short suite.
 func newQuickInternet(t *testing.T, n int) *internet {
 	t.Helper()
 	w := &internet{t: t, spare: harness.QuickHosts(t, n+1, "iptables", "sysctl"), authority: filepath.Join(t.TempDir(), "ca")}
@@ -56,7 +56,7 @@ func newQuickInternet(t *testing.T, n int) *internet {
 	return w
 }
 
-// station returns a new station without a wire.
+// station returns a new, unconnected station.
 func (w *internet) station(name string) *station {
 	w.t.Helper()
 	if len(w.spare) == 0 {
@@ -77,7 +77,7 @@ func (w *internet) open(name, ip string) *station {
 	return s
 }
 
-// behindNAT returns a new station and its home router. The Nth is at 192.168.N.2, behind 10.77.1N.2.
+// behindNAT returns a new station and its NAT router. The Nth is at 192.168.N.2, behind 10.77.1N.2.
 func (w *internet) behindNAT(name string) (inside, nat *station) {
 	w.t.Helper()
 	w.nats++
@@ -88,7 +88,7 @@ func (w *internet) behindNAT(name string) (inside, nat *station) {
 	return inside, nat
 }
 
-// masquerade makes the station a NAT router that keeps ports, and drops what nobody inside has asked for.
+// masquerade makes the station a NAT router that preserves ports and drops unsolicited traffic.
 func (s *station) masquerade() {
 	s.net.t.Helper()
 	s.iptables("-t nat -A POSTROUTING -o to-net -j MASQUERADE")
@@ -98,7 +98,7 @@ func (s *station) masquerade() {
 	s.iptables("-A FORWARD -i to-net -j DROP")
 }
 
-// publish has a NAT forward its port outer to the port inner of a station.
+// publish forwards the NAT's port outer to port inner of a station.
 func (s *station) publish(protocol string, outer int, to *station, inner int) {
 	s.net.t.Helper()
 	s.iptables("-t nat -A PREROUTING -i to-net -p %s --dport %d -j DNAT --to %s:%d", protocol, outer, to.IP, inner)
@@ -126,7 +126,7 @@ func (s *station) renumber(ip string, gateway *station) {
 	s.run("ip route replace default via %s", s.gatewayIP())
 }
 
-// run runs a command, whose arguments have no spaces, and returns its output.
+// run runs a command line, which it splits at spaces, and returns the output.
 func (s *station) run(format string, args ...any) string {
 	s.net.t.Helper()
 	line := fmt.Sprintf(format, args...)
@@ -138,7 +138,7 @@ func (s *station) run(format string, args ...any) string {
 	return string(bytes.TrimSpace(out))
 }
 
-// iptables changes the firewall. The test skips if the kernel lacks a part of it.
+// iptables changes the firewall, or skips the test if the kernel lacks a required module.
 func (s *station) iptables(format string, args ...any) {
 	s.net.t.Helper()
 	(&host{Host: s.Host}).iptables(s.net.t, strings.Fields(fmt.Sprintf(format, args...))...)

@@ -46,7 +46,7 @@ type jobHistory struct {
 type jobCall struct {
 	agent      string
 	start, end time.Duration
-	mustWork   bool // the timeout outlasts every fault, and the agent is never a victim
+	mustWork   bool // the timeout outlasts every fault, and no fault targets the agent
 	mayBeFull  bool // the call overlapped a shortage of disk space
 	err        error
 
@@ -134,7 +134,7 @@ func (j *jobHistory) checkOutcome(crashes workerCrashes) string {
 		return ""
 	}
 	last := j.reads[len(j.reads)-1]
-	worker, _, _ := strings.Cut(last.why, ":") // a dead letter names its worker only there
+	worker, _, _ := strings.Cut(last.why, ":") // the only place where a dead letter names its worker
 	switch {
 	case last.err != nil:
 		return "an acknowledged job or its result is lost"

@@ -10,8 +10,8 @@ import (
 	"testing"
 )
 
-// A laptop works in a group and receives a large file from another laptop. Meanwhile it sleeps, wakes
-// with another address, and has lost one of the two servers.
+// A laptop is a group worker and is receiving a large file from another laptop. During the transfer it sleeps, one of
+// the two servers dies, and it wakes with a new address.
 func TestLaptopSleepsDuringAFile(t *testing.T) {
 	t.Parallel()
 	w := newInternet(t, 6)
@@ -22,7 +22,7 @@ func TestLaptopSleepsDuringAFile(t *testing.T) {
 	meet(hub, hub2, edge, edge2)
 	edge2.asks("@at-edge", "job before", "--wait")
 
-	// The router lets only a quarter of the file in, so the sleep begins in the middle of it.
+	// The router admits only a quarter of the file, so the laptop sleeps mid-transfer.
 	content := make([]byte, 200<<20)
 	rand.Read(content)
 	writeFile(t, filepath.Join(edge2.dir, "large"), string(content))
@@ -50,7 +50,7 @@ func TestLaptopSleepsDuringAFile(t *testing.T) {
 func bytesBelow(dir string) (total int64) {
 	_ = filepath.WalkDir(dir, func(_ string, entry fs.DirEntry, err error) error {
 		if err != nil {
-			return nil // it was renamed meanwhile
+			return nil // the file was renamed during the walk
 		}
 		if info, err := entry.Info(); err == nil {
 			total += info.Size()

@@ -15,8 +15,8 @@ import (
 	"github.com/parley-mesh/parley/test/tools/harness"
 )
 
-// drop has host h silently drop the TCP that it sends to other; with syn only the packets that begin a
-// connection. Gossip goes on over UDP.
+// drop silently discards the TCP packets that h sends to other, or only the SYNs if syn is set. Gossip continues over
+// UDP.
 func (h *host) drop(t *testing.T, other *host, syn bool) {
 	t.Helper()
 	rule := []string{"-A", "OUTPUT", "-d", other.IP, "-p", "tcp"}
@@ -26,7 +26,7 @@ func (h *host) drop(t *testing.T, other *host, syn bool) {
 	h.iptables(t, append(rule, "-j", "DROP")...)
 }
 
-// heal ends all that drop began.
+// heal removes the rules that drop added.
 func (h *host) heal(t *testing.T) {
 	t.Helper()
 	h.iptables(t, "-F", "OUTPUT")
@@ -56,7 +56,7 @@ func (h *host) iptables(t *testing.T, args ...string) {
 	}
 }
 
-// ping returns through which node a ping goes to another one; false: it does not.
+// ping reports whether a ping succeeds, and through which node it was relayed.
 func (a *agent) ping(t *testing.T, to *agent) (via string, ok bool) {
 	t.Helper()
 	out, _, code := a.Run("ping", to.Name, "-c", "1", "--timeout", "30s", "--json")
@@ -70,8 +70,7 @@ func (a *agent) ping(t *testing.T, to *agent) (via string, ok bool) {
 	return pong.Via, true
 }
 
-// A firewall that lets one node begin no connection to another does not stop messages:
-// a third node passes them on, until it is gone.
+// When a firewall blocks connections in one direction, a third node relays messages until the block is removed.
 func TestOneWayFirewall(t *testing.T) {
 	t.Parallel()
 	agents := cluster(t, newNetwork(t, 3), "0.0.0.0:7946")
@@ -92,7 +91,7 @@ func TestOneWayFirewall(t *testing.T) {
 	one.mustSend(t, two, "directly")
 }
 
-// A firewall stops only IPv4, and there is no third node: messages take IPv6.
+// A firewall blocks only IPv4 and there is no third node, so messages use IPv6.
 func TestIPv6BypassesIPv4Firewall(t *testing.T) {
 	t.Parallel()
 	hosts := newNetwork(t, 2)
@@ -105,9 +104,8 @@ func TestIPv6BypassesIPv4Firewall(t *testing.T) {
 	one.mustSend(t, two, "over-six")
 }
 
-// Two nodes that can no longer say anything to each other, but by gossip, while they
-// have connections: those are found dead, messages go through the third node, and when
-// the cut ends directly again.
+// TCP between two connected nodes is blocked while gossip still works. The nodes detect the dead connections, relay
+// through the third node, and reconnect directly after the partition heals.
 func TestBlockedLinkIsRelayedUntilHealed(t *testing.T) {
 	t.Parallel()
 	testwait.LongOnly(t)
@@ -126,7 +124,7 @@ func TestBlockedLinkIsRelayedUntilHealed(t *testing.T) {
 		t.Errorf("exit %d: %s", code, errs)
 	}
 	for _, a := range agents {
-		a.waitStatus(t, "alive", agents...) // gossip sees nothing of it
+		a.waitStatus(t, "alive", agents...) // gossip does not notice the block
 	}
 	one.heal(t)
 	two.heal(t)
@@ -140,7 +138,7 @@ func TestBlockedLinkIsRelayedUntilHealed(t *testing.T) {
 	}
 }
 
-// Two nodes and nobody else: what is sent during a cut arrives when it ends.
+// With no third node, a message sent during a partition arrives after it heals.
 func TestLinkHeals(t *testing.T) {
 	t.Parallel()
 	testwait.LongOnly(t)
@@ -154,7 +152,7 @@ func TestLinkHeals(t *testing.T) {
 		_, _, code := one.Run("send", "node2", "queued", "--timeout", "90s")
 		sent <- code
 	}()
-	time.Sleep(10 * time.Second) // past the heartbeats, and some dials
+	time.Sleep(10 * time.Second) // longer than the heartbeat timeout and several redials
 	select {
 	case code := <-sent:
 		t.Fatalf("send exited with %d during the partition, want it to wait", code)
