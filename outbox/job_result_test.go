@@ -195,7 +195,7 @@ func TestResultThatIsDamagedAtItsReceiverIsMissing(t *testing.T) {
 	id := put(t, o, "node2", "spoilt", Options{Result: true})
 	testwait.For(t, "it is handled", func() bool { return b.Stats().Handled == 1 })
 	b.Close()
-	spoil(t, filepath.Join(dir, inbox.FileName), "spoilt", true)
+	corrupt(t, filepath.Join(dir, inbox.FileName), "spoilt", true)
 	w.change(func() { w.fault = nil })
 	w.node("node2").inbox(t, dir, echo)
 	if j, err := o.Wait(t.Context(), id); j.State != JobDone || j.Result != nil || !strings.Contains(j.Text, "at node2 is damaged") {

@@ -115,7 +115,7 @@ func TestDamageAmongJobs(t *testing.T) {
 		sound, delayed := put(t, o, "node2", "sound", delayedBy(time.Minute)), put(t, o, "node2", "spoilt", delayedBy(time.Minute))
 		waiting, spoilt := put(t, o, "away", "sound", Options{Result: true}), put(t, o, "away", "spoilt", Options{Result: true})
 		o.Close()
-		spoil(t, filepath.Join(dir, fileName), "spoilt", true)
+		corrupt(t, filepath.Join(dir, fileName), "spoilt", true)
 		edit(t, dir, func(tx *bbolt.Tx) error {
 			return errors.Join(tx.DeleteBucket(bucketDue), tx.DeleteBucket(bucketJobIndex))
 		})

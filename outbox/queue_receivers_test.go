@@ -7,7 +7,7 @@ import (
 )
 
 // The doctor takes a queue with a running message for one that works.
-func TestRepeatOfAPutOffJobRunsOnlyOnceItLasts(t *testing.T) {
+func TestDeferredJobCountsAsRunningOnlyAfterDeferTime(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p := &pool{bound: make(map[uint64]*task), retries: map[uint64]*retry{2: {deferred: true}, 3: {}}}
 		for seq := uint64(1); seq <= 3; seq++ {

@@ -21,8 +21,8 @@ import (
 	"github.com/parley-mesh/parley/outbox/internal/store"
 )
 
-// spoil changes a byte in a file at the end of the first, or last, occurrence of text.
-func spoil(t testing.TB, path, text string, all bool) {
+// corrupt changes a byte in a file at the end of the first, or last, occurrence of text.
+func corrupt(t testing.TB, path, text string, all bool) {
 	t.Helper()
 	b, err := os.ReadFile(path)
 	if err != nil {
@@ -62,7 +62,7 @@ func TestDamagedRecord(t *testing.T) {
 		put(t, o, "node2", fmt.Sprint("message-", i))
 	}
 	o.Close()
-	spoil(t, filepath.Join(dir, fileName), "message-2", true)
+	corrupt(t, filepath.Join(dir, fileName), "message-2", true)
 	o = w.node("node1").open(t, dir, Config{})
 	if s := o.Stats(); s.Damaged != 1 || s.Dead != 1 || s.Pending != 4 || s.Vanished != 0 {
 		t.Errorf("%+v", s)
@@ -98,7 +98,7 @@ func TestDamagedWhileOpen(t *testing.T) {
 	for i := range 5 {
 		put(t, o, "node2", fmt.Sprint("message-", i))
 	}
-	spoil(t, filepath.Join(dir, fileName), "message-2", true)
+	corrupt(t, filepath.Join(dir, fileName), "message-2", true)
 	b := w.node("node2").inbox(t, t.TempDir(), journal)
 	flush(t, o)
 	wantEffects(t, b, "message-0", "message-1", "message-3", "message-4")
@@ -106,7 +106,7 @@ func TestDamagedWhileOpen(t *testing.T) {
 }
 
 // The state of a receiver is damaged: it is made anew from the records.
-func TestDamagedState(t *testing.T) {
+func TestDamagedReceiverStateIsRebuilt(t *testing.T) {
 	t.Parallel()
 	w, dir := newNetwork(), t.TempDir()
 	node2 := w.node("node2")
@@ -149,7 +149,7 @@ func edit(t *testing.T, dir string, fn func(*bbolt.Tx) error) {
 }
 
 // Records that are not there any more are missed.
-func TestVanishedRecords(t *testing.T) {
+func TestVanishedRecordsAreCounted(t *testing.T) {
 	t.Parallel()
 	w, dir := newNetwork(), t.TempDir()
 	o := w.node("node1").open(t, dir, Config{})
@@ -440,7 +440,7 @@ func TestDiskFull(t *testing.T) {
 }
 
 // The clock of an Outbox does not follow the machine's.
-func TestClock(t *testing.T) {
+func TestClockIgnoresSystemClockChanges(t *testing.T) {
 	t.Parallel()
 	began := time.Now()
 	c, err := startClock(nil, began.Sub)

@@ -153,7 +153,7 @@ func TestWriteErrorLastsUntilAWriteSucceeds(t *testing.T) {
 	}
 }
 
-func TestWriteErrorOfAnIdleStoreEndsWithItsCause(t *testing.T) {
+func TestIdleStoreClearsWriteErrorOnRecovery(t *testing.T) {
 	for _, cause := range []error{syscall.EIO, syscall.ENOSPC} {
 		synctest.Test(t, func(t *testing.T) {
 			w := newNetwork()

@@ -50,7 +50,7 @@ func TestKill(t *testing.T) {
 	}
 	kills := testwait.Count(5)
 	random := testwait.Rand(t.Name())
-	h := &house{t: t, dir: t.TempDir(), cluster: "kill-" + rand.Text()[:8]}
+	h := &killHarness{t: t, dir: t.TempDir(), cluster: "kill-" + rand.Text()[:8]}
 	seed, err := cluster.Start(h.config("seed"))
 	if err != nil {
 		t.Fatal(err)
@@ -87,19 +87,19 @@ func TestKill(t *testing.T) {
 	h.verify(killed)
 }
 
-// house is where the processes of one run live.
-type house struct {
+// killHarness is where the processes of one run live.
+type killHarness struct {
 	t                  *testing.T
 	dir, seed, cluster string
 }
 
-func (h *house) config(name string) cluster.Config {
+func (h *killHarness) config(name string) cluster.Config {
 	return cluster.Config{Name: name, Cluster: h.cluster, Bind: "127.0.0.1:0", Profile: cluster.Local, Logger: quiet}
 }
 
 var quiet = slog.New(slog.NewTextHandler(io.Discard, nil))
 
-func (h *house) start(role string) *exec.Cmd {
+func (h *killHarness) start(role string) *exec.Cmd {
 	h.t.Helper()
 	cmd := exec.Command(os.Args[0])
 	cmd.Env = append(os.Environ(), envRole+"="+role, envDir+"="+h.dir, envSeed+"="+h.seed, envCluster+"="+h.cluster)
@@ -127,13 +127,13 @@ func kill(cmd *exec.Cmd) {
 }
 
 // lines is how many lines a log of the processes has.
-func (h *house) lines(log string) int {
+func (h *killHarness) lines(log string) int {
 	b, _ := os.ReadFile(filepath.Join(h.dir, log))
 	return bytes.Count(b, []byte("\n"))
 }
 
 // read returns the set of lines of a log.
-func (h *house) read(log string) map[string]bool {
+func (h *killHarness) read(log string) map[string]bool {
 	f, err := os.Open(filepath.Join(h.dir, log))
 	if err != nil {
 		h.t.Fatal(err)
@@ -146,7 +146,7 @@ func (h *house) read(log string) map[string]bool {
 	return set
 }
 
-func (h *house) verify(killed map[string]int) {
+func (h *killHarness) verify(killed map[string]int) {
 	in, err := outbox.OpenInbox(filepath.Join(h.dir, "receiver"), nowhere{}, named("receiver"),
 		outbox.HandlerFunc(func(context.Context, *outbox.Tx, outbox.Message) error { return nil }), outbox.InboxConfig{Logger: quiet})
 	if err != nil {
@@ -192,7 +192,7 @@ func (h *house) verify(killed map[string]int) {
 }
 
 // checkResults compares the result of each acknowledged job with its body.
-func (h *house) checkResults(out *outbox.Outbox) error {
+func (h *killHarness) checkResults(out *outbox.Outbox) error {
 	jobs, err := os.ReadFile(filepath.Join(h.dir, "jobs"))
 	if err != nil {
 		return err
@@ -219,15 +219,15 @@ func (n named) Name() string { return string(n) }
 
 // child is a process of the run. Only a kill ends it.
 func child(role string) {
-	if err := play(role); err != nil {
+	if err := runRole(role); err != nil {
 		fmt.Fprintln(os.Stderr, role+":", err)
 		os.Exit(1)
 	}
 	select {}
 }
 
-func play(role string) error {
-	h := &house{dir: os.Getenv(envDir), seed: os.Getenv(envSeed), cluster: os.Getenv(envCluster)}
+func runRole(role string) error {
+	h := &killHarness{dir: os.Getenv(envDir), seed: os.Getenv(envSeed), cluster: os.Getenv(envCluster)}
 	name := strings.Replace(role, "drain", "sender", 1)
 	ctx := context.Background()
 	node, err := cluster.Start(h.config(name))

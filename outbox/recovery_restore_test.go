@@ -19,7 +19,7 @@ import (
 	"github.com/parley-mesh/parley/outbox/internal/store"
 )
 
-func putBack(t *testing.T, path string, content []byte) {
+func restoreFile(t *testing.T, path string, content []byte) {
 	t.Helper()
 	if err := os.WriteFile(path, content, 0o600); err != nil {
 		t.Fatal(err)
@@ -115,11 +115,11 @@ func testRandomRestores(t *testing.T, name string) {
 		time.Sleep([]time.Duration{time.Millisecond, time.Minute}[random.IntN(2)])
 		outboxes, inboxes = append(outboxes, contentOf(t, outPath)), append(inboxes, contentOf(t, inPath))
 		if random.IntN(3) == 0 {
-			putBack(t, outPath, outboxes[random.IntN(len(outboxes))])
+			restoreFile(t, outPath, outboxes[random.IntN(len(outboxes))])
 			newJobs = nil
 		}
 		if random.IntN(3) == 0 {
-			putBack(t, inPath, inboxes[random.IntN(len(inboxes))])
+			restoreFile(t, inPath, inboxes[random.IntN(len(inboxes))])
 		}
 		open()
 	}
@@ -152,7 +152,7 @@ func TestRestoredOutboxAsksForTheWatermarkFirst(t *testing.T) {
 	o.Close()
 
 	w.node("node2").vanish()
-	putBack(t, filepath.Join(dir, fileName), backup)
+	restoreFile(t, filepath.Join(dir, fileName), backup)
 	putFrom(100, "below the mark")
 	o.Close()
 	putFrom(300, "above the mark")
@@ -181,7 +181,7 @@ func TestRestoredMessageThatWasSkippedIsNotDone(t *testing.T) {
 	flush(t, o)
 	o.Close()
 
-	putBack(t, filepath.Join(dir, fileName), backup)
+	restoreFile(t, filepath.Join(dir, fileName), backup)
 	o = w.node("node1").open(t, dir, Config{noSync: true})
 	flush(t, o)
 	if j, err := o.Job(skipped); j.State != JobFailed || j.Reason != Failed || !strings.Contains(j.Text, "backup") {
@@ -229,7 +229,7 @@ func TestRestoredMessageWhoseSkipIsForgottenRunsAgain(t *testing.T) {
 			t.Fatalf("before the restore, %d removed messages ran; %+v", ran.Load(), s)
 		}
 
-		putBack(t, filepath.Join(dir, fileName), backup)
+		restoreFile(t, filepath.Join(dir, fileName), backup)
 		o = w.node("node1").open(t, dir, Config{noSync: true})
 		flush(t, o)
 		var done int64
@@ -265,7 +265,7 @@ func TestJumpIsNotCounted(t *testing.T) {
 		t.Errorf("%+v; %+v", s, o.Stats())
 	}
 	b.Close()
-	putBack(t, filepath.Join(inDir, inbox.FileName), backup)
+	restoreFile(t, filepath.Join(inDir, inbox.FileName), backup)
 	b = w.node("node2").inbox(t, inDir, journal)
 	put(t, o, "node2", "3")
 	flush(t, o)

@@ -65,7 +65,7 @@ func TestSalvageMisplacedBucket(t *testing.T) {
 func TestSalvageDamagedBucketName(t *testing.T) {
 	t.Parallel()
 	dir := closedOutbox(t, 3)
-	spoil(t, filepath.Join(dir, fileName), string(bucketQueues), true)
+	corrupt(t, filepath.Join(dir, fileName), string(bucketQueues), true)
 	o := newNetwork().node("node1").open(t, dir, Config{noSync: true})
 	if s := o.Stats(); s.Salvaged != 1 || s.Pending+s.Dead+s.Vanished != 3 {
 		t.Errorf("%+v", s)
@@ -124,7 +124,7 @@ func newMixedOutbox(t *testing.T) *mixedOutbox {
 func (m *mixedOutbox) open(t *testing.T, damage func(content []byte)) *Outbox {
 	dir, content, node := t.TempDir(), bytes.Clone(m.content), newNetwork().node("node1")
 	damage(content)
-	putBack(t, filepath.Join(dir, fileName), content)
+	restoreFile(t, filepath.Join(dir, fileName), content)
 	o, err := Open(dir, node, node, Config{Logger: silent, noSync: true})
 	if err != nil {
 		if !isDamage(err) {
@@ -201,7 +201,7 @@ func TestDamageNeverMakesAJobDone(t *testing.T) {
 func TestVanishedDeadLetterIsNotDone(t *testing.T) {
 	t.Parallel()
 	dir, lost := t.TempDir(), ID{"node3", 2}
-	putBack(t, filepath.Join(dir, fileName), newMixedOutbox(t).content)
+	restoreFile(t, filepath.Join(dir, fileName), newMixedOutbox(t).content)
 	edit(t, dir, func(tx *bbolt.Tx) error { return tx.Bucket(bucketDeadLetters).Delete(idKey(lost)) })
 	for _, want := range []uint64{1, 0} { // it is reported once
 		o := newNetwork().node("node1").open(t, dir, Config{noSync: true})

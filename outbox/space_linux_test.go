@@ -12,7 +12,7 @@ import (
 
 // Somebody cuts the file off while it is open. What is read there is no longer there (the
 // system says SIGBUS): that is an error, not the end of the process.
-func TestFileIsCutOff(t *testing.T) {
+func TestTruncatedOpenFileReturnsErrors(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
 	o := newNetwork().node("node1").open(t, dir, Config{})

@@ -31,7 +31,7 @@ func deadLetterAll(t *testing.T, o *Outbox, ids []ID) {
 }
 
 // Each failed commit verifies the whole file, and neither a delivery nor Close goes on meanwhile.
-func TestTidyingDoesNotFailOnceForEachReceiver(t *testing.T) {
+func TestFailedCleanupIsNotRetriedPerReceiver(t *testing.T) {
 	t.Parallel()
 	o := newNetwork().node("node1").open(t, t.TempDir(), Config{noSync: true})
 	var ids []ID

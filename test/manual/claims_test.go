@@ -99,7 +99,7 @@ var deliveryClaims = map[string][4]string{
 		"unicast.TestPushesToSlowNodeAreBoundedAndBlockNothingElse",
 		"unicast.TestCancelAfterWriteHasUnknownOutcome unicast.TestDeadlineReachesHandler unicast.TestCancelReachesTheHandler unicast.TestTTL",
 		"unicast.TestStreamBackPressure",
-		"outbox.TestExpiry outbox.TestClock outbox.TestExpiredUnknown",
+		"outbox.TestExpiry outbox.TestClockIgnoresSystemClockChanges outbox.TestExpiredUnknown",
 	},
 	"the caller sends twice": {
 		noPromise,
