@@ -27,7 +27,7 @@ func TestOptionsOfAJobAreChecked(t *testing.T) {
 		"used for node2/1,":      {Key: "k", Result: true},
 	} {
 		if _, err := o.Put(t.Context(), "node2", "topic", []byte("a"), opts); err == nil || !strings.Contains(err.Error(), want) {
-			t.Errorf("%+v: %v", opts, err)
+			t.Errorf("%+v: got %v, want an error with %q", opts, err, want)
 		}
 	}
 }
@@ -44,14 +44,14 @@ func TestDelayedJobsCostNoCommitWhileTheyWait(t *testing.T) {
 		before := o.Stats()
 		time.Sleep(time.Hour - time.Second)
 		if oldest, _ := o.Oldest(); o.Stats() != before || before.Delayed != 4 || before.Pending != 0 || !oldest.IsZero() {
-			t.Errorf("%+v became %+v", before, o.Stats())
+			t.Errorf("stats went from %+v to %+v, want Delayed 4, Pending 0 and no change", before, o.Stats())
 		}
 		remove(t, o, ids[2])
 		skipBackoff(t, o, ids[3])
 		time.Sleep(2 * time.Second)
 		wantEffects(t, b, "hurried", "a", "b")
 		if s := o.Stats(); s.Delayed+s.PendingBytes != 0 {
-			t.Errorf("%+v", s)
+			t.Errorf("stats = %+v, want Delayed 0 and PendingBytes 0", s)
 		}
 	})
 }
@@ -68,7 +68,7 @@ func TestJobsThatCameDueWhileTheNodeWasDown(t *testing.T) {
 		synctest.Wait()
 		wantStates(t, o, stale.String()+" expired", patient.String())
 		if since := o.Receivers()[0].Oldest; !since.Equal(at) {
-			t.Errorf("the queue waits since %v, want %v", since, at)
+			t.Errorf("Oldest = %v, want %v", since, at)
 		}
 	})
 }
@@ -90,7 +90,7 @@ func TestEachJobIsListedAndCountedOnce(t *testing.T) {
 		for after := (ID{}); len(want) > 0; {
 			page, err := o.List("", after, 100)
 			if err != nil || !slices.EqualFunc(page, want[:min(100, len(want))], func(e Entry, id ID) bool { return e.ID == id }) {
-				t.Fatalf("the page after %v has %d entries: %v", after, len(page), err)
+				t.Fatalf("the page after %v has %d entries and differs from the expected IDs; error %v", after, len(page), err)
 			}
 			after, want = want[len(page)-1], want[len(page):]
 		}
@@ -100,7 +100,7 @@ func TestEachJobIsListedAndCountedOnce(t *testing.T) {
 		}
 		counts, err := o.Counts()
 		if len(dead) != 2*each || len(counts) != 2 || counts[1] != (Count{Node: "a-b", Waiting: 3 * each, Delayed: each, Dead: 2 * each}) {
-			t.Errorf("%d dead letters; %+v, %v", len(dead), counts, err)
+			t.Errorf("got %d dead letters and the counts %+v, %v, want %d dead letters per receiver", len(dead), counts, err, 2*each)
 		}
 	})
 }
@@ -126,7 +126,7 @@ func TestDamageAmongJobs(t *testing.T) {
 		wantJob(t, o, sound, JobDone)
 		wantStates(t, o, waiting.String(), spoilt.String()+" damaged", delayed.String()+" damaged")
 		if s := o.Stats(); s.Damaged != 3 || s.Delayed != 0 {
-			t.Errorf("%+v", s)
+			t.Errorf("stats = %+v, want Damaged 3 and Delayed 0", s)
 		}
 	})
 }

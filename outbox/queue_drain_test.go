@@ -28,7 +28,7 @@ func TestDrainRefusesOnlyNewMessages(t *testing.T) {
 	first()
 	for _, opts := range []Options{{}, {Key: "new"}, {At: time.Now().Add(time.Hour)}} {
 		if _, err := o.Put(t.Context(), "away", "t", nil, opts); !errors.As(err, new(*wiring.DrainingError)) {
-			t.Errorf("%+v: %v", opts, err)
+			t.Errorf("Put(%+v) = %v, want a DrainingError", opts, err)
 		}
 	}
 	if again := put(t, o, "away", "x", Options{Key: "k"}); again != stored {
@@ -37,7 +37,7 @@ func TestDrainRefusesOnlyNewMessages(t *testing.T) {
 	second()
 	put(t, o, "away", "y", Options{Key: "new"})
 	if b := o.contents(); b != (wiring.OutboxContents{Waiting: 2}) {
-		t.Errorf("%+v", b)
+		t.Errorf("contents = %+v, want only Waiting 2", b)
 	}
 }
 
@@ -67,7 +67,7 @@ func TestDrainCountsTheCommitInProgress(t *testing.T) {
 		synctest.Wait()
 		close(proceed)
 		if b := <-counted; b.Waiting != 1 {
-			t.Errorf("%+v", b)
+			t.Errorf("contents = %+v, want Waiting 1", b)
 		}
 	})
 }

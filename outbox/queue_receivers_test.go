@@ -15,11 +15,11 @@ func TestDeferredJobCountsAsRunningOnlyAfterDeferTime(t *testing.T) {
 		}
 		q := &queue{pool: p}
 		if got := q.countRunningLocked(); got != 2 {
-			t.Errorf("%d run at first; want the new job and the one that had failed", got)
+			t.Errorf("%d jobs count as running, want 2: the new one and the one that had failed", got)
 		}
 		time.Sleep(deferTime)
 		if got := q.countRunningLocked(); got != 3 {
-			t.Errorf("%d run later; want all", got)
+			t.Errorf("%d jobs count as running after deferTime, want 3", got)
 		}
 	})
 }

@@ -65,17 +65,17 @@ func TestDamagedRecord(t *testing.T) {
 	corrupt(t, filepath.Join(dir, fileName), "message-2", true)
 	o = w.node("node1").open(t, dir, Config{})
 	if s := o.Stats(); s.Damaged != 1 || s.Dead != 1 || s.Pending != 4 || s.Vanished != 0 {
-		t.Errorf("%+v", s)
+		t.Errorf("stats = %+v, want Damaged 1, Dead 1, Pending 4 and Vanished 0", s)
 	}
 	wantDamaged(t, o, ID{"node2", 3})
 	b := w.node("node2").inbox(t, t.TempDir(), journal)
 	flush(t, o)
 	wantEffects(t, b, "message-0", "message-1", "message-3", "message-4")
 	if _, err := o.Retry(t.Context(), ID{"node2", 3}); !errors.As(err, new(*DamagedError)) {
-		t.Errorf("a damaged record is tried again: %v", err)
+		t.Errorf("Retry of a damaged record = %v, want a DamagedError", err)
 	}
 	if e, err := o.Remove(t.Context(), ID{"node2", 3}); err != nil || e.Reason != Damaged {
-		t.Error(e, err)
+		t.Errorf("Remove = %+v, %v, want the reason Damaged", e, err)
 	}
 }
 
@@ -83,10 +83,10 @@ func wantDamaged(t *testing.T, o *Outbox, id ID) {
 	t.Helper()
 	e, err := o.Show(id)
 	if !errors.As(err, new(*DamagedError)) || e.Reason != Damaged || !e.MaybeHandled || !strings.Contains(e.Text, "checksum") {
-		t.Errorf("%v is shown as %+v, %v", id, e, err)
+		t.Errorf("Show(%v) = %+v, %v, want Damaged with MaybeHandled and a checksum error", id, e, err)
 	}
 	if all, err := o.List("", ID{}, 100); err != nil || !slices.ContainsFunc(all, func(e Entry) bool { return e.ID == id && e.Reason == Damaged }) {
-		t.Errorf("%+v, %v", all, err)
+		t.Errorf("List = %+v, %v, want %v as Damaged", all, err, id)
 	}
 }
 
@@ -126,7 +126,7 @@ func TestDamagedReceiverStateIsRebuilt(t *testing.T) {
 	})
 	o = w.node("node1").open(t, dir, Config{})
 	if s := o.Stats(); s.Damaged == 0 || s.Pending != 3 {
-		t.Errorf("%+v", s)
+		t.Errorf("stats = %+v, want nonzero Damaged and Pending 3", s)
 	}
 	node2.appear()
 	flush(t, o)
@@ -162,7 +162,7 @@ func TestVanishedRecordsAreCounted(t *testing.T) {
 	})
 	o = w.node("node1").open(t, dir, Config{})
 	if s := o.Stats(); s.Vanished != 1 || s.Damaged != 1 || s.Pending != 2 {
-		t.Errorf("%+v", s)
+		t.Errorf("stats = %+v, want Vanished 1, Damaged 1 and Pending 2", s)
 	}
 	b := w.node("node2").inbox(t, "", journal)
 	flush(t, o)
@@ -199,16 +199,16 @@ func TestSalvage(t *testing.T) {
 	o = w.node("node1").open(t, dir, Config{})
 	s := o.Stats()
 	if s.Salvaged != 1 || s.Vanished != 0 || s.Dead == 0 || s.Dead > 8 || s.Pending+s.Dead != 41 {
-		t.Errorf("%+v", s)
+		t.Errorf("stats = %+v, want Salvaged 1, Vanished 0, 1 to 8 Dead and 41 messages in total", s)
 	}
 	if kept, _ := filepath.Glob(path + ".damaged-*"); len(kept) != 1 {
-		t.Errorf("kept are %v", kept)
+		t.Errorf("kept files = %v, want one", kept)
 	}
 	in2, in3 := w.node("node2").inbox(t, "", journal), w.node("node3").inbox(t, "", journal)
 	flush(t, o)
 	got := effects(t, in2)
 	if !slices.IsSorted(got) || uint64(len(got))+s.Dead != 40 || slices.ContainsFunc(got, func(e string) bool { return strings.HasPrefix(e, "message-20") }) {
-		t.Errorf("%d effects, %d dead letters", len(got), s.Dead)
+		t.Errorf("%d effects and %d dead letters, want 40 in total, in order and without message 20", len(got), s.Dead)
 	}
 	wantEffects(t, in3, "sound")
 }
@@ -226,15 +226,15 @@ func TestFileWithoutPages(t *testing.T) {
 		}
 		_, err := Open(dir, r, r, Config{})
 		if !errors.As(err, new(*StoreError)) || !errors.As(err, new(*DamagedError)) {
-			t.Errorf("an outbox of %d bytes: %v", size, err)
+			t.Errorf("outbox of %d bytes: got %v, want a StoreError and a DamagedError", size, err)
 		}
 		_, err = OpenInbox(dir, r, r, HandlerFunc(journal), InboxConfig{})
 		if !errors.As(err, new(*StoreError)) || !errors.As(err, new(*DamagedError)) {
-			t.Errorf("an inbox of %d bytes: %v", size, err)
+			t.Errorf("inbox of %d bytes: got %v, want a StoreError and a DamagedError", size, err)
 		}
 		for _, name := range []string{fileName, inbox.FileName} {
 			if info, err := os.Stat(filepath.Join(dir, name)); err != nil || info.Size() != size {
-				t.Errorf("%s had %d bytes, and now: %v %v", name, size, info, err)
+				t.Errorf("%s had %d bytes and has changed: %v, %v", name, size, info, err)
 			}
 		}
 	}
@@ -283,7 +283,7 @@ func TestAnyByteDamaged(t *testing.T) {
 		o, err := Open(dir, w.node("node1"), w.node("node1"), Config{Logger: silent, noSync: true})
 		if err != nil {
 			if !errors.As(err, new(*DamagedError)) && !errors.Is(err, ErrOtherNode) {
-				t.Errorf("%s: %v", where, err)
+				t.Errorf("%s: Open = %v, want a DamagedError or ErrOtherNode", where, err)
 			}
 			refused++
 			continue
@@ -293,18 +293,18 @@ func TestAnyByteDamaged(t *testing.T) {
 		err = o.Flush(ctx)
 		cancel()
 		if err != nil {
-			t.Fatalf("%s: %v: %+v %+v %+v", where, err, o.Receivers(), o.Stats(), in.Stats())
+			t.Fatalf("%s: Flush: %v; receivers = %+v; outbox = %+v; inbox = %+v", where, err, o.Receivers(), o.Stats(), in.Stats())
 		}
 		s := o.Stats()
 		seen := make(map[string]bool)
 		for _, e := range effects(t, in) {
 			if !want[e] || seen[e] {
-				t.Errorf("%s: delivered %.20q", where, e)
+				t.Errorf("%s: delivered the corrupt or duplicate message %.20q", where, e)
 			}
 			seen[e] = true
 		}
 		if uint64(len(seen))+s.Delayed+s.Dead+s.Vanished < 30 {
-			t.Errorf("%s: %d delivered: %+v", where, len(seen), s)
+			t.Errorf("%s: %d delivered, stats = %+v, want all 30 accounted for", where, len(seen), s)
 		}
 		if s.Salvaged > 0 {
 			salvaged++
@@ -344,7 +344,7 @@ func TestCommitFails(t *testing.T) {
 	flush(t, o)
 	wantEffects(t, b, "1", "3", "4")
 	if s := o.Stats(); s.CommitsFailed == 0 || s.PendingBytes != 0 {
-		t.Errorf("%+v", s)
+		t.Errorf("stats = %+v, want nonzero CommitsFailed and PendingBytes 0", s)
 	}
 
 	// The inbox has no room: the handler's effect is not there, and then once.
@@ -394,14 +394,14 @@ func TestPutWhileDiskIsBusy(t *testing.T) {
 		}
 	}
 	if uncertain != 1 {
-		t.Errorf("%d are uncertain", uncertain)
+		t.Errorf("%d Puts returned ErrUncertain, want 1", uncertain)
 	}
 	close(free)
 	b := w.node("node2").inbox(t, "", journal)
 	testwait.For(t, "what was being written is delivered", func() bool { return o.Stats().Delivered == 1 })
 	wantEffects(t, b, "being written")
 	if s := o.Stats(); s.PendingBytes != 0 {
-		t.Errorf("%+v", s)
+		t.Errorf("stats = %+v, want PendingBytes 0", s)
 	}
 	o.mu.Lock()
 	defer o.mu.Unlock()
@@ -425,7 +425,7 @@ func TestDiskFull(t *testing.T) {
 		}
 	}
 	if !errors.Is(err, ErrDiskFull) || errors.Is(err, ErrUncertain) {
-		t.Fatalf("after %d messages: %v", len(want), err)
+		t.Fatalf("after %d messages: got %v, want ErrDiskFull without ErrUncertain", len(want), err)
 	}
 	if len(want) < 20 {
 		t.Fatalf("only %d messages before the disk was full", len(want))
@@ -445,7 +445,7 @@ func TestClockIgnoresSystemClockChanges(t *testing.T) {
 	began := time.Now()
 	c, err := startClock(nil, began.Sub)
 	if err != nil || c.now() == 0 {
-		t.Fatal(c, err)
+		t.Fatalf("startClock = %v, %v, want a running clock", c, err)
 	}
 	at := c.now()
 	const day = 24 * time.Hour
@@ -461,7 +461,7 @@ func TestClockIgnoresSystemClockChanges(t *testing.T) {
 			t.Fatal(err)
 		}
 		if off := again.base.sub(at) - tt.want; off < 0 || off > testwait.Limit {
-			t.Errorf("%s: it has gone on by %v, want %v", name, again.base.sub(at), tt.want)
+			t.Errorf("%s: the clock advanced by %v, want %v", name, again.base.sub(at), tt.want)
 		}
 	}
 	saved := c.save(began)
@@ -482,7 +482,7 @@ func TestDamagedClock(t *testing.T) {
 	edit(t, dir, func(tx *bbolt.Tx) error { return tx.Bucket(store.MetaBucket).Put(keyClock, []byte("not a clock")) })
 	o = w.node("node1").open(t, dir, Config{})
 	if e, err := o.Show(ID{"node2", 1}); err != nil || e.Left < 59*time.Minute || e.Left > time.Hour {
-		t.Errorf("%+v, %v", e, err)
+		t.Errorf("Show = %+v, %v, want about an hour left", e, err)
 	}
 	b := w.node("node2").inbox(t, "", journal)
 	flush(t, o)

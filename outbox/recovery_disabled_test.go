@@ -67,18 +67,18 @@ func TestOutboxNoticesChangedFile(t *testing.T) {
 			}
 			changed := contentOf(t, path)
 			if s := o.Stats(); s.Disabled == "" && !strings.HasPrefix(how, "overwritten") {
-				t.Error("an idle outbox does not notice it")
+				t.Error("the idle outbox is not disabled")
 			}
 			for range 2 {
 				if _, err := o.Put(t.Context(), "node2", "topic", nil, Options{}); !isDisabled(err) || errors.Is(err, ErrUncertain) {
-					t.Fatalf("put: %v", err)
+					t.Fatalf("Put = %v, want a disabled-store error without ErrUncertain", err)
 				}
 			}
 			if _, err := o.Job(ID{"node2", 1}); !isDisabled(err) {
-				t.Errorf("job: %v", err)
+				t.Errorf("Job = %v, want a disabled-store error", err)
 			}
 			if s := o.Stats(); !strings.Contains(s.Disabled, path+": it was "+how) || s.Remedy == "" || s.WriteError != "" {
-				t.Errorf("%+v", s)
+				t.Errorf("stats = %+v, want Disabled with the path and cause, a Remedy and no WriteError", s)
 			}
 			if err := o.Close(); err != nil || string(contentOf(t, path)) != string(changed) {
 				t.Errorf("Close has failed or written to the file: %v", err)
@@ -127,7 +127,7 @@ func TestSendersWaitForDisabledInbox(t *testing.T) {
 			put(t, o, "node2", "1")
 			testwait.For(t, "the sender knows the cause", func() bool { return strings.Contains(o.Receivers()[0].Problem, inbox.FileName) })
 			if s := b.Stats(); s.Disabled == "" || s.Remedy == "" || s.Handled > 0 {
-				t.Errorf("%+v", s)
+				t.Errorf("stats = %+v, want Disabled, a Remedy and Handled 0", s)
 			}
 			if err := errors.Join(b.Close(), os.Remove(path)); err != nil {
 				t.Fatal(err)
@@ -144,12 +144,12 @@ func TestWriteErrorLastsUntilAWriteSucceeds(t *testing.T) {
 	o := newNetwork().node("node1").open(t, t.TempDir(), Config{noSync: true})
 	BeforeCommit(o, func() error { return syscall.EIO })
 	if _, err := o.Put(t.Context(), "node2", "topic", nil, Options{}); err == nil || !strings.Contains(o.Stats().WriteError, syscall.EIO.Error()) {
-		t.Errorf("%v; %+v", err, o.Stats())
+		t.Errorf("Put = %v, stats = %+v, want an error and EIO in WriteError", err, o.Stats())
 	}
 	BeforeCommit(o, func() error { return nil })
 	put(t, o, "node2", "1")
 	if s := o.Stats(); s.WriteError != "" || s.Disabled != "" {
-		t.Errorf("%+v", s)
+		t.Errorf("stats = %+v, want no WriteError and not Disabled", s)
 	}
 }
 
@@ -175,7 +175,7 @@ func TestIdleStoreClearsWriteErrorOnRecovery(t *testing.T) {
 				failing.Store(fails)
 				time.Sleep(31 * time.Second)
 				if out, in := o.Stats().WriteError, b.Stats().WriteError; (out != "") != fails || (in != "") != fails {
-					t.Fatalf("%v, failing: %v; the outbox reports %q, the inbox %q", cause, fails, out, in)
+					t.Fatalf("%v, failing = %v: WriteError is %q in the outbox and %q in the inbox, want it set only while failing", cause, fails, out, in)
 				}
 			}
 			before := commits.Load()
@@ -213,20 +213,20 @@ func TestDamageToAnOpenOutboxIsReportedUntilItIsReopened(t *testing.T) {
 				zeroPagesWith(t, o.store.Path(), "marker")
 				failure, ok := errors.AsType[*StoreError](findDamage(o, id))
 				if !ok {
-					t.Fatal("the call has not failed with a *StoreError")
+					t.Fatal("the call did not fail with a *StoreError")
 				}
 				if _, ok := failure.Err.(*DamagedError); !ok {
-					t.Errorf("the cause is a %T", failure.Err)
+					t.Errorf("the cause is a %T, want *DamagedError", failure.Err)
 				}
 
 				put(t, o, "node3", "this message uses other pages")
 				time.Sleep(time.Minute)
 				if s := o.Stats(); !strings.Contains(s.WriteError, "is damaged") || !strings.Contains(s.Remedy, "restart") || s.Disabled != "" {
-					t.Errorf("while the file is open: %+v", s)
+					t.Errorf("stats while open = %+v, want the damage in WriteError, a restart as Remedy and not Disabled", s)
 				}
 				o.Close()
 				if s := node.open(t, dir, Config{noSync: true}).Stats(); s.WriteError != "" || s.Remedy != "" || s.Salvaged != 1 || s.Pending != 1 {
-					t.Errorf("after reopening: %+v", s)
+					t.Errorf("stats after reopening = %+v, want no WriteError or Remedy, Salvaged 1 and Pending 1", s)
 				}
 			})
 		})
@@ -245,7 +245,7 @@ func TestDamageToAnOpenInboxIsReported(t *testing.T) {
 	zeroPagesWith(t, filepath.Join(dir, inbox.FileName), "marker")
 	err := b.Update(t.Context(), write)
 	if s := b.Stats(); !isDamage(err) || !strings.Contains(s.WriteError, "is damaged") || s.Remedy == "" {
-		t.Errorf("%v; %+v", err, s)
+		t.Errorf("Update = %v, stats = %+v, want a damage error, also in WriteError, and a Remedy", err, s)
 	}
 }
 
@@ -254,7 +254,7 @@ func TestRemedyFitsTheCause(t *testing.T) {
 		syscall.EIO: "ddrescue", ErrDiskFull: "free some disk space", fs.ErrPermission: "writable", brokenStructure("x"): "from a backup",
 	} {
 		if got := remedyFor("/data/outbox.db", &StoreError{Err: cause}, withoutOutbox); !strings.Contains(got, want) {
-			t.Errorf("%v: %s", cause, got)
+			t.Errorf("remedy for %v = %q, want it to contain %q", cause, got, want)
 		}
 	}
 }

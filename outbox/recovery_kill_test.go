@@ -164,13 +164,13 @@ func (h *killHarness) verify(killed map[string]int) {
 				return err
 			}
 			if seen[body] {
-				h.t.Errorf("the effect of %q is there twice", body)
+				h.t.Errorf("%q took effect twice", body)
 			}
 			if !tried[body] {
-				h.t.Errorf("the effect of %q, which was never put", body)
+				h.t.Errorf("%q took effect but was never put", body)
 			}
 			if n <= last[writer] {
-				h.t.Errorf("the effect of %q came after that of %d", body, last[writer])
+				h.t.Errorf("%q took effect after number %d", body, last[writer])
 			}
 			seen[body], last[writer] = true, n
 			total++

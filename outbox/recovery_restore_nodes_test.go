@@ -62,7 +62,7 @@ func testRestore(t *testing.T, f *farm, to string, restored []string) {
 			}
 			j := f.wait(ids[i])
 			if j.State != outbox.JobDone || len(f.ran(body)) != runs || options[i].Result && string(j.Result) != "w1: "+body {
-				t.Errorf("%q is %s with the result %q after %d runs: %s", body, j.State, j.Result, len(f.ran(body)), j.Text)
+				t.Errorf("%q is %s with the result %q after %d runs, want done after %d: %s", body, j.State, j.Result, len(f.ran(body)), runs, j.Text)
 			}
 		}
 		return ids
@@ -93,7 +93,7 @@ func testRestore(t *testing.T, f *farm, to string, restored []string) {
 		f.startFront()
 		ids := runJobs(round)
 		if j := f.wait(old); j.State != outbox.JobDone {
-			t.Errorf("the job in the backup is %s: %s", j.State, j.Text)
+			t.Errorf("the job in the backup is %s, want done: %s", j.State, j.Text)
 		}
 		for _, id := range later {
 			if j, err := f.front.Job(id); slices.Contains(restored, "front") && !errors.Is(err, outbox.ErrNotFound) {

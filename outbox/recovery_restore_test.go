@@ -185,10 +185,10 @@ func TestRestoredMessageThatWasSkippedIsNotDone(t *testing.T) {
 	o = w.node("node1").open(t, dir, Config{noSync: true})
 	flush(t, o)
 	if j, err := o.Job(skipped); j.State != JobFailed || j.Reason != Failed || !strings.Contains(j.Text, "backup") {
-		t.Errorf("%+v, %v", j, err)
+		t.Errorf("Job = %+v, %v, want JobFailed with a Text that mentions the backup", j, err)
 	}
 	if s := b.Stats(); s.Handled != 2 {
-		t.Errorf("%+v", s)
+		t.Errorf("stats = %+v, want Handled 2", s)
 	}
 }
 
@@ -262,7 +262,7 @@ func TestJumpIsNotCounted(t *testing.T) {
 		}
 	}
 	if s := b.Stats(); s.Skipped != 0 || o.Stats().Diverged != 0 {
-		t.Errorf("%+v; %+v", s, o.Stats())
+		t.Errorf("inbox stats = %+v, outbox stats = %+v, want Skipped 0 and Diverged 0", s, o.Stats())
 	}
 	b.Close()
 	restoreFile(t, filepath.Join(inDir, inbox.FileName), backup)
@@ -270,7 +270,7 @@ func TestJumpIsNotCounted(t *testing.T) {
 	put(t, o, "node2", "3")
 	flush(t, o)
 	if o.Stats().Missed != 1 || b.Stats().Missed != 1 {
-		t.Errorf("%+v; %+v", o.Stats(), b.Stats())
+		t.Errorf("outbox stats = %+v, inbox stats = %+v, want Missed 1 in both", o.Stats(), b.Stats())
 	}
 }
 
@@ -285,6 +285,6 @@ func TestReplacementOfADamagedOutboxHasNewIDs(t *testing.T) {
 	o := newNetwork().node("node1").open(t, dir, Config{noSync: true})
 	put(t, o, "node2", "new")
 	if j, err := o.Job(ID{"node2", 1}); !errors.Is(err, ErrNotFound) {
-		t.Errorf("%+v, %v", j, err)
+		t.Errorf("Job = %+v, %v, want ErrNotFound", j, err)
 	}
 }

@@ -44,7 +44,7 @@ func TestSalvageTruncatedFile(t *testing.T) {
 	}
 	o := newNetwork().node("node1").open(t, dir, Config{noSync: true})
 	if s := o.Stats(); s.Salvaged != 1 || s.Pending != 10 {
-		t.Errorf("%+v", s)
+		t.Errorf("stats = %+v, want Salvaged 1 and Pending 10", s)
 	}
 }
 
@@ -57,7 +57,7 @@ func TestSalvageMisplacedBucket(t *testing.T) {
 	})
 	o := newNetwork().node("node1").open(t, dir, Config{noSync: true})
 	if s := o.Stats(); s.Salvaged != 1 || s.Pending != 3 {
-		t.Errorf("%+v", s)
+		t.Errorf("stats = %+v, want Salvaged 1 and Pending 3", s)
 	}
 }
 
@@ -68,7 +68,7 @@ func TestSalvageDamagedBucketName(t *testing.T) {
 	corrupt(t, filepath.Join(dir, fileName), string(bucketQueues), true)
 	o := newNetwork().node("node1").open(t, dir, Config{noSync: true})
 	if s := o.Stats(); s.Salvaged != 1 || s.Pending+s.Dead+s.Vanished != 3 {
-		t.Errorf("%+v", s)
+		t.Errorf("stats = %+v, want Salvaged 1 and 3 messages accounted for", s)
 	}
 	flush(t, o)
 }
@@ -143,13 +143,13 @@ func TestSalvageKeepsUnreachableRecords(t *testing.T) {
 	for _, bucket := range []string{"queue", "delayed", "aside", "endings"} {
 		o := m.open(t, func(content []byte) { clear(content[m.tops[bucket]:][:os.Getpagesize()]) })
 		if s := o.Stats(); s.Salvaged != 1 || s.Vanished != 0 {
-			t.Errorf("%s: %+v", bucket, s)
+			t.Errorf("%s: stats = %+v, want Salvaged 1 and Vanished 0", bucket, s)
 		}
 		for id, want := range m.states {
 			j, err := o.Job(id)
 			if bucket == "queue" && want == JobWaiting {
 				if _, err := o.Retry(t.Context(), id); j.Reason != Unknown || err != nil {
-					t.Fatalf("%v is %s (%v), and its retry: %v", id, j.State, j.Reason, err)
+					t.Fatalf("%v is %s (%v) and Retry = %v, want Unknown and nil", id, j.State, j.Reason, err)
 				}
 			} else if j.State != want {
 				t.Fatalf("%s: %v is %q, want %q: %v", bucket, id, j.State, want, err)
@@ -168,7 +168,7 @@ func TestWrongElementCountIsRepaired(t *testing.T) {
 			binary.NativeEndian.PutUint16(count, binary.NativeEndian.Uint16(count)/2)
 		})
 		if s := o.Stats(); s.Salvaged != 1 || s.Vanished != 0 {
-			t.Errorf("%s: %+v", bucket, s)
+			t.Errorf("%s: stats = %+v, want Salvaged 1 and Vanished 0", bucket, s)
 		}
 		for id, want := range m.states {
 			if j, err := o.Job(id); j.State != want {
@@ -206,7 +206,7 @@ func TestVanishedDeadLetterIsNotDone(t *testing.T) {
 	for _, want := range []uint64{1, 0} { // it is reported once
 		o := newNetwork().node("node1").open(t, dir, Config{noSync: true})
 		if j, err := o.Job(lost); !errors.Is(err, ErrNotFound) || o.Stats().Vanished != want {
-			t.Errorf("it is %q, %v; %+v", j.State, err, o.Stats())
+			t.Errorf("Job = %q, %v, stats = %+v, want ErrNotFound and Vanished %d", j.State, err, o.Stats(), want)
 		}
 		o.Close()
 	}

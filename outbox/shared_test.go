@@ -49,7 +49,7 @@ func TestAnotherHostContinuesSharedJobs(t *testing.T) {
 		f.hostShared(f.Node("front"))
 		f.worker("w1", 3, func(ctx context.Context, m unicast.Message) error {
 			if m.From != "web1" {
-				t.Errorf("the handler sees %s as the sender", m.From)
+				t.Errorf("the handler sees %s as the sender, want web1", m.From)
 			}
 			d, _ := time.ParseDuration(string(m.Body))
 			return takes(d)(ctx, m)
@@ -67,15 +67,15 @@ func TestAnotherHostContinuesSharedJobs(t *testing.T) {
 		f.hostShared(f.Start(f.config("successor")))
 		for _, body := range []string{"2s", "50s"} {
 			if job, err := f.front.Wait(t.Context(), ids[body]); err != nil || string(job.Result) != "w1: "+body {
-				t.Errorf("job %s: %+v, %v", body, job, err)
+				t.Errorf("job %s = %+v, %v, want the result from w1", body, job, err)
 			}
 		}
 		e, err := f.front.Remove(t.Context(), ids["50m"])
 		if err != nil || !e.Cancelled || friend.Of(f.front).Origin(&e) != "web1" {
-			t.Errorf("removing the running job: %+v, %v", e, err)
+			t.Errorf("Remove = %+v, %v, want Cancelled with the origin web1", e, err)
 		}
 		if runs := f.ran(""); len(runs) != 3 {
-			t.Errorf("three jobs had these runs: %v", runs)
+			t.Errorf("runs = %v, want 3", runs)
 		}
 	})
 }
@@ -164,11 +164,11 @@ func TestLargestSharedJobIsDelivered(t *testing.T) {
 		_, err = put(1 << 20)
 		limit, ok := errors.AsType[*codec.LimitError](err)
 		if !ok {
-			t.Fatalf("a job that cannot be sent: %v", err)
+			t.Fatalf("oversized job: got %v, want a LimitError", err)
 		}
 		id, err := put(limit.Limit)
 		if job, _ := f.front.Wait(t.Context(), id); job.State != outbox.JobDone {
-			t.Errorf("a job at the limit: %+v, %v", job, err)
+			t.Errorf("job at the limit = %+v, %v, want JobDone", job, err)
 		}
 	})
 }

@@ -23,16 +23,16 @@ func TestTruncatedOpenFileReturnsErrors(t *testing.T) {
 		t.Fatal(err)
 	}
 	if _, err := o.List("", ID{}, 100); !errors.As(err, new(*StoreError)) {
-		t.Errorf("List says %v", err)
+		t.Errorf("List = %v, want a StoreError", err)
 	}
 	if _, err := o.Show(ID{"node2", 20}); !errors.As(err, new(*StoreError)) {
-		t.Errorf("Show says %v", err)
+		t.Errorf("Show = %v, want a StoreError", err)
 	}
 	if _, err := o.Put(t.Context(), "node2", "topic", nil, Options{}); !errors.As(err, new(*StoreError)) {
-		t.Errorf("Put says %v", err)
+		t.Errorf("Put = %v, want a StoreError", err)
 	}
 	if err := o.Close(); err != nil && !errors.As(err, new(*StoreError)) {
-		t.Errorf("Close says %v", err)
+		t.Errorf("Close = %v, want nil or a StoreError", err)
 	}
 }
 
@@ -40,11 +40,11 @@ func TestTruncatedOpenFileReturnsErrors(t *testing.T) {
 func smallDisk(t *testing.T, size string) string {
 	t.Helper()
 	if os.Getuid() != 0 {
-		t.Skip("not root: no file system can be mounted to be filled")
+		t.Skip("mounting a small file system requires root")
 	}
 	dir := t.TempDir()
 	if err := syscall.Mount("tmpfs", dir, "tmpfs", 0, "size="+size); err != nil {
-		t.Skipf("no file system can be mounted to be filled: %v", err)
+		t.Skipf("cannot mount a small file system: %v", err)
 	}
 	t.Cleanup(func() {
 		if err := syscall.Unmount(dir, 0); err != nil {

@@ -5,6 +5,6 @@ package outbox
 import "testing"
 
 func smallDisk(t *testing.T, _ string) string {
-	t.Skip("a file system is mounted to be filled on Linux only")
+	t.Skip("mounting a small file system requires Linux")
 	return ""
 }

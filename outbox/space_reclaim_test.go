@@ -53,7 +53,7 @@ func TestFailedCleanupIsNotRetriedPerReceiver(t *testing.T) {
 		t.Fatal(err)
 	}
 	if n := failedInClose.Load(); n > 2 { // Close's own, and one of a round that had begun
-		t.Errorf("%d commits failed during Close", n)
+		t.Errorf("%d commits failed during Close, want at most 2", n)
 	}
 }
 
@@ -81,7 +81,7 @@ func TestCloseLeavesManyLettersToTheNextOutbox(t *testing.T) {
 		t.Fatal(err)
 	}
 	if n := moves.Load(); n > movesInClose+2 { // and one of a round that had begun, and the clock
-		t.Errorf("Close took %d commits", n)
+		t.Errorf("Close took %d commits, want at most %d", n, movesInClose+2)
 	}
 
 	o = w.node("node1").open(t, dir, cfg)

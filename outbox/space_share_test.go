@@ -30,7 +30,7 @@ func TestLargeBacklogLeavesSpaceForSmallOnes(t *testing.T) {
 			o := node.open(t, dir, cfg)
 			err := putUntilFull(t, o, "images", opts)
 			if used := o.Stats().PendingBytes; used < 179_000 || used > 181_000 || !strings.Contains(err.Error(), "for this receiver") {
-				t.Fatalf("one receiver uses %d bytes: %v", used, err)
+				t.Fatalf("one receiver uses %d bytes and got %v, want about 180000 and a per-receiver limit", used, err)
 			}
 			o.Close()
 
@@ -82,7 +82,7 @@ func TestDeadLettersOfTheLargestReceiverAreEvicted(t *testing.T) {
 			t.Helper()
 			for i, id := range ids {
 				if _, err := o.Show(id); (err == nil) != (i >= len(ids)-last) {
-					t.Errorf("dead letter %d of %d for %s: %v", i+1, len(ids), id.Node, err)
+					t.Errorf("dead letter %d of %d for %s: Show = %v, want only the last %d kept", i+1, len(ids), id.Node, err, last)
 				}
 			}
 		}
@@ -112,7 +112,7 @@ func TestRetriedDeadLettersLeaveSpace(t *testing.T) {
 			_, err = o.Retry(t.Context(), id)
 		}
 		if !errors.As(err, new(*FullError)) {
-			t.Errorf("the last retry: %v", err)
+			t.Errorf("last Retry = %v, want a FullError", err)
 		}
 		put(t, o, "payments", strings.Repeat("x", 900))
 	})
@@ -138,7 +138,7 @@ func TestResultsOfTheLargestReceiverAreEvicted(t *testing.T) {
 	}
 	for id, isKept := range map[ID]bool{payment: true, images[20]: false, images[21]: true} {
 		if _, err := o.Job(id); (err == nil) != isKept {
-			t.Errorf("%v: %v", id, err)
+			t.Errorf("Job(%v) = %v, want kept = %v", id, err, isKept)
 		}
 	}
 }

@@ -89,7 +89,7 @@ func TestKillWhileShrinking(t *testing.T) {
 		time.Sleep(time.Duration(random.IntN(3000)) * time.Microsecond) // the instant, by chance
 		kill(child)
 		if !closing {
-			t.Fatal("the process ended by itself")
+			t.Fatal("the child exited before it was killed")
 		}
 		if _, err := os.Stat(filepath.Join(dir, "outbox.db.new")); err == nil {
 			duringCopy++
@@ -102,11 +102,11 @@ func TestKillWhileShrinking(t *testing.T) {
 		e, err := o.Show(letter)
 		again, putErr := o.Put(ctx, "node2", "t", []byte("dead"), opts)
 		if s := o.Stats(); err != nil || string(e.Body) != "dead" || again != letter || s.Damaged+s.Salvaged > 0 {
-			t.Errorf("the dead letter: %+v, %v; its key: %v, %v; %+v", e, err, again, putErr, s)
+			t.Errorf("Show = %+v, %v and keyed Put = %v, %v, want the intact dead letter and its ID; stats = %+v", e, err, again, putErr, s)
 		}
 		o.Close()
 		if files, _ := os.ReadDir(dir); len(files) != 1 {
-			t.Fatalf("the directory holds %v", files)
+			t.Fatalf("the directory holds %v, want one file", files)
 		}
 	}
 	t.Logf("%d kills came during the copy", duringCopy)
