@@ -6,7 +6,8 @@ import (
 	"time"
 )
 
-// The doctor takes a queue with a running message for one that works.
+// The doctor treats a queue with a running message as healthy, so a retry of a deferred job counts only after
+// deferTime.
 func TestDeferredJobCountsAsRunningOnlyAfterDeferTime(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p := &pool{bound: make(map[uint64]*task), retries: map[uint64]*retry{2: {deferred: true}, 3: {}}}

@@ -21,7 +21,8 @@ import (
 	"github.com/parley-mesh/parley/outbox/internal/store"
 )
 
-// corrupt changes a byte in a file at the end of the first, or last, occurrence of text.
+// corrupt flips a bit in the last byte of the first occurrence of text in a file, or of every occurrence if all is
+// set.
 func corrupt(t testing.TB, path, text string, all bool) {
 	t.Helper()
 	b, err := os.ReadFile(path)
@@ -52,8 +53,7 @@ func corrupt(t testing.TB, path, text string, all bool) {
 	}
 }
 
-// A record that is damaged while nobody looks is found at Open, dead-lettered, and shown. The
-// others are delivered, in order.
+// Open turns a damaged record into a dead letter. The other messages are delivered in order.
 func TestDamagedRecord(t *testing.T) {
 	t.Parallel()
 	w, dir := newNetwork(), t.TempDir()
@@ -90,7 +90,7 @@ func wantDamaged(t *testing.T, o *Outbox, id ID) {
 	}
 }
 
-// A record that is damaged while the outbox is open is found when it is to be sent.
+// A record that is damaged while the outbox is open is detected when it is sent.
 func TestDamagedWhileOpen(t *testing.T) {
 	t.Parallel()
 	w, dir := newNetwork(), t.TempDir()
@@ -105,7 +105,6 @@ func TestDamagedWhileOpen(t *testing.T) {
 	wantDamaged(t, o, ID{"node2", 3})
 }
 
-// The state of a receiver is damaged: it is made anew from the records.
 func TestDamagedReceiverStateIsRebuilt(t *testing.T) {
 	t.Parallel()
 	w, dir := newNetwork(), t.TempDir()
@@ -133,7 +132,7 @@ func TestDamagedReceiverStateIsRebuilt(t *testing.T) {
 	wantEffects(t, b, "0", "1", "2", "3")
 }
 
-// edit changes the file of an Outbox that is closed.
+// edit modifies the file of a closed Outbox.
 func edit(t *testing.T, dir string, fn func(*bbolt.Tx) error) {
 	t.Helper()
 	s, err := store.Open(dir, fileName, false, wrapStoreError)
@@ -148,7 +147,6 @@ func edit(t *testing.T, dir string, fn func(*bbolt.Tx) error) {
 	}
 }
 
-// Records that are not there any more are missed.
 func TestVanishedRecordsAreCounted(t *testing.T) {
 	t.Parallel()
 	w, dir := newNetwork(), t.TempDir()
@@ -169,8 +167,8 @@ func TestVanishedRecordsAreCounted(t *testing.T) {
 	wantEffects(t, b, "0", "2")
 }
 
-// The structure of the file is damaged: what is reachable is delivered, and the records of the damaged page
-// become dead letters. The old file is kept.
+// If the file's structure is damaged, reachable records are delivered and those of the damaged page become dead
+// letters. The old file is kept.
 func TestSalvage(t *testing.T) {
 	t.Parallel()
 	w, dir := newNetwork(), t.TempDir()
@@ -181,7 +179,7 @@ func TestSalvage(t *testing.T) {
 	}
 	put(t, o, "node3", "sound")
 	o.Close()
-	// The head of each page that has message 20: also of those that are free by now.
+	// Damage the header of every page that contains message 20, including free pages.
 	path := filepath.Join(dir, fileName)
 	b, err := os.ReadFile(path)
 	if err != nil {
@@ -213,7 +211,7 @@ func TestSalvage(t *testing.T) {
 	wantEffects(t, in3, "sound")
 }
 
-// What was cut off to less than a file begins with is damaged, and stays as it is.
+// A file that is shorter than bbolt's initial pages is reported as damaged and left unchanged.
 func TestFileWithoutPages(t *testing.T) {
 	t.Parallel()
 	r := newNetwork().node("node1")
@@ -240,9 +238,9 @@ func TestFileWithoutPages(t *testing.T) {
 	}
 }
 
-// Whatever byte of a file is changed: Open and deliveries end, each message is delivered,
-// dead-lettered or counted, none twice, and nothing that is delivered is not what was put.
-// PARLEY_TEST_DURATION=10m does it for about so long; PARLEY_TEST_SEED chooses other bytes.
+// After any single bit flip, Open and delivery terminate. Each message is delivered intact at most once, or else
+// dead-lettered or counted. PARLEY_TEST_DURATION=10m sets the approximate duration, and PARLEY_TEST_SEED selects
+// other bits.
 func TestAnyByteDamaged(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
@@ -265,7 +263,7 @@ func TestAnyByteDamaged(t *testing.T) {
 	}
 	rounds := 60
 	if long := testwait.Duration(0); long > 0 {
-		rounds = int(long / (10 * time.Millisecond)) // about
+		rounds = int(long / (10 * time.Millisecond)) // a round takes about 10 ms
 	}
 	seed := testwait.Seed()
 	random := rand.New(rand.NewPCG(seed, 0))
@@ -317,7 +315,7 @@ func TestAnyByteDamaged(t *testing.T) {
 	t.Logf("seed %d: of %d files %d were refused, %d salvaged, %d had damaged records", seed, rounds, refused, salvaged, damaged)
 }
 
-// The disk is full for a while: Puts fail, nothing else does, and it goes on by itself.
+// While the disk is full, only Puts fail, and the outbox recovers automatically.
 func TestCommitFails(t *testing.T) {
 	t.Parallel()
 	w := newNetwork()
@@ -334,7 +332,7 @@ func TestCommitFails(t *testing.T) {
 	flush(t, o)
 	wantEffects(t, b, "1", "3")
 
-	// The last sync fails: the message may be on disk or not, and Put says so.
+	// If the final sync fails, the message may be on disk, so Put returns ErrUncertain.
 	o.store.SetCommit(func(tx *bbolt.Tx) error { return errors.Join(tx.Commit(), syscall.EIO) })
 	_, err = o.Put(t.Context(), "node2", "topic", []byte("4"), Options{})
 	if !errors.Is(err, ErrUncertain) || !errors.Is(err, syscall.EIO) {
@@ -347,7 +345,7 @@ func TestCommitFails(t *testing.T) {
 		t.Errorf("stats = %+v, want nonzero CommitsFailed and PendingBytes 0", s)
 	}
 
-	// The inbox has no room: the handler's effect is not there, and then once.
+	// While the inbox's disk is full, the handler has no effect. Afterwards the message takes effect once.
 	b.impl.Store().SetCommit(func(*bbolt.Tx) error { return syscall.ENOSPC })
 	put(t, o, "node2", "5")
 	testwait.For(t, "commits fail", func() bool { return b.Stats().CommitsFailed > 1 })
@@ -357,7 +355,8 @@ func TestCommitFails(t *testing.T) {
 	wantEffects(t, b, "1", "3", "4", "5")
 }
 
-// A Put whose context ends while the disk is busy returns at once, and says what is known.
+// A Put that is cancelled while the disk is busy returns immediately, with ErrUncertain only if its commit has
+// started.
 func TestPutWhileDiskIsBusy(t *testing.T) {
 	t.Parallel()
 	w := newNetwork()
@@ -410,7 +409,7 @@ func TestPutWhileDiskIsBusy(t *testing.T) {
 	}
 }
 
-// The disk is really full: a file system of two megabytes.
+// This test fills a real 2 MB file system.
 func TestDiskFull(t *testing.T) {
 	dir := smallDisk(t, "2m")
 	w := newNetwork()
@@ -439,7 +438,6 @@ func TestDiskFull(t *testing.T) {
 	t.Logf("%d messages, and then %v", len(want), err)
 }
 
-// The clock of an Outbox does not follow the machine's.
 func TestClockIgnoresSystemClockChanges(t *testing.T) {
 	t.Parallel()
 	began := time.Now()
@@ -454,7 +452,7 @@ func TestClockIgnoresSystemClockChanges(t *testing.T) {
 		"a minute":                        {0, time.Minute, time.Minute},
 		"set forward by a day while open": {day, day + time.Minute, time.Minute},
 		"set back by a day while open":    {-day, -day + time.Minute, time.Minute},
-		"set back by a day while closed":  {0, -day, 0}, // how long that was is not known
+		"set back by a day while closed":  {0, -day, 0}, // the downtime is unknown
 	} {
 		again, err := startClock(c.save(began.Add(tt.saved)), began.Add(tt.opened).Sub)
 		if err != nil {
@@ -471,7 +469,7 @@ func TestClockIgnoresSystemClockChanges(t *testing.T) {
 	}
 }
 
-// The clock on disk is damaged: times to live begin anew, and nothing is lost.
+// If the stored clock is damaged, TTLs restart and no message is lost.
 func TestDamagedClock(t *testing.T) {
 	t.Parallel()
 	w, dir := newNetwork(), t.TempDir()

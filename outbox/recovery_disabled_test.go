@@ -20,7 +20,7 @@ import (
 	"github.com/parley-mesh/parley/outbox/internal/inbox"
 )
 
-// fileChanges are what another program may do to an open file. older is an earlier copy of that file.
+// fileChanges lists changes that another program may make to an open file. older is an earlier copy of that file.
 var fileChanges = map[string]func(path string, older []byte) error{
 	"removed":   func(path string, _ []byte) error { return os.Remove(path) },
 	"truncated": func(path string, _ []byte) error { return os.Truncate(path, 0) },

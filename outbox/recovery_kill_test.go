@@ -26,20 +26,19 @@ import (
 	"github.com/parley-mesh/parley/unicast"
 )
 
-// The test binary is also the sender and the receiver, each a process of its own.
+// These variables make the test binary run as a child sender or receiver.
 const (
-	envRole    = "PARLEY_CHILD_OUTBOX_ROLE" // sender, receiver, or drain: a sender that puts nothing
+	envRole    = "PARLEY_CHILD_OUTBOX_ROLE" // sender, receiver, or drain (a sender that puts nothing)
 	envDir     = "PARLEY_CHILD_OUTBOX_DIR"
-	envSeed    = "PARLEY_CHILD_OUTBOX_SEED" // gossip address of a node that stays
+	envSeed    = "PARLEY_CHILD_OUTBOX_SEED" // gossip address of the seed node
 	envCluster = "PARLEY_CHILD_OUTBOX_CLUSTER"
 
 	writers = 4
 )
 
-// TestKill kills sender and receiver, -9, at random instants: what was acknowledged has its
-// effect, once, in order; what was not has it once or not at all. Half of the writers want results, and lose none.
-// PARLEY_TEST_COUNT says how often;
-// without it that is a few times.
+// TestKill sends SIGKILL to the sender and the receiver at random times. Acknowledged messages must take effect
+// exactly once and in order, and others at most once. Half of the writers request results, and none may be lost.
+// PARLEY_TEST_COUNT sets the number of kills.
 func TestKill(t *testing.T) {
 	testwait.Heavy(t)
 	if testing.Short() {
@@ -71,12 +70,12 @@ func TestKill(t *testing.T) {
 			role = "receiver"
 		}
 		killed[role]++
-		// It counts only if there is something to kill: both have done something since.
+		// Wait until both processes have made progress, so that the kill interrupts real work.
 		puts, effects := h.lines("ok"), h.lines("handled")
 		testwait.For(t, fmt.Sprintf("puts and effects flow before kill %d", n+1), func() bool {
 			return h.lines("ok") > puts+2 && h.lines("handled") > effects+2
 		})
-		time.Sleep(time.Duration(random.IntN(30_000)) * time.Microsecond) // the instant, by chance
+		time.Sleep(time.Duration(random.IntN(30_000)) * time.Microsecond) // randomizes the moment of the kill
 		kill(procs[role])
 		procs[role] = h.start(role)
 	}
@@ -87,7 +86,7 @@ func TestKill(t *testing.T) {
 	h.verify(killed)
 }
 
-// killHarness is where the processes of one run live.
+// A killHarness holds the directory and cluster settings that the processes of one run share.
 type killHarness struct {
 	t                  *testing.T
 	dir, seed, cluster string
@@ -110,7 +109,7 @@ func (h *killHarness) start(role string) *exec.Cmd {
 	return cmd
 }
 
-// tail shows what a process says, which should be nothing.
+// A tail logs a child's standard error, which should stay empty.
 type tail struct {
 	t    *testing.T
 	role string
@@ -126,7 +125,7 @@ func kill(cmd *exec.Cmd) {
 	_ = cmd.Wait()
 }
 
-// lines is how many lines a log of the processes has.
+// lines returns the number of lines in a child's log file.
 func (h *killHarness) lines(log string) int {
 	b, _ := os.ReadFile(filepath.Join(h.dir, log))
 	return bytes.Count(b, []byte("\n"))
@@ -217,7 +216,7 @@ type named string
 
 func (n named) Name() string { return string(n) }
 
-// child is a process of the run. Only a kill ends it.
+// child runs a child process until it is killed.
 func child(role string) {
 	if err := runRole(role); err != nil {
 		fmt.Fprintln(os.Stderr, role+":", err)
@@ -242,7 +241,7 @@ func runRole(role string) error {
 		f, err := os.OpenFile(filepath.Join(h.dir, name), os.O_APPEND|os.O_CREATE|os.O_WRONLY, 0o600)
 		return func(line string) {
 			if err == nil {
-				_, err = f.WriteString(line + "\n") // one call: a kill does not leave half of it
+				_, err = f.WriteString(line + "\n") // a single write, so that a kill leaves no partial line
 			}
 			if err != nil {
 				fmt.Fprintln(os.Stderr, err)
@@ -291,7 +290,7 @@ func runRole(role string) error {
 	var lives sync.WaitGroup
 	for w := range writers {
 		lives.Go(func() {
-			for n := time.Now().UnixNano(); ; n++ { // each life goes on above the last one
+			for n := time.Now().UnixNano(); ; n++ { // each restart continues with higher numbers
 				body := fmt.Sprintf("w%d %d", w, n)
 				try(body)
 				opts := outbox.Options{Result: w%2 == 0}

@@ -161,14 +161,14 @@ func TestRestoredOutboxAsksForTheWatermarkFirst(t *testing.T) {
 	wantEffects(t, b, "1", "after the backup", "below the mark", "above the mark")
 }
 
-// A message in the backup that was given up afterwards has not been handled, so it is not done.
+// A message in the backup that was removed afterwards was never handled, so it must not be reported as done.
 func TestRestoredMessageThatWasSkippedIsNotDone(t *testing.T) {
 	t.Parallel()
 	w, dir := newNetwork(), t.TempDir()
 	o := w.node("node1").open(t, dir, Config{noSync: true})
 	skipped := put(t, o, "node2", "removed")
 	for range 2 {
-		put(t, o, "node2", strings.Repeat("x", 2*firstBytes)) // the probe has no room for it, so the skip is acknowledged first
+		put(t, o, "node2", strings.Repeat("x", 2*firstBytes)) // too large for the probe batch, so the skip is acknowledged first
 	}
 	w.node("node2").appear()
 	testwait.For(t, "the messages are offered", func() bool { return o.Stats().Unanswered > 0 })
@@ -192,7 +192,7 @@ func TestRestoredMessageThatWasSkippedIsNotDone(t *testing.T) {
 	}
 }
 
-// A receiver remembers only its latest skips. It must not let a restored sender take an earlier one for a delivery.
+// A receiver remembers only its latest skips. A restored sender must not mistake an older skip for a delivery.
 func TestRestoredMessageWhoseSkipIsForgottenRunsAgain(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w, dir := newNetwork(), t.TempDir()
@@ -244,7 +244,7 @@ func TestRestoredMessageWhoseSkipIsForgottenRunsAgain(t *testing.T) {
 	})
 }
 
-// The numbers that a restart skips are neither jobs nor withdrawn or missed messages.
+// The sequence numbers that a restart skips do not count as jobs, or as skipped or missed messages.
 func TestJumpIsNotCounted(t *testing.T) {
 	t.Parallel()
 	w, dir, inDir := newNetwork(), t.TempDir(), t.TempDir()
@@ -274,7 +274,6 @@ func TestJumpIsNotCounted(t *testing.T) {
 	}
 }
 
-// An outbox that replaces a damaged one does not issue that one's IDs again.
 func TestReplacementOfADamagedOutboxHasNewIDs(t *testing.T) {
 	t.Parallel()
 	dir := closedOutbox(t, 1)

@@ -29,7 +29,6 @@ func closedOutbox(t *testing.T, n int) string {
 	return dir
 }
 
-// A file that has lost its end is salvaged like one with a damaged page.
 func TestSalvageTruncatedFile(t *testing.T) {
 	t.Parallel()
 	dir := closedOutbox(t, 10)
@@ -48,7 +47,7 @@ func TestSalvageTruncatedFile(t *testing.T) {
 	}
 }
 
-// Salvage skips the contents of a bucket that it has skipped.
+// Salvage skips a misplaced bucket together with its contents.
 func TestSalvageMisplacedBucket(t *testing.T) {
 	t.Parallel()
 	dir := closedOutbox(t, 3)
@@ -61,7 +60,7 @@ func TestSalvageMisplacedBucket(t *testing.T) {
 	}
 }
 
-// One wrong bit in the name of the bucket of queues makes each queue a misplaced bucket.
+// A bit flip in the name of the queues bucket makes every queue a misplaced bucket.
 func TestSalvageDamagedBucketName(t *testing.T) {
 	t.Parallel()
 	dir := closedOutbox(t, 3)
@@ -120,7 +119,7 @@ func newMixedOutbox(t *testing.T) *mixedOutbox {
 	return m
 }
 
-// open opens a copy that damage has changed. It returns nil if the file is rejected.
+// open applies damage to a copy of the file and opens it. It returns nil if the file is rejected.
 func (m *mixedOutbox) open(t *testing.T, damage func(content []byte)) *Outbox {
 	dir, content, node := t.TempDir(), bytes.Clone(m.content), newNetwork().node("node1")
 	damage(content)
@@ -158,7 +157,7 @@ func TestSalvageKeepsUnreachableRecords(t *testing.T) {
 	}
 }
 
-// A page whose number of elements is wrong is detected, and loses nothing.
+// A page with a wrong element count is detected and repaired without loss.
 func TestWrongElementCountIsRepaired(t *testing.T) {
 	t.Parallel()
 	m := newMixedOutbox(t)
@@ -178,7 +177,7 @@ func TestWrongElementCountIsRepaired(t *testing.T) {
 	}
 }
 
-// Whichever bit is wrong, most often one in the headers of a page, no job that was never handled is reported as done.
+// No bit flip may make an unhandled job appear done. The flips are biased towards page headers.
 func TestDamageNeverMakesAJobDone(t *testing.T) {
 	t.Parallel()
 	m, random, page := newMixedOutbox(t), testwait.Rand("damage"), os.Getpagesize()
@@ -203,7 +202,7 @@ func TestVanishedDeadLetterIsNotDone(t *testing.T) {
 	dir, lost := t.TempDir(), ID{"node3", 2}
 	restoreFile(t, filepath.Join(dir, fileName), newMixedOutbox(t).content)
 	edit(t, dir, func(tx *bbolt.Tx) error { return tx.Bucket(bucketDeadLetters).Delete(idKey(lost)) })
-	for _, want := range []uint64{1, 0} { // it is reported once
+	for _, want := range []uint64{1, 0} { // the loss is reported only once
 		o := newNetwork().node("node1").open(t, dir, Config{noSync: true})
 		if j, err := o.Job(lost); !errors.Is(err, ErrNotFound) || o.Stats().Vanished != want {
 			t.Errorf("Job = %q, %v, stats = %+v, want ErrNotFound and Vanished %d", j.State, err, o.Stats(), want)

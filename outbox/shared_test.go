@@ -21,7 +21,7 @@ import (
 	"github.com/parley-mesh/parley/unicast"
 )
 
-// hostShared makes the farm's shared outbox, opened on n, its front.
+// hostShared opens the shared outbox on n and makes it the farm's sender.
 func (f *farm) hostShared(n *parley.Node) {
 	f.t.Helper()
 	cfg := f.config(n.Name())

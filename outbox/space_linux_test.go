@@ -10,8 +10,7 @@ import (
 	"testing"
 )
 
-// Somebody cuts the file off while it is open. What is read there is no longer there (the
-// system says SIGBUS): that is an error, not the end of the process.
+// Truncating an open file makes reads of its mapping raise SIGBUS. That must become an error, not a crash.
 func TestTruncatedOpenFileReturnsErrors(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
@@ -36,7 +35,7 @@ func TestTruncatedOpenFileReturnsErrors(t *testing.T) {
 	}
 }
 
-// smallDisk mounts a file system of that size until the test ends.
+// smallDisk mounts a tmpfs of the given size for the duration of the test.
 func smallDisk(t *testing.T, size string) string {
 	t.Helper()
 	if os.Getuid() != 0 {

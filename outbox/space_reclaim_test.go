@@ -30,7 +30,7 @@ func deadLetterAll(t *testing.T, o *Outbox, ids []ID) {
 	}
 }
 
-// Each failed commit verifies the whole file, and neither a delivery nor Close goes on meanwhile.
+// Each failed commit verifies the whole file, which blocks deliveries and Close.
 func TestFailedCleanupIsNotRetriedPerReceiver(t *testing.T) {
 	t.Parallel()
 	o := newNetwork().node("node1").open(t, t.TempDir(), Config{noSync: true})
@@ -52,7 +52,7 @@ func TestFailedCleanupIsNotRetriedPerReceiver(t *testing.T) {
 	if err := o.Close(); err != nil {
 		t.Fatal(err)
 	}
-	if n := failedInClose.Load(); n > 2 { // Close's own, and one of a round that had begun
+	if n := failedInClose.Load(); n > 2 { // one by Close, and one of a round already in progress
 		t.Errorf("%d commits failed during Close, want at most 2", n)
 	}
 }
@@ -69,7 +69,7 @@ func TestCloseLeavesManyLettersToTheNextOutbox(t *testing.T) {
 	var moves atomic.Int64
 	o.store.SetCommit(func(tx *bbolt.Tx) error {
 		if movesLetters(tx) {
-			if o.ctx.Err() == nil { // there is room only from Close on
+			if o.ctx.Err() == nil { // the disk is full until Close starts
 				return syscall.ENOSPC
 			}
 			moves.Add(1)
@@ -80,7 +80,7 @@ func TestCloseLeavesManyLettersToTheNextOutbox(t *testing.T) {
 	if err := o.Close(); err != nil {
 		t.Fatal(err)
 	}
-	if n := moves.Load(); n > movesInClose+2 { // and one of a round that had begun, and the clock
+	if n := moves.Load(); n > movesInClose+2 { // plus a round already in progress, and saving the clock
 		t.Errorf("Close took %d commits, want at most %d", n, movesInClose+2)
 	}
 

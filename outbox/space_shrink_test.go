@@ -17,7 +17,7 @@ import (
 	"github.com/parley-mesh/parley/outbox"
 )
 
-// envShrinkDir makes the test binary a process that fills and shrinks the outbox there.
+// envShrinkDir makes the test binary a child that repeatedly fills and shrinks the outbox in that directory.
 const envShrinkDir = "PARLEY_CHILD_OUTBOX_SHRINK_DIR"
 
 // alone is a node without peers.
@@ -86,7 +86,7 @@ func TestKillWhileShrinking(t *testing.T) {
 			t.Fatal(err)
 		}
 		closing := bufio.NewScanner(out).Scan()
-		time.Sleep(time.Duration(random.IntN(3000)) * time.Microsecond) // the instant, by chance
+		time.Sleep(time.Duration(random.IntN(3000)) * time.Microsecond) // randomizes the moment of the kill
 		kill(child)
 		if !closing {
 			t.Fatal("the child exited before it was killed")
