@@ -73,8 +73,8 @@ var deliveryClaims = map[string][4]string{
 	},
 	"a home or relay stops": {
 		"test/sim/leaves.TestPushesSurviveARollingRestart test/faults/processes.TestHomesRestartUnderABacklog",
-		"test/sim/leaves.TestWorkBetweenLeavesOutlastsChanges",
-		"test/sim/leaves.TestWorkBetweenLeavesOutlastsChanges",
+		"test/sim/leaves.TestWorkBetweenLeavesSurvivesPathChanges",
+		"test/sim/leaves.TestWorkBetweenLeavesSurvivesPathChanges",
 		noPromise,
 	},
 	"a listener is frozen": {

@@ -122,7 +122,7 @@ func TestStoppingSenderAwaitsConfirmations(t *testing.T) {
 }
 
 // The receiver cannot count what a dead home has held.
-func TestSenderNamesUnconfirmedPushesForANodeThatHasLeft(t *testing.T) {
+func TestSenderLogsUnconfirmedPushesToADepartedNode(t *testing.T) {
 	simulate(t, func(t *testing.T, w *world) {
 		w.members(2)
 		c := &counter{t: t}

@@ -30,7 +30,7 @@ func wantHandled(t *testing.T, from *node, topic string, want int) {
 }
 
 // Leaves would be the first witnesses by hash here, and some are older than a member.
-func TestIdleLeavesAreLeftAlone(t *testing.T) {
+func TestIdleLeavesAreNotContacted(t *testing.T) {
 	for _, count := range []int{3, 12} { // a small cluster, and a large one
 		t.Run(fmt.Sprint(count), func(t *testing.T) {
 			simulate(t, func(t *testing.T, w *world) {
@@ -61,7 +61,7 @@ func TestIdleLeavesAreLeftAlone(t *testing.T) {
 }
 
 // Known holds from its return on, whichever of two leaves comes first, also without a quorum of witnesses.
-func TestLeavesMeetAtTheMembers(t *testing.T) {
+func TestPublishingLeafFindsSubscribingLeaf(t *testing.T) {
 	for members := 1; members <= 3; members++ {
 		for _, age := range []time.Duration{0, time.Minute} {
 			t.Run(fmt.Sprint(members, " members, ", age), func(t *testing.T) {
@@ -108,7 +108,7 @@ func TestLeafCatchesUpWithARotation(t *testing.T) {
 }
 
 // A node of an earlier release lists no leaves, so its rotation reaches only the members.
-func TestLeafFollowsARotationThatPassedItBy(t *testing.T) {
+func TestLeafAdoptsAKeyRotatedOnlyAtMembers(t *testing.T) {
 	simulate(t, func(t *testing.T, w *world) {
 		s := w.site()
 		key := bytes.Repeat([]byte{7}, 32)

@@ -44,8 +44,8 @@ func (w *world) box(serve func(host *simnet.Process, conn net.Conn)) string {
 	return l.Addr().String()
 }
 
-// passOn connects conn to address, which gets head first.
-func passOn(host *simnet.Process, conn net.Conn, address string, head []byte) {
+// forward connects conn to address, which gets head first.
+func forward(host *simnet.Process, conn net.Conn, address string, head []byte) {
 	if onward, err := host.DialContext(context.Background(), address); err == nil {
 		defer onward.Close()
 		_, _ = onward.Write(head)
@@ -63,7 +63,7 @@ func strictProxy(host *simnet.Process, conn net.Conn) {
 	_, _ = io.WriteString(conn, "HTTP/1.1 200 OK\r\n\r\n")
 	hello := make([]byte, 4096)
 	if n, _ := conn.Read(hello); hello[0] == 0x16 && bytes.Contains(hello, []byte(middlebox.ServerName)) {
-		passOn(host, conn, r.Host, hello[:n])
+		forward(host, conn, r.Host, hello[:n])
 	}
 }
 
@@ -133,7 +133,7 @@ func TestBothEndsNameTheProxyProtocol(t *testing.T) {
 	for _, header := range []string{"PROXY TCP4 10.2.0.1 10.1.0.1 40000 7946\r\n", "\r\n\r\n\x00\r\nQUIT\n\x20\x00\x00\x00"} {
 		simulate(t, func(t *testing.T, w *world) {
 			hub := w.member("hub")
-			balancer := w.box(func(host *simnet.Process, conn net.Conn) { passOn(host, conn, hub.Addr(), []byte(header)) })
+			balancer := w.box(func(host *simnet.Process, conn net.Conn) { forward(host, conn, hub.Addr(), []byte(header)) })
 			laptop := w.prepare("laptop", true, func(c *parley.Config) { c.Seeds = nil })
 			if _, err := laptop.Cluster.Join(t.Context(), balancer); !errors.Is(err, middlebox.ErrProxyProtocol) {
 				t.Errorf("the join: %v", err)

@@ -159,7 +159,7 @@ func TestPublishingLeafFollowsMatchingChanges(t *testing.T) {
 	})
 }
 
-func TestUniqueTopicsSoonCostNoRoundTrip(t *testing.T) {
+func TestManyUniqueTopicsAvoidARoundTripEach(t *testing.T) {
 	simulate(t, func(t *testing.T, w *world) {
 		hubs := w.members(3)
 		devices := w.subscribers(40)
@@ -412,7 +412,7 @@ func TestSubscriberWithoutDirectoryMatchesEverything(t *testing.T) {
 	})
 }
 
-func TestIdleTopicsMakeRoomForNewOnes(t *testing.T) {
+func TestIdleTopicsAreEvictedForNewOnes(t *testing.T) {
 	simulate(t, func(t *testing.T, w *world) {
 		w.member("hub0")
 		devices := w.subscribers(2)

@@ -137,7 +137,7 @@ func TestPathIsDirectUnlessBothAreLeaves(t *testing.T) {
 	})
 }
 
-func TestLeafSaysSoOnce(t *testing.T) {
+func TestBecomingALeafIsLoggedOnce(t *testing.T) {
 	simulate(t, func(t *testing.T, w *world) {
 		s := w.site()
 		time.Sleep(3 * time.Minute)
@@ -153,7 +153,7 @@ func TestLeafSaysSoOnce(t *testing.T) {
 	})
 }
 
-func TestBusyMomentMakesNoLeafForGood(t *testing.T) {
+func TestLeafBecomesAMemberOnceReachable(t *testing.T) {
 	simulate(t, func(t *testing.T, w *world) {
 		s := w.site()
 		late := w.leaf("late")
@@ -214,7 +214,7 @@ func TestForcedLeafStaysOne(t *testing.T) {
 	})
 }
 
-func TestSeedNamesOtherHomes(t *testing.T) {
+func TestSeedRedirectsLeavesToOtherHomes(t *testing.T) {
 	simulate(t, func(t *testing.T, w *world) {
 		seed := w.member("seed", noHome)
 		w.member("small", func(cfg *parley.Config) { cfg.Cluster.MaxLeaves = 1 })
@@ -307,7 +307,7 @@ func TestOlderLeafOfOneNameStops(t *testing.T) {
 	})
 }
 
-func TestNewcomersReachLeavesAtOnce(t *testing.T) {
+func TestNewNodesReachLeavesImmediately(t *testing.T) {
 	observer := func(cfg *parley.Config) { cfg.Cluster.Observer, cfg.Handler = true, nil }
 	forced := func(cfg *parley.Config) { cfg.Cluster.Leaf = cluster.LeafAlways }
 	simulate(t, func(t *testing.T, w *world) {
@@ -407,7 +407,7 @@ func TestLeafUsesTheAddressOfItsSeed(t *testing.T) {
 	})
 }
 
-func TestLeafAsSeedNamesMembers(t *testing.T) {
+func TestLeafAsSeedRedirectsToMembers(t *testing.T) {
 	simulate(t, func(t *testing.T, w *world) {
 		s := w.site()
 		edge := w.member("edge", func(cfg *parley.Config) { cfg.Cluster.Leaf = cluster.LeafAlways })

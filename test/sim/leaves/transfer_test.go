@@ -67,7 +67,7 @@ func (w *world) limitLink(n *node, rate int64, buffer time.Duration) {
 	}})
 }
 
-func TestWorkBetweenLeavesOutlastsChanges(t *testing.T) {
+func TestWorkBetweenLeavesSurvivesPathChanges(t *testing.T) {
 	for name, change := range map[string]func(w *world, from, to *node){
 		"the sender moves":   func(w *world, from, _ *node) { from.process.Move(w.newAddress(true)) },
 		"the receiver moves": func(w *world, _, to *node) { to.process.Move(w.newAddress(true)) },
