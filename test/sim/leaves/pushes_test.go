@@ -81,11 +81,11 @@ func TestPushesSurviveARollingRestart(t *testing.T) {
 						w.settle()
 					}
 					if c.handled.Load() == count {
-						t.Fatal("the restarts met no backlog")
+						t.Fatal("the backlog was handled before the restarts finished")
 					}
 					w.until("the last is handled", func() bool { return c.last.Load() == count })
 					if s := to.Mail.Stats().Push; c.handled.Load() != count || s.Missing+s.Overtaken > 0 {
-						t.Errorf("%d of %d are handled: %+v", c.handled.Load(), count, s)
+						t.Errorf("%d of %d pushes were handled, want all and none missing: %+v", c.handled.Load(), count, s)
 					}
 				})
 			})
@@ -107,7 +107,7 @@ func TestStoppingSenderAwaitsConfirmations(t *testing.T) {
 			left := count - int(c.handled.Load())
 			if takes < time.Second {
 				if err != nil || left > 0 {
-					t.Errorf("%d are not handled after the stop: %v", left, err)
+					t.Errorf("%d pushes were not handled after the shutdown, want 0: %v", left, err)
 				}
 				return
 			}
@@ -115,7 +115,7 @@ func TestStoppingSenderAwaitsConfirmations(t *testing.T) {
 			var unconfirmed int
 			_, _ = fmt.Sscanf(regexp.MustCompile(`\d+ pushes not confirmed`).FindString(fmt.Sprint(err)), "%d", &unconfirmed)
 			if unconfirmed < left || unconfirmed > left+3 {
-				t.Errorf("%d are not handled after the stop: %v", left, err)
+				t.Errorf("%d pushes were not handled; want about that many reported as not confirmed, got: %v", left, err)
 			}
 		})
 	}

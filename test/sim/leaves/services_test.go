@@ -25,7 +25,7 @@ func subscribe(t *testing.T, n *node, topic string) {
 func wantHandled(t *testing.T, from *node, topic string, want int) {
 	t.Helper()
 	if r, err := from.Topics.Publish(t.Context(), topic, nil, pubsub.Acked); err != nil || len(r.Handled) != want {
-		t.Errorf("%s has published %s: %+v, %v; want %d handlers", from.Name(), topic, r, err, want)
+		t.Errorf("%s published %s: got %+v, %v; want %d handlers", from.Name(), topic, r, err, want)
 	}
 }
 
@@ -52,7 +52,7 @@ func TestIdleLeavesAreNotContacted(t *testing.T) {
 				time.Sleep(3 * time.Minute)
 				for _, n := range idle {
 					if stats := n.Mail.Stats(); n.Cluster.Stats().Leaves.CallBacks > 0 || stats.Dials > 0 {
-						t.Errorf("%s was called, or has called: %+v", n.Name(), stats)
+						t.Errorf("idle leaf %s was dialed or dialed a peer: %+v", n.Name(), stats)
 					}
 				}
 			})
@@ -149,7 +149,7 @@ func TestSleepingLeafIsLikeAFailedMember(t *testing.T) {
 			})
 		}
 		if !slices.Equal(outcomes[0], outcomes[1]) {
-			t.Errorf("beside a failed member: %q\nbeside a sleeping leaf: %q", outcomes[0], outcomes[1])
+			t.Errorf("with a failed member: %q\nwith a sleeping leaf: %q", outcomes[0], outcomes[1])
 		}
 	}
 }

@@ -83,7 +83,7 @@ func TestLeafPassesProxyThatAdmitsOnlyTLS(t *testing.T) {
 			must(t, peer.Mail.Send(t.Context(), laptop.Name(), "in", nil))
 		}
 		if !laptop.Cluster.Reach().Forced || strings.Contains(laptop.log.String(), "s3cret") {
-			t.Error("the node is no leaf from its start, or has logged the password")
+			t.Error("the node was not forced to be a leaf, or it logged the password")
 		}
 	})
 }
@@ -96,7 +96,7 @@ func TestProxyNeedsALeaf(t *testing.T) {
 			{Proxy: "ann:s3cret@proxy", Security: w.security("c")},
 		} {
 			if err, ok := cfg.Check().(*cluster.ConfigError); !ok || err.Field != "Proxy" || strings.Contains(err.Error(), "s3cret") {
-				t.Errorf("configuration %d: %v", i, err)
+				t.Errorf("configuration %d: got %v, want a Proxy error without the password", i, err)
 			}
 		}
 	})
@@ -136,11 +136,11 @@ func TestBothEndsNameTheProxyProtocol(t *testing.T) {
 			balancer := w.box(func(host *simnet.Process, conn net.Conn) { forward(host, conn, hub.Addr(), []byte(header)) })
 			laptop := w.prepare("laptop", true, func(c *parley.Config) { c.Seeds = nil })
 			if _, err := laptop.Cluster.Join(t.Context(), balancer); !errors.Is(err, middlebox.ErrProxyProtocol) {
-				t.Errorf("the join: %v", err)
+				t.Errorf("Join returned %v, want ErrProxyProtocol", err)
 			}
 			w.until("the hub logs it", func() bool { return strings.Contains(hub.log.String(), "PROXY protocol") })
 			if r := hub.Cluster.Rejections(); r[0].Reason != middlebox.ErrProxyProtocol.Error() || hub.Cluster.Stats().Strangers.ForeignStreams == 0 {
-				t.Errorf("it is not listed, or not counted: %+v", r)
+				t.Errorf("the hub did not list and count the rejection: %+v", r)
 			}
 		})
 	}

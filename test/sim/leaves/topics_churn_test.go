@@ -47,7 +47,7 @@ func TestReceiptsAreTrueWhileHomesRestart(t *testing.T) {
 					handled++
 				case errors.Is(err, pubsub.ErrIncomplete), slices.Contains(r.Down, subscriber.Name()):
 				default:
-					t.Fatalf("round %d: %s has passed over %s: %+v, %v", round, n.Name(), subscriber.Name(), r, err)
+					t.Fatalf("round %d: %s silently skipped %s: %+v, %v", round, n.Name(), subscriber.Name(), r, err)
 				}
 			}
 			in.Close()

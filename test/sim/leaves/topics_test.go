@@ -36,7 +36,7 @@ func TestPublishersContactOnlyMatchingNodes(t *testing.T) {
 						w.handledBy(n, "readings."+n.Name(), collector.Name())
 					}
 					if readings.count() != len(devices) {
-						t.Errorf("the collector has received %v", readings)
+						t.Errorf("the collector received %v, want one reading per device", readings)
 					}
 
 					w.undisturbed("an unrelated subscription", devices, func() {
@@ -145,7 +145,7 @@ func TestPublishingLeafFollowsMatchingChanges(t *testing.T) {
 		removed.Close()
 		time.Sleep(time.Second)
 		if _, err := publisher.Topics.Publish(t.Context(), "removed", nil, pubsub.RequireSubscribers); !errors.Is(err, pubsub.ErrNoSubscribers) {
-			t.Errorf("publish to a removed subscription: %v", err)
+			t.Errorf("publish to a removed subscription returned %v, want ErrNoSubscribers", err)
 		}
 
 		member := w.subscribe(a, "jobs.*", pubsub.Group("workers"))
@@ -173,7 +173,7 @@ func TestManyUniqueTopicsAvoidARoundTripEach(t *testing.T) {
 			})
 		})
 		if orders.count() != 2000 || took > 100*leafTrip {
-			t.Errorf("%d orders arrived, and publishing took %v", orders.count(), took)
+			t.Errorf("%d orders arrived and publishing took %v, want 2000 within 100 round trips", orders.count(), took)
 		}
 		late := w.subscribe(devices[1], "orders.5000")
 		w.publish(devices[0], "orders.5000", "late")
@@ -227,7 +227,7 @@ func TestPublishersOfALargeFleetConfirmANewCollectorUnasked(t *testing.T) {
 		in := w.listen(collector, "readings")
 		// Notifying them all takes more than two seconds.
 		if took := timed(func() { must(t, w.known(in, time.Minute)) }); took > time.Second {
-			t.Errorf("Known took %v", took)
+			t.Errorf("Known took %v, want at most 1s", took)
 		}
 		w.publish(sensors[publishers-1], "readings", "after")
 		w.receives(in, "[after]")
@@ -245,7 +245,7 @@ func TestSilentHomeMakesAnswersPartial(t *testing.T) {
 		w.cut(silent)
 
 		if r := w.publish(devices[0], "config.dev-1", ""); !r.Complete() {
-			t.Errorf("a topic that was published before: %+v", r)
+			t.Errorf("got %+v for a topic that was published before, want a complete receipt", r)
 		}
 		later := w.listen(devices[1], "later")
 		if err := w.known(later, time.Second); err == nil || !strings.Contains(err.Error(), silent.Name()) {
@@ -301,7 +301,7 @@ func TestSleepingLeavesMissNothingSilently(t *testing.T) {
 			}
 		}
 		if r := w.publish(hubs[1], "config.dev-2", ""); r.Down != nil {
-			t.Errorf("an unrelated topic: %+v", r)
+			t.Errorf("got %+v for an unrelated topic, want no subscriber down", r)
 		}
 		readings := w.subscribe(devices[2], "readings")
 		time.Sleep(time.Hour)
@@ -371,7 +371,7 @@ func TestCensusOfLeafCoversTheFleet(t *testing.T) {
 				patterns = append(patterns, e.Pattern)
 			}
 			if fmt.Sprint(patterns) != "[config.dev-0 config.dev-1 config.dev-2 config.dev-3]" {
-				t.Errorf("%s lists %v", n.Name(), patterns)
+				t.Errorf("%s lists %v, want the patterns of all four leaves", n.Name(), patterns)
 			}
 		}
 	})
@@ -387,7 +387,7 @@ func TestForgottenLeafIsNotWaitedFor(t *testing.T) {
 		_, err := hub.Cluster.Forget("dev-0")
 		must(t, err)
 		if r := w.publish(devices[1], "config.dev-0", ""); !r.Complete() || r.Down != nil {
-			t.Errorf("%+v", r)
+			t.Errorf("got %+v, want a complete receipt with no subscriber down", r)
 		}
 		must(t, w.known(w.listen(devices[1], "readings"), time.Second))
 	})

@@ -142,7 +142,7 @@ func (w *world) undisturbed(what string, nodes []*node, f func()) {
 	time.Sleep(5 * time.Second)
 	for i, n := range nodes {
 		if after := activity(n); after != before[i] {
-			w.t.Errorf("%s has involved %s:\n%s\n%s", what, n.Name(), before[i], after)
+			w.t.Errorf("%s caused activity at %s:\nbefore: %s\nafter:  %s", what, n.Name(), before[i], after)
 			return
 		}
 	}

@@ -30,7 +30,7 @@ func exchangeEverything(w *world, from, to *node) {
 	t, ctx, name := w.t, w.t.Context(), from.Name()+"-"+to.Name()
 	body := []byte(name)
 	if reply, err := from.Mail.Request(ctx, to.Name(), "request", body); err != nil || string(reply) != to.Name() {
-		t.Fatalf("%s: request: %q, %v", name, reply, err)
+		t.Fatalf("%s: request: got %q, %v; want the receiver's name", name, reply, err)
 	}
 	must(t, from.Mail.Push(ctx, to.Name(), "push", body))
 	must(t, from.Broadcast.BestEffort("gossip", body))
@@ -68,7 +68,7 @@ func exchangeEverything(w *world, from, to *node) {
 	limited, cancel := context.WithTimeout(ctx, 10*time.Second)
 	defer cancel()
 	if reply, err := requester.Request(limited, nil); err != nil || !bytes.Equal(reply, body) {
-		t.Fatalf("%s: SP: %q, %v", name, reply, err)
+		t.Fatalf("%s: SP request: got %q, %v; want the body", name, reply, err)
 	}
 
 	for _, topic := range []string{"request", "push", "gossip", "reliable", "stored", "job", "published"} {
@@ -123,7 +123,7 @@ func TestPathIsDirectUnlessBothAreLeaves(t *testing.T) {
 		}
 		toMember, toLeaf := trips(s.a, s.member, leafTrip), trips(s.member, s.a, leafTrip)
 		if spliced() != 0 {
-			t.Errorf("%d connections pass through homes", spliced())
+			t.Errorf("%d connections pass through homes, want 0", spliced())
 		}
 		const punching = 400 * time.Millisecond // in vain, at these firewalls
 		between := trips(s.a, s.b, 2*leafTrip) - float64(punching)/float64(2*leafTrip)
@@ -132,7 +132,7 @@ func TestPathIsDirectUnlessBothAreLeaves(t *testing.T) {
 		}
 		t.Logf("round trips of the first request: to a member %.1f, to a leaf %.1f, between leaves %.1f", toMember, toLeaf, between)
 		if max(toLeaf, between) > toMember+1.2 {
-			t.Errorf("more than one round trip more")
+			t.Errorf("a first request to a leaf takes over one round trip more than to a member")
 		}
 	})
 }
@@ -143,11 +143,11 @@ func TestBecomingALeafIsLoggedOnce(t *testing.T) {
 		time.Sleep(3 * time.Minute)
 		log := s.a.log.String()
 		if strings.Count(log, "this node is a leaf: hub0 cannot dial it at "+s.a.Addr()) != 1 || strings.Contains(log, "level=WARN") {
-			t.Error("want one line, and no warning")
+			t.Error("want one log line about becoming a leaf, and no warning")
 		}
 		for _, n := range w.nodes {
 			if m, _ := n.Cluster.Member("a"); !m.Leaf || !slices.Equal(m.Homes, []string{"hub0", "hub1"}) {
-				t.Errorf("%s lists %+v", n.Name(), m)
+				t.Errorf("%s lists %+v, want a leaf with homes hub0 and hub1", n.Name(), m)
 			}
 		}
 	})
@@ -168,7 +168,7 @@ func TestLeafBecomesAMemberOnceReachable(t *testing.T) {
 		must(t, late.Mail.Send(t.Context(), "a", "", nil))
 		must(t, s.a.Mail.Send(t.Context(), "late", "", nil))
 		if stats := late.Cluster.Stats(); stats.Leaves.Homes != 0 || late.Cluster.RoundTrips()["server"].Samples == 0 {
-			t.Errorf("it has homes, or does not probe: %+v", stats)
+			t.Errorf("the former leaf still has homes, or does not probe: %+v", stats)
 		}
 	})
 }
@@ -190,12 +190,12 @@ func TestNodeThatCannotBeALeafIsToldWhy(t *testing.T) {
 				hub := w.member("hub", c.seed)
 				err := w.prepare("edge", true, c.joiner).Join(t.Context())
 				if !errors.Is(err, c.want) || !errors.As(err, new(*cluster.DialBackError)) || !strings.Contains(err.Error(), c.text) {
-					t.Errorf("got %v", err)
+					t.Errorf("got %v, want a DialBackError with %v and %q", err, c.want, c.text)
 				}
 				t.Log(err)
 				time.Sleep(time.Minute)
 				if _, listed := hub.Cluster.Member("edge"); listed {
-					t.Error("it has joined, and is deaf")
+					t.Error("the unreachable node has joined")
 				}
 			})
 		})
@@ -209,7 +209,7 @@ func TestForcedLeafStaysOne(t *testing.T) {
 		time.Sleep(3 * time.Minute)
 		must(t, hub.Mail.Send(t.Context(), "edge", "", nil))
 		if !hub.Cluster.IsLeaf("edge") {
-			t.Error("it is no leaf")
+			t.Error("the forced leaf became a member")
 		}
 	})
 }
@@ -223,7 +223,7 @@ func TestSeedRedirectsLeavesToOtherHomes(t *testing.T) {
 		a, b := w.leaf("a"), w.leaf("b")
 		w.settle()
 		if homes := slices.Concat(a.Cluster.Reach().Homes, b.Cluster.Reach().Homes); len(homes) != 3 || slices.Contains(homes, "seed") {
-			t.Errorf("the homes are %v", homes)
+			t.Errorf("got homes %v, want three, none of them the seed", homes)
 		}
 		must(t, seed.Mail.Send(t.Context(), "b", "", nil))
 	})
@@ -302,7 +302,7 @@ func TestOlderLeafOfOneNameStops(t *testing.T) {
 		w.settle()
 		must(t, s.b.Mail.Send(t.Context(), "a", "to", []byte("newer")))
 		if !newer.has("to newer") {
-			t.Error("the newer one has no message")
+			t.Error("the newer instance did not get the message")
 		}
 	})
 }
@@ -326,7 +326,7 @@ func TestNewNodesReachLeavesImmediately(t *testing.T) {
 			for _, to := range []string{"@workers7", "b"} {
 				var err error
 				if took := timed(func() { err = n.Mail.Send(t.Context(), to, "", nil) }); err != nil || took > 1500*time.Millisecond {
-					t.Errorf("%s to %s: %v after %v", name, to, err, took)
+					t.Errorf("%s to %s: got %v after %v, want success within 1.5s", name, to, err, took)
 				}
 			}
 		}
@@ -343,10 +343,10 @@ func TestHomeLimitsTheRateOfALeaf(t *testing.T) {
 			return timed(func() { must(t, from.Mail.Send(t.Context(), "b", "large", make([]byte, size))) })
 		}
 		if took := send(a); took < size/rate*time.Second*9/10 || took > size/rate*time.Second*12/10 {
-			t.Errorf("through the home it took %v", took)
+			t.Errorf("a transfer through the home took %v, want about 10s", took)
 		}
 		if took := send(home); took > time.Second {
-			t.Errorf("from the home it took %v", took)
+			t.Errorf("a transfer from the home took %v, want at most 1s", took)
 		}
 	})
 }
@@ -358,7 +358,7 @@ func TestSeedsThatRefuseDoNotDisturbOneThatAccepts(t *testing.T) {
 		leaf := w.leaf("a", func(cfg *parley.Config) { cfg.Seeds = []string{refusing.Addr(), home.Addr()} })
 		must(t, home.Mail.Send(t.Context(), "a", "", nil))
 		if reach := leaf.Cluster.Reach(); reach.Reason == "" || !slices.Equal(reach.Homes, []string{"home"}) {
-			t.Errorf("%+v", reach)
+			t.Errorf("got %+v, want a reason and the single home", reach)
 		}
 	})
 }
@@ -417,7 +417,7 @@ func TestLeafAsSeedRedirectsToMembers(t *testing.T) {
 			must(t, n.Mail.Send(t.Context(), s.a.Name(), "", nil))
 		}
 		if strings.Contains(edge.log.String(), "level=WARN") {
-			t.Error("the leaf has warned")
+			t.Error("the leaf logged a warning")
 		}
 	})
 }
@@ -425,6 +425,6 @@ func TestLeafAsSeedRedirectsToMembers(t *testing.T) {
 func TestLogsSayWhichMemberIsALeaf(t *testing.T) {
 	simulate(t, func(t *testing.T, w *world) {
 		hub, a := w.member("hub"), w.leaf("a")
-		w.until("the hub says so", func() bool { return strings.Contains(hub.log.String(), "peer=a addr="+a.Addr()+" leaf=true") })
+		w.until("the hub logs it", func() bool { return strings.Contains(hub.log.String(), "peer=a addr="+a.Addr()+" leaf=true") })
 	})
 }

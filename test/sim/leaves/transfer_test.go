@@ -92,7 +92,7 @@ func TestWorkBetweenLeavesSurvivesPathChanges(t *testing.T) {
 				must(t, <-results)
 				must(t, <-results)
 				if runs.Load() != 1 {
-					t.Errorf("the job has run %d times", runs.Load())
+					t.Errorf("the job ran %d times, want 1", runs.Load())
 				}
 			})
 		})
@@ -118,7 +118,7 @@ func TestThinLinkCarriesAStreamOnce(t *testing.T) {
 		w.limitLink(to, rate, 2*time.Second)
 		took := timed(func() { must(t, upload(t.Context(), from, to, size)) })
 		if ideal := size * 8 * time.Second / rate; took > ideal*5/4 {
-			t.Errorf("it took %v, and the link needs %v", took, ideal)
+			t.Errorf("the upload took %v, want at most 25%% over the ideal %v", took, ideal)
 		}
 		wantNoFailureOf(t, "to", append(members, from)...)
 	})

@@ -262,7 +262,7 @@ func (v *view) checkMembers() {
 	err := v.caller.Cluster.FetchServices(v.callContext(), "", "")
 	if v.kind.isCutOff {
 		if lookup, ok := errors.AsType[*cluster.LookupError](err); !ok || !lookup.NoHome {
-			v.t.Errorf("members: the list is not reported as partial: %v", err)
+			v.t.Errorf("members: got %v, want the list reported as partial", err)
 		}
 		return
 	}
