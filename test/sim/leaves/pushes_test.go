@@ -17,7 +17,7 @@ import (
 	"github.com/parley-mesh/parley/unicast"
 )
 
-// counter is a slow handler of numbered pushes, which must not go backwards or repeat.
+// A counter is a slow handler that checks that numbered pushes arrive in order and without duplicates.
 type counter struct {
 	t             *testing.T
 	takes         time.Duration
@@ -47,7 +47,7 @@ func pushNumbers(t *testing.T, from, to *node, first, last uint64, size int) {
 	}
 }
 
-// stop ends a node as SIGTERM ends an agent.
+// stop shuts a node down as SIGTERM does an agent.
 func (n *node) stop() error {
 	ctx, cancel := context.WithTimeout(context.Background(), 8*time.Second)
 	defer cancel()
@@ -60,7 +60,7 @@ func (w *world) separate(a, b *node) (heal func()) {
 	return w.net.Add(simnet.Fault{Hits: func(a, b netip.Addr) bool { return a == x && b == y || a == y && b == x }, Cut: true})
 }
 
-// The backlog takes far longer than the grace of the nodes that copy it.
+// The backlog takes much longer to handle than the grace period of the nodes that forward it.
 func TestPushesSurviveARollingRestart(t *testing.T) {
 	const count = 150
 	for _, through := range []string{"homes", "relays"} {
@@ -93,7 +93,8 @@ func TestPushesSurviveARollingRestart(t *testing.T) {
 	}
 }
 
-// The home may stop next, and then nobody could repeat what it holds.
+// A sender that shuts down must wait for confirmations, because the home may stop next and no node could then resend
+// its buffered pushes.
 func TestStoppingSenderAwaitsConfirmations(t *testing.T) {
 	const count = 150
 	for _, takes := range []time.Duration{20 * time.Millisecond, time.Second} {
@@ -111,7 +112,7 @@ func TestStoppingSenderAwaitsConfirmations(t *testing.T) {
 				}
 				return
 			}
-			// The receiver has gone on since the last confirmation.
+			// The receiver may have handled a few more pushes since its last confirmation.
 			var unconfirmed int
 			_, _ = fmt.Sscanf(regexp.MustCompile(`\d+ pushes not confirmed`).FindString(fmt.Sprint(err)), "%d", &unconfirmed)
 			if unconfirmed < left || unconfirmed > left+3 {
@@ -121,7 +122,7 @@ func TestStoppingSenderAwaitsConfirmations(t *testing.T) {
 	}
 }
 
-// The receiver cannot count what a dead home has held.
+// The receiver cannot count the pushes that were buffered in a dead home, so the sender must report them.
 func TestSenderLogsUnconfirmedPushesToADepartedNode(t *testing.T) {
 	simulate(t, func(t *testing.T, w *world) {
 		w.members(2)
@@ -132,7 +133,7 @@ func TestSenderLogsUnconfirmedPushesToADepartedNode(t *testing.T) {
 		time.Sleep(5 * time.Second)
 		w.cut(w.busiestHome())
 		pushNumbers(t, from, to, 6, 12, 8)
-		_ = to.stop() // it may find its connection unfinished
+		_ = to.stop() // may report an unfinished connection
 		w.until("the sender warns", func() bool {
 			return regexp.MustCompile(`not confirmed.* messages=7 `).MatchString(from.log.String())
 		})

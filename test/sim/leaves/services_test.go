@@ -29,7 +29,8 @@ func wantHandled(t *testing.T, from *node, topic string, want int) {
 	}
 }
 
-// Leaves would be the first witnesses by hash here, and some are older than a member.
+// Idle leaves must not be chosen as pubsub witnesses, although here they would rank first by hash and some are older
+// than a member.
 func TestIdleLeavesAreNotContacted(t *testing.T) {
 	for _, count := range []int{3, 12} { // a small cluster, and a large one
 		t.Run(fmt.Sprint(count), func(t *testing.T) {
@@ -60,7 +61,8 @@ func TestIdleLeavesAreNotContacted(t *testing.T) {
 	}
 }
 
-// Known holds from its return on, whichever of two leaves comes first, also without a quorum of witnesses.
+// Once Known returns, publishers find the subscription, whichever leaf started first and even without a quorum of
+// witnesses.
 func TestPublishingLeafFindsSubscribingLeaf(t *testing.T) {
 	for members := 1; members <= 3; members++ {
 		for _, age := range []time.Duration{0, time.Minute} {
@@ -90,7 +92,7 @@ func TestLeafCatchesUpWithARotation(t *testing.T) {
 					w.settle()
 					heal := w.cut(asleep)
 					var id string
-					for range 2 { // the first begins while the leaf is still listed as alive
+					for range 2 { // the first rotation starts while the leaf is still listed as alive
 						var err error
 						id, _, err = w.named(starter).Keys.Rotate(t.Context())
 						must(t, err)
@@ -122,7 +124,7 @@ func TestLeafAdoptsAKeyRotatedOnlyAtMembers(t *testing.T) {
 	})
 }
 
-// A node that goes silent is the same to the others, whether it is a leaf or a member.
+// Other nodes get the same results for an unresponsive leaf as for a failed member.
 func TestSleepingLeafIsLikeAFailedMember(t *testing.T) {
 	for _, subscribes := range []bool{false, true} {
 		var outcomes [2][]string

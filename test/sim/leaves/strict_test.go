@@ -26,7 +26,7 @@ import (
 	"github.com/parley-mesh/parley/internal/testutil/simnet"
 )
 
-// box starts a host that is no node and serves each connection, and returns its address.
+// box starts a plain TCP server on a new host and returns its address.
 func (w *world) box(serve func(host *simnet.Process, conn net.Conn)) string {
 	host := w.net.Start(w.newAddress(false))
 	w.t.Cleanup(host.Kill)
@@ -44,7 +44,7 @@ func (w *world) box(serve func(host *simnet.Process, conn net.Conn)) string {
 	return l.Addr().String()
 }
 
-// forward connects conn to address, which gets head first.
+// forward splices conn to address, after sending head to it.
 func forward(host *simnet.Process, conn net.Conn, address string, head []byte) {
 	if onward, err := host.DialContext(context.Background(), address); err == nil {
 		defer onward.Close()
@@ -53,7 +53,7 @@ func forward(host *simnet.Process, conn net.Conn, address string, head []byte) {
 	}
 }
 
-// strictProxy wants a password, and passes only TLS with a server name to port 443.
+// strictProxy is an HTTP proxy that requires credentials and allows only TLS with a server name, to port 443.
 func strictProxy(host *simnet.Process, conn net.Conn) {
 	r, err := http.ReadRequest(bufio.NewReader(conn))
 	if err != nil || r.Header.Get("Proxy-Authorization") == "" || !strings.HasSuffix(r.Host, ":443") {

@@ -15,8 +15,8 @@ import (
 	"github.com/parley-mesh/parley/pubsub"
 )
 
-// Once Known has returned, a receipt either lists the subscriber or admits that it is incomplete, while servers crash
-// and restart and control connections break.
+// Once Known has returned, a receipt either lists the subscriber or reports that it is incomplete, even while servers
+// restart and control connections break.
 func TestReceiptsAreTrueWhileHomesRestart(t *testing.T) {
 	simulate(t, func(t *testing.T, w *world) {
 		rnd := testwait.Rand(t.Name())
@@ -51,7 +51,7 @@ func TestReceiptsAreTrueWhileHomesRestart(t *testing.T) {
 				}
 			}
 			in.Close()
-			time.Sleep(15 * time.Second) // the leaves find the restarted server
+			time.Sleep(15 * time.Second) // let the leaves find the restarted server
 		}
 		if published := rounds * (len(hubs) + len(devices)); handled < published*3/4 {
 			t.Errorf("only %d of %d messages were handled", handled, published)

@@ -92,7 +92,7 @@ func TestCopiesForAFailedSubscriberAreCounted(t *testing.T) {
 		w.wantDropped(sensor, 20)
 		w.wantDropped(hub, 10)
 
-		// This message is also held for the homes' answer, and still counts once.
+		// This message is also held until the homes answer, but it must be counted only once.
 		w.cut(sensor)
 		time.Sleep(3 * time.Minute)
 		w.publish(sensor, "readings.2", "")

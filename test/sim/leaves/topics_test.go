@@ -70,7 +70,7 @@ func TestSubscriptionAfterRollingRestartDialsNoLeaf(t *testing.T) {
 	simulate(t, func(t *testing.T, w *world) {
 		hubs := w.members(3)
 		devices := w.subscribers(4)
-		late := w.leaf("late", device, trackAll) // it could dial every other leaf
+		late := w.leaf("late", device, trackAll) // it tracks every other leaf, so it could dial them
 		w.undisturbed("a first subscription", devices, func() {
 			for _, hub := range hubs[1:] {
 				must(t, hub.Shutdown(t.Context()))
@@ -84,7 +84,7 @@ func TestSubscriptionAfterRollingRestartDialsNoLeaf(t *testing.T) {
 	})
 }
 
-// The homes are further from each other than from their leaves, so only the barrier orders two declarations.
+// The homes are farther from each other than from their leaves, so only the barrier orders the two declarations.
 func TestFirstPublishRacesFirstSubscription(t *testing.T) {
 	simulate(t, func(t *testing.T, w *world) {
 		hubs := w.members(6)
@@ -133,7 +133,7 @@ func TestPublishingLeafFollowsMatchingChanges(t *testing.T) {
 		w.receives(first, "[kept]")
 		w.receives(w.subscribe(a, "state"), "[kept]")
 
-		// The publisher has a copy of these patterns, and is not told when one is removed and another added.
+		// The publisher caches these patterns, and is not notified when one is removed and another added.
 		removed := w.subscribe(a, "removed")
 		w.subscribe(a, "state")
 		removed.Close()
@@ -179,7 +179,7 @@ func TestManyUniqueTopicsAvoidARoundTripEach(t *testing.T) {
 		w.publish(devices[0], "orders.5000", "late")
 		w.receives(late, "[late]")
 
-		// Topics that each lead to another subscriber are not merged.
+		// Topics with different subscribers are not merged.
 		w.undisturbed("configuring other devices", devices[39:], func() {
 			for _, n := range devices[:39] {
 				w.handledBy(hubs[0], "config."+n.Name(), n.Name())
@@ -203,7 +203,7 @@ func TestFirstMessageWaitsForAnOverloadedCollector(t *testing.T) {
 		in := w.subscribe(collector, "readings")
 		endpoint, err := collector.Cluster.Lookup(collector.Name(), unicast.ServiceRep)
 		must(t, err)
-		must(t, collector.Cluster.Advertise(unicast.ServiceRep, ":9")) // it stays alive, but takes no connections
+		must(t, collector.Cluster.Advertise(unicast.ServiceRep, ":9")) // the node stays alive but accepts no connections
 		time.Sleep(5 * time.Second)
 		if r := w.publish(sensor, "readings", "first"); !slices.Contains(r.Lacking, collector.Name()) {
 			t.Fatalf("the receipt is %+v, want the collector lacking", r)
@@ -272,7 +272,7 @@ func TestDeclarationsOutliveRestartOfAllHomes(t *testing.T) {
 		w.publish(devices[0], "news", "")
 		hub.process.Kill()
 		hosts := w.hosts
-		w.hosts = 0 // the same address
+		w.hosts = 0 // reuse the address
 		w.dir = t.TempDir()
 		restarted := w.member("hub0", func(cfg *parley.Config) { cfg.Seeds = nil })
 		w.hosts = hosts
@@ -330,7 +330,7 @@ func TestTopicsAtSiteWithoutUplink(t *testing.T) {
 		}
 		w.handledBy(sensor, "temperature", "dev-1")
 
-		// Neither side can know of the nodes beyond the uplink, and says so. The neighbour is served all the same.
+		// Publisher and subscriber both report that they cannot reach the homes, but local delivery still works.
 		second := w.listen(panel, "temperature")
 		if err := w.known(second, 5*time.Second); err == nil || !strings.Contains(err.Error(), "hub") {
 			t.Errorf("Known: %v, want it to wait for the homes", err)
@@ -343,7 +343,7 @@ func TestTopicsAtSiteWithoutUplink(t *testing.T) {
 		w.receives(remote, "[smoke]")
 		must(t, w.known(second, time.Minute))
 
-		// Messages are held for a limited time, and then counted.
+		// Messages are held for a limited time, and then counted as missed.
 		w.office.SetUplink(simnet.Fault{Cut: true})
 		time.Sleep(90 * time.Second)
 		w.publish(sensor, "flood", "1")
@@ -393,7 +393,8 @@ func TestForgottenLeafIsNotWaitedFor(t *testing.T) {
 	})
 }
 
-// A user's wrapper of the node hides the directory from package pubsub, which then behaves like an earlier release.
+// A user's wrapper around the node hides the topic directory from package pubsub, which then behaves like an older
+// release.
 func TestSubscriberWithoutDirectoryMatchesEverything(t *testing.T) {
 	simulate(t, func(t *testing.T, w *world) {
 		w.members(3)

@@ -18,7 +18,7 @@ import (
 	"github.com/parley-mesh/parley/unicast"
 )
 
-// device configures a leaf as a fleet has it. It rests between its beats, and tracks other leaves on demand.
+// device configures a typical fleet device: a leaf that saves power and tracks other leaves on demand.
 func device(cfg *parley.Config) {
 	cfg.Cluster.Leaf = cluster.LeafAlways
 	cfg.Cluster.LeavesOnDemand = true
@@ -31,7 +31,7 @@ func command(cfg *parley.Config) {
 	cfg.Handler = nil
 }
 
-// inbox is a subscription with the bodies that it has received.
+// An inbox is a subscription that records the bodies it receives.
 type inbox struct {
 	*pubsub.Subscription
 
@@ -95,7 +95,7 @@ func (w *world) publish(n *node, topic, body string, options ...pubsub.PublishOp
 	return r
 }
 
-// handledBy publishes with Acked, and compares the nodes that have handled the message.
+// handledBy publishes with Acked and checks which nodes handled the message.
 func (w *world) handledBy(n *node, topic string, want ...string) {
 	w.t.Helper()
 	if r := w.publish(n, topic, topic, pubsub.Acked); !slices.Equal(r.Handled, want) {
@@ -103,19 +103,19 @@ func (w *world) handledBy(n *node, topic string, want ...string) {
 	}
 }
 
-// receives waits until a subscription has had exactly what want describes.
+// receives waits until in.String() equals want, and checks that it stays so.
 func (w *world) receives(in *inbox, want string) {
 	w.t.Helper()
 	for deadline := time.Now().Add(2 * time.Minute); in.String() != want && time.Now().Before(deadline); {
 		time.Sleep(50 * time.Millisecond)
 	}
-	time.Sleep(2 * time.Second) // for a duplicate
+	time.Sleep(2 * time.Second) // allow time for a duplicate
 	if got := in.String(); got != want {
 		w.t.Errorf("received %s, want %s", got, want)
 	}
 }
 
-// subscribers starts leaves that each subscribe to a topic of their own.
+// subscribers starts leaves that each subscribe to a separate topic.
 func (w *world) subscribers(count int) (all []*node) {
 	for i := range count {
 		n := w.leaf(fmt.Sprint("dev-", i), device)
@@ -126,7 +126,7 @@ func (w *world) subscribers(count int) (all []*node) {
 	return all
 }
 
-// undisturbed runs f, and fails the test if one of the nodes has made or served a pub/sub call meanwhile.
+// undisturbed runs f and fails the test if any of the nodes makes or serves a pub/sub call during it.
 func (w *world) undisturbed(what string, nodes []*node, f func()) {
 	w.t.Helper()
 	time.Sleep(2 * time.Minute) // idle connections close, so any call needs a new one
@@ -164,7 +164,7 @@ func (w *world) plainLeaf(name string) *node {
 	must(w.t, err)
 	w.t.Cleanup(func() {
 		must(w.t, errors.Join(topics.Close(), mail.Close(), c.Close()))
-		time.Sleep(3 * time.Minute) // memberlist's goroutines end by timers
+		time.Sleep(3 * time.Minute) // wait for memberlist's timers, so that its goroutines exit
 	})
 	_, err = c.Join(w.t.Context(), w.nodes[0].Addr())
 	must(w.t, err)

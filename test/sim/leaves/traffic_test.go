@@ -41,7 +41,7 @@ func exchangeEverything(w *world, from, to *node) {
 	_, err = from.Outbox.Put(ctx, to.Name(), "stored", body, outbox.Options{})
 	must(t, err)
 
-	for i := range 8 { // more than the metadata holds
+	for i := range 8 { // more groups than fit in the gossip metadata
 		must(t, to.Enter(fmt.Sprint(name, i)))
 	}
 	must(t, from.Cluster.WaitForNode(ctx, "@"+name+"7"))
@@ -125,7 +125,7 @@ func TestPathIsDirectUnlessBothAreLeaves(t *testing.T) {
 		if spliced() != 0 {
 			t.Errorf("%d connections pass through homes, want 0", spliced())
 		}
-		const punching = 400 * time.Millisecond // in vain, at these firewalls
+		const punching = 400 * time.Millisecond // hole punching fails at these firewalls
 		between := trips(s.a, s.b, 2*leafTrip) - float64(punching)/float64(2*leafTrip)
 		if spliced() != 1 {
 			t.Errorf("%d connections pass through homes, want 1", spliced())
@@ -250,7 +250,7 @@ func TestLeafLeavesAndRestarts(t *testing.T) {
 	})
 }
 
-// A slow link raises the measured round trip, which must not make the goodbye use up the whole deadline.
+// A slow link raises the measured round-trip time, which must not make Leave use up its whole deadline.
 func TestCutOffLeafLeavesInTimeAfterASlowPeriod(t *testing.T) {
 	for _, timeout := range []time.Duration{1500 * time.Millisecond, 3 * time.Second} {
 		simulate(t, func(t *testing.T, w *world) {
@@ -382,7 +382,8 @@ func TestLeafRenewsItsCertificate(t *testing.T) {
 	})
 }
 
-// The servers of a cloud advertise addresses that only they can dial. One of them is also a seed at a public address.
+// Cloud servers advertise private addresses that the leaves cannot dial. One server is also a seed at a public
+// address.
 func TestLeafUsesTheAddressOfItsSeed(t *testing.T) {
 	simulate(t, func(t *testing.T, w *world) {
 		public := netip.MustParseAddrPort("10.9.0.1:7946")

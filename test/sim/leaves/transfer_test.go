@@ -22,7 +22,7 @@ import (
 	"github.com/parley-mesh/parley/unicast"
 )
 
-// jobs answers a stream with the hash of its bytes, and counts the calls of a job that takes 20 s.
+// jobs installs two handlers: a stream that replies with the hash of its input, and a 20 s job that increments runs.
 func jobs(t *testing.T, runs *atomic.Int64) func(*parley.Config) {
 	mux := unicast.NewMux()
 	must(t, mux.RouteStream("hash", unicast.StreamHandlerFunc(func(ctx context.Context, s *unicast.Stream) error {
@@ -40,7 +40,7 @@ func jobs(t *testing.T, runs *atomic.Int64) func(*parley.Config) {
 	return func(cfg *parley.Config) { cfg.Handler = mux }
 }
 
-// upload streams so many random bytes, and checks that they have arrived.
+// upload streams size random bytes and verifies their hash.
 func upload(ctx context.Context, from, to *node, size int64) error {
 	s, err := from.Mail.Stream(ctx, to.Name(), "hash")
 	if err != nil {
@@ -60,7 +60,7 @@ func upload(ctx context.Context, from, to *node, size int64) error {
 	return nil
 }
 
-// limitLink slows the links of n, and of all far hosts that are made after it.
+// limitLink limits the bandwidth of n and of all far hosts created after it.
 func (w *world) limitLink(n *node, rate int64, buffer time.Duration) {
 	w.net.Add(simnet.Fault{Rate: rate, Buffer: buffer, Hits: func(a, b netip.Addr) bool {
 		return isFar(a) && a.As4()[3] >= n.first.As4()[3] || isFar(b) && b.As4()[3] >= n.first.As4()[3]
@@ -108,7 +108,8 @@ func (w *world) busiestHome() (busiest *node) {
 	return busiest
 }
 
-// The links fill while the leaves have members to change to.
+// The stream saturates the links while other members are available as homes. The leaves must not switch and resend
+// it.
 func TestThinLinkCarriesAStreamOnce(t *testing.T) {
 	simulate(t, func(t *testing.T, w *world) {
 		const size, rate = 2 << 20, 250_000

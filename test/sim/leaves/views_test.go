@@ -84,7 +84,7 @@ func TestResultsMatchWhatHandlersReceived(t *testing.T) {
 			t.Run(kind.name+"/"+state.name, func(t *testing.T) {
 				simulate(t, func(t *testing.T, w *world) {
 					v := newView(w, kind, state)
-					// The operations on all nodes come last, because they make the caller track every leaf.
+					// The operations that target all nodes come last, because they make the caller track every leaf.
 					v.checkCall("target", v.target)
 					v.checkCall("@solo=yes", v.target)
 					v.checkPublish()
