@@ -57,10 +57,10 @@ func TestAgentLeaves(t *testing.T) {
 			if !gone(two.ready) || !gone(socket) || !gone(socket+".lock") {
 				t.Error("files were left behind")
 			}
-			listener.says("waiting for it to start again")
-			h.becomes("node1", "node2", "left")
+			listener.awaitStderr("waiting for it to start again")
+			h.awaitStatus("node1", "node2", "left")
 			h.fails(4, []string{"NOT DELIVERED", "left"}, "send", "node2", "x")
-			one.says("member left")
+			one.awaitStderr("member left")
 		})
 	}
 }
@@ -77,8 +77,8 @@ func TestSecondSignalExitsImmediately(t *testing.T) {
 			h.start("", "request", "node1", "x", "--timeout", "50s")
 			eventually(t, "the command runs", func() bool { return !gone(busy) })
 			one.signal(sig)
-			one.says("leaving")
-			one.insist(sig)
+			one.awaitStderr("leaving")
+			one.signalUntilExit(sig)
 			if got := one.wait(); got != code {
 				t.Errorf("the exit code is %d, want %d", got, code)
 			}
@@ -90,16 +90,16 @@ func TestAgentIsKilled(t *testing.T) {
 	h := newHost(t)
 	one, two := h.pair()
 	two.crash()
-	h.becomes("node1", "node2", "failed")
+	h.awaitStatus("node1", "node2", "failed")
 	h.fails(4, []string{"NOT DELIVERED", "failed"}, "send", "--agent", "node1", "node2", "x")
 	// The stale socket of the killed agent must not count as a running agent or prevent a restart.
 	if got := h.must("info"); !strings.Contains(got, "node1") {
 		t.Errorf("got %s, want the info of node1 despite the stale socket", got)
 	}
 	two = h.agent("node2", "--join", one.addr)
-	h.becomes("node1", "node2", "alive")
+	h.awaitStatus("node1", "node2", "alive")
 	h.must("send", "--agent", "node1", "node2", "again", "--wait")
-	two.prints(`"again"`)
+	two.awaitStdout(`"again"`)
 }
 
 func TestSuspendedAgentFailsAndRecovers(t *testing.T) {
@@ -112,12 +112,12 @@ func TestSuspendedAgentFailsAndRecovers(t *testing.T) {
 	if code := second.wait(); code != 1 || !strings.Contains(second.errOut.String(), "already running") {
 		t.Errorf("second agent with the same name: got exit code %d, %s; want 1 and already running", code, second.errOut.String())
 	}
-	h.becomes("node2", "node1", "failed")
+	h.awaitStatus("node2", "node1", "failed")
 	one.signal(syscall.SIGCONT)
-	h.becomes("node2", "node1", "alive")
-	h.becomes("node1", "node2", "alive")
+	h.awaitStatus("node2", "node1", "alive")
+	h.awaitStatus("node1", "node2", "alive")
 	h.must("send", "--agent", "node1", "node2", "awake", "--wait")
-	two.prints(`"awake"`)
+	two.awaitStdout(`"awake"`)
 }
 
 func TestSIGHUPReloadsTheConfiguration(t *testing.T) {
@@ -132,18 +132,18 @@ func TestSIGHUPReloadsTheConfiguration(t *testing.T) {
 	set("name = \"node1\"\ntag = [\"role=web\"]\nbind = \"127.0.0.1:0\"\n")
 	ready := filepath.Join(h.dir, "node1.ready")
 	one := &node{process: h.start("", "agent", "--config", config, "--ready-file", ready), name: "node1", ready: ready}
-	one.isReady()
+	one.awaitReady()
 	if got := h.must("tags"); got != "role=web\n" {
 		t.Errorf("got initial tags %q, want role=web", got)
 	}
 	set("name = \"node1\"\ntag = [\"role=db\"]\nlog-level = \"debug\"\n")
 	one.signal(syscall.SIGHUP)
 	eventually(t, "the new tags are there", func() bool { return h.must("tags") == "role=db\n" })
-	one.says("log-level=DEBUG")
+	one.awaitStderr("log-level=DEBUG")
 
 	set("nmae = \"node1\"\n")
 	one.signal(syscall.SIGHUP)
-	one.says("cannot reload the configuration")
+	one.awaitStderr("cannot reload the configuration")
 	if got := h.must("tags"); got != "role=db\n" {
 		t.Errorf("a bad file changed the tags to %q", got)
 	}
@@ -165,12 +165,12 @@ func TestSeeds(t *testing.T) {
 
 	// The seed has not started yet.
 	addr := freeport.Addr(t)
-	h.agent("node2", "--retry-join", addr).says("alone so far")
+	h.agent("node2", "--retry-join", addr).awaitStderr("alone so far")
 	if got := h.must("info"); !strings.Contains(got, addr+" failed") || !strings.Contains(got, "refused") {
 		t.Errorf("info does not explain why the node is alone:\n%s", got)
 	}
 	h.agent("node3", "--bind", addr)
-	h.becomes("node2", "node3", "alive")
+	h.awaitStatus("node2", "node3", "alive")
 
 	// A node that is its own seed does not wait.
 	addr = freeport.Addr(t)
@@ -201,7 +201,7 @@ func TestKeys(t *testing.T) {
 	// A rejected node is not ready, even if a killed agent left a ready file behind.
 	h.touch("node4.ready")
 	rejected := h.agentNotReady("node4", "--key-file", b, "--retry-join", one.addr)
-	rejected.says("not ready")
+	rejected.awaitStderr("not ready")
 	if !gone(rejected.ready) {
 		t.Error("a rejected node is ready")
 	}
@@ -209,7 +209,7 @@ func TestKeys(t *testing.T) {
 	h.fails(1, []string{"not ready"}, "info", "--ready", "--agent", "node4")
 	h.fails(1, []string{"node5"}, "info", "--ready", "--agent", "node5")
 	rejected.signal(syscall.SIGTERM)
-	rejected.ends(0)
+	rejected.wantExit(0)
 	h.fails(1, []string{"not base64"}, "agent", "--key", "secret!")
 }
 
@@ -245,8 +245,8 @@ func TestDefaultPortInUse(t *testing.T) {
 	defer l.Close()
 	ready := filepath.Join(h.dir, "node3.ready")
 	three := &node{process: h.start("", "agent", "--name", "node3", "--ready-file", ready), name: "node3", ready: ready}
-	three.isReady()
-	three.says("port 7946 is taken")
+	three.awaitReady()
+	three.awaitStderr("port 7946 is taken")
 	if strings.HasSuffix(three.addr, ":7946") || !strings.HasPrefix(three.addr, "127.0.0.1:") {
 		t.Errorf("got address %s, want another port on 127.0.0.1", three.addr)
 	}
@@ -256,7 +256,7 @@ func TestNewerNodeTakesOverADuplicateName(t *testing.T) {
 	h := newHost(t)
 	one := h.agent("node1")
 	older := h.agent("twin", "--join", one.addr, "--socket", filepath.Join(h.dir, "older.sock"))
-	h.becomes("node1", "twin", "alive")
+	h.awaitStatus("node1", "twin", "alive")
 	if err := os.Remove(older.ready); err != nil {
 		t.Fatal(err)
 	}
@@ -268,7 +268,7 @@ func TestNewerNodeTakesOverADuplicateName(t *testing.T) {
 		t.Error("the older agent removed the newer agent's ready file")
 	}
 	h.must("send", "--agent", "node1", "twin", "which one?", "--wait")
-	newer.prints("which one?")
+	newer.awaitStdout("which one?")
 }
 
 func TestSocketFlag(t *testing.T) {
@@ -336,18 +336,18 @@ func TestLeaveWaitsForTheGrace(t *testing.T) {
 	one := h.agent("node1", "--config", config, "--grace", "13s")
 	h.agent("node2", "--join", one.addr)
 	request := h.start("", "request", "--agent", "node2", "--timeout", "1m", "--topic", "slow", "node1", "x")
-	one.says("42-begun")
+	one.awaitStderr("42-begun")
 	h.env = append(h.env, "PARLEY_TIMEOUT=")
 	leave := h.start("", "leave", "--agent", "node1")
 	testwait.For(t, "node1 to withdraw its endpoint", func() bool { return !strings.Contains(h.do("addr", "--agent", "node2", "node1", "--all").out, "rep") })
 	h.fails(7, []string{"(NOT DELIVERED): it is shutting down"}, "send", "--agent", "node2", "node1", "x")
-	leave.says("waiting up to 16s")
-	leave.says("left")
-	request.says("(UNKNOWN): ")
-	request.says("the handler may have run")
-	one.says("--grace expired with 1 handler running")
+	leave.awaitStderr("waiting up to 16s")
+	leave.awaitStderr("left")
+	request.awaitStderr("(UNKNOWN): ")
+	request.awaitStderr("the handler may have run")
+	one.awaitStderr("--grace expired with 1 handler running")
 	// The reason is the shutdown or the canceled call, whichever reaches the handler's runner first.
-	one.says("the command was stopped: ")
+	one.awaitStderr("the command was stopped: ")
 	if log := one.errOut.String(); strings.Contains(log, "restart it") {
 		t.Errorf("the agent advises a restart after a requested shutdown:\n%s", log)
 	}
@@ -359,7 +359,7 @@ func TestReadyMeansJoined(t *testing.T) {
 	h.agent("a", "--bind", a, "--retry-join", a, "--retry-join", b)
 	second := h.agent("b", "--bind", b, "--retry-join", a, "--retry-join", b)
 	h.must("send", "--agent", "b", "a", "first words")
-	second.says("joined: 2 nodes alive")
+	second.awaitStderr("joined: 2 nodes alive")
 }
 
 func TestLogIsAllJSON(t *testing.T) {
@@ -371,20 +371,20 @@ func TestLogIsAllJSON(t *testing.T) {
 		t.Errorf("invalid flag: got %+v, want a JSON error that lists the valid values", failed)
 	}
 	one.signal(syscall.SIGTERM)
-	one.ends(0)
+	one.wantExit(0)
 	for line := range strings.Lines(one.out.String() + one.errOut.String() + failed.err) {
 		if !json.Valid([]byte(line)) {
 			t.Errorf("not JSON: %s", line)
 		}
 	}
-	one.says(one.addr)
+	one.awaitStderr(one.addr)
 }
 
 func TestForgetMembers(t *testing.T) {
 	h := newHost(t)
 	h.pair()
 	h.must("leave", "--agent", "node2")
-	h.becomes("node1", "node2", "left")
+	h.awaitStatus("node1", "node2", "left")
 	if got := h.must("members", "--forget", "--name", "node1"); got != "" || h.status("node1", "node2") != "left" {
 		t.Errorf("a filter that matches only a live node forgot %q", got)
 	}

@@ -15,7 +15,7 @@ func TestBridge(t *testing.T) {
 	h := newHost(t)
 	h.pair()
 	b := h.start("", "bridge", "--agent", "node1", "--pattern", "rep", "--listen", "tcp://127.0.0.1:0", "--to", "answers")
-	b.prints("tcp://")
+	b.awaitStdout("tcp://")
 	front := strings.TrimSpace(b.out.String())
 	url := "tcp://" + freeport.Addr(t)
 	cat := program(t, "nngcat", "--rep", "--listen", url, "--data", "one", "--raw")
@@ -25,10 +25,10 @@ func TestBridge(t *testing.T) {
 	}
 	elsewhere := "tcp://" + freeport.Addr(t)
 	program(t, "nngcat", "--rep", "--listen", elsewhere, "--data", "two", "--raw")
-	h.start("", "expose", "answers", "--agent", "node1", "--pattern", "rep", "--listen", elsewhere, "--interval", "100ms").says("offering")
+	h.start("", "expose", "answers", "--agent", "node1", "--pattern", "rep", "--listen", elsewhere, "--interval", "100ms").awaitStderr("offering")
 	_ = cat.Process.Kill()
 	_ = cat.Wait()
-	first.says("withdrew")
+	first.awaitStderr("withdrew")
 	if got := answerOf(t, front); got != "two" {
 		t.Errorf("got %q, want two", got)
 	}
@@ -42,9 +42,9 @@ func TestBridge(t *testing.T) {
 func TestBridgeToTheSameNameElsewhere(t *testing.T) {
 	h := newHost(t)
 	h.pair()
-	h.start("", "sp", "rep", "--agent", "node2", "--listen", "answers", "-D", "of node2").says("offering")
+	h.start("", "sp", "rep", "--agent", "node2", "--listen", "answers", "-D", "of node2").awaitStderr("offering")
 	h.fails(1, []string{"would loop back"}, "bridge", "--agent", "node2", "--pattern", "rep", "--listen", "answers", "--to", "parley://node2/answers")
-	h.start("", "bridge", "--agent", "node1", "--pattern", "rep", "--listen", "answers", "--to", "parley://node2/answers").prints("tcp://")
+	h.start("", "bridge", "--agent", "node1", "--pattern", "rep", "--listen", "answers", "--to", "parley://node2/answers").awaitStdout("tcp://")
 	if got := h.must("sp", "req", "--agent", "node1", "--dial", "parley://node1/answers", "-D", "x"); got != "of node2\n" {
 		t.Errorf("got %q, want the reply of node2", got)
 	}

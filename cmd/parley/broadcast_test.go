@@ -14,14 +14,14 @@ func TestBroadcastExitCodes(t *testing.T) {
 	h := newHost(t)
 	one := h.agent("node1")
 	two := h.agent("node2", "--join", one.addr, "--print", "off")
-	h.becomes("node1", "node2", "alive")
+	h.awaitStatus("node1", "node2", "alive")
 	h.listen("node2", "--topic", "deploy")
 	h.must("broadcast", "--agent", "node1", "--reliable", "--topic", "deploy", "x")
 	if r := h.do("broadcast", "--agent", "node1", "--reliable", "--topic", "depoy", "x"); r.code != 7 || !strings.Contains(r.out, "deploy") {
 		t.Errorf("misspelt topic: got %+v, want exit code 7 and a suggestion of deploy", r)
 	}
 	two.kill()
-	h.becomes("node1", "node2", "failed")
+	h.awaitStatus("node1", "node2", "failed")
 	for _, via := range []string{"--agent=node1", "--join=" + one.addr} {
 		r := h.do("broadcast", via, "--reliable", "x")
 		if r.code != 6 || !strings.Contains(r.out, "node2") || !strings.Contains(r.err, "--alive") {

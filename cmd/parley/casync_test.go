@@ -51,19 +51,19 @@ func TestPendingChangesAreMarkedUntilSync(t *testing.T) {
 	h.must("context", "add", "stolen", "--join", h.invitation("alice"))
 	h.must("context", "add", "prod", "--join", h.invitation("admin"))
 	h.script("policy.txt", "node:* * *\n")
-	h.says(2, []string{"parley ca sync"}, "ca", "revoke", noAgent, "alice")
-	h.says(2, []string{"parley ca sync"}, "ca", "policy", noAgent, "policy.txt")
+	h.wantOutput(2, []string{"parley ca sync"}, "ca", "revoke", noAgent, "alice")
+	h.wantOutput(2, []string{"parley ca sync"}, "ca", "policy", noAgent, "policy.txt")
 
 	listed := h.do("ca", "list", "--join", one.addr)
 	h.wantContains(listed.out, "revoked; NOT IN FORCE")
 	h.wantContains(listed.err, "the policy, the revocation of alice")
-	h.says(0, []string{`"parley ca sync --context prod"`}, "ca", "list", "--context", "prod")
+	h.wantOutput(0, []string{`"parley ca sync --context prod"`}, "ca", "list", "--context", "prod")
 	h.wantContains(h.must("ca", "list", "--json"), `"state":"revoked","pending":true`)
 	h.wantContains(h.must("ca", "policy", "--json"), `"pending":true`)
 	h.must("send", "--context", "stolen", "host1", "reading has published nothing")
 
 	h.wantContains(h.runSuggested(listed, "ca sync").err, "the policy, the revocation of alice", "in effect at 1 of 1")
-	h.says(8, []string{"revoked"}, "send", "--context", "stolen", "host1", "hello")
+	h.wantOutput(8, []string{"revoked"}, "send", "--context", "stolen", "host1", "hello")
 	if after := h.do("ca", "list"); after.err != "" || strings.Contains(after.out, "NOT IN FORCE") {
 		t.Errorf("after the sync: got %s%s, want no pending changes", after.out, after.err)
 	}
@@ -85,7 +85,7 @@ func TestSyncRestoresTheCAsCharter(t *testing.T) {
 	h.must("ca", "issue", "byfile")
 	h.secured("byfile", "--join", one.addr).stop()
 	one.stop()
-	h.says(0, []string{"alice", "only from the directory"}, "ca", "list")
+	h.wantOutput(0, []string{"alice", "only from the directory"}, "ca", "list")
 }
 
 func TestSyncRepairsAnAgentWithoutItsCharter(t *testing.T) {
@@ -96,7 +96,7 @@ func TestSyncRepairsAnAgentWithoutItsCharter(t *testing.T) {
 			h.remove("data/identity/trust")
 			one := h.runs("host1", "agent", "--data-dir", "data")
 			flag := map[string]string{"agent": "--agent=host1", "join": "--join=" + one.addr}[via]
-			h.says(0, []string{"in effect at 1 of 1"}, "ca", "sync", flag)
+			h.wantOutput(0, []string{"in effect at 1 of 1"}, "ca", "sync", flag)
 			h.must("agent", "--setup", "--join", h.invitation("host2"))
 		})
 	}
@@ -111,8 +111,8 @@ func TestCAAuthenticatesItself(t *testing.T) {
 	}
 	h.env = append(h.env, "TMPDIR="+filepath.Join(h.dir, "tmp"))
 	h.script("policy.txt", "node:nobody send nothing\nnode:host1 home *\n")
-	h.says(0, []string{"in effect at 2 of 2"}, "ca", "policy", "--join", one.addr, "policy.txt")
-	h.says(0, []string{"in effect at 2 of 2"}, "ca", "adopt", "--join", one.addr)
+	h.wantOutput(0, []string{"in effect at 2 of 2"}, "ca", "policy", "--join", one.addr, "policy.txt")
+	h.wantOutput(0, []string{"in effect at 2 of 2"}, "ca", "adopt", "--join", one.addr)
 	if seen := h.must("ca", "list", "--join", one.addr) + h.must("members", "-a", "host1"); strings.Contains(seen, "parley-ca-") {
 		t.Errorf("the temporary node is listed: %s", seen)
 	}
@@ -131,7 +131,7 @@ func TestCAAuthenticatesItself(t *testing.T) {
 	h.wantContains(refusal.err, "--context")
 	h.must("ca", "replace", "--context", "admin", "new")
 	h.fails(8, []string{"replaced", "--ca"}, "ca", "revoke", "--ca", "old", "--join", one.addr, "laptop")
-	h.says(0, []string{"laptop is revoked"}, "ca", "revoke", "--ca", "new", "--join", one.addr, "laptop")
+	h.wantOutput(0, []string{"laptop is revoked"}, "ca", "revoke", "--ca", "new", "--join", one.addr, "laptop")
 	if left, _ := os.ReadDir(filepath.Join(h.dir, "tmp")); len(left) > 0 {
 		t.Errorf("a temporary identity is left: %v", left)
 	}
@@ -142,5 +142,5 @@ func TestCAAuthenticatesItselfWithoutACharter(t *testing.T) {
 	h.must("ca", "issue", "--init", "node1", "thief")
 	one := h.secured("node1")
 	h.must("ca", "revoke", "--join", one.addr, "thief")
-	h.says(0, []string{"from now on: node1;"}, "ca", "adopt", "--join", one.addr, "--issuer", "node1")
+	h.wantOutput(0, []string{"from now on: node1;"}, "ca", "adopt", "--join", one.addr, "--issuer", "node1")
 }

@@ -136,7 +136,7 @@ func TestServiceDirectoryThroughAnAgent(t *testing.T) {
 
 	// When an agent is killed, its services disappear until it restarts.
 	two.kill()
-	h.becomes("node1", "node2", "failed")
+	h.awaitStatus("node1", "node2", "failed")
 	seen.sees()
 	if _, err := h.lookup(d1, "node2", "prices/pub"); !errors.As(err, &f) || !f.NodeFailed() {
 		t.Errorf("lookup at a failed node: got %v, want NodeFailed", err)

@@ -25,12 +25,12 @@ func TestDoctorIsBriefInTerminal(t *testing.T) {
 		t.Errorf("piped output:\n%s\nwant PASS lines without a summary", piped)
 	}
 	p, _ := h.inTerminal("doctor")
-	p.ends(6)
-	p.says("1 finding.")
+	p.wantExit(6)
+	p.awaitStderr("1 finding.")
 	if screen := p.Err(); !matches(`(?s)^NOTE +handler_starting .*WARN +no_listener .*\n`+count, screen) || matches("PASS|SKIP", screen) {
 		t.Errorf("want the note, the finding and %q, but the terminal shows:\n%s", count, screen)
 	}
 	p, _ = h.inTerminal("doctor", "--json")
-	p.says(`"result":"PASS"`)
-	p.ends(6)
+	p.awaitStderr(`"result":"PASS"`)
+	p.wantExit(6)
 }

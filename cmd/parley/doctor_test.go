@@ -23,11 +23,11 @@ func TestDoctorTraceRTTAndTop(t *testing.T) {
 	h.env = append(h.env, "PARLEY_PRINT=", "PARLEY_PROFILE=", "PARLEY_KEY="+key, "PARLEY_AGENT=node1")
 	one := h.agent("node1", "--tag", "password="+secret)
 	watch := h.start("", "members", "--watch", "--json")
-	watch.prints(`"node1"`)
+	watch.awaitStdout(`"node1"`)
 	h.bash("ulimit -n 100 && exec parley agent --name node2 --bind 127.0.0.1:0 --ready-file two --join " + one.addr).AwaitReady(filepath.Join(h.dir, "two"))
-	watch.prints(`"node2"`)
+	watch.awaitStdout(`"node2"`)
 	watch.signal(syscall.SIGINT)
-	watch.ends(0)
+	watch.wantExit(0)
 
 	prints := func(code int, pattern string, args ...string) {
 		t.Helper()
@@ -36,7 +36,7 @@ func TestDoctorTraceRTTAndTop(t *testing.T) {
 			r = h.do(args...)
 			return r.code == code && matches("(?s)"+pattern, r.out)
 		})
-		for end := time.Now().Add(patience); time.Now().Before(end); {
+		for end := time.Now().Add(waitLimit); time.Now().Before(end); {
 			if shown() {
 				return
 			}
@@ -46,7 +46,7 @@ func TestDoctorTraceRTTAndTop(t *testing.T) {
 	listener := h.listen("node2", "--topic", "orders")
 	prints(0, `lookup.*connect.*reply.*listener.*nothing was delivered`, "trace", "--dry-run", "-t", "orders", "node2", "dry")
 	prints(0, `lookup.*connect .* direct, 127\.0\.0\.1:\d+\s+slot.*encode.*reply.*outcome.*handled`, "trace", "-t", "orders", "node2", "wet")
-	listener.prints("wet")
+	listener.awaitStdout("wet")
 	if strings.Contains(listener.Out(), "dry") {
 		t.Error("the dry run was delivered")
 	}

@@ -127,15 +127,15 @@ func TestAdviceForAClonedDisk(t *testing.T) {
 	original := h.invited("web1", invitation)
 	h.copy("web1", "clone")
 	clone := h.invited("clone", invitation, "--socket", filepath.Join(h.dir, "clone.sock"))
-	original.ends(10)
+	original.wantExit(10)
 	f := h.awaitFinding("node1", "name_twice", "web1")
 	if !strings.Contains(f.Why, "cloned") {
 		t.Errorf("the doctor does not give the cause: %s", f.Why)
 	}
 	for _, n := range []*node{original, clone} {
-		n.says("a disk is cloned")
-		n.says("on this machine: " + n.name + "/identity and " + n.name)
-		n.says(f.Command)
+		n.awaitStderr("a disk is cloned")
+		n.awaitStderr("on this machine: " + n.name + "/identity and " + n.name)
+		n.awaitStderr(f.Command)
 	}
 
 	clone.stop()
@@ -152,12 +152,12 @@ func TestAdviceForTwoMachinesWithOneHostName(t *testing.T) {
 	invitation := h.invitation("worker-*")
 	first := h.invited("first", invitation, "--name", "worker-1")
 	second := h.invited("second", invitation, "--name", "worker-1", "--socket", filepath.Join(h.dir, "second.sock"))
-	first.ends(10)
+	first.wantExit(10)
 	f := h.awaitFinding("node1", "name_twice", "worker-1")
 	h.wantContains(f.Why, "same host name")
 	for _, n := range []*node{first, second} {
-		n.says("same host name")
-		n.says("--name NEW-NAME")
+		n.awaitStderr("same host name")
+		n.awaitStderr("--name NEW-NAME")
 	}
 
 	second.stop()
@@ -175,10 +175,10 @@ func TestAdviceForACopiedCertificate(t *testing.T) {
 	original := h.secured("web1", "--join", one.addr)
 	h.copy("web1", "clone")
 	clone := h.runs("clone", "agent", "--identity", "clone", "--join", one.addr, "--socket", filepath.Join(h.dir, "clone.sock"))
-	original.ends(10)
+	original.wantExit(10)
 	f := h.awaitFinding("node1", "name_twice", "web1")
-	original.says(f.Command)
-	clone.says(f.Command)
+	original.awaitStderr(f.Command)
+	clone.awaitStderr(f.Command)
 
 	clone.stop()
 	h.runAdvice(f, "NEW-NAME", "web2")
@@ -225,12 +225,12 @@ func TestAdviceForGoneNodes(t *testing.T) {
 	_, invitations := h.initCluster("node1", "node2", "node3", "node4")
 	h.invited("node2", invitations[0])
 	three, four := h.invited("node3", invitations[1]), h.invited("node4", invitations[2])
-	h.becomes("node2", "node4", "alive")
+	h.awaitStatus("node2", "node4", "alive")
 	three.kill()
 	four.kill()
 	for _, agent := range []string{"node1", "node2"} {
-		h.becomes(agent, "node3", "failed")
-		h.becomes(agent, "node4", "failed")
+		h.awaitStatus(agent, "node3", "failed")
+		h.awaitStatus(agent, "node4", "failed")
 	}
 	f := h.awaitFinding("node1", "node_failed", "node3 and node4")
 	if !strings.Contains(f.Do, "on each node") {
@@ -266,10 +266,10 @@ func TestAdviceForGoneNodesOfAPattern(t *testing.T) {
 		h.invited("worker-db", h.invitation("worker-db")), // it matches the pattern, but has its own invitation
 	}
 	for _, n := range gone {
-		h.becomes("node1", n.name, "alive")
+		h.awaitStatus("node1", n.name, "alive")
 		n.kill()
 	}
-	h.becomes("node1", "worker-db", "failed")
+	h.awaitStatus("node1", "worker-db", "failed")
 	away := h.awaitFinding("node1", "leaf_away", "worker-1 and worker-2")
 	if strings.Contains(away.Do, "ca revoke") {
 		t.Errorf("the advice would bar the next machine with that host name: %s", away.Do)
@@ -305,7 +305,7 @@ func TestAdviceForPolicies(t *testing.T) {
 	h.runAdvice(leftover, "NODE", "node2 --agent node1")
 	h.awaitResolved("node1", leftover)
 
-	h.says(8, []string{"policy"}, "send", "--agent", "node2", "node1", "hello")
+	h.wantOutput(8, []string{"policy"}, "send", "--agent", "node2", "node1", "hello")
 	rejects := h.awaitFinding("node1", "policy", "denies")
 	_, rule, _ := strings.Cut(rejects.Do, "add the line ")
 	rule, _, _ = strings.Cut(rule, " to the ")
@@ -321,7 +321,7 @@ func TestAdviceForAMisspeltPolicy(t *testing.T) {
 	h.identityFile("node1", "policy", "node:* * *\nnode:worker-* enter payments,billing\n")
 	h.secured("node1")
 	f := h.awaitFinding("node1", "protection", "does not work as written")
-	h.says(0, []string{"line 2"}, argsOf(f.Command, "DIRECTORY", "node1")...)
+	h.wantOutput(0, []string{"line 2"}, argsOf(f.Command, "DIRECTORY", "node1")...)
 	h.identityFile("node1", "policy", "node:* * *\nnode:worker-* enter payments\n")
 	h.must("reload")
 	h.awaitResolved("node1", f)
@@ -396,7 +396,7 @@ func TestAdviceForAnInvitationThatIsNotKnown(t *testing.T) {
 		t.Fatalf("got %+v, want the command parley ca sync", f)
 	}
 	h.runAdvice(f)
-	waiting.isReady()
+	waiting.awaitReady()
 	h.awaitResolved("node1", f)
 }
 
@@ -405,7 +405,7 @@ func TestAdviceForCopiesOfTheCAThatHaveDiverged(t *testing.T) {
 	one := h.runs("node1", "init", "node1", "--identity", "node1")
 	h.copy(defaultCADir, "copy")
 	h.invitation("alice")
-	h.says(2, []string{"ca sync"}, "ca", "invite", "--ca", "copy", noAgent, "--seed", one.addr, "bob")
+	h.wantOutput(2, []string{"ca sync"}, "ca", "invite", "--ca", "copy", noAgent, "--seed", one.addr, "bob")
 	h.copy("copy/charter.signed", "node1")
 	h.must("reload")
 	f := h.awaitFinding("node1", "charter", "Two copies")
@@ -419,7 +419,7 @@ func TestAdviceForAPolicyThatAllowsTooMuch(t *testing.T) {
 	h.identityFile("node1", "policy", "node:* send * !deploy\n")
 	h.secured("node1")
 	f := h.awaitFinding("node1", "policy_excess", "allows too much")
-	h.says(0, []string{"line 1"}, argsOf(f.Command, "DIRECTORY", "node1")...)
+	h.wantOutput(0, []string{"line 1"}, argsOf(f.Command, "DIRECTORY", "node1")...)
 	h.identityFile("node1", "policy", "node:* send orders.*\n")
 	h.must("reload")
 	h.awaitResolved("node1", f)
@@ -436,8 +436,8 @@ func TestAdviceForARevokedCertificate(t *testing.T) {
 	h.remove("node2")
 
 	// The command refuses, and explains how to readmit the name without the old certificate.
-	h.says(1, []string{"delete", "node:node2"}, argsOf(f.Command)...)
-	h.bash("sed -i.old /^node:node2/d ca/revoked").ends(0)
+	h.wantOutput(1, []string{"delete", "node:node2"}, argsOf(f.Command)...)
+	h.bash("sed -i.old /^node:node2/d ca/revoked").wantExit(0)
 	h.do("ca", "revoke", "--agent", "node1") // the stopped node does not confirm
 	h.runAdvice(f)
 	h.secured("node2", "--join", one.addr)
@@ -477,10 +477,10 @@ func TestAdviceForARevokedSeed(t *testing.T) {
 	h.identityFile("node1", "revoked", "node:stolen\n")
 	one, stolen := h.secured("node1"), h.secured("stolen")
 	two := h.agentNotReady("node2", "--identity", "node2", "--retry-join", stolen.addr)
-	two.says("still trying")
+	two.awaitStderr("still trying")
 	f := h.awaitFinding("node2", "certificate_refused", "is revoked")
 	h.runAdvice(f, "HOST:PORT", one.addr+" --agent node2")
-	two.isReady()
+	two.awaitReady()
 	two.stop()
 	h.secured("node2", "--retry-join", one.addr)
 	h.awaitResolved("node2", f)

@@ -91,7 +91,7 @@ func TestAdviceForAnExpiringCA(t *testing.T) {
 	f := h.awaitFinding("node1", "authority_expiry", "node1")
 	h.runAdvice(f, "NAME", h.authority("ca").Cluster(), "DIRECTORY", "newca")
 	h.must("ca", "issue", "--ca", "newca", "--out", "new", "node1")
-	h.bash("cat newca/ca.crt >>node1/ca.crt && cp new/node1/node.* node1").ends(0)
+	h.bash("cat newca/ca.crt >>node1/ca.crt && cp new/node1/node.* node1").wantExit(0)
 	h.must("reload")
 	h.awaitResolved("node1", f)
 }

@@ -14,13 +14,13 @@ func TestDrainIsCancelledWithItsCommand(t *testing.T) {
 	h.stores("away", "first")
 	for _, signal := range []syscall.Signal{syscall.SIGINT, syscall.SIGKILL} {
 		drain := h.start("", "leave", "--drain")
-		drain.says("draining: 1 waiting message")
+		drain.awaitStderr("draining: 1 waiting message")
 		h.fails(2, []string{"NOT DELIVERED", "node1 is draining"}, "send", "--outbox", "away", "refused")
 		h.httpOf("node1").call(503, "NOT DELIVERED", "POST", "/v1/nodes/away/outbox", "refused")
 		h.fails(1, []string{"draining"}, "info", "--ready")
 		drain.signal(signal)
 		if signal == syscall.SIGINT {
-			drain.says("interrupted with 1 waiting message")
+			drain.awaitStderr("interrupted with 1 waiting message")
 		}
 		if drain.wait() == 0 {
 			t.Errorf("the drain succeeded after %v", signal)

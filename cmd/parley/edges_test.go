@@ -35,7 +35,7 @@ func TestJoiningAgentReportsNotReadyInsteadOfUnknownNode(t *testing.T) {
 	b := h.agent("b", "--group", "w")
 	b.suspend()
 	a := h.agentNotReady("a", "--retry-join", b.addr)
-	a.says("gossip")
+	a.awaitStderr("gossip")
 
 	// The agent is still joining, or its first attempt has failed and it is alone.
 	for _, call := range []string{"send b x", "request @w x", "push b x", "ping b", "rtt b", "addr b"} {
@@ -118,9 +118,9 @@ func TestStoppingAgentHandlesItsPushes(t *testing.T) {
 	}
 	h.appears("begun")
 	b.signal(syscall.SIGTERM)
-	b.says("leaving")
+	b.awaitStderr("leaving")
 	h.create("go", "")
-	b.ends(0)
+	b.wantExit(0)
 	if seen, _ := os.ReadFile(filepath.Join(h.dir, "seen")); string(seen) != "123" {
 		t.Errorf("the handler saw %q, want 123", seen)
 	}

@@ -79,9 +79,9 @@ func TestAdviceForAnUnpublishedInvitation(t *testing.T) {
 	server, _ := h.initCluster("server")
 	invitation := strings.TrimSpace(h.do("ca", "invite", "--agent", "absent", "--seed", server.addr, "laptop").out)
 	laptop := h.start("", "agent", "--setup", "--data-dir", "laptop", "--retry-join", invitation)
-	laptop.says("is not known here")
+	laptop.awaitStderr("is not known here")
 	h.followQuotedAdvice(laptop.Err())
-	laptop.ends(0)
+	laptop.wantExit(0)
 }
 
 func TestAdviceWithoutALiveIssuer(t *testing.T) {
@@ -91,10 +91,10 @@ func TestAdviceWithoutALiveIssuer(t *testing.T) {
 	invitation := h.invitation("--seed", other.addr, "laptop")
 	issuer.stop()
 	laptop := h.start("", "agent", "--setup", "--data-dir", "laptop", "--retry-join", invitation)
-	laptop.says("no issuer is alive")
+	laptop.awaitStderr("no issuer is alive")
 	advice := regexp.MustCompile(`parley ca issuer NAME`).FindString(laptop.Err())
 	h.followQuotedAdvice(`"`+advice+`"`, "NAME", "other")
-	laptop.ends(0)
+	laptop.wantExit(0)
 }
 
 func TestAdviceForALostCharter(t *testing.T) {
@@ -113,7 +113,7 @@ func TestAdviceForARevokedAgent(t *testing.T) {
 	h.initCluster("server")
 	laptop := h.runs("laptop", "agent", "--data-dir", "laptop", "--join", h.invitation("laptop"))
 	h.must("ca", "revoke", "--agent", "server", "laptop")
-	laptop.says("no member accepts it")
+	laptop.awaitStderr("no member accepts it")
 	laptop.stop()
 	invitation := h.followQuotedAdvice(regexp.MustCompile(`no member accepts it.*`).FindString(laptop.Err()))
 	h.runs("laptop", "agent", "--data-dir", "laptop", "--join", invitation)
@@ -148,7 +148,7 @@ func TestAdviceForADiscardedInvitation(t *testing.T) {
 	server, _ := h.initCluster("server")
 	h.copy(defaultCADir, "outdated")
 	h.enrolled("old", h.invitation("db1"))
-	h.says(2, []string{"parley ca sync"}, "ca", "invite", "--ca", "outdated", noAgent, "--seed", server.addr, "db1")
+	h.wantOutput(2, []string{"parley ca sync"}, "ca", "invite", "--ca", "outdated", noAgent, "--seed", server.addr, "db1")
 	h.runSuggested(h.do("ca", "sync", "--ca", "outdated"), "ca revoke")
 	h.enrolled("new", h.invitation("db1"))
 }

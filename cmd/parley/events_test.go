@@ -90,22 +90,22 @@ func TestEventsExec(t *testing.T) {
 	const holdSecondRun = `; test $(wc -l <runs) -ne 2 || exec sleep 600`
 	events := h.start("", "events", "--agent", "node2", "--exec", recordRun(t)+`; echo "$PARLEY_SOCKET"`+holdSecondRun)
 	next("lagged joined:node1 joined:node2 node1 node2")
-	events.prints("node2.sock")
+	events.awaitStdout("node2.sock")
 
 	h.listen("node1", "--group", "workers") // only changes services
 	h.must("tags", "set", "--agent", "node2", "role=web")
 	next("updated:node2 node1 node2")
 
 	two.signal(syscall.SIGINT)
-	two.ends(0)
-	events.says("the agent node2 has stopped")
+	two.wantExit(0)
+	events.awaitStderr("the agent node2 has stopped")
 	h.agent("node2", "--join", one.addr)
 	next("updated:node2 lagged joined:node1 joined:node2 node1 node2") // the interrupted run's event is repeated
 
 	h.must("leave", "--agent", "node1")
 	next("left:node1 node2")
 	events.signal(syscall.SIGINT)
-	events.ends(0)
+	events.wantExit(0)
 }
 
 func TestEventsExecRetriesAndStops(t *testing.T) {
@@ -116,9 +116,9 @@ func TestEventsExecRetriesAndStops(t *testing.T) {
 	h.fails(2, []string{"no agent"}, "events", "--exec", "cat")
 	h.agent("node1")
 	slow := h.start("", "events", "--exec", "sleep 600", "--timeout", "10ms")
-	slow.says("exceeded its timeout of 10ms")
+	slow.awaitStderr("exceeded its timeout of 10ms")
 	slow.signal(syscall.SIGINT)
-	slow.ends(0)
+	slow.wantExit(0)
 
 	hung := h.start("", "events", "--exec", `trap "touch stopped; exit" TERM; touch started; for i in $(seq 600); do sleep 1; done`)
 	r := h.do("events", "--json", "--count", "1", "--exec", "test -e tried && exec cat; touch tried; echo no disk >&2; exit 3")
@@ -128,7 +128,7 @@ func TestEventsExecRetriesAndStops(t *testing.T) {
 	}
 	h.awaitFile("started")
 	hung.signal(syscall.SIGINT)
-	hung.ends(0)
+	hung.wantExit(0)
 	h.awaitFile("stopped")
 }
 
@@ -143,7 +143,7 @@ func TestEventHandlerOfTheAgent(t *testing.T) {
 		h.must("tags", "set", "--agent", "lb", "role=lb")
 		next("updated:lb lb web")
 		lb.signal(syscall.SIGINT)
-		lb.ends(0)
+		lb.wantExit(0)
 	}
 	if runs := h.recordedRuns(); len(runs) != 4 {
 		t.Errorf("the shutdown ran the command: %q", runs)
@@ -161,9 +161,9 @@ func TestEventHandlersWaitForTheSeeds(t *testing.T) {
 	h.agentNotReady("lb", "--config", "lb.toml", "--retry-join", "exec:./seeds")
 	h.awaitFile("asked")
 	events := h.start("", "events", "--agent", "lb", "--count", "1", "--exec", recordRun(t))
-	events.says("waiting until lb is ready")
+	events.awaitStderr("waiting until lb is ready")
 	h.save("answer", "")
-	events.ends(0)
+	events.wantExit(0)
 	testwait.For(t, "both runs", func() bool { return len(h.recordedRuns()) >= 2 })
 	const want = "lagged joined:lb joined:web lb web"
 	if runs := h.recordedRuns(); !slices.Equal(runs, []string{want, want}) {
@@ -182,9 +182,9 @@ func TestEventHandlerFinishesDuringShutdown(t *testing.T) {
 	lb := h.agent("lb", "--config", "lb.toml", "--join", web.addr)
 	h.awaitFile("started")
 	lb.signal(syscall.SIGTERM)
-	web.says("member left")
+	web.awaitStderr("member left")
 	h.save("left", "")
-	lb.ends(0)
+	lb.wantExit(0)
 
 	// The second try records no events, because the first has read them.
 	if runs := h.recordedRuns(); len(runs) != 1 || !slices.Contains(strings.Fields(runs[0]), "web") {
@@ -213,7 +213,7 @@ func TestEventHandlerReload(t *testing.T) {
 	}
 
 	reload("exec = 'sleep 600'\ntimeout = '10ms'", "1 handler added, 0 replaced")
-	lb.says("event handler failed")
+	lb.awaitStderr("event handler failed")
 	infoShows("last error: the command was stopped: it exceeded its timeout of 10ms")
 	reload("exec = './missing'", "./missing does not exist")
 	infoShows(`"sleep 600"`)

@@ -47,7 +47,7 @@ func TestExpose(t *testing.T) {
 	url := "tcp://" + freeport.Addr(t)
 	cat := program(t, "nngcat", "--rep", "--listen", url, "--data", "pong", "--raw")
 	x := h.start("", "expose", "answers", "--agent", "node2", "--pattern", "rep", "--listen", url, "--interval", "100ms")
-	x.says("offering answers/rep")
+	x.awaitStderr("offering answers/rep")
 	found := func() string { return h.do("addr", "--agent", "node1", "node2", "answers/rep").out }
 	eventually(t, "node1 finds it", func() bool { return strings.TrimSpace(found()) == url })
 	if got := answerOf(t, strings.TrimSpace(found())); got != "pong" {
@@ -56,7 +56,7 @@ func TestExpose(t *testing.T) {
 
 	_ = cat.Process.Kill()
 	_ = cat.Wait()
-	x.says("withdrew answers/rep")
+	x.awaitStderr("withdrew answers/rep")
 	eventually(t, "node1 no longer finds it", func() bool { return found() == "" })
 	program(t, "nngcat", "--rep", "--listen", url, "--data", "pong again", "--raw")
 	eventually(t, "node1 finds it again", func() bool { return strings.TrimSpace(found()) == url })
@@ -91,12 +91,12 @@ func TestExposeReportsTrouble(t *testing.T) {
 	h.secured("node1")
 	url := h.start("", "sp", "rep", "--listen", "tcp://127.0.0.1:0", "-D", "pong").listens()
 	x := h.start("", "expose", "answers", "--pattern", "rep", "--listen", url)
-	x.says("offering")
+	x.awaitStderr("offering")
 	h.must("sp", "req", "--dial", "answers", "-D", "ping")
 	front := strings.TrimSpace(h.must("addr", "node1", "answers/rep"))
 	h.start("", "sp", "req", "--dial", strings.TrimPrefix(front, "tls+"), "-D", "without TLS")
-	x.says("peer rejected")
+	x.awaitStderr("peer rejected")
 	x.signal(syscall.SIGINT)
-	x.ends(0)
-	x.says("1 message from the front, 1 message from the back, 0 dropped")
+	x.wantExit(0)
+	x.awaitStderr("1 message from the front, 1 message from the back, 0 dropped")
 }

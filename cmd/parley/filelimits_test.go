@@ -61,7 +61,7 @@ func TestConfigurationFromPipe(t *testing.T) {
 		t.Fatal(err)
 	}
 	one.signal(syscall.SIGHUP)
-	one.says("a pipe can be read only once")
+	one.awaitStderr("a pipe can be read only once")
 	if out := h.must("request", "--agent", "node1", "--wait", "node1", "x"); !strings.Contains(out, "piped") {
 		t.Errorf("got reply %q, want piped", out)
 	}

@@ -35,14 +35,14 @@ func TestCommandsOfALeafCoverTheFleet(t *testing.T) {
 	} {
 		viewer := leaf("dev-viewer") // a new instance, which has not used any leaf yet
 		verb, rest, _ := strings.Cut(command, " ")
-		h.says(0, []string{want}, append([]string{verb, "--agent", viewer.name}, strings.Fields(rest)...)...)
+		h.wantOutput(0, []string{want}, append([]string{verb, "--agent", viewer.name}, strings.Fields(rest)...)...)
 		viewer.stop()
 	}
 
 	events := h.start("", "events", "--agent", leaf("dev-viewer").name)
-	events.says("watching")
+	events.awaitStderr("watching")
 	leaf("dev-late")
-	events.prints("dev-late")
+	events.awaitStdout("dev-late")
 	if out := events.Out(); regexp.MustCompile(`joined +dev-1`).MatchString(out) {
 		t.Errorf("a leaf that was only fetched is reported:\n%s", out)
 	}
@@ -53,11 +53,11 @@ func TestContextReportsAnOfflineDevice(t *testing.T) {
 	h.initCluster("hub")
 	device := h.invited("dev-1", h.invitation("dev-*"), "--name", "dev-1", "--leaf")
 	h.subscriber("dev-1", "commands")
-	h.says(0, nil, "context", "add", "prod", "--join", h.invitation("laptop"))
+	h.wantOutput(0, nil, "context", "add", "prod", "--join", h.invitation("laptop"))
 	device.kill()
-	h.becomes("hub", "dev-1", "failed")
+	h.awaitStatus("hub", "dev-1", "failed")
 
-	h.says(0, []string{`"down":["dev-1"]`}, "publish", "--context", "prod", "--json", "commands", "x")
-	h.says(6, []string{"listed as failed: dev-1"}, "publish", "--context", "prod", "--acked", "commands", "x")
-	h.says(0, []string{"dev-1"}, "members", "--context", "prod", "--status", "failed")
+	h.wantOutput(0, []string{`"down":["dev-1"]`}, "publish", "--context", "prod", "--json", "commands", "x")
+	h.wantOutput(6, []string{"listed as failed: dev-1"}, "publish", "--context", "prod", "--acked", "commands", "x")
+	h.wantOutput(0, []string{"dev-1"}, "members", "--context", "prod", "--status", "failed")
 }

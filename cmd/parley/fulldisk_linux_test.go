@@ -39,7 +39,7 @@ func TestAgentOnAFullVolume(t *testing.T) {
 	}
 
 	two := h.agent("node2", "--print", "on")
-	h.start("", "agent", "--name", "node1", "--bind", "127.0.0.1:0", "--data-dir", data, "--ready-file", ready).says("the ready file is empty")
+	h.start("", "agent", "--name", "node1", "--bind", "127.0.0.1:0", "--data-dir", data, "--ready-file", ready).awaitStderr("the ready file is empty")
 	eventually(t, "the ready file appears", func() bool {
 		_, err := os.Stat(ready)
 		return err == nil

@@ -27,7 +27,7 @@ func requestUntil(stop context.Context, agent *admin.Client, s *history.Sender) 
 	outcomes := map[string]history.Outcome{api.NotDelivered: history.Refused, api.Unknown: history.Unknown, api.HandlerFailed: history.Failed}
 	for stop.Err() == nil {
 		to := api.SendOptions{Node: "@workers", Topic: "job", Idempotent: s.Config().Repeats}
-		ctx, cancel := context.WithTimeout(context.Background(), patience)
+		ctx, cancel := context.WithTimeout(context.Background(), waitLimit)
 		m := s.Next(0, 100)
 		r, err := agent.Deliver(ctx, api.Delivery{Kind: api.KindRequest, SendOptions: to, Body: m.Append(nil)})
 		cancel()
@@ -97,7 +97,7 @@ func TestGroupOfProcessesUnderFaults(t *testing.T) {
 	w2.signal(syscall.SIGSTOP)
 	w3 := start("w3")
 	works("w3")
-	h.becomes("front0", "w2", "failed")
+	h.awaitStatus("front0", "w2", "failed")
 	w2.signal(syscall.SIGCONT)
 	works("w2")
 	w3.signal(syscall.SIGTERM)

@@ -44,11 +44,11 @@ func TestGroupVerbs(t *testing.T) {
 
 	parked := h.start("", "request", "--timeout", "1h", "--wait", "@workers", "first")
 	slow := h.listen("w1", "--group", "workers", "--parallel", "1", "--grace", "1h", "--exec", untilReleased+"; echo $PARLEY_TO")
-	slow.prints("first")
+	slow.awaitStdout("first")
 	waiting := h.start("", "request", "--timeout", "1h", "@workers", "second")
 	h.eventuallyShows(`@workers +w1 +1/1 +1 +0 +0`, "groups")
 	h.listen("w2", "--group", "@workers", "--exec", "grep -v poison")
-	waiting.says("handled by w2")
+	waiting.awaitStderr("handled by w2")
 
 	h.shows(`"node":"w2","group":"@workers"`, "send", "--json", "--idempotent", "@workers", "x")
 	h.shows(`pushed 1`, "push", "@workers", "x")
@@ -64,9 +64,9 @@ func TestGroupVerbs(t *testing.T) {
 	slow.signal(syscall.SIGTERM)
 	h.eventuallyShows(`FAILED\n@workers +w2 +0/4 +0 +3 +1\n$`, "groups", "workers")
 	h.script("release", "")
-	parked.ends(0)
-	parked.says("handled by w1")
-	parked.prints("@workers")
+	parked.wantExit(0)
+	parked.awaitStderr("handled by w1")
+	parked.awaitStdout("@workers")
 }
 
 // counter is a worker that answers with the number of messages that it has read.
@@ -107,7 +107,7 @@ exec = "./process old"
 	// An invalid file changes nothing. A valid file replaces only the changed handlers, and interrupts no job.
 	h.script("parley.toml", config+"parallel = 0")
 	n.signal(syscall.SIGHUP)
-	n.says("handler[2].parallel is 0")
+	n.awaitStderr("handler[2].parallel is 0")
 	h.script("parley.toml", strings.Replace(config, "old", "new", 1))
 	n.signal(syscall.SIGHUP)
 	h.eventuallyShows(`new`, "request", "@workers", "x")
@@ -117,8 +117,8 @@ exec = "./process old"
 	h.shows(`^1$`, "request", "--wait", "-t", "count", "w1", "x")
 
 	n.signal(syscall.SIGTERM)
-	n.says("leaving")
+	n.awaitStderr("leaving")
 	h.script("release", "")
-	held.prints("old")
-	n.ends(0)
+	held.awaitStdout("old")
+	n.wantExit(0)
 }

@@ -67,12 +67,12 @@ func TestMisspeltTopic(t *testing.T) {
 	push := []string{"push", "--join", one.addr, "node2", "--topic", "oders.new", "typo"}
 	h.check(h.checked("node1", push...), 7, []string{"did you mean orders.new?"}, push...)
 	h.fails(1, []string{`"orders.*"`}, "listen", "-a", "none", "--topic", "orders.>")
-	two.prints(` send from node1 default 5B "hello"`)
+	two.awaitStdout(` send from node1 default 5B "hello"`)
 	if printed := two.out.String() + worker.out.String(); strings.Contains(printed, "typo") || len(h.waiting("node1")) > 0 {
 		t.Errorf("a rejected message was printed or stored:\n%s", printed)
 	}
 	h.stores("-a", "node1", "node2", "--topic", "oders.new", "--force", "meant")
-	h.listen("node2", "--topic", "oders.new").prints(`"meant"`)
+	h.listen("node2", "--topic", "oders.new").awaitStdout(`"meant"`)
 }
 
 func TestMisspeltTopicOverHTTP(t *testing.T) {
@@ -107,7 +107,7 @@ func TestOutboxWaitsForItsWorker(t *testing.T) {
 	h.listen("node1", "--topic", "order") // similar to "orders", which must still not count as a typo
 	worker := h.listen("node1", "--topic", "orders", "--exec", "cat")
 	worker.signal(syscall.SIGTERM)
-	worker.ends(0)
+	worker.wantExit(0)
 	for _, topic := range []string{"orders", "default"} {
 		if said := h.stores("node1", "--topic", topic, "tea"); !strings.Contains(said, "no listener") {
 			t.Fatalf("send --outbox printed %q, want a warning about no listener", said)
@@ -119,7 +119,7 @@ func TestOutboxWaitsForItsWorker(t *testing.T) {
 			}
 			return strings.Contains(all[0].Why, "no listener for topic "+topic)
 		})
-		h.listen("node1", "--topic", topic, "--exec", "cat").prints(`"tea"`)
+		h.listen("node1", "--topic", topic, "--exec", "cat").awaitStdout(`"tea"`)
 		h.awaitEmptyOutbox("node1")
 	}
 	if out := one.out.String(); out != "" {
@@ -132,18 +132,18 @@ func TestListenerReattaches(t *testing.T) {
 	h := newWorkerHost(t)
 	one := h.agent("node1")
 	l := h.start("", "listen", "--topic", "t", "--count", "3")
-	l.says("listening at node1")
+	l.awaitStderr("listening at node1")
 	h.agent("other")
 	send := func() { h.must("send", "-a", "node1", "--wait", "--timeout", "1m", "--topic", "t", "node1", "x") }
 	send()
 	h.must("leave", "-a", "node1")
-	one.ends(0)
+	one.wantExit(0)
 	one = h.agent("node1")
 	send()
 	one.crash()
 	h.agent("node1")
 	send()
-	l.ends(0)
+	l.wantExit(0)
 	if n := strings.Count(l.out.String(), "\n"); n != 3 {
 		t.Errorf("the listener printed %d messages, want 3", n)
 	}
@@ -156,16 +156,16 @@ func TestListenerFinishesItsWork(t *testing.T) {
 	request := h.start("", "request", "node1", "--topic", "t", "--timeout", "1m", "begun")
 	eventually(t, "the command runs", func() bool { return !gone(filepath.Join(h.dir, "busy")) })
 	l.signal(syscall.SIGTERM)
-	l.says("command")
+	l.awaitStderr("command")
 	// A rejection does not use up the idempotency key.
 	later := []string{"send", "node1", "--topic", "t", "--idempotency-key", "k", "later"}
 	h.fails(7, []string{"NOT DELIVERED", "its listener has exited"}, later...)
 	h.touch("go")
-	request.ends(0)
-	l.ends(0)
+	request.wantExit(0)
+	l.wantExit(0)
 	l = h.listen("node1")
 	h.must(later...)
-	l.prints("later")
+	l.awaitStdout("later")
 }
 
 func TestWaitForListener(t *testing.T) {
@@ -173,9 +173,9 @@ func TestWaitForListener(t *testing.T) {
 	h.agent("node1")
 	watcher := h.listen("node1", "--watch")
 	request := h.start("", "request", "node1", "--topic", "t", "--wait", "--timeout", "1m", "early")
-	watcher.prints("early")
+	watcher.awaitStdout("early")
 	h.listen("node1", "--topic", "t", "--exec", "cat")
-	request.ends(0)
+	request.wantExit(0)
 }
 
 // An outbox message in delivery is safe on disk, so its sender still exits successfully.
@@ -185,7 +185,7 @@ func TestSenderLeavesDuringDelivery(t *testing.T) {
 	h.agent("node2", "--join", one.addr)
 	worker := h.listen("node2", "--exec", "exec sleep 1000")
 	h.stores("-a", "node1", "node2", "slow")
-	worker.prints("slow")
+	worker.awaitStdout("slow")
 	one.signal(syscall.SIGTERM)
-	one.ends(0)
+	one.wantExit(0)
 }

@@ -20,8 +20,8 @@ func TestFailingMapWritesAreReported(t *testing.T) {
 		t.Fatal(err)
 	}
 	h.must("map", "set", "flags", "uploads", "20")
-	one.says("cannot store a shared map")
-	h.says(6, []string{"1 finding"}, "doctor")
+	one.awaitStderr("cannot store a shared map")
+	h.wantOutput(6, []string{"1 finding"}, "doctor")
 	const fault = `parley_store_faults{fault="write_error",store="maps"} `
 	one.monitored("GET /metrics", 200, fault+"1")
 	one.monitored("GET /status.json", 200, "Writes to the map storage of `node1` are failing")
@@ -39,16 +39,16 @@ func TestIsolatedNodeIsReported(t *testing.T) {
 	h := newHost(t)
 	one := h.agent("node1")
 	two := h.agent("node2", "--data-dir", h.dataDir("node2"), "--join", one.addr)
-	h.says(0, []string{"nothing to forget"}, "members", "--agent", "node1", "--forget", "--name", "node9")
+	h.wantOutput(0, []string{"nothing to forget"}, "members", "--agent", "node1", "--forget", "--name", "node9")
 	one.stop()
-	h.becomes("node2", "node1", "left")
+	h.awaitStatus("node2", "node1", "left")
 	two.stop()
 
-	h.agentNotReady("node2", "--data-dir", h.dataDir("node2"), "--retry-join", one.addr).says("retrying")
+	h.agentNotReady("node2", "--data-dir", h.dataDir("node2"), "--retry-join", one.addr).awaitStderr("retrying")
 	if out := h.do("doctor").out; !strings.Contains(out, "node2 cannot reach any of its known peers") {
 		t.Errorf("doctor does not report the isolation:\n%s", out)
 	}
-	h.says(0, []string{"forgot 1 node"}, "members", "--forget", "--name", "node1")
+	h.wantOutput(0, []string{"forgot 1 node"}, "members", "--forget", "--name", "node1")
 	if out := h.do("doctor").out; strings.Contains(out, "FAIL  node_missing") {
 		t.Errorf("doctor still reports node_missing after its advice was followed:\n%s", out)
 	}

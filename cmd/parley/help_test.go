@@ -76,7 +76,7 @@ func TestSampleConfiguration(t *testing.T) {
 	s := newStage(h, "agent", sample)
 	s.script("parley.toml", s.onLoopback(sample))
 	s.start("", "agent", "--config", "parley.toml")
-	s.becomes("seed", "node3", "alive")
+	s.awaitStatus("seed", "node3", "alive")
 	if out := s.must("ping", "--config", "parley.toml", "-a", "node3", "-i", "1ms", "seed"); strings.Count(out, "reply") != 5 {
 		t.Errorf("ping printed %s, want 5 replies", out)
 	}

@@ -51,7 +51,7 @@ func (h *host) httpOf(agent string) *web {
 
 func (w *web) open(method, path, body string) *http.Response {
 	w.t.Helper()
-	ctx, cancel := context.WithTimeout(w.t.Context(), patience)
+	ctx, cancel := context.WithTimeout(w.t.Context(), waitLimit)
 	w.t.Cleanup(cancel)
 	req, err := http.NewRequestWithContext(ctx, method, w.url+path, strings.NewReader(body))
 	if err != nil {
@@ -65,7 +65,7 @@ func (w *web) open(method, path, body string) *http.Response {
 		req.Header.Set("Idempotency-Key", w.key)
 	}
 	if q := req.URL.Query(); method == "POST" && !q.Has("timeout") && req.URL.Path != "/v1/tickets" {
-		q.Set("timeout", patience.String())
+		q.Set("timeout", waitLimit.String())
 		req.URL.RawQuery = q.Encode()
 	}
 	resp, err := w.client.Do(req)
@@ -116,13 +116,13 @@ func TestHTTP(t *testing.T) {
 	h := newHost(t)
 	one := h.agent("node1", "--http", "127.0.0.1:0")
 	two := h.agent("node2", "--join", one.addr)
-	one.says("(token in " + filepath.Join(h.dir, "parley", "node1.token") + ")")
+	one.awaitStderr("(token in " + filepath.Join(h.dir, "parley", "node1.token") + ")")
 	w := h.httpOf("node1")
-	h.becomes("node1", "node2", "alive")
+	h.awaitStatus("node1", "node2", "alive")
 
 	w.call(200, `"name":"node2"`, "GET", "/v1/members", "")
 	w.call(200, `"outcome":"handled"`, "POST", "/v1/nodes/node2/send?topic=greeting", "hello")
-	two.prints(`node1 greeting 5B "hello"`)
+	two.awaitStdout(`node1 greeting 5B "hello"`)
 	w.call(404, `did you mean node2`, "POST", "/v1/nodes/noed2/send", "hello")
 	w.call(400, `"code":"usage"`, "POST", "/v1/nodes/no%2Fname/send", "hello")
 	w.call(400, `reserved`, "POST", "/v1/nodes/node2/send?topic=$x", "hello")
@@ -130,7 +130,7 @@ func TestHTTP(t *testing.T) {
 	w.call(504, `"outcome":"NOT DELIVERED"`, "POST", "/v1/nodes/node3/send?wait=true&timeout=100ms", "hello")
 	w.call(413, `"code":"too_large"`, "POST", "/v1/broadcast", strings.Repeat("x", 1025))
 	w.call(202, `"members":1`, "POST", "/v1/broadcast", "psst")
-	two.prints(`"psst"`)
+	two.awaitStdout(`"psst"`)
 	w.call(200, `"handled":["node2"]`, "POST", "/v1/broadcast?reliable=true", strings.Repeat("x", 1<<20))
 
 	l := h.listen("node2", "--topic", "shout", "--exec", "tr a-z A-Z")
@@ -221,7 +221,7 @@ func TestHTTPFromForeignPages(t *testing.T) {
 		}
 	}
 	w.call(200, `"outcome":"handled"`, "POST", "/v1/nodes/node1/send", "the truth")
-	one.prints(`"the truth"`)
+	one.awaitStdout(`"the truth"`)
 	if strings.Contains(one.out.String(), "a lie") {
 		t.Error("a foreign page's message was delivered")
 	}
@@ -261,7 +261,7 @@ func TestHTTPFlags(t *testing.T) {
 	h.fails(1, []string{"https://"}, "agent", "--bind", "127.0.0.1:0", "--http", "127.0.0.1:0", "--http-origin", "*")
 
 	one := h.agent("node1", "--http", "0.0.0.0:0", "--http-token-file", key, "--http-host", "gw.example.org")
-	one.says("put a TLS proxy in front of it")
+	one.awaitStderr("put a TLS proxy in front of it")
 	if strings.Contains(one.errOut.String(), "chmod") {
 		t.Errorf("the agent suggests chmod for a private token file: %s", one.errOut.String())
 	}
@@ -286,7 +286,7 @@ func TestHTTPFlags(t *testing.T) {
 	if err := os.Chmod(loose, 0o644); err != nil { // whatever the umask is
 		t.Fatal(err)
 	}
-	h.agent("node2", "--http", "127.0.0.1:0", "--http-token-file", loose).says("chmod 600 " + loose)
+	h.agent("node2", "--http", "127.0.0.1:0", "--http-token-file", loose).awaitStderr("chmod 600 " + loose)
 
 	// The environment and the configuration file work like the flags.
 	config := filepath.Join(h.dir, "parley.toml")

@@ -43,7 +43,7 @@ func TestSecuredCluster(t *testing.T) {
 	h.issued("node1", "node2")
 	one := h.secured("node1", "--bind", "0.0.0.0:0", "--advertise", "127.0.0.1")
 	h.secured("node2", "--join", one.addr)
-	h.becomes("node1", "node2", "alive")
+	h.awaitStatus("node1", "node2", "alive")
 	h.must("send", "--agent", "node1", "node2", "hello")
 	h.must("send", "--join", one.addr, "--identity", "node1", "node2", "hello") // also while node1 runs
 
@@ -65,7 +65,7 @@ func TestSecuredCluster(t *testing.T) {
 	// A new certificate takes effect without a restart.
 	h.must("ca", "issue", "node1")
 	one.signal(syscall.SIGHUP)
-	one.says("reloaded the identity")
+	one.awaitStderr("reloaded the identity")
 	if out := h.must("info", "--agent", "node1", "--json"); strings.Contains(out, info.Identity.Serial) {
 		t.Errorf("the old certificate is in use: %s", out)
 	}
@@ -74,7 +74,7 @@ func TestSecuredCluster(t *testing.T) {
 		t.Fatal(err)
 	}
 	one.signal(syscall.SIGHUP)
-	one.says("keeping the current one")
+	one.awaitStderr("keeping the current one")
 	h.must("send", "--agent", "node1", "node2", "hello")
 }
 
@@ -124,7 +124,7 @@ func TestSecretsAreNotRevealed(t *testing.T) {
 	hide(in("ca", "ca.key"), in("node1", "node.key"), in("node2", "node.key"), in("node1", "gossip.key"))
 	one := h.secured("node1", "--log-level", "debug", "--http", "127.0.0.1:0")
 	two := h.secured("node2", "--log-level", "debug", "--join", one.addr)
-	h.becomes("node1", "node2", "alive")
+	h.awaitStatus("node1", "node2", "alive")
 	w := h.httpOf("node1")
 	secrets = append(secrets, w.token)
 	for _, verb := range []string{
@@ -150,10 +150,10 @@ func TestSecretsAreNotRevealed(t *testing.T) {
 	}
 	hide(in("node1", "gossip.key"), in("node1", "node.key")) // the rotated and reissued keys
 	one.signal(syscall.SIGHUP)
-	one.says("reloaded the identity")
+	one.awaitStderr("reloaded the identity")
 	for _, n := range []*node{one, two} {
 		n.signal(syscall.SIGTERM)
-		n.ends(0)
+		n.wantExit(0)
 		if !strings.Contains(n.errOut.String(), "DEBUG") {
 			t.Errorf("%s wrote no debug log", n.name)
 		}
@@ -192,7 +192,7 @@ func TestListenersSeeWhetherTheSenderIsProven(t *testing.T) {
 		t.Errorf("the command got %q, want node1 yes", got)
 	}
 	h.must("send", "--join", open.addr, "--cluster", filepath.Base(h.dir), "--profile", "lan", "open", "x")
-	listeners["open"].prints(`"kind":"send"`)
+	listeners["open"].awaitStdout(`"kind":"send"`)
 	if out := listeners["open"].out.String(); strings.Contains(out, "proven") {
 		t.Errorf("unsecured node: got %s, want no proven field", out)
 	}
@@ -218,11 +218,11 @@ func TestSPWithSecuredAgents(t *testing.T) {
 
 	program := "tcp://" + freeport.Addr(t)
 	h.start("", "sp", "rep", "--listen", program, "--data", "pong").listens()
-	h.start("", "expose", "--agent", "node1", "--pattern", "rep", "--listen", program, "answers").says("offering answers")
+	h.start("", "expose", "--agent", "node1", "--pattern", "rep", "--listen", program, "answers").awaitStderr("offering answers")
 	asks("pong", "answers", "--agent", "node2")
 
 	front := "tcp://" + freeport.Addr(t)
-	h.start("", "bridge", "--agent", "node2", "--pattern", "rep", "--listen", front, "--to", "who").prints(front)
+	h.start("", "bridge", "--agent", "node2", "--pattern", "rep", "--listen", front, "--to", "who").awaitStdout(front)
 	asks("node2", front)
 }
 
@@ -357,7 +357,7 @@ func TestRenewalKeepsWhatTheNodeHas(t *testing.T) {
 func TestInsecureAgentWarns(t *testing.T) {
 	h := newHost(t)
 	one := h.agent("node1", "--bind", "0.0.0.0:0", "--advertise", "127.0.0.1", "--insecure", "--profile", "local")
-	one.says("INSECURE")
+	one.awaitStderr("INSECURE")
 	one.Await("--join " + one.addr + " --cluster " + filepath.Base(h.dir) + " --profile local .*--insecure$")
 	if out := h.must("info"); !strings.Contains(out, "INSECURE") {
 		t.Errorf("info lacks INSECURE: %s", out)
@@ -447,7 +447,7 @@ func (h *host) securedTrio() (one, two, three *node) {
 	one = h.secured("node1")
 	two = h.secured("node2", "--join", one.addr)
 	three = h.secured("node3", "--join", one.addr)
-	h.becomes("node2", "node3", "alive")
+	h.awaitStatus("node2", "node3", "alive")
 	return one, two, three
 }
 
@@ -468,8 +468,8 @@ func TestGossipKeysRotateWhileNodesRun(t *testing.T) {
 	leave := func(n *node) {
 		t.Helper()
 		n.signal(syscall.SIGTERM)
-		n.ends(0)
-		h.becomes("node1", n.name, "left")
+		n.wantExit(0)
+		h.awaitStatus("node1", n.name, "left")
 	}
 	first := key("node1")
 	if out := h.must("keys", "rotate", "--agent", "node2"); strings.Count(out, "alive") != 3 {
@@ -541,7 +541,7 @@ func TestGossipKeysAfterRevocation(t *testing.T) {
 	h.fails(8, []string{"node3"}, "send", "--agent", "node1", "node3", "hello")
 
 	// node3 reports that it is rejected, not that the others have failed.
-	h.becomes("node3", "node1", "failed")
+	h.awaitStatus("node3", "node1", "failed")
 	eventually(t, "node3 knows that it is refused", func() bool { return strings.Contains(h.must("info", "--agent", "node3"), "REFUSED") })
 	h.fails(8, []string{"NOT DELIVERED", "rejects this node's certificate", "it is revoked", "parley ca issue"}, "send", "--agent", "node3", "node1", "hello")
 }
@@ -554,8 +554,8 @@ func TestGossipKeysWhileRevokedBySome(t *testing.T) {
 	one := h.secured("node1")
 	h.secured("node2", "--join", one.addr)
 	h.secured("node3", "--join", one.addr)
-	h.becomes("node1", "node2", "alive")
-	h.becomes("node2", "node3", "alive")
+	h.awaitStatus("node1", "node2", "alive")
+	h.awaitStatus("node2", "node3", "alive")
 	if err := os.WriteFile(filepath.Join(h.dir, "node1", "revoked"), []byte("node:node3\n"), 0o644); err != nil {
 		t.Fatal(err)
 	}

@@ -21,7 +21,7 @@ func (h *host) runs(label string, args ...string) *node {
 	n := &node{name: label, ready: filepath.Join(h.dir, label+".ready")}
 	_ = os.Remove(n.ready)
 	n.process = h.start("", append(args, "--bind", "127.0.0.1:0", "--ready-file", n.ready)...)
-	n.isReady()
+	n.awaitReady()
 	return n
 }
 
@@ -30,7 +30,7 @@ func (h *host) initCluster(names ...string) (*node, []string) {
 	h.t.Helper()
 	n := h.runs(names[0], append([]string{"init"}, names...)...)
 	if len(names) > 1 {
-		n.prints(names[len(names)-1] + ": parley agent")
+		n.awaitStdout(names[len(names)-1] + ": parley agent")
 	}
 	return n, regexp.MustCompile(`parley1\S+`).FindAllString(n.out.String(), -1)
 }
@@ -43,7 +43,7 @@ func (h *host) invitation(args ...string) string {
 func (n *node) stop() {
 	n.t.Helper()
 	n.signal(syscall.SIGTERM)
-	n.ends(0)
+	n.wantExit(0)
 }
 
 // caLists waits until "ca list" has a row for each pattern.
@@ -58,11 +58,11 @@ func (h *host) caLists(patterns ...string) {
 func TestOneCommandOnEachMachine(t *testing.T) {
 	h := newHost(t)
 	one, lines := h.initCluster("host1", "host2", "host3")
-	one.says("the seeds are loopback addresses")
+	one.awaitStderr("the seeds are loopback addresses")
 	two := h.runs("host2", "agent", "--join", lines[0])
 	h.must("send", "-a", "host2", "host1", "hello")
 	h.caLists(`host1 +- +30 days +alive, issuer`, `host2 .* alive, issuer`, `host3 .* invited, issuer`)
-	h.says(8, []string{"used by another machine"}, "agent", "--setup", "--data-dir", "elsewhere", "--join", lines[0])
+	h.wantOutput(8, []string{"used by another machine"}, "agent", "--setup", "--data-dir", "elsewhere", "--join", lines[0])
 	h.fails(1, []string{"parley ca revoke host2"}, "ca", "invite", "host2")
 	h.fails(1, []string{"already has a cluster"}, "init", "--setup", "host9")
 
@@ -71,9 +71,9 @@ func TestOneCommandOnEachMachine(t *testing.T) {
 	two.stop()
 	h.runs("host2", "agent", "--join", lines[0]).stop()
 	two = h.runs("host2", "agent", "--identity", regexp.MustCompile(`identity +(/\S+),`).FindStringSubmatch(two.Err())[1])
-	two.says("data-dir")
-	two.says("alone so far")
-	h.runs("host1", "init", "host1", "host2", "host3", "--join", two.addr).says("host3 has not joined yet")
+	two.awaitStderr("data-dir")
+	two.awaitStderr("alone so far")
+	h.runs("host1", "init", "host1", "host2", "host3", "--join", two.addr).awaitStderr("host3 has not joined yet")
 	h.runs("host3", "agent", "--join", lines[1], "--join", two.addr)
 }
 
@@ -83,7 +83,7 @@ func TestWorkersOfOnePatternShareAMachine(t *testing.T) {
 	h.script("invitation", "\ufeff\""+h.invitation("--tag", "role=worker", "--for", "365d", "*")+"\"\r\n") // it matches the host's name
 	start := func(label string) *node {
 		n := h.runs(label, "agent", "--retry-join", "file:invitation")
-		n.says("joined")
+		n.awaitStderr("joined")
 		n.name = regexp.MustCompile(`parley agent (\S+)`).FindStringSubmatch(n.Err())[1]
 		return n
 	}
@@ -93,9 +93,9 @@ func TestWorkersOfOnePatternShareAMachine(t *testing.T) {
 		t.Fatalf("got workers %s and %s, and %s after a restart; want two names that survive restarts", first.name, second.name, again.name)
 	}
 	h.caLists(`\* +role=worker +365 days +invited`, second.name+` +role=worker .* alive, of \*`)
-	h.says(0, []string{"still works"}, "ca", "revoke", second.name)
-	h.says(0, []string{"at 1 of 1 node", "not revoked"}, "ca", "revoke", "*")
-	h.says(8, []string{"revoked"}, "agent", "--setup", "--data-dir", "late", "--join", "file:invitation")
+	h.wantOutput(0, []string{"still works"}, "ca", "revoke", second.name)
+	h.wantOutput(0, []string{"at 1 of 1 node", "not revoked"}, "ca", "revoke", "*")
+	h.wantOutput(8, []string{"revoked"}, "agent", "--setup", "--data-dir", "late", "--join", "file:invitation")
 }
 
 func TestContextOutlivesItsSeed(t *testing.T) {
@@ -104,7 +104,7 @@ func TestContextOutlivesItsSeed(t *testing.T) {
 	h.must("context", "add", "prod", "--join", h.invitation("alice"), "--identity", "alice")
 	h.must("send", "--context", "prod", "host1", "hello")
 	h.must("send", "--join", "exec:exit 1", "--identity", "alice", "host1", "by memory")
-	one.prints("by memory")
+	one.awaitStdout("by memory")
 }
 
 func TestInvitationIsShownNowhere(t *testing.T) {
@@ -150,7 +150,7 @@ func TestInitKeepsInvitationsOutOfItsLog(t *testing.T) {
 	h := newHost(t)
 	h.installProgram()
 	p := h.bash("parley init host1 host2 --bind 127.0.0.1:0 1>&2")
-	p.says("parley ca invite --issuer host2")
+	p.awaitStderr("parley ca invite --issuer host2")
 	if charter.HasInvitation(p.Err()) {
 		t.Errorf("the log contains an invitation: %s", p.Err())
 	}

@@ -32,7 +32,7 @@ func TestSeedCommandRevealsNoInvitation(t *testing.T) {
 	for i, seed := range []string{"exec:cat secret", "exec:cat secret >&2; exit 1", "exec:tr -d '\\n' <long >&2; exit 1"} {
 		name := fmt.Sprint("worker-", i)
 		worker := h.agentNotReady(name, "--retry-join", seed, "--log-level", "debug")
-		worker.says("--retry-join file:PATH")
+		worker.awaitStderr("--retry-join file:PATH")
 		mustNotReveal(t, invitation, "the log", worker.Err())
 		mustNotReveal(t, invitation, "info", h.must("info", "--agent", name, "--json"))
 
@@ -54,7 +54,7 @@ func TestReloadRevealsNoInvitation(t *testing.T) {
 	h.create("agent.toml", fmt.Sprintf("%q = 1\n", invitation))
 	h.identityFile("web", "policy", invitation+"\n")
 	r := h.do("reload", "--agent", "web")
-	web.says("cannot reload the configuration; keeping")
+	web.awaitStderr("cannot reload the configuration; keeping")
 	mustNotReveal(t, invitation, "reload", r.out+r.err)
 	mustNotReveal(t, invitation, "the log", web.Err())
 	mustNotReveal(t, invitation, "doctor", h.do("doctor", "--agent", "web", "--json").out)
@@ -70,7 +70,7 @@ func TestReadableInvitationFileDrawsAWarning(t *testing.T) {
 		if err := os.Chmod(path, 0o644); err != nil {
 			t.Fatal(err)
 		}
-		h.says(0, []string{"can read the invitation", "chmod o-r " + path}, args...)
+		h.wantOutput(0, []string{"can read the invitation", "chmod o-r " + path}, args...)
 		if err := os.Chmod(path, 0o640); err != nil {
 			t.Fatal(err)
 		}

@@ -37,7 +37,7 @@ func (h *host) hasCertificate(dir, tags string, days int, key x509.PublicKeyAlgo
 func TestRenewalKeepsTagsLifetimeAndKeyType(t *testing.T) {
 	h := newHost(t)
 	h.must("ca", "issue", "--init", "--tag", "role=db", "--days", "20", "--key-type", "p256", "node1")
-	h.says(0, []string{"keeps its tags: role=db"}, "ca", "issue", "--out", "new", "node1", "node2")
+	h.wantOutput(0, []string{"keeps its tags: role=db"}, "ca", "issue", "--out", "new", "node1", "node2")
 	h.hasCertificate("new/node1", "role=db", 20, x509.ECDSA)
 	h.hasCertificate("new/node2", "", 365, x509.Ed25519)
 
@@ -45,7 +45,7 @@ func TestRenewalKeepsTagsLifetimeAndKeyType(t *testing.T) {
 	h.must("ca", "issue", "node1")
 	h.hasCertificate("node1", "role=db", 20, x509.ECDSA)
 
-	h.says(0, []string{"were role=db"}, "ca", "issue", "--tag", "none", "--days", "365", "--key-type", "ed25519", "node1")
+	h.wantOutput(0, []string{"were role=db"}, "ca", "issue", "--tag", "none", "--days", "365", "--key-type", "ed25519", "node1")
 	h.must("ca", "issue", "node1")
 	h.hasCertificate("node1", "", 365, x509.Ed25519)
 }
@@ -56,7 +56,7 @@ func TestRenewalDoesNotInheritTagsFromAnotherCA(t *testing.T) {
 	if err := os.Remove(filepath.Join(h.dir, "node1", "ca.crt")); err != nil {
 		t.Fatal(err)
 	}
-	h.says(0, []string{"role=admin from another CA"}, "ca", "issue", "--init", "node1")
+	h.wantOutput(0, []string{"role=admin from another CA"}, "ca", "issue", "--init", "node1")
 	h.hasCertificate("node1", "", 365, x509.Ed25519)
 }
 
@@ -64,7 +64,7 @@ func TestIssueWarnsOfTheCAsExpiry(t *testing.T) {
 	h := newHost(t)
 	h.must("ca", "init", "--days", "5")
 	for range 2 {
-		h.says(0, []string{"the CA expires on"}, "ca", "issue", "node1")
+		h.wantOutput(0, []string{"the CA expires on"}, "ca", "issue", "node1")
 	}
 }
 
@@ -72,14 +72,14 @@ func TestRevokeRejectsAMistypedName(t *testing.T) {
 	h := newHost(t)
 	h.issued("node1", "laptop")
 	for _, typo := range []string{"labtop", "Laptop"} {
-		h.says(1, []string{"nothing was revoked", "did you mean laptop?", "node:" + typo}, "ca", "revoke", "node1", typo)
+		h.wantOutput(1, []string{"nothing was revoked", "did you mean laptop?", "node:" + typo}, "ca", "revoke", "node1", typo)
 	}
 	if _, err := os.Stat(filepath.Join(h.dir, "ca", "revoked")); err == nil {
 		t.Error("the list was written")
 	}
 	h.must("ca", "revoke", "node:labtop")
 	h.forgetIssued()
-	h.says(0, []string{"an incomplete log"}, "ca", "revoke", "absent")
+	h.wantOutput(0, []string{"an incomplete log"}, "ca", "revoke", "absent")
 }
 
 func TestReplacementAdmitsOnlyTheNewMachine(t *testing.T) {
@@ -88,9 +88,9 @@ func TestReplacementAdmitsOnlyTheNewMachine(t *testing.T) {
 	h.must("ca", "issue", "--out", "renewed", "laptop")
 	one := h.secured("node1")
 	h.identityFile("ca", "revoked", "node:laptop\n")
-	h.says(1, []string{"parley ca revoke laptop"}, "ca", "issue", "laptop")
+	h.wantOutput(1, []string{"parley ca revoke laptop"}, "ca", "issue", "laptop")
 	h.must("ca", "revoke", "laptop", "--agent", "node1", "--timeout", "1m")
-	h.says(1, []string{`delete the line "node:laptop"`}, "ca", "issue", "laptop")
+	h.wantOutput(1, []string{`delete the line "node:laptop"`}, "ca", "issue", "laptop")
 
 	list, err := os.ReadFile(filepath.Join(h.dir, "ca", "revoked"))
 	if err != nil {
@@ -101,7 +101,7 @@ func TestReplacementAdmitsOnlyTheNewMachine(t *testing.T) {
 	h.must("ca", "issue", "--out", "new", "laptop")
 	h.must("members", "--join", one.addr, "--identity", "new/laptop", "--timeout", "1m")
 	for _, stolen := range []string{"laptop", "renewed/laptop"} {
-		h.says(8, []string{"revoked"}, "members", "--join", one.addr, "--identity", stolen, "--timeout", "1m")
+		h.wantOutput(8, []string{"revoked"}, "members", "--join", one.addr, "--identity", stolen, "--timeout", "1m")
 	}
 }
 

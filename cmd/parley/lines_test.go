@@ -31,7 +31,7 @@ func numbered(first, last int) string {
 // linesHost returns a host whose commands use node1, with a timeout that is long enough for a busy machine.
 func linesHost(t *testing.T) *host {
 	h := newHost(t)
-	h.env = append(h.env, "PARLEY_AGENT=node1", "PARLEY_PRINT=off", "PARLEY_TIMEOUT="+patience.String())
+	h.env = append(h.env, "PARLEY_AGENT=node1", "PARLEY_PRINT=off", "PARLEY_TIMEOUT="+waitLimit.String())
 	return h
 }
 
@@ -39,7 +39,7 @@ func linesHost(t *testing.T) *host {
 func (h *host) subscribe(args ...string) *process {
 	h.t.Helper()
 	p := h.start("", append([]string{"subscribe"}, args...)...)
-	p.says("subscribed at")
+	p.awaitStderr("subscribed at")
 	return p
 }
 
@@ -122,7 +122,7 @@ func TestLinesArriveInOrder(t *testing.T) {
 		}
 		receiver := receive("-a", "node2", "--raw", "--topic", topic, "--count", fmt.Sprint(c.lines))
 		h.feed(input, append(strings.Fields(c.command), "--lines", "--topic", topic)...).wantExit(t, 0)
-		receiver.ends(0)
+		receiver.wantExit(0)
 		if got := receiver.out.String(); got != input {
 			t.Errorf("%s: %d bytes of %d arrived: %.200q", c.command, len(got), len(input), got)
 		}
@@ -193,7 +193,7 @@ func TestLinesWithAKeyAreHandledOnce(t *testing.T) {
 	h.feed(numbered(1, 3), send...).wantExit(t, 0)
 	h.feed(numbered(1, 5), append(send, "--from-line", "2")...).wantExit(t, 0, "4 lines handled")
 	h.feed(numbered(2, 3), send...).wantExit(t, 8, "NOT DELIVERED: line 1")
-	listener.prints("5\n")
+	listener.awaitStdout("5\n")
 	if got := listener.out.String(); got != numbered(1, 5) {
 		t.Errorf("the listener got %q, want lines 1 to 5 once each", got)
 	}
@@ -206,18 +206,18 @@ func TestOpenInputOutlastsTheAgent(t *testing.T) {
 	publisher, write := h.startOpen("publish", "--lines", "--json", "--keep-going", "log")
 	for i := 1; i <= 3; i++ {
 		write(numbered(i, i))
-		subscriber.prints(numbered(1, i))
-		publisher.prints(fmt.Sprintf(`"line":%d`, i))
+		subscriber.awaitStdout(numbered(1, i))
+		publisher.awaitStdout(fmt.Sprintf(`"line":%d`, i))
 	}
 	one.kill()
 	h.agent("node1")
 	subscriber.Until("it has subscribed again", func() bool { return strings.Count(subscriber.Err(), "subscribed at") == 2 })
 	write("4\n")
-	subscriber.prints(numbered(1, 4))
-	publisher.prints(`"line":4`)
+	subscriber.awaitStdout(numbered(1, 4))
+	publisher.awaitStdout(`"line":4`)
 	publisher.signal(syscall.SIGINT)
-	publisher.ends(130)
-	publisher.says("4 of 4 lines queued. Nothing after line 4 was sent")
+	publisher.wantExit(130)
+	publisher.awaitStderr("4 of 4 lines queued. Nothing after line 4 was sent")
 }
 
 func TestLinesInFlightAreReportedAsUnknown(t *testing.T) {
@@ -228,15 +228,15 @@ func TestLinesInFlightAreReportedAsUnknown(t *testing.T) {
 			one := h.agent("node1")
 			listener := h.listen("node1", "--raw", "--exec", `[ "$(cat)" = 1 ] || exec sleep 600`)
 			sender := h.start(numbered(1, 9), "send", "--lines", "--parallel", "2", "node1")
-			listener.prints("2\n")
-			listener.prints("3\n")
+			listener.awaitStdout("2\n")
+			listener.awaitStdout("3\n")
 			if name == "kill" {
 				one.kill()
 			} else {
 				sender.signal(syscall.SIGINT)
 			}
-			sender.ends(code)
-			sender.says("1 of 3 lines handled. UNKNOWN: lines 2-3. Nothing after line 3 was sent")
+			sender.wantExit(code)
+			sender.awaitStderr("1 of 3 lines handled. UNKNOWN: lines 2-3. Nothing after line 3 was sent")
 		})
 	}
 }
@@ -252,8 +252,8 @@ func TestLinesStopAtAClosedOutput(t *testing.T) {
 	reader.Close()
 	defer out.Close()
 	p := h.launch(numbered(1, 1000), out, "request", "--lines", "node1")
-	p.ends(6)
-	p.says("was sent. Cannot print the results")
+	p.wantExit(6)
+	p.awaitStderr("was sent. Cannot print the results")
 }
 
 func TestSubscribeToSeveralPatterns(t *testing.T) {
@@ -264,7 +264,7 @@ func TestSubscribeToSeveralPatterns(t *testing.T) {
 		h.must("publish", "--acked", topic, "x")
 	}
 	h.must("publish", "alerts", "x")
-	subscriber.ends(0)
+	subscriber.wantExit(0)
 	wantField(t, subscriber.out.String(), "topic", "orders.new", "users.new", "alerts")
 	if ids := fieldOfEach(t, subscriber.out.String(), "id"); len(ids) != 3 || ids[1] == ids[2] || ids[2] == "" {
 		t.Errorf("got IDs %q, want 3 distinct ones", ids)
@@ -274,14 +274,14 @@ func TestSubscribeToSeveralPatterns(t *testing.T) {
 	for _, topic := range []string{"jobs.a", "chores"} {
 		h.feed(strings.Repeat("x\n", 15), "publish", "--lines", topic).wantExit(t, 0)
 	}
-	handler.ends(0)
+	handler.wantExit(0)
 	if got, err := os.ReadFile(filepath.Join(h.dir, "handled")); len(got) != 20 {
 		t.Errorf("the commands handled %q, %v; want 20 messages: %s", got, err, handler.Err())
 	}
 
 	draining := h.subscribe("a", "b")
 	draining.signal(syscall.SIGTERM)
-	draining.ends(0)
+	draining.wantExit(0)
 }
 
 func TestListenersAtAnAgentWithoutSessions(t *testing.T) {
@@ -289,9 +289,9 @@ func TestListenersAtAnAgentWithoutSessions(t *testing.T) {
 	h.agent("node1")
 	earlier := h.withoutSessions("node1")
 	subscriber := h.subscribe("--socket", earlier, "--raw", "news")
-	h.start("", "listen", "--socket", earlier, "--exec", "tr a-z A-Z").says("listening")
+	h.start("", "listen", "--socket", earlier, "--exec", "tr a-z A-Z").awaitStderr("listening")
 	h.must("publish", "--acked", "news", "first")
-	subscriber.prints("first\n")
+	subscriber.awaitStdout("first\n")
 	if got := h.must("request", "node1", "shout"); got != "SHOUT" {
 		t.Errorf("got reply %q, want SHOUT", got)
 	}
@@ -305,7 +305,7 @@ func TestFrozenSubscriberReportsMessagesLostAtShutdown(t *testing.T) {
 	subscriber.suspend()
 	h.feed(strings.Repeat(strings.Repeat("x", 250)+"\n", 10_000), "publish", "--lines", "news").wantExit(t, 0)
 	agent.signal(syscall.SIGTERM)
-	agent.ends(1)
+	agent.wantExit(1)
 	subscriber.signal(syscall.SIGCONT)
-	subscriber.says("missed")
+	subscriber.awaitStderr("missed")
 }

@@ -69,10 +69,10 @@ func TestListen(t *testing.T) {
 		t.Errorf("info does not show the topics:\n%s", got)
 	}
 	h.must("send", "node1", "not for it")
-	one.prints("not for it")
+	one.awaitStdout("not for it")
 	h.must("send", "node1", "a", "--topic", "orders.new")
 	h.must("push", "node1", "b", "--topic", "x")
-	l.prints(`"body":"b"`)
+	l.awaitStdout(`"body":"b"`)
 	h.must("send", "node1", "", "--topic", "x")
 	if r := h.feed("\xff\x00", "send", "node1", "--topic", "orders.old"); r.code != 0 {
 		t.Errorf("binary: %s", r.err)
@@ -112,7 +112,7 @@ func TestListen(t *testing.T) {
 	}
 	// The agent prints again.
 	h.must("send", "node1", "afterwards", "--topic", "x")
-	one.prints("afterwards")
+	one.awaitStdout("afterwards")
 }
 
 func TestListenExec(t *testing.T) {

@@ -55,10 +55,10 @@ func TestMapBeyondTheWindow(t *testing.T) {
 		t.Errorf("got %d keys, want %d", got, keys)
 	}
 	watch := h.start("", "map", "watch", "m")
-	watch.prints("\nready\n")
+	watch.awaitStdout("\nready\n")
 	one.signal(syscall.SIGTERM)
-	watch.ends(2)
-	one.ends(0)
+	watch.wantExit(2)
+	one.wantExit(0)
 }
 
 func TestMapAtAReaderWithoutAWriter(t *testing.T) {
@@ -90,7 +90,7 @@ func TestMapAtAReaderWithoutAWriter(t *testing.T) {
 	watch := h.start("", "map", "watch", "flags", "--agent", "reader", "--wait")
 	h.secured("writer", "--map", "flags", "--join", reader.addr)
 	h.must("map", "set", "flags", "k", "1", "--agent", "writer")
-	watch.prints("set k 1\n")
+	watch.awaitStdout("set k 1\n")
 	h.must("map", "get", "flags", "k", "--join", reader.addr, "--identity", "alice")
 }
 

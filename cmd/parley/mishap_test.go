@@ -13,18 +13,18 @@ func TestRevokedAgentReportsItAndIsNotReady(t *testing.T) {
 	h := newHost(t)
 	_, lines := h.initCluster("host1", "host2")
 	two := h.runs("host2", "agent", "--join", lines[0], "--monitor", "127.0.0.1:0", "--profile", "local")
-	h.says(0, []string{"parley ca invite --issuer host2"}, "ca", "revoke", "host2")
+	h.wantOutput(0, []string{"parley ca invite --issuer host2"}, "ca", "revoke", "host2")
 	const revoked = "reports that this node is revoked"
-	two.says(revoked)
+	two.awaitStderr(revoked)
 	two.monitored("GET /readyz", 503, revoked)
 	h.fails(1, []string{revoked}, "info", "--ready", "-a", "host2")
 	two.stop()
 
 	two.process = h.start("", "agent", "--join", lines[0], "--bind", "127.0.0.1:0")
-	two.says(revoked)
-	h.says(2, []string{revoked}, "send", "-a", "host2", "--timeout", "1s", "host1", "hello")
+	two.awaitStderr(revoked)
+	h.wantOutput(2, []string{revoked}, "send", "-a", "host2", "--timeout", "1s", "host1", "hello")
 	two.stop()
-	h.runs("host2", "agent", "--join", h.invitation("host2")).says("joined: 2 nodes")
+	h.runs("host2", "agent", "--join", h.invitation("host2")).awaitStderr("joined: 2 nodes")
 }
 
 func TestDamagedInvitedIdentitySuggestsAFix(t *testing.T) {
@@ -46,13 +46,13 @@ func TestDamagedInvitedIdentitySuggestsAFix(t *testing.T) {
 	h.fails(8, []string{"parley ca invite"}, "agent", "--setup", "--data-dir", "without-node.key", "--join", invitation)
 	h.fails(1, []string{"--data-dir"}, "agent", "--join", "file:deleted")
 	h.must("agent", "--setup", "--data-dir", "intact", "--join", invitation)
-	h.runs("intact", "agent", "--join", "file:deleted", "--data-dir", "intact").says("joined: 2 nodes")
+	h.runs("intact", "agent", "--join", "file:deleted", "--data-dir", "intact").awaitStderr("joined: 2 nodes")
 }
 
 func TestSetupSuggestsRetryJoinForAnExtraSeed(t *testing.T) {
 	h := newHost(t)
 	one, lines := h.initCluster("host1", "host2")
-	h.says(0, []string{"--retry-join " + one.addr}, "agent", "--setup", "--join", lines[0], "--join", one.addr)
+	h.wantOutput(0, []string{"--retry-join " + one.addr}, "agent", "--setup", "--join", lines[0], "--join", one.addr)
 }
 
 func TestInitSucceedsOnceAFullDiskHasSpace(t *testing.T) {

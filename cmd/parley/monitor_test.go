@@ -28,7 +28,7 @@ func (n *node) monitored(request string, status int, want string, headers ...str
 		req.Header.Set(headers[i], headers[i+1])
 	}
 	req.Host, req.Close = req.Header.Get("Host"), true
-	resp, err := (&http.Client{Timeout: patience}).Do(req)
+	resp, err := (&http.Client{Timeout: waitLimit}).Do(req)
 	if err != nil {
 		n.t.Fatal(err)
 	}
@@ -90,7 +90,7 @@ func TestSystemdNotifications(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer systemd.Close()
-	_ = systemd.SetDeadline(time.Now().Add(patience))
+	_ = systemd.SetDeadline(time.Now().Add(waitLimit))
 	expect := func(want ...string) {
 		t.Helper()
 		for buf := make([]byte, 4096); len(want) > 0; {
@@ -105,11 +105,11 @@ func TestSystemdNotifications(t *testing.T) {
 	unit := *h
 	unit.env = append(unit.env, "NOTIFY_SOCKET="+socket, "WATCHDOG_USEC=3000000", "WATCHDOG_PID=")
 	n := unit.agentNotReady("node1", "--config", config, "--retry-join", seed.addr)
-	n.says("not ready, still trying")
+	n.awaitStderr("not ready, still trying")
 	n.monitored("GET /livez", 200, "live")
 	n.monitored("GET /readyz", 503, "not ready: the agent is still joining")
 	n.signal(syscall.SIGHUP) // a reload must not report it as ready
-	n.says("configuration reloaded")
+	n.awaitStderr("configuration reloaded")
 	expect("STATUS=not ready, still trying: .+", "WATCHDOG=1", "WATCHDOG=1")
 
 	h.agent("node2", "--join", n.Await(`gossip +(127\S+) `)[1])
@@ -130,9 +130,9 @@ func TestSystemdNotifications(t *testing.T) {
 	}
 	n.signal(syscall.SIGTERM)
 	expect("STOPPING=1\nSTATUS=")
-	n.ends(0)
+	n.wantExit(0)
 
-	unit.start("", "agent", "--identity", "etc/identity").ends(8)
+	unit.start("", "agent", "--identity", "etc/identity").wantExit(8)
 	expect(`STATUS=the identity in etc/identity cannot be used: .*"parley ca issue NAME".*`)
 }
 
@@ -142,7 +142,7 @@ func TestSeedsFromACommand(t *testing.T) {
 	byVariable := *h
 	byVariable.env = append(byVariable.env, "PARLEY_RETRY_JOIN="+seed)
 	byVariable.agent("node2")
-	h.becomes("node1", "node2", "alive")
+	h.awaitStatus("node1", "node2", "alive")
 	h.must("send", "--join", seed, "--timeout", "1m", "node2", "hello")
 	h.fails(5, []string{"exit status 3", "no such region"}, "members", "--timeout", "1m", "--join", "exec:echo no such re''gion >&2; exit 3")
 	h.fails(5, []string{"runs seed commands only from its own"}, "join", "-a", "node2", "exec:true")

@@ -25,7 +25,7 @@ func TestUnreadableStoresAreDisabled(t *testing.T) {
 		}
 	}
 	one := h.agent("node1", "--data-dir", dir)
-	one.says("this store is disabled")
+	one.awaitStderr("this store is disabled")
 	h.must("ping", "--count", "1", "node1")
 	h.fails(1, []string{"NOT DELIVERED", "the outbox is disabled", "outbox.db", `run "mv `}, "send", "--outbox", "node1", "x")
 	h.fails(1, []string{"the outbox is disabled"}, "outbox", "result", "node1/1")
@@ -46,7 +46,7 @@ func TestUnreadableStoresAreDisabled(t *testing.T) {
 		}
 	}
 	one.signal(syscall.SIGTERM)
-	one.ends(0)
+	one.wantExit(0)
 
 	h.agent("node1", "--data-dir", dir)
 	h.stores("node9", "x")
@@ -65,5 +65,5 @@ func TestAgentWithTruncatedOutboxExits(t *testing.T) {
 		h.fails(1, []string{"NOT DELIVERED", "truncated", "restart the node"}, "send", "--outbox", "node9", "x")
 	}
 	one.signal(syscall.SIGTERM)
-	one.ends(0)
+	one.wantExit(0)
 }

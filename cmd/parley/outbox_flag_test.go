@@ -23,7 +23,7 @@ func TestMissingOutboxFlagIsReported(t *testing.T) {
 	invite("second", "--agent", "web")
 
 	h.must("send", "--agent", "web", "--outbox", "@workers", "local")
-	web.says("the same --outbox-at as store")
+	web.awaitStderr("the same --outbox-at as store")
 	h.awaitFinding("store", "shared_outbox", "stores group jobs locally")
 
 	web.stop()

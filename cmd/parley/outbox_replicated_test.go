@@ -48,7 +48,7 @@ func (c *outboxCluster) interrupt(names ...string) {
 		c.agents[name].Interrupt()
 	}
 	for _, name := range names {
-		c.agents[name].ends(0)
+		c.agents[name].wantExit(0)
 		delete(c.agents, name)
 	}
 }
@@ -111,7 +111,7 @@ func (c *outboxCluster) checkJobs() {
 	}
 	c.awaitEmptyOutbox("web")
 	worker.Interrupt()
-	worker.ends(0)
+	worker.wantExit(0)
 	if runs, _ := os.ReadFile(filepath.Join(c.dir, "runs")); bytes.Count(runs, []byte("\n")) != len(c.jobs) {
 		c.t.Errorf("want %d jobs to run once each, got:\n%s", len(c.jobs), runs)
 	}
@@ -241,7 +241,7 @@ func TestReplicatedOutboxStopsWithoutAMajority(t *testing.T) {
 	}
 	c.must("send", "s1", "direct")
 	c.stores("s1", "from the local outbox")
-	c.agents["s1"].prints("from the local outbox")
+	c.agents["s1"].awaitStdout("from the local outbox")
 
 	c.startAgents(list, "s3")
 	c.checkJobs()
@@ -251,6 +251,6 @@ func TestReplicatedOutboxAcceptsRaftOnlyFromServers(t *testing.T) {
 	c := startWithJobs(t, "a,b,c")
 	c.restart("a,b,web", "web") // a node cannot admit itself
 	const listener = "parley/raft/0123456789abcdef"
-	c.says(7, []string{listener}, "connect", "--agent", "web", "a", listener)
-	c.agents["a"].says("rejected a connection to an internal listener")
+	c.wantOutput(7, []string{listener}, "connect", "--agent", "web", "a", listener)
+	c.agents["a"].awaitStderr("rejected a connection to an internal listener")
 }

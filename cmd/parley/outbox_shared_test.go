@@ -22,7 +22,7 @@ func TestSharedJobsWorkFromAnyAgent(t *testing.T) {
 	if again := h.storesJob(earlierJob...); again != earlier {
 		t.Errorf("got local job %s and then %s, want the same ID for one key", earlier, again)
 	}
-	store.says(" --outbox-at store\n")
+	store.awaitStderr(" --outbox-at store\n")
 
 	job := func(agent string) string {
 		return h.storesJob("--agent", agent, "--result", "--idempotency-key", "cron", "--header", "x=y", "@g", `echo "$PARLEY_FROM $PARLEY_HEADER_X"`)
@@ -76,7 +76,7 @@ func TestSharedOutboxMovesToAnotherHost(t *testing.T) {
 		t.Fatalf("the drain ignored the shared job: %+v", r)
 	}
 	h.must("leave", "--agent", "old")
-	h.becomes("new", "old", "left")
+	h.awaitStatus("new", "old", "left")
 
 	unavailable := func(text string, args ...string) {
 		t.Helper()

@@ -97,19 +97,19 @@ func TestOutboxOutlivesItsNodes(t *testing.T) {
 	}
 
 	two := h.agent("node2", "--data-dir", h.dataDir("node2"), "--join", one.addr)
-	two.prints("outbox from node1 default 5B \"third\"\n")
+	two.awaitStdout("outbox from node1 default 5B \"third\"\n")
 	out := two.out.String()
 	if strings.Count(out, "\n") != 3 || strings.Index(out, `"first"`) > strings.Index(out, `"second"`) || strings.Index(out, `"second"`) > strings.Index(out, `"third"`) {
 		t.Errorf("node2 printed\n%s\nwant first, second and third in order", out)
 	}
 	h.awaitEmptyOutbox("node1")
 	two.crash()
-	h.becomes("node1", "node2", "failed")
+	h.awaitStatus("node1", "node2", "failed")
 	if said := h.stores("--agent", "node1", "node2", "fourth"); !regexp.MustCompile(`stored as node2/\d+; node2 has failed`).MatchString(said) {
 		t.Errorf("failed node: got %q, want a warning that node2 has failed", said)
 	}
 	two = h.agent("node2", "--data-dir", h.dataDir("node2"), "--join", one.addr)
-	two.prints(`"fourth"`)
+	two.awaitStdout(`"fourth"`)
 	h.awaitEmptyOutbox("node1")
 	if out := two.out.String(); strings.Count(out, "\n") != 1 {
 		t.Errorf("node2 printed\n%s\nwant only the fourth message", out)
@@ -130,7 +130,7 @@ func TestOutboxListener(t *testing.T) {
 		`; test "$line" != bad -o -e `+log+`.good || { echo not today >&2; exit 1; }`)
 	h.stores("--agent", "node1", "node2", "bad", "--topic", "x")
 	h.stores("--agent", "node1", "node2", "good", "--topic", "x")
-	l.says("not today")
+	l.awaitStderr("not today")
 	eventually(t, "the failure is listed", func() bool {
 		all := h.waiting("node1")
 		return len(all) == 2 && all[0].Attempts > 0 && strings.Contains(all[0].Why, "not today") && all[0].MaybeHandled
@@ -176,14 +176,14 @@ func TestOutboxWaitsForListeners(t *testing.T) {
 	eventually(t, "the message has been sent", func() bool { return h.waiting("node1")[0].MaybeHandled })
 	// The receiver shuts down without handling the message.
 	two.signal(syscall.SIGTERM)
-	two.says("leaving")
-	two.insist(syscall.SIGTERM)
+	two.awaitStderr("leaving")
+	two.signalUntilExit(syscall.SIGTERM)
 	l.kill()
 	if all := h.waiting("node1"); len(all) != 1 || all[0].Attempts != 0 {
 		t.Errorf("after the receiver exited: got %+v, want one entry without attempts", all)
 	}
 	two = h.agent("node2", "--data-dir", h.dataDir("node2"), "--join", one.addr)
-	two.prints(`"patient"`)
+	two.awaitStdout(`"patient"`)
 	h.awaitEmptyOutbox("node1")
 }
 
@@ -294,7 +294,7 @@ func TestDataDirectories(t *testing.T) {
 		t.Fatal(err)
 	}
 	one = h.agent("node1", "--data-dir", h.dataDir("node1"))
-	one.says("record 1 for node9 is damaged")
+	one.awaitStderr("record 1 for node9 is damaged")
 	if all := h.waiting("node1"); len(all) != 1 || all[0].State != "damaged" || !strings.Contains(all[0].Why, "checksum") {
 		t.Errorf("got %+v, want one damaged entry", all)
 	}
@@ -352,7 +352,7 @@ func TestDiskFull(t *testing.T) {
 		t.Errorf("stored %d messages, but %d were delivered", stored, got)
 	}
 	h.stores("--agent", "node1", "node2", "room again")
-	two.prints(`"room again"`)
+	two.awaitStdout(`"room again"`)
 }
 
 func TestIdempotencyKeyAndTTLOfDirectCalls(t *testing.T) {
@@ -362,7 +362,7 @@ func TestIdempotencyKeyAndTTLOfDirectCalls(t *testing.T) {
 		h.must("send", "--agent", "node1", "node2", "once", "--idempotency-key", "k", "--ttl", "1m")
 	}
 	h.must("send", "--agent", "node1", "node2", "another", "--idempotency-key", "k2")
-	two.prints(`"another"`)
+	two.awaitStdout(`"another"`)
 	if out := two.out.String(); strings.Count(out, `"once"`) != 1 {
 		t.Errorf("node2 printed\n%s\nwant the keyed message once", out)
 	}

@@ -52,15 +52,15 @@ func TestPipe(t *testing.T) {
 	defer file.Close()
 	two := h.start("from two", "pipe", "--agent", "node2")
 	rival := h.start("from two", "pipe", "--agent", "node2")
-	testwait.For(t, "one of two pipes on a topic is rejected", func() bool { return two.over() || rival.over() })
-	if two.over() {
+	testwait.For(t, "one of two pipes on a topic is rejected", func() bool { return two.hasExited() || rival.hasExited() })
+	if two.hasExited() {
 		two, rival = rival, two
 	}
-	rival.ends(8)
-	rival.says("--topic")
+	rival.wantExit(8)
+	rival.awaitStderr("--topic")
 	one := h.startFrom(file, "pipe", "--agent", "node1", "node2", "--timeout", "30s")
-	one.ends(0)
-	two.ends(0)
+	one.wantExit(0)
+	two.wantExit(0)
 	if one.out.String() != "from two" || two.out.String() != string(all) {
 		t.Errorf("%d bytes and %d bytes came out", len(one.out.String()), len(two.out.String()))
 	}
@@ -78,15 +78,15 @@ func TestPipe(t *testing.T) {
 	}
 	defer in.Close()
 	defer feed.Close()
-	one = h.startFrom(in, "pipe", "--agent", "node1", "node2", "--topic", "x", "--wait", "--timeout", patience.String())
+	one = h.startFrom(in, "pipe", "--agent", "node1", "node2", "--topic", "x", "--wait", "--timeout", waitLimit.String())
 	two = h.startFrom(in, "pipe", "--agent", "node2", "--topic", "x")
-	two.says("joined")
+	two.awaitStderr("joined")
 	one.kill()
-	two.ends(7)
+	two.wantExit(7)
 	two = h.startFrom(in, "pipe", "--agent", "node2", "--topic", "y")
-	two.says("waiting for a pipe")
+	two.awaitStderr("waiting for a pipe")
 	two.signal(syscall.SIGINT)
-	two.ends(130)
+	two.wantExit(130)
 }
 
 func TestCopy(t *testing.T) {
@@ -142,30 +142,30 @@ func TestCopy(t *testing.T) {
 
 	// The receiver dies in the middle and is started again.
 	path, all = h.noise("large", testwait.Size(24, 96)<<20)
-	var said struct {
+	var report struct {
 		Bytes   int64
 		SHA256  string
 		Resumed int
 		Path    string
 	}
-	for said.Resumed == 0 { // else it was too fast
+	for report.Resumed == 0 { // else it was too fast
 		_ = os.Remove(filepath.Join(incoming, "large"))
-		sending := h.start("", "cp", "--agent", "node1", path, "node2:", "--json", "--retry", patience.String())
-		for deadline := time.Now().Add(patience); partSize(incoming) < 1<<20 && !sending.over(); time.Sleep(time.Millisecond) {
+		sending := h.start("", "cp", "--agent", "node1", path, "node2:", "--json", "--retry", waitLimit.String())
+		for deadline := time.Now().Add(waitLimit); partSize(incoming) < 1<<20 && !sending.hasExited(); time.Sleep(time.Millisecond) {
 			if time.Now().After(deadline) {
 				t.Fatal("nothing arrives")
 			}
 		}
 		two.kill()
 		two = h.agent("node2", "--join", one.addr, "--files", incoming)
-		sending.ends(0)
-		if err := json.Unmarshal([]byte(sending.out.String()), &said); err != nil {
+		sending.wantExit(0)
+		if err := json.Unmarshal([]byte(sending.out.String()), &report); err != nil {
 			t.Fatalf("%q: %v", sending.out.String(), err)
 		}
 	}
 	received("large", all)
-	if said.Bytes != int64(len(all)) || said.Path != filepath.Join(incoming, "large") {
-		t.Errorf("%+v", said)
+	if report.Bytes != int64(len(all)) || report.Path != filepath.Join(incoming, "large") {
+		t.Errorf("%+v", report)
 	}
 	if n := partSize(incoming); n != 0 {
 		t.Errorf("a part of %d bytes is left", n)
@@ -173,7 +173,7 @@ func TestCopy(t *testing.T) {
 }
 
 // Who begins a copy and does not go on leaves nothing behind that is not worth it.
-func TestCopyBegun(t *testing.T) {
+func TestShortAbandonedCopyLeavesNoPartialFile(t *testing.T) {
 	h := newHost(t)
 	incoming := filepath.Join(h.dir, "incoming")
 	if err := os.Mkdir(incoming, 0o700); err != nil {
@@ -229,7 +229,7 @@ func TestFilesOutOfReach(t *testing.T) {
 }
 
 // A copy that is given anew ends an earlier one that hangs.
-func TestCopyAnew(t *testing.T) {
+func TestNewCopyReplacesAHungCopy(t *testing.T) {
 	h := newHost(t)
 	incoming := filepath.Join(h.dir, "incoming")
 	if err := os.Mkdir(incoming, 0o700); err != nil {
@@ -255,9 +255,9 @@ func TestCopyAnew(t *testing.T) {
 	if _, err := feed.Write(all[:1000]); err != nil {
 		t.Fatal(err)
 	}
-	hangs.prints("offset")
+	hangs.awaitStdout("offset")
 	h.must("cp", "--agent", "node1", path, "node2:")
-	hangs.ends(7)
+	hangs.wantExit(7)
 	if got, err := os.ReadFile(filepath.Join(incoming, "noise")); err != nil || !bytes.Equal(got, all) {
 		t.Errorf("%d bytes of %d, %v", len(got), len(all), err)
 	}
@@ -286,8 +286,8 @@ func TestCopyToFullDisk(t *testing.T) {
 	h.must("cp", "--agent", "node1", path, "node2:")
 }
 
-// over reports whether the process has ended.
-func (p *process) over() bool {
+// hasExited reports whether the process has ended.
+func (p *process) hasExited() bool {
 	select {
 	case <-p.done:
 		return true

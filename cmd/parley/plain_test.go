@@ -40,8 +40,8 @@ func (c cat) command(t *testing.T, role, url string, args ...string) *exec.Cmd {
 	return exec.CommandContext(t.Context(), c.name, append([]string{role, c.dial, url}, args...)...)
 }
 
-// asks sends the body of a file as a request, and returns the reply.
-func (c cat) asks(t *testing.T, url, file string) string {
+// request sends the body of a file as a request, and returns the reply.
+func (c cat) request(t *testing.T, url, file string) string {
 	t.Helper()
 	cmd := c.command(t, "--req", url, "--file", file, "--raw")
 	var out, errs bytes.Buffer
@@ -58,8 +58,8 @@ func (h *host) addr(args ...string) string {
 	return strings.TrimSpace(h.must(append([]string{"addr"}, args...)...))
 }
 
-// TestPlainRequests: what other programs ask, a listener answers.
-func TestPlainRequests(t *testing.T) {
+// TestListenerAnswersPlainRequests: what other programs ask, a listener answers.
+func TestListenerAnswersPlainRequests(t *testing.T) {
 	t.Parallel()
 	eachCat(t, func(t *testing.T, c cat) {
 		h := newHost(t)
@@ -83,7 +83,7 @@ func TestPlainRequests(t *testing.T) {
 			if err := os.WriteFile(file, body, 0o600); err != nil {
 				t.Fatal(err)
 			}
-			if got := c.asks(t, url, file); got != string(body) {
+			if got := c.request(t, url, file); got != string(body) {
 				t.Errorf("%d bytes: %d came back", size, len(got))
 			}
 		}
@@ -97,7 +97,7 @@ func TestPlainRequests(t *testing.T) {
 		if err := cmd.Start(); err != nil {
 			t.Fatal(err)
 		}
-		one.says("1048577 bytes, the limit is 1048576 bytes")
+		one.awaitStderr("1048577 bytes, the limit is 1048576 bytes")
 		_ = cmd.Process.Kill()
 		_ = cmd.Wait()
 		if got := h.must("request", "node1", "a node asks"); got != "a node asks" {
@@ -106,8 +106,8 @@ func TestPlainRequests(t *testing.T) {
 	})
 }
 
-// TestPlainPushes: what other programs push goes to the listeners, or is printed.
-func TestPlainPushes(t *testing.T) {
+// TestPlainPushesReachAListenerOrArePrinted: what other programs push goes to the listeners, or is printed.
+func TestPlainPushesReachAListenerOrArePrinted(t *testing.T) {
 	t.Parallel()
 	eachCat(t, func(t *testing.T, c cat) {
 		h := newHost(t)
@@ -129,13 +129,13 @@ func TestPlainPushes(t *testing.T) {
 			})
 		}
 		push("to nobody")
-		one.prints(`"" 9B "to nobody"`)
+		one.awaitStdout(`"" 9B "to nobody"`)
 		if out := one.out.String(); !strings.Contains(out, " push from plain@127.0.0.1:") {
 			t.Errorf("the agent printed %s", out)
 		}
 		l := h.listen("node1", "--json")
 		push("to a listener")
-		l.prints("to a listener")
+		l.awaitStdout("to a listener")
 		var m struct {
 			Kind, From, Topic, Remote, Body string
 			Plain                           bool
@@ -169,10 +169,10 @@ func TestPlainUnanswered(t *testing.T) {
 		return cmd
 	}
 	waiting := ask("nobody")
-	one.says("no listener")
+	one.awaitStderr("no listener")
 	l := h.listen("node1", "--exec", "echo oops >&2; exit 3")
 	failing := ask("fail")
-	l.says("oops (exit status 3)")
+	l.awaitStderr("oops (exit status 3)")
 	for _, cmd := range []*exec.Cmd{waiting, failing} {
 		if err := cmd.Process.Kill(); err != nil {
 			t.Errorf("it has ended: %v", err)
@@ -186,7 +186,7 @@ func TestPlainUnanswered(t *testing.T) {
 	eventually(t, "the command runs", func() bool { b, _ := os.ReadFile(filepath.Join(h.dir, "pid")); return len(b) > 0 })
 	_ = killed.Process.Kill()
 	_ = killed.Wait()
-	l.says("the sender is no longer waiting for the reply")
+	l.awaitStderr("the sender is no longer waiting for the reply")
 	l.kill()
 
 	h.listen("node1", "--parallel", "8", "--exec", "cat")
@@ -203,8 +203,8 @@ func TestPlainUnanswered(t *testing.T) {
 	wg.Wait()
 }
 
-// TestPlainOff: no endpoint, nothing advertised, and addr says so.
-func TestPlainOff(t *testing.T) {
+// TestPlainOffAdvertisesNoEndpoints: no endpoint, nothing advertised, and addr says so.
+func TestPlainOffAdvertisesNoEndpoints(t *testing.T) {
 	h := newHost(t)
 	one := h.agent("node1", "--plain", "off", "--plain-rep-port", "1")
 	if strings.Contains(one.errOut.String(), "nanomsg/NNG") {

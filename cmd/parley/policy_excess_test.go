@@ -18,10 +18,10 @@ func TestPolicyThatAllowsTooMuchIsRefused(t *testing.T) {
 	h.initCluster("node1")
 	h.create("policy.txt", joinedRules+"node:* push * !deploy\n")
 	h.fails(1, []string{"nothing was changed", "line 1", `new line before "tag:role=admin"`, "line 2", "!deploy"}, "ca", "policy", "policy.txt")
-	h.says(0, []string{"no policy is published"}, "ca", "policy")
+	h.wantOutput(0, []string{"no policy is published"}, "ca", "policy")
 
 	h.create("policy.txt", separateRules+"node:* write online:owned\n")
-	h.says(0, []string{"warning", "line 3", "in effect at 1 of 1"}, "ca", "policy", "policy.txt")
+	h.wantOutput(0, []string{"warning", "line 3", "in effect at 1 of 1"}, "ca", "policy", "policy.txt")
 }
 
 // The policy starts as a node's file, and is then published by the adoption of the cluster.
@@ -40,17 +40,17 @@ func TestPolicyInForceThatAllowsTooMuch(t *testing.T) {
 	}
 
 	one := h.secured("node1")
-	one.says("line 1 of the policy allows more than it appears to")
-	h.says(6, []string{excessFinding, "parley agent --check --identity"}, "doctor", "--agent", "node1", "--timeout", "1m")
-	h.says(0, []string{"start a new line"}, "agent", "--check", "--identity", "node1")
+	one.awaitStderr("line 1 of the policy allows more than it appears to")
+	h.wantOutput(6, []string{excessFinding, "parley agent --check --identity"}, "doctor", "--agent", "node1", "--timeout", "1m")
+	h.wantOutput(0, []string{"start a new line"}, "agent", "--check", "--identity", "node1")
 	h.identityFile("node1", "policy", separateRules)
 	h.must("reload", "--agent", "node1")
 	awaitNoFinding()
 
 	h.identityFile("node1", "policy", joinedRules)
 	h.must("reload", "--agent", "node1")
-	h.says(0, []string{"published ca/policy", "warning", "start a new line"}, "ca", "adopt", "--issuer", "node1")
-	one.says("line 1 of the published policy allows more than it appears to")
+	h.wantOutput(0, []string{"published ca/policy", "warning", "start a new line"}, "ca", "adopt", "--issuer", "node1")
+	one.awaitStderr("line 1 of the published policy allows more than it appears to")
 	if out := doctor(); strings.Count(out, excessFinding) != 1 || !strings.Contains(out, "parley ca policy policy.txt") {
 		t.Fatalf("doctor: %s", out)
 	}

@@ -53,14 +53,14 @@ func (p *workerPool) submit(args ...string) (failed int) {
 	for _, c := range calls {
 		if c.wait() != 0 {
 			failed++
-			c.says("(member w1) failed (HANDLER FAILED): its handler failed: broken")
+			c.awaitStderr("(member w1) failed (HANDLER FAILED): its handler failed: broken")
 		}
 	}
 	return failed
 }
 
-// begun counts the jobs that the workers have begun, by worker and by job.
-func (p *workerPool) begun(workers ...string) (byWorker, byJob map[string]int) {
+// started counts the jobs that the workers have begun, by worker and by job.
+func (p *workerPool) started(workers ...string) (byWorker, byJob map[string]int) {
 	byWorker, byJob = make(map[string]int), make(map[string]int)
 	text, _ := os.ReadFile(filepath.Join(p.dir, "jobs"))
 	for line := range strings.Lines(string(text)) {
@@ -78,9 +78,9 @@ func (p *workerPool) begun(workers ...string) (byWorker, byJob map[string]int) {
 func (p *workerPool) eachRanOnce(since time.Time, workers ...string) {
 	p.t.Helper()
 	took := time.Since(since)
-	all, _ := p.begun("w1", "w2", "w3")
+	all, _ := p.started("w1", "w2", "w3")
 	p.t.Logf("%v in %v", all, took.Round(10*time.Millisecond))
-	_, byJob := p.begun(workers...)
+	_, byJob := p.started(workers...)
 	for i := range poolJobs {
 		if n := byJob[fmt.Sprintf(" job%d\n", i)]; n != 1 {
 			p.t.Errorf("job %d ran %d times", i, n)
@@ -106,7 +106,7 @@ func TestPoolOutlivesItsFrontEnd(t *testing.T) {
 	p, start := newWorkerPool(t, true, "sleep 8"), time.Now()
 	p.submit("send", "--outbox")
 	testwait.For(t, "half of the jobs", func() bool {
-		_, byJob := p.begun("w1", "w2", "w3")
+		_, byJob := p.started("w1", "w2", "w3")
 		return len(byJob) >= poolJobs/2
 	})
 	p.front.kill()

@@ -21,9 +21,9 @@ import (
 	"github.com/parley-mesh/parley/test/tools/harness"
 )
 
-// patience bounds how long a test waits for what should come at once, on a
+// waitLimit bounds how long a test waits for what should come at once, on a
 // machine that has other things to do.
-const patience = testwait.Limit
+const waitLimit = testwait.Limit
 
 // playMain makes the test binary behave as parley.
 const playMain = "PARLEY_CHILD_PLAY_MAIN"
@@ -114,8 +114,8 @@ func (p *process) run() {
 	p.done = p.Done()
 }
 
-// ends waits for the end of the process with that exit code.
-func (p *process) ends(code int) {
+// wantExit waits for the end of the process with that exit code.
+func (p *process) wantExit(code int) {
 	p.t.Helper()
 	if got := p.wait(); got != code {
 		p.t.Errorf("%s: exit code %d, want %d; it says %s", p.name, got, code, p.errOut.String())
@@ -139,8 +139,8 @@ func (p *process) suspend() {
 	})
 }
 
-// insist repeats a signal until the process ends, since signals in quick succession count as one.
-func (p *process) insist(s syscall.Signal) {
+// signalUntilExit repeats a signal until the process ends, since signals in quick succession count as one.
+func (p *process) signalUntilExit(s syscall.Signal) {
 	p.t.Helper()
 	p.Until("its end", func() bool {
 		_ = p.cmd.Process.Signal(s)
@@ -148,14 +148,14 @@ func (p *process) insist(s syscall.Signal) {
 	})
 }
 
-// says waits until the process has written text to standard error.
-func (p *process) says(text string) {
+// awaitStderr waits until the process has written text to standard error.
+func (p *process) awaitStderr(text string) {
 	p.t.Helper()
 	p.Until(text, func() bool { return strings.Contains(p.Err(), text) })
 }
 
-// prints waits until the process has written text to standard output.
-func (p *process) prints(text string) {
+// awaitStdout waits until the process has written text to standard output.
+func (p *process) awaitStdout(text string) {
 	p.t.Helper()
 	p.Until(text, func() bool { return strings.Contains(p.out.String(), text) })
 }
@@ -257,7 +257,7 @@ func (h *host) agent(name string, args ...string) *node {
 	h.t.Helper()
 	_ = os.Remove(filepath.Join(h.dir, name+".ready")) // that of a killed agent would pass for this one's
 	n := h.agentNotReady(name, args...)
-	n.isReady()
+	n.awaitReady()
 	if i := slices.Index(args, "--join"); i >= 0 {
 		h.seedLists(args[i+1], n)
 	}
@@ -275,7 +275,7 @@ func (h *host) seedLists(seed string, n *node) {
 		}
 		c := admin.New(filepath.Join(h.dir, "parley", strings.TrimSuffix(filepath.Base(file), ".ready")+".sock"))
 		n.Until("its seed lists it", func() bool {
-			ctx, cancel := context.WithTimeout(h.t.Context(), patience)
+			ctx, cancel := context.WithTimeout(h.t.Context(), waitLimit)
 			defer cancel()
 			members, err := c.Members(ctx)
 			// An error means that a killed agent left the file, or that the socket is elsewhere.
@@ -296,7 +296,7 @@ func (h *host) agentNotReady(name string, args ...string) *node {
 	return n
 }
 
-func (n *node) isReady() {
+func (n *node) awaitReady() {
 	n.t.Helper()
 	n.addr = n.AwaitReady(n.ready)
 }
@@ -324,7 +324,7 @@ func (h *host) status(agent, node string) string {
 	return ""
 }
 
-func (h *host) becomes(agent, node, status string) {
+func (h *host) awaitStatus(agent, node, status string) {
 	h.t.Helper()
 	eventually(h.t, agent+" sees "+node+" "+status, func() bool { return h.status(agent, node) == status })
 }
@@ -333,7 +333,7 @@ func (h *host) becomes(agent, node, status string) {
 func (h *host) listen(agent string, args ...string) *process {
 	h.t.Helper()
 	p := h.start("", append([]string{"listen", "--agent", agent}, args...)...)
-	p.says("listening at " + agent)
+	p.awaitStderr("listening at " + agent)
 	return p
 }
 

@@ -29,7 +29,7 @@ func TestMisspeltPolicy(t *testing.T) {
 		}
 	}
 	one := h.secured("node1")
-	one.says(warning)
+	one.awaitStderr(warning)
 	if out := h.do("doctor", "--agent", "node1", "--json").out; !strings.Contains(out, warning) || strings.Contains(out, "billing") {
 		t.Errorf("doctor: %s", out)
 	}
@@ -38,7 +38,7 @@ func TestMisspeltPolicy(t *testing.T) {
 	}
 	h.identityFile("node1", "policy", "node:* send orders.>\n")
 	one.signal(syscall.SIGHUP)
-	one.says("line 1 of the policy has a topic that is taken literally")
+	one.awaitStderr("line 1 of the policy has a topic that is taken literally")
 }
 
 func TestCheckWarnsOfKeyAlone(t *testing.T) {
@@ -51,7 +51,7 @@ func TestCheckWarnsOfKeyAlone(t *testing.T) {
 }
 
 // No rotation begins while a node lacks a revocation.
-func TestRotateNamesDifferingLists(t *testing.T) {
+func TestRotateReportsDifferingRevocationLists(t *testing.T) {
 	h := newHost(t)
 	h.securedTrio()
 	old := h.gossipKey("node1")
@@ -67,13 +67,13 @@ func TestRotateNamesDifferingLists(t *testing.T) {
 }
 
 // A node whose policy forbids a rotation says so once, and names the topic to allow.
-func TestRotateNamesThePolicy(t *testing.T) {
+func TestRotateReportsAForbiddingPolicy(t *testing.T) {
 	h := newHost(t)
 	h.issued("node1", "node2")
 	h.identityFile("node2", "policy", "node:* send *\n")
 	one := h.secured("node1")
 	h.secured("node2", "--join", one.addr)
-	h.becomes("node1", "node2", "alive")
+	h.awaitStatus("node1", "node2", "alive")
 	old := h.gossipKey("node1")
 
 	r := h.do("keys", "rotate", "--agent", "node1")

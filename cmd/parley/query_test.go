@@ -109,7 +109,7 @@ func TestRequestAllCarriesLargeRepliesAndOutput(t *testing.T) {
 	}
 }
 
-func TestRequestAllNamesNodesThatAreDown(t *testing.T) {
+func TestRequestAllListsNodesThatAreDown(t *testing.T) {
 	testwait.Heavy(t)
 	h := newHost(t)
 	admin, web := h.webFleet("echo ok", "echo ok")
@@ -124,21 +124,21 @@ func TestRequestAllNamesNodesThatAreDown(t *testing.T) {
 		}
 	}
 	web[0].kill()
-	h.becomes("admin", "web1", "failed")
-	h.becomes("web2", "web1", "failed")
+	h.awaitStatus("admin", "web1", "failed")
+	h.awaitStatus("web2", "web1", "failed")
 	check(map[string]api.Code{"web1": api.CodeNodeFailed})
 	if r := h.do("request", "--all", "--join", admin.addr, "--timeout", "1m", "--to", "web1,web2", "--alive"); r.code != 0 || r.out != "web2: ok\n" {
 		t.Errorf("by name, from a node that joined after the failure: %+v", r)
 	}
 	web[1].kill()
-	h.becomes("admin", "web2", "failed")
+	h.awaitStatus("admin", "web2", "failed")
 	check(map[string]api.Code{"web1": api.CodeNodeFailed, "web2": api.CodeNodeFailed})
 
 	// Both kinds of advice in the error work.
 	h.must("members", "--agent", "admin", "--forget", "--name", "web2")
 	waiting := h.start("", "request", "--all", "--agent", "admin", "--wait", "--timeout", "1m", "@role=web")
 	h.agent("web1", "--join", admin.addr, "--tag", "role=web") // its listener reconnects
-	waiting.ends(0)
+	waiting.wantExit(0)
 	if got := waiting.Out(); got != "web1: ok\n" {
 		t.Errorf("with --wait: %q", got)
 	}
@@ -147,14 +147,14 @@ func TestRequestAllNamesNodesThatAreDown(t *testing.T) {
 func TestInterruptedQueryAccountsForEveryNode(t *testing.T) {
 	checkInterruptedQuery(t, func(_ *node, query *process) {
 		query.signal(syscall.SIGINT)
-		query.ends(130)
+		query.wantExit(130)
 	})
 }
 
 func TestQueryAccountsForEveryNodeWhenItsAgentDies(t *testing.T) {
 	checkInterruptedQuery(t, func(admin *node, query *process) {
 		admin.kill()
-		query.ends(6)
+		query.wantExit(6)
 		if got := query.Err(); strings.Contains(got, "for web2") || !strings.Contains(got, "the agent at") {
 			t.Errorf("the error does not blame the local agent: %s", got)
 		}

@@ -26,9 +26,9 @@ func TestFirstMachineIsRebuiltThroughAnotherServer(t *testing.T) {
 
 	one.kill()
 	rebuilt := h.runs("rebuilt", rebuild...)
-	rebuilt.says("its old identity is revoked")
+	rebuilt.awaitStderr("its old identity is revoked")
 	h.must("send", "-a", "host1", "--wait", "host2", "hello")
-	h.says(8, []string{"revoked"}, "send", "--context", "old", "host2", "hello")
+	h.wantOutput(8, []string{"revoked"}, "send", "--context", "old", "host2", "hello")
 	h.caLists("host1 .* alive, issuer", "host2 .* alive, issuer")
 	if said := rebuilt.Err() + rebuilt.out.String(); strings.Contains(said, "parley1+") || strings.Contains(said, "ca invite --issuer") {
 		t.Errorf("the nodes that have joined are invited again: %s", said)
@@ -51,13 +51,13 @@ func TestInitDoesNotCreateAClusterNextToItsSeed(t *testing.T) {
 	}
 
 	h.must(append(setup, strings.Fields(quotedCommand(t, r.err, "--ca"))...)...)
-	h.runs("host2", "agent", "--data-dir", "new").says("joined: 2 nodes")
+	h.runs("host2", "agent", "--data-dir", "new").awaitStderr("joined: 2 nodes")
 }
 
 // All servers may share one list of seeds, none of which runs before the first.
 func TestInitCreatesAClusterIfNoSeedAnswers(t *testing.T) {
 	h := newHost(t)
-	h.says(0, []string{"warning: no --join seed", "is the identity of host1"}, "init", "--setup", "--bind", "127.0.0.1:1", "--join", "127.0.0.1:1", "host1")
+	h.wantOutput(0, []string{"warning: no --join seed", "is the identity of host1"}, "init", "--setup", "--bind", "127.0.0.1:1", "--join", "127.0.0.1:1", "host1")
 }
 
 func TestInitWarnsOfAnIdentityFromAnotherCA(t *testing.T) {
@@ -72,7 +72,7 @@ func TestInitWarnsOfAnIdentityFromAnotherCA(t *testing.T) {
 		}
 		h.must(mistake...)
 		setup = append(setup, "--join", one.addr)
-		h.says(0, []string{"belongs to a different cluster", "delete " + cluster + "/identity"}, setup...)
+		h.wantOutput(0, []string{"belongs to a different cluster", "delete " + cluster + "/identity"}, setup...)
 		h.remove(cluster + "/identity")
 		h.must(setup...)
 		h.runs(cluster, "agent", "--data-dir", cluster)
@@ -84,8 +84,8 @@ func TestRebuiltServerKeepsItsTags(t *testing.T) {
 	h := newHost(t)
 	one, _ := h.initCluster("host1")
 	h.must("agent", "--setup", "--data-dir", "lost", "--join", h.invitation("--tag", "role=db", "db1"))
-	h.says(0, []string{"with the tags role=db"}, "init", "--setup", "--bind", "127.0.0.1:1", "--retry-join", one.addr, "--data-dir", "new", "db1")
-	h.runs("db1", "agent", "--data-dir", "new").says("joined: 2 nodes")
+	h.wantOutput(0, []string{"with the tags role=db"}, "init", "--setup", "--bind", "127.0.0.1:1", "--retry-join", one.addr, "--data-dir", "new", "db1")
+	h.runs("db1", "agent", "--data-dir", "new").awaitStderr("joined: 2 nodes")
 	h.caLists("db1 +role=db .* alive, issuer")
 }
 
@@ -102,12 +102,12 @@ func TestOnlyServerIsRebuiltFromAnOldBackup(t *testing.T) {
 
 	rebuild := []string{"init", "--data-dir", "new", "host1", "laptop", "late"}
 	h.wantContains(h.do(rebuild...).err, `"parley ca revoke host1"`)
-	h.says(2, []string{`"parley init host1"`}, "ca", "revoke", "-a", "host1", "host1")
+	h.wantOutput(2, []string{`"parley init host1"`}, "ca", "revoke", "-a", "host1", "host1")
 	rebuilt := h.runs("rebuilt", rebuild...)
 	if said := rebuilt.Err() + rebuilt.out.String(); strings.Contains(said, "parley1+") || strings.Contains(said, "has not joined") {
 		t.Errorf("the backup's knowledge is taken for the cluster's: %s", said)
 	}
-	rebuilt.says("has no record of late; if that is a new machine")
+	rebuilt.awaitStderr("has no record of late; if that is a new machine")
 	homeless := h.awaitFinding("late", "leaf_homes", "has no home")
 	h.wantContains(homeless.Do, "parley join HOST:PORT")
 	h.must("join", "-a", "late", rebuilt.addr)
@@ -130,16 +130,16 @@ func TestInitGivesARestoredServerTheCAsChanges(t *testing.T) {
 	h.copy("backup", "data/identity")
 
 	one = h.runs("host1", start...)
-	one.says("the revocation of alice")
-	h.says(8, []string{"revoked"}, "send", "--join", one.addr, "--identity", "stolen", "host1", "hello")
+	one.awaitStderr("the revocation of alice")
+	h.wantOutput(8, []string{"revoked"}, "send", "--join", one.addr, "--identity", "stolen", "host1", "hello")
 	one.stop()
 
 	// A revoked server is not started with the new gossip key, and the warning leads to a new identity.
-	h.says(2, nil, "ca", "revoke", "host1")
+	h.wantOutput(2, nil, "ca", "revoke", "host1")
 	setup := append(start, "--setup", "--bind", "127.0.0.1:1")
-	h.says(0, []string{"has revoked this identity", "delete data/identity"}, setup...)
+	h.wantOutput(0, []string{"has revoked this identity", "delete data/identity"}, setup...)
 	h.remove("data/identity")
-	h.says(0, []string{"has a new identity"}, setup...)
+	h.wantOutput(0, []string{"has a new identity"}, setup...)
 
 	h.remove(defaultCADir)
 	if r := h.do(setup...); r.code != 0 || strings.Contains(r.err, "warning") {
@@ -147,7 +147,7 @@ func TestInitGivesARestoredServerTheCAsChanges(t *testing.T) {
 	}
 }
 
-func TestCABelievesNoRevokedHost(t *testing.T) {
+func TestCADoesNotTrustARevokedHost(t *testing.T) {
 	h := newHost(t)
 	h.env = append(h.env, "PARLEY_PROFILE=local")
 	one, lines := h.initCluster("host1", "stolen")
@@ -155,10 +155,10 @@ func TestCABelievesNoRevokedHost(t *testing.T) {
 	stolen.suspend()
 	h.must("ca", "revoke", "--agent", "host1", "stolen")
 	stolen.signal(syscall.SIGCONT)
-	h.becomes("stolen", "host1", "failed")
+	h.awaitStatus("stolen", "host1", "failed")
 
 	refusal := []string{"only stolen, which the CA has revoked"}
-	h.says(8, refusal, "ca", "list", "--join", stolen.addr)
-	h.says(8, refusal, "init", "--setup", "--data-dir", "new", "--join", stolen.addr, "host1")
+	h.wantOutput(8, refusal, "ca", "list", "--join", stolen.addr)
+	h.wantOutput(8, refusal, "init", "--setup", "--data-dir", "new", "--join", stolen.addr, "host1")
 	h.shows(`host1 .* alive, issuer`, "ca", "list", "--join", one.addr)
 }

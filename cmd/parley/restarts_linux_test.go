@@ -22,7 +22,7 @@ const (
 	bySIGTERM = iota // under systemd
 	byKill           // from cron
 	byHangup         // in a terminal
-	endings
+	stopMethods
 )
 
 // TestDayOfRestarts restarts the sender's agent, the workers' agent and the workers in every
@@ -34,11 +34,11 @@ func TestDayOfRestarts(t *testing.T) {
 		"shop plant workers", "plant workers shop", "workers shop plant",
 		"shop workers plant", "plant shop workers", "workers plant shop",
 	}
-	for ending, name := range [endings]string{"SIGTERM", "kill -9", "closed terminal"} {
+	for method, name := range [stopMethods]string{"SIGTERM", "kill -9", "closed terminal"} {
 		t.Run(name, func(t *testing.T) {
-			d := newDay(t, ending)
+			d := newDay(t, method)
 			for round := range testwait.Size(1, len(sequences)) {
-				roles := strings.Fields(sequences[(ending+round)%len(sequences)])
+				roles := strings.Fields(sequences[(method+round)%len(sequences)])
 				d.restart(roles...)
 				if testwait.Long() {
 					for _, role := range roles {
@@ -54,13 +54,13 @@ func TestDayOfRestarts(t *testing.T) {
 
 // day is a shop that sends orders to a pool of two workers at a plant.
 type day struct {
-	t        *testing.T
-	ending   int
-	services *host // where agents and workers run
-	cron     *host // where orders are sent from
-	addrs    map[string]string
-	stops    map[string][]func() // by role
-	orders   []order
+	t          *testing.T
+	stopMethod int
+	services   *host // where agents and workers run
+	cron       *host // where orders are sent from
+	addrs      map[string]string
+	stops      map[string][]func() // by role
+	orders     []order
 }
 
 // order is one "parley send". Its body is its index.
@@ -69,7 +69,7 @@ type order struct {
 	durable bool
 }
 
-func newDay(t *testing.T, ending int) *day {
+func newDay(t *testing.T, method int) *day {
 	h := newWorkerHost(t)
 	bare := func(env ...string) *host {
 		for _, kv := range h.env {
@@ -82,11 +82,11 @@ func newDay(t *testing.T, ending int) *day {
 		return &other
 	}
 	d := &day{
-		t: t, ending: ending, stops: make(map[string][]func()),
+		t: t, stopMethod: method, stops: make(map[string][]func()),
 		cron:  bare("PATH=/usr/bin:/bin", "SHELL=/bin/sh", "HOME="+h.dir),
 		addrs: map[string]string{"shop": freeport.Addr(t), "plant": freeport.Addr(t)},
 	}
-	d.services = [endings]*host{bare("PATH=/usr/sbin:/usr/bin:/bin", "LANG=C.UTF-8", "INVOCATION_ID=1"), d.cron, h}[ending]
+	d.services = [stopMethods]*host{bare("PATH=/usr/sbin:/usr/bin:/bin", "LANG=C.UTF-8", "INVOCATION_ID=1"), d.cron, h}[method]
 	for _, role := range []string{"shop", "plant", "workers"} {
 		d.start(role)
 	}
@@ -99,7 +99,7 @@ func (d *day) start(role string) {
 		for range 2 {
 			p := d.spawn(role, "listen", "--agent", "plant", "--wait", "--grace", "2m", "--topic", "orders.*",
 				"--exec", `read n; echo "$n $PARLEY_ID" >> handled; sleep 0.05`)
-			p.says("\n") // listening, or waiting for the agent
+			p.awaitStderr("\n") // listening, or waiting for the agent
 		}
 		return
 	}
@@ -107,12 +107,12 @@ func (d *day) start(role string) {
 	_ = os.Remove(n.ready) // left by kill -9
 	n.process = d.spawn(role, "agent", "--name", role, "--data-dir", role, "--ready-file", n.ready,
 		"--bind", d.addrs[role], "--retry-join", d.addrs["shop"], "--retry-join", d.addrs["plant"])
-	n.isReady()
+	n.awaitReady()
 }
 
 func (d *day) spawn(role string, args ...string) (p *process) {
 	var end func()
-	switch d.ending {
+	switch d.stopMethod {
 	case bySIGTERM:
 		p = d.services.start("", args...)
 		end = func() { p.signal(syscall.SIGTERM) }
@@ -155,11 +155,11 @@ func (d *day) sendBoth() {
 }
 
 func (d *day) awaitWorkers() {
-	d.send("orders.new", "--wait", "--timeout", "1m").ends(0)
+	d.send("orders.new", "--wait", "--timeout", "1m").wantExit(0)
 }
 
 func (d *day) misspell() {
-	d.send("oders.new").ends(7)
+	d.send("oders.new").wantExit(7)
 	d.cron.awaitEmptyOutbox("shop") // checked may remove what waits there
 	args := []string{"send", "--agent", "shop", "--topic", "oders.new", "--outbox", "plant", "typo"}
 	d.cron.check(d.cron.checked("shop", args...), 7, []string{"NOT DELIVERED"}, args...)
@@ -190,7 +190,7 @@ func (d *day) compare() {
 	for n, o := range d.orders {
 		said, times := o.errOut.String(), len(runs[n])
 		uncertain := strings.Contains(said, "UNKNOWN") || strings.Contains(said, "may have handled the message")
-		mayRepeat := o.durable && d.ending != bySIGTERM && len(slices.Compact(runs[n])) == 1
+		mayRepeat := o.durable && d.stopMethod != bySIGTERM && len(slices.Compact(runs[n])) == 1
 		if o.code == 0 && times == 0 || o.code != 0 && !uncertain && times > 0 || times > 1 && !mayRepeat {
 			d.t.Errorf("parley %s: exit code %d, handled %d times; it says %s", o.name, o.code, times, said)
 		}

@@ -10,8 +10,8 @@ import (
 	"testing"
 )
 
-// says runs a command that must end with the code, and must print the words.
-func (h *host) says(code int, words []string, args ...string) {
+// wantOutput runs a command that must end with the code, and must print the words.
+func (h *host) wantOutput(code int, words []string, args ...string) {
 	h.t.Helper()
 	r := h.do(args...)
 	for _, word := range words {
@@ -25,20 +25,20 @@ func TestRevokePublishesTheList(t *testing.T) {
 	h := newHost(t)
 	one, two, three := h.securedTrio()
 	h.issued("admin")
-	h.becomes("node1", "node3", "alive")
-	h.says(0, []string{"1 revocation,", "at 2 of 2 nodes", "keys rotate"}, "ca", "revoke", "node3", "--agent", "node1", "--timeout", "1m")
-	h.becomes("node2", "node3", "failed")
+	h.awaitStatus("node1", "node3", "alive")
+	h.wantOutput(0, []string{"1 revocation,", "at 2 of 2 nodes", "keys rotate"}, "ca", "revoke", "node3", "--agent", "node1", "--timeout", "1m")
+	h.awaitStatus("node2", "node3", "failed")
 	h.must("keys", "rotate", "--agent", "node2", "--timeout", "1m")
 
 	// The list outlasts a restart without a peer, and a node that is down is named.
 	two.kill()
-	h.becomes("node1", "node2", "failed")
+	h.awaitStatus("node1", "node2", "failed")
 	h.identityFile("admin", "gossip.key", h.gossipKey("node1"))
-	h.says(6, []string{"at 1 of 2 nodes", "not confirmed by node2", "when it returns", "no member nodr4"},
+	h.wantOutput(6, []string{"at 1 of 2 nodes", "not confirmed by node2", "when it returns", "no member nodr4"},
 		"ca", "revoke", "node:nodr4", "--join", one.addr, "--identity", "admin", "--timeout", "1m")
 	h.identityFile("node3", "gossip.key", h.gossipKey("node1"))
 	two = h.secured("node2")
-	h.says(8, []string{"revoked"}, "send", "--join", two.addr, "--identity", "node3", "node2", "hello")
+	h.wantOutput(8, []string{"revoked"}, "send", "--join", two.addr, "--identity", "node3", "node2", "hello")
 	two.kill()
 
 	// Another copy of the authority lifts nothing unseen.
@@ -50,18 +50,18 @@ func TestRevokePublishesTheList(t *testing.T) {
 	}
 	h.identityFile("copy", "revoked", "# stale\n")
 	h.secured("node2", "--join", one.addr)
-	h.says(0, []string{"also contains node:node3, node:nodr4", "3 revocations"}, "ca", "revoke", "serial:4f", "--ca", "copy", "--agent", "node1", "--timeout", "1m")
+	h.wantOutput(0, []string{"also contains node:node3, node:nodr4", "3 revocations"}, "ca", "revoke", "serial:4f", "--ca", "copy", "--agent", "node1", "--timeout", "1m")
 
 	// A deleted line is lifted.
 	three.kill()
 	h.identityFile("copy", "revoked", "# nobody\n")
 	h.do("ca", "revoke", "--ca", "copy", "--agent", "node1", "--timeout", "1m") // node3 is a failed member again
 	h.secured("node3", "--join", one.addr)
-	h.becomes("node2", "node3", "alive")
+	h.awaitStatus("node2", "node3", "alive")
 }
 
 // A revoked node knows no live member. Whatever it sends, it must not blame the receiver for that.
-func TestRevokedNodeNamesItsObstacle(t *testing.T) {
+func TestErrorsOfARevokedNodeExplainTheRevocation(t *testing.T) {
 	h := newHost(t)
 	h.issued("node1", "node2")
 	h.identityFile("node2", "revoked", "node:node1\n")
@@ -75,55 +75,55 @@ func TestRevokedNodeNamesItsObstacle(t *testing.T) {
 	h.hints(3, obstacle, "send @workers x")
 	for _, receiver := range []string{"node2", "@workers"} {
 		h.timesOut([]string{obstacle, "parley ca issue"}, "send", "--agent", "node1", "--wait", "--timeout", "100ms", receiver, "x")
-		h.says(0, []string{"stored as", obstacle, "parley ca issue"}, "send", "--agent", "node1", "--outbox", "--timeout", "1m", receiver, "x")
-		h.says(0, []string{obstacle}, "outbox", "ls", "--agent", "node1", "--node", receiver)
+		h.wantOutput(0, []string{"stored as", obstacle, "parley ca issue"}, "send", "--agent", "node1", "--outbox", "--timeout", "1m", receiver, "x")
+		h.wantOutput(0, []string{obstacle}, "outbox", "ls", "--agent", "node1", "--node", receiver)
 	}
 }
 
 // A leaf without a home hears of no node that joins, and cannot tell whether one has failed.
-func TestLeafWithoutHomeNamesItsObstacle(t *testing.T) {
+func TestErrorsOfALeafWithoutAHomeExplainTheCause(t *testing.T) {
 	h := newHost(t)
 	h.issued("node1", "node2")
 	home := h.secured("node2")
 	h.secured("node1", "--join", home.addr, "--leaf", "--data-dir", filepath.Join(h.dir, "data"))
 	h.neverSays("any home", "send node3 x")
 	home.kill()
-	h.becomes("node1", "node2", "failed")
+	h.awaitStatus("node1", "node2", "failed")
 
 	const obstacle, unknown = "cannot reach any home", "cannot look up other nodes"
-	h.says(4, []string{unknown, obstacle}, "send", "--agent", "node1", "--timeout", "1m", "node3", "x")
+	h.wantOutput(4, []string{unknown, obstacle}, "send", "--agent", "node1", "--timeout", "1m", "node3", "x")
 	for _, receiver := range []string{"node2", "node3", "@workers"} {
 		h.timesOut([]string{obstacle}, "send", "--agent", "node1", "--wait", "--timeout", "100ms", receiver, "x")
 		h.hints(0, obstacle, "send --outbox "+receiver+" x")
-		h.says(0, []string{obstacle}, "outbox", "ls", "--agent", "node1", "--node", receiver)
+		h.wantOutput(0, []string{obstacle}, "outbox", "ls", "--agent", "node1", "--node", receiver)
 	}
-	h.says(0, []string{unknown}, "outbox", "ls", "--agent", "node1", "--node", "node3")
+	h.wantOutput(0, []string{unknown}, "outbox", "ls", "--agent", "node1", "--node", "node3")
 	h.neverSays("has failed", "send --outbox node2 x")
 	h.hints(0, obstacle, "members")
 	h.hints(6, "others may exist", "broadcast --reliable --alive x")
 }
 
-func TestRevokeWithoutAWayToTheCluster(t *testing.T) {
+func TestRevokeWithoutAConnectionToTheCluster(t *testing.T) {
 	h := newHost(t)
 	h.issued("node1", "node2", "node3", "node4")
 	h.secured("node1")
-	h.says(0, []string{"no node has the list yet", "--agent", "ca/revoked.signed"}, "ca", "revoke", "node2")
-	h.says(1, []string{"nothing to revoke"}, "ca", "revoke")
+	h.wantOutput(0, []string{"no node has the list yet", "--agent", "ca/revoked.signed"}, "ca", "revoke", "node2")
+	h.wantOutput(1, []string{"nothing to revoke"}, "ca", "revoke")
 	if _, err := os.Stat(filepath.Join(h.dir, "node1", "revoked.signed")); err == nil {
 		t.Error("an agent that nobody named has got the list")
 	}
 
 	h.must("ca", "init", "--dir", "other")
-	h.says(8, []string{"node1 does not trust this CA"}, "ca", "revoke", "node:node2", "--ca", "other", "--agent", "node1")
+	h.wantOutput(8, []string{"node1 does not trust this CA"}, "ca", "revoke", "node:node2", "--ca", "other", "--agent", "node1")
 	if r := h.do("ca", "revoke", "node3", "--agent", "nobody"); r.code == 0 || !strings.Contains(r.err, "no node has confirmed them") {
 		t.Errorf("with an agent that is not there: %+v", r)
 	}
 	h.runners = nil
 	h.env = append(h.env, "PARLEY_AGENT=nobody") // as a script may have it that copies the file
-	h.says(0, []string{"warning: ", "copy ca/revoked"}, "ca", "revoke", "node4")
+	h.wantOutput(0, []string{"warning: ", "copy ca/revoked"}, "ca", "revoke", "node4")
 }
 
-func TestRevokeLiftsNothingUnseen(t *testing.T) {
+func TestRevokeNeverLiftsARevocationSilently(t *testing.T) {
 	h := newHost(t)
 	h.issued("node1")
 	h.secured("node1")
@@ -134,14 +134,14 @@ func TestRevokeLiftsNothingUnseen(t *testing.T) {
 	if err := os.Remove(filepath.Join(h.dir, "ca", "revoked")); err != nil {
 		t.Fatal(err)
 	}
-	h.says(0, []string{"restoring node:a, node:b from", "3 revocations"}, append(publish, "c")...)
+	h.wantOutput(0, []string{"restoring node:a, node:b from", "3 revocations"}, append(publish, "c")...)
 	h.identityFile("ca", "revoked", "")
-	h.says(0, []string{"restoring node:a, node:b, node:c from"}, "ca", "revoke", "d")
+	h.wantOutput(0, []string{"restoring node:a, node:b, node:c from"}, "ca", "revoke", "d")
 
 	h.identityFile("ca", "revoked", "node:a\nnode:b\nnode:c\n")
-	h.says(0, []string{"accepts node:d again"}, "ca", "revoke", "e")
+	h.wantOutput(0, []string{"accepts node:d again"}, "ca", "revoke", "e")
 	h.identityFile("ca", "revoked", "node:a\n")
-	h.says(0, []string{"accepts node:b, node:c again", "2 revocations"}, append(publish, "f")...)
+	h.wantOutput(0, []string{"accepts node:b, node:c again", "2 revocations"}, append(publish, "f")...)
 }
 
 func TestMembersThatAreRevokedTogetherAreNotReady(t *testing.T) {
@@ -149,8 +149,8 @@ func TestMembersThatAreRevokedTogetherAreNotReady(t *testing.T) {
 	one, _, _ := h.securedTrio()
 	h.issued("node4")
 	h.secured("node4", "--join", one.addr)
-	h.becomes("node2", "node4", "alive")
-	h.becomes("node3", "node4", "alive")
+	h.awaitStatus("node2", "node4", "alive")
+	h.awaitStatus("node3", "node4", "alive")
 	h.must("ca", "revoke", "node3", "node4", "--agent", "node1", "--timeout", "1m")
 	for _, name := range []string{"node3", "node4"} {
 		eventually(t, name+" is not ready", func() bool {

@@ -45,19 +45,19 @@ func TestProgramUnderItsOwnUser(t *testing.T) {
 		"request --wait --topic jobs @workers hello", "send --outbox --topic echo node1 hello", "publish news hello", "members", "info --json",
 	} {
 		p := h.startAs(member, line)
-		if p.ends(0); strings.Contains(p.out.String(), "swordfish") {
+		if p.wantExit(0); strings.Contains(p.out.String(), "swordfish") {
 			t.Errorf("%s shows a handler's command", line)
 		}
 	}
 	listener.kill()
 	for _, line := range []string{"leave", "reload", "outbox ls", "sp pull --listen jobs"} {
 		p := h.startAs(member, line)
-		p.ends(8)
-		p.says("permission denied")
+		p.wantExit(8)
+		p.awaitStderr("permission denied")
 	}
-	stranger := h.startAs(nil, "members")
-	stranger.ends(2)
-	stranger.says("usermod -aG 54400")
+	outsider := h.startAs(nil, "members")
+	outsider.wantExit(2)
+	outsider.awaitStderr("usermod -aG 54400")
 	if info, err := os.Stat(filepath.Join(h.dir, "run", "node1.token")); err != nil || info.Mode() != 0o600 {
 		t.Errorf("the token file: %v, %v", info, err)
 	}
@@ -149,6 +149,6 @@ func TestReloadAppliesTokens(t *testing.T) {
 
 	write(next)
 	n.signal(syscall.SIGHUP)
-	n.says("widened=1")
+	n.awaitStderr("widened=1")
 	w.call(202, "news", "POST", "/v1/topics/news", "")
 }

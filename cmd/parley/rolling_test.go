@@ -46,8 +46,8 @@ worker = "tee -a steady.news.handled"
 `
 )
 
-// rollingWays are the ways of sending. next is another of the restarting agents.
-var rollingWays = map[string]func(ctx context.Context, c *admin.Client, next string, body []byte) error{
+// rollingSenders are the ways of sending. next is another of the restarting agents.
+var rollingSenders = map[string]func(ctx context.Context, c *admin.Client, next string, body []byte) error{
 	"send": func(ctx context.Context, c *admin.Client, next string, body []byte) error {
 		return deliverJob(ctx, c, api.KindSend, next, body)
 	},
@@ -85,10 +85,10 @@ func publishCompletely(ctx context.Context, c *admin.Client, topic string, body 
 	return err
 }
 
-// TestAgentsRestartInTurn restarts five agents in turn by SIGTERM, while each of them sends in every way.
+// TestRollingRestartOfAgents restarts five agents in turn by SIGTERM, while each of them sends in every way.
 // A sixth, which stays, is the subscriber and the receiver of pushes: neither outlasts its node.
 // What was accepted must be handled once, and what was NOT DELIVERED never.
-func TestAgentsRestartInTurn(t *testing.T) {
+func TestRollingRestartOfAgents(t *testing.T) {
 	h := newHost(t)
 	h.create("steady.toml", steadyConfig)
 	seed := h.agent("steady", "--config", "steady.toml").addr
@@ -110,13 +110,13 @@ func TestAgentsRestartInTurn(t *testing.T) {
 	defer senders.Wait()
 	defer stop()
 	for i, name := range names {
-		for way, send := range rollingWays {
+		for kind, send := range rollingSenders {
 			senders.Go(func() {
 				c := admin.New(filepath.Join(h.dir, "parley", name+".sock"))
 				defer c.Close()
 				for load.Err() == nil {
-					body := fmt.Sprint(way, " ", name, " ", numbers.Add(1))
-					ctx, cancel := context.WithTimeout(t.Context(), patience)
+					body := fmt.Sprint(kind, " ", name, " ", numbers.Add(1))
+					ctx, cancel := context.WithTimeout(t.Context(), waitLimit)
 					results.Store(body, send(ctx, c, names[(i+1)%len(names)], []byte(body)))
 					cancel()
 					time.Sleep(testwait.Size(100*time.Millisecond, 30*time.Millisecond))
@@ -127,7 +127,7 @@ func TestAgentsRestartInTurn(t *testing.T) {
 	for round := range testwait.Size(len(names), 50) {
 		name := names[round%len(names)]
 		agents[name].signal(syscall.SIGTERM)
-		agents[name].ends(0)
+		agents[name].wantExit(0)
 		start(name)
 	}
 	stop()
@@ -137,7 +137,7 @@ func TestAgentsRestartInTurn(t *testing.T) {
 	}
 	for _, name := range names { // a stop delivers what is queued
 		agents[name].signal(syscall.SIGTERM)
-		agents[name].ends(0)
+		agents[name].wantExit(0)
 	}
 	h.must("leave", "--agent", "steady")
 	compareRolling(t, &results, h.handledBodies())
@@ -168,8 +168,8 @@ func compareRolling(t *testing.T, results *sync.Map, handled map[string]int) {
 	tallies := make(map[string]tally)
 	for key, result := range results.Range {
 		body := key.(string)
-		way, _, _ := strings.Cut(body, " ")
-		sum, times := tallies[way], handled[body]
+		kind, _, _ := strings.Cut(body, " ")
+		sum, times := tallies[kind], handled[body]
 		sum.handled += times
 		err, _ := result.(error)
 		fault, _ := errors.AsType[*api.Fault](err)
@@ -190,13 +190,13 @@ func compareRolling(t *testing.T, results *sync.Map, handled map[string]int) {
 		if times < least || times > most {
 			t.Errorf("%s was handled %d times after the result %v", body, times, err)
 		}
-		tallies[way] = sum
+		tallies[kind] = sum
 	}
-	for way := range rollingWays {
-		sum := tallies[way]
-		t.Logf("%s: %+v", way, sum)
+	for kind := range rollingSenders {
+		sum := tallies[kind]
+		t.Logf("%s: %+v", kind, sum)
 		if sum.accepted == 0 || sum.notDelivered == 0 {
-			t.Errorf("%s did not meet both a running and a stopped agent", way)
+			t.Errorf("%s did not meet both a running and a stopped agent", kind)
 		}
 	}
 }

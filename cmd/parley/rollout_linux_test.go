@@ -17,7 +17,7 @@ func TestQueryWithoutATargetLeavesTimeToCancel(t *testing.T) {
 
 	start := time.Now()
 	p, _ := h.inTerminal("request", "--all", "--timeout", "1m", "webservers")
-	p.ends(0)
+	p.wantExit(0)
 	awaitStderr(t, p, "WEBSERVERS")
 	if took := time.Since(start); took < 3*time.Second || !strings.Contains(p.Err(), warning) {
 		t.Errorf("after %v, the terminal shows %q; want a warning and a wait", took, p.Err())
@@ -38,7 +38,7 @@ func TestQueryWithoutATargetLeavesTimeToCancel(t *testing.T) {
 	}
 }
 
-func TestRolloutWhoseOutputClosesSaysWhereItStopped(t *testing.T) {
+func TestRolloutReportsWhereItStoppedWhenItsOutputCloses(t *testing.T) {
 	h, s := newHost(t), restartScripts{t, t.TempDir()}
 	h.installProgram()
 	h.webFleet(s.command("web1"), "true")

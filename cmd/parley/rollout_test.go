@@ -57,7 +57,7 @@ func TestRolloutWaitsForACommandThatOutlivesTheTimeout(t *testing.T) {
 	}
 	s.release("web2")
 	s.release("web1")
-	rollout.ends(6)
+	rollout.wantExit(6)
 	if !s.has("web1.finished") || !s.has("web2.finished") || !strings.Contains(rollout.Err(), "1 of 2 nodes replied, 1 succeeded too late") {
 		t.Errorf("want both commands to finish; got %s%s", rollout.Out(), rollout.Err())
 	}
@@ -71,7 +71,7 @@ func TestRolloutStopsIfItCannotLearnTheEndOfACommand(t *testing.T) {
 	rollout := h.start("", "request", "--all", "--agent", "admin", "--to", "@role=web", "--parallel", "1")
 	s.await("web1.started")
 	web[0].kill()
-	rollout.ends(6)
+	rollout.wantExit(6)
 	if s.has("web2.started") || !strings.Contains(rollout.Out(), "web2: NOT DELIVERED: not sent: the query stopped because it cannot tell whether web1 has finished") {
 		t.Errorf("want web2 to be skipped; got %s", rollout.Out())
 	}
@@ -84,7 +84,7 @@ func TestInterruptedRolloutFinishesItsCommandAndResumes(t *testing.T) {
 	rollout := h.start("", "request", "--all", "--agent", "admin", "--timeout", "1m", "--parallel", "1", "--fail-fast", "--idempotency-key", "k", "@role=web", "it's late")
 	s.await("web1.started")
 	rollout.signal(syscall.SIGINT)
-	rollout.ends(130)
+	rollout.wantExit(130)
 	const resume = `parley request --all --to web2,web3 --agent admin --fail-fast --parallel 1 --timeout 1m0s 'it'\''s late'`
 	if got := rollout.Err(); !strings.Contains(got, "may still be running on: web1\n") || !strings.Contains(got, "\n  "+resume+"\n") {
 		t.Errorf("got %s, want web1 to be listed, and the command %s", got, resume)
@@ -157,7 +157,7 @@ func TestQueryTargets(t *testing.T) {
 	}
 
 	web[0].signal(syscall.SIGTERM)
-	h.becomes("admin", "web1", "left")
+	h.awaitStatus("admin", "web1", "left")
 	for _, target := range []string{"@role=web", "web3,web2,web1"} {
 		replies := repliesByNode(t, h.requestAll("--to", target, "--fail-fast", "--json").out)
 		if replies["web3"].Code != api.CodeCanceled || replies["web1"].Code != api.CodeNodeLeft {

@@ -48,7 +48,7 @@ func (rs runners) run(c verbCall) (res verbResult, err error) {
 	default:
 		r = startRunner(rs.t)
 	}
-	_ = r.pipe.SetReadDeadline(time.Now().Add(patience))
+	_ = r.pipe.SetReadDeadline(time.Now().Add(waitLimit))
 	if err = r.calls.Encode(c); err != nil {
 		return res, err
 	}

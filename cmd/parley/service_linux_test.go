@@ -51,7 +51,7 @@ func (h *host) packagedMachine() packagedMachine {
 	h.script("agent.toml", repositoryFile(h.t, "deploy/systemd/agent.toml"))
 	h.script("mounts", packageMounts)
 	p := h.bash("umask 022; chmod 644 agent.toml; exec unshare --mount bash mounts")
-	p.says("mounted")
+	p.awaitStderr("mounted")
 	return packagedMachine{h, strconv.Itoa(p.cmd.Process.Pid)}
 }
 
@@ -76,7 +76,7 @@ func (m packagedMachine) must(user, line string) string {
 func (m packagedMachine) advice(line string) string {
 	m.h.t.Helper()
 	p := m.start("root", line)
-	p.ends(1)
+	p.wantExit(1)
 	return quotedCommand(m.h.t, p.Err(), "sudo ")
 }
 
@@ -101,16 +101,16 @@ func TestNodesOfTheTutorialMoveToTheService(t *testing.T) {
 	h.installProgram()
 	host1, host2 := h.packagedMachine(), h.packagedMachine()
 	one := host1.start("me", "exec parley init node1 node2 --bind 127.0.0.1:0")
-	one.prints("node2: parley agent")
+	one.awaitStdout("node2: parley agent")
 	invitation := regexp.MustCompile(`parley1\S+`).FindString(one.out.String())
 	two := host2.start("me", "exec parley agent --bind 127.0.0.1:0 --join "+invitation)
-	two.says("joined")
+	two.awaitStderr("joined")
 
 	// host1 follows the manual, and takes a stored message along.
 	host2.must("me", "parley leave")
-	two.ends(0)
+	two.wantExit(0)
 	host1.must("me", "parley send --outbox node2 'stored before the move' && parley leave")
-	one.ends(0)
+	one.wantExit(0)
 	advice := host1.advice("sudo parley init --setup node1 node2")
 	recipe := moveRecipe(t)
 	if want := strings.ReplaceAll(recipe, "~", "/home/me") + " && sudo systemctl enable --now parley"; advice != want {
@@ -126,7 +126,7 @@ func TestNodesOfTheTutorialMoveToTheService(t *testing.T) {
 		t.Errorf("with the invitation the advice is\n%s\nand without it\n%s", advice, without)
 	}
 	host2.must("root", advice)
-	host2.startService("--join " + addr).prints("stored before the move")
+	host2.startService("--join " + addr).awaitStdout("stored before the move")
 
 	host1.must("root", "sudo parley ca invite --socket /home/run/node1.sock node3")
 	host1.must("parley", "! cat /etc/parley/ca/ca.key")
@@ -138,6 +138,6 @@ func TestInitWithSudoWarnsOfTheUsersCA(t *testing.T) {
 	m := h.packagedMachine()
 	m.must("me", "parley init --setup node1 --bind 127.0.0.1:0")
 	p := m.start("root", "sudo parley init --setup web1 --bind 127.0.0.1:0")
-	p.ends(0)
-	p.says("separate from the one whose CA is in /home/me/.local/state/parley/ca")
+	p.wantExit(0)
+	p.awaitStderr("separate from the one whose CA is in /home/me/.local/state/parley/ca")
 }

@@ -79,23 +79,23 @@ func TestAgentInTerminal(t *testing.T) {
 	h.touch("empty.toml")
 	two, hangUp := h.inTerminal("agent", "--name", "node2", "--bind", "127.0.0.1:0", "--join", one.addr, "--config", "empty.toml")
 	h.stores("-a", "node1", "node2", "read me")
-	two.says(`"read me"`)
+	two.awaitStderr(`"read me"`)
 	h.awaitEmptyOutbox("node1")
 	hangUp()
-	two.ends(0)
-	h.becomes("node1", "node2", "left")
+	two.wantExit(0)
+	h.awaitStatus("node1", "node2", "left")
 
 	three := h.agent("node3") // has nothing to reload
 	three.signal(syscall.SIGHUP)
-	three.ends(0)
+	three.wantExit(0)
 }
 
 func TestAgentUnderNohup(t *testing.T) {
 	h := newHost(t)
 	p := h.inShell(nil, nil, `trap "" HUP; exec "$@"`, "agent", "--name", "node1", "--bind", "127.0.0.1:0")
-	p.says("Another node joins")
+	p.awaitStderr("Another node joins")
 	p.signal(syscall.SIGHUP)
-	p.says("nothing to reload")
+	p.awaitStderr("nothing to reload")
 	h.must("info")
 }
 
@@ -108,7 +108,7 @@ func TestNamedAfterHost(t *testing.T) {
 		t.Helper()
 		p := h.inShell(&syscall.SysProcAttr{Cloneflags: syscall.CLONE_NEWUTS}, nil, `hostname web.fra.example.com; exec "$@"`,
 			append([]string{"agent", "--bind", "127.0.0.1:0"}, args...)...)
-		p.says("Another node joins")
+		p.awaitStderr("Another node joins")
 		h.must("leave", "--agent", want)
 	}
 	named("web.fra.example.com")
@@ -123,7 +123,7 @@ func TestFirstProcessReapsOrphans(t *testing.T) {
 	// The command reports its orphan. Later ones check that it is gone: a zombie can still be signalled.
 	l := h.inShell(&syscall.SysProcAttr{Cloneflags: syscall.CLONE_NEWPID}, nil, `exec "$@"`, "listen", "--exec",
 		`pid=$(cat); test -z "$pid" && { sleep 0.1 & echo $!; exit 0; }; kill -0 $pid || exit 3`)
-	l.says("listening at")
+	l.awaitStderr("listening at")
 	orphan := strings.TrimSpace(h.must("request", "node1", ""))
 	eventually(t, "the orphan is reaped", func() bool {
 		r := h.do("request", "node1", orphan)
@@ -139,16 +139,16 @@ func TestHandlersInTerminal(t *testing.T) {
 	h := newHost(t)
 	h.script("parley.toml", "[[handler]]\nexec = 'cat'")
 	p, hangUp := h.inTerminal("agent", "--name", "w1", "--bind", "127.0.0.1:0", "--config", "parley.toml")
-	p.says("handler started")
+	p.awaitStderr("handler started")
 	p.signal(syscall.SIGHUP)
-	p.says("configuration reloaded")
+	p.awaitStderr("configuration reloaded")
 	hangUp()
-	p.ends(0)
+	p.wantExit(0)
 }
 
 func TestTagsInTerminal(t *testing.T) {
 	h := newHost(t)
-	h.agent("node1", "--tag", "role=web,zone=a").says("is one tag")
+	h.agent("node1", "--tag", "role=web,zone=a").awaitStderr("is one tag")
 	tags, _ := h.inTerminal("tags")
-	tags.says(`role="web,zone=a"`)
+	tags.awaitStderr(`role="web,zone=a"`)
 }

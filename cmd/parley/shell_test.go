@@ -83,8 +83,8 @@ func TestWaitForOwnAgent(t *testing.T) {
 	h.fails(2, []string{"gave up waiting", "node1"}, "send", "-a", "node1", "--wait", "--timeout", "100ms", "node2", "x")
 	h.agent("node1", "--join", two.addr)
 	for _, p := range calls {
-		p.ends(0)
+		p.wantExit(0)
 	}
-	two.prints(`"sent"`)
-	two.prints(`"pushed"`)
+	two.awaitStdout(`"sent"`)
+	two.awaitStdout(`"pushed"`)
 }

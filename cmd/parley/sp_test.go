@@ -73,7 +73,7 @@ func TestSPSpellings(t *testing.T) {
 	} {
 		ours := h.must(append([]string{"sp"}, line[1:]...)...)
 		theirs := h.foreign(line[0], line[1:]...)
-		theirs.ends(0)
+		theirs.wantExit(0)
 		if ours != "\"hi\"\n" || theirs.out.String() != ours {
 			t.Errorf("%q printed %q, parley %q", line, theirs.out.String(), ours)
 		}
@@ -92,7 +92,7 @@ func TestSPBusyWorker(t *testing.T) {
 	h := newHost(t)
 	busy := h.start("", "sp", "rep", "--listen", "tcp://127.0.0.1:0", "--parallel", "1", "--exec", "exec sleep 600")
 	h.start("", "sp", "req", "--dial", busy.listens(), "-D", "long")
-	busy.prints("long")
+	busy.awaitStdout("long")
 	free := h.start("", "sp", "rep", "-X", "free", "-D", "done")
 	if got := h.must("sp", "req", "--dial", busy.listens(), "--dial", free.listens(), "--peers", "2", "-D", "x", "--count", "2"); got != "done\ndone\n" {
 		t.Errorf("%q", got)
@@ -105,20 +105,20 @@ func TestSPInterrupted(t *testing.T) {
 		p := h.start("", append([]string{"sp", args[0], "--listen", "tcp://127.0.0.1:0"}, args[1:]...)...)
 		p.listens()
 		p.signal(syscall.SIGINT)
-		p.ends(0)
+		p.wantExit(0)
 	}
 	p := h.start("", "sp", "pull", "--listen", "tcp://127.0.0.1:0", "--count", "3")
 	p.listens()
 	p.signal(syscall.SIGINT)
-	p.ends(130)
+	p.wantExit(130)
 
 	// An answer that did not come is no success.
 	for ask, answer := range map[string]string{"req": "rep", "surveyor": "respondent"} {
 		answers := h.start("", "sp", answer, "--listen", h.ipc(answer), "--exec", "sleep 60")
 		asks := h.start("", "sp", ask, "--dial", answers.listens(), "-D", "x", "--recv-timeout", "60")
-		answers.prints("x")
+		answers.awaitStdout("x")
 		asks.signal(syscall.SIGINT)
-		asks.ends(130)
+		asks.wantExit(130)
 		if !strings.Contains(asks.errOut.String(), "interrupted while waiting for a reply (UNKNOWN)") || strings.Contains(asks.errOut.String(), "no answer from") {
 			t.Errorf("%s says %s", ask, asks.errOut.String())
 		}
@@ -171,7 +171,7 @@ func TestSPExec(t *testing.T) {
 	if r := h.feed("a\nb\n", "sp", "req", "-X", "s", "--raw"); r.code != 0 || r.out != "A request\nB request\n" {
 		t.Errorf("%+v", r)
 	}
-	up.ends(0)
+	up.wantExit(0)
 	if up.errOut.String() != "" {
 		t.Errorf("silent, it says %q", up.errOut.String())
 	}
@@ -179,11 +179,11 @@ func TestSPExec(t *testing.T) {
 	// A command that fails leaves the request without a reply.
 	bad := h.start("", "sp", "rep", "-X", "t", "--exec", "echo no good >&2; exit 3", "--count", "1")
 	h.fails(5, []string{"UNKNOWN"}, "sp", "req", "--dial", bad.listens(), "-D", "x")
-	bad.ends(0)
-	bad.says("no good (exit status 3)")
+	bad.wantExit(0)
+	bad.awaitStderr("no good (exit status 3)")
 
 	mute := h.start("", "sp", "rep", "-X", "m")
-	mute.says("no replies will be sent")
+	mute.awaitStderr("no replies will be sent")
 	h.fails(5, []string{"within 200ms", "--recv-timeout"}, "sp", "req", "--dial", mute.listens(), "-D", "x", "--recv-timeout", "200ms")
 }
 
@@ -232,8 +232,8 @@ func TestSPTLS(t *testing.T) {
 			t.Errorf("%q: %q", flags, got)
 		}
 	}
-	h.start("", append(ask, open)...).says("failed to verify certificate")
-	h.start("", append(ask, mutual, "--cacert", ours)...).says("certificate required")
+	h.start("", append(ask, open)...).awaitStderr("failed to verify certificate")
+	h.start("", append(ask, mutual, "--cacert", ours)...).awaitStderr("certificate required")
 }
 
 func TestSPNames(t *testing.T) {
@@ -241,10 +241,10 @@ func TestSPNames(t *testing.T) {
 	one, two := h.pair()
 	// Who follows may come first.
 	all := h.start("", "sp", "surveyor", "--agent", "node1", "--dial", "health", "-D", "well?", "--recv-timeout", "1m")
-	all.says("no node offers health")
+	all.awaitStderr("no node offers health")
 	r2 := h.start("", "sp", "respondent", "--agent", "node2", "--listen", "health", "--data", "two is well")
 	url := r2.listens()
-	all.ends(0)
+	all.wantExit(0)
 	if all.out.String() != "two is well\n" {
 		t.Errorf("the answers are %q", all.out.String())
 	}
@@ -279,15 +279,15 @@ func TestSPNames(t *testing.T) {
 	}
 	eventually(t, "the dead one's offer is withdrawn", func() bool { return !service("node2", "node1") })
 	two.kill()
-	r2.says("retrying")
+	r2.awaitStderr("retrying")
 	two = h.agent("node2", "--join", one.addr)
-	r2.says("reconnected to the agent")
+	r2.awaitStderr("reconnected to the agent")
 	eventually(t, "it is offered again", func() bool { return service("node1", "node2") })
 	eventually(t, "it answers", func() bool {
 		return h.do("sp", "surveyor", "--agent", "node1", "--dial", "health", "-D", "well?").out == "two is well\n"
 	})
 	r2.signal(syscall.SIGTERM)
-	r2.ends(0)
+	r2.wantExit(0)
 	eventually(t, "the offer is withdrawn", func() bool { return !service("node2", "node2") })
 	h.must("leave", "--agent", "node2")
 	two.wait()
@@ -304,26 +304,26 @@ func TestSPLimits(t *testing.T) {
 
 	pull := h.start("", "sp", "pull", "--listen", h.ipc("p"), "--count", "1", "--raw", "-Z", "2000000")
 	h.start("", "sp", "push", "--dial", pull.listens(), "-F", big, "-Z", "0")
-	pull.ends(0)
+	pull.wantExit(0)
 	if n := len(pull.out.String()); n != 1<<20+1 {
 		t.Errorf("%d bytes came", n)
 	}
 	// A peer that sends too much is cut off, and that is said.
 	pull = h.start("", "sp", "pull", "--listen", "tcp://127.0.0.1:0")
 	h.start("", "sp", "push", "--dial", pull.listens(), "-F", big, "-Z", "0")
-	pull.says("1048577 bytes, the limit is 1048576 bytes")
+	pull.awaitStderr("1048577 bytes, the limit is 1048576 bytes")
 }
 
 // A push may start first, and has delivered when it ends.
 func TestSPPush(t *testing.T) {
 	h := newHost(t)
 	push := h.start("a\n\nb c\nd", "sp", "push", "-x", "a")
-	push.says("waiting for 1 peer")
+	push.awaitStderr("waiting for 1 peer")
 	if got := h.must("sp", "pull", "-X", "a", "--count", "4"); got != "a\n\nb c\nd\n" {
 		t.Errorf("printed %q", got)
 	}
-	push.ends(0)
-	push.says("sent 4 messages, 5 bytes")
+	push.wantExit(0)
+	push.awaitStderr("sent 4 messages, 5 bytes")
 }
 
 func TestSPPushTooLong(t *testing.T) {
@@ -331,7 +331,7 @@ func TestSPPushTooLong(t *testing.T) {
 	pull := h.start("", "sp", "pull", "--listen", "tcp://127.0.0.1:0", "--count", "1")
 	r := h.feed("0123456789\n01234567890\n", "sp", "push", "--dial", pull.listens(), "-Z", "10")
 	h.check(r, 9, []string{"a line of standard input exceeds the limit of 10 bytes"}, "sp", "push")
-	pull.ends(0)
+	pull.wantExit(0)
 	if got := pull.out.String(); got != "0123456789\n" {
 		t.Errorf("what came before is %q", got)
 	}
@@ -342,9 +342,9 @@ func TestSPPubSub(t *testing.T) {
 	pub := h.start("gold 1\nsilver 2\nzinc 3\n", "sp", "pub", "-X", "p", "--peers", "2")
 	all := h.start("", "sp", "sub", "--dial", pub.listens())
 	some := h.start("", "sp", "sub", "--dial", pub.listens(), "--subscribe", "gold", "--subscribe", "zi")
-	pub.ends(0)
-	all.prints("gold 1\nsilver 2\nzinc 3\n")
-	some.prints("gold 1\nzinc 3\n")
+	pub.wantExit(0)
+	all.awaitStdout("gold 1\nsilver 2\nzinc 3\n")
+	some.awaitStdout("gold 1\nzinc 3\n")
 }
 
 // A sender to all peers waits for the slowest.
@@ -357,8 +357,8 @@ func TestSPPubIsPatient(t *testing.T) {
 	}
 	sub := h.start("", "sp", "sub", "--listen", "tcp://127.0.0.1:0", "--count", "100", "--format", "no")
 	pub := h.start("", "sp", "pub", "--dial", sub.listens(), "-F", big, "--count", "100")
-	pub.ends(0)
-	sub.ends(0)
+	pub.wantExit(0)
+	sub.wantExit(0)
 	if s := pub.errOut.String(); strings.Contains(s, "too slow") {
 		t.Errorf("it says %s", s)
 	}
@@ -370,10 +370,10 @@ func TestSPTalk(t *testing.T) {
 	for role, flag := range map[string]string{"pair": "--pair0", "peer": "--pair", "bus": "--bus0", "star": "--star"} {
 		one := h.start("", "sp", role, "-X", role, "-D", "ping")
 		two := h.start("pong\n", "sp", flag, "--dial", one.listens())
-		one.prints("pong\n")
-		two.prints("ping\n")
+		one.awaitStdout("pong\n")
+		two.awaitStdout("ping\n")
 		one.signal(syscall.SIGINT)
-		one.ends(0)
+		one.wantExit(0)
 	}
 }
 
@@ -385,12 +385,12 @@ func TestSPByName(t *testing.T) {
 	}
 	// Each role finds its peer, and nobody else of that name.
 	push := h.start("", at("node1", "push", "--dial", "work", "-D", "job")...)
-	push.says("no node offers work")
+	push.awaitStderr("no node offers work")
 	rep := h.start("", at("node2", "rep", "--listen", "work", "--exec", "tr a-z A-Z")...)
 	rep.listens()
 	pull := h.start("", at("node2", "pull", "--listen", "work", "--count", "1")...)
-	pull.ends(0)
-	push.ends(0)
+	pull.wantExit(0)
+	push.wantExit(0)
 	if got := pull.out.String(); got != "job\n" {
 		t.Errorf("pulled %q", got)
 	}
@@ -406,7 +406,7 @@ func TestSPByName(t *testing.T) {
 		t.Errorf("the message in JSON is %s", got)
 	}
 	pub.signal(syscall.SIGINT)
-	pub.ends(0)
+	pub.wantExit(0)
 	// What a node offers itself has the name of its role.
 	h.listen("node2", "--exec", "tr a-z A-Z")
 	if got := h.must(at("node1", "req", "--dial", "parley://node2/rep", "-D", "node")...); got != "NODE\n" {
@@ -416,9 +416,9 @@ func TestSPByName(t *testing.T) {
 	one := h.start("", at("node1", "bus", "--listen", "room", "--dial", "room", "--count", "1")...)
 	one.listens()
 	two := h.start("", at("node2", "bus", "--listen", "room", "--dial", "room", "-D", "hello")...)
-	one.ends(0)
+	one.wantExit(0)
 	two.signal(syscall.SIGINT)
-	two.ends(0)
+	two.wantExit(0)
 	if one.out.String() != "hello\n" || two.out.String() != "" {
 		t.Errorf("heard %q and %q", one.out.String(), two.out.String())
 	}

@@ -25,7 +25,7 @@ func TestAgentWithoutItsInvitationPointsToItsIdentity(t *testing.T) {
 	const prefix = "parley agent --identity"
 
 	unsecured := h.agent("node2")
-	unsecured.says(prefix)
+	unsecured.awaitStderr(prefix)
 	start := quotedCommand(t, unsecured.Err(), prefix)
 	unsecured.stop()
 
@@ -37,7 +37,7 @@ func TestAgentWithoutItsInvitationPointsToItsIdentity(t *testing.T) {
 		}
 	}
 	unnamed := h.runs("unnamed", "agent")
-	unnamed.says(start)
+	unnamed.awaitStderr(start)
 	unnamed.stop()
 	if other := h.agent("node3"); strings.Contains(other.Err(), prefix) {
 		t.Errorf("an agent with another name says: %s", other.Err())

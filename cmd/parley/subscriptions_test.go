@@ -13,7 +13,7 @@ import (
 func (h *host) subscriber(agent string, args ...string) *process {
 	h.t.Helper()
 	p := h.start("", append([]string{"subscribe", "--agent", agent}, args...)...)
-	p.says("subscribed at " + agent)
+	p.awaitStderr("subscribed at " + agent)
 	return p
 }
 
@@ -68,7 +68,7 @@ func TestSubscriptionsAreListed(t *testing.T) {
 	h := newHost(t)
 	one, two := h.pair()
 	h.hints(0, `no node has a subscription; create one with "parley subscribe PATTERN"`, "subscriptions")
-	h.subscriber("node2", "orders.*", "--group", "billing").says("to orders.* in the subscription group billing")
+	h.subscriber("node2", "orders.*", "--group", "billing").awaitStderr("to orders.* in the subscription group billing")
 	h.subscriber("node1", "orders.new", "alerts\u202e")
 
 	h.lists(subscriptionsHead + `alerts\u202e node1 -` + "\norders.* node2 billing\norders.new node1 -")
@@ -163,7 +163,7 @@ func TestSubscriptionsAndHintsUnderPolicies(t *testing.T) {
 	one := h.secured("node1", "--print", "auto")
 	h.secured("node2", "--join", one.addr, "--print", "auto")
 	h.secured("laptop", "--join", one.addr, "--print", "auto", "--leaf")
-	h.becomes("node1", "laptop", "alive")
+	h.awaitStatus("node1", "laptop", "alive")
 	h.subscriber("node2", "orders.*", "stock")
 	h.subscriber("laptop", "news")
 	h.listen("node2", "--topic", "open", "--topic", "secret", "--group", "workers", "--exec", "cat")

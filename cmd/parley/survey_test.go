@@ -14,9 +14,9 @@ func TestSurvey(t *testing.T) {
 	h := newHost(t)
 	h.pair()
 	h.fails(7, []string{"no node offers", "parley sp respondent"}, "survey", "--agent", "node1", "load", "how much?")
-	h.start("", "sp", "respondent", "--agent", "node1", "--listen", "load", "--exec", "echo -n mine").says("offering load")
+	h.start("", "sp", "respondent", "--agent", "node1", "--listen", "load", "--exec", "echo -n mine").awaitStderr("offering load")
 	two := h.start("", "sp", "respondent", "--agent", "node2", "--listen", "load", "--exec", "sed s/how/so/")
-	two.says("offering load")
+	two.awaitStderr("offering load")
 	eventually(t, "both answer", func() bool {
 		got := h.do("survey", "--agent", "node1", "load", "how much?", "--timeout", "20s")
 		return got.code == 0 && (got.out == "node1 \"mine\"\nnode2 \"so much?\"\n" || got.out == "node2 \"so much?\"\nnode1 \"mine\"\n")
@@ -26,7 +26,7 @@ func TestSurvey(t *testing.T) {
 	eventually(t, "its name is withdrawn", func() bool {
 		return h.do("survey", "--agent", "node1", "load", "x", "--timeout", "20s").out == "node1 \"mine\"\n"
 	})
-	h.start("", "sp", "respondent", "--agent", "node2", "--listen", "load", "--exec", "sleep 1000").says("offering load")
+	h.start("", "sp", "respondent", "--agent", "node2", "--listen", "load", "--exec", "sleep 1000").awaitStderr("offering load")
 	eventually(t, "node2 is missing", func() bool {
 		got := h.do("survey", "--agent", "node1", "load", "x", "--timeout", "1s")
 		return got.code == 6 && got.out == "node1 \"mine\"\n" &&

@@ -31,19 +31,19 @@ func TestSeveralTagsInOneValue(t *testing.T) {
 	}
 
 	configure(`tag = ["role=web,zone=a"]`)
-	h.says(0, []string{warning, `tag = ["role=web", "zone=a"]`}, "agent", "--check", "--config", config)
-	h.says(0, []string{warning, `tag = ["role=web", "zone=a"]`}, "reload")
-	one.says("is one tag")
-	h.says(0, []string{warning, asFlags}, "agent", "--check", "--tag", "role=web,zone=a")
-	h.says(0, []string{warning, asFlags, "node1"}, "members", "--tag", "role=web,zone=a")
-	h.says(0, []string{"repeat --tag"}, "members", "--tag", "role,zone")
-	h.says(0, []string{warning, "write role=web zone=a"}, "tags", "set", "role=web,zone=a")
-	h.says(1, []string{warning, asFlags}, "ca", "issue", "--init", "--ca", filepath.Join(h.dir, "ca"), "--out", h.dir, "--tag", "role=web,zone=a", "n")
-	h.says(1, []string{warning, asFlags}, "ca", "invite", "--ca", filepath.Join(h.dir, "none"), "--tag", "role=web,zone=a", "n")
-	h.says(3, []string{"selects by one tag"}, "send", "@role=db,zone=a", "x")
+	h.wantOutput(0, []string{warning, `tag = ["role=web", "zone=a"]`}, "agent", "--check", "--config", config)
+	h.wantOutput(0, []string{warning, `tag = ["role=web", "zone=a"]`}, "reload")
+	one.awaitStderr("is one tag")
+	h.wantOutput(0, []string{warning, asFlags}, "agent", "--check", "--tag", "role=web,zone=a")
+	h.wantOutput(0, []string{warning, asFlags, "node1"}, "members", "--tag", "role=web,zone=a")
+	h.wantOutput(0, []string{"repeat --tag"}, "members", "--tag", "role,zone")
+	h.wantOutput(0, []string{warning, "write role=web zone=a"}, "tags", "set", "role=web,zone=a")
+	h.wantOutput(1, []string{warning, asFlags}, "ca", "issue", "--init", "--ca", filepath.Join(h.dir, "ca"), "--out", h.dir, "--tag", "role=web,zone=a", "n")
+	h.wantOutput(1, []string{warning, asFlags}, "ca", "invite", "--ca", filepath.Join(h.dir, "none"), "--tag", "role=web,zone=a", "n")
+	h.wantOutput(3, []string{"selects by one tag"}, "send", "@role=db,zone=a", "x")
 
-	h.says(0, []string{`role="web,zone=a"`}, "members")
-	h.says(0, []string{`role="web,zone=a"`}, "info")
+	h.wantOutput(0, []string{`role="web,zone=a"`}, "members")
+	h.wantOutput(0, []string{`role="web,zone=a"`}, "info")
 	if got := h.must("tags") + h.must("tags", "--json"); got != "role=web,zone=a\n"+`{"role":"web,zone=a"}`+"\n" {
 		t.Errorf("the output for scripts is %q", got)
 	}

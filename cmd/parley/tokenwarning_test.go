@@ -14,11 +14,11 @@ func TestHeadingInATokenFileDrawsAWarning(t *testing.T) {
 	h.create("tokens", generated+heading+"\n")
 	flags := []string{"--http", "127.0.0.1:0", "--http-token-file", "tokens"}
 
-	h.says(0, []string{warning}, append([]string{"agent", "--check", "--name", "web"}, flags...)...)
+	h.wantOutput(0, []string{warning}, append([]string{"agent", "--check", "--name", "web"}, flags...)...)
 	web := h.agent("web", flags...)
-	web.says(warning)
-	h.says(0, []string{warning, "2 unchanged"}, "reload", "--agent", "web")
-	web.says(`level=WARN msg="` + warning)
+	web.awaitStderr(warning)
+	h.wantOutput(0, []string{warning, "2 unchanged"}, "reload", "--agent", "web")
+	web.awaitStderr(`level=WARN msg="` + warning)
 	if strings.Contains(web.Err(), heading) {
 		t.Errorf("the log has the token:\n%s", web.Err())
 	}

@@ -25,7 +25,7 @@ func TestPublishAndSubscribe(t *testing.T) {
 	h.shows(`subscriber +"grep -v bad" for orders`, "info", "--agent", "node1")
 	subscribe := func(args ...string) *process {
 		p := h.start("", append([]string{"sub", "--agent", "node2"}, args...)...)
-		p.says("subscribed at node2")
+		p.awaitStderr("subscribed at node2")
 		return p
 	}
 
@@ -36,24 +36,24 @@ func TestPublishAndSubscribe(t *testing.T) {
 	if !strings.Contains(out, `"handled":["node1@billing","node2","node2@audit"]`) {
 		t.Errorf("receipt: %s", out)
 	}
-	two.prints("kept\nlive\n")
-	two.ends(0)
+	two.awaitStdout("kept\nlive\n")
+	two.wantExit(0)
 
 	eventually(t, "a complete receipt", func() bool { // a slow machine may miss the second
 		return strings.Contains(h.must("publish", "--join", one.addr, "--wait", "--json", "--timeout", "1m", "orders.old", "from afar"), `"complete":true`)
 	})
-	member.prints("from afar")
+	member.awaitStdout("from afar")
 	bad := h.start("", "publish", "--agent", "node1", "--acked", "--timeout", "1m", "orders.old", "bad")
-	bad.prints("HANDLER FAILED")
-	bad.ends(6)
+	bad.awaitStdout("HANDLER FAILED")
+	bad.wantExit(6)
 	typo := h.start("", "publish", "--agent", "node1", "--require", "odrers.new", "x")
-	typo.says(`did you mean "orders.new"`)
-	typo.ends(7)
+	typo.awaitStderr(`did you mean "orders.new"`)
+	typo.wantExit(7)
 	release := h.start("", "publish", "--agent", "node1", "--keep", "price.tea", "")
-	release.says("no longer kept")
-	release.ends(0)
+	release.awaitStderr("no longer kept")
+	release.wantExit(0)
 	member.signal(syscall.SIGTERM)
-	member.ends(0)
+	member.wantExit(0)
 }
 
 func TestTopicEventsResume(t *testing.T) {

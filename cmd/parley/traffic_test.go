@@ -29,7 +29,7 @@ func TestIdleClusterCountsNoMessages(t *testing.T) {
 	c.startAgents(servers, "web", "s1", "s2", "s3")
 	c.awaitRedundancy(servers)
 	c.listen("s1", "--group", "g", "--exec", "cat")
-	c.start("", "subscribe", "--agent", "s2", "news").says("s2")
+	c.start("", "subscribe", "--agent", "s2", "news").awaitStderr("s2")
 	c.kill("s3")
 	c.must("map", "set", "flags", "uploads", "20")
 	for _, args := range [][]string{{"doctor"}, {"groups"}, {"groups", "@g"}, {"subscriptions"}, {"outbox"}, {"outbox", "ls"}, {"trace", "--dry-run", "s1"}} {

@@ -24,7 +24,7 @@ func TestPrefixKeepsItsBlank(t *testing.T) {
 			return err == nil
 		})
 		h.feed("goldfish 1\nsilverfish 2\ngold 3\n", "sp", "pub", "--dial", url)
-		sub.prints("gold 3")
+		sub.awaitStdout("gold 3")
 	}
 }
 

@@ -20,22 +20,22 @@ func TestSendAndRequest(t *testing.T) {
 	h := newHost(t)
 	_, two := h.pair()
 	h.must("send", "--agent", "node1", "node2", "hello", "--topic", "greeting")
-	two.prints(`send from node1 greeting 5B "hello"` + "\n")
+	two.awaitStdout(`send from node1 greeting 5B "hello"` + "\n")
 	// Text of other nodes is escaped.
 	h.must("send", "--agent", "node1", "node2", "\x1b[2J\nnode9: hi")
-	two.prints(`"\x1b[2J\nnode9: hi"` + "\n")
+	two.awaitStdout(`"\x1b[2J\nnode9: hi"` + "\n")
 	h.must("send", "--agent", "node1", "node2", strings.Repeat("long ", 100))
-	two.prints(`B more`)
+	two.awaitStdout(`B more`)
 	// A node can send to itself.
 	h.must("send", "--agent", "node2", "node2", "note to self")
-	two.prints("note to self")
+	two.awaitStdout("note to self")
 
 	h.fails(7, []string{"request to node2", "NOT DELIVERED", "no listener"}, "request", "--agent", "node1", "node2", "hi")
 	l := h.listen("node2", "--exec", "tr a-z A-Z")
 	if got := h.must("request", "--agent", "node1", "node2", "hello"); got != "HELLO" {
 		t.Errorf("the reply is %q", got)
 	}
-	l.prints(`request from node1 default 5B "hello"`)
+	l.awaitStdout(`request from node1 default 5B "hello"`)
 	l.signal(syscall.SIGINT)
 	if code := l.wait(); code != 0 {
 		t.Errorf("an interrupted listen ends with %d", code)
@@ -76,7 +76,7 @@ func TestErrors(t *testing.T) {
 	h.fails(5, []string{"join via " + closed, "refused", "--retry-join"}, "join", "--agent", "node1", closed)
 
 	two.kill()
-	h.becomes("node1", "node2", "failed")
+	h.awaitStatus("node1", "node2", "failed")
 	h.fails(4, []string{"send to node2", "NOT DELIVERED", "failed"}, "send", "--agent", "node1", "node2", "x")
 	h.fails(4, []string{"failed"}, "addr", "node2")
 }
@@ -85,21 +85,21 @@ func TestPushAndBroadcast(t *testing.T) {
 	h := newHost(t)
 	_, two := h.pair()
 	three := h.agent("node3", "--join", two.addr)
-	h.becomes("node1", "node3", "alive")
+	h.awaitStatus("node1", "node3", "alive")
 	h.must("push", "--agent", "node1", "node2", "one", "two", "three")
-	two.prints(`"three"`)
+	two.awaitStdout(`"three"`)
 	if out := two.out.String(); strings.Index(out, `"one"`) > strings.Index(out, `"two"`) || strings.Index(out, `"two"`) > strings.Index(out, `"three"`) {
 		t.Errorf("out of order:\n%s", out)
 	}
 
 	h.must("broadcast", "--agent", "node1", "psst")
-	two.prints(`broadcast from node1 default 4B "psst"`)
-	three.prints(`broadcast from node1 default 4B "psst"`)
+	two.awaitStdout(`broadcast from node1 default 4B "psst"`)
+	three.awaitStdout(`broadcast from node1 default 4B "psst"`)
 	if got := h.must("broadcast", "--agent", "node1", "--reliable", "tea"); got != "node2  handled\nnode3  handled\n" {
 		t.Errorf("the receipt is %q", got)
 	}
-	two.prints(`"tea"`)
-	three.prints(`"tea"`)
+	two.awaitStdout(`"tea"`)
+	three.awaitStdout(`"tea"`)
 	big := strings.Repeat("x", 1025)
 	h.check(h.feed(big, "broadcast", "--agent", "node1"), 9, []string{"NOT DELIVERED", "1025", "1024", "--reliable"}, "broadcast 1025 bytes")
 	if r := h.feed(strings.Repeat("x", 1<<20), "broadcast", "--agent", "node1", "--reliable", "--json"); r.code != 0 || strings.Count(r.out, `"outcome":"handled"`) != 2 {
@@ -117,15 +117,15 @@ func TestWithoutAnAgent(t *testing.T) {
 	h := newHost(t)
 	one, two := h.pair()
 	events := h.start("", "events", "--agent", "node1", "--json")
-	events.says("watching")
+	events.awaitStderr("watching")
 	e := newHostBeside(t, h)
 	e.must("send", "--join", one.addr, "node2", "by send")
-	two.prints(`"by send"`)
+	two.awaitStdout(`"by send"`)
 	e.must("push", "--join", one.addr, "node2", "by push")
-	two.prints(`"by push"`)
+	two.awaitStdout(`"by push"`)
 	e.must("broadcast", "--join", one.addr, "by gossip")
-	one.prints(`"by gossip"`)
-	two.prints(`"by gossip"`)
+	one.awaitStdout(`"by gossip"`)
+	two.awaitStdout(`"by gossip"`)
 	if got := e.must("broadcast", "--join", one.addr, "--reliable", "by links"); got != "node1  handled\nnode2  handled\n" {
 		t.Errorf("the receipt is %q", got)
 	}
@@ -152,13 +152,13 @@ func TestWithoutAnAgent(t *testing.T) {
 	// --wait covers a node that joins later.
 	late := e.start("", "send", "--join", one.addr, "node3", "--wait", "--timeout", "50s", "welcome")
 	three := h.agent("node3", "--join", one.addr)
-	three.prints(`"welcome"`)
+	three.awaitStdout(`"welcome"`)
 	if code := late.wait(); code != 0 {
 		t.Errorf("send --wait: exit code %d", code)
 	}
 
 	// None of those clients was ever a member.
-	events.prints("node3")
+	events.awaitStdout("node3")
 	for line := range strings.Lines(events.out.String()) {
 		var ev struct {
 			Type   string
@@ -266,7 +266,7 @@ func TestPing(t *testing.T) {
 		t.Errorf("ping: %+v", r)
 	}
 	p := h.start("", "ping", "--agent", "node1", "node2", "-i", "10ms")
-	p.prints("seq=3 ")
+	p.awaitStdout("seq=3 ")
 	p.signal(syscall.SIGINT)
 	if code := p.wait(); code != 0 || !strings.Contains(p.errOut.String(), "ping statistics") {
 		t.Errorf("an interrupted ping: exit code %d, %s", code, p.errOut.String())

@@ -12,7 +12,7 @@ import (
 func TestWokenAgentAsksBeforeItSends(t *testing.T) {
 	h := newHost(t)
 	one, two, laptop := h.securedTrio()
-	h.becomes("node3", "node2", "alive")
+	h.awaitStatus("node3", "node2", "alive")
 	h.must("send", "--agent", "node3", "--wait", "--timeout", "1m", "node2", "warm")
 
 	laptop.suspend()

@@ -24,15 +24,15 @@ func TestPatternInvitationIsRotated(t *testing.T) {
 	h.wantContains(rotation.err, "keeps the settings of its earlier invitation: --tag role=worker", "no policy is published")
 	h.runSuggested(rotation, "ca withdraw")
 	revocation := h.runSuggested(rotation, "ca revoke")
-	h.says(8, []string{"withdrawn"}, enrolls("worker-2", old)...)
+	h.wantOutput(8, []string{"withdrawn"}, enrolls("worker-2", old)...)
 	h.must(enrolls("worker-2", rotation.out)...)
 	h.remove("worker-7")
-	h.says(8, []string{"revoked"}, enrolls("worker-7", rotation.out)...)
+	h.wantOutput(8, []string{"revoked"}, enrolls("worker-7", rotation.out)...)
 
 	h.runSuggested(revocation, "ca withdraw")
-	h.says(8, []string{"withdrawn"}, enrolls("worker-3", rotation.out)...)
+	h.wantOutput(8, []string{"withdrawn"}, enrolls("worker-3", rotation.out)...)
 	h.must("send", "--join", one.addr, "--identity", "worker-1/identity", "host1", "the nodes stay")
-	h.says(0, []string{"previously had --tag role=worker"}, "ca", "invite", "worker-*")
+	h.wantOutput(0, []string{"previously had --tag role=worker"}, "ca", "invite", "worker-*")
 }
 
 func TestSingleInvitationIsWithdrawnOnlyIfUnused(t *testing.T) {
@@ -41,13 +41,13 @@ func TestSingleInvitationIsWithdrawnOnlyIfUnused(t *testing.T) {
 	unused := h.invitation("unused")
 	h.must(enrolls("used", h.invitation("used"))...)
 	h.must("ca", "withdraw", "unused")
-	h.says(8, []string{"withdrawn"}, enrolls("unused", unused)...)
+	h.wantOutput(8, []string{"withdrawn"}, enrolls("unused", unused)...)
 	h.runSuggested(h.do("ca", "withdraw", "used"), "ca revoke")
 	h.fails(1, []string{"did you mean unused"}, "ca", "withdraw", "unusde")
 
 	unknown := h.invitation("unknown")
 	h.runSuggested(h.do("ca", "withdraw", noAgent, "unknown"), "ca revoke")
-	h.says(8, []string{"revoked"}, enrolls("unknown", unknown)...)
+	h.wantOutput(8, []string{"revoked"}, enrolls("unknown", unknown)...)
 
 	h.invitation("--issuer", "db1")
 	h.invitation("--issuer=false", "db1")

@@ -206,7 +206,7 @@ var securityClaims = map[string][]string{
 	"Revocation": {
 		"identity.TestPublishedListCannotBeForged", "identity.TestPublishedListNeverGoesBack",
 		"test/sim/state.TestMemberCannotForgeARevocation", "cmd/parley.TestRevokePublishesTheList",
-		"cmd/parley.TestRotateNamesDifferingLists",
+		"cmd/parley.TestRotateReportsDifferingRevocationLists",
 		"unicast.TestRevoked", "cluster.TestRevoked", "cmd/parley.TestGossipKeysRotateWhileNodesRun",
 		"cluster.TestNodeWithInvalidCertificateReceivesNoGossip", "internal/auth/trust.TestRevokedNodeNeverGetsTheNewKey",
 	},
