@@ -62,10 +62,10 @@ func TestPipe(t *testing.T) {
 	one.wantExit(0)
 	two.wantExit(0)
 	if one.out.String() != "from two" || two.out.String() != string(all) {
-		t.Errorf("%d bytes and %d bytes came out", len(one.out.String()), len(two.out.String()))
+		t.Errorf("got %d and %d bytes, want each side to print the other's input", len(one.out.String()), len(two.out.String()))
 	}
 	if !strings.Contains(two.errOut.String(), "joined with node1") || !strings.Contains(one.errOut.String(), "joined with node2") {
-		t.Errorf("they say %q and %q", one.errOut.String(), two.errOut.String())
+		t.Errorf("got %q and %q, want each side to report its peer", one.errOut.String(), two.errOut.String())
 	}
 	h.fails(7, []string{"no pipe is waiting", "pipe"}, "pipe", "--agent", "node1", "node2")
 	h.fails(3, []string{"nobody"}, "pipe", "--agent", "node1", "nobody")
@@ -104,12 +104,12 @@ func TestCopy(t *testing.T) {
 	received := func(name string, want []byte) {
 		t.Helper()
 		if got, err := os.ReadFile(filepath.Join(incoming, name)); err != nil || !bytes.Equal(got, want) {
-			t.Errorf("%s: %d bytes of %d, %v", name, len(got), len(want), err)
+			t.Errorf("%s: got %d bytes, want the %d that were sent: %v", name, len(got), len(want), err)
 		}
 	}
 	r := h.do("cp", "--agent", "node1", path, "node2:")
 	if r.code != 0 || r.out != "" || !strings.Contains(r.err, "noise is at node2") {
-		t.Fatalf("%+v", r)
+		t.Fatalf("got %+v, want success and a note that the file is at node2", r)
 	}
 	received("noise", all)
 	if err := os.Chmod(path, 0o644); err != nil {
@@ -153,7 +153,7 @@ func TestCopy(t *testing.T) {
 		sending := h.start("", "cp", "--agent", "node1", path, "node2:", "--json", "--retry", waitLimit.String())
 		for deadline := time.Now().Add(waitLimit); partSize(incoming) < 1<<20 && !sending.hasExited(); time.Sleep(time.Millisecond) {
 			if time.Now().After(deadline) {
-				t.Fatal("nothing arrives")
+				t.Fatal("no data arrived")
 			}
 		}
 		two.kill()
@@ -165,10 +165,10 @@ func TestCopy(t *testing.T) {
 	}
 	received("large", all)
 	if report.Bytes != int64(len(all)) || report.Path != filepath.Join(incoming, "large") {
-		t.Errorf("%+v", report)
+		t.Errorf("got %+v, want the full size and the destination path", report)
 	}
 	if n := partSize(incoming); n != 0 {
-		t.Errorf("a part of %d bytes is left", n)
+		t.Errorf("a partial file of %d bytes remains", n)
 	}
 }
 
@@ -183,10 +183,10 @@ func TestShortAbandonedCopyLeavesNoPartialFile(t *testing.T) {
 	h.agent("node2", "--join", one.addr, "--files", incoming)
 	begun := `{"name":"x","size":1000000}` + "\n" + "a little"
 	if r := h.feed(begun, "pipe", "--agent", "node1", "node2", "--topic", files.Topic); r.code != 7 {
-		t.Errorf("%+v", r)
+		t.Errorf("got %+v, want exit code 7", r)
 	}
 	if parts, _ := filepath.Glob(filepath.Join(incoming, ".*")); len(parts) != 0 {
-		t.Errorf("left are %v", parts)
+		t.Errorf("got leftover files %v, want none", parts)
 	}
 }
 
@@ -218,12 +218,12 @@ func TestFilesOutOfReach(t *testing.T) {
 		sum := sha256.Sum256([]byte("secret"))
 		r := h.feed(string(file)+"\n"+string(sum[:]), "pipe", "--agent", "node1", "node2", "--topic", files.Topic)
 		if r.code != 7 || strings.Contains(r.out+r.err, "secret") || name != "there" && r.out != "" {
-			t.Errorf("%s: %+v", name, r)
+			t.Errorf("%s: got %+v, want exit code 7 and no file contents", name, r)
 		}
 	}
 	for _, path := range kept {
 		if b, err := os.ReadFile(path); err != nil || string(b) != "secret" {
-			t.Errorf("%s has %q, %v", path, b, err)
+			t.Errorf("%s has %q, %v; want it unchanged", path, b, err)
 		}
 	}
 }
@@ -259,7 +259,7 @@ func TestNewCopyReplacesAHungCopy(t *testing.T) {
 	h.must("cp", "--agent", "node1", path, "node2:")
 	hangs.wantExit(7)
 	if got, err := os.ReadFile(filepath.Join(incoming, "noise")); err != nil || !bytes.Equal(got, all) {
-		t.Errorf("%d bytes of %d, %v", len(got), len(all), err)
+		t.Errorf("got %d bytes, want the %d that were sent: %v", len(got), len(all), err)
 	}
 }
 
@@ -281,7 +281,7 @@ func TestCopyToFullDisk(t *testing.T) {
 	path, _ := h.noise("today", 3<<20)
 	h.fails(7, []string{"no space left"}, "cp", "--agent", "node1", path, "node2:")
 	if n := partSize(incoming); n != 0 {
-		t.Errorf("a part of %d bytes is left", n)
+		t.Errorf("a partial file of %d bytes remains", n)
 	}
 	h.must("cp", "--agent", "node1", path, "node2:")
 }

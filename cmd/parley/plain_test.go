@@ -84,7 +84,7 @@ func TestListenerAnswersPlainRequests(t *testing.T) {
 				t.Fatal(err)
 			}
 			if got := c.request(t, url, file); got != string(body) {
-				t.Errorf("%d bytes: %d came back", size, len(got))
+				t.Errorf("sent %d bytes, and got a different reply of %d bytes", size, len(got))
 			}
 		}
 
@@ -101,7 +101,7 @@ func TestListenerAnswersPlainRequests(t *testing.T) {
 		_ = cmd.Process.Kill()
 		_ = cmd.Wait()
 		if got := h.must("request", "node1", "a node asks"); got != "a node asks" {
-			t.Errorf("a node got %q", got)
+			t.Errorf("request from a node: got %q, want the body echoed", got)
 		}
 	})
 }
@@ -131,7 +131,7 @@ func TestPlainPushesReachAListenerOrArePrinted(t *testing.T) {
 		push("to nobody")
 		one.awaitStdout(`"" 9B "to nobody"`)
 		if out := one.out.String(); !strings.Contains(out, " push from plain@127.0.0.1:") {
-			t.Errorf("the agent printed %s", out)
+			t.Errorf("the agent printed %s, want a push from plain@127.0.0.1", out)
 		}
 		l := h.listen("node1", "--json")
 		push("to a listener")
@@ -148,7 +148,7 @@ func TestPlainPushesReachAListenerOrArePrinted(t *testing.T) {
 			}
 		}
 		if m.Kind != "push" || m.From != "" || m.Topic != "" || !m.Plain || m.Body != "to a listener" || !strings.HasPrefix(m.Remote, "127.0.0.1:") {
-			t.Errorf("heard %+v", m)
+			t.Errorf("got %+v, want a plain push from 127.0.0.1", m)
 		}
 	})
 }
@@ -175,7 +175,7 @@ func TestPlainUnanswered(t *testing.T) {
 	l.awaitStderr("oops (exit status 3)")
 	for _, cmd := range []*exec.Cmd{waiting, failing} {
 		if err := cmd.Process.Kill(); err != nil {
-			t.Errorf("it has ended: %v", err)
+			t.Errorf("the client exited, want it still waiting for a reply: %v", err)
 		}
 		_ = cmd.Wait()
 	}
@@ -196,7 +196,7 @@ func TestPlainUnanswered(t *testing.T) {
 			want := fmt.Sprint("hello ", i)
 			got, err := c.command(t, "--req", url, "--data", want, "--raw").Output()
 			if string(got) != want || err != nil {
-				t.Errorf("asked %q, got %q, %v", want, got, err)
+				t.Errorf("sent %q, got %q, %v; want it echoed", want, got, err)
 			}
 		})
 	}
@@ -208,13 +208,13 @@ func TestPlainOffAdvertisesNoEndpoints(t *testing.T) {
 	h := newHost(t)
 	one := h.agent("node1", "--plain", "off", "--plain-rep-port", "1")
 	if strings.Contains(one.errOut.String(), "nanomsg/NNG") {
-		t.Errorf("the agent says %s", one.errOut.String())
+		t.Errorf("the banner mentions plain endpoints: %s", one.errOut.String())
 	}
 	if r := h.do("addr", "node1"); r.code != 0 || r.out != "" || !strings.Contains(r.err, "--plain is off") {
-		t.Errorf("addr: %+v", r)
+		t.Errorf("addr: got %+v, want only a note that --plain is off", r)
 	}
 	if got := h.must("addr", "node1", "--all"); strings.Count(got, "unicast-") != 2 || strings.Count(got, "\n") != 2 {
-		t.Errorf("addr --all prints\n%s", got)
+		t.Errorf("addr --all printed\n%s\nwant only the two unicast endpoints", got)
 	}
 	h.fails(7, []string{"does not offer", `"rep"`}, "addr", "node1", "rep")
 	// A cluster with a key hears strangers only when it is told to.
@@ -222,7 +222,7 @@ func TestPlainOffAdvertisesNoEndpoints(t *testing.T) {
 	for name, args := range map[string][]string{"keyed": nil, "open": {"--plain", "on"}} {
 		h.agent(name, append(args, "--key", key)...)
 		if got := h.do("addr", "--agent", name, name).out; (got == "") != (args == nil) {
-			t.Errorf("%s: %q", name, got)
+			t.Errorf("%s: got endpoints %q, want some only with --plain on", name, got)
 		}
 	}
 	h.fails(1, []string{"--plain", "on or off"}, "agent", "--name", "node2", "--plain", "maybe")
@@ -234,18 +234,18 @@ func TestAddr(t *testing.T) {
 	h.agent("node1")
 	lines := strings.Split(strings.TrimSpace(h.must("addr", "node1")), "\n")
 	if len(lines) != 2 || !strings.HasPrefix(lines[0], "pull  tcp://127.0.0.1:") || !strings.HasPrefix(lines[1], "rep   tcp://127.0.0.1:") {
-		t.Errorf("addr prints %q", lines)
+		t.Errorf("addr printed %q, want the pull and rep endpoints", lines)
 	}
 	rep := h.addr("node1", "rep")
 	if other := h.addr("node1", "rep/rep"); rep != other || rep != strings.Fields(lines[1])[1] {
-		t.Errorf("rep is at %s, rep/rep at %s, and it lists %q", rep, other, lines[1])
+		t.Errorf("got %s for rep, %s for rep/rep and %q in the list, want one URL", rep, other, lines[1])
 	}
 	want := fmt.Sprintf("{\"node\":\"node1\",\"name\":\"rep\",\"role\":\"rep\",\"service\":\"rep/rep\",\"url\":%q}\n", rep)
 	if got := h.must("addr", "node1", "rep", "--json"); got != want {
 		t.Errorf("in JSON: %s, want %s", got, want)
 	}
 	if got := h.must("addr", "node1", "--all", "--json"); strings.Count(got, "\n") != 4 {
-		t.Errorf("all, in JSON:\n%s", got)
+		t.Errorf("addr --all --json printed\n%s\nwant 4 lines", got)
 	}
 	h.fails(7, []string{"did you mean rep"}, "addr", "node1", "rip")
 	h.fails(1, []string{"NODE [NAME]"}, "addr", "node1", "rep", "pull")

@@ -52,7 +52,7 @@ func TestPolicyInForceThatAllowsTooMuch(t *testing.T) {
 	h.wantOutput(0, []string{"published ca/policy", "warning", "start a new line"}, "ca", "adopt", "--issuer", "node1")
 	one.awaitStderr("line 1 of the published policy allows more than it appears to")
 	if out := doctor(); strings.Count(out, excessFinding) != 1 || !strings.Contains(out, "parley ca policy policy.txt") {
-		t.Fatalf("doctor: %s", out)
+		t.Fatalf("doctor printed %s, want one finding with advice to publish a policy", out)
 	}
 	h.create("policy.txt", h.must("ca", "policy"))
 	h.fails(1, []string{"start a new line"}, "ca", "policy", "policy.txt")

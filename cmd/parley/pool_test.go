@@ -83,11 +83,11 @@ func (p *workerPool) eachRanOnce(since time.Time, workers ...string) {
 	_, byJob := p.started(workers...)
 	for i := range poolJobs {
 		if n := byJob[fmt.Sprintf(" job%d\n", i)]; n != 1 {
-			p.t.Errorf("job %d ran %d times", i, n)
+			p.t.Errorf("job %d ran %d times, want 1", i, n)
 		}
 	}
 	if testwait.Timed() && took > 10*time.Second {
-		p.t.Errorf("the jobs took %v", took)
+		p.t.Errorf("the jobs took %v, want at most 10s", took)
 	}
 }
 

@@ -118,7 +118,7 @@ func (p *process) run() {
 func (p *process) wantExit(code int) {
 	p.t.Helper()
 	if got := p.wait(); got != code {
-		p.t.Errorf("%s: exit code %d, want %d; it says %s", p.name, got, code, p.errOut.String())
+		p.t.Errorf("%s: got exit code %d, want %d; standard error: %s", p.name, got, code, p.errOut.String())
 	}
 }
 
@@ -130,7 +130,7 @@ func (p *process) wait() int               { p.t.Helper(); p.code = p.Wait(); re
 func (p *process) suspend() {
 	p.t.Helper()
 	p.Signal(syscall.SIGSTOP)
-	p.Until("it stands still", func() bool {
+	p.Until("it is suspended", func() bool {
 		threads, _ := filepath.Glob(fmt.Sprintf("/proc/%d/task/*/stat", p.cmd.Process.Pid)) // only Linux has them
 		return !slices.ContainsFunc(threads, func(file string) bool {
 			stat, err := os.ReadFile(file)
@@ -142,7 +142,7 @@ func (p *process) suspend() {
 // signalUntilExit repeats a signal until the process ends, since signals in quick succession count as one.
 func (p *process) signalUntilExit(s syscall.Signal) {
 	p.t.Helper()
-	p.Until("its end", func() bool {
+	p.Until("it exits", func() bool {
 		_ = p.cmd.Process.Signal(s)
 		return p.Ended()
 	})
@@ -230,14 +230,14 @@ func (h *host) check(r result, code int, words []string, args ...string) {
 	h.t.Helper()
 	what := "parley " + strings.Join(args, " ")
 	if r.code != code {
-		h.t.Errorf("%s: exit code %d, want %d; it says %s", what, r.code, code, r.err)
+		h.t.Errorf("%s: got exit code %d, want %d; standard error: %s", what, r.code, code, r.err)
 	}
 	if r.out != "" {
-		h.t.Errorf("%s: standard output has %q", what, r.out)
+		h.t.Errorf("%s: got standard output %q, want none", what, r.out)
 	}
 	_, last, _ := strings.Cut(r.err, "parley: ")
 	if strings.Count(last, "\n") != 1 {
-		h.t.Errorf("%s: not one line: %q", what, r.err)
+		h.t.Errorf("%s: got %q, want a one-line error", what, r.err)
 	}
 	for _, w := range words {
 		if !strings.Contains(last, w) {

@@ -25,16 +25,16 @@ func TestMisspeltPolicy(t *testing.T) {
 	const warning = "line 2 of the policy has a malformed name after enter"
 	for _, args := range [][]string{{"agent", "--identity", "node1", "--check"}, {"ca", "issue", "node1"}} {
 		if r := h.do(args...); r.code != 0 || !strings.Contains(r.err, warning) {
-			t.Errorf("%v: %+v", args, r)
+			t.Errorf("%v: got %+v, want success with the warning", args, r)
 		}
 	}
 	one := h.secured("node1")
 	one.awaitStderr(warning)
 	if out := h.do("doctor", "--agent", "node1", "--json").out; !strings.Contains(out, warning) || strings.Contains(out, "billing") {
-		t.Errorf("doctor: %s", out)
+		t.Errorf("doctor printed %s, want the warning without the group's name", out)
 	}
 	if r := h.do("listen", "--agent", "node1", "--group", "billing"); !strings.Contains(r.err, "reserves the group") {
-		t.Errorf("the group is open: %+v", r)
+		t.Errorf("got %+v, want the group to be reserved", r)
 	}
 	h.identityFile("node1", "policy", "node:* send orders.>\n")
 	one.signal(syscall.SIGHUP)
@@ -46,7 +46,7 @@ func TestCheckWarnsOfKeyAlone(t *testing.T) {
 	h.must("keygen", "--out", "key")
 	r := h.do("agent", "--check", "--name", "node1", "--bind", "0.0.0.0:0", "--key-file", "key", "--insecure")
 	if r.code != 0 || !strings.Contains(r.err, "protects only the member list") {
-		t.Errorf("%+v", r)
+		t.Errorf("got %+v, want success with a warning about the key", r)
 	}
 }
 
@@ -60,7 +60,7 @@ func TestRotateReportsDifferingRevocationLists(t *testing.T) {
 	const differs = "the revocation list of node3 differs from that of node1, node2"
 	h.fails(8, []string{differs}, "keys", "rotate", "--agent", "node3")
 	if r := h.do("keys", "list", "--agent", "node1"); !strings.Contains(r.err, differs) || h.gossipKey("node1") != old {
-		t.Errorf("the key has changed, or the list names no node: %+v", r)
+		t.Errorf("got %+v, want an unchanged key and a note that node3's list differs", r)
 	}
 	h.identityFile("node3", "revoked", "node:node9\n")
 	h.must("keys", "rotate", "--agent", "node3")
@@ -80,7 +80,7 @@ func TestRotateReportsAForbiddingPolicy(t *testing.T) {
 	const reason = "its policy does not allow this node to send that: changing keys requires the right to send a request on $keys"
 	said := r.out + r.err
 	if r.code != 8 || !strings.Contains(said, reason) || strings.Count(said, "does not allow") != strings.Count(said, reason) {
-		t.Errorf("%+v", r)
+		t.Errorf("got %+v, want exit code 8 and the policy reason", r)
 	}
 	if h.gossipKey("node1") != old || h.gossipKey("node2") != old {
 		t.Error("a key has changed")
@@ -93,7 +93,7 @@ func TestHandlersCanReadTheKey(t *testing.T) {
 	h.issued("node1")
 	h.identityFile("node1", "agent.toml", "[[handler]]\nexec = 'head -n 1 node1/node.key'\n")
 	if r := h.do("agent", "--check", "--identity", "node1", "--config", "node1/agent.toml"); !strings.Contains(r.err, "they can read its private key") {
-		t.Errorf("%+v", r)
+		t.Errorf("got %+v, want a warning about the private key", r)
 	}
 	h.secured("node1", "--config", "node1/agent.toml")
 	if out := h.must("request", "--agent", "node1", "--wait", "node1", "x"); !strings.Contains(out, "BEGIN PRIVATE KEY") {

@@ -56,25 +56,25 @@ func TestRequestAll(t *testing.T) {
 	r = h.requestAll("--json", "fail")
 	replies := repliesByNode(t, r.out)
 	if failed := replies["web2"]; r.code != 6 || len(replies) != 4 || failed.ExitCode != 3 || *failed.Body != "so far\n" || replies["admin"].Code != api.CodeNoListener {
-		t.Errorf("to all nodes: %+v", r)
+		t.Errorf("to all nodes: got %+v, want exit code 6 and 4 replies, with web2 and admin failed", r)
 	}
 
 	r = h.requestAll("@role=web", "--parallel", "1", "--fail-fast", "fail")
 	want := "web2: so far\nweb2: HANDLER FAILED: its handler failed: why (exit status 3)\nweb3: NOT DELIVERED: not sent: the query stopped after web2 failed\n"
 	if r.code != 6 || !strings.HasSuffix(r.out, want) || !strings.Contains(r.err, "1 of 3 nodes replied, 1 failed, 1 skipped") {
-		t.Errorf("with --fail-fast: %+v", r)
+		t.Errorf("with --fail-fast: got %+v, want exit code 6 and output ending in %q", r, want)
 	}
 
 	if r := h.do("request", "--agent", "admin", "web2", "fail"); r.code != 7 || r.out != "" || !strings.HasPrefix(r.err, "so far\n") {
-		t.Errorf("a single request: %+v", r)
+		t.Errorf("single request: got %+v, want exit code 7 and the output on standard error", r)
 	}
 	if r := h.do("request", "--agent", "admin", "--json", "web2", "fail"); !strings.Contains(r.out, `"exit_code":3,"body":"so far\n"`) {
-		t.Errorf("a single request with --json: %+v", r)
+		t.Errorf("single request with --json: got %+v, want the exit code and the output", r)
 	}
 
 	for _, args := range [][]string{{"*", "web1"}, {"*"}, {"see web1, too"}} {
 		if r := h.requestAll(args...); !strings.Contains(r.out, "web3:\n") {
-			t.Errorf("%q: %+v", args, r)
+			t.Errorf("%q: got %+v, want a reply from web3", args, r)
 		}
 	}
 
@@ -85,11 +85,11 @@ func TestRequestAll(t *testing.T) {
 		"--parallel=0": "between 1 and 1024", "--parallel=1025": "from 1 to 1024", "--lines": "cannot be combined", "--topic=$t": "reserved", "@role=web|--owner=k": "omit --owner",
 	} {
 		if r := h.requestAll(strings.Split(args, "|")...); r.code != 1 || r.out != "" || !strings.Contains(r.err, want) {
-			t.Errorf("%q: %+v", args, r)
+			t.Errorf("%q: got %+v, want exit code 1 and %q", args, r, want)
 		}
 	}
 	if r := h.requestAll("@role=wbe"); r.code != 3 || !strings.Contains(r.err, "did you mean @role=web") {
-		t.Errorf("an empty group: %+v", r)
+		t.Errorf("empty group: got %+v, want exit code 3 and a suggestion", r)
 	}
 }
 
@@ -99,13 +99,13 @@ func TestRequestAllCarriesLargeRepliesAndOutput(t *testing.T) {
 	h.webFleet("head -c 1048576 /dev/zero", "head -c 1000000 /dev/zero; exit 200", "printf '\\377'; kill -9 $$")
 	replies := repliesByNode(t, h.requestAll("@role=web", "--json").out)
 	if r := replies["web1"]; r.Body == nil || len(*r.Body) != api.MaxMessage {
-		t.Errorf("the largest reply: %s %s", r.Outcome, r.Error)
+		t.Errorf("largest reply: got %s %s, want MaxMessage bytes", r.Outcome, r.Error)
 	}
 	if r := replies["web2"]; r.ExitCode != 200 || r.Body == nil || len(*r.Body) != 1_000_000 {
-		t.Errorf("a large output: %s %s", r.Outcome, r.Error)
+		t.Errorf("large output: got %s %s, want exit code 200 and 1000000 bytes", r.Outcome, r.Error)
 	}
 	if r := replies["web3"]; r.ExitCode != 137 || r.Base64 == nil || *r.Base64 != "/w==" {
-		t.Errorf("a killed command: %+v", r)
+		t.Errorf("killed command: got %+v, want exit code 137 and its output", r)
 	}
 }
 
@@ -119,7 +119,7 @@ func TestRequestAllListsNodesThatAreDown(t *testing.T) {
 			r := h.do("request", "--all", via, "--json", "--timeout", "1m", "@role=web")
 			replies := repliesByNode(t, r.out)
 			if r.code != 6 || len(replies) != 2 || replies["web1"].Code != want["web1"] || replies["web2"].Code != want["web2"] {
-				t.Errorf("%s: %+v", via, r)
+				t.Errorf("%s: got %+v, want exit code 6 and the codes %v", via, r, want)
 			}
 		}
 	}
@@ -128,7 +128,7 @@ func TestRequestAllListsNodesThatAreDown(t *testing.T) {
 	h.awaitStatus("web2", "web1", "failed")
 	check(map[string]api.Code{"web1": api.CodeNodeFailed})
 	if r := h.do("request", "--all", "--join", admin.addr, "--timeout", "1m", "--to", "web1,web2", "--alive"); r.code != 0 || r.out != "web2: ok\n" {
-		t.Errorf("by name, from a node that joined after the failure: %+v", r)
+		t.Errorf("by name, from a node that joined after the failure: got %+v, want only web2's reply", r)
 	}
 	web[1].kill()
 	h.awaitStatus("admin", "web2", "failed")
@@ -140,7 +140,7 @@ func TestRequestAllListsNodesThatAreDown(t *testing.T) {
 	h.agent("web1", "--join", admin.addr, "--tag", "role=web") // its listener reconnects
 	waiting.wantExit(0)
 	if got := waiting.Out(); got != "web1: ok\n" {
-		t.Errorf("with --wait: %q", got)
+		t.Errorf("with --wait: got %q, want web1: ok", got)
 	}
 }
 
@@ -173,6 +173,6 @@ func checkInterruptedQuery(t *testing.T, interrupt func(admin *node, query *proc
 	replies := repliesByNode(t, query.Out())
 	got := []string{replies["web1"].Outcome, replies["web2"].Outcome, replies["web3"].Outcome}
 	if !slices.Equal(got, []string{api.OutcomeHandled, api.Unknown, api.NotDelivered}) {
-		t.Errorf("got %s", query.Out())
+		t.Errorf("got %s, want web1 handled, web2 unknown and web3 not delivered", query.Out())
 	}
 }

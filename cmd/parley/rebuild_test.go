@@ -105,7 +105,7 @@ func TestOnlyServerIsRebuiltFromAnOldBackup(t *testing.T) {
 	h.wantOutput(2, []string{`"parley init host1"`}, "ca", "revoke", "-a", "host1", "host1")
 	rebuilt := h.runs("rebuilt", rebuild...)
 	if said := rebuilt.Err() + rebuilt.out.String(); strings.Contains(said, "parley1+") || strings.Contains(said, "has not joined") {
-		t.Errorf("the backup's knowledge is taken for the cluster's: %s", said)
+		t.Errorf("init treats the outdated backup as the cluster's current state: %s", said)
 	}
 	rebuilt.awaitStderr("has no record of late; if that is a new machine")
 	homeless := h.awaitFinding("late", "leaf_homes", "has no home")
@@ -143,7 +143,7 @@ func TestInitGivesARestoredServerTheCAsChanges(t *testing.T) {
 
 	h.remove(defaultCADir)
 	if r := h.do(setup...); r.code != 0 || strings.Contains(r.err, "warning") {
-		t.Errorf("without the CA: %d, %s", r.code, r.err)
+		t.Errorf("without the CA: got exit code %d, %s; want 0 and no warning", r.code, r.err)
 	}
 }
 

@@ -192,7 +192,7 @@ func (d *day) compare() {
 		uncertain := strings.Contains(said, "UNKNOWN") || strings.Contains(said, "may have handled the message")
 		mayRepeat := o.durable && d.stopMethod != bySIGTERM && len(slices.Compact(runs[n])) == 1
 		if o.code == 0 && times == 0 || o.code != 0 && !uncertain && times > 0 || times > 1 && !mayRepeat {
-			d.t.Errorf("parley %s: exit code %d, handled %d times; it says %s", o.name, o.code, times, said)
+			d.t.Errorf("parley %s: exit code %d contradicts %d runs of the handler; standard error: %s", o.name, o.code, times, said)
 		}
 		tally[fmt.Sprintf("outbox=%v exit=%d uncertain=%v handled=%d", o.durable, o.code, uncertain, times)]++
 	}

@@ -110,13 +110,13 @@ func TestRevokeWithoutAConnectionToTheCluster(t *testing.T) {
 	h.wantOutput(0, []string{"no node has the list yet", "--agent", "ca/revoked.signed"}, "ca", "revoke", "node2")
 	h.wantOutput(1, []string{"nothing to revoke"}, "ca", "revoke")
 	if _, err := os.Stat(filepath.Join(h.dir, "node1", "revoked.signed")); err == nil {
-		t.Error("an agent that nobody named has got the list")
+		t.Error("an agent got the list without --agent")
 	}
 
 	h.must("ca", "init", "--dir", "other")
 	h.wantOutput(8, []string{"node1 does not trust this CA"}, "ca", "revoke", "node:node2", "--ca", "other", "--agent", "node1")
 	if r := h.do("ca", "revoke", "node3", "--agent", "nobody"); r.code == 0 || !strings.Contains(r.err, "no node has confirmed them") {
-		t.Errorf("with an agent that is not there: %+v", r)
+		t.Errorf("missing agent: got %+v, want an error that no node has confirmed", r)
 	}
 	h.runners = nil
 	h.env = append(h.env, "PARLEY_AGENT=nobody") // as a script may have it that copies the file

@@ -27,7 +27,7 @@ func (h *host) startAs(groups []uint32, line string) *process {
 
 func TestProgramUnderItsOwnUser(t *testing.T) {
 	if os.Geteuid() != 0 {
-		t.Skip("needs root, to be another user")
+		t.Skip("needs root to switch users")
 	}
 	h := newHost(t)
 	config := filepath.Join(h.dir, "agent.toml")
@@ -59,7 +59,7 @@ func TestProgramUnderItsOwnUser(t *testing.T) {
 	outsider.wantExit(2)
 	outsider.awaitStderr("usermod -aG 54400")
 	if info, err := os.Stat(filepath.Join(h.dir, "run", "node1.token")); err != nil || info.Mode() != 0o600 {
-		t.Errorf("the token file: %v, %v", info, err)
+		t.Errorf("token file: got %v, %v; want mode 0600", info, err)
 	}
 
 	if err := os.Rename(filepath.Dir(path), filepath.Join(h.dir, "removed")); err != nil {
@@ -130,18 +130,18 @@ func TestReloadAppliesTokens(t *testing.T) {
 		t.Fatal(err)
 	}
 	if r := h.do("reload"); r.code != 0 || !strings.Contains(r.err, "old tokens remain") {
-		t.Errorf("reload without the file: %+v", r)
+		t.Errorf("reload without the file: got %+v, want success with the old tokens", r)
 	}
 	w.call(200, "web", "GET", "/v1/members", "")
 
 	write(next + " members *")
 	if r := h.do("reload"); r.code != 0 || !strings.Contains(r.err, "tokens: 1 added, 1 removed") {
-		t.Errorf("reload: %+v", r)
+		t.Errorf("reload: got %+v, want 1 token added and 1 removed", r)
 	}
 	for events.Scan() {
 	}
 	if err := events.Err(); err != nil {
-		t.Errorf("the old token's stream has not ended in order: %v", err)
+		t.Errorf("the old token's stream did not close gracefully: %v", err)
 	}
 	w.call(401, "unauthorized", "GET", "/v1/members", "")
 	w.token = next

@@ -196,7 +196,7 @@ func compareRolling(t *testing.T, results *sync.Map, handled map[string]int) {
 		sum := tallies[kind]
 		t.Logf("%s: %+v", kind, sum)
 		if sum.accepted == 0 || sum.notDelivered == 0 {
-			t.Errorf("%s did not meet both a running and a stopped agent", kind)
+			t.Errorf("%s: want both accepted and undelivered messages", kind)
 		}
 	}
 }
