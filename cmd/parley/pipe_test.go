@@ -19,7 +19,7 @@ import (
 	"github.com/parley-mesh/parley/internal/testutil/testwait"
 )
 
-// startFrom is start with standard input from a file.
+// startFrom is like start, but reads standard input from a file.
 func (h *host) startFrom(stdin *os.File, args ...string) *process {
 	h.t.Helper()
 	p := &process{t: h.t, name: strings.Join(args, " "), done: make(chan struct{})}
@@ -29,7 +29,7 @@ func (h *host) startFrom(stdin *os.File, args ...string) *process {
 	return p
 }
 
-// noise writes a file of n random bytes and returns them.
+// noise writes a file of n random bytes, and returns its path and contents.
 func (h *host) noise(name string, n int) (path string, b []byte) {
 	h.t.Helper()
 	b = make([]byte, n)
@@ -71,7 +71,7 @@ func TestPipe(t *testing.T) {
 	h.fails(3, []string{"nobody"}, "pipe", "--agent", "node1", "nobody")
 	h.fails(1, []string{"--topic"}, "pipe", "--agent", "node1", "node2", "--topic", "a\x01")
 
-	// Who goes away in the middle is missed at the other end.
+	// If one side is killed midway, the other side fails.
 	in, feed, err := os.Pipe()
 	if err != nil {
 		t.Fatal(err)
@@ -140,7 +140,7 @@ func TestCopy(t *testing.T) {
 	h.fails(7, []string{"did not accept the file", "directory already exists"}, "cp", "--agent", "node1", path, "node2:directory")
 	h.fails(1, []string{"--files"}, "agent", "--name", "node3", "--files", path)
 
-	// The receiver dies in the middle and is started again.
+	// The receiver is killed midway and restarted.
 	path, all = h.noise("large", testwait.Size(24, 96)<<20)
 	var report struct {
 		Bytes   int64
@@ -148,7 +148,7 @@ func TestCopy(t *testing.T) {
 		Resumed int
 		Path    string
 	}
-	for report.Resumed == 0 { // else it was too fast
+	for report.Resumed == 0 { // repeat if the copy finished before the kill
 		_ = os.Remove(filepath.Join(incoming, "large"))
 		sending := h.start("", "cp", "--agent", "node1", path, "node2:", "--json", "--retry", waitLimit.String())
 		for deadline := time.Now().Add(waitLimit); partSize(incoming) < 1<<20 && !sending.hasExited(); time.Sleep(time.Millisecond) {
@@ -172,7 +172,6 @@ func TestCopy(t *testing.T) {
 	}
 }
 
-// Who begins a copy and does not go on leaves nothing behind that is not worth it.
 func TestShortAbandonedCopyLeavesNoPartialFile(t *testing.T) {
 	h := newHost(t)
 	incoming := filepath.Join(h.dir, "incoming")
@@ -190,8 +189,8 @@ func TestShortAbandonedCopyLeavesNoPartialFile(t *testing.T) {
 	}
 }
 
-// Whoever may send files reaches the files of one directory that are not hidden, and reads none: what
-// a node of ours would not send is said here, too.
+// A sender can write only non-hidden files in the --files directory, and can read none. The test uses the raw
+// protocol to send names that parley cp would reject.
 func TestFilesOutOfReach(t *testing.T) {
 	h := newHost(t)
 	incoming, outside := filepath.Join(h.dir, "incoming"), filepath.Join(h.dir, "outside")
@@ -214,7 +213,7 @@ func TestFilesOutOfReach(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		// The checksum of what is there would do, if that were taken for what was sent.
+		// Send the checksum of the existing file, which would match if the receiver mistook that file for the upload.
 		sum := sha256.Sum256([]byte("secret"))
 		r := h.feed(string(file)+"\n"+string(sum[:]), "pipe", "--agent", "node1", "node2", "--topic", files.Topic)
 		if r.code != 7 || strings.Contains(r.out+r.err, "secret") || name != "there" && r.out != "" {
@@ -228,7 +227,6 @@ func TestFilesOutOfReach(t *testing.T) {
 	}
 }
 
-// A copy that is given anew ends an earlier one that hangs.
 func TestNewCopyReplacesAHungCopy(t *testing.T) {
 	h := newHost(t)
 	incoming := filepath.Join(h.dir, "incoming")
@@ -263,7 +261,7 @@ func TestNewCopyReplacesAHungCopy(t *testing.T) {
 	}
 }
 
-// What did not fit on the disk does not keep it full, nor do copies that were given up.
+// A copy that fills the disk is removed, along with older abandoned partial files.
 func TestCopyToFullDisk(t *testing.T) {
 	h := newHost(t)
 	incoming := filepath.Join(h.dir, "incoming")
@@ -286,7 +284,6 @@ func TestCopyToFullDisk(t *testing.T) {
 	h.must("cp", "--agent", "node1", path, "node2:")
 }
 
-// hasExited reports whether the process has ended.
 func (p *process) hasExited() bool {
 	select {
 	case <-p.done:
@@ -296,7 +293,7 @@ func (p *process) hasExited() bool {
 	}
 }
 
-// partSize is the size of the largest part of a file in dir.
+// partSize returns the size of the largest partial file in dir.
 func partSize(dir string) (size int64) {
 	parts, _ := filepath.Glob(filepath.Join(dir, ".*.part"))
 	for _, p := range parts {

@@ -16,7 +16,7 @@ import (
 	"github.com/parley-mesh/parley/internal/testutil/testwait"
 )
 
-// cat is a program that speaks SP and knows nothing of us.
+// cat is a third-party SP command-line tool.
 type cat struct{ name, dial string }
 
 func eachCat(t *testing.T, f func(*testing.T, cat)) {
@@ -35,12 +35,12 @@ func (c cat) installed(t *testing.T) {
 	}
 }
 
-// command is the program, dialing url.
+// command returns a command that runs the tool and dials url.
 func (c cat) command(t *testing.T, role, url string, args ...string) *exec.Cmd {
 	return exec.CommandContext(t.Context(), c.name, append([]string{role, c.dial, url}, args...)...)
 }
 
-// request sends the body of a file as a request, and returns the reply.
+// request sends the contents of file as a request, and returns the reply.
 func (c cat) request(t *testing.T, url, file string) string {
 	t.Helper()
 	cmd := c.command(t, "--req", url, "--file", file, "--raw")
@@ -52,24 +52,23 @@ func (c cat) request(t *testing.T, url, file string) string {
 	return out.String()
 }
 
-// addr is the URL of one endpoint.
+// addr returns the URL that "parley addr" prints.
 func (h *host) addr(args ...string) string {
 	h.t.Helper()
 	return strings.TrimSpace(h.must(append([]string{"addr"}, args...)...))
 }
 
-// TestListenerAnswersPlainRequests: what other programs ask, a listener answers.
 func TestListenerAnswersPlainRequests(t *testing.T) {
 	t.Parallel()
 	eachCat(t, func(t *testing.T, c cat) {
 		h := newHost(t)
 		one := h.agent("node1")
 		h.listen("node1", "--exec", `test "$PARLEY_FROM" = node1 || test -z "$PARLEY_FROM$PARLEY_TOPIC" -a -n "$PARLEY_REMOTE" && cat`)
-		// One that only hears some topics neither gets nor answers them.
+		// A listener for specific topics does not receive plain requests.
 		h.listen("node1", "--topic", "orders.*", "--exec", "echo wrong")
 		url := h.addr("node1", "rep")
 		sizes := []int{1, 256, 1<<20 - 4, 1 << 20}
-		if c.name == "nanocat" { // its own limit is 1 MiB with the SP header, and without a body it ends with an assertion
+		if c.name == "nanocat" { // its limit of 1 MiB includes the SP header, and it aborts on an empty body
 			sizes = sizes[:3]
 		} else {
 			sizes = append(sizes, 0)
@@ -88,7 +87,7 @@ func TestListenerAnswersPlainRequests(t *testing.T) {
 			}
 		}
 
-		// Over the limit, the connection is closed, again and again.
+		// A message over the limit closes the connection on every retry.
 		file := filepath.Join(h.dir, "large")
 		if err := os.WriteFile(file, make([]byte, 1<<20+1), 0o600); err != nil {
 			t.Fatal(err)
@@ -106,7 +105,6 @@ func TestListenerAnswersPlainRequests(t *testing.T) {
 	})
 }
 
-// TestPlainPushesReachAListenerOrArePrinted: what other programs push goes to the listeners, or is printed.
 func TestPlainPushesReachAListenerOrArePrinted(t *testing.T) {
 	t.Parallel()
 	eachCat(t, func(t *testing.T, c cat) {
@@ -117,13 +115,13 @@ func TestPlainPushesReachAListenerOrArePrinted(t *testing.T) {
 			t.Helper()
 			args := []string{"--data", body}
 			if c.name == "nanocat" {
-				args = append(args, "--interval", "1") // else it leaves before the message does
+				args = append(args, "--interval", "1") // otherwise it exits before the message is sent
 			}
 			cmd := c.command(t, "--push", url, args...)
 			if err := cmd.Start(); err != nil {
 				t.Fatal(err)
 			}
-			t.Cleanup(func() { // which comes before the end of the context only when it waits
+			t.Cleanup(func() { // the cancelled context kills the tool, but does not reap it
 				_ = cmd.Process.Kill()
 				_ = cmd.Wait()
 			})
@@ -153,8 +151,8 @@ func TestPlainPushesReachAListenerOrArePrinted(t *testing.T) {
 	})
 }
 
-// TestPlainUnanswered: a request that fails is not answered; somebody who stops asking
-// stops the command; many may ask at once.
+// TestPlainUnanswered checks that a failed request gets no reply, that a client's disconnect stops the command, and
+// that many clients can make requests concurrently.
 func TestPlainUnanswered(t *testing.T) {
 	c := cat{"nngcat", "--dial"}
 	c.installed(t)
@@ -203,7 +201,6 @@ func TestPlainUnanswered(t *testing.T) {
 	wg.Wait()
 }
 
-// TestPlainOffAdvertisesNoEndpoints: no endpoint, nothing advertised, and addr says so.
 func TestPlainOffAdvertisesNoEndpoints(t *testing.T) {
 	h := newHost(t)
 	one := h.agent("node1", "--plain", "off", "--plain-rep-port", "1")
@@ -217,7 +214,7 @@ func TestPlainOffAdvertisesNoEndpoints(t *testing.T) {
 		t.Errorf("addr --all printed\n%s\nwant only the two unicast endpoints", got)
 	}
 	h.fails(7, []string{"does not offer", `"rep"`}, "addr", "node1", "rep")
-	// A cluster with a key hears strangers only when it is told to.
+	// With a gossip key, plain endpoints are off unless --plain is on.
 	key := strings.TrimSpace(h.must("keygen"))
 	for name, args := range map[string][]string{"keyed": nil, "open": {"--plain", "on"}} {
 		h.agent(name, append(args, "--key", key)...)

@@ -22,8 +22,8 @@ type workerPool struct {
 
 const poolJobs = 12
 
-// newWorkerPool starts w1 with the command first, and w2 and w3, which take 0.3 s a job.
-// Each notes a job in the file "jobs" when it begins.
+// newWorkerPool starts w1, which runs the command first, and w2 and w3, which take 0.3 s per job. Each worker appends
+// a line to the file "jobs" when it starts a job.
 func newWorkerPool(t *testing.T, configured bool, first string) *workerPool {
 	testwait.LongOnly(t)
 	p := &workerPool{host: newHost(t)}
@@ -44,7 +44,7 @@ func newWorkerPool(t *testing.T, configured bool, first string) *workerPool {
 	return p
 }
 
-// submit sends all jobs at once, and returns how many failed.
+// submit sends all jobs concurrently, and returns how many failed.
 func (p *workerPool) submit(args ...string) (failed int) {
 	var calls []*process
 	for i := range poolJobs {
@@ -59,7 +59,7 @@ func (p *workerPool) submit(args ...string) (failed int) {
 	return failed
 }
 
-// started counts the jobs that the workers have begun, by worker and by job.
+// started counts the jobs that the given workers have started, by worker and by job.
 func (p *workerPool) started(workers ...string) (byWorker, byJob map[string]int) {
 	byWorker, byJob = make(map[string]int), make(map[string]int)
 	text, _ := os.ReadFile(filepath.Join(p.dir, "jobs"))

@@ -21,15 +21,13 @@ import (
 	"github.com/parley-mesh/parley/test/tools/harness"
 )
 
-// waitLimit bounds how long a test waits for what should come at once, on a
-// machine that has other things to do.
+// waitLimit bounds how long a test waits for something that should happen immediately, allowing for a busy machine.
 const waitLimit = testwait.Limit
 
 // playMain makes the test binary behave as parley.
 const playMain = "PARLEY_CHILD_PLAY_MAIN"
 
-// The processes of these tests are this binary itself, so they have the race
-// detector when the tests have it.
+// The tests run this binary as parley, so child processes use the race detector whenever the tests do.
 func TestMain(m *testing.M) {
 	if node := os.Getenv(playWorker); node != "" {
 		os.Exit(recordingWorker(node))
@@ -42,13 +40,13 @@ func TestMain(m *testing.M) {
 	os.Exit(testwait.Main(m))
 }
 
-// host is a machine of its own as far as the control sockets go.
+// host simulates a separate machine, with its own directory of control sockets.
 type host struct {
 	t   *testing.T
-	dir string // short, for the sockets
+	dir string // short enough for socket paths
 	env []string
 
-	runners *runners // nil: each verb is a process
+	runners *runners // if nil, each command runs in a new process
 }
 
 func newHost(t *testing.T) *host {
@@ -80,7 +78,7 @@ func (h *host) start(stdin string, args ...string) *process {
 	return h.launch(stdin, nil, args...)
 }
 
-// startWithOutput is start with standard output elsewhere.
+// startWithOutput is like start, but writes standard output to out.
 func (h *host) startWithOutput(out *os.File, args ...string) *process {
 	h.t.Helper()
 	return h.launch("", out, args...)
@@ -100,7 +98,7 @@ func (h *host) launch(stdin string, out *os.File, args ...string) *process {
 	return p
 }
 
-// run starts the process, which ends with the test at the latest.
+// run starts the process, which is killed at the end of the test if it is still running.
 func (p *process) run() {
 	p.t.Helper()
 	if p.cmd.Stdout == nil {
@@ -114,7 +112,7 @@ func (p *process) run() {
 	p.done = p.Done()
 }
 
-// wantExit waits for the end of the process with that exit code.
+// wantExit waits for the process to exit, and checks its exit code.
 func (p *process) wantExit(code int) {
 	p.t.Helper()
 	if got := p.wait(); got != code {
@@ -126,12 +124,13 @@ func (p *process) signal(s syscall.Signal) { p.t.Helper(); p.Signal(s) }
 func (p *process) kill()                   { p.Kill() }
 func (p *process) wait() int               { p.t.Helper(); p.code = p.Wait(); return p.code }
 
-// suspend returns when the process stands still. Its threads run on until one of them takes the signal.
+// suspend sends SIGSTOP and waits until all threads have stopped. They keep running until one of them handles the
+// signal.
 func (p *process) suspend() {
 	p.t.Helper()
 	p.Signal(syscall.SIGSTOP)
 	p.Until("it is suspended", func() bool {
-		threads, _ := filepath.Glob(fmt.Sprintf("/proc/%d/task/*/stat", p.cmd.Process.Pid)) // only Linux has them
+		threads, _ := filepath.Glob(fmt.Sprintf("/proc/%d/task/*/stat", p.cmd.Process.Pid)) // empty except on Linux
 		return !slices.ContainsFunc(threads, func(file string) bool {
 			stat, err := os.ReadFile(file)
 			return err == nil && !strings.Contains(string(stat), ") T ")
@@ -139,7 +138,7 @@ func (p *process) suspend() {
 	})
 }
 
-// signalUntilExit repeats a signal until the process ends, since signals in quick succession count as one.
+// signalUntilExit repeats a signal until the process exits, because signals in quick succession count as one.
 func (p *process) signalUntilExit(s syscall.Signal) {
 	p.t.Helper()
 	p.Until("it exits", func() bool {
@@ -160,25 +159,25 @@ func (p *process) awaitStdout(text string) {
 	p.Until(text, func() bool { return strings.Contains(p.out.String(), text) })
 }
 
-// eventually waits for a condition that may run a verb.
+// eventually waits for a condition. It polls slowly, because the condition may run a command.
 func eventually(t *testing.T, what string, ok func() bool) {
 	t.Helper()
 	testwait.For(t, what, harness.Paced(ok))
 }
 
-// result of a verb.
+// result is the output and exit code of a command.
 type result struct {
 	out, err string
 	code     int
 }
 
-// do runs a verb to its end.
+// do runs a command to completion.
 func (h *host) do(args ...string) result { h.t.Helper(); return h.feed("", args...) }
 
-// feed is do with something on standard input.
+// feed is like do, with the given standard input.
 func (h *host) feed(stdin string, args ...string) result {
 	h.t.Helper()
-	if h.runners != nil && !slices.Contains(args, "agent") { // an agent changes its process's signals
+	if h.runners != nil && !slices.Contains(args, "agent") { // an agent changes the signal handlers of its process
 		r, err := h.runners.run(verbCall{Args: args, Env: h.env, Dir: h.dir, Stdin: []byte(stdin)})
 		if err != nil {
 			h.t.Fatalf("parley %s: %v", strings.Join(args, " "), err)
@@ -190,7 +189,7 @@ func (h *host) feed(stdin string, args ...string) result {
 	return result{p.out.String(), p.errOut.String(), code}
 }
 
-// must is do for a verb that has to succeed; it returns standard output.
+// must runs a command that must succeed, and returns its standard output.
 func (h *host) must(args ...string) string {
 	h.t.Helper()
 	r := h.do(args...)
@@ -200,8 +199,7 @@ func (h *host) must(args ...string) string {
 	return r.out
 }
 
-// fails runs a verb that has to fail, with that exit code and those words in the
-// one line that it writes.
+// fails runs a command that must exit with code and print a one-line error that contains words.
 func (h *host) fails(code int, words []string, args ...string) {
 	h.t.Helper()
 	r := h.do(args...)
@@ -246,7 +244,7 @@ func (h *host) check(r result, code int, words []string, args ...string) {
 	}
 }
 
-// node is an agent that is ready.
+// node is an agent process.
 type node struct {
 	*process
 	name, addr, ready string
@@ -255,7 +253,7 @@ type node struct {
 // agent starts an agent on a free port and waits until it is ready.
 func (h *host) agent(name string, args ...string) *node {
 	h.t.Helper()
-	_ = os.Remove(filepath.Join(h.dir, name+".ready")) // that of a killed agent would pass for this one's
+	_ = os.Remove(filepath.Join(h.dir, name+".ready")) // a killed agent may have left a stale ready file
 	n := h.agentNotReady(name, args...)
 	n.awaitReady()
 	if i := slices.Index(args, "--join"); i >= 0 {
@@ -264,8 +262,8 @@ func (h *host) agent(name string, args ...string) *node {
 	return n
 }
 
-// seedLists waits until the agent of this host that gossips at seed lists n, if there is such an agent.
-// A seed answers a join before it takes in the newcomer, so n may be ready first.
+// seedLists waits until the agent at the address seed lists n, if that agent runs on this host. A seed answers a join
+// before it adds the new member, so n may be ready first.
 func (h *host) seedLists(seed string, n *node) {
 	h.t.Helper()
 	files, _ := filepath.Glob(filepath.Join(h.dir, "*.ready"))
@@ -301,7 +299,7 @@ func (n *node) awaitReady() {
 	n.addr = n.AwaitReady(n.ready)
 }
 
-// pair is two agents that know each other.
+// pair starts a cluster of two agents.
 func (h *host) pair() (one, two *node) {
 	h.t.Helper()
 	one = h.agent("node1")
@@ -309,7 +307,7 @@ func (h *host) pair() (one, two *node) {
 	return one, two
 }
 
-// status is what an agent says of a node.
+// status returns the status that an agent reports for a node.
 func (h *host) status(agent, node string) string {
 	h.t.Helper()
 	for line := range strings.Lines(h.must("members", "--agent", agent, "--json")) {
@@ -337,7 +335,8 @@ func (h *host) listen(agent string, args ...string) *process {
 	return p
 }
 
-// printedBy runs a verb that only prints in this process.
+// printedBy runs a command in this process and returns its output. The command must have no effect other than
+// printing.
 func printedBy(t *testing.T, args ...string) string {
 	var out strings.Builder
 	if code := cli.Run(t.Context(), append([]string{"parley"}, args...), cli.Streams{Stdout: &out, Stderr: &out}); code != 0 {

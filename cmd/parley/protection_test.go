@@ -50,7 +50,7 @@ func TestCheckWarnsOfKeyAlone(t *testing.T) {
 	}
 }
 
-// No rotation begins while a node lacks a revocation.
+// A rotation does not start while a node lacks a revocation.
 func TestRotateReportsDifferingRevocationLists(t *testing.T) {
 	h := newHost(t)
 	h.securedTrio()
@@ -66,7 +66,7 @@ func TestRotateReportsDifferingRevocationLists(t *testing.T) {
 	h.must("keys", "rotate", "--agent", "node3")
 }
 
-// A node whose policy forbids a rotation says so once, and names the topic to allow.
+// If a node's policy forbids a rotation, the error states that without repetition and includes the topic to allow.
 func TestRotateReportsAForbiddingPolicy(t *testing.T) {
 	h := newHost(t)
 	h.issued("node1", "node2")
@@ -87,7 +87,7 @@ func TestRotateReportsAForbiddingPolicy(t *testing.T) {
 	}
 }
 
-// A handler has the agent's rights, and --check says so.
+// A handler has the agent's permissions, and --check warns about that.
 func TestHandlersCanReadTheKey(t *testing.T) {
 	h := newHost(t)
 	h.issued("node1")

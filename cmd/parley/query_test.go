@@ -78,7 +78,7 @@ func TestRequestAll(t *testing.T) {
 		}
 	}
 
-	// None of these may reach all nodes.
+	// These mistakes must be rejected instead of sending the request to all nodes.
 	for args, want := range map[string]string{
 		"": "first argument is empty", "role=web": "write it as --to @role=web", "role=wbe": "write it as --to @role=wbe",
 		"web1": "like a node", "web9": "like a node", "w*": "like a node", "db,web2": "like a node", "web|x": "needs a group",

@@ -14,7 +14,7 @@ func TestFirstMachineIsRebuiltThroughAnotherServer(t *testing.T) {
 	h := newHost(t)
 	h.env = append(h.env, "PARLEY_PROFILE=local")
 	one, lines := h.initCluster("host1", "--data-dir=lost", "host2", "host3")
-	h.copy(defaultCADir, "backup") // it does not know that the others have joined
+	h.copy(defaultCADir, "backup") // this backup predates the other nodes' joins
 	two := h.runs("host2", "agent", "--join", lines[0])
 	h.must("agent", "--setup", "--join", lines[1])
 	h.must("context", "add", "old", "--join", two.addr, "--identity", "lost/identity")
@@ -54,7 +54,7 @@ func TestInitDoesNotCreateAClusterNextToItsSeed(t *testing.T) {
 	h.runs("host2", "agent", "--data-dir", "new").awaitStderr("joined: 2 nodes")
 }
 
-// All servers may share one list of seeds, none of which runs before the first.
+// All servers may share one list of seeds, so no seed is running when the first server starts.
 func TestInitCreatesAClusterIfNoSeedAnswers(t *testing.T) {
 	h := newHost(t)
 	h.wantOutput(0, []string{"warning: no --join seed", "is the identity of host1"}, "init", "--setup", "--bind", "127.0.0.1:1", "--join", "127.0.0.1:1", "host1")

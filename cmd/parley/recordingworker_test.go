@@ -11,10 +11,10 @@ import (
 	"github.com/parley-mesh/parley/test/tools/history"
 )
 
-// playWorker makes the test binary the long-lived worker of the node that it names.
+// playWorker is an environment variable that makes the test binary a long-lived worker. Its value is the node's name.
 const playWorker = "PARLEY_CHILD_PLAY_WORKER"
 
-// recordingWorker answers the messages on standard input, and records them in a file of its own.
+// recordingWorker answers the messages on standard input, and records them in a per-process file.
 func recordingWorker(node string) (exitCode int) {
 	process := fmt.Sprint(node, "-", os.Getpid())
 	log, err := history.OpenLog(process+".history", process)
@@ -39,6 +39,6 @@ func recordingWorker(node string) (exitCode int) {
 		time.Sleep(20 * time.Millisecond)
 		handling.Done(nil)
 		line.Text, line.Binary = "", m.Reply(node, history.MinSize).Append(nil)
-		_ = out.Encode(line) // if the agent is gone, so is the next line
+		_ = out.Encode(line) // if the agent has exited, the next read fails
 	}
 }

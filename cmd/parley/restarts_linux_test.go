@@ -17,7 +17,7 @@ import (
 	"github.com/parley-mesh/parley/internal/testutil/testwait"
 )
 
-// The ways in which a process ends, each with the environment that it ran in.
+// These are the methods of stopping a process, each with the environment in which the process runs.
 const (
 	bySIGTERM = iota // under systemd
 	byKill           // from cron
@@ -25,9 +25,9 @@ const (
 	stopMethods
 )
 
-// TestDayOfRestarts restarts the sender's agent, the workers' agent and the workers in every
-// order while orders are sent. What was sent, what was handled and the exit codes must agree.
-// The short form has one order for each way of ending, the long form all six.
+// TestDayOfRestarts restarts the sender's agent, the workers' agent and the workers in every sequence while orders
+// are being sent. The handled orders must agree with the senders' exit codes. A short run tests one sequence per stop
+// method, and a long run all six.
 func TestDayOfRestarts(t *testing.T) {
 	t.Parallel()
 	sequences := []string{
@@ -52,7 +52,7 @@ func TestDayOfRestarts(t *testing.T) {
 	}
 }
 
-// day is a shop that sends orders to a pool of two workers at a plant.
+// day simulates a shop that sends orders to a pool of two workers at a plant.
 type day struct {
 	t          *testing.T
 	stopMethod int
@@ -73,7 +73,7 @@ func newDay(t *testing.T, method int) *day {
 	h := newWorkerHost(t)
 	bare := func(env ...string) *host {
 		for _, kv := range h.env {
-			if strings.HasPrefix(kv, "PARLEY_") || strings.HasPrefix(kv, "GO") { // these keep tests apart
+			if strings.HasPrefix(kv, "PARLEY_") || strings.HasPrefix(kv, "GO") { // these isolate the tests from each other
 				env = append(env, kv)
 			}
 		}
@@ -126,7 +126,7 @@ func (d *day) spawn(role string, args ...string) (p *process) {
 	return p
 }
 
-// restart stops the roles and starts them again, with orders under way at each step.
+// restart stops the roles and starts them again, sending orders before each step.
 func (d *day) restart(roles ...string) {
 	for _, role := range roles {
 		d.sendBoth()
@@ -160,7 +160,7 @@ func (d *day) awaitWorkers() {
 
 func (d *day) misspell() {
 	d.send("oders.new").wantExit(7)
-	d.cron.awaitEmptyOutbox("shop") // checked may remove what waits there
+	d.cron.awaitEmptyOutbox("shop") // because checked may remove waiting messages
 	args := []string{"send", "--agent", "shop", "--topic", "oders.new", "--outbox", "plant", "typo"}
 	d.cron.check(d.cron.checked("shop", args...), 7, []string{"NOT DELIVERED"}, args...)
 }

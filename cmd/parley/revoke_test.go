@@ -10,7 +10,7 @@ import (
 	"testing"
 )
 
-// wantOutput runs a command that must end with the code, and must print the words.
+// wantOutput runs a command that must exit with code and print all words. It checks nothing if words is empty.
 func (h *host) wantOutput(code int, words []string, args ...string) {
 	h.t.Helper()
 	r := h.do(args...)
@@ -30,7 +30,7 @@ func TestRevokePublishesTheList(t *testing.T) {
 	h.awaitStatus("node2", "node3", "failed")
 	h.must("keys", "rotate", "--agent", "node2", "--timeout", "1m")
 
-	// The list outlasts a restart without a peer, and a node that is down is named.
+	// The list survives a restart without peers, and the command reports a node that is down.
 	two.kill()
 	h.awaitStatus("node1", "node2", "failed")
 	h.identityFile("admin", "gossip.key", h.gossipKey("node1"))
@@ -41,7 +41,7 @@ func TestRevokePublishesTheList(t *testing.T) {
 	h.wantOutput(8, []string{"revoked"}, "send", "--join", two.addr, "--identity", "node3", "node2", "hello")
 	two.kill()
 
-	// Another copy of the authority lifts nothing unseen.
+	// A stale copy of the CA must not silently lift a revocation.
 	if err := os.CopyFS(filepath.Join(h.dir, "copy"), os.DirFS(filepath.Join(h.dir, "ca"))); err != nil {
 		t.Fatal(err)
 	}
@@ -52,7 +52,7 @@ func TestRevokePublishesTheList(t *testing.T) {
 	h.secured("node2", "--join", one.addr)
 	h.wantOutput(0, []string{"also contains node:node3, node:nodr4", "3 revocations"}, "ca", "revoke", "serial:4f", "--ca", "copy", "--agent", "node1", "--timeout", "1m")
 
-	// A deleted line is lifted.
+	// Deleting a line lifts its revocation.
 	three.kill()
 	h.identityFile("copy", "revoked", "# nobody\n")
 	h.do("ca", "revoke", "--ca", "copy", "--agent", "node1", "--timeout", "1m") // node3 is a failed member again
@@ -60,7 +60,7 @@ func TestRevokePublishesTheList(t *testing.T) {
 	h.awaitStatus("node2", "node3", "alive")
 }
 
-// A revoked node knows no live member. Whatever it sends, it must not blame the receiver for that.
+// A revoked node knows no live member. Its errors must blame the revocation, not the receiver.
 func TestErrorsOfARevokedNodeExplainTheRevocation(t *testing.T) {
 	h := newHost(t)
 	h.issued("node1", "node2")
@@ -80,7 +80,7 @@ func TestErrorsOfARevokedNodeExplainTheRevocation(t *testing.T) {
 	}
 }
 
-// A leaf without a home hears of no node that joins, and cannot tell whether one has failed.
+// A leaf without a home does not learn of joins, and cannot tell whether a node has failed.
 func TestErrorsOfALeafWithoutAHomeExplainTheCause(t *testing.T) {
 	h := newHost(t)
 	h.issued("node1", "node2")
@@ -119,7 +119,7 @@ func TestRevokeWithoutAConnectionToTheCluster(t *testing.T) {
 		t.Errorf("missing agent: got %+v, want an error that no node has confirmed", r)
 	}
 	h.runners = nil
-	h.env = append(h.env, "PARLEY_AGENT=nobody") // as a script may have it that copies the file
+	h.env = append(h.env, "PARLEY_AGENT=nobody") // as in a script that copies the file itself
 	h.wantOutput(0, []string{"warning: ", "copy ca/revoked"}, "ca", "revoke", "node4")
 }
 

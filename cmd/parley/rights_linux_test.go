@@ -14,11 +14,12 @@ import (
 	"testing"
 )
 
-// startAs starts a command as a user with those supplementary groups. Neither needs to be in the system's database.
+// startAs starts a command as another user with the given supplementary groups. Neither the user nor the groups need
+// to exist.
 func (h *host) startAs(groups []uint32, line string) *process {
 	const user = 54321
 	p := &process{t: h.t, name: line}
-	p.cmd = exec.Command("/proc/self/exe", strings.Fields(line)...) // the directory of a test's program is closed
+	p.cmd = exec.Command("/proc/self/exe", strings.Fields(line)...) // other users cannot enter the test binary's directory
 	p.cmd.Env, p.cmd.Dir = h.env, h.dir
 	p.cmd.SysProcAttr = &syscall.SysProcAttr{Credential: &syscall.Credential{Uid: user, Gid: user, Groups: groups}}
 	p.run()
@@ -78,7 +79,7 @@ func TestPortSocketIsOpenToTheSocketGroup(t *testing.T) {
 		mode  os.FileMode
 		group uint32
 	}{
-		"0077": {0o760, 54400}, // that of the systemd unit
+		"0077": {0o760, 54400}, // the umask of the systemd unit
 		"0007": {0o770, uint32(os.Getegid())},
 	} {
 		path := filepath.Join(h.dir, "port"+umask)

@@ -22,7 +22,7 @@ import (
 	"github.com/parley-mesh/parley/internal/testutil/testwait"
 )
 
-// tee answers each message with itself, which a worker may do, and records it.
+// In these configurations, tee serves as a worker that records each message and echoes it as a valid answer.
 const (
 	rollingConfig = `
 [[handler]]
@@ -46,7 +46,7 @@ worker = "tee -a steady.news.handled"
 `
 )
 
-// rollingSenders are the ways of sending. next is another of the restarting agents.
+// rollingSenders has one function for each kind of delivery. next is another of the restarting agents.
 var rollingSenders = map[string]func(ctx context.Context, c *admin.Client, next string, body []byte) error{
 	"send": func(ctx context.Context, c *admin.Client, next string, body []byte) error {
 		return deliverJob(ctx, c, api.KindSend, next, body)
@@ -76,7 +76,8 @@ func deliverJob(ctx context.Context, c *admin.Client, kind, receiver string, bod
 	return err
 }
 
-// publishCompletely fails if the receipt admits that subscribers may have been missed, as on a starved machine.
+// publishCompletely fails if the receipt reports that subscribers may have been missed, which can happen on a starved
+// machine.
 func publishCompletely(ctx context.Context, c *admin.Client, topic string, body []byte) error {
 	r, err := c.Deliver(ctx, api.Delivery{Kind: api.KindPublish, SendOptions: api.SendOptions{Topic: topic}, Body: body})
 	if p := r.Published; err == nil && !p.Complete {
@@ -85,9 +86,10 @@ func publishCompletely(ctx context.Context, c *admin.Client, topic string, body 
 	return err
 }
 
-// TestRollingRestartOfAgents restarts five agents in turn by SIGTERM, while each of them sends in every way.
-// A sixth, which stays, is the subscriber and the receiver of pushes: neither outlasts its node.
-// What was accepted must be handled once, and what was NOT DELIVERED never.
+// TestRollingRestartOfAgents restarts five agents one after another with SIGTERM, while each makes every kind of
+// delivery. A sixth agent keeps running as the subscriber and the receiver of pushes, because neither survives a
+// restart of its node. Every accepted message must be handled exactly once, and no NOT DELIVERED message may be
+// handled.
 func TestRollingRestartOfAgents(t *testing.T) {
 	h := newHost(t)
 	h.create("steady.toml", steadyConfig)
@@ -135,7 +137,7 @@ func TestRollingRestartOfAgents(t *testing.T) {
 	for _, name := range names {
 		eventually(t, "the outbox of "+name+" is empty", func() bool { return h.must("outbox", "ls", "--agent", name, "--json") == "" })
 	}
-	for _, name := range names { // a stop delivers what is queued
+	for _, name := range names { // a graceful shutdown delivers the queued messages
 		agents[name].signal(syscall.SIGTERM)
 		agents[name].wantExit(0)
 	}
@@ -181,7 +183,7 @@ func compareRolling(t *testing.T, results *sync.Map, handled map[string]int) {
 		case fault != nil && fault.Outcome == api.NotDelivered:
 			sum.notDelivered++
 			most = 0
-		case fault != nil && fault.Outcome == api.Unknown && fault.Code != api.CodeUnreachable: // an agent's own end leaves no doubt
+		case fault != nil && fault.Outcome == api.Unknown && fault.Code != api.CodeUnreachable: // an agent's graceful shutdown must never cause an unknown outcome
 			sum.unknown++
 			t.Logf("%s, handled %d times: %v", body, times, err)
 		default:

@@ -23,7 +23,7 @@ func TestQueryWithoutATargetLeavesTimeToCancel(t *testing.T) {
 		t.Errorf("after %v, the terminal shows %q; want a warning and a wait", took, p.Err())
 	}
 
-	eventually(t, "Ctrl-C cancels the query", func() bool { // a busy machine may need more than three seconds to send it
+	eventually(t, "Ctrl-C cancels the query", func() bool { // a busy machine may need more than three seconds to send the signal
 		p, _ = h.inTerminal("request", "--all", "--timeout", "1m", "webservers")
 		awaitStderr(t, p, warning)
 		_ = p.cmd.Process.Signal(syscall.SIGINT) // it may have exited already
