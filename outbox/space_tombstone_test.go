@@ -76,7 +76,7 @@ func remove(t *testing.T, o *Outbox, id ID) {
 }
 
 // Another program takes every free byte, again after each step.
-func TestDeliveryOnADiskThatOthersFill(t *testing.T) {
+func TestDeliveryOnDiskFilledByOtherPrograms(t *testing.T) {
 	testwait.Heavy(t)
 	for _, c := range []struct{ messages, size int }{{2000, 100}, {200, 3000}, {21, 100_000}, {7, 1 << 20}} {
 		t.Run(fmt.Sprint(c.size), func(t *testing.T) {
@@ -121,7 +121,7 @@ func TestDeliveryOnADiskThatOthersFill(t *testing.T) {
 
 // With its unused pages given back, a file has no room for any commit, as on a file system that
 // copies on write.
-func TestOpenWithoutRoomForAnyCommit(t *testing.T) {
+func TestOpenWithoutSpaceForAnyCommit(t *testing.T) {
 	disk, w := smallDisk(t, "1m"), newNetwork()
 	o, own := w.node("node1").open(t, disk, Config{}), w.node("node1").inbox(t, disk, journal)
 	put(t, o, "node2", "1")

@@ -83,7 +83,7 @@ func TestFailingJobsStayWithinTheDisksCapacity(t *testing.T) {
 	})
 }
 
-func TestFirstResultDoesNotWaitForSpaceThatIsOnlySetAside(t *testing.T) {
+func TestFirstResultMayUseReservedSpace(t *testing.T) {
 	onServers(t, func(_ *testing.T, s *servers) {
 		first := s.store("x", outbox.Options{Result: true})
 		for range 100 {

@@ -173,7 +173,7 @@ var securityClaims = map[string][]string{
 	"Fair shares": {
 		"cluster.TestNewInstancesAreRateLimitedPerName", "cluster.TestChecksOfOneNameAreLimited",
 		"cluster.TestInstancesShareLimits", "cluster.TestMemberLogIsRateLimitedPerName", "unicast/internal/once.TestSenderEvictsOnlyItsOwnKeys",
-		"unicast/internal/once.TestRestartingSenderEvictsOnlyItsOwnInstances", "broadcast.TestOneSenderCannotFillTheQueue", "outbox/internal/inbox.TestStreamsOfOneSender",
+		"unicast/internal/once.TestRestartingSenderEvictsOnlyItsOwnInstances", "broadcast.TestOneSenderCannotFillTheQueue", "outbox/internal/inbox.TestOneSenderCannotEvictOthersStreams",
 		"outbox.TestForbiddenSender",
 	},
 	"Relays": {

@@ -12,9 +12,9 @@ import (
 	"github.com/parley-mesh/parley/outbox/internal/store"
 )
 
-// offers brings a batch of a stream to b, as an outbox of that node does. The numbers of the
+// sendBatch brings a batch of a stream to b, as an outbox of that node does. The numbers of the
 // items begin with 1.
-func offers(t *testing.T, b *Inbox, from string, stream codec.OutboxStream, items ...codec.OutboxItem) (codec.OutboxReply, error) {
+func sendBatch(t *testing.T, b *Inbox, from string, stream codec.OutboxStream, items ...codec.OutboxItem) (codec.OutboxReply, error) {
 	t.Helper()
 	batch := codec.OutboxBatch{Stream: stream, First: 1, Items: items}
 	body, err := batch.Append(nil)
@@ -36,20 +36,20 @@ func message(body string) codec.OutboxItem {
 	return codec.OutboxItem{Put: time.UnixMilli(1), Topic: "topic", Body: []byte(body)}
 }
 
-// small opens an Inbox that knows so many streams.
-func small(t *testing.T, dir string, streams int) *Inbox {
+// openWithMaxStreams opens an Inbox that knows so many streams.
+func openWithMaxStreams(t *testing.T, dir string, streams int) *Inbox {
 	t.Helper()
 	return new(fakeNode).open(t, dir, journal, Config{NoSync: true, maxStreams: streams})
 }
 
 // However many streams a member begins, it takes no place of others: neither who is new
 // is refused, nor is what somebody sent before forgotten.
-func TestStreamsOfOneSender(t *testing.T) {
+func TestOneSenderCannotEvictOthersStreams(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
-	b := small(t, dir, 2*maxSenderStreams)
+	b := openWithMaxStreams(t, dir, 2*maxSenderStreams)
 	honest := newStream()
-	if _, err := offers(t, b, "honest", honest, message("1")); err != nil {
+	if _, err := sendBatch(t, b, "honest", honest, message("1")); err != nil {
 		t.Fatal(err)
 	}
 	var last codec.OutboxStream
@@ -59,13 +59,13 @@ func TestStreamsOfOneSender(t *testing.T) {
 		if i == 5*maxSenderStreams-1 {
 			item = message("of mallory")
 		}
-		if _, err := offers(t, b, "mallory", last, item); err != nil {
+		if _, err := sendBatch(t, b, "mallory", last, item); err != nil {
 			t.Fatal(err)
 		}
 	}
 	for range 2 {
 		for from, stream := range map[string]codec.OutboxStream{"honest": honest, "mallory": last} {
-			if _, err := offers(t, b, from, stream, message(map[string]string{"honest": "1", "mallory": "of mallory"}[from])); err != nil {
+			if _, err := sendBatch(t, b, from, stream, message(map[string]string{"honest": "1", "mallory": "of mallory"}[from])); err != nil {
 				t.Error(err)
 			}
 		}
@@ -73,9 +73,9 @@ func TestStreamsOfOneSender(t *testing.T) {
 			t.Errorf("%+v", s)
 		}
 		b.Close()
-		b = small(t, dir, 2*maxSenderStreams)
+		b = openWithMaxStreams(t, dir, 2*maxSenderStreams)
 	}
-	if _, err := offers(t, b, "new", newStream(), message("2")); err != nil {
+	if _, err := sendBatch(t, b, "new", newStream(), message("2")); err != nil {
 		t.Error(err)
 	}
 	wantEffects(t, b, "1", "of mallory", "2")
@@ -83,19 +83,19 @@ func TestStreamsOfOneSender(t *testing.T) {
 
 // When all places are taken, those streams are forgotten that nobody has used for long, and no
 // other ones.
-func TestQuietStreamsGiveWay(t *testing.T) {
+func TestIdleStreamsAreEvicted(t *testing.T) {
 	t.Parallel()
-	const places = 32
+	const maxStreams = 32
 	dir := t.TempDir()
-	b := small(t, dir, places)
+	b := openWithMaxStreams(t, dir, maxStreams)
 	var streams []codec.OutboxStream
-	for i := range places {
+	for i := range maxStreams {
 		streams = append(streams, newStream())
-		if _, err := offers(t, b, fmt.Sprint("node", i), streams[i], message("x")); err != nil {
+		if _, err := sendBatch(t, b, fmt.Sprint("node", i), streams[i], message("x")); err != nil {
 			t.Fatal(err)
 		}
 	}
-	if _, err := offers(t, b, "new", newStream(), message("new")); err == nil {
+	if _, err := sendBatch(t, b, "new", newStream(), message("new")); err == nil {
 		t.Error("a stream was forgotten that was in use")
 	}
 	b.Close()
@@ -123,16 +123,16 @@ func TestQuietStreamsGiveWay(t *testing.T) {
 	}
 	s.Close()
 
-	b = small(t, dir, places)
-	if _, err := offers(t, b, "new", newStream(), message("new")); err != nil {
+	b = openWithMaxStreams(t, dir, maxStreams)
+	if _, err := sendBatch(t, b, "new", newStream(), message("new")); err != nil {
 		t.Fatal(err)
 	}
-	if s := b.Stats(); s.Forgotten != places/16 || s.Streams != places-places/16+1 {
+	if s := b.Stats(); s.Forgotten != maxStreams/16 || s.Streams != maxStreams-maxStreams/16+1 {
 		t.Errorf("%+v", s)
 	}
 	for i, forgotten := range []bool{false, true, true, false} {
 		before := b.Stats().Duplicates
-		if _, err := offers(t, b, fmt.Sprint("node", i), streams[i], message("x")); !forgotten && err != nil {
+		if _, err := sendBatch(t, b, fmt.Sprint("node", i), streams[i], message("x")); !forgotten && err != nil {
 			t.Error(err)
 		}
 		if known := b.Stats().Duplicates > before; known == forgotten {

@@ -97,14 +97,14 @@ func TestDamagedWatermarkAcceptsNothingAndIsReplacedByANewStream(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		node, dir := newNode(), t.TempDir()
 		r := node.open(t, dir, journal, Config{})
-		offers(t, r.Inbox, "front", codec.OutboxStream{2}, message("intact"))
+		sendBatch(t, r.Inbox, "front", codec.OutboxStream{2}, message("intact"))
 		r.overwrite(watermarkBucket, watermarkKey("front", testStream), []byte("damaged"))
 		r.Close()
 
 		r = node.open(t, dir, journal, Config{})
 		wantReply(t, r.send("front", batchAt(1, message("rejected"))), codec.OutboxDamaged, 0)
-		offers(t, r.Inbox, "front", codec.OutboxStream{3}, message("new"))
-		offers(t, r.Inbox, "front", codec.OutboxStream{2}, message("intact"))
+		sendBatch(t, r.Inbox, "front", codec.OutboxStream{3}, message("new"))
+		sendBatch(t, r.Inbox, "front", codec.OutboxStream{2}, message("intact"))
 		wantEffects(t, r.Inbox, "intact", "new")
 		if s := r.Stats(); s.Damaged != 1 || s.Forgotten != 1 || s.Streams != 2 {
 			t.Errorf("got %+v, want one damaged and forgotten stream, and two others", s)
@@ -117,9 +117,9 @@ func TestForgetAffectsOnlyOneSender(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		r := newReceiver(t, journal, Config{})
 		deliver := func() {
-			offers(t, r.Inbox, "node1", codec.OutboxStream{1}, message("a"))
-			offers(t, r.Inbox, "node1", codec.OutboxStream{2}, message("b"))
-			offers(t, r.Inbox, "node10", codec.OutboxStream{1}, message("c"))
+			sendBatch(t, r.Inbox, "node1", codec.OutboxStream{1}, message("a"))
+			sendBatch(t, r.Inbox, "node1", codec.OutboxStream{2}, message("b"))
+			sendBatch(t, r.Inbox, "node10", codec.OutboxStream{1}, message("c"))
 		}
 		deliver()
 		if n, err := r.Forget(t.Context(), "node1"); n != 2 || err != nil {

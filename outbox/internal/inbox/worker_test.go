@@ -138,7 +138,7 @@ func TestSharesOfWaiting(t *testing.T) {
 	defer close(stuck)
 	offer := func(from string) {
 		calls.Go(func() {
-			_, _ = offers(t, b, from, newStream(), message(strings.Repeat("x", 300)))
+			_, _ = sendBatch(t, b, from, newStream(), message(strings.Repeat("x", 300)))
 		})
 	}
 	offer("mallory")
