@@ -108,12 +108,12 @@ func TestDeliveryOnDiskFilledByOtherPrograms(t *testing.T) {
 			remove(t, o, ID{"node2", 5})
 			o.Close()
 			if freed, stored := fill(t, disk), c.messages*c.size; freed < stored-shrinkGain {
-				t.Errorf("%d bytes came back after %d were delivered", freed, stored)
+				t.Errorf("%d bytes were freed after %d were delivered", freed, stored)
 			}
 
 			o = w.node("node1").open(t, disk, cfg)
 			if id := put(t, o, "node2", want[0], Options{Key: "1"}); id.Seq != 1 || o.Stats().Damaged > 0 {
-				t.Errorf("a repeated Put is %v; %+v", id, o.Stats())
+				t.Errorf("repeated Put = %v, want node2/1 and no damage; stats = %+v", id, o.Stats())
 			}
 		})
 	}
@@ -188,7 +188,7 @@ func TestTombstonesBehaveLikeDeletions(t *testing.T) {
 	}
 	remove(t, o, ID{"node2", 4})
 	if id, err := o.Retry(t.Context(), ID{"node2", 5}); err != nil || id.Seq != 8 {
-		t.Fatal(id, err)
+		t.Fatalf("Retry = %v, %v, want node2/8", id, err)
 	}
 	put(t, o, "node2", "4", Options{Key: "4"}) // its key went with it
 
@@ -196,15 +196,15 @@ func TestTombstonesBehaveLikeDeletions(t *testing.T) {
 		t.Helper()
 		wantStates(t, o, "node2/3 failed", "node2/6 failed", "node2/7", "node2/8", "node2/9")
 		if e, err := o.Show(ID{"node2", 6}); err != nil || string(e.Body) != "6" || e.Text != "it failed" {
-			t.Errorf("%+v, %v", e, err)
+			t.Errorf("Show = %+v, %v, want the body \"6\" and the text \"it failed\"", e, err)
 		}
 		for _, gone := range []uint64{1, 2, 4, 5} {
 			if _, err := o.Show(ID{"node2", gone}); !errors.Is(err, ErrNotFound) {
-				t.Errorf("message %d: %v", gone, err)
+				t.Errorf("Show of message %d = %v, want ErrNotFound", gone, err)
 			}
 		}
 		if s := o.Stats(); s.Pending != 3 || s.Dead != 2 || s.Damaged > 0 {
-			t.Errorf("%+v", s)
+			t.Errorf("stats = %+v, want Pending 3, Dead 2 and Damaged 0", s)
 		}
 	}
 	check(o)
@@ -215,7 +215,7 @@ func TestTombstonesBehaveLikeDeletions(t *testing.T) {
 	o.Close() // with room, this clears the tombstones away
 	edit(t, dir, func(tx *bbolt.Tx) error {
 		if records := tx.Bucket(bucketQueues).Bucket([]byte("node2")).Stats().KeyN; tx.Bucket(bucketTombstones) != nil || records != 3 {
-			t.Errorf("the queue has %d records, or there are leftovers", records)
+			t.Errorf("the queue has %d records, want 3 and no tombstones", records)
 		}
 		return nil
 	})
@@ -286,7 +286,7 @@ func FuzzTombstone(f *testing.F) {
 	f.Fuzz(func(t *testing.T, key, content []byte) {
 		value := store.AddChecksum("leftover "+string(key), append(make([]byte, store.HeaderSize), content...))
 		if l, err := decodeTombstone(key, value); err == nil && !slices.Equal(l.encode(), value) {
-			t.Errorf("%x is read as %+v", value, l)
+			t.Errorf("%x decodes as %+v, which encodes differently", value, l)
 		}
 	})
 }

@@ -43,12 +43,12 @@ func TestErrorsAreShortenedWhileDiskSpaceIsShort(t *testing.T) {
 		s.worker("w1", 1, func(context.Context, unicast.Message) error { return errors.New(long) })
 		before := s.store("x", outbox.Options{Attempts: 1})
 		if job := s.expectAfter(time.Minute, before, outbox.JobFailed); !strings.Contains(job.Text, long) {
-			t.Errorf("with enough space, the error is %q", job.Text)
+			t.Errorf("with enough space, the error is %q, want the full text", job.Text)
 		}
 		during := s.store("x", outbox.Options{Attempts: 1, At: time.Now().Add(time.Second)})
 		s.log.DisksAreFull.Store(true)
 		if job := s.expectAfter(time.Minute, during, outbox.JobFailed); len(job.Text) > 80 || !strings.HasSuffix(job.Text, "é...") {
-			t.Errorf("without space, the error is %q", job.Text)
+			t.Errorf("without space, the error is %q, want at most 80 bytes ending in \"...\"", job.Text)
 		}
 	})
 }
@@ -68,7 +68,7 @@ func TestFailingJobsStayWithinTheDisksCapacity(t *testing.T) {
 		}
 		checkSize := func() {
 			if size := s.log.Size(); size > capacity && !t.Failed() {
-				t.Errorf("%d jobs have grown to %d bytes", stored, size)
+				t.Errorf("%d jobs have grown to %d bytes, want at most 64 KiB", stored, size)
 			}
 		}
 		s.worker("worker-5d8f7c9b6d-x2k4p", 1, func(context.Context, unicast.Message) error {
@@ -78,7 +78,7 @@ func TestFailingJobsStayWithinTheDisksCapacity(t *testing.T) {
 		s.flush(time.Hour)
 		checkSize()
 		if dead := s.front.Stats().Dead; stored < 100 || dead != stored {
-			t.Errorf("%d of %d jobs are dead letters", dead, stored)
+			t.Errorf("%d of %d jobs are dead letters, want all of at least 100", dead, stored)
 		}
 	})
 }

@@ -42,7 +42,7 @@ func TestOpenFailsWithoutLeadership(t *testing.T) {
 	log := NewFakeLog(memkv.New())
 	log.FailNext(UncertainLost)
 	if _, err := openReplicated(log); !errors.Is(err, ErrClosed) {
-		t.Errorf("got %v", err)
+		t.Errorf("Open = %v, want ErrClosed", err)
 	}
 }
 
@@ -57,7 +57,7 @@ func TestOpenDoesNotReplicateRepairs(t *testing.T) {
 		o.Close()
 	}
 	if commits := len(log.Appends()) - before; !isDamage(err) || commits > 0 {
-		t.Errorf("got %v after %d commits", err, commits)
+		t.Errorf("got %v after %d commits, want a damage error and no commits", err, commits)
 	}
 }
 

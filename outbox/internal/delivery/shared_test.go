@@ -12,7 +12,7 @@ const goldenHeader = "\xd1\x00\x07$shared\x00\x0bweb1 1f a=b"
 
 func TestSharedHeaderFormat(t *testing.T) {
 	if got := (SharedHeader{protocol.SharedSender, "web1 1f a=b"}).Append(nil); string(got) != goldenHeader {
-		t.Errorf("got %q", got)
+		t.Errorf("got %q, want %q", got, goldenHeader)
 	}
 	if _, _, err := CutSharedHeader(SharedHeader{Sender: "node2"}.Append(nil)); err == nil {
 		t.Error("a host can use the receipts of another node")

@@ -70,7 +70,7 @@ func TestOneSenderCannotEvictOthersStreams(t *testing.T) {
 			}
 		}
 		if s := b.Stats(); s.Streams != 1+maxSenderStreams {
-			t.Errorf("%+v", s)
+			t.Errorf("stats = %+v, want Streams %d", s, 1+maxSenderStreams)
 		}
 		b.Close()
 		b = openWithMaxStreams(t, dir, 2*maxSenderStreams)
@@ -96,7 +96,7 @@ func TestIdleStreamsAreEvicted(t *testing.T) {
 		}
 	}
 	if _, err := sendBatch(t, b, "new", newStream(), message("new")); err == nil {
-		t.Error("a stream was forgotten that was in use")
+		t.Error("a stream in use was evicted")
 	}
 	b.Close()
 
@@ -128,7 +128,7 @@ func TestIdleStreamsAreEvicted(t *testing.T) {
 		t.Fatal(err)
 	}
 	if s := b.Stats(); s.Forgotten != maxStreams/16 || s.Streams != maxStreams-maxStreams/16+1 {
-		t.Errorf("%+v", s)
+		t.Errorf("stats = %+v, want Forgotten 2 and Streams 31", s)
 	}
 	for i, forgotten := range []bool{false, true, true, false} {
 		before := b.Stats().Duplicates
@@ -136,7 +136,7 @@ func TestIdleStreamsAreEvicted(t *testing.T) {
 			t.Error(err)
 		}
 		if known := b.Stats().Duplicates > before; known == forgotten {
-			t.Errorf("the stream of node%d is known: %v", i, known)
+			t.Errorf("the stream of node%d: known = %v, want %v", i, known, !forgotten)
 		}
 	}
 }

@@ -40,7 +40,7 @@ func TestFenceIsBounded(t *testing.T) {
 		f.close(sharedAttempt(block * attemptBlock))
 	}
 	if n := len(maps.Collect(f.watermarks.All())); n > 2*keptBlocks || len(f.closed) > maxClosed {
-		t.Errorf("%d watermarks and %d closed attempts", n, len(f.closed))
+		t.Errorf("%d watermarks and %d closed attempts, want at most %d and %d", n, len(f.closed), 2*keptBlocks, maxClosed)
 	}
 }
 
@@ -51,6 +51,6 @@ func TestNewMailboxDoesNotDenyAnEarlierAttempt(t *testing.T) {
 	first.begin("front", &job)
 	second := newGroupMember(first.Inbox, nil, first.instance)
 	if state := stateAt(t, second, "front", job); state != codec.AttemptLost {
-		t.Errorf("an attempt that has started has state %d", state)
+		t.Errorf("an attempt that has started has state %d, want AttemptLost", state)
 	}
 }

@@ -32,7 +32,7 @@ func TestQueryOvertakesItsJob(t *testing.T) {
 	m := testMember(t, node)
 	job := codec.OutboxJob{ID: [16]byte{1}, Attempt: 7}
 	if state := stateAt(t, m, "front", job); state != codec.AttemptNotBegun || m.begin("front", &job) {
-		t.Errorf("the state is %d, or the job began after all", state)
+		t.Errorf("state = %d, want AttemptNotBegun, and the job must not start afterwards", state)
 	}
 	if !m.begin("other", &job) {
 		t.Error("one sender's query closed the attempt of another")
@@ -40,7 +40,7 @@ func TestQueryOvertakesItsJob(t *testing.T) {
 	node.forbidsAll = true
 	query, _ := job.Append(nil)
 	if _, err := m.answerQuery(t.Context(), "front", query); !errors.Is(err, unicast.ErrForbidden) {
-		t.Errorf("against the policy: %v", err)
+		t.Errorf("forbidden query = %v, want ErrForbidden", err)
 	}
 }
 
@@ -55,13 +55,13 @@ func TestReceiptsAreEvictedFromTheSenderWithTheMost(t *testing.T) {
 	}
 	handle("quiet", 0)
 	if s := m.Stats(); countReceipts(m.Inbox) != 16 || s.Handled != 41 || s.Forgotten != 25 {
-		t.Errorf("%d receipts, %+v", countReceipts(m.Inbox), s)
+		t.Errorf("%d receipts, stats = %+v, want 16, Handled 41 and Forgotten 25", countReceipts(m.Inbox), s)
 	}
 	if stateAt(t, m, "quiet", codec.OutboxJob{}) != codec.AttemptHandled || stateAt(t, m, "flood", codec.OutboxJob{}) == codec.AttemptNotBegun {
 		t.Error("a handled message is reported as unhandled")
 	}
 	if state := stateAt(t, m, "quiet", codec.OutboxJob{ID: [16]byte{1}, Attempt: 1}); state != codec.AttemptNotBegun {
-		t.Errorf("a job that never arrived has state %d", state)
+		t.Errorf("a job that never arrived has state %d, want AttemptNotBegun", state)
 	}
 }
 
@@ -88,7 +88,7 @@ func TestResultsAreEvictedFromTheSenderWithTheMost(t *testing.T) {
 		}
 	}
 	if len(m.results) != maxResults {
-		t.Errorf("%d results", len(m.results))
+		t.Errorf("got %d results, want %d", len(m.results), maxResults)
 	}
 }
 

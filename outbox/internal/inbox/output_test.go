@@ -47,7 +47,7 @@ func TestInboxEvictsTheResultsOfTheSenderWithTheMost(t *testing.T) {
 		})
 		keys := outputKeys(b)
 		if err != nil || len(keys) > 8 || !slices.Contains(keys, outputKey(key, seq)) || !strings.HasPrefix(keys[len(keys)-1], "modest") {
-			t.Fatalf("%q, %v", keys, err)
+			t.Fatalf("results = %q, %v, want at most 8, including the newest and the modest sender's", keys, err)
 		}
 	}
 }
