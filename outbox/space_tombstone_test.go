@@ -20,7 +20,7 @@ import (
 	"github.com/parley-mesh/parley/outbox/internal/store"
 )
 
-// fill takes all free room of a small disk, as another program would, and returns how much that was.
+// fill uses up the free space of a small disk, as another program would, and returns the number of bytes written.
 func fill(t *testing.T, disk string) (taken int) {
 	t.Helper()
 	f, err := os.OpenFile(filepath.Join(disk, "filler"), os.O_WRONLY|os.O_CREATE|os.O_APPEND, 0o600)
@@ -75,7 +75,7 @@ func remove(t *testing.T, o *Outbox, id ID) {
 	}
 }
 
-// Another program takes every free byte, again after each step.
+// Another program fills the disk again after each step.
 func TestDeliveryOnDiskFilledByOtherPrograms(t *testing.T) {
 	testwait.Heavy(t)
 	for _, c := range []struct{ messages, size int }{{2000, 100}, {200, 3000}, {21, 100_000}, {7, 1 << 20}} {
@@ -119,8 +119,8 @@ func TestDeliveryOnDiskFilledByOtherPrograms(t *testing.T) {
 	}
 }
 
-// With its unused pages given back, a file has no room for any commit, as on a file system that
-// copies on write.
+// Once its unused pages are deallocated, a file on a full disk cannot commit at all, as on a copy-on-write file
+// system.
 func TestOpenWithoutSpaceForAnyCommit(t *testing.T) {
 	disk, w := smallDisk(t, "1m"), newNetwork()
 	o, own := w.node("node1").open(t, disk, Config{}), w.node("node1").inbox(t, disk, journal)
@@ -156,7 +156,7 @@ func onlyInPlace(tx *bbolt.Tx) error {
 	return tx.Commit()
 }
 
-// crashCopy returns a directory with the file of o as a crash would leave it.
+// crashCopy returns a directory with a copy of o's file as a crash would leave it.
 func crashCopy(t *testing.T, o *Outbox) string {
 	t.Helper()
 	dir := t.TempDir()
@@ -190,7 +190,7 @@ func TestTombstonesBehaveLikeDeletions(t *testing.T) {
 	if id, err := o.Retry(t.Context(), ID{"node2", 5}); err != nil || id.Seq != 8 {
 		t.Fatalf("Retry = %v, %v, want node2/8", id, err)
 	}
-	put(t, o, "node2", "4", Options{Key: "4"}) // its key went with it
+	put(t, o, "node2", "4", Options{Key: "4"}) // Remove released the key
 
 	check := func(o *Outbox) {
 		t.Helper()
@@ -212,7 +212,7 @@ func TestTombstonesBehaveLikeDeletions(t *testing.T) {
 	o.Close()
 	o = w.node("node1").open(t, dir, cfg)
 	check(o)
-	o.Close() // with room, this clears the tombstones away
+	o.Close() // with free space, Close clears the tombstones
 	edit(t, dir, func(tx *bbolt.Tx) error {
 		if records := tx.Bucket(bucketQueues).Bucket([]byte("node2")).Stats().KeyN; tx.Bucket(bucketTombstones) != nil || records != 3 {
 			t.Errorf("the queue has %d records, want 3 and no tombstones", records)
@@ -226,7 +226,7 @@ func TestTombstonesBehaveLikeDeletions(t *testing.T) {
 	wantEffects(t, b, "7", "5", "4")
 }
 
-// With the state of its receiver lost, a new message must not vanish under a tombstone.
+// If a receiver's state is lost, a new message must not get a number that a tombstone covers.
 func TestTombstoneOutlivesADamagedState(t *testing.T) {
 	t.Parallel()
 	w := newNetwork()
@@ -255,7 +255,7 @@ func TestRunningOutboxShrinks(t *testing.T) {
 		put(t, o, "node2", strings.Repeat("x", 100_000))
 	}
 	w.node("node2").inbox(t, "", journal)
-	// The file may shrink before the last message has left.
+	// The file may shrink before the last message is delivered.
 	testwait.For(t, "only the message for node3 waits", func() bool { return o.Stats().Pending == 1 })
 	testwait.For(t, "the file shrinks", func() bool {
 		info, err := os.Stat(filepath.Join(dir, fileName))
@@ -291,7 +291,7 @@ func FuzzTombstone(f *testing.F) {
 	})
 }
 
-// Each dead letter interrupts a run of delivered messages, so there are many tombstones. They need a little room.
+// Each dead letter splits a run of delivered messages, so there are many tombstones, which need some free space.
 func TestDeliveryAmongDeadLettersOnAFullDisk(t *testing.T) {
 	testwait.Heavy(t)
 	for _, size := range []int{10, 20_000} {

@@ -60,7 +60,7 @@ func singleHostFile(t *testing.T) []byte {
 	return file
 }
 
-// jobCounts describes what Open has to count.
+// jobCounts formats the counters that Open must rebuild.
 func jobCounts(o *Outbox) string {
 	s := o.Stats()
 	groups, err := o.Counts()

@@ -16,7 +16,7 @@ func openReplicated(log *FakeLog) (*Outbox, error) {
 	return Open("", n, n, cfg)
 }
 
-// fillLog returns a log to which add has been applied until it returned false.
+// fillLog calls add until it returns false, and returns the resulting log.
 func fillLog(t testing.TB, add func(*change) (more bool)) *FakeLog {
 	log := NewFakeLog(memkv.New())
 	o, err := openReplicated(log)

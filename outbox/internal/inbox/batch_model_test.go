@@ -76,7 +76,7 @@ func checkJournalInbox(t *testing.T, prop func(*rapid.T, *journalInbox)) {
 	})
 }
 
-// streamModel records what became of each sequence number of a stream.
+// A streamModel records the outcome of each sequence number of a stream.
 type streamModel struct {
 	from    string
 	id      codec.OutboxStream

@@ -12,8 +12,7 @@ import (
 	"github.com/parley-mesh/parley/outbox/internal/store"
 )
 
-// sendBatch brings a batch of a stream to b, as an outbox of that node does. The numbers of the
-// items begin with 1.
+// sendBatch delivers items to b as the outbox of node from would. The first item has number 1.
 func sendBatch(t *testing.T, b *Inbox, from string, stream codec.OutboxStream, items ...codec.OutboxItem) (codec.OutboxReply, error) {
 	t.Helper()
 	batch := codec.OutboxBatch{Stream: stream, First: 1, Items: items}
@@ -36,14 +35,13 @@ func message(body string) codec.OutboxItem {
 	return codec.OutboxItem{Put: time.UnixMilli(1), Topic: "topic", Body: []byte(body)}
 }
 
-// openWithMaxStreams opens an Inbox that knows so many streams.
+// openWithMaxStreams opens an Inbox that tracks at most the given number of streams.
 func openWithMaxStreams(t *testing.T, dir string, streams int) *Inbox {
 	t.Helper()
 	return new(fakeNode).open(t, dir, journal, Config{NoSync: true, maxStreams: streams})
 }
 
-// However many streams a member begins, it takes no place of others: neither who is new
-// is refused, nor is what somebody sent before forgotten.
+// A sender that starts many streams cannot evict the streams of others or keep new senders out.
 func TestOneSenderCannotEvictOthersStreams(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
@@ -81,8 +79,7 @@ func TestOneSenderCannotEvictOthersStreams(t *testing.T) {
 	wantEffects(t, b, "1", "of mallory", "2")
 }
 
-// When all places are taken, those streams are forgotten that nobody has used for long, and no
-// other ones.
+// When the stream table is full, only the streams that have been idle longest are evicted.
 func TestIdleStreamsAreEvicted(t *testing.T) {
 	t.Parallel()
 	const maxStreams = 32

@@ -58,7 +58,7 @@ func newStream() (s codec.OutboxStream) {
 	return s
 }
 
-// journal is a handler whose effect is a list: one entry for each message, numbered.
+// journal is a handler that appends each message body to a list in the inbox.
 func journal(_ context.Context, tx *Tx, m Message) error {
 	n := len(slices.Collect(keysOf(tx.Range("journal", nil))))
 	return tx.Put("journal", fmt.Appendf(nil, "%06d", n), m.Body)
@@ -74,7 +74,7 @@ func keysOf(pairs iter.Seq2[[]byte, []byte]) iter.Seq[string] {
 	}
 }
 
-// effects is what journal has written.
+// effects returns the bodies that journal has recorded.
 func effects(t testing.TB, b *Inbox) (all []string) {
 	t.Helper()
 	err := b.View(func(tx *Tx) error {
