@@ -85,8 +85,8 @@ func TestRandomPortsTakeTheNearHome(t *testing.T) {
 	for range 6 { // a random choice would pass once in 64 runs
 		a := left.start("--join", far.Addr, "--leaf=on")
 		meet(far, near, a, b)
-		near.asks("a", "hello")
-		far.asks("a", "hello")
+		near.mustEcho("a", "hello")
+		far.mustEcho("a", "hello")
 		if !near.at.carries(a, b) {
 			t.Fatal("the file did not go through the near home")
 		}
@@ -107,7 +107,7 @@ func TestLeavesOnOneSwitch(t *testing.T) {
 	a.WaitStatus("failed", server.Name)
 	b.WaitStatus("failed", server.Name)
 	allAnswer(a, b)
-	b.copies(a)
+	b.mustCopy(a)
 }
 
 // The only home dies during a direct transfer that lasts longer than failure detection.
@@ -123,7 +123,7 @@ func TestDirectFileOutlastsTheHome(t *testing.T) {
 	router.throttle(fileSize / seconds)
 	files := filepath.Join(b.dir, "files")
 	before := bytesBelow(files)
-	a.copiesWhile(b, func(cp *harness.Process) {
+	a.mustCopyWhile(b, func(cp *harness.Process) {
 		cp.Until("a part of the file has arrived", func() bool { return bytesBelow(files)-before > fileSize/seconds })
 		server.Kill()
 		cp.Until("the sender has lost its home", harness.Paced(func() bool { return a.Members()["server"].Status == "failed" }))

@@ -20,7 +20,7 @@ func TestLaptopSleepsDuringAFile(t *testing.T) {
 	hub, hub2 := w.hubs()
 	edge, edge2 := laptop.start("--join", seed), laptop2.start("--join", seed)
 	meet(hub, hub2, edge, edge2)
-	edge2.asks("@at-edge", "job before", "--wait")
+	edge2.mustEcho("@at-edge", "job before", "--wait")
 
 	// The router admits only a quarter of the file, so the laptop sleeps mid-transfer.
 	content := make([]byte, 200<<20)
@@ -43,7 +43,7 @@ func TestLaptopSleepsDuringAFile(t *testing.T) {
 	if readFile(t, filepath.Join(edge.dir, "files", "large")) != string(content) {
 		t.Fatal("the received file differs from the original")
 	}
-	edge2.asks("@at-edge", "job after", "--wait")
+	edge2.mustEcho("@at-edge", "job after", "--wait")
 	bothWays(edge, hub2)
 }
 

@@ -41,14 +41,14 @@ func (m middlebox) serve() error {
 		}
 		go func() {
 			defer client.Close()
-			if err := m.pass(client); err != nil {
+			if err := m.forward(client); err != nil {
 				fmt.Println(client.RemoteAddr(), err)
 			}
 		}()
 	}
 }
 
-func (m middlebox) pass(client net.Conn) error {
+func (m middlebox) forward(client net.Conn) error {
 	in := bufio.NewReader(client)
 	if m.Login != "" {
 		if err := m.answerConnect(client, in); err != nil {

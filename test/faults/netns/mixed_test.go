@@ -46,7 +46,7 @@ func TestUpgradeAcrossSites(t *testing.T) {
 				peers = append(peers, s.start(flags...))
 			}
 			allAnswer(peers...)
-			everyPair(peers, (*peer).copies)
+			everyPair(peers, (*peer).mustCopy)
 		})
 	}
 }

@@ -13,7 +13,7 @@ import (
 // A survey ends when the host that it waits for is declared dead, and names who is
 // missing; when the cut ends, all answer again, over connections that come back by
 // themselves.
-func TestSurveyAcrossACut(t *testing.T) {
+func TestSurveyReportsUnpluggedHost(t *testing.T) {
 	testwait.LongOnly(t)
 	t.Parallel()
 	agents := cluster(t, newNetwork(t, 3), "0.0.0.0:7946")

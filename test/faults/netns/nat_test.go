@@ -52,7 +52,7 @@ func TestNATDoesNotHarmOthers(t *testing.T) {
 
 	edge.Parley("send", "--outbox", "hub", "stored").End(0)
 	hub.inbox.Await("stored")
-	edge.copies(hub)
+	edge.mustCopy(hub)
 }
 
 // The address of the router is of no use while it forwards no port.
@@ -85,11 +85,11 @@ func TestAddressChangesUnderAnAgent(t *testing.T) {
 	hub, _ := w.hubs()
 	edge := w.open("edge", openIP).start("--join", seed)
 	meet(hub, edge)
-	hub.asks("edge", "before")
-	edge.asks("hub", "before")
+	hub.mustEcho("edge", "before")
+	edge.mustEcho("hub", "before")
 
 	edge.at.renumber("10.77.3.9", w.router)
-	edge.asks("hub", "just after")
+	edge.mustEcho("hub", "just after")
 	hub.Until("the new address of edge", harness.Paced(func() bool {
 		return hub.Members()["edge"].Addr == "10.77.3.9:7946"
 	}))

@@ -52,13 +52,13 @@ func TestAdvertisedAddress(t *testing.T) {
 		if got := from.Members()[to.Name].Addr; got != to.IP+":7946" {
 			t.Errorf("%s was told that %s is at %s, want %s:7946", from.Name, to.Name, got, to.IP)
 		}
-		endpoints(t, from, to)
+		checkEndpoints(t, from, to)
 		from.mustSend(t, to, "from-"+from.Name+"-to-"+to.Name)
 	})
 }
 
-// endpoints fails unless all endpoints of to that from knows are at to's address.
-func endpoints(t *testing.T, from, to *agent) {
+// checkEndpoints fails unless all endpoints of to that from knows are at to's address.
+func checkEndpoints(t *testing.T, from, to *agent) {
 	t.Helper()
 	out, errs, code := from.Run("addr", "--all", to.Name)
 	if code != 0 || !strings.Contains(out, "tcp://") {
@@ -104,7 +104,7 @@ func TestNewAddress(t *testing.T) {
 			return m.Status == "alive" && m.Addr == moved.IP+":7946"
 		}))
 		other.sendWithRetry(t, two, "moved-"+other.Name)
-		endpoints(t, other, two)
+		checkEndpoints(t, other, two)
 		two.mustSend(t, other, "from-the-new-address")
 	}
 }

@@ -42,9 +42,9 @@ func TestNATForgetsIdleFlows(t *testing.T) {
 	meet(hub, edge)
 	for _, silence := range []time.Duration{0, 40 * time.Second, 80 * time.Second} {
 		time.Sleep(silence)
-		edge.asks("hub", "hello")
-		hub.asks("edge", "hello")
-		edge.pushes(hub, fmt.Sprint("after-", silence))
+		edge.mustEcho("hub", "hello")
+		hub.mustEcho("edge", "hello")
+		edge.mustPush(hub, fmt.Sprint("after-", silence))
 	}
 }
 
@@ -79,14 +79,14 @@ func TestSitesAreCut(t *testing.T) {
 	hub, hub2 := w.hubs()
 	edge, edge2 := first.start("--join", seed), second.start("--join", seed)
 	meet(hub, hub2, edge, edge2)
-	hub.asks("edge", "before")
+	hub.mustEcho("edge", "before")
 
 	site.iptables("-A FORWARD -i to-net -j DROP")
 	site.iptables("-A FORWARD -o to-net -j DROP")
 	hub.WaitStatus("failed", "edge", "edge2")
 	edge.WaitStatus("failed", "hub", "hub2")
 	hub.Parley("send", "--outbox", "edge", "stored").End(0)
-	edge.asks("edge2", "within the site")
+	edge.mustEcho("edge2", "within the site")
 
 	site.iptables("-F FORWARD")
 	hub.awaitAnswer(edge)

@@ -10,7 +10,7 @@ import (
 )
 
 // The relay acknowledges the caller's bytes, and gossip lists all nodes as alive. So only the relay can notice.
-func TestRelayedConnectionEndsWithItsFarLeg(t *testing.T) {
+func TestRelayedConnectionClosesWhenFarLegFails(t *testing.T) {
 	t.Parallel()
 	hosts := newNetwork(t, 3)
 	one := hosts[0].start(t, "node1", "--bind", "0.0.0.0:7946")

@@ -110,7 +110,7 @@ func (s *station) throttle(bytesPerSecond int) {
 func (s *station) carries(from, to *peer) bool {
 	s.net.t.Helper()
 	before := s.received()
-	from.copies(to)
+	from.mustCopy(to)
 	return s.received()-before > fileSize/10
 }
 

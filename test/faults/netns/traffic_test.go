@@ -70,8 +70,8 @@ func meet(peers ...*peer) {
 	}
 }
 
-// asks fails unless one request to a node or a group is echoed.
-func (p *peer) asks(to, body string, flags ...string) {
+// mustEcho fails unless one request to a node or a group is echoed.
+func (p *peer) mustEcho(to, body string, flags ...string) {
 	t := p.at.net.t
 	t.Helper()
 	if got := p.Parley(append([]string{"request", "--topic", "echo", to, body}, flags...)...).End(0); got != body {
@@ -89,8 +89,8 @@ func (p *peer) awaitAnswer(to *peer) {
 	}))
 }
 
-// pushes fails unless one push arrives.
-func (p *peer) pushes(to *peer, body string) {
+// mustPush fails unless one push arrives.
+func (p *peer) mustPush(to *peer, body string) {
 	p.at.net.t.Helper()
 	p.Parley("push", to.Name, body).End(0)
 	to.inbox.Await(body)
@@ -106,21 +106,21 @@ func (p *peer) subscribe(topic string) *harness.Process {
 // fileSize is the size of the file that copies sends.
 const fileSize = 2 << 20
 
-// copies fails unless a file arrives unchanged.
-func (p *peer) copies(to *peer) {
+// mustCopy fails unless a file arrives unchanged.
+func (p *peer) mustCopy(to *peer) {
 	p.at.net.t.Helper()
-	p.copiesWhile(to, func(*harness.Process) {})
+	p.mustCopyWhile(to, func(*harness.Process) {})
 }
 
-// copiesWhile is copies, and calls meanwhile once the command has started.
-func (p *peer) copiesWhile(to *peer, meanwhile func(cp *harness.Process)) {
+// mustCopyWhile is copies, and calls meanwhile once the command has started.
+func (p *peer) mustCopyWhile(to *peer, during func(cp *harness.Process)) {
 	t := p.at.net.t
 	t.Helper()
 	name, content := rand.Text(), make([]byte, fileSize)
 	rand.Read(content)
 	writeFile(t, filepath.Join(p.dir, name), string(content))
 	cp := p.Parley("cp", name, to.Name+":")
-	meanwhile(cp)
+	during(cp)
 	cp.End(0)
 	if readFile(t, filepath.Join(to.dir, "files", name)) != string(content) {
 		t.Fatalf("the file from %s has changed on its way to %s", p.Name, to.Name)
@@ -131,19 +131,19 @@ func (p *peer) copiesWhile(to *peer, meanwhile func(cp *harness.Process)) {
 func allAnswer(peers ...*peer) {
 	peers[0].at.net.t.Helper()
 	meet(peers...)
-	everyPair(peers, func(from, to *peer) { from.asks(to.Name, "hello") })
+	everyPair(peers, func(from, to *peer) { from.mustEcho(to.Name, "hello") })
 }
 
 // exercise sends each kind of traffic in one direction, without a second attempt.
 func (p *peer) exercise(to *peer) {
 	p.at.net.t.Helper()
-	p.asks(to.Name, "hello")
-	p.asks("@at-"+to.Name, "job", "--wait")
-	p.pushes(to, "push-from-"+p.Name)
+	p.mustEcho(to.Name, "hello")
+	p.mustEcho("@at-"+to.Name, "job", "--wait")
+	p.mustPush(to, "push-from-"+p.Name)
 	subscriber := to.subscribe("news." + p.Name)
 	p.Parley("publish", "--acked", "--require", "news."+p.Name, "news-from-"+p.Name).End(0)
 	subscriber.Await("news-from-" + p.Name)
-	p.copies(to)
+	p.mustCopy(to)
 }
 
 func bothWays(a, b *peer) {

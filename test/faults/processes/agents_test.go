@@ -12,7 +12,7 @@ import (
 
 // One of three agents is killed, hangs or leaves. The others notice, and a message
 // for it fails with the reason. When it is back, messages reach it again.
-func TestProcesses(t *testing.T) {
+func TestAgentOutageAndReturn(t *testing.T) {
 	t.Parallel()
 	for _, tt := range []struct {
 		name   string

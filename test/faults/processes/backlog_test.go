@@ -50,7 +50,7 @@ func (b backlog) send(from *harness.Agent, size int, args ...string) {
 	})
 }
 
-func (b backlog) letGo() { writeFile(b.t, b.file+".go", "") }
+func (b backlog) release() { writeFile(b.t, b.file+".go", "") }
 
 // wantHandled waits for the last message, and checks that each was handled once and in order.
 func (b backlog) wantHandled() {
@@ -100,8 +100,8 @@ func TestReceiverStopsUnderABacklog(t *testing.T) {
 				p.Signal(syscall.SIGTERM)
 				p.Await("waiting for|leaving|stopping")
 			}
-			pushes.letGo()
-			events.letGo()
+			pushes.release()
+			events.release()
 			for _, p := range stopping {
 				p.End(0)
 			}
@@ -144,8 +144,8 @@ func TestHomesRestartUnderABacklog(t *testing.T) {
 		from.WaitStatus("alive", home.Name)
 		to.WaitStatus("alive", home.Name)
 	}
-	pushes.letGo()
-	events.letGo()
+	pushes.release()
+	events.release()
 	pushes.wantHandled()
 	events.wantHandled()
 }

@@ -72,7 +72,7 @@ func TestSuspend(t *testing.T) {
 		w.rec.Suspended(m.process())
 		others(w.rec.Cut)
 		m.Signal(syscall.SIGSTOP)
-		time.Sleep(w.hold(cycle, long))
+		time.Sleep(w.faultDuration(cycle, long))
 		m.Signal(syscall.SIGCONT)
 		others(w.rec.Heal)
 		w.rec.Resumed(m.process())
@@ -85,9 +85,9 @@ func TestSuspend(t *testing.T) {
 	})
 }
 
-// hold is how long a fault lasts: in a long run up to twelve seconds, in which a node is
+// faultDuration is how long a fault lasts: in a long run up to twelve seconds, in which a node is
 // given up, and most often much less.
-func (w *scenario) hold(cycle int, long bool) time.Duration {
+func (w *scenario) faultDuration(cycle int, long bool) time.Duration {
 	switch {
 	case !long:
 		return time.Duration(200+300*cycle) * time.Millisecond
@@ -119,7 +119,7 @@ func TestPartition(t *testing.T) {
 			w.rec.Cut(w.names[c[0]], w.names[c[1]])
 			hosts[c[1]].Drop(hosts[c[0]], true)
 		}
-		time.Sleep(w.hold(cycle, long))
+		time.Sleep(w.faultDuration(cycle, long))
 		for _, c := range cuts {
 			hosts[c[1]].Drop(hosts[c[0]], false)
 			w.rec.Heal(w.names[c[0]], w.names[c[1]])
