@@ -33,10 +33,10 @@ func TestSurveyReportsUnpluggedHost(t *testing.T) {
 	three.Unplug(true)
 	out, errs, code := survey()
 	if code != 6 || !strings.Contains(out, `node2 "node2"`) || !strings.Contains(errs, "node3 is missing") || !strings.Contains(errs, "failed") {
-		t.Errorf("exit %d, %q, %q", code, out, errs)
+		t.Errorf("survey: exit %d, %q, %q; want 6, node2's answer, and node3 reported as failed", code, out, errs)
 	}
 	if out, errs, code := survey(); code != 0 || strings.Contains(out, "node3") {
-		t.Errorf("when node3 is known to be dead: exit %d, %q, %q", code, out, errs)
+		t.Errorf("survey after node3 failed: exit %d, %q, %q; want 0 without node3", code, out, errs)
 	}
 	three.Unplug(false)
 	testwait.For(t, "both answer again", harness.Paced(both))

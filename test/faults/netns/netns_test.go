@@ -50,7 +50,7 @@ func TestAdvertisedAddress(t *testing.T) {
 	agents := cluster(t, newNetwork(t, 2), "0.0.0.0:7946")
 	everyPair(agents, func(from, to *agent) {
 		if got := from.Members()[to.Name].Addr; got != to.IP+":7946" {
-			t.Errorf("%s was told that %s is at %s, want %s:7946", from.Name, to.Name, got, to.IP)
+			t.Errorf("%s lists %s at %s, want %s:7946", from.Name, to.Name, got, to.IP)
 		}
 		checkEndpoints(t, from, to)
 		from.mustSend(t, to, "from-"+from.Name+"-to-"+to.Name)
@@ -66,7 +66,7 @@ func checkEndpoints(t *testing.T, from, to *agent) {
 	}
 	for _, field := range strings.Fields(out) {
 		if u, err := url.Parse(field); err == nil && strings.HasSuffix(u.Scheme, "tcp") && u.Hostname() != to.IP {
-			t.Errorf("%s was told that %s listens on %s, want host %s", from.Name, to.Name, field, to.IP)
+			t.Errorf("%s lists an endpoint of %s as %s, want host %s", from.Name, to.Name, field, to.IP)
 		}
 	}
 }
@@ -130,7 +130,7 @@ func TestOneHostCutOff(t *testing.T) {
 	}
 	everyPair(agents, func(from, to *agent) { from.sendWithRetry(t, to, "again-from-"+from.Name) })
 	if strings.Contains(three.inbox.Out(), "nobody-hears") {
-		t.Error("node3 got what was reported as not delivered")
+		t.Error("node3 received a message that was reported as not delivered")
 	}
 }
 
@@ -148,7 +148,7 @@ func TestFullPartitionHeals(t *testing.T) {
 	time.Sleep(20 * time.Second)
 	everyPair(agents, func(from, to *agent) {
 		if got := from.Members()[to.Name].Status; got == "alive" {
-			t.Errorf("%s sees %s alive across the cut", from.Name, to.Name)
+			t.Errorf("%s lists %s as alive across the partition", from.Name, to.Name)
 		}
 	})
 	for _, a := range agents {

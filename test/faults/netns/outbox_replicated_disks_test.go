@@ -54,7 +54,7 @@ func nearlyFillAllDisks(c *replicatedCluster, _ *jobMachine) {
 	backlog := c.load.storeUntilRefused(jobCaller{c.webs[0], longTimeout, true}, group)
 	c.t.Logf("the outbox accepted a backlog of %d jobs", len(backlog))
 	if len(backlog) < spare/bulkJobSize/8 {
-		c.t.Error("that is less than an eighth of the free space")
+		c.t.Error("the backlog is less than an eighth of the free space")
 	}
 	c.load.work(c.workers[0], group, 0)
 	testwait.For(c.t, "the backlog has drained", func() bool {

@@ -51,7 +51,7 @@ func TestSharedOutboxUnderFaults(t *testing.T) {
 		webs[0].agent.Until("a lookup reports the outage", func() bool {
 			_, text, _ := webs[0].agent.Run("outbox", "result", "--timeout", "300ms", deploy)
 			if strings.Contains(text, "has no job") {
-				t.Error(text)
+				t.Errorf("the lookup reported a missing job during the outage: %s", text)
 			}
 			return strings.Contains(text, "is unavailable")
 		})

@@ -27,11 +27,11 @@ func TestOutboxThroughAThirdNode(t *testing.T) {
 	bodies := []string{"first", "second", "third"}
 	for _, body := range bodies {
 		if _, errs, code := one.Run("send", "--outbox", "node2", body); code != 0 || !strings.HasPrefix(errs, "stored as node2/") {
-			t.Fatalf("exit %d: %s", code, errs)
+			t.Fatalf("send --outbox: exit %d: %s; want 0 and \"stored as\"", code, errs)
 		}
 	}
 	if via, ok := one.ping(t, two); !ok || via != "node3" {
-		t.Errorf("ping: %v, via %q", ok, via)
+		t.Errorf("ping: ok %v, via %q; want success via node3", ok, via)
 	}
 	delivered := func() bool {
 		out, _, code := one.Run("outbox", "ls", "--json")
@@ -43,12 +43,12 @@ func TestOutboxThroughAThirdNode(t *testing.T) {
 	for _, body := range bodies {
 		now := strings.Index(two.inbox.Out(), `"`+body+`"`)
 		if now <= at || strings.Count(two.inbox.Out(), `"`+body+`"`) != 1 {
-			t.Errorf("%s is not where it should be", body)
+			t.Errorf("%s is missing, duplicated or out of order", body)
 		}
 		at = now
 	}
 	if via, ok := one.ping(t, two); !ok || via != "node3" {
-		t.Errorf("ping afterwards: %v, via %q", ok, via)
+		t.Errorf("ping after delivery: ok %v, via %q; want success via node3", ok, via)
 	}
 	one.heal(t)
 	if _, errs, code := one.Run("send", "--outbox", "node2", "directly"); code != 0 {

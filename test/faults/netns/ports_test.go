@@ -18,7 +18,7 @@ func TestContainer(t *testing.T) {
 		flags    []string
 	}{
 		{name: "gossip port", tcp: []int{7946}, udp: []int{7946}},
-		{name: "its TCP alone under another number", tcp: []int{7946}, offset: 10000},
+		{name: "TCP only under another number", tcp: []int{7946}, offset: 10000},
 		{name: "all ports", tcp: []int{7946, 7947, 7948}, udp: []int{7946}, flags: fixedPorts},
 		{name: "all ports under other numbers", tcp: []int{7946, 7947, 7948}, udp: []int{7946}, offset: 10000, flags: fixedPorts},
 	} {

@@ -41,6 +41,6 @@ func TestRelayedConnectionClosesWhenFarLegFails(t *testing.T) {
 	caller.EndOfInput()
 	caller.Wait()
 	if caller.Out() != "hello" {
-		t.Errorf("the connection did not take the relay: %q", caller.Out())
+		t.Errorf("got output %q, want only \"hello\": the connection did not use the relay", caller.Out())
 	}
 }

@@ -149,7 +149,7 @@ func (d *restartDriver) Readdress(all []*restarts.Node) {
 			host.Move(ip)
 		}
 		if out, err := host.Command("ip", "neigh", "flush", "all").CombinedOutput(); err != nil {
-			d.t.Fatalf("%v: %s", err, out)
+			d.t.Fatalf("ip neigh flush: %v: %s", err, out)
 		}
 		addrs = append(addrs, n.Addr.String())
 	}

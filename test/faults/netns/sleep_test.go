@@ -79,10 +79,10 @@ func copyThroughSleep(t *testing.T, senderSleeps, leaves bool) {
 	})
 	var result struct{ Bytes, Resumed int }
 	if err := json.Unmarshal([]byte(cp.End(0)), &result); err != nil || result.Bytes != size || kept < before {
-		t.Errorf("%+v, %v; %d bytes were kept", result, err, kept)
+		t.Errorf("got %+v, %v with %d bytes kept; want the whole file and at least a quarter kept", result, err, kept)
 	}
 	if !senderSleeps && !strings.Contains(cp.Err(), "retrying for up to") {
-		t.Errorf("cp did not say that it waits: %q", cp.Err())
+		t.Errorf("cp did not report that it was retrying: %q", cp.Err())
 	}
 	t.Logf("%d MiB were left, and arrived %v after the wake; cp said:\n%s", (size-kept)>>20, time.Since(woke), cp.Err())
 }

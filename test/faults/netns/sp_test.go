@@ -70,7 +70,7 @@ func useSPCommands(t *testing.T, agents []*agent) {
 		}
 		answers := from.Parley("survey", "all", "?").End(0)
 		if got := strings.Count(answers, "answer of"); got != len(agents) {
-			t.Errorf("the survey of %s has %d answers:\n%s", from.Name, got, answers)
+			t.Errorf("the survey of %s got %d answers, want one per agent:\n%s", from.Name, got, answers)
 		}
 	}
 }
@@ -88,10 +88,10 @@ func TestSPCommandFollowsAMove(t *testing.T) {
 
 	laptop.Move("10.77.0.44")
 	moved, before := time.Now(), strings.Count(reader.Out(), "tick")
-	reader.Until("the ticks go on", func() bool { return strings.Count(reader.Out(), "tick") > before+10 })
+	reader.Until("the ticks resume", func() bool { return strings.Count(reader.Out(), "tick") > before+10 })
 	gap := time.Since(moved)
 	t.Logf("ten more ticks after %v", gap)
 	if gap > 15*time.Second {
-		t.Error("that is no faster than keep-alive")
+		t.Errorf("recovery took %v, want at most 15s", gap)
 	}
 }

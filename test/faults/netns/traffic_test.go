@@ -123,7 +123,7 @@ func (p *peer) mustCopyWhile(to *peer, during func(cp *harness.Process)) {
 	during(cp)
 	cp.End(0)
 	if readFile(t, filepath.Join(to.dir, "files", name)) != string(content) {
-		t.Fatalf("the file from %s has changed on its way to %s", p.Name, to.Name)
+		t.Fatalf("the file that %s copied to %s differs from the original", p.Name, to.Name)
 	}
 }
 

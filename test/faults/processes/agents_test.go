@@ -46,7 +46,7 @@ func TestAgentOutageAndReturn(t *testing.T) {
 				a.WaitStatus(tt.status, "node2")
 			}
 			if _, errs, code := node1.Run("send", "node2", "anybody there?"); code != 4 || !strings.Contains(errs, "NOT DELIVERED") {
-				t.Errorf("send to a node that has %s: exit code %d: %s", tt.status, code, errs)
+				t.Errorf("send to a node that has %s: exit code %d: %s; want 4 and NOT DELIVERED", tt.status, code, errs)
 			}
 
 			if tt.signal == syscall.SIGSTOP {

@@ -61,7 +61,7 @@ func (b backlog) wantHandled() {
 		return strings.HasSuffix(string(handled), fmt.Sprintln(b.count-1))
 	})
 	if string(handled) != b.lines(0) {
-		b.t.Errorf("of %d messages, these are handled: %s", b.count, strings.Fields(string(handled)))
+		b.t.Errorf("want %d messages handled once and in order, got %s", b.count, strings.Fields(string(handled)))
 	}
 }
 
