@@ -14,20 +14,20 @@ import (
 	"github.com/parley-mesh/parley/test/tools/harness"
 )
 
-// middlebox passes TCP connections on to one target. Without further fields it is a tunnel, as "ssh -L" makes.
+// A middlebox forwards TCP connections to one target. By default it is a plain tunnel, like "ssh -L".
 type middlebox struct {
 	Listen, Target string
-	OnlyTLS        bool   // it closes connections that do not begin as TLS does
-	Login          string // USER:PASSWORD, which makes it an HTTP proxy
+	OnlyTLS        bool   // close connections that do not start with a TLS handshake
+	Login          string // USER:PASSWORD; if set, the middlebox is an HTTP proxy
 }
 
-// runMiddlebox starts one on the station, and waits until it listens.
+// runMiddlebox starts box on the station and waits until it listens.
 func (s *station) runMiddlebox(box middlebox) {
 	s.net.t.Helper()
 	harness.Launch(s.net.t, harness.Self(s.net.t, s.Host, "middlebox", box)).Await("ready")
 }
 
-// serve runs in a process of its own, whose end also ends the goroutines.
+// serve runs in a separate process, so its goroutines need no cleanup.
 func (m middlebox) serve() error {
 	listener, err := net.Listen("tcp", m.Listen)
 	if err != nil {
@@ -71,7 +71,7 @@ func (m middlebox) forward(client net.Conn) error {
 	return errors.Join(copyToEnd(client, server), <-sent)
 }
 
-// answerConnect reads the request of a proxy's client and answers it. A refusal is an error.
+// answerConnect answers an HTTP CONNECT request and returns an error if it refuses it.
 func (m middlebox) answerConnect(client net.Conn, in *bufio.Reader) error {
 	request, err := http.ReadRequest(in)
 	if err != nil {
@@ -91,7 +91,7 @@ func (m middlebox) answerConnect(client net.Conn, in *bufio.Reader) error {
 	return err
 }
 
-// copyToEnd copies one direction of a connection, and passes its end on.
+// copyToEnd copies one direction of a connection and propagates EOF.
 func copyToEnd(to net.Conn, from io.Reader) error {
 	_, err := io.Copy(to, from)
 	_ = to.(*net.TCPConn).CloseWrite() // the peer may be gone

@@ -8,8 +8,8 @@ import (
 	"testing"
 )
 
-// A server, a cloud machine and three laptops are in the middle of an upgrade. TestMixedNetworks of
-// test/released runs this with the program of each release.
+// A server, a cloud machine and three laptops are partly upgraded. TestMixedNetworks in test/released runs this test
+// with the binary of each release.
 func TestUpgradeAcrossSites(t *testing.T) {
 	released := os.Getenv("PARLEY_CHILD_RELEASED_PROGRAM")
 	if released == "" {

@@ -10,9 +10,8 @@ import (
 	"github.com/parley-mesh/parley/test/tools/harness"
 )
 
-// A survey ends when the host that it waits for is declared dead, and names who is
-// missing; when the cut ends, all answer again, over connections that come back by
-// themselves.
+// A survey finishes when a host that it waits for is declared failed, and reports that host as missing. After the
+// partition heals, connections recover automatically and all hosts answer again.
 func TestSurveyReportsUnpluggedHost(t *testing.T) {
 	testwait.LongOnly(t)
 	t.Parallel()

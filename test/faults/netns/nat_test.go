@@ -25,7 +25,7 @@ func TestBehindNAT(t *testing.T) {
 	edge.wantLeaf()
 }
 
-// What needs an answer from every node still works when one of them is behind NAT.
+// Operations that need a reply from every node still work when one node is behind NAT.
 func TestNATDoesNotHarmOthers(t *testing.T) {
 	t.Parallel()
 	w := newInternet(t, 4)
@@ -55,7 +55,7 @@ func TestNATDoesNotHarmOthers(t *testing.T) {
 	edge.mustCopy(hub)
 }
 
-// The address of the router is of no use while it forwards no port.
+// A node that advertises its router's address still becomes a leaf if the router forwards no port.
 func TestAdvertisedNATWithoutPorts(t *testing.T) {
 	t.Parallel()
 	w := newInternet(t, 4)
@@ -78,7 +78,7 @@ func TestTwoNATs(t *testing.T) {
 	edge2.wantLeaf()
 }
 
-// A host changes from Wi-Fi to cable, and both networks are routed. Its agent runs on.
+// A host switches between two routed networks, such as Wi-Fi and Ethernet, while its agent keeps running.
 func TestAddressChangesUnderAnAgent(t *testing.T) {
 	t.Parallel()
 	w := newInternet(t, 3)

@@ -13,7 +13,7 @@ import (
 	"github.com/parley-mesh/parley/test/tools/harness"
 )
 
-// cluster starts one agent on each host, all bound to the wildcard address and joined to the first.
+// cluster starts one agent on each host with the given bind address and waits until they form a cluster.
 func cluster(t *testing.T, hosts []*host, bind string) []*agent {
 	t.Helper()
 	var agents []*agent
@@ -43,8 +43,8 @@ func everyPair[A comparable](agents []A, do func(from, to A)) {
 	}
 }
 
-// A node bound to 0.0.0.0 tells others the address of its default route, not that
-// of an interface which leads nowhere, and its endpoints have that address too.
+// A node bound to 0.0.0.0 advertises the address of its default route, for both gossip and endpoints, and ignores an
+// unrouted interface.
 func TestAdvertisedAddress(t *testing.T) {
 	t.Parallel()
 	agents := cluster(t, newNetwork(t, 2), "0.0.0.0:7946")
@@ -57,7 +57,7 @@ func TestAdvertisedAddress(t *testing.T) {
 	})
 }
 
-// checkEndpoints fails unless all endpoints of to that from knows are at to's address.
+// checkEndpoints checks that from lists all of to's endpoints at to's IP address.
 func checkEndpoints(t *testing.T, from, to *agent) {
 	t.Helper()
 	out, errs, code := from.Run("addr", "--all", to.Name)
@@ -71,7 +71,6 @@ func checkEndpoints(t *testing.T, from, to *agent) {
 	}
 }
 
-// The same over IPv6.
 func TestIPv6(t *testing.T) {
 	t.Parallel()
 	hosts := newNetwork(t, 2)
@@ -89,8 +88,7 @@ func TestIPv6(t *testing.T) {
 	two.mustSend(t, one, "over-six-back")
 }
 
-// A node that was killed and comes back under its name on a host with another address
-// is found there.
+// A killed node restarts with the same name at a new address, and the others find it there.
 func TestNewAddress(t *testing.T) {
 	t.Parallel()
 	agents := cluster(t, newNetwork(t, 3), "0.0.0.0:7946")
@@ -109,8 +107,8 @@ func TestNewAddress(t *testing.T) {
 	}
 }
 
-// A host that is cut off is failed for the others and they for it; sending to it says
-// so at once. When the cut ends, all are back by themselves.
+// An unplugged host and its peers list each other as failed, and a send to it fails immediately. After the host is
+// plugged in again, the cluster recovers automatically.
 func TestOneHostCutOff(t *testing.T) {
 	testwait.LongOnly(t)
 	t.Parallel()
@@ -134,8 +132,8 @@ func TestOneHostCutOff(t *testing.T) {
 	}
 }
 
-// When every host is cut from every other for so long that the gossip has forgotten
-// its dead, nobody would ever try again by itself; the cluster still heals.
+// The cluster heals even if every host is isolated for so long that memberlist has forgotten the failed nodes and no
+// longer contacts them.
 func TestFullPartitionHeals(t *testing.T) {
 	t.Parallel()
 	testwait.LongOnly(t)
@@ -144,7 +142,7 @@ func TestFullPartitionHeals(t *testing.T) {
 		a.Isolate(true)
 	}
 	everyPair(agents, func(from, to *agent) { from.waitStatus(t, "failed", to) })
-	// The profile "local" forgets the dead after 15 s, and there is nothing to see it by.
+	// The "local" profile forgets failed nodes after 15 s, which is not observable.
 	time.Sleep(20 * time.Second)
 	everyPair(agents, func(from, to *agent) {
 		if got := from.Members()[to.Name].Status; got == "alive" {

@@ -21,7 +21,7 @@ func slowServerDisk(c *replicatedCluster, victim *jobMachine) {
 	restore()
 }
 
-// slowAllDisks leaves no server that is worth handing over to.
+// slowAllDisks leaves no faster server to take over leadership.
 func slowAllDisks(c *replicatedCluster, _ *jobMachine) {
 	for _, server := range c.servers {
 		defer server.slowDisk(slowSync / 3)()

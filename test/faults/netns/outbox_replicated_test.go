@@ -99,7 +99,6 @@ func (c *replicatedCluster) peersOf(server *jobMachine) (a, b *jobMachine) {
 	return c.servers[(i+step)%3], c.servers[(i+2*step)%3]
 }
 
-// scheduledFault is a fault and the role of its victim.
 type scheduledFault struct {
 	serverFault
 	role serverRole

@@ -11,8 +11,8 @@ import (
 	"github.com/parley-mesh/parley/test/tools/harness"
 )
 
-// What an outbox cannot bring to its receiver itself goes through a third node, in order;
-// and directly again later on.
+// When the receiver cannot be dialed, the outbox delivers in order through a third node. Delivery continues after the
+// block is removed.
 func TestOutboxThroughAThirdNode(t *testing.T) {
 	t.Parallel()
 	hosts := newNetwork(t, 3)

@@ -68,7 +68,7 @@ func TestSmallMTU(t *testing.T) {
 	}
 }
 
-// Two sites of two nodes are cut from each other. Each works on, and the outbox delivers after the cut.
+// Two sites of two nodes are partitioned. Each keeps working, and the outbox delivers after the partition heals.
 func TestSitesAreCut(t *testing.T) {
 	t.Parallel()
 	w := newInternet(t, 5)

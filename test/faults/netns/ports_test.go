@@ -14,7 +14,7 @@ func TestContainer(t *testing.T) {
 	for _, c := range []struct {
 		name     string
 		tcp, udp []int
-		offset   int // of the published numbers
+		offset   int // added to the published port numbers
 		flags    []string
 	}{
 		{name: "gossip port", tcp: []int{7946}, udp: []int{7946}},
@@ -41,7 +41,7 @@ func TestContainer(t *testing.T) {
 	}
 }
 
-// A firewall lets nothing pass but TCP to and from the gossip port.
+// A firewall allows only TCP to and from the gossip port.
 func TestOnePort(t *testing.T) {
 	t.Parallel()
 	w := newInternet(t, 3)

@@ -54,8 +54,8 @@ func browser(t *testing.T, host *harness.Host) func(url string) string {
 
 var alertMinutes = flag.Bool("alert-minutes", false, "let the alerts wait as long as their rules say")
 
-// Prometheus scrapes five agents, of which one is killed and one cut off. The minutes of the rules
-// become seconds, unless -alert-minutes is given.
+// Prometheus scrapes five agents, of which one is killed and one is partitioned. Minutes in the rules become seconds
+// unless -alert-minutes is set.
 func TestPrometheusAlerts(t *testing.T) {
 	testwait.LongOnly(t)
 	t.Parallel()
@@ -125,7 +125,7 @@ func TestPrometheusAlerts(t *testing.T) {
 		})
 	})
 
-	// Every query of the dashboards has data, once it no longer hides zeros.
+	// Every dashboard query must return data once its "> 0" filter is removed.
 	variables := strings.NewReplacer("$job", "parley", "$instance", targets[0], "$__rate_interval", "1m", " > 0", "")
 	for _, name := range []string{"cluster", "node"} {
 		var dashboard struct {

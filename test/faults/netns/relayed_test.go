@@ -9,7 +9,8 @@ import (
 	"testing"
 )
 
-// The relay acknowledges the caller's bytes, and gossip lists all nodes as alive. So only the relay can notice.
+// The link between relay and receiver fails. The relay still acknowledges the caller's bytes and gossip lists all
+// nodes as alive, so only the relay can detect the failure.
 func TestRelayedConnectionClosesWhenFarLegFails(t *testing.T) {
 	t.Parallel()
 	hosts := newNetwork(t, 3)

@@ -19,7 +19,7 @@ import (
 	"github.com/parley-mesh/parley/test/tools/restarts"
 )
 
-// TestAgentsReunite plays a seeded sample of the cases of test/sim/restart with real agents and default timings.
+// TestAgentsReunite runs a seeded sample of the test/sim/restart cases with real agents and default timings.
 func TestAgentsReunite(t *testing.T) {
 	testwait.LongOnly(t)
 	t.Parallel()

@@ -12,7 +12,8 @@ import (
 	"github.com/parley-mesh/parley/test/tools/harness"
 )
 
-// public returns a new station with an address that is not private. Nodes judge a witness or a home by that.
+// public returns a new station with a non-private address. Nodes take that into account when they choose a witness or
+// a home.
 func (w *internet) public(name string) *station {
 	w.t.Helper()
 	w.publics++
@@ -25,7 +26,7 @@ type natSite struct {
 	subnet string // such as 192.168.1
 }
 
-// natSite returns a new one. It counts as a station.
+// natSite creates a site, whose router counts as a station.
 func (w *internet) natSite(name, subnet string) *natSite {
 	w.t.Helper()
 	s := &natSite{w.public(name), subnet}
@@ -53,15 +54,16 @@ func (s *natSite) plug(inside *station, number int) {
 	inside.renumber(fmt.Sprint(s.subnet, ".", number), s.station)
 }
 
-// laptop returns a new station behind a router of its own, which counts as another. All have the same address.
+// laptop returns a new station behind a dedicated router, which also counts as a station. All laptops have the same
+// private address.
 func (w *internet) laptop(name string) (*station, *natSite) {
 	w.t.Helper()
 	router := w.natSite(name+"-nat", "192.168.1")
 	return router.add(name, 10), router
 }
 
-// cloud returns a new station, and the public address that is mapped to it. Its gateway counts as another station.
-// All have the same private address.
+// cloud returns a new station and the public address that is mapped to it. Its gateway also counts as a station. All
+// cloud machines have the same private address.
 func (w *internet) cloud(name string) (machine *station, mapped string) {
 	w.t.Helper()
 	gateway := w.natSite(name+"-vpc", "10.0.0")
@@ -74,15 +76,16 @@ func (w *internet) cloud(name string) (machine *station, mapped string) {
 	return machine, gateway.IP
 }
 
-// Rules for iptables that turn a site's router into another kind.
+// These iptables rules change the behavior of a site's NAT router.
 const (
 	natDrops   = "-I INPUT -i to-net -j DROP"
 	natRejects = "-I INPUT -i to-net -p tcp --syn -j REJECT --reject-with tcp-reset"
-	natAccepts = "-I INPUT -i to-net -p tcp --syn -j ACCEPT" // its own stack resets
+	natAccepts = "-I INPUT -i to-net -p tcp --syn -j ACCEPT" // the router's own TCP stack sends the reset
 	natRandom  = "-t nat -I POSTROUTING -o to-net -j MASQUERADE --random-fully"
 )
 
-// delay holds back what these neighbours of the router send. An internet can have one delay.
+// delay adds latency to everything that senders, which are neighbors of the router, send. It may be called once per
+// internet.
 func (w *internet) delay(by time.Duration, senders ...*station) {
 	w.t.Helper()
 	if _, err := os.Stat(tunDevice); err != nil {
@@ -106,7 +109,7 @@ func (s *station) throttle(bytesPerSecond int) {
 	}
 }
 
-// carries copies a file between two peers, and reports whether much of it came to the station from the internet.
+// carries copies a file between two peers and reports whether s received a significant part of it from the internet.
 func (s *station) carries(from, to *peer) bool {
 	s.net.t.Helper()
 	before := s.received()
@@ -114,7 +117,7 @@ func (s *station) carries(from, to *peer) bool {
 	return s.received()-before > fileSize/10
 }
 
-// received returns the bytes that have come to the station from the internet.
+// received returns the number of bytes that s has received from the internet.
 func (s *station) received() int {
 	s.net.t.Helper()
 	n, err := strconv.Atoi(s.run("cat /sys/class/net/to-net/statistics/rx_bytes"))

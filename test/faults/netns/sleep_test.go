@@ -17,8 +17,8 @@ import (
 	"github.com/parley-mesh/parley/test/tools/harness"
 )
 
-// A copy with default flags goes on from where it was when either end has slept for a minute, was listed as
-// failed, and wakes with another address.
+// A copy with default flags resumes after either end sleeps for a minute, is listed as failed, and wakes with a new
+// address.
 func TestCopySurvivesSleep(t *testing.T) {
 	t.Parallel()
 	for name, c := range map[string]struct{ senderSleeps, leaves bool }{
@@ -47,7 +47,7 @@ func copyThroughSleep(t *testing.T, senderSleeps, leaves bool) {
 	receiver := hosts[2].start(t, "receiver", flags...)
 	sender.waitStatus(t, "alive", receiver)
 
-	// Without the stall, the copy could end before a starved test has looked at it.
+	// Without the stall, the copy could finish before a starved test notices its progress.
 	resume := hosts[2].stallAfter(t, 2*before)
 	cp := sender.Parley("cp", "--json", "--timeout", "5s", noiseFile(t, size), "receiver:") // the default, which the harness replaces
 	testwait.For(t, "a quarter has arrived", func() bool { return partialSize(incoming) >= before })

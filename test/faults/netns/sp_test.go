@@ -20,7 +20,7 @@ func openOnly(t *testing.T, h *host, ports ...string) {
 	}
 }
 
-// The commands for SP sockets run beside their agents, and still need no port but the agent's, or none at a leaf.
+// The SP commands run outside their agents but need no open port other than the agent's, and none on a leaf.
 func TestSPCommandsBehindFirewalls(t *testing.T) {
 	t.Parallel()
 	for name, open := range map[string][][]string{ // the open ports of each host
@@ -75,7 +75,8 @@ func useSPCommands(t *testing.T, agents []*agent) {
 	}
 }
 
-// A connection that the agent has passed to a command ends with the agent's address, long before TCP's keep-alive notices.
+// When the agent's address changes, a connection that it handed to a command is closed long before TCP keep-alive
+// would notice.
 func TestSPCommandFollowsAMove(t *testing.T) {
 	t.Parallel()
 	hosts := newNetwork(t, 2)

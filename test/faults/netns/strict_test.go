@@ -9,7 +9,7 @@ import (
 	"github.com/parley-mesh/parley/test/tools/harness"
 )
 
-// lockedIn returns a new laptop, and its router, which forwards nothing but can dial out itself.
+// lockedIn returns a new laptop and its router, which forwards nothing but can itself dial out.
 func (w *internet) lockedIn(name string) (*station, *natSite) {
 	w.t.Helper()
 	laptop, router := w.laptop(name)
@@ -41,7 +41,7 @@ func TestTunnelAsSeed(t *testing.T) {
 	edge.wantLeaf()
 }
 
-// A firewall lets connections out only to port 443, and only if they begin as TLS does.
+// A firewall allows outbound connections only to port 443, and only if they start with a TLS handshake.
 func TestOnlyTLSOnPort443(t *testing.T) {
 	t.Parallel()
 	w := newInternet(t, 3)
@@ -54,7 +54,7 @@ func TestOnlyTLSOnPort443(t *testing.T) {
 	bothWays(laptop.start("--join", server.Addr), server)
 }
 
-// The only way out is an HTTP proxy that wants a password, and passes only TLS to the server's port 443.
+// The only route out is an HTTP proxy that requires a password and forwards only TLS to the server's port 443.
 func TestProxyWithAPassword(t *testing.T) {
 	t.Parallel()
 	w := newInternet(t, 5)

@@ -13,8 +13,8 @@ import (
 	"github.com/parley-mesh/parley/test/tools/harness"
 )
 
-// peer is the agent of a station. It takes files, prints messages without a topic, and answers on the
-// topic echo, also as the group @at-NAME.
+// A peer is the agent of a station. It accepts files, prints messages on the default topic, and replies on the topic
+// echo, directly or as the group @at-NAME.
 type peer struct {
 	*harness.Agent
 	at    *station
@@ -22,7 +22,7 @@ type peer struct {
 	inbox *harness.Process
 }
 
-// machine returns a place for processes on the station, with the default profile and an identity of that name.
+// machine returns a Machine on the station with the default profile and the named identity.
 func (s *station) machine(identity string) *harness.Machine {
 	s.net.t.Helper()
 	m := newMachine(s.net.t)
@@ -52,7 +52,7 @@ func (s *station) start(flags ...string) *peer {
 	return p
 }
 
-// hubs starts two agents that all can dial. The first is the seed.
+// hubs starts two agents that every station can dial. The first is the seed.
 func (w *internet) hubs() (hub, hub2 *peer) {
 	w.t.Helper()
 	return w.open("hub", seed).start(), w.open("hub2", "10.77.2.2").start("--join", seed)
@@ -70,7 +70,7 @@ func meet(peers ...*peer) {
 	}
 }
 
-// mustEcho fails unless one request to a node or a group is echoed.
+// mustEcho fails the test unless a single request to a node or group is echoed.
 func (p *peer) mustEcho(to, body string, flags ...string) {
 	t := p.at.net.t
 	t.Helper()
@@ -89,7 +89,7 @@ func (p *peer) awaitAnswer(to *peer) {
 	}))
 }
 
-// mustPush fails unless one push arrives.
+// mustPush fails the test unless a single push arrives.
 func (p *peer) mustPush(to *peer, body string) {
 	p.at.net.t.Helper()
 	p.Parley("push", to.Name, body).End(0)
@@ -103,16 +103,16 @@ func (p *peer) subscribe(topic string) *harness.Process {
 	return subscriber
 }
 
-// fileSize is the size of the file that copies sends.
+// fileSize is the size of the file that mustCopy sends.
 const fileSize = 2 << 20
 
-// mustCopy fails unless a file arrives unchanged.
+// mustCopy fails the test unless a file arrives unchanged.
 func (p *peer) mustCopy(to *peer) {
 	p.at.net.t.Helper()
 	p.mustCopyWhile(to, func(*harness.Process) {})
 }
 
-// mustCopyWhile is copies, and calls meanwhile once the command has started.
+// mustCopyWhile is like mustCopy but calls during once the command has started.
 func (p *peer) mustCopyWhile(to *peer, during func(cp *harness.Process)) {
 	t := p.at.net.t
 	t.Helper()
@@ -153,13 +153,13 @@ func bothWays(a, b *peer) {
 	b.exercise(a)
 }
 
-// wantLeaf fails unless the agent has said once that it is a leaf.
+// wantLeaf checks that the agent has logged exactly once that it is a leaf.
 func (p *peer) wantLeaf() {
 	p.at.net.t.Helper()
 	p.wantLeafLines(1)
 }
 
-// wantMember fails if the agent has ever said that it is a leaf.
+// wantMember checks that the agent has never logged that it is a leaf.
 func (p *peer) wantMember() {
 	p.at.net.t.Helper()
 	p.wantLeafLines(0)

@@ -10,8 +10,8 @@ import (
 	"github.com/parley-mesh/parley/test/tools/harness"
 )
 
-// One of three agents is killed, hangs or leaves. The others notice, and a message
-// for it fails with the reason. When it is back, messages reach it again.
+// One of three agents is killed, hangs or leaves. The others notice, and sends to it fail as not delivered until it
+// returns.
 func TestAgentOutageAndReturn(t *testing.T) {
 	t.Parallel()
 	for _, tt := range []struct {

@@ -14,10 +14,10 @@ import (
 	"github.com/parley-mesh/parley/test/tools/harness"
 )
 
-// backlog is numbered messages for a command that handles none until it is let go.
+// A backlog is a series of numbered messages for a command that blocks until release is called.
 type backlog struct {
 	t     *testing.T
-	file  string // has the numbers that were handled
+	file  string // lists the numbers that were handled
 	count int
 }
 
@@ -38,7 +38,7 @@ func (b backlog) lines(padding int) string {
 	return all.String()
 }
 
-// send returns when all messages are accepted, and the command has the first.
+// send returns once all messages are accepted and the command has received the first.
 func (b backlog) send(from *harness.Agent, size int, args ...string) {
 	p := from.Parley(append(args, "--lines", "--timeout", "2m")...)
 	p.Type(b.lines(size))
@@ -71,7 +71,7 @@ func writeFile(t *testing.T, path, text string) {
 	}
 }
 
-// Whatever stops in order at the receiving end, all that was accepted is handled.
+// Every accepted message is handled when the receiving listeners or agent shut down gracefully.
 func TestReceiverStopsUnderABacklog(t *testing.T) {
 	t.Parallel()
 	for _, what := range []string{"listeners", "agent"} {
@@ -119,7 +119,7 @@ func receive(a *harness.Agent, pushes, events backlog) (listener, subscriber *ha
 	return listener, subscriber
 }
 
-// The pushes are more than the listener's queue takes, so the others lie in the buffers of a home when it stops.
+// The pushes exceed the listener's queue, so the rest are in a home's buffers when it shuts down.
 func TestHomesRestartUnderABacklog(t *testing.T) {
 	t.Parallel()
 	m := harness.NewMachine(t)

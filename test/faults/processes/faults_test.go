@@ -13,8 +13,7 @@ import (
 	"github.com/parley-mesh/parley/test/tools/history"
 )
 
-// Each node leaves, ends and comes back, one after the other, and all go on
-// sending to all: no call fails.
+// Each node in turn leaves and restarts under all-to-all traffic. No call may fail.
 func TestRollingRestart(t *testing.T) {
 	t.Parallel()
 	n, _ := cycles(1)
@@ -34,7 +33,7 @@ func TestRollingRestart(t *testing.T) {
 	}))
 }
 
-// One node after the other is killed, and comes back at another address.
+// Each node in turn is killed and restarts at a new address.
 func TestKill(t *testing.T) {
 	t.Parallel()
 	n, _ := cycles(2)
@@ -53,8 +52,7 @@ func TestKill(t *testing.T) {
 	})
 }
 
-// One node after the other stands still, for a moment or until it is given up, and
-// wakes up.
+// Each node in turn is suspended, either briefly or until it is declared failed, and then resumed.
 func TestSuspend(t *testing.T) {
 	t.Parallel()
 	n, long := cycles(2)
@@ -85,8 +83,8 @@ func TestSuspend(t *testing.T) {
 	})
 }
 
-// faultDuration is how long a fault lasts: in a long run up to twelve seconds, in which a node is
-// given up, and most often much less.
+// faultDuration returns how long a fault lasts. In a long run, every fourth fault lasts 4 to 12 seconds, enough for a
+// node to be declared failed.
 func (w *scenario) faultDuration(cycle int, long bool) time.Duration {
 	switch {
 	case !long:
@@ -97,8 +95,7 @@ func (w *scenario) faultDuration(cycle int, long bool) time.Duration {
 	return upTo(w.random, 2*time.Second)
 }
 
-// Nodes are cut off from each other: one from all others, two from each other, or in
-// one direction only.
+// The partitions isolate one node, separate two nodes, or block one direction only.
 func TestPartition(t *testing.T) {
 	t.Parallel()
 	n, long := cycles(3)
@@ -133,13 +130,13 @@ func TestPartition(t *testing.T) {
 	})
 }
 
-// One node has no descriptor left, while all connections break. What it cannot do it
-// says, and when it has descriptors again all goes on.
+// One node runs out of file descriptors while all connections break. Calls are reported as refused, and traffic
+// resumes once descriptors are free.
 func TestDescriptors(t *testing.T) {
 	t.Parallel()
 	n, _ := cycles(1)
 	plan := chaos.Plan{}
-	// After the resets it may relay for the others. Each such connection has two sockets and two pipes.
+	// After the resets the node may relay for the others. Each relayed connection uses two sockets and two pipes.
 	w := newScenario(t, 3, func(w *scenario) { w.plan, w.files = &plan, 256 })
 	for cycle := range n {
 		w.all[0].tell("hoard")
@@ -163,15 +160,14 @@ func TestDescriptors(t *testing.T) {
 	})
 }
 
-// Of all packets one in five is lost, and in every connection a reset comes after
-// some fifty.
+// One packet in five is lost, and connections are reset after about fifty packets.
 func TestLoss(t *testing.T) {
 	testwait.LongOnly(t)
 	t.Parallel()
 	d := testwait.Duration(2 * time.Second)
 	hosts := harness.Hosts(t, 3, "iptables")
 	w := newScenario(t, 3, func(w *scenario) { w.hosts = hosts })
-	each := func(do func(from, to string)) { // gossip may take a node for dead as long as it lasts
+	each := func(do func(from, to string)) { // gossip may declare a node failed during the loss
 		for _, from := range w.names {
 			for _, to := range w.names {
 				if from != to {
