@@ -89,7 +89,7 @@ func TestExposeReportsTrouble(t *testing.T) {
 	h := newHost(t)
 	h.issued("node1")
 	h.secured("node1")
-	url := h.start("", "sp", "rep", "--listen", "tcp://127.0.0.1:0", "-D", "pong").listens()
+	url := h.start("", "sp", "rep", "--listen", "tcp://127.0.0.1:0", "-D", "pong").awaitURL()
 	x := h.start("", "expose", "answers", "--pattern", "rep", "--listen", url)
 	x.awaitStderr("offering")
 	h.must("sp", "req", "--dial", "answers", "-D", "ping")

@@ -293,7 +293,7 @@ func TestHTTPFlags(t *testing.T) {
 	if err := os.WriteFile(config, []byte("http = \"127.0.0.1:0\"\nhttp-host = [\"a.example\", \"b.example\"]\n"), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	e := newHostBeside(t, h)
+	e := newPeerHost(t, h)
 	e.env = append(e.env, "PARLEY_HTTP_TOKEN=0123456789abcdef\n")
 	e.agent("node3", "--config", config)
 	w = e.httpOf("node3")

@@ -211,13 +211,13 @@ func TestSPWithSecuredAgents(t *testing.T) {
 		}
 	}
 	who := h.start("", "sp", "rep", "--agent", "node1", "--listen", "who", "--exec", `printf %s "$PARLEY_FROM"`)
-	if url := who.listens(); !strings.HasPrefix(url, "tls+tcp://") {
+	if url := who.awaitURL(); !strings.HasPrefix(url, "tls+tcp://") {
 		t.Errorf("got URL %s, want tls+tcp", url)
 	}
 	asks("node2", "who", "--agent", "node2")
 
 	program := "tcp://" + freeport.Addr(t)
-	h.start("", "sp", "rep", "--listen", program, "--data", "pong").listens()
+	h.start("", "sp", "rep", "--listen", program, "--data", "pong").awaitURL()
 	h.start("", "expose", "--agent", "node1", "--pattern", "rep", "--listen", program, "answers").awaitStderr("offering answers")
 	asks("pong", "answers", "--agent", "node2")
 

@@ -69,10 +69,10 @@ func TestErrorsOfARevokedNodeExplainTheRevocation(t *testing.T) {
 	h.secured("node1", "--data-dir", filepath.Join(h.dir, "data"))
 
 	const obstacle = "rejects this node's certificate"
-	h.hints(8, obstacle, "join "+two.addr)
-	h.hints(3, obstacle, "send node2 x")
-	h.hints(3, "no node with that name is known", "send node2 x")
-	h.hints(3, obstacle, "send @workers x")
+	h.awaitHint(8, obstacle, "join "+two.addr)
+	h.awaitHint(3, obstacle, "send node2 x")
+	h.awaitHint(3, "no node with that name is known", "send node2 x")
+	h.awaitHint(3, obstacle, "send @workers x")
 	for _, receiver := range []string{"node2", "@workers"} {
 		h.timesOut([]string{obstacle, "parley ca issue"}, "send", "--agent", "node1", "--wait", "--timeout", "100ms", receiver, "x")
 		h.wantOutput(0, []string{"stored as", obstacle, "parley ca issue"}, "send", "--agent", "node1", "--outbox", "--timeout", "1m", receiver, "x")
@@ -86,7 +86,7 @@ func TestErrorsOfALeafWithoutAHomeExplainTheCause(t *testing.T) {
 	h.issued("node1", "node2")
 	home := h.secured("node2")
 	h.secured("node1", "--join", home.addr, "--leaf", "--data-dir", filepath.Join(h.dir, "data"))
-	h.neverSays("any home", "send node3 x")
+	h.wantNoHint("any home", "send node3 x")
 	home.kill()
 	h.awaitStatus("node1", "node2", "failed")
 
@@ -94,13 +94,13 @@ func TestErrorsOfALeafWithoutAHomeExplainTheCause(t *testing.T) {
 	h.wantOutput(4, []string{unknown, obstacle}, "send", "--agent", "node1", "--timeout", "1m", "node3", "x")
 	for _, receiver := range []string{"node2", "node3", "@workers"} {
 		h.timesOut([]string{obstacle}, "send", "--agent", "node1", "--wait", "--timeout", "100ms", receiver, "x")
-		h.hints(0, obstacle, "send --outbox "+receiver+" x")
+		h.awaitHint(0, obstacle, "send --outbox "+receiver+" x")
 		h.wantOutput(0, []string{obstacle}, "outbox", "ls", "--agent", "node1", "--node", receiver)
 	}
 	h.wantOutput(0, []string{unknown}, "outbox", "ls", "--agent", "node1", "--node", "node3")
-	h.neverSays("has failed", "send --outbox node2 x")
-	h.hints(0, obstacle, "members")
-	h.hints(6, "others may exist", "broadcast --reliable --alive x")
+	h.wantNoHint("has failed", "send --outbox node2 x")
+	h.awaitHint(0, obstacle, "members")
+	h.awaitHint(6, "others may exist", "broadcast --reliable --alive x")
 }
 
 func TestRevokeWithoutAConnectionToTheCluster(t *testing.T) {

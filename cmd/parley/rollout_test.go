@@ -63,7 +63,7 @@ func TestRolloutWaitsForACommandThatOutlivesTheTimeout(t *testing.T) {
 	}
 }
 
-func TestRolloutStopsIfItCannotLearnTheEndOfACommand(t *testing.T) {
+func TestRolloutStopsIfACommandsOutcomeIsUnknown(t *testing.T) {
 	testwait.Heavy(t)
 	h, s := newHost(t), restartScripts{t, t.TempDir()}
 	_, web := h.webFleet(s.command("web1"), s.command("web2"))

@@ -14,7 +14,7 @@ func TestCompletionInBash(t *testing.T) {
 	h := newHost(t)
 	h.installProgram()
 	one, _ := h.pair()
-	h.start("", "sp", "respondent", "-a", "node1", "--listen", "health", "--data", "ok").listens()
+	h.start("", "sp", "respondent", "-a", "node1", "--listen", "health", "--data", "ok").awaitURL()
 	h.must("context", "add", "prod", "--join", one.addr, "--cluster", filepath.Base(h.dir), "--profile", "lan")
 	script := h.must("completion", "bash")
 	for line, want := range map[string]string{

@@ -32,8 +32,8 @@ func (h *host) foreign(program string, args ...string) *process {
 // ipc is the URL of a unix socket of this host.
 func (h *host) ipc(name string) string { return "ipc://" + filepath.Join(h.dir, name) }
 
-// listens waits until a "parley sp" listens, and returns where.
-func (p *process) listens() string {
+// awaitURL waits until a "parley sp" listens, and returns where.
+func (p *process) awaitURL() string {
 	p.t.Helper()
 	url := ""
 	eventually(p.t, "parley "+p.name+" listens", func() bool {
@@ -61,7 +61,7 @@ func TestSPSpellings(t *testing.T) {
 		t.Errorf("-V printed %q", got)
 	}
 	unix := "unix://" + filepath.Join(h.dir, "r")
-	url := h.start("", "sp", "--rep", "--listen:tcp4://127.0.0.1:0/", "--bind", unix, "-ecat").listens()
+	url := h.start("", "sp", "--rep", "--listen:tcp4://127.0.0.1:0/", "--bind", unix, "-ecat").awaitURL()
 	testwait.For(t, "the unix socket exists", func() bool { return !gone(filepath.Join(h.dir, "r")) })
 	if r := h.feed("hi", "sp", "req", "-xr", "-F-"); r.out != "hi\n" {
 		t.Errorf("-F-: %+v", r)
@@ -91,10 +91,10 @@ func TestSPTimeouts(t *testing.T) {
 func TestSPBusyWorker(t *testing.T) {
 	h := newHost(t)
 	busy := h.start("", "sp", "rep", "--listen", "tcp://127.0.0.1:0", "--parallel", "1", "--exec", "exec sleep 600")
-	h.start("", "sp", "req", "--dial", busy.listens(), "-D", "long")
+	h.start("", "sp", "req", "--dial", busy.awaitURL(), "-D", "long")
 	busy.awaitStdout("long")
 	free := h.start("", "sp", "rep", "-X", "free", "-D", "done")
-	if got := h.must("sp", "req", "--dial", busy.listens(), "--dial", free.listens(), "--peers", "2", "-D", "x", "--count", "2"); got != "done\ndone\n" {
+	if got := h.must("sp", "req", "--dial", busy.awaitURL(), "--dial", free.awaitURL(), "--peers", "2", "-D", "x", "--count", "2"); got != "done\ndone\n" {
 		t.Errorf("%q", got)
 	}
 }
@@ -103,19 +103,19 @@ func TestSPInterrupted(t *testing.T) {
 	h := newHost(t)
 	for _, args := range [][]string{{"pull"}, {"rep", "-D", "x"}, {"respondent", "-D", "x"}} {
 		p := h.start("", append([]string{"sp", args[0], "--listen", "tcp://127.0.0.1:0"}, args[1:]...)...)
-		p.listens()
+		p.awaitURL()
 		p.signal(syscall.SIGINT)
 		p.wantExit(0)
 	}
 	p := h.start("", "sp", "pull", "--listen", "tcp://127.0.0.1:0", "--count", "3")
-	p.listens()
+	p.awaitURL()
 	p.signal(syscall.SIGINT)
 	p.wantExit(130)
 
 	// An answer that did not come is no success.
 	for ask, answer := range map[string]string{"req": "rep", "surveyor": "respondent"} {
 		answers := h.start("", "sp", answer, "--listen", h.ipc(answer), "--exec", "sleep 60")
-		asks := h.start("", "sp", ask, "--dial", answers.listens(), "-D", "x", "--recv-timeout", "60")
+		asks := h.start("", "sp", ask, "--dial", answers.awaitURL(), "-D", "x", "--recv-timeout", "60")
 		answers.awaitStdout("x")
 		asks.signal(syscall.SIGINT)
 		asks.wantExit(130)
@@ -178,19 +178,19 @@ func TestSPExec(t *testing.T) {
 
 	// A command that fails leaves the request without a reply.
 	bad := h.start("", "sp", "rep", "-X", "t", "--exec", "echo no good >&2; exit 3", "--count", "1")
-	h.fails(5, []string{"UNKNOWN"}, "sp", "req", "--dial", bad.listens(), "-D", "x")
+	h.fails(5, []string{"UNKNOWN"}, "sp", "req", "--dial", bad.awaitURL(), "-D", "x")
 	bad.wantExit(0)
 	bad.awaitStderr("no good (exit status 3)")
 
 	mute := h.start("", "sp", "rep", "-X", "m")
 	mute.awaitStderr("no replies will be sent")
-	h.fails(5, []string{"within 200ms", "--recv-timeout"}, "sp", "req", "--dial", mute.listens(), "-D", "x", "--recv-timeout", "200ms")
+	h.fails(5, []string{"within 200ms", "--recv-timeout"}, "sp", "req", "--dial", mute.awaitURL(), "-D", "x", "--recv-timeout", "200ms")
 }
 
 func TestSPSurvey(t *testing.T) {
 	h := newHost(t)
-	url := h.start("", "sp", "respondent", "-X", "r", "-D", "well").listens()
-	mute := h.start("", "sp", "respondent", "-X", "m", "--count", "1").listens() // ends without an answer
+	url := h.start("", "sp", "respondent", "-X", "r", "-D", "well").awaitURL()
+	mute := h.start("", "sp", "respondent", "-X", "m", "--count", "1").awaitURL() // ends without an answer
 	r := h.do("sp", "surveyor", "-D", "well?", "--recv-timeout", "100", "--dial", url, "--dial", mute)
 	if r.code != 6 || r.out != "well\n" || !strings.Contains(r.err, "no answer from "+mute) || !strings.Contains(r.err, "1 answer, and 1 is missing") {
 		t.Errorf("%+v", r)
@@ -223,7 +223,7 @@ func TestSPTLS(t *testing.T) {
 	ours := cert("ours.pem")
 	listen := func(flags ...string) string {
 		rep := h.start("", append([]string{"sp", "rep", "--listen", "tls+tcp://127.0.0.1:0", "-E", ours, "-D", "secret"}, flags...)...)
-		return strings.Replace(rep.listens(), "127.0.0.1", "localhost", 1)
+		return strings.Replace(rep.awaitURL(), "127.0.0.1", "localhost", 1)
 	}
 	open, mutual := listen("--cacert", ours, "--insecure"), listen("--cacert", ours)
 	ask := []string{"sp", "req", "--verbose", "-D", "x", "--dial"}
@@ -243,7 +243,7 @@ func TestSPNames(t *testing.T) {
 	all := h.start("", "sp", "surveyor", "--agent", "node1", "--dial", "health", "-D", "well?", "--recv-timeout", "1m")
 	all.awaitStderr("no node offers health")
 	r2 := h.start("", "sp", "respondent", "--agent", "node2", "--listen", "health", "--data", "two is well")
-	url := r2.listens()
+	url := r2.awaitURL()
 	all.wantExit(0)
 	if all.out.String() != "two is well\n" {
 		t.Errorf("the answers are %q", all.out.String())
@@ -252,7 +252,7 @@ func TestSPNames(t *testing.T) {
 		t.Errorf("parley addr says %q, and it listens at %s", got, url)
 	}
 	r1 := h.start("", "sp", "respondent", "--agent", "node1", "--listen", "health", "--data", "one is well")
-	r1.listens()
+	r1.awaitURL()
 	eventually(t, "both answer", func() bool {
 		return strings.Count(h.must("sp", "surveyor", "--agent", "node2", "--dial", "parley://health", "-D", "well?", "--recv-timeout", "1m"), "\n") == 2
 	})
@@ -303,14 +303,14 @@ func TestSPLimits(t *testing.T) {
 	h.fails(9, []string{"exceeds the limit of 10 bytes"}, "sp", "surveyor", "-L", "1", "-D", "12345678901", "-Z", "10")
 
 	pull := h.start("", "sp", "pull", "--listen", h.ipc("p"), "--count", "1", "--raw", "-Z", "2000000")
-	h.start("", "sp", "push", "--dial", pull.listens(), "-F", big, "-Z", "0")
+	h.start("", "sp", "push", "--dial", pull.awaitURL(), "-F", big, "-Z", "0")
 	pull.wantExit(0)
 	if n := len(pull.out.String()); n != 1<<20+1 {
 		t.Errorf("%d bytes came", n)
 	}
 	// A peer that sends too much is cut off, and that is said.
 	pull = h.start("", "sp", "pull", "--listen", "tcp://127.0.0.1:0")
-	h.start("", "sp", "push", "--dial", pull.listens(), "-F", big, "-Z", "0")
+	h.start("", "sp", "push", "--dial", pull.awaitURL(), "-F", big, "-Z", "0")
 	pull.awaitStderr("1048577 bytes, the limit is 1048576 bytes")
 }
 
@@ -329,7 +329,7 @@ func TestSPPush(t *testing.T) {
 func TestSPPushTooLong(t *testing.T) {
 	h := newHost(t)
 	pull := h.start("", "sp", "pull", "--listen", "tcp://127.0.0.1:0", "--count", "1")
-	r := h.feed("0123456789\n01234567890\n", "sp", "push", "--dial", pull.listens(), "-Z", "10")
+	r := h.feed("0123456789\n01234567890\n", "sp", "push", "--dial", pull.awaitURL(), "-Z", "10")
 	h.check(r, 9, []string{"a line of standard input exceeds the limit of 10 bytes"}, "sp", "push")
 	pull.wantExit(0)
 	if got := pull.out.String(); got != "0123456789\n" {
@@ -340,15 +340,15 @@ func TestSPPushTooLong(t *testing.T) {
 func TestSPPubSub(t *testing.T) {
 	h := newHost(t)
 	pub := h.start("gold 1\nsilver 2\nzinc 3\n", "sp", "pub", "-X", "p", "--peers", "2")
-	all := h.start("", "sp", "sub", "--dial", pub.listens())
-	some := h.start("", "sp", "sub", "--dial", pub.listens(), "--subscribe", "gold", "--subscribe", "zi")
+	all := h.start("", "sp", "sub", "--dial", pub.awaitURL())
+	some := h.start("", "sp", "sub", "--dial", pub.awaitURL(), "--subscribe", "gold", "--subscribe", "zi")
 	pub.wantExit(0)
 	all.awaitStdout("gold 1\nsilver 2\nzinc 3\n")
 	some.awaitStdout("gold 1\nzinc 3\n")
 }
 
 // A sender to all peers waits for the slowest.
-func TestSPPubIsPatient(t *testing.T) {
+func TestSPPubWaitsForTheSlowestSubscriber(t *testing.T) {
 	testwait.LongOnly(t) // a busy machine stalls the subscriber
 	h := newHost(t)
 	big := filepath.Join(h.dir, "big")
@@ -356,7 +356,7 @@ func TestSPPubIsPatient(t *testing.T) {
 		t.Fatal(err)
 	}
 	sub := h.start("", "sp", "sub", "--listen", "tcp://127.0.0.1:0", "--count", "100", "--format", "no")
-	pub := h.start("", "sp", "pub", "--dial", sub.listens(), "-F", big, "--count", "100")
+	pub := h.start("", "sp", "pub", "--dial", sub.awaitURL(), "-F", big, "--count", "100")
 	pub.wantExit(0)
 	sub.wantExit(0)
 	if s := pub.errOut.String(); strings.Contains(s, "too slow") {
@@ -365,11 +365,11 @@ func TestSPPubIsPatient(t *testing.T) {
 }
 
 // Each role that talks is the one that its nngcat flag names.
-func TestSPTalk(t *testing.T) {
+func TestSPBidirectionalRoles(t *testing.T) {
 	h := newHost(t)
 	for role, flag := range map[string]string{"pair": "--pair0", "peer": "--pair", "bus": "--bus0", "star": "--star"} {
 		one := h.start("", "sp", role, "-X", role, "-D", "ping")
-		two := h.start("pong\n", "sp", flag, "--dial", one.listens())
+		two := h.start("pong\n", "sp", flag, "--dial", one.awaitURL())
 		one.awaitStdout("pong\n")
 		two.awaitStdout("ping\n")
 		one.signal(syscall.SIGINT)
@@ -387,7 +387,7 @@ func TestSPByName(t *testing.T) {
 	push := h.start("", at("node1", "push", "--dial", "work", "-D", "job")...)
 	push.awaitStderr("no node offers work")
 	rep := h.start("", at("node2", "rep", "--listen", "work", "--exec", "tr a-z A-Z")...)
-	rep.listens()
+	rep.awaitURL()
 	pull := h.start("", at("node2", "pull", "--listen", "work", "--count", "1")...)
 	pull.wantExit(0)
 	push.wantExit(0)
@@ -401,7 +401,7 @@ func TestSPByName(t *testing.T) {
 		t.Errorf("the reply in JSON is %s", got)
 	}
 	pub := h.start("", at("node2", "pub", "--listen", "prices", "-D", "gold", "-i", "0.1")...)
-	pub.listens()
+	pub.awaitURL()
 	if got := h.must(at("node1", "sub", "--dial", "prices", "--count", "1", "--json")...); !strings.Contains(got, `"kind":"sub","from":"127.0.0.1:`) || !strings.Contains(got, `"node":"node2","size":4,"body":"gold"`) {
 		t.Errorf("the message in JSON is %s", got)
 	}
@@ -414,7 +414,7 @@ func TestSPByName(t *testing.T) {
 	}
 	// A bus by name.
 	one := h.start("", at("node1", "bus", "--listen", "room", "--dial", "room", "--count", "1")...)
-	one.listens()
+	one.awaitURL()
 	two := h.start("", at("node2", "bus", "--listen", "room", "--dial", "room", "-D", "hello")...)
 	one.wantExit(0)
 	two.signal(syscall.SIGINT)

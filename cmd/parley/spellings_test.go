@@ -47,7 +47,7 @@ func TestCommandsShareTheirSpellings(t *testing.T) {
 	h.fails(1, []string{"omit --count"}, "ping", "--probes", "-c1", "node2")
 }
 
-func TestFoldedVerbs(t *testing.T) {
+func TestNestedCommandsMatchTheirTopLevelForms(t *testing.T) {
 	h := newHost(t)
 	h.agent("node1")
 	for folded, verb := range map[string]string{

@@ -17,8 +17,8 @@ func (h *host) subscriber(agent string, args ...string) *process {
 	return p
 }
 
-// lists runs "parley subscriptions" at node1 and compares its lines, whatever the width of the columns.
-func (h *host) lists(want string, args ...string) {
+// wantSubscriptions runs "parley subscriptions" at node1 and compares its lines, whatever the width of the columns.
+func (h *host) wantSubscriptions(want string, args ...string) {
 	h.t.Helper()
 	var lines []string
 	for line := range strings.Lines(h.must(append([]string{"subscriptions", "--agent", "node1", "--timeout", "1m"}, args...)...)) {
@@ -29,8 +29,8 @@ func (h *host) lists(want string, args ...string) {
 	}
 }
 
-// hints repeats a command of node1 until it says hint, for which it looks only a second. Each run must have the exit code.
-func (h *host) hints(code int, hint, command string) {
+// awaitHint repeats a command of node1 until it says hint, for which it looks only a second. Each run must have the exit code.
+func (h *host) awaitHint(code int, hint, command string) {
 	h.t.Helper()
 	eventually(h.t, command+" says "+hint, func() bool {
 		r := h.do(append(strings.Fields(command), "--agent", "node1", "--timeout", "1m")...)
@@ -41,7 +41,7 @@ func (h *host) hints(code int, hint, command string) {
 	})
 }
 
-func (h *host) neverSays(words, command string) {
+func (h *host) wantNoHint(words, command string) {
 	h.t.Helper()
 	if r := h.do(append(strings.Fields(command), "--agent", "node1", "--timeout", "1m")...); strings.Contains(r.err, words) {
 		h.t.Errorf("%s says %s", command, r.err)
@@ -67,21 +67,21 @@ const subscriptionsHead = "PATTERN NODE SUBSCRIPTION GROUP\n"
 func TestSubscriptionsAreListed(t *testing.T) {
 	h := newHost(t)
 	one, two := h.pair()
-	h.hints(0, `no node has a subscription; create one with "parley subscribe PATTERN"`, "subscriptions")
+	h.awaitHint(0, `no node has a subscription; create one with "parley subscribe PATTERN"`, "subscriptions")
 	h.subscriber("node2", "orders.*", "--group", "billing").awaitStderr("to orders.* in the subscription group billing")
 	h.subscriber("node1", "orders.new", "alerts\u202e")
 
-	h.lists(subscriptionsHead + `alerts\u202e node1 -` + "\norders.* node2 billing\norders.new node1 -")
-	h.lists(subscriptionsHead+"orders.* node2 billing", "orders.old")
+	h.wantSubscriptions(subscriptionsHead + `alerts\u202e node1 -` + "\norders.* node2 billing\norders.new node1 -")
+	h.wantSubscriptions(subscriptionsHead+"orders.* node2 billing", "orders.old")
 	const record = `{"pattern":"orders.*","node":"node2","group":"billing"}`
-	h.lists(record, "orders.old", "--json")
+	h.wantSubscriptions(record, "orders.old", "--json")
 	if got := h.must("subscriptions", "--join", one.addr, "--timeout", "1m", "--json", "orders.old"); got != record+"\n" {
 		t.Errorf("with --join: %s", got)
 	}
 	h.subscriber("node2", "bills", "--group", "audit", "--exec", "cat")
 	h.shows(`subscriber +for bills in the subscription group audit`, "info", "--agent", "node1", "node2")
 	h.shows(`subscriber +\S*cat\S* for bills in the subscription group audit`, "info", "--agent", "node2")
-	h.hints(0, `no subscription matches "stock"`, "subscriptions stock")
+	h.awaitHint(0, `no subscription matches "stock"`, "subscriptions stock")
 	h.fails(1, []string{"wildcards"}, "subscriptions", "--agent", "node1", "orders.*")
 
 	two.suspend()
@@ -99,31 +99,31 @@ func TestSendingToSubscribersIsExplained(t *testing.T) {
 
 	const publishIt = `node2 subscribes to orders.*, but subscribers receive only published messages: use "parley publish orders.new"`
 	for _, command := range []string{"send node2", "request node2", "push node2", "broadcast --reliable", "send node1"} {
-		h.hints(7, publishIt, command+" --topic orders.new x")
+		h.awaitHint(7, publishIt, command+" --topic orders.new x")
 	}
-	h.hints(7, publishIt, "send node2 --topic orders.new "+h.twoLines())
-	h.hints(0, publishIt, "send node2 --topic orders.new --outbox x")
-	h.hints(0, publishIt, "send node2 --topic orders.new --outbox "+h.twoLines())
-	h.hints(0, `to receive a send. To remove this message, run "parley outbox rm node2/`, "send node2 --topic orders.new --outbox x")
-	h.hints(0, `remove one with "parley outbox rm ID"`, "send node2 --topic orders.new --outbox "+h.twoLines())
-	h.neverSays("publish", "send node2 --topic stock x")
+	h.awaitHint(7, publishIt, "send node2 --topic orders.new "+h.twoLines())
+	h.awaitHint(0, publishIt, "send node2 --topic orders.new --outbox x")
+	h.awaitHint(0, publishIt, "send node2 --topic orders.new --outbox "+h.twoLines())
+	h.awaitHint(0, `to receive a send. To remove this message, run "parley outbox rm node2/`, "send node2 --topic orders.new --outbox x")
+	h.awaitHint(0, `remove one with "parley outbox rm ID"`, "send node2 --topic orders.new --outbox "+h.twoLines())
+	h.wantNoHint("publish", "send node2 --topic stock x")
 	if r := h.do("send", "--agent", "node1", "--json", "--topic", "orders.new", "node2", "x"); !strings.Contains(r.out, `"code":"no_listener","exit":7`) {
 		t.Errorf("with --json: %+v", r)
 	}
 
 	const noGroup = `billing is a subscription group, which receives only messages published`
-	h.hints(3, noGroup+` on orders.*: use "parley publish TOPIC"`, "send @billing x")
-	h.hints(3, noGroup+` on orders.*: use "parley publish orders.new"`, "request @billing --topic orders.new x")
-	h.hints(3, noGroup, "broadcast --to @billing x")
-	h.hints(3, noGroup, "request @billing "+h.twoLines())
-	h.hints(0, noGroup, "send @billing --outbox x")
-	h.hints(3, noGroup, "groups @billing")
-	h.hints(0, noGroup, "groups")
-	h.neverSays("subscription", "send @audit x")
+	h.awaitHint(3, noGroup+` on orders.*: use "parley publish TOPIC"`, "send @billing x")
+	h.awaitHint(3, noGroup+` on orders.*: use "parley publish orders.new"`, "request @billing --topic orders.new x")
+	h.awaitHint(3, noGroup, "broadcast --to @billing x")
+	h.awaitHint(3, noGroup, "request @billing "+h.twoLines())
+	h.awaitHint(0, noGroup, "send @billing --outbox x")
+	h.awaitHint(3, noGroup, "groups @billing")
+	h.awaitHint(0, noGroup, "groups")
+	h.wantNoHint("subscription", "send @audit x")
 
 	// The listener is there, so the subscriber is not what the sender meant.
 	h.listen("node2", "--topic", "orders.*")
-	h.neverSays("publish", "request node2 --topic orders.new x")
+	h.wantNoHint("publish", "request node2 --topic orders.new x")
 }
 
 func TestPublishingToListenersIsExplained(t *testing.T) {
@@ -133,20 +133,20 @@ func TestPublishingToListenersIsExplained(t *testing.T) {
 	h.listen("node2", "--topic", "shout", "--group", "workers", "--exec", "cat")
 
 	const sendIt = `node2 listens to shout, but listeners receive only messages sent to their node: use "parley send --topic shout node2"`
-	h.hints(7, sendIt, "publish --require shout x")
-	h.hints(0, sendIt, "publish shout x")
-	h.hints(0, sendIt, "publish --acked shout x")
-	h.hints(0, sendIt, "publish shout "+h.twoLines())
-	h.hints(7, sendIt, "publish --require shout "+h.twoLines())
-	h.hints(0, sendIt, "subscriptions shout")
-	h.neverSays("listens", "publish whisper x")
-	h.neverSays("listens", "publish default x")
+	h.awaitHint(7, sendIt, "publish --require shout x")
+	h.awaitHint(0, sendIt, "publish shout x")
+	h.awaitHint(0, sendIt, "publish --acked shout x")
+	h.awaitHint(0, sendIt, "publish shout "+h.twoLines())
+	h.awaitHint(7, sendIt, "publish --require shout "+h.twoLines())
+	h.awaitHint(0, sendIt, "subscriptions shout")
+	h.wantNoHint("listens", "publish whisper x")
+	h.wantNoHint("listens", "publish default x")
 
 	h.awaitGroup("@workers")
-	h.hints(7, "the members of @workers listen to the topic shout: use --topic shout", "send @workers x")
+	h.awaitHint(7, "the members of @workers listen to the topic shout: use --topic shout", "send @workers x")
 	h.listen("node2", "--topic", "jobs.*", "--group", "workers")
 	h.listen("node2", "--topic", "not.of.the.group")
-	h.hints(7, "the members of @workers listen to jobs.*, shout: choose a --topic", "request @workers x")
+	h.awaitHint(7, "the members of @workers listen to jobs.*, shout: choose a --topic", "request @workers x")
 }
 
 func TestSubscriptionsAndHintsUnderPolicies(t *testing.T) {
@@ -168,19 +168,19 @@ func TestSubscriptionsAndHintsUnderPolicies(t *testing.T) {
 	h.subscriber("laptop", "news")
 	h.listen("node2", "--topic", "open", "--topic", "secret", "--group", "workers", "--exec", "cat")
 
-	h.lists(subscriptionsHead + "news laptop -\norders.* node2 -\nstock node2 -")
-	h.lists(subscriptionsHead+"news laptop -", "news")
-	h.lists(subscriptionsHead+"orders.* node2 -", "orders.new")
-	h.lists(subscriptionsHead+"orders.* node2 - gets nothing: its policy does not let this node publish the topic", "orders.old")
-	h.lists(subscriptionsHead+"stock node2 - gets nothing: this node's policy excludes it", "stock")
+	h.wantSubscriptions(subscriptionsHead + "news laptop -\norders.* node2 -\nstock node2 -")
+	h.wantSubscriptions(subscriptionsHead+"news laptop -", "news")
+	h.wantSubscriptions(subscriptionsHead+"orders.* node2 -", "orders.new")
+	h.wantSubscriptions(subscriptionsHead+"orders.* node2 - gets nothing: its policy does not let this node publish the topic", "orders.old")
+	h.wantSubscriptions(subscriptionsHead+"stock node2 - gets nothing: this node's policy excludes it", "stock")
 
-	h.hints(7, "parley publish orders.new", "send node2 --topic orders.new x")
-	h.neverSays("publish", "send node2 --topic orders.old x")
-	h.neverSays("publish", "send node2 --topic stock x")
-	h.hints(0, "node2 listens to open", "publish open x")
-	h.neverSays("listens", "publish secret x")
+	h.awaitHint(7, "parley publish orders.new", "send node2 --topic orders.new x")
+	h.wantNoHint("publish", "send node2 --topic orders.old x")
+	h.wantNoHint("publish", "send node2 --topic stock x")
+	h.awaitHint(0, "node2 listens to open", "publish open x")
+	h.wantNoHint("listens", "publish secret x")
 	h.awaitGroup("@workers")
-	h.hints(7, "listen to the topic open: use", "send @workers x")
+	h.awaitHint(7, "listen to the topic open: use", "send @workers x")
 }
 
 // Whoever runs a listener or subscriber chooses its topic, and somebody else may paste the advice into a shell.
@@ -193,9 +193,9 @@ func TestHintsSuggestOnlyPlainWords(t *testing.T) {
 	h.listen("node2", "--topic", "b`id`", "--group", "workers", "--exec", "cat")
 	h.awaitGroup("@workers")
 
-	h.hints(3, `on a;$(id): use "parley publish TOPIC"`, "send @billing x")
-	h.hints(3, `on --keep: use "parley publish TOPIC"`, "send @audit x")
-	h.hints(7, `use "parley publish TOPIC", or run "parley listen --topic TOPIC"`, "send node2 --topic a;$(id) x")
-	h.hints(7, "the topic b`id`: use --topic TOPIC", "send @workers x")
-	h.hints(7, `use "parley send --topic TOPIC node2", or run "parley subscribe TOPIC"`, "publish --require b`id` x")
+	h.awaitHint(3, `on a;$(id): use "parley publish TOPIC"`, "send @billing x")
+	h.awaitHint(3, `on --keep: use "parley publish TOPIC"`, "send @audit x")
+	h.awaitHint(7, `use "parley publish TOPIC", or run "parley listen --topic TOPIC"`, "send node2 --topic a;$(id) x")
+	h.awaitHint(7, "the topic b`id`: use --topic TOPIC", "send @workers x")
+	h.awaitHint(7, `use "parley send --topic TOPIC node2", or run "parley subscribe TOPIC"`, "publish --require b`id` x")
 }

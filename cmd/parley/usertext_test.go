@@ -9,7 +9,7 @@ import (
 	"testing"
 )
 
-func TestPrefixKeepsItsBlank(t *testing.T) {
+func TestSubscriptionPrefixKeepsItsTrailingSpace(t *testing.T) {
 	h := newHost(t)
 	byVariable := *h
 	byVariable.env = append(byVariable.env, "PARLEY_SP_SUBSCRIBE=gold , silver \r")
@@ -45,7 +45,7 @@ func TestTextReachesTheReceiverUnchanged(t *testing.T) {
 	}
 }
 
-func TestAdviceLeadsToTheGoal(t *testing.T) {
+func TestUsageErrorsSuggestTheRightForm(t *testing.T) {
 	h := newHost(t)
 	h.fails(1, []string{"is a directory", "tar c"}, "cp", "-r", h.dir, "node1:")
 	h.fails(1, []string{"--retry", "use a duration such as 5s"}, "cp", "-r", "soon", "file", "node1:")

@@ -118,7 +118,7 @@ func TestWithoutAnAgent(t *testing.T) {
 	one, two := h.pair()
 	events := h.start("", "events", "--agent", "node1", "--json")
 	events.awaitStderr("watching")
-	e := newHostBeside(t, h)
+	e := newPeerHost(t, h)
 	e.must("send", "--join", one.addr, "node2", "by send")
 	two.awaitStdout(`"by send"`)
 	e.must("push", "--join", one.addr, "node2", "by push")
@@ -177,8 +177,8 @@ func TestWithoutAnAgent(t *testing.T) {
 	}
 }
 
-// newHostBeside returns a second host of the same cluster, without agents.
-func newHostBeside(t *testing.T, h *host) *host {
+// newPeerHost returns a second host of the same cluster, without agents.
+func newPeerHost(t *testing.T, h *host) *host {
 	t.Helper()
 	dir, err := os.MkdirTemp("", "pe")
 	if err != nil {

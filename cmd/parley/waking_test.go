@@ -9,7 +9,7 @@ import (
 )
 
 // An agent that was stopped asks the members for revocations, and holds its messages until they have had their time.
-func TestWokenAgentAsksBeforeItSends(t *testing.T) {
+func TestResumedAgentFetchesRevocationsBeforeSending(t *testing.T) {
 	h := newHost(t)
 	one, two, laptop := h.securedTrio()
 	h.awaitStatus("node3", "node2", "alive")
