@@ -102,10 +102,10 @@ func TestTooMuchOutputDoesNotStopACommand(t *testing.T) {
 	h.webFleet("head -c 3000000 /dev/zero; sleep 0.2", "head -c 3000000 /dev/zero; sleep 0.2; exit 3")
 	replies := repliesByNode(t, h.requestAll("--to", "@role=web", "--json").out)
 	if r := replies["web1"]; !strings.Contains(r.Error, "(exit status 0), but the output exceeds the limit") {
-		t.Errorf("a command that succeeded: %+v", r)
+		t.Errorf("successful command: got %+v, want exit status 0 and an output limit error", r)
 	}
 	if r := replies["web2"]; r.ExitCode != 3 || !strings.Contains(r.Error, "the output exceeds the limit") {
-		t.Errorf("a command that failed: %+v", r)
+		t.Errorf("failed command: got %+v, want exit code 3 and an output limit error", r)
 	}
 }
 
@@ -121,13 +121,13 @@ func TestQueryTargets(t *testing.T) {
 	h := newHost(t)
 	_, web := h.webFleet("cat", `env | grep -c ^PARLEY_HEADER; true`, "cat")
 	if r := h.requestAll("--to", "web3", "--to", "web2,web1", "--parallel", "1", "x"); r.code != 0 || r.out != "web3: x\nweb2: 0\nweb1: x\n" || r.err != "" {
-		t.Errorf("named nodes: %+v", r)
+		t.Errorf("named nodes: got %+v, want replies from web3, web2 and web1 in that order", r)
 	}
 	if r := h.requestAll("webservers"); !strings.HasPrefix(r.err, `no --to was given, so this request goes to all nodes (4), with the body "webservers"`) {
-		t.Errorf("no target: %+v", r)
+		t.Errorf("no target: got %+v, want a warning that the request goes to all nodes", r)
 	}
 	if r := h.requestAll("--to", "*", "web1"); !strings.Contains(r.out, "web3: web1\n") || strings.Contains(r.err, "no --to") {
-		t.Errorf("all nodes: %+v", r)
+		t.Errorf("all nodes: got %+v, want replies without a warning", r)
 	}
 
 	// None of these may reach a node.
@@ -161,14 +161,14 @@ func TestQueryTargets(t *testing.T) {
 	for _, target := range []string{"@role=web", "web3,web2,web1"} {
 		replies := repliesByNode(t, h.requestAll("--to", target, "--fail-fast", "--json").out)
 		if replies["web3"].Code != api.CodeCanceled || replies["web1"].Code != api.CodeNodeLeft {
-			t.Errorf("%s with a node that is down: %+v", target, replies)
+			t.Errorf("%s with a node that is down: got %+v, want web1 left and web3 canceled", target, replies)
 		}
 		r := h.requestAll("--to", target, "--fail-fast", "--alive", "x")
 		if r.code != 0 || !strings.Contains(r.out, "web3: x\n") || r.err != "not asking 1 node that had failed or left: web1\n" {
-			t.Errorf("%s with --alive: %+v", target, r)
+			t.Errorf("%s with --alive: got %+v, want success with web1 skipped", target, r)
 		}
 	}
 	if r := h.requestAll("--to", "web1", "--alive"); r.code != 3 {
-		t.Errorf("--alive without a live node: %+v", r)
+		t.Errorf("--alive without a live node: got %+v, want exit code 3", r)
 	}
 }

@@ -114,7 +114,7 @@ func TestNodesOfTheTutorialMoveToTheService(t *testing.T) {
 	advice := host1.advice("sudo parley init --setup node1 node2")
 	recipe := moveRecipe(t)
 	if want := strings.ReplaceAll(recipe, "~", "/home/me") + " && sudo systemctl enable --now parley"; advice != want {
-		t.Errorf("init advises\n%s\nand the manual\n%s", advice, want)
+		t.Errorf("init advises\n%s\nwant, as in the manual,\n%s", advice, want)
 	}
 	host1.must("root", "test ! -e /etc/parley/ca && "+recipe)
 	one = host1.startService("--ready-file /home/run/ready")

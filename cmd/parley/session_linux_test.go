@@ -23,7 +23,7 @@ func (h *host) inShell(attr *syscall.SysProcAttr, stdin *os.File, script string,
 		probe := exec.Command("true")
 		probe.SysProcAttr = attr
 		if err := probe.Run(); err != nil {
-			h.t.Skipf("needs a namespace of its own, as root has: %v", err)
+			h.t.Skipf("needs root to create a namespace: %v", err)
 		}
 	}
 	p := h.shellProcess(attr, stdin, script, args...)

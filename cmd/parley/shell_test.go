@@ -49,10 +49,10 @@ func TestReplyAtATerminal(t *testing.T) {
 	h.listen("node1", "--exec", "cat")
 	for _, body := range []string{"a\x1b[2J", "a\x1b[2J\n"} {
 		if got := h.bash(`script -qec 'parley request node1 "$BODY"' /dev/null`, "SHELL=/bin/sh", "BODY="+body).End(0); got != `a\x1b[2J`+"\r\n" {
-			t.Errorf("a terminal gets %q for %q", got, body)
+			t.Errorf("terminal: got %q for %q, want it escaped", got, body)
 		}
 		if got := h.must("request", "node1", body); got != body {
-			t.Errorf("a pipe gets %q for %q", got, body)
+			t.Errorf("pipe: got %q, want %q", got, body)
 		}
 	}
 }
@@ -68,7 +68,7 @@ func TestQueryAtATerminal(t *testing.T) {
 	for pipe, wantProgress := range map[string]bool{"": true, " >/dev/null": true, " | cat": false} {
 		got := h.bash(`script -qec "parley request --all --to node1 --timeout 1m hello$PIPE" /dev/null`, "SHELL=/bin/sh", "TERM=xterm", "PIPE="+pipe).End(0)
 		if strings.Contains(got, "0 of 1 done; waiting for node1") != wantProgress || !strings.Contains(got, "1 node replied in") {
-			t.Errorf("with %q, the terminal gets %q", pipe, got)
+			t.Errorf("with %q: got %q, want a summary and progress = %v", pipe, got, wantProgress)
 		}
 	}
 }

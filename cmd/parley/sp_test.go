@@ -20,7 +20,7 @@ func (h *host) foreign(program string, args ...string) *process {
 	h.t.Helper()
 	path, err := exec.LookPath(program)
 	if err != nil {
-		h.t.Skipf("no %s here; Debian has it in nng-utils or nanomsg-utils", program)
+		h.t.Skipf("%s is not installed; Debian has it in nng-utils or nanomsg-utils", program)
 	}
 	p := &process{t: h.t, name: program + " " + strings.Join(args, " "), done: make(chan struct{})}
 	p.cmd = exec.Command(path, args...)
@@ -58,13 +58,13 @@ func (p *process) awaitURL() string {
 func TestSPSpellings(t *testing.T) {
 	h := newHost(t)
 	if got := h.must("sp", "-V"); !strings.HasPrefix(got, "parley ") {
-		t.Errorf("-V printed %q", got)
+		t.Errorf("-V printed %q, want the version", got)
 	}
 	unix := "unix://" + filepath.Join(h.dir, "r")
 	url := h.start("", "sp", "--rep", "--listen:tcp4://127.0.0.1:0/", "--bind", unix, "-ecat").awaitURL()
 	testwait.For(t, "the unix socket exists", func() bool { return !gone(filepath.Join(h.dir, "r")) })
 	if r := h.feed("hi", "sp", "req", "-xr", "-F-"); r.out != "hi\n" {
-		t.Errorf("-F-: %+v", r)
+		t.Errorf("-F-: got %+v, want hi", r)
 	}
 	for _, line := range [][]string{
 		{"nngcat", "--req", "--dial:" + strings.Replace(url, "tcp", "tcp4", 1) + "/", "-Dhi", "--quot"},
@@ -75,7 +75,7 @@ func TestSPSpellings(t *testing.T) {
 		theirs := h.foreign(line[0], line[1:]...)
 		theirs.wantExit(0)
 		if ours != "\"hi\"\n" || theirs.out.String() != ours {
-			t.Errorf("%q printed %q, parley %q", line, theirs.out.String(), ours)
+			t.Errorf("%q printed %q and parley printed %q, want a quoted hi from both", line, theirs.out.String(), ours)
 		}
 	}
 }
@@ -95,7 +95,7 @@ func TestSPBusyWorker(t *testing.T) {
 	busy.awaitStdout("long")
 	free := h.start("", "sp", "rep", "-X", "free", "-D", "done")
 	if got := h.must("sp", "req", "--dial", busy.awaitURL(), "--dial", free.awaitURL(), "--peers", "2", "-D", "x", "--count", "2"); got != "done\ndone\n" {
-		t.Errorf("%q", got)
+		t.Errorf("got %q, want two replies from the free worker", got)
 	}
 }
 
@@ -120,7 +120,7 @@ func TestSPInterrupted(t *testing.T) {
 		asks.signal(syscall.SIGINT)
 		asks.wantExit(130)
 		if !strings.Contains(asks.errOut.String(), "interrupted while waiting for a reply (UNKNOWN)") || strings.Contains(asks.errOut.String(), "no answer from") {
-			t.Errorf("%s says %s", ask, asks.errOut.String())
+			t.Errorf("%s printed %s, want only an UNKNOWN interruption", ask, asks.errOut.String())
 		}
 	}
 }
@@ -158,10 +158,10 @@ func TestSPUsage(t *testing.T) {
 	h.fails(2, []string{"no agent is running here"}, "sp", "pull", "--listen", "work")
 	h.fails(2, []string{"no agent is running here"}, "sp", "pull", "--dial", "parley://node1/work")
 	if got := h.must("help", "sp", "pull"); !strings.Contains(got, "--recv-timeout") || !strings.Contains(got, "EXAMPLES") {
-		t.Errorf("help: %s", got)
+		t.Errorf("help lacks the flags or the examples: %s", got)
 	}
 	if got := h.must("-v"); !strings.HasPrefix(got, "parley ") {
-		t.Errorf("parley -v says %s", got)
+		t.Errorf("parley -v printed %s, want the version", got)
 	}
 }
 
@@ -169,11 +169,11 @@ func TestSPExec(t *testing.T) {
 	h := newHost(t)
 	up := h.start("", "sp", "rep", "-x", "s", "--exec", `tr a-z A-Z; echo " $PARLEY_KIND"; [ -n "$PARLEY_REMOTE" ]`, "--count", "2", "--silent")
 	if r := h.feed("a\nb\n", "sp", "req", "-X", "s", "--raw"); r.code != 0 || r.out != "A request\nB request\n" {
-		t.Errorf("%+v", r)
+		t.Errorf("got %+v, want two uppercase replies", r)
 	}
 	up.wantExit(0)
 	if up.errOut.String() != "" {
-		t.Errorf("silent, it says %q", up.errOut.String())
+		t.Errorf("with --silent: got %q on standard error, want nothing", up.errOut.String())
 	}
 
 	// A command that fails leaves the request without a reply.
@@ -193,7 +193,7 @@ func TestSPSurvey(t *testing.T) {
 	mute := h.start("", "sp", "respondent", "-X", "m", "--count", "1").awaitURL() // ends without an answer
 	r := h.do("sp", "surveyor", "-D", "well?", "--recv-timeout", "100", "--dial", url, "--dial", mute)
 	if r.code != 6 || r.out != "well\n" || !strings.Contains(r.err, "no answer from "+mute) || !strings.Contains(r.err, "1 answer, and 1 is missing") {
-		t.Errorf("%+v", r)
+		t.Errorf("got %+v, want exit code 6 with one answer and one missing", r)
 	}
 }
 
@@ -204,7 +204,7 @@ func TestSPTLS(t *testing.T) {
 		out, err := exec.Command("openssl", "req", "-x509", "-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:prime256v1", "-nodes",
 			"-keyout", path+".key", "-out", path, "-days", "2", "-subj", "/CN=localhost", "-addext", "subjectAltName=DNS:localhost").CombinedOutput()
 		if err != nil {
-			t.Skipf("openssl does not make a certificate here: %v %s", err, out)
+			t.Skipf("openssl cannot create a certificate: %v %s", err, out)
 		}
 		key, err := os.ReadFile(path + ".key")
 		if err != nil {
@@ -229,7 +229,7 @@ func TestSPTLS(t *testing.T) {
 	ask := []string{"sp", "req", "--verbose", "-D", "x", "--dial"}
 	for _, flags := range [][]string{{open, "--cacert", ours}, {open, "--insecure"}, {mutual, "--cacert", ours, "--cert", ours, "--key", ours}} {
 		if got := h.must(slices.Concat(ask, flags)...); got != "secret\n" {
-			t.Errorf("%q: %q", flags, got)
+			t.Errorf("%q: got %q, want secret", flags, got)
 		}
 	}
 	h.start("", append(ask, open)...).awaitStderr("failed to verify certificate")
@@ -246,10 +246,10 @@ func TestSPNames(t *testing.T) {
 	url := r2.awaitURL()
 	all.wantExit(0)
 	if all.out.String() != "two is well\n" {
-		t.Errorf("the answers are %q", all.out.String())
+		t.Errorf("got answers %q, want that of node2", all.out.String())
 	}
 	if got := h.must("addr", "--agent", "node1", "node2", "health/respondent"); got != url+"\n" {
-		t.Errorf("parley addr says %q, and it listens at %s", got, url)
+		t.Errorf("parley addr printed %q, want %s", got, url)
 	}
 	r1 := h.start("", "sp", "respondent", "--agent", "node1", "--listen", "health", "--data", "one is well")
 	r1.awaitURL()
@@ -258,13 +258,13 @@ func TestSPNames(t *testing.T) {
 	})
 	if got := h.must("sp", "surveyor", "--agent", "node2", "--dial", "parley://node1/health", "-D", "well?", "--recv-timeout", "1m", "--json"); strings.Count(got, "\n") != 1 ||
 		!strings.Contains(got, `"node":"node1"`) || !strings.Contains(got, `"body":"one is well"`) {
-		t.Errorf("one node's answer is %s", got)
+		t.Errorf("got %s, want only the answer of node1", got)
 	}
 	// Without an agent. That anybody may be there does not mean that they speak TLS.
 	for _, flags := range [][]string{nil, {"--insecure"}} {
 		args := append([]string{"sp", "surveyor", "--join", one.addr, "--cluster", filepath.Base(h.dir), "--profile", "lan", "--dial", "parley://node2/health", "-D", "well?", "--recv-timeout", "1m"}, flags...)
 		if got := h.must(args...); got != "two is well\n" {
-			t.Errorf("with --join %v: %q", flags, got)
+			t.Errorf("with --join %v: got %q, want the answer of node2", flags, got)
 		}
 	}
 	h.fails(1, []string{"requires a running agent"}, "sp", "respondent", "--join", one.addr, "--cluster", filepath.Base(h.dir), "--profile", "lan", "--listen", "other", "-D", "x", "--silent")
@@ -306,7 +306,7 @@ func TestSPLimits(t *testing.T) {
 	h.start("", "sp", "push", "--dial", pull.awaitURL(), "-F", big, "-Z", "0")
 	pull.wantExit(0)
 	if n := len(pull.out.String()); n != 1<<20+1 {
-		t.Errorf("%d bytes came", n)
+		t.Errorf("got %d bytes, want 1048577", n)
 	}
 	// A peer that sends too much is cut off, and that is said.
 	pull = h.start("", "sp", "pull", "--listen", "tcp://127.0.0.1:0")
@@ -320,7 +320,7 @@ func TestSPPush(t *testing.T) {
 	push := h.start("a\n\nb c\nd", "sp", "push", "-x", "a")
 	push.awaitStderr("waiting for 1 peer")
 	if got := h.must("sp", "pull", "-X", "a", "--count", "4"); got != "a\n\nb c\nd\n" {
-		t.Errorf("printed %q", got)
+		t.Errorf("pull printed %q, want all 4 lines", got)
 	}
 	push.wantExit(0)
 	push.awaitStderr("sent 4 messages, 5 bytes")
@@ -333,7 +333,7 @@ func TestSPPushTooLong(t *testing.T) {
 	h.check(r, 9, []string{"a line of standard input exceeds the limit of 10 bytes"}, "sp", "push")
 	pull.wantExit(0)
 	if got := pull.out.String(); got != "0123456789\n" {
-		t.Errorf("what came before is %q", got)
+		t.Errorf("pull printed %q, want only the first line", got)
 	}
 }
 
@@ -360,7 +360,7 @@ func TestSPPubWaitsForTheSlowestSubscriber(t *testing.T) {
 	pub.wantExit(0)
 	sub.wantExit(0)
 	if s := pub.errOut.String(); strings.Contains(s, "too slow") {
-		t.Errorf("it says %s", s)
+		t.Errorf("pub printed %s, want no slow subscriber", s)
 	}
 }
 
@@ -392,25 +392,25 @@ func TestSPByName(t *testing.T) {
 	pull.wantExit(0)
 	push.wantExit(0)
 	if got := pull.out.String(); got != "job\n" {
-		t.Errorf("pulled %q", got)
+		t.Errorf("pulled %q, want job", got)
 	}
 	if got := h.must(at("node1", "req", "--dial", "parley://node2/work", "-D", "hello")...); got != "HELLO\n" {
-		t.Errorf("the reply is %q", got)
+		t.Errorf("got reply %q, want HELLO", got)
 	}
 	if got := h.must(at("node1", "req", "--dial", "work", "-D", "hello", "--json")...); !strings.Contains(got, `"kind":"req","from":"127.0.0.1:`) || !strings.Contains(got, `"node":"node2","size":5,"body":"HELLO"`) {
-		t.Errorf("the reply in JSON is %s", got)
+		t.Errorf("got JSON reply %s, want HELLO from node2", got)
 	}
 	pub := h.start("", at("node2", "pub", "--listen", "prices", "-D", "gold", "-i", "0.1")...)
 	pub.awaitURL()
 	if got := h.must(at("node1", "sub", "--dial", "prices", "--count", "1", "--json")...); !strings.Contains(got, `"kind":"sub","from":"127.0.0.1:`) || !strings.Contains(got, `"node":"node2","size":4,"body":"gold"`) {
-		t.Errorf("the message in JSON is %s", got)
+		t.Errorf("got JSON message %s, want gold from node2", got)
 	}
 	pub.signal(syscall.SIGINT)
 	pub.wantExit(0)
 	// What a node offers itself has the name of its role.
 	h.listen("node2", "--exec", "tr a-z A-Z")
 	if got := h.must(at("node1", "req", "--dial", "parley://node2/rep", "-D", "node")...); got != "NODE\n" {
-		t.Errorf("the node's own replier answered %q", got)
+		t.Errorf("the node's own replier answered %q, want NODE", got)
 	}
 	// A bus by name.
 	one := h.start("", at("node1", "bus", "--listen", "room", "--dial", "room", "--count", "1")...)
@@ -420,6 +420,6 @@ func TestSPByName(t *testing.T) {
 	two.signal(syscall.SIGINT)
 	two.wantExit(0)
 	if one.out.String() != "hello\n" || two.out.String() != "" {
-		t.Errorf("heard %q and %q", one.out.String(), two.out.String())
+		t.Errorf("got %q and %q, want hello at the receiver only", one.out.String(), two.out.String())
 	}
 }

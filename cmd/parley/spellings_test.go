@@ -22,7 +22,7 @@ func TestRequestAsJSON(t *testing.T) {
 		t.Errorf("PARLEY_JSON changes the reply to %q", got)
 	}
 	if r := h.do("request", "nobody", "x"); r.code != 3 || !strings.HasPrefix(r.out, `{"error":{"code":"unknown_node"`) {
-		t.Errorf("%+v", r)
+		t.Errorf("got %+v, want exit code 3 and a JSON error", r)
 	}
 }
 
@@ -63,7 +63,7 @@ func TestNestedCommandsMatchTheirTopLevelForms(t *testing.T) {
 		}
 	}
 	if key := h.must("keys", "generate"); len(key) != 45 {
-		t.Errorf("the key is %q", key)
+		t.Errorf("got key %q, want 45 bytes", key)
 	}
 	h.fails(1, []string{"did you mean survey"}, "sp", "survy")
 }

@@ -40,7 +40,7 @@ func TestAgentWithoutItsInvitationPointsToItsIdentity(t *testing.T) {
 	unnamed.awaitStderr(start)
 	unnamed.stop()
 	if other := h.agent("node3"); strings.Contains(other.Err(), prefix) {
-		t.Errorf("an agent with another name says: %s", other.Err())
+		t.Errorf("an agent with another name suggests the identity: %s", other.Err())
 	}
 
 	h.runs("node2", strings.Fields(start)[1:]...)

@@ -35,7 +35,7 @@ func (h *host) awaitHint(code int, hint, command string) {
 	eventually(h.t, command+" says "+hint, func() bool {
 		r := h.do(append(strings.Fields(command), "--agent", "node1", "--timeout", "1m")...)
 		if r.code != code {
-			h.t.Fatalf("%s: exit code %d, want %d; it says %s", command, r.code, code, r.err)
+			h.t.Fatalf("%s: got exit code %d, want %d; standard error: %s", command, r.code, code, r.err)
 		}
 		return strings.Contains(r.err, hint)
 	})
@@ -44,7 +44,7 @@ func (h *host) awaitHint(code int, hint, command string) {
 func (h *host) wantNoHint(words, command string) {
 	h.t.Helper()
 	if r := h.do(append(strings.Fields(command), "--agent", "node1", "--timeout", "1m")...); strings.Contains(r.err, words) {
-		h.t.Errorf("%s says %s", command, r.err)
+		h.t.Errorf("%s printed %s, want no %q", command, r.err, words)
 	}
 }
 
@@ -76,7 +76,7 @@ func TestSubscriptionsAreListed(t *testing.T) {
 	const record = `{"pattern":"orders.*","node":"node2","group":"billing"}`
 	h.wantSubscriptions(record, "orders.old", "--json")
 	if got := h.must("subscriptions", "--join", one.addr, "--timeout", "1m", "--json", "orders.old"); got != record+"\n" {
-		t.Errorf("with --join: %s", got)
+		t.Errorf("with --join: got %s, want %s", got, record)
 	}
 	h.subscriber("node2", "bills", "--group", "audit", "--exec", "cat")
 	h.shows(`subscriber +for bills in the subscription group audit`, "info", "--agent", "node1", "node2")
@@ -108,7 +108,7 @@ func TestSendingToSubscribersIsExplained(t *testing.T) {
 	h.awaitHint(0, `remove one with "parley outbox rm ID"`, "send node2 --topic orders.new --outbox "+h.twoLines())
 	h.wantNoHint("publish", "send node2 --topic stock x")
 	if r := h.do("send", "--agent", "node1", "--json", "--topic", "orders.new", "node2", "x"); !strings.Contains(r.out, `"code":"no_listener","exit":7`) {
-		t.Errorf("with --json: %+v", r)
+		t.Errorf("with --json: got %+v, want no_listener", r)
 	}
 
 	const noGroup = `billing is a subscription group, which receives only messages published`

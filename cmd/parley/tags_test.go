@@ -26,7 +26,7 @@ func TestSeveralTagsInOneValue(t *testing.T) {
 	one := h.agent("node1", "--config", config)
 	for _, line := range []string{"reload", "tags set zones=a,b", "members --tag zones=a,b", "agent --check --tag zones=a,b"} {
 		if r := h.do(strings.Fields(line)...); r.code != 0 || strings.Contains(r.err, "one tag") {
-			t.Errorf("%s: %+v", line, r)
+			t.Errorf("%s: got %+v, want success without a warning", line, r)
 		}
 	}
 
@@ -45,7 +45,7 @@ func TestSeveralTagsInOneValue(t *testing.T) {
 	h.wantOutput(0, []string{`role="web,zone=a"`}, "members")
 	h.wantOutput(0, []string{`role="web,zone=a"`}, "info")
 	if got := h.must("tags") + h.must("tags", "--json"); got != "role=web,zone=a\n"+`{"role":"web,zone=a"}`+"\n" {
-		t.Errorf("the output for scripts is %q", got)
+		t.Errorf("got %q, want the tag unquoted and unchanged", got)
 	}
 	if got := h.must("reload", "--json") + h.must("info", "--json"); strings.Contains(got, "one tag") {
 		t.Errorf("the warning is in the JSON output: %s", got)

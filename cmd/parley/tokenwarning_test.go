@@ -25,6 +25,6 @@ func TestHeadingInATokenFileDrawsAWarning(t *testing.T) {
 
 	h.create("tokens", generated+"# "+heading+"\n")
 	if r := h.do("reload", "--agent", "web"); r.code != 0 || strings.Contains(r.err, "warning") {
-		t.Errorf("after the fix: %+v", r)
+		t.Errorf("after the fix: got %+v, want success without a warning", r)
 	}
 }

@@ -34,7 +34,7 @@ func TestPublishAndSubscribe(t *testing.T) {
 	member := subscribe("orders.*", "--queue", "audit", "--exec", "cat")
 	out := h.must("publish", "--agent", "node1", "--acked", "--json", "--timeout", "1m", "orders.us.new", "live")
 	if !strings.Contains(out, `"handled":["node1@billing","node2","node2@audit"]`) {
-		t.Errorf("receipt: %s", out)
+		t.Errorf("got receipt %s, want all three subscribers handled", out)
 	}
 	two.awaitStdout("kept\nlive\n")
 	two.wantExit(0)

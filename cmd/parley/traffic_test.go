@@ -34,7 +34,7 @@ func TestIdleClusterCountsNoMessages(t *testing.T) {
 	c.must("map", "set", "flags", "uploads", "20")
 	for _, args := range [][]string{{"doctor"}, {"groups"}, {"groups", "@g"}, {"subscriptions"}, {"outbox"}, {"outbox", "ls"}, {"trace", "--dry-run", "s1"}} {
 		if r := c.do(args...); r.code != 0 && r.code != 6 {
-			t.Errorf("%q: %+v", args, r)
+			t.Errorf("%q: got %+v, want exit code 0 or 6", args, r)
 		}
 	}
 	eventually(t, "polls of the dead replica have failed", func() bool {
@@ -72,7 +72,7 @@ func TestQueryToNodesWithoutTheHandlerIsNoFault(t *testing.T) {
 	const faults = `parley_(?:(?:sent|received)_total{kind="(?:send|request)",\w+="(?:not_delivered|no_listener)"|broadcast_handler_errors_total)`
 	for _, n := range []*node{one, two} {
 		if got := n.metric(faults); got != 0 || strings.Contains(n.Err(), "no listener") {
-			t.Errorf("a node counts %v faults, and logs:\n%s", got, n.Err())
+			t.Errorf("got %v faults, want 0 and no log entry about a listener:\n%s", got, n.Err())
 		}
 	}
 

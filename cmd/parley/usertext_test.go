@@ -34,7 +34,7 @@ func TestTextReachesTheReceiverUnchanged(t *testing.T) {
 	h.agent("node1", "--files", incoming)
 	h.listen("node1", "--exec", `echo "[$PARLEY_HEADER_X]"`)
 	if got := h.must("request", "node1", "body", "-H", " x=v "); strings.TrimSpace(got) != "[v ]" {
-		t.Errorf("the header arrives as %s", got)
+		t.Errorf("got header %s, want [v ]", got)
 	}
 	if err := os.WriteFile(file, []byte("x"), 0o600); err != nil {
 		t.Fatal(err)

@@ -33,19 +33,19 @@ func TestSendAndRequest(t *testing.T) {
 	h.fails(7, []string{"request to node2", "NOT DELIVERED", "no listener"}, "request", "--agent", "node1", "node2", "hi")
 	l := h.listen("node2", "--exec", "tr a-z A-Z")
 	if got := h.must("request", "--agent", "node1", "node2", "hello"); got != "HELLO" {
-		t.Errorf("the reply is %q", got)
+		t.Errorf("got reply %q, want HELLO", got)
 	}
 	l.awaitStdout(`request from node1 default 5B "hello"`)
 	l.signal(syscall.SIGINT)
 	if code := l.wait(); code != 0 {
-		t.Errorf("an interrupted listen ends with %d", code)
+		t.Errorf("interrupted listen: got exit code %d, want 0", code)
 	}
 	eventually(t, "the listener is detached", func() bool {
 		return h.do("request", "--agent", "node1", "node2", "hi").code == 7
 	})
 
 	if r := h.do("send", "--agent", "node1", "--json", "node2", "hello"); !strings.Contains(r.out, `"outcome":"handled"`) || r.err != "" {
-		t.Errorf("send --json: %+v", r)
+		t.Errorf("send --json: got %+v, want handled and no standard error", r)
 	}
 	if strings.Contains(two.out.String(), "level=") || strings.Contains(two.errOut.String(), "hello") {
 		t.Error("messages and log are mixed")
@@ -96,20 +96,20 @@ func TestPushAndBroadcast(t *testing.T) {
 	two.awaitStdout(`broadcast from node1 default 4B "psst"`)
 	three.awaitStdout(`broadcast from node1 default 4B "psst"`)
 	if got := h.must("broadcast", "--agent", "node1", "--reliable", "tea"); got != "node2  handled\nnode3  handled\n" {
-		t.Errorf("the receipt is %q", got)
+		t.Errorf("got receipt %q, want node2 and node3 handled", got)
 	}
 	two.awaitStdout(`"tea"`)
 	three.awaitStdout(`"tea"`)
 	big := strings.Repeat("x", 1025)
 	h.check(h.feed(big, "broadcast", "--agent", "node1"), 9, []string{"NOT DELIVERED", "1025", "1024", "--reliable"}, "broadcast 1025 bytes")
 	if r := h.feed(strings.Repeat("x", 1<<20), "broadcast", "--agent", "node1", "--reliable", "--json"); r.code != 0 || strings.Count(r.out, `"outcome":"handled"`) != 2 {
-		t.Errorf("a reliable broadcast of full size: %+v", r)
+		t.Errorf("reliable broadcast of the maximum size: got %+v, want 2 handled", r)
 	}
 
 	h.listen("node3", "--topic", "odd", "--exec", "echo not today >&2; false")
 	r := h.do("broadcast", "--agent", "node1", "--reliable", "--topic", "odd", "x")
 	if r.code != 6 || !strings.Contains(r.out, "node2  handled\n") || !strings.Contains(r.out, "node3  HANDLER FAILED") || !strings.Contains(r.out, "not today") {
-		t.Errorf("a broadcast that fails at one node: %+v", r)
+		t.Errorf("broadcast that fails at node3: got %+v, want exit code 6 and both outcomes", r)
 	}
 }
 
@@ -127,24 +127,24 @@ func TestWithoutAnAgent(t *testing.T) {
 	one.awaitStdout(`"by gossip"`)
 	two.awaitStdout(`"by gossip"`)
 	if got := e.must("broadcast", "--join", one.addr, "--reliable", "by links"); got != "node1  handled\nnode2  handled\n" {
-		t.Errorf("the receipt is %q", got)
+		t.Errorf("got receipt %q, want node1 and node2 handled", got)
 	}
 	h.listen("node2", "--exec", "tr a-z A-Z")
 	if got := e.must("request", "--join", one.addr, "node2", "hello"); got != "HELLO" {
-		t.Errorf("the reply is %q", got)
+		t.Errorf("got reply %q, want HELLO", got)
 	}
 	if got := e.must("ping", "--join", one.addr, "node2", "-c", "2", "-i", "10ms"); strings.Count(got, "reply from node2") != 2 {
-		t.Errorf("ping printed %q", got)
+		t.Errorf("ping printed %q, want 2 replies", got)
 	}
 	if got := e.must("addr", "--join", one.addr, "node2", "unicast-rep"); !strings.HasPrefix(got, "tcp://127.0.0.1:") {
-		t.Errorf("addr printed %q", got)
+		t.Errorf("addr printed %q, want a loopback URL", got)
 	}
 	var names []string
 	for line := range strings.Lines(e.must("members", "--join", one.addr)) {
 		names = append(names, strings.Fields(line)[0])
 	}
 	if !slices.Equal(names, []string{"NAME", "node1", "node2"}) {
-		t.Errorf("members lists %q", names)
+		t.Errorf("members lists %q, want node1 and node2", names)
 	}
 	e.fails(3, []string{"NOT DELIVERED", "did you mean node2"}, "send", "--join", one.addr, "noed2", "x")
 	closed := freeport.Addr(t)
@@ -154,7 +154,7 @@ func TestWithoutAnAgent(t *testing.T) {
 	three := h.agent("node3", "--join", one.addr)
 	three.awaitStdout(`"welcome"`)
 	if code := late.wait(); code != 0 {
-		t.Errorf("send --wait: exit code %d", code)
+		t.Errorf("send --wait: got exit code %d, want 0", code)
 	}
 
 	// None of those clients was ever a member.
@@ -169,11 +169,11 @@ func TestWithoutAnAgent(t *testing.T) {
 			t.Fatalf("%q: %v", line, err)
 		}
 		if !strings.HasPrefix(ev.Member.Name, "node") || ev.Time.IsZero() {
-			t.Errorf("an event of a client: %s", line)
+			t.Errorf("got event %s, want only timed events of the agents", line)
 		}
 	}
 	if got := h.must("members", "--agent", "node1", "--json"); strings.Count(got, "\n") != 3 {
-		t.Errorf("node1 lists\n%s", got)
+		t.Errorf("node1 lists\n%s\nwant 3 members", got)
 	}
 }
 
@@ -205,7 +205,7 @@ func TestMembersInfoTags(t *testing.T) {
 			}
 			if m.Addr == "" || m.Status != "alive" || m.Tags["role"] == "" || m.Since.IsZero() ||
 				!strings.HasPrefix(m.Services["unicast-rep"], "tcp://127.0.0.1:") {
-				t.Errorf("a line lacks something: %s", line)
+				t.Errorf("a member has missing fields: %s", line)
 			}
 			names = append(names, m.Name)
 		}
@@ -224,12 +224,12 @@ func TestMembersInfoTags(t *testing.T) {
 	}
 
 	if got := h.must("tags", "--agent", "node1"); got != "role=db\nzone=a\n" {
-		t.Errorf("tags prints %q", got)
+		t.Errorf("tags printed %q, want role=db and zone=a", got)
 	}
 	h.must("tags", "set", "--agent", "node1", "zone=b", "tier=1")
 	h.must("tags", "delete", "--agent", "node1", "role")
 	if got := h.must("tags", "--agent", "node1", "--json"); got != `{"tier":"1","zone":"b"}`+"\n" {
-		t.Errorf("tags --json prints %q", got)
+		t.Errorf("tags --json printed %q, want tier=1 and zone=b", got)
 	}
 	eventually(t, "node2 sees the new tags", func() bool {
 		return strings.Contains(h.must("members", "--agent", "node2", "--tag", "tier=1", "--tag", "zone=b"), "node1")
@@ -248,13 +248,13 @@ func TestMembersInfoTags(t *testing.T) {
 		t.Fatal(err)
 	}
 	if info.Name != "node2" || info.Addr != two.addr || info.PID != two.cmd.Process.Pid || info.Encrypted || info.Stats["cluster"]["alive"] != 2.0 {
-		t.Errorf("info is %+v", info)
+		t.Errorf("got info %+v, want node2 unencrypted with 2 live members", info)
 	}
 	if got := h.must("info", "--agent", "node2"); !strings.Contains(got, "2 alive, 0 left, 0 failed") {
-		t.Errorf("info prints\n%s", got)
+		t.Errorf("info lacks the member counts:\n%s", got)
 	}
 	if got := h.must("addr", "--agent", "node1", "node2"); strings.Count(got, "tcp://127.0.0.1:") != 2 {
-		t.Errorf("addr prints\n%s", got)
+		t.Errorf("addr printed\n%s\nwant 2 endpoints", got)
 	}
 }
 
@@ -263,49 +263,49 @@ func TestPing(t *testing.T) {
 	h.pair()
 	r := h.do("ping", "--agent", "node1", "node2", "-c", "3", "-i", "10ms")
 	if r.code != 0 || strings.Count(r.out, "reply from node2: seq=") != 3 || !strings.Contains(r.err, "3 sent, 3 received, 0% lost, min/avg/max") {
-		t.Errorf("ping: %+v", r)
+		t.Errorf("ping: got %+v, want 3 replies and statistics", r)
 	}
 	p := h.start("", "ping", "--agent", "node1", "node2", "-i", "10ms")
 	p.awaitStdout("seq=3 ")
 	p.signal(syscall.SIGINT)
 	if code := p.wait(); code != 0 || !strings.Contains(p.errOut.String(), "ping statistics") {
-		t.Errorf("an interrupted ping: exit code %d, %s", code, p.errOut.String())
+		t.Errorf("interrupted ping: got exit code %d, %s; want 0 and statistics", code, p.errOut.String())
 	}
 	if r := h.do("ping", "--agent", "node1", "nodeX"); r.code != 3 {
-		t.Errorf("ping of nobody: %+v", r)
+		t.Errorf("ping of an unknown node: got %+v, want exit code 3", r)
 	}
 }
 
 func TestProgramVerbs(t *testing.T) {
 	h := newHost(t)
 	if got := h.must("keygen"); len(got) != 45 {
-		t.Errorf("keygen prints %q", got)
+		t.Errorf("keygen printed %q, want 45 bytes", got)
 	}
 	file := filepath.Join(h.dir, "key")
 	h.must("keygen", "--out", file)
 	info, err := os.Stat(file)
 	if err != nil || info.Mode().Perm() != 0o600 || info.Size() != 45 {
-		t.Errorf("the key's file: %v, %v", info, err)
+		t.Errorf("key file: got %v, %v; want 45 bytes with mode 0600", info, err)
 	}
 	h.fails(1, []string{"already"}, "keygen", "--out", file)
 	var v struct{ Version, Go string }
 	if err := json.Unmarshal([]byte(h.must("version", "--json")), &v); err != nil || v.Version == "" || v.Go == "" {
-		t.Errorf("version: %+v, %v", v, err)
+		t.Errorf("version: got %+v, %v; want both versions", v, err)
 	}
 	for _, shell := range []string{"bash", "zsh", "fish", "powershell"} {
 		if got := printedBy(t, "completion", shell); !strings.Contains(got, "parley") {
-			t.Errorf("completion %s prints %q", shell, got)
+			t.Errorf("completion %s printed %q, want a script", shell, got)
 		}
 	}
 	h.fails(1, []string{"fish"}, "completion", "tcsh")
 	if got := printedBy(t, "help", "all"); !strings.Contains(got, "EXIT CODES") || !strings.Contains(got, "broadcast") {
-		t.Errorf("help prints\n%s", got)
+		t.Errorf("help all lacks the exit codes or a command:\n%s", got)
 	}
 	if got := printedBy(t, "send", "node2", "--help"); !strings.Contains(got, "EXAMPLES") || !strings.Contains(got, "PARLEY_SEND_TOPIC") {
-		t.Errorf("send --help prints\n%s", got)
+		t.Errorf("send --help lacks the examples or the variables:\n%s", got)
 	}
 	if got := printedBy(t, "mem", "--generate-bash-completion"); got == "" {
-		t.Error("nothing to complete a verb with")
+		t.Error("got no completion for a command prefix")
 	}
 	h.agent("node7")
 	eventually(t, "an earlier script completes a node", func() bool { return h.must("send", "--generate-bash-completion") == "node7\n" })
@@ -315,6 +315,6 @@ func TestDemo(t *testing.T) {
 	testwait.Heavy(t)
 	h := newHost(t)
 	if out := h.must("demo"); !strings.Contains(out, "node3") || strings.Contains(out, "\x1b[") {
-		t.Errorf("the demo prints\n%s", out)
+		t.Errorf("the demo printed\n%s\nwant node3 and no escape sequences", out)
 	}
 }
