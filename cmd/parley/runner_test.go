@@ -15,13 +15,12 @@ import (
 	"github.com/parley-mesh/parley/test/tools/harness"
 )
 
-// A runner is a process that runs verbs one after another, each with an environment and
-// a directory of its own. Starting a process for each of a thousand verbs would be most of
-// this package's time, so only the long form does that.
+// A runner is a process that runs commands one after another, each with its own environment and directory. Starting a
+// process for each of a thousand commands would dominate the time of these tests, so only a long run does that.
 type runner struct {
 	calls   *gob.Encoder
 	results *gob.Decoder
-	pipe    *os.File // of the results
+	pipe    *os.File // the pipe from which results reads
 }
 
 type verbCall struct {
@@ -35,7 +34,7 @@ type verbResult struct {
 	Code     int
 }
 
-// runners are the idle runners of a test.
+// runners is a test's pool of idle runners.
 type runners struct {
 	t    *testing.T
 	idle chan *runner
@@ -57,7 +56,7 @@ func (rs runners) run(c verbCall) (res verbResult, err error) {
 	}
 	select {
 	case rs.idle <- r:
-	default: // it ends with the test
+	default: // the pool is full; the runner is killed when the test finishes
 	}
 	return res, nil
 }

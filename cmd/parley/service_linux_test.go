@@ -40,7 +40,7 @@ exec cat`
 // packagedMachine is a machine on which the package is installed.
 type packagedMachine struct {
 	h   *host
-	pid string // of a process in its mount namespace
+	pid string // a process in its mount namespace
 }
 
 func (h *host) packagedMachine() packagedMachine {
@@ -55,7 +55,7 @@ func (h *host) packagedMachine() packagedMachine {
 	return packagedMachine{h, strconv.Itoa(p.cmd.Process.Pid)}
 }
 
-// start runs a command line as user, with the home directory of "me". The stand-in for sudo needs the user root.
+// start runs a command line as user, with the home directory of "me". The fake sudo works only for root.
 func (m packagedMachine) start(user, line string) *process {
 	const enter = `exec nsenter --mount --target "$TARGET" setpriv --reuid "$AS" --regid "$AS" --clear-groups ` +
 		`env -C /home -u XDG_STATE_HOME -u XDG_CONFIG_HOME -u XDG_RUNTIME_DIR -u PARLEY_CLUSTER ` +
@@ -106,7 +106,7 @@ func TestNodesOfTheTutorialMoveToTheService(t *testing.T) {
 	two := host2.start("me", "exec parley agent --bind 127.0.0.1:0 --join "+invitation)
 	two.awaitStderr("joined")
 
-	// host1 follows the manual, and takes a stored message along.
+	// host1 follows the manual, and moves with a stored message.
 	host2.must("me", "parley leave")
 	two.wantExit(0)
 	host1.must("me", "parley send --outbox node2 'stored before the move' && parley leave")
@@ -120,7 +120,7 @@ func TestNodesOfTheTutorialMoveToTheService(t *testing.T) {
 	one = host1.startService("--ready-file /home/run/ready")
 	addr := one.AwaitReady("/proc/" + host1.pid + "/root/home/run/ready")
 
-	// host2 follows the error, which is the same without the invitation.
+	// host2 follows the error's advice, which is the same without the invitation.
 	advice = host2.advice("sudo parley agent --setup --join " + invitation)
 	if without := host2.advice("sudo parley agent --setup"); without != advice {
 		t.Errorf("with the invitation the advice is\n%s\nand without it\n%s", advice, without)

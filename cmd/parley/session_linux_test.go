@@ -15,8 +15,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// inShell starts parley from a shell script, which ends with: exec "$@".
-// The test is skipped if the system does not allow attr.
+// inShell starts parley from a shell script, which must end with exec "$@". The test is skipped if the system does
+// not allow attr.
 func (h *host) inShell(attr *syscall.SysProcAttr, stdin *os.File, script string, args ...string) *process {
 	h.t.Helper()
 	if attr != nil && attr.Cloneflags != 0 {
@@ -42,8 +42,8 @@ func (h *host) shellProcess(attr *syscall.SysProcAttr, stdin *os.File, script st
 	return p
 }
 
-// inTerminal starts parley in a terminal of its own, whose screen is the process's errOut.
-// hangUp closes the terminal.
+// inTerminal starts parley in a new pseudo-terminal, whose output goes to the process's errOut. hangUp closes the
+// terminal.
 func (h *host) inTerminal(args ...string) (p *process, hangUp func()) {
 	h.t.Helper()
 	if signal.Ignored(syscall.SIGHUP) { // as under nohup; children inherit that unless the signal is caught
@@ -71,8 +71,8 @@ func (h *host) inTerminal(args ...string) (p *process, hangUp func()) {
 	return p, hangUp
 }
 
-// At a terminal an outbox message without a topic is read by a person. The agent leaves
-// when the terminal closes, also if it has something to reload.
+// At a terminal, printing an outbox message without a topic counts as handling it. The agent leaves when the terminal
+// closes, even if it has a configuration to reload.
 func TestAgentInTerminal(t *testing.T) {
 	h := newWorkerHost(t)
 	one := h.agent("node1", "--data-dir", h.dataDir("node1"))
@@ -112,7 +112,7 @@ func TestNamedAfterHost(t *testing.T) {
 		h.must("leave", "--agent", want)
 	}
 	named("web.fra.example.com")
-	// A data directory of the short name keeps working.
+	// If the data directory belongs to the short host name, the agent keeps that name.
 	h.agent("web", "--data-dir", "data").crash()
 	named("web", "--data-dir", "data")
 }
@@ -120,7 +120,8 @@ func TestNamedAfterHost(t *testing.T) {
 func TestFirstProcessReapsOrphans(t *testing.T) {
 	h := newHost(t)
 	h.agent("node1")
-	// The command reports its orphan. Later ones check that it is gone: a zombie can still be signalled.
+	// The first command prints the PID of its orphan. Later commands check that it has been reaped, because a zombie
+	// can still be signalled.
 	l := h.inShell(&syscall.SysProcAttr{Cloneflags: syscall.CLONE_NEWPID}, nil, `exec "$@"`, "listen", "--exec",
 		`pid=$(cat); test -z "$pid" && { sleep 0.1 & echo $!; exit 0; }; kill -0 $pid || exit 3`)
 	l.awaitStderr("listening at")
@@ -134,7 +135,7 @@ func TestFirstProcessReapsOrphans(t *testing.T) {
 	})
 }
 
-// With handlers SIGHUP reloads at a terminal, too. The agent still leaves when the terminal closes.
+// If the agent has handlers, SIGHUP reloads them even at a terminal. The agent still leaves when the terminal closes.
 func TestHandlersInTerminal(t *testing.T) {
 	h := newHost(t)
 	h.script("parley.toml", "[[handler]]\nexec = 'cat'")

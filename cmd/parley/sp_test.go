@@ -15,7 +15,7 @@ import (
 	"github.com/parley-mesh/parley/internal/testutil/testwait"
 )
 
-// foreign is a program of another maker that runs.
+// foreign starts a third-party program, or skips the test if it is not installed.
 func (h *host) foreign(program string, args ...string) *process {
 	h.t.Helper()
 	path, err := exec.LookPath(program)
@@ -29,10 +29,10 @@ func (h *host) foreign(program string, args ...string) *process {
 	return p
 }
 
-// ipc is the URL of a unix socket of this host.
+// ipc returns the URL of a Unix socket in the host's directory.
 func (h *host) ipc(name string) string { return "ipc://" + filepath.Join(h.dir, name) }
 
-// awaitURL waits until a "parley sp" listens, and returns where.
+// awaitURL waits until a "parley sp" process listens, and returns its URL.
 func (p *process) awaitURL() string {
 	p.t.Helper()
 	url := ""
@@ -54,7 +54,7 @@ func (p *process) awaitURL() string {
 	return url
 }
 
-// The spellings of nngcat's and nanocat's manuals mean the same here and there.
+// The flag spellings in the manuals of nngcat and nanocat mean the same to parley sp.
 func TestSPSpellings(t *testing.T) {
 	h := newHost(t)
 	if got := h.must("sp", "-V"); !strings.HasPrefix(got, "parley ") {
@@ -87,7 +87,7 @@ func TestSPTimeouts(t *testing.T) {
 	h.fails(5, []string{"NOT DELIVERED", "1 peer did not connect within 50ms", "nobody"}, "sp", "push", "--dial", url, "-D", "x", "--send-timeout", "0.05")
 }
 
-// A worker with all its commands running passes a request on to a free one.
+// If all commands of a worker are running, a request goes to a free worker.
 func TestSPBusyWorker(t *testing.T) {
 	h := newHost(t)
 	busy := h.start("", "sp", "rep", "--listen", "tcp://127.0.0.1:0", "--parallel", "1", "--exec", "exec sleep 600")
@@ -112,7 +112,7 @@ func TestSPInterrupted(t *testing.T) {
 	p.signal(syscall.SIGINT)
 	p.wantExit(130)
 
-	// An answer that did not come is no success.
+	// An interrupted wait for an answer is a failure.
 	for ask, answer := range map[string]string{"req": "rep", "surveyor": "respondent"} {
 		answers := h.start("", "sp", answer, "--listen", h.ipc(answer), "--exec", "sleep 60")
 		asks := h.start("", "sp", ask, "--dial", answers.awaitURL(), "-D", "x", "--recv-timeout", "60")
@@ -190,7 +190,7 @@ func TestSPExec(t *testing.T) {
 func TestSPSurvey(t *testing.T) {
 	h := newHost(t)
 	url := h.start("", "sp", "respondent", "-X", "r", "-D", "well").awaitURL()
-	mute := h.start("", "sp", "respondent", "-X", "m", "--count", "1").awaitURL() // ends without an answer
+	mute := h.start("", "sp", "respondent", "-X", "m", "--count", "1").awaitURL() // exits without answering
 	r := h.do("sp", "surveyor", "-D", "well?", "--recv-timeout", "100", "--dial", url, "--dial", mute)
 	if r.code != 6 || r.out != "well\n" || !strings.Contains(r.err, "no answer from "+mute) || !strings.Contains(r.err, "1 answer, and 1 is missing") {
 		t.Errorf("got %+v, want exit code 6 with one answer and one missing", r)
@@ -239,7 +239,7 @@ func TestSPTLS(t *testing.T) {
 func TestSPNames(t *testing.T) {
 	h := newHost(t)
 	one, two := h.pair()
-	// Who follows may come first.
+	// The dialer may start before any node offers the name.
 	all := h.start("", "sp", "surveyor", "--agent", "node1", "--dial", "health", "-D", "well?", "--recv-timeout", "1m")
 	all.awaitStderr("no node offers health")
 	r2 := h.start("", "sp", "respondent", "--agent", "node2", "--listen", "health", "--data", "two is well")
@@ -260,7 +260,7 @@ func TestSPNames(t *testing.T) {
 		!strings.Contains(got, `"node":"node1"`) || !strings.Contains(got, `"body":"one is well"`) {
 		t.Errorf("got %s, want only the answer of node1", got)
 	}
-	// Without an agent. That anybody may be there does not mean that they speak TLS.
+	// With --join, no agent is needed. --insecure must not make the command dial with TLS.
 	for _, flags := range [][]string{nil, {"--insecure"}} {
 		args := append([]string{"sp", "surveyor", "--join", one.addr, "--cluster", filepath.Base(h.dir), "--profile", "lan", "--dial", "parley://node2/health", "-D", "well?", "--recv-timeout", "1m"}, flags...)
 		if got := h.must(args...); got != "two is well\n" {
@@ -269,10 +269,10 @@ func TestSPNames(t *testing.T) {
 	}
 	h.fails(1, []string{"requires a running agent"}, "sp", "respondent", "--join", one.addr, "--cluster", filepath.Base(h.dir), "--profile", "lan", "--listen", "other", "-D", "x", "--silent")
 
-	// A name is taken once on a node.
+	// Only one process on a node can offer a name.
 	h.fails(8, []string{"node1 already offers it", "choose another name"}, "sp", "respondent", "--agent", "node1", "--listen", "health", "-D", "x", "--silent")
 
-	// It is withdrawn when its process is killed, and offered again after the agent was.
+	// An offer is withdrawn when its process is killed, and restored when a killed agent restarts.
 	r1.kill()
 	service := func(agent, node string) bool {
 		return h.do("addr", "--agent", agent, node, "health/respondent").code == 0
@@ -308,13 +308,13 @@ func TestSPLimits(t *testing.T) {
 	if n := len(pull.out.String()); n != 1<<20+1 {
 		t.Errorf("got %d bytes, want 1048577", n)
 	}
-	// A peer that sends too much is cut off, and that is said.
+	// A peer that sends an oversized message is disconnected with a log message.
 	pull = h.start("", "sp", "pull", "--listen", "tcp://127.0.0.1:0")
 	h.start("", "sp", "push", "--dial", pull.awaitURL(), "-F", big, "-Z", "0")
 	pull.awaitStderr("1048577 bytes, the limit is 1048576 bytes")
 }
 
-// A push may start first, and has delivered when it ends.
+// A push may start before its peer, and exits only after it has delivered its messages.
 func TestSPPush(t *testing.T) {
 	h := newHost(t)
 	push := h.start("a\n\nb c\nd", "sp", "push", "-x", "a")
@@ -347,7 +347,6 @@ func TestSPPubSub(t *testing.T) {
 	some.awaitStdout("gold 1\nzinc 3\n")
 }
 
-// A sender to all peers waits for the slowest.
 func TestSPPubWaitsForTheSlowestSubscriber(t *testing.T) {
 	testwait.LongOnly(t) // a busy machine stalls the subscriber
 	h := newHost(t)
@@ -364,7 +363,7 @@ func TestSPPubWaitsForTheSlowestSubscriber(t *testing.T) {
 	}
 }
 
-// Each role that talks is the one that its nngcat flag names.
+// Each bidirectional role interoperates with the role that its nngcat flag selects.
 func TestSPBidirectionalRoles(t *testing.T) {
 	h := newHost(t)
 	for role, flag := range map[string]string{"pair": "--pair0", "peer": "--pair", "bus": "--bus0", "star": "--star"} {
@@ -383,7 +382,7 @@ func TestSPByName(t *testing.T) {
 	at := func(node string, args ...string) []string {
 		return append(append([]string{"sp"}, args...), "--agent", node)
 	}
-	// Each role finds its peer, and nobody else of that name.
+	// Each role finds only its matching peer, even if another role has the same name.
 	push := h.start("", at("node1", "push", "--dial", "work", "-D", "job")...)
 	push.awaitStderr("no node offers work")
 	rep := h.start("", at("node2", "rep", "--listen", "work", "--exec", "tr a-z A-Z")...)
@@ -407,7 +406,7 @@ func TestSPByName(t *testing.T) {
 	}
 	pub.signal(syscall.SIGINT)
 	pub.wantExit(0)
-	// What a node offers itself has the name of its role.
+	// A node's own plain endpoints are named after their roles.
 	h.listen("node2", "--exec", "tr a-z A-Z")
 	if got := h.must(at("node1", "req", "--dial", "parley://node2/rep", "-D", "node")...); got != "NODE\n" {
 		t.Errorf("the node's own replier answered %q, want NODE", got)

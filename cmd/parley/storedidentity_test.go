@@ -55,7 +55,7 @@ func TestContextsForTwoClustersWithTheSameNames(t *testing.T) {
 		invitations[cluster] = h.invitation("--ca", cluster, "--agent", cluster+"1", "alice")
 		h.must("context", "add", cluster, "--join", invitations[cluster])
 	}
-	// A spent invitation works only with the identity that has spent it.
+	// A used invitation works only with the identity that used it.
 	h.must("context", "add", "stage", "--force", "--join", invitations["stage"])
 	for cluster := range invitations {
 		h.must("send", "--context", cluster, cluster+"1", "hello")

@@ -17,7 +17,7 @@ func (h *host) subscriber(agent string, args ...string) *process {
 	return p
 }
 
-// wantSubscriptions runs "parley subscriptions" at node1 and compares its lines, whatever the width of the columns.
+// wantSubscriptions runs "parley subscriptions" at node1 and compares its lines, ignoring column widths.
 func (h *host) wantSubscriptions(want string, args ...string) {
 	h.t.Helper()
 	var lines []string
@@ -29,7 +29,8 @@ func (h *host) wantSubscriptions(want string, args ...string) {
 	}
 }
 
-// awaitHint repeats a command of node1 until it says hint, for which it looks only a second. Each run must have the exit code.
+// awaitHint repeats a command at node1 until it prints hint, because the agent searches for a hint for only a second.
+// Each run must exit with code.
 func (h *host) awaitHint(code int, hint, command string) {
 	h.t.Helper()
 	eventually(h.t, command+" says "+hint, func() bool {
@@ -121,7 +122,7 @@ func TestSendingToSubscribersIsExplained(t *testing.T) {
 	h.awaitHint(0, noGroup, "groups")
 	h.wantNoHint("subscription", "send @audit x")
 
-	// The listener is there, so the subscriber is not what the sender meant.
+	// With a listener for the topic, the sender did not mean the subscriber.
 	h.listen("node2", "--topic", "orders.*")
 	h.wantNoHint("publish", "request node2 --topic orders.new x")
 }
@@ -183,7 +184,7 @@ func TestSubscriptionsAndHintsUnderPolicies(t *testing.T) {
 	h.awaitHint(7, "listen to the topic open: use", "send @workers x")
 }
 
-// Whoever runs a listener or subscriber chooses its topic, and somebody else may paste the advice into a shell.
+// Topics in hints come from other nodes, and a user may paste the advice into a shell.
 func TestHintsSuggestOnlyPlainWords(t *testing.T) {
 	h := newHost(t)
 	one := h.agent("node1", "--print", "auto")

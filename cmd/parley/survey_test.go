@@ -9,7 +9,7 @@ import (
 	"testing"
 )
 
-// A survey prints the answers and then who is missing, and ends as soon as it can.
+// A survey prints the answers and then the missing respondents, and returns as early as it can.
 func TestSurvey(t *testing.T) {
 	h := newHost(t)
 	h.pair()
@@ -21,7 +21,7 @@ func TestSurvey(t *testing.T) {
 		got := h.do("survey", "--agent", "node1", "load", "how much?", "--timeout", "20s")
 		return got.code == 0 && (got.out == "node1 \"mine\"\nnode2 \"so much?\"\n" || got.out == "node2 \"so much?\"\nnode1 \"mine\"\n")
 	})
-	// One that does not answer in time.
+	// Replace node2's respondent with one that does not answer in time.
 	two.kill()
 	eventually(t, "its name is withdrawn", func() bool {
 		return h.do("survey", "--agent", "node1", "load", "x", "--timeout", "20s").out == "node1 \"mine\"\n"

@@ -39,7 +39,7 @@ func TestPublishAndSubscribe(t *testing.T) {
 	two.awaitStdout("kept\nlive\n")
 	two.wantExit(0)
 
-	eventually(t, "a complete receipt", func() bool { // a slow machine may miss the second
+	eventually(t, "a complete receipt", func() bool { // a publish waits only a second for the subscriptions, which a slow machine may miss
 		return strings.Contains(h.must("publish", "--join", one.addr, "--wait", "--json", "--timeout", "1m", "orders.old", "from afar"), `"complete":true`)
 	})
 	member.awaitStdout("from afar")
@@ -84,7 +84,7 @@ func TestTopicEventsResume(t *testing.T) {
 			t.Fatalf("the next event is %q (%v), want %s", lines.Text(), lines.Err(), want)
 		}
 	}
-	fetched := func() { // a slow machine may miss the second that a first publish waits
+	fetched := func() { // a first publish waits only a second for the subscriptions, which a slow machine may miss
 		eventually(t, "a complete receipt", func() bool {
 			return strings.Contains(h.must("publish", "--agent", "node1", "--json", "other", "x"), `"complete":true`)
 		})

@@ -21,7 +21,7 @@ func TestSendAndRequest(t *testing.T) {
 	_, two := h.pair()
 	h.must("send", "--agent", "node1", "node2", "hello", "--topic", "greeting")
 	two.awaitStdout(`send from node1 greeting 5B "hello"` + "\n")
-	// Text of other nodes is escaped.
+	// Text from other nodes is escaped.
 	h.must("send", "--agent", "node1", "node2", "\x1b[2J\nnode9: hi")
 	two.awaitStdout(`"\x1b[2J\nnode9: hi"` + "\n")
 	h.must("send", "--agent", "node1", "node2", strings.Repeat("long ", 100))
@@ -64,7 +64,7 @@ func TestErrors(t *testing.T) {
 
 	one, two := h.pair()
 	h.fails(2, []string{"node1, node2", "--agent"}, "send", "node2", "x")
-	h.fails(3, []string{"send to noed2", "NOT DELIVERED", "did you mean node2"}, "send", "--agent", "node1", "noed2", "x", "--timeout", "1h") // without waiting
+	h.fails(3, []string{"send to noed2", "NOT DELIVERED", "did you mean node2"}, "send", "--agent", "node1", "noed2", "x", "--timeout", "1h") // fails immediately
 	h.timesOut([]string{"NOT DELIVERED", "the node did not appear within"}, "send", "--agent", "node1", "node3", "x", "--wait", "--timeout", "100ms")
 	h.fails(3, []string{"did you mean node"}, "addr", "--agent", "node1", "node")
 	h.fails(1, []string{`"no/name"`, "a-z"}, "send", "--agent", "node1", "no/name", "x")

@@ -8,7 +8,8 @@ import (
 	"time"
 )
 
-// An agent that was stopped asks the members for revocations, and holds its messages until they have had their time.
+// After a suspension, an agent asks the members for revocations, and holds its messages until they answer or time
+// out.
 func TestResumedAgentFetchesRevocationsBeforeSending(t *testing.T) {
 	h := newHost(t)
 	one, two, laptop := h.securedTrio()
@@ -18,7 +19,7 @@ func TestResumedAgentFetchesRevocationsBeforeSending(t *testing.T) {
 	laptop.suspend()
 	one.suspend()
 	two.suspend()
-	time.Sleep(5500 * time.Millisecond) // a sleep that is always noticed
+	time.Sleep(5500 * time.Millisecond) // long enough that the agent always detects the suspension
 	laptop.signal(syscall.SIGCONT)
 	h.timesOut([]string{"NOT DELIVERED", "still fetching revocations"}, "send", "--agent", "node3", "--timeout", "200ms", "node2", "secret")
 
