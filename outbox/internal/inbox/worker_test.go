@@ -125,7 +125,7 @@ func testInboxRefuses(t *testing.T) {
 }
 
 // Whoever sends many batches at once finds its share taken, and others find room.
-func TestSharesOfWaiting(t *testing.T) {
+func TestFloodingSenderLeavesCapacityForOthers(t *testing.T) {
 	t.Parallel()
 	stuck, at := make(chan struct{}), make(chan struct{}, 10)
 	b := new(fakeNode).open(t, "", func(context.Context, *Tx, Message) error {
@@ -157,9 +157,9 @@ func TestSharesOfWaiting(t *testing.T) {
 
 // Who has waited longest since its last turn comes first, so that a slow handler gets to
 // every sender, also to one that gave up waiting and came again.
-func TestSendersTakeTurns(t *testing.T) { synctest.Test(t, testSendersTakeTurns) }
+func TestSendersAreServedFairly(t *testing.T) { synctest.Test(t, testSendersAreServedFairly) }
 
-func testSendersTakeTurns(t *testing.T) {
+func testSendersAreServedFairly(t *testing.T) {
 	begun, goOn := make(chan string), make(chan struct{})
 	b := openTemporary(t, func(_ context.Context, _ *Tx, m Message) error {
 		begun <- m.From

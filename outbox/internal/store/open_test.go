@@ -25,7 +25,7 @@ func TestCreationKeepsAnOpenFile(t *testing.T) {
 	}
 }
 
-func TestCreationsAtOnce(t *testing.T) {
+func TestConcurrentCreation(t *testing.T) {
 	dir := t.TempDir()
 	path := filepath.Join(dir, fileName)
 	if err := os.WriteFile(path+emptySuffix+"CRASHED", nil, 0o600); err != nil {
@@ -51,7 +51,7 @@ func TestCreationsAtOnce(t *testing.T) {
 }
 
 // A read that fails says nothing about the file. Salvage would drop the messages that it could not read.
-func TestReadErrorIsNoDamage(t *testing.T) {
+func TestReadErrorIsNotDamage(t *testing.T) {
 	t.Parallel()
 	path := filepath.Join(t.TempDir(), fileName)
 	if err := os.WriteFile(path, soundFile(t), 0o600); err != nil {

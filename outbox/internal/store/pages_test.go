@@ -66,7 +66,7 @@ func soundFile(t testing.TB) []byte {
 }
 
 // The reader of pages finds what bbolt has written.
-func TestPages(t *testing.T) {
+func TestPageWalkFindsAllEntries(t *testing.T) {
 	t.Parallel()
 	path := filepath.Join(t.TempDir(), "x")
 	if err := os.WriteFile(path, soundFile(t), 0o600); err != nil {
