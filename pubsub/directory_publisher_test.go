@@ -18,7 +18,7 @@ func TestFetchIsDeferredOnlyWhileNoMessageWaitsForIt(t *testing.T) {
 	for name, p := range map[string]*peer{"idle": &idle, "found by a Publish": &searched, "with a held message": &holding} {
 		x.deferFetchLocked(p)
 		if isDeferred := !p.deferredUntil.IsZero(); isDeferred != (p == &idle) {
-			t.Errorf("%s: deferred is %v", name, isDeferred)
+			t.Errorf("%s: deferred = %v, want true only for the idle peer", name, isDeferred)
 		}
 	}
 }

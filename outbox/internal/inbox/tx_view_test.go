@@ -38,12 +38,12 @@ func TestUpdateWithinView(t *testing.T) {
 				}
 			}
 			if len(got) != n/2 || !slices.Equal(got, want) {
-				t.Errorf("round %d: %.8q", round, got)
+				t.Errorf("round %d: Range = %.8q, want the snapshot's values", round, got)
 			}
 		}
 		for i := range n {
 			if v := tx.Get("journal", key(i)); i%2 == 0 && v != nil || i%2 == 1 && !slices.Equal(v, key(i)) {
-				t.Fatalf("key %d: %.8q", i, v)
+				t.Fatalf("key %d: got %.8q, want the snapshot's value", i, v)
 			}
 		}
 		if slices.Equal(effects(t, b), want) {
@@ -65,7 +65,7 @@ func TestViewFallsTooFarBehind(t *testing.T) {
 			t.Error(err)
 		}
 		if v := tx.Get("b", []byte("k")); v != nil {
-			t.Errorf("the View sees %q", v)
+			t.Errorf("the View sees the later value %q", v)
 		}
 		return nil
 	})
@@ -91,6 +91,6 @@ func TestRangeIgnoresItsOwnWrites(t *testing.T) {
 		return err
 	}))
 	if err != nil || visited != "abcdefgh" {
-		t.Errorf("visited %s: %v", visited, err)
+		t.Errorf("visited %s with error %v, want abcdefgh", visited, err)
 	}
 }

@@ -29,7 +29,7 @@ func TestStreamedBatchWaitsForThoseBeforeIt(t *testing.T) {
 				reply, _ := codec.ParseOutboxReply(answer)
 				wantGap := seq == 9
 				if err != nil || (reply.Verdict == codec.OutboxGap) != wantGap || !wantGap && reply.Last != seq {
-					t.Errorf("batch %d: %+v, %v", seq, reply, err)
+					t.Errorf("batch %d: got %+v, %v, want an acknowledgment up to it (a gap for batch 9)", seq, reply, err)
 				}
 			})
 			time.Sleep(10 * time.Millisecond)
@@ -68,7 +68,7 @@ func TestAnswerToAnEarlierBatchDoesNotHideAFailure(t *testing.T) {
 		_, _ = send(1)
 		reply, err := send(2)
 		if err != nil || reply.Note != codec.NoteNever || calls.Load() != 1 {
-			t.Errorf("%d calls of the handler; %+v, %v", calls.Load(), reply, err)
+			t.Errorf("got %d handler calls and %+v, %v, want 1 call and NoteNever", calls.Load(), reply, err)
 		}
 		time.Sleep(time.Minute) // for a second call to end
 	})
@@ -88,7 +88,7 @@ func testInboxRefuses(t *testing.T) {
 		t.Helper()
 		r, ok := errors.AsType[*refusal](err)
 		if !ok || r.ReplyStatus() != want {
-			t.Errorf("%v, want status %v", err, want)
+			t.Errorf("got %v, want status %v", err, want)
 		}
 	}
 	_, err := b.Accept(t.Context(), "node1", []byte("hello"))
@@ -113,10 +113,10 @@ func testInboxRefuses(t *testing.T) {
 	over, cancel := context.WithCancel(t.Context())
 	cancel()
 	if _, err := b.Accept(over, "node1", body); err == nil {
-		t.Error("an answer for a call that is over")
+		t.Error("Accept succeeded with a cancelled context")
 	}
 	if s := b.Stats(); s.Malformed != 1 || s.Busy != 1 || s.Handled != 1 {
-		t.Errorf("%+v", s)
+		t.Errorf("stats = %+v, want Malformed 1, Busy 1 and Handled 1", s)
 	}
 	testwait.For(t, "nothing waits", func() bool { return b.Stats().Waiting == 0 })
 	b.Close()
@@ -146,9 +146,9 @@ func TestFloodingSenderLeavesCapacityForOthers(t *testing.T) {
 	for range 9 {
 		offer("mallory")
 	}
-	testwait.For(t, "its share is taken", func() bool { return b.Stats().Busy == 8 })
+	testwait.For(t, "the sender's share is used up", func() bool { return b.Stats().Busy == 8 })
 	offer("honest")
-	testwait.For(t, "another one finds room", func() bool {
+	testwait.For(t, "another sender's batch is queued", func() bool {
 		b.mu.Lock()
 		defer b.mu.Unlock()
 		return b.shares["honest"] > 0
@@ -196,14 +196,14 @@ func testSendersAreServedFairly(t *testing.T) {
 	}
 	waits("first")
 	if from := <-begun; from != "first" {
-		t.Errorf("it is the turn of %s", from)
+		t.Errorf("served %s, want first", from)
 	}
 	waits("first")
 	waits("second")
 	for _, want := range []string{"second", "first"} {
 		goOn <- struct{}{}
 		if from := <-begun; from != want {
-			t.Errorf("it is the turn of %s, want %s", from, want)
+			t.Errorf("served %s, want %s", from, want)
 		}
 	}
 	goOn <- struct{}{}

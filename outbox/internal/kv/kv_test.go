@@ -66,7 +66,7 @@ func TestMemoryLayout(t *testing.T) {
 		"\xc8\x01" + long + "\x00k=v",
 	}
 	if got := dump(j.contents); err != nil || !slices.Equal(got, want) {
-		t.Errorf("got %q, %v", got, err)
+		t.Errorf("got %q, %v, want %q", got, err, want)
 	}
 }
 
@@ -85,7 +85,7 @@ func TestReadersSeeOnlyCommittedChanges(t *testing.T) {
 		return nil
 	})
 	if !errors.Is(err, store.ErrClosed) || !errors.Is(err, store.ErrUncertain) || errors.Is(err, store.ErrDiskFull) {
-		t.Errorf("got %v", err)
+		t.Errorf("Update = %v, want ErrClosed and ErrUncertain without ErrDiskFull", err)
 	}
 	if r.View(read) != store.ErrClosed || r.Update(read) != store.ErrClosed {
 		t.Error("a transaction started after the journal had failed")

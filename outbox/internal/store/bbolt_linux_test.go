@@ -21,7 +21,7 @@ func TestBboltLocksWithFlock(t *testing.T) {
 	defer other.Close()
 	tryLock := func() error { return syscall.Flock(int(other.Fd()), syscall.LOCK_EX|syscall.LOCK_NB) }
 	if err := tryLock(); !errors.Is(err, syscall.EWOULDBLOCK) {
-		t.Errorf("locking an open file: %v", err)
+		t.Errorf("locking an open file: got %v, want EWOULDBLOCK", err)
 	}
 	unlock(fileOf(s.db))
 	check(t, tryLock())

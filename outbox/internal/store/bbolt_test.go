@@ -213,7 +213,7 @@ func TestBboltSplitsALeafOfFiveLargeValues(t *testing.T) {
 	})
 	view(t, s, func(tx *bbolt.Tx) {
 		if leaves := tx.Bucket(name).Stats().LeafPageN; leaves < 2 {
-			t.Errorf("the bucket has %d leaves", leaves)
+			t.Errorf("the bucket has %d leaves, want at least 2", leaves)
 		}
 	})
 }
@@ -322,7 +322,7 @@ func wantGuardedRollback(t *testing.T, s *Store, step string) {
 	damageSampleBucket(t, s)
 	committed, err := s.Update(putLarge)
 	if committed || !isDamage(err) || !strings.Contains(fmt.Sprint(err), "found after: "+step) {
-		t.Errorf("committed: %v, error: %v", committed, err)
+		t.Errorf("committed = %v, error = %v, want false and a damage error found after %s", committed, err, step)
 	}
 }
 
@@ -336,12 +336,12 @@ func TestBboltKeepsTheTextOfWriteErrors(t *testing.T) {
 	for _, ofMeta := range []bool{false, true} {
 		failWrites(s.db, ofMeta)
 		if err := s.db.Update(putLarge); !fsutil.IsFull(err) {
-			t.Errorf("Commit: %v", err)
+			t.Errorf("Commit = %v, want a disk-full error", err)
 		}
 	}
 	view(t, s, func(tx *bbolt.Tx) {
 		if _, err := tx.WriteTo(fullDisk{}); !fsutil.IsFull(err) {
-			t.Errorf("WriteTo: %v", err)
+			t.Errorf("WriteTo = %v, want a disk-full error", err)
 		}
 	})
 }
@@ -376,7 +376,7 @@ func TestBboltErrorsForInvalidMetaPages(t *testing.T) {
 			overwrite(t, s, page, pageHeader+offset, []byte("junk"))
 		}
 		if _, err := openRaw(s.path, &bbolt.Options{ReadOnly: true}, os.OpenFile); !isDamage(err) {
-			t.Errorf("invalid %s: %v", field, err)
+			t.Errorf("invalid %s: got %v, want a damage error", field, err)
 		}
 	}
 }
@@ -389,7 +389,7 @@ func TestBboltReadersAndWritersExcludeEachOther(t *testing.T) {
 			first, err := openRaw(path, &bbolt.Options{ReadOnly: readOnly[0]}, os.OpenFile)
 			check(t, err)
 			if _, err := openRaw(path, &bbolt.Options{ReadOnly: readOnly[1]}, os.OpenFile); !errors.Is(err, ErrInUse) {
-				t.Errorf("read-only %v: %v", readOnly, err)
+				t.Errorf("read-only %v: got %v, want ErrInUse", readOnly, err)
 			}
 			check(t, first.Close())
 		}

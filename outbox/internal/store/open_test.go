@@ -46,7 +46,7 @@ func TestConcurrentCreation(t *testing.T) {
 	}
 	defer s.Close()
 	if files, _ := os.ReadDir(dir); len(files) != 1 {
-		t.Errorf("the directory holds %v", files)
+		t.Errorf("the directory holds %v, want one file", files)
 	}
 }
 
@@ -59,7 +59,7 @@ func TestReadErrorIsNotDamage(t *testing.T) {
 	}
 	wantSystemError := func(what string, err error) {
 		if !errors.As(err, new(*os.PathError)) || errors.As(err, new(*DamagedError)) {
-			t.Errorf("%s: %v", what, err)
+			t.Errorf("%s: got %v, want a PathError that is not a DamagedError", what, err)
 		}
 	}
 	unreadable, err := os.OpenFile(path, os.O_WRONLY, 0)

@@ -124,12 +124,12 @@ func FuzzPages(f *testing.F) {
 			orphan:  func(_, _ []byte) {},
 		}
 		if err := salvage.walk(path); err != nil {
-			t.Errorf("what is passed over is an error: %v", err)
+			t.Errorf("salvage failed instead of skipping the damage: %v", err)
 		}
 		db, err := openFile(path, false)
 		if err != nil {
 			if !errors.As(err, new(*DamagedError)) {
-				t.Errorf("untyped error %v", err)
+				t.Errorf("openFile = %v, want a DamagedError", err)
 			}
 			return
 		}
@@ -143,7 +143,7 @@ func FuzzPages(f *testing.F) {
 			})
 		})
 		if err != nil {
-			t.Errorf("it cannot be written: %v", err)
+			t.Errorf("writing to a verified file: %v", err)
 		}
 	})
 }
@@ -170,11 +170,11 @@ func TestReopen(t *testing.T) {
 		t.Fatal(err)
 	}
 	if committed, err := s.Update(write); err != nil || !committed {
-		t.Fatal(committed, err)
+		t.Fatalf("Update = %v, %v, want true, nil", committed, err)
 	}
 	if err := s.View(func(tx *bbolt.Tx) error {
 		if string(tx.Bucket([]byte("b")).Get([]byte("k"))) != "v" {
-			t.Error("it is gone")
+			t.Error("the value is missing after reopen")
 		}
 		return nil
 	}); err != nil {
