@@ -16,7 +16,8 @@ import (
 // tripError exceeds the time that a shutdown reserves for the round trip of a groupContext.
 const tripError = 10 * time.Millisecond
 
-// drain shuts the Inbox down as its mailbox does, and returns the number of interrupted handlers. A limit of 0 is none.
+// drain shuts the Inbox down as its mailbox does, and returns the number of interrupted handlers. A limit of 0 means
+// no limit.
 func (r receiver) drain(limit time.Duration) answer[int] {
 	ctx, started := r.t.Context(), time.Now()
 	if limit > 0 {

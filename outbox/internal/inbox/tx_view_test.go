@@ -9,7 +9,7 @@ import (
 	"github.com/parley-mesh/parley/codec"
 )
 
-// A View keeps its snapshot while updates change the file and make it grow.
+// A View keeps its snapshot while updates modify and grow the file.
 func TestUpdateWithinView(t *testing.T) {
 	t.Parallel()
 	b := openTemporary(t, journal)
@@ -74,7 +74,7 @@ func TestViewFallsTooFarBehind(t *testing.T) {
 	}
 }
 
-// A loop that moves entries does not meet them again.
+// A loop that moves entries does not visit them again.
 func TestRangeIgnoresItsOwnWrites(t *testing.T) {
 	b, visited := openTemporary(t, journal), ""
 	err := b.Update(t.Context(), func(tx *Tx) (err error) {

@@ -39,7 +39,7 @@ func TestStreamedBatchWaitsForThoseBeforeIt(t *testing.T) {
 	})
 }
 
-// The answer to an earlier batch can leave after the handler for a later one has failed.
+// The reply to an earlier batch can be sent after the handler for a later one has failed.
 func TestAnswerToAnEarlierBatchDoesNotHideAFailure(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -70,11 +70,11 @@ func TestAnswerToAnEarlierBatchDoesNotHideAFailure(t *testing.T) {
 		if err != nil || reply.Note != codec.NoteNever || calls.Load() != 1 {
 			t.Errorf("got %d handler calls and %+v, %v, want 1 call and NoteNever", calls.Load(), reply, err)
 		}
-		time.Sleep(time.Minute) // for a second call to end
+		time.Sleep(time.Minute) // lets a second call finish
 	})
 }
 
-// What strangers send is refused, and what waits is bounded.
+// The Inbox rejects malformed batches, batches beyond MaxWaiting, cancelled calls and calls after Close.
 func TestInboxRefuses(t *testing.T) { synctest.Test(t, testInboxRefuses) }
 
 func testInboxRefuses(t *testing.T) {
@@ -124,7 +124,7 @@ func testInboxRefuses(t *testing.T) {
 	wantStatus(err, codec.StatusClosing)
 }
 
-// Whoever sends many batches at once finds its share taken, and others find room.
+// A sender that floods the Inbox exhausts only its own share of MaxWaiting.
 func TestFloodingSenderLeavesCapacityForOthers(t *testing.T) {
 	t.Parallel()
 	stuck, at := make(chan struct{}), make(chan struct{}, 10)
@@ -155,8 +155,7 @@ func TestFloodingSenderLeavesCapacityForOthers(t *testing.T) {
 	})
 }
 
-// Who has waited longest since its last turn comes first, so that a slow handler gets to
-// every sender, also to one that gave up waiting and came again.
+// The least recently served sender goes first, so a slow handler eventually reaches every sender.
 func TestSendersAreServedFairly(t *testing.T) { synctest.Test(t, testSendersAreServedFairly) }
 
 func testSendersAreServedFairly(t *testing.T) {

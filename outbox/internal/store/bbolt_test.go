@@ -254,7 +254,7 @@ func TestBboltReusesFreedPages(t *testing.T) {
 	}
 }
 
-// tryToGrow predicts the next size of the file, and verifyFileLocked takes a smaller file for a truncated one.
+// tryToGrow predicts the next size of the file, and verifyFileLocked treats a smaller file as truncated.
 func TestBboltFileGrowth(t *testing.T) {
 	s := openSample(t)
 	if s.db.AllocSize != maxGrowth {

@@ -50,7 +50,7 @@ func TestConcurrentCreation(t *testing.T) {
 	}
 }
 
-// A read that fails says nothing about the file. Salvage would drop the messages that it could not read.
+// A read error must not be reported as damage, or salvage would drop the messages that it could not read.
 func TestReadErrorIsNotDamage(t *testing.T) {
 	t.Parallel()
 	path := filepath.Join(t.TempDir(), fileName)

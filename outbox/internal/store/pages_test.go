@@ -14,8 +14,8 @@ import (
 	"github.com/parley-mesh/parley/internal/testutil/fuzzing"
 )
 
-// soundFile is a file with all there can be: branches, leaves, values over several pages,
-// buckets with pages of their own and within others.
+// soundFile returns an intact file with every page structure: branches, leaves, overflow pages, and both nested and
+// inline buckets.
 func soundFile(t testing.TB) []byte {
 	t.Helper()
 	dir := t.TempDir()
@@ -23,7 +23,7 @@ func soundFile(t testing.TB) []byte {
 	if err != nil {
 		t.Fatal(err)
 	}
-	for range 2 { // so that there are pages that were in use
+	for range 2 { // the second round leaves free pages
 		if _, err := s.Update(func(tx *bbolt.Tx) error {
 			for _, name := range []string{"queues", "user"} {
 				b, err := tx.CreateBucketIfNotExists([]byte(name))
@@ -65,7 +65,6 @@ func soundFile(t testing.TB) []byte {
 	return b
 }
 
-// The reader of pages finds what bbolt has written.
 func TestPageWalkFindsAllEntries(t *testing.T) {
 	t.Parallel()
 	path := filepath.Join(t.TempDir(), "x")
@@ -85,7 +84,7 @@ func TestPageWalkFindsAllEntries(t *testing.T) {
 	if err := p.walk(path); err != nil {
 		t.Fatal(err)
 	}
-	// One for each bucket, and one for each pair in it.
+	// The count is one for the bucket plus one for each pair in it.
 	for name, want := range map[string]int{"queues": 1, "user": 1, "queues/inner": 42, "user/inner": 3, "queues/key-039": 1} {
 		if count[name] != want {
 			t.Errorf("%s has %d, want %d", name, count[name], want)
@@ -93,8 +92,8 @@ func TestPageWalkFindsAllEntries(t *testing.T) {
 	}
 }
 
-// What the reader of pages lets pass does bbolt no harm: it can be opened, read and written,
-// and ends in no panic that nobody catches. The input is bytes to change: three say where.
+// Any file that the page verifier accepts must be safe for bbolt to open, read and write. Every four bytes of input
+// are a three-byte offset and an XOR mask.
 func FuzzPages(f *testing.F) {
 	sound := soundFile(f)
 	page := os.Getpagesize()
@@ -110,7 +109,7 @@ func FuzzPages(f *testing.F) {
 		b := append([]byte(nil), sound...)
 		for c := changes; len(c) >= 4; c = c[4:] {
 			at := int(c[0])<<16 | int(c[1])<<8 | int(c[2])
-			if at %= len(b); at >= 2*page { // the first two have a checksum
+			if at %= len(b); at >= 2*page { // the two meta pages have a checksum
 				b[at] ^= c[3]
 			}
 		}
@@ -148,7 +147,7 @@ func FuzzPages(f *testing.F) {
 	})
 }
 
-// A store whose mapping was lost is opened again.
+// A Store remains usable after reopen, which follows a lost mapping.
 func TestReopen(t *testing.T) {
 	t.Parallel()
 	s, err := Open(t.TempDir(), fileName, false, unwrapped)

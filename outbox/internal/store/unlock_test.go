@@ -26,7 +26,7 @@ func startProcesses(t *testing.T) (starting context.Context, wait func()) {
 	return starting, wg.Wait
 }
 
-// In simulated time lockWait does not outlast a child's share in the lock.
+// In simulated time, lockWait expires before a child releases its inherited lock.
 func TestOpenWhileProcessesStart(t *testing.T) {
 	dir := t.TempDir()
 	starting, wait := startProcesses(t)
