@@ -177,7 +177,7 @@ var securityClaims = map[string][]string{
 		"outbox.TestForbiddenSender",
 	},
 	"Relays": {
-		"unicast.TestRelayOffUsesNoRelayButAcceptsRelayedMessages", "test/sim/paths.TestRelayOffLeavesOnlyDirectWays",
+		"unicast.TestRelayOffUsesNoRelayButAcceptsRelayedMessages", "test/sim/paths.TestRelayOffAllowsOnlyDirectRoutes",
 		"unicast.TestCallFailsWhenNoRelayReachesNode", "unicast.TestSplicedRelay", "cluster.TestSplicesOfOneNameAreLimited",
 	},
 	"Malformed input": {
@@ -306,11 +306,11 @@ var securityClaims = map[string][]string{
 		"cluster/internal/dial.TestHolePunchingRejectsUnsafeTargets", "cluster/internal/dial.TestConnectsOfOneHomeAreLimited",
 		"cluster/internal/dial.TestHolePunchingSendsBystanderOnlyTheGreeting",
 	},
-	"A leaf's address":     {"test/sim/paths.TestOneSettingKeepsLeavesApart"},
+	"A leaf's address":     {"test/sim/paths.TestNoLeafDirectOnAnyNodeForcesRelaying"},
 	"Additional addresses": {"cluster.TestProbesOfAdditionalAddressBackOff"},
 	"Probers": {
-		"test/sim/reach.TestPublicWitnessCannotNameAnInnerAddress", "test/sim/reach.TestLiarCannotChangeAConfirmedAddress",
-		"test/sim/reach.TestSecondWitnessEndsALie", "test/sim/reach.TestOneWitnessMakesNoLeafOfAHome",
+		"test/sim/reach.TestPublicMemberCannotAssignAPrivateAddress", "test/sim/reach.TestLiarCannotChangeAConfirmedAddress",
+		"test/sim/reach.TestSecondMemberCorrectsAFalseAddress", "test/sim/reach.TestOneFailedDialBackDoesNotDemoteAHome",
 	},
 	"A home's liveness reports": {
 		"cluster.TestOnlyItsPresentHomesKeepALeafListed", "cluster.TestSingleHomeCannotMarkNodeFailed",

@@ -49,7 +49,7 @@ func (c *narrowConn) Write(b []byte) (int, error) {
 	return len(b), nil
 }
 
-func TestHomeCopiesWhereOnlySmallPacketsPass(t *testing.T) {
+func TestHomeRelaysAroundAnMTUBlackHole(t *testing.T) {
 	for name, machine := range map[string]func(*world) internet.Machine{
 		"punched":   func(w *world) internet.Machine { return internet.At(w.Site(simnet.NATDrops), "192.168.2.10/24") },
 		"call-back": func(w *world) internet.Machine { return w.Server() },
@@ -79,7 +79,7 @@ func cut(w *world, a, b *node) (end func()) {
 	}})
 }
 
-func TestMeetingThatIsTheOnlyWayIsNotPutOff(t *testing.T) {
+func TestHolePunchingIsNotDelayedWithoutARelay(t *testing.T) {
 	for name, c := range map[string]struct{ home, leaf internet.Option }{
 		"relay off at the home": {relayOff, asUsual},
 		"relay off at the leaf": {asUsual, relayOff},
@@ -101,10 +101,10 @@ func TestMeetingThatIsTheOnlyWayIsNotPutOff(t *testing.T) {
 	}
 }
 
-func TestCalledNeighbourFindsTheWayBack(t *testing.T) {
+func TestDialedNeighborLearnsTheReverseRoute(t *testing.T) {
 	internet.Simulate(t, func(_ *testing.T, w *world) {
 		w.Start("server", w.Server())
-		a, b := neighbours(w, "192.168.2.11/24")
+		a, b := neighbors(w, "192.168.2.11/24")
 		w.Must(a.Reaches(b))
 		a.Site.SetUplink(simnet.Fault{Cut: true})
 		time.Sleep(30 * time.Second)
@@ -112,7 +112,7 @@ func TestCalledNeighbourFindsTheWayBack(t *testing.T) {
 	})
 }
 
-func TestLeavesMeetThoughOnlyOneHasIPv6(t *testing.T) {
+func TestHolePunchingWorksWhenOnlyOneLeafHasIPv6(t *testing.T) {
 	for name, caller := range map[string]int{"it is called": 0, "it calls": 1} {
 		t.Run(name, func(t *testing.T) {
 			internet.Simulate(t, func(_ *testing.T, w *world) {
@@ -140,7 +140,7 @@ func TestFarLaptopJoins(t *testing.T) {
 	})
 }
 
-func TestDialsThatCallALeafTwiceKeepItsRate(t *testing.T) {
+func TestRepeatedCallBacksStayWithinTheRateLimit(t *testing.T) {
 	internet.Simulate(t, func(t *testing.T, w *world) {
 		w.Start("server", w.Server())
 		caller := w.Start("caller", w.Server())
@@ -169,7 +169,7 @@ func TestDialsThatCallALeafTwiceKeepItsRate(t *testing.T) {
 	})
 }
 
-func TestDoubtedCallBackIsTakenAgainOnce(t *testing.T) {
+func TestSuspectedCallBackRouteIsRestoredWithoutFlapping(t *testing.T) {
 	internet.Simulate(t, func(t *testing.T, w *world) {
 		w.Start("server", w.Server())
 		caller := w.Start("caller", w.Server())
@@ -180,7 +180,7 @@ func TestDoubtedCallBackIsTakenAgainOnce(t *testing.T) {
 			w.Must(caller.Reaches(leaf))
 			time.Sleep(500 * time.Millisecond)
 		}
-		wantWay(t, caller, leaf, underlay.RouteCallBack)
+		wantRoute(t, caller, leaf, underlay.RouteCallBack)
 		if ways := caller.Cluster.Stats().Ways; ways.Relayed > 1 {
 			t.Errorf("the mailbox has gone back and forth: %+v", ways)
 		}

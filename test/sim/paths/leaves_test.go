@@ -38,8 +38,8 @@ func laptops(w *world, left, right simnet.NAT, options ...internet.Option) (a, b
 	return a, b
 }
 
-// neighbours starts two leaves at one site.
-func neighbours(w *world, second string, options ...internet.Option) (a, b *node) {
+// neighbors starts two leaves at one site.
+func neighbors(w *world, second string, options ...internet.Option) (a, b *node) {
 	site := w.Site(simnet.NATDrops)
 	a = w.Start("a", internet.At(site, "192.168.1.10/24"), options...)
 	b = w.Start("b", internet.At(site, second))
@@ -72,14 +72,14 @@ func transfer(w *world, from, to *node, size int) (dialed time.Duration) {
 	return dialed
 }
 
-func wantWay(t *testing.T, from, to *node, kind underlay.RouteKind) {
+func wantRoute(t *testing.T, from, to *node, kind underlay.RouteKind) {
 	t.Helper()
 	if way := from.WayTo(to); way.Kind != kind {
 		t.Errorf("%s reaches %s by %+v, want %s", from.Name(), to.Name(), way, kind)
 	}
 }
 
-func TestLeavesPassOrdinaryRouters(t *testing.T) {
+func TestLeavesPunchThroughCommonNATs(t *testing.T) {
 	for name, nats := range map[string][2]simnet.NAT{
 		"both drop":   {simnet.NATDrops, simnet.NATDrops},
 		"one rejects": {simnet.NATDrops, simnet.NATRejects},
@@ -107,7 +107,7 @@ func TestLeavesPassOrdinaryRouters(t *testing.T) {
 	}
 }
 
-func TestRoutersThatCannotBePassedCostHalfASecondOnce(t *testing.T) {
+func TestFailedHolePunchingDelaysOnlyTheFirstDial(t *testing.T) {
 	var usual time.Duration
 	internet.Simulate(t, func(_ *testing.T, w *world) {
 		w.Start("server", w.Server())
@@ -126,14 +126,14 @@ func TestRoutersThatCannotBePassedCostHalfASecondOnce(t *testing.T) {
 				t.Fatalf("a later dial has taken %v, and one without a meeting %v", took, usual)
 			}
 		}
-		wantWay(t, a, b, underlay.RouteRelayed)
+		wantRoute(t, a, b, underlay.RouteRelayed)
 		if ways := a.Cluster.Stats().Ways; ways.PunchesFailed < 2 || ways.PunchesFailed > 8 || ways.Searches > 10 {
 			t.Errorf("within ten minutes: %+v", ways)
 		}
 	})
 }
 
-func TestFarLeavesFindTheDirectWayLater(t *testing.T) {
+func TestDistantLeavesEventuallyConnectDirectly(t *testing.T) {
 	internet.Simulate(t, func(t *testing.T, w *world) {
 		w.Start("server", w.Server())
 		a, b := laptops(w, simnet.NATDrops, simnet.NATDrops)
@@ -145,7 +145,7 @@ func TestFarLeavesFindTheDirectWayLater(t *testing.T) {
 	})
 }
 
-func TestNearestHomeCopies(t *testing.T) {
+func TestNearestHomeRelays(t *testing.T) {
 	internet.Simulate(t, func(t *testing.T, w *world) {
 		far := w.Server()
 		w.Net.Add(simnet.Fault{HitsHosts: func(a, b *simnet.Host) bool { return a == far.Host || b == far.Host }, Latency: 100 * time.Millisecond})
@@ -161,28 +161,28 @@ func TestNearestHomeCopies(t *testing.T) {
 	})
 }
 
-func TestNeighboursSpareTheUplink(t *testing.T) {
+func TestNeighborTrafficStaysOffTheUplink(t *testing.T) {
 	for name, second := range map[string]string{"one network": "192.168.1.11/24", "two networks": "192.168.2.11/24"} {
 		t.Run(name, func(t *testing.T) {
 			internet.Simulate(t, func(t *testing.T, w *world) {
 				const size = 4 << 20
 				w.Start("server", w.Server())
-				a, b := neighbours(w, second)
+				a, b := neighbors(w, second)
 				before := a.Site.Traffic().Sent
 				transfer(w, a, b, size)
 				if crossed := a.Site.Traffic().Sent - before; crossed > size/100 {
 					t.Errorf("%d bytes have crossed the uplink", crossed)
 				}
-				wantWay(t, a, b, underlay.RouteDirect)
+				wantRoute(t, a, b, underlay.RouteDirect)
 			})
 		})
 	}
 }
 
-func TestNeighboursGoOnWithoutTheirUplink(t *testing.T) {
+func TestNeighborsCommunicateWithoutTheirUplink(t *testing.T) {
 	internet.Simulate(t, func(t *testing.T, w *world) {
 		server := w.Start("server", w.Server())
-		a, b := neighbours(w, "192.168.1.11/24")
+		a, b := neighbors(w, "192.168.1.11/24")
 		a.Site.SetUplink(simnet.Fault{Cut: true})
 		time.Sleep(time.Minute)
 		if a.Lists(server) {
@@ -206,7 +206,7 @@ func TestNeighboursGoOnWithoutTheirUplink(t *testing.T) {
 	})
 }
 
-func TestPunchedTransferOutlastsTheOnlyHome(t *testing.T) {
+func TestPunchedTransferSurvivesLossOfTheOnlyHome(t *testing.T) {
 	internet.Simulate(t, func(t *testing.T, w *world) {
 		server := w.Start("server", w.Server())
 		a, b := laptops(w, simnet.NATDrops, simnet.NATDrops)
@@ -220,10 +220,10 @@ func TestPunchedTransferOutlastsTheOnlyHome(t *testing.T) {
 	})
 }
 
-func TestCrashOfADirectPeerIsNoticedAsByItsHome(t *testing.T) {
+func TestDirectPeerDetectsACrashAsFastAsTheHome(t *testing.T) {
 	internet.Simulate(t, func(_ *testing.T, w *world) {
 		server := w.Start("server", w.Server())
-		a, b := neighbours(w, "192.168.1.11/24")
+		a, b := neighbors(w, "192.168.1.11/24")
 		w.WantAllReached()
 		b.Host.Power(false)
 		w.Within(9*time.Second, "the home notices", func() bool { return !server.Lists(b) })
@@ -231,7 +231,7 @@ func TestCrashOfADirectPeerIsNoticedAsByItsHome(t *testing.T) {
 	})
 }
 
-func TestOneSettingKeepsLeavesApart(t *testing.T) {
+func TestNoLeafDirectOnAnyNodeForcesRelaying(t *testing.T) {
 	for name, start := range map[string]func(*world) (a, b *node){
 		"at a leaf": func(w *world) (a, b *node) {
 			w.Start("server", w.Server())
@@ -239,7 +239,7 @@ func TestOneSettingKeepsLeavesApart(t *testing.T) {
 		},
 		"at a neighbour": func(w *world) (a, b *node) {
 			w.Start("server", w.Server())
-			return neighbours(w, "192.168.1.11/24", noLeafDirect)
+			return neighbors(w, "192.168.1.11/24", noLeafDirect)
 		},
 		"at the home": func(w *world) (a, b *node) {
 			w.Start("server", w.Server(), noLeafDirect)
@@ -251,7 +251,7 @@ func TestOneSettingKeepsLeavesApart(t *testing.T) {
 				a, b := start(w)
 				for _, pair := range [][2]*node{{a, b}, {b, a}} {
 					transfer(w, pair[0], pair[1], 1)
-					wantWay(t, pair[0], pair[1], underlay.RouteRelayed)
+					wantRoute(t, pair[0], pair[1], underlay.RouteRelayed)
 					if ways := pair[0].Cluster.Stats().Ways; ways.Punched+ways.PunchesFailed > 0 {
 						t.Errorf("%s was told an address: %+v", pair[0].Name(), ways)
 					}
@@ -261,7 +261,7 @@ func TestOneSettingKeepsLeavesApart(t *testing.T) {
 	}
 }
 
-func TestRelayOffLeavesOnlyDirectWays(t *testing.T) {
+func TestRelayOffAllowsOnlyDirectRoutes(t *testing.T) {
 	for name, c := range map[string]struct {
 		home, leaf internet.Option
 		want       string

@@ -47,7 +47,7 @@ func converse(w *world, from, to *node) (exchange func()) {
 }
 
 // A full link makes probes and objections late now and then. Here they are lost, so memberlist always gives up.
-func TestRelayedMemberThatIsHeardStaysListed(t *testing.T) {
+func TestRelayedMemberWithTrafficStaysAlive(t *testing.T) {
 	call := func(w *world, from, to *node) func() {
 		return func() { w.Must(from.Reaches(to)) }
 	}
@@ -68,7 +68,7 @@ func TestRelayedMemberThatIsHeardStaysListed(t *testing.T) {
 	}
 }
 
-func TestBytesFromBeforeASuspicionDelayNoFailure(t *testing.T) {
+func TestEarlierTrafficDoesNotDelayFailureDetection(t *testing.T) {
 	internet.Simulate(t, func(_ *testing.T, w *world) {
 		a, b, _ := relayedPair(w)
 		w.Must(a.Reaches(b))
@@ -78,7 +78,7 @@ func TestBytesFromBeforeASuspicionDelayNoFailure(t *testing.T) {
 }
 
 // A slow reader finds bytes in the kernel long after their sender has died.
-func TestBytesAloneKeepNoMemberListed(t *testing.T) {
+func TestReceivedDataAloneDoesNotKeepAMemberAlive(t *testing.T) {
 	internet.Simulate(t, func(_ *testing.T, w *world) {
 		a, b, _ := relayedPair(w)
 		underlay.PathsOf(wiring.RouterOf(b.Cluster)).AddActivitySource(func(string, uint64) time.Time { return time.Now() })
@@ -104,7 +104,7 @@ func TestMemberOnLossyLinkStaysListed(t *testing.T) {
 	})
 }
 
-func TestGossipAloneKeepsNoMemberListed(t *testing.T) {
+func TestGossipAloneDoesNotKeepAMemberAlive(t *testing.T) {
 	internet.Simulate(t, func(_ *testing.T, w *world) {
 		hub := w.Start("hub", w.Server())
 		deaf := w.Start("deaf", w.Server())

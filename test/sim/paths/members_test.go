@@ -71,7 +71,7 @@ func TestLaptopThatComesHomeFindsTheServerThere(t *testing.T) {
 }
 
 // A node of the same cluster has the private address of the one that is wanted.
-func TestTheSameAddressAtAnotherSiteMisleadsNobody(t *testing.T) {
+func TestOverlappingPrivateAddressesReachTheRightNode(t *testing.T) {
 	internet.Simulate(t, func(_ *testing.T, w *world) {
 		site, _ := vpc(w, 2)
 		site.Forward(cluster.DefaultPort, netip.MustParseAddrPort("10.0.0.1:7946"))
@@ -87,7 +87,7 @@ func TestTheSameAddressAtAnotherSiteMisleadsNobody(t *testing.T) {
 	})
 }
 
-func TestCloudMachineKnowsWhereToInvite(t *testing.T) {
+func TestCloudMachineLearnsItsPublicAddress(t *testing.T) {
 	internet.Simulate(t, func(t *testing.T, w *world) {
 		first := w.Start("first", w.Cloud("10.0.0.4/24"))
 		second := w.Start("second", w.Server())
@@ -99,7 +99,7 @@ func TestCloudMachineKnowsWhereToInvite(t *testing.T) {
 	})
 }
 
-func TestSilentRelayHoldsUpARefusalOnlyBriefly(t *testing.T) {
+func TestUnresponsiveRelayDelaysARefusedDialOnlyBriefly(t *testing.T) {
 	internet.Simulate(t, func(t *testing.T, w *world) {
 		a, killed, unplugged := w.Start("a", w.Server()), w.Start("killed", w.Server()), w.Start("unplugged", w.Server())
 		w.Settle()

@@ -37,10 +37,10 @@ func hold(w *world, from, to *node) (use func() error) {
 	}
 }
 
-func TestConnectionsWithinASiteOutlastItsAddress(t *testing.T) {
+func TestConnectionsWithinASiteSurviveANewPublicAddress(t *testing.T) {
 	internet.Simulate(t, func(t *testing.T, w *world) {
 		w.Start("server", w.Server())
-		a, b := neighbours(w, "192.168.1.11/24")
+		a, b := neighbors(w, "192.168.1.11/24")
 		a.Site.Forward(cluster.DefaultPort, netip.MustParseAddrPort("192.168.1.2:7946"))
 		member := w.Start("member", internet.At(a.Site, "192.168.1.2/24"))
 		w.Settle()
@@ -61,7 +61,7 @@ func TestConnectionsWithinASiteOutlastItsAddress(t *testing.T) {
 	})
 }
 
-func TestHomeThatReturnsInTheOtherFamilyIsNoMove(t *testing.T) {
+func TestHomeInAnotherAddressFamilyIsNotALeafMove(t *testing.T) {
 	internet.Simulate(t, func(_ *testing.T, w *world) {
 		home := w.Start("home", w.Server("2001:db8::1/128"))
 		other := w.Start("other", w.Server())
@@ -97,7 +97,7 @@ func TestPunchedConnectionEndsWithThePeersAddress(t *testing.T) {
 	})
 }
 
-func TestLeavesMeetSoonBehindABetterRouter(t *testing.T) {
+func TestHolePunchingIsRetriedSoonAfterAMove(t *testing.T) {
 	internet.Simulate(t, func(_ *testing.T, w *world) {
 		w.Start("server", w.Server())
 		a, b := laptops(w, simnet.NATDrops, simnet.NATRandom)

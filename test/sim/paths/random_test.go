@@ -22,8 +22,8 @@ import (
 	"github.com/parley-mesh/parley/unicast"
 )
 
-// drawing is a network that is drawn at random, and what its nodes have sent and handled.
-type drawing struct {
+// randomNetwork is a network that is drawn at random, and what its nodes have sent and handled.
+type randomNetwork struct {
 	*world
 	random  *rand.Rand
 	sites   []*simnet.Site // of laptops
@@ -35,14 +35,14 @@ type drawing struct {
 }
 
 // address returns the next one at a site. All sites use the same ones.
-func (d *drawing) address(site *simnet.Site) string {
+func (d *randomNetwork) address(site *simnet.Site) string {
 	d.taken[site]++
 	return fmt.Sprintf("10.0.0.%d/24", d.taken[site])
 }
 
-func oneOf[T any](d *drawing, all ...T) T { return all[d.random.IntN(len(all))] }
+func oneOf[T any](d *randomNetwork, all ...T) T { return all[d.random.IntN(len(all))] }
 
-func (d *drawing) anySite() *simnet.Site {
+func (d *randomNetwork) anySite() *simnet.Site {
 	if len(d.sites) == 0 || d.random.IntN(3) > 0 {
 		d.sites = append(d.sites, d.Site(oneOf(d, simnet.NATDrops, simnet.NATRejects, simnet.NATRandom)))
 		return d.sites[len(d.sites)-1]
@@ -50,7 +50,7 @@ func (d *drawing) anySite() *simnet.Site {
 	return oneOf(d, d.sites...)
 }
 
-func (d *drawing) machine(kind string) internet.Machine {
+func (d *randomNetwork) machine(kind string) internet.Machine {
 	switch kind {
 	case "server":
 		return d.Server()
@@ -71,7 +71,7 @@ func (d *drawing) machine(kind string) internet.Machine {
 	return m
 }
 
-func (d *drawing) start(name string, m internet.Machine) {
+func (d *randomNetwork) start(name string, m internet.Machine) {
 	seeds := d.Seeds
 	if len(d.Nodes) > 0 && m.Site != nil && m.Site == d.Nodes[0].Site { // its router turns no dial around
 		seeds = append(slices.Clone(seeds), "10.0.0.1")
@@ -89,7 +89,7 @@ func (d *drawing) start(name string, m internet.Machine) {
 }
 
 // disturb lets one thing happen to a node other than the seed, and returns when it is over.
-func (d *drawing) disturb() {
+func (d *randomNetwork) disturb() {
 	n := oneOf(d, d.Running()[1:]...)
 	what := oneOf(d, "restarts", "is cut off")
 	if d.laptops[n.Host] {
@@ -118,8 +118,8 @@ func (d *drawing) disturb() {
 	}
 }
 
-// sendMeanwhile sends between some nodes while event runs, and checks that each outcome was true.
-func (d *drawing) sendMeanwhile(event func()) {
+// sendDuring sends between some nodes while event runs, and checks that each outcome was true.
+func (d *randomNetwork) sendDuring(event func()) {
 	type sent struct {
 		to  string
 		err error
@@ -161,7 +161,7 @@ func TestListedNodesAreReachedInRandomNetworks(t *testing.T) {
 		t.Run(fmt.Sprint(i), func(t *testing.T) {
 			t.Parallel()
 			internet.Simulate(t, func(t *testing.T, w *world) {
-				d := &drawing{
+				d := &randomNetwork{
 					world: w, random: testwait.Rand(t.Name()),
 					taken: make(map[*simnet.Site]int), laptops: make(map[*simnet.Host]bool), handled: make(map[string][]string),
 				}
@@ -174,7 +174,7 @@ func TestListedNodesAreReachedInRandomNetworks(t *testing.T) {
 				w.Settle()
 				w.WantAllReached()
 				for range 2 {
-					d.sendMeanwhile(func() {
+					d.sendDuring(func() {
 						d.disturb()
 						time.Sleep(15 * time.Second)
 					})

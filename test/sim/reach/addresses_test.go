@@ -34,12 +34,12 @@ func TestThreeCloudsAndTwoLaptops(t *testing.T) {
 	})
 }
 
-func TestOwnMappedAddressIsNoMissingSeed(t *testing.T) {
+func TestOwnMappedAddressIsNotReportedAsADeadSeed(t *testing.T) {
 	simulate(t, func(t *testing.T, w *world) {
 		w.Start("server", w.server(1))
 		m := w.cloud(2)
 		m.Site.SetHairpin(false)
-		if said(w.Start("cloud", m, seeds(public(1).String(), public(2).String())), "a seed did not respond") {
+		if hasLogged(w.Start("cloud", m, seeds(public(1).String(), public(2).String())), "a seed did not respond") {
 			t.Error("it warns of itself")
 		}
 	})
@@ -175,7 +175,7 @@ func liar(victim, bystander netip.Addr) distorted {
 	return distorted{dial: dial, seen: map[netip.Addr]netip.Addr{victim: bystander}}
 }
 
-func TestProofByChanceSignsNoAddress(t *testing.T) {
+func TestAddressBehindALoadBalancerIsNotAdopted(t *testing.T) {
 	simulate(t, func(t *testing.T, w *world) {
 		var turn atomic.Int64
 		balance := func(address string) string {
@@ -191,14 +191,14 @@ func TestProofByChanceSignsNoAddress(t *testing.T) {
 	})
 }
 
-func TestSecondWitnessEndsALie(t *testing.T) {
+func TestSecondMemberCorrectsAFalseAddress(t *testing.T) {
 	simulate(t, func(t *testing.T, w *world) {
 		w.Start("liar", liar(public(3), public(9)).on(w.server(1)))
 		honest := w.Start("honest", w.server(2), seedAt(1))
 		cloud := w.Start("cloud", w.cloud(3), seedAt(1))
 		// A join knows no second witness at first, but may meet one while it waits for the members to list the node.
 		w.Within(5*time.Second, "it takes the address and withdraws it", func() bool {
-			return said(cloud, "no longer reachable at its mapped address") && cloud.Addr() != gossip(public(9)).String()
+			return hasLogged(cloud, "no longer reachable at its mapped address") && cloud.Addr() != gossip(public(9)).String()
 		})
 		w.Within(30*time.Second, "it signs the true one", func() bool { return hasSigned(cloud, public(3)) })
 		w.wantTalk(honest, cloud)
@@ -222,14 +222,14 @@ func TestLiarCannotChangeAConfirmedAddress(t *testing.T) {
 		w.Start("second", w.server(4), seedAt(1))
 		time.Sleep(10 * time.Second)
 		w.Start("liar", d.on(w.server(2)), seedAt(1))
-		w.Within(30*time.Minute, "the liar is asked", func() bool { return said(cloud, "other members do not confirm") })
+		w.Within(30*time.Minute, "the liar is asked", func() bool { return hasLogged(cloud, "other members do not confirm") })
 		time.Sleep(10 * time.Second)
 		w.wantAddr(cloud, public(3))
 		w.wantNeverLeaves(cloud)
 	})
 }
 
-func TestPublicWitnessCannotNameAnInnerAddress(t *testing.T) {
+func TestPublicMemberCannotAssignAPrivateAddress(t *testing.T) {
 	simulate(t, func(t *testing.T, w *world) {
 		for i, inner := range []string{"10.0.0.7", "192.168.0.1", "127.0.0.1", "169.254.0.7"} {
 			w.Start(fmt.Sprint("liar", i), liar(public(20+i), netip.MustParseAddr(inner)).on(w.server(10+i)))

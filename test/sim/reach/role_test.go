@@ -49,7 +49,7 @@ func TestOfficeStartsBeforeItsUplink(t *testing.T) {
 	})
 }
 
-func TestMembersBehindADoorStayMembers(t *testing.T) {
+func TestMembersBehindABastionOrBalancerStayMembers(t *testing.T) {
 	for _, door := range []string{"bastion", "balancer"} {
 		t.Run(door, func(t *testing.T) {
 			simulate(t, func(t *testing.T, w *world) {
@@ -84,12 +84,12 @@ func (w *world) blindVisitor() *internet.Node {
 	return visitor
 }
 
-func TestOneWitnessMakesNoLeafOfAHome(t *testing.T) {
+func TestOneFailedDialBackDoesNotDemoteAHome(t *testing.T) {
 	simulate(t, func(t *testing.T, w *world) {
 		server := w.Start("server", w.server(1))
 		laptop := w.Start("laptop", at(w.site(2), 20), seedAt(1))
 		visitor := w.blindVisitor()
-		w.Within(10*time.Minute, "the server doubts", func() bool { return said(server, "leaves depend on it") })
+		w.Within(10*time.Minute, "the server doubts", func() bool { return hasLogged(server, "leaves depend on it") })
 		visitor.Process.Kill()
 		w.wantNeverLeaves(server)
 		w.wantTalk(server, laptop)
@@ -148,7 +148,7 @@ func TestTunnelMakesALeaf(t *testing.T) {
 		server := w.Start("server", w.server(1))
 		host, end := w.tunnelEnd()
 		defer end()
-		if laptop := w.Start("laptop", host, throughTunnel); !isLeaf(laptop) || said(server, "loopback") {
+		if laptop := w.Start("laptop", host, throughTunnel); !isLeaf(laptop) || hasLogged(server, "loopback") {
 			t.Error("it has joined as a member")
 		}
 	})

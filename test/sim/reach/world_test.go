@@ -67,10 +67,10 @@ func (w *world) cloud(i int) internet.Machine {
 
 func isLeaf(n *internet.Node) bool { return n.Cluster.Reach().Leaf }
 
-func said(n *internet.Node, text string) bool { return strings.Contains(n.Log.String(), text) }
+func hasLogged(n *internet.Node, text string) bool { return strings.Contains(n.Log.String(), text) }
 
 func hasSigned(n *internet.Node, ip netip.Addr) bool {
-	return said(n, fmt.Sprintf(`at a mapped address" node=%s addr=%v`, n.Name(), gossip(ip)))
+	return hasLogged(n, fmt.Sprintf(`at a mapped address" node=%s addr=%v`, n.Name(), gossip(ip)))
 }
 
 // wantTalk fails unless each of the nodes soon reaches each other one.
@@ -86,7 +86,7 @@ func (w *world) wantTalk(nodes ...*internet.Node) {
 func (w *world) wantNeverLeaves(nodes ...*internet.Node) {
 	w.T.Helper()
 	for _, n := range nodes {
-		if isLeaf(n) || said(n, "this node is a leaf") {
+		if isLeaf(n) || hasLogged(n, "this node is a leaf") {
 			w.T.Errorf("%s has become a leaf", n.Name())
 		}
 	}

@@ -16,7 +16,7 @@ func tagged(m *machine) { m.cfg.Tags = map[string]string{"role": "web"} }
 // expects reports whether a broadcast to the tag would name the node as unreachable.
 func (m *machine) expects(name string) bool { return m.Expected("role=web", 0)[name] != nil }
 
-func TestRestartedNodeLearnsWhoIsAwayFromItsPeers(t *testing.T) {
+func TestRestartedNodeLearnsFailedMembersFromPeers(t *testing.T) {
 	for setup, options := range map[string][]option{"open": {tagged}, "secured": {tagged, withFiles}} {
 		t.Run(setup, func(t *testing.T) {
 			simulate(t, func(t *testing.T, w *world) {
@@ -42,7 +42,7 @@ func TestRestartedNodeLearnsWhoIsAwayFromItsPeers(t *testing.T) {
 	}
 }
 
-func TestOnlyServerRemembersWhoIsAway(t *testing.T) {
+func TestSoleServerRemembersFailedLeaves(t *testing.T) {
 	simulate(t, func(t *testing.T, w *world) {
 		server := w.run("server", withFiles, withDataDir)
 		leaves := make(map[string]*machine)
@@ -129,7 +129,7 @@ func (w *world) awaitNothingMissing(all ...*machine) {
 	})
 }
 
-func TestGoodbyeOverridesAnOlderStoredList(t *testing.T) {
+func TestLeaveOverridesAnOlderStoredList(t *testing.T) {
 	for _, pause := range []time.Duration{time.Minute, 2 * time.Hour} {
 		simulate(t, func(t *testing.T, w *world) {
 			all := w.cluster(3, withDataDir)

@@ -89,7 +89,7 @@ func TestClustersWithTheSameNamesStayApart(t *testing.T) {
 	}
 }
 
-func TestServerRebuiltUnderANewNameIsNoOtherCluster(t *testing.T) {
+func TestRebuiltServerIsNotMistakenForAnotherCluster(t *testing.T) {
 	for _, options := range [][]option{nil, {withDataDir}} {
 		simulate(t, func(t *testing.T, w *world) {
 			with := func(o option) []option { return append(slices.Clone(options), o) }
