@@ -91,7 +91,7 @@ func TestHolePunchingIsNotDelayedWithoutARelay(t *testing.T) {
 				heal := cut(w, a, b)
 				for range 8 {
 					if a.Reaches(b) == nil {
-						t.Fatal("the home has copied")
+						t.Fatal("the home relayed the connection although relaying is off")
 					}
 				}
 				heal()
@@ -164,7 +164,7 @@ func TestRepeatedCallBacksStayWithinTheRateLimit(t *testing.T) {
 		}
 		dials.Wait()
 		if strings.Contains(leaf.Log.String(), "too many requests from that node") {
-			t.Error("the leaf has rejected calls")
+			t.Error("the leaf rate-limited the call-back requests")
 		}
 	})
 }
@@ -182,7 +182,7 @@ func TestSuspectedCallBackRouteIsRestoredWithoutFlapping(t *testing.T) {
 		}
 		wantRoute(t, caller, leaf, underlay.RouteCallBack)
 		if ways := caller.Cluster.Stats().Ways; ways.Relayed > 1 {
-			t.Errorf("the mailbox has gone back and forth: %+v", ways)
+			t.Errorf("the route alternated between relayed and call-back: %+v", ways)
 		}
 	})
 }
@@ -201,7 +201,7 @@ func TestBurstThroughAHomeDelaysNoDialToAnotherLeaf(t *testing.T) {
 		}
 		time.Sleep(time.Second)
 		if took := transfer(w, a, other, 1); took > time.Second {
-			t.Errorf("the dial took %v", took)
+			t.Errorf("the dial took %v, want at most 1s", took)
 		}
 	})
 }

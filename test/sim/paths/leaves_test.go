@@ -94,13 +94,13 @@ func TestLeavesPunchThroughCommonNATs(t *testing.T) {
 				before := server.Host.Traffic().Received
 				transfer(w, a, b, size)
 				if carried := server.Host.Traffic().Received - before; carried > size/100 {
-					t.Errorf("the server has carried %d bytes of the first connection", carried)
+					t.Errorf("the server relayed %d bytes of the first connection, want under 1%%", carried)
 				}
 				for range 10 {
 					transfer(w, b, a, 1)
 				}
 				if ways := b.Cluster.Stats().Ways; ways.Punched < 10 || ways.Relayed > 0 {
-					t.Errorf("the ways back: %+v", ways)
+					t.Errorf("got reverse routes %+v, want all 10 punched", ways)
 				}
 			})
 		})
@@ -118,17 +118,17 @@ func TestFailedHolePunchingDelaysOnlyTheFirstDial(t *testing.T) {
 		w.Start("server", w.Server())
 		a, b := laptops(w, simnet.NATRandom, simnet.NATDrops)
 		if took := transfer(w, a, b, 1); took > usual+500*time.Millisecond {
-			t.Errorf("the first dial has taken %v, and one without a meeting %v", took, usual)
+			t.Errorf("the first dial took %v, want at most 500ms more than the %v without hole punching", took, usual)
 		}
 		for range 30 {
 			time.Sleep(20 * time.Second)
 			if took := transfer(w, a, b, 1); took > usual+5*time.Millisecond {
-				t.Fatalf("a later dial has taken %v, and one without a meeting %v", took, usual)
+				t.Fatalf("a later dial took %v, want the same as the %v without hole punching", took, usual)
 			}
 		}
 		wantRoute(t, a, b, underlay.RouteRelayed)
 		if ways := a.Cluster.Stats().Ways; ways.PunchesFailed < 2 || ways.PunchesFailed > 8 || ways.Searches > 10 {
-			t.Errorf("within ten minutes: %+v", ways)
+			t.Errorf("after ten minutes: got %+v, want 2 to 8 failed punches and at most 10 searches", ways)
 		}
 	})
 }
@@ -155,7 +155,7 @@ func TestNearestHomeRelays(t *testing.T) {
 		for range 10 {
 			transfer(w, a, b, 1)
 			if way := a.WayTo(b); way.Via != "near" {
-				t.Fatalf("the way is %+v", way)
+				t.Fatalf("got route %+v, want one via near", way)
 			}
 		}
 	})
@@ -171,7 +171,7 @@ func TestNeighborTrafficStaysOffTheUplink(t *testing.T) {
 				before := a.Site.Traffic().Sent
 				transfer(w, a, b, size)
 				if crossed := a.Site.Traffic().Sent - before; crossed > size/100 {
-					t.Errorf("%d bytes have crossed the uplink", crossed)
+					t.Errorf("%d bytes crossed the uplink, want under 1%%", crossed)
 				}
 				wantRoute(t, a, b, underlay.RouteDirect)
 			})
@@ -201,7 +201,7 @@ func TestNeighborsCommunicateWithoutTheirUplink(t *testing.T) {
 		w.Settle()
 		w.WantAllReached()
 		if failures == 0 || strings.Count(a.Log.String(), "member failed") != failures {
-			t.Error("the return of the uplink has made a member fail")
+			t.Error("want member failures during the outage, and none after the uplink returned")
 		}
 	})
 }
@@ -253,7 +253,7 @@ func TestNoLeafDirectOnAnyNodeForcesRelaying(t *testing.T) {
 					transfer(w, pair[0], pair[1], 1)
 					wantRoute(t, pair[0], pair[1], underlay.RouteRelayed)
 					if ways := pair[0].Cluster.Stats().Ways; ways.Punched+ways.PunchesFailed > 0 {
-						t.Errorf("%s was told an address: %+v", pair[0].Name(), ways)
+						t.Errorf("%s attempted hole punching: %+v", pair[0].Name(), ways)
 					}
 				}
 			})
@@ -310,7 +310,7 @@ func TestPunchedPeerReturnsWithoutAHome(t *testing.T) {
 		w.Within(time.Minute, "the silent peer has failed", func() bool { return !b.Lists(a) })
 		typeFor(6)
 		if !b.Lists(a) {
-			t.Error("it stays failed although its bytes arrive")
+			t.Error("the peer is still listed as failed although its data arrives")
 		}
 	})
 }

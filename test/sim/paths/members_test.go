@@ -44,7 +44,7 @@ func TestLoadBalancerLeadsToAllMembers(t *testing.T) {
 		time.Sleep(15 * time.Second)
 		w.WantAllReached()
 		if moves := a.Cluster.Reach().Moves; moves > 0 {
-			t.Errorf("the leaf believes in %d moves", moves)
+			t.Errorf("the leaf counted %d moves, want 0", moves)
 		}
 	})
 }
@@ -62,7 +62,7 @@ func TestLaptopThatComesHomeFindsTheServerThere(t *testing.T) {
 		w.Settle()
 		w.WantAllReached()
 		if way := laptop.WayTo(server); way.Addr != inside {
-			t.Errorf("at home the way is %+v", way)
+			t.Errorf("on the home network: got route %+v, want the private address", way)
 		}
 		laptop.Host.MoveTo(cafe, internet.Prefixes("192.168.1.77/24")...)
 		time.Sleep(10 * time.Second)
@@ -108,7 +108,7 @@ func TestUnresponsiveRelayDelaysARefusedDialOnlyBriefly(t *testing.T) {
 		begun := time.Now()
 		_, err := a.Cluster.DialService(t.Context(), "killed", unicast.ServiceRep)
 		if took := time.Since(begun); !sockerr.Refused(err) || took > 2100*time.Millisecond {
-			t.Errorf("after %v: %v", took, err)
+			t.Errorf("got %v after %v, want connection refused within 2.1s", err, took)
 		}
 	})
 }

@@ -92,7 +92,7 @@ func TestPunchedConnectionEndsWithThePeersAddress(t *testing.T) {
 		b.Site.Renumber(w.NewPublic())
 		w.Must(conn.SetReadDeadline(time.Now().Add(8 * time.Second)))
 		if _, err := conn.Read(make([]byte, 1)); errors.Is(err, os.ErrDeadlineExceeded) {
-			t.Error("the reader still waits")
+			t.Error("the read is still blocked after the peer's address changed")
 		}
 	})
 }

@@ -40,7 +40,7 @@ func TestOwnMappedAddressIsNotReportedAsADeadSeed(t *testing.T) {
 		m := w.cloud(2)
 		m.Site.SetHairpin(false)
 		if hasLogged(w.Start("cloud", m, seeds(public(1).String(), public(2).String())), "a seed did not respond") {
-			t.Error("it warns of itself")
+			t.Error("the node warned that its own address did not respond")
 		}
 	})
 }
@@ -61,7 +61,7 @@ func TestAdvertiseIsTheOnlyAddress(t *testing.T) {
 		time.Sleep(20 * time.Second)
 		w.wantAddr(cloud, private(11).Addr())
 		if !isLeaf(cloud) {
-			t.Error("it is a member")
+			t.Error("the node is a member, want a leaf")
 		}
 	})
 }
@@ -77,7 +77,7 @@ func TestSearchDoesNotSlowTheJoinOfALaptop(t *testing.T) {
 		begun = time.Now()
 		w.Start("b", at(w.site(3), 20), seedAt(1)).Close()
 		if with := time.Since(begun); with > without+100*time.Millisecond {
-			t.Errorf("%v, and %v without the search", with, without)
+			t.Errorf("the join took %v, and %v without the address search", with, without)
 		}
 	})
 }

@@ -89,7 +89,7 @@ func TestOneFailedDialBackDoesNotDemoteAHome(t *testing.T) {
 		server := w.Start("server", w.server(1))
 		laptop := w.Start("laptop", at(w.site(2), 20), seedAt(1))
 		visitor := w.blindVisitor()
-		w.Within(10*time.Minute, "the server doubts", func() bool { return hasLogged(server, "leaves depend on it") })
+		w.Within(10*time.Minute, "the server logs the failed dial-back", func() bool { return hasLogged(server, "leaves depend on it") })
 		visitor.Process.Kill()
 		w.wantNeverLeaves(server)
 		w.wantTalk(server, laptop)
@@ -149,7 +149,7 @@ func TestTunnelMakesALeaf(t *testing.T) {
 		host, end := w.tunnelEnd()
 		defer end()
 		if laptop := w.Start("laptop", host, throughTunnel); !isLeaf(laptop) || hasLogged(server, "loopback") {
-			t.Error("it has joined as a member")
+			t.Error("the node did not join as a leaf, or the server logged its loopback address")
 		}
 	})
 }

@@ -28,7 +28,7 @@ func TestRestartedNodeLearnsFailedMembersFromPeers(t *testing.T) {
 				all[1].leave()
 				all[1].start()
 				if member, _ := all[1].Member("n4"); !all[1].expects("n4") || member.Since.Sub(failed.Since).Abs() > time.Second {
-					t.Errorf("after its join, the node lists %+v", member)
+					t.Errorf("after its join, the node lists %+v, want n4 failed since the original time", member)
 				}
 
 				all[0].leave()
@@ -57,7 +57,7 @@ func TestSoleServerRemembersFailedLeaves(t *testing.T) {
 		server.start()
 		w.awaitUnited(15*time.Second, server, leaves["awake"])
 		if failed := server.listed(cluster.Failed); !slices.Equal(failed, []string{"asleep", "late"}) || !server.expects("asleep") || server.missing() != "" {
-			t.Errorf("failed: %v; missing: %q", failed, server.missing())
+			t.Errorf("got failed %v and missing %q, want asleep and late failed and nothing missing", failed, server.missing())
 		}
 		leaves["asleep"].start()
 		w.awaitUnited(15*time.Second, server, leaves["awake"], leaves["asleep"])
@@ -74,7 +74,7 @@ func TestScaleInWhileANodeIsDownIsNoFailure(t *testing.T) {
 			heal := w.partition(all[1]) // its network comes up late
 			all[1].start()
 			if missing := all[1].missing(); missing != "n1 n3" {
-				t.Errorf("while it is cut off, the node misses %q", missing)
+				t.Errorf("while partitioned: got missing %q, want n1 and n3", missing)
 			}
 			heal()
 			w.awaitUnited(15*time.Second, all[:2]...)
@@ -89,7 +89,7 @@ func TestNodeThatReachesNoKnownPeerMissesThem(t *testing.T) {
 		first, second := all[0], all[1]
 		first.leave()
 		if missing := second.missing(); missing != "" {
-			t.Errorf("after a scale-in, the node misses %q", missing)
+			t.Errorf("after a scale-in: got missing %q, want none", missing)
 		}
 		restart := func() {
 			second.leave()
@@ -98,12 +98,12 @@ func TestNodeThatReachesNoKnownPeerMissesThem(t *testing.T) {
 		}
 		restart()
 		if missing := second.Missing(); len(missing) != 1 || missing[0].Addr != first.addr || missing[0].Err == nil {
-			t.Errorf("after a restart without its seed, the node misses %+v", missing)
+			t.Errorf("after a restart without its seed: got missing %+v, want the seed", missing)
 		}
 		_, err := second.Forget("n1")
 		must(t, err)
 		if restart(); second.missing() != "" {
-			t.Errorf("the node misses the forgotten %q", second.missing())
+			t.Errorf("after Forget: got missing %q, want none", second.missing())
 		}
 	})
 }
@@ -117,7 +117,7 @@ func TestFirstNodeMissesNobodyAfterAScaleIn(t *testing.T) {
 		all[0].start()
 		time.Sleep(time.Minute)
 		if missing := all[0].missing(); missing != "" {
-			t.Errorf("the node misses %q", missing)
+			t.Errorf("got missing %q, want none", missing)
 		}
 	})
 }
@@ -183,7 +183,7 @@ func TestSeedWithAnEmptyDiskDoesNotHideMissingMembers(t *testing.T) {
 		all[1].start()
 		time.Sleep(time.Minute)
 		if missing := all[1].missing(); missing != "n3" {
-			t.Errorf("the node misses %q", missing)
+			t.Errorf("got missing %q, want n3", missing)
 		}
 	})
 }
@@ -199,7 +199,7 @@ func TestForgetSurvivesARestart(t *testing.T) {
 		all[1].start()
 		time.Sleep(10 * time.Second)
 		if failed := all[1].listed(cluster.Failed); failed != nil || all[0].missing() != "n3" {
-			t.Errorf("n2 lists %v as failed, and n1 misses %q", failed, all[0].missing())
+			t.Errorf("n2 lists %v as failed and n1 misses %q, want none and n3", failed, all[0].missing())
 		}
 		all[2].start()
 		w.awaitUnited(15*time.Second, all...)
@@ -220,7 +220,7 @@ func TestMemberThatNeverReturnsStaysMissingThroughRestarts(t *testing.T) {
 			m.start()
 			time.Sleep(10 * time.Second)
 			if all[0].missing() != "n3" || all[1].missing() != "n3" {
-				t.Fatalf("after a restart of %s, the nodes miss %q and %q", m.Name(), all[0].missing(), all[1].missing())
+				t.Fatalf("after a restart of %s: got missing %q and %q, want n3 at both", m.Name(), all[0].missing(), all[1].missing())
 			}
 		}
 	})
@@ -238,7 +238,7 @@ func TestScaledInSeedIsNotDeadAfterARestart(t *testing.T) {
 			m.start()
 			time.Sleep(10 * time.Second)
 			if m.Stats().DeadSeeds > 0 {
-				t.Errorf("%s has the seeds %+v", m.Name(), m.Seeds())
+				t.Errorf("%s counts a dead seed: %+v", m.Name(), m.Seeds())
 			}
 		}
 		time.Sleep(3 * time.Second)

@@ -50,7 +50,7 @@ func TestRetriesDoNotMergeClusters(t *testing.T) {
 					w.awaitUnited(0, all[1:]...)
 					w.awaitUnited(0, other, all[0])
 					if seed := all[1].Seeds()[0]; !seed.Dead || !strings.Contains(seed.Err.Error(), "another cluster") {
-						t.Errorf("the seed: %+v", seed)
+						t.Errorf("got seed %+v, want it dead because it is in another cluster", seed)
 					}
 					all[0].leave()
 					other.leave()

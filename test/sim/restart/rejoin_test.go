@@ -88,7 +88,7 @@ func TestSeedThatIsDownAtTheStartIsRetried(t *testing.T) {
 		b.join = []string{seed.addr.String()}
 		b.start() // through a, which it remembers
 		if seeds := b.Seeds(); len(seeds) != 1 || !seeds[0].Dead {
-			t.Errorf("seeds: %+v", seeds)
+			t.Errorf("got seeds %+v, want one dead seed", seeds)
 		}
 		time.Sleep(5 * time.Minute)
 		seed.start()
@@ -156,7 +156,7 @@ func TestLeafKeepsAHomeAtTheAddressOfAFailedMember(t *testing.T) {
 		w.awaitUnited(30*time.Second, leaf, replacement)
 		time.Sleep(2 * time.Minute)
 		if lost := strings.Count(w.log.String(), "lost its last home"); lost > 2 {
-			t.Errorf("the leaf lost its home %d times", lost)
+			t.Errorf("the leaf lost its home %d times, want at most 2", lost)
 		}
 	})
 }
