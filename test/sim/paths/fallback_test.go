@@ -18,7 +18,7 @@ import (
 	"github.com/parley-mesh/parley/test/tools/internet"
 )
 
-// narrow is a network that loses large segments, except on the way to one host.
+// narrow is a network with an MTU black hole: it drops large segments, except those sent to one host.
 type narrow struct {
 	*simnet.Process
 	except netip.Addr

@@ -47,7 +47,7 @@ func neighbors(w *world, second string, options ...internet.Option) (a, b *node)
 	return a, b
 }
 
-// transfer sends size bytes on a new connection, and returns how long its dial has taken.
+// transfer sends size bytes on a new connection and returns how long the dial took.
 func transfer(w *world, from, to *node, size int) (dialed time.Duration) {
 	w.T.Helper()
 	ln, err := to.Listen("sink")

@@ -23,7 +23,7 @@ func relayedPair(w *world) (a, b, relay *node) {
 	return a, b, relay
 }
 
-// converse opens a connection. Each call of exchange passes a byte over it in both directions.
+// converse opens a connection. Each call of exchange sends one byte in each direction.
 func converse(w *world, from, to *node) (exchange func()) {
 	ln, err := to.Listen("talk")
 	w.Must(err)
@@ -46,7 +46,8 @@ func converse(w *world, from, to *node) (exchange func()) {
 	}
 }
 
-// A full link makes probes and objections late now and then. Here they are lost, so memberlist always gives up.
+// A saturated link sometimes delays probes and refutations. This test drops them all, so memberlist always declares a
+// failure, which application traffic must override.
 func TestRelayedMemberWithTrafficStaysAlive(t *testing.T) {
 	call := func(w *world, from, to *node) func() {
 		return func() { w.Must(from.Reaches(to)) }
@@ -77,7 +78,8 @@ func TestEarlierTrafficDoesNotDelayFailureDetection(t *testing.T) {
 	})
 }
 
-// A slow reader finds bytes in the kernel long after their sender has died.
+// A slow reader can find data in the kernel's buffer long after the sender has died, so data alone must not prove
+// liveness.
 func TestReceivedDataAloneDoesNotKeepAMemberAlive(t *testing.T) {
 	internet.Simulate(t, func(_ *testing.T, w *world) {
 		a, b, _ := relayedPair(w)
@@ -87,13 +89,14 @@ func TestReceivedDataAloneDoesNotKeepAMemberAlive(t *testing.T) {
 	})
 }
 
-// A member that fills its uplink loses many packets, and the members that get none of its data hear only its gossip.
+// A member that saturates its uplink loses many packets. Members that receive none of its application data have only
+// its gossip as evidence that it is alive.
 func TestMemberOnLossyLinkStaysListed(t *testing.T) {
 	internet.Simulate(t, func(t *testing.T, w *world) {
 		hub := w.Start("hub", w.Server())
 		edge := w.Start("edge", w.Server())
 		w.Settle()
-		time.Sleep(3 * time.Minute) // idle connections close
+		time.Sleep(3 * time.Minute) // let idle connections close
 		// For 12 s, every probe is lost, and only the member's own packets get through.
 		time.AfterFunc(12*time.Second, w.Net.Add(simnet.Fault{HitsHosts: func(_, to *simnet.Host) bool { return to == edge.Host }, Cut: true}))
 		for begun := time.Now(); time.Since(begun) < time.Minute; time.Sleep(100 * time.Millisecond) {

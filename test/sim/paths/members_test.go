@@ -70,7 +70,7 @@ func TestLaptopThatComesHomeFindsTheServerThere(t *testing.T) {
 	})
 }
 
-// A node of the same cluster has the private address of the one that is wanted.
+// Nodes at two sites of one cluster have the same private addresses.
 func TestOverlappingPrivateAddressesReachTheRightNode(t *testing.T) {
 	internet.Simulate(t, func(_ *testing.T, w *world) {
 		site, _ := vpc(w, 2)

@@ -15,7 +15,7 @@ import (
 	"github.com/parley-mesh/parley/test/tools/internet"
 )
 
-// hold opens a connection. use sends a byte on it, and closes it.
+// hold opens a connection. The returned function sends a byte on it and closes it.
 func hold(w *world, from, to *node) (use func() error) {
 	w.T.Helper()
 	ln, err := to.Listen("held")
@@ -71,7 +71,7 @@ func TestHomeInAnotherAddressFamilyIsNotALeafMove(t *testing.T) {
 		use := hold(w, leaf, other)
 		w.Must(home.Close())
 		home.Process.Kill()
-		time.Sleep(3 * time.Second) // so the leaf hears of the return before it tries its seed again
+		time.Sleep(3 * time.Second) // so that the leaf learns of the restart before it retries its seed
 		w.Seeds = []string{other.Public.String()}
 		w.Start("home", home.Machine)
 		w.Settle()

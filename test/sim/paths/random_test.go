@@ -22,19 +22,19 @@ import (
 	"github.com/parley-mesh/parley/unicast"
 )
 
-// randomNetwork is a network that is drawn at random, and what its nodes have sent and handled.
+// A randomNetwork is a randomly generated topology, with a record of the messages that its nodes handled.
 type randomNetwork struct {
 	*world
 	random  *rand.Rand
-	sites   []*simnet.Site // of laptops
+	sites   []*simnet.Site // sites that have laptops
 	taken   map[*simnet.Site]int
 	laptops map[*simnet.Host]bool
 
 	mu      sync.Mutex
-	handled map[string][]string // the receivers, by the message
+	handled map[string][]string // receivers by message body
 }
 
-// address returns the next one at a site. All sites use the same ones.
+// address returns the next free private address at a site. All sites use the same range.
 func (d *randomNetwork) address(site *simnet.Site) string {
 	d.taken[site]++
 	return fmt.Sprintf("10.0.0.%d/24", d.taken[site])
@@ -73,7 +73,7 @@ func (d *randomNetwork) machine(kind string) internet.Machine {
 
 func (d *randomNetwork) start(name string, m internet.Machine) {
 	seeds := d.Seeds
-	if len(d.Nodes) > 0 && m.Site != nil && m.Site == d.Nodes[0].Site { // its router turns no dial around
+	if len(d.Nodes) > 0 && m.Site != nil && m.Site == d.Nodes[0].Site { // the router does not support hairpinning
 		seeds = append(slices.Clone(seeds), "10.0.0.1")
 	}
 	d.Start(name, m, func(cfg *parley.Config) {
@@ -88,7 +88,7 @@ func (d *randomNetwork) start(name string, m internet.Machine) {
 	d.T.Logf("%s: %s at %v, seen as %v", time.Now().Format(time.TimeOnly), name, d.Nodes[len(d.Nodes)-1].Process.Addr(), m.Public)
 }
 
-// disturb lets one thing happen to a node other than the seed, and returns when it is over.
+// disturb applies one random fault to a node other than the seed, and returns when the fault is over.
 func (d *randomNetwork) disturb() {
 	n := oneOf(d, d.Running()[1:]...)
 	what := oneOf(d, "restarts", "is cut off")
@@ -118,7 +118,7 @@ func (d *randomNetwork) disturb() {
 	}
 }
 
-// sendDuring sends between some nodes while event runs, and checks that each outcome was true.
+// sendDuring sends between random nodes while event runs, and checks that each reported outcome was accurate.
 func (d *randomNetwork) sendDuring(event func()) {
 	type sent struct {
 		to  string
@@ -154,8 +154,7 @@ func (d *randomNetwork) sendDuring(event func()) {
 	}
 }
 
-// Whatever the machines and routers are, all nodes list each other, and a node that is listed can be reached.
-// No node has a setting beside its seed.
+// In any topology, all nodes list and can reach each other, with no configuration other than a seed.
 func TestListedNodesAreReachedInRandomNetworks(t *testing.T) {
 	for i := range testwait.Size(4, 150) {
 		t.Run(fmt.Sprint(i), func(t *testing.T) {

@@ -19,7 +19,7 @@ import (
 
 func TestThreeCloudsAndTwoLaptops(t *testing.T) {
 	simulate(t, func(t *testing.T, w *world) {
-		first := w.Start("first", w.cloud(1), seedAt(1)) // it is no witness for itself
+		first := w.Start("first", w.cloud(1), seedAt(1)) // a node cannot confirm its own address
 		second := w.Start("second", w.cloud(2), seedAt(1))
 		third := w.Start("third", w.cloud(3), seedAt(1))
 		a := w.Start("a", at(w.site(4), 20), seedAt(1))
@@ -27,7 +27,7 @@ func TestThreeCloudsAndTwoLaptops(t *testing.T) {
 		w.wantTalk(w.Nodes...)
 		w.Within(5*time.Second, "the first node learns its address", func() bool { return hasSigned(first, public(1)) })
 		w.wantAddr(first, private(11).Addr())
-		w.wantAddr(second, public(2)) // for earlier releases
+		w.wantAddr(second, public(2)) // older releases use only the advertised address
 		first.Process.Kill()
 		w.wantTalk(second, third, a, b)
 		w.wantNeverLeaves(first, second, third)
@@ -117,7 +117,8 @@ func TestSharedRouterIsSignedOnlyByItsTarget(t *testing.T) {
 	})
 }
 
-// distorted is a network in which a witness dials elsewhere than it is asked to, and may see peers elsewhere.
+// distorted is a network that rewrites the addresses that a node dials and, optionally, the remote addresses that it
+// sees.
 type distorted struct {
 	*simnet.Process
 	dial func(address string) string
@@ -164,7 +165,8 @@ type distortedConn struct {
 
 func (c distortedConn) RemoteAddr() net.Addr { return net.TCPAddrFromAddrPort(gossip(c.from)) }
 
-// liar reports a bystander's address to the node at victim, and brings the proof itself.
+// liar returns a network for a node that tells victim that its public address is bystander's, and redirects the
+// confirming dial-back to victim.
 func liar(victim, bystander netip.Addr) distorted {
 	dial := func(address string) string {
 		if address == gossip(bystander).String() {
@@ -196,7 +198,8 @@ func TestSecondMemberCorrectsAFalseAddress(t *testing.T) {
 		w.Start("liar", liar(public(3), public(9)).on(w.server(1)))
 		honest := w.Start("honest", w.server(2), seedAt(1))
 		cloud := w.Start("cloud", w.cloud(3), seedAt(1))
-		// A join knows no second witness at first, but may meet one while it waits for the members to list the node.
+		// At first the joining node knows only the liar. It may meet the honest member while it waits for the members
+		// to list it.
 		w.Within(5*time.Second, "it takes the address and withdraws it", func() bool {
 			return hasLogged(cloud, "no longer reachable at its mapped address") && cloud.Addr() != gossip(public(9)).String()
 		})

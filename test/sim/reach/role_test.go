@@ -18,7 +18,7 @@ import (
 	"github.com/parley-mesh/parley/test/tools/internet"
 )
 
-// threeAt starts three members of one site, which have the first as their seed.
+// threeAt starts three members at one site. The first is the seed of the others.
 func (w *world) threeAt(site *simnet.Site) (nodes []*internet.Node) {
 	nodes = append(nodes, w.Start("in1", at(site, 1)))
 	for i := 2; i <= 3; i++ {
@@ -69,7 +69,7 @@ func TestMembersBehindABastionOrBalancerStayMembers(t *testing.T) {
 	}
 }
 
-// blindVisitor starts a member that joins the server 1, and then loses all its dials to it.
+// blindVisitor starts a member that joins server 1 and afterward can no longer dial it.
 func (w *world) blindVisitor() *internet.Node {
 	var blind atomic.Bool
 	dial := func(address string) string {
@@ -110,7 +110,7 @@ func TestDemotedServerOutlivesItsOnlyHome(t *testing.T) {
 	})
 }
 
-// tunnelEnd returns a host whose port 17946 on loopback leads to the server 1.
+// tunnelEnd returns a host whose loopback port 17946 is tunneled to server 1.
 func (w *world) tunnelEnd() (host internet.Machine, end func()) {
 	host = at(w.site(2), 20)
 	host.Host.AddBridge(netip.MustParsePrefix("127.0.0.1/8"))

@@ -19,13 +19,13 @@ import (
 
 func TestMain(m *testing.M) { os.Exit(testwait.Main(m)) }
 
-// world numbers its machines, so that a test can name an address before a machine has it.
+// A world assigns addresses by number, so that a test can refer to an address before a machine has it.
 type world struct{ *internet.World }
 
 func simulate(t *testing.T, test func(*testing.T, *world)) {
 	t.Parallel()
 	internet.Simulate(t, func(t *testing.T, w *internet.World) {
-		w.Seeds = []string{} // each test gives them
+		w.Seeds = []string{} // each test sets its own seeds
 		test(t, &world{w})
 	})
 }
@@ -57,7 +57,7 @@ func (w *world) site(i int) *simnet.Site {
 
 func at(site *simnet.Site, i int) internet.Machine { return internet.At(site, private(i).String()) }
 
-// cloud returns a machine with a mapped address. All have the same private one.
+// cloud returns a machine with a 1:1 mapped public address. All such machines have the same private address.
 func (w *world) cloud(i int) internet.Machine {
 	m := at(w.site(i), 11)
 	m.Site.SetHairpin(true)
@@ -73,7 +73,7 @@ func hasSigned(n *internet.Node, ip netip.Addr) bool {
 	return hasLogged(n, fmt.Sprintf(`at a mapped address" node=%s addr=%v`, n.Name(), gossip(ip)))
 }
 
-// wantTalk fails unless each of the nodes soon reaches each other one.
+// wantTalk fails unless every node can reach every other within 20 s.
 func (w *world) wantTalk(nodes ...*internet.Node) {
 	w.T.Helper()
 	for _, from := range nodes {

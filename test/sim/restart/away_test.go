@@ -137,7 +137,7 @@ func TestLeaveOverridesAnOlderStoredList(t *testing.T) {
 				m.leave()
 			}
 			time.Sleep(pause)
-			for range 2 { // only n1 has seen n2 leave, and n3 must not store its guess as a fact
+			for range 2 { // only n1 saw n2 leave, and n3 must not persist its assumption that n2 failed
 				all[2].kill()
 				all[2].start()
 				time.Sleep(2 * time.Second)

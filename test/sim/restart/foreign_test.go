@@ -28,7 +28,7 @@ func TestRetriesDoNotMergeClusters(t *testing.T) {
 					time.Sleep(20 * time.Second)
 					other.start()
 					time.Sleep(time.Minute)
-					all[1].leave() // what it has stored must not lead it there either
+					all[1].leave() // its stored peers must not lead it into the other cluster either
 					all[1].start()
 					time.Sleep(time.Minute)
 					w.awaitUnited(0, all[:2]...)
@@ -61,7 +61,7 @@ func TestRetriesDoNotMergeClusters(t *testing.T) {
 				simulate(t, func(t *testing.T, w *world) {
 					all := w.cluster(2, options...)
 					stop(all[1])
-					time.Sleep(10 * time.Second) // until it has detected a crash, memberlist itself exchanges states with that address
+					time.Sleep(10 * time.Second) // wait for failure detection; until then memberlist itself exchanges state with that address
 					stranger := w.run("stranger", at(all[1].addr))
 					time.Sleep(time.Minute)
 					all[0].leave()

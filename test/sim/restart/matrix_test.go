@@ -18,7 +18,7 @@ import (
 	"github.com/parley-mesh/parley/test/tools/restarts"
 )
 
-// TestNodesReunite plays a seeded sample of the cases. A large PARLEY_TEST_COUNT plays all of them.
+// TestNodesReunite runs a seeded sample of the cases. A large PARLEY_TEST_COUNT runs all of them.
 func TestNodesReunite(t *testing.T) {
 	cases := restarts.Cases(testwait.Rand(t.Name()), 0, 20*time.Second, 55*time.Second, 3*time.Minute)
 	cases = cases[:min(len(cases), testwait.Count(testwait.Size(40, 200)))]

@@ -59,7 +59,7 @@ func TestClusterThatBootsInTwoGroupsReunites(t *testing.T) {
 		w.awaitUnited(15*time.Second, all...)
 		time.Sleep(3 * time.Second)
 		heal := w.partition(all[3:]...)
-		for range 2 { // the second boot has only what the first one stored
+		for range 2 { // the second boot uses only what the first one stored
 			for _, m := range all {
 				m.kill()
 			}
@@ -86,7 +86,7 @@ func TestSeedThatIsDownAtTheStartIsRetried(t *testing.T) {
 		time.Sleep(3 * time.Second)
 		b.leave()
 		b.join = []string{seed.addr.String()}
-		b.start() // through a, which it remembers
+		b.start() // joins through a, which it remembers
 		if seeds := b.Seeds(); len(seeds) != 1 || !seeds[0].Dead {
 			t.Errorf("got seeds %+v, want one dead seed", seeds)
 		}
@@ -140,7 +140,7 @@ func TestLeafIntroducesItsServers(t *testing.T) {
 			m.leave()
 			m.cfg.RetryJoin = nil
 		}
-		for _, m := range servers { // only the leaf has any address
+		for _, m := range servers { // only the leaf knows any addresses
 			m.start()
 		}
 		w.awaitUnited(15*time.Second, append(servers, leaf)...)
@@ -161,11 +161,11 @@ func TestLeafKeepsAHomeAtTheAddressOfAFailedMember(t *testing.T) {
 	})
 }
 
-// The link of a node behind a firewall goes down at each stage of its join in turn.
+// A node behind a firewall loses its link at successive stages of its join.
 func TestInterruptedJoinLeavesNoUnreachableMember(t *testing.T) {
 	simulate(t, func(t *testing.T, w *world) {
 		server := w.run("server", withFiles)
-		for i := range 60 { // a list of several segments
+		for i := range 60 { // makes the member list span several TCP segments
 			w.run(fmt.Sprint("leaf", i), withFiles, asLeaf, retrying(server))
 		}
 		partial := 0

@@ -35,13 +35,13 @@ type world struct {
 	machines  []*machine
 }
 
-// machine outlasts its nodes.
+// A machine keeps its address and files across restarts of its node.
 type machine struct {
 	*cluster.Node // nil while it is stopped
 	w             *world
 	cfg           cluster.Config
 	addr          netip.AddrPort
-	join          []string // seeds of which one must answer, as with --join
+	join          []string // seeds, at least one of which must answer, as with --join
 	identity      string   // directory
 	invitation    string
 	process       *simnet.Process
@@ -65,7 +65,7 @@ func (w *world) end() {
 	for _, m := range w.machines {
 		m.kill()
 	}
-	time.Sleep(time.Minute) // memberlist's goroutines exit on timers
+	time.Sleep(time.Minute) // wait for memberlist's timers, so that its goroutines exit
 }
 
 func must(t *testing.T, err error) {
@@ -130,7 +130,7 @@ func (w *world) cluster(size int, options ...option) []*machine {
 		all = append(all, w.run(fmt.Sprint("n", i), append(slices.Clone(options), retrying(all[0]))...))
 	}
 	w.awaitUnited(15*time.Second, all...)
-	time.Sleep(3 * time.Second) // the nodes store their lists
+	time.Sleep(3 * time.Second) // let the nodes store their member lists
 	return all
 }
 
@@ -167,7 +167,7 @@ func (m *machine) tryStart() (err error) {
 
 func (m *machine) leave() {
 	must(m.w.t, m.Leave(m.w.t.Context()))
-	time.Sleep(10 * time.Millisecond) // the kernel sends what the process has written
+	time.Sleep(10 * time.Millisecond) // let the kernel send buffered data
 	m.kill()
 }
 
@@ -236,7 +236,7 @@ func (w *world) partition(side ...*machine) (heal func()) {
 	return w.net.Add(simnet.Fault{Cut: true, Hits: func(a, b netip.Addr) bool { return inside(a) != inside(b) }})
 }
 
-// limitRate limits what a machine receives, in bits a second.
+// limitRate limits a machine's inbound bandwidth, in bits per second.
 func (w *world) limitRate(m *machine, rate int64) (end func()) {
 	return w.net.Add(simnet.Fault{Rate: rate, Hits: func(_, to netip.Addr) bool { return to == m.addr.Addr() }})
 }
