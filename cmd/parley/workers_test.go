@@ -18,13 +18,13 @@ func TestOutboxForAGroup(t *testing.T) {
 	w1 := h.agent("w1")
 	front := h.agent("front", "--data-dir", h.dataDir("front"), "--join", w1.addr)
 	if got := h.stores("@workers", "a"); !strings.Contains(got, "@workers/1; @workers has no members") {
-		t.Errorf("send says %q", got)
+		t.Errorf("send printed %q, want a warning that @workers has no members", got)
 	}
 	h.stores("@workers", "--once", "b")
 	h.stores("@dir=/a?b", "never")
 	h.must("outbox", "rm", "@dir=/a?b/1")
 	if r := h.do("send", "--outbox", "--owner", "k", "@workers", "x"); r.code != 1 {
-		t.Errorf("with --owner: %+v", r)
+		t.Errorf("with --owner: got %+v, want exit code 1", r)
 	}
 
 	h.listen("w1", "--group", "workers", "--parallel", "2", "--exec", "echo $(cat) >> begun; "+untilReleased)
@@ -32,7 +32,7 @@ func TestOutboxForAGroup(t *testing.T) {
 		b, _ := os.ReadFile(filepath.Join(h.dir, "begun"))
 		return slices.Contains([]string{"a\nb\n", "b\na\n"}, string(b))
 	}
-	eventually(t, "both jobs run at once", begun)
+	eventually(t, "both jobs run concurrently", begun)
 	h.shows(`@workers/2 +running .* w1 has been running it`, "outbox", "ls", "--node", "@workers")
 	front.crash()
 	h.agent("front", "--data-dir", h.dataDir("front"), "--join", w1.addr)
@@ -76,7 +76,7 @@ func TestBroadcastAndCopyToAGroup(t *testing.T) {
 		{1, "--to", []string{"broadcast", "--to", "", "x"}},
 	} {
 		if r := h.do(tt.args...); r.code != tt.code || !strings.Contains(r.out+r.err, tt.words) {
-			t.Errorf("%v: %+v", tt.args, r)
+			t.Errorf("%v: got %+v, want exit code %d and %q", tt.args, r, tt.code, tt.words)
 		}
 	}
 }

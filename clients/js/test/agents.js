@@ -137,7 +137,7 @@ export async function startProxy(t, agent, forge = (text) => text) {
 export async function until(condition) {
   const deadline = performance.now() + LIMIT;
   while (!await condition()) {
-    assert.ok(performance.now() < deadline, `this did not come true: ${condition}`);
+    assert.ok(performance.now() < deadline, `timed out waiting for ${condition}`);
     await sleep(5);
   }
 }

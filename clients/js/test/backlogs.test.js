@@ -32,7 +32,7 @@ test("a slow node delays no other", { timeout: LIMIT / 2 }, async (t) => {
   for (const controller of controllers) controller.abort();
 });
 
-test("more lanes than calls", async (t) => {
+test("pushes to more nodes than the call limit are all reported", async (t) => {
   const { machine, client } = await start(t);
   for (const number of range(1100)) client.push(`no such name ${number}`, "job");
   await fails(client.flush(), undefined, NOT_DELIVERED);
@@ -65,7 +65,7 @@ async function backlog(t) {
   return { machine, client, service, gate };
 }
 
-test("accepted equals handled", async (t) => {
+test("a stopping client handles every accepted message", async (t) => {
   const { machine, service, gate } = await backlog(t);
   service.stop();
   const serving = service.serve();
@@ -75,7 +75,7 @@ test("accepted equals handled", async (t) => {
   assert.deepEqual([gate.began.length, gate.cancelled, machine.errors], [10060, [], []]);
 });
 
-test("the grace counts what it cuts off", async (t) => {
+test("close reports the messages that are dropped when the grace expires", async (t) => {
   const { machine, client, service } = await backlog(t);
   await service.close({ grace: 0 });
   const counts = machine.errors.map((error) => error.message).sort().map((text) => text.match(/at least|\d+/g));

@@ -47,7 +47,7 @@ test("the choice among agents", async (t) => {
   await fails(connect(), "agent_unreachable");
 });
 
-test("other answers than a welcome", async (t) => {
+test("connect fails on any response other than a welcome", async (t) => {
   const socket = path.join(Machine.of(t).dir, "other");
   const upgrade = "HTTP/1.1 101 Switching Protocols\r\nConnection: Upgrade\r\nUpgrade: parley\r\n\r\n";
   for (const [response, code] of [
@@ -116,7 +116,7 @@ test("the outcomes of a crash", async (t) => {
   assert.deepEqual(gate.began.slice(3).map((m) => m.text).sort(), ["idempotent", "waiting"]);
 });
 
-test("a repeat never ends as not delivered", async (t) => {
+test("a retried call never fails as NOT DELIVERED", async (t) => {
   const { agent, client, ask } = await agentAndClient(t);
   const gate = new Gate();
   const listener = await client.listen("job", gate.handler);
@@ -137,7 +137,7 @@ test("an outbox call with a key is repeated", async (t) => {
   assert.match((await storing).id, /^away\/\d+$/);
 });
 
-test("listeners and subscriptions return", async (t) => {
+test("listeners and subscriptions reattach after a restart", async (t) => {
   const { agent, client } = await agentAndClient(t);
   const events = [];
   await client.listen("job", { group: "workers" }, (m) => m.body);
@@ -185,7 +185,7 @@ test("the receipt lists a subscriber that is down", async (t) => {
   assert.deepEqual(error.published, { nodes: 0, groups: 0, handled: [], complete: false, failed: {}, lacking: [], down: ["b"], denied: [] });
 });
 
-test("a publisher waits for room, and hears of the loss", async (t) => {
+test("a publisher waits for window capacity, and flush reports the loss", async (t) => {
   const { agent, client } = await agentAndClient(t);
   let published = 0;
   await agent.freeze();
@@ -199,7 +199,7 @@ test("a publisher waits for room, and hears of the loss", async (t) => {
   assert.match((await fails(client.flush(), "agent_unreachable", UNKNOWN)).message, /8 of/);
 });
 
-test("a timeout, a signal and a grace hold while the agent is frozen", async (t) => {
+test("timeouts, abort signals and the grace period work while the agent is frozen", async (t) => {
   const { machine, agent, client, ask } = await agentAndClient(t);
   const publisher = await machine.connect();
   const controller = new AbortController();
@@ -212,7 +212,7 @@ test("a timeout, a signal and a grace hold while the agent is frozen", async (t)
   assert.ok(client.connected);
 });
 
-test("a frozen agent holds up no publisher or flush", { timeout: LIMIT }, async (t) => {
+test("a frozen agent does not block a publisher or flush forever", { timeout: LIMIT }, async (t) => {
   const { agent, client } = await agentAndClient(t);
   const fillWindow = async () => {
     for (let i = 0; i < 20; i++) await client.publish("news", new Uint8Array(MIB), { timeout: 1 });
@@ -228,7 +228,7 @@ test("a frozen agent holds up no publisher or flush", { timeout: LIMIT }, async 
   t.mock.restoreAll();
 });
 
-test("a client tells of its connection", async (t) => {
+test("a client reports its connection status", async (t) => {
   const { machine, agent } = await agentAndClient(t);
   const events = [];
   const client = await machine.connect({ onStatus: (status) => events.push([status, client.connected]) });
@@ -269,7 +269,7 @@ for (const [second, outcome] of [["SIGUSR2", undefined], ["SIGINT", UNKNOWN]]) {
   });
 }
 
-test("two signals within a moment are one", async (t) => {
+test("two signals in quick succession count as one", async (t) => {
   const { machine, client } = await agentAndClient(t);
   const worker = run(machine, `
     const p = await connect();
@@ -313,7 +313,7 @@ for (const kind of ["send", "request"]) {
   });
 }
 
-test("an exit without close is not silent", async (t) => {
+test("an exit without close prints a warning", async (t) => {
   const { machine, client } = await agentAndClient(t);
   const news = await client.subscribe("news", { limit: 3 });
   const program = run(machine, `const p = await connect(); for (const i of [0, 1, 2]) await p.publish("news", i); process.exit();`);
@@ -331,7 +331,7 @@ test("a client refuses another node at its address", async (t) => {
   assert.deepEqual([client.node, client.connected], ["a", false]);
 });
 
-test("concurrent flushes all hear of the loss", async (t) => {
+test("concurrent flushes all report the loss", async (t) => {
   const { agent, client } = await agentAndClient(t);
   await agent.freeze();
   await client.publish("news");
@@ -339,7 +339,7 @@ test("concurrent flushes all hear of the loss", async (t) => {
   await client.flush();
 });
 
-test("a ticket that never comes does not hold up the client", { timeout }, async (t) => {
+test("a ticket that never arrives does not block close", { timeout }, async (t) => {
   const machine = Machine.of(t);
   const agent = await machine.agent("a");
   const { url } = agent.info.http;

@@ -39,7 +39,7 @@ describe("a job", { timeout }, () => {
     await fails(sender.job("b/7").status({ timeout }), "no_such_message", undefined);
   });
 
-  it("waits for its time, and outlasts a timeout and an abort", async () => {
+  it("waits for its start time, and survives a timeout and an abort", async () => {
     await work(() => "early");
     const at = new Date(Date.now() + HOUR);
     const job = await store("", { at });
@@ -59,7 +59,7 @@ describe("a job", { timeout }, () => {
     await fails(job.result(), "job_cancelled", undefined);
   });
 
-  it("has the id of a job also if its delay is over", async () => {
+  it("gets a job ID even if its delay is zero or negative", async () => {
     for (const delay of [0, -1]) assert.match((await store("", { result: false, delay })).id, /\/\d{19}$/);
   });
 

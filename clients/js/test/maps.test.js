@@ -46,7 +46,7 @@ async function restartEmpty(agent, ...flags) {
   await agent.start();
 }
 
-test("values", { timeout }, async (t) => {
+test("values round-trip through set, get and list", { timeout }, async (t) => {
   const { flags } = await start(t);
   const values = [["", 0], ["__proto__", JSON.parse('{"__proto__":1}')], ["a/1", null], ["a/2", "20"], ["ü😀", ["<\u2028>"]]];
   for (const [key, value] of [...values].reverse()) {
@@ -60,7 +60,7 @@ test("values", { timeout }, async (t) => {
   assert.deepEqual([await flags.get("constructor"), flags.sync], [undefined, "alone"]);
 });
 
-test("refusals", { timeout }, async (t) => {
+test("invalid calls are rejected", { timeout }, async (t) => {
   const { machine, agent, client, flags, online } = await start(t);
   for (const value of [undefined, NaN, { a: Infinity }, [undefined], { a: new Set([1]) }, Uint8Array.of(1), () => {}]) {
     await assert.rejects(flags.set("k", value), TypeError);
@@ -124,7 +124,7 @@ test("a watch resumes, and a write is not repeated", { timeout }, async (t) => {
   assert.deepEqual(await resumed, [set("late", 2), { kind: "delete", key: "gone" }, READY]);
 });
 
-test("a restart without seeds in reach ends presence, and deletes no flag", { timeout }, async (t) => {
+test("a restart without reachable seeds deletes owned keys and keeps the others", { timeout }, async (t) => {
   const { agent, client, flags, online } = await start(t);
   await Promise.all([flags.set("far", 1), online.set("ada", 1)]);
   const peer = await startPeer(agent);
@@ -185,7 +185,7 @@ test("a slow watcher is bounded, and misses no key", { timeout }, async (t) => {
   assert.deepEqual([...(await proxied.list()).keys()], [...(await flags.list()).keys()]);
 });
 
-test("serve lasts until a hold cannot go on", { timeout }, async (t) => {
+test("serve fails when a hold cannot be restored", { timeout }, async (t) => {
   const { agent, client, flags, online } = await start(t);
   await online.hold("ada", 1);
   const watching = collect(await flags.watch());

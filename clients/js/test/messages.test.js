@@ -8,8 +8,8 @@ import { Gate, LIMIT, MIB, Machine, TOKEN, collect, fails, randomName, range, un
 
 const timeout = LIMIT;
 
-for (const way of ["socket", "gateway"]) {
-  describe(`over the ${way}`, () => {
+for (const transport of ["socket", "gateway"]) {
+  describe(`over the ${transport}`, () => {
     const addresses = {};
     let machine, agentA, a, b, topic;
 
@@ -17,7 +17,7 @@ for (const way of ["socket", "gateway"]) {
       machine = new Machine();
       agentA = await machine.agent("a");
       for (const agent of [agentA, await machine.agent("b", "--join", agentA.info.addr)]) {
-        addresses[agent.name] = way === "socket" ? { agent: agent.name } : { url: agent.info.http.url, token: TOKEN };
+        addresses[agent.name] = transport === "socket" ? { agent: agent.name } : { url: agent.info.http.url, token: TOKEN };
       }
     });
     beforeEach(async () => {
@@ -30,7 +30,7 @@ for (const way of ["socket", "gateway"]) {
 
     const ask = (body, node = "b", options = {}) => a.request(node, topic, body, { wait: true, timeout, ...options });
 
-    it("refuses arguments that would do harm", async () => {
+    it("rejects invalid arguments", async () => {
       for (const topics of [[], ""]) await fails(b.listen(topics, () => {}), "usage");
       await fails(b.listen(topic, { slots: 0 }, () => {}), "usage");
       await fails(b.subscribe(topic, { limit: 0 }), "usage");
@@ -63,7 +63,7 @@ for (const way of ["socket", "gateway"]) {
       await fails(a.publish(topic, new ArrayBuffer(MIB + 1)), "too_large", NOT_DELIVERED);
     });
 
-    it("tells a handler about its message", async () => {
+    it("passes a message's metadata to the handler", async () => {
       const got = [];
       await b.listen(`${topic}.*`, { group: topic }, (m) => got.push(m));
       const headers = { trace: '100% "ü"' };
@@ -133,7 +133,7 @@ for (const way of ["socket", "gateway"]) {
       assert.deepEqual(replies.map((reply) => reply.json()), sizes);
     });
 
-    it("brings an abort to its handler alone", async () => {
+    it("aborts only the handler of the aborted call", async () => {
       const gate = new Gate();
       const controller = new AbortController();
       await a.listen(topic, { slots: 2 }, gate.handler);
@@ -209,7 +209,7 @@ for (const way of ["socket", "gateway"]) {
       assert.deepEqual(machine.errors, []);
     });
 
-    it("tells a slow subscriber what it missed, also of publishes that nobody awaits", async () => {
+    it("reports missed messages to a slow subscriber, including unawaited publishes", async () => {
       const gate = new Gate();
       let lost = 0;
       await a.subscribe(topic, { onLagged: (count) => (lost += count) }, gate.handler);
@@ -247,7 +247,7 @@ for (const way of ["socket", "gateway"]) {
       assert.deepEqual(got.map((m) => m.json()).sort((x, y) => x - y), range(30));
     });
 
-    it("is not silent about failed quiet messages", async (t) => {
+    it("reports failed quiet messages", async (t) => {
       for (const i of range(3)) await a.push("nobody", topic, i);
       assert.match((await fails(a.flush(), "unknown_node", NOT_DELIVERED)).message, /3 pushes/);
       assert.deepEqual(machine.codes, range(3).fill("unknown_node"));
@@ -261,7 +261,7 @@ for (const way of ["socket", "gateway"]) {
       assert.equal(warn.mock.callCount(), 1);
     });
 
-    if (way === "gateway") {
+    if (transport === "gateway") {
       it("reports a wrong token", () => fails(connect({ ...addresses.a, token: "another-token-of-that-length" }), "unauthorized", undefined));
     }
   });

@@ -9,12 +9,12 @@ import { LIMIT, Machine } from "./agents.js";
 
 const { Message, ParleyError, TimeoutError } = parley;
 
-test("require gives the very classes of import", () => {
+test("require and import return the same classes", () => {
   const required = createRequire(import.meta.url)("parley-mesh");
   assert.deepEqual({ ...required, connect: parley.connect }, { ...parley });
 });
 
-test("require needs no Node that can require an ES module", async (t) => {
+test("require works on a Node that cannot require ES modules", async (t) => {
   await Machine.of(t).agent("a");
   const flags = process.features.require_module ? ["--no-experimental-require-module"] : [];
   const source = `

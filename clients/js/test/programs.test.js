@@ -46,7 +46,7 @@ describe("a client", { timeout }, () => {
     await ask("", { key: undefined, owner: null, wait: false, ttl: String(LIMIT) });
   });
 
-  it("never takes a generator for handled", async () => {
+  it("rejects a generator as a handler", async () => {
     function* plain() {
       yield "progress";
     }
@@ -69,7 +69,7 @@ describe("a client", { timeout }, () => {
     for (const call of calls) await assert.rejects(checkout(call), { stack: /at async checkout/ });
   });
 
-  it("is advised in its own words", async () => {
+  it("gets advice in JavaScript syntax", async () => {
     await assert.rejects(p.send("nobody", topic, "", { timeout }), ({ message }) => /members\(\)/.test(message) && /wait: true/.test(message));
     const [{ name, status, self, since }] = await p.members({ timeout });
     assert.deepEqual([name, status, self, since <= new Date()], ["a", "alive", true, true]);

@@ -14,7 +14,7 @@ function* splits(bytes) {
   for (let cut = 0; cut < bytes.length; cut++) yield [bytes.slice(0, cut), bytes.slice(cut)];
 }
 
-test("any split of the frames", () => {
+test("frames are read at any split", () => {
   const stream = new TextEncoder().encode('{"type":"ü","size":2}\n1\n\n\n{"type":"b","message":{"size":9}}\n{"type":"c","size":0}\n\n');
   for (const pieces of splits(stream)) {
     const reader = new FrameReader();
@@ -24,7 +24,7 @@ test("any split of the frames", () => {
   }
 });
 
-test("any split of the websocket messages", () => {
+test("websocket messages are read at any split", () => {
   const stream = Uint8Array.of(0x02, 1, 7, 0x89, 0, 0x00, 126, 0, 1, 8, 0x80, 127, 0, 0, 0, 0, 0, 0, 0, 1, 9);
   for (const pieces of splits(stream)) {
     const got = [];
@@ -57,13 +57,13 @@ async function openSession(t) {
   return { session, link, types, ...made };
 }
 
-test("a backlog to the agent asks for signs of life", async (t) => {
+test("a session with a backlog requests heartbeats from the agent", async (t) => {
   const { session, types } = await openSession(t);
   for (let i = 0; i < 4; i++) session.call({ type: "send" }, new Uint8Array(100000), 0);
   assert.deepEqual(types(), ["send", "send", "hello", "send", "send", "hello"]);
 });
 
-test("a client that only reads gives signs of life", async (t) => {
+test("a client that only reads sends heartbeats", async (t) => {
   const { feed, tick, types } = await openSession(t);
   for (let i = 0; i < 30; i++) {
     feed({ type: "news" });
