@@ -7,7 +7,7 @@ import (
 	"testing"
 )
 
-// enrollArgs returns the arguments that make the identity of a node.
+// enrollArgs returns the arguments that enroll a node with an invitation.
 func enrollArgs(name, invitation string) []string {
 	return []string{"agent", "--setup", "--name", name, "--data-dir", name, "--join", strings.TrimSpace(invitation)}
 }

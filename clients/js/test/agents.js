@@ -1,4 +1,4 @@
-// Real agents for the tests. PARLEY_TEST_PROGRAM names the parley command.
+// Helpers that run real agents. PARLEY_TEST_PROGRAM is the path of the parley command.
 
 import assert from "node:assert/strict";
 import { execFile, execFileSync, spawn } from "node:child_process";
@@ -12,7 +12,7 @@ import { setTimeout as sleep } from "node:timers/promises";
 import { promisify } from "node:util";
 import { ParleyError, connect } from "parley-mesh";
 
-export const LIMIT = 120000; // after which a test counts as hanging
+export const LIMIT = 120000; // milliseconds after which a test counts as hung
 export const TOKEN = "a-token-for-the-tests";
 export const MIB = 1 << 20;
 
@@ -20,7 +20,10 @@ const program = process.env.PARLEY_TEST_PROGRAM;
 
 export const randomName = () => randomBytes(4).toString("hex");
 
-/** A directory for sockets and a cluster name, which the environment has from now on. It owns its processes and clients. */
+/**
+ * A Machine points the environment at a new socket directory and cluster name, and owns the processes and clients
+ * that it starts.
+ */
 export class Machine {
   dir = fs.mkdtempSync(path.join(os.tmpdir(), "js"));
   errors = [];
@@ -34,7 +37,7 @@ export class Machine {
     Object.assign(process.env, { PARLEY_SOCKET_DIR: this.dir, PARLEY_CLUSTER: randomName(), PARLEY_PROFILE: "lan", XDG_CONFIG_HOME: this.dir });
   }
 
-  /** Returns a machine that ends with a test. */
+  /** Returns a machine that is cleaned up when the test finishes. */
   static of(t) {
     const machine = new Machine();
     t.after(() => machine.end());
@@ -95,7 +98,10 @@ class Agent {
     return execFileSync(program, [...args, "--socket", this.socket], { encoding: "utf8", timeout: LIMIT });
   }
 
-  /** Unlike run, it lets the event loop go on, in which a client must return while the agent holds its job. */
+  /**
+   * Unlike run, this does not block the event loop, which a client needs in order to reconnect while the agent holds
+   * its job.
+   */
   async listOutbox(...flags) {
     return (await promisify(execFile)(program, ["outbox", "ls", "--json", ...flags, "--socket", this.socket], { timeout: LIMIT })).stdout;
   }
@@ -115,7 +121,10 @@ class Agent {
   }
 }
 
-/** Returns a proxy of the agent's socket with its client. Its forge may change what the agent sends. */
+/**
+ * Starts a proxy for the agent's socket and connects a client through it. The forge function may rewrite what the
+ * agent sends.
+ */
 export async function startProxy(t, agent, forge = (text) => text) {
   const proxy = { forge, received: 0 };
   const socket = path.join(agent.machine.dir, "proxy");
@@ -142,7 +151,7 @@ export async function until(condition) {
   }
 }
 
-/** Returns the error of a call that must fail. Without a code, any will do. */
+/** Returns the error of a call that must fail. If code is undefined, any code is accepted. */
 export async function fails(call, code, outcome) {
   const error = await call.then(() => assert.fail("it succeeded"), (thrown) => thrown);
   assert.ok(error instanceof ParleyError, error);
@@ -150,7 +159,7 @@ export async function fails(call, code, outcome) {
   return error;
 }
 
-/** Has a handler that keeps its messages until the gate is opened. */
+/** A Gate provides a handler that blocks until the gate is opened. */
 export class Gate {
   began = [];
   cancelled = [];

@@ -1,4 +1,4 @@
-// Backlogs: behind a slow node, and at a client that stops.
+// Tests of backlogs behind a slow node and at a client that stops.
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
@@ -47,7 +47,10 @@ test("the timeout of a handler", async (t) => {
   await fails(client.listen("none", { timeout: 0 }, () => {}), "usage");
 });
 
-/** Returns when the node has accepted 60 pushes and 10,000 publishes, and the handlers of a service have the first of each. */
+/**
+ * Returns once the node has accepted 60 pushes and 10,000 publishes, and the service's handlers are blocked on the
+ * first of each.
+ */
 async function backlog(t) {
   const { machine, client } = await start(t);
   const service = await machine.connect();

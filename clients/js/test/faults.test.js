@@ -39,7 +39,7 @@ test("the choice among agents", async (t) => {
     assert.equal((await machine.connect({ agent: "a" })).node, "a");
     for (const name in variables) delete process.env[name];
   }
-  await agent.kill(); // its socket stays
+  await agent.kill(); // the socket file remains
   assert.equal((await machine.connect()).node, "b");
   await until(() => !client.connected);
   await fails(client.send("b", "job", "it stays with its node", { timeout: 300 }), "agent_unreachable", NOT_DELIVERED);
@@ -154,7 +154,7 @@ test("listeners and subscriptions reattach after a restart", async (t) => {
   assert.deepEqual(events, [undefined, "SIGKILL", undefined, "SIGTERM"]);
 });
 
-// A program reloads its state at the notice, so nothing may be missed after it.
+// A program reloads its state when it is notified of a gap, so no message may be missed after the notification.
 test("a gap is reported when it is over", async (t) => {
   const { agent, client } = await agentAndClient(t);
   const wasConnected = [];
@@ -261,7 +261,7 @@ for (const [second, outcome] of [["SIGUSR2", undefined], ["SIGINT", UNKNOWN]]) {
     await once(worker.stdout, "data");
     worker.kill("SIGTERM");
     await until(() => !agent.run("groups", "--json").includes("workers"));
-    const repeating = setInterval(() => worker.kill(second), 100); // the first ones may count as echoes
+    const repeating = setInterval(() => worker.kill(second), 100); // the first repetitions may be ignored as duplicates
     const got = await call;
     clearInterval(repeating);
     assert.equal(got, outcome);
@@ -288,7 +288,7 @@ for (const kind of ["send", "request"]) {
   test(`the answer to a ${kind} leaves before the next handler blocks`, async (t) => {
     const { machine, client, agent } = await agentAndClient(t);
     const permit = (number) => path.join(machine.dir, `permit${number}`);
-    // It blocks its event loop until three messages wait, and then in each handler.
+    // The worker blocks its event loop until three messages are waiting, and then blocks in each handler.
     const worker = run(machine, `
       import fs from "node:fs";
       let permits = 0;

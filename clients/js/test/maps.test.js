@@ -29,11 +29,13 @@ async function startPeer(agent) {
   return peer;
 }
 
-/** Returns the reader of a watch for which a restarted agent waits only a moment for other nodes. */
+/**
+ * Returns the reader of a watch with a short timeout, so that a restarted agent waits only briefly for other nodes.
+ */
 async function watchImpatiently(client, name) {
   let watch;
   await until(async () => {
-    watch = await client.map(name, { timeout: 100 }).watch().catch(() => undefined); // a busy machine may miss so short a time
+    watch = await client.map(name, { timeout: 100 }).watch().catch(() => undefined); // a busy machine may miss the short timeout
     return watch;
   });
   return reader(watch);
@@ -174,7 +176,7 @@ test("a slow watcher is bounded, and misses no key", { timeout }, async (t) => {
   assert.ok(proxy.received < 3 * MIB);
   assert.equal(new Set((await reader(watch)(151)).map(({ key }) => key)).size, 151);
 
-  // A list that breaks off begins again, and forgets what has gone.
+  // An interrupted listing starts over, and omits keys that were deleted in between.
   proxy.forge = (text) => {
     if (!text.includes('"key":"2"')) return text;
     proxy.forge = (later) => later;

@@ -1,4 +1,4 @@
-// What the package exports, to import and to require.
+// Tests of the package's exports, through both import and require.
 
 import assert from "node:assert/strict";
 import { execFileSync } from "node:child_process";

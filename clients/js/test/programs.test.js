@@ -1,4 +1,5 @@
-// The client inside a program: its mistakes, its callbacks, its asynchronous context and its web server.
+// Tests of the client's integration with a program: invalid arguments, callbacks, asynchronous context and a web
+// server.
 
 import assert from "node:assert/strict";
 import { AsyncLocalStorage } from "node:async_hooks";

@@ -59,7 +59,7 @@ async function assertNotAsked(node, gate) {
   assert.deepEqual(gate.began.map((m) => m.text), ["later"]);
 }
 
-/** Switches to a client whose window has room for one body of 1 MiB. Filling the real window would take 16 agents. */
+/** Switches to a client whose window fits only one body of 1 MiB. Filling the real window would take 16 agents. */
 async function shrinkWindow(t) {
   const proxy = await startProxy(t, agents.a, (text) => text.replace(/"window_bytes":\d+/, `"window_bytes":${1.5 * MIB}`));
   client = proxy.client;
@@ -139,7 +139,7 @@ describe("requestAll", { timeout }, () => {
     await clients.c.listen(topic, () => Promise.reject(new Error("no command")));
     await echo("d");
     for (client of [client, await machine.connect({ url: agents.a.info.http.url, token: TOKEN })]) {
-      for (const body of [new Uint8Array(0), new TextEncoder().encode("text\n"), BINARY.subarray(1024)]) { // the exit code shares the limit
+      for (const body of [new Uint8Array(0), new TextEncoder().encode("text\n"), BINARY.subarray(1024)]) { // the exit code counts toward the size limit
         const error = await fails(client.request("b", topic, body, { wait: true, timeout }), "handler_failed", HANDLER_FAILED);
         const { b, c, d } = Object.fromEntries((await collect(query({}, body))).map((result) => [result.node, result.error]));
         for (const e of [error, b]) assert.ok(e instanceof HandlerError && e.exitCode === 3 && Buffer.from(body).equals(e.output), e.message);

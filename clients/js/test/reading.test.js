@@ -1,4 +1,4 @@
-// The session and the readers of frames and of websocket messages, which the package does not export.
+// Tests of the unexported session, frame reader and websocket reader.
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
@@ -8,7 +8,7 @@ const { FrameReader } = await import(new URL("frames.js", source));
 const { Session } = await import(new URL("session.js", source));
 const { WebSocketLink } = await import(new URL("websocket.js", source));
 
-/** Yields the bytes one by one, and then in two pieces with each cut. */
+/** Yields every way to split bytes for a reader: byte by byte, and then in two pieces at each offset. */
 function* splits(bytes) {
   yield Array.from(bytes, (byte) => Uint8Array.of(byte));
   for (let cut = 0; cut < bytes.length; cut++) yield [bytes.slice(0, cut), bytes.slice(cut)];
@@ -34,7 +34,7 @@ test("websocket messages are read at any split", () => {
   }
 });
 
-/** Returns a session without an agent, whose clock the test moves. */
+/** Returns a session without an agent. The test controls its clock. */
 async function openSession(t) {
   const written = [];
   const reader = new FrameReader();
