@@ -25,11 +25,11 @@ func TestRollingRestart(t *testing.T) {
 			w.restart(i)
 			w.converge()
 		}
-		w.flow()
+		w.waitForTraffic()
 	}
-	w.spared(w.check(history.Floor{
+	w.wantNoErrors(w.check(history.Floor{
 		Handled: 200 * nodes * n, OK: 100 * nodes * n, PerSecond: 50,
-		Checked: several(n, map[history.Promise]int{history.Restart: nodes * (nodes - 2), history.Drained: nodes, history.Membership: nodes * (nodes - 1), history.Reply: 40 * nodes}),
+		Checked: scaleChecks(n, map[history.Promise]int{history.Restart: nodes * (nodes - 2), history.Drained: nodes, history.Membership: nodes * (nodes - 1), history.Reply: 40 * nodes}),
 	}))
 }
 
@@ -44,11 +44,11 @@ func TestKill(t *testing.T) {
 		w.rec.Killed(w.all[i].process())
 		w.restart(i)
 		w.converge()
-		w.flow()
+		w.waitForTraffic()
 	}
 	w.check(history.Floor{
 		Handled: 50 * n, OK: 20 * n, PerSecond: 20,
-		Checked: several(n, map[history.Promise]int{history.Restart: 2, history.Membership: 2}),
+		Checked: scaleChecks(n, map[history.Promise]int{history.Restart: 2, history.Membership: 2}),
 	})
 }
 
@@ -74,12 +74,12 @@ func TestSuspend(t *testing.T) {
 		m.Signal(syscall.SIGCONT)
 		others(w.rec.Heal)
 		w.rec.Resumed(m.process())
-		w.flow()
+		w.waitForTraffic()
 		w.converge()
 	}
 	w.check(history.Floor{
 		Handled: 50 * n, OK: 20 * n, PerSecond: 20,
-		Checked: several(n, map[history.Promise]int{history.Heal: 4, history.Membership: 3}),
+		Checked: scaleChecks(n, map[history.Promise]int{history.Heal: 4, history.Membership: 3}),
 	})
 }
 
@@ -121,12 +121,12 @@ func TestPartition(t *testing.T) {
 			hosts[c[1]].Drop(hosts[c[0]], false)
 			w.rec.Heal(w.names[c[0]], w.names[c[1]])
 		}
-		w.flow()
+		w.waitForTraffic()
 		w.converge()
 	}
 	w.check(history.Floor{
 		Handled: 30 * n, OK: 10 * n, PerSecond: 10,
-		Checked: several(n, map[history.Promise]int{history.Heal: 1, history.Membership: 3}),
+		Checked: scaleChecks(n, map[history.Promise]int{history.Heal: 1, history.Membership: 3}),
 	})
 }
 
@@ -139,7 +139,7 @@ func TestDescriptors(t *testing.T) {
 	// After the resets the node may relay for the others. Each relayed connection uses two sockets and two pipes.
 	w := newScenario(t, 3, func(w *scenario) { w.plan, w.files = &plan, 256 })
 	for cycle := range n {
-		w.all[0].tell("hoard")
+		w.all[0].command("hoard")
 		resets := 0
 		testwait.For(t, "calls are refused", func() bool {
 			time.Sleep(50 * time.Millisecond)
@@ -151,12 +151,12 @@ func TestDescriptors(t *testing.T) {
 			resets++
 			return resets%10 == 0 && (cycle > 0 || w.reached(history.Floor{Checked: map[history.Promise]int{history.Refusal: 5}}))
 		})
-		w.all[0].tell("release")
-		w.flow()
+		w.all[0].command("release")
+		w.waitForTraffic()
 		w.converge()
 	}
 	w.check(history.Floor{
-		Handled: 50 * n, OK: 20 * n, Checked: several(n, map[history.Promise]int{history.Refusal: 5}),
+		Handled: 50 * n, OK: 20 * n, Checked: scaleChecks(n, map[history.Promise]int{history.Refusal: 5}),
 	})
 }
 
@@ -195,7 +195,7 @@ func TestLoss(t *testing.T) {
 		h.Calm()
 	}
 	each(w.rec.Heal)
-	w.flow()
+	w.waitForTraffic()
 	w.converge()
 	w.bounds = history.Lenient() // TCP's own retransmission timers have backed off
 	w.check(history.Floor{
@@ -221,10 +221,10 @@ func TestResets(t *testing.T) {
 			broken += p.CutAll()
 		}
 	}
-	w.flow()
+	w.waitForTraffic()
 	report := w.check(history.Floor{
 		Handled: 200, OK: 70, PerSecond: 50, Checked: map[history.Promise]int{history.Reply: 50},
 	})
-	w.spared(report)
+	w.wantNoErrors(report)
 	t.Logf("%d connections were broken, %.1f a second", broken, float64(broken)/report.Took.Seconds())
 }

@@ -56,7 +56,7 @@ func (w *worker) call(s *history.Sender, options ...unicast.CallOption) {
 		}
 		again = nil
 		mark, begun := w.mark.Load(), time.Now()
-		ret := w.one(cfg, m, options)
+		ret := w.callOnce(cfg, m, options)
 		if cfg.To != w.cfg.Flood {
 			w.took.Load().Add(time.Since(begun))
 		}
@@ -66,14 +66,14 @@ func (w *worker) call(s *history.Sender, options ...unicast.CallOption) {
 		}
 		if ret.Outcome == history.OK && mark > reached {
 			reached = mark
-			w.say("reached %d %s", mark, cfg.To)
+			w.printLine("reached %d %s", mark, cfg.To)
 		}
 		w.pause(w.cfg.Pace/2 + upTo(w.random, w.cfg.Pace))
 	}
 }
 
-// streamed is how many messages a stream has at most.
-const streamed = 100
+// maxStreamMessages is how many messages a stream has at most.
+const maxStreamMessages = 100
 
 // streamTimeout is for each step of a stream, which may take longer than a call.
 func (w *worker) streamTimeout() time.Duration { return max(w.cfg.Timeout, 10*time.Second) }
@@ -87,17 +87,17 @@ func (w *worker) stream(s *history.Sender) {
 		st, err := w.node.Mail.Stream(ctx, to, "faults")
 		cancel()
 		if err == nil {
-			w.along(s, st, path)
+			w.sendOnStream(s, st, path)
 			_ = st.Close()
 		}
 		w.pause(w.cfg.Pace)
 	}
 }
 
-// along sends on one stream, and records what was acknowledged at its end.
-func (w *worker) along(s *history.Sender, st *unicast.Stream, path uint32) {
+// sendOnStream sends on one stream, and records what was acknowledged at its end.
+func (w *worker) sendOnStream(s *history.Sender, st *unicast.Stream, path uint32) {
 	var accepted []*history.Message
-	for range 1 + w.random.IntN(streamed) {
+	for range 1 + w.random.IntN(maxStreamMessages) {
 		m := s.Next(path, w.size())
 		ctx, cancel := context.WithTimeout(context.Background(), w.streamTimeout())
 		err := st.Send(ctx, m.Append(nil))
@@ -135,7 +135,7 @@ func (w *worker) flood() {
 		w.calls.Go(func() {
 			for w.ctx.Err() == nil {
 				m := s.Next(0, 8<<10)
-				s.Return(m, w.one(s.Config(), m, nil))
+				s.Return(m, w.callOnce(s.Config(), m, nil))
 			}
 		})
 	}
@@ -158,12 +158,12 @@ func (w *worker) soak() {
 					w.pause(time.Until(due))
 					m := s.Next(0, 1<<10)
 					mark, begun := w.mark.Load(), time.Now()
-					ret := w.one(s.Config(), m, nil)
+					ret := w.callOnce(s.Config(), m, nil)
 					w.took.Load().Add(time.Since(begun))
 					s.Return(m, ret)
 					if ret.Outcome == history.OK && mark > reached {
 						reached = mark
-						w.say("reached %d %s", mark, to)
+						w.printLine("reached %d %s", mark, to)
 					}
 				}
 			})
@@ -171,8 +171,8 @@ func (w *worker) soak() {
 	}
 }
 
-// one is one call.
-func (w *worker) one(cfg history.SenderConfig, m *history.Message, options []unicast.CallOption) (ret history.Return) {
+// callOnce is one call.
+func (w *worker) callOnce(cfg history.SenderConfig, m *history.Message, options []unicast.CallOption) (ret history.Return) {
 	due := time.Now().Add(w.cfg.Timeout)
 	ctx, cancel := context.WithDeadline(context.Background(), due)
 	defer cancel()

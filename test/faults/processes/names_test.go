@@ -21,8 +21,8 @@ import (
 	"github.com/parley-mesh/parley/sp"
 )
 
-// settling is within what followers settle after gossip has told.
-const settling = 2 * time.Second
+// settleTime is within what followers settle after gossip has told.
+const settleTime = 2 * time.Second
 
 // follower is a cluster of this process and of providers, and the history of what was asked.
 type follower struct {
@@ -75,7 +75,7 @@ func (w *follower) did(name, id string) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	w.done[id]++
-	if since, ok := w.withdrawn[name]; ok && testwait.Timed() && time.Since(since) > settling {
+	if since, ok := w.withdrawn[name]; ok && testwait.Timed() && time.Since(since) > settleTime {
 		w.late = append(w.late, id+" by "+name)
 	}
 }
@@ -87,9 +87,9 @@ func (w *follower) handled(id string) int {
 	return w.done[id]
 }
 
-// follows waits until the requester is connected to exactly these providers, for as long
+// waitConnected waits until the requester is connected to exactly these providers, for as long
 // as gossip may take and the follower after it.
-func (w *follower) follows(want ...string) {
+func (w *follower) waitConnected(want ...string) {
 	w.t.Helper()
 	testwait.For(w.t, fmt.Sprint("the requester is connected to ", want), func() bool {
 		var have []string
@@ -103,9 +103,9 @@ func (w *follower) follows(want ...string) {
 	})
 }
 
-// settles waits until gossip says that name's status is want, and checks that the
+// waitDropped waits until gossip says that name's status is want, and checks that the
 // follower has let it go soon after.
-func (w *follower) settles(name string, want cluster.Status) {
+func (w *follower) waitDropped(name string, want cluster.Status) {
 	w.t.Helper()
 	testwait.For(w.t, fmt.Sprint(name, " is ", want), func() bool {
 		m, ok := w.node.Cluster.Member(name)
@@ -115,8 +115,8 @@ func (w *follower) settles(name string, want cluster.Status) {
 	testwait.For(w.t, name+" is dropped", func() bool {
 		return !slices.ContainsFunc(w.work.Peers(), func(p sp.PeerInfo) bool { return p.Node == name })
 	})
-	if testwait.Timed() && time.Since(told) > settling {
-		w.t.Errorf("%s was %s for %v, and still followed", name, want, settling)
+	if testwait.Timed() && time.Since(told) > settleTime {
+		w.t.Errorf("%s was %s for %v, and still followed", name, want, settleTime)
 	}
 	w.t.Logf("%s was let go %v after gossip said that it is %s", name, time.Since(told).Round(time.Millisecond), want)
 }
@@ -179,7 +179,7 @@ func (w *follower) load(floor int) (stop func()) {
 		w.mu.Lock()
 		defer w.mu.Unlock()
 		if len(w.late) > 0 {
-			w.t.Errorf("%d requests reached a provider that had withdrawn %v before: %v", len(w.late), settling, w.late[:min(3, len(w.late))])
+			w.t.Errorf("%d requests reached a provider that had withdrawn %v before: %v", len(w.late), settleTime, w.late[:min(3, len(w.late))])
 		}
 		if asked < floor {
 			w.t.Errorf("%d requests are no load; want %d", asked, floor)
@@ -189,50 +189,50 @@ func (w *follower) load(floor int) (stop func()) {
 }
 
 // Providers are killed, stopped, started elsewhere, and leave, under load.
-func TestProvidersUnderFire(t *testing.T) {
+func TestRequesterFollowsFailingProviders(t *testing.T) {
 	testwait.LongOnly(t)
 	t.Parallel()
 	w := newFollower(t)
 	a, b, c := w.start("a"), w.start("b"), w.start("c")
-	w.follows("a", "b", "c")
+	w.waitConnected("a", "b", "c")
 	stop := w.load(50)
 
 	b.Kill()
-	w.settles("b", cluster.Failed)
-	w.follows("a", "c")
+	w.waitDropped("b", cluster.Failed)
+	w.waitConnected("a", "c")
 
 	b = w.start("b") // on other ports
-	w.follows("a", "b", "c")
+	w.waitConnected("a", "b", "c")
 
 	c.EndOfInput()
 	c.Wait()
-	w.settles("c", cluster.Left)
-	w.follows("a", "b")
+	w.waitDropped("c", cluster.Left)
+	w.waitConnected("a", "b")
 
 	// A process that is stopped keeps its connections open and answers nothing.
 	a.Signal(syscall.SIGSTOP)
-	w.settles("a", cluster.Failed)
-	w.follows("b")
+	w.waitDropped("a", cluster.Failed)
+	w.waitConnected("b")
 	a.Signal(syscall.SIGCONT)
-	w.follows("a", "b")
+	w.waitConnected("a", "b")
 
 	// Restarted at once, before gossip hears that it died.
 	b.Kill()
 	b = w.start("b")
-	w.follows("a", "b")
+	w.waitConnected("a", "b")
 
 	// One that withdraws, and would still answer.
 	c = w.start("c")
-	w.follows("a", "b", "c")
+	w.waitConnected("a", "b", "c")
 	c.Signal(syscall.SIGUSR1)
-	w.follows("a", "b")
+	w.waitConnected("a", "b")
 
 	// Nobody is left for a while: requests wait.
 	a.Kill()
 	b.Kill()
-	w.settles("a", cluster.Failed)
-	w.settles("b", cluster.Failed)
+	w.waitDropped("a", cluster.Failed)
+	w.waitDropped("b", cluster.Failed)
 	w.start("d")
-	w.follows("d")
+	w.waitConnected("d")
 	stop()
 }

@@ -117,9 +117,9 @@ func newScenario(t *testing.T, n int, options ...func(*scenario)) *scenario {
 	}
 	w.converge()
 	for _, m := range w.all {
-		m.tell("go")
+		m.command("go")
 	}
-	w.flow()
+	w.waitForTraffic()
 	return w
 }
 
@@ -216,7 +216,7 @@ func (m *member) handleLine(line string) {
 		m.reached[name] = max(m.reached[name], n)
 	case "advertise":
 		_, port, _ := strings.Cut(rest, " ")
-		m.tell("at " + m.w.proxy("127.0.0.1:"+port))
+		m.command("at " + m.w.proxy("127.0.0.1:"+port))
 	default:
 		m.w.rec.Wrong("%s said %q", m.process(), line)
 	}
@@ -255,8 +255,8 @@ func (m *member) address() string {
 	return m.addr
 }
 
-// tell sends a command to the worker.
-func (m *member) tell(line string) { m.Type(line + "\n") }
+// command sends a command to the worker.
+func (m *member) command(line string) { m.Type(line + "\n") }
 
 // converge waits until everybody sees all.
 func (w *scenario) converge() {
@@ -271,12 +271,12 @@ func (w *scenario) converge() {
 	}
 }
 
-// flow waits until everybody has reached all others by a call that begins now.
-func (w *scenario) flow() {
+// waitForTraffic waits until everybody has reached all others by a call that begins now.
+func (w *scenario) waitForTraffic() {
 	w.t.Helper()
 	w.marks++
 	for _, m := range w.all {
-		m.tell("mark " + strconv.Itoa(w.marks))
+		m.command("mark " + strconv.Itoa(w.marks))
 	}
 	for _, m := range w.all {
 		for _, to := range w.names {
@@ -295,7 +295,7 @@ func (w *scenario) restart(i int) { w.all[i] = w.spawn(i, w.all[i].life+1, true)
 // leave has a worker leave, and waits for its end, which must be a good one.
 func (m *member) leave() {
 	m.w.t.Helper()
-	m.tell("leave")
+	m.command("leave")
 	m.End(0)
 }
 
@@ -330,9 +330,9 @@ func (w *scenario) load() *history.History {
 	return h
 }
 
-// spared fails the test for calls that failed although a retry within their context would
+// wantNoErrors fails the test for calls that failed although a retry within their context would
 // have helped: all of them, as whatever happened was over long before their deadlines.
-func (w *scenario) spared(r history.Report) {
+func (w *scenario) wantNoErrors(r history.Report) {
 	w.t.Helper()
 	for _, kind := range []history.Kind{history.Send, history.Request} {
 		if t := r.Kinds[kind]; t.OK+t.Failed != t.Sent {
@@ -345,7 +345,7 @@ func (w *scenario) spared(r history.Report) {
 func (w *scenario) finish() {
 	w.t.Helper()
 	for _, m := range w.all {
-		m.tell("stop")
+		m.command("stop")
 	}
 	for _, m := range w.all {
 		m.Until("it stops", func() bool {
@@ -363,8 +363,8 @@ func (w *scenario) finish() {
 	}
 }
 
-// several multiplies how often promises must have been put to the test.
-func several(n int, checked map[history.Promise]int) map[history.Promise]int {
+// scaleChecks multiplies how often promises must have been put to the test.
+func scaleChecks(n int, checked map[history.Promise]int) map[history.Promise]int {
 	for p := range checked {
 		checked[p] *= n
 	}

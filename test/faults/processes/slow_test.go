@@ -27,7 +27,7 @@ func TestSlowReceiver(t *testing.T) {
 	})
 	one := w.all[0]
 	time.Sleep(d / 3)
-	one.tell("flood")
+	one.command("flood")
 	before := one.waitUsage(1)
 	time.Sleep(d)
 	one.Until("the queue is full for a while", func() bool {
@@ -35,7 +35,7 @@ func TestSlowReceiver(t *testing.T) {
 		defer one.mu.Unlock()
 		return one.queued >= 3
 	})
-	one.tell("usage")
+	one.command("usage")
 	during := one.waitUsage(2)
 	w.check(history.Floor{
 		Handled: 100, OK: 50, Checked: map[history.Promise]int{history.Bounded: 3, history.Order: 10},

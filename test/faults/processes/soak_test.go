@@ -42,7 +42,7 @@ func TestSoak(t *testing.T) {
 	for i := range samples {
 		time.Sleep(time.Until(begun.Add(d * time.Duration(i+1) / samples)))
 		for _, m := range w.all {
-			m.tell("usage")
+			m.command("usage")
 		}
 	}
 	w.finish()

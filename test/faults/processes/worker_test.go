@@ -130,7 +130,7 @@ func work(cfg workerConfig) error {
 	}
 	w.rest.Go(w.watchMembers)
 	w.rest.Go(w.watchQueues)
-	w.say("ready %s", w.node.Addr())
+	w.printLine("ready %s", w.node.Addr())
 	if w.cfg.Busy {
 		w.send()
 	}
@@ -160,7 +160,7 @@ func work(cfg workerConfig) error {
 		case "stop":
 			w.stop()
 			w.calls.Wait()
-			w.say("stopped")
+			w.printLine("stopped")
 		case "leave":
 			return w.leave()
 		}
@@ -195,7 +195,7 @@ func (w *worker) leave() error {
 	return errors.Join(err, w.log.Close())
 }
 
-func (w *worker) say(format string, args ...any) {
+func (w *worker) printLine(format string, args ...any) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	fmt.Printf(format+"\n", args...)
@@ -212,7 +212,7 @@ func (w *worker) reroute(parent *bufio.Scanner) error {
 		if err != nil {
 			return err
 		}
-		w.say("advertise %s %s", service, address.Port())
+		w.printLine("advertise %s %s", service, address.Port())
 		if !parent.Scan() {
 			return errors.New("no proxy")
 		}
@@ -237,7 +237,7 @@ func (w *worker) watchMembers() {
 		if now := strings.Join(names, " "); now != last && w.node.Cluster.Err() == nil {
 			last = now
 			w.me.Sees(names...)
-			w.say("sees %s", now)
+			w.printLine("sees %s", now)
 		}
 	}
 	look()
@@ -257,7 +257,7 @@ func (w *worker) watchQueues() {
 		queued := int(w.node.Mail.Stats().PushesQueuedBytes)
 		w.me.Queue("pushes", int64(queued), int64(limit))
 		if w.cfg.Flood != "" && 2*queued > limit {
-			w.say("queued")
+			w.printLine("queued")
 		}
 		w.pause(100 * time.Millisecond)
 	}
@@ -267,7 +267,7 @@ func (w *worker) usage() {
 	took := w.took.Load()
 	p50, _ := took.Quantile(0.5)
 	p99, calls := took.Quantile(0.99)
-	w.say("usage %d %d %d %d", resident(), p50, p99, calls)
+	w.printLine("usage %d %d %d %d", resident(), p50, p99, calls)
 }
 
 // pause waits, or until the worker stops.
