@@ -197,7 +197,7 @@ func (w *worker) callOnce(cfg history.SenderConfig, m *history.Message, options 
 	e, ok := errors.AsType[*unicast.Error](ret.Err)
 	switch {
 	case !ok:
-		w.log.Wrong("an error of no kind: %v", ret.Err)
+		w.log.Wrong("unclassified error: %v", ret.Err)
 	case e.Outcome == unicast.NotDelivered:
 		ret.Outcome = history.Refused
 	case e.Outcome == unicast.Handled:

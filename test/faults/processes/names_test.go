@@ -116,9 +116,9 @@ func (w *follower) waitDropped(name string, want cluster.Status) {
 		return !slices.ContainsFunc(w.work.Peers(), func(p sp.PeerInfo) bool { return p.Node == name })
 	})
 	if testwait.Timed() && time.Since(told) > settleTime {
-		w.t.Errorf("%s was %s for %v, and still followed", name, want, settleTime)
+		w.t.Errorf("%s was %s, but the requester took more than %v to drop it", name, want, settleTime)
 	}
-	w.t.Logf("%s was let go %v after gossip said that it is %s", name, time.Since(told).Round(time.Millisecond), want)
+	w.t.Logf("%s was dropped %v after gossip reported it as %s", name, time.Since(told).Round(time.Millisecond), want)
 }
 
 // load keeps asking until stop is called, which checks the history: no idempotent
@@ -146,7 +146,7 @@ func (w *follower) load(floor int) (stop func()) {
 				asked++
 				switch {
 				case err == nil && len(reply) < len(id), err == nil && string(reply[:len(id)]) != id:
-					w.t.Errorf("%s was answered with %q", id, reply)
+					w.t.Errorf("request %s got the mismatched reply %q", id, reply)
 				case err == nil:
 				case idempotent:
 					failed++
@@ -173,7 +173,7 @@ func (w *follower) load(floor int) (stop func()) {
 		wg.Wait()
 		for _, id := range once {
 			if n := w.handled(id); n > 1 {
-				w.t.Errorf("%s was done %d times", id, n)
+				w.t.Errorf("%s was handled %d times, want at most once", id, n)
 			}
 		}
 		w.mu.Lock()
@@ -182,7 +182,7 @@ func (w *follower) load(floor int) (stop func()) {
 			w.t.Errorf("%d requests reached a provider that had withdrawn %v before: %v", len(w.late), settleTime, w.late[:min(3, len(w.late))])
 		}
 		if asked < floor {
-			w.t.Errorf("%d requests are no load; want %d", asked, floor)
+			w.t.Errorf("got %d requests, want at least %d", asked, floor)
 		}
 		w.t.Logf("%d requests, %d of unknown outcome, %d sent again", asked, unknown, w.work.Stats().Resent)
 	}

@@ -238,7 +238,7 @@ func (w *scenario) proxy(target string) string {
 // waitUsage waits until the worker has said that much of itself, and returns the latest.
 func (m *member) waitUsage(n int) (u usage) {
 	m.w.t.Helper()
-	m.Until("it says what it uses", func() bool {
+	m.Until("it reports its usage", func() bool {
 		m.mu.Lock()
 		defer m.mu.Unlock()
 		if len(m.usage) >= n {
@@ -336,7 +336,7 @@ func (w *scenario) wantNoErrors(r history.Report) {
 	w.t.Helper()
 	for _, kind := range []history.Kind{history.Send, history.Request} {
 		if t := r.Kinds[kind]; t.OK+t.Failed != t.Sent {
-			w.t.Errorf("errors that nobody needed to see, of %s: %v\n%s", kind, t, strings.Join(r.Errors[kind], "\n"))
+			w.t.Errorf("avoidable errors in %s calls: %v\n%s", kind, t, strings.Join(r.Errors[kind], "\n"))
 		}
 	}
 }

@@ -43,10 +43,10 @@ func TestSlowReceiver(t *testing.T) {
 	t.Logf("calls to the third node: median %v and 99%% within %v before, %v and %v while the queue was full; memory %.1f and %.1f MiB",
 		before.p50, before.p99, during.p50, during.p99, float64(before.resident)/(1<<20), float64(during.resident)/(1<<20))
 	if testwait.Timed() && during.p50 > 2*before.p50 {
-		t.Errorf("a slow node makes calls to another one slower: median %v and then %v", before.p50, during.p50)
+		t.Errorf("the median latency to the healthy node rose from %v to %v, want at most double", before.p50, during.p50)
 	}
 	// The race detector and a starved collector inflate memory. The queue's bytes are checked in any case.
 	if grown := during.resident - before.resident; testwait.Timed() && grown > 32<<20 {
-		t.Errorf("its memory has grown by %d bytes", grown)
+		t.Errorf("the sender's memory grew by %d bytes, want at most 32 MiB", grown)
 	}
 }

@@ -58,7 +58,7 @@ func TestSoak(t *testing.T) {
 		Handled: want * 9 / 10, OK: want * 9 / 10, Checked: map[history.Promise]int{history.Answered: want * 9 / 10},
 	})
 	if tally := report.Tally; tally.OK != tally.Sent {
-		t.Errorf("not all were answered well: %v", tally)
+		t.Errorf("got %v, want every call to succeed", tally)
 	}
 	for _, m := range w.all {
 		m.mu.Lock()
@@ -69,10 +69,10 @@ func TestSoak(t *testing.T) {
 		t.Logf("%s: %d calls, median %v, 99%% within %v; resident %.1f MiB after a tenth of the time, and %+.1f MiB since",
 			m.name, last.calls, last.p50, last.p99, float64(warm.resident)/(1<<20), float64(grown)/(1<<20))
 		if long && grown >= 20<<20 {
-			t.Errorf("%s has grown by %d bytes", m.name, grown)
+			t.Errorf("%s grew by %d bytes, want less than 20 MiB", m.name, grown)
 		}
 		if testwait.Timed() && last.p99 >= 20*time.Millisecond {
-			t.Errorf("%s: of a hundred calls 99 take up to %v", m.name, last.p99)
+			t.Errorf("%s: got p99 latency %v, want less than 20ms", m.name, last.p99)
 		}
 	}
 }

@@ -68,7 +68,7 @@ func TestClientCertificate(t *testing.T) {
 	}
 	for l, source := range certificatePrograms {
 		if got := harness.Launch(t, l.Command(t, source, proxy.URL, token, file)).End(0); got != "bad_certificate\nweb\n" {
-			t.Errorf("%s printed %q", l, got)
+			t.Errorf("%s printed %q, want bad_certificate and then web", l, got)
 		}
 	}
 }

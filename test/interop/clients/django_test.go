@@ -51,7 +51,7 @@ func TestDjangoStoresOneJobForADoubleClick(t *testing.T) {
 	_, second := v.request(http.MethodPost, "/users/ada")
 	id := v.idIn(first)
 	if second != first {
-		t.Errorf("the clicks gave %s and %s", first, second)
+		t.Errorf("the clicks returned %s and %s, want the same job", first, second)
 	}
 	v.checkStatus(id, http.StatusAccepted)
 	v.checkStatus("no/id", http.StatusNotFound)

@@ -79,7 +79,7 @@ func TestServiceOfTheManual(t *testing.T) {
 			billing := m.Agent("billing", "--join", shop.Addr)
 			billing.Listen().Await(`outbox from shop invoice .*7\.2`)
 			if reply := billing.Parley("request", "--wait", "--topic", "price", "@pricing", "cake").End(0); !strings.Contains(reply, `"item":"cake"`) {
-				t.Errorf("the reply is %q", reply)
+				t.Errorf("got reply %q, want the item cake", reply)
 			}
 			if l == JavaScript {
 				sender := examples(t, l)[job]
