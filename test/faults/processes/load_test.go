@@ -13,7 +13,7 @@ import (
 	"github.com/parley-mesh/parley/unicast"
 )
 
-// send starts everybody who sends, each to one peer in one way. They end with stop.
+// send starts one sender per peer and kind of call. They run until the worker stops.
 func (w *worker) send() {
 	if w.cfg.Soak > 0 {
 		w.soak()
@@ -40,8 +40,7 @@ func (w *worker) send() {
 	}
 }
 
-// call sends one message after the other until the worker stops, from when it first
-// knows the receiver.
+// call waits until the receiver is known and then sends messages sequentially until the worker stops.
 func (w *worker) call(s *history.Sender, options ...unicast.CallOption) {
 	cfg := s.Config()
 	_ = w.node.Cluster.WaitForNode(w.ctx, cfg.To, unicast.ServiceRep)
@@ -72,13 +71,13 @@ func (w *worker) call(s *history.Sender, options ...unicast.CallOption) {
 	}
 }
 
-// maxStreamMessages is how many messages a stream has at most.
+// maxStreamMessages is the most messages that one stream carries.
 const maxStreamMessages = 100
 
-// streamTimeout is for each step of a stream, which may take longer than a call.
+// streamTimeout limits each step of a stream, which may take longer than a call.
 func (w *worker) streamTimeout() time.Duration { return max(w.cfg.Timeout, 10*time.Second) }
 
-// stream opens one stream after the other and sends on it until the worker stops.
+// stream sends on a sequence of streams until the worker stops.
 func (w *worker) stream(s *history.Sender) {
 	to := s.Config().To
 	_ = w.node.Cluster.WaitForNode(w.ctx, to, unicast.ServiceRep)
@@ -94,7 +93,7 @@ func (w *worker) stream(s *history.Sender) {
 	}
 }
 
-// sendOnStream sends on one stream, and records what was acknowledged at its end.
+// sendOnStream sends on one stream and, once the handler has finished, records the messages as handled.
 func (w *worker) sendOnStream(s *history.Sender, st *unicast.Stream, path uint32) {
 	var accepted []*history.Message
 	for range 1 + w.random.IntN(maxStreamMessages) {
@@ -116,17 +115,17 @@ func (w *worker) sendOnStream(s *history.Sender, st *unicast.Stream, path uint32
 	ctx, cancel := context.WithTimeout(context.Background(), w.streamTimeout())
 	defer cancel()
 	if st.CloseWrite(ctx) != nil {
-		return // what of it has arrived is not known
+		return // it is unknown which messages arrived
 	}
 	if _, err := st.Recv(ctx); !errors.Is(err, io.EOF) {
-		return // it has arrived, but what of it was handled is not known
+		return // the messages arrived, but it is unknown which were handled
 	}
 	for _, m := range accepted {
 		s.Returned(m.Seq, history.OK)
 	}
 }
 
-// flood starts two who push all the time, in their order. They end with stop.
+// flood starts two senders that push continuously until the worker stops.
 func (w *worker) flood() {
 	for i := range 2 {
 		s := w.log.Sender(history.SenderConfig{
@@ -141,11 +140,10 @@ func (w *worker) flood() {
 	}
 }
 
-// soakers is how many send to each peer in a soak.
+// soakers is the number of senders per peer in a soak test.
 const soakers = 8
 
-// soak starts those who send all the time at a rate that does not depend on how long
-// their calls take.
+// soak starts senders that follow a fixed schedule, regardless of how long their calls take.
 func (w *worker) soak() {
 	for _, to := range w.cfg.Peers {
 		for i := range soakers {
@@ -171,7 +169,6 @@ func (w *worker) soak() {
 	}
 }
 
-// callOnce is one call.
 func (w *worker) callOnce(cfg history.SenderConfig, m *history.Message, options []unicast.CallOption) (ret history.Return) {
 	due := time.Now().Add(w.cfg.Timeout)
 	ctx, cancel := context.WithDeadline(context.Background(), due)

@@ -21,10 +21,10 @@ import (
 	"github.com/parley-mesh/parley/sp"
 )
 
-// settleTime is within what followers settle after gossip has told.
+// settleTime is how soon a follower must react to a gossip update.
 const settleTime = 2 * time.Second
 
-// follower is a cluster of this process and of providers, and the history of what was asked.
+// A follower is a node in this process that sends requests to provider processes and records how they were handled.
 type follower struct {
 	t       *testing.T
 	cluster string
@@ -32,9 +32,9 @@ type follower struct {
 	work    *sp.Requester
 
 	mu        sync.Mutex
-	done      map[string]int       // by id, how often it was handled
+	done      map[string]int       // times handled, by request ID
 	withdrawn map[string]time.Time // by provider
-	late      []string             // what reached a provider long after it withdrew
+	late      []string             // requests that reached a provider long after it withdrew
 }
 
 func newFollower(t *testing.T) *follower {
@@ -80,15 +80,13 @@ func (w *follower) did(name, id string) {
 	}
 }
 
-// handled is how often a request was handled.
 func (w *follower) handled(id string) int {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	return w.done[id]
 }
 
-// waitConnected waits until the requester is connected to exactly these providers, for as long
-// as gossip may take and the follower after it.
+// waitConnected waits until the requester is connected to exactly these providers.
 func (w *follower) waitConnected(want ...string) {
 	w.t.Helper()
 	testwait.For(w.t, fmt.Sprint("the requester is connected to ", want), func() bool {
@@ -103,8 +101,8 @@ func (w *follower) waitConnected(want ...string) {
 	})
 }
 
-// waitDropped waits until gossip says that name's status is want, and checks that the
-// follower has let it go soon after.
+// waitDropped waits until gossip reports name with status want, and checks that the requester drops it soon
+// afterwards.
 func (w *follower) waitDropped(name string, want cluster.Status) {
 	w.t.Helper()
 	testwait.For(w.t, fmt.Sprint(name, " is ", want), func() bool {
@@ -121,9 +119,8 @@ func (w *follower) waitDropped(name string, want cluster.Status) {
 	w.t.Logf("%s was dropped %v after gossip reported it as %s", name, time.Since(told).Round(time.Millisecond), want)
 }
 
-// load keeps asking until stop is called, which checks the history: no idempotent
-// request failed, every reply was made by somebody who did the work, and no other request
-// was done twice.
+// load sends requests until stop is called. It checks that no idempotent request fails, that every reply matches its
+// request, and that no other request is handled twice.
 func (w *follower) load(floor int) (stop func()) {
 	ctx, cancel := context.WithCancel(context.Background())
 	var wg sync.WaitGroup
@@ -163,7 +160,7 @@ func (w *follower) load(floor int) (stop func()) {
 				if failed > 3 {
 					return
 				}
-				time.Sleep(time.Millisecond) // leave some of the machine to the others
+				time.Sleep(time.Millisecond) // leaves CPU time for other tests
 			}
 		})
 	}
@@ -188,7 +185,7 @@ func (w *follower) load(floor int) (stop func()) {
 	}
 }
 
-// Providers are killed, stopped, started elsewhere, and leave, under load.
+// Under load, providers are killed, suspended, restarted on other ports, and leave.
 func TestRequesterFollowsFailingProviders(t *testing.T) {
 	testwait.LongOnly(t)
 	t.Parallel()
@@ -209,25 +206,25 @@ func TestRequesterFollowsFailingProviders(t *testing.T) {
 	w.waitDropped("c", cluster.Left)
 	w.waitConnected("a", "b")
 
-	// A process that is stopped keeps its connections open and answers nothing.
+	// A suspended process keeps its connections open but never replies.
 	a.Signal(syscall.SIGSTOP)
 	w.waitDropped("a", cluster.Failed)
 	w.waitConnected("b")
 	a.Signal(syscall.SIGCONT)
 	w.waitConnected("a", "b")
 
-	// Restarted at once, before gossip hears that it died.
+	// Restart before gossip detects the failure.
 	b.Kill()
 	b = w.start("b")
 	w.waitConnected("a", "b")
 
-	// One that withdraws, and would still answer.
+	// This provider withdraws but would still reply.
 	c = w.start("c")
 	w.waitConnected("a", "b", "c")
 	c.Signal(syscall.SIGUSR1)
 	w.waitConnected("a", "b")
 
-	// Nobody is left for a while: requests wait.
+	// While there is no provider, requests wait.
 	a.Kill()
 	b.Kill()
 	w.waitDropped("a", cluster.Failed)

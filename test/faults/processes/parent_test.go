@@ -23,16 +23,16 @@ import (
 	"github.com/parley-mesh/parley/test/tools/history"
 )
 
-// envReleased names this package's test binary of a release. Every second worker
-// then runs that, and each restart changes a worker's version.
+// envReleased holds the path of this package's test binary from an older release. If it is set, every second worker
+// runs that binary, and each restart switches a worker's version.
 const envReleased = "PARLEY_CHILD_RELEASED_WORKER"
 
-// cycles is what the environment says, or short, and whether it says so.
+// cycles returns PARLEY_TEST_COUNT and true, or short and false if it is unset.
 func cycles(short int) (n int, long bool) {
 	return testwait.Count(short), testwait.Count(0) > 0
 }
 
-// pace is the time between two calls of a sender. It is long where scenarios share the machine.
+// pace returns the interval between a sender's calls. It is longer when scenarios share the machine.
 func pace() time.Duration {
 	if testwait.Timed() {
 		return 40 * time.Millisecond
@@ -40,33 +40,33 @@ func pace() time.Duration {
 	return 200 * time.Millisecond
 }
 
-// scenario is a cluster of workers, and what has happened to them.
+// A scenario is a cluster of worker processes and their recorded history.
 type scenario struct {
 	t       *testing.T
 	random  *mathrand.Rand
 	dir     string
 	cluster string
 	names   []string
-	hosts   []*harness.Host // where they run, one each; nil: all on loopback
-	plan    *chaos.Plan     // of proxies between them; nil: none
+	hosts   []*harness.Host // one per worker; nil runs all on loopback
+	plan    *chaos.Plan     // faults of the proxies between workers; nil for no proxies
 	pace    time.Duration
-	timeout time.Duration       // of calls: short enough for faults to outlast it, where calls may fail
+	timeout time.Duration       // per call; shorter than the faults in scenarios where calls may fail
 	files   uint64              // see workerConfig
 	soak    time.Duration       // see workerConfig
-	change  func(*workerConfig) // what is different for some of them
-	pipes   []io.Reader         // of a soak: what the workers record
-	spawned func()              // called when they are, before anyone sends
+	change  func(*workerConfig) // adjusts the configuration of individual workers
+	pipes   []io.Reader         // the workers' histories in a soak test
+	spawned func()              // called after the workers start and before they send
 	bounds  history.Bounds
 	rec     *history.Log
 	logs    []string
-	all     []*member // by name, the latest life of each
+	all     []*member // the latest instance of each worker, in the order of names
 	marks   int
 
 	mu      sync.Mutex
 	proxies []*chaos.Proxy
 }
 
-// member is one life of a worker.
+// A member is one instance of a worker process.
 type member struct {
 	*harness.Process
 	w    *scenario
@@ -76,20 +76,19 @@ type member struct {
 	mu      sync.Mutex
 	addr    string
 	sees    string
-	reached map[string]int // by name, the latest mark
+	reached map[string]int // the latest mark, by peer name
 	stopped bool
 	usage   []usage
-	queued  int // times
+	queued  int // number of "queued" lines
 }
 
-// usage is what a worker says of itself in a soak.
+// usage is a worker's report of its memory and latency.
 type usage struct {
 	resident, calls int
 	p50, p99        time.Duration
 }
 
-// newScenario starts n workers, as the options change it, and has them send when they all
-// see each other.
+// newScenario starts n workers and makes them send once they all see each other.
 func newScenario(t *testing.T, n int, options ...func(*scenario)) *scenario {
 	t.Helper()
 	w := &scenario{t: t, random: testwait.Rand(t.Name()), bounds: history.RealTime(), dir: t.TempDir(), cluster: rand.Text()[:8], pace: pace(), timeout: 3 * time.Second}
@@ -123,8 +122,8 @@ func newScenario(t *testing.T, n int, options ...func(*scenario)) *scenario {
 	return w
 }
 
-// patient is the option for scenarios in which no call may fail. On a busy machine a worker can stand still
-// for the 3 s after which cluster.Local lists it as failed, and that ends the calls to it.
+// patient is the option for scenarios in which no call may fail. On a busy machine a worker can stall for the 3 s
+// after which cluster.Local lists it as failed, which would fail the calls to it.
 func patient(w *scenario) {
 	w.timeout = testwait.Limit / 2
 	if !testwait.Timed() {
@@ -132,7 +131,7 @@ func patient(w *scenario) {
 	}
 }
 
-// spawn starts a life of a worker, and waits until it is ready.
+// spawn starts an instance of a worker and waits until it is ready.
 func (w *scenario) spawn(i int, life uint64, busy bool) *member {
 	w.t.Helper()
 	m := &member{w: w, name: w.names[i], life: life, reached: make(map[string]int)}
@@ -222,7 +221,7 @@ func (m *member) handleLine(line string) {
 	}
 }
 
-// proxy starts one, and returns its address.
+// proxy starts a proxy to target and returns its address.
 func (w *scenario) proxy(target string) string {
 	p, err := chaos.Listen(chaos.Config{Target: target, Plan: *w.plan, Seed: w.random.Uint64()})
 	if err != nil {
@@ -235,7 +234,7 @@ func (w *scenario) proxy(target string) string {
 	return p.Addr()
 }
 
-// waitUsage waits until the worker has said that much of itself, and returns the latest.
+// waitUsage waits for the worker's nth usage report and returns it.
 func (m *member) waitUsage(n int) (u usage) {
 	m.w.t.Helper()
 	m.Until("it reports its usage", func() bool {
@@ -255,10 +254,9 @@ func (m *member) address() string {
 	return m.addr
 }
 
-// command sends a command to the worker.
 func (m *member) command(line string) { m.Type(line + "\n") }
 
-// converge waits until everybody sees all.
+// converge waits until every worker lists all workers as alive.
 func (w *scenario) converge() {
 	w.t.Helper()
 	all := slices.Sorted(slices.Values(w.names))
@@ -271,7 +269,7 @@ func (w *scenario) converge() {
 	}
 }
 
-// waitForTraffic waits until everybody has reached all others by a call that begins now.
+// waitForTraffic waits until every worker has reached every other with a new call.
 func (w *scenario) waitForTraffic() {
 	w.t.Helper()
 	w.marks++
@@ -289,17 +287,17 @@ func (w *scenario) waitForTraffic() {
 	}
 }
 
-// restart replaces a worker, which has ended, by its next life, which sends at once.
+// restart replaces an exited worker with a new instance, which starts sending immediately.
 func (w *scenario) restart(i int) { w.all[i] = w.spawn(i, w.all[i].life+1, true) }
 
-// leave has a worker leave, and waits for its end, which must be a good one.
+// leave shuts the worker down and waits for it to exit successfully.
 func (m *member) leave() {
 	m.w.t.Helper()
 	m.command("leave")
 	m.End(0)
 }
 
-// check lets the workers send until the floor is reached, stops them and checks all promises.
+// check lets the workers send until the floor is reached, stops them, and verifies all guarantees.
 func (w *scenario) check(floor history.Floor) history.Report {
 	w.t.Helper()
 	if !testwait.Timed() {
@@ -330,8 +328,8 @@ func (w *scenario) load() *history.History {
 	return h
 }
 
-// wantNoErrors fails the test for calls that failed although a retry within their context would
-// have helped: all of them, as whatever happened was over long before their deadlines.
+// wantNoErrors fails the test if any call failed for a reason other than its handler. The faults were over long
+// before the deadlines, so retries should have hidden them.
 func (w *scenario) wantNoErrors(r history.Report) {
 	w.t.Helper()
 	for _, kind := range []history.Kind{history.Send, history.Request} {
@@ -341,7 +339,7 @@ func (w *scenario) wantNoErrors(r history.Report) {
 	}
 }
 
-// finish stops everybody and ends the records.
+// finish stops all workers and closes the history.
 func (w *scenario) finish() {
 	w.t.Helper()
 	for _, m := range w.all {
@@ -363,7 +361,7 @@ func (w *scenario) finish() {
 	}
 }
 
-// scaleChecks multiplies how often promises must have been put to the test.
+// scaleChecks multiplies the required number of checks of each guarantee by n.
 func scaleChecks(n int, checked map[history.Promise]int) map[history.Promise]int {
 	for p := range checked {
 		checked[p] *= n

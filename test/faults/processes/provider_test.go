@@ -21,9 +21,8 @@ import (
 
 type providerConfig struct{ Name, Cluster, Seed string }
 
-// provide is a provider: it offers "work", writes a line for each request that it
-// handles before it answers, and ends with its standard input. SIGUSR1 makes it withdraw
-// the name, and go on answering.
+// provide runs a provider of "work" until standard input is closed. It prints a line for each request before
+// replying. On SIGUSR1 it withdraws the name but keeps replying.
 func provide(cfg providerConfig) error {
 	log := slog.New(slog.DiscardHandler)
 	node, err := parley.Start(parley.Config{
@@ -51,9 +50,9 @@ func provide(cfg providerConfig) error {
 		return err
 	}
 	told := make(chan os.Signal, 1)
-	signal.Notify(told, syscall.SIGUSR1) // before anybody may send one, which would be dropped
+	signal.Notify(told, syscall.SIGUSR1) // before "ready", so that no signal is missed
 	fmt.Fprintln(os.Stderr, "ready")
-	go func() { // until the process ends
+	go func() { // runs until the process exits
 		for range told {
 			if err := node.Cluster.Withdraw("work/rep"); err == nil {
 				fmt.Println("withdrawn")
@@ -65,7 +64,6 @@ func provide(cfg providerConfig) error {
 	return node.Shutdown(ctx)
 }
 
-// start starts a provider. An earlier one may have had the same name.
 func (w *follower) start(name string) *harness.Process {
 	w.t.Helper()
 	cmd := harness.Self(w.t, nil, "provider", providerConfig{name, w.cluster, w.node.Addr()})

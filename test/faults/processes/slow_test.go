@@ -10,8 +10,8 @@ import (
 	"github.com/parley-mesh/parley/test/tools/history"
 )
 
-// One of three nodes takes far less than it is sent. That fills the queue of its sender
-// and no more, calls wait or say why not, and the third node does not feel it.
+// One of three nodes handles far less than it is sent. The sender's queue fills but stays bounded, calls block or
+// report an error, and the third node is unaffected.
 func TestSlowReceiver(t *testing.T) {
 	t.Parallel()
 	d := testwait.Duration(time.Second)

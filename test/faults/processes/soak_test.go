@@ -10,9 +10,8 @@ import (
 	"github.com/parley-mesh/parley/test/tools/history"
 )
 
-// Three nodes send acknowledged messages of 1 KiB to each other, 10,000 a second in a
-// long run: none is lost, no node's memory grows by 20 MiB, and of a hundred calls 99
-// take less than 20 ms. PARLEY_TEST_DURATION asks for a long run.
+// Three nodes exchange acknowledged 1 KiB messages, 10,000 per second in a long run. No message may be lost, memory
+// must grow by less than 20 MiB, and p99 latency must stay under 20 ms. PARLEY_TEST_DURATION selects a long run.
 func TestSoak(t *testing.T) {
 	testwait.LongOnly(t)
 	const nodes = 3
@@ -20,7 +19,7 @@ func TestSoak(t *testing.T) {
 	if asked := testwait.Duration(0); asked > 0 {
 		d, rate, long = asked, 10_000, true
 	} else {
-		t.Parallel() // a long one has the machine for itself
+		t.Parallel() // a long run needs the whole machine
 	}
 	type followed struct {
 		h   *history.History
@@ -31,7 +30,7 @@ func TestSoak(t *testing.T) {
 		w.soak = time.Second * nodes * (nodes - 1) * soakers / time.Duration(rate)
 		w.timeout = testwait.Limit / 2
 		w.spawned = func() {
-			go func() { // ends with the workers, which the cleanup ends
+			go func() { // exits with the workers, at the latest during cleanup
 				h, err := history.Follow(w.bounds, w.pipes...)
 				checked <- followed{h, err}
 			}()
@@ -52,7 +51,7 @@ func TestSoak(t *testing.T) {
 	}
 	want := int(d.Seconds() * float64(rate))
 	if !testwait.Timed() {
-		want = nodes * (nodes - 1) // each pair was waited for
+		want = nodes * (nodes - 1) // newScenario waited for one call per pair
 	}
 	report := f.h.Verify(t, history.Floor{
 		Handled: want * 9 / 10, OK: want * 9 / 10, Checked: map[history.Promise]int{history.Answered: want * 9 / 10},

@@ -29,54 +29,51 @@ import (
 	"github.com/parley-mesh/parley/unicast"
 )
 
-// workerConfig is what a worker is told at its start.
 type workerConfig struct {
 	Name    string
-	Life    uint64 // of its lives, from 1
+	Life    uint64 // instance number, starting at 1
 	Cluster string
 	Bind    string
 	Seeds   []string // gossip addresses
-	Peers   []string // names of those that it sends to
-	Log     string   // file; empty: the pipe that is its descriptor 3
-	Reroute bool     // whether the parent gives it a proxy for each service
-	Files   uint64   // how many descriptors it may have; 0: as many as it likes
+	Peers   []string // names of the nodes to send to
+	Log     string   // history file; if empty, the pipe on descriptor 3
+	Reroute bool     // whether the parent provides a proxy for each service
+	Files   uint64   // descriptor limit; 0 for none
 	Pace    time.Duration
 	Timeout time.Duration // of each call
-	Busy    bool          // it begins to send by itself
+	Busy    bool          // start sending without waiting for "go"
 
-	Agent       bool            // it has the settings of the agent, not the library's defaults
+	Agent       bool            // use the agent's settings instead of the library's defaults
 	RestartWait time.Duration   // see unicast.Config
 	Profile     cluster.Profile // default cluster.Local
 
-	Slow  time.Duration // that its handler takes for each message
-	Flood string        // who is sent as many pushes as it takes from "flood" on, and else only what is not a push
-	Soak  time.Duration // between two messages of each of its senders, which then send nothing but messages of 1 KiB
+	Slow  time.Duration // handler delay per message
+	Flood string        // peer that gets pushes only after "flood", and then at full speed
+	Soak  time.Duration // interval between a sender's 1 KiB messages; replaces all other traffic
 }
 
 func (c workerConfig) process() string { return processName(c.Name, c.Life) }
 
 func processName(name string, life uint64) string { return fmt.Sprintf("%s#%d", name, life) }
 
-// queueBytes bounds the pushes that wait for one peer.
+// queueBytes limits the pushes queued for one peer.
 const queueBytes = 1 << 20
 
-// maxPush is more than a push has, with its envelope.
+// maxPush is an upper bound on the size of a push, including its envelope.
 const maxPush = 9 << 10
 
-// worker is a node as a process, that sends to all others when it is told so. It does
-// what it reads line by line until the end of its input:
+// A worker is a node in a child process. It reads these commands from standard input, one per line:
+//   - go: start sending to all peers
+//   - mark N: print "reached N NAME" once per peer, when a later call to it succeeds
+//   - hoard: use up all file descriptors, until release
+//   - flood: print the usage, reset the latencies, and start flooding
+//   - usage: print "usage RESIDENT P50 P99 CALLS", in bytes and nanoseconds
+//   - stop: stop sending, and print "stopped" when all calls have returned
+//   - leave: stop, shut down and exit
 //
-//	go        begin to send
-//	mark N    say "reached N NAME" of each peer once when a call that begins from now on
-//	          was handled there
-//	hoard     open files all the time until no more can be opened; release closes them
-//	flood     say what usage does, begin it anew, and flood
-//	usage     say "usage RESIDENT P50 P99 CALLS", bytes and nanoseconds
-//	stop      send no more; says "stopped" when all calls have returned
-//	leave     stop, shut down and end
-//
-// Beside that it says "ready ADDR", "sees NAME…" when that changes, "queued" ten times a second while
-// the queue to whom it floods is more than half full, and, where it is rerouted, "advertise SERVICE PORT" at the start, which is answered with "at HOST:PORT".
+// It also prints "ready ADDR", "sees NAME…" when the members change, and "queued" ten times per second while the
+// flood queue is more than half full. With Reroute it prints "advertise SERVICE PORT" at startup, and the parent
+// replies "at HOST:PORT".
 type worker struct {
 	cfg    workerConfig
 	random *rand.Rand
@@ -84,18 +81,17 @@ type worker struct {
 	node   *parley.Node
 	me     *history.Node
 	mark   atomic.Int64
-	took   atomic.Pointer[chaos.Times] // by calls, but for those to whom is flooded
+	took   atomic.Pointer[chaos.Times] // call latencies, excluding the flooded peer
 
 	stop    context.CancelFunc
-	ctx     context.Context    // ends with stop
-	release context.CancelFunc // of the latest hoard
-	calls   sync.WaitGroup     // what sends
-	rest    sync.WaitGroup     // what watches; ends with the node and ctx
+	ctx     context.Context    // cancelled by stop
+	release context.CancelFunc // stops the latest hoard
+	calls   sync.WaitGroup     // senders
+	rest    sync.WaitGroup     // watchers, which exit with the node or ctx
 
-	mu sync.Mutex // of standard output
+	mu sync.Mutex // guards standard output
 }
 
-// work is the life of a worker.
 func work(cfg workerConfig) error {
 	w := &worker{cfg: cfg, random: testwait.Rand(cfg.process())}
 	w.took.Store(new(chaos.Times))
@@ -181,7 +177,7 @@ func (w *worker) nodeConfig() parley.Config {
 	return cfg
 }
 
-// leave ends the node as its operator would.
+// leave shuts the node down gracefully.
 func (w *worker) leave() error {
 	w.stop()
 	w.calls.Wait()
@@ -201,7 +197,7 @@ func (w *worker) printLine(format string, args ...any) {
 	fmt.Printf(format+"\n", args...)
 }
 
-// reroute advertises the parent's proxies in place of the node's own ports, before the node joins.
+// reroute advertises the parent's proxies instead of the node's own ports. It must run before the node joins.
 func (w *worker) reroute(parent *bufio.Scanner) error {
 	for _, service := range []string{unicast.ServiceRep, unicast.ServicePull} {
 		own, err := w.node.Cluster.Lookup(w.cfg.Name, service)
@@ -223,13 +219,13 @@ func (w *worker) reroute(parent *bufio.Scanner) error {
 	return nil
 }
 
-// watchMembers says and records who is seen alive, until the node ends.
+// watchMembers prints and records the live members until the node closes.
 func (w *worker) watchMembers() {
 	events := w.node.Cluster.Events(context.Background())
 	last := ""
 	look := func() {
 		var names []string
-		for _, m := range w.node.Cluster.Members() { // which are sorted
+		for _, m := range w.node.Cluster.Members() { // sorted by name
 			if m.Status == cluster.Alive {
 				names = append(names, m.Name)
 			}
@@ -246,8 +242,8 @@ func (w *worker) watchMembers() {
 	}
 }
 
-// watchQueues records how much waits, until the worker stops. A message counts until it is wholly
-// written, and the bytes of it that are written make room for others.
+// watchQueues records the queued bytes until the worker stops. The limit allows for one extra push, because a partly
+// written message still counts in full while its written bytes already free capacity.
 func (w *worker) watchQueues() {
 	limit := queueBytes + maxPush
 	if w.cfg.Flood == "" {
@@ -270,7 +266,7 @@ func (w *worker) usage() {
 	w.printLine("usage %d %d %d %d", resident(), p50, p99, calls)
 }
 
-// pause waits, or until the worker stops.
+// pause sleeps for d or until the worker stops.
 func (w *worker) pause(d time.Duration) {
 	timer := time.NewTimer(d)
 	defer timer.Stop()
@@ -280,7 +276,6 @@ func (w *worker) pause(d time.Duration) {
 	}
 }
 
-// handlers is what the mailbox is given.
 type handlers struct{ w *worker }
 
 func (h handlers) Handle(ctx context.Context, m unicast.Message) ([]byte, error) {
@@ -290,7 +285,7 @@ func (h handlers) HandleStream(ctx context.Context, s *unicast.Stream) error {
 	return h.w.receive(ctx, s)
 }
 
-// receive handles what comes on a stream, one after the other.
+// receive handles a stream's messages in order.
 func (w *worker) receive(ctx context.Context, s *unicast.Stream) error {
 	for {
 		msg, err := s.Recv(ctx)
@@ -306,7 +301,7 @@ func (w *worker) receive(ctx context.Context, s *unicast.Stream) error {
 
 var errFails = errors.New("this one fails")
 
-// fails decides, for both ends, which messages the handler does not like.
+// fails reports whether the handler returns an error for m. Both ends can compute it.
 func fails(m *history.Message) bool { return m.Sum%32 == 0 }
 
 func (w *worker) handle(ctx context.Context, in unicast.Message) (reply []byte, err error) {
@@ -328,7 +323,7 @@ func (w *worker) handle(ctx context.Context, in unicast.Message) (reply []byte, 
 	return m.Reply(w.cfg.Name, w.size()).Append(nil), nil
 }
 
-// size is the size of a message: most are small.
+// size returns a random message size, usually a small one.
 func (w *worker) size() int {
 	if w.random.IntN(50) == 0 {
 		return w.random.IntN(64 << 10)
@@ -336,7 +331,7 @@ func (w *worker) size() int {
 	return history.MinSize + w.random.IntN(1<<10)
 }
 
-// hoard leaves no descriptor to anyone until ctx ends, also none that somebody closes.
+// hoard takes every free file descriptor, including those freed later, until ctx is done.
 func hoard(ctx context.Context) {
 	var held []*os.File
 	defer func() {
@@ -354,8 +349,7 @@ func hoard(ctx context.Context) {
 	}
 }
 
-// resident is how much memory this process has, in bytes; 0 where the system does not
-// say.
+// resident returns the process's resident memory in bytes, or 0 if it is unknown.
 func resident() int {
 	text, err := os.ReadFile("/proc/self/statm")
 	if err != nil {

@@ -19,7 +19,8 @@ import (
 	"github.com/parley-mesh/parley/test/tools/harness"
 )
 
-// These connect without a client certificate, and then with one. Their arguments are the URL, the token and a PEM file.
+// These programs connect first without and then with a client certificate. Their arguments are the URL, the token and
+// a PEM file.
 var certificatePrograms = map[Language]string{
 	Python: `import ssl, sys, parley.blocking
 url, token, pem = sys.argv[1:]
@@ -73,7 +74,8 @@ func TestClientCertificate(t *testing.T) {
 	}
 }
 
-// These become a user with the group of their second argument, and connect to the socket of the first.
+// These programs switch to another user with the group in their second argument, and connect to the socket in their
+// first.
 var otherUserPrograms = map[Language]string{
 	Python: `import os, sys, parley.blocking
 os.setgroups([int(sys.argv[2])])

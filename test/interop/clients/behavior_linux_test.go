@@ -15,7 +15,7 @@ import (
 	"github.com/parley-mesh/parley/test/tools/harness"
 )
 
-// behaviors is what a program can rely on with every client.
+// behaviors lists the guarantees that every client must provide.
 var behaviors = []struct {
 	name string
 	test func(*scenario)
@@ -192,10 +192,10 @@ func policyDenial(s *scenario) {
 	}
 }
 
-// A burst of large stores waits in the client, so it costs the agent few descriptors and little memory.
+// The client queues a burst of large stores, so the agent needs few descriptors and little memory.
 func burstIsBounded(s *scenario) {
 	const stores, maxMoreDescriptors, maxMiB = 200, 32, 300
-	s.machine.Env = append(s.machine.Env, "GOGC=100") // the gate raises it
+	s.machine.Env = append(s.machine.Env, "GOGC=100") // the test suite raises it
 	s.startAgent()
 	producer := s.startDriver()
 	s.expect(producer.call(message("store", "work", "first")), succeeded)

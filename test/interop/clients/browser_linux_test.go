@@ -18,7 +18,7 @@ import (
 	"github.com/parley-mesh/parley/test/tools/harness"
 )
 
-// page has the manual's example, and goes on with its client and one that has the token.
+// page runs the manual's example, and then further checks with its client and with one that has the token.
 const page = `<pre id=orders></pre><pre id=online></pre><pre id=log></pre><script>const url = %q, token = %q;</script>
 <script type="module">
 %s
@@ -56,7 +56,7 @@ await online.hold("page", "open");
 for await (const { kind, value } of await online.watch()) document.querySelector("#online").append(value ?? kind, ";");
 </script>`
 
-// The page comes from another origin than the gateway, and has the client as it is installed, without a bundler.
+// The page is served from a different origin than the gateway and loads the installed client without a bundler.
 func TestJavaScriptInChromium(t *testing.T) {
 	modules := filepath.Join(Dir(t), "js")
 	t.Parallel()
@@ -75,14 +75,14 @@ func TestJavaScriptInChromium(t *testing.T) {
 			r.Out.Host = gateway
 			r.Out.Header = http.Header{"Authorization": {"Bearer " + token}}
 		},
-		ErrorLog: log.New(io.Discard, "", 0), // the agent is away for a while
+		ErrorLog: log.New(io.Discard, "", 0), // the agent is down for part of the test
 	})
 	site := httptest.NewServer(mux)
 	defer site.Close()
 
 	m := harness.NewMachine(t)
 	m.Env = append(m.Env, "PARLEY_HTTP_TOKEN="+token)
-	peer := m.Agent("peer", "--map", "online:owned") // at a sole agent, the second "ready" would wait for other nodes
+	peer := m.Agent("peer", "--map", "online:owned") // with a single agent, the second "ready" would wait for other nodes
 	startAgent := func() *harness.Agent {
 		return m.Agent("web", "--join", peer.Addr, "--http", gateway, "--http-origin", site.URL, "--map", "online:owned")
 	}

@@ -17,8 +17,8 @@ var codeBlock = regexp.MustCompile("(?s)```([a-z-]+)\n(.*?)```")
 // An example is a program of a language's page, and the output that the page shows for it.
 type example struct{ source, output string }
 
-// The examples, in the order of the pages. Only JavaScript has the last two. test/manual runs Python's further ones.
-// Both pages end with the two of mapExamples.
+// These constants index the examples in page order. Only JavaScript has the last two; test/manual runs Python's
+// remaining examples. Both pages end with the two that mapExamples returns.
 const (
 	script = iota
 	query
