@@ -102,7 +102,7 @@ test("a job outlives its agent", { timeout }, async (t) => {
   await d.assertRanOnce(gate);
 });
 
-test("a worker moves without its keys and handles", { timeout }, async (t) => {
+test("a worker fails over to another node, but its keys and job handles do not", { timeout }, async (t) => {
   const d = await new Deployment().start(t);
   await d.client.listen("job", { group: "workers" }, () => {});
   const job = await d.client.outbox("away", "job", "", { key: "k", timeout });
@@ -165,7 +165,7 @@ test("a new job does not wait behind one from before the reconnect", { timeout }
   await until(async () => (await other.listOutbox()).includes("before a reconnect"));
 });
 
-test("a sender moves only with an array of URLs", { timeout }, async (t) => {
+test("a sender fails over only with an array of URLs", { timeout }, async (t) => {
   const d = await new Deployment().start(t);
   const mover = await d.machine.connect({ url: [d.url], token: TOKEN });
   d.switchTo(await d.machine.agent("b"));
@@ -190,7 +190,7 @@ test("serve fails while the token is refused", { timeout }, async (t) => {
   await d.assertServeFails(t, "unauthorized");
 });
 
-test("two refusals around an outage are no lasting refusal", { timeout }, async (t) => {
+test("two refusals around an outage do not count as a permanent refusal", { timeout }, async (t) => {
   const d = await new Deployment().start(t);
   const tokens = [TOKEN, "another-token-of-that-length", "another-token-of-that-length"];
   const now = performance.now.bind(performance);
@@ -211,7 +211,7 @@ test("a silent URL delays no other, and a websocket ends with a close frame", { 
   await d.machine.connect({ url: [await serve(t, (socket) => socket.resume()), d.url], token: () => TOKEN });
 });
 
-test("a timeout names the function or the gateway that hangs", { timeout }, async (t) => {
+test("a timeout error identifies the function or the gateway that hangs", { timeout }, async (t) => {
   const url = await serve(t, (socket) => socket.resume());
   const later = setTimeout;
   t.mock.method(globalThis, "setTimeout", (task, delay) => later(task, delay === 10000 ? 1 : delay));
@@ -230,7 +230,7 @@ test("an upgrade needs its Sec-WebSocket-Accept", { timeout }, async (t) => {
   assert.match((await fails(connect({ url, token: TOKEN }), "agent_unreachable", undefined)).message, /Sec-WebSocket-Accept/);
 });
 
-test("the rejections of nginx name their cause", { timeout }, async (t) => {
+test("errors for rejections by nginx explain the cause", { timeout }, async (t) => {
   for (const [title, code, advice] of [
     ["No required SSL certificate was sent", "bad_certificate", /client certificate/],
     ["The plain HTTP request was sent to HTTPS port", "agent_unreachable", /an https url/],

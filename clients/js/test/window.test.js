@@ -5,7 +5,7 @@ import { test } from "node:test";
 
 const { SendWindow } = await import(new URL("./node_modules/parley-mesh/src/window.js", import.meta.url));
 
-test("a flush takes the place of a finished call", (t) => {
+test("a flush takes the slot of a finished call", (t) => {
   const flushed = [];
   const window = new SendWindow((lane) => flushed.push(lane.node), () => {});
   t.after(() => window.end("the test is over"));

@@ -86,14 +86,14 @@ class Agent:
 def wait_for(condition: Callable[[], object]) -> None:
     deadline = time.monotonic() + LIMIT
     while not condition():
-        assert time.monotonic() < deadline, "the condition did not come true"
+        assert time.monotonic() < deadline, "timed out waiting for the condition"
         time.sleep(0.005)
 
 
 async def until(condition: Callable[[], object]) -> None:
     deadline = time.monotonic() + LIMIT
     while not condition():
-        assert time.monotonic() < deadline, "the condition did not come true"
+        assert time.monotonic() < deadline, "timed out waiting for the condition"
         await asyncio.sleep(0.005)
 
 

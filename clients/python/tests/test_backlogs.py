@@ -45,7 +45,7 @@ class Backlogs(AsyncCase):
             await client._connection.close()  # without the flush
             await stuck
 
-    async def test_more_lanes_than_calls(self) -> None:
+    async def test_pushes_to_more_nodes_than_the_call_limit_are_all_reported(self) -> None:
         for number in range(1100):
             await self.client.push(f"no such name {number}", self.topic)
         await self.fails(self.client.flush(), None, parley.NOT_DELIVERED)
@@ -76,7 +76,7 @@ class Backlogs(AsyncCase):
         await until(lambda: len(gate.began) == 2 and len(last.began) == 2)
         return gate
 
-    async def test_accepted_equals_handled(self) -> None:
+    async def test_stopping_client_handles_every_accepted_message(self) -> None:
         service = await self.connect()
         gate = await self.backlog(service, 60, 10_000)
         service.stop()
@@ -86,7 +86,7 @@ class Backlogs(AsyncCase):
         await serving
         self.assertEqual((len(gate.began), gate.cancelled, self.errors), (10_060, [], []))
 
-    async def test_grace_counts_what_it_cuts_off(self) -> None:
+    async def test_close_reports_messages_dropped_when_the_grace_expires(self) -> None:
         service = await self.connect(url=self.agent.info()["http"]["url"], token=TOKEN)
         await self.backlog(service, 60, 10_000)
         await service.close(0)

@@ -30,7 +30,7 @@ class Finding(AsyncCase):
         self.machine.agent("late")
         self.assertEqual((await connecting).node, "late")
 
-    async def test_choice(self) -> None:
+    async def test_choice_among_agents(self) -> None:
         a, b = self.machine.agent("a"), self.machine.agent("b")
         await self.fails(parley.connect(), "agent_ambiguous", None)
         for variables in [{"PARLEY_AGENT": "b"}, {"PARLEY_AGENT": "a", "PARLEY_SOCKET": b.socket}]:
@@ -70,7 +70,7 @@ class Finding(AsyncCase):
         await until(lambda: "usage" in self.codes() or client.node != "a")
         self.assertEqual((client.node, client.connected), ("a", False))
 
-    async def test_other_answers(self) -> None:
+    async def test_connect_fails_on_any_response_other_than_a_welcome(self) -> None:
         upgrade = b"HTTP/1.1 101 Switching Protocols\r\n\r\n"
         for number, (response, code) in enumerate([
             (b'HTTP/1.1 400 Bad Request\r\nContent-Length: 16\r\n\r\n{"code":"usage"}', "agent_too_old"),
@@ -148,7 +148,7 @@ class Restarts(AsyncCase):
         await asyncio.gather(idempotent, waiting)
         self.assertEqual(sorted(m.text for m in gate.began[3:]), ["idempotent", "waiting"])
 
-    async def test_repeat_never_ends_as_not_delivered(self) -> None:
+    async def test_retried_call_never_fails_as_not_delivered(self) -> None:
         gate = Gate()
         listener = await self.client.listen("job", gate)
         call = self.ask("tea", idempotent=True, wait=False)
@@ -166,7 +166,7 @@ class Restarts(AsyncCase):
         self.agent.start()
         self.assertRegex((await storing).id, r"^away/\d+$")
 
-    async def test_receivers_return(self) -> None:
+    async def test_listeners_and_subscriptions_reattach_after_a_restart(self) -> None:
         lost: list[int | None] = []
         await self.client.listen("job", lambda m: m.body, group="workers")
         subscription = await self.client.subscribe("news", on_lagged=lost.append, limit=2)
@@ -180,7 +180,7 @@ class Restarts(AsyncCase):
         self.assertEqual([m async for m in subscription], [])
         self.assertEqual(lost, [None, None])
 
-    async def test_publisher_waits_for_room_and_hears_of_the_loss(self) -> None:
+    async def test_publisher_waits_for_window_capacity_and_flush_reports_the_loss(self) -> None:
         published = 0
 
         async def publish() -> None:
@@ -199,7 +199,7 @@ class Restarts(AsyncCase):
         error = await self.fails(self.client.flush(), "agent_unreachable", UNKNOWN)
         self.assertIn("8 of", str(error))
 
-    async def test_concurrent_flushes_all_hear_of_the_loss(self) -> None:
+    async def test_concurrent_flushes_all_report_the_loss(self) -> None:
         self.agent.freeze()
         await self.client.publish("news")
         flushes = [asyncio.create_task(self.client.flush()) for _ in range(2)]
@@ -224,13 +224,13 @@ class Restarts(AsyncCase):
         listener.cancel()
         self.assertEqual(was_connected, [True, False])
 
-    async def test_question_about_a_job_names_no_outcome(self) -> None:
+    async def test_failed_job_status_call_has_no_outcome(self) -> None:
         self.agent.kill()
         await until(lambda: not self.client.connected)
         error = await self.fails(self.client.job("away/1").status(timeout=0.01), "agent_unreachable", None)
         self.assertNotIn(NOT_DELIVERED, f"{error} {error!r}")
 
-    async def test_busy_group_subscriber_hears_of_a_stop(self) -> None:
+    async def test_busy_group_subscriber_is_notified_of_a_shutdown(self) -> None:
         lost: list[int | None] = []
         subscription = await self.client.subscribe("news", group="readers", on_lagged=lost.append)
         await asyncio.to_thread(self.agent.stop)

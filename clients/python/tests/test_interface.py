@@ -33,17 +33,17 @@ class Values(unittest.TestCase):
                 self.assertEqual((type(e), e.args, str(e), e.node), (cls, (code, "text", UNKNOWN), "text", "b"))
         self.assertIsInstance(parley.Error(code="timeout", message=""), TimeoutError)
 
-    def test_message_of_a_test(self) -> None:
+    def test_message_can_be_constructed_and_pickled(self) -> None:
         built = parley.Message({"n": 3}, topic="square", sender="b", group="math", headers={"Trace": "1"}, attempt=2, cancelled=True)
         m = pickle.loads(pickle.dumps(built))
         self.assertEqual((m.json(), m.topic, m.sender, m.group), ({"n": 3}, "square", "b", "@math"))
         self.assertEqual((m.headers, m.attempt, m.cancelled, m.id), ({"trace": "1"}, 2, True, None))
 
-    def test_reply_that_is_no_json(self) -> None:
+    def test_reply_that_is_not_json(self) -> None:
         self.assertIsNone(parley.Reply("b", b"").json())
         self.assertRaisesRegex(json.JSONDecodeError, r"\.text", parley.Reply("b", b"ok").json)
 
-    def test_times_of_the_agent(self) -> None:
+    def test_agent_timestamps_are_parsed(self) -> None:
         for rest, microsecond in [("09:30:00Z", 0), ("09:30:00.1Z", 100000), ("10:30:00.123456789+01:00", 123456)]:
             self.assertEqual(parse_time("2026-03-01T" + rest), datetime(2026, 3, 1, 9, 30, 0, microsecond, timezone.utc))
 
@@ -220,7 +220,7 @@ class Interface(AsyncCase):
             await asyncio.wait_for(self.client.close(0.001), LIMIT)
         self.assertIn("may be lost", self.errors[0].message)
 
-    async def test_frozen_agent_holds_up_no_publisher_or_exit(self) -> None:
+    async def test_frozen_agent_does_not_block_a_publisher_or_exit_forever(self) -> None:
         async def fill_window() -> None:
             for _ in range(20):
                 await self.client.publish(self.topic, bytes(1 << 20), timeout=0.001)

@@ -42,7 +42,7 @@ class Jobs(AsyncCase):
             self.assertRaises(parley.RefusedError, job.retry, LIMIT)
             self.assertRaises(parley.NotFoundError, blocking.job("@workers/77").status, LIMIT)
 
-    async def test_handle_is_still_a_stored(self) -> None:
+    async def test_job_handle_behaves_like_a_stored(self) -> None:
         job = await self.store()
         plain = parley.Stored(job.id, job.receiver, job.warning)
         self.assertEqual({job, pickle.loads(pickle.dumps(job)), dataclasses.replace(job)}, {plain})
@@ -63,7 +63,7 @@ class Jobs(AsyncCase):
         self.assertEqual({status.state for status in await waits}, {"cancelled"})
         await self.fails(job.result(), "job_cancelled", None)
 
-    async def test_delay_that_is_over_gives_the_id_of_a_job(self) -> None:
+    async def test_zero_or_negative_delay_still_gives_a_job_id(self) -> None:
         for delay in (0, -1):
             self.assertRegex((await self.client.outbox("@workers", "job", delay=delay, timeout=LIMIT)).id, r"/\d{19}$")
 
@@ -92,7 +92,7 @@ class Jobs(AsyncCase):
         await job.retry(LIMIT)
         self.assertEqual((await job.result(LIMIT)).text, "mended")
 
-    async def test_not_now_for_a_time(self) -> None:
+    async def test_not_now_with_a_delay(self) -> None:
         later = parley.NotNow("later", delay=timedelta(days=1))
         await self.client.listen("job", mock.Mock(side_effect=[later, later, "now"]), group="workers")
         job = (await self.connect()).job((await self.store()).id)

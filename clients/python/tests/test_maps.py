@@ -48,7 +48,7 @@ class Maps(AsyncCase):
         for _ in range(20):
             with contextlib.suppress(parley.Error):  # a busy machine may miss so short a time
                 return (await self.client.map(name, timeout=0.1).watch()).__aiter__()
-        self.fail("the watch does not begin")
+        self.fail("the watch did not start")
 
     def restart_empty(self, *flags: str) -> None:
         self.agent.stop()
@@ -68,7 +68,7 @@ class Maps(AsyncCase):
         self.assertEqual(await self.flags.list("a/"), {"a/1": None, "a/3": 3})
         self.assertEqual((await self.flags.get("a/2", "missing"), self.flags.sync), ("missing", "alone"))
 
-    async def test_refusals(self) -> None:
+    async def test_invalid_calls_are_rejected(self) -> None:
         for value in (math.nan, [math.inf], b"bytes", {1}):
             with self.assertRaises((TypeError, ValueError)):
                 await self.flags.set("k", value)
@@ -86,7 +86,7 @@ class Maps(AsyncCase):
         for call in (old.get("k"), old.list(), old.hold("k", 1)):
             await self.fails(call, "agent_too_old", NOT_DELIVERED)
 
-    async def test_unreadable_value_is_no_deletion(self) -> None:
+    async def test_unreadable_value_is_not_reported_as_a_deletion(self) -> None:
         await self.flags.set("k", "good")
         flags = (await self.connect_by_proxy((b'"good"', b"[[[[[["))).map("flags", timeout=LIMIT)
         self.assertEqual(await take((await flags.watch()).__aiter__(), 2), [("unreadable", "k", None), READY])
@@ -136,7 +136,7 @@ class Maps(AsyncCase):
         self.assertEqual(await reading, 1)
         self.assertEqual(await take(changes, 3), [("set", "kept", 1), ("delete", "gone", None), READY])
 
-    async def test_restart_without_seeds_in_reach_ends_presence_and_deletes_no_flag(self) -> None:
+    async def test_restart_without_reachable_seeds_deletes_only_owned_keys(self) -> None:
         await self.flags.set("far", 1)
         await self.online.set("ada", 1)
         peer = await self.start_peer()
@@ -176,7 +176,7 @@ class Maps(AsyncCase):
         self.assertLess(len(watch._changes._queue), 30)
         self.assertEqual({key for kind, key, _ in await take(watch.__aiter__(), 151) if kind == "set"}, set(values))
 
-    async def test_serve_lasts_until_a_hold_cannot_go_on(self) -> None:
+    async def test_serve_fails_when_a_hold_cannot_be_restored(self) -> None:
         await self.online.hold("ada", 1)
         watch = await self.flags.watch("none")
         serving = asyncio.create_task(self.client.serve())

@@ -34,7 +34,7 @@ class OverSocket(AsyncCase):
     def ask(self, body: object = None, node: str = "b") -> asyncio.Task[parley.Reply]:
         return asyncio.create_task(self.a.request(node, self.topic, body, wait=True, timeout=LIMIT))
 
-    async def test_arguments_that_would_do_harm(self) -> None:
+    async def test_invalid_arguments_are_rejected(self) -> None:
         await self.fails(self.b.listen([], Gate()), "usage", None)
         await self.fails(self.b.listen(self.topic, Gate(), slots=0), "usage", None)
         await self.fails(self.b.subscribe(self.topic, limit=0), "usage", None)
@@ -54,7 +54,7 @@ class OverSocket(AsyncCase):
         await self.fails(self.ask(binary + b"!"), "too_large", NOT_DELIVERED)
         await self.fails(self.a.publish(self.topic, binary + b"!"), "too_large", NOT_DELIVERED)
 
-    async def test_what_a_message_says(self) -> None:
+    async def test_message_carries_its_metadata(self) -> None:
         got: list[parley.Message] = []
         await self.b.listen(self.topic + ".*", got.append, group=self.topic)
         headers = {"trace": '100% "ü"'}
@@ -193,7 +193,7 @@ class OverSocket(AsyncCase):
         self.assertEqual(got, [(str(i % 2), str(i)) for i in range(count)])
         self.assertEqual(self.errors, [])
 
-    async def test_slow_subscriber_is_told_what_it_missed(self) -> None:
+    async def test_slow_subscriber_is_notified_of_missed_messages(self) -> None:
         count, gate = 80, Gate()
         lost: list[Any] = []
         await self.a.subscribe(self.topic, gate, on_lagged=lost.append)
@@ -233,7 +233,7 @@ class OverSocket(AsyncCase):
         await consuming
         self.assertEqual(sorted(m.json() for m in got), list(range(30)))
 
-    async def test_failed_quiet_messages_are_not_silent(self) -> None:
+    async def test_failed_quiet_messages_are_reported(self) -> None:
         for _ in range(3):
             await self.a.push("nobody", self.topic)
         error = await self.fails(self.a.flush(), "unknown_node", NOT_DELIVERED)
