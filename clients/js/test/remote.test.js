@@ -7,7 +7,7 @@ import { test } from "node:test";
 import { UNKNOWN, connect } from "parley-mesh";
 import { Gate, LIMIT as timeout, Machine, TOKEN, fails, startProxy, until } from "./agents.js";
 
-/** Returns the URL of a server that ends with the test. */
+/** Starts a server that is closed when the test finishes, and returns its URL. */
 async function serve(t, onConnection) {
   const server = net.createServer((socket) => onConnection(socket.on("error", () => {}))).listen(0, "127.0.0.1");
   t.after(() => server.close());
@@ -15,7 +15,7 @@ async function serve(t, onConnection) {
   return `http://127.0.0.1:${server.address().port}`;
 }
 
-/** An agent, a proxy before its gateway, and a client of that proxy. */
+/** A Deployment is an agent, a proxy in front of its gateway, and a client of that proxy. */
 class Deployment {
   token = TOKEN;
   dropsUploads = false;
@@ -65,14 +65,16 @@ class Deployment {
     assert.deepEqual([gate.began.length, gate.cancelled.length], [1, 0]);
   }
 
-  /** Lets a refusal seem to last for half a minute. */
+  /**
+   * Speeds up the clock so that a refusal appears to last for half a minute, and checks that serve fails with code.
+   */
   async assertServeFails(t, code) {
     await until(() => this.machine.codes.includes(code));
     assert.deepEqual([this.client.node, this.client.connected], ["a", false]);
     const now = performance.now.bind(performance);
     t.mock.method(performance, "now", () => now() * 1000);
     const later = setTimeout;
-    t.mock.method(globalThis, "setTimeout", (task, delay) => later(task, delay <= 1000 ? 10 : delay)); // between attempts
+    t.mock.method(globalThis, "setTimeout", (task, delay) => later(task, delay <= 1000 ? 10 : delay)); // shortens the delay between attempts
     await fails(this.client.serve(), code, undefined);
   }
 }
@@ -82,7 +84,7 @@ test("a job outlives its connection and a lost answer", { timeout }, async (t) =
   const gate = await d.beginJob({ once: true });
   d.cut();
   await until(() => d.machine.errors.length > 0 && d.client.connected);
-  await d.client.outbox("away", "job", "", { timeout }); // by now the job has come again
+  await d.client.outbox("away", "job", "", { timeout }); // once this returns, the job has been redelivered
   d.dropsUploads = true;
   d.lastUpload = undefined;
   gate.open();
@@ -147,7 +149,7 @@ test("a wait outlasts an outage of the shared outbox", { timeout }, async (t) =>
   const proxy = await startProxy(t, await Machine.of(t).agent("a"));
   const job = await proxy.client.outbox("@g", "job", "", { timeout });
   await job.cancel({ timeout });
-  let faults = 3; // a real agent sends one for each hour of an outage
+  let faults = 3; // a real agent sends one fault per hour of an outage
   proxy.forge = (text) => text.replace(/"type":"result"/, (result) => {
     return faults-- > 0 ? '"type":"fault","error":{"code":"unavailable","message":"the host is down"}' : result;
   });

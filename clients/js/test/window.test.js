@@ -12,7 +12,7 @@ test("a flush takes the slot of a finished call", (t) => {
   window.open({ calls: 9, window_bytes: 1 << 20 });
   const requests = window.lane({ type: "request", node: "quick" });
   window.addCall(requests, 0);
-  for (const node of [..."12345678", "quick"]) { // slow nodes take the spare calls
+  for (const node of [..."12345678", "quick"]) { // slow nodes use up the spare calls
     const lane = window.lane({ type: "push", node });
     window.addQuiet(lane, 0);
     window.flushLane(lane);

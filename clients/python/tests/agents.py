@@ -1,4 +1,4 @@
-"""Real agents for the tests. PARLEY_TEST_PROGRAM names the parley command."""
+"""Helpers that run real agents. PARLEY_TEST_PROGRAM is the path of the parley command."""
 
 from __future__ import annotations
 
@@ -19,12 +19,12 @@ from unittest import mock
 
 import parley.blocking
 
-LIMIT = 120.0  # after which a test counts as hanging, in seconds
+LIMIT = 120.0  # seconds after which a test counts as hung
 TOKEN = "a-token-for-the-tests"
 
 
 class Machine:
-    """A directory for sockets and a cluster name, which the environment has until cleanup."""
+    """Points the environment at a new socket directory and cluster name until cleanup."""
 
     def __init__(self, cleanup: Callable[..., None]) -> None:
         self.cleanup = cleanup
@@ -144,7 +144,7 @@ class BlockingCase(unittest.TestCase):
 
 
 class Gate:
-    """A handler that keeps its messages until it is opened."""
+    """A handler that blocks until the gate is opened."""
 
     def __init__(self) -> None:
         self.began: list[parley.Message] = []

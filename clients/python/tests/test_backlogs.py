@@ -60,7 +60,9 @@ class Backlogs(AsyncCase):
         await self.fails(self.client.listen("copies", print, watch=True, timeout=1), "usage", None)
 
     async def backlog(self, service: parley.Client, pushes: int, publishes: int) -> Gate:
-        """Return when the service's node has accepted the messages, and the handlers have the first of each kind."""
+        """Return once the service's node has accepted the messages, and the handlers are blocked on the first of each
+        kind.
+        """
         gate, last = Gate(), Gate()
         last.opened.set()
         await service.listen(self.topic, gate)

@@ -37,7 +37,7 @@ class Finding(AsyncCase):
             with mock.patch.dict(os.environ, variables):
                 self.assertEqual((await self.connect()).node, "b")
                 self.assertEqual((await self.connect(agent="a")).node, "a")
-        b.kill()  # its socket stays
+        b.kill()  # the socket file remains
         self.assertEqual((await self.connect()).node, a.name)
         self.machine.dir.chmod(0o777)
         await self.fails(parley.connect(), "agent_unreachable", None)
@@ -210,7 +210,8 @@ class Restarts(AsyncCase):
         await self.client.flush()
 
     async def test_gap_is_reported_when_it_is_over(self) -> None:
-        # A program reloads its state at the notice, so nothing may be missed after it.
+        # A program reloads its state when it is notified of a gap, so no message may be missed after the
+        # notification.
         was_connected: list[bool] = []
         listener = await self.client.subscribe("news", print, on_lagged=lambda _: was_connected.append(self.client.connected))
         self.agent.kill()

@@ -57,7 +57,7 @@ class Jobs(AsyncCase):
         self.assertEqual((await job.wait(0.001)).state, "delayed")
         await self.fails(job.result(0), "timeout", None)
 
-        waits = asyncio.gather(*(job.wait() for _ in range(1100)))  # more than the window has calls
+        waits = asyncio.gather(*(job.wait() for _ in range(1100)))  # more waits than the window's call limit
         await asyncio.sleep(0)
         await job.cancel(LIMIT)
         self.assertEqual({status.state for status in await waits}, {"cancelled"})

@@ -44,9 +44,9 @@ class Maps(AsyncCase):
         return peer
 
     async def watch_impatiently(self, name: str) -> AsyncIterator[parley.Change]:
-        """Return a watch for which a restarted agent waits only a moment for other nodes."""
+        """Return a watch with a short timeout, so that a restarted agent waits only briefly for other nodes."""
         for _ in range(20):
-            with contextlib.suppress(parley.Error):  # a busy machine may miss so short a time
+            with contextlib.suppress(parley.Error):  # a busy machine may miss the short timeout
                 return (await self.client.map(name, timeout=0.1).watch()).__aiter__()
         self.fail("the watch did not start")
 
@@ -131,7 +131,7 @@ class Maps(AsyncCase):
         writing, reading = asyncio.create_task(flags.set("lost", 1)), asyncio.create_task(flags.get("kept"))
         await until(lambda: len(self.proxy.last_upload) > 100)
         self.proxy.cut()
-        self.agent.run("map", "delete", "flags", "gone")  # blocks the event loop, so the client stays away
+        self.agent.run("map", "delete", "flags", "gone")  # blocks the event loop, so the client cannot reconnect yet
         await self.fails(writing, "agent_unreachable", UNKNOWN)
         self.assertEqual(await reading, 1)
         self.assertEqual(await take(changes, 3), [("set", "kept", 1), ("delete", "gone", None), READY])
@@ -196,7 +196,7 @@ class Maps(AsyncCase):
             self.assertEqual((flags.list(), flags.get("b", 0), flags.sync), ({"a": 1}, 0, "alone"))
             with online.hold("ada", 1) as hold:
                 hold.set(2)
-                for _ in range(300):  # more than a session may have at once
+                for _ in range(300):  # more watches than a session may have open
                     self.assertEqual(next(iter(online.watch())), parley.Change("set", "ada", 2))
             changes = iter(online.watch())
             self.assertEqual(next(changes).kind, "ready")
