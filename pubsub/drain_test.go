@@ -12,7 +12,7 @@ import (
 	"github.com/parley-mesh/parley/pubsub"
 )
 
-func TestStopWaitsForASubscriptionThatDrainsAlready(t *testing.T) {
+func TestShutdownWaitsForDrainingSubscription(t *testing.T) {
 	simulate(t, func(w *world) {
 		n := w.node("a")
 		var got recorder
@@ -26,7 +26,7 @@ func TestStopWaitsForASubscriptionThatDrainsAlready(t *testing.T) {
 	})
 }
 
-func TestStopEndsAHandlerThatPublishesToItself(t *testing.T) {
+func TestShutdownStopsHandlerThatPublishesToItself(t *testing.T) {
 	simulate(t, func(w *world) {
 		n := w.node("a")
 		var last error
@@ -43,7 +43,7 @@ func TestStopEndsAHandlerThatPublishesToItself(t *testing.T) {
 	})
 }
 
-func TestLatePublishNamesTheSubscriptionsThatHaveEnded(t *testing.T) {
+func TestPublishAfterDrainReportsClosedSubscriptions(t *testing.T) {
 	simulate(t, func(w *world) {
 		a, b := w.node("a"), w.node("b")
 		var got recorder
@@ -76,7 +76,7 @@ func TestFullSubscriptionDoesNotKeepAStoppingNodeSubscribed(t *testing.T) {
 	})
 }
 
-func TestIdleStopIsQuick(t *testing.T) {
+func TestIdleShutdownIsFast(t *testing.T) {
 	simulate(t, func(w *world) {
 		a, b := w.node("a"), w.node("b")
 		s := w.subscribe(a, "t", ignore)

@@ -168,7 +168,7 @@ func TestGroupBacklogReachesAMemberForOneOfItsTopics(t *testing.T) {
 	})
 }
 
-func TestGroupJobsLeaveRoomForOthers(t *testing.T) {
+func TestLongGroupJobsDoNotBlockOtherTopics(t *testing.T) {
 	simulate(t, func(w *world) {
 		front, a := w.node("front"), w.node("a")
 		var uploads, prices recorder
@@ -257,7 +257,7 @@ func TestGroupAckedDoesNotWaitBehindTheBacklog(t *testing.T) {
 	})
 }
 
-func TestGroupFillsTheSlotsOfAFarMember(t *testing.T) {
+func TestGroupFillsSlotsOverHighLatencyLink(t *testing.T) {
 	simulate(t, func(w *world) {
 		front, a := w.node("front"), w.node("a")
 		w.SetLink("front", "a", parleytest.Link{RoundTrip: 120 * time.Millisecond})
@@ -270,7 +270,7 @@ func TestGroupFillsTheSlotsOfAFarMember(t *testing.T) {
 	})
 }
 
-func TestGroupTimeoutOmitsTheWaitAtAFarMember(t *testing.T) {
+func TestGroupTimeoutExcludesQueueTimeAtDistantMember(t *testing.T) {
 	simulate(t, func(w *world) {
 		w.limits.GroupTimeout = time.Second
 		front, a := w.node("front"), w.node("a")

@@ -75,7 +75,7 @@ func TestForgottenPublisherIsNotifiedWhenItReturns(t *testing.T) {
 		nodes, _, _ := w.withoutGossip(3)
 		laptop, hub := nodes[0], nodes[1]
 		w.reaches(laptop.Topics, 0)
-		w.patience = time.Minute
+		w.interestWait = time.Minute
 		hub.list.forget(laptop.list.name)
 		w.known(hub.Topics)
 		time.Sleep(time.Hour)
@@ -115,7 +115,7 @@ func TestUndialableMemberCountsOnlyIfItMaySubscribe(t *testing.T) {
 	})
 }
 
-func TestPublisherThatBeginsDuringAPartitionTellsTheGap(t *testing.T) {
+func TestPublisherStartedDuringPartitionReportsGap(t *testing.T) {
 	simulate(t, func(w *world) {
 		a, b, _ := w.node("a"), w.node("b"), w.node("idle")
 		var got recorder
@@ -134,13 +134,13 @@ func TestPublisherThatBeginsDuringAPartitionTellsTheGap(t *testing.T) {
 	})
 }
 
-func TestInterestTravelsOverAVeryFarLink(t *testing.T) {
+func TestInterestPropagatesOverHighLatencyLink(t *testing.T) {
 	const roundTrip = 1500 * time.Millisecond
 	simulate(t, func(w *world) {
 		nodes, _, observer := w.withoutGossip(3)
 		early, late, subscriber := nodes[0], nodes[1], nodes[2]
 		w.slowDown(roundTrip, 0)
-		w.patience = time.Minute
+		w.interestWait = time.Minute
 		w.reaches(early.Topics, 0)
 		w.known(subscriber.Topics)
 		for _, n := range []rosterNode{early, late, observer} {

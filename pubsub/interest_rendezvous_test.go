@@ -73,11 +73,11 @@ func TestNewSubscriberWaitsForSlowWitnesses(t *testing.T) {
 	})
 }
 
-func TestKnownHoldsWhenAWitnessCannotNameAll(t *testing.T) {
+func TestKnownHoldsWhenWitnessReplyIsTruncated(t *testing.T) {
 	for _, publishersFirst := range []bool{true, false} {
 		t.Run(fmt.Sprint("publishers first ", publishersFirst), func(t *testing.T) {
 			simulate(t, func(w *world) {
-				w.maxMessage, w.patience = 1, time.Minute // the crowd never appears, and is given up
+				w.maxMessage, w.interestWait = 1, time.Minute // the crowd never appears, and is given up
 				witnesses, others, _ := w.withoutGossip(20)
 				earlier, later := others[:4], others[4]
 				for _, n := range earlier {

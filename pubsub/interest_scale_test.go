@@ -118,7 +118,7 @@ func (w *world) withoutGossip(n int) (witnesses, others []rosterNode, observer r
 		mail, err := unicast.Listen(list, unicast.NewMux(), cfg)
 		w.must(err)
 		w.Cleanup(func() { _ = mail.Close() })
-		topics, err := pubsub.Open(list, mail, pubsub.Config{InterestWait: w.patience, Logger: cfg.Logger})
+		topics, err := pubsub.Open(list, mail, pubsub.Config{InterestWait: w.interestWait, Logger: cfg.Logger})
 		w.must(err)
 		w.Cleanup(func() { _ = topics.Close() })
 		return rosterNode{topics, list, process}
@@ -152,7 +152,7 @@ func (w *world) known(at *pubsub.Topics) {
 	w.Helper()
 	s, err := at.Subscribe("t", ignore)
 	w.must(err)
-	w.must(s.Known(w.within(w.patience + 5*time.Second)))
+	w.must(s.Known(w.within(w.interestWait + 5*time.Second)))
 }
 
 func TestInterestCostsCallsForPairsOnly(t *testing.T) {

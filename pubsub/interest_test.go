@@ -65,7 +65,7 @@ func TestObserverPublishes(t *testing.T) {
 	})
 }
 
-func TestSilentMemberDelaysPublishOnceAndIsNamed(t *testing.T) {
+func TestSilentMemberDelaysPublishOnceAndIsReported(t *testing.T) {
 	simulate(t, func(w *world) {
 		a, b := w.node("a"), w.node("b")
 		w.publish(b, "t", "")
@@ -171,7 +171,7 @@ func (w *world) crowd(n int) []*parley.Node {
 	return nodes
 }
 
-func TestGossipNamesSubscribersThatDoNotWait(t *testing.T) {
+func TestGossipAnnouncesSubscribersThatSkipKnown(t *testing.T) {
 	simulate(t, func(w *world) {
 		nodes := w.crowd(17)
 		witnesses := nodes[0].Topics.Witnesses()

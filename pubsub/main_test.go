@@ -34,9 +34,9 @@ type world struct {
 	limits pubsub.Config // of the nodes that start from now on
 
 	// Of the nodes without gossip.
-	network    *simnet.Network
-	maxMessage int
-	patience   time.Duration // for Known and Publish
+	network      *simnet.Network
+	maxMessage   int
+	interestWait time.Duration // for Known and Publish
 }
 
 func simulate(t *testing.T, f func(*world)) {

@@ -10,7 +10,7 @@ import (
 )
 
 // A collector that is a leaf does not list its publishers when they first call.
-func TestCollectorAdmitsAFleetAndNamesItsLimit(t *testing.T) {
+func TestCollectorAdmitsFleetAndReportsItsLimit(t *testing.T) {
 	simulate(t, func(w *world) {
 		nodes, _, _ := w.withoutGossip(1)
 		collector := nodes[0]

@@ -68,7 +68,7 @@ func (w *world) floodInBackground(from *parley.Node, topic string) {
 	})
 }
 
-func TestPublishFillsAFarLink(t *testing.T) {
+func TestPublishSaturatesHighLatencyLink(t *testing.T) {
 	testwait.Heavy(t)
 	rate := int64(size(40, 500, 500)) * 1e6
 	for _, link := range []parleytest.Link{
@@ -99,16 +99,16 @@ func TestPublishFillsAFarLink(t *testing.T) {
 	}
 }
 
-var thinLink = parleytest.Link{RoundTrip: 100 * time.Millisecond, Rate: 200_000, Buffer: 2 * time.Second}
+var lowBandwidthLink = parleytest.Link{RoundTrip: 100 * time.Millisecond, Rate: 200_000, Buffer: 2 * time.Second}
 
-func TestPublisherOnAThinLinkWaitsAndSendsNothingTwice(t *testing.T) {
+func TestPublisherOnLowBandwidthLinkWaitsAndSendsNothingTwice(t *testing.T) {
 	simulate(t, func(w *world) {
 		w.limits.QueueBytes = 256 << 10
 		a, b := w.node("a"), w.node("b")
 		own, got := w.follow(a.Topics, "t"), w.follow(b.Topics, "t")
 		var large recorder
 		w.subscribe(b, "large", large.handle)
-		w.SetLink("a", "b", thinLink)
+		w.SetLink("a", "b", lowBandwidthLink)
 		before := w.Traffic()
 		w.publish(a, "large", string(make([]byte, 500<<10))) // one batch of 20 s
 		flood(w.Context(), a.Topics, "t", 1000, time.Millisecond)
@@ -126,7 +126,7 @@ func TestFullGroupWaitsForTheLinkAndNotForItsMembers(t *testing.T) {
 		job      time.Duration
 		wantDrop bool
 	}{
-		"thin link":    {link: thinLink},
+		"thin link":    {link: lowBandwidthLink},
 		"small buffer": {link: parleytest.Link{RoundTrip: 100 * time.Millisecond, Rate: 250_000, Buffer: 200 * time.Millisecond}},
 		"slow member":  {link: parleytest.Link{RoundTrip: 100 * time.Millisecond, Rate: 100e6}, job: 100 * time.Millisecond, wantDrop: true},
 	} {
@@ -149,7 +149,7 @@ func TestFullGroupWaitsForTheLinkAndNotForItsMembers(t *testing.T) {
 	}
 }
 
-func TestSlowMemberHoldsUpNoOther(t *testing.T) {
+func TestSlowMemberBlocksNoOther(t *testing.T) {
 	for _, maxLag := range []time.Duration{0, -1} {
 		t.Run(fmt.Sprint("MaxLag ", maxLag), func(t *testing.T) {
 			simulate(t, func(w *world) {
@@ -172,7 +172,7 @@ func TestSlowMemberHoldsUpNoOther(t *testing.T) {
 	}
 }
 
-func TestSlowMemberHoldsUpNoGroup(t *testing.T) {
+func TestSlowMemberBlocksNoGroup(t *testing.T) {
 	simulate(t, func(w *world) {
 		w.limits.QueueBytes = 256 << 10
 		a, worker := w.node("a"), w.node("worker")
@@ -185,7 +185,7 @@ func TestSlowMemberHoldsUpNoGroup(t *testing.T) {
 	})
 }
 
-func TestPublisherOnAThinLinkWaitsAlsoAfterAReset(t *testing.T) {
+func TestPublisherOnLowBandwidthLinkWaitsAfterReset(t *testing.T) {
 	simulate(t, func(w *world) {
 		nodes, _, _ := w.withoutGossip(2)
 		a, b := nodes[0], nodes[1]
@@ -234,7 +234,7 @@ func TestFullQueueOfOneMemberDelaysNoOtherTopic(t *testing.T) {
 		a := w.node("a")
 		w.follow(w.node("slow").Topics, "bulk")
 		w.subscribe(w.node("fast"), "ping", ignore)
-		w.SetLink("a", "slow", thinLink)
+		w.SetLink("a", "slow", lowBandwidthLink)
 		w.floodInBackground(a, "bulk")
 		time.Sleep(5 * time.Second)
 		_, err := a.Topics.Publish(w.within(20*time.Millisecond), "ping", nil, pubsub.Acked)
@@ -260,7 +260,7 @@ func TestPublishStopsWaitingForASilentMember(t *testing.T) {
 	})
 }
 
-func TestLargeMessageGetsItsTurnAmongSmallOnes(t *testing.T) {
+func TestSmallMessagesDoNotStarveLargeOne(t *testing.T) {
 	simulate(t, func(w *world) {
 		w.limits.QueueBytes = 512 << 10
 		a, b := w.node("a"), w.node("b")
@@ -275,14 +275,14 @@ func TestLargeMessageGetsItsTurnAmongSmallOnes(t *testing.T) {
 	})
 }
 
-func TestMessageForAFullGroupGetsItsTurnAmongSmallOnes(t *testing.T) {
+func TestSmallMessagesDoNotStarveLargeOneForFullGroup(t *testing.T) {
 	for name, options := range map[string]pubsub.PublishOption{"plain": 0, "acked": pubsub.Acked} {
 		t.Run(name, func(t *testing.T) {
 			simulate(t, func(w *world) {
 				w.limits.QueueBytes = 256 << 10
 				a, b := w.node("a"), w.node("b")
 				w.subscribe(b, "t", ignore, pubsub.Group("workers"))
-				w.SetLink("a", "b", thinLink)
+				w.SetLink("a", "b", lowBandwidthLink)
 				flood(w.Context(), a.Topics, "t", 100, 20*time.Millisecond) // so that the link is known to be full
 				w.floodInBackground(a, "t")
 				time.Sleep(20 * time.Second)
@@ -352,7 +352,7 @@ func (w *world) nodeWithMemory(name string, bytes int) *parley.Node {
 	return w.Start(cfg)
 }
 
-func TestCopyForOneNodeTakesNoRoomFromThatForAnother(t *testing.T) {
+func TestCopiesForSeveralNodesDoNotCompeteForMemory(t *testing.T) {
 	simulate(t, func(w *world) {
 		w.limits.MaxLag = -1
 		a := w.nodeWithMemory("a", 1<<20)
@@ -396,12 +396,12 @@ func TestQueuesShareTheMemoryOfTheirNode(t *testing.T) {
 	})
 }
 
-func TestPublishThatWaitsEndsWithItsContext(t *testing.T) {
+func TestBlockedPublishReturnsWhenContextExpires(t *testing.T) {
 	simulate(t, func(w *world) {
 		w.limits.QueueBytes = 1 << 10
 		a := w.node("a")
 		w.subscribe(w.node("b"), "t", ignore)
-		w.SetLink("a", "b", thinLink)
+		w.SetLink("a", "b", lowBandwidthLink)
 		for range 3 {
 			w.publish(a, "t", string(make([]byte, 100<<10)))
 		}
@@ -411,7 +411,7 @@ func TestPublishThatWaitsEndsWithItsContext(t *testing.T) {
 }
 
 // The sender for a nearby node waits on the connection for each answer, where no news of its queue reaches it.
-func TestSenderThatAwaitsALoneAnswerFollowsFaults(t *testing.T) {
+func TestSenderBlockedOnReplyReactsToFaults(t *testing.T) {
 	const count = 100
 	awaitingAnswer := func(t *testing.T, test func(w *world, a *parley.Node, got *sequence)) {
 		simulate(t, func(w *world) {

@@ -66,7 +66,7 @@ func TestNewPublisherSkipsNoSilentSubscriber(t *testing.T) {
 	}
 }
 
-func TestStopDeliversHeldMessages(t *testing.T) {
+func TestShutdownDeliversHeldMessages(t *testing.T) {
 	simulate(t, func(w *world) {
 		b := w.node("b")
 		var got, inGroup recorder

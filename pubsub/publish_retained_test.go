@@ -29,7 +29,7 @@ func TestReturningSubscriberGetsWhatIsKeptNow(t *testing.T) {
 	})
 }
 
-func TestKeptMessageThatFindsTheQueueFullFollows(t *testing.T) {
+func TestKeptMessageIsResentAfterFullQueue(t *testing.T) {
 	simulate(t, func(w *world) {
 		w.limits.QueueBytes = 1 << 10
 		a, b := w.node("a"), w.node("b")
@@ -46,7 +46,7 @@ func TestKeptMessageThatFindsTheQueueFullFollows(t *testing.T) {
 	})
 }
 
-func TestKeptMessageThatIsDroppedWithItsQueueFollows(t *testing.T) {
+func TestKeptMessageIsResentAfterQueueIsDropped(t *testing.T) {
 	simulate(t, func(w *world) {
 		a, b, _ := w.node("a"), w.node("b"), w.node("c")
 		var got recorder
@@ -92,7 +92,7 @@ func TestNodeDropsAKeptMessageThatAnotherHasReplaced(t *testing.T) {
 }
 
 // In a large cluster the two nodes that keep the topic do not call each other.
-func TestSubscriptionEndsWithTheLatestKeptMessage(t *testing.T) {
+func TestSubscriptionGetsLatestKeptMessageLast(t *testing.T) {
 	for _, c := range []struct {
 		latest      string
 		latestIsFar bool
