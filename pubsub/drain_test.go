@@ -38,8 +38,8 @@ func TestShutdownStopsHandlerThatPublishesToItself(t *testing.T) {
 		w.publish(n, "t", "")
 		began := time.Now()
 		w.must(n.Shutdown(w.within(time.Minute)))
-		w.equal("it was quick", time.Since(began) < 5*time.Second, true)
-		w.equal("the handler was told", errors.Is(last, pubsub.ErrClosed), true)
+		w.equal("Shutdown took under 5s", time.Since(began) < 5*time.Second, true)
+		w.equal("the handler's Publish returned ErrClosed", errors.Is(last, pubsub.ErrClosed), true)
 	})
 }
 
@@ -71,7 +71,7 @@ func TestFullSubscriptionDoesNotKeepAStoppingNodeSubscribed(t *testing.T) {
 		stopped := make(chan error)
 		go func() { stopped <- a.Shutdown(w.within(time.Minute)) }()
 		settle()
-		w.equal("nodes during the stop", w.publish(b, "t", "").Nodes, 0)
+		w.equal("nodes during shutdown", w.publish(b, "t", "").Nodes, 0)
 		w.equal("the loss is reported", <-stopped != nil, true)
 	})
 }

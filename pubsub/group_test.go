@@ -35,7 +35,7 @@ func TestResize(t *testing.T) {
 		time.Sleep(20 * time.Second)
 		w.equal("skipped, handled", fmt.Sprint(skips.Load(), len(got.all())), "1 0")
 		if sent := allCalls(front.Mail); sent > 60 {
-			t.Errorf("%d requests while no member was free", sent)
+			t.Errorf("%d requests while no member was free, want at most 60", sent)
 		}
 		starting.Resize(3)
 		time.Sleep(2500 * time.Millisecond)
@@ -57,7 +57,7 @@ func TestGroupTimeoutBeginsAtTheMember(t *testing.T) {
 		w.equal("handled", len(got.all()), 5)
 		r, _ := front.Topics.Publish(w.within(time.Minute), "long", nil, pubsub.Acked)
 		if !strings.Contains(fmt.Sprint(r.Failed), "3s (pubsub.Config.GroupTimeout)") {
-			t.Errorf("%+v", r)
+			t.Errorf("receipt = %+v, want a failure that names GroupTimeout", r)
 		}
 	})
 }
@@ -67,9 +67,9 @@ func TestGroupBacklogOutlastsItsOnlyMember(t *testing.T) {
 		away       time.Duration
 		stop, lost bool
 	}{
-		"subscribes anew": {away: 200 * time.Millisecond},
-		"restarts":        {away: 10 * time.Second, stop: true},
-		"stays away":      {away: time.Minute, stop: true, lost: true},
+		"resubscribes": {away: 200 * time.Millisecond},
+		"restarts":     {away: 10 * time.Second, stop: true},
+		"stays away":   {away: time.Minute, stop: true, lost: true},
 	} {
 		t.Run(name, func(t *testing.T) {
 			simulate(t, func(w *world) {
@@ -185,7 +185,7 @@ func TestLongGroupJobsDoNotBlockOtherTopics(t *testing.T) {
 		settle()
 		w.publish(front, "mail", "mail")
 		settle()
-		w.equal("handled beside 256 long jobs", prices.all(), "[price mail]")
+		w.equal("handled alongside 256 long jobs", prices.all(), "[price mail]")
 	})
 }
 
@@ -219,11 +219,11 @@ func TestGroupJobOverItsMembersLimit(t *testing.T) {
 		before := w.Traffic()
 		r := w.publish(front, "job", body)
 		if err := r.Failed["@workers"]; !errors.As(err, new(*codec.LimitError)) {
-			w.Errorf("%+v", r)
+			w.Errorf("receipt = %+v, want a LimitError for @workers", r)
 		}
 		r, _ = front.Topics.Publish(w.Context(), "job", []byte(body), pubsub.Acked)
 		if err := r.Failed["@workers"]; !errors.As(err, new(*codec.LimitError)) {
-			w.Errorf("with Acked: %+v", r)
+			w.Errorf("with Acked: receipt = %+v, want a LimitError for @workers", r)
 		}
 		time.Sleep(5 * time.Second)
 		if sent := w.Traffic() - before; sent > len(body) || s.Missed() != 1 {
@@ -250,7 +250,7 @@ func TestGroupAckedDoesNotWaitBehindTheBacklog(t *testing.T) {
 		settle()
 		r, err := front.Topics.Publish(w.within(100*time.Millisecond), "job", nil, pubsub.Acked)
 		if failed := r.Failed["@workers"]; !errors.Is(failed, unicast.ErrBusy) || !strings.Contains(failed.Error(), "NOT DELIVERED") {
-			w.Errorf("%+v, %v", r, err)
+			w.Errorf("Publish = %+v, %v, want ErrBusy and NOT DELIVERED for @workers", r, err)
 		}
 		r, err = front.Topics.Publish(w.within(4*time.Second), "job", nil, pubsub.Acked)
 		w.equal("handled", fmt.Sprint(r.Handled, err), "[a@workers] <nil>")
@@ -320,7 +320,7 @@ func TestGroupTimeoutOmitsTheWaitOfALateLargeJob(t *testing.T) {
 				w.must(far.Topics.Flush(w.within(5 * time.Minute)))
 				w.equal("time of the handler", fmt.Sprint(allowed), "[20s]")
 				if traffic := w.Traffic() - before; traffic > 2*size {
-					t.Errorf("%d bytes for a job of %d", traffic, size)
+					t.Errorf("sent %d bytes for a job of %d, want at most twice as many", traffic, size)
 				}
 			})
 		})

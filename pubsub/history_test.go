@@ -40,14 +40,14 @@ func (h *history) violation() string {
 		case e.number < last:
 			return "out of order"
 		case e.number-1-max(last, h.known) > told:
-			return "gap not told"
+			return "gap not reported"
 		case last > 0 && e.number-1-last < told:
 			return "gap invented"
 		}
 		last, told = e.number, 0
 	}
 	if h.whole && h.published-max(last, h.known) > told {
-		return "end not told"
+		return "final gap not reported"
 	}
 	return ""
 }
@@ -55,7 +55,7 @@ func (h *history) violation() string {
 func TestValidatorFindsEachViolation(t *testing.T) {
 	for want, events := range map[string][]event{
 		"": {{1, 0}, {0, 1}, {3, 0}}, "invented": {{4, 0}}, "doubled": {{1, 0}, {1, 0}}, "out of order": {{0, 1}, {2, 0}, {1, 0}},
-		"gap not told": {{2, 0}}, "gap invented": {{1, 0}, {0, 1}, {2, 0}}, "end not told": {{1, 0}},
+		"gap not reported": {{2, 0}}, "gap invented": {{1, 0}, {0, 1}, {2, 0}}, "final gap not reported": {{1, 0}},
 	} {
 		if got := (&history{events: events, published: 3, whole: true}).violation(); got != want {
 			t.Errorf("%v: got %q, want %q", events, got, want)
@@ -184,5 +184,5 @@ func (r *trial) validate() {
 	for job, n := range r.jobs {
 		r.equal("members that handled "+job, n, 1)
 	}
-	r.Logf("%d events, %d messages missed and told, %d handled by the group", events, missed, len(r.jobs))
+	r.Logf("%d events, %d messages reported as missed, %d handled by the group", events, missed, len(r.jobs))
 }

@@ -83,7 +83,7 @@ func TestSilentMemberDelaysPublishOnceAndIsReported(t *testing.T) {
 		s, err := a.Topics.Subscribe("t", ignore)
 		w.must(err)
 		if err := s.Known(w.within(time.Second)); !strings.Contains(fmt.Sprint(err), "not confirmed by b") {
-			w.Errorf("Known: %v", err)
+			w.Errorf("Known = %v, want an error that names b", err)
 		}
 		w.must(s.Known(w.within(time.Minute)))
 		w.equal("complete once b has failed", w.publish(a, "t", "").Complete(), true)
@@ -102,7 +102,7 @@ func TestInterestIsGatheredAndWithdrawnWithTheLastSubscriber(t *testing.T) {
 		}
 		w.must(subs[499].Known(w.Context()))
 		if s := b.Topics.Stats(); s.Patterns != 1 || s.Notified > 2+3 /* witnesses */ || s.Fetches+idle.Topics.Stats().Fetches > 0 {
-			w.Errorf("b: %+v, idle: %+v", s, idle.Topics.Stats())
+			w.Errorf("stats of b = %+v and of idle = %+v, want 1 pattern, at most 5 notifications and no fetches", s, idle.Topics.Stats())
 		}
 		for _, s := range subs[1:] {
 			s.Close()
@@ -124,7 +124,7 @@ func TestQuotaOfPatterns(t *testing.T) {
 			w.must(err)
 		}
 		if _, err := a.Topics.Subscribe("more", ignore); !errors.Is(err, pubsub.ErrQuota) || !strings.Contains(err.Error(), "subscribe to a prefix") {
-			w.Errorf("got %v", err)
+			w.Errorf("Subscribe = %v, want ErrQuota with advice to use a prefix", err)
 		}
 		w.subscribe(a, "t.7", ignore)
 		w.subscribe(b, "t.*", ignore)

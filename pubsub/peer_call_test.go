@@ -30,11 +30,11 @@ func FuzzCall(f *testing.F) {
 			return
 		}
 		if c.Op == codec.TopicJob && len(c.runs) != 1 {
-			t.Errorf("a job of %d runs", len(c.runs))
+			t.Errorf("a job has %d runs, want 1", len(c.runs))
 		}
 		for _, r := range c.runs {
 			if strings.HasPrefix(r.Topic, "$") {
-				t.Errorf("the reserved topic %q", r.Topic)
+				t.Errorf("parseCall accepted the reserved topic %q", r.Topic)
 			}
 		}
 	})
@@ -51,7 +51,7 @@ func FuzzPattern(f *testing.F) {
 			return
 		}
 		if err := CheckPattern(pattern.Translate(p)); err != nil {
-			t.Errorf("the advice for %q: %v", p, err)
+			t.Errorf("the suggested translation of %q is invalid: %v", p, err)
 		}
 		head, open := strings.CutSuffix(p, "*")
 		expr := "^" + strings.ReplaceAll(regexp.QuoteMeta(head), `\*`, `[^.]*`)
@@ -61,7 +61,7 @@ func FuzzPattern(f *testing.F) {
 		var index pattern.Index[int]
 		index.Add(p, 1)
 		if got := len(slices.Collect(index.Matching(topic))) == 1; got != regexp.MustCompile(expr).MatchString(topic) {
-			t.Errorf("%q matches %q: %v", p, topic, got)
+			t.Errorf("pattern %q on topic %q: match = %v, want %v", p, topic, got, !got)
 		}
 	})
 }

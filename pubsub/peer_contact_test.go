@@ -16,14 +16,14 @@ func TestCollectorAdmitsFleetAndReportsItsLimit(t *testing.T) {
 		collector := nodes[0]
 		for id := range uint64(5) {
 			if err := collector.Register("restless", 2+id); errors.Is(err, unicast.ErrBusy) != (id == 4) {
-				w.Errorf("unlisted instance %d of one name: %v", id, err)
+				w.Errorf("unlisted instance %d of one name: got %v, want ErrBusy only for instance 4", id, err)
 			}
 		}
 		for i := range 65536 - 4 {
 			w.must(collector.Register(fmt.Sprint("dev-", i), 2))
 		}
 		if err := collector.Register("one-more", 2); !errors.Is(err, unicast.ErrBusy) || !strings.Contains(err.Error(), "limit of 65536") {
-			w.Errorf("beyond the limit: %v", err)
+			w.Errorf("Register beyond the limit = %v, want ErrBusy that mentions the limit", err)
 		}
 	})
 }

@@ -126,9 +126,9 @@ func TestFullGroupWaitsForTheLinkAndNotForItsMembers(t *testing.T) {
 		job      time.Duration
 		wantDrop bool
 	}{
-		"thin link":    {link: lowBandwidthLink},
-		"small buffer": {link: parleytest.Link{RoundTrip: 100 * time.Millisecond, Rate: 250_000, Buffer: 200 * time.Millisecond}},
-		"slow member":  {link: parleytest.Link{RoundTrip: 100 * time.Millisecond, Rate: 100e6}, job: 100 * time.Millisecond, wantDrop: true},
+		"low bandwidth": {link: lowBandwidthLink},
+		"small buffer":  {link: parleytest.Link{RoundTrip: 100 * time.Millisecond, Rate: 250_000, Buffer: 200 * time.Millisecond}},
+		"slow member":   {link: parleytest.Link{RoundTrip: 100 * time.Millisecond, Rate: 100e6}, job: 100 * time.Millisecond, wantDrop: true},
 	} {
 		t.Run(name, func(t *testing.T) {
 			simulate(t, func(w *world) {
@@ -252,7 +252,7 @@ func TestPublishStopsWaitingForASilentMember(t *testing.T) {
 		began := time.Now()
 		flood(w.Context(), a.Topics, "t", 500, 0)
 		if took := time.Since(began); took < time.Second || took > 2*time.Second {
-			w.Errorf("Publish waited %v", took)
+			w.Errorf("Publish waited %v, want 1s to 2s", took)
 		}
 		w.Heal()
 		time.Sleep(20 * time.Second)
@@ -383,7 +383,7 @@ func TestQueuesShareTheMemoryOfTheirNode(t *testing.T) {
 		flood(w.Context(), a.Topics, "t", 4000, 0)
 		for _, n := range []*parley.Node{a, b} {
 			if used := n.Mail.Budget().Used(); used < memory/8 || used > memory {
-				w.Errorf("%s uses %d bytes", n.Name(), used)
+				w.Errorf("%s uses %d bytes, want 128 KiB to 1 MiB", n.Name(), used)
 			}
 		}
 		w.must(a.Topics.Flush(w.Context()))

@@ -26,9 +26,9 @@ func TestNewPublisherSkipsNoSilentSubscriber(t *testing.T) {
 		pause       time.Duration
 		least, most int // that arrive
 	}{
-		"all are held":      {0, 5 * time.Second, messages, messages},
-		"the queue is full": {4 << 10, 5 * time.Second, 1, messages - 1},
-		"the time is over":  {0, time.Minute, 0, 0},
+		"all are held":       {0, 5 * time.Second, messages, messages},
+		"the queue is full":  {4 << 10, 5 * time.Second, 1, messages - 1},
+		"the hold times out": {0, time.Minute, 0, 0},
 	} {
 		t.Run(name, func(t *testing.T) {
 			simulate(t, func(w *world) {
@@ -55,7 +55,7 @@ func TestNewPublisherSkipsNoSilentSubscriber(t *testing.T) {
 
 				n := len(got.all())
 				if n < row.least || n > row.most {
-					w.Fatalf("got %v", got.all())
+					w.Fatalf("got %v, want %d to %d messages", got.all(), row.least, row.most)
 				}
 				w.equal("bodies", got.all(), atHealthy.all()[:n])
 				w.equal("missed", []any{s.Missed(), other.Missed()}, []int{messages - n, 0})

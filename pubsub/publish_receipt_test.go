@@ -20,9 +20,9 @@ func TestDeferredMessageIsNotReportedAsUndelivered(t *testing.T) {
 
 		w.subscribe(a, "t", ignore)
 		r = w.publish(a, "t", "", pubsub.Acked, pubsub.RequireSubscribers)
-		w.equal("beside another node", []any{r.Nodes, r.Handled}, "[1 [a]]")
+		w.equal("alongside another node", []any{r.Nodes, r.Handled}, "[1 [a]]")
 		w.subscribe(b, "t", ignore)
-		w.equal("beside another subscription", w.publish(a, "t", "", pubsub.Acked).Handled, "[a b]")
+		w.equal("alongside another subscription", w.publish(a, "t", "", pubsub.Acked).Handled, "[a b]")
 		w.equal("failed handlers", b.Topics.Stats().Failed, 0)
 	})
 }
