@@ -5,7 +5,7 @@ import (
 	"time"
 )
 
-// Witnesses returns the names of the members that are witnesses in this node's view.
+// Witnesses returns the names of the rendezvous nodes in this node's view.
 func (t *Topics) Witnesses() (names []string) {
 	for i := range t.rendezvousNodes() {
 		names = append(names, i.name)
@@ -13,8 +13,8 @@ func (t *Topics) Witnesses() (names []string) {
 	return names
 }
 
-// Crowd makes this node a witness of more publishers and new subscribers than a small reply holds.
-// They are other instances of name.
+// Crowd registers more publishers and new subscribers at this node than fit in a small reply. They are additional
+// instances of name.
 func (t *Topics) Crowd(name string) {
 	t.interest.mu.Lock()
 	defer t.interest.mu.Unlock()

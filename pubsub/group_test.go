@@ -145,7 +145,7 @@ func TestGroupTopicsWithAnIDShareABacklog(t *testing.T) {
 			w.publish(front, fmt.Sprint("orders.", i), fmt.Sprint(i))
 		}
 		w.must(front.Topics.Flush(w.within(14 * time.Second)))
-		// At first each member is believed free, and rejects what it cannot take.
+		// At first the publisher assumes that every member is free, so members reject some jobs.
 		if sent := allCalls(front.Mail); begun != jobs || sent > jobs+300 || overtaken > 20 {
 			w.Errorf("%d jobs took %d requests, and one was overtaken by %d", begun, sent, overtaken)
 		}
@@ -291,7 +291,7 @@ func TestGroupTimeoutExcludesQueueTimeAtDistantMember(t *testing.T) {
 	})
 }
 
-// The slot that was reserved for the job goes to another publisher while the job crosses its link.
+// Another publisher takes the job's reserved slot while the job is in transit.
 func TestGroupTimeoutOmitsTheWaitOfALateLargeJob(t *testing.T) {
 	for name, busy := range map[string]time.Duration{"most of the limit": 20 * time.Second, "beyond the limit": time.Minute} {
 		t.Run(name, func(t *testing.T) {

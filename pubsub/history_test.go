@@ -15,18 +15,18 @@ import (
 	"github.com/parley-mesh/parley/pubsub"
 )
 
-// event is a message with its number, or a report of missed ones.
+// An event is a numbered message or a report of missed messages.
 type event struct{ number, missed int }
 
-// history is what one subscription saw of one instance, which numbers its messages from 1.
+// A history is what one subscription received from one publisher instance, which numbers its messages from 1.
 type history struct {
 	events    []event
-	known     int // published when Known returned
+	known     int // number of messages published when Known returned
 	published int
 	whole     bool // both instances ran until the end
 }
 
-// violation returns the promise that h breaks, or "".
+// violation returns the guarantee that h violates, or "".
 func (h *history) violation() string {
 	last, told := 0, 0
 	for _, e := range h.events {
@@ -63,7 +63,7 @@ func TestValidatorFindsEachViolation(t *testing.T) {
 	}
 }
 
-// actor is an instance that publishes on a topic of its own and subscribes to those of all.
+// An actor is a node instance that publishes on its own topic and subscribes to every actor's topic.
 type actor struct {
 	*parley.Node
 	topic     string
@@ -71,7 +71,7 @@ type actor struct {
 	ended     bool
 }
 
-// trial is a cluster under load.
+// A trial is a cluster under load.
 type trial struct {
 	*world
 	load context.Context
@@ -123,7 +123,7 @@ func (r *trial) follow(subscriber, publisher *actor) {
 		record(event{number: n})
 		return nil
 	}, pubsub.OnLagged(func(n int) { record(event{missed: n}) }))
-	r.locked(func() { h.known = publisher.published + 1 }) // one may be under way
+	r.locked(func() { h.known = publisher.published + 1 }) // a Publish may be in progress
 }
 
 func (r *trial) fault(kind int, name string, lasts time.Duration) {
@@ -132,7 +132,7 @@ func (r *trial) fault(kind int, name string, lasts time.Duration) {
 		r.Cut(name)
 		time.Sleep(lasts)
 		r.Heal()
-		time.Sleep(15 * time.Second) // suspicions end
+		time.Sleep(15 * time.Second) // lets suspicions expire
 		r.Converge()
 		return
 	case 1:

@@ -9,7 +9,7 @@ import (
 	"github.com/parley-mesh/parley/pubsub"
 )
 
-// A node that has never published finds a subscriber whose offer gossip has not brought, and stays no publisher.
+// Census finds a subscriber that gossip has not announced yet, without making the calling node a publisher.
 func TestCensusOfALargeCluster(t *testing.T) {
 	testwait.Heavy(t)
 	simulate(t, func(w *world) {

@@ -58,7 +58,7 @@ func TestOnlyChangesOfInterestAreSent(t *testing.T) {
 		}
 		w.equal("patterns", a.Topics.Patterns(), b.Topics.OwnPatterns())
 
-		// A publisher that is behind by more than its peer remembers gets the whole interest.
+		// A publisher that is further behind than its peer's change log receives the full interest.
 		w.Cut("b")
 		for _, s := range subs[100:] {
 			s.Close()
@@ -69,7 +69,7 @@ func TestOnlyChangesOfInterestAreSent(t *testing.T) {
 	})
 }
 
-// The publisher sees no fault, as after a sleep.
+// The publisher notices no fault, as if it had been suspended.
 func TestForgottenPublisherIsNotifiedWhenItReturns(t *testing.T) {
 	simulate(t, func(w *world) {
 		nodes, _, _ := w.withoutGossip(3)
@@ -86,7 +86,7 @@ func TestForgottenPublisherIsNotifiedWhenItReturns(t *testing.T) {
 	})
 }
 
-// undialable starts a member whose mailbox nobody reaches.
+// undialable starts a member whose mailbox is unreachable.
 func (w *world) undialable(name string) *parley.Node {
 	n := w.node(name)
 	w.must(n.Cluster.Advertise(unicast.ServiceRep, ":9"))
@@ -101,7 +101,8 @@ func TestUndialableMemberCountsOnlyIfItMaySubscribe(t *testing.T) {
 		laptop := w.undialable("laptop")
 		w.reaches(a.Topics, 1)
 
-		// Each of several could have told only the others of a subscription, so gossip decides.
+		// Several unreachable members might have notified only each other of a subscription, so the publisher relies
+		// on gossip.
 		w.undialable("phone")
 		w.undialable("watch")
 		time.Sleep(11 * time.Second)
@@ -147,7 +148,7 @@ func TestInterestPropagatesOverHighLatencyLink(t *testing.T) {
 			w.reaches(n.Topics, 1)
 		}
 
-		// An observer renews its leases before they end.
+		// An observer renews its leases before they expire.
 		for i := range 100 {
 			began := time.Now()
 			_, err := observer.Publish(w.Context(), "t", nil)

@@ -16,8 +16,9 @@ func namesOf(nodes []rosterNode) (names []string) {
 	return names
 }
 
-// The first witnesses by hash have just joined, and the oldest have just failed. The earlier of publisher and
-// subscriber has heard of neither. The later one has just joined too, so all members look alike to it.
+// The rendezvous nodes chosen by hash have just joined, and the oldest ones have just failed. Of the publisher and
+// the subscriber, the one that acts first knows of neither change. The other has just joined too, so all members
+// appear equally new to it.
 func TestNewWitnessesMakeNoQuorum(t *testing.T) {
 	for _, seesFailures := range []bool{true, false} {
 		for _, publisherFirst := range []bool{true, false} {
@@ -56,7 +57,7 @@ func TestNewWitnessesMakeNoQuorum(t *testing.T) {
 	}
 }
 
-// A cluster grows from one member, which publishes, is slow, and has not heard of the others.
+// A cluster grows from one member, which publishes, is stalled, and does not know of the others yet.
 func TestNewSubscriberWaitsForSlowWitnesses(t *testing.T) {
 	simulate(t, func(w *world) {
 		witnesses, others, _ := w.withoutGossip(8)
@@ -77,7 +78,7 @@ func TestKnownHoldsWhenWitnessReplyIsTruncated(t *testing.T) {
 	for _, publishersFirst := range []bool{true, false} {
 		t.Run(fmt.Sprint("publishers first ", publishersFirst), func(t *testing.T) {
 			simulate(t, func(w *world) {
-				w.maxMessage, w.interestWait = 1, time.Minute // the crowd never appears, and is given up
+				w.maxMessage, w.interestWait = 1, time.Minute // the extra instances never appear, so the wait for them times out
 				witnesses, others, _ := w.withoutGossip(20)
 				earlier, later := others[:4], others[4]
 				for _, n := range earlier {

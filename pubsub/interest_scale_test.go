@@ -23,17 +23,17 @@ import (
 	"github.com/parley-mesh/parley/unicast"
 )
 
-// roster is one node's member list in a cluster whose gossip stands still: no offer ever reaches another node.
-// A member's name is its address.
+// A roster is one node's member list in a cluster without gossip, so no offer ever reaches another node. A member's
+// name is its address.
 type roster struct {
-	pubsub.Directory // nil: the methods that only policies need
+	pubsub.Directory // nil; its methods are needed only by policies
 	name             string
 	observer         bool
 
 	mu        sync.Mutex
 	members   []cluster.Member
 	forgotten string
-	changed   await.Notifier // only by forget
+	changed   await.Notifier // notified only by forget
 }
 
 func (r *roster) Name() string                   { return r.name }
@@ -78,7 +78,7 @@ func (r *roster) Recipients(service string) map[string]bool {
 	return all
 }
 
-// set gives members a status as of since.
+// set changes the status of the named members, effective from since.
 func (r *roster) set(names []string, status cluster.Status, since time.Time) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -89,7 +89,7 @@ func (r *roster) set(names []string, status cluster.Status, since time.Time) {
 	}
 }
 
-// forget takes one member off the list, in place of the one that it took off before.
+// forget hides one member from the list, and restores the one that was hidden before.
 func (r *roster) forget(name string) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -103,7 +103,7 @@ type rosterNode struct {
 	process *simnet.Process
 }
 
-// withoutGossip starts n members and an observer, whose mailboxes and topics are real.
+// withoutGossip starts n members and an observer with real mailboxes and topics but no gossip.
 func (w *world) withoutGossip(n int) (witnesses, others []rosterNode, observer rosterNode) {
 	members := make([]cluster.Member, n)
 	for i := range members {
@@ -135,12 +135,12 @@ func (w *world) withoutGossip(n int) (witnesses, others []rosterNode, observer r
 	return witnesses, others, observer
 }
 
-// slowDown makes all links of the nodes without gossip far, and thin unless rate is 0.
+// slowDown sets the round-trip time of all links from withoutGossip, and limits their bandwidth unless rate is 0.
 func (w *world) slowDown(roundTrip time.Duration, rate int64) {
 	w.network.Add(simnet.Fault{Hits: func(from, to netip.Addr) bool { return from != to }, Latency: roundTrip / 2, Rate: rate})
 }
 
-// reaches checks how many nodes handle a message.
+// reaches publishes a message and checks how many nodes handle it.
 func (w *world) reaches(from *pubsub.Topics, want int) {
 	w.Helper()
 	r, err := from.Publish(w.Context(), "t", nil, pubsub.Acked)
@@ -198,7 +198,7 @@ func TestPublishBeforeTheJoinStillChecksTheWitnesses(t *testing.T) {
 		}
 		w.known(others[0].Topics)
 		publisher.list.set(names, cluster.Alive, time.Now())
-		time.Sleep(6 * time.Second) // a roster announces no change
+		time.Sleep(6 * time.Second) // a roster sends no change notifications
 		w.reaches(publisher.Topics, 1)
 	})
 }

@@ -35,7 +35,7 @@ func TestKnownIsAheadOfGossip(t *testing.T) {
 	for _, publishedBefore := range []bool{false, true} {
 		t.Run(fmt.Sprint("published before ", publishedBefore), func(t *testing.T) {
 			simulate(t, func(w *world) {
-				w.limits.InterestWait = time.Minute // gossip may miss a node until the next state exchange
+				w.limits.InterestWait = time.Minute // gossip may not reach a node until the next state exchange
 				seed := w.node("seed")
 				w.node("seed2")
 				publisher := w.node("the-publisher")
@@ -76,7 +76,7 @@ func TestSilentMemberDelaysPublishOnceAndIsReported(t *testing.T) {
 		for range 3 {
 			w.equal("lacking", w.publish(a, "t", "").Lacking, "[b]")
 		}
-		w.equal("waited", time.Since(began), 2*time.Second) // a has no connection to b, so b may be far away
+		w.equal("waited", time.Since(began), 2*time.Second) // a has no connection to b, so it allows for high latency
 		_, err := a.Topics.Publish(w.Context(), "t", nil, pubsub.Acked)
 		w.equal("incomplete", errors.Is(err, pubsub.ErrIncomplete), true)
 
@@ -156,7 +156,7 @@ func (w *world) p99Below(times []time.Duration, goal time.Duration) {
 	}
 }
 
-// crowd starts n nodes and waits until they know each other.
+// crowd starts n nodes and waits until they all know each other.
 func (w *world) crowd(n int) []*parley.Node {
 	nodes := []*parley.Node{w.node("n0")}
 	for i := 1; i < n; i++ {
@@ -241,7 +241,7 @@ func TestTimeUntilKnownInALargeCluster(t *testing.T) {
 	})
 }
 
-// Nodes begin to subscribe and to publish while gossip finds out that all witnesses have gone.
+// Nodes start to subscribe and publish while gossip detects that all rendezvous nodes have failed.
 func TestFirstMessagesWhileAllWitnessesFail(t *testing.T) {
 	testwait.LongOnly(t)
 	for _, fault := range []string{"kill", "cut"} {
@@ -267,7 +267,7 @@ func TestFirstMessagesWhileAllWitnessesFail(t *testing.T) {
 						time.Sleep(time.Duration(i%(pairs/2)) * 3 * time.Second)
 						name := nodes[pairs+i].Name()
 						w.subscribe(nodes[pairs+i], name, ignore)
-						r, _ := publisher.Topics.Publish(w.Context(), name, nil, pubsub.Acked) // it may lack a witness
+						r, _ := publisher.Topics.Publish(w.Context(), name, nil, pubsub.Acked) // a rendezvous node may be listed in Lacking
 						w.equal("handled by", r.Handled, []string{name})
 					})
 				}

@@ -27,16 +27,16 @@ func size(short, long, full int) int {
 	return testwait.Size(short, long)
 }
 
-// world is a simulated cluster.
+// A world is a simulated cluster.
 type world struct {
 	*testing.T
 	*parleytest.Cluster
-	limits pubsub.Config // of the nodes that start from now on
+	limits pubsub.Config // applies to nodes started afterwards
 
-	// Of the nodes without gossip.
+	// These fields apply to the nodes of withoutGossip.
 	network      *simnet.Network
 	maxMessage   int
-	interestWait time.Duration // for Known and Publish
+	interestWait time.Duration // InterestWait, for Known and Publish
 }
 
 func simulate(t *testing.T, f func(*world)) {
@@ -57,9 +57,9 @@ func (w *world) config(name string) parley.Config {
 
 func (w *world) node(name string) *parley.Node { return w.Start(w.config(name)) }
 
-// join starts a node that only seed knows so far.
+// join starts a node that, at first, only seed knows.
 func (w *world) join(cfg parley.Config, seed *parley.Node) *parley.Node {
-	time.Sleep(time.Millisecond) // epochs differ
+	time.Sleep(time.Millisecond) // ensures distinct epochs
 	cfg = w.Config(cfg)
 	cfg.Seeds = []string{seed.Addr()}
 	n, err := parley.Start(cfg)
@@ -90,7 +90,7 @@ func (w *world) publish(n *parley.Node, topic, body string, options ...pubsub.Pu
 	return r
 }
 
-// equal compares the printed forms.
+// equal compares got and want by their fmt.Sprint output.
 func (w *world) equal(what string, got, want any) {
 	w.Helper()
 	if fmt.Sprint(got) != fmt.Sprint(want) {
@@ -102,7 +102,7 @@ func settle() { time.Sleep(200 * time.Millisecond) }
 
 func ignore(context.Context, pubsub.Message) error { return nil }
 
-// recorder keeps the bodies of its messages.
+// A recorder records the bodies of the messages that it handles.
 type recorder struct {
 	mu     sync.Mutex
 	bodies []string
@@ -119,7 +119,7 @@ func (r *recorder) handle(_ context.Context, m pubsub.Message) error {
 	return nil
 }
 
-// after returns a handler that takes d.
+// after returns a handler that records a message after d.
 func (r *recorder) after(d time.Duration) pubsub.Handler {
 	return func(ctx context.Context, m pubsub.Message) error {
 		select {

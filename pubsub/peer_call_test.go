@@ -11,7 +11,8 @@ import (
 	"github.com/parley-mesh/parley/internal/testutil/fuzzing"
 )
 
-// FuzzCall checks what this package demands beyond the formats: valid topics and patterns, and jobs of one run.
+// FuzzCall checks this package's rules beyond the wire format: topics and patterns are valid, and a job has exactly
+// one run.
 func FuzzCall(f *testing.F) {
 	for _, op := range []codec.TopicOp{codec.TopicBatch, codec.TopicJob} {
 		head := codec.TopicHead{Topic: "a.b"}

@@ -9,7 +9,7 @@ import (
 	"github.com/parley-mesh/parley/unicast"
 )
 
-// A collector that is a leaf does not list its publishers when they first call.
+// A leaf that collects from many publishers does not have them in its member list when they first call.
 func TestCollectorAdmitsFleetAndReportsItsLimit(t *testing.T) {
 	simulate(t, func(w *world) {
 		nodes, _, _ := w.withoutGossip(1)

@@ -16,7 +16,7 @@ import (
 	"github.com/parley-mesh/parley/pubsub"
 )
 
-// sequence checks that a subscription gets the numbers of one publisher in order, or is told of the gaps.
+// A sequence checks that a subscription receives one publisher's numbers in order, with every gap reported.
 type sequence struct {
 	w               *world
 	handled, missed atomic.Int64
@@ -44,7 +44,8 @@ func (q *sequence) String() string {
 	return fmt.Sprint(q.handled.Load(), " handled, ", q.missed.Load(), " missed")
 }
 
-// flood publishes numbered messages of 1 KiB until it has published count or ctx ends, and returns how many.
+// flood publishes up to count numbered messages of 1 KiB, stopping when ctx is done, and returns how many it
+// published.
 func flood(ctx context.Context, from *pubsub.Topics, topic string, count int, pause time.Duration) int {
 	body := make([]byte, 1<<10)
 	for n := range count {
@@ -57,7 +58,7 @@ func flood(ctx context.Context, from *pubsub.Topics, topic string, count int, pa
 	return count
 }
 
-// floodInBackground floods until the test ends.
+// floodInBackground floods until the test finishes.
 func (w *world) floodInBackground(from *parley.Node, topic string) {
 	var wg sync.WaitGroup
 	ctx, cancel := context.WithCancel(w.Context())
@@ -89,7 +90,7 @@ func TestPublishSaturatesHighLatencyLink(t *testing.T) {
 				w.Logf("%.2f of the link; %v", share, got)
 				least := 0.95
 				if link.Loss > 0 {
-					least = 0.7 // the simulation makes each lost answer wait 200 ms, which TCP does not
+					least = 0.7 // unlike TCP, the simulation delays each lost reply by 200 ms
 				}
 				if share < least || got.missed.Load() > 0 {
 					w.Fail()
@@ -110,7 +111,7 @@ func TestPublisherOnLowBandwidthLinkWaitsAndSendsNothingTwice(t *testing.T) {
 		w.subscribe(b, "large", large.handle)
 		w.SetLink("a", "b", lowBandwidthLink)
 		before := w.Traffic()
-		w.publish(a, "large", string(make([]byte, 500<<10))) // one batch of 20 s
+		w.publish(a, "large", string(make([]byte, 500<<10))) // one batch that takes 20 s
 		flood(w.Context(), a.Topics, "t", 1000, time.Millisecond)
 		w.must(a.Topics.Flush(w.Context()))
 		w.equal("far, own, large", []any{got, own, len(large.all())}, "[1000 handled, 0 missed 1000 handled, 0 missed 1]")
@@ -158,7 +159,7 @@ func TestSlowMemberBlocksNoOther(t *testing.T) {
 				fast, slow := w.follow(w.node("fast").Topics, "t"), w.follow(w.node("slow").Topics, "t")
 				w.SetLink("a", "slow", parleytest.Link{RoundTrip: 30 * time.Millisecond, Rate: 400_000})
 				began := time.Now()
-				flood(w.Context(), a.Topics, "t", 2000, 5*time.Millisecond) // 10 s, and 41 s for the slow link
+				flood(w.Context(), a.Topics, "t", 2000, 5*time.Millisecond) // takes 10 s, or 41 s on the slow link
 				took := time.Since(began)
 				time.Sleep(30 * time.Second)
 
@@ -283,12 +284,12 @@ func TestSmallMessagesDoNotStarveLargeOneForFullGroup(t *testing.T) {
 				a, b := w.node("a"), w.node("b")
 				w.subscribe(b, "t", ignore, pubsub.Group("workers"))
 				w.SetLink("a", "b", lowBandwidthLink)
-				flood(w.Context(), a.Topics, "t", 100, 20*time.Millisecond) // so that the link is known to be full
+				flood(w.Context(), a.Topics, "t", 100, 20*time.Millisecond) // lets the publisher detect that the link is saturated
 				w.floodInBackground(a, "t")
 				time.Sleep(20 * time.Second)
 				limit := 2 * time.Second
 				if options == pubsub.Acked {
-					limit = 15 * time.Second // it crosses the link behind the jobs that are on their way
+					limit = 15 * time.Second // the message is sent after the jobs already in transit
 				}
 				_, err := a.Topics.Publish(w.within(limit), "t", make([]byte, 32<<10), options)
 				w.must(err)
@@ -410,13 +411,13 @@ func TestBlockedPublishReturnsWhenContextExpires(t *testing.T) {
 	})
 }
 
-// The sender for a nearby node waits on the connection for each answer, where no news of its queue reaches it.
+// The sender for a nearby node blocks on the connection for each reply, where queue notifications cannot reach it.
 func TestSenderBlockedOnReplyReactsToFaults(t *testing.T) {
 	const count = 100
 	awaitingAnswer := func(t *testing.T, test func(w *world, a *parley.Node, got *sequence)) {
 		simulate(t, func(w *world) {
 			a, b := w.node("a"), w.node("b")
-			w.SetLinks(parleytest.Link{RoundTrip: -980 * time.Microsecond}) // it is added to a millisecond
+			w.SetLinks(parleytest.Link{RoundTrip: -980 * time.Microsecond}) // added to the default of 1 ms
 			got := w.follow(b.Topics, "t")
 			w.publish(a, "t", string(make([]byte, 8)))
 			settle()

@@ -10,7 +10,7 @@ import (
 	"github.com/parley-mesh/parley/unicast"
 )
 
-// pause makes a member's mailbox silent, although the member stays alive.
+// pause makes a member's mailbox unreachable while the member stays alive.
 func (w *world) pause(n *parley.Node) (resume func()) {
 	endpoint, err := n.Cluster.Lookup(n.Cluster.Name(), unicast.ServiceRep)
 	w.must(err)
@@ -24,7 +24,7 @@ func TestNewPublisherSkipsNoSilentSubscriber(t *testing.T) {
 	for name, row := range map[string]struct {
 		queueBytes  int
 		pause       time.Duration
-		least, most int // that arrive
+		least, most int // bounds on the number of messages delivered
 	}{
 		"all are held":       {0, 5 * time.Second, messages, messages},
 		"the queue is full":  {4 << 10, 5 * time.Second, 1, messages - 1},

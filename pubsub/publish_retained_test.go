@@ -64,7 +64,7 @@ func TestKeptMessageIsResentAfterQueueIsDropped(t *testing.T) {
 	})
 }
 
-// seenAt returns what a new subscription gets.
+// seenAt returns the messages that a new subscription at n receives.
 func (w *world) seenAt(n *pubsub.Topics, topic string) []string {
 	var got recorder
 	s, err := n.Subscribe(topic, got.handle)

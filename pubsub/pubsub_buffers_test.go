@@ -20,7 +20,7 @@ func TestBodiesStayIntactWhileMemoryIsReused(t *testing.T) {
 				var quick, slow recorder
 				w.subscribe(b, "t", quick.handle, pubsub.Borrow())
 				w.subscribe(b, "t", slow.after(10*time.Millisecond), pubsub.Borrow())
-				kept := make([][][]byte, owners+1) // the first is in a group
+				kept := make([][][]byte, owners+1) // the first subscription is in a group
 				for i := range kept {
 					w.subscribe(b, "t", func(_ context.Context, m pubsub.Message) error {
 						kept[i] = append(kept[i], m.Body)
