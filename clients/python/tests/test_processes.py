@@ -144,7 +144,7 @@ class Processes(BlockingCase):
         lazy.close()
         self.assertRaisesRegex(parley.Error, "closed", lazy.publish, "news")
 
-    def test_children_lose_nothing_in_silence(self) -> None:
+    def test_forked_children_lose_no_message_silently(self) -> None:
         got: list[parley.Message] = []
         self.client.subscribe("news", got.append)
         self.assertEqual(self.output(CHILDREN), ["usage", "usage"])
@@ -185,7 +185,7 @@ class Processes(BlockingCase):
     def test_gevent_patches_after_connecting(self) -> None:
         self.assertEqual(self.output(LATE_PATCH), ["before", "after"])
 
-    def test_code_of_the_program_stays_in_the_hub_of_gevent(self) -> None:
+    def test_callbacks_run_in_the_gevent_hub(self) -> None:
         url = self.agent.info()["http"]["url"].replace("127.0.0.1", "localhost")
         self.assertEqual(self.output(PATCH + GREENLETS, url, TOKEN), ["tea", "usage"])
 

@@ -117,7 +117,7 @@ asyncio.run(main())
 
 
 class Blocking(BlockingCase):
-    def test_handlers_run_at_once_and_use_the_client(self) -> None:
+    def test_handlers_run_concurrently_and_use_the_client(self) -> None:
         both = threading.Barrier(2, timeout=LIMIT)
 
         def outer(message: parley.Message) -> bytes:
@@ -134,7 +134,7 @@ class Blocking(BlockingCase):
         for body in ["exit", ""]:
             self.assertEqual(self.outcome(self.threads.submit(self.client.send, "a", "job", body, timeout=LIMIT)), parley.HANDLER_FAILED)
 
-    def test_coroutine_is_no_handler(self) -> None:
+    def test_coroutine_is_rejected_as_a_handler(self) -> None:
         async def job(message: parley.Message) -> None:
             pass
 
@@ -212,7 +212,7 @@ class Programs(BlockingCase):
             worker.send_signal(signal.SIGINT)
             self.assertEqual((self.outcome(call), worker.wait(LIMIT)), (parley.UNKNOWN, 0))
 
-    def test_two_signals_within_a_moment_are_one(self) -> None:
+    def test_two_signals_in_quick_succession_count_as_one(self) -> None:
         for source in [ASYNC_WORKER, BLOCKING_WORKER]:
             worker, call = self.begin_job(f"\nimport parley; parley._signals._ECHO_SECONDS = {LIMIT}" + source + ECHO, "serve")
             worker.terminate()

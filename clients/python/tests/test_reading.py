@@ -79,13 +79,13 @@ class Probing(AsyncCase):
         self.session.write_now()
         return re.findall(rb'"type":"(\w+)"', self.written)
 
-    async def test_backlog_to_the_agent_asks_for_signs_of_life(self) -> None:
+    async def test_session_with_a_backlog_requests_heartbeats(self) -> None:
         lane = self.session.window.lane(("send", "b"))
         for _ in range(4):
             self.session.call(lane, b'{"type":"send","ref":%d,"size":%d}\n%b\n', bytes(100_000), 0)
         self.assertEqual(self.types(), [b"send", b"send", b"hello"] * 2)
 
-    async def test_client_that_only_reads_gives_signs_of_life(self) -> None:
+    async def test_client_that_only_reads_sends_heartbeats(self) -> None:
         for _ in range(30):
             self.feed(b"\n")
             self.session.tick()

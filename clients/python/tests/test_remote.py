@@ -102,7 +102,7 @@ class Remote(AsyncCase):
         self.proxy.switch(self.agent)
         await self.assert_ran_once(gate)
 
-    async def test_worker_moves_without_its_keys_and_jobs(self) -> None:
+    async def test_worker_fails_over_without_its_keys_and_jobs(self) -> None:
         gate = await self.begin_job()
         job = await self.client.outbox("away", "job", key="k", timeout=LIMIT)
         other = self.machine.agent("b")
@@ -160,7 +160,7 @@ class Remote(AsyncCase):
         host.thaw()
         self.assertEqual((await asyncio.wait_for(waiting, LIMIT)).state, "cancelled")
 
-    async def test_sender_moves_only_with_a_list_of_urls(self) -> None:
+    async def test_sender_fails_over_only_with_a_list_of_urls(self) -> None:
         mover = await self.connect(url=[self.url], token=TOKEN)
         self.proxy.switch(self.machine.agent("b"))
         await until(lambda: mover.node == "b" and ("usage" in self.codes() or self.client.node != "a"))
@@ -217,7 +217,7 @@ class Remote(AsyncCase):
         self.assertIn("the token function has not returned", str(self.errors[1]))
         await client.close()
 
-    async def test_token_function_that_blocks_is_named_and_runs_once(self) -> None:
+    async def test_token_function_that_blocks_is_reported_and_runs_once(self) -> None:
         released = threading.Event()
         self.addCleanup(released.set)
         token = mock.Mock(side_effect=lambda: released.wait(LIMIT) and TOKEN)

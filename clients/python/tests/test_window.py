@@ -11,7 +11,7 @@ from parley._session import Session
 
 
 class Flushes(unittest.IsolatedAsyncioTestCase):
-    async def test_flush_takes_the_place_of_a_finished_call(self) -> None:
+    async def test_flush_takes_the_slot_of_a_finished_call(self) -> None:
         session = Session(mock.Mock())
         session._link = mock.Mock(probe_bytes=math.inf)
         session._read(frame("welcome", version=2, node="a", instance="1", limits={"calls": 9, "window_bytes": 1 << 20, "message_bytes": 1}))
