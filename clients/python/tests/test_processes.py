@@ -205,7 +205,7 @@ class Processes(BlockingCase):
 
 class Gunicorn(BlockingCase):
     def serve(self, flags: str, **env: str) -> None:
-        """Make two requests that are answered only when both are under way."""
+        """Make two requests that are answered only once both are in progress."""
         both = threading.Barrier(2, timeout=LIMIT)
 
         def meet(message: parley.Message) -> bytes:
@@ -224,7 +224,7 @@ class Gunicorn(BlockingCase):
             server = subprocess.Popen(command, cwd=Path(__file__).parent, pass_fds=[listener.fileno()], start_new_session=True,
                                       env={**os.environ, **env, "PYTHONWARNINGS": "ignore:Monkey-patching ssl"})
         self.addCleanup(server.wait)
-        self.addCleanup(os.killpg, server.pid, signal.SIGKILL)  # an orderly stop takes a second
+        self.addCleanup(os.killpg, server.pid, signal.SIGKILL)  # a graceful shutdown would take a second
         self.assertEqual(list(self.threads.map(get, ["tea", "cake"])), [b"TEA", b"CAKE"])
 
     def test_threads_with_preload(self) -> None:

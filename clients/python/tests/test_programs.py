@@ -1,4 +1,4 @@
-"""The blocking form, and whole programs with their signals and their exit."""
+"""The blocking client, and the signal handling and exit of whole programs."""
 
 from __future__ import annotations
 
@@ -48,7 +48,8 @@ ECHO = """
 signal.raise_signal(signal.SIGTERM)
 """
 
-# It begins when three messages wait. Each handler then blocks the event loop until it has read a line.
+# This worker starts once three messages are waiting. Each handler then blocks the event loop until it has read a
+# line.
 BUSY_WORKER = """
 import asyncio, parley, sys
 
@@ -233,7 +234,7 @@ class Programs(BlockingCase):
             command = [sys.executable, "-c", BUSY_WORKER]
             worker = self.enter(subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, bufsize=1, text=True))
             assert worker.stdin and worker.stdout
-            worker.stdout.readline()  # an earlier message would begin at once, and three would never wait
+            worker.stdout.readline()  # an earlier message would start immediately, so three would never be waiting
             calls: list[Future[object]] = [self.threads.submit(call, "a", "job", wait=True, timeout=LIMIT) for _ in range(3)]
             for finished in range(1, 4):
                 worker.stdin.write("\n")

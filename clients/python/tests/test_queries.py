@@ -86,7 +86,7 @@ class QueryCase(AsyncCase):
         self.assertEqual([m.text for m in gate.began], ["later"])
 
     def shrink_window(self) -> None:
-        """Leave room for one body of 1 MiB. Filling the real window would take 16 agents."""
+        """Shrink the window to fit only one body of 1 MiB. Filling the real window would take 16 agents."""
         assert self.client._connection.session
         self.client._connection.session.window.free_bytes = MIB * 3 // 2
 
@@ -153,7 +153,7 @@ class Queries(QueryCase):
         await self.clients["c"].listen(self.topic, lambda m: 1 / 0)
         await self.echo("d")
         for self.client in (self.client, await self.connect(url=self.agents["a"].info()["http"]["url"], token=TOKEN)):
-            for body in (b"", b"text\n", BINARY[1024:]):  # the exit code shares the limit of 1 MiB
+            for body in (b"", b"text\n", BINARY[1024:]):  # the exit code counts toward the limit of 1 MiB
                 error = await self.fails(self.client.request("b", self.topic, body, wait=True, timeout=LIMIT), "handler_failed", HANDLER_FAILED)
                 errors = {r.node: r.error for r in await collect(self.query(body)) if r.error}
                 for e in (error, errors["b"], pickle.loads(pickle.dumps(error))):

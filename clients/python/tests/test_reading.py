@@ -1,4 +1,4 @@
-"""The session's reader, which has a short way for frequent frames and must agree with the general one."""
+"""The session's reader, whose fast path for frequent frames must agree with its slow path."""
 
 from __future__ import annotations
 

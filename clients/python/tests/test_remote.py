@@ -16,7 +16,7 @@ from parley import UNKNOWN
 
 
 class Proxy:
-    """Passes connections on to a gateway."""
+    """Forwards connections to a gateway."""
 
     def __init__(self, agent: Agent) -> None:
         self.writers: list[asyncio.StreamWriter] = []
@@ -50,7 +50,9 @@ class Proxy:
 
 
 async def await_outbox(agent: Agent, condition: Callable[[str], bool]) -> None:
-    """Poll in a thread. A command would hold up the event loop, in which the client must return while the agent holds its job."""
+    """Poll in a thread. A command would block the event loop, which the client needs in order to reconnect while the
+    agent holds its job.
+    """
     await asyncio.to_thread(wait_for, lambda: condition(agent.run("outbox", "ls", "--json")))
 
 
@@ -197,7 +199,7 @@ class Remote(AsyncCase):
     async def test_job_is_removed_while_its_worker_is_away(self) -> None:
         gate = await self.begin_job()
         self.proxy.cut()
-        self.agent.run("outbox", "rm", self.job.id)  # it blocks the event loop
+        self.agent.run("outbox", "rm", self.job.id)  # blocks the event loop, so the client cannot reconnect yet
         await until(lambda: gate.cancelled)
         self.assertEqual(len(gate.began), 1)
 

@@ -17,7 +17,7 @@ class Flushes(unittest.IsolatedAsyncioTestCase):
         session._read(frame("welcome", version=2, node="a", instance="1", limits={"calls": 9, "window_bytes": 1 << 20, "message_bytes": 1}))
         window = session.window
         ref, _ = session.call(window.lane(("request", "quick")), plain_template("request", "quick", "t", 1, False), b"", math.inf)
-        for node in [*"12345678", "quick"]:  # slow nodes take the spare calls
+        for node in [*"12345678", "quick"]:  # slow nodes use up the spare calls
             lane = window.lane(("push", node))
             session.send_quiet(lane, plain_template("push", node, "t", 1, True), b"")
             window.flush_lane(lane)

@@ -1,4 +1,4 @@
-"""A Django site for test_processes, with a client that is made at import."""
+"""A Django site for test_processes, whose client is created at import time."""
 
 import os
 from typing import Any
