@@ -24,13 +24,13 @@ func (n *node) recordInquiries() {
 	}
 	staysShut := func(limit time.Duration) bool {
 		for begun := time.Now(); time.Since(begun) < limit; {
-			if g.IsOpen() || rest(n.ctx, inquiryPoll) != nil {
+			if g.IsOpen() || sleep(n.ctx, inquiryPoll) != nil {
 				return false
 			}
 		}
 		return true
 	}
-	for rest(n.ctx, inquiryPoll) == nil {
+	for sleep(n.ctx, inquiryPoll) == nil {
 		if !staysShut(briefInquiry) {
 			continue
 		}

@@ -81,7 +81,7 @@ func move(w *world, rnd *rand.Rand) (string, time.Duration, func()) {
 	if rnd.IntN(4) == 0 {
 		i = rnd.IntN(nodes - w.leaves)
 	}
-	if !w.free(i) {
+	if !w.canDisturb(i) {
 		return "", 0, nil
 	}
 	p := &w.slots[i]
@@ -91,7 +91,7 @@ func move(w *world, rnd *rand.Rand) (string, time.Duration, func()) {
 		lasts = upTo(rnd, 200*time.Millisecond)
 	}
 	return what, lasts, func() {
-		if p.there() {
+		if p.isRunning() {
 			p.moves++
 			p.node.process.Move(w.address(i))
 			p.node.moved = time.Now()
@@ -114,8 +114,8 @@ func (w *world) recordStranded() {
 		stale := leaf.liveMembers()
 		w.later.Go(func() {
 			defer healed()
-			isNew := func(m whereabouts) bool { return !slices.Contains(stale, m) }
-			for begun := time.Now(); time.Since(begun) < membership; time.Sleep(100 * time.Millisecond) {
+			isNew := func(m location) bool { return !slices.Contains(stale, m) }
+			for begun := time.Now(); time.Since(begun) < convergenceTime; time.Sleep(100 * time.Millisecond) {
 				if leaf.ctx.Err() != nil || slices.ContainsFunc(leaf.liveMembers(), isNew) {
 					return
 				}
@@ -132,17 +132,17 @@ func (w *world) knowsAMember(leaf *node) bool {
 	})
 }
 
-// whereabouts is an instance at an address.
-type whereabouts struct {
+// location is an instance at an address.
+type location struct {
 	instance uint64
 	addr     string
 }
 
 // liveMembers returns the members that n lists as alive.
-func (n *node) liveMembers() (all []whereabouts) {
+func (n *node) liveMembers() (all []location) {
 	for _, m := range n.Cluster.Members() {
 		if m.Status == cluster.Alive && !m.Leaf {
-			all = append(all, whereabouts{m.Instance, m.Addr})
+			all = append(all, location{m.Instance, m.Addr})
 		}
 	}
 	return all

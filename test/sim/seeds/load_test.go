@@ -41,16 +41,16 @@ func (n *node) sender(who, to string, kind history.Kind, seq history.Sequence, r
 	})
 }
 
-// one chooses a receiver: any of eight nodes, which are spread over a larger cluster.
-func (n *node) one(rnd *rand.Rand) string {
+// pickReceiver chooses a receiver: any of eight nodes, which are spread over a larger cluster.
+func (n *node) pickReceiver(rnd *rand.Rand) string {
 	if rnd.IntN(200) == 0 {
 		return nobody
 	}
 	return n.w.slots[(n.slot+rnd.IntN(8)*nodes/8)%nodes].name
 }
 
-// pause draws the time to the next message. A large cluster sends as much as sixteen nodes do.
-func pause(rnd *rand.Rand, mean time.Duration) time.Duration {
+// randomDelay draws the time to the next message. A large cluster sends as much as sixteen nodes do.
+func randomDelay(rnd *rand.Rand, mean time.Duration) time.Duration {
 	return time.Duration(rnd.ExpFloat64() * float64(mean) * max(1, float64(nodes)/16))
 }
 
@@ -109,8 +109,8 @@ func (w *world) relayTime(from int, name string, size int, begun time.Time) time
 	}
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	hadFault := func(by way) bool { return w.cuts[by] > 0 || w.healed[by].After(begun) }
-	if size <= largeCall || !hadFault(way{from, to}) && !hadFault(way{to, from}) {
+	hadFault := func(by link) bool { return w.cuts[by] > 0 || w.healed[by].After(begun) }
+	if size <= largeCall || !hadFault(link{from, to}) && !hadFault(link{to, from}) {
 		return 0
 	}
 	return time.Duration(size)*time.Second/slowestRate + 3*defaultTimeout
@@ -118,15 +118,15 @@ func (w *world) relayTime(from int, name string, size int, begun time.Time) time
 
 // call sends and asks, one after the other, until the node is ended.
 func (n *node) call(number int) {
-	rnd := n.w.chance("caller %s %d %d", n.name, n.life, number)
+	rnd := n.w.newRand("caller %s %d %d", n.name, n.life, number)
 	type source struct {
 		to      string
 		kind    history.Kind
 		repeats bool
 	}
 	senders := make(map[source]*history.Sender)
-	for rest(n.ctx, pause(rnd, callEvery)) == nil {
-		s := source{n.one(rnd), history.Send, rnd.IntN(4) == 0}
+	for sleep(n.ctx, randomDelay(rnd, callEvery)) == nil {
+		s := source{n.pickReceiver(rnd), history.Send, rnd.IntN(4) == 0}
 		if rnd.IntN(2) == 0 {
 			s.kind = history.Request
 		}
@@ -195,10 +195,10 @@ func (n *node) returned(s *history.Sender, m *history.Message, end time.Time, re
 
 // push sends one way, until the node is ended.
 func (n *node) push() {
-	rnd := n.w.chance("pusher %s %d", n.name, n.life)
+	rnd := n.w.newRand("pusher %s %d", n.name, n.life)
 	senders := make(map[string]*history.Sender)
-	for rest(n.ctx, pause(rnd, pushEvery)) == nil {
-		to := n.one(rnd)
+	for sleep(n.ctx, randomDelay(rnd, pushEvery)) == nil {
+		to := n.pickReceiver(rnd)
 		if senders[to] == nil {
 			senders[to] = n.sender("pusher", to, history.Push, history.Increasing, false)
 		}
@@ -224,7 +224,7 @@ func (n *node) probe(to string) {
 			ctx, cancel := within(time.Second)
 			_ = n.exchange(ctx, s, time.Now().Add(time.Second), 100)
 			cancel()
-			_ = rest(n.ctx, 200*time.Millisecond)
+			_ = sleep(n.ctx, 200*time.Millisecond)
 		}
 	})
 }

@@ -12,9 +12,9 @@ import (
 // P6 counts from the end of one cut. These events have times of their own, which docs/reference/delivery.md states.
 // The history takes them for cuts, so that it does not charge their time to a cut that has just ended.
 const (
-	homeSilence  = 6 * time.Second // until a leaf gives up a silent home
-	listExchange = 5 * time.Second // between two exchanges of the member list
-	formersTurn  = 2 * time.Second // during which a leaf accepts only its former homes
+	homeSilence     = 6 * time.Second // until a leaf gives up a silent home
+	listExchange    = 5 * time.Second // between two exchanges of the member list
+	formerHomesWait = 2 * time.Second // during which a leaf accepts only its former homes
 )
 
 // recordSilentHome follows a member's loss of power. It may have been copying between any two leaves.
@@ -57,7 +57,7 @@ func (w *world) recordLostHomes() {
 		w.note("%s has lost its former homes", leaf.name)
 		healed := w.recordCut(func(from, to int) bool { return from == leaf.slot || to == leaf.slot })
 		w.later.Go(func() {
-			time.Sleep(formersTurn)
+			time.Sleep(formerHomesWait)
 			healed()
 		})
 	}

@@ -14,9 +14,9 @@ import (
 
 const (
 	// A round has faults, then none, and then those come back who are still away.
-	storm   = 70 * time.Second
-	calm    = 15 * time.Second
-	returns = 15 * time.Second
+	faultPhase    = 70 * time.Second
+	recoveryPhase = 15 * time.Second
+	restartPhase  = 15 * time.Second
 
 	probed = 4 // ways, after a fault, and nodes, after a restart
 )
@@ -41,15 +41,15 @@ var kinds = []struct {
 
 // plan is the steps of a round, in order.
 func (w *world) plan(round int) []step {
-	rnd := w.chance("round %d", round)
+	rnd := w.newRand("round %d", round)
 	var steps []step
 	for range 4 + rnd.IntN(6) {
-		at := upTo(rnd, storm-5*time.Second)
+		at := upTo(rnd, faultPhase-5*time.Second)
 		kind := choose(rnd)
 		steps = append(steps, w.faultStep(at, kinds[kind].begin, rnd))
 	}
 	for range min(w.leaves, 3) {
-		at := upTo(rnd, storm-5*time.Second)
+		at := upTo(rnd, faultPhase-5*time.Second)
 		steps = append(steps, w.faultStep(at, move, rnd))
 	}
 	slices.SortStableFunc(steps, func(a, b step) int { return int(a.at - b.at) })
@@ -58,14 +58,14 @@ func (w *world) plan(round int) []step {
 
 // faultStep returns the step that begins a fault, and plans its end.
 func (w *world) faultStep(at time.Duration, begin beginFault, rnd *rand.Rand) step {
-	own := w.chance("fault %d", rnd.Uint64())
+	own := w.newRand("fault %d", rnd.Uint64())
 	return step{at, func() {
 		what, lasts, end := begin(w, own)
 		if end == nil {
 			return // it could not be done
 		}
 		w.done.Faults[what]++
-		w.insert(step{min(at+lasts, storm), end})
+		w.insert(step{min(at+lasts, faultPhase), end})
 	}}
 }
 
@@ -104,14 +104,14 @@ func (w *world) round(number int) {
 		w.reap()
 		s.do()
 	}
-	time.Sleep(storm - time.Since(begun))
+	time.Sleep(faultPhase - time.Since(begun))
 	w.settle() // what is being ended is over
 	w.note("round %d: the faults are over", number)
 	begun = time.Now()
 	w.agree()
 	w.agreeOnState()
-	time.Sleep(calm - time.Since(begun))
-	rnd := w.chance("return %d", number)
+	time.Sleep(recoveryPhase - time.Since(begun))
+	rnd := w.newRand("return %d", number)
 	begun = time.Now()
 	for i := range w.slots {
 		if rnd.IntN(4) > 0 && w.comeBack(i, rnd.IntN(2) == 0) {
@@ -120,7 +120,7 @@ func (w *world) round(number int) {
 	}
 	w.agree()
 	w.agreeOnState()
-	time.Sleep(returns - time.Since(begun))
+	time.Sleep(restartPhase - time.Since(begun))
 }
 
 // length is how long a fault lasts: some are over soon, some last longer than a suspicion,
@@ -134,7 +134,7 @@ func length(rnd *rand.Rand) time.Duration {
 	case 2:
 		return 10*time.Second + upTo(rnd, 50*time.Second)
 	}
-	return storm
+	return faultPhase
 }
 
 // onLinks is a fault of ways between slots. When it ends, some of those are probed.
@@ -145,11 +145,11 @@ func (w *world) onLinks(rnd *rand.Rand, what string, f simnet.Fault, hits func(f
 	return kindOf(what), lasts, func() {
 		w.note("over: %s", what)
 		end()
-		ways := make([]way, 0, nodes*nodes)
+		ways := make([]link, 0, nodes*nodes)
 		for from := range nodes {
 			for to := range nodes {
-				if from != to && hits(from, to) && w.slots[from].there() {
-					ways = append(ways, way{from, to})
+				if from != to && hits(from, to) && w.slots[from].isRunning() {
+					ways = append(ways, link{from, to})
 				}
 			}
 		}
@@ -226,7 +226,7 @@ func thin(w *world, rnd *rand.Rand) (string, time.Duration, func()) {
 // placeSites spreads the slots over one to three sites. The links between sites are far for the whole run, and
 // count as no fault: all promises hold on them.
 func (w *world) placeSites() {
-	rnd := w.chance("sites")
+	rnd := w.newRand("sites")
 	sites := 1 + rnd.IntN(3)
 	f := simnet.Fault{Rate: 2_000_000 << rnd.IntN(8), Buffer: upTo(rnd, 100*time.Millisecond), Latency: upTo(rnd, 60*time.Millisecond)}
 	f.Hits = func(from, to netip.Addr) bool { return slotOf(from)%sites != slotOf(to)%sites }
@@ -237,7 +237,7 @@ func (w *world) placeSites() {
 func resets(w *world, rnd *rand.Rand) (string, time.Duration, func()) {
 	what, lasts, end := w.onLinks(rnd, "resets", simnet.Fault{}, func(int, int) bool { return true })
 	stop := make(chan struct{})
-	own := w.chance("resets %d", rnd.Uint64())
+	own := w.newRand("resets %d", rnd.Uint64())
 	w.wg.Go(func() {
 		for {
 			select {
@@ -256,7 +256,7 @@ func resets(w *world, rnd *rand.Rand) (string, time.Duration, func()) {
 
 func kill(w *world, rnd *rand.Rand) (string, time.Duration, func()) {
 	i := rnd.IntN(nodes)
-	if !w.free(i) {
+	if !w.canDisturb(i) {
 		return "", 0, nil
 	}
 	w.end(i, "is killed", (*node).kill)
@@ -266,7 +266,7 @@ func kill(w *world, rnd *rand.Rand) (string, time.Duration, func()) {
 
 func powerOff(w *world, rnd *rand.Rand) (string, time.Duration, func()) {
 	i := rnd.IntN(nodes)
-	if !w.free(i) {
+	if !w.canDisturb(i) {
 		return "", 0, nil
 	}
 	ip := w.address(i)
@@ -283,7 +283,7 @@ func powerOff(w *world, rnd *rand.Rand) (string, time.Duration, func()) {
 
 func leave(w *world, rnd *rand.Rand) (string, time.Duration, func()) {
 	i := rnd.IntN(nodes)
-	if !w.free(i) {
+	if !w.canDisturb(i) {
 		return "", 0, nil
 	}
 	w.end(i, "leaves", (*node).leave)
@@ -308,7 +308,7 @@ func (w *world) comeBack(i int, moves bool) bool {
 	}
 	w.start(i)
 	w.done.Restarts++
-	return w.slots[i].there()
+	return w.slots[i].isRunning()
 }
 
 // probeAt has some others send to the node of slot i.

@@ -76,7 +76,7 @@ func simulate(t *testing.T, seed uint64, rounds int, log *slog.Logger) (out outc
 func (w *world) run(rounds int) {
 	for i := range nodes {
 		w.start(i)
-		time.Sleep(upTo(w.chance("start %d", i), 4*time.Second/time.Duration(nodes)))
+		time.Sleep(upTo(w.newRand("start %d", i), 4*time.Second/time.Duration(nodes)))
 	}
 	w.agree()
 	for round := range rounds {
@@ -84,7 +84,7 @@ func (w *world) run(rounds int) {
 	}
 	w.checkRoles()
 	for i := range nodes {
-		if w.slots[i].there() {
+		if w.slots[i].isRunning() {
 			w.end(i, "leaves", (*node).leave)
 		}
 		if i < 8 { // the others of a large cluster leave together

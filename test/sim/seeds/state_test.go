@@ -49,8 +49,8 @@ func shareMap(n *node) (r *replica, err error) {
 // write sets and deletes keys until the node is ended.
 func (r *replica) write() {
 	n := r.node
-	rnd := n.w.chance("writer %s %d", n.name, n.life)
-	for rest(n.ctx, pause(rnd, writeEvery)) == nil {
+	rnd := n.w.newRand("writer %s %d", n.name, n.life)
+	for sleep(n.ctx, randomDelay(rnd, writeEvery)) == nil {
 		key, deleted := rnd.IntN(keys), rnd.IntN(3) == 0
 		if rnd.IntN(2) == 0 {
 			key %= busyKeys

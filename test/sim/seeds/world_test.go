@@ -28,8 +28,8 @@ const (
 	maxSeeds   = 8
 	gossipPort = 7946
 
-	membership = 15 * time.Second // P14
-	patience   = 10 * time.Second // of a graceful end
+	convergenceTime = 15 * time.Second // P14
+	shutdownTimeout = 10 * time.Second // of a graceful end
 )
 
 // world is one simulation. Its methods are called by the driver, one goroutine, unless
@@ -48,9 +48,9 @@ type world struct {
 	writes writes // of the shared map
 
 	mu     sync.Mutex
-	cuts   map[way]int       // faults on a way between nodes
-	healed map[way]time.Time // when the last of them ended
-	trace  []string          // of the plan
+	cuts   map[link]int       // faults on a way between nodes
+	healed map[link]time.Time // when the last of them ended
+	trace  []string           // of the plan
 	probes int
 	began  time.Time
 
@@ -67,10 +67,10 @@ type slot struct {
 	gone     chan struct{} // closed when the node has ended; nil: it is not being ended
 }
 
-// there reports whether a node is there that is not being ended.
-func (p *slot) there() bool { return p.node != nil && p.gone == nil }
+// isRunning reports whether a node is there that is not being ended.
+func (p *slot) isRunning() bool { return p.node != nil && p.gone == nil }
 
-type way struct{ from, to int }
+type link struct{ from, to int }
 
 // counts are of what the driver did.
 type counts struct {
@@ -83,7 +83,7 @@ type counts struct {
 func newWorld(seed uint64, log *slog.Logger) *world {
 	w := &world{
 		seed: seed, leaves: leavesOf(seed), net: simnet.New(seed), h: history.New(history.Bounds{}), log: log, slots: make([]slot, nodes),
-		cuts: make(map[way]int), healed: make(map[way]time.Time),
+		cuts: make(map[link]int), healed: make(map[link]time.Time),
 		began: time.Now(), done: counts{Faults: make(map[string]int)},
 	}
 	for i := range w.slots {
@@ -93,8 +93,8 @@ func newWorld(seed uint64, log *slog.Logger) *world {
 	return w
 }
 
-// chance is a source of chance for one purpose.
-func (w *world) chance(format string, args ...any) *rand.Rand {
+// newRand is a source of chance for one purpose.
+func (w *world) newRand(format string, args ...any) *rand.Rand {
 	var h uint64 = 14695981039346656037 // FNV-1a
 	for _, c := range []byte(fmt.Sprintf(format, args...)) {
 		h = (h ^ uint64(c)) * 1099511628211
@@ -137,17 +137,17 @@ func (w *world) seeds() (all []string) {
 // live is the nodes that are there and not about to end.
 func (w *world) live() (all []*node) {
 	for i := range w.slots {
-		if p := &w.slots[i]; p.there() {
+		if p := &w.slots[i]; p.isRunning() {
 			all = append(all, p.node)
 		}
 	}
 	return all
 }
 
-// free reports whether something may be done to the node at slot i, and there are
+// canDisturb reports whether something may be done to the node at slot i, and there are
 // enough others.
-func (w *world) free(i int) bool {
-	return w.slots[i].there() && len(w.live()) > nodes/2
+func (w *world) canDisturb(i int) bool {
+	return w.slots[i].isRunning() && len(w.live()) > nodes/2
 }
 
 // start starts the node of slot i.
@@ -211,7 +211,7 @@ func (w *world) fault(f simnet.Fault, hits func(from, to int) bool) (end func())
 			return
 		}
 		w.later.Go(func() {
-			time.Sleep(repeats)
+			time.Sleep(retransmitTime)
 			healed()
 		})
 	}
@@ -219,13 +219,13 @@ func (w *world) fault(f simnet.Fault, hits func(from, to int) bool) (end func())
 
 // recordCut tells the history that ways are cut, until healed is called, which may be done concurrently.
 func (w *world) recordCut(affected func(from, to int) bool) (healed func()) {
-	w.each(affected, func(by way, from, to string) {
+	w.each(affected, func(by link, from, to string) {
 		if w.cuts[by]++; w.cuts[by] == 1 {
 			w.h.Cut(from, to)
 		}
 	})
 	return func() {
-		w.each(affected, func(by way, from, to string) {
+		w.each(affected, func(by link, from, to string) {
 			if w.cuts[by]--; w.cuts[by] == 0 {
 				w.h.Heal(from, to)
 				w.healed[by] = time.Now()
@@ -241,16 +241,16 @@ func (w *world) countSlowLinks(change int) {
 	w.slowUntil = time.Now()
 }
 
-// repeats is how long what was lost may take to be repeated.
-const repeats = 5 * time.Second
+// retransmitTime is how long what was lost may take to be repeated.
+const retransmitTime = 5 * time.Second
 
-func (w *world) each(hits func(from, to int) bool, f func(by way, from, to string)) {
+func (w *world) each(hits func(from, to int) bool, f func(by link, from, to string)) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	for from := range nodes {
 		for to := range nodes {
 			if from != to && hits(from, to) {
-				f(way{from, to}, w.slots[from].name, w.slots[to].name)
+				f(link{from, to}, w.slots[from].name, w.slots[to].name)
 			}
 		}
 	}
@@ -266,8 +266,8 @@ func (w *world) agree() {
 		if wrong = differences(live); len(wrong) == 0 {
 			break
 		}
-		if time.Since(begun) > membership {
-			w.wrong("P14: %v after the faults ended, of %d live nodes: %s", membership, len(live), strings.Join(wrong, "; "))
+		if time.Since(begun) > convergenceTime {
+			w.wrong("P14: %v after the faults ended, of %d live nodes: %s", convergenceTime, len(live), strings.Join(wrong, "; "))
 			return
 		}
 		time.Sleep(100 * time.Millisecond)

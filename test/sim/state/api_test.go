@@ -61,7 +61,7 @@ func (w *world) shareWords(n *parley.Node, s *words, first string) *parley.Share
 	return shared
 }
 
-func TestStateOfOnesOwn(t *testing.T) {
+func TestCustomStateConverges(t *testing.T) {
 	simulate(t, func(t *testing.T, w *world) {
 		var a, b words
 		sharedA := w.shareWords(w.bare("a"), &a, "from disk")
@@ -184,7 +184,7 @@ func TestWatch(t *testing.T) {
 	})
 }
 
-func TestNamesAndEnds(t *testing.T) {
+func TestMapNamesAndClosing(t *testing.T) {
 	simulate(t, func(t *testing.T, w *world) {
 		nodes := w.startAll(2)
 		n := nodes[1]

@@ -41,7 +41,7 @@ func (w *world) shareStored(n *parley.Node) (*parley.Shared, *stored) {
 	return shared, state
 }
 
-func TestStuckStateHoldsUpNoOtherAndNoRevocation(t *testing.T) {
+func TestStuckStateDoesNotBlockOtherStatesOrRevocations(t *testing.T) {
 	simulate(t, func(t *testing.T, w *world) {
 		w.secure("")
 		nodes := w.startAll(2)
@@ -121,7 +121,7 @@ func TestQueuesAreWithinTheBudgetAndSlowPeersCatchUp(t *testing.T) {
 	})
 }
 
-func TestLargestStateIsAmongTheLimits(t *testing.T) {
+func TestLimitsReportTheLargestState(t *testing.T) {
 	simulate(t, func(t *testing.T, w *world) {
 		n := w.start("a")
 		uses := func(want int64) func() bool {
