@@ -75,7 +75,7 @@ func (w *world) awaitQuiet() {
 	began := time.Now()
 	for w.bytesPerNode(func() { time.Sleep(window) }) > quiet*window.Seconds() {
 		if time.Since(began) > 20*time.Minute {
-			w.t.Fatal("the cluster does not come to rest")
+			w.t.Fatal("gossip did not stop within 20 minutes")
 		}
 	}
 	w.t.Logf("gossip went on for %v more", time.Since(began)-window)

@@ -85,7 +85,7 @@ func move(w *world, rnd *rand.Rand) (string, time.Duration, func()) {
 		return "", 0, nil
 	}
 	p := &w.slots[i]
-	what, lasts, online := w.onLinks(rnd, "moving is "+p.name, simnet.Fault{Cut: true},
+	what, lasts, online := w.onLinks(rnd, "moving "+p.name, simnet.Fault{Cut: true},
 		func(from, to int) bool { return (from == i) != (to == i) })
 	if rnd.IntN(2) == 0 {
 		lasts = upTo(rnd, 200*time.Millisecond)

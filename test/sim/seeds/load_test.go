@@ -175,7 +175,7 @@ func (n *node) returned(s *history.Sender, m *history.Message, end time.Time, re
 	if err != nil {
 		var failure *unicast.Error
 		if !errors.As(err, &failure) {
-			n.w.wrong("%s: %v is no *unicast.Error", s.Name(), err)
+			n.w.wrong("%s: %v is not a *unicast.Error", s.Name(), err)
 			return
 		}
 		switch failure.Outcome {

@@ -189,7 +189,7 @@ func cutOneWay(w *world, rnd *rand.Rand) (string, time.Duration, func()) {
 
 func isolate(w *world, rnd *rand.Rand) (string, time.Duration, func()) {
 	a := rnd.IntN(nodes)
-	return w.onLinks(rnd, fmt.Sprintf("isolated is %s", w.slots[a].name), simnet.Fault{Cut: true},
+	return w.onLinks(rnd, fmt.Sprintf("isolated %s", w.slots[a].name), simnet.Fault{Cut: true},
 		func(from, to int) bool { return (from == a) != (to == a) })
 }
 
@@ -202,16 +202,16 @@ func split(w *world, rnd *rand.Rand) (string, time.Duration, func()) {
 func lossy(w *world, rnd *rand.Rand) (string, time.Duration, func()) {
 	f := simnet.Fault{Loss: 0.05 + 0.3*rnd.Float64()}
 	if a := rnd.IntN(2 * nodes); a < nodes {
-		return w.onLinks(rnd, fmt.Sprintf("lossy is %s, %.0f %%", w.slots[a].name, 100*f.Loss), f,
+		return w.onLinks(rnd, fmt.Sprintf("lossy link at %s, %.0f %%", w.slots[a].name, 100*f.Loss), f,
 			func(from, to int) bool { return from == a || to == a })
 	}
-	return w.onLinks(rnd, fmt.Sprintf("lossy is all, %.0f %%", 100*f.Loss), f, func(int, int) bool { return true })
+	return w.onLinks(rnd, fmt.Sprintf("lossy links everywhere, %.0f %%", 100*f.Loss), f, func(int, int) bool { return true })
 }
 
 func slow(w *world, rnd *rand.Rand) (string, time.Duration, func()) {
 	a := rnd.IntN(nodes)
 	f := simnet.Fault{Latency: upTo(rnd, 400*time.Millisecond), Jitter: upTo(rnd, 200*time.Millisecond)}
-	return w.onLinks(rnd, fmt.Sprintf("slow is %s, by %v to %v", w.slots[a].name, f.Latency, f.Latency+f.Jitter), f,
+	return w.onLinks(rnd, fmt.Sprintf("slow link at %s, by %v to %v", w.slots[a].name, f.Latency, f.Latency+f.Jitter), f,
 		func(from, to int) bool { return from == a || to == a })
 }
 
@@ -219,7 +219,7 @@ func slow(w *world, rnd *rand.Rand) (string, time.Duration, func()) {
 func thin(w *world, rnd *rand.Rand) (string, time.Duration, func()) {
 	a := rnd.IntN(nodes)
 	f := simnet.Fault{Rate: 200_000 + rnd.Int64N(1_800_000), Buffer: upTo(rnd, 2*time.Second), Latency: upTo(rnd, 750*time.Millisecond)}
-	return w.onLinks(rnd, fmt.Sprintf("thin is %s: %d kbit/s, %v one way, a buffer of %v", w.slots[a].name, f.Rate/1000, f.Latency, f.Buffer), f,
+	return w.onLinks(rnd, fmt.Sprintf("thin link at %s: %d kbit/s, %v one way, a buffer of %v", w.slots[a].name, f.Rate/1000, f.Latency, f.Buffer), f,
 		func(from, to int) bool { return from == a || to == a })
 }
 

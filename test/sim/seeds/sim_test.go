@@ -211,7 +211,7 @@ func table(all []outcome) string {
 		}
 	}
 	slices.Sort(failed)
-	fmt.Fprintf(&b, "%d seeds, %v of virtual time in %v, some at once; %d with violations: %v\n", len(all), virtual.Round(time.Second), took.Round(time.Second), len(failed), failed)
+	fmt.Fprintf(&b, "%d seeds, %v of virtual time in %v, partly in parallel; %d with violations: %v\n", len(all), virtual.Round(time.Second), took.Round(time.Second), len(failed), failed)
 	fmt.Fprintf(&b, "calls and pushes: %v\n", sum)
 	fmt.Fprintf(&b, "faults: %v, %d restarts; network: %+v\n", faults, restarts, net)
 	fmt.Fprintf(&b, "P14: %d times all agreed, after %v at most\n", rounds, converge)

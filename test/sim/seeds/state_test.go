@@ -106,7 +106,7 @@ func (r *replica) check(key int, least int64, fault string) int64 {
 		number = slices.IndexFunc(all, func(d write) bool { return d.deleted && d.at >= least })
 	}
 	if number < 0 || number >= len(all) || all[number].deleted == ok || all[number].at < least {
-		w.wrong("shared map: %s %s: key %d is write %d (there: %v), and must be from %d on, of %v", r.node.name, fault, key, number, ok, least, all)
+		w.wrong("shared map: %s %s: key %d is write %d (present: %v), and must be from %d on, of %v", r.node.name, fault, key, number, ok, least, all)
 		return least
 	}
 	r.least[key] = all[number].at

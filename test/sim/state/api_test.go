@@ -68,7 +68,7 @@ func TestCustomStateConverges(t *testing.T) {
 		sharedB := w.shareWords(w.bare("b"), &b, "mine")
 		must(t, sharedB.Synced(t.Context()))
 		if !b.is("disk from mine")() {
-			t.Errorf("after Synced: %s", b.Snapshot())
+			t.Errorf("after Synced: got %s, want the words of both nodes", b.Snapshot())
 		}
 		w.within(5*time.Second, "a has what b began with", a.is("disk from mine"))
 
@@ -76,7 +76,7 @@ func TestCustomStateConverges(t *testing.T) {
 		must(t, sharedA.Send([]byte("sent")))
 		w.within(100*time.Millisecond, "b has the change", b.is("disk from mine sent"))
 		if err := sharedA.Send([]byte("LOUD")); !errors.Is(err, errShouting) {
-			t.Errorf("a change that the state rejects: %v", err)
+			t.Errorf("Send of a rejected change returned %v, want errShouting", err)
 		}
 		must(t, a.Merge([]byte("unsent")))
 		w.within(5*time.Second, "b has a change that was never sent", b.is("disk from mine sent unsent"))
@@ -94,7 +94,7 @@ func TestUnsortedSnapshotsAreReportedAndSlowedDown(t *testing.T) {
 		w.shareWords(w.bare("b"), &words{unsorted: true}, "")
 		time.Sleep(5 * time.Minute)
 		if count := a.Cluster.Stats().Shared.Repairs; count > 40 || !w.hasLogged("make Snapshot deterministic by sorting its output")() {
-			t.Errorf("%d repairs in five minutes", count)
+			t.Errorf("got %d repairs in five minutes, want at most 40 and advice to sort", count)
 		}
 	})
 }
@@ -106,10 +106,10 @@ func TestStatesOfDifferentKindsUnderOneName(t *testing.T) {
 		shared, err := w.bare("b").Share("flags", &words{all: map[string]bool{"word": true}})
 		must(t, err)
 		if err := shared.Synced(w.timeout(time.Minute)); err == nil || !strings.Contains(err.Error(), "ask a: no capitals") {
-			t.Errorf("Synced: %v", err)
+			t.Errorf("Synced returned %v, want the peer's Merge error", err)
 		}
 		if count := a.stats().Repairs; count > 15 || !w.hasLogged("cannot merge a peer's copy")() || len(a.all()) != 1 {
-			t.Errorf("after %d repairs the map has %v", count, a.all())
+			t.Errorf("got %d repairs and map %v, want at most 15, a warning and an unchanged map", count, a.all())
 		}
 
 		numbers, err := parley.ShareMap[int](w.bare("c"), "flags")
@@ -189,36 +189,36 @@ func TestMapNamesAndClosing(t *testing.T) {
 		nodes := w.startAll(2)
 		n := nodes[1]
 		if m, _ := nodes[0].Cluster.Member("n1"); len(m.Tags) > 0 {
-			t.Errorf("a node that shares has the tags %v", m.Tags)
+			t.Errorf("sharing a map added the tags %v", m.Tags)
 		}
 		for _, name := range []string{"", "$revoked", "two words"} {
 			if _, err := parley.ShareMap[int](n.Node, name); !errors.As(err, new(*codec.NameError)) {
-				t.Errorf("%q: %v", name, err)
+				t.Errorf("%q: got %v, want a NameError", name, err)
 			}
 		}
 		if _, err := parley.ShareMap[int](n.Node, "flags"); !errors.Is(err, cluster.ErrShared) {
-			t.Errorf("the same name again: %v", err)
+			t.Errorf("sharing a name twice returned %v, want ErrShared", err)
 		}
 
 		must(t, n.flags.Set("k", "v"))
 		must(t, n.flags.Close())
 		must(t, n.flags.Close())
 		if err := n.flags.Set("k", "w"); !errors.Is(err, cluster.ErrClosed) || n.all()["k"] != "v" {
-			t.Errorf("after Close: %v, %v", err, n.all())
+			t.Errorf("after Close: got %v and map %v, want ErrClosed and the old value", err, n.all())
 		}
 		time.Sleep(time.Second)
 		again, err := parley.ShareMap[string](n.Node, "flags")
 		must(t, err)
 		must(t, again.Synced(t.Context()))
 		if value, _ := again.Get("k"); value != "v" {
-			t.Errorf("shared anew, it has %q", value)
+			t.Errorf("after sharing again: got %q, want v", value)
 		}
 
 		w.Stop("n1")
 		_, err = parley.ShareMap[int](n.Node, "other")
 		for _, err := range []error{err, again.Delete("k"), again.Synced(t.Context())} {
 			if !errors.Is(err, net.ErrClosed) {
-				t.Errorf("after the node's end: %v", err)
+				t.Errorf("after the node stopped: got %v, want net.ErrClosed", err)
 			}
 		}
 	})

@@ -70,7 +70,7 @@ func TestStuckStateDoesNotBlockOtherStatesOrRevocations(t *testing.T) {
 
 		err = nodes[1].Shutdown(w.timeout(5 * time.Second))
 		if err == nil || !w.hasLogged("stored has not been handed over")() {
-			t.Errorf("Shutdown: %v", err)
+			t.Errorf("Shutdown returned %v, want an error and a log line about the stuck state", err)
 		}
 	})
 }
@@ -102,7 +102,7 @@ func TestQueuesAreWithinTheBudgetAndSlowPeersCatchUp(t *testing.T) {
 		states["stuck"].Unlock()
 		for _, name := range []string{"writer", "stuck"} {
 			if most[name] < budget/4 || most[name] > budget*6/10 || nodes[name].Cluster.Stats().Shared.Dropped == 0 {
-				t.Errorf("%s has used %d bytes of its budget, or counts no drop", name, most[name])
+				t.Errorf("%s used up to %d bytes; want 25%% to 60%% of the budget, and counted drops", name, most[name])
 			}
 		}
 		hasLast := func(name string) func() bool { return func() bool { return string(states[name].Snapshot()) == last } }
@@ -110,7 +110,7 @@ func TestQueuesAreWithinTheBudgetAndSlowPeersCatchUp(t *testing.T) {
 		w.within(30*time.Second, "the far one", hasLast("far"))
 		w.within(10*time.Second, "the stuck one", hasLast("stuck"))
 		if !w.hasLogged("too slowly")() || !w.hasLogged("arrive faster")() {
-			t.Error("changes were dropped without a word")
+			t.Error("changes were dropped without a warning")
 		}
 		time.Sleep(time.Minute)
 		for name, n := range nodes {
@@ -133,6 +133,6 @@ func TestLimitsReportTheLargestState(t *testing.T) {
 		w.within(0, "the map counts", uses(14+1+3))
 		shared, _ := w.shareStored(n.Node)
 		must(t, shared.Send(make([]byte, 1000)))
-		w.within(15*time.Second, "a state of one's own counts", uses(1000))
+		w.within(15*time.Second, "a custom state counts", uses(1000))
 	})
 }
