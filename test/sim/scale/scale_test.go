@@ -63,7 +63,7 @@ func TestScale(t *testing.T) {
 				return
 			}
 			synctest.Test(t, func(t *testing.T) {
-				defer time.Sleep(2 * time.Minute) // memberlist's goroutines end by themselves
+				defer time.Sleep(2 * time.Minute) // wait for memberlist's timers, so that its goroutines exit
 				w.net = simnet.New(1)
 				w.run(t)
 			})

@@ -50,7 +50,8 @@ func (w *world) pick(count int) []int {
 	return live[:min(count, len(live))]
 }
 
-// startAll starts the nodes at random times within ten seconds. The figure counts from the end of those.
+// startAll starts the nodes at random times within ten seconds. The reported time is measured from the end of that
+// period.
 func (w *world) startAll() {
 	const span = 10 * time.Second
 	began := time.Now()
@@ -62,10 +63,11 @@ func (w *world) startAll() {
 	w.agree("start", func(time.Duration) time.Duration { return time.Since(began) - span })
 }
 
-// idle measures once the gossip about the start has ended. Memory is live heap and stacks, the harness included.
+// idle measures resource use after the startup gossip has ended. Memory is live heap plus stacks, and includes the
+// harness.
 func (w *world) idle() {
 	time.Sleep(time.Duration(len(w.slots)) * 65 * time.Millisecond)
-	for last, began := time.Hour, time.Now(); w.net == nil && time.Since(began) < *limit; { // a busy process takes longer: wait until its load stops falling
+	for last, began := time.Hour, time.Now(); w.net == nil && time.Since(began) < *limit; { // with real sockets, wait until CPU use stops falling
 		before := cpuTime()
 		time.Sleep(2 * time.Second)
 		used := cpuTime() - before
@@ -93,7 +95,7 @@ func (w *world) idle() {
 	w.cells["memory"] = fmt.Sprintf("%.1f MiB", float64(m.HeapAlloc+m.StackInuse)/(1<<20)/nodes)
 }
 
-// sent estimates the bytes on the wire, with IP headers, TCP's handshakes and its acknowledgements.
+// sent estimates the bytes on the wire, including IP headers, TCP handshakes and acknowledgments.
 func sent(c simnet.Counts) int { return c.Bytes + 28*c.Packets + 52*(2*c.Segments+3*c.Dials) }
 
 func cpuTime() time.Duration {
@@ -113,7 +115,8 @@ func (w *world) change() {
 	w.agree("change", func(time.Duration) time.Duration { return p99(w.changes) })
 }
 
-// broadcast sends twenty messages from one node. Their p99 is the slowest, usually the first, which dials.
+// broadcast sends twenty messages from one node. With so few, the p99 is the slowest one: usually the first, which
+// has to dial.
 func (w *world) broadcast() {
 	n, ok := w.slots[1].node.(parleyNode)
 	if !ok {
@@ -144,13 +147,13 @@ func (w *world) starve() {
 		})
 	}
 	wg.Wait()
-	time.Sleep(20 * time.Second) // for suspicions to end
+	time.Sleep(20 * time.Second) // let suspicions resolve
 	rate := 2 * float64(sent(w.net.Counts())-before) / 1000 / time.Since(began).Seconds() / float64(len(w.slots))
 	w.agree("starve", waited)
 	w.locked(func() { w.cells["starve"] = fmt.Sprintf("%d; %.1f KB/s", w.wronglyFailed, rate) })
 }
 
-// restart kills a tenth of the nodes in the course of a minute, and starts each again at once.
+// restart kills a tenth of the nodes over one minute, and restarts each immediately.
 func (w *world) restart() {
 	slots := w.pick(len(w.slots) / 10)
 	for _, slot := range slots {

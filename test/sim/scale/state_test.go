@@ -15,7 +15,7 @@ import (
 	"github.com/parley-mesh/parley/internal/testutil/simnet"
 )
 
-// sharedMap is one map on all live nodes, and when each has heard of each key.
+// A sharedMap is one map shared by all live nodes, with the time that each change took to reach each node.
 type sharedMap struct {
 	w     *world
 	slots []int
@@ -26,7 +26,7 @@ type sharedMap struct {
 	arrived []time.Duration
 }
 
-// shareState measures a map that all nodes share. Traffic is what comes on top of that of an idle cluster.
+// shareState measures a map that all nodes share. Traffic figures exclude the baseline of an idle cluster.
 func (w *world) shareState() {
 	if w.bare {
 		return
@@ -63,10 +63,11 @@ func (w *world) shareState() {
 	s.cutAndHeal()
 }
 
-// awaitQuiet waits for the end of the gossip about a change at every node. That takes minutes in a large cluster.
+// awaitQuiet waits for gossip to die down after every node has changed its metadata. That takes minutes in a large
+// cluster.
 func (w *world) awaitQuiet() {
 	const window = 10 * time.Second
-	const quiet = 1500 // bytes a second and node: over twice an idle cluster's, and far below that of gossip
+	const quiet = 1500 // bytes per second per node: over twice the idle rate, and far below the rate during gossip
 	time.Sleep(2 * window)
 	if w.net == nil {
 		time.Sleep(time.Duration(len(w.slots)) * 65 * time.Millisecond)
@@ -112,7 +113,7 @@ func (w *world) shareMap(ctx context.Context) *sharedMap {
 	return s
 }
 
-// close also waits for the gossip about it, which would disturb the next scenario.
+// close closes the maps and waits for the resulting gossip, which would disturb the next scenario.
 func (s *sharedMap) close() {
 	for _, m := range s.maps {
 		_ = m.Close()
@@ -158,7 +159,8 @@ func (s *sharedMap) reportArrivals(changes int) {
 	s.w.cells["state"] = fmt.Sprintf("%d ms", p99(s.arrived).Milliseconds())
 }
 
-// cutAndHeal writes in both halves of a partition. The figure counts from the moment that the members agree.
+// cutAndHeal writes on both sides of a partition. The reported time is measured from when the member lists agree
+// again.
 func (s *sharedMap) cutAndHeal() {
 	w := s.w
 	w.locked(func() { w.cut = true })
@@ -170,6 +172,6 @@ func (s *sharedMap) cutAndHeal() {
 	heal()
 	w.agree("state cut", waited)
 	w.cells["state cut"] = fmt.Sprintf("%.1f s", s.await("even", "odd").Seconds())
-	time.Sleep(time.Minute) // for the last suspicions of the partition
+	time.Sleep(time.Minute) // let the partition's last suspicions resolve
 	w.locked(func() { w.cut = false })
 }

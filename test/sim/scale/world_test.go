@@ -13,25 +13,25 @@ import (
 	"github.com/parley-mesh/parley/internal/testutil/simnet"
 )
 
-// world is one cluster, and what each of its nodes lists.
+// A world is one cluster under measurement, with each node's view of the others.
 type world struct {
 	t     *testing.T
 	bare  bool
-	net   *simnet.Network // nil: real sockets
+	net   *simnet.Network // nil for real sockets
 	cells map[string]string
 	wg    sync.WaitGroup
 
 	mu    sync.Mutex
 	slots []*instance // the latest instance of each node; only the test's goroutine writes
 	byID  map[string]*instance
-	cut   bool // even and odd slots may rightly list each other as failed
+	cut   bool // during a partition, even and odd slots correctly list each other as failed
 	tally
 }
 
-// tally is what the nodes reported during one scenario, once for each pair of observer and member.
+// A tally holds the observations of one scenario, with one sample per pair of observer and member.
 type tally struct {
-	changes, deaths []time.Duration // until the observer knew
-	missing         time.Duration   // the longest that a live member was not listed
+	changes, deaths []time.Duration // delay until the observer learned of the event
+	missing         time.Duration   // longest time that a live member was not listed
 	wronglyFailed   int
 }
 
@@ -49,7 +49,7 @@ type instance struct {
 	list                     []entry // by slot
 }
 
-// entry is what a node lists for another.
+// An entry is one node's view of another.
 type entry struct {
 	of             *instance
 	alive, changed bool
@@ -81,7 +81,7 @@ func (w *world) start(slot int) {
 	})
 }
 
-// kill ends the node of a slot without a goodbye.
+// kill stops the node of a slot without leaving the cluster.
 func (w *world) kill(slot int) {
 	in := w.slots[slot]
 	if in == nil || in.node == nil || !in.live() {
@@ -147,8 +147,8 @@ func (w *world) agreed() bool {
 	return true
 }
 
-// agree waits until all nodes agree, and fills the row with the figure that it then gets. If they do not agree
-// in time, the column ends.
+// agree waits until all nodes agree, and stores the result of figure in the row. If they do not agree in time, it
+// aborts this cluster's run.
 func (w *world) agree(row string, figure func(waited time.Duration) time.Duration) {
 	began := time.Now()
 	for !w.agreed() {

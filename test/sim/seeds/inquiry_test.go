@@ -8,15 +8,16 @@ import (
 	"github.com/parley-mesh/parley/internal/auth/access"
 )
 
-// A secured node that was alone holds its traffic until it has asked members for revocations. It waits some
-// seconds for silent ones, since the only answer may be a thief's. The history takes that wait for a cut.
+// A secured node that was isolated holds its traffic until it has asked members for revocations. It waits several
+// seconds for unresponsive members, because the only answer may come from a stolen identity. The history records that
+// wait as a partition.
 const (
-	briefInquiry = time.Second     // a shorter one excuses nothing
-	longInquiry  = 6 * time.Second // nor does the rest of a longer one
+	briefInquiry = time.Second     // shorter waits are not recorded
+	longInquiry  = 6 * time.Second // time beyond this is not recorded
 	inquiryPoll  = 100 * time.Millisecond
 )
 
-// recordInquiries runs until the node is ended.
+// recordInquiries records the node's waits for revocations until the node stops.
 func (n *node) recordInquiries() {
 	g := access.GateOf(n.Cluster.Identity())
 	if g == nil {

@@ -19,10 +19,11 @@ import (
 
 var alwaysLeaves = flag.Bool("leaves", false, "give every seed leaves, not only every third")
 
-// promotion is how long a node that can be dialed may stay a leaf after the last fault.
+// promotion is how long a reachable node may remain a leaf after the last fault.
 const promotion = 2 * time.Minute
 
-// leavesOf returns how many nodes of a seed cannot be dialed. They are fewer than half, so a member is always alive.
+// leavesOf returns the number of nodes behind NAT for a random seed. It is less than half of all nodes, so a member
+// is always alive.
 func leavesOf(seed uint64) int {
 	if seed%3 == 0 || *alwaysLeaves {
 		return nodes * 3 / 8
@@ -30,7 +31,7 @@ func leavesOf(seed uint64) int {
 	return 0
 }
 
-// behindNAT reports whether the node of slot i cannot be dialed. Those are the last slots.
+// behindNAT reports whether the node in slot i cannot be dialed. Such nodes occupy the last slots.
 func (w *world) behindNAT(i int) bool { return i >= nodes-w.leaves }
 
 // issueIdentities gives each slot an identity directory below dir.
@@ -53,8 +54,8 @@ func (w *world) issueIdentities(dir string) error {
 	return nil
 }
 
-// throughHomes adds to the ways that a fault hits those that may depend on them: a connection to or from a leaf
-// needs the ways between its two ends and a home, which can be any member.
+// throughHomes extends a fault's predicate to the links that may be affected indirectly. A connection to or from a
+// leaf also depends on the links between both of its ends and a home, which can be any member.
 func (w *world) throughHomes(hits func(from, to int) bool) func(from, to int) bool {
 	return func(from, to int) bool {
 		if hits(from, to) {
@@ -74,8 +75,8 @@ func (w *world) throughHomes(hits func(from, to int) bool) func(from, to int) bo
 	}
 }
 
-// move gives a running node another address, mostly a leaf. Before that the node is offline: for a moment,
-// or as long as other faults last.
+// move gives a running node, usually a leaf, a new address. The node is offline first, either briefly or for as long
+// as other faults last.
 func move(w *world, rnd *rand.Rand) (string, time.Duration, func()) {
 	i := nodes - 1 - rnd.IntN(w.leaves)
 	if rnd.IntN(4) == 0 {
@@ -102,8 +103,9 @@ func move(w *world, rnd *rand.Rand) (string, time.Duration, func()) {
 	}
 }
 
-// recordStranded follows a move. A leaf that knows the address of no running member is still cut off, since nobody
-// can dial it to tell it one. That cut lasts until it has news of a member, and no longer than P14 allows.
+// recordStranded is called after a move. A leaf that knows no running member's address stays partitioned, because no
+// member can dial it. The recorded partition lasts until the leaf learns of a member, and at most for the time that
+// P14 allows.
 func (w *world) recordStranded() {
 	for _, leaf := range w.live() {
 		if !w.behindNAT(leaf.slot) || w.knowsAMember(leaf) {
@@ -124,7 +126,7 @@ func (w *world) recordStranded() {
 	}
 }
 
-// knowsAMember reports whether leaf lists a running member, in any state, at the address that it has now.
+// knowsAMember reports whether leaf lists a running member, with any status, at that member's current address.
 func (w *world) knowsAMember(leaf *node) bool {
 	return slices.ContainsFunc(w.live(), func(n *node) bool {
 		m, _ := leaf.Cluster.Member(n.name)
@@ -132,7 +134,7 @@ func (w *world) knowsAMember(leaf *node) bool {
 	})
 }
 
-// location is an instance at an address.
+// A location is a node instance and its address.
 type location struct {
 	instance uint64
 	addr     string
@@ -148,7 +150,8 @@ func (n *node) liveMembers() (all []location) {
 	return all
 }
 
-// checkRoles waits until exactly the nodes behind NAT are leaves. A fault can make a leaf of another, but not for good.
+// checkRoles waits until exactly the nodes behind NAT are leaves. A fault may turn another node into a leaf, but only
+// temporarily.
 func (w *world) checkRoles() {
 	miscast := func(n *node) bool { return n.Cluster.Reach().Leaf != w.behindNAT(n.slot) }
 	for begun := time.Now(); slices.ContainsFunc(w.live(), miscast); time.Sleep(time.Second) {

@@ -14,15 +14,15 @@ import (
 )
 
 const (
-	callers   = 2                      // of each node, with one call at a time
-	callEvery = 700 * time.Millisecond // on average, and the time that it takes
+	callers   = 2                      // per node; each makes one call at a time
+	callEvery = 700 * time.Millisecond // mean delay between a caller's calls
 	pushEvery = 500 * time.Millisecond
 
-	defaultTimeout = 10 * time.Second // of unicast, for calls whose context has no deadline
-	nobody         = "nobody"         // a node that is not there
+	defaultTimeout = 10 * time.Second // unicast's timeout for a context without a deadline
+	nobody         = "nobody"         // name of a node that does not exist
 )
 
-// load starts those who send from the node.
+// load starts the goroutines that generate the node's traffic and record its history.
 func (n *node) load() {
 	for i := range callers {
 		n.wg.Go(func() { n.call(i) })
@@ -33,7 +33,7 @@ func (n *node) load() {
 	n.wg.Go(n.recordInquiries)
 }
 
-// sender makes a source of messages of this life.
+// sender returns a message source for this instance of the node.
 func (n *node) sender(who, to string, kind history.Kind, seq history.Sequence, repeats bool) *history.Sender {
 	return n.w.h.Sender(history.SenderConfig{
 		Name: fmt.Sprintf("%s.%04x %s to %s", n.name, uint16(n.instance()), who, to),
@@ -41,7 +41,7 @@ func (n *node) sender(who, to string, kind history.Kind, seq history.Sequence, r
 	})
 }
 
-// pickReceiver chooses a receiver: any of eight nodes, which are spread over a larger cluster.
+// pickReceiver returns one of eight nodes, spread evenly over the cluster, or rarely a nonexistent node.
 func (n *node) pickReceiver(rnd *rand.Rand) string {
 	if rnd.IntN(200) == 0 {
 		return nobody
@@ -49,7 +49,8 @@ func (n *node) pickReceiver(rnd *rand.Rand) string {
 	return n.w.slots[(n.slot+rnd.IntN(8)*nodes/8)%nodes].name
 }
 
-// randomDelay draws the time to the next message. A large cluster sends as much as sixteen nodes do.
+// randomDelay returns the time until the next message. It scales the mean so that a large cluster sends as much as
+// sixteen nodes would.
 func randomDelay(rnd *rand.Rand, mean time.Duration) time.Duration {
 	return time.Duration(rnd.ExpFloat64() * float64(mean) * max(1, float64(nodes)/16))
 }
@@ -64,8 +65,8 @@ func size(rnd *rand.Rand) int {
 	return rnd.IntN(500)
 }
 
-// deadline is a context as users have them. The end is when it ends, or a Messenger's
-// own deadline.
+// deadline returns a context with a random timeout or none, and the time by which the call must end. Without a
+// timeout, that is the Messenger's default.
 func deadline(ctx context.Context, rnd *rand.Rand) (_ context.Context, end time.Time, _ context.CancelFunc) {
 	var d time.Duration
 	switch c := rnd.IntN(100); {
@@ -83,8 +84,8 @@ func deadline(ctx context.Context, rnd *rand.Rand) (_ context.Context, end time.
 	return ctx, end, cancel
 }
 
-// renewedEnd returns the latest end of a call that got the default timeout, which would end it at end. That begins anew
-// while a slow link carries the call, and for three retries of such a call.
+// renewedEnd returns the latest time by which a call with the default timeout must end, given its nominal end. The
+// timeout restarts while a slow link is transferring the call, and for each of its three retries.
 func (w *world) renewedEnd(end time.Time) time.Time {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -98,11 +99,11 @@ func (w *world) renewedEnd(end time.Time) time.Time {
 	return slowUntil.Add(4 * defaultTimeout)
 }
 
-// relayTime returns what a large call may add to the default timeout, if its way has had a fault since it began.
-// Behind a relay or a home the sender cannot tell that from a slow link. So the call gets the time that the slowest
-// link needs for it, and its retries begin the timeout anew.
+// relayTime returns the extra time allowed for a large call whose link had a fault after the call began. Behind a
+// relay or a home, the sender cannot distinguish a fault from a slow link. It therefore allows the transfer time at
+// the slowest supported rate, and each retry restarts the timeout.
 func (w *world) relayTime(from int, name string, size int, begun time.Time) time.Duration {
-	const largeCall, slowestRate = 16 << 10, 12_500 // as in unicast: bytes, and bytes a second
+	const largeCall, slowestRate = 16 << 10, 12_500 // as in unicast: bytes, and bytes per second
 	to := 0
 	for to < nodes && w.slots[to].name != name {
 		to++
@@ -116,7 +117,7 @@ func (w *world) relayTime(from int, name string, size int, begun time.Time) time
 	return time.Duration(size)*time.Second/slowestRate + 3*defaultTimeout
 }
 
-// call sends and asks, one after the other, until the node is ended.
+// call makes sequential sends and requests until the node stops.
 func (n *node) call(number int) {
 	rnd := n.w.newRand("caller %s %d %d", n.name, n.life, number)
 	type source struct {
@@ -133,14 +134,14 @@ func (n *node) call(number int) {
 		if senders[s] == nil {
 			senders[s] = n.sender(fmt.Sprintf("caller %d (%s, repeats %v)", number, s.kind, s.repeats), s.to, s.kind, history.AnyOrder, s.repeats)
 		}
-		// The calls in progress are not those of a node that leaves to cancel.
+		// The context is independent of the node's, so that leaving does not cancel calls in progress.
 		ctx, end, cancel := deadline(context.Background(), rnd)
 		n.exchange(ctx, senders[s], end, size(rnd))
 		cancel()
 	}
 }
 
-// exchange is one call.
+// exchange makes one call and records its result.
 func (n *node) exchange(ctx context.Context, s *history.Sender, end time.Time, size int) error {
 	m := s.Next(0, size)
 	body := m.Append(nil)
@@ -163,7 +164,7 @@ func (n *node) exchange(ctx context.Context, s *history.Sender, end time.Time, s
 	return err
 }
 
-// returned records how a call returned.
+// returned records the result of a call in the history.
 func (n *node) returned(s *history.Sender, m *history.Message, end time.Time, reply []byte, err error) {
 	ret := history.Return{Outcome: history.OK, Reply: reply, Err: err}
 	if !time.Now().Before(end) {
@@ -187,13 +188,13 @@ func (n *node) returned(s *history.Sender, m *history.Message, end time.Time, re
 			ret.Outcome = history.Failed
 		}
 	}
-	if n.process.Killed() { // nobody heard
+	if n.process.Killed() { // a killed process would not have seen the result
 		ret = history.Return{Outcome: history.Unknown}
 	}
 	s.Return(m, ret)
 }
 
-// push sends one way, until the node is ended.
+// push sends pushes until the node stops.
 func (n *node) push() {
 	rnd := n.w.newRand("pusher %s %d", n.name, n.life)
 	senders := make(map[string]*history.Sender)
@@ -211,8 +212,8 @@ func (n *node) push() {
 	}
 }
 
-// probe sends to another node, all the time for some seconds, so that it can be told when
-// messages flow there. It runs in the background.
+// probe sends to another node continuously for probeTime, in the background, so that the history shows when delivery
+// resumes.
 func (n *node) probe(to string) {
 	n.w.mu.Lock()
 	n.w.probes++
@@ -229,5 +230,5 @@ func (n *node) probe(to string) {
 	})
 }
 
-// probeTime is more than P6 and P10 allow.
+// probeTime exceeds the recovery times that P6 and P10 allow.
 const probeTime = 8 * time.Second

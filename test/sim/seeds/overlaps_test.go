@@ -9,15 +9,16 @@ import (
 	"github.com/parley-mesh/parley/internal/wiring"
 )
 
-// P6 counts from the end of one cut. These events have times of their own, which docs/reference/delivery.md states.
-// The history takes them for cuts, so that it does not charge their time to a cut that has just ended.
+// P6 bounds the recovery time after a single partition. The events below have separate bounds, which
+// docs/reference/delivery.md states. The history records them as partitions, so that their time does not count
+// against a partition that has just ended.
 const (
-	homeSilence     = 6 * time.Second // until a leaf gives up a silent home
-	listExchange    = 5 * time.Second // between two exchanges of the member list
-	formerHomesWait = 2 * time.Second // during which a leaf accepts only its former homes
+	homeSilence     = 6 * time.Second // until a leaf abandons an unresponsive home
+	listExchange    = 5 * time.Second // interval between member list exchanges
+	formerHomesWait = 2 * time.Second // how long a leaf accepts only its former homes
 )
 
-// recordSilentHome follows a member's loss of power. It may have been copying between any two leaves.
+// recordSilentHome is called after a member loses power. The member may have been relaying between any two leaves.
 func (w *world) recordSilentHome() {
 	healed := w.recordCut(func(from, to int) bool { return w.behindNAT(from) && w.behindNAT(to) })
 	w.later.Go(func() {
@@ -26,9 +27,9 @@ func (w *world) recordSilentHome() {
 	})
 }
 
-// recordMissedMoves is called just before a cut ends. If a member took another address during the cut, each sender
-// that missed the news counts as cut off until it lists that address, for listExchange at most. A member that moves
-// at this very instant is left out, since nobody can have missed its news yet.
+// recordMissedMoves is called just before a partition ends. If a member changed its address during the partition,
+// each sender that missed the update counts as partitioned until it lists the new address, for at most listExchange.
+// A member that moves at this same instant is excluded, because no sender can have missed its update yet.
 func (w *world) recordMissedMoves(wasCut func(from, to int) bool) {
 	for _, member := range w.live() {
 		if w.behindNAT(member.slot) || member.moved.IsZero() || time.Since(member.moved) == 0 {
@@ -42,8 +43,8 @@ func (w *world) recordMissedMoves(wasCut func(from, to int) bool) {
 	}
 }
 
-// recordLostHomes is called just before a cut ends. A leaf without a home first waits for its former homes, in vain if
-// they have all moved or stopped.
+// recordLostHomes is called just before a partition ends. A leaf without a home first waits for its former homes,
+// which is lost time if they have all moved or stopped.
 func (w *world) recordLostHomes() {
 	for _, leaf := range w.live() {
 		if !wiring.LeafTrackerOf(leaf.Cluster).IsCutOff() {

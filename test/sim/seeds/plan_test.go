@@ -13,24 +13,24 @@ import (
 )
 
 const (
-	// A round has faults, then none, and then those come back who are still away.
+	// A round has three phases: faults, no faults, and the restart of stopped nodes.
 	faultPhase    = 70 * time.Second
 	recoveryPhase = 15 * time.Second
 	restartPhase  = 15 * time.Second
 
-	probed = 4 // ways, after a fault, and nodes, after a restart
+	probed = 4 // links probed after a fault, and senders that probe a restarted node
 )
 
-// step is what the driver does at one time of a round.
+// A step is an action of the driver, at an offset from the start of the round.
 type step struct {
 	at time.Duration
 	do func()
 }
 
-// beginFault begins a fault, and returns what ends it.
+// A beginFault starts a fault. It returns a description, the duration, and a function that ends the fault.
 type beginFault func(*world, *rand.Rand) (what string, lasts time.Duration, end func())
 
-// kinds of faults, each with how often one is chosen.
+// kinds lists the faults, with the relative probability of each.
 var kinds = []struct {
 	weight int
 	begin  beginFault
@@ -39,7 +39,7 @@ var kinds = []struct {
 	{6, kill}, {3, powerOff}, {3, leave},
 }
 
-// plan is the steps of a round, in order.
+// plan returns the steps of a round, in order.
 func (w *world) plan(round int) []step {
 	rnd := w.newRand("round %d", round)
 	var steps []step
@@ -56,13 +56,13 @@ func (w *world) plan(round int) []step {
 	return steps
 }
 
-// faultStep returns the step that begins a fault, and plans its end.
+// faultStep returns a step that starts a fault and schedules its end.
 func (w *world) faultStep(at time.Duration, begin beginFault, rnd *rand.Rand) step {
 	own := w.newRand("fault %d", rnd.Uint64())
 	return step{at, func() {
 		what, lasts, end := begin(w, own)
 		if end == nil {
-			return // it could not be done
+			return // the fault was not applicable
 		}
 		w.done.Faults[what]++
 		w.insert(step{min(at+lasts, faultPhase), end})
@@ -84,7 +84,7 @@ func choose(rnd *rand.Rand) int {
 	panic("not reached")
 }
 
-// insert adds a step to the round that is going on.
+// insert adds a step to the current round.
 func (w *world) insert(s step) {
 	i := slices.IndexFunc(w.steps, func(o step) bool { return o.at > s.at })
 	if i < 0 {
@@ -93,7 +93,7 @@ func (w *world) insert(s step) {
 	w.steps = slices.Insert(w.steps, i, s)
 }
 
-// round is a storm and a calm.
+// round injects faults, checks that the nodes converge, restarts most stopped nodes, and checks again.
 func (w *world) round(number int) {
 	begun := time.Now()
 	w.steps = w.plan(number)
@@ -105,7 +105,7 @@ func (w *world) round(number int) {
 		s.do()
 	}
 	time.Sleep(faultPhase - time.Since(begun))
-	w.settle() // what is being ended is over
+	w.settle() // wait for nodes that are shutting down
 	w.note("round %d: the faults are over", number)
 	begun = time.Now()
 	w.agree()
@@ -123,8 +123,8 @@ func (w *world) round(number int) {
 	time.Sleep(restartPhase - time.Since(begun))
 }
 
-// length is how long a fault lasts: some are over soon, some last longer than a suspicion,
-// some longer than a connection, and some to the end of the storm.
+// length returns a random fault duration: brief, longer than a suspicion, longer than a connection's timeout, or
+// until the end of the fault phase.
 func length(rnd *rand.Rand) time.Duration {
 	switch rnd.IntN(4) {
 	case 0:
@@ -137,7 +137,7 @@ func length(rnd *rand.Rand) time.Duration {
 	return faultPhase
 }
 
-// onLinks is a fault of ways between slots. When it ends, some of those are probed.
+// onLinks starts a fault on the links that hits selects. When the fault ends, some of them are probed.
 func (w *world) onLinks(rnd *rand.Rand, what string, f simnet.Fault, hits func(from, to int) bool) (string, time.Duration, func()) {
 	lasts := length(rnd)
 	w.note("%s for %v", what, lasts)
@@ -160,7 +160,7 @@ func (w *world) onLinks(rnd *rand.Rand, what string, f simnet.Fault, hits func(f
 	}
 }
 
-// kindOf is the first word.
+// kindOf returns the first word of a fault's description.
 func kindOf(what string) string {
 	for i, c := range what {
 		if c == ' ' {
@@ -215,7 +215,8 @@ func slow(w *world, rnd *rand.Rand) (string, time.Duration, func()) {
 		func(from, to int) bool { return from == a || to == a })
 }
 
-// thin puts one node behind a link from 200 kbit/s to 2 Mbit/s, with buffers up to 2 s and a round trip up to 1.5 s.
+// thin puts one node behind a link of 200 kbit/s to 2 Mbit/s, with up to 2 s of buffering and a round trip of up to
+// 1.5 s.
 func thin(w *world, rnd *rand.Rand) (string, time.Duration, func()) {
 	a := rnd.IntN(nodes)
 	f := simnet.Fault{Rate: 200_000 + rnd.Int64N(1_800_000), Buffer: upTo(rnd, 2*time.Second), Latency: upTo(rnd, 750*time.Millisecond)}
@@ -223,8 +224,8 @@ func thin(w *world, rnd *rand.Rand) (string, time.Duration, func()) {
 		func(from, to int) bool { return from == a || to == a })
 }
 
-// placeSites spreads the slots over one to three sites. The links between sites are far for the whole run, and
-// count as no fault: all promises hold on them.
+// placeSites spreads the slots over one to three sites. The links between sites have WAN latency for the whole run.
+// They do not count as faults, so all promises must hold on them.
 func (w *world) placeSites() {
 	rnd := w.newRand("sites")
 	sites := 1 + rnd.IntN(3)
@@ -290,15 +291,15 @@ func leave(w *world, rnd *rand.Rand) (string, time.Duration, func()) {
 	return "leave", time.Second + upTo(rnd, 40*time.Second), func() { w.comeBackMaybe(rnd, i, rnd.IntN(2) == 0) }
 }
 
-// comeBackMaybe starts a node again, unless it stays away for longer.
+// comeBackMaybe restarts a node with a probability of 80%.
 func (w *world) comeBackMaybe(rnd *rand.Rand, i int, moves bool) {
 	if rnd.IntN(5) > 0 {
 		w.comeBack(i, moves)
 	}
 }
 
-// comeBack starts the node of slot i again, at another address if it moves, unless it is
-// there.
+// comeBack restarts the node of slot i unless it is running, and reports whether it did. If moves is set, the node
+// gets a new address.
 func (w *world) comeBack(i int, moves bool) bool {
 	if w.slots[i].node != nil {
 		return false
@@ -311,7 +312,7 @@ func (w *world) comeBack(i int, moves bool) bool {
 	return w.slots[i].isRunning()
 }
 
-// probeAt has some others send to the node of slot i.
+// probeAt has some other nodes probe the node of slot i.
 func (w *world) probeAt(i int, rnd *rand.Rand) {
 	others := slices.DeleteFunc(w.live(), func(o *node) bool { return o.slot == i })
 	rnd.Shuffle(len(others), func(i, j int) { others[i], others[j] = others[j], others[i] })

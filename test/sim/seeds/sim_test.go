@@ -26,7 +26,7 @@ func TestMain(m *testing.M) { os.Exit(testwait.Main(m)) }
 
 const (
 	shortRounds = 1
-	longRounds  = 6 // of 100 s
+	longRounds  = 6 // each round takes 100 s
 )
 
 var (
@@ -37,16 +37,16 @@ var (
 // outcome is the result of one seed. A child process returns it as JSON.
 type outcome struct {
 	Seed    uint64
-	Took    time.Duration // of real time
+	Took    time.Duration // real time
 	Virtual time.Duration
 	Report  history.Report
 	Wrong   []string
 	Trace   []string
 	Counts  counts
-	Reads   int // of the shared map, that were checked
+	Reads   int // checked reads of the shared map
 	Net     simnet.Counts
 
-	CollectedGarbage bool // in a child process, which makes its schedule unrepeatable
+	CollectedGarbage bool // the garbage collector ran in the child process, so its schedule is not repeatable
 }
 
 // simulate runs one seed.
@@ -66,13 +66,13 @@ func simulate(t *testing.T, seed uint64, rounds int, log *slog.Logger) (out outc
 		out.Wrong = out.Report.Violations()
 		out.Reads = w.writes.checked
 		out.Counts, out.Net, out.Trace = w.done, w.net.Counts(), w.trace
-		time.Sleep(2 * time.Minute) // memberlist's goroutines go by themselves
+		time.Sleep(2 * time.Minute) // wait for memberlist's timers, so that its goroutines exit
 	})
 	out.Took = time.Since(begun)
 	return out
 }
 
-// run is the whole simulation.
+// run starts the nodes, runs the rounds and shuts the nodes down.
 func (w *world) run(rounds int) {
 	for i := range nodes {
 		w.start(i)
@@ -87,7 +87,7 @@ func (w *world) run(rounds int) {
 		if w.slots[i].isRunning() {
 			w.end(i, "leaves", (*node).leave)
 		}
-		if i < 8 { // the others of a large cluster leave together
+		if i < 8 { // in a large cluster, the remaining nodes leave concurrently
 			w.settle()
 		}
 	}
@@ -95,7 +95,7 @@ func (w *world) run(rounds int) {
 	w.later.Wait()
 }
 
-// settle waits for what goes on beside the driver.
+// settle waits for the round's background goroutines.
 func (w *world) settle() {
 	w.wg.Wait()
 	w.reap()
@@ -160,7 +160,7 @@ func newLogger(w io.Writer, level slog.Level) *slog.Logger {
 	return slog.New(slog.NewTextHandler(w, &slog.HandlerOptions{Level: level}))
 }
 
-// judge fails the test for what is wrong with a seed, and when too little has happened.
+// judge fails the test for each violation, and if the run was too idle to prove anything.
 func (o *outcome) judge(t *testing.T) {
 	for _, wrong := range o.Wrong {
 		t.Error(wrong)
@@ -178,7 +178,7 @@ func (o *outcome) judge(t *testing.T) {
 	}
 }
 
-// table sums up seeds.
+// table summarizes the outcomes of several seeds.
 func table(all []outcome) string {
 	var b strings.Builder
 	var sum history.Tally
@@ -221,7 +221,7 @@ func table(all []outcome) string {
 	return b.String()
 }
 
-// logTail keeps the end of what is logged.
+// A logTail is a writer that keeps only the last tailBytes or so.
 type logTail struct {
 	mu sync.Mutex
 	b  bytes.Buffer

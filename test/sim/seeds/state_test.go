@@ -14,13 +14,13 @@ import (
 )
 
 const (
-	keys       = 200             // most rest for longer than a fault lasts, so only a repair brings them
-	busyKeys   = 8               // get half of the writes
-	writeEvery = 2 * time.Second // at each node, on average
-	stateTime  = 5 * time.Second // from agreeing on the members to agreeing on the map
+	keys       = 200             // most keys are not rewritten during a fault, so only a repair can deliver them
+	busyKeys   = 8               // these receive half of the writes
+	writeEvery = 2 * time.Second // mean interval per node
+	stateTime  = 5 * time.Second // time allowed from agreeing on the members to agreeing on the map
 )
 
-// writes is the history of the shared map. All nodes have one clock, so the time of a write tells which wins.
+// writes is the history of the shared map. All nodes use one clock, so the latest write must win.
 type writes struct {
 	mu      sync.Mutex // guards the replicas too
 	all     [keys][]write
@@ -33,11 +33,11 @@ type write struct {
 	by      string
 }
 
-// replica is a node's map. A value is the number of its write among those of the key.
+// A replica is one node's copy of the map. Each value is the index of its write in the key's history.
 type replica struct {
 	node  *node
 	m     *parley.Map[int]
-	least [keys]int64 // the time of the oldest write that the node may still have
+	least [keys]int64 // per key, the time of the oldest write that the node may still return
 }
 
 func shareMap(n *node) (r *replica, err error) {
@@ -46,7 +46,7 @@ func shareMap(n *node) (r *replica, err error) {
 	return r, err
 }
 
-// write sets and deletes keys until the node is ended.
+// write sets and deletes keys until the node stops.
 func (r *replica) write() {
 	n := r.node
 	rnd := n.w.newRand("writer %s %d", n.name, n.life)
@@ -89,8 +89,8 @@ func (r *replica) watch() {
 	}
 }
 
-// check reads a key, which must be a write no older than least and than the earlier reads. It returns the time of
-// the oldest write that explains the read.
+// check reads a key and verifies that the value is no older than least or than earlier reads. It returns the time of
+// the oldest write consistent with the read.
 func (r *replica) check(key int, least int64, fault string) int64 {
 	w := r.node.w
 	w.writes.mu.Lock()
@@ -113,7 +113,8 @@ func (r *replica) check(key int, least int64, fault string) int64 {
 	return r.least[key]
 }
 
-// agreeOnState follows agree. What any live node has by then, all must have after stateTime.
+// agreeOnState is called after agree. It checks that every write that any live node has reaches all of them within
+// stateTime.
 func (w *world) agreeOnState() {
 	var newest [keys]int64
 	for key := range keys {

@@ -28,55 +28,54 @@ const (
 	maxSeeds   = 8
 	gossipPort = 7946
 
-	convergenceTime = 15 * time.Second // P14
-	shutdownTimeout = 10 * time.Second // of a graceful end
+	convergenceTime = 15 * time.Second // convergence time that P14 allows
+	shutdownTimeout = 10 * time.Second // timeout of a graceful shutdown
 )
 
-// world is one simulation. Its methods are called by the driver, one goroutine, unless
-// they say otherwise.
+// A world is one simulation. Only the driver goroutine calls its methods, unless a method says otherwise.
 type world struct {
 	seed   uint64
 	leaves int // nodes that cannot be dialed; if there are any, all nodes have identities
 	net    *simnet.Network
 	h      *history.History
 	log    *slog.Logger
-	wg     sync.WaitGroup // what goes on beside the driver, in a round
-	later  sync.WaitGroup // and beyond
+	wg     sync.WaitGroup // background goroutines that end within a round
+	later  sync.WaitGroup // background goroutines that may outlast a round
 	slots  []slot
-	steps  []step // of the round that is going on, to come
+	steps  []step // remaining steps of the current round
 	done   counts
-	writes writes // of the shared map
+	writes writes // history of the shared map
 
 	mu     sync.Mutex
-	cuts   map[link]int       // faults on a way between nodes
-	healed map[link]time.Time // when the last of them ended
-	trace  []string           // of the plan
+	cuts   map[link]int       // active faults per link
+	healed map[link]time.Time // when each link's last fault ended
+	trace  []string           // log of the driver's actions
 	probes int
 	began  time.Time
 
-	slowLinks int       // faults that make ways slow, thin or lossy now; mu guards it
-	slowUntil time.Time // when that number last changed
+	slowLinks int       // active latency, bandwidth and loss faults; guarded by mu
+	slowUntil time.Time // when slowLinks last changed
 }
 
-// slot is where a node is, or was, or will be.
+// A slot is a node name that successive instances occupy.
 type slot struct {
 	name     string
-	identity string        // its directory; "": the node has none
-	moves    int           // how often it took another address
-	node     *node         // nil: nobody is there
-	gone     chan struct{} // closed when the node has ended; nil: it is not being ended
+	identity string        // identity directory, or "" if there is none
+	moves    int           // number of address changes
+	node     *node         // nil while the node is down
+	gone     chan struct{} // closed when the node has stopped; nil unless it is stopping
 }
 
-// isRunning reports whether a node is there that is not being ended.
+// isRunning reports whether the slot has a node that is not stopping.
 func (p *slot) isRunning() bool { return p.node != nil && p.gone == nil }
 
 type link struct{ from, to int }
 
-// counts are of what the driver did.
+// counts holds statistics about the driver's actions.
 type counts struct {
 	Faults   map[string]int
 	Rounds   int
-	Converge time.Duration // the longest
+	Converge time.Duration // longest time to converge
 	Restarts int
 }
 
@@ -93,7 +92,7 @@ func newWorld(seed uint64, log *slog.Logger) *world {
 	return w
 }
 
-// newRand is a source of chance for one purpose.
+// newRand returns a random source that depends only on the seed and the formatted label.
 func (w *world) newRand(format string, args ...any) *rand.Rand {
 	var h uint64 = 14695981039346656037 // FNV-1a
 	for _, c := range []byte(fmt.Sprintf(format, args...)) {
@@ -102,7 +101,7 @@ func (w *world) newRand(format string, args ...any) *rand.Rand {
 	return rand.New(rand.NewPCG(w.seed, h))
 }
 
-// note adds to the trace. It may be called concurrently.
+// note adds a line to the trace. It is safe for concurrent use.
 func (w *world) note(format string, args ...any) {
 	line := fmt.Sprintf("%9.3fs  ", time.Since(w.began).Seconds()) + fmt.Sprintf(format, args...)
 	w.mu.Lock()
@@ -111,22 +110,22 @@ func (w *world) note(format string, args ...any) {
 	w.log.Info("plan: " + fmt.Sprintf(format, args...))
 }
 
-// wrong is a violation that no validator finds.
+// wrong records a violation that the history's validators cannot detect.
 func (w *world) wrong(format string, args ...any) {
 	w.note("WRONG: "+format, args...)
 	w.h.Wrong(format, args...)
 }
 
-// address is where slot i is in its present or next life. Its last part tells the slot,
-// so that a fault of a slot follows it.
+// address returns the current or next address of slot i. The last byte identifies the slot, so faults keep applying
+// to it after a move.
 func (w *world) address(i int) netip.Addr {
 	return netip.AddrFrom4([4]byte{10, 0, byte(w.slots[i].moves), byte(i + 1)})
 }
 
 func slotOf(ip netip.Addr) int { return int(ip.As4()[3]) - 1 }
 
-// seeds are where the first nodes are, or were last, as somebody has it who looks after the cluster. With
-// the addresses that they had at first, a node would find nobody when all had moved.
+// seeds returns the latest addresses of the first members, as an operator would keep them. With the original
+// addresses, a node could not join after all of them had moved.
 func (w *world) seeds() (all []string) {
 	for i := range min(nodes-w.leaves, maxSeeds) {
 		all = append(all, fmt.Sprintf("%v:%d", w.address(i), gossipPort))
@@ -134,7 +133,7 @@ func (w *world) seeds() (all []string) {
 	return all
 }
 
-// live is the nodes that are there and not about to end.
+// live returns the nodes that are running and not stopping.
 func (w *world) live() (all []*node) {
 	for i := range w.slots {
 		if p := &w.slots[i]; p.isRunning() {
@@ -144,13 +143,11 @@ func (w *world) live() (all []*node) {
 	return all
 }
 
-// canDisturb reports whether something may be done to the node at slot i, and there are
-// enough others.
+// canDisturb reports whether the node of slot i is running and more than half of all nodes are.
 func (w *world) canDisturb(i int) bool {
 	return w.slots[i].isRunning() && len(w.live()) > nodes/2
 }
 
-// start starts the node of slot i.
 func (w *world) start(i int) {
 	p := &w.slots[i]
 	if p.node != nil {
@@ -165,7 +162,7 @@ func (w *world) start(i int) {
 	w.note("%s starts at %v as %016x", p.name, w.address(i), n.instance())
 }
 
-// end ends the node of slot i, in the background, by how, which returns when it is over.
+// end stops the node of slot i by calling how in the background. how must return once the node has stopped.
 func (w *world) end(i int, what string, how func(*node)) {
 	p := &w.slots[i]
 	n, gone := p.node, make(chan struct{})
@@ -177,7 +174,7 @@ func (w *world) end(i int, what string, how func(*node)) {
 	})
 }
 
-// reap forgets the nodes that have ended.
+// reap clears the slots whose nodes have stopped.
 func (w *world) reap() {
 	for i := range w.slots {
 		select {
@@ -188,9 +185,8 @@ func (w *world) reap() {
 	}
 }
 
-// fault makes some ways between slots worse, and tells the history, which takes all of
-// them for cuts: nothing has to flow in time through a bad link. One that was bad and not
-// cut has some time more, until what was lost is repeated.
+// fault degrades the links that hits selects. The history records them all as partitioned, because no delivery
+// deadline applies to a bad link. A link that was only degraded gets retransmitTime more to recover.
 func (w *world) fault(f simnet.Fault, hits func(from, to int) bool) (end func()) {
 	f.Hits = func(from, to netip.Addr) bool { return hits(slotOf(from), slotOf(to)) }
 	heal := w.net.Add(f)
@@ -217,7 +213,8 @@ func (w *world) fault(f simnet.Fault, hits func(from, to int) bool) (end func())
 	}
 }
 
-// recordCut tells the history that ways are cut, until healed is called, which may be done concurrently.
+// recordCut records the affected links as partitioned until healed is called. healed may be called from any
+// goroutine.
 func (w *world) recordCut(affected func(from, to int) bool) (healed func()) {
 	w.each(affected, func(by link, from, to string) {
 		if w.cuts[by]++; w.cuts[by] == 1 {
@@ -241,7 +238,7 @@ func (w *world) countSlowLinks(change int) {
 	w.slowUntil = time.Now()
 }
 
-// retransmitTime is how long what was lost may take to be repeated.
+// retransmitTime is how long retransmitting lost data may take.
 const retransmitTime = 5 * time.Second
 
 func (w *world) each(hits func(from, to int) bool, f func(by link, from, to string)) {
@@ -256,8 +253,8 @@ func (w *world) each(hits func(from, to int) bool, f func(by link, from, to stri
 	}
 }
 
-// agree waits until all live nodes list exactly the live ones, at most for as long as they
-// may take. No fault may be left.
+// agree waits until every live node lists exactly the live nodes, for at most the time that P14 allows. All faults
+// must have ended.
 func (w *world) agree() {
 	live := w.live()
 	begun := time.Now()
@@ -277,8 +274,7 @@ func (w *world) agree() {
 	w.note("all %d agree after %v", len(live), time.Since(begun))
 }
 
-// differences says what nodes see otherwise than that exactly these are there, with their
-// addresses and what they offer.
+// differences describes how each node's view differs from the given live nodes, their addresses and their mailboxes.
 func differences(live []*node) (all []string) {
 	for _, n := range live {
 		want := make(map[string]uint64)
@@ -312,7 +308,6 @@ func differences(live []*node) (all []string) {
 	return all
 }
 
-// within is a context of the caller's time.
 func within(d time.Duration) (context.Context, context.CancelFunc) {
 	return context.WithTimeout(context.Background(), d)
 }

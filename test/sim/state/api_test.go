@@ -18,7 +18,7 @@ import (
 	"github.com/parley-mesh/parley/codec"
 )
 
-// words is a set that only grows. It is no Differ.
+// words is a grow-only set. It does not implement Differ.
 type words struct {
 	mu       sync.Mutex
 	all      map[string]bool
@@ -72,7 +72,7 @@ func TestCustomStateConverges(t *testing.T) {
 		}
 		w.within(5*time.Second, "a has what b began with", a.is("disk from mine"))
 
-		time.Sleep(time.Second) // gossip tells a that b shares the state
+		time.Sleep(time.Second) // let gossip tell a that b shares the state
 		must(t, sharedA.Send([]byte("sent")))
 		w.within(100*time.Millisecond, "b has the change", b.is("disk from mine sent"))
 		if err := sharedA.Send([]byte("LOUD")); !errors.Is(err, errShouting) {
@@ -174,7 +174,7 @@ func TestWatch(t *testing.T) {
 		must(t, nodes[0].flags.Set("a", "1"))
 		must(t, nodes[0].flags.Delete("never"))
 		must(t, nodes[0].flags.Delete("b"))
-		time.Sleep(time.Second) // the loop waits with the deletion
+		time.Sleep(time.Second) // let the watcher block on the deletion
 		for i := range 100 {
 			must(t, nodes[1].flags.Set("a", fmt.Sprint(i)))
 		}

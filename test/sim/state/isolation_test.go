@@ -15,7 +15,7 @@ import (
 	"github.com/parley-mesh/parley/status"
 )
 
-// stored keeps the greatest value, in a database that a test can lock.
+// stored is a shared state that keeps the greatest value. A test can lock it to simulate a stuck database.
 type stored struct {
 	await.Mutex
 	value string
@@ -75,7 +75,7 @@ func TestStuckStateDoesNotBlockOtherStatesOrRevocations(t *testing.T) {
 	})
 }
 
-// The changes wait in the link to one peer, and for the Merge of another.
+// Changes queue up behind a slow link to one peer, and behind the blocked Merge of another.
 func TestQueuesAreWithinTheBudgetAndSlowPeersCatchUp(t *testing.T) {
 	simulate(t, func(t *testing.T, w *world) {
 		const budget = 16 << 20
