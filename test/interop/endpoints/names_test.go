@@ -24,12 +24,12 @@ import (
 	"github.com/parley-mesh/parley/unicast"
 )
 
-const patience = testwait.Limit
+const waitLimit = testwait.Limit
 
 var registrations atomic.Int64
 
-// registered is a scheme under which a node's names are mangos' URLs.
-func registered(t *testing.T, n *harness.Node) (scheme string) {
+// registerScheme is a scheme under which a node's names are mangos' URLs.
+func registerScheme(t *testing.T, n *harness.Node) (scheme string) {
 	t.Helper()
 	scheme = fmt.Sprintf("%s.%d", n.Name, registrations.Add(1))
 	unregister, err := sp.RegisterNames(scheme, n.Cluster)
@@ -40,7 +40,7 @@ func registered(t *testing.T, n *harness.Node) (scheme string) {
 	return scheme + "://"
 }
 
-func stock(t *testing.T, open func() (mangos.Socket, error)) mangos.Socket {
+func stockSocket(t *testing.T, open func() (mangos.Socket, error)) mangos.Socket {
 	t.Helper()
 	s, err := open()
 	if err != nil {
@@ -48,13 +48,13 @@ func stock(t *testing.T, open func() (mangos.Socket, error)) mangos.Socket {
 	}
 	t.Cleanup(func() { _ = s.Close() })
 	for _, o := range []string{mangos.OptionRecvDeadline, mangos.OptionSendDeadline} {
-		_ = s.SetOption(o, patience)
+		_ = s.SetOption(o, waitLimit)
 	}
 	return s
 }
 
-// leadsTo counts the pipes of a socket by where they lead to.
-func leadsTo(s mangos.Socket) func(nodes ...string) func() bool {
+// trackPipes counts the pipes of a socket by where they lead to.
+func trackPipes(s mangos.Socket) func(nodes ...string) func() bool {
 	var mu sync.Mutex
 	pipes := make(map[string]int)
 	s.SetPipeEventHook(func(e mangos.PipeEvent, p mangos.Pipe) {
@@ -98,10 +98,10 @@ func listenAt(t *testing.T, s mangos.Socket, url string) {
 func TestMangosFollowsNames(t *testing.T) {
 	t.Parallel()
 	nodes := harness.Start(t, 3, harness.Options{})
-	s := stock(t, sub.NewSocket)
+	s := stockSocket(t, sub.NewSocket)
 	_ = s.SetOption(mangos.OptionSubscribe, "")
-	leads := leadsTo(s)
-	here := registered(t, nodes[0])
+	leads := trackPipes(s)
+	here := registerScheme(t, nodes[0])
 	if err := s.Dial(here + "prices"); err == nil {
 		t.Error("a name that nobody offers was dialed")
 	}
@@ -109,8 +109,8 @@ func TestMangosFollowsNames(t *testing.T) {
 		t.Fatal(err)
 	}
 	offer := func(n *harness.Node) mangos.Socket {
-		p := stock(t, pub.NewSocket)
-		listenAt(t, p, registered(t, n)+"prices")
+		p := stockSocket(t, pub.NewSocket)
+		listenAt(t, p, registerScheme(t, n)+"prices")
 		return p
 	}
 	offer(nodes[1])
@@ -151,14 +151,14 @@ func TestMangosFollowsNames(t *testing.T) {
 func TestMangosRequestsByName(t *testing.T) {
 	t.Parallel()
 	nodes := harness.Start(t, 4, harness.Options{})
-	q := stock(t, req.NewSocket)
+	q := stockSocket(t, req.NewSocket)
 	_ = q.SetOption(mangos.OptionRetryTime, time.Hour) // a lost pipe is what counts
-	leads := leadsTo(q)
+	leads := trackPipes(q)
 	servers := make(map[string]mangos.Socket)
 	for _, n := range nodes[1:] {
-		r := stock(t, rep.NewSocket)
+		r := stockSocket(t, rep.NewSocket)
 		servers[n.Name] = r
-		listenAt(t, r, registered(t, n)+"resize")
+		listenAt(t, r, registerScheme(t, n)+"resize")
 		go func() {
 			for {
 				m, err := r.Recv()
@@ -171,7 +171,7 @@ func TestMangosRequestsByName(t *testing.T) {
 			}
 		}()
 	}
-	if err := q.DialOptions(registered(t, nodes[0])+"resize", map[string]any{mangos.OptionDialAsynch: true}); err != nil {
+	if err := q.DialOptions(registerScheme(t, nodes[0])+"resize", map[string]any{mangos.OptionDialAsynch: true}); err != nil {
 		t.Fatal(err)
 	}
 	testwait.For(t, "it follows all", leads("node2", "node3", "node4"))
@@ -199,8 +199,8 @@ func TestMangosRequestsByName(t *testing.T) {
 func TestMangosPlainEndpoints(t *testing.T) {
 	t.Parallel()
 	nodes := harness.Start(t, 2, harness.Options{Unicast: unicast.Config{Plain: unicast.PlainOn}})
-	here := registered(t, nodes[0])
-	q := stock(t, req.NewSocket)
+	here := registerScheme(t, nodes[0])
+	q := stockSocket(t, req.NewSocket)
 	if err := nodes[0].Cluster.WaitForNode(within(t), "node2", unicast.ServicePlainRep); err != nil {
 		t.Fatal(err)
 	}
@@ -221,8 +221,8 @@ func TestMangosNamesOnAllInterfaces(t *testing.T) {
 	nodes := harness.Start(t, 1, harness.Options{Cluster: func(c *cluster.Config) {
 		c.Bind, c.Advertise = "0.0.0.0:0", "127.0.0.1"
 	}})
-	here := registered(t, nodes[0])
-	r, q := stock(t, rep.NewSocket), stock(t, req.NewSocket)
+	here := registerScheme(t, nodes[0])
+	r, q := stockSocket(t, rep.NewSocket), stockSocket(t, req.NewSocket)
 	listenAt(t, r, here+"resize")
 	if err := q.Dial(here + "resize"); err != nil {
 		t.Fatal(err)

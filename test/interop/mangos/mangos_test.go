@@ -32,8 +32,8 @@ const module = "go.nanomsg.org/mangos/v3"
 // besides is its transports that we do not replace, and macat, its program.
 var packages = []string{"./internal/...", "./protocol/...", "./test", "./transport/tcp", "./transport/tlstcp"}
 
-// looksInside are tests of fields of mangos' transport, which ours does not have.
-var looksInside = regexp.MustCompile(`(?ms)^func Test\w*(ResolverChange|AcceptAbort)\(.*?^}\n`)
+// whiteBoxTests are tests of fields of mangos' transport, which ours does not have.
+var whiteBoxTests = regexp.MustCompile(`(?ms)^func Test\w*(ResolverChange|AcceptAbort)\(.*?^}\n`)
 
 // Why a test fails that may.
 const (
@@ -99,7 +99,7 @@ func prepare(t *testing.T) string {
 		write(t, path, change(read(t, path)))
 	}
 	for _, file := range []string{"transport/tcp/tcp_test.go", "transport/tlstcp/tlstcp_test.go"} {
-		edit(file, func(b []byte) []byte { return looksInside.ReplaceAll(b, nil) })
+		edit(file, func(b []byte) []byte { return whiteBoxTests.ReplaceAll(b, nil) })
 	}
 	edit("transport/tlstcp/tlstcp_test.go", func(b []byte) []byte { return replace(t, b, "\t\"time\"\n", "") })
 	for _, file := range []string{"internal/test/addrs.go", "test/common_test.go"} {

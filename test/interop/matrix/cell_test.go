@@ -35,8 +35,8 @@ func (c cell) String() string {
 // sizes of messages. Over the limit is no message at all.
 var sizes = []int{0, 1, 1 << 20, limit, limit + 1}
 
-// patience is what a conversation may take, on a machine that has other things to do.
-const patience = testwait.Limit
+// exchangeTimeout is what a conversation may take, on a machine that has other things to do.
+const exchangeTimeout = testwait.Limit
 
 // run has all conversations of a cell. The short form tries all sizes with a Requester only.
 func (c cell) run(ctx context.Context, where *addresses, tls *credentials) error {
@@ -57,8 +57,8 @@ func (c cell) run(ctx context.Context, where *addresses, tls *credentials) error
 			if c.tooLarge(begins, size) != "" && size <= limit {
 				continue
 			}
-			for _, t := range c.talks(begins, size) {
-				if err := t.hold(ctx, where, tls); err != nil {
+			for _, t := range c.conversations(begins, size) {
+				if err := t.execute(ctx, where, tls); err != nil {
 					return fmt.Errorf("%s: %w", t, err)
 				}
 			}
@@ -67,15 +67,15 @@ func (c cell) run(ctx context.Context, where *addresses, tls *credentials) error
 	return nil
 }
 
-// talk is one conversation: a message, and its answer if there is to be one.
-type talk struct {
+// conversation is one conversation: a message, and its answer if there is to be one.
+type conversation struct {
 	cell
-	begins               direction
-	message, answer      []byte
-	tooMuch, tooMuchBack bool // the message is over the limit, or the answer
+	begins                     direction
+	message, answer            []byte
+	oversized, oversizedAnswer bool // the message is over the limit, or the answer
 }
 
-func (t talk) String() string {
+func (t conversation) String() string {
 	who := "they begin"
 	if t.begins == out {
 		who = "we begin"
@@ -87,20 +87,20 @@ func (t talk) String() string {
 	return s
 }
 
-// talks are the conversations for messages of a size.
-func (c cell) talks(begins direction, size int) []talk {
-	t := talk{cell: c, begins: begins, message: body(size), tooMuch: size > limit}
+// conversations are the conversations for messages of a size.
+func (c cell) conversations(begins direction, size int) []conversation {
+	t := conversation{cell: c, begins: begins, message: body(size), oversized: size > limit}
 	if !c.row.asks {
-		return []talk{t}
+		return []conversation{t}
 	}
 	t.answer = body(size)
 	if size <= limit {
-		return []talk{t}
+		return []conversation{t}
 	}
 	back := t
 	t.answer, back.message = body(1), body(1)
-	back.tooMuch, back.tooMuchBack = false, true
-	return []talk{t, back}
+	back.oversized, back.oversizedAnswer = false, true
+	return []conversation{t, back}
 }
 
 // body is letters, so that cats print it as it is, and each size has its own.
@@ -113,8 +113,8 @@ func body(size int) []byte {
 	return b
 }
 
-// hold has the conversation, with new ends.
-func (t talk) hold(ctx context.Context, where *addresses, tls *credentials) error {
+// execute has the conversation, with new ends.
+func (t conversation) execute(ctx context.Context, where *addresses, tls *credentials) error {
 	err := t.tryOnFreePort(ctx, where, tls)
 	if errors.Is(err, errRedialed) {
 		// Our end could also have closed the connection, so the repetition is logged and happens only once.
@@ -125,7 +125,7 @@ func (t talk) hold(ctx context.Context, where *addresses, tls *credentials) erro
 }
 
 // tryOnFreePort repeats the conversation if another process has taken its port.
-func (t talk) tryOnFreePort(ctx context.Context, where *addresses, tls *credentials) error {
+func (t conversation) tryOnFreePort(ctx context.Context, where *addresses, tls *credentials) error {
 	for try := 0; ; try++ {
 		err := t.try(ctx, where, tls)
 		if err == nil || try == 3 || !strings.Contains(strings.ToLower(err.Error()), "in use") {
@@ -139,15 +139,15 @@ func (t talk) tryOnFreePort(ctx context.Context, where *addresses, tls *credenti
 var errRedialed = errors.New("nngcat has dialed again")
 
 // wasRedialed reports whether nngcat has replaced its first WebSocket connection to our end.
-func (t talk) wasRedialed(ours, theirs end) bool {
+func (t conversation) wasRedialed(ours, theirs end) bool {
 	role, isRole := ours.(*roleEnd)
 	cat, isCat := theirs.(*catEnd)
 	isWebSocket := t.scheme == "ws" || t.scheme == "wss"
 	return isWebSocket && isCat && cat.command[0] == "nngcat" && isRole && role.Stats().Accepted > 1
 }
 
-func (t talk) try(ctx context.Context, where *addresses, tls *credentials) (err error) {
-	ctx, cancel := context.WithTimeout(ctx, patience)
+func (t conversation) try(ctx context.Context, where *addresses, tls *credentials) (err error) {
+	ctx, cancel := context.WithTimeout(ctx, exchangeTimeout)
 	defer cancel()
 	url, err := where.url(t.scheme)
 	if err != nil {
@@ -199,12 +199,12 @@ func (t talk) try(ctx context.Context, where *addresses, tls *credentials) (err 
 		return err
 	}
 	switch {
-	case t.tooMuch && t.begins == out:
+	case t.oversized && t.begins == out:
 		if err := begin.say(ctx, t.message); !errors.Is(err, sp.ErrTooLarge) {
 			return fmt.Errorf("sending it: %v, want %v", err, sp.ErrTooLarge)
 		}
 		return nil
-	case t.tooMuch || t.tooMuchBack:
+	case t.oversized || t.oversizedAnswer:
 		if err := begin.say(ctx, t.message); err != nil {
 			return err
 		}
@@ -238,10 +238,10 @@ func expect(ctx context.Context, e end, want []byte, what string) error {
 
 // expectRefusal waits until our side has refused what is over the limit, which nobody
 // must have heard.
-func (t talk) expectRefusal(ctx context.Context, ours, begin, other end) error {
+func (t conversation) expectRefusal(ctx context.Context, ours, begin, other end) error {
 	poll := time.NewTicker(5 * time.Millisecond)
 	defer poll.Stop()
-	arrived := t.tooMuchBack == (t.begins == out)
+	arrived := t.oversizedAnswer == (t.begins == out)
 	for !ours.(*roleEnd).refused(t.scheme, arrived) {
 		select {
 		case <-poll.C:
@@ -250,7 +250,7 @@ func (t talk) expectRefusal(ctx context.Context, ours, begin, other end) error {
 		}
 	}
 	last, what := other, "message"
-	if t.tooMuchBack {
+	if t.oversizedAnswer {
 		last, what = begin, "answer"
 	}
 	if b, ok := last.heard(); ok {

@@ -15,7 +15,7 @@ import (
 var update = flag.Bool("update", false, "write the table in "+document)
 
 func TestMain(m *testing.M) {
-	testwait.Overlap(conversations)
+	testwait.Overlap(parallelism)
 	// mangos' websocket listener keeps for ever what shakes hands while it is closed.
 	os.Exit(testwait.Main(m, "go.nanomsg.org/mangos/v3/transport/ws.(*listener).handler"))
 }

@@ -4,5 +4,5 @@ package matrix_test
 
 const raceEnabled = false
 
-// conversations is how many are held at a time: most of them wait for a cat.
-const conversations = 16
+// parallelism is how many are held at a time: most of them wait for a cat.
+const parallelism = 16

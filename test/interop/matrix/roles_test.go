@@ -18,10 +18,10 @@ const limit = sp.DefaultMaxMessage
 type roleEnd struct {
 	inbox
 	socket
-	sayIt func(ctx context.Context, body []byte) error // nil: it does not begin
-	ctx   context.Context                              // ends with close
-	end   context.CancelFunc
-	wg    sync.WaitGroup
+	send func(ctx context.Context, body []byte) error // nil: it does not begin
+	ctx  context.Context                              // ends with close
+	end  context.CancelFunc
+	wg   sync.WaitGroup
 }
 
 // socket is what all roles have.
@@ -43,7 +43,7 @@ var roles = map[string]func(e *roleEnd, cfg sp.Config, answer []byte) (socket, e
 	},
 	"surveyor": func(e *roleEnd, cfg sp.Config, _ []byte) (socket, error) {
 		v, err := sp.NewSurveyor(cfg)
-		e.sayIt = func(_ context.Context, body []byte) error {
+		e.send = func(_ context.Context, body []byte) error {
 			survey, err := v.Survey(e.ctx, body)
 			if err != nil {
 				return err
@@ -62,7 +62,7 @@ var roles = map[string]func(e *roleEnd, cfg sp.Config, answer []byte) (socket, e
 	},
 	"req": func(e *roleEnd, cfg sp.Config, _ []byte) (socket, error) {
 		r, err := sp.NewRequester(cfg)
-		e.sayIt = func(ctx context.Context, body []byte) error {
+		e.send = func(ctx context.Context, body []byte) error {
 			if len(body) > limit { // the only error that is not about the answer
 				_, err := r.Request(ctx, body)
 				return err
@@ -78,12 +78,12 @@ var roles = map[string]func(e *roleEnd, cfg sp.Config, answer []byte) (socket, e
 	},
 	"push": func(e *roleEnd, cfg sp.Config, _ []byte) (socket, error) {
 		p, err := sp.NewPusher(cfg)
-		e.sayIt = func(ctx context.Context, body []byte) error { return p.Send(ctx, body) }
+		e.send = func(ctx context.Context, body []byte) error { return p.Send(ctx, body) }
 		return p, err
 	},
 	"pub": func(e *roleEnd, cfg sp.Config, _ []byte) (socket, error) {
 		p, err := sp.NewPublisher(cfg)
-		e.sayIt = func(_ context.Context, body []byte) error { return p.Send(body) }
+		e.send = func(_ context.Context, body []byte) error { return p.Send(body) }
 		return p, err
 	},
 	"sub": func(e *roleEnd, cfg sp.Config, _ []byte) (socket, error) {
@@ -97,7 +97,7 @@ var roles = map[string]func(e *roleEnd, cfg sp.Config, answer []byte) (socket, e
 	"pair": func(e *roleEnd, cfg sp.Config, _ []byte) (socket, error) {
 		p, err := sp.NewPair(cfg)
 		if err == nil {
-			e.sayIt = func(ctx context.Context, body []byte) error { return p.Send(ctx, body) }
+			e.send = func(ctx context.Context, body []byte) error { return p.Send(ctx, body) }
 			e.receive(p)
 		}
 		return p, err
@@ -105,7 +105,7 @@ var roles = map[string]func(e *roleEnd, cfg sp.Config, answer []byte) (socket, e
 	"pair1": func(e *roleEnd, cfg sp.Config, _ []byte) (socket, error) {
 		p, err := sp.NewPeer(cfg)
 		if err == nil {
-			e.sayIt = func(ctx context.Context, body []byte) error { return p.Send(ctx, body) }
+			e.send = func(ctx context.Context, body []byte) error { return p.Send(ctx, body) }
 			e.receive(p)
 		}
 		return p, err
@@ -113,7 +113,7 @@ var roles = map[string]func(e *roleEnd, cfg sp.Config, answer []byte) (socket, e
 	"bus": func(e *roleEnd, cfg sp.Config, _ []byte) (socket, error) {
 		b, err := sp.NewBus(cfg)
 		if err == nil {
-			e.sayIt = func(_ context.Context, body []byte) error { return b.Send(body) }
+			e.send = func(_ context.Context, body []byte) error { return b.Send(body) }
 			e.receive(b)
 		}
 		return b, err
@@ -121,7 +121,7 @@ var roles = map[string]func(e *roleEnd, cfg sp.Config, answer []byte) (socket, e
 	"star": func(e *roleEnd, cfg sp.Config, _ []byte) (socket, error) {
 		s, err := sp.NewStar(cfg)
 		if err == nil {
-			e.sayIt = func(_ context.Context, body []byte) error { return s.Send(body) }
+			e.send = func(_ context.Context, body []byte) error { return s.Send(body) }
 			e.receive(s)
 		}
 		return s, err
@@ -176,7 +176,7 @@ func openRole(s setup) (end, error) {
 
 func (e *roleEnd) connected(ctx context.Context) error { return e.WaitConnected(ctx, 1) }
 
-func (e *roleEnd) say(ctx context.Context, body []byte) error { return e.sayIt(ctx, body) }
+func (e *roleEnd) say(ctx context.Context, body []byte) error { return e.send(ctx, body) }
 
 // refused reports whether a message was found to be over the limit. Other transports than
 // ours look after what arrives themselves; then the connection has ended.

@@ -25,13 +25,13 @@ func TestTooManyOpenFiles(t *testing.T) {
 	s := newSite(t)
 	expose := s.home.Parley("expose", "web", s.path("web.socket"))
 	expose.Await("offering")
-	s.says(s.home, 7, "nothing is listening", "connect", "home", "web") // expose keeps the control connection of its refusal
+	s.wantOutput(s.home, 7, "nothing is listening", "connect", "home", "web") // expose keeps the control connection of its refusal
 	s.program("web")
 	listener, addr := s.listen("home", "web")
-	s.endsAt(s.open(addr), "web")
+	s.wantProgram(s.open(addr), "web")
 
 	restore := s.starve(expose)
-	s.says(s.home, 8, advice, "connect", "home", "web")
+	s.wantOutput(s.home, 8, advice, "connect", "home", "web")
 	expose.Await(advice)
 	restore()
 
@@ -41,5 +41,5 @@ func TestTooManyOpenFiles(t *testing.T) {
 	defer waiting.Close()
 	listener.Await(advice)
 	restore()
-	s.endsAt(waiting.(*net.TCPConn), "web")
+	s.wantProgram(waiting.(*net.TCPConn), "web")
 }

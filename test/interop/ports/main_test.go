@@ -68,8 +68,8 @@ func (s *site) must(err error) {
 	}
 }
 
-// says runs a command at an agent, and checks its exit code and its output.
-func (s *site) says(a *harness.Agent, code int, pattern string, args ...string) {
+// wantOutput runs a command at an agent, and checks its exit code and its output.
+func (s *site) wantOutput(a *harness.Agent, code int, pattern string, args ...string) {
 	s.t.Helper()
 	stdout, stderr, got := a.Run(args...)
 	if got != code || !regexp.MustCompile(pattern).MatchString(stdout+stderr) {
@@ -123,7 +123,7 @@ func (s *site) open(addr string) *net.TCPConn {
 	return conn.(*net.TCPConn)
 }
 
-func (s *site) endsAt(conn *net.TCPConn, program string) {
+func (s *site) wantProgram(conn *net.TCPConn, program string) {
 	s.t.Helper()
 	s.must(conn.CloseWrite())
 	if got, err := io.ReadAll(conn); string(got) != program || err != nil {
@@ -131,7 +131,7 @@ func (s *site) endsAt(conn *net.TCPConn, program string) {
 	}
 }
 
-func (s *site) isReset(conn net.Conn) {
+func (s *site) wantReset(conn net.Conn) {
 	s.t.Helper()
 	if _, err := io.ReadAll(conn); !errors.Is(err, syscall.ECONNRESET) {
 		s.t.Fatalf("the connection ends with %v, want a reset", err)

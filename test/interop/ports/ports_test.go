@@ -18,26 +18,26 @@ import (
 	"github.com/parley-mesh/parley/test/tools/harness"
 )
 
-func TestCallerLearnsWhy(t *testing.T) {
+func TestConnectReportsReasonForFailure(t *testing.T) {
 	s := newSite(t)
 	far := s.agent("server", offer("web", s.program("web"))+offer("admin", s.program("admin"))+offer("db", s.path("db.socket")))
 	s.save("server/policy", "node:* dial web\nnode:* dial db\nnode:* dial shh\nnode:* dial 22\n")
-	s.says(far, 0, "reloaded", "reload")
+	s.wantOutput(far, 0, "reloaded", "reload")
 
-	s.says(s.home, 0, "^web$", "connect", "server", "web")
-	s.says(s.home, 3, "did you mean server", "connect", "servr", "web")
-	s.says(s.home, 3, "no members", "connect", "@none", "web")
-	s.says(s.home, 7, "does not offer that port, only db, web;", "connect", "server", "shh")
-	s.says(s.home, 7, "does not offer that port", "connect", "server", "22")
-	s.says(s.home, 1, "specify the name", "connect", "server", "127.0.0.1:22")
-	s.says(s.home, 8, "node:home dial admin", "connect", "server", "admin")
-	s.says(s.home, 8, "already offers the port web", "expose", "--agent", "server", "web", "1")
+	s.wantOutput(s.home, 0, "^web$", "connect", "server", "web")
+	s.wantOutput(s.home, 3, "did you mean server", "connect", "servr", "web")
+	s.wantOutput(s.home, 3, "no members", "connect", "@none", "web")
+	s.wantOutput(s.home, 7, "does not offer that port, only db, web;", "connect", "server", "shh")
+	s.wantOutput(s.home, 7, "does not offer that port", "connect", "server", "22")
+	s.wantOutput(s.home, 1, "specify the name", "connect", "server", "127.0.0.1:22")
+	s.wantOutput(s.home, 8, "node:home dial admin", "connect", "server", "admin")
+	s.wantOutput(s.home, 8, "already offers the port web", "expose", "--agent", "server", "web", "1")
 
 	const finding = "Nothing is listening behind the port db of server"
 	if out, _, _ := s.home.Run("doctor"); !strings.Contains(out, finding) {
 		t.Errorf("doctor says %s", out)
 	}
-	s.says(s.home, 7, "nothing is listening at its target: no such file or directory;", "connect", "server", "db")
+	s.wantOutput(s.home, 7, "nothing is listening at its target: no such file or directory;", "connect", "server", "db")
 	waiting := s.home.Parley("connect", "--wait", "server", "db")
 	waiting.EndOfInput()
 	s.program("db")
@@ -45,14 +45,14 @@ func TestCallerLearnsWhy(t *testing.T) {
 	if out, _, _ := s.home.Run("doctor"); strings.Contains(out, finding) {
 		t.Errorf("doctor still says %s", out)
 	}
-	s.says(s.home, 0, `gossip .*\nport +db, .*\nport +web, `, "info", "server")
+	s.wantOutput(s.home, 0, `gossip .*\nport +db, .*\nport +web, `, "info", "server")
 
 	// A new policy ends what it no longer allows.
 	_, addr := s.listen("server", "web")
 	conn := s.open(addr)
 	s.save("server/policy", "node:* dial db\n")
-	s.says(far, 0, "reloaded", "reload")
-	s.isReset(conn)
+	s.wantOutput(far, 0, "reloaded", "reload")
+	s.wantReset(conn)
 }
 
 func TestReloadKeepsConnections(t *testing.T) {
@@ -64,7 +64,7 @@ func TestReloadKeepsConnections(t *testing.T) {
 	reload := func(config string, code int, pattern string) {
 		t.Helper()
 		s.save("home.toml", config)
-		s.says(s.home, code, pattern, "reload")
+		s.wantOutput(s.home, code, pattern, "reload")
 	}
 	const inGroup = "group = 'web'\n"
 	reload(offer("web", s.program("old"))+inGroup+listens(addr), 0, "")
@@ -78,12 +78,12 @@ func TestReloadKeepsConnections(t *testing.T) {
 	second := s.open(addr)
 
 	reload("", 0, "")
-	s.says(s.home, 3, "no members", "connect", "@web", "web")
-	s.endsAt(first, "old")
-	s.endsAt(second, "new")
+	s.wantOutput(s.home, 3, "no members", "connect", "@web", "web")
+	s.wantProgram(first, "old")
+	s.wantProgram(second, "new")
 }
 
-func TestEndsOfProcesses(t *testing.T) {
+func TestConnectionsWhenProcessesExit(t *testing.T) {
 	s := newSite(t)
 	far := s.agent("server", "", "--grace", "5m")
 	expose := far.Parley("expose", "web", s.program("web"))
@@ -94,17 +94,17 @@ func TestEndsOfProcesses(t *testing.T) {
 	conn := s.open(addr)
 	far.Signal(syscall.SIGTERM)
 	expose.Await("waiting for the agent")
-	s.endsAt(conn, "web")
+	s.wantProgram(conn, "web")
 	far.End(0)
 
 	restart := func() {
 		far = s.agent("server", "", "--grace", "1s")
-		s.says(s.home, 0, "web", "connect", "--wait", "server", "web")
+		s.wantOutput(s.home, 0, "web", "connect", "--wait", "server", "web")
 		conn = s.open(addr)
 	}
 	restart()
 	far.Signal(syscall.SIGTERM)
-	s.isReset(conn)
+	s.wantReset(conn)
 	far.Await("reset 1 connection still open")
 	listener.Await("web with server was interrupted")
 	far.Wait()
@@ -113,13 +113,13 @@ func TestEndsOfProcesses(t *testing.T) {
 	other, otherAddr := s.listen("server", "web")
 	ofOther := s.open(otherAddr)
 	other.Kill()
-	s.isReset(ofOther)
+	s.wantReset(ofOther)
 
 	stdio := s.home.Parley("connect", "server", "web")
 	stdio.Type("hello")
 	stdio.Await("hello")
 	s.home.Kill()
-	s.isReset(conn)
+	s.wantReset(conn)
 	stdio.End(2)
 	expose.Interrupt()
 	expose.End(0)
@@ -172,23 +172,23 @@ func TestThroughAForwardedControlSocket(t *testing.T) {
 	s.home.Parley("connect", "server", "control", "--listen", "./forwarded").Await("listening")
 	s.Parley("expose", "--socket", "forwarded", "web", s.program("web")).Await("offering")
 	addr := s.Parley("connect", "--socket", "forwarded", "server", "web", "--listen", "0").Await(`listening at (\S+)`)[1]
-	s.endsAt(s.open(addr), "web")
+	s.wantProgram(s.open(addr), "web")
 	conn := s.open(addr)
 	far.Kill()
-	s.isReset(conn)
+	s.wantReset(conn)
 }
 
-func TestFrozenMemberIsPassedOver(t *testing.T) {
+func TestFrozenMemberIsSkipped(t *testing.T) {
 	s := newSite(t)
 	frozen := s.agent("frozen", offer("other", s.program("other"))).Parley("expose", "web", s.program("frozen"), "--group", "web")
 	frozen.Await("offering")
-	s.says(s.home, 0, "frozen", "connect", "--wait", "@web", "web")
+	s.wantOutput(s.home, 0, "frozen", "connect", "--wait", "@web", "web")
 	frozen.Signal(syscall.SIGSTOP)
 	s.home.Parley("expose", "web", s.program("well"), "--group", "web").Await("offering")
 	for range 4 {
-		s.says(s.home, 0, "well", "connect", "@web", "web")
+		s.wantOutput(s.home, 0, "well", "connect", "@web", "web")
 	}
-	s.says(s.home, 0, "other", "connect", "frozen", "other")
+	s.wantOutput(s.home, 0, "other", "connect", "frozen", "other")
 }
 
 func TestNoIdentityBeyondLoopback(t *testing.T) {

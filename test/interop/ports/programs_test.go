@@ -135,7 +135,7 @@ func TestPostgreSQLThroughAGroup(t *testing.T) {
 	first := startAgent("db1")
 	host, port, _ := net.SplitHostPort(freeport.Addr(t))
 	s.save("home.toml", strings.Replace(s.fromManual(`node = "@db"`), "5432", port, 1))
-	s.says(s.home, 0, "", "reload")
+	s.wantOutput(s.home, 0, "", "reload")
 	client := func(args ...string) *harness.Process {
 		return s.Start(psql, append([]string{"-XAt", "-h", host, "-p", port, "-U", "app", "-d", "postgres"}, args...)...)
 	}
