@@ -47,7 +47,7 @@ func TestGatewayBehindTLS(t *testing.T) {
 	for _, l := range []Language{Python, JavaScript} {
 		call := MethodCall{Method: "request", Node: "web", Topic: "echo", Body: []byte("tea"), Timeout: testwait.Limit, Options: map[string]any{"wait": true}}
 		if result, err := StartCaller(t, l, address).Do(call); err != nil || string(result.Body) != "tea" {
-			t.Errorf("%s got %+v, %v", l, result, err)
+			t.Errorf("%s got %+v, %v; want the body tea", l, result, err)
 		}
 	}
 }

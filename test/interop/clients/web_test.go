@@ -135,7 +135,7 @@ func (v *visitor) checkResults() {
 	for n, id := range v.jobs {
 		var status int
 		var body string
-		testwait.For(v.t, "the end of "+id, func() bool {
+		testwait.For(v.t, "the result of "+id, func() bool {
 			status, body = v.request(http.MethodGet, "/jobs/"+id)
 			return status != http.StatusAccepted
 		})

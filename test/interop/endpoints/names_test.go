@@ -103,7 +103,7 @@ func TestMangosFollowsNames(t *testing.T) {
 	leads := trackPipes(s)
 	here := registerScheme(t, nodes[0])
 	if err := s.Dial(here + "prices"); err == nil {
-		t.Error("a name that nobody offers was dialed")
+		t.Error("Dial succeeded for a name that no node offers")
 	}
 	if err := s.DialOptions(here+"prices", map[string]any{mangos.OptionDialAsynch: true}); err != nil {
 		t.Fatal(err)
@@ -130,19 +130,19 @@ func TestMangosFollowsNames(t *testing.T) {
 		}
 	}()
 	if m, err := s.Recv(); err != nil || string(m) != "news" {
-		t.Errorf("%q, %v", m, err)
+		t.Errorf("Recv = %q, %v; want news", m, err)
 	}
 	close(saying)
 	<-said
 
 	nodes[2].Kill() // its publisher lives, and nobody vouches for it
-	testwait.For(t, "the dead one is let go", leads("node2"))
+	testwait.For(t, "the failed node is dropped", leads("node2"))
 	again := nodes[2].Restart()
 	testwait.For(t, "it is back", func() bool { return len(again.Cluster.Members()) == 3 })
 	offer(again)
 	testwait.For(t, "it is followed again", leads("node2", "node3"))
 	nodes[1].Leave()
-	testwait.For(t, "one that leaves is let go", leads("node3"))
+	testwait.For(t, "the node that left is dropped", leads("node3"))
 	offer(nodes[0])
 	testwait.For(t, "a node is its own provider", leads("node1", "node3"))
 }
@@ -189,7 +189,7 @@ func TestMangosRequestsByName(t *testing.T) {
 		}
 		m, err := q.Recv()
 		if err != nil || string(m[:len(question)]) != question {
-			t.Fatalf("%q, %v", m, err)
+			t.Fatalf("Recv = %q, %v; want a reply to %q", m, err, question)
 		}
 	}
 	testwait.For(t, "one is left", leads("node4"))
@@ -211,7 +211,7 @@ func TestMangosPlainEndpoints(t *testing.T) {
 		t.Fatal(err)
 	}
 	if m, err := q.Recv(); err != nil || string(m) != "hello" {
-		t.Errorf("%q, %v", m, err)
+		t.Errorf("Recv = %q, %v; want hello", m, err)
 	}
 }
 
@@ -229,6 +229,6 @@ func TestMangosNamesOnAllInterfaces(t *testing.T) {
 	}
 	_ = q.Send([]byte("hello"))
 	if m, err := r.Recv(); err != nil || string(m) != "hello" {
-		t.Errorf("%q, %v", m, err)
+		t.Errorf("Recv = %q, %v; want hello", m, err)
 	}
 }

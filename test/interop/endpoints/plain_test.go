@@ -87,7 +87,7 @@ func TestPlainMangos(t *testing.T) {
 		}
 		reply, err := sock.Recv()
 		if err != nil || !bytes.Equal(reply, body) {
-			t.Errorf("%d bytes: %d came back, %v", size, len(reply), err)
+			t.Errorf("sent %d bytes, got %d back, %v; want an exact echo", size, len(reply), err)
 		}
 	}
 	pushes := mangosPush(t, plainURL(t, node1, "node2", unicast.ServicePlainPull))
@@ -99,14 +99,14 @@ func TestPlainMangos(t *testing.T) {
 	testwait.For(t, "node2 has got all messages", func() bool { return len(node2.Mails()) == len(sizes)+10 })
 	for i, m := range node2.Mails() {
 		if !m.Plain || m.From != "" || m.Topic != "" || m.Remote == nil || (m.Kind == codec.KindRequest) != (i < len(sizes)) {
-			t.Errorf("message %d is %+v", i, m)
+			t.Errorf("message %d is %+v, want a plain message of the right kind without sender or topic", i, m)
 		}
 		if j := i - len(sizes); j >= 0 && (len(m.Body) != 1 || m.Body[0] != byte(j)) {
-			t.Errorf("push %d is %v", j, m.Body)
+			t.Errorf("push %d has body %v, want its index", j, m.Body)
 		}
 	}
 	if len(node1.Mails()) != 0 {
-		t.Error("node1 has got messages")
+		t.Error("node1 received messages that were sent to node2")
 	}
 
 	// Many at once, over one connection and over many.
@@ -124,7 +124,7 @@ func TestPlainMangos(t *testing.T) {
 					if err := ctx.Send([]byte(body)); err != nil {
 						t.Error(err)
 					} else if reply, err := ctx.Recv(); err != nil || string(reply) != body {
-						t.Errorf("%q, %v", reply, err)
+						t.Errorf("Recv = %q, %v; want %q", reply, err, body)
 					}
 				}
 			})

@@ -61,11 +61,11 @@ func TestMangos(t *testing.T) {
 	dir := prepare(t)
 	passed, failed := run(t, dir, append([]string{"-timeout", "2m", "-p", "1"}, packages...)...)
 	if passed < 400 {
-		t.Errorf("only %d tests passed: were they run at all?", passed)
+		t.Errorf("got %d passing tests, want at least 400", passed)
 	}
 	for _, name := range slices.Sorted(maps.Keys(failed)) {
 		if reason, ok := known[name]; ok {
-			t.Logf("%s failed, as it may: %s", name, reason)
+			t.Logf("%s failed as expected: %s", name, reason)
 			continue
 		}
 		// Many of these tests expect something within some milliseconds.
@@ -174,7 +174,7 @@ func command(t *testing.T, dir, name string, args ...string) string {
 func replace(t *testing.T, b []byte, from, to string) []byte {
 	t.Helper()
 	if !bytes.Contains(b, []byte(from)) {
-		t.Fatalf("%q is not there any more", from)
+		t.Fatalf("%q is no longer in the source", from)
 	}
 	return bytes.ReplaceAll(b, []byte(from), []byte(to))
 }

@@ -73,7 +73,7 @@ func (s *site) wantOutput(a *harness.Agent, code int, pattern string, args ...st
 	s.t.Helper()
 	stdout, stderr, got := a.Run(args...)
 	if got != code || !regexp.MustCompile(pattern).MatchString(stdout+stderr) {
-		s.t.Fatalf("%q ended with %d and %q; want %d and %q", args, got, stdout+stderr, code, pattern)
+		s.t.Fatalf("%q exited with %d and %q; want %d and %q", args, got, stdout+stderr, code, pattern)
 	}
 }
 
@@ -127,13 +127,13 @@ func (s *site) wantProgram(conn *net.TCPConn, program string) {
 	s.t.Helper()
 	s.must(conn.CloseWrite())
 	if got, err := io.ReadAll(conn); string(got) != program || err != nil {
-		s.t.Fatalf("the connection ends with %q, %v; want %q", got, err, program)
+		s.t.Fatalf("read after CloseWrite = %q, %v; want %q", got, err, program)
 	}
 }
 
 func (s *site) wantReset(conn net.Conn) {
 	s.t.Helper()
 	if _, err := io.ReadAll(conn); !errors.Is(err, syscall.ECONNRESET) {
-		s.t.Fatalf("the connection ends with %v, want a reset", err)
+		s.t.Fatalf("read error = %v, want a reset", err)
 	}
 }

@@ -35,7 +35,7 @@ func TestConnectReportsReasonForFailure(t *testing.T) {
 
 	const finding = "Nothing is listening behind the port db of server"
 	if out, _, _ := s.home.Run("doctor"); !strings.Contains(out, finding) {
-		t.Errorf("doctor says %s", out)
+		t.Errorf("doctor did not report the missing listener:\n%s", out)
 	}
 	s.wantOutput(s.home, 7, "nothing is listening at its target: no such file or directory;", "connect", "server", "db")
 	waiting := s.home.Parley("connect", "--wait", "server", "db")
@@ -43,7 +43,7 @@ func TestConnectReportsReasonForFailure(t *testing.T) {
 	s.program("db")
 	waiting.End(0)
 	if out, _, _ := s.home.Run("doctor"); strings.Contains(out, finding) {
-		t.Errorf("doctor still says %s", out)
+		t.Errorf("doctor still reports the missing listener:\n%s", out)
 	}
 	s.wantOutput(s.home, 0, `gossip .*\nport +db, .*\nport +web, `, "info", "server")
 
@@ -147,13 +147,13 @@ func TestGoServiceAndNoAgent(t *testing.T) {
 		p.Type(body)
 		p.EndOfInput()
 		if got := p.End(0); got != body+"service" {
-			t.Errorf("with %s, %d bytes have returned", way, len(got))
+			t.Errorf("with %s, got %d bytes back, want %d", way, len(got), len(body+"service"))
 		}
 	}
 
 	s.home.Parley("expose", "web", s.path("web.socket")).Await("offering")
 	if _, err := node.Dial(t.Context(), "home", "web"); !errors.Is(err, netconn.ErrNoListener) || !strings.Contains(err.Error(), "nothing is listening") {
-		t.Errorf("a dial without a program: %v", err)
+		t.Errorf("Dial without a program = %v, want ErrNoListener", err)
 	}
 	s.program("web")
 	conn, err := node.Dial(t.Context(), "home", "web")
@@ -161,7 +161,7 @@ func TestGoServiceAndNoAgent(t *testing.T) {
 	defer conn.Close()
 	s.must(conn.(*netconn.Conn).CloseWrite())
 	if got, err := io.ReadAll(conn); string(got) != "web" || err != nil {
-		t.Errorf("read %q, %v", got, err)
+		t.Errorf("read %q, %v; want web", got, err)
 	}
 }
 
