@@ -22,8 +22,8 @@ import (
 
 const poolGroup = "@workers"
 
-// TestPythonPool kills, stops and restarts the workers, the caller and their agents under load, in an order
-// given by the seed. w0 and its worker stay.
+// TestPythonPool kills, stops and restarts the workers, the caller and their agents under load, in a seeded order. w0
+// and its worker are never affected.
 func TestPythonPool(t *testing.T) {
 	Dir(t)
 	t.Parallel()
@@ -63,7 +63,7 @@ func TestPythonPool(t *testing.T) {
 	}
 }
 
-// pool is the agents w0 and w1 with a Python worker each, and the agent front with a Python caller.
+// A pool consists of the agents w0 and w1, each with a Python worker, and the agent front with a Python caller.
 type pool struct {
 	t       *testing.T
 	machine *harness.Machine
@@ -90,7 +90,7 @@ func startPool(t *testing.T) *pool {
 		t: t, machine: harness.NewMachine(t), history: history.New(history.Lenient()),
 		agents: make(map[string]*harness.Agent), workers: make(map[string]*worker),
 	}
-	t.Cleanup(p.stopLoad) // after the end of the caller, if the test fails
+	t.Cleanup(p.stopLoad) // runs after the caller has exited, if the test fails
 	for _, name := range []string{"w0", "w1", "front"} {
 		p.startAgent(name)
 	}
@@ -151,10 +151,10 @@ func (p *pool) restartWorker(name string, end func(*harness.Process)) {
 	p.startWorker(name)
 }
 
-// work does a job that the worker has printed. Every fifth request fails.
+// work runs a job that the worker has printed. Every fifth request fails.
 func (w *worker) work(job []string) {
 	number, topic := job[0], job[1]
-	body, _ := hex.DecodeString(job[2]) // Handle records garbage
+	body, _ := hex.DecodeString(job[2]) // Handle reports an invalid body
 	m, handling, ok := w.record.Handle(body)
 	if !ok {
 		return
@@ -214,7 +214,8 @@ func (p *pool) send(s *history.Sender, options map[string]any) {
 	s.Return(m, ret)
 }
 
-// fetchResults records the result of each job that wants one. Another process than the present caller has stored some of them.
+// fetchResults records the result of each job that wants one. Some of the jobs were stored by an earlier caller
+// process.
 func (p *pool) fetchResults() {
 	fetched := 0
 	for id, message := range p.stored.Range {

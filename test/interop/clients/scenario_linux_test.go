@@ -110,7 +110,7 @@ func (s *scenario) agentPeakMiB() int {
 	return kiB >> 10
 }
 
-// load is concurrent callers, each of which makes one call after another through a driver.
+// A load is a set of concurrent callers, each of which makes sequential calls through a driver.
 type load struct {
 	scenario  *scenario
 	successes []atomic.Int64 // by kind of call, in the current round

@@ -30,7 +30,7 @@ func TestWebHandlersNeedNoAgent(t *testing.T) {
 	s.run("node --test ").End(0)
 }
 
-// Each process of docs/clients/web.md is replaced while jobs are under way, and each job keeps its own result.
+// Each process in docs/clients/web.md is replaced while jobs are pending, and every job keeps its result.
 func TestWebJobsOutliveADeploy(t *testing.T) {
 	t.Parallel()
 	for name, commands := range map[string]struct{ server, worker string }{
@@ -47,7 +47,7 @@ func TestWebJobsOutliveADeploy(t *testing.T) {
 			v.checkResults()
 			v.followCurl()
 
-			// The jobs without a worker wait through an orderly restart of all the rest.
+			// Jobs without a worker survive a graceful restart of all other processes.
 			v.store()
 			stop(worker)
 			v.store()
@@ -61,7 +61,7 @@ func TestWebJobsOutliveADeploy(t *testing.T) {
 			worker = v.run(commands.worker)
 			v.checkResults()
 
-			// The agents crash under programs that go on.
+			// The agents crash while the programs keep running.
 			v.store()
 			mill.Kill()
 			v.store()
@@ -129,7 +129,7 @@ func (v *visitor) store() {
 	}
 }
 
-// checkResults fetches the results of all jobs so far, also those that it has had before.
+// checkResults fetches and checks the results of all jobs so far, including those already checked.
 func (v *visitor) checkResults() {
 	v.t.Helper()
 	for n, id := range v.jobs {

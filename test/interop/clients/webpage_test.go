@@ -40,7 +40,7 @@ type site struct {
 	*harness.Machine
 	t    *testing.T
 	page string
-	addr string // of the web server
+	addr string
 }
 
 func newSite(t *testing.T) *site {
@@ -103,7 +103,7 @@ func (s *site) run(prefix string) *harness.Process {
 	cmd.Dir, cmd.Env = s.Dir, s.Env
 	p := harness.Launch(s.t, cmd)
 	s.t.Cleanup(func() {
-		if strings.HasPrefix(prefix, "gunicorn ") && !p.Ended() { // a kill would leave its workers
+		if strings.HasPrefix(prefix, "gunicorn ") && !p.Ended() { // a kill would orphan its workers
 			p.Signal(syscall.SIGINT)
 			p.Wait()
 		}

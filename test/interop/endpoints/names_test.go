@@ -28,7 +28,7 @@ const waitLimit = testwait.Limit
 
 var registrations atomic.Int64
 
-// registerScheme is a scheme under which a node's names are mangos' URLs.
+// registerScheme registers n's names under a new mangos URL scheme and returns the URL prefix.
 func registerScheme(t *testing.T, n *harness.Node) (scheme string) {
 	t.Helper()
 	scheme = fmt.Sprintf("%s.%d", n.Name, registrations.Add(1))
@@ -53,7 +53,7 @@ func stockSocket(t *testing.T, open func() (mangos.Socket, error)) mangos.Socket
 	return s
 }
 
-// trackPipes counts the pipes of a socket by where they lead to.
+// trackPipes returns a function that builds a condition: s has exactly one pipe to each of the given nodes.
 func trackPipes(s mangos.Socket) func(nodes ...string) func() bool {
 	var mu sync.Mutex
 	pipes := make(map[string]int)
@@ -93,8 +93,7 @@ func listenAt(t *testing.T, s mangos.Socket, url string) {
 	}
 }
 
-// A stock SUB follows every publisher of a name, whether it joins, dies, comes back
-// elsewhere or leaves.
+// A stock SUB socket follows the publishers of a name as they join, die, restart elsewhere and leave.
 func TestMangosFollowsNames(t *testing.T) {
 	t.Parallel()
 	nodes := harness.Start(t, 3, harness.Options{})
@@ -135,7 +134,7 @@ func TestMangosFollowsNames(t *testing.T) {
 	close(saying)
 	<-said
 
-	nodes[2].Kill() // its publisher lives, and nobody vouches for it
+	nodes[2].Kill() // the publisher socket stays open, but its node is gone
 	testwait.For(t, "the failed node is dropped", leads("node2"))
 	again := nodes[2].Restart()
 	testwait.For(t, "it is back", func() bool { return len(again.Cluster.Members()) == 3 })
@@ -147,12 +146,12 @@ func TestMangosFollowsNames(t *testing.T) {
 	testwait.For(t, "a node is its own provider", leads("node1", "node3"))
 }
 
-// A stock REQ gets an answer to everything it asks while its providers are killed.
+// A stock REQ socket gets a reply to every request while its providers are killed.
 func TestMangosRequestsByName(t *testing.T) {
 	t.Parallel()
 	nodes := harness.Start(t, 4, harness.Options{})
 	q := stockSocket(t, req.NewSocket)
-	_ = q.SetOption(mangos.OptionRetryTime, time.Hour) // a lost pipe is what counts
+	_ = q.SetOption(mangos.OptionRetryTime, time.Hour) // only a lost pipe may trigger a retry
 	leads := trackPipes(q)
 	servers := make(map[string]mangos.Socket)
 	for _, n := range nodes[1:] {
@@ -177,10 +176,10 @@ func TestMangosRequestsByName(t *testing.T) {
 	testwait.For(t, "it follows all", leads("node2", "node3", "node4"))
 	for i := range 300 {
 		switch i {
-		case 100: // the process is gone
+		case 100: // socket and node both fail
 			_ = servers["node2"].Close()
 			nodes[1].Kill()
-		case 200: // its gossip is
+		case 200: // only the node fails
 			nodes[2].Kill()
 		}
 		question := fmt.Sprint("picture ", i)
@@ -195,7 +194,7 @@ func TestMangosRequestsByName(t *testing.T) {
 	testwait.For(t, "one is left", leads("node4"))
 }
 
-// The plain endpoint of a node is one of its names.
+// A node's plain endpoint can be dialed by name.
 func TestMangosPlainEndpoints(t *testing.T) {
 	t.Parallel()
 	nodes := harness.Start(t, 2, harness.Options{Unicast: unicast.Config{Plain: unicast.PlainOn}})
@@ -215,7 +214,7 @@ func TestMangosPlainEndpoints(t *testing.T) {
 	}
 }
 
-// A node with a port on all interfaces advertises it by its own address.
+// A node that is bound to all interfaces offers a name at its advertised address.
 func TestMangosNamesOnAllInterfaces(t *testing.T) {
 	t.Parallel()
 	nodes := harness.Start(t, 1, harness.Options{Cluster: func(c *cluster.Config) {

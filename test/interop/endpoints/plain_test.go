@@ -20,13 +20,13 @@ import (
 	"github.com/parley-mesh/parley/unicast"
 )
 
-// plainNodes is a cluster whose nodes take messages of programs that are no nodes.
+// plainNodes starts a cluster whose nodes accept messages from plain SP programs.
 func plainNodes(t *testing.T, n int) []*harness.Node {
 	t.Helper()
 	return harness.Start(t, n, harness.Options{Profile: cluster.WAN, Unicast: unicast.Config{Plain: unicast.PlainOn}})
 }
 
-// plainURL is where from has heard that node offers service.
+// plainURL waits until from knows node's service and returns its URL.
 func plainURL(t *testing.T, from *harness.Node, node, service string) string {
 	t.Helper()
 	if err := from.Cluster.WaitForNode(within(t), node, service); err != nil {
@@ -39,14 +39,14 @@ func plainURL(t *testing.T, from *harness.Node, node, service string) string {
 	return e.URL
 }
 
-// dialed is a stock mangos socket that is connected.
+// dialed configures a new mangos socket and connects it to url.
 func dialed(t *testing.T, sock mangos.Socket, err error, url string) mangos.Socket {
 	t.Helper()
 	if err != nil {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { sock.Close() })
-	if err := sock.SetOption(mangos.OptionMaxRecvSize, 2<<20); err != nil { // 1 MiB with the SP header by default
+	if err := sock.SetOption(mangos.OptionMaxRecvSize, 2<<20); err != nil { // the default is 1 MiB, including the SP header
 		t.Fatal(err)
 	}
 	if err := sock.SetOption(mangos.OptionSendDeadline, testwait.Limit); err != nil {
@@ -74,7 +74,7 @@ func mangosPush(t *testing.T, url string) mangos.Socket {
 	return dialed(t, sock, err, url)
 }
 
-// Stock mangos sockets ask and push, knowing nothing but a URL.
+// Stock mangos sockets can send requests and pushes given only a URL.
 func TestPlainMangos(t *testing.T) {
 	nodes := plainNodes(t, 2)
 	node1, node2 := nodes[0], nodes[1]
@@ -109,7 +109,7 @@ func TestPlainMangos(t *testing.T) {
 		t.Error("node1 received messages that were sent to node2")
 	}
 
-	// Many at once, over one connection and over many.
+	// Send concurrently, both within one connection and across several.
 	var wg sync.WaitGroup
 	for s := range 8 {
 		sock := mangosReq(t, plainURL(t, node1, "node2", unicast.ServicePlainRep))

@@ -2,12 +2,11 @@
 
 // Package mangos_test runs mangos' own tests on our transport.
 //
-// It copies the module of mangos that we use, puts ours in the place of its packages
-// transport/tcp and transport/tlstcp, and has those tests that speak over inproc speak
-// over tcp, so that the tests of its protocols, devices and sockets go over our
-// transport as well. Nothing else in them is changed.
+// It copies the mangos module, replaces transport/tcp and transport/tlstcp with our transport, and switches the
+// inproc tests to tcp. The tests of mangos' protocols, devices and sockets then also run over our transport. They are
+// otherwise unchanged.
 //
-// Our roles cannot be tested so: mangos' tests of protocols open sockets of mangos.
+// Our roles cannot be tested this way, because mangos' protocol tests open mangos sockets.
 package mangos_test
 
 import (
@@ -28,14 +27,14 @@ import (
 
 const module = "go.nanomsg.org/mangos/v3"
 
-// packages are those with tests that can speak over a transport. What mangos tests
-// besides is its transports that we do not replace, and macat, its program.
+// packages lists the mangos packages whose tests can use a transport. It omits macat and the transports that we do
+// not replace.
 var packages = []string{"./internal/...", "./protocol/...", "./test", "./transport/tcp", "./transport/tlstcp"}
 
-// whiteBoxTests are tests of fields of mangos' transport, which ours does not have.
+// whiteBoxTests matches tests that access fields of mangos' transport, which ours does not have.
 var whiteBoxTests = regexp.MustCompile(`(?ms)^func Test\w*(ResolverChange|AcceptAbort)\(.*?^}\n`)
 
-// Why a test fails that may.
+// These are the reasons for which a mangos test is allowed to fail.
 const (
 	ofInproc  = "it counts on inproc: mangos' own tcp fails it, too"
 	ofSystem  = "the system may let one listen on 255.255.255.255: mangos' own tcp fails it there, too"
@@ -68,7 +67,7 @@ func TestMangos(t *testing.T) {
 			t.Logf("%s failed as expected: %s", name, reason)
 			continue
 		}
-		// Many of these tests expect something within some milliseconds.
+		// Retry, because many of these tests have timeouts of a few milliseconds.
 		pkg, test, _ := strings.Cut(name, " ")
 		if _, again := run(t, dir, "-timeout", "1m", "-run", "^"+test+"$", "./"+pkg); len(again) > 0 {
 			t.Errorf("%s failed twice:\n%s", name, failed[name])
@@ -77,7 +76,7 @@ func TestMangos(t *testing.T) {
 	t.Logf("%d of mangos' tests passed on our transport, %d failed", passed, len(failed))
 }
 
-// prepare makes a copy of mangos that has our transport, in a workspace with our module.
+// prepare copies mangos into a workspace with our module and installs our transport.
 func prepare(t *testing.T) string {
 	source := strings.TrimSpace(command(t, ".", "go", "list", "-m", "-f", "{{.Dir}}", module))
 	root := strings.TrimSpace(command(t, ".", "go", "list", "-m", "-f", "{{.Dir}}"))
@@ -105,7 +104,7 @@ func prepare(t *testing.T) string {
 	for _, file := range []string{"internal/test/addrs.go", "test/common_test.go"} {
 		edit(file, func(b []byte) []byte { return replace(t, b, "inproc://test_%d", "tcp://127.0.0.1:%d") })
 	}
-	// Ports that the system gives to nobody by itself.
+	// Use ports below the ephemeral range.
 	edit("internal/test/addrs.go", func(b []byte) []byte { return replace(t, b, "%20000 + 20000", "%10000 + 20000") })
 	edit("test/common_test.go", func(b []byte) []byte { return replace(t, b, "%20000 + 20000", "%10000 + 20000") })
 	edit("test/scale_test.go", func(b []byte) []byte { return replace(t, b, "inproc://atscale", "tcp://127.0.0.1:19999") })
@@ -123,7 +122,7 @@ func prepare(t *testing.T) string {
 	return dir
 }
 
-// run runs tests in dir and returns how many passed, and what those said that failed.
+// run runs tests in dir and returns the number that passed and the output of those that failed.
 func run(t *testing.T, dir string, args ...string) (passed int, failed map[string]string) {
 	cmd := exec.CommandContext(t.Context(), "go", append([]string{"test", "-count=1", "-json"}, args...)...)
 	cmd.Dir = dir
@@ -170,7 +169,7 @@ func command(t *testing.T, dir, name string, args ...string) string {
 	return string(out)
 }
 
-// replace is for what must be there.
+// replace is like bytes.ReplaceAll but fails the test if from is missing.
 func replace(t *testing.T, b []byte, from, to string) []byte {
 	t.Helper()
 	if !bytes.Contains(b, []byte(from)) {

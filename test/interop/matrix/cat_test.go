@@ -15,13 +15,12 @@ import (
 	"sync"
 )
 
-// catEnd is nngcat or nanocat, a process for each conversation. It prints what it hears,
-// a line for each message. What it says before somebody is connected may be lost; then
-// it repeats it.
+// A catEnd runs one nngcat or nanocat process per conversation. The process prints one line per received message. It
+// repeats its own message, which may be lost before a peer connects.
 type catEnd struct {
 	inbox
 	command []string
-	file    string // of what it says
+	file    string // holds the message to send
 	cancel  context.CancelFunc
 	wg      sync.WaitGroup
 
@@ -31,7 +30,7 @@ type catEnd struct {
 }
 
 func openNngcat(s setup) (end, error) {
-	role, where := s.role, []string{"--async", "--dial", s.url} // it tries again
+	role, where := s.role, []string{"--async", "--dial", s.url} // retries the dial
 	if role == "pair" {
 		role = "pair0"
 	}
@@ -47,13 +46,13 @@ func openNngcat(s setup) (end, error) {
 	default:
 		args = append(args, "--cacert", s.tls.certPEM)
 	}
-	interval := "3600" // seconds: it speaks when somebody is there, and need not repeat it
+	interval := "3600" // seconds; it sends once a peer is connected and need not repeat
 	switch role {
-	case "pub", "bus": // what they say while nobody is there is lost
+	case "pub", "bus": // messages sent without a peer are lost
 		interval = "1"
 	case "surveyor":
-		// A survey ends after a second. One that begins at that moment, once in a hundred
-		// times, is the last thing that nngcat does.
+		// A survey expires after one second. If the next one starts at that moment, nngcat stops working about once
+		// in a hundred runs.
 		args, interval = append(args, "--delay", "1"), "2"
 	}
 	return startCat("nngcat", role, args, s, interval)
@@ -62,7 +61,7 @@ func openNngcat(s setup) (end, error) {
 func openNanocat(s setup) (end, error) {
 	where := []string{"--connect", s.url}
 	if s.listen {
-		where = []string{"--bind", strings.TrimSuffix(s.url, "/sp")} // it takes no path here, and then any
+		where = []string{"--bind", strings.TrimSuffix(s.url, "/sp")} // nanocat takes no path when it binds, and accepts any
 	}
 	return startCat("nanocat", s.role, where, s, "0.2")
 }
@@ -70,7 +69,7 @@ func openNanocat(s setup) (end, error) {
 func startCat(name, role string, args []string, s setup, interval string) (end, error) {
 	e := &catEnd{inbox: newInbox(), exited: make(chan struct{})}
 	args = append([]string{"--" + role}, args...)
-	if role != "push" && role != "pub" { // which have nothing to print
+	if role != "push" && role != "pub" { // these receive nothing
 		args = append(args, "--quoted")
 	}
 	said := s.answer
@@ -137,8 +136,8 @@ func (e *catEnd) read(out io.Reader) {
 	}
 }
 
-// wasLate reports whether nngcat ended as version 1.5 does when it is late for the next
-// message of its interval, and takes that back: it is started again.
+// wasLate reports whether nngcat exited as version 1.5 does when it misses its send interval. If so, it clears the
+// error so that the process can be restarted.
 func (e *catEnd) wasLate() bool {
 	e.mu.Lock()
 	defer e.mu.Unlock()
@@ -149,7 +148,7 @@ func (e *catEnd) wasLate() bool {
 	return true
 }
 
-// catErrors takes what it prints to standard error.
+// catErrors collects the process's standard error.
 type catErrors catEnd
 
 func (e *catErrors) Write(b []byte) (int, error) {
@@ -158,10 +157,10 @@ func (e *catErrors) Write(b []byte) (int, error) {
 	return e.stderr.Write(b)
 }
 
-// connected knows nothing: a cat does not tell.
+// connected returns immediately, because a cat does not report its connections.
 func (e *catEnd) connected(context.Context) error { return nil }
 
-// say does nothing: it was told at its start.
+// say does nothing, because the message was passed on the command line.
 func (e *catEnd) say(context.Context, []byte) error { return nil }
 
 func (e *catEnd) hear(ctx context.Context) ([]byte, error) {
@@ -169,7 +168,7 @@ func (e *catEnd) hear(ctx context.Context) ([]byte, error) {
 	case b := <-e.inbox:
 		return b, nil
 	case <-e.exited:
-		if b, ok := e.heard(); ok { // at last
+		if b, ok := e.heard(); ok { // printed just before the exit
 			return b, nil
 		}
 		return nil, e.failure("ended and heard nothing")

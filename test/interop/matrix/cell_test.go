@@ -15,13 +15,13 @@ import (
 	"github.com/parley-mesh/parley/sp"
 )
 
-// cell is a place in the matrix.
+// A cell is one combination in the matrix.
 type cell struct {
 	side    side
 	program program
 	row     row
 	scheme  string
-	listens bool // we do
+	listens bool // our side listens
 }
 
 func (c cell) String() string {
@@ -32,13 +32,13 @@ func (c cell) String() string {
 	return fmt.Sprintf("%s/%s/%s to %s/%s/%s", c.side.name, c.program.name, c.row.ours, c.row.theirs, who, c.scheme)
 }
 
-// sizes of messages. Over the limit is no message at all.
+// sizes lists the message sizes to test. A message over the limit must be refused.
 var sizes = []int{0, 1, 1 << 20, limit, limit + 1}
 
-// exchangeTimeout is what a conversation may take, on a machine that has other things to do.
+// exchangeTimeout limits one conversation. It allows for a busy machine.
 const exchangeTimeout = testwait.Limit
 
-// run has all conversations of a cell. The short form tries all sizes with a Requester only.
+// run runs all conversations of a cell. The short form tests all sizes only with a Requester.
 func (c cell) run(ctx context.Context, where *addresses, tls *credentials) error {
 	for _, size := range sizes {
 		if size != 1 && !testwait.Long() && (c.row.ours != "req" || !c.side.limits) {
@@ -48,7 +48,7 @@ func (c cell) run(ctx context.Context, where *addresses, tls *credentials) error
 			continue
 		}
 		if size > limit && raceEnabled && c.scheme == "ipc" {
-			continue // who was refused connects again, and mangos' ipc listener has a data race when it is closed in a handshake
+			continue // a refused peer reconnects, and mangos' ipc listener has a data race when closed during a handshake
 		}
 		for _, begins := range []direction{out, in} {
 			if c.row.data&begins == 0 {
@@ -67,12 +67,12 @@ func (c cell) run(ctx context.Context, where *addresses, tls *credentials) error
 	return nil
 }
 
-// conversation is one conversation: a message, and its answer if there is to be one.
+// A conversation is one message and, if the role replies, its answer.
 type conversation struct {
 	cell
 	begins                     direction
 	message, answer            []byte
-	oversized, oversizedAnswer bool // the message is over the limit, or the answer
+	oversized, oversizedAnswer bool // the message or the answer is over the limit
 }
 
 func (t conversation) String() string {
@@ -87,7 +87,7 @@ func (t conversation) String() string {
 	return s
 }
 
-// conversations are the conversations for messages of a size.
+// conversations returns the conversations for messages of the given size.
 func (c cell) conversations(begins direction, size int) []conversation {
 	t := conversation{cell: c, begins: begins, message: body(size), oversized: size > limit}
 	if !c.row.asks {
@@ -103,7 +103,7 @@ func (c cell) conversations(begins direction, size int) []conversation {
 	return []conversation{t, back}
 }
 
-// body is letters, so that cats print it as it is, and each size has its own.
+// body returns letters, which cats print unescaped. Each size has different content.
 func body(size int) []byte {
 	b := make([]byte, size)
 	for i, x := 0, uint32(size); i < size; i++ {
@@ -113,7 +113,7 @@ func body(size int) []byte {
 	return b
 }
 
-// execute has the conversation, with new ends.
+// execute runs the conversation between new ends.
 func (t conversation) execute(ctx context.Context, where *addresses, tls *credentials) error {
 	err := t.tryOnFreePort(ctx, where, tls)
 	if errors.Is(err, errRedialed) {
@@ -194,7 +194,7 @@ func (t conversation) try(ctx context.Context, where *addresses, tls *credential
 	if t.begins == in {
 		begin, other = theirs, ours
 	}
-	// Theirs in any case: mangos has a data race when it is closed in a handshake.
+	// Always wait for their end, because mangos has a data race when closed during a handshake.
 	if err := errors.Join(begin.connected(ctx), theirs.connected(ctx)); err != nil {
 		return err
 	}
@@ -236,8 +236,7 @@ func expect(ctx context.Context, e end, want []byte, what string) error {
 	return nil
 }
 
-// expectRefusal waits until our side has refused what is over the limit, which nobody
-// must have heard.
+// expectRefusal waits until our side has refused the oversized message, and checks that it was not delivered.
 func (t conversation) expectRefusal(ctx context.Context, ours, begin, other end) error {
 	poll := time.NewTicker(5 * time.Millisecond)
 	defer poll.Stop()

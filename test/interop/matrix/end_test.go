@@ -25,32 +25,31 @@ import (
 
 // end is one end of a conversation.
 type end interface {
-	// connected waits until what is said will arrive, as far as the end can tell.
+	// connected waits until a sent message would arrive, as far as the end can tell.
 	connected(ctx context.Context) error
 	say(ctx context.Context, body []byte) error
 	hear(ctx context.Context) ([]byte, error)
-	// heard is what hear would return, if there is something.
+	// heard returns a received message without blocking.
 	heard() (body []byte, ok bool)
 	close()
 }
 
-// setup is what an end is opened with.
 type setup struct {
 	role   string
 	url    string
 	listen bool
-	says   []byte // what it begins with, if it does: cats want to know
-	answer []byte // what it answers, if its role does
+	says   []byte // the first message, which cats need at startup
+	answer []byte // the reply, if the role sends one
 	begins bool
 	tls    *credentials
 }
 
-// inbox is what an end has heard.
+// An inbox holds the messages that an end has received.
 type inbox chan []byte
 
 func newInbox() inbox { return make(inbox, 16) }
 
-// put never waits: who says the same again and again need not be heard each time.
+// put drops body if the inbox is full, because some peers repeat their message.
 func (i inbox) put(body []byte) {
 	select {
 	case i <- body:
@@ -76,14 +75,14 @@ func (i inbox) heard() ([]byte, bool) {
 	}
 }
 
-// credentials are the certificate that both ends show and trust, also as files.
+// credentials holds the certificate that both ends present and trust, in memory and as files.
 type credentials struct {
 	cert            tls.Certificate
 	pool            *x509.CertPool
 	certPEM, keyPEM string
 }
 
-// config is for an end in this process. NNG of Debian speaks TLS 1.2 only.
+// config returns the configuration for an end in this process. Debian's NNG supports only TLS 1.2.
 func (c *credentials) config() *tls.Config {
 	return &tls.Config{Certificates: []tls.Certificate{c.cert}, RootCAs: c.pool, MinVersion: tls.VersionTLS12}
 }
@@ -126,14 +125,13 @@ func newCredentials(t *testing.T) *credentials {
 	return c
 }
 
-// addresses gives out unused addresses to listen on.
 type addresses struct {
 	dir  string
 	next atomic.Uint32
 }
 
 func newAddresses(t *testing.T) *addresses {
-	dir, err := os.MkdirTemp("", "sp") // a socket's path is short
+	dir, err := os.MkdirTemp("", "sp") // socket paths must be short
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -156,8 +154,7 @@ func (a *addresses) url(scheme string) (string, error) {
 	return scheme + "://" + host + path, err
 }
 
-// toDial is the address to dial of one that was listened on. A certificate is for a
-// name.
+// toDial converts a listen URL into a dial URL. TLS needs the host name in the certificate.
 func toDial(url string) string {
 	if strings.HasPrefix(url, "tls+") || strings.HasPrefix(url, "wss:") {
 		return strings.Replace(url, "127.0.0.1", "localhost", 1)

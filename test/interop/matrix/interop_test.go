@@ -16,7 +16,7 @@ var update = flag.Bool("update", false, "write the table in "+document)
 
 func TestMain(m *testing.M) {
 	testwait.Overlap(parallelism)
-	// mangos' websocket listener keeps for ever what shakes hands while it is closed.
+	// mangos' websocket listener leaks the goroutine of a handshake that races with Close.
 	os.Exit(testwait.Main(m, "go.nanomsg.org/mangos/v3/transport/ws.(*listener).handler"))
 }
 
@@ -49,7 +49,6 @@ func TestMatrix(t *testing.T) {
 	}
 }
 
-// cells are all that a side has with a program.
 func cells(s side, p program) (all []cell) {
 	for _, r := range rows {
 		for _, listens := range []bool{true, false} {

@@ -33,12 +33,11 @@ var mangosSockets = map[string]func() (mangos.Socket, error){
 	"pair": pair.NewSocket, "pair1": pair1.NewSocket, "bus": bus.NewSocket, "star": star.NewSocket,
 }
 
-// mangosEnd is a socket of mangos.
 type mangosEnd struct {
 	inbox
 	sock     mangos.Socket
-	asks     bool   // and has nothing to hear before
-	answer   []byte // if it answers
+	asks     bool   // it sends requests, and cannot receive before sending
+	answer   []byte // nil if it does not reply
 	attached chan struct{}
 	wg       sync.WaitGroup
 }
@@ -110,7 +109,7 @@ func (e *mangosEnd) begin(s setup, prefix string) error {
 	return e.sock.DialOptions(prefix+s.url, options)
 }
 
-// read hears what comes until the socket is closed. What only says hears an error.
+// read receives until the socket is closed. On a send-only socket it returns immediately.
 func (e *mangosEnd) read() {
 	for {
 		body, err := e.sock.Recv()

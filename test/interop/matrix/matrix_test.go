@@ -1,17 +1,17 @@
 //go:build integration
 
-// Package matrix_test holds every role against the SP programs of others: stock mangos,
-// nngcat of NNG and nanocat of nanomsg, over every transport, listening and dialing, with
-// messages of all sizes that matter. docs/reference/interop.md shows the result.
+// Package matrix_test tests every role against other SP implementations: stock mangos, NNG's nngcat and nanomsg's
+// nanocat. It covers every transport, both listening and dialing, and the boundary message sizes.
+// docs/reference/interop.md shows the result.
 package matrix_test
 
 import "slices"
 
-// row is a role of ours and the one that it talks to.
+// A row pairs one of our roles with its peer role.
 type row struct {
 	ours, theirs string
-	data         direction // who begins
-	asks         bool      // what is said is answered
+	data         direction // which side sends first
+	asks         bool      // messages get a reply
 }
 
 type direction int
@@ -38,12 +38,12 @@ var rows = []row{
 
 var schemes = []string{"tcp", "tls+tcp", "ipc", "inproc", "ws", "wss"}
 
-// side is our end.
+// A side is an implementation of our end.
 type side struct {
 	name    string
 	schemes []string
 	open    func(setup) (end, error)
-	limits  bool // refuses what is over MaxMessage
+	limits  bool // refuses messages over MaxMessage
 }
 
 var sides = []side{
@@ -57,22 +57,22 @@ var sides = []side{
 	},
 }
 
-// program is the other end.
+// A program is an implementation of the other end.
 type program struct {
 	name    string
-	command string // to be found; "" for what is in this process
+	command string // executable to look up; "" if it runs in this process
 	open    func(setup) (end, error)
 	notes   []note
 	takes   []capacity
 }
 
-// note says why there is nothing to be tried.
+// A note explains why some cells are not tested.
 type note struct {
 	applies func(r row, scheme string) bool
 	why     string
 }
 
-// capacity is the largest message that a program takes, in bytes with its SP header.
+// A capacity is the largest message that a program accepts, in bytes including the SP header.
 type capacity struct {
 	applies func(c cell) bool
 	bytes   int
@@ -116,9 +116,9 @@ func (p program) note(r row, scheme string) string {
 	return ""
 }
 
-// tooLarge says why a message is not said to the program, if it is not.
+// tooLarge returns the reason why the program cannot receive a message of this size, or "".
 func (c cell) tooLarge(begins direction, size int) string {
-	if begins == in && !c.row.asks { // it says it
+	if begins == in && !c.row.asks { // the program only sends
 		return ""
 	}
 	if c.row.asks || c.row.ours == "pair1" || c.row.ours == "star" {

@@ -4,5 +4,5 @@ package matrix_test
 
 const raceEnabled = false
 
-// parallelism is how many are held at a time: most of them wait for a cat.
+// parallelism is the number of concurrent conversations. Most of them are waiting for a cat.
 const parallelism = 16

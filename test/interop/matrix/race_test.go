@@ -4,6 +4,6 @@ package matrix_test
 
 const raceEnabled = true
 
-// parallelism is how many are held at a time. With the race detector they work more than they
-// wait, and nngcat gives a respondent one second.
+// parallelism is the number of concurrent conversations. With the race detector they are CPU-bound, and nngcat gives
+// a respondent only one second.
 const parallelism = 6

@@ -14,17 +14,16 @@ import (
 // limit is Config.MaxMessage of our roles.
 const limit = sp.DefaultMaxMessage
 
-// roleEnd is a role of ours.
+// A roleEnd is an end that uses one of our roles.
 type roleEnd struct {
 	inbox
 	socket
-	send func(ctx context.Context, body []byte) error // nil: it does not begin
-	ctx  context.Context                              // ends with close
+	send func(ctx context.Context, body []byte) error // nil if the role never sends first
+	ctx  context.Context                              // cancelled by close
 	end  context.CancelFunc
 	wg   sync.WaitGroup
 }
 
-// socket is what all roles have.
 type socket interface {
 	Listen(url string) (string, error)
 	Dial(url string) error
@@ -33,7 +32,7 @@ type socket interface {
 	Close() error
 }
 
-// roles make each role. What it hears goes to the inbox.
+// roles has a constructor for each role. Received messages go to the inbox.
 var roles = map[string]func(e *roleEnd, cfg sp.Config, answer []byte) (socket, error){
 	"rep": func(e *roleEnd, cfg sp.Config, answer []byte) (socket, error) {
 		return sp.NewReplier(e.answering(answer), cfg)
@@ -63,7 +62,7 @@ var roles = map[string]func(e *roleEnd, cfg sp.Config, answer []byte) (socket, e
 	"req": func(e *roleEnd, cfg sp.Config, _ []byte) (socket, error) {
 		r, err := sp.NewRequester(cfg)
 		e.send = func(ctx context.Context, body []byte) error {
-			if len(body) > limit { // the only error that is not about the answer
+			if len(body) > limit { // the only error that does not depend on the reply
 				_, err := r.Request(ctx, body)
 				return err
 			}
@@ -128,7 +127,7 @@ var roles = map[string]func(e *roleEnd, cfg sp.Config, answer []byte) (socket, e
 	},
 }
 
-// receive hears all that comes, until close.
+// receive puts all messages into the inbox until close.
 func (e *roleEnd) receive(from interface {
 	Recv(ctx context.Context) (sp.Message, error)
 }) {
@@ -178,8 +177,8 @@ func (e *roleEnd) connected(ctx context.Context) error { return e.WaitConnected(
 
 func (e *roleEnd) say(ctx context.Context, body []byte) error { return e.send(ctx, body) }
 
-// refused reports whether a message was found to be over the limit. Other transports than
-// ours look after what arrives themselves; then the connection has ended.
+// refused reports whether a message was rejected as too large. The ipc and WebSocket transports enforce the limit on
+// incoming messages themselves, so there the evidence is a closed connection.
 func (e *roleEnd) refused(scheme string, arrived bool) bool {
 	st := e.Stats()
 	if arrived && (scheme == "ipc" || scheme == "ws" || scheme == "wss") {

@@ -11,7 +11,7 @@ import (
 	"github.com/parley-mesh/parley/test/tools/harness"
 )
 
-// starve lets p open no further file, until the result is called.
+// starve prevents p from opening more files until restore is called.
 func (s *site) starve(p *harness.Process) (restore func()) {
 	limit := func(files string) {
 		s.must(exec.Command(need(s.t, "prlimit"), "--pid", strconv.Itoa(p.PID()), "--nofile="+files+":").Run())
@@ -25,7 +25,7 @@ func TestTooManyOpenFiles(t *testing.T) {
 	s := newSite(t)
 	expose := s.home.Parley("expose", "web", s.path("web.socket"))
 	expose.Await("offering")
-	s.wantOutput(s.home, 7, "nothing is listening", "connect", "home", "web") // expose keeps the control connection of its refusal
+	s.wantOutput(s.home, 7, "nothing is listening", "connect", "home", "web") // expose keeps the control connection that it opens for this refusal
 	s.program("web")
 	listener, addr := s.listen("home", "web")
 	s.wantProgram(s.open(addr), "web")

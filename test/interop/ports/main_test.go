@@ -1,6 +1,6 @@
 //go:build integration && unix
 
-// Package ports reaches ordinary programs by name, through real agents and commands.
+// Package ports tests connections to ordinary programs by name, through real agents and commands.
 package ports
 
 import (
@@ -38,7 +38,7 @@ func newSite(t *testing.T) *site {
 	return s
 }
 
-// agent starts an agent with a configuration file, or starts it again.
+// agent starts or restarts an agent with a configuration file.
 func (s *site) agent(name, config string, flags ...string) *harness.Agent {
 	s.t.Helper()
 	if _, err := os.Stat(s.path(name)); err != nil {
@@ -68,7 +68,7 @@ func (s *site) must(err error) {
 	}
 }
 
-// wantOutput runs a command at an agent, and checks its exit code and its output.
+// wantOutput runs a command at an agent and checks its exit code and output.
 func (s *site) wantOutput(a *harness.Agent, code int, pattern string, args ...string) {
 	s.t.Helper()
 	stdout, stderr, got := a.Run(args...)
@@ -85,7 +85,7 @@ func (s *site) listen(node, name string) (_ *harness.Process, addr string) {
 	return p, p.Await(`listening at (127\.0\.0\.1:\d+)`)[1]
 }
 
-// echo serves l until the test ends. It repeats what it reads, and adds its name after the end of that.
+// echo serves l until the test finishes. It echoes its input and appends name at EOF.
 func (s *site) echo(l net.Listener, name string) {
 	var serving sync.WaitGroup
 	s.t.Cleanup(serving.Wait)
@@ -110,7 +110,7 @@ func (s *site) program(name string) string {
 	return l.Addr().String()
 }
 
-// open returns a connection to echo that has had a round trip.
+// open connects to echo and completes one round trip.
 func (s *site) open(addr string) *net.TCPConn {
 	s.t.Helper()
 	conn, err := net.Dial("tcp", addr)

@@ -47,7 +47,7 @@ func TestConnectReportsReasonForFailure(t *testing.T) {
 	}
 	s.wantOutput(s.home, 0, `gossip .*\nport +db, .*\nport +web, `, "info", "server")
 
-	// A new policy ends what it no longer allows.
+	// A new policy resets the connections that it no longer allows.
 	_, addr := s.listen("server", "web")
 	conn := s.open(addr)
 	s.save("server/policy", "node:* dial db\n")
@@ -90,7 +90,7 @@ func TestConnectionsWhenProcessesExit(t *testing.T) {
 	expose.Await("offering web")
 	listener, addr := s.listen("server", "web")
 
-	// An orderly stop waits for a connection.
+	// A graceful shutdown waits for open connections.
 	conn := s.open(addr)
 	far.Signal(syscall.SIGTERM)
 	expose.Await("waiting for the agent")
@@ -165,7 +165,7 @@ func TestGoServiceAndNoAgent(t *testing.T) {
 	}
 }
 
-// A forwarded control socket carries no descriptors. Here the port of another agent forwards it.
+// A forwarded control socket cannot pass descriptors. The test forwards it through another agent's port.
 func TestThroughAForwardedControlSocket(t *testing.T) {
 	s := newSite(t)
 	far := s.agent("server", offer("control", s.path("server.control")), "--socket", s.path("server.control"))
