@@ -29,7 +29,7 @@ func wantHandled(t *testing.T, from *node, topic string, want int) {
 	}
 }
 
-// Idle leaves must not be chosen as pubsub witnesses, although here they would rank first by hash and some are older
+// Idle leaves must not be chosen as rendezvous nodes, although here they would rank first by hash and some are older
 // than a member.
 func TestIdleLeavesAreNotContacted(t *testing.T) {
 	for _, count := range []int{3, 12} { // a small cluster, and a large one
@@ -62,7 +62,7 @@ func TestIdleLeavesAreNotContacted(t *testing.T) {
 }
 
 // Once Known returns, publishers find the subscription, whichever leaf started first and even without a quorum of
-// witnesses.
+// rendezvous nodes.
 func TestPublishingLeafFindsSubscribingLeaf(t *testing.T) {
 	for members := 1; members <= 3; members++ {
 		for _, age := range []time.Duration{0, time.Minute} {
