@@ -121,7 +121,7 @@ func (w *world) measureTraffic(prepare workload) {
 		time.Sleep(time.Second)
 	})
 	if after, _ := repairs(nodes); after > before {
-		w.t.Errorf("%d repairs, although nothing was lost", after-before)
+		w.t.Errorf("got %d repairs, want none because nothing was lost", after-before)
 	}
 	ratio := float64(sent-idle) / float64(needed)
 	w.t.Logf("changes %d KiB, idle %d KiB, sent %d KiB: %.2f times", needed>>10, idle>>10, sent>>10, ratio)
@@ -187,7 +187,7 @@ func TestBusyStateRepairsWhatIsLost(t *testing.T) {
 		before, _ := repairs(nodes)
 		time.Sleep(15 * time.Second)
 		if after, _ := repairs(nodes); after > before {
-			t.Errorf("%d further repairs", after-before)
+			t.Errorf("got %d more repairs after convergence, want none", after-before)
 		}
 	})
 }
@@ -200,10 +200,10 @@ func TestBusyStateSpreadsWhatWasNeverSent(t *testing.T) {
 		w.keepBusy(func(int) { _ = shared.Send([]byte("busy")) })
 		time.Sleep(5 * time.Second)
 		w.shareWords(w.bare("c"), &c, "stored")
-		w.within(10*time.Second, "b has what c has brought along", b.is("busy stored"))
+		w.within(10*time.Second, "b has the initial state of c", b.is("busy stored"))
 		w.Stop("c")
 		must(t, b.Merge([]byte("unsent")))
-		w.within(3*time.Minute, "a has what b has merged by itself", a.is("busy stored unsent"))
+		w.within(3*time.Minute, "a has the change that b merged locally", a.is("busy stored unsent"))
 	})
 }
 
@@ -220,11 +220,11 @@ func TestLongValueTravelsOnceAndLetsOtherStatesPass(t *testing.T) {
 			must(t, nodes[0].flags.Set("k", value))
 			time.Sleep(3 * time.Second)
 			must(t, shared.Send([]byte("quick")))
-			w.within(3*time.Second, "another state passes", there.is("quick"))
+			w.within(3*time.Second, "a change to another state overtakes the value", there.is("quick"))
 			time.Sleep(30 * time.Second)
 		})
 		if !have(nodes, "k", value)() || sent > 2*len(value)*11/10 {
-			t.Errorf("it has not arrived, or took %d bytes", sent)
+			t.Errorf("the value is missing or was sent twice: got %d bytes of traffic", sent)
 		}
 	})
 }
@@ -240,11 +240,11 @@ func TestOverwrittenValueIsNotSent(t *testing.T) {
 			time.Sleep(100 * time.Millisecond)
 		}
 		if queued := nodes[0].stats().QueuedBytes; queued > 10*len(value) {
-			t.Errorf("%d bytes wait", queued)
+			t.Errorf("got %d queued bytes, want at most 10 values", queued)
 		}
 		w.within(3*time.Second, "the last value arrives", have(nodes, "status", value))
 		if count, _ := repairs(nodes); count > 0 {
-			t.Errorf("%d repairs", count)
+			t.Errorf("got %d repairs, want none", count)
 		}
 	})
 }
@@ -286,6 +286,6 @@ func TestClosingOtherMapsDelaysNoChange(t *testing.T) {
 			must(t, room.Close())
 		}
 		must(t, nodes[0].flags.Set("k", "v"))
-		w.within(500*time.Millisecond, "it arrives", have(nodes, "k", "v"))
+		w.within(500*time.Millisecond, "the change arrives", have(nodes, "k", "v"))
 	})
 }

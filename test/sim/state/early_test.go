@@ -33,7 +33,7 @@ func TestChangesBeforeAJoinReachLeavesAtOnce(t *testing.T) {
 				time.Sleep(delay)
 				must(t, joiner.flags.Set("early", "1"))
 				if joiner.listsAsAlive("n0") {
-					t.Fatal("the leaf has joined before its change")
+					t.Fatal("the leaf joined before making its change")
 				}
 				w.within(10*time.Second, "the leaf knows a member", func() bool { return joiner.listsAsAlive("n0") })
 				w.within(700*time.Millisecond, "all have the change", have(nodes, "early", "1"))

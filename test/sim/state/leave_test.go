@@ -31,7 +31,7 @@ func (w *world) fill(n node) {
 func (w *world) wantKeys(n node, want int) {
 	w.t.Helper()
 	if got := len(n.all()); got != want {
-		w.t.Errorf("%s has %d of %d keys", n.Name(), got, want)
+		w.t.Errorf("%s has %d keys, want %d", n.Name(), got, want)
 	}
 }
 
@@ -55,7 +55,7 @@ func (w *world) stopTogetherWithin(limit time.Duration, nodes ...node) {
 
 // Nobody waits for Synced, and each node writes just before it stops.
 func TestReplacingAllNodesInTurnLosesNoKey(t *testing.T) {
-	for name, link := range map[string]parleytest.Link{"near": {RoundTrip: time.Millisecond}, "thin": thinLink} {
+	for name, link := range map[string]parleytest.Link{"near": {RoundTrip: time.Millisecond}, "slow": thinLink} {
 		for _, size := range []int{1, 3} {
 			t.Run(fmt.Sprint(size, " ", name), func(t *testing.T) {
 				simulate(t, func(t *testing.T, w *world) {
@@ -73,7 +73,7 @@ func TestReplacingAllNodesInTurnLosesNoKey(t *testing.T) {
 					for _, n := range nodes {
 						w.wantKeys(n, filled+2*size)
 						if !n.flags.CaughtUp() {
-							t.Errorf("%s says that it has found nobody", n.Name())
+							t.Errorf("%s: CaughtUp() = false, want true", n.Name())
 						}
 					}
 				})
@@ -104,7 +104,7 @@ func TestSuccessorGetsAStateOnce(t *testing.T) {
 		w.stopTogether(old)
 		w.wantKeys(next, filled)
 		if sent := w.Traffic() - before; sent > 1200*filled {
-			t.Errorf("the hand-over took %d bytes", sent)
+			t.Errorf("the handover took %d bytes, want about one copy of the map", sent)
 		}
 	})
 }
@@ -117,11 +117,11 @@ func TestShutdownSaysThatItsTimeDidNotSuffice(t *testing.T) {
 		next := w.start("next")
 		err := old.Shutdown(w.timeout(4 * time.Second))
 		if !errors.Is(err, context.DeadlineExceeded) || !strings.Contains(err.Error(), "flags, so it may be lost: next was still fetching it") {
-			t.Errorf("Shutdown: %v", err)
+			t.Errorf("Shutdown returned %v, want a timeout that reports the unfinished handover", err)
 		}
 		must(t, next.flags.Synced(w.timeout(time.Minute)))
 		if next.flags.CaughtUp() {
-			t.Errorf("the successor has %d keys, and claims to have caught up", len(next.all()))
+			t.Errorf("CaughtUp() = true with only %d keys, want false", len(next.all()))
 		}
 	})
 }
@@ -143,7 +143,7 @@ func TestHandlerThatIsCutOffDoesNotHideALostState(t *testing.T) {
 		time.Sleep(2 * time.Second)
 		err = old.Shutdown(w.timeout(3 * time.Second))
 		if cut, ok := errors.AsType[*parley.ShutdownError](err); !ok || !cut.Lost {
-			t.Errorf("Shutdown: %#v", err)
+			t.Errorf("Shutdown returned %#v, want a ShutdownError with Lost set", err)
 		}
 	})
 }
@@ -155,12 +155,12 @@ func TestNodeThatIsCutOffFailsOnlyWithNews(t *testing.T) {
 		time.Sleep(10 * time.Second)
 		w.Cut("n0")
 		must(t, nodes[0].Shutdown(t.Context()))
-		w.within(0, "it warns", w.hasLogged("no writer responds, but one had the complete state"))
+		w.within(0, "the warning is logged", w.hasLogged("no writer responds, but one had the complete state"))
 
 		w.Cut("n1")
 		must(t, nodes[1].flags.Set("k", "news"))
 		if err := nodes[1].Shutdown(t.Context()); err == nil || !strings.Contains(err.Error(), "flags, so it may be lost") {
-			t.Errorf("Shutdown: %v", err)
+			t.Errorf("Shutdown returned %v, want an error that the state may be lost", err)
 		}
 	})
 }
@@ -174,7 +174,7 @@ func TestStopOfAllNodesIsQuickAndWarns(t *testing.T) {
 		begun := time.Now()
 		w.stopTogether(nodes...)
 		if took := time.Since(begun); took > 3*time.Second || !w.hasLogged("a shared state may be lost when this node")() {
-			t.Errorf("it took %v, or gave no warning", took)
+			t.Errorf("shutdown took %v, want at most 3 s and a logged warning", took)
 		}
 	})
 }
@@ -196,7 +196,7 @@ func TestCloseOfTheLastCopyWarns(t *testing.T) {
 		n := w.start("alone")
 		must(t, n.flags.Set("k", "v"))
 		must(t, n.flags.Close())
-		w.within(time.Second, "it warns", w.hasLogged("may be lost when this node"))
+		w.within(time.Second, "the warning is logged", w.hasLogged("may be lost when this node"))
 	})
 }
 
@@ -223,7 +223,7 @@ func TestTwoNodesHandManyMapsOver(t *testing.T) {
 		copies := w.shareMany(w.start("next"), count)
 		w.stopTogether(old...)
 		if lost := slices.DeleteFunc(copies, func(m *parley.Map[string]) bool { return m.Len() == 1 }); len(lost) > 0 {
-			t.Errorf("%d maps are lost", len(lost))
+			t.Errorf("%d maps were lost, want none", len(lost))
 		}
 	})
 }
@@ -263,11 +263,11 @@ func TestNodeWithoutNewsStopsQuicklyBesideABusyMap(t *testing.T) {
 			w.stopTogether(nodes[2])
 		})
 		if sent > 1000*filled/4 {
-			t.Errorf("the hand-over of a closed map took %d bytes", sent)
+			t.Errorf("the handover of a closed map took %d bytes, want less than a quarter of the map", sent)
 		}
 
 		joiner := w.start("joiner")
-		w.within(time.Minute, "a joiner has a part", func() bool { return joiner.flags.Len() > 1 })
+		w.within(time.Minute, "the joiner has some keys", func() bool { return joiner.flags.Len() > 1 })
 		w.stopTogetherWithin(4*time.Second, joiner)
 	})
 }
@@ -281,7 +281,7 @@ func TestWriterThatIsStillListedDoesNotAnswerForItsKeys(t *testing.T) {
 		time.Sleep(time.Second)
 		w.Kill("n0")
 		if err := nodes[1].Shutdown(w.timeout(3 * time.Second)); err == nil {
-			t.Errorf("no error, and %d of %d keys are left", nodes[2].flags.Len(), filled)
+			t.Errorf("Shutdown returned nil with %d of %d keys left, want an error", nodes[2].flags.Len(), filled)
 		}
 	})
 }
@@ -313,10 +313,10 @@ func TestSuccessorThatIsNotKnownYetGetsTimeToAnswer(t *testing.T) {
 				must(t, err)
 				err = old.Shutdown(w.timeout(limit))
 				if suffices && (err != nil || copied.Len() != 1 || w.hasLogged("may be lost when this node")()) {
-					t.Errorf("the successor has %d keys, or was not waited for: %v", copied.Len(), err)
+					t.Errorf("the successor has %d keys and Shutdown returned %v, want 1 key, no error and no warning", copied.Len(), err)
 				}
 				if !suffices && !strings.Contains(fmt.Sprint(err), "may be lost: next has not responded") {
-					t.Errorf("Shutdown: %v", err)
+					t.Errorf("Shutdown returned %v, want an error that next has not responded", err)
 				}
 			})
 		})
@@ -330,7 +330,7 @@ func TestLastWriterStopsBesideAFrozenNodeWithoutTheState(t *testing.T) {
 		must(t, last.flags.Set("k", "v"))
 		w.Cut("frozen")
 		w.stopTogetherWithin(defaultGrace, last)
-		w.within(0, "it warns", w.hasLogged("may be lost when this node"))
+		w.within(0, "the warning is logged", w.hasLogged("may be lost when this node"))
 	})
 }
 
@@ -350,7 +350,7 @@ func TestStoredMapDoesNotFailAShortStopBesideAFrozenNode(t *testing.T) {
 		must(t, last.flags.Set("k", "v"))
 		w.Cut("frozen")
 		w.stopTogetherWithin(4*time.Second, last)
-		w.within(0, "it warns", w.hasLogged("keep this node's data directory"))
+		w.within(0, "the warning is logged", w.hasLogged("keep this node's data directory"))
 	})
 }
 

@@ -29,12 +29,12 @@ func TestKeysExpireAtTheirWritersMaximumAge(t *testing.T) {
 		watched("ready once=1 renewed=1")
 		time.Sleep(time.Second + 50*time.Millisecond)
 		watched("-once")
-		w.within(0, "it has expired at all nodes", show("renewed:1", a, b, longer))
+		w.within(0, "the key has expired on all nodes", show("renewed:1", a, b, longer))
 		time.Sleep(time.Minute)
-		w.within(0, "the longer age keeps its write", show("renewed:1", a, b, longer))
+		w.within(0, "the key with the longer MaxAge remains", show("renewed:1", a, b, longer))
 		time.Sleep(time.Minute)
 		watched("-renewed")
-		w.within(0, "all has expired", show("", a, b, longer))
+		w.within(0, "all keys have expired", show("", a, b, longer))
 	})
 }
 
@@ -48,7 +48,7 @@ func TestRaisedAgeBringsNoDeletedKeyBack(t *testing.T) {
 		time.Sleep(2 * time.Minute)
 		b = w.openFlags(w.bareWithDisk("b"), anHour)
 		must(t, b.flags.Synced(t.Context()))
-		w.within(0, "it stays deleted", show("", a, b))
+		w.within(0, "the key stays deleted", show("", a, b))
 	})
 }
 
@@ -59,7 +59,7 @@ func TestRaisedAgeBringsNoExpiredKeyBack(t *testing.T) {
 		time.Sleep(61 * time.Second)
 		b := w.openFlags(w.bare("b"), anHour)
 		must(t, b.flags.Synced(t.Context()))
-		w.within(0, "it stays expired", show("", a, b))
+		w.within(0, "the key stays expired", show("", a, b))
 	})
 }
 
@@ -82,7 +82,7 @@ func TestSessionsNeitherFillAMapNorCauseRepairs(t *testing.T) {
 				count, bytes := repairs(nodes)
 				time.Sleep(2 * time.Minute)
 				if bytes > 1<<20 || !show("", nodes...)() { // an audit fetches what is on its way
-					t.Errorf("%d repairs have taken %d bytes, and %d keys are left", count, bytes, nodes[0].flags.Len())
+					t.Errorf("got %d repairs of %d bytes and %d remaining keys, want at most 1 MiB and no keys", count, bytes, nodes[0].flags.Len())
 				}
 			})
 		})

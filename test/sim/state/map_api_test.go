@@ -54,7 +54,7 @@ func (w *world) follow(m *parley.Map[string], prefix string) (watched func(want 
 			got = append(got, <-changes)
 		}
 		if strings.Join(got, " ") != want {
-			w.t.Errorf("the watch has yielded %q, want %q", got, want)
+			w.t.Errorf("the watch yielded %q, want %q", got, want)
 		}
 	}
 }
@@ -81,7 +81,7 @@ func TestDefaultLosesToEveryValueAndDeletion(t *testing.T) {
 			}
 		}
 		if b.flags.CaughtUp() || !c.flags.CaughtUp() {
-			t.Errorf("CaughtUp is %v without seeds, and %v with them", b.flags.CaughtUp(), c.flags.CaughtUp())
+			t.Errorf("CaughtUp() = %v without seeds and %v with them, want false and true", b.flags.CaughtUp(), c.flags.CaughtUp())
 		}
 		w.Heal()
 		w.within(time.Minute, "only the new key has its default", show("new:on set:off", a, b, c))
@@ -103,7 +103,7 @@ func TestValueOfAnotherTypeIsNoDeletion(t *testing.T) {
 
 		err = a.flags.Update("limit", func(string, bool) (string, error) { return "overwritten", nil })
 		if err == nil || !strings.Contains(err.Error(), `"limit" has a value of another type`) {
-			t.Errorf("Update: %v", err)
+			t.Errorf("Update returned %v, want an error about the value's type", err)
 		}
 		must(t, numbers.Delete("limit"))
 		time.Sleep(time.Second)
@@ -135,7 +135,7 @@ func TestUpdateHasNoRaceWithLocalWriters(t *testing.T) {
 		if err := a.flags.Update("k", func(string, bool) (string, error) { return "", refusal }); err != refusal {
 			t.Errorf("got %v, want the function's error", err)
 		}
-		w.within(0, "Set has waited", show("k:set", a))
+		w.within(0, "Set waited for Update", show("k:set", a))
 	})
 }
 
@@ -151,7 +151,7 @@ func TestPrefixIsWhatTheMapHadAtTheStart(t *testing.T) {
 			must(t, m.Delete("b/2"))
 		}
 		if fmt.Sprint(keys) != "[b/1 b/2]" || m.Len() != 4 || len(maps.Collect(m.Prefix("c"))) != 0 {
-			t.Errorf("got %v, and %d keys are left", keys, m.Len())
+			t.Errorf("got %v with %d keys left, want [b/1 b/2] with 4", keys, m.Len())
 		}
 	})
 }
@@ -161,13 +161,13 @@ func TestInvalidUseOfMapOptions(t *testing.T) {
 		n := w.bare("a")
 		for _, options := range []parley.MapOptions{{Owned: true, MaxAge: time.Hour}, {MaxAge: -time.Hour}, {MaxAge: 3600}} {
 			if _, err := parley.ShareMapWith[string](n, "flags", options); err == nil {
-				t.Errorf("%+v is accepted", options)
+				t.Errorf("%+v was accepted, want an error", options)
 			}
 		}
 		for _, options := range []parley.MapOptions{ownedKeys, {MaxAge: time.Hour}} {
 			m := w.openFlags(n, options).flags
 			if m.SetDefault("k", "v") == nil {
-				t.Errorf("%+v has defaults", options)
+				t.Errorf("SetDefault succeeded with %+v, want an error", options)
 			}
 			must(t, m.Close())
 		}

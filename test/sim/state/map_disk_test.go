@@ -40,7 +40,7 @@ func TestMapOutlastsAStopOfAllNodes(t *testing.T) {
 				w.Stop("a")
 
 				old = start("old")
-				w.within(0, "it has its file at once", show("deleted:1 kept:1", old))
+				w.within(0, "the file is loaded immediately", show("deleted:1 kept:1", old))
 				a = start("a")
 				watched := w.follow(a.flags, "")
 				w.within(5*time.Second, "the deletion wins", show("kept:1", a, old))
@@ -55,30 +55,30 @@ func TestFileOfAMapIsNeverDestroyed(t *testing.T) {
 		n := w.bareWithDisk("a")
 		for _, options := range []parley.MapOptions{{}, aMinute, ownedKeys} {
 			m := w.openFlags(n, options)
-			w.within(0, "other options begin empty", show("", m))
+			w.within(0, "a map with other options starts empty", show("", m))
 			must(t, m.flags.Set("k", options.MaxAge.String()))
 			must(t, m.flags.Close())
 		}
 		w.within(time.Second, "a warning", w.hasLogged("was stored with different options"))
 		plain := w.openFlags(n, parley.MapOptions{})
-		w.within(0, "the first file is as it was", show("k:0s", plain))
+		w.within(0, "the first file is unchanged", show("k:0s", plain))
 
 		path := w.mapFiles("a")[1]
 		must(t, os.WriteFile(path, []byte("parley-map 2\n"), 0o600))
 		if _, err := parley.ShareMap[string](n, "flags"); !errors.Is(err, cluster.ErrShared) {
-			t.Errorf("a second map of the name: %v", err)
+			t.Errorf("sharing the name twice returned %v, want ErrShared", err)
 		}
 		must(t, plain.flags.Close()) // which mends its file
 		must(t, os.WriteFile(path, []byte("parley-map 2\n"), 0o600))
 		if _, err := parley.ShareMap[string](n, "flags"); err == nil || !strings.Contains(err.Error(), path+": the file was written by a newer release") {
-			t.Errorf("the file of a later release: %v", err)
+			t.Errorf("opening a newer release's file returned %v, want an error that says so", err)
 		}
 
 		must(t, os.WriteFile(path, []byte("damage"), 0o600))
 		w.openFlags(n, parley.MapOptions{})
 		w.within(time.Second, "a warning", w.hasLogged("damaged file aside"))
 		if aside := w.mapFiles("a")[1]; aside == path || string(readFile(t, aside)) != "damage" {
-			t.Errorf("the files are %v", w.mapFiles("a"))
+			t.Errorf("got the files %v, want the damaged one moved aside", w.mapFiles("a"))
 		}
 	})
 }
@@ -90,12 +90,12 @@ func TestEndOfAMapThatCannotBeStoredFails(t *testing.T) {
 		m := w.openFlags(n, parley.MapOptions{}).flags
 		must(t, m.Set("k", "v"))
 		if err := m.Close(); err == nil || !strings.Contains(err.Error(), "has free space") {
-			t.Errorf("Close: %v", err)
+			t.Errorf("Close returned %v, want a storage error", err)
 		}
 		must(t, m.Close())
 		must(t, w.openFlags(n, parley.MapOptions{}).flags.Set("k", "v"))
 		if err := n.Shutdown(w.timeout(time.Minute)); err == nil || !strings.Contains(err.Error(), "has free space") {
-			t.Errorf("Shutdown: %v", err)
+			t.Errorf("Shutdown returned %v, want a storage error", err)
 		}
 	})
 }

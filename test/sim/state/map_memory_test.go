@@ -66,14 +66,14 @@ func (w *world) passLogins(options parley.MapOptions) {
 	}
 	t.Logf("the heap during %d logins, in KiB: %v", logins, heap)
 	if early, late := slices.Max(heap[:8]), slices.Min(heap[16:]); late > early+1024 {
-		t.Errorf("it has grown from %d to %d KiB", early, late)
+		t.Errorf("the heap grew from %d to %d KiB, want at most 1 MiB of growth", early, late)
 	}
 	if a, b := nodes[0].flags.Len(), nodes[1].flags.Len(); a != b || a < burst {
-		t.Errorf("the nodes have %d and %d keys", a, b)
+		t.Errorf("the nodes have %d and %d keys, want equal counts of at least one burst", a, b)
 	}
 	for _, path := range w.mapFiles("a") {
 		if info, err := os.Stat(path); err == nil && info.Size() > int64(30*burst*(keySize+20)) {
-			t.Errorf("the file has %d bytes", info.Size())
+			t.Errorf("the file has %d bytes, want it compacted", info.Size())
 		}
 	}
 }

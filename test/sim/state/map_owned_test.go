@@ -38,17 +38,17 @@ func TestOwnedKeysGoWithTheirOwner(t *testing.T) {
 
 		must(t, nodes[1].flags.Close())
 		if err := nodes[1].flags.Set("k", "v"); !errors.Is(err, cluster.ErrClosed) {
-			t.Errorf("after Close: %v", err)
+			t.Errorf("Set after Close returned %v, want ErrClosed", err)
 		}
-		w.within(time.Second, "a closed map", have(nodes, "closes", ""))
+		w.within(time.Second, "the key of a closed map is removed", have(nodes, "closes", ""))
 		must(t, nodes[2].flags.Close())
 		must(t, w.openFlags(nodes[2].Node, ownedKeys).flags.Set("again", "1"))
-		w.within(5*time.Second, "a map that is shared anew", have(a, "again", "1"))
+		w.within(5*time.Second, "the key of a reopened map arrives", have(a, "again", "1"))
 		w.Stop("leaves")
-		w.within(time.Second, "a node that has left", have(a, "leaves", ""))
+		w.within(time.Second, "the key of a node that left is removed", have(a, "leaves", ""))
 		w.Kill("restarts")
 		w.openFlags(w.bare("restarts"), ownedKeys)
-		w.within(time.Second, "a new instance", have(a, "restarts", ""))
+		w.within(time.Second, "the key of a restarted node is removed", have(a, "restarts", ""))
 		w.Kill("fails")
 		w.Converge()
 		time.Sleep(time.Second)
@@ -63,13 +63,13 @@ func TestSeveralOwnersOfOneKey(t *testing.T) {
 		nodes := w.startOwners("a", "b")
 		b := nodes[1].flags
 		if err := b.Delete("a"); err == nil || !strings.Contains(err.Error(), `"a" belongs to a`) {
-			t.Errorf("Delete of another's key: %v", err)
+			t.Errorf("deleting another node's key returned %v, want an error that names the owner", err)
 		}
 		must(t, b.Delete("nobody's"))
 		must(t, b.Set("a", "2"))
-		w.within(time.Second, "the later write shows", show("a:2 b:1", nodes...))
+		w.within(time.Second, "the later write is visible", show("a:2 b:1", nodes...))
 		must(t, b.Delete("a"))
-		w.within(time.Second, "the earlier one is left", show("a:1 b:1", nodes...))
+		w.within(time.Second, "the earlier write is visible again", show("a:1 b:1", nodes...))
 	})
 }
 
@@ -84,7 +84,7 @@ func TestOwnedKeysReturnAfterAPartition(t *testing.T) {
 		watched := w.follow(nodes[0].flags, "c-")
 		w.Cut("c", "d")
 		w.Converge()
-		w.within(time.Second, "the other half's keys go", show("a:1 b:1", nodes[:2]...))
+		w.within(time.Second, "the other half's keys are removed", show("a:1 b:1", nodes[:2]...))
 		must(t, c.Delete("c-deleted"))
 		must(t, c.Set("c-new", "1"))
 		time.Sleep(time.Minute)
@@ -106,11 +106,11 @@ func TestLeafOwnsKeys(t *testing.T) {
 		w.SetDialable("leaf", false)
 		nodes := w.startOwners("a", "b", "leaf")
 		if m, _ := nodes[0].Cluster.Member("leaf"); !m.Leaf {
-			t.Fatal("it is no leaf")
+			t.Fatal("the node is not a leaf")
 		}
 		w.Kill("leaf")
 		w.Converge()
-		w.within(time.Second, "its key goes", show("a:1 b:1", nodes[:2]...))
+		w.within(time.Second, "the leaf's key is removed", show("a:1 b:1", nodes[:2]...))
 	})
 }
 
@@ -123,7 +123,7 @@ func TestObserverOnlyReadsOwnedKeys(t *testing.T) {
 		must(t, n.Join(t.Context()))
 		must(t, observer.flags.Synced(w.timeout(time.Minute)))
 		if err := observer.flags.Set("k", "v"); err == nil || !show("a:1", observer)() {
-			t.Errorf("got %v and %v", err, observer.all())
+			t.Errorf("Set returned %v and the map is %v, want an error and only a's key", err, observer.all())
 		}
 	})
 }

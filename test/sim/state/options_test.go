@@ -21,7 +21,7 @@ func TestNodeWithOtherOptionsIsRefusedAndStopsNoOther(t *testing.T) {
 		must(t, err)
 		err = odd.Synced(t.Context())
 		if !errors.Is(err, cluster.ErrOtherOptions) || !strings.Contains(err.Error(), "uses owned keys, and the peer uses no option") {
-			t.Errorf("Synced: %v", err)
+			t.Errorf("Synced returned %v, want ErrOtherOptions with both settings", err)
 		}
 		time.Sleep(time.Second)
 		for i := range 4 {
@@ -49,10 +49,10 @@ func TestJoinerMergesALargeMapAsItArrives(t *testing.T) {
 				w.SetLinks(thinLink)
 				flags, err := parley.ShareMapWith[string](w.bare("joiner"), "flags", options)
 				must(t, err)
-				w.within(time.Minute, "it has a part", func() bool { return flags.Len() > 0 && flags.Len() < 200 })
+				w.within(time.Minute, "the joiner has some keys", func() bool { return flags.Len() > 0 && flags.Len() < 200 })
 				must(t, flags.Synced(t.Context()))
 				if flags.Len() != 200 {
-					t.Errorf("it has %d keys", flags.Len())
+					t.Errorf("the joiner has %d keys, want 200", flags.Len())
 				}
 			})
 		})

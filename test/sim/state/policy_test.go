@@ -19,10 +19,10 @@ func TestPolicySaysWhoMayWrite(t *testing.T) {
 		w.secure(adminsWrite)
 		readers := w.startAll(12)
 		if err := readers[0].flags.Set("k", "mine"); !errors.Is(err, cluster.ErrMayNotWrite) || len(readers[0].all()) > 0 {
-			t.Errorf("a reader's write: %v, and it has %v", err, readers[0].all())
+			t.Errorf("a reader's Set returned %v and left %v, want ErrMayNotWrite and an empty map", err, readers[0].all())
 		}
 		if err := readers[0].flags.Synced(w.timeout(time.Minute)); err == nil || !strings.Contains(err.Error(), "no live node with write access") {
-			t.Errorf("without a writer: %v", err)
+			t.Errorf("Synced without a writer returned %v, want an error that says so", err)
 		}
 
 		admin := w.start("admin")
@@ -33,7 +33,7 @@ func TestPolicySaysWhoMayWrite(t *testing.T) {
 		late := w.start("late")
 		must(t, late.flags.Synced(t.Context()))
 		if late.all()["k"] != "v" {
-			t.Errorf("a late reader has %v", late.all())
+			t.Errorf("a late reader has %v, want k=v", late.all())
 		}
 
 		other, err := parley.ShareMap[int](readers[0].Node, "other")
@@ -53,7 +53,7 @@ func TestNodeWithoutThePolicyWritesOnlyForItself(t *testing.T) {
 		must(t, rogue.flags.Set("k", "forged"))
 		time.Sleep(time.Minute)
 		if !have(nodes, "k", "")() || nodes[0].stats().Rejected == 0 {
-			t.Errorf("the admin has %v, and %+v", nodes[0].all(), nodes[0].stats())
+			t.Errorf("the admin has %v and the statistics %+v, want the write rejected", nodes[0].all(), nodes[0].stats())
 		}
 		for _, line := range []string{"rejected a shared state", "a peer's policy does not let this node write", "has not reached any other node"} {
 			if !w.hasLogged(line)() {
@@ -64,7 +64,7 @@ func TestNodeWithoutThePolicyWritesOnlyForItself(t *testing.T) {
 		late := w.start("late")
 		must(t, late.flags.Synced(t.Context()))
 		if len(late.all()) > 0 {
-			t.Errorf("a joiner has %v", late.all())
+			t.Errorf("a joiner has %v, want an empty map", late.all())
 		}
 	})
 }
@@ -80,7 +80,7 @@ func TestLeavingWriterHandsOverWhatOnlyReadersHave(t *testing.T) {
 		must(t, one.flags.Set("k", "v"))
 		time.Sleep(20 * time.Second)
 		if !have([]node{reader}, "k", "v")() || !have([]node{two}, "k", "")() {
-			t.Fatalf("the reader has %v, and the other writer %v", reader.all(), two.all())
+			t.Fatalf("the reader has %v and the other writer %v, want the change only at the reader", reader.all(), two.all())
 		}
 		w.Heal()
 		w.Stop("admin1")
@@ -96,7 +96,7 @@ func TestOnlyWriterLeavesWithoutASnapshot(t *testing.T) {
 		must(t, admin.flags.Set("k", "v"))
 		w.Stop("admin")
 		if got := reader.stats().Received; got != 1 {
-			t.Errorf("the reader has got %d changes", got)
+			t.Errorf("the reader received %d changes, want 1", got)
 		}
 	})
 }

@@ -48,7 +48,7 @@ func TestRevocationSpreadsByItself(t *testing.T) {
 		results, err := laptop.Cluster.PublishRevocations(t.Context(), first)
 		must(t, err)
 		if len(results) != 3 || results["a"] != nil || results["b"] != nil || !errors.Is(results["away"], cluster.ErrFailed) {
-			t.Errorf("the results are %v", results)
+			t.Errorf("got the results %v, want success at a and b and ErrFailed at away", results)
 		}
 		w.within(time.Second, "all reject the thief", func() bool {
 			return !slices.ContainsFunc([]*parley.Node{a, b, laptop}, func(n *parley.Node) bool {
@@ -57,7 +57,7 @@ func TestRevocationSpreadsByItself(t *testing.T) {
 			})
 		})
 		if _, err := thief.Mail.Request(w.timeout(5*time.Second), "b", "topic", nil); err == nil || strings.Contains(err.Error(), "listen") {
-			t.Errorf("the thief's request: %v", err)
+			t.Errorf("the thief's request returned %v, want it rejected before it reaches b", err)
 		}
 
 		w.Heal()
@@ -77,7 +77,7 @@ func TestRevocationSpreadsByItself(t *testing.T) {
 			return m.Status == cluster.Alive && revoke(0, thief)()
 		})
 		if _, err := b.Cluster.PublishRevocations(t.Context(), first); err == nil || !strings.Contains(err.Error(), "a newer list") {
-			t.Errorf("the earlier list again: %v", err)
+			t.Errorf("publishing the earlier list again returned %v, want an error about a newer list", err)
 		}
 	})
 }
@@ -101,7 +101,7 @@ func TestMemberCannotForgeARevocation(t *testing.T) {
 		forged, err := own.SignRevoked([]byte("node:b"))
 		must(t, err)
 		if _, err := forger.Cluster.PublishRevocations(t.Context(), forged); !errors.Is(err, identity.ErrNotSigned) {
-			t.Errorf("a list of a stranger: %v", err)
+			t.Errorf("publishing an unknown CA's list returned %v, want ErrNotSigned", err)
 		}
 
 		must(t, own.Save(filepath.Join(w.dir, "own")))
@@ -112,7 +112,7 @@ func TestMemberCannotForgeARevocation(t *testing.T) {
 		must(t, err)
 		time.Sleep(time.Minute)
 		if results["a"] == nil || !strings.Contains(results["a"].Error(), "the node rejects the list") || !revoke(0, a, b)() {
-			t.Errorf("the results are %v", results)
+			t.Errorf("got the results %v, want the list rejected", results)
 		}
 	})
 }
@@ -153,7 +153,7 @@ func TestRevocationOutlastsARestart(t *testing.T) {
 				warned := strings.Contains(fmt.Sprint(a.Cluster.Warnings()), "cannot store the published revocation list")
 				w.Kill("a")
 				if kept := revoke(1, start())(); kept != c.stored || warned == c.stored {
-					t.Errorf("kept: %v, warned: %v", kept, warned)
+					t.Errorf("kept = %v and warned = %v, want a warning exactly if the list cannot be stored", kept, warned)
 				}
 			})
 		})
@@ -205,10 +205,10 @@ func TestObserverLearnsTheListOrFails(t *testing.T) {
 		must(t, admin.Join(t.Context()))
 
 		if _, err := admin.Cluster.PublishedRevocations(w.timeout(time.Second)); !errors.Is(err, context.DeadlineExceeded) {
-			t.Errorf("with too little time: %v", err)
+			t.Errorf("with a short timeout: got %v, want DeadlineExceeded", err)
 		}
 		if got, err := admin.Cluster.PublishedRevocations(t.Context()); err != nil || !identity.HasPublished(got, signed) {
-			t.Errorf("with enough time: %d bytes, %v", len(got), err)
+			t.Errorf("with enough time: got %d bytes and %v, want the list", len(got), err)
 		}
 	})
 }
@@ -234,7 +234,7 @@ func TestListThatWasPutBackIsStoredAnew(t *testing.T) {
 		must(t, os.WriteFile(path, []byte("node:thief\n"), 0o644))
 		must(t, a.Cluster.ReloadIdentity())
 		if !isStored() {
-			t.Error("a file that is no signed list has stayed")
+			t.Error("a file that is not a signed list was not replaced")
 		}
 		w.within(time.Second, "the log says what was wrong with it", w.hasLogged("no revocation list in PEM format"))
 	})
@@ -265,7 +265,7 @@ func TestSilentMemberIsReportedAsSuch(t *testing.T) {
 			results, err := a.Cluster.PublishRevocations(w.timeout(limit), w.sign("node:thief", a.Cluster.Identity().Published()))
 			must(t, err)
 			if results["b"] == nil || !strings.Contains(results["b"].Error(), "no response") {
-				t.Errorf("within %v: %v", limit, results)
+				t.Errorf("with a timeout of %v: got %v, want no response from b", limit, results)
 			}
 		}
 	})
@@ -282,7 +282,7 @@ func TestSyncedSaysThatAPeerRejectsTheCertificate(t *testing.T) {
 		must(t, err)
 		err = flags.Synced(w.timeout(50 * time.Millisecond))
 		if err == nil || !strings.Contains(err.Error(), "ask a: rejects this node's certificate") {
-			t.Errorf("got %q", err)
+			t.Errorf("got %q, want an error that a rejects the certificate", err)
 		}
 	})
 }
@@ -293,7 +293,7 @@ func TestPublisherThatRevokesItselfSaysSo(t *testing.T) {
 		a, b, c := w.bare("a"), w.bare("b"), w.bare("c")
 		results, err := a.Cluster.PublishRevocations(t.Context(), w.sign("node:a"))
 		if !errors.Is(err, identity.ErrRevoked) || !strings.Contains(err.Error(), "another node") {
-			t.Errorf("got %v, %v", results, err)
+			t.Errorf("got %v and %v, want ErrRevoked with advice to use another node", results, err)
 		}
 		w.Kill("a")
 		w.within(time.Second, "the others have the list", revoke(1, b, c))

@@ -23,7 +23,7 @@ func TestChangeReachesAllNodesOnceWithoutRepair(t *testing.T) {
 		time.Sleep(time.Minute)
 		for i, n := range nodes {
 			if s := n.stats(); s.Sent+s.Received != 3 || s.RepairBytes != 0 || s.Links != 0 || s.QueuedBytes != 0 {
-				t.Errorf("n%d: %+v", i, s)
+				t.Errorf("n%d: got %+v, want 3 changes and no repairs, links or queued bytes", i, s)
 			}
 		}
 	})
@@ -36,11 +36,11 @@ func TestChangeGoesAroundDeadNodes(t *testing.T) {
 			w.Kill(n.Name())
 		}
 		must(t, nodes[0].flags.Set("k", "killed"))
-		w.within(time.Second, "a change passes killed nodes", have(nodes[:16], "k", "killed"))
+		w.within(time.Second, "a change is routed around killed nodes", have(nodes[:16], "k", "killed"))
 
 		w.Cut("n20", "n21", "n22", "n23")
 		must(t, nodes[1].flags.Set("k", "vanished"))
-		w.within(7*time.Second, "a change passes vanished nodes", have(nodes[:16], "k", "vanished"))
+		w.within(7*time.Second, "a change is routed around unreachable nodes", have(nodes[:16], "k", "vanished"))
 	})
 }
 
@@ -97,7 +97,7 @@ func TestIdleStateCostsOnlyADigest(t *testing.T) {
 			must(t, n.flags.Close())
 		}
 		if cost := sharing - traffic(); cost < 20 || cost > 100 {
-			t.Errorf("an idle map of 1 MB makes a node send %d bytes a second", cost)
+			t.Errorf("an idle map of 1 MB costs a node %d bytes a second, want 20 to 100", cost)
 		}
 	})
 }
@@ -117,7 +117,7 @@ func TestMissedChangeOfALargeMapIsCheap(t *testing.T) {
 		w.Converge()
 		w.within(5*time.Second, "the change is repaired", have(nodes, "missed", "1"))
 		if _, after := repairs(nodes); after-before > 20_000 {
-			t.Errorf("the repair took %d bytes", after-before)
+			t.Errorf("the repair took %d bytes, want at most 20,000", after-before)
 		}
 	})
 }
@@ -131,7 +131,7 @@ func TestLeaveDeliversTheLastChanges(t *testing.T) {
 		}
 		must(t, nodes[0].Shutdown(w.timeout(time.Minute)))
 		if got := len(nodes[1].all()) + len(nodes[2].all()); got != 2000 {
-			t.Errorf("%d of 2000 changes have arrived", got)
+			t.Errorf("%d changes arrived, want 2000", got)
 		}
 	})
 }
@@ -185,7 +185,7 @@ func TestLeavesReadAndWrite(t *testing.T) {
 			leaf := w.start(name)
 			must(t, leaf.flags.Synced(t.Context()))
 			if !leaf.Cluster.Reach().Leaf || leaf.all()["first"] != "1" {
-				t.Fatalf("%s is no leaf, or has only %v", name, leaf.all())
+				t.Fatalf("%s is not a leaf, or has only %v", name, leaf.all())
 			}
 			nodes = append(nodes, leaf)
 		}
@@ -195,7 +195,7 @@ func TestLeavesReadAndWrite(t *testing.T) {
 			w.within(100*time.Millisecond, "all have the change", have(nodes, "k", writer.Name()))
 		}
 		if links := nodes[2].stats().Links; links != 1 {
-			t.Errorf("a leaf has sent its change %d times", links)
+			t.Errorf("a leaf sent its change over %d links, want 1", links)
 		}
 
 		w.Cut("laptop1")
@@ -229,7 +229,7 @@ func TestUndeliveredChangeLeavesTheGoodbyeItsTime(t *testing.T) {
 		ctx := w.timeout(4 * time.Second)
 		err := leaf.Shutdown(ctx)
 		if err == nil || !strings.Contains(err.Error(), "flags, so it may be lost") || ctx.Err() != nil {
-			t.Errorf("want an error about the state, in time: %v", err)
+			t.Errorf("Shutdown returned %v, want an error about the state before the deadline", err)
 		}
 	})
 }

@@ -34,15 +34,15 @@ func TestNewPolicyEndsTheStreamsThatItForbids(t *testing.T) {
 
 		for _, s := range []*unicast.Stream{busy, idle} {
 			if _, err := s.Recv(w.timeout(time.Second)); !errors.Is(err, unicast.ErrStreamReset) || !strings.Contains(err.Error(), "policy") {
-				t.Errorf("the opener is told: %v", err)
+				t.Errorf("Recv returned %v, want ErrStreamReset because of the policy", err)
 			}
 		}
 		if _, err := atGroup.Recv(w.timeout(time.Second)); !errors.Is(err, unicast.ErrForbidden) {
-			t.Errorf("the stream to a group: %v", err)
+			t.Errorf("Recv on the stream to a group returned %v, want ErrForbidden", err)
 		}
 		time.Sleep(time.Second)
 		if heard := server.heardOf("from"); len(heard) != 1 || heard[0] != "from kept" {
-			t.Errorf("the handlers have read %q", heard)
+			t.Errorf("the handlers read %q, want only the allowed stream's line", heard)
 		}
 	})
 }

@@ -46,7 +46,7 @@ func TestJoinersHaveEverythingWhenSyncedReturns(t *testing.T) {
 			})
 			wg.Go(func() {
 				if err := n.flags.Synced(t.Context()); err != nil || len(n.all()) != 1000 {
-					t.Errorf("%s has %d keys: %v", n.Name(), len(n.all()), err)
+					t.Errorf("%s has %d keys and Synced returned %v, want 1000 and no error", n.Name(), len(n.all()), err)
 				}
 			})
 		}
@@ -76,7 +76,7 @@ func (n node) joinAndSync(t *testing.T, seed node) {
 		err = n.flags.Synced(t.Context())
 	}
 	if err != nil || n.all()["k"] != "v" {
-		t.Errorf("%s has %v: %v", n.Name(), n.all(), err)
+		t.Errorf("%s has %v and the error %v, want k=v", n.Name(), n.all(), err)
 	}
 }
 
@@ -87,13 +87,13 @@ func TestSyncedSaysWhatItWaitsFor(t *testing.T) {
 		n := w.prepare("late")
 		err := n.flags.Synced(w.timeout(time.Minute))
 		if !errors.Is(err, context.DeadlineExceeded) || !strings.Contains(err.Error(), "has not joined") {
-			t.Errorf("before the join: %v", err)
+			t.Errorf("Synced before Join returned %v, want a timeout that says the node has not joined", err)
 		}
 		w.Kill("n1") // it is still listed
 		must(t, n.Join(t.Context()))
 		must(t, n.flags.Synced(w.timeout(time.Second)))
 		if n.all()["k"] != "v" {
-			t.Errorf("it has %v", n.all())
+			t.Errorf("got %v, want k=v", n.all())
 		}
 	})
 }
@@ -110,7 +110,7 @@ func TestSyncOverAThinLinkTakesItsTime(t *testing.T) {
 		before := w.Traffic()
 		must(t, far.flags.Synced(w.timeout(90*time.Second))) // the bytes alone take 66 s
 		if got, bytes := len(far.all()), w.Traffic()-before; got != 2000 || bytes > 2_300_000 {
-			t.Errorf("it has %d keys, after %d bytes", got, bytes)
+			t.Errorf("got %d keys after %d bytes, want 2000 keys after at most 2.3 MB", got, bytes)
 		}
 	})
 }
@@ -152,7 +152,7 @@ func TestSyncedAsksAgainWhileAWriterIsOutOfReach(t *testing.T) {
 		time.Sleep(2 * time.Second)
 		must(t, shared.Synced(w.timeout(2*time.Minute)))
 		if !atA.is(large)() {
-			t.Errorf("it has %d bytes", len(atA.Snapshot()))
+			t.Errorf("a has %d bytes, want b's whole state", len(atA.Snapshot()))
 		}
 	})
 }
@@ -167,10 +167,10 @@ func TestNodeThatWaitsForASeedStillRepairs(t *testing.T) {
 		joining.Go(func() { _ = a.Cluster.JoinWait(w.timeout(time.Minute), gone.Addr()) })
 		must(t, b.flags.Set("k", "v"))
 		must(t, b.Cluster.JoinWait(t.Context(), a.Addr()))
-		w.within(5*time.Second, "a has what b began with", have([]node{a}, "k", "v"))
+		w.within(5*time.Second, "a has b's initial key", have([]node{a}, "k", "v"))
 
 		if err := b.flags.Synced(w.timeout(time.Second)); err == nil || !strings.Contains(err.Error(), "a is still joining") {
-			t.Errorf("beside a writer that waits for its seed: %v", err)
+			t.Errorf("Synced returned %v, want an error that a is still joining", err)
 		}
 		must(t, b.flags.Synced(w.timeout(2*time.Minute)))
 	})
@@ -197,7 +197,7 @@ func TestSyncedWaitsForTheFirstAttemptOfRetryJoin(t *testing.T) {
 			}
 			must(t, flags.Synced(w.timeout(time.Minute)))
 			if got := maps.Collect(flags.All()); len(got) != want {
-				t.Errorf("%s has %v", name, got)
+				t.Errorf("%s has %v, which is the wrong number of keys", name, got)
 			}
 		}
 		wantKeys(1, "configured", true)
@@ -234,7 +234,7 @@ func TestJoinerWithManyStatesDoesNotFloodItsPeer(t *testing.T) {
 			must(t, m.Synced(ctx))
 		}
 		if w.hasLogged("surplus stream")() {
-			t.Error("the peer has had to reject connections")
+			t.Error("the peer had to reject surplus streams")
 		}
 	})
 }

@@ -118,7 +118,7 @@ func (w *world) connect(from, to *talker) *line {
 	must(w.t, l.pusher.Follow(from.Cluster, to.Name()))
 	for _, word := range []string{"cold ", "warm "} {
 		l.say(w.t.Context(), word+from.Name())
-		w.within(20*time.Second, "all ways work", func() bool { return len(to.heardOf(word+from.Name())) == ways })
+		w.within(20*time.Second, "all paths work", func() bool { return len(to.heardOf(word+from.Name())) == ways })
 	}
 	return l
 }
@@ -170,7 +170,7 @@ func TestWakingNodeHoldsEveryWay(t *testing.T) {
 					in.say(t.Context(), "order")
 					time.Sleep(20 * time.Second)
 					if given, taken := peer.heardOf("secret"), laptop.heardOf("order"); len(given) != want || len(taken) != want {
-						t.Errorf("the laptop has given %q, and taken %q", given, taken)
+						t.Errorf("the laptop delivered %q and accepted %q, want all messages unless the peer is revoked, and otherwise none", given, taken)
 					}
 				})
 			})
@@ -193,15 +193,15 @@ func TestHeldCallsKeepTheirLimits(t *testing.T) {
 		for _, err := range []error{laptop.Mail.Send(w.timeout(brief), "peer", "news", nil), opening} {
 			failure, _ := errors.AsType[*unicast.Error](err)
 			if !errors.Is(err, gate.ErrPaused) || !errors.Is(err, context.DeadlineExceeded) || failure.Outcome != unicast.NotDelivered {
-				t.Errorf("a call: %v", err)
+				t.Errorf("a call returned %v, want ErrPaused, DeadlineExceeded and NotDelivered", err)
 			}
 		}
 		if _, err := laptop.Dial(w.timeout(brief), "peer", "news"); !errors.Is(err, gate.ErrPaused) {
-			t.Errorf("a dial: %v", err)
+			t.Errorf("Dial returned %v, want ErrPaused", err)
 		}
 		must(t, out.conn.SetWriteDeadline(time.Now().Add(brief)))
 		if n, err := out.conn.Write([]byte("late")); n > 0 || !errors.Is(err, os.ErrDeadlineExceeded) {
-			t.Errorf("a write: %d bytes, %v", n, err)
+			t.Errorf("Write returned %d, %v, want 0 and ErrDeadlineExceeded", n, err)
 		}
 
 		must(t, out.conn.SetWriteDeadline(time.Time{}))
@@ -211,7 +211,7 @@ func TestHeldCallsKeepTheirLimits(t *testing.T) {
 		_ = out.pusher.Close()
 		_ = laptop.Close()
 		if took := time.Since(begun); took > 20*brief {
-			t.Errorf("the calls and Close took %v", took)
+			t.Errorf("the calls and Close took %v, want them to return promptly", took)
 		}
 	})
 }
