@@ -72,7 +72,7 @@ func mapWrites(w *world, nodes []node) func(int) int {
 }
 
 // A busy state fetches nothing while nothing is lost. docs/internals/benchmarks.md has the figures that the long form logs.
-func TestBytesOfABusyState(t *testing.T) {
+func TestBusyStateTraffic(t *testing.T) {
 	for _, tt := range []struct {
 		name     string
 		prepare  workload
@@ -207,14 +207,14 @@ func TestBusyStateSpreadsWhatWasNeverSent(t *testing.T) {
 	})
 }
 
-func TestLongValueTravelsOnceAndLetsOtherStatesPass(t *testing.T) {
+func TestLargeValueIsSentOnceAndBlocksNoOtherState(t *testing.T) {
 	simulate(t, func(t *testing.T, w *world) {
 		nodes := w.startAll(3)
 		var here, there words
 		shared := w.shareWords(nodes[0].Node, &here, "")
 		w.shareWords(nodes[2].Node, &there, "")
 		time.Sleep(5 * time.Second)
-		w.SetLink("n0", "n2", thinLink)
+		w.SetLink("n0", "n2", slowLink)
 		value := strings.Repeat("x", 500_000)
 		sent := w.trafficOf(func() {
 			must(t, nodes[0].flags.Set("k", value))
@@ -232,7 +232,7 @@ func TestLongValueTravelsOnceAndLetsOtherStatesPass(t *testing.T) {
 func TestOverwrittenValueIsNotSent(t *testing.T) {
 	simulate(t, func(t *testing.T, w *world) {
 		nodes := w.startAll(2)
-		w.SetLinks(thinLink)
+		w.SetLinks(slowLink)
 		var value string
 		for i := range 200 { // three times what the link carries
 			value = fmt.Sprintf("%010000d", i)
@@ -265,7 +265,7 @@ func TestBusyMapGetsTheKeyOfAWriterThatLeftDuringALongPartition(t *testing.T) {
 	})
 }
 
-func TestBusyMapSpreadsWhatAClosedOneHasHandedOver(t *testing.T) {
+func TestBusyMapSpreadsKeysHandedOverByClosedCopy(t *testing.T) {
 	simulate(t, func(t *testing.T, w *world) {
 		nodes := w.startAll(4)
 		w.keepBusy(func(i int) { _ = nodes[0].flags.Set("busy", fmt.Sprint(i)) })

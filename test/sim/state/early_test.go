@@ -12,7 +12,7 @@ import (
 )
 
 // Changes from before a join go down no tree. They must not wait for the rounds of digests, which are slow at leaves.
-func TestChangesBeforeAJoinReachLeavesAtOnce(t *testing.T) {
+func TestChangesBeforeJoinReachLeavesImmediately(t *testing.T) {
 	// The join takes 1.5 s. After a second without changes a state shows its digest, and before that its counts.
 	for name, delay := range map[string]time.Duration{"long before": 0, "just before": 1200 * time.Millisecond} {
 		t.Run(name, func(t *testing.T) {

@@ -17,8 +17,8 @@ import (
 	"github.com/parley-mesh/parley/unicast"
 )
 
-// thinLink carries the 200 keys of fill in 7 s.
-var thinLink = parleytest.Link{RoundTrip: 120 * time.Millisecond, Rate: 250_000, Buffer: 200 * time.Millisecond}
+// slowLink carries the 200 keys of fill in 7 s.
+var slowLink = parleytest.Link{RoundTrip: 120 * time.Millisecond, Rate: 250_000, Buffer: 200 * time.Millisecond}
 
 const filled = 200
 
@@ -55,7 +55,7 @@ func (w *world) stopTogetherWithin(limit time.Duration, nodes ...node) {
 
 // Nobody waits for Synced, and each node writes just before it stops.
 func TestReplacingAllNodesInTurnLosesNoKey(t *testing.T) {
-	for name, link := range map[string]parleytest.Link{"near": {RoundTrip: time.Millisecond}, "slow": thinLink} {
+	for name, link := range map[string]parleytest.Link{"near": {RoundTrip: time.Millisecond}, "slow": slowLink} {
 		for _, size := range []int{1, 3} {
 			t.Run(fmt.Sprint(size, " ", name), func(t *testing.T) {
 				simulate(t, func(t *testing.T, w *world) {
@@ -87,7 +87,7 @@ func TestNodesThatLeaveTogetherDoNotRelyOnEachOther(t *testing.T) {
 		old := w.startAll(2)
 		w.fill(old[0])
 		time.Sleep(10 * time.Second)
-		w.SetLinks(thinLink)
+		w.SetLinks(slowLink)
 		next := w.start("next")
 		w.stopTogether(old...)
 		w.wantKeys(next, filled)
@@ -98,7 +98,7 @@ func TestSuccessorGetsAStateOnce(t *testing.T) {
 	simulate(t, func(t *testing.T, w *world) {
 		old := w.start("old")
 		w.fill(old)
-		w.SetLinks(thinLink)
+		w.SetLinks(slowLink)
 		next := w.start("next")
 		before := w.Traffic()
 		w.stopTogether(old)
@@ -109,11 +109,11 @@ func TestSuccessorGetsAStateOnce(t *testing.T) {
 	})
 }
 
-func TestShutdownSaysThatItsTimeDidNotSuffice(t *testing.T) {
+func TestShutdownReportsHandoverTimeout(t *testing.T) {
 	simulate(t, func(t *testing.T, w *world) {
 		old := w.start("old")
 		w.fill(old)
-		w.SetLinks(thinLink)
+		w.SetLinks(slowLink)
 		next := w.start("next")
 		err := old.Shutdown(w.timeout(4 * time.Second))
 		if !errors.Is(err, context.DeadlineExceeded) || !strings.Contains(err.Error(), "flags, so it may be lost: next was still fetching it") {
@@ -126,7 +126,7 @@ func TestShutdownSaysThatItsTimeDidNotSuffice(t *testing.T) {
 	})
 }
 
-func TestHandlerThatIsCutOffDoesNotHideALostState(t *testing.T) {
+func TestCancelledHandlerDoesNotHideLostState(t *testing.T) {
 	simulate(t, func(t *testing.T, w *world) {
 		endless := unicast.HandlerFunc(func(ctx context.Context, _ unicast.Message) ([]byte, error) {
 			<-ctx.Done()
@@ -137,7 +137,7 @@ func TestHandlerThatIsCutOffDoesNotHideALostState(t *testing.T) {
 		old.flags, err = parley.ShareMap[string](old.Node, "flags")
 		must(t, err)
 		w.fill(old)
-		w.SetLinks(thinLink)
+		w.SetLinks(slowLink)
 		next := w.start("next")
 		go func() { _ = next.Mail.Send(t.Context(), "old", "work", nil) }()
 		time.Sleep(2 * time.Second)
@@ -148,7 +148,7 @@ func TestHandlerThatIsCutOffDoesNotHideALostState(t *testing.T) {
 	})
 }
 
-func TestNodeThatIsCutOffFailsOnlyWithNews(t *testing.T) {
+func TestPartitionedShutdownFailsOnlyWithUnsentChanges(t *testing.T) {
 	simulate(t, func(t *testing.T, w *world) {
 		nodes := w.startAll(3)
 		must(t, nodes[0].flags.Set("k", "known"))
@@ -165,7 +165,7 @@ func TestNodeThatIsCutOffFailsOnlyWithNews(t *testing.T) {
 	})
 }
 
-func TestStopOfAllNodesIsQuickAndWarns(t *testing.T) {
+func TestShutdownOfAllNodesIsFastAndWarns(t *testing.T) {
 	simulate(t, func(t *testing.T, w *world) {
 		nodes := w.startAll(6)
 		w.SetLinks(parleytest.Link{RoundTrip: 20 * time.Millisecond})
@@ -183,7 +183,7 @@ func TestClosedMapIsHandedOver(t *testing.T) {
 	simulate(t, func(t *testing.T, w *world) {
 		old := w.start("old")
 		w.fill(old)
-		w.SetLinks(thinLink)
+		w.SetLinks(slowLink)
 		next := w.start("next")
 		must(t, old.flags.Close()) // as a deferred call does
 		w.stopTogether(old)
@@ -219,7 +219,7 @@ func TestTwoNodesHandManyMapsOver(t *testing.T) {
 			must(t, m.Set("k", strings.Repeat("x", 5000)))
 		}
 		time.Sleep(10 * time.Second)
-		w.SetLinks(thinLink)
+		w.SetLinks(slowLink)
 		copies := w.shareMany(w.start("next"), count)
 		w.stopTogether(old...)
 		if lost := slices.DeleteFunc(copies, func(m *parley.Map[string]) bool { return m.Len() == 1 }); len(lost) > 0 {
@@ -228,7 +228,7 @@ func TestTwoNodesHandManyMapsOver(t *testing.T) {
 	})
 }
 
-func TestManyFarNodesFindTheOneThatStays(t *testing.T) {
+func TestManyDistantNodesHandOverToRemainingNode(t *testing.T) {
 	simulate(t, func(t *testing.T, w *world) {
 		nodes := w.startAll(20)
 		must(t, nodes[0].flags.Set("k", "v"))
@@ -248,12 +248,12 @@ func TestFrozenPeersDoNotHideALiveOne(t *testing.T) {
 	})
 }
 
-func TestNodeWithoutNewsStopsQuicklyBesideABusyMap(t *testing.T) {
+func TestNodeWithoutChangesStopsQuicklyWhileMapIsBusy(t *testing.T) {
 	simulate(t, func(t *testing.T, w *world) {
 		nodes := w.startAll(3)
 		w.fill(nodes[0])
 		time.Sleep(5 * time.Second)
-		w.SetLinks(thinLink)
+		w.SetLinks(slowLink)
 		w.keepBusy(func(i int) { _ = nodes[0].flags.Set("busy", fmt.Sprint(i)) })
 		time.Sleep(5 * time.Second)
 		w.stopTogetherWithin(2*time.Second, nodes[1])
@@ -272,11 +272,11 @@ func TestNodeWithoutNewsStopsQuicklyBesideABusyMap(t *testing.T) {
 	})
 }
 
-func TestWriterThatIsStillListedDoesNotAnswerForItsKeys(t *testing.T) {
+func TestHandoverDoesNotRelyOnCrashedWriter(t *testing.T) {
 	simulate(t, func(t *testing.T, w *world) {
 		nodes := w.startAll(3)
-		w.SetLink("n0", "n2", thinLink)
-		w.SetLink("n1", "n2", thinLink)
+		w.SetLink("n0", "n2", slowLink)
+		w.SetLink("n1", "n2", slowLink)
 		w.fill(nodes[0])
 		time.Sleep(time.Second)
 		w.Kill("n0")
@@ -323,7 +323,7 @@ func TestSuccessorThatIsNotKnownYetGetsTimeToAnswer(t *testing.T) {
 	}
 }
 
-func TestLastWriterStopsBesideAFrozenNodeWithoutTheState(t *testing.T) {
+func TestLastWriterStopsDespiteFrozenNodeWithoutState(t *testing.T) {
 	simulate(t, func(t *testing.T, w *world) {
 		last := w.start("last")
 		w.bare("frozen")
@@ -334,7 +334,7 @@ func TestLastWriterStopsBesideAFrozenNodeWithoutTheState(t *testing.T) {
 	})
 }
 
-func TestLastWriterStopsQuicklyBesideANodeWithoutStates(t *testing.T) {
+func TestLastWriterStopsQuicklyIfPeerSharesNothing(t *testing.T) {
 	simulate(t, func(t *testing.T, w *world) {
 		last := w.start("last")
 		w.bare("other")
@@ -343,7 +343,7 @@ func TestLastWriterStopsQuicklyBesideANodeWithoutStates(t *testing.T) {
 	})
 }
 
-func TestStoredMapDoesNotFailAShortStopBesideAFrozenNode(t *testing.T) {
+func TestStoredMapAllowsShortShutdownDespiteFrozenNode(t *testing.T) {
 	simulate(t, func(t *testing.T, w *world) {
 		w.bare("frozen")
 		last := w.openFlags(w.bareWithDisk("last"), parley.MapOptions{})
@@ -380,7 +380,7 @@ func TestCopyThatWasClosedLongAgoSyncsNoJoiner(t *testing.T) {
 		w.Heal()
 		w.CutLink("n0", "n1")
 		bare := w.bare("joiner")
-		w.SetLink("n1", "joiner", thinLink)
+		w.SetLink("n1", "joiner", slowLink)
 		joiner := w.openFlags(bare, parley.MapOptions{})
 		time.Sleep(2 * time.Second)
 		w.stopTogether(nodes[0])

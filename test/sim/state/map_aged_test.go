@@ -29,12 +29,12 @@ func TestKeysExpireAtTheirWritersMaximumAge(t *testing.T) {
 		watched("ready once=1 renewed=1")
 		time.Sleep(time.Second + 50*time.Millisecond)
 		watched("-once")
-		w.within(0, "the key has expired on all nodes", show("renewed:1", a, b, longer))
+		w.within(0, "the key has expired on all nodes", hasExactly("renewed:1", a, b, longer))
 		time.Sleep(time.Minute)
-		w.within(0, "the key with the longer MaxAge remains", show("renewed:1", a, b, longer))
+		w.within(0, "the key with the longer MaxAge remains", hasExactly("renewed:1", a, b, longer))
 		time.Sleep(time.Minute)
 		watched("-renewed")
-		w.within(0, "all keys have expired", show("", a, b, longer))
+		w.within(0, "all keys have expired", hasExactly("", a, b, longer))
 	})
 }
 
@@ -42,13 +42,13 @@ func TestRaisedAgeBringsNoDeletedKeyBack(t *testing.T) {
 	simulate(t, func(t *testing.T, w *world) {
 		a, b := w.openFlags(w.bareWithDisk("a"), aMinute), w.openFlags(w.bareWithDisk("b"), aMinute)
 		must(t, a.flags.Set("session", "ada"))
-		w.within(5*time.Second, "both have the key", show("session:ada", b))
+		w.within(5*time.Second, "both have the key", hasExactly("session:ada", b))
 		w.Stop("b")
 		must(t, a.flags.Delete("session"))
 		time.Sleep(2 * time.Minute)
 		b = w.openFlags(w.bareWithDisk("b"), anHour)
 		must(t, b.flags.Synced(t.Context()))
-		w.within(0, "the key stays deleted", show("", a, b))
+		w.within(0, "the key stays deleted", hasExactly("", a, b))
 	})
 }
 
@@ -59,7 +59,7 @@ func TestRaisedAgeBringsNoExpiredKeyBack(t *testing.T) {
 		time.Sleep(61 * time.Second)
 		b := w.openFlags(w.bare("b"), anHour)
 		must(t, b.flags.Synced(t.Context()))
-		w.within(0, "the key stays expired", show("", a, b))
+		w.within(0, "the key stays expired", hasExactly("", a, b))
 	})
 }
 
@@ -81,7 +81,7 @@ func TestSessionsNeitherFillAMapNorCauseRepairs(t *testing.T) {
 				}
 				count, bytes := repairs(nodes)
 				time.Sleep(2 * time.Minute)
-				if bytes > 1<<20 || !show("", nodes...)() { // an audit fetches what is on its way
+				if bytes > 1<<20 || !hasExactly("", nodes...)() { // an audit fetches what is on its way
 					t.Errorf("got %d repairs of %d bytes and %d remaining keys, want at most 1 MiB and no keys", count, bytes, nodes[0].flags.Len())
 				}
 			})

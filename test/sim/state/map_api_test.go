@@ -23,8 +23,8 @@ func (w *world) openFlags(n *parley.Node, options parley.MapOptions) node {
 	return node{n, flags}
 }
 
-// show returns whether all nodes have just the keys and values of want, as in "a:1 b:2".
-func show(want string, nodes ...node) func() bool {
+// hasExactly returns whether all nodes have just the keys and values of want, as in "a:1 b:2".
+func hasExactly(want string, nodes ...node) func() bool {
 	return func() bool {
 		return !slices.ContainsFunc(nodes, func(n node) bool { return fmt.Sprint(n.all()) != "map["+want+"]" })
 	}
@@ -84,7 +84,7 @@ func TestDefaultLosesToEveryValueAndDeletion(t *testing.T) {
 			t.Errorf("CaughtUp() = %v without seeds and %v with them, want false and true", b.flags.CaughtUp(), c.flags.CaughtUp())
 		}
 		w.Heal()
-		w.within(time.Minute, "only the new key has its default", show("new:on set:off", a, b, c))
+		w.within(time.Minute, "only the new key has its default", hasExactly("new:on set:off", a, b, c))
 	})
 }
 
@@ -125,7 +125,7 @@ func TestUpdateHasNoRaceWithLocalWriters(t *testing.T) {
 			writers.Go(slowly)
 		}
 		writers.Wait()
-		w.within(0, "no update is lost", show("k:xxxxx", a))
+		w.within(0, "no update is lost", hasExactly("k:xxxxx", a))
 
 		writers.Go(slowly)
 		synctest.Wait()
@@ -135,11 +135,11 @@ func TestUpdateHasNoRaceWithLocalWriters(t *testing.T) {
 		if err := a.flags.Update("k", func(string, bool) (string, error) { return "", refusal }); err != refusal {
 			t.Errorf("got %v, want the function's error", err)
 		}
-		w.within(0, "Set waited for Update", show("k:set", a))
+		w.within(0, "Set waited for Update", hasExactly("k:set", a))
 	})
 }
 
-func TestPrefixIsWhatTheMapHadAtTheStart(t *testing.T) {
+func TestPrefixIteratesOverSnapshot(t *testing.T) {
 	simulate(t, func(t *testing.T, w *world) {
 		m := w.start("a").flags
 		for _, key := range []string{"b/2", "b0", "b/1", "b", "a"} {
@@ -156,7 +156,7 @@ func TestPrefixIsWhatTheMapHadAtTheStart(t *testing.T) {
 	})
 }
 
-func TestInvalidUseOfMapOptions(t *testing.T) {
+func TestInvalidMapOptionsAreRejected(t *testing.T) {
 	simulate(t, func(t *testing.T, w *world) {
 		n := w.bare("a")
 		for _, options := range []parley.MapOptions{{Owned: true, MaxAge: time.Hour}, {MaxAge: -time.Hour}, {MaxAge: 3600}} {

@@ -26,7 +26,7 @@ func (w *world) mapFiles(name string) []string {
 	return paths
 }
 
-func TestMapOutlastsAStopOfAllNodes(t *testing.T) {
+func TestMapSurvivesRestartOfAllNodes(t *testing.T) {
 	for name, options := range map[string]parley.MapOptions{"plain": {}, "aged": {MaxAge: time.Hour}} {
 		t.Run(name, func(t *testing.T) {
 			simulate(t, func(t *testing.T, w *world) {
@@ -34,16 +34,16 @@ func TestMapOutlastsAStopOfAllNodes(t *testing.T) {
 				a, old := start("a"), start("old")
 				must(t, a.flags.Set("kept", "1"))
 				must(t, a.flags.Set("deleted", "1"))
-				w.within(5*time.Second, "both have the keys", show("deleted:1 kept:1", old))
+				w.within(5*time.Second, "both have the keys", hasExactly("deleted:1 kept:1", old))
 				w.Stop("old")
 				must(t, a.flags.Delete("deleted"))
 				w.Stop("a")
 
 				old = start("old")
-				w.within(0, "the file is loaded immediately", show("deleted:1 kept:1", old))
+				w.within(0, "the file is loaded immediately", hasExactly("deleted:1 kept:1", old))
 				a = start("a")
 				watched := w.follow(a.flags, "")
-				w.within(5*time.Second, "the deletion wins", show("kept:1", a, old))
+				w.within(5*time.Second, "the deletion wins", hasExactly("kept:1", a, old))
 				watched("kept=1 ready")
 			})
 		})
@@ -55,13 +55,13 @@ func TestFileOfAMapIsNeverDestroyed(t *testing.T) {
 		n := w.bareWithDisk("a")
 		for _, options := range []parley.MapOptions{{}, aMinute, ownedKeys} {
 			m := w.openFlags(n, options)
-			w.within(0, "a map with other options starts empty", show("", m))
+			w.within(0, "a map with other options starts empty", hasExactly("", m))
 			must(t, m.flags.Set("k", options.MaxAge.String()))
 			must(t, m.flags.Close())
 		}
 		w.within(time.Second, "a warning", w.hasLogged("was stored with different options"))
 		plain := w.openFlags(n, parley.MapOptions{})
-		w.within(0, "the first file is unchanged", show("k:0s", plain))
+		w.within(0, "the first file is unchanged", hasExactly("k:0s", plain))
 
 		path := w.mapFiles("a")[1]
 		must(t, os.WriteFile(path, []byte("parley-map 2\n"), 0o600))
@@ -83,7 +83,7 @@ func TestFileOfAMapIsNeverDestroyed(t *testing.T) {
 	})
 }
 
-func TestEndOfAMapThatCannotBeStoredFails(t *testing.T) {
+func TestCloseFailsIfMapCannotBeStored(t *testing.T) {
 	simulate(t, func(t *testing.T, w *world) {
 		n := w.bareWithDisk("a")
 		must(t, os.WriteFile(filepath.Join(w.dir, "a", "maps"), nil, 0o600))

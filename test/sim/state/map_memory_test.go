@@ -26,19 +26,19 @@ func liveHeapKiB() uint64 {
 
 // Ten million logins pass through two nodes with disks, past a watcher that is stalled.
 // The test measures the heap of the process, so it runs beside no other.
-func TestLoginsLeaveMemoryLevel(t *testing.T) {
+func TestKeyChurnDoesNotGrowMemory(t *testing.T) {
 	for name, options := range map[string]parley.MapOptions{"aged": aMinute, "owned": ownedKeys} {
 		t.Run(name, func(t *testing.T) {
 			dir := t.TempDir()
 			synctest.Test(t, func(t *testing.T) {
 				w := &world{Cluster: parleytest.New(t), t: t, dir: dir, log: new(harness.Buffer)}
-				w.passLogins(options)
+				w.churnLogins(options)
 			})
 		})
 	}
 }
 
-func (w *world) passLogins(options parley.MapOptions) {
+func (w *world) churnLogins(options parley.MapOptions) {
 	t := w.t
 	nodes := []node{w.openFlags(w.bareWithDisk("a"), options), w.openFlags(w.bareWithDisk("b"), options)}
 	go func() {

@@ -29,7 +29,7 @@ func (w *world) startOwners(names ...string) (nodes []node) {
 	return nodes
 }
 
-func TestOwnedKeysGoWithTheirOwner(t *testing.T) {
+func TestOwnedKeysAreRemovedWithTheirOwner(t *testing.T) {
 	simulate(t, func(t *testing.T, w *world) {
 		nodes := w.startOwners("a", "closes", "reopens", "leaves", "restarts", "fails")
 		a := nodes[:1]
@@ -67,9 +67,9 @@ func TestSeveralOwnersOfOneKey(t *testing.T) {
 		}
 		must(t, b.Delete("nobody's"))
 		must(t, b.Set("a", "2"))
-		w.within(time.Second, "the later write is visible", show("a:2 b:1", nodes...))
+		w.within(time.Second, "the later write is visible", hasExactly("a:2 b:1", nodes...))
 		must(t, b.Delete("a"))
-		w.within(time.Second, "the earlier write is visible again", show("a:1 b:1", nodes...))
+		w.within(time.Second, "the earlier write is visible again", hasExactly("a:1 b:1", nodes...))
 	})
 }
 
@@ -84,7 +84,7 @@ func TestOwnedKeysReturnAfterAPartition(t *testing.T) {
 		watched := w.follow(nodes[0].flags, "c-")
 		w.Cut("c", "d")
 		w.Converge()
-		w.within(time.Second, "the other half's keys are removed", show("a:1 b:1", nodes[:2]...))
+		w.within(time.Second, "the other half's keys are removed", hasExactly("a:1 b:1", nodes[:2]...))
 		must(t, c.Delete("c-deleted"))
 		must(t, c.Set("c-new", "1"))
 		time.Sleep(time.Minute)
@@ -110,7 +110,7 @@ func TestLeafOwnsKeys(t *testing.T) {
 		}
 		w.Kill("leaf")
 		w.Converge()
-		w.within(time.Second, "the leaf's key is removed", show("a:1 b:1", nodes[:2]...))
+		w.within(time.Second, "the leaf's key is removed", hasExactly("a:1 b:1", nodes[:2]...))
 	})
 }
 
@@ -122,13 +122,13 @@ func TestObserverOnlyReadsOwnedKeys(t *testing.T) {
 		observer := w.openFlags(n, ownedKeys)
 		must(t, n.Join(t.Context()))
 		must(t, observer.flags.Synced(w.timeout(time.Minute)))
-		if err := observer.flags.Set("k", "v"); err == nil || !show("a:1", observer)() {
+		if err := observer.flags.Set("k", "v"); err == nil || !hasExactly("a:1", observer)() {
 			t.Errorf("Set returned %v and the map is %v, want an error and only a's key", err, observer.all())
 		}
 	})
 }
 
-func TestBytesOfABusyOwnedMap(t *testing.T) {
+func TestBusyOwnedMapTraffic(t *testing.T) {
 	simulate(t, func(t *testing.T, w *world) {
 		w.secure("")
 		w.SetLinks(parleytest.Link{RoundTrip: 120 * time.Millisecond})

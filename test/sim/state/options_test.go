@@ -13,7 +13,7 @@ import (
 	"github.com/parley-mesh/parley/cluster"
 )
 
-func TestNodeWithOtherOptionsIsRefusedAndStopsNoOther(t *testing.T) {
+func TestNodeWithOtherOptionsIsRefusedAndBlocksNoOther(t *testing.T) {
 	simulate(t, func(t *testing.T, w *world) {
 		nodes := w.startAll(2)
 		must(t, nodes[0].flags.Set("k", "v"))
@@ -46,7 +46,7 @@ func TestJoinerMergesALargeMapAsItArrives(t *testing.T) {
 					}
 				}
 				time.Sleep(10 * time.Second)
-				w.SetLinks(thinLink)
+				w.SetLinks(slowLink)
 				flags, err := parley.ShareMapWith[string](w.bare("joiner"), "flags", options)
 				must(t, err)
 				w.within(time.Minute, "the joiner has some keys", func() bool { return flags.Len() > 0 && flags.Len() < 200 })

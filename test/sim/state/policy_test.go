@@ -14,7 +14,7 @@ import (
 
 const adminsWrite = "node:admin* write flags\nnode:* write other\n"
 
-func TestPolicySaysWhoMayWrite(t *testing.T) {
+func TestPolicyControlsWrites(t *testing.T) {
 	simulate(t, func(t *testing.T, w *world) {
 		w.secure(adminsWrite)
 		readers := w.startAll(12)

@@ -26,7 +26,7 @@ func (w *world) sign(text string, earlier ...[]byte) []byte {
 	return signed
 }
 
-func revoke(entries int, nodes ...*parley.Node) func() bool {
+func haveRevocations(entries int, nodes ...*parley.Node) func() bool {
 	return func() bool {
 		return !slices.ContainsFunc(nodes, func(n *parley.Node) bool {
 			got, _ := n.Cluster.Identity().Revocations()
@@ -35,7 +35,7 @@ func revoke(entries int, nodes ...*parley.Node) func() bool {
 	}
 }
 
-func TestRevocationSpreadsByItself(t *testing.T) {
+func TestRevocationSpreadsAutomatically(t *testing.T) {
 	simulate(t, func(t *testing.T, w *world) {
 		w.secure("node:* request *\n") // nobody may write a state
 		a, b, away, thief := w.bare("a"), w.bare("b"), w.bare("away"), w.bare("thief")
@@ -61,20 +61,20 @@ func TestRevocationSpreadsByItself(t *testing.T) {
 		}
 
 		w.Heal()
-		w.within(20*time.Second, "the node that was away has the list", revoke(1, away))
+		w.within(20*time.Second, "the node that was away has the list", haveRevocations(1, away))
 		joiner := w.prepareSecured("joiner")
 		must(t, joiner.Join(t.Context()))
-		w.within(0, "a joiner has the list", revoke(1, joiner))
+		w.within(0, "a joiner has the list", haveRevocations(1, joiner))
 		time.Sleep(15 * time.Second) // until all list each other
 
 		_, err = a.Cluster.PublishRevocations(t.Context(), w.sign("# nobody", first))
 		must(t, err)
-		if !revoke(0, a, b, away, laptop, joiner)() {
+		if !haveRevocations(0, a, b, away, laptop, joiner)() {
 			t.Error("the revocation is not lifted everywhere")
 		}
 		w.within(time.Minute, "the node is back", func() bool {
 			m, _ := b.Cluster.Member("thief")
-			return m.Status == cluster.Alive && revoke(0, thief)()
+			return m.Status == cluster.Alive && haveRevocations(0, thief)()
 		})
 		if _, err := b.Cluster.PublishRevocations(t.Context(), first); err == nil || !strings.Contains(err.Error(), "a newer list") {
 			t.Errorf("publishing the earlier list again returned %v, want an error about a newer list", err)
@@ -111,7 +111,7 @@ func TestMemberCannotForgeARevocation(t *testing.T) {
 		results, err := forger.Cluster.PublishRevocations(t.Context(), forged)
 		must(t, err)
 		time.Sleep(time.Minute)
-		if results["a"] == nil || !strings.Contains(results["a"].Error(), "the node rejects the list") || !revoke(0, a, b)() {
+		if results["a"] == nil || !strings.Contains(results["a"].Error(), "the node rejects the list") || !haveRevocations(0, a, b)() {
 			t.Errorf("got the results %v, want the list rejected", results)
 		}
 	})
@@ -123,7 +123,7 @@ func readFile(t *testing.T, path string) []byte {
 	return b
 }
 
-func TestRevocationOutlastsARestart(t *testing.T) {
+func TestRevocationSurvivesRestart(t *testing.T) {
 	for _, c := range []struct {
 		name                      string
 		writable, hasData, stored bool
@@ -152,7 +152,7 @@ func TestRevocationOutlastsARestart(t *testing.T) {
 				must(t, err)
 				warned := strings.Contains(fmt.Sprint(a.Cluster.Warnings()), "cannot store the published revocation list")
 				w.Kill("a")
-				if kept := revoke(1, start())(); kept != c.stored || warned == c.stored {
+				if kept := haveRevocations(1, start())(); kept != c.stored || warned == c.stored {
 					t.Errorf("kept = %v and warned = %v, want a warning exactly if the list cannot be stored", kept, warned)
 				}
 			})
@@ -165,7 +165,7 @@ func TestCopiedSignedListSpreads(t *testing.T) {
 		w.secure("")
 		a, b, c := w.bare("a"), w.bare("b"), w.bare("c")
 		must(t, os.WriteFile(filepath.Join(a.Cluster.Identity().Dir(), identity.FilePublished), w.sign("node:thief"), 0o644))
-		w.within(13*time.Second, "all have the list", revoke(1, a, b, c))
+		w.within(13*time.Second, "all have the list", haveRevocations(1, a, b, c))
 	})
 }
 
@@ -180,7 +180,7 @@ func TestCopiedSignedListSpreadsRightAfterAReload(t *testing.T) {
 
 		must(t, os.WriteFile(filepath.Join(a.Cluster.Identity().Dir(), identity.FilePublished), w.sign("node:thief"), 0o644))
 		must(t, a.Cluster.ReloadIdentity())
-		w.within(2*time.Second, "both have the list", revoke(1, a, b))
+		w.within(2*time.Second, "both have the list", haveRevocations(1, a, b))
 	})
 }
 
@@ -213,7 +213,7 @@ func TestObserverLearnsTheListOrFails(t *testing.T) {
 	})
 }
 
-func TestListThatWasPutBackIsStoredAnew(t *testing.T) {
+func TestRolledBackListIsStoredAgain(t *testing.T) {
 	simulate(t, func(t *testing.T, w *world) {
 		w.secure("")
 		a := w.bare("a")
@@ -250,11 +250,11 @@ func TestArrivingListDoesNotOverwriteALaterCopy(t *testing.T) {
 		must(t, os.WriteFile(filepath.Join(b.Cluster.Identity().Dir(), identity.FilePublished), []byte(asFromWindows), 0o644))
 		_, err := a.Cluster.PublishRevocations(t.Context(), first)
 		must(t, err)
-		w.within(time.Minute, "all have the later list", revoke(2, a, b))
+		w.within(time.Minute, "all have the later list", haveRevocations(2, a, b))
 	})
 }
 
-func TestSilentMemberIsReportedAsSuch(t *testing.T) {
+func TestPublishReportsUnresponsiveMember(t *testing.T) {
 	simulate(t, func(t *testing.T, w *world) {
 		w.secure("")
 		a := w.bare("a")
@@ -271,7 +271,7 @@ func TestSilentMemberIsReportedAsSuch(t *testing.T) {
 	})
 }
 
-func TestSyncedSaysThatAPeerRejectsTheCertificate(t *testing.T) {
+func TestSyncedReportsRejectedCertificate(t *testing.T) {
 	simulate(t, func(t *testing.T, w *world) {
 		w.secure("")
 		a, b := w.start("a"), w.bare("b")
@@ -287,7 +287,7 @@ func TestSyncedSaysThatAPeerRejectsTheCertificate(t *testing.T) {
 	})
 }
 
-func TestPublisherThatRevokesItselfSaysSo(t *testing.T) {
+func TestPublisherThatRevokesItselfGetsError(t *testing.T) {
 	simulate(t, func(t *testing.T, w *world) {
 		w.secure("")
 		a, b, c := w.bare("a"), w.bare("b"), w.bare("c")
@@ -296,6 +296,6 @@ func TestPublisherThatRevokesItselfSaysSo(t *testing.T) {
 			t.Errorf("got %v and %v, want ErrRevoked with advice to use another node", results, err)
 		}
 		w.Kill("a")
-		w.within(time.Second, "the others have the list", revoke(1, b, c))
+		w.within(time.Second, "the others have the list", haveRevocations(1, b, c))
 	})
 }

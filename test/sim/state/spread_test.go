@@ -216,7 +216,7 @@ func TestLeavesReadAndWrite(t *testing.T) {
 	})
 }
 
-func TestUndeliveredChangeLeavesTheGoodbyeItsTime(t *testing.T) {
+func TestUndeliveredChangeLeavesTimeForGoodbye(t *testing.T) {
 	simulate(t, func(t *testing.T, w *world) {
 		w.secure("")
 		w.startAll(2)

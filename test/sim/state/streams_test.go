@@ -14,12 +14,12 @@ import (
 	"github.com/parley-mesh/parley/unicast"
 )
 
-func TestNewPolicyEndsTheStreamsThatItForbids(t *testing.T) {
+func TestNewPolicyResetsForbiddenStreams(t *testing.T) {
 	simulate(t, func(t *testing.T, w *world) {
 		w.secure("")
-		server, kept, barred := w.talker("server"), w.talker("kept"), w.talker("barred")
+		server, kept, barred := w.startRecorder("server"), w.startRecorder("kept"), w.startRecorder("barred")
 		w.Converge()
-		open := func(from *talker, to string) *unicast.Stream {
+		open := func(from *recorder, to string) *unicast.Stream {
 			s, err := from.Mail.Stream(t.Context(), to, "news")
 			must(t, err)
 			return s
@@ -41,7 +41,7 @@ func TestNewPolicyEndsTheStreamsThatItForbids(t *testing.T) {
 			t.Errorf("Recv on the stream to a group returned %v, want ErrForbidden", err)
 		}
 		time.Sleep(time.Second)
-		if heard := server.heardOf("from"); len(heard) != 1 || heard[0] != "from kept" {
+		if heard := server.received("from"); len(heard) != 1 || heard[0] != "from kept" {
 			t.Errorf("the handlers read %q, want only the allowed stream's line", heard)
 		}
 	})

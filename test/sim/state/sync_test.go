@@ -80,7 +80,7 @@ func (n node) joinAndSync(t *testing.T, seed node) {
 	}
 }
 
-func TestSyncedSaysWhatItWaitsFor(t *testing.T) {
+func TestSyncedErrorReportsWhatItWaitsFor(t *testing.T) {
 	simulate(t, func(t *testing.T, w *world) {
 		nodes := w.startAll(2)
 		must(t, nodes[0].flags.Set("k", "v"))
@@ -98,7 +98,7 @@ func TestSyncedSaysWhatItWaitsFor(t *testing.T) {
 	})
 }
 
-func TestSyncOverAThinLinkTakesItsTime(t *testing.T) {
+func TestSyncCompletesOverLowBandwidthLink(t *testing.T) {
 	simulate(t, func(t *testing.T, w *world) {
 		first := w.start("first")
 		for i := range 2000 {
@@ -115,7 +115,7 @@ func TestSyncOverAThinLinkTakesItsTime(t *testing.T) {
 	})
 }
 
-func TestWhatAJoinerBringsAlongSpreads(t *testing.T) {
+func TestJoinersInitialKeysSpread(t *testing.T) {
 	simulate(t, func(t *testing.T, w *world) {
 		nodes := w.startAll(6)
 		n := w.prepare("late")

@@ -28,44 +28,44 @@ import (
 	"github.com/parley-mesh/parley/unicast"
 )
 
-// talker is a node that takes data on every way, and notes it.
-type talker struct {
+// recorder is a node that takes data on every way, and notes it.
+type recorder struct {
 	node
-	mu    sync.Mutex
-	heard map[string]bool
+	mu   sync.Mutex
+	seen map[string]bool
 }
 
-func (k *talker) note(text string) {
+func (k *recorder) record(text string) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
-	k.heard[text] = true
+	k.seen[text] = true
 }
 
-func (k *talker) noteLines(r io.Reader) {
+func (k *recorder) recordLines(r io.Reader) {
 	for lines := bufio.NewScanner(r); lines.Scan(); {
-		k.note(lines.Text())
+		k.record(lines.Text())
 	}
 }
 
-// heardOf returns what has arrived of a call of say.
-func (k *talker) heardOf(word string) []string {
+// received returns what has arrived of a call of say.
+func (k *recorder) received(word string) []string {
 	for key := range k.all() {
-		k.note(key)
+		k.record(key)
 	}
 	k.mu.Lock()
 	defer k.mu.Unlock()
-	return slices.DeleteFunc(slices.Sorted(maps.Keys(k.heard)), func(text string) bool { return !strings.HasPrefix(text, word) })
+	return slices.DeleteFunc(slices.Sorted(maps.Keys(k.seen)), func(text string) bool { return !strings.HasPrefix(text, word) })
 }
 
-func (w *world) talker(name string) *talker {
-	k := &talker{heard: make(map[string]bool)}
+func (w *world) startRecorder(name string) *recorder {
+	k := &recorder{seen: make(map[string]bool)}
 	mux := parley.NewMux()
 	must(w.t, mux.Func("news", func(_ context.Context, m unicast.Message) ([]byte, error) {
-		k.note(string(m.Body))
+		k.record(string(m.Body))
 		return nil, nil
 	}))
 	must(w.t, mux.RouteStream("news", unicast.StreamHandlerFunc(func(ctx context.Context, s *unicast.Stream) error {
-		k.noteLines(s.Reader(ctx))
+		k.recordLines(s.Reader(ctx))
 		return nil
 	})))
 	cfg := parley.Config{Name: name, Handler: mux, DataDir: filepath.Join(w.dir, name), Logger: slog.New(slog.NewTextHandler(w.log, nil))}
@@ -77,11 +77,11 @@ func (w *world) talker(name string) *talker {
 	k.flags, err = parley.ShareMap[string](k.Node, "flags")
 	must(w.t, err)
 	_, err = parley.Subscribe(k.Node, name, func(_ context.Context, _ parley.Published, text string) error {
-		k.note(text)
+		k.record(text)
 		return nil
 	})
 	must(w.t, err)
-	puller, err := sp.NewPuller(func(_ context.Context, in sp.Inbound) { k.note(string(in.Body)) }, w.SP(name, sp.Config{Logger: cfg.Logger}))
+	puller, err := sp.NewPuller(func(_ context.Context, in sp.Inbound) { k.record(string(in.Body)) }, w.SP(name, sp.Config{Logger: cfg.Logger}))
 	must(w.t, err)
 	w.t.Cleanup(func() { _ = puller.Close() })
 	_, err = puller.Offer(k.Cluster, name)
@@ -91,22 +91,22 @@ func (w *world) talker(name string) *talker {
 	go func() {
 		if conn, err := listener.Accept(); err == nil {
 			defer conn.Close()
-			k.noteLines(conn)
+			k.recordLines(conn)
 		}
 	}()
 	return k
 }
 
-// line has the open connections from one talker to another.
-type line struct {
-	from, to *talker
+// session has the open connections from one talker to another.
+type session struct {
+	from, to *recorder
 	stream   *unicast.Stream
 	conn     net.Conn
 	pusher   *sp.Pusher
 }
 
-func (w *world) connect(from, to *talker) *line {
-	l := &line{from: from, to: to}
+func (w *world) connect(from, to *recorder) *session {
+	l := &session{from: from, to: to}
 	var err error
 	l.stream, err = from.Mail.Stream(w.t.Context(), to.Name(), "news")
 	must(w.t, err)
@@ -117,19 +117,19 @@ func (w *world) connect(from, to *talker) *line {
 	w.t.Cleanup(func() { _ = l.pusher.Close() })
 	must(w.t, l.pusher.Follow(from.Cluster, to.Name()))
 	for _, word := range []string{"cold ", "warm "} {
-		l.say(w.t.Context(), word+from.Name())
-		w.within(20*time.Second, "all paths work", func() bool { return len(to.heardOf(word+from.Name())) == ways })
+		l.sendOnAllPaths(w.t.Context(), word+from.Name())
+		w.within(20*time.Second, "all paths work", func() bool { return len(to.received(word+from.Name())) == pathCount })
 	}
 	return l
 }
 
-// ways is the number of messages of say.
-const ways = 12
+// pathCount is the number of messages of say.
+const pathCount = 12
 
-// say sends a message on each way. The errors do not matter, but what arrives.
-func (l *line) say(ctx context.Context, word string) {
+// sendOnAllPaths sends a message on each way. The errors do not matter, but what arrives.
+func (l *session) sendOnAllPaths(ctx context.Context, word string) {
 	n, to := l.from, l.to.Name()
-	by := func(way string) []byte { return []byte(word + " by " + way) }
+	by := func(path string) []byte { return []byte(word + " by " + path) }
 	go n.Mail.Send(ctx, to, "news", by("send"))
 	go n.Mail.Push(ctx, to, "news", by("push"))
 	go n.Mail.Send(ctx, "@"+to, "news", by("job"))
@@ -145,7 +145,7 @@ func (l *line) say(ctx context.Context, word string) {
 }
 
 // wake lets the laptop miss a revocation list, and shuts its gate as a sleep does. The only node with the list is far.
-func (w *world) wake(laptop *talker, server *parley.Node, list string) {
+func (w *world) wake(laptop *recorder, server *parley.Node, list string) {
 	_, err := server.Cluster.Identity().AcceptPublished(w.sign(list))
 	must(w.t, err)
 	must(w.t, server.Cluster.ReloadIdentity())
@@ -153,23 +153,23 @@ func (w *world) wake(laptop *talker, server *parley.Node, list string) {
 	access.GateOf(laptop.Cluster.Identity()).Pause()
 }
 
-func TestWakingNodeHoldsEveryWay(t *testing.T) {
+func TestResumedNodePausesAllTraffic(t *testing.T) {
 	for _, leaf := range []bool{false, true} {
-		for revoked, want := range map[string]int{"peer": 0, "another": ways} {
+		for revoked, want := range map[string]int{"peer": 0, "another": pathCount} {
 			t.Run(fmt.Sprintf("leaf=%v/revoked=%s", leaf, revoked), func(t *testing.T) {
 				simulate(t, func(t *testing.T, w *world) {
 					w.secure("")
-					server, peer := w.bare("server"), w.talker("peer")
+					server, peer := w.bare("server"), w.startRecorder("peer")
 					w.SetDialable("laptop", !leaf)
-					laptop := w.talker("laptop")
+					laptop := w.startRecorder("laptop")
 					w.Converge()
 					out, in := w.connect(laptop, peer), w.connect(peer, laptop)
 
 					w.wake(laptop, server, "node:"+revoked)
-					out.say(t.Context(), "secret")
-					in.say(t.Context(), "order")
+					out.sendOnAllPaths(t.Context(), "secret")
+					in.sendOnAllPaths(t.Context(), "order")
 					time.Sleep(20 * time.Second)
-					if given, taken := peer.heardOf("secret"), laptop.heardOf("order"); len(given) != want || len(taken) != want {
+					if given, taken := peer.received("secret"), laptop.received("order"); len(given) != want || len(taken) != want {
 						t.Errorf("the laptop delivered %q and accepted %q, want all messages unless the peer is revoked, and otherwise none", given, taken)
 					}
 				})
@@ -178,10 +178,10 @@ func TestWakingNodeHoldsEveryWay(t *testing.T) {
 	}
 }
 
-func TestHeldCallsKeepTheirLimits(t *testing.T) {
+func TestPausedCallsHonourTheirDeadlines(t *testing.T) {
 	simulate(t, func(t *testing.T, w *world) {
 		w.secure("")
-		server, peer, laptop := w.bare("server"), w.talker("peer"), w.talker("laptop")
+		server, peer, laptop := w.bare("server"), w.startRecorder("peer"), w.startRecorder("laptop")
 		w.Converge()
 		out, in := w.connect(laptop, peer), w.connect(peer, laptop)
 		w.wake(laptop, server, "node:another")
@@ -205,8 +205,8 @@ func TestHeldCallsKeepTheirLimits(t *testing.T) {
 		}
 
 		must(t, out.conn.SetWriteDeadline(time.Time{}))
-		out.say(t.Context(), "last")
-		in.say(t.Context(), "last")
+		out.sendOnAllPaths(t.Context(), "last")
+		in.sendOnAllPaths(t.Context(), "last")
 		time.Sleep(brief)
 		_ = out.pusher.Close()
 		_ = laptop.Close()
