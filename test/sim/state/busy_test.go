@@ -16,7 +16,7 @@ import (
 	"github.com/parley-mesh/parley/parleytest"
 )
 
-// counters only grow. A change has 12 bytes, and a snapshot 48,000.
+// counters is a state of grow-only counters. A change takes 12 bytes, and a snapshot 48,000.
 type counters struct {
 	mu     sync.Mutex
 	values [4000]uint64
@@ -67,11 +67,12 @@ func mapWrites(w *world, nodes []node) func(int) int {
 	}
 	return func(i int) int {
 		must(w.t, nodes[i%len(nodes)].flags.Set(fmt.Sprintf("%08d", i), strings.Repeat("y", 76)))
-		return 100 // as the map counts it
+		return 100 // the size by the map's accounting
 	}
 }
 
-// A busy state fetches nothing while nothing is lost. docs/internals/benchmarks.md has the figures that the long form logs.
+// A busy state must not run repairs while no change is lost. docs/internals/benchmarks.md has the figures that the long
+// form logs.
 func TestBusyStateTraffic(t *testing.T) {
 	for _, tt := range []struct {
 		name     string
@@ -99,8 +100,8 @@ func TestBusyStateTraffic(t *testing.T) {
 	}
 }
 
-// measureTraffic lets four nodes make 200 changes a second for 20 s. It logs the traffic beyond that of idle nodes,
-// for each byte that a node needs, and fails the test if a node repairs its copy.
+// measureTraffic makes 200 changes a second on four nodes for 20 s. It logs the traffic above the idle level per byte
+// of change delivered, and fails the test if a node repairs its copy.
 func (w *world) measureTraffic(prepare workload) {
 	nodes := w.startAll(4)
 	change := prepare(w, nodes)
@@ -144,7 +145,7 @@ func (w *world) keepBusy(change func(i int)) {
 	})
 }
 
-// A session that is written on one node can be read on another as soon as the network has carried it.
+// A key that is written on one node must be readable on another after only the network delay.
 func TestSteadyWritesAreSentImmediately(t *testing.T) {
 	simulate(t, func(t *testing.T, w *world) {
 		nodes := w.startAll(2)
@@ -164,7 +165,7 @@ func TestSteadyWritesAreSentImmediately(t *testing.T) {
 func TestBusyStateRepairsWhatIsLost(t *testing.T) {
 	simulate(t, func(t *testing.T, w *world) {
 		nodes := w.startAll(4)
-		for i := range 3000 { // so that no audit comes to help
+		for i := range 3000 { // a large map is audited too rarely to hide a missing repair
 			must(t, nodes[0].flags.Set(fmt.Sprint(i), "x"))
 		}
 		time.Sleep(5 * time.Second)
@@ -234,7 +235,7 @@ func TestOverwrittenValueIsNotSent(t *testing.T) {
 		nodes := w.startAll(2)
 		w.SetLinks(slowLink)
 		var value string
-		for i := range 200 { // three times what the link carries
+		for i := range 200 { // three times the link's bandwidth
 			value = fmt.Sprintf("%010000d", i)
 			must(t, nodes[0].flags.Set("status", value))
 			time.Sleep(100 * time.Millisecond)

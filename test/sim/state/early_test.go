@@ -11,9 +11,11 @@ import (
 	"github.com/parley-mesh/parley/cluster"
 )
 
-// Changes from before a join go down no tree. They must not wait for the rounds of digests, which are slow at leaves.
+// Changes made before a join are not sent down a broadcast tree. They must not wait for the periodic digests, which
+// leaves exchange rarely.
 func TestChangesBeforeJoinReachLeavesImmediately(t *testing.T) {
-	// The join takes 1.5 s. After a second without changes a state shows its digest, and before that its counts.
+	// The join takes 1.5 s. A state advertises its digest after a second without changes, and its change counts before
+	// that.
 	for name, delay := range map[string]time.Duration{"long before": 0, "just before": 1200 * time.Millisecond} {
 		t.Run(name, func(t *testing.T) {
 			simulate(t, func(t *testing.T, w *world) {
@@ -43,7 +45,7 @@ func TestChangesBeforeJoinReachLeavesImmediately(t *testing.T) {
 	}
 }
 
-// startUnjoinedLeaf starts a node that cannot be dialed. Its Join waits a while for a dial back.
+// startUnjoinedLeaf starts a node that cannot be dialed. Its Join blocks until the dial-back check times out.
 func (w *world) startUnjoinedLeaf(name string) (n node) {
 	w.SetDialable(name, false)
 	var err error

@@ -17,7 +17,7 @@ import (
 	"github.com/parley-mesh/parley/unicast"
 )
 
-// slowLink carries the 200 keys of fill in 7 s.
+// slowLink needs 7 s to carry the 200 keys that fill writes.
 var slowLink = parleytest.Link{RoundTrip: 120 * time.Millisecond, Rate: 250_000, Buffer: 200 * time.Millisecond}
 
 const filled = 200
@@ -35,7 +35,7 @@ func (w *world) wantKeys(n node, want int) {
 	}
 }
 
-// defaultGrace is that of parley.Config.
+// defaultGrace is the default shutdown timeout of parley.Config.
 const defaultGrace = 8 * time.Second
 
 func (w *world) stopTogether(nodes ...node) { w.stopTogetherWithin(2*time.Minute, nodes...) }
@@ -53,7 +53,7 @@ func (w *world) stopTogetherWithin(limit time.Duration, nodes ...node) {
 	stops.Wait()
 }
 
-// Nobody waits for Synced, and each node writes just before it stops.
+// No node waits for Synced, and each one writes just before it shuts down.
 func TestReplacingAllNodesInTurnLosesNoKey(t *testing.T) {
 	for name, link := range map[string]parleytest.Link{"near": {RoundTrip: time.Millisecond}, "slow": slowLink} {
 		for _, size := range []int{1, 3} {
@@ -185,7 +185,7 @@ func TestClosedMapIsHandedOver(t *testing.T) {
 		w.fill(old)
 		w.SetLinks(slowLink)
 		next := w.start("next")
-		must(t, old.flags.Close()) // as a deferred call does
+		must(t, old.flags.Close()) // as a deferred Close would
 		w.stopTogether(old)
 		w.wantKeys(next, filled)
 	})
@@ -209,7 +209,7 @@ func (w *world) shareMany(n node, count int) (all []*parley.Map[string]) {
 	return all
 }
 
-// The offers wait for their turns, and gossip has not yet named all maps of the successor.
+// The handovers are queued, and gossip has not yet announced all of the successor's maps.
 func TestTwoNodesHandManyMapsOver(t *testing.T) {
 	simulate(t, func(t *testing.T, w *world) {
 		const count = 100
@@ -300,7 +300,7 @@ func TestShutdownHandsOverWhatCloseCouldNot(t *testing.T) {
 	})
 }
 
-// Neither gossip nor an answer of the successor arrives in the first two seconds of the stop.
+// Neither gossip nor a response from the successor arrives in the first two seconds of the shutdown.
 func TestSuccessorThatIsNotKnownYetGetsTimeToAnswer(t *testing.T) {
 	for limit, suffices := range map[time.Duration]bool{2 * time.Second: false, defaultGrace: true} {
 		t.Run(limit.String(), func(t *testing.T) {

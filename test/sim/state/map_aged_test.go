@@ -63,7 +63,7 @@ func TestRaisedAgeBringsNoExpiredKeyBack(t *testing.T) {
 	})
 }
 
-// The sessions together have more than a map's 16 MiB.
+// In total, the sessions exceed a map's limit of 16 MiB.
 func TestSessionsNeitherFillAMapNorCauseRepairs(t *testing.T) {
 	for name, options := range map[string]parley.MapOptions{"aged": aMinute, "owned": ownedKeys} {
 		t.Run(name, func(t *testing.T) {
@@ -81,7 +81,7 @@ func TestSessionsNeitherFillAMapNorCauseRepairs(t *testing.T) {
 				}
 				count, bytes := repairs(nodes)
 				time.Sleep(2 * time.Minute)
-				if bytes > 1<<20 || !hasExactly("", nodes...)() { // an audit fetches what is on its way
+				if bytes > 1<<20 || !hasExactly("", nodes...)() { // an audit may fetch changes that are in flight
 					t.Errorf("got %d repairs of %d bytes and %d remaining keys, want at most 1 MiB and no keys", count, bytes, nodes[0].flags.Len())
 				}
 			})

@@ -23,14 +23,14 @@ func (w *world) openFlags(n *parley.Node, options parley.MapOptions) node {
 	return node{n, flags}
 }
 
-// hasExactly returns whether all nodes have just the keys and values of want, as in "a:1 b:2".
+// hasExactly returns a condition: all nodes have exactly the keys and values in want, written as "a:1 b:2".
 func hasExactly(want string, nodes ...node) func() bool {
 	return func() bool {
 		return !slices.ContainsFunc(nodes, func(n node) bool { return fmt.Sprint(n.all()) != "map["+want+"]" })
 	}
 }
 
-// follow watches a map. Its result checks the changes since the last check, as in "a=1 ready -a".
+// follow watches a map. The returned function checks the changes since its last call, written as "a=1 ready -a".
 func (w *world) follow(m *parley.Map[string], prefix string) (watched func(want string)) {
 	changes := make(chan string, 100)
 	go func() {

@@ -68,7 +68,7 @@ func TestFileOfAMapIsNeverDestroyed(t *testing.T) {
 		if _, err := parley.ShareMap[string](n, "flags"); !errors.Is(err, cluster.ErrShared) {
 			t.Errorf("sharing the name twice returned %v, want ErrShared", err)
 		}
-		must(t, plain.flags.Close()) // which mends its file
+		must(t, plain.flags.Close()) // Close repairs the file
 		must(t, os.WriteFile(path, []byte("parley-map 2\n"), 0o600))
 		if _, err := parley.ShareMap[string](n, "flags"); err == nil || !strings.Contains(err.Error(), path+": the file was written by a newer release") {
 			t.Errorf("opening a newer release's file returned %v, want an error that says so", err)

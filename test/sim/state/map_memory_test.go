@@ -24,8 +24,8 @@ func liveHeapKiB() uint64 {
 	return stats.HeapAlloc >> 10
 }
 
-// Ten million logins pass through two nodes with disks, past a watcher that is stalled.
-// The test measures the heap of the process, so it runs beside no other.
+// The long form passes ten million logins through two nodes with data directories, while one watcher is stalled. The
+// test measures the process's heap, so it must not run in parallel with others.
 func TestKeyChurnDoesNotGrowMemory(t *testing.T) {
 	for name, options := range map[string]parley.MapOptions{"aged": aMinute, "owned": ownedKeys} {
 		t.Run(name, func(t *testing.T) {
@@ -47,14 +47,14 @@ func (w *world) churnLogins(options parley.MapOptions) {
 		}
 	}()
 
-	// The short form has long keys, so that a leak shows all the same.
+	// The short form uses long keys, so that a leak is still visible.
 	logins, burst, keySize := testwait.Size(10_000, 10_000_000), testwait.Size(200, 5000), testwait.Size(1000, 36)
 	key := func(i int) string { return fmt.Sprintf("%08x%0*d", uint32(i)*2654435761, keySize-8, i) }
 	var heap []uint64
 	for i := 1; i <= logins; i++ {
 		m := nodes[i%2].flags
 		must(t, m.Set(key(i), "user"))
-		if i > burst && (options.Owned || i%4 == 0) { // the others expire
+		if i > burst && (options.Owned || i%4 == 0) { // the remaining keys expire
 			must(t, m.Delete(key(i-burst)))
 		}
 		if i%burst == 0 {

@@ -16,7 +16,7 @@ import (
 
 var ownedKeys = parley.MapOptions{Owned: true}
 
-// startOwners starts nodes, each of which sets the key of its name at once.
+// startOwners starts nodes that each set a key with their own name, and waits until all nodes have all keys.
 func (w *world) startOwners(names ...string) (nodes []node) {
 	for _, name := range names {
 		n := w.openFlags(w.bare(name), ownedKeys)
@@ -73,7 +73,7 @@ func TestSeveralOwnersOfOneKey(t *testing.T) {
 	})
 }
 
-// The map stays busy, so that its digests prove nothing.
+// The map stays busy, so the nodes cannot compare digests.
 func TestOwnedKeysReturnAfterAPartition(t *testing.T) {
 	simulate(t, func(t *testing.T, w *world) {
 		w.SetLinks(parleytest.Link{RoundTrip: 40 * time.Millisecond})

@@ -42,7 +42,7 @@ func TestPolicyControlsWrites(t *testing.T) {
 	})
 }
 
-// A node decides by its own policy, so one that ignores the others' gets nothing past them.
+// Each node enforces its own policy, so a node without one cannot get its writes accepted by the others.
 func TestNodeWithoutThePolicyWritesOnlyForItself(t *testing.T) {
 	simulate(t, func(t *testing.T, w *world) {
 		w.secure(adminsWrite)
@@ -69,7 +69,7 @@ func TestNodeWithoutThePolicyWritesOnlyForItself(t *testing.T) {
 	})
 }
 
-// Readers pass nothing on, so a change that only they have would end with its writer.
+// Readers forward nothing, so a change that only readers have would be lost when its writer leaves.
 func TestLeavingWriterHandsOverWhatOnlyReadersHave(t *testing.T) {
 	simulate(t, func(t *testing.T, w *world) {
 		w.secure(adminsWrite)

@@ -65,7 +65,7 @@ func TestRevocationSpreadsAutomatically(t *testing.T) {
 		joiner := w.prepareSecured("joiner")
 		must(t, joiner.Join(t.Context()))
 		w.within(0, "a joiner has the list", haveRevocations(1, joiner))
-		time.Sleep(15 * time.Second) // until all list each other
+		time.Sleep(15 * time.Second) // until all nodes list each other
 
 		_, err = a.Cluster.PublishRevocations(t.Context(), w.sign("# nobody", first))
 		must(t, err)
@@ -91,7 +91,7 @@ func (w *world) prepareSecured(name string) *parley.Node {
 	return n
 }
 
-// A member that trusts an authority of its own can publish that one's lists, and no other node takes them.
+// A member that also trusts a CA of its own can publish that CA's lists, but no other node accepts them.
 func TestMemberCannotForgeARevocation(t *testing.T) {
 	simulate(t, func(t *testing.T, w *world) {
 		w.secure("")
@@ -132,7 +132,7 @@ func TestRevocationSurvivesRestart(t *testing.T) {
 			simulate(t, func(t *testing.T, w *world) {
 				w.secure("")
 				dir := w.security("a").Identity.Dir()
-				if !c.writable { // also for root
+				if !c.writable { // a directory at the file's path makes writes fail even for root
 					must(t, os.MkdirAll(filepath.Join(dir, identity.FilePublished, "in the way"), 0o700))
 				}
 				start := func() *parley.Node {
@@ -169,7 +169,7 @@ func TestCopiedSignedListSpreads(t *testing.T) {
 	})
 }
 
-// The first reload leaves a digest of no list in the cache, where the second one must not find it.
+// The first reload caches the digest of an empty list. The second reload must not reuse that digest.
 func TestCopiedSignedListSpreadsRightAfterAReload(t *testing.T) {
 	simulate(t, func(t *testing.T, w *world) {
 		w.secure("")
@@ -184,7 +184,7 @@ func TestCopiedSignedListSpreadsRightAfterAReload(t *testing.T) {
 	})
 }
 
-// Whoever signs the next list must know the present one, or would lift its entries.
+// The signer of the next list must know the current one, or it would lift the current revocations.
 func TestObserverLearnsTheListOrFails(t *testing.T) {
 	simulate(t, func(t *testing.T, w *world) {
 		w.secure("")

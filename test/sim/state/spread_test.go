@@ -222,7 +222,7 @@ func TestUndeliveredChangeLeavesTimeForGoodbye(t *testing.T) {
 		w.startAll(2)
 		w.SetDialable("laptop", false)
 		leaf := w.start("laptop")
-		w.SetLinks(parleytest.Link{RoundTrip: 1500 * time.Millisecond}) // the goodbye waits for two
+		w.SetLinks(parleytest.Link{RoundTrip: 1500 * time.Millisecond}) // the goodbye waits for two round trips
 		time.Sleep(30 * time.Second)
 		w.Cut("laptop")
 		must(t, leaf.flags.Set("k", "v"))

@@ -17,7 +17,7 @@ import (
 	"github.com/parley-mesh/parley/parleytest"
 )
 
-// prepare starts a node with the map, as a service does before it joins.
+// prepare starts a node and shares the map without joining, as a service does.
 func (w *world) prepare(name string) node {
 	started, err := parley.Start(w.Config(parley.Config{Name: name, IgnoreSignals: true}))
 	must(w.t, err)
@@ -37,7 +37,7 @@ func TestJoinersHaveEverythingWhenSyncedReturns(t *testing.T) {
 		}
 		w.SetLinks(parleytest.Link{RoundTrip: 50 * time.Millisecond})
 		var wg sync.WaitGroup
-		for i := range 20 { // they meet each other before any has the keys
+		for i := range 20 { // the joiners meet each other before any of them has the keys
 			n := w.prepare(fmt.Sprint("n", i))
 			wg.Go(func() {
 				if err := n.Join(t.Context()); err != nil {
@@ -69,7 +69,7 @@ func TestSyncedLooksBeyondASeedThatIsJoiningItself(t *testing.T) {
 	})
 }
 
-// joinAndSync joins at one seed, and must then get the key k.
+// joinAndSync joins through one seed and checks that the node then gets the key k.
 func (n node) joinAndSync(t *testing.T, seed node) {
 	err := n.Cluster.JoinWait(t.Context(), seed.Addr())
 	if err == nil {
@@ -89,7 +89,7 @@ func TestSyncedErrorReportsWhatItWaitsFor(t *testing.T) {
 		if !errors.Is(err, context.DeadlineExceeded) || !strings.Contains(err.Error(), "has not joined") {
 			t.Errorf("Synced before Join returned %v, want a timeout that says the node has not joined", err)
 		}
-		w.Kill("n1") // it is still listed
+		w.Kill("n1") // n1 is still listed as alive
 		must(t, n.Join(t.Context()))
 		must(t, n.flags.Synced(w.timeout(time.Second)))
 		if n.all()["k"] != "v" {
@@ -108,7 +108,7 @@ func TestSyncCompletesOverLowBandwidthLink(t *testing.T) {
 		far := w.prepare("far")
 		must(t, far.Join(t.Context()))
 		before := w.Traffic()
-		must(t, far.flags.Synced(w.timeout(90*time.Second))) // the bytes alone take 66 s
+		must(t, far.flags.Synced(w.timeout(90*time.Second))) // the transfer alone takes 66 s
 		if got, bytes := len(far.all()), w.Traffic()-before; got != 2000 || bytes > 2_300_000 {
 			t.Errorf("got %d keys after %d bytes, want 2000 keys after at most 2.3 MB", got, bytes)
 		}
@@ -137,7 +137,7 @@ func TestShortLivedWriterLosesNothing(t *testing.T) {
 	})
 }
 
-// a cannot ask b, so it can only catch up with c, once c has asked both.
+// Node a cannot reach b, so it can only catch up through c, after c has synced with both.
 func TestSyncedAsksAgainWhileAWriterIsOutOfReach(t *testing.T) {
 	simulate(t, func(t *testing.T, w *world) {
 		a, b, c := w.bare("a"), w.bare("b"), w.bare("c")
@@ -227,7 +227,7 @@ func TestJoinerWithManyStatesDoesNotFloodItsPeer(t *testing.T) {
 		joiner := w.prepareSecured("joiner")
 		all := shareAll(node{Node: joiner})
 		time.Sleep(10 * time.Second)
-		w.Cut("gone") // it is still listed, and holds up all states for one dial only
+		w.Cut("gone") // the node is still listed as alive, and may block the states for only one dial
 		must(t, joiner.Join(t.Context()))
 		ctx := w.timeout(10 * time.Second)
 		for _, m := range all {

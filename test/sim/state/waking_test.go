@@ -28,7 +28,7 @@ import (
 	"github.com/parley-mesh/parley/unicast"
 )
 
-// recorder is a node that takes data on every way, and notes it.
+// recorder is a node that accepts data through every messaging API and records it.
 type recorder struct {
 	node
 	mu   sync.Mutex
@@ -47,7 +47,7 @@ func (k *recorder) recordLines(r io.Reader) {
 	}
 }
 
-// received returns what has arrived of a call of say.
+// received returns the recorded messages that start with word, as sent by sendOnAllPaths.
 func (k *recorder) received(word string) []string {
 	for key := range k.all() {
 		k.record(key)
@@ -97,7 +97,7 @@ func (w *world) startRecorder(name string) *recorder {
 	return k
 }
 
-// session has the open connections from one talker to another.
+// session holds the open connections from one recorder to another.
 type session struct {
 	from, to *recorder
 	stream   *unicast.Stream
@@ -123,10 +123,10 @@ func (w *world) connect(from, to *recorder) *session {
 	return l
 }
 
-// pathCount is the number of messages of say.
+// pathCount is the number of messages that sendOnAllPaths sends.
 const pathCount = 12
 
-// sendOnAllPaths sends a message on each way. The errors do not matter, but what arrives.
+// sendOnAllPaths sends one message through each messaging API. It ignores errors, because the tests check what arrives.
 func (l *session) sendOnAllPaths(ctx context.Context, word string) {
 	n, to := l.from, l.to.Name()
 	by := func(path string) []byte { return []byte(word + " by " + path) }
@@ -144,7 +144,8 @@ func (l *session) sendOnAllPaths(ctx context.Context, word string) {
 	go l.pusher.Send(ctx, by("socket"))
 }
 
-// wake lets the laptop miss a revocation list, and shuts its gate as a sleep does. The only node with the list is far.
+// wake makes the laptop miss a revocation list, and pauses its gate as a suspend would. The only node with the list is
+// behind a high-latency link.
 func (w *world) wake(laptop *recorder, server *parley.Node, list string) {
 	_, err := server.Cluster.Identity().AcceptPublished(w.sign(list))
 	must(w.t, err)

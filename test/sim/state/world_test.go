@@ -31,12 +31,12 @@ type world struct {
 	*parleytest.Cluster
 	t         *testing.T
 	dir       string
-	authority *identity.Authority // nil: nodes have no identity
-	policy    string              // of the nodes that start from now on
+	authority *identity.Authority // nil if the nodes have no identity
+	policy    string              // the policy for nodes started from now on
 	log       *harness.Buffer
 }
 
-// node has a map of the name "flags".
+// node is a node that shares the map "flags".
 type node struct {
 	*parley.Node
 	flags *parley.Map[string]
@@ -54,7 +54,7 @@ func simulate(t *testing.T, test func(*testing.T, *world)) {
 	})
 }
 
-// secure gives the nodes identities and, unless it is empty, a policy.
+// secure gives the nodes identities and, unless policy is empty, that policy.
 func (w *world) secure(policy string) {
 	var err error
 	w.authority, err = identity.NewAuthority("sim", identity.AuthorityConfig{})
@@ -110,7 +110,7 @@ func (n node) all() map[string]string { return maps.Collect(n.flags.All()) }
 
 func (n node) stats() cluster.SharedStats { return n.Cluster.Stats().Shared }
 
-// have returns whether all nodes have that value, or for "" none.
+// have returns a condition: all nodes have want as the value of key. An empty want means that the key is absent.
 func have(nodes []node, key, want string) func() bool {
 	return func() bool {
 		return !slices.ContainsFunc(nodes, func(n node) bool {
@@ -128,7 +128,7 @@ func repairs(nodes []node) (count, bytes uint64) {
 	return count, bytes
 }
 
-// within fails the test unless ok becomes true in that time.
+// within fails the test unless ok becomes true within limit.
 func (w *world) within(limit time.Duration, what string, ok func() bool) {
 	w.t.Helper()
 	begun := time.Now()
@@ -158,5 +158,5 @@ func (w *world) hasLogged(text string) func() bool {
 	return func() bool { return strings.Contains(w.log.String(), text) }
 }
 
-// stopRelaying keeps n from being the way around a cut link.
+// stopRelaying keeps n from relaying around a cut link.
 func stopRelaying(n *parley.Node) { underlay.PathsOf(wiring.RouterOf(n.Cluster)).SetRelay(false) }
