@@ -35,12 +35,12 @@ func TestNetworkComesLongAfterWaking(t *testing.T) {
 			return nil
 		})
 		if len(thieves) == 0 {
-			t.Fatal("the laptop lists nobody any more")
+			t.Fatal("the laptop no longer lists any node")
 		}
 		heal()
 		for _, thief := range thieves {
 			if laptop.send(thief.Name()) == nil || thief.handled.Load() > 0 {
-				t.Error("a revoked node has got a message")
+				t.Error("a revoked node received a message")
 			}
 		}
 		w.talk(laptop, host)

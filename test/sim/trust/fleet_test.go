@@ -70,7 +70,7 @@ func (w *world) costsAtMost(limit int, what string, machines []*machine, f func(
 		most = max(most, m.bytes()-before[i])
 	}
 	if w.t.Logf("%s costs up to %d bytes", what, most); most > limit {
-		w.t.Errorf("that exceeds %d bytes", limit)
+		w.t.Errorf("want at most %d bytes", limit)
 	}
 }
 
@@ -153,15 +153,15 @@ func TestPublicationThroughALeafCoversTheFleet(t *testing.T) {
 			must(t, err)
 			w.haveOneCharter(slices.Concat(servers, others)...)
 			if taken := time.Since(begun); taken > 10*time.Second {
-				t.Errorf("the silent leaf delays the result by %v", taken)
+				t.Errorf("the unresponsive leaf delayed the result by %v, want at most 10 s", taken)
 			}
 		})
 		if len(survey.Nodes) != len(servers)+len(leaves)-1 || survey.Incomplete != "" {
-			t.Errorf("the survey has %d nodes: %s", len(survey.Nodes), survey.Incomplete)
+			t.Errorf("the survey has %d nodes and Incomplete = %q, want all other nodes", len(survey.Nodes), survey.Incomplete)
 		}
 		for _, r := range survey.Nodes {
 			if r.Confirmed == (r.Name == silent.Name()) || r.Confirmed == (r.Error != "") {
-				t.Errorf("%s: confirmed is %v, with the error %q", r.Name, r.Confirmed, r.Error)
+				t.Errorf("%s: Confirmed = %v with the error %q, want an error only for the unresponsive leaf", r.Name, r.Confirmed, r.Error)
 			}
 		}
 		w.haveOneCharter(silent)

@@ -28,7 +28,7 @@ func TestRevocationReportsCountOnlyIfHalfOfTheMembersAgree(t *testing.T) {
 			for range 120 {
 				time.Sleep(time.Second)
 				if c.isOutvoted() != want || d.isOutvoted() != want || a.isOutvoted() {
-					t.Fatalf("%s: a %t, c %t, d %t", when, a.isOutvoted(), c.isOutvoted(), d.isOutvoted())
+					t.Fatalf("%s: refused by a majority: a %t, c %t, d %t", when, a.isOutvoted(), c.isOutvoted(), d.isOutvoted())
 				}
 			}
 		}
@@ -49,6 +49,6 @@ func TestMembersThatACharterRevokesTogetherLearnOfIt(t *testing.T) {
 	simulate(t, func(t *testing.T, w *world) {
 		all := w.found("a", "b", "c", "d", "e")
 		w.decide(w.desk, all[0], func() error { return errors.Join(w.desk.Revoke("d"), w.desk.Revoke("e")) })
-		w.within(time.Minute, "both know", func() bool { return all[3].isOutvoted() && all[4].isOutvoted() })
+		w.within(time.Minute, "both nodes know that they are revoked", func() bool { return all[3].isOutvoted() && all[4].isOutvoted() })
 	})
 }

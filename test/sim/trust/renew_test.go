@@ -89,12 +89,12 @@ func TestNoIssuerIsAlive(t *testing.T) {
 		}
 		restartAfter(4 * day)
 		if a.status().Overdue {
-			t.Error("a weekend is a finding")
+			t.Error("renewal is reported as overdue after only 4 days")
 		}
 		restartAfter(2 * day)
 		w.talk(a, b)
 		if s := a.status(); !s.Overdue {
-			t.Errorf("%+v", s)
+			t.Errorf("got %+v, want Overdue", s)
 		}
 		failsWith(t, a.status().RenewalErr, "parley ca issuer")
 
@@ -102,7 +102,7 @@ func TestNoIssuerIsAlive(t *testing.T) {
 		w.decide(w.desk, a, func() error { return w.desk.SetIssuer("b", true) })
 		w.talk(a, b)
 		if s := a.status(); s.Overdue || s.RenewalErr != nil {
-			t.Errorf("%+v", s)
+			t.Errorf("got %+v, want a successful renewal", s)
 		}
 	})
 }
@@ -143,7 +143,7 @@ func TestTrafficOfRenewals(t *testing.T) {
 	idle, _ := measure(charter.Lifetime)
 	busy, renewals := measure(10 * window)
 	if renewals < nodes/2 {
-		t.Fatalf("only %v renewals", renewals)
+		t.Fatalf("got only %v renewals, too few to measure", renewals)
 	}
 	each := (busy - idle) / renewals / nodes
 	ofThousand := 1000 * each / (charter.Lifetime / 20).Seconds() // at the shortest interval

@@ -40,7 +40,7 @@ func (w *world) replaceByStranger(old *machine, isGraceful, hasCharter bool) (st
 
 func TestAddressOfAnotherCAIsNoLongerDialed(t *testing.T) {
 	for name, c := range map[string]struct{ isGraceful, hasCharter bool }{
-		"left": {true, true}, "crashed": {false, true}, "left, and the stranger has files": {true, false},
+		"left": {true, true}, "crashed": {false, true}, "left, and the new node has a manually issued certificate": {true, false},
 	} {
 		t.Run(name, func(t *testing.T) {
 			simulate(t, func(t *testing.T, w *world) {
@@ -50,7 +50,7 @@ func TestAddressOfAnotherCAIsNoLongerDialed(t *testing.T) {
 				before := dials.Load()
 				time.Sleep(time.Hour)
 				if later := dials.Load() - before; before == 0 || later > 0 {
-					t.Errorf("%d dials in the first minute, and %d in the following hour", before, later)
+					t.Errorf("got %d dials in the first minute and %d in the following hour, want some and then none", before, later)
 				}
 			})
 		})
@@ -65,7 +65,7 @@ func TestConfiguredSeedOfAnotherCAIsStillRetried(t *testing.T) {
 		stranger, _ := w.replaceByStranger(seed, true, false)
 		time.Sleep(5 * time.Minute)
 		if s := n.Cluster.Seeds()[0]; s.Err == nil || !strings.Contains(s.Err.Error(), "authority") || time.Since(s.Tried) > time.Minute {
-			t.Errorf("the seed's status is %+v", s)
+			t.Errorf("the seed's status is %+v, want a recent error about the CA", s)
 		}
 		stranger.off()
 		seed.on()
