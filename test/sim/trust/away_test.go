@@ -10,9 +10,9 @@ import (
 )
 
 // In a cluster of this size, a node without a network lists members as alive for minutes.
-func TestNetworkComesLongAfterWaking(t *testing.T) {
+func TestLateNetworkAfterResumeLeaksNothingToRevokedNodes(t *testing.T) {
 	simulate(t, func(t *testing.T, w *world) {
-		all := w.found("host")
+		all := w.createCluster("host")
 		host := all[0]
 		invitation := w.invite("n*", host)
 		for range 12 {
@@ -25,11 +25,11 @@ func TestNetworkComesLongAfterWaking(t *testing.T) {
 		time.Sleep(65 * time.Second)
 
 		var thieves []*machine
-		w.decide(w.desk, host, func() error {
+		w.editCharter(w.editor, host, func() error {
 			for _, m := range all[2:] {
 				if laptop.lists(m) {
 					thieves = append(thieves, m)
-					must(t, w.desk.Revoke(m.Name()))
+					must(t, w.editor.Revoke(m.Name()))
 				}
 			}
 			return nil
@@ -43,19 +43,19 @@ func TestNetworkComesLongAfterWaking(t *testing.T) {
 				t.Error("a revoked node received a message")
 			}
 		}
-		w.talk(laptop, host)
+		w.sendInRing(laptop, host)
 	})
 }
 
 // The later node has the address of the one that was away, which has never heard of it.
-func TestNodeWhoseAcquaintancesAreGoneIsFoundByALaterOne(t *testing.T) {
+func TestNodeWithoutKnownPeersIsFoundByNewerNode(t *testing.T) {
 	simulate(t, func(t *testing.T, w *world) {
-		hosts := w.found("away", "gone")
+		hosts := w.createCluster("away", "gone")
 		away, gone := hosts[0], hosts[1]
 		must(t, away.Shutdown(t.Context()))
 		later := w.invited(w.invite("later", gone, away)).on()
 		gone.off()
 		_ = away.start() // no member that it remembers answers
-		w.talk(away, later)
+		w.sendInRing(away, later)
 	})
 }

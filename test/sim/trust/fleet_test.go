@@ -19,7 +19,7 @@ import (
 
 // fleet starts three servers, and leaves that save power and track other leaves on demand.
 func (w *world) fleet(count int) (servers, leaves []*machine) {
-	servers = w.found("s1", "s2", "s3")
+	servers = w.createCluster("s1", "s2", "s3")
 	invitation := w.invite("dev-*", servers...)
 	for i := range count {
 		leaves = append(leaves, w.leaf(fmt.Sprint("dev-", i), invitation).on())
@@ -36,17 +36,17 @@ func (w *world) leaf(name, invitation string) *machine {
 }
 
 func (w *world) inviteMany(through *machine, count int) {
-	w.decide(w.desk, through, func() (err error) {
+	w.editCharter(w.editor, through, func() (err error) {
 		for i := 0; i < count && err == nil; i++ {
-			_, err = w.desk.Invite(charter.Terms{Name: fmt.Sprint("unit-", i), Until: time.Now().Add(time.Hour)})
+			_, err = w.editor.Invite(charter.Terms{Name: fmt.Sprint("unit-", i), Until: time.Now().Add(time.Hour)})
 		}
 		return err
 	})
 }
 
 func (w *world) publishPolicy(through *machine, size int) {
-	w.decide(w.desk, through, func() error {
-		_, err := w.desk.SetPolicy([]byte("node:* * *\n" + strings.Repeat("# twenty characters\n", size/20)))
+	w.editCharter(w.editor, through, func() error {
+		_, err := w.editor.SetPolicy([]byte("node:* * *\n" + strings.Repeat("# twenty characters\n", size/20)))
 		return err
 	})
 }
@@ -77,7 +77,7 @@ func (w *world) costsAtMost(limit int, what string, machines []*machine, f func(
 func (w *world) haveOneCharter(all ...*machine) {
 	w.t.Helper()
 	for _, m := range all {
-		if s := m.status(); s.Charter != w.desk.State().Digest().Short() || s.LacksGossipKey {
+		if s := m.status(); s.Charter != w.editor.State().Digest().Short() || s.LacksGossipKey {
 			w.t.Errorf("%s lacks the latest charter or its key: %+v", m.Name(), s)
 		}
 	}
@@ -109,7 +109,7 @@ func TestLeafGetsOnlyTheChangeAndOnlyOnce(t *testing.T) {
 
 func TestMemberGetsOnlyTheChange(t *testing.T) {
 	simulate(t, func(t *testing.T, w *world) {
-		servers := w.found("s1", "s2", "s3", "s4")
+		servers := w.createCluster("s1", "s2", "s3", "s4")
 		w.inviteMany(servers[0], 3000) // 600 KB
 		time.Sleep(3 * time.Minute)
 		w.costsAtMost(100_000, "an invitation and a minute of gossip", servers[1:], func() { w.invite("new", servers[0]) })
@@ -143,8 +143,8 @@ func TestPublicationThroughALeafCoversTheFleet(t *testing.T) {
 		servers, leaves := w.fleet(6)
 		publisher, silent, others := leaves[0], leaves[1], leaves[2:]
 		defer time.AfterFunc(15*time.Second, w.cut(silent)).Stop()
-		must(t, w.desk.Revoke("other"))
-		signed, err := w.desk.Sign()
+		must(t, w.editor.Revoke("other"))
+		signed, err := w.editor.Sign()
 		must(t, err)
 		var survey trust.Survey
 		w.costsAtMost(4000, "a revocation", others, func() {
@@ -187,17 +187,17 @@ func TestRevocationReachesAServerThatThePublisherCannot(t *testing.T) {
 		servers, leaves := w.fleet(4)
 		a, b := servers[0].ip, servers[2].ip
 		defer w.net.Add(simnet.Fault{Cut: true, Hits: func(x, y netip.Addr) bool { return x == a && y == b || x == b && y == a }})()
-		w.decide(w.desk, servers[0], func() error { return w.desk.Revoke("other") })
+		w.editCharter(w.editor, servers[0], func() error { return w.editor.Revoke("other") })
 		time.Sleep(10 * time.Second)
 		w.haveOneCharter(slices.Concat(servers, leaves)...)
 	})
 }
 
-func TestLeafPassesOnACarriedCharter(t *testing.T) {
+func TestLeafForwardsManuallyCopiedCharter(t *testing.T) {
 	simulate(t, func(t *testing.T, w *world) {
 		servers, leaves := w.fleet(3)
-		must(t, w.desk.Revoke("other"))
-		signed, err := w.desk.Sign()
+		must(t, w.editor.Revoke("other"))
+		signed, err := w.editor.Sign()
 		must(t, err)
 		leaves[0].write(charter.FileSigned, string(signed))
 		must(t, leaves[0].Cluster.ReloadIdentity())

@@ -12,7 +12,7 @@ import (
 	"github.com/parley-mesh/parley/internal/friend"
 )
 
-func (m *machine) isOutvoted() bool {
+func (m *machine) isRefusedByMajority() bool {
 	return strings.Contains(friend.Of(m.Cluster).MajorityRefusal().Reason, "revoked")
 }
 
@@ -27,8 +27,8 @@ func TestRevocationReportsCountOnlyIfHalfOfTheMembersAgree(t *testing.T) {
 			time.Sleep(time.Minute)
 			for range 120 {
 				time.Sleep(time.Second)
-				if c.isOutvoted() != want || d.isOutvoted() != want || a.isOutvoted() {
-					t.Fatalf("%s: refused by a majority: a %t, c %t, d %t", when, a.isOutvoted(), c.isOutvoted(), d.isOutvoted())
+				if c.isRefusedByMajority() != want || d.isRefusedByMajority() != want || a.isRefusedByMajority() {
+					t.Fatalf("%s: refused by a majority: a %t, c %t, d %t", when, a.isRefusedByMajority(), c.isRefusedByMajority(), d.isRefusedByMajority())
 				}
 			}
 		}
@@ -47,8 +47,8 @@ func TestRevocationReportsCountOnlyIfHalfOfTheMembersAgree(t *testing.T) {
 // A charter also replaces the gossip key, which must not hide the reason from the revoked members.
 func TestMembersThatACharterRevokesTogetherLearnOfIt(t *testing.T) {
 	simulate(t, func(t *testing.T, w *world) {
-		all := w.found("a", "b", "c", "d", "e")
-		w.decide(w.desk, all[0], func() error { return errors.Join(w.desk.Revoke("d"), w.desk.Revoke("e")) })
-		w.within(time.Minute, "both nodes know that they are revoked", func() bool { return all[3].isOutvoted() && all[4].isOutvoted() })
+		all := w.createCluster("a", "b", "c", "d", "e")
+		w.editCharter(w.editor, all[0], func() error { return errors.Join(w.editor.Revoke("d"), w.editor.Revoke("e")) })
+		w.within(time.Minute, "both nodes know that they are revoked", func() bool { return all[3].isRefusedByMajority() && all[4].isRefusedByMajority() })
 	})
 }

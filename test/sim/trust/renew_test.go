@@ -18,32 +18,32 @@ import (
 func TestThreeYearsOfRenewals(t *testing.T) {
 	simulate(t, func(t *testing.T, w *world) {
 		const month = 2 * time.Minute
-		w.desk.SetLifetime(month)
-		hosts := w.found("a", "b")
+		w.editor.SetLifetime(month)
+		hosts := w.createCluster("a", "b")
 		invitation := w.invite("n*", hosts[0])
 		laptop := w.invited(w.invite("laptop", hosts[0])).behindNAT().on()
-		defer w.keepTalking(time.Second, append(hosts, w.invited(invitation).on(), w.invited(invitation).behindNAT().on())...)()
+		defer w.keepSending(time.Second, append(hosts, w.invited(invitation).on(), w.invited(invitation).behindNAT().on())...)()
 		rnd := testwait.Rand("sleeps")
 		for end := time.Now().Add(testwait.Size(2*month, 37*month)); time.Now().Before(end); {
 			wake := w.cut(laptop)
 			time.Sleep(month/2 + time.Duration(rnd.Int64N(int64(2*month))))
 			wake()
-			w.talk(laptop, hosts[1])
+			w.sendInRing(laptop, hosts[1])
 		}
 	})
 }
 
-func TestThreeYearsByTheCalendar(t *testing.T) {
+func TestThreeYearsWithRealLifetimes(t *testing.T) {
 	simulate(t, func(t *testing.T, w *world) {
-		all := w.found("a", "b")
+		all := w.createCluster("a", "b")
 		all = append(all, w.invited(w.invite("plain", all[0])).on())
 		all = append(all, w.invited(w.invite("laptop-*", all[2])).behindNAT().on())
 		rnd := testwait.Rand("pauses")
 		pause := 365 * day
 		for end := time.Now().Add(3 * 365 * day); time.Now().Before(end); {
-			w.talk(all...)
+			w.sendInRing(all...)
 			for _, m := range all {
-				w.within(time.Minute, m.Name()+" has renewed", func() bool { return time.Until(m.until()) > 26*day })
+				w.within(time.Minute, m.Name()+" has renewed", func() bool { return time.Until(m.expiry()) > 26*day })
 			}
 			for _, m := range all {
 				m.off()
@@ -54,28 +54,28 @@ func TestThreeYearsByTheCalendar(t *testing.T) {
 				all[i].on()
 			}
 		}
-		w.talk(all...)
+		w.sendInRing(all...)
 	})
 }
 
 // No decision follows the first, so only the register proves the key of the second issuer.
 func TestIssuerThatRenewsItselfStaysKnown(t *testing.T) {
 	simulate(t, func(t *testing.T, w *world) {
-		hosts := w.found("a", "b", "c")
+		hosts := w.createCluster("a", "b", "c")
 		for range 2 {
 			for _, m := range hosts {
 				m.off()
 			}
 			time.Sleep(40 * day)
-			w.talk(hosts[1].on(), hosts[2].on())
+			w.sendInRing(hosts[1].on(), hosts[2].on())
 		}
-		w.talk(hosts[0].on(), hosts[1])
+		w.sendInRing(hosts[0].on(), hosts[1])
 	})
 }
 
-func TestNoIssuerIsAlive(t *testing.T) {
+func TestClusterRecoversFromLossOfAllIssuers(t *testing.T) {
 	simulate(t, func(t *testing.T, w *world) {
-		issuer := w.found("issuer")[0]
+		issuer := w.createCluster("issuer")[0]
 		a, b := w.invited(w.invite("a", issuer)).on(), w.invited(w.invite("b", issuer)).on()
 		w.settle(a, b)
 		restartAfter := func(pause time.Duration) {
@@ -92,15 +92,15 @@ func TestNoIssuerIsAlive(t *testing.T) {
 			t.Error("renewal is reported as overdue after only 4 days")
 		}
 		restartAfter(2 * day)
-		w.talk(a, b)
+		w.sendInRing(a, b)
 		if s := a.status(); !s.Overdue {
 			t.Errorf("got %+v, want Overdue", s)
 		}
 		failsWith(t, a.status().RenewalErr, "parley ca issuer")
 
 		restartAfter(30 * day) // the advice works also when all certificates have expired
-		w.decide(w.desk, a, func() error { return w.desk.SetIssuer("b", true) })
-		w.talk(a, b)
+		w.editCharter(w.editor, a, func() error { return w.editor.SetIssuer("b", true) })
+		w.sendInRing(a, b)
 		if s := a.status(); s.Overdue || s.RenewalErr != nil {
 			t.Errorf("got %+v, want a successful renewal", s)
 		}
@@ -115,8 +115,8 @@ func TestTrafficOfRenewals(t *testing.T) {
 	measure := func(lifetime time.Duration) (bytes, renewals float64) {
 		simulate(t, func(t *testing.T, w *world) {
 			if lifetime > 0 {
-				w.desk.SetLifetime(lifetime)
-				w.found("a", "b", "c")
+				w.editor.SetLifetime(lifetime)
+				w.createCluster("a", "b", "c")
 			}
 			for len(w.machines) < nodes {
 				if name := fmt.Sprint("n", len(w.machines)); lifetime > 0 {
@@ -131,7 +131,7 @@ func TestTrafficOfRenewals(t *testing.T) {
 			ends := make(map[string]bool)
 			for range window / time.Second {
 				for _, m := range w.machines {
-					ends[fmt.Sprint(m.Name(), m.until())] = true
+					ends[fmt.Sprint(m.Name(), m.expiry())] = true
 				}
 				time.Sleep(time.Second)
 			}

@@ -13,17 +13,17 @@ import (
 	"github.com/parley-mesh/parley/identity"
 )
 
-// replaceByStranger stops a member, and starts a node of another CA at its address. It counts the dials of that address.
-func (w *world) replaceByStranger(old *machine, isGraceful, hasCharter bool) (stranger *machine, dials *atomic.Int64) {
+// replaceWithForeignNode stops a member, and starts a node of another CA at its address. It counts the dials of that address.
+func (w *world) replaceWithForeignNode(old *machine, isGraceful, hasCharter bool) (stranger *machine, dials *atomic.Int64) {
 	if isGraceful {
 		must(w.t, old.Shutdown(w.t.Context()))
 	}
 	old.off()
 	time.Sleep(40 * time.Second)
 	w.authority = newAuthority(w.t)
-	w.desk = w.copyOfAuthority()
+	w.editor = w.newEditor()
 	if hasCharter {
-		stranger = w.found("prod")[0]
+		stranger = w.createCluster("prod")[0]
 		stranger.off()
 	} else {
 		stranger = w.withFiles("prod", identity.Leaf{})
@@ -44,8 +44,8 @@ func TestAddressOfAnotherCAIsNoLongerDialed(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			simulate(t, func(t *testing.T, w *world) {
-				all := w.found("n1", "n2", "n3")
-				_, dials := w.replaceByStranger(all[2], c.isGraceful, c.hasCharter)
+				all := w.createCluster("n1", "n2", "n3")
+				_, dials := w.replaceWithForeignNode(all[2], c.isGraceful, c.hasCharter)
 				time.Sleep(time.Minute)
 				before := dials.Load()
 				time.Sleep(time.Hour)
@@ -62,7 +62,7 @@ func TestConfiguredSeedOfAnotherCAIsStillRetried(t *testing.T) {
 		seed := w.withFiles("seed", identity.Leaf{}).on()
 		n := w.withFiles("n", identity.Leaf{}, seed).on()
 		w.settle(seed, n, w.withFiles("other", identity.Leaf{}, n).on())
-		stranger, _ := w.replaceByStranger(seed, true, false)
+		stranger, _ := w.replaceWithForeignNode(seed, true, false)
 		time.Sleep(5 * time.Minute)
 		if s := n.Cluster.Seeds()[0]; s.Err == nil || !strings.Contains(s.Err.Error(), "authority") || time.Since(s.Tried) > time.Minute {
 			t.Errorf("the seed's status is %+v, want a recent error about the CA", s)
@@ -79,7 +79,7 @@ func TestAddressIsDialedAgainAfterAChangeOfTrust(t *testing.T) {
 		a := w.withFiles("a", identity.Leaf{}).on()
 		b, c := w.withFiles("b", identity.Leaf{}, a).on(), w.withFiles("c", identity.Leaf{}, a).on()
 		w.settle(a, b, c)
-		renewed, _ := w.replaceByStranger(c, false, false)
+		renewed, _ := w.replaceWithForeignNode(c, false, false)
 		time.Sleep(5 * time.Minute)
 		both := a.read(identity.FileAuthority) + renewed.read(identity.FileAuthority)
 		renewed.write(identity.FileAuthority, both)

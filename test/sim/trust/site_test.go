@@ -15,7 +15,7 @@ import (
 
 func TestRevocationReachesANeighbourWithoutTheUplink(t *testing.T) {
 	simulate(t, func(t *testing.T, w *world) {
-		server := w.found("s1")[0]
+		server := w.createCluster("s1")[0]
 		invitation := w.invite("dev-*", server)
 		router := w.net.AddSite(netip.MustParseAddr("203.0.113.1"), simnet.NATDrops)
 		var site []*machine
@@ -25,12 +25,12 @@ func TestRevocationReachesANeighbourWithoutTheUplink(t *testing.T) {
 			m.cfg.Name, m.cfg.Cluster.Leaf = name, cluster.LeafAlways
 			site = append(site, m.on())
 		}
-		w.talk(site...)
+		w.sendInRing(site...)
 
 		// The uplink fails after only one leaf has received the change.
 		router.SetUplink(simnet.Fault{Cut: true})
-		must(t, w.desk.Revoke("stolen"))
-		signed, err := w.desk.Sign()
+		must(t, w.editor.Revoke("stolen"))
+		signed, err := w.editor.Sign()
 		must(t, err)
 		change, err := charter.ParseBundle(signed)
 		must(t, err)
@@ -38,7 +38,7 @@ func TestRevocationReachesANeighbourWithoutTheUplink(t *testing.T) {
 		must(t, err)
 
 		w.within(2*time.Minute, "the neighbour has the revocation", func() bool {
-			return site[1].status().Charter == w.desk.State().Digest().Short()
+			return site[1].status().Charter == w.editor.State().Digest().Short()
 		})
 	})
 }
