@@ -21,7 +21,7 @@ func TestLateNetworkAfterResumeLeaksNothingToRevokedNodes(t *testing.T) {
 		w.settle(all...)
 		laptop := all[1]
 		heal := w.cut(laptop)
-		access.GateOf(laptop.Cluster.Identity()).Pause() // as after a sleep
+		access.GateOf(laptop.Cluster.Identity()).Pause() // as after a suspend
 		time.Sleep(65 * time.Second)
 
 		var thieves []*machine
@@ -47,7 +47,7 @@ func TestLateNetworkAfterResumeLeaksNothingToRevokedNodes(t *testing.T) {
 	})
 }
 
-// The later node has the address of the one that was away, which has never heard of it.
+// The node that joined later knows the address of the stopped node, which has never heard of it.
 func TestNodeWithoutKnownPeersIsFoundByNewerNode(t *testing.T) {
 	simulate(t, func(t *testing.T, w *world) {
 		hosts := w.createCluster("away", "gone")
@@ -55,7 +55,7 @@ func TestNodeWithoutKnownPeersIsFoundByNewerNode(t *testing.T) {
 		must(t, away.Shutdown(t.Context()))
 		later := w.invited(w.invite("later", gone, away)).on()
 		gone.off()
-		_ = away.start() // no member that it remembers answers
+		_ = away.start() // none of the members that it remembers responds
 		w.sendInRing(away, later)
 	})
 }

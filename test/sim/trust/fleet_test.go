@@ -92,7 +92,7 @@ func TestLeafGetsOnlyTheChangeAndOnlyOnce(t *testing.T) {
 
 		var invitation string
 		w.costsAtMost(4000, "an invitation", leaves, func() { invitation = w.invite("new", servers[0]) })
-		w.costsAtMost(2000, "its use", leaves, func() { w.leaf("new", invitation).on().off() }) // if it stayed, a home might move a leaf
+		w.costsAtMost(2000, "its use", leaves, func() { w.leaf("new", invitation).on().off() }) // a leaf that stayed online might make a home move another leaf
 		w.costsAtMost(45_000, "a policy of 20 KB", leaves, func() { w.publishPolicy(servers[0], 20_000) })
 		w.costsAtMost(4000, "a revocation", leaves[1:], func() { w.revoke(servers[0], "dev-0") })
 		w.haveOneCharter(leaves[1:]...)

@@ -44,7 +44,7 @@ func TestRevocationReportsCountOnlyIfHalfOfTheMembersAgree(t *testing.T) {
 	})
 }
 
-// A charter also replaces the gossip key, which must not hide the reason from the revoked members.
+// A charter also replaces the gossip key. The revoked members must still learn why they are refused.
 func TestMembersThatACharterRevokesTogetherLearnOfIt(t *testing.T) {
 	simulate(t, func(t *testing.T, w *world) {
 		all := w.createCluster("a", "b", "c", "d", "e")

@@ -12,8 +12,8 @@ import (
 	"github.com/parley-mesh/parley/internal/testutil/testwait"
 )
 
-// Three years of gossip are too many packets even for a simulation. So one test has nodes that run all the time and
-// certificates of two minutes for thirty days, and the other has the true calendar and nodes that are mostly off.
+// Three years of gossip are too many packets even for a simulation. So one test keeps its nodes running and scales the
+// 30-day certificates down to two minutes, and the other uses real lifetimes and nodes that are mostly off.
 
 func TestThreeYearsOfRenewals(t *testing.T) {
 	simulate(t, func(t *testing.T, w *world) {
@@ -58,7 +58,7 @@ func TestThreeYearsWithRealLifetimes(t *testing.T) {
 	})
 }
 
-// No decision follows the first, so only the register proves the key of the second issuer.
+// The charter never changes after its first version, so only the register proves the second issuer's key.
 func TestIssuerThatRenewsItselfStaysKnown(t *testing.T) {
 	simulate(t, func(t *testing.T, w *world) {
 		hosts := w.createCluster("a", "b", "c")
@@ -98,7 +98,7 @@ func TestClusterRecoversFromLossOfAllIssuers(t *testing.T) {
 		}
 		failsWith(t, a.status().RenewalErr, "parley ca issuer")
 
-		restartAfter(30 * day) // the advice works also when all certificates have expired
+		restartAfter(30 * day) // the error's advice works even when all certificates have expired
 		w.editCharter(w.editor, a, func() error { return w.editor.SetIssuer("b", true) })
 		w.sendInRing(a, b)
 		if s := a.status(); s.Overdue || s.RenewalErr != nil {
@@ -107,7 +107,8 @@ func TestClusterRecoversFromLossOfAllIssuers(t *testing.T) {
 	})
 }
 
-// Every node hears of each renewal, so what 1,000 identities cost a node is the cost of one renewal times their rate.
+// Every node learns of each renewal, so 1,000 identities cost a node the traffic of one renewal times their renewal
+// rate.
 func TestTrafficOfRenewals(t *testing.T) {
 	testwait.LongOnly(t)
 	const window = time.Minute

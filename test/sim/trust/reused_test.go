@@ -13,7 +13,8 @@ import (
 	"github.com/parley-mesh/parley/identity"
 )
 
-// replaceWithForeignNode stops a member, and starts a node of another CA at its address. It counts the dials of that address.
+// replaceWithForeignNode stops a member and starts a node of another CA at its address. It counts the dials to that
+// address.
 func (w *world) replaceWithForeignNode(old *machine, isGraceful, hasCharter bool) (stranger *machine, dials *atomic.Int64) {
 	if isGraceful {
 		must(w.t, old.Shutdown(w.t.Context()))
