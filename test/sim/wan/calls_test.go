@@ -37,7 +37,7 @@ func TestLargeCallIsSentOnceOnAThinLink(t *testing.T) {
 					must(t, err)
 				})
 				if tcp, bytes := tcpTime(link, largest), w.Traffic()-before; took > tcp*13/10 || bytes > largest*115/100 {
-					t.Errorf("%d bytes in %v; TCP: %d in %v", bytes, took, largest, tcp)
+					t.Errorf("sent %d bytes in %v, want close to TCP's %d bytes in %v", bytes, took, largest, tcp)
 				}
 			})
 		})
@@ -64,7 +64,7 @@ func TestLargeCallIsRetriedAfterALateCut(t *testing.T) {
 				_, err := a.Mail.Request(t.Context(), "b", topic, body)
 				must(t, err)
 				if relayed := a.Mail.Stats().Relay.Sent; relayed == 0 || handled.Load() != 1 {
-					t.Errorf("%d calls were relayed, and the handler ran %d times", relayed, handled.Load())
+					t.Errorf("%d calls were relayed and the handler ran %d times, want a relayed call and 1 run", relayed, handled.Load())
 				}
 			})
 		})
@@ -85,7 +85,7 @@ func TestLargeCallEndsOnALinkThatKeepsBreaking(t *testing.T) {
 			case err := <-ended:
 				wantOutcome(t, err, unicast.Unknown)
 				if retried := a.Mail.Stats().Send.Retried; retried < 3 {
-					t.Errorf("%d retries before %v", retried, err)
+					t.Errorf("got %d retries before %v, want at least 3", retried, err)
 				}
 				return
 			case <-time.After(15 * time.Second):
@@ -117,7 +117,7 @@ func TestCallThatFindsNoRoomEndsNoOther(t *testing.T) {
 		}
 		callers.Wait()
 		if handled.Load() == 0 {
-			t.Error("the call that was on its way has ended with those that waited")
+			t.Error("the call in flight failed along with those that waited for queue space")
 		}
 	})
 }
@@ -188,7 +188,7 @@ func TestFullLinkFailsNoNode(t *testing.T) {
 		}
 		time.Sleep(90 * time.Second)
 		if s := a.Mail.Stats(); s.Unresponsive+s.SilentLinks+s.Lost+s.Request.Resent > 0 {
-			t.Errorf("%d unresponsive, %d silent, %d lost, %d resent", s.Unresponsive, s.SilentLinks, s.Lost, s.Request.Resent)
+			t.Errorf("got %d unresponsive, %d silent, %d lost and %d resent, want none", s.Unresponsive, s.SilentLinks, s.Lost, s.Request.Resent)
 		}
 	})
 }
@@ -207,7 +207,7 @@ func TestSmallCallPassesBulk(t *testing.T) {
 					time.Sleep(500 * time.Millisecond)
 					took := timed(func() { must(t, a.Mail.Send(t.Context(), "b", "small", nil)) })
 					if besideTCP := link.RoundTrip + link.Buffer; took > 2*besideTCP {
-						t.Errorf("took %v, and would take %v beside another TCP stream", took, besideTCP)
+						t.Errorf("the call took %v, want at most twice the %v that it would take alongside a TCP stream", took, besideTCP)
 					}
 				}
 			})
@@ -226,7 +226,7 @@ func TestManyCallersFillAFarLink(t *testing.T) {
 		time.Sleep(5 * link.RoundTrip)
 		rate := float64(answered.Load()-before) * (8 << 10) / (5 * link.RoundTrip).Seconds()
 		if share := rate / float64(link.Rate); share < 0.85 {
-			t.Errorf("the calls use %.2f of the link", share)
+			t.Errorf("the calls use %.2f of the link, want at least 0.85", share)
 		}
 	})
 }
@@ -246,7 +246,7 @@ func TestSlowHandlersKeepTheWindowShut(t *testing.T) {
 		err := a.Mail.Send(t.Context(), "b", "", nil)
 		wantOutcome(t, err, unicast.NotDelivered)
 		if !errors.Is(err, unicast.ErrBusy) || begun.Load() != 1024 {
-			t.Errorf("%d handlers run, and a further call gets %v", begun.Load(), err)
+			t.Errorf("%d handlers run and another call returned %v, want 1024 and ErrBusy", begun.Load(), err)
 		}
 	})
 }
@@ -268,7 +268,7 @@ func TestSlowRequestsStopNoOtherTraffic(t *testing.T) {
 				for _, topic := range []string{"$topics.test", "$outbox.test", "$stream.test", "$test"} {
 					must(t, b.Mail.Reserve(topic, func(context.Context, string, []byte) ([]byte, error) { return nil, nil }))
 					if took := timed(func() { must(t, a.Mail.SendReserved(t.Context(), "b", topic, nil)) }); took > 50*time.Millisecond {
-						t.Errorf("%s took %v", topic, took)
+						t.Errorf("%s took %v, want at most 50 ms", topic, took)
 					}
 				}
 				if inFlight > 0 && int(running.Load()) != inFlight {
@@ -288,11 +288,11 @@ func TestFirstCallTakesThreeRoundTrips(t *testing.T) {
 				w.SetLinks(parleytest.Link{RoundTrip: roundTrip})
 				took := timed(func() { must(t, a.Mail.Send(t.Context(), "b", "", nil)) })
 				if trips := took.Seconds() / roundTrip.Seconds(); trips > 3.1 {
-					t.Errorf("took %.1f round trips", trips)
+					t.Errorf("the call took %.1f round trips, want 3", trips)
 				}
 				time.Sleep(time.Minute)
 				if s := a.Mail.Stats(); s.Unresponsive+s.SilentLinks+s.Lost > 0 {
-					t.Errorf("%d unresponsive, %d silent, %d lost", s.Unresponsive, s.SilentLinks, s.Lost)
+					t.Errorf("got %d unresponsive, %d silent and %d lost, want none", s.Unresponsive, s.SilentLinks, s.Lost)
 				}
 			})
 		})
@@ -308,7 +308,7 @@ func TestDeadlineOnAThinLinkNamesTheLink(t *testing.T) {
 		err := a.Mail.Send(ctx, "b", "", make([]byte, largest))
 		wantOutcome(t, err, unicast.Unknown)
 		if !errors.Is(err, unicast.ErrInTransit) || !errors.Is(err, context.DeadlineExceeded) {
-			t.Errorf("got %v", err)
+			t.Errorf("got %v, want ErrInTransit and DeadlineExceeded", err)
 		}
 	})
 }
@@ -358,7 +358,7 @@ func TestStuckPeersShareTheNodesMemory(t *testing.T) {
 		must(t, a.Mail.Send(t.Context(), "e", "", make([]byte, largest)))
 		w.Kill("a")
 		if used := a.Mail.Budget().Used(); used != 0 {
-			t.Errorf("%d bytes stay in use", used)
+			t.Errorf("%d bytes are still in use, want 0", used)
 		}
 	})
 }

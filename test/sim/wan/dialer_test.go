@@ -122,7 +122,7 @@ func TestLeafRateHoldsForASlowDial(t *testing.T) {
 		go conn.Write(make([]byte, 4*rate*seconds))
 		time.Sleep(seconds * time.Second)
 		if got := (received.Load() - before) / seconds; got > rate*3/2 {
-			t.Errorf("the home copies %d bytes a second", got)
+			t.Errorf("the home relays %d bytes a second, want about the LeafRate", got)
 		}
 	})
 }
@@ -148,7 +148,7 @@ func TestDirectTransferOutlastsTheHome(t *testing.T) {
 				sender, _ := w.Node(to).Cluster.Member(from)
 				receiver, _ := w.Node(from).Cluster.Member(to)
 				if received.Load() != writes*size || sender.Status != cluster.Alive || receiver.Status != cluster.Alive {
-					t.Errorf("%d bytes have arrived; the sender is %v, the receiver %v", received.Load(), sender.Status, receiver.Status)
+					t.Errorf("%d bytes arrived, the sender is %v and the receiver %v; want all bytes and both alive", received.Load(), sender.Status, receiver.Status)
 				}
 			})
 		})

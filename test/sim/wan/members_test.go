@@ -28,7 +28,7 @@ func TestFarNodeJoinsWithTheDefaultProfile(t *testing.T) {
 		time.Sleep(time.Minute)
 		must(t, a.Cluster.ProbeUDP(t.Context(), "b"))
 		if got := a.Cluster.RoundTrips()["b"].Median; got.Round(100*time.Millisecond) != 2*time.Second {
-			t.Errorf("the probes took %v", got)
+			t.Errorf("the probes took %v, want 2 s", got)
 		}
 	})
 }
@@ -67,11 +67,11 @@ func TestSilentPeerIsNoticed(t *testing.T) {
 				w.Cut("b")
 				time.Sleep(within)
 				if s := a.Mail.Stats(); s.Connections > 0 {
-					t.Errorf("%d connections are still open", s.Connections)
+					t.Errorf("%d connections are still open, want none", s.Connections)
 				}
 				time.Sleep(within + 10*time.Second)
 				if m, _ := a.Cluster.Member("b"); m.Status != cluster.Failed {
-					t.Errorf("b is %v", m.Status)
+					t.Errorf("b is %v, want failed", m.Status)
 				}
 			})
 		})
@@ -87,7 +87,7 @@ func TestObserverLeavesAtOnce(t *testing.T) {
 		visitor := w.Start(cfg)
 		must(t, visitor.Mail.Send(t.Context(), "a", "", nil))
 		if took := timed(func() { w.Stop("visitor") }); took > 0 {
-			t.Errorf("took %v", took)
+			t.Errorf("the shutdown took %v, want no delay", took)
 		}
 	})
 }
@@ -103,7 +103,7 @@ func TestRejectedFirstCallIsNotDelivered(t *testing.T) {
 		must(t, err)
 		wantOutcome(t, a.Mail.Send(t.Context(), "b", "", nil), unicast.NotDelivered)
 		if n := a.Mail.Stats().Dials; n > 20 {
-			t.Errorf("%d dials", n)
+			t.Errorf("got %d dials, want at most 20", n)
 		}
 	})
 }

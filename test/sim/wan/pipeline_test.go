@@ -42,7 +42,7 @@ func pump(t *testing.T, p *unicast.Pipeline, size int) {
 		reply, err := p.Receive()
 		must(t, err)
 		if got := binary.BigEndian.Uint64(reply); got != answered {
-			t.Fatalf("answer %d is for request %d", answered, got)
+			t.Fatalf("reply %d belongs to request %d", answered, got)
 		}
 		answered++
 	}
@@ -63,7 +63,7 @@ func TestPipelineFillsAFarLink(t *testing.T) {
 				pump(t, p, 1<<20)
 				const size = 8 << 20
 				if took, tcp := timed(func() { pump(t, p, size) }), tcpTime(link, size); took > tcp*10/9 {
-					t.Errorf("took %v, TCP %v", took, tcp)
+					t.Errorf("the transfer took %v, want close to TCP's %v", took, tcp)
 				}
 			})
 		})
@@ -81,7 +81,7 @@ func TestRelayCarriesWhatTheLinkDoes(t *testing.T) {
 		pump(t, p, 2<<20)
 		const size = 8 << 20
 		if took, tcp := timed(func() { pump(t, p, size) }), tcpTime(link, size); took > tcp*10/8 || a.Mail.Stats().Relay.Sent == 0 {
-			t.Errorf("took %v, TCP %v; %+v", took, tcp, a.Mail.Stats().Relay)
+			t.Errorf("the transfer took %v, want close to TCP's %v, through the relay: %+v", took, tcp, a.Mail.Stats().Relay)
 		}
 	})
 }
@@ -95,7 +95,7 @@ func TestPipelineSendsOnceOnAThinLink(t *testing.T) {
 		before := w.Traffic()
 		took := timed(func() { pump(t, p, size) })
 		if tcp, bytes := tcpTime(link, size), w.Traffic()-before; took > tcp*13/10 || bytes > size*115/100 {
-			t.Errorf("%d bytes in %v; TCP: %d in %v", bytes, took, size, tcp)
+			t.Errorf("sent %d bytes in %v, want close to TCP's %d bytes in %v", bytes, took, size, tcp)
 		}
 	})
 }
@@ -119,7 +119,7 @@ func TestPipelineStaysBrokenAfterALoss(t *testing.T) {
 		wantOutcome(t, err, unicast.Unknown)
 		time.Sleep(time.Minute)
 		if arrived.Load() > 1 {
-			t.Errorf("%d requests arrived", arrived.Load())
+			t.Errorf("%d requests arrived, want at most 1", arrived.Load())
 		}
 	})
 }
@@ -140,7 +140,7 @@ func TestClosingAPipelineEndsItsHandlers(t *testing.T) {
 				closed := time.Now()
 				p.Close()
 				if after := (<-ended).Sub(closed); after < 0 || after > time.Second {
-					t.Errorf("the handler ended %v after Close", after)
+					t.Errorf("the handler returned %v after Close, want within a second", after)
 				}
 			})
 		})
@@ -163,7 +163,7 @@ func TestLoneRequestOfAPipeline(t *testing.T) {
 		for range 3 { // the later ones read their own answers
 			must(t, p.SendAlone(t.Context(), nil))
 			if reply, err := p.Receive(); err != nil || string(reply) != "done" {
-				t.Fatalf("got %q, %v", reply, err)
+				t.Fatalf("got %q, %v; want done", reply, err)
 			}
 		}
 		return p, running

@@ -26,14 +26,14 @@ func TestLargeCallCrossesAThinLinkBehindARelay(t *testing.T) {
 		must(t, a.Mail.Send(t.Context(), "b", "", nil))
 		took := timed(func() { must(t, a.Mail.Send(t.Context(), "b", "", make([]byte, largest))) })
 		if tcp := tcpTime(link, largest); took > tcp*13/10 {
-			t.Errorf("took %v; TCP: %v", took.Round(time.Second), tcp)
+			t.Errorf("the call took %v, want close to TCP's %v", took.Round(time.Second), tcp)
 		}
 	})
 }
 
 func TestFullRelayTakesFurtherConnections(t *testing.T) {
 	for _, thinTo := range []string{"a", "b"} {
-		t.Run("thin between the relay and "+thinTo, func(t *testing.T) {
+		t.Run("slow between the relay and "+thinTo, func(t *testing.T) {
 			simulate(t, func(t *testing.T, w *world) {
 				a, _ := w.node("a", nil), w.node("b", acknowledge)
 				w.node("relay", nil)
@@ -48,7 +48,7 @@ func TestFullRelayTakesFurtherConnections(t *testing.T) {
 				}
 				time.Sleep(30 * time.Second)
 				if s := a.Mail.Stats(); s.Unresponsive+s.SilentLinks+s.Lost > 0 {
-					t.Errorf("%d unresponsive, %d silent, %d lost", s.Unresponsive, s.SilentLinks, s.Lost)
+					t.Errorf("got %d unresponsive, %d silent and %d lost, want none", s.Unresponsive, s.SilentLinks, s.Lost)
 				}
 			})
 		})
@@ -125,14 +125,14 @@ func TestDialThatOutlastsItsCallEnds(t *testing.T) {
 		wantOutcome(t, a.Mail.Send(ctx, "b", "", nil), unicast.NotDelivered)
 		return a
 	}
-	t.Run("by itself", func(t *testing.T) {
+	t.Run("after its timeout", func(t *testing.T) {
 		simulate(t, func(t *testing.T, w *world) {
 			a := abandonDial(t, w)
 			time.Sleep(30 * time.Second)
 			before := a.Mail.Stats().Dials
 			time.Sleep(time.Minute)
 			if more := a.Mail.Stats().Dials - before; more > 0 {
-				t.Errorf("%d more dials", more)
+				t.Errorf("got %d more dials, want none", more)
 			}
 		})
 	})
@@ -142,7 +142,7 @@ func TestDialThatOutlastsItsCallEnds(t *testing.T) {
 			began := time.Now()
 			must(t, a.Mail.Close())
 			if took := time.Since(began); took > time.Millisecond {
-				t.Errorf("Close took %v", took)
+				t.Errorf("Close took %v, want no delay", took)
 			}
 		})
 	})

@@ -35,7 +35,7 @@ func TestCallFlowsSoonAfterTheRepairOfASlowLink(t *testing.T) {
 				}
 				for err := send(); err != nil; err = send() {
 					if promised.Err() != nil {
-						t.Fatalf("3 s after the repair: %v", err)
+						t.Fatalf("the call still fails 3 s after the repair: %v", err)
 					}
 					time.Sleep(100 * time.Millisecond)
 				}
@@ -77,12 +77,12 @@ func TestCallFlowsSoonAfterARepairDespiteALateReply(t *testing.T) {
 				time.Sleep(200 * time.Millisecond)
 				time.AfterFunc(cut, w.Heal)
 				if took := timed(func() { must(t, a.Mail.Send(ctx, "b", "order", nil)) }); took > cut+3*time.Second {
-					t.Errorf("the call ended %v after the repair", took-cut)
+					t.Errorf("the call returned %v after the repair, want at most 3 s", took-cut)
 				}
 				must(t, <-earlier)
 				time.Sleep(10 * time.Second) // the old connection may still deliver
 				if n := orders.Load(); n != 1 {
-					t.Errorf("the order was handled %d times", n)
+					t.Errorf("the order was handled %d times, want 1", n)
 				}
 			})
 		})
@@ -154,7 +154,7 @@ func TestShortCutReplacesNoLinkThatHoldsNoCall(t *testing.T) {
 		wantOutcome(t, a.Mail.Send(ctx, "b", "", nil), unicast.Unknown)
 		time.Sleep(10 * time.Second)
 		if n := a.Mail.Stats().SilentLinks; n > 0 {
-			t.Errorf("%d links were replaced", n)
+			t.Errorf("%d links were replaced, want none", n)
 		}
 	})
 }

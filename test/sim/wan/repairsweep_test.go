@@ -118,7 +118,7 @@ func (plan plannedCut) run(w *world, handler *atomic.Pointer[unicast.HandlerFunc
 	time.Sleep(10 * time.Second) // an old connection may still deliver
 	for i := range runs {
 		if n := runs[i].Load(); n > 1 {
-			t.Errorf("call %d was handled %d times", i, n)
+			t.Errorf("call %d was handled %d times, want at most once", i, n)
 		}
 	}
 	if t.Failed() {
