@@ -24,10 +24,10 @@ func sized(_ context.Context, m unicast.Message) ([]byte, error) {
 }
 
 // The calls have no deadline, so this also shows that the default timeout does not run while bytes move.
-func TestLargeCallIsSentOnceOnAThinLink(t *testing.T) {
+func TestLargeCallIsSentOnceOnLowBandwidthLink(t *testing.T) {
 	for topic, body := range map[string][]byte{"upload": make([]byte, largest), "download": nil} {
 		t.Run(topic, func(t *testing.T) {
-			onThinLinks(t, func(t *testing.T, w *world, link parleytest.Link) {
+			onSlowLinks(t, func(t *testing.T, w *world, link parleytest.Link) {
 				a, b := w.node("a", nil), w.node("b", sized)
 				w.wantNoFailure(a, b)
 				w.SetLinks(link)
@@ -45,7 +45,7 @@ func TestLargeCallIsSentOnceOnAThinLink(t *testing.T) {
 }
 
 // The time in which bytes moved is no part of the default timeout, so it is left for the retry.
-func TestLargeCallIsRetriedAfterALateCut(t *testing.T) {
+func TestLargeCallIsRetriedAfterLatePartition(t *testing.T) {
 	for topic, body := range map[string][]byte{"upload": make([]byte, largest), "download": nil} {
 		t.Run(topic, func(t *testing.T) {
 			simulate(t, func(t *testing.T, w *world) {
@@ -56,7 +56,7 @@ func TestLargeCallIsRetriedAfterALateCut(t *testing.T) {
 					return sized(ctx, m)
 				})
 				w.node("relay", nil)
-				link := thinLinks["250 kbit, 200 ms"]
+				link := slowLinks["250 kbit, 200 ms"]
 				w.SetLink("a", "b", link)
 				w.SetLink("a", "relay", link)
 				cut := time.AfterFunc(tcpTime(link, largest)*2/3, func() { w.CutLink("a", "b") })
@@ -72,7 +72,7 @@ func TestLargeCallIsRetriedAfterALateCut(t *testing.T) {
 }
 
 // Each attempt makes progress, and none is completed.
-func TestLargeCallEndsOnALinkThatKeepsBreaking(t *testing.T) {
+func TestLargeCallGivesUpOnFlappingLink(t *testing.T) {
 	simulate(t, func(t *testing.T, w *world) {
 		a := w.Start(w.secured(parley.Config{Name: "a", Mail: unicast.Config{Relay: unicast.RelayOff}}))
 		w.node("b", acknowledge)
@@ -98,11 +98,11 @@ func TestLargeCallEndsOnALinkThatKeepsBreaking(t *testing.T) {
 	})
 }
 
-func TestCallThatFindsNoRoomEndsNoOther(t *testing.T) {
+func TestQueueTimeoutFailsNoOtherCall(t *testing.T) {
 	simulate(t, func(t *testing.T, w *world) {
 		a := w.Start(w.secured(parley.Config{Name: "a", Mail: unicast.Config{QueueBytes: 64 << 10}}))
 		w.node("b", acknowledge)
-		w.SetLinks(thinLinks["200 kbit, 2 s"])
+		w.SetLinks(slowLinks["200 kbit, 2 s"])
 		var callers sync.WaitGroup
 		var handled atomic.Int32
 		body := make([]byte, largest)
@@ -123,11 +123,11 @@ func TestCallThatFindsNoRoomEndsNoOther(t *testing.T) {
 }
 
 // A call that is queued just before its time ends is on its way like any other.
-func TestCallThatFindsRoomLateIsCompleted(t *testing.T) {
+func TestCallQueuedJustBeforeTimeoutCompletes(t *testing.T) {
 	simulate(t, func(t *testing.T, w *world) {
 		a := w.Start(w.secured(parley.Config{Name: "a", Mail: unicast.Config{QueueBytes: 64 << 10}}))
 		w.node("b", acknowledge)
-		w.SetLinks(thinLinks["2 Mbit, 2 s"])
+		w.SetLinks(slowLinks["2 Mbit, 2 s"])
 		var callers sync.WaitGroup
 		body := make([]byte, 40<<10)
 		for range 200 {
@@ -178,7 +178,7 @@ func flood(t *testing.T, from *parley.Node, callers int, topic string, body []by
 }
 
 func TestFullLinkFailsNoNode(t *testing.T) {
-	onThinLinks(t, func(t *testing.T, w *world, link parleytest.Link) {
+	onSlowLinks(t, func(t *testing.T, w *world, link parleytest.Link) {
 		a, b, c := w.node("a", nil), w.node("b", sized), w.node("c", nil)
 		w.wantNoFailure(a, b, c)
 		w.SetLinks(link)
@@ -193,7 +193,7 @@ func TestFullLinkFailsNoNode(t *testing.T) {
 	})
 }
 
-func TestSmallCallPassesBulk(t *testing.T) {
+func TestSmallCallOvertakesBulkTraffic(t *testing.T) {
 	for topic, body := range map[string][]byte{"upload": make([]byte, largest), "download": nil, "medium": make([]byte, 10<<10)} {
 		t.Run(topic, func(t *testing.T) {
 			simulate(t, func(t *testing.T, w *world) {
@@ -206,8 +206,8 @@ func TestSmallCallPassesBulk(t *testing.T) {
 				for range 5 {
 					time.Sleep(500 * time.Millisecond)
 					took := timed(func() { must(t, a.Mail.Send(t.Context(), "b", "small", nil)) })
-					if besideTCP := link.RoundTrip + link.Buffer; took > 2*besideTCP {
-						t.Errorf("the call took %v, want at most twice the %v that it would take alongside a TCP stream", took, besideTCP)
+					if withTCP := link.RoundTrip + link.Buffer; took > 2*withTCP {
+						t.Errorf("the call took %v, want at most twice the %v that it would take alongside a TCP stream", took, withTCP)
 					}
 				}
 			})
@@ -215,7 +215,7 @@ func TestSmallCallPassesBulk(t *testing.T) {
 	}
 }
 
-func TestManyCallersFillAFarLink(t *testing.T) {
+func TestManyCallersSaturateHighLatencyLink(t *testing.T) {
 	simulate(t, func(t *testing.T, w *world) {
 		a, _ := w.node("a", nil), w.node("b", acknowledge)
 		link := parleytest.Link{Rate: 20 * mbit, RoundTrip: 300 * time.Millisecond, Buffer: 50 * time.Millisecond}
@@ -231,7 +231,7 @@ func TestManyCallersFillAFarLink(t *testing.T) {
 	})
 }
 
-func TestSlowHandlersKeepTheWindowShut(t *testing.T) {
+func TestSlowHandlersDoNotGrowTheWindow(t *testing.T) {
 	simulate(t, func(t *testing.T, w *world) {
 		var begun atomic.Int32
 		a := w.node("a", nil)
@@ -251,7 +251,7 @@ func TestSlowHandlersKeepTheWindowShut(t *testing.T) {
 	})
 }
 
-func TestSlowRequestsStopNoOtherTraffic(t *testing.T) {
+func TestSlowRequestsBlockNoOtherTraffic(t *testing.T) {
 	for name, inFlight := range map[string]int{"same limit": 0, "lower limit at the receiver": 4} {
 		t.Run(name, func(t *testing.T) {
 			simulate(t, func(t *testing.T, w *world) {
@@ -299,10 +299,10 @@ func TestFirstCallTakesThreeRoundTrips(t *testing.T) {
 	}
 }
 
-func TestDeadlineOnAThinLinkNamesTheLink(t *testing.T) {
+func TestDeadlineDuringTransferReportsErrInTransit(t *testing.T) {
 	simulate(t, func(t *testing.T, w *world) {
 		a, _ := w.node("a", nil), w.node("b", acknowledge)
-		w.SetLinks(thinLinks["1 Mbit, 1 s"])
+		w.SetLinks(slowLinks["1 Mbit, 1 s"])
 		ctx, cancel := context.WithTimeout(t.Context(), 5*time.Second)
 		defer cancel()
 		err := a.Mail.Send(ctx, "b", "", make([]byte, largest))
@@ -368,7 +368,7 @@ func TestBulkLeavesConnectionsToOtherPeers(t *testing.T) {
 		a := w.Start(w.secured(parley.Config{Name: "a", Mail: unicast.Config{MaxConnections: 2}}))
 		w.node("b", acknowledge)
 		w.node("c", acknowledge)
-		w.SetLink("a", "b", thinLinks["1 Mbit, 1 s"])
+		w.SetLink("a", "b", slowLinks["1 Mbit, 1 s"])
 		flood(t, a, 1, "upload", make([]byte, largest))
 		time.Sleep(time.Second)
 		must(t, a.Mail.Send(t.Context(), "c", "", nil))

@@ -128,7 +128,7 @@ func TestLeafRateHoldsForASlowDial(t *testing.T) {
 }
 
 // The bytes flow one way, so the sender has only acknowledgements as a sign of life.
-func TestDirectTransferOutlastsTheHome(t *testing.T) {
+func TestDirectTransferSurvivesLossOfHome(t *testing.T) {
 	for from, to := range map[string]string{"worker": "laptop", "laptop": "worker"} {
 		t.Run("to the "+to, func(t *testing.T) {
 			simulate(t, func(t *testing.T, w *world) {
@@ -156,7 +156,7 @@ func TestDirectTransferOutlastsTheHome(t *testing.T) {
 }
 
 // The way through a home takes many round trips to open, and only one to use.
-func TestDialToALeafOutlastsItsCall(t *testing.T) {
+func TestDialToLeafContinuesAfterCallTimesOut(t *testing.T) {
 	simulate(t, func(t *testing.T, w *world) {
 		w.SetLinks(parleytest.Link{RoundTrip: 100 * time.Millisecond})
 		w.node("home", nil)

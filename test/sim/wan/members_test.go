@@ -18,7 +18,7 @@ import (
 	"github.com/parley-mesh/parley/unicast"
 )
 
-func TestFarNodeJoinsWithTheDefaultProfile(t *testing.T) {
+func TestDistantNodeJoinsWithDefaultProfile(t *testing.T) {
 	simulate(t, func(t *testing.T, w *world) {
 		a := w.node("a", acknowledge)
 		w.SetLinks(parleytest.Link{RoundTrip: 2 * time.Second})
@@ -34,7 +34,7 @@ func TestFarNodeJoinsWithTheDefaultProfile(t *testing.T) {
 }
 
 // A probe over TCP costs a TLS handshake, which is a quarter of a second of the thinnest link.
-func TestProbesOfAFarNodeNeedNoConnections(t *testing.T) {
+func TestProbesOfDistantNodeNeedNoConnections(t *testing.T) {
 	idleTraffic := func(roundTrip time.Duration) (bytes int) {
 		simulate(t, func(_ *testing.T, w *world) {
 			w.node("a", nil)
@@ -78,7 +78,7 @@ func TestSilentPeerIsNoticed(t *testing.T) {
 	}
 }
 
-func TestObserverLeavesAtOnce(t *testing.T) {
+func TestObserverLeavesImmediately(t *testing.T) {
 	simulate(t, func(t *testing.T, w *world) {
 		w.node("a", acknowledge)
 		w.SetLinks(parleytest.Link{RoundTrip: 120 * time.Millisecond})
@@ -108,7 +108,7 @@ func TestRejectedFirstCallIsNotDelivered(t *testing.T) {
 	})
 }
 
-func TestFarMembersSuspectNobody(t *testing.T) {
+func TestDistantMembersSuspectNoNode(t *testing.T) {
 	simulate(t, func(t *testing.T, w *world) {
 		var log syncBuffer
 		for _, name := range []string{"a", "b", "c", "d"} {

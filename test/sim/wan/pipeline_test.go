@@ -50,7 +50,7 @@ func pump(t *testing.T, p *unicast.Pipeline, size int) {
 
 func numberOf(_ context.Context, _ string, body []byte) ([]byte, error) { return body[:8], nil }
 
-func TestPipelineFillsAFarLink(t *testing.T) {
+func TestPipelineSaturatesHighLatencyLink(t *testing.T) {
 	for name, link := range map[string]parleytest.Link{
 		"far":   {Rate: 20 * mbit, RoundTrip: 120 * time.Millisecond, Buffer: 50 * time.Millisecond},
 		"lossy": {Rate: 20 * mbit, RoundTrip: 30 * time.Millisecond, Loss: 0.01, Buffer: 50 * time.Millisecond},
@@ -70,7 +70,7 @@ func TestPipelineFillsAFarLink(t *testing.T) {
 	}
 }
 
-func TestRelayCarriesWhatTheLinkDoes(t *testing.T) {
+func TestRelayReachesLinkBandwidth(t *testing.T) {
 	simulate(t, func(t *testing.T, w *world) {
 		a, b := w.node("a", nil), w.node("b", nil)
 		w.node("relay", nil)
@@ -86,8 +86,8 @@ func TestRelayCarriesWhatTheLinkDoes(t *testing.T) {
 	})
 }
 
-func TestPipelineSendsOnceOnAThinLink(t *testing.T) {
-	onThinLinks(t, func(t *testing.T, w *world, link parleytest.Link) {
+func TestPipelineSendsOnceOnLowBandwidthLink(t *testing.T) {
+	onSlowLinks(t, func(t *testing.T, w *world, link parleytest.Link) {
 		a, b := w.node("a", nil), w.node("b", nil)
 		w.SetLinks(link)
 		p := pipelineTo(t, a, b, numberOf)
@@ -124,7 +124,7 @@ func TestPipelineStaysBrokenAfterALoss(t *testing.T) {
 	})
 }
 
-func TestClosingAPipelineEndsItsHandlers(t *testing.T) {
+func TestClosingPipelineCancelsItsHandlers(t *testing.T) {
 	for _, receiver := range []string{"a", "b"} {
 		t.Run("to "+receiver, func(t *testing.T) {
 			simulate(t, func(t *testing.T, w *world) {
@@ -147,7 +147,7 @@ func TestClosingAPipelineEndsItsHandlers(t *testing.T) {
 	}
 }
 
-func TestLoneRequestOfAPipeline(t *testing.T) {
+func TestSendAloneFailsWithContextOrPeer(t *testing.T) {
 	// stuck makes a pipeline whose handler waits unless the body is empty.
 	stuck := func(t *testing.T, w *world) (p *unicast.Pipeline, running *atomic.Int32) {
 		a, b := w.node("a", nil), w.node("b", nil)

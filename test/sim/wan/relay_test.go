@@ -14,13 +14,13 @@ import (
 )
 
 // The relay takes the whole call at once, so the sender sees no bytes move while the thin link carries them.
-func TestLargeCallCrossesAThinLinkBehindARelay(t *testing.T) {
+func TestLargeCallCrossesLowBandwidthLinkBehindRelay(t *testing.T) {
 	simulate(t, func(t *testing.T, w *world) {
 		a := w.node("a", nil)
 		w.node("b", acknowledge)
 		w.node("relay", acknowledge)
 		w.Converge()
-		link := thinLinks["200 kbit, 2 s"]
+		link := slowLinks["200 kbit, 2 s"]
 		w.SetLink("relay", "b", link)
 		w.CutLink("a", "b")
 		must(t, a.Mail.Send(t.Context(), "b", "", nil))
@@ -31,13 +31,13 @@ func TestLargeCallCrossesAThinLinkBehindARelay(t *testing.T) {
 	})
 }
 
-func TestFullRelayTakesFurtherConnections(t *testing.T) {
-	for _, thinTo := range []string{"a", "b"} {
-		t.Run("slow between the relay and "+thinTo, func(t *testing.T) {
+func TestSaturatedRelayAcceptsNewConnections(t *testing.T) {
+	for _, slowTo := range []string{"a", "b"} {
+		t.Run("slow between the relay and "+slowTo, func(t *testing.T) {
 			simulate(t, func(t *testing.T, w *world) {
 				a, _ := w.node("a", nil), w.node("b", acknowledge)
 				w.node("relay", nil)
-				w.SetLink(thinTo, "relay", thinLinks["2 Mbit, 2 s"])
+				w.SetLink(slowTo, "relay", slowLinks["2 Mbit, 2 s"])
 				w.CutLink("a", "b")
 				flood(t, a, 2, "upload", make([]byte, largest))
 				time.Sleep(15 * time.Second)
@@ -55,9 +55,9 @@ func TestFullRelayTakesFurtherConnections(t *testing.T) {
 	}
 }
 
-// startFarRelay starts a, b and relay, and returns a. They have the profile wan, since with another
+// startDistantRelay starts a, b and relay, and returns a. They have the profile wan, since with another
 // a probe through a far member comes too late, and a and b would at times list each other as failed.
-func startFarRelay(w *world) (a *parley.Node) {
+func startDistantRelay(w *world) (a *parley.Node) {
 	for _, name := range []string{"relay", "b", "a"} {
 		cfg := parley.Config{Name: name, Handler: unicast.HandlerFunc(acknowledge)}
 		cfg.Cluster.Profile = cluster.WAN
@@ -68,11 +68,11 @@ func startFarRelay(w *world) (a *parley.Node) {
 }
 
 // The dial through a far relay takes longer than any one call waits for it.
-func TestRepeatedCallsGetThroughAFarRelay(t *testing.T) {
+func TestRepeatedCallsGetThroughDistantRelay(t *testing.T) {
 	for name, known := range map[string]bool{"first contact": false, "known to be far": true} {
 		t.Run(name, func(t *testing.T) {
 			simulate(t, func(t *testing.T, w *world) {
-				a := startFarRelay(w)
+				a := startDistantRelay(w)
 				far := parleytest.Link{RoundTrip: 1500 * time.Millisecond}
 				w.SetLink("a", "relay", far)
 				w.SetLink("a", "b", far)
@@ -94,11 +94,11 @@ func TestRepeatedCallsGetThroughAFarRelay(t *testing.T) {
 }
 
 // Neither leg has been measured when a node first asks a relay.
-func TestFirstCallThroughAFarRelay(t *testing.T) {
+func TestFirstCallGetsThroughDistantRelay(t *testing.T) {
 	for _, farFrom := range []string{"a", "b"} {
 		t.Run("the relay is far from "+farFrom, func(t *testing.T) {
 			simulate(t, func(t *testing.T, w *world) {
-				a := startFarRelay(w)
+				a := startDistantRelay(w)
 				w.SetLink(farFrom, "relay", parleytest.Link{RoundTrip: 1600 * time.Millisecond})
 				time.Sleep(10 * time.Second)
 				w.CutLink("a", "b")
@@ -111,7 +111,7 @@ func TestFirstCallThroughAFarRelay(t *testing.T) {
 }
 
 // Both the direct path and the way to the relay swallow packets, so the dial takes its longest.
-func TestDialThatOutlastsItsCallEnds(t *testing.T) {
+func TestAbandonedDialStops(t *testing.T) {
 	abandonDial := func(t *testing.T, w *world) *parley.Node {
 		a := w.node("a", nil)
 		w.node("b", acknowledge)

@@ -142,7 +142,7 @@ func TestRepairKeepsTheRepliesOfDeliveredCalls(t *testing.T) {
 }
 
 // TCP recovers before the liveness check has lost its patience, and only that check's ping waits meanwhile.
-func TestShortCutReplacesNoLinkThatHoldsNoCall(t *testing.T) {
+func TestShortPartitionKeepsLinkWithoutCalls(t *testing.T) {
 	simulate(t, func(t *testing.T, w *world) {
 		a, _ := w.node("a", nil), w.node("b", acknowledge)
 		must(t, a.Mail.Send(t.Context(), "b", "", nil))

@@ -23,8 +23,8 @@ type plannedCall struct {
 	handling time.Duration
 }
 
-// plannedCut is a cut between a and b, and what a does around it.
-type plannedCut struct {
+// plannedPartition is a cut between a and b, and what a does around it.
+type plannedPartition struct {
 	roundTrip time.Duration
 	idle      time.Duration // before it, which shifts the heartbeats
 	lasts     time.Duration
@@ -32,12 +32,12 @@ type plannedCut struct {
 	calls     []plannedCall
 }
 
-// planCut favours the worst moment for a repair: just after the retransmission on which TCP pauses for 3.2 s.
-func planCut(random *rand.Rand) plannedCut {
+// planPartition favours the worst moment for a repair: just after the retransmission on which TCP pauses for 3.2 s.
+func planPartition(random *rand.Rand) plannedPartition {
 	between := func(from, to time.Duration) time.Duration {
 		return from + time.Duration(random.Int64N(int64(to-from)))
 	}
-	plan := plannedCut{
+	plan := plannedPartition{
 		roundTrip: between(0, 120*time.Millisecond),
 		idle:      between(2*time.Second, 6*time.Second),
 		lasts:     between(3220*time.Millisecond, 3400*time.Millisecond),
@@ -68,7 +68,7 @@ func TestEveryWaitingCallFlowsSoonAfterARepair(t *testing.T) {
 				var handler atomic.Pointer[unicast.HandlerFunc]
 				w.node("b", func(ctx context.Context, m unicast.Message) ([]byte, error) { return (*handler.Load())(ctx, m) })
 				for range 2 { // the second cut meets what the first has left
-					planCut(random).run(w, &handler)
+					planPartition(random).run(w, &handler)
 				}
 			})
 		})
@@ -76,7 +76,7 @@ func TestEveryWaitingCallFlowsSoonAfterARepair(t *testing.T) {
 }
 
 // run carries the plan out. It sets the handler of b.
-func (plan plannedCut) run(w *world, handler *atomic.Pointer[unicast.HandlerFunc]) {
+func (plan plannedPartition) run(w *world, handler *atomic.Pointer[unicast.HandlerFunc]) {
 	t, mail := w.t, w.Node("a").Mail
 	runs := make([]atomic.Int32, len(plan.calls))
 	handler.Store(new(unicast.HandlerFunc(func(_ context.Context, m unicast.Message) ([]byte, error) {

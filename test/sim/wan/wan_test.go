@@ -29,8 +29,8 @@ const (
 	largest = 1 << 20 // message
 )
 
-// thinLinks span what the manual promises.
-var thinLinks = map[string]parleytest.Link{
+// slowLinks span what the manual promises.
+var slowLinks = map[string]parleytest.Link{
 	"200 kbit, 2 s":    {Rate: 200 * kbit, RoundTrip: 100 * time.Millisecond, Buffer: 2 * time.Second},
 	"250 kbit, 200 ms": {Rate: 250 * kbit, RoundTrip: 600 * time.Millisecond, Buffer: 200 * time.Millisecond},
 	"1 Mbit, 1 s":      {Rate: 1 * mbit, RoundTrip: 60 * time.Millisecond, Buffer: time.Second},
@@ -57,8 +57,8 @@ func simulate(t *testing.T, test func(*testing.T, *world)) {
 	})
 }
 
-func onThinLinks(t *testing.T, test func(*testing.T, *world, parleytest.Link)) {
-	for name, link := range thinLinks {
+func onSlowLinks(t *testing.T, test func(*testing.T, *world, parleytest.Link)) {
+	for name, link := range slowLinks {
 		t.Run(name, func(t *testing.T) {
 			simulate(t, func(t *testing.T, w *world) { test(t, w, link) })
 		})
