@@ -15,7 +15,7 @@ import (
 	"github.com/parley-mesh/parley/unicast"
 )
 
-// sized answers the topic "download" with the largest reply, and all others with none.
+// sized replies to the topic "download" with a body of the maximum size, and to other topics with an empty body.
 func sized(_ context.Context, m unicast.Message) ([]byte, error) {
 	if m.Topic == "download" {
 		return make([]byte, largest), nil
@@ -23,7 +23,7 @@ func sized(_ context.Context, m unicast.Message) ([]byte, error) {
 	return nil, nil
 }
 
-// The calls have no deadline, so this also shows that the default timeout does not run while bytes move.
+// The calls have no deadline, so this also shows that the default timeout is paused while the transfer makes progress.
 func TestLargeCallIsSentOnceOnLowBandwidthLink(t *testing.T) {
 	for topic, body := range map[string][]byte{"upload": make([]byte, largest), "download": nil} {
 		t.Run(topic, func(t *testing.T) {
@@ -44,7 +44,7 @@ func TestLargeCallIsSentOnceOnLowBandwidthLink(t *testing.T) {
 	}
 }
 
-// The time in which bytes moved is no part of the default timeout, so it is left for the retry.
+// Time spent transferring does not count against the default timeout, so enough time remains for the retry.
 func TestLargeCallIsRetriedAfterLatePartition(t *testing.T) {
 	for topic, body := range map[string][]byte{"upload": make([]byte, largest), "download": nil} {
 		t.Run(topic, func(t *testing.T) {
@@ -71,12 +71,12 @@ func TestLargeCallIsRetriedAfterLatePartition(t *testing.T) {
 	}
 }
 
-// Each attempt makes progress, and none is completed.
+// Each attempt makes progress, but none completes.
 func TestLargeCallGivesUpOnFlappingLink(t *testing.T) {
 	simulate(t, func(t *testing.T, w *world) {
 		a := w.Start(w.secured(parley.Config{Name: "a", Mail: unicast.Config{Relay: unicast.RelayOff}}))
 		w.node("b", acknowledge)
-		w.node("witness", nil) // keeps b in the list
+		w.node("witness", nil) // keeps b listed as alive
 		w.SetLink("a", "b", parleytest.Link{Rate: 250 * kbit, RoundTrip: 100 * time.Millisecond, Buffer: 200 * time.Millisecond})
 		ended := make(chan error, 1)
 		go func() { ended <- a.Mail.Send(t.Context(), "b", "", make([]byte, largest)) }()
@@ -122,7 +122,7 @@ func TestQueueTimeoutFailsNoOtherCall(t *testing.T) {
 	})
 }
 
-// A call that is queued just before its time ends is on its way like any other.
+// A call that gets queue space just before its timeout must be allowed to finish, like any other call in flight.
 func TestCallQueuedJustBeforeTimeoutCompletes(t *testing.T) {
 	simulate(t, func(t *testing.T, w *world) {
 		a := w.Start(w.secured(parley.Config{Name: "a", Mail: unicast.Config{QueueBytes: 64 << 10}}))
@@ -153,7 +153,7 @@ func TestLargeCallWithLittleTimeTakesTheOpenConnection(t *testing.T) {
 	})
 }
 
-// flood keeps callers calling until the test ends, and counts their answers.
+// flood keeps the given number of callers busy until the test ends, and counts their replies.
 func flood(t *testing.T, from *parley.Node, callers int, topic string, body []byte) *atomic.Int64 {
 	ctx, cancel := context.WithTimeout(t.Context(), time.Hour)
 	var answered atomic.Int64
@@ -183,7 +183,7 @@ func TestFullLinkFailsNoNode(t *testing.T) {
 		w.wantNoFailure(a, b, c)
 		w.SetLinks(link)
 		flood(t, a, 1, "upload", make([]byte, largest))
-		if link.Rate < mbit { // both buffers are full then, and the test stays cheap
+		if link.Rate < mbit { // fills the buffers in both directions, on the links where that is cheap to simulate
 			flood(t, a, 1, "download", nil)
 		}
 		time.Sleep(90 * time.Second)
@@ -200,7 +200,7 @@ func TestSmallCallOvertakesBulkTraffic(t *testing.T) {
 				a, _ := w.node("a", nil), w.node("b", sized)
 				link := parleytest.Link{Rate: 10 * mbit, RoundTrip: 30 * time.Millisecond, Buffer: 50 * time.Millisecond}
 				w.SetLinks(link)
-				_, err := a.Mail.Request(t.Context(), "b", topic, body) // shows the size of its replies
+				_, err := a.Mail.Request(t.Context(), "b", topic, body) // lets the sender learn the topic's reply size
 				must(t, err)
 				flood(t, a, map[string]int{"upload": 8, "download": 8, "medium": 100}[topic], topic, body)
 				for range 5 {
@@ -219,7 +219,7 @@ func TestManyCallersSaturateHighLatencyLink(t *testing.T) {
 	simulate(t, func(t *testing.T, w *world) {
 		a, _ := w.node("a", nil), w.node("b", acknowledge)
 		link := parleytest.Link{Rate: 20 * mbit, RoundTrip: 300 * time.Millisecond, Buffer: 50 * time.Millisecond}
-		w.SetLinks(link) // it holds 730 calls
+		w.SetLinks(link) // 730 calls in flight fill the link
 		answered := flood(t, a, 1200, "", make([]byte, 1<<10))
 		time.Sleep(10 * link.RoundTrip)
 		before := answered.Load()
@@ -313,7 +313,7 @@ func TestDeadlineDuringTransferReportsErrInTransit(t *testing.T) {
 	})
 }
 
-// More small calls overtake the large one than the receiver remembers numbers.
+// The large call is overtaken by more small calls than the receiver's deduplication window holds.
 func TestOvertakenLargeCallIsHandled(t *testing.T) {
 	simulate(t, func(t *testing.T, w *world) {
 		release := make(chan struct{})
@@ -324,7 +324,8 @@ func TestOvertakenLargeCallIsHandled(t *testing.T) {
 			return nil, nil
 		})
 		a := w.node("a", nil)
-		// The first large call fills the receiver's memory for its connection, so the others stay unread.
+		// The first large call fills the receiver's memory budget for its connection, so the other large calls stay
+		// unread.
 		w.Start(w.secured(parley.Config{Name: "b", Handler: handle, Mail: unicast.Config{QueueBytes: 64 << 10}}))
 		flood(t, a, 4, "large", make([]byte, 100<<10))
 		time.Sleep(time.Second)
@@ -333,7 +334,7 @@ func TestOvertakenLargeCallIsHandled(t *testing.T) {
 			time.Sleep(5 * time.Millisecond)
 		}
 		close(release)
-		time.Sleep(20 * time.Millisecond) // flood reports a failure
+		time.Sleep(20 * time.Millisecond) // gives flood time to report a failure
 	})
 }
 

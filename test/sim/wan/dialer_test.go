@@ -17,7 +17,7 @@ import (
 	"github.com/parley-mesh/parley/unicast"
 )
 
-// These tests hold because all parts of a node share one dialer, and one copier.
+// The tests in this file rely on all components of a node sharing one dialer and one forwarder of connections.
 
 func (w *world) leaf(name string) *parley.Node {
 	w.SetDialable(name, false)
@@ -100,7 +100,7 @@ func TestLeafIsReachedWhenItsHomesNeedARelay(t *testing.T) {
 	})
 }
 
-// Busy connections make a further dial slow, which must not open a way around the limit.
+// Busy connections slow down a new dial, which must not let the new connection bypass the rate limit.
 func TestLeafRateHoldsForASlowDial(t *testing.T) {
 	simulate(t, func(t *testing.T, w *world) {
 		const rate, seconds = 100_000, 10
@@ -127,7 +127,7 @@ func TestLeafRateHoldsForASlowDial(t *testing.T) {
 	})
 }
 
-// The bytes flow one way, so the sender has only acknowledgements as a sign of life.
+// Data flows in one direction, so acknowledgements are the sender's only sign that the receiver is alive.
 func TestDirectTransferSurvivesLossOfHome(t *testing.T) {
 	for from, to := range map[string]string{"worker": "laptop", "laptop": "worker"} {
 		t.Run("to the "+to, func(t *testing.T) {
@@ -155,7 +155,7 @@ func TestDirectTransferSurvivesLossOfHome(t *testing.T) {
 	}
 }
 
-// The way through a home takes many round trips to open, and only one to use.
+// A route through a home takes many round trips to open, but only one to use.
 func TestDialToLeafContinuesAfterCallTimesOut(t *testing.T) {
 	simulate(t, func(t *testing.T, w *world) {
 		w.SetLinks(parleytest.Link{RoundTrip: 100 * time.Millisecond})

@@ -33,21 +33,21 @@ func TestDistantNodeJoinsWithDefaultProfile(t *testing.T) {
 	})
 }
 
-// A probe over TCP costs a TLS handshake, which is a quarter of a second of the thinnest link.
+// A probe over TCP costs a TLS handshake, which occupies the slowest link for a quarter of a second.
 func TestProbesOfDistantNodeNeedNoConnections(t *testing.T) {
 	idleTraffic := func(roundTrip time.Duration) (bytes int) {
 		simulate(t, func(_ *testing.T, w *world) {
 			w.node("a", nil)
 			w.node("b", nil)
 			w.SetLinks(parleytest.Link{RoundTrip: roundTrip})
-			time.Sleep(40 * time.Second) // the state exchanges after the join end
+			time.Sleep(40 * time.Second) // until the state exchanges that follow the join have finished
 			bytes = -w.Traffic()
 			time.Sleep(time.Minute)
 			bytes += w.Traffic()
 		})
 		return bytes
 	}
-	const dialBacks = 20_000 // bytes of those that may fall into one minute and not into the other
+	const dialBacks = 20_000 // tolerance in bytes for dial-back checks, which may fall into only one of the measured minutes
 	if near, far := idleTraffic(0), idleTraffic(1500*time.Millisecond); far > near+dialBacks {
 		t.Errorf("idle nodes send %d bytes a minute if they are far apart, and %d if they are near", far, near)
 	}
@@ -92,7 +92,7 @@ func TestObserverLeavesImmediately(t *testing.T) {
 	})
 }
 
-// A far dialer sends its first call before it knows that it is admitted.
+// On a high-latency link, the dialer sends its first call before it knows whether the peer accepts its certificate.
 func TestRejectedFirstCallIsNotDelivered(t *testing.T) {
 	simulate(t, func(t *testing.T, w *world) {
 		a, b := w.node("a", nil), w.node("b", acknowledge)
@@ -115,7 +115,7 @@ func TestDistantMembersSuspectNoNode(t *testing.T) {
 			w.Start(w.secured(parley.Config{Name: name, Logger: slog.New(slog.NewTextHandler(&log, &slog.HandlerOptions{Level: slog.LevelDebug}))}))
 		}
 		w.SetLinks(parleytest.Link{RoundTrip: 1500 * time.Millisecond})
-		time.Sleep(30 * time.Second) // each has measured all others
+		time.Sleep(30 * time.Second) // until each node has measured its round trips to all others
 		log.take()
 		time.Sleep(time.Minute)
 		for line := range strings.Lines(log.take()) {

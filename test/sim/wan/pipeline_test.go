@@ -16,7 +16,7 @@ import (
 
 const pipedTopic = "$test"
 
-// pipelineTo returns a pipeline from a to b, whose requests handle gets.
+// pipelineTo returns a pipeline from a to b. On b, handle serves its requests.
 func pipelineTo(t *testing.T, a, b *parley.Node, handle unicast.ReservedFunc) *unicast.Pipeline {
 	t.Helper()
 	must(t, b.Mail.Reserve(pipedTopic, handle))
@@ -26,7 +26,7 @@ func pipelineTo(t *testing.T, a, b *parley.Node, handle unicast.ReservedFunc) *u
 	return p
 }
 
-// pump sends numbered batches until size bytes are answered, and checks the order of the answers.
+// pump sends numbered batches until size bytes have been answered, and checks the order of the replies.
 func pump(t *testing.T, p *unicast.Pipeline, size int) {
 	t.Helper()
 	var sent, answered uint64
@@ -136,7 +136,7 @@ func TestClosingPipelineCancelsItsHandlers(t *testing.T) {
 					return nil, ctx.Err()
 				})
 				must(t, p.Send(t.Context(), make([]byte, 100<<10)))
-				time.Sleep(2 * time.Minute) // no clock ends it
+				time.Sleep(2 * time.Minute) // no timeout cancels the handler
 				closed := time.Now()
 				p.Close()
 				if after := (<-ended).Sub(closed); after < 0 || after > time.Second {
@@ -148,7 +148,7 @@ func TestClosingPipelineCancelsItsHandlers(t *testing.T) {
 }
 
 func TestSendAloneFailsWithContextOrPeer(t *testing.T) {
-	// stuck makes a pipeline whose handler waits unless the body is empty.
+	// stuck returns a pipeline whose handler blocks unless the body is empty.
 	stuck := func(t *testing.T, w *world) (p *unicast.Pipeline, running *atomic.Int32) {
 		a, b := w.node("a", nil), w.node("b", nil)
 		running = new(atomic.Int32)
@@ -160,7 +160,7 @@ func TestSendAloneFailsWithContextOrPeer(t *testing.T) {
 			}
 			return []byte("done"), nil
 		})
-		for range 3 { // the later ones read their own answers
+		for range 3 { // after the first call, the caller reads its reply itself
 			must(t, p.SendAlone(t.Context(), nil))
 			if reply, err := p.Receive(); err != nil || string(reply) != "done" {
 				t.Fatalf("got %q, %v; want done", reply, err)
@@ -172,7 +172,7 @@ func TestSendAloneFailsWithContextOrPeer(t *testing.T) {
 		simulate(t, func(t *testing.T, w *world) {
 			p, running := stuck(t, w)
 			ctx, cancel := context.WithCancel(t.Context())
-			time.AfterFunc(2*time.Minute, cancel) // no clock ends it
+			time.AfterFunc(2*time.Minute, cancel) // no timeout cancels the request
 			must(t, p.SendAlone(ctx, []byte("wait")))
 			_, err := p.Receive()
 			wantOutcome(t, err, unicast.Unknown)

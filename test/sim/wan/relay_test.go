@@ -13,7 +13,7 @@ import (
 	"github.com/parley-mesh/parley/unicast"
 )
 
-// The relay takes the whole call at once, so the sender sees no bytes move while the thin link carries them.
+// The relay buffers the whole call, so the sender sees no progress while the low-bandwidth link carries it.
 func TestLargeCallCrossesLowBandwidthLinkBehindRelay(t *testing.T) {
 	simulate(t, func(t *testing.T, w *world) {
 		a := w.node("a", nil)
@@ -55,8 +55,8 @@ func TestSaturatedRelayAcceptsNewConnections(t *testing.T) {
 	}
 }
 
-// startDistantRelay starts a, b and relay, and returns a. They have the profile wan, since with another
-// a probe through a far member comes too late, and a and b would at times list each other as failed.
+// startDistantRelay starts the nodes a, b and relay, and returns a. They use the WAN profile: with a faster one, an
+// indirect probe through a distant member times out, and a and b would sometimes list each other as failed.
 func startDistantRelay(w *world) (a *parley.Node) {
 	for _, name := range []string{"relay", "b", "a"} {
 		cfg := parley.Config{Name: name, Handler: unicast.HandlerFunc(acknowledge)}
@@ -67,7 +67,7 @@ func startDistantRelay(w *world) (a *parley.Node) {
 	return a
 }
 
-// The dial through a far relay takes longer than any one call waits for it.
+// A dial through a distant relay takes longer than any single call waits for it.
 func TestRepeatedCallsGetThroughDistantRelay(t *testing.T) {
 	for name, known := range map[string]bool{"first contact": false, "known to be far": true} {
 		t.Run(name, func(t *testing.T) {
@@ -93,7 +93,7 @@ func TestRepeatedCallsGetThroughDistantRelay(t *testing.T) {
 	}
 }
 
-// Neither leg has been measured when a node first asks a relay.
+// When a node first uses a relay, the round trip of neither leg has been measured.
 func TestFirstCallGetsThroughDistantRelay(t *testing.T) {
 	for _, farFrom := range []string{"a", "b"} {
 		t.Run("the relay is far from "+farFrom, func(t *testing.T) {
@@ -110,13 +110,13 @@ func TestFirstCallGetsThroughDistantRelay(t *testing.T) {
 	}
 }
 
-// Both the direct path and the way to the relay swallow packets, so the dial takes its longest.
+// Both the direct path and the path to the relay drop all packets, so the dial takes as long as it can.
 func TestAbandonedDialStops(t *testing.T) {
 	abandonDial := func(t *testing.T, w *world) *parley.Node {
 		a := w.node("a", nil)
 		w.node("b", acknowledge)
 		w.node("relay", nil)
-		w.Start(w.secured(parley.Config{Name: "witness", Mail: unicast.Config{Relay: unicast.RelayOff}})) // keeps both in the list
+		w.Start(w.secured(parley.Config{Name: "witness", Mail: unicast.Config{Relay: unicast.RelayOff}})) // keeps a and b listed as alive
 		w.Converge()
 		w.CutLink("a", "b")
 		w.CutLink("a", "relay")

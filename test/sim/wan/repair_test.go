@@ -13,7 +13,8 @@ import (
 	"github.com/parley-mesh/parley/unicast"
 )
 
-// The peer was far before the cut, so each dial gets much time. It must not spend that in TCP's growing pauses.
+// The round trip was long before the partition, so each dial gets a long timeout. The dial must not spend it in TCP's
+// exponential backoff.
 func TestCallFlowsSoonAfterTheRepairOfASlowLink(t *testing.T) {
 	for cut := 6 * time.Second; cut <= 9*time.Second; cut += time.Second / 2 {
 		t.Run(cut.String(), func(t *testing.T) {
@@ -44,8 +45,8 @@ func TestCallFlowsSoonAfterTheRepairOfASlowLink(t *testing.T) {
 	}
 }
 
-// The cut ends just after a retransmission of the request, so TCP pauses for another 3.2 s. The reply to an earlier
-// call arrives meanwhile, which must not pass for a sign that the connection works.
+// The partition heals just after a retransmission of the request, so TCP backs off for another 3.2 s. The reply to an
+// earlier call arrives meanwhile, and must not count as evidence that the connection works.
 func TestCallFlowsSoonAfterARepairDespiteALateReply(t *testing.T) {
 	const cut = 3250 * time.Millisecond
 	for _, handling := range []time.Duration{600 * time.Millisecond, 2200 * time.Millisecond, 3700 * time.Millisecond} {
@@ -89,8 +90,8 @@ func TestCallFlowsSoonAfterARepairDespiteALateReply(t *testing.T) {
 	}
 }
 
-// Only requests that TCP holds back move to a new connection. The receiver could not repeat so many large replies,
-// and the steady small ones must not pass for a sign that the old connection works.
+// Only requests that TCP has not delivered may move to a new connection, because the receiver cannot cache so many
+// large replies. A steady flow of small replies must not count as evidence that the old connection works.
 func TestRepairKeepsTheRepliesOfDeliveredCalls(t *testing.T) {
 	const calls, cut = 100, 3250 * time.Millisecond
 	for name, handle := range map[string]func(number byte) []byte{
@@ -129,24 +130,25 @@ func TestRepairKeepsTheRepliesOfDeliveredCalls(t *testing.T) {
 					})
 				}
 				time.Sleep(50 * time.Millisecond)
-				// What TLS adds makes the last few delivered bytes count as held back. These belong to no waiting call.
+				// Because of TLS overhead, the last few delivered bytes count as undelivered. This request ensures that
+				// they belong to no waiting call.
 				must(t, request(time.Minute, "", make([]byte, 200)...))
 
 				w.Cut("b")
 				time.AfterFunc(cut, w.Heal)
-				callers.Go(func() { wantOutcome(t, request(time.Second, ""), unicast.Unknown) }) // it retires the link
+				callers.Go(func() { wantOutcome(t, request(time.Second, ""), unicast.Unknown) }) // this timeout retires the link
 				must(t, request(cut+3*time.Second, ""))
 			})
 		})
 	}
 }
 
-// TCP recovers before the liveness check has lost its patience, and only that check's ping waits meanwhile.
+// TCP recovers before the liveness check times out, and that check's ping is the only traffic waiting.
 func TestShortPartitionKeepsLinkWithoutCalls(t *testing.T) {
 	simulate(t, func(t *testing.T, w *world) {
 		a, _ := w.node("a", nil), w.node("b", acknowledge)
 		must(t, a.Mail.Send(t.Context(), "b", "", nil))
-		time.Sleep(600 * time.Millisecond) // so the check begins well before TCP recovers
+		time.Sleep(600 * time.Millisecond) // so that the check starts well before TCP recovers
 		w.Cut("b")
 		ctx, cancel := context.WithCancel(t.Context())
 		time.AfterFunc(100*time.Millisecond, cancel)

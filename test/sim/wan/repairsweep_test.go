@@ -16,23 +16,23 @@ import (
 	"github.com/parley-mesh/parley/unicast"
 )
 
-// plannedCall is one of the calls around a cut.
+// plannedCall is a call that is made before or during a partition.
 type plannedCall struct {
-	at       time.Duration // from the beginning of the cut, or before it
+	at       time.Duration // relative to the start of the partition; may be negative
 	timeout  time.Duration
 	handling time.Duration
 }
 
-// plannedPartition is a cut between a and b, and what a does around it.
+// plannedPartition describes a partition between the nodes a and b, and the calls that a makes around it.
 type plannedPartition struct {
 	roundTrip time.Duration
-	idle      time.Duration // before it, which shifts the heartbeats
+	idle      time.Duration // idle time before the partition, which shifts it relative to the heartbeats
 	lasts     time.Duration
 	pushes    bool
 	calls     []plannedCall
 }
 
-// planPartition favours the worst moment for a repair: just after the retransmission on which TCP pauses for 3.2 s.
+// planPartition favours the worst moment for a repair: just after the retransmission that starts TCP's 3.2 s backoff.
 func planPartition(random *rand.Rand) plannedPartition {
 	between := func(from, to time.Duration) time.Duration {
 		return from + time.Duration(random.Int64N(int64(to-from)))
@@ -67,7 +67,7 @@ func TestEveryWaitingCallFlowsSoonAfterARepair(t *testing.T) {
 				w.node("a", nil)
 				var handler atomic.Pointer[unicast.HandlerFunc]
 				w.node("b", func(ctx context.Context, m unicast.Message) ([]byte, error) { return (*handler.Load())(ctx, m) })
-				for range 2 { // the second cut meets what the first has left
+				for range 2 { // the second partition starts from the state that the first one left
 					planPartition(random).run(w, &handler)
 				}
 			})
@@ -75,7 +75,7 @@ func TestEveryWaitingCallFlowsSoonAfterARepair(t *testing.T) {
 	}
 }
 
-// run carries the plan out. It sets the handler of b.
+// run executes the plan. It replaces the handler of node b.
 func (plan plannedPartition) run(w *world, handler *atomic.Pointer[unicast.HandlerFunc]) {
 	t, mail := w.t, w.Node("a").Mail
 	runs := make([]atomic.Int32, len(plan.calls))

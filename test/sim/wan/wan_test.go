@@ -26,10 +26,10 @@ const (
 	kbit = 1000
 	mbit = 1000 * kbit
 
-	largest = 1 << 20 // message
+	largest = 1 << 20 // the maximum message size
 )
 
-// slowLinks span what the manual promises.
+// slowLinks cover the range of low-bandwidth links that the manual promises to support.
 var slowLinks = map[string]parleytest.Link{
 	"200 kbit, 2 s":    {Rate: 200 * kbit, RoundTrip: 100 * time.Millisecond, Buffer: 2 * time.Second},
 	"250 kbit, 200 ms": {Rate: 250 * kbit, RoundTrip: 600 * time.Millisecond, Buffer: 200 * time.Millisecond},
