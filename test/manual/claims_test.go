@@ -201,7 +201,7 @@ var securityClaims = map[string][]string{
 	},
 	"Shared state": {
 		"cmd/parley.TestMapAtAReaderWithoutAWriter",
-		"test/sim/state.TestPolicySaysWhoMayWrite", "test/sim/state.TestNodeWithoutThePolicyWritesOnlyForItself",
+		"test/sim/state.TestPolicyControlsWrites", "test/sim/state.TestNodeWithoutThePolicyWritesOnlyForItself",
 	},
 	"Revocation": {
 		"identity.TestPublishedListCannotBeForged", "identity.TestPublishedListNeverGoesBack",
@@ -211,20 +211,20 @@ var securityClaims = map[string][]string{
 		"cluster.TestNodeWithInvalidCertificateReceivesNoGossip", "internal/auth/trust.TestRevokedNodeNeverGetsTheNewKey",
 	},
 	"Nodes that were offline": {
-		"test/sim/trust.TestNodeWhoseOnlySeedIsStolen",
-		"test/sim/trust.TestLeafWhoseOnlyHomeIsStolen",
+		"test/sim/trust.TestNodeSendsNothingToItsRevokedSeed",
+		"test/sim/trust.TestLeafLearnsThatItsOnlyHomeIsRevoked",
 		"cmd/internal/ca/authority/sim.TestOutdatedServerLearnsFromALeaf",
-		"test/sim/state.TestWakingNodeHoldsEveryWay",
+		"test/sim/state.TestResumedNodePausesAllTraffic",
 		"internal/auth/trust.TestCatchUpEndsOnceEnoughPeersRespond",
-		"test/sim/trust.TestNetworkComesLongAfterWaking",
-		"test/sim/trust.TestNodeWhoseAcquaintancesAreGoneIsFoundByALaterOne",
+		"test/sim/trust.TestLateNetworkAfterResumeLeaksNothingToRevokedNodes",
+		"test/sim/trust.TestNodeWithoutKnownPeersIsFoundByNewerNode",
 		"internal/auth/trust.TestSlowUnknownPeerGetsBoundedTimeAndMemory",
 	},
 	"A stolen invitation": {
 		"test/sim/trust.TestInvitationWorksOnce",
 		"test/sim/trust.TestOneOfTwoRacingUsersWins",
 		"internal/auth/charter.TestExcludedMachineLosesTheGossipKey",
-		"test/sim/trust.TestBothSidesOfAPartitionDecide",
+		"test/sim/trust.TestCharterChangesFromBothSidesOfPartitionMerge",
 	},
 	"A stolen invitation for a pattern": {
 		"test/sim/trust.TestPatternAdmitsMany",
@@ -267,7 +267,7 @@ var securityClaims = map[string][]string{
 	"A stolen CA": {
 		"internal/auth/charter.TestFirstHandoverWins",
 		"internal/auth/charter.TestSuccessorInheritsAThiefsDecisions",
-		"test/sim/trust.TestNewAuthority",
+		"test/sim/trust.TestCAIsReplacedWithoutDowntime",
 	},
 	"Expiry": {
 		"test/sim/trust.TestAdoptionWithoutDowntime",
