@@ -5,8 +5,8 @@ import (
 	"time"
 )
 
-// Witnesses returns the names of the rendezvous nodes in this node's view.
-func (t *Topics) Witnesses() (names []string) {
+// RendezvousNodes returns the names of the rendezvous nodes in this node's view.
+func (t *Topics) RendezvousNodes() (names []string) {
 	for i := range t.rendezvousNodes() {
 		names = append(names, i.name)
 	}

@@ -19,17 +19,17 @@ func namesOf(nodes []rosterNode) (names []string) {
 // The rendezvous nodes chosen by hash have just joined, and the oldest ones have just failed. Of the publisher and
 // the subscriber, the one that acts first knows of neither change. The other has just joined too, so all members
 // appear equally new to it.
-func TestNewWitnessesMakeNoQuorum(t *testing.T) {
+func TestNewRendezvousNodesMakeNoQuorum(t *testing.T) {
 	for _, seesFailures := range []bool{true, false} {
 		for _, publisherFirst := range []bool{true, false} {
 			t.Run(fmt.Sprint("sees failures ", seesFailures, ", publisher first ", publisherFirst), func(t *testing.T) {
 				simulate(t, func(w *world) {
-					witnesses, others, _ := w.withoutGossip(24)
-					all := slices.Concat(witnesses, others)
-					oldest, joined := namesOf(witnesses[:3]), namesOf(witnesses[3:])
+					rendezvous, others, _ := w.withoutGossip(24)
+					all := slices.Concat(rendezvous, others)
+					oldest, joined := namesOf(rendezvous[:3]), namesOf(rendezvous[3:])
 					earlier, later := others[10], others[11]
 					earlier.list.set(joined, cluster.Left, time.Time{})
-					gone := earlier.Witnesses()
+					gone := earlier.RendezvousNodes()
 					if publisherFirst {
 						w.reaches(earlier.Topics, 0)
 					} else {
@@ -58,10 +58,10 @@ func TestNewWitnessesMakeNoQuorum(t *testing.T) {
 }
 
 // A cluster grows from one member, which publishes, is stalled, and does not know of the others yet.
-func TestNewSubscriberWaitsForSlowWitnesses(t *testing.T) {
+func TestNewSubscriberWaitsForSlowRendezvousNodes(t *testing.T) {
 	simulate(t, func(w *world) {
-		witnesses, others, _ := w.withoutGossip(8)
-		first, joined := witnesses[0], slices.Concat(witnesses[1:], others)
+		rendezvous, others, _ := w.withoutGossip(8)
+		first, joined := rendezvous[0], slices.Concat(rendezvous[1:], others)
 		first.list.set(namesOf(joined), cluster.Left, time.Time{})
 		w.reaches(first.Topics, 0)
 		for _, n := range joined {
@@ -74,12 +74,12 @@ func TestNewSubscriberWaitsForSlowWitnesses(t *testing.T) {
 	})
 }
 
-func TestKnownHoldsWhenWitnessReplyIsTruncated(t *testing.T) {
+func TestKnownHoldsWhenRendezvousNodeReplyIsTruncated(t *testing.T) {
 	for _, publishersFirst := range []bool{true, false} {
 		t.Run(fmt.Sprint("publishers first ", publishersFirst), func(t *testing.T) {
 			simulate(t, func(w *world) {
 				w.maxMessage, w.interestWait = 1, time.Minute // the extra instances never appear, so the wait for them times out
-				witnesses, others, _ := w.withoutGossip(20)
+				rendezvous, others, _ := w.withoutGossip(20)
 				earlier, later := others[:4], others[4]
 				for _, n := range earlier {
 					if publishersFirst {
@@ -89,7 +89,7 @@ func TestKnownHoldsWhenWitnessReplyIsTruncated(t *testing.T) {
 					}
 				}
 				settle()
-				for _, n := range witnesses {
+				for _, n := range rendezvous {
 					n.Crowd(later.list.name)
 				}
 				if !publishersFirst {

@@ -104,7 +104,7 @@ type rosterNode struct {
 }
 
 // withoutGossip starts n members and an observer with real mailboxes and topics but no gossip.
-func (w *world) withoutGossip(n int) (witnesses, others []rosterNode, observer rosterNode) {
+func (w *world) withoutGossip(n int) (rendezvous, others []rosterNode, observer rosterNode) {
 	members := make([]cluster.Member, n)
 	for i := range members {
 		members[i] = cluster.Member{Name: fmt.Sprintf("127.2.%d.%d", i/250, 1+i%250), Status: cluster.Alive, Instance: 1, Epoch: uint64(i)}
@@ -124,15 +124,15 @@ func (w *world) withoutGossip(n int) (witnesses, others []rosterNode, observer r
 		return rosterNode{topics, list, process}
 	}
 	observer = start("127.3.0.1", true)
-	names := observer.Witnesses()
+	names := observer.RendezvousNodes()
 	for _, m := range members {
 		if slices.Contains(names, m.Name) {
-			witnesses = append(witnesses, start(m.Name, false))
+			rendezvous = append(rendezvous, start(m.Name, false))
 		} else {
 			others = append(others, start(m.Name, false))
 		}
 	}
-	return witnesses, others, observer
+	return rendezvous, others, observer
 }
 
 // slowDown sets the round-trip time of all links from withoutGossip, and limits their bandwidth unless rate is 0.
@@ -160,8 +160,8 @@ func TestInterestCostsCallsForPairsOnly(t *testing.T) {
 	for _, c := range []struct{ publishers, subscribers int }{{all, 2}, {2, all}} {
 		t.Run(fmt.Sprint(c), func(t *testing.T) {
 			simulate(t, func(w *world) {
-				witnesses, others, _ := w.withoutGossip(all)
-				nodes := append(others, witnesses...)
+				rendezvous, others, _ := w.withoutGossip(all)
+				nodes := append(others, rendezvous...)
 				for _, n := range nodes[:c.publishers/2] {
 					w.reaches(n.Topics, 0)
 				}
@@ -184,16 +184,16 @@ func TestInterestCostsCallsForPairsOnly(t *testing.T) {
 	}
 }
 
-func TestPublishBeforeTheJoinStillChecksTheWitnesses(t *testing.T) {
+func TestPublishBeforeTheJoinStillChecksTheRendezvousNodes(t *testing.T) {
 	simulate(t, func(w *world) {
-		witnesses, others, publisher := w.withoutGossip(24)
+		rendezvous, others, publisher := w.withoutGossip(24)
 		var names []string
 		for _, m := range publisher.list.Members() {
 			names = append(names, m.Name)
 		}
 		publisher.list.set(names, cluster.Left, time.Time{})
 		w.reaches(publisher.Topics, 0)
-		for _, n := range witnesses {
+		for _, n := range rendezvous {
 			w.must(n.Close())
 		}
 		w.known(others[0].Topics)
@@ -204,15 +204,15 @@ func TestPublishBeforeTheJoinStillChecksTheWitnesses(t *testing.T) {
 }
 
 // Each change happens between the first Publish and Known, in either order, and only the later node sees it.
-func TestKnownHoldsWhenWitnessesChange(t *testing.T) {
+func TestKnownHoldsWhenRendezvousNodesChange(t *testing.T) {
 	for _, change := range []string{"none", "observer", "failed", "returned", "without topics", "observer without topics"} {
 		for _, publisherFirst := range []bool{true, false} {
 			t.Run(fmt.Sprint(change, ", publisher first ", publisherFirst), func(t *testing.T) {
 				simulate(t, func(w *world) {
-					witnesses, others, observer := w.withoutGossip(24)
-					names := observer.Witnesses()
+					rendezvous, others, observer := w.withoutGossip(24)
+					names := observer.RendezvousNodes()
 					observer.list.set(names, cluster.Failed, time.Time{})
-					successors := observer.Witnesses()
+					successors := observer.RendezvousNodes()
 					observer.list.set(names, cluster.Alive, time.Time{})
 					others = slices.DeleteFunc(others, func(n rosterNode) bool { return slices.Contains(successors, n.list.name) })
 					publisher, subscriber := others[0], others[1]
@@ -231,7 +231,7 @@ func TestKnownHoldsWhenWitnessesChange(t *testing.T) {
 						earlier.set(names, cluster.Failed, time.Time{})
 						later.set(names, cluster.Alive, time.Now())
 					case "without topics", "observer without topics":
-						for _, n := range witnesses {
+						for _, n := range rendezvous {
 							w.must(n.Close())
 						}
 					}

@@ -101,7 +101,7 @@ func TestInterestIsGatheredAndWithdrawnWithTheLastSubscriber(t *testing.T) {
 			subs = append(subs, s)
 		}
 		w.must(subs[499].Known(w.Context()))
-		if s := b.Topics.Stats(); s.Patterns != 1 || s.Notified > 2+3 /* witnesses */ || s.Fetches+idle.Topics.Stats().Fetches > 0 {
+		if s := b.Topics.Stats(); s.Patterns != 1 || s.Notified > 2+3 /* rendezvous nodes */ || s.Fetches+idle.Topics.Stats().Fetches > 0 {
 			w.Errorf("stats of b = %+v and of idle = %+v, want 1 pattern, at most 5 notifications and no fetches", s, idle.Topics.Stats())
 		}
 		for _, s := range subs[1:] {
@@ -174,11 +174,11 @@ func (w *world) crowd(n int) []*parley.Node {
 func TestGossipAnnouncesSubscribersThatSkipKnown(t *testing.T) {
 	simulate(t, func(w *world) {
 		nodes := w.crowd(17)
-		witnesses := nodes[0].Topics.Witnesses()
-		nodes = slices.DeleteFunc(nodes, func(n *parley.Node) bool { return slices.Contains(witnesses, n.Name()) })
+		rendezvous := nodes[0].Topics.RendezvousNodes()
+		nodes = slices.DeleteFunc(nodes, func(n *parley.Node) bool { return slices.Contains(rendezvous, n.Name()) })
 		a, b := nodes[0], nodes[1]
 		w.reaches(a.Topics, 0)
-		w.equal("fetches", a.Topics.Stats().Fetches, 1+len(witnesses))
+		w.equal("fetches", a.Topics.Stats().Fetches, 1+len(rendezvous))
 		_, err := b.Topics.Subscribe("t", ignore)
 		w.must(err)
 		w.must(a.Cluster.WaitForNode(w.within(time.Minute), b.Name(), pubsub.Service))
@@ -207,7 +207,7 @@ func TestOfferEndsAfterTheLastSubscription(t *testing.T) {
 	})
 }
 
-// Each sample is a node's first subscription, which calls the witnesses.
+// Each sample is a node's first subscription, which calls the rendezvous nodes.
 func TestTimeUntilKnownInALargeCluster(t *testing.T) {
 	if !*fullSize {
 		testwait.LongOnly(t)
@@ -242,22 +242,22 @@ func TestTimeUntilKnownInALargeCluster(t *testing.T) {
 }
 
 // Nodes start to subscribe and publish while gossip detects that all rendezvous nodes have failed.
-func TestFirstMessagesWhileAllWitnessesFail(t *testing.T) {
+func TestFirstMessagesWhileAllRendezvousNodesFail(t *testing.T) {
 	testwait.LongOnly(t)
 	for _, fault := range []string{"kill", "cut"} {
 		t.Run(fault, func(t *testing.T) {
 			simulate(t, func(w *world) {
 				const pairs = 12
 				nodes := w.crowd(2*pairs + 6)
-				witnesses := nodes[0].Topics.Witnesses()
-				nodes = slices.DeleteFunc(nodes, func(n *parley.Node) bool { return slices.Contains(witnesses, n.Name()) })
+				rendezvous := nodes[0].Topics.RendezvousNodes()
+				nodes = slices.DeleteFunc(nodes, func(n *parley.Node) bool { return slices.Contains(rendezvous, n.Name()) })
 				for _, n := range nodes[:pairs/2] {
 					w.publish(n, "early", "")
 				}
 				if fault == "cut" {
-					w.Cut(witnesses...)
+					w.Cut(rendezvous...)
 				} else {
-					for _, name := range witnesses {
+					for _, name := range rendezvous {
 						w.Kill(name)
 					}
 				}
