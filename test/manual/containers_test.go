@@ -46,7 +46,7 @@ func TestContainerGuideIsFollowed(t *testing.T) {
 	for _, section := range strings.Split(readPage(t, containerGuide), "\n##") {
 		title, body, _ := strings.Cut(strings.TrimLeft(section, "# "), "\n")
 		if len(stepsOf(containerGuide, body)) > 0 && !slices.Contains(followed, title) {
-			t.Errorf("no script in test/manual/compose follows the section %q", title)
+			t.Errorf("no script in test/manual/compose runs the section %q", title)
 		}
 	}
 }

@@ -62,13 +62,13 @@ func TestComposeCommands(t *testing.T) {
 		setup := start(authority, ".", seed)
 		setup.End(0)
 		if clipboard.Invitation.MatchString(setup.Out() + setup.Err()) {
-			t.Error("the container's log has an invitation")
+			t.Error("the container's log contains an invitation")
 		}
 	}
 	info, err := os.Stat(filepath.Join(s.Dir, "node2", "invitation"))
 	s.must(err)
 	if info.Mode().Perm() != 0o600 {
-		t.Errorf("an invitation has the mode %v", info.Mode())
+		t.Errorf("the invitation file has mode %v, want 0600", info.Mode())
 	}
 	start(node, "node1", seed).Await("parley agent node1")
 	start(node, "node2", "127.0.0.1:0").Await("joined")
@@ -113,7 +113,7 @@ func (p pod) exec(container string, command ...string) *harness.Process {
 func (p pod) run(container string) *harness.Process {
 	args := captures(p.t, `(?m)^ +- ([^{\s]\S*)$`, p.container(container))
 	if args[0] == "agent" && strings.Contains(p.container(container), "{name: ca,") {
-		p.t.Error("an agent's container mounts the authority")
+		p.t.Error("an agent's container mounts the CA volume")
 	}
 	return p.exec(container, append([]string{"parley"}, args...)...)
 }
@@ -159,10 +159,10 @@ func TestKubernetesCommands(t *testing.T) {
 	list := first.exec("authority", "sh", "-c", caCommand(t, "list")).End(0)
 	want := []string{"parley-0 ... alive, issuer", "...", "worker-5d8f-0 role=worker ...", "worker-5d8f-1 role=worker ..."}
 	if !shows(want, list, part) {
-		t.Errorf("the authority lists:\n%s", list)
+		t.Errorf("parley ca list printed:\n%s", list)
 	}
 	if authority.Ended() {
-		t.Errorf("the authority's container has ended: %s", authority.Err())
+		t.Errorf("the CA container has exited: %s", authority.Err())
 	}
 
 	// The pod loses its volume "data". The service then resolves to the other pods too.

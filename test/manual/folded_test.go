@@ -61,7 +61,7 @@ func foldedNames(t *testing.T) map[string]bool {
 		}
 	}
 	if !folded["unicast.Messenger.Reserve"] || !folded["sp.Overlay"] {
-		t.Fatalf("found only %v", folded)
+		t.Fatalf("some known internal names were not detected; got %v", folded)
 	}
 	return folded
 }
@@ -95,7 +95,7 @@ func TestManualUsesNoFoldedName(t *testing.T) {
 				t.Fatal(err)
 			}
 			for _, name := range anyName.FindAll(text, -1) {
-				t.Errorf("%s uses %s, whose comment says what to use instead", page, name)
+				t.Errorf("%s uses the internal name %s; see its doc comment for an alternative", page, name)
 			}
 		}
 	}
@@ -121,7 +121,7 @@ func TestExamplesUseNoFoldedName(t *testing.T) {
 			}
 			seen++
 			if name := qualifiedName(object); folded[name] {
-				t.Errorf("%s uses %s, whose comment says what to use instead", positions.Position(use.Pos()), name)
+				t.Errorf("%s uses the internal name %s; see its doc comment for an alternative", positions.Position(use.Pos()), name)
 			}
 		}
 	}

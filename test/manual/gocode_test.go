@@ -55,7 +55,7 @@ func checkGoCode(t *testing.T, page string, sources []goSource) {
 			code = block[1]
 		}
 		if !slices.ContainsFunc(sources, func(s goSource) bool { return s.has(code, output) }) {
-			t.Errorf("none of %v has this code:\n%s\nwith this output, if any:\n%s", goSources, code, output)
+			t.Errorf("none of %v contains this code:\n%s\nwith this output, if any:\n%s", goSources, code, output)
 		}
 	}
 	if found := unmarkedOutput.FindString(strings.ReplaceAll(page, "prints:\n\n```text", "prints:\n\n```output")); found != "" {

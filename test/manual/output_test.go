@@ -98,7 +98,7 @@ func TestShows(t *testing.T) {
 		{"time=1 level=WARN", "time=1 level=INFO", whole, false},
 	} {
 		if got := shows(strings.Split(c.shown, "\n"), c.output, c.extent); got != c.want {
-			t.Errorf("%q as %v of %q: %v", c.shown, c.extent, c.output, got)
+			t.Errorf("shows(%q, %q, %v) = %v, want %v", c.shown, c.output, c.extent, got, c.want)
 		}
 	}
 }

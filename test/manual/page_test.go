@@ -190,7 +190,7 @@ $ no command
 		t.Fatalf("got  %+v\nwant %+v", got, want)
 	}
 	if got[1].exitCode() != 3 || got[2].exitCode() != 0 {
-		t.Errorf("exit codes %d and %d", got[1].exitCode(), got[2].exitCode())
+		t.Errorf("got exit codes %d and %d, want 3 and 0", got[1].exitCode(), got[2].exitCode())
 	}
 }
 

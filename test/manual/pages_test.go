@@ -94,7 +94,7 @@ func firstClusterSteps(t *testing.T) []step {
 	first := slices.IndexFunc(steps, func(next step) bool { return next.command == "parley agent --name node1" })
 	last := slices.IndexFunc(steps, func(next step) bool { return next.command == "parley members" })
 	if first < 0 || last < first {
-		t.Fatal("the README starts no cluster")
+		t.Fatal("the README lacks the commands that start the first cluster")
 	}
 	return steps[first : last+1]
 }

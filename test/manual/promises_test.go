@@ -57,7 +57,7 @@ func sameTitles[T any](t *testing.T, page, pattern string, claims map[string]T) 
 func testsExist(t *testing.T, title string, tests []string) {
 	t.Helper()
 	if len(tests) == 0 {
-		t.Errorf("%s: no test is named", title)
+		t.Errorf("%s: no test is listed", title)
 	}
 	for _, test := range tests {
 		dir, name, _ := strings.Cut(test, ".")
@@ -65,7 +65,7 @@ func testsExist(t *testing.T, title string, tests []string) {
 		if test != noPromise && !slices.ContainsFunc(files, func(file string) bool {
 			return strings.Contains(readPage(t, dir+"/"+filepath.Base(file)), "func "+name+"(t *testing.T)")
 		}) {
-			t.Errorf("%s: there is no %s", title, test)
+			t.Errorf("%s: test %s does not exist", title, test)
 		}
 	}
 }

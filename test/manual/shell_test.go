@@ -23,7 +23,7 @@ import (
 	"github.com/parley-mesh/parley/test/tools/harness"
 )
 
-var patience = flag.Duration("patience", testwait.Limit, "how long a step of a page may take to show its output; shorten it while you write")
+var patience = flag.Duration("patience", testwait.Limit, "how long a step of a page may take to show its output; shorten it while editing a page")
 
 // foreground matches the commands that keep their terminal. A page marks any other with the comment "keeps running".
 var foreground = regexp.MustCompile(`^(parley (agent|init|listen|subscribe|events|sp (rep|pull|respondent|expose|bridge)|expose|connect .* --listen|bridge|pipe --agent)|nngcat --rep|curl -N) `)
@@ -139,7 +139,7 @@ func await(next step, limit time.Duration, attempt func() (output string, ok boo
 	})
 	for end := time.Now().Add(limit); !done(); {
 		if time.Now().After(end) {
-			return fmt.Errorf("%s: %s\n--- the page shows:\n%s\n--- the run gave:\n%s", next.where, next.command, strings.Join(next.lines, "\n"), output)
+			return fmt.Errorf("%s: %s\n--- the page shows:\n%s\n--- the actual output is:\n%s", next.where, next.command, strings.Join(next.lines, "\n"), output)
 		}
 	}
 	return nil
@@ -159,7 +159,7 @@ func (s *shell) finish(next step) error {
 		output := s.asOnThePage(p.Out())
 		s.clipboard.Copy(strings.Join(next.lines, "\n"), output)
 		if code != next.exitCode() {
-			return fmt.Sprintf("%s\n--- exit code %d, not %d", output, code, next.exitCode()), false
+			return fmt.Sprintf("%s\n--- exit code %d, want %d", output, code, next.exitCode()), false
 		}
 		return output, !next.compare || shows(next.lines, output, whole)
 	})
@@ -277,7 +277,7 @@ func TestOnlyMarkedCommandsAreRepeated(t *testing.T) {
 	} {
 		steps := stepsOf("page", "```console\n$ "+command+"\nyes\n```")
 		if err := newShell(t).finish(steps[0]); (err == nil) != wantPass {
-			t.Errorf("%s: %v", command, err)
+			t.Errorf("%s: got error %v, want success = %v", command, err, wantPass)
 		}
 	}
 }

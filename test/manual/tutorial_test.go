@@ -20,7 +20,7 @@ func TestTutorial(t *testing.T) {
 	for _, next := range stepsOf(page, readPage(t, page)) {
 		s := shells[next.host]
 		if s == nil {
-			t.Fatalf("%s: the step names no machine of the tutorial", next.where)
+			t.Fatalf("%s: the step does not specify one of the tutorial's machines", next.where)
 		}
 		s.follow(next)
 	}

@@ -17,7 +17,7 @@ func TestCompose(t *testing.T) {
 	testwait.External(t, "builds an image and takes minutes")
 	bash, err := exec.LookPath("bash")
 	if err != nil {
-		t.Skip("no bash here: ", err)
+		t.Skip("bash is not installed: ", err)
 	}
 	cmd := exec.Command(bash, "run.sh")
 	out, err := cmd.StdoutPipe()
@@ -41,7 +41,7 @@ func TestCompose(t *testing.T) {
 	}
 	if !strings.HasPrefix(last, "compose: ") {
 		if skipped == "" {
-			t.Fatal("run.sh ended without saying how many checks passed")
+			t.Fatal("run.sh exited without reporting how many checks passed")
 		}
 		t.Skip(skipped)
 	}

@@ -37,6 +37,6 @@ func TestBuildContext(t *testing.T) {
 		}
 	}
 	if ours < 5 {
-		t.Errorf("%d packages of ours: go list said %q", ours, packages)
+		t.Errorf("found %d packages of this module, want at least 5; go list printed %q", ours, packages)
 	}
 }

@@ -69,7 +69,7 @@ func TestEmbed(t *testing.T) {
 		callers.Go(func() {
 			for load.Err() == nil && !t.Failed() {
 				if got, err := parley.Ask[string](load, caller, "alice", "greet", "Bob"); got != "hello Bob at bob" && load.Err() == nil {
-					t.Errorf("%q, %v", got, err)
+					t.Errorf("Ask returned %q, %v; want the greeting", got, err)
 				}
 				answered.Add(1)
 			}
@@ -77,7 +77,7 @@ func TestEmbed(t *testing.T) {
 	}
 	flows := func() {
 		goal := answered.Load() + 1000
-		alice.Until("answers", func() bool { return answered.Load() > goal || t.Failed() })
+		alice.Until("1000 more calls are answered", func() bool { return answered.Load() > goal || t.Failed() })
 	}
 	for range 10 {
 		flows()
@@ -114,7 +114,7 @@ func TestInstall(t *testing.T) {
 			"GIT_ALLOW_PROTOCOL=file", "GIT_CONFIG_COUNT=1", "GIT_CONFIG_KEY_0=url.file://" + repo + ".insteadOf", "GIT_CONFIG_VALUE_0=https://" + module,
 		}, "go", "install", module+"/cmd/parley@latest")
 		if got := run(t, nil, filepath.Join(bin, "parley"), "version"); !strings.Contains(got, version) {
-			t.Errorf("version: %s", got)
+			t.Errorf("parley version printed %q, want %s", got, version)
 		}
 		run(t, nil, filepath.Join(bin, "parley"), "demo")
 	}

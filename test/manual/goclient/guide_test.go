@@ -103,6 +103,6 @@ func TestTraceContext(t *testing.T) {
 	}
 	_, err = c.Put(ctx, "@pricing", "price", nil, client.Header("baggage", strings.Repeat("x", 1<<10)))
 	if !errors.Is(err, client.ErrNotDelivered) {
-		t.Errorf("headers over 1 KiB have the error %v", err)
+		t.Errorf("Put with headers over 1 KiB returned %v, want ErrNotDelivered", err)
 	}
 }

@@ -38,7 +38,7 @@ func TestServiceOfAnotherUser(t *testing.T) {
 	if m.agentPID() != before {
 		t.Error("the agent has stopped")
 	}
-	t.Log("it can neither administer the agent nor read a secret")
+	t.Log("the service can neither administer the agent nor read a secret")
 
 	const advice = "sudo usermod -aG parley-clients " + user
 	m.must("! parley members", advice)
@@ -47,11 +47,11 @@ func TestServiceOfAnotherUser(t *testing.T) {
 	t.Log("a user outside the group is told how to join it")
 
 	m.must("cd /run/parley && sudo systemctl stop parley && sudo systemctl start parley && test -S alone.sock")
-	t.Log("the socket returns to the same directory, as a container's mount needs")
+	t.Log("a restart recreates the socket in the same directory, which a container's bind mount requires")
 
 	// Earlier packages made no group.
 	m.must("sudo groupdel parley-clients && sudo groupadd --system takes-its-number && sudo dpkg --unpack " + deb)
 	m.must("sudo systemctl daemon-reload && sudo systemctl restart parley && sudo dpkg --configure parley")
 	m.must("grep ^http /etc/parley/agent.toml && stat -c '%G %a' /run/parley/alone.sock", "parley-clients 660")
-	t.Log("an upgrade adds the group beside an edited agent.toml, and the service starts even if it stops halfway")
+	t.Log("an upgrade adds the group and keeps an edited agent.toml, and the service starts even if the upgrade is interrupted")
 }

@@ -37,7 +37,7 @@ func TestDeb(t *testing.T) {
 	host1.eventually("sudo journalctl -u parley", "parley init")
 	host1.eventually("systemctl status --full parley || true", `Status: "the identity in /etc/parley/identity cannot be used`)
 	host1.must("sudo systemctl stop parley")
-	t.Log("without an identity the service fails, and says what to do")
+	t.Log("without an identity the service fails and reports how to fix it")
 
 	follow(t, machines, stepsOf(t, "Run the systemd service"))
 	follow(t, machines, stepsOf(t, "Run an application under its own user"))
@@ -55,7 +55,7 @@ func TestDeb(t *testing.T) {
 	followCloudInit(machines["worker-7"], invitations)
 	follow(t, machines, autoscale[1:])
 	host1.eventually("sudo parley send worker-7 hello", "handled by worker-7")
-	t.Log("the commands for cloud-init join a machine under its host's name")
+	t.Log("the commands for cloud-init join a machine under its hostname")
 
 	followLaptop(machines["laptop"], clipboard.Invitation.FindString(host1.must("sudo parley ca invite laptop")))
 	t.Log("a laptop's agent starts with its user's systemd")
@@ -66,20 +66,20 @@ func TestDeb(t *testing.T) {
 	host1.put(next, nextDeb)
 	follow(t, machines, stepsOf(t, "Upgrade a package"))
 	if host1.agentPID() == before {
-		t.Error("the upgrade has not restarted the agent")
+		t.Error("the upgrade did not restart the agent")
 	}
 	host1.must("sudo parley info", "v0.4.1")
 	host1.must("sudo parley doctor || true", "v0.4.0", "v0.4.1")
 	host1.must("systemctl is-enabled parley && grep mine /etc/parley/agent.toml")
 	host2.must("sudo systemctl stop parley && sudo apt-get install --reinstall ./" + deb + " && ! systemctl is-active parley")
 	host2.must("sudo systemctl start parley")
-	t.Log("an upgrade restarts a running agent, and no stopped one")
+	t.Log("an upgrade restarts a running agent, but does not start a stopped one")
 
 	before = host2.agentPID()
 	host2.must(`printf '#!/bin/sh\nexit 101\n' | sudo install /dev/stdin /usr/sbin/policy-rc.d`)
 	host2.must("sudo apt-get install --reinstall ./" + deb + " && sudo rm /usr/sbin/policy-rc.d")
 	if host2.agentPID() != before {
-		t.Error("the upgrade has restarted the agent against policy-rc.d")
+		t.Error("the upgrade restarted the agent although policy-rc.d forbids it")
 	}
 
 	host2.must("sudo apt-get remove -y parley && ! pgrep -x parley && ! command -v parley && ls /etc/parley/agent.toml")
@@ -88,7 +88,7 @@ func TestDeb(t *testing.T) {
 	host1.must("! pgrep -x parley && ! ls /etc/parley/agent.toml")
 	host1.must("sudo apt-get install ./" + nextDeb + " && sudo systemctl start parley")
 	host1.must("sudo parley outbox ls", "nobody-listens")
-	t.Log("the identity and a stored message outlive a purge")
+	t.Log("the identity and a stored message survive a purge")
 }
 
 func TestArchive(t *testing.T) {
@@ -119,7 +119,7 @@ func TestRPM(t *testing.T) {
 	m.must("systemctl is-enabled parley && grep mine /etc/parley/agent.toml")
 	m.must(rpm+"-e parley", "kept the node's identity", "kept the stored messages")
 	m.must("! pgrep -x parley && ! ls /usr/share/doc/parley && sudo ls /etc/parley/identity/node.key")
-	t.Log("the rpm installs, upgrades a running agent, and goes")
+	t.Log("the rpm installs, upgrades a running agent, and uninstalls")
 }
 
 // startAlone starts the service with a certificate from files, and with the configuration as it is shipped.

@@ -35,7 +35,7 @@ type machine struct {
 func startMachines(t *testing.T, hosts ...string) map[string]*machine {
 	t.Helper()
 	if err := exec.Command("docker", "info").Run(); err != nil {
-		t.Skip("no Docker engine answers: ", err)
+		t.Skip("Docker is not available: ", err)
 	}
 	if os.Geteuid() != 0 {
 		t.Skip("debootstrap needs root")

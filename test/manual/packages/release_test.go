@@ -54,7 +54,7 @@ func contains(t *testing.T, text string, wants ...string) {
 	t.Helper()
 	for _, want := range wants {
 		if !strings.Contains(text, want) {
-			t.Errorf("%q is missing in:\n%s", want, text)
+			t.Errorf("%q is missing from:\n%s", want, text)
 		}
 	}
 }
