@@ -33,7 +33,7 @@ func TestContainerGuideQuotesItsFiles(t *testing.T) {
 	}
 }
 
-func TestContainerGuideIsFollowed(t *testing.T) {
+func TestContainerGuideSectionsAreRun(t *testing.T) {
 	scripts, err := filepath.Glob("compose/*.sh")
 	if err != nil {
 		t.Fatal(err)

@@ -119,8 +119,8 @@ func (p pod) run(container string) *harness.Process {
 }
 
 // caCommand returns the "parley ca" command with that beginning which the manual gives to kubectl.
-func caCommand(t *testing.T, beginning string) string {
-	return captures(t, `-c authority -- (parley ca `+beginning+`[^|;<\n]*)`, readPage(t, "docs/operations/containers.md"))[0]
+func caCommand(t *testing.T, prefix string) string {
+	return captures(t, `-c authority -- (parley ca `+prefix+`[^|;<\n]*)`, readPage(t, "docs/operations/containers.md"))[0]
 }
 
 // join mounts the pod's Secret, and starts its agent.

@@ -20,22 +20,22 @@ import (
 
 // A name that exists only for Parley's own packages is folded: its comment has this paragraph, and pkg.go.dev
 // collapses it. The line must end after the colon. With text there, staticcheck would report each use by a sibling.
-const foldedMark = "\n\nDeprecated:\nInternal to Parley."
+const internalMark = "\n\nDeprecated:\nInternal to Parley."
 
-var foldingPackages = []string{".", "broadcast", "cluster", "identity", "netconn", "outbox", "pubsub", "sp", "status", "unicast"}
+var packagesWithInternalNames = []string{".", "broadcast", "cluster", "identity", "netconn", "outbox", "pubsub", "sp", "status", "unicast"}
 
-// foldedNames returns names such as sp.Overlay and sp.Inbound.Next. A field has no type in its name.
-func foldedNames(t *testing.T) map[string]bool {
-	folded := make(map[string]bool)
+// internalNames returns names such as sp.Overlay and sp.Inbound.Next. A field has no type in its name.
+func internalNames(t *testing.T) map[string]bool {
+	internal := make(map[string]bool)
 	note := func(name string, doc *ast.CommentGroup) {
 		text := doc.Text()
-		if strings.Contains(text, foldedMark) {
-			folded[name] = true
+		if strings.Contains(text, internalMark) {
+			internal[name] = true
 		} else if strings.Contains(strings.ReplaceAll(text, "\n", " "), "Internal to Parley") {
-			t.Errorf("%s is internal to Parley, so its comment needs the paragraph %q", name, foldedMark)
+			t.Errorf("%s is internal to Parley, so its comment needs the paragraph %q", name, internalMark)
 		}
 	}
-	for _, dir := range foldingPackages {
+	for _, dir := range packagesWithInternalNames {
 		for _, file := range parseFiles(t, token.NewFileSet(), glob(t, filepath.Join(root, dir, "*.go"))) {
 			prefix := file.Name.Name + "."
 			ast.Inspect(file, func(node ast.Node) bool {
@@ -60,10 +60,10 @@ func foldedNames(t *testing.T) map[string]bool {
 			})
 		}
 	}
-	if !folded["unicast.Messenger.Reserve"] || !folded["sp.Overlay"] {
-		t.Fatalf("some known internal names were not detected; got %v", folded)
+	if !internal["unicast.Messenger.Reserve"] || !internal["sp.Overlay"] {
+		t.Fatalf("some known internal names were not detected; got %v", internal)
 	}
-	return folded
+	return internal
 }
 
 // receiverOf returns the type of a method and a dot, or "" for a function.
@@ -74,11 +74,11 @@ func receiverOf(f *ast.FuncDecl) string {
 	return strings.TrimPrefix(types.ExprString(f.Recv.List[0].Type), "*") + "."
 }
 
-func TestManualUsesNoFoldedName(t *testing.T) {
+func TestManualUsesNoInternalName(t *testing.T) {
 	// The manual reaches these two types through the fields of a parley.Node.
 	asFields := strings.NewReplacer("unicast.Messenger.", "Mail.", "cluster.Node.", "Cluster.")
 	var forms []string
-	for name := range foldedNames(t) {
+	for name := range internalNames(t) {
 		forms = append(forms, regexp.QuoteMeta(name), regexp.QuoteMeta(asFields.Replace(name)))
 		if _, method, _ := strings.Cut(name, "."); strings.Contains(method, ".") {
 			forms = append(forms, regexp.QuoteMeta(method))
@@ -101,8 +101,8 @@ func TestManualUsesNoFoldedName(t *testing.T) {
 	}
 }
 
-func TestExamplesUseNoFoldedName(t *testing.T) {
-	folded, positions := foldedNames(t), token.NewFileSet()
+func TestExamplesUseNoInternalName(t *testing.T) {
+	internal, positions := internalNames(t), token.NewFileSet()
 	// Errors are ignored: other modules' imports and the helpers of other test files are missing.
 	checker := types.Config{Importer: libraryImporter(t, positions), Error: func(error) {}}
 	seen := 0
@@ -120,7 +120,7 @@ func TestExamplesUseNoFoldedName(t *testing.T) {
 				continue
 			}
 			seen++
-			if name := qualifiedName(object); folded[name] {
+			if name := qualifiedName(object); internal[name] {
 				t.Errorf("%s uses the internal name %s; see its doc comment for an alternative", positions.Position(use.Pos()), name)
 			}
 		}

@@ -21,7 +21,7 @@ var (
 )
 
 // Every link in every page leads to a file, and to a heading there if it names one.
-func TestLinksLeadSomewhere(t *testing.T) {
+func TestLinksResolve(t *testing.T) {
 	for _, page := range markdownFiles(t) {
 		for _, target := range linksOf(t, page) {
 			file, anchor, _ := strings.Cut(target, "#")

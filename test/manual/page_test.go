@@ -195,7 +195,7 @@ $ no command
 }
 
 // A block of commands under another name than console or sh would never run, and neither would one that is not closed.
-func TestNoCommandsEscapeTheRunner(t *testing.T) {
+func TestAllCommandBlocksAreRunnable(t *testing.T) {
 	for _, page := range allPages(t) {
 		text := readPage(t, page)
 		blocks := blocksOf(text)

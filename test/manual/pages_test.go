@@ -18,8 +18,8 @@ import (
 // firstCluster is the link by which a page says that its commands continue those of the README.
 const firstCluster = "README.md#quick-start"
 
-// ownTests names the test of each page that needs more than one machine with Go.
-var ownTests = map[string]string{
+// dedicatedTests names the test of each page that needs more than one machine with Go.
+var dedicatedTests = map[string]string{
 	"docs/start/tutorial.md":        "test/manual.TestTutorial",
 	"docs/start/install.md":         "test/manual/packages.TestDeb",
 	"docs/operations/deployment.md": "test/manual/packages.TestDeb",
@@ -38,7 +38,7 @@ func TestPages(t *testing.T) {
 	}
 	t.Parallel()
 	for _, page := range allPages(t) {
-		if test := ownTests[page]; test != "" {
+		if test := dedicatedTests[page]; test != "" {
 			testsExist(t, page, []string{test})
 			continue
 		}

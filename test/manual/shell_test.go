@@ -28,8 +28,8 @@ var patience = flag.Duration("patience", testwait.Limit, "how long a step of a p
 // foreground matches the commands that keep their terminal. A page marks any other with the comment "keeps running".
 var foreground = regexp.MustCompile(`^(parley (agent|init|listen|subscribe|events|sp (rep|pull|respondent|expose|bridge)|expose|connect .* --listen|bridge|pipe --agent)|nngcat --rep|curl -N) `)
 
-// announcesItself matches the foreground commands that print a line when they are ready.
-var announcesItself = regexp.MustCompile(`^parley (listen|subscribe|pipe|connect|(sp )?bridge) `)
+// printsReadyLine matches the foreground commands that print a line when they are ready.
+var printsReadyLine = regexp.MustCompile(`^parley (listen|subscribe|pipe|connect|(sp )?bridge) `)
 
 // A shell is a reader who follows the steps of a page on one machine.
 type shell struct {
@@ -105,14 +105,14 @@ func (s *shell) follow(next step) {
 	case next.file != "":
 		s.save(next.file, s.localize(strings.Join(next.lines, "\n")+"\n"))
 	case next.command == "":
-		s.look(next)
+		s.awaitTerminalOutput(next)
 	case strings.HasPrefix(next.command, "export "):
 		s.Env = append(s.Env, s.localize(strings.Fields(next.command)[1]))
 	case keepsRunning(next):
 		s.start(next)
 	default:
 		s.kills = s.kills || strings.HasPrefix(next.command, "kill -9 ")
-		s.must(s.finish(next))
+		s.must(s.runToExit(next))
 	}
 }
 
@@ -145,9 +145,9 @@ func await(next step, limit time.Duration, attempt func() (output string, ok boo
 	return nil
 }
 
-// finish runs a command, and compares its exit code and its output with those of the page.
+// runToExit runs a command, and compares its exit code and its output with those of the page.
 // The command runs once, unless the page marks it.
-func (s *shell) finish(next step) error {
+func (s *shell) runToExit(next step) error {
 	var limit time.Duration
 	if next.repeats() {
 		limit = *patience
@@ -190,8 +190,8 @@ func (s *shell) start(next step) {
 	case isAgent:
 		s.addr = p.AwaitReady(ready)
 		s.seed = cmp.Or(s.seed, s.addr)
-		s.introduce(next, p, ready)
-	case announcesItself.MatchString(command + " "):
+		s.awaitDiscovery(next, p, ready)
+	case printsReadyLine.MatchString(command + " "):
 		p.Await(`.`)
 	}
 	s.must(await(next, *patience, func() (string, bool) {
@@ -201,8 +201,8 @@ func (s *shell) start(next step) {
 	}))
 }
 
-// introduce waits until the running agents list a new one, since gossip is faster than a reader who changes terminals.
-func (s *shell) introduce(next step, p *harness.Process, readyFile string) {
+// awaitDiscovery waits until the running agents list a new one, since gossip is faster than a reader who changes terminals.
+func (s *shell) awaitDiscovery(next step, p *harness.Process, readyFile string) {
 	s.t.Helper()
 	content, err := os.ReadFile(readyFile)
 	s.must(err)
@@ -213,7 +213,7 @@ func (s *shell) introduce(next step, p *harness.Process, readyFile string) {
 		if other.process.Ended() {
 			continue // the page has stopped it
 		}
-		s.must(other.shell.finish(step{
+		s.must(other.shell.runToExit(step{
 			where:   next.where,
 			command: "parley members --agent " + other.name,
 			comment: repeatMark,
@@ -224,8 +224,8 @@ func (s *shell) introduce(next step, p *harness.Process, readyFile string) {
 	*s.agents = append(*s.agents, agent{name: name, shell: s, process: p})
 }
 
-// look waits until one of the foreground commands has printed the lines of the step.
-func (s *shell) look(next step) {
+// awaitTerminalOutput waits until one of the foreground commands has printed the lines of the step.
+func (s *shell) awaitTerminalOutput(next step) {
 	s.t.Helper()
 	s.must(await(next, *patience, func() (string, bool) {
 		var outputs []string
@@ -276,7 +276,7 @@ func TestOnlyMarkedCommandsAreRepeated(t *testing.T) {
 		"echo yes; test -e ran && exit 3; touch ran   # exit 3, after a moment": true,
 	} {
 		steps := stepsOf("page", "```console\n$ "+command+"\nyes\n```")
-		if err := newShell(t).finish(steps[0]); (err == nil) != wantPass {
+		if err := newShell(t).runToExit(steps[0]); (err == nil) != wantPass {
 			t.Errorf("%s: got error %v, want success = %v", command, err, wantPass)
 		}
 	}

@@ -26,8 +26,8 @@ func TestTutorial(t *testing.T) {
 	}
 }
 
-// TestTutorialOfTheREADME follows the README's steps that name a machine. TestPages follows the others.
-func TestTutorialOfTheREADME(t *testing.T) {
+// TestTutorialInREADME follows the README's steps that name a machine. TestPages follows the others.
+func TestTutorialInREADME(t *testing.T) {
 	shells := serversAndLaptop(t)
 	t.Parallel()
 	for _, next := range stepsOf("README.md", readPage(t, "README.md")) {

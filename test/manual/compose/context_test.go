@@ -19,24 +19,24 @@ func TestBuildContext(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	sent := strings.Fields(string(ignore))
+	patterns := strings.Fields(string(ignore))
 	list := exec.Command("go", "list", "-deps", "./cmd/parley")
 	list.Dir = filepath.Join("..", "..", "..")
 	packages, err := list.Output()
 	if err != nil {
 		t.Fatal(err)
 	}
-	ours := 0
+	count := 0
 	for _, p := range strings.Fields(string(packages)) {
 		if own, ok := strings.CutPrefix(p, module); ok {
-			ours++
-			room, _, _ := strings.Cut(own, "/")
-			if !slices.Contains(sent, "!"+room) {
-				t.Errorf("%s is not in the build context: .dockerignore has no !%s", own, room)
+			count++
+			topDir, _, _ := strings.Cut(own, "/")
+			if !slices.Contains(patterns, "!"+topDir) {
+				t.Errorf("%s is not in the build context: .dockerignore has no !%s", own, topDir)
 			}
 		}
 	}
-	if ours < 5 {
-		t.Errorf("found %d packages of this module, want at least 5; go list printed %q", ours, packages)
+	if count < 5 {
+		t.Errorf("found %d packages of this module, want at least 5; go list printed %q", count, packages)
 	}
 }

@@ -75,17 +75,17 @@ func TestEmbed(t *testing.T) {
 			}
 		})
 	}
-	flows := func() {
+	awaitTraffic := func() {
 		goal := answered.Load() + 1000
 		alice.Until("1000 more calls are answered", func() bool { return answered.Load() > goal || t.Failed() })
 	}
 	for range 10 {
-		flows()
+		awaitTraffic()
 		alice.Signal(syscall.SIGTERM)
 		alice.End(0)
 		alice = start()
 	}
-	flows()
+	awaitTraffic()
 	stop()
 	t.Logf("%d calls", answered.Load())
 

@@ -64,9 +64,9 @@ var (
 	spaces  = regexp.MustCompile(` +`)
 )
 
-// shownBy reports whether the page's output matches out. Dates, addresses, durations and Go's version
+// matches reports whether the page's output matches out. Dates, addresses, durations and Go's version
 // may differ, and "..." stands for any text.
-func (s step) shownBy(out string) bool {
+func (s step) matches(out string) bool {
 	blur := func(text string) string {
 		text = strings.ReplaceAll(text, "(release, modified)", "(release)") // the clone may have uncommitted changes
 		text = clipboard.Invitation.ReplaceAllString(text, "INVITATION")
@@ -86,11 +86,11 @@ func follow(t *testing.T, machines map[string]*machine, steps []step) clipboard.
 		m := machines[s.host]
 		command, repeats := strings.CutSuffix(invitations.Paste(s.command), "# after a moment")
 		if repeats {
-			m.until(command, s.output, s.shownBy)
+			m.until(command, s.output, s.matches)
 			continue
 		}
 		out := m.must(command)
-		if !s.shownBy(out) {
+		if !s.matches(out) {
 			t.Errorf("%s$ %s\n%sthe page shows:\n%s", s.host, s.command, out, s.output)
 		}
 		invitations.Copy(s.output, out)

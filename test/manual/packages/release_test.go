@@ -59,7 +59,7 @@ func contains(t *testing.T, text string, wants ...string) {
 	}
 }
 
-func TestBuildsRepeat(t *testing.T) {
+func TestBuildsAreReproducible(t *testing.T) {
 	need(t, "sha256sum")
 	first, second := release(t, "0.4.0", "linux/amd64"), release(t, "0.4.0", "linux/amd64")
 	out := run(t, second, "sha256sum", "--strict", "-c", filepath.Join(first, "SHA256SUMS"))
