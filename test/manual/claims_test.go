@@ -2,14 +2,14 @@
 
 package manual
 
-// The tests that hold the claims of the manual, each as DIRECTORY.TestName.
-// promises_test.go checks that every claim has an entry and that every test exists.
+// This file lists the tests that verify the claims of the manual, each as DIRECTORY.TestName. promises_test.go checks
+// that every claim has an entry and that every test exists.
 
-// noPromise marks a cell that promises nothing.
+// noPromise marks a table cell that makes no guarantee, and so needs no test.
 const noPromise = "-"
 
-// deliveryClaims follows the table "Under faults" in docs/reference/delivery.md.
-// The columns are Push, Send and Request, Stream, outbox.
+// deliveryClaims mirrors the table "Under faults" in docs/reference/delivery.md. The four columns are Push; Send and
+// Request; Stream; and the outbox.
 var deliveryClaims = map[string][4]string{
 	"no fault": {
 		"unicast.TestSendRequestPushPing unicast.TestPushesKeepTheirOrder",
@@ -121,7 +121,7 @@ var deliveryClaims = map[string][4]string{
 	},
 }
 
-// securityClaims follows the list items of SECURITY.md, by their bold titles.
+// securityClaims has an entry for each list item in SECURITY.md, keyed by the item's bold title.
 var securityClaims = map[string][]string{
 	"Loopback": {
 		"cmd/parley.TestPorts", "cmd/parley.TestBadIdentities", "cmd/parley.TestInsecureAgentWarns",

@@ -10,12 +10,12 @@ import (
 	"testing"
 )
 
-// The scripts in the folder compose run the container guide on Docker. These tests need no engine, and check that
-// the guide shows nothing else.
+// The scripts in the compose directory run the container guide on Docker. The tests in this file need no Docker engine.
+// They check that the guide shows only commands that are tested and excerpts of real files.
 
 const containerGuide = "docs/operations/containers.md"
 
-// A block that is not a command must be an excerpt of the file that the line before it links to.
+// Every code block other than an sh block must be an excerpt of the file that the preceding line links to.
 func TestContainerGuideQuotesItsFiles(t *testing.T) {
 	for _, b := range blocksOf(readPage(t, containerGuide)) {
 		if b.language == "sh" {

@@ -19,7 +19,7 @@ import (
 	"github.com/parley-mesh/parley/test/tools/harness"
 )
 
-// These tests run the command lines of the files for containers as processes, so they need no engine.
+// These tests run the commands from the Compose and Kubernetes files as local processes, so they need no Docker engine.
 
 func needLinux(t *testing.T) {
 	t.Helper()
@@ -28,7 +28,7 @@ func needLinux(t *testing.T) {
 	}
 }
 
-// captures returns the first group of each match. There must be one.
+// captures returns the first capture group of each match of pattern. It fails the test if there is no match.
 func captures(t *testing.T, pattern, text string) (all []string) {
 	t.Helper()
 	for _, found := range regexp.MustCompile(pattern).FindAllStringSubmatch(text, -1) {
@@ -58,7 +58,7 @@ func TestComposeCommands(t *testing.T) {
 		return s.Start("env", slices.Concat(env, []string{"parley"}, args)...)
 	}
 
-	for range 2 { // each "up" runs it
+	for range 2 { // every "docker compose up" runs the setup service again
 		setup := start(authority, ".", seed)
 		setup.End(0)
 		if clipboard.Invitation.MatchString(setup.Out() + setup.Err()) {
@@ -77,7 +77,7 @@ func TestComposeCommands(t *testing.T) {
 	s.Parley("send", "--agent", "node3", "--outbox", "node2", "needs a data directory").End(0)
 }
 
-// A pod has a directory in place of its volumes.
+// A pod simulates a Kubernetes pod with local processes. A temporary directory stands in for its volumes.
 type pod struct {
 	*shell
 	manifest string
@@ -96,12 +96,12 @@ func newPod(t *testing.T, file, name, addr, service string) pod {
 	).Replace(readPage(t, "deploy/kubernetes/"+file))}
 }
 
-// container returns the part of the manifest that describes one.
+// container returns the part of the manifest that describes the named container.
 func (p pod) container(name string) string {
 	return captures(p.t, `(?m)^ {8}- name: `+name+`\b.*\n((?: {10}.*\n)+)`, p.manifest)[0]
 }
 
-// exec runs a command with the variables of a container.
+// exec runs a command with the environment variables of a container.
 func (p pod) exec(container string, command ...string) *harness.Process {
 	var env []string
 	for _, variable := range regexp.MustCompile(`name: (\w+), value: ([^}]+)`).FindAllStringSubmatch(p.container(container), -1) {
@@ -118,12 +118,13 @@ func (p pod) run(container string) *harness.Process {
 	return p.exec(container, append([]string{"parley"}, args...)...)
 }
 
-// caCommand returns the "parley ca" command with that beginning which the manual gives to kubectl.
+// caCommand returns the "parley ca" command that the container guide runs through kubectl and whose arguments start
+// with prefix.
 func caCommand(t *testing.T, prefix string) string {
 	return captures(t, `-c authority -- (parley ca `+prefix+`[^|;<\n]*)`, readPage(t, "docs/operations/containers.md"))[0]
 }
 
-// join mounts the pod's Secret, and starts its agent.
+// join writes the invitation where the pod's Secret would be mounted, starts the agent and waits until it has joined.
 func (p pod) join(invitation string) {
 	p.save(captures(p.t, `mountPath: (\S+), subPath`, p.manifest)[0], invitation)
 	p.run("parley").Await("member joined")
@@ -135,7 +136,7 @@ func TestKubernetesCommands(t *testing.T) {
 	service := freeport.Addr(t)
 	first := newPod(t, "authority.yaml", "parley-first-0", service, service)
 	first.run("setup").End(0)
-	first.Start("chmod", "-R", "g+rw", "ca", "data").End(0) // as fsGroup may do at the pod's next start
+	first.Start("chmod", "-R", "g+rw", "ca", "data").End(0) // Kubernetes may do this for fsGroup when the pod restarts
 	first.run("setup").End(0)
 	authority := first.run("authority")
 	agent := first.run("parley")
@@ -165,7 +166,7 @@ func TestKubernetesCommands(t *testing.T) {
 		t.Errorf("the CA container has exited: %s", authority.Err())
 	}
 
-	// The pod loses its volume "data". The service then resolves to the other pods too.
+	// The first pod loses its "data" volume. By now the Service resolves to other pods too, so the pod can rejoin.
 	agent.Kill()
 	first.Start("rm", "-r", "data").End(0)
 	other := strings.TrimSpace(issuer.Start("sh", "-c", `parley info --json | grep -o '"addr":"[^"]*' | head -n 1 | cut -c 9-`).End(0))
@@ -194,7 +195,8 @@ func TestKubernetesRebuildsItsOnlyPod(t *testing.T) {
 	first.exec("authority", "sh", "-c", caCommand(t, "invite --issuer"), "invite", "parley-0").End(0)
 }
 
-// The folder packages runs the laptop's unit under systemd. No test has launchd.
+// The tests in the packages directory run the laptop's systemd unit. No test machine has launchd, so this test checks
+// only that the plist has the same command as that unit.
 func TestLaunchdRunsTheCommandOfTheUserUnit(t *testing.T) {
 	page := readPage(t, "docs/operations/deployment.md")
 	var plist struct {

@@ -18,13 +18,15 @@ import (
 	"testing"
 )
 
-// A name that exists only for Parley's own packages is folded: its comment has this paragraph, and pkg.go.dev
-// collapses it. The line must end after the colon. With text there, staticcheck would report each use by a sibling.
+// internalMark is the doc comment paragraph that marks an exported name as meant only for Parley's own packages. It
+// makes pkg.go.dev collapse the name. The line must end after "Deprecated:", because otherwise staticcheck would report
+// every use by another Parley package.
 const internalMark = "\n\nDeprecated:\nInternal to Parley."
 
 var packagesWithInternalNames = []string{".", "broadcast", "cluster", "identity", "netconn", "outbox", "pubsub", "sp", "status", "unicast"}
 
-// internalNames returns names such as sp.Overlay and sp.Inbound.Next. A field has no type in its name.
+// internalNames returns the names that have internalMark, such as sp.Overlay and sp.Inbound.Next. A field is listed as
+// package.Field, without its type.
 func internalNames(t *testing.T) map[string]bool {
 	internal := make(map[string]bool)
 	note := func(name string, doc *ast.CommentGroup) {
@@ -66,7 +68,7 @@ func internalNames(t *testing.T) map[string]bool {
 	return internal
 }
 
-// receiverOf returns the type of a method and a dot, or "" for a function.
+// receiverOf returns a method's receiver type followed by a dot, or "" for a function.
 func receiverOf(f *ast.FuncDecl) string {
 	if f.Recv == nil {
 		return ""
@@ -75,7 +77,7 @@ func receiverOf(f *ast.FuncDecl) string {
 }
 
 func TestManualUsesNoInternalName(t *testing.T) {
-	// The manual reaches these two types through the fields of a parley.Node.
+	// The manual refers to methods of these two types through the Mail and Cluster fields of parley.Node.
 	asFields := strings.NewReplacer("unicast.Messenger.", "Mail.", "cluster.Node.", "Cluster.")
 	var forms []string
 	for name := range internalNames(t) {
@@ -103,7 +105,7 @@ func TestManualUsesNoInternalName(t *testing.T) {
 
 func TestExamplesUseNoInternalName(t *testing.T) {
 	internal, positions := internalNames(t), token.NewFileSet()
-	// Errors are ignored: other modules' imports and the helpers of other test files are missing.
+	// Type errors are ignored, because imports from other modules and helpers from other test files are not loaded.
 	checker := types.Config{Importer: libraryImporter(t, positions), Error: func(error) {}}
 	seen := 0
 	for dir, paths := range exampleFiles(t) {
@@ -130,7 +132,7 @@ func TestExamplesUseNoInternalName(t *testing.T) {
 	}
 }
 
-// qualifiedName returns the name of an object as foldedNames has it.
+// qualifiedName returns the name of an object in the format that internalNames uses.
 func qualifiedName(object types.Object) string {
 	f, ok := object.(*types.Func)
 	if !ok || f.Signature().Recv() == nil {
@@ -155,7 +157,8 @@ func libraryImporter(t *testing.T, positions *token.FileSet) types.Importer {
 	return importer.ForCompiler(positions, "gc", func(path string) (io.ReadCloser, error) { return os.Open(exports[path]) })
 }
 
-// exampleFiles returns the programs below examples, and the packages' files of Examples, by directory.
+// exampleFiles returns the Go files of the example programs and of the packages' Example functions, grouped by
+// directory.
 func exampleFiles(t *testing.T) map[string][]string {
 	files := make(map[string][]string)
 	err := filepath.WalkDir(root, func(path string, entry fs.DirEntry, err error) error {

@@ -33,8 +33,8 @@ var (
 
 // goSource is a file or an Example function that a page may quote.
 type goSource struct {
-	code   string // with its white space squeezed
-	output string // what "go test" expects of it, if it is an Example or a main.go with one
+	code   string // with whitespace collapsed
+	output string // the expected output of an Example, or for a main.go that of the Example in main_test.go
 }
 
 func TestGoCodeOfTheManualIsRun(t *testing.T) {
@@ -63,7 +63,7 @@ func checkGoCode(t *testing.T, page string, sources []goSource) {
 	}
 }
 
-// has reports whether the source contains code and, unless output is empty, prints exactly that.
+// has reports whether the source contains code and, unless output is empty, prints exactly that output.
 func (s goSource) has(code, output string) bool {
 	return code != "" && strings.Contains(s.code, squeezeSpace(code)) && (output == "" || output == s.output)
 }
@@ -104,7 +104,7 @@ func examplesIn(t *testing.T, path string) (examples []goSource) {
 	return examples
 }
 
-// goText returns a file with the line ends of Unix.
+// goText returns the contents of a file with CRLF converted to LF.
 func goText(t *testing.T, path string) string {
 	text, err := os.ReadFile(path)
 	if err != nil {

@@ -20,7 +20,7 @@ var (
 	punctuation = regexp.MustCompile(`[^\pL\pN _-]`)
 )
 
-// Every link in every page leads to a file, and to a heading there if it names one.
+// Every relative link must point to an existing file and, if it has an anchor, to a heading in that file.
 func TestLinksResolve(t *testing.T) {
 	for _, page := range markdownFiles(t) {
 		for _, target := range linksOf(t, page) {
@@ -39,7 +39,7 @@ func TestLinksResolve(t *testing.T) {
 func TestIndexListsEveryPage(t *testing.T) {
 	listed := linksOf(t, "docs/README.md")
 	for _, page := range allPages(t) {
-		// The files directly below docs are the index itself and the pages that forward old links.
+		// The files directly in docs are the index itself and stubs that redirect old links.
 		if page != "README.md" && path.Dir(page) != "docs" && !slices.Contains(listed, page) {
 			t.Errorf("docs/README.md has no link to %s", page)
 		}
@@ -84,7 +84,7 @@ func markdownFiles(t *testing.T) []string {
 	return files
 }
 
-// linksOf returns the targets of a page's links within the repository, by their paths from its root.
+// linksOf returns the targets of a page's relative links, as paths from the repository root.
 func linksOf(t *testing.T, page string) (targets []string) {
 	t.Helper()
 	for _, found := range link.FindAllStringSubmatch(fencedCode.ReplaceAllString(readPage(t, page), ""), -1) {

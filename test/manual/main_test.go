@@ -1,6 +1,7 @@
 //go:build integration
 
-// Package manual checks the pages: it runs their commands, follows their links and finds the tests of their claims.
+// Package manual tests the documentation. It runs the commands on each page, checks the links, and verifies that every
+// documented guarantee has tests.
 package manual
 
 import (

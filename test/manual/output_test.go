@@ -11,7 +11,7 @@ import (
 	"github.com/parley-mesh/parley/test/manual/internal/clipboard"
 )
 
-// varying lists what may differ between a page and a run. Everything else must be equal.
+// varying lists the values that may differ between the output on a page and the real output. All other text must match.
 var varying = []struct {
 	pattern *regexp.Regexp
 	name    string
@@ -27,7 +27,7 @@ var varying = []struct {
 	{regexp.MustCompile(`/\S*/([^/\s]+\.(sock|token))`), "<directory>/$1"},
 }
 
-// normalize returns the lines that are not blank, with single spaces and with names for what varies.
+// normalize drops blank lines, collapses whitespace and replaces varying values with placeholders.
 func normalize(lines []string) (normal []string) {
 	for _, line := range lines {
 		line = strings.Join(strings.Fields(line), " ")
@@ -41,7 +41,8 @@ func normalize(lines []string) (normal []string) {
 	return normal
 }
 
-// An extent says how much of an output a page shows. It is a regular expression around the shown lines.
+// An extent specifies how much of a command's output a page shows. Its fields are the regular expression anchors that
+// surround the shown lines.
 type extent struct{ before, after string }
 
 var (
@@ -50,9 +51,10 @@ var (
 	part      = extent{`(?m:^)`, ``}
 )
 
-// shows reports whether the lines of a page are that extent of output.
+// shows reports whether the lines shown on a page match output to the extent e.
 //
-// In those lines "..." stands for any text, or by itself for any lines. An agent's log is left out, unless the page shows a line of it.
+// Within a shown line, "..." matches any text. On a line by itself, it matches any number of lines. Agent log lines are
+// ignored unless the page shows at least one.
 func shows(shown []string, output string, e extent) bool {
 	printed := strings.Split(output, "\n")
 	if !slices.ContainsFunc(shown, isLog) {

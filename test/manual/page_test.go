@@ -14,14 +14,14 @@ import (
 	"testing"
 )
 
-// A step is one thing that the reader of a page does. It is one of three:
+// A step is one action that a page asks its reader to take. There are three kinds:
 //
 //   - A command: a line of an sh block, or a line after a prompt in a console block.
 //   - A file to save: a block that follows a line which ends in "as `FILE`:".
 //   - A look at another terminal: a console block without a prompt.
 type step struct {
-	where string // page and line
-	host  string // the machine of the prompt "host1$"; otherwise that of "on host1" in the line before the block
+	where string // page and line number
+	host  string // from a prompt such as "host1$", or else from "on host1" in the line before the block
 
 	command string
 	comment string
@@ -39,7 +39,7 @@ var (
 	exitComment = regexp.MustCompile(`^exit (\d+)`)
 )
 
-// exitCode returns the code that the command's comment announces.
+// exitCode returns the exit code that a comment such as "# exit 3" specifies for the command, or 0.
 func (s step) exitCode() int {
 	found := exitComment.FindStringSubmatch(s.comment)
 	if found == nil {
@@ -49,20 +49,21 @@ func (s step) exitCode() int {
 	return code
 }
 
-// repeatMark in a command's comment says that its output is as shown only once an earlier step has taken effect.
+// repeatMark, in a command's comment, means that the shown output appears only after an earlier step has taken effect.
+// The test retries such a command.
 const repeatMark = "after a moment"
 
 func (s step) repeats() bool { return strings.Contains(s.comment, repeatMark) }
 
-// A block is fenced code.
+// A block is a fenced code block.
 type block struct {
 	language string
-	intro    string // the last line of text before it
-	first    int    // the number of its first line
+	intro    string // the last line of text before the block
+	first    int    // the line number of the block's first line of content
 	lines    []string
 }
 
-// host returns the machine that the text before the block names, or "".
+// host returns the machine that the line before the block mentions, as in "on host1", or "".
 func (b block) host() string {
 	found := onHost.FindStringSubmatch(b.intro)
 	if found == nil {
@@ -138,7 +139,7 @@ func (b block) commands(page string) (steps []step) {
 	return steps
 }
 
-// allPages returns the pages of the manual, by their paths from the root of the module.
+// allPages returns the paths of the manual's pages, relative to the module root.
 func allPages(t *testing.T) (pages []string) {
 	t.Helper()
 	for _, pattern := range []string{"*.md", "docs/*.md", "docs/*/*.md"} {
@@ -194,7 +195,8 @@ $ no command
 	}
 }
 
-// A block of commands under another name than console or sh would never run, and neither would one that is not closed.
+// The tests run only console and sh blocks, so they would silently skip commands in an unclosed block or in a block
+// with another language tag.
 func TestAllCommandBlocksAreRunnable(t *testing.T) {
 	for _, page := range allPages(t) {
 		text := readPage(t, page)
@@ -202,7 +204,7 @@ func TestAllCommandBlocksAreRunnable(t *testing.T) {
 		if len(fence.FindAllString(text, -1)) != 2*len(blocks) {
 			t.Errorf("%s: a block is not closed", page)
 		}
-		if page == "docs/reference/commands.md" || page == "docs/clients/javascript.md" { // cmd/parley tests the examples of the help, and test/interop/clients those of JavaScript
+		if page == "docs/reference/commands.md" || page == "docs/clients/javascript.md" { // tested by cmd/parley and test/interop/clients, respectively
 			continue
 		}
 		for _, b := range blocks {

@@ -15,10 +15,11 @@ import (
 	"github.com/parley-mesh/parley/internal/testutil/freeport"
 )
 
-// firstCluster is the link by which a page says that its commands continue those of the README.
+// A page that links to firstCluster assumes that the cluster from the README's quick start is running.
 const firstCluster = "README.md#quick-start"
 
-// dedicatedTests names the test of each page that needs more than one machine with Go.
+// dedicatedTests maps each page that TestPages cannot run, because it needs more than one machine with Go installed, to
+// the test that covers it.
 var dedicatedTests = map[string]string{
 	"docs/start/tutorial.md":        "test/manual.TestTutorial",
 	"docs/start/install.md":         "test/manual/packages.TestDeb",
@@ -27,11 +28,11 @@ var dedicatedTests = map[string]string{
 	"docs/clients/web.md":           "test/interop/clients.TestWebJobsOutliveADeploy",
 }
 
-// runElsewhere matches the commands that the tests in the folders beside this file, and .ci/run, execute.
+// runElsewhere matches the commands that TestPages skips because .ci/run or the tests in subdirectories run them.
 var runElsewhere = regexp.MustCompile(`^(go (install|get|test|run -C bench)|docker compose|bash \.ci/run|make\b|go run \./cmd/parley demo$)`)
 
-// TestPages follows each page in a directory of its own, and compares the output that the page shows.
-// Each machine that a prompt names has a further directory, and listens on loopback.
+// TestPages runs the commands of each page in a separate directory, and compares their output with the page. Each
+// machine that is named in a prompt gets its own directory, and listens on loopback.
 func TestPages(t *testing.T) {
 	if runtime.GOOS == "windows" {
 		t.Skip("the commands are for a POSIX shell")
@@ -44,7 +45,7 @@ func TestPages(t *testing.T) {
 		}
 		text := readPage(t, page)
 		steps := slices.DeleteFunc(stepsOf(page, text), func(next step) bool { return runElsewhere.MatchString(next.command) })
-		if page == "README.md" { // TestTutorialOfTheREADME has the machines for these
+		if page == "README.md" { // TestTutorialInREADME runs the steps that name a machine
 			steps = slices.DeleteFunc(steps, func(next step) bool { return next.host != "" })
 		}
 		if !slices.ContainsFunc(steps, func(next step) bool { return next.command != "" }) {
@@ -77,7 +78,7 @@ func TestPages(t *testing.T) {
 
 var joinsMachine = regexp.MustCompile(`--join host\d+\b`)
 
-// withAddresses replaces each seed that is the name of a machine by the address of its latest agent.
+// withAddresses replaces each machine name in a --join flag with the address of that machine's most recent agent.
 func (m machines) withAddresses(command string) string {
 	return joinsMachine.ReplaceAllStringFunc(command, func(flag string) string {
 		if s := m[strings.TrimPrefix(flag, "--join ")]; s != nil {
@@ -87,7 +88,7 @@ func (m machines) withAddresses(command string) string {
 	})
 }
 
-// firstClusterSteps returns the README's steps from its first agent to its first look at the members.
+// firstClusterSteps returns the README's steps from starting the first agent to the first "parley members".
 func firstClusterSteps(t *testing.T) []step {
 	t.Helper()
 	steps := stepsOf("README.md", readPage(t, "README.md"))
@@ -105,8 +106,8 @@ var (
 	firstAgent   = regexp.MustCompile(`--join (127\.0\.0\.1(:7946)?|host1)( |$)`)
 )
 
-// newLoopbackShell returns a shell that moves the addresses of a page to free loopback ports.
-// Its directory has the README and the docs, as a clone does, and Python finds the client.
+// newLoopbackShell returns a shell that rewrites the addresses on a page to free loopback ports. Like a clone of the
+// repository, its directory contains the README and the docs. PYTHONPATH points to the Python client.
 func newLoopbackShell(t *testing.T) *shell {
 	s := newShell(t)
 	client, err := filepath.Abs(filepath.Join(root, "clients", "python", "src"))
@@ -115,7 +116,7 @@ func newLoopbackShell(t *testing.T) *shell {
 	s.save("README.md", readPage(t, "README.md"))
 	s.must(os.CopyFS(filepath.Join(s.Dir, "docs"), os.DirFS(filepath.Join(root, "docs"))))
 
-	ports := make(map[string]string) // by the address on the page
+	ports := make(map[string]string) // keyed by the address on the page
 	move := func(addr string) string {
 		if ports[addr] == "" {
 			ports[addr] = freeport.Addr(t)

@@ -12,7 +12,7 @@ import (
 	"testing"
 )
 
-// readPage returns a file by its path from the root of the module.
+// readPage returns the contents of a file, with CRLF converted to LF. The path is relative to the module root.
 func readPage(t *testing.T, path string) string {
 	t.Helper()
 	b, err := os.ReadFile(filepath.Join(root, filepath.FromSlash(path)))

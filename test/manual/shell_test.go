@@ -25,27 +25,28 @@ import (
 
 var patience = flag.Duration("patience", testwait.Limit, "how long a step of a page may take to show its output; shorten it while editing a page")
 
-// foreground matches the commands that keep their terminal. A page marks any other with the comment "keeps running".
+// foreground matches commands that keep running in their terminal. A page must mark any other such command with the
+// comment "keeps running".
 var foreground = regexp.MustCompile(`^(parley (agent|init|listen|subscribe|events|sp (rep|pull|respondent|expose|bridge)|expose|connect .* --listen|bridge|pipe --agent)|nngcat --rep|curl -N) `)
 
 // printsReadyLine matches the foreground commands that print a line when they are ready.
 var printsReadyLine = regexp.MustCompile(`^parley (listen|subscribe|pipe|connect|(sp )?bridge) `)
 
-// A shell is a reader who follows the steps of a page on one machine.
+// A shell runs the steps of a page on one machine, as a reader would.
 type shell struct {
 	*harness.Machine
 	t *testing.T
 
 	localize  func(string) string // adapts the addresses in a command or a file to the test's network
 	seed      string              // the address of the first agent
-	addr      string              // the address of the latest agent
+	addr      string              // the address of the most recent agent
 	terminals []*harness.Process  // foreground commands
-	agents    *[]agent            // of the whole page; the shells of its machines share them
-	clipboard clipboard.Clipboard // shared likewise
-	kills     bool                // the page has run "kill -9", so a foreground command may die of a signal
+	agents    *[]agent            // all agents of the page; shared by the shells of all machines
+	clipboard clipboard.Clipboard // also shared by all shells
+	kills     bool                // the page has run "kill -9", so a foreground command may exit with a signal
 }
 
-// An agent is one that a page has started.
+// An agent is a Parley agent that a page has started.
 type agent struct {
 	name    string
 	shell   *shell
@@ -75,11 +76,11 @@ func (s *shell) stopDaemons() {
 	}
 }
 
-// machines has the shells of a page's machines, by their prompts.
+// machines maps the host name in a page's prompts to the shell of that machine.
 type machines map[string]*shell
 
-// add returns the shell of a new machine, where Parley has its default settings.
-// Only the timeout stays long, for a busy machine.
+// add returns the shell of a new machine that uses the default cluster name, as a reader's machine would. It keeps the
+// harness's long timeout, in case the test host is busy.
 func (m machines) add(t *testing.T, prompt string) *shell {
 	s := newShell(t)
 	s.Env = slices.DeleteFunc(s.Env, func(variable string) bool { return strings.HasPrefix(variable, "PARLEY_CLUSTER=") })
@@ -130,7 +131,7 @@ func (s *shell) save(name, content string) {
 	s.must(os.WriteFile(path, []byte(content), 0o700))
 }
 
-// await repeats attempt until that finds nothing wrong, or until limit has passed. It makes at least one attempt.
+// await retries attempt until it succeeds or limit has passed. It makes at least one attempt.
 func await(next step, limit time.Duration, attempt func() (output string, ok bool)) error {
 	var output string
 	done := harness.Paced(func() (ok bool) {
@@ -145,8 +146,8 @@ func await(next step, limit time.Duration, attempt func() (output string, ok boo
 	return nil
 }
 
-// runToExit runs a command, and compares its exit code and its output with those of the page.
-// The command runs once, unless the page marks it.
+// runToExit runs a command, and compares its exit code and output with the page. It retries the command only if the
+// page marks it with repeatMark.
 func (s *shell) runToExit(next step) error {
 	var limit time.Duration
 	if next.repeats() {
@@ -165,7 +166,7 @@ func (s *shell) runToExit(next step) error {
 	})
 }
 
-// start runs a command that keeps its terminal, and waits until it is ready.
+// start starts a foreground command, and waits until it is ready and has printed the output that the page shows.
 func (s *shell) start(next step) {
 	s.t.Helper()
 	command := s.clipboard.Paste(s.localize(next.command))
@@ -176,7 +177,7 @@ func (s *shell) start(next step) {
 		command += " --ready-file " + ready
 	}
 	script := "exec " + command
-	if !isInit { // init prints no invitation into the pipe of its log
+	if !isInit { // init omits its invitations if stdout is the same pipe as its log
 		script = "exec 2>&1; " + script
 	}
 	p := s.Start("sh", "-c", script)
@@ -201,13 +202,14 @@ func (s *shell) start(next step) {
 	}))
 }
 
-// awaitDiscovery waits until the running agents list a new one, since gossip is faster than a reader who changes terminals.
+// awaitDiscovery waits until every running agent lists the new agent as alive. The pages have no such step, because
+// gossip spreads faster than a reader can switch terminals.
 func (s *shell) awaitDiscovery(next step, p *harness.Process, readyFile string) {
 	s.t.Helper()
 	content, err := os.ReadFile(readyFile)
 	s.must(err)
 	name, _, _ := strings.Cut(strings.TrimPrefix(string(content), "name="), "\n")
-	// An earlier agent of this name may still run, if the page has revoked it.
+	// An earlier agent with this name may still be running if the page has revoked it.
 	*s.agents = slices.DeleteFunc(*s.agents, func(other agent) bool { return other.name == name })
 	for _, other := range *s.agents {
 		if other.process.Ended() {
@@ -237,10 +239,10 @@ func (s *shell) awaitTerminalOutput(next step) {
 	}))
 }
 
-// loopbackSeeds matches a note that a reader with several machines does not get.
+// loopbackSeeds matches a notice that appears only because the test runs all machines on loopback.
 var loopbackSeeds = regexp.MustCompile(`(?m)^the seeds are loopback addresses .*\n`)
 
-// asOnThePage replaces the test's directory and cluster name by those of a reader.
+// asOnThePage replaces the test's directory and cluster name in output with those that the manual shows.
 func (s *shell) asOnThePage(output string) string {
 	output = loopbackSeeds.ReplaceAllString(output, "")
 	return strings.NewReplacer(s.Dir+"/.state", "/home/me/.local/state", s.Dir, "/home/me", filepath.Base(s.Dir), "parley").Replace(output)
@@ -268,7 +270,7 @@ func TestOnlyMarkedCommandsAreRepeated(t *testing.T) {
 		t.Skip("the commands are for a POSIX shell")
 	}
 	t.Parallel()
-	// Each is as shown from its second run on.
+	// Each command matches the shown output and exit code only from its second run onwards.
 	for command, wantPass := range map[string]bool{
 		"cat ran; echo yes >ran":                                                false,
 		"cat ran; echo yes >ran   # after a moment":                             true,

@@ -26,7 +26,7 @@ func TestTutorial(t *testing.T) {
 	}
 }
 
-// TestTutorialInREADME follows the README's steps that name a machine. TestPages follows the others.
+// TestTutorialInREADME runs the README's steps that name a machine. TestPages runs the others.
 func TestTutorialInREADME(t *testing.T) {
 	shells := serversAndLaptop(t)
 	t.Parallel()
@@ -37,8 +37,8 @@ func TestTutorialInREADME(t *testing.T) {
 	}
 }
 
-// serversAndLaptop returns four machines, which are network namespaces.
-// The servers accept nothing but port 7946, and the laptop is behind a router that accepts nothing.
+// serversAndLaptop returns three servers and a laptop, each in its own network namespace. The servers accept inbound
+// traffic only on port 7946. The laptop is behind a NAT router that accepts no inbound connections.
 func serversAndLaptop(t *testing.T, tools ...string) machines {
 	hosts := harness.Hosts(t, 5, append(tools, "iptables", "sysctl")...)
 	servers, router, laptop := hosts[:3], hosts[3], hosts[4]
@@ -53,7 +53,7 @@ func serversAndLaptop(t *testing.T, tools ...string) machines {
 	return shells
 }
 
-// allowSSH starts an sshd on the server, and gives the client an ssh that has a key for it.
+// allowSSH starts sshd on the server, and installs an ssh wrapper on the client that logs in with an authorized key.
 func allowSSH(client, server *shell) {
 	key := filepath.Join(server.Dir, "key")
 	server.Start("ssh-keygen", "-q", "-t", "ed25519", "-N", "", "-f", key).End(0)

@@ -11,8 +11,7 @@ import (
 	"testing"
 )
 
-// What the program is built from must be in the build context, which .dockerignore
-// keeps small.
+// .dockerignore excludes everything by default, so it must list each top-level directory that cmd/parley imports from.
 func TestBuildContext(t *testing.T) {
 	const module = "github.com/parley-mesh/parley/"
 	ignore, err := os.ReadFile(filepath.Join("..", "..", "..", ".dockerignore"))

@@ -36,7 +36,8 @@ func run(t *testing.T, env []string, name string, args ...string) string {
 	return strings.TrimSpace(string(out))
 }
 
-// The service is restarted by SIGTERM under load without a failed call, and ends when its name is taken.
+// No call fails while the example service is restarted with SIGTERM under load. The service exits with an error when
+// another process takes over its node name.
 func TestEmbed(t *testing.T) {
 	testwait.LongOnly(t)
 	if runtime.GOOS == "windows" {
@@ -108,7 +109,7 @@ func TestInstall(t *testing.T) {
 	cache := run(t, nil, "go", "env", "GOMODCACHE")
 	for _, fromGit := range []string{module, "none"} {
 		proxy, bin := "file://"+filepath.ToSlash(cache)+"/cache/download", t.TempDir()
-		cache = t.TempDir() // the proxy of the next round
+		cache = t.TempDir() // the next iteration uses this module cache as its proxy
 		run(t, []string{
 			"GOBIN=" + bin, "GOMODCACHE=" + cache, "GOPROXY=" + proxy, "GONOPROXY=" + fromGit, "GOSUMDB=off", "GOFLAGS=-modcacherw -trimpath",
 			"GIT_ALLOW_PROTOCOL=file", "GIT_CONFIG_COUNT=1", "GIT_CONFIG_KEY_0=url.file://" + repo + ".insteadOf", "GIT_CONFIG_VALUE_0=https://" + module,

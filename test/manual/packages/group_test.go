@@ -10,7 +10,7 @@ func startNode(t *testing.T) *machine {
 	m := startMachines(t, "host1")["host1"]
 	m.put(release(t, "0.4.0", "linux/amd64"), deb)
 	m.must("sudo apt-get install ./" + deb)
-	m.must(`sudo sed -i '1i http = "127.0.0.1:7950"' /etc/parley/agent.toml`) // so that there is a token
+	m.must(`sudo sed -i '1i http = "127.0.0.1:7950"' /etc/parley/agent.toml`) // makes the agent create a token file
 	startAlone(m)
 	return m
 }
@@ -49,7 +49,7 @@ func TestServiceOfAnotherUser(t *testing.T) {
 	m.must("cd /run/parley && sudo systemctl stop parley && sudo systemctl start parley && test -S alone.sock")
 	t.Log("a restart recreates the socket in the same directory, which a container's bind mount requires")
 
-	// Earlier packages made no group.
+	// Simulate an upgrade from an earlier package, which did not create the group.
 	m.must("sudo groupdel parley-clients && sudo groupadd --system takes-its-number && sudo dpkg --unpack " + deb)
 	m.must("sudo systemctl daemon-reload && sudo systemctl restart parley && sudo dpkg --configure parley")
 	m.must("grep ^http /etc/parley/agent.toml && stat -c '%G %a' /run/parley/alone.sock", "parley-clients 660")

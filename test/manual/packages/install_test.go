@@ -13,7 +13,7 @@ const (
 	nextDeb = "parley_0.4.1_linux_amd64.deb"
 )
 
-// completeBash prints what the first Tab after "parley mem" offers in a new bash.
+// completeBash is a script that prints the completions that a new bash offers for "parley mem".
 const completeBash = `. /usr/share/bash-completion/bash_completion; __load_completion parley
 COMP_LINE='parley mem' COMP_POINT=10; _parley_complete; echo "${COMPREPLY[@]}"`
 
@@ -103,13 +103,14 @@ func TestArchive(t *testing.T) {
 	t.Log("the archive's unit runs the program in /usr/local/bin")
 }
 
-// The rpm's scripts get other arguments than the deb's. Debian's rpm runs them as any other does.
+// The rpm's install scripts receive different arguments from the deb's. Debian's rpm command runs them in the same way
+// as other distributions do, so the test can use the Debian image.
 func TestRPM(t *testing.T) {
 	need(t, "docker", "debootstrap")
 	m := startMachines(t, "host1")["host1"]
 	m.put(release(t, "0.4.0", "linux/amd64"), "parley_0.4.0_linux_amd64.rpm")
 	m.put(release(t, "0.4.1", "linux/amd64"), "parley_0.4.1_linux_amd64.rpm")
-	const rpm = "sudo rpm --force-debian --nodeps " // its database does not know the files of Debian's packages
+	const rpm = "sudo rpm --force-debian --nodeps " // the rpm database has no record of files from Debian packages
 
 	m.must(rpm+"-i parley_0.4.0_linux_amd64.rpm", "Parley is installed")
 	startAlone(m)
@@ -122,7 +123,7 @@ func TestRPM(t *testing.T) {
 	t.Log("the rpm installs, upgrades a running agent, and uninstalls")
 }
 
-// startAlone starts the service with a certificate from files, and with the configuration as it is shipped.
+// startAlone starts the service as the node "alone", with a manually issued certificate.
 func startAlone(m *machine) {
 	m.t.Helper()
 	m.must("parley ca issue --init alone && sudo cp -rT alone /etc/parley/identity && sudo chown -R parley: /etc/parley/identity")

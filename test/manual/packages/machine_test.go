@@ -12,10 +12,11 @@ import (
 	"time"
 )
 
-// image stays in the engine for the next run. Give it a new number when image.sh changes.
+// The Docker engine keeps image between test runs. Increment its tag when image.sh changes.
 const image = "parley-test-debian:2"
 
-// boot makes the container's own control groups writable, of version 2 or 1, and becomes systemd.
+// boot is the container's entry script. It makes the container's cgroups (v2 or v1) writable, creates the test user and
+// executes systemd.
 const boot = `mount -o remount,bind,rw /sys/fs/cgroup; mount -o remount,bind,rw /sys/fs/cgroup/systemd
 useradd --create-home operator-1 && echo 'operator-1 ALL=(ALL) NOPASSWD: ALL' >/etc/sudoers.d/operator-1
 exec /lib/systemd/systemd`
@@ -31,7 +32,7 @@ type machine struct {
 	container string
 }
 
-// startMachines starts machines with the given host names, on a network that leads nowhere else.
+// startMachines starts machines with the given hostnames on an isolated Docker network.
 func startMachines(t *testing.T, hosts ...string) map[string]*machine {
 	t.Helper()
 	if err := exec.Command("docker", "info").Run(); err != nil {
@@ -71,14 +72,14 @@ func (m *machine) remove() {
 	run(m.t, ".", "docker", "rm", "--force", m.container)
 }
 
-// try types a command as a user who may use sudo, and returns all that it printed.
+// try runs a shell command as a user with sudo rights, and returns its combined output.
 func (m *machine) try(command string) (string, error) {
 	out, err := exec.Command("docker", "exec", "--user", user, "--workdir", home, m.container,
 		"timeout", "300", "bash", "-o", "pipefail", "-c", "exec 2>&1; "+command).CombinedOutput()
 	return strings.ReplaceAll(string(out), "\r", ""), err
 }
 
-// must types a command that must succeed and print each of wants.
+// must runs a shell command, and fails the test unless the command succeeds and prints each of wants.
 func (m *machine) must(command string, wants ...string) string {
 	m.t.Helper()
 	out, err := m.try(command)
@@ -109,7 +110,7 @@ func (m *machine) until(command, want string, accept func(out string) bool) {
 	}
 }
 
-// put copies files or directories from dir on this machine into the user's home.
+// put copies files or directories from dir on the test host to the user's home directory in the container.
 func (m *machine) put(dir string, names ...string) {
 	m.t.Helper()
 	for _, name := range names {
@@ -118,7 +119,7 @@ func (m *machine) put(dir string, names ...string) {
 	}
 }
 
-// agentPID returns the process id of the service, which is 0 while it is stopped.
+// agentPID returns the PID of the parley service, or "0" if the service is stopped.
 func (m *machine) agentPID() string {
 	m.t.Helper()
 	return strings.TrimSpace(m.must("systemctl show --value -p MainPID parley"))

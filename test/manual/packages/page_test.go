@@ -11,7 +11,7 @@ import (
 	"github.com/parley-mesh/parley/test/manual/internal/clipboard"
 )
 
-// step is a command of the page, with the machine that its prompt names and the output below it.
+// step is a command from a page, with the host in its prompt and the output that the page shows.
 type step struct{ host, command, output string }
 
 var prompt = regexp.MustCompile(`^(host\d|laptop)\$ (.*)\n`)
@@ -64,8 +64,8 @@ var (
 	spaces  = regexp.MustCompile(` +`)
 )
 
-// matches reports whether the page's output matches out. Dates, addresses, durations and Go's version
-// may differ, and "..." stands for any text.
+// matches reports whether out matches the output that the page shows. Dates, addresses, durations, invitations and the
+// Go version may differ, and "..." matches any text.
 func (s step) matches(out string) bool {
 	blur := func(text string) string {
 		text = strings.ReplaceAll(text, "(release, modified)", "(release)") // the clone may have uncommitted changes
@@ -78,7 +78,8 @@ func (s step) matches(out string) bool {
 	return regexp.MustCompile(`^` + pattern + `$`).MatchString(blur(out))
 }
 
-// follow types the steps. It repeats only the commands that the page marks. It returns the invitations that they have printed.
+// follow runs the steps and checks their output. It retries only the commands that the page marks with "# after a
+// moment". It returns the invitations that the other commands printed.
 func follow(t *testing.T, machines map[string]*machine, steps []step) clipboard.Clipboard {
 	t.Helper()
 	invitations := clipboard.Clipboard{}
@@ -109,7 +110,7 @@ func followCloudInit(m *machine, invitations clipboard.Clipboard) {
 	}
 }
 
-// followLaptop follows the recipe for a laptop, and then logs in again.
+// followLaptop runs the guide's steps for a laptop, then simulates a new login and repeats the last step.
 func followLaptop(m *machine, invitation string) {
 	m.t.Helper()
 	const heading = "Start at login on a laptop"

@@ -1,7 +1,8 @@
 //go:build integration
 
-// Package packages_test checks what "make release" builds: the files themselves, and the install and deployment pages
-// on machines with systemd and without Go. The tests take minutes, so they need PARLEY_TEST_EXTERNAL=1.
+// Package packages_test tests the artifacts of "make release". It inspects the files, and runs the install and
+// deployment guides in containers that have systemd but not Go. The tests take minutes, so they need
+// PARLEY_TEST_EXTERNAL=1.
 package packages_test
 
 import (
@@ -16,7 +17,7 @@ import (
 
 const root = "../../.."
 
-// need skips the test unless it is asked for and this machine has the tools.
+// need skips the test unless external tests are enabled, the host is linux/amd64 and the tools are installed.
 func need(t *testing.T, tools ...string) {
 	t.Helper()
 	testwait.External(t, "builds a release and takes minutes")
@@ -30,7 +31,7 @@ func need(t *testing.T, tools ...string) {
 	}
 }
 
-// run runs a command in dir on this machine, and returns all that it printed.
+// run runs a command in dir on the test host, and returns its combined output.
 func run(t *testing.T, dir, name string, args ...string) string {
 	t.Helper()
 	cmd := exec.Command(name, args...)
@@ -42,7 +43,7 @@ func run(t *testing.T, dir, name string, args ...string) string {
 	return string(out)
 }
 
-// release builds a version, and returns the directory of its files.
+// release runs "make release" for a version, and returns the directory that holds the artifacts.
 func release(t *testing.T, version, platforms string) string {
 	t.Helper()
 	dist := t.TempDir()
@@ -86,10 +87,10 @@ func TestRPMContents(t *testing.T) {
 	query := func(args ...string) string {
 		return run(t, dist, "rpm", append([]string{"-qp", "parley_0.4.0-rc.1_linux_amd64.rpm"}, args...)...)
 	}
-	contains(t, query(), "parley-0.4.0~rc.1-1.x86_64") // the tilde sorts it before 0.4.0
+	contains(t, query(), "parley-0.4.0~rc.1-1.x86_64") // the tilde makes the release candidate sort before 0.4.0
 	contains(t, query("--queryformat", "[%{FILEMODES:perms} %{FILEUSERNAME} %{FILENAMES} %{FILEFLAGS:fflags}\n]"),
 		"-rwxr-xr-x root /usr/bin/parley ",
-		"-rw-r--r-- root /etc/parley/agent.toml cn\n", // a configuration file that is not replaced
+		"-rw-r--r-- root /etc/parley/agent.toml cn\n", // flags: config, noreplace
 		"drwxr-xr-x root /etc/parley ",
 		"-rw-r--r-- root /usr/lib/systemd/system/parley.service ",
 		"/usr/share/man/man1/parley.1.gz", "/usr/share/man/man1/parley-outbox-ls.1.gz",

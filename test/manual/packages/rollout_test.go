@@ -9,7 +9,8 @@ import (
 	"testing"
 )
 
-// putBlock copies the first code block of a language from a section of the manual to a file in the user's home.
+// putBlock saves the first code block in the given language from a section of the manual as a file in the user's home
+// directory.
 func putBlock(t *testing.T, m *machine, heading, language, name string) {
 	t.Helper()
 	_, block, found := strings.Cut(sectionOf(t, heading), "```"+language+"\n")
