@@ -67,7 +67,7 @@ func TestSlowHandlerDelaysNoOtherCall(t *testing.T) {
 	for range 40 { // more bytes than the window
 		blocked.Go(func() {
 			if err := c.Send(ctx, "a", "slow", make([]byte, 1<<20)); err != nil {
-				t.Errorf("a call that had to wait: %v", err)
+				t.Errorf("a call that waited for the window failed: %v", err)
 			}
 		})
 	}
@@ -242,12 +242,12 @@ func TestHandlerContextHasTheEarlierDeadline(t *testing.T) {
 	for topic, want := range map[string]string{"default": "40m0s", "short": "20m0s"} {
 		for _, sender := range []*client.Client{c, remote, remote} { // the second remote request finds a connection
 			if got := string(must(sender.Request(ctx, "a", topic, nil, client.Wait()))); got != want {
-				t.Errorf("the handler of a request on %s has %s, want %s", topic, got, want)
+				t.Errorf("the handler of a request on %s has a timeout of %s, want %s", topic, got, want)
 			}
 		}
 	}
 	if got := string(must(c.JobResult(ctx, must(c.Put(ctx, "a", "default", nil, client.KeepResult()))))); got != "1h0m0s" {
-		t.Errorf("the handler of a job has %s, want its default timeout", got)
+		t.Errorf("the handler of a job has a timeout of %s, want the default of 1h", got)
 	}
 }
 
@@ -260,7 +260,7 @@ func TestGracefulRestartLeavesNoStoreInDoubt(t *testing.T) {
 		callers.Go(func() {
 			for loading.Err() == nil {
 				if _, err := c.Put(t.Context(), "away", "t", nil); err != nil {
-					t.Errorf("a store failed: %v", err)
+					t.Errorf("Put failed: %v", err)
 					return
 				}
 				stored.Add(1)

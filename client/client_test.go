@@ -31,18 +31,18 @@ func TestFindsItsAgent(t *testing.T) {
 	err := a.clientWith(client.Config{Timeout: 50 * time.Millisecond}).Send(t.Context(), "a", "t", nil)
 	wantError(t, err, client.ErrNotDelivered, client.ErrNoAgent, context.DeadlineExceeded)
 	if text := err.Error(); strings.Contains(text, "--") || !strings.Contains(text, "Config.Socket") {
-		t.Errorf("the advice is not for Go: %s", text)
+		t.Errorf("got %q, want advice that mentions Config.Socket and no command-line flag", text)
 	}
 
 	early := a.clientWith(client.Config{})
 	a.start()
 	if got := selfName(t, early); got != "a" {
-		t.Errorf("found %s", got)
+		t.Errorf("got agent %s, want a", got)
 	}
 	b.start()
 	_, err = a.clientWith(client.Config{}).Members(t.Context())
 	if codeOf(err) != "agent_ambiguous" || !strings.Contains(err.Error(), "Config.Agent (or") {
-		t.Errorf("with two agents: %v", err)
+		t.Errorf("with two agents: got %v, want agent_ambiguous with advice about Config.Agent", err)
 	}
 
 	for _, test := range []struct {
@@ -57,12 +57,12 @@ func TestFindsItsAgent(t *testing.T) {
 		t.Setenv("PARLEY_SOCKET", test.socketVariable)
 		t.Setenv("PARLEY_AGENT", test.agentVariable)
 		if got := selfName(t, a.clientWith(test.cfg)); got != "b" {
-			t.Errorf("%+v selects %s", test, got)
+			t.Errorf("%+v: got agent %s, want b", test, got)
 		}
 	}
 	for _, cfg := range []client.Config{{}, {Socket: "x", Agent: "y"}, {Socket: strings.Repeat("x", 200)}, {Agent: "a", Timeout: -1}} {
 		if _, err := client.New(cfg); codeOf(err) != "usage" {
-			t.Errorf("%+v, with both variables set: %v", cfg, err)
+			t.Errorf("%+v with both variables set: got %v, want a usage error", cfg, err)
 		}
 	}
 
@@ -79,19 +79,19 @@ func TestInvalidCallsFailWithoutAnAgent(t *testing.T) {
 	second := func(_ any, err error) error { return err }
 	receive := func(context.Context, client.Message) error { return nil }
 	for name, err := range map[string]error{
-		"empty node":            c.Send(ctx, "", "t", nil),
-		"invalid topic":         c.Send(ctx, "a", "\n", nil),
-		"invalid header":        c.Send(ctx, "a", "t", nil, client.Header("a b", "c")),
-		"option of another one": c.Send(ctx, "a", "t", nil, client.Acked()),
-		"best-effort send":      c.Send(ctx, "a", "t", nil, client.BestEffort()),
-		"push with a key":       c.Push(ctx, "a", "t", nil, client.Key("k")),
-		"empty group":           second(c.BroadcastTo(ctx, "", "t", nil)),
-		"best effort to a few":  second(c.BroadcastTo(ctx, "@g", "t", nil, client.BestEffort())),
-		"best effort, header":   second(c.Broadcast(ctx, "t", nil, client.BestEffort(), client.Header("a", "b"))),
+		"empty node":             c.Send(ctx, "", "t", nil),
+		"invalid topic":          c.Send(ctx, "a", "\n", nil),
+		"invalid header":         c.Send(ctx, "a", "t", nil, client.Header("a b", "c")),
+		"option of another call": c.Send(ctx, "a", "t", nil, client.Acked()),
+		"best-effort send":       c.Send(ctx, "a", "t", nil, client.BestEffort()),
+		"push with a key":        c.Push(ctx, "a", "t", nil, client.Key("k")),
+		"empty group":            second(c.BroadcastTo(ctx, "", "t", nil)),
+		"best effort to a group": second(c.BroadcastTo(ctx, "@g", "t", nil, client.BestEffort())),
+		"best effort, header":    second(c.Broadcast(ctx, "t", nil, client.BestEffort(), client.Header("a", "b"))),
 	} {
 		wantError(t, err, client.ErrNotDelivered)
 		if codeOf(err) != "usage" || strings.Contains(err.Error(), "--") {
-			t.Errorf("%s: %v", name, err)
+			t.Errorf("%s: got %v, want a usage error that mentions no command-line flag", name, err)
 		}
 	}
 	for name, err := range map[string]error{
@@ -106,7 +106,7 @@ func TestInvalidCallsFailWithoutAnAgent(t *testing.T) {
 		"invalid key":           client.NewMap[int](c, "flags").Set(ctx, "\xff", 1),
 	} {
 		if codeOf(err) != "usage" {
-			t.Errorf("%s: %v", name, err)
+			t.Errorf("%s: got %v, want a usage error", name, err)
 		}
 	}
 }
@@ -147,7 +147,7 @@ func TestContextsEndCalls(t *testing.T) {
 	short, stop := context.WithTimeout(t.Context(), 20*time.Millisecond)
 	defer stop()
 	if err := c.Send(short, "a", "t", nil); !errors.Is(err, context.DeadlineExceeded) {
-		t.Errorf("after the deadline: %v", err)
+		t.Errorf("got %v, want context.DeadlineExceeded", err)
 	}
 }
 
@@ -182,13 +182,13 @@ func TestBroadcastReceipts(t *testing.T) {
 	r, err := c.Broadcast(t.Context(), "t", nil)
 	wantError(t, err, client.ErrIncomplete)
 	if r.Receivers != 2 || !slices.Equal(r.Handled, []string{"b"}) || len(r.Failed) != 1 {
-		t.Errorf("receipt: %+v", r)
+		t.Errorf("got receipt %+v, want 2 receivers, handled by b, and 1 failure", r)
 	}
 	wantError(t, r.Failed["c"], client.ErrNotDelivered, client.ErrNoListener)
 
 	r, err = c.Broadcast(t.Context(), "t", nil, client.BestEffort())
 	if err != nil || r.Receivers != 2 || r.Handled != nil {
-		t.Errorf("best effort: %+v, %v", r, err)
+		t.Errorf("best effort: got %+v, %v; want 2 receivers and no Handled list", r, err)
 	}
 }
 
@@ -209,7 +209,7 @@ func TestClosingAListenerUsesNoAttempt(t *testing.T) {
 		return []byte(m.JobID + " attempt " + strconv.Itoa(m.Attempt)), nil
 	}, client.InGroup("@g")))
 	if result, err := c.JobResult(ctx, id); err != nil || string(result) != id+" attempt 2" {
-		t.Errorf("the result of %s is %q, %v", id, result, err)
+		t.Errorf("job %s: got result %q, %v; want the result of attempt 2", id, result, err)
 	}
 }
 
@@ -249,7 +249,7 @@ func TestJobs(t *testing.T) {
 
 	id = put(errors.Join(errors.New("no such customer"), client.ErrNever))
 	if job := must(c.WaitJob(ctx, id)); job.State != client.JobFailed || job.Attempts != 1 || !strings.Contains(job.Why, "no such customer") {
-		t.Errorf("after ErrNever: %+v", job)
+		t.Errorf("after ErrNever: got %+v, want a job that failed on its first attempt with the handler's error", job)
 	}
 	_, err := c.JobResult(ctx, id)
 	wantError(t, err, client.ErrJobFailed)
@@ -269,7 +269,7 @@ func TestJobs(t *testing.T) {
 	wantError(t, err, client.ErrNotFound)
 	longKey := client.Key(strings.Repeat("k", 200))
 	if first, second := must(c.Put(ctx, "away", "t", nil, longKey)), must(c.Put(ctx, "away", "t", nil, longKey)); first != second {
-		t.Errorf("one key has the jobs %s and %s", first, second)
+		t.Errorf("two Puts with the same key created the jobs %s and %s, want one job", first, second)
 	}
 }
 
@@ -283,25 +283,25 @@ func TestMaps(t *testing.T) {
 	check(client.NewMap[string](c, "flags").Set(ctx, "text", "x"))
 
 	if value, ok, err := flags.Get(ctx, "n.a"); value != 1 || !ok || err != nil {
-		t.Errorf("get: %v, %v, %v", value, ok, err)
+		t.Errorf("Get = %v, %v, %v; want 1, true, nil", value, ok, err)
 	}
 	if _, ok, err := flags.Get(ctx, "n.b"); ok || err != nil {
-		t.Errorf("get of a deleted key: %v, %v", ok, err)
+		t.Errorf("Get of a deleted key: got %v, %v; want false, nil", ok, err)
 	}
 	if values := must(flags.List(ctx, "n.")); len(values) != 1 || values["n.a"] != 1 {
-		t.Errorf("list: %v", values)
+		t.Errorf("List = %v, want map[n.a:1]", values)
 	}
 	if _, err := flags.List(ctx, ""); err == nil {
-		t.Error("a string was listed as a number")
+		t.Error("List decoded a string as an int, want an error")
 	}
 	for change, err := range flags.Watch(ctx, "text") {
 		if err != nil || change.Key != "text" || change.Err == nil {
-			t.Errorf("watch of a string: %+v, %v", change, err)
+			t.Errorf("Watch of a string value: got %+v, %v; want a change with Err set", change, err)
 		}
 		break
 	}
 	if err := client.NewMap[string](c, "flags").Set(ctx, "large", strings.Repeat("x", 2<<20)); codeOf(err) != "too_large" {
-		t.Errorf("a large value: %v", err)
+		t.Errorf("Set of a large value: got %v, want too_large", err)
 	}
 	var last error
 	for _, last = range client.NewMap[int](c, "other").Watch(ctx, "") {

@@ -18,7 +18,7 @@ func TestFailedCommandReportsExitCodeAndOutput(t *testing.T) {
 	for _, err := range []error{single, errs["a"]} {
 		wantError(t, err, client.ErrHandlerFailed)
 		if e, _ := errors.AsType[*client.Error](err); e.ExitCode != 3 || string(e.Output) != "so far\n" {
-			t.Errorf("got %#v", e)
+			t.Errorf("got %#v, want exit code 3 and the command's output", e)
 		}
 	}
 }

@@ -185,7 +185,7 @@ func TestAgentThatIsTooOldIsRefused(t *testing.T) {
 	err := fakeAgent(t, fakeSession{welcome: `"version":1`}).Send(t.Context(), "a", "t", nil)
 	wantError(t, err, client.ErrNotDelivered)
 	if !strings.Contains(err.Error(), "upgrade") {
-		t.Errorf("the error has no advice: %v", err)
+		t.Errorf("got %v, want advice to upgrade", err)
 	}
 }
 
@@ -198,6 +198,6 @@ func TestWaitOutlastsAnOutageOfTheSharedOutbox(t *testing.T) {
 		t.Errorf("Job returned %v, want the code unavailable", err)
 	}
 	if job, err := c.WaitJob(t.Context(), "@g/1"); err != nil || job.State != client.JobDone {
-		t.Errorf("WaitJob returned %+v, %v", job, err)
+		t.Errorf("WaitJob returned %+v, %v; want a finished job", job, err)
 	}
 }

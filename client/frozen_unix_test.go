@@ -39,7 +39,7 @@ func TestCallsReturnWhileTheAgentIsFrozen(t *testing.T) {
 		err := inBackground(t, func() error { return call(ctx) })()
 		cancel()
 		if !errors.Is(err, context.DeadlineExceeded) {
-			t.Errorf("%s: %v", name, err)
+			t.Errorf("%s: got %v, want context.DeadlineExceeded", name, err)
 		}
 	}
 	check(inBackground(t, c.Close)())
@@ -59,7 +59,7 @@ func TestLargeRepliesWaitForAFrozenAgent(t *testing.T) {
 	for range handlers {
 		requests.Go(func() {
 			if got, err := c.Request(t.Context(), "a", "t", nil); len(got) != len(reply) {
-				t.Errorf("got %d bytes, %v", len(got), err)
+				t.Errorf("got %d bytes, %v; want the whole reply", len(got), err)
 			}
 		})
 	}

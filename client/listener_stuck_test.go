@@ -27,6 +27,6 @@ func TestStuckListenerStops(t *testing.T) {
 	wantError(t, l.Err(), context.DeadlineExceeded)
 	_ = inBackground(t, c.Close)()
 	if log := n.log.String(); !strings.Contains(log, "handler timed out") {
-		t.Errorf("the log lacks the timeout:\n%s", log)
+		t.Errorf("the log does not report the timeout:\n%s", log)
 	}
 }

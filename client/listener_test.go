@@ -33,13 +33,13 @@ func TestFailingHandlerFailsOnlyItsMessage(t *testing.T) {
 		_, err := c.Request(t.Context(), "a", "t", []byte(words))
 		wantError(t, err, client.ErrHandlerFailed)
 		if !strings.Contains(err.Error(), words) {
-			t.Errorf("%q lacks %q", err, words)
+			t.Errorf("got error %q, want it to contain %q", err, words)
 		}
 		must(c.Request(t.Context(), "a", "t", nil))
 	}
 	check(c.Send(t.Context(), "a", "t", []byte("size limit"))) // the reply to a send is ignored
 	if log := n.log.String(); !strings.Contains(log, "listener_test.go") {
-		t.Errorf("the log lacks the stack of the panic:\n%s", log)
+		t.Errorf("the log does not contain the panic's stack trace:\n%s", log)
 	}
 }
 
@@ -48,7 +48,7 @@ func TestHandlerTimeout(t *testing.T) {
 	g := newGate()
 	must(c.Listen(t.Context(), "t", g.handle, client.HandlerTimeout(10*time.Millisecond)))
 	if err := c.Send(t.Context(), "a", "t", nil); err == nil || errors.Is(err, client.ErrNotDelivered) {
-		t.Errorf("got %v", err)
+		t.Errorf("got %v, want an error other than ErrNotDelivered", err)
 	}
 	testwait.Receive(t, "the handler is canceled", g.canceled)
 }
@@ -102,11 +102,11 @@ func TestShutdownFinishesAcceptedMessages(t *testing.T) {
 			close(g.opened)
 			check(stopped())
 			if len(g.entered) != 50 || len(g.canceled) != 0 || l.Err() != nil {
-				t.Fatalf("%d messages were handled and %d canceled; Err is %v", len(g.entered), len(g.canceled), l.Err())
+				t.Fatalf("got %d handled, %d canceled and Err %v; want 50, 0 and nil", len(g.entered), len(g.canceled), l.Err())
 			}
 			for i := range 50 {
 				if m := <-g.entered; string(m.Body) != strconv.Itoa(i) {
-					t.Fatalf("message %d is %s", i, m.Body)
+					t.Fatalf("message %d has body %s, want its index", i, m.Body)
 				}
 			}
 		})
@@ -122,10 +122,10 @@ func TestCloseCountsUnfinishedMessages(t *testing.T) {
 			err := l.Close()
 			// A starved agent may not confirm the count in time.
 			if err == nil || !strings.Contains(err.Error(), "1 handler running and 9 queued") && !strings.Contains(err.Error(), "at least") {
-				t.Errorf("got %v", err)
+				t.Errorf("got %v, want an error that counts 1 running and 9 queued messages", err)
 			}
 			if len(g.entered) != 1 || len(g.canceled) != 1 {
-				t.Errorf("%d handlers were started and %d canceled", len(g.entered), len(g.canceled))
+				t.Errorf("got %d started and %d canceled handlers, want 1 of each", len(g.entered), len(g.canceled))
 			}
 			check(l.Close())
 		})
@@ -148,7 +148,7 @@ func TestShutdownThatTimesOutReturnsItsMessages(t *testing.T) {
 
 	must(n.client().Listen(t.Context(), "t", echo, client.InGroup("@g")))
 	if result, err := c.JobResult(t.Context(), id); err != nil || string(result) != "x" {
-		t.Errorf("got %q, %v", result, err)
+		t.Errorf("got %q, %v; want x", result, err)
 	}
 }
 

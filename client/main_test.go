@@ -149,7 +149,7 @@ func wantError(t *testing.T, err error, targets ...error) {
 	}
 	for _, outcome := range []error{client.ErrNotDelivered, client.ErrHandlerFailed, client.ErrUnknownOutcome} {
 		if errors.Is(err, outcome) && !errors.Is(errors.Join(targets...), outcome) {
-			t.Errorf("%q matches %q", err, outcome)
+			t.Errorf("%q unexpectedly matches %q", err, outcome)
 		}
 	}
 }

@@ -60,7 +60,7 @@ func TestRequestAll(t *testing.T) {
 
 	bodies, errs := collect(t, c.RequestAll(ctx, client.AllNodes, "t", []byte("x"), client.Header("h", "y")), "a web1 web2 web3", nil)
 	if !maps.Equal(bodies, map[string]string{"a": "", "web1": "x", "web2": "", "web3": "y"}) || errs["web1"] != nil || errs["web3"] != nil {
-		t.Errorf("got %q and %v", bodies, errs)
+		t.Errorf("got bodies %q and errors %v, want x from web1 and y from web3", bodies, errs)
 	}
 	wantError(t, errs["a"], client.ErrNotDelivered, client.ErrNoListener)
 	wantError(t, errs["web2"], client.ErrHandlerFailed)
@@ -75,7 +75,7 @@ func TestRequestAll(t *testing.T) {
 	wantError(t, errs["web1"], client.ErrNotDelivered, client.ErrSkipped)
 	wantError(t, errs["web3"], client.ErrNotDelivered, client.ErrLeft)
 	if text := errs["web3"].Error(); !strings.Contains(text, "client.Wait") {
-		t.Errorf("the advice is not for Go: %s", text)
+		t.Errorf("got %q, want advice that mentions client.Wait", text)
 	}
 
 	_, errs = collect(t, c.RequestAll(ctx, "web1,web3", "t", nil, client.AliveOnly()), "web1", nil)
@@ -106,7 +106,7 @@ func TestNoRequestStartsAtTheDeadlineOfAQuery(t *testing.T) {
 	defer cancel()
 	for reply, err := range c.RequestAll(ctx, "@role=web", "t", nil, client.Parallel(1)) {
 		if !errors.Is(err, context.DeadlineExceeded) || reply.Node == "web2" && !errors.Is(err, client.ErrSkipped) {
-			t.Errorf("%s: %v", reply.Node, err)
+			t.Errorf("%s: got %v, want context.DeadlineExceeded, and also ErrSkipped for web2", reply.Node, err)
 		}
 	}
 }
@@ -182,6 +182,6 @@ func TestInvalidQueries(t *testing.T) {
 		}
 	}
 	if err := c.Send(ctx, "a", "t", nil, client.FailFast()); codeOf(err) != "usage" {
-		t.Errorf("Send with FailFast: %v", err)
+		t.Errorf("Send with FailFast: got %v, want a usage error", err)
 	}
 }

@@ -60,14 +60,14 @@ func TestListenersResume(t *testing.T) {
 			check(stored())
 			for range 3 {
 				if missed := testwait.Receive(t, "the gap is reported", gaps); missed != 0 {
-					t.Errorf("missed %d", missed)
+					t.Errorf("got a missed count of %d, want 0", missed)
 				}
 			}
 			check(c.Send(ctx, "@g", "t", nil, client.Wait()))
 			must(c.Publish(ctx, "news", nil, client.Acked()))
 		}
 		if len(g.entered) != 4 || len(gaps) != 0 {
-			t.Errorf("%d published messages were handled, and %d further gaps reported", len(g.entered), len(gaps))
+			t.Errorf("got %d handled messages and %d further gaps, want 4 and 0", len(g.entered), len(gaps))
 		}
 	})
 }
@@ -133,7 +133,7 @@ func pull[T any](t *testing.T, stream func(context.Context) iter.Seq2[T, error])
 		t.Helper()
 		item, err, ok := next()
 		if err != nil || !ok {
-			t.Fatalf("the stream has ended: %v", err)
+			t.Fatalf("the stream stopped early: %v", err)
 		}
 		return item
 	}
@@ -144,7 +144,7 @@ func TestEventsResume(t *testing.T) {
 		n, c := startNode(t)
 		next := pull(t, c.Events)
 		if e := next(); e.Type != client.EventResync {
-			t.Fatalf("the first event is %+v", e)
+			t.Fatalf("got first event %+v, want a resync", e)
 		}
 		exit(n)
 		n.start()
@@ -156,7 +156,7 @@ func TestEventsResume(t *testing.T) {
 			e = next()
 		}
 		if e.Type != client.EventJoined || e.Member.Status != client.StatusAlive || e.Member.Tags["role"] != "web" {
-			t.Errorf("got %+v", e)
+			t.Errorf("got %+v, want a join event for an alive member with role=web", e)
 		}
 	})
 }
@@ -170,7 +170,7 @@ func TestEventsWaitUntilTheAgentHasJoined(t *testing.T) {
 	must(c.Members(t.Context()))
 	time.AfterFunc(300*time.Millisecond, release)
 	if e := pull(t, c.Events)(); e.Type != client.EventResync || len(must(c.Members(t.Context()))) != 2 {
-		t.Errorf("at the event %+v, the members are %+v", e, must(c.Members(t.Context())))
+		t.Errorf("got event %+v with members %+v, want a resync with 2 members", e, must(c.Members(t.Context())))
 	}
 }
 
@@ -231,14 +231,14 @@ func TestStreamsDoNotResumeAtAnAgentThatIsShuttingDown(t *testing.T) {
 	sent := inBackground(t, func() error { return c.Send(ctx, "a", "slow", nil) })
 	testwait.Receive(t, "the handler that delays the shutdown runs", g.entered)
 	n.Interrupt()
-	testwait.For(t, "a stream ends", func() bool { return strings.Contains(n.log.String(), "waiting for the Parley agent") })
+	testwait.For(t, "a stream is disconnected", func() bool { return strings.Contains(n.log.String(), "waiting for the Parley agent") })
 	time.Sleep(time.Second) // several attempts to reconnect
 	close(g.opened)
 	_ = sent() // the agent may have stopped waiting on a slow machine
 	n.Wait()
 	check(errors.Join(c.Close(), eventsDone(), watchDone()))
 	if log := n.log.String(); resyncs.Load() != 1 || readies.Load() != 1 || strings.Contains(log, "connected to") {
-		t.Errorf("%d resyncs and %d ready changes; the log is:\n%s", resyncs.Load(), readies.Load(), log)
+		t.Errorf("got %d resyncs and %d ready changes, want 1 of each and no reconnection; log:\n%s", resyncs.Load(), readies.Load(), log)
 	}
 }
 
@@ -257,7 +257,7 @@ func TestWatchReportsDeletionsThatItMissed(t *testing.T) {
 			return changes
 		}
 		if got := untilReady(); got != "gone 1 false\nkept 2 false\n" {
-			t.Fatalf("at first:\n%s", got)
+			t.Fatalf("got these initial changes, want gone=1 and kept=2:\n%s", got)
 		}
 
 		// The watch is not being read, so it cannot reconnect before these changes. The agent also loses its
@@ -267,11 +267,11 @@ func TestWatchReportsDeletionsThatItMissed(t *testing.T) {
 		n.start()
 		check(flags.Set(ctx, "kept", 3))
 		if got := untilReady(); got != "kept 3 false\ngone 0 true\n" {
-			t.Fatalf("after the restart:\n%s", got)
+			t.Fatalf("got these changes after the restart, want kept=3 and the deletion of gone:\n%s", got)
 		}
 		check(flags.Delete(ctx, "kept"))
 		if change := next(); change.Key != "kept" || !change.Deleted {
-			t.Errorf("got %+v", change)
+			t.Errorf("got %+v, want the deletion of kept", change)
 		}
 	})
 }
@@ -282,13 +282,13 @@ func TestPublishToASubscriberThatIsDown(t *testing.T) {
 	b := newNode(t, a.machine, "b", "--profile", "local", "--join", must(c.Members(ctx))[0].Addr).start()
 	must(b.client().Subscribe(ctx, "t", func(context.Context, client.Message) error { return nil }))
 	if r := must(c.Publish(ctx, "t", nil, client.Acked())); r.Nodes != 1 || !r.Complete {
-		t.Errorf("while b is alive: %+v", r)
+		t.Errorf("while b is alive: got %+v, want a complete receipt for 1 node", r)
 	}
 	b.kill()
 	testwait.For(t, "b is down", func() bool { return len(must(c.Publish(ctx, "t", nil)).Down) == 1 })
 	r, err := c.Publish(ctx, "t", nil, client.Acked())
 	wantError(t, err, client.ErrIncomplete, client.ErrNotDelivered)
 	if r.Complete || len(r.Down) != 1 {
-		t.Errorf("while b is down: %+v", r)
+		t.Errorf("while b is down: got %+v, want an incomplete receipt with 1 node down", r)
 	}
 }

@@ -18,7 +18,7 @@ func TestPeriodEndsWhenTheClockCrossesABound(t *testing.T) {
 		before := p.current(now)
 		after := p.current(now.Add(shift))
 		if (after != before) != ends || p.current(now.Add(shift)) != after {
-			t.Errorf("after %v: the period was %d, and is %d", shift, before, after)
+			t.Errorf("after a clock shift of %v: got period %d before and %d after, want one change if and only if a bound was crossed", shift, before, after)
 		}
 	}
 }
@@ -42,6 +42,6 @@ func TestReloadOfUnchangedFilesParsesNothing(t *testing.T) {
 	}
 	reload()
 	if _, err := id.Known("other 1"); !errors.Is(err, ErrRevoked) {
-		t.Errorf("after a change: %v", err)
+		t.Errorf("after the file changed: got %v, want ErrRevoked", err)
 	}
 }

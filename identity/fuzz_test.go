@@ -67,7 +67,7 @@ func FuzzCertificate(f *testing.F) {
 		}
 		p, err := own.current.Load().check(cert, time.Now())
 		if err == nil && !bytes.Equal(cert.RawTBSCertificate, own.Certificate().RawTBSCertificate) {
-			t.Errorf("%v was never certified: %x", p, der)
+			t.Errorf("accepted %v, which the CA never signed: %x", p, der)
 		}
 	})
 }
@@ -119,21 +119,21 @@ func FuzzNames(f *testing.F) {
 		cluster, p, err := PeerOf(cert)
 		if err != nil {
 			if len(err.Error()) > 1<<10 {
-				t.Errorf("an error of %d bytes", len(err.Error()))
+				t.Errorf("the error message has %d bytes, want at most 1 KiB", len(err.Error()))
 			}
 			return
 		}
 		name := []byte("://" + cluster + "/" + p.Name) // a scheme may be in capitals
 		if !bytes.Contains(bytes.ToLower(names), append([]byte(charter.Scheme), bytes.ToLower(name)...)) || !bytes.Contains(names, name) || codec.ValidName(cluster) != nil || codec.ValidName(p.Name) != nil {
-			t.Errorf("%x became %s of %s", names, p, cluster)
+			t.Errorf("the extension %x was parsed as node %s of cluster %s", names, p, cluster)
 		}
 		for key, value := range p.Tags {
 			if unit := key + "=" + value; unit != one && unit != other {
-				t.Errorf("%q and %q became tag %s", one, other, unit)
+				t.Errorf("the units %q and %q were parsed as the tag %s", one, other, unit)
 			}
 		}
 		if again, err := ParsePeer(p.String()); err != nil || !reflect.DeepEqual(again, p) {
-			t.Errorf("%+v is written %q, which is %+v, %v", p, p, again, err)
+			t.Errorf("%+v is formatted as %q, which parses as %+v, %v", p, p, again, err)
 		}
 	})
 }
@@ -179,7 +179,7 @@ func FuzzOpen(f *testing.F) {
 		}
 		fuzzing.LibraryAllocs(t, len(b), func() { _, _ = own.Open(b, "test", message) })
 		if p, err := own.Open(b, "test", message); err == nil && !bytes.HasSuffix(b, signature) {
-			t.Errorf("%x is a seal of %v", b, p)
+			t.Errorf("Open accepted the forged seal %x as signed by %v", b, p)
 		}
 	})
 }
@@ -212,7 +212,7 @@ func FuzzParsePolicy(f *testing.F) {
 		fuzzing.AllocsWithin(t, 64<<10+factor*len(text), func() { _, _ = parsePolicy(strings.NewReader(text)) })
 		if err != nil {
 			if len(err.Error()) > 1<<10 {
-				t.Errorf("an error of %d bytes", len(err.Error()))
+				t.Errorf("the error message has %d bytes, want at most 1 KiB", len(err.Error()))
 			}
 			return
 		}
@@ -228,23 +228,23 @@ func FuzzParsePolicy(f *testing.F) {
 		}
 		// A guess only closes what no line mentions, and never without a warning.
 		if want := admit(p.offers) && (slices.ContainsFunc(p.offers, about) || admit(p.guessedOffers)); p.mayOffer(peer, topic) != want {
-			t.Errorf("%q: that %q offers %q is believed: %v", text, node, topic, !want)
+			t.Errorf("policy %q: mayOffer(%q, %q) = %v, want the opposite", text, node, topic, !want)
 		}
 		if want := admit(p.homes) && (len(p.homes) > 0 || admit(p.guessedHomes)); p.mayBeHome(peer) != want {
-			t.Errorf("%q: %q may be a home: %v", text, node, !want)
+			t.Errorf("policy %q: mayBeHome(%q) = %v, want the opposite", text, node, !want)
 		}
 		if len(p.guessedOffers)+len(p.guessedGroups)+len(p.guessedHomes) > 0 && len(p.warnings) == 0 || len(p.warnings) > maxWarnings {
-			t.Errorf("%q has %d warnings", text, len(p.warnings))
+			t.Errorf("policy %q has %d warnings, want at most maxWarnings, and at least 1 if it has inferred rules", text, len(p.warnings))
 		}
 		for _, kind := range append(kinds, "other") {
 			want := len(p.rules) == 0 && len(p.offers)+len(p.groups)+len(p.homes) > 0 || slices.ContainsFunc(p.rules, func(r rule) bool {
 				return who(r) && (r.kinds == nil || slices.Contains(r.kinds, kind)) && about(r)
 			})
 			if want && !p.allowsSome(peer, kind) {
-				t.Errorf("%q: %s of %q is allowed on %q, and not at all", text, kind, node, topic)
+				t.Errorf("policy %q allows %s from %q on %q, but allowsSome returns false", text, kind, node, topic)
 			}
 			if got := p.allows(peer, kind, topic); got != want {
-				t.Errorf("%q: %s of %q on %q is allowed: %v", text, kind, node, topic, got)
+				t.Errorf("policy %q: allows %s from %q on %q = %v, want the opposite", text, kind, node, topic, got)
 			}
 		}
 	})
@@ -281,7 +281,7 @@ func FuzzParseRevoked(f *testing.F) {
 			return
 		}
 		if r.has(&Peer{Name: who, Serial: "-"}) && !bytes.Contains(b, []byte("node:"+who)) {
-			t.Errorf("%q refuses %q", b, who)
+			t.Errorf("the list %q revokes %q, which it does not contain", b, who)
 		}
 		line, err := RevokedLine(who)
 		if err != nil {
@@ -289,7 +289,7 @@ func FuzzParseRevoked(f *testing.F) {
 		}
 		again, err := parseRevoked(append(append(bytes.Clone(b), '\n'), line...))
 		if err != nil || len(again.nodes)+len(again.serials) < len(r.nodes)+len(r.serials) {
-			t.Errorf("%q, and then %q: %v, %v", b, line, again, err)
+			t.Errorf("list %q with %q appended: got %v, %v; want no error and no fewer entries", b, line, again, err)
 		}
 	})
 }

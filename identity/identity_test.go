@@ -138,10 +138,10 @@ func TestRevokedAfterExpiry(t *testing.T) {
 			t.Fatal(changed, err)
 		}
 		if _, err := id.Known("node2 4f2a"); !errors.Is(err, ErrRevoked) {
-			t.Errorf("node2: %v", err)
+			t.Errorf("Known(node2): got %v, want ErrRevoked", err)
 		}
 		if _, err := Load(id.Dir()); !errors.Is(err, ErrExpired) {
-			t.Errorf("it could start: %v", err)
+			t.Errorf("Load: got %v, want ErrExpired", err)
 		}
 	})
 }
@@ -181,20 +181,20 @@ func TestListsDoNotVanish(t *testing.T) {
 	stays := func(path string) {
 		t.Helper()
 		if changed, err := id.Reload(); changed || err == nil || !strings.Contains(err.Error(), path) {
-			t.Errorf("changed: %v, %v", changed, err)
+			t.Errorf("Reload = %v, %v; want false and an error that names the file", changed, err)
 		}
 		if _, err := id.Known("node2 4f2a"); !errors.Is(err, ErrRevoked) {
-			t.Errorf("node2: %v", err)
+			t.Errorf("Known(node2): got %v, want ErrRevoked", err)
 		}
 		if id.Allows(&Peer{Name: "node4"}, "send", "x") {
-			t.Error("node4 may send")
+			t.Error("node4 may send, want the previous policy to deny it")
 		}
 	}
 	for path, text := range map[string]string{revoked: "node:node2\n", policy: "node:node3 send *\n"} {
 		write(path, "")
 		stays(path)
 		if _, err := Load(id.Dir()); err == nil || !strings.Contains(err.Error(), path) {
-			t.Errorf("it starts with an empty file: %v", err)
+			t.Errorf("Load with an empty file: got %v, want an error that names the file", err)
 		}
 		if err := os.Remove(path); err != nil {
 			t.Fatal(err)
@@ -242,10 +242,10 @@ func TestCompactForms(t *testing.T) {
 		}
 	}
 	if n := two.verified.Len(); n != 1 {
-		t.Errorf("%d certificates are remembered", n)
+		t.Errorf("got %d cached certificates, want 1", n)
 	}
 	if _, err := two.Open(with(append(bytes.Clone(s.compact), 0)), "test"); !errors.Is(err, errCompact) {
-		t.Errorf("with a byte after its end: %v", err)
+		t.Errorf("with a trailing byte: got %v, want errCompact", err)
 	}
 }
 
@@ -305,7 +305,7 @@ func TestReloadCompressesAnUnchangedCertificateOnce(t *testing.T) {
 	before := id.current.Load().compact
 	putFile(t, dirs["node1"], FileRevoked, []byte("# nobody yet\n"))
 	if !mustReload(t, id) {
-		t.Fatal("the new list is no change")
+		t.Fatal("Reload reported no change after a revocation list was added")
 	}
 	if after := id.current.Load().compact; &after[0] != &before[0] {
 		t.Error("the certificate was compressed again")

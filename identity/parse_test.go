@@ -43,7 +43,7 @@ func TestUnusableKeyIsNamed(t *testing.T) {
 		{"empty", nil},
 	} {
 		if _, err := parseKey("node.key", c.file); err == nil || !strings.Contains(err.Error(), c.want) {
-			t.Errorf("want %q in: %v", c.want, err)
+			t.Errorf("got %v, want an error that contains %q", err, c.want)
 		}
 	}
 }

@@ -30,14 +30,14 @@ func TestRulesThatAllowTooMuch(t *testing.T) {
 		text := "# ours\n" + c.line + "\n"
 		found := excessOfPolicy([]byte("\ufeff" + text))
 		if len(found) != 1 || !strings.HasPrefix(found[0], "line 2 of the policy") || !strings.Contains(found[0], c.fix) {
-			t.Errorf("%q: %q", c.line, found)
+			t.Errorf("%q: got %q, want one warning about line 2 that contains %q", c.line, found, c.fix)
 			continue
 		}
 		if warnings := linesOf(withFile(t, FilePolicy, text).Warnings()); !slices.Contains(warnings, found[0]) {
-			t.Errorf("%q in a node's file: %q", c.line, warnings)
+			t.Errorf("%q in a node's policy file: got warnings %q, want the same warning as from excessOfPolicy", c.line, warnings)
 		}
 		if warnings := withFile(t, FilePolicy, c.fixed).Warnings(); len(warnings) > 0 {
-			t.Errorf("%q after the fix: %q", c.line, warnings)
+			t.Errorf("%q after the fix: got warnings %q, want none", c.line, warnings)
 		}
 	}
 }
@@ -57,7 +57,7 @@ func TestUnusualRulesThatAreCorrect(t *testing.T) {
 		"node:* send x #node:db offer postgres",
 	} {
 		if warnings := withFile(t, FilePolicy, line).Warnings(); len(warnings) > 0 {
-			t.Errorf("%q: %q", line, warnings)
+			t.Errorf("%q: got warnings %q, want none", line, warnings)
 		}
 	}
 }
@@ -71,7 +71,7 @@ func TestRulesThatAllowTooLittle(t *testing.T) {
 	} {
 		warnings, err := checkPolicy([]byte(text))
 		if err != nil || len(warnings) != 1 || !strings.Contains(warnings[0], want) || excessOfPolicy([]byte(text)) != nil {
-			t.Errorf("%q: %q, %v", text, warnings, err)
+			t.Errorf("%q: got %q, %v; want one warning that contains %q, and no excess", text, warnings, err, want)
 		}
 	}
 }
@@ -79,6 +79,6 @@ func TestRulesThatAllowTooLittle(t *testing.T) {
 func TestOtherWarningsDoNotHideAnExcess(t *testing.T) {
 	text := strings.Repeat("node:* send a,b\n", 2*maxWarnings) + "node:* send * !deploy\n"
 	if found := excessOfPolicy([]byte(text)); len(found) != 1 {
-		t.Errorf("%q", found)
+		t.Errorf("got %q, want one warning", found)
 	}
 }

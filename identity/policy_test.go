@@ -43,7 +43,7 @@ func TestPolicyAllowsAndDenies(t *testing.T) {
 			allowed: []string{"web-1 send a", "web-12 send a", "blank send a"},
 			denied:  []string{"my-web-1 send a", "admin send a"},
 		}, {
-			name: "names are no tags", policy: "tag:role=admin * *\nnode:webmaster * *",
+			name: "names and tags are distinct", policy: "tag:role=admin * *\nnode:webmaster * *",
 			denied: []string{"admin send a", "web-12 send a"},
 		}, {
 			name: "kinds", policy: "node:* send,request *",
@@ -87,19 +87,19 @@ func TestPolicyAllowsAndDenies(t *testing.T) {
 			allowed: []string{"web-1 enter @workers", "web-1 enter @role=web", "admin enter @others", "admin offer workers", "admin send a"},
 			denied:  []string{"admin enter @workers", "web-12 enter @role=web"},
 		}, {
-			name: "a claim allows no message", policy: "node:web-1 offer pay\nnode:web-12 enter pay\nnode:admin send pay",
+			name: "offer and enter rules allow no messages", policy: "node:web-1 offer pay\nnode:web-12 enter pay\nnode:admin send pay",
 			allowed: []string{"admin send pay"},
 			denied:  []string{"web-1 send pay", "web-12 send pay", "admin offer pay", "admin enter @pay"},
 		}, {
-			name: "claims and messages in one line", policy: "node:web-1 offer,enter,send pay",
+			name: "offer, enter and send in one rule", policy: "node:web-1 offer,enter,send pay",
 			allowed: []string{"web-1 offer pay", "web-1 enter @pay", "web-1 send pay"},
 			denied:  []string{"web-1 push pay", "admin offer pay", "admin enter @pay", "admin send pay"},
 		}, {
-			name: "all kinds are no claim", policy: "node:admin * *\nnode:web-1 offer,enter pay",
+			name: "the kind * excludes offer and enter", policy: "node:admin * *\nnode:web-1 offer,enter pay",
 			allowed: []string{"web-1 offer pay", "web-1 offer other", "web-1 enter @other"},
 			denied:  []string{"admin offer pay", "admin enter @pay"},
 		}, {
-			name: "a guess reserves, but never admits", policy: "node:web-1 offer pay\nnode:admin offer pay,tax",
+			name: "an inferred rule does not override a correct one", policy: "node:web-1 offer pay\nnode:admin offer pay,tax",
 			allowed: []string{"web-1 offer pay", "admin offer tax"},
 			denied:  []string{"admin offer pay", "web-1 offer tax"},
 		},
@@ -148,7 +148,7 @@ func TestAllowsSome(t *testing.T) {
 			t.Fatal(err)
 		}
 		if got := p.allowsSome(peer, "outbox"); got != want {
-			t.Errorf("%q: %v", text, got)
+			t.Errorf("%q: got %v, want %v", text, got, want)
 		}
 	}
 }
@@ -177,24 +177,24 @@ func TestMayBeHome(t *testing.T) {
 		}
 	}
 	if !withFile(t, "other", "").MayBeHome(laptop) {
-		t.Error("without a policy a node may not be a home")
+		t.Error("MayBeHome returned false without a policy, want true")
 	}
 }
 
 func TestHomeLinesAreNotAboutMessages(t *testing.T) {
 	hub := &Peer{Name: "hub"}
 	if !withFile(t, FilePolicy, "node:other home *").Allows(hub, "send", "orders") {
-		t.Error("a home line alone forbids messages")
+		t.Error("a policy with only a home rule denies messages")
 	}
 	if withFile(t, FilePolicy, "node:hub home *\nnode:other send *").Allows(hub, "send", "orders") {
-		t.Error("a home line allows messages")
+		t.Error("a home rule grants permission to send")
 	}
 }
 
 func TestHomeLineNamesNoLeaves(t *testing.T) {
 	for _, line := range []string{"node:hub home", "node:hub home laptop-*", "node:hub send,home orders", "node:hub home *node:* * *"} {
 		if _, err := parsePolicy(strings.NewReader(line)); err == nil || !strings.Contains(err.Error(), `"node:hub-* home *"`) {
-			t.Errorf("%q: %v", line, err)
+			t.Errorf("%q: got %v, want an error with an example of a valid home rule", line, err)
 		}
 	}
 }

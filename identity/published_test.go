@@ -34,7 +34,7 @@ func wantRejected(t *testing.T, id *Identity, want ...string) {
 		}
 	}
 	if !slices.Equal(got, want) {
-		t.Errorf("it rejects %v, want %v", got, want)
+		t.Errorf("got revoked nodes %v, want %v", got, want)
 	}
 }
 
@@ -67,17 +67,17 @@ func TestPublishedListNeverGoesBack(t *testing.T) {
 			want    string
 		}{{first, true, "b"}, {first, false, "b"}, {second, true, "c"}, {first, false, "c"}, {nil, false, "c"}} {
 			if changed, err := id.AcceptPublished(step.list); changed != step.changes || err != nil {
-				t.Errorf("step %d: %v, %v", i, changed, err)
+				t.Errorf("step %d: AcceptPublished = %v, %v; want %v, nil", i, changed, err, step.changes)
 			}
 			wantRejected(t, id, step.want)
 		}
 		<-news
 		putFile(t, dirs["a"], FilePublished, first)
 		if mustReload(t, id) || !HasPublished(id.Published(), second) || HasPublished(id.Published(), first) {
-			t.Error("an earlier file has changed the list")
+			t.Error("a file with an older list replaced the newer list")
 		}
 		if got := a.Revoked(id.Published()); !slices.Equal(got, []string{"node:c"}) {
-			t.Errorf("the entries are %q", got)
+			t.Errorf("got entries %q, want node:c", got)
 		}
 	})
 }
@@ -98,7 +98,7 @@ func TestPublishedListCannotBeForged(t *testing.T) {
 		ofOtherCluster := &Authority{cluster: "other", cert: a.cert, key: a.key}
 		for _, forger := range []*Authority{stranger, member, ofOtherCluster} {
 			if changed, err := id.AcceptPublished(signed(t, forger, "node:b")); changed || !errors.Is(err, ErrNotSigned) {
-				t.Errorf("%s: %v, %v", kind, changed, err)
+				t.Errorf("%s: AcceptPublished = %v, %v; want false and ErrNotSigned", kind, changed, err)
 			}
 		}
 		genuine := signed(t, a, "node:b")
@@ -107,7 +107,7 @@ func TestPublishedListCannotBeForged(t *testing.T) {
 			altered := bytes.Clone(raw)
 			altered[i] ^= 1
 			if changed, err := id.AcceptPublished(encodePEM(pemPublished, altered)); changed || err == nil {
-				t.Fatalf("%s: a change of byte %d passes", kind, i)
+				t.Fatalf("%s: a list with byte %d modified was accepted", kind, i)
 			}
 		}
 		if _, err := id.AcceptPublished(genuine); err != nil {
@@ -128,12 +128,12 @@ func TestFileAndPublishedListsAddUp(t *testing.T) {
 	putFile(t, dirs["b"], FilePublished, signed(t, a, "node:c\nnode:b")) // b starts all the same
 	entries, digest := load(t, dirs["b"]).Revocations()
 	if _, want := both.Revocations(); entries != 2 || digest != want {
-		t.Errorf("%d entries with the digest %s, want %s", entries, digest, want)
+		t.Errorf("got %d entries with digest %s, want 2 with digest %s", entries, digest, want)
 	}
 
 	putFile(t, dirs["c"], FilePublished, []byte("node:b\n"))
 	if w := load(t, dirs["c"]).Warnings(); len(w) != 1 || !strings.Contains(w[0].String(), "revoked.signed cannot be used") {
-		t.Errorf("the warnings of a file that is not signed: %v", w)
+		t.Errorf("unsigned file: got warnings %v, want one that it cannot be used", w)
 	}
 }
 
@@ -170,7 +170,7 @@ func FuzzPublishedList(f *testing.F) {
 		var err error
 		fuzzing.Allocs(t, len(raw), func() { _, _, err = openList(raw, "shop", []*x509.Certificate{a.cert}) })
 		if (err == nil) != bytes.Equal(raw, genuine) {
-			t.Errorf("%x: %v", raw, err)
+			t.Errorf("openList(%x) returned %v, want success only for the genuine list", raw, err)
 		}
 	})
 }

@@ -23,13 +23,13 @@ func FuzzShortSeal(f *testing.F) {
 		f.Fatal(err)
 	}
 	if _, err := reader.Open(short, "test"); !errors.As(err, new(*UnknownCertificateError)) {
-		f.Fatalf("before the certificate is known: %v", err)
+		f.Fatalf("Open before the certificate is known: got %v, want an UnknownCertificateError", err)
 	}
 	if err := reader.Remember(signer.Certificate().Raw); err != nil {
 		f.Fatal(err)
 	}
 	if reader.Remember(stranger.Certificate().Raw) == nil {
-		f.Fatal("a certificate of another authority is remembered")
+		f.Fatal("Remember accepted a certificate from another CA")
 	}
 	fuzzing.Add(f, short[1:])
 	fuzzing.Add(f, foreign[1:])
@@ -38,7 +38,7 @@ func FuzzShortSeal(f *testing.F) {
 	f.Fuzz(func(t *testing.T, b []byte) {
 		seal := append([]byte{shortVersion}, b...)
 		if _, err := reader.Open(seal, "test"); (err == nil) != bytes.Equal(seal, short) {
-			t.Errorf("%x: %v", seal, err)
+			t.Errorf("Open(%x) returned %v, want success only for the genuine seal", seal, err)
 		}
 	})
 }

@@ -55,7 +55,7 @@ func TestMisspeltLinesStillReserve(t *testing.T) {
 				t.Errorf("%s %s reserves an unrelated name", kind, written)
 			}
 			if w := id.Warnings(); len(w) == 0 || w[0].Problem != "line 2 of the policy has a malformed name after "+kind {
-				t.Errorf("%s %s: %q", kind, written, w)
+				t.Errorf("%s %s: got warnings %q, want one about a malformed name on line 2", kind, written, w)
 			}
 		}
 	}
@@ -81,7 +81,7 @@ func TestMisplacedEnterStillReserves(t *testing.T) {
 func TestOfferWithItsRole(t *testing.T) {
 	id := withFile(t, FilePolicy, "node:bank offer payments/rep")
 	if id.MayOffer(&Peer{Name: "guest"}, "payments") || len(id.Warnings()) != 1 {
-		t.Errorf("payments is open, or there is no warning: %q", id.Warnings())
+		t.Errorf("want payments to be reserved, with one warning; got warnings %q", id.Warnings())
 	}
 }
 
@@ -89,7 +89,7 @@ func TestGuessesAllowNothing(t *testing.T) {
 	id := withFile(t, FilePolicy, "node:bank enter payments\nnode:guest enter >\nnode:guest send a,b\n")
 	guest := &Peer{Name: "guest"}
 	if id.MayEnter(guest, "@payments") || id.Allows(guest, "send", "a") || !id.Allows(guest, "send", "a,b") {
-		t.Error("a misspelt line changed what the correct reading allows")
+		t.Error("a misspelled line changed what the literal policy allows")
 	}
 }
 
@@ -97,25 +97,25 @@ func TestWarningsOfTopics(t *testing.T) {
 	for _, word := range []string{"orders.*,invoices", `"invoices"`, "orders.>", "orders.#", "home/+/temp", "@payments", "in\u200bvoices"} {
 		w := withFile(t, FilePolicy, "node:* send "+word).Warnings()
 		if len(w) != 1 || !strings.HasPrefix(w[0].Problem, "line 1 of the policy") || strings.Contains(w[0].Problem, word) {
-			t.Errorf("%s: %q", word, w)
+			t.Errorf("%s: got warnings %q, want one that refers to line 1 without quoting the topic", word, w)
 		}
 	}
 	const correct = "\ufeff# a, b.#\r\nnode:web-* send,request orders.* c++ größe $keys offer# all\r\ntag:role=admin * *\r\n" +
 		"node:bank-* offer,sp payments eu/pay*\r\nnode:w-* enter @workers role=web url=http://x app/* *\r\n"
 	if w := withFile(t, FilePolicy, correct).Warnings(); len(w) > 0 {
-		t.Errorf("a correct policy: %q", w)
+		t.Errorf("got warnings %q for a correct policy, want none", w)
 	}
 }
 
 func TestLinesThatEndWithCR(t *testing.T) {
 	if withFile(t, FilePolicy, "# ours\rnode:worker-* enter payments\r").MayEnter(&Peer{Name: "guest"}, "@payments") {
-		t.Error("a comment hid the policy")
+		t.Error("the rule after a CR-terminated comment was ignored")
 	}
 	if n, _ := withFile(t, FileRevoked, "# lost\rnode:node3\r").Revocations(); n != 1 {
-		t.Error("a comment hid the revocations")
+		t.Error("the revocation after a CR-terminated comment was ignored")
 	}
 	if w := withFile(t, FileRevoked, "# lost\rnode3\r").Warnings(); len(w) != 1 || !strings.Contains(w[0].Detail, "line 2") {
-		t.Errorf("a file that loaded before: %q", w)
+		t.Errorf("malformed entry after a CR: got warnings %q, want one about line 2", w)
 	}
 }
 
@@ -154,7 +154,7 @@ func TestLinkToAMissingFile(t *testing.T) {
 			t.Fatal(err)
 		}
 		if w := id.Warnings(); len(w) != 1 || !strings.HasPrefix(w[0].Problem, name+" is a link") || !strings.Contains(w[0].Detail, "unmounted") {
-			t.Errorf("%s: the warnings are %q", name, w)
+			t.Errorf("%s: got warnings %q, want one about the broken link", name, w)
 		}
 	}
 }
@@ -166,13 +166,13 @@ func TestRevocationsIgnoreSpelling(t *testing.T) {
 	}
 	list := digest("node:a\nserial:4f\n")
 	if digest("# lost\r\nserial:004F\r\nnode:a # twice\nnode:a") != list {
-		t.Error("equal lists differ")
+		t.Error("equivalent lists have different digests")
 	}
 	if digest("node:4f\nserial:a\n") == list || digest("node:a\n") == list {
-		t.Error("different lists are equal")
+		t.Error("different lists have the same digest")
 	}
 	if _, none := withFile(t, "other", "").Revocations(); none == "" || none != digest("# nobody\n") {
-		t.Error("no file differs from a file without entries")
+		t.Error("a missing file and a file without entries must have the same non-empty digest")
 	}
 }
 
@@ -182,6 +182,6 @@ func TestPolicyInCapitals(t *testing.T) {
 		t.Skip("this file system ignores case")
 	}
 	if w := id.Warnings(); len(w) != 1 || !strings.HasPrefix(w[0].Problem, "Policy is ignored") {
-		t.Errorf("the warnings are %q", w)
+		t.Errorf("got warnings %q, want one that Policy is ignored", w)
 	}
 }

@@ -25,7 +25,7 @@ func TestLargeFleetHasNoSeriesForEachLeaf(t *testing.T) {
 		}
 		kept := limitLeaves(peers, func(name string) bool { return strings.HasPrefix(name, "leaf") })
 		if len(kept) != 1+test.want || kept[0].Node != "server" || kept[len(kept)-1].Unresponsive.IsZero() {
-			t.Errorf("%+v: %d peers remain, from %+v to %+v", test, len(kept), kept[0], kept[len(kept)-1])
+			t.Errorf("%+v: got %d peers, from %+v to %+v; want the server, then the wanted number of leaves with an unresponsive one last", test, len(kept), kept[0], kept[len(kept)-1])
 		}
 	}
 }

@@ -38,7 +38,7 @@ func scraper(t *testing.T, collectors ...prometheus.Collector) func(want ...stri
 		for _, line := range want {
 			if !strings.Contains(text, "\n"+line) {
 				name, _, _ := strings.Cut(line, " ")
-				t.Errorf("no %s, but %q", line, regexp.MustCompile(`(?m)^`+regexp.QuoteMeta(name)+`.*`).FindAllString(text, -1))
+				t.Errorf("want a line %s, got %q", line, regexp.MustCompile(`(?m)^`+regexp.QuoteMeta(name)+`.*`).FindAllString(text, -1))
 			}
 		}
 		return text
@@ -108,7 +108,7 @@ func TestCollector(t *testing.T) {
 		text := atB(`parley_received_total{kind="send",result="no_listener"} 1`, `parley_handler_seconds_sum{kind="request"} 1.2`,
 			`parley_endpoint_connections{endpoint="rep",state="open"} 1`, `parley_node_info{name="b"} 1`)
 		if strings.Contains(text, "chosen") || strings.Contains(text, `"a"`) || strings.Contains(text, "parley_outbox") {
-			t.Errorf("a topic, a peer or a part that is not there is exported:\n%s", text)
+			t.Errorf("the metrics include a topic, a peer name, or an outbox that the node does not have:\n%s", text)
 		}
 		if text := peers(`parley_peer_connections{peer="b"} 1`, `parley_peer_rtt_seconds{peer="b"}`); strings.Contains(text, "_total") {
 			t.Errorf("zero counters of a peer are exported:\n%s", text)
@@ -145,6 +145,6 @@ func TestSocketCollector(t *testing.T) {
 // The module of the example lists all that a service needs to embed a node.
 func TestEmbeddingNeedsNoPrometheus(t *testing.T) {
 	if mod, err := os.ReadFile("../examples/embed/go.mod"); err != nil || strings.Contains(string(mod), "prometheus") {
-		t.Errorf("%v\n%s", err, mod)
+		t.Errorf("want a go.mod without Prometheus; got error %v and contents:\n%s", err, mod)
 	}
 }

@@ -56,7 +56,7 @@ func TestSharedOutboxIsReported(t *testing.T) {
 		}
 		r, err := node.Status.Report(t.Context(), status.Query{})
 		if err != nil || len(r.Waiting) != 2 || r.DeadLetters != 1 || len(r.Stores) != 1 || r.Stores[0].Name != "shared_outbox" {
-			t.Errorf("the report is %+v, %v", r, err)
+			t.Errorf("got report %+v, %v; want 2 waiting receivers, 1 dead letter and the store shared_outbox", r, err)
 		}
 
 		friend.Of(node).SetSharedOutbox(nil)
@@ -119,7 +119,7 @@ func TestGroupLabelsAreBounded(t *testing.T) {
 		time.Sleep(time.Second)
 		text := scraper(t, Collector(node))(`parley_group_jobs{group="other",state="waiting"} 3`, `parley_group_jobs{group="@z=\"}",state="waiting"} 2`)
 		if n := strings.Count(text, "parley_group_oldest_job_seconds{"); n != backlog.MaxGroups+1 {
-			t.Errorf("%d groups have series", n)
+			t.Errorf("got series for %d groups, want MaxGroups+1", n)
 		}
 	})
 }
