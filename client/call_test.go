@@ -251,7 +251,7 @@ func TestHandlerContextHasTheEarlierDeadline(t *testing.T) {
 	}
 }
 
-func TestGracefulRestartLeavesNoStoreInDoubt(t *testing.T) {
+func TestGracefulRestartFailsNoPut(t *testing.T) {
 	n, c := startNode(t)
 	var stored atomic.Int64
 	loading, stop := context.WithCancel(t.Context())

@@ -21,7 +21,7 @@ func selfName(t *testing.T, c *client.Client) string {
 	return members[slices.IndexFunc(members, func(m client.Member) bool { return m.Self })].Name
 }
 
-func TestFindsItsAgent(t *testing.T) {
+func TestAgentDiscovery(t *testing.T) {
 	m := harness.NewMachine(t)
 	a, b := newNode(t, m, "a"), newNode(t, m, "b")
 	t.Setenv("PARLEY_SOCKET_DIR", filepath.Dir(a.socket()))
@@ -130,7 +130,7 @@ func TestConcurrentRequestsGetTheirOwnReplies(t *testing.T) {
 	calls.Wait()
 }
 
-func TestContextsEndCalls(t *testing.T) {
+func TestContextCancelsCall(t *testing.T) {
 	_, c := startNode(t)
 	g := newGate()
 	must(c.Listen(t.Context(), "t", g.handle))
@@ -151,7 +151,7 @@ func TestContextsEndCalls(t *testing.T) {
 	}
 }
 
-func TestCloseEndsEverything(t *testing.T) {
+func TestCloseAbortsCallsAndStreams(t *testing.T) {
 	n, c := startNode(t)
 	g := newGate()
 	must(n.client().Listen(t.Context(), "t", g.handle))
@@ -192,7 +192,7 @@ func TestBroadcastReceipts(t *testing.T) {
 	}
 }
 
-func TestClosingAListenerUsesNoAttempt(t *testing.T) {
+func TestClosingListenerDoesNotCountAgainstAttemptLimit(t *testing.T) {
 	_, c := startNode(t)
 	ctx, started := t.Context(), make(chan struct{})
 	old := must(c.Listen(ctx, "t", func(ctx context.Context, _ client.Message) ([]byte, error) {

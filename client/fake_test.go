@@ -116,7 +116,7 @@ func TestRetriesAfterTheAgentHasExited(t *testing.T) {
 	}
 }
 
-func TestKeyedStoreStaysInDoubtIfTheAgentDoesNotReturn(t *testing.T) {
+func TestKeyedPutHasUnknownOutcomeIfAgentDoesNotReturn(t *testing.T) {
 	t.Parallel()
 	members := `{"type":"result","ref":%s}`
 	c := fakeAgent(t, fakeSession{nodeA, []string{members, crash}})
@@ -154,7 +154,7 @@ func TestOverdueMessageIsCanceled(t *testing.T) {
 }
 
 // The agent would respond to a cancel with errors that match neither of the context's errors.
-func TestOverdueMessageWithoutOneReceiverIsNotCanceled(t *testing.T) {
+func TestOverdueBroadcastOrWaitingSendIsNotCanceled(t *testing.T) {
 	t.Parallel()
 	for name, call := range map[string]func(context.Context, *client.Client) error{
 		"wait": func(ctx context.Context, c *client.Client) error { return c.Send(ctx, "@g", "t", nil, client.Wait()) },
@@ -190,7 +190,7 @@ func TestAgentThatIsTooOldIsRefused(t *testing.T) {
 }
 
 // A real agent takes a minute to report each failure.
-func TestWaitOutlastsAnOutageOfTheSharedOutbox(t *testing.T) {
+func TestWaitJobSurvivesSharedOutboxOutage(t *testing.T) {
 	t.Parallel()
 	down := `{"type":"fault","ref":%s,"error":{"code":"unavailable","message":"the host is down"}}`
 	c := fakeAgent(t, fakeSession{nodeA, []string{down, down, `{"type":"result","ref":%s,"job":{"id":"@g/1","state":"done"}}`}})

@@ -132,7 +132,7 @@ func TestCloseCountsUnfinishedMessages(t *testing.T) {
 	}
 }
 
-func TestShutdownThatTimesOutReturnsItsMessages(t *testing.T) {
+func TestTimedOutShutdownReleasesUnfinishedMessages(t *testing.T) {
 	n, c := startNode(t)
 	g := newGate()
 	l := must(c.Listen(t.Context(), "t", g.handle, client.InGroup("@g"), client.Slots(2)))
@@ -167,7 +167,7 @@ func TestGroupSubscriberLeavesItsBacklogToAnotherMember(t *testing.T) {
 	testwait.For(t, "each message is handled once", func() bool { return len(first.entered)+len(second.entered) == 20 })
 }
 
-func TestSlowSubscriberIsToldWhatItMissed(t *testing.T) {
+func TestSlowSubscriberIsNotifiedOfMissedMessages(t *testing.T) {
 	testwait.Heavy(t)
 	_, c := startNode(t)
 	const published = 100

@@ -141,7 +141,7 @@ func TestInterruptedQueryReportsEveryNode(t *testing.T) {
 	}
 }
 
-func TestQueryOutlastsAnAgentRestart(t *testing.T) {
+func TestQuerySurvivesAgentRestart(t *testing.T) {
 	stuck := newGate()
 	a, c, web := startFleet(t, echo, stuck.handle, echo)
 	a.flags = append(a.flags, "--join", web[0].Addr)

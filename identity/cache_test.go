@@ -8,7 +8,7 @@ import (
 	"time"
 )
 
-func TestPeriodEndsWhenTheClockCrossesABound(t *testing.T) {
+func TestPeriodChangesWhenClockCrossesABound(t *testing.T) {
 	now := time.Unix(1_800_000_000, 0)
 	for shift, ends := range map[time.Duration]bool{0: false, 59 * time.Minute: false, -59 * time.Minute: false, time.Hour: true, -61 * time.Minute: true} {
 		var p period
@@ -24,7 +24,7 @@ func TestPeriodEndsWhenTheClockCrossesABound(t *testing.T) {
 }
 
 func TestReloadOfUnchangedFilesParsesNothing(t *testing.T) {
-	_, dirs := town(t, "shop", "node")
+	_, dirs := issueNodes(t, "shop", "node")
 	id := load(t, dirs["node"])
 	reload := func() {
 		if _, err := id.Reload(); err != nil {

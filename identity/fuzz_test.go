@@ -22,9 +22,9 @@ import (
 	"github.com/parley-mesh/parley/internal/testutil/fuzzing"
 )
 
-// fuzzed are a node, one of the same name that another authority has certified, and one with a
+// fuzzIdentities are a node, one of the same name that another authority has certified, and one with a
 // key of the other kind.
-func fuzzed(f *testing.F) (own, stranger, p256 *Identity) {
+func fuzzIdentities(f *testing.F) (own, stranger, p256 *Identity) {
 	f.Helper()
 	root, made := fuzzing.Dir(f)
 	node := func(name string, leaf Leaf) *Identity {
@@ -50,7 +50,7 @@ func fuzzed(f *testing.F) (own, stranger, p256 *Identity) {
 // FuzzCertificate: whatever a stranger shows as a certificate, only one that the authority has
 // signed is believed.
 func FuzzCertificate(f *testing.F) {
-	own, stranger, p256 := fuzzed(f)
+	own, stranger, p256 := fuzzIdentities(f)
 	for _, id := range []*Identity{own, stranger, p256} {
 		fuzzing.Add(f, id.Certificate().Raw)
 		fuzzing.Add(f, id.current.Load().authorities[0].Raw)
@@ -141,7 +141,7 @@ func FuzzNames(f *testing.F) {
 // FuzzOpen: a seal that a stranger made proves nothing, and what its certificate unfolds into is bounded.
 func FuzzOpen(f *testing.F) {
 	const raw, deflated, stored = 0, 1, 2 // what the bytes are: the seal, or a certificate in it
-	own, stranger, _ := fuzzed(f)
+	own, stranger, _ := fuzzIdentities(f)
 	message := []byte("message")
 	var signature []byte // of own
 	for _, id := range []*Identity{stranger, own} {

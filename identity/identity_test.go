@@ -19,8 +19,8 @@ import (
 	"time"
 )
 
-// town makes an authority and the directories of some nodes.
-func town(t *testing.T, cluster string, nodes ...string) (*Authority, map[string]string) {
+// issueNodes makes an authority and the directories of some nodes.
+func issueNodes(t *testing.T, cluster string, nodes ...string) (*Authority, map[string]string) {
 	t.Helper()
 	a, err := NewAuthority(cluster, AuthorityConfig{})
 	if err != nil {
@@ -45,8 +45,8 @@ func load(t *testing.T, dir string) *Identity {
 	return id
 }
 
-// shake has two nodes shake hands, and returns who each thinks the other is.
-func shake(t *testing.T, dialer, listener *Identity) (dialed, accepted string, err error) {
+// handshake has two nodes shake hands, and returns who each thinks the other is.
+func handshake(t *testing.T, dialer, listener *Identity) (dialed, accepted string, err error) {
 	t.Helper()
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
@@ -89,10 +89,10 @@ func shake(t *testing.T, dialer, listener *Identity) (dialed, accepted string, e
 	return dialed, accepted, nil
 }
 
-func TestNamesAreProven(t *testing.T) {
-	_, dirs := town(t, "shop", "node1", "node2")
+func TestHandshakeAndSealAuthenticateNames(t *testing.T) {
+	_, dirs := issueNodes(t, "shop", "node1", "node2")
 	one, two := load(t, dirs["node1"]), load(t, dirs["node2"])
-	dialed, accepted, err := shake(t, one, two)
+	dialed, accepted, err := handshake(t, one, two)
 	if err != nil || dialed != "node2" || accepted != "node1" {
 		t.Fatal(dialed, accepted, err)
 	}
@@ -112,9 +112,9 @@ func TestNamesAreProven(t *testing.T) {
 			t.Error(p, err)
 		}
 	}
-	_, others := town(t, "shop", "node1")
+	_, others := issueNodes(t, "shop", "node1")
 	stranger := load(t, others["node1"])
-	if _, _, err := shake(t, stranger, two); !errors.Is(err, ErrStranger) {
+	if _, _, err := handshake(t, stranger, two); !errors.Is(err, ErrStranger) {
 		t.Error(err)
 	}
 	if seal, err = stranger.Seal("test"); err != nil {
@@ -126,9 +126,9 @@ func TestNamesAreProven(t *testing.T) {
 }
 
 // A node whose own certificate has expired has connections yet, and hears who is revoked.
-func TestRevokedAfterExpiry(t *testing.T) {
+func TestExpiredNodeStillLoadsRevocations(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		_, dirs := town(t, "shop", "node1")
+		_, dirs := issueNodes(t, "shop", "node1")
 		id := load(t, dirs["node1"])
 		time.Sleep(LeafLifetime + time.Hour)
 		if err := os.WriteFile(filepath.Join(id.Dir(), FileRevoked), []byte("node:node2\n"), 0o600); err != nil {
@@ -146,10 +146,10 @@ func TestRevokedAfterExpiry(t *testing.T) {
 	})
 }
 
-// TestRevokedItself: a node that others refuse, because it is revoked or its certificate has expired, refuses those
+// TestRevokedNodeStillLoadsRevocations: a node that others refuse, because it is revoked or its certificate has expired, refuses those
 // who are revoked all the same.
-func TestRevokedItself(t *testing.T) {
-	_, dirs := town(t, "shop", "node1", "node2")
+func TestRevokedNodeStillLoadsRevocations(t *testing.T) {
+	_, dirs := issueNodes(t, "shop", "node1", "node2")
 	one, two := load(t, dirs["node1"]), load(t, dirs["node2"])
 	if err := os.WriteFile(filepath.Join(dirs["node1"], FileRevoked), []byte("node:node1\nnode:node2\n"), 0o600); err != nil {
 		t.Fatal(err)
@@ -165,9 +165,9 @@ func TestRevokedItself(t *testing.T) {
 	}
 }
 
-// TestListsDoNotVanish: a copy that failed, or a slip, lets nobody in whom the files kept out.
-func TestListsDoNotVanish(t *testing.T) {
-	_, dirs := town(t, "shop", "node1")
+// TestEmptyOrDeletedFileKeepsPreviousRules: a copy that failed, or a slip, lets nobody in whom the files kept out.
+func TestEmptyOrDeletedFileKeepsPreviousRules(t *testing.T) {
+	_, dirs := issueNodes(t, "shop", "node1")
 	revoked, policy := filepath.Join(dirs["node1"], FileRevoked), filepath.Join(dirs["node1"], FilePolicy)
 	write := func(path, text string) {
 		t.Helper()
@@ -178,7 +178,7 @@ func TestListsDoNotVanish(t *testing.T) {
 	write(revoked, "node:node2\n")
 	write(policy, "node:node3 send *\n")
 	id := load(t, dirs["node1"])
-	stays := func(path string) {
+	wantReloadRejected := func(path string) {
 		t.Helper()
 		if changed, err := id.Reload(); changed || err == nil || !strings.Contains(err.Error(), path) {
 			t.Errorf("Reload = %v, %v; want false and an error that names the file", changed, err)
@@ -192,14 +192,14 @@ func TestListsDoNotVanish(t *testing.T) {
 	}
 	for path, text := range map[string]string{revoked: "node:node2\n", policy: "node:node3 send *\n"} {
 		write(path, "")
-		stays(path)
+		wantReloadRejected(path)
 		if _, err := Load(id.Dir()); err == nil || !strings.Contains(err.Error(), path) {
 			t.Errorf("Load with an empty file: got %v, want an error that names the file", err)
 		}
 		if err := os.Remove(path); err != nil {
 			t.Fatal(err)
 		}
-		stays(path)
+		wantReloadRejected(path)
 		write(path, text)
 	}
 
@@ -213,10 +213,10 @@ func TestListsDoNotVanish(t *testing.T) {
 	}
 }
 
-// TestCompactForms: anybody can write a node's certificate in thousands of ways beside its good signature. It is
+// TestCompactFormVariantsShareOneCacheEntry: anybody can write a node's certificate in thousands of ways beside its good signature. It is
 // remembered once, lest it take the place of others, and nothing may follow it.
-func TestCompactForms(t *testing.T) {
-	_, dirs := town(t, "shop", "node1", "node2")
+func TestCompactFormVariantsShareOneCacheEntry(t *testing.T) {
+	_, dirs := issueNodes(t, "shop", "node1", "node2")
 	one, two := load(t, dirs["node1"]), load(t, dirs["node2"])
 	seal, err := one.Seal("test")
 	if err != nil {
@@ -249,10 +249,10 @@ func TestCompactForms(t *testing.T) {
 	}
 }
 
-// TestBroughtAlong: a stranger brings authorities that have all signed each other. Nobody tries all the ways
+// TestPeerSuppliedCACertificatesAreNotTrusted: a stranger brings authorities that have all signed each other. Nobody tries all the ways
 // through them.
-func TestBroughtAlong(t *testing.T) {
-	_, dirs := town(t, "shop", "node1")
+func TestPeerSuppliedCACertificatesAreNotTrusted(t *testing.T) {
+	_, dirs := issueNodes(t, "shop", "node1")
 	own, err := NewAuthority("shop", AuthorityConfig{})
 	if err != nil {
 		t.Fatal(err)
@@ -300,7 +300,7 @@ func BenchmarkOpen(b *testing.B) {
 }
 
 func TestReloadCompressesAnUnchangedCertificateOnce(t *testing.T) {
-	_, dirs := town(t, "shop", "node1")
+	_, dirs := issueNodes(t, "shop", "node1")
 	id := load(t, dirs["node1"])
 	before := id.current.Load().compact
 	putFile(t, dirs["node1"], FileRevoked, []byte("# nobody yet\n"))

@@ -22,7 +22,7 @@ func noError[T any](v T, err error) T {
 	return v
 }
 
-func TestUnusableKeyIsNamed(t *testing.T) {
+func TestErrorDescribesUnusableKey(t *testing.T) {
 	rsaKey := noError(rsa.GenerateKey(rand.Reader, 1024))
 	p384 := noError(ecdsa.GenerateKey(elliptic.P384(), rand.Reader))
 	for _, c := range []struct {
@@ -49,7 +49,7 @@ func TestUnusableKeyIsNamed(t *testing.T) {
 }
 
 func TestFilesFromWindowsEditors(t *testing.T) {
-	_, dirs := town(t, "shop", "a")
+	_, dirs := issueNodes(t, "shop", "a")
 	for name, text := range map[string]string{FileAuthority: "", FileCertificate: "", FileKey: "", FileRevoked: "node:b\n", FilePolicy: "node:c * *\n"} {
 		path := filepath.Join(dirs["a"], name)
 		b, _ := os.ReadFile(path)
@@ -65,8 +65,8 @@ func TestFilesFromWindowsEditors(t *testing.T) {
 
 // Most PKIs put the issuer behind the leaf, and only the root into ca.crt.
 func TestIssuerInTheWrongFile(t *testing.T) {
-	issuer, dirs := town(t, "shop", "a")
-	root, _ := town(t, "root")
+	issuer, dirs := issueNodes(t, "shop", "a")
+	root, _ := issueNodes(t, "root")
 	path := filepath.Join(dirs["a"], FileCertificate)
 	chain := bytes.Join([][]byte{noError(os.ReadFile(path)), encodePEM(pemCertificate, issuer.cert.Raw)}, nil)
 	err := errors.Join(Replace(path, 0o644, chain), Replace(filepath.Join(dirs["a"], FileAuthority), 0o644, encodePEM(pemCertificate, root.cert.Raw)))
@@ -79,7 +79,7 @@ func TestIssuerInTheWrongFile(t *testing.T) {
 }
 
 func TestReadersDoNotWaitForReload(t *testing.T) {
-	_, dirs := town(t, "shop", "a")
+	_, dirs := issueNodes(t, "shop", "a")
 	id := load(t, dirs["a"])
 	id.mu.Lock() // as Reload does while it reads a slow disk
 	defer id.mu.Unlock()

@@ -181,7 +181,7 @@ func TestMayBeHome(t *testing.T) {
 	}
 }
 
-func TestHomeLinesAreNotAboutMessages(t *testing.T) {
+func TestHomeRulesDoNotAffectMessages(t *testing.T) {
 	hub := &Peer{Name: "hub"}
 	if !withFile(t, FilePolicy, "node:other home *").Allows(hub, "send", "orders") {
 		t.Error("a policy with only a home rule denies messages")
@@ -191,7 +191,7 @@ func TestHomeLinesAreNotAboutMessages(t *testing.T) {
 	}
 }
 
-func TestHomeLineNamesNoLeaves(t *testing.T) {
+func TestMalformedHomeRuleIsRejected(t *testing.T) {
 	for _, line := range []string{"node:hub home", "node:hub home laptop-*", "node:hub send,home orders", "node:hub home *node:* * *"} {
 		if _, err := parsePolicy(strings.NewReader(line)); err == nil || !strings.Contains(err.Error(), `"node:hub-* home *"`) {
 			t.Errorf("%q: got %v, want an error with an example of a valid home rule", line, err)

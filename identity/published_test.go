@@ -54,9 +54,9 @@ func mustReload(t *testing.T, id *Identity) (changed bool) {
 	return changed
 }
 
-func TestPublishedListNeverGoesBack(t *testing.T) {
+func TestPublishedListIsNeverRolledBack(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) { // the clock stands still
-		a, dirs := town(t, "shop", "a")
+		a, dirs := issueNodes(t, "shop", "a")
 		id := load(t, dirs["a"])
 		first := signed(t, a, "\ufeff# lost\r\nnode:b\r\n")
 		second := signed(t, a, "node:c", first)
@@ -93,7 +93,7 @@ func TestPublishedListCannotBeForged(t *testing.T) {
 			t.Fatal(err)
 		}
 		id := load(t, dir)
-		stranger, _ := town(t, "shop")
+		stranger, _ := issueNodes(t, "shop")
 		member := &Authority{cluster: "shop", cert: a.cert, key: id.current.Load().chain.PrivateKey.(crypto.Signer)}
 		ofOtherCluster := &Authority{cluster: "other", cert: a.cert, key: a.key}
 		for _, forger := range []*Authority{stranger, member, ofOtherCluster} {
@@ -117,8 +117,8 @@ func TestPublishedListCannotBeForged(t *testing.T) {
 	}
 }
 
-func TestFileAndPublishedListsAddUp(t *testing.T) {
-	a, dirs := town(t, "shop", "a", "b", "c")
+func TestFileAndPublishedListsAreMerged(t *testing.T) {
+	a, dirs := issueNodes(t, "shop", "a", "b", "c")
 	putFile(t, dirs["a"], FileRevoked, []byte("node:c\n"))
 	list := bytes.ReplaceAll(signed(t, a, "node:b"), []byte("\n"), []byte("\r\n"))
 	putFile(t, dirs["a"], FilePublished, append([]byte("\ufeff"), list...))
@@ -137,9 +137,9 @@ func TestFileAndPublishedListsAddUp(t *testing.T) {
 	}
 }
 
-func TestEachAuthorityHasItsOwnList(t *testing.T) {
-	old, _ := town(t, "shop")
-	next, dirs := town(t, "shop", "a")
+func TestEachCAHasSeparateList(t *testing.T) {
+	old, _ := issueNodes(t, "shop")
+	next, dirs := issueNodes(t, "shop", "a")
 	trusted, err := os.ReadFile(filepath.Join(dirs["a"], FileAuthority))
 	if err != nil {
 		t.Fatal(err)

@@ -11,7 +11,7 @@ import (
 
 // FuzzShortSeal checks that a short seal opens once its certificate is known, and that no variation of it does.
 func FuzzShortSeal(f *testing.F) {
-	signer, stranger, _ := fuzzed(f)
+	signer, stranger, _ := fuzzIdentities(f)
 	reader, err := Load(signer.Dir())
 	if err != nil {
 		f.Fatal(err)

@@ -10,14 +10,14 @@ import (
 // withFile loads an identity whose directory has one more file.
 func withFile(t *testing.T, name, text string) *Identity {
 	t.Helper()
-	_, dirs := town(t, "shop", "node1")
+	_, dirs := issueNodes(t, "shop", "node1")
 	if err := os.WriteFile(filepath.Join(dirs["node1"], name), []byte(text), 0o644); err != nil {
 		t.Fatal(err)
 	}
 	return load(t, dirs["node1"])
 }
 
-func TestMisspeltLinesStillReserve(t *testing.T) {
+func TestMisspelledRulesStillReserveNames(t *testing.T) {
 	worker, guest := &Peer{Name: "worker-1"}, &Peer{Name: "guest"}
 	for written, meant := range map[string]string{
 		"payments,billing":          "payments billing",
@@ -78,14 +78,14 @@ func TestMisplacedEnterStillReserves(t *testing.T) {
 	}
 }
 
-func TestOfferWithItsRole(t *testing.T) {
+func TestOfferRuleWithRoleSuffixReservesName(t *testing.T) {
 	id := withFile(t, FilePolicy, "node:bank offer payments/rep")
 	if id.MayOffer(&Peer{Name: "guest"}, "payments") || len(id.Warnings()) != 1 {
 		t.Errorf("want payments to be reserved, with one warning; got warnings %q", id.Warnings())
 	}
 }
 
-func TestGuessesAllowNothing(t *testing.T) {
+func TestInferredRulesGrantNoAccess(t *testing.T) {
 	id := withFile(t, FilePolicy, "node:bank enter payments\nnode:guest enter >\nnode:guest send a,b\n")
 	guest := &Peer{Name: "guest"}
 	if id.MayEnter(guest, "@payments") || id.Allows(guest, "send", "a") || !id.Allows(guest, "send", "a,b") {
@@ -93,7 +93,7 @@ func TestGuessesAllowNothing(t *testing.T) {
 	}
 }
 
-func TestWarningsOfTopics(t *testing.T) {
+func TestSuspiciousTopicsCauseWarnings(t *testing.T) {
 	for _, word := range []string{"orders.*,invoices", `"invoices"`, "orders.>", "orders.#", "home/+/temp", "@payments", "in\u200bvoices"} {
 		w := withFile(t, FilePolicy, "node:* send "+word).Warnings()
 		if len(w) != 1 || !strings.HasPrefix(w[0].Problem, "line 1 of the policy") || strings.Contains(w[0].Problem, word) {
@@ -159,7 +159,7 @@ func TestLinkToAMissingFile(t *testing.T) {
 	}
 }
 
-func TestRevocationsIgnoreSpelling(t *testing.T) {
+func TestRevocationDigestIgnoresFormatting(t *testing.T) {
 	digest := func(text string) string {
 		_, d := withFile(t, FileRevoked, text).Revocations()
 		return d
@@ -176,7 +176,7 @@ func TestRevocationsIgnoreSpelling(t *testing.T) {
 	}
 }
 
-func TestPolicyInCapitals(t *testing.T) {
+func TestCapitalizedPolicyFileCausesWarning(t *testing.T) {
 	id := withFile(t, "Policy", "node:a send *\n")
 	if _, err := os.Stat(filepath.Join(id.Dir(), FilePolicy)); err == nil {
 		t.Skip("this file system ignores case")
