@@ -61,10 +61,10 @@ func TestSlowHandlerDelaysNoOtherCall(t *testing.T) {
 	must(c.Subscribe(ctx, "news", g.receive))
 	must(c.Listen(ctx, "fast", echo))
 	var blocked sync.WaitGroup
-	for range 1500 { // more than the window
+	for range 1500 { // more messages than the flow-control window allows
 		must(c.Publish(ctx, "news", nil))
 	}
-	for range 40 { // more bytes than the window
+	for range 40 { // more bytes than the flow-control window allows
 		blocked.Go(func() {
 			if err := c.Send(ctx, "a", "slow", make([]byte, 1<<20)); err != nil {
 				t.Errorf("a call that waited for the window failed: %v", err)
@@ -96,14 +96,15 @@ func TestPushThatWaitsForAListenerDelaysNoOther(t *testing.T) {
 		return c.Push(ctx, "a", "absent", nil, client.Wait())
 	})
 	<-started
-	for range 50 { // the first may still overtake the waiting push
+	for range 50 { // repeated, because the first push may be sent before the waiting one
 		check(c.Push(ctx, "a", "present", nil))
 	}
 	must(c.Listen(ctx, "absent", g.handle))
 	check(waiting())
 }
 
-// The handler's context expires at the same moment as the sender's, and its error must not count as a failure of its own.
+// The handler's context expires at the same moment as the sender's. The sender must see a timeout, not a handler
+// failure.
 func TestSenderSeesItsOwnTimeout(t *testing.T) {
 	_, c := startNode(t)
 	must(c.Listen(t.Context(), "t", func(ctx context.Context, _ client.Message) ([]byte, error) {
@@ -127,7 +128,8 @@ func TestSenderSeesItsOwnTimeout(t *testing.T) {
 	}
 }
 
-// Each handler calls the next, so the outer calls must not use up the window that the inner ones need.
+// Each handler calls the next one, so the outer calls must not exhaust the flow-control window that the nested calls
+// need.
 func TestHandlersCanCallHandlers(t *testing.T) {
 	_, c := startNode(t)
 	const stages = 4
@@ -210,7 +212,8 @@ func TestMoreSubscriptionsThanOneSessionAllows(t *testing.T) {
 	check(c.Shutdown(t.Context()))
 }
 
-// JSON would replace every invalid byte with the same character, so all of these keys would have one owner.
+// The keys are invalid UTF-8. Encoding them as JSON strings would turn them all into U+FFFD, and give them the same
+// owner.
 func TestBinaryOwnerKeysKeepTheirOwners(t *testing.T) {
 	a, c := startNode(t)
 	b := newNode(t, a.machine, "b", "--join", a.Addr).start()
@@ -240,7 +243,7 @@ func TestHandlerContextHasTheEarlierDeadline(t *testing.T) {
 	ctx, cancel := context.WithTimeout(t.Context(), 40*time.Minute)
 	defer cancel()
 	for topic, want := range map[string]string{"default": "40m0s", "short": "20m0s"} {
-		for _, sender := range []*client.Client{c, remote, remote} { // the second remote request finds a connection
+		for _, sender := range []*client.Client{c, remote, remote} { // remote sends twice, to cover both a new and an existing connection
 			if got := string(must(sender.Request(ctx, "a", topic, nil, client.Wait()))); got != want {
 				t.Errorf("the handler of a request on %s has a timeout of %s, want %s", topic, got, want)
 			}

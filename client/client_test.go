@@ -66,7 +66,8 @@ func TestAgentDiscovery(t *testing.T) {
 		}
 	}
 
-	// Now b is the only agent, but it has neither the outbox nor the name of a.
+	// After a is killed, b is the only agent. The client must not fail over to b, which has a different name and
+	// outbox.
 	a.kill()
 	ctx, cancel := context.WithTimeout(t.Context(), 300*time.Millisecond)
 	defer cancel()

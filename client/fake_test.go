@@ -22,7 +22,7 @@ import (
 // fakeSession scripts one session of a fake agent, for failures that a real agent cannot produce on demand.
 type fakeSession struct {
 	welcome   string   // fields of the welcome frame
-	responses []string // to consecutive calls, with %s for the ref; the session is closed after the last one
+	responses []string // one per call, with %s in place of the call's ref; the session closes after the last one
 }
 
 const (
@@ -120,7 +120,7 @@ func TestKeyedPutHasUnknownOutcomeIfAgentDoesNotReturn(t *testing.T) {
 	t.Parallel()
 	members := `{"type":"result","ref":%s}`
 	c := fakeAgent(t, fakeSession{nodeA, []string{members, crash}})
-	must(c.Members(t.Context())) // so that connecting takes none of the short timeout
+	must(c.Members(t.Context())) // connect first, so that the short timeout below covers only the Put
 	ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 	defer cancel()
 	_, err := c.Put(ctx, "@g", "t", nil, client.Key("k"))
@@ -133,7 +133,7 @@ func TestCallWaitsWhileTheAgentIsShortOfMemory(t *testing.T) {
 	full := busy + `,"window_full":true}`
 	c := fakeAgent(t, fakeSession{nodeA, []string{full, full, handled, busy + "}", handled}})
 	check(c.Send(t.Context(), "b", "t", nil))
-	wantError(t, c.Send(t.Context(), "b", "t", nil), client.ErrNotDelivered, client.ErrBusy) // the receiver's rejection is final
+	wantError(t, c.Send(t.Context(), "b", "t", nil), client.ErrNotDelivered, client.ErrBusy) // busy without window_full comes from the receiver, and is not retried
 }
 
 func TestOverdueMessageIsCanceled(t *testing.T) {
@@ -146,14 +146,15 @@ func TestOverdueMessageIsCanceled(t *testing.T) {
 	ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 	defer cancel()
 	err := c.Send(ctx, "b", "t", nil)
-	missedGrace := errors.Is(err, client.ErrNoAgent) // possible on a busy machine
+	missedGrace := errors.Is(err, client.ErrNoAgent) // on a busy machine, the response to the cancel may arrive too late
 	if !errors.Is(err, context.DeadlineExceeded) || !missedGrace && !strings.Contains(err.Error(), "send to b failed (NOT DELIVERED)") {
 		t.Errorf("got %v, want a timeout that names the node", err)
 	}
-	must(c.Members(t.Context())) // it fails unless a cancel has consumed the scripted fault
+	must(c.Members(t.Context())) // fails unless the client sent a cancel, which consumed the scripted fault
 }
 
-// The agent would respond to a cancel with errors that match neither of the context's errors.
+// The client must not send a cancel for these calls, because the agent would respond with errors that match neither
+// context.Canceled nor context.DeadlineExceeded.
 func TestOverdueBroadcastOrWaitingSendIsNotCanceled(t *testing.T) {
 	t.Parallel()
 	for name, call := range map[string]func(context.Context, *client.Client) error{
@@ -175,7 +176,7 @@ func TestOverdueBroadcastOrWaitingSendIsNotCanceled(t *testing.T) {
 			ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 			defer cancel()
 			wantError(t, call(ctx, c), client.ErrUnknownOutcome, context.DeadlineExceeded)
-			must(c.Members(t.Context())) // it fails if a cancel has consumed its scripted result
+			must(c.Members(t.Context())) // fails if the client sent a cancel, which would have consumed the scripted result
 		})
 	}
 }
@@ -189,7 +190,7 @@ func TestAgentThatIsTooOldIsRefused(t *testing.T) {
 	}
 }
 
-// A real agent takes a minute to report each failure.
+// This test uses a fake agent, because a real one takes a minute to report each failure.
 func TestWaitJobSurvivesSharedOutboxOutage(t *testing.T) {
 	t.Parallel()
 	down := `{"type":"fault","ref":%s,"error":{"code":"unavailable","message":"the host is down"}}`

@@ -45,10 +45,11 @@ func TestCallsReturnWhileTheAgentIsFrozen(t *testing.T) {
 	check(inBackground(t, c.Close)())
 }
 
-// Replies are outside of the window, so each must wait in its handler's slot instead of being copied into a buffer.
+// The flow-control window does not limit replies. To bound memory use, a reply that cannot be sent must keep its
+// handler's slot instead of being copied into a buffer.
 func TestLargeRepliesWaitForAFrozenAgent(t *testing.T) {
 	const handlers = 200
-	n := newNode(t, harness.NewMachine(t), "a").start() // not parallel, because the test measures the whole process
+	n := newNode(t, harness.NewMachine(t), "a").start() // not parallel, because the test measures the allocations of the whole process
 	c, g, reply := n.client(), newGate(), make([]byte, 1<<20)
 	var returned atomic.Int32
 	must(c.Listen(t.Context(), "t", func(ctx context.Context, m client.Message) ([]byte, error) {
@@ -71,7 +72,7 @@ func TestLargeRepliesWaitForAFrozenAgent(t *testing.T) {
 	runtime.ReadMemStats(&before)
 	close(g.opened)
 	testwait.For(t, "all handlers return", func() bool { return returned.Load() == handlers })
-	short, cancel := context.WithTimeout(t.Context(), 100*time.Millisecond) // for wrong copies to be made
+	short, cancel := context.WithTimeout(t.Context(), 100*time.Millisecond) // gives a faulty client time to copy the replies
 	defer cancel()
 	_, _ = c.Members(short)
 	runtime.ReadMemStats(&after)

@@ -11,13 +11,14 @@ import (
 	"github.com/parley-mesh/parley/internal/control/api"
 )
 
-// The agent may have given the job to another worker, and then never delivers it again. Simulated time covers the wait.
+// An orphan is a job whose handler is still running after the connection to the agent was lost. The agent may have
+// given the job to another worker and never redeliver it, so the listener cancels the handler after orphanTime.
 func TestOrphanIsCanceledUnlessItIsDeliveredAgain(t *testing.T) {
 	job := func() *task { return &task{message: Message{Kind: api.KindOutbox, ID: "@g/1"}} }
 	send := func() *task { return &task{message: Message{Kind: api.KindSend}} }
 	for name, test := range map[string]struct {
 		slots      int
-		arrivals   []*task // after the reconnect
+		arrivals   []*task // messages that arrive after the reconnect
 		isCanceled bool
 	}{
 		"no redelivery":                   {1, nil, true},

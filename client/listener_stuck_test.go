@@ -10,7 +10,7 @@ import (
 	"github.com/parley-mesh/parley/internal/testutil/testwait"
 )
 
-// ignoreCancel is a handler that blocks until the gate is opened.
+// ignoreCancel is a handler that blocks until the gate is opened, even if its context is canceled.
 func (g *gate) ignoreCancel(ctx context.Context, m client.Message) ([]byte, error) {
 	return g.handle(context.WithoutCancel(ctx), m)
 }

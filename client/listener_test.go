@@ -37,7 +37,7 @@ func TestFailingHandlerFailsOnlyItsMessage(t *testing.T) {
 		}
 		must(c.Request(t.Context(), "a", "t", nil))
 	}
-	check(c.Send(t.Context(), "a", "t", []byte("size limit"))) // the reply to a send is ignored
+	check(c.Send(t.Context(), "a", "t", []byte("size limit"))) // Send discards the reply, so its size does not matter
 	if log := n.log.String(); !strings.Contains(log, "listener_test.go") {
 		t.Errorf("the log does not contain the panic's stack trace:\n%s", log)
 	}
@@ -70,7 +70,7 @@ func backlog(t *testing.T, c *client.Client, kind string, messages int) (*client
 			must(c.Publish(ctx, "t", []byte(strconv.Itoa(i))))
 		}
 	}
-	// This message follows the others through the agent, so they are in the queue when it has arrived.
+	// The marker message passes through the agent after the others, so its arrival shows that they are all queued.
 	marker := newGate()
 	close(marker.opened)
 	if kind == "listener" {
@@ -98,7 +98,7 @@ func TestShutdownFinishesAcceptedMessages(t *testing.T) {
 				_, err := c.Listen(t.Context(), "other", echo)
 				return errors.Is(err, client.ErrClosed)
 			})
-			must(c.Members(t.Context())) // handlers can still make calls
+			must(c.Members(t.Context())) // calls still work during the shutdown, because handlers may need them
 			close(g.opened)
 			check(stopped())
 			if len(g.entered) != 50 || len(g.canceled) != 0 || l.Err() != nil {
@@ -120,7 +120,8 @@ func TestCloseCountsUnfinishedMessages(t *testing.T) {
 			_, c := startNode(t)
 			l, g := backlog(t, c, kind, 10)
 			err := l.Close()
-			// A starved agent may not confirm the count in time.
+			// On an overloaded machine, the agent may not confirm the count in time. The error then gives a lower
+			// bound.
 			if err == nil || !strings.Contains(err.Error(), "1 handler running and 9 queued") && !strings.Contains(err.Error(), "at least") {
 				t.Errorf("got %v, want an error that counts 1 running and 9 queued messages", err)
 			}

@@ -70,7 +70,7 @@ type node struct {
 	machine *harness.Machine
 	name    string
 	flags   []string
-	log     harness.Buffer // of its clients
+	log     harness.Buffer // log output of the node's clients
 }
 
 // newNode returns a node that has not been started.
@@ -78,7 +78,7 @@ func newNode(t *testing.T, m *harness.Machine, name string, flags ...string) *no
 	return &node{t: t, machine: m, name: name, flags: append(flags, "--data-dir", name+".data", "--map", "flags")}
 }
 
-// startNode makes the test parallel, and returns the running node "a" and a client of it.
+// startNode marks the test as parallel, starts the node "a", and returns the node and a client connected to it.
 func startNode(t *testing.T, flags ...string) (*node, *client.Client) {
 	t.Parallel()
 	n := newNode(t, harness.NewMachine(t), "a", flags...).start()
@@ -114,7 +114,7 @@ func (n *node) clientWith(cfg client.Config) *client.Client {
 	return c
 }
 
-// eachExit runs a test for a graceful shutdown and for a crash of the agent.
+// eachExit runs test twice: once with a graceful shutdown of the agent, and once with a crash.
 func eachExit(t *testing.T, test func(t *testing.T, exit func(*node))) {
 	t.Parallel()
 	t.Run("graceful", func(t *testing.T) { test(t, (*node).stop) })
@@ -126,7 +126,7 @@ func must[T any](v T, err error) T {
 	return v
 }
 
-// inBackground runs a call, and returns a function that waits for its error.
+// inBackground runs call in a goroutine, and returns a function that waits for the call's error.
 func inBackground(t *testing.T, call func() error) (wait func() error) {
 	result := make(chan error, 1)
 	go func() { result <- call() }()
@@ -136,7 +136,8 @@ func inBackground(t *testing.T, call func() error) (wait func() error) {
 	}
 }
 
-// wantError checks that err is a *client.Error that matches all targets, and no other outcome.
+// wantError checks that err is a *client.Error that matches all targets, and that it matches no outcome error, such as
+// ErrNotDelivered, that is not among them.
 func wantError(t *testing.T, err error, targets ...error) {
 	t.Helper()
 	if !errors.As(err, new(*client.Error)) {
@@ -163,7 +164,7 @@ func codeOf(err error) string {
 
 func echo(_ context.Context, m client.Message) ([]byte, error) { return m.Body, nil }
 
-// gate is a handler that blocks until it is opened or canceled.
+// A gate provides handlers that block until the test closes opened, or until their context is canceled.
 type gate struct {
 	entered  chan client.Message
 	canceled chan client.Message

@@ -14,7 +14,8 @@ import (
 	"github.com/parley-mesh/parley/internal/testutil/testwait"
 )
 
-// startFleet returns the agent "a" and a client of it, and an agent with the tag role=web for each handler.
+// startFleet starts the agent "a", and one agent with the tag role=web for each handler. The client is connected to
+// "a".
 func startFleet(t *testing.T, handlers ...client.Handler) (a *node, c *client.Client, web []*node) {
 	a, c = startNode(t)
 	for i, handler := range handlers {
@@ -34,7 +35,8 @@ func awaitMembers(t *testing.T, c *client.Client, status client.Status, count in
 	})
 }
 
-// collect runs a query and checks that each wanted node appears exactly once. It calls each, if given, for every reply.
+// collect runs a query and returns the bodies and errors by node. It checks that exactly the nodes in want, a sorted
+// and space-separated list, appear once each. If each is not nil, it is called after every reply.
 func collect(t *testing.T, query iter.Seq2[client.Reply, error], want string, each func()) (bodies map[string]string, errs map[string]error) {
 	t.Helper()
 	bodies, errs = make(map[string]string), make(map[string]error)
@@ -89,7 +91,7 @@ func TestRequestAll(t *testing.T) {
 
 func TestRequestAllTimesOutEachNode(t *testing.T) {
 	_, c, _ := startFleet(t, newGate().handle, echo)
-	testwait.For(t, "the node after the stuck one replies in time", func() bool { // a busy machine can be too slow once
+	testwait.For(t, "the node after the stuck one replies in time", func() bool { // retried, because web2 may also time out on a busy machine
 		query := c.RequestAll(t.Context(), "@role=web", "t", nil, client.Parallel(1), client.NodeTimeout(time.Second))
 		errs := make(map[string]error)
 		for reply, err := range query {

@@ -92,7 +92,7 @@ func TestCallInFlightIsNotRepeated(t *testing.T) {
 	})
 }
 
-// Nobody would resend a push, so a crash of the agent must not cancel its handler.
+// A push is never resent, so a crash of the agent must not cancel the handler that is processing it.
 func TestPushIsFinishedAfterACrash(t *testing.T) {
 	n, c := startNode(t)
 	_, g := backlog(t, c, "listener", 1)
@@ -118,7 +118,7 @@ func TestStoppingAgentWaitsForASubscriber(t *testing.T) {
 	must(c.Publish(t.Context(), "t", nil))
 	testwait.Receive(t, "the handler runs", entered)
 	n.Interrupt()
-	time.Sleep(500 * time.Millisecond) // for a wrong exit of the agent
+	time.Sleep(500 * time.Millisecond) // gives the agent time to exit, if it wrongly does not wait for the handler
 	close(release)
 	check(testwait.Receive(t, "the handler's call returns", forwarded))
 	n.End(0)
@@ -232,7 +232,7 @@ func TestStreamsDoNotResumeAtAnAgentThatIsShuttingDown(t *testing.T) {
 	testwait.Receive(t, "the handler that delays the shutdown runs", g.entered)
 	n.Interrupt()
 	testwait.For(t, "a stream is disconnected", func() bool { return strings.Contains(n.log.String(), "waiting for the Parley agent") })
-	time.Sleep(time.Second) // several attempts to reconnect
+	time.Sleep(time.Second) // long enough for several reconnection attempts
 	close(g.opened)
 	_ = sent() // the agent may have stopped waiting on a slow machine
 	n.Wait()
@@ -260,8 +260,8 @@ func TestWatchReportsDeletionsThatItMissed(t *testing.T) {
 			t.Fatalf("got these initial changes, want gone=1 and kept=2:\n%s", got)
 		}
 
-		// The watch is not being read, so it cannot reconnect before these changes. The agent also loses its
-		// data, so it has no record of the deletion.
+		// The test is not reading the watch, so the watch cannot reconnect until the changes below are complete.
+		// Removing the data directory deletes the key "gone" without leaving a record of the deletion.
 		exit(n)
 		check(os.RemoveAll(filepath.Join(n.machine.Dir, "a.data")))
 		n.start()

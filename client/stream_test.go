@@ -11,10 +11,10 @@ import (
 	"github.com/parley-mesh/parley/internal/testutil/property"
 )
 
-// streamFailure is a way in which one connection of a stream can finish.
+// streamFailure is an error that terminates one connection of a stream, and whether the client should then reconnect.
 type streamFailure struct {
 	err                error
-	retriedBeforeStart bool // while the agent has never accepted the stream
+	retriedBeforeStart bool // applies until the agent first accepts the stream
 	retriedAfterStart  bool
 }
 

@@ -22,8 +22,8 @@ import (
 	"github.com/parley-mesh/parley/internal/testutil/fuzzing"
 )
 
-// fuzzIdentities are a node, one of the same name that another authority has certified, and one with a
-// key of the other kind.
+// fuzzIdentities returns three identities named node1, each from a separate CA: the one under test, an untrusted one,
+// and an untrusted one with a P-256 key.
 func fuzzIdentities(f *testing.F) (own, stranger, p256 *Identity) {
 	f.Helper()
 	root, made := fuzzing.Dir(f)
@@ -47,8 +47,7 @@ func fuzzIdentities(f *testing.F) (own, stranger, p256 *Identity) {
 	return node("own", Leaf{Tags: map[string]string{"role": "db"}}), node("stranger", Leaf{}), node("p256", Leaf{Key: P256})
 }
 
-// FuzzCertificate: whatever a stranger shows as a certificate, only one that the authority has
-// signed is believed.
+// FuzzCertificate checks that a node accepts only a certificate that its CA has signed.
 func FuzzCertificate(f *testing.F) {
 	own, stranger, p256 := fuzzIdentities(f)
 	for _, id := range []*Identity{own, stranger, p256} {
@@ -72,8 +71,8 @@ func FuzzCertificate(f *testing.F) {
 	})
 }
 
-// FuzzNames gives certificates the names that a stranger likes, as the bytes of the extension
-// that has them, and the organizational unit that has a tag.
+// FuzzNames checks that PeerOf returns only names and tags that are in the certificate. The inputs are the raw subject
+// alternative name extension and two organizational units, which hold tags.
 func FuzzNames(f *testing.F) {
 	uri := func(names ...string) []byte {
 		var all []asn1.RawValue
@@ -123,7 +122,7 @@ func FuzzNames(f *testing.F) {
 			}
 			return
 		}
-		name := []byte("://" + cluster + "/" + p.Name) // a scheme may be in capitals
+		name := []byte("://" + cluster + "/" + p.Name) // the scheme is omitted here, because it is case-insensitive
 		if !bytes.Contains(bytes.ToLower(names), append([]byte(charter.Scheme), bytes.ToLower(name)...)) || !bytes.Contains(names, name) || codec.ValidName(cluster) != nil || codec.ValidName(p.Name) != nil {
 			t.Errorf("the extension %x was parsed as node %s of cluster %s", names, p, cluster)
 		}
@@ -138,12 +137,12 @@ func FuzzNames(f *testing.F) {
 	})
 }
 
-// FuzzOpen: a seal that a stranger made proves nothing, and what its certificate unfolds into is bounded.
+// FuzzOpen checks that Open rejects forged seals, and that decompressing a seal's certificate uses bounded memory.
 func FuzzOpen(f *testing.F) {
-	const raw, deflated, stored = 0, 1, 2 // what the bytes are: the seal, or a certificate in it
+	const raw, deflated, stored = 0, 1, 2 // the input is a whole seal, a compressed certificate, or a DER certificate
 	own, stranger, _ := fuzzIdentities(f)
 	message := []byte("message")
-	var signature []byte // of own
+	var signature []byte // the signature of own's seal, which is the last one that the loop creates
 	for _, id := range []*Identity{stranger, own} {
 		seal, err := id.Seal("test", message)
 		if err != nil {
@@ -168,7 +167,7 @@ func FuzzOpen(f *testing.F) {
 		switch kind % 3 {
 		case deflated:
 			b = append(issuer, b...)
-		case stored: // as one block that is not compressed
+		case stored: // wrap the certificate in one uncompressed DEFLATE block
 			b = b[:min(len(b), maxLeaf+1)]
 			size := binary.LittleEndian.AppendUint16(nil, uint16(len(b)))
 			b = slices.Concat(issuer, []byte{1}, size, []byte{^size[0], ^size[1]}, b)
@@ -184,7 +183,8 @@ func FuzzOpen(f *testing.F) {
 	})
 }
 
-// FuzzParsePolicy: a policy allows what it says and nothing else.
+// FuzzParsePolicy compares the decisions of a parsed policy with a reference implementation, and bounds the parser's
+// allocations.
 func FuzzParsePolicy(f *testing.F) {
 	fuzzing.Add(f, "node:web-*  send,request  orders.* invoices\ntag:role=admin * * # all\nnode:* push metrics", "web-1", "orders.new")
 	fuzzing.Add(f, "node:*a*b* * *x*x*", "ab", "xx")
@@ -201,9 +201,10 @@ func FuzzParsePolicy(f *testing.F) {
 	fuzzing.Add(f, strings.Repeat("node:a home *\n", 1000), "b", "t")
 	fuzzing.Add(f, "node:"+strings.Repeat("*", 60)+"a * *", strings.Repeat("a", 60), "")
 	f.Fuzz(func(t *testing.T, text, node, topic string) {
-		// A rule takes more in memory than in its line, up to 28 times that while their list grows, and there
-		// are at most maxRules. Who writes the file is the node's own operator.
-		// A misspelt enter, offer or home line is kept a second time, as guesses for each kind.
+		// Parsing allocates up to 28 times the size of a line, including the growth of the rule list. That is
+		// acceptable, because there are at most maxRules rules and the node's operator writes the file. A misspelled
+		// enter, offer or home rule needs a higher limit, because the parser also stores the rules that it infers for
+		// each kind.
 		p, err := parsePolicy(strings.NewReader(text))
 		factor := 32
 		if (err != nil || len(p.warnings) > 0) && (strings.Contains(text, enter) || strings.Contains(text, offer) || strings.Contains(text, home)) {
@@ -226,7 +227,8 @@ func FuzzParsePolicy(f *testing.F) {
 		admit := func(rules []rule) bool {
 			return !slices.ContainsFunc(rules, about) || slices.ContainsFunc(rules, func(r rule) bool { return about(r) && who(r) })
 		}
-		// A guess only closes what no line mentions, and never without a warning.
+		// A rule inferred from a malformed line restricts only names that no correct rule mentions, and always comes
+		// with a warning.
 		if want := admit(p.offers) && (slices.ContainsFunc(p.offers, about) || admit(p.guessedOffers)); p.mayOffer(peer, topic) != want {
 			t.Errorf("policy %q: mayOffer(%q, %q) = %v, want the opposite", text, node, topic, !want)
 		}
@@ -250,9 +252,9 @@ func FuzzParsePolicy(f *testing.F) {
 	})
 }
 
-// simpleMatch is match without any art.
+// simpleMatch is a reference implementation of wildcard matching, where * matches any sequence of bytes.
 func simpleMatch(pattern, s string) bool {
-	at := make([]bool, len(s)+1) // what of s the pattern so far can match
+	at := make([]bool, len(s)+1) // at[j] reports whether the pattern so far matches s[:j]
 	at[0] = true
 	for i := range len(pattern) {
 		next := make([]bool, len(s)+1)
@@ -268,13 +270,14 @@ func simpleMatch(pattern, s string) bool {
 	return at[len(s)]
 }
 
-// FuzzParseRevoked: who is on the list is refused, and nobody else.
+// FuzzParseRevoked checks that a list revokes only nodes that appear in it, and that appending a line from RevokedLine
+// keeps the list valid.
 func FuzzParseRevoked(f *testing.F) {
 	fuzzing.Add(f, []byte("node:node7\n# lost\nserial:004F2A # stolen"), "node7")
 	fuzzing.Add(f, []byte("serial:0\r\nnode:\n"), "4f2a")
 	f.Fuzz(func(t *testing.T, b []byte, who string) {
-		// A name takes more in memory than in its line, up to 13 times that while the map grows, and a file has
-		// at most maxFile bytes.
+		// Parsing allocates up to 13 times the size of a line, including the growth of the map. That is acceptable,
+		// because a file has at most maxFile bytes.
 		fuzzing.AllocsWithin(t, 64<<10+16*len(b), func() { _, _ = parseRevoked(b) })
 		r, err := parseRevoked(b)
 		if err != nil {

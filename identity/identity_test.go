@@ -19,7 +19,7 @@ import (
 	"time"
 )
 
-// issueNodes makes an authority and the directories of some nodes.
+// issueNodes creates a CA and an identity directory for each node. It returns the CA and the directories by node name.
 func issueNodes(t *testing.T, cluster string, nodes ...string) (*Authority, map[string]string) {
 	t.Helper()
 	a, err := NewAuthority(cluster, AuthorityConfig{})
@@ -45,7 +45,7 @@ func load(t *testing.T, dir string) *Identity {
 	return id
 }
 
-// handshake has two nodes shake hands, and returns who each thinks the other is.
+// handshake performs a TLS handshake between two identities, and returns the peer name that each side authenticated.
 func handshake(t *testing.T, dialer, listener *Identity) (dialed, accepted string, err error) {
 	t.Helper()
 	l, err := net.Listen("tcp", "127.0.0.1:0")
@@ -125,7 +125,7 @@ func TestHandshakeAndSealAuthenticateNames(t *testing.T) {
 	}
 }
 
-// A node whose own certificate has expired has connections yet, and hears who is revoked.
+// A node whose own certificate has expired may still have open connections, so it must keep loading new revocations.
 func TestExpiredNodeStillLoadsRevocations(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		_, dirs := issueNodes(t, "shop", "node1")
@@ -146,8 +146,7 @@ func TestExpiredNodeStillLoadsRevocations(t *testing.T) {
 	})
 }
 
-// TestRevokedNodeStillLoadsRevocations: a node that others refuse, because it is revoked or its certificate has expired, refuses those
-// who are revoked all the same.
+// A running node that is itself revoked must still load the revocation list, and reject the other nodes on it.
 func TestRevokedNodeStillLoadsRevocations(t *testing.T) {
 	_, dirs := issueNodes(t, "shop", "node1", "node2")
 	one, two := load(t, dirs["node1"]), load(t, dirs["node2"])
@@ -165,7 +164,7 @@ func TestRevokedNodeStillLoadsRevocations(t *testing.T) {
 	}
 }
 
-// TestEmptyOrDeletedFileKeepsPreviousRules: a copy that failed, or a slip, lets nobody in whom the files kept out.
+// If the revocation list or the policy is accidentally emptied or deleted, the previous contents must stay in effect.
 func TestEmptyOrDeletedFileKeepsPreviousRules(t *testing.T) {
 	_, dirs := issueNodes(t, "shop", "node1")
 	revoked, policy := filepath.Join(dirs["node1"], FileRevoked), filepath.Join(dirs["node1"], FilePolicy)
@@ -203,7 +202,7 @@ func TestEmptyOrDeletedFileKeepsPreviousRules(t *testing.T) {
 		write(path, text)
 	}
 
-	// On purpose it can be done.
+	// A file that contains only a comment clears the list deliberately.
 	write(revoked, "# nobody\n")
 	if changed, err := id.Reload(); !changed || err != nil {
 		t.Error(changed, err)
@@ -213,8 +212,8 @@ func TestEmptyOrDeletedFileKeepsPreviousRules(t *testing.T) {
 	}
 }
 
-// TestCompactFormVariantsShareOneCacheEntry: anybody can write a node's certificate in thousands of ways beside its good signature. It is
-// remembered once, lest it take the place of others, and nothing may follow it.
+// A forwarding node can compress a certificate in thousands of ways without invalidating the seal. The certificate must
+// be cached only once, so that the variants cannot evict other entries. Trailing bytes must be rejected.
 func TestCompactFormVariantsShareOneCacheEntry(t *testing.T) {
 	_, dirs := issueNodes(t, "shop", "node1", "node2")
 	one, two := load(t, dirs["node1"]), load(t, dirs["node2"])
@@ -234,7 +233,7 @@ func TestCompactFormVariantsShareOneCacheEntry(t *testing.T) {
 			t.Fatal(err)
 		}
 		_, _ = w.Write(s.leaf.Raw[:i])
-		_ = w.Flush() // a block ends here
+		_ = w.Flush() // starts a new DEFLATE block, so that each i gives a different encoding
 		_, _ = w.Write(s.leaf.Raw[i:])
 		_ = w.Close()
 		if _, err := two.Open(with(compact.Bytes()), "test"); err != nil {
@@ -249,8 +248,8 @@ func TestCompactFormVariantsShareOneCacheEntry(t *testing.T) {
 	}
 }
 
-// TestPeerSuppliedCACertificatesAreNotTrusted: a stranger brings authorities that have all signed each other. Nobody tries all the ways
-// through them.
+// An untrusted peer presents 16 CA certificates that all verify each other, which would make chain building expensive.
+// The node must reject the peer.
 func TestPeerSuppliedCACertificatesAreNotTrusted(t *testing.T) {
 	_, dirs := issueNodes(t, "shop", "node1")
 	own, err := NewAuthority("shop", AuthorityConfig{})

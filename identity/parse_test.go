@@ -63,7 +63,8 @@ func TestFilesFromWindowsEditors(t *testing.T) {
 	}
 }
 
-// Most PKIs put the issuer behind the leaf, and only the root into ca.crt.
+// Most PKIs append the intermediate CA to the leaf certificate and distribute only the root as ca.crt. Parley does not
+// follow chains, so the error must advise adding the intermediate to ca.crt.
 func TestIssuerInTheWrongFile(t *testing.T) {
 	issuer, dirs := issueNodes(t, "shop", "a")
 	root, _ := issueNodes(t, "root")
@@ -81,7 +82,7 @@ func TestIssuerInTheWrongFile(t *testing.T) {
 func TestReadersDoNotWaitForReload(t *testing.T) {
 	_, dirs := issueNodes(t, "shop", "a")
 	id := load(t, dirs["a"])
-	id.mu.Lock() // as Reload does while it reads a slow disk
+	id.mu.Lock() // simulates a Reload in progress; the calls below must not need this lock
 	defer id.mu.Unlock()
 	id.Changed()
 	noError(id.Open(noError(id.Seal("test")), "test"))

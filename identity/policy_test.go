@@ -5,7 +5,8 @@ import (
 	"testing"
 )
 
-// What any line allows is allowed, and nothing else. A case is "NODE KIND TOPIC".
+// A policy allows what any of its rules allows, and denies everything else. Each entry in allowed and denied has the
+// form "NODE KIND TOPIC".
 func TestPolicyAllowsAndDenies(t *testing.T) {
 	peers := map[string]*Peer{
 		"web-1":    {Name: "web-1", Tags: map[string]string{"role": "web", "zone": "eu-west"}},
@@ -131,7 +132,7 @@ func TestPolicyAllowsAndDenies(t *testing.T) {
 	}
 }
 
-// A node is allowed some topic where any line is for it and for that kind.
+// allowsSome returns true if any rule matches both the node and the kind, regardless of the rule's topics.
 func TestAllowsSome(t *testing.T) {
 	peer := &Peer{Name: "node1", Tags: map[string]string{"role": "shop"}}
 	for text, want := range map[string]bool{
@@ -141,7 +142,7 @@ func TestAllowsSome(t *testing.T) {
 		"tag:role=sh* * invoices":              true,
 		"node:node2 outbox *\nnode:* send *":   false,
 		"tag:role=admin outbox *":              false,
-		"node:node2 offer payments":            true, // which is not about messages
+		"node:node2 offer payments":            true, // a policy with only offer rules allows all messages
 	} {
 		p, err := parsePolicy(strings.NewReader(text))
 		if err != nil {

@@ -24,7 +24,7 @@ func signed(t testing.TB, a *Authority, text string, earlier ...[]byte) []byte {
 	return list
 }
 
-// wantRejected checks which of the nodes b and c an identity rejects.
+// wantRejected checks that, of the nodes b and c, id treats exactly those in want as revoked.
 func wantRejected(t *testing.T, id *Identity, want ...string) {
 	t.Helper()
 	var got []string
@@ -55,7 +55,7 @@ func mustReload(t *testing.T, id *Identity) (changed bool) {
 }
 
 func TestPublishedListIsNeverRolledBack(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) { // the clock stands still
+	synctest.Test(t, func(t *testing.T) { // the clock is frozen, so both lists are signed at the same instant
 		a, dirs := issueNodes(t, "shop", "a")
 		id := load(t, dirs["a"])
 		first := signed(t, a, "\ufeff# lost\r\nnode:b\r\n")
@@ -125,7 +125,7 @@ func TestFileAndPublishedListsAreMerged(t *testing.T) {
 	both := load(t, dirs["a"])
 	wantRejected(t, both, "b", "c")
 
-	putFile(t, dirs["b"], FilePublished, signed(t, a, "node:c\nnode:b")) // b starts all the same
+	putFile(t, dirs["b"], FilePublished, signed(t, a, "node:c\nnode:b")) // b must still load, although the list revokes b
 	entries, digest := load(t, dirs["b"]).Revocations()
 	if _, want := both.Revocations(); entries != 2 || digest != want {
 		t.Errorf("got %d entries with digest %s, want 2 with digest %s", entries, digest, want)

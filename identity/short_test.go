@@ -9,7 +9,8 @@ import (
 	"github.com/parley-mesh/parley/internal/testutil/fuzzing"
 )
 
-// FuzzShortSeal checks that a short seal opens once its certificate is known, and that no variation of it does.
+// FuzzShortSeal checks that Open accepts a short seal once the signer's certificate is known, and rejects every
+// modified copy of the seal.
 func FuzzShortSeal(f *testing.F) {
 	signer, stranger, _ := fuzzIdentities(f)
 	reader, err := Load(signer.Dir())
@@ -34,7 +35,7 @@ func FuzzShortSeal(f *testing.F) {
 	fuzzing.Add(f, short[1:])
 	fuzzing.Add(f, foreign[1:])
 	fuzzing.Add(f, short[1:shortHead-1])
-	fuzzing.Add(f, slices.Concat(short[1:shortHead], full[len(full)-(len(short)-shortHead):])) // the signature of the full seal
+	fuzzing.Add(f, slices.Concat(short[1:shortHead], full[len(full)-(len(short)-shortHead):])) // the short seal's header with the full seal's signature
 	f.Fuzz(func(t *testing.T, b []byte) {
 		seal := append([]byte{shortVersion}, b...)
 		if _, err := reader.Open(seal, "test"); (err == nil) != bytes.Equal(seal, short) {

@@ -7,7 +7,7 @@ import (
 	"testing"
 )
 
-// withFile loads an identity whose directory has one more file.
+// withFile loads a new identity whose directory also contains the given file.
 func withFile(t *testing.T, name, text string) *Identity {
 	t.Helper()
 	_, dirs := issueNodes(t, "shop", "node1")

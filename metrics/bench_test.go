@@ -30,7 +30,8 @@ func check(b *testing.B, err error) {
 	}
 }
 
-// startHub starts a node that takes minutes to notice that a peer no longer gossips.
+// startHub starts a node with slow failure detection, so that it keeps listing peers for minutes after they stop
+// gossiping.
 func startHub(b *testing.B) *parley.Node {
 	hub, err := parley.Start(parley.Config{Name: "hub", Bind: "127.0.0.1:0", DataDir: b.TempDir(), Handler: unicast.NewMux(), Logger: silent,
 		Cluster: cluster.Config{Profile: cluster.WAN}, Mail: unicast.Config{IdleTimeout: time.Hour, Heartbeat: time.Hour}})
@@ -40,7 +41,8 @@ func startHub(b *testing.B) *parley.Node {
 	return hub
 }
 
-// detachable is a directory whose node can be dropped, so that a thousand mailboxes fit one process.
+// detachable is a Directory whose cluster node can be closed and released, so that a thousand Messengers fit in one
+// process.
 type detachable struct{ unicast.Directory }
 
 func (*detachable) Withdraw(string) error { return nil }
@@ -86,8 +88,8 @@ func BenchmarkScrape(b *testing.B) {
 	}
 }
 
-// BenchmarkCost alternates between a pair of nodes with collectors and a pair without, and reports
-// the median of how much longer the first takes.
+// BenchmarkCost measures the overhead of collectors. It sends the same messages between two nodes with collectors and
+// two nodes without, and reports the median slowdown in percent.
 func BenchmarkCost(b *testing.B) {
 	var senders [2]*parley.Node
 	handled := make(chan bool, 1)

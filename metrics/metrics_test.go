@@ -23,7 +23,8 @@ import (
 	"github.com/parley-mesh/parley/unicast"
 )
 
-// scraper returns a function that fails the test unless a scrape has lines that begin with each of want.
+// scraper returns a function that scrapes the collectors and returns the text. That function fails the test unless each
+// string in want is the prefix of a line.
 func scraper(t *testing.T, collectors ...prometheus.Collector) func(want ...string) string {
 	registry := prometheus.NewPedanticRegistry()
 	registry.MustRegister(collectors...)
@@ -142,7 +143,7 @@ func TestSocketCollector(t *testing.T) {
 		`parley_socket_dropped_total{reason="skipped",socket="prices"} 3`, `parley_socket_connections{socket="a\"\n",state="open"} 2`)
 }
 
-// The module of the example lists all that a service needs to embed a node.
+// The go.mod of examples/embed lists every dependency that a service needs to embed a node.
 func TestEmbeddingNeedsNoPrometheus(t *testing.T) {
 	if mod, err := os.ReadFile("../examples/embed/go.mod"); err != nil || strings.Contains(string(mod), "prometheus") {
 		t.Errorf("want a go.mod without Prometheus; got error %v and contents:\n%s", err, mod)
