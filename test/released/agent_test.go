@@ -41,7 +41,7 @@ func (a *agent) verb(args ...string) *harness.Process {
 
 // awaitMembers waits until the agent's member list, in JSON, contains text.
 func (a *agent) awaitMembers(text string) {
-	a.Until("its member list has "+text, harness.Paced(func() bool {
+	a.Until("its member list contains "+text, harness.Paced(func() bool {
 		return strings.Contains(a.verb("members", "--json").End(0), text)
 	}))
 }

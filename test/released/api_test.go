@@ -110,7 +110,7 @@ func TestAPIList(t *testing.T) {
 		t.Errorf("new:  %s", line)
 	}
 	for _, line := range missing(listed, exported) {
-		t.Errorf("gone: %s", line)
+		t.Errorf("removed: %s", line)
 	}
 	if t.Failed() {
 		t.Log("if the API is meant to change, run: go test -tags integration ./test/released -run TestAPIList -update")

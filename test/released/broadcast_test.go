@@ -60,7 +60,7 @@ func broadcastUntilBusy(t *testing.T, c *client.Client, prefix string, count int
 // awaitBroadcasts waits until the agents have printed each message of broadcastUntilBusy exactly once.
 func awaitBroadcasts(t *testing.T, prefix string, count int, agents ...*agent) {
 	for _, a := range agents {
-		a.Until(fmt.Sprint("it has ", count, " broadcasts"), func() bool { return strings.Count(a.Out(), prefix+"-") >= count })
+		a.Until(fmt.Sprint("it has received ", count, " broadcasts"), func() bool { return strings.Count(a.Out(), prefix+"-") >= count })
 		for i := range count {
 			if body := fmt.Sprintf("%s-%d.", prefix, i); strings.Count(a.Out(), body) != 1 {
 				t.Fatalf("%s printed %q %d times, want once", a.name, body, strings.Count(a.Out(), body))

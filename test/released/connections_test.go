@@ -31,7 +31,7 @@ func TestDialOfAReleasedNode(t *testing.T) {
 		for _, target := range []string{"old", "@role=web"} {
 			_, err := today.Dial(t.Context(), target, "http")
 			if !errors.Is(err, netconn.ErrUnsupported) {
-				t.Fatalf("a dial of %s gives %v", target, err)
+				t.Fatalf("Dial(%s) returned %v, want ErrUnsupported", target, err)
 			}
 			contains(t, err.Error(), "dial http of "+target, "old", "older release (upgrade it)")
 		}
@@ -40,7 +40,7 @@ func TestDialOfAReleasedNode(t *testing.T) {
 		ln, err := today.Listen("http")
 		check(t, err)
 		go hangUpOnAll(ln)
-		old.Until("it has been passed over", func() bool {
+		old.Until("a group dial skips it", func() bool {
 			conn, err := today.Dial(t.Context(), "@role=web", "http")
 			check(t, err)
 			conn.Close()
@@ -67,8 +67,8 @@ func TestReleasesDoNotRelayForEachOther(t *testing.T) {
 		ping := old.verb("ping", "--count", "1", "gone")
 		_, err := today.Dial(t.Context(), "gone", "http")
 		contains(t, fmt.Sprint(err), "dial http of gone", "refused")
-		testwait.For(t, "the released node is refused", func() bool { return today.Mail.Stats().Relay.Refused > 0 })
-		ping.Until("it quotes the refusal", func() bool { return strings.Contains(ping.Out()+ping.Err(), "upgrade this node") })
+		testwait.For(t, "the released node's relay request is rejected", func() bool { return today.Mail.Stats().Relay.Refused > 0 })
+		ping.Until("it prints the reason for the rejection", func() bool { return strings.Contains(ping.Out()+ping.Err(), "upgrade this node") })
 		wantUndisturbed(t, old, today)
 	})
 }
@@ -94,7 +94,7 @@ func wantUndisturbed(t *testing.T, a *agent, from *parley.Node) {
 	check(t, from.Mail.Send(t.Context(), a.name, "", []byte("after the dials")))
 	a.Await("after the dials")
 	if log := a.Err(); strings.Contains(log, "WARN") || strings.Contains(log, "ERROR") {
-		t.Errorf("the released node complains:\n%s", log)
+		t.Errorf("the released node logged a warning or error:\n%s", log)
 	}
 }
 

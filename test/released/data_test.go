@@ -122,7 +122,7 @@ func TestStoredFiles(t *testing.T) {
 		}
 		for _, a := range []*agent{one, two, three} {
 			if strings.Contains(a.Err(), "damage") {
-				t.Errorf("%s:\n%s", a.name, a.Err())
+				t.Errorf("%s reported damaged data:\n%s", a.name, a.Err())
 			}
 		}
 	})
@@ -157,7 +157,7 @@ func (r *recorder) Handle(_ context.Context, _ *outbox.Tx, m outbox.Message) err
 	defer r.mu.Unlock()
 	r.messages = append(r.messages, m)
 	if string(m.Body) == r.fail {
-		return errors.New("as planned")
+		return errors.New("injected failure")
 	}
 	return nil
 }
@@ -205,7 +205,7 @@ func TestStoredMessagesAreDelivered(t *testing.T) {
 				continue
 			}
 			if i < previous {
-				t.Errorf("%s overtook an earlier message", s.ID)
+				t.Errorf("%s arrived before an earlier message", s.ID)
 			}
 			previous = i
 		}
@@ -218,7 +218,7 @@ func TestStoredKeyStopsRepeats(t *testing.T) {
 		id, err := box.Put(t.Context(), s.to(), s.Topic, []byte(s.body()), outbox.Options{Key: s.Key})
 		check(t, err)
 		if waiting := box.Stats().Pending; id.String() != s.ID || waiting != uint64(len(c.Waiting)) {
-			t.Errorf("the repeat of %s is %s, and %d messages wait instead of %d", s.ID, id, waiting, len(c.Waiting))
+			t.Errorf("the duplicate of %s got ID %s, and %d messages are pending; want the same ID and %d", s.ID, id, waiting, len(c.Waiting))
 		}
 	})
 }
@@ -240,10 +240,10 @@ func TestStoredMarkStopsRepeats(t *testing.T) {
 			return reply.Last
 		}
 		if settled := deliver(1); settled != c.Handled || len(handler.all()) != 0 {
-			t.Errorf("after a repeat %d messages are settled, want %d; the handler got %v", settled, c.Handled, handler.all())
+			t.Errorf("after a duplicate, %d messages are settled, want %d; the handler got %v", settled, c.Handled, handler.all())
 		}
 		if settled := deliver(c.Handled + 1); settled != c.Handled+1 || len(handler.all()) != 1 {
-			t.Errorf("after a new message %d are settled, want %d; the handler got %v", settled, c.Handled+1, handler.all())
+			t.Errorf("after a new message, %d are settled, want %d; the handler got %v", settled, c.Handled+1, handler.all())
 		}
 	})
 }
@@ -267,11 +267,11 @@ func TestStoredReceiptsStopRepeats(t *testing.T) {
 			dispatch(parseID(t, id))
 		}
 		if got := handler.all(); len(got) != 0 {
-			t.Errorf("the handler got the repeats %v", got)
+			t.Errorf("the handler received the duplicates %v", got)
 		}
 		dispatch([16]byte{1})
 		if got := handler.all(); len(got) != 1 {
-			t.Errorf("after a new job the handler got %v", got)
+			t.Errorf("after a new job the handler got %v, want one message", got)
 		}
 	})
 }

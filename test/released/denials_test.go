@@ -116,7 +116,7 @@ func testDenials(t *testing.T, program string, v version) {
 	// A handler that quotes a denial has not been denied itself.
 	err = web.Send(ctx, "store", "open", []byte("its policy does not allow this node to send that"))
 	if !errors.Is(err, client.ErrHandlerFailed) || errors.Is(err, client.ErrForbidden) {
-		t.Errorf("a handler's failure: %v", err)
+		t.Errorf("got %v, want ErrHandlerFailed and not ErrForbidden", err)
 	}
 }
 
@@ -139,7 +139,7 @@ func TestDeniedReplicatedJobMatchesErrForbidden(t *testing.T) {
 	for _, producer := range []string{"web", "guest"} { // guest may not use the outbox at all
 		_, err := newClient(t, m, producer).Put(t.Context(), "@jobs", "closed", nil)
 		if !errors.Is(err, client.ErrForbidden) || !errors.Is(err, client.ErrNotDelivered) {
-			t.Errorf("%s: %v", producer, err)
+			t.Errorf("%s: got %v, want ErrForbidden and ErrNotDelivered", producer, err)
 		}
 	}
 }

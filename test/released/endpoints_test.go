@@ -59,7 +59,7 @@ func TestAnyURLBesideAReleasedNode(t *testing.T) {
 		awaitView("tcp://127.0.0.1:7003", changing)
 		old.verb("ping", "--count", "1", "service").End(0)
 		if strings.Contains(old.Err(), "WARN") {
-			t.Errorf("the released node warns:\n%s", old.Err())
+			t.Errorf("the released node logged a warning:\n%s", old.Err())
 		}
 
 		today.awaitMembers("grpc://127.0.0.1:7002")

@@ -46,7 +46,7 @@ func exchange(t *testing.T, from, to *agent) {
 	for range 2 { // the second time it is there already
 		from.verb("cp", "file", to.name+":").End(0)
 		if !bytes.Equal(readFile(t, m.Dir, to.name+".files", "file"), file) {
-			t.Errorf("the file from %s arrived changed", from.name)
+			t.Errorf("the file from %s differs from the original", from.name)
 		}
 	}
 
@@ -71,7 +71,7 @@ func exchangeKeyed(t *testing.T, from, to *agent) {
 		}
 		listener.Await(next) // a repeat would have come before it
 		if n := strings.Count(listener.Out(), body); n != 1 {
-			t.Errorf("%v from %s was handled %d times:\n%s", send, from.name, n, listener.Out())
+			t.Errorf("%v from %s was handled %d times, want once:\n%s", send, from.name, n, listener.Out())
 		}
 	}
 
@@ -81,7 +81,7 @@ func exchangeKeyed(t *testing.T, from, to *agent) {
 	replier.Await("listening")
 	request := []string{"request", "--topic", topic + ".pid", "--idempotency-key", topic, to.name, "hello"}
 	if first, second := from.verb(request...).End(0), from.verb(request...).End(0); first != second {
-		t.Errorf("the repeated request of %s got %q, and the first %q", from.name, second, first)
+		t.Errorf("the repeated request from %s got %q, want the first reply %q", from.name, second, first)
 	}
 }
 

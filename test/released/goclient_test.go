@@ -124,7 +124,7 @@ func useGoClient(t *testing.T, c *client.Client) {
 	expect := func(what string, ok bool, err error) {
 		t.Helper()
 		if !ok {
-			t.Errorf("%s: unexpected result, with the error %v", what, err)
+			t.Errorf("%s: unexpected result (error: %v)", what, err)
 		}
 	}
 	reply, err := c.Request(ctx, "@g", "t", []byte("x"), client.Header("h", "y"), client.Wait())
@@ -211,10 +211,10 @@ func useJobOptions(t *testing.T, c *client.Client) {
 	id, err := c.Put(ctx, "@g", "t", []byte("bad"), client.Once(), client.KeepResult())
 	check(t, err)
 	if _, err := c.JobResult(ctx, id); !errors.Is(err, client.ErrJobFailed) {
-		t.Errorf("the result of a failed job has the error %v", err)
+		t.Errorf("JobResult of a failed job returned %v, want ErrJobFailed", err)
 	}
 	if _, err := c.Job(ctx, "never/1"); !errors.Is(err, client.ErrNotFound) {
-		t.Errorf("an unknown job has the error %v", err)
+		t.Errorf("Job with an unknown ID returned %v, want ErrNotFound", err)
 	}
 }
 
@@ -225,10 +225,10 @@ func useFailingCommand(t *testing.T, c *client.Client, a *harness.Agent, v versi
 	_, err := c.Request(t.Context(), "a", "fails", nil, client.Wait())
 	failure, ok := errors.AsType[*client.Error](err)
 	if !ok || !errors.Is(err, client.ErrHandlerFailed) {
-		t.Fatalf("a failing command has the error %v", err)
+		t.Fatalf("a request to a failing command returned %v, want ErrHandlerFailed", err)
 	}
 	if v >= v05 && (failure.ExitCode != 3 || string(failure.Output) != "out") {
-		t.Errorf("a failing command has the exit code %d and the output %q", failure.ExitCode, failure.Output)
+		t.Errorf("a failing command reported exit code %d and output %q, want 3 and \"out\"", failure.ExitCode, failure.Output)
 	}
 }
 
@@ -270,7 +270,7 @@ func deliverBetweenGoClients(t *testing.T, r release) {
 	receipt, err := c.Broadcast(ctx, "direct", []byte("3"))
 	expect("broadcast 3", err)
 	if node != "b" || !slices.Equal(receipt.Handled, []string{"b"}) {
-		t.Errorf("%q has handled the send, and %q the broadcast", node, receipt.Handled)
+		t.Errorf("%q handled the send and %q the broadcast, want b for both", node, receipt.Handled)
 	}
 	_, err = c.Broadcast(ctx, "direct", []byte("4"), client.BestEffort())
 	expect("broadcast 4", err)

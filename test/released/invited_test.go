@@ -110,7 +110,7 @@ func resumeInvitedCluster(t *testing.T, dir string) {
 	_, err := worker.Mail.Request(ctx, "node1", "up", nil)
 	check(t, err)
 	if _, err := worker.Mail.Request(ctx, "node1", "down", nil); !errors.Is(err, unicast.ErrForbidden) {
-		t.Errorf("a request that the stored policy forbids returns %v", err)
+		t.Errorf("a request that the stored policy forbids returned %v, want ErrForbidden", err)
 	}
 
 	stolen, err := parley.Start(nodes.Config(config("stolen")))
@@ -119,7 +119,7 @@ func resumeInvitedCluster(t *testing.T, dir string) {
 		err = stolen.Join(ctx)
 	}
 	if !errors.Is(err, identity.ErrRevoked) {
-		t.Errorf("the revoked node starts and joins with %v", err)
+		t.Errorf("starting and joining the revoked node returned %v, want ErrRevoked", err)
 	}
 }
 

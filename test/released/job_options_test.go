@@ -67,7 +67,7 @@ func TestDelayOfAListenerAtAReleasedAgent(t *testing.T) {
 		m.Program = ""
 		listener := m.Parley("listen", "--topic", "t", "--exec", "echo delay=1h; exit 75")
 		m.Parley("send", "--outbox", "--topic", "t", "old", "x").End(0)
-		listener.Until("the job has come again", func() bool { return strings.Count(listener.Err(), "too old to support a delay") > 1 })
+		listener.Until("the job is redelivered", func() bool { return strings.Count(listener.Err(), "too old to support a delay") > 1 })
 		contains(t, m.Parley("outbox", "--json").End(0), `"attempts":0`)
 	})
 }

@@ -27,7 +27,7 @@ func TestLeafNamesTheReleasedMember(t *testing.T) {
 		} {
 			edge := m.Start(current, "agent", "--identity", "edge", "--bind", "127.0.0.1:0", "--leaf=on", "--join", seed.addr)
 			if edge.Wait() == 0 {
-				t.Error("the leaf has ended without an error")
+				t.Error("the leaf exited with code 0, want a failure")
 			}
 			contains(t, edge.Err(), want)
 		}
@@ -86,7 +86,7 @@ func TestLeavesOfAReleasedNode(t *testing.T) {
 	t.Parallel()
 	eachReleaseSince(t, v03, func(t *testing.T, r release) {
 		released, current := r.build(t), harness.Build(t)
-		for name, program := range map[string]string{"released home": released, "today's home": current} {
+		for name, program := range map[string]string{"released home": released, "current home": current} {
 			t.Run(name, func(t *testing.T) {
 				t.Parallel()
 				m := newMachine(t, "shop")

@@ -51,7 +51,7 @@ func TestMapBesideAReleasedNode(t *testing.T) {
 
 		old.Type("colour red\nfrom\n")
 		writes := 0
-		testwait.For(t, "a busy map has the released node's value and deletion", func() bool {
+		testwait.For(t, "the released node's write and deletion arrive during continuous local writes", func() bool {
 			writes++
 			check(t, flags.Set("busy", fmt.Sprint(writes)))
 			colour, _ := flags.Get("colour")
@@ -63,7 +63,7 @@ func TestMapBesideAReleasedNode(t *testing.T) {
 		check(t, seed.Shutdown(t.Context()))
 		old.Await(fmt.Sprintf(`"busy" is "%d"`, writes))
 		if log := old.Err(); strings.Contains(log, "shared state") {
-			t.Errorf("the released node complains:\n%s", log)
+			t.Errorf("the released node logged a problem with shared state:\n%s", log)
 		}
 	})
 }
@@ -94,12 +94,12 @@ func TestOptionsAreRefusedWhereAReleasedNodeHoldsTheMap(t *testing.T) {
 		for _, options := range []parley.MapOptions{{Owned: true}, {MaxAge: time.Hour}} {
 			flags, err := parley.ShareMapWith[string](seed, "flags", options)
 			check(t, err)
-			testwait.For(t, "gossip says that the released node holds the map", func() bool {
+			testwait.For(t, "gossip reports that the released node holds the map", func() bool {
 				err = flags.Synced(t.Context())
 				return err != nil
 			})
 			if !errors.Is(err, cluster.ErrOtherOptions) || flags.Len() > 0 {
-				t.Errorf("%+v: %d keys, and %v", options, flags.Len(), err)
+				t.Errorf("%+v: got %d keys and error %v, want no keys and ErrOtherOptions", options, flags.Len(), err)
 			}
 			contains(t, err.Error(), "sync flags", "ask old", "release", "use another name")
 			check(t, flags.Close())

@@ -23,7 +23,7 @@ func TestMetricNames(t *testing.T) {
 	have := metricNames(t)
 	eachReleaseSince(t, v03, func(t *testing.T, r release) {
 		for _, name := range missing(lines(r.file(t, "metrics.txt")), have) {
-			t.Errorf("lost: %s", name)
+			t.Errorf("missing metric: %s", name)
 		}
 	})
 }

@@ -14,7 +14,7 @@ import (
 func TestHomeLineAtAReleasedNode(t *testing.T) {
 	needHistory(t)
 	if runtime.GOOS == "windows" {
-		t.Skip("no SIGHUP here")
+		t.Skip("Windows has no SIGHUP")
 	}
 	t.Parallel()
 	eachReleaseBefore(t, v03, func(t *testing.T, r release) {
@@ -33,7 +33,7 @@ func TestHomeLineAtAReleasedNode(t *testing.T) {
 		old.Kill()
 		again := m.Start(program, "agent", "--identity", "old", "--bind", "127.0.0.1:0")
 		if again.Wait() == 0 {
-			t.Error("the agent has started with the line")
+			t.Error("the agent accepted a policy with a home rule, want a failure")
 		}
 		contains(t, again.Err(), "line 1", "kind of message")
 	})

@@ -144,7 +144,7 @@ func (l *jobLoad) stopAndCheck(c *outboxCluster) {
 	for _, j := range l.acknowledged {
 		c.checkResult(j, j.body)
 		if id, err := putLoadJob(c.t.Context(), c.client, j.body); id != j.id || err != nil || l.runs[j.body] != 1 {
-			c.t.Fatalf("%s ran %d times as %s, and its repeat is %q, %v", j.body, l.runs[j.body], j.id, id, err)
+			c.t.Fatalf("%s ran %d times as %s, and storing it again returned %q, %v; want one run and the same ID", j.body, l.runs[j.body], j.id, id, err)
 		}
 	}
 }

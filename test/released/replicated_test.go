@@ -167,7 +167,7 @@ func (c *outboxCluster) start(program string, servers ...string) (leader string)
 			return info.Replication.Server(name).State != replication.Current
 		})
 	}
-	c.web.Until("all servers are current", harness.Paced(func() bool { return isRedundant(servers[0]) && isRedundant(leader) }))
+	c.web.Until("all servers are up to date", harness.Paced(func() bool { return isRedundant(servers[0]) && isRedundant(leader) }))
 	return leader
 }
 

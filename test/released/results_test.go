@@ -46,10 +46,10 @@ func TestJobsBesideAReleasedNode(t *testing.T) {
 			file := prefix + "runs"
 			check(t, os.WriteFile(filepath.Join(m.Dir, file), nil, 0o600))
 			old.Parley("send", "--outbox", "--topic", "t", prefix+"today", file).End(0)
-			old.Until("it takes the delay for a plain 'not now'", func() bool { return strings.Count(string(readFile(t, m.Dir, file)), "attempt:.") > 1 })
+			old.Until("it ignores the requested delay and retries the job", func() bool { return strings.Count(string(readFile(t, m.Dir, file)), "attempt:.") > 1 })
 		}
 		if list := old.Parley("outbox", "ls", "--json").End(0); strings.Count(list, `"attempts":0`) != len(prefixes) {
-			t.Errorf("a delay has used an attempt:\n%s", list)
+			t.Errorf("a retry delay was counted as an attempt:\n%s", list)
 		}
 	})
 }

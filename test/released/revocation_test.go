@@ -29,7 +29,7 @@ func TestPublishedRevocationBesideAReleasedNode(t *testing.T) {
 		contains(t, revoke.Err(), "at 2 of 3 nodes")
 		old.verb("send", "--wait", "new2", "still one cluster").End(0)
 		if strings.Contains(old.Err(), "WARN") {
-			t.Errorf("the released node warns:\n%s", old.Err())
+			t.Errorf("the released node logged a warning:\n%s", old.Err())
 		}
 	})
 }
@@ -75,7 +75,7 @@ func TestStoredRevocationHolds(t *testing.T) {
 		check(t, os.WriteFile(filepath.Join(m.Dir, "stolen", "gossip.key"), readFile(t, m.Dir, "node1", "gossip.key"), 0o600))
 		stolen := ping("stolen")
 		if stolen.Wait() == 0 {
-			t.Error("the revoked identity has reached node1")
+			t.Error("the revoked identity reached node1")
 		}
 		contains(t, stolen.Err(), "revoked")
 	})

@@ -18,7 +18,7 @@ func TestSharedJobsWaitForAnUpgradedWorker(t *testing.T) {
 		releasedAgent(m, program, "old", "--data-dir", "old", "--join", host.Addr)
 		m.Start(program, "listen", "--agent", "old", "--group", "g", "--topic", "t", "--exec", "echo old").Await("listening")
 		id := storeJob(host, "--once", "@g", "x")
-		host.Until("the listing says why the job waits", func() bool {
+		host.Until("the listing shows why the job is waiting", func() bool {
 			return strings.Contains(host.Parley("outbox", "ls").End(0), "old: its version of Parley is too old")
 		})
 

@@ -45,7 +45,7 @@ func TestVerbsFlagsAndVariables(t *testing.T) {
 			words := word.FindAllString(help, -1)
 			for _, name := range variables[verb] {
 				if !slices.Contains(words, name) {
-					t.Errorf("parley %s has lost %s", verb, name)
+					t.Errorf("the help of parley %s no longer mentions %s", verb, name)
 				}
 			}
 		})
@@ -77,7 +77,7 @@ func TestHTTPRoutes(t *testing.T) {
 		want := surface(old)
 		for _, name := range slices.Sorted(maps.Keys(want)) {
 			if !have[name] && !have[raised[name]] {
-				t.Errorf("lost:%s", name)
+				t.Errorf("missing from the OpenAPI document:%s", name)
 			}
 		}
 		t.Logf("compared %d names", len(want))
