@@ -26,8 +26,8 @@ func TestCAAdministersReleasedNodes(t *testing.T) {
 		one := m.Agent("node1", "--data-dir", "rebuilt")
 		two.WaitStatus("alive", "node1")
 
-		withdraw := func(code int, way ...string) *harness.Process {
-			p := m.Parley(append([]string{"ca", "withdraw", "--ca", "ca", "worker-*"}, way...)...)
+		withdraw := func(code int, route ...string) *harness.Process {
+			p := m.Parley(append([]string{"ca", "withdraw", "--ca", "ca", "worker-*"}, route...)...)
 			p.End(code)
 			return p
 		}

@@ -34,15 +34,15 @@ func startAgent(m *harness.Machine, program, name string, flags ...string) *agen
 	return &agent{p, m, program, name, p.AwaitReady(ready)}
 }
 
-// verb starts a verb of a.program that addresses the agent.
-func (a *agent) verb(args ...string) *harness.Process {
+// command starts a verb of a.program that addresses the agent.
+func (a *agent) command(args ...string) *harness.Process {
 	return a.machine.Start(a.program, append(args, "--agent", a.name)...)
 }
 
 // awaitMembers waits until the agent's member list, in JSON, contains text.
 func (a *agent) awaitMembers(text string) {
 	a.Until("its member list contains "+text, harness.Paced(func() bool {
-		return strings.Contains(a.verb("members", "--json").End(0), text)
+		return strings.Contains(a.command("members", "--json").End(0), text)
 	}))
 }
 

@@ -32,10 +32,10 @@ func TestBestEffortWithReleasedNodes(t *testing.T) {
 			t.Errorf("%d of %d broadcasts were accepted, want as many as gossip can carry", accepted, flood)
 		}
 		awaitBroadcasts(t, "mixed", accepted, old, today)
-		old.Until("it can broadcast again", harness.Paced(func() bool { return old.verb("broadcast", "reply-0.").Wait() == 0 }))
+		old.Until("it can broadcast again", harness.Paced(func() bool { return old.command("broadcast", "reply-0.").Wait() == 0 }))
 		awaitBroadcasts(t, "reply", 1, sender, today)
 
-		old.verb("leave").End(0)
+		old.command("leave").End(0)
 		sender.awaitMembers(`"left"`)
 		edge := startMember(t, m, released, "edge", "--leaf=on", "--join", sender.addr)
 		if accepted := broadcastUntilBusy(t, c, "direct", flood); accepted != flood {

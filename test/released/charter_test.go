@@ -27,7 +27,7 @@ func TestCharterReachesReleasedLeavesAndHomes(t *testing.T) {
 				}
 				first := start(programs[0], "s1", "init", "--ca", "ca", "s1")
 				invite := func(name string) string {
-					return strings.TrimSpace(first.verb("ca", "invite", "--ca", "ca", name).End(0))
+					return strings.TrimSpace(first.command("ca", "invite", "--ca", "ca", name).End(0))
 				}
 				all := []*agent{first, start(programs[1], "s2", "agent", "--join", invite("s2"))}
 				invitation := invite("dev-*")
@@ -41,7 +41,7 @@ func TestCharterReachesReleasedLeavesAndHomes(t *testing.T) {
 				}
 
 				for _, a := range all {
-					revoke := a.verb("ca", "revoke", "--ca", "ca", "node:lost-by-"+a.name)
+					revoke := a.command("ca", "revoke", "--ca", "ca", "node:lost-by-"+a.name)
 					revoke.End(0)
 					contains(t, revoke.Err(), "at 4 of 4 nodes")
 				}

@@ -38,22 +38,22 @@ func TestReleasedClients(t *testing.T) {
 				t.Log("omitting test_processes.py, which needs Django, gevent and Gunicorn")
 				check(t, os.Remove(filepath.Join(m.Dir, "test_processes.py")))
 			}
-			passes(t, m, "python3", append([]string{"-m", "unittest"}, python...)...)
+			runSuite(t, m, "python3", append([]string{"-m", "unittest"}, python...)...)
 		})
 		t.Run("javascript", func(t *testing.T) {
 			m := clientMachine(t, "node", filepath.Join(clients, "js", "test"))
 			check(t, os.CopyFS(filepath.Join(m.Dir, "node_modules", "parley-mesh"), os.DirFS(filepath.Join(clients, "js"))))
 			check(t, os.WriteFile(filepath.Join(m.Dir, "package.json"), []byte(`{"type": "module"}`), 0o600))
 			if javascript == nil {
-				javascript = matches(t, m.Dir, "*.test.js")
+				javascript = globNames(t, m.Dir, "*.test.js")
 			}
-			passes(t, m, "node", append([]string{"--test"}, javascript...)...)
+			runSuite(t, m, "node", append([]string{"--test"}, javascript...)...)
 		})
 	})
 }
 
-// matches returns the names of the files in dir that match a pattern.
-func matches(t *testing.T, dir, pattern string) []string {
+// globNames returns the names of the files in dir that match a pattern.
+func globNames(t *testing.T, dir, pattern string) []string {
 	names, err := fs.Glob(os.DirFS(dir), pattern)
 	if len(names) == 0 {
 		t.Fatalf("no file in %s matches %s: %v", dir, pattern, err)
@@ -92,8 +92,8 @@ func clientMachine(t *testing.T, interpreter, tests string) *harness.Machine {
 	return m
 }
 
-// passes runs a suite of tests. On a busy machine that takes longer than the harness waits for a process.
-func passes(t *testing.T, m *harness.Machine, interpreter string, args ...string) {
+// runSuite runs a suite of tests. On a busy machine that takes longer than the harness waits for a process.
+func runSuite(t *testing.T, m *harness.Machine, interpreter string, args ...string) {
 	cmd := exec.CommandContext(t.Context(), interpreter, args...)
 	cmd.Dir, cmd.Env = m.Dir, m.Env
 	if out, err := cmd.CombinedOutput(); err != nil {

@@ -18,7 +18,7 @@ import (
 )
 
 // A node before 0.3 takes no connections. The dialer says so, passes it over in a group, and leaves it in peace.
-func TestDialOfAReleasedNode(t *testing.T) {
+func TestDialToReleasedNodeIsUnsupported(t *testing.T) {
 	needHistory(t)
 	t.Parallel()
 	eachReleaseBefore(t, v03, func(t *testing.T, r release) {
@@ -26,7 +26,7 @@ func TestDialOfAReleasedNode(t *testing.T) {
 		m.Start(current, "ca", "init").End(0)
 		m.Start(current, "ca", "issue", "old", "today").End(0)
 		old := startMember(t, m, r.build(t), "old", "--tag", "role=web")
-		today := embedBeside(t, old, "today")
+		today := startEmbeddedPeer(t, old, "today")
 
 		for _, target := range []string{"old", "@role=web"} {
 			_, err := today.Dial(t.Context(), target, "http")
@@ -39,7 +39,7 @@ func TestDialOfAReleasedNode(t *testing.T) {
 		check(t, today.Cluster.SetTags(map[string]string{"role": "web"}))
 		ln, err := today.Listen("http")
 		check(t, err)
-		go hangUpOnAll(ln)
+		go acceptAndClose(ln)
 		old.Until("a group dial skips it", func() bool {
 			conn, err := today.Dial(t.Context(), "@role=web", "http")
 			check(t, err)
@@ -47,7 +47,7 @@ func TestDialOfAReleasedNode(t *testing.T) {
 			return today.Net.Stats().PassedOver > 0
 		})
 
-		wantUndisturbed(t, old, today)
+		checkStillHealthy(t, old, today)
 	})
 }
 
@@ -60,21 +60,21 @@ func TestReleasesDoNotRelayForEachOther(t *testing.T) {
 		m.Start(current, "ca", "init").End(0)
 		m.Start(current, "ca", "issue", "old", "today", "gone").End(0)
 		old := startMember(t, m, r.build(t), "old")
-		today, gone := embedBeside(t, old, "today"), embedBeside(t, old, "gone")
+		today, gone := startEmbeddedPeer(t, old, "today"), startEmbeddedPeer(t, old, "gone")
 		check(t, today.Cluster.WaitForNode(t.Context(), "gone"))
 		check(t, gone.Close())
 
-		ping := old.verb("ping", "--count", "1", "gone")
+		ping := old.command("ping", "--count", "1", "gone")
 		_, err := today.Dial(t.Context(), "gone", "http")
 		contains(t, fmt.Sprint(err), "dial http of gone", "refused")
 		testwait.For(t, "the released node's relay request is rejected", func() bool { return today.Mail.Stats().Relay.Refused > 0 })
 		ping.Until("it prints the reason for the rejection", func() bool { return strings.Contains(ping.Out()+ping.Err(), "upgrade this node") })
-		wantUndisturbed(t, old, today)
+		checkStillHealthy(t, old, today)
 	})
 }
 
-// embedBeside starts a node in this process, and returns when it and the agent know each other.
-func embedBeside(t *testing.T, a *agent, name string) *parley.Node {
+// startEmbeddedPeer starts a node in this process, and returns when it and the agent know each other.
+func startEmbeddedPeer(t *testing.T, a *agent, name string) *parley.Node {
 	node, err := parley.Start(parley.Config{
 		Identity: filepath.Join(a.machine.Dir, name),
 		Bind:     "127.0.0.1:0",
@@ -89,8 +89,8 @@ func embedBeside(t *testing.T, a *agent, name string) *parley.Node {
 	return node
 }
 
-// wantUndisturbed fails unless the agent takes a message, and has logged no complaint.
-func wantUndisturbed(t *testing.T, a *agent, from *parley.Node) {
+// checkStillHealthy fails unless the agent takes a message, and has logged no complaint.
+func checkStillHealthy(t *testing.T, a *agent, from *parley.Node) {
 	check(t, from.Mail.Send(t.Context(), a.name, "", []byte("after the dials")))
 	a.Await("after the dials")
 	if log := a.Err(); strings.Contains(log, "WARN") || strings.Contains(log, "ERROR") {
@@ -98,7 +98,7 @@ func wantUndisturbed(t *testing.T, a *agent, from *parley.Node) {
 	}
 }
 
-func hangUpOnAll(ln net.Listener) {
+func acceptAndClose(ln net.Listener) {
 	for {
 		conn, err := ln.Accept()
 		if err != nil {

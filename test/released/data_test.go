@@ -87,12 +87,12 @@ func TestStoredFiles(t *testing.T) {
 		skipBeforeValidity(t, m)
 
 		one := startAgent(m, program, "node1")
-		contains(t, one.verb("keys", "list").End(0), c.GossipKey)
-		if list := one.verb("outbox", "ls", "--json").End(0); strings.Count(list, "\n") != len(c.Waiting)+len(c.Expired) {
+		contains(t, one.command("keys", "list").End(0), c.GossipKey)
+		if list := one.command("outbox", "ls", "--json").End(0); strings.Count(list, "\n") != len(c.Waiting)+len(c.Expired) {
 			t.Errorf("want %d waiting messages and %d dead letters:\n%s", len(c.Waiting), len(c.Expired), list)
 		}
 		for _, s := range c.Expired {
-			contains(t, one.verb("outbox", "show", s.ID, "--json").End(0), `"state":"expired"`, `"body":"`+s.body()+`"`)
+			contains(t, one.command("outbox", "show", s.ID, "--json").End(0), `"state":"expired"`, `"body":"`+s.body()+`"`)
 		}
 
 		m.Parley("ca", "issue", "node4").End(0) // by the stored authority
@@ -109,12 +109,12 @@ func TestStoredFiles(t *testing.T) {
 			flags = append(flags, "--config", c.Config)
 		}
 		two := startAgent(m, program, "node2", flags...)
-		one.verb("send", "--outbox", "node2", "the stream goes on").End(0)
+		one.command("send", "--outbox", "node2", "the stream goes on").End(0)
 		two.Await("the stream goes on")
 		// Had node2 not understood its marks, it would have been told to skip the earlier messages.
-		contains(t, two.verb("info", "--json").End(0), `"missed":0,"not_now":0,"skipped":0`)
+		contains(t, two.command("info", "--json").End(0), `"missed":0,"not_now":0,"skipped":0`)
 		if c.Config != "" {
-			one.verb("send", "--outbox", "--topic", "done.again", "@workers", "one more job").End(0)
+			one.command("send", "--outbox", "--topic", "done.again", "@workers", "one more job").End(0)
 			two.Until("its handler runs the job", func() bool {
 				handled, _ := os.ReadFile(filepath.Join(m.Dir, "handled"))
 				return bytes.Contains(handled, []byte("one more job"))
@@ -212,7 +212,7 @@ func TestStoredMessagesAreDelivered(t *testing.T) {
 	})
 }
 
-func TestStoredKeyStopsRepeats(t *testing.T) {
+func TestStoredKeyPreventsDuplicates(t *testing.T) {
 	simulated(t, func(t *testing.T, c contents, start func(string, outbox.Handler) *parley.Node) {
 		box, s := start("node1", nil).Outbox, c.Keyed
 		id, err := box.Put(t.Context(), s.to(), s.Topic, []byte(s.body()), outbox.Options{Key: s.Key})
@@ -224,7 +224,7 @@ func TestStoredKeyStopsRepeats(t *testing.T) {
 }
 
 // node1 repeats its first message, as it would had it missed the acknowledgement.
-func TestStoredMarkStopsRepeats(t *testing.T) {
+func TestStoredWatermarkPreventsDuplicates(t *testing.T) {
 	simulated(t, func(t *testing.T, c contents, start func(string, outbox.Handler) *parley.Node) {
 		handler := new(recorder)
 		one := start("node1", nil)
@@ -249,7 +249,7 @@ func TestStoredMarkStopsRepeats(t *testing.T) {
 }
 
 // node1 repeats the jobs that node2 has receipts for, and then sends a new one.
-func TestStoredReceiptsStopRepeats(t *testing.T) {
+func TestStoredReceiptsPreventDuplicates(t *testing.T) {
 	simulated(t, func(t *testing.T, c contents, start func(string, outbox.Handler) *parley.Node) {
 		handler := new(recorder)
 		one, two := start("node1", nil), start("node2", handler)

@@ -15,7 +15,7 @@ import (
 
 // The releases before 0.3 reject metadata, and whole sets of services, that have a URL of another scheme than tcp or tls+tcp.
 // So they are shown neither, and see the rest.
-func TestAnyURLBesideAReleasedNode(t *testing.T) {
+func TestNewURLSchemesAreHiddenFromReleasedNodes(t *testing.T) {
 	needHistory(t)
 	t.Parallel()
 	eachReleaseBefore(t, v03, func(t *testing.T, r release) {
@@ -35,7 +35,7 @@ func TestAnyURLBesideAReleasedNode(t *testing.T) {
 		// awaitView waits until the released node lists one text and not the other.
 		awaitView := func(has, lacks string) {
 			old.Until("it lists "+has+" and not "+lacks, harness.Paced(func() bool {
-				members := old.verb("members", "--json").End(0)
+				members := old.command("members", "--json").End(0)
 				return strings.Contains(members, has) && !strings.Contains(members, lacks)
 			}))
 		}
@@ -46,7 +46,7 @@ func TestAnyURLBesideAReleasedNode(t *testing.T) {
 		advertise("site", "https://www.example.com")
 		check(t, node.Cluster.JoinWait(t.Context(), old.addr))
 		awaitView(`"service"`, `"web"`)
-		old.verb("ping", "--wait", "--count", "1", "service").End(0)
+		old.command("ping", "--wait", "--count", "1", "service").End(0)
 
 		// These names are too long for the metadata, so they share the set with the URLs.
 		kept, changing := strings.Repeat("k", 60)+"/x", strings.Repeat("c", 60)+"/x"
@@ -57,13 +57,13 @@ func TestAnyURLBesideAReleasedNode(t *testing.T) {
 		awaitView("tcp://127.0.0.1:7001", changing)
 		advertise("web", "tcp://0.0.0.0:7003")
 		awaitView("tcp://127.0.0.1:7003", changing)
-		old.verb("ping", "--count", "1", "service").End(0)
+		old.command("ping", "--count", "1", "service").End(0)
 		if strings.Contains(old.Err(), "WARN") {
 			t.Errorf("the released node logged a warning:\n%s", old.Err())
 		}
 
 		today.awaitMembers("grpc://127.0.0.1:7002")
-		contains(t, today.verb("addr", "service", "db").End(0), "127.0.0.1:5432")
-		contains(t, today.verb("addr", "service", "site").End(0), "https://www.example.com")
+		contains(t, today.command("addr", "service", "db").End(0), "127.0.0.1:5432")
+		contains(t, today.command("addr", "service", "site").End(0), "https://www.example.com")
 	})
 }

@@ -342,10 +342,10 @@ func TestGoClientThroughRestartsOfReleasedAgents(t *testing.T) {
 		check(t, worker.Shutdown(t.Context()))
 
 		for name, err := range results {
-			isTrue := err == nil && runs[name] == 1 ||
+			isAccurate := err == nil && runs[name] == 1 ||
 				errors.Is(err, client.ErrNotDelivered) && runs[name] == 0 ||
 				errors.Is(err, client.ErrUnknownOutcome) && runs[name] <= 1
-			if !isTrue || err != nil && strings.HasPrefix(name, "keyed") {
+			if !isAccurate || err != nil && strings.HasPrefix(name, "keyed") {
 				t.Errorf("%s ran %d times, with the error %v", name, runs[name], err)
 			}
 		}

@@ -10,7 +10,7 @@ import (
 )
 
 // An agent before 0.4 ignores unknown options at its control socket, and would run a delayed job at once.
-func TestReleasedAgentStoresNoJob(t *testing.T) {
+func TestNewJobOptionsFailOnReleasedAgent(t *testing.T) {
 	needHistory(t)
 	t.Parallel()
 	eachReleaseBefore(t, v04, func(t *testing.T, r release) {
@@ -38,7 +38,7 @@ func TestReleasedAgentStoresNoJob(t *testing.T) {
 }
 
 // The listener of 0.3 drops the output of a stored job, which must not pass for an empty result.
-func TestResultOfAReleasedListener(t *testing.T) {
+func TestJobResultFromReleasedListener(t *testing.T) {
 	needHistory(t)
 	t.Parallel()
 	eachReleaseBefore(t, v04, func(t *testing.T, r release) {
@@ -57,7 +57,7 @@ func TestResultOfAReleasedListener(t *testing.T) {
 }
 
 // An agent of 0.3 would reject an answer with a delay, and count a failure.
-func TestDelayOfAListenerAtAReleasedAgent(t *testing.T) {
+func TestListenerOmitsRetryDelayForReleasedAgent(t *testing.T) {
 	needHistory(t)
 	t.Parallel()
 	eachReleaseBetween(t, v03, v04, func(t *testing.T, r release) {

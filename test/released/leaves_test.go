@@ -11,7 +11,7 @@ import (
 )
 
 // A leaf does not join beside a node that could not list it, and its error says which.
-func TestLeafNamesTheReleasedMember(t *testing.T) {
+func TestLeafCannotJoinWithPreLeafMember(t *testing.T) {
 	needHistory(t)
 	t.Parallel()
 	eachReleaseBefore(t, v03, func(t *testing.T, r release) {
@@ -32,15 +32,15 @@ func TestLeafNamesTheReleasedMember(t *testing.T) {
 			contains(t, edge.Err(), want)
 		}
 
-		old.verb("leave").End(0)
+		old.command("leave").End(0)
 		hub.awaitMembers(`"left"`)
 		edge := startMember(t, m, current, "edge", "--leaf=on", "--join", hub.addr)
-		hub.verb("ping", "--count", "1", edge.name).End(0)
+		hub.command("ping", "--count", "1", edge.name).End(0)
 	})
 }
 
 // A node before 0.3 that joins a cluster with leaves does not list them. Everything else goes on.
-func TestReleasedNodeJoinsBesideLeaves(t *testing.T) {
+func TestReleasedNodeJoinsClusterWithLeaves(t *testing.T) {
 	needHistory(t)
 	t.Parallel()
 	eachReleaseBefore(t, v03, func(t *testing.T, r release) {
@@ -61,12 +61,12 @@ func TestReleasedNodeJoinsBesideLeaves(t *testing.T) {
 		exchange(t, hub, old)
 
 		// Its rotation passes the leaves by. They are the home's only witnesses here, so the home does not follow.
-		old.verb("keys", "rotate").End(8)
-		old.verb("send", "hub", "after its rotation").End(0)
+		old.command("keys", "rotate").End(8)
+		old.command("send", "hub", "after its rotation").End(0)
 
 		// A leaf that is adopting that key can drop the key of a concurrent rotation. That rotation is rejected, so retry it.
 		testwait.For(t, "a rotation replaces both keys", func() bool {
-			rotation := b.verb("keys", "rotate")
+			rotation := b.command("keys", "rotate")
 			if rotation.Wait() == 0 {
 				return true
 			}
@@ -81,7 +81,7 @@ func TestReleasedNodeJoinsBesideLeaves(t *testing.T) {
 }
 
 // Leaves of a release and of today reach each other through a home of either version.
-func TestLeavesOfAReleasedNode(t *testing.T) {
+func TestReleasedAndCurrentLeavesInteroperate(t *testing.T) {
 	needHistory(t)
 	t.Parallel()
 	eachReleaseSince(t, v03, func(t *testing.T, r release) {

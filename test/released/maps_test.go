@@ -16,14 +16,14 @@ import (
 	"github.com/parley-mesh/parley/test/tools/harness"
 )
 
-// besideFlags runs test with a seed, and a way to start the release's examples/flags. That program sets a key for each
+// withReleasedFlagsExample runs test with a seed, and a way to start the release's examples/flags. That program sets a key for each
 // line of its input, and prints all changes. Releases from the version before on are left out.
-func besideFlags(t *testing.T, before version, test func(t *testing.T, seed *parley.Node, startOld func() *harness.Process)) {
+func withReleasedFlagsExample(t *testing.T, before version, test func(t *testing.T, seed *parley.Node, startOld func() *harness.Process)) {
 	needHistory(t)
 	t.Parallel()
 	eachReleaseBetween(t, v03, before, func(t *testing.T, r release) {
 		program := harness.BuildIn(t, r.source(t), "./examples/flags", "-buildvcs=false")
-		seed := embed(t, "seed")
+		seed := startEmbedded(t, "seed")
 		test(t, seed, func() *harness.Process {
 			old := harness.NewMachine(t).Start(program, "old", "127.0.0.1:0", seed.Addr())
 			old.Type("from old\n")
@@ -33,7 +33,7 @@ func besideFlags(t *testing.T, before version, test func(t *testing.T, seed *par
 	})
 }
 
-func embed(t *testing.T, name string, seeds ...string) *parley.Node {
+func startEmbedded(t *testing.T, name string, seeds ...string) *parley.Node {
 	node, err := parley.Start(parley.Config{Name: name, Bind: "127.0.0.1:0", Seeds: seeds, Logger: slog.New(slog.DiscardHandler)})
 	check(t, err)
 	t.Cleanup(func() { node.Close() })
@@ -41,8 +41,8 @@ func embed(t *testing.T, name string, seeds ...string) *parley.Node {
 	return node
 }
 
-func TestMapBesideAReleasedNode(t *testing.T) {
-	besideFlags(t, slowTestsBefore(), func(t *testing.T, seed *parley.Node, startOld func() *harness.Process) {
+func TestMapSyncsWithReleasedNode(t *testing.T) {
+	withReleasedFlagsExample(t, slowTestsBefore(), func(t *testing.T, seed *parley.Node, startOld func() *harness.Process) {
 		flags, err := parley.ShareMap[string](seed, "flags")
 		check(t, err)
 		check(t, flags.SetDefault("colour", "grey"))
@@ -68,9 +68,9 @@ func TestMapBesideAReleasedNode(t *testing.T) {
 	})
 }
 
-func TestMapIsHandedToAReleasedNode(t *testing.T) {
-	besideFlags(t, slowTestsBefore(), func(t *testing.T, seed *parley.Node, startOld func() *harness.Process) {
-		old, job := startOld(), embed(t, "job")
+func TestMapIsHandedOverToReleasedNode(t *testing.T) {
+	withReleasedFlagsExample(t, slowTestsBefore(), func(t *testing.T, seed *parley.Node, startOld func() *harness.Process) {
+		old, job := startOld(), startEmbedded(t, "job")
 		flags, err := parley.ShareMap[string](job, "flags")
 		check(t, err)
 		check(t, flags.Set("unsent", "here"))
@@ -88,8 +88,8 @@ func addrOf(t *testing.T, node *parley.Node, name string) string {
 	return fmt.Sprint(member.Addr)
 }
 
-func TestOptionsAreRefusedWhereAReleasedNodeHoldsTheMap(t *testing.T) {
-	besideFlags(t, v04, func(t *testing.T, seed *parley.Node, startOld func() *harness.Process) {
+func TestMapOptionsAreRejectedIfReleasedNodeSharesMap(t *testing.T) {
+	withReleasedFlagsExample(t, v04, func(t *testing.T, seed *parley.Node, startOld func() *harness.Process) {
 		startOld()
 		for _, options := range []parley.MapOptions{{Owned: true}, {MaxAge: time.Hour}} {
 			flags, err := parley.ShareMapWith[string](seed, "flags", options)

@@ -33,7 +33,7 @@ func TestMixedCluster(t *testing.T) {
 	}
 	for _, node := range nodes {
 		for _, other := range nodes {
-			node.verb("ping", "--wait", "--count", "1", other.name).End(0)
+			node.command("ping", "--wait", "--count", "1", other.name).End(0)
 		}
 	}
 
@@ -52,7 +52,7 @@ func TestMixedCluster(t *testing.T) {
 			}
 		}
 		if r.version < v02 {
-			degrade(t, today, old)
+			checkFallbacks(t, today, old)
 		}
 	}
 
@@ -74,11 +74,11 @@ func startMember(t *testing.T, m *harness.Machine, program, name string, flags .
 
 // restart replaces a by an agent of program. Meanwhile peer rotates the key and stores a message for it.
 func restart(t *testing.T, a, peer *agent, program string) *agent {
-	a.verb("leave").End(0)
+	a.command("leave").End(0)
 	a.End(0)
 	peer.awaitMembers(`"left"`)
-	peer.verb("keys", "rotate").End(0)
-	peer.verb("send", "--outbox", a.name, "while away").End(0)
+	peer.command("keys", "rotate").End(0)
+	peer.command("send", "--outbox", a.name, "while away").End(0)
 	a = startMember(t, a.machine, program, a.name, "--join", peer.addr)
 	a.Await("while away")
 	key := func(a *agent) string { return string(readFile(t, a.machine.Dir, a.name, "gossip.key")) }
@@ -86,34 +86,34 @@ func restart(t *testing.T, a, peer *agent, program string) *agent {
 	return a
 }
 
-// degrade uses topics, groups and headers beside the node of a release that has none.
+// checkFallbacks uses topics, groups and headers beside the node of a release that has none.
 // The command line of both agents is today's.
-func degrade(t *testing.T, today, old *agent) {
+func checkFallbacks(t *testing.T, today, old *agent) {
 	// The released node gets neither headers nor short frames.
 	for _, verb := range []string{"send", "push"} {
-		today.verb(verb, "--header", "traceparent=1", old.name, verb+" with a header").End(0)
+		today.command(verb, "--header", "traceparent=1", old.name, verb+" with a header").End(0)
 		old.Await(verb + " with a header")
 	}
-	today.verb("push", old.name, "one", "two", "the third push").End(0)
+	today.command("push", old.name, "one", "two", "the third push").End(0)
 	old.Await("the third push")
 
 	// A tag makes the released node a member of a group.
-	old.verb("tags", "set", "role=old").End(0)
+	old.command("tags", "set", "role=old").End(0)
 	for _, verb := range []string{"send", "push"} {
-		today.verb(verb, "--wait", "@role=old", verb+" to a tag").End(0)
+		today.command(verb, "--wait", "@role=old", verb+" to a tag").End(0)
 		old.Await(verb + " to a tag")
 	}
 
 	// The released node accepts a subscriber's metadata, and leaves no receipt incomplete.
-	subscriber := today.verb("subscribe", "--count", "2", "orders.*")
+	subscriber := today.command("subscribe", "--count", "2", "orders.*")
 	subscriber.Await("subscribed")
 	old.awaitMembers(`"parley-topics"`)
-	contains(t, today.verb("publish", "--acked", "orders.new", "from the agent").End(0), today.name)
+	contains(t, today.command("publish", "--acked", "orders.new", "from the agent").End(0), today.name)
 	visitor := today.machine.Start(today.program, "publish", "--acked", "--join", old.addr, "--identity", old.name, "orders.new", "through the released seed")
 	contains(t, visitor.End(0), today.name)
 	contains(t, subscriber.End(0), "through the released seed")
 	for _, args := range [][]string{{"publish", "orders.new", "x"}, {"subscribe", "orders.*"}, {"listen", "--topic", "orders.*.new"}} {
-		old.verb(args...).Await("of another version")
+		old.command(args...).Await("of another version")
 	}
 }
 

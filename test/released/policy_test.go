@@ -11,7 +11,7 @@ import (
 )
 
 // The releases before 0.3 do with a policy's home line what docs/reference/older-versions.md warns of.
-func TestHomeLineAtAReleasedNode(t *testing.T) {
+func TestReleasedNodeRejectsHomeRule(t *testing.T) {
 	needHistory(t)
 	if runtime.GOOS == "windows" {
 		t.Skip("Windows has no SIGHUP")
@@ -28,7 +28,7 @@ func TestHomeLineAtAReleasedNode(t *testing.T) {
 		check(t, os.WriteFile(filepath.Join(m.Dir, "old", "revoked"), []byte("node:lost\n"), 0o600))
 		old.Signal(syscall.SIGHUP)
 		old.Await(`home.* is no.* kind of message`)
-		lost.verb("send", "--wait", "old", "not revoked yet").End(0)
+		lost.command("send", "--wait", "old", "not revoked yet").End(0)
 
 		old.Kill()
 		again := m.Start(program, "agent", "--identity", "old", "--bind", "127.0.0.1:0")

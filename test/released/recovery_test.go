@@ -13,36 +13,36 @@ import (
 	"github.com/parley-mesh/parley/test/tools/harness"
 )
 
-// recoveryLab is a cluster with today's server, whose other nodes may be of a release.
-type recoveryLab struct {
+// recoveryCluster is a cluster with today's server, whose other nodes may be of a release.
+type recoveryCluster struct {
 	*harness.Machine
 	t      *testing.T
 	addr   string
 	server *harness.Agent
 }
 
-func newRecoveryLab(t *testing.T) *recoveryLab {
-	l := &recoveryLab{Machine: newMachine(t, "parley"), t: t, addr: freeport.Addr(t)}
+func newRecoveryCluster(t *testing.T) *recoveryCluster {
+	l := &recoveryCluster{Machine: newMachine(t, "parley"), t: t, addr: freeport.Addr(t)}
 	l.Env = append(l.Env, "PARLEY_CA_CA=ca")
 	l.setUpServer()
 	return l
 }
 
-func (l *recoveryLab) setUpServer() {
+func (l *recoveryCluster) setUpServer() {
 	l.Parley("init", "--setup", "--data-dir", "server", "--bind", l.addr, "server").End(0)
 	l.startServer()
 }
 
-func (l *recoveryLab) startServer() {
+func (l *recoveryCluster) startServer() {
 	l.server = l.Agent("server", "--data-dir", "server", "--bind", l.addr)
 }
 
-func (l *recoveryLab) invite(args ...string) string {
+func (l *recoveryCluster) invite(args ...string) string {
 	return strings.TrimSpace(l.server.Parley(append([]string{"ca", "invite"}, args...)...).End(0))
 }
 
 // backUp copies a directory, and returns the function that restores it.
-func (l *recoveryLab) backUp(name string) (restore func()) {
+func (l *recoveryCluster) backUp(name string) (restore func()) {
 	dir, backup := filepath.Join(l.Dir, name), l.t.TempDir()
 	copyPrivately(l.t, backup, dir)
 	return func() {
@@ -66,7 +66,7 @@ func TestReleasedLeafUpdatesARecoveredServer(t *testing.T) {
 		for _, recovery := range []string{"restored", "rebuilt"} {
 			t.Run(recovery, func(t *testing.T) {
 				t.Parallel()
-				l := newRecoveryLab(t)
+				l := newRecoveryCluster(t)
 				restoreServer, restoreCA := l.backUp("server"), l.backUp("ca")
 				laptop := releasedAgent(l.Machine, r.build(t), "laptop", "--data-dir", "laptop", "--leaf", "--join", l.invite("laptop"))
 				l.server.Parley("ca", "revoke", "node:stolen").End(0)
@@ -92,11 +92,11 @@ func TestReleasedLeafUpdatesARecoveredServer(t *testing.T) {
 	})
 }
 
-func TestWithdrawalBesideAReleasedIssuer(t *testing.T) {
+func TestWithdrawalWithReleasedIssuer(t *testing.T) {
 	needHistory(t)
 	t.Parallel()
 	eachReleaseBetween(t, v04, v05, func(t *testing.T, r release) {
-		l, program := newRecoveryLab(t), r.build(t)
+		l, program := newRecoveryCluster(t), r.build(t)
 		old := releasedAgent(l.Machine, program, "old", "--data-dir", "old", "--join", l.invite("--issuer", "old"))
 		pattern := l.invite("worker-*")
 		worker := l.Agent("worker-1", "--data-dir", "worker", "--join", pattern)

@@ -23,7 +23,7 @@ func releasedAgent(m *harness.Machine, program, name string, flags ...string) *h
 	return m.Agent(name, flags...)
 }
 
-func TestJobsBesideAReleasedNode(t *testing.T) {
+func TestJobOptionsWithReleasedNode(t *testing.T) {
 	needHistory(t)
 	t.Parallel()
 	eachReleaseBefore(t, v04, func(t *testing.T, r release) {
@@ -55,7 +55,7 @@ func TestJobsBesideAReleasedNode(t *testing.T) {
 }
 
 // An agent before 0.4 delivers no job of format 3, and loses none. docs/operations/upgrades.md describes this.
-func TestJobsThroughARollbackToAReleasedAgent(t *testing.T) {
+func TestJobsSurviveRollbackToReleasedAgent(t *testing.T) {
 	needHistory(t)
 	t.Parallel()
 	eachReleaseBefore(t, v04, func(t *testing.T, r release) {

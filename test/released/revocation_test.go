@@ -13,7 +13,7 @@ import (
 )
 
 // A node before 0.3 gets no digests and no list, and the command names it.
-func TestPublishedRevocationBesideAReleasedNode(t *testing.T) {
+func TestPublishedRevocationSkipsReleasedNode(t *testing.T) {
 	needHistory(t)
 	t.Parallel()
 	eachReleaseBefore(t, v03, func(t *testing.T, r release) {
@@ -24,10 +24,10 @@ func TestPublishedRevocationBesideAReleasedNode(t *testing.T) {
 		first := startAgent(m, today, "new1", "--join", old.addr)
 		startAgent(m, today, "new2", "--join", first.addr)
 
-		revoke := first.verb("ca", "revoke", "lost", "--timeout", "1m")
+		revoke := first.command("ca", "revoke", "lost", "--timeout", "1m")
 		contains(t, revoke.End(6), "old", "the node's release does not support published revocation lists")
 		contains(t, revoke.Err(), "at 2 of 3 nodes")
-		old.verb("send", "--wait", "new2", "still one cluster").End(0)
+		old.command("send", "--wait", "new2", "still one cluster").End(0)
 		if strings.Contains(old.Err(), "WARN") {
 			t.Errorf("the released node logged a warning:\n%s", old.Err())
 		}
@@ -35,7 +35,7 @@ func TestPublishedRevocationBesideAReleasedNode(t *testing.T) {
 }
 
 // A list that one version publishes takes effect at the other.
-func TestReleasedNodeTakesAndPublishesRevocations(t *testing.T) {
+func TestReleasedNodeReceivesAndPublishesRevocations(t *testing.T) {
 	needHistory(t)
 	t.Parallel()
 	eachReleaseSince(t, v03, func(t *testing.T, r release) {
@@ -47,7 +47,7 @@ func TestReleasedNodeTakesAndPublishesRevocations(t *testing.T) {
 		old.awaitMembers(`"today"`)
 
 		for _, pair := range [][2]*agent{{old, today}, {today, old}} {
-			pair[0].verb("ca", "revoke", "node:lost-by-"+pair[0].name).End(0)
+			pair[0].command("ca", "revoke", "node:lost-by-"+pair[0].name).End(0)
 			published := string(readFile(t, m.Dir, "ca", "revoked.signed"))
 			// Both releases confirm a list once it is in force, which can be just before it is stored.
 			testwait.For(t, pair[1].name+" stores the list", func() bool {
@@ -59,7 +59,7 @@ func TestReleasedNodeTakesAndPublishesRevocations(t *testing.T) {
 }
 
 // The identity "stolen" is on the published list that the release has stored.
-func TestStoredRevocationHolds(t *testing.T) {
+func TestStoredRevocationIsEnforced(t *testing.T) {
 	t.Parallel()
 	eachReleaseSince(t, v03, func(t *testing.T, r release) {
 		m := newMachine(t, r.contents(t).Cluster)

@@ -19,7 +19,7 @@ import (
 
 // Flags are given to the parser, which rejects an unknown one also beside --help. The help itself
 // proves nothing about them: it omits hidden flags, and its examples may name a flag that is gone.
-func TestVerbsFlagsAndVariables(t *testing.T) {
+func TestCommandsFlagsAndVariablesStillExist(t *testing.T) {
 	t.Parallel()
 	flags, variables := make(map[string][]string), make(map[string][]string) // by verb, of all releases
 	for _, r := range releases {
@@ -76,7 +76,7 @@ func TestHTTPRoutes(t *testing.T) {
 		check(t, json.Unmarshal(r.file(t, "openapi.json"), &old))
 		want := surface(old)
 		for _, name := range slices.Sorted(maps.Keys(want)) {
-			if !have[name] && !have[raised[name]] {
+			if !have[name] && !have[raisedLimits[name]] {
 				t.Errorf("missing from the OpenAPI document:%s", name)
 			}
 		}
@@ -84,8 +84,8 @@ func TestHTTPRoutes(t *testing.T) {
 	})
 }
 
-// raised has the released limits on what a client may ask for that are higher now.
-var raised = map[string]string{
+// raisedLimits has the released limits on what a client may ask for that are higher now.
+var raisedLimits = map[string]string{
 	" schemas ClientFrame oneOf listen properties slots maximum 256": " schemas ClientFrame oneOf listen properties slots maximum 1024",
 }
 

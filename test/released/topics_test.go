@@ -24,15 +24,15 @@ func TestTopicsInFleetWithReleasedNodes(t *testing.T) {
 				nodes := []*agent{hub, startMember(t, m, second, "hub2", "--join", hub.addr)}
 				for _, leaf := range [][2]string{{"a", current}, {"b", current}, {"old", released}} {
 					n := startMember(t, m, leaf[1], leaf[0], "--leaf=on", "--join", hub.addr)
-					n.verb("publish", "for."+n.name, "nobody has subscribed yet").Wait()
-					n.verb("publish", "for.old", "nobody has subscribed yet").Wait()
+					n.command("publish", "for."+n.name, "nobody has subscribed yet").Wait()
+					n.command("publish", "for.old", "nobody has subscribed yet").Wait()
 					nodes = append(nodes, n)
 				}
 				for _, to := range nodes[1:] {
-					subscriber := to.verb("subscribe", "for."+to.name)
+					subscriber := to.command("subscribe", "for."+to.name)
 					subscriber.Await("subscribed")
 					for _, from := range nodes {
-						contains(t, from.verb("publish", "--acked", "for."+to.name, "from "+from.name).End(0), to.name)
+						contains(t, from.command("publish", "--acked", "for."+to.name, "from "+from.name).End(0), to.name)
 					}
 					for _, program := range []string{current, released} {
 						publish := m.Start(program, "publish", "--join", hub.addr, "--identity", "cli", "--acked", "for."+to.name, "from a command")
