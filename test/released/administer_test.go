@@ -9,7 +9,8 @@ import (
 	"github.com/parley-mesh/parley/test/tools/harness"
 )
 
-// Today's CA administers nodes of release 0.4 by --join alone, and reports that they ignore a withdrawal.
+// The current CA commands can administer 0.4 nodes, but need --join to reach them. The commands report that 0.4 issuers
+// ignore the withdrawal of an invitation.
 func TestCAAdministersReleasedNodes(t *testing.T) {
 	needHistory(t)
 	t.Parallel()

@@ -23,7 +23,7 @@ type agent struct {
 	*harness.Process
 	machine       *harness.Machine
 	program, name string
-	addr          string // where others join it; for a leaf, its home
+	addr          string // the address to join it at; tests set a leaf's to the address of its home
 }
 
 // startAgent starts a node with the identity NAME and the data directory NAME.data.
@@ -34,7 +34,7 @@ func startAgent(m *harness.Machine, program, name string, flags ...string) *agen
 	return &agent{p, m, program, name, p.AwaitReady(ready)}
 }
 
-// command starts a verb of a.program that addresses the agent.
+// command starts a subcommand of a.program that is directed at this agent.
 func (a *agent) command(args ...string) *harness.Process {
 	return a.machine.Start(a.program, append(args, "--agent", a.name)...)
 }

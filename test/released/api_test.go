@@ -27,13 +27,13 @@ const (
 	apidiff = "golang.org/x/exp/cmd/apidiff@v0.0.0-20261211212107-2c960c75c82f"
 )
 
-// A program that compiles with a release compiles with today's source.
+// A program that compiles against a release must still compile against the current source.
 func TestExportedAPI(t *testing.T) {
 	needHistory(t)
 	t.Parallel()
 	current := filepath.Join(t.TempDir(), "api")
 	exportAPI(t, root, current)
-	// The packages in test and examples serve this repository only.
+	// The packages under test and examples are not part of the public API.
 	private := regexp.MustCompile(`^- (\.|package ` + module + `)/(test|examples)[/:]`)
 	eachRelease(t, func(t *testing.T, r release) {
 		report := tool(t, root, "go", "run", apidiff, "-m", "-incompatible", r.api(t), current)
@@ -50,7 +50,8 @@ func exportAPI(t *testing.T, source, file string) {
 	tool(t, source, "go", "run", apidiff, "-m", "-w", file, module)
 }
 
-// api returns the file with the API of the release. It is cached next to the source, for each version of the tools.
+// api returns the path of a file that holds the release's API. The file is cached next to the release's source, keyed
+// by the apidiff and Go versions.
 func (r release) api(t *testing.T) string {
 	source := r.source(t)
 	file := fmt.Sprintf("%s.%.8x.api", source, sha256.Sum256([]byte(apidiff+runtime.Version())))
@@ -92,7 +93,7 @@ func TestOnlyMovesOfInternalPackagesAreIgnored(t *testing.T) {
 	}
 }
 
-// An exported name stays for ever once it is released. The list shows each new one in a diff.
+// An exported name cannot be removed once it is released. The checked-in list makes every new name visible in a diff.
 func TestAPIList(t *testing.T) {
 	t.Parallel()
 	const list = "testdata/api.txt"
@@ -121,7 +122,7 @@ func TestAPIList(t *testing.T) {
 func publicPackages(t *testing.T) (packages []*types.Package) {
 	args := []string{"list", "-export", "-f", "{{.ImportPath}} {{.Export}}"}
 	others := []string{"internal", "testdata", "bench", "cmd", "deploy", "examples", "test"}
-	// The walk also tells go test that a cached result depends on the sources.
+	// Walking the tree also makes go test invalidate its cached result when the sources change.
 	check(t, fs.WalkDir(os.DirFS(root), ".", func(path string, d fs.DirEntry, err error) error {
 		if err != nil || !d.IsDir() {
 			return err
@@ -135,7 +136,7 @@ func publicPackages(t *testing.T) (packages []*types.Package) {
 		return nil
 	}))
 
-	compiled := make(map[string]string) // by import path
+	compiled := make(map[string]string) // export data files by import path
 	for _, line := range lines(tool(t, root, "go", args...)) {
 		path, file, _ := strings.Cut(line, " ")
 		compiled[path] = file
@@ -182,7 +183,7 @@ func declarations(pkg *types.Package) (all []string) {
 	return all
 }
 
-// describe writes a type. It leaves out the names of a function's parameters and results, which bind no caller.
+// describe formats a type. It omits the names of a function's parameters and results, which do not affect callers.
 func describe(of types.Type, short types.Qualifier) string {
 	signature, ok := of.(*types.Signature)
 	if !ok {
@@ -198,7 +199,7 @@ func describe(of types.Type, short types.Qualifier) string {
 	return types.TypeString(types.NewSignatureType(nil, nil, nil, unnamed(signature.Params()), unnamed(signature.Results()), signature.Variadic()), short)
 }
 
-// outline returns the underlying type without its members, which have their own lines.
+// outline returns the underlying type without its fields or methods, which are listed on separate lines.
 func outline(of types.Type) types.Type {
 	switch of.Underlying().(type) {
 	case *types.Struct:

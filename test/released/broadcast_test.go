@@ -12,7 +12,8 @@ import (
 	"github.com/parley-mesh/parley/test/tools/harness"
 )
 
-// A member of a release that only gossips gets every broadcast that today's sender accepts. Its leaves get direct ones.
+// A 0.5 member receives best-effort broadcasts only by gossip, so the current sender must accept no more than gossip
+// can deliver. A 0.5 leaf imposes no such limit, because it can receive direct broadcasts.
 func TestBestEffortWithReleasedNodes(t *testing.T) {
 	needHistory(t)
 	t.Parallel()

@@ -11,7 +11,8 @@ import (
 	"github.com/parley-mesh/parley/test/tools/harness"
 )
 
-// Homes and leaves of both versions confirm each change, whichever of them publishes it.
+// In a cluster with released and current leaves, every node confirms each charter update. This holds for released,
+// current and mixed homes, and whichever node publishes the update.
 func TestCharterReachesReleasedLeavesAndHomes(t *testing.T) {
 	needHistory(t)
 	t.Parallel()

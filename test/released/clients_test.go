@@ -16,14 +16,15 @@ import (
 	"github.com/parley-mesh/parley/test/tools/harness"
 )
 
-// The clients of a release pass their own tests against today's agent. The long form runs all tests of the clients since 0.5.
+// The Python and JavaScript clients of each release pass their own tests against the current agent. For 0.5 and later,
+// the long form runs the complete suites.
 func TestReleasedClients(t *testing.T) {
 	needHistory(t)
 	t.Parallel()
 	eachReleaseSince(t, v03, func(t *testing.T, r release) {
 		clients := filepath.Join(r.source(t), "clients")
 		python, javascript := []string{"test_messages", "test_faults", "test_programs"}, []string{"messages.test.js", "faults.test.js"}
-		switch { // the gate runs only the new features, to keep it short
+		switch { // to keep the CI gate short, it tests only the features that each release added
 		case r.version >= v05 && testwait.Long():
 			python, javascript = []string{"discover"}, nil
 		case r.version >= v05:
@@ -61,7 +62,8 @@ func globNames(t *testing.T, dir, pattern string) []string {
 	return names
 }
 
-// adaptations correct what the released tests assume about an agent, but their clients do not.
+// adaptations patch the released tests where they rely on agent behavior that has changed. The clients themselves do
+// not rely on that behavior.
 var adaptations = strings.NewReplacer(
 	// A proxy imitates an old agent by replacing the protocol version in the agent's greeting.
 	`b'"version":5'`, fmt.Sprintf(`b'"version":%d'`, frame.Version),
@@ -92,7 +94,7 @@ func clientMachine(t *testing.T, interpreter, tests string) *harness.Machine {
 	return m
 }
 
-// runSuite runs a suite of tests. On a busy machine that takes longer than the harness waits for a process.
+// runSuite runs a client's test suite. It bypasses the harness, whose process timeout is too short on a busy machine.
 func runSuite(t *testing.T, m *harness.Machine, interpreter string, args ...string) {
 	cmd := exec.CommandContext(t.Context(), interpreter, args...)
 	cmd.Dir, cmd.Env = m.Dir, m.Env

@@ -17,7 +17,8 @@ import (
 	"github.com/parley-mesh/parley/test/tools/harness"
 )
 
-// A node before 0.3 takes no connections. The dialer says so, passes it over in a group, and leaves it in peace.
+// Nodes before 0.3 do not support named connections. Dialing such a node returns ErrUnsupported, and dialing its group
+// selects another member. The old node keeps working and logs no warning.
 func TestDialToReleasedNodeIsUnsupported(t *testing.T) {
 	needHistory(t)
 	t.Parallel()
@@ -51,7 +52,8 @@ func TestDialToReleasedNodeIsUnsupported(t *testing.T) {
 	})
 }
 
-// A dial that fails directly tries relays. Today's node asks no node before 0.4, and refuses those that ask it.
+// When a direct dial fails, a node tries relays. A current node does not use a node before 0.4 as a relay, and rejects
+// relay requests from such a node.
 func TestReleasesDoNotRelayForEachOther(t *testing.T) {
 	needHistory(t)
 	t.Parallel()
@@ -73,7 +75,7 @@ func TestReleasesDoNotRelayForEachOther(t *testing.T) {
 	})
 }
 
-// startEmbeddedPeer starts a node in this process, and returns when it and the agent know each other.
+// startEmbeddedPeer starts a node in the test process, and waits until that node and the agent list each other.
 func startEmbeddedPeer(t *testing.T, a *agent, name string) *parley.Node {
 	node, err := parley.Start(parley.Config{
 		Identity: filepath.Join(a.machine.Dir, name),
@@ -89,7 +91,7 @@ func startEmbeddedPeer(t *testing.T, a *agent, name string) *parley.Node {
 	return node
 }
 
-// checkStillHealthy fails unless the agent takes a message, and has logged no complaint.
+// checkStillHealthy fails the test unless the agent receives a message and has logged no warning or error.
 func checkStillHealthy(t *testing.T, a *agent, from *parley.Node) {
 	check(t, from.Mail.Send(t.Context(), a.name, "", []byte("after the dials")))
 	a.Await("after the dials")

@@ -28,26 +28,26 @@ import (
 	"github.com/parley-mesh/parley/unicast"
 )
 
-// contents says what a release's data.tar.gz holds. In each archive node1 has delivered messages
-// to node2, and holds others for node3, which never ran.
+// contents describes a release's data.tar.gz. In every archive, node1 has delivered messages to node2, and still holds
+// messages for node3, which was never started.
 type contents struct {
 	Cluster   string
 	GossipKey string `json:"gossip_key"` // as "parley keys list" shows it
 	Config    string // node2's configuration file, whose handler appends jobs of @workers to "handled"; may be empty
 
-	Waiting []stored // in node1's outbox
-	Expired []stored // its dead letters
-	Keyed   stored   // a message whose idempotency key it remembers
+	Waiting []stored // pending messages in node1's outbox
+	Expired []stored // node1's dead letters
+	Keyed   stored   // a message whose idempotency key node1 remembers
 
-	Stream   string   // of node1's messages to node2, in hex
-	Handled  uint64   // the mark of that stream in node2's inbox
-	Receipts []string // in node2's inbox: ids of node1's jobs, in hex
+	Stream   string   // the ID of the stream from node1 to node2, in hex
+	Handled  uint64   // that stream's watermark in node2's inbox
+	Receipts []string // the hex IDs of node1's jobs that have a receipt in node2's inbox
 }
 
 // stored is a message in an outbox.
 type stored struct {
 	ID, Topic, Key, Body string
-	Times                int // how often Body is repeated; 0: it is not
+	Times                int // the number of times that Body is repeated; 0 means once
 	Headers              map[string]string
 	Once                 bool
 }
@@ -70,14 +70,14 @@ func (r release) unpack(t *testing.T, name, dir string) {
 	untar(t, dir, archive)
 }
 
-// skipBeforeValidity skips the test on a machine whose clock is earlier than the unpacked certificates.
+// skipBeforeValidity skips the test if the unpacked certificates are not yet valid according to the machine's clock.
 func skipBeforeValidity(t *testing.T, m *harness.Machine) {
 	if _, err := identity.Load(filepath.Join(m.Dir, "node1")); errors.Is(err, identity.ErrNotYetValid) {
 		t.Skip(err)
 	}
 }
 
-// Agents start from the stored identities, keys, configuration and data directories.
+// Current agents start from the identities, keys, configuration and data directories that each release wrote.
 func TestStoredFiles(t *testing.T) {
 	t.Parallel()
 	eachRelease(t, func(t *testing.T, r release) {
@@ -95,7 +95,7 @@ func TestStoredFiles(t *testing.T) {
 			contains(t, one.command("outbox", "show", s.ID, "--json").End(0), `"state":"expired"`, `"body":"`+s.body()+`"`)
 		}
 
-		m.Parley("ca", "issue", "node4").End(0) // by the stored authority
+		m.Parley("ca", "issue", "node4").End(0) // signed by the CA from the archive
 		four := startAgent(m, program, "node4", "--join", one.addr)
 		three := startAgent(m, program, "node3", "--join", four.addr)
 		for _, s := range c.Waiting {
@@ -111,7 +111,7 @@ func TestStoredFiles(t *testing.T) {
 		two := startAgent(m, program, "node2", flags...)
 		one.command("send", "--outbox", "node2", "the stream goes on").End(0)
 		two.Await("the stream goes on")
-		// Had node2 not understood its marks, it would have been told to skip the earlier messages.
+		// If node2 had failed to read its stored watermark, node1 would have told it to skip the earlier messages.
 		contains(t, two.command("info", "--json").End(0), `"missed":0,"not_now":0,"skipped":0`)
 		if c.Config != "" {
 			one.command("send", "--outbox", "--topic", "done.again", "@workers", "one more job").End(0)
@@ -128,8 +128,8 @@ func TestStoredFiles(t *testing.T) {
 	})
 }
 
-// simulated runs test in simulated time, which begins before the files were written. So no
-// stored idempotency key has expired.
+// simulated runs test on each release's data directories in simulated time. The simulated clock starts before the files
+// were written, so no stored idempotency key has expired.
 func simulated(t *testing.T, test func(t *testing.T, c contents, start func(name string, h outbox.Handler) *parley.Node)) {
 	t.Parallel()
 	eachRelease(t, func(t *testing.T, r release) {
@@ -144,7 +144,7 @@ func simulated(t *testing.T, test func(t *testing.T, c contents, start func(name
 	})
 }
 
-// recorder is the handler of an inbox. It fails for messages with the body fail.
+// recorder is an inbox handler that records every message. It returns an error if the body equals r.fail.
 type recorder struct {
 	fail string
 
@@ -168,8 +168,8 @@ func (r *recorder) all() []outbox.Message {
 	return slices.Clone(r.messages)
 }
 
-// Each waiting message arrives once and whole, those for a node in order. A message that was
-// put with Once is not tried again after its handler has failed.
+// Each pending message is delivered once and intact, and messages addressed to a node arrive in order. A message that
+// was stored with Once is not retried after its handler fails.
 func TestStoredMessagesAreDelivered(t *testing.T) {
 	simulated(t, func(t *testing.T, c contents, start func(string, outbox.Handler) *parley.Node) {
 		handler := new(recorder)
@@ -223,7 +223,7 @@ func TestStoredKeyPreventsDuplicates(t *testing.T) {
 	})
 }
 
-// node1 repeats its first message, as it would had it missed the acknowledgement.
+// node1 resends its first message, as it would after a lost acknowledgement.
 func TestStoredWatermarkPreventsDuplicates(t *testing.T) {
 	simulated(t, func(t *testing.T, c contents, start func(string, outbox.Handler) *parley.Node) {
 		handler := new(recorder)
@@ -248,7 +248,7 @@ func TestStoredWatermarkPreventsDuplicates(t *testing.T) {
 	})
 }
 
-// node1 repeats the jobs that node2 has receipts for, and then sends a new one.
+// node1 resends the jobs that node2 has receipts for, and then sends a new job. Only the new job may run.
 func TestStoredReceiptsPreventDuplicates(t *testing.T) {
 	simulated(t, func(t *testing.T, c contents, start func(string, outbox.Handler) *parley.Node) {
 		handler := new(recorder)

@@ -19,14 +19,15 @@ func TestDenialsMatchErrForbidden(t *testing.T) {
 	testDenials(t, "", unreleased)
 }
 
-// Released agents report a denial only in the text of a fault.
+// Released agents report a policy denial only in the error text, so the client has to recognize that text.
 func TestDenialsOfReleasedAgentsMatchErrForbidden(t *testing.T) {
 	needHistory(t)
 	t.Parallel()
 	eachReleaseSince(t, v04, func(t *testing.T, r release) { testDenials(t, r.build(t), r.version) })
 }
 
-// testDenials makes calls through the agent "web" that its own policy or a receiver's denies.
+// testDenials makes calls through the agent "web" that either its own policy or the receiver's policy denies, and
+// checks that each error matches ErrForbidden.
 func testDenials(t *testing.T, program string, v version) {
 	m := harness.NewMachine(t)
 	m.Program = program
@@ -57,7 +58,7 @@ func testDenials(t *testing.T, program string, v version) {
 		_, err := receiver.Subscribe(ctx, topic, receive)
 		check(t, err)
 	}
-	for _, group := range []string{"@reserved", "@workers"} { // a node that knows the last group also knows the first
+	for _, group := range []string{"@reserved", "@workers"} { // in this order, so that once web knows @workers it also knows @reserved
 		_, err := receiver.Listen(ctx, "*", handle, client.InGroup(group))
 		check(t, err)
 	}
@@ -113,7 +114,7 @@ func testDenials(t *testing.T, program string, v version) {
 		want("result of a shared job", err, client.ErrNoJobResult)
 	}
 
-	// A handler that quotes a denial has not been denied itself.
+	// A handler error that merely contains the text of a denial must not match ErrForbidden.
 	err = web.Send(ctx, "store", "open", []byte("its policy does not allow this node to send that"))
 	if !errors.Is(err, client.ErrHandlerFailed) || errors.Is(err, client.ErrForbidden) {
 		t.Errorf("got %v, want ErrHandlerFailed and not ErrForbidden", err)

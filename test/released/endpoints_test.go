@@ -13,8 +13,8 @@ import (
 	"github.com/parley-mesh/parley/test/tools/harness"
 )
 
-// The releases before 0.3 reject metadata, and whole sets of services, that have a URL of another scheme than tcp or tls+tcp.
-// So they are shown neither, and see the rest.
+// Releases before 0.3 reject a node's metadata, or its entire service set, if any URL has a scheme other than tcp or
+// tls+tcp. A current node therefore hides such URLs from them, and they still see its other services.
 func TestNewURLSchemesAreHiddenFromReleasedNodes(t *testing.T) {
 	needHistory(t)
 	t.Parallel()
@@ -32,7 +32,7 @@ func TestNewURLSchemesAreHiddenFromReleasedNodes(t *testing.T) {
 		check(t, err)
 		defer node.Close()
 		advertise := func(service, endpoint string) { check(t, node.Cluster.Advertise(service, endpoint)) }
-		// awaitView waits until the released node lists one text and not the other.
+		// awaitView waits until the released node's member list contains has and does not contain lacks.
 		awaitView := func(has, lacks string) {
 			old.Until("it lists "+has+" and not "+lacks, harness.Paced(func() bool {
 				members := old.command("members", "--json").End(0)
@@ -40,7 +40,7 @@ func TestNewURLSchemesAreHiddenFromReleasedNodes(t *testing.T) {
 			}))
 		}
 
-		// At first the released node gets an empty set.
+		// None of these services is visible to the released node, so at first it receives an empty service set.
 		advertise("web", "https://0.0.0.0/v1")
 		advertise("db", "0.0.0.0:5432")
 		advertise("site", "https://www.example.com")
@@ -48,7 +48,7 @@ func TestNewURLSchemesAreHiddenFromReleasedNodes(t *testing.T) {
 		awaitView(`"service"`, `"web"`)
 		old.command("ping", "--wait", "--count", "1", "service").End(0)
 
-		// These names are too long for the metadata, so they share the set with the URLs.
+		// These names are too long for the node metadata, so they go into the same service set as the hidden URLs.
 		kept, changing := strings.Repeat("k", 60)+"/x", strings.Repeat("c", 60)+"/x"
 		advertise(kept, "tcp://0.0.0.0:7001")
 		advertise(changing, "tcp://0.0.0.0:7002")

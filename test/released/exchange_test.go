@@ -14,7 +14,7 @@ import (
 	"github.com/parley-mesh/parley/test/tools/harness"
 )
 
-// exchange sends every kind of message that all releases have from one agent to the other.
+// exchange sends every kind of message that all releases support from one agent to the other.
 func exchange(t *testing.T, from, to *agent) {
 	m, topic := from.machine, rand.Text()
 	from.command("ping", "--wait", "--count", "1", to.name).End(0)
@@ -43,7 +43,7 @@ func exchange(t *testing.T, from, to *agent) {
 
 	file := bytes.Repeat([]byte(topic), 40_000)
 	check(t, os.WriteFile(filepath.Join(m.Dir, "file"), file, 0o600))
-	for range 2 { // the second time it is there already
+	for range 2 { // the second copy finds the file already present
 		from.command("cp", "file", to.name+":").End(0)
 		if !bytes.Equal(readFile(t, m.Dir, to.name+".files", "file"), file) {
 			t.Errorf("the file from %s differs from the original", from.name)
@@ -57,7 +57,7 @@ func exchange(t *testing.T, from, to *agent) {
 	}
 }
 
-// exchangeKeyed repeats messages with idempotency keys. Each is handled once.
+// exchangeKeyed sends duplicate messages with idempotency keys, and checks that each is handled once.
 func exchangeKeyed(t *testing.T, from, to *agent) {
 	topic := rand.Text()
 	listener := to.command("listen", "--topic", topic)
@@ -69,13 +69,13 @@ func exchangeKeyed(t *testing.T, from, to *agent) {
 		for _, text := range []string{body, body, next} {
 			from.command(slices.Concat(send, []string{text, "--idempotency-key", "key-" + text})...).End(0)
 		}
-		listener.Await(next) // a repeat would have come before it
+		listener.Await(next) // a duplicate would have arrived before next
 		if n := strings.Count(listener.Out(), body); n != 1 {
 			t.Errorf("%v from %s was handled %d times, want once:\n%s", send, from.name, n, listener.Out())
 		}
 	}
 
-	// The command's process id tells a remembered reply from a second run.
+	// The handler prints its PID, which distinguishes a cached reply from a second run.
 	replier := to.command("listen", "--topic", topic+".pid", "--exec", "echo $$")
 	defer replier.Kill()
 	replier.Await("listening")
@@ -101,7 +101,8 @@ func exchangeHeaders(t *testing.T, from, to *agent) {
 	}
 }
 
-// exchangeTopics publishes in every way to subscribers at the other agent.
+// exchangeTopics sends retained, unacknowledged, acknowledged and queue group publishes to subscribers at the other
+// agent.
 func exchangeTopics(t *testing.T, from, to *agent) {
 	prefix := rand.Text()
 	from.command("publish", "--keep", prefix+".state", "retained for later").End(0)
@@ -120,7 +121,7 @@ func exchangeTopics(t *testing.T, from, to *agent) {
 	member.Await("for one of the group")
 }
 
-// exchangeJobs sends in every way to a group whose only member is the other agent.
+// exchangeJobs sends requests, sends, pushes and stored jobs to a group whose only member is the other agent.
 func exchangeJobs(t *testing.T, from, to *agent) {
 	name := strings.ToLower(rand.Text()[:8])
 	group := "@" + name

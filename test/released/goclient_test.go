@@ -22,7 +22,7 @@ import (
 	"github.com/parley-mesh/parley/test/tools/harness"
 )
 
-// newClient returns today's Go client of an agent, and closes it when the test ends.
+// newClient connects the current Go client to the named agent. The client is closed when the test finishes.
 func newClient(t *testing.T, m *harness.Machine, agent string) *client.Client {
 	c, err := client.New(client.Config{
 		Socket: filepath.Join(m.Dir, "parley", agent+".sock"), Timeout: testwait.Limit, Logger: slog.New(slog.DiscardHandler),
@@ -32,14 +32,14 @@ func newClient(t *testing.T, m *harness.Machine, agent string) *client.Client {
 	return c
 }
 
-// A program that was built with the Go client of a release works with today's agent.
+// A program that was built with the Go client of a release works with the current agent.
 func TestReleasedGoClient(t *testing.T) {
 	needHistory(t)
 	t.Parallel()
 	eachReleaseSince(t, v05, func(t *testing.T, r release) {
 		source, err := filepath.Abs(filepath.Join("testdata", r.commit, "client.go"))
 		check(t, err)
-		program := harness.BuildIn(t, r.source(t), source) // the working directory's module provides the imports
+		program := harness.BuildIn(t, r.source(t), source) // builds in the release's module, so the imports resolve to the released client
 		m := harness.NewMachine(t)
 		a := m.Agent("a", "--data-dir", "data", "--map", "flags")
 		a.Parley("listen", "--topic", "fails", "--exec", "printf out; exit 3").Await("listening")
@@ -47,7 +47,7 @@ func TestReleasedGoClient(t *testing.T) {
 	})
 }
 
-// The Go client of a release passes its own tests against today's agent.
+// The Go client of a release passes its own tests against the current agent.
 func TestReleasedGoClientPassesItsTests(t *testing.T) {
 	needHistory(t)
 	t.Parallel()
@@ -64,7 +64,8 @@ func TestReleasedGoClientPassesItsTests(t *testing.T) {
 // edit replaces text in a file.
 type edit struct{ file, old, new string }
 
-// writeOverlay returns a file for the go command's flag -overlay, which applies one edit to each of some files in source.
+// writeOverlay writes a file for the go command's -overlay flag that applies the edits to files in source, and returns
+// its path. Each file may have at most one edit.
 func writeOverlay(t *testing.T, source string, edits []edit) string {
 	dir, replacements := t.TempDir(), make(map[string]string)
 	for i, e := range edits {
@@ -81,7 +82,7 @@ func writeOverlay(t *testing.T, source string, edits []edit) string {
 	return path
 }
 
-// Today's Go client works with the agent of a release, and resumes when that agent is upgraded.
+// The current Go client works with a released agent, and resumes when that agent is upgraded.
 func TestGoClientWithReleasedAgents(t *testing.T) {
 	needHistory(t)
 	t.Parallel()
@@ -185,7 +186,8 @@ func useGoClient(t *testing.T, c *client.Client) {
 	expect("get", !found && err == nil, err)
 }
 
-// useJobOptions needs the listener of TestGoClientWithReleasedAgents.
+// useJobOptions checks the options of stored jobs. It relies on the listener that TestGoClientWithReleasedAgents
+// starts.
 func useJobOptions(t *testing.T, c *client.Client) {
 	ctx, cancel := context.WithTimeout(t.Context(), testwait.Limit)
 	defer cancel()
@@ -218,7 +220,8 @@ func useJobOptions(t *testing.T, c *client.Client) {
 	}
 }
 
-// useFailingCommand checks the exit code and the output of a command, which agents report since 0.5.
+// useFailingCommand checks the error of a request whose handler command fails. Since 0.5, agents also report the
+// command's exit code and output.
 func useFailingCommand(t *testing.T, c *client.Client, a *harness.Agent, v version) {
 	command := a.Parley("listen", "--topic", "fails", "--exec", "printf out; exit 3")
 	defer command.Kill()
@@ -232,7 +235,7 @@ func useFailingCommand(t *testing.T, c *client.Client, a *harness.Agent, v versi
 	}
 }
 
-// The calls that have no reply travel between two of today's Go clients, through two agents of a release.
+// Sends, pushes, broadcasts and publishes travel between two current Go clients through two released agents.
 func TestGoClientDeliversThroughReleasedAgents(t *testing.T) {
 	needHistory(t)
 	t.Parallel()
@@ -278,7 +281,8 @@ func deliverBetweenGoClients(t *testing.T, r release) {
 	expect("publish 5", err)
 }
 
-// While the agent of a release restarts gracefully under load, today's Go client reports true outcomes.
+// While a released agent restarts gracefully under load, the outcome that the current Go client reports for each call
+// matches how often the handler ran. Jobs with an idempotency key never fail.
 func TestGoClientThroughRestartsOfReleasedAgents(t *testing.T) {
 	needHistory(t)
 	t.Parallel()

@@ -21,14 +21,14 @@ import (
 	"github.com/parley-mesh/parley/unicast"
 )
 
-// invited.tar.gz has the CA directory "ca", and the data directories of the issuers node1 and node2 and of the
+// invited.tar.gz contains the CA directory "ca", and the data directories of the issuers node1 and node2 and of the
 // revoked node "stolen". The nodes ran with the flags of [startInvited].
 //
-// The map "flags" has uploads = 20 and the deleted key "gone", and the map "sessions" has s1 = "a". The files done.id,
-// waiting.id and delayed.id identify jobs in node1's outbox. workers.invitation admits worker-*, and the policy lets
-// those nodes make only requests on the topic "up".
+// The map "flags" contains uploads = 20 and the deleted key "gone", and the map "sessions" contains s1 = "a". The files
+// done.id, waiting.id and delayed.id hold the IDs of jobs in node1's outbox. workers.invitation admits nodes named
+// worker-*, and the policy allows those nodes only requests on the topic "up".
 
-// tenYears is how long the sample keeps sessions and results.
+// tenYears is the retention period of the sessions and job results in the archives.
 const tenYears = 87600 * time.Hour
 
 func readLine(t *testing.T, path ...string) string {
@@ -42,7 +42,7 @@ func readCertificate(t *testing.T, path ...string) *x509.Certificate {
 	return certificate
 }
 
-// The stored cluster resumes while its certificates are valid, and after they have all expired.
+// The archived cluster restarts both while its node certificates are valid and after they have all expired.
 func TestStoredInvitedCluster(t *testing.T) {
 	t.Parallel()
 	eachReleaseSince(t, v04, func(t *testing.T, r release) {
@@ -76,7 +76,7 @@ func resumeInvitedCluster(t *testing.T, dir string) {
 		}
 		flags, err := parley.ShareMap[int](node, "flags")
 		check(t, err)
-		check(t, flags.SetDefault("gone", 1)) // loses to the stored deletion
+		check(t, flags.SetDefault("gone", 1)) // the stored deletion takes precedence over this default
 		sessions, err := parley.ShareMapWith[string](node, "sessions", parley.MapOptions{MaxAge: tenYears})
 		check(t, err)
 		uploads, _ := flags.Get("uploads")
@@ -129,13 +129,13 @@ func startInvited(m *harness.Machine, program, name string, flags ...string) *ha
 		"--map", "flags", "--map", "sessions:"+tenYears.String(), "--keep-results", tenYears.String())...)
 }
 
-// Agents and the CA commands continue with the stored files.
+// Current agents and CA commands work with the files in invited.tar.gz.
 func TestStoredInvitedAgents(t *testing.T) {
 	t.Parallel()
 	eachReleaseSince(t, v04, func(t *testing.T, r release) { runInvitedAgents(t, r, harness.Build(t), harness.Build(t)) })
 }
 
-// The same works while only one of the two nodes is upgraded.
+// The cluster in invited.tar.gz also works while only one of its two nodes is upgraded.
 func TestInvitedClusterWithAReleasedNode(t *testing.T) {
 	needHistory(t)
 	t.Parallel()

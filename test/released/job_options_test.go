@@ -9,7 +9,8 @@ import (
 	"github.com/parley-mesh/parley/test/tools/harness"
 )
 
-// An agent before 0.4 ignores unknown options at its control socket, and would run a delayed job at once.
+// An agent before 0.4 ignores unknown options on its control socket, so it would run a delayed job immediately. The
+// current command must therefore refuse to store a job with the newer options.
 func TestNewJobOptionsFailOnReleasedAgent(t *testing.T) {
 	needHistory(t)
 	t.Parallel()
@@ -37,7 +38,7 @@ func TestNewJobOptionsFailOnReleasedAgent(t *testing.T) {
 	})
 }
 
-// The listener of 0.3 drops the output of a stored job, which must not pass for an empty result.
+// A 0.3 listener discards the output of a stored job. That must be reported as a missing result, not an empty one.
 func TestJobResultFromReleasedListener(t *testing.T) {
 	needHistory(t)
 	t.Parallel()
@@ -47,7 +48,7 @@ func TestJobResultFromReleasedListener(t *testing.T) {
 		m.Start(r.build(t), "listen", "--topic", "t", "--exec", "cat")
 		id := m.Parley("send", "--outbox", "--result", "--topic", "t", "new", "x").End(0)
 		result := m.Parley("outbox", "result", strings.TrimSpace(id))
-		if r.version < v03 { // these pass the output on
+		if r.version < v03 { // listeners before 0.3 do return the output
 			contains(t, result.End(0), "x")
 			return
 		}
@@ -56,7 +57,8 @@ func TestJobResultFromReleasedListener(t *testing.T) {
 	})
 }
 
-// An agent of 0.3 would reject an answer with a delay, and count a failure.
+// A 0.3 agent would reject a response that requests a retry delay, and count it as a failed attempt. The current
+// listener must therefore omit the delay.
 func TestListenerOmitsRetryDelayForReleasedAgent(t *testing.T) {
 	needHistory(t)
 	t.Parallel()

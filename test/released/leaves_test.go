@@ -10,7 +10,8 @@ import (
 	"github.com/parley-mesh/parley/test/tools/harness"
 )
 
-// A leaf does not join beside a node that could not list it, and its error says which.
+// A leaf cannot join a cluster with a member before 0.3, because that member does not support leaves. The error names
+// the member if the seed is a current node.
 func TestLeafCannotJoinWithPreLeafMember(t *testing.T) {
 	needHistory(t)
 	t.Parallel()
@@ -39,7 +40,8 @@ func TestLeafCannotJoinWithPreLeafMember(t *testing.T) {
 	})
 }
 
-// A node before 0.3 that joins a cluster with leaves does not list them. Everything else goes on.
+// A node before 0.3 can join a cluster that already has leaves. It does not list the leaves, but messaging between all
+// other pairs of nodes continues.
 func TestReleasedNodeJoinsClusterWithLeaves(t *testing.T) {
 	needHistory(t)
 	t.Parallel()
@@ -60,11 +62,13 @@ func TestReleasedNodeJoinsClusterWithLeaves(t *testing.T) {
 		}
 		exchange(t, hub, old)
 
-		// Its rotation passes the leaves by. They are the home's only witnesses here, so the home does not follow.
+		// A key rotation by the old node skips the leaves. The home has no other nodes to confirm the change with, so
+		// it does not switch to the new key.
 		old.command("keys", "rotate").End(8)
 		old.command("send", "hub", "after its rotation").End(0)
 
-		// A leaf that is adopting that key can drop the key of a concurrent rotation. That rotation is rejected, so retry it.
+		// A leaf that is adopting the old node's key can drop the key of a concurrent rotation. That rotation is then
+		// rejected, so retry it.
 		testwait.For(t, "a rotation replaces both keys", func() bool {
 			rotation := b.command("keys", "rotate")
 			if rotation.Wait() == 0 {
@@ -80,7 +84,7 @@ func TestReleasedNodeJoinsClusterWithLeaves(t *testing.T) {
 	})
 }
 
-// Leaves of a release and of today reach each other through a home of either version.
+// A released leaf and a current leaf reach each other through a home of either version.
 func TestReleasedAndCurrentLeavesInteroperate(t *testing.T) {
 	needHistory(t)
 	t.Parallel()

@@ -1,8 +1,8 @@
 //go:build integration
 
-// Package released checks that everything a release offered still works.
+// Package released tests backward compatibility with every earlier release.
 //
-// A release is one line in [releases] and one folder in testdata, named after its commit:
+// Each release has an entry in [releases] and a directory in testdata, named after its commit:
 //
 //	verbs.txt          each verb or alias, a colon, its flags (hidden ones too) and the variables of its help
 //	openapi.json       the description that its gateway served
@@ -15,9 +15,9 @@
 //	replicated.tar.gz  its shared outboxes; see replicated_test.go (since 0.5)
 //	client.go          a program that uses its Go client (since 0.5)
 //
-// These files record the release, so newer code must not regenerate them. Their keys protect nothing.
+// These files are a record of the release, so newer code must not regenerate them. The keys in them are only for tests.
 //
-// testdata/api.txt is different: it lists today's exported API, and -update rewrites it.
+// testdata/api.txt is different: it lists the current exported API, and -update rewrites it.
 //
 // Tests that build the releases need the git history and the module proxy. They run only with
 // PARLEY_TEST_EXTERNAL=1.
@@ -40,14 +40,14 @@ import (
 	"github.com/parley-mesh/parley/test/tools/harness"
 )
 
-// release is a commit that users run.
+// release is a released version of Parley, identified by its commit.
 type release struct {
 	commit  string
 	version version
 	command string // the main package of the program
 }
 
-// version numbers the releases. Each constant names what its release has added.
+// version orders the releases. The comment on each constant lists the features that the release added.
 type version int
 
 const (
@@ -74,23 +74,23 @@ func eachRelease(t *testing.T, test func(*testing.T, release)) {
 	eachReleaseSince(t, v01, test)
 }
 
-// eachReleaseSince is eachRelease for the releases that have what v has added.
+// eachReleaseSince is like eachRelease for v and later releases.
 func eachReleaseSince(t *testing.T, v version, test func(*testing.T, release)) {
 	eachOf(t, slices.DeleteFunc(slices.Clone(releases), func(r release) bool { return r.version < v }), test)
 }
 
-// eachReleaseBefore is eachRelease for the releases that lack what v has added.
+// eachReleaseBefore is like eachRelease for the releases before v.
 func eachReleaseBefore(t *testing.T, v version, test func(*testing.T, release)) {
 	eachOf(t, slices.DeleteFunc(slices.Clone(releases), func(r release) bool { return r.version >= v }), test)
 }
 
-// eachReleaseBetween is eachRelease for the releases that have what since has added, and lack what before has.
+// eachReleaseBetween is like eachRelease for the releases in the half-open range [since, before).
 func eachReleaseBetween(t *testing.T, since, before version, test func(*testing.T, release)) {
 	eachOf(t, slices.DeleteFunc(slices.Clone(releases), func(r release) bool { return r.version < since || r.version >= before }), test)
 }
 
-// slowTestsBefore limits the releases of slow scenarios that mainly test the fallbacks for 0.4 and earlier. To keep the gate
-// short, later releases run these scenarios only in the long form.
+// slowTestsBefore returns the exclusive upper bound on the releases for slow scenarios that mainly test the fallbacks
+// for 0.4 and earlier. To keep the CI gate short, later releases run these scenarios only in the long form.
 func slowTestsBefore() version { return testwait.Size(v05, unreleased) }
 
 func eachOf(t *testing.T, some []release, test func(*testing.T, release)) {
@@ -102,7 +102,7 @@ func eachOf(t *testing.T, some []release, test func(*testing.T, release)) {
 	}
 }
 
-// file returns a file of the release's folder.
+// file returns the contents of a file in the release's testdata directory.
 func (r release) file(t *testing.T, name string) []byte {
 	t.Helper()
 	return readFile(t, "testdata", r.commit, name)
@@ -124,12 +124,12 @@ func readFile(t *testing.T, path ...string) []byte {
 	return b
 }
 
-// lines returns the lines of a text that are not empty.
+// lines returns the non-empty lines of text.
 func lines(text []byte) []string {
 	return strings.FieldsFunc(string(text), func(r rune) bool { return r == '\n' || r == '\r' })
 }
 
-// missing returns the names of want that have lacks.
+// missing returns the elements of want that are not in have.
 func missing(want, have []string) []string {
 	return slices.DeleteFunc(slices.Clone(want), func(name string) bool { return slices.Contains(have, name) })
 }
@@ -147,13 +147,13 @@ func tool(t *testing.T, dir, name string, args ...string) []byte {
 	return out
 }
 
-// needHistory skips the test unless it may build the releases.
+// needHistory skips the test unless external tests are enabled. Building a release needs the git history.
 func needHistory(t *testing.T) {
 	testwait.External(t, "builds the releases")
 }
 
-// source returns a directory with the source of the release. The directory stays in the user's
-// cache, since Go's build cache serves only sources at the same path.
+// source returns a directory with the release's source. The directory is kept in the user's cache directory, because
+// Go's build cache is reused only for sources at the same path.
 func (r release) source(t *testing.T) string {
 	cache, err := os.UserCacheDir()
 	check(t, err)
@@ -166,13 +166,13 @@ func (r release) source(t *testing.T) string {
 	check(t, err)
 	defer os.RemoveAll(partial)
 	untar(t, partial, bytes.NewReader(tool(t, root, "git", "archive", r.commit)))
-	if err := os.Rename(partial, dir); !errors.Is(err, fs.ErrExist) { // another test may have been faster
+	if err := os.Rename(partial, dir); !errors.Is(err, fs.ErrExist) { // another test may have created dir first
 		check(t, err)
 	}
 	return dir
 }
 
-// build returns the program of the release.
+// build builds the release's program and returns its path.
 func (r release) build(t *testing.T) string {
 	return harness.BuildIn(t, r.source(t), r.command, "-buildvcs=false")
 }

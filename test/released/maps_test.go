@@ -16,8 +16,9 @@ import (
 	"github.com/parley-mesh/parley/test/tools/harness"
 )
 
-// withReleasedFlagsExample runs test with a seed, and a way to start the release's examples/flags. That program sets a key for each
-// line of its input, and prints all changes. Releases from the version before on are left out.
+// withReleasedFlagsExample runs test for each release in the range [v03, before). The test gets a current seed node and
+// a function that starts the release's examples/flags program. That program sets a key for each line of its input, and
+// prints every change.
 func withReleasedFlagsExample(t *testing.T, before version, test func(t *testing.T, seed *parley.Node, startOld func() *harness.Process)) {
 	needHistory(t)
 	t.Parallel()
@@ -76,7 +77,7 @@ func TestMapIsHandedOverToReleasedNode(t *testing.T) {
 		check(t, flags.Set("unsent", "here"))
 		_, err = job.Cluster.Join(t.Context(), seed.Addr(), addrOf(t, seed, "old"))
 		check(t, err)
-		check(t, flags.Close()) // so that the other cannot fetch it
+		check(t, flags.Close()) // prevents the released node from fetching the map, so only the handover can deliver it
 		check(t, job.Shutdown(t.Context()))
 		old.Await(`"unsent" is "here"`)
 	})

@@ -17,7 +17,7 @@ import (
 	"github.com/parley-mesh/parley/test/tools/harness"
 )
 
-// Dashboards and alerts select series by their names and labels.
+// Dashboards and alerts select series by name and label, so every series of a release must still exist.
 func TestMetricNames(t *testing.T) {
 	t.Parallel()
 	have := metricNames(t)
@@ -34,8 +34,8 @@ var (
 	description  = regexp.MustCompile(`fqName: "(\w+)".*variableLabels: (\{.*\})\}$`)
 )
 
-// metricNames returns the types and series of an idle agent that has every part. The metrics
-// of peers and sockets have no series there, so they come with the names of their labels.
+// metricNames returns the metric types and series of an idle agent that has every component enabled. Per-peer and
+// per-socket metrics have no series on such an agent, so they are listed by name and label names instead.
 func metricNames(t *testing.T) (names []string) {
 	m := harness.NewMachine(t)
 	m.Env = append(m.Env, "PARLEY_HTTP_TOKEN="+strings.Repeat("0123456789abcdef", 4))

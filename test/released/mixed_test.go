@@ -11,8 +11,8 @@ import (
 	"github.com/parley-mesh/parley/test/tools/harness"
 )
 
-// TestMixedCluster forms one secured cluster of today's node and a node of each release. The node
-// of each release exchanges everything with today's, is upgraded, and is rolled back.
+// TestMixedCluster forms a secured cluster from one current node and one node of each release. Each released node
+// exchanges every kind of message that it supports with the current node, and is then upgraded and rolled back.
 func TestMixedCluster(t *testing.T) {
 	needHistory(t)
 	t.Parallel()
@@ -22,7 +22,8 @@ func TestMixedCluster(t *testing.T) {
 		programs[i] = r.build(t)
 	}
 
-	// The oldest program makes the authority. Each node gets its identity from another version.
+	// The oldest release creates the CA. Each node's certificate is issued by a version other than the one that it
+	// runs.
 	m.Start(programs[0], "ca", "init").End(0)
 	m.Start(programs[0], "ca", "issue", "today").End(0)
 	today := startMember(t, m, current, "today")
@@ -39,7 +40,7 @@ func TestMixedCluster(t *testing.T) {
 
 	for i, r := range releases {
 		old := nodes[i]
-		for _, client := range []string{programs[i], current} { // each command line with each agent
+		for _, client := range []string{programs[i], current} { // test both versions of the CLI against both agents
 			old.program, today.program = client, client
 			for _, pair := range [][2]*agent{{old, today}, {today, old}} {
 				exchange(t, pair[0], pair[1])
@@ -72,7 +73,8 @@ func startMember(t *testing.T, m *harness.Machine, program, name string, flags .
 	return startAgent(m, program, name, append(flags, "--files", name+".files")...)
 }
 
-// restart replaces a by an agent of program. Meanwhile peer rotates the key and stores a message for it.
+// restart stops a and starts it again with program. While a is down, peer rotates the gossip key and stores a message
+// for a. The restarted agent must receive both.
 func restart(t *testing.T, a, peer *agent, program string) *agent {
 	a.command("leave").End(0)
 	a.End(0)
@@ -86,10 +88,10 @@ func restart(t *testing.T, a, peer *agent, program string) *agent {
 	return a
 }
 
-// checkFallbacks uses topics, groups and headers beside the node of a release that has none.
-// The command line of both agents is today's.
+// checkFallbacks uses topics, groups and headers in a cluster with a released node that supports none of them. Both
+// agents are controlled with the current CLI.
 func checkFallbacks(t *testing.T, today, old *agent) {
-	// The released node gets neither headers nor short frames.
+	// The sender must omit headers and short frames, which the released node cannot parse.
 	for _, verb := range []string{"send", "push"} {
 		today.command(verb, "--header", "traceparent=1", old.name, verb+" with a header").End(0)
 		old.Await(verb + " with a header")
@@ -104,7 +106,7 @@ func checkFallbacks(t *testing.T, today, old *agent) {
 		old.Await(verb + " to a tag")
 	}
 
-	// The released node accepts a subscriber's metadata, and leaves no receipt incomplete.
+	// The released node accepts a subscriber's metadata, and does not prevent an acknowledged publish from completing.
 	subscriber := today.command("subscribe", "--count", "2", "orders.*")
 	subscriber.Await("subscribed")
 	old.awaitMembers(`"parley-topics"`)
@@ -117,7 +119,7 @@ func checkFallbacks(t *testing.T, today, old *agent) {
 	}
 }
 
-// TestMixedFaults checks the histories of test/faults/processes with workers of a release among today's.
+// TestMixedFaults runs the fault tests of test/faults/processes with a mix of released and current workers.
 func TestMixedFaults(t *testing.T) {
 	needHistory(t)
 	testwait.LongOnly(t)

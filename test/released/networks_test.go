@@ -9,8 +9,8 @@ import (
 	"github.com/parley-mesh/parley/internal/testutil/testwait"
 )
 
-// TestMixedNetworks has nodes of a release as seeds, homes and leaves among today's, in the clouds and
-// behind the NAT routers of test/faults/netns.
+// TestMixedNetworks runs the cloud and NAT topology of test/faults/netns with a mix of current and released nodes. The
+// released nodes act as seeds, homes and leaves.
 func TestMixedNetworks(t *testing.T) {
 	needHistory(t)
 	testwait.LongOnly(t)

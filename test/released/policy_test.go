@@ -10,7 +10,8 @@ import (
 	"testing"
 )
 
-// The releases before 0.3 do with a policy's home line what docs/reference/older-versions.md warns of.
+// Releases before 0.3 cannot parse a "home" rule in a policy. As docs/reference/older-versions.md warns, a running node
+// stops loading revocations, and a stopped node fails to start.
 func TestReleasedNodeRejectsHomeRule(t *testing.T) {
 	needHistory(t)
 	if runtime.GOOS == "windows" {

@@ -18,7 +18,7 @@ func TestQueriesWithAReleasedNode(t *testing.T) {
 		today := m.Agent("today", "--tag", "role=web")
 		releasedAgent(m, program, "old", "--tag", "role=web", "--join", today.Addr)
 		m.Start(program, "listen", "--agent", "old", "--topic", "t", "--exec", command).Await("listening")
-		m.Parley("listen", "--agent", "old", "--topic", "u", "--exec", command).Await("listening") // today's command at the released agent
+		m.Parley("listen", "--agent", "old", "--topic", "u", "--exec", command).Await("listening") // the current CLI with the released agent
 		today.Parley("listen", "--topic", "t", "--topic", "u", "--exec", command).Await("listening")
 
 		for _, topic := range []string{"t", "u"} {
@@ -34,19 +34,21 @@ func TestQueriesWithAReleasedNode(t *testing.T) {
 			}
 		}
 
-		// A released receiver stops its command at the timeout, so a rollout must not continue.
+		// A released receiver stops its handler command when the caller's timeout expires, so the query must not
+		// continue with the next node.
 		m.Start(program, "listen", "--agent", "old", "--topic", "slow", "--exec", "sleep 60").Await("listening")
 		stopped := today.Parley("request", "--all", "--to", "old,today", "--timeout", "5s", "--parallel", "1", "--topic", "slow", "x").End(6)
 		contains(t, stopped, "today: NOT DELIVERED: not sent: the query stopped because it cannot tell whether old has finished: it runs an older version")
 
-		// Today's command asks through the released agent.
+		// The current CLI sends a query through the released agent.
 		contains(t, m.Parley("request", "--agent", "old", "--all", "--timeout", "1m", "--parallel", "1", "--topic", "t", "good").End(0), "old: good\ntoday: good\n")
 		if r.version >= v02 {
 			contains(t, m.Parley("request", "--agent", "old", "--all", "--timeout", "1m", "--topic", "t", "@role=web", "good").End(0), "old: good\n", "today: good\n")
 			m.Parley("request", "--agent", "old", "--all", "@role=db", "good").End(3)
 		}
 
-		// The released node and the released command report the failure, even if they ignore the output.
+		// The released CLI reports a handler's failure through either agent, even if its version ignores the handler's
+		// output.
 		for _, agent := range []string{"old", "today"} {
 			failed := m.Start(program, "request", "--agent", agent, "--timeout", "1m", "--topic", "t", "today", "bad")
 			failed.End(7)

@@ -13,7 +13,7 @@ import (
 	"github.com/parley-mesh/parley/test/tools/harness"
 )
 
-// recoveryCluster is a cluster with today's server, whose other nodes may be of a release.
+// recoveryCluster is a cluster whose server runs the current version. Its other nodes may run a release.
 type recoveryCluster struct {
 	*harness.Machine
 	t      *testing.T
@@ -51,14 +51,15 @@ func (l *recoveryCluster) backUp(name string) (restore func()) {
 	}
 }
 
-// copyPrivately copies a directory. The program rejects key files that others can read.
+// copyPrivately copies a directory with owner-only permissions, because Parley rejects key files that others can read.
 func copyPrivately(t *testing.T, to, from string) {
 	check(t, errors.Join(os.CopyFS(to, os.DirFS(from)), filepath.WalkDir(to, func(path string, _ os.DirEntry, err error) error {
 		return errors.Join(err, os.Chmod(path, 0o700))
 	})))
 }
 
-// A released leaf has the only copy of a revocation, and today's server does not know the leaf.
+// After the server and the CA lose their recent state, a released leaf holds the only copy of a revocation. The leaf
+// must pass it to the server, even though the server no longer knows the leaf.
 func TestReleasedLeafUpdatesARecoveredServer(t *testing.T) {
 	needHistory(t)
 	t.Parallel()
@@ -102,12 +103,13 @@ func TestWithdrawalWithReleasedIssuer(t *testing.T) {
 		worker := l.Agent("worker-1", "--data-dir", "worker", "--join", pattern)
 		old.WaitStatus("alive", "worker-1")
 
-		// The CA authenticates itself to the released node.
+		// With --join, the command authenticates to the released node as the CA.
 		withdrawal := l.Parley("ca", "withdraw", "--join", old.Addr, "worker-*")
 		withdrawal.End(6)
 		contains(t, withdrawal.Err(), `"parley ca issuer --dismiss old"`)
 
-		// The released CA commands keep the withdrawal, and the released node keeps the pattern's nodes.
+		// The released CA command must preserve the withdrawal, and the released node must still accept nodes that
+		// joined with the withdrawn invitation.
 		old.Parley("ca", "issuer", "--dismiss", "old").End(0)
 		l.server.Parley("ca", "withdraw", "worker-*").End(0)
 		worker.Parley("send", "old", "hello").End(0)

@@ -17,8 +17,8 @@ import (
 	"github.com/parley-mesh/parley/test/tools/harness"
 )
 
-// The servers are upgraded one at a time and then rolled back, while agents of both versions store and run jobs.
-// The leader goes last each time, so each version leads followers of the other.
+// The servers are upgraded one at a time and then rolled back, while agents of both versions store and run jobs. The
+// leader is replaced last each time, so a leader of each version replicates to followers of the other.
 func TestReplicatedOutboxUpgradeAndRollbackUnderLoad(t *testing.T) {
 	needHistory(t)
 	t.Parallel()
@@ -122,7 +122,7 @@ func (l *jobLoad) produce(t *testing.T, agent *client.Client, producer int) {
 			}
 			return
 		}
-		time.Sleep(25 * time.Millisecond) // stopAndCheck takes two commits for each job
+		time.Sleep(25 * time.Millisecond) // limits the number of jobs, since stopAndCheck needs two commits for each
 	}
 }
 

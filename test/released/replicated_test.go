@@ -24,9 +24,10 @@ import (
 	"github.com/parley-mesh/parley/test/tools/harness"
 )
 
-// replicated.tar.gz has two shared outboxes of unsecured clusters. The directory "replicated" has the data directories of
-// the servers s1, s2 and s3, each with a Raft snapshot and a log. The directory "single" has that of the single host "host".
-// In both, jobs.tsv lists the jobs that the node "web" stored for @workers.
+// replicated.tar.gz contains two shared outboxes from unsecured clusters. The directory "replicated" holds the data
+// directories of the servers s1, s2 and s3, each with a Raft snapshot and a log. The directory "single" holds the data
+// directory of an unreplicated outbox on the node "host". In both, jobs.tsv lists the jobs that the node "web" stored
+// for @workers.
 
 // sampleJob is a line of jobs.tsv. The job also has its kind in the header "kind".
 type sampleJob struct{ id, kind, body string }
@@ -41,7 +42,8 @@ var stateOfKind = map[string]client.JobState{
 	"done":      client.JobDone, // its result is its body in upper case
 }
 
-// Every stored job survives each documented way to continue with the files of a shared outbox.
+// Every job in a release's shared outbox survives each documented procedure: an upgrade, a recovery from one server,
+// and an import from a single host.
 func TestStoredSharedOutbox(t *testing.T) {
 	t.Parallel()
 	eachReleaseSince(t, v05, func(t *testing.T, r release) {
@@ -52,7 +54,7 @@ func TestStoredSharedOutbox(t *testing.T) {
 				prepare(c)
 				c.start(harness.Build(t), servers...)
 				c.runJobs(c.checkJobs())
-				if name == "upgrade" { // a recovery and an import set the original files aside
+				if name == "upgrade" { // recovery and import move the original files to "discarded" by design
 					c.checkNothingDiscarded()
 				}
 			})
@@ -69,7 +71,7 @@ func TestStoredSharedOutbox(t *testing.T) {
 }
 
 // A leader of one version replicates to followers of the other, one of which needs a snapshot. Those followers then
-// take over, and the former leader opens its files with their version. The worker keeps the first version.
+// take over, and the former leader restarts with their version. The worker stays on the initial version.
 func TestReplicatedOutboxWithReleasedServers(t *testing.T) {
 	needHistory(t)
 	t.Parallel()
@@ -98,15 +100,15 @@ func TestReplicatedOutboxWithReleasedServers(t *testing.T) {
 	})
 }
 
-// outboxCluster runs a sample of replicated.tar.gz. The agent "web" is its seed, producer and worker.
+// outboxCluster runs one of the outboxes in replicated.tar.gz. The agent "web" is its seed, producer and worker.
 type outboxCluster struct {
 	t       *testing.T
 	machine *harness.Machine
-	dir     string // of the sample
+	dir     string // the unpacked "replicated" or "single" directory
 	servers []string
 	agents  map[string]*harness.Agent // the servers
 	web     *harness.Agent
-	client  *client.Client // of web
+	client  *client.Client // connected to web
 	jobs    []sampleJob
 }
 
@@ -128,8 +130,9 @@ func newOutboxCluster(t *testing.T, r release, sample, webProgram string, server
 	return c
 }
 
-// clearBirthTimes makes the unpacked Raft logs usable in place. A server rejects a log whose file was not created at the
-// recorded time, unless that is 0, as on a file system without creation times. Only the times and the checksums change.
+// clearBirthTimes makes the unpacked Raft logs usable. A server rejects a log if the file's creation time differs from
+// the time recorded in the log. It skips this check if the recorded time is 0, as on file systems without creation
+// times. Only the recorded times and the checksums are changed.
 func (c *outboxCluster) clearBirthTimes() {
 	const headerSize, prefixSize, kindMeta = 17, 8, 'm' // format 1 of cmd/internal/replicated/raftstore
 	birthTime, table := regexp.MustCompile(`"birth_time":(\d+)`), crc32.MakeTable(crc32.Castagnoli)
@@ -151,7 +154,8 @@ func (c *outboxCluster) clearBirthTimes() {
 	}
 }
 
-// start starts servers, and waits until the leader reports that all servers are current.
+// start starts the given servers and returns the leader. For a replicated outbox, it waits until the leader reports
+// that all servers are up to date.
 func (c *outboxCluster) start(program string, servers ...string) (leader string) {
 	for _, name := range servers {
 		c.agents[name] = releasedAgent(c.machine, program, name, "--data-dir", filepath.Join(c.dir, name), "--join", c.web.Addr)
@@ -235,7 +239,8 @@ func (c *outboxCluster) checkResult(j sampleJob, want string) {
 	}
 }
 
-// checkNothingDiscarded detects a server that could not read its files, and has copied the jobs from the others instead.
+// checkNothingDiscarded fails the test if a server could not read its own files and copied the jobs from the other
+// servers instead.
 func (c *outboxCluster) checkNothingDiscarded() {
 	if discarded, _ := filepath.Glob(filepath.Join(c.dir, "*", "shared-outbox", "discarded")); len(discarded) > 0 {
 		c.t.Errorf("servers have discarded their files: %v", discarded)

@@ -12,8 +12,8 @@ import (
 	"github.com/parley-mesh/parley/test/tools/harness"
 )
 
-// Today's sender is safe with a released receiver, whichever of the two is restored from a backup: each new message
-// is handled, and no ID is used twice. The released program then continues with the sender's file.
+// A current sender works with a released receiver after either or both are restored from a backup: each new message is
+// handled, and no ID is reused. Finally, the sender is rolled back to the release and continues with the same outbox.
 func TestRestoreWithAReleasedReceiver(t *testing.T) {
 	needHistory(t)
 	t.Parallel()
@@ -26,7 +26,8 @@ func TestRestoreWithAReleasedReceiver(t *testing.T) {
 			}
 		}
 		var ids []string
-		// round stores two messages while the receiver is down, and has them handled.
+		// round stores two messages while the receiver is down, then starts the receiver and checks that it handles
+		// both.
 		round := func(name, senderProgram string) {
 			sender := releasedAgent(m, senderProgram, "sender", "--data-dir", "data/sender")
 			plain := sender.Parley("send", "--outbox", "--topic", "t", "receiver", name+"-plain")

@@ -11,12 +11,13 @@ import (
 	"github.com/parley-mesh/parley/test/tools/harness"
 )
 
-// storeJob returns the id of a job on the topic t that wants its result.
+// storeJob stores a job on the topic t with --result, and returns its ID.
 func storeJob(a *harness.Agent, args ...string) string {
 	return strings.TrimSpace(a.Parley(append([]string{"send", "--outbox", "--result", "--topic", "t"}, args...)...).End(0))
 }
 
-// releasedAgent starts an agent of program. Its commands are today's.
+// releasedAgent starts an agent with the given program. Commands that are run through the returned Agent use the
+// current CLI.
 func releasedAgent(m *harness.Machine, program, name string, flags ...string) *harness.Agent {
 	m.Program = program
 	defer func() { m.Program = "" }()
@@ -54,7 +55,8 @@ func TestJobOptionsWithReleasedNode(t *testing.T) {
 	})
 }
 
-// An agent before 0.4 delivers no job of format 3, and loses none. docs/operations/upgrades.md describes this.
+// After a rollback, an agent before 0.4 cannot deliver jobs in storage format 3, but it keeps them until the next
+// upgrade. See docs/operations/upgrades.md.
 func TestJobsSurviveRollbackToReleasedAgent(t *testing.T) {
 	needHistory(t)
 	t.Parallel()
@@ -106,7 +108,8 @@ func TestJobIDFromAReleasedSender(t *testing.T) {
 		id := storeJob(old, "@is=today", "x")
 		contains(t, old.Parley("outbox", "result", id).End(0), "["+id+"]")
 
-		// These releases send only the position in the queue, which must not pass for the ID.
+		// For a job addressed to a node, these releases send only its queue position, which must not be mistaken for
+		// the job ID.
 		contains(t, old.Parley("outbox", "result", storeJob(old, "today", "x")).End(0), "[]")
 	})
 }

@@ -12,7 +12,7 @@ import (
 	"github.com/parley-mesh/parley/test/tools/harness"
 )
 
-// A node before 0.3 gets no digests and no list, and the command names it.
+// A node before 0.3 receives neither revocation digests nor the published list. "ca revoke" reports that node by name.
 func TestPublishedRevocationSkipsReleasedNode(t *testing.T) {
 	needHistory(t)
 	t.Parallel()
@@ -34,7 +34,7 @@ func TestPublishedRevocationSkipsReleasedNode(t *testing.T) {
 	})
 }
 
-// A list that one version publishes takes effect at the other.
+// A revocation list that is published through a node of one version reaches a node of the other.
 func TestReleasedNodeReceivesAndPublishesRevocations(t *testing.T) {
 	needHistory(t)
 	t.Parallel()
@@ -49,7 +49,8 @@ func TestReleasedNodeReceivesAndPublishesRevocations(t *testing.T) {
 		for _, pair := range [][2]*agent{{old, today}, {today, old}} {
 			pair[0].command("ca", "revoke", "node:lost-by-"+pair[0].name).End(0)
 			published := string(readFile(t, m.Dir, "ca", "revoked.signed"))
-			// Both releases confirm a list once it is in force, which can be just before it is stored.
+			// A node can confirm a list as soon as it is in force, which may be just before the list is written to
+			// disk.
 			testwait.For(t, pair[1].name+" stores the list", func() bool {
 				stored, _ := os.ReadFile(filepath.Join(m.Dir, pair[1].name, "revoked.signed"))
 				return strings.Contains(string(stored), published)
@@ -58,7 +59,8 @@ func TestReleasedNodeReceivesAndPublishesRevocations(t *testing.T) {
 	})
 }
 
-// The identity "stolen" is on the published list that the release has stored.
+// The archive contains a published list that revokes the identity "stolen". A current agent must still enforce that
+// list.
 func TestStoredRevocationIsEnforced(t *testing.T) {
 	t.Parallel()
 	eachReleaseSince(t, v03, func(t *testing.T, r release) {
@@ -71,7 +73,7 @@ func TestStoredRevocationIsEnforced(t *testing.T) {
 		}
 		ping("node3").End(0)
 
-		// With the present gossip key, only the list keeps it out.
+		// Give the revoked identity the current gossip key, so that only the revocation list can reject it.
 		check(t, os.WriteFile(filepath.Join(m.Dir, "stolen", "gossip.key"), readFile(t, m.Dir, "node1", "gossip.key"), 0o600))
 		stolen := ping("stolen")
 		if stolen.Wait() == 0 {

@@ -17,11 +17,12 @@ import (
 	"github.com/parley-mesh/parley/test/tools/harness"
 )
 
-// Flags are given to the parser, which rejects an unknown one also beside --help. The help itself
-// proves nothing about them: it omits hidden flags, and its examples may name a flag that is gone.
+// Every released command, flag and environment variable must still exist. Flags are checked by passing them to the
+// parser, which rejects an unknown flag even with --help. Searching the help text for flags would be unreliable: it
+// omits hidden flags, and its examples may mention a removed flag.
 func TestCommandsFlagsAndVariablesStillExist(t *testing.T) {
 	t.Parallel()
-	flags, variables := make(map[string][]string), make(map[string][]string) // by verb, of all releases
+	flags, variables := make(map[string][]string), make(map[string][]string) // by command, merged across all releases
 	for _, r := range releases {
 		for line := range strings.Lines(string(r.file(t, "verbs.txt"))) {
 			verb, names, _ := strings.Cut(line, ":")
@@ -39,7 +40,7 @@ func TestCommandsFlagsAndVariablesStillExist(t *testing.T) {
 	for _, verb := range slices.Sorted(maps.Keys(flags)) {
 		t.Run(verb, func(t *testing.T) {
 			help := harness.NewMachine(t).Parley(append(strings.Fields(verb), flags[verb]...)...).End(0)
-			if verb == "" { // the program's own variables have a page of the help
+			if verb == "" { // the global variables are listed in "parley help config"
 				help += harness.NewMachine(t).Parley("help", "config").End(0)
 			}
 			words := word.FindAllString(help, -1)
@@ -52,8 +53,8 @@ func TestCommandsFlagsAndVariablesStillExist(t *testing.T) {
 	}
 }
 
-// The tests of the gateway hold it to its description. This one holds the description that
-// an agent serves to the released ones.
+// The gateway's own tests check it against its OpenAPI document. This test checks that the current document still
+// contains everything in the released documents.
 func TestHTTPRoutes(t *testing.T) {
 	t.Parallel()
 	m, token := harness.NewMachine(t), strings.Repeat("0123456789abcdef", 4)
@@ -84,13 +85,13 @@ func TestHTTPRoutes(t *testing.T) {
 	})
 }
 
-// raisedLimits has the released limits on what a client may ask for that are higher now.
+// raisedLimits maps each released limit that has since been raised to its current entry.
 var raisedLimits = map[string]string{
 	" schemas ClientFrame oneOf listen properties slots maximum 256": " schemas ClientFrame oneOf listen properties slots maximum 1024",
 }
 
-// surface lists the routes, parameters, JSON keys, types and codes of an OpenAPI document.
-// It leaves out prose and the statuses of errors.
+// surface lists the routes, parameters, JSON keys, types and codes of an OpenAPI document. It omits descriptions,
+// examples and error responses.
 func surface(doc map[string]any) map[string]bool {
 	names := make(map[string]bool)
 	var walk func(path, key string, v any)
@@ -116,8 +117,8 @@ func surface(doc map[string]any) map[string]bool {
 	return names
 }
 
-// frameType returns a space and the type of the frame that a schema describes, or "" for another schema.
-// So a field that one type of frame has lost is missed although another type has it.
+// frameType returns a space followed by the frame type that a schema describes, or "" for other schemas. With the type
+// in the path, a field that is removed from one frame type is detected even if another type still has it.
 func frameType(schema any) string {
 	for _, key := range []string{"properties", "type", "const"} {
 		object, _ := schema.(map[string]any)

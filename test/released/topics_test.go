@@ -8,8 +8,9 @@ import (
 	"github.com/parley-mesh/parley/test/tools/harness"
 )
 
-// A node of 0.4 cannot declare its patterns and topics to the homes. A subscription that it or any other node has
-// confirmed still receives the next message of every publisher, whether or not that has published on the topic before.
+// A 0.4 node cannot declare its subscription patterns and published topics to the homes. Even so, once a subscription
+// is confirmed on any node, it receives the next message from every publisher, including one that has not used the
+// topic before.
 func TestTopicsInFleetWithReleasedNodes(t *testing.T) {
 	needHistory(t)
 	t.Parallel()
