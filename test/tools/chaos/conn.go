@@ -133,7 +133,7 @@ func (c *conn) record() Record {
 func (c *conn) inject(at *flow) {
 	c.injectOnce.Do(func() {
 		defer close(c.injected)
-		where := "by the clock"
+		where := "by timer"
 		if at != nil {
 			where = at.name
 		}

@@ -62,9 +62,9 @@ const (
 func (f Fault) String() string {
 	switch f {
 	case Orderly:
-		return "orderly end"
+		return "normal close"
 	case Broken:
-		return "broken by an end"
+		return "aborted by an endpoint"
 	case Unreachable:
 		return "unreachable"
 	case Closed:

@@ -62,7 +62,7 @@ func through(t *testing.T, cfg chaos.Config) (p *chaos.Proxy, near, far *net.TCP
 	p = listen(t, cfg)
 	c, err := net.Dial("tcp", p.Addr())
 	if isReset(err) && cfg.Plan.Reset > 0 {
-		t.Skip("the planned reset came before the dial had returned")
+		t.Skip("the planned reset occurred before Dial returned")
 	}
 	if err != nil {
 		t.Fatal(err)
@@ -101,7 +101,7 @@ func TestProxyIsFaithful(t *testing.T) {
 			}
 			hear := func(c *net.TCPConn, want []byte) {
 				if got, err := io.ReadAll(c); err != nil || !bytes.Equal(got, want) {
-					t.Errorf("%d bytes are not the %d that were sent, or %v", len(got), len(want), err)
+					t.Errorf("read %d bytes, want exactly the %d that were sent; error: %v", len(got), len(want), err)
 				}
 			}
 			wg.Go(func() { say(near, up) })
@@ -110,15 +110,15 @@ func TestProxyIsFaithful(t *testing.T) {
 			wg.Go(func() { hear(near, down) })
 			wg.Wait()
 			want := chaos.Record{Number: 1, Up: chaos.Flow{Read: 1 << 20, Written: 1 << 20}, Down: chaos.Flow{Read: 700_000, Written: 700_000}}
-			if got := testwait.Receive(t, "the end", ended); got != want {
-				t.Errorf("%+v, want %+v", got, want)
+			if got := testwait.Receive(t, "the connection closes", ended); got != want {
+				t.Errorf("got record %+v, want %+v", got, want)
 			}
 			c := p.Counts()
 			if name == "slow" && (c.Splits == 0 || c.Delays == 0 || c.Stalls == 0) {
-				t.Errorf("nothing happened: %v", c)
+				t.Errorf("got counts %v, want splits, delays and stalls", c)
 			}
 			if c.Connections != 1 || c.Up != 1<<20 || c.Down != 700_000 || c.Broken() != 0 || c.Swallowed != 0 {
-				t.Errorf("%v", c)
+				t.Errorf("got counts %v, want one unbroken connection with all bytes forwarded", c)
 			}
 		})
 	}
@@ -162,26 +162,26 @@ func TestProxyFaults(t *testing.T) {
 						}()
 						got, err := io.ReadAll(c)
 						if !bytes.HasPrefix(sent, got) {
-							t.Errorf("%d bytes are not the beginning of what was sent", len(got))
+							t.Errorf("the %d bytes received are not a prefix of what was sent", len(got))
 						}
 						// How the system tells of the end depends on what was under way.
 						if err = errors.Join(err, <-wrote); errors.Is(err, os.ErrDeadlineExceeded) {
-							t.Errorf("there was no end: %v", err)
+							t.Errorf("the connection did not close: %v", err)
 						}
 					})
 				}
 				wg.Wait()
-				r := testwait.Receive(t, "the end", ended)
+				r := testwait.Receive(t, "the connection closes", ended)
 				if r.Ended != tt.fault || tt.count(p.Counts()) != 1 || p.Counts().Broken() != 1 {
-					t.Errorf("%+v and %v, want one %v", r, p.Counts(), tt.fault)
+					t.Errorf("got record %+v and counts %v, want one %v", r, p.Counts(), tt.fault)
 				}
 				if r.Up.Written == size && r.Down.Written == size {
-					t.Errorf("%+v came through whole", r)
+					t.Errorf("all bytes were forwarded despite the fault: %+v", r)
 				}
 				places[[2]int64{r.Up.Written, r.Down.Written}] = true
 			}
 			if len(places) < 9 {
-				t.Errorf("fate struck at %d different places only, of 12", len(places))
+				t.Errorf("12 faults occurred at only %d distinct offsets, want at least 9", len(places))
 			}
 		})
 	}
@@ -195,11 +195,11 @@ func TestProxyFaultByTheClock(t *testing.T) {
 		_, near, far, ended := through(t, chaos.Config{Seed: chaos.Seed(t), Plan: plan})
 		for _, c := range []*net.TCPConn{near, far} {
 			if _, err := c.Read(make([]byte, 1)); isReset(err) != (fault == chaos.Reset) || err == nil || errors.Is(err, os.ErrDeadlineExceeded) {
-				t.Errorf("%v: the end was %v", fault, err)
+				t.Errorf("%v: Read returned the unexpected error %v", fault, err)
 			}
 		}
-		if r := testwait.Receive(t, "the end", ended); r.Ended != fault {
-			t.Errorf("%+v, want %v", r, fault)
+		if r := testwait.Receive(t, "the connection closes", ended); r.Ended != fault {
+			t.Errorf("got record %+v, want %v", r, fault)
 		}
 	}
 }
@@ -224,7 +224,7 @@ func TestProxySeed(t *testing.T) {
 			wg.Go(func() { _, _ = far.Write(noise(2 * size)) })
 			wg.Go(func() { _, _ = io.Copy(io.Discard, near) })
 			wg.Go(func() { _, _ = io.Copy(io.Discard, far) })
-			r := testwait.Receive(t, "the end", records)
+			r := testwait.Receive(t, "the connection closes", records)
 			wg.Wait()
 			_, _ = near.Close(), far.Close()
 			all = append(all, r.Up.Written, r.Down.Written)
@@ -240,7 +240,7 @@ func TestProxySeed(t *testing.T) {
 		}
 	}
 	if slices.Equal(a, written(8)) {
-		t.Error("another seed has the same fate")
+		t.Error("a different seed produced the same offsets")
 	}
 }
 
@@ -254,15 +254,15 @@ func TestProxyPause(t *testing.T) {
 	}
 	_ = far.SetReadDeadline(time.Now().Add(50 * time.Millisecond))
 	if n, err := far.Read(make([]byte, 1)); err == nil {
-		t.Errorf("%d bytes came through", n)
+		t.Errorf("the paused proxy forwarded %d bytes", n)
 	}
 	p.Resume()
 	p.Resume()
 	_ = far.SetReadDeadline(time.Now().Add(patience))
 	if n, err := far.Read(make([]byte, 1)); n != 1 {
-		t.Errorf("nothing came through: %v", err)
+		t.Errorf("nothing was forwarded after Resume: %v", err)
 	}
-	testwait.For(t, "all is counted", func() bool { c := p.Counts(); return c.Pauses == 1 && c.Up == 1 })
+	testwait.For(t, "the pause and the byte are counted", func() bool { c := p.Counts(); return c.Pauses == 1 && c.Up == 1 })
 	p.Pause()
 	p.Close() // waits for goroutines that wait for Resume
 }
@@ -273,21 +273,21 @@ func TestProxyEndAll(t *testing.T) {
 	testwait.For(t, "the connection is cut", func() bool { return p.CutAll() == 1 })
 	for _, c := range []*net.TCPConn{near, far} {
 		if _, err := io.ReadAll(c); err != nil {
-			t.Errorf("cut: %v", err)
+			t.Errorf("read after CutAll returned %v, want EOF", err)
 		}
 	}
-	if r := testwait.Receive(t, "the end", ended); r.Ended != chaos.Cut || p.CutAll() != 0 {
-		t.Errorf("%+v", r)
+	if r := testwait.Receive(t, "the connection closes", ended); r.Ended != chaos.Cut || p.CutAll() != 0 {
+		t.Errorf("got record %+v, want a cut and no remaining connection", r)
 	}
 	p, near, far, ended = through(t, chaos.Config{})
 	testwait.For(t, "the connection is reset", func() bool { return p.ResetAll() == 1 })
 	for _, c := range []*net.TCPConn{near, far} {
 		if _, err := io.ReadAll(c); !isReset(err) {
-			t.Errorf("reset: %v", err)
+			t.Errorf("read after ResetAll returned %v, want a reset", err)
 		}
 	}
-	if r := testwait.Receive(t, "the end", ended); r.Ended != chaos.Reset || p.Counts().Resets != 1 {
-		t.Errorf("%+v", r)
+	if r := testwait.Receive(t, "the connection closes", ended); r.Ended != chaos.Reset || p.Counts().Resets != 1 {
+		t.Errorf("got record %+v, want one reset", r)
 	}
 }
 
@@ -298,10 +298,10 @@ func TestProxyPassesResets(t *testing.T) {
 	_ = near.SetLinger(0)
 	_ = near.Close()
 	if _, err := io.ReadAll(far); !isReset(err) {
-		t.Errorf("the end was %v", err)
+		t.Errorf("read returned %v, want a reset", err)
 	}
-	if r := testwait.Receive(t, "the end", ended); r.Ended != chaos.Broken {
-		t.Errorf("%+v", r)
+	if r := testwait.Receive(t, "the connection closes", ended); r.Ended != chaos.Broken {
+		t.Errorf("got record %+v, want Broken", r)
 	}
 }
 
@@ -316,9 +316,9 @@ func TestProxyWithoutTarget(t *testing.T) {
 	defer c.Close()
 	_ = c.SetDeadline(time.Now().Add(patience))
 	if _, err := c.Read(make([]byte, 1)); err != io.EOF {
-		t.Errorf("the end was %v", err)
+		t.Errorf("Read returned %v, want EOF", err)
 	}
-	if r := testwait.Receive(t, "the end", records); r.Ended != chaos.Unreachable || p.Counts().Unreachable != 1 {
-		t.Errorf("%+v", r)
+	if r := testwait.Receive(t, "the connection closes", records); r.Ended != chaos.Unreachable || p.Counts().Unreachable != 1 {
+		t.Errorf("got record %+v, want one unreachable connection", r)
 	}
 }

@@ -158,7 +158,7 @@ func (r Report) String() string {
 		fmt.Fprintf(&b, "%-4v %-34s %10d %8d %10s\n", row.Promise, row.Promise.Text(), row.Checked, broken, slowest)
 	}
 	if idle != nil {
-		fmt.Fprintf(&b, "not put to the test: %s\n", strings.Join(idle, ", "))
+		fmt.Fprintf(&b, "not exercised: %s\n", strings.Join(idle, ", "))
 	}
 	return b.String()
 }
@@ -179,12 +179,12 @@ func (r Report) Short(f Floor) (short []string) {
 		}
 	}
 	lacks("messages were handled", float64(r.Tally.Handled), float64(f.Handled))
-	lacks("calls were answered well", float64(r.Tally.OK), float64(f.OK))
+	lacks("calls succeeded", float64(r.Tally.OK), float64(f.OK))
 	if f.PerSecond > 0 {
-		lacks("messages a second were handled", float64(r.Tally.Handled)/max(r.Took.Seconds(), 1e-9), f.PerSecond)
+		lacks("messages were handled per second", float64(r.Tally.Handled)/max(r.Took.Seconds(), 1e-9), f.PerSecond)
 	}
 	for _, row := range r.Rows {
-		lacks(fmt.Sprintf("times was %v put to the test", row.Promise), float64(row.Checked), float64(f.Checked[row.Promise]))
+		lacks(fmt.Sprintf("checks of %v ran", row.Promise), float64(row.Checked), float64(f.Checked[row.Promise]))
 	}
 	return short
 }
@@ -197,7 +197,7 @@ func (h *History) Verify(t testing.TB, f Floor) Report {
 		t.Error(v)
 	}
 	for _, s := range r.Short(f) {
-		t.Error("the run proves nothing: " + s)
+		t.Error("the run had too little activity: " + s)
 	}
 	t.Logf("%v", r)
 	return r
@@ -218,12 +218,12 @@ func (h *History) describeEventLocked(e *Event) string {
 	if f := h.flows[e.Sender]; f != nil {
 		return h.describeLocked(f, e.Seq)
 	}
-	return fmt.Sprintf("number %d of sender %d, who is not known,", e.Seq, e.Sender)
+	return fmt.Sprintf("message %d of unknown sender %d", e.Seq, e.Sender)
 }
 
 func (h *History) describeLocked(f *flow, seq uint64) string {
 	var b strings.Builder
-	fmt.Fprintf(&b, "number %d of %s", seq, f.cfg.Name)
+	fmt.Fprintf(&b, "message %d of %s", seq, f.cfg.Name)
 	m := f.at(seq)
 	if m == nil {
 		return b.String()
@@ -232,7 +232,7 @@ func (h *History) describeLocked(f *flow, seq uint64) string {
 	if m.returned == 0 {
 		b.WriteString("its call has not returned")
 	} else {
-		fmt.Fprintf(&b, "its call said %q at %s", m.state, h.whenLocked(m.returned))
+		fmt.Fprintf(&b, "its call returned %q at %s", m.state, h.whenLocked(m.returned))
 	}
 	if f.killed {
 		b.WriteString(", its process was killed")
@@ -241,7 +241,7 @@ func (h *History) describeLocked(f *flow, seq uint64) string {
 		fmt.Fprintf(&b, ", %v handled it from %s", h.instances[run.by], h.whenLocked(run.begun))
 		switch {
 		case run.done == 0:
-			b.WriteString(" and is not done")
+			b.WriteString(" and has not finished")
 		case run.failed:
 			fmt.Fprintf(&b, " to %s and failed", h.whenLocked(run.done))
 		default:
@@ -249,7 +249,7 @@ func (h *History) describeLocked(f *flow, seq uint64) string {
 		}
 	}
 	if m.first.begun == 0 {
-		b.WriteString(", nobody handled it")
+		b.WriteString(", never handled")
 	}
 	b.WriteString(")")
 	return b.String()

@@ -87,7 +87,7 @@ func (o Outcome) String() string {
 	case Refused:
 		return "not delivered"
 	case Unsent:
-		return "accepted and then given up"
+		return "accepted but not sent"
 	}
 	return fmt.Sprintf("Outcome(%d)", uint8(o))
 }

@@ -73,7 +73,7 @@ func failsOver(h *History, r *Row, f *flow) {
 		for _, by := range h.instances {
 			if by.inGroup(f.cfg.To, m.begun, m.returned) && (by.down == 0 || by.down > m.returned) &&
 				!h.disturbedLocked(pair{f.cfg.From, by.node}, m.begun, m.returned) {
-				r.wrong("%s, though %v was a member", h.describeLocked(f, f.settled+uint64(i)+1), by)
+				r.wrong("%s, although %v was a member", h.describeLocked(f, f.settled+uint64(i)+1), by)
 				break
 			}
 		}

@@ -40,7 +40,7 @@ func TestGroupValidators(t *testing.T) {
 			}
 			s.Returned(m.Seq, c.outcome)
 			if got := strings.Join(h.Check().Violations(), "\n"); !strings.Contains(got, c.want) || c.want == "" && got != "" {
-				t.Errorf("%+v: %q", c, got)
+				t.Errorf("%+v: got violations %q", c, got)
 			}
 		})
 	}

@@ -173,11 +173,11 @@ func (h *History) applyLocked(e Event) {
 		h.doneLocked(&e)
 	case evGarbage:
 		h.countLocked(Invention)
-		h.wrongLocked(Invention, "%s was given %s", h.instanceLocked(&e), e.Text)
+		h.wrongLocked(Invention, "%s received invalid data: %s", h.instanceLocked(&e), e.Text)
 	case evUp:
 		i := h.instanceLocked(&e)
 		if i.identity != "" {
-			h.wrongLocked(Recording, "%v came up twice", i)
+			h.wrongLocked(Recording, "%v was started twice", i)
 		}
 		i.identity, i.process, i.up = e.Identity, e.Process, e.At
 	case evDown:
@@ -217,7 +217,7 @@ func (h *History) applyLocked(e Event) {
 			h.countLocked(Bounded) // an empty queue proves nothing
 		}
 		if e.Bytes > e.Limit {
-			h.wrongLocked(Bounded, "%v: %s holds %d bytes, and may hold %d, at %s", h.instanceLocked(&e), e.Text, e.Bytes, e.Limit, h.whenLocked(e.At))
+			h.wrongLocked(Bounded, "%v: %s holds %d bytes, over its limit of %d, at %s", h.instanceLocked(&e), e.Text, e.Bytes, e.Limit, h.whenLocked(e.At))
 		}
 	case evShutdown:
 		i := h.instanceLocked(&e)
@@ -230,7 +230,7 @@ func (h *History) applyLocked(e Event) {
 	case evWrong:
 		h.wrongLocked(e.Promise, "%s", e.Text)
 	default:
-		h.wrongLocked(Recording, "an event %q of process %q", e.What, e.Process)
+		h.wrongLocked(Recording, "unknown event %q from process %q", e.What, e.Process)
 	}
 }
 
@@ -249,7 +249,7 @@ func (h *History) indexLocked(e *Event) int32 {
 
 func (h *History) addSenderLocked(e *Event) {
 	if f := h.flows[e.Sender]; f != nil {
-		h.wrongLocked(Recording, "%s and %s have one number; give one of them another name", f.cfg.Name, e.Config.Name)
+		h.wrongLocked(Recording, "senders %s and %s have the same ID; rename one of them", f.cfg.Name, e.Config.Name)
 		return
 	}
 	f := &flow{id: e.Sender, cfg: *e.Config, process: e.Process, last: make(map[uint32]uint64)}
@@ -270,7 +270,7 @@ func (f *flow) at(seq uint64) *message {
 func (h *History) beginLocked(e *Event) {
 	f := h.flows[e.Sender]
 	if f == nil {
-		h.wrongLocked(Recording, "a call of sender %d, who is not known", e.Sender)
+		h.wrongLocked(Recording, "call from unknown sender %d", e.Sender)
 		return
 	}
 	if e.Seq == f.settled+uint64(len(f.open))+1 {
@@ -280,7 +280,7 @@ func (h *History) beginLocked(e *Event) {
 	}
 	m := f.at(e.Seq)
 	if m == nil || m.state != Refused && m.state != Unsent {
-		h.wrongLocked(Recording, "%s is sent again, and was not refused", h.describeLocked(f, e.Seq))
+		h.wrongLocked(Recording, "%s was resent although it was not refused", h.describeLocked(f, e.Seq))
 		return
 	}
 	if m.first.begun != 0 {
@@ -307,7 +307,7 @@ func (h *History) callReturnedLocked(e *Event) {
 		f.tally.Accepted--
 	}
 	if m == nil || m.state != from {
-		h.wrongLocked(Recording, "%s became %q", h.describeEventLocked(e), e.Outcome)
+		h.wrongLocked(Recording, "%s cannot change its outcome to %q", h.describeEventLocked(e), e.Outcome)
 		return
 	}
 	m.state = e.Outcome
@@ -351,7 +351,7 @@ func (h *History) handleLocked(e *Event) {
 	h.countLocked(Invention)
 	f := h.flows[e.Sender]
 	if f == nil {
-		h.wrongLocked(Invention, "%v was given number %d of sender %d, who is not known", h.instanceLocked(e), e.Seq, e.Sender)
+		h.wrongLocked(Invention, "%v received message %d of unknown sender %d", h.instanceLocked(e), e.Seq, e.Sender)
 		return
 	}
 	if f.cfg.Sequence != AnyOrder {
@@ -362,7 +362,7 @@ func (h *History) handleLocked(e *Event) {
 		}
 		if last := f.last[line]; e.Seq <= last && e.Seq > f.settled { // a repeat of a settled message is reported below, as handled twice
 			if m := f.at(e.Seq); m == nil || m.first.begun == 0 {
-				h.wrongLocked(Order, "%s was handled at %s, after number %d of the same sender", h.describeLocked(f, e.Seq), h.whenLocked(e.At), last)
+				h.wrongLocked(Order, "%s was handled at %s, after message %d of the same sender", h.describeLocked(f, e.Seq), h.whenLocked(e.At), last)
 			}
 		}
 		f.last[line] = max(f.last[line], e.Seq)
@@ -370,14 +370,14 @@ func (h *History) handleLocked(e *Event) {
 	m := f.at(e.Seq)
 	switch {
 	case m == nil && e.Seq <= f.settled:
-		h.wrongLocked(Once, "number %d of %s was handled by %v at %s, when it was over for long", e.Seq, f.cfg.Name, h.instanceLocked(e), h.whenLocked(e.At))
+		h.wrongLocked(Once, "message %d of %s was handled by %v at %s, after it was settled", e.Seq, f.cfg.Name, h.instanceLocked(e), h.whenLocked(e.At))
 		return
 	case m == nil:
-		h.wrongLocked(Invention, "number %d of %s was handled by %v at %s, and never sent", e.Seq, f.cfg.Name, h.instanceLocked(e), h.whenLocked(e.At))
+		h.wrongLocked(Invention, "message %d of %s was handled by %v at %s, but was never sent", e.Seq, f.cfg.Name, h.instanceLocked(e), h.whenLocked(e.At))
 		return
 	}
 	if m.made != e.Path {
-		h.wrongLocked(Refusal, "%s was handled as it was sent on path %d, and was sent again on %d since that call said that it was not delivered", h.describeLocked(f, e.Seq), e.Path, m.made)
+		h.wrongLocked(Refusal, "%s was handled from its attempt on path %d, which was reported as not delivered and resent on path %d", h.describeLocked(f, e.Seq), e.Path, m.made)
 	} else if m.size != uint32(e.Size) {
 		h.wrongLocked(Invention, "%s was handled with %d bytes", h.describeLocked(f, e.Seq), e.Size)
 	}
@@ -420,7 +420,7 @@ func (h *History) doneLocked(e *Event) {
 			return
 		}
 	}
-	h.wrongLocked(Recording, "%s: a handler of %v is done that had not begun", h.describeLocked(f, e.Seq), h.instances[by])
+	h.wrongLocked(Recording, "%s: a handler of %v finished without having started", h.describeLocked(f, e.Seq), h.instances[by])
 }
 
 // runs yields the handler runs of message seq, in the order in which they started.

@@ -71,7 +71,7 @@ func (w *world) keep(s *history.Sender, d time.Duration, n *history.Node) {
 	}
 }
 
-var errFails = errors.New("it fails")
+var errFails = errors.New("injected failure")
 
 // Each promise is broken in every way that there is, and only that one is told. Histories
 // in which all promises are kept have no violations, however odd they look. All that
@@ -84,7 +84,7 @@ func TestPromises(t *testing.T) {
 		broken history.Promise
 		want   string // part of the one violation
 	}{
-		{"good calls", func(w *world) {
+		{"valid calls", func(w *world) {
 			a, ab := next(w.send)
 			b, bb := next(w.send)
 			c, _ := next(w.send)
@@ -99,12 +99,12 @@ func TestPromises(t *testing.T) {
 			later()
 			w.node2.Handled(db)
 		}, none, ""},
-		{"good request", func(w *world) {
+		{"valid request", func(w *world) {
 			m, b := next(w.ask)
 			got, _ := w.node2.Handled(b)
 			w.ask.Return(m, history.Return{Outcome: history.OK, Reply: got.Reply("node2", 70).Append(nil)})
 		}, none, ""},
-		{"good refusals", func(w *world) {
+		{"valid resend after a refusal", func(w *world) {
 			m, _ := next(w.send)
 			w.send.Return(m, history.Return{Outcome: history.Refused})
 			again := w.send.Again(m, 2)
@@ -112,7 +112,7 @@ func TestPromises(t *testing.T) {
 			w.node2.Handled(again.Append(nil))
 			w.send.Return(again, history.Return{Outcome: history.OK})
 		}, none, ""},
-		{"good pushes", func(w *world) {
+		{"valid pushes", func(w *world) {
 			_, a := next(w.push)
 			b, bb := next(w.push)
 			w.push.Returned(1, history.Accepted)
@@ -129,13 +129,13 @@ func TestPromises(t *testing.T) {
 			w.node2.Handled(bb)
 			w.node2.Handled(d)
 		}, none, ""},
-		{"good repetition", func(w *world) {
+		{"valid duplicate", func(w *world) {
 			m, b := next(w.quick)
 			w.node2.Handled(b)
 			w.node2.Handled(b)
 			w.quick.Return(m, history.Return{Outcome: history.OK})
 		}, none, ""},
-		{"good, by two instances", func(w *world) {
+		{"valid handling by two instances", func(w *world) {
 			m, b := next(w.send)
 			w.node2.Handle(b)
 			later()
@@ -143,7 +143,7 @@ func TestPromises(t *testing.T) {
 			w.Node("node2", 2).Handled(b)
 			w.send.Return(m, history.Return{Outcome: history.OK})
 		}, none, ""},
-		{"good outbox", func(w *world) {
+		{"valid outbox", func(w *world) {
 			_, a := next(w.outbox)
 			w.outbox.Returned(1, history.Accepted)
 			_, h, _ := w.node2.Handle(a)
@@ -163,29 +163,29 @@ func TestPromises(t *testing.T) {
 			b[40] ^= 1
 			w.node2.Handled(b)
 		}, history.Invention, "checksum"},
-		{"something else", func(w *world) {
+		{"garbage", func(w *world) {
 			w.node2.Handled([]byte("something else altogether, and it is long enough for a message"))
-		}, history.Invention, "not the bytes"},
-		{"a reply", func(w *world) {
+		}, history.Invention, "corrupt or unknown message"},
+		{"reply delivered as a message", func(w *world) {
 			m, b := next(w.send)
 			w.node2.Handled(b)
 			w.send.Return(m, history.Return{Outcome: history.OK})
 			w.node1.Handled(m.Reply("node2", 50).Append(nil))
 		}, history.Invention, "a reply"},
-		{"of nobody", func(w *world) {
+		{"unknown sender", func(w *world) {
 			w.node2.Handled((&history.Message{Sender: 7, Seq: 1}).Append(nil))
-		}, history.Invention, "not known"},
+		}, history.Invention, "unknown sender"},
 		{"never sent", func(w *world) {
 			m, _ := next(w.send)
 			w.send.Return(m, history.Return{Outcome: history.Unknown})
 			w.node2.Handled((&history.Message{Sender: m.Sender, Path: 1, Seq: 2}).Append(nil))
 		}, history.Invention, "never sent"},
-		{"of another size", func(w *world) {
+		{"wrong size", func(w *world) {
 			m, _ := next(w.send)
 			w.node2.Handled((&history.Message{Sender: m.Sender, Path: 1, Seq: 1, Size: 51}).Append(nil))
 			w.send.Return(m, history.Return{Outcome: history.OK})
 		}, history.Invention, "with 51 bytes"},
-		{"at another node", func(w *world) {
+		{"wrong node", func(w *world) {
 			m, b := next(w.send)
 			w.node1.Handled(b)
 			w.send.Return(m, history.Return{Outcome: history.OK})
@@ -194,13 +194,13 @@ func TestPromises(t *testing.T) {
 		{"answered and not handled", func(w *world) {
 			m, _ := next(w.send)
 			w.send.Return(m, history.Return{Outcome: history.OK})
-		}, history.Answered, "nobody handled it"},
+		}, history.Answered, "never handled"},
 		{"answered before it was handled", func(w *world) {
 			m, b := next(w.send)
 			w.send.Return(m, history.Return{Outcome: history.OK})
 			later()
 			w.node2.Handled(b)
-		}, history.Answered, `its call said "handled" at 100ms`},
+		}, history.Answered, `its call returned "handled" at 100ms`},
 		{"answered before the handler returned", func(w *world) {
 			m, b := next(w.send)
 			_, h, _ := w.node2.Handle(b)
@@ -212,27 +212,27 @@ func TestPromises(t *testing.T) {
 			m, b := next(w.send)
 			w.node2.Handle(b)
 			w.send.Return(m, history.Return{Outcome: history.OK})
-		}, history.Answered, "is not done"},
+		}, history.Answered, "has not finished"},
 		{"answered, and its handler failed", func(w *world) {
 			m, b := next(w.send)
 			_, h, _ := w.node2.Handle(b)
 			h.Done(errFails)
 			w.send.Return(m, history.Return{Outcome: history.OK})
 		}, history.Answered, "and failed"},
-		{"failed, and its handler did not", func(w *world) {
+		{"failed although the handler succeeded", func(w *world) {
 			m, b := next(w.send)
 			w.node2.Handled(b)
 			w.send.Return(m, history.Return{Outcome: history.Failed})
 		}, history.Answered, "handler failed"},
 
-		{"doubled", func(w *world) {
+		{"duplicate", func(w *world) {
 			m, b := next(w.send)
 			w.node2.Handled(b)
 			w.send.Return(m, history.Return{Outcome: history.OK})
 			later()
 			w.node2.Handled(b)
 		}, history.Once, "2 times by node2#1"},
-		{"doubled while it is handled", func(w *world) {
+		{"concurrent duplicate", func(w *world) {
 			m, b := next(w.send)
 			_, one, _ := w.node2.Handle(b)
 			_, two, _ := w.node2.Handle(b)
@@ -240,7 +240,7 @@ func TestPromises(t *testing.T) {
 			two.Done(nil)
 			w.send.Return(m, history.Return{Outcome: history.OK})
 		}, history.Once, "2 times by node2#1"},
-		{"doubled push", func(w *world) {
+		{"duplicate push", func(w *world) {
 			_, b := next(w.push)
 			w.push.Returned(1, history.Accepted)
 			w.node2.Handled(b)
@@ -254,23 +254,23 @@ func TestPromises(t *testing.T) {
 			w.push.Returned(2, history.Accepted)
 			w.node2.Handled(b)
 			w.node2.Handled(a)
-		}, history.Order, "after number 2"},
+		}, history.Order, "after message 2"},
 		{"gap in a stream", func(w *world) {
 			next(w.stream)
 			_, b := next(w.stream)
 			w.stream.Returned(1, history.Accepted)
 			w.stream.Returned(2, history.Accepted)
 			w.node2.Handled(b)
-		}, history.Order, "one before it"},
-		{"gap of one that was given up", func(w *world) {
+		}, history.Order, "an earlier message"},
+		{"gap left by an unsent message", func(w *world) {
 			next(w.stream)
 			_, b := next(w.stream)
 			w.stream.Returned(1, history.Accepted)
 			w.stream.Returned(2, history.Accepted)
 			w.node2.Handled(b)
 			w.stream.Returned(1, history.Unsent)
-		}, history.Order, "one before it"},
-		{"good streams, the first of them late", func(w *world) {
+		}, history.Order, "an earlier message"},
+		{"valid streams on two paths, the first delayed", func(w *world) {
 			_, a := next(w.stream)
 			w.stream.Returned(1, history.Accepted)
 			m := w.stream.Next(2, 50)
@@ -286,8 +286,8 @@ func TestPromises(t *testing.T) {
 			w.stream.Returned(2, history.Accepted)
 			w.node2.Handled(b)
 			w.node2.Handled(a)
-		}, history.Order, "after number 2"},
-		{"good stream", func(w *world) {
+		}, history.Order, "after message 2"},
+		{"valid stream", func(w *world) {
 			_, a := next(w.stream)
 			w.stream.Returned(1, history.Accepted)
 			next(w.stream)
@@ -300,7 +300,7 @@ func TestPromises(t *testing.T) {
 			next(w.stream)
 			w.stream.Returned(1, history.Accepted)
 			w.stream.Returned(1, history.OK)
-		}, history.Answered, "nobody handled it"},
+		}, history.Answered, "never handled"},
 		{"gap on another path", func(w *world) {
 			next(w.stream)
 			m := w.stream.Next(2, 50)
@@ -327,7 +327,7 @@ func TestPromises(t *testing.T) {
 			w.node2.Handled(b)
 			w.quick.Return(m, history.Return{Outcome: history.Refused})
 		}, history.Refusal, "not delivered"},
-		{"sent again and handled as before", func(w *world) {
+		{"resent, but the refused attempt is handled", func(w *world) {
 			m, b := next(w.send)
 			w.send.Return(m, history.Return{Outcome: history.Refused})
 			later()
@@ -335,36 +335,36 @@ func TestPromises(t *testing.T) {
 			later()
 			w.node2.Handled(b)
 			w.send.Return(again, history.Return{Outcome: history.Unknown})
-		}, history.Refusal, "as it was sent on path 1"},
-		{"given up and handled", func(w *world) {
+		}, history.Refusal, "from its attempt on path 1"},
+		{"unsent and handled", func(w *world) {
 			_, b := next(w.push)
 			w.push.Returned(1, history.Accepted)
 			w.push.Returned(1, history.Unsent)
 			later()
 			w.node2.Handled(b)
-		}, history.Refusal, "given up"},
+		}, history.Refusal, "accepted but not sent"},
 
-		{"flows after a cut", func(w *world) {
+		{"delivery resumes after a partition", func(w *world) {
 			w.Cut("node1", "node2")
 			w.keep(w.send, time.Second, nil)
 			w.Heal("node1", "node2")
 			w.keep(w.send, 2600*time.Millisecond, nil)
 			w.keep(w.send, time.Second, w.node2)
 		}, none, ""},
-		{"nothing after a cut", func(w *world) {
+		{"no delivery after a partition", func(w *world) {
 			w.Cut("node1", "node2")
 			w.keep(w.send, time.Second, nil)
 			w.Heal("node1", "node2")
 			w.keep(w.send, 4*time.Second, nil)
-		}, history.Heal, "nothing was handled any more"},
-		{"late after a cut", func(w *world) {
+		}, history.Heal, "nothing was handled afterwards"},
+		{"late delivery after a partition", func(w *world) {
 			w.Cut("node1", "node2")
 			later()
 			w.Heal("node1", "node2")
 			w.keep(w.send, 4*time.Second, nil)
 			w.keep(w.send, time.Second, w.node2)
 		}, history.Heal, "4.1s later"},
-		{"a handler that is at it since before a cut healed", func(w *world) {
+		{"handler running since before the partition healed", func(w *world) {
 			w.Cut("node1", "node2")
 			m, b := next(w.send)
 			_, h, _ := w.node2.Handle(b)
@@ -374,7 +374,7 @@ func TestPromises(t *testing.T) {
 			h.Done(nil)
 			w.send.Return(m, history.Return{Outcome: history.OK})
 		}, none, ""},
-		{"cut again before it could flow", func(w *world) {
+		{"partitioned again before delivery resumes", func(w *world) {
 			w.Cut("node1", "node2")
 			later()
 			w.Heal("node1", "node2")
@@ -382,13 +382,13 @@ func TestPromises(t *testing.T) {
 			w.Cut("node2", "node1")
 			w.keep(w.send, 4*time.Second, nil)
 		}, none, ""},
-		{"nobody wants to send after a cut", func(w *world) {
+		{"no traffic after a partition", func(w *world) {
 			w.Cut("node1", "node2")
 			w.Heal("node1", "node2")
 			w.keep(w.send, 500*time.Millisecond, nil)
 			time.Sleep(4 * time.Second)
 		}, none, ""},
-		{"down since before the cut healed", func(w *world) {
+		{"down since before the partition healed", func(w *world) {
 			w.Cut("node1", "node2")
 			w.keep(w.send, time.Second, nil)
 			w.node2.Down()
@@ -396,7 +396,7 @@ func TestPromises(t *testing.T) {
 			w.Heal("node1", "node2")
 			w.keep(w.send, 4*time.Second, nil)
 		}, none, ""},
-		{"another life since the cut", func(w *world) {
+		{"restarted during the partition", func(w *world) {
 			w.Cut("node1", "node2")
 			w.keep(w.send, time.Second, nil)
 			w.node2.Down()
@@ -404,7 +404,7 @@ func TestPromises(t *testing.T) {
 			w.Heal("node1", "node2")
 			w.keep(w.send, 4*time.Second, nil)
 		}, none, ""},
-		{"not listed after a cut", func(w *world) {
+		{"not listed after a partition", func(w *world) {
 			w.node1.Sees("node1", "node2")
 			w.Cut("node1", "node2")
 			later()
@@ -414,7 +414,7 @@ func TestPromises(t *testing.T) {
 			w.node1.Sees("node1", "node2")
 			w.keep(w.send, time.Second, w.node2)
 		}, none, ""},
-		{"listed after a cut, and late", func(w *world) {
+		{"listed after a partition, and late", func(w *world) {
 			w.Cut("node1", "node2")
 			later()
 			w.node1.Sees("node1")
@@ -425,11 +425,11 @@ func TestPromises(t *testing.T) {
 			w.keep(w.send, time.Second, w.node2)
 		}, history.Heal, "4.1s later"},
 
-		{"lost outbox", func(w *world) {
+		{"lost outbox message", func(w *world) {
 			next(w.outbox)
 			w.outbox.Returned(1, history.Accepted)
 		}, history.Durable, "is lost"},
-		{"lost outbox of a handler that failed", func(w *world) {
+		{"outbox message lost after a handler failure", func(w *world) {
 			_, b := next(w.outbox)
 			w.outbox.Returned(1, history.Accepted)
 			_, h, _ := w.node2.Handle(b)
@@ -442,7 +442,7 @@ func TestPromises(t *testing.T) {
 			w.node2.Down()
 			w.Node("node2", 2).Handled(b)
 		}, history.Durable, "2 times"},
-		{"two effects of one that may be on disk", func(w *world) {
+		{"two effects after a put with an unknown outcome", func(w *world) {
 			m, b := next(w.outbox)
 			w.outbox.Return(m, history.Return{Outcome: history.Unknown})
 			w.node2.Handled(b)
@@ -450,28 +450,28 @@ func TestPromises(t *testing.T) {
 		}, history.Durable, "2 times"},
 
 		{"queue at its bound", func(w *world) { w.node1.Queue("pushes", 100, 100) }, none, ""},
-		{"queue over its bound", func(w *world) { w.node1.Queue("pushes", 101, 100) }, history.Bounded, "pushes holds 101 bytes, and may hold 100"},
+		{"queue over its bound", func(w *world) { w.node1.Queue("pushes", 101, 100) }, history.Bounded, "pushes holds 101 bytes, over its limit of 100"},
 
 		{"another identity", func(w *world) {
 			m, b := next(w.send)
 			w.NodeAs("node2", 9, "mallory").Handled(b)
 			w.send.Return(m, history.Return{Outcome: history.Unknown})
-		}, history.Identity, "which is mallory"},
-		{"never up", func(w *world) {
+		}, history.Identity, "whose identity is mallory"},
+		{"never started", func(w *world) {
 			r := history.New(history.Bounds{}) // the node tells another history that it is up
 			later()
 			stray := r.Node("node2", 9)
 			m, b := next(w.send)
 			w.send.Return(m, history.Return{Outcome: history.Unknown})
 			w.Stray(stray).Handled(b)
-		}, history.Identity, "never came up"},
+		}, history.Identity, "was never started"},
 		{"a dead instance", func(w *world) {
 			m, b := next(w.send)
 			w.node2.Down()
 			later()
 			w.node2.Handled(b)
 			w.send.Return(m, history.Return{Outcome: history.Unknown})
-		}, history.Identity, "no more since 100ms"},
+		}, history.Identity, "down since 100ms"},
 
 		{"reached after a restart", func(w *world) {
 			w.keep(w.send, time.Second, w.node2)
@@ -493,22 +493,22 @@ func TestPromises(t *testing.T) {
 			w.node2.Down()
 			w.Node("node2", 2)
 			w.keep(w.send, 6*time.Second, nil)
-		}, history.Restart, "nothing was handled any more"},
+		}, history.Restart, "nothing was handled afterwards"},
 		{"back to the earlier instance", func(w *world) {
 			later()
 			again := w.Node("node2", 2) // both run
 			w.all(w.send, again)
 			w.all(w.send, w.node2)
-		}, history.Restart, "went to node2#1, and node1 had reached node2#2"},
+		}, history.Restart, "went to node2#1, although node1 had already reached node2#2"},
 
-		{"another's reply", func(w *world) {
+		{"another request's reply", func(w *world) {
 			m, b := next(w.ask)
 			w.node2.Handled(b)
 			other, ob := next(w.ask)
 			w.node2.Handled(ob)
 			w.ask.Return(m, history.Return{Outcome: history.OK, Reply: other.Reply("node2", 50).Append(nil)})
 			w.ask.Return(other, history.Return{Outcome: history.OK, Reply: other.Reply("node2", 50).Append(nil)})
-		}, history.Reply, "its reply is to number 2"},
+		}, history.Reply, "its reply belongs to message 2"},
 		{"its own request as the reply", func(w *world) {
 			m, b := next(w.ask)
 			w.node2.Handled(b)
@@ -518,7 +518,7 @@ func TestPromises(t *testing.T) {
 			m, b := next(w.ask)
 			w.node2.Handled(b)
 			w.ask.Return(m, history.Return{Outcome: history.OK, Reply: m.Reply("node3", 50).Append(nil)})
-		}, history.Reply, "not made by node2"},
+		}, history.Reply, "did not come from node2"},
 		{"another job's result", func(w *world) {
 			m, b := next(w.outbox)
 			w.outbox.Returned(1, history.Accepted)
@@ -526,7 +526,7 @@ func TestPromises(t *testing.T) {
 			other := *m
 			other.Seq++
 			w.outbox.Result(m, other.Reply("node2", 50).Append(nil), nil)
-		}, history.Reply, "its result is that of number 2"},
+		}, history.Reply, "its result belongs to message 2"},
 		{"lost result", func(w *world) {
 			m, b := next(w.outbox)
 			w.outbox.Returned(1, history.Accepted)
@@ -537,13 +537,13 @@ func TestPromises(t *testing.T) {
 			m, b := next(w.ask)
 			w.node2.Handled(b)
 			w.ask.Return(m, history.Return{Outcome: history.OK, Reply: m.Reply("node2", 50).Append(nil)[:49]})
-		}, history.Reply, "not the bytes"},
+		}, history.Reply, "corrupt or unknown message"},
 
 		{"late", func(w *world) {
 			m, _ := next(w.send)
 			w.send.Return(m, history.Return{Outcome: history.Unknown, Ended: time.Now().Add(-51 * time.Millisecond)})
-		}, history.Late, "51ms after its context had ended"},
-		{"late, as its process was suspended", func(w *world) {
+		}, history.Late, "51ms after its context was done"},
+		{"late because its process was suspended", func(w *world) {
 			m, _ := next(w.send)
 			ended := time.Now()
 			w.Suspended("p")
@@ -563,10 +563,10 @@ func TestPromises(t *testing.T) {
 			w.Resumed("p")
 			w.Resumed("")
 			w.send.Return(m, history.Return{Outcome: history.Unknown, Ended: ended})
-		}, history.Late, "100ms after its context had ended"},
+		}, history.Late, "100ms after its context was done"},
 		{"never returned", func(w *world) { next(w.send) }, history.Late, "never returned"},
 
-		{"good shutdown", func(w *world) {
+		{"valid shutdown", func(w *world) {
 			w.all(w.send, w.node2)
 			begun := time.Now()
 			m, b := next(w.send)
@@ -596,11 +596,11 @@ func TestPromises(t *testing.T) {
 			later()
 			h.Done(nil)
 			w.send.Return(m, history.Return{Outcome: history.OK})
-		}, history.Drained, "node2#1 had shut down well at 100ms"},
+		}, history.Drained, "node2#1 shut down gracefully at 100ms"},
 		{"handled after shutdown", func(w *world) {
 			w.node2.Shutdown(time.Now(), nil)
 			w.all(w.send, w.node2)
-		}, history.Drained, "node2#1 had shut down well at 0s"},
+		}, history.Drained, "node2#1 shut down gracefully at 0s"},
 		{"shutdown without an answer", func(w *world) {
 			m, b := next(w.send)
 			begun := time.Now()
@@ -609,13 +609,13 @@ func TestPromises(t *testing.T) {
 			w.node2.Shutdown(begun, nil)
 			later()
 			w.send.Return(m, history.Return{Outcome: history.Unknown})
-		}, history.Drained, "does not know what became of number 1"},
+		}, history.Drained, "got no outcome for message 1"},
 		{"shutdown that loses a push", func(w *world) {
 			m, _ := next(w.push)
 			w.push.Returned(m.Seq, history.Accepted)
 			w.node1.Shutdown(time.Now(), nil)
-		}, history.Drained, "lost number 1 of push"},
-		{"shutdown after a push to who was down already", func(w *world) {
+		}, history.Drained, "lost message 1 of push"},
+		{"shutdown after a push to a node that was already down", func(w *world) {
 			w.node2.Down()
 			later()
 			m, _ := next(w.push)
@@ -628,9 +628,9 @@ func TestPromises(t *testing.T) {
 			later()
 			w.node2.Handled(b)
 			w.send.Return(m, history.Return{Outcome: history.OK})
-		}, history.Drained, "node1#1 had shut down well"},
+		}, history.Drained, "node1#1 shut down gracefully"},
 
-		{"good members", func(w *world) {
+		{"valid membership", func(w *world) {
 			w.node1.Sees("node2", "node1")
 			w.node2.Sees("node2")
 			w.node2.Down()
@@ -641,8 +641,8 @@ func TestPromises(t *testing.T) {
 			w.node1.Sees("node2", "node1")
 			later()
 			w.node2.Down()
-		}, history.Membership, "the live ones are [node1], and node1#1 lists [node1 node2] since 0s"},
-		{"a goodbye during a shutdown", func(w *world) {
+		}, history.Membership, "the live nodes are [node1], but node1#1 has listed [node1 node2] since 0s"},
+		{"member removed during its shutdown", func(w *world) {
 			w.node1.Sees("node1", "node2")
 			time.Sleep(time.Minute)
 			begun := time.Now()
@@ -652,7 +652,7 @@ func TestPromises(t *testing.T) {
 			w.node2.Down()
 			w.node2.Shutdown(begun, nil)
 		}, none, ""},
-		{"given up before its shutdown", func(w *world) {
+		{"member removed before its shutdown", func(w *world) {
 			w.node1.Sees("node1", "node2")
 			time.Sleep(time.Minute)
 			w.node1.Sees("node1")
@@ -661,14 +661,14 @@ func TestPromises(t *testing.T) {
 			later()
 			w.node2.Down()
 			w.node2.Shutdown(begun, nil)
-		}, history.Membership, "lists [node1] since 1m0s"},
-		{"late members", func(w *world) {
+		}, history.Membership, "has listed [node1] since 1m0s"},
+		{"late convergence", func(w *world) {
 			w.node1.Sees("node1")
 			w.node2.Sees("node1", "node2")
 			time.Sleep(16 * time.Second)
 			w.node1.Sees("node1", "node2")
 		}, history.Membership, "which is 16s later"},
-		{"late members between two faults", func(w *world) {
+		{"late convergence between two faults", func(w *world) {
 			w.node1.Sees("node1")
 			time.Sleep(16 * time.Second)
 			w.node1.Sees("node1", "node2")
@@ -677,7 +677,7 @@ func TestPromises(t *testing.T) {
 			later()
 			w.node1.Sees("node1")
 		}, history.Membership, "which is 16s later"},
-		{"no time for members between two faults", func(w *world) {
+		{"no time to converge between two faults", func(w *world) {
 			w.node1.Sees("node1")
 			time.Sleep(14 * time.Second)
 			w.Suspended("p")
@@ -691,20 +691,20 @@ func TestPromises(t *testing.T) {
 			w.node1.Sees("node1")
 		}, none, ""},
 
-		{"found by the run", func(w *world) { w.Wrong("%d wheels", 3) }, history.Recording, "3 wheels"},
+		{"reported by the test", func(w *world) { w.Wrong("%d wheels", 3) }, history.Recording, "3 wheels"},
 		{"returned twice", func(w *world) {
 			m, b := next(w.send)
 			w.node2.Handled(b)
 			w.send.Return(m, history.Return{Outcome: history.OK})
 			w.send.Return(m, history.Return{Outcome: history.Unknown})
-		}, history.Recording, `became "unknown"`},
+		}, history.Recording, `outcome to "unknown"`},
 		{"sent again after it was handled", func(w *world) {
 			m, b := next(w.send)
 			w.node2.Handled(b)
 			w.send.Return(m, history.Return{Outcome: history.OK})
 			w.send.Again(m, 2)
 		}, history.Recording, "was not refused"},
-		{"up twice", func(w *world) { w.Node("node2", 1) }, history.Recording, "came up twice"},
+		{"started twice", func(w *world) { w.Node("node2", 1) }, history.Recording, "was started twice"},
 	}
 	for _, tt := range tests {
 		check := func(t *testing.T, h *history.History) {
@@ -712,15 +712,15 @@ func TestPromises(t *testing.T) {
 			for _, row := range report.Rows {
 				switch {
 				case row.Promise != tt.broken && len(row.Violations) > 0:
-					t.Errorf("%v is not broken: %q", row.Promise, row.Violations)
+					t.Errorf("unexpected violations of %v: %q", row.Promise, row.Violations)
 				case row.Promise == tt.broken && (len(row.Violations) != 1 || !strings.Contains(row.Violations[0], tt.want)):
 					t.Errorf("violations of %v are %q, want one with %q", row.Promise, row.Violations, tt.want)
 				case row.Promise == tt.broken && row.Checked == 0 && tt.broken != history.Recording:
-					t.Errorf("%v is broken, and was never put to the test", row.Promise)
+					t.Errorf("%v has a violation, but its check count is 0", row.Promise)
 				}
 			}
 			if again := h.Check(); again.String() != report.String() {
-				t.Errorf("another Check says\n%s\nand the first\n%s", again, report)
+				t.Errorf("a second Check reported\n%s\nwant the first report\n%s", again, report)
 			}
 		}
 		t.Run(tt.name, func(t *testing.T) {

@@ -179,7 +179,7 @@ func (s *source) read() error {
 		return fmt.Errorf("%s, line %d: %w", s.name, s.line, err)
 	}
 	if e.N != uint64(s.line) {
-		return fmt.Errorf("%s, line %d: event %d of process %q", s.name, s.line, e.N, e.Process)
+		return fmt.Errorf("%s, line %d: event %d of process %q is out of sequence", s.name, s.line, e.N, e.Process)
 	}
 	s.next = &e
 	return nil

@@ -60,10 +60,10 @@ func TestLoad(t *testing.T) {
 	report := h.Verify(t, history.Floor{})
 	want := history.Tally{Sent: 4, OK: 2, Unknown: 1, Handled: 4}
 	if report.Tally != want {
-		t.Errorf("%v, want %v", report.Tally, want)
+		t.Errorf("got tally %v, want %v", report.Tally, want)
 	}
 	if _, err := history.OpenLog(onePath, "one"); err == nil {
-		t.Error("a file is written twice")
+		t.Error("OpenLog of an existing file succeeded, want an error")
 	}
 }
 
@@ -78,8 +78,8 @@ func TestLoadOneNameTwice(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if v := h.Check().Violations(); len(v) != 1 || !strings.Contains(v[0], "one number") {
-		t.Errorf("violations are %q", v)
+	if v := h.Check().Violations(); len(v) != 1 || !strings.Contains(v[0], "the same ID") {
+		t.Errorf("got violations %q, want one about the duplicate ID", v)
 	}
 }
 
@@ -102,14 +102,14 @@ func TestLoadDamaged(t *testing.T) {
 		want string // part of the error; empty: none
 		sent int
 	}{
-		{"whole", text, "", 3},
+		{"intact", text, "", 3},
 		{"empty", nil, "", 0},
-		{"cut at the end", text[:len(text)-5], "", 3},
-		{"cut at the beginning of the last line", text[:len(text)-len(lines[6])+1], "", 3},
+		{"truncated at the end", text[:len(text)-5], "", 3},
+		{"truncated at the start of the last line", text[:len(text)-len(lines[6])+1], "", 3},
 		{"without its last line", bytes.Join(lines[:6], nil), "", 3},
 		{"one line is missing", bytes.Join(append(append([][]byte{}, lines[:2]...), lines[3:]...), nil), "line 3: event 4", 0},
 		{"one line twice", bytes.Join([][]byte{lines[0], lines[1], lines[1]}, nil), "line 3: event 2", 0},
-		{"no event", append(append([]byte{}, text...), "and so on\n"...), "line 8", 0},
+		{"line that is not an event", append(append([]byte{}, text...), "and so on\n"...), "line 8", 0},
 	}
 	for i, tt := range tests {
 		t.Run(tt.name, func(t *testing.T) {
@@ -122,14 +122,14 @@ func TestLoadDamaged(t *testing.T) {
 			case tt.want == "" && err != nil:
 				t.Error(err)
 			case tt.want != "" && (err == nil || !strings.Contains(err.Error(), tt.want)):
-				t.Errorf("%v, want %q", err, tt.want)
+				t.Errorf("got error %v, want %q", err, tt.want)
 			case err == nil && h.Tally().Sent != tt.sent:
-				t.Errorf("%v, want %d sent", h.Tally(), tt.sent)
+				t.Errorf("got tally %v, want %d sent", h.Tally(), tt.sent)
 			}
 		})
 	}
 	if _, err := history.Load(history.Bounds{}, filepath.Join(dir, "nowhere")); err == nil {
-		t.Error("no error for a file that is not there")
+		t.Error("Load of a missing file succeeded, want an error")
 	}
 }
 
@@ -141,10 +141,10 @@ func TestLogFails(t *testing.T) {
 	}
 	l.Node("n", 1)
 	if err := l.Close(); err == nil {
-		t.Error("what was recorded after Close is lost without a word")
+		t.Error("Close returned nil although an event was lost, want an error")
 	}
 	if text, err := os.ReadFile(path); err != nil || len(text) > 0 {
-		t.Errorf("%q, %v", text, err)
+		t.Errorf("the file contains %q, %v; want it empty", text, err)
 	}
 }
 
@@ -251,10 +251,10 @@ func TestFollow(t *testing.T) {
 	}
 	wg.Wait()
 	report := h.Check()
-	if v := report.Violations(); len(v) != 1 || !strings.Contains(v[0], "number 101 of s was handled by n#1") || !strings.Contains(v[0], "over for long") {
-		t.Errorf("violations are %q", v)
+	if v := report.Violations(); len(v) != 1 || !strings.Contains(v[0], "message 101 of s was handled by n#1") || !strings.Contains(v[0], "after it was settled") {
+		t.Errorf("got violations %q, want one for the duplicate of message 101", v)
 	}
 	if short := report.Short(history.Floor{Handled: messages, OK: messages, Checked: map[history.Promise]int{history.Answered: messages}}); short != nil {
-		t.Errorf("short of %q", short)
+		t.Errorf("the run is below the floor: %q", short)
 	}
 }

@@ -58,14 +58,14 @@ func (m *Message) Append(b []byte) []byte {
 }
 
 var (
-	errAltered = errors.New("not the bytes of any message that was sent")
-	errReply   = errors.New("a reply, and nobody sends one by itself")
+	errAltered = errors.New("corrupt or unknown message")
+	errReply   = errors.New("a reply was delivered as a message")
 )
 
 // Parse decodes a message, and verifies its size and checksum.
 func Parse(b []byte) (Message, error) {
 	if len(b) < MinSize || binary.BigEndian.Uint32(b) != magic {
-		return Message{}, fmt.Errorf("%w: %d bytes, beginning with %x", errAltered, len(b), b[:min(len(b), headerSize)])
+		return Message{}, fmt.Errorf("%w: %d bytes, starting with %x", errAltered, len(b), b[:min(len(b), headerSize)])
 	}
 	m := Message{
 		Sender: binary.BigEndian.Uint64(b[4:]),
@@ -76,11 +76,11 @@ func Parse(b []byte) (Message, error) {
 		Sum:    binary.BigEndian.Uint32(b[len(b)-sumSize:]),
 	}
 	if size := binary.BigEndian.Uint32(b[28:]); uint64(size) != uint64(len(b)) {
-		return Message{}, fmt.Errorf("%w: %d bytes of a message of %d, sender %d, number %d", errAltered, len(b), size, m.Sender, m.Seq)
+		return Message{}, fmt.Errorf("%w: got %d bytes, want %d, sender %d, message %d", errAltered, len(b), size, m.Sender, m.Seq)
 	}
 	m.Size = len(b)
 	if sum := crc32.Checksum(b[:len(b)-sumSize], crc32.MakeTable(crc32.Castagnoli)); sum != m.Sum {
-		return Message{}, fmt.Errorf("%w: %d bytes with the wrong checksum, sender %d, number %d", errAltered, len(b), m.Sender, m.Seq)
+		return Message{}, fmt.Errorf("%w: %d bytes with the wrong checksum, sender %d, message %d", errAltered, len(b), m.Sender, m.Seq)
 	}
 	return m, nil
 }

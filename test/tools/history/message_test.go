@@ -16,20 +16,20 @@ func TestMessage(t *testing.T) {
 		m := s.Next(3, size)
 		b := m.Append([]byte("before"))[len("before"):]
 		if want := max(size, history.MinSize); len(b) != want {
-			t.Errorf("%d bytes, want %d", len(b), want)
+			t.Errorf("got %d bytes, want %d", len(b), want)
 		}
 		got, err := history.Parse(b)
 		if err != nil || got != *m {
-			t.Errorf("%+v became %+v, %v", *m, got, err)
+			t.Errorf("%+v was parsed as %+v, %v", *m, got, err)
 		}
 		for i := 0; i < len(b); i += 1 + len(b)/50 {
 			altered := bytes.Clone(b)
 			altered[i] ^= 4
 			if _, err := history.Parse(altered); err == nil {
-				t.Errorf("byte %d of %d altered without notice", i, len(b))
+				t.Errorf("Parse accepted a message with byte %d of %d altered", i, len(b))
 			}
 			if _, err := history.Parse(b[:i]); err == nil {
-				t.Errorf("%d of %d bytes pass for all", i, len(b))
+				t.Errorf("Parse accepted a message truncated to %d of %d bytes", i, len(b))
 			}
 		}
 		reply, err := history.Parse(m.Reply("n", 200).Append(nil))
@@ -37,10 +37,10 @@ func TestMessage(t *testing.T) {
 			t.Errorf("the reply %+v, %v, does not answer %+v", reply, err, *m)
 		}
 		if got.Answers(m) {
-			t.Error("a request answers itself")
+			t.Error("a request was accepted as its own reply")
 		}
 		if other := s.Next(3, size); reply.Answers(other) {
-			t.Errorf("the reply to %+v answers %+v, too", *m, *other)
+			t.Errorf("the reply to %+v also answers %+v", *m, *other)
 		}
 	}
 }

@@ -25,21 +25,21 @@ const (
 )
 
 var summaries = [promises]string{
-	Recording:  "what was recorded makes sense",
-	Invention:  "what is handled was sent so",
-	Answered:   "what is called handled was handled",
+	Recording:  "the history is consistent",
+	Invention:  "handled messages were sent intact",
+	Answered:   "reported outcomes are accurate",
 	Once:       "handled at most once",
-	Order:      "in order",
+	Order:      "handled in order",
 	Refusal:    "NOT DELIVERED is true",
-	Heal:       "flows after a cut",
+	Heal:       "delivery resumes after a partition",
 	Durable:    "an outbox loses nothing",
 	Bounded:    "queues are bounded",
-	Identity:   "only the holder of the name",
-	Restart:    "reached after a restart",
-	Reply:      "the reply to its request",
-	Late:       "calls return within their context",
+	Identity:   "only the right identity receives",
+	Restart:    "reachable after a restart",
+	Reply:      "replies match their requests",
+	Late:       "calls return when cancelled",
 	Drained:    "shutdown drains",
-	Membership: "members are the live nodes",
+	Membership: "membership converges",
 }
 
 // String returns the promise's name, P0 to P14.

@@ -72,7 +72,7 @@ func noGaps(h *History, r *Row, f *flow) {
 		r.Checked++
 		switch gap := missing[m.path]; {
 		case m.first.begun != 0 && gap != 0:
-			r.wrong("%s was handled, and one before it on the same path was not: %s", h.describeLocked(f, seq), h.describeLocked(f, gap))
+			r.wrong("%s was handled, but an earlier message on the same path was not: %s", h.describeLocked(f, seq), h.describeLocked(f, gap))
 		case m.first.begun == 0 && gap == 0:
 			missing[m.path] = seq
 		}
@@ -126,11 +126,11 @@ func checkIdentity(h *History, r *Row, f *flow) {
 			case by.node != f.cfg.To:
 				// checkReceiver reports this
 			case by.identity == "":
-				r.wrong("%s was handled by %v, which never came up", h.describeLocked(f, seq), by)
+				r.wrong("%s was handled by %v, which was never started", h.describeLocked(f, seq), by)
 			case by.identity != f.cfg.Meant:
-				r.wrong("%s was meant for %s and handled by %v, which is %s", h.describeLocked(f, seq), f.cfg.Meant, by, by.identity)
+				r.wrong("%s was addressed to %s but handled by %v, whose identity is %s", h.describeLocked(f, seq), f.cfg.Meant, by, by.identity)
 			case by.down != 0 && run.begun > by.down+h.skew:
-				r.wrong("%s was handled by %v, which was no more since %s", h.describeLocked(f, seq), by, h.whenLocked(by.down))
+				r.wrong("%s was handled by %v, which had been down since %s", h.describeLocked(f, seq), by, h.whenLocked(by.down))
 			}
 		}
 	}

@@ -139,7 +139,7 @@ func flowsAfterPartitions(h *History, r *Row) {
 			r.took(max(0, first-since))
 		} else if ok && hasDemand(traffic[p], since, until) && h.wasUpLocked(c.to, c.begun, until) && !h.disturbedLocked(p, c.ended+1, until) {
 			r.Checked++
-			r.wrong("from %s to %s: cut at %s, healed at %s, listed as alive at %s, and %s; under way were %s", c.from, c.to,
+			r.wrong("from %s to %s: partitioned at %s, healed at %s, listed as alive at %s, and %s; in flight: %s", c.from, c.to,
 				h.whenLocked(c.begun), h.whenLocked(c.ended), h.whenLocked(since), h.flowedAtLocked(first, since),
 				h.describeInFlightLocked(traffic[p], since, until))
 		}
@@ -161,7 +161,7 @@ func (h *History) describeInFlightLocked(all []sent, from, to int64) string {
 
 func (h *History) flowedAtLocked(first, since int64) string {
 	if first == 0 {
-		return "nothing was handled any more"
+		return "nothing was handled afterwards"
 	}
 	return "nothing was handled until " + h.whenLocked(first) + ", which is " + time.Duration(first-since).Round(time.Millisecond).String() + " later"
 }
@@ -187,7 +187,7 @@ func reachedAfterRestarts(h *History, r *Row) {
 				r.took(first - next.up)
 			} else if !h.disturbedLocked(p, next.up, until) && hasDemand(all, next.up, until) {
 				r.Checked++
-				r.wrong("from %s to %v, which came up at %s: %s", p.from, next, h.whenLocked(next.up), h.flowedAtLocked(first, next.up))
+				r.wrong("from %s to %v, which started at %s: %s", p.from, next, h.whenLocked(next.up), h.flowedAtLocked(first, next.up))
 			}
 			if first == 0 {
 				continue
@@ -195,7 +195,7 @@ func reachedAfterRestarts(h *History, r *Row) {
 			for _, s := range all {
 				for run := range s.f.runs(s.seq) {
 					if by := h.instances[run.by]; by.node == p.to && by.up < next.up && s.f.at(s.seq).begun > first {
-						r.wrong("%s went to %v, and %s had reached %v at %s", h.describeLocked(s.f, s.seq), by, p.from, next, h.whenLocked(first))
+						r.wrong("%s went to %v, although %s had already reached %v at %s", h.describeLocked(s.f, s.seq), by, p.from, next, h.whenLocked(first))
 					}
 				}
 			}
@@ -237,9 +237,9 @@ func (h *History) acknowledgedLocked(r *Row, f *flow, by int32, end shutdown) {
 				continue
 			}
 			if run.begun > end.done+h.skew || run.done == 0 || run.done > end.done+h.skew {
-				r.wrong("%v had shut down well at %s, and %s", i, h.whenLocked(end.done), h.describeLocked(f, seq))
+				r.wrong("%v shut down gracefully at %s without finishing %s", i, h.whenLocked(end.done), h.describeLocked(f, seq))
 			} else if m.state == Unknown && !m.over && f.cfg.Kind != Push && run.done > end.begun && !h.disturbedLocked(pair{f.cfg.From, f.cfg.To}, run.begun, m.returned) {
-				r.wrong("%v has shut down well from %s to %s, and its sender does not know what became of %s", i, h.whenLocked(end.begun), h.whenLocked(end.done), h.describeLocked(f, seq))
+				r.wrong("%v shut down gracefully from %s to %s, but the sender got no outcome for %s", i, h.whenLocked(end.begun), h.whenLocked(end.done), h.describeLocked(f, seq))
 			}
 		}
 	}
@@ -256,11 +256,11 @@ func (h *History) sentOutLocked(r *Row, f *flow, i *instance, end shutdown) {
 			continue
 		}
 		if m.returned == 0 || m.returned > end.done+h.skew {
-			r.wrong("%v had shut down well at %s, and %s", i, h.whenLocked(end.done), h.describeLocked(f, seq))
+			r.wrong("%v shut down gracefully at %s without finishing %s", i, h.whenLocked(end.done), h.describeLocked(f, seq))
 		}
 		if f.cfg.Kind == Push && m.state == Accepted && m.first.begun == 0 &&
 			h.wasUpLocked(f.cfg.To, m.begun, m.begun) && !h.closedLocked(f.cfg.To, m.begun) && !h.disturbedLocked(pair{f.cfg.From, f.cfg.To}, m.begun, end.done) {
-			r.wrong("%v had shut down well at %s, and lost %s", i, h.whenLocked(end.done), h.describeLocked(f, seq))
+			r.wrong("%v shut down gracefully at %s, but lost %s", i, h.whenLocked(end.done), h.describeLocked(f, seq))
 		}
 	}
 }
@@ -285,7 +285,7 @@ func inTime(h *History, r *Row) {
 			}
 		}
 		if late > int64(h.bounds.Late) {
-			r.wrong("%s: its call returned %v after its context had ended, and has %v", c.story, time.Duration(late), h.bounds.Late)
+			r.wrong("%s: its call returned %v after its context was done; the limit is %v", c.story, time.Duration(late), h.bounds.Late)
 		}
 	}
 }
@@ -319,7 +319,7 @@ func checkMembership(h *History, r *Row) {
 				r.took(right - f.ended)
 			case last || until > f.ended+late:
 				r.Checked++
-				r.wrong("the fault that began at %s ended at %s, the live ones are %v, and %v %s", h.whenLocked(f.begun), h.whenLocked(f.ended), live, i, h.listsLocked(right, f.ended, end))
+				r.wrong("after the fault from %s to %s, the live nodes are %v, but %v %s", h.whenLocked(f.begun), h.whenLocked(f.ended), live, i, h.listsLocked(right, f.ended, end))
 			}
 		}
 	}
@@ -327,9 +327,9 @@ func checkMembership(h *History, r *Row) {
 
 func (h *History) listsLocked(right, since int64, end view) string {
 	if right == 0 {
-		return fmt.Sprintf("lists %v since %s", end.names, h.whenLocked(end.at))
+		return fmt.Sprintf("has listed %v since %s", end.names, h.whenLocked(end.at))
 	}
-	return fmt.Sprintf("lists them only since %s, which is %v later", h.whenLocked(right), time.Duration(right-since).Round(time.Millisecond))
+	return fmt.Sprintf("did not list them until %s, which is %v later", h.whenLocked(right), time.Duration(right-since).Round(time.Millisecond))
 }
 
 // agrees returns the time, no earlier than since, from which the instance listed exactly live, or 0 if its last view

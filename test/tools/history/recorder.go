@@ -131,11 +131,11 @@ func (s *Sender) Return(m *Message, ret Return) {
 		reply, err := Parse(ret.Reply)
 		switch {
 		case err != nil:
-			e.Text = fmt.Sprintf("its reply is %v", err)
+			e.Text = fmt.Sprintf("its reply is invalid: %v", err)
 		case !reply.Answers(m):
-			e.Text = fmt.Sprintf("its reply is to number %d, path %d, of sender %d (a reply: %v)", reply.Seq, reply.Path, reply.Sender, reply.Echo != 0)
+			e.Text = fmt.Sprintf("its reply belongs to message %d, path %d, of sender %d (marked as a reply: %v)", reply.Seq, reply.Path, reply.Sender, reply.Echo != 0)
 		case reply.By != uint32(hashName(cmp.Or(ret.By, s.cfg.To))):
-			e.Text = fmt.Sprintf("its reply was not made by %s", cmp.Or(ret.By, s.cfg.To))
+			e.Text = fmt.Sprintf("its reply did not come from %s", cmp.Or(ret.By, s.cfg.To))
 		}
 	}
 	s.r.record(e)
@@ -149,9 +149,9 @@ func (s *Sender) Result(m *Message, result []byte, err error) {
 	case err != nil:
 		e.Promise, e.Text = Durable, fmt.Sprintf("its result is lost: %v", err)
 	case invalid != nil:
-		e.Text = fmt.Sprintf("its result is %v", invalid)
+		e.Text = fmt.Sprintf("its result is invalid: %v", invalid)
 	case !reply.Answers(m):
-		e.Text = fmt.Sprintf("its result is that of number %d of sender %d", reply.Seq, reply.Sender)
+		e.Text = fmt.Sprintf("its result belongs to message %d of sender %d", reply.Seq, reply.Sender)
 	}
 	s.r.record(e)
 }

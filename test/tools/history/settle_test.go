@@ -25,13 +25,13 @@ func TestSettleCounts(t *testing.T) {
 	s.Returned(10, history.Unsent)
 	want := history.Tally{Sent: 10, Accepted: 10, Unsent: 2, Handled: 5, Lost: 3, LostBytes: 300}
 	if got := h.Check().Tally; got != want {
-		t.Errorf("before it is settled: %v, want %v", got, want)
+		t.Errorf("before Settle: got %v, want %v", got, want)
 	}
 	if lost, bytes := h.Settle(s); lost != 3 || bytes != 300 {
 		t.Errorf("%d messages and %d bytes lost, want 3 and 300", lost, bytes)
 	}
 	if lost, bytes := h.Settle(); lost != 0 || bytes != 0 {
-		t.Errorf("%d messages and %d bytes lost again", lost, bytes)
+		t.Errorf("a second Settle reported %d messages and %d bytes lost, want 0", lost, bytes)
 	}
 	if got := h.Tally(s); got != want {
 		t.Errorf("got %v, want %v", got, want)
@@ -57,24 +57,24 @@ func TestSettledIsOver(t *testing.T) {
 			n.Handled(m.Append(nil))
 			h.Settle()
 			n.Handled(m.Append(nil))
-		}, history.Once, "when it was over for long"},
+		}, history.Once, "after it was settled"},
 		{"handled late", func(h *history.History, n *history.Node, s *history.Sender) {
 			m := s.Next(1, 50)
 			s.Returned(1, history.Accepted)
 			h.Settle()
 			n.Handled(m.Append(nil))
-		}, history.Once, "when it was over for long"},
-		{"broken before", func(h *history.History, n *history.Node, s *history.Sender) {
+		}, history.Once, "after it was settled"},
+		{"violated before Settle", func(h *history.History, n *history.Node, s *history.Sender) {
 			m := s.Next(1, 50)
 			s.Returned(1, history.Accepted)
 			n.Handled(m.Append(nil))
 			n.Handled(m.Append(nil))
 			h.Settle()
 			if !h.Found() {
-				t.Error("nothing found")
+				t.Error("Found returned false after a duplicate, want true")
 			}
 		}, history.Once, "2 times"},
-		{"still under way", func(h *history.History, n *history.Node, s *history.Sender) {
+		{"still in flight", func(h *history.History, n *history.Node, s *history.Sender) {
 			s.Next(1, 50)
 			h.Settle()
 		}, history.Late, "never returned"},
@@ -86,7 +86,7 @@ func TestSettledIsOver(t *testing.T) {
 			for _, row := range h.Check().Rows {
 				switch {
 				case row.Promise != tt.broken && len(row.Violations) > 0:
-					t.Errorf("%v is not broken: %q", row.Promise, row.Violations)
+					t.Errorf("unexpected violations of %v: %q", row.Promise, row.Violations)
 				case row.Promise == tt.broken && (len(row.Violations) != 1 || !strings.Contains(row.Violations[0], tt.want)):
 					t.Errorf("violations of %v are %q, want one with %q", row.Promise, row.Violations, tt.want)
 				}
@@ -107,19 +107,19 @@ func TestFloor(t *testing.T) {
 	}
 	report := h.Check()
 	if tally := report.Kinds[history.Send]; tally != report.Tally || tally.OK != 10 {
-		t.Errorf("of sends: %v; of all: %v", tally, report.Tally)
+		t.Errorf("the tally of sends is %v and the total is %v, want equal tallies with 10 answered", tally, report.Tally)
 	}
 	if short := report.Short(history.Floor{Handled: 10, OK: 10, PerSecond: 1, Checked: map[history.Promise]int{history.Answered: 10}}); short != nil {
-		t.Errorf("short of %q", short)
+		t.Errorf("got shortfalls %q, want none", short)
 	}
 	short := report.Short(history.Floor{Handled: 11, OK: 12, PerSecond: 1e12, Checked: map[history.Promise]int{history.Answered: 10, history.Heal: 1}})
-	want := []string{"only 10 messages were handled, want 11", "only 10 calls were answered well, want 12", "messages a second", "only 0 times was P6 put to the test, want 1"}
+	want := []string{"only 10 messages were handled, want 11", "only 10 calls succeeded, want 12", "handled per second", "only 0 checks of P6 ran, want 1"}
 	if len(short) != len(want) {
-		t.Fatalf("short of %q", short)
+		t.Fatalf("got shortfalls %q, want %q", short, want)
 	}
 	for i := range want {
 		if !strings.Contains(short[i], want[i]) {
-			t.Errorf("%q, want %q", short[i], want[i])
+			t.Errorf("got %q, want %q", short[i], want[i])
 		}
 	}
 }
@@ -136,7 +136,7 @@ func TestErrorsAreKept(t *testing.T) {
 	}
 	all := h.Check().Errors[history.Send]
 	if len(all) != 10 || !strings.Contains(all[0], "n#1 handled it from") || !strings.HasSuffix(all[0], "): unexpected EOF") {
-		t.Errorf("%q", all)
+		t.Errorf("got errors %q, want 10 that include the handler and the cause", all)
 	}
 }
 
@@ -148,6 +148,6 @@ func TestViolationsAreBounded(t *testing.T) {
 		n.Handled(nil)
 	}
 	if v := h.Check().Violations(); len(v) != 11 || v[10] != "P1: and 990 more" {
-		t.Errorf("%q", v)
+		t.Errorf("got %q, want 10 violations and a count of the rest", v)
 	}
 }

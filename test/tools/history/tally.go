@@ -32,7 +32,7 @@ func (t Tally) String() string {
 		what string
 	}{
 		{t.Repeated, "handled again"}, {t.Accepted, "calls accepted"}, {t.OK, "answered"}, {t.Failed, "failed"},
-		{t.Unknown, "unknown"}, {t.Refused, "not delivered"}, {t.Unsent, "given up"}, {t.Lost, "lost"}, {t.LostBytes, "bytes lost"},
+		{t.Unknown, "unknown"}, {t.Refused, "not delivered"}, {t.Unsent, "unsent"}, {t.Lost, "lost"}, {t.LostBytes, "bytes lost"},
 	} {
 		if part.n > 0 {
 			s += fmt.Sprintf(", %d %s", part.n, part.what)
