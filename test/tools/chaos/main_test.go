@@ -15,8 +15,8 @@ func TestMain(m *testing.M) {
 	os.Exit(testwait.Main(m))
 }
 
-// patience bounds what must happen; nothing is asserted about how fast it does.
-const patience = testwait.Limit / 2
+// ioTimeout bounds what must happen; nothing is asserted about how fast it does.
+const ioTimeout = testwait.Limit / 2
 
 // listen starts a Proxy that is closed with the test, and shows its last faults
 // when the test has failed.

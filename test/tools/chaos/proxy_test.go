@@ -20,8 +20,8 @@ import (
 	"github.com/parley-mesh/parley/test/tools/chaos"
 )
 
-// destination accepts connections and hands them over.
-func destination(t *testing.T) (addr string, accepted <-chan *net.TCPConn) {
+// startTarget accepts connections and hands them over.
+func startTarget(t *testing.T) (addr string, accepted <-chan *net.TCPConn) {
 	t.Helper()
 	ln, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
@@ -51,11 +51,11 @@ func destination(t *testing.T) (addr string, accepted <-chan *net.TCPConn) {
 	return ln.Addr().String(), ch
 }
 
-// through is a connection through a proxy: its two ends, and what the proxy says of
+// dialThroughProxy is a connection through a proxy: its two ends, and what the proxy says of
 // it when it has ended.
-func through(t *testing.T, cfg chaos.Config) (p *chaos.Proxy, near, far *net.TCPConn, ended <-chan chaos.Record) {
+func dialThroughProxy(t *testing.T, cfg chaos.Config) (p *chaos.Proxy, near, far *net.TCPConn, ended <-chan chaos.Record) {
 	t.Helper()
-	addr, accepted := destination(t)
+	addr, accepted := startTarget(t)
 	records := make(chan chaos.Record, 1)
 	cfg.Target = addr
 	cfg.Ended = func(r chaos.Record) { records <- r }
@@ -69,13 +69,13 @@ func through(t *testing.T, cfg chaos.Config) (p *chaos.Proxy, near, far *net.TCP
 	}
 	near, far = c.(*net.TCPConn), testwait.Receive(t, "the connection arrives", accepted)
 	for _, c := range []*net.TCPConn{near, far} {
-		_ = c.SetDeadline(time.Now().Add(patience))
+		_ = c.SetDeadline(time.Now().Add(ioTimeout))
 		t.Cleanup(func() { _ = c.Close() })
 	}
 	return p, near, far, records
 }
 
-func noise(n int) []byte {
+func randomBytes(n int) []byte {
 	b := make([]byte, n)
 	r := rand.NewChaCha8([32]byte{byte(n)})
 	_, _ = r.Read(b)
@@ -84,30 +84,30 @@ func noise(n int) []byte {
 
 // However it delays, stalls and splits, a proxy delivers all bytes, in both directions,
 // and the end after them.
-func TestProxyIsFaithful(t *testing.T) {
+func TestProxyDeliversAllBytes(t *testing.T) {
 	t.Parallel()
 	for name, plan := range map[string]chaos.Plan{"plain": {}, "slow": {
 		Split: 1, Delay: 0.3, Stall: 0.3, MaxDelay: time.Millisecond, MaxStall: time.Millisecond,
 	}} {
 		t.Run(name, func(t *testing.T) {
-			p, near, far, ended := through(t, chaos.Config{Seed: chaos.Seed(t), Plan: plan, Buffer: 128 << 10})
-			up, down := noise(1<<20), noise(700_000)
+			p, near, far, ended := dialThroughProxy(t, chaos.Config{Seed: chaos.Seed(t), Plan: plan, Buffer: 128 << 10})
+			up, down := randomBytes(1<<20), randomBytes(700_000)
 			var wg sync.WaitGroup
-			say := func(c *net.TCPConn, b []byte) {
+			write := func(c *net.TCPConn, b []byte) {
 				if _, err := c.Write(b); err != nil {
 					t.Error(err)
 				}
 				_ = c.CloseWrite()
 			}
-			hear := func(c *net.TCPConn, want []byte) {
+			expect := func(c *net.TCPConn, want []byte) {
 				if got, err := io.ReadAll(c); err != nil || !bytes.Equal(got, want) {
 					t.Errorf("read %d bytes, want exactly the %d that were sent; error: %v", len(got), len(want), err)
 				}
 			}
-			wg.Go(func() { say(near, up) })
-			wg.Go(func() { say(far, down) })
-			wg.Go(func() { hear(far, up) })
-			wg.Go(func() { hear(near, down) })
+			wg.Go(func() { write(near, up) })
+			wg.Go(func() { write(far, down) })
+			wg.Go(func() { expect(far, up) })
+			wg.Go(func() { expect(near, down) })
 			wg.Wait()
 			want := chaos.Record{Number: 1, Up: chaos.Flow{Read: 1 << 20, Written: 1 << 20}, Down: chaos.Flow{Read: 700_000, Written: 700_000}}
 			if got := testwait.Receive(t, "the connection closes", ended); got != want {
@@ -146,12 +146,12 @@ func TestProxyFaults(t *testing.T) {
 	}
 	for _, tt := range tests {
 		t.Run(tt.fault.String(), func(t *testing.T) {
-			places := make(map[[2]int64]bool)
+			offsets := make(map[[2]int64]bool)
 			for i := range uint64(12) {
 				plan := tt.plan
 				plan.MaxBytes, plan.MaxLife, plan.MaxHole = size/2, time.Hour, 10*time.Millisecond
-				p, near, far, ended := through(t, chaos.Config{Seed: seed + i, Plan: plan})
-				sent := noise(size)
+				p, near, far, ended := dialThroughProxy(t, chaos.Config{Seed: seed + i, Plan: plan})
+				sent := randomBytes(size)
 				var wg sync.WaitGroup
 				for _, c := range []*net.TCPConn{near, far} {
 					wg.Go(func() {
@@ -178,21 +178,21 @@ func TestProxyFaults(t *testing.T) {
 				if r.Up.Written == size && r.Down.Written == size {
 					t.Errorf("all bytes were forwarded despite the fault: %+v", r)
 				}
-				places[[2]int64{r.Up.Written, r.Down.Written}] = true
+				offsets[[2]int64{r.Up.Written, r.Down.Written}] = true
 			}
-			if len(places) < 9 {
-				t.Errorf("12 faults occurred at only %d distinct offsets, want at least 9", len(places))
+			if len(offsets) < 9 {
+				t.Errorf("12 faults occurred at only %d distinct offsets, want at least 9", len(offsets))
 			}
 		})
 	}
 }
 
 // The clock strikes where nothing is said.
-func TestProxyFaultByTheClock(t *testing.T) {
+func TestProxyFaultOnIdleConnection(t *testing.T) {
 	t.Parallel()
 	for fault, plan := range map[chaos.Fault]chaos.Plan{chaos.Cut: {Cut: 1}, chaos.BlackHole: {BlackHole: 1}, chaos.Reset: {Reset: 1}} {
 		plan.MaxBytes, plan.MaxLife, plan.MaxHole = 1<<40, time.Second, 20*time.Millisecond
-		_, near, far, ended := through(t, chaos.Config{Seed: chaos.Seed(t), Plan: plan})
+		_, near, far, ended := dialThroughProxy(t, chaos.Config{Seed: chaos.Seed(t), Plan: plan})
 		for _, c := range []*net.TCPConn{near, far} {
 			if _, err := c.Read(make([]byte, 1)); isReset(err) != (fault == chaos.Reset) || err == nil || errors.Is(err, os.ErrDeadlineExceeded) {
 				t.Errorf("%v: Read returned the unexpected error %v", fault, err)
@@ -209,7 +209,7 @@ func TestProxySeed(t *testing.T) {
 	t.Parallel()
 	const size = 1 << 20
 	written := func(seed uint64) (all []int64) {
-		addr, accepted := destination(t)
+		addr, accepted := startTarget(t)
 		records := make(chan chaos.Record, 1)
 		p := listen(t, chaos.Config{Target: addr, Seed: seed, Ended: func(r chaos.Record) { records <- r },
 			Plan: chaos.Plan{Cut: 1, MaxBytes: size, MaxLife: time.Hour}})
@@ -220,8 +220,8 @@ func TestProxySeed(t *testing.T) {
 			}
 			far := testwait.Receive(t, "the connection arrives", accepted)
 			var wg sync.WaitGroup
-			wg.Go(func() { _, _ = near.Write(noise(2 * size)) })
-			wg.Go(func() { _, _ = far.Write(noise(2 * size)) })
+			wg.Go(func() { _, _ = near.Write(randomBytes(2 * size)) })
+			wg.Go(func() { _, _ = far.Write(randomBytes(2 * size)) })
 			wg.Go(func() { _, _ = io.Copy(io.Discard, near) })
 			wg.Go(func() { _, _ = io.Copy(io.Discard, far) })
 			r := testwait.Receive(t, "the connection closes", records)
@@ -246,7 +246,7 @@ func TestProxySeed(t *testing.T) {
 
 func TestProxyPause(t *testing.T) {
 	t.Parallel()
-	p, near, far, _ := through(t, chaos.Config{})
+	p, near, far, _ := dialThroughProxy(t, chaos.Config{})
 	p.Pause()
 	p.Pause()
 	if _, err := near.Write([]byte("x")); err != nil {
@@ -258,7 +258,7 @@ func TestProxyPause(t *testing.T) {
 	}
 	p.Resume()
 	p.Resume()
-	_ = far.SetReadDeadline(time.Now().Add(patience))
+	_ = far.SetReadDeadline(time.Now().Add(ioTimeout))
 	if n, err := far.Read(make([]byte, 1)); n != 1 {
 		t.Errorf("nothing was forwarded after Resume: %v", err)
 	}
@@ -267,9 +267,9 @@ func TestProxyPause(t *testing.T) {
 	p.Close() // waits for goroutines that wait for Resume
 }
 
-func TestProxyEndAll(t *testing.T) {
+func TestProxyCutAllAndResetAll(t *testing.T) {
 	t.Parallel()
-	p, near, far, ended := through(t, chaos.Config{})
+	p, near, far, ended := dialThroughProxy(t, chaos.Config{})
 	testwait.For(t, "the connection is cut", func() bool { return p.CutAll() == 1 })
 	for _, c := range []*net.TCPConn{near, far} {
 		if _, err := io.ReadAll(c); err != nil {
@@ -279,7 +279,7 @@ func TestProxyEndAll(t *testing.T) {
 	if r := testwait.Receive(t, "the connection closes", ended); r.Ended != chaos.Cut || p.CutAll() != 0 {
 		t.Errorf("got record %+v, want a cut and no remaining connection", r)
 	}
-	p, near, far, ended = through(t, chaos.Config{})
+	p, near, far, ended = dialThroughProxy(t, chaos.Config{})
 	testwait.For(t, "the connection is reset", func() bool { return p.ResetAll() == 1 })
 	for _, c := range []*net.TCPConn{near, far} {
 		if _, err := io.ReadAll(c); !isReset(err) {
@@ -292,9 +292,9 @@ func TestProxyEndAll(t *testing.T) {
 }
 
 // A reset by one end is one for the other end.
-func TestProxyPassesResets(t *testing.T) {
+func TestProxyPropagatesResets(t *testing.T) {
 	t.Parallel()
-	_, near, far, ended := through(t, chaos.Config{})
+	_, near, far, ended := dialThroughProxy(t, chaos.Config{})
 	_ = near.SetLinger(0)
 	_ = near.Close()
 	if _, err := io.ReadAll(far); !isReset(err) {
@@ -314,7 +314,7 @@ func TestProxyWithoutTarget(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer c.Close()
-	_ = c.SetDeadline(time.Now().Add(patience))
+	_ = c.SetDeadline(time.Now().Add(ioTimeout))
 	if _, err := c.Read(make([]byte, 1)); err != io.EOF {
 		t.Errorf("Read returned %v, want EOF", err)
 	}

@@ -68,7 +68,7 @@ func TestLoad(t *testing.T) {
 }
 
 // Two senders with one name, in two processes, could be taken for each other.
-func TestLoadOneNameTwice(t *testing.T) {
+func TestLoadDuplicateSenderName(t *testing.T) {
 	dir := t.TempDir()
 	one, onePath := openLog(t, dir, "one")
 	two, twoPath := openLog(t, dir, "two")
@@ -134,7 +134,7 @@ func TestLoadDamaged(t *testing.T) {
 }
 
 // What cannot be written is told in the end.
-func TestLogFails(t *testing.T) {
+func TestCloseReportsWriteError(t *testing.T) {
 	l, path := openLog(t, t.TempDir(), "p")
 	if err := l.Close(); err != nil {
 		t.Fatal(err)
@@ -149,7 +149,7 @@ func TestLogFails(t *testing.T) {
 }
 
 // Everybody records at once, and the history is whole.
-func TestConcurrently(t *testing.T) {
+func TestConcurrentRecording(t *testing.T) {
 	l, path := openLog(t, t.TempDir(), "p")
 	h := history.New(history.Bounds{Late: time.Minute})
 	for _, r := range []*history.Recorder{h.Recorder, l.Recorder} {

@@ -44,7 +44,7 @@ func TestSettleCounts(t *testing.T) {
 }
 
 // What is settled is not forgotten so far that it could happen again.
-func TestSettledIsOver(t *testing.T) {
+func TestViolationsAreDetectedAcrossSettle(t *testing.T) {
 	tests := []struct {
 		name   string
 		play   func(h *history.History, n *history.Node, s *history.Sender)
