@@ -15,11 +15,11 @@ func TestMain(m *testing.M) {
 	os.Exit(testwait.Main(m))
 }
 
-// ioTimeout bounds what must happen; nothing is asserted about how fast it does.
+// ioTimeout is the deadline for I/O that must complete. It only catches hangs; the tests do not check speed.
 const ioTimeout = testwait.Limit / 2
 
-// listen starts a Proxy that is closed with the test, and shows its last faults
-// when the test has failed.
+// listen starts a Proxy that is closed when the test finishes. If the test failed, the proxy's recent faults are
+// logged.
 func listen(t testing.TB, cfg chaos.Config) *chaos.Proxy {
 	t.Helper()
 	p, err := chaos.Listen(cfg)

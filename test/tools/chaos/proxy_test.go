@@ -20,7 +20,7 @@ import (
 	"github.com/parley-mesh/parley/test/tools/chaos"
 )
 
-// startTarget accepts connections and hands them over.
+// startTarget starts a TCP server, and returns its address and a channel of the connections that it accepts.
 func startTarget(t *testing.T) (addr string, accepted <-chan *net.TCPConn) {
 	t.Helper()
 	ln, err := net.Listen("tcp", "127.0.0.1:0")
@@ -51,8 +51,8 @@ func startTarget(t *testing.T) (addr string, accepted <-chan *net.TCPConn) {
 	return ln.Addr().String(), ch
 }
 
-// dialThroughProxy is a connection through a proxy: its two ends, and what the proxy says of
-// it when it has ended.
+// dialThroughProxy opens a connection through a new proxy. It returns the proxy, the dialing (near) and accepting (far)
+// ends, and a channel that receives the proxy's Record when the connection closes.
 func dialThroughProxy(t *testing.T, cfg chaos.Config) (p *chaos.Proxy, near, far *net.TCPConn, ended <-chan chaos.Record) {
 	t.Helper()
 	addr, accepted := startTarget(t)
@@ -82,8 +82,7 @@ func randomBytes(n int) []byte {
 	return b
 }
 
-// However it delays, stalls and splits, a proxy delivers all bytes, in both directions,
-// and the end after them.
+// Despite delays, stalls and split writes, the proxy delivers every byte in both directions, followed by EOF.
 func TestProxyDeliversAllBytes(t *testing.T) {
 	t.Parallel()
 	for name, plan := range map[string]chaos.Plan{"plain": {}, "slow": {
@@ -125,11 +124,11 @@ func TestProxyDeliversAllBytes(t *testing.T) {
 }
 
 func isReset(err error) bool {
-	return errors.Is(err, syscall.ECONNRESET) || errors.Is(err, syscall.EPIPE) || errors.Is(err, syscall.Errno(10054)) // on Windows
+	return errors.Is(err, syscall.ECONNRESET) || errors.Is(err, syscall.EPIPE) || errors.Is(err, syscall.Errno(10054)) // 10054 is WSAECONNRESET on Windows
 }
 
-// Each fault at a random byte: what arrives is a beginning of what was sent, both ends
-// see an end, and all is counted.
+// Each kind of fault is injected at random byte offsets. Both endpoints must receive a prefix of what was sent and then
+// see the connection close, and the proxy must count the fault.
 func TestProxyFaults(t *testing.T) {
 	t.Parallel()
 	const size = 1 << 20
@@ -164,7 +163,7 @@ func TestProxyFaults(t *testing.T) {
 						if !bytes.HasPrefix(sent, got) {
 							t.Errorf("the %d bytes received are not a prefix of what was sent", len(got))
 						}
-						// How the system tells of the end depends on what was under way.
+						// The exact error depends on what data was in flight, so only a timeout counts as a failure.
 						if err = errors.Join(err, <-wrote); errors.Is(err, os.ErrDeadlineExceeded) {
 							t.Errorf("the connection did not close: %v", err)
 						}
@@ -187,7 +186,7 @@ func TestProxyFaults(t *testing.T) {
 	}
 }
 
-// The clock strikes where nothing is said.
+// A timer injects the fault on an idle connection, which never reaches its byte limit.
 func TestProxyFaultOnIdleConnection(t *testing.T) {
 	t.Parallel()
 	for fault, plan := range map[chaos.Fault]chaos.Plan{chaos.Cut: {Cut: 1}, chaos.BlackHole: {BlackHole: 1}, chaos.Reset: {Reset: 1}} {
@@ -204,7 +203,7 @@ func TestProxyFaultOnIdleConnection(t *testing.T) {
 	}
 }
 
-// The same seed brings the same fate to the same connection.
+// With the same seed, the nth connection gets the same fault.
 func TestProxySeed(t *testing.T) {
 	t.Parallel()
 	const size = 1 << 20
@@ -231,8 +230,8 @@ func TestProxySeed(t *testing.T) {
 		}
 		return all
 	}
-	// In one of the two directions the cut is at the byte that the seed says; how
-	// far the other came is up to the machine.
+	// The seed determines the offset of the cut in only one direction. Progress in the other direction depends on
+	// scheduling.
 	a, b := written(7), written(7)
 	for i := 0; i < len(a); i += 2 {
 		if a[i] != b[i] && a[i+1] != b[i+1] {
@@ -264,7 +263,7 @@ func TestProxyPause(t *testing.T) {
 	}
 	testwait.For(t, "the pause and the byte are counted", func() bool { c := p.Counts(); return c.Pauses == 1 && c.Up == 1 })
 	p.Pause()
-	p.Close() // waits for goroutines that wait for Resume
+	p.Close() // must not hang on goroutines that are blocked by Pause
 }
 
 func TestProxyCutAllAndResetAll(t *testing.T) {
@@ -291,7 +290,7 @@ func TestProxyCutAllAndResetAll(t *testing.T) {
 	}
 }
 
-// A reset by one end is one for the other end.
+// The proxy propagates a reset from one endpoint to the other.
 func TestProxyPropagatesResets(t *testing.T) {
 	t.Parallel()
 	_, near, far, ended := dialThroughProxy(t, chaos.Config{})

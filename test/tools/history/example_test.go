@@ -8,7 +8,7 @@ import (
 	"github.com/parley-mesh/parley/test/tools/history"
 )
 
-// A call says that its message was not delivered, and it was handled all the same.
+// The checker detects a message that was handled although its call reported it as not delivered.
 func Example() {
 	h := history.New(history.Bounds{})
 	node2 := h.Node("node2", 1)

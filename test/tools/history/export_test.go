@@ -2,5 +2,5 @@
 
 package history
 
-// Stray is n as one that records to r without having said there that it is up.
+// Stray returns a copy of n that records to r, although r has no record of the node starting.
 func (r *Recorder) Stray(n *Node) *Node { return &Node{r: r, name: n.name, instance: n.instance} }

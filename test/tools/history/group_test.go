@@ -13,7 +13,7 @@ import (
 
 func TestGroupValidators(t *testing.T) {
 	for _, c := range []struct {
-		handlers string // x has left the group
+		handlers string // one letter per node that handles the message; x has left the group
 		repeats  bool
 		outcome  history.Outcome
 		want     string

@@ -13,12 +13,11 @@ import (
 	"github.com/parley-mesh/parley/test/tools/history"
 )
 
-// fixture is what the histories of these tests are made of: a sender on node1 of each
-// kind, and node2.
+// fixture records a test history. It has two nodes, and a sender of each kind from node1 to node2.
 type fixture struct {
 	*history.Recorder
 	node1, node2           *history.Node
-	send, ask, push, quick *history.Sender // quick may repeat
+	send, ask, push, quick *history.Sender // quick's messages may be handled more than once
 	stream, outbox         *history.Sender
 }
 
@@ -39,17 +38,17 @@ func newFixture(r *history.Recorder) *fixture {
 	return w
 }
 
-// tick lets time go by, more than clocks may differ.
+// tick advances time by more than the clock skew that the checker tolerates.
 func tick() { time.Sleep(100 * time.Millisecond) }
 
-// next is a message and its bytes.
+// next starts a call, advances time, and returns the message and its encoding.
 func next(s *history.Sender) (*history.Message, []byte) {
 	m := s.Next(1, 50)
 	tick()
 	return m, m.Append(nil)
 }
 
-// deliver has the messages of s of a whole life: sent, handled by n, and answered.
+// deliver records one successful call: s sends a message, n handles it, and the call returns OK.
 func (w *fixture) deliver(s *history.Sender, n *history.Node) {
 	m, b := next(s)
 	n.Handled(b)
@@ -58,7 +57,8 @@ func (w *fixture) deliver(s *history.Sender, n *history.Node) {
 	tick()
 }
 
-// sendFor has s send all the time, for so long; n handles it, unless it is nil.
+// sendFor records consecutive calls from s for the duration d. Node n handles them; if n is nil, their outcome is
+// unknown.
 func (w *fixture) sendFor(s *history.Sender, d time.Duration, n *history.Node) {
 	for end := time.Now().Add(d); time.Now().Before(end); {
 		if n != nil {
@@ -73,16 +73,15 @@ func (w *fixture) sendFor(s *history.Sender, d time.Duration, n *history.Node) {
 
 var errInjected = errors.New("injected failure")
 
-// Each promise is broken in every way that there is, and only that one is told. Histories
-// in which all promises are kept have no violations, however odd they look. All that
-// holds for histories in memory and for those that were written to files.
+// Each case records a history that violates either one promise or none. The checker must report exactly that violation,
+// and must accept valid histories however unusual they are. Every case runs both in memory and through a log file.
 func TestPromises(t *testing.T) {
 	const none = history.Promise(-1)
 	tests := []struct {
 		name   string
 		play   func(*fixture)
 		broken history.Promise
-		want   string // part of the one violation
+		want   string // a substring of the expected violation
 	}{
 		{"valid calls", func(w *fixture) {
 			a, ab := next(w.send)
@@ -122,7 +121,7 @@ func TestPromises(t *testing.T) {
 			w.push.Resend(b.Seq, 2)
 			w.push.Returned(2, history.Accepted)
 			next(w.push)
-			w.push.Returned(3, history.Accepted) // it is lost
+			w.push.Returned(3, history.Accepted) // this push is lost, which is allowed
 			_, d := next(w.push)
 			w.push.Returned(4, history.Accepted)
 			tick()
@@ -147,11 +146,11 @@ func TestPromises(t *testing.T) {
 			_, a := next(w.outbox)
 			w.outbox.Returned(1, history.Accepted)
 			_, h, _ := w.node2.Handle(a)
-			h.Done(errInjected) // is tried again
+			h.Done(errInjected) // the outbox retries the message
 			w.node2.Handled(a)
 			next(w.outbox)
 			w.outbox.Returned(2, history.Accepted)
-			w.outbox.Returned(2, history.Unsent) // set aside
+			w.outbox.Returned(2, history.Unsent) // becomes a dead letter
 			_, c := next(w.outbox)
 			w.outbox.Returned(3, history.Accepted)
 			w.node2.Handled(c)
@@ -458,7 +457,7 @@ func TestPromises(t *testing.T) {
 			w.send.Return(m, history.Return{Outcome: history.Unknown})
 		}, history.Identity, "whose identity is mallory"},
 		{"never started", func(w *fixture) {
-			r := history.New(history.Bounds{}) // the node tells another history that it is up
+			r := history.New(history.Bounds{}) // the node's start is recorded in a different history
 			tick()
 			stray := r.Node("node2", 9)
 			m, b := next(w.send)
@@ -496,7 +495,7 @@ func TestPromises(t *testing.T) {
 		}, history.Restart, "nothing was handled afterwards"},
 		{"back to the earlier instance", func(w *fixture) {
 			tick()
-			again := w.Node("node2", 2) // both run
+			again := w.Node("node2", 2) // both instances are running
 			w.deliver(w.send, again)
 			w.deliver(w.send, w.node2)
 		}, history.Restart, "went to node2#1, although node1 had already reached node2#2"},

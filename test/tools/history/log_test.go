@@ -25,7 +25,8 @@ func openLog(t *testing.T, dir, process string) (*history.Log, string) {
 	return l, path
 }
 
-// Two processes, of which one is killed while it calls and handles, and comes back.
+// Load merges the logs of several processes. One process is killed while it has a call and a handler in progress, and
+// its node then restarts in a new process.
 func TestLoad(t *testing.T) {
 	dir := t.TempDir()
 	one, onePath := openLog(t, dir, "one")
@@ -42,7 +43,7 @@ func TestLoad(t *testing.T) {
 	m = a.Next(0, 0)
 	node2.Handle(m.Append(nil))
 	node1.Sees("node1", "node2")
-	one.Killed("two") // neither the call nor the handler return
+	one.Killed("two") // its call and its handler never return
 	a.Return(m, history.Return{Outcome: history.Unknown})
 	node2 = three.Node("node2", 2)
 	m = a.Next(0, 0)
@@ -67,7 +68,7 @@ func TestLoad(t *testing.T) {
 	}
 }
 
-// Two senders with one name, in two processes, could be taken for each other.
+// Senders with the same name in two processes would be indistinguishable, so the checker reports them.
 func TestLoadDuplicateSenderName(t *testing.T) {
 	dir := t.TempDir()
 	one, onePath := openLog(t, dir, "one")
@@ -83,7 +84,7 @@ func TestLoadDuplicateSenderName(t *testing.T) {
 	}
 }
 
-// The last line of a process that was killed may be cut off. Nothing else may be wrong.
+// Load tolerates a truncated last line, which a killed process can leave behind. Any other damage is an error.
 func TestLoadDamaged(t *testing.T) {
 	dir := t.TempDir()
 	l, path := openLog(t, dir, "p")
@@ -95,11 +96,11 @@ func TestLoadDamaged(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	lines := bytes.SplitAfter(text, []byte("\n")) // seven, and nothing after the last
+	lines := bytes.SplitAfter(text, []byte("\n")) // seven lines, followed by an empty element
 	tests := []struct {
 		name string
 		text []byte
-		want string // part of the error; empty: none
+		want string // a substring of the error, or empty if Load succeeds
 		sent int
 	}{
 		{"intact", text, "", 3},
@@ -133,7 +134,7 @@ func TestLoadDamaged(t *testing.T) {
 	}
 }
 
-// What cannot be written is told in the end.
+// Close reports an error if an event could not be written.
 func TestCloseReportsWriteError(t *testing.T) {
 	l, path := openLog(t, t.TempDir(), "p")
 	if err := l.Close(); err != nil {
@@ -148,7 +149,7 @@ func TestCloseReportsWriteError(t *testing.T) {
 	}
 }
 
-// Everybody records at once, and the history is whole.
+// No event is lost when several goroutines record concurrently.
 func TestConcurrentRecording(t *testing.T) {
 	l, path := openLog(t, t.TempDir(), "p")
 	h := history.New(history.Bounds{Late: time.Minute})
@@ -210,7 +211,7 @@ func benchmark(b *testing.B, r *history.Recorder) {
 	}
 }
 
-// pipe is one of the system's, which take some lines before anyone reads.
+// pipe returns an OS pipe. Unlike io.Pipe it is buffered, so a few lines can be written before they are read.
 func pipe(t *testing.T) (r, w *os.File) {
 	t.Helper()
 	r, w, err := os.Pipe()
@@ -221,7 +222,8 @@ func pipe(t *testing.T) (r, w *os.File) {
 	return r, w
 }
 
-// What comes by pipes is checked as it comes, and what is over is forgotten.
+// Follow checks events as they arrive through pipes and discards finished messages. It still detects a duplicate of a
+// discarded message.
 func TestFollow(t *testing.T) {
 	const messages = 15_000
 	one, oneEnd := pipe(t)

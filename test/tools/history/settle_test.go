@@ -36,14 +36,14 @@ func TestSettleCounts(t *testing.T) {
 	if got := h.Tally(s); got != want {
 		t.Errorf("got %v, want %v", got, want)
 	}
-	s.Resend(9, 2) // it was kept
+	s.Resend(9, 2) // Settle keeps trailing unsent messages, so they can be resent
 	s.Returned(9, history.Accepted)
 	n.Handled((&history.Message{Sender: s.Next(2, 0).Sender, Path: 1, Seq: 9, Size: 100}).Append(nil))
 	s.Returned(11, history.Accepted)
 	h.Verify(t, history.Floor{Handled: 6, Checked: map[history.Promise]int{history.Once: 5}})
 }
 
-// What is settled is not forgotten so far that it could happen again.
+// Settle discards messages, but violations that occur before or after it are still reported.
 func TestViolationsAreDetectedAcrossSettle(t *testing.T) {
 	tests := []struct {
 		name   string
@@ -95,7 +95,7 @@ func TestViolationsAreDetectedAcrossSettle(t *testing.T) {
 	}
 }
 
-// A run in which too little has happened is told, and what lacks.
+// Report.Short lists each minimum in the Floor that a run did not reach.
 func TestFloor(t *testing.T) {
 	h := history.New(history.Bounds{})
 	n := h.Node("n", 1)
@@ -124,7 +124,7 @@ func TestFloor(t *testing.T) {
 	}
 }
 
-// Some errors are kept, with what is known in the end.
+// The report keeps a sample of call errors, each with the final history of its message.
 func TestErrorsAreKept(t *testing.T) {
 	h := history.New(history.Bounds{})
 	n := h.Node("n", 1)
@@ -140,7 +140,7 @@ func TestErrorsAreKept(t *testing.T) {
 	}
 }
 
-// A History keeps some violations of each promise, and counts the others.
+// A History keeps the first 10 violations of each promise, and only counts the rest.
 func TestViolationsAreBounded(t *testing.T) {
 	h := history.New(history.Bounds{})
 	n := h.Node("n", 1)
