@@ -17,8 +17,8 @@ import (
 // A step is one action that a page asks its reader to take. There are three kinds:
 //
 //   - A command: a line of an sh block, or a line after a prompt in a console block.
-//   - A file to save: a block that follows a line which ends in "as `FILE`:".
-//   - A look at another terminal: a console block without a prompt.
+//   - A file to save: a block that follows a line that ends in "as `FILE`:".
+//   - Output to check in another terminal: a console block without a prompt.
 type step struct {
 	where string // page and line number
 	host  string // from a prompt such as "host1$", or else from "on host1" in the line before the block
@@ -204,7 +204,8 @@ func TestAllCommandBlocksAreRunnable(t *testing.T) {
 		if len(fence.FindAllString(text, -1)) != 2*len(blocks) {
 			t.Errorf("%s: a block is not closed", page)
 		}
-		if page == "docs/reference/commands.md" || page == "docs/clients/javascript.md" { // tested by cmd/parley and test/interop/clients, respectively
+		// The examples on these two pages are tested by cmd/parley and test/interop/clients, respectively.
+		if page == "docs/reference/commands.md" || page == "docs/clients/javascript.md" {
 			continue
 		}
 		for _, b := range blocks {

@@ -58,7 +58,8 @@ func testDenials(t *testing.T, program string, v version) {
 		_, err := receiver.Subscribe(ctx, topic, receive)
 		check(t, err)
 	}
-	for _, group := range []string{"@reserved", "@workers"} { // in this order, so that once web knows @workers it also knows @reserved
+	// Enter @workers last, so that once web knows that group it also knows @reserved.
+	for _, group := range []string{"@reserved", "@workers"} {
 		_, err := receiver.Listen(ctx, "*", handle, client.InGroup(group))
 		check(t, err)
 	}

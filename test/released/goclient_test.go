@@ -39,7 +39,8 @@ func TestReleasedGoClient(t *testing.T) {
 	eachReleaseSince(t, v05, func(t *testing.T, r release) {
 		source, err := filepath.Abs(filepath.Join("testdata", r.commit, "client.go"))
 		check(t, err)
-		program := harness.BuildIn(t, r.source(t), source) // builds in the release's module, so the imports resolve to the released client
+		// Build in the release's module, so that the imports resolve to the released client.
+		program := harness.BuildIn(t, r.source(t), source)
 		m := harness.NewMachine(t)
 		a := m.Agent("a", "--data-dir", "data", "--map", "flags")
 		a.Parley("listen", "--topic", "fails", "--exec", "printf out; exit 3").Await("listening")

@@ -4,13 +4,13 @@
 //
 // Each release has an entry in [releases] and a directory in testdata, named after its commit:
 //
-//	verbs.txt          each verb or alias, a colon, its flags (hidden ones too) and the variables of its help
-//	openapi.json       the description that its gateway served
-//	socket.txt         the routes of its control socket; a test of cmd/internal/agent/server reads them
-//	frames.txt         frames of clients, with every field; a test of internal/control/frame reads them (since 0.3)
-//	metrics.txt        the series of its metrics; see [metricNames] (since 0.3)
-//	data.tar.gz        the authority, identities and data directories that it wrote
-//	contents.json      what data.tar.gz holds; see [contents]
+//	verbs.txt          one line per command or alias, with its flags (including hidden ones) and variables
+//	openapi.json       the OpenAPI document that its gateway served
+//	socket.txt         its control socket routes, for a test in cmd/internal/agent/server
+//	frames.txt         client frames with every field set, for a test in internal/control/frame (since 0.3)
+//	metrics.txt        its metric series; see [metricNames] (since 0.3)
+//	data.tar.gz        the CA, identities and data directories that it wrote
+//	contents.json      a description of data.tar.gz; see [contents]
 //	invited.tar.gz     a cluster that it created with invitations; see invited_test.go (since 0.4)
 //	replicated.tar.gz  its shared outboxes; see replicated_test.go (since 0.5)
 //	client.go          a program that uses its Go client (since 0.5)

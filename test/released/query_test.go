@@ -18,7 +18,8 @@ func TestQueriesWithAReleasedNode(t *testing.T) {
 		today := m.Agent("today", "--tag", "role=web")
 		releasedAgent(m, program, "old", "--tag", "role=web", "--join", today.Addr)
 		m.Start(program, "listen", "--agent", "old", "--topic", "t", "--exec", command).Await("listening")
-		m.Parley("listen", "--agent", "old", "--topic", "u", "--exec", command).Await("listening") // the current CLI with the released agent
+		// This listener runs the current CLI against the released agent.
+		m.Parley("listen", "--agent", "old", "--topic", "u", "--exec", command).Await("listening")
 		today.Parley("listen", "--topic", "t", "--topic", "u", "--exec", command).Await("listening")
 
 		for _, topic := range []string{"t", "u"} {

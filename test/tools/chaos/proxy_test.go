@@ -124,7 +124,8 @@ func TestProxyDeliversAllBytes(t *testing.T) {
 }
 
 func isReset(err error) bool {
-	return errors.Is(err, syscall.ECONNRESET) || errors.Is(err, syscall.EPIPE) || errors.Is(err, syscall.Errno(10054)) // 10054 is WSAECONNRESET on Windows
+	// 10054 is WSAECONNRESET on Windows.
+	return errors.Is(err, syscall.ECONNRESET) || errors.Is(err, syscall.EPIPE) || errors.Is(err, syscall.Errno(10054))
 }
 
 // Each kind of fault is injected at random byte offsets. Both endpoints must receive a prefix of what was sent and then
