@@ -13,7 +13,7 @@ import (
 
 const (
 	module = "github.com/parley-mesh/parley"
-	root   = "../.." // of the repository
+	root   = "../.." // the repository root
 )
 
 func TestMain(m *testing.M) {

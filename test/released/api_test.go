@@ -45,7 +45,7 @@ func TestExportedAPI(t *testing.T) {
 	})
 }
 
-// exportAPI writes the API of the module in source to a file, in apidiff's format.
+// exportAPI writes the API of the module in the directory source to file, in the format of apidiff.
 func exportAPI(t *testing.T, source, file string) {
 	tool(t, source, "go", "run", apidiff, "-m", "-w", file, module)
 }

@@ -72,7 +72,7 @@ var adaptations = strings.NewReplacer(
 	// A job is now isolated after its second crash, not its first.
 	`self.start(CRASHING, "first").wait(LIMIT)`, `for _ in range(2): self.start(CRASHING, "first").wait(LIMIT)`,
 
-	// An outbox no longer numbers its messages from 1, so that a restored outbox reuses no ID.
+	// Message IDs no longer start at 1. That change keeps a restored outbox from reusing an ID.
 	`self.assertEqual((await storing).id, "away/1")`, `self.assertRegex((await storing).id, r"^away/\d+$")`,
 	`assert.equal((await storing).id, "away/1")`, `assert.match((await storing).id, /^away\/\d+$/)`,
 )

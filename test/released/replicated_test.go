@@ -29,7 +29,7 @@ import (
 // directory of an unreplicated outbox on the node "host". In both, jobs.tsv lists the jobs that the node "web" stored
 // for @workers.
 
-// sampleJob is a line of jobs.tsv. The job also has its kind in the header "kind".
+// sampleJob is a line of jobs.tsv. Each stored job also carries its kind in a header named "kind".
 type sampleJob struct{ id, kind, body string }
 
 var stateOfKind = map[string]client.JobState{
@@ -112,7 +112,7 @@ type outboxCluster struct {
 	jobs    []sampleJob
 }
 
-// newOutboxCluster unpacks a sample and starts only "web".
+// newOutboxCluster unpacks replicated.tar.gz and starts only the agent "web". sample names the outbox to use.
 func newOutboxCluster(t *testing.T, r release, sample, webProgram string, servers ...string) *outboxCluster {
 	m := harness.NewMachine(t)
 	m.Env = append(m.Env, "PARLEY_OUTBOX_AT="+strings.Join(servers, ","), "PARLEY_KEEP_RESULTS="+tenYears.String())

@@ -96,7 +96,7 @@ func (m *machine) eventually(command, want string) {
 	m.until(command, want, func(out string) bool { return strings.Contains(out, want) })
 }
 
-// until repeats a command until it succeeds and its output is accepted.
+// until retries a command until it succeeds and accept returns true for its output.
 func (m *machine) until(command, want string, accept func(out string) bool) {
 	m.t.Helper()
 	for deadline := time.Now().Add(90 * time.Second); ; time.Sleep(300 * time.Millisecond) {
