@@ -103,7 +103,7 @@ func (n *node) ReloadIdentity() error {
 	return n.broken
 }
 
-func (n *node) AllowsMember(name, _, _ string) bool { return name != "" && !n.isStrict() }
+func (n *node) AllowsMember(name, _, _ string) bool { return name != "" && !n.isDenyingAll() }
 
 func (n *node) ForeignPackets() uint64 {
 	n.mu.Lock()
@@ -118,9 +118,9 @@ func (n *node) Reserve(_ string, fn func(context.Context, string, []byte) ([]byt
 	return nil
 }
 
-func (n *node) Allows(context.Context, string, string) bool { return !n.isStrict() }
+func (n *node) Allows(context.Context, string, string) bool { return !n.isDenyingAll() }
 
-func (n *node) isStrict() bool {
+func (n *node) isDenyingAll() bool {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	return n.strict
