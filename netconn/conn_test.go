@@ -23,13 +23,13 @@ func TestCloseWrite(t *testing.T) {
 		_, err := near.Write([]byte("more"))
 		wantError(t, err, nil, "CloseWrite")
 		if got, err := io.ReadAll(far); err != nil || string(got) != "question" {
-			t.Fatalf("read %q, %v", got, err)
+			t.Fatalf("read %q, %v; want question", got, err)
 		}
 		time.Sleep(5 * time.Minute)
 		io.WriteString(far, "answer")
 		must(t, far.Close())
 		if got, err := io.ReadAll(near); err != nil || string(got) != "answer" {
-			t.Fatalf("read %q, %v", got, err)
+			t.Fatalf("read %q, %v; want answer", got, err)
 		}
 	})
 }
@@ -92,7 +92,7 @@ func TestBytesCountedBeforeADeadlineArrive(t *testing.T) {
 		must(t, near.SetWriteDeadline(time.Time{}))
 		go near.Write(data[n:])
 		if _, err := io.ReadFull(far, got[n:]); err != nil || !bytes.Equal(got, data) {
-			t.Errorf("the bytes differ; %v", err)
+			t.Errorf("the received data differs from the sent data; read error: %v", err)
 		}
 	})
 }
@@ -121,11 +121,11 @@ func TestClosedConnectionGivesUpOnAPeerThatNeverReads(t *testing.T) {
 		within(t, 0, func() { must(t, near.Close()) })
 		time.Sleep(55 * time.Second)
 		if s := a.Net.Stats(); s.Outgoing != 1 {
-			t.Errorf("before Linger: %+v", s)
+			t.Errorf("before Config.Linger: got %+v, want 1 outgoing connection", s)
 		}
 		time.Sleep(10 * time.Second)
 		if s := a.Net.Stats(); s.Outgoing != 0 || s.Abandoned != 1 {
-			t.Errorf("after Linger: %+v", s)
+			t.Errorf("after Config.Linger: got %+v, want no outgoing connections and 1 abandoned", s)
 		}
 	})
 }

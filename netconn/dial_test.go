@@ -21,7 +21,7 @@ func refused(t *testing.T, from *parley.Node, target, listener string, want erro
 	within(t, 50*time.Millisecond, func() { conn, err = from.Dial(t.Context(), target, listener) })
 	wantError(t, err, want, append(texts, "dial "+listener+" of "+target)...)
 	if _, ok := errors.AsType[*netconn.DialError](err); !ok || conn != nil {
-		t.Errorf("got %v and a %T", conn, err)
+		t.Errorf("got connection %v and an error of type %T, want nil and a *netconn.DialError", conn, err)
 	}
 }
 
@@ -46,7 +46,7 @@ func TestRefusalsAreQuickAndClear(t *testing.T) {
 		c.Converge()
 		refused(t, a, "billing", "grpc", cluster.ErrFailed)
 		if s := b.Net.Stats(); s.Refused != (netconn.Refused{NoListener: 2, Closing: 1}) {
-			t.Errorf("%+v", s)
+			t.Errorf("got %+v, want 2 refusals for no listener and 1 for closing", s)
 		}
 	})
 }
@@ -68,7 +68,7 @@ func TestFullBacklog(t *testing.T) {
 		wantError(t, readError(second), nil)
 		pass(t, first, accepted)
 		if s := b.Net.Stats(); s.Incoming != 1 || s.Accepted != 3 || s.Listeners != 0 {
-			t.Errorf("%+v", s)
+			t.Errorf("got %+v, want 1 incoming connection, 3 accepted and no listeners", s)
 		}
 	})
 }
@@ -104,7 +104,7 @@ func TestListenErrors(t *testing.T) {
 		listen(t, a, "http")
 		first.Close() // again, which must not touch its successor
 		if s := a.Net.Stats(); s.Listeners != 1 {
-			t.Errorf("%+v", s)
+			t.Errorf("got %+v, want 1 listener", s)
 		}
 		_, err = parley.Start(c.Config(parley.Config{Name: "b", Net: netconn.Config{Backlog: -1}}))
 		wantError(t, err, nil, "connections", "Backlog is -1")

@@ -20,7 +20,7 @@ func FuzzFrame(f *testing.F) {
 			var again bytes.Buffer
 			_ = writeFrame(&again, frame)
 			if read := b[:len(b)-r.Len()]; !bytes.Equal(again.Bytes(), read) {
-				t.Errorf("%x was read as %x", read, frame)
+				t.Errorf("%x was read as the frame %x, which encodes differently", read, frame)
 			}
 		})
 	})

@@ -55,7 +55,7 @@ func TestGroupSpreadsAndPassesOver(t *testing.T) {
 		// The one silent member costs a quarter of a second, once.
 		within(t, time.Second, func() { wantNames(t, reached(t, a, "@api"), "ok1", "ok2") })
 		if s := a.Net.Stats(); s.PassedOver < 3 || s.PassedOver > 4 || s.DialFailed != 0 {
-			t.Errorf("%+v", s)
+			t.Errorf("got %+v, want 3 or 4 skipped members and no failed dials", s)
 		}
 
 		c.Heal()

@@ -70,7 +70,7 @@ func TestListenerMustBeTheNamedNode(t *testing.T) {
 				conn, _ := port.Accept()
 				defer conn.Close()
 				if n, _ := io.Copy(io.Discard, tls.Server(conn, tlsOf(m.Cluster.Identity()))); n > 0 {
-					t.Errorf("the wrong node has got %d bytes", n)
+					t.Errorf("the impostor received %d bytes, want 0", n)
 				}
 			}()
 		}
@@ -90,7 +90,7 @@ func TestStalledHandshakeGetsASecondTryOnAnotherWay(t *testing.T) {
 		c.CutLink("a", "b")
 		dialing.Wait()
 		if s := a.Net.Stats(); err != nil || s.Relayed != 1 {
-			t.Errorf("%v, %+v", err, s)
+			t.Errorf("got %v and stats %+v, want one relayed connection", err, s)
 		}
 	})
 }
@@ -106,7 +106,7 @@ func TestMuteAndMalformedDialersAreDropped(t *testing.T) {
 		})
 		within(t, 10*time.Second, func() { io.Copy(io.Discard, mute) })
 		if s := b.Net.Stats(); s.Refused != (netconn.Refused{Handshake: 2}) {
-			t.Errorf("%+v", s)
+			t.Errorf("got %+v, want 2 refused handshakes and no other refusals", s)
 		}
 	})
 }
@@ -119,7 +119,7 @@ func TestHandshakesAreBounded(t *testing.T) {
 		}
 		connect(t, other, b)
 		if s := b.Net.Stats(); s.Refused.Busy != 8 {
-			t.Errorf("%+v", s)
+			t.Errorf("got %+v, want 8 connections refused as busy", s)
 		}
 	})
 }

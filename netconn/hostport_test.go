@@ -33,7 +33,7 @@ func TestDialerTakesHostAndPort(t *testing.T) {
 		wantError(t, err, parley.ErrUnknownNode)
 
 		if got := get(t, &http.Client{Transport: &http.Transport{DialContext: dial}}, "http://~api/"); got != "w1" {
-			t.Errorf("got %q", got)
+			t.Errorf("got %q, want w1", got)
 		}
 	})
 }
@@ -52,7 +52,7 @@ func TestProxyKeepsXForwardedFor(t *testing.T) {
 			},
 		})
 		if got := get(t, a.HTTPClient(), "http://front/"); got != "a front:0 front true\n" {
-			t.Errorf("got %q", got)
+			t.Errorf("got %q, want a in X-Forwarded-For and front as the authenticated caller", got)
 		}
 	})
 }

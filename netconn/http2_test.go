@@ -54,7 +54,7 @@ func TestHTTP2FollowsTheGroup(t *testing.T) {
 		startWeb2(t, c, "w3")
 		wantNames(t, answering(t, client), "w1", "w2", "w3")
 		if s := a.Net.Stats(); s.Dialed != 3 {
-			t.Errorf("the connections are not kept: %+v", s)
+			t.Errorf("got %+v, want 3 dials because connections are reused", s)
 		}
 		c.Kill("w2")
 		time.Sleep(10 * time.Millisecond)
@@ -78,12 +78,12 @@ func TestHTTP2SharesConnections(t *testing.T) {
 				return
 			}
 			if got := bodyOf(t, resp); got != "w1 has it" || resp.ProtoMajor != 2 || resp.Header.Get("Caller") != "a" {
-				t.Errorf("got %q by %s with %v", got, resp.Proto, resp.Header)
+				t.Errorf("got body %q over %s with headers %v, want w1's reply over HTTP/2 with caller a", got, resp.Proto, resp.Header)
 			}
 		}
 		within(t, 1900*time.Millisecond, func() { atOnce(300, post) })
 		if s := a.Net.Stats(); s.Dialed > 10 {
-			t.Errorf("%d connections", s.Dialed)
+			t.Errorf("got %d connections, want at most 10", s.Dialed)
 		}
 	})
 }
@@ -114,7 +114,7 @@ func TestHTTP2BesideHTTP1(t *testing.T) {
 		resp, err := client.Do(req)
 		must(t, err)
 		if got := bodyOf(t, resp); got != "old" {
-			t.Errorf("got %q", got)
+			t.Errorf("got %q, want old", got)
 		}
 	})
 }

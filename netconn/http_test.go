@@ -108,7 +108,7 @@ func TestHandlerLearnsWhoCalls(t *testing.T) {
 		}
 	})
 	if caller := parley.Caller(httptest.NewRequest("GET", "/", nil)); caller != nil {
-		t.Errorf("another request is from %v", caller)
+		t.Errorf("got caller %v for a request that did not arrive through Parley, want nil", caller)
 	}
 }
 
@@ -120,7 +120,7 @@ func TestRequestsFollowTheGroup(t *testing.T) {
 		startWeb(t, c, "w2")
 		wantNames(t, answering(t, client), "w1", "w2")
 		if s := a.Net.Stats(); s.Dialed != 2 {
-			t.Errorf("the connections are not kept: %+v", s)
+			t.Errorf("got %+v, want 2 dials because connections are reused", s)
 		}
 
 		c.Kill("w2")
@@ -164,7 +164,7 @@ func TestBodyGoesToTheMemberThatTakesTheRequest(t *testing.T) {
 			resp, err := a.HTTPClient().Post(url, "text/plain", body)
 			time.Sleep(6 * time.Second) // after which no member is avoided
 			if body.closes.Load() != 1 {
-				t.Errorf("the body was closed %d times", body.closes.Load())
+				t.Errorf("the body was closed %d times, want once", body.closes.Load())
 			}
 			return resp, err
 		}
@@ -172,7 +172,7 @@ func TestBodyGoesToTheMemberThatTakesTheRequest(t *testing.T) {
 			resp, err := post("http://~api/")
 			must(t, err)
 			if got := bodyOf(t, resp); got != "w1 has it" {
-				t.Errorf("got %q", got)
+				t.Errorf("got %q, want w1's name and the whole body", got)
 			}
 		}
 		_, err := post("http://deaf/")
@@ -189,7 +189,7 @@ func TestURLs(t *testing.T) {
 		c.Converge()
 		for _, url := range []string{"http://w1", "http://~api/x?y", "http://~role=web/", "http://user:secret@w1/"} {
 			if got := get(t, client, url); got != "w1" {
-				t.Errorf("%s: got %q", url, got)
+				t.Errorf("%s: got %q, want w1", url, got)
 			}
 		}
 		for url, advice := range map[string]string{
@@ -208,7 +208,7 @@ func TestURLs(t *testing.T) {
 		recorder := httptest.NewRecorder()
 		proxy.ServeHTTP(recorder, httptest.NewRequest("GET", "/", nil))
 		if got := recorder.Body.String(); got != "w1" {
-			t.Errorf("through a proxy: got %q", got)
+			t.Errorf("through a proxy: got %q, want w1", got)
 		}
 	})
 }
@@ -231,7 +231,7 @@ func TestRequestsThatHaveEndedLeaveNoWaitingDials(t *testing.T) {
 		c.Heal()
 		time.Sleep(time.Minute)
 		if s := a.Net.Stats(); s.Dialed > underWay {
-			t.Errorf("%d connections were made for requests that had ended", s.Dialed)
+			t.Errorf("got %d connections for requests that had timed out, want only those of dials already in flight", s.Dialed)
 		}
 	})
 }
@@ -241,11 +241,11 @@ func TestSilentNodeIsATimeout(t *testing.T) {
 		a, _ := start(c, "a"), start(c, "b")
 		_, err := a.HTTPClient().Get("http://b/")
 		if os.IsTimeout(err) {
-			t.Errorf("a refusal counts as a timeout: %v", err)
+			t.Errorf("refused dial: got the timeout %v, want another error", err)
 		}
 		c.Cut("b")
 		if _, err = a.HTTPClient().Get("http://b/"); !os.IsTimeout(err) {
-			t.Errorf("it does not count as a timeout: %v", err)
+			t.Errorf("unresponsive node: got %v, want a timeout", err)
 		}
 	})
 }

@@ -54,10 +54,10 @@ func TestBytesThatArrivedAreReadBeforeTheLoss(t *testing.T) {
 		got, err := io.ReadAll(near)
 		wantError(t, err, cluster.ErrFailed, "no data has been transferred for 10s")
 		if string(got) != "last words" {
-			t.Errorf("read %q", got)
+			t.Errorf("read %q, want the data that was sent before the partition", got)
 		}
 		if s := a.Net.Stats(); s.Lost != 1 {
-			t.Errorf("%+v", s)
+			t.Errorf("got %+v, want 1 lost connection", s)
 		}
 	})
 }

@@ -135,11 +135,11 @@ func must(t testing.TB, err error) {
 func wantError(t testing.TB, err, target error, texts ...string) {
 	t.Helper()
 	if err == nil || target != nil && !errors.Is(err, target) {
-		t.Fatalf("the error is %v, want %v", err, target)
+		t.Fatalf("got error %v, want %v", err, target)
 	}
 	for _, text := range texts {
 		if !strings.Contains(err.Error(), text) {
-			t.Errorf("the error lacks %q: %v", text, err)
+			t.Errorf("want an error that contains %q, got %v", text, err)
 		}
 	}
 }
@@ -150,7 +150,7 @@ func within(t *testing.T, limit time.Duration, f func()) {
 	begun := time.Now()
 	f()
 	if took := time.Since(begun); took > limit {
-		t.Errorf("it took %v, want at most %v", took, limit)
+		t.Errorf("took %v, want at most %v", took, limit)
 	}
 }
 
@@ -203,7 +203,7 @@ func pass(t testing.TB, from, to net.Conn) {
 	must(t, err)
 	got := make([]byte, 5)
 	if _, err := io.ReadFull(to, got); err != nil || string(got) != "hello" {
-		t.Fatalf("read %q, %v", got, err)
+		t.Fatalf("read %q, %v; want hello", got, err)
 	}
 }
 

@@ -60,10 +60,10 @@ func TestIdleConnectionsGiveWayAtARelay(t *testing.T) {
 		count, err := crowd(t, a)
 		wantError(t, err, nil, "via m", "has reached its limit of relayed connections")
 		if idle := a.Net.Stats().Outgoing - count; idle > 0 || count < 200 {
-			t.Errorf("%d dials have found room, beside %d idle connections", count, idle)
+			t.Errorf("got %d successful dials and %d idle connections, want at least 200 and 0", count, idle)
 		}
 		if a.Mail.Stats().Evictions == 0 {
-			t.Error("the mailbox has kept its idle connection")
+			t.Error("the Messenger did not evict its idle connection")
 		}
 
 		// Dials that try again stay within the rate that the relay allows this node, which messages need too.
@@ -71,7 +71,7 @@ func TestIdleConnectionsGiveWayAtARelay(t *testing.T) {
 		for range 40 {
 			dials.Go(func() {
 				if _, err := a.Dial(t.Context(), "b", "echo"); !errors.Is(err, underlay.ErrRelayFull) {
-					t.Errorf("a dial beyond the limit: %v", err)
+					t.Errorf("dial beyond the limit: got %v, want ErrRelayFull", err)
 				}
 			})
 		}

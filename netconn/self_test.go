@@ -20,7 +20,7 @@ func TestNodeDialsItself(t *testing.T) {
 		pass(t, far, near)
 		peer := far.RemoteAddr().(*netconn.Addr)
 		if peer.Node != node.Name() || peer.Proven != (node.Cluster.Identity() != nil) {
-			t.Errorf("the peer is %+v", *peer)
+			t.Errorf("got peer %+v, want the node itself, proven only in a secured cluster", *peer)
 		}
 		_, err := node.Dial(t.Context(), node.Name(), "other")
 		wantError(t, err, netconn.ErrNoListener)

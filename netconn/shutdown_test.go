@@ -114,7 +114,7 @@ func TestServerStoppedInRunFinishesItsRequests(t *testing.T) {
 			})
 		}()
 		if got := get(t, a.HTTPClient(), "http://b/"); got != "done" {
-			t.Errorf("got %q", got)
+			t.Errorf("got %q, want done", got)
 		}
 		must(t, <-result)
 	})
@@ -147,7 +147,7 @@ func TestCloseEndsEverythingAtOnce(t *testing.T) {
 			}
 		})
 		if s := a.Net.Stats(); s.Outgoing+s.Listeners != 0 {
-			t.Errorf("%+v", s)
+			t.Errorf("got %+v, want no outgoing connections or listeners", s)
 		}
 	})
 }
@@ -196,7 +196,7 @@ func TestShutdownReportsBytesThatItGivesUp(t *testing.T) {
 				}
 				wantError(t, a.Net.Shutdown(context.Background()), nil, "have not received all bytes", `"test" with b`)
 				if s := a.Net.Stats(); s.Abandoned != 1 {
-					t.Errorf("%+v", s)
+					t.Errorf("got %+v, want 1 abandoned connection", s)
 				}
 			})
 		})
@@ -262,12 +262,12 @@ func TestShutdownWaitsForAPeerThatHasEndedItsDirection(t *testing.T) {
 func TestShutdownEndsWhenAHalfClosedPeerIsDone(t *testing.T) {
 	testwait.Heavy(t)
 	ends := map[string]func(t *testing.T, peer net.Conn, written int){
-		"it reads all": func(t *testing.T, peer net.Conn, written int) {
+		"peer reads everything": func(t *testing.T, peer net.Conn, written int) {
 			if n, err := io.Copy(io.Discard, peer); err != nil || int(n) != written {
 				t.Errorf("read %d of %d bytes, then %v", n, written, err)
 			}
 		},
-		"it hangs up": func(t *testing.T, peer net.Conn, _ int) { must(t, peer.Close()) },
+		"peer closes": func(t *testing.T, peer net.Conn, _ int) { must(t, peer.Close()) },
 	}
 	for name, end := range ends {
 		check := func(t *testing.T, a, b *parley.Node) {

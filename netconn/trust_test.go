@@ -34,7 +34,7 @@ func TestPolicySaysWhoMayDial(t *testing.T) {
 
 		near, far := connect(t, admin, b)
 		if tags := far.RemoteAddr().(*netconn.Addr).Tags; tags["role"] != "admin" {
-			t.Errorf("the tags are %v", tags)
+			t.Errorf("got tags %v, want role=admin", tags)
 		}
 		public := dial(t, guest, "b", "public")
 		refused(t, guest, "b", "secret", netconn.ErrForbidden, `"node:guest dial secret"`)
@@ -48,7 +48,7 @@ func TestPolicySaysWhoMayDial(t *testing.T) {
 		})
 		pass(t, public, public)
 		if s := b.Net.Stats(); s.Refused.Forbidden != 2 || s.Revoked != 1 {
-			t.Errorf("%+v", s)
+			t.Errorf("got %+v, want 2 forbidden dials and 1 revoked connection", s)
 		}
 	})
 }
@@ -214,7 +214,7 @@ func TestListenWarnsOfAReservedName(t *testing.T) {
 		listen(t, laptop, "ssh")
 		listen(t, laptop, "postgres")
 		if text := log.String(); !strings.Contains(text, "node:laptop offer postgres") || strings.Contains(text, "offer ssh") {
-			t.Errorf("the log is:\n%s", text)
+			t.Errorf("want a warning about postgres and none about ssh; got this log:\n%s", text)
 		}
 	})
 }

@@ -28,7 +28,7 @@ func TestTurnsGoInOrder(t *testing.T) {
 		direction.release()
 		callers.Wait()
 		if !slices.Equal(order, []int{0, 2}) || !direction.tryTake() {
-			t.Errorf("the turn went to %v, and its state is %d", order, direction.state.Load())
+			t.Errorf("got order %v and lock state %d, want [0 2] and a free lock", order, direction.state.Load())
 		}
 	})
 }
@@ -50,7 +50,7 @@ func TestTurnIsNeitherSharedNorLost(t *testing.T) {
 				holders++
 				runtime.Gosched()
 				if holders != 1 {
-					t.Errorf("%d goroutines have the turn", holders)
+					t.Errorf("%d goroutines hold the lock, want 1", holders)
 				}
 				holders--
 				direction.release()
@@ -59,6 +59,6 @@ func TestTurnIsNeitherSharedNorLost(t *testing.T) {
 	}
 	callers.Wait()
 	if !direction.tryTake() {
-		t.Error("the turn is not free")
+		t.Error("the lock is still held after all goroutines have finished")
 	}
 }

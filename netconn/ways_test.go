@@ -47,7 +47,7 @@ func TestBothEndsKnowTheOther(t *testing.T) {
 			}
 		}
 		if near.LocalAddr().String() != "a" {
-			t.Errorf("the local address is %v", near.LocalAddr())
+			t.Errorf("got local address %v, want a", near.LocalAddr())
 		}
 	})
 }
@@ -63,7 +63,7 @@ func TestRelayIsUsedOnlyWhileItIsNeeded(t *testing.T) {
 		time.Sleep(time.Second) // a silent address is dialed at most once a second
 		dial(t, a, "b", "echo")
 		if s := a.Net.Stats(); s.Dialed != 3 || s.Relayed != 2 {
-			t.Errorf("%+v", s)
+			t.Errorf("got %+v, want 3 dials, 2 of them relayed", s)
 		}
 	})
 }
@@ -98,7 +98,7 @@ func TestBurstOfDialsToALeaf(t *testing.T) {
 		}
 		dials.Wait()
 		if rejected := m.Cluster.Stats().Leaves.CallsRejected + b.Cluster.Stats().Leaves.CallsRejected; rejected > 0 {
-			t.Errorf("%d calls were rejected", rejected)
+			t.Errorf("got %d rejected callback requests, want 0", rejected)
 		}
 	})
 }
@@ -119,7 +119,7 @@ func TestFarLink(t *testing.T) {
 		c.SetLinks(parleytest.Link{RoundTrip: 600 * time.Millisecond})
 		within(t, 4*610*time.Millisecond, func() { connect(t, a, b) })
 		if s := a.Net.Stats(); s.Relayed != 0 {
-			t.Errorf("%+v", s)
+			t.Errorf("got %+v, want no relayed connections", s)
 		}
 	})
 }

@@ -61,7 +61,7 @@ func TestUndialableWithoutIdentity(t *testing.T) {
 		}
 		defer laptop.Close()
 		if err := laptop.Join(t.Context()); !errors.Is(err, cluster.ErrUnreachableFrom) {
-			t.Fatalf("the join returned %v", err)
+			t.Fatalf("Join returned %v, want ErrUnreachableFrom", err)
 		}
 	})
 }

@@ -31,7 +31,7 @@ func TestFaults(t *testing.T) {
 			{"kill", func() { c.Kill("b") }, cluster.ErrFailed, ""},
 			{"restart", func() { start("b") }, nil, ""},
 			{"cut", func() { c.Cut("b") }, cluster.ErrFailed, ""},
-			{"restart behind the cut", func() { c.Kill("b"); start("b") }, cluster.ErrFailed, ""},
+			{"restart while partitioned", func() { c.Kill("b"); start("b") }, cluster.ErrFailed, ""},
 			{"heal", c.Heal, nil, ""},
 			{"cut one link", func() { c.CutLink("a", "b") }, nil, "c"},
 			{"stop", func() { c.Heal(); c.Stop("b") }, cluster.ErrLeft, ""},

@@ -68,7 +68,7 @@ func TestKillBeforeTheServiceStarts(t *testing.T) {
 		result := launch(c.Config(parley.Config{Name: "a"}))
 		c.Kill("a")
 		if <-result == nil {
-			t.Error("a killed service has started")
+			t.Error("the service started after it was killed, want an error")
 		}
 	})
 }
@@ -107,7 +107,7 @@ func TestMailboxOfABareNodeIsSimulated(t *testing.T) {
 		c.Cut("bare")
 		c.Converge()
 		if err := mail.Send(t.Context(), "whole", "echo", nil); !errors.Is(err, cluster.ErrFailed) {
-			t.Errorf("across the cut: %v", err)
+			t.Errorf("Send across the partition: got %v, want ErrFailed", err)
 		}
 	})
 }

@@ -66,7 +66,7 @@ func TestBodiesUpToTheLimitAndHeaders(t *testing.T) {
 		topic, body := strings.Repeat("t", 255), strings.Repeat("x", 1<<20)
 		check := func(_ context.Context, m pubsub.Message) error {
 			if m.From != "a" || m.Topic != topic || string(m.Body) != body || m.Headers.Get("trace") != "7" {
-				return errors.New("it has changed")
+				return errors.New("the message was altered in transit")
 			}
 			return nil
 		}
@@ -146,7 +146,7 @@ func TestSlowSubscriberLagsAlone(t *testing.T) {
 		w.equal("on time", time.Since(began) < time.Second, true)
 		w.must(s.Drain(w.Context()))
 		if got := slow.all(); told == 0 || len(got)+told != 200 || got[len(got)-1] != "199" || s.Missed() != uint64(told) {
-			w.Errorf("slow got %v and was told of %d", got, told)
+			w.Errorf("the slow subscriber got %v and missed %d, want 200 in total with some missed and 199 last", got, told)
 		}
 	})
 }
@@ -220,7 +220,7 @@ func TestFullGroupQueueIsReported(t *testing.T) {
 		}
 		w.must(a.Topics.Flush(w.Context()))
 		w.publish(a, "t", "", pubsub.Acked)
-		w.equal("some dropped, told, handled", []any{dropped > 0, s.Missed(), len(got.all())}, []any{true, dropped, 21 - dropped})
+		w.equal("some dropped, missed, handled", []any{dropped > 0, s.Missed(), len(got.all())}, []any{true, dropped, 21 - dropped})
 	})
 }
 

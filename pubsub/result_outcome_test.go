@@ -53,7 +53,7 @@ func (l *ledger) validate(w *world) {
 		tally[outcome]++
 		calls := l.calls[body]
 		if calls > 1 || outcome == unicast.Handled && calls == 0 || outcome == unicast.NotDelivered && calls > 0 {
-			w.Errorf("%s: %v, after %d calls of a handler", body, outcome, calls)
+			w.Errorf("%s: the outcome %v contradicts %d handler calls", body, outcome, calls)
 		}
 	}
 	w.Logf("%d handled, %d unknown, %d not delivered", tally[unicast.Handled], tally[unicast.Unknown], tally[unicast.NotDelivered])

@@ -72,7 +72,7 @@ func TestResultsComeInBatches(t *testing.T) {
 		}
 		wg.Wait()
 		if calls := allCalls(a.Mail) - before; calls > 30 || time.Since(began) > 4*roundTrip {
-			w.Errorf("500 messages took %d calls and %v", calls, time.Since(began))
+			w.Errorf("500 messages took %d calls and %v, want at most 30 calls and 4 round trips", calls, time.Since(began))
 		}
 	})
 }
@@ -93,7 +93,7 @@ func TestResultKeepsTheErrorOfItsHandler(t *testing.T) {
 			w.subscribe(b, topic, func(context.Context, pubsub.Message) error { return c.returned })
 			r, _ := a.Topics.Publish(w.Context(), topic, nil, pubsub.Acked)
 			if outcomes(r)["b"] != c.outcome || c.cause != nil && !errors.Is(r.Failed["b"], c.cause) {
-				w.Errorf("%v became %v", c.returned, r.Failed["b"])
+				w.Errorf("the handler returned %v: got %v, want outcome %v with cause %v", c.returned, r.Failed["b"], c.outcome, c.cause)
 			}
 		}
 	})
@@ -164,6 +164,6 @@ func TestPanicInOnLaggedIsSurvived(t *testing.T) {
 			w.publish(a, "t", string(make([]byte, 500)))
 		}
 		time.Sleep(time.Minute)
-		w.equal("told, in all", []any{told.Load() > 0, int(told.Load()) + len(got.all())}, "[true 20]")
+		w.equal("some missed, missed plus handled", []any{told.Load() > 0, int(told.Load()) + len(got.all())}, "[true 20]")
 	})
 }

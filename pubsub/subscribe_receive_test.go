@@ -74,7 +74,7 @@ func TestOneNameGetsOnlyItsShare(t *testing.T) {
 	watchers, newcomers := len(n.interest.watchers), len(n.interest.newcomers)
 	greedy, modest := n.sub.sources["greedy"], n.sub.sources["modest"]
 	if watchers > 5 || newcomers > 5 || len(greedy.feeds) > maxFeeds || len(greedy.results) > maxCollectable/16 || len(modest.results) != 50 {
-		t.Errorf("%d watchers, %d newcomers, %d feeds, %d and %d results", watchers, newcomers, len(greedy.feeds), len(greedy.results), len(modest.results))
+		t.Errorf("got %d watchers, %d newcomers, %d feeds, %d results for greedy and %d for modest; want greedy within its limits and 50 for modest", watchers, newcomers, len(greedy.feeds), len(greedy.results), len(modest.results))
 	}
 }
 
@@ -101,7 +101,7 @@ func TestResultsAreRepeatedUntilTheyAreConfirmed(t *testing.T) {
 		reply, err := n.ask("p", codec.TopicCall{Op: codec.TopicAwaitResults, Number: c.confirmed})
 		got, malformed := codec.ParseTopicResults(reply)
 		if err := errors.Join(err, malformed); err != nil || got.First != c.first || uint64(len(got.Results)) != c.count {
-			t.Errorf("%+v: got %+v, %v", c, got, err)
+			t.Errorf("want %+v, got %+v, %v", c, got, err)
 		}
 	}
 }
@@ -129,7 +129,7 @@ func TestBatchesAreQueuedInTheOrderOfTheirChain(t *testing.T) {
 	}
 	wg.Wait()
 	if err := s.Drain(t.Context()); err != nil || fmt.Sprint(got) != "[1 2 3 4 5]" {
-		t.Errorf("got %v, %v", got, err)
+		t.Errorf("got %v, %v; want [1 2 3 4 5]", got, err)
 	}
 }
 
@@ -156,6 +156,6 @@ func TestLateKeptMessageOfAnEarlierInstanceIsMissed(t *testing.T) {
 		}
 	}
 	if err := s.Drain(t.Context()); err != nil || fmt.Sprint(got) != "[first newest]" || s.Missed() != 1 {
-		t.Errorf("got %v and missed %d; %v", got, s.Missed(), err)
+		t.Errorf("got %v, %d missed and error %v; want [first newest] and 1 missed", got, s.Missed(), err)
 	}
 }

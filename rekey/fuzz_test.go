@@ -23,10 +23,10 @@ func FuzzAnswer(f *testing.F) {
 		var err error
 		fuzzing.LibraryAllocs(t, len(b), func() { reply, err = n.fn(t.Context(), "b", b) })
 		if ids := n.ring.IDs(); len(ids) == 0 || len(ids) > 2 || ids[0] != before[0] {
-			t.Errorf("%s: the keys were %v and are %v", b, before, ids)
+			t.Errorf("request %s changed the keys from %v to %v", b, before, ids)
 		}
 		if err == nil && !json.Valid(reply) {
-			t.Errorf("%s: %q", b, reply)
+			t.Errorf("request %s: got reply %q, want valid JSON", b, reply)
 		}
 	})
 }

@@ -32,7 +32,7 @@ func TestInterruptedRotationWithdrawsItsKey(t *testing.T) {
 			defer cancel()
 			start := time.Now()
 			if id, _, err := w.nodes["a"].keys.Rotate(ctx); err == nil || id != "" || time.Since(start) != time.Second {
-				t.Errorf("%q, %v after %v", id, err, time.Since(start))
+				t.Errorf("Rotate = %q, %v after %v; want no ID and an error after 1s", id, err, time.Since(start))
 			}
 			time.Sleep(15 * time.Second)
 			w.want(t, []string{cluster.KeyID(first())}, "a", "b", "c")
@@ -67,7 +67,7 @@ func TestKeyIDsAreChecked(t *testing.T) {
 				}
 			})
 			if n := w.nodes["a"].keys.List(t.Context())["b"]; n.Err == nil || n.IDs != nil {
-				t.Errorf("%q was accepted", ids)
+				t.Errorf("List accepted the invalid key IDs %q", ids)
 			}
 		}
 	})

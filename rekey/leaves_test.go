@@ -27,7 +27,7 @@ func TestLeavesAreWitnessesOnlyForLackOfMembers(t *testing.T) {
 				asked += w.nodes[name].fetched
 			}
 			if asked != c.askedLeaves {
-				t.Errorf("beside %v, %d leaves were asked, want %d", c.members, asked, c.askedLeaves)
+				t.Errorf("with members %v: %d leaves were queried, want %d", c.members, asked, c.askedLeaves)
 			}
 			id, _, err := w.nodes["leaf1"].keys.Rotate(t.Context())
 			if err != nil {

@@ -155,7 +155,7 @@ func (w *world) want(t *testing.T, ids []string, names ...string) {
 	t.Helper()
 	for _, name := range names {
 		if got := w.nodes[name].ring.IDs(); !slices.Equal(got, ids) {
-			t.Errorf("%s has %v, want %v", name, got, ids)
+			t.Errorf("%s has keys %v, want %v", name, got, ids)
 		}
 	}
 }
@@ -165,7 +165,7 @@ func TestRotate(t *testing.T) {
 		w := newWorld(t, "a", "b", "c")
 		id, r, err := w.nodes["a"].keys.Rotate(t.Context())
 		if err != nil || len(r) != 3 || len(r.Failed()) > 0 || id == cluster.KeyID(first()) {
-			t.Fatalf("%s, %v, %v", id, r, err)
+			t.Fatalf("Rotate = %s, %v, %v; want a new key on 3 nodes", id, r, err)
 		}
 		w.want(t, []string{id}, "a", "b", "c")
 	})
@@ -178,7 +178,7 @@ func TestRotateWhileOneLeaves(t *testing.T) {
 		w.set(func() { w.nodes["b"].unaware, w.nodes["c"].gone = true, true })
 		id, r, err := w.nodes["a"].keys.Rotate(t.Context())
 		if err != nil || len(r) != 2 {
-			t.Fatalf("%v, %v", r, err)
+			t.Fatalf("got report %v, %v; want 2 nodes and no error", r, err)
 		}
 		w.want(t, []string{id}, "a", "b")
 	})
@@ -191,12 +191,12 @@ func TestRotateWithoutRevoked(t *testing.T) {
 		w.set(func() { w.revoked = "c" })
 		id, r, err := w.nodes["a"].keys.Rotate(t.Context())
 		if err != nil || len(r) != 2 {
-			t.Fatalf("%v, %v", r, err)
+			t.Fatalf("got report %v, %v; want 2 nodes and no error", r, err)
 		}
 		w.want(t, []string{id}, "a", "b")
 		w.want(t, []string{cluster.KeyID(first())}, "c")
 		if w.nodes["b"].refuses != "c" {
-			t.Error("b was asked, and did not look at its files")
+			t.Error("b did not reload its identity when it handled the request")
 		}
 	})
 }
@@ -205,14 +205,14 @@ func TestRotateWithoutRevoked(t *testing.T) {
 func TestNoKeysWhileFilesAreBroken(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newWorld(t, "a", "b")
-		broken := errors.New("the file is cut off")
+		broken := errors.New("the file is truncated")
 		w.set(func() { w.nodes["a"].broken = broken })
 		a := w.nodes["a"].keys
 		if id, r, err := a.Rotate(t.Context()); err == nil || !errors.Is(r["a"].Err, broken) {
-			t.Errorf("rotate: %q, %v, %v", id, r, err)
+			t.Errorf("Rotate = %q, %v, %v; want an error, and the reload error in a's report", id, r, err)
 		}
 		if id, _, err := a.Add(t.Context(), nil); !errors.Is(err, broken) {
-			t.Errorf("add: %q, %v", id, err)
+			t.Errorf("Add = %q, %v; want the reload error", id, err)
 		}
 		w.want(t, []string{cluster.KeyID(first())}, "a", "b")
 	})
@@ -234,15 +234,15 @@ func TestSteps(t *testing.T) {
 		lockout := func(step string, err error, nodes ...string) {
 			t.Helper()
 			if e, ok := errors.AsType[*rekey.LockoutError](err); !ok || !slices.Equal(e.Nodes, nodes) {
-				t.Errorf("%s: %v, want one for %v", step, err, nodes)
+				t.Errorf("%s: got %v, want a LockoutError for %v", step, err, nodes)
 			}
 		}
 		_, err = a.Use(t.Context(), id)
-		lockout("use what b has not", err, "b")
+		lockout("Use of a key that b lacks", err, "b")
 		_, err = a.Remove(t.Context(), old)
-		lockout("remove what is in use", err, "a", "b", "c")
+		lockout("Remove of the primary key", err, "a", "b", "c")
 		if _, err := a.Use(t.Context(), "12345678"); !errors.Is(err, rekey.ErrUnknownKey) {
-			t.Errorf("use of no key: %v", err)
+			t.Errorf("Use of an unknown key: got %v, want ErrUnknownKey", err)
 		}
 		w.want(t, []string{old, id}, "a", "c")
 	})
@@ -254,7 +254,7 @@ func TestWhoIsSilentIsNotLockedOut(t *testing.T) {
 		w.set(func() { w.nodes["b"].mute = true })
 		_, r, err := w.nodes["a"].keys.Rotate(t.Context())
 		if e, ok := errors.AsType[*rekey.LockoutError](err); !ok || !slices.Equal(e.Nodes, []string{"b"}) || !errors.Is(r["b"].Err, errMute) {
-			t.Errorf("%v, %v", r, err)
+			t.Errorf("got report %v, %v; want a LockoutError for b", r, err)
 		}
 		w.want(t, []string{cluster.KeyID(first())}, "a", "b", "c")
 	})
@@ -267,7 +267,7 @@ func TestWhoTakesNoMessages(t *testing.T) {
 		w.set(func() { w.nodes["b"].deaf, w.nodes["c"].deaf, w.nodes["d"].deaf = true, true, true })
 		for range 100 {
 			if r := w.nodes["a"].keys.List(t.Context()); len(r) != 6 || !slices.Equal(r.Failed(), []string{"b", "c", "d"}) {
-				t.Fatalf("%v", r)
+				t.Fatalf("got report %v, want 6 nodes with b, c and d failed", r)
 			}
 		}
 	})
@@ -279,7 +279,7 @@ func TestPolicy(t *testing.T) {
 		w := newWorld(t, "a", "b", "c")
 		w.set(func() { w.nodes["b"].strict = true })
 		if _, _, err := w.nodes["a"].keys.Rotate(t.Context()); err == nil || !strings.Contains(err.Error(), "b did not accept") {
-			t.Errorf("rotate: %v", err)
+			t.Errorf("Rotate: got %v, want an error that b did not accept the key", err)
 		}
 		w.want(t, []string{cluster.KeyID(first())}, "a", "b", "c")
 	})
@@ -304,10 +304,10 @@ func TestNobodyIsShutOut(t *testing.T) {
 			t.Fatal(err)
 		}
 		if err := tell("use", cluster.KeyID(unknown), nil); err == nil || !strings.Contains(err.Error(), "of 2 other nodes, only 0 have that") {
-			t.Errorf("a key that nobody knows: %v", err)
+			t.Errorf("use of a key that no other node has: got %v, want a rejection", err)
 		}
 		if err := tell("remove", old, nil); err == nil {
-			t.Error("it forgets the key of all")
+			t.Error("b removed the key that all nodes use")
 		}
 		w.want(t, []string{old, cluster.KeyID(unknown)}, "b")
 
@@ -402,8 +402,8 @@ func TestCatchUpWithLiar(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		junk := bytes.Repeat([]byte{9}, 32)
 		for what, lie := range map[string]func(real []byte) [][]byte{
-			"another key under that name": func([]byte) [][]byte { return [][]byte{junk} },
-			"one key more":                func(real []byte) [][]byte { return [][]byte{real, junk} },
+			"a different key with the same ID": func([]byte) [][]byte { return [][]byte{junk} },
+			"an extra key":                     func(real []byte) [][]byte { return [][]byte{real, junk} },
 		} {
 			w := newWorld(t, "a", "b", "c", "liar")
 			w.set(func() { w.nodes["c"].gone = true })
@@ -417,7 +417,7 @@ func TestCatchUpWithLiar(t *testing.T) {
 			})
 			w.set(func() { w.nodes["c"].gone = false })
 			if changed, err := w.nodes["c"].keys.CatchUp(t.Context()); !changed || err != nil {
-				t.Errorf("%s: %v, %v", what, changed, err)
+				t.Errorf("%s: CatchUp = %v, %v; want true, nil", what, changed, err)
 			}
 			w.want(t, []string{id}, "c")
 		}
@@ -469,7 +469,7 @@ func TestToldAfterCatchUp(t *testing.T) {
 		}
 		w.want(t, []string{id, cluster.KeyID(first())}, "a", "b")
 		if a, b := a.ring.Since(), b.ring.Since(); !a.Equal(b) {
-			t.Errorf("a since %v, b since %v", a, b)
+			t.Errorf("got Since %v on a and %v on b, want equal times", a, b)
 		}
 	})
 }
@@ -535,7 +535,7 @@ func TestOldKeysStayAwayFromFew(t *testing.T) {
 				w.add(t, names[few:]...)
 				for rounds := 0; slices.ContainsFunc(names, func(name string) bool { return w.nodes[name].ring.IDs()[0] != id }); rounds++ {
 					if rounds == 50 {
-						t.Fatalf("%d with an old key and %d with the new one do not agree", many, few)
+						t.Fatalf("%d nodes with the old key and %d with the new key did not converge", many, few)
 					}
 					for _, name := range names {
 						if _, err := w.nodes[name].keys.CatchUp(t.Context()); err != nil {
@@ -733,7 +733,7 @@ func TestRotateNamesWhoKeepsAKey(t *testing.T) {
 				return truth(ctx, from, body)
 			})
 			if _, r, err := w.nodes["a"].keys.Rotate(t.Context()); err != nil || !slices.Equal(r.Failed(), []string{"b"}) {
-				t.Errorf("%v, %v", r, err)
+				t.Errorf("got report %v, %v; want only b failed, and no error", r, err)
 			}
 		}
 	})
@@ -744,14 +744,14 @@ func TestNonsense(t *testing.T) {
 		w := newWorld(t, "a", "b")
 		for _, body := range []string{"", "{}", `{"op":"drop"}`, `{"op":"add","key":"eA=="}`, `{"op":"use","id":"x"}`, fmt.Sprintf(`{"op":"remove","id":%q}`, cluster.KeyID(first()))} {
 			if _, err := w.nodes["a"].RequestReserved(t.Context(), "b", rekey.Topic, []byte(body)); err == nil {
-				t.Errorf("%s is no error", body)
+				t.Errorf("request %s succeeded, want an error", body)
 			}
 		}
 		if err := w.nodes["b"].keys.Close(); err != nil {
 			t.Fatal(err)
 		}
 		if r := w.nodes["a"].keys.List(t.Context()); !slices.Equal(r.Failed(), []string{"b"}) {
-			t.Errorf("%v", r)
+			t.Errorf("got report %v, want only b failed", r)
 		}
 	})
 }

@@ -27,6 +27,6 @@ func TestRotateWithUnreportedLists(t *testing.T) {
 	w := newWorld(t, "a", "b")
 	_, r, err := w.nodes["a"].keys.Rotate(t.Context())
 	if got := r.Revocations(); err != nil || len(got.Unreported) != 2 {
-		t.Errorf("%+v, %v", got, err)
+		t.Errorf("got %+v, %v; want 2 unreported lists and no error", got, err)
 	}
 }

@@ -73,23 +73,23 @@ func TestWorkerTrustsThePeersOfItsListedServers(t *testing.T) {
 
 		for range 2 {
 			if state := outgoing(); state != outbox.JobDone {
-				t.Fatalf("a job from the outgoing server is %s", state)
+				t.Fatalf("a job from the outgoing server is %s, want done", state)
 			}
 		}
 		if n := reports.Load(); n != 1 {
-			t.Errorf("two jobs caused %d queries", n)
+			t.Errorf("two jobs caused %d queries, want 1", n)
 		}
 		if state := stranger(); state != outbox.JobWaiting {
-			t.Errorf("a job from a node that is no server is %s", state)
+			t.Errorf("a job from a node that is not a server is %s, want waiting", state)
 		}
 		if state := outgoing(); state != outbox.JobDone {
-			t.Errorf("while the stranger keeps trying, a job from the outgoing server is %s", state)
+			t.Errorf("while the untrusted node keeps retrying, a job from the outgoing server is %s, want done", state)
 		}
 
 		reportPeers(listed, "b", "c", "d")
 		time.Sleep(30 * time.Second)
 		if state := outgoing(); state != outbox.JobWaiting {
-			t.Errorf("a job from the replaced server is %s", state)
+			t.Errorf("a job from the replaced server is %s, want waiting", state)
 		}
 	})
 }

@@ -26,7 +26,7 @@ func TestEveryMemberIsCheckedEquallyOften(t *testing.T) {
 	}
 	for _, m := range members {
 		if checked[m.Name] != maxAlive {
-			t.Errorf("%s is checked by %d nodes", m.Name, checked[m.Name])
+			t.Errorf("%s is checked by %d nodes, want maxAlive", m.Name, checked[m.Name])
 		}
 	}
 }
@@ -40,11 +40,11 @@ func TestChecksDoNotGrowWithLeaves(t *testing.T) {
 		all = append(all, cluster.Member{Name: fmt.Sprint("node", i), Status: cluster.Alive})
 	}
 	if peers := peersToCheck(all, "node3", cluster.Reach{}); len(peers) != 9 {
-		t.Errorf("a member checks %d nodes", len(peers))
+		t.Errorf("a member checks %d nodes, want 9", len(peers))
 	}
 	peers := peersToCheck(all, "leaf007", cluster.Reach{Leaf: true, Homes: []string{"node4", "node8"}})
 	if len(peers) != 2+leafSample || peers[0].Name != "node4" || peers[1].Name != "node8" || peers[2].Leaf || peers[3].Leaf {
-		t.Errorf("a leaf checks %v", peers)
+		t.Errorf("a leaf checks %v, want its two homes and then a sample of members", peers)
 	}
 }
 
@@ -70,7 +70,7 @@ func TestUnheardTopicsAreBounded(t *testing.T) {
 		r.NoListener("node1", "often")
 	}
 	if all := r.recentUnheard(); len(all) != maxUnheard || all[maxUnheard-1].Messages != 1000 {
-		t.Errorf("%v", all)
+		t.Errorf("got %v, want maxUnheard topics, the last with 1000 messages", all)
 	}
 }
 
@@ -101,7 +101,7 @@ func TestTrouble(t *testing.T) {
 		"many crashes":             {Handler{CrashesInARow: 3, Starting: 1}, Crashing},
 	} {
 		if got := c.h.trouble(); got != c.want {
-			t.Errorf("%s: %q, want %q", name, got, c.want)
+			t.Errorf("%s: got %q, want %q", name, got, c.want)
 		}
 	}
 }
@@ -116,7 +116,7 @@ func TestLongestReportFits(t *testing.T) {
 	b, _ := encodeWithin(maxReport, &r)
 	got, err := parseReport(b)
 	if err != nil || len(got.Handlers)+got.MoreHandlers != maxHandlers || !strings.HasSuffix(got.Handlers[0].LastFailure, "the cause") {
-		t.Errorf("%d bytes: %v", len(b), err)
+		t.Errorf("report of %d bytes: got error %v; want every handler counted and the end of LastFailure kept", len(b), err)
 	}
 }
 
@@ -129,7 +129,7 @@ func TestLongestBacklogFits(t *testing.T) {
 	b, _ := encodeWithin(maxReport, &r)
 	got, err := parseReport(b)
 	if err != nil || friend.Of(got).Backlog().Incomplete != backlog.TooManyGroups {
-		t.Errorf("%d bytes: %v", len(b), err)
+		t.Errorf("report of %d bytes: got error %v; want a backlog marked as TooManyGroups", len(b), err)
 	}
 }
 
@@ -162,7 +162,7 @@ func TestActivityGivesWayToTheBacklog(t *testing.T) {
 func TestEmptyGroupOfAnEarlierReleaseIsNotOffline(t *testing.T) {
 	r, err := parseReport([]byte(`{"waiting":[{"node":"@g","why":"the receiver is offline"},{"node":"n","why":"the receiver is offline"}]}`))
 	if err != nil || r.Waiting[0].Why != "the group has no workers" || r.Waiting[1].Why != "the receiver is offline" {
-		t.Errorf("got %+v, %v", r, err)
+		t.Errorf("got %+v, %v; want only the group's reason changed, to no workers", r, err)
 	}
 }
 
