@@ -34,7 +34,8 @@ func TestCloseWrite(t *testing.T) {
 	})
 }
 
-// readAndChatter reads to the end and answers each read, so that a closed socket would reset the connection.
+// readWhileWriting reads until an error occurs, and writes a few bytes before each read. If the peer closed its socket
+// too early, those writes would cause a TCP reset that discards undelivered data.
 func readAndChatter(conn net.Conn, pause time.Duration) ([]byte, error) {
 	var all []byte
 	buf := make([]byte, 16<<10)
@@ -79,7 +80,8 @@ func TestCloseLosesNoWrittenBytes(t *testing.T) {
 	})
 }
 
-// The deadline cuts a record of TLS in two. Its remainder has to follow without another Write.
+// The write deadline expires in the middle of a TLS record. The rest of the record must be sent without another call of
+// Write.
 func TestBytesCountedBeforeADeadlineArrive(t *testing.T) {
 	simulate(t, func(t *testing.T, c *parleytest.Cluster) {
 		near, far := connect(t, start(c, "a"), start(c, "b"))

@@ -13,7 +13,7 @@ import (
 	"github.com/parley-mesh/parley/parleytest"
 )
 
-// refused fails unless a dial ends at once with that error.
+// wantRefused checks that a dial fails within 50 ms with a *DialError that matches want and contains the texts.
 func refused(t *testing.T, from *parley.Node, target, listener string, want error, texts ...string) {
 	t.Helper()
 	var conn net.Conn
@@ -102,7 +102,7 @@ func TestListenErrors(t *testing.T) {
 		wantError(t, err, nil, "listener name")
 		first.Close()
 		listen(t, a, "http")
-		first.Close() // again, which must not touch its successor
+		first.Close() // a second Close must not affect the new listener with the same name
 		if s := a.Net.Stats(); s.Listeners != 1 {
 			t.Errorf("got %+v, want 1 listener", s)
 		}

@@ -24,7 +24,7 @@ func startMembers(t *testing.T, c *parleytest.Cluster, names ...string) map[stri
 	return members
 }
 
-// reached dials a group 60 times, and returns the sorted names of those who took a connection.
+// reached dials a group 60 times, and returns the sorted names of the members that accepted a connection.
 func reached(t *testing.T, from *parley.Node, group string) []string {
 	t.Helper()
 	names := make(map[string]bool)
@@ -52,7 +52,7 @@ func TestGroupSpreadsAndPassesOver(t *testing.T) {
 		c.Cut("vanished")
 		must(t, members["exited"].Cluster.Exit("api"))
 
-		// The one silent member costs a quarter of a second, once.
+		// The unreachable member delays only one dial, by 250 ms, because it is tried last afterwards.
 		within(t, time.Second, func() { wantNames(t, reached(t, a, "@api"), "ok1", "ok2") })
 		if s := a.Net.Stats(); s.PassedOver < 3 || s.PassedOver > 4 || s.DialFailed != 0 {
 			t.Errorf("got %+v, want 3 or 4 skipped members and no failed dials", s)

@@ -19,7 +19,7 @@ import (
 	"github.com/parley-mesh/parley/parleytest"
 )
 
-// dialBare connects to the listeners of a node, and begins no handshake.
+// dialBare opens a raw connection to a node's connection service, without starting the handshake.
 func dialBare(t *testing.T, from *parley.Node, to string) net.Conn {
 	member, _ := from.Cluster.Member(to)
 	paths, host := underlay.PathsOf(from.Cluster.Router()), netip.MustParseAddrPort(member.Addr).Addr()
@@ -34,7 +34,8 @@ func tlsOf(id *identity.Identity) *tls.Config {
 	return config
 }
 
-// handMade dials the listener "test" with the certificate and instance of from, and claims a name.
+// dialClaiming dials the listener "test" with the certificate and instance of from, but sends claimed as the dialer's
+// name.
 func handMade(t *testing.T, from *parley.Node, to, claimed string) error {
 	conn := tls.Client(dialBare(t, from, to), tlsOf(from.Cluster.Identity()))
 	request := codec.DialRequest{From: claimed, Instance: from.Cluster.Instance(), Listener: "test"}.Append(nil)
@@ -58,14 +59,15 @@ func TestDialerCannotClaimAnotherName(t *testing.T) {
 	})
 }
 
-// The certificate of m answers at the port of b.
+// An impostor accepts connections on b's port and presents m's certificate. The dialer must reject it without sending
+// data.
 func TestListenerMustBeTheNamedNode(t *testing.T) {
 	simulateSecured(t, func(t *testing.T, c *parleytest.Cluster) {
 		a, b, m := start(c, "a"), start(c, "b"), start(c, "m")
 		b.Net.Close()
 		port := underlay.ListenConnections(b.Cluster.Router())
 		defer port.Close()
-		for range 2 { // the dial has a second try
+		for range 2 { // the dial may be retried once
 			go func() {
 				conn, _ := port.Accept()
 				defer conn.Close()
@@ -86,7 +88,7 @@ func TestStalledHandshakeGetsASecondTryOnAnotherWay(t *testing.T) {
 		var dialing sync.WaitGroup
 		var err error
 		dialing.Go(func() { _, err = a.Dial(t.Context(), "b", "test") })
-		time.Sleep(220 * time.Millisecond) // the port has just accepted the connection
+		time.Sleep(220 * time.Millisecond) // b has just accepted the connection, and the handshake is unfinished
 		c.CutLink("a", "b")
 		dialing.Wait()
 		if s := a.Net.Stats(); err != nil || s.Relayed != 1 {

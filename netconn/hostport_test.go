@@ -24,7 +24,7 @@ func TestDialerTakesHostAndPort(t *testing.T) {
 				t.Errorf("%s: the peer is %s, want %s", address, remote, want)
 			}
 			must(t, conn.(interface{ CloseWrite() error }).CloseWrite())
-			_, err = dial(t.Context(), remote.Network(), remote.String()) // as pgx does to cancel a query
+			_, err = dial(t.Context(), remote.Network(), remote.String()) // pgx redials the remote address like this to cancel a query
 			must(t, err)
 		}
 		_, err := dial(t.Context(), "udp", "w1:53")

@@ -18,7 +18,7 @@ func http2Client(node *parley.Node) *http.Client {
 	return &http.Client{Transport: node.Net.HTTP2Transport("http")}
 }
 
-// startWeb2 is startWeb with both versions of HTTP. It takes a second for a POST.
+// startWeb2 is like startWeb, but serves both HTTP/1 and HTTP/2. Its handler takes one second for a POST.
 func startWeb2(t *testing.T, c *parleytest.Cluster, name string) *http.Server {
 	node := start(c, name)
 	server := &http.Server{Protocols: new(http.Protocols), Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
@@ -64,7 +64,8 @@ func TestHTTP2FollowsTheGroup(t *testing.T) {
 	})
 }
 
-// The burst is larger than a connection's limit of streams, and half of it first chooses a member without a listener.
+// The burst exceeds the stream limit of one HTTP/2 connection. About half of the requests first choose a group member
+// that has no listener.
 func TestHTTP2SharesConnections(t *testing.T) {
 	simulateSecured(t, func(t *testing.T, c *parleytest.Cluster) {
 		a := start(c, "a")

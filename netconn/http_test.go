@@ -41,7 +41,7 @@ func bodyOf(t testing.TB, resp *http.Response) string {
 	return string(body)
 }
 
-// startWeb starts a member of @api that answers with its name and the body of the request.
+// startWeb starts a member of @api whose HTTP handler responds with the node's name followed by the request body.
 func startWeb(t *testing.T, c *parleytest.Cluster, name string) *parley.Node {
 	node := start(c, name)
 	go http.Serve(listen(t, node, "http"), http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
@@ -53,7 +53,7 @@ func startWeb(t *testing.T, c *parleytest.Cluster, name string) *parley.Node {
 	return node
 }
 
-// answering returns the sorted names of those who answer 60 requests to @api.
+// responders sends 60 requests to @api, and returns the sorted names of the nodes that responded.
 func answering(t *testing.T, client *http.Client) []string {
 	t.Helper()
 	names := make(map[string]bool)
@@ -63,7 +63,7 @@ func answering(t *testing.T, client *http.Client) []string {
 	return slices.Sorted(maps.Keys(names))
 }
 
-// All requests are in their handlers at the same time, so each has a connection.
+// Each handler waits until all requests have arrived, so every request needs a separate connection.
 func TestThousandConcurrentRequests(t *testing.T) {
 	testwait.Heavy(t)
 	const requests = 1000
@@ -136,7 +136,7 @@ func TestRequestsFollowTheGroup(t *testing.T) {
 	})
 }
 
-// onceBody cannot be read again, nor after Close.
+// onceBody is a request body that cannot be rewound. It counts calls of Close, and fails reads after the first one.
 type onceBody struct {
 	io.Reader
 	closes atomic.Int32
@@ -162,7 +162,7 @@ func TestBodyGoesToTheMemberThatTakesTheRequest(t *testing.T) {
 		post := func(url string) (*http.Response, error) {
 			body := &onceBody{Reader: strings.NewReader(" has it")}
 			resp, err := a.HTTPClient().Post(url, "text/plain", body)
-			time.Sleep(6 * time.Second) // after which no member is avoided
+			time.Sleep(6 * time.Second) // a member that failed a dial is tried last for 5 s; wait for that to expire
 			if body.closes.Load() != 1 {
 				t.Errorf("the body was closed %d times, want once", body.closes.Load())
 			}
@@ -213,7 +213,8 @@ func TestURLs(t *testing.T) {
 	})
 }
 
-// Package http lets a dial outlive its request. Those of a busy client must not pile up before a silent node.
+// Package http does not cancel a dial when its request is canceled. Such dials must not accumulate while a node is
+// unresponsive.
 func TestRequestsThatHaveEndedLeaveNoWaitingDials(t *testing.T) {
 	const requests, underWay = 500, 64
 	simulateSecured(t, func(t *testing.T, c *parleytest.Cluster) {
@@ -250,7 +251,8 @@ func TestSilentNodeIsATimeout(t *testing.T) {
 	})
 }
 
-// This is the order that docs/go/connections.md gives. A POST that meets the close of a kept connection is not repeated.
+// The member exits the group before it shuts down its HTTP server, as docs/go/connections.md recommends. Otherwise a
+// POST could be sent on a reused connection that is being closed, and would not be retried.
 func TestMemberThatExitsFirstLosesNoRequest(t *testing.T) {
 	simulate(t, func(t *testing.T, c *parleytest.Cluster) {
 		a, leaving := start(c, "a"), start(c, "leaving")
@@ -260,7 +262,7 @@ func TestMemberThatExitsFirstLosesNoRequest(t *testing.T) {
 		must(t, leaving.Enter("api"))
 		c.Converge()
 		c.SetLink("a", "leaving", parleytest.Link{RoundTrip: 20 * time.Millisecond})
-		defer dial(t, a, "leaving", "http").Close() // a client's pool may have one that it has never used
+		defer dial(t, a, "leaving", "http").Close() // imitates a pooled connection that the client has never used
 
 		ended := make(chan struct{})
 		var clients sync.WaitGroup

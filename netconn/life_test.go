@@ -62,7 +62,7 @@ func TestBytesThatArrivedAreReadBeforeTheLoss(t *testing.T) {
 	})
 }
 
-// The host loses power, so nothing tells the other end.
+// The link is cut before b is killed, as if its host had lost power, so node a receives no FIN or reset.
 func TestConnectionEndsWhenThePeerRestarts(t *testing.T) {
 	simulate(t, func(t *testing.T, c *parleytest.Cluster) {
 		a := c.Start(parley.Config{Name: "a", Net: netconn.Config{LostAfter: time.Hour}})
@@ -105,14 +105,14 @@ func TestSlowIsNotDead(t *testing.T) {
 			near.Write(data)
 			near.Close()
 		}()
-		time.Sleep(10 * time.Minute) // a reader that is busy
+		time.Sleep(10 * time.Minute) // simulates a reader that is busy with other work
 		if got, err := io.ReadAll(far); err != nil || !bytes.Equal(got, data) {
 			t.Errorf("read %d of %d bytes, then %v", len(got), len(data), err)
 		}
 	})
 }
 
-// The node has left the member list, and its process goes on.
+// Node b leaves the cluster but keeps running. Its connection must stay open for as long as it carries data.
 func TestMovingBytesOutweighTheMemberList(t *testing.T) {
 	simulate(t, func(t *testing.T, c *parleytest.Cluster) {
 		a, b := start(c, "a"), start(c, "b")
@@ -126,7 +126,8 @@ func TestMovingBytesOutweighTheMemberList(t *testing.T) {
 	})
 }
 
-// A tool may join as an observer under the name of a member. That member's instances say nothing about the tool.
+// A tool may join as an observer with the same name as a member. A restart of that member must not close the tool's
+// connections.
 func TestObserverOutlivesTheMemberOfItsName(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := parleytest.New(t)
@@ -168,7 +169,7 @@ func TestDialBesideATransferThatFillsAThinLink(t *testing.T) {
 		defer receiver.Close()
 		defer sender.Close()
 
-		time.Sleep(2 * time.Minute) // the buffer fills
+		time.Sleep(2 * time.Minute) // lets the transfer fill the link's buffer
 		conn := dial(t, a, "b", "echo")
 		pass(t, conn, conn)
 	})

@@ -25,7 +25,7 @@ func TestMain(m *testing.M) { os.Exit(testwait.Main(m)) }
 
 var silent = slog.New(slog.DiscardHandler)
 
-// simulate runs test in simulated time, once without identities and once with them.
+// simulate runs test in simulated time, once in an unsecured cluster and once in a secured one.
 func simulate(t *testing.T, test func(*testing.T, *parleytest.Cluster)) {
 	t.Run("plain", func(t *testing.T) { simulatePlain(t, test) })
 	t.Run("secured", func(t *testing.T) { simulateSecured(t, test) })
@@ -43,7 +43,7 @@ func start(c *parleytest.Cluster, name string) *parley.Node {
 	return c.Start(parley.Config{Name: name})
 }
 
-// authority issues identities whose files a test can change.
+// authority is a test CA. It issues identity directories whose files a test can change.
 type authority struct {
 	t      testing.TB
 	signer *identity.Authority
@@ -56,7 +56,7 @@ func newAuthority(t testing.TB) *authority {
 	return &authority{t, signer, t.TempDir()}
 }
 
-// issue makes or renews the identity of a node, and returns its Config.
+// issue creates or renews a node's identity, and returns a Config that uses it.
 func (a *authority) issue(name string, leaf identity.Leaf) parley.Config {
 	dir := filepath.Join(a.dir, name)
 	_, err := a.signer.Issue(dir, name, leaf)
@@ -69,7 +69,7 @@ func (a *authority) write(name, file, text string) {
 	must(a.t, identity.Replace(filepath.Join(a.dir, name, file), 0o600, []byte(text+"\n")))
 }
 
-// change writes a file of a running node, which reloads it.
+// change replaces a file in a running node's identity directory, and makes the node reload it.
 func (a *authority) change(node *parley.Node, file, text string) {
 	a.write(node.Name(), file, text)
 	must(a.t, node.Cluster.ReloadIdentity())
@@ -78,7 +78,7 @@ func (a *authority) change(node *parley.Node, file, text string) {
 // loopback is a cluster with real sockets.
 type loopback struct {
 	t     testing.TB
-	ca    *authority // nil: no identities
+	ca    *authority // nil in an unsecured cluster
 	nodes []*parley.Node
 }
 
@@ -90,7 +90,8 @@ func newLoopback(t testing.TB, secured bool) *loopback {
 	return l
 }
 
-// start joins a node to the first one, and returns when all know each other.
+// start starts a node with the first node as its seed, and waits until the new node and all earlier ones know each
+// other.
 func (l *loopback) start(name string, gossip cluster.Config) *parley.Node {
 	t := l.t
 	cfg := parley.Config{Name: name}
@@ -113,7 +114,7 @@ func (l *loopback) start(name string, gossip cluster.Config) *parley.Node {
 	return node
 }
 
-// onLoopback runs test with real sockets, once without identities and once with them.
+// onLoopback runs test with real sockets, once in an unsecured cluster and once in a secured one.
 func onLoopback(t *testing.T, test func(t *testing.T, a, b *parley.Node)) {
 	for name, secured := range map[string]bool{"plain": false, "secured": true} {
 		t.Run(name, func(t *testing.T) {
@@ -131,7 +132,7 @@ func must(t testing.TB, err error) {
 	}
 }
 
-// wantError fails unless err matches target, which may be nil, and has all the texts.
+// wantError checks that err matches target and contains all the texts. A nil target matches any non-nil error.
 func wantError(t testing.TB, err, target error, texts ...string) {
 	t.Helper()
 	if err == nil || target != nil && !errors.Is(err, target) {
@@ -179,7 +180,7 @@ func connect(t testing.TB, from, to *parley.Node) (dialed, accepted *netconn.Con
 	return dialed, conn.(*netconn.Conn)
 }
 
-// serveEcho returns all bytes to their senders, until the node ends.
+// serveEcho runs an echo server on the named listener until the node is closed.
 func serveEcho(t testing.TB, node *parley.Node, name string) {
 	ln := listen(t, node, name)
 	go func() {
@@ -196,7 +197,7 @@ func serveEcho(t testing.TB, node *parley.Node, name string) {
 	}()
 }
 
-// pass sends a few bytes from one end, and reads them at the other.
+// wantTransfer writes a few bytes to from, and checks that they can be read from to.
 func pass(t testing.TB, from, to net.Conn) {
 	t.Helper()
 	_, err := io.WriteString(from, "hello")
@@ -212,7 +213,8 @@ func readError(conn net.Conn) error {
 	return err
 }
 
-// fill writes until conn takes no more, and returns how much that was.
+// fill writes data until the connection's buffers are full and the write times out. It returns the number of bytes
+// written.
 func fill(t testing.TB, conn net.Conn, data []byte) int {
 	t.Helper()
 	must(t, conn.SetWriteDeadline(time.Now().Add(time.Second)))

@@ -14,12 +14,11 @@ import (
 	"github.com/parley-mesh/parley/parleytest"
 )
 
-// serveSlowly answers each request after a delay.
 func serveSlowly(t *testing.T, node *parley.Node, delay time.Duration) {
 	go http.Serve(listen(t, node, "http"), http.HandlerFunc(func(http.ResponseWriter, *http.Request) { time.Sleep(delay) }))
 }
 
-// burst makes requests to b at once, and waits for them.
+// burst sends count concurrent HTTP requests to b, and waits for the responses.
 func burst(t *testing.T, from *parley.Node, count int) {
 	client := &http.Client{Transport: from.Net.HTTPTransport("http")}
 	var requests sync.WaitGroup
@@ -36,7 +35,7 @@ func burst(t *testing.T, from *parley.Node, count int) {
 	requests.Wait()
 }
 
-// crowd dials b until its relay takes no more, and returns how many connections it has got.
+// dialUntilError opens up to 1000 connections to b, and returns how many succeeded before the first error.
 func crowd(t *testing.T, from *parley.Node) (count int, err error) {
 	for ; count < 1000; count++ {
 		if _, err := from.Dial(t.Context(), "b", "echo"); err != nil {
@@ -66,7 +65,8 @@ func TestIdleConnectionsGiveWayAtARelay(t *testing.T) {
 			t.Error("the Messenger did not evict its idle connection")
 		}
 
-		// Dials that try again stay within the rate that the relay allows this node, which messages need too.
+		// Retries of rejected dials must stay within the relay's rate limit for this node, because messages share that
+		// limit.
 		var dials sync.WaitGroup
 		for range 40 {
 			dials.Go(func() {
@@ -77,7 +77,7 @@ func TestIdleConnectionsGiveWayAtARelay(t *testing.T) {
 		}
 		dials.Wait()
 
-		// Connections in use leave room for messages.
+		// Even at its limit of connections, the relay still has capacity for messages.
 		_, err = a.Mail.Ping(t.Context(), "b")
 		must(t, err)
 	})

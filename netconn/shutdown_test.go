@@ -25,7 +25,7 @@ func TestIdleConnectionsDoNotHoldUpShutdown(t *testing.T) {
 		pass(t, far, near)
 		ln := listen(t, b, "other")
 		time.Sleep(time.Second)
-		c.Cut("a") // so not even the end is acknowledged
+		c.Cut("a") // so that b gets no acknowledgment when it closes the connections
 
 		within(t, 10*time.Millisecond, func() { must(t, b.Net.Shutdown(context.Background())) })
 		_, err := ln.Accept()
@@ -57,7 +57,7 @@ func TestShutdownDeliversWrittenBytes(t *testing.T) {
 			t.Errorf("read %d of %d bytes, then %v", len(got), inOpen, err)
 		}
 		if a.Cluster.Identity() != nil {
-			wantError(t, err, netconn.ErrLost) // the program has not said that this was all
+			wantError(t, err, netconn.ErrLost) // not io.EOF, because the application never closed this connection
 		}
 		must(t, <-result)
 	})
@@ -203,7 +203,8 @@ func TestShutdownReportsBytesThatItGivesUp(t *testing.T) {
 	}
 }
 
-// Other parts of the node may have used up the time.
+// Shutdown may be called with a context that is already done, because other components used up the grace period. Idle
+// connections have no undelivered data, so Shutdown must still succeed.
 func TestLateShutdownDoesNotBlameIdleConnections(t *testing.T) {
 	simulate(t, func(t *testing.T, c *parleytest.Cluster) {
 		a, b := start(c, "a"), start(c, "b")
@@ -244,7 +245,8 @@ func TestShutdownEndsDialsAtOnce(t *testing.T) {
 	})
 }
 
-// A client that has ended its request with CloseWrite still waits for the answer.
+// A client that has called CloseWrite after its request is still waiting for the response, so Shutdown must wait to
+// deliver it.
 func TestShutdownWaitsForAPeerThatHasEndedItsDirection(t *testing.T) {
 	testwait.Heavy(t)
 	check := func(t *testing.T, a, b *parley.Node) {

@@ -124,7 +124,8 @@ func TestRenewalKeepsConnectionsAndExpiryEndsThem(t *testing.T) {
 	}
 }
 
-// Somebody has the old key of a, and claims a's instance. The renewal of the real node must not prove that.
+// An impostor connects with node a's old key and instance ID. When the real node renews its certificate, the impostor's
+// connection must still close as the old certificate expires.
 func TestRenewalDoesNotProveAnotherHolderOfTheOldKey(t *testing.T) {
 	withAuthority(t, func(t *testing.T, c *parleytest.Cluster, ca *authority) {
 		a := c.Start(ca.issue("a", identity.Leaf{Lifetime: 5 * time.Minute}))
@@ -190,7 +191,8 @@ func TestOfferRulesSayWhoMayAnswer(t *testing.T) {
 	})
 }
 
-// The dial that fetches a renewed certificate has an empty listener name, which a star matches.
+// The dial that fetches a renewed certificate has an empty listener name. The rule "offer *" matches that name, but
+// must not block the dial.
 func TestOfferRulesDoNotBlockRenewal(t *testing.T) {
 	withAuthority(t, func(t *testing.T, c *parleytest.Cluster, ca *authority) {
 		a := c.Start(ca.issue("a", identity.Leaf{Lifetime: 2 * time.Minute}))

@@ -33,7 +33,7 @@ func TestTurnsGoInOrder(t *testing.T) {
 	})
 }
 
-// Half of the callers give up at once, which races with the hand-over.
+// Half of the goroutines cancel their wait immediately, which races with the handover of the lock.
 func TestTurnIsNeitherSharedNorLost(t *testing.T) {
 	var direction fifoLock
 	stopped := make(chan struct{})

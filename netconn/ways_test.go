@@ -13,7 +13,8 @@ import (
 	"github.com/parley-mesh/parley/unicast"
 )
 
-// eachWay runs test for each way from a node a to a node b. The third node is m.
+// eachPath runs test for each type of path from node a to node b: direct, relayed, and with a leaf at either or both
+// ends. A third node, m, acts as the relay or home.
 func eachWay(t *testing.T, test func(t *testing.T, c *parleytest.Cluster, a, b *parley.Node)) {
 	way := func(cut bool, leaves ...string) func(*testing.T, *parleytest.Cluster) {
 		return func(t *testing.T, c *parleytest.Cluster) {
@@ -60,7 +61,7 @@ func TestRelayIsUsedOnlyWhileItIsNeeded(t *testing.T) {
 		within(t, 2*time.Second, func() { dial(t, a, "b", "echo") })
 		within(t, 100*time.Millisecond, func() { dial(t, a, "b", "echo") })
 		c.Heal()
-		time.Sleep(time.Second) // a silent address is dialed at most once a second
+		time.Sleep(time.Second) // an unresponsive address is redialed at most once per second
 		dial(t, a, "b", "echo")
 		if s := a.Net.Stats(); s.Dialed != 3 || s.Relayed != 2 {
 			t.Errorf("got %+v, want 3 dials, 2 of them relayed", s)
@@ -79,7 +80,8 @@ func TestRelayOff(t *testing.T) {
 	})
 }
 
-// Leaves and homes limit the rate of calls, so a burst has to be paced.
+// A dial to a leaf asks the leaf to call back. Leaves and homes rate-limit those requests, so the dialer must pace a
+// burst.
 func TestBurstOfDialsToALeaf(t *testing.T) {
 	simulateSecured(t, func(t *testing.T, c *parleytest.Cluster) {
 		m := start(c, "m")
@@ -124,7 +126,8 @@ func TestFarLink(t *testing.T) {
 	})
 }
 
-// A dial that gives up while it is paced makes no call, so later dials must not wait for it.
+// Dials to a leaf are rate-limited. A dial that is canceled while it waits sends no request, so it must not delay later
+// dials.
 func TestAbandonedDialsToALeafDelayNoOthers(t *testing.T) {
 	simulateSecured(t, func(t *testing.T, c *parleytest.Cluster) {
 		a := start(c, "a")
@@ -171,7 +174,7 @@ func TestNodeThatTakesNoConnectionsSaysSoOnEachWay(t *testing.T) {
 		must(t, b.Net.Close())
 		_, err := a.Dial(t.Context(), "b", "http")
 		wantError(t, err, nil, "the node does not accept connections")
-		if b.Cluster.Reach().Leaf { // what a relay says is only text
+		if b.Cluster.Reach().Leaf { // checked only for a leaf, because a relay reports the cause only as text
 			wantError(t, err, netconn.ErrUnsupported)
 		}
 	})

@@ -11,7 +11,7 @@ import (
 	"github.com/parley-mesh/parley/parleytest"
 )
 
-// runBilling is a service that starts its node itself.
+// runBilling is an example service that starts its own node.
 func runBilling(ctx context.Context, cfg parley.Config) error {
 	mux := parley.NewMux()
 	parley.Receive(mux, "invoice", func(context.Context, parley.Message, int) error { return nil })
@@ -25,7 +25,7 @@ func runBilling(ctx context.Context, cfg parley.Config) error {
 
 // A test runs its service on the simulated network, and stops it as SIGTERM would.
 func ExampleCluster_Config() {
-	t := new(exampleT) // in a test, its *testing.T
+	t := new(exampleT) // in a test, use its *testing.T
 	defer t.end()
 	ctx := context.Background()
 

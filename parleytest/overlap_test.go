@@ -13,20 +13,21 @@ import (
 	"github.com/parley-mesh/parley/sp"
 )
 
-// Simulated time stands still while a goroutine waits for a sync.Mutex or a sync.Once. The tests of this file
-// hang if Parley holds one of those while it waits for a timer, the network or a handler.
+// Simulated time does not advance while a goroutine waits for a sync.Mutex or a sync.Once. The tests in this file
+// therefore hang if Parley holds one of those while it waits for a timer, the network or a handler.
 
 // together runs the calls at the same simulated instant, and waits for them.
 func together(calls ...func() error) {
 	var running sync.WaitGroup
 	for _, call := range calls {
-		running.Go(func() { _ = call() }) // the later call may find everything closed
+		running.Go(func() { _ = call() }) // errors are ignored, because another call may already have closed the component
 	}
 	running.Wait()
 }
 
 func TestKillDuringShutdown(t *testing.T) {
-	// Each change of a node's record takes a nanosecond, and the goodbye takes milliseconds.
+	// The delays land in different phases of the shutdown: each update of the node's gossip record takes a nanosecond
+	// of simulated time, and announcing the departure takes milliseconds.
 	for _, delay := range []time.Duration{0, 1, 2, 3, time.Millisecond, 100 * time.Millisecond} {
 		synctest.Test(t, func(t *testing.T) {
 			c := parleytest.New(t)
@@ -40,7 +41,7 @@ func TestKillDuringShutdown(t *testing.T) {
 	}
 }
 
-// Run answers a Close by a shutdown of its own, so both end the parts at once.
+// Run starts a graceful shutdown while Kill closes the node, so both stop the node's components concurrently.
 func TestKillDuringRun(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := parleytest.New(t)

@@ -13,7 +13,8 @@ import (
 	"github.com/parley-mesh/parley/unicast"
 )
 
-// launch runs a service that takes its time to start and to join, and returns the result of its Run.
+// launch simulates a service that waits one second before it starts its node, and another before it joins. The returned
+// channel receives the error from Start or Run.
 func launch(cfg parley.Config) <-chan error {
 	result := make(chan error, 1)
 	go func() {
@@ -38,7 +39,7 @@ func wantStatus(t *testing.T, viewer *cluster.Node, name string, want cluster.St
 func TestNodesThatAServiceStarts(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := parleytest.New(t)
-		launch(c.Config(parley.Config{Name: "a"})) // it ends with the test
+		launch(c.Config(parley.Config{Name: "a"})) // this node runs until the test's cleanup stops it
 		result := launch(c.Config(parley.Config{Name: "b"}))
 		c.Converge()
 		a := c.Node("a").Cluster

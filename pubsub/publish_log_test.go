@@ -10,7 +10,7 @@ import (
 	"github.com/parley-mesh/parley/pubsub"
 )
 
-// slowLog takes three seconds for each line about dropped messages.
+// slowLog is a slog.Handler that takes three seconds to write each record about dropped messages.
 type slowLog struct{ lines atomic.Int32 }
 
 func (l *slowLog) Enabled(context.Context, slog.Level) bool { return true }

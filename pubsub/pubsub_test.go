@@ -169,8 +169,8 @@ func TestGroupMessageGoesToOneFreeMember(t *testing.T) {
 	})
 }
 
-// interrupted is a context that runs meanwhile at the second call of Deadline. The first is that of Publish,
-// the second that of the mailbox, which has then been given the members of the group.
+// interrupted is a context that calls meanwhile on the second call of Deadline. Publish makes the first call. The
+// Messenger makes the second, after it has been given the group's members.
 type interrupted struct {
 	context.Context
 	calls     atomic.Int32
@@ -194,7 +194,7 @@ func TestMemberThatEntersDuringDispatchGetsTheMessage(t *testing.T) {
 		var resumed time.Time
 		ctx := &interrupted{Context: w.within(time.Minute), meanwhile: func() {
 			w.subscribe(c, "t", ignore, pubsub.Group("g"))
-			time.Sleep(3 * time.Second) // gossip about c would update the members again
+			time.Sleep(3 * time.Second) // lets gossip about c settle, so that no later update refreshes the member list
 			resumed = time.Now()
 		}}
 		r, err := a.Topics.Publish(ctx, "t", nil, pubsub.Acked)
@@ -318,7 +318,8 @@ func TestDrainHandlesWhatTheNodeHasJustPublished(t *testing.T) {
 	})
 }
 
-// allCalls counts the calls that carry messages, and the internal ones.
+// allCalls returns the number of requests and pings that mail has sent, which covers both published messages and
+// internal calls.
 func allCalls(mail *unicast.Messenger) uint64 {
 	s := mail.Stats()
 	return s.Request.Sent + s.Ping.Sent

@@ -15,11 +15,11 @@ import (
 	"github.com/parley-mesh/parley/unicast"
 )
 
-// ledger compares the receipts of Acked messages with the calls of handlers.
+// A ledger checks that the receipts of Acked messages agree with the handler calls that actually happened.
 type ledger struct {
 	mu       sync.Mutex
-	calls    map[string]int             // by body
-	outcomes map[string]unicast.Outcome // by body
+	calls    map[string]int             // number of handler calls, by message body
+	outcomes map[string]unicast.Outcome // outcome in the receipt, by message body
 }
 
 func (l *ledger) handle(_ context.Context, m pubsub.Message) error {
@@ -30,7 +30,7 @@ func (l *ledger) handle(_ context.Context, m pubsub.Message) error {
 	return nil
 }
 
-// note enters the receipt of a message that has one receiver at most.
+// note records the outcome from the receipt of a message that has at most one receiver.
 func (l *ledger) note(body string, r pubsub.Receipt) {
 	outcome := unicast.NotDelivered
 	if len(r.Handled) > 0 {
@@ -116,7 +116,7 @@ func TestAckedOutcomesAreTrueUnderFaults(t *testing.T) {
 				}
 				stop()
 				wg.Wait()
-				time.Sleep(30 * time.Second) // for late copies
+				time.Sleep(30 * time.Second) // lets delayed messages arrive before the check
 				l.validate(w)
 			})
 		})

@@ -13,7 +13,7 @@ import (
 	"github.com/parley-mesh/parley/unicast"
 )
 
-// loneNode is a node whose calls come from the test.
+// loneNode is a single node without peers. Tests pass calls directly to its request handler.
 type loneNode struct {
 	*Topics
 	t *testing.T
@@ -39,7 +39,7 @@ func startLoneNode(t *testing.T) loneNode {
 	return loneNode{topics, t}
 }
 
-// ask serves c, with a message for each of acks.
+// ask passes the call c to the node as if from had sent it. It appends one message for each ack number.
 func (n loneNode) ask(from string, c codec.TopicCall, acks ...uint64) ([]byte, error) {
 	c.To = n.node.Instance()
 	b := c.Append(nil)
@@ -96,7 +96,8 @@ func TestResultsAreRepeatedUntilTheyAreConfirmed(t *testing.T) {
 	if _, err := n.ask("p", codec.TopicCall{Op: codec.TopicChainedBatch, Number: 1}, 7, 8, 9); err != nil {
 		t.Fatal(err)
 	}
-	// The first number is from before this node forgot the publisher, and confirms nothing.
+	// The first call confirms two results that this node has not sent yet, as happens after the node evicts a
+	// publisher's state. That confirmation must be ignored.
 	for _, c := range []struct{ confirmed, first, count uint64 }{{2, 0, 3}, {0, 0, 3}, {2, 2, 1}} {
 		reply, err := n.ask("p", codec.TopicCall{Op: codec.TopicAwaitResults, Number: c.confirmed})
 		got, malformed := codec.ParseTopicResults(reply)
@@ -120,7 +121,7 @@ func TestBatchesAreQueuedInTheOrderOfTheirChain(t *testing.T) {
 	for _, number := range []uint64{5, 3, 4, 3, 2, 1, 5} {
 		wg.Go(func() {
 			c := codec.TopicCall{Op: codec.TopicChainedBatch, Number: number, Previous: number - 1}
-			for { // a starved machine makes a batch give up its wait
+			for { // retry, because a batch's wait for its predecessor can time out on an overloaded machine
 				if _, err := n.ask("p", c, number); !errors.Is(err, unicast.ErrBusy) {
 					return
 				}
@@ -133,7 +134,8 @@ func TestBatchesAreQueuedInTheOrderOfTheirChain(t *testing.T) {
 	}
 }
 
-// The kernel goes on sending for a process that was killed, so on a thin link its successor can overtake it.
+// The kernel keeps sending the buffered data of a killed process. On a low-bandwidth link, that data can arrive after
+// messages from the restarted process.
 func TestLateKeptMessageOfAnEarlierInstanceIsMissed(t *testing.T) {
 	n := startLoneNode(t)
 	var got []string

@@ -8,7 +8,8 @@ import (
 	"github.com/parley-mesh/parley/internal/testutil/fuzzing"
 )
 
-// FuzzAnswer: whatever another node asks for, there is a key, and not too many.
+// FuzzAnswer checks that no single request from another node changes the primary key or adds more than one key, and
+// that replies are valid JSON.
 func FuzzAnswer(f *testing.F) {
 	for _, call := range []string{
 		`{"op":"list"}`, `{"op":"fetch"}`, `{"op":"add","key":"MDEyMzQ1Njc4OWFiY2RlZg=="}`, `{"op":"use","id":"1a2b3c4d"}`, `{"op":"remove","id":""}`, `{"op":`, `[]`,

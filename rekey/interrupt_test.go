@@ -11,9 +11,10 @@ import (
 	"github.com/parley-mesh/parley/cluster"
 )
 
-// A node hangs from one step of a rotation on, until the caller gives up.
+// Node d stops responding partway through a rotation, and the caller times out. The other nodes must end up with only
+// the old key.
 func TestInterruptedRotationWithdrawsItsKey(t *testing.T) {
-	for _, answered := range []int{1, 2} { // list; list and add
+	for _, answered := range []int{1, 2} { // d responds only to the list request, or to the list and add requests
 		synctest.Test(t, func(t *testing.T) {
 			w := newWorld(t, "a", "b", "c", "d")
 			answer, calls := w.nodes["d"].fn, 0
@@ -40,7 +41,7 @@ func TestInterruptedRotationWithdrawsItsKey(t *testing.T) {
 	}
 }
 
-// Rotations whose node was killed have filled the rings.
+// Interrupted rotations can leave unused keys behind. Rotate must succeed even if such keys have filled the keyrings.
 func TestRotateWithFullRings(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newWorld(t, "a", "b", "c")

@@ -17,7 +17,7 @@ func TestLeavesAreWitnessesOnlyForLackOfMembers(t *testing.T) {
 		synctest.Test(t, func(t *testing.T) {
 			leaves := []string{"leaf1", "leaf2", "leaf3", "leaf4", "leaf5", "leaf6"}
 			w := newWorld(t, append(c.members, leaves...)...)
-			for _, name := range []string{"a", "leaf1"} { // the leaf asks no other
+			for _, name := range []string{"a", "leaf1"} { // only node a adds to the count, because a leaf never queries other leaves
 				if _, err := w.nodes[name].keys.CatchUp(t.Context()); err != nil {
 					t.Fatal(err)
 				}

@@ -18,12 +18,12 @@ import (
 	"github.com/parley-mesh/parley/rekey"
 )
 
-// world is nodes that reach each other, unless they are mute.
+// world is a fake cluster whose nodes call each other's request handlers directly.
 type world struct {
 	mu    sync.Mutex
 	nodes map[string]*node
 
-	revoked string // in the files of all, of which the nodes may not know yet
+	revoked string // the node listed in every node's revocation file; takes effect at ReloadIdentity
 }
 
 type node struct {
@@ -32,26 +32,27 @@ type node struct {
 	ring *cluster.Keyring
 	keys *rekey.Keys
 	fn   func(context.Context, string, []byte) ([]byte, error)
-	mute bool // alive, and does not answer
+	mute bool // listed as alive, but fails every request
 	gone bool
-	deaf bool // alive, and has no mailbox yet
+	deaf bool // listed as alive, but has no Messenger yet
 
-	unaware bool // that somebody is gone, until it asks them
-	cutOff  bool // it has not joined the others yet, and hears them
+	unaware bool // still lists nodes that are gone, until a request to one of them fails
+	cutOff  bool // sees no other members, as before it has joined
 
-	foreign uint64 // packets that it could not read
+	foreign uint64 // number of packets that the node could not decrypt
 
-	fetched int // how often it was asked for its keys
+	fetched int // number of fetch requests sent to the node
 
-	strict bool // its policy allows nothing
+	strict bool // the node's policy denies every request
 
-	refuses string // the node that was revoked when the files were read
-	broken  error  // what is wrong with the files
+	refuses string // the revoked node, as of the last successful ReloadIdentity
+	broken  error  // the error that ReloadIdentity returns
 }
 
 func first() []byte { return bytes.Repeat([]byte{1}, 32) }
 
-// newWorld returns a world in which time stands still until a test sleeps, so that nodes catch up by themselves only then.
+// newWorld returns a fake cluster whose nodes all have initialKey. Under synctest, the nodes catch up automatically
+// only while the test sleeps.
 func newWorld(t testing.TB, names ...string) *world {
 	t.Helper()
 	w := &world{nodes: make(map[string]*node)}
@@ -171,7 +172,7 @@ func TestRotate(t *testing.T) {
 	})
 }
 
-// Somebody has left, which not all know yet.
+// Node c has left, but b still lists it as a member.
 func TestRotateWhileOneLeaves(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newWorld(t, "a", "b", "c")
@@ -184,7 +185,7 @@ func TestRotateWhileOneLeaves(t *testing.T) {
 	})
 }
 
-// Who was revoked a moment ago gets no new key, and keeps nobody else from having one.
+// A node that was just revoked must not receive the new key, and must not block the rotation.
 func TestRotateWithoutRevoked(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newWorld(t, "a", "b", "c")
@@ -201,7 +202,7 @@ func TestRotateWithoutRevoked(t *testing.T) {
 	})
 }
 
-// A node that cannot read who is refused gives nobody a new key.
+// A node that cannot read its revocation list must not distribute a new key.
 func TestNoKeysWhileFilesAreBroken(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newWorld(t, "a", "b")
@@ -218,7 +219,7 @@ func TestNoKeysWhileFilesAreBroken(t *testing.T) {
 	})
 }
 
-// The steps by hand, with those that would lock somebody out between them.
+// When the steps of a rotation are run individually, any step that would lock out a node must be rejected.
 func TestSteps(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newWorld(t, "a", "b", "c")
@@ -260,7 +261,8 @@ func TestWhoIsSilentIsNotLockedOut(t *testing.T) {
 	})
 }
 
-// Nodes that take no messages yet are named while others still answer.
+// List reports the nodes without a Messenger as failed while it queries the others concurrently. The loop gives a data
+// race on the report a chance to show.
 func TestWhoTakesNoMessages(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newWorld(t, "a", "b", "c", "d", "e", "f")
@@ -273,7 +275,7 @@ func TestWhoTakesNoMessages(t *testing.T) {
 	})
 }
 
-// A node whose policy says no keeps its keys, and the others theirs.
+// If one node's policy denies key changes, the rotation fails and all nodes keep the old key.
 func TestPolicy(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newWorld(t, "a", "b", "c")
@@ -285,8 +287,8 @@ func TestPolicy(t *testing.T) {
 	})
 }
 
-// A node that does harm shuts nobody out: neither with a key of which the others do not know, nor without the one that
-// they use, nor by keeping a node from catching up. What the others know all the same is used.
+// The malicious node c tries to lock out b. It must not be able to make b use a key that no other node has, make b
+// remove the key that all nodes use, or keep b from catching up after a rotation.
 func TestNobodyIsShutOut(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newWorld(t, "a", "b", "c", "d")
@@ -318,7 +320,7 @@ func TestNobodyIsShutOut(t *testing.T) {
 		}
 		w.set(func() { w.nodes["b"].gone = false })
 		_, _ = tell("add", "", bytes.Repeat([]byte{8}, 32)), tell("nonsense", "", nil)
-		if _, err := w.nodes["b"].keys.CatchUp(t.Context()); err != nil { // it may have done so by itself
+		if _, err := w.nodes["b"].keys.CatchUp(t.Context()); err != nil { // changed is not checked, because b may have caught up automatically
 			t.Error(err)
 		}
 		w.want(t, []string{id}, "a", "b", "c", "d")
@@ -330,7 +332,7 @@ func TestCatchUp(t *testing.T) {
 		w := newWorld(t, "a", "b", "c")
 		w.set(func() { w.nodes["c"].gone = true })
 		var id string
-		for range 10 { // more than a ring has places
+		for range 10 { // more rotations than a keyring has slots
 			var err error
 			if id, _, err = w.nodes["a"].keys.Rotate(t.Context()); err != nil {
 				t.Fatal(err)
@@ -340,7 +342,7 @@ func TestCatchUp(t *testing.T) {
 		if changed, err := w.nodes["c"].keys.CatchUp(t.Context()); !changed || err != nil {
 			t.Fatal(changed, err)
 		}
-		w.want(t, []string{id}, "c") // and the old key is good for nothing
+		w.want(t, []string{id}, "c") // c has also discarded its old key
 		if changed, err := w.nodes["c"].keys.CatchUp(t.Context()); changed || err != nil {
 			t.Error(changed, err)
 		}
@@ -350,7 +352,8 @@ func TestCatchUp(t *testing.T) {
 	})
 }
 
-// A node that comes back with an old key has the new one soon after somebody can tell it, however long that takes.
+// A node that returns with an old key must adopt the new key soon after its peers start to respond, even if they are
+// unresponsive at first.
 func TestCatchUpByItself(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newWorld(t, "a", "b", "c")
@@ -376,7 +379,8 @@ func TestCatchUpByItself(t *testing.T) {
 	})
 }
 
-// One that has looked in vain, since somebody has added a key and does no more, still has a later one when it was cut off.
+// The added key makes c query its peers, find nothing new, and delay its next query by a minute. If c is then
+// partitioned and misses a rotation, it must catch up on rejoining without waiting for that delay.
 func TestCatchUpAfterRest(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newWorld(t, "a", "b", "c")
@@ -397,7 +401,7 @@ func TestCatchUpAfterRest(t *testing.T) {
 	})
 }
 
-// A node that tells lies does not keep another one from catching up, nor fills its ring.
+// A node that reports false keys must not keep another node from catching up, or add keys to that node's keyring.
 func TestCatchUpWithLiar(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		junk := bytes.Repeat([]byte{9}, 32)
@@ -424,8 +428,8 @@ func TestCatchUpWithLiar(t *testing.T) {
 	})
 }
 
-// One that was there when the others got a new key, and away when they began to use it, reads all that
-// they send, and they nothing of it.
+// Node c has the new key, but was offline when the others made it primary. It can decrypt all of their gossip, but must
+// still catch up and make the new key primary.
 func TestCatchUpAfterHalf(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newWorld(t, "a", "b", "c")
@@ -441,14 +445,15 @@ func TestCatchUpAfterHalf(t *testing.T) {
 			t.Fatal(err)
 		}
 		w.set(func() { w.nodes["c"].gone = false })
-		if _, err := w.nodes["c"].keys.CatchUp(t.Context()); err != nil { // it may have done so by itself
+		if _, err := w.nodes["c"].keys.CatchUp(t.Context()); err != nil { // changed is not checked, because c may have caught up automatically
 			t.Error(err)
 		}
 		w.want(t, []string{id, cluster.KeyID(first())}, "a", "b", "c")
 	})
 }
 
-// One that takes a key over from another node, and is told to use it a moment later, does so since the same time as all.
+// Node b adopts a key by catching up, and then receives the request to use that key. Both nodes must record the same
+// time at which the key became primary.
 func TestToldAfterCatchUp(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newWorld(t, "a", "b")
@@ -461,7 +466,7 @@ func TestToldAfterCatchUp(t *testing.T) {
 		if _, err := b.RequestReserved(t.Context(), "a", rekey.Topic, use); err != nil {
 			t.Fatal(err)
 		}
-		if _, err := b.keys.CatchUp(t.Context()); err != nil { // it may have done so by itself
+		if _, err := b.keys.CatchUp(t.Context()); err != nil { // changed is not checked, because b may have caught up automatically
 			t.Fatal(err)
 		}
 		if _, err := a.RequestReserved(t.Context(), "b", rekey.Topic, use); err != nil {
@@ -474,7 +479,7 @@ func TestToldAfterCatchUp(t *testing.T) {
 	})
 }
 
-// Who was told to use a key goes on to while the others are not told yet.
+// A node that has switched to the new key must not revert just because the others have not switched yet.
 func TestNobodyGoesBack(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newWorld(t, "a", "b", "c")
@@ -492,7 +497,7 @@ func TestNobodyGoesBack(t *testing.T) {
 	})
 }
 
-// Who comes back with an old key does not bring it back to the others, however few they are.
+// A node that joins with an old key must adopt the current key, even if only one other node has it.
 func TestOldKeysStayAway(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newWorld(t, "a")
@@ -504,7 +509,7 @@ func TestOldKeysStayAway(t *testing.T) {
 		if err := errors.Join(ring.Use(id, time.Now()), ring.Remove(cluster.KeyID(first()))); err != nil {
 			t.Fatal(err)
 		}
-		time.Sleep(5 * time.Millisecond) // so that b is younger
+		time.Sleep(5 * time.Millisecond) // gives b a shorter uptime than a
 		w.add(t, "b")
 		for range 2 {
 			for _, n := range w.nodes {
@@ -517,8 +522,8 @@ func TestOldKeysStayAway(t *testing.T) {
 	})
 }
 
-// An old key does not come back, however many bring it: nodes that were away, or are new and have what the authority
-// had at first.
+// An old key must not win even if most nodes have it. Those may be nodes that were offline, or new nodes that were
+// issued the cluster's initial key.
 func TestOldKeysStayAwayFromFew(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		for _, few := range []int{1, 2} {
@@ -549,8 +554,8 @@ func TestOldKeysStayAwayFromFew(t *testing.T) {
 	})
 }
 
-// A node that does harm tells one other of a later key. It shuts out nobody: the others follow as well, as if it had
-// replaced the key, or nobody does where it may not do that.
+// A malicious node reports a newer key to node a only. The honest nodes must not split: they all adopt the key if their
+// policy lets the malicious node change keys, and otherwise none of them does.
 func TestNobodyFollowsAlone(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		for _, strict := range []bool{false, true} {
@@ -582,7 +587,7 @@ func TestNobodyFollowsAlone(t *testing.T) {
 	})
 }
 
-// tells has a node answer with that, to others that ask for its keys.
+// respondWith makes the node reply to every request with a, encoded as JSON.
 func (n *node) tells(a map[string]any) {
 	_ = n.Reserve("", func(context.Context, string, []byte) ([]byte, error) { return json.Marshal(a) })
 }
@@ -600,7 +605,7 @@ func (w *world) catchUp(t *testing.T, names ...string) {
 
 func inMinutes(n time.Duration) int64 { return time.Now().Add(n * time.Minute).UnixMilli() }
 
-// What a node said that is revoked now does not outlive the rotation.
+// A key that a malicious node reported before it was revoked must not replace the key of a later rotation.
 func TestRumourEndsWithRotation(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newWorld(t, "a", "b", "c", "d", "e", "liar")
@@ -621,7 +626,7 @@ func TestRumourEndsWithRotation(t *testing.T) {
 	})
 }
 
-// Keys that cannot be any do not keep others from catching up.
+// A node that reports a key of invalid length must not keep the others from catching up.
 func TestImpossibleKeys(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newWorld(t, "a", "b", "c", "liar")
@@ -637,7 +642,8 @@ func TestImpossibleKeys(t *testing.T) {
 	})
 }
 
-// A node that sees nobody for a while but one that may not change its keys is not shut out for good.
+// For a while, node a's only peer is a malicious node that the policy does not allow to change keys. Once the honest
+// nodes return, a must use the same key as they do.
 func TestLonelyNodeComesBack(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newWorld(t, "a", "b", "c", "liar")
@@ -654,7 +660,7 @@ func TestLonelyNodeComesBack(t *testing.T) {
 	})
 }
 
-// Who may not change keys does not bring forward one that was only added.
+// A node that the policy does not allow to change keys must not be able to promote an added key to primary.
 func TestAddedKeyWaits(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newWorld(t, "a", "b", "c", "liar")
@@ -672,7 +678,7 @@ func TestAddedKeyWaits(t *testing.T) {
 	})
 }
 
-// A key that somebody adds while a node catches up is not lost.
+// A key that is added to a node's keyring while the node is catching up must not be lost.
 func TestAddedMeanwhile(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newWorld(t, "a", "b")
@@ -695,7 +701,7 @@ func TestAddedMeanwhile(t *testing.T) {
 	})
 }
 
-// A node that was away while the others forgot the old key forgets it as well.
+// A node that was offline while the others removed the old key removes that key when it catches up.
 func TestOldKeyIsForgotten(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newWorld(t, "a", "b", "c")
@@ -717,7 +723,7 @@ func TestOldKeyIsForgotten(t *testing.T) {
 	})
 }
 
-// Who keeps one of several old keys is in the report, whichever it is.
+// Rotate removes several old keys in turn. Its report must list a node that failed to remove any one of them.
 func TestRotateNamesWhoKeepsAKey(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		for _, kept := range [][]byte{first(), bytes.Repeat([]byte{2}, 32)} {

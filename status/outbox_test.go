@@ -29,7 +29,8 @@ func must(t *testing.T, err error) {
 	}
 }
 
-// serveSharedOutbox starts a node with a shared outbox. The result stores a job, and returns its state ten seconds later.
+// serveSharedOutbox starts a node with a shared outbox. The returned function stores a job there, and returns the job's
+// state ten seconds later.
 func serveSharedOutbox(t *testing.T, c *parleytest.Cluster, name string) (runJob func() outbox.JobState) {
 	n := c.Start(parley.Config{Name: name, Logger: silent})
 	cfg := outbox.Config{Logger: silent}
@@ -47,7 +48,8 @@ func serveSharedOutbox(t *testing.T, c *parleytest.Cluster, name string) (runJob
 	}
 }
 
-// reportPeers makes n report these servers of a replicated outbox, and returns the count of its reports.
+// reportPeers makes n report peers as the servers of its replicated outbox. The returned counter counts how often that
+// status is read.
 func reportPeers(n *parley.Node, peers ...string) *atomic.Int64 {
 	status, reports := new(replication.Status), new(atomic.Int64)
 	for _, name := range peers {
@@ -115,7 +117,7 @@ func TestLocalGroupJobsAreLogged(t *testing.T) {
 	for name, c := range map[string]struct {
 		to, outboxAt, remedy string
 		isAdvertised, isLeaf bool
-		otherServices        int // push the advertisement out of the gossip metadata
+		otherServices        int // number of extra services, which crowd the outbox's advertisement out of the gossip metadata
 		want                 int
 	}{
 		"no shared outbox":    {to: "@workers"},
