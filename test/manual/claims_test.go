@@ -103,7 +103,7 @@ var deliveryClaims = map[string][4]string{
 	},
 	"the caller sends twice": {
 		noPromise,
-		"unicast.TestGossipKeySources cmd/parley.TestIdempotencyKeyAndTTLOfDirectCalls",
+		"unicast.TestMessagesWithSameKeyAreHandledOnce cmd/parley.TestIdempotencyKeyAndTTLOfDirectCalls",
 		noPromise,
 		"outbox.TestKeys",
 	},
@@ -128,7 +128,7 @@ var securityClaims = map[string][]string{
 		"unicast.TestNodeWithoutCertificateCannotCallSecuredNode",
 	},
 	"TLS": {
-		"identity.TestNamesAreProven", "cluster.TestOnlyNodesWithCertificatesJoin",
+		"identity.TestHandshakeAndSealAuthenticateNames", "cluster.TestOnlyNodesWithCertificatesJoin",
 	},
 	"Policy": {
 		"test/attack.TestInvalidCertificatesAreRejected", "unicast.TestPolicy", "broadcast.TestBroadcastPolicy",
@@ -148,12 +148,12 @@ var securityClaims = map[string][]string{
 	},
 	"An old gossip key": {"cmd/parley.TestGossipKeysRotateWhileNodesRun"},
 	"On the network path": {
-		"identity.TestNamesAreProven", "cluster.TestPacketEncryption", "cluster.TestGossipKeyBlocksForgedPackets",
+		"identity.TestHandshakeAndSealAuthenticateNames", "cluster.TestPacketEncryption", "cluster.TestGossipKeyBlocksForgedPackets",
 		"unicast.TestImpostorAtNodeAddressGetsNoMessage", "cluster.TestForgedAliveMessagesAreRejected", "test/attack.TestReplay",
 		"broadcast.TestOldSignedGossipIsRejected",
 	},
 	"With access to the ports": {
-		"cluster.TestSilentHandshakesAreBounded", "test/attack.TestMuteConnectionsTLS", "cluster.TestUnauthenticatedPeerCannotForceAllocation",
+		"cluster.TestStalledHandshakesDoNotBlockMembers", "test/attack.TestMuteConnectionsTLS", "cluster.TestUnauthenticatedPeerCannotForceAllocation",
 		"test/attack.TestEndlessHandshakeTLS", "test/attack.TestHandshakeFloodDoesNotBlockMembers", "cluster.TestTransportLimitsStreams",
 		"netconn.TestMuteAndMalformedDialersAreDropped", "netconn.TestHandshakesAreBounded",
 		"internal/auth/trust.TestUnknownPeerLearnsAndChangesNothing", "internal/auth/trust.TestOfferFromAnUnknownPeerIsBounded",
@@ -167,7 +167,7 @@ var securityClaims = map[string][]string{
 	},
 	"Impersonation": {
 		"unicast.TestForgedSenderNameIsRejected", "unicast.TestMessageIDOfAnotherNodeGivesNoAccess", "unicast.TestStreamIDsOfOthers",
-		"broadcast.TestForgedGossip", "sp.TestNamesAreProven",
+		"broadcast.TestForgedGossip", "sp.TestNamedConnectionsAreAuthenticated",
 	},
 	"Groups": {"test/scenarios.TestGroupPolicy"},
 	"Fair shares": {
@@ -204,10 +204,10 @@ var securityClaims = map[string][]string{
 		"test/sim/state.TestPolicyControlsWrites", "test/sim/state.TestNodeWithoutThePolicyWritesOnlyForItself",
 	},
 	"Revocation": {
-		"identity.TestPublishedListCannotBeForged", "identity.TestPublishedListNeverGoesBack",
+		"identity.TestPublishedListCannotBeForged", "identity.TestPublishedListIsNeverRolledBack",
 		"test/sim/state.TestMemberCannotForgeARevocation", "cmd/parley.TestRevokePublishesTheList",
 		"cmd/parley.TestRotateReportsDifferingRevocationLists",
-		"unicast.TestRevoked", "cluster.TestRevoked", "cmd/parley.TestGossipKeysRotateWhileNodesRun",
+		"unicast.TestRevoked", "cluster.TestRevokedOrExpiredMemberIsRejected", "cmd/parley.TestGossipKeysRotateWhileNodesRun",
 		"cluster.TestNodeWithInvalidCertificateReceivesNoGossip", "internal/auth/trust.TestRevokedNodeNeverGetsTheNewKey",
 	},
 	"Nodes that were offline": {
@@ -271,7 +271,7 @@ var securityClaims = map[string][]string{
 	},
 	"Expiry": {
 		"test/sim/trust.TestAdoptionWithoutDowntime",
-		"sp.TestExpiredPeersAreDisconnected", "unicast.TestConnectionIsReplacedBeforeCertificateExpires", "sp.TestPushesDuringRenewal",
+		"sp.TestExpiredPeersAreDisconnected", "unicast.TestExpiryOfRenewedCertificateLosesNothing", "sp.TestPushesDuringRenewal",
 	},
 	"On the same machine": {
 		"internal/control/socket.TestSocketModes", "cmd/internal/agent/server.TestOtherUsersAreRefused", "cmd/parley.TestBadIdentities",
