@@ -16,7 +16,7 @@ import (
 
 func TestCloseWrite(t *testing.T) {
 	testwait.Heavy(t)
-	eachWay(t, func(t *testing.T, _ *parleytest.Cluster, a, b *parley.Node) {
+	eachPath(t, func(t *testing.T, _ *parleytest.Cluster, a, b *parley.Node) {
 		near, far := connect(t, a, b)
 		io.WriteString(near, "question")
 		must(t, near.CloseWrite())
@@ -36,7 +36,7 @@ func TestCloseWrite(t *testing.T) {
 
 // readWhileWriting reads until an error occurs, and writes a few bytes before each read. If the peer closed its socket
 // too early, those writes would cause a TCP reset that discards undelivered data.
-func readAndChatter(conn net.Conn, pause time.Duration) ([]byte, error) {
+func readWhileWriting(conn net.Conn, pause time.Duration) ([]byte, error) {
 	var all []byte
 	buf := make([]byte, 16<<10)
 	for {
@@ -58,12 +58,12 @@ func TestCloseLosesNoWrittenBytes(t *testing.T) {
 			writer.Write(data)
 			writer.Close()
 		}()
-		if got, err := readAndChatter(reader, pause); err != io.EOF || !bytes.Equal(got, data) {
+		if got, err := readWhileWriting(reader, pause); err != io.EOF || !bytes.Equal(got, data) {
 			t.Errorf("read %d of %d bytes, then %v", len(got), len(data), err)
 		}
 		reader.Close()
 	}
-	eachWay(t, func(t *testing.T, _ *parleytest.Cluster, a, b *parley.Node) {
+	eachPath(t, func(t *testing.T, _ *parleytest.Cluster, a, b *parley.Node) {
 		near, far := connect(t, a, b)
 		check(t, near, far, 2<<20, 200*time.Millisecond)
 		near, far = connect(t, a, b)
@@ -82,7 +82,7 @@ func TestCloseLosesNoWrittenBytes(t *testing.T) {
 
 // The write deadline expires in the middle of a TLS record. The rest of the record must be sent without another call of
 // Write.
-func TestBytesCountedBeforeADeadlineArrive(t *testing.T) {
+func TestBytesReportedByTimedOutWriteArrive(t *testing.T) {
 	simulate(t, func(t *testing.T, c *parleytest.Cluster) {
 		near, far := connect(t, start(c, "a"), start(c, "b"))
 		data := conntest.Pattern(2 << 20)
@@ -100,7 +100,7 @@ func TestBytesCountedBeforeADeadlineArrive(t *testing.T) {
 }
 
 func TestWriterLearnsThatThePeerHasClosed(t *testing.T) {
-	eachWay(t, func(t *testing.T, _ *parleytest.Cluster, a, b *parley.Node) {
+	eachPath(t, func(t *testing.T, _ *parleytest.Cluster, a, b *parley.Node) {
 		near, far := connect(t, a, b)
 		must(t, near.Close())
 		wantError(t, readError(near), net.ErrClosed)

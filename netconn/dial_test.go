@@ -14,7 +14,7 @@ import (
 )
 
 // wantRefused checks that a dial fails within 50 ms with a *DialError that matches want and contains the texts.
-func refused(t *testing.T, from *parley.Node, target, listener string, want error, texts ...string) {
+func wantRefused(t *testing.T, from *parley.Node, target, listener string, want error, texts ...string) {
 	t.Helper()
 	var conn net.Conn
 	var err error
@@ -28,23 +28,23 @@ func refused(t *testing.T, from *parley.Node, target, listener string, want erro
 func TestRefusalsAreQuickAndClear(t *testing.T) {
 	simulate(t, func(t *testing.T, c *parleytest.Cluster) {
 		a, b, _ := start(c, "a"), start(c, "billing"), start(c, "m")
-		refused(t, a, "billing", "http", netconn.ErrNoListener, `call Listen("http") on that node`)
+		wantRefused(t, a, "billing", "http", netconn.ErrNoListener, `call Listen("http") on that node`)
 		listen(t, b, "raft")
 		listen(t, b, "grpc")
-		refused(t, a, "billing", "http", netconn.ErrNoListener, "it has grpc, raft")
-		refused(t, a, "biling", "grpc", cluster.ErrUnknownNode, "did you mean billing?")
-		refused(t, a, "@api", "grpc", cluster.ErrEmptyGroup)
-		refused(t, a, "billing", "no good", nil, "listener name")
-		refused(t, a, "billing:80", "grpc", nil, "node name")
+		wantRefused(t, a, "billing", "http", netconn.ErrNoListener, "it has grpc, raft")
+		wantRefused(t, a, "biling", "grpc", cluster.ErrUnknownNode, "did you mean billing?")
+		wantRefused(t, a, "@api", "grpc", cluster.ErrEmptyGroup)
+		wantRefused(t, a, "billing", "no good", nil, "listener name")
+		wantRefused(t, a, "billing:80", "grpc", nil, "node name")
 
 		b.Net.StopListening()
-		refused(t, a, "billing", "grpc", netconn.ErrClosing)
+		wantRefused(t, a, "billing", "grpc", netconn.ErrClosing)
 		b.Net.Close()
-		refused(t, a, "billing", "grpc", netconn.ErrUnsupported)
+		wantRefused(t, a, "billing", "grpc", netconn.ErrUnsupported)
 		c.Kill("billing")
-		refused(t, a, "billing", "grpc", nil, "connection refused")
+		wantRefused(t, a, "billing", "grpc", nil, "connection refused")
 		c.Converge()
-		refused(t, a, "billing", "grpc", cluster.ErrFailed)
+		wantRefused(t, a, "billing", "grpc", cluster.ErrFailed)
 		if s := b.Net.Stats(); s.Refused != (netconn.Refused{NoListener: 2, Closing: 1}) {
 			t.Errorf("got %+v, want 2 refusals for no listener and 1 for closing", s)
 		}
@@ -57,7 +57,7 @@ func TestFullBacklog(t *testing.T) {
 		b := c.Start(parley.Config{Name: "b", Net: netconn.Config{Backlog: 2}})
 		ln := listen(t, b, "slow")
 		first, second := dial(t, a, "b", "slow"), dial(t, a, "b", "slow")
-		refused(t, a, "b", "slow", netconn.ErrBusy, "2 connections waiting for Accept")
+		wantRefused(t, a, "b", "slow", netconn.ErrBusy, "2 connections waiting for Accept")
 		accepted, err := ln.Accept()
 		must(t, err)
 		dial(t, a, "b", "slow")
@@ -66,7 +66,7 @@ func TestFullBacklog(t *testing.T) {
 		_, err = ln.Accept()
 		wantError(t, err, net.ErrClosed)
 		wantError(t, readError(second), nil)
-		pass(t, first, accepted)
+		wantTransfer(t, first, accepted)
 		if s := b.Net.Stats(); s.Incoming != 1 || s.Accepted != 3 || s.Listeners != 0 {
 			t.Errorf("got %+v, want 1 incoming connection, 3 accepted and no listeners", s)
 		}
@@ -81,11 +81,11 @@ func TestOneNodeCannotTakeAllConnections(t *testing.T) {
 		for _, name := range []string{"n1", "n2", "n3"} {
 			node := start(c, name)
 			conn = dial(t, node, "b", "echo")
-			refused(t, node, "b", "echo", netconn.ErrBusy, "connections from "+name)
+			wantRefused(t, node, "b", "echo", netconn.ErrBusy, "connections from "+name)
 		}
 		dial(t, start(c, "n4"), "b", "echo")
 		last := start(c, "n5")
-		refused(t, last, "b", "echo", netconn.ErrBusy, "MaxAccepted of 4 connections")
+		wantRefused(t, last, "b", "echo", netconn.ErrBusy, "MaxAccepted of 4 connections")
 		conn.Close()
 		time.Sleep(time.Second)
 		dial(t, last, "b", "echo")
@@ -119,7 +119,7 @@ func TestContextBoundsOnlyTheDial(t *testing.T) {
 		conn, err := a.Dial(ctx, "b", "echo")
 		must(t, err)
 		cancel()
-		pass(t, conn, conn)
+		wantTransfer(t, conn, conn)
 
 		c.Cut("b")
 		ctx, cancel = context.WithTimeout(t.Context(), 2*time.Second)

@@ -43,7 +43,7 @@ func wantNames(t *testing.T, got []string, want ...string) {
 	}
 }
 
-func TestGroupSpreadsAndPassesOver(t *testing.T) {
+func TestGroupDialsAreBalancedAndSkipFailedMembers(t *testing.T) {
 	simulate(t, func(t *testing.T, c *parleytest.Cluster) {
 		a := c.Start(parley.Config{Name: "a", Cluster: cluster.Config{FetchOnDemand: true}})
 		must(t, start(c, "deaf").Enter("api"))
@@ -65,7 +65,7 @@ func TestGroupSpreadsAndPassesOver(t *testing.T) {
 	})
 }
 
-func TestGroupOfATag(t *testing.T) {
+func TestDialTagGroup(t *testing.T) {
 	simulateSecured(t, func(t *testing.T, c *parleytest.Cluster) {
 		a := start(c, "a")
 		members := startMembers(t, c, "web", "db")
@@ -75,12 +75,12 @@ func TestGroupOfATag(t *testing.T) {
 	})
 }
 
-func TestErrorOfAGroupNamesItsMembers(t *testing.T) {
+func TestGroupDialErrorListsMembers(t *testing.T) {
 	simulateSecured(t, func(t *testing.T, c *parleytest.Cluster) {
 		a := start(c, "a")
 		members := startMembers(t, c, "m1", "m2", "m3")
 		c.Kill("m2")
 		must(t, members["m3"].Cluster.Exit("api"))
-		refused(t, a, "@api", "http", netconn.ErrNoListener, "m1: the node has no such listener (it has echo)", "m2: at ", "connection refused")
+		wantRefused(t, a, "@api", "http", netconn.ErrNoListener, "m1: the node has no such listener (it has echo)", "m2: at ", "connection refused")
 	})
 }

@@ -36,7 +36,7 @@ func tlsOf(id *identity.Identity) *tls.Config {
 
 // dialClaiming dials the listener "test" with the certificate and instance of from, but sends claimed as the dialer's
 // name.
-func handMade(t *testing.T, from *parley.Node, to, claimed string) error {
+func dialClaiming(t *testing.T, from *parley.Node, to, claimed string) error {
 	conn := tls.Client(dialBare(t, from, to), tlsOf(from.Cluster.Identity()))
 	request := codec.DialRequest{From: claimed, Instance: from.Cluster.Instance(), Listener: "test"}.Append(nil)
 	conn.Write(append(binary.BigEndian.AppendUint16(nil, uint16(len(request))), request...))
@@ -55,7 +55,7 @@ func TestDialerCannotClaimAnotherName(t *testing.T) {
 	simulateSecured(t, func(t *testing.T, c *parleytest.Cluster) {
 		a, b := start(c, "a"), start(c, "b")
 		listen(t, b, "test")
-		wantError(t, handMade(t, a, "b", "admin"), nil, "the request is from a, but claims to be from admin")
+		wantError(t, dialClaiming(t, a, "b", "admin"), nil, "the request is from a, but claims to be from admin")
 	})
 }
 
@@ -76,11 +76,11 @@ func TestListenerMustBeTheNamedNode(t *testing.T) {
 				}
 			}()
 		}
-		refused(t, a, "b", "test", identity.ErrNotMeant)
+		wantRefused(t, a, "b", "test", identity.ErrNotMeant)
 	})
 }
 
-func TestStalledHandshakeGetsASecondTryOnAnotherWay(t *testing.T) {
+func TestStalledHandshakeIsRetriedOnAnotherPath(t *testing.T) {
 	simulate(t, func(t *testing.T, c *parleytest.Cluster) {
 		a, b, _ := start(c, "a"), start(c, "b"), start(c, "m")
 		listen(t, b, "test")
@@ -97,7 +97,7 @@ func TestStalledHandshakeGetsASecondTryOnAnotherWay(t *testing.T) {
 	})
 }
 
-func TestMuteAndMalformedDialersAreDropped(t *testing.T) {
+func TestSilentAndMalformedDialersAreDropped(t *testing.T) {
 	simulate(t, func(t *testing.T, c *parleytest.Cluster) {
 		a, b := start(c, "a"), start(c, "b")
 		mute, malformed := dialBare(t, a, "b"), dialBare(t, a, "b")

@@ -37,7 +37,7 @@ func startWeb2(t *testing.T, c *parleytest.Cluster, name string) *http.Server {
 	return server
 }
 
-func atOnce(count int, f func()) {
+func concurrently(count int, f func()) {
 	var all sync.WaitGroup
 	for range count {
 		all.Go(f)
@@ -52,15 +52,15 @@ func TestHTTP2FollowsTheGroup(t *testing.T) {
 		w1 := startWeb2(t, c, "w1")
 		startWeb2(t, c, "w2")
 		startWeb2(t, c, "w3")
-		wantNames(t, answering(t, client), "w1", "w2", "w3")
+		wantNames(t, responders(t, client), "w1", "w2", "w3")
 		if s := a.Net.Stats(); s.Dialed != 3 {
 			t.Errorf("got %+v, want 3 dials because connections are reused", s)
 		}
 		c.Kill("w2")
 		time.Sleep(10 * time.Millisecond)
-		wantNames(t, answering(t, client), "w1", "w3")
+		wantNames(t, responders(t, client), "w1", "w3")
 		must(t, w1.Shutdown(t.Context()))
-		wantNames(t, answering(t, client), "w3")
+		wantNames(t, responders(t, client), "w3")
 	})
 }
 
@@ -82,18 +82,18 @@ func TestHTTP2SharesConnections(t *testing.T) {
 				t.Errorf("got body %q over %s with headers %v, want w1's reply over HTTP/2 with caller a", got, resp.Proto, resp.Header)
 			}
 		}
-		within(t, 1900*time.Millisecond, func() { atOnce(300, post) })
+		within(t, 1900*time.Millisecond, func() { concurrently(300, post) })
 		if s := a.Net.Stats(); s.Dialed > 10 {
 			t.Errorf("got %d connections, want at most 10", s.Dialed)
 		}
 	})
 }
 
-func TestHTTP2RequestsWaitForASilentNodeTogether(t *testing.T) {
+func TestConcurrentHTTP2RequestsToUnresponsiveNodeTimeOut(t *testing.T) {
 	simulateSecured(t, func(t *testing.T, c *parleytest.Cluster) {
 		a, _ := start(c, "a"), start(c, "b")
 		c.Cut("b")
-		atOnce(5, func() {
+		concurrently(5, func() {
 			if _, err := http2Client(a).Get("http://b/"); !os.IsTimeout(err) {
 				t.Error(err)
 			}
@@ -101,7 +101,7 @@ func TestHTTP2RequestsWaitForASilentNodeTogether(t *testing.T) {
 	})
 }
 
-func TestHTTP2BesideHTTP1(t *testing.T) {
+func TestHTTP2TransportWithHTTP1Server(t *testing.T) {
 	simulateSecured(t, func(t *testing.T, c *parleytest.Cluster) {
 		client := http2Client(start(c, "a"))
 		startWeb(t, c, "old")

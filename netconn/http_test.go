@@ -54,7 +54,7 @@ func startWeb(t *testing.T, c *parleytest.Cluster, name string) *parley.Node {
 }
 
 // responders sends 60 requests to @api, and returns the sorted names of the nodes that responded.
-func answering(t *testing.T, client *http.Client) []string {
+func responders(t *testing.T, client *http.Client) []string {
 	t.Helper()
 	names := make(map[string]bool)
 	for range 60 {
@@ -95,7 +95,7 @@ func TestThousandConcurrentRequests(t *testing.T) {
 	})
 }
 
-func TestHandlerLearnsWhoCalls(t *testing.T) {
+func TestCallerIdentifiesRequestingNode(t *testing.T) {
 	simulate(t, func(t *testing.T, c *parleytest.Cluster) {
 		a, b := start(c, "a"), start(c, "Node_2")
 		go http.Serve(listen(t, b, "admin"), http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
@@ -118,21 +118,21 @@ func TestRequestsFollowTheGroup(t *testing.T) {
 		client := a.HTTPClient()
 		w1 := startWeb(t, c, "w1")
 		startWeb(t, c, "w2")
-		wantNames(t, answering(t, client), "w1", "w2")
+		wantNames(t, responders(t, client), "w1", "w2")
 		if s := a.Net.Stats(); s.Dialed != 2 {
 			t.Errorf("got %+v, want 2 dials because connections are reused", s)
 		}
 
 		c.Kill("w2")
 		time.Sleep(10 * time.Millisecond)
-		within(t, time.Second, func() { wantNames(t, answering(t, client), "w1") })
+		within(t, time.Second, func() { wantNames(t, responders(t, client), "w1") })
 		startWeb(t, c, "w2")
 		time.Sleep(5 * time.Second)
-		wantNames(t, answering(t, client), "w1", "w2")
+		wantNames(t, responders(t, client), "w1", "w2")
 
 		must(t, w1.Cluster.Exit("api"))
 		c.Converge()
-		wantNames(t, answering(t, client), "w2")
+		wantNames(t, responders(t, client), "w2")
 	})
 }
 
@@ -154,7 +154,7 @@ func (b *onceBody) Close() error {
 	return nil
 }
 
-func TestBodyGoesToTheMemberThatTakesTheRequest(t *testing.T) {
+func TestRequestBodySurvivesFailover(t *testing.T) {
 	simulateSecured(t, func(t *testing.T, c *parleytest.Cluster) {
 		a := start(c, "a")
 		must(t, start(c, "deaf").Enter("api"))
@@ -215,8 +215,8 @@ func TestURLs(t *testing.T) {
 
 // Package http does not cancel a dial when its request is canceled. Such dials must not accumulate while a node is
 // unresponsive.
-func TestRequestsThatHaveEndedLeaveNoWaitingDials(t *testing.T) {
-	const requests, underWay = 500, 64
+func TestCanceledRequestsLeaveNoQueuedDials(t *testing.T) {
+	const requests, maxInFlight = 500, 64
 	simulateSecured(t, func(t *testing.T, c *parleytest.Cluster) {
 		a := c.Start(parley.Config{Name: "a", Mail: unicast.Config{Relay: unicast.RelayOff}})
 		startWeb(t, c, "b")
@@ -231,13 +231,13 @@ func TestRequestsThatHaveEndedLeaveNoWaitingDials(t *testing.T) {
 		clients.Wait()
 		c.Heal()
 		time.Sleep(time.Minute)
-		if s := a.Net.Stats(); s.Dialed > underWay {
+		if s := a.Net.Stats(); s.Dialed > maxInFlight {
 			t.Errorf("got %d connections for requests that had timed out, want only those of dials already in flight", s.Dialed)
 		}
 	})
 }
 
-func TestSilentNodeIsATimeout(t *testing.T) {
+func TestUnresponsiveNodeIsReportedAsTimeout(t *testing.T) {
 	simulate(t, func(t *testing.T, c *parleytest.Cluster) {
 		a, _ := start(c, "a"), start(c, "b")
 		_, err := a.HTTPClient().Get("http://b/")
@@ -253,7 +253,7 @@ func TestSilentNodeIsATimeout(t *testing.T) {
 
 // The member exits the group before it shuts down its HTTP server, as docs/go/connections.md recommends. Otherwise a
 // POST could be sent on a reused connection that is being closed, and would not be retried.
-func TestMemberThatExitsFirstLosesNoRequest(t *testing.T) {
+func TestExitingGroupBeforeShutdownLosesNoRequest(t *testing.T) {
 	simulate(t, func(t *testing.T, c *parleytest.Cluster) {
 		a, leaving := start(c, "a"), start(c, "leaving")
 		startWeb(t, c, "staying")

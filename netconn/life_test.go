@@ -16,8 +16,8 @@ import (
 	"github.com/parley-mesh/parley/parleytest"
 )
 
-func TestConnectionEndsWhenThePeerIsKilled(t *testing.T) {
-	eachWay(t, func(t *testing.T, c *parleytest.Cluster, a, b *parley.Node) {
+func TestConnectionClosesWhenPeerIsKilled(t *testing.T) {
+	eachPath(t, func(t *testing.T, c *parleytest.Cluster, a, b *parley.Node) {
 		near, _ := connect(t, a, b)
 		c.Kill("b")
 		want := netconn.ErrLost
@@ -28,8 +28,8 @@ func TestConnectionEndsWhenThePeerIsKilled(t *testing.T) {
 	})
 }
 
-func TestConnectionEndsWhenThePeerVanishes(t *testing.T) {
-	eachWay(t, func(t *testing.T, c *parleytest.Cluster, a, b *parley.Node) {
+func TestConnectionIsLostWhenPeerIsUnreachable(t *testing.T) {
+	eachPath(t, func(t *testing.T, c *parleytest.Cluster, a, b *parley.Node) {
 		near, far := connect(t, a, b)
 		time.Sleep(time.Second)
 		c.Cut("b")
@@ -63,7 +63,7 @@ func TestBytesThatArrivedAreReadBeforeTheLoss(t *testing.T) {
 }
 
 // The link is cut before b is killed, as if its host had lost power, so node a receives no FIN or reset.
-func TestConnectionEndsWhenThePeerRestarts(t *testing.T) {
+func TestConnectionIsLostWhenPeerRestarts(t *testing.T) {
 	simulate(t, func(t *testing.T, c *parleytest.Cluster) {
 		a := c.Start(parley.Config{Name: "a", Net: netconn.Config{LostAfter: time.Hour}})
 		b, _ := start(c, "b"), start(c, "m")
@@ -79,7 +79,7 @@ func TestConnectionEndsWhenThePeerRestarts(t *testing.T) {
 	})
 }
 
-func TestConnectionOutlastsAShortPartition(t *testing.T) {
+func TestConnectionSurvivesShortPartition(t *testing.T) {
 	simulate(t, func(t *testing.T, c *parleytest.Cluster) {
 		a, b, _ := start(c, "a"), start(c, "b"), start(c, "m")
 		near, far := connect(t, a, b)
@@ -89,12 +89,12 @@ func TestConnectionOutlastsAShortPartition(t *testing.T) {
 		}
 		c.Heal()
 		time.Sleep(time.Minute)
-		pass(t, near, far)
-		pass(t, far, near)
+		wantTransfer(t, near, far)
+		wantTransfer(t, far, near)
 	})
 }
 
-func TestSlowIsNotDead(t *testing.T) {
+func TestSlowConnectionIsNotTreatedAsLost(t *testing.T) {
 	testwait.Heavy(t)
 	simulate(t, func(t *testing.T, c *parleytest.Cluster) {
 		a, b := start(c, "a"), start(c, "b")
@@ -113,14 +113,14 @@ func TestSlowIsNotDead(t *testing.T) {
 }
 
 // Node b leaves the cluster but keeps running. Its connection must stay open for as long as it carries data.
-func TestMovingBytesOutweighTheMemberList(t *testing.T) {
+func TestActiveConnectionSurvivesPeerLeaving(t *testing.T) {
 	simulate(t, func(t *testing.T, c *parleytest.Cluster) {
 		a, b := start(c, "a"), start(c, "b")
 		near, far := connect(t, a, b)
 		must(t, b.Cluster.Leave(t.Context()))
 		for range 20 {
 			time.Sleep(5 * time.Second)
-			pass(t, far, near)
+			wantTransfer(t, far, near)
 		}
 		within(t, 13*time.Second, func() { wantError(t, readError(near), cluster.ErrLeft) })
 	})
@@ -128,7 +128,7 @@ func TestMovingBytesOutweighTheMemberList(t *testing.T) {
 
 // A tool may join as an observer with the same name as a member. A restart of that member must not close the tool's
 // connections.
-func TestObserverOutlivesTheMemberOfItsName(t *testing.T) {
+func TestObserverConnectionSurvivesRestartOfSameNamedMember(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := parleytest.New(t)
 		b, _ := start(c, "b"), start(c, "a")
@@ -142,11 +142,11 @@ func TestObserverOutlivesTheMemberOfItsName(t *testing.T) {
 		c.Kill("a")
 		start(c, "a")
 		time.Sleep(time.Minute)
-		pass(t, far, near)
+		wantTransfer(t, far, near)
 	})
 }
 
-func TestErrorSaysThatALeafHasFailed(t *testing.T) {
+func TestErrorReportsFailedLeaf(t *testing.T) {
 	simulateSecured(t, func(t *testing.T, c *parleytest.Cluster) {
 		a := start(c, "a")
 		c.SetDialable("b", false)
@@ -156,7 +156,7 @@ func TestErrorSaysThatALeafHasFailed(t *testing.T) {
 	})
 }
 
-func TestDialBesideATransferThatFillsAThinLink(t *testing.T) {
+func TestDialSucceedsOnSaturatedLowBandwidthLink(t *testing.T) {
 	simulateSecured(t, func(t *testing.T, c *parleytest.Cluster) {
 		a, b := start(c, "a"), start(c, "b")
 		serveEcho(t, b, "echo")
@@ -171,6 +171,6 @@ func TestDialBesideATransferThatFillsAThinLink(t *testing.T) {
 
 		time.Sleep(2 * time.Minute) // lets the transfer fill the link's buffer
 		conn := dial(t, a, "b", "echo")
-		pass(t, conn, conn)
+		wantTransfer(t, conn, conn)
 	})
 }

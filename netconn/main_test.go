@@ -198,7 +198,7 @@ func serveEcho(t testing.TB, node *parley.Node, name string) {
 }
 
 // wantTransfer writes a few bytes to from, and checks that they can be read from to.
-func pass(t testing.TB, from, to net.Conn) {
+func wantTransfer(t testing.TB, from, to net.Conn) {
 	t.Helper()
 	_, err := io.WriteString(from, "hello")
 	must(t, err)

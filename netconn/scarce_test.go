@@ -36,7 +36,7 @@ func burst(t *testing.T, from *parley.Node, count int) {
 }
 
 // dialUntilError opens up to 1000 connections to b, and returns how many succeeded before the first error.
-func crowd(t *testing.T, from *parley.Node) (count int, err error) {
+func dialUntilError(t *testing.T, from *parley.Node) (count int, err error) {
 	for ; count < 1000; count++ {
 		if _, err := from.Dial(t.Context(), "b", "echo"); err != nil {
 			return count, err
@@ -45,7 +45,7 @@ func crowd(t *testing.T, from *parley.Node) (count int, err error) {
 	return count, nil
 }
 
-func TestIdleConnectionsGiveWayAtARelay(t *testing.T) {
+func TestIdleConnectionsAreEvictedWhenRelayIsFull(t *testing.T) {
 	testwait.Heavy(t)
 	simulatePlain(t, func(t *testing.T, c *parleytest.Cluster) {
 		a, b, _ := start(c, "a"), start(c, "b"), start(c, "m")
@@ -56,7 +56,7 @@ func TestIdleConnectionsGiveWayAtARelay(t *testing.T) {
 		_, err := a.Mail.Ping(t.Context(), "b")
 		must(t, err)
 
-		count, err := crowd(t, a)
+		count, err := dialUntilError(t, a)
 		wantError(t, err, nil, "via m", "has reached its limit of relayed connections")
 		if idle := a.Net.Stats().Outgoing - count; idle > 0 || count < 200 {
 			t.Errorf("got %d successful dials and %d idle connections, want at least 200 and 0", count, idle)
@@ -83,7 +83,7 @@ func TestIdleConnectionsGiveWayAtARelay(t *testing.T) {
 	})
 }
 
-func TestDialToALeafDoesNotWaitForRequestsThatHaveEnded(t *testing.T) {
+func TestDialToLeafDoesNotWaitForFinishedRequests(t *testing.T) {
 	simulateSecured(t, func(t *testing.T, c *parleytest.Cluster) {
 		a := start(c, "a")
 		c.SetDialable("b", false)

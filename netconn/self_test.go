@@ -16,8 +16,8 @@ func TestNodeDialsItself(t *testing.T) {
 	check := func(t *testing.T, node *parley.Node, idle time.Duration) {
 		near, far := connect(t, node, node)
 		time.Sleep(idle)
-		pass(t, near, far)
-		pass(t, far, near)
+		wantTransfer(t, near, far)
+		wantTransfer(t, far, near)
 		peer := far.RemoteAddr().(*netconn.Addr)
 		if peer.Node != node.Name() || peer.Proven != (node.Cluster.Identity() != nil) {
 			t.Errorf("got peer %+v, want the node itself, proven only in a secured cluster", *peer)
@@ -26,7 +26,7 @@ func TestNodeDialsItself(t *testing.T) {
 		wantError(t, err, netconn.ErrNoListener)
 		must(t, shutdown(node, time.Minute))
 	}
-	eachWay(t, func(t *testing.T, _ *parleytest.Cluster, a, _ *parley.Node) { check(t, a, time.Minute) })
+	eachPath(t, func(t *testing.T, _ *parleytest.Cluster, a, _ *parley.Node) { check(t, a, time.Minute) })
 	t.Run("observer", func(t *testing.T) {
 		simulate(t, func(t *testing.T, c *parleytest.Cluster) {
 			start(c, "m")
@@ -38,11 +38,11 @@ func TestNodeDialsItself(t *testing.T) {
 	})
 }
 
-func TestMemberTakesItsShareOfItsOwnRequests(t *testing.T) {
+func TestGroupRequestsAlsoReachTheSender(t *testing.T) {
 	simulate(t, func(t *testing.T, c *parleytest.Cluster) {
 		client := startWeb(t, c, "w1").HTTPClient()
-		wantNames(t, answering(t, client), "w1")
+		wantNames(t, responders(t, client), "w1")
 		startWeb(t, c, "w2")
-		wantNames(t, answering(t, client), "w1", "w2")
+		wantNames(t, responders(t, client), "w1", "w2")
 	})
 }

@@ -17,12 +17,12 @@ import (
 	"github.com/parley-mesh/parley/unicast"
 )
 
-func TestIdleConnectionsDoNotHoldUpShutdown(t *testing.T) {
-	eachWay(t, func(t *testing.T, c *parleytest.Cluster, a, b *parley.Node) {
+func TestIdleConnectionsDoNotBlockShutdown(t *testing.T) {
+	eachPath(t, func(t *testing.T, c *parleytest.Cluster, a, b *parley.Node) {
 		near, far := connect(t, a, b)
 		back, _ := connect(t, b, a)
-		pass(t, near, far)
-		pass(t, far, near)
+		wantTransfer(t, near, far)
+		wantTransfer(t, far, near)
 		ln := listen(t, b, "other")
 		time.Sleep(time.Second)
 		c.Cut("a") // so that b gets no acknowledgment when it closes the connections
@@ -34,7 +34,7 @@ func TestIdleConnectionsDoNotHoldUpShutdown(t *testing.T) {
 		wantError(t, readError(back), netconn.ErrClosed)
 		_, err = b.Listen("late")
 		wantError(t, err, netconn.ErrClosed)
-		refused(t, b, "a", "test", netconn.ErrClosed)
+		wantRefused(t, b, "a", "test", netconn.ErrClosed)
 	})
 }
 
@@ -49,10 +49,10 @@ func TestShutdownDeliversWrittenBytes(t *testing.T) {
 		result := make(chan error)
 		go func() { result <- shutdown(a, time.Minute) }()
 
-		if got, err := readAndChatter(closedPeer, 100*time.Millisecond); err != io.EOF || !bytes.Equal(got, data[:inClosed]) {
+		if got, err := readWhileWriting(closedPeer, 100*time.Millisecond); err != io.EOF || !bytes.Equal(got, data[:inClosed]) {
 			t.Errorf("read %d of %d bytes, then %v", len(got), inClosed, err)
 		}
-		got, err := readAndChatter(openPeer, 100*time.Millisecond)
+		got, err := readWhileWriting(openPeer, 100*time.Millisecond)
 		if !bytes.Equal(got, data[:inOpen]) {
 			t.Errorf("read %d of %d bytes, then %v", len(got), inOpen, err)
 		}
@@ -89,7 +89,7 @@ func TestHandlerDialsDuringShutdown(t *testing.T) {
 		go func() { sent <- a.Mail.Send(t.Context(), "b", "work", nil) }()
 		time.Sleep(time.Second)
 		go func() { stopped <- shutdown(b, time.Minute) }()
-		refused(t, a, "b", "echo", netconn.ErrClosing)
+		wantRefused(t, a, "b", "echo", netconn.ErrClosing)
 		must(t, <-sent)
 		must(t, <-stopped)
 	})
@@ -120,7 +120,7 @@ func TestServerStoppedInRunFinishesItsRequests(t *testing.T) {
 	})
 }
 
-func TestCloseEndsEverythingAtOnce(t *testing.T) {
+func TestCloseUnblocksAllCallsImmediately(t *testing.T) {
 	simulate(t, func(t *testing.T, c *parleytest.Cluster) {
 		a, b, _ := start(c, "a"), start(c, "b"), start(c, "silent")
 		near, _ := connect(t, a, b)
@@ -152,7 +152,7 @@ func TestCloseEndsEverythingAtOnce(t *testing.T) {
 	})
 }
 
-func TestDialNamesTheCloseWhenTheClusterEndsItFirst(t *testing.T) {
+func TestDialReturnsErrClosedWhenLowerLayerFailsFirst(t *testing.T) {
 	simulate(t, func(t *testing.T, c *parleytest.Cluster) {
 		a, _ := start(c, "a"), start(c, "silent")
 		a.Net.WithholdStopFromDials()
@@ -168,15 +168,15 @@ func TestDialNamesTheCloseWhenTheClusterEndsItFirst(t *testing.T) {
 	})
 }
 
-func TestShutdownDeliversOnEachWay(t *testing.T) {
-	eachWay(t, func(t *testing.T, _ *parleytest.Cluster, a, b *parley.Node) {
+func TestShutdownDeliversOnEachPath(t *testing.T) {
+	eachPath(t, func(t *testing.T, _ *parleytest.Cluster, a, b *parley.Node) {
 		near, far := connect(t, a, b)
 		data := conntest.Pattern(8 << 20)
 		written := fill(t, near, data)
 		near.Close()
 		result := make(chan error)
 		go func() { result <- shutdown(a, 10*time.Minute) }()
-		if got, err := readAndChatter(far, 10*time.Millisecond); err != io.EOF || !bytes.Equal(got, data[:written]) {
+		if got, err := readWhileWriting(far, 10*time.Millisecond); err != io.EOF || !bytes.Equal(got, data[:written]) {
 			t.Errorf("read %d of %d bytes, then %v", len(got), written, err)
 		}
 		far.Close()
@@ -184,7 +184,7 @@ func TestShutdownDeliversOnEachWay(t *testing.T) {
 	})
 }
 
-func TestShutdownReportsBytesThatItGivesUp(t *testing.T) {
+func TestShutdownReportsAbandonedBytes(t *testing.T) {
 	for name, vanishes := range map[string]bool{"the peer is not reading": false, "the peer vanishes": true} {
 		t.Run(name, func(t *testing.T) {
 			simulate(t, func(t *testing.T, c *parleytest.Cluster) {
@@ -205,7 +205,7 @@ func TestShutdownReportsBytesThatItGivesUp(t *testing.T) {
 
 // Shutdown may be called with a context that is already done, because other components used up the grace period. Idle
 // connections have no undelivered data, so Shutdown must still succeed.
-func TestLateShutdownDoesNotBlameIdleConnections(t *testing.T) {
+func TestShutdownWithExpiredContextIgnoresIdleConnections(t *testing.T) {
 	simulate(t, func(t *testing.T, c *parleytest.Cluster) {
 		a, b := start(c, "a"), start(c, "b")
 		for range 10 {
@@ -218,7 +218,7 @@ func TestLateShutdownDoesNotBlameIdleConnections(t *testing.T) {
 	})
 }
 
-func TestShutdownEndsDialsAtOnce(t *testing.T) {
+func TestShutdownCancelsDialsImmediately(t *testing.T) {
 	simulate(t, func(t *testing.T, c *parleytest.Cluster) {
 		a, b := start(c, "a"), start(c, "b")
 		must(t, start(c, "silent").Enter("api"))
@@ -247,7 +247,7 @@ func TestShutdownEndsDialsAtOnce(t *testing.T) {
 
 // A client that has called CloseWrite after its request is still waiting for the response, so Shutdown must wait to
 // deliver it.
-func TestShutdownWaitsForAPeerThatHasEndedItsDirection(t *testing.T) {
+func TestShutdownWaitsForHalfClosedPeer(t *testing.T) {
 	testwait.Heavy(t)
 	check := func(t *testing.T, a, b *parley.Node) {
 		near, far := connect(t, a, b)
@@ -261,7 +261,7 @@ func TestShutdownWaitsForAPeerThatHasEndedItsDirection(t *testing.T) {
 	t.Run("loopback", func(t *testing.T) { onLoopback(t, check) })
 }
 
-func TestShutdownEndsWhenAHalfClosedPeerIsDone(t *testing.T) {
+func TestShutdownReturnsWhenHalfClosedPeerIsDone(t *testing.T) {
 	testwait.Heavy(t)
 	ends := map[string]func(t *testing.T, peer net.Conn, written int){
 		"peer reads everything": func(t *testing.T, peer net.Conn, written int) {
@@ -283,7 +283,7 @@ func TestShutdownEndsWhenAHalfClosedPeerIsDone(t *testing.T) {
 			must(t, <-result)
 		}
 		t.Run(name, func(t *testing.T) {
-			eachWay(t, func(t *testing.T, _ *parleytest.Cluster, a, b *parley.Node) { check(t, a, b) })
+			eachPath(t, func(t *testing.T, _ *parleytest.Cluster, a, b *parley.Node) { check(t, a, b) })
 			t.Run("loopback", func(t *testing.T) { onLoopback(t, check) })
 		})
 	}

@@ -23,7 +23,7 @@ func withAuthority(t *testing.T, test func(*testing.T, *parleytest.Cluster, *aut
 	simulateSecured(t, func(t *testing.T, c *parleytest.Cluster) { test(t, c, newAuthority(t)) })
 }
 
-func TestPolicySaysWhoMayDial(t *testing.T) {
+func TestDialRulesRestrictDialers(t *testing.T) {
 	withAuthority(t, func(t *testing.T, c *parleytest.Cluster, ca *authority) {
 		admin := c.Start(ca.issue("alice", identity.Leaf{Tags: map[string]string{"role": "admin"}}))
 		guest := c.Start(ca.issue("guest", identity.Leaf{}))
@@ -37,23 +37,23 @@ func TestPolicySaysWhoMayDial(t *testing.T) {
 			t.Errorf("got tags %v, want role=admin", tags)
 		}
 		public := dial(t, guest, "b", "public")
-		refused(t, guest, "b", "secret", netconn.ErrForbidden, `"node:guest dial secret"`)
-		refused(t, guest, "b", "absent", netconn.ErrForbidden)
-		refused(t, guest, "b", "public2", netconn.ErrNoListener, "(it has public)")
+		wantRefused(t, guest, "b", "secret", netconn.ErrForbidden, `"node:guest dial secret"`)
+		wantRefused(t, guest, "b", "absent", netconn.ErrForbidden)
+		wantRefused(t, guest, "b", "public2", netconn.ErrNoListener, "(it has public)")
 
 		ca.change(b, identity.FilePolicy, "node:* dial public")
 		within(t, 10*time.Millisecond, func() {
 			wantError(t, readError(far), netconn.ErrForbidden, "alice may not dial test")
 			wantError(t, readError(near), netconn.ErrLost)
 		})
-		pass(t, public, public)
+		wantTransfer(t, public, public)
 		if s := b.Net.Stats(); s.Refused.Forbidden != 2 || s.Revoked != 1 {
 			t.Errorf("got %+v, want 2 forbidden dials and 1 revoked connection", s)
 		}
 	})
 }
 
-func TestPolicySaysWhoMayAnswerForAGroup(t *testing.T) {
+func TestEnterRulesRestrictGroupMembers(t *testing.T) {
 	withAuthority(t, func(t *testing.T, c *parleytest.Cluster, ca *authority) {
 		a := c.Start(ca.issue("a", identity.Leaf{}))
 		for _, name := range []string{"api-1", "rogue"} {
@@ -67,7 +67,7 @@ func TestPolicySaysWhoMayAnswerForAGroup(t *testing.T) {
 
 		ca.change(a, identity.FilePolicy, "node:api-* enter api")
 		wantError(t, readError(byGroup), netconn.ErrForbidden, "rogue may not enter @api")
-		pass(t, byName, byName)
+		wantTransfer(t, byName, byName)
 		wantNames(t, reached(t, a, "@api"), "api-1")
 	})
 }
@@ -87,21 +87,21 @@ func TestRevocationClosesConnections(t *testing.T) {
 		synctest.Wait()
 		wantError(t, readError(dialed), identity.ErrRevoked)
 		wantError(t, readError(accepted), identity.ErrRevoked)
-		refused(t, b, "a", "echo", nil, "certificate")
+		wantRefused(t, b, "a", "echo", nil, "certificate")
 	})
 }
 
-func TestRenewalKeepsConnectionsAndExpiryEndsThem(t *testing.T) {
+func TestRenewalKeepsConnectionsAndExpiryClosesThem(t *testing.T) {
 	testwait.Heavy(t)
 	short := identity.Leaf{Lifetime: 5 * time.Minute}
-	for _, way := range []string{"direct", "relay"} {
-		t.Run(way, func(t *testing.T) {
+	for _, path := range []string{"direct", "relay"} {
+		t.Run(path, func(t *testing.T) {
 			withAuthority(t, func(t *testing.T, c *parleytest.Cluster, ca *authority) {
 				m := c.Start(ca.issue("m", short))
-				c.SetDialable("a", way != "leaves")
-				c.SetDialable("b", way != "leaves")
+				c.SetDialable("a", path != "leaves")
+				c.SetDialable("b", path != "leaves")
 				a, b := c.Start(ca.issue("a", short)), c.Start(ca.issue("b", short))
-				if way == "relay" {
+				if path == "relay" {
 					c.CutLink("a", "b")
 				}
 				near, far := connect(t, a, b)
@@ -114,8 +114,8 @@ func TestRenewalKeepsConnectionsAndExpiryEndsThem(t *testing.T) {
 				}
 				for range 3 {
 					renew(a, b, m)
-					pass(t, near, far)
-					pass(t, far, near)
+					wantTransfer(t, near, far)
+					wantTransfer(t, far, near)
 				}
 				renew(b, m)
 				within(t, 2*time.Minute+2*time.Second, func() { wantError(t, readError(far), netconn.ErrLost) })
@@ -126,7 +126,7 @@ func TestRenewalKeepsConnectionsAndExpiryEndsThem(t *testing.T) {
 
 // An impostor connects with node a's old key and instance ID. When the real node renews its certificate, the impostor's
 // connection must still close as the old certificate expires.
-func TestRenewalDoesNotProveAnotherHolderOfTheOldKey(t *testing.T) {
+func TestRenewalDoesNotExtendImpostorsConnection(t *testing.T) {
 	withAuthority(t, func(t *testing.T, c *parleytest.Cluster, ca *authority) {
 		a := c.Start(ca.issue("a", identity.Leaf{Lifetime: 5 * time.Minute}))
 		b := c.Start(ca.issue("b", identity.Leaf{}))
@@ -137,18 +137,18 @@ func TestRenewalDoesNotProveAnotherHolderOfTheOldKey(t *testing.T) {
 			return conn
 		}
 		near, far := dial(t, a, "b", "test"), accept()
-		must(t, handMade(t, a, "b", "a"))
+		must(t, dialClaiming(t, a, "b", "a"))
 		forged := accept()
 
 		ca.issue("a", identity.Leaf{})
 		must(t, a.Cluster.ReloadIdentity())
 		wantError(t, readError(forged), identity.ErrExpired)
 		time.Sleep(time.Minute)
-		pass(t, near, far)
+		wantTransfer(t, near, far)
 	})
 }
 
-func TestOfferRulesSayWhoMayAnswer(t *testing.T) {
+func TestOfferRulesRestrictProviders(t *testing.T) {
 	withAuthority(t, func(t *testing.T, c *parleytest.Cluster, ca *authority) {
 		a := c.Start(ca.issue("a", identity.Leaf{}))
 		db := c.Start(ca.issue("db", identity.Leaf{Tags: map[string]string{"role": "db"}}))
@@ -167,8 +167,8 @@ func TestOfferRulesSayWhoMayAnswer(t *testing.T) {
 		ca.change(a, identity.FilePolicy, policy)
 		wantError(t, readError(byName), netconn.ErrForbidden, "does not let laptop offer echo")
 		wantError(t, readError(byGroup), netconn.ErrForbidden, "does not let laptop offer echo")
-		pass(t, allowed, allowed)
-		pass(t, uncovered, uncovered)
+		wantTransfer(t, allowed, allowed)
+		wantTransfer(t, uncovered, uncovered)
 		dial(t, a, "laptop", "ssh")
 		dial(t, a, "a", "echo")
 
@@ -177,8 +177,8 @@ func TestOfferRulesSayWhoMayAnswer(t *testing.T) {
 			t.Errorf("%d dials went to members that may not offer the listener", passedOver)
 		}
 		const advised = "node:laptop offer echo"
-		refused(t, a, "laptop", "echo", netconn.ErrForbidden, advised)
-		refused(t, a, "@laptops", "echo", cluster.ErrEmptyGroup, advised)
+		wantRefused(t, a, "laptop", "echo", netconn.ErrForbidden, advised)
+		wantRefused(t, a, "@laptops", "echo", cluster.ErrEmptyGroup, advised)
 		for _, transport := range []http.RoundTripper{a.Net.HTTPTransport("echo"), a.Net.HTTP2Transport("echo")} {
 			for _, url := range []string{"http://laptop/", "http://~laptops/"} {
 				_, err := (&http.Client{Transport: transport}).Get(url)
@@ -202,7 +202,7 @@ func TestOfferRulesDoNotBlockRenewal(t *testing.T) {
 		ca.issue("a", identity.Leaf{})
 		must(t, a.Cluster.ReloadIdentity())
 		time.Sleep(3 * time.Minute)
-		pass(t, near, far)
+		wantTransfer(t, near, far)
 	})
 }
 

@@ -9,15 +9,15 @@ import (
 	"time"
 )
 
-func TestTurnsGoInOrder(t *testing.T) {
+func TestFIFOLockIsGrantedInOrder(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var direction fifoLock
 		direction.tryTake()
 		var order []int
 		var callers sync.WaitGroup
-		for i, patience := range []time.Duration{time.Hour, time.Second, time.Hour} {
+		for i, timeout := range []time.Duration{time.Hour, time.Second, time.Hour} {
 			callers.Go(func() {
-				if direction.take(nil, time.After(patience)) {
+				if direction.take(nil, time.After(timeout)) {
 					order = append(order, i)
 					direction.release()
 				}
@@ -34,7 +34,7 @@ func TestTurnsGoInOrder(t *testing.T) {
 }
 
 // Half of the goroutines cancel their wait immediately, which races with the handover of the lock.
-func TestTurnIsNeitherSharedNorLost(t *testing.T) {
+func TestFIFOLockIsExclusiveAndNeverLost(t *testing.T) {
 	var direction fifoLock
 	stopped := make(chan struct{})
 	close(stopped)

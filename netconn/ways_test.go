@@ -15,8 +15,8 @@ import (
 
 // eachPath runs test for each type of path from node a to node b: direct, relayed, and with a leaf at either or both
 // ends. A third node, m, acts as the relay or home.
-func eachWay(t *testing.T, test func(t *testing.T, c *parleytest.Cluster, a, b *parley.Node)) {
-	way := func(cut bool, leaves ...string) func(*testing.T, *parleytest.Cluster) {
+func eachPath(t *testing.T, test func(t *testing.T, c *parleytest.Cluster, a, b *parley.Node)) {
+	path := func(cut bool, leaves ...string) func(*testing.T, *parleytest.Cluster) {
 		return func(t *testing.T, c *parleytest.Cluster) {
 			start(c, "m")
 			for _, leaf := range leaves {
@@ -29,18 +29,18 @@ func eachWay(t *testing.T, test func(t *testing.T, c *parleytest.Cluster, a, b *
 			test(t, c, a, b)
 		}
 	}
-	t.Run("direct", func(t *testing.T) { simulate(t, way(false)) })
-	t.Run("relay", func(t *testing.T) { simulate(t, way(true)) })
-	t.Run("from leaf", func(t *testing.T) { simulateSecured(t, way(false, "a")) })
-	t.Run("to leaf", func(t *testing.T) { simulateSecured(t, way(false, "b")) })
-	t.Run("leaf to leaf", func(t *testing.T) { simulateSecured(t, way(false, "a", "b")) })
+	t.Run("direct", func(t *testing.T) { simulate(t, path(false)) })
+	t.Run("relay", func(t *testing.T) { simulate(t, path(true)) })
+	t.Run("from leaf", func(t *testing.T) { simulateSecured(t, path(false, "a")) })
+	t.Run("to leaf", func(t *testing.T) { simulateSecured(t, path(false, "b")) })
+	t.Run("leaf to leaf", func(t *testing.T) { simulateSecured(t, path(false, "a", "b")) })
 }
 
 func TestBothEndsKnowTheOther(t *testing.T) {
-	eachWay(t, func(t *testing.T, _ *parleytest.Cluster, a, b *parley.Node) {
+	eachPath(t, func(t *testing.T, _ *parleytest.Cluster, a, b *parley.Node) {
 		near, far := connect(t, a, b)
-		pass(t, near, far)
-		pass(t, far, near)
+		wantTransfer(t, near, far)
+		wantTransfer(t, far, near)
 		for name, conn := range map[string]*netconn.Conn{"b": near, "a": far} {
 			peer := conn.RemoteAddr().(*netconn.Addr)
 			if peer.String() != name || peer.Listener != "test" || peer.Proven != (a.Cluster.Identity() != nil) {
@@ -110,12 +110,12 @@ func TestObserverDials(t *testing.T) {
 		b := start(c, "b")
 		near, far := connect(t, c.Start(parley.Config{Name: "a", Cluster: cluster.Config{Observer: true}}), b)
 		time.Sleep(5 * time.Minute)
-		pass(t, near, far)
-		pass(t, far, near)
+		wantTransfer(t, near, far)
+		wantTransfer(t, far, near)
 	})
 }
 
-func TestFarLink(t *testing.T) {
+func TestDialOverHighLatencyLink(t *testing.T) {
 	simulateSecured(t, func(t *testing.T, c *parleytest.Cluster) {
 		a, b, _ := start(c, "a"), start(c, "b"), start(c, "m")
 		c.SetLinks(parleytest.Link{RoundTrip: 600 * time.Millisecond})
@@ -146,7 +146,7 @@ func TestAbandonedDialsToALeafDelayNoOthers(t *testing.T) {
 	})
 }
 
-func TestConnectionEndsWithTheNodeThatCopiesIt(t *testing.T) {
+func TestConnectionIsLostWhenItsRelayOrHomeStops(t *testing.T) {
 	ends := map[string]func(*parleytest.Cluster, string){"stop": (*parleytest.Cluster).Stop, "kill": (*parleytest.Cluster).Kill}
 	for name, end := range ends {
 		for _, role := range []string{"relay", "home"} {
@@ -169,8 +169,8 @@ func TestConnectionEndsWithTheNodeThatCopiesIt(t *testing.T) {
 	}
 }
 
-func TestNodeThatTakesNoConnectionsSaysSoOnEachWay(t *testing.T) {
-	eachWay(t, func(t *testing.T, _ *parleytest.Cluster, a, b *parley.Node) {
+func TestDialToClosedNetworkReportsCauseOnEachPath(t *testing.T) {
+	eachPath(t, func(t *testing.T, _ *parleytest.Cluster, a, b *parley.Node) {
 		must(t, b.Net.Close())
 		_, err := a.Dial(t.Context(), "b", "http")
 		wantError(t, err, nil, "the node does not accept connections")

@@ -56,7 +56,7 @@ func TestKillDuringRun(t *testing.T) {
 	})
 }
 
-func TestMailboxEndsTwiceAtOnce(t *testing.T) {
+func TestConcurrentMessengerShutdownAndClose(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := parleytest.New(t)
 		c.Start(parley.Config{Name: "a"})
@@ -87,7 +87,7 @@ func TestInboxClosesTwiceDuringAHandler(t *testing.T) {
 	})
 }
 
-func TestSocketOffersAndEndsAtOnce(t *testing.T) {
+func TestConcurrentSocketOffersAndCloses(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := parleytest.New(t)
 		c.Start(parley.Config{Name: "a"})

@@ -74,7 +74,7 @@ func TestKillBeforeTheServiceStarts(t *testing.T) {
 	})
 }
 
-func TestConvergeGoesOnWithoutNodesThatNeverJoin(t *testing.T) {
+func TestConvergeIgnoresNodesThatNeverJoin(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := parleytest.New(t)
 		c.Config(parley.Config{Name: "unstarted"})
@@ -89,7 +89,7 @@ func TestConvergeGoesOnWithoutNodesThatNeverJoin(t *testing.T) {
 	})
 }
 
-func TestMailboxOfABareNodeIsSimulated(t *testing.T) {
+func TestMessengerOfBareNodeIsSimulated(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := parleytest.New(t)
 		echo := unicast.HandlerFunc(func(_ context.Context, m unicast.Message) ([]byte, error) { return m.Body, nil })

@@ -19,7 +19,7 @@ import (
 	"github.com/parley-mesh/parley/unicast"
 )
 
-func TestThousandSubscribersOnTenNodesTakeTenMessages(t *testing.T) {
+func TestPublishSendsOneCopyPerNode(t *testing.T) {
 	simulate(t, func(w *world) {
 		publisher := w.node("publisher")
 		var got recorder
@@ -105,7 +105,7 @@ func outcomes(r pubsub.Receipt) map[string]unicast.Outcome {
 	return all
 }
 
-func TestReceiptSaysWhoHandledIt(t *testing.T) {
+func TestReceiptReportsOutcomePerNode(t *testing.T) {
 	simulate(t, func(w *world) {
 		a := w.node("a")
 		w.equal("nodes", w.publish(a, "t", "", pubsub.Acked).Nodes, 0)
@@ -128,7 +128,7 @@ func TestReceiptSaysWhoHandledIt(t *testing.T) {
 	})
 }
 
-func TestSlowSubscriberLagsAlone(t *testing.T) {
+func TestSlowSubscriberDoesNotAffectOthers(t *testing.T) {
 	simulate(t, func(w *world) {
 		w.limits.QueueBytes = 4 << 10
 		a, b := w.node("a"), w.node("b")

@@ -57,7 +57,7 @@ func upTo(n uint64) (numbers []uint64) {
 	return numbers
 }
 
-func TestOneNameGetsOnlyItsShare(t *testing.T) {
+func TestStateIsBoundedPerNodeName(t *testing.T) {
 	n := startLoneNode(t)
 	for _, op := range []codec.TopicOp{codec.TopicFetch, codec.TopicIntroduce, codec.TopicBatch} {
 		var acks []uint64
@@ -78,7 +78,7 @@ func TestOneNameGetsOnlyItsShare(t *testing.T) {
 	}
 }
 
-func TestUncollectedResultsOfAReleasedPublisherMakeWayForNewOnes(t *testing.T) {
+func TestOldestUncollectedResultOfLegacyPublisherIsEvicted(t *testing.T) {
 	n := startLoneNode(t)
 	const last = maxCollectable/16 + 1
 	if _, err := n.ask("old", codec.TopicCall{Op: codec.TopicBatch, Number: 1}, upTo(last)...); err != nil {

@@ -22,7 +22,7 @@ func FuzzAnswer(f *testing.F) {
 		before := n.ring.IDs()
 		var reply []byte
 		var err error
-		fuzzing.LibraryAllocs(t, len(b), func() { reply, err = n.fn(t.Context(), "b", b) })
+		fuzzing.LibraryAllocs(t, len(b), func() { reply, err = n.handler(t.Context(), "b", b) })
 		if ids := n.ring.IDs(); len(ids) == 0 || len(ids) > 2 || ids[0] != before[0] {
 			t.Errorf("request %s changed the keys from %v to %v", b, before, ids)
 		}

@@ -17,9 +17,9 @@ func TestInterruptedRotationWithdrawsItsKey(t *testing.T) {
 	for _, answered := range []int{1, 2} { // d responds only to the list request, or to the list and add requests
 		synctest.Test(t, func(t *testing.T) {
 			w := newWorld(t, "a", "b", "c", "d")
-			answer, calls := w.nodes["d"].fn, 0
+			answer, calls := w.nodes["d"].handler, 0
 			w.set(func() {
-				w.nodes["d"].fn = func(ctx context.Context, from string, body []byte) ([]byte, error) {
+				w.nodes["d"].handler = func(ctx context.Context, from string, body []byte) ([]byte, error) {
 					hangs := false
 					w.set(func() { calls++; hangs = calls > answered })
 					if hangs {
@@ -36,7 +36,7 @@ func TestInterruptedRotationWithdrawsItsKey(t *testing.T) {
 				t.Errorf("Rotate = %q, %v after %v; want no ID and an error after 1s", id, err, time.Since(start))
 			}
 			time.Sleep(15 * time.Second)
-			w.want(t, []string{cluster.KeyID(first())}, "a", "b", "c")
+			w.want(t, []string{cluster.KeyID(initialKey())}, "a", "b", "c")
 		})
 	}
 }
@@ -63,7 +63,7 @@ func TestKeyIDsAreChecked(t *testing.T) {
 		w := newWorld(t, "a", "b")
 		for _, ids := range [][]string{{"\x1b[2Jabcd"}, {"1a2b3c4d", ""}, {"1a2b3c4d\n"}, slices.Repeat([]string{"1a2b3c4d"}, 9)} {
 			w.set(func() {
-				w.nodes["b"].fn = func(context.Context, string, []byte) ([]byte, error) {
+				w.nodes["b"].handler = func(context.Context, string, []byte) ([]byte, error) {
 					return json.Marshal(map[string]any{"ids": ids})
 				}
 			})

@@ -5,7 +5,7 @@ import (
 	"testing/synctest"
 )
 
-func TestLeavesAreWitnessesOnlyForLackOfMembers(t *testing.T) {
+func TestLeavesAreQueriedOnlyIfMembersAreFew(t *testing.T) {
 	for _, c := range []struct {
 		members     []string
 		askedLeaves int

@@ -28,28 +28,28 @@ type world struct {
 
 type node struct {
 	*world
-	name string
-	ring *cluster.Keyring
-	keys *rekey.Keys
-	fn   func(context.Context, string, []byte) ([]byte, error)
-	mute bool // listed as alive, but fails every request
-	gone bool
-	deaf bool // listed as alive, but has no Messenger yet
+	name         string
+	ring         *cluster.Keyring
+	keys         *rekey.Keys
+	handler      func(context.Context, string, []byte) ([]byte, error)
+	unresponsive bool // listed as alive, but fails every request
+	gone         bool
+	noMessenger  bool // listed as alive, but has no Messenger yet
 
-	unaware bool // still lists nodes that are gone, until a request to one of them fails
-	cutOff  bool // sees no other members, as before it has joined
+	staleView bool // still lists nodes that are gone, until a request to one of them fails
+	isolated  bool // sees no other members, as before it has joined
 
 	foreign uint64 // number of packets that the node could not decrypt
 
 	fetched int // number of fetch requests sent to the node
 
-	strict bool // the node's policy denies every request
+	deniesAll bool // the node's policy denies every request
 
-	refuses string // the revoked node, as of the last successful ReloadIdentity
-	broken  error  // the error that ReloadIdentity returns
+	rejectedPeer string // the revoked node, as of the last successful ReloadIdentity
+	reloadErr    error  // the error that ReloadIdentity returns
 }
 
-func first() []byte { return bytes.Repeat([]byte{1}, 32) }
+func initialKey() []byte { return bytes.Repeat([]byte{1}, 32) }
 
 // newWorld returns a fake cluster whose nodes all have initialKey. Under synctest, the nodes catch up automatically
 // only while the test sleeps.
@@ -63,7 +63,7 @@ func newWorld(t testing.TB, names ...string) *world {
 func (w *world) add(t testing.TB, names ...string) {
 	t.Helper()
 	for _, name := range names {
-		ring, err := cluster.NewKeyring(first())
+		ring, err := cluster.NewKeyring(initialKey())
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -82,12 +82,12 @@ func (n *node) Recipients(string) map[string]bool {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	out := make(map[string]bool)
-	if n.cutOff {
+	if n.isolated {
 		return out
 	}
 	for name, other := range n.nodes {
-		if other != n && (!other.gone || n.unaware) && name != n.refuses {
-			out[name] = !other.deaf
+		if other != n && (!other.gone || n.staleView) && name != n.rejectedPeer {
+			out[name] = !other.noMessenger
 		}
 	}
 	return out
@@ -98,10 +98,10 @@ func (n *node) IsLeaf(name string) bool { return strings.HasPrefix(name, "leaf")
 func (n *node) ReloadIdentity() error {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	if n.broken == nil {
-		n.refuses = n.revoked
+	if n.reloadErr == nil {
+		n.rejectedPeer = n.revoked
 	}
-	return n.broken
+	return n.reloadErr
 }
 
 func (n *node) AllowsMember(name, _, _ string) bool { return name != "" && !n.isDenyingAll() }
@@ -115,7 +115,7 @@ func (n *node) ForeignPackets() uint64 {
 func (n *node) Reserve(_ string, fn func(context.Context, string, []byte) ([]byte, error)) error {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	n.fn = fn
+	n.handler = fn
 	return nil
 }
 
@@ -124,24 +124,24 @@ func (n *node) Allows(context.Context, string, string) bool { return !n.isDenyin
 func (n *node) isDenyingAll() bool {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	return n.strict
+	return n.deniesAll
 }
 
-var errMute = errors.New("no answer")
+var errNoResponse = errors.New("no answer")
 
 func (n *node) RequestReserved(ctx context.Context, to, _ string, body []byte) ([]byte, error) {
 	n.mu.Lock()
 	other := n.nodes[to]
-	fn, mute := other.fn, other.mute || other.gone
+	fn, mute := other.handler, other.unresponsive || other.gone
 	if bytes.Contains(body, []byte(`"fetch"`)) {
 		other.fetched++
 	}
 	if other.gone {
-		n.unaware = false
+		n.staleView = false
 	}
 	n.mu.Unlock()
 	if mute || fn == nil {
-		return nil, errMute
+		return nil, errNoResponse
 	}
 	return fn(ctx, n.name, body)
 }
@@ -165,7 +165,7 @@ func TestRotate(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newWorld(t, "a", "b", "c")
 		id, r, err := w.nodes["a"].keys.Rotate(t.Context())
-		if err != nil || len(r) != 3 || len(r.Failed()) > 0 || id == cluster.KeyID(first()) {
+		if err != nil || len(r) != 3 || len(r.Failed()) > 0 || id == cluster.KeyID(initialKey()) {
 			t.Fatalf("Rotate = %s, %v, %v; want a new key on 3 nodes", id, r, err)
 		}
 		w.want(t, []string{id}, "a", "b", "c")
@@ -173,10 +173,10 @@ func TestRotate(t *testing.T) {
 }
 
 // Node c has left, but b still lists it as a member.
-func TestRotateWhileOneLeaves(t *testing.T) {
+func TestRotateWhileNodeLeaves(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newWorld(t, "a", "b", "c")
-		w.set(func() { w.nodes["b"].unaware, w.nodes["c"].gone = true, true })
+		w.set(func() { w.nodes["b"].staleView, w.nodes["c"].gone = true, true })
 		id, r, err := w.nodes["a"].keys.Rotate(t.Context())
 		if err != nil || len(r) != 2 {
 			t.Fatalf("got report %v, %v; want 2 nodes and no error", r, err)
@@ -186,7 +186,7 @@ func TestRotateWhileOneLeaves(t *testing.T) {
 }
 
 // A node that was just revoked must not receive the new key, and must not block the rotation.
-func TestRotateWithoutRevoked(t *testing.T) {
+func TestRotateExcludesRevokedNode(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newWorld(t, "a", "b", "c")
 		w.set(func() { w.revoked = "c" })
@@ -195,19 +195,19 @@ func TestRotateWithoutRevoked(t *testing.T) {
 			t.Fatalf("got report %v, %v; want 2 nodes and no error", r, err)
 		}
 		w.want(t, []string{id}, "a", "b")
-		w.want(t, []string{cluster.KeyID(first())}, "c")
-		if w.nodes["b"].refuses != "c" {
+		w.want(t, []string{cluster.KeyID(initialKey())}, "c")
+		if w.nodes["b"].rejectedPeer != "c" {
 			t.Error("b did not reload its identity when it handled the request")
 		}
 	})
 }
 
 // A node that cannot read its revocation list must not distribute a new key.
-func TestNoKeysWhileFilesAreBroken(t *testing.T) {
+func TestNoNewKeyWhileReloadFails(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newWorld(t, "a", "b")
 		broken := errors.New("the file is truncated")
-		w.set(func() { w.nodes["a"].broken = broken })
+		w.set(func() { w.nodes["a"].reloadErr = broken })
 		a := w.nodes["a"].keys
 		if id, r, err := a.Rotate(t.Context()); err == nil || !errors.Is(r["a"].Err, broken) {
 			t.Errorf("Rotate = %q, %v, %v; want an error, and the reload error in a's report", id, r, err)
@@ -215,15 +215,15 @@ func TestNoKeysWhileFilesAreBroken(t *testing.T) {
 		if id, _, err := a.Add(t.Context(), nil); !errors.Is(err, broken) {
 			t.Errorf("Add = %q, %v; want the reload error", id, err)
 		}
-		w.want(t, []string{cluster.KeyID(first())}, "a", "b")
+		w.want(t, []string{cluster.KeyID(initialKey())}, "a", "b")
 	})
 }
 
 // When the steps of a rotation are run individually, any step that would lock out a node must be rejected.
-func TestSteps(t *testing.T) {
+func TestStepsThatWouldLockOutANodeAreRejected(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newWorld(t, "a", "b", "c")
-		a, old := w.nodes["a"].keys, cluster.KeyID(first())
+		a, old := w.nodes["a"].keys, cluster.KeyID(initialKey())
 		id, _, err := a.Add(t.Context(), nil)
 		if err != nil {
 			t.Fatal(err)
@@ -249,24 +249,26 @@ func TestSteps(t *testing.T) {
 	})
 }
 
-func TestWhoIsSilentIsNotLockedOut(t *testing.T) {
+func TestUnresponsiveNodeIsNotLockedOut(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newWorld(t, "a", "b", "c")
-		w.set(func() { w.nodes["b"].mute = true })
+		w.set(func() { w.nodes["b"].unresponsive = true })
 		_, r, err := w.nodes["a"].keys.Rotate(t.Context())
-		if e, ok := errors.AsType[*rekey.LockoutError](err); !ok || !slices.Equal(e.Nodes, []string{"b"}) || !errors.Is(r["b"].Err, errMute) {
+		if e, ok := errors.AsType[*rekey.LockoutError](err); !ok || !slices.Equal(e.Nodes, []string{"b"}) || !errors.Is(r["b"].Err, errNoResponse) {
 			t.Errorf("got report %v, %v; want a LockoutError for b", r, err)
 		}
-		w.want(t, []string{cluster.KeyID(first())}, "a", "b", "c")
+		w.want(t, []string{cluster.KeyID(initialKey())}, "a", "b", "c")
 	})
 }
 
 // List reports the nodes without a Messenger as failed while it queries the others concurrently. The loop gives a data
 // race on the report a chance to show.
-func TestWhoTakesNoMessages(t *testing.T) {
+func TestListReportsNodesWithoutMessenger(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newWorld(t, "a", "b", "c", "d", "e", "f")
-		w.set(func() { w.nodes["b"].deaf, w.nodes["c"].deaf, w.nodes["d"].deaf = true, true, true })
+		w.set(func() {
+			w.nodes["b"].noMessenger, w.nodes["c"].noMessenger, w.nodes["d"].noMessenger = true, true, true
+		})
 		for range 100 {
 			if r := w.nodes["a"].keys.List(t.Context()); len(r) != 6 || !slices.Equal(r.Failed(), []string{"b", "c", "d"}) {
 				t.Fatalf("got report %v, want 6 nodes with b, c and d failed", r)
@@ -276,24 +278,24 @@ func TestWhoTakesNoMessages(t *testing.T) {
 }
 
 // If one node's policy denies key changes, the rotation fails and all nodes keep the old key.
-func TestPolicy(t *testing.T) {
+func TestRotateFailsIfPolicyDeniesIt(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newWorld(t, "a", "b", "c")
-		w.set(func() { w.nodes["b"].strict = true })
+		w.set(func() { w.nodes["b"].deniesAll = true })
 		if _, _, err := w.nodes["a"].keys.Rotate(t.Context()); err == nil || !strings.Contains(err.Error(), "b did not accept") {
 			t.Errorf("Rotate: got %v, want an error that b did not accept the key", err)
 		}
-		w.want(t, []string{cluster.KeyID(first())}, "a", "b", "c")
+		w.want(t, []string{cluster.KeyID(initialKey())}, "a", "b", "c")
 	})
 }
 
 // The malicious node c tries to lock out b. It must not be able to make b use a key that no other node has, make b
 // remove the key that all nodes use, or keep b from catching up after a rotation.
-func TestNobodyIsShutOut(t *testing.T) {
+func TestMaliciousNodeCannotLockOutAnother(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newWorld(t, "a", "b", "c", "d")
-		old, c := cluster.KeyID(first()), w.nodes["c"]
-		tell := func(op, id string, key []byte) error {
+		old, c := cluster.KeyID(initialKey()), w.nodes["c"]
+		request := func(op, id string, key []byte) error {
 			body, err := json.Marshal(map[string]any{"op": op, "id": id, "key": key})
 			if err != nil {
 				t.Fatal(err)
@@ -302,13 +304,13 @@ func TestNobodyIsShutOut(t *testing.T) {
 			return err
 		}
 		unknown := bytes.Repeat([]byte{9}, 32)
-		if err := tell("add", "", unknown); err != nil {
+		if err := request("add", "", unknown); err != nil {
 			t.Fatal(err)
 		}
-		if err := tell("use", cluster.KeyID(unknown), nil); err == nil || !strings.Contains(err.Error(), "of 2 other nodes, only 0 have that") {
+		if err := request("use", cluster.KeyID(unknown), nil); err == nil || !strings.Contains(err.Error(), "of 2 other nodes, only 0 have that") {
 			t.Errorf("use of a key that no other node has: got %v, want a rejection", err)
 		}
-		if err := tell("remove", old, nil); err == nil {
+		if err := request("remove", old, nil); err == nil {
 			t.Error("b removed the key that all nodes use")
 		}
 		w.want(t, []string{old, cluster.KeyID(unknown)}, "b")
@@ -319,7 +321,7 @@ func TestNobodyIsShutOut(t *testing.T) {
 			t.Fatal(err)
 		}
 		w.set(func() { w.nodes["b"].gone = false })
-		_, _ = tell("add", "", bytes.Repeat([]byte{8}, 32)), tell("nonsense", "", nil)
+		_, _ = request("add", "", bytes.Repeat([]byte{8}, 32)), request("nonsense", "", nil)
 		if _, err := w.nodes["b"].keys.CatchUp(t.Context()); err != nil { // changed is not checked, because b may have caught up automatically
 			t.Error(err)
 		}
@@ -354,14 +356,14 @@ func TestCatchUp(t *testing.T) {
 
 // A node that returns with an old key must adopt the new key soon after its peers start to respond, even if they are
 // unresponsive at first.
-func TestCatchUpByItself(t *testing.T) {
+func TestAutomaticCatchUp(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newWorld(t, "a", "b", "c")
 		a, b, c := w.nodes["a"], w.nodes["b"], w.nodes["c"]
-		old, id := cluster.KeyID(first()), ""
+		old, id := cluster.KeyID(initialKey()), ""
 		for _, late := range []time.Duration{0, time.Second, 10 * time.Second} {
 			var err error
-			w.set(func() { c.gone, c.cutOff = true, true })
+			w.set(func() { c.gone, c.isolated = true, true })
 			if id, _, err = a.keys.Rotate(t.Context()); err != nil {
 				t.Fatal(err)
 			}
@@ -369,9 +371,9 @@ func TestCatchUpByItself(t *testing.T) {
 			time.Sleep(10 * time.Second)
 			w.want(t, []string{old}, "c")
 
-			w.set(func() { c.gone, c.cutOff, a.deaf, b.mute = false, false, true, true })
+			w.set(func() { c.gone, c.isolated, a.noMessenger, b.unresponsive = false, false, true, true })
 			time.Sleep(late)
-			w.set(func() { a.deaf, b.mute = false, false })
+			w.set(func() { a.noMessenger, b.unresponsive = false, false })
 			time.Sleep(time.Second + 2*late)
 			w.want(t, []string{id}, "a", "b", "c")
 			old = id
@@ -381,7 +383,7 @@ func TestCatchUpByItself(t *testing.T) {
 
 // The added key makes c query its peers, find nothing new, and delay its next query by a minute. If c is then
 // partitioned and misses a rotation, it must catch up on rejoining without waiting for that delay.
-func TestCatchUpAfterRest(t *testing.T) {
+func TestRejoinResetsCatchUpDelay(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newWorld(t, "a", "b", "c")
 		a, c := w.nodes["a"], w.nodes["c"]
@@ -389,13 +391,13 @@ func TestCatchUpAfterRest(t *testing.T) {
 			t.Fatal(err)
 		}
 		time.Sleep(5 * time.Second)
-		w.set(func() { c.gone, c.cutOff = true, true })
+		w.set(func() { c.gone, c.isolated = true, true })
 		id, _, err := a.keys.Rotate(t.Context())
 		if err != nil {
 			t.Fatal(err)
 		}
 		time.Sleep(5 * time.Second)
-		w.set(func() { c.gone, c.cutOff = false, false })
+		w.set(func() { c.gone, c.isolated = false, false })
 		time.Sleep(time.Second)
 		w.want(t, []string{id}, "a", "b", "c")
 	})
@@ -430,7 +432,7 @@ func TestCatchUpWithLiar(t *testing.T) {
 
 // Node c has the new key, but was offline when the others made it primary. It can decrypt all of their gossip, but must
 // still catch up and make the new key primary.
-func TestCatchUpAfterHalf(t *testing.T) {
+func TestCatchUpAfterMissingUseStep(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newWorld(t, "a", "b", "c")
 		id, err := w.nodes["c"].ring.Add(bytes.Repeat([]byte{2}, 32))
@@ -448,13 +450,13 @@ func TestCatchUpAfterHalf(t *testing.T) {
 		if _, err := w.nodes["c"].keys.CatchUp(t.Context()); err != nil { // changed is not checked, because c may have caught up automatically
 			t.Error(err)
 		}
-		w.want(t, []string{id, cluster.KeyID(first())}, "a", "b", "c")
+		w.want(t, []string{id, cluster.KeyID(initialKey())}, "a", "b", "c")
 	})
 }
 
 // Node b adopts a key by catching up, and then receives the request to use that key. Both nodes must record the same
 // time at which the key became primary.
-func TestToldAfterCatchUp(t *testing.T) {
+func TestUseRequestAfterCatchUpKeepsTimestamp(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newWorld(t, "a", "b")
 		a, b := w.nodes["a"], w.nodes["b"]
@@ -472,7 +474,7 @@ func TestToldAfterCatchUp(t *testing.T) {
 		if _, err := a.RequestReserved(t.Context(), "b", rekey.Topic, use); err != nil {
 			t.Fatal(err)
 		}
-		w.want(t, []string{id, cluster.KeyID(first())}, "a", "b")
+		w.want(t, []string{id, cluster.KeyID(initialKey())}, "a", "b")
 		if a, b := a.ring.Since(), b.ring.Since(); !a.Equal(b) {
 			t.Errorf("got Since %v on a and %v on b, want equal times", a, b)
 		}
@@ -480,7 +482,7 @@ func TestToldAfterCatchUp(t *testing.T) {
 }
 
 // A node that has switched to the new key must not revert just because the others have not switched yet.
-func TestNobodyGoesBack(t *testing.T) {
+func TestCatchUpDoesNotRevertToOldKey(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newWorld(t, "a", "b", "c")
 		id, _, err := w.nodes["a"].keys.Add(t.Context(), nil)
@@ -493,12 +495,12 @@ func TestNobodyGoesBack(t *testing.T) {
 		if changed, err := w.nodes["b"].keys.CatchUp(t.Context()); changed || err != nil {
 			t.Error(changed, err)
 		}
-		w.want(t, []string{id, cluster.KeyID(first())}, "b")
+		w.want(t, []string{id, cluster.KeyID(initialKey())}, "b")
 	})
 }
 
 // A node that joins with an old key must adopt the current key, even if only one other node has it.
-func TestOldKeysStayAway(t *testing.T) {
+func TestJoiningNodeDoesNotRestoreOldKey(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newWorld(t, "a")
 		ring := w.nodes["a"].ring
@@ -506,7 +508,7 @@ func TestOldKeysStayAway(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if err := errors.Join(ring.Use(id, time.Now()), ring.Remove(cluster.KeyID(first()))); err != nil {
+		if err := errors.Join(ring.Use(id, time.Now()), ring.Remove(cluster.KeyID(initialKey()))); err != nil {
 			t.Fatal(err)
 		}
 		time.Sleep(5 * time.Millisecond) // gives b a shorter uptime than a
@@ -524,7 +526,7 @@ func TestOldKeysStayAway(t *testing.T) {
 
 // An old key must not win even if most nodes have it. Those may be nodes that were offline, or new nodes that were
 // issued the cluster's initial key.
-func TestOldKeysStayAwayFromFew(t *testing.T) {
+func TestMajorityDoesNotRestoreOldKey(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		for _, few := range []int{1, 2} {
 			for _, many := range []int{1, 2, 3, 20} {
@@ -556,11 +558,11 @@ func TestOldKeysStayAwayFromFew(t *testing.T) {
 
 // A malicious node reports a newer key to node a only. The honest nodes must not split: they all adopt the key if their
 // policy lets the malicious node change keys, and otherwise none of them does.
-func TestNobodyFollowsAlone(t *testing.T) {
+func TestKeyReportedToOneNodeDoesNotSplitCluster(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		for _, strict := range []bool{false, true} {
 			w := newWorld(t, "a", "b", "c", "liar")
-			truth, key := w.nodes["liar"].fn, bytes.Repeat([]byte{9}, 32)
+			truth, key := w.nodes["liar"].handler, bytes.Repeat([]byte{9}, 32)
 			_ = w.nodes["liar"].Reserve("", func(ctx context.Context, from string, body []byte) ([]byte, error) {
 				if from != "a" {
 					return truth(ctx, from, body)
@@ -569,7 +571,7 @@ func TestNobodyFollowsAlone(t *testing.T) {
 			})
 			honest := []string{"a", "b", "c"}
 			for _, name := range honest {
-				w.set(func() { w.nodes[name].strict = strict })
+				w.set(func() { w.nodes[name].deniesAll = strict })
 			}
 			for range 10 {
 				for _, name := range honest {
@@ -579,7 +581,7 @@ func TestNobodyFollowsAlone(t *testing.T) {
 				}
 			}
 			if strict {
-				w.want(t, []string{cluster.KeyID(first())}, honest...)
+				w.want(t, []string{cluster.KeyID(initialKey())}, honest...)
 			} else {
 				w.want(t, []string{cluster.KeyID(key)}, honest...)
 			}
@@ -588,7 +590,7 @@ func TestNobodyFollowsAlone(t *testing.T) {
 }
 
 // respondWith makes the node reply to every request with a, encoded as JSON.
-func (n *node) tells(a map[string]any) {
+func (n *node) respondWith(a map[string]any) {
 	_ = n.Reserve("", func(context.Context, string, []byte) ([]byte, error) { return json.Marshal(a) })
 }
 
@@ -606,11 +608,11 @@ func (w *world) catchUp(t *testing.T, names ...string) {
 func inMinutes(n time.Duration) int64 { return time.Now().Add(n * time.Minute).UnixMilli() }
 
 // A key that a malicious node reported before it was revoked must not replace the key of a later rotation.
-func TestRumourEndsWithRotation(t *testing.T) {
+func TestRotationDiscardsKeyReportedByRevokedNode(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newWorld(t, "a", "b", "c", "d", "e", "liar")
 		honest := []string{"a", "b", "c", "d", "e"}
-		w.nodes["liar"].tells(map[string]any{"ids": []string{"12345678"}, "keys": [][]byte{bytes.Repeat([]byte{9}, 32)}, "since": inMinutes(4)})
+		w.nodes["liar"].respondWith(map[string]any{"ids": []string{"12345678"}, "keys": [][]byte{bytes.Repeat([]byte{9}, 32)}, "since": inMinutes(4)})
 		for range 2 {
 			if _, err := w.nodes["a"].keys.CatchUp(t.Context()); err != nil {
 				t.Fatal(err)
@@ -627,7 +629,7 @@ func TestRumourEndsWithRotation(t *testing.T) {
 }
 
 // A node that reports a key of invalid length must not keep the others from catching up.
-func TestImpossibleKeys(t *testing.T) {
+func TestInvalidKeyDoesNotBlockCatchUp(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newWorld(t, "a", "b", "c", "liar")
 		w.set(func() { w.nodes["c"].gone = true })
@@ -636,7 +638,7 @@ func TestImpossibleKeys(t *testing.T) {
 			t.Fatal(err)
 		}
 		w.set(func() { w.nodes["c"].gone = false })
-		w.nodes["liar"].tells(map[string]any{"ids": []string{"12345678"}, "keys": [][]byte{{1, 2, 3}}, "since": inMinutes(1)})
+		w.nodes["liar"].respondWith(map[string]any{"ids": []string{"12345678"}, "keys": [][]byte{{1, 2, 3}}, "since": inMinutes(1)})
 		w.catchUp(t, "a", "b", "c")
 		w.want(t, []string{id}, "a", "b", "c")
 	})
@@ -644,24 +646,24 @@ func TestImpossibleKeys(t *testing.T) {
 
 // For a while, node a's only peer is a malicious node that the policy does not allow to change keys. Once the honest
 // nodes return, a must use the same key as they do.
-func TestLonelyNodeComesBack(t *testing.T) {
+func TestNodeRecoversAfterSeeingOnlyMaliciousPeer(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newWorld(t, "a", "b", "c", "liar")
 		honest := []string{"a", "b", "c"}
 		for _, name := range honest {
-			w.set(func() { w.nodes[name].strict = true })
+			w.set(func() { w.nodes[name].deniesAll = true })
 		}
-		w.nodes["liar"].tells(map[string]any{"ids": []string{"12345678"}, "keys": [][]byte{bytes.Repeat([]byte{9}, 32)}, "since": inMinutes(1), "age": 1 << 40})
+		w.nodes["liar"].respondWith(map[string]any{"ids": []string{"12345678"}, "keys": [][]byte{bytes.Repeat([]byte{9}, 32)}, "since": inMinutes(1), "age": 1 << 40})
 		w.set(func() { w.nodes["b"].gone, w.nodes["c"].gone = true, true })
 		w.catchUp(t, "a")
 		w.set(func() { w.nodes["b"].gone, w.nodes["c"].gone = false, false })
 		w.catchUp(t, honest...)
-		w.want(t, []string{cluster.KeyID(first())}, honest...)
+		w.want(t, []string{cluster.KeyID(initialKey())}, honest...)
 	})
 }
 
 // A node that the policy does not allow to change keys must not be able to promote an added key to primary.
-func TestAddedKeyWaits(t *testing.T) {
+func TestUnauthorizedNodeCannotPromoteAddedKey(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newWorld(t, "a", "b", "c", "liar")
 		honest, key := []string{"a", "b", "c"}, bytes.Repeat([]byte{2}, 32)
@@ -670,16 +672,16 @@ func TestAddedKeyWaits(t *testing.T) {
 			t.Fatal(err)
 		}
 		for _, name := range honest {
-			w.set(func() { w.nodes[name].strict = true })
+			w.set(func() { w.nodes[name].deniesAll = true })
 		}
-		w.nodes["liar"].tells(map[string]any{"ids": []string{id}, "keys": [][]byte{key}, "since": inMinutes(1), "age": 1 << 40})
+		w.nodes["liar"].respondWith(map[string]any{"ids": []string{id}, "keys": [][]byte{key}, "since": inMinutes(1), "age": 1 << 40})
 		w.catchUp(t, honest...)
-		w.want(t, []string{cluster.KeyID(first()), id}, honest...)
+		w.want(t, []string{cluster.KeyID(initialKey()), id}, honest...)
 	})
 }
 
 // A key that is added to a node's keyring while the node is catching up must not be lost.
-func TestAddedMeanwhile(t *testing.T) {
+func TestKeyAddedDuringCatchUpIsKept(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newWorld(t, "a", "b")
 		a, b := w.nodes["a"], w.nodes["b"]
@@ -687,7 +689,7 @@ func TestAddedMeanwhile(t *testing.T) {
 		if _, _, err := a.keys.Rotate(t.Context()); err != nil {
 			t.Fatal(err)
 		}
-		truth, key := a.fn, bytes.Repeat([]byte{2}, 32)
+		truth, key := a.handler, bytes.Repeat([]byte{2}, 32)
 		_ = a.Reserve("", func(ctx context.Context, from string, body []byte) ([]byte, error) {
 			if _, err := b.ring.Add(key); err != nil {
 				t.Error(err)
@@ -697,12 +699,12 @@ func TestAddedMeanwhile(t *testing.T) {
 		if changed, err := b.keys.CatchUp(t.Context()); changed || err != nil {
 			t.Error(changed, err)
 		}
-		w.want(t, []string{cluster.KeyID(first()), cluster.KeyID(key)}, "b")
+		w.want(t, []string{cluster.KeyID(initialKey()), cluster.KeyID(key)}, "b")
 	})
 }
 
 // A node that was offline while the others removed the old key removes that key when it catches up.
-func TestOldKeyIsForgotten(t *testing.T) {
+func TestCatchUpRemovesOldKey(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newWorld(t, "a", "b", "c")
 		a := w.nodes["a"].keys
@@ -714,7 +716,7 @@ func TestOldKeyIsForgotten(t *testing.T) {
 			t.Fatal(err)
 		}
 		w.set(func() { w.nodes["c"].gone = true })
-		if _, err := a.Remove(t.Context(), cluster.KeyID(first())); err != nil {
+		if _, err := a.Remove(t.Context(), cluster.KeyID(initialKey())); err != nil {
 			t.Fatal(err)
 		}
 		w.set(func() { w.nodes["c"].gone = false })
@@ -724,17 +726,17 @@ func TestOldKeyIsForgotten(t *testing.T) {
 }
 
 // Rotate removes several old keys in turn. Its report must list a node that failed to remove any one of them.
-func TestRotateNamesWhoKeepsAKey(t *testing.T) {
+func TestRotateReportsNodeThatKeepsOldKey(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		for _, kept := range [][]byte{first(), bytes.Repeat([]byte{2}, 32)} {
+		for _, kept := range [][]byte{initialKey(), bytes.Repeat([]byte{2}, 32)} {
 			w := newWorld(t, "a", "b")
 			if _, _, err := w.nodes["a"].keys.Add(t.Context(), bytes.Repeat([]byte{2}, 32)); err != nil {
 				t.Fatal(err)
 			}
-			truth := w.nodes["b"].fn
+			truth := w.nodes["b"].handler
 			_ = w.nodes["b"].Reserve("", func(ctx context.Context, from string, body []byte) ([]byte, error) {
 				if bytes.Contains(body, []byte(`"remove"`)) && bytes.Contains(body, []byte(cluster.KeyID(kept))) {
-					return nil, errMute
+					return nil, errNoResponse
 				}
 				return truth(ctx, from, body)
 			})
@@ -745,10 +747,10 @@ func TestRotateNamesWhoKeepsAKey(t *testing.T) {
 	})
 }
 
-func TestNonsense(t *testing.T) {
+func TestInvalidRequestsAreRejected(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newWorld(t, "a", "b")
-		for _, body := range []string{"", "{}", `{"op":"drop"}`, `{"op":"add","key":"eA=="}`, `{"op":"use","id":"x"}`, fmt.Sprintf(`{"op":"remove","id":%q}`, cluster.KeyID(first()))} {
+		for _, body := range []string{"", "{}", `{"op":"drop"}`, `{"op":"add","key":"eA=="}`, `{"op":"use","id":"x"}`, fmt.Sprintf(`{"op":"remove","id":%q}`, cluster.KeyID(initialKey()))} {
 			if _, err := w.nodes["a"].RequestReserved(t.Context(), "b", rekey.Topic, []byte(body)); err == nil {
 				t.Errorf("request %s succeeded, want an error", body)
 			}

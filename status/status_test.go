@@ -133,7 +133,7 @@ func TestLongestBacklogFits(t *testing.T) {
 	}
 }
 
-func TestActivityGivesWayToTheBacklog(t *testing.T) {
+func TestHistoryIsTruncatedBeforeBacklog(t *testing.T) {
 	var r Report
 	activity := &backlog.Activity{Loads: make(map[string]backlog.Load), History: make(map[string][]uint64)}
 	jobs := &friend.Of(&r).backlog
