@@ -53,7 +53,7 @@ func TestBillingCrashes(t *testing.T) {
 		c := parleytest.New(t)
 		shop := c.Start(parley.Config{Name: "shop"})
 		go runBilling(t.Context(), c.Config(parley.Config{Name: "billing"}))
-		c.Converge() // it has started and joined
+		c.Converge() // waits until billing has started and joined
 
 		c.Kill("billing")
 		c.Converge() // the failure is detected, in simulated time

@@ -322,7 +322,7 @@ func TestMaliciousNodeCannotLockOutAnother(t *testing.T) {
 		}
 		w.set(func() { w.nodes["b"].gone = false })
 		_, _ = request("add", "", bytes.Repeat([]byte{8}, 32)), request("nonsense", "", nil)
-		if _, err := w.nodes["b"].keys.CatchUp(t.Context()); err != nil { // changed is not checked, because b may have caught up automatically
+		if _, err := w.nodes["b"].keys.CatchUp(t.Context()); err != nil { // b may already have caught up automatically
 			t.Error(err)
 		}
 		w.want(t, []string{id}, "a", "b", "c", "d")
@@ -447,7 +447,7 @@ func TestCatchUpAfterMissingUseStep(t *testing.T) {
 			t.Fatal(err)
 		}
 		w.set(func() { w.nodes["c"].gone = false })
-		if _, err := w.nodes["c"].keys.CatchUp(t.Context()); err != nil { // changed is not checked, because c may have caught up automatically
+		if _, err := w.nodes["c"].keys.CatchUp(t.Context()); err != nil { // c may already have caught up automatically
 			t.Error(err)
 		}
 		w.want(t, []string{id, cluster.KeyID(initialKey())}, "a", "b", "c")
@@ -468,7 +468,7 @@ func TestUseRequestAfterCatchUpKeepsTimestamp(t *testing.T) {
 		if _, err := b.RequestReserved(t.Context(), "a", rekey.Topic, use); err != nil {
 			t.Fatal(err)
 		}
-		if _, err := b.keys.CatchUp(t.Context()); err != nil { // changed is not checked, because b may have caught up automatically
+		if _, err := b.keys.CatchUp(t.Context()); err != nil { // b may already have caught up automatically
 			t.Fatal(err)
 		}
 		if _, err := a.RequestReserved(t.Context(), "b", rekey.Topic, use); err != nil {

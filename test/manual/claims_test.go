@@ -155,7 +155,7 @@ var securityClaims = map[string][]string{
 	"With access to the ports": {
 		"cluster.TestStalledHandshakesDoNotBlockMembers", "test/attack.TestMuteConnectionsTLS", "cluster.TestUnauthenticatedPeerCannotForceAllocation",
 		"test/attack.TestEndlessHandshakeTLS", "test/attack.TestHandshakeFloodDoesNotBlockMembers", "cluster.TestTransportLimitsStreams",
-		"netconn.TestMuteAndMalformedDialersAreDropped", "netconn.TestHandshakesAreBounded",
+		"netconn.TestSilentAndMalformedDialersAreDropped", "netconn.TestHandshakesAreBounded",
 		"internal/auth/trust.TestUnknownPeerLearnsAndChangesNothing", "internal/auth/trust.TestOfferFromAnUnknownPeerIsBounded",
 		"internal/auth/trust.TestCharterIsNotSentToAnUnknownPeer", "internal/auth/charter.TestIntroductionHasOnlyOneGrant",
 	},
@@ -182,22 +182,22 @@ var securityClaims = map[string][]string{
 	},
 	"Malformed input": {
 		"test/attack.TestForgedGossipFromMemberIsRejected", "test/attack.TestServiceAtThirdPartyAddressIsRejected", "test/attack.TestMemberCannotFloodBystander",
-		"rekey.TestNobodyIsShutOut",
+		"rekey.TestMaliciousNodeCannotLockOutAnother",
 	},
 	"Remaining capabilities": {
 		"sp.TestPolicyRestrictsProviders", "cluster.TestGossipBudget",
 	},
-	"Topics": {"pubsub.TestPolicyLimitsPublishersAndSubscribers", "pubsub.TestOneNameGetsOnlyItsShare"},
+	"Topics": {"pubsub.TestPolicyLimitsPublishersAndSubscribers", "pubsub.TestStateIsBoundedPerNodeName"},
 	"Status reports": {
 		"cmd/internal/doctor.TestReportsRespectThePolicy", "cmd/internal/doctor.TestTextFromOtherNodesIsEscaped", "cmd/internal/doctor.TestPageInChromium",
 		"cmd/internal/doctor.TestWorkInChromium",
 	},
 	"Connections": {
-		"netconn.TestDialerCannotClaimAnotherName", "netconn.TestListenerMustBeTheNamedNode", "netconn.TestPolicySaysWhoMayDial",
-		"netconn.TestOfferRulesSayWhoMayAnswer",
-		"netconn.TestPolicySaysWhoMayAnswerForAGroup", "netconn.TestOneNodeCannotTakeAllConnections",
-		"netconn.TestRevocationClosesConnections", "netconn.TestRenewalKeepsConnectionsAndExpiryEndsThem",
-		"netconn.TestRenewalDoesNotProveAnotherHolderOfTheOldKey",
+		"netconn.TestDialerCannotClaimAnotherName", "netconn.TestListenerMustBeTheNamedNode", "netconn.TestDialRulesRestrictDialers",
+		"netconn.TestOfferRulesRestrictProviders",
+		"netconn.TestEnterRulesRestrictGroupMembers", "netconn.TestOneNodeCannotTakeAllConnections",
+		"netconn.TestRevocationClosesConnections", "netconn.TestRenewalKeepsConnectionsAndExpiryClosesThem",
+		"netconn.TestRenewalDoesNotExtendImpostorsConnection",
 	},
 	"Shared state": {
 		"cmd/parley.TestMapAtAReaderWithoutAWriter",
