@@ -243,7 +243,8 @@ func TestHandlerContextHasTheEarlierDeadline(t *testing.T) {
 	ctx, cancel := context.WithTimeout(t.Context(), 40*time.Minute)
 	defer cancel()
 	for topic, want := range map[string]string{"default": "40m0s", "short": "20m0s"} {
-		for _, sender := range []*client.Client{c, remote, remote} { // remote sends twice, to cover both a new and an existing connection
+		// The remote client sends twice, to cover both a new and an existing connection between the agents.
+		for _, sender := range []*client.Client{c, remote, remote} {
 			if got := string(must(sender.Request(ctx, "a", topic, nil, client.Wait()))); got != want {
 				t.Errorf("the handler of a request on %s has a timeout of %s, want %s", topic, got, want)
 			}

@@ -133,7 +133,8 @@ func TestCallWaitsWhileTheAgentIsShortOfMemory(t *testing.T) {
 	full := busy + `,"window_full":true}`
 	c := fakeAgent(t, fakeSession{nodeA, []string{full, full, handled, busy + "}", handled}})
 	check(c.Send(t.Context(), "b", "t", nil))
-	wantError(t, c.Send(t.Context(), "b", "t", nil), client.ErrNotDelivered, client.ErrBusy) // busy without window_full comes from the receiver, and is not retried
+	// A busy fault without window_full is the receiver's rejection, so the client does not retry it.
+	wantError(t, c.Send(t.Context(), "b", "t", nil), client.ErrNotDelivered, client.ErrBusy)
 }
 
 func TestOverdueMessageIsCanceled(t *testing.T) {

@@ -91,7 +91,8 @@ func TestRequestAll(t *testing.T) {
 
 func TestRequestAllTimesOutEachNode(t *testing.T) {
 	_, c, _ := startFleet(t, newGate().handle, echo)
-	testwait.For(t, "the node after the stuck one replies in time", func() bool { // retried, because web2 may also time out on a busy machine
+	// The query is retried, because web2 may also time out on a busy machine.
+	testwait.For(t, "the node after the stuck one replies in time", func() bool {
 		query := c.RequestAll(t.Context(), "@role=web", "t", nil, client.Parallel(1), client.NodeTimeout(time.Second))
 		errs := make(map[string]error)
 		for reply, err := range query {

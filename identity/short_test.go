@@ -35,7 +35,8 @@ func FuzzShortSeal(f *testing.F) {
 	fuzzing.Add(f, short[1:])
 	fuzzing.Add(f, foreign[1:])
 	fuzzing.Add(f, short[1:shortHead-1])
-	fuzzing.Add(f, slices.Concat(short[1:shortHead], full[len(full)-(len(short)-shortHead):])) // the short seal's header with the full seal's signature
+	// This seed combines the short seal's header with the full seal's signature.
+	fuzzing.Add(f, slices.Concat(short[1:shortHead], full[len(full)-(len(short)-shortHead):]))
 	f.Fuzz(func(t *testing.T, b []byte) {
 		seal := append([]byte{shortVersion}, b...)
 		if _, err := reader.Open(seal, "test"); (err == nil) != bytes.Equal(seal, short) {

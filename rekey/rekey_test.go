@@ -261,8 +261,8 @@ func TestUnresponsiveNodeIsNotLockedOut(t *testing.T) {
 	})
 }
 
-// List reports the nodes without a Messenger as failed while it queries the others concurrently. The loop gives a data
-// race on the report a chance to show.
+// List reports the nodes without a Messenger as failed while it queries the others concurrently. The test repeats the
+// call to expose data races on the report.
 func TestListReportsNodesWithoutMessenger(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newWorld(t, "a", "b", "c", "d", "e", "f")
