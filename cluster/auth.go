@@ -51,7 +51,7 @@ func LoadSecurity(dir string) (*Security, error) {
 func securityOf(id *identity.Identity) (*Security, error) {
 	key := friend.Of(id).Charter.State().GossipKey()
 	if key == nil && charter.IsNodeCert(id.Certificate()) {
-		key = make([]byte, 32) // a random placeholder until the first greeting delivers the real key
+		key = make([]byte, 32) // a random placeholder until a peer delivers the real key
 		_, _ = rand.Read(key)  // never fails
 	}
 	if key != nil {
@@ -74,7 +74,7 @@ func (n *Node) ReloadIdentity() error {
 	}
 	_, err := n.identity.Reload()
 	n.revocations.restore()
-	n.verifier.checkCertificates() // needed even if another caller has just reloaded the files
+	n.verifier.checkCertificates() // Reload may find no change if another caller has just reloaded the files
 	return err
 }
 
@@ -117,8 +117,8 @@ var errNoIdentity = errors.New("this node has no identity, so it does not check 
 // queries a few members, because a node that has just joined may not have the lists yet. The caller must not
 // modify the result.
 //
-// If no member responds before ctx is done, an ordinary node returns the lists that it has. An observer
-// returns an error, because it has only just joined.
+// If no member responds before ctx is done, an ordinary node returns the lists that it has. An observer returns an
+// error, because its own lists may be out of date.
 func (n *Node) PublishedRevocations(ctx context.Context) ([]byte, error) {
 	if n.identity == nil {
 		return nil, fmt.Errorf("cluster: published revocations: %w", errNoIdentity)

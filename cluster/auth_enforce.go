@@ -101,7 +101,7 @@ func certificateError(id *identity.Identity, r *roster.Record) (err error) {
 	return err
 }
 
-// fullCheck records the conditions under which all records and connections were last checked.
+// fullCheck describes the most recent check of all records and connections.
 type fullCheck struct {
 	identity <-chan struct{} // the value of Identity.Changed at the start of the check
 	period   uint64
@@ -134,7 +134,7 @@ func (v *verifier) checkCertificates() {
 	if !v.isCheckDueLocked() {
 		return
 	}
-	n.view.noteChange() // the policy may have changed
+	n.view.noteChange() // the policy may have changed, so watchers must look again
 	v.checkGuards()
 	for _, r := range n.collect(n.table.All) {
 		err := certificateError(v.node.identity, r)
@@ -152,7 +152,7 @@ func (v *verifier) checkCertificates() {
 				n.storeLocked(v.withInvalidCertificate(now, err))
 			case err == nil && now.CertificateErr != nil:
 				n.storeLocked(now.With(roster.Failed))
-				n.liveness.startLocked(now) // valid again, and perhaps still running
+				n.liveness.startLocked(now) // the certificate is valid again, so probe whether the node is still running
 				if n.presence.hasVoucherLocked(now.Key) {
 					// A home still reports the node as alive and will not repeat that report, so apply it again.
 					n.presence.vouchLocked(n.table.Get(now.Key))
@@ -178,13 +178,13 @@ type closer interface{ Close() }
 // policy change, until release is called. Node.mu is not held.
 func (v *verifier) guard(conn closer, check func() error) (release func()) {
 	v.guards.Store(conn, check)
-	if check() != nil { // the identity has changed since the caller's own check
+	if check() != nil { // the identity may have changed since the caller checked conn
 		conn.Close()
 	}
 	return func() { v.guards.Delete(conn) }
 }
 
-// guardControl guards a control connection until its stream closes.
+// guardControl calls guard for a control connection, and releases it when the stream closes.
 func (v *verifier) guardControl(conn *control.Conn, stream *mlnet.ControlStream, check func() error) {
 	context.AfterFunc(stream.Context, v.guard(conn, check))
 }
@@ -198,7 +198,6 @@ func (v *verifier) checkGuard(conn closer) error {
 	return check.(func() error)()
 }
 
-// checkGuards closes every guarded connection whose check fails.
 func (v *verifier) checkGuards() {
 	for conn, check := range v.guards.Range {
 		if check.(func() error)() != nil {
@@ -249,7 +248,7 @@ func (v *verifier) unlistRevoked() {
 		}
 		revoked.Since, revoked.Forgotten = r.Since, due
 		n.mu.Lock()
-		// The record may have changed while its certificate was checked. The next round sees the new one.
+		// If the record changed while its certificate was checked, the next call handles it.
 		if n.table.Get(r.Key) == r {
 			n.storeLocked(revoked)
 		}

@@ -42,7 +42,7 @@ type Keyring struct {
 
 	keyringFriend
 
-	// See keyFallback.
+	// These fields support storage in the data directory; see keyFallback.
 	origin   string       // the ID of the first key in the file at path
 	fallback *keyFallback // nil unless a node uses the ring
 	unstored atomic.Pointer[identity.Warning]
@@ -58,7 +58,6 @@ func (s *keyState) index(id string) int {
 	return slices.IndexFunc(s.keys, func(key *mlnet.Key) bool { return key.ID == id })
 }
 
-// add appends a key unless it is already present.
 func (s *keyState) add(secret []byte) error {
 	key, err := mlnet.NewKey(secret)
 	switch {
@@ -250,7 +249,7 @@ type keyFallback struct {
 	log  *slog.Logger
 }
 
-// originMark starts the comment in the fallback copy that records the primary key ID of the original key file.
+// originMark starts a comment in the fallback copy. The comment holds the ID of the original file's primary key.
 const originMark = "# in place of "
 
 // useFallback enables fallback storage in dataDir, and loads the keys stored there if they are newer.
@@ -306,9 +305,8 @@ func (k *Keyring) storeLocked(s *keyState) error {
 	case k.fallback == nil && err != nil:
 		return fmt.Errorf("%s could not be written: %w", filepath.Base(k.path), err)
 	case k.fallback == nil, k.fallback.path == "":
-		// There is no copy to write or to remove.
 	case err == nil:
-		_ = os.Remove(k.fallback.path) // usually there is none
+		_ = os.Remove(k.fallback.path) // usually no fallback copy exists
 	default:
 		// The ring's own file is read-only, or its disk is full.
 		err = fsutil.WriteFile(k.fallback.path, 0o600, append([]byte(originMark+k.origin+"\n"), text...))
@@ -317,8 +315,7 @@ func (k *Keyring) storeLocked(s *keyState) error {
 	return nil
 }
 
-// noteStoredLocked sets the warning that the keys could not be stored, or clears it if err is nil. k.changing is
-// held.
+// noteStoredLocked sets the warning that the keys could not be stored, or clears it if err is nil. k.changing is held.
 func (k *Keyring) noteStoredLocked(err error) {
 	if err == nil {
 		k.unstored.Store(nil)

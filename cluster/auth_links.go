@@ -103,12 +103,12 @@ func (cl *charterLinks) homeDroppedLocked(hc *homeConn) {
 // Node.mu is held.
 func (n *Node) followsHomesLocked() bool { return n.selfLocked().Leaf || n.settings.Observer }
 
-// charterSharers returns the live nodes with which this node replicates the charter and the whole register as a
-// shared state. These are normally the members and the issuers. A node that receives the charter from its homes gets
-// an empty list, and a leaf that has lost its homes gets the other live leaves.
+// charterSharers returns the live nodes with which this node replicates the charter and the register of certificates as
+// a shared state. These are normally the members and the issuers. The list is empty if this node receives the charter
+// from its homes. For a leaf that has lost its homes, it holds the other live leaves.
 //
-// A leaf that runs release 0.4, or has a home that does, still compares its digest with the members. The publisher of
-// a change greets such a leaf directly.
+// A leaf that runs release 0.4, or has a home that does, still compares its digest with the members. The publisher of a
+// change contacts such a leaf directly.
 func (n *Node) charterSharers() []*roster.Record {
 	if n.identity == nil {
 		return nil

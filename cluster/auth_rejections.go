@@ -39,10 +39,9 @@ type Rejection struct {
 
 const maxRejections = 32
 
-// listedRejection is a Rejection together with the means to detect that this node's identity has changed since.
 type listedRejection struct {
 	Rejection
-	identityChanged <-chan struct{} // nil without an identity
+	identityChanged <-chan struct{} // closed when this node's identity changes; nil without an identity
 }
 
 // isOutdated reports whether this node's certificate, CA or revocation list has changed since the rejection. A peer
@@ -116,7 +115,7 @@ func (v *verifier) noteRejection(peer net.Addr, err error) {
 	if r.Cause != "" {
 		v.listRejection(peer, r)
 	}
-	if r.Cause == CauseOwnCertificate { // it was the peer that rejected the connection
+	if r.Cause == CauseOwnCertificate { // the peer rejected this node, not the reverse
 		n.quiet.Warn("connection from a peer failed at the gossip port", "from", peer.String(), "err", err)
 		return
 	}
@@ -158,8 +157,8 @@ func (v *verifier) noteDistrust(peer net.Addr, err *identity.PeerError) {
 	}
 }
 
-// refusalRepeats is how long a refusal stays current. A peer that still rejects this node repeats its refusal within
-// this time.
+// refusalRepeats is how long a Refusal stays valid. A peer that still rejects this node repeats its refusal within this
+// time.
 const refusalRepeats = time.Minute
 
 // noteProven is called after a successful handshake, and marks the peer's earlier rejections as ended.
@@ -169,7 +168,8 @@ func (v *verifier) noteProven(peer net.Addr, cert *x509.Certificate) {
 		return
 	}
 	if r := v.lastRefusal.Load(); r != nil && time.Since(r.Time) > refusalRepeats && v.node.isLeaf() {
-		v.lastRefusal.CompareAndSwap(r, nil) // a leaf that rejects its home never learns that the home accepts it
+		// Clear the old refusal. If this leaf now rejects its home, no dial can show that the home accepts it again.
+		v.lastRefusal.CompareAndSwap(r, nil)
 	}
 	source := sourceOf(peer)
 	v.mu.Lock()
@@ -209,7 +209,6 @@ type Refusal struct {
 	Remedy string    // suggested fix, such as issuing a new certificate
 }
 
-// certificateRefusal is a Refusal together with the certificate that was rejected.
 type certificateRefusal struct {
 	Refusal
 	certificate []byte
@@ -248,8 +247,9 @@ func (v *verifier) refusal() Refusal {
 	return r.Refusal
 }
 
-// MajorityRefusal returns a Refusal if two or more members reject this member for the same reason, and they are at least
-// as many as the live members, including this one. Unlike Stats.Refusal, it remains set when another peer accepts it.
+// MajorityRefusal returns a Refusal if a majority of members reject this node for the same reason. They must be at
+// least two, and at least as many as the live members, including this one. Unlike Stats.Refusal, the result remains set
+// when another peer accepts this node.
 func (a nodeAPI) MajorityRefusal() Refusal {
 	n := a.n
 	n.verifier.mu.Lock()
@@ -273,7 +273,7 @@ func (a nodeAPI) MajorityRefusal() Refusal {
 			}
 		}
 	}
-	if votes[most.Reason] < max(alive, 2) { // one member's report cannot be verified
+	if votes[most.Reason] < max(alive, 2) { // a single member's refusal is not trusted
 		return Refusal{}
 	}
 	return most
