@@ -68,7 +68,8 @@ func (v *revocations) Merge(signed []byte) error {
 }
 
 // store writes the lists to the identity directory, or to the data directory if that fails. It writes nothing if the
-// stored files are already current. unusable is the error, if any, from loading the file in the identity directory.
+// stored files are already current. The result unusable is the error from loading the existing file in the identity
+// directory.
 func (v *revocations) store() (written bool, unusable error) {
 	v.storing.Lock()
 	defer v.storing.Unlock()
@@ -145,7 +146,7 @@ func (v *revocations) confirmAll(ctx context.Context, signed []byte) map[string]
 		if r.Key == n.key || r.Status == roster.Left || certificateError(n.identity, r) != nil {
 			continue
 		}
-		slots <- struct{}{} // needs no select, because slots are released soon after ctx is done
+		slots <- struct{}{} // ignoring ctx here is safe, because every query releases its slot soon after ctx is done
 		wg.Go(func() {
 			defer func() { <-slots }()
 			err := v.confirm(ctx, r, signed)

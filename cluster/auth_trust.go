@@ -72,8 +72,8 @@ func (t *trustHost) memberOf(r *roster.Record) trust.Member {
 	return trust.Member{Contact: contact, Key: r.Key, Homes: r.HomeList.Homes, Status: string(r.Status), Alive: r.Alive(), Seal: r.Seal}
 }
 
-// Remembered returns the saved members, plus the missing seeds and failed members. A node without a data directory
-// has only the last two.
+// Remembered returns the members in the peer cache, plus the unreachable seeds and failed members. A node without a
+// data directory has no peer cache.
 func (t *trustHost) Remembered() (contacts []trust.Contact) {
 	for _, m := range t.n.joiner.peerCache.Members() {
 		contacts = append(contacts, trust.Contact{Name: m.Name, Addr: m.Addr})
@@ -89,7 +89,8 @@ func (t *trustHost) Remembered() (contacts []trust.Contact) {
 func (t *trustHost) Apply() { t.n.verifier.applyIdentity() }
 
 func (t *trustHost) MergeLists(signed []byte) {
-	_ = t.n.revocations.Merge(signed) // the sender may be unauthenticated; a member's list also arrives as a shared state
+	// Ignore errors, because the sender may be unauthenticated. A member's list also arrives as a shared state.
+	_ = t.n.revocations.Merge(signed)
 }
 
 func (t *trustHost) RedialWindow() time.Duration { return nodeAPI{t.n}.RedialWindow() }
@@ -111,7 +112,7 @@ func (t *trustHost) SetGossipKeys(primary trust.GossipKey, others [][]byte) {
 		return
 	}
 	ring.changing.Lock()
-	ring.path = "" // gossip.key only supplied the initial key, so stop updating it
+	ring.path = "" // the file gossip.key only supplied the initial key, so stop updating it
 	ring.changing.Unlock()
 	_ = ring.Replace(primary.Since, secrets...) // the number and sizes of the keys are already validated
 }
@@ -119,7 +120,7 @@ func (t *trustHost) SetGossipKeys(primary trust.GossipKey, others [][]byte) {
 func (t *trustHost) LastHeard() time.Time {
 	t.n.mu.RLock()
 	defer t.n.mu.RUnlock()
-	if len(t.n.homes.conns) > 0 { // connections to unresponsive homes are closed
+	if len(t.n.homes.conns) > 0 { // an open connection means that the home still responds
 		return time.Now()
 	}
 	return time.Unix(t.n.transport.LastReceived.Load(), 0)
@@ -129,10 +130,11 @@ func (t *trustHost) ForeignPackets() uint64       { return t.n.counts().Stranger
 func (t *trustHost) KeysChanged() <-chan struct{} { return friend.Of(t.n.Keys()).KeysChanged() }
 func (t *trustHost) Go(f func()) bool             { return t.n.spawn(f) }
 
-// The code below contains the join steps in which a node with an identity learns about revocations.
+// The rest of this file contains the join steps in which a node with an identity learns about revocations.
 
-// greetAndJoin greets the node at addr, and then calls join. Most greeting errors are not returned, because join
-// reports the problem better. dialsBack is true if the peer's release is known to support dial-back.
+// greetAndJoin exchanges charters and revocations with the node at addr (the greeting), and then calls join. Most
+// greeting errors are not returned, because join reports the problem better. The argument of join is true if the peer's
+// release is known to support dial-back.
 func (j *joiner) greetAndJoin(ctx context.Context, addr netip.AddrPort, join func(dialsBack bool) error) error {
 	n := j.node
 	if n.trust == nil {
@@ -180,7 +182,7 @@ func (j *joiner) explainByGreeting(err, greeting error) error {
 }
 
 // catchUpAround runs the attempts of a join. If the node was alone, it also requests missed revocations and waits for
-// the responses. interrupted reports whether that wait was cancelled.
+// the responses. The result interrupted is true if that wait was cancelled.
 func (j *joiner) catchUpAround(ctx context.Context, attempts func() []error) (errs []error, interrupted bool) {
 	if j.node.trust == nil || !j.node.view.isAlone() {
 		return attempts(), false
@@ -192,8 +194,8 @@ func (j *joiner) catchUpAround(ctx context.Context, attempts func() []error) (er
 }
 
 // awaitCatchUp completes the join of a node that was alone, by waiting until it has caught up on revocations. It then
-// joins any members that responded but are not listed, because the seed may have been revoked or may have started
-// separately from them.
+// joins the members that responded but are not yet listed. The seed may not know them, if it was revoked or started
+// separately.
 func (j *joiner) awaitCatchUp(ctx context.Context) error {
 	n := j.node
 	ctx, cancel := context.WithCancel(ctx)
@@ -223,7 +225,8 @@ func (n *Node) startTrust() {
 		Ping:    wire.Labeled(n.settings.Cluster, wire.Message(wire.KindPing, "Node", "")),
 		Timeout: n.settings.profile.retryDial, Grace: n.settings.profile.joinGrace / 2,
 	})
-	t.shared, _ = n.sharing.Add(share.CharterState, trust.Shared{Manager: n.trust}, share.Traits{}) // nil if the charter exceeds the size limit, in which case greetings still distribute it
+	// Add fails if the charter exceeds the size limit. Greetings still distribute the charter then.
+	t.shared, _ = n.sharing.Add(share.CharterState, trust.Shared{Manager: n.trust}, share.Traits{})
 	n.protocols = append(n.protocols, newCharterLinks(n))
 	if !n.settings.Hidden && len(t.Remembered()) > 0 {
 		// The node has restarted, and a saved member may have been revoked while it was down.

@@ -34,14 +34,14 @@ type verifier struct {
 	node         *Node
 	requestsSent atomic.Uint64
 	requestsSeen map[string]uint64 // highest request number by kind and instance; guarded by Node.mu
-	guards       sync.Map          // maps each closer to its check; see guard
+	guards       sync.Map          // maps each guarded connection to its check; see guard
 	lastRefusal  atomic.Pointer[certificateRefusal]
 
 	checking  await.Mutex // held by checkCertificates; guards lastCheck
 	lastCheck fullCheck
 
 	mu         sync.Mutex                             // guards this block
-	missing    map[identity.Fingerprint]time.Time     // see noteMissing
+	missing    map[identity.Fingerprint]time.Time     // certificates that a short seal referred to but this node lacks, with the time
 	rejections []listedRejection                      // oldest first
 	refusals   map[netip.AddrPort]*certificateRefusal // most recent refusal from each member
 }
@@ -65,8 +65,8 @@ var (
 	errSigned   = errors.New("the record is signed, but this node has no certificate to verify it; start this node with a certificate")
 )
 
-// parseRecord decodes and verifies an instance's record, and counts any rejection. A signed record includes its
-// address, and an unsigned record uses addr.
+// parseRecord decodes and verifies an instance's record, and counts any rejection. A signed record contains its own
+// address, so addr applies only to an unsigned one.
 func (v *verifier) parseRecord(raw []byte, addr netip.AddrPort) (_ *roster.Record, err error) {
 	n := v.node
 	rejected := &n.stats.Rejected
@@ -218,8 +218,8 @@ func peerAddr(peer *memberlist.Node) netip.AddrPort {
 //
 // A node never dials the address in a record that it cannot verify yet.
 
-// largeSeal is the size of a full seal, in bytes, above which a node may switch to short seals.
-// Versions without short seals reject such a node, so tags alone never cause the switch.
+// largeSeal is the size of a full seal, in bytes, above which a node may switch to short seals. Older releases reject
+// short seals, so a node with a smaller seal never switches just to fit its tags.
 const largeSeal = 320
 
 func (v *verifier) noteMissing(f identity.Fingerprint) {
@@ -243,7 +243,7 @@ func (p *publisher) newSeal(purpose string, message ...[]byte) ([]byte, error) {
 	return p.node.identity.Seal(purpose, message...)
 }
 
-// certificatePacket carries this node's certificate, compressed in a full seal.
+// certificatePacket caches the message that announces this node's certificate, which it carries as a full seal.
 type certificatePacket struct{ certificate, msg []byte }
 
 // spreadCertificate sends the certificate to all members, if the node uses short seals and has not sent it yet.
@@ -281,7 +281,7 @@ func (v *verifier) handleCertificate(seal []byte) {
 	}
 }
 
-// fetchCertificates asks the node at addr for the certificates that were found missing after began. It reports
+// fetchCertificates asks the node at addr for the certificates that were found missing since the time began. It reports
 // whether any of them is known afterward.
 func (v *verifier) fetchCertificates(ctx context.Context, addr netip.AddrPort, began time.Time) bool {
 	n := v.node
