@@ -24,7 +24,7 @@ const (
 	HopSignedToReceiver
 )
 
-// Signed reports whether a seal follows.
+// Signed reports whether the sender signs the message on this hop.
 func (h RelayHop) Signed() bool { return h >= HopSignedToRelay }
 
 // First reports whether h is the hop to the relay.
@@ -38,7 +38,7 @@ const (
 	RelayAnswered     RelayResult = iota + 1 // the receiver answered; its reply follows
 	RelayNotDelivered                        // the message was not forwarded, or was rejected; the reason follows, as text
 	RelayUnknown                             // the message was forwarded but not answered; the reason follows, as text
-	RelaySigned                              // signed by the receiver: its seal, its freshness token and one of the above follow
+	RelaySigned                              // followed by the receiver's seal, its freshness token and one of the results above
 )
 
 // ParseRelay splits the body of a relay request. envelope aliases b.
@@ -56,7 +56,7 @@ func ParseRelayAnswer(b []byte) (result RelayResult, rest []byte, err error) {
 	return RelayResult(n), rest, err
 }
 
-// parseMark splits off the first byte of b, which must be between 1 and most.
+// parseMark splits off the first byte of b, which must be in the range [1, most].
 func parseMark(b []byte, what string, most byte) (byte, []byte, error) {
 	if len(b) == 0 {
 		return 0, nil, &FormatError{What: what, Err: ErrTruncated}

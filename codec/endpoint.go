@@ -246,8 +246,7 @@ func ownPort(s string) (uint16, bool) {
 	return uint16(port), err == nil
 }
 
-// url reads an endpoint of n bytes and checks it with valid. It rejects a bare port, which must be encoded as a
-// number.
+// url reads an endpoint of n bytes and validates it. It rejects the form ":PORT", which must be encoded as a number.
 func (r *reader) url(n uint64, valid func(string) error) string {
 	endpoint := string(r.bytes(n))
 	if _, own := ownPort(endpoint); own {

@@ -27,7 +27,7 @@ type Extras struct {
 	// milliseconds on the wire.
 	TTL time.Duration
 
-	// Job is set in a message for a group, which may also be a KindPush. It requires version 3.
+	// Job is set in a message for a group, and requires version 3. Unlike the other fields, it also allows KindPush.
 	Job Job
 }
 
@@ -39,7 +39,6 @@ const (
 	flagAccept = 2
 )
 
-// none reports whether x is empty, so that the envelope can use version 1.
 func (x *Extras) none() bool {
 	return !x.Resent && !x.Accept && x.Key == "" && x.TTL == 0 && x.Age == 0 && x.Job.Group == ""
 }
@@ -59,7 +58,6 @@ func ValidKey(s string) error {
 		"0 to 64 bytes of UTF-8 without control characters")
 }
 
-// check validates x for an envelope of the given kind. Encoding and decoding both use it.
 func (x *Extras) check(kind Kind) error {
 	if x.none() {
 		return nil

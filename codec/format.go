@@ -59,12 +59,12 @@ import (
 //
 // # Hello
 //
-// Headers, short frames and splices require [Protocol] 2. A sender queries the protocol level once per instance,
-// with a ping on the topic "$hello". The body of the reply is one byte that holds the level. A reply without a
-// body means level 1.
+// Headers, short frames and splices require protocol level 2; see [Protocol]. A sender queries the level once per
+// receiver instance, with a ping on the topic "$hello". The body of the reply is one byte that holds the level. A reply
+// without a body means level 1.
 //
-// On a spliced connection the hello comes first, and its body is the relay's name. On a connection
-// for pushes it has no reply, and goes only to a receiver of level 2 or later.
+// On a spliced connection the hello comes first, and its body is the relay's name. On a connection for pushes, the
+// hello has no reply and is sent only to a receiver of level 2 or later.
 //
 // # Cancellation
 //
@@ -140,7 +140,8 @@ import (
 //
 // # Short frames
 //
-// On a connection for pushes, a definition delivers a push and gives its addressing an index:
+// Short frames avoid repeating the addressing of pushes. A definition frame delivers one push and assigns an index to
+// its sender, receiver and topic:
 //
 //	offset  size  field
 //	     0     1  magic, 'D' (0x44)
@@ -149,8 +150,8 @@ import (
 //	     3     8  base, the same in all definitions of a connection
 //	    11     …  envelope of kind 1, without headers
 //
-// A short frame is a further push with that sender, receiver and topic. The n-th short frame
-// of a connection has the sequence number base+n.
+// A short frame is a push that refers to its addressing by that index. The n-th short frame of a connection has the
+// sequence number base+n.
 //
 //	0     1  magic, 'S' (0x53)
 //	1     1  index
@@ -278,8 +279,8 @@ import (
 //	           which is not allowed in a whole set
 //	4+S     U  URL or HOST:PORT, never a port alone; see ValidEndpoint
 //
-// Releases that do not yet receive all traffic on the gossip port reject an answer that contains an endpoint that
-// metadata could not hold. Answers sent to those releases omit such services, and use the same revision.
+// Older releases, which use ports other than the gossip port, reject an answer that contains an endpoint that metadata
+// could not hold. Answers sent to those releases omit such services, and use the same revision.
 //
 // Queries and answers are sent as messages between gossip ports, so the cluster's name and gossip key apply to
 // them. The answer is sent to the address from which the requester's metadata came, never to the source address of
