@@ -120,15 +120,15 @@ func (s *settings) fitMTU(bufferSize int) int {
 	return min(bufferSize, s.MTU-headersIPv6-checksumSize)
 }
 
-// The following values are fixed when a node starts. The timing type has the values that depend on cluster size or
-// load.
+// The methods below return values that are fixed when a node starts. Values that depend on cluster size or load are in
+// the type timing.
 
 func (s *settings) gossipInterval() time.Duration { return s.untuned.GossipInterval }
 func (s *settings) probeInterval() time.Duration  { return s.untuned.ProbeInterval }
 func (s *settings) streamTimeout() time.Duration  { return s.untuned.TCPTimeout }
 
-// shortestSuspicion returns the time in which a suspected member of a small cluster must refute the suspicion.
-// Members of larger clusters get more.
+// shortestSuspicion returns how long a suspected member of a small cluster has to refute the suspicion. The timeout
+// grows with the cluster.
 func (s *settings) shortestSuspicion() time.Duration {
 	return time.Duration(s.untuned.SuspicionMult) * s.probeInterval()
 }

@@ -126,7 +126,7 @@ func (n *Node) ProbeMTU(ctx context.Context, name string) (mtu int, err error) {
 		case largest == full:
 			return 0, nil
 		case round == 0:
-			// The full-size probe was lost, so add smaller ones to the remaining rounds.
+			// The full-size probe was lost, so also send smaller sizes in the remaining rounds.
 			sizes = append(sizes, slices.DeleteFunc(slices.Clone(usualMTUs), func(size int) bool { return size >= full })...)
 		case largest == 0:
 			return 0, nil // the member is slow, or the loss does not depend on the size

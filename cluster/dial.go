@@ -122,8 +122,8 @@ func (d *dialer) OuterAddr() netip.AddrPort {
 	return d.node.address()
 }
 
-// expect registers token, and returns a channel that delivers the inbound connection that presents it. done cancels
-// the registration.
+// expect registers token, and returns a channel that delivers the inbound connection that presents it. Calling done
+// cancels the registration.
 func (d *dialer) expect(token wire.Token) (arrived <-chan net.Conn, done func()) {
 	return d.Expected.Expect(token)
 }
@@ -156,36 +156,37 @@ func (d *dialer) closeConns(chosen func(conns.Route) bool) {
 }
 
 // noteRecordLocked closes the connections to an instance that has changed its address, or to a leaf that has failed.
-// previous is the record that r replaces, or nil. Node.mu is held.
+// The record r replaces previous, which may be nil. Node.mu is held.
 func (d *dialer) noteRecordLocked(previous, r *roster.Record) {
 	n := d.node
 	if r.Key == n.key || r.Observer || n.isReplacedLocked(r) {
-		// Connections are tracked by peer name, and this instance does not own a peer's name.
+		// Connections are tracked by peer name, and the name does not refer to this instance.
 		return
 	}
 	d.NoteRecord(previous, r)
 	if previous != nil && !slices.Equal(previous.Addrs(), r.Addrs()) {
-		// Close a connection within the site only if the peer no longer has the address that it uses.
+		// Close connections within the local network if the peer no longer has the address that they use.
 		d.closeConns(func(route conns.Route) bool {
 			return route.Peer == r.Name && !route.LeavesSite() && !r.HasIP(route.Remote)
 		})
 	}
 	switch {
 	case previous == nil:
-		// A new instance has no connections yet.
-	case !slices.Contains(r.Addrs(), previous.Addr) && (!r.Leaf || n.selfLocked().Leaf): // members track a leaf's moves through its HomeList instead
+	// The peer has moved. A member ignores this for a leaf, because it tracks a leaf's moves through the HomeList.
+	case !slices.Contains(r.Addrs(), previous.Addr) && (!r.Leaf || n.selfLocked().Leaf):
 		d.closeConns(func(route conns.Route) bool {
 			return route.Peer == r.Name && route.LeavesSite() && (!r.Leaf || route.Home == "") || route.Home == r.Name
 		})
 		n.presence.hangUpOnLocked(r.Name)
 	case r.Leaf && previous.Alive() && r.Status == roster.Failed && !n.homes.isHomelessLocked():
-		// A leaf without a home skips this case, because it lists all other leaves as failed.
+		// The leaf r has failed. This case is skipped if this node has lost its homes, because it then lists all leaves
+		// as failed.
 		d.closeConns(func(route conns.Route) bool { return route.Peer == r.Name && !route.Watched })
 	}
 }
 
-// drain forwards the pushed messages that this node still holds, before the node leaves. It keeps reserve of ctx's
-// time for the goodbye.
+// drain forwards the pushed messages that this node is still relaying, before the node leaves. It stops early by
+// reserve, which leaves time to announce the leave.
 func (d *dialer) drain(ctx context.Context, reserve time.Duration) {
 	n := d.node
 	ctx, cancel := await.Reserve(ctx, reserve, 1)
@@ -199,7 +200,7 @@ func (d *dialer) Lineage(name string, instance uint64) underlay.Lineage {
 	n := d.node
 	n.mu.RLock()
 	defer n.mu.RUnlock()
-	n.demand.needNameLocked(name) // track the sender, to detect its restarts and to reach it without a home
+	n.demand.needNameLocked(name) // start tracking the node, to detect its restarts and to reach it without a home
 	lineage := underlay.Lineage{Former: n.table.Former(name)}
 	if r := n.table.Current(name); r != nil {
 		lineage.Current = r.Instance
@@ -323,8 +324,8 @@ type funcCloser struct{ end func() }
 
 func (e *funcCloser) Close() { e.end() }
 
-// audience reports how far the transport may trust the instance key at addr with the contents of a packet. Both
-// values come from the sender of a probe, and may be forged.
+// audience reports whether the transport may send cluster data in a packet to the instance key at addr. Both arguments
+// come from the sender of a probe, and may be forged.
 func (d *dialer) audience(key string, addr netip.AddrPort) mlnet.Audience {
 	if d.node.identity == nil {
 		return mlnet.Trusted
@@ -332,7 +333,8 @@ func (d *dialer) audience(key string, addr netip.AddrPort) mlnet.Audience {
 	switch r := d.node.record(key); {
 	case r == nil:
 		return mlnet.Unknown
-	case r.CertificateErr != nil, certificateError(d.node.identity, r) != nil: // CertificateErr is cheaper, but is set only on members that were alive
+	// Check the cached error first, because that is cheaper. It is set only on members that were alive.
+	case r.CertificateErr != nil, certificateError(d.node.identity, r) != nil:
 		return mlnet.Rejected
 	case r.Leaf, d.PacketAddr(r) != addr: // a leaf's address may belong to another node
 		return mlnet.Unknown

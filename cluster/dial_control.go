@@ -34,7 +34,7 @@ func (d *dialer) greet(ctx context.Context, conn *control.Conn, addr netip.AddrP
 	certificate := n.certificate()
 	_ = conn.Write(kind, body) // on failure, the read below returns the reason
 	kind, body, err := conn.Read()
-	if err == nil && kind == wire.FrameRecord { // sent before a refusal if this instance appears to be stale
+	if err == nil && kind == wire.FrameRecord { // the peer sends its record of this node before refusing an instance that it considers stale
 		n.mergeRecord(body)
 		kind, body, err = conn.Read()
 	}
@@ -83,7 +83,6 @@ func (e *refusedError) Is(target error) bool {
 // isPermanent reports whether the refusal will persist until some configuration changes.
 func (e *refusedError) isPermanent() bool { return e.Cause != wire.RefusedTemporarily }
 
-// isRefusal reports whether err is a *refusedError. It does not unwrap err.
 func isRefusal(err error) bool {
 	_, is := err.(*refusedError)
 	return is
@@ -101,7 +100,7 @@ func (d *dialer) sendByHome(to *roster.Record, msg []byte) error {
 	if len(conns) == 0 {
 		return fmt.Errorf("no home of the leaf %s is connected", to.Name)
 	}
-	if msg[1] != wire.MsgDigests { // digests are routine, so they do not justify checking the homes
+	if msg[1] != wire.MsgDigests { // sending a message prompts a health check of the homes, but routine digests do not
 		n.homes.checkLocked()
 	}
 	conns[0].Send(wire.FrameMsg, wire.Addressed(to.Key, msg))

@@ -18,7 +18,6 @@ type outbound struct {
 	proxied    bool
 }
 
-// newOutbound returns an error if Config.Proxy is invalid or conflicts with Config.Leaf.
 func newOutbound(c *Config) (outbound, error) {
 	direct := outbound{network: c.wired().Network, lookupSeed: c.hooks.lookup}
 	if direct.network == nil {
@@ -50,7 +49,7 @@ func (s *settings) applyProxy() (err error) {
 	if s.identity == nil {
 		return fmt.Errorf("makes this node a leaf, but %w; %s", ErrLeafNeedsIdentity, adviceIdentity)
 	}
-	s.Proxy = "" // may contain a password
+	s.Proxy = "" // clear the setting, because it may contain a password
 	s.Leaf = LeafAlways
 	return nil
 }
