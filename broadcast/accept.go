@@ -15,7 +15,7 @@ type outcome struct {
 	err   error         // valid once done is closed
 }
 
-// accept handles a reliable broadcast that arrived by unicast from the node from. It returns nil if the handler did.
+// accept handles a reliable broadcast that arrived by unicast, and returns its outcome to the sender.
 func (b *Broadcaster) accept(ctx context.Context, from string, payload []byte) ([]byte, error) {
 	if !b.begin() {
 		return nil, errClosing
@@ -74,7 +74,7 @@ func (b *Broadcaster) checkReliable(env *codec.Envelope) error {
 		return fmt.Errorf("a %v is not a broadcast", env.Kind)
 	case len(env.Body) > b.cfg.MaxMessage:
 		return &codec.LimitError{What: "body", Size: len(env.Body), Limit: b.cfg.MaxMessage}
-	case env.ID.Instance() == b.inst && (env.From != b.self || !b.hasMessenger): // only To sends to this node itself
+	case env.ID.Instance() == b.inst && (env.From != b.self || !b.hasMessenger): // a node sends to itself only with the To method
 		return fmt.Errorf("message %v carries this node's own instance ID", env.ID)
 	}
 	return checkBroadcastFields(env)
@@ -120,8 +120,8 @@ func (b *Broadcaster) tryBegin(j *job) bool {
 	return !ended
 }
 
-// abort fails a message with err unless its handler has started, and reports whether it did. It forgets the ID, so
-// that the sender can retry.
+// abort fails a message with err, and forgets its ID so that the sender can retry. It returns false if the handler has
+// started or the message was already aborted.
 func (b *Broadcaster) abort(out *outcome, id key, err error) bool {
 	b.mu.Lock()
 	defer b.mu.Unlock()

@@ -39,7 +39,7 @@ func (b *Broadcaster) queryAudience(ctx context.Context, group string) (live []s
 	return nil, nil, err
 }
 
-// knownAudience returns the other members, or those of a group. If a group has no live member, it returns the
+// knownAudience returns the other members of the cluster or of a group. If a group has no live member, it returns the
 // unreached members along with the error.
 func (b *Broadcaster) knownAudience(ctx context.Context, group string) (audience, error) {
 	if group == "" {
@@ -60,14 +60,14 @@ func (b *Broadcaster) knownAudience(ctx context.Context, group string) (audience
 	return to, err
 }
 
-// notePartial adds an entry for the nodes that could not be looked up, if err indicates that there may be some.
+// notePartial adds a partialViewError to the unreached nodes if err is ErrPartialView.
 func (a *audience) notePartial(err error) {
 	if errors.Is(err, wiring.ErrPartialView) {
 		a.addUnreached(cmp.Or(a.group, allNodes), &partialViewError{wiring.WhyPartial(err), err})
 	}
 }
 
-// allNodes is the key of a partialViewError if the audience is not a group.
+// allNodes is the key in Receipt.Unreached for a partialViewError when no group was addressed.
 const allNodes = "*"
 
 // partialViewError is the entry of Receipt.Unreached for the nodes that could not be looked up.

@@ -71,7 +71,7 @@ func (b *Broadcaster) sign(text []byte, to ...[]byte) ([]byte, error) {
 	return codec.AppendSealed(make([]byte, 0, codec.SealedOverhead+len(seal)+len(text)), seal, text), nil
 }
 
-// verify checks the signature of l. to has the same meaning as for sign.
+// verify checks the signature of l. If the signature covers a recipient, pass its name as to.
 func (b *Broadcaster) verify(l *signedEnvelope, to ...[]byte) error {
 	if b.identity == nil {
 		return nil
@@ -93,15 +93,15 @@ const maxSkew = 5 * time.Minute
 
 var errForgotten = errors.New("possible replay: later messages from the same sender are no longer remembered")
 
-// verifyGossip checks the signature, unless the connection has authenticated the sender. It rejects old messages, which
-// may have been handled already, or which a forwarding node could be replaying.
+// verifyGossip checks the signature, unless the connection has authenticated the sender. It also rejects old messages,
+// which could be duplicates or replays.
 func (b *Broadcaster) verifyGossip(l *signedEnvelope) error {
 	if l.peer == nil {
 		if err := b.verify(l); err != nil {
 			return err
 		}
 	}
-	age := time.Since(time.Unix(0, int64(l.env.ID.Seq()))) // see nextID
+	age := time.Since(time.Unix(0, int64(l.env.ID.Seq()))) // sequence numbers are timestamps; see nextID
 	var err error
 	switch {
 	case b.identity != nil && age > maxRecentAge+maxSkew:

@@ -23,12 +23,11 @@ func (b *Broadcaster) digest() uint64 {
 	return b.recent.digest
 }
 
-// merge delivers the new messages in another node's state. They are treated as gossip, because many nodes may lack
-// them after a partition, unless their original sender sends to this node directly.
+// merge delivers the new messages in another node's state. It also relays them by gossip, because many nodes may lack
+// them after a partition. It does not gossip messages whose sender sends to this node directly.
 //
 // If fresh is set, this is the node's first exchange, so the messages predate its join and are only marked as seen.
-// The same applies to messages that predate this Broadcaster, because an earlier Broadcaster on the node may have
-// delivered them.
+// Messages older than this Broadcaster are also skipped, because an earlier Broadcaster may have delivered them.
 func (b *Broadcaster) merge(state []byte, fresh bool) {
 	records, err := parseState(state, b.identity != nil)
 	if err != nil {
@@ -58,7 +57,6 @@ func (b *Broadcaster) merge(state []byte, fresh bool) {
 	}
 }
 
-// predatesOpen reports whether a message with the given age was sent before this Broadcaster was opened.
 func (b *Broadcaster) predatesOpen(age time.Duration) bool { return time.Since(b.opened) < age }
 
 // skip marks a message as seen without delivering it.

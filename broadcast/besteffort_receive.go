@@ -12,8 +12,8 @@ import (
 // This file receives best-effort messages. A message arrives by gossip, in a state exchange (besteffort_exchange.go),
 // or directly (direct_receive.go). In each case, process deduplicates it and passes it to the handler.
 
-// gossiped is the carrier value for a message that arrived by gossip. For a message that was sent directly, the
-// carrier is the instance ID of the node that sent it to this one.
+// A message's carrier is the instance ID of the node that sent it directly to this node, or gossiped if it arrived by
+// gossip.
 const gossiped uint64 = 0
 
 // A route describes how a message arrived. The zero value means gossip.
@@ -23,7 +23,6 @@ type route struct {
 	isCatchUp bool // the message arrived in a state exchange
 }
 
-// parseGossip decodes and validates a best-effort message.
 func parseGossip(payload []byte, sealed bool) (signedEnvelope, error) {
 	l, err := parseSigned(payload, sealed, MaxGossip)
 	if err != nil {
@@ -98,8 +97,8 @@ func (b *Broadcaster) receiveBestEffort(l *signedEnvelope, payload []byte, by ro
 		_, err := b.process(l, payload, 0, by)
 		return err
 	}
-	// This node got the message directly, but the sender could not reach some member and has fallen back to gossip.
-	// That works only if the nodes that already have the message relay it.
+	// The message already arrived directly, but its sender has since fallen back to gossip to reach another member.
+	// Relay it anyway, or the gossip would die out.
 	if err := b.verify(l); err != nil {
 		return err
 	}
@@ -112,8 +111,7 @@ func (b *Broadcaster) receiveBestEffort(l *signedEnvelope, payload []byte, by ro
 	return nil
 }
 
-// process verifies, relays and delivers a best-effort message, unless it is a duplicate. A duplicate costs only a
-// lookup.
+// process verifies, relays and delivers a best-effort message, unless it is a duplicate.
 func (b *Broadcaster) process(l *signedEnvelope, payload []byte, age time.Duration, by route) (isNew bool, err error) {
 	if b.isKnown(&l.env) {
 		return false, nil
@@ -126,8 +124,8 @@ func (b *Broadcaster) process(l *signedEnvelope, payload []byte, age time.Durati
 	}
 	switch {
 	case by.carrier == gossiped && by.isCatchUp && b.sendsDirectly():
-		// A state can hold far more direct messages than gossip can carry. Gossip them only if their sender is gone,
-		// because a live sender repairs its own losses. Later exchanges spread the rest.
+		// A state can hold far more messages than gossip can carry. Gossip a message only if its sender is gone,
+		// because a live sender retransmits lost messages itself.
 		b.deps.direct.ForwardToLeaves(payload)
 		if !b.deps.direct.DirectPeers().ByInstance[l.env.ID.Instance()].IsAlive {
 			b.deps.direct.GossipAgain(payload)
@@ -137,8 +135,8 @@ func (b *Broadcaster) process(l *signedEnvelope, payload []byte, age time.Durati
 	case b.deps.direct != nil:
 		b.deps.direct.ForwardToLeaves(payload)
 	case b.identity != nil:
-		// This node may be a home, and with a custom Gossip, gossiping is the only way to reach its leaves. Apply the
-		// rate limit, because direct broadcasts may far exceed it.
+		// With a custom Gossip, this node can reach any leaves that it hosts only by gossip. Apply the rate limit,
+		// because direct broadcasts may far exceed it.
 		b.relay(payload, false)
 	}
 	if b.mayDeliver(l) {
@@ -200,7 +198,7 @@ func (b *Broadcaster) relay(payload []byte, isExempt bool) {
 
 func (b *Broadcaster) deliver(l *signedEnvelope) {
 	env := &l.env
-	if b.handler == nil || env.From == b.self { // sent by this node before a restart
+	if b.handler == nil || env.From == b.self { // this node sent the message before it restarted
 		return
 	}
 	m := Message{ID: env.ID, From: env.From, Topic: env.Topic, Body: append([]byte(nil), env.Body...), Proven: l.peer != nil}

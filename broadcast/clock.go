@@ -10,9 +10,9 @@ import (
 	"github.com/parley-mesh/parley/internal/protocol"
 )
 
-// Gossip from a node whose clock is far behind looks like a replay, and is dropped. Because gossip is not
-// acknowledged, the receiver sends that node a notice with its own time, as 8 big-endian bytes of Unix seconds. After
-// a real replay the clocks agree, so the notice has no effect.
+// A clock notice warns a node that its gossip is dropped as a replay because its clock is far behind. The notice holds
+// the receiver's time as 8 big-endian bytes of Unix seconds. If the message really was a replay, the clocks agree and
+// the notice is ignored.
 
 const (
 	clockNoticeInterval = 10 * time.Second // minimum time between a receiver's notices, and the timeout for each

@@ -11,7 +11,7 @@ import (
 type deps struct {
 	roster   wiring.Roster         // if nil, members that are down are not reported
 	groups   wiring.GroupRoster    // if nil, groups are not supported
-	digester wiring.GossipDigester // if nil, nodes exchange their states even if they are equal
+	digester wiring.GossipDigester // if nil, nodes exchange even identical states
 	direct   wiring.DirectGossip   // if nil, direct broadcasts are received, but not acknowledged by datagram
 	fetcher  wiring.ServiceFetcher
 	tracker  wiring.LeafTracker
@@ -25,7 +25,7 @@ type deps struct {
 	recipients wiring.RecipientChecker // if nil, a member that is shutting down counts as failed
 	maxBatch   int                     // the largest batch that the Sender can send or receive, in bytes
 
-	// canSendDirectly is false for a wrapped Gossip, because direct sends would bypass the methods that it overrides.
+	// canSendDirectly is false for a wrapped Gossip, because direct sends would bypass the wrapper's methods.
 	canSendDirectly bool
 
 	taker wiring.BroadcastTaker[Message] // if nil, the Broadcaster calls the handler itself
