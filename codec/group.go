@@ -2,7 +2,7 @@ package codec
 
 import "strings"
 
-// MaxGroup is the maximum length in bytes of the name of a group that a node can enter, excluding the '@'.
+// MaxGroup is the maximum length of a group name in bytes, excluding the '@'.
 const MaxGroup = 57
 
 const groupAllowed = "@NAME, of 1 to 57 bytes of a-z A-Z 0-9 . _ - that begin with a letter or digit, or a tag as @KEY=VALUE"

@@ -29,14 +29,14 @@ import (
 // The reply may have version 2, in which bytes 22 and 23 hold [Reply.Room].
 type Job struct {
 	Group    string        // see ValidGroup
-	Topic    string        // if the envelope's topic is reserved: the topic whose slots the job uses
+	Topic    string        // the topic whose handler slots the job uses; set only if the envelope has an internal ($) topic
 	RTT      time.Duration // the sender's estimate of the round trip, whole microseconds on the wire
 	Ticket   uint32        // the ticket of the Line request that reserved a slot for the job, or 0
-	Unlisted bool          // Group is only a label: the receiver need not have entered it
+	Unlisted bool          // Group is only a label; the receiver need not belong to it
 
-	// Place is the position, starting at 1, of a stored job among the jobs of its ticket. The receiver starts
-	// the jobs in that order, and frees the slot of such a job before its receipt is on disk. It requires a
-	// receiver of Protocol 6.
+	// Place is the position, starting at 1, of an outbox job among the jobs with the same ticket. The receiver starts
+	// these jobs in order, and frees each slot before the job's receipt is on disk. Place requires a receiver at
+	// protocol level 6.
 	Place uint8
 }
 
@@ -48,7 +48,6 @@ const (
 	flagUnlisted = 1
 )
 
-// size returns the number of bytes that j adds to a version 2 envelope.
 func (j *Job) size() int {
 	if j.Group == "" {
 		return 0
@@ -94,10 +93,10 @@ func (j *Job) parseHeader(r *reader) (group, topic uint64) {
 // The member answers a wait once it has reserved slots; see [LineAnswer].
 type Line struct {
 	Release  bool   // leave the queue, and release Slots of the slots reserved for the ticket
-	MayShare bool   // do not wait if another ticket of this sender waits for the same slots; not with Release
+	MayShare bool   // do not wait if another ticket of this sender is waiting for the same slots; ignored with Release
 	Kind     Kind   // the kind of the waiting jobs
 	Slots    uint8  // the number of slots to reserve or release
-	Reserved string // the reserved topic that the jobs go to; empty for a user's messages
+	Reserved string // the jobs' internal ($) topic; empty for application messages
 }
 
 const (
@@ -132,7 +131,7 @@ func ParseLine(b []byte) (Line, error) {
 	return parsed(&r, l)
 }
 
-// LineAnswer is the body of the reply to a [Line] that waits.
+// LineAnswer is the body of the reply to a [Line] request for slots.
 //
 //	offset  size  field
 //	     0     1  slots

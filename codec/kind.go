@@ -22,7 +22,6 @@ var kindNames = [...]string{
 
 func (k Kind) known() bool { return k >= KindPush && k <= KindBroadcast }
 
-// isBroadcast reports whether k is a broadcast kind, which needs no receiver.
 func (k Kind) isBroadcast() bool { return k == KindGossip || k == KindBroadcast }
 
 // String returns the kind's name in lower case, such as "send".
@@ -43,9 +42,9 @@ const (
 	StatusTimeout                     // the deadline passed while the handler ran
 	StatusReplyTooLarge               // handled, but the reply is over the limit
 	StatusMalformed                   // the envelope could not be read; not handled
-	StatusForgotten                   // the result is unknown: the result of an earlier copy was evicted, or Text explains why there is none
+	StatusForgotten                   // the outcome is unknown; Text may give the reason, such as an evicted result
 	StatusUnproven                    // the sender failed to authenticate, or is revoked; not handled
-	StatusForbidden                   // the receiver's policy does not allow the sender to send it; not handled
+	StatusForbidden                   // the receiver's policy forbids the message; not handled
 )
 
 var statusNames = [...]string{
@@ -60,7 +59,7 @@ func (s Status) known() bool { return s <= StatusForbidden }
 // String returns the status in words, in lower case, such as "no handler".
 func (s Status) String() string { return nameOf(s, statusNames[:], "status(%d)") }
 
-// nameOf returns the name of the constant n. If n has no name, it is formatted with the format string unknown.
+// nameOf returns names[n], falling back to the format string unknown.
 func nameOf[T ~uint8](n T, names []string, unknown string) string {
 	if int(n) < len(names) && names[n] != "" {
 		return names[n]

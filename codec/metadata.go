@@ -22,14 +22,14 @@ type Metadata struct {
 	Tags     map[string]string // see ValidTag; nil when empty, after ParseMetadata
 	Services map[string]string // service name -> ":PORT" (host is the member's own) or a URL, see Endpoint.IsSP; nil when empty, after ParseMetadata
 	Revision uint64            // the revision of the additional services, which a ServiceQuery fetches; 0: there are none
-	Filter   ServiceFilter     // a Bloom filter of the additional services' names; omitted if Revision is 0 or Tags contains the filter's key
+	Filter   ServiceFilter     // a Bloom filter of the additional services' names; omitted if Revision is 0 or Tags contains "parley/filter"
 
-	Leaf bool       // the node cannot accept inbound connections; releases without leaves reject the flag, so they never probe such a node
+	Leaf bool       // the node cannot accept inbound connections; releases that predate leaves reject this flag, and so never probe the node
 	Home bool       // the node is a home for leaves
 	At   netip.Addr // the node's current address, if it differs from the address that the node started with
 
-	// Also lists additional addresses of the node, with the same port. At most two are encoded, and none if
-	// Tags contains their key.
+	// Also lists additional addresses of the node, with the same port. At most two are encoded, and none if Tags
+	// contains "parley/also".
 	Also []netip.Addr
 
 	States ServiceFilter // a filter of the names of the node's shared states; empty if it has none

@@ -18,7 +18,7 @@ const (
 
 	filterHashes = 4
 	maxFilter    = 32 // size limit in bytes; at one byte per name, the false positive rate is 1 in 40
-	namesPerByte = 4  // beyond this, the false positive rate would exceed one half
+	namesPerByte = 4  // with more names per byte, the false positive rate would exceed one half
 )
 
 // SetFilter sets Filter from the count services that all yields. The filter uses about one byte per name, up

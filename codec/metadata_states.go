@@ -15,7 +15,7 @@ const minStatesFilter = 8
 // bytes. It shrinks if necessary to keep the encoding of m within room bytes, but always uses at least 8
 // bytes.
 func (m *Metadata) SetStates(names []string, room int) {
-	const overhead = 1 + len(statesTag) + 2 + len(filterVersion) + 2 // as in SetFilter
+	const overhead = 1 + len(statesTag) + 2 + len(filterVersion) + 2 // encoded size of the tag without the filter
 	m.States = ""
 	if len(names) == 0 {
 		return

@@ -63,7 +63,7 @@ func (r *reader) timestamp(size uint64) uint64 {
 	return size
 }
 
-// msgpack reads the header of a field, which must have the type want.
+// msgpack reads the header of a field and checks its type.
 func (r *reader) msgpack(field string, want msgpackType) uint64 {
 	r.field = field
 	got, n := r.msgpackHead()

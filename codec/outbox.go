@@ -44,18 +44,18 @@ type OutboxBatch struct {
 	First  uint64 // number of the first item, Acked+1 unless Streamed; the others follow without a gap
 	Items  []OutboxItem
 
-	// Streamed indicates that other batches may be in flight. The receiver holds this batch until the
-	// preceding ones are done, and may process it over several commits. It requires a receiver of Protocol 3.
+	// Streamed indicates that other batches may be in flight. The receiver holds this batch until the preceding ones
+	// are done, and may process it over several commits. Streamed requires a receiver at protocol level 3.
 	Streamed bool
 
-	// ReplyKiB is the maximum reply size that the sender accepts, in KiB. If it is 0, the reply has no
-	// Outputs. It requires a receiver of Protocol 5.
+	// ReplyKiB is the maximum reply size that the sender accepts, in KiB, or 0 for a reply without Outputs. It requires
+	// a receiver at protocol level 5.
 	ReplyKiB uint16
 }
 
 // OutboxItem is either a message or a marker for messages that are to be skipped.
 type OutboxItem struct {
-	Skip   uint64     // the number of skipped messages; if not 0, only Reason is also set
+	Skip   uint64     // the number of skipped messages, or 0 for a message; a marker sets only Skip and Reason
 	Reason SkipReason // why the messages are skipped
 
 	TTL   time.Duration // the remaining time to live, rounded up to milliseconds on the wire; 0 means no limit
@@ -68,7 +68,7 @@ type OutboxItem struct {
 
 	// The following fields require a receiver at protocol level 5 or later.
 	Attempt   uint32 // the attempt number, starting at 1; 0 if not reported
-	MaxOutput uint32 // the maximum size in bytes of the handler's output, if the sender wants it; only with Attempt
+	MaxOutput uint32 // size limit in bytes for the handler's output, or 0 to request no output; requires Attempt
 
 	outboxItemFriend
 }
@@ -77,11 +77,11 @@ type OutboxItem struct {
 type SkipReason uint8
 
 const (
-	SkipGone      SkipReason = 1 + iota // the sender removed them or made them dead letters
-	SkipExpired                         // their TTL passed
-	SkipFailed                          // they were tried too often
-	SkipElsewhere                       // an earlier inbox of the receiver has acknowledged them
-	SkipLost                            // this inbox acknowledged them and has lost that record
+	SkipGone      SkipReason = 1 + iota // the sender removed or dead-lettered the messages
+	SkipExpired                         // the messages expired
+	SkipFailed                          // the messages ran out of attempts
+	SkipElsewhere                       // an earlier inbox of the receiver acknowledged the messages
+	SkipLost                            // this inbox acknowledged the messages, but lost the record
 )
 
 // String returns the reason, such as "expired".
@@ -94,15 +94,15 @@ var skipNames = []string{
 
 // OutboxReply is an inbox's answer to a batch.
 type OutboxReply struct {
-	Inbox   [16]byte // the random ID of the inbox's file; zero if the inbox keeps no state because the sender is not allowed to send anything
+	Inbox   [16]byte // the random ID of the inbox's file; zero for a forbidden sender, for which the inbox keeps no state
 	Verdict OutboxVerdict
 	Last    uint64        // the last item that is durably handled or skipped
-	Check   uint32        // OutboxCheck of that item when it was a message and was handled, else 0
+	Check   uint32        // OutboxCheck of item Last if it was a handled message, otherwise 0
 	Most    uint32        // the largest batch that the receiver accepts, in bytes; 0: not stated
 	Skipped []OutboxRange // the skipped items after Acked and up to Last, ascending
 	Text    string        // why the item after Last was not handled; sanitized and truncated by Append as in Reply
 	Note    OutboxNote
-	Pause   time.Duration  // the delay that the handler requests with OutboxNotNow; not with a Note
+	Pause   time.Duration  // the delay that the handler requests with OutboxNotNow; mutually exclusive with Note
 	Outputs []OutboxOutput // the requested results of the messages after Acked and up to Last, in ascending order
 }
 
