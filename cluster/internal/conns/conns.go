@@ -1,5 +1,5 @@
-// Package conns tracks the connections that the dialer has handed to other packages, so that it can close them when
-// their path is lost, and the callbacks that it is waiting for.
+// Package conns tracks the connections that the dialer has handed to other packages, so that the dialer can close them
+// when their path is lost. It also tracks the callbacks that the dialer is waiting for.
 package conns
 
 import (

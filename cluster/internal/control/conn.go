@@ -1,5 +1,5 @@
-// Package control implements the connections that leaves and members keep to homes. They carry frames in both
-// directions, and heartbeats that detect a dead peer. Shared states use them too. Package wire defines the frame
+// Package control implements the control connections that leaves and members keep to homes, and that package share also
+// uses. They carry frames in both directions, and heartbeats that detect a dead peer. Package wire defines the frame
 // formats.
 package control
 
@@ -47,7 +47,9 @@ type Conn struct {
 
 	checks chan struct{} // buffered; see Check
 
-	closed atomic.Bool // set immediately, so that a revoked peer gets no more frames while close takes effect
+	// closed stops further writes immediately, even before close takes effect, so that a revoked peer gets no more
+	// frames.
+	closed atomic.Bool
 
 	mu        sync.Mutex
 	heartbeat time.Duration
@@ -55,7 +57,7 @@ type Conn struct {
 	silence   time.Duration // timeout of the current read
 	roundTrip time.Duration
 	asked     time.Time   // when the oldest unanswered heartbeat was sent
-	echoWait  *time.Timer // timer for that heartbeat's echo
+	echoWait  *time.Timer // fires when the latest heartbeat's echo arrives or is overdue
 	heard     time.Time   // when bytes last arrived
 	queue     []byte
 	echo      bool // an echo must be sent
@@ -175,7 +177,7 @@ type Handler struct {
 	// pending updates as state, where they coalesce, rather than in a queue.
 	More func(b []byte) []byte
 
-	// Late, if not nil, makes this the end that sends heartbeats. It is called when IsLate may have become true.
+	// Late is set only on the end that sends heartbeats. It is called when IsLate may have become true.
 	Late func()
 }
 
@@ -209,7 +211,7 @@ func (c *Conn) Run(h Handler) error {
 }
 
 func (c *Conn) write(more func([]byte) []byte, ended <-chan struct{}) {
-	var b []byte // reused until there is nothing to write
+	var b []byte
 	for {
 		c.mu.Lock()
 		b = append(b[:0], c.queue...)

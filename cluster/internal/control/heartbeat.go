@@ -7,7 +7,7 @@ import (
 	"github.com/parley-mesh/parley/internal/await"
 )
 
-// Schedule determines when the heartbeating end of a connection sends its heartbeats.
+// Schedule determines when a connection sends heartbeats.
 type Schedule struct {
 	Ticker await.AlignedTicker
 
@@ -23,8 +23,8 @@ func (c *Conn) SetSchedule(schedule Schedule) {
 	c.schedule = schedule
 }
 
-// Check makes a connection that is using its IdleInterval send a heartbeat now, or one normal interval after the
-// previous one. It has no effect on other connections.
+// Check requests an early heartbeat on a connection that is using its IdleInterval. The heartbeat is sent as soon as
+// one normal interval has passed since the previous one.
 func (c *Conn) Check() { await.Signal(c.checks) }
 
 // IsLate reports whether the echo of this end's heartbeat is overdue. The link may be congested or down.
@@ -34,7 +34,7 @@ func (c *Conn) IsLate() bool {
 	return !c.asked.IsZero() && min(time.Since(c.asked), time.Since(c.heard)) >= c.echoTimeLocked()
 }
 
-// echoTimeLocked returns how long an echo may take before it is overdue. c.mu is held.
+// echoTimeLocked returns how long an echo may take before it is overdue.
 func (c *Conn) echoTimeLocked() time.Duration { return c.heartbeat/4 + 3*c.roundTrip }
 
 func (c *Conn) intervalLocked() time.Duration {
@@ -45,7 +45,6 @@ func (c *Conn) intervalLocked() time.Duration {
 	return c.heartbeat
 }
 
-// resetReadDeadlineLocked sets the deadline by which the next byte must arrive.
 func (c *Conn) resetReadDeadlineLocked() {
 	c.silence = 5*c.intervalLocked()/2 + 4*c.roundTrip
 	_ = c.conn.SetReadDeadline(time.Now().Add(c.silence))
@@ -70,8 +69,8 @@ func (c *Conn) sendHeartbeats(late func(), ended <-chan struct{}) {
 	}
 }
 
-// awaitNextHeartbeat waits until the next heartbeat is due, given that the previous one went out at sent. It returns
-// false if the connection closes first.
+// awaitNextHeartbeat waits until the next heartbeat is due. sent is the time of the previous one. It returns false if
+// the connection closes first.
 func (c *Conn) awaitNextHeartbeat(sent time.Time, ended <-chan struct{}) bool {
 	c.mu.Lock()
 	heartbeat, interval, ticker := c.heartbeat, c.intervalLocked(), c.schedule.Ticker

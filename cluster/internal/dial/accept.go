@@ -34,8 +34,8 @@ func (d *Dialer) handlePort(ctx context.Context, conn net.Conn, body []byte) {
 		servePort(ctx, conn, d.portOf(port.Number), port.Confirm)
 		return
 	case len(body) > wire.PortSize:
-		// The dial is addressed to another node and includes a connect request. This node was chosen as its relay, or
-		// by a load balancer.
+		// The dial is addressed to another node and includes a connect request. Either the caller chose this node as a
+		// relay, or a load balancer sent the connection here.
 		d.serveRelay(ctx, conn, body[wire.PortSize:])
 		return
 	}
@@ -50,8 +50,8 @@ func (d *Dialer) portOf(number uint16) func(context.Context, net.Conn) {
 	return d.Cluster.Port(number)
 }
 
-// servePort passes conn to serve, or closes it if serve is nil. If confirm is set, it first tells the caller which
-// happened.
+// servePort passes conn to serve, or closes conn if serve is nil. If confirm is set, it first tells the peer whether
+// the port is shared.
 func servePort(ctx context.Context, conn net.Conn, serve func(context.Context, net.Conn), confirm bool) {
 	if serve == nil {
 		if confirm {

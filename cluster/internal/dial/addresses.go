@@ -12,13 +12,13 @@ import (
 	"github.com/parley-mesh/parley/internal/net/underlay"
 )
 
-// An instance has a few candidate addresses: those in its record, and those at which this node has reached its name,
-// such as a seed or tunnel address. A TCP handshake does not verify a candidate, since the same private address
-// exists at many sites.
+// An instance has a few candidate addresses: those in its record, and those at which this node has reached a node of
+// that name, such as a seed or tunnel address. A TCP handshake does not verify a candidate, since the same private
+// address exists at many sites.
 
 const (
-	maxMet   = 2           // reached addresses remembered per name
-	joinTime = time.Minute // how long such addresses are kept for a name that is not in the member list
+	maxMet   = 2           // addresses remembered per node in Dialer.met
+	joinTime = time.Minute // how long Dialer.met keeps a node that is not in the member list
 
 )
 
@@ -42,8 +42,8 @@ func (d *Dialer) NoteReached(name string, addr netip.AddrPort) {
 	}
 }
 
-// adoptMetLocked removes the addresses in r's record from d.met. Such an address becomes r's verified address, unless
-// a preferred one is on this host's own network. d.mu is held.
+// adoptMetLocked removes from d.met the addresses that r's record also lists. A removed address becomes r's verified
+// address, unless the record ranks an address on this host's own network higher.
 func (d *Dialer) adoptMetLocked(r *roster.Record) {
 	if len(d.met[r.Name]) == 0 {
 		return
@@ -86,7 +86,7 @@ func (d *Dialer) Candidates(r *roster.Record) []netip.AddrPort {
 	return d.candidatesLocked(r)
 }
 
-// candidatesLocked is like Candidates. A leaf has candidates only if it is at this node's site. d.mu is held.
+// candidatesLocked is like Candidates. A leaf has candidates only if it is at this node's site.
 func (d *Dialer) candidatesLocked(r *roster.Record) (addrs []netip.AddrPort) {
 	if r.Leaf {
 		p := d.paths[r.Key]
@@ -112,12 +112,11 @@ type confidence int
 
 const (
 	unknown  confidence = iota // a search is needed
-	likely                     // the name was reached there, but a search may find a better address
-	presumed                   // the only address in its IP family, so it is not verified unless it fails
+	likely                     // the node was reached at this address, but a search may find a better one
+	presumed                   // the member's only address in this IP family; verified only after a failure
 	proven
 )
 
-// chooseLocked returns the best address for r, and the confidence in it. d.mu is held.
 func (d *Dialer) chooseLocked(r *roster.Record) (netip.AddrPort, confidence) {
 	candidates := d.candidatesLocked(r)
 	if p := d.paths[r.Key]; p != nil && slices.Contains(candidates, p.winner) {
@@ -129,7 +128,7 @@ func (d *Dialer) chooseLocked(r *roster.Record) (netip.AddrPort, confidence) {
 		// The same private address exists at many sites, so a leaf's address always needs verification.
 		return r.Addr, unknown
 	case len(candidates) > signed:
-		// The name was reached at an address that is not in its record, such as a tunnel's.
+		// The node was reached at an address that is not in its record, such as a tunnel's.
 		return candidates[signed], likely
 	case d.isOwn(r.Addr) && wire.HasOnePort(r.Instance):
 		// The member is at another site, and has the same private address as this node.
@@ -147,7 +146,7 @@ func (d *Dialer) chooseLocked(r *roster.Record) (netip.AddrPort, confidence) {
 	case rival < 0:
 		return r.Addr, presumed
 	case r.Addr.Addr().IsPrivate() && !d.isOnLink(r.Addr):
-		// The private address is probably in another network, so the mapped one is the better guess.
+		// The private address is probably in another network, so the member's other address is the better guess.
 		return candidates[rival], unknown
 	}
 	return r.Addr, unknown

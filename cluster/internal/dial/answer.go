@@ -14,7 +14,7 @@ import (
 
 // answer is the peer's response to a preamble, which precedes the application's data.
 type answer struct {
-	relayed      bool // the connection is relayed by via or by a proxy
+	relayed      bool // a relay or proxy forwards the connection
 	via          string
 	introduction *wire.Introduction // not yet verified; nil unless hole punching is starting
 }

@@ -12,9 +12,9 @@ import (
 	"github.com/parley-mesh/parley/internal/net/underlay"
 )
 
-// A connection to a leaf is opened by the leaf, as a callback. A member sends a connect request through the leaf's
-// homes, and the leaf dials the member's gossip port. Any other caller sends its connect request to a home, which
-// receives the callback on its behalf.
+// A callback is a connection that a leaf opens at another node's request. A member sends its connect request through
+// the leaf's homes, and the leaf dials the member's gossip port. A caller that cannot be dialed sends its request to a
+// home, which receives the callback on the caller's behalf.
 
 const (
 	// requestRepeat is the initial delay before a connect request is resent, in case the control connection that
@@ -69,7 +69,7 @@ func (d *Dialer) HandleConnectRequest(payload []byte) {
 	}
 	isOwn := roster.Key(request.Leaf, request.Port.Instance) == d.Transport.Name
 	if !d.Transport.Leaf.Load() || !isOwn || d.requestsSeen.has(request) {
-		return // each home forwards a copy
+		return // duplicates are normal, because each home forwards a copy
 	}
 	meet := d.Cluster.Current(request.Meet)
 	if !meet.Alive() {
@@ -77,7 +77,7 @@ func (d *Dialer) HandleConnectRequest(payload []byte) {
 	}
 	mayBeDialed := !meet.Leaf && (request.Meet == request.From || meet.Home && d.Cluster.MayBeHome(meet))
 	if !mayBeDialed && !isMoveNotice(request) {
-		// Otherwise any node could make leaves dial a member that has not asked for it.
+		// Without this check, any node could make leaves dial a member that has not asked for a callback.
 		d.rejectRequest(request, fmt.Errorf("the request specifies %s, which is neither the caller nor a home", request.Meet))
 		return
 	}
@@ -103,7 +103,7 @@ func (d *Dialer) HandleConnectRequest(payload []byte) {
 	}
 }
 
-// callBack connects to meet, and serves the connection as if it had arrived at the gossip port.
+// callBack dials the member meet, and serves the connection as if it were an inbound one.
 func (d *Dialer) callBack(request wire.ConnectRequest, meet *roster.Record) {
 	ctx := d.Transport.Context()
 	serve := d.portOf(request.Port.Number)
@@ -148,7 +148,8 @@ func (d *Dialer) callBack(request wire.ConnectRequest, meet *roster.Record) {
 	serve(ctx, chosen)
 }
 
-// noCallBackRate limits the warnings about one member, whose mailbox keeps retrying the direct route.
+// noCallBackRate limits the warnings about one member. The member keeps retrying the direct route, so the failure
+// recurs.
 var noCallBackRate = pace.Rate{Every: time.Hour, Burst: 1}
 
 func (d *Dialer) dialWithToken(ctx context.Context, q Request, request wire.ConnectRequest) (net.Conn, error) {

@@ -22,20 +22,20 @@ type timedConn struct {
 
 // connect opens a TCP connection to addr for q, using dial.
 //
-// The kernel retransmits a SYN with exponential backoff, so a dial with a long timeout, such as one to a distant
-// member, would notice a repaired link seconds late. connect therefore runs new dials in parallel with the first, one
-// at a time. The first dial continues, since the response may just be slow, and its error is the one returned.
+// The kernel retransmits a SYN with exponential backoff, so a long-running dial would notice a repaired link seconds
+// late. connect therefore starts new dials, one at a time, in parallel with the first. The first dial continues, since
+// the response may just be slow. If all dials fail, connect returns the first dial's error.
 func (d *Dialer) connect(ctx context.Context, q Request, addr netip.AddrPort, dial func(context.Context) (net.Conn, error)) (net.Conn, time.Duration, error) {
 	timed := func(ctx context.Context) (timedConn, error) {
 		begun := time.Now()
 		conn, err := dial(ctx)
 		return timedConn{conn, time.Since(begun)}, err
 	}
-	if q.To.Leaf { // a leaf's addresses often do not respond, and it has other routes
+	if q.To.Leaf { // no redials, because a leaf's addresses often do not respond and other routes exist
 		c, err := timed(ctx)
 		return c.Conn, c.took, err
 	}
-	window := newWindow() // a liveness probe must not wait for other dials
+	window := newWindow() // a liveness probe keeps this private window, so that it does not wait for other dials
 	if q.use != forProbe {
 		window = d.enterWindow(addr)
 		defer d.leaveWindow(addr)
@@ -64,7 +64,7 @@ func (d *Dialer) connect(ctx context.Context, q Request, addr netip.AddrPort, di
 			}
 		}
 	}
-	if q.isCallBack { // the caller repeats its request
+	if q.isCallBack { // no redials, because the requesting node repeats its request
 		c, err := original(ctx)
 		return c.Conn, c.took, err
 	}

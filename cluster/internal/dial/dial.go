@@ -53,7 +53,8 @@ type Cluster interface {
 	// CheckRelay returns an error if certificates or the policy forbid this node to relay the request.
 	CheckRelay(request wire.ConnectRequest, to *roster.Record) error
 
-	// Guard calls end if check fails after an identity change, until release is called.
+	// Guard runs check after every change to this node's identity, and calls end if check fails. Calling release stops
+	// the checks.
 	Guard(end func(), check func() error) (release func())
 
 	// CloseConns closes the connections in Dialer.Conns whose route matches chosen. It does not block.
@@ -80,7 +81,7 @@ type Config struct {
 }
 
 // A Dialer opens connections to other nodes, and accepts and relays theirs. It is safe for concurrent use. Its
-// goroutines run under the transport.
+// goroutines stop when the transport closes.
 type Dialer struct {
 	Config
 	Conns    conns.Open     // open connections of mailboxes and sockets
@@ -90,7 +91,7 @@ type Dialer struct {
 	relayOff     atomic.Bool
 	limiter      pace.Limiter
 	idlers       sync.Map                     // set of *func(via string)
-	queues       await.KeyedSemaphore[string] // limits connect requests, keyed by their receiver
+	queues       await.KeyedSemaphore[string] // rate-limits connect requests, keyed by the node that receives them
 	requestsSeen requestsSeen
 	callBacks    chan struct{} // semaphore for the callbacks being dialed
 	relaySlots   relaySlots
@@ -108,8 +109,8 @@ type Counts struct {
 	Direct, CalledBack, Punched, Relayed atomic.Uint64 // outgoing connections, by route
 	PunchesFailed, Searches              atomic.Uint64
 
-	CallBacks, CallsRejected  atomic.Uint64 // callbacks made and connect requests rejected, as a leaf or a relay
-	Copied, CopiesRefused     atomic.Uint64 // connections relayed to members, and refused
+	CallBacks, CallsRejected  atomic.Uint64 // callbacks made as a leaf; connect requests rejected as a leaf or relay
+	Copied, CopiesRefused     atomic.Uint64 // connections to members that this node relayed, and refused to relay
 	Malformed, StreamsRefused atomic.Uint64
 }
 
@@ -144,15 +145,17 @@ type Request struct {
 	To   *roster.Record
 	Port uint16
 
-	// Mailbox means that the port is always shared, so a direct dial need not wait for confirmation. The dial also
-	// bypasses the queue, since a mailbox opens few connections.
+	// Mailbox means that Port is the mailbox port. That port is always shared, so a direct dial need not wait for
+	// confirmation. The dial also bypasses the queue of connect requests, since a mailbox opens few connections.
 	Mailbox bool
 
 	underlay.DialOptions
 
-	use         use
-	isCallBack  bool          // callbacks yield to this node's own dials, because a home can relay for the caller
-	queue       string        // key of the queue in which the request waited
+	use use
+	// isCallBack means that the dial answers a peer's connect request. It has lower priority than this node's own
+	// dials, because the peer can fall back to a relay.
+	isCallBack  bool
+	queue       string        // key in Dialer.queues
 	connectTime time.Duration // timeout for reaching a relay
 }
 
@@ -161,7 +164,7 @@ type use int
 
 const (
 	forUser      use = iota
-	forProbe         // a liveness probe, which dials even an address that is suspected
+	forProbe         // a liveness probe, which dials even a recently failed address
 	forPreamble      // a callback, or a request to a home
 	forHolePunch     // like forPreamble, but from a source port that is reused for hole punching
 	forRelay         // on behalf of another node, so it must not be relayed again
@@ -241,11 +244,10 @@ func (d *Dialer) isAtOwnSite(peer string, remote netip.AddrPort) bool {
 
 type attempt = dialrace.Attempt[found]
 
-// dialFunc connects over one kind of route.
 type dialFunc = func(context.Context, Request) (found, error)
 
-// first races the attempts and returns the first success. It stops early if the peer reports that the port is not
-// shared. On failure, the error wraps that of the first attempt.
+// first races the attempts and returns the earliest success. It stops early if the peer reports that the port is not
+// shared. On failure, the error wraps that of attempts[0].
 func first(ctx context.Context, attempts ...attempt) (found, error) {
 	if len(attempts) == 1 {
 		return attempts[0].Run(ctx)
