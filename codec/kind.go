@@ -42,7 +42,7 @@ const (
 	StatusTimeout                     // the deadline passed while the handler ran
 	StatusReplyTooLarge               // handled, but the reply is over the limit
 	StatusMalformed                   // the envelope could not be read; not handled
-	StatusForgotten                   // the outcome is unknown; Text may give the reason, such as an evicted result
+	StatusForgotten                   // the outcome is unknown, because the cached reply was evicted or for the reason in Text
 	StatusUnproven                    // the sender failed to authenticate, or is revoked; not handled
 	StatusForbidden                   // the receiver's policy forbids the message; not handled
 )

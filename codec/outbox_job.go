@@ -22,7 +22,7 @@ type OutboxJob struct {
 	outboxJobFriend
 }
 
-// These flags share a byte with the number of an OutboxJob's acknowledgments.
+// These flags are stored in the high bits of an OutboxJob's acknowledgment count.
 const (
 	jobIsolated = 0x80
 	jobStrict   = 0x40
@@ -88,7 +88,7 @@ type OutboxResult struct {
 	Text  string // why the message was not handled; sanitized and truncated by Append as in Reply
 	Note  OutboxNote
 
-	Pause  time.Duration // the delay that the handler requests with AttemptNotBegun; not with a Note
+	Pause  time.Duration // the delay that the handler requests with AttemptNotBegun; mutually exclusive with Note
 	Output *OutboxOutput // the handler's result; set with AttemptHandled if the job requested it
 }
 

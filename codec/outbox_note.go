@@ -7,7 +7,7 @@ import (
 
 // OutboxNote qualifies the verdict of an OutboxReply or the state of an OutboxResult.
 //
-// It is encoded as a prefix of their text, so that a sender that predates it can still parse the answer.
+// It is encoded as a prefix of the Text field, so that older senders can still parse the answer.
 type OutboxNote uint8
 
 const (
@@ -22,8 +22,8 @@ var notePrefixes = [...]string{NoteNever: "[never] ", NoteStopped: "[stopped] ",
 // A requested delay is encoded as a prefix, like a note: "[for 1m30s] ".
 const delayPrefix, delaySuffix = "[for ", "] "
 
-// notedText returns the wire form of text, prefixed with the note or the delay. It escapes text that would be
-// mistaken for either.
+// notedText returns the wire form of text, prefixed with the note or the delay. Text that merely looks like such a
+// prefix is escaped.
 func notedText(note OutboxNote, delay time.Duration, text string) string {
 	if note != NoteNone && int(note) < len(notePrefixes) {
 		return wireText(notePrefixes[note] + text)

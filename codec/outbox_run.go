@@ -8,7 +8,7 @@ import (
 // OutboxRun asks a receiver whether a handler is running for one of the sending outbox's messages, or cancels
 // that handler. The answer is also an OutboxRun.
 type OutboxRun struct {
-	ID     [16]byte // the stream of a message for a node, or OutboxJob.ID
+	ID     [16]byte // the OutboxStream if the message is for a node; OutboxJob.ID if it is for a group
 	Seq    uint64   // the message's sequence number; 0 means any message in a request, and no message in an answer
 	Cancel bool     // in a request: cancel the handler of Seq
 	Queued bool     // in an answer: the handler is waiting for a slot

@@ -46,7 +46,6 @@ func (r *Reply) Append(dst []byte) ([]byte, error) {
 // body forms the reply.
 func (r *Reply) AppendHead(dst []byte) ([]byte, error) { return r.appendHead(dst, 0) }
 
-// appendHead appends the head, and reserves capacity for n more bytes.
 func (r *Reply) appendHead(dst []byte, n int) ([]byte, error) {
 	if err := r.checkStatus(); err != nil {
 		return dst, err
@@ -91,7 +90,7 @@ func ParseReply(b []byte, maxBody int) (Reply, error) {
 	if r.Room = binary.BigEndian.Uint16(b[22:]); !hasRoom {
 		in.flags("reserved bytes", uint64(r.Room), 0)
 	}
-	if text <= MaxText { // otherwise in.text reports the oversized text, which takes precedence
+	if text <= MaxText { // in.text reports an oversized text, and that error takes precedence
 		in.err = cmp.Or(in.err, checkBody(body, maxBody), checkLength("reply", len(b), replyHeader+text+uint64(body)))
 	}
 	r.Text, r.Body = in.text(text), in.rest()
@@ -138,7 +137,6 @@ func truncate(s string, n int) string {
 
 func isForbiddenRune(c rune) bool { return unicode.IsControl(c) && c != '\t' && c != '\n' }
 
-// isCleanText reports whether s can be sent without sanitizing.
 func isCleanText(s string) bool {
 	return utf8.ValidString(s) && !strings.ContainsFunc(s, isForbiddenRune)
 }

@@ -205,7 +205,6 @@ func ParseServiceAnswer(b []byte) (ServiceAnswer, error) {
 	return parsed(&r, a)
 }
 
-// checkEntry checks that service i is in sorted order, and that it has an endpoint if the answer is a whole set.
 func (a *ServiceAnswer) checkEntry(i int) error {
 	switch s := a.Services[i]; {
 	case i > 0 && s.Name <= a.Services[i-1].Name:

@@ -7,11 +7,11 @@ import (
 // Levels of the Messenger protocol; see [Version]. Level 4 adds series of pushes. Level 5 adds the attempts
 // and results of stored messages. This release implements level 6, which adds [Job.Place].
 const (
-	// Protocol adds headers, short frames and splices to the first level.
+	// Protocol is level 2, which adds headers, short frames and splices.
 	Protocol = 2
 
-	// LinksProtocol adds bulk connections, tunnels, and the formats that keep high-latency and low-bandwidth
-	// links fully utilized.
+	// LinksProtocol is level 3, which adds bulk connections, tunnels, and formats for high-latency and low-bandwidth
+	// links.
 	LinksProtocol = 3
 )
 

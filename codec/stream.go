@@ -10,19 +10,21 @@ import (
 // StreamFrame carries data in one direction of a stream, and the credit for the other direction.
 // A StreamAck answers it.
 type StreamFrame struct {
-	ID         ID          // the stream's ID: the instance that opened it, and a random number
-	Opener     bool        // the frame comes from the side that opened the stream
-	Open       bool        // the frame opens the stream; Text is the topic
-	Fin        bool        // this direction finishes at Offset+len(Data)
-	Fetch      bool        // with Open: the opener will fetch the frames addressed to it; otherwise this frame is such a fetch
-	Reset      StreamReset // if not 0, why the stream was reset; Text has details
-	Window     uint8       // not 0 (Protocol 3): with Data, asks for a window of 2^Window bytes; without, gives up the credit beyond Offset
-	ToInstance uint64      // the intended instance of the receiver, not 0
-	Offset     uint64      // the position of Data in this direction's byte stream
-	Sum        uint32      // CRC-32C of the direction from its beginning to the end of Data
+	ID     ID          // the stream's ID: the instance that opened it, and a random number
+	Opener bool        // the frame comes from the side that opened the stream
+	Open   bool        // the frame opens the stream; Text is the topic
+	Fin    bool        // this direction finishes at Offset+len(Data)
+	Fetch  bool        // marks a poll for the peer's next frame; with Open, announces that the opener will poll
+	Reset  StreamReset // if not 0, why the stream was reset; Text has details
+	// Window, if not 0, requests a window of 2^Window bytes. In a frame without Data, it releases the credit beyond
+	// Offset instead. It requires protocol level 3.
+	Window     uint8
+	ToInstance uint64 // the intended instance of the receiver, not 0
+	Offset     uint64 // the position of Data in this direction's byte stream
+	Sum        uint32 // CRC-32C of the direction from its beginning to the end of Data
 	Credit     StreamCredit
 	Text       string // only with Open or Reset; at most 4 KiB
-	Data       []byte // not with Open or Reset; nil when empty, after ParseStreamFrame
+	Data       []byte // must be empty with Open or Reset; nil when empty, after ParseStreamFrame
 }
 
 // StreamCredit reports how much a receiver has read and how much more it accepts.
@@ -117,7 +119,6 @@ func (f *StreamFrame) Append(dst []byte) ([]byte, error) {
 	return append(b, f.Data...), nil
 }
 
-// check validates a frame for both encoding and decoding. It returns the name of the invalid field with the error.
 func (f *StreamFrame) check() (field string, err error) {
 	switch {
 	case f.ToInstance == 0:
