@@ -324,8 +324,8 @@ type funcCloser struct{ end func() }
 
 func (e *funcCloser) Close() { e.end() }
 
-// audience reports whether the transport may send cluster data in a packet to the instance key at addr. Both arguments
-// come from the sender of a probe, and may be forged.
+// audience decides what the instance key at addr may read of a packet. Both arguments come from the sender of a probe,
+// and may be forged.
 func (d *dialer) audience(key string, addr netip.AddrPort) mlnet.Audience {
 	if d.node.identity == nil {
 		return mlnet.Trusted

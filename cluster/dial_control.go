@@ -34,7 +34,8 @@ func (d *dialer) greet(ctx context.Context, conn *control.Conn, addr netip.AddrP
 	certificate := n.certificate()
 	_ = conn.Write(kind, body) // on failure, the read below returns the reason
 	kind, body, err := conn.Read()
-	if err == nil && kind == wire.FrameRecord { // the peer sends its record of this node before refusing an instance that it considers stale
+	// Before a peer refuses a stale instance, it sends the record that supersedes it.
+	if err == nil && kind == wire.FrameRecord {
 		n.mergeRecord(body)
 		kind, body, err = conn.Read()
 	}

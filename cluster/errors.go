@@ -143,7 +143,6 @@ func (e *JoinError) Error() string {
 	return "cluster: join: " + strings.Join(texts, "; ")
 }
 
-// Unwrap returns the cause and the seeds' errors.
 func (e *JoinError) Unwrap() []error {
 	var errs []error
 	if e.Cause != nil {
@@ -158,16 +157,22 @@ func (e *JoinError) Unwrap() []error {
 // LookupError reports why a node or its service is unavailable. It wraps [ErrUnknownNode], [ErrLeft],
 // [ErrFailed], [ErrUnproven], [ErrNoService], [ErrNotFetched] or, for a group, [ErrEmptyGroup].
 type LookupError struct {
-	Node      string
-	Service   string    // empty if the error concerns the node rather than a service
-	Since     time.Time // for ErrLeft, ErrFailed and ErrUnproven: when that happened, by the local clock, if known
-	Instance  uint64    // for ErrLeft, ErrFailed, ErrUnproven and ErrNoService: the instance of the node
-	Refusal   Refusal   // for ErrUnknownNode, ErrFailed, ErrEmptyGroup and ErrNotFetched: set if peers reject this node's certificate, the likely cause
-	NoHome    bool      // for ErrFailed and ErrNotFetched: this node is a leaf without a home, so it cannot look up nodes, and lists those that it cannot reach as failed; also set if an observer cannot ask the members that would know
-	Similar   []string  // for ErrUnknownNode and ErrEmptyGroup: live nodes and groups with similar names, closest match first; may be omitted while many lookups fail in a large cluster
-	Elsewhere string    // for ErrNoService: the advertised endpoint, if Config.Endpoints and EndpointDomains do not allow it
-	Offers    []string  // for ErrNoService: up to 16 services that the node does offer, sorted
-	More      int       // for ErrNoService: the number of services omitted from Offers
+	Node     string
+	Service  string    // empty if the error concerns the node rather than a service
+	Since    time.Time // for ErrLeft, ErrFailed and ErrUnproven: when that happened, by the local clock, if known
+	Instance uint64    // for ErrLeft, ErrFailed, ErrUnproven and ErrNoService: the instance of the node
+	// For ErrUnknownNode, ErrFailed, ErrEmptyGroup and ErrNotFetched: set if peers reject this node's certificate,
+	// which is then the likely cause.
+	Refusal Refusal
+	// For ErrFailed and ErrNotFetched: this node cannot ask the cluster. It is either a leaf without a home, which
+	// lists unreachable nodes as failed, or an observer that cannot reach the members that would know.
+	NoHome bool
+	// For ErrUnknownNode and ErrEmptyGroup: live nodes and groups with similar names, closest match first. It may be
+	// omitted while many lookups fail in a large cluster.
+	Similar   []string
+	Elsewhere string   // for ErrNoService: the advertised endpoint, if Config.Endpoints and EndpointDomains do not allow it
+	Offers    []string // for ErrNoService: up to 16 services that the node does offer, sorted
+	More      int      // for ErrNoService: the number of services omitted from Offers
 	Err       error
 }
 

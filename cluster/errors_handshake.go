@@ -87,8 +87,8 @@ const (
 	issue  = `"parley ca issue NAME"`
 	invite = `"parley ca invite NAME"`
 
-	// firstIdentity is the remedy for a node without an identity, which cannot know whether the cluster uses
-	// invitations.
+	// firstIdentity is the remedy for a node without an identity. It lists both commands, because such a node cannot
+	// know whether the cluster uses invitations.
 	firstIdentity = "create one with " + invite + " or " + issue
 )
 
@@ -104,7 +104,7 @@ func identityCommand(id *identity.Identity) string {
 	return issue
 }
 
-// remedy returns advice for fixing a rejected certificate. id is this node's identity, and may be nil.
+// remedy returns advice for fixing a rejected certificate. The identity id is this node's, and may be nil.
 func remedy(id *identity.Identity, err error) string {
 	switch {
 	case errors.Is(err, identity.ErrOtherCluster):
@@ -114,7 +114,7 @@ func remedy(id *identity.Identity, err error) string {
 	case hasCharter(id) && errors.Is(err, identity.ErrExpired):
 		return `check the clocks of both nodes. An invited node renews its certificate automatically while an issuer is running. Run "parley doctor" on that node to see why it has not`
 	case hasCharter(id) && (errors.Is(err, charter.ErrUnknownGrant) || errors.Is(err, charter.ErrUnknownIssuer)):
-		// A new invitation would not help the node whose charter is out of date.
+		// Do not suggest a new invitation, which would not help a node whose charter is out of date.
 		return `if both nodes have the same CA, one has an outdated charter, so run "parley ca sync --join ADDRESS" for each`
 	case hasCharter(id):
 		return "if the rejected node belongs to this cluster, give it a new identity with " + invite

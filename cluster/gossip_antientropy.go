@@ -17,17 +17,16 @@ import (
 	"github.com/parley-mesh/parley/cluster/internal/wire"
 )
 
-// exchangeTrips is an upper bound on the round trips in exchange: three for each of up to three streams, plus a
-// margin.
+// exchangeTrips bounds the round trips of a state exchange: three for each of up to three streams, plus a margin.
 const exchangeTrips = 12
 
-// exchange performs a full state exchange (a memberlist join or push/pull) with the node at addr. On success, this
-// node has the peer's member list, and the peer lists this node unless the peer is very slow.
+// exchange performs a full state exchange (a memberlist join or push/pull) with the node at addr. On success, this node
+// has the peer's member list, and the peer lists this node unless the peer is very slow.
 func (j *joiner) exchange(ctx context.Context, addr netip.AddrPort) error {
 	began := time.Now()
 	err := j.pushPull(ctx, addr)
 	if err == nil && j.node.verifier.fetchCertificates(ctx, addr, began) {
-		err = j.pushPull(ctx, addr) // memberlist has dropped the records that could not be verified
+		err = j.pushPull(ctx, addr) // repeat, because memberlist dropped the records whose certificates were missing
 	}
 	return err
 }
@@ -41,10 +40,11 @@ func (j *joiner) pushPull(ctx context.Context, addr netip.AddrPort) error {
 	withSelf := j.selfExchanges.Load()
 	_, err := n.ml.Join([]string{ticket.Name + "/" + addr.String()})
 	if err == nil {
-		// memberlist replies first, then merges, then closes the connection.
+		// Wait until the peer has merged this node's state. memberlist replies first, then merges, then closes the
+		// connection.
 		ticket.AwaitClose(n.settings.profile.retryDial)
 		if j.selfExchanges.Load() != withSelf && n.view.isAlone() {
-			return ErrSelf // addr is an alias, such as a forwarded port
+			return ErrSelf // addr is another address of this node, such as a forwarded port
 		}
 		return nil
 	}
@@ -53,7 +53,7 @@ func (j *joiner) pushPull(ctx context.Context, addr netip.AddrPort) error {
 	}
 	err = explainExchange(n.identity, explainHandshake(n.identity, ticket.DialErr), err)
 	if rejected, ok := errors.AsType[*CertificateError](err); ok && ticket.DialErr == nil && certificate != nil {
-		n.verifier.noteRefusal(addr, certificate, rejected) // a DialErr would mean that this node rejected the peer
+		n.verifier.noteRefusal(addr, certificate, rejected) // without a DialErr, it was the peer that rejected this node
 	}
 	return err
 }
@@ -74,7 +74,7 @@ func (j *joiner) localState() []byte {
 	var left []*roster.Record
 	n.mu.RLock()
 	records := []*roster.Record{n.selfLocked()}
-	for r := range n.table.Gossipers() { // homes report the leaves, and earlier releases would reject their records
+	for r := range n.table.Gossipers() { // leaves are omitted: their homes report them, and earlier releases would reject their records
 		if r.Status == roster.Left {
 			left = append(left, r)
 		} else if s.Signed && r.Alive() && r.Key != n.key && r.Stamp > n.table.InMemberlist[r.Key] {
@@ -97,12 +97,10 @@ func (j *joiner) localState() []byte {
 	return s.Append(nil)
 }
 
-// mergeState applies the data that a peer added to a state exchange.
 func (j *joiner) mergeState(b []byte) {
 	n := j.node
 	s, err := wire.ParseState(b)
 	if err == nil && s.Signed != (n.identity != nil) {
-		// Only one of the two nodes has a certificate.
 		err = errUnsigned
 		if s.Signed {
 			err = errSigned
@@ -137,7 +135,7 @@ func (j *joiner) mergeState(b []byte) {
 // An ack's payload starts with a type byte and the 8-byte digest. The rest depends on the type.
 const (
 	ackChanging = 1 // followed by the node's record if it has a certificate; earlier releases support only this type
-	ackSettled  = 2 // followed by the 8-byte digest of the consumer's state; see agreement
+	ackSettled  = 2 // followed by the 8-byte digest of recent broadcasts; see agreement
 
 	digestSize  = 1 + 8
 	settledSize = digestSize + 8
@@ -213,9 +211,9 @@ func (j *joiner) compareAck(payload []byte) {
 	}
 }
 
-// needsExchange reports whether a periodic state exchange that is due should run, and must be called once for each.
-// Exchanges continue while a peer rejects this node's certificate, because only a handshake shows that the rejection
-// has ended.
+// needsExchange reports whether to run a periodic state exchange. It must be called exactly once each time that one is
+// due. Exchanges continue while a peer rejects this node's certificate, because only a handshake shows that the
+// rejection has ended.
 func (j *joiner) needsExchange() bool {
 	return j.node.agreement.needsExchange() || j.node.verifier.refusal().Node != ""
 }
@@ -229,12 +227,13 @@ func (j *joiner) repairDelay() time.Duration {
 	return j.node.timing.scaled(digestIntervals * j.node.settings.gossipInterval())
 }
 
-// repairDue records the result of a digest comparison, and reports whether to exchange states now. That requires two
-// consecutive mismatches, and that delay has passed since the last match. While repairs have no effect, the backoff
+// repairDue records the result of a digest comparison, and reports whether to exchange states now. A repair needs two
+// consecutive mismatches, and the last match must be at least delay ago. While repairs have no effect, the backoff
 // between them doubles up to maxBackoff.
 //
-// The delay is measured from the last match, because tags and observers may change continuously. A mismatch can also
-// be permanent, for example if one node rejects a member that the others accept.
+// The delay counts from the last match rather than the last change, because tags and observers may change continuously.
+// The backoff is needed because a mismatch can be permanent, for example if one node rejects a member that the others
+// accept.
 func (c *comparison) repairDue(same bool, now time.Time, delay, maxBackoff time.Duration) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -294,7 +293,7 @@ type agreement struct {
 
 	mu       sync.Mutex
 	changed  time.Time // when the member list last changed, or differed from a peer's
-	evidence evidence  // collected since the last periodic exchange was due
+	evidence evidence  // results of the probes since the last periodic exchange was due
 }
 
 // evidence summarizes the probe results of one interval. A higher value overrides a lower one.
@@ -313,7 +312,6 @@ func (a *agreement) noteChange() {
 	a.changed = time.Now()
 }
 
-// isSettled reports whether the member list has been unchanged for settleExchanges intervals.
 func (a *agreement) isSettled() bool {
 	t := a.node.timing
 	a.mu.Lock()

@@ -167,23 +167,22 @@ func (n *Node) SendReliable(ctx context.Context, node string, payload []byte) (e
 	return nil
 }
 
-// maxHeld limits the bytes of gossip that are buffered while the gate is closed. Each deferred step is charged an
-// additional heldCost.
+// maxHeld limits the bytes of gossip that heldGossip buffers. Each deferred step is charged an additional heldCost.
 const (
 	maxHeld  = 4 << 20
 	heldCost = 256
 )
 
-// heldGossip defers sending and applying the consumer's data while the gate is closed, because the node may have
-// missed a revocation. The callers also handle membership traffic, so they cannot block.
+// heldGossip defers sending and applying broadcasts while Node.gate is closed, which means that the node may have
+// missed a revocation. The callers also handle membership traffic, so they cannot simply block.
 type heldGossip struct {
 	mu    sync.Mutex
 	steps []func()
 	bytes int
 }
 
-// whenOpen runs step immediately if the gate is open, and otherwise defers it until the gate opens. size is the
-// number of bytes that step retains. Node.mu is not held.
+// whenOpen runs step immediately if Node.gate is open, and otherwise defers it until the gate opens. The step retains
+// size bytes of memory. Node.mu is not held.
 func (n *Node) whenOpen(size int, step func()) {
 	if n.gate.IsOpen() {
 		step()
@@ -224,8 +223,8 @@ func (h *heldGossip) take() []func() {
 	return steps
 }
 
-// These constants are memberlist's framing overhead in bytes. A message that does not fit in a packet would stay
-// queued forever.
+// These constants are memberlist's framing overhead in bytes. The payload limit must allow for them, because a message
+// that does not fit in a packet would stay queued forever.
 const (
 	packetHeader  = 2
 	lengthSize    = 2
@@ -236,7 +235,7 @@ const (
 	// gossipQueue is the maximum number of queued messages, which take at most 1.4 MiB.
 	gossipQueue = 1024
 
-	// A node may send a burst of gossipBurst's worth of its rate limit, or gossipBurstPackets if that is more.
+	// A node may send a burst of gossipBurst times its rate limit, but at least gossipBurstPackets.
 	gossipBurst        = 4 * time.Second
 	gossipBurstPackets = 8
 )
@@ -262,11 +261,10 @@ type gossip struct {
 func newGossip(c *memberlist.Config, members func() int64) *gossip {
 	g := &gossip{config: c, packet: c.UDPBufferSize - packetHeader - len(wire.Labeled(c.Label, nil))}
 	g.queue.RetransmitMult = c.RetransmitMult
-	g.queue.NumNodes = func() int { return int(members()) } // memberlist's own count would take its node lock
+	g.queue.NumNodes = func() int { return int(members()) } // Memberlist.NumMembers would take memberlist's node lock
 	return g
 }
 
-// limit returns the maximum payload size in bytes.
 func (g *gossip) limit() int { return g.packet - messageHeader - wire.MsgHeader }
 
 // rate returns how many packets of new messages the cluster can carry per second.
@@ -334,7 +332,6 @@ func (g *gossip) next(overhead, limit int) [][]byte { return g.queue.GetBroadcas
 
 func (g *gossip) queued() int { return g.queue.NumQueued() }
 
-// queuedMsg implements memberlist.Broadcast.
 type queuedMsg []byte
 
 func (m queuedMsg) Invalidates(memberlist.Broadcast) bool { return false }
