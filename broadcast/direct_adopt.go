@@ -10,22 +10,23 @@ import (
 )
 
 // A node that crashes or leaves may have sent a message to only some members. Each batch therefore reports which
-// messages all live members have, and a receiver holds on to the others. When the batch's sender, called its carrier,
-// is no longer alive, the receiver adopts the held messages: it sends them to all members from its own log, and so
-// becomes their new carrier.
+// messages all live members have, and a receiver keeps the remaining ones. The node that sends a batch is called its
+// carrier. When a carrier is no longer alive, the receiver adopts the messages it has kept: it sends them to all
+// members, and so becomes their new carrier.
 //
-// Receivers check at random times, and do not adopt a message that has since arrived from another carrier, so usually
-// only one of them sends it.
+// Receivers check their carriers at random times, and skip messages that have since arrived from another carrier.
+// Usually, only one receiver therefore adopts a message.
 
 const (
 	// carrierRetention is how long a node remembers a carrier after its last batch.
 	carrierRetention = maxRecentAge
 
-	// adoptionInterval is the mean time between two checks of the carriers.
 	adoptionInterval = time.Second
 
-	maxCarriers  = 1024
-	maxHeldBytes = 2 * maxLogBytes // limit for all carriers together; beyond it, the carrier with the most loses its oldest messages
+	maxCarriers = 1024
+	// maxHeldBytes limits the held messages of all carriers together. Above the limit, the oldest messages of the
+	// largest carrier are dropped.
+	maxHeldBytes = 2 * maxLogBytes
 )
 
 // heldMessage is a received message that some member may lack.
@@ -43,7 +44,9 @@ type carrier struct {
 	lastBatch time.Time
 	held      []heldMessage // sorted by position
 	bytes     int           // total size of held
-	wasGone   bool          // the carrier was not alive at the last check; one check is not enough, because a new node may be briefly unknown
+	// wasGone is set if the carrier was not alive at the last check. Adoption takes two checks, because a new node may
+	// be briefly unknown.
+	wasGone bool
 }
 
 // carriers holds the state for all nodes that send batches to this one. It is safe for concurrent use.
@@ -109,7 +112,6 @@ func (cs *carriers) note(h batchHeader, seal []byte, messages []heldMessage) (ne
 	return needsWatcher
 }
 
-// dropOldestLocked releases the oldest message of c. cs.mu is held.
 func (cs *carriers) dropOldestLocked(c *carrier) {
 	c.bytes -= c.held[0].size()
 	cs.heldBytes -= c.held[0].size()
@@ -118,7 +120,7 @@ func (cs *carriers) dropOldestLocked(c *carrier) {
 }
 
 // sweep deletes idle carriers. It removes the held messages of carriers that are gone, and returns them keyed by
-// carrier. If anyLeft is false, the caller must stop watching.
+// carrier. If anyLeft is false, watchCarriers must exit.
 func (cs *carriers) sweep(isAlive func(instance uint64) bool) (orphans map[uint64][]heldMessage, anyLeft bool) {
 	cs.mu.Lock()
 	defer cs.mu.Unlock()
@@ -141,7 +143,6 @@ func (cs *carriers) sweep(isAlive func(instance uint64) bool) (orphans map[uint6
 	return orphans, cs.isWatched
 }
 
-// hold records a batch, and starts watchCarriers if it is not running.
 func (b *Broadcaster) hold(h batchHeader, seal []byte, messages []heldMessage) {
 	if b.carriers.note(h, seal, messages) && b.begin() {
 		go func() {
@@ -167,7 +168,8 @@ func (b *Broadcaster) watchCarriers() {
 	}
 }
 
-// adopt sends the messages of a carrier that is gone to all members, except those that another node has adopted.
+// adopt takes over the messages of a carrier that is gone, and sends them to all members. It skips those that another
+// node has adopted.
 func (b *Broadcaster) adopt(instance uint64, messages []heldMessage) {
 	b.mu.Lock()
 	messages = slices.DeleteFunc(messages, func(m heldMessage) bool {

@@ -24,11 +24,12 @@ import (
 //	  seal      varint length, and the rest of the seal; empty in an unsecured cluster
 //	  envelope  varint length, and a codec.Envelope
 //
-// A seal consists of a certificate and a signature, so sharing its prefix saves about 200 bytes per message. The
-// previous seal of the first message is the last seal of the previous batch.
+// A seal consists of a certificate and a signature, so sharing its prefix saves about 200 bytes per message. The first
+// message shares a prefix with the last seal of the previous batch.
 //
-// A datagram is acknowledged with the byte 0xB2 and its token. The reply to a call is the size of the largest batch that
-// the receiver accepts, in 4 bytes. Fixed-size integers are big endian, and varints are those of encoding/binary.
+// A batch sent as a datagram is acknowledged with the byte 0xB2 and its token. A batch sent as a unicast call is
+// answered with the receiver's batch size limit, in 4 bytes. Fixed-size integers are big endian, and varints are those
+// of encoding/binary.
 const (
 	batchMagic = 0xB1
 	ackMagic   = 0xB2
@@ -149,7 +150,7 @@ func (r *batchReader) useBase(seal []byte) error {
 
 func (r *batchReader) more() bool { return len(r.rest) > 0 }
 
-// next returns the next message in the form in which it is gossiped, and its age. The result does not alias the batch.
+// next returns the next message, in its gossip encoding, and its age. The result does not alias the batch.
 func (r *batchReader) next() (payload []byte, age time.Duration, err error) {
 	age = time.Duration(r.number(uint64(maxRecentAge/ageUnit))) * ageUnit
 	shared := r.number(uint64(len(r.seal)))

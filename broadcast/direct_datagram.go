@@ -15,7 +15,7 @@ const (
 	datagramRate  = 200
 	datagramBurst = 2 * datagramRate
 
-	// maxDatagramBacklog is the largest backlog, in bytes of the log, that is sent as a series of datagrams.
+	// maxDatagramBacklog is the largest backlog, in bytes, that is sent as datagrams.
 	maxDatagramBacklog = 8 << 10
 
 	datagramAttempts = 4
@@ -41,15 +41,16 @@ func (o *outgoing) sendDatagram(f *feed, work backlog) int {
 			o.acks.noteDelay(time.Since(start) - o.direct.RoundTrip(work.peer))
 			return count
 		}
-		// A late acknowledgment of this attempt also counts for the next, so the next must not contain more entries.
+		// All attempts share one token, so a late acknowledgment could be taken for that of a retry. A retry must
+		// therefore not add entries.
 		work.entries, f.seal = work.entries[:count], nil
 	}
 	f.avoidDatagramsUntil = time.Now().Add(datagramCooldown)
 	return 0
 }
 
-// awaitAck waits for an acknowledgment for timeout plus ackTime. It rereads ackTime, which the acknowledgments of
-// other members may increase during the wait.
+// awaitAck waits up to timeout plus ackTime for an acknowledgment. It recomputes ackTime, which may grow during the
+// wait.
 func (o *outgoing) awaitAck(acked <-chan struct{}, peer wiring.DirectPeer, timeout time.Duration) bool {
 	start := time.Now()
 	timer := time.NewTimer(timeout)
@@ -70,8 +71,8 @@ func (o *outgoing) awaitAck(acked <-chan struct{}, peer wiring.DirectPeer, timeo
 	}
 }
 
-// ackTime returns how long a healthy member may take to acknowledge. It grows when all members are slow, as on
-// overloaded machines, where retries, gossip and new connections would only add to the load.
+// ackTime returns how long a healthy member may take to acknowledge. It grows when all members are slow, so that
+// retries do not add to an overload.
 func (o *outgoing) ackTime(peer wiring.DirectPeer) time.Duration {
 	return 2*o.direct.RoundTrip(peer) + 3*o.acks.meanDelay()
 }

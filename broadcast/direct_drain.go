@@ -10,13 +10,13 @@ const (
 	// drainSilence is how long a drain waits if no member acknowledges anything.
 	drainSilence = time.Second
 
-	// drainGrace is how long a drain waits for the other members once one member has all messages, and could
-	// therefore adopt them.
+	// drainGrace is how much longer a drain waits after one member has received all messages. That member can pass them
+	// on to the rest.
 	drainGrace = 250 * time.Millisecond
 )
 
-// drain waits until the live members have acknowledged the messages that are in the log now, or until waiting is no longer
-// worthwhile. It returns the position that follows those messages.
+// drain waits until the live members have acknowledged the messages that are in the log now. It gives up after
+// drainSilence or drainGrace. It returns the log position that follows those messages.
 func (o *outgoing) drain(ctx context.Context) (target uint64) {
 	ticker := time.NewTicker(maintenanceInterval / 2)
 	defer ticker.Stop()
@@ -49,7 +49,6 @@ func (o *outgoing) drain(ctx context.Context) (target uint64) {
 	return target
 }
 
-// isSilentLocked reports whether no live member has acknowledged anything recently. o.mu is held.
 func (o *outgoing) isSilentLocked(now time.Time) bool {
 	for _, f := range o.feeds {
 		if f.peer.IsAlive && now.Sub(f.progressed) < drainSilence+o.ackTime(f.peer) {
@@ -59,7 +58,7 @@ func (o *outgoing) isSilentLocked(now time.Time) bool {
 	return true
 }
 
-// finish drains the log when the node stops sending. It counts and logs the messages that no member has acknowledged.
+// finish drains the log at shutdown. It counts and logs the messages that no member has acknowledged.
 func (o *outgoing) finish(ctx context.Context) {
 	target := o.drain(ctx)
 	o.mu.Lock()

@@ -19,16 +19,15 @@ import (
 // instead.
 
 const (
-	// batchTime is the target duration of one batch, in addition to twice the acknowledgment time. Batches grow until
-	// they take that long.
+	// Batches grow until sending one takes batchTime plus twice the acknowledgment time.
 	batchTime = 500 * time.Millisecond
 
 	// callCooldown is how long a feed uses memberlist streams after a call was rejected.
 	callCooldown = 10 * time.Second
 
-	// Once a feed has caught up, messages accumulate until this long after the start of its last batch. Otherwise, a
-	// fast network would carry thousands of calls per second with one message each. The interval is longer for
-	// streams, because each needs a new connection.
+	// callInterval and streamInterval are the minimum times between batches once a feed has caught up. Without them, a
+	// fast network would carry thousands of one-message batches per second. The interval is longer for streams, because
+	// each needs a new connection.
 	callInterval   = 2 * time.Millisecond
 	streamInterval = 200 * time.Millisecond
 )
@@ -41,7 +40,7 @@ type feed struct {
 	isRunning  bool
 	progressed time.Time // when the member last acknowledged a batch, or the feed was started
 	rate       float64   // messages per second in the last batch
-	dropped    int       // entries that were trimmed before the member got them, and have not been reported yet
+	dropped    int       // entries trimmed from the log before the member got them; reset when reported
 
 	// Only the feed's goroutine uses these fields.
 	seal                []byte // the last seal that the member has acknowledged
@@ -105,8 +104,8 @@ func (o *outgoing) acknowledge(f *feed, next uint64, rate float64) {
 	o.progress.Notify()
 }
 
-// transmit sends the start of a backlog over the most suitable transport. It returns the number of entries delivered,
-// and how long to wait before the next batch.
+// transmit sends the first entries of a backlog over the most suitable transport. It returns the number of entries
+// delivered, and how long to wait before the next batch.
 func (o *outgoing) transmit(f *feed, work backlog) (count int, delay time.Duration, err error) {
 	needsConnection := func(e logEntry) bool { return !e.mayUseDatagram }
 	if time.Now().After(f.avoidDatagramsUntil) && work.bytes <= maxDatagramBacklog && !slices.ContainsFunc(work.entries, needsConnection) {

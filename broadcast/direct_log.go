@@ -8,7 +8,7 @@ import (
 
 const (
 	maxLogBytes   = 8 << 20
-	entryOverhead = 128 // bytes that are charged for a stored message in addition to its payload
+	entryOverhead = 128 // bytes counted per stored message in addition to its payload
 )
 
 // logEntry is a best-effort message that is sent directly.
@@ -30,16 +30,15 @@ func newLogEntry(payload []byte, sealed bool, born time.Time) logEntry {
 	return e
 }
 
-// outgoingLog holds the messages that some member has not acknowledged. Each entry has a position, which increases by
-// one for each entry added. The log is not safe for concurrent use, but entries never change, so the result of from
-// can be read without a lock.
+// outgoingLog holds the messages that some member has not acknowledged. Entries have consecutive positions. The log is
+// not safe for concurrent use. Entries never change, however, so the slice that outgoingLog.from returns can be read
+// without a lock.
 type outgoingLog struct {
 	entries []logEntry
 	first   uint64 // the position of entries[0]
 	bytes   uint64 // total size of all entries ever added
 }
 
-// end returns the position of the next entry.
 func (l *outgoingLog) end() uint64 { return l.first + uint64(len(l.entries)) }
 
 func (l *outgoingLog) add(e logEntry, now time.Time) {

@@ -59,8 +59,8 @@ func (b *Broadcaster) receiveBatch(batch []byte, from string, connected *identit
 		switch {
 		case err != nil:
 		case l.env.ID.Instance() != r.carrier && b.mayBeForgotten(&l.env):
-			// This node has received later messages from the original sender, which sends in order, so this one is a
-			// duplicate.
+			// Ignore this adopted message as a duplicate: its original sender sends in order, and later messages have
+			// already arrived.
 		case b.predatesOpen(age):
 			b.skip(&l)
 		default:

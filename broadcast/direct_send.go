@@ -24,20 +24,20 @@ const (
 	// maintenanceInterval is how often a non-empty log is checked for stalled feeds and membership changes.
 	maintenanceInterval = 100 * time.Millisecond
 
-	// stallTime is how long, in addition to ackTime, a feed may wait for an acknowledgment before its messages are
-	// also gossiped.
+	// A feed's messages are also gossiped if no acknowledgment arrives within stallTime plus ackTime.
 	stallTime = 400 * time.Millisecond
 
-	// New messages are rejected while even the fastest member is behind by half of the log's capacity, or by both
-	// maxLagMessages and maxLagTime. The bottleneck is then the sender's own link, not a slow receiver.
+	// New messages are rejected while even the fastest member lags by half of the log's capacity, or by more than both
+	// of these limits. The bottleneck is then the sender's own link, not a slow receiver.
 	maxLagMessages = 256
 	maxLagTime     = 5 * time.Second
 )
 
-// outgoing sends best-effort messages directly to each member. Its lock is acquired before the locks of the Gossip.
+// outgoing sends best-effort messages directly to each member. Lock order: outgoing.mu, then any lock inside the
+// Gossip.
 type outgoing struct {
 	b      *Broadcaster
-	direct wiring.DirectGossip // may be nil, but is used only once an entry has been added
+	direct wiring.DirectGossip // may be nil, in which case the log stays empty
 	ctx    context.Context     // outlives Broadcaster.ctx, for the final drain
 	cancel context.CancelFunc
 	tasks  await.TaskGroup
@@ -54,17 +54,17 @@ type outgoing struct {
 	isMaintaining bool
 	progress      await.Notifier
 
-	// mu also guards these log positions. Each describes the entries before it.
-	settled   uint64 // all live members have the entries
-	confirmed uint64 // some member has the entries, they had no recipient, or their loss was reported
+	// mu also guards these log positions.
+	settled   uint64 // all live members have the entries before this position
+	confirmed uint64 // earlier entries reached some member, had no recipient, or were reported as lost
 
-	gossipedTo uint64 // the entries need no fallback to gossip; only maintain uses this
+	gossipedTo uint64 // earlier entries need no fallback to gossip; used only by maintain
 }
 
 func newOutgoing(b *Broadcaster) *outgoing {
 	o := &outgoing{b: b, direct: b.deps.direct, feeds: make(map[uint64]*feed)}
-	// Receivers expect an instance's positions to keep increasing, even if one Broadcaster replaces another. This
-	// clock advances faster than the rate limit allows messages to be added.
+	// Derive the first position from the clock, because receivers expect positions to keep increasing even if one
+	// Broadcaster replaces another. The value grows faster than messages can be added under the rate limit.
 	o.log.first = uint64(time.Now().UnixMicro()) / 64
 	o.confirmed = o.log.first
 	o.ctx, o.cancel = context.WithCancel(context.Background())
@@ -224,8 +224,7 @@ func (o *outgoing) stalledLocked(now time.Time) []logEntry {
 	return stalled[max(0, len(stalled)-maxRecent):]
 }
 
-// takeDroppedLocked returns how many messages each live member has missed since the last call. The count for a failed
-// member is returned once it is alive again.
+// takeDroppedLocked returns and resets the number of messages that each live member has missed.
 func (o *outgoing) takeDroppedLocked() map[string]int {
 	dropped := make(map[string]int)
 	for _, f := range o.feeds {
