@@ -40,7 +40,6 @@ func (d *Dialer) dialDirect(ctx context.Context, q Request) (found, error) {
 		}
 		return d.dialAt(ctx, q, winner)
 	case isOnly:
-		// There is no other address to search for.
 		return d.dialAt(ctx, q, addr)
 	}
 
@@ -59,7 +58,7 @@ func (d *Dialer) dialDirect(ctx context.Context, q Request) (found, error) {
 		return f, err
 	}
 	atOther := func(ctx context.Context) (found, error) {
-		_, _ = d.awaitSearch(ctx, r) // the first attempt's error is the one to report
+		_, _ = d.awaitSearch(ctx, r) // ignore the error, so that the error of atBest is reported
 		winner := d.known(r).winner
 		if !winner.IsValid() || winner == addr {
 			// The search found only the address that is already being dialed.
@@ -75,9 +74,9 @@ func (d *Dialer) dialAt(ctx context.Context, q Request, addr netip.AddrPort) (f 
 	r := q.To
 	f = found{kind: underlay.RouteDirect, addr: addr}
 	isSigned := slices.Contains(r.Addrs(), addr)
-	if !isSigned || r.Leaf { // another node may answer there
+	if !isSigned || r.Leaf { // another node may answer at addr
 		f.Conn, err = d.ask(ctx, q, addr, !isSigned && q.use != forRelay && !d.relayOff.Load())
-		if err != underlay.ErrDirect || q.Port != Gossip { // an earlier release returns ErrDirect for its gossip port, so dial it without a preamble
+		if err != underlay.ErrDirect || q.Port != Gossip { // older releases return ErrDirect for the gossip port; fall through to dial them without a preamble
 			return f, err
 		}
 	}
@@ -110,8 +109,8 @@ func (d *Dialer) noteTrip(r *roster.Record, took time.Duration) {
 	d.update(r, func(p *path) { p.trip = min(took, cmp.Or(2*p.trip, time.Second)) })
 }
 
-// ask connects to addr and requests q's instance and port from whichever node answers. If mayRelay is set, a node
-// other than q.To relays the connection, so the same request works for both a relay and a load balancer.
+// ask connects to addr and requests q's instance and port. If mayRelay is set and a node other than q.To answers, that
+// node relays the connection. The same request thus works whether addr is a relay or a load balancer.
 func (d *Dialer) ask(ctx context.Context, q Request, addr netip.AddrPort, mayRelay bool) (net.Conn, error) {
 	dialing, cancel := context.WithTimeoutCause(ctx, cmp.Or(q.connectTime, requestTime), mlnet.ErrNoAnswer)
 	defer cancel()

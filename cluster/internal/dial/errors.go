@@ -42,7 +42,7 @@ func (e *viaError) Is(target error) bool {
 	return (target == underlay.ErrRelayFull || target == underlay.ErrNoRoute || target == errRelayOff) && errors.Is(e.err, target)
 }
 
-// failedVia wraps err in a viaError, unless err is a final result for the target.
+// failedVia wraps err in a viaError, unless err describes the target and not the intermediary.
 func failedVia(via string, err error) error {
 	if err == nil || err == underlay.ErrDirect || err == errNotDirect {
 		return err

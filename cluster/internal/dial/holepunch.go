@@ -17,17 +17,17 @@ import (
 	"github.com/parley-mesh/parley/internal/net/underlay"
 )
 
-// Hole punching starts from a connection that a home relays between two leaves. The home simultaneously sends both an
-// introduction with the addresses at which it sees them, and they dial each other from those ports. Each router
-// treats the other's SYN as a reply to its own. If that fails, the leaves keep the relayed connection. Package wire
-// documents the messages, and calls the procedure a meeting.
+// Hole punching starts from a connection that a home relays between two leaves. The home sends both leaves an
+// introduction, which lists the address and port at which it sees each. The leaves then dial each other from those
+// ports, and each router treats the incoming SYN as a reply to its own leaf's SYN. If that fails, the leaves keep the
+// relayed connection. Package wire documents the messages, and calls the procedure a meeting.
 
-// PurposeMeeting is the seal purpose of an introduction. Without the seal, a caller could direct a leaf at any
-// address through a home that only relays.
+// PurposeMeeting is the purpose string for an introduction's seal (its signature). Without the seal, a caller could
+// send a forged introduction over a relayed connection, and make a leaf dial any address.
 const PurposeMeeting = "meeting"
 
 const (
-	quickPunch = 400 * time.Millisecond // the longest that a first attempt delays the caller if the NATs cannot be traversed
+	quickPunch = 400 * time.Millisecond // time limit of a first attempt, which delays the caller if it fails
 	maxPunch   = 3 * time.Second
 
 	maxConnects = 8    // dials per hole punching attempt
@@ -62,8 +62,8 @@ func (d *Dialer) noteIntroduction(m punchSession, peer *roster.Record) {
 	})
 }
 
-// dialHomeForPunch connects to a home using usual. It tries IPv4 first if this node and peer previously reached a
-// home over different IP families.
+// dialHomeForPunch connects to a home with the dial function usual. If this node and peer previously reached a home
+// over different IP families, it tries the home's IPv4 addresses first.
 func (d *Dialer) dialHomeForPunch(ctx context.Context, toHome Request, peer *roster.Record, usual dialFunc) (found, error) {
 	if toHome.use != forHolePunch || peer == nil || !d.known(peer).punchByIPv4 || d.Addr(toHome.To).Addr().Is4() {
 		return usual(ctx, toHome)
@@ -85,9 +85,9 @@ func mayAim(home netip.Addr, peer netip.AddrPort) bool {
 	return ip.IsGlobalUnicast() && peer.Port() >= lowestPort && (seeds.IsPublic(ip) || home.IsGlobalUnicast() && !seeds.IsPublic(home))
 }
 
-// punch dials peer from the source port that the home observed, and returns nil on failure. It never abandons a
-// pending SYN for a new one, which routers would treat as invalid. It does retry after a rejection, because the
-// router may accept the next SYN.
+// punch dials peer from the source port that the home observed, and returns nil on failure. It never replaces a pending
+// dial, because routers would treat the new SYN as invalid. It retries a rejected dial, because the router may accept
+// the next SYN.
 func (d *Dialer) punch(ctx context.Context, m punchSession, peer netip.AddrPort, limit time.Duration) net.Conn {
 	if !mayAim(AddrOf(m.via.RemoteAddr()).Addr(), peer) {
 		return nil
@@ -105,7 +105,8 @@ func (d *Dialer) punch(ctx context.Context, m punchSession, peer netip.AddrPort,
 		if !d.limiter.Allow("punch "+m.request.Meet, RequestRate) {
 			return nil
 		}
-		// Measure the delay from here, because the local router admits the peer only while a connect is in progress.
+		// Count the retry delay from the start of the dial, because the local router admits the peer only while a dial
+		// is in progress.
 		next := time.Now().Add(10*time.Millisecond + rand.N(30*time.Millisecond))
 		conn, err := d.Transport.Machine.DialFrom(ctx, AddrOf(m.via.LocalAddr()), peer)
 		if err == nil {
@@ -118,8 +119,8 @@ func (d *Dialer) punch(ctx context.Context, m punchSession, peer netip.AddrPort,
 	return nil
 }
 
-// punchAsCaller runs the caller's side of hole punching. It returns either a direct connection or relayed, and closes
-// the other.
+// punchAsCaller runs the caller's side of hole punching. It returns a direct connection if possible, and otherwise the
+// relayed one. It closes relayed unless it returns it.
 func (d *Dialer) punchAsCaller(ctx context.Context, q Request, m punchSession, limit time.Duration, relayed *underlay.Spliced) (found, error) {
 	d.noteIntroduction(m, q.To)
 	if d.known(q.To).start == afterTheLeaf {
@@ -143,7 +144,7 @@ func (d *Dialer) punchAsCaller(ctx context.Context, q Request, m punchSession, l
 	}
 	d.Counts.PunchesFailed.Add(1)
 	d.update(q.To, func(p *path) {
-		// Switch the timing, unless it has worked before.
+		// Try the other start timing next, unless the current one has worked before.
 		if p.punchState != punchWorked {
 			p.start = m.otherStart()
 		}
@@ -202,7 +203,7 @@ func (d *Dialer) punchAsCallee(ctx context.Context, request wire.ConnectRequest,
 		{Run: func(ctx context.Context) (net.Conn, error) { return d.AwaitAccepted(ctx, via) }},
 		{Run: func(ctx context.Context) (net.Conn, error) { return d.punchAndAnswer(ctx, m) }},
 	})
-	if chosen == via && caller != nil { // so that a dial in the other direction does not wait as well
+	if chosen == via && caller != nil { // record the failure, so that a dial in the other direction skips hole punching
 		d.update(caller, (*path).notePunchFailed)
 	}
 	return chosen
@@ -229,7 +230,7 @@ func (d *Dialer) punchAndAnswer(ctx context.Context, m punchSession) (net.Conn, 
 // introduce runs the home's side of hole punching, by sending each end both addresses.
 func (d *Dialer) introduce(request wire.ConnectRequest, caller, leaf net.Conn, willRelay bool) {
 	i := wire.Introduction{Caller: AddrOf(caller.RemoteAddr()), Leaf: AddrOf(leaf.RemoteAddr()), Copies: willRelay}
-	i.Seal, _ = d.Transport.Identity.Seal(PurposeMeeting, request.Token[:], i.Signed()) // without a seal, the ends do not dial
+	i.Seal, _ = d.Transport.Identity.Seal(PurposeMeeting, request.Token[:], i.Signed()) // on failure the seal is missing, and the leaves do not punch
 	d.writeAnswerWithBody(caller, wire.Meets, i.Append(nil))
 	d.writeAnswerWithBody(leaf, wire.Meets, i.Append(nil))
 }

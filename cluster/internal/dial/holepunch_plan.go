@@ -22,7 +22,7 @@ const (
 	punchFailed // dials go straight through a home, and punching is retried in the background
 )
 
-// notePunchFailed records a failure. A single failure after a success is forgiven.
+// notePunchFailed records a failure. After a success, it takes two failures to reach punchFailed.
 func (p *path) notePunchFailed() {
 	switch p.punchState {
 	case punchWorked:
@@ -46,7 +46,7 @@ const (
 	together
 )
 
-// lagMargin is how long afterTheLeaf waits in addition to the leaf's round trip to the home.
+// lagMargin is added to the called leaf's round-trip time to the home, to give the delay of afterTheLeaf.
 const lagMargin = 10 * time.Millisecond
 
 func (m punchSession) otherStart() start {
@@ -56,7 +56,6 @@ func (m punchSession) otherStart() start {
 	return afterTheLeaf
 }
 
-// punchPlan determines whether a dial attempts hole punching, and for how long.
 type punchPlan int
 
 const (
@@ -66,7 +65,7 @@ const (
 	retriedPunch // a previous attempt failed; this one runs in the background, or there is no other route
 )
 
-// punchTime returns how long the caller dials, given that the introduction took opening.
+// punchTime returns how long the caller keeps dialing. opening is the time that the introduction took.
 func (plan punchPlan) punchTime(opening time.Duration) time.Duration {
 	switch plan {
 	case firstPunch:

@@ -26,24 +26,23 @@ func (d *Dialer) dialLeaf(ctx context.Context, q Request) (f found, err error) {
 		// This node is a leaf or an observer, so the leaf cannot dial it.
 		f, err = first(ctx, d.atOwnSite(q), attempt{Run: atHomes})
 	case q.DirectOnly && d.isAvoided(q.To, q.To.Name) && d.known(q.To).route.Kind == underlay.RouteRelayed:
-		err = errStalled // success would imply that the next dial is direct too
+		err = errStalled // fail, because success would tell the caller that the next dial is direct too
 	case !q.DirectOnly && d.isAvoided(q.To, q.To.Name) && len(d.homesFor(q.To)) > 0:
 		// The latest callback connection failed, so prefer the homes for a while.
 		byCallBack := func(ctx context.Context) (found, error) { return d.dialByCallBack(ctx, q) }
 		f, err = first(ctx, attempt{Run: atHomes, FallbackDelay: headStart}, attempt{Run: byCallBack})
 	default:
-		// This is the usual case for a member.
 		f, err = d.preferDirect(ctx, q, d.dialByCallBack, d.dialAtHomes)
 	}
 	switch {
 	case err == errUntried && d.Transport.Leaf.Load():
-		// A leaf can use any of its own homes, so this one has none.
+		// A leaf can use any of its own homes, so no route means that this node has no home.
 		err = ErrNoHome
 	case err == errUntried:
 		err = errLeafGone
 	case err == underlay.ErrDirect && q.Port != underlay.PortConnections:
-		// On ErrDirect, a caller would dial the leaf's advertised address, which is unreachable. PortConnections has
-		// no address, so there ErrDirect is final.
+		// ErrDirect would make the caller dial the leaf's advertised address, which is unreachable. PortConnections is
+		// exempt, because it has no advertised address to fall back to.
 		err = errLeafUnshared
 	}
 	return f, err
@@ -55,8 +54,8 @@ func (d *Dialer) isCalledBack() bool {
 	return !self.Leaf && !self.Observer
 }
 
-// atOwnSite returns the attempt to dial a leaf on the local network. Most addresses that look local are actually at
-// another site.
+// atOwnSite returns an attempt that dials a leaf on the local network. Its failures are not reported, because most
+// addresses that look local are at another site.
 func (d *Dialer) atOwnSite(q Request) attempt {
 	var a attempt
 	switch p := d.known(q.To); {
@@ -84,7 +83,7 @@ func (d *Dialer) homesFor(leaf *roster.Record) []Home {
 	if len(homes) == 0 {
 		return nil
 	}
-	for i, home := range homes { // a control connection's round-trip time is inflated by queuing and by its dial
+	for i, home := range homes { // prefer the direct measurement, because queuing and dialing inflate a control connection's round-trip time
 		if r := d.Cluster.Current(home.Name); r != nil && d.roundTrip(r) > 0 {
 			homes[i].RoundTrip = min(home.RoundTrip, d.roundTrip(r))
 		}

@@ -5,14 +5,15 @@ import (
 	"github.com/parley-mesh/parley/cluster/internal/wire"
 )
 
-// When a leaf's router gets a new address, no record changes, and only members receive the new wire.HomeList. The
-// leaf therefore notifies the leaves that it was introduced to, because their punched connections are dead, and hole
-// punching that failed may now work. The notice is a connect request whose Meet field is its own receiver.
+// isMoveNotice reports whether request is a move notice, which a leaf sends when its router gets a new address. The
+// notice goes to the leaves that the sender was introduced to: their punched connections are dead, and hole punching
+// that failed may now work. They would not find out otherwise, because no record changes and only members receive the
+// new wire.HomeList.
 
 func isMoveNotice(request wire.ConnectRequest) bool { return request.Meet == request.Leaf }
 
-// AnnounceMove sends the move notices. It must be called before ForgetAll, once this leaf has a home again. The
-// node's lock may be held.
+// AnnounceMove notifies the leaves that this leaf was introduced to of its new address. Call it once this leaf has a
+// home again, and before ForgetAll. The node's lock may be held.
 func (d *Dialer) AnnounceMove() {
 	d.mu.Lock()
 	defer d.mu.Unlock()

@@ -22,16 +22,18 @@ type path struct {
 	searches  retries
 	trip      time.Duration // duration of the latest TCP handshake with the instance
 
-	route    underlay.Route       // route of the latest dial
-	avoided  map[string]time.Time // intermediaries to avoid, and until when; the leaf's own name stands for its callbacks
-	relaysAt time.Time            // earliest time to try relays again
+	route underlay.Route // route of the latest dial
+	// avoided maps each intermediary to the time until which it is avoided. An entry for the leaf itself means that
+	// callbacks are avoided.
+	avoided  map[string]time.Time
+	relaysAt time.Time // earliest time to try relays again
 
 	punchState   punchState
 	start        start
 	punchRetries retries
 	introduced   bool // a home has introduced this node and the leaf, in either direction
 	sameSite     bool // a home sees the leaf and this node at the same address
-	punchByIPv4  bool // only one of the two reached the home over IPv6
+	punchByIPv4  bool // hole punching must use IPv4, because the two ends reached a home over different IP families
 }
 
 // retries tracks the backoff of an operation that keeps failing.
@@ -47,7 +49,6 @@ func (r *retries) postpone(backoff await.Backoff) {
 	r.failures++
 }
 
-// pathOfLocked returns an instance's path, creating it if necessary. d.mu is held.
 func (d *Dialer) pathOfLocked(r *roster.Record) *path {
 	p := d.paths[r.Key]
 	if p == nil {
@@ -138,11 +139,11 @@ func (d *Dialer) Suspect(node, via string) {
 	case r.Leaf:
 		d.update(r, func(p *path) {
 			p.suspected = p.winner.IsValid()
-			if p.route.Kind == underlay.RoutePunched { // punching would appear to succeed again, so require a retry's ping
+			if p.route.Kind == underlay.RoutePunched { // punching would appear to succeed again, so wait until retryPunch has verified it
 				p.punchState = punchFailed
 			}
 		})
-	case len(d.Candidates(r)) > 1 || len(d.relaysFor(r)) > 0: // with only one route, verification would just delay it
+	case len(d.Candidates(r)) > 1 || len(d.relaysFor(r)) > 0: // with only one route, verification would just delay the next dial
 		d.update(r, func(p *path) { p.suspected = true })
 	}
 }
@@ -153,7 +154,6 @@ func (d *Dialer) NoteRecord(previous, r *roster.Record) {
 	defer d.mu.Unlock()
 	switch p := d.paths[r.Key]; {
 	case p == nil || previous == nil:
-		// There is no cached information to invalidate.
 	case r.Leaf != previous.Leaf, r.Addr != previous.Addr, r.HomeList.Moves != previous.HomeList.Moves:
 		// The node has moved, so discard everything learned about it.
 		delete(d.paths, r.Key)

@@ -31,8 +31,8 @@ func (d *Dialer) avoid(r *roster.Record, via string) {
 	d.update(r, func(p *path) { p.avoid(via) })
 }
 
-// NoteSilent avoids an unresponsive intermediary on every path that last used it, where it would otherwise be the
-// first choice. The node's lock may be held.
+// NoteSilent records that the intermediary via is unresponsive. The paths that last used via avoid it temporarily,
+// instead of trying it first. The node's lock may be held.
 func (d *Dialer) NoteSilent(via string) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -76,7 +76,6 @@ func (d *Dialer) Relays(node string) (names []string) {
 	return names
 }
 
-// rank orders intermediaries by their prospect, and then by round-trip time.
 type rank struct {
 	prospect prospect
 	trip     time.Duration
@@ -103,8 +102,8 @@ func sortByRank[T comparable](nodes []T, rankOf func(T) rank) {
 	})
 }
 
-// relaysFor returns the members to try as relays to r. The last is chosen at random, since the nearest may all be on
-// this node's side of a partition.
+// relaysFor returns the members to try as relays to r, best first. The last is chosen at random, since the nearest may
+// all be on this node's side of a partition.
 func (d *Dialer) relaysFor(r *roster.Record) []*roster.Record {
 	if r.Observer || !wire.HasOnePort(r.Instance) || d.relayOff.Load() {
 		return nil

@@ -27,12 +27,11 @@ func (d *Dialer) awaitHead(ctx context.Context, name string) (done func()) {
 // intermediaryQueue is the queue shared by all dials through homes and relays.
 const intermediaryQueue = "*"
 
-// queueOf returns the queue in which q must wait, or "". A leaf limits the connect requests addressed to it, whereas
-// an intermediary has one limit for all targets.
+// queueOf returns the rate-limit queue in which q must wait, or "". Each leaf limits the callback requests that it
+// receives, so it has its own queue. An intermediary has one limit for all targets, so relayed dials share a queue.
 func (d *Dialer) queueOf(q Request) string {
 	switch route := d.known(q.To).route; {
 	case q.To.Leaf && d.isCalledBack():
-		// The leaf receives a callback request.
 		return q.To.Name
 	case route.Kind == underlay.RouteRelayed:
 		return intermediaryQueue
@@ -66,7 +65,7 @@ func (d *Dialer) awaitIntermediaryQueue(ctx context.Context, q Request) error {
 		// Dial has already waited in this queue.
 		return nil
 	}
-	if err := d.awaitQueue(ctx, q, q.queue); err != nil { // the leaf gets a second connect request, in addition to the callback request
+	if err := d.awaitQueue(ctx, q, q.queue); err != nil { // the intermediary sends the leaf a second connect request, so wait in the leaf's queue again
 		return err
 	}
 	return d.awaitQueue(ctx, q, intermediaryQueue)
