@@ -9,8 +9,8 @@ import (
 // TopicOp is the operation that a [TopicCall] requests.
 type TopicOp uint8
 
-// The values are used on the wire. A publisher sends TopicChainedBatch, the operations after it, and a
-// [TopicHead].Stamp only to a node that has answered a fetch with [TopicInterest].Extended.
+// The values are used on the wire. TopicChainedBatch, the later operations and [TopicHead].Stamp are extended formats,
+// which a publisher sends only to a node that has reported [TopicInterest].Extended.
 const (
 	// TopicFetch registers a publisher. Number is one of TopicFetchPlain, TopicFetchNewcomers and
 	// TopicFetchExtended. The reply is a [TopicInterest].
@@ -19,19 +19,19 @@ const (
 	// TopicLease is like TopicFetch, but is sent by an observer, which cannot receive notifications.
 	TopicLease
 
-	// TopicIntroduce announces a new subscriber to a witness. The reply is a [TopicPublishers].
+	// TopicIntroduce announces a new subscriber to a rendezvous node. The reply is a [TopicPublishers].
 	TopicIntroduce
 
-	// TopicNotify notifies a publisher of the revision Number. The publisher sends an empty reply once it has
-	// that revision.
+	// TopicNotify tells a publisher that the sender's subscriptions have reached revision Number. The publisher sends
+	// an empty reply once it has that revision.
 	TopicNotify
 
 	// TopicBatch carries runs of messages. Number increases with each batch, and only one batch is in flight.
 	// The reply is a topic that the receiver's policy has rejected, if any.
 	TopicBatch
 
-	// TopicCollect asks for the result of the message whose Ack is Number. The reply is one [TopicOutcome],
-	// or empty if the result is forgotten. A handler's error is the error of the call.
+	// TopicCollect asks for the result of the message whose Ack is Number. The reply is one [TopicOutcome], or empty if
+	// the result was discarded. If the handler failed, the call returns its error.
 	TopicCollect
 
 	// TopicJob carries one run for a group: either one message or a gap. Number counts the messages dropped
@@ -45,8 +45,7 @@ const (
 	// TopicAwaitResults confirms the first Number results, and waits for more. The reply is a [TopicResults].
 	TopicAwaitResults
 
-	// TopicFetchChanges fetches the changes to the interest since the revision Number, which the publisher
-	// already has.
+	// TopicFetchChanges fetches the changes to the receiver's subscriptions since revision Number.
 	TopicFetchChanges
 )
 
@@ -54,13 +53,13 @@ const (
 // TopicFetchExtended as TopicFetchNewcomers, so the reply shows which formats the receiver supports.
 const (
 	TopicFetchPlain     = iota // request only the interest
-	TopicFetchNewcomers        // also request the new subscribers for which the receiver is a witness
+	TopicFetchNewcomers        // also request the new subscribers that announced themselves to the receiver, a rendezvous node
 	TopicFetchExtended         // like TopicFetchNewcomers, and the sender supports the extended formats
 )
 
-// A job whose To is TopicJobReportsSkip requires [LinksProtocol]. If a member has recorded the dropped
-// messages and then skips the message of such a job, it replies with the single byte TopicJobSkipped instead
-// of rejecting the job.
+// A publisher sets a job's To to TopicJobReportsSkip to learn whether its count of dropped messages arrived. A member
+// that skips such a job replies with the single byte TopicJobSkipped instead of rejecting it. This requires
+// [LinksProtocol].
 const (
 	TopicJobReportsSkip = 1
 	TopicJobSkipped     = 1
@@ -84,8 +83,8 @@ const (
 //	      TopicFetchChanges     newcomers:1 lease-ms:4
 //	run   kind:1 topic:text headers ack:v after:v through:v [stamp:8] count:4 (length:v body)*
 //
-// Bit 0x80 of kind indicates that a stamp is present. A gap has no bodies. A job has timeout-ms:4 to:4 instead
-// of to:8. Members below [LinksProtocol] ignore both fields.
+// Bit 0x80 of kind indicates that a stamp is present. A gap has no bodies. In a job, to:8 is split into timeout-ms:4
+// to:4, both of which members below [LinksProtocol] ignore.
 type TopicCall struct {
 	Op       TopicOp
 	From, To uint64 // the instance IDs of the sender and receiver; in a job, To is 0 or TopicJobReportsSkip

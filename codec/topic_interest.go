@@ -22,7 +22,7 @@ type TopicInterest struct {
 	Extended  bool   // the node supports the extended formats; set only in replies to publishers that also support them
 	Since     uint64 // if not 0, Selectors has only the changes after this revision; needs Extended
 	Revision  uint64
-	MaxCall   int // the largest call that the node accepts, and the limit of this reply
+	MaxCall   int // size limit in bytes for calls to the node, and for this reply
 	Selectors []TopicSelector
 	Newcomers TopicInstances
 }
@@ -31,7 +31,7 @@ type TopicInterest struct {
 type TopicSelector struct {
 	Pattern  string
 	Group    string // the queue group, including '@'; empty outside of groups
-	Revision uint64 // the revision of the latest subscription; in a list of changes, 0 means that the last subscription was closed
+	Revision uint64 // the revision of the newest subscription with this selector; in a list of changes, 0 means removed
 }
 
 // Size returns the maximum encoded size of s in an interest.
@@ -79,7 +79,7 @@ func ParseTopicInterest(b []byte) (TopicInterest, error) {
 //
 //	publishers  leased-ns:v instances
 type TopicPublishers struct {
-	Leased     time.Duration // how long observers may keep using the data that they fetched from the witness
+	Leased     time.Duration // how long observers may keep using the data that they fetched from the rendezvous node
 	Publishers TopicInstances
 }
 
@@ -98,10 +98,10 @@ func ParseTopicPublishers(b []byte) (TopicPublishers, error) {
 	return parsed(&r, p)
 }
 
-// TopicInstances lists the publishers or the new subscribers that a witness reports.
+// TopicInstances lists the publishers or the new subscribers that a rendezvous node reports.
 type TopicInstances struct {
 	Cut      bool // the list was truncated
-	Unsteady bool // the node does not consider itself a stable witness, so the list may be incomplete
+	Unsteady bool // the sender is not a stable rendezvous node, so the list may be incomplete
 	Named    []TopicInstance
 }
 

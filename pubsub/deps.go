@@ -18,7 +18,7 @@ type deps struct {
 	fetcher   wiring.ServiceFetcher
 	lineages  underlay.Lineages
 	directory wiring.TopicDirectory
-	gossipers func() []cluster.Member // may include leaves
+	gossipers func() []cluster.Member // returns the members that gossip; the fallback, Directory.Members, also returns leaves
 }
 
 func resolveDeps(dir Directory) deps {

@@ -18,8 +18,8 @@ import (
 // topic's messages for any subscribers that the directory reports later.
 
 // spareTopics is how many topics a publisher declares individually, in addition to two per peer. Further topics are
-// merged into prefixes. Single-use topics such as "orders.12345" therefore soon stop costing a round trip, whereas
-// topics that each have a different subscriber are not merged.
+// merged into prefixes, so that single-use topics such as "orders.12345" do not each cost a round trip. The allowance
+// per peer avoids merging topics that each have a different subscriber.
 const spareTopics = 32
 
 // topicIdleTime is how long a topic must be unused before it can be withdrawn in favor of a new one. Use is only
@@ -33,13 +33,14 @@ type declaredTopics struct {
 	matched <-chan struct{} // closed when the directory has more subscribers to report
 	wake    chan struct{}   // buffered: wakes searchSubscribers
 
-	topics    map[string]uint64    // the version that added each topic or prefix
+	topics    map[string]uint64    // maps each declared topic or prefix to the version that added it
 	used      map[string]time.Time // when a route was last computed for each topic or prefix
-	prefixes  []string             // the keys of topics that end in a star
+	prefixes  []string             // the keys of the topics map that end in '*'
 	version   uint64
 	confirmed uint64 // the directory has reported all subscribers of the topics up to this version
 
-	// These fields describe the wait for the directory's response.
+	// These fields describe the pending directory search: its start, the missing homes, whether no home has answered,
+	// and the messages buffered for late subscribers.
 	since    time.Time
 	lacking  []string
 	isCutOff bool
@@ -59,7 +60,7 @@ func newSearchTimeouts() await.Backoff {
 	return await.Backoff{Min: 500 * time.Millisecond, Max: 8 * time.Second}
 }
 
-// lackingNames returns the nodes to list in a receipt or an error while the directory's response is missing.
+// lackingNames returns the unresponsive homes to list in a receipt or an error.
 func lackingNames(reported []string) []string {
 	if len(reported) == 0 {
 		return []string{wiring.UnknownHomes} // no attempt has finished
@@ -77,10 +78,9 @@ func (x *publisher) isSelectiveLocked(p *peer) bool {
 	return p.isDeclared && !x.usesRendezvousLocked() && !x.node.IsObserver()
 }
 
-// acknowledgesLocked reports whether this node should acknowledge a fetched revision without waiting for a
-// notification. previous is the revision that it had before the fetch. It acknowledges the first revision of p, and
-// in a large fleet every revision. The subscriber's Known would otherwise need a second connection to every
-// publisher.
+// acknowledgesLocked reports whether this node should acknowledge a revision fetched from p without waiting for a
+// notification. That saves p's Subscription.Known a second connection to every publisher. previous is the revision held
+// before the fetch, or 0.
 func (x *publisher) acknowledgesLocked(p *peer, previous uint64) bool {
 	return x.isSelectiveLocked(p) && (previous == 0 || wiring.IsLeafOfLargeFleet(x.deps.fleet))
 }
@@ -169,9 +169,9 @@ func (x *publisher) beginWaitLocked() {
 	await.Signal(d.wake)
 }
 
-// refreshPeersLocked refetches the interest of the peers that may match newly declared topics. Those peers have only
-// reported the changes that matched the earlier topics, and the directory reports added subscriptions but not removed
-// ones.
+// refreshPeersLocked refetches the interest of the peers that may match newly declared topics. The cached interest may
+// be stale, because peers report only changes that match declared topics, and the directory does not report removed
+// subscriptions.
 func (x *publisher) refreshPeersLocked(topics []string) {
 	if x.usesRendezvousLocked() {
 		return
@@ -237,7 +237,8 @@ func (x *publisher) noteSubscriberLocked(i instance, revision uint64) {
 	}
 	p.want = max(p.want, revision)
 	if x.declared.isUnconfirmed() {
-		// The subscription may be older than the topic, so its Known has not waited for this node.
+		// The subscription may predate the topic's declaration, in which case Subscription.Known did not wait for this
+		// node.
 		x.markMaybeStaleLocked(p)
 		x.markLackingLocked(p)
 	} else if p.have == 0 && x.isSelectiveLocked(p) {
@@ -251,7 +252,7 @@ func (x *publisher) noteSubscriberLocked(i instance, revision uint64) {
 // connections per second, after an initial burst of one second's worth.
 func (x *publisher) deferFetchLocked(p *peer) {
 	if p.maybeStale || len(p.held.messages) > 0 {
-		return // a Publish already found p through one home, and this is the other home's duplicate report
+		return // a Publish is already waiting for p, which another home reported earlier
 	}
 	if spread := 3*x.deps.fleet.RedialWindow() - time.Second; spread > 0 && p.deferredUntil.IsZero() {
 		p.deferredUntil = time.Now().Add(rand.N(spread))
@@ -280,7 +281,7 @@ func (x *publisher) markMaybeStaleLocked(p *peer) {
 // directoryWaitLocked returns how much longer a Publish that started at began should wait for the directory's
 // response. The timeout does not restart for each message, so unresponsive homes do not delay every Publish.
 func (x *publisher) directoryWaitLocked(began time.Time) time.Duration {
-	const roundTrips = 3 // the search, the barrier, and one to spare
+	const roundTrips = 3 // one for the search, one for the homes' read barrier, and one to spare
 	d := &x.declared
 	return x.cfg.InterestWait + roundTrips*d.view.RoundTrip - max(time.Since(d.since), time.Since(began))
 }
@@ -336,7 +337,7 @@ func (x *publisher) searchOnce(timeout time.Duration) bool {
 		return false
 	}
 	if result.IsCutOff && !d.isCutOff {
-		// Peers at the same site can still be asked directly.
+		// No home is reachable, but peers at the same site can still be asked directly.
 		d.isCutOff = true
 		x.refreshPeersLocked(nil)
 	}
@@ -363,7 +364,7 @@ func (x *publisher) searchOnce(timeout time.Duration) bool {
 }
 
 // neighbors returns the reachable leaves that offer service, but only if this leaf has lost contact with all members.
-// In that case no home can match those leaves with this node, and there are few of them.
+// No home can then report subscribers, and few leaves are reachable.
 func (t *Topics) neighbors(service string) (all []instance) {
 	if len(t.deps.directory.Recipients(service)) > 0 {
 		return nil
