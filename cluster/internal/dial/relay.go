@@ -12,12 +12,12 @@ import (
 )
 
 const (
-	// headStart is how long a route that should work is tried alone, in addition to its round trips. A connection
-	// never changes its route, so this exceeds the one second after which a lost SYN is retransmitted.
+	// headStart is how long a route that should work is tried alone, in addition to its round trips. It exceeds the
+	// one-second SYN retransmission timeout, so that a single lost SYN does not put a connection on a worse route
+	// permanently.
 	headStart = 1200 * time.Millisecond
 
-	// shortHeadStart is the head start of a route that has failed before. The route should still win if it works
-	// again.
+	// shortHeadStart is the head start of a route that has failed before. It lets the route win if it has recovered.
 	shortHeadStart = 50 * time.Millisecond
 
 	relayGap         = 250 * time.Millisecond // head start of each relay
@@ -38,9 +38,8 @@ func (d *Dialer) preferDirect(ctx context.Context, q Request, direct, relayed di
 	report := func(ctx context.Context, failed func(error), err error) {
 		switch {
 		case failed == nil || err == nil || err == underlay.ErrDirect || ctx.Err() != nil:
-			// There is no callback, the route reached the node, or the attempt was cancelled.
+			// There is no failure to report.
 		case err == errUntried:
-			// No such route was available.
 			failed(nil)
 		default:
 			failed(err)
@@ -52,7 +51,6 @@ func (d *Dialer) preferDirect(ctx context.Context, q Request, direct, relayed di
 	}
 	patience := headStart
 	if p := d.known(q.To); p.route.Kind == underlay.RouteRelayed || p.suspected {
-		// The direct route has failed before.
 		patience = shortHeadStart
 	}
 	directly := func(ctx context.Context) (found, error) {
@@ -70,7 +68,6 @@ func (d *Dialer) preferDirect(ctx context.Context, q Request, direct, relayed di
 
 func (d *Dialer) dialThroughRelays(ctx context.Context, q Request) (found, error) {
 	if time.Now().Before(d.known(q.To).relaysAt) {
-		// All relays have just failed.
 		return found{}, errUntried
 	}
 	if err := d.awaitIntermediaryQueue(ctx, q); err != nil {
@@ -88,7 +85,6 @@ func (d *Dialer) dialThroughRelays(ctx context.Context, q Request) (found, error
 	return f, err
 }
 
-// isRelayFault reports whether err should count against the intermediary.
 func isRelayFault(ctx context.Context, err error) bool {
 	return err != nil && err != underlay.ErrDirect && ctx.Err() == nil && !errors.Is(err, underlay.ErrRelayFull)
 }

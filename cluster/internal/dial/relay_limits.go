@@ -23,16 +23,14 @@ const (
 type relaySlots struct {
 	mu     sync.Mutex // guards the fields, and each callerUsage's count
 	all    int
-	byName map[string]*callerUsage // by caller
+	byName map[string]*callerUsage
 }
 
-// callerUsage is the combined usage of one caller's relayed connections.
 type callerUsage struct {
 	count int
 	bytes pace.Meter
 }
 
-// take reserves a slot for a connection from the named caller, or fails if none is free.
 func (c *relaySlots) take(name string, limit int) (_ *callerUsage, release func(), _ error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -60,8 +58,8 @@ func (c *relaySlots) count() int {
 	return c.all
 }
 
-// relayFullDelays are the delays between retries at a full relay, which give closed connections time to be released
-// there.
+// relayFullDelays are the delays between retries at a full relay. They give the relay time to release closed
+// connections.
 var relayFullDelays = []time.Duration{100 * time.Millisecond, 300 * time.Millisecond, time.Second}
 
 // AddIdle implements underlay.Paths.

@@ -40,8 +40,8 @@ func (d *Dialer) serveRelay(ctx context.Context, conn net.Conn, encrypted []byte
 		d.writeThrough(conn, d.Cluster.Self().Name)
 	}
 	if isForMember(request) || !d.LeafDirect || !AddrOf(conn.RemoteAddr()).Addr().IsGlobalUnicast() {
-		// Hole punching is only for leaves, and only if this home may reveal an address that the other leaf could
-		// dial.
+		// Hole punching is only for leaf targets. It also requires LeafDirect, and a caller address that the target
+		// could dial.
 		request.Flags &^= wire.FlagHolePunch
 	}
 	if err := d.relayFor(ctx, cancel, conn, request); err != nil {
@@ -55,7 +55,6 @@ func (d *Dialer) refuseRelay(conn net.Conn, request wire.ConnectRequest, err err
 	kind := byte(wire.HomeBusy)
 	switch {
 	case err == underlay.ErrDirect:
-		// Forward the target's own answer.
 		writeAnswer(conn, wire.NotShared)
 		return
 	case err == underlay.ErrNoRoute:
@@ -80,7 +79,7 @@ func (d *Dialer) refuseRelay(conn net.Conn, request wire.ConnectRequest, err err
 // relayFor relays a connection until it closes, or returns the reason for refusing it. end cancels ctx.
 func (d *Dialer) relayFor(ctx context.Context, end func(), caller net.Conn, request wire.ConnectRequest) error {
 	willRelay := !d.relayOff.Load()
-	// A home that does not relay still introduces leaves to each other.
+	// A home that does not relay still introduces leaves to each other for hole punching.
 	if !willRelay && request.Flags&wire.FlagHolePunch == 0 {
 		return errRelayOff
 	}
@@ -131,7 +130,7 @@ func (d *Dialer) relayFor(ctx context.Context, end func(), caller net.Conn, requ
 	if isForMember(request) {
 		d.Counts.Copied.Add(1)
 	}
-	// This node acknowledges each end's data, so only it can detect that the other end has become unreachable.
+	// TCP acknowledgments come from this relay, so only the relay can detect that either end has become unreachable.
 	watch := tcp.WatchPair(caller, next, end)
 	defer watch.Stop()
 	join(caller, next, func(to io.Writer, from io.Reader) (int64, error) {
@@ -170,7 +169,7 @@ func (d *Dialer) admitRelay(request wire.ConnectRequest) (*roster.Record, error)
 	return to, d.Cluster.CheckRelay(request, to)
 }
 
-// dialOnward opens the connection to the target, and returns the first byte of the answer for the caller.
+// dialOnward opens the connection to the target. It also returns the answer byte to pass on to the caller.
 func (d *Dialer) dialOnward(ctx context.Context, caller net.Conn, request wire.ConnectRequest, to *roster.Record) (_ net.Conn, answer byte, _ error) {
 	if to.Leaf {
 		ctx, cancel := context.WithTimeout(ctx, requestTime)
@@ -191,7 +190,8 @@ func (d *Dialer) dialOnward(ctx context.Context, caller net.Conn, request wire.C
 	return f.Conn, wire.Accepted, err
 }
 
-// onHangUp calls f if the caller closes conn before stop is called. A caller sends nothing while it waits for an answer.
+// onHangUp calls f if the peer closes conn before stop is called. It reads from conn, which is safe because a peer
+// sends nothing while it waits for an answer.
 func onHangUp(conn net.Conn, f func()) (stop func()) {
 	var reading sync.WaitGroup
 	reading.Go(func() {

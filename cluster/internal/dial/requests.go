@@ -10,8 +10,8 @@ import (
 	"github.com/parley-mesh/parley/cluster/internal/wire"
 )
 
-// A connect request asks another node to open a connection: a leaf to its caller or to a home, or a relay to a
-// member.
+// PurposeConnect is the purpose string for the seal of a connect request. Such a request asks a leaf to dial its caller
+// or a home, or asks a relay to dial a member.
 
 const PurposeConnect = "call"
 
@@ -24,7 +24,7 @@ const (
 	MaxRequestAge = 5 * time.Minute
 )
 
-// RequestRate limits the connect requests from one name. A mailbox opens up to a dozen connections to a peer.
+// RequestRate limits the connect requests from one node. A mailbox opens up to a dozen connections to a peer.
 var RequestRate = pace.Rate{Every: 50 * time.Millisecond, Burst: 64}
 
 func (d *Dialer) NewConnectRequest(to *roster.Record, port uint16, meet string) (request wire.ConnectRequest, err error) {
@@ -34,7 +34,8 @@ func (d *Dialer) NewConnectRequest(to *roster.Record, port uint16, meet string) 
 		Flags: wire.FlagDetails,
 	}
 	if id := d.Transport.Identity; id != nil {
-		request.Seal, err = id.Seal(PurposeConnect, request.Signed()) // a full seal, because the receiver may not know an observer's certificate
+		// The seal includes the certificate, because the receiver may not know an observer's.
+		request.Seal, err = id.Seal(PurposeConnect, request.Signed())
 	}
 	return request, err
 }

@@ -24,7 +24,7 @@ const (
 	searchTime = 2500 * time.Millisecond // verification timeout, in addition to the round trips; TCP retransmits a lost SYN after a second
 )
 
-// Failed searches back off, because a node may have signed an unrelated host's address.
+// Failed searches back off, because a node's record may list an unrelated host's address.
 var (
 	memberSearchBackoff = await.Backoff{Min: time.Second, Max: 30 * time.Second}
 	leafSearchBackoff   = await.Backoff{Min: 5 * time.Second, Max: 5 * time.Minute}
@@ -57,7 +57,6 @@ func (d *Dialer) Search(r *roster.Record) {
 }
 
 // searchIfDueLocked returns the running search for r, starting one if it is due. It returns nil if there is none.
-// d.mu is held.
 func (d *Dialer) searchIfDueLocked(r *roster.Record) *search {
 	p := d.pathOfLocked(r)
 	if p.search != nil && p.search.isRunning() {
@@ -93,8 +92,8 @@ func (d *Dialer) awaitSearch(ctx context.Context, r *roster.Record) (netip.AddrP
 	return netip.AddrPort{}, err
 }
 
-// searchFor returns a search that a dial of r can wait for, or nil. During the backoff between full searches, it
-// tries only a member's main or last working address, and only if the dial would not try that address itself.
+// searchFor returns a search that a dial of r can wait for, or nil. While full searches are backing off, a member whose
+// address is unknown or suspected still gets a search of a single address: its main one, or the last that worked.
 func (d *Dialer) searchFor(r *roster.Record) *search {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -110,7 +109,7 @@ func (d *Dialer) searchFor(r *roster.Record) *search {
 	return s
 }
 
-// startSearchLocked starts a search, or returns nil if the node is stopping. d.mu is held.
+// startSearchLocked starts a search, or returns nil if the node is stopping.
 func (d *Dialer) startSearchLocked(r *roster.Record, p *path, candidates []netip.AddrPort) *search {
 	s := &search{begun: time.Now(), done: make(chan struct{})}
 	started := d.Transport.Go(func() {
@@ -161,8 +160,8 @@ func (d *Dialer) raceCandidates(r *roster.Record, candidates []netip.AddrPort) (
 	if slices.Contains(errs, tcp.ErrOverloaded) {
 		return netip.AddrPort{}, tcp.ErrOverloaded
 	}
-	// A refusal shows that the process is gone only if it comes from a previously verified address, or from all
-	// addresses.
+	// Callers conclude from a refusal that the process is gone. Return one only if it comes from the previously
+	// verified address, or from all addresses.
 	if former := slices.Index(candidates[:len(errs)], d.known(r).winner); former >= 0 {
 		return netip.AddrPort{}, errs[former]
 	}
@@ -226,16 +225,15 @@ func (d *Dialer) IsNeighbor(ctx context.Context, r *roster.Record) bool {
 	}
 }
 
-// searchForNeighbor retries the last verified address of a lost neighbor during the backoff between full searches.
-// That backoff grows to minutes, and without a home nothing else would detect the leaf's return. It returns nil if it
-// started no search.
+// searchForNeighbor retries the last verified address of a leaf that was reachable at this site, even while full
+// searches are backing off. That backoff grows to minutes, and without a home nothing else would detect the leaf's
+// return. It returns nil if it started no search.
 func (d *Dialer) searchForNeighbor(r *roster.Record) *search {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	p := d.pathOfLocked(r)
 	isLost := !p.winner.IsValid() && slices.Contains(d.candidatesLocked(r), p.former)
 	if !isLost || p.searches.isDue() || p.search.isRunning() {
-		// The leaf is not a lost neighbor, or an ordinary search covers it.
 		return nil
 	}
 	return d.startSearchLocked(r, p, []netip.AddrPort{p.former})

@@ -10,12 +10,12 @@ import (
 )
 
 const (
-	// requestsSeenOfName is how many requests are always remembered per caller. At RequestRate, that covers more than
-	// requestTime, so a request that is still pending is always above its caller's floor.
+	// requestsSeenOfName is how many of each caller's requests are safe from eviction. At RequestRate they span more
+	// than requestTime, so eviction never causes a pending request to be rejected as a replay.
 	requestsSeenOfName = 320
 
-	// evictionThreshold is the total number of requests below which none is evicted. Without evictions there is no
-	// floor, so a caller's clock can safely go backward.
+	// evictionThreshold is the total number of requests at which eviction starts. Until then, old timestamps are not
+	// rejected as replays, so a caller's clock can safely go backward.
 	evictionThreshold = 1 << 15
 
 	// maxCallers is large enough for a whole fleet to call one leaf, or to relay through one home.
@@ -27,11 +27,10 @@ const (
 type requestsSeen struct {
 	mu     sync.Mutex
 	byName map[string]*requestsOfName
-	total  int // number of requests from all callers
+	total  int
 	pruned time.Time
 }
 
-// requestsOfName holds the most recent requests of one caller.
 type requestsOfName struct {
 	requests []seenRequest
 	floor    int64 // highest timestamp of an evicted request; requests at or below it are rejected
@@ -80,7 +79,6 @@ func (c *requestsSeen) add(request wire.ConnectRequest) bool {
 	return true
 }
 
-// pruneLocked forgets expired requests, at most once per minute. c.mu is held.
 func (c *requestsSeen) pruneLocked() {
 	if time.Since(c.pruned) < time.Minute {
 		return

@@ -8,12 +8,12 @@ import (
 	"time"
 )
 
-// initialRelayedDials is how many dials a relay starts for its callers before the address has answered any.
+// initialRelayedDials is how many dials to one address a relay starts for other nodes before the window applies.
 const initialRelayedDials = 4
 
-// window limits the concurrent dials to one address, so that retries from links, callbacks and relayed callers do not
-// pile up at a host that drops SYNs. Like TCP's congestion window, it shrinks to one dial when a dial is overdue, and
-// grows by one with each response. It is discarded soon after the last dial.
+// window limits the concurrent dials to one address, so that retries do not pile up at a host that drops SYNs. Like
+// TCP's congestion window, it shrinks to one dial when a dial is overdue, and grows by one with each response. It is
+// discarded soon after the last dial.
 type window struct {
 	users int // number of connect calls; guarded by Dialer.mu
 
@@ -49,8 +49,8 @@ func (d *Dialer) leaveWindow(addr netip.AddrPort) {
 	})
 }
 
-// throttle slows down the dials to an unresponsive address until it responds. Each dial is then limited to its slot,
-// and the next one starts redialGap after the last SYN.
+// throttle slows down the dials to an unresponsive address until it responds. Each dial then times out after about
+// redialGap, and the next one starts redialGap after the last SYN.
 func (d *Dialer) throttle(addr netip.AddrPort) {
 	d.mu.Lock()
 	w := d.windows[addr]

@@ -28,7 +28,7 @@ type Aged struct {
 	held        int    // size including expired entries
 	rewound     bool   // the clock was set back since the last Maintain
 
-	// The horizon is up to date until the wall clock or the uptime reaches these values, in microseconds.
+	// m.horizon needs no update until the wall clock or the uptime reaches these values, in microseconds.
 	staleAtStamp, staleAtUptime atomic.Uint64
 }
 
@@ -43,8 +43,8 @@ func NewAged(config Config, maxAge time.Duration) *Aged {
 	return m
 }
 
-// expireIfStale expires entries only if the horizon is outdated, so that most reads avoid the write lock. A watcher
-// would otherwise fall behind a busy writer.
+// expireIfStale expires entries only if m.horizon is outdated, so that most reads avoid the write lock. A watcher would
+// otherwise fall behind a busy writer.
 func (m *Aged) expireIfStale() {
 	if m.config.stamp() >= m.staleAtStamp.Load() || micros(m.config.Uptime()) >= m.staleAtUptime.Load() {
 		m.expire()
@@ -59,7 +59,8 @@ func (m *Aged) expire() (now uint64) {
 
 // expireLocked hides the expired entries, and returns the map's current time.
 func (m *Aged) expireLocked() (now uint64) {
-	stamp, uptime := m.config.stamp(), micros(m.config.Uptime()) // read first, so that the bounds are too early rather than too late
+	// Read these before m.clock, so that staleAtStamp and staleAtUptime err on the early side.
+	stamp, uptime := m.config.stamp(), micros(m.config.Uptime())
 	now = m.clock.read(m.config)
 	step := micros(MinAge) // round up, so that a busy map does not sweep on every call
 	horizon := (now + step - 1) / step * step
@@ -76,7 +77,7 @@ func (m *Aged) raiseHorizonLocked(horizon uint64) {
 	if horizon >= m.due {
 		m.due = m.table.Sweep(m.horizon, horizon, func(e entry) {
 			m.accountLocked(e, entry{}, entry{})
-			m.touchLocked() // persists the time, in case the node restarts with an earlier clock
+			m.touchLocked() // save the current time, in case the node restarts with an earlier clock
 		})
 	}
 	m.horizon = horizon
@@ -131,7 +132,9 @@ func (m *Aged) write(e entry) (change []byte, err error) {
 	defer m.mu.Unlock()
 	old, now := m.table.Get(e.Key, 0), m.expireLocked()
 	earliest := now
-	if e.Deleted { // see Plain.write; only for deletions, because a value would outlive its TTL by that much
+	// Allow for the old writer's clock being ahead, as Plain.write does. Only deletions do so, because a value would
+	// outlive its TTL.
+	if e.Deleted {
 		earliest += old.Ahead
 	}
 	written := max(earliest, writtenAt(old)+1)
@@ -206,7 +209,8 @@ func (m *Aged) Merge(b []byte) error {
 		if isTooFarAhead(e, now) {
 			return futureError{string(e.Key), writtenAt(e) - now}
 		}
-		if e.Stamp <= now && e.Stamp-e.TTL/2 > sent { // expired here, but less than half its TTL old for the sender
+		// The entry has expired here, but is less than half its TTL old by the sender's clock.
+		if e.Stamp <= now && e.Stamp-e.TTL/2 > sent {
 			late = e
 		}
 		if m.generations.hasDropped(e) {
@@ -242,8 +246,8 @@ func (m *Aged) Summary() []byte {
 // Diff implements Replica.
 func (m *Aged) Diff(summary []byte) []byte { return whole(m, summary) }
 
-// Slices implements Replica. A requester that lacks nothing still gets the current time, which its compareClocks may
-// need.
+// Slices implements Replica. A requester that lacks no entries still gets this replica's time, to check its own clock
+// against.
 func (m *Aged) Slices(summary []byte, size int) (total int, next func() []byte) {
 	m.mu.Lock()
 	now := m.expireLocked()

@@ -5,15 +5,15 @@ import (
 	"time"
 )
 
-// When the wall clock jumps backward, a node cannot tell whether the old or the new time is wrong. The clock of an
-// Aged map therefore continues from where it was, so that keys keep expiring and none reappears. It follows the jump
+// When the wall clock jumps backward, a node cannot tell whether the old or the new time is wrong. The clock of an Aged
+// map therefore continues from where it was, so that keys keep expiring and none reappears. The map adopts the new time
 // only once a peer's clock confirms it.
 
 // steadyClock follows the wall clock, but ignores backward jumps.
 type steadyClock struct {
-	base   uint64 // the clock's value at uptime
+	base   uint64 // the clock's value when Config.Uptime returned uptime
 	uptime time.Duration
-	last   uint64 // the latest reading
+	last   uint64
 }
 
 // A steadyClock that is ahead runs slow by one part in slew, until the wall clock has caught up.
@@ -84,7 +84,6 @@ func (m *Aged) rewindLocked(now, step uint64) {
 // node whose clock is a year ahead would fill every replica for a year.
 func isTooFarAhead(e entry, now uint64) bool { return writtenAt(e) > now+max(e.TTL, micros(farAhead)) }
 
-// futureError reports an entry that is too far in the future.
 type futureError struct {
 	key   string
 	ahead uint64
