@@ -35,14 +35,15 @@ type closedError struct{}
 func (closedError) Error() string        { return "broadcaster closed" }
 func (closedError) Is(target error) bool { return target == net.ErrClosed }
 
-// PartialError reports the members that did not handle a reliable broadcast, or may not have.
-// errors.Is and errors.As see each member's error, so a match does not mean that it is safe to repeat the whole
-// broadcast.
+// PartialError reports the members that did not handle a reliable broadcast, or may not have. errors.Is and errors.As
+// match if any one member's error does, so a match does not mean that it is safe to repeat the whole broadcast.
 type PartialError struct {
-	ID      codec.ID         // identifies the message
-	Handled int              // members whose handler returned nil
-	Written int              // members without a Messenger, which do not acknowledge
-	Failed  map[string]error // errors by member name, never empty: Receipt.Failed, or the Written members if all recipients were Written
+	ID      codec.ID // identifies the message
+	Handled int      // members whose handler returned nil
+	Written int      // members that were sent the message but have no Messenger to acknowledge it
+	// Failed holds the errors by member name, and is never empty. If all recipients were counted in Written, it lists
+	// those members.
+	Failed map[string]error
 }
 
 // Error lists up to three of the failed members, sorted by name.
@@ -89,8 +90,8 @@ func (e *PartialError) Unwrap() []error {
 	return errs
 }
 
-// A refusal is an error with a specific reply status, which the Messenger sends to the sender of a reliable broadcast
-// instead of a generic handler error.
+// A refusal is an error that carries a reply status. The Messenger replies with that status instead of a generic
+// handler error.
 type refusal struct {
 	status codec.Status
 	text   string

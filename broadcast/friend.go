@@ -17,9 +17,9 @@ type broadcasterAPI struct{ b *Broadcaster }
 
 type broadcasterFriend = friend.Field[broadcasterAPI]
 
-// ReleaseMessenger gives the members time to acknowledge this node's direct broadcasts, and then stops sending them
-// through the Messenger, whose shutdown would otherwise wait for a hung member. Any remaining messages are sent to
-// the gossip port.
+// ReleaseMessenger stops sending direct broadcasts through the Messenger, so that a hung member cannot delay the
+// Messenger's shutdown. It first gives the members time to acknowledge. Any remaining messages are sent to the gossip
+// port.
 func (a broadcasterAPI) ReleaseMessenger(ctx context.Context) {
 	a.b.outgoing.drain(ctx)
 	a.b.outgoing.stopCalls()

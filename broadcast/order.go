@@ -15,8 +15,8 @@ type senders struct {
 	seen window[struct{}]
 }
 
-// isInOrder records the sending instance of a reliable message. It returns false if a newer instance of that sender
-// has already delivered one.
+// isInOrder records the sending instance of a reliable message. It returns false if the sender has restarted and a
+// message from its newer instance has already arrived.
 func (b *Broadcaster) isInOrder(ctx context.Context, env *codec.Envelope) bool {
 	x := &b.senders
 	keyFor := func(instance uint64) key { return key{env.From, codec.NewID(instance, 0)} }

@@ -17,7 +17,7 @@ const (
 	parts = 4 // 1/parts of each limit is reserved for senders that use less than that
 )
 
-// share returns the part of the limit most that is reserved for light senders.
+// share returns the part of a limit that is reserved for senders with little traffic.
 func share(most int) int { return (most + parts - 1) / parts }
 
 var (
@@ -48,8 +48,8 @@ func (l load) fits(j *job, items, bytes int) bool {
 }
 
 // queue passes received messages to the single worker in order of arrival. It is limited in both messages and bytes.
-// When it is full, offer fails, and put waits for space behind at most maxWaiting others. A share of each limit is
-// reserved for senders that use no more than that share, so that one sender cannot starve the others.
+// When it is full, offer fails, and up to maxWaiting calls of put wait for space. A quarter of each limit is reserved
+// for senders that use at most a quarter, so that one sender cannot starve the others.
 type queue struct {
 	maxItems, maxBytes, maxWaiting int
 
@@ -66,7 +66,7 @@ type queue struct {
 	progress           await.Notifier // notified when a job is finished, or the queue is closed
 }
 
-// A flush tracks the unfinished jobs up to the number last. They may finish in any order.
+// A flush counts the unfinished jobs whose number is at most last. Jobs may finish in any order.
 type flush struct{ last, left int }
 
 type waiter struct {
@@ -147,8 +147,8 @@ func (q *queue) leaveLocked(w *waiter) {
 	q.admitLocked() // the jobs behind w may be small enough to fit
 }
 
-// admitLocked admits the waiting jobs that fit, in order of arrival. A job that is held back only by the share
-// reserved for other senders blocks just the later jobs from its own sender.
+// admitLocked admits the waiting jobs that fit, in order of arrival. A job that would fit only into the share reserved
+// for other senders is skipped, along with the later jobs from its sender.
 func (q *queue) admitLocked() {
 	items, bytes := share(q.maxItems), share(q.maxBytes)
 	held := make(map[string]bool)

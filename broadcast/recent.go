@@ -34,7 +34,6 @@ const (
 	ageUnit        = time.Millisecond // unit of the encoded age
 )
 
-// A recentMessage is one message that state exchanges offer.
 type recentMessage struct {
 	born    time.Time // when it was broadcast, by the local clock
 	payload []byte    // the envelope; never modified
@@ -62,7 +61,6 @@ func (r *recent) add(born time.Time, payload []byte) {
 	r.drop(n)
 }
 
-// prune drops the messages that are older than maxRecentAge.
 func (r *recent) prune(now time.Time) {
 	n := 0
 	for n < len(r.msgs) && now.Sub(r.msgs[n].born) >= maxRecentAge {

@@ -2,8 +2,8 @@ package broadcast
 
 import "github.com/parley-mesh/parley/codec"
 
-// A key identifies a message. It includes the sender's name, so that in a secured cluster no node can use up the IDs
-// of another.
+// A key identifies a message. It includes the sender's name, so that a node in a secured cluster cannot suppress
+// another's messages by reusing their IDs.
 type key struct {
 	from string
 	id   codec.ID
@@ -58,14 +58,14 @@ func (w *window[V]) update(k key, v V) {
 	}
 }
 
-// forget removes k. Its entry in the ring remains, so if k is added again, it may be evicted up to one window early.
+// forget removes k. Its slot in the ring remains, so if k is added again, it may be evicted early.
 func (w *window[V]) forget(k key) { delete(w.vals, k) }
 
 // gossipIDs remembers best-effort messages, each with its latest carrier. It is not safe for concurrent use.
 //
-// Once a message is evicted, all earlier messages from its sender are rejected. Gossip and state exchanges can
-// overtake a carrier's backlog, so their messages have a separate window, which a burst of direct messages does not
-// advance.
+// Once a message is evicted, all earlier messages from its sender are rejected. Gossip and state exchanges can overtake
+// messages that are still waiting to be sent directly. Their messages therefore have a separate window, from which a
+// burst of direct messages evicts nothing.
 type gossipIDs struct {
 	inOrder, outOfOrder window[uint64]
 }
@@ -94,8 +94,8 @@ func (h *gossipIDs) update(k key, carrier uint64) {
 	h.outOfOrder.update(k, carrier)
 }
 
-// isOld reports whether k may have been forgotten. Unless comparesClocks is set, it considers only the messages of the
-// same instance, so that a sender can restart with an earlier clock.
+// isOld reports whether k may have been evicted. If comparesClocks is false, only messages of the same instance are
+// compared, so that a sender can restart with an earlier clock.
 func (h *gossipIDs) isOld(k key, comparesClocks bool) bool {
 	for _, w := range []*window[uint64]{&h.inOrder, &h.outOfOrder} {
 		if w.isOld(k) && (comparesClocks || w.floors[k.from].Instance() == k.id.Instance()) {

@@ -34,7 +34,7 @@ type Stats struct {
 	Dropped       uint64 // dropped without a response: queue full, closing, no handler, or superseded after the sender restarted
 	Malformed     uint64 // unreadable or invalid messages
 	Unproven      uint64 // subset of Malformed whose signature does not match the sender's name
-	Old           uint64 // subset of Malformed: signed gossip that was replayed, or came from a node with a slow clock
+	Old           uint64 // subset of Malformed: gossip rejected as too old, because of a possible replay or a slow clock
 	Forbidden     uint64 // rejected by this node's policy
 
 	QueueMessages  int // messages currently waiting for the handler
