@@ -21,12 +21,12 @@ type publisherSearch struct {
 	declared  uint64             // the latest revision declared to the directory
 
 	changed             map[string]uint64 // the patterns to search for, with the revision that their publishers need
-	requested, finished uint64            // sequence numbers of the latest request, and of the latest one with a complete response
+	requested, finished uint64            // sequence numbers of the latest search requested and the latest one completed
 	lacking             []string
 }
 
-// requestSearchLocked schedules a search, which declares the current patterns and asks the publishers that match
-// selectors to fetch revision. x.mu is held.
+// requestSearchLocked schedules a directory search for the publishers that match selectors, which are then asked to
+// fetch revision. x.mu is held.
 func (x *interest) requestSearchLocked(revision uint64, selectors ...selector) {
 	s := &x.search
 	if s.changed == nil {
@@ -156,7 +156,7 @@ func (x *interest) notifyMatchesLocked(result wiring.TopicResult, revision uint6
 		}
 	}
 	if result.Lease > 0 {
-		x.addLeaseLocked(0, min(result.Lease, maxLease)) // the observer may not know of this node at all
+		x.addLeaseLocked(0, min(result.Lease, maxLease)) // instance 0 stands for observers that may not know of this node yet
 	}
 }
 
@@ -166,7 +166,7 @@ func (x *interest) requestFor(s *Subscription) uint64 {
 	x.mu.Lock()
 	defer x.mu.Unlock()
 	if s.era != era {
-		// The earlier search may have been made before this node joined.
+		// The previous search may predate this node's joining the cluster.
 		s.era = era
 		x.requestSearchLocked(s.revision, s.selectors()...)
 	}
@@ -190,8 +190,8 @@ func (x *interest) needsIntroduction() bool {
 	return !view.IsLeaf || !view.HasHomes || view.HasOldNodes
 }
 
-// watchUndeclaredLeaves registers every leaf that cannot declare its topics as a publisher. It returns the homes and
-// members that have not responded.
+// watchUndeclaredLeaves assumes that every leaf too old to declare its topics is a publisher, and registers it. It
+// returns the homes and members that have not responded.
 func (x *interest) watchUndeclaredLeaves(ctx context.Context) (missing []string) {
 	if !x.deps.directory.View().HasOldNodes {
 		return nil
@@ -205,15 +205,15 @@ func (x *interest) watchUndeclaredLeaves(ctx context.Context) (missing []string)
 	return result.Missing
 }
 
-// findAllPublishers queries the directory on behalf of a subscriber that cannot use it. The subscriber would
-// otherwise miss publishing leaves, which do not register with the rendezvous nodes.
+// findAllPublishers queries the directory on behalf of a subscriber that cannot query it. Without this, the subscriber
+// would miss publishing leaves, which do not register with the rendezvous nodes.
 func (x *interest) findAllPublishers(ctx context.Context, subscriber instance) (wiring.TopicResult, error) {
 	view := x.deps.directory.View()
 	if !view.HasHomes || view.IsLeaf {
 		return wiring.TopicResult{}, nil
 	}
-	// Later publishers discover a subscribing leaf through its advertisement of Service, so the directory must have
-	// that advertisement first.
+	// Wait until the subscribing leaf's advertisement of Service has arrived, because future publishers discover the
+	// leaf through it.
 	if m, ok := x.node.Member(subscriber.name); !ok || m.Leaf {
 		if offer, err := x.node.Lookup(subscriber.name, Service); err != nil || offer.Instance != subscriber.id {
 			return wiring.TopicResult{}, notListed(subscriber)

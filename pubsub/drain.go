@@ -65,8 +65,8 @@ func (x *subscriber) drain(ctx context.Context, othersAreIdle func() bool) error
 	return err
 }
 
-// withdrawAll withdraws subs during shutdown. A group subscription is kept, until ctx is done, while this node has
-// messages for the group that no other node can handle.
+// withdrawAll unsubscribes subs during shutdown. It delays withdrawing a group subscription while this node has jobs
+// that no other member can handle, or until ctx is done.
 func (x *subscriber) withdrawAll(ctx context.Context, subs []*Subscription) {
 	backoff := await.Backoff{Min: time.Millisecond, Max: 50 * time.Millisecond}
 	for {
@@ -155,15 +155,14 @@ func (s *Subscription) abort() (handlers int) {
 type unhandledCount struct {
 	isAborted bool // a drain aborted the subscription; messages dropped by Close are not reported
 	dropped   int  // messages dropped since the subscription was closed
-	current   int  // messages of the run that is being handled
+	current   int  // messages in the batch that is being handled
 
-	// isUpperBound is set if current may include handled messages. Counting each message would slow down every
-	// subscription, so exact counting starts with the first message after Unsubscribe or Topics.Drain.
+	// isUpperBound is set if current may include handled messages. Messages are counted individually only after
+	// Unsubscribe or Topics.Drain, because doing so slows down delivery.
 	isUpperBound bool
 }
 
-// advance records how many messages of the previous run were dropped, and starts counting the run next, which may be
-// nil.
+// advance adds the messages dropped from the previous batch, and starts counting the next batch, which may be nil.
 func (x *unhandledCount) advance(dropped int, next *run) {
 	x.dropped += dropped
 	x.current = 0
@@ -173,7 +172,7 @@ func (x *unhandledCount) advance(dropped int, next *run) {
 	x.isUpperBound = x.current > 1
 }
 
-// noteProgress records how many messages of the current run remain, including the one whose handler is starting.
+// noteProgress records how many messages of the current batch remain, including the one whose handler is starting.
 func (s *Subscription) noteProgress(remaining int) {
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -21,7 +21,7 @@ type localDrain struct {
 	*subscriber
 	subs          []*Subscription
 	othersAreIdle func() bool              // checks the node's handlers outside this package
-	consumed      map[*Subscription]uint64 // each subscription's run count at its last awaitConsumer call
+	consumed      map[*Subscription]uint64 // the value of each subscription's pushed counter at its last awaitConsumer call
 }
 
 // settle waits until the node is idle. It gives up after maxRounds, or when ctx is done.
@@ -29,8 +29,8 @@ func (x *localDrain) settle(ctx context.Context) {
 	if x.round(ctx) {
 		return
 	}
-	// The work from before the shutdown is done. Reserve half of the remaining time for the queues, in case
-	// publishing never stops.
+	// The work that predates the shutdown is done. In case handlers keep publishing forever, leave half of the
+	// remaining time for emptying the queues.
 	ctx, cancel := await.Share(ctx, 0.5)
 	defer cancel()
 	for range maxRounds - 1 {
@@ -66,8 +66,8 @@ func (x *localDrain) awaitQueued(ctx context.Context) {
 	}
 }
 
-// poll waits until isMet returns true or all subscriptions are closed. Unlike signaling, polling adds no overhead to
-// normal operation.
+// poll waits until isMet returns true, all subscriptions are closed or ctx is done. Unlike signaling, polling adds no
+// overhead to normal operation.
 func (x *localDrain) poll(ctx context.Context, isMet func() bool) {
 	isOpen := func(s *Subscription) bool { return s.ctx.Err() == nil }
 	backoff := await.Backoff{Min: time.Millisecond, Max: 20 * time.Millisecond}

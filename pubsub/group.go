@@ -26,7 +26,7 @@ type groupQueue struct {
 	expiryAt time.Time
 
 	unreported      int    // dropped messages that no member has been notified of
-	unreportedTopic string // topic of the latest drop; empty once a notice has been queued for it
+	unreportedTopic string // topic of the latest drop; cleared when queueNoticeLocked queues a report
 }
 
 // groupJob is a group's copy of a message.
@@ -36,7 +36,7 @@ type groupJob struct {
 	topic  string
 	call   []byte
 	size   int  // body size
-	large  bool // see isLarge
+	large  bool // the job exceeds largeJob
 	notice bool // the job carries no message, only the count of dropped messages
 
 	// ctx and done are set only if Publish waits for the job.
@@ -106,8 +106,7 @@ func (x *publisher) registerLocked(q *groupQueue, j *groupJob) {
 	j.entry = q.unfinished.PushBack(j)
 }
 
-// awaitJob returns an outcome whose await function queues j for group and waits for the result. That function locks
-// x.mu.
+// awaitJob returns a pending outcome for j. Its await function locks x.mu, queues j for group and waits for the result.
 func (x *publisher) awaitJob(group string, j *groupJob) outcome {
 	return outcome{group, func(ctx context.Context) (string, error) {
 		ctx, cancel := context.WithCancel(ctx)
@@ -146,7 +145,7 @@ func (x *publisher) withdrawJob(j *groupJob) {
 	}
 }
 
-// pull sends the oldest job of b to the member whose slot has been claimed.
+// pull sends the oldest job of b to the member that has a free slot, identified by claim.
 func (x *publisher) pull(b *groupBacklog, claim *unicast.Claim) {
 	if !x.pulls.Enter() {
 		// Close is in progress and will drop the waiting jobs.
@@ -171,7 +170,7 @@ func (x *publisher) pull(b *groupBacklog, claim *unicast.Claim) {
 		failure.Op = "publish"
 	}
 	handled := failure == nil || failure.Outcome == unicast.Handled
-	if !handled || j.notice && failure != nil { // older releases reject notices, so the next message reports the drops
+	if !handled || j.notice && failure != nil { // older releases reject jobs that carry only a drop count, so send the count with the next message
 		q.unreported += missed
 	}
 	switch {
@@ -195,7 +194,6 @@ func (x *publisher) pull(b *groupBacklog, claim *unicast.Claim) {
 func (x *publisher) sendJob(claim *unicast.Claim, j *groupJob, missed int) ([]byte, *unicast.Error) {
 	ctx, limit := j.ctx, time.Duration(0)
 	if ctx == nil {
-		// No Publish waits for this job, so the job has no context.
 		ctx, limit = x.ctx, x.memberTimeout()
 	}
 	call := codec.TopicCall{Op: codec.TopicJob, From: x.node.Instance(), Number: uint64(missed)}
@@ -205,17 +203,16 @@ func (x *publisher) sendJob(claim *unicast.Claim, j *groupJob, missed int) ([]by
 		call.To = codec.TopicJobReportsSkip
 	}
 	if limit > 0 && j.large && claim.Protocol(ctx) >= protocol.LevelLinks {
-		// A large job that arrives late can wait at the member indefinitely. A deadline would include that wait, so
-		// send a handler timeout instead.
+		// A large job may queue at the member for a long time. A call deadline would include that wait, so send a
+		// handler timeout instead.
 		call.Timeout, limit = x.cfg.GroupTimeout, 0
 	}
 	call.Append(j.call[:0])
 	return claim.Send(ctx, j.topic, j.call, limit)
 }
 
-// memberTimeout returns the timeout that this publisher sets for a member's handler, or 0 for none. It is slightly
-// longer than Config.GroupTimeout, so that a member with the same setting times out first and cites the setting in
-// its error.
+// memberTimeout returns the timeout for a job's call, or 0 for none. It slightly exceeds Config.GroupTimeout, so that a
+// member with the same setting times out first, with an error that cites the setting.
 func (x *publisher) memberTimeout() time.Duration {
 	if x.cfg.GroupTimeout <= 0 {
 		return 0
@@ -246,7 +243,8 @@ func (x *publisher) rejectedLocked(j *groupJob, claim *unicast.Claim) {
 	x.placeLocked(j)
 }
 
-// isOverdueLocked records that j has no subscriber, and reports whether it has had none for Config.GroupWait.
+// isOverdueLocked reports whether j has been without a subscriber for Config.GroupWait. The first call starts that
+// period.
 func (x *publisher) isOverdueLocked(j *groupJob) bool {
 	if j.orphanedAt.IsZero() {
 		j.orphanedAt = time.Now()
@@ -260,7 +258,8 @@ func (x *publisher) abandonLocked(j *groupJob, why error) {
 	x.dropJobLocked(j)
 }
 
-// dropJobLocked finishes a failed job. The message counts as missed unless a waiting Publish reports the failure.
+// dropJobLocked finishes a failed job. Unless Publish is waiting for the job, the group is told that it missed a
+// message.
 func (x *publisher) dropJobLocked(j *groupJob) {
 	if j.done == nil && !j.notice {
 		j.queue.recordDrop(j.topic)
@@ -307,7 +306,7 @@ func (x *publisher) updateGroupsLocked() {
 			x.reassignJobsLocked(q)
 		}
 		x.queueNoticeLocked(q)
-		// An empty queue stays while it has drops to report, unless there are too many queues.
+		// Keep an empty queue that has drops to report, unless there are too many queues.
 		if q.unfinished.Len() == 0 && (q.unreported == 0 || len(x.groups) > MaxPatterns) {
 			delete(x.groups, name)
 		}

@@ -21,8 +21,8 @@ type groupRoute struct {
 	members      []*peer
 	minBodyLimit int // the smallest body size limit among the members
 
-	// class is a digest of the members and their matching patterns. Topics of one class use the same
-	// slots at each member, so "orders.17" and "orders.18" wait in one backlog.
+	// class is a digest of the members and their matching patterns. Topics with the same class, such as "orders.17" and
+	// "orders.18", use the same handler slots and therefore share a backlog.
 	class uint64
 }
 
@@ -61,10 +61,9 @@ func (r *route) group(name string) *groupRoute {
 type backlogKey struct {
 	class   uint64 // groupRoute.class, adjusted for the members that cannot receive the job
 	large   bool   // see largeJob
-	awaited bool   // Publish waits for these jobs, so they alternate with other jobs instead of queuing behind them
+	awaited bool   // Publish is waiting for these jobs; a separate backlog keeps them from queuing behind other jobs
 }
 
-// isLarge reports whether a job with a body of size bytes exceeds largeJob.
 func isLarge(h *codec.TopicHead, size int) bool { return codec.TopicCallSize+h.Size()+size > largeJob }
 
 // eligibleMembers returns the members that can receive a body of size bytes, and the class of the corresponding
@@ -125,7 +124,7 @@ func (x *publisher) placeLocked(j *groupJob) {
 		return
 	}
 	if j.done != nil && j.ctx.Err() != nil && j.failure != nil {
-		x.dropJobLocked(j) // withdrawJob may already have run, and would not run again
+		x.dropJobLocked(j) // the job was cancelled while in flight, when withdrawJob could not remove it
 		return
 	}
 	g := x.routeLocked(j.topic).group(j.queue.name)
@@ -151,7 +150,7 @@ func (x *publisher) placeLocked(j *groupJob) {
 // awaitSubscriberLocked keeps a job for Config.GroupWait after the last member for its topic has left.
 func (x *publisher) awaitSubscriberLocked(j *groupJob) {
 	if j.done != nil || j.notice || x.isOverdueLocked(j) {
-		// A waiting Publish fails immediately, and a notice is not worth keeping.
+		// Fail immediately if Publish is waiting, the job carries only a drop count, or Config.GroupWait has passed.
 		x.abandonLocked(j, ErrNoSubscribers)
 		return
 	}
@@ -213,7 +212,6 @@ func (x *publisher) backlogLocked(j *groupJob, key backlogKey, members []*peer) 
 	b := &groupBacklog{key: key, memory: x.mail.Budget().Account(0)}
 	q.backlogs[key] = b
 	if members == nil {
-		// These jobs have no subscriber, so nothing pulls them.
 		return b
 	}
 	var names []string
@@ -280,7 +278,7 @@ func (x *publisher) leaveBacklogLocked(j *groupJob) {
 	if b.feed != nil {
 		b.feed.Close()
 	} else {
-		// That was the last job without a subscriber.
+		// The last job without a subscriber is gone, so its timer is no longer needed.
 		j.queue.stopExpiry()
 	}
 }
@@ -289,7 +287,7 @@ func (x *publisher) leaveBacklogLocked(j *groupJob) {
 // subscriptions, and reassigning a long backlog for each of them would block Publish.
 func (x *publisher) needsReassignLocked(q *groupQueue) bool {
 	before := q.interest
-	q.interest = 1 // 0 is reserved for a queue whose jobs were never reassigned
+	q.interest = 1 // start at 1, because 0 means that the digest is unknown
 	for _, p := range x.peers {
 		for s := range p.selectors {
 			if s.group == q.name && p.presence == alive {
@@ -300,9 +298,9 @@ func (x *publisher) needsReassignLocked(q *groupQueue) bool {
 	if q.interest != before {
 		return true
 	}
-	for key, b := range q.backlogs { // the policy may have changed
+	for key, b := range q.backlogs { // a policy change can affect routes without changing the digest
 		if b.waiting.Len() == 0 {
-			// All jobs of this backlog are in flight. They are placed again if they are rejected.
+			// All jobs of this backlog are in flight. They are reassigned if they are rejected.
 			continue
 		}
 		j := b.waiting.Front().Value.(*groupJob)
@@ -338,8 +336,8 @@ func (q *groupQueue) fullest() (bytes int) {
 	return bytes
 }
 
-// backlogOf returns the backlog for an unawaited message on route g with a body of size bytes, or nil if there is
-// none. q may be nil.
+// backlogOf returns the backlog that a message of size bytes would join if Publish does not wait for it, or nil if
+// there is none. q may be nil.
 func (q *groupQueue) backlogOf(g *groupRoute, h *codec.TopicHead, size int) *groupBacklog {
 	if q == nil {
 		return nil
