@@ -118,7 +118,6 @@ func isAged(e entry) bool { return e.TTL != 0 }
 
 func isAgeless(e entry) bool { return e.TTL == 0 }
 
-// checkEntries returns an error unless every entry in list is well-formed and satisfies isAllowed.
 func checkEntries(list []byte, isAllowed func(entry) bool) error {
 	for len(list) > 0 {
 		e, rest, ok := cutEntry(list)
@@ -143,8 +142,8 @@ func changeOf(format byte, e entry) []byte {
 	return appendEntry(append(make([]byte, 0, 1+entrySize(e)), format), e)
 }
 
-// identify returns the key and rank of a change that changeOf encoded. Defaults have no rank, because they are
-// ordered by value.
+// identify returns the key and rank of a change that changeOf encoded. ok is false for a change made by SetDefault,
+// because such changes are ordered by value.
 func identify(format byte, change []byte) (key string, rank uint64, ok bool) {
 	if len(change) == 0 || change[0] != format {
 		return "", 0, false

@@ -7,9 +7,10 @@ import (
 	"slices"
 )
 
-// generations holds the hash sums of an Aged map, grouped by ranges of expiry times. No two replicas expire a key at
-// exactly the same moment, so a summary of the unexpired keys would always differ. This summary changes only when a
-// whole generation has expired, and replicas compare only the generations that both still have.
+// generations holds the hash sums of an Aged map, grouped into ranges of expiry times called generations. No two
+// replicas expire a key at exactly the same moment, so their summaries of the unexpired keys would always differ.
+// Expired keys therefore stay in the summary until their whole generation has expired, and replicas compare only the
+// generations that both still have.
 //
 // A summary is either empty, or has these fields, with sizes in bytes:
 //
@@ -54,7 +55,7 @@ func newGenerations() generations { return generations{sums: make(map[generation
 
 func (g *generations) hasDropped(e entry) bool { return generationOf(e).end() <= g.dropped }
 
-// nextDrop returns the earliest horizon at which another generation can end.
+// nextDrop returns the earliest time at which another generation can end.
 func (g *generations) nextDrop() uint64 { return g.dropped + minGeneration }
 
 // mark returns the time up to which generations have been dropped, for the summary. It is rounded down to the length
@@ -105,7 +106,7 @@ func (g *generations) summary() []byte {
 	if entries == 0 {
 		return nil
 	}
-	perSum := max(keysPerSum, 2*entries/bucketCount) // limits the total to about bucketCount numbers
+	perSum := max(keysPerSum, 2*entries/bucketCount) // limits the summary to about bucketCount sums
 	b := binary.BigEndian.AppendUint64(nil, g.mark())
 	for _, gen := range slices.Sorted(maps.Keys(g.sums)) {
 		s := g.sums[gen]
@@ -138,7 +139,7 @@ func (g *generations) lackedBy(summary []byte) func(entry) bool {
 	mark, summaries := parseGenerations(summary)
 	differing := make(map[generation]bucketSet)
 	for gen, s := range g.sums {
-		// The requester has dropped earlier generations, and would ignore their entries.
+		// Skip the generations that the requester has dropped, because it would ignore their entries.
 		if gen.end() > mark {
 			differing[gen] = s.differing(summaries[gen])
 		}

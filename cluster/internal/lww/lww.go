@@ -133,7 +133,6 @@ func checkKey(key []byte) error {
 	return nil
 }
 
-// checkCapacity returns an error if growing a map of the given size by growth would exceed limit.
 func checkCapacity(size, growth, limit int) error {
 	if growth > 0 && size+growth > limit {
 		return &codec.LimitError{What: "map", Size: size + growth, Limit: limit}

@@ -5,7 +5,8 @@ import (
 	"fmt"
 )
 
-// Owner identifies one opening of a map by one instance. A higher Opening replaces a lower one.
+// Owner identifies the writer of an Owned map's entries. Opening increases each time the instance opens the map, and a
+// higher Opening replaces the entries of a lower one.
 type Owner struct {
 	Instance uint64
 	Opening  uint64
@@ -18,10 +19,10 @@ type Roster func(instance uint64) (name string, listed bool)
 // Owned is a Replica in which each entry belongs to its writer. For each key, readers see the latest entry among the
 // owners that are in the member list.
 //
-// An owner's stamps increase with each write. Each change includes a claim, which is the sum of the hashes of all the
-// owner's entries after that write. If a replica's own sum matches the latest claim, it has exactly the owner's
-// state. It then needs no tombstones, because it can reject everything older. owners.go tracks the member list,
-// ownedsync.go merges data from other replicas, and owneddiff.go produces data for them.
+// An owner's stamps increase with each write. Each change includes a claim: the write's stamp, and the sum of the
+// hashes of all the owner's entries after that write. A replica whose sum matches the latest claim has exactly the
+// owner's state. That replica needs no tombstones, because it can reject everything older. owners.go tracks the member
+// list, ownedsync.go merges data from other replicas, and owneddiff.go produces data for them.
 type Owned struct {
 	store
 	roster Roster
@@ -29,8 +30,8 @@ type Owned struct {
 	own      *section
 	sections map[uint64]*section // by instance, including own
 	lastID   uint64
-	sums     sums  // hash sums of the entries
-	waiting  int   // bytes charged for parts whose owners are not listed yet
+	sums     sums
+	waiting  int   // bytes buffered for owners that are not in the member list yet
 	needs    Needs // accumulated since the last Maintain
 	released bool
 }
@@ -71,7 +72,7 @@ func (m *Owned) write(e entry) (change []byte, err error) {
 	case e.Deleted && old.Stamp == 0:
 		return nil, m.refuseDeletionLocked(rival)
 	case e.Deleted: // a deletion need not supersede other owners' entries
-	case rival.Stamp > maxStamp/2: // following it could exhaust the stamps for all other keys
+	case rival.Stamp > maxStamp/2: // superseding such a stamp could exhaust the stamps for all other keys
 		return nil, errEndOfTime
 	default:
 		last = max(last, rival.Stamp)

@@ -2,8 +2,8 @@ package lww
 
 import "encoding/binary"
 
-// Single writes are most of an owned map's traffic, so they have a more compact encoding than a part. The fields,
-// with their sizes in bytes, are:
+// ownedChangeHead is the size of the fixed fields of a formatOwnedChange message. Single writes are most of an owned
+// map's traffic, so this format is more compact than formatOwnedParts. The fields, with their sizes in bytes, are:
 //
 //	1  formatOwnedChange
 //	8  the owner's instance
@@ -46,8 +46,8 @@ func parseOwnedChange(b []byte) (c claim, e entry, ok bool) {
 	return c, e, !e.Deleted || len(e.Value) == 0
 }
 
-// Identify implements Replica. The key includes the opening, because stamps from different openings are not
-// comparable.
+// Identify implements Replica. The key includes Owner.Opening, because stamps are not comparable after the owner
+// reopens the map.
 func (*Owned) Identify(change []byte) (key string, rank uint64, ok bool) {
 	c, e, ok := parseOwnedChange(change)
 	if !ok {

@@ -12,8 +12,8 @@ func (m *Owned) Summary() []byte {
 	return m.allSumsLocked().summary(keysPerSum)
 }
 
-// allSumsLocked returns the hash sums of the entries, with each section added as if it were an entry. The summary
-// thus shows which owners differ, without growing with their number.
+// allSumsLocked returns the hash sums of the entries, with each owner's section added as if it were an entry. The
+// summary thus shows which owners differ, but does not need a separate field for each.
 func (m *Owned) allSumsLocked() *sums {
 	all := &sums{slices.Clone(m.sums.buckets), m.sums.entries}
 	for _, s := range m.sections {
@@ -27,8 +27,8 @@ func (m *Owned) allSumsLocked() *sums {
 // Diff implements Replica.
 func (m *Owned) Diff(summary []byte) []byte { return whole(m, summary) }
 
-// A slice of an Owned map contains whole buckets, because only a whole bucket shows what an owner has deleted. It may
-// therefore exceed the requested size.
+// A slice of an Owned map contains whole buckets, because only a whole bucket shows what an owner has deleted. A slice
+// may therefore exceed the requested size.
 const (
 	maxOwnedSlices = 16           // each slice costs both replicas a full table scan
 	minPart        = 5 * partHead // minimum slice bytes per owner, because each slice repeats all part headers
@@ -72,7 +72,6 @@ type draft struct {
 	offset     int // where encode writes the next entry
 }
 
-// draftsLocked returns a draft for each section in the buckets.
 func (m *Owned) draftsLocked(buckets bucketSet) map[uint64]*draft {
 	drafts := make(map[uint64]*draft)
 	for _, s := range m.sections {

@@ -61,7 +61,7 @@ func (m *Owned) admit(p part) (s *section, due []part) {
 	case s.state == awaited:
 		// The change arrived before the gossip about its owner.
 		m.holdBackLocked(s, p)
-	default: // the owner is absent, and the part may be stale by the time it returns
+	default: // the owner is absent, and the part may be stale when the owner returns
 		s.raiseFloor(s.stamp)
 		s.fetchAt = 0
 	}
@@ -91,7 +91,7 @@ func (m *Owned) settle(s *section) bool {
 	return s.settle()
 }
 
-// prune removes the entries that exact parts omit, which the owner must have deleted.
+// prune removes the entries that are missing from the parts' exact buckets, because the owner must have deleted them.
 func (m *Owned) prune(parts map[*section]part) {
 	stamps := make(map[*section][]uint64) // an owner's stamps are unique, so they identify its entries
 	for s, p := range parts {
@@ -117,8 +117,8 @@ func (m *Owned) prune(parts map[*section]part) {
 		return !exists
 	})
 	for s, p := range parts {
-		// Raise the floor only if necessary. The part may be one slice of an interrupted fetch, and the floor would
-		// reject the rest from a lagging peer.
+		// Raise the floor only if necessary. The part may be one slice of an interrupted fetch, and a higher floor
+		// would reject the remaining entries if they come from a lagging peer.
 		if pruned[s] || s.hasManyTombstones() {
 			s.raiseFloor(p.stamp)
 		}

@@ -9,18 +9,19 @@ import (
 
 const (
 	// Changes can arrive before gossip about their owner. Parts from unknown owners are therefore buffered for up to
-	// awaitTime, within a total of maxWaiting bytes. Each part is charged an additional waitingCost. Parts that were
-	// not buffered are fetched once their owner is listed.
+	// awaitTime, within a total of maxWaiting bytes. Each part counts as its size plus waitingCost. Parts that were not
+	// buffered are fetched once their owner is in the member list.
 	awaitTime   = 30 * time.Second
 	maxWaiting  = 1 << 20
 	waitingCost = 128
 
-	// An absent owner's floor is kept for absentTime, for at most maxUnlisted owners.
+	// The section of a departed owner is kept for absentTime, so that its stale entries are rejected. At most
+	// maxUnlisted such sections are kept.
 	absentTime  = 24 * time.Hour
 	maxUnlisted = 1024
 
-	// maxSections limits the number of owners between two calls of Maintain. Parts from further unlisted owners are
-	// ignored.
+	// maxSections limits how many owners can accumulate before Maintain removes some. Beyond it, parts from new owners
+	// are ignored unless the owner is in the member list.
 	maxSections = 16 * maxUnlisted
 )
 
@@ -30,7 +31,8 @@ func (m *Owned) sectionForLocked(owner Owner) *section {
 	old := m.sections[owner.Instance]
 	switch {
 	case old == m.own:
-		if old.stamp == 0 { // a peer still has an earlier opening, and no write has announced this one
+		// A peer still has keys from before this node reopened the map, and no write has replaced them yet.
+		if old.stamp == 0 {
 			m.needs.Change = m.claimEmptyLocked()
 		}
 		return nil
@@ -53,7 +55,7 @@ func (m *Owned) sectionForLocked(owner Owner) *section {
 	return s
 }
 
-// checkListedLocked reports whether a section's owner is listed, and records its name.
+// checkListedLocked reports whether a section's owner is in the member list, and records its name.
 func (m *Owned) checkListedLocked(s *section) bool {
 	name, listed := m.roster(s.Instance)
 	if listed {
@@ -62,7 +64,6 @@ func (m *Owned) checkListedLocked(s *section) bool {
 	return listed
 }
 
-// holdBackLocked buffers a part until its owner is listed, if there is capacity.
 func (m *Owned) holdBackLocked(s *section, p part) {
 	cost := waitingCost + len(p.list)
 	if m.waiting+cost > maxWaiting {
@@ -88,8 +89,8 @@ func (m *Owned) setStateLocked(s *section, next ownerState) (waited []part) {
 	return waited
 }
 
-// becomeAbsentLocked marks sections as absent and drops their entries. Their floors prevent older copies from
-// resurrecting deleted keys.
+// becomeAbsentLocked marks sections as absent and drops their entries. It raises their floors, so that stale copies
+// cannot restore deleted keys.
 func (m *Owned) becomeAbsentLocked(sections ...*section) {
 	entries := 0
 	for _, s := range sections {

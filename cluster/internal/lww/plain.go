@@ -6,8 +6,8 @@ import (
 	"time"
 )
 
-// Plain is a Replica that never drops entries. A deleted key is kept as a tombstone, because any replica may still
-// have the old value, which would otherwise be indistinguishable from a new one.
+// Plain is a Replica that never drops entries. A deleted key is kept as a tombstone, because any replica may still have
+// the old value. Without the tombstone, that value would look like a new write.
 //
 // Each key has its own hybrid logical clock. A write is stamped with the wall clock, or later if the key's last write
 // requires it. A single clock for the whole map would also work, but one wrong timestamp would then affect all keys.
@@ -122,7 +122,7 @@ func (m *Plain) Merge(b []byte) error {
 // farAhead is the smallest forward jump of a key's clock that triggers a warning.
 const farAhead = time.Minute
 
-// futureWrite records the last entry in a merge that made such a jump.
+// futureWrite records the last entry in a merge that moved its key's clock forward by more than farAhead.
 type futureWrite struct {
 	key   []byte
 	ahead uint64
