@@ -34,7 +34,7 @@ func notAmong(live map[string]bool, unreached map[string]error) map[string]error
 	for name, err := range unreached {
 		if _, ok := live[name]; ok {
 			delete(unreached, name)
-		} else if err == nil { // the node was alive in the first list, but is missing from the second
+		} else if err == nil { // the node was expected to be alive, but is no longer among the recipients
 			unreached[name] = fmt.Errorf("%s has just left or failed", name)
 		}
 	}
@@ -49,7 +49,7 @@ func notAmong(live map[string]bool, unreached map[string]error) map[string]error
 func (b *Broadcaster) answerDown(ctx context.Context, _ string, group []byte) ([]byte, error) {
 	to, err := b.knownAudience(ctx, string(group))
 	unreached := to.unreached
-	maps.DeleteFunc(unreached, func(_ string, err error) bool { return notFetched(err) }) // the observer fetches those itself
+	maps.DeleteFunc(unreached, func(_ string, err error) bool { return notFetched(err) }) // the observer looks up unfetched nodes itself
 	if err != nil && len(unreached) == 0 {
 		return nil, err
 	}
@@ -63,7 +63,7 @@ func (b *Broadcaster) isObserver() bool { return b.deps.roster != nil && b.deps.
 
 // downList is the result of asking members which nodes are down.
 type downList struct {
-	member string // the member that answered, or one that failed to
+	member string // the member that answered or, if err is set, one that did not
 	names  []string
 	err    error
 }
@@ -98,7 +98,7 @@ func (b *Broadcaster) fetchDown(ctx context.Context, to audience) (list downList
 	return list
 }
 
-// addTo adds the nodes that are down to a, unless a already lists them.
+// addTo adds the nodes in l to a.unreached, skipping those that the audience already lists.
 func (l downList) addTo(a *audience) {
 	if target := cmp.Or(a.group, allNodes); l.err != nil && a.unreached[target] == nil {
 		// Do not wrap the cause, because callers could mistake it for the outcome of the broadcast itself.

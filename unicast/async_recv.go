@@ -34,8 +34,8 @@ type Starter interface {
 	Start(p *Pending, m *Message, b *flush.Batch) bool
 }
 
-// A startRoute caches the handler lookup and the authorization for one combination of message kind, sender and topic
-// on a connection. It is the asynchronous counterpart of knownRoute.
+// A startRoute caches the handler lookup and the authorization for one combination of message kind, sender and topic on
+// a connection.
 type startRoute struct {
 	rules   rulesVersion
 	env     codec.Envelope // only Kind, From and Topic are set
@@ -52,9 +52,9 @@ type intake struct {
 	msg    Message
 }
 
-// detachIfMayBlock lets another goroutine take over reading the connection if handling env may block on another
-// process, so that later messages for a Starter are not delayed. A duplicate may wait for the original's result, and
-// the handlers for outboxes, broadcasts and subscription groups may block as well.
+// detachIfMayBlock lets another goroutine take over reading the connection if handling env may block, so that later
+// messages for a Starter are not delayed. Duplicates can block while they wait for the original's result. So can the
+// handlers for outboxes, broadcasts and subscription groups.
 func detachIfMayBlock(env *codec.Envelope, in *sp.Inbound) {
 	class := peer.ClassOf(env.Topic, isJob(env))
 	if env.Extras.Resent || env.Extras.Key != "" || class == peer.Outbox || class == peer.Broadcast || class == peer.Jobs && protocol.IsReserved(env.Topic) {
@@ -68,8 +68,8 @@ func isStarter(h Handler) bool {
 }
 
 // onIntake passes a message to its Starter if the message passes all checks and can be admitted without waiting. It
-// runs on the goroutine that reads the connection. If it returns false, nothing has been counted or recorded, and the
-// message goes to onRequest.
+// runs on the goroutine that reads the connection. If it returns false, it had no effect, and onRequest handles the
+// message.
 func (m *Messenger) onIntake(in *sp.Inbound, b *flush.Batch) bool {
 	if !m.hasStarter.Load() {
 		// Without a Starter, avoid parsing each call twice.
@@ -132,8 +132,8 @@ func (m *Messenger) startRouteFor(t *intake, env *codec.Envelope, in *sp.Inbound
 	return r
 }
 
-// admit acquires the same resources that the slow path acquires before it runs a handler. If any is unavailable,
-// admit releases the others and returns false.
+// admit acquires the resources needed to run a handler, without blocking. If any is unavailable, admit releases the
+// others and returns false.
 func (p *Pending) admit(conn *inboundConn, env *codec.Envelope, in *sp.Inbound) (ok bool) {
 	m := p.m
 	p.later, ok = in.Later()
@@ -217,7 +217,7 @@ type Pending struct {
 	job       runningJob
 	count     *groupCounters
 	hadTicket bool
-	begun     time.Duration // relative to Messenger.started
+	begun     time.Duration // when the handler started, relative to Messenger.started
 }
 
 // Finish answers the message. The arguments reply and err have the same meaning as the results of
@@ -239,9 +239,8 @@ func (p *Pending) Finish(reply []byte, err error, b *flush.Batch) {
 	p.answer(once.Answer{Status: status, Text: text, Body: body}, b)
 }
 
-// Err returns nil while the message's context is active, and the context's cause once it is done. That context
-// is the one that Handler.Handle would have received. Err does not acquire any lock that is held during a call
-// to Starter.Start.
+// Err returns nil while the context that Handler.Handle would have received is active, and its cause once it is done.
+// Err does not acquire any lock that is held during a call to Starter.Start.
 func (p *Pending) Err() error {
 	if p.ctx.Err() == nil {
 		return nil

@@ -42,8 +42,8 @@ type Call struct {
 	startedCall
 }
 
-// startedCall is the part of a Call that is reset on completion. asyncCalls.mu guards it until the reply arrives or
-// the slow path takes over.
+// startedCall is the part of a Call that is reset on completion. asyncCalls.mu guards it until the reply arrives or the
+// call moves to the slow path.
 type startedCall struct {
 	ctx      context.Context
 	env      codec.Envelope // for a job, To is replaced by the chosen member
@@ -58,10 +58,10 @@ type startedCall struct {
 	prev, next *Call              // links in the list of asyncCalls
 
 	link    *peer.Link // the link to the peer; nil until acquired
-	carrier *peer.Link // link or its bulk link, whichever carries the message; nil until the message is queued
+	carrier *peer.Link // the link that carries the message: the link field, or its bulk link; nil until the message is queued
 	waiter  slots.Waiter
 	request sp.Begun
-	sent    time.Duration // relative to Messenger.started
+	sent    time.Duration // when the message was queued, relative to Messenger.started
 
 	// These fields are set only for a job (a message to a group).
 	group string
@@ -77,7 +77,7 @@ const (
 	awaitsMember              // waiting in its group's queue
 	awaitsSlot                // waiting for a slot; see Config.InFlight
 	awaitsReply
-	handedOver // running on the slow path
+	handedOver // running on the slow path, which is the blocking code of Send and Request
 )
 
 // Start is an internal call and does not start the Messenger, which is already running when [Listen] returns.
@@ -115,7 +115,7 @@ func (m *Messenger) startCall(ctx context.Context, c *Call, kind codec.Kind, nod
 	accepted := u.isServingLocked() && c.routeLocked()
 	if accepted {
 		c.span = m.timings.calls[kind].Start(u.addLocked(c, now))
-		// A job that is waiting for a member advances later, when its queue wakes it.
+		// A job that is waiting for a member is advanced later, when its queue wakes it.
 		if c.stage == idle {
 			conn = c.advanceLocked(now)
 		}
@@ -134,8 +134,8 @@ func (m *Messenger) startCall(ctx context.Context, c *Call, kind codec.Kind, nod
 // maxStartTimeout keeps a deadline from overflowing.
 const maxStartTimeout = 100 * 365 * 24 * time.Hour
 
-// mayStart reports whether a message is valid and can be sent without running an interceptor or waiting for the trust
-// gate.
+// mayStart reports whether a message is valid and can be sent asynchronously. That is impossible if there is an
+// interceptor, or if sends are still blocked by cfg.trustGate.
 func (m *Messenger) mayStart(kind codec.Kind, topic string, body []byte) bool {
 	if m.cfg.wired().Interceptor != nil || !m.cfg.trustGate.IsOpen() {
 		return false
@@ -170,8 +170,8 @@ func (c *Call) routeLocked() bool {
 	return ok
 }
 
-// enterLinkLocked acquires the link to env.To. It fails unless the link is open, direct and not stalled, and, for a
-// message with headers, the peer is known to support them.
+// enterLinkLocked acquires the link to env.To. It fails unless the link is open, direct and not stalled. It also fails
+// if the message has headers and the peer is not known to support them.
 func (c *Call) enterLinkLocked() bool {
 	if c.m.groups.isSelf(c.env.To) {
 		return false
@@ -213,7 +213,7 @@ func (c *Call) advanceLocked(now time.Duration) *sp.RequestConn {
 func (c *Call) addressMemberLocked(now time.Duration) bool {
 	a := &c.job.Attempt
 	if c.job.Err() != nil || a.Legacy || c.hasExpired(now) {
-		// The slow path reports the error, or builds an envelope without a job for a member of an older release.
+		// The slow path reports errors, and also handles members of older releases, whose envelopes have no job.
 		return false
 	}
 	c.env.To, c.route = a.Member(), a.Route
@@ -252,7 +252,7 @@ func (c *Call) sendLocked(now time.Duration) bool {
 	}
 	c.carrier, c.sent, e.Head = l, now, e.Head[:0]
 	if l.Spliced {
-		l.EnterRelay(len(env.Body)) // extends the timeouts of other calls; this call has a fixed deadline
+		l.EnterRelay(len(env.Body)) // counts the body toward the timeouts of the other calls on this relayed link
 	}
 	if l.Via != "" || e.Append(env) != nil || !l.Conn.Begin(&c.request, e.Head, env.Body, (*callListener)(c)) {
 		c.leaveCarrier()
@@ -321,9 +321,8 @@ func (c *Call) complete(reply []byte, member string, failure *Error, b *flush.Ba
 	m.calls.Leave() // last, so that Shutdown waits for the Completion
 }
 
-// Cancel cancels the call, like canceling the context of Send or Request. It never calls Complete
-// synchronously. It may be called concurrently with the call's completion, but not with the next Start that
-// uses c.
+// Cancel cancels the call, like canceling the context of Send or Request. It never calls Complete synchronously. It may
+// run concurrently with the call's completion, but not with a Start that reuses c.
 func (c *Call) Cancel() {
 	if c.m == nil {
 		// The Call was never started.
@@ -351,8 +350,8 @@ func (c *Call) causeLocked(now time.Duration) error {
 	return nil
 }
 
-// errExpiredInQueue reports that the TTL expired before the message was sent. It matches the error that the slow path
-// gets from the context of callState.waiting.
+// errExpiredInQueue reports that the TTL expired before the message was sent. The slow path reports an equivalent
+// error.
 var errExpiredInQueue = fmt.Errorf("%w: %w", context.DeadlineExceeded, ErrExpired)
 
 // mayExpire reports whether the TTL applies to the current stage. The TTL does not limit the wait for a reply.
@@ -370,7 +369,7 @@ func (c *Call) due() time.Duration {
 	return c.deadline
 }
 
-// interruptLocked aborts the current wait, unless it has just finished. The callListener is notified in either case.
+// interruptLocked aborts the call's current wait. It has no effect if that wait has just finished.
 func (c *Call) interruptLocked(cause error) {
 	switch c.stage {
 	case awaitsMember:
@@ -412,7 +411,6 @@ func (c *Call) resume(ctx context.Context, frame []byte) (reply []byte, member s
 	state.options, state.used = c.slowPathOptions(), true
 	c.waiter.Release()
 	if c.queue == nil {
-		// The call is addressed to a single node.
 		reply, failure, class := c.attempt(state, &env, frame)
 		if failure != nil {
 			reply, failure = m.retryAfter(state, &env, class, failure)
@@ -436,8 +434,8 @@ func (c *Call) slowPathOptions() callOptions {
 	}
 }
 
-// attempt completes the first attempt of c: it returns the result if the message was already queued, and otherwise
-// sends the message. It releases the links of c.
+// attempt completes the first attempt of c, and releases its links. If the message was already queued, attempt returns
+// the result. Otherwise, it sends the message.
 func (c *Call) attempt(state *callState, env *codec.Envelope, frame []byte) ([]byte, *Error, retryClass) {
 	m, l := c.m, c.carrier
 	defer c.link.Release()
@@ -459,7 +457,7 @@ func (c *Call) attempt(state *callState, env *codec.Envelope, frame []byte) ([]b
 	return m.decodeReply(state, l, env, frame)
 }
 
-// resumeJob finishes a call to a group on the slow path, as dispatch would.
+// resumeJob finishes a call to a group on the slow path.
 func (c *Call) resumeJob(state *callState, env *codec.Envelope, frame []byte) ([]byte, *Error) {
 	g, spec := &c.m.groups, &Job{Group: c.group}
 	if err := c.queue.Refusal(&c.job); err != nil {

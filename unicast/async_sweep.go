@@ -11,9 +11,9 @@ import (
 // sweepPeriod is the interval at which the contexts and links of asynchronous calls are checked.
 const sweepPeriod = 25 * time.Millisecond
 
-// asyncCalls tracks the calls made with [Messenger.Start], which the agent uses to avoid a goroutine per call. A
-// single goroutine, run, advances each call when its wait finishes, and enforces deadlines and cancellation. The
-// callers own the memory of the calls, and must limit their number.
+// asyncCalls tracks the calls made with [Messenger.Start], which the agent uses to avoid a goroutine per call. A single
+// goroutine (see run) advances the calls and enforces deadlines and cancellation. The number of calls is not limited
+// here, so callers must limit it.
 type asyncCalls struct {
 	m *Messenger
 
@@ -22,7 +22,7 @@ type asyncCalls struct {
 	first   *Call // head of the list of active calls
 	count   uint64
 	encoder peer.Encoder
-	alarm   *time.Timer   // nil until run is started
+	alarm   *time.Timer   // triggers sweep; nil until the run goroutine is started
 	due     time.Duration // when alarm fires, relative to Messenger.started; 0 if it is not set
 
 	handedOver uint64         // total number of calls moved to the slow path; guarded by mu
@@ -128,8 +128,7 @@ func (u *asyncCalls) isEmpty() bool {
 	return u.first == nil
 }
 
-// advanceReady advances the calls in u.ready. It replaces that slice with spare, and returns the old slice, emptied,
-// for reuse.
+// advanceReady advances the calls in u.ready. It swaps that slice with spare, and returns the old one for reuse.
 func (u *asyncCalls) advanceReady(spare []*Call, b *flush.Batch) []*Call {
 	u.readyMu.Lock()
 	ready := u.ready

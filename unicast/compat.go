@@ -21,7 +21,7 @@ import (
 	"github.com/parley-mesh/parley/unicast/internal/peer"
 )
 
-// This file contains the deprecated API, and the rejection of the relay protocol of older releases.
+// This file contains the deprecated API. It also rejects the relay requests of older releases.
 
 // Dispatch sends j to one member of its group and returns the reply, with the same load balancing and failover
 // as [Messenger.Request]. It also returns the name of the member, as described at [ReportNode].
