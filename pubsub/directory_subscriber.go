@@ -156,7 +156,7 @@ func (x *interest) notifyMatchesLocked(result wiring.TopicResult, revision uint6
 		}
 	}
 	if result.Lease > 0 {
-		x.addLeaseLocked(0, min(result.Lease, maxLease)) // instance 0 stands for observers that may not know of this node yet
+		x.addLeaseLocked(0, min(result.Lease, maxLease)) // revision 0, because the observer may never have fetched from this node
 	}
 }
 

@@ -170,7 +170,8 @@ func (x *publisher) pull(b *groupBacklog, claim *unicast.Claim) {
 		failure.Op = "publish"
 	}
 	handled := failure == nil || failure.Outcome == unicast.Handled
-	if !handled || j.notice && failure != nil { // older releases reject jobs that carry only a drop count, so send the count with the next message
+	// Older releases reject jobs that carry only a drop count, so the next message then carries the count.
+	if !handled || j.notice && failure != nil {
 		q.unreported += missed
 	}
 	switch {

@@ -86,7 +86,7 @@ func (x *subscriber) serveJob(ctx context.Context, from string, c *peerCall) ([]
 		defer s.mu.Unlock()
 		s.running--
 		if s.withdrawn.Load() {
-			s.wake() // Drain waits for the last handler
+			s.wake() // Drain may be waiting for this handler
 		}
 	}()
 	limited := x.limitHandler(ctx, c.Timeout)
@@ -97,7 +97,7 @@ func (x *subscriber) serveJob(ctx context.Context, from string, c *peerCall) ([]
 	}
 	s.lagged(int(c.Number))
 	if r.Kind == codec.TopicGap {
-		// The job is a notice, which carries only the count of dropped messages.
+		// The job carries only the count of dropped messages.
 		return nil, nil
 	}
 	_, err = s.handle(limited, r)

@@ -32,30 +32,30 @@ type interest struct {
 	notifying     context.Context // cancelled by Drain, so that an unresponsive publisher cannot block the Messenger's shutdown
 	stopNotifying context.CancelFunc
 
-	// offering and introducing are held across timers and RPCs. They are acquired in this order, and before any
-	// mutex.
+	// offering and introducing are locks that are held across timers and RPCs. They are acquired in this order, and
+	// before any mutex.
 	offering     semaphore // guards offered
 	offered      bool
 	introducing  semaphore // guards introduction
 	introduction introduction
 
-	leafPacer     semaphore // see paceLeaf
-	firstContacts semaphore // see awaitFirstContact
+	leafPacer     semaphore // rate-limits notifications to leaves
+	firstContacts semaphore // limits concurrent first notifications to leaves
 
 	mu        sync.Mutex
 	revision  uint64
-	selectors map[selector]uint64 // the revision of the latest subscription to each
+	selectors map[selector]uint64 // the revision of each selector's latest subscription
 	bytes     int                 // encoded size of selectors
 	removals  []removal           // oldest first
-	horizon   uint64              // all removals after this revision are remembered
-	isHidden  bool                // other nodes see no selectors
+	horizon   uint64              // removals contains every removal after this revision
+	isHidden  bool                // set during shutdown, so that other nodes see no selectors
 
 	watchers    map[instance]*watcher // publishers that are notified of all changes
 	selective   map[instance]*watcher // publishers that are notified only of changes that match their topics
 	watcherIDs  instancesByName       // indexes watchers and selective
 	unconfirmed map[*watcher]struct{} // watchers that are currently being notified
 	search      publisherSearch
-	lapsed      map[string]contact // see retireLocked
+	lapsed      map[string]contact // publishers that vanished from the member list but may still be running
 	newcomers   map[instance]*contact
 	newcomerIDs instancesByName
 	swept       time.Time
@@ -184,8 +184,7 @@ func (x *interest) serveFetch(from instance, c codec.TopicCall) ([]byte, error) 
 		in.Extended = true
 		in.Since, in.Selectors = x.changesSinceLocked(c.Number &^ fetchesSelectively)
 	} else {
-		// This is a first fetch, a census, or a fetch by an older release. Number is not a revision here; it selects
-		// the format of the reply.
+		// This is a first fetch, a census, or a fetch by an older release. Number selects the format of the reply.
 		in.Extended = c.Number == codec.TopicFetchExtended
 		in.Selectors = x.addedSinceLocked(0)
 		c.Newcomers = c.Number != codec.TopicFetchPlain
@@ -222,7 +221,7 @@ func (x *interest) serveFetch(from instance, c codec.TopicCall) ([]byte, error) 
 // the changes are no longer known, or would exceed the quotas of a reply. x.mu is held.
 func (x *interest) changesSinceLocked(revision uint64) (since uint64, changes []codec.TopicSelector) {
 	if revision == 0 || revision < x.horizon || revision > x.revision {
-		// The publisher has no copy, or its revision predates the oldest remembered removal or was never issued.
+		// The publisher has no revision, or one that is too old or unknown.
 		return 0, x.addedSinceLocked(0)
 	}
 	for _, r := range x.removals {

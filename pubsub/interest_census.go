@@ -15,7 +15,7 @@ import (
 
 const maxCensusCalls = 128
 
-// possibleSubscribers returns the members that advertise Service, including failed ones, followed by all other live
+// possibleSubscribers returns the members that advertise Service, including failed ones. It appends all other live
 // members, because a new subscriber's advertisement may not have arrived yet.
 func (t *Topics) possibleSubscribers() (nodes []string) {
 	others := make(map[string]bool)
@@ -47,8 +47,8 @@ func (t *Topics) censusOf(ctx context.Context, node, topic string) (entries []ce
 	return entries
 }
 
-// selectorsOf returns the interest of a node. It uses the observer's request, which every release with pub/sub
-// supports and which does not register this node as a publisher.
+// selectorsOf returns the interest of a node. It sends TopicLease, which every release supports and which does not
+// register this node as a publisher.
 func (t *Topics) selectorsOf(ctx context.Context, node string) ([]codec.TopicSelector, error) {
 	if node == t.node.Name() && !t.node.IsObserver() {
 		t.interest.mu.Lock()

@@ -24,7 +24,7 @@ type peerInterest struct {
 
 	fetching bool
 	expired  bool // changes may have been missed, and the refetch has not started yet
-	mustAck  bool // another fetch must acknowledge the revision; see acknowledgesLocked
+	mustAck  bool // another fetch is needed to acknowledge the revision to the peer
 
 	deferredUntil time.Time // earliest start of the next fetch; see deferFetchLocked
 
@@ -69,8 +69,7 @@ func (x *publisher) markLackingLocked(p *peer) {
 }
 
 func (x *publisher) startFetchingLocked(p *peer) {
-	// A running fetch checks for further changes before it exits. reconcileLocked starts a fetch when a peer becomes
-	// alive.
+	// If a fetch is running, it picks up the change. If the peer is not alive, reconcileLocked starts the fetch later.
 	if !p.fetching && p.presence == alive {
 		p.fetching = x.tasks.Start(func() { x.fetch(p) })
 	}
@@ -117,15 +116,16 @@ func (x *publisher) interestWaitLocked(began time.Time) (pause time.Duration) {
 	return pause
 }
 
-// exemptSilentPeersLocked removes unresponsive peers from x.lacking if they cannot have, or be the only ones to know
-// of, a subscription. Otherwise one unreachable member would make every receipt incomplete. Their fetches continue.
+// exemptSilentPeersLocked stops Publish from waiting for unresponsive peers that can neither have a subscription nor be
+// the only node to know of one. Otherwise one unreachable member would make every receipt incomplete. The fetches from
+// those peers continue.
 func (x *publisher) exemptSilentPeersLocked() {
 	// A subscriber contacts two rendezvous nodes before Known returns. If only one peer is unresponsive, the other
 	// rendezvous node has reported every subscriber.
 	isAlone := len(x.lacking) == 1 && len(x.peers) > 1
 	for p, since := range x.lacking {
 		if p.offers || len(p.selectors) > 0 || p.presence != alive || p.instance == x.self() {
-			// The peer is known to subscribe, its metadata has not arrived, or it is this node.
+			// Keep waiting for known subscribers, peers whose metadata has not arrived, and this node.
 			continue
 		}
 		// After gossipTime, every subscriber's advertisement has arrived by gossip.
@@ -143,7 +143,7 @@ func (x *publisher) noteOfferLocked(p *peer, offers bool) {
 	}
 }
 
-// noteReportedLocked records that p is a subscriber, possibly before gossip shows it.
+// noteReportedLocked marks p as a known subscriber, even if its advertisement of Service has not arrived yet.
 func (x *publisher) noteReportedLocked(p *peer) {
 	if !p.reported {
 		p.reported = true
@@ -175,8 +175,8 @@ func (x *publisher) announce(i instance, revision uint64) *peer {
 	p.want = max(p.want, revision)
 	x.noteReportedLocked(p)
 	x.hastenFetchLocked(p)
-	// Publish need not wait for a remote change, because the subscriber's Known does. A local subscription, however,
-	// must receive everything that this node publishes after Subscribe returns.
+	// For a remote subscription, Subscription.Known does the waiting. For a local one, Publish must wait, so that the
+	// subscription receives everything published after Subscribe returns.
 	if i == x.self() {
 		x.markLackingLocked(p)
 	}
@@ -236,7 +236,7 @@ func (x *publisher) fetchOnceLocked(p *peer) error {
 	wasExpired, wanted, had := p.expired, p.want, p.have
 	// The reply will cover all notifications received so far.
 	p.expired, p.renewing, p.want = false, false, 0
-	p.nextLeaseEnd = time.Now().Add(lease) // the lease starts later at the peer, so it also expires later there
+	p.nextLeaseEnd = time.Now().Add(lease) // conservative, because the peer starts the lease later
 	x.stats.Fetches++
 
 	x.mu.Unlock()
@@ -250,7 +250,8 @@ func (x *publisher) fetchOnceLocked(p *peer) error {
 		err = errPeerGone
 	}
 	if err == nil && p.maybeStale && p.want > in.Revision && in.Revision != 0 {
-		// The directory reported a later revision during the call, and the held messages must wait for that revision.
+		// The directory reported a later revision during the call. Fetch that revision before releasing the buffered
+		// messages.
 		p.expired = true
 		return nil
 	}
@@ -284,8 +285,8 @@ func (x *publisher) fetchCallLocked(p *peer) (c codec.TopicCall, lease time.Dura
 		c.Op = codec.TopicLease
 		lease = minLease
 	}
-	// Ask for new subscribers only if this node has not been continuously registered with p. Otherwise they notify it
-	// directly.
+	// Ask p for its list of new subscribers only if this node may have missed some. While this node is registered with
+	// p, new subscribers notify it directly.
 	withNewcomers := p.expired || p.have == 0 || lease > 0
 	switch {
 	case p.extended || p.isDeclared:
@@ -316,7 +317,7 @@ func (x *publisher) requestInterest(p *peer, c codec.TopicCall) (codec.TopicInte
 	return parseInterest(reply)
 }
 
-// installLocked updates the interest of p, and queues the held messages, gap reports and retained messages for its
+// installLocked updates the interest of p, and queues the buffered messages, drop reports and retained messages for its
 // new subscriptions.
 func (x *publisher) installLocked(p *peer, in codec.TopicInterest) error {
 	had := p.have
@@ -324,7 +325,7 @@ func (x *publisher) installLocked(p *peer, in codec.TopicInterest) error {
 	if err := x.applyLocked(p, in); err != nil {
 		return err
 	}
-	if p.maxCall == 0 && !p.noTopics { // queued batches rely on these values never changing for an instance
+	if p.maxCall == 0 && !p.noTopics { // set only once, because queued batches depend on these values
 		p.extended = in.Extended
 		p.maxCall = min(in.MaxCall, x.maxCall)
 	}
@@ -345,7 +346,7 @@ func (x *publisher) installLocked(p *peer, in codec.TopicInterest) error {
 		x.relied = slices.DeleteFunc(x.relied, func(w *peer) bool { return w == p })
 	}
 
-	// The interest determines which of the held messages the peer receives.
+	// Now that the interest is known, send the matching buffered messages.
 	x.releaseHeldLocked(p)
 	if had == 0 {
 		x.queueGapsLocked(p)
@@ -356,7 +357,7 @@ func (x *publisher) installLocked(p *peer, in codec.TopicInterest) error {
 
 func (x *publisher) applyLocked(p *peer, in codec.TopicInterest) error {
 	if in.Since != 0 && len(in.Selectors) == 0 && in.Since == p.have {
-		return p.apply(in) // the selectors are the same, as in most renewals
+		return p.apply(in) // the index needs no update, as in most lease renewals
 	}
 	x.unindexLocked(p)
 	err := p.apply(in)

@@ -13,8 +13,8 @@ import (
 )
 
 const (
-	// The intervals between sweeps and between polls grow with the number of publishers, so that visiting all of them
-	// takes a constant fraction of the time.
+	// The intervals between calls to sweepLocked, and between polls in Known, grow with the number of publishers. That
+	// keeps the CPU share of these scans constant.
 	sweepGapPerPublisher = 10 * time.Millisecond
 	pollGapPerPublisher  = 20 * time.Microsecond
 
@@ -34,10 +34,10 @@ type watcher struct {
 // to nodes that publish for the first time later, unless their receipt lists this node, a rendezvous node or a
 // home in Lacking. Call Known after the node has joined the cluster.
 //
-// Known normally takes a few round trips, or as long as thousands of publishers need to connect. If a publisher has
-// crashed, Known waits until it is marked as failed. It also waits for a crashed home, and during this node's first
-// 40 s for a crashed rendezvous node. On a leaf that has lost its homes, it waits until one is back. If ctx is done
-// first, the error lists the nodes that have not responded, and the subscription remains active.
+// Known normally takes a few round trips, but longer if thousands of publishers must connect. If a publisher or a home
+// has crashed, Known waits until it is marked as failed. During this node's first 40 s, it also waits for a crashed
+// rendezvous node. On a leaf that has lost its homes, it waits until one is back. If ctx is done first, the error lists
+// the nodes that have not responded, and the subscription remains active.
 func (s *Subscription) Known(ctx context.Context) error {
 	x := &s.t.interest
 	ctx, cancel := context.WithCancelCause(ctx)
@@ -121,8 +121,8 @@ func (x *interest) watchLocked(publisher instance, kind watchKind) (*watcher, er
 	return w, nil
 }
 
-// sweepLocked retires the publishers that have left, and deletes the new subscribers that have left or that gossip
-// has had time to announce. x.mu is held.
+// sweepLocked periodically removes publishers and new subscribers that have left. It also removes new subscribers once
+// gossip has had time to announce them. x.mu is held.
 func (x *interest) sweepLocked() {
 	if time.Since(x.swept) < time.Second+time.Duration(len(x.selective))*sweepGapPerPublisher {
 		return
@@ -143,17 +143,16 @@ func (x *interest) sweepLocked() {
 	}
 }
 
-// retireLocked stops notifying a publisher whose presence is left. x.mu is held.
+// retireLocked stops notifying a publisher that is considered to have left. x.mu is held.
 //
-// A publisher that has merely dropped out of the member list, or never appeared in it, may still be running, like a
-// laptop after a long sleep. It has noticed no failure and still relies on notifications. It is therefore kept in
-// x.lapsed, and is registered again when it reappears.
+// A publisher that is merely missing from the member list may still be running, like a laptop after a long sleep, and
+// may still rely on notifications. Such a publisher is kept in x.lapsed, and is registered again when it reappears.
 func (x *interest) retireLocked(w *watcher) {
 	if x.watcherLocked(w.instance) != w {
-		// Both the sweep and the notify goroutine retire watchers, and w is already retired.
+		// sweepLocked or the notify goroutine has already retired w.
 		return
 	}
-	isSelective := x.selective[w.instance] != nil // the directory reports missed changes to a selective watcher
+	isSelective := x.selective[w.instance] != nil // need not be remembered, because the directory reports the changes that it misses
 	delete(x.watchers, w.instance)
 	delete(x.selective, w.instance)
 	x.watcherIDs.remove(w.instance)
@@ -204,7 +203,7 @@ func (x *interest) reviveLapsedLocked() {
 	for name, c := range x.lapsed {
 		if x.presenceOf(c.instance) == alive {
 			if w, err := x.watchLocked(c.instance, allChanges); err == nil {
-				x.requireLocked(w, x.revision) // even if no subscriptions remain
+				x.requireLocked(w, x.revision) // the publisher must also learn of removed subscriptions
 			}
 			delete(x.lapsed, name)
 		} else if x.hasExited(c) {

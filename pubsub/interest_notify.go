@@ -17,19 +17,19 @@ const (
 	minGap          = 10 * time.Millisecond
 	gapPerPublisher = 500 * time.Microsecond
 
-	// Publishing leaves learn of a subscription from their homes, and in a large fleet they confirm it without being
-	// notified. While more than promptLeaves notifications are pending, leaves are notified only at the rate at which
-	// the homes let a node connect to leaves.
+	// While more than promptLeaves notifications are pending, leaves are notified once per gapPerLeaf, the rate at
+	// which the homes let a node connect to leaves. Most leaves need no notification: they learn of a subscription from
+	// their homes, and in a large fleet they confirm it unprompted.
 	promptLeaves = 256
 	gapPerLeaf   = 20 * time.Millisecond
 
 	// These constants limit the first notification of each leaf; see awaitFirstContact.
 	maxFirstContacts = 4
-	slowContact      = time.Second // the retransmission delay of a dropped SYN
+	slowContact      = time.Second // a notification this slow suggests a retransmitted SYN
 	slowContactPause = 20 * time.Second
 
-	// confirmationTime is how long a leaf has after its first fetch to confirm the revision before it is notified.
-	// Leaves of older releases confirm without a notification only in a large fleet.
+	// confirmationTime is how long a notification is delayed after a leaf's first fetch, so that the leaf can confirm
+	// the revision unprompted. Leaves of older releases do so only in a large fleet.
 	confirmationTime = 200 * time.Millisecond
 )
 
@@ -41,8 +41,8 @@ func (x *interest) requireLocked(w *watcher, revision uint64) {
 	}
 }
 
-// paceLeaf spaces notifications by gapPerLeaf while many are pending. A leaf that confirms while it is queued adds no
-// delay.
+// paceLeaf rate-limits the notification of leaf w while many notifications are pending. If w confirms while waiting, it
+// does not delay the others.
 func (x *interest) paceLeaf(w *watcher) {
 	if !x.needsPacing(w) || !x.leafPacer.acquire(x.notifying) {
 		return
@@ -76,13 +76,12 @@ func (w *watcher) noteFetchLocked() {
 	}
 }
 
-// awaitFirstContact limits concurrent notifications to leaves that have never confirmed a revision. Their homes tell
-// them to connect to this node anyway, and a notification needs a second connection, which competes with the first if
-// this node is slow to accept. A leaf that fetches while waiting for a slot stops waiting, so unresponsive leaves
-// cannot delay it.
+// awaitFirstContact limits concurrent notifications to leaves that have never confirmed a revision. The homes already
+// tell such leaves to connect to this node, and a notification would open a second, competing connection. A leaf stops
+// waiting for a slot once it has fetched, so unresponsive leaves cannot delay it.
 //
-// The leaves of a large fleet defer their fetches on the assumption that all of them publish on the topic. If only a
-// few do, their notifications are not limited, because a notification cancels that delay.
+// The limit does not apply in a large fleet with few pending notifications. Leaves there delay their first fetch, and
+// the notification is what cancels that delay.
 func (x *interest) awaitFirstContact(w *watcher) (release func()) {
 	x.mu.Lock()
 	isFirst := w.confirmed == 0 && x.isDueLeafLocked(w)
