@@ -7,8 +7,8 @@ import (
 	"github.com/parley-mesh/parley/internal/await"
 )
 
-// savable is a store that tracks what has changed since the last save; see mapfile.Source. Each entry records the
-// round in which it was written, so no queue builds up even if the disk is slow. Restored entries belong to round 0.
+// savable is a store that tracks what has changed since the last save. Changes are grouped into numbered rounds; see
+// mapfile.Source. Each entry records its round, so no queue builds up even if the disk is slow.
 type savable struct {
 	store
 	unsaved chan struct{}

@@ -14,27 +14,28 @@ const (
 // section holds an Owned map's state for one owner, apart from the entries themselves.
 type section struct {
 	claim        // the latest claim
-	id    uint64 // the Owner field of its entries in the table
+	id    uint64 // the Owner field of this owner's entries in the table
 	name  string // set once the owner has been listed
 	state ownerState
 	since time.Duration // uptime of the last state change
 
-	held  uint64 // sum of the hashes of its entries in the table
+	held  uint64 // sum of the hashes of this owner's entries in the table
 	count int    // number of those entries
 
-	// floor replaces all tombstones up to that stamp. At or below it, only an exact part may add a key.
+	// floor replaces old tombstones: an entry stamped at or below it is presumed deleted if its key is not in the
+	// table. Only a part with the owner's exact state may add such an entry.
 	floor          uint64
 	tombstones     map[string]uint64 // stamps above the floor, by key
-	tombstoneBytes int               // bytes charged for tombstones
+	tombstoneBytes int               // size of tombstones; see maxTombstoneBytes
 	fetchAt        time.Duration     // uptime after which an incomplete section needs a fetch
 
 	waiting []part // parts buffered while the owner is awaited
 }
 
 const (
-	// maxTombstoneBytes limits the size of a section's tombstones, each of which is charged an additional
-	// tombstoneCost. At a quarter of the limit, the section requests a fetch. At the limit, it raises its floor
-	// instead.
+	// maxTombstoneBytes limits a section's tombstones, each of which counts as its key's size plus tombstoneCost. At a
+	// quarter of the limit, the section requests a fetch. At the limit, it raises its floor instead of adding a
+	// tombstone.
 	maxTombstoneBytes = 2 << 20
 	tombstoneCost     = 48
 
@@ -45,11 +46,10 @@ const (
 // isComplete reports whether the table has exactly the claimed state.
 func (s *section) isComplete() bool { return s.held == s.sum }
 
-// isShared reports whether the section is included in summaries and diffs. An emptied section still is, because a
-// peer may have missed the last deletion.
+// isShared reports whether the section is included in summaries and diffs. A section whose keys were all deleted is
+// still included, because a peer may have missed the last deletion.
 func (s *section) isShared() bool { return s.state == present && s.stamp != 0 }
 
-// hasManyTombstones reports whether the section should replace its tombstones with a fetch.
 func (s *section) hasManyTombstones() bool { return s.tombstoneBytes >= maxTombstoneBytes/4 }
 
 func (s *section) bucket() int { return int(s.Instance % bucketCount) }
@@ -59,8 +59,8 @@ func (s *section) hash() uint64 {
 	return entryHash(entry{Key: head, Stamp: s.stamp}) + s.held
 }
 
-// mayAdd reports whether e, whose key is not in the table, may be added. It may not if it is known to have been
-// deleted or overwritten.
+// mayAdd reports whether e, whose key is not in the table, may be added. It returns false if e may have been deleted or
+// overwritten since.
 func (s *section) mayAdd(e entry, from part) bool {
 	vouched := from.stamp >= s.floor && from.exact.hasEntry(e)
 	return e.Stamp > s.tombstones[string(e.Key)] && (e.Stamp > s.floor || vouched)
@@ -70,7 +70,6 @@ func (s *section) mayAdd(e entry, from part) bool {
 func (s *section) addTombstone(e entry) {
 	last, known := s.tombstones[string(e.Key)]
 	if e.Stamp <= max(s.floor, last) {
-		// The floor or a later tombstone covers the deletion already.
 		return
 	}
 	if s.isComplete() || s.tombstoneBytes >= maxTombstoneBytes {

@@ -8,7 +8,6 @@ func whole(m Replica, summary []byte) []byte {
 	return next()
 }
 
-// noSlices is the result of Slices for a requester that lacks nothing.
 func noSlices() (total int, next func() []byte) { return 0, func() []byte { return nil } }
 
 // sliceWanted implements Slices for the entries of v that wanted selects. It produces at least one slice, and each

@@ -57,7 +57,7 @@ func (v *view) pop() (shown entry) {
 	}
 }
 
-// looksSame reports whether readers cannot tell two results of shown apart.
+// looksSame reports whether a and b look the same to readers.
 func looksSame(a, b entry) bool {
 	return (a.Stamp == 0) == (b.Stamp == 0) && bytes.Equal(a.Value, b.Value)
 }
@@ -74,7 +74,6 @@ type store struct {
 	watchers []*Watcher
 }
 
-// beginRead refreshes the store and acquires the read lock.
 func (s *store) beginRead() {
 	if s.refresh != nil {
 		s.refresh()
@@ -155,7 +154,7 @@ func (s *store) growthLocked(old, e entry) (growth int) {
 	return growth
 }
 
-// mergeStep is the number of entries that a merge applies at a time, so that readers do not wait for a whole snapshot.
+// mergeStep is the number of entries that a merge applies before it releases the lock for waiting readers.
 const mergeStep = 1024
 
 // applyAll calls apply, with the lock held, for each entry of a validated list. It returns the last error.

@@ -7,7 +7,7 @@ import (
 	"github.com/parley-mesh/parley/internal/await"
 )
 
-// A Watcher can queue at least minQueueLimit bytes of keys, each of which is charged an additional queuedCost.
+// A Watcher can queue at least minQueueLimit bytes. Each key counts as its size plus queuedCost.
 const (
 	minQueueLimit = 1 << 20
 	queuedCost    = 64
@@ -15,8 +15,8 @@ const (
 
 // A Watcher reports changes to the keys of a replica that have a given prefix. It must be used by a single goroutine.
 //
-// It queues each changed key once. If the queue fills up, it clones the map instead, and later makes a pass over the
-// keys that differ from that clone. Its first pass compares against an empty map.
+// It queues each changed key once. If the queue fills up, it clones the map instead. It later makes a pass, which
+// reports the keys that differ from that clone. The first pass compares against an empty map.
 type Watcher struct {
 	store  *store
 	prefix []byte
@@ -25,10 +25,11 @@ type Watcher struct {
 	pass  *pass // nil between passes
 	ready bool  // the first pass has finished
 
-	// Writers use this block under the store's lock, and the watcher's goroutine under its read lock.
+	// The store's lock guards these fields. The watcher's goroutine modifies them under the read lock, and writers
+	// under the write lock.
 	order  []string
 	queued map[string]bool
-	cost   int   // bytes charged for order
+	cost   int   // size of order, including queuedCost
 	peak   int   // highest cost since queued was allocated
 	base   *view // the state that the reader will have seen once the queue is drained; nil unless the queue overflowed
 }
@@ -91,11 +92,11 @@ func (w *Watcher) noteChangeLocked(key []byte, after entry) {
 	await.Signal(w.wake)
 }
 
-// queueLimit returns the queue cost at which the change to after overflows the queue.
+// queueLimit returns the size at which the queue overflows. after is the entry being written.
 //
-// The limit grows with the map, because writes must copy the pages that a clone shares, and a fixed-size queue would
-// overflow again during each pass. Deletions get only the minimum, because keys expire or depart with their owner in
-// bulk, for which a clone is cheaper.
+// The limit grows with the map: a clone makes writes copy the shared pages, and a fixed-size queue would overflow again
+// during each pass. Deletions get only the minimum limit. They come in bulk when keys expire or an owner leaves, and a
+// clone is then cheaper.
 func (w *Watcher) queueLimit(after entry) int {
 	if after.Stamp == 0 {
 		return minQueueLimit
@@ -211,10 +212,10 @@ func (p *pass) next() (key []byte, known, ok bool) {
 		switch order := bytes.Compare(before.Key, after.Key); {
 		case before.Stamp == 0 && after.Stamp == 0:
 			return nil, false, false
-		case before.Stamp == 0 || after.Stamp != 0 && order > 0: // the key is new
+		case before.Stamp == 0 || after.Stamp != 0 && order > 0:
 			p.after = entry{}
 			return after.Key, false, true
-		case after.Stamp == 0 || order < 0: // the key was removed
+		case after.Stamp == 0 || order < 0:
 			p.before = entry{}
 			return before.Key, true, true
 		}

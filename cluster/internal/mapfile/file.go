@@ -29,7 +29,7 @@ type Source interface {
 	Check(chunk []byte) error
 	Restore(chunk []byte)
 
-	// Unsaved returns a channel that receives a value on the first change of each round.
+	// Unsaved returns a channel that is signaled on the first change of each round.
 	Unsaved() <-chan struct{}
 
 	// EndRound ends the current round. It returns the last round with a change, and the last round that invalidated

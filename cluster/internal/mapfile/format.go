@@ -36,7 +36,6 @@ var (
 
 func headOf(size int64) []byte { return binary.BigEndian.AppendUint64([]byte(firstLine), uint64(size)) }
 
-// writeFrames writes a frame for each chunk, and returns the number of bytes written.
 func writeFrames(w io.Writer, chunks iter.Seq[[]byte]) (size int64, err error) {
 	var frame []byte
 	for chunk := range chunks {
@@ -130,8 +129,8 @@ func (r *reader) readFrame() ([]byte, error) {
 	return body[:size], nil
 }
 
-// diagnose classifies invalid data as a torn write or as damage. It is a torn write if the file has only zeros from
-// the last byte of wrong onward, which a power cut can cause.
+// diagnose classifies the invalid bytes in wrong as a torn write or as damage. A power cut can leave zeros at the end
+// of a file, so it reports a torn write if the last invalid byte and all later bytes are zero.
 func (r *reader) diagnose(wrong []byte) (err error) {
 	for b := wrong[len(wrong)-1]; b == 0; {
 		b, err = r.in.ReadByte()

@@ -17,7 +17,6 @@ const (
 	// slack is how far a file may exceed twice its map's size, so that small files are not rewritten constantly.
 	slack = 64 << 10
 
-	// compactRetry is the delay after a failed compaction.
 	compactRetry = time.Minute
 )
 

@@ -21,7 +21,6 @@ const (
 	surplusTime = 250 * time.Millisecond
 )
 
-// acceptStreams accepts TCP connections, and admits each in its own goroutine.
 func (t *Transport) acceptStreams() {
 	retry := await.Backoff{Min: 5 * time.Millisecond, Max: time.Second}
 	var backlog tcp.Backlog
@@ -44,7 +43,7 @@ func (t *Transport) acceptStreams() {
 	}
 }
 
-// rejectSurplus reports a connection for which the node has no capacity. The caller closes it.
+// rejectSurplus reports that the node has no capacity for conn. The caller closes conn.
 func (t *Transport) rejectSurplus(conn net.Conn) {
 	if t.Identity != nil { // without certificates, the dialer may not speak TLS
 		tcp.ReportOverload(conn)
@@ -58,7 +57,7 @@ func (t *Transport) Accept(conn net.Conn) {
 	admitting := false
 	switch {
 	case t.Hidden.Load():
-		// A hidden node responds to no one before its first join. The connection is closed below.
+		// A hidden node responds to no one before its first join.
 	case t.Handshakes.Acquire(ctx, conn.RemoteAddr(), 1):
 		admitting = t.tasks.Start(func() { t.admit(ctx, release, conn) })
 	case t.surplus.Acquire(ctx, conn.RemoteAddr(), 1):
@@ -88,8 +87,8 @@ func readOpening(conn net.Conn) (o opening, err error) {
 	return o, err
 }
 
-// openInbound reads the start of an inbound connection. It returns either an opening with a preamble, possibly after
-// a cover handshake, or an authenticated stream.
+// openInbound reads the start of an inbound connection. It returns a preamble if the peer sends one, either directly or
+// after a cover handshake (see cover.go). Otherwise it returns an authenticated gossip stream.
 func (t *Transport) openInbound(ctx context.Context, raw net.Conn) (opening, net.Conn, error) {
 	o, err := readOpening(raw)
 	if err != nil || o.preamble != nil {
@@ -108,8 +107,8 @@ func (t *Transport) openInbound(ctx context.Context, raw net.Conn) (opening, net
 	return o, nil, err
 }
 
-// admit reads a preamble or runs the handshake, and then dispatches raw. ctx bounds the handshake, and release
-// cancels ctx.
+// admit reads a preamble or runs the handshake, and then passes the connection to OnPreamble or to memberlist. ctx
+// bounds the handshake, and release cancels ctx.
 func (t *Transport) admit(ctx context.Context, release func(), raw net.Conn) {
 	stop := context.AfterFunc(ctx, func() { _ = raw.Close() })
 	o, conn, err := t.openInbound(ctx, raw)

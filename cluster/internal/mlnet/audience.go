@@ -18,7 +18,6 @@ const (
 	Rejected
 )
 
-// filter returns the part of a packet that the audience may read, or nil.
 func (a Audience) filter(packet []byte) []byte {
 	switch a {
 	case Trusted:

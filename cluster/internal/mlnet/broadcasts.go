@@ -15,13 +15,14 @@ type captureAddr struct{}
 func (captureAddr) Network() string { return "udp" }
 func (captureAddr) String() string  { return "draw:0" }
 
-// capturedPacket returns that ping's packet to TakeBroadcasts. Because it is an error, it also stops memberlist from
-// waiting for an ack.
+// capturedPacket carries an intercepted ping packet back to TakeBroadcasts. It is an error, so that memberlist does not
+// wait for an ack.
 type capturedPacket []byte
 
 func (capturedPacket) Error() string { return "the packet was drawn, and not sent" }
 
-// TakeBroadcasts takes one packet's worth of messages from ml's broadcast queue, which counts as one transmission.
+// TakeBroadcasts takes one packet's worth of messages from ml's broadcast queue. memberlist counts that as one
+// transmission of each message.
 //
 // The queue is private, but memberlist piggybacks it on every ping. TakeBroadcasts therefore has memberlist send a
 // ping, which the transport intercepts.

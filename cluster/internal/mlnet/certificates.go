@@ -25,8 +25,8 @@ const protocolCertificates = "parley/certificates"
 // MaxFingerprints is the maximum number of certificates in one request.
 const MaxFingerprints = 4096
 
-// FetchCertificates requests the wanted certificates from the node at addr, and adds the ones that it has to the
-// identity's cache.
+// FetchCertificates requests the wanted certificates from the node at addr, and adds those received to the identity's
+// cache.
 func (t *Transport) FetchCertificates(ctx context.Context, addr netip.AddrPort, wanted []identity.Fingerprint) error {
 	s, err := t.open(ctx, nil, addr.String(), t.StreamTimeout, protocolCertificates)
 	if err != nil {
