@@ -23,10 +23,10 @@ const (
 // With a *cluster.Node, the results of Lookup are cached until the cluster changes. Any other Directory is
 // queried for every message.
 //
-// A type that wraps a *cluster.Node must preserve the node's identity, on which TLS and the policy depend. To
-// do so, it must do one of the following: forward the node's Identity method; forward every Lookup and return
-// or wrap its error; or forward every call to Providers with its context. The Messenger calls the last two
-// methods with the name "(probe)" to find the underlying node.
+// A type that wraps a *cluster.Node must preserve the node's identity, on which TLS and the policy depend. To do so, it
+// must do one of the following: forward the node's Identity method; forward every Lookup and return or wrap its error;
+// or forward every call to Providers with its context. The Messenger calls Lookup and Providers with the name "(probe)"
+// to find the underlying node.
 type Directory interface {
 	// Name returns this node's name, and Instance returns the ID of its current run.
 	Name() string

@@ -39,9 +39,9 @@
 // the receiving instance (one run of a node) detects duplicates by message ID. The options [Idempotent],
 // [Accepted], [Key], [TTL] and [ReportVia] modify a single call.
 //
-// Push is the fastest way to send, but messages that are lost after it returns are only counted, not reported.
-// A push is resent only if it was never completely written, or if it passed through a home or relay and the
-// receiver has not acknowledged it. The receiver discards any resulting duplicates.
+// Push is the fastest way to send, but messages that are lost after it returns are only counted, not reported. A push
+// is resent in only two cases: it was never completely written, or it passed through a home or relay and the receiver
+// has not acknowledged it. The receiver discards any resulting duplicates.
 //
 // [WithHeaders] adds headers, such as a W3C traceparent, to any kind of message.
 //

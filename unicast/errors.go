@@ -142,9 +142,9 @@ var (
 	ErrClosed error = peer.ErrClosed
 )
 
-// IsRejection reports whether err, returned by a [Handler], means that the handler rejected the message rather
-// than failed to process it. If the handler made a call of its own and that call was rejected, the error
-// counts as a failure, because the handler had already started processing its message.
+// IsRejection reports whether err, returned by a [Handler], means that the handler rejected the message rather than
+// failed to process it. An error that the handler passes on from a call of its own is never a rejection, because the
+// handler had already started processing its message.
 func IsRejection(err error) bool {
 	return !isPassedOn(err) && (errors.Is(err, ErrNoListener) || errors.Is(err, ErrBusy))
 }

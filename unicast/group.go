@@ -54,8 +54,9 @@ func (m *Messenger) Group(group string) Group { return m.groups.snapshot(group) 
 // Watch yields the current [Group], and then a new one whenever a member is added, is removed or restarts. A
 // slow reader may skip snapshots but always receives the latest. An empty group is yielded like any other.
 //
-// With cluster.Config.FetchOnDemand, Watch waits before each snapshot as cluster.Node.FetchServices does, and
-// yields another when an overdue node responds or goes away.
+// With cluster.Config.FetchOnDemand, Watch waits for missing membership data before each snapshot, as
+// cluster.Node.FetchServices does. If a node does not answer in time, Watch yields another snapshot when that node
+// responds or goes away.
 //
 // The iterator finishes when ctx is done or the node stops. If the name is invalid, it yields a single Group
 // whose Err method reports that.
@@ -163,8 +164,8 @@ type Job struct {
 	// or the call is Idempotent. If Prepare returns an error, the call fails.
 	Prepare func(member string) ([]byte, error)
 
-	// Rejected, if set, is called when the outcome of a prepared attempt is NotDelivered and the job goes back
-	// to waiting for a member.
+	// Rejected, if set, is called when a body from Prepare was not delivered, and the job goes back to waiting for a
+	// member.
 	Rejected func(cause error)
 
 	// Members, if not empty, lists the nodes to use instead of the group's members in the Directory. The list
@@ -227,8 +228,9 @@ func (g *groups) init(m *Messenger) {
 	m.reserved.Store(protocol.TopicGroupStats, reservation{fn: g.serveStats})
 }
 
-// list returns the members of group that advertise ServiceRep, in random order, or an error if there are none. If
-// names is not empty, it replaces the Directory's member list. A result with await.ErrNotFetched may be incomplete.
+// list returns the members of group that advertise ServiceRep, in random order, or an error if there are none. If names
+// is not empty, it replaces the Directory's member list. If the list may be incomplete, it is returned along with
+// await.ErrNotFetched.
 func (g *groups) list(group string, names []string) (members []jobs.Member, err error) {
 	if err := codec.ValidGroup(group); err != nil {
 		return nil, err
@@ -241,7 +243,7 @@ func (g *groups) list(group string, names []string) (members []jobs.Member, err 
 	}
 	incomplete := err
 	if errors.Is(err, wiring.ErrPartialView) {
-		incomplete = nil // fetching cannot add members, and a call needs only one
+		incomplete = nil // a partial list is enough, because a call needs only one member and no more can be fetched
 	}
 	for _, name := range names {
 		var ep codec.Endpoint
@@ -258,8 +260,8 @@ func (g *groups) list(group string, names []string) (members []jobs.Member, err 
 	return members, incomplete
 }
 
-// awaitList is like list, but waits for the Directory to fetch missing membership data. It returns an incomplete list
-// without an error.
+// awaitList is like list, but waits for the Directory to fetch missing membership data. A list that is still incomplete
+// is not an error.
 func (g *groups) awaitList(ctx context.Context, group string) ([]jobs.Member, error) {
 	members, err := await.Fetched(ctx, g.m.deps.fetcher, group, func() ([]jobs.Member, error) { return g.list(group, nil) })
 	if len(members) == 0 {
@@ -278,7 +280,9 @@ func (g *groups) snapshot(group string) Group {
 	s, found := g.cache.get(changed, group)
 	if !found {
 		s = g.takeSnapshot(group)
-		if s.err == nil { // Errors are not cached: a fetch can become overdue without a change, and empty groups are unbounded.
+		// Do not cache errors. A fetch can time out without a cluster change, and callers could fill the cache with
+		// empty groups.
+		if s.err == nil {
 			g.cache.put(changed, s)
 		}
 	}
@@ -287,7 +291,8 @@ func (g *groups) snapshot(group string) Group {
 
 func (g *groups) takeSnapshot(group string) Group {
 	group = withAt(group)
-	// Collect overdue nodes before listing, or a node that responds in between would be missing from both sets.
+	// Overdue nodes are those whose group membership was not fetched in time. Collect them before listing, or a node
+	// that responds in between would be missing from both sets.
 	overdue := make(map[string]error)
 	maps.Copy(overdue, g.m.deps.overdue.Overdue(group))
 	members, err := g.list(group, nil)
