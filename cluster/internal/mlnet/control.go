@@ -17,8 +17,8 @@ import (
 	"github.com/parley-mesh/parley/internal/net/underlay"
 )
 
-// ErrLeaf is returned for all of memberlist's sends while the node is a leaf. memberlist does not suspect a peer
-// after a local error.
+// ErrLeaf is returned for all of memberlist's sends while the node is a leaf. memberlist treats it as a local error,
+// and so does not suspect the peer.
 var ErrLeaf = errors.New("skipped because this node is a leaf")
 
 // ControlStream is an authenticated stream that bypasses memberlist. Shutdown closes it.
@@ -51,7 +51,8 @@ func (cs *ControlStream) Read(b []byte) (int, error) {
 }
 
 func newControlStream(s *stream) *ControlStream {
-	tcp.SetKeepAlive(s.raw, net.KeepAliveConfig{}) // heartbeats replace TCP keepalives, which would wake a leaf in between
+	// Disable TCP keepalives. Heartbeats replace them, and they would wake an idle leaf.
+	tcp.SetKeepAlive(s.raw, net.KeepAliveConfig{})
 	cs := &ControlStream{Conn: s.Conn, Context: s.ctx, End: s.cancel, in: s.in, raw: s.raw}
 	s.in = nil // s lives as long as the connection, so let cs free the buffer once it is drained
 	if c, ok := s.Conn.(*tls.Conn); ok {
@@ -60,8 +61,8 @@ func newControlStream(s *stream) *ControlStream {
 	return cs
 }
 
-// OpenControl opens a control stream to addr, and calls connected after the TCP handshake. ctx bounds only the
-// opening.
+// OpenControl opens a control stream to addr, and calls connected after the TCP handshake. Once the stream is open, ctx
+// has no effect on it.
 func (t *Transport) OpenControl(ctx context.Context, via DialFunc, addr netip.AddrPort, connected func()) (*ControlStream, error) {
 	var roundTrip time.Duration
 	conn, raw, err := t.connect(ctx, via, addr.String(), t.StreamTimeout, func(took time.Duration) {

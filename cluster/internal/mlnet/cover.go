@@ -14,9 +14,9 @@ import (
 	"github.com/parley-mesh/parley/internal/net/middlebox"
 )
 
-// Some firewalls allow only connections to port 443 that start like TLS. On that port, a preamble is therefore
-// preceded by a cover, which is a TLS handshake after which both ends revert to plain TCP. Nothing is encrypted
-// twice, and the result is still a bare socket.
+// Some firewalls allow a connection to port 443 only if it starts like TLS. On that port, a preamble is therefore
+// preceded by a cover: a TLS handshake after which both ends revert to plain TCP. Nothing is encrypted twice, and the
+// result is still a bare socket.
 //
 // A cover provides no authentication, and permits only what a bare preamble does.
 
@@ -24,7 +24,7 @@ const (
 	protocolCover = "parley/cover"
 	coverPort     = 443
 
-	// uncoveredTime is how long an address is dialed without a cover after an earlier release has responded there.
+	// uncoveredTime is how long covers are skipped for an address whose node turned out not to support them.
 	uncoveredTime = time.Minute
 )
 
@@ -33,20 +33,20 @@ var (
 	errAfterCover   = errors.New("no preamble follows the outer TLS handshake")
 )
 
-// needsCover reports whether a preamble to addr needs a cover. A node that accepts inbound connections is assumed not
-// to be behind such a firewall.
+// needsCover reports whether a connection to addr must start with a cover handshake. Only leaves and observers are
+// assumed to be behind firewalls that require TLS.
 func (t *Transport) needsCover(addr netip.AddrPort) bool {
 	onlyDials := t.Leaf.Load() || t.Observer
 	return addr.Port() == coverPort && onlyDials && t.Identity != nil && !t.uncovered.has(addr)
 }
 
-// cover runs the client side of a cover handshake. The server sends nothing after the handshake, so package tls
-// cannot read too far.
+// cover runs the client side of a cover handshake. The server sends nothing after the handshake, so package tls cannot
+// buffer any of the plain TCP data that follows.
 func (t *Transport) cover(ctx context.Context, raw net.Conn) error {
 	config := t.Identity.TLS()
 	config.VerifyConnection = nil
-	// An earlier release selects the second protocol, for which it does not warn if the stream closes without a
-	// request.
+	// An older release does not know protocolCover and selects protocolCertificates. It then logs no warning when the
+	// stream closes unused.
 	config.NextProtos = []string{protocolCover, protocolCertificates, protocolCertified}
 	conn, err := middlebox.Handshake(ctx, raw, config, true)
 	if err == nil && !isCover(conn) {
@@ -60,7 +60,7 @@ func isCover(conn net.Conn) bool {
 	return ok && c.ConnectionState().NegotiatedProtocol == protocolCover
 }
 
-// uncovered records the addresses at which an earlier release has responded within uncoveredTime.
+// uncovered records the addresses of older releases that do not support cover handshakes.
 type uncovered struct {
 	mu    sync.Mutex
 	since map[netip.AddrPort]time.Time

@@ -16,8 +16,9 @@ import (
 // DialFunc means a direct connection to the stream's address.
 type DialFunc func(context.Context) (net.Conn, error)
 
-// DialTicket attaches a context to one stream that memberlist dials. memberlist takes no context, but passes the
-// peer's node name to its transport, so the caller uses the ticket's Name as that node name.
+// DialTicket attaches a context to one stream that memberlist dials. memberlist takes no context, but passes the peer's
+// node name to its transport. The caller therefore gives memberlist the ticket's Name as the node name, and the
+// transport looks up the ticket.
 type DialTicket struct {
 	Name    string
 	DialErr error // the dial error, which memberlist would reduce to text
@@ -68,7 +69,7 @@ func (t *Transport) DialAddressTimeout(a memberlist.Address, timeout time.Durati
 	if t.Route != nil {
 		via = t.Route(a.Name, a.Addr)
 	}
-	if !hasTicket && timeout != t.StreamTimeout { // a probe, whose timeout is the rest of its interval
+	if !hasTicket && timeout != t.StreamTimeout { // only probes use another timeout: the rest of their interval
 		if conn := t.awaitLateAck(a.Name); conn != nil {
 			return conn, nil
 		}
@@ -85,7 +86,6 @@ func (t *Transport) DialAddressTimeout(a memberlist.Address, timeout time.Durati
 		return nil, ErrLinkFull
 	}
 	if !hasTicket {
-		// This periodic exchange is needed.
 		return t.open(t.ctx, via, a.Addr, timeout)
 	}
 	ticket := registered.(*DialTicket)
@@ -122,7 +122,6 @@ func (t *Transport) connect(ctx context.Context, via DialFunc, addr string, time
 	return conn, raw, err
 }
 
-// noteReached calls OnReached after a successful handshake.
 func (t *Transport) noteReached(via DialFunc, conn net.Conn, addr netip.AddrPort) {
 	if t.OnReached == nil || t.Identity == nil || via != nil {
 		// There is no callback, no certificate identifies the peer, or the connection may not have gone to addr.

@@ -15,9 +15,9 @@ import (
 	"github.com/parley-mesh/parley/internal/await"
 )
 
-// memberlist uses one timeout for all probes, and forgets a probe when it expires. On a high-latency or congested
-// link, every ack then arrives too late. The Transport therefore times probes itself, including late ones, and gives
-// each instance the time that its round trip requires. Nearby instances get no extra time.
+// memberlist uses one timeout for all probes, and ignores acks that arrive after it. On a high-latency or congested
+// link, every ack is too late. The Transport therefore measures round trips itself, including late acks, and extends
+// the probe timeout of each distant peer to match.
 
 const (
 	// maxRoundTrip caps measured round-trip times, since a suspended process also responds late.
@@ -39,7 +39,6 @@ const (
 	handshakeTrips = 10
 )
 
-// distances tracks the round-trip times to instances.
 type distances struct {
 	mu     sync.Mutex
 	probes [256]*probe // recent probes, indexed by sequence number modulo the length
@@ -136,8 +135,9 @@ func (link *distance) isCongested() bool { return time.Since(link.congested) < c
 
 // allowExchange reports whether memberlist may start a periodic state exchange with an instance.
 //
-// Instances behind a congested link usually share that link, so they share one interval. Exchanges over other links
-// do not count, or two sites would never exchange state with each other.
+// Congested instances are usually behind the same link, so together they get one exchange per congestedExchangeGap.
+// Exchanges over other links do not count toward that limit. If they did, two sites would never exchange state with
+// each other.
 func (d *distances) allowExchange(key string) bool {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -152,7 +152,6 @@ func (d *distances) allowExchange(key string) bool {
 	return true
 }
 
-// noteExchangeLocked records a state exchange. d.mu is held.
 func (d *distances) noteExchangeLocked(link *distance) {
 	link.exchanged = time.Now()
 	if link.isCongested() {
@@ -219,9 +218,9 @@ func (t *Transport) RoundTrip(key string) (time.Duration, time.Time) {
 	return link.roundTrip, link.measured
 }
 
-// awaitLateAck waits for the ack of the latest UDP probe to a distant instance. If it arrives, awaitLateAck returns a
-// fake connection that reports the ack to memberlist, and otherwise nil. This saves a TLS handshake per probe, which
-// matters on a slow link.
+// awaitLateAck waits for the ack of the latest UDP probe to a distant instance, so that memberlist's fallback TCP probe
+// needs no TLS handshake over a slow link. If the ack arrives, it returns a fake connection that answers the TCP probe.
+// Otherwise it returns nil.
 func (t *Transport) awaitLateAck(key string) net.Conn {
 	link := t.distances.get(key)
 	if link.roundTrip < t.AckTimeout/2 {
@@ -245,8 +244,8 @@ type ackConn struct {
 	ack      bytes.Reader
 }
 
-// Write prepares an ack with the probe's own sequence number, because the UDP ack may have answered a probe made on
-// behalf of another member.
+// Write prepares an ack with the TCP probe's sequence number. The UDP ack cannot be reused, because it may have
+// answered a probe made on behalf of another member.
 func (c *ackConn) Write(b []byte) (int, error) {
 	if number, ok := wire.ProbeNumber(b, wire.KindPing); ok {
 		c.ack.Reset(wire.Message(wire.KindAck, "SeqNo", number))

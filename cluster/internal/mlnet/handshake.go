@@ -28,16 +28,16 @@ type Security struct {
 	OnAccept   func(peer net.Addr, cert *x509.Certificate)  // optional; called when a peer has presented a valid certificate
 	OnDistrust func(peer net.Addr, err *identity.PeerError) // optional; called when Client rejects a peer's certificate
 
-	// AdmitGreeting authorizes the caller of a greeting as part of the handshake. If it is nil, a valid certificate
-	// is required.
+	// AdmitGreeting authorizes the peer of a stream for which trust.IsGreeting is true. If it is nil, such a peer needs
+	// a valid certificate like any other.
 	AdmitGreeting func(*tls.Conn) error
 }
 
 // handshakeBytes limits what a peer may send before it is authenticated. It is enough for a certificate chain.
 const handshakeBytes = 32 << 10
 
-// protocolCertified is the ALPN protocol of nodes with certificates. Other nodes offer one protocol per gossip key,
-// so that they can find a shared key during a rotation.
+// protocolCertified is the ALPN protocol of nodes with certificates. Nodes without certificates offer one protocol per
+// gossip key, so that they can find a shared key during a rotation.
 const protocolCertified = "parley/certified"
 
 // These reasons are sent to a rejected peer.
@@ -58,7 +58,6 @@ var (
 	ErrForeignKey     = errors.New(`the peer has a different gossip key; give both nodes the same key ("parley keys list" shows the key IDs)`)
 )
 
-// config returns the TLS configuration for one handshake, as client or server.
 func (s Security) config() *tls.Config {
 	var c *tls.Config
 	if s.Identity != nil {
@@ -136,7 +135,6 @@ func (s Security) Client(ctx context.Context, conn net.Conn, protocols ...string
 			return nil, cause
 		}
 		if why, rejected := errors.AsType[*identity.PeerError](err); rejected {
-			// This node rejects the peer's certificate.
 			if s.OnDistrust != nil {
 				s.OnDistrust(conn.RemoteAddr(), why)
 			}
@@ -177,7 +175,7 @@ func (s Security) Server(ctx context.Context, conn net.Conn) (net.Conn, error) {
 	}
 	switch encrypted := first[0] == wire.KindTLS; {
 	case middlebox.BeginsProxyProtocol(limited.r):
-		// A load balancer is prepending its header to each connection.
+		// A load balancer is prepending a PROXY protocol header to each connection.
 		sendLast(conn, []byte(middlebox.ProxyProtocolAnswer))
 		return nil, middlebox.ErrProxyProtocol
 	case s.Keys() == nil && encrypted:
@@ -197,7 +195,7 @@ func (s Security) Server(ctx context.Context, conn net.Conn) (net.Conn, error) {
 	config := s.config()
 	if s.Identity != nil {
 		config.NextProtos = []string{protocolCover, trust.Protocol, protocolCertificates, protocolCertified}
-		config.VerifyConnection = nil // verified below, where the peer can be sent the reason
+		config.VerifyConnection = nil // verified below, so that a rejected peer can be told the reason
 	}
 	c := tls.Server(limited, config)
 	switch err := c.HandshakeContext(ctx); {

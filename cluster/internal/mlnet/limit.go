@@ -26,8 +26,8 @@ type limitKey struct{}
 // ErrNoAnswer is wrapped by the cause of a WithRoundTripTimeout context that has timed out.
 var ErrNoAnswer = errors.New("no response")
 
-// WithRoundTripTimeout returns a context that expires after limit, or after the given number of round trips of a
-// stream dialed with it, whichever is later.
+// WithRoundTripTimeout returns a context that expires after limit. If a stream dialed with the context has a long
+// round-trip time, the timeout is extended to the given number of round trips.
 func WithRoundTripTimeout(ctx context.Context, limit time.Duration, trips int) (context.Context, context.CancelFunc) {
 	ctx, cancel := context.WithCancelCause(ctx)
 	l := &timeLimit{trips: trips, least: limit, begun: time.Now(), limit: limit}
@@ -73,7 +73,6 @@ func RoundTripOf(ctx context.Context) time.Duration {
 	return l.trip
 }
 
-// fitTrips extends the deadline to suit a stream's round-trip time.
 func (l *timeLimit) fitTrips(took time.Duration) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -81,7 +80,6 @@ func (l *timeLimit) fitTrips(took time.Duration) {
 	l.raiseLocked((time.Duration(l.trips) * min(took, maxRoundTrip)).Round(100 * time.Millisecond))
 }
 
-// raiseLocked raises the limit, but never lowers it. l.mu is held.
 func (l *timeLimit) raiseLocked(limit time.Duration) {
 	if limit > l.limit {
 		l.limit = limit

@@ -15,7 +15,7 @@ import (
 
 const (
 	maxDatagram = 64 << 10
-	maxSenders  = 256 // far more than the members that a node hears from during one suspicion
+	maxSenders  = 256 // far more than the members that a node hears from within one suspicion timeout
 )
 
 // These errors explain why a packet was not sent.
@@ -109,7 +109,6 @@ func (t *Transport) WriteToAddress(packet []byte, a memberlist.Address) (time.Ti
 	}
 	packet = t.Audience(a.Name, to).filter(packet)
 	if packet == nil {
-		// The receiver may read none of it.
 		return time.Now(), nil
 	}
 	t.noteMemberGossip(packet)
