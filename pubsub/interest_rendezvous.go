@@ -16,16 +16,16 @@ import (
 )
 
 // Gossip tells publishers which members subscribe, but a subscriber cannot know when the gossip has reached all of
-// them. Rendezvous nodes solve this problem. Publishers and new subscribers call the same few members, and the node
-// that calls second learns about the first. A node that cannot rely on the rendezvous nodes calls all members
+// them. To close this gap, publishers and new subscribers call the same few members, the rendezvous nodes. Of any two
+// callers, the later one learns of the earlier one. A node that cannot rely on the rendezvous nodes calls all members
 // instead.
 //
-// Leaves are never rendezvous nodes: they may sleep, and older releases, which must choose the same nodes, do not list
-// them. A leaf that uses the topic directory needs the rendezvous nodes only while the cluster has older nodes.
+// Leaves are never rendezvous nodes, because they may sleep and older releases do not list them. A leaf that uses the
+// topic directory needs the rendezvous nodes only while the cluster has older nodes.
 
 const (
 	rendezvousPerRank = 3
-	quorum            = 2                      // reliable responses required from steady rendezvous nodes
+	quorum            = 2                      // how many rendezvous nodes must return a complete list
 	stragglerTime     = 500 * time.Millisecond // how long to wait for the remaining rendezvous nodes after a quorum
 	steadyTime        = 30 * time.Second       // time for all nodes to see a member join or leave
 	newcomerTime      = 5 * time.Minute        // how long a rendezvous node reports a new subscriber to publishers
@@ -37,9 +37,9 @@ const (
 	byHash
 )
 
-// ranks defines two orderings of the members. The first few members in each are the rendezvous nodes. The oldest
-// members do not change while a cluster grows, but restart together in a rolling upgrade. The first members by hash
-// are unlikely to restart together.
+// ranks defines two orderings of the members. The first few members in each are the rendezvous nodes. Ordering by age
+// is stable while a cluster grows, but the oldest members restart together in a rolling upgrade. Ordering by hash picks
+// members that are unlikely to restart together.
 var ranks = [...]func(*cluster.Member) uint64{
 	byAge:  func(m *cluster.Member) uint64 { return m.Epoch },
 	byHash: func(m *cluster.Member) uint64 { return hashOf(m.Name) },
@@ -50,9 +50,9 @@ func hashOf(name string) uint64 { return uint64(crc32.ChecksumIEEE([]byte(name))
 // rendezvousNodes returns the live rendezvous nodes, and whether each is steady, which means that all nodes should
 // agree on its role. A node that has just joined or has just replaced another rendezvous node is not steady.
 //
-// A node cannot tell how long the members that it found on joining have been in the cluster, so each rendezvous node
-// also reports whether it considers itself steady. A new member is steady only if it is among the oldest. Without
-// that exception, all nodes of a new cluster would call each other.
+// A node cannot tell the age of the members that it found on joining, so each rendezvous node also reports whether it
+// considers itself steady. A newly joined node does so only if it is among the oldest members. This exception keeps the
+// nodes of a new cluster from all calling each other.
 func (t *Topics) rendezvousNodes() (steady map[instance]bool) {
 	type ranked struct {
 		*cluster.Member
@@ -85,7 +85,7 @@ func (t *Topics) rendezvousNodes() (steady map[instance]bool) {
 			if i == self && by == byHash {
 				appeared = recent || justJoined
 			}
-			isReplacement := live+departed >= rendezvousPerRank // nodes that still list the departed members do not choose this one
+			isReplacement := live+departed >= rendezvousPerRank // m is chosen only because a higher-ranked member recently departed
 			steady[i] = steady[i] || !appeared && !isReplacement
 			live++
 			if live == rendezvousPerRank {
@@ -121,7 +121,7 @@ func (t *Topics) instancesWith(service string) (all []instance) {
 // guards it.
 type introduction struct {
 	complete bool
-	reliable map[instance]bool // members that have responded; true if the member is steady and its list was complete
+	reliable map[instance]bool // members that have responded; true if the response counts toward the quorum
 }
 
 func (in *introduction) tally(rendezvous []instance) (reliable, open int) {
@@ -136,8 +136,8 @@ func (in *introduction) tally(rendezvous []instance) (reliable, open int) {
 	return reliable, open
 }
 
-// introduce discovers the publishers, once each time Service is advertised. It returns the members that have yet to
-// respond.
+// introduce asks the rendezvous nodes for the current publishers, unless it has already done so since Service was
+// advertised. It returns the members that have yet to respond.
 func (x *interest) introduce(ctx context.Context) (missing []string) {
 	if !x.introducing.acquire(ctx) {
 		// ctx expired while another Known call was contacting the rendezvous nodes.
@@ -181,7 +181,8 @@ func (x *interest) introduce(ctx context.Context) (missing []string) {
 		missing = append(missing, x.watchUndeclaredLeaves(ctx)...)
 	}
 	if missing == nil {
-		*in = introduction{complete: len(in.reliable) > 1} // a node that is alone may join a cluster later
+		// If only this node responded, repeat the introduction next time, because it may join a cluster later.
+		*in = introduction{complete: len(in.reliable) > 1}
 	}
 	return missing
 }
@@ -235,7 +236,7 @@ func (x *interest) longestFirstCall(members []instance) (longest time.Duration) 
 }
 
 // learnPublishers introduces this node to a rendezvous node and registers the publishers in the reply. It reports
-// whether the reply is complete and comes from a steady node.
+// whether the reply counts toward the quorum.
 func (x *interest) learnPublishers(ctx context.Context, member instance) (isReliable bool, err error) {
 	x.count.notified.Add(1)
 	c := codec.TopicCall{Op: codec.TopicIntroduce}
@@ -253,10 +254,10 @@ func (x *interest) learnPublishers(ctx context.Context, member instance) (isReli
 	x.mu.Lock()
 	defer x.mu.Unlock()
 	for _, p := range answer.Publishers.Named {
-		_, _ = x.watchLocked(instance{p.Name, p.ID}, allChanges) // a rejection is either logged or caused by a bogus instance
+		_, _ = x.watchLocked(instance{p.Name, p.ID}, allChanges) // watchLocked logs a rejection, unless the instance is unverified
 	}
 	if answer.Leased > 0 {
-		x.addLeaseLocked(0, min(answer.Leased, maxLease)) // the observer may have none of this node's revisions
+		x.addLeaseLocked(0, min(answer.Leased, maxLease)) // revision 0, because the observer may never have fetched from this node
 	}
 	return !answer.Publishers.Cut && !answer.Publishers.Unsteady, nil
 }
@@ -292,8 +293,8 @@ func (x *interest) serveIntroduce(ctx context.Context, from instance, isDeclared
 	return answer.Append(nil, x.mail.MaxReserved()), nil
 }
 
-// listContactsLocked lists the contacts that may be alive, newest first. A node that receives a truncated list calls
-// all members, and its member list is most likely to lack the newest contacts. x.mu is held.
+// listContactsLocked lists the contacts that may be alive. The newest come first, so that they survive truncation: the
+// receiver then falls back to its member list, which may lack them. x.mu is held.
 func (x *interest) listContactsLocked(contacts []*contact) (t codec.TopicInstances) {
 	t.Unsteady = !x.rendezvousNodes()[x.self()]
 	slices.SortFunc(contacts, func(a, b *contact) int { return b.seen.Compare(a.seen) })

@@ -17,14 +17,13 @@ const Service = "parley-topics" // equals wiring.TopicsService
 // subscriptions do not each change the node's metadata.
 const offerLinger = time.Minute
 
-// whileOffered advertises Service if necessary, and calls add while the advertisement cannot be withdrawn.
+// whileOffered advertises Service if necessary and calls add. Service cannot be withdrawn while add runs.
 func (x *interest) whileOffered(add func() error) error {
 	if x.ctx.Err() != nil || !x.offering.acquire(x.ctx) {
 		return ErrClosed
 	}
 	defer x.offering.release()
 	if !x.offered {
-		// This is the first subscription, or the first since Service was withdrawn.
 		if err := x.advertise(); err != nil {
 			return fmt.Errorf("cannot announce the subscriptions of %s to the cluster: %w", x.node.Name(), err)
 		}
@@ -62,7 +61,7 @@ func (x *interest) keepOffer() {
 // withdrawOfferLocked withdraws Service. Future publishers will not discover this node, so the next subscription must
 // contact the rendezvous nodes again. The caller holds x.offering.
 func (x *interest) withdrawOfferLocked() {
-	x.introducing <- struct{}{} // a Known call that holds the semaphore returns when its subscription closes
+	x.introducing <- struct{}{} // does not block for long, because Known releases it when its subscription closes
 	x.introduction = introduction{}
 	x.introducing.release()
 	x.offered = false

@@ -17,8 +17,8 @@ const (
 	// Earlier releases ignore it.
 	introducesDeclared = 1
 
-	// fetchesSelectively is a bit in the revision of a TopicFetchChanges. The publisher has declared its topics, and wants
-	// to be notified only of matching changes. It is sent only to a node that has declared its patterns.
+	// fetchesSelectively is a flag in the Number of a TopicFetchChanges. It asks for notifications of only the changes
+	// that match the publisher's declared topics. It is sent only to a node that has declared its patterns.
 	fetchesSelectively = 1 << 63
 )
 
@@ -27,7 +27,7 @@ const (
 type run struct {
 	codec.TopicRun
 	from   string
-	since  uint64  // see feed
+	since  uint64  // orders the instances of the publishing node; later instances have larger values
 	result *result // set only for an Acked message
 
 	// These fields manage the memory of the bodies; see pubsub_buffers.go.

@@ -23,7 +23,7 @@ func (t *Topics) self() instance { return instance{t.node.Name(), t.node.Instanc
 func (t *Topics) firstCallTime(node string) time.Duration {
 	const roundTrips = 5 // TCP, TLS, SP's header, the call, and one to spare
 
-	// This default is long enough for the TCP handshake to measure a real round-trip time of up to 2 s.
+	// Until the round-trip time is known, allow enough time for a TCP handshake of up to 2 s, which measures it.
 	const unknownRoundTrip = 200 * time.Millisecond
 	return roundTrips * cmp.Or(t.mail.RoundTrip(node), unknownRoundTrip)
 }
@@ -36,7 +36,7 @@ const (
 	alive
 	down // failed or without a Messenger; may return
 	left
-	unfetched // this leaf has requested the record from its homes; returned only by presenceOf
+	unfetched // this node is a leaf and is still fetching the member's record; returned only by presenceOf
 )
 
 func (p presence) mayBeAlive() bool { return p == unlisted || p == alive }
@@ -60,7 +60,7 @@ func (t *Topics) presenceOf(i instance) presence {
 	case m.Status == cluster.Left:
 		return left
 	}
-	// The record may have arrived between the two reads.
+	// Look again, because the member's record may have arrived since the first Lookup.
 	if ep, err := t.node.Lookup(i.name, unicast.ServiceRep); err == nil && ep.Instance == i.id {
 		return alive
 	}

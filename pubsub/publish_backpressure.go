@@ -18,8 +18,8 @@ const (
 	// measureEvery limits how often a peer's connection statistics are read, because that takes system calls.
 	measureEvery = 100 * time.Millisecond
 
-	// spareBytes is how much of the memory budget must be free for a queue to accept a message. It exceeds the amount
-	// that an account reserves in advance, because that amount would always fit.
+	// spareBytes is how much of the memory budget must be free for a queue to accept a message. It must exceed what a
+	// budget.Account reserves in advance, or the check would always pass.
 	spareBytes = 80 << 10
 )
 
@@ -50,9 +50,8 @@ type plan struct {
 	isUnconfirmed bool // the topic directory has not reported all subscribers of the topic
 }
 
-// awaitPlanLocked waits for missing interest and for queue space, and then fills in to for a message with a body of
-// size bytes. It releases x.mu while it waits. The plan is an output parameter because returning it would slow
-// Publish down by 10%.
+// awaitPlanLocked waits for missing interest and for queue space, and then stores the plan for a message of size bytes
+// in *to. It releases x.mu while it waits. Returning the plan instead would slow Publish down by 10%.
 func (x *publisher) awaitPlanLocked(ctx context.Context, to *plan, h *codec.TopicHead, size int, isAcked bool) error {
 	// A topic with a cached route has already been validated.
 	if x.knownRouteLocked(h.Topic) == nil {
@@ -142,7 +141,7 @@ func (x *publisher) awaitPlanLocked(ctx context.Context, to *plan, h *codec.Topi
 	}
 }
 
-// hasSpaceLocked reports whether the queue of p can accept a message of any size after reserving ahead bytes for
+// hasSpaceLocked reports whether the queue of p can accept another message. ahead is the number of bytes reserved for
 // earlier waiters.
 func (x *publisher) hasSpaceLocked(p *peer, ahead int) bool {
 	return p.unsentBytes+ahead < x.cfg.QueueBytes && p.memory.Fits(ahead+spareBytes)
@@ -160,7 +159,7 @@ func (x *publisher) bytesAheadLocked(p *peer, w *waiter) (bytes int) {
 			break
 		}
 		if isIdle && len(other.queues) > 1 {
-			continue // this waiter may be blocked on another queue, and must not keep p idle
+			continue // reserving space for a waiter that is blocked elsewhere would leave p idle
 		}
 		bytes += other.size
 	}
@@ -171,7 +170,6 @@ func (x *publisher) backlogHasSpaceLocked(b *groupBacklog, ahead int) bool {
 	return b.memory.Held()+ahead < x.cfg.QueueBytes && b.memory.Fits(ahead+spareBytes)
 }
 
-// search returns the position of w in l, or the position at which it would be inserted.
 func (l *waitQueue) search(w *waiter) (i int, found bool) {
 	return slices.BinarySearchFunc(l.waiters, w.number, func(other *waiter, number uint64) int { return cmp.Compare(other.number, number) })
 }
@@ -218,14 +216,14 @@ func (w *waiter) leave() {
 	}
 }
 
-// spaceWaitLocked returns how long a message on route should wait for space in the queue of p before checking again.
-// A result of zero or less means that it should stop waiting.
+// spaceWaitLocked returns how long Publish should wait for space in the queue of p before checking again. Zero or less
+// means that Publish should stop waiting.
 func (x *publisher) spaceWaitLocked(p *peer, route *route) time.Duration {
 	roundTrip := x.roundTripToLocked(p)
 	stall := stallTime + 3*roundTrip
 
-	// On a low-bandwidth link one batch can take many seconds, so transferred bytes count as progress, like a reply.
-	// They do not count while batches keep failing, because they then belong to other traffic.
+	// On a low-bandwidth link one batch can take many seconds, so transferred bytes count as progress. While batches
+	// keep failing, ignore transferred bytes, which then belong to other traffic.
 	if time.Since(p.lastProgress) > stall/2 && time.Since(p.progressRead) >= measureEvery && time.Now().After(p.failingUntil) {
 		p.progressRead = time.Now()
 		p.lastProgress = later(p.lastProgress, x.mail.LastProgressOf(p.name, protocol.TopicPubsub))
@@ -252,8 +250,8 @@ func (x *publisher) roundTripToLocked(p *peer) time.Duration {
 	return p.roundTrip
 }
 
-// anotherKeepsUpLocked reports whether waiting for slow would delay another node or group of route. Local
-// subscriptions do not count, or a low-bandwidth link would never apply backpressure.
+// anotherKeepsUpLocked reports whether waiting for the peer slow would delay another receiver on the route. Local
+// subscriptions do not count, because otherwise a low-bandwidth link would never apply backpressure.
 func (x *publisher) anotherKeepsUpLocked(slow *peer, route *route) bool {
 	isRemote := func(p *peer) bool { return p != slow && p.instance != x.self() }
 	for _, p := range route.peers {
