@@ -15,11 +15,11 @@ type paddedProbes struct {
 	probes [256]*probe
 }
 
-// SendPadded sends the instance key a probe of size bytes before encryption. The returned channel is closed when the
-// ack arrives.
+// SendPadded sends a probe, padded to size bytes before encryption, to the instance with the given key. The returned
+// channel is closed when the ack arrives.
 //
-// The peer's memberlist skips the padding as an unknown field, and the local one ignores the ack. The probe is not
-// used to measure round-trip time, since it takes longer on a slow link.
+// The peer's memberlist skips the padding as an unknown field, and this node's memberlist ignores the ack. The probe is
+// not used to measure round-trip time, since it takes longer on a slow link.
 func (t *Transport) SendPadded(key string, to netip.AddrPort, size int) (acked <-chan struct{}) {
 	p := t.padded.add(to)
 	ping := func(padding int) []byte {

@@ -17,8 +17,8 @@ import (
 
 var errOverloaded = errors.New("this process is starved of CPU and could miss the response")
 
-// skipsProbe reports whether packet is a probe whose result this node must ignore because it is overloaded. The
-// caller then returns a local error, after which memberlist suspects nobody. One probe in eight still counts, so that
+// skipsProbe reports whether packet is a probe whose result must be ignored because this node is overloaded. The caller
+// then returns a local error, so that memberlist does not suspect the peer. One probe in eight still counts, so that
 // crashes are detected even if all members are overloaded.
 func (t *Transport) skipsProbe(packet []byte) bool {
 	if t.Late.Load() {
@@ -34,9 +34,9 @@ func (t *Transport) skipsProbe(packet []byte) bool {
 // probeTrips is the number of round trips for a probe over a stream: TCP, TLS, the probe itself, and one spare.
 const probeTrips = 4
 
-// openProbe opens a stream for a probe. memberlist suspects a node only after this stream has failed, however long
-// that takes, and the node responds on it without memberlist's locks. The stream's timeout therefore decides which
-// nodes are suspected:
+// openProbe opens a stream for a probe. The stream's timeout decides which nodes are suspected, because memberlist
+// waits for the stream to fail, however long that takes. The peer answers without taking memberlist's locks. There are
+// three cases:
 //   - A refused connection fails immediately, because the process is gone.
 //   - An unresponsive host gets timeout, or two known round trips if that is longer.
 //   - An accepted connection gets an additional Config.ProbeGrace, because the process exists and may be short of
@@ -70,9 +70,8 @@ func (t *Transport) openProbe(ctx context.Context, via DialFunc, addr, key strin
 	return s, nil
 }
 
-// sleepAwake sleeps for d, counting only time in which this process runs, so that a node does not blame a peer for
-// its own delays. It sleeps in short steps: a stall uses up only one, and in an overloaded process every step takes
-// longer.
+// sleepAwake sleeps for d, but longer if this process stalls or is overloaded, so that a node does not blame a peer for
+// its own delays. It sleeps in eight steps: a long stall uses up only one step, and overload lengthens every step.
 func sleepAwake(ctx context.Context, d time.Duration) {
 	const steps = 8
 	for i := 0; i < steps && await.Sleep(ctx, d/steps); i++ {
@@ -88,8 +87,8 @@ func (probeConn) SetDeadline(time.Time) error { return nil }
 // ErrOtherInstance means that the node at an address is not the instance that Ping asked for.
 var ErrOtherInstance = errors.New("another node or instance has the address")
 
-// Ping sends a memberlist probe over a stream, and returns nil if the instance key acknowledges it. memberlist closes
-// the connection on a probe for another instance. With certificates, the peer must also authenticate as name.
+// Ping sends a memberlist probe over a stream, and returns nil if the instance with the given key acknowledges it. Any
+// other instance closes the connection. With certificates, the peer must also authenticate as name.
 func (t *Transport) Ping(ctx context.Context, via DialFunc, addr netip.AddrPort, name, key string, timeout time.Duration) error {
 	err := t.PingForReason(ctx, via, addr, name, key, timeout)
 	if errors.As(err, new(RejectedError)) {

@@ -13,8 +13,8 @@ import (
 // receiptBits keeps the sequence numbers of Receipts apart from those of memberlist and of padded probes.
 const receiptBits = paddedBit | 1<<30
 
-// receiptRange is how many sequence numbers each Receipts has. Successive ones use different ranges, so that a late
-// ack for one does not count for the next.
+// receiptRange is how many sequence numbers each Receipts has. Each new Receipts uses a different range, so that it
+// ignores late acks meant for its predecessor.
 const receiptRange = 1 << 20
 
 // Receipts sends packets that their receivers acknowledge. Each packet includes a memberlist ping, which peers of
@@ -30,7 +30,8 @@ type Receipts struct {
 	payloads map[uint32][]byte // payloads of the latest acks
 }
 
-// NewReceipts returns a Receipts for the instance self. Any earlier Receipts of the transport stops receiving acks.
+// NewReceipts returns a Receipts. self is this instance's key. Any earlier Receipts of the transport stops receiving
+// acks.
 func (t *Transport) NewReceipts(self string) *Receipts {
 	r := &Receipts{transport: t, self: self, first: receiptBits, numbers: make(map[string]uint32), payloads: make(map[uint32][]byte)}
 	if earlier := t.receipts.Load(); earlier != nil {
@@ -40,8 +41,8 @@ func (t *Transport) NewReceipts(self string) *Receipts {
 	return r
 }
 
-// Send sends the user message msg to the instance key, and discards any earlier ack from that instance. It includes
-// the memberlist message extra if the packet then has at most limit bytes. Either message may be nil.
+// Send sends the user message msg to the instance with the given key, and discards any earlier ack from that instance.
+// It adds the memberlist message extra if the packet stays within limit bytes. Either message may be nil.
 func (r *Receipts) Send(key string, to netip.AddrPort, msg, extra []byte, limit int) {
 	r.mu.Lock()
 	number, known := r.numbers[key]
@@ -65,7 +66,7 @@ func (r *Receipts) Send(key string, to netip.AddrPort, msg, extra []byte, limit 
 	_, _ = r.transport.WriteToAddress(packet, memberlist.Address{Name: key, Addr: to.String()}) // best effort
 }
 
-// Ack returns the payload of the ack that the instance key has sent since the last Send to it.
+// Ack returns the payload of the ack received from an instance since the last Send to that instance.
 func (r *Receipts) Ack(key string) (payload []byte, ok bool) {
 	r.mu.Lock()
 	defer r.mu.Unlock()

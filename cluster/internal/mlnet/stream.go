@@ -34,7 +34,7 @@ const (
 	// maxMemory limits the total size that open streams have announced, which memberlist allocates up front.
 	maxMemory = 64 << 20
 
-	// smallStream is the size up to which a stream is not charged, so that probes still work when maxMemory is
+	// Streams of up to smallStream bytes do not count against maxMemory, so that probes still work when it is
 	// exhausted.
 	smallStream = 64 << 10
 
@@ -151,12 +151,12 @@ type stream struct {
 	head   []byte         // the first bytes read
 
 	in       *bufio.Reader // created by the first Read or by beginsControl
-	begun    bool          // Read has checked the header
-	left     int           // bytes that may still be read
-	entries  int           // state exchange entries still to be checked
-	checked  int           // bytes that may be read before the next entry must be checked
-	progress int           // bytes read since the deadline was set
-	err      error         // why the stream was rejected
+	begun    bool
+	left     int   // bytes that may still be read
+	entries  int   // state exchange entries still to be checked
+	checked  int   // bytes that may be read before the next entry must be checked
+	progress int   // bytes read since the deadline was set
+	err      error // why the stream was rejected
 }
 
 // newStream returns a stream that is closed when ctx is done or on Shutdown. raw is the connection beneath conn's
@@ -226,7 +226,7 @@ func (s *stream) checkHeader() error {
 	}
 	if s.entries > 0 && s.t.Leaf.Load() {
 		// A node is trying to exchange state with this leaf.
-		s.err = io.ErrUnexpectedEOF // not reported; the peer then asks which members it can join
+		s.err = io.ErrUnexpectedEOF // not reported as a rejection; the peer then asks which members it can join
 		return nil
 	}
 	s.left = size + smallStream
@@ -251,7 +251,7 @@ func (s *stream) checkEntry() error {
 			return errLonger
 		}
 		if broken != nil {
-			// As in checkHeader.
+			// The connection failed, which is not reported as a rejection.
 			s.err = broken
 			return nil
 		}

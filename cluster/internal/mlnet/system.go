@@ -11,7 +11,6 @@ import (
 	"github.com/parley-mesh/parley/internal/net/underlay"
 )
 
-// system is the operating system's network.
 type system struct{}
 
 func System() underlay.Network { return system{} }
@@ -35,8 +34,8 @@ func (system) ListenPacket(addr netip.AddrPort) (underlay.PacketConn, error) {
 	return udp, nil
 }
 
-// DialFrom implements underlay.Machine. It binds even if local is zero, because a port that the kernel picks in
-// connect may be shared with other connections.
+// DialFrom implements underlay.Machine. It binds the socket even if local is zero, because the kernel may share an
+// unbound socket's source port with other connections.
 func (system) DialFrom(ctx context.Context, local, to netip.AddrPort) (net.Conn, error) {
 	dialer := net.Dialer{
 		LocalAddr: net.TCPAddrFromAddrPort(local),

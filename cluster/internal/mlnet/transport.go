@@ -33,13 +33,13 @@ type Config struct {
 	StreamTimeout time.Duration  // memberlist's TCPTimeout
 	ProbeTimeout  time.Duration  // minimum timeout for a probe over TCP
 	AckTimeout    time.Duration  // memberlist's ProbeTimeout
-	Observer      bool           // the node is an observer
+	Observer      bool
 	Log           *slog.Logger
 
-	// IsMember reports whether the instance key is a member at addr.
+	// IsMember reports whether the instance with the given key is a member at addr.
 	IsMember func(key string, addr netip.AddrPort) bool
 
-	// Audience returns what the instance key may read at addr. If it is nil, every receiver is Trusted.
+	// Audience returns what an instance at addr may read. If it is nil, every receiver is Trusted.
 	Audience func(key string, addr netip.AddrPort) Audience
 
 	// ProbeGrace returns the extra time for a probe whose connection was accepted.
@@ -69,14 +69,14 @@ type Config struct {
 	// MaxStreams until release is called.
 	OnControl func(cs *ControlStream, release func())
 
-	// OnGreeting serves a package trust greeting, whose connection is closed when it returns. reserve charges bytes
-	// to Memory.
+	// OnGreeting serves a stream for which trust.IsGreeting is true. The stream is closed when OnGreeting returns.
+	// reserve takes bytes from Transport.Memory.
 	OnGreeting func(ctx context.Context, conn *tls.Conn, reserve func(int) bool) error
 
-	// Locate returns the current address of the instance key, which memberlist knows as addr.
+	// Locate returns the current address of an instance that memberlist knows at addr.
 	Locate func(key, addr string) string
 
-	// Route, if not nil, returns the DialFunc for a stream that memberlist opens to the instance key.
+	// Route, if not nil, returns the DialFunc for a stream that memberlist opens to an instance.
 	Route func(key, addr string) DialFunc
 
 	// OnReached, if not nil, is called with the certified name of the node that a dial of addr reached.

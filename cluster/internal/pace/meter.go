@@ -12,8 +12,8 @@ import (
 // meterStep limits each read to the bytes that the rate allows in this duration.
 const meterStep = 50 * time.Millisecond
 
-// A reader counts as light while it stays within a burst of lightBurst bytes plus lightRate bytes per second. That is
-// enough for handshakes and pings, which therefore never wait behind bulk transfers.
+// A reader counts as light while it stays within a burst of lightBurst bytes plus lightRate bytes per second. Light
+// readers do not wait behind bulk transfers, and the allowance is enough for handshakes and pings.
 const (
 	lightBurst = 8 << 10
 	lightRate  = 256
@@ -22,7 +22,7 @@ const (
 // Meter shares a byte rate among readers. The zero value is ready for concurrent use.
 type Meter struct {
 	mu        sync.Mutex
-	paid      time.Time // time at which all bytes read so far are within the rate
+	paid      time.Time // time by which the rate will have covered all bytes read so far
 	lightPaid time.Time // like paid, counting only light readers
 }
 
@@ -57,7 +57,7 @@ func (r *meteredReader) isLight(n int) bool {
 	return debt <= most
 }
 
-// charge accounts for bytes that take cost at the metered rate, and returns how long the reader must wait.
+// charge accounts for a read, and returns how long the reader must wait. cost is the read's size divided by the rate.
 func (m *Meter) charge(cost time.Duration, light bool) time.Duration {
 	m.mu.Lock()
 	defer m.mu.Unlock()

@@ -19,11 +19,11 @@ const pageSize = 2048
 // Table is a set of entries, sorted by key and owner. The zero value is empty. It does no locking.
 type Table struct {
 	pages []page
-	lease *lease // the most recent lease
+	lease *lease
 }
 
-// lease marks the pages that a table has created since its last Clone, which it may modify in place. It is atomic
-// because several readers may clone concurrently.
+// A lease marks the pages that a table has created since its last Clone. The table may modify those pages in place. The
+// flag is atomic because several readers may clone concurrently.
 type lease struct{ ended atomic.Bool }
 
 // currentLease returns the lease of the pages that are not shared with a clone.
@@ -119,7 +119,7 @@ func (t *Table) spare(at position, size, recordSize int) int {
 	}
 	space := pageSize - size
 	isAtEnd := at.page > 0 && at.page == len(t.pages)-1 && at.start+recordSize == size
-	if !isAtEnd { // at the end of the table, a sorted snapshot will fill the page without reallocating
+	if !isAtEnd { // only the last page gets full capacity, so that loading a sorted snapshot does not reallocate it
 		space = min(space, size/8)
 	}
 	return space - space%recordSize
@@ -151,8 +151,8 @@ func (t *Table) Remove(key []byte, owner uint64) {
 	t.splice(at, nil)
 }
 
-// replace replaces page i with one page for each non-empty part. The new pages inherit its lease, since one may share
-// its bytes.
+// replace replaces page i with one page for each non-empty part. The new pages inherit its lease, since a part may
+// share the old page's memory.
 func (t *Table) replace(i int, parts ...[]byte) {
 	pages := make([]page, 0, 3)
 	for _, records := range parts {
@@ -168,8 +168,7 @@ func (t *Table) replace(i int, parts ...[]byte) {
 	t.tidy(i, i+len(pages))
 }
 
-// tidy merges the pages at both ends of a range with their neighbors if they are small, and shrinks the list of
-// pages.
+// tidy merges small pages at the boundaries of the page range [first, end), and frees unused capacity in t.pages.
 func (t *Table) tidy(first, end int) {
 	t.joinIfSmall(end)
 	t.joinIfSmall(first)
