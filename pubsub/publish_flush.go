@@ -35,8 +35,8 @@ func (t *Topics) Flush(ctx context.Context) error {
 	return nil
 }
 
-// extendFlushesLocked makes every Flush that covers the number from also wait for everything that is currently
-// queued.
+// extendFlushesLocked makes each Flush that is waiting for the message numbered from also wait for everything that is
+// currently queued.
 func (x *publisher) extendFlushesLocked(from uint64) {
 	for last := range x.flushes {
 		if *last >= from {
@@ -60,8 +60,8 @@ func (x *publisher) delaysFlushLocked(last uint64) bool {
 	return x.declared.delaysFlush(last)
 }
 
-// delaysFlush reports whether Flush must wait for messages that are held for the directory's response. It does not
-// wait on a leaf without homes, just as it does not wait for failed nodes.
+// delaysFlush reports whether Flush must wait for messages that are buffered until the topic directory responds. Flush
+// does not wait if no home is reachable.
 func (d *declaredTopics) delaysFlush(last uint64) bool {
 	return d.isUnconfirmed() && !d.isCutOff && d.held.holds(last)
 }
@@ -171,8 +171,8 @@ func (x *publisher) hasJobsForSelf(group string) bool {
 	return false
 }
 
-// beginShutdown starts counting dropped messages. A running publisher reports such messages to their subscribers
-// later, but one that is shutting down cannot.
+// beginShutdown starts counting dropped messages for Drain's error, because a publisher that is shutting down can no
+// longer report them to the subscribers.
 func (x *publisher) beginShutdown() {
 	x.mu.Lock()
 	defer x.mu.Unlock()
@@ -185,8 +185,7 @@ func (x *publisher) noteGivenUpLocked(target string, messages int) {
 	}
 }
 
-// hasFailed reports whether p is marked as failed. Unlike a peer that shut down gracefully, it may still have
-// subscribers.
+// hasFailed reports whether p is marked as failed, as opposed to having shut down gracefully.
 func (x *publisher) hasFailed(p *peer) bool {
 	m, ok := x.node.Member(p.name)
 	return ok && m.Instance == p.id && m.Status == cluster.Failed

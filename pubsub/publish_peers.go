@@ -24,7 +24,7 @@ const (
 	// unlisted peer expires without any event.
 	reconcileInterval = gossipTime / 2
 
-	// sleepTime is the gap between two checks above which the process or machine is assumed to have been suspended.
+	// If two checks are more than sleepTime apart, the process or machine is assumed to have been suspended.
 	sleepTime = 3 * reconcileInterval
 )
 
@@ -55,7 +55,7 @@ type publisher struct {
 	droppedForDown uint64 // copies for the subscribers in Receipt.Down, which stats.Dropped omits
 
 	flushes       map[*uint64]bool         // for each blocked Flush, the highest number that it waits for
-	ended         *pattern.Index[selector] // local selectors closed by shutdown; nil before closeToSelf
+	ended         *pattern.Index[selector] // patterns of this node's subscriptions that shutdown has closed; nil until closeToSelf runs
 	givenUp       tally                    // messages dropped since Drain started; nil before that
 	queuedAtClose tally
 
@@ -64,7 +64,7 @@ type publisher struct {
 
 	started bool    // rendezvous nodes have been chosen
 	digest  uint64  // hash of the live non-leaf members when the rendezvous nodes were chosen
-	relied  []*peer // the steady rendezvous nodes that were chosen first; nil after falling back to all members
+	relied  []*peer // the initial rendezvous nodes, which report earlier subscribers; nil after falling back to all members
 }
 
 // A peer holds a publisher's state for one node instance that may subscribe.
@@ -181,7 +181,7 @@ func (x *publisher) watchMembers() {
 }
 
 // reconcileLocked updates the peers from the member list, and adds the subscribers that the topic directory has
-// reported. If only leaves have changed, its cost does not depend on the number of peers.
+// reported. If only leaves have changed, it normally checks only those leaves.
 func (x *publisher) reconcileLocked() {
 	x.members = x.node.GroupsChanged()
 	hasNewView := x.updateViewLocked()
@@ -247,7 +247,7 @@ func (x *publisher) updatePresenceLocked(p *peer, slept bool) {
 	case p.presence == left:
 		x.removeLocked(p)
 	case p.presence == down && was != down:
-		// The peer has just failed. Publish stops waiting for it, and its unsent messages become gaps.
+		// The peer has just failed. Stop waiting for it, and drop its unsent messages.
 		x.down[p] = struct{}{}
 		delete(x.lacking, p)
 		x.giveUpLocked(p)
@@ -285,7 +285,7 @@ func (x *publisher) findPeersLocked(live map[string]bool, departures bool) {
 			steady = append(steady, p)
 		}
 	}
-	// Only the first choice matters: later subscribers find this node registered with the rendezvous nodes.
+	// Only the initial rendezvous nodes must report their subscribers. Later subscribers find this node themselves.
 	if !x.started {
 		x.started = true
 		x.relyOnLocked(steady)
@@ -298,8 +298,8 @@ func (x *publisher) addPeersLocked(service string) {
 	}
 }
 
-// relyOnLocked keeps the rendezvous nodes that have reported their new subscribers, or may still do so. If fewer than
-// a quorum remain, it falls back to fetching from all members.
+// relyOnLocked stores in x.relied the rendezvous nodes that have reported their new subscribers, or may still do so. If
+// they are fewer than a quorum, it fetches from all members instead.
 func (x *publisher) relyOnLocked(rendezvous []*peer) {
 	x.relied = slices.DeleteFunc(rendezvous, func(p *peer) bool { return p.have == 0 && (p.presence != alive || p.noTopics) })
 	if len(x.relied) < quorum {
@@ -349,7 +349,7 @@ func (x *publisher) giveUpLocked(p *peer) {
 		why = ErrClosed
 	}
 	if x.givenUp != nil && p.maySubscribe() && x.hasFailed(p) {
-		// This node is shutting down, so it cannot report the gaps when the peer returns.
+		// This node is shutting down, so it cannot report the drops when the peer returns.
 		x.noteGivenUpLocked(p.name, p.countMessages(x.number))
 	}
 	x.dropHeldLocked(p)

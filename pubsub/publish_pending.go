@@ -16,8 +16,8 @@ import (
 // interest arrives.
 
 const (
-	// holdTime is how long messages are held for a peer that is listed as alive but does not respond. It does not
-	// apply if the topic directory has matched the peer's declared patterns; the messages then wait like queued ones.
+	// holdTime is how long messages are buffered for a peer that is listed as alive but does not respond. There is no
+	// time limit if the topic directory has reported that the peer's patterns match.
 	holdTime = 30 * time.Second
 
 	// heldOverhead is the approximate size of a heldMessage in bytes, excluding its head and body.
@@ -30,7 +30,7 @@ type heldMessages struct {
 	messages []*heldMessage // oldest first
 	since    time.Time      // when the oldest message was added
 	memory   budget.Account
-	missed   map[string]*missedMessages // by topic, or under "" beyond maxGapTopics; all are newer than the held messages
+	missed   map[string]*missedMessages // counts of unbuffered messages by topic, or under "" beyond maxGapTopics; all are newer than messages
 }
 
 // A heldMessage is shared by all peers that it is held for.
@@ -42,9 +42,8 @@ type heldMessage struct {
 	route  *route       // the route when the message was published
 	groups []string     // groups that have received the message or counted it as missed
 
-	// isCounted is set if Stats.Dropped already includes the message, or will include it if a known subscriber misses
-	// it. The message is then not counted again for subscribers that the topic directory has yet to report, since
-	// they may be the same nodes or may not exist.
+	// isCounted prevents counting the message twice in Stats.Dropped. It is set if a drop is, or would be, counted for
+	// a known subscriber. No drop is then counted for subscribers that the topic directory has yet to report.
 	isCounted bool
 }
 
@@ -85,7 +84,7 @@ func (h *heldMessages) add(m *heldMessage) bool {
 	return true
 }
 
-// miss counts a missed message. groups lists the groups that have already received or counted it.
+// miss counts a message that was not buffered. groups lists the groups that have received it or counted it as missed.
 func (h *heldMessages) miss(topic string, groups []string) {
 	if h.missed == nil {
 		h.missed = make(map[string]*missedMessages)
@@ -117,7 +116,7 @@ func (h *heldMessages) take() []*heldMessage {
 	return messages
 }
 
-// holdForLocked holds m until the patterns of p are known.
+// holdForLocked buffers m until the patterns of p are known.
 func (x *publisher) holdForLocked(p *peer, m *heldMessage) {
 	m.isCounted = m.isCounted || p.maySubscribe()
 	if !p.held.add(m) && p.maySubscribe() {
@@ -125,7 +124,6 @@ func (x *publisher) holdForLocked(p *peer, m *heldMessage) {
 	}
 }
 
-// dropHeldLocked discards the messages that are held for p, and counts them as missed.
 func (x *publisher) dropHeldLocked(p *peer) {
 	for _, m := range p.held.take() {
 		p.held.miss(m.head.Topic, m.groups)
@@ -135,7 +133,7 @@ func (x *publisher) dropHeldLocked(p *peer) {
 	}
 }
 
-// dropUnconfirmedLocked discards the messages that are held for the topic directory's response, and counts them as
+// dropUnconfirmedLocked discards the messages that were buffered until the topic directory responds, and counts them as
 // missed.
 func (x *publisher) dropUnconfirmedLocked() {
 	held := &x.declared.held
@@ -163,7 +161,7 @@ func (x *publisher) holdLocked(to *plan, h *codec.TopicHead, body []byte, kept *
 		}
 	}
 	for p := range x.lacking {
-		// Other peers are routed according to their last known interest.
+		// Buffer only for peers whose interest is unknown or possibly stale. The others use their last known interest.
 		if (p.have == 0 && !p.noTopics || p.maybeStale) && !m.wasRoutedTo(p) {
 			x.inheritHeldLocked(p)
 			copyBodyFor(&p.held)
@@ -182,8 +180,8 @@ func (m *heldMessage) wasRoutedTo(p *peer) bool {
 	return slices.Contains(m.route.peers, p) || slices.Contains(m.route.down, p)
 }
 
-// inheritHeldLocked copies to p the messages that are held for the directory's response, because p may be one of the
-// subscribers that they are waiting for.
+// inheritHeldLocked copies to p the messages that are buffered until the topic directory responds, because p may turn
+// out to subscribe to them.
 func (x *publisher) inheritHeldLocked(p *peer) {
 	if p.instance == x.self() {
 		return
@@ -196,7 +194,7 @@ func (x *publisher) inheritHeldLocked(p *peer) {
 	p.heldThrough = x.number
 	for topic, missed := range x.declared.held.missed {
 		if topic == "" && p.have != 0 || p.subscribesTo(topic, 0) {
-			continue // the messages were routed to p, or p has already inherited this count
+			continue // the messages were routed to p, or their count was already copied to p
 		}
 		if own := p.held.missed[topic]; own == nil || own.count < missed.count {
 			if p.held.missed == nil {
@@ -242,35 +240,35 @@ func (x *publisher) releaseHeldLocked(p *peer) {
 		x.reportMissedLocked(p, topic, m)
 	}
 	x.queueGapsLocked(p)
-	x.updateGroupsLocked() // queues the groups' drop notices
-	if len(messages) > 0 { // the released messages were queued under new numbers
+	x.updateGroupsLocked() // queues the drop reports for groups
+	if len(messages) > 0 { // the released messages have new numbers, which a waiting Flush would not cover
 		x.extendFlushesLocked(messages[0].number)
 	}
 }
 
 func (x *publisher) releaseToNodeLocked(p *peer, m *heldMessage) {
 	switch {
-	case m.head.Ack != 0: // Publish has already failed, and the caller may have retried
+	case m.head.Ack != 0: // Acked messages are not delivered late, because the caller may have retried
 		p.noteGap(m.head.Topic, 1)
 		x.stats.Dropped++
-	case m.kept != nil && len(m.kept.body) > 0 && !p.extended: // without stamps, the peer would not recognize the later replay as a duplicate
+	case m.kept != nil && len(m.kept.body) > 0 && !p.extended: // skip it: an older peer would deliver the later replay as a duplicate
 	default:
-		_, _ = x.queueLocked(p, &m.head, m.body, m.kept, false) // a failure is recorded as a gap
+		_, _ = x.queueLocked(p, &m.head, m.body, m.kept, false) // a failure is recorded as a drop
 	}
 }
 
 func (x *publisher) releaseToGroupLocked(g *groupRoute, m *heldMessage) {
 	m.groups = append(slices.Clip(m.groups), g.name)
 	if m.head.Ack != 0 {
-		// Publish has already failed, and the caller may have retried.
+		// Acked messages are not delivered late, because the caller may have retried.
 		x.groupQueueLocked(g.name).recordDrop(m.head.Topic)
 		x.stats.Dropped++
 		return
 	}
-	_ = x.queueJobLocked(g, newJob(&m.head, m.body), false) // a failure is recorded as a gap
+	_ = x.queueJobLocked(g, newJob(&m.head, m.body), false) // a failure is recorded as a drop
 }
 
-// reportMissedLocked converts the missed messages of a topic into gaps for p and for its groups.
+// reportMissedLocked reports a topic's missed messages to the matching subscriptions and groups of p.
 func (x *publisher) reportMissedLocked(p *peer, topic string, m *missedMessages) {
 	if topic == "" {
 		// These messages were counted together because there were too many topics, so they cannot be matched against

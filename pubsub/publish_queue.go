@@ -45,7 +45,7 @@ type batch struct {
 	messages      int
 	hasGaps       bool
 	hasAcks       bool
-	kept          []*keptMessage // retained messages whose copies or stamps are in the batch
+	kept          []*keptMessage // retained messages that the batch carries, in full or only as a timestamp
 
 	runsAt  int             // offset of the first run
 	last    codec.TopicHead // head of the last run
@@ -71,7 +71,7 @@ func (q *sendQueue) holds(number uint64) bool {
 	return slices.ContainsFunc(q.batches, func(b *batch) bool { return b.number <= number && (b.messages > 0 || b.hasGaps) })
 }
 
-// queueLocked adds a message to the queue of p and returns its batch. On error, the message is recorded as a gap.
+// queueLocked adds a message to the queue of p and returns its batch. On error, the message is recorded as dropped.
 // kept is nil unless the message is retained.
 func (x *publisher) queueLocked(p *peer, h *codec.TopicHead, body []byte, kept *keptMessage, isFull bool) (*batch, error) {
 	err := checkSize(body, p.maxCall)
@@ -85,7 +85,7 @@ func (x *publisher) queueLocked(p *peer, h *codec.TopicHead, body []byte, kept *
 		x.startSendingLocked(p)
 		return nil, err
 	}
-	// Subscribers must learn of a gap before they receive a later message.
+	// Subscribers must learn of dropped messages before they receive a later message.
 	x.queueGapsLocked(p)
 	if kept != nil {
 		h = kept.headFor(p, *h)
@@ -99,7 +99,6 @@ func (x *publisher) queueLocked(p *peer, h *codec.TopicHead, body []byte, kept *
 // last run of p if the heads are equal and the buffer has capacity, and reports whether it did so.
 func (x *publisher) joinRunLocked(p *peer, h *codec.TopicHead, body []byte) bool {
 	if len(p.batches) == p.sent || p.gaps != nil || checkSize(body, p.maxCall) != nil {
-		// There is no unsent batch, a gap must be sent first, or the message is too large for this peer.
 		return false
 	}
 	b := p.batches[len(p.batches)-1]
@@ -115,7 +114,7 @@ func (x *publisher) joinRunLocked(p *peer, h *codec.TopicHead, body []byte) bool
 func (x *publisher) appendMessageLocked(p *peer, h *codec.TopicHead, body []byte, kept *keptMessage) *batch {
 	b := x.tailLocked(p, h.Size()+len(body))
 	if b.last != *h || h.Stamp != 0 {
-		// Start a new run. A stamp applies to a single message, so a stamped message always starts one.
+		// Start a new run. A retained message always needs its own, because the run's head holds its timestamp.
 		p.extend(b, h.Append(b.buf, 0))
 		b.last = *h
 		b.countAt = len(b.buf) - 4
@@ -164,8 +163,8 @@ func (x *publisher) tailLocked(p *peer, size int) *batch {
 	return b
 }
 
-// batchCapacity returns the buffer size for a batch that needs need bytes and may grow to limit. It uses few distinct
-// sizes, so that batches are rarely copied and are likely to reuse a buffer that is still in the CPU cache.
+// batchCapacity returns a buffer size for a batch of need bytes that may grow to limit. Few distinct sizes are used, so
+// that batches are rarely copied and tend to reuse buffers that are still in the CPU cache.
 func batchCapacity(need, limit int) int {
 	size := minPooled
 	for size < 2*need {
@@ -248,8 +247,7 @@ func (q *sendQueue) noteGap(topic string, count int) {
 	q.gaps[topic] += min(count, codec.MaxTopicCount-q.gaps[topic])
 }
 
-// queueGapsLocked queues the counts of the messages dropped for p, followed by replays of the retained messages among
-// them.
+// queueGapsLocked queues the counts of the messages dropped for p. It then resends any of them that are retained.
 func (x *publisher) queueGapsLocked(p *peer) {
 	if p.gaps == nil || p.have == 0 { // before the first fetch, the peer's formats and size limit are unknown
 		return
@@ -258,8 +256,8 @@ func (x *publisher) queueGapsLocked(p *peer) {
 	p.gaps = nil
 	for topic, count := range gaps {
 		if count == 0 || topic != "" && !x.mayReceive(p, "", topic) {
-			// The entry is only a placeholder for a retained message to replay, or the policy denies the peer this
-			// topic.
+			// A zero count only schedules the replay of a retained message. Topics that the policy denies to the peer
+			// are not reported.
 			continue
 		}
 		h := codec.TopicHead{Kind: codec.TopicGap, Topic: topic}
@@ -276,8 +274,8 @@ func (x *publisher) droppedLocked(target string, count int, why error) {
 	x.log.Warn("published messages dropped", "peer", target, "messages", count, "err", why)
 }
 
-// dropQueueLocked converts the batches of p into gaps. If the peer may return, the batches that were already sent are
-// kept, because only resending them can show whether they arrived.
+// dropQueueLocked drops the batches of p and records the drops. If the peer may return, batches that were already sent
+// are kept, because only resending them can show whether they arrived.
 func (x *publisher) dropQueueLocked(p *peer, why error) {
 	for i, b := range p.batches {
 		outcome := unicast.NotDelivered

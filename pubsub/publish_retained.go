@@ -27,7 +27,7 @@ type keptMessages struct {
 type keptMessage struct {
 	head     codec.TopicHead // includes the stamp
 	body     []byte
-	missedBy map[*peer]bool // peers that missed the message, and get a replay after their gaps
+	missedBy map[*peer]bool // peers that missed the message; it is resent after their drop counts
 }
 
 func (k *keptMessages) find(topic string) int {
@@ -43,8 +43,8 @@ func (k *keptMessages) remove(i int) {
 	k.all = slices.Delete(k.all, i, i+1)
 }
 
-// replace retains a message instead of the previous one for its topic, if the quotas allow it. isNew is false if it
-// only replaces one non-empty message with another.
+// replace retains a message instead of the previous one for its topic, if the quotas allow it. isNew is false if both
+// the old and the new body are non-empty.
 func (k *keptMessages) replace(h codec.TopicHead, body []byte) (m *keptMessage, isNew bool, err error) {
 	i := k.find(h.Topic)
 	var old []byte
@@ -91,11 +91,11 @@ func (m *keptMessage) scheduleReplay(p *peer) {
 		m.missedBy = make(map[*peer]bool)
 	}
 	m.missedBy[p] = true
-	p.noteGap(m.head.Topic, 0) // replays are sent together with the gaps, so create an empty gap
+	p.noteGap(m.head.Topic, 0) // a zero count makes queueGapsLocked send the replay
 }
 
-// headFor adapts h for the copy of m that is sent to p. The head excludes subscriptions that this node has not
-// fetched yet, because they receive a replay.
+// headFor adapts h for the copy of m that is sent to p. The copy goes only to subscriptions that this node has already
+// fetched, because newer ones receive a replay.
 func (m *keptMessage) headFor(p *peer, h codec.TopicHead) *codec.TopicHead {
 	h.Through = p.have
 	h.Stamp = 0
@@ -132,9 +132,8 @@ func (x *publisher) keepLocked(h codec.TopicHead, body []byte, route *route) (*k
 	return m, nil
 }
 
-// getsAllStamps reports whether p receives the stamps of retained topics that it does not subscribe to. A leaf that
-// has declared its patterns does not, because retaining one topic per leaf would otherwise send every stamp to every
-// leaf.
+// getsAllStamps reports whether p receives the timestamps of retained topics that it does not subscribe to. A leaf that
+// has declared its patterns does not, because with one retained topic per leaf the traffic would be quadratic.
 func (x *publisher) getsAllStamps(p *peer) bool {
 	return !p.isDeclared || !x.deps.leaves.IsLeaf(p.name)
 }
@@ -151,8 +150,8 @@ func (x *publisher) supersede(topic string, stamp uint64) {
 	}
 }
 
-// replayKeptLocked sends the retained messages to the subscriptions of p that are newer than the revision had. After
-// the first fetch, p also receives the stamps of the other retained messages.
+// replayKeptLocked sends the retained messages to the subscriptions that p added after the given revision. After the
+// first fetch, p also receives the timestamps of the other retained messages.
 func (x *publisher) replayKeptLocked(p *peer, had uint64) {
 	for _, m := range x.kept.all {
 		isWanted := p.subscribesTo(m.head.Topic, had)
@@ -190,7 +189,7 @@ func (x *publisher) replayMissedLocked(p *peer) {
 	}
 }
 
-// queueStampLocked calls appendStampLocked if the policy allows it. If the queue is full, it schedules the stamp for
+// queueStampLocked queues the timestamp of m for p if the policy allows it. If the queue is full, the timestamp is sent
 // later.
 func (x *publisher) queueStampLocked(p *peer, m *keptMessage, after uint64) {
 	switch {
@@ -203,8 +202,8 @@ func (x *publisher) queueStampLocked(p *peer, m *keptMessage, after uint64) {
 	}
 }
 
-// appendStampLocked sends p the stamp of m without a body. Matching subscriptions that are newer than the revision
-// after treat it as a tombstone, so m must be a tombstone if p has any such subscription.
+// appendStampLocked sends p the timestamp of m without a body. Matching subscriptions newer than the given revision
+// treat this as a tombstone. If p has such a subscription, m must therefore be a tombstone.
 func (x *publisher) appendStampLocked(p *peer, m *keptMessage, after uint64) {
 	// Older releases cannot decode stamps. A peer that has not been fetched yet receives them after the fetch.
 	if p.extended && p.have != 0 {
@@ -222,20 +221,19 @@ type latestValues map[string]latestValue
 
 type latestValue struct {
 	from        string
-	since       uint64 // see feed
+	since       uint64 // orders the instances of the publishing node; see run.since
 	stamp       uint64
 	isTombstone bool
 }
 
-// admit reports whether the stamped run r should be passed to the handler.
+// admit records the retained message r, and reports whether it should be passed to the handler.
 func (v *latestValues) admit(r *run) bool {
 	if *v == nil {
 		*v = make(latestValues)
 	}
 	last, known := (*v)[r.Topic]
-	// Retained messages are lost with their instance, so a later instance of the same node wins even if its clock is
-	// behind. Comparing names is not enough, because a slow link can still deliver the last batches of a killed
-	// process.
+	// A restarted node's message wins over that of its earlier instance, even if its clock is behind. Compare
+	// instances, not arrival order, because a slow link can still deliver the last batches of a killed process.
 	isSuccessor := r.from == last.from && r.since > last.since
 	isOvertaken := r.Stamp < last.stamp && !isSuccessor
 	if isOvertaken || r.Stamp == last.stamp && r.Kind == codec.TopicReplay {
