@@ -116,7 +116,7 @@ func (d *distances) noteReceived(packet []byte, from netip.AddrPort) *probe {
 	return p
 }
 
-// LosesPackets reports whether the instance key has missed several consecutive direct probes.
+// LosesPackets reports whether an instance has missed several consecutive direct probes.
 func (t *Transport) LosesPackets(key string) bool {
 	const several = 3
 	t.distances.mu.Lock()
@@ -159,8 +159,7 @@ func (d *distances) noteExchangeLocked(link *distance) {
 	}
 }
 
-// NoteExchange records that the state of the instance key has arrived. An exchange counts for both nodes, whichever
-// started it.
+// NoteExchange records that an instance's state has arrived. An exchange counts for both nodes, whichever started it.
 func (t *Transport) NoteExchange(key string) {
 	d := &t.distances
 	d.mu.Lock()
@@ -211,8 +210,7 @@ func (t *Transport) withinHandshakeTime(peer net.Addr) (context.Context, context
 	}
 }
 
-// RoundTrip returns the round-trip time and send time of the latest answered probe to the instance key, or zero
-// values.
+// RoundTrip returns the round-trip time and send time of the latest probe that an instance answered, or zero values.
 func (t *Transport) RoundTrip(key string) (time.Duration, time.Time) {
 	link := t.distances.get(key)
 	return link.roundTrip, link.measured

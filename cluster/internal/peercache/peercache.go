@@ -1,7 +1,7 @@
 // Package peercache stores what a node knows about its cluster across restarts.
 //
-// Every node stores a few contacts, which it asks for revocations, and joins through if its seeds are gone. A member
-// also stores its whole member list, the [Roster].
+// Every node stores a few members as contacts. It asks them for revocations, and joins through them if its seeds are
+// gone. A member also stores its whole member list, the [Roster].
 package peercache
 
 import (
@@ -34,7 +34,7 @@ type Member struct {
 	Name string
 	Addr netip.AddrPort // the address that was dialed
 
-	also [3]netip.AddrPort // other addresses, in case the node restarts in another network; valid ones first
+	also [3]netip.AddrPort // other addresses, in case this node restarts in another network; unused slots are zero
 }
 
 // Add adds another address, unless it is already present or the list is full.
@@ -116,9 +116,9 @@ func (m *Cache) Members() []Member {
 	return m.members
 }
 
-// Update chooses contacts from listed, and writes them to dir if they have changed. It retains the previous contacts
-// until two members are alive, so that a node that is partitioned, or that reaches only an attacker, does not forget
-// the others.
+// Update chooses contacts from listed, and writes them to dir if they have changed. While fewer than two listed members
+// are alive, it also keeps the previous contacts. A node that is partitioned, or that reaches only an attacker,
+// therefore does not forget the cluster.
 func (m *Cache) Update(dir string, listed []Listed) error {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -142,7 +142,6 @@ func (m *Cache) Forget(dir string, matches func(name string) bool) error {
 	return m.writeLocked(dir)
 }
 
-// writeLocked writes File. m.mu is held.
 func (m *Cache) writeLocked(dir string) error {
 	text := fmt.Appendf(nil, "# Parley joins these if no seed answers. Delete this file to move the node to another cluster.\ncluster %s\n", m.cluster)
 	for _, member := range m.members {
@@ -155,7 +154,8 @@ func (m *Cache) writeLocked(dir string) error {
 }
 
 func (m *Cache) chooseLocked(listed []Listed) (chosen []Member) {
-	order := make(map[string]string, len(listed)) // each node has a different order, so that no member is everyone's contact
+	// Each node sorts the candidates differently, so that no member is everyone's contact.
+	order := make(map[string]string, len(listed))
 	alive := 0
 	for _, l := range listed {
 		sum := sha256.Sum256([]byte(m.self + " " + l.Name))

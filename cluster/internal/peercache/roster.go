@@ -16,8 +16,9 @@ import (
 	"github.com/parley-mesh/parley/internal/storage/fsutil"
 )
 
-// RosterFile holds a member's whole member list as JSON. It is separate from [File] because earlier releases limit the
-// size of that file. It is ignored without [File], so deleting that one file still resets a node.
+// RosterFile is the name of the file that holds a member's whole member list as JSON. The list is not in [File],
+// because earlier releases limit that file's size. RosterFile is ignored if [File] is missing, so deleting [File] still
+// resets a node.
 const RosterFile = "roster"
 
 const (
@@ -108,7 +109,7 @@ func (m *Cache) SaveRoster(dir string, self netip.AddrPort, peers []Peer) (isTru
 		return isTruncated, err
 	}
 	if _, err := os.Stat(filepath.Join(dir, File)); err != nil {
-		// The roster is ignored without File, which a server whose peers are all leaves has not written yet.
+		// LoadRoster requires File, which a member has not written yet if all its peers are leaves.
 		if err := m.writeLocked(dir); err != nil {
 			return false, err
 		}

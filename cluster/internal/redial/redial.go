@@ -1,5 +1,5 @@
-// Package redial holds the addresses at which a node expects a cluster member and has none, and decides which of them
-// to dial next. It does no I/O.
+// Package redial tracks the addresses at which a node expects a cluster member but finds none alive, and decides which
+// of them to dial next. It does no I/O.
 //
 // Seeds, saved members and members that failed or left all become a [Target]. A target's origin affects only its
 // priority:
@@ -44,8 +44,8 @@ const (
 	// maxBackoff is the longest backoff for an address at which something other than a member responds.
 	maxBackoff = 10 * time.Minute
 
-	// expectedBackoff replaces maxBackoff for seeds and failed members, which an operator may be fixing. It is in
-	// multiples of Cluster.Interval.
+	// expectedBackoff is the longest backoff for seeds and failed members, in multiples of Cluster.Interval. It
+	// replaces maxBackoff, because an operator may be fixing them.
 	expectedBackoff = 4
 )
 
@@ -72,7 +72,7 @@ type Outcome int
 const (
 	Unreachable Outcome = iota // nothing is listening, or there was no response
 	Rejected                   // something responded, but the join failed
-	Joined                     // the join succeeded; the target remains only if the address is not a member's own
+	Joined                     // the join succeeded, though a leaf or a proxy may have responded
 	Foreign                    // a node of another CA responded, so the address has a new owner
 )
 
@@ -175,8 +175,8 @@ func (s *Set) Next(c Cluster) (round Round) {
 	return round
 }
 
-// byPriorityLocked returns the entries, least recently dialed first. Among those never dialed, the most recently
-// missing comes first. s.mu is held.
+// byPriorityLocked returns the entries, least recently dialed first. Among those never dialed, the one that went
+// missing last comes first.
 func (s *Set) byPriorityLocked() []*entry {
 	entries := make([]*entry, 0, len(s.entries))
 	for _, e := range s.entries {
@@ -186,8 +186,8 @@ func (s *Set) byPriorityLocked() []*entry {
 	return entries
 }
 
-// seedsFirst moves a few seeds to the front. It leaves the rest of the budget to other targets, because a DNS name
-// can have many stale addresses.
+// seedsFirst moves a few seeds to the front. It does not move them all, because a DNS name with many stale addresses
+// would use up the dial budget.
 func seedsFirst(entries []*entry) []*entry {
 	var seeds, others []*entry
 	for _, e := range entries {
@@ -200,14 +200,14 @@ func seedsFirst(entries []*entry) []*entry {
 	return append(seeds, others...)
 }
 
-// share returns a random subset of entries, such that each entry is dialed by about dialers of the nodes.
+// share returns this node's random share of entries, such that about dialers nodes in the cluster pick each entry.
 func share(entries []*entry, dialers, nodes int) []*entry {
 	return slices.DeleteFunc(entries, func(*entry) bool { return rand.IntN(nodes) >= dialers })
 }
 
 func first(entries []*entry, most int) []*entry { return entries[:min(len(entries), most)] }
 
-// routineTurnLocked returns the entry to dial if a routine dial is due, and the time until the next one. s.mu is held.
+// routineTurnLocked returns the entry to dial if a routine dial is due, and the time until the next one.
 func (s *Set) routineTurnLocked(routine []*entry, c Cluster) (_ *entry, rest time.Duration) {
 	interval := c.Interval * time.Duration(max(c.Nodes, routineDialers)) / routineDialers
 	if time.Since(s.lastRoutine) > 2*interval {

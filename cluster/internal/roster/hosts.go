@@ -42,7 +42,8 @@ func inDomain(name, domain string) bool {
 	return strings.HasSuffix(canonical(name), canonical(domain))
 }
 
-// Rehost replaces the host in endpoint with to if it equals from, and leaves everything else unchanged.
+// Rehost returns endpoint with its host changed from one address to another. An endpoint with any other host is
+// returned unchanged.
 func Rehost(endpoint string, from, to netip.Addr) string {
 	host := codec.Endpoint{URL: endpoint}.Host()
 	if addr, err := netip.ParseAddr(host); err != nil || addr != from {
@@ -54,12 +55,11 @@ func Rehost(endpoint string, from, to netip.Addr) string {
 	}
 	rest, found := strings.CutPrefix(endpoint[start:], inBrackets(host))
 	if !found {
-		return endpoint // malformed endpoint
+		return endpoint
 	}
 	return endpoint[:start] + inBrackets(to.String()) + rest
 }
 
-// inBrackets formats an IP address for use in a URL.
 func inBrackets(addr string) string {
 	if strings.Contains(addr, ":") {
 		return "[" + addr + "]"

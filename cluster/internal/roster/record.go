@@ -57,11 +57,11 @@ type Record struct {
 	Status         Status
 	Since          time.Time     // time of the last status change
 	Undated        bool          // Since is only when this node learned of the failure, which may have happened much earlier
-	Fetched        Services      // services outside the metadata; outdated while its Revision is below the record's
+	Fetched        Services      // services that do not fit in the metadata; outdated while Behind is true
 	CertificateErr error         // set if the Status is Failed because the certificate is no longer valid
 	Forgotten      bool          // see cluster.Node.Forget
 	Presumed       bool          // the Status is Failed only because the instance was not found after a restart
-	HomeList       wire.HomeList // a leaf's newest list; on another leaf, only its Homes field is set
+	HomeList       wire.HomeList // a leaf's newest list of homes; if this node is a leaf too, only Homes is set
 	Broadcasts     BroadcastTransport
 
 	hosts *Hosts // allowed service hosts other than Addr; nil allows none
@@ -171,8 +171,7 @@ func (r *Record) Endpoint(service string) codec.Endpoint {
 // Advertised returns the URL or ":PORT" of a service, even if its host is not allowed, or "".
 func (r *Record) Advertised(service string) string {
 	if r.Services[service] != "" || r.Behind() && !r.Filter.MayHave(service) {
-		// Either the metadata has the service, or its filter shows that the service is gone despite the outdated
-		// copy.
+		// r.Fetched is not needed: either the metadata has the service, or r.Filter shows that the service is gone.
 		return r.Services[service]
 	}
 	return r.Fetched.Get(service)

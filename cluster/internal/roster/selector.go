@@ -6,8 +6,8 @@ import (
 	"github.com/parley-mesh/parley/cluster/internal/wire"
 )
 
-// Matches reports whether s selects r. A leaf and its home must agree on the result, so it depends only on the signed
-// metadata. It is therefore also true for a service or state that the instance only might have.
+// Matches reports whether s selects r. It uses only the signed metadata, so that a leaf and its home agree on the
+// result. The metadata summarizes some services and states in filters, so false positives are possible.
 func (r *Record) Matches(s wire.Selector) bool {
 	switch s.Kind {
 	case wire.SelectAll:

@@ -10,7 +10,7 @@ import (
 	"github.com/parley-mesh/parley/codec"
 )
 
-// goodbyeRetention is how long a goodbye is remembered, which is longer than gossip about the instance can last.
+// goodbyeRetention is how long a graceful leave is remembered. Gossip about the instance does not last that long.
 const goodbyeRetention = time.Minute
 
 const MaxWeight = 64 << 20
@@ -29,8 +29,8 @@ type Table struct {
 	Fetched   int    // number of services fetched from peers
 	Weight    int    // estimated memory use of those services
 
-	// InMemberlist maps the key of each peer that memberlist considers alive to the Stamp of memberlist's copy. It
-	// differs from the table after a goodbye, and while liveness checks keep an instance listed.
+	// InMemberlist maps the key of each peer that memberlist considers alive to the Stamp of memberlist's copy. The
+	// table can disagree with it after a graceful leave, and while liveness checks keep an instance listed.
 	InMemberlist map[string]uint64
 
 	own       string // key of this node's instance, which is never dropped
@@ -39,14 +39,15 @@ type Table struct {
 	instances map[string]*Record
 	gossipers map[string]*Record   // the instances that are neither leaves nor observers
 	names     map[string][]*Record // the current instance first; no observers
-	replaced  map[string][]uint64  // by name, the instances whose records rank has dropped
+	replaced  map[string][]uint64  // recent instances that Table.rank has dropped, by name
 	index     nameIndex
 	goodbyes  map[string]goodbye
 
 	leafGoodbyes int // number of goodbyes that belong to leaves
 }
 
-// goodbye outlives the record of an observer or a replaced instance, so that delayed gossip cannot bring it back.
+// goodbye records that an instance left gracefully, so that delayed gossip cannot bring it back. It outlives the record
+// of an observer or a replaced instance.
 type goodbye struct {
 	time time.Time
 	addr netip.AddrPort
@@ -129,8 +130,8 @@ func (t *Table) MayHold(key string) bool {
 	return t.MemberlistHolds(key) || t.Used() < t.max || t.Get(key).Alive() && len(t.InMemberlist)+1 < t.max
 }
 
-// MayList reports whether the member limit allows listing an instance that is not in memberlist. It always does for a
-// name that is already listed, so that replayed records cannot block a restart by filling the table.
+// MayList reports whether the member limit allows listing an instance that is not in memberlist. A name that is already
+// listed is always allowed, so that replayed records cannot block a restart by filling the table.
 func (t *Table) MayList(name string) bool { return t.Used() < t.max || t.Current(name) != nil }
 
 // HasCapacityFor is like MayList, but applies the leaf limit instead if r is a leaf.
@@ -212,8 +213,8 @@ func (t *Table) rank(name string) {
 	})
 	last := records[0]
 	for _, r := range slices.Clone(records[1:]) {
-		// Keep the newest goodbye while an older instance is listed as alive, since that one may have crashed
-		// undetected.
+		// Also keep the newest instance that has left while an older one is listed as alive, since the older one may
+		// have crashed undetected.
 		if r.Alive() || r.Key == t.own || r.Status == Left && r.Supersedes(records[0]) && last.Alive() {
 			last = r
 		} else {
@@ -223,7 +224,6 @@ func (t *Table) rank(name string) {
 	}
 }
 
-// maxReplaced is how many dropped instances of a name are remembered.
 const maxReplaced = 4
 
 func (t *Table) noteReplaced(r *Record) {
@@ -245,7 +245,7 @@ func (t *Table) Former(name string) []uint64 {
 	return slices.DeleteFunc(former, func(instance uint64) bool { return instance == records[0].Instance })
 }
 
-// evict drops a departed node if class has more than limit names. A live node and this node are never dropped.
+// evict drops a departed node if class has more than limit names. It never drops this node.
 func (t *Table) evict(class *nameClass, limit int) {
 	if class.count > limit && len(class.departed) > 0 {
 		t.Remove(class.departed[0].current.Key)
@@ -274,7 +274,8 @@ func (t *Table) Expire(now time.Time, left, failed time.Duration) bool {
 	return t.Len() < before
 }
 
-// NoteGoodbye records a goodbye, and reports whether it is the first one for a live instance.
+// NoteGoodbye records that an instance has left gracefully. It reports whether the instance is alive in the table and
+// was not already recorded as leaving.
 func (t *Table) NoteGoodbye(key string) bool {
 	r := t.instances[key]
 	ofMembers := len(t.goodbyes) - t.leafGoodbyes
@@ -297,14 +298,14 @@ func (t *Table) HasLeft(key string) bool {
 	return noted || t.instances[key] != nil && t.instances[key].Status == Left
 }
 
-// HasAddress reports whether the instance is at addr, or was until a recent goodbye.
+// HasAddress reports whether the instance is at addr, or was when it recently left.
 func (t *Table) HasAddress(key string, addr netip.AddrPort) bool {
 	r := t.instances[key]
 	return r != nil && r.Addr == addr || t.goodbyes[key].addr == addr
 }
 
-// Reserve returns an error unless Weight can grow by more bytes. If necessary, it first drops the fetched services of
-// departed and replaced instances.
+// Reserve returns an error if adding more bytes to Weight would exceed MaxWeight. If necessary, it first drops the
+// fetched services of departed and replaced instances.
 func (t *Table) Reserve(more int) error {
 	for r := range t.All() {
 		if t.Weight+more <= MaxWeight {
