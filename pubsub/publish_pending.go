@@ -30,7 +30,8 @@ type heldMessages struct {
 	messages []*heldMessage // oldest first
 	since    time.Time      // when the oldest message was added
 	memory   budget.Account
-	missed   map[string]*missedMessages // counts of unbuffered messages by topic, or under "" beyond maxGapTopics; all are newer than messages
+	// missed counts the later messages that were not buffered, by topic. Topics beyond maxGapTopics share the key "".
+	missed map[string]*missedMessages
 }
 
 // A heldMessage is shared by all peers that it is held for.

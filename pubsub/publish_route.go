@@ -9,13 +9,13 @@ const maxRoutes = 4096 // cached topics
 
 type route struct {
 	topic             string
-	version           uint64 // version of the declaration that covers the topic; see declaredTopics
+	version           uint64 // version of the topic's declaration to the topic directory
 	peers, down       []*peer
 	groups            []*groupRoute
 	downNames, denied []string
 	downGroups        []string // groups whose members are all down
 	groupNames        []string // names of groups and downGroups
-	ended             []string // groups whose last member was closed by this node's shutdown; "" is the node itself
+	ended             []string // local receivers closed by shutdown: group names, or "" for subscriptions outside groups
 }
 
 // routesChangedLocked invalidates the cached routes after the membership, an interest or the policy has changed.
@@ -29,7 +29,7 @@ func (x *publisher) routesChangedLocked() {
 	x.progress.Notify()
 }
 
-// mayReceive reports whether this node's policy allows p to subscribe to topic and, if group is not empty, to enter
+// mayReceive reports whether this node's policy allows p to subscribe to topic and, if group is not empty, to join
 // group.
 func (x *publisher) mayReceive(p *peer, group, topic string) bool {
 	if x.node.Identity() == nil || p.name == x.node.Name() {
@@ -47,8 +47,7 @@ func (x *publisher) knownRouteLocked(topic string) *route {
 	return x.latest
 }
 
-// versionOfLocked returns the version of the declaration that covers topic, preferably from the route cache. It
-// declares the topic if necessary.
+// versionOfLocked returns the version of the declaration that covers topic, declaring the topic if necessary.
 func (x *publisher) versionOfLocked(topic string) uint64 {
 	if r := x.knownRouteLocked(topic); r != nil {
 		return r.version
@@ -93,7 +92,7 @@ func (x *publisher) newRouteLocked(topic string) *route {
 	groups := make(map[string]*groupRoute)
 	for p := range x.candidatesLocked(topic) {
 		if p.presence == down && p.hasUnknownPatterns() {
-			// The peer has unknown subscriptions. The gaps are matched against its patterns when it returns.
+			// The peer's subscriptions are unknown, so its missed messages are matched against them when it returns.
 			r.down = append(r.down, p)
 			r.downNames = append(r.downNames, p.name)
 		}

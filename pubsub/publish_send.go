@@ -23,7 +23,7 @@ type sender struct {
 	lastSent time.Time // time of the last send on pipe
 	resends  int       // number of leading batches that were already sent on a failed pipeline
 
-	wasNearby bool // see isNearbyLocked
+	wasNearby bool // a round trip below 250 µs has been measured
 }
 
 func (x *publisher) startSendingLocked(p *peer) {
@@ -45,7 +45,6 @@ func (q *sendQueue) wake() {
 	}
 }
 
-// run sends until the peer is removed.
 func (s *sender) run() {
 	p := s.peer
 	retry := newBackoff()
@@ -78,7 +77,7 @@ func (s *sender) awaitWork() bool {
 	for p.ctx.Err() == nil {
 		s.mu.Lock()
 		if p.presence == alive && len(p.batches) == 0 {
-			// Gaps are usually sent with the next message, but there may not be one.
+			// Drop counts are usually sent with the next message, but there may not be one.
 			s.queueGapsLocked(p)
 		}
 		hasWork := p.presence == alive && len(p.batches) > 0
@@ -108,7 +107,7 @@ func (s *sender) usePipeline() (answered bool, err error) {
 	s.mu.Unlock()
 
 	for {
-		// Receive first, because the pipeline measures the link by when acknowledgments are read.
+		// Read acknowledgments first, because a delay would distort the pipeline's measurements of the link.
 		answers, err := s.receive()
 		answered = answered || answers > 0
 
@@ -174,7 +173,7 @@ func (s *sender) nextLocked() (_ outgoing, delay time.Duration, isAlive bool) {
 	}
 	hasRoom := s.inFlight == 0 || !oneAtATime && s.pipe.HasRoom()
 	if hasRoom && s.inFlight == len(p.batches) {
-		// All batches are in flight, so there is no later message to carry the gaps.
+		// All batches are in flight, so there is no later message to carry the drop counts.
 		s.queueGapsLocked(p)
 	}
 	if !hasRoom || s.inFlight == len(p.batches) {
@@ -195,7 +194,7 @@ func (s *sender) isNearbyLocked() bool {
 	if roundTrip > 0 && roundTrip < 250*time.Microsecond {
 		s.wasNearby = true
 	}
-	// Use a higher threshold here, because under load the round-trip time includes scheduling delays.
+	// Once nearby, a peer stays so up to a higher threshold, because load adds scheduling delays to the round trip.
 	return s.wasNearby && roundTrip < 10*time.Millisecond
 }
 
@@ -215,7 +214,7 @@ func (s *sender) launchLocked() outgoing {
 	p := s.peer
 	b := p.batches[s.inFlight]
 	if s.inFlight < s.resends {
-		p.move(b, len(b.buf)) // the failed pipeline's connection may still be reading the old buffer
+		p.move(b, len(b.buf)) // copy the batch, because the failed connection may still be reading the old buffer
 	} else {
 		p.merge(s.batchLimitLocked(p))
 		p.sent++
@@ -234,7 +233,8 @@ func (s *sender) launchLocked() outgoing {
 }
 
 func (s *sender) send(b outgoing) error {
-	// SendAlone may block until the acknowledgment, which would delay the request for the results.
+	// Avoid SendAlone for Acked messages: it may block until the acknowledgment, delaying the request for their
+	// results.
 	if b.alone && !b.hasAcks {
 		return s.pipe.SendAlone(s.peer.ctx, b.body)
 	}

@@ -33,7 +33,6 @@ func getBuffer(n int) *pooledBuffer {
 	return &pooledBuffer{buf: make([]byte, 0, size)}
 }
 
-// release returns b to its pool.
 func (b *pooledBuffer) release() {
 	class, _ := bufferClass(cap(b.buf))
 	b.buf = b.buf[:0]
@@ -100,9 +99,9 @@ func (r *run) copyFor(subs []*Subscription) {
 	}
 }
 
-// suitsPool reports whether a pooled buffer is cheaper than one copy that all of subs may retain. That is true if all
-// of them borrow. It is also true for several large bodies with a single non-borrowing subscription, which then makes
-// its copies while the connection reads the next batch.
+// suitsPool reports whether the bodies of r should be stored in a pooled buffer instead of a newly allocated one.
+// Pooling is cheaper if all of subs use Borrow. It also pays off if r has several large bodies and only one
+// subscription must copy them, because that copying overlaps with reading the next batch.
 func (r *run) suitsPool(subs []*Subscription) bool {
 	owners := 0
 	for _, s := range subs {

@@ -17,10 +17,10 @@ import (
 
 const (
 	maxResultBytes = 4 << 20         // ready results per publisher instance; the oldest are evicted first
-	resultWait     = 5 * time.Second // limit on a long poll for results, whose caller may be gone
-	resultTime     = time.Minute     // how long an uncollected result is kept at least
+	resultWait     = 5 * time.Second // limit on a long poll for results, in case its caller is gone
+	resultTime     = time.Minute     // minimum time for which an uncollected result is kept
 
-	// maxCollectable is how many results are kept for publishers of older releases. One node name may use a sixteenth
+	// maxCollectable is how many results are kept for publishers of older releases. Each publisher may use a sixteenth
 	// of that.
 	maxCollectable = 1 << 16
 )
@@ -29,8 +29,8 @@ const (
 type result struct {
 	ack uint64
 
-	// The completed result is added to queue. A publisher of an older release instead requests each result
-	// separately, and that request waits for done.
+	// The completed result is added to queue. For a publisher of an older release, which requests each result
+	// separately, done is closed instead.
 	queue *resultQueue
 	done  chan struct{}
 
@@ -156,7 +156,7 @@ func (q *resultQueue) add(r codec.TopicResult) {
 	defer q.mu.Unlock()
 	q.pending--
 	if q.closed {
-		// The feed was evicted while the handlers were running.
+		// The publisher's state was evicted while the handlers were running.
 		return
 	}
 	// Evict the oldest results, whose callers are the most likely to have given up.
@@ -201,7 +201,7 @@ func (x *subscriber) serveResults(ctx context.Context, from instance, confirmed 
 
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	if confirmed <= q.sent { // a higher number refers to a feed that this node has evicted
+	if confirmed <= q.sent { // a higher number refers to an earlier queue that this node has evicted
 		q.forgetBelowLocked(confirmed)
 	}
 	if !q.replied.IsZero() {
@@ -218,7 +218,7 @@ func (x *subscriber) serveResults(ctx context.Context, from instance, confirmed 
 		defer cancel()
 		q.changed.Await(&q.mu, ctx.Done(), x.finishing.Done(), func() bool { return len(q.ready) > 0 || isReplaced() })
 		if x.finishing.Err() != nil {
-			// The Messenger is about to reject calls, so wait for all remaining results in this one.
+			// The Messenger is about to reject calls, so this poll must return all remaining results.
 			q.changed.Await(&q.mu, ctx.Done(), nil, func() bool { return q.pending == 0 || isReplaced() })
 			if len(q.ready) == 0 {
 				// An error makes the publisher back off, whereas an empty reply would make it poll again immediately.
@@ -268,8 +268,8 @@ func (x *subscriber) awaitResultsTaken(ctx context.Context) {
 	}
 }
 
-// awaitTaken waits until all ready results have been sent in a reply. The wait is short, because an interested
-// publisher either is already polling or polls within a round trip of its last activity.
+// awaitTaken waits until all ready results have been sent in a reply. The timeout is short, because a publisher that
+// still wants results polls within about a round trip.
 func (q *resultQueue) awaitTaken(ctx context.Context, roundTrip time.Duration) {
 	q.mu.Lock()
 	defer q.mu.Unlock()

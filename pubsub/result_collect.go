@@ -13,9 +13,9 @@ import (
 // handlers, so more of them would use up the slots that fetches and notifications need.
 const maxCollects = 64
 
-// awaitedResults tracks the Acked messages to one peer whose Publish calls are still waiting. While there are any,
-// one long poll is outstanding at the peer. It returns whichever results are ready, so a slow handler does not delay
-// other results.
+// awaitedResults tracks the Acked messages to one peer whose Publish calls are still waiting. While there are any, one
+// long poll is outstanding at the peer. The poll returns whichever results are ready, so a slow handler does not delay
+// the others.
 type awaitedResults struct {
 	awaited        map[uint64]*awaitedResult // by ack
 	confirmed      uint64                    // number of results received from the peer
@@ -85,7 +85,8 @@ func (x *publisher) stopExpecting(p *peer, ack uint64) {
 	p.stopIfIdle()
 }
 
-// stopIfIdle cancels the long poll when no results are awaited, because it would block the Messenger's Shutdown.
+// stopIfIdle cancels the long poll when no results are awaited, so that the poll does not block the Messenger's
+// Shutdown.
 func (r *awaitedResults) stopIfIdle() {
 	if len(r.awaited) == 0 && r.stopCollecting != nil {
 		r.stopCollecting()
