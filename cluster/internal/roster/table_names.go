@@ -2,8 +2,8 @@ package roster
 
 import "container/heap"
 
-// nameIndex counts the names of a Table by their current records, and orders the departed ones for eviction. Leaves and
-// other members have separate limits, so that neither can displace the other.
+// nameIndex counts a Table's nodes by status, and orders the departed ones for eviction. Leaves and other members have
+// separate limits, so that neither can displace the other.
 type nameIndex struct {
 	entries         map[string]*nameEntry
 	listed          map[Status]int // excluding Forgotten records

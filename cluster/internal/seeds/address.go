@@ -36,7 +36,6 @@ func ParseRemote(text string, defaultPort int) (HostPort, error) {
 	h, err := ParseHostPort(text, defaultPort)
 	switch {
 	case err != nil:
-	// The address is malformed, so there is nothing more to check.
 	case h.Host == "":
 		err = errors.New("has no host")
 	case h.Port == 0:

@@ -14,7 +14,7 @@ var ErrSelf = errors.New("is this node itself")
 
 const maxKnownSeeds = 2 * MaxSeeds
 
-// Book holds a node's seeds, the addresses that each last resolved to, and its status. The zero value is ready for
+// Book holds a node's seeds, with the status and the last resolved addresses of each. The zero value is ready for
 // concurrent use.
 type Book struct {
 	mu      sync.Mutex
@@ -45,17 +45,16 @@ func (e *Entry) IsFailing() bool { return e.Err != nil && !errors.Is(e.Err, ErrS
 type Schedule struct {
 	Always  bool          // every seed is due
 	Routine time.Duration // interval between lookups of a working seed
-	Restart time.Duration // how long a newly failing seed is always due
+	Restart time.Duration // a seed is always due for this long after it starts failing
 }
 
-// untilDue returns the time until the seed has to be resolved again.
 func (e *Entry) untilDue(s Schedule) time.Duration {
 	interval := s.Routine
 	switch {
 	case s.Always, e.resolved.IsZero():
 		return 0
 	case e.ip.IsValid():
-		// A literal address cannot change, but it may become this node's own.
+		// A literal address cannot change, but is rechecked in case it has become this node's own.
 	case e.IsFailing() && time.Since(e.failingFrom) < s.Restart:
 		return 0
 	case e.Implicit:
@@ -70,7 +69,6 @@ func (e *Entry) untilDue(s Schedule) time.Duration {
 	return max(0, interval-time.Since(e.resolved))
 }
 
-// findLocked returns the entry of s, or nil. b.mu is held.
 func (b *Book) findLocked(s Seed) *Entry {
 	for _, e := range b.seeds {
 		if e.Text == s.Text {
@@ -99,7 +97,7 @@ func (b *Book) Add(seeds []Seed) error {
 	return nil
 }
 
-// countLocked returns the number of seeds that are not implicit. b.mu is held.
+// countLocked returns the number of seeds that are not implicit.
 func (b *Book) countLocked() (count int) {
 	for _, e := range b.seeds {
 		if !e.Implicit {
@@ -127,7 +125,7 @@ func (b *Book) Keep(s Seed) {
 	}
 }
 
-// keepLocked adds s unless the book has it as an explicit seed. b.mu is held.
+// keepLocked adds s unless the book has it as an explicit seed.
 func (b *Book) keepLocked(s Seed) {
 	b.seeds = slices.DeleteFunc(b.seeds, func(e *Entry) bool { return e.Implicit && e.Text == s.Text })
 	if b.findLocked(s) == nil {

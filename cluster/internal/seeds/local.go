@@ -27,7 +27,7 @@ func (h HostPort) CheckNotInterface() error {
 	return errors.New(reason)
 }
 
-// DefaultRoute is the guess that AdvertiseAddr returns when it used the default route, which is the preferred method.
+// DefaultRoute is the guess that AdvertiseAddr returns when it took the address from the default route.
 const DefaultRoute = "the address of the default route"
 
 // AdvertiseAddr returns the default address to advertise for bind. If bind is a wildcard, guess describes how the
@@ -95,8 +95,9 @@ func IsPublic(ip netip.Addr) bool {
 	return ip.IsGlobalUnicast() && !ip.IsPrivate() && !sharedSpace.Contains(ip)
 }
 
-// OtherFamily returns one of a host's addresses in the IP family that ip is not in, or the zero value. It prefers a
-// public address, and then the present choice, since hosts keep adding temporary addresses.
+// OtherFamily returns an IPv6 address from networks if ip is IPv4, and vice versa, or the zero value if there is none.
+// It prefers a public address. Among equals it keeps present, the current choice, since hosts keep adding temporary
+// addresses.
 func OtherFamily(networks []netip.Prefix, ip, present netip.Addr) (best netip.Addr) {
 	for _, network := range networks {
 		next := network.Addr()

@@ -21,8 +21,8 @@ func sourceFor(to netip.AddrPort) netip.Addr {
 	return conn.LocalAddr().(*net.UDPAddr).AddrPort().Addr().Unmap().WithZone("")
 }
 
-// DescribeNetwork summarizes the host's network as sorted lines, for detecting changes. They list the routable
-// addresses with their link states, and the source addresses of the default routes and of the routes to peers.
+// DescribeNetwork summarizes the host's network as sorted lines, for detecting changes. The lines list each routable
+// address with its link state. They also list the source addresses of the default routes and of the routes to peers.
 func DescribeNetwork(peers []netip.AddrPort) (lines []string) {
 	for _, to := range slices.Concat(defaultProbes, peers) {
 		lines = append(lines, fmt.Sprint(to, " from ", sourceFor(to)))

@@ -16,8 +16,8 @@ import (
 )
 
 const (
-	MaxSeeds     = 64 // per call
-	maxAddresses = 32 // per seed
+	MaxSeeds     = 64 // seeds that one call may specify
+	maxAddresses = 32 // resolved addresses per seed
 )
 
 // Seed is a user-supplied address, which is resolved each time it is used.

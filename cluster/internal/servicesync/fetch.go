@@ -1,4 +1,4 @@
-// Package servicesync replicates the services that do not fit in a node's metadata from their owner to its peers.
+// Package servicesync lets peers fetch those of a node's services that do not fit in its metadata.
 //
 // The metadata carries only the services' revision. A peer that needs a newer revision sends a service query
 // ([Fetcher]). The owner answers with the changes or with the whole set ([Own]), in a packet or over a stream.
@@ -21,14 +21,15 @@ import (
 const (
 	maxQueries = 16                     // maximum concurrent queries
 	queryGap   = 100 * time.Millisecond // minimum interval between queries to one node
-	spread     = 500 * time.Microsecond // random delay per member, since all members learn of a change at nearly the same time
+	spread     = 500 * time.Microsecond // multiplied by the member count, the longest random delay before a first query
 	maxBackoff = 30 * time.Second       // maximum delay between failed attempts
 )
 
 // Fetcher keeps fetched services up to date. It runs one goroutine for each node whose services are outdated.
 type Fetcher struct {
-	Send    func(ctx context.Context, owner *roster.Record, q codec.ServiceQuery) // sends q after filling in the sender
-	Store   func(owner *roster.Record, a *Answer) error                           // stores an answer, and causes a call of Update; a is nil after a timeout
+	Send func(ctx context.Context, owner *roster.Record, q codec.ServiceQuery) // sends q after filling in the sender
+	// Store stores an answer, and must cause a call of Update. The answer is nil if the query timed out.
+	Store   func(owner *roster.Record, a *Answer) error
 	Spawn   func(func()) bool
 	Timeout func(owner *roster.Record) time.Duration // timeout for a packet query, multiplied by four for a stream; owner may be nil
 
@@ -48,8 +49,9 @@ type fetch struct {
 // Answer is an encoded codec.ServiceAnswer and, with certificates, its seal.
 type Answer struct{ Seal, Body []byte }
 
-// Update reports the current record for name, which may be nil. If wanted is true and the services are outdated, it
-// starts a fetch that runs until ctx is done. It returns the time by which the fetch should complete.
+// Update gives the Fetcher the current record r of the named node, or nil if there is none. If wanted is true and the
+// node's services are outdated, it starts a fetch, which ctx can cancel. It returns the time by which the fetch should
+// complete.
 func (f *Fetcher) Update(ctx context.Context, name string, r *roster.Record, members int, wanted bool) (due time.Time) {
 	f.mu.Lock()
 	defer f.mu.Unlock()

@@ -27,7 +27,8 @@ func (o Own) Change(changes ...codec.Service) (_ Own, err error) {
 	return o, err
 }
 
-// Answer encodes the answer to q. It contains the changes if they are known and shorter, and otherwise the whole set.
+// Answer encodes the answer to q. The answer lists the changes since q.Since if they are still known and smaller than
+// the whole set. Otherwise it lists the whole set.
 func (o Own) Answer(q codec.ServiceQuery) ([]byte, error) {
 	visible, err := o.visibleTo(q.FromInstance)
 	if err != nil {
@@ -48,8 +49,8 @@ func (o Own) Answer(q codec.ServiceQuery) ([]byte, error) {
 	return a.Append(nil)
 }
 
-// visibleTo returns the services that an instance can decode. A release without single-port support knows only SP
-// endpoints, and would reject an answer that has any other.
+// visibleTo returns the services that an instance can decode. An older release, for which wire.HasOnePort is false,
+// rejects an answer that has any endpoint other than an SP one.
 func (o Own) visibleTo(instance uint64) (roster.Services, error) {
 	if wire.HasOnePort(instance) {
 		return o.Services, nil

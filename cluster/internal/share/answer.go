@@ -24,7 +24,7 @@ func (c *channel) parseRequest(body []byte) (wire.Ask, error) {
 	return ask, err
 }
 
-// response is a Tell, which answers an Ask, together with the slices that precede it.
+// response is the answer to an Ask: a Tell frame, optionally preceded by slices of the state.
 type response struct {
 	wire.Tell
 	size      int           // size of Lacking, or of all slices
@@ -37,7 +37,8 @@ func refusal(status byte) response { return response{Tell: wire.Tell{Status: sta
 func (c *channel) answer(sh *Shared, ask wire.Ask) {
 	tell := refusal(wire.TellNotShared)
 	if sh != nil {
-		sh.sendTerms(c, sh.ledger.all()) // sent first, so that the Tell includes every change that the terms count
+		// Send the terms first, so that the response includes every change that they count.
+		sh.sendTerms(c, sh.ledger.all())
 		if sh.checkKind(c) == nil {
 			tell = sh.respondWithinMemory(c, ask)
 		}
@@ -48,14 +49,16 @@ func (c *channel) answer(sh *Shared, ask wire.Ask) {
 	c.send(ask.State, wire.FrameTell, tell.Head(), tell.Lacking)
 }
 
-// respondWithinMemory is like respond, but refuses if the response is too large or no memory is available. Slices are
-// charged in full, because their snapshot retains data that is overwritten while they wait.
+// respondWithinMemory is like respond, but refuses if the response is too large or no memory is available. A sliced
+// response counts at its full size, because its snapshot keeps overwritten data in memory until all slices are sent.
 func (sh *Shared) respondWithinMemory(c *channel, ask wire.Ask) response {
 	if sh.isFilling() && !sh.isLeaving.Load() {
 		// This node has only part of its initial copy. A leaving node sends whatever it has.
 		return refusal(wire.TellBusy)
 	}
-	sh.responding.Lock() // otherwise many joining nodes could each trigger a snapshot before any is charged
+	// Respond to one request at a time. Otherwise many joining nodes could each cause a snapshot before any counts
+	// against the memory limit.
+	sh.responding.Lock()
 	defer sh.responding.Unlock()
 	tell := sh.respond(ask, c.terms != nil)
 	if tell.size > MaxMerged {
@@ -68,8 +71,8 @@ func (sh *Shared) respondWithinMemory(c *channel, ask wire.Ask) response {
 	return tell
 }
 
-// respond returns the data that a requester lacks. It reads the status and the digest first, so that the data is at
-// least as recent as they are.
+// respond returns the data that a requester lacks. It reads the state's status and digest before the data, so that the
+// data is never older than either.
 func (sh *Shared) respond(ask wire.Ask, takesSlices bool) response {
 	tell := wire.Tell{Status: sh.statusFor(ask)}
 	m, ok := sh.measure()
@@ -81,7 +84,6 @@ func (sh *Shared) respond(ask wire.Ask, takesSlices bool) response {
 	tell.Digest = m.digest
 	switch {
 	case ask.Digest == m.digest:
-		// The requester has the same state, so no data is needed.
 	case takesSlices && sh.traits.Slices != nil:
 		total, next := sh.traits.Slices(ask.Summary, sliceSize)
 		if total > sliceSize {

@@ -14,11 +14,11 @@ const (
 	changeCost = 96
 )
 
-// change is a change in transit. All links share it, so its bytes are charged only once.
+// change is a change in transit. All links share one copy, whose bytes count against the memory limit only once.
 type change struct {
 	bytes []byte
 
-	// See Traits.Identify.
+	// These fields are the results of Traits.Identify.
 	key    string
 	rank   uint64
 	hasKey bool
@@ -41,7 +41,7 @@ type batch struct {
 	state   string
 	origin  uint64
 	numbers wire.Numbers
-	span    uint64 // in a link, the length of the ring arc to which the peer forwards the changes
+	span    uint64 // how much of the ring the receiving peer forwards the changes to; set only in a link
 	serial  uint64 // order of arrival at this node; shared by copies
 
 	changes []*change

@@ -11,8 +11,8 @@ import (
 	"github.com/parley-mesh/parley/cluster/internal/wire"
 )
 
-// HeartbeatInterval is the heartbeat interval of both ends. A connection times out only after 2.5 intervals without
-// data, no matter how long a transfer takes.
+// HeartbeatInterval is the heartbeat interval of both ends of a connection. A connection times out only after 2.5
+// intervals without data, no matter how long a transfer takes.
 const HeartbeatInterval = 4 * time.Second
 
 const (
@@ -29,12 +29,12 @@ type channel struct {
 
 	isLegacy bool // the peer's release supports neither parts nor offers; see detectRelease
 
-	// Only the reader uses this block.
+	// Only the reading goroutine uses these fields.
 	arriving   assembly
 	terms      *wire.Terms   // the peer's latest terms; nil if it has sent none
 	pending    *pendingFetch // set once this end has sent an Ask
-	hasRequest bool          // see parseRequest
-	answerSize int           // see reserveAnswer
+	hasRequest bool          // the peer has sent its one allowed request
+	answerSize int           // bytes reserved by reserveAnswer
 
 	mu  sync.Mutex
 	out []outgoing // unbounded here; the callers of send limit it
@@ -48,7 +48,7 @@ type outgoing struct {
 	next       func() []byte // if not nil, returns the bodies of further frames of this kind, and finally nil
 }
 
-// send queues a frame for a state, whose content is head followed by body. It neither copies nor modifies them.
+// send queues a frame for a state. The frame's content is head followed by body, which are neither copied nor modified.
 func (c *channel) send(state string, kind byte, head, body []byte) {
 	c.queue(outgoing{state: state, kind: kind, head: head, body: body})
 }
@@ -74,8 +74,8 @@ func (c *channel) appendMore(ctx context.Context, b []byte) []byte {
 	}
 }
 
-// appendPieces appends about pieceSize bytes of queued frames. It stops at a frame that needs a valid Permit, and
-// reports that as held.
+// appendPieces appends about pieceSize bytes of queued frames. It stops early and returns held if the next frame must
+// wait for a valid Permit.
 func (c *channel) appendPieces(b []byte) (_ []byte, held bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
