@@ -19,7 +19,7 @@ type Stats struct {
 	Missed    uint64 // the sum of Subscription.Missed
 
 	Subscriptions int // open subscriptions on this node
-	Patterns      int // their distinct pairs of pattern and group
+	Patterns      int // distinct pairs of pattern and group among the open subscriptions
 	Kept          int // topics with a retained message
 	KeptBytes     int // total size of retained bodies
 }

@@ -20,10 +20,10 @@ import (
 type Message struct {
 	From    string        // the publisher's node; authenticated in a secured cluster
 	Topic   string        // as published
-	Body    []byte        // shared by this node's subscriptions; a handler must not modify it, but may retain it unless it uses Borrow
+	Body    []byte        // shared by this node's subscriptions, so read-only; may be retained, except with Borrow
 	Headers codec.Headers // from the publisher's context
-	Kept    bool          // a replayed retained message: the publisher did not know of the subscription or could not reach it; see Keep
-	Acked   bool          // outside of groups, whether the publisher is waiting for the handler's result; see the Acked option
+	Kept    bool          // the message is retained (see Keep) and is being replayed to a new or previously unreachable subscription
+	Acked   bool          // the publisher is waiting for the handler's result (see Acked); never set in a group
 }
 
 // Handler handles a subscription's messages, one at a time unless the subscription uses [Parallel]. ctx is
@@ -45,10 +45,10 @@ var ErrSkip = errors.New("message skipped")
 // Messages that are still queued when a subscription is closed are reported in the same way.
 var ErrUnseen = errors.New("a subscription was closed, or its handler could not start, before the message was handled")
 
-// ErrDeferred is returned by a [Handler] that has buffered its message for a consumer that may reconnect.
-// Outside of groups, it is treated like [ErrSkip], with one exception: if no other subscriber is counted, a
-// publisher that uses both [Acked] and [RequireSubscribers] finds it in Receipt.Failed with the outcome
-// UNKNOWN, because publishing again could create a duplicate.
+// ErrDeferred is returned by a [Handler] that has buffered its message for a consumer that may reconnect. Outside of
+// groups, it is normally treated like [ErrSkip]. But if no other subscriber received the message, a publisher that uses
+// both [Acked] and [RequireSubscribers] finds ErrDeferred in Receipt.Failed. The outcome is UNKNOWN, because publishing
+// again could create a duplicate.
 var ErrDeferred = errors.New("the subscriber is disconnected, and receives the message if it reconnects in time")
 
 // SubscribeOption is an option for [Topics.Subscribe].
@@ -94,7 +94,7 @@ type Subscription struct {
 	parallel      int // written with subscriber.mu and mu held
 	borrows       bool
 	revision      uint64 // the interest revision that added the last pattern
-	era           uint64 // the topic directory's era at the latest search for publishers; guarded by interest.mu
+	era           uint64 // wiring.TopicView.Era at the latest search for publishers; guarded by interest.mu
 
 	awaitConsumer func(context.Context) // see topicsAPI.AwaitConsumer; may be nil
 
@@ -107,7 +107,7 @@ type Subscription struct {
 
 	mu         sync.Mutex
 	queue      []*run
-	pushed     uint64 // total number of runs ever queued
+	pushed     uint64 // total number of batches ever queued
 	bytes      int
 	unreported int // messages dropped from the head of the queue and not yet reported
 	running    int // running group handlers
@@ -169,9 +169,9 @@ func (s *Subscription) selectors() []selector {
 
 const maxParallel = 1 << 16
 
-// Resize sets how many messages a member of a [Group] handles concurrently, from 0 to 65536. Running handlers
-// are not interrupted. With 0, the subscription remains a member but receives nothing: messages go to other
-// members or wait on their publishers. The same applies to a message whose handler then returns [ErrSkip].
+// Resize sets how many messages a member of a [Group] handles concurrently, from 0 to 65536. Running handlers are not
+// interrupted. With 0, the subscription remains a member but receives nothing: messages go to other members or wait on
+// their publishers. That includes any message for which a running handler returns [ErrSkip].
 //
 // Resize may be called from a handler. It has no effect outside of a group or after Unsubscribe.
 func (s *Subscription) Resize(n int) { s.t.sub.resize(s, min(max(n, 0), maxParallel)) }
@@ -204,7 +204,7 @@ func (s *Subscription) wake() {
 	}
 }
 
-// push queues r, dropping the oldest runs if the queue is full.
+// push queues r, dropping the oldest messages if the queue is full.
 func (s *Subscription) push(r *run) {
 	s.mu.Lock()
 	s.shrinkLocked(s.t.cfg.QueueBytes - r.cost())
@@ -215,7 +215,7 @@ func (s *Subscription) push(r *run) {
 	s.wake()
 }
 
-// shrinkLocked drops the oldest runs until the queue's size is at most bytes. s.mu is held.
+// shrinkLocked drops the oldest messages until the queue's size is at most bytes. s.mu is held.
 func (s *Subscription) shrinkLocked(bytes int) {
 	for len(s.queue) > 0 && s.bytes > bytes {
 		old := s.popLocked()
@@ -224,7 +224,6 @@ func (s *Subscription) shrinkLocked(bytes int) {
 	}
 }
 
-// popLocked removes and returns the oldest run, or nil. s.mu is held.
 func (s *Subscription) popLocked() *run {
 	if len(s.queue) == 0 {
 		return nil
@@ -272,8 +271,8 @@ func (s *Subscription) work() {
 	}
 }
 
-// end closes the subscription when its goroutine exits. There are unfinished runs only if a handler called
-// runtime.Goexit while handling current.
+// end closes the subscription when its goroutine exits. If a handler called runtime.Goexit, end also fails current,
+// which was being handled, and the queued messages.
 func (s *Subscription) end(current *run) {
 	s.Close()
 	s.t.sub.forget(s)
@@ -297,7 +296,8 @@ func (s *Subscription) process(r *run, missed int) (dropped int, err error) {
 		return s.lagged(missed + r.Count), nil
 	}
 	if r.Stamp != 0 && !s.values.admit(r) {
-		// The retained message is outdated, a duplicate, or only a stamp. It counts as missed unless it is a replay.
+		// The retained message is outdated, a duplicate, or only a timestamp. It counts as missed only if it was sent
+		// live.
 		if r.Kind == codec.TopicLive {
 			missed++
 		}
@@ -334,7 +334,7 @@ func (s *Subscription) reportMissed(missed int) {
 
 var errUnsubscribed = fmt.Errorf("%w", ErrUnseen) // marks a closed subscription; distinct from any error that a handler can return
 
-// A cursor holds the messages of a run that have not been passed to the handler yet.
+// A cursor holds the messages of a batch that have not been passed to the handler yet.
 type cursor struct {
 	bodies []byte
 	count  int
@@ -380,7 +380,7 @@ func (s *Subscription) handleUntilError(ctx context.Context, r *run, rest *curso
 			return errUnsubscribed
 		}
 		if s.isEnding.Load() && s.group == "" {
-			// A drain that times out needs the exact number of messages left in this run.
+			// A drain that times out needs the exact number of messages left in r.
 			s.noteProgress(rest.count)
 		}
 		m.Body, rest.bodies = codec.CutTopicBody(rest.bodies)

@@ -16,7 +16,7 @@ import (
 // subscriber is the receiving side of Topics. It holds the node's subscriptions and its state for each publisher.
 type subscriber struct {
 	*Topics
-	memory *budget.Shared // charged for the queues of all subscriptions, which share their runs
+	memory *budget.Shared // charged for the queues of all subscriptions, which share their messages
 
 	// finishing is cancelled when Drain stops waiting for the handlers; see serveResults.
 	finishing context.Context
@@ -29,10 +29,10 @@ type subscriber struct {
 	index   pattern.Index[*entry]
 
 	sources     map[string]*source
-	batches     uint64         // incremented on each use of a source, as a logical clock
+	batches     uint64         // a logical clock for LRU eviction; incremented on each use of an entry in sources
 	advanced    await.Notifier // signaled when a batch has been queued
-	collectable int            // the sum of len(source.order)
-	swept       time.Time      // see sweepResultsLocked
+	collectable int            // total number of results stored for publishers of older releases
+	swept       time.Time      // when uncollected results were last discarded
 }
 
 type entry struct {
@@ -140,8 +140,8 @@ func (x *subscriber) forget(s *Subscription) {
 	delete(x.working, s)
 }
 
-// stopAccepting rejects new subscriptions and messages from other nodes. It returns the subscriptions that still have
-// work.
+// stopAccepting rejects new subscriptions, as well as messages from other nodes. It returns the subscriptions that
+// still have work.
 func (x *subscriber) stopAccepting() (all []*Subscription) {
 	x.mu.Lock()
 	defer x.mu.Unlock()

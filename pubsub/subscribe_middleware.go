@@ -32,7 +32,7 @@ type layer struct {
 	next    atomic.Pointer[layer]
 }
 
-// A delivery is the context value that carries the details that a unicast.Message cannot hold through the middleware.
+// A delivery is the context value that passes a subscription's handler and Message.Kept through the middleware.
 type delivery struct {
 	handler Handler
 	kept    bool

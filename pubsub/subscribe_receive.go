@@ -12,10 +12,10 @@ import (
 )
 
 const (
-	maxFeeds = 64 // per node name
+	maxFeeds = 64 // limit on tracked publisher instances per node name
 
-	// chainTime is how long a batch waits for its predecessor. The predecessor has already been read, so the wait
-	// only covers scheduling delays. If the predecessor was rejected, the publisher resends both.
+	// chainTime is how long a batch waits for its predecessor. The predecessor arrives first, so the wait only covers
+	// scheduling delays. If the predecessor was rejected, the publisher resends both.
 	chainTime = 2 * time.Second
 )
 
@@ -34,7 +34,7 @@ type feed struct {
 	results resultQueue
 }
 
-// serveBatch queues the runs of a batch. It never waits for a handler.
+// serveBatch queues the messages of a batch. It never waits for a handler.
 func (x *subscriber) serveBatch(ctx context.Context, from instance, c *peerCall) (forbidden []byte, err error) {
 	x.mu.Lock()
 	defer x.mu.Unlock()
@@ -85,8 +85,8 @@ func (x *subscriber) serveBatch(ctx context.Context, from instance, c *peerCall)
 	return forbidden, nil
 }
 
-// senderOf returns the Fence that orders from among the instances with its name. Its methods must be called with x.mu
-// held.
+// senderOf returns a Fence, which detects whether a newer instance has superseded the publisher from. The Fence must be
+// used with x.mu held.
 func (x *subscriber) senderOf(from instance, s *source) wiring.Fence {
 	return wiring.Fence{Lineages: x.deps.lineages, Name: from.name, Instance: from.id, HasDelivered: s.hasDelivered}
 }
@@ -95,7 +95,7 @@ func (s *source) hasDelivered(instance uint64) bool {
 	return slices.ContainsFunc(s.feeds, func(f *feed) bool { return f.id == instance && f.latest > 0 })
 }
 
-// dropOvertaken converts the messages of a batch from a superseded instance into gaps.
+// dropOvertaken replaces the messages in a batch from a superseded instance with drop counts.
 func (x *subscriber) dropOvertaken(from instance, c *peerCall) {
 	c.runs = slices.DeleteFunc(c.runs, (*run).isStampOnly)
 	dropped := 0
@@ -121,7 +121,7 @@ func (x *subscriber) awaitPreviousLocked(ctx context.Context, f *feed, previous 
 func (x *subscriber) countArrival(r *run, allowed bool, subscriptions int) {
 	switch count := uint64(r.Count); {
 	case !r.hasMessages():
-		// Gaps and bare stamps do not count as messages.
+		// Drop counts and timestamps without a body are not messages.
 	case !allowed:
 		x.count.forbidden.Add(count)
 	case subscriptions == 0:
@@ -185,9 +185,9 @@ func (x *subscriber) allows(ctx context.Context, r *run) bool {
 		return true
 	}
 	if r.Topic == "" && x.mail.AllowsSome(ctx, "publish") {
-		return true // a gap that is not specific to a topic
+		return true // a drop count that is not specific to a topic
 	}
-	if !r.isStampOnly() { // stamps are also sent to nodes that never subscribed to the topic
+	if !r.isStampOnly() { // timestamps also go to nodes that never subscribed, so do not log them
 		x.mail.NoteForbidden(r.from, "publish", r.Topic)
 		x.log.Warn("message rejected by the policy", "peer", r.from, "kind", "publish", "topic", r.Topic)
 	}

@@ -11,7 +11,7 @@ import (
 	"github.com/parley-mesh/parley/sp/internal/wire"
 )
 
-// client is the part that RequestConn and PushConn share: one connection to one peer.
+// client holds the single connection of a RequestConn or PushConn.
 type client struct {
 	url   string
 	cfg   Config

@@ -100,7 +100,7 @@ func (q *Begun) Err() error {
 	return callError("request to", q.conn.c.url, q.conn.withTransit(q.call.err, &q.call, q.size))
 }
 
-// replied passes the reply to the Recipient. The caller holds the read token.
+// replied passes the reply to the Recipient. Only the goroutine that is reading the connection may call it.
 func (q *Begun) replied(reply []byte) {
 	q.reclaim()
 	q.conn.c.pipe.in.Widen()
