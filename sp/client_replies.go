@@ -13,18 +13,17 @@ import (
 	"github.com/parley-mesh/parley/sp/internal/wire"
 )
 
-// Only the goroutine that holds the read token reads a RequestConn's replies. If just one request is outstanding, its
-// caller holds the token until the reply arrives. Otherwise, the background reader holds it while requests are
-// outstanding, and takes it again after idleTime in order to detect a closed connection. Once Begin has been used,
-// the background reader keeps the token.
+// One goroutine at a time reads a RequestConn's replies; it is said to hold the read token. If just one request is
+// outstanding, its caller reads. Otherwise a background goroutine reads. That goroutine also takes over after idleTime,
+// to detect a closed connection, and reads permanently once Begin is in use.
 
 // idleTime is the interval of checkIdle. A connection goes unread for at most twice this time.
 const idleTime = 50 * time.Millisecond
 
 // contextWatch interrupts the reader when a context is done. It identifies the context by its Done channel, because
-// contexts need not be comparable. A context that two consecutive calls use stays registered.
+// contexts need not be comparable. If two consecutive calls use the same context, it stays registered for later calls.
 type contextWatch struct {
-	done           <-chan struct{} // the Done channel of the last call that read
+	done           <-chan struct{} // Done channel of the latest reading caller's context
 	stop           func() bool     // nil if the context is not registered
 	keepRegistered bool
 }
@@ -60,7 +59,7 @@ func (r *RequestConn) readAsCaller(c *pendingCall, ctx context.Context) bool {
 		switch {
 		case err == nil:
 		case errors.Is(err, stream.ErrInterrupted):
-			in.Resume() // the next iteration checks the reason
+			in.Resume() // the next iteration checks why the read was interrupted
 		default:
 			r.c.pipe.abort(err)
 			r.passToken()
@@ -80,7 +79,6 @@ func (r *RequestConn) watchContextLocked(ctx context.Context) {
 	r.watched = contextWatch{done, context.AfterFunc(ctx, r.c.pipe.in.Interrupt), again}
 }
 
-// unwatchContextLocked undoes watchContextLocked. The caller holds mu.
 func (r *RequestConn) unwatchContextLocked() {
 	if r.watched.stop != nil {
 		r.watched.stop()
@@ -151,7 +149,8 @@ func (r *RequestConn) read() {
 	}
 }
 
-// readBatch delivers all replies from one read, and then writes the next requests of their callers together.
+// readBatch delivers all replies from one read. It then flushes, in one write, the requests that the woken callers have
+// queued.
 func (r *RequestConn) readBatch() error {
 	in, out := r.c.pipe.in, r.c.pipe.out
 	frame, own, err := in.Next()
@@ -178,7 +177,7 @@ func (r *RequestConn) readBatch() error {
 	return err
 }
 
-// parkReader releases the read token and returns true, unless a reply or notice is expected.
+// parkReader releases the read token and returns true, unless the background reader must keep reading.
 func (r *RequestConn) parkReader() bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -213,8 +212,8 @@ func (r *RequestConn) deliver(frame []byte, own, chained bool) error {
 	return nil
 }
 
-// complete finishes the call with the given ID. It counts and drops a reply to a call that was abandoned or already
-// answered. If own is set, the call may take over the memory of reply, and kept reports whether it did.
+// complete finishes the call with the given ID. A reply to an abandoned or already answered call is counted and
+// dropped. own means that the call may retain reply without copying it, and kept reports whether it did.
 func (r *RequestConn) complete(id uint32, reply []byte, own, chained bool) (kept bool) {
 	r.mu.Lock()
 	c := r.calls[id&uint32(len(r.calls)-1)]
@@ -245,9 +244,8 @@ func (r *RequestConn) complete(id uint32, reply []byte, own, chained bool) (kept
 }
 
 // Callers whose replies arrived together wake each other in a chain, so that they stay on one CPU and their next
-// requests go out in one write. If they were all woken at the same time, half of them would move to another CPU. On
-// two CPUs, the chain increases throughput by a factor of 1.3 to 1.5. It is disabled on more CPUs, where it has not
-// been measured.
+// requests go out in one write. On two CPUs, this increases throughput by a factor of 1.3 to 1.5. The chain is disabled
+// on more CPUs, where it has not been measured.
 const (
 	chainCPUs = 2
 	chainTime = 20 * time.Millisecond // how long the reader waits for the chain if callers are slow
@@ -295,8 +293,9 @@ func (w *wakeChain) run() {
 
 var errUnacknowledged = fmt.Errorf("%w: TCP got no acknowledgement for the request", ErrConnectionLost)
 
-// eachUnacknowledged calls f, with mu held, for each outstanding request that TCP has not completely acknowledged.
-// The count of pending bytes includes TLS overhead, so f may also get the requests just before those.
+// eachUnacknowledged calls f, with mu held, for each outstanding request that TCP has not completely acknowledged. With
+// TLS, f may also be called for the last few acknowledged requests, because the kernel's byte count includes TLS
+// overhead.
 func (r *RequestConn) eachUnacknowledged(f func(*pendingCall)) {
 	progress, end := r.c.pipe.progressAndEnd()
 	acknowledged := end - min(uint64(progress.Pending), end)

@@ -36,7 +36,7 @@ type RequestConn struct {
 	calls    []*pendingCall // outstanding calls, indexed by ID modulo len(calls), which is a power of two
 	inFlight int
 	waiters  queue.Queue[struct{}] // callers waiting for one of the Config.InFlight slots
-	reading  bool                  // a goroutine holds the read token
+	reading  bool                  // a goroutine is responsible for reading replies; see client_replies.go
 	watched  contextWatch          // the context of the caller that is reading, or that read last
 	expiry   *time.Timer           // fires at due; created on first use
 	due      int64                 // no later than the earliest deadline, in nanoseconds after began
@@ -45,23 +45,23 @@ type RequestConn struct {
 
 	admitted, rejected atomic.Bool // whether the listener has admitted or rejected the connection; see Overlay.Early
 
-	answeredCaller bool // a caller was answered since the chain last ran; owned by the holder of the read token
+	answeredCaller bool // wakeChain.run is due, because a reply was delivered; used only by the reading goroutine
 
 	chain      wakeChain
-	readToken  chan struct{} // passes the token to the background reader
+	readToken  chan struct{} // tells the background reader to start reading
 	callerRead atomic.Bool   // a caller has read since the idle timer last fired
 	idle       *time.Timer
 	idleArmed  atomic.Bool // the idle timer is running
 
 	// These fields support the requests made with Begin.
-	staysReading bool        // the background reader keeps the token, which avoids waking it; guarded by mu
-	batch        flush.Batch // owned by the holder of the read token
+	staysReading bool        // the background reader does not stop when idle, which avoids waking it; guarded by mu
+	batch        flush.Batch // used only by the reading goroutine
 
-	// These fields are used only on a Requester's connection; see announceID.
+	// These fields handle a Replier's capacity notices, and are used only on a Requester's connection; see announceID.
 	onCapacity   func(n int)    // nil if the connection does not accept capacity notices
-	unannounced  bool           // no request has been assigned an ID yet; guarded by mu
+	unannounced  bool           // the first request, which carries announceID, is still to come; guarded by mu
 	announcing   sync.WaitGroup // blocks other requests until the first is queued
-	awaitsNotice bool           // a noticeFree is expected, so reading must continue; guarded by mu
+	awaitsNotice bool           // keep reading, because the Replier will send a noticeFree; guarded by mu
 
 	idleCalls sync.Pool // reusable *pendingCall values; not global, because a channel cannot be shared between synctest bubbles
 
@@ -86,12 +86,12 @@ type pendingCall struct {
 	deadline        time.Time     // zero if there is none
 	due             int64         // the deadline in nanoseconds after RequestConn.began
 	progressTimeout time.Duration // see Exchange.Patience
-	sampled         bool          // the sampler has seen the call at least once
-	unattended      bool          // made by Start or Run, so done is closed rather than signaled
+	sampled         bool          // the periodic progress check has seen the call
+	unattended      bool          // made by Start or Run, so done is closed rather than sent to
 	reply           []byte
 	err             error
 	done            chan struct{} // signaled when reply and err are set
-	next            *pendingCall  // see wakeChain
+	next            *pendingCall  // the next call to wake; see wakeChain
 	begun           *Begun        // set for a call made with Begin, which does not use done
 }
 
@@ -124,9 +124,9 @@ func newRequestConn(c *client) *RequestConn {
 	return r
 }
 
-// Exchange holds a request and its reply. If Reply has enough capacity, Do does not allocate for small
-// messages. The exception is an isolated request with a new cancelable context, which costs five allocations;
-// use Deadline to avoid them.
+// Exchange holds a request and its reply. If Reply has enough capacity, Do does not allocate for small messages. The
+// exception is a request that has a new cancelable context and is the only one outstanding. It costs five allocations,
+// which Deadline avoids.
 type Exchange struct {
 	Head, Body []byte // the request is Head followed by Body
 	Reply      []byte // the reply is appended to it
@@ -300,7 +300,7 @@ func (r *RequestConn) write(ctx context.Context, c *pendingCall, x *Exchange, al
 		return lent, r.c.unsent(ctx)
 	}
 	c.endOffset.Store(end)
-	if r.ended.Load() { // failOutstanding may have skipped c
+	if r.ended.Load() { // failOutstanding may have run before endOffset was set, and skipped c
 		if r.forget(c) {
 			r.finish(c, r.lossError(c))
 		}
@@ -415,7 +415,6 @@ func (r *RequestConn) expire() {
 	}
 }
 
-// failOutstanding fails all outstanding calls after the connection has closed.
 func (r *RequestConn) failOutstanding() {
 	r.c.pipe.in.Close()
 	r.mu.Lock()

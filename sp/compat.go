@@ -34,7 +34,7 @@ type Tunnel struct {
 	closing  await.Once
 	endGuard func()      // stops the goroutine that watches the peer's certificate, and waits for it
 	stripped atomic.Bool // see Strip
-	release  func()      // releases the listener's slot, or stops the dialer's host watch
+	release  func()      // releases the listener's connection slot, or stops the dialer's tcp.Watch
 }
 
 // DialTunnel opens a [Tunnel] to a listener that has Overlay.OnTunnel set. Its timeouts and errors are the
