@@ -7,8 +7,8 @@ import (
 	"github.com/parley-mesh/parley/internal/await"
 )
 
-// Close stops sharing the state. After it returns, the user's State is never called again. Pending changes and the
-// handover continue in the background.
+// Close stops sharing the state. After it returns, the user's State is not called again, unless
+// Traits.ReadableAfterClose is set. Pending changes and the handover continue in the background.
 func (sh *Shared) Close() {
 	if m, ok := sh.prepareHandOver(sh.ctx); ok {
 		sh.handOverClosed(m)
@@ -82,8 +82,8 @@ func (sh *Shared) keepHandingOver(ctx context.Context) error {
 	}
 }
 
-// awaitNextAttempt waits at least pause and until a writer is listed, or until Drain starts. It returns false if ctx
-// is done first.
+// awaitNextAttempt waits in steps of pause until some peer writes the state, or until Drain starts. It returns false if
+// ctx is done first.
 func (sh *Shared) awaitNextAttempt(ctx context.Context, pause time.Duration) bool {
 	for {
 		select {

@@ -9,25 +9,25 @@ import (
 	"github.com/parley-mesh/parley/cluster/internal/wire"
 )
 
-// Digests are sent at the rate of memberlist's probes, but in separate packets. Piggybacking them on probes would not
-// work: earlier releases would treat them as corrupt, leaves send no probes, and the few nodes that share a state in
-// a large cluster rarely probe each other.
+// Digests are sent at the rate of memberlist's probes, but in separate packets. Piggybacking them would not work:
+// earlier releases would treat such probes as corrupt, and leaves send no probes. In a large cluster, the few nodes
+// that share a state also rarely probe each other.
 
 const (
 	// maxArrived limits the queued digest packets. Further ones are dropped, as the network might do.
 	maxArrived = 256
 
-	// A quiet state's digest is sent in the first eagerRounds rounds that find a peer, because a peer replies only
-	// once it lists this node. After that, it is sent once every quietRounds rounds.
+	// The digest of a quiet state (see isQuiet) is sent once every quietRounds rounds. It is also sent in each of the
+	// first eagerRounds rounds that find a peer, because a peer replies only once this node is in its member list.
 	eagerRounds = 10
 	quietRounds = 20
 
 	// nudges is the number of peers to which a node sends its digest after a repair has fetched new data. Peers that
-	// lack the data fetch it and do the same, so it crosses a healed partition in a few steps.
+	// lack the data fetch it and send their own digests, so the data spreads in a few steps after a partition heals.
 	nudges = 4
 
-	// maxNudgedLeaves limits the leaves that then fetch from one member simultaneously. The others wait for their own
-	// rounds.
+	// maxNudgedLeaves limits the leaves that nudgeLeaves notifies, since they all fetch from this member at once. The
+	// others catch up in their own digest rounds.
 	maxNudgedLeaves = 32
 )
 
@@ -35,7 +35,7 @@ const (
 func (s *Sharer) HandleDigests(payload []byte) error {
 	d, err := wire.ParseDigests(payload)
 	if err == nil && (d.Purpose > wire.Reply || len(s.reportsIn(d)) > 0) {
-		s.beginComparing() // even a node without states must answer farewells
+		s.beginComparing() // even a node without states must answer a peer that is leaving
 		select {
 		case s.arrived <- d:
 		default:
@@ -99,7 +99,7 @@ func (s *Sharer) compareRegularly() {
 }
 
 // Invalidate reports that a reserved state may have changed without a write or merge. It discards the cached digests,
-// based on which the next round could wrongly treat the state as quiet.
+// so that the next round does not mistake the state for an empty one.
 func (s *Sharer) Invalidate() {
 	for _, sh := range s.all() {
 		if IsReserved(sh.name) {
@@ -108,8 +108,8 @@ func (s *Sharer) Invalidate() {
 	}
 }
 
-// needsRounds reports whether the state needs regular digest rounds. A user's state always does, even without peers,
-// because its owner may change its size without notice.
+// needsRounds reports whether the state needs regular digest rounds. An application's state always does, even without
+// peers, because each round also refreshes its size, which can change without notice.
 func (sh *Shared) needsRounds() bool { return !IsReserved(sh.name) || !sh.isQuiet() && sh.hasPeers() }
 
 func (sh *Shared) hasPeers() bool { return len(sh.peers()) > 0 }
@@ -159,8 +159,9 @@ func (s *Sharer) sendAllReports(withQuiet bool) (found bool) {
 		}
 		found = true
 		if to.SavesPower {
-			// All other writers save power too. They send their digests to a writing member, which detects the same
-			// differences. A reader has to ask them, but does so rarely.
+			// anyWriter picks a power-saving peer only if all writing peers save power. If this node is a writer, those
+			// peers send their digests to it, so it need not wake them. A read-only node must contact them, but does so
+			// rarely.
 			if withQuiet && !s.cluster.Self(first.name).Writes {
 				first.reportTo(to)
 			}
@@ -202,8 +203,8 @@ func (r report) addedTo(d wire.Digests) wire.Digests {
 	return d
 }
 
-// reportsIn returns a packet's reports on this node's states. A tally takes precedence over a digest, which then
-// exists only for earlier releases.
+// reportsIn returns a packet's reports on this node's states. If a state has both a tally and a digest, it uses the
+// tally, because the digest is only for earlier releases.
 func (s *Sharer) reportsIn(d wire.Digests) map[*Shared]report {
 	reports := make(map[*Shared]report)
 	for _, digest := range d.States {
@@ -216,8 +217,8 @@ func (s *Sharer) reportsIn(d wire.Digests) map[*Shared]report {
 	return reports
 }
 
-// compare handles a peer's reports. A mismatch does not show which side lacks data, so it replies to let the peer
-// check too.
+// compare checks a peer's reports against this node's states. A mismatch does not show which side lacks data, so
+// compare replies with this node's reports for the peer to check.
 func (s *Sharer) compare(d wire.Digests) {
 	var replies, questions []report
 	for sh, theirs := range s.reportsIn(d) {
@@ -228,8 +229,8 @@ func (s *Sharer) compare(d wire.Digests) {
 		case theirs.tally != nil:
 			replies = append(replies, sh.compareTally(d.From, *theirs.tally))
 		case d.Purpose == wire.Regular && sh.usesTallies() && !sh.isAtRest(d.From.ID):
-			// This node's digest is in flux, so ask for a tally. A peer that does not support tallies replies with
-			// its digest, which is then compared as usual.
+			// The state has changed recently, so digests would differ anyway. Ask for a tally of sequence numbers
+			// instead. A peer that does not support tallies replies with its digest, which is then compared as usual.
 			questions = append(questions, report{digest: sh.digest(), tally: sh.tallyFor(d.From.ID)})
 		case sh.compareDigest(d.From, theirs.digest.Sum):
 			replies = append(replies, report{digest: sh.digest()})

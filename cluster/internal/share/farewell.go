@@ -9,10 +9,11 @@ import (
 	"github.com/parley-mesh/parley/internal/await"
 )
 
-// A farewell is a packet in which a leaving node asks a writer whether it is staying and has a state. Most shutdowns
-// need only that one round trip. In the other cases, the answers show which peer is worth an offer.
+// A farewell is a packet in which a leaving node asks a writer two things: whether the writer is staying, and whether
+// it has the leaving node's data. Most shutdowns need only that one round trip. Otherwise, the answers show which peer
+// to hand the state over to.
 
-// farewells batches the farewell packets of all recipient searches, and routes the answers back to them.
+// farewells batches outgoing farewell packets, and routes each answer to the search that is waiting for it.
 type farewells struct {
 	mu       sync.Mutex
 	searches map[*search]bool
@@ -42,7 +43,6 @@ func (s *Sharer) sendFarewell(to Peer, r report) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	if len(f.unsent) == 0 {
-		// The first farewell schedules the flush.
 		s.tasks.Start(s.flushFarewells)
 	}
 	f.unsent[to.address()] = append(f.unsent[to.address()], r)
@@ -92,7 +92,7 @@ func (sh *Shared) judgeFarewell(digest uint64, tally *wire.Tally) wire.Purpose {
 		// The digests differ, as is normal for a busy state, but this node has every change that the tally counts.
 		purpose = wire.Covers
 	}
-	if sh.isLeaving.Load() { // checked last, as in sendVerdict
+	if sh.isLeaving.Load() { // checked last, in case this node started leaving during the comparison
 		return wire.Declines
 	}
 	return purpose

@@ -46,7 +46,8 @@ func (sh *Shared) Ask(ctx context.Context, peer Peer) (theirs []byte, same bool,
 	return tell.Lacking, ok && m.digest == tell.Digest, nil
 }
 
-// ask is like fetch, for use by the state's own goroutine. Its error includes the peer's name.
+// ask is like fetch, but skips peers with conflicting options and runs one fetch per peer at a time. Its error includes
+// the peer's name.
 func (sh *Shared) ask(peer Peer) (fetched, error) {
 	if err := sh.conflictWith(peer); err != nil {
 		return fetched{}, err
@@ -64,8 +65,8 @@ func (sh *Shared) ask(peer Peer) (fetched, error) {
 	return tell, err
 }
 
-// beginFetch waits until no other fetch from the instance is in progress. Otherwise, a successor that is catching up
-// would receive the state a second time when it is offered.
+// beginFetch waits until no other fetch from the instance is in progress. Otherwise, if that instance hands the state
+// over while this node is fetching it, the state would be transferred twice.
 func (sh *Shared) beginFetch(instance uint64) (end func(), err error) {
 	sh.mu.Lock()
 	defer sh.mu.Unlock()
@@ -84,7 +85,7 @@ func (sh *Shared) beginFetch(instance uint64) (end func(), err error) {
 // fetch requests and merges the data that a peer has and this node lacks. It returns the response even if the merge
 // fails.
 func (sh *Shared) fetch(ctx context.Context, peer Peer) (fetched, error) {
-	m, ok := sh.measure() // before taking a slot, for which other states may be waiting
+	m, ok := sh.measure() // measure before dialing, so as not to hold a fetch slot meanwhile
 	if !ok {
 		return fetched{}, ErrClosed
 	}
@@ -137,7 +138,7 @@ func (sh *Shared) sendAsk(c *channel, teller uint64, m measurement) {
 	c.send(sh.name, wire.FrameAsk, ask.Head(), m.summary)
 }
 
-// merge merges b into the state. It continues after an error, as a map does within one slice.
+// merge merges b into the state, and records the first error. Later slices are still merged after an error.
 func (a *pendingFetch) merge(b []byte, peer string) {
 	if len(b) > 0 {
 		a.size += len(b)
@@ -160,7 +161,6 @@ func (c *channel) handleSlice(ctx context.Context, slice []byte) error {
 	return nil
 }
 
-// endFetch cleans up the pending fetch after the channel has closed.
 func (c *channel) endFetch() {
 	if c.pending != nil && c.pending.isSliced {
 		c.pending.state.slicedFetches.Add(-1)
@@ -171,7 +171,6 @@ func (c *channel) endFetch() {
 // peers would fetch the partial copy back.
 func (sh *Shared) isFilling() bool { return sh.slicedFetches.Load() > 0 && !sh.isSynced() }
 
-// handleTell merges the response to sendAsk.
 func (sh *Shared) handleTell(ctx context.Context, c *channel, teller uint64, body []byte) (fetched, error) {
 	if err := c.checkWriter(ctx, sh.name); err != nil {
 		return fetched{}, err
@@ -182,7 +181,7 @@ func (sh *Shared) handleTell(ctx context.Context, c *channel, teller uint64, bod
 		return tell, err
 	}
 	if tell.Status == wire.TellNotShared && c.terms == nil {
-		// A peer without the state sends no terms, which checkKind could mistake for different options.
+		// Return before checkKind, which would mistake the missing terms for different options.
 		return tell, errNotShared
 	}
 	if err := sh.checkKind(c); err != nil {

@@ -7,8 +7,8 @@ import (
 	"github.com/parley-mesh/parley/internal/await"
 )
 
-// gatherTime is the shortest time between two batches that are not full. A change leaves immediately unless this node
-// has sent a batch within that time, so only a burst of changes is coalesced.
+// gatherTime is the minimum interval between batches that are not full. A change is sent immediately unless this node
+// has sent a batch within that time, so only bursts are coalesced.
 const gatherTime = 5 * time.Millisecond
 
 // gathering collects this node's changes to a state until they are sent. spreader.mu guards it.
@@ -40,7 +40,7 @@ func (p *spreader) add(sh *Shared, bytes []byte) {
 	}
 }
 
-// send sends a batch of local changes down the tree.
+// send sends a batch of local changes down the broadcast tree.
 func (p *spreader) send(sh *Shared, b *batch) {
 	self := p.sharer.self.ID
 	if !sh.hasPeers() {
@@ -50,7 +50,7 @@ func (p *spreader) send(sh *Shared, b *batch) {
 	p.route(b, arc{self, wholeRing})
 }
 
-// takeGatheredLocked removes a state's gathered batch, assigns its sequence numbers, and returns it. p.mu is held.
+// takeGatheredLocked removes a state's gathered batch, assigns its sequence numbers, and returns it.
 func (p *spreader) takeGatheredLocked(sh *Shared) *batch {
 	g := &sh.gathering
 	b := g.batch
@@ -61,7 +61,7 @@ func (p *spreader) takeGatheredLocked(sh *Shared) *batch {
 }
 
 // nextNumbersLocked assigns sequence numbers to a local batch. All states share one sequence, so that a state that is
-// closed and shared again never repeats a number. p.mu is held.
+// closed and shared again never repeats a number.
 func (p *spreader) nextNumbersLocked(sh *Shared) wire.Numbers {
 	p.number++
 	numbers := wire.Numbers{From: sh.gathering.number, To: p.number}

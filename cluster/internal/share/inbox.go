@@ -57,7 +57,6 @@ func (in *inbox) push(a arrival) (ok bool) {
 	return true
 }
 
-// mergeArrivals merges queued changes until the state is closed.
 func (sh *Shared) mergeArrivals() {
 	in := &sh.inbox
 	in.mu.Lock()

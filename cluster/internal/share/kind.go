@@ -27,17 +27,16 @@ func (sh *Shared) checkKind(c *channel) error {
 	return err
 }
 
-// conflict records that a peer's state is of a different kind.
 type conflict struct {
 	err error
 	at  time.Time
 }
 
-// conflictTime is how long such a peer is not asked again. Asking is expensive, because an earlier release responds
-// with its whole state.
+// conflictTime is how long this node avoids fetching from a peer whose state is of a different kind. Such a fetch is
+// expensive, because an earlier release responds with its whole state.
 const conflictTime = time.Minute
 
-// noteConflict records the result of a fetch from peer if it is a conflict, and clears any earlier one.
+// noteConflict replaces peer's recorded conflict with err if err is ErrOtherOptions, and otherwise clears it.
 func (sh *Shared) noteConflict(peer Peer, err error) {
 	peers := sh.peers()
 	sh.mu.Lock()

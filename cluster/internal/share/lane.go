@@ -4,8 +4,8 @@ import "github.com/parley-mesh/parley/cluster/internal/wire"
 
 // lane queues one state's batches in a link. spreader.mu guards it.
 //
-// A new value replaces a queued one for the same key in place. It is therefore sent no later than its sequence
-// number, and a key that changes constantly is not postponed forever.
+// A new value replaces a queued one for the same key in place. The value therefore never arrives after the batch that
+// carries its sequence number, and a key that changes constantly is not postponed forever.
 type lane struct {
 	state     string
 	waiting   []*batch // oldest first
@@ -24,7 +24,6 @@ type routedKey struct {
 	key string
 }
 
-// position locates a queued change.
 type position struct {
 	batch *batch
 	index int
@@ -36,7 +35,6 @@ func newLane(state string) *lane {
 
 func (n *lane) isEmpty() bool { return n.sending == nil && len(n.waiting) == 0 }
 
-// enqueueLocked puts a copy of a batch into a lane. p.mu is held.
 func (p *spreader) enqueueLocked(n *lane, b *batch, span uint64) {
 	r := route{b.origin, span}
 	tail := n.latest[r]

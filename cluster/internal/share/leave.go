@@ -24,8 +24,8 @@ func (sh *Shared) prepareHandOver(ctx context.Context) (measurement, bool) {
 	sh.endWriting()
 	sh.sharer.spreader.sendGathered()
 	if IsReserved(sh.name) || sh.traits.Transient || !sh.sharer.cluster.Self(sh.name).Writes {
-		// Every node has the reserved states, a transient state disappears with its owner, and no node accepts a
-		// reader's copy.
+		// No handover is needed: every node has the reserved states, a transient state disappears with its owner, and
+		// no node accepts a read-only node's copy.
 		return measurement{}, false
 	}
 	sh.inbox.awaitMerged(ctx)
@@ -51,7 +51,7 @@ func (sh *Shared) handOver(ctx context.Context) error {
 	isLast := err == errNoRecipient || err == errLastMatchSilent
 	switch {
 	case sh.traits.Save == nil && isLast:
-		// More time would not have helped, so the shutdown does not fail.
+		// More time would not have helped, so only warn instead of failing the shutdown.
 		sh.sharer.log.Warn("a shared state may be lost when this node stops; use a data directory to persist maps", "state", sh.name, "reason", err)
 		return nil
 	case sh.traits.Save == nil:
@@ -71,7 +71,7 @@ func (sh *Shared) handOver(ctx context.Context) error {
 	return fmt.Errorf("no other node has confirmed the shared state %s, so keep this node's data directory: %w", sh.name, err)
 }
 
-// offerToReaders lets the read-only nodes catch up with this node, which is the last writer.
+// offerToReaders lets the read-only nodes catch up before this node, the last writer, leaves.
 func (sh *Shared) offerToReaders(ctx context.Context) {
 	var offers sync.WaitGroup
 	defer offers.Wait()
@@ -90,7 +90,6 @@ func (sh *Shared) offerToReaders(ctx context.Context) {
 	}
 }
 
-// handover is a handover in progress.
 type handover struct {
 	state  string
 	cancel context.CancelCauseFunc
@@ -161,7 +160,8 @@ func (s *Sharer) awaitHandOver(h *handover, overdue <-chan struct{}) error {
 		return nil
 	}
 	err := fmt.Errorf("the shared state %s has not been handed over, because its code or its disk is still busy", h.state)
-	s.log.Warn("shutdown is waiting for a shared state", "err", err) // log now, because the shutdown, and so the error, is blocked by the state
+	// Log the error now, because the busy state blocks the shutdown that would return it.
+	s.log.Warn("shutdown is waiting for a shared state", "err", err)
 	return err
 }
 

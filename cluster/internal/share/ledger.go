@@ -11,17 +11,17 @@ import (
 )
 
 const (
-	// lateTime is how long a change may take to reach the other nodes after it has reached this one. Tallies omit it
-	// until then.
+	// lateTime is how long a change may take to reach the other nodes after it has reached this one. This node does not
+	// report the change's sequence number to peers until then.
 	lateTime = time.Second
 
-	// A ledger keeps the counts of the maxGone most recently departed origins, since a partition can hide their
-	// changes indefinitely. It reports only the newer half, so that no node reports an origin that its peers have
-	// forgotten.
+	// A ledger keeps the sequence numbers of the maxGone most recently departed origins, since a partition can hide
+	// their changes indefinitely. It reports only the newer half of those origins, so that no node reports one that its
+	// peers have forgotten.
 	maxGone = 256
 
-	// A departed origin's count is reported like any other for freshTime after it last grew. A tally includes
-	// goneShown of the older ones.
+	// A departed origin is reported like a live one for freshTime after its last change arrived. After that, each tally
+	// includes at most goneShown such origins.
 	freshTime = time.Minute
 	goneShown = 4
 
@@ -29,8 +29,8 @@ const (
 	maxHoles = 32
 )
 
-// ledger records which changes a state includes, as sequence numbers per origin. It distinguishes a delayed change
-// from a lost one.
+// ledger records which changes a state includes, as sequence numbers per origin (the instance that made the change). It
+// distinguishes a delayed change from a lost one.
 type ledger struct {
 	mu      sync.Mutex
 	origins map[uint64]*progress
@@ -39,17 +39,17 @@ type ledger struct {
 // progress records the changes that a state has from one origin.
 type progress struct {
 	have   uint64         // the state has all numbers up to this one
-	moved  time.Time      // when the last of those arrived, here or at the peer from which it was fetched
-	grown  time.Time      // when have last grew
-	flowed time.Time      // when have last grew without a fetch
+	moved  time.Time      // when the last in-order change arrived, here or at the peer that it was fetched from
+	grown  time.Time      // when the have field last increased
+	flowed time.Time      // like grown, but ignoring fetches
 	beyond []wire.Numbers // received ranges after a gap, in order
 
-	settled   uint64 // the value of have at least lateTime ago
+	settled   uint64 // the value that the have field had at least lateTime ago
 	settling  uint64 // the next value of settled
 	settlesAt time.Time
 }
 
-// add records changes that were made locally or received through the tree.
+// add records changes that were made locally or received by broadcast.
 func (l *ledger) add(origin uint64, numbers wire.Numbers) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -59,7 +59,7 @@ func (l *ledger) add(origin uint64, numbers wire.Numbers) {
 	}
 }
 
-// ofLocked returns an origin's progress. If the ledger is full, a new origin's progress is not stored. l.mu is held.
+// ofLocked returns an origin's progress. If the ledger is full, a new origin's progress is not stored.
 func (l *ledger) ofLocked(origin uint64) *progress {
 	if p := l.origins[origin]; p != nil {
 		return p
@@ -113,8 +113,8 @@ func (p *progress) settle() {
 	}
 }
 
-// adopt records the counts of a fetched state. They are reported immediately, since other nodes are likely to have
-// missed the same changes.
+// adopt records the sequence numbers that a fetched state includes. Tallies report them without waiting for lateTime,
+// since other nodes are likely to have missed the same changes.
 func (l *ledger) adopt(counts []wire.Count) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -135,8 +135,8 @@ func (l *ledger) reportImmediately(origin uint64) {
 	p.settled, p.settling = p.have, p.have
 }
 
-// hasLost reports whether a peer's counts include changes that this state lacks, from an origin whose changes have
-// stopped arriving in order.
+// hasLost reports whether a peer's counts show that this state has lost changes. Missing changes count as lost once
+// nothing has arrived in order from their origin for lateTime.
 func (l *ledger) hasLost(theirs []wire.Count) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -161,7 +161,7 @@ func (l *ledger) all() (counts []wire.Count) {
 	return counts
 }
 
-// maxShown is the number of counts that fit in a packet alongside their header and a digest.
+// maxShown is the number of counts that fit in a packet alongside a tally's header and a digest.
 const maxShown = wire.MaxDigests - 2
 
 // sample returns a sample of the counts that all peers should have reached by now.
@@ -214,8 +214,8 @@ func (l *ledger) pickLocked(origins []uint64, count int) []uint64 {
 	return origins[:count]
 }
 
-// orphans returns the counts of self and of departed origins, which no live origin can supply once self has left. It
-// returns only as many as fit in a packet.
+// orphans returns the counts of self and of departed origins, because no live origin can supply those changes once self
+// has left. It returns only as many as fit in a packet.
 func (l *ledger) orphans(self uint64, isLive func(origin uint64) bool) (counts []wire.Count) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
