@@ -29,14 +29,13 @@ type pipe struct {
 	cause     atomic.Pointer[error]
 	closeOnce await.Once
 	closed    chan struct{}
-	onClose   func() // if not nil, called as the last step of Close; initially the freeSlot of newPipe
-	unwatch   func() // nil if TCP_USER_TIMEOUT detects an unreachable host instead
+	onClose   func() // called last by Close; may be nil; initially releases the listener's slot
+	unwatch   func() // stops the check for an unreachable host; nil if TCP_USER_TIMEOUT is used instead
 	guard     sync.WaitGroup
 }
 
-// newPipe returns a pipe for conn. freeSlot releases the listener's slot, and is nil for a dialed connection. A
-// dialed peer may stop reading indefinitely. That is treated as backpressure, and the callers' contexts limit their
-// waits.
+// newPipe returns a pipe for conn. freeSlot releases the listener's slot, and is nil for a dialed connection. Writes to
+// a dialed peer have no stall timeout, because a peer that stops reading is applying backpressure.
 func newPipe(conn net.Conn, peer peerInfo, set *settings, freeSlot func()) *pipe {
 	p := &pipe{conn: conn, remote: conn.RemoteAddr(), peer: peer, set: set, onClose: freeSlot, closed: make(chan struct{})}
 	raw, stall := stream.RawConn(conn), set.StallTimeout
@@ -74,8 +73,8 @@ func (p *pipe) closeWrite() {
 	_ = underlay.CloseWrite(p.conn) // not every transport supports it
 }
 
-// fail records err as the reason why the pipe closed, unless there is one already. It counts and logs the first
-// error, and returns it.
+// fail records err as the reason why the pipe closed, and counts and logs it. If a reason is already recorded, fail
+// changes nothing. It returns the recorded reason.
 func (p *pipe) fail(err error) error {
 	if errors.Is(err, os.ErrDeadlineExceeded) {
 		err = fmt.Errorf("%w for %v", errStalled, p.set.StallTimeout)

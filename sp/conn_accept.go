@@ -29,7 +29,7 @@ type listener struct {
 	deliver func(*pipe)
 	slots   *tcp.Slots
 	offer   *offer // nil if not advertised; guarded by Socket.endpoints
-	removed bool   // removed by Unlisten, and listed only to count its connections; guarded by Socket.mu
+	removed bool   // Unlisten was called; the listener is kept only to count its connections; guarded by Socket.mu
 
 	hooked *hookListener // nil until Socket.Mangos needs it; guarded by Socket.mu
 
@@ -99,7 +99,9 @@ func (l *listener) accept(conn net.Conn) {
 			l.deliver(p)
 		}
 	})
-	if l.foreign { // a foreign transport's peers are already connected, so serialize them instead of rejecting them at MaxPending
+	// Peers of a mangos transport are already connected, so admit them one at a time instead of rejecting them at
+	// MaxPending.
+	if l.foreign {
 		l.handshakes.Wait()
 	}
 }
@@ -118,7 +120,7 @@ func (l *listener) beginHandshake(conn net.Conn) bool {
 }
 
 // takeSlot acquires a connection slot after the handshake. secured is conn, wrapped in TLS if that is used. With
-// ExplainFull, it also keeps some file descriptors free, and tells the dialer which limit was reached.
+// ExplainFull, takeSlot also keeps some file descriptors free, and tells a rejected dialer which limit was reached.
 func (l *listener) takeSlot(conn, secured net.Conn, peer string) error {
 	if !l.set.wired().ExplainFull {
 		return l.slots.Take(conn.RemoteAddr(), peer)
@@ -137,18 +139,19 @@ func (l *listener) takeSlot(conn, secured net.Conn, peer string) error {
 // handshake runs the listener's side of the handshake and acquires a slot for the connection. For a tunnel, it calls
 // Overlay.OnTunnel and returns no pipe.
 //
-// A peer starts sending as soon as it has the listener's header, so close may abort the handshake only until that
-// header is written.
+// Closing the listener aborts the handshake only until the listener's header is written, because the peer then starts
+// sending.
 func (l *listener) handshake(conn net.Conn) (_ *pipe, err error) {
 	keepOpen := func() bool { return true }
-	if !l.foreign { // a foreign transport has already written the header
+	if !l.foreign { // a mangos transport has already written the header
 		keepOpen = context.AfterFunc(l.ctx, func() { _ = conn.Close() })
 	}
 	defer keepOpen()
 	secured, peer, err := l.set.handshake(l.ctx, conn, "", false, roundTripOf(conn, 0))
 	defer func() {
 		if err != nil && secured != nil {
-			_ = underlay.CloseWrite(secured) // a clean TLS close tells a dialer that sent early that none of its requests was read
+			// A clean TLS close tells a dialer that uses Overlay.Early that none of its requests was read.
+			_ = underlay.CloseWrite(secured)
 		}
 		if err == errRejected || errors.Is(err, ErrHandshake) {
 			l.set.discardEarlyRequests(conn)

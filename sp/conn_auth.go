@@ -37,7 +37,7 @@ type peerInfo struct {
 	tunnel    bool      // the dialer wants a Tunnel
 	headerDue time.Time // deadline for the listener's SP header; zero if it has arrived; see Overlay.Early
 
-	succeeds []byte    // the ID of the connection that this accepted one replaces; see succession
+	succeeds []byte    // the ID of the connection that this accepted connection replaces
 	renew    time.Time // when to replace a dialed connection; zero for never
 	renewBy  time.Time // when to retire the connection even if it has no replacement
 }
@@ -99,9 +99,9 @@ func (set *settings) callIdentify(ctx context.Context, c ConnInfo) (name string,
 	return set.Identify(ctx, c)
 }
 
-// withNodeOf returns cfg with the router of the node behind dir. It also adds that node's identity, unless cfg has
-// its own authentication, and fails if dir hides the identity. A Plain cfg gets neither, because a firewall may be
-// the only protection for its port.
+// withNodeOf returns cfg with the router and the identity of the node behind dir. It omits the identity if cfg has its
+// own authentication, and fails if dir is a wrapper that hides the identity. A Plain cfg is returned unchanged, because
+// routed connections would bypass the firewall that may be its only protection.
 func (cfg Config) withNodeOf(dir Directory) (Config, error) {
 	if cfg.Plain {
 		return cfg, nil
@@ -160,9 +160,9 @@ func (p *pipe) reauthenticate() {
 	}
 }
 
-// awaitUntrusted blocks until the peer is no longer trusted, and returns the reason: its certificate was revoked or
-// has expired, its CA was removed, or the policy forbids it. It returns nil when closed is closed. It also checks
-// once a minute, because the clock may jump.
+// awaitUntrusted blocks until the peer is no longer trusted, and returns the reason: its certificate was revoked or has
+// expired, its CA was removed, or the policy forbids it. It returns nil once the channel is closed. It rechecks at
+// least once a minute, because the clock may jump.
 func (set *settings) awaitUntrusted(state *tls.ConnectionState, closed <-chan struct{}) error {
 	for {
 		changed := set.Identity.Changed()

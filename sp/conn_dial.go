@@ -53,7 +53,9 @@ func (set *settings) dialConn(ctx context.Context, addr address) (conn net.Conn,
 func (set *settings) dialedPipe(ctx context.Context, conn net.Conn, hostport string, roundTrip time.Duration) (*pipe, error) {
 	var own *x509.Certificate
 	if set.Identity != nil {
-		own = set.Identity.Certificate() // read before the handshake, which may then use a newer certificate but never an older one
+		// Read the certificate before the handshake, so that a concurrent renewal can only make the replacement too
+		// early, not too late.
+		own = set.Identity.Certificate()
 	}
 	secured, peer, err := set.dialedHandshake(ctx, conn, hostport, roundTrip)
 	if err != nil {
@@ -87,7 +89,7 @@ const handshakeTrips = 3
 // dial fails instead of yielding a connection that then breaks.
 func (set *settings) handshake(ctx context.Context, conn net.Conn, hostport string, dialed bool, roundTrip time.Duration) (_ net.Conn, peer peerInfo, err error) {
 	deadline := time.Now().Add(set.HandshakeTimeout + handshakeTrips*roundTrip)
-	if c, ok := conn.(*foreignConn); ok { // a foreign transport has already done TLS and the SP headers
+	if c, ok := conn.(*foreignConn); ok { // a mangos transport has already done TLS and the SP headers
 		peer, err = set.authenticate(ctx, conn, c.tls, dialed, deadline)
 		return conn, peer, err
 	}
@@ -134,8 +136,8 @@ func (set *settings) handshake(ctx context.Context, conn net.Conn, hostport stri
 // errDialRejected means that the listener closed the connection during the handshake.
 var errDialRejected = fmt.Errorf("%w during the handshake: the peer rejects this connection or is closing; see its log", wire.ErrPeerClosed)
 
-// dialError converts the error from a dial. It returns the cause of ctx if ctx is done, and timeout if another
-// deadline has expired.
+// dialError converts the error from a dial. It returns the cause of ctx if ctx is done, and the error timeout if
+// another deadline has expired.
 func dialError(ctx context.Context, err, timeout error) error {
 	if t, ok := ctx.Deadline(); ok && !time.Now().Before(t) {
 		<-ctx.Done() // package net may notice a moment earlier than the context
@@ -158,8 +160,8 @@ const headerTimeout = 250 * time.Millisecond
 // Probe checks whether a socket with the given role (rep, pull, pub, …) is listening at a tcp:// or
 // tls+tcp:// url, and returns nil if so. It takes at most Config.HandshakeTimeout.
 //
-// Probe never becomes a peer of the socket, so it does not occupy a pair socket or receive messages. It reads
-// the listener's half of the handshake, and sends a mismatched protocol if necessary to trigger it.
+// Probe never becomes a peer of the socket, so it does not occupy a pair socket or receive messages. It only reads the
+// listener's SP header. If the listener waits for the dialer's header, Probe sends one with a mismatched protocol.
 //
 // Errors: *URLError, an unknown role, ErrHandshake for a different kind of listener, the context's cause, or
 // an operating system error.
@@ -204,7 +206,7 @@ func probe(ctx context.Context, addr address, info wire.Protocol, cfg Config) er
 		if conn, _, err = stream.StartTLS(conn, stream.ClientTLS(cfg.TLS, addr.rest), true); err != nil {
 			return err
 		}
-	} else { // not with TLS, where a read timeout would lose a partly read record
+	} else { // without TLS, first wait for an unprompted header; with TLS, a timeout could lose part of a record
 		_ = conn.SetReadDeadline(time.Now().Add(headerTimeout))
 		if err := wire.ReadHeader(conn, expected); !errors.Is(err, os.ErrDeadlineExceeded) {
 			return err

@@ -16,7 +16,7 @@ func (p *pipe) progress() Progress {
 	return progress
 }
 
-// progressAndEnd is like progress, but also returns the stream offset of the end of the pending bytes.
+// progressAndEnd is like progress, but also returns the stream offset after the last queued byte.
 func (p *pipe) progressAndEnd() (_ Progress, end uint64) {
 	written, end := p.out.Offsets()
 	progress, known := tcp.Progress(stream.Underlying(p.conn))
@@ -31,7 +31,7 @@ func (p *pipe) progressAndEnd() (_ Progress, end uint64) {
 // because the link is slow or down. The remainder may still arrive, and the request may still be handled.
 var ErrInTransit = errors.New("still in transit")
 
-// withTransit adds ErrInTransit to err if a large request timed out before all of its size bytes were transferred.
+// withTransit adds ErrInTransit to err if a large request timed out before it was fully transferred.
 func (r *RequestConn) withTransit(err error, c *pendingCall, size int) error {
 	if size <= stream.InPlace || !errors.Is(err, context.DeadlineExceeded) {
 		return err
@@ -52,7 +52,7 @@ func roundTripOf(conn net.Conn, took time.Duration) time.Duration {
 	case known && progress.RoundTrip > 0:
 		took = progress.RoundTrip
 	case progress.RoundTrip > 0:
-		// Only the leg beyond an intermediary is known, and took includes the time spent trying the direct path.
+		// The connection is relayed, and only the far leg is measured. took may include a failed direct attempt.
 		took = min(took, 2*progress.RoundTrip)
 	}
 	return min(took, maxRoundTrip)
@@ -88,8 +88,8 @@ func (r *RequestConn) startSamplingLocked() {
 	s.running = true
 }
 
-// extendDeadlines restarts the timeout of each request with Exchange.Patience if a transfer on the link has been
-// delaying it since the last sample.
+// extendDeadlines restarts the timeout of each request with Exchange.Patience that has been delayed by an ongoing
+// transfer since the last sample.
 func (r *RequestConn) extendDeadlines() {
 	progress, end := r.c.pipe.progressAndEnd()
 	now := sample{progress.Acknowledged, r.c.stats.traffic.MessagesIn.Load(), r.LastRead()}
@@ -106,8 +106,8 @@ func (r *RequestConn) extendDeadlines() {
 		if c == nil || c.progressTimeout == 0 {
 			continue
 		}
-		// A request that is waiting for queue space has no offset. That wait keeps its original deadline, but may
-		// finish just before it, so extend such requests too.
+		// Also extend requests that are still waiting for queue space (offset 0). Otherwise, a request that is queued
+		// just before its deadline would have no time left.
 		offset := c.endOffset.Load()
 		hasLeft := offset != 0 && end-min(offset, end) >= uint64(progress.Pending)
 		if c.sampled && (receiving || sending && !hasLeft) {

@@ -24,10 +24,10 @@ type following struct {
 	after   string // if not empty, connect only to nodes with a higher name
 	ctx     context.Context
 	end     context.CancelCauseFunc
-	warning *time.Timer // runs while the name has no provider
+	warning *time.Timer // logs a warning if the name still has no provider
 	listed  bool        // the Directory has yielded the providers at least once; guarded by Socket.mu
 
-	inCluster bool // see isCluster
+	inCluster bool // dir is backed by a cluster node
 }
 
 // Follow connects in the background to all current and future providers of name; see [ServiceName].
@@ -119,9 +119,8 @@ func (f *following) markListed() {
 	f.s.changed.Notify()
 }
 
-// selectProviders returns the providers to dial. If only is set, it selects just that node, unless it is self.
-// Otherwise, it selects the nodes whose names are higher than self, which is this node's name after Socket.join and
-// "" in all other cases.
+// selectProviders returns the providers to dial. self is this node's name after Socket.join, and otherwise "". If only
+// is set, just that node is selected, unless it is self. Otherwise, the nodes whose names sort after self are selected.
 func selectProviders[T any](set map[string]T, only, self string) map[string]T {
 	wanted := make(map[string]T, len(set))
 	for node, at := range set {
@@ -157,7 +156,7 @@ func (known providers) reconcile(wanted map[string]codec.Endpoint, dial func(str
 
 func (f *following) dial(node string, where codec.Endpoint) (drop func()) {
 	addr, err := parseURL(where.URL, false, f.cfg.TLS)
-	if f.cfg.Identity != nil || f.inCluster { // only a cluster's Directory is restricted to TCP transports
+	if f.cfg.Identity != nil || f.inCluster { // cluster members may advertise only tcp and tls+tcp addresses
 		addr, err = parseOffered(where.URL, f.cfg.TLS)
 	}
 	if err != nil && f.cfg.Identity != nil && strings.HasPrefix(where.URL, schemeTCP+"://") {
@@ -226,7 +225,7 @@ func (s *Socket) Offer(dir Directory, name string) (bound string, err error) {
 
 func portOf(url string) string { return url[strings.LastIndexByte(url, ':'):] }
 
-// withdraw withdraws the offers of the listeners that the function which returns, and reports whether there were any.
+// withdraw withdraws the offers of the listeners returned by which(), and reports whether there were any.
 func (s *Socket) withdraw(which func() []*listener) (offered bool) {
 	var err error
 	s.endpoints.Lock()
