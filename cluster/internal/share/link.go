@@ -29,7 +29,6 @@ type link struct {
 	flying []flight // unacknowledged frames, oldest first
 }
 
-// flight is a frame that has not been acknowledged yet.
 type flight struct {
 	state     string
 	mark      window.Mark
@@ -63,7 +62,7 @@ func (l *link) backlog() (bytes int) {
 	return bytes
 }
 
-// deliverLocked queues a copy of a batch on the link to a hop. p.mu is held.
+// deliverLocked queues a copy of a batch on the link to h's peer.
 func (p *spreader) deliverLocked(b *batch, h hop) {
 	l := p.links[h.to.Instance]
 	if l == nil && !p.hasFailedLocked(h.to, redialTime) {
@@ -115,7 +114,7 @@ func (l *link) sendNextLocked(n *lane) (size int, completed *batch) {
 	return len(part.Bytes), completed
 }
 
-// startLinkLocked returns a new link, or nil if the Sharer is closed. p.mu is held.
+// startLinkLocked returns a new link, or nil if the Sharer is closed.
 func (p *spreader) startLinkLocked(to Peer) *link {
 	ctx, cancel := context.WithCancel(p.sharer.ctx)
 	l := &link{peer: to, cancel: cancel, lanes: make(map[string]*lane)}
@@ -128,7 +127,8 @@ func (p *spreader) startLinkLocked(to Peer) *link {
 	return l
 }
 
-// runLink serves a link until it closes. It then reroutes the unacknowledged batches to the nodes behind the peer.
+// runLink serves a link until it closes. It then reroutes the unacknowledged batches to the nodes that the peer should
+// have forwarded them to.
 func (p *spreader) runLink(ctx context.Context, l *link) {
 	err := p.serveLink(ctx, l)
 	failed := ctx.Err() == nil
@@ -210,7 +210,6 @@ func (p *spreader) endIfIdle(l *link) {
 }
 
 // endLocked closes a link, and transfers ownership of its batches to the caller. It may be called more than once.
-// p.mu is held.
 func (p *spreader) endLocked(l *link) (unanswered []*batch) {
 	l.cancel()
 	l.idle.Stop()

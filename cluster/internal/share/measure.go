@@ -7,12 +7,11 @@ import (
 	"github.com/parley-mesh/parley/cluster/internal/wire"
 )
 
-// measurement is a state's digest, together with its period of validity.
 type measurement struct {
 	digest  uint64
 	summary []byte // set for a Differ
 	version uint64
-	until   time.Time // expiry time, because the owner may change the state without notice
+	until   time.Time // expiry time, needed because the application may change the state without notice
 }
 
 // measureTime is how long the digest of an unchanged state stays valid, per MiB of hashed data.
@@ -27,8 +26,8 @@ func (sh *Shared) cached() (measurement, bool) {
 	return sh.measured, sh.measured.version == sh.version && time.Now().Before(sh.measured.until)
 }
 
-// lastMeasurement is a non-blocking measure, for the goroutine that serves all states. It never waits for user code,
-// so its result may be outdated, in which case it starts a new measurement in the background.
+// lastMeasurement is like measure, but never waits for user code, so that the goroutine that serves all states can call
+// it. If the cached result is outdated, it returns that result and starts a new measurement in the background.
 func (sh *Shared) lastMeasurement() measurement {
 	if IsReserved(sh.name) {
 		sh.measure()
@@ -83,7 +82,8 @@ func (sh *Shared) currentVersion() uint64 {
 const maxIncluded = 32
 
 // noteIncluded records a digest that this state once had or has merged, so that a peer with that digest is known to
-// have nothing new. It does nothing if the state has dropped data after version since.
+// have nothing new. since is the state's version at that time. If the state has dropped data after that version,
+// nothing is recorded.
 func (sh *Shared) noteIncluded(digest, since uint64) {
 	sh.mu.Lock()
 	defer sh.mu.Unlock()
@@ -98,7 +98,7 @@ func (sh *Shared) includes(digest uint64) bool {
 	return digest == 0 || slices.Contains(sh.included, digest)
 }
 
-// lastMatch is the latest writer whose digest equaled this node's, which proves that it had the complete state.
+// lastMatch identifies the latest writer whose digest equaled this node's, and which therefore had the complete state.
 type lastMatch struct{ instance, digest uint64 }
 
 func (sh *Shared) noteEqual(m measurement, writer uint64) {

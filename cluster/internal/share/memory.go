@@ -8,7 +8,7 @@ import (
 	"github.com/parley-mesh/parley/internal/limit/budget"
 )
 
-// These constants limit memory accounts. The node's budget may limit them further.
+// These constants are memory limits in bytes. The node's budget may lower them.
 const (
 	maxQueued  = 64 << 20      // batches in all links together, and separately in each inbox
 	maxPieces  = 4 * maxFrame  // all partially received frames
@@ -65,8 +65,8 @@ var errNoMemory = errors.New("too many concurrent large transfers of shared stat
 // minPiece is the minimum size of a piece, which bounds an assembly's memory overhead.
 const minPiece = 1 << 10
 
-// addPiece adds a non-final piece to an assembly. One assembly at a time may overdraw the account, or a state larger
-// than the budget could never arrive.
+// addPiece adds a non-final piece to an assembly. One assembly at a time may exceed the memory limit, so that a state
+// larger than the limit can still arrive.
 func (s *Sharer) addPiece(a *assembly, piece []byte) error {
 	if len(piece) < minPiece {
 		return fmt.Errorf("a piece has only %d bytes", len(piece))

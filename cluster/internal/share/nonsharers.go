@@ -6,14 +6,14 @@ import (
 	"time"
 )
 
-// A non-sharer is a member that may write a state, but is not known to share it. It may be a successor whose gossip
-// has not arrived yet, so a search asks the non-sharers once it has no promising candidate.
+// A non-sharer is a member that may write a state, but is not known to share it. It may be a replacement node whose
+// gossip has not arrived yet. A search for a recipient therefore asks the non-sharers once it has no viable candidate.
 const (
 	maxNonSharers = 64 // farewells sent to non-sharers per round
 
-	// Non-sharers are asked for nonSharerTime, since one may be about to share the state. If one has not responded,
-	// they are asked for silentNonSharerTime. Such a node may be frozen or run an earlier release, so that time is
-	// kept within a typical shutdown timeout.
+	// A search keeps asking non-sharers for nonSharerTime, since one may be about to share the state. If any has not
+	// responded, the search continues for up to silentNonSharerTime. Such a node may be frozen or run an earlier
+	// release and never respond, so that limit fits within a typical shutdown timeout.
 	nonSharerTime       = time.Second
 	silentNonSharerTime = 3 * time.Second
 )

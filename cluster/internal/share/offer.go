@@ -8,9 +8,9 @@ import (
 	"github.com/parley-mesh/parley/cluster/internal/wire"
 )
 
-// An offer is a fetch that the sender initiates. The peer requests what it lacks, and then reports whether it is
-// staying. Comparing digests would not be enough: those of a busy state never match, and two nodes that leave
-// together would rely on each other.
+// An offer hands a state over to a peer. The peer fetches what it lacks, and then reports whether it is staying.
+// Comparing digests would not be enough: those of a busy state never match, and two nodes that leave together would
+// rely on each other.
 
 var errDeclined = errors.New("the peer is also leaving, or does not share the state")
 
@@ -68,7 +68,7 @@ func (sh *Shared) pushTo(ctx context.Context, peer Peer) error {
 	if errors.Is(err, errNotShared) || errors.Is(err, ErrOtherOptions) {
 		return errDeclined
 	}
-	if err != nil && peer.Writes { // a reader's response is always rejected, which is not a failure
+	if err != nil && peer.Writes { // this node always rejects data from a read-only peer, so that error is expected
 		return err
 	}
 	ours := sh.respond(wire.Ask{Digest: tell.Digest}, false)
@@ -76,7 +76,6 @@ func (sh *Shared) pushTo(ctx context.Context, peer Peer) error {
 		return ErrClosed
 	}
 	if len(ours.Lacking) == 0 {
-		// The peer's state is equal.
 		return nil
 	}
 	c, release, err := sh.dial(ctx, &sh.sharer.fetchSlots, peer)
@@ -99,8 +98,8 @@ type acceptedOffer struct {
 	endFetch func()
 }
 
-// handleOffer requests the data that this node lacks from an offered state. It does so even while leaving, so that
-// the data reaches its disk and its own offers.
+// handleOffer requests the data that this node lacks from an offered state. It does so even while this node is leaving,
+// so that the data is saved to disk and included in this node's own handover.
 func (in *inbound) handleOffer(body []byte) error {
 	offer, err := in.parseRequest(body)
 	if err != nil {

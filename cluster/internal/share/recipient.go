@@ -16,13 +16,13 @@ const (
 	roundTime    = 200 * time.Millisecond
 	maxFarewells = 256
 
-	// Offers start offerTime apart. Up to maxOffers run concurrently to writers that have responded, and as many to
-	// writers that have not. Failed offers to a writer are retried for giveUpTime.
+	// Offers start offerTime apart. At most maxOffers run concurrently to writers that have responded, and another
+	// maxOffers to writers that have not. Failed offers to a writer are retried for giveUpTime.
 	offerTime  = 500 * time.Millisecond
 	maxOffers  = 3
 	giveUpTime = 30 * time.Second
 
-	// silenceTime is how long no writer must have responded before this node assumes that it is partitioned.
+	// If no writer has responded for silenceTime, this node assumes that it is partitioned.
 	silenceTime = 2 * time.Second
 )
 
@@ -51,7 +51,7 @@ type search struct {
 	nonSharersHeard map[uint64]bool // by instance
 }
 
-// candidate is a writer that was listed at some point during a search.
+// candidate is a writer that was in the member list at some point during a search.
 type candidate struct {
 	Peer
 	status  candidateStatus
@@ -71,7 +71,7 @@ type candidateStatus int
 const (
 	silent   candidateStatus = iota // has not responded: frozen, unreachable, or running an earlier release
 	lacking                         // has responded, but lacks data
-	covering                        // is synced, and has every counted change that no other live writer made
+	covering                        // is synced, and has all changes made by this node and by departed nodes
 	declined                        // is also leaving, or does not share the state
 )
 
@@ -130,7 +130,7 @@ func (s *search) handleAnswer(a answer) bool {
 	if !ok || !peer.Writes {
 		return false
 	}
-	if a.purpose == wire.Declines && s.byInstance[peer.Instance] == nil { // a non-sharer, which may still start sharing the state
+	if a.purpose == wire.Declines && s.byInstance[peer.Instance] == nil { // a member that does not share the state yet may still start to
 		s.nonSharersHeard[peer.Instance] = true
 		return false
 	}
@@ -165,14 +165,13 @@ func (s *search) updateCandidates() {
 		}
 		_, c.isAlive = cluster.Find(s.state.name, c.address())
 		if cluster.HasLeft(c.Peer) || c.isAlive && c.status == silent {
-			// The candidate has left, or no longer advertises the state. The latter is ignored if it has responded,
-			// since its gossip may be lagging.
+			// The candidate has left, or no longer advertises the state. A candidate that has responded is kept even
+			// without an advertisement, since its gossip may be lagging.
 			c.raise(declined)
 		}
 	}
 }
 
-// beginRound sends up to width farewells.
 func (s *search) beginRound(width int) {
 	s.updateCandidates()
 	for _, c := range s.candidates {
@@ -285,8 +284,9 @@ func (s *search) isCutOffFromLastMatch() bool {
 
 func (c *candidate) stays() bool { return c.status == lacking || c.status == covering }
 
-// doOriginsStay reports whether every writer whose changes the farewell omits has confirmed that it is staying. Being
-// listed is not enough, because a writer may just have handed its state to this node, or been killed.
+// doOriginsStay reports whether all live writers that have made changes have confirmed that they are staying. The
+// farewell omits their changes, so they must remain to supply them. Being in the member list is not enough, because a
+// writer may just have handed its state to this node, or been killed.
 func (s *search) doOriginsStay() bool {
 	return !slices.ContainsFunc(s.state.ledger.all(), func(count wire.Count) bool {
 		c := s.byInstance[count.Origin]
@@ -310,7 +310,6 @@ func (s *search) outcome(ctx context.Context) error {
 	}
 	switch {
 	case best == nil:
-		// No other writer is known, or all have declined.
 		return errNoRecipient
 	case s.isCutOffFromLastMatch():
 		return errLastMatchSilent

@@ -20,7 +20,7 @@ const (
 	// repairTime is the delay after a repair, per MiB transferred.
 	repairTime = 250 * time.Millisecond
 
-	// futileRounds is the delay, in intervals, after a repair that cannot make the digests equal.
+	// futileRounds is the number of digest intervals to wait after a repair that cannot make the digests equal.
 	futileRounds = 10
 )
 
@@ -53,8 +53,8 @@ func (sh *Shared) syncLoop() {
 	sh.repairUntil(nil)
 }
 
-// countInitialData assigns a sequence number to the data that the state started with, unless a peer is known to have
-// it. Only the first call has an effect.
+// countInitialData assigns a sequence number to the data that the state started with, so that peers notice that they
+// lack it. It skips this if a peer is known to have the data. Only the first call has an effect.
 func (sh *Shared) countInitialData(m measurement) {
 	if sh.hasInitialData.Swap(false) && sh.lastMatchOf(m) == 0 {
 		sh.sharer.spreader.countUnsent(sh)
@@ -129,7 +129,7 @@ func (sh *Shared) isNondeterministic() bool {
 	defer sh.callers.Leave()
 	version := sh.currentVersion()
 	last := sh.describe()
-	for range 2 { // the owner may have just changed the state once, but is unlikely to do so twice
+	for range 2 { // retry, because a single difference may come from a change by the application
 		next := sh.describe()
 		if bytes.Equal(next, last) {
 			return false
@@ -139,9 +139,9 @@ func (sh *Shared) isNondeterministic() bool {
 	return sh.currentVersion() == version
 }
 
-// An audit is a periodic fetch without any sign of loss. It is needed because a constantly changing state never
-// compares digests, and tallies do not reveal a change that was never sent or could not be merged. An audit is due
-// after minAuditTime plus the time to transfer the state at auditRate, but at most after maxAuditTime.
+// An audit is a periodic fetch that runs even without any sign of loss. A constantly changing state needs audits: it
+// never compares digests, and tallies do not reveal a change that was never sent or could not be merged. The interval
+// is minAuditTime plus the time to transfer the state at auditRate, up to maxAuditTime.
 const (
 	minAuditTime = 2 * time.Minute
 	maxAuditTime = 15 * time.Minute

@@ -8,10 +8,11 @@ import (
 )
 
 // While changes are in transit, two nodes' digests differ even though nothing is lost. A state therefore reports its
-// digest only when it is at rest, and otherwise a tally, which is a sample of the counts in its ledger.
+// digest only when no changes are in transit. Otherwise it reports a tally, which lists the latest sequence numbers
+// that it has from a sample of the writers.
 
-// uncountedTime is how long a state reports only digests after receiving a change without a sequence number, as
-// earlier releases send.
+// uncountedTime is how long a state avoids tallies after receiving a change without a sequence number. Earlier releases
+// send such changes.
 const uncountedTime = time.Minute
 
 // report is what a node sends about one state: a digest, a tally, or both if it does not know whether the peer uses
@@ -27,8 +28,8 @@ func (sh *Shared) stamp(field *time.Time) {
 	*field = time.Now()
 }
 
-// usesTallies reports whether the ledger covers all recent changes. Reserved states are small and urgent, so they
-// always use digests.
+// usesTallies reports whether the state may send tallies, which requires sequence numbers on all recent changes.
+// Reserved states are small and urgent, so they always use digests.
 func (sh *Shared) usesTallies() bool {
 	sh.mu.Lock()
 	defer sh.mu.Unlock()
@@ -88,13 +89,14 @@ func (sh *Shared) compareTally(from wire.Instance, theirs wire.Tally) report {
 // compareDigest handles a peer's digest, and reports whether it differs from this node's.
 func (sh *Shared) compareDigest(from wire.Instance, theirs uint64) bool {
 	if m := sh.lastMeasurement(); m.digest == theirs {
-		// The digest shows that the peer shares the state. Avoid the ring, which would be rebuilt for each new leaf.
+		// The peer evidently shares the state. Look it up directly, because sh.peers would rebuild its list for each
+		// new leaf.
 		if peer, ok := sh.sharer.cluster.Find(sh.name, from); ok && peer.Writes {
 			sh.noteEqual(m, from.ID)
 		}
 		return false
 	}
-	// If this state includes the digest, the peer is the one lagging, and the reply makes it fetch.
+	// If this state includes the peer's digest, the peer is behind, and will fetch when it gets the reply.
 	if !sh.includes(theirs) {
 		sh.suggest(from, func() bool { return !sh.includes(theirs) && (!sh.inbox.isBehind() || sh.isAuditDue()) })
 	}

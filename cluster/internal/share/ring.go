@@ -7,10 +7,10 @@ import (
 	"slices"
 )
 
-// The instances that share a state form a ring, ordered by their random instance IDs. A node that has a change is
-// responsible for an arc of the ring. It splits the arc into pieces, and delegates each to the first instance in it.
-// Nodes therefore need not agree on the member list, and each sends to the same few peers regardless of a change's
-// origin.
+// Changes are broadcast along a ring of the instances that share a state, ordered by their random instance IDs. A node
+// that has a change is responsible for delivering it to an arc of the ring. The node splits the arc into pieces, and
+// delegates each piece to its first instance. Nodes therefore need not agree on the member list, and each sends to the
+// same few peers regardless of a change's origin.
 
 // fanout is the number of pieces per arc. A change reaches 72 nodes in two hops, and 4,680 in four.
 const fanout = 8
@@ -41,7 +41,7 @@ func (r ring) within(a arc) (peers []Peer) {
 	return peers
 }
 
-// hop is a peer, together with the span of the arc after it for which it is responsible.
+// hop is a peer to send a change to. The peer forwards the change to the arc of length span that follows it.
 type hop struct {
 	to   Peer
 	span uint64
@@ -95,7 +95,6 @@ func (r ring) writers() []Peer {
 	for _, i := range rand.Perm(len(r)) {
 		switch p := r[i]; {
 		case !p.Writes:
-			// Skip readers.
 		case p.SavesPower:
 			powerSaving = append(powerSaving, p)
 		case p.Leaf:
@@ -107,8 +106,7 @@ func (r ring) writers() []Peer {
 	return slices.Concat(members, leaves, powerSaving)
 }
 
-// anyWriter returns a random writer from the first non-empty group of writers. It shuffles the ring only if no member
-// writes.
+// anyWriter returns a random writer. It prefers members to leaves, and picks a power-saving leaf only as a last resort.
 func (r ring) anyWriter() (Peer, bool) {
 	for range min(len(r), 4) {
 		if p := r[rand.N(len(r))]; p.Writes && !p.Leaf {
