@@ -37,8 +37,8 @@
 //
 // # Creating and connecting sockets
 //
-// Each NewX function returns a socket with no connections. For the first four patterns above, the serving side also has
-// a ListenX constructor, and the other side has a FollowX constructor.
+// Each NewX function returns a socket with no connections. For the request, push, publish and survey patterns, the
+// serving side also has a ListenX constructor, and the other side has a FollowX constructor.
 //
 // [Socket] provides Listen, Dial, Offer and Follow, which are reversed by Unlisten, Hangup, Withdraw and Unfollow. It
 // reconnects automatically when a dialed connection is lost, and reports its state through Peers and Stats.

@@ -83,14 +83,13 @@ func (e *DrainError) Error() string {
 // Unwrap returns Err.
 func (e *DrainError) Unwrap() error { return e.Err }
 
-// callError wraps err with the address and the operation, which includes any preposition, as in "push to".
+// callError wraps err with the address and the operation, such as "push to".
 func callError(op, url string, err error) error {
 	return &wiring.SocketError{Op: op + " " + url, Err: err}
 }
 
 var errStalled = errors.New("stalled")
 
-// causeOrClosed returns the cause of ctx if ctx is done, and otherwise ErrClosed.
 func causeOrClosed(ctx context.Context) error {
 	if ctx.Err() != nil {
 		return await.Cause(ctx)

@@ -28,8 +28,8 @@ func (l *Queue[T]) Join(rank uint64, value T) *Waiter[T] {
 }
 
 // Await releases mu and blocks until w is granted, a nonzero deadline passes or a stop channel is closed. It then
-// reacquires mu, and reports whether w was granted. If not, w has been removed, and the caller may be able to grant
-// the waiters behind it.
+// reacquires mu, and reports whether w was granted. If not, w has been removed, which may allow the caller to grant the
+// next waiter.
 func (l *Queue[T]) Await(w *Waiter[T], mu *sync.Mutex, deadline time.Time, stop1, stop2 <-chan struct{}) bool {
 	mu.Unlock()
 	select {

@@ -10,13 +10,13 @@ import (
 // hundreds of small messages. The writers therefore pause between writes in order to batch more messages.
 // docs/internals/benchmarks.md has the rates.
 const (
-	floodWrites  = 4 // consecutive writes after each of which more data was queued
+	floodWrites  = 4 // a flood is at least this many back-to-back writes
 	floodWriters = 3
-	floodQueue   = 4 << 20 // a smaller queue could overflow during the pause
+	floodQueue   = 4 << 20 // minimum queue limit for pausing; a smaller queue could overflow during the pause
 	gatherTime   = time.Millisecond
 
-	// A sender that queues little during a pause may be waiting for replies, so its writer then skips pauses for this
-	// long.
+	// gatherBackoff is how long a writer skips pauses after one in which little was queued, because the sender may be
+	// waiting for replies.
 	gatherBackoff = 10 * gatherTime
 )
 

@@ -7,23 +7,24 @@ import (
 	"github.com/parley-mesh/parley/internal/auth/gate"
 )
 
-// While a connection's permit is not valid, its Writer passes nothing to the kernel, and its Reader withholds the
-// data that arrives. The permit is checked once per system call, not per message.
+// A connection's permit is invalid while this node may have missed a certificate revocation. During that time, its
+// Writer passes nothing to the kernel, and its Reader withholds the data that arrives. The permit is checked once per
+// system call, not per message.
 
-// Hold makes the traffic of a TLS connection depend on permit. Call it before NewReader and NewWriter.
+// Hold pauses the traffic of a TLS connection whenever permit is invalid. Call it before NewReader and NewWriter.
 func Hold(conn net.Conn, permit *gate.Permit) {
 	if c, ok := conn.(*tlsConn); ok {
 		c.permit = permit
 	}
 }
 
-// hold has what a Reader or Writer needs to wait for the permit. The zero value never blocks.
+// hold lets a Reader or Writer wait for the permit. The zero value never blocks.
 type hold struct {
 	permit  *gate.Permit
 	closing chan struct{} // closed when the connection is closed
 }
 
-// awaitPermit blocks until the permit is valid, and then returns nil.
+// awaitPermit blocks until the permit is valid, the peer is rejected, or the wait is interrupted.
 func (h hold) awaitPermit(interrupts <-chan struct{}) error {
 	for {
 		retry, err := h.permit.Renew()
@@ -40,7 +41,7 @@ func (h hold) awaitPermit(interrupts <-chan struct{}) error {
 	}
 }
 
-// release waits until the permit allows the data that was read to be used.
+// release blocks until the permit is valid, so that the data already read can be used.
 func (r *Reader) release() error {
 	r.held = true
 	for {

@@ -50,8 +50,8 @@ func getBody(n int) *body {
 	return &body{make([]byte, bodySize(0))}
 }
 
-// growBody replaces old with a buffer of the next size class, and copies its contents. n is the size of the message,
-// and limit is the maximum message size.
+// growBody replaces old with a buffer of the next size class, and copies its contents. n is the message size, and limit
+// its maximum.
 func growBody(old *body, n, limit int) *body {
 	class := min(bodyClass(n), bodyClass(cap(old.b))+1)
 	b, ok := bodies[class].Get().(*body)
@@ -63,7 +63,7 @@ func growBody(old *body, n, limit int) *body {
 	return b
 }
 
-// putBody returns a buffer to the pool. A buffer whose size was capped at a limit goes to a smaller class.
+// putBody returns a buffer to the pool of the largest size class that it can serve.
 func putBody(b *body) {
 	b.b = b.b[:cap(b.b)]
 	for class := bodyClasses - 1; class >= 0; class-- {

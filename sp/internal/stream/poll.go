@@ -7,8 +7,8 @@ import (
 )
 
 // A poller busy-polls briefly before its goroutine parks, because a wakeup takes longer than a fast reply. It polls
-// only while messages arrive one at a time. Each miss lowers the score, and at zero the poller skips the next
-// pollSkip reads.
+// only while messages arrive one at a time. Each unsuccessful poll lowers the score, and at zero polling is suspended
+// for pollSkip reads.
 type poller struct {
 	limit time.Duration // 0 disables polling
 	score int

@@ -9,7 +9,7 @@ const memoryStep = 64 << 10
 // queueLimit tracks how many bytes a Writer may queue. Writer.mu guards it.
 type queueLimit struct {
 	limit   int // the hard limit
-	allowed int // the current limit; with a budget, memoryStep plus what account holds
+	allowed int // the current limit; with a budget, memoryStep plus the bytes charged to account
 	account budget.Account
 }
 

@@ -26,7 +26,7 @@ type Reader struct {
 	tls   *tlsConn        // nil without TLS, or if raw is nil
 	max   int             // maximum message size in bytes
 	stall time.Duration
-	step  int // bytes that must arrive within stall
+	step  int // bytes that must arrive within each stall timeout
 	stats *Counters
 
 	inPlace     int // the largest message that is returned in chunk
@@ -38,14 +38,14 @@ type Reader struct {
 	have        int       // bytes of that message read so far
 	wasLarge    bool      // the previous message was large
 	midway      bool      // part of a message has been read
-	since       int       // bytes of that message received since the stall deadline was set
+	since       int       // bytes of the current message received since the stall deadline was set
 	due         time.Time // the stall deadline; zero if not set
 	hasDeadline bool      // a read deadline is set on the connection
 	messages    uint64    // consumed but not yet added to stats
 	burst       int       // messages consumed since the last system call
 	bytes       uint64
 	into        []byte   // destination of the next read; nil for the chunk
-	first       [64]byte // lets conn.Read block without holding a chunk
+	first       [64]byte // receives the first bytes of a blocking read, so that an idle connection holds no chunk
 	n           int      // n and err are the result of the last read
 	err         error
 	tryRead     func(uintptr) bool
@@ -57,7 +57,7 @@ type Reader struct {
 	ReadAt      time.Time    // time of the last read; only for the reading goroutine
 
 	hold       hold
-	held       bool          // received data is waiting for the permit
+	held       bool          // received data is withheld until the permit is valid; see Hold
 	interrupts chan struct{} // interrupts the wait for the permit
 }
 
@@ -173,7 +173,7 @@ func (b PooledBuffer) Release() {
 }
 
 // Split makes r continue with new buffers, so that another goroutine can read while a handler still uses the last
-// message and the scratch chunk. That handler's goroutine must return the results of Chunks to the pool.
+// message and the scratch chunk. The handler's goroutine must release both chunks, which it got from Chunks.
 func (r *Reader) Split() (left *Chunk) {
 	left, r.large, r.scratch = r.chunk, nil, nil
 	if left != nil {
@@ -290,7 +290,7 @@ func (r *Reader) target() []byte {
 		r.chunk = GetChunk()
 	}
 	end := ChunkSize
-	if r.wasLarge { // read little, because the next message may be large too, and its part in the chunk must be copied
+	if r.wasLarge { // the next message may be large too, so read little, to limit the copying out of the chunk
 		end = min(end, r.w+readAhead)
 	}
 	return r.chunk[r.w:end]
@@ -366,7 +366,6 @@ func (r *Reader) setDeadline(t time.Time) {
 	}
 }
 
-// longAgo is a deadline that has passed.
 var longAgo = time.Unix(1, 0)
 
 // Interrupt makes current and future waits for data fail with ErrInterrupted, until Resume is called.

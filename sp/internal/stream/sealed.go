@@ -12,14 +12,14 @@ import (
 )
 
 // TLS data is written in two steps: crypto/tls encrypts (seals) records into memory without blocking, and a single
-// system call then writes them. A caller can therefore write a single message itself, as it does without TLS. For
-// reading, crypto/tls gets a non-blocking socket, so that a Reader can release its buffers before it waits.
+// system call then writes them. A sending goroutine can therefore write directly, as it does without TLS. For reading,
+// crypto/tls gets a non-blocking socket, so that a Reader can release its buffers before it waits.
 
 const (
 	maxRecord = 16 << 10
 
-	// maxSealed is the most data that is sealed before any of it is written: enough for a large message and its
-	// headers. The sealed result fits in a pooled body.
+	// maxSealed is the most data that is encrypted before any of it is written: enough for a large message and its
+	// headers. The result fits in a pooled buffer.
 	maxSealed = ChunkSize + 1<<10
 
 	// recordOverhead is the maximum amount by which a single TLS record is longer than its plaintext.
@@ -81,7 +81,7 @@ func (s *sealer) flush(wait bool) (n int, err error) {
 	}
 	u.writing.Add(-1)
 	u.broken.Store(err != nil)       // cleared if a later write succeeds after a timeout
-	taken, done := u.held.written, 0 // only this goroutine advances written
+	taken, done := u.held.written, 0 // no lock is needed, because only this goroutine changes written
 	for ; done < len(s.records) && s.records[done].end <= taken; done++ {
 		n += s.records[done].size
 	}
@@ -106,7 +106,8 @@ func (s *sealer) write(fd uintptr) bool {
 	h := &s.conn.under.held
 	for {
 		s.vector[0] = h.unwritten()
-		if len(s.vector[0]) == 0 || s.wait && !s.conn.permit.IsValid() { // the permit can expire during the wait, for example in a suspend
+		// The permit (see Hold) can expire while waiting, for example during a system suspend.
+		if len(s.vector[0]) == 0 || s.wait && !s.conn.permit.IsValid() {
 			return true
 		}
 		n, err := nonblock.WriteVector(int(fd), s.vector[:])
@@ -185,7 +186,7 @@ type ciphertext struct {
 	mu      sync.Mutex
 	isOpen  bool
 	body    *body
-	b       []byte // the data; stored in body unless it has outgrown it
+	b       []byte // the data; backed by the pooled buffer unless it has outgrown it
 	at      int    // bytes of b that have been written
 	written uint64 // total bytes written
 }
@@ -196,8 +197,8 @@ func (h *ciphertext) set(open bool) {
 	h.mu.Unlock()
 }
 
-// keep queues b if a sealer is running, if earlier data is still queued, or if always is set. It reports whether it
-// took responsibility for b.
+// keep queues b if seal is running, if earlier data is still queued, or if always is set. If it returns false, the
+// caller must write b.
 func (h *ciphertext) keep(b []byte, always bool) (kept bool, err error) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -222,7 +223,6 @@ func (h *ciphertext) end() uint64 {
 	return h.written + uint64(len(h.b)-h.at)
 }
 
-// unwritten returns the bytes to write next.
 func (h *ciphertext) unwritten() []byte {
 	h.mu.Lock()
 	defer h.mu.Unlock()
