@@ -171,13 +171,13 @@ func (o *callOptions) narrowToMember() resendPolicy {
 
 // tryMembers is the failover loop of dispatch. If made is not nil, it is the result of j.Attempt, which has already
 // been sent.
-func (g *groups) tryMembers(c *callState, env *codec.Envelope, spec *Job, q *jobs.Queue, j *jobs.Job, loss resendPolicy, made *memberCall) ([]byte, *Error) {
+func (g *groups) tryMembers(c *callState, env *codec.Envelope, spec *Job, q *jobs.Queue, j *jobs.Job, loss resendPolicy, firstResult *memberCall) ([]byte, *Error) {
 	var unknown []*Error
-	for a := &j.Attempt; ; made = nil {
+	for a := &j.Attempt; ; firstResult = nil {
 		r := memberCall{resend: loss}
-		if made != nil {
+		if firstResult != nil {
 			// Messenger.Start made the first attempt.
-			r = *made
+			r = *firstResult
 		} else if err := q.Next(j, c.waiting); err != nil {
 			return nil, afterUnknown(unknown, g.waitFailure(spec.Group, env.Topic, err))
 		} else {
