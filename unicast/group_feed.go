@@ -11,7 +11,8 @@ import (
 	"github.com/parley-mesh/parley/unicast/internal/jobs"
 )
 
-// noDeadline is the timeout of a claimed job whose context has no deadline. An envelope must always carry a timeout.
+// noDeadline is the timeout used when the context of Claim.Send has no deadline. An envelope must always carry a
+// timeout.
 const noDeadline = 40 * 24 * time.Hour
 
 // FeedConfig configures a [Feed].
@@ -25,8 +26,8 @@ type FeedConfig struct {
 	// do not need to have entered Group.
 	Members []string
 
-	// Class, if set, allows the Feed to carry jobs whose topic differs from Topic. On each member, all of
-	// those topics must use the same slots. Feeds with the same Class must have the same Members.
+	// Class, if set, allows the Feed to carry jobs whose topic differs from Topic. On each member, the topics of all
+	// these jobs must share one set of slots. Feeds with the same Class must have the same Members.
 	Class string
 
 	// Avoid lists members that receive a job only if no other member can, or if all others have been busy for
@@ -110,7 +111,7 @@ type Claim struct {
 	feed     *Feed
 	attempt  jobs.Attempt
 	bound    bool  // attempt has been passed to jobs.Feed.Bind
-	position uint8 // see codec.Job.Place
+	position uint8 // the job's position in the start order; see codec.Job.Place
 	spec     Job
 	finished bool
 	final    bool
@@ -185,8 +186,8 @@ func (c *Claim) send(call *callState, env *codec.Envelope) ([]byte, *Error) {
 	result := r.result(&c.attempt)
 	result.Recording = recording
 	c.finish(&result)
-	// The failure is not final if it only revealed that the member runs an older release, because that member may
-	// accept the job as an ordinary message.
+	// If the attempt only revealed that the member runs an older release, the failure is not final. That member may
+	// still accept the job as an ordinary message.
 	if r.failure != nil && r.failure.Outcome == NotDelivered && r.Legacy == c.attempt.Legacy {
 		c.final = isFinal(r.failure, env.To)
 	}

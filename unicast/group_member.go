@@ -12,7 +12,7 @@ import (
 	"github.com/parley-mesh/parley/unicast/internal/jobs"
 )
 
-// recheckSlots is the interval at which a waiting ticket or job checks whether the Limiter has replaced its Slots.
+// recheckSlots is how often a waiting job or slot reservation checks whether the Limiter has replaced its Slots.
 const recheckSlots = 250 * time.Millisecond
 
 func isJob(env *codec.Envelope) bool { return env.Extras.Job.Group != "" }
@@ -58,8 +58,8 @@ func (g *groups) serves(j *codec.Job, topic string) bool {
 }
 
 // servingFor returns a context that is canceled when jobs from the given sender on topic must stop waiting for slots.
-// Normally that is when Shutdown starts. Messages that this node published itself may wait until the Messenger
-// closes, because they would otherwise be lost; package pubsub decides how long to drain them.
+// Normally that is when Shutdown starts. Messages that this node published itself may wait until the Messenger closes,
+// because they would otherwise be lost.
 func (g *groups) servingFor(from, topic string) context.Context {
 	if from == g.m.name && topic == protocol.TopicPubsub {
 		return g.m.ctx
@@ -73,7 +73,7 @@ func notAMember(group string) string { return "it is not a member of " + group }
 func (g *groups) remainingCapacity(env *codec.Envelope) uint16 {
 	j := &env.Extras.Job
 	if j.Group == "" || env.Topic == protocol.TopicLine {
-		// 0 means "not reported", which is why the capacity below is offset by one.
+		// 0 means "not reported", so a real capacity is sent as capacity+1.
 		return 0
 	}
 	return uint16(1 + g.slotsFor(j, env.Topic).Capacity(j.RTT))
@@ -119,7 +119,7 @@ func (g *groups) handle(e *execution, env *codec.Envelope, in *sp.Inbound) (s co
 	}
 	e.job = job
 	if j.Place > 0 && protocol.IsReserved(env.Topic) {
-		// The handler of a stored job may free its slot before its receipt is on disk.
+		// The handler of an outbox job can free its slot early, before its result is written to disk.
 		return g.run(wiring.WithJobSlot(e, slot), slot, env, in)
 	}
 	if isSheddable(env) {
@@ -156,7 +156,8 @@ func (g *groups) awaitSlot(e *execution, slots *jobs.Slots, a jobs.Admission, en
 	arrived := time.Now()
 	left := e.Until.Sub(arrived)
 	if isSheddable(env) {
-		// A job that could not finish here returns to its sender's queue, which decides whether to shed it.
+		// Leave time for the handler to finish. A job that waits longer returns to its sender, which decides whether to
+		// shed it.
 		left -= slots.Usual(env.Topic)
 	}
 	until := arrived.Add(waitLimit(env, a, left))
@@ -201,10 +202,10 @@ func waitLimit(env *codec.Envelope, a jobs.Admission, left time.Duration) time.D
 		limit = min(limit, env.Extras.TTL)
 	}
 	if a.Late && len(env.Body) > jobs.LargeJob {
-		return limit // sending a large job again would make it just as late
+		return limit // resending a large job to another member would take as long as its first transfer
 	}
 	if env.Extras.Job.Place > 0 {
-		// Returning a stored job costs its sender extra disk commits, so such a job waits longer.
+		// Rejecting an outbox job costs its sender extra disk commits, so such a job waits longer.
 		return min(limit, max(jobs.PrefetchTimeout(rtt), jobs.MinStoredPrefetchTimeout))
 	}
 	return min(limit, jobs.PrefetchTimeout(rtt))
@@ -236,7 +237,7 @@ func (g *groups) run(ctx context.Context, slot *heldSlot, env *codec.Envelope, i
 
 func (g *groups) runInBackground(job *runningJob, slot *heldSlot, item backlogItem) codec.Status {
 	m, count := g.m, slot.count
-	// The gate is nil if Shutdown started after the job was admitted.
+	// item.gate is nil if Shutdown started after the job was admitted.
 	if item.gate != nil {
 		count.active.Add(1)
 		leave := func() {

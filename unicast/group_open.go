@@ -48,8 +48,8 @@ func (g *groups) ping(c *callState, env *codec.Envelope) (failure *Error) {
 	return failure
 }
 
-// openStream opens a stream to the member with which this node has the fewest streams. After NotDelivered, it tries
-// the next member. It repeats the whole list with backoff as long as some member is unreachable or busy.
+// openStream opens a stream to the member with which this node has the fewest streams. If the outcome is NotDelivered,
+// it tries the next member. It repeats the whole list with backoff as long as some member is unreachable or busy.
 func (g *groups) openStream(ctx context.Context, group, topic string) (s *Stream, failure *Error) {
 	m := g.m
 	defer func() {

@@ -39,13 +39,13 @@ const (
 type memberCall struct {
 	jobs.Route
 	resend     resendPolicy
-	noPrefetch bool  // the call is a ticket that disables prefetching by omitting the round-trip time
-	position   uint8 // see codec.Job.Place
+	noPrefetch bool  // report no round-trip time, so that the member does not prefetch; set only for slot reservations
+	position   uint8 // the job's position in the start order; see codec.Job.Place
 
 	body        []byte
 	failure     *Error
 	capacity    int  // the member's remaining capacity; -1 if not reported
-	unreachable bool // the failure is not a reply from the member's handler or limits
+	unreachable bool // the attempt failed without a final answer from the member, as when the connection is lost
 	unsent      bool // the failure was local, and nothing reached the member
 }
 
@@ -118,7 +118,7 @@ func (g *groups) call(c *callState, env codec.Envelope) (reply []byte, failure *
 func (g *groups) report(c *callState, group string, env *codec.Envelope, reply []byte, failure *Error) ([]byte, *Error) {
 	if failure != nil {
 		failure.Group = group
-		// A member is named only if it may have handled the message.
+		// Report the member only if it may have handled the message.
 		if failure.Outcome != NotDelivered {
 			c.options.reportNode(failure.Node)
 		}
@@ -158,8 +158,8 @@ func (g *groups) dispatch(c *callState, env *codec.Envelope) ([]byte, *Error) {
 	return g.tryMembers(c, env, spec, q, &j, o.narrowToMember(), nil)
 }
 
-// narrowToMember restricts o so that an attempt targets a single instance of a single member, which leaves failover
-// to tryMembers. It returns the resend policy that the original options imply.
+// narrowToMember disables the retries in o that could reach another instance, because tryMembers handles failover. It
+// returns the resend policy that the original options imply.
 func (o *callOptions) narrowToMember() resendPolicy {
 	loss := resendUntilAnswered
 	if o.idempotent {
@@ -169,8 +169,8 @@ func (o *callOptions) narrowToMember() resendPolicy {
 	return loss
 }
 
-// tryMembers is the failover loop of dispatch. If made is not nil, it is the result of j.Attempt, which has already
-// been sent.
+// tryMembers is the failover loop of dispatch. If firstResult is not nil, j.Attempt has already been sent, and
+// firstResult is its result.
 func (g *groups) tryMembers(c *callState, env *codec.Envelope, spec *Job, q *jobs.Queue, j *jobs.Job, loss resendPolicy, firstResult *memberCall) ([]byte, *Error) {
 	var unknown []*Error
 	for a := &j.Attempt; ; firstResult = nil {
@@ -378,9 +378,9 @@ func (r *memberCall) update(note replyInfo, class retryClass) {
 	r.unsent = r.failure != nil && r.failure.Outcome == NotDelivered && errors.Is(r.failure, sp.ErrTooLarge)
 }
 
-// roundTripOf returns the round-trip time that a member uses for prefetching jobs and holding reserved slots. It is
-// normally the minimum measured, because delayed ACKs would make a nearby member seem distant. Any delay beyond that
-// of a delayed ACK comes from full buffers, and is included.
+// roundTripOf returns the round-trip time that a member uses for prefetching jobs and holding reserved slots. It
+// normally returns the minimum measured, because delayed ACKs would make a nearby member seem distant. A delay too long
+// to come from a delayed ACK indicates full buffers, so it is included.
 func roundTripOf(l *peer.Link) time.Duration {
 	const ackDelay = 200 * time.Millisecond // upper bound for a delayed TCP ACK
 	progress := l.Progress()

@@ -17,8 +17,8 @@ import (
 // node by name wait for a slot, and take turns with the senders of group messages. A member without a limit is
 // always considered free. Streams do not use slots.
 //
-// Under overload, a Send or Request that has waited too long to finish before its deadline is shed. It fails with
-// [ErrBusy] and the Outcome NotDelivered, and the slots go to calls that can still succeed.
+// Under overload, a Send or Request is shed once it can no longer finish before its deadline. It fails with [ErrBusy]
+// and the Outcome NotDelivered, and the slots go to calls that can still succeed.
 //
 // Limit can wrap a whole [Mux] or individual routes. If limits are nested, load balancing uses the outermost.
 func Limit(n int, h Handler) Handler { return &limited{NewSlots(max(n, 1)), h} }
@@ -90,7 +90,6 @@ func limitError(slots *jobs.Slots, cause error) error {
 	return fmt.Errorf("%w: the handler is at its limit of %s: %w", ErrBusy, display.Count(size, "slot"), cause)
 }
 
-// unwrap returns the state of s, or nil for no limit.
 func (s *Slots) unwrap() *jobs.Slots {
 	if s == nil {
 		return nil
