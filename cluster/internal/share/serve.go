@@ -16,7 +16,6 @@ type inbound struct {
 	offer      *acceptedOffer         // set while this node waits for the offered data
 }
 
-// unfinished is a partially received batch.
 type unfinished struct {
 	assembly
 	state *Shared // nil if this node does not share the state
@@ -159,7 +158,8 @@ func (in *inbound) sendTaken(taken byte) error {
 func (in *inbound) handleBatch(b wire.Batch) {
 	sh := in.sharer.byName(b.State)
 	if IsReserved(b.State) {
-		// Merge before forwarding, because any node may send these changes, and a revocation alters the tree.
+		// Merge before forwarding. Any node may send changes to a reserved state, so they need verifying, and a
+		// revocation alters the broadcast tree.
 		if sh != nil && sh.mergeBatch(b, in.Peer) {
 			in.sharer.spreader.forward(sh, b)
 		}

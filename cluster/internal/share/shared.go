@@ -39,21 +39,21 @@ type Shared struct {
 	writers await.TaskGroup // calls of Write in progress
 	callers await.TaskGroup // all other calls into state
 
-	hints          chan repairHint // holds the next repair hint
-	changed        await.Notifier  // notified when synced or fetching changes
-	responding     await.Mutex     // held while a response is built
-	isLeaving      atomic.Bool     // the state declines handovers
-	hasInitialData atomic.Bool     // see countInitialData
-	isMeasuring    atomic.Bool     // see lastMeasurement
-	isSizing       atomic.Bool     // see refreshSize
-	slicedFetches  atomic.Int32    // number of fetches that have merged part of their response
-	final          *measurement    // set on the copy of a closed state
+	hints          chan repairHint
+	changed        await.Notifier // notified when synced or fetching changes
+	responding     await.Mutex    // held while a response is built
+	isLeaving      atomic.Bool    // the state is being handed over, so it declines handovers from peers
+	hasInitialData atomic.Bool
+	isMeasuring    atomic.Bool
+	isSizing       atomic.Bool
+	slicedFetches  atomic.Int32 // number of fetches that have merged part of their response
+	final          *measurement // set on the copy of a closed state
 
 	gathering gathering
 	inbox     inbox
 	ledger    *ledger
 
-	// Only syncLoop uses this block.
+	// Only syncLoop uses these fields.
 	repairs     pace.Limiter
 	repairDelay <-chan time.Time // fires when the delay after a repair ends; nil otherwise
 
@@ -69,7 +69,7 @@ type Shared struct {
 	met       bool     // a peer's copy has been merged
 	synced    bool
 	syncErr   error               // why the state is not synced
-	fetching  map[uint64]bool     // see beginFetch
+	fetching  map[uint64]bool     // instances that a fetch is running from
 	conflicts map[uint64]conflict // by instance
 	lastMatch lastMatch
 	lastAudit time.Time // when the state was last known to include a peer's copy
@@ -197,9 +197,9 @@ func (sh *Shared) noteChange(size int) {
 	sh.sharer.activity.Notify()
 }
 
-// A ring of more than largeRing peers is cached for ringTimePerPeer per peer, even if the members change. During a
-// mass start, every join would otherwise rebuild it. A peer that misses a change in that time catches up through
-// digests.
+// A ring of more than largeRing peers is reused even if the members change, for ringTimePerPeer times its length. Every
+// join would otherwise rebuild it when many nodes start together. A new peer that misses a change in that time catches
+// up through digests.
 const (
 	largeRing       = 256
 	ringTimePerPeer = 50 * time.Microsecond

@@ -13,10 +13,10 @@
 // it, using farewell.go and offer.go. channel.go has the code common to all connections, and memory.go limits their
 // memory.
 //
-// User code runs only on goroutines and connections that belong to its own state.
+// An application's State is called only from goroutines and connections that serve no other state.
 //
-// Changes are not signed. A node accepts data only from peers that may write the state, which could just as well
-// create that data themselves.
+// Changes are not signed. A node accepts data only from peers that may write the state, and such a peer gains nothing
+// by forging another's change.
 package share
 
 import (
@@ -96,7 +96,6 @@ func (c Conn) checkWriter(ctx context.Context, state string) error {
 
 // Cluster is the Sharer's interface to its node. No method is called while this package holds a lock.
 type Cluster interface {
-	// Self returns this node.
 	Self(state string) Peer
 
 	// Changed returns a channel that is closed when a member, the policy, or the result of IsJoining next changes.
@@ -168,7 +167,7 @@ type Sharer struct {
 	handovers   map[*handover]bool // handovers that Drain is not waiting for yet
 	budget      *budget.Budget
 	pieces      budget.Account
-	overdrawing *assembly // see addPiece
+	overdrawing *assembly // the assembly that may exceed the memory limit
 	answers     budget.Account
 	draining    chan struct{} // closed by Drain
 	stats       Stats

@@ -42,7 +42,8 @@ func (sh *Shared) refreshSize() {
 	sh.mu.Lock()
 	age := time.Since(sh.sized)
 	mayHaveGrown := sh.size != sh.snapshotSize
-	isLarge := sh.snapshotSize > MaxState/2 // recheck large states, so that an alarm clears if the owner shrinks one without notice
+	// Recheck large states, so that a size alarm clears if the application shrinks one without notice.
+	isLarge := sh.snapshotSize > MaxState/2
 	sh.mu.Unlock()
 	if sh.traits.Size == nil && (mayHaveGrown && age >= sizeTime || isLarge && age >= 6*sizeTime) {
 		sh.callAsync(&sh.isSizing, func() { sh.takeSize() })

@@ -29,9 +29,9 @@ type spreader struct {
 	sharer *Sharer
 
 	mu        sync.Mutex
-	gathered  map[*Shared]bool // states that have a gathered batch
+	gathered  map[*Shared]bool // states with local changes that are not sent yet
 	gathering bool             // sendRegularly is running
-	number    uint64           // see nextNumbersLocked
+	number    uint64           // latest sequence number of a local batch
 	serial    uint64           // serial of the latest batch
 	open      map[uint64]int   // number of live copies of each batch, by serial
 	memory    budget.Account   // memory used by the batches
@@ -58,7 +58,6 @@ func (p *spreader) load() (links, queued int) {
 func (p *spreader) forward(sh *Shared, arrived wire.Batch) {
 	a := arc{p.sharer.self.ID, arrived.Span}
 	if len(p.receivers(arrived.State, arrived.Origin, a)) == 0 {
-		// This node is at the end of its branch of the tree.
 		return
 	}
 	changes, size := make([]*change, len(arrived.Changes)), 0
@@ -96,7 +95,8 @@ func (p *spreader) route(b *batch, a arc) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	hops := split(a, peers, p.forwardsLocked)
-	if i := slices.IndexFunc(peers, p.forwardsLocked); ownOfLeaf && i >= 0 { // a leaf sends each change only once, and delegates the whole ring
+	// To save bandwidth, a leaf sends its own changes to a single forwarder, which covers the whole ring.
+	if i := slices.IndexFunc(peers, p.forwardsLocked); ownOfLeaf && i >= 0 {
 		hops = []hop{{to: peers[i], span: wholeRing}}
 	}
 	for _, h := range hops {
@@ -105,25 +105,22 @@ func (p *spreader) route(b *batch, a arc) {
 	p.releaseLocked(b)
 }
 
-// forwardsLocked reports whether a peer can currently be used as a forwarder. p.mu is held.
 func (p *spreader) forwardsLocked(peer Peer) bool {
 	return peer.canForward() && !p.hasFailedLocked(peer, suspectTime)
 }
 
-// hasFailedLocked reports whether the link to a peer failed within the given duration. p.mu is held.
 func (p *spreader) hasFailedLocked(peer Peer, within time.Duration) bool {
 	at, ok := p.failed[peer.Instance]
 	return ok && time.Since(at) < within
 }
 
-// noteFailureLocked records that the link to a peer failed. p.mu is held.
 func (p *spreader) noteFailureLocked(peer Peer) {
 	maps.DeleteFunc(p.failed, func(_ uint64, at time.Time) bool { return time.Since(at) >= suspectTime })
 	p.failed[peer.Instance] = time.Now()
 }
 
 // shedForLocked closes the links with the largest backlogs until there is memory for a batch of the given size. Their
-// peers will fetch what they missed. p.mu is held.
+// peers will fetch what they missed.
 func (p *spreader) shedForLocked(bytes int) {
 	const spare = 64 << 10 // more than an account reserves in advance, so that the shared budget is consulted
 	for !p.memory.Fits(bytes + spare) {
@@ -135,7 +132,7 @@ func (p *spreader) shedForLocked(bytes int) {
 			}
 		}
 		if slowest == nil {
-			// No link is far enough behind, so the batch overdraws the account.
+			// No link is far enough behind, so let the batch exceed the memory limit.
 			return
 		}
 		p.sharer.log.Warn("a peer receives shared state changes too slowly; it will fetch the missed changes later",

@@ -15,11 +15,12 @@ import (
 	"github.com/parley-mesh/parley/internal/wiring"
 )
 
-// A state is synced once it includes the state of a synced peer. If no peer is synced, as in a new cluster, it is
-// synced once it includes the states of all writers, since any one of them may be the only one with the data. A node
-// may not know all writers yet, so it also waits while one of them knows more writers or is still joining. The node
-// that knows the most never waits, and the others then sync from it. A node that is alone does not become synced,
-// because it may still join a cluster.
+// A state is synced once it includes the copy of a synced peer. If no peer is synced, as in a new cluster, the state
+// must include the copies of all writers, since any one of them may be the only one with the data.
+//
+// A node may not know all writers yet, so it also waits while any writer is still joining or knows more writers than it
+// does. The node that knows the most never waits, and the others then sync from it. A node that is alone does not
+// become synced, because it may still join a cluster.
 
 var (
 	errJoining  = errors.New("the node has not joined yet")
@@ -27,9 +28,9 @@ var (
 	errNoWriter = errors.New("this node has no write access to the state, and no live node with write access shares it")
 )
 
-// Synced waits until the state is synced, or this node has joined and is its only writer.
+// Synced waits until the state is synced, or until this node has joined and is the state's only writer.
 //
-// It returns ErrClosed, ErrOtherOptions, or the cause of ctx together with what was missing.
+// It returns ErrClosed, ErrOtherOptions, or a *wiring.UnsyncedError if ctx is done first.
 func (sh *Shared) Synced(ctx context.Context) error {
 	for {
 		members, progress := sh.sharer.cluster.Changed(), sh.changed.Next()
@@ -128,8 +129,7 @@ func forgetSome(asked map[uint64]bool, count int) {
 	}
 }
 
-// askWriters fetches from the writers that have not responded yet, until the state is synced. It returns the last
-// failure.
+// askWriters fetches from the writers that are not in asked, until the state is synced. It returns the last failure.
 func (sh *Shared) askWriters(asked map[uint64]bool) (failure error) {
 	for failure == nil && sh.ctx.Err() == nil { // repeat for writers that appeared in the meantime
 		writers := sh.unaskedWriters(asked)
@@ -171,8 +171,8 @@ func (sh *Shared) askWriters(asked map[uint64]bool) (failure error) {
 	return failure
 }
 
-// unaskedWriters returns the writers to ask, in random order. The oldest writer, which is most likely to be synced,
-// comes second, because in first place it would be asked by every joining node.
+// unaskedWriters returns the writers to ask, in random order. The oldest writer is the most likely to be synced, so it
+// comes second. If it came first, every joining node would ask it.
 func (sh *Shared) unaskedWriters(asked map[uint64]bool) []Peer {
 	writers := slices.DeleteFunc(sh.peers().writers(), func(p Peer) bool {
 		_, done := asked[p.Instance]

@@ -22,10 +22,10 @@ type Traits struct {
 	// to one key.
 	Identify func(change []byte) (key string, rank uint64, ok bool)
 
-	// Slices is like Differ.Diff, but produces slices of about size bytes that can be merged separately, so that
-	// neither end of a fetch holds the whole diff in memory. next returns the next slice, overwriting the previous
-	// one, or nil at the end. It may be called after Close. total is the length of the whole diff, which is a single
-	// slice if it is at most size.
+	// Slices is like Differ.Diff, but splits the diff into slices of about size bytes that can be merged separately.
+	// Neither end of a fetch then holds the whole diff in memory. total is the length of the whole diff; if it is at
+	// most size, there is a single slice. next returns the next slice, overwriting the previous one, or nil at the end.
+	// next may be called after Close.
 	Slices func(summary []byte, size int) (total int, next func() []byte)
 
 	// Size cheaply returns the number of bytes that count toward MaxState.
@@ -48,7 +48,7 @@ func (sh *Shared) NoteForgotten() {
 	sh.included, sh.forgotten = nil, sh.version
 }
 
-// Recheck reports that the state may lack data even though no change was lost. It causes a fetch from a peer soon.
+// Recheck schedules a fetch from a peer. Call it when the state may lack data even though no change was lost.
 func (sh *Shared) Recheck() {
 	sh.NoteForgotten()
 	sh.mu.Lock()
