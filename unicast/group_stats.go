@@ -41,8 +41,8 @@ func (c *groupCounters) record(s codec.Status, took time.Duration) time.Duration
 	return 0 // the duration of a failure does not predict that of the next job
 }
 
-// handlerStatus returns the status under which a reply is counted. An inbox reports some unsuccessful attempts, such as
-// a permanent rejection, in the body of a successful reply.
+// handlerStatus returns the status under which a reply is counted. Outbox jobs are special, because some of their
+// failures are reported in the body of a successful reply.
 func handlerStatus(env *codec.Envelope, s codec.Status, reply []byte) codec.Status {
 	if s != codec.StatusOK || env.Topic != protocol.TopicOutboxJob {
 		return s
@@ -56,8 +56,8 @@ func handlerStatus(env *codec.Envelope, s codec.Status, reply []byte) codec.Stat
 	return codec.StatusBusy
 }
 
-// countersOf returns the counters for j. They are kept only for groups that this node has been in,
-// so that senders cannot make them grow.
+// countersOf returns the counters for the group of j. Only groups that this node has been in get an entry, so that
+// senders cannot grow the map.
 func (g *groups) countersOf(j *codec.Job) *groupCounters {
 	c, ok := g.counters.Load(j.Group)
 	switch {
@@ -72,7 +72,8 @@ func (g *groups) countersOf(j *codec.Job) *groupCounters {
 	return c.(*groupCounters)
 }
 
-// addLimits adds the slots and waiting senders of the outermost limits within h, skipping the Slots in counted.
+// addLimits adds the slots and waiting senders of the outermost limits within h. counted holds the Slots that were
+// already added.
 func (st *GroupStats) addLimits(h Handler, group string, counted map[*Slots]bool) {
 	addSlots := func(s *Slots) (size int) {
 		if counted[s] {

@@ -13,8 +13,8 @@ import (
 	"github.com/parley-mesh/parley/unicast/internal/peer"
 )
 
-// queuedJobBytes is the most job data that may still be queued for a member when the sender requests more slots from
-// it.
+// A sender requests more slots from a member only when at most queuedJobBytes of earlier jobs are still waiting to be
+// sent to it.
 const queuedJobBytes = 256 << 10
 
 type groupHost struct{ *groups }
@@ -43,7 +43,7 @@ func (g groupHost) Probe(member string) jobs.Result {
 	c := m.newCallState(ctx)
 	defer m.releaseCallState(c)
 	_, failure := m.exchange(c, &codec.Envelope{Kind: codec.KindPing, From: m.name, To: member})
-	if failure == nil || isFinal(failure, member) { // a job will get the same error, and report it
+	if failure == nil || isFinal(failure, member) { // the member is reachable; a job will report the rejection itself
 		return jobs.Result{Verdict: jobs.Answered}
 	}
 	return jobs.Result{Verdict: jobs.Unreachable, Err: failure.Err}
@@ -53,7 +53,7 @@ func (g groupHost) CallQueue(member string, route jobs.Route, job codec.Job, lin
 	env := codec.Envelope{Kind: codec.KindRequest, From: g.m.name, To: member, Topic: protocol.TopicLine, Extras: codec.Extras{Job: job}}
 	r := memberCall{Route: route, noPrefetch: terms.NoPrefetch}
 	if g.isSelf(member) {
-		// This node joins its own waiting list like any other sender.
+		// This node is the member, but still queues for slots like any other sender.
 		var reply codec.Reply
 		env.Extras.Job.RTT = r.statedRTT()
 		env.Body = line.Append(nil)
@@ -66,7 +66,7 @@ func (g groupHost) CallQueue(member string, route jobs.Route, job codec.Job, lin
 	result := jobs.Result{Route: r.Route, Verdict: jobs.Answered}
 	switch {
 	case r.failure == nil:
-		answer, _ := codec.ParseLineAnswer(r.body) // a malformed reply, like the reply to a release, grants no slots
+		answer, _ := codec.ParseLineAnswer(r.body) // an empty or malformed reply grants no slots
 		return answer, result
 	case r.unreachable:
 		result.Verdict = jobs.Unreachable // the member frees the reserved slots when the connection closes
@@ -78,7 +78,7 @@ func (g groupHost) CallQueue(member string, route jobs.Route, job codec.Job, lin
 	return codec.LineAnswer{}, result
 }
 
-// sendLine sends a request to reserve or release slots. It uses line as the body of env.
+// sendLine sends a request to reserve or release slots. The line argument becomes the body of env.
 func (g *groups) sendLine(env *codec.Envelope, line codec.Line, terms jobs.Terms, r *memberCall) {
 	m := g.m
 	ctx, cancel := context.WithTimeout(m.ctx, jobs.TicketLifetime)
@@ -97,7 +97,7 @@ func (g *groups) sendLine(env *codec.Envelope, line codec.Line, terms jobs.Terms
 		l.AwaitBulk(ctx, peer.Jobs, queuedJobBytes)
 	}
 	if !line.Release {
-		r.RTT = 0 // measure it again for each ticket
+		r.RTT = 0 // measure the round trip again for each reservation
 	}
 	if line.MayShare {
 		// Older releases do not support shared tickets.

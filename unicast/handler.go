@@ -76,8 +76,8 @@ type Message struct {
 //   - An error that matches [ErrNoResult] has the Outcome [Unknown].
 //   - The context's error, returned after the context is done, has the Outcome Unknown.
 //
-// The first two rules do not apply to errors from the handler's own calls and streams. Errors for pushes are
-// counted and logged. A panic is recovered, logged with its stack trace and reported to the sender.
+// The first two rules do not apply to errors that the handler passes on from its own calls and streams. Errors for
+// pushes are counted and logged. A panic is recovered, logged with its stack trace and reported to the sender.
 //
 // # Plain messages
 //
@@ -108,11 +108,12 @@ type borrowed struct{ Handler }
 
 func (b borrowed) Unwrap() Handler { return b.Handler }
 
-// minTakenBody is the smallest body for which the handler takes ownership of the receive buffer, which also holds the
-// envelope. Smaller bodies are copied.
+// A body of at least minTakenBody bytes is not copied. Instead, the handler takes ownership of the whole receive
+// buffer.
 const minTakenBody = 16 << 10
 
-// ownedBody returns body in memory that the handler may retain. If in has no frame, body is already safe to retain.
+// ownedBody returns body in memory that the handler may retain. If in or in.Body is nil, body is already safe to
+// retain.
 func ownedBody(in *sp.Inbound, body []byte) []byte {
 	if in == nil || in.Body == nil {
 		return body

@@ -17,11 +17,11 @@ import (
 
 // Mux is a Handler and StreamHandler that routes by topic.
 //
-// A pattern is an exact topic ("orders.create"), a prefix followed by a wildcard ("orders.*"), or "*" for all
-// topics. A wildcard that is not at the end matches exactly one dot-separated token ("orders.*.new"). An exact
-// topic takes precedence over wildcards, and of two wildcard patterns, the one whose wildcard comes later
-// takes precedence. Plain messages have an empty topic. If no pattern matches, the caller gets
-// [ErrNoListener], with similar routes listed in the error text.
+// A pattern is an exact topic ("orders.create"), a prefix followed by a wildcard ("orders.*"), or "*" for all topics. A
+// wildcard that is not at the end matches exactly one dot-separated token ("orders.*.new"). An exact topic takes
+// precedence over wildcards. Between two wildcard patterns, the one whose wildcard comes later wins. Plain messages
+// have an empty topic. If no pattern matches, the caller gets [ErrNoListener], with similar routes listed in the error
+// text.
 //
 // Its methods are safe for concurrent use, including while messages are being handled.
 type Mux struct {
@@ -29,7 +29,7 @@ type Mux struct {
 	streams  routes[StreamHandler]
 }
 
-// routeChanges is incremented whenever any Mux changes, which invalidates every knownRoute.
+// routeChanges is incremented whenever any Mux changes, which invalidates all cached routes.
 var routeChanges atomic.Uint64
 
 type routes[H any] struct {
@@ -177,7 +177,6 @@ func (r *routes[H]) tableLocked(pattern string) map[string]H {
 	return r.exact
 }
 
-// userTopic validates an application's topic, which must not be reserved.
 func userTopic(topic string) error {
 	if protocol.IsReserved(topic) {
 		return ErrReservedTopic

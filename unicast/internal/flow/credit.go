@@ -24,8 +24,8 @@ func (in *In) Credit() codec.StreamCredit {
 	return codec.StreamCredit{Stopped: in.Stopped, Consumed: in.consumed, Limit: in.limit(), Bytes: in.bytes, Messages: in.messages}
 }
 
-// TakeWindowUpdate returns the Credit and marks it as advertised. The caller must send it in a frame, because frames
-// are resent until they are acknowledged.
+// TakeWindowUpdate returns the Credit and marks it as advertised. The caller must send the Credit in a frame, which
+// guarantees delivery because frames are resent until they are acknowledged.
 func (in *In) TakeWindowUpdate() codec.StreamCredit {
 	c := in.Credit()
 	in.advertised = c.Limit
@@ -35,9 +35,8 @@ func (in *In) TakeWindowUpdate() codec.StreamCredit {
 
 // AckCredit returns the Credit for the acknowledgement of the last frame.
 //
-// The acknowledgment of a new frame counts as a window update: if it is lost, the peer resends the frame and gets
-// another. The acknowledgment of a duplicate does not count, because the peer may have received the first one and
-// ignore this one.
+// The acknowledgment of a new frame counts as a window update, because the peer resends the frame if that
+// acknowledgment is lost. The acknowledgment of a duplicate does not count, because the peer may ignore it.
 func (in *In) AckCredit() codec.StreamCredit {
 	if in.Fresh {
 		return in.TakeWindowUpdate()
@@ -45,7 +44,7 @@ func (in *In) AckCredit() codec.StreamCredit {
 	return in.Credit()
 }
 
-// NeedsWindowUpdate reports whether the peer may be waiting for credit that no acknowledgment will carry. That is the
+// NeedsWindowUpdate reports whether the peer may be waiting for credit, and so needs an explicit update. That is the
 // case when reading has finished, or half a window has been read since the last update.
 func (in *In) NeedsWindowUpdate() bool {
 	switch {

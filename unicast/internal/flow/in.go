@@ -31,9 +31,9 @@ type In struct {
 	early  []earlyFrame // out-of-order frames beyond next, sorted by offset
 
 	// These fields describe the message that is being read.
-	length   uint64 // the part of the varint length decoded so far
+	length   uint64 // the message's length, as far as its varint has been decoded
 	shift    uint   // number of bits of length decoded so far
-	inBody   bool   // length is complete
+	inBody   bool   // the varint is complete, and the body comes next
 	left     int    // bytes of the body that are still to be read
 	Part     []byte // the start of the body, which Recv has moved out of the window
 	Reserved bool   // the stream has extra memory for the whole body, outside the window
@@ -73,7 +73,7 @@ func (in *In) Accept(f *codec.StreamFrame, owned bool) (codec.StreamState, error
 		return 0, errBadEnd
 	}
 	if in.Stopped {
-		// Discard the data, but record the end, because the stream finishes only when the sender has finished too.
+		// Discard the data, but record the end offset, which Finished waits for.
 		if f.Fin {
 			in.endKnown, in.end = true, end
 		}
@@ -94,7 +94,7 @@ func (in *In) Accept(f *codec.StreamFrame, owned bool) (codec.StreamState, error
 	case end <= in.next && (len(f.Data) > 0 || f.Offset != in.next):
 		return codec.StreamTaken, nil // a duplicate, resent because its acknowledgment was lost
 	case f.Offset <= in.next:
-		// The frame is next in order. If it overlaps earlier data, append reports that.
+		// The frame is next in order. If it overlaps earlier data, advance returns an error.
 		return codec.StreamTaken, in.advance(f, owned)
 	case len(f.Data) == 0:
 		return codec.StreamTaken, nil // an out-of-order end of stream, which was recorded above
@@ -212,12 +212,11 @@ func (in *In) readBody(p []byte) (n int) {
 	return n
 }
 
-// incomplete reports whether the current message has not wholly arrived.
 func (in *In) incomplete() bool { return in.inBody && in.left > int(in.next-in.consumed) }
 
-// ExtraNeeded returns how many bytes of extra memory the current message needs. A message of up to a quarter of the
-// window always fits, because the peer always has credit for half of the window, and a frame adds at most another
-// quarter.
+// ExtraNeeded returns how many bytes of memory the current message needs outside the window. A message of up to a
+// quarter of the window needs none: the peer always has credit for half of the window, and the message's last frame
+// adds at most another quarter.
 func (in *In) ExtraNeeded() int {
 	if in.Stopped || in.Reserved || !in.incomplete() || in.left <= in.Window/4 {
 		return 0
@@ -235,7 +234,7 @@ func (in *In) Read(p []byte) (n int, err error) {
 		if err != nil || !in.inBody {
 			return n, err
 		}
-		moved := copy(p[n:], in.Part) // left by a Recv that was cancelled
+		moved := copy(p[n:], in.Part) // a canceled Recv may have left data in Part
 		in.Part = in.Part[moved:]
 		moved += in.readBody(p[n+moved:])
 		n += moved
