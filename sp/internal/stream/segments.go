@@ -16,8 +16,9 @@ type segment struct {
 	lent   bool   // buf belongs to a caller that is waiting for the write
 }
 
-// addLocked appends a message to the queue. It does not copy large parts if it can avoid that. lent reports that the
-// caller must wait until they are written, which is unnecessary if constant is set. The caller holds mu.
+// addLocked appends a message to the queue, referencing large parts instead of copying them where possible. If lent is
+// true, the caller must not modify parts until they are written. constant means that parts never change, so lent is
+// false. The caller holds mu.
 func (w *Writer) addLocked(size int, head []byte, parts [][]byte, constant bool) (lent bool) {
 	w.frames++
 	w.accepted += uint64(size)
@@ -70,9 +71,9 @@ func (w *Writer) spaceLocked(n int) []byte {
 	return w.tail[w.tailUsed : w.tailUsed : w.tailUsed+n]
 }
 
-// warmTailLocked prefetches the next n bytes of the tail by clearing them, plus up to 4 KiB more during a stream of
-// messages. The chunk is usually in another CPU's cache, and fetching it one cache line at a time stalls every
-// unlock, which accounts for a third of the cost of a small message.
+// warmTailLocked prefetches the next n bytes of the tail chunk, plus up to 4 KiB, by clearing them. The chunk is
+// usually in another CPU's cache. Fetching it one cache line at a time would stall every unlock, and account for a
+// third of the cost of a small message.
 func (w *Writer) warmTailLocked(n int) {
 	end := min(ChunkSize, w.tailUsed+n+min(w.tailUsed, 4<<10))
 	clear(w.tail[w.tailWarm:end])
@@ -84,7 +85,7 @@ func (w *Writer) warmTailLocked(n int) {
 func (w *Writer) extendLocked(b []byte, frames int) {
 	n := len(w.segments)
 	last := w.popped + int64(n) - 1
-	if n > 0 && w.tailLast == last && !w.segments[n-1].more { // see advanceLocked
+	if n > 0 && w.tailLast == last && !w.segments[n-1].more { // extend the last segment, unless it is the remainder of a large message
 		s := &w.segments[n-1]
 		s.buf = s.buf[:len(s.buf)+len(b)]
 		s.frames += frames

@@ -5,14 +5,14 @@ import "time"
 // These sizes, in bytes, define the progress that the stall timeout requires.
 const (
 	StallStep = 64 << 10  // must be transferred within each timeout
-	WholeStep = 1 << 20   // each WholeStep in the queue adds one timeout to the deadline for the whole queue
+	WholeStep = 1 << 20   // the deadline for the whole queue grows by one timeout per WholeStep queued
 	SlowStep  = maxRecord // replaces StallStep for a slow peer; smaller progress is not visible through TLS
 )
 
 // stallWatch holds the state of a Writer's stall timeout. Writer.mu guards it.
 type stallWatch struct {
-	stall time.Duration // time allowed for each step; 0 disables the timeout
-	step  uint64        // bytes that the peer must accept in each step
+	stall time.Duration // time allowed for transferring step bytes; 0 disables the timeout
+	step  uint64        // bytes that the peer must accept within each timeout
 
 	// Acknowledged, if not nil, returns how many bytes the peer's kernel has acknowledged.
 	Acknowledged func() uint64
@@ -22,7 +22,7 @@ type stallWatch struct {
 	stallAcks uint64    // the result of Acknowledged at that time
 	stallDue  time.Time // deadline for the current step
 	wholeAt   uint64    // the offset that must be reached by wholeDue
-	wholeDue  time.Time // zero for a slow peer
+	wholeDue  time.Time // deadline for the whole queue; zero for a slow peer
 }
 
 // AllowSlowPeer requires the peer to read only SlowStep bytes per timeout. Call it before the first message.
@@ -52,7 +52,6 @@ func (w *Writer) watchStallLocked() {
 	_ = w.conn.SetWriteDeadline(due)
 }
 
-// endStallLocked undoes watchStallLocked. The caller holds mu.
 func (w *Writer) endStallLocked() {
 	if w.stalling {
 		w.stalling = false
@@ -67,9 +66,9 @@ func (w *Writer) beginStepLocked() {
 	}
 }
 
-// extendIfAcknowledged is called when the write deadline has expired. If the peer has acknowledged a full step
-// anyway, it starts the next step and returns true. This is needed because the kernel wakes a writer only after
-// hundreds of KiB, which can exceed the timeout on a slow link.
+// extendIfAcknowledged is called when the write deadline has expired. If the peer has acknowledged step bytes anyway,
+// it restarts the timeout and returns true. The kernel wakes a writer only after sending hundreds of KiB, which on a
+// slow link can take longer than the timeout.
 func (w *Writer) extendIfAcknowledged() bool {
 	w.mu.Lock()
 	defer w.mu.Unlock()

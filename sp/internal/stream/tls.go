@@ -28,8 +28,8 @@ func HasCertificate(cfg *tls.Config) bool {
 	return len(cfg.Certificates) > 0 || cfg.GetCertificate != nil || cfg.GetConfigForClient != nil
 }
 
-// PrepareTLS returns a copy of cfg with full-size records and TLS 1.3 as the default minimum. The same
-// applies to the results of GetConfigForClient.
+// PrepareTLS returns a copy of cfg that uses full-size records and defaults to a minimum of TLS 1.3. The results of
+// GetConfigForClient are prepared in the same way.
 func PrepareTLS(cfg *tls.Config) *tls.Config {
 	cfg = cfg.Clone()
 	cfg.DynamicRecordSizingDisabled = true // the sealer relies on each write producing one record
@@ -107,7 +107,7 @@ func (c *tlsConn) Read(b []byte) (int, error) {
 	switch {
 	case err == io.EOF && c.under.ended.Load():
 		err = ErrTruncated
-	case err != nil && !nonblock.WouldBlock(err) && c.under.unread.Load(): // crypto/tls would report this as a forged record
+	case err != nil && !nonblock.WouldBlock(err) && c.under.unread.Load(): // crypto/tls would misreport errUnread as a forged record
 		err = errUnread
 	}
 	return n, err
@@ -160,7 +160,7 @@ type underTLS struct {
 	unread   atomic.Bool     // a write has failed with errUnread
 	writing  atomic.Int32    // number of writes in progress
 	mayBlock atomic.Bool     // writing close_notify may block
-	held     ciphertext      // sealed data that has not been written yet
+	held     ciphertext      // encrypted data that has not been written yet
 	sealed   bool            // a sealer handles the writes
 	raw      syscall.RawConn // the sealer's raw connection
 
@@ -205,7 +205,7 @@ func (u *underTLS) Write(b []byte) (int, error) {
 	return n, err
 }
 
-// SetWriteDeadline ignores the 5 s deadline that crypto/tls sets for close_notify, if that write may block.
+// SetWriteDeadline ignores the 5 s deadline that crypto/tls sets for close_notify once mayBlock is set.
 func (u *underTLS) SetWriteDeadline(t time.Time) error {
 	if u.mayBlock.Load() {
 		return nil

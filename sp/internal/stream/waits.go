@@ -29,7 +29,7 @@ func (w *Writer) wakeLocked() {
 // wait.
 func (w *Writer) waitForSpaceLocked(ctx context.Context, deadline time.Time, size int) error {
 	claim := w.claims.Join(0, size)
-	w.beginIfIdleLocked(Streaming) // deferred messages may be what fills the queue
+	w.beginIfIdleLocked(Streaming) // start writing, because the queue may be full of Deferred messages
 	w.wakeLocked()
 	if !w.claims.Await(claim, &w.mu, deadline, ctx.Done(), nil) {
 		w.wakeLocked()
@@ -51,8 +51,8 @@ func (w *Writer) awaitWrittenLocked(at uint64, deadline time.Time, stop <-chan s
 // reading, the write finishes much sooner.
 const lendTimeout = 5 * time.Millisecond
 
-// Reclaim returns once the Writer no longer uses the lent memory before the offset at. It waits up to timeout for
-// that memory to be written, and otherwise copies it.
+// Reclaim returns once the Writer no longer references the buffers passed to Lend, up to the given offset. It waits up
+// to timeout for them to be written, and otherwise copies them.
 func (w *Writer) Reclaim(at uint64, timeout time.Duration) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -66,7 +66,7 @@ func (w *Writer) Reclaim(at uint64, timeout time.Duration) {
 	if w.written >= at {
 		return
 	}
-	// This also copies the parts lent by other callers, but it is rare.
+	// This also copies other callers' buffers, which is acceptable because this path is rare.
 	for i := range w.segments {
 		if s := &w.segments[i]; s.lent {
 			s.buf, s.lent = slices.Clone(s.buf), false
@@ -137,7 +137,7 @@ func (w *Writer) SendOverLimit(message []byte) {
 }
 
 // OfferSmall is a faster Offer for a Streaming message of up to InPlace bytes. If counted is set, the message is
-// included in Offered.
+// included in the totals that Offered returns.
 func (w *Writer) OfferSmall(head [2]byte, body []byte, counted bool) bool {
 	size := wire.LengthSize + len(head) + len(body)
 	if size > InPlace {

@@ -38,8 +38,8 @@ const (
 // streamGap is the idle time after which the next Streaming message is written immediately.
 const streamGap = 100 * time.Microsecond
 
-// lastLone is when any Writer in the process last wrote a Streaming message immediately, relative to epoch. Without
-// it, a sender with many peers would never batch, because writing to the other peers makes each stream look idle.
+// lastLone is when any Writer in the process last wrote a Streaming message immediately, relative to epoch. It lets a
+// sender with many peers batch its messages, even though each connection looks idle while the others are written.
 var (
 	lastLone atomic.Int64
 	epoch    = time.Now()
@@ -52,8 +52,8 @@ var (
 // which never blocks on the socket, or a goroutine that the Writer starts. Messages that are queued during one system
 // call are written together in the next.
 //
-// Offsets count from the first byte of the connection. A message counts as written when the field written has reached
-// its end.
+// Offsets count from the first byte of the connection. A message counts as written when the kernel has accepted its
+// last byte.
 type Writer struct {
 	conn      net.Conn
 	raw       syscall.RawConn // if nil, writes use the blocking conn.Write
@@ -73,13 +73,13 @@ type Writer struct {
 	partial      int       // bytes of segments that have been written
 	accepted     uint64    // offset of the end of the queued data
 	written      uint64    // offset up to which the kernel has accepted the data
-	frames       int       // number of messages in segments, including written ones
+	frames       int       // number of messages in segments, including written ones that are not yet removed
 	busy         bool
 	inCall       bool // a system call is using the memory of segments
 	returned     sync.Cond
 	tail         *Chunk // the chunk being filled
 	tailUsed     int
-	tailWarm     int   // see warmTailLocked
+	tailWarm     int   // bytes of tail that warmTailLocked has prefetched
 	tailLast     int64 // absolute index (including popped) of the last segment that uses tail, or -1
 	popped       int64 // total number of segments removed
 	callErr      error // error from a system call
@@ -90,15 +90,15 @@ type Writer struct {
 	rejectedSize int                 // size of the smallest offer that was rejected for lack of space, or 0
 	OnCapacity   func()              // if not nil, called with mu held when a rejected offer would fit
 	waits        queue.Queue[uint64] // goroutines waiting for written to reach an offset, in order
-	idleSince    time.Duration       // when the queue last became empty; updated only if streams is set
-	noPauseUntil time.Time           // see gather; only the writing goroutine uses it
+	idleSince    time.Duration       // when the queue last became empty; updated only once Streaming has been used
+	noPauseUntil time.Time           // do not pause between writes before this time; used only by the writing goroutine
 	streams      bool                // a Streaming message has been sent
 	stallWatch
 	queueLimit
 	vector [nonblock.MaxVector][]byte
 	wg     sync.WaitGroup
 
-	offered, offeredBytes uint64 // see Offered
+	offered, offeredBytes uint64 // the totals that Offered returns
 }
 
 // NewWriter returns a writer that queues up to limit bytes. raw may be nil.
@@ -124,7 +124,8 @@ func (w *Writer) Send(ctx context.Context, deadline time.Time, u Urgency, head [
 	return at, err
 }
 
-// Lend is like Send, but if lent is true, the caller must not reuse parts until it has called Reclaim.
+// Lend is like Send, but may reference parts instead of copying them. If lent is true, the caller must call Reclaim
+// before reusing parts.
 func (w *Writer) Lend(ctx context.Context, deadline time.Time, u Urgency, head []byte, parts ...[]byte) (at uint64, lent bool, err error) {
 	size := wire.LengthSize + len(head) + SizeOf(parts)
 	w.mu.Lock()
@@ -210,14 +211,14 @@ func (w *Writer) OfferCopy(id, head, body []byte) (ok bool, err error) {
 	return true, nil
 }
 
-// addCallLocked calls addLocked for a request or reply. It always copies id and head, so they may be on the caller's
-// stack.
+// addCallLocked is like addLocked, for a request or reply. It copies id and head, so that they do not escape to the
+// heap.
 func (w *Writer) addCallLocked(size int, id, head, body []byte, constant bool) (lent bool) {
 	var memory [256]byte
 	return w.addLocked(size, append(append(memory[:0], id...), head...), [][]byte{body}, constant)
 }
 
-// Restore queues another Writer's unsent messages as Deferred. They exceed the limit by at most one message.
+// Restore queues another Writer's unsent messages as Deferred, even if they exceed the queue limit.
 func (w *Writer) Restore(messages [][]byte) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -241,8 +242,8 @@ func (w *Writer) beginLocked(u Urgency) {
 		return
 	}
 	w.busy = true
-	// Each TLS record has overhead, so let a goroutine collect more messages first. A Flush already has its whole
-	// batch, which a goroutine would only delay.
+	// Each TLS record has overhead, so let a goroutine collect more messages first. Immediate writes are exempt,
+	// because their batch is already complete.
 	several := w.sealer != nil && (u == Coalesced || u != Immediate && w.frames > 1)
 	if w.raw == nil || u == Background || several {
 		w.spawnLocked()
@@ -283,7 +284,6 @@ func (w *Writer) writeSomeLocked() {
 	w.becomeIdleLocked()
 }
 
-// hasMoreLocked reports whether there is anything to write. The caller holds mu.
 func (w *Writer) hasMoreLocked() bool {
 	return len(w.segments) > 0 || w.sealer != nil && !w.sealer.isIdle()
 }
@@ -303,7 +303,7 @@ func (w *Writer) beginIfIdleLocked(u Urgency) {
 // becomeIdleLocked clears busy, and releases the buffers of an empty queue. The caller holds mu.
 func (w *Writer) becomeIdleLocked() {
 	w.busy = false
-	if w.streams { // avoid reading the clock otherwise, which costs as much as the rest of this
+	if w.streams { // read the clock only when needed, because that doubles the cost of this function
 		w.idleSince = time.Since(epoch)
 	}
 	w.endStallLocked()
@@ -317,7 +317,7 @@ func (w *Writer) becomeIdleLocked() {
 }
 
 // failLocked fails the Writer if there is an error, and calls onError before it wakes the waiters. It must not run
-// inside a RawConn callback, because closing the connection waits for those. The caller holds mu and has set busy.
+// inside a RawConn callback, because closing the connection would then deadlock. The caller holds mu and has set busy.
 func (w *Writer) failLocked(err error) {
 	if err = cmp.Or(err, w.callErr); err == nil || w.err != nil {
 		return

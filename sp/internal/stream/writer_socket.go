@@ -30,7 +30,6 @@ func (w *Writer) flusher() {
 	w.mu.Unlock()
 }
 
-// writeQueue writes until the queue is empty.
 func (w *Writer) writeQueue() error {
 	switch {
 	case w.sealer != nil:
@@ -131,7 +130,7 @@ func (w *Writer) writeSealed(all bool) error {
 		if !w.sealer.conn.permit.IsValid() {
 			w.mu.Unlock()
 			if !all {
-				return nil // leave the wait to the writing goroutine
+				return nil // a sending caller must not block, so the background goroutine waits for the permit
 			}
 			if err := w.release(); err != nil {
 				return err
@@ -152,7 +151,9 @@ func (w *Writer) writeSealed(all bool) error {
 			w.returned.Broadcast()
 			clear(v)
 		}
-		w.inCall = err == nil && !wait // a caller's non-blocking write, which Wait does not cover
+		// Let awaitCallLocked wait for a sender's non-blocking write, because Wait covers only the background
+		// goroutine.
+		w.inCall = err == nil && !wait
 		w.mu.Unlock()
 		if err != nil {
 			return err
@@ -162,7 +163,7 @@ func (w *Writer) writeSealed(all bool) error {
 		w.inCall = false
 		w.returned.Broadcast()
 		w.advanceLocked(n)
-		if wait && err == nil && w.stalling { // an expired deadline would also fail the next non-blocking write
+		if wait && err == nil && w.stalling { // clear the deadline, which would otherwise fail a later non-blocking write
 			_ = w.conn.SetWriteDeadline(time.Time{})
 		}
 		w.mu.Unlock()

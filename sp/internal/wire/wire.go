@@ -58,8 +58,8 @@ func ReadHeader(c io.Reader, info Protocol) error {
 	return err
 }
 
-// ReadHeaderOrTunnel is like ReadHeader, but if allowed is set, it also accepts the header of Tunnel and reports
-// that.
+// ReadHeaderOrTunnel is like ReadHeader, but also accepts the header of Tunnel if allowed is set. It reports whether it
+// read that header.
 func ReadHeaderOrTunnel(c io.Reader, info Protocol, allowed bool) (tunnel bool, err error) {
 	var b [HeaderSize]byte
 	if n, err := io.ReadFull(c, b[:]); err != nil {
