@@ -30,8 +30,8 @@ type Config struct {
 type Host interface {
 	MayBeHome(*roster.Record) bool
 
-	// MayOffer reports whether an instance offers a service, or might offer it among services that have not been
-	// fetched.
+	// MayOffer reports whether an instance offers a service. It may return a false positive until the instance's
+	// services have been fetched.
 	MayOffer(r *roster.Record, service string) bool
 
 	// VouchesForLocked reports whether the leaf with the given key has chosen this node as a home.
@@ -40,7 +40,7 @@ type Host interface {
 	// WatchesAnyLocked reports whether this member or observer knows of a live home.
 	WatchesAnyLocked() bool
 
-	// WatchedHomeLocked returns the connection on which this member or observer watches a home, or nil.
+	// WatchedHomeLocked returns this member's or observer's control connection to a home, or nil.
 	WatchedHomeLocked(key string) Home
 
 	// IsIsolatedFormerLeafLocked reports whether this node was a leaf before it restarted, and has reached no member since.

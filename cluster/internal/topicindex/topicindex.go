@@ -137,12 +137,12 @@ func (t texts) remove(text string, node wiring.TopicInstance) {
 	}
 }
 
-// visit calls f for every entry whose head allows it to overlap text.
+// visit calls f for every entry that could overlap text, judging only by the parts before the first star.
 func (t texts) visit(text string, f func(entry)) {
 	head, hasStar := pattern.Head(text)
 	for length := range len(head) {
 		if t.starred[length] > 0 {
-			// The entry without a star sorts first among those with this head, and cannot match a longer text.
+			// Start after the entry that equals this prefix and has no star, because it cannot match a longer text.
 			first := entry{head: head[:length], text: head[:length] + "*"}
 			t.visitWhile(first, f, func(e entry) bool { return e.head == first.head })
 		}

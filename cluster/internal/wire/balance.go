@@ -2,15 +2,16 @@ package wire
 
 import "time"
 
-// A home uses these frames to spread the load of its leaves. They require LevelFleet, and a leaf may ignore them.
+// A home uses these frames to balance the load that leaves put on the members. They require LevelFleet, and a leaf may
+// ignore them.
 const (
 	// FrameRehome asks a leaf to connect to another member, and then to disconnect from the sender. The body is that
 	// member's short name.
 	FrameRehome = 56
 
 	// FrameRedialWindow announces the period over which the sender's leaves should spread their redials, if they lose
-	// the sender but still have another home. The body is that period in milliseconds (2). The period is 0 until the
-	// first such frame.
+	// the sender but still have another home. The body is that period in milliseconds (2 bytes). The period is 0 until
+	// the first such frame.
 	FrameRedialWindow = 57
 )
 

@@ -10,9 +10,9 @@ import (
 // numbered.
 type Numbers struct{ From, To uint64 }
 
-// Batch is a more compact form of Changes that also has Numbers. It is encoded as Origin (8), Span (8), From, To
-// minus From, and each change preceded by its length. Numbers without a size are varints. A Batch is sent in Parts,
-// which carry the state's name.
+// Batch is a more compact form of Changes that also has Numbers. It is encoded as Origin (8 bytes), Span (8 bytes),
+// From, To minus From, and each change preceded by its length. All numbers after Span are varints. A Batch is sent in
+// Parts, which carry the state's name.
 type Batch struct {
 	State        string
 	Origin, Span uint64

@@ -1,5 +1,6 @@
 package wire
 
 // FrameCharter carries charter updates between a home and a leaf or observer, in both directions. It requires
-// LevelFleet. Package trust defines the body (link.go). A home sends none until it has received one from the client.
+// LevelFleet. Package trust defines the body (link.go). A home sends this frame only after receiving one from the
+// client.
 const FrameCharter = 48

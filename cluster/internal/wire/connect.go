@@ -49,7 +49,7 @@ type ConnectRequest struct {
 
 // These are the bits of ConnectRequest.Flags.
 const (
-	FlagDetails   = 1 << iota // the caller supports Through and the later answers
+	FlagDetails   = 1 << iota // the caller supports the answers Through, Meets, RelayFull and RelayOff
 	FlagHolePunch             // see Introduction
 )
 
