@@ -44,7 +44,7 @@ func (*socketProtocol) SetOption(string, any) error                  { return ma
 func (*socketProtocol) Close() error                                 { return nil }
 func (*socketProtocol) RemovePipe(mangos.ProtocolPipe)               {}
 
-// handOver passes pp to a waiting Accept or dial, and fails if ended is closed first.
+// handOver passes pp to a waiting Accept or dial. It returns ErrClosed if the channel ended is closed first.
 func handOver(pp mangos.ProtocolPipe, to chan<- mangos.ProtocolPipe, ended <-chan struct{}) error {
 	select {
 	case to <- pp:
@@ -54,8 +54,8 @@ func handOver(pp mangos.ProtocolPipe, to chan<- mangos.ProtocolPipe, ended <-cha
 	}
 }
 
-// foreignSocket holds a Socket's foreign listeners. Only the listeners and their pipes are ever closed, not the
-// mangos socket, because mangos' core deadlocks if a socket is closed while it adds a pipe.
+// foreignSocket is the mangos socket that owns a Socket's listeners on mangos transports. It is never closed, because
+// mangos deadlocks if a socket is closed while it adds a pipe. Only its listeners and pipes are closed.
 type foreignSocket struct {
 	mangos.Socket
 	listeners sync.Map                    // maps each mangos.Listener to its *foreignListener
@@ -113,7 +113,7 @@ func (l *foreignListener) Close() error {
 	return l.ml.Close()
 }
 
-// dialForeign makes one dial over a foreign transport. If ctx is done first, the transport's dial continues, and its
+// dialForeign makes one dial over a mangos transport. If ctx is done first, the transport's dial continues, and its
 // pipe is rejected.
 func dialForeign(ctx context.Context, addr address, set *settings) (net.Conn, error) {
 	limit := tcp.ConnectTimeout + set.HandshakeTimeout
@@ -143,8 +143,8 @@ func dialForeign(ctx context.Context, addr address, set *settings) (net.Conn, er
 	}
 }
 
-// foreignOptions returns the options for a foreign listener or dialer. It sets the size limit on sock, which passes
-// it to the transports that support one.
+// foreignOptions returns the options for a listener or dialer on a mangos transport. It also sets the size limit on
+// sock, which passes the limit on to transports that support one.
 func foreignOptions(sock mangos.Socket, set *settings) map[string]any {
 	_ = sock.SetOption(mangos.OptionMaxRecvSize, set.maxFrame) // fails only for negative sizes
 	if set.TLS == nil {
@@ -264,8 +264,8 @@ func (c *foreignConn) Close() error {
 }
 
 // awaitQuiet waits until all messages have been read and the peer has briefly stopped sending, or ctx is done. It
-// returns false if limit passes first. The required gap shrinks with the remaining time, so that one can be found
-// even between the messages of a steady sender.
+// returns false if limit passes first. The required pause shrinks as the limit approaches, so that even a steady sender
+// eventually counts as quiet.
 func (c *foreignConn) awaitQuiet(ctx context.Context, limit time.Duration) bool {
 	for end := time.Now().Add(limit); time.Now().Before(end); {
 		passed := c.passed.Load()

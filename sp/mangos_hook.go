@@ -15,10 +15,10 @@ import (
 // connections do not pass through it. Do not close it. To use all of mangos' features, use a mangos socket
 // with [RegisterTransport] instead.
 //
-// In a hook set with SetPipeEventHook, Pipe.GetOption returns the addresses and the TLS state, and Pipe.Close
-// closes the connection. During PipeEventAttaching, Pipe.Close rejects a TCP or TLS peer before any message is
-// read. On other transports, it blocks the listener because of a deadlock in mangos. Set the hook before
-// calling Listen to see every peer. [Socket.Close] does not wait for the hook to return.
+// In a hook set with SetPipeEventHook, Pipe.GetOption returns the addresses and the TLS state, and Pipe.Close closes
+// the connection. During PipeEventAttaching, Pipe.Close rejects a TCP or TLS peer before any message is read. On other
+// transports, that call deadlocks the listener inside mangos. Set the hook before calling Listen to see every peer.
+// [Socket.Close] does not wait for the hook to return.
 func (s *Socket) Mangos() mangos.Socket {
 	h, earlier := &hookSocket{Socket: s.foreign.Socket, s: s}, s.snapshot()
 	if s.hooked.CompareAndSwap(nil, h) {
@@ -42,7 +42,8 @@ func (s *Socket) accept(tp *pipe) {
 	_, _ = s.add(tp, nil)
 }
 
-// hookSocket wraps the foreign socket so that its pipe event hook also gets events for TCP and TLS connections.
+// hookSocket wraps a Socket's internal mangos socket, so that its pipe event hook also gets events for TCP and TLS
+// connections.
 type hookSocket struct {
 	mangos.Socket
 	s    *Socket
@@ -87,8 +88,8 @@ func (h *hookSocket) mirror(tp *pipe) *hookPipe {
 	return nil
 }
 
-// attach adds p to the socket unless the hook closes it. The hook runs in a separate goroutine so that it can close
-// the listener, which waits for attach.
+// attach adds p to the socket unless the hook closes p. The hook runs in a separate goroutine, because it may close the
+// listener, and closing waits for attach.
 func (h *hookSocket) attach(p *hookPipe) {
 	asked, added := make(chan struct{}), make(chan bool, 1)
 	go func() { // exits when p is closed

@@ -243,8 +243,7 @@ func (l *namesListener) beginLocked() error {
 	return nil
 }
 
-// errWildcardTLS is needed because an advertised bare port implies plain tcp, so a TLS endpoint must include its
-// host.
+// errWildcardTLS rejects a TLS listener without a specific host. Advertising only its port would imply plain tcp.
 var errWildcardTLS = errors.New("a TLS endpoint is advertised by its address, but the node is bound to all addresses; bind it to one")
 
 func (l *namesListener) advertiseLocked(o offer, secure bool) error {

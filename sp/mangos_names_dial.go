@@ -122,10 +122,10 @@ var errNoProvider = errors.New("the provider has withdrawn or moved the name")
 
 // followedName keeps a mangos socket connected to all providers of a name.
 //
-// Each provider has a goroutine, which connects and then waits until mangos' core closes the pipe. mangos never frees
-// a dialer, so a new one is created only if none is idle.
+// Each provider has a goroutine, which connects and then waits until mangos' core closes the pipe. Idle dialers are
+// reused, because mangos never frees a dialer.
 type followedName struct {
-	root    *namesDialer // the application's dialer, whose options apply to all
+	root    *namesDialer // the application's dialer; its options apply to all providers
 	dir     Directory
 	deps    directoryDeps
 	service string
@@ -136,11 +136,11 @@ type followedName struct {
 	wg     sync.WaitGroup
 	idle   chan *namedPipe // idle dialers receive pipes from here
 	one    chan struct{}   // limits a pair socket to one connection; nil for other protocols
-	first  chan *namedPipe // buffered; gives the waiting root its first pipe, or nil if no provider was reached
+	first  chan *namedPipe // passes the first pipe to root's waiting Dial, or nil if no provider was reached; buffered
 
-	waits    atomic.Bool  // the root is waiting for the first pipe
+	waits    atomic.Bool  // root's Dial is waiting for the first pipe
 	untried  atomic.Int32 // providers that have not been tried yet, plus one until the Directory has listed them
-	failures sync.Map     // dial errors by node, collected while the root is waiting
+	failures sync.Map     // dial errors by node, collected while root's Dial is waiting
 }
 
 func newFollowedName(root *namesDialer, dir Directory, service string, first bool) *followedName {
@@ -237,14 +237,13 @@ func (f *followedName) connection(ctx context.Context, node string, at codec.End
 	case <-ctx.Done():
 		if f.ctx.Err() == nil {
 			p.drop(f.ctx)
-		} else if p.awaitAttached(); !await.IsClosed(p.added) { // if it was attached, the closing socket closes it
+		} else if p.awaitAttached(); !await.IsClosed(p.added) { // mangos closes attached pipes itself
 			_ = p.Close()
 		}
 	}
 	return time.Since(begun), nil
 }
 
-// connect dials one provider.
 func (f *followedName) connect(ctx context.Context, node string, at codec.Endpoint) (*pipe, error) {
 	set, err := f.root.settings()
 	if err != nil {
@@ -258,7 +257,7 @@ func (f *followedName) connect(ctx context.Context, node string, at codec.Endpoi
 	return set.connect(ctx, addr)
 }
 
-// offer passes p to the waiting root, to an idle dialer, or else to a new dialer.
+// offer passes p to the application's waiting Dial, to an idle dialer, or else to a new dialer.
 func (f *followedName) offer(p *namedPipe) {
 	if f.waits.Swap(false) {
 		f.first <- p
@@ -279,7 +278,7 @@ func (f *followedName) offer(p *namedPipe) {
 	}
 }
 
-// countUntried adds n to untried. If that reaches zero while the root is still waiting, its Dial fails.
+// countUntried adds n to untried. If no untried provider remains, the application's waiting Dial fails.
 func (f *followedName) countUntried(n int32) {
 	if f.untried.Add(n) == 0 && f.waits.Swap(false) {
 		f.first <- nil
@@ -320,8 +319,8 @@ func (e *unreachedError) Error() string {
 
 func (e *unreachedError) Unwrap() []error { return e.errs }
 
-// settleTime is how long to wait for mangos to finish an operation in progress: passing a message to a pipe that was
-// just detached from its protocol, or attaching a new pipe.
+// settleTime is how long to wait for mangos to finish sending on a pipe that was just detached, or to finish attaching
+// a new pipe.
 const settleTime = 100 * time.Millisecond
 
 type namedPipe struct {
@@ -348,8 +347,8 @@ func (p *namedPipe) Recv() (*mangos.Message, error) {
 
 func (p *namedPipe) markAttached() { p.adding.Do(func() { close(p.added) }) }
 
-// Close is called by mangos' core, which keeps sending on the pipe until Close returns. For a dropped pipe, Close
-// therefore returns immediately, and leaves draining it to drop.
+// Close is called by mangos' core, which keeps sending on the pipe until Close returns. If the provider is gone, Close
+// therefore returns immediately, and the drop method drains the pipe.
 func (p *namedPipe) Close() error {
 	p.markAttached()
 	if !await.IsClosed(p.dropped) {
@@ -359,8 +358,8 @@ func (p *namedPipe) Close() error {
 	return nil
 }
 
-// drop makes mangos' core close the pipe, by causing Recv to fail. Queued messages are still written if the peer
-// reads them.
+// drop disconnects a provider that is gone. It makes Recv fail, so that mangos' core closes the pipe. Queued messages
+// are still written if the peer reads them.
 func (p *namedPipe) drop(ctx context.Context) {
 	_ = p.fail(errNoProvider)
 	close(p.dropped)

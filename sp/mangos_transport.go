@@ -19,9 +19,8 @@ import (
 	"github.com/parley-mesh/parley/sp/internal/wire"
 )
 
-// Scheme and SchemeTLS are the names of this package's transports in mangos' registry. The registry is global,
-// so they differ from mangos' own schemes, which the program may also use. The roles in this package accept
-// and report tcp:// and tls+tcp:// instead.
+// Scheme and SchemeTLS are the names of this package's transports in mangos' registry. They differ from mangos' own
+// schemes, so that a program can use both. The roles in this package accept and report tcp:// and tls+tcp:// instead.
 const (
 	Scheme    = "parley+tcp"
 	SchemeTLS = "parley+tls+tcp"
@@ -270,8 +269,8 @@ func (o *options) directoryLocked() (Directory, error) {
 	return nil, fmt.Errorf("%w: scheme %s no longer has a directory", ErrClosed, o.names.scheme)
 }
 
-// useDirectory returns the Directory for the name, and adopts its identity. offered is the name for a listener, and
-// "" for a dialer.
+// useDirectory returns the Directory for the name, and adopts the Directory's identity. offered is the name that a
+// listener offers, or "" for a dialer.
 func (o *options) useDirectory(offered string) (dir Directory, secure bool, err error) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
