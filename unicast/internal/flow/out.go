@@ -41,9 +41,9 @@ func newBuffer(size int) []byte {
 
 // Out is the sending direction of a stream. It holds the unacknowledged data and the peer's credit.
 type Out struct {
-	Window      int // the limit for Kept
-	Frame       int // maximum data per frame; at most a quarter of the peer's initial window
-	Batch       int // preferred data per frame for the current link; used if positive and below Frame
+	Window      int // the limit for Kept, in bytes
+	Frame       int // maximum data bytes per frame; at most a quarter of the peer's initial window
+	Batch       int // preferred data bytes per frame on this link; used if positive and below Frame
 	MaxInFlight int // number of frames that the peer can buffer; see the constant MaxInFlight
 
 	Chunks   []*Chunk // data that has been written but not sent; the last chunk may still grow
@@ -121,7 +121,7 @@ func (o *Out) Due() bool {
 		// The final frame has already been sent.
 		return false
 	case len(o.InFlight) > 0 && o.frames-o.InFlight[0].number >= uint64(o.MaxInFlight):
-		// The peer could not buffer another frame if it arrived ahead of the oldest.
+		// The peer could not buffer another out-of-order frame.
 		return false
 	case o.Credit.Stopped || len(o.Chunks) == 0:
 		return o.Fin // only the final frame is left to send
@@ -166,8 +166,8 @@ func (o *Out) take() *Chunk {
 		o.Chunks = o.Chunks[1:]
 		return first
 	}
-	// Split the chunk. This happens only on a slow link, where the copy is cheap by comparison. The remainder reuses
-	// the preceding bytes for its header.
+	// Split the chunk. This happens only on a slow link, so the cost of copying does not matter. The remainder's header
+	// overwrites the bytes that were just copied.
 	part := &Chunk{Buf: slices.Clone(first.Buf[:codec.StreamOverhead+size]), Offset: first.Offset}
 	part.Sum = crc32.Update(o.sentSum, Castagnoli, part.data())
 	first.Buf = first.Buf[size:]
@@ -193,7 +193,7 @@ func (o *Out) Arrived(c *Chunk) {
 	}
 }
 
-// ApplyCredit applies a window update. Updates may be reordered, so values only grow.
+// ApplyCredit applies a window update. Updates may arrive out of order, so it keeps the highest value of each field.
 func (o *Out) ApplyCredit(c codec.StreamCredit) error {
 	if c.Consumed > o.sent {
 		return errFalseCredit
@@ -209,9 +209,9 @@ func (o *Out) ApplyCredit(c codec.StreamCredit) error {
 	return nil
 }
 
-// GiveUpCredit reduces the credit to what a peer with the given window would grant, and returns the new limit.
-// Updates that are already in transit may offer more credit, which the peer would not honor, so the cap applies until
-// AllowGrowth is called.
+// GiveUpCredit reduces the credit to what a peer with the given window would grant, and returns the new limit. It also
+// caps later updates until AllowGrowth is called, because updates already in transit may offer credit that the peer no
+// longer honors.
 func (o *Out) GiveUpCredit(window int) uint64 {
 	o.ceiling = uint64(window)
 	o.Credit.Limit = min(o.Credit.Limit, max(o.Credit.Consumed+uint64(window), o.sent))

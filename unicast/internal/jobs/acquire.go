@@ -11,9 +11,9 @@ import (
 	"github.com/parley-mesh/parley/internal/limit/timeout"
 )
 
-// localQueue holds the calls that wait for a slot on the member itself, such as calls addressed to it by name. A
-// single ticket represents all of them in the waiting list, so together they get the share of one sender. Slots.mu
-// guards it.
+// localQueue holds the calls that wait for a slot on the member rather than on their sender, such as calls addressed to
+// it by name. One ticket in the waiting list represents all of them, so together they get the share of one sender.
+// Slots.mu guards it.
 type localQueue struct {
 	calls  list.List // *localCall values, oldest first
 	ticket Ticket    // in the waiting list while calls is not empty
@@ -99,8 +99,8 @@ func (s *Slots) withdrawLocal(c *localCall, cause error) {
 	}
 }
 
-// grantLocalLocked gives a free slot to the oldest local call that can still finish in time, and sheds older ones.
-// The caller has removed the queue's ticket from the waiting list.
+// grantLocalLocked gives a free slot to the oldest local call that can still finish in time, and sheds older ones. The
+// caller must have removed s.local.ticket from the waiting list.
 func (s *Slots) grantLocalLocked() {
 	q, now := &s.local, time.Now()
 	for q.calls.Len() > 0 {

@@ -10,8 +10,8 @@ import (
 	"github.com/parley-mesh/parley/unicast/internal/peer"
 )
 
-// The circuit breaker pauses a member whose handler keeps failing or hangs. Such a member frees its slots as quickly
-// as it fails, so it would otherwise keep attracting jobs.
+// The circuit breaker pauses a member whose handler keeps failing or hangs. A member that fails quickly always has free
+// slots, so it would otherwise keep attracting jobs.
 const (
 	pauseAfter = 5 // consecutive failures
 	minPause   = time.Second
@@ -30,8 +30,8 @@ var errHangs = errors.New("its recent calls timed out without a reply")
 // breaker is the state of the circuit breaker for one member.
 type breaker struct {
 	failures   uint8 // one bit per recent result, set for a failure; the lowest bit is the latest
-	timeouts   int   // timeouts since repliedAt that suggest a hang
-	misses     int   // timeouts since repliedAt, including inconclusive ones
+	timeouts   int   // timeouts since repliedAt that suggest that the member hangs
+	misses     int   // timeouts since repliedAt, including those that may have other causes
 	hangs      bool
 	repliedAt  time.Time
 	replyTime  time.Duration // moving average
@@ -40,8 +40,8 @@ type breaker struct {
 	pauseUntil time.Time
 }
 
-// pausedLocked reports whether the breaker is open for w. It opens only while another member is healthy, so that bad
-// messages or overload cannot disable the whole group.
+// pausedLocked reports whether w is paused by the circuit breaker. A pause applies only while another member is
+// healthy, so that bad messages or overload cannot disable the whole group.
 func (q *Queue) pausedLocked(w *memberView, now time.Time) bool {
 	if w.pause == 0 || !now.Before(w.pauseUntil) {
 		return false
@@ -51,8 +51,8 @@ func (q *Queue) pausedLocked(w *memberView, now time.Time) bool {
 	})
 }
 
-// beginTrial reports whether the next job is a trial, which tests whether a hung member has recovered. If so, the
-// member stays paused until endTrial.
+// beginTrial reports whether the next job is a trial, which tests whether a hung member has recovered. If so, other
+// jobs avoid the member until endTrial is called.
 func (b *breaker) beginTrial(now time.Time) bool {
 	if !b.hangs || now.Before(b.pauseUntil) {
 		return false
@@ -61,7 +61,7 @@ func (b *breaker) beginTrial(now time.Time) bool {
 	return true
 }
 
-// endTrial allows another trial, unless the result of this one starts a new pause.
+// endTrial ends the pause that beginTrial imposed, so that another trial can start.
 func (b *breaker) endTrial() {
 	if b.hangs {
 		b.pauseUntil = b.pausedAt.Add(b.pause)

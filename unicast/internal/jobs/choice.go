@@ -19,13 +19,15 @@ const (
 	slowAfter  = 3  // consecutive slow replies that make a member slow
 	slowRounds = 50 // a slow member is tried again after this many jobs per member
 
-	// Tiny jobs that are sent in rapid succession go to each member in runs, so that they share system calls.
-	rapid    = time.Millisecond // latencies below this are too short to compare members by
+	// When tiny jobs are sent in rapid succession, each member gets a run of consecutive jobs, so that their writes can
+	// be batched.
+	rapid    = time.Millisecond // latencies below this are negligible when comparing members
 	maxRun   = 128              // maximum jobs per run
 	runShare = 32               // a run is at most 1/runShare of a member's jobs so far, which keeps the load even
 )
 
-// If a member fails in a way that its waiting list cannot resolve, the sender backs off from it exponentially.
+// The sender backs off exponentially from a member that is unreachable, or that rejects jobs for a reason other than
+// having no free slot.
 const (
 	minBackoff     = time.Millisecond
 	maxBackoff     = 100 * time.Millisecond
@@ -34,7 +36,7 @@ const (
 
 type Route struct {
 	RTT    time.Duration // 0 if not measured yet
-	Lead   time.Duration // added to RTT in a ticket and its jobs; see Result.Recording
+	Lead   time.Duration // extra delay, added to the RTT that is reported to the member; see Result.Recording
 	Legacy bool          // the member's release predates groups, so it gets jobs as ordinary messages
 }
 
@@ -61,8 +63,8 @@ type Result struct {
 	Capacity   int   // as reported by the member; -1 if not reported
 	SlotUnused bool  // a slot that was reserved for the attempt may still be reserved
 
-	// Recording is how long the caller took to write a prefetchable job to disk, or 0. Like the round trip, it is
-	// time during which the slot would be idle.
+	// Recording is how long the caller took to write a prefetchable job to disk, or 0. The member's slot would be idle
+	// for that time, so prefetching must cover it in addition to the round trip.
 	Recording time.Duration
 }
 
@@ -81,14 +83,14 @@ type memberView struct {
 
 	recording time.Duration // moving average of Result.Recording
 
-	pinned int           // waiting jobs whose key this member owns
-	barred int           // waiting jobs without an owner that must not go to this member
-	rule   overload.Rule // overload rule for the jobs whose key this member owns
+	pinned int           // number of waiting jobs whose key this member owns
+	barred int           // number of waiting jobs that have no owner and must not go to this member
+	rule   overload.Rule // decides when to shed the jobs whose key this member owns
 
 	waitQueue   *waitQueue // the waiting list on this member that the Queue has joined, or nil
-	sharesUntil time.Time  // when to recheck whether the shared ticket is still for the right slots
-	alone       bool       // the next ticket must not be shared
-	awaitsQuota bool       // the view is in quota.waiting
+	sharesUntil time.Time  // when to recheck that this Queue's topic still uses the slots of the shared ticket
+	alone       bool       // the next ticket must not be shared with other Queues
+	awaitsQuota bool       // waiting for permission to send a ticket; listed in quota.waiting
 	poll        bool       // the member rejected the last ticket, so the next job is sent without one
 
 	lastErr      error // why the member rejected the last job or ticket
@@ -151,8 +153,8 @@ func (q *Queue) probe(w *memberView) {
 	q.scheduleLocked(now)
 }
 
-// compareLocked orders members by preference, best first. It ignores capacity, because all senders would then pick
-// the same member.
+// compareLocked orders members by preference, best first. It ignores capacity, or all senders would pick the member
+// with the most.
 func (q *Queue) compareLocked(a, b *memberView) int {
 	switch slow := q.isSlowLocked(a); {
 	case slow == q.isSlowLocked(b):
@@ -177,7 +179,8 @@ func (q *Queue) continuesRunLocked(now time.Time) bool {
 		// The member has recently failed or been slow.
 		return false
 	}
-	// A member without a limit reports a capacity above maxCapacity, which does not indicate its speed.
+	// Continue only if the member is idle or has capacity for a whole run. A capacity above maxCapacity does not count,
+	// because it only means that the member has no limit.
 	return w.inFlight == 0 || w.capacity >= maxRun && w.capacity <= maxCapacity
 }
 
@@ -211,8 +214,8 @@ func (q *Queue) recordResultLocked(a *Attempt, r *Result, now time.Time) {
 			q.recordTimeoutLocked(a, now)
 		}
 	case Full:
-		// Normally the member's waiting list reports when it is free. If the member rejects a job despite having
-		// capacity or a reserved slot, its handler is the cause, so back off instead.
+		// A member that is merely busy needs no backoff, because the sender will wait for a reserved slot. If the
+		// member rejects a job despite having capacity or a reserved slot, its handler is the cause, so back off.
 		if r.Capacity == 0 && a.ticket.number == 0 && w.backoffUntil.IsZero() {
 			w.lastErr = peer.ErrBusy
 		} else {

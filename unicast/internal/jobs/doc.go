@@ -17,15 +17,15 @@
 //
 // # Prefetching
 //
-// To keep a slot from being idle for a round trip after each job, a member also admits the jobs that it expects to
-// start within a few round trips, based on the duration of recent jobs. For long jobs, that is none. For short jobs
-// on a high-latency link, it is a credit of rate × round-trip time. A prefetched job is returned to its sender if it
-// does not start in time. If jobs must not be lost with a crashing member, their tickets omit the round-trip time,
-// which disables prefetching.
+// Without prefetching, a slot would be idle for a round trip after each job. A member therefore also admits the jobs
+// that it expects to start within a few round trips, based on the duration of recent jobs. Long jobs are not
+// prefetched. Short jobs on a high-latency link get a credit of rate × round-trip time. A prefetched job is returned to
+// its sender if it does not start in time. If jobs must not be lost with a crashing member, their tickets omit the
+// round-trip time, which disables prefetching.
 //
-// A stored job is written to disk after its ticket is answered and before it is sent. The sender measures that delay
-// and adds it to the round-trip time that it reports. Stored jobs carry their position within their ticket, and start
-// in that order. They take turns with the jobs of tickets that prefetch much less.
+// A stored job is one that the sender writes to disk after its ticket is answered and before it is sent. The sender
+// measures that delay and adds it to the round-trip time that it reports. Stored jobs carry their position within their
+// ticket, and start in that order. They take turns with the jobs of other tickets whose credit is much smaller.
 //
 // # Feeds
 //

@@ -6,8 +6,8 @@ const (
 	// maxPulled limits the jobs of one Feed that are in flight. Each uses a goroutine.
 	maxPulled = 1024
 
-	// While replies arrive within quickAnswer, maxQuick jobs are enough to keep the members busy, and more would only
-	// waste goroutines.
+	// While replies arrive within quickAnswer, a Feed keeps at most maxQuick jobs in flight. That is enough to keep the
+	// members busy, and more would only waste goroutines.
 	quickAnswer = 20 * time.Millisecond
 	maxQuick    = 128
 	jobOverhead = 50 * time.Microsecond // how much each job in flight delays the replies to the others
@@ -24,14 +24,14 @@ type Feed struct {
 	idle chan Attempt // passes attempts to idle workers; closed by Close
 
 	// Guarded by s.mu.
-	job     Job // the queue entry that represents the offered jobs, as far as maxPulled allows
+	job     Job // one queue entry that stands for all offered jobs that may be pulled now
 	offered int
 	pulled  int
 	quick   int // consecutive quick replies
 	closed  bool
 	unbound []Attempt // attempts for stored jobs that await Bind, oldest first
 
-	finishing *worker // the worker that is in Finish; it takes the first job pulled during that call
+	finishing *worker // the worker that is currently in Finish, which gets the next job; otherwise nil
 }
 
 // A worker is a goroutine that calls a Feed's pull function.
@@ -63,8 +63,8 @@ func (f *Feed) Offer(n, size int) int {
 	return n
 }
 
-// Bind must be called once for each attempt that is passed to pull, before the attempt is used. Workers run in no
-// particular order, so for stored jobs, Bind replaces a with the oldest attempt that has not been bound yet.
+// Bind must be called once for each attempt that is passed to pull, before the attempt is used. It keeps stored jobs in
+// order even though workers run in any order: it replaces *a with the oldest attempt that has not been bound yet.
 func (f *Feed) Bind(a *Attempt) {
 	if !f.q.key.Stored {
 		return
@@ -139,7 +139,8 @@ func (f *Feed) updateLocked(now time.Time) {
 	}
 	j.copies = f.dueLocked()
 	q.countLocked(j, j.copies-before)
-	if j.copies > before && before < len(q.members) { // with more jobs than members, the Queue is already in every waiting list
+	// New jobs need tickets only if the Queue had fewer jobs than members. Otherwise, it already waits on every member.
+	if j.copies > before && before < len(q.members) {
 		q.scheduleLocked(now)
 	}
 }
@@ -183,8 +184,8 @@ func (f *Feed) serveWaitingLocked(a Attempt, now time.Time) {
 	}
 }
 
-// handOverLocked passes a to a worker. It prefers the worker that is currently in Finish, and then an idle one, whose
-// stack has already grown.
+// handOverLocked passes an attempt to a worker. It prefers the worker that is currently in Finish, then an idle one,
+// and otherwise starts a new goroutine.
 func (f *Feed) handOverLocked(a Attempt) {
 	f.offered--
 	f.pulled++

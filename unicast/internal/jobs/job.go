@@ -23,7 +23,7 @@ type Job struct {
 	FailOver bool          // if Owned is set, use the key's next owner while the first refuses connections
 	Size     int           // in bytes
 	Costly   bool          // an attempt is expensive regardless of size, so the job needs a reserved slot
-	Grace    time.Duration // how long the job waits after the last member has gone
+	Grace    time.Duration // how long the job keeps waiting after the group has become empty
 	Avoid    []string      // members that get the job only if no other can
 	Deadline time.Time     // the caller's deadline; zero if the job must not be shed
 
@@ -59,7 +59,7 @@ type Attempt struct {
 	worker  *worker // the Feed's worker that runs the attempt, or nil
 	isTrial bool    // the attempt tests whether a hung member has recovered
 
-	rule   *overload.Rule // nil if the job must not be shed
+	rule   *overload.Rule // decides when to shed the job; nil if it must not be shed
 	wait   *overload.Wait // nil if the job did not wait
 	waited time.Duration  // time from the start of the call until begun
 }
@@ -95,19 +95,18 @@ func (a *Attempt) reportServiceTime(v Verdict, now time.Time) {
 	}
 }
 
-// Exclude prevents j from being sent to a member that would reject it again. If no member is left, Next returns
-// rejection.
+// Exclude prevents j from being sent to a member that would reject it again. If no member is left, Next returns the
+// given error.
 func (j *Job) Exclude(member string, rejection error) {
 	j.excluded = append(j.excluded, member)
 	j.rejection = rejection
 }
 
-// Discount excludes the last attempt from the job's limit of direct tries.
+// Discount keeps the last attempt from counting toward the job's limit of attempts without a ticket.
 func (j *Job) Discount() { j.tries-- }
 
 func (j *Job) needsTicket() bool { return j.Costly || j.Size > LargeJob }
 
-// fits reports whether j may be sent to w.
 func (j *Job) fits(w *memberView) bool {
 	switch {
 	case j.Owned && j.owner != w:
@@ -118,8 +117,8 @@ func (j *Job) fits(w *memberView) bool {
 	return !slices.Contains(j.excluded, w.Name)
 }
 
-// ruleIn returns the overload rule that applies while j waits. Each owner has a separate rule, so that one busy owner
-// does not affect the keys of others.
+// ruleIn returns the rule that decides when to shed j. Each key owner has a separate rule, so that one busy owner does
+// not affect the keys of others.
 func (j *Job) ruleIn(q *Queue) *overload.Rule {
 	if j.owner != nil {
 		return &j.owner.rule
@@ -163,7 +162,7 @@ func (q *Queue) Next(j *Job, wait WaitFunc) error {
 		now = time.Now()
 	}
 	if first && q.empty != nil {
-		return q.empty // only a job that has already seen members waits for them to return
+		return q.empty // a new job fails immediately; only a retried job waits for members to return
 	}
 	if err := q.constrainLocked(j, now); err != nil {
 		return err
@@ -189,7 +188,8 @@ func (q *Queue) fetchMembersLocked(wait WaitFunc) {
 	q.refreshLocked(time.Now())
 }
 
-// awaitOwnerLocked waits until no overdue node could own key. It releases s.mu while waiting.
+// awaitOwnerLocked waits while key could belong to a node whose membership is not known yet. It releases s.mu while
+// waiting.
 func (q *Queue) awaitOwnerLocked(key string, wait WaitFunc) error {
 	ctx, stop := wait()
 	defer stop()
