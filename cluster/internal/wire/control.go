@@ -19,7 +19,8 @@ import (
 //	FrameHomeList (a leaf), FrameFollow   FrameEntry …, FrameListed, and a FrameEntry for each later change
 //
 // A stream that starts with FrameCheck instead receives FrameChecked and is closed. Readers ignore unknown kinds, and
-// any bytes after the fields that they know. A "short" field is preceded by a 1-byte length.
+// any bytes after the fields that they know. Numbers in parentheses are sizes in bytes. A "short" field is preceded by
+// a 1-byte length.
 const (
 	FrameHeartbeat = 1  // the dialer's round-trip time in milliseconds (2)
 	FrameEcho      = 2  // empty; answers a heartbeat
@@ -31,7 +32,7 @@ const (
 	FrameHomeList  = 8  // a HomeList
 	FrameFollow    = 9  // a Follow
 	FrameEntry     = 10 // an Entry
-	FrameListed    = 11 // bitmap of the buckets in which the client's records matched (8)
+	FrameListed    = 11 // bitmap of the buckets in which the client's records matched (8 bytes)
 	FrameRecord    = 12 // the leaf's new record
 	FrameMsg       = 13 // the receiver's short key, then a user message
 	FrameState     = 14 // the state of the gossip consumer
@@ -53,15 +54,14 @@ const FirstFleetFrame = 32
 
 const MaxFrame = maxState
 
-// ControlOpening returns the first bytes of a control connection. They form a probe for a node that cannot exist, so
-// an earlier release closes the connection without a warning. The node name is part of the wire format.
+// ControlOpening returns the first bytes of a control connection. They form a memberlist probe for a node that cannot
+// exist, so an earlier release closes the connection without a warning. That node's name is part of the wire format.
 func ControlOpening(label string) []byte {
 	return Labeled(label, Message(KindPing, "Node", "parley/tether"))
 }
 
 var errFrame = errors.New("the frame is malformed")
 
-// result returns value, or an error if r's input was truncated or malformed.
 func result[T any](r *reader, value T) (T, error) {
 	if r.truncated || r.malformed {
 		return *new(T), errFrame
@@ -97,7 +97,7 @@ func (r *reader) homes() (homes []string) {
 	return homes
 }
 
-// appendAddr appends a short IP address, which is empty if there is none, and the port (2).
+// appendAddr appends the length-prefixed IP address, which may be empty, and a 2-byte port.
 func appendAddr(b []byte, addr netip.AddrPort) []byte {
 	return binary.BigEndian.AppendUint16(appendShort(b, string(addr.Addr().AsSlice())), addr.Port())
 }
@@ -119,13 +119,13 @@ func Heartbeat(roundTrip time.Duration) []byte { return appendMillis(nil, roundT
 func ParseHeartbeat(b []byte) time.Duration { return (&reader{b: b}).millis() }
 
 // Check asks a member to dial an address and write a PreambleToken. It is encoded as the address, the token, and the
-// timeout in milliseconds (2). If there is no address, a short key may follow.
+// timeout in milliseconds (2 bytes). If there is no address, a short key may follow.
 type Check struct {
 	Addr    netip.AddrPort // zero to request only Checked.SeenAs
 	Token   Token
 	Timeout time.Duration // dial timeout
 
-	// Key, instead of Addr, identifies an instance to reach by any route. An earlier release responds with NoAnswer.
+	// Key may be set instead of Addr, to reach that instance by any route. An earlier release responds with NoAnswer.
 	Key string
 }
 
@@ -172,10 +172,10 @@ func ParseChecked(b []byte) (Checked, error) {
 }
 
 // Hello is the first frame of a control connection to a home. It is encoded as the heartbeat interval in milliseconds
-// (2), the dialer's sized record, and its level (1), which is omitted for LevelBase.
+// (2 bytes), the dialer's sized record, and its level (1), which is omitted for LevelBase.
 type Hello struct {
 	HeartbeatInterval time.Duration
-	Record            []byte // a leaf's record requests a home, and any other requests the home's leaves
+	Record            []byte // the dialer's record; a leaf is asking for a home, and other nodes for the home's leaves
 	Level             byte
 }
 
@@ -203,7 +203,7 @@ func ParseHello(b []byte) (Hello, error) {
 	return result(r, Hello{HeartbeatInterval: r.millis(), Record: r.sized(2), Level: r.level()})
 }
 
-// Welcome accepts a Hello. It is encoded as an address, the time in Unix milliseconds (8), the short ID of the
+// Welcome accepts a Hello. It is encoded as an address, the time in Unix milliseconds (8 bytes), the short ID of the
 // primary gossip key, and the home's level (1), which is omitted for LevelBase.
 type Welcome struct {
 	SeenAs netip.AddrPort
@@ -256,9 +256,9 @@ func ParseRefusal(b []byte) (Refusal, error) {
 	return result(r, f)
 }
 
-// HomeList is a leaf's signed list of its homes. It is encoded as Number (8), Moves (4), a count (1), that many short
-// names, and a sized seal. It is separate from the record, so that a change of homes does not send the full record to
-// every other leaf.
+// HomeList is a leaf's signed list of its homes. It is encoded as Number (8 bytes), Moves (4), a count (1), that many
+// short names, and a sized seal. It is separate from the record, so that a change of homes does not send the full
+// record to every other leaf.
 type HomeList struct {
 	Number uint64 // increases with each of an instance's HomeLists
 	Moves  uint32 // increases when an address change has broken the leaf's connections
@@ -281,7 +281,7 @@ func ParseHomeList(b []byte) (HomeList, error) {
 }
 
 // Buckets is the number of parts into which a Follow divides the member list. An instance's bucket is its ID modulo
-// Buckets/2, offset into the upper half for a leaf.
+// Buckets/2, plus Buckets/2 for a leaf.
 const Buckets = 64
 
 // Sum is the digest of the live and failed instances in one bucket.
@@ -327,8 +327,8 @@ func ParseFollow(b []byte) (*Follow, error) {
 	return result(r, f)
 }
 
-// Entry is a home's report about an instance. It is encoded as the short key, Alive (1), the homes as in a HomeList,
-// and three sized fields. Down (1) and the age in milliseconds (4) follow unless Down is 0.
+// Entry is a home's report about an instance. It is encoded as the short key, Alive (1 byte), the homes as in a
+// HomeList, and three sized fields. Down (1) and the age in milliseconds (4) follow unless Down is 0.
 type Entry struct {
 	Key         string
 	Alive       bool

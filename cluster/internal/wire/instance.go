@@ -1,8 +1,9 @@
 package wire
 
-// Releases that accept all traffic at the gossip port advertise that in their instance ID, whose last 24 bits are a
-// checksum of the first 40. The ID is signed with the record, uses none of the 512 bytes of metadata, and is not
-// visible as a tag. One in 16 million runs of an earlier release gets such an ID by chance.
+// An instance ID shows whether its release accepts all traffic at the gossip port: if so, the last 24 bits are a
+// checksum of the first 40. Unlike a tag, the ID uses none of the 512 bytes of metadata and is invisible to
+// applications. It is signed with the record. An earlier release generates such an ID by chance in one of 16 million
+// runs.
 
 const checkBits = 24
 

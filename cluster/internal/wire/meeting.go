@@ -12,8 +12,8 @@ import "net/netip"
 //	leaf to caller    on that connection: Accepted
 //	caller to leaf    Accepted, on whichever of the two connections the caller keeps
 
-// Introduction tells two leaves the addresses at which their home sees them. It is encoded as two addresses, Copies
-// (1), and a sized seal.
+// Introduction tells two leaves the addresses at which their home sees them. It is encoded as two addresses, Copies (1
+// byte), and a sized seal.
 type Introduction struct {
 	Caller, Leaf netip.AddrPort
 	Copies       bool   // the home will relay if hole punching fails

@@ -25,7 +25,7 @@ const (
 	KindError    = 13
 	KindLabel    = 244
 
-	// These two are not used by memberlist.
+	// Parley adds these two kinds.
 	KindTLS       = 22
 	KindEncrypted = 0xa1
 )
@@ -38,7 +38,6 @@ func Labeled(label string, b []byte) []byte {
 	return slices.Concat([]byte{KindLabel, byte(len(label))}, []byte(label), b)
 }
 
-// afterLabel returns a reader for a packet or stream, positioned after any label.
 func afterLabel(b []byte) reader {
 	r := reader{b: b}
 	if r.skip(KindLabel) {
@@ -107,7 +106,6 @@ func AckPayload(packet []byte) []byte {
 	return payload
 }
 
-// firstField returns a field of a packet's first message, if that message has the given kind.
 func firstField(packet []byte, kind byte, name string) (text []byte, number uint64, ok bool) {
 	var r reader
 	Messages(packet)(func(first []byte) bool {
@@ -158,7 +156,6 @@ func Packet(label string, messages [][]byte) []byte {
 	return append(Labeled(label, head), body...)
 }
 
-// compound returns a copy of prefix, followed by a compound message that contains messages.
 func compound(prefix []byte, messages [][]byte) []byte {
 	head := append(slices.Clone(prefix), KindCompound, byte(len(messages)))
 	for _, m := range messages {
@@ -167,7 +164,6 @@ func compound(prefix []byte, messages [][]byte) []byte {
 	return slices.Concat(append([][]byte{head}, messages...)...)
 }
 
-// skip consumes the next byte if it equals kind, and reports whether it did.
 func (r *reader) skip(kind byte) bool { return len(r.b) > 0 && r.b[0] == kind && r.bytes(1) != nil }
 
 var (
@@ -180,7 +176,7 @@ var (
 )
 
 // MaxPacket is the maximum packet size, which fits the largest certificate. The limit matters because each message in
-// memberlist's queues pins its whole packet.
+// memberlist's queues keeps its whole packet in memory.
 const MaxPacket = 8 << 10
 
 // CheckPacket rejects packets that no Parley node sends, and that could make memberlist allocate much memory.

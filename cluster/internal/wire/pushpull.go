@@ -9,10 +9,10 @@ import (
 	"slices"
 )
 
-// memberlist's state exchange carries the whole member list in both directions. Between members of a large cluster,
-// Parley reduces the request to the sender's entry with an additional field, "Digests". That field divides the live
-// members into buckets by the CRC-32 of their names, and holds the sum of the CRC-32s of each bucket's entries (4
-// bytes, big-endian). The reply contains only the entries in the buckets that differ.
+// memberlist's state exchange carries the whole member list in both directions. In a large cluster, Parley reduces the
+// request to the sender's own entry, with an additional field "Digests". The live members are divided into buckets by
+// the CRC-32 of their names. For each bucket, the field holds the sum of the CRC-32s of its entries (4 bytes,
+// big-endian). The reply contains only the entries in the buckets that differ.
 //
 // A node of the first release ignores the field and replies with its whole list.
 const (
@@ -24,9 +24,9 @@ const (
 	RequestHead = 4*maxBuckets + 2*nodeSize
 )
 
-// ShortenRequest replaces the member list in a state exchange request from the instance self with digests. It returns
-// other messages unchanged. It also leaves the request unchanged if peer is not a live member, since that node may
-// need the whole list.
+// ShortenRequest replaces the member list in a state exchange request with digests. self is the sender's key. Other
+// messages are returned unchanged. So is a request to a peer that is not a live member, since that peer may need the
+// whole list.
 func ShortenRequest(request []byte, self string, peer netip.AddrPort) []byte {
 	entries, state := parseExchange(request)
 	own := slices.IndexFunc(entries, func(e entry) bool { return string(e.name) == self })
@@ -77,7 +77,6 @@ type entry struct {
 	versions           int    // length of the Vsn field
 }
 
-// offset returns the byte offset of the entry's bucket in the digests.
 func (e *entry) offset(buckets int) uint32 { return 4 * (crc32.ChecksumIEEE(e.name) % uint32(buckets)) }
 
 func encodeExchange(entries []entry, state []byte) []byte {

@@ -7,15 +7,15 @@ import (
 	"time"
 )
 
-// A Query asks a member about its cluster without joining it. It is sent in a FrameCheck, after the fields of an
-// empty Check, so an earlier release responds with FrameChecked and closes the connection. A release that supports
+// A Query asks a member about its cluster without joining it. It is sent in a FrameCheck, after the fields of an empty
+// Check. An earlier release therefore responds with FrameChecked and closes the connection. A release that supports
 // queries sends these frames after FrameChecked.
 const (
 	FrameView     = 64 // a View
 	FrameDeparted = 65 // a Departed; sent View.Departed times
 )
 
-// Query is encoded as the requester's short name, and WantDeparted (1).
+// Query is encoded as the requester's short name, and WantDeparted (1 byte).
 type Query struct {
 	Asker        string
 	WantDeparted bool
@@ -37,8 +37,8 @@ func ParseQuery(b []byte) (Query, error) {
 
 const MaxViewEntries = 64
 
-// View answers a Query. It is encoded as two flags (1 each), a count (1) and that many ViewMembers, a count (1) and
-// that many addresses, and a count (4).
+// View answers a Query. It is encoded as two flags (1 byte each), a count (1) and that many ViewMembers, a count (1)
+// and that many addresses, and Departed (4).
 type View struct {
 	KnowsAsker bool             // a node with the requester's name is or was in this cluster
 	HasJoined  bool             // the responding node has joined one of its seeds, or is doing so

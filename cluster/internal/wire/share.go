@@ -27,13 +27,13 @@ const (
 	FrameShare   = 16 // empty
 	FramePiece   = 17 // a piece of the next frame of another kind
 	FrameChanges = 18 // Changes
-	FrameTaken   = 19 // 1 if the changes were accepted, or 0 if the policy forbids them (1)
+	FrameTaken   = 19 // one byte: 1 if the changes were accepted, or 0 if the policy forbids them
 	FrameAsk     = 20 // an Ask
 	FrameTell    = 21 // a Tell
 	FramePart    = 22 // a Part
 	FrameTerms   = 23 // Terms
 	FrameOffer   = 24 // an Ask without a Summary; the sender is leaving, and offers its state
-	FrameVerdict = 25 // one of the Verdict values (1), and for VerdictFailed the reason
+	FrameVerdict = 25 // a Verdict byte, followed by the reason for VerdictFailed
 	FrameSlice   = 26 // an independently mergeable part of the response; only for a requester that sent Terms
 )
 
@@ -60,7 +60,7 @@ func (r *reader) stateName() string {
 	return name
 }
 
-// Changes carries changes to one state. It is encoded as the state's short name, Origin (8), Span (8), and List.
+// Changes carries changes to one state. It is encoded as the state's short name, Origin (8 bytes), Span (8), and List.
 type Changes struct {
 	State  string
 	Origin uint64 // the instance that made the changes
@@ -102,8 +102,8 @@ func (c Changes) All() iter.Seq[[]byte] {
 	}
 }
 
-// Ask requests the data that the sender lacks from a state. It is encoded as the state's short name, From (8), Others
-// (4), Digest (8), and Summary.
+// Ask requests the data that the sender lacks from a state. It is encoded as the state's short name, From (8 bytes),
+// Others (4), Digest (8), and Summary.
 type Ask struct {
 	State   string
 	From    uint64 // the requester's instance
@@ -127,8 +127,8 @@ func ParseAsk(body []byte) (Ask, error) {
 	return result(r, a)
 }
 
-// Tell is the response to an Ask. It is encoded as Status (1), Digest (8), and Lacking, the data that the requester
-// lacks.
+// Tell is the response to an Ask. It is encoded as Status (1 byte), Digest (8), and Lacking, the data that the
+// requester lacks.
 type Tell struct {
 	Status  byte
 	Digest  uint64 // digest of the responder's state, taken before Lacking was produced
@@ -157,8 +157,8 @@ func ParseTell(body []byte) (Tell, error) {
 	return result(r, t)
 }
 
-// Terms precedes an Ask or a Tell. It is encoded as the short Kind, and for each Count its Origin (8), Number (8) and
-// Age in milliseconds (4).
+// Terms describes the sender's state, and precedes an Ask or a Tell. It is encoded as the short Kind, and for each
+// Count its Origin (8 bytes), Number (8) and Age in milliseconds (4).
 type Terms struct {
 	Kind   string  // kind of the sender's state; empty for a state without options
 	Counts []Count // the changes that the Tell includes
@@ -195,9 +195,9 @@ func appendPair(b []byte, first, second uint64) []byte {
 	return binary.BigEndian.AppendUint64(binary.BigEndian.AppendUint64(b, first), second)
 }
 
-// Digests describes some of an instance's states. It is encoded as the instance's short name, its ID (8), Purpose
-// (1), and pairs of numbers (8, 8). A Digest is one pair. A Tally is a pair with the number of its Counts and its ID,
-// followed by one pair per Count. Earlier releases read a Tally as digests of states that they do not share.
+// Digests describes some of an instance's states. It is encoded as the instance's short name, its ID (8 bytes), Purpose
+// (1), and pairs of 8-byte numbers. A Digest is one pair. A Tally starts with the pair (len(Counts), ID), followed by
+// one pair per Count. Earlier releases read a Tally as digests of states that they do not share.
 type Digests struct {
 	From    Instance
 	Purpose Purpose
