@@ -19,7 +19,8 @@ type Message struct {
 // Holding a Source does not prevent a closed connection's memory from being freed.
 type Source struct{ from *origin }
 
-// An origin is a Source's reference to its link. It is cleared when the link closes, so that the link can be freed.
+// An origin is a Source's reference to its connection. The reference is cleared on close, so that the connection can be
+// freed.
 type origin struct {
 	name  string
 	link  atomic.Pointer[link]  // nil once the link has closed
@@ -53,7 +54,7 @@ func (s Source) String() string {
 type Inbound struct {
 	inboundFriend
 
-	Body    []byte   // valid until the handler returns, which may modify it; see Take
+	Body    []byte   // valid until the handler returns; the handler may modify it; see Take
 	Scratch []byte   // Replier: an empty buffer for the reply, usually of 64 KiB; valid as long as Body
 	Remote  net.Addr // the peer's address
 	Peer    string   // the peer's authenticated name, or ""
@@ -62,7 +63,7 @@ type Inbound struct {
 	// directory. Otherwise it is empty, because SP does not carry names.
 	Node string
 
-	Done <-chan struct{} // Puller: identifies the connection; closed once it has closed and its messages are handled
+	Done <-chan struct{} // Puller only: unique per connection; closed once the connection is closed and its messages are handled
 
 	run *reading // nil if the message did not arrive on a connection
 }

@@ -64,11 +64,12 @@ type Overlay struct {
 // the header, no request was handled. After any other failure, the header may have been lost, so written requests
 // fail with ErrConnectionLost.
 
-// earlyRoundTrip is the shortest round trip for which the saving is worth that uncertainty.
+// earlyRoundTrip is the shortest round trip for which Overlay.Early is used. On faster links, the saving is not worth
+// the risk of an unknown outcome.
 const earlyRoundTrip = 5 * time.Millisecond
 
 // discardEarlyRequests briefly reads and discards data from a rejected connection before it is closed. Requests that
-// arrived after the close would cause a TCP reset, which can overtake the rejection.
+// arrived after the close would cause a TCP reset, which could keep the dialer from reading the rejection.
 func (set *settings) discardEarlyRequests(conn net.Conn) {
 	const (
 		behindTime  = 100 * time.Millisecond // early requests follow the handshake immediately
@@ -80,8 +81,8 @@ func (set *settings) discardEarlyRequests(conn net.Conn) {
 	}
 }
 
-// readLateHeader completes the handshake of an early connection. The background reader calls it before it reads any
-// reply.
+// readLateHeader completes the handshake of a connection dialed with Overlay.Early. The background reader calls it
+// before reading any reply.
 func (r *RequestConn) readLateHeader() {
 	p := r.c.pipe
 	if p.peer.headerDue.IsZero() {
@@ -121,15 +122,14 @@ func (l rejectionReader) Read(b []byte) (int, error) {
 	}
 }
 
-// SP has no messages for "busy" or "failed". A Replier sends these as notices, but only to a Requester that has
-// announced its support for them.
+// SP has no messages for "busy" or "failed", so Parley adds them as notices. A Replier sends notices only to a
+// Requester that has announced its support for them.
 //
 // The announcement is a special ID on the connection's first request, so other repliers see only standard SP. It is
 // ignored if the request has passed through a bridge, because a bridge would not forward notices.
 //
-// A notice consists of one byte for its kind and a 32-bit value. Its first bit is clear, while that of every request
-// ID is set. A notice therefore matches no request, even on a peer whose random first ID happens to be announceID
-// (one connection in 2^31).
+// A notice consists of one byte for its kind and a 32-bit value. Its first bit is clear, while that of every request ID
+// is set. A peer that uses announceID by chance (one connection in 2^31) therefore cannot mistake a notice for a reply.
 const (
 	announceID    uint32 = 0xd09a17e5
 	declinableBit uint32 = 1 << 30 // set in a request ID if a busy Replier should decline the request instead of queuing it

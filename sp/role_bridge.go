@@ -71,8 +71,8 @@ func (b *Bridge) Close() error { return errors.Join(b.Front.Close(), b.Back.Clos
 type sideKind struct {
 	info      wire.Protocol
 	maxHeader int
-	// forward sends a message that this side received through the other side. It returns the reason if it dropped the
-	// message.
+	// forward passes a message that this side received to the other side. If it drops the message, it returns the
+	// reason.
 	forward func(to *side, from *link, head, frame []byte) (dropped string)
 }
 
@@ -140,8 +140,8 @@ func (e *side) read(l *link, frame []byte, own bool) error {
 	return nil
 }
 
-// addHop records this bridge in the header of a message from l, if the protocol has a header. For a request, it adds
-// the word that routes the reply back.
+// addHop adds this hop to the header of a message from l, if the protocol has a header. For a request, it adds the word
+// that routes the reply back.
 func (e *side) addHop(l *link, frame []byte) (head, rest []byte, dropped string) {
 	var hops int
 	var err error
@@ -169,8 +169,8 @@ const (
 	reasonBadHeader   = "its header is malformed"
 )
 
-// toOne forwards a message to the next peer that has queue space. If none has, it blocks until one does or the source
-// link, from, is closed.
+// toOne forwards a message to the next peer that has queue space. It blocks until there is one, or the source
+// connection is closed.
 func (e *side) toOne(from *link, head, frame []byte) string {
 	switch {
 	case e.s.sendOne(from.ctx.Done(), from.s.draining, head, frame):

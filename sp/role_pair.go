@@ -124,7 +124,6 @@ func NewPeer(cfg Config) (_ *Peer, err error) {
 	return p, nil
 }
 
-// atMaxPipes implements role.full for a Peer.
 func (s *Socket) atMaxPipes() error {
 	if len(s.snapshot()) >= s.cfg.MaxPipes {
 		return tcp.ErrConnections

@@ -78,7 +78,7 @@ func (b *Subscriber) Unsubscribe(prefix string) {
 	defer b.mu.Unlock()
 	b.topics.Store(b.topics.Load().with(prefix, false))
 	b.inbox.mu.Lock()
-	b.wanted = b.matches // filters messages from readers that checked the old topics
+	b.wanted = b.matches // also filter messages that a concurrent reader matched against the old topics
 	n := b.dropLocked(func(body []byte) bool { return !b.matches(body) })
 	b.inbox.mu.Unlock()
 	b.stats.filtered.Add(uint64(n))

@@ -31,7 +31,8 @@ func NewPuller(handle func(ctx context.Context, in Inbound), cfg Config) (*Pulle
 		info: wire.Pull, serves: true, ordered: true, finishesHandshakes: true,
 		read: func(l *link, g *reading) bool { return l.readPushes(g, handle) },
 		beforeRetire: func(ctx context.Context, l *link) { // wait for the Pusher to close the connection
-			if l.isReplaced() && l.successor.Load() == nil || l.from.isUndone() { // a half-close stops the Pusher, which keeps its unwritten messages
+			// Half-close to stop the Pusher, which keeps its unwritten messages.
+			if l.isReplaced() && l.successor.Load() == nil || l.from.isUndone() {
 				l.stopPusher(retireTimeout)
 			}
 			<-ctx.Done()
@@ -108,8 +109,8 @@ func (l *link) linger() {
 	_ = l.pipe.conn.Close() // Interrupt cannot wake a reader that is blocked inside crypto/tls
 }
 
-// stopPusher half-closes the connection. A foreign transport can only close completely, which discards unread
-// messages, so stopPusher first waits up to limit for them to be read.
+// stopPusher half-closes the connection. A mangos transport can only close completely, which discards unread messages,
+// so stopPusher first waits up to limit for them to be read.
 func (l *link) stopPusher(limit time.Duration) {
 	if c, ok := l.pipe.conn.(*foreignConn); ok && !c.awaitQuiet(l.ctx, limit) {
 		l.s.reportUnread(l.remote, "the peer did not pause; stop it first, or use tcp")
@@ -126,8 +127,8 @@ func (s *Socket) reportUnread(peer net.Addr, reason string) {
 	}
 }
 
-// awaitIdle gives the peer lingerTime to stop. It then waits until the reader is idle, so that the reader can
-// distinguish a backlog from a silent peer.
+// awaitIdle gives the peer lingerTime to stop. It then waits for the reader to become idle, so that the reader detects
+// unread messages before the connection closes.
 func (l *link) awaitIdle() {
 	queue.Wait(l.ctx, nil, lingerTime)
 	l.lingered.Store(true)
@@ -155,8 +156,8 @@ func (p *Puller) Shutdown(ctx context.Context) error { return p.Socket.Shutdown(
 // called more than once, but not from a handler.
 func (p *Puller) Close() error { return p.Socket.Close() }
 
-// The code below implements the shutdown of a Messenger's Pullers, which handles or counts every message that the
-// peers have written.
+// The code below implements the shutdown of a Messenger's Pullers. It handles, or at least counts, every message that
+// the peers have written.
 
 // These limits close the connection of a peer that keeps writing after it was told to stop.
 const (
@@ -169,7 +170,7 @@ type backlog struct {
 	cancelHandlers context.CancelCauseFunc
 
 	isAwaited atomic.Bool  // the shutdown has started
-	unhandled atomic.Int64 // messages whose handlers were interrupted, or that were read afterward
+	unhandled atomic.Int64 // messages whose handlers were canceled or never started
 }
 
 func (s *Socket) shutdownWithBacklog(ctx context.Context, countTime time.Duration) (left wiring.Unhandled) {
@@ -182,7 +183,7 @@ func (s *Socket) shutdownWithBacklog(ctx context.Context, countTime time.Duratio
 	s.stopReceiving()
 	links := s.snapshot()
 	for _, l := range links {
-		if l.lingers.CompareAndSwap(false, true) { // the reader cannot do this while it is in a handler
+		if l.lingers.CompareAndSwap(false, true) { // start it here, because the reader may be busy in a handler
 			lingering.Go(l.linger)
 		}
 	}
@@ -261,14 +262,15 @@ func (l *link) pullBacklog(in Inbound, handle func(context.Context, Inbound)) bo
 	return l.backlogBytes.Load() <= maxBacklogBytes
 }
 
-// isForNodes reports whether s is a Messenger's endpoint for other nodes, rather than a plain endpoint.
+// isForNodes reports whether s is a Messenger's endpoint for other nodes, rather than for plain SP peers.
 func (s *Socket) isForNodes() bool { return s.cfg.overlay.Budget != nil }
 
 // backlogPoll is how often a shutdown checks whether a reader is idle.
 const backlogPoll = lingerTime / 10
 
-// awaitPeersQueue waits for as long as the peer, if it is a node, keeps the handler busy. A node that has learned of
-// the withdrawal writes its queue and then closes the connection. If it were told to stop, it would lose that queue.
+// awaitPeersQueue gives a Parley node time to flush its send queue, by waiting as long as the handler stays busy. Such
+// a peer closes the connection itself after learning of the withdrawal. Telling it to stop would lose its queued
+// messages.
 func (l *link) awaitPeersQueue() {
 	for idle := 0; idle < 3 && l.s.isForNodes() && l.backlogBytes.Load() < maxBacklogBytes/2; idle++ {
 		select {

@@ -47,7 +47,7 @@ func NewPusher(cfg Config) (*Pusher, error) {
 		},
 		beforeRetire: func(_ context.Context, l *link) { p.rotation.remove(l.member) },
 		onDisconnect: func(l *link) {
-			p.rotation.hold() // released by requeue
+			p.rotation.hold() // block senders until requeue has moved the unwritten messages
 			l.member.c.markEnded()
 			p.rotation.remove(l.member)
 		},
@@ -175,14 +175,14 @@ func (p *Pusher) Shutdown(ctx context.Context) error {
 	p.rotation.close()
 	if err := p.Drain(ctx); err != nil {
 		_ = p.Close()
-		if left, ok := err.(*DrainError); ok { // a write in progress may have completed some messages
+		if left, ok := err.(*DrainError); ok { // update the counts, because a write in progress may have completed
 			left.Messages, left.Bytes = p.stats.sendLost.Load(), p.stats.sendLostBytes.Load()
 		}
 		return err
 	}
 	err := p.closeGracefully(ctx)
 	_ = p.Close()
-	if lost := p.Drain(ctx); lost != nil { // messages from a concurrent Send
+	if lost := p.Drain(ctx); lost != nil { // a concurrent Send may have queued more messages
 		return lost
 	}
 	return err
@@ -205,7 +205,7 @@ func (p *Pusher) closeGracefully(ctx context.Context) error {
 		case <-ctx.Done():
 		}
 		var err error
-		if !await.IsClosed(l.member.c.done) { // check again, because ctx may be done even though the connection has closed
+		if !await.IsClosed(l.member.c.done) { // ctx may be done even though the connection has closed
 			err = await.Cause(ctx)
 		} else if err = l.pipe.closeCause(); errors.Is(err, wire.ErrPeerClosed) {
 			continue
