@@ -13,7 +13,7 @@ import (
 )
 
 // cacheSize is the minimum number of certificates or peers that each cache holds. A server needs one entry for every
-// leaf.
+// leaf node.
 const cacheSize = 32768
 
 // checked is a verified certificate. Its validity period is rechecked on each use.
@@ -21,7 +21,7 @@ type checked struct {
 	cert       *x509.Certificate
 	peer       *Peer
 	until      time.Time
-	generation uint64        // generation of the state that verified it
+	generation uint64        // state.generation at the time of verification
 	proof      charter.Proof // zero unless the certificate is a charter.NodeCert
 }
 
@@ -52,9 +52,9 @@ func (id *Identity) verifyDER(s *state, der []byte) (checked, error) {
 	return c, nil
 }
 
-// verifyAgain verifies a certificate that an earlier state may already have verified. For a charter.NodeCert, it
-// applies the current charter and revocation lists, but skips signature checks that involve the same keys. A charter
-// update therefore costs a server only microseconds per leaf.
+// verifyAgain verifies a certificate that is new, or was cached before the identity changed. For a cached
+// charter.NodeCert, it applies the current charter and revocation lists, but skips signatures that were already
+// verified with an unchanged key. A charter update therefore costs only microseconds per peer.
 func (s *state) verifyAgain(c checked, now time.Time) (checked, error) {
 	if c.proof.IsZero() {
 		return s.verify(c.cert, now)
@@ -70,9 +70,8 @@ func (s *state) verifyAgain(c checked, now time.Time) (checked, error) {
 	return c, nil
 }
 
-// checkPresented verifies the certificate of a connection, which the connection's owner repeats after every change of
-// the identity. Only a charter.NodeCert is cached, because other certificates also become invalid when their CA
-// expires.
+// checkPresented verifies the certificate of a connection. Callers repeat this after every change of the identity. The
+// result is cached only for a charter.NodeCert, because other certificates also become invalid when their CA expires.
 func (id *Identity) checkPresented(s *state, cert *x509.Certificate) (*Peer, error) {
 	if !charter.IsNodeCert(cert) || len(cert.Raw) == 0 {
 		return s.check(cert, time.Now())
@@ -84,15 +83,15 @@ func (id *Identity) checkPresented(s *state, cert *x509.Certificate) (*Peer, err
 	return &Peer{Name: c.peer.Name, Serial: c.peer.Serial, Tags: maps.Clone(c.peer.Tags)}, nil // a copy, because the caller may modify it
 }
 
-// A period is a span of time within which the clock cannot change the result of any check made so far. As long as the
-// period and the state stay the same, a node need not recheck its peers' certificates.
+// A period is a span of time in which no certificate checked so far becomes valid or expires. As long as the period and
+// the identity stay the same, a node need not recheck its peers' certificates.
 type period struct {
 	mu         sync.Mutex // serializes writes to the fields
 	number     uint64
 	start, end atomic.Int64 // Unix seconds; end is 0 while the period is unbounded
 }
 
-// noteBounds narrows the period after a check at now whose result would change at the given times.
+// noteBounds narrows the period around now, so that it contains none of the given validity bounds.
 func (p *period) noteBounds(now time.Time, bounds ...time.Time) {
 	narrows := func(bound time.Time) (field *atomic.Int64) {
 		switch end := p.end.Load(); {

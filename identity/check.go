@@ -44,8 +44,8 @@ func (s *state) verify(leaf *x509.Certificate, now time.Time) (checked, error) {
 	return c, nil
 }
 
-// checkIssued verifies a certificate that a CA has signed. A CA in ca.crt must have signed it directly, because
-// building a chain from certificates that an unauthenticated peer supplies takes a hundred times as long.
+// checkIssued verifies a certificate that a CA in ca.crt has signed directly. Intermediate certificates from the peer
+// are not used, because building a chain from such unauthenticated input takes a hundred times as long.
 func (s *state) checkIssued(name string, leaf *x509.Certificate, now time.Time) error {
 	if !isSupportedKey(leaf.PublicKey) {
 		return fmt.Errorf("%w: its key is neither Ed25519 nor ECDSA P-256", ErrNotANode)
@@ -59,7 +59,7 @@ func (s *state) checkIssued(name string, leaf *x509.Certificate, now time.Time) 
 		return err
 	}
 	if s.charter.State().Adopted(name, leaf) != nil {
-		return nil // an adopted certificate no longer depends on its CA
+		return nil // the charter has adopted the certificate, so its CA no longer matters
 	}
 	for _, a := range s.authorities {
 		s.period.noteBounds(now, a.NotBefore, a.NotAfter)

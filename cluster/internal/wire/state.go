@@ -32,7 +32,7 @@ type State struct {
 	From     Instance
 	Signed   bool
 	Departed []Instance // the instances that left most recently
-	Records  [][]byte   // the sender's record, records that memberlist lacks, and recent goodbyes
+	Records  [][]byte   // the sender's record, records that memberlist lacks, and those of nodes that recently left
 	Consumer []byte
 }
 

@@ -10,8 +10,8 @@ import (
 	"github.com/parley-mesh/parley/internal/wiring"
 )
 
-// These frame types belong to the topic directory, and require LevelFleet. In their payloads, a list is a count (2)
-// followed by that many items, and an instance is a short name followed by its ID (8).
+// These frame types belong to the topic directory, and require LevelFleet. In their payloads, a list is a 2-byte count
+// followed by that many items, and an instance is a short name followed by its 8-byte ID.
 //
 //	client                         home
 //	FrameDeclare, on each change   FrameTopicStatus, when a change affects the client
@@ -160,7 +160,7 @@ func ParseFindResult(b []byte) (FindResult, error) {
 	return result(r, f)
 }
 
-// Barrier is a number (8) that a home echoes once it has sent all the updates that were pending when the number
+// Barrier is an 8-byte number that a home echoes once it has sent all the updates that were pending when the number
 // arrived.
 type Barrier uint64
 

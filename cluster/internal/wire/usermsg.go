@@ -12,8 +12,8 @@ import (
 )
 
 // A user message is a Parley message that memberlist delivers. It consists of a version byte, a kind byte and the
-// payload. The header also keeps messages large enough that fewer than 255 fit into a packet, which matters because
-// memberlist stores their count in one byte.
+// payload. memberlist stores a packet's message count in one byte, and this header makes messages large enough that the
+// count cannot overflow.
 const (
 	MsgVersion = 1
 	MsgHeader  = 2
