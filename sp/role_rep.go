@@ -20,10 +20,10 @@ type Replier struct{ *Socket }
 // part of in.Body or in.Scratch. A reply larger than Config.MaxMessage is dropped, logged and counted. A panic
 // is recovered, logged and counted; see [ErrPanicked].
 //
-// handle is called concurrently. A fast handler runs on the goroutine that reads the connection. Once a
-// handler has taken 2 to 20 ms, each request gets its own goroutine, up to the limits of Config.InFlight and
-// Config.TotalBytes. At those limits, the connection is not read. Config.Handling limits the number of
-// handlers across all connections.
+// handle is called concurrently. A fast handler runs on the goroutine that reads the connection. If a handler is slow
+// (the threshold is 2 to 20 ms), later requests each get their own goroutine, up to Config.InFlight and
+// Config.TotalBytes. At those limits, the connection is not read. Config.Handling limits the number of handlers across
+// all connections.
 //
 // ctx is canceled when the connection breaks or the Replier is closed. A break is not detected while the
 // connection is not being read, so handlers must enforce their own timeouts.
@@ -152,7 +152,7 @@ func (l *link) handleAsync(handle handler, frame []byte, header int, own bool) {
 	}
 	slots := l.s.slots
 	declinable := slots != nil && l.takesNotices && binary.BigEndian.Uint32(frame)&declinableBit != 0
-	if declinable && slots.isFull() { // check first, because admit may block
+	if declinable && slots.isFull() { // decline early, because admit may block
 		slots.decline(l, frame)
 		return
 	}

@@ -27,8 +27,8 @@ func Idempotent() RequestOption { return Resend(1) }
 // Resend is like [Idempotent], but allows up to n retries.
 func Resend(n int) RequestOption { return RequestOption{resends: n} }
 
-// maxDeclines is how many times, per connection, a request may be declined. After that, it is queued on a provider,
-// so that other requesters cannot starve it.
+// maxDeclines is how many times, per connection, a request may be declined. After that, the request waits in a
+// provider's queue, so that other requesters cannot starve it.
 const maxDeclines = 6
 
 // NewRequester returns a Requester with no connections. It fails if cfg is invalid.
@@ -59,7 +59,7 @@ func NewRequester(cfg Config) (*Requester, error) {
 	return r, nil
 }
 
-// retire removes l from the rotation, and waits until its outstanding requests are answered or it closes.
+// retire stops sending new requests on l, and waits until its outstanding requests are answered or it closes.
 func (r *Requester) retire(_ context.Context, l *link) {
 	m := l.member
 	r.rotation.remove(m)
@@ -138,7 +138,6 @@ func (r *Requester) Do(ctx context.Context, x *Exchange, opts ...RequestOption) 
 	}
 }
 
-// isLate reports whether a call failed because its context is done or its deadline has passed.
 func isLate(ctx context.Context, err error) bool {
 	return ctx.Err() != nil || errors.Is(err, context.DeadlineExceeded)
 }

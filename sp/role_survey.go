@@ -157,7 +157,7 @@ type Survey struct {
 	mu      sync.Mutex
 	asked   []*expectedRespondent // respondents that have not answered; empty once the survey has finished
 	answers []Answer              // answers that the caller has not read yet
-	bytes   int                   // total cost of answers
+	bytes   int                   // size of answers, plus messageCost for each
 	missing []Missing
 	changed await.Notifier
 }
@@ -168,8 +168,8 @@ type expectedRespondent struct {
 	node, url string
 
 	// Survey.mu guards these fields.
-	l  *link  // the link on which the question was queued; nil until then
-	at uint64 // the offset of the question's end in that link's stream
+	l  *link  // the connection on which the question was queued, or nil
+	at uint64 // the offset of the question's end in that connection's stream
 }
 
 // Answer is one respondent's answer.
@@ -257,8 +257,8 @@ func (sv *Survey) review() (changed <-chan struct{}) {
 	return changed
 }
 
-// askLocked queues the question for a, unless it is already queued or no connection can accept it. An error means
-// that a will never answer. The caller holds mu.
+// askLocked queues the question for a respondent, unless it is already queued or no connection can accept it. An error
+// means that the respondent will never answer. The caller holds mu.
 func (sv *Survey) askLocked(a *expectedRespondent) error {
 	if a.l != nil && !await.IsClosed(a.l.done) || sv.ctx.Err() != nil {
 		return nil
@@ -312,8 +312,8 @@ func (sv *Survey) askedOverLocked(l *link) int {
 	return slices.IndexFunc(sv.asked, func(a *expectedRespondent) bool { return a.l == l })
 }
 
-// giveUp calls why, with mu held, for each expected respondent, and marks the respondent as missing if it returns an
-// error.
+// giveUp moves to sv.missing each expected respondent for which the callback returns an error. The callback runs with
+// mu held.
 func (sv *Survey) giveUp(why func(*expectedRespondent) error) {
 	sv.mu.Lock()
 	defer sv.mu.Unlock()

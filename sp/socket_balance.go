@@ -45,13 +45,13 @@ type rotation struct {
 	members  []*member
 	next     int                  // index at which the next search starts
 	waiters  queue.Queue[waiting] // waiting callers, in ticket order
-	tickets  uint64               // number of tickets issued
+	tickets  uint64               // number of tickets issued; a ticket is a caller's position in waiters
 	isClosed bool                 // callers are rejected
-	held     int                  // closed connections that have not requeued their messages yet; callers wait for them
+	held     int                  // number of closed connections that have yet to requeue their messages; callers wait until it is 0
 	holds    uint64               // total number of calls to hold
-	requeued [][]byte             // see requeue
-	total    int                  // a Requester's load, including that of removed members
-	quiet    await.Notifier       // notified when held, requeued or a load becomes 0
+	requeued [][]byte             // unwritten messages from closed connections; sent before new ones
+	total    int                  // a Requester's total load, including that of removed connections
+	quiet    await.Notifier       // notified when a load becomes 0, or requeuing makes progress
 	closing  await.Notifier
 }
 
@@ -75,8 +75,7 @@ type waiting struct {
 }
 
 // take picks a connection with capacity, and adds cost to its load. If there is none, it waits until ctx is done or a
-// nonzero deadline passes. *ticket must be zero on the first call, and preserves the caller's queue position on a
-// retry.
+// nonzero deadline passes. *ticket must be zero at first; take sets it, so that a retry keeps its place in the queue.
 func (t *rotation) take(ctx context.Context, deadline time.Time, cost int, ticket *uint64) (*member, error) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -136,7 +135,7 @@ func (t *rotation) hasCapacityLocked(m *member, cost int) bool {
 	return (m.load+cost <= m.limit || m.load == 0 && m.limit > 0) && !m.l.retired.Load()
 }
 
-// nearLocked returns the highest round-trip time at which a connection counts as one of the nearest that have
+// nearLocked returns the highest round-trip time that the Nearest strategy accepts, given the connections that have
 // capacity.
 func (t *rotation) nearLocked(cost int) time.Duration {
 	now := time.Now()
@@ -202,8 +201,8 @@ func (t *rotation) unload(m *member, cost int) {
 	t.mu.Unlock()
 }
 
-// await calls ok with mu held, and again whenever quiet is notified, until it returns true. It fails only if ctx is
-// done.
+// await waits until ok returns true, and fails only if ctx is done. It calls ok with mu held, initially and whenever
+// quiet is notified.
 func (t *rotation) await(ctx context.Context, ok func() bool) error {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -231,7 +230,7 @@ func (t *rotation) remove(m *member) {
 	}
 }
 
-// hold makes callers wait until the matching call to requeue.
+// hold blocks senders until the matching call to requeue.
 func (t *rotation) hold() {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -240,7 +239,7 @@ func (t *rotation) hold() {
 }
 
 // requeue accepts the messages that a closed Pusher connection had not completely written. They are sent on other
-// connections before any new message is accepted, which limits their number.
+// connections before any new message is accepted, so their number stays bounded.
 func (t *rotation) requeue(unsent [][]byte) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
