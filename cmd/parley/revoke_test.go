@@ -14,9 +14,12 @@ import (
 func (h *host) wantOutput(code int, words []string, args ...string) {
 	h.t.Helper()
 	r := h.do(args...)
+	if r.code != code {
+		h.t.Fatalf("%v: got %+v, want exit code %d", args, r, code)
+	}
 	for _, word := range words {
-		if r.code != code || !strings.Contains(r.out+r.err, word) {
-			h.t.Fatalf("%v: want code %d and %q: %+v", args, code, word, r)
+		if !strings.Contains(r.out+r.err, word) {
+			h.t.Fatalf("%v: got %+v, want the output to contain %q", args, r, word)
 		}
 	}
 }
