@@ -107,9 +107,10 @@ func TestNoRequestStartsAtTheDeadlineOfAQuery(t *testing.T) {
 	_, c, _ := startFleet(t, newGate().handle, echo)
 	ctx, cancel := context.WithTimeout(t.Context(), 3*time.Second)
 	defer cancel()
-	for reply, err := range c.RequestAll(ctx, "@role=web", "t", nil, client.Parallel(1)) {
-		if !errors.Is(err, context.DeadlineExceeded) || reply.Node == "web2" && !errors.Is(err, client.ErrSkipped) {
-			t.Errorf("%s: got %v, want context.DeadlineExceeded, and also ErrSkipped for web2", reply.Node, err)
+	_, errs := collect(t, c.RequestAll(ctx, "@role=web", "t", nil, client.Parallel(1)), "web1 web2", nil)
+	for node, err := range errs {
+		if !errors.Is(err, context.DeadlineExceeded) || node == "web2" && !errors.Is(err, client.ErrSkipped) {
+			t.Errorf("%s: got %v, want context.DeadlineExceeded, and also ErrSkipped for web2", node, err)
 		}
 	}
 }

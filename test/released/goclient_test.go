@@ -7,6 +7,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"iter"
 	"log/slog"
 	"os"
 	"path/filepath"
@@ -120,6 +121,14 @@ func TestGoClientWithReleasedAgents(t *testing.T) {
 	})
 }
 
+// firstOf returns the first pair that seq yields, or an error if it yields none.
+func firstOf[T any](seq iter.Seq2[T, error]) (value T, err error) {
+	for value, err := range seq {
+		return value, err
+	}
+	return value, errors.New("the iterator yielded nothing")
+}
+
 func useGoClient(t *testing.T, c *client.Client) {
 	ctx, cancel := context.WithTimeout(t.Context(), testwait.Limit)
 	defer cancel()
@@ -139,9 +148,8 @@ func useGoClient(t *testing.T, c *client.Client) {
 		}
 		expect("query to "+group, strings.Join(replies, ",") == "a: x", nil)
 	}
-	for _, err := range c.RequestAll(ctx, "@nobody", "t", nil) {
-		expect("query to nobody", errors.Is(err, client.ErrEmptyGroup) && !strings.Contains(err.Error(), "--"), err)
-	}
+	_, err = firstOf(c.RequestAll(ctx, "@nobody", "t", nil))
+	expect("query to nobody", errors.Is(err, client.ErrEmptyGroup) && !strings.Contains(err.Error(), "--"), err)
 	check(t, c.Push(ctx, "a", "t", nil))
 	err = c.Send(ctx, "a", "t", []byte("bad"))
 	expect("failing send", errors.Is(err, client.ErrHandlerFailed), err)
@@ -169,19 +177,15 @@ func useGoClient(t *testing.T, c *client.Client) {
 
 	members, err := c.Members(ctx)
 	expect("members", len(members) == 1 && members[0].Self, err)
-	for event, err := range c.Events(ctx) {
-		expect("events", event.Type == client.EventResync, err)
-		break
-	}
+	event, err := firstOf(c.Events(ctx))
+	expect("events", event.Type == client.EventResync, err)
 
 	flags := client.NewMap[int](c, "flags")
 	check(t, flags.Set(ctx, "k", 1))
 	values, err := flags.List(ctx, "")
 	expect("list", values["k"] == 1, err)
-	for change, err := range flags.Watch(ctx, "") {
-		expect("watch", change.Value == 1, err)
-		break
-	}
+	change, err := firstOf(flags.Watch(ctx, ""))
+	expect("watch", change.Value == 1, err)
 	check(t, flags.Delete(ctx, "k"))
 	_, found, err := flags.Get(ctx, "k")
 	expect("get", !found && err == nil, err)
