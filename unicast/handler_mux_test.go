@@ -78,7 +78,11 @@ func TestMuxChangesWhileInUse(t *testing.T) {
 		wg.Go(func() {
 			for range 500 {
 				mux.Route("a.*", echo)
-				mux.Handle(t.Context(), unicast.Message{Topic: "a.b"})
+				reply, err := mux.Handle(t.Context(), unicast.Message{Topic: "a.b", Body: []byte("x")})
+				if handled := err == nil && string(reply) == "x"; !handled && !errors.Is(err, unicast.ErrNoListener) {
+					t.Errorf("got %q, %v; want the echo or ErrNoListener", reply, err)
+					return
+				}
 				mux.Unroute("a.*")
 			}
 		})
