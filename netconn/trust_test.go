@@ -94,7 +94,7 @@ func TestRevocationClosesConnections(t *testing.T) {
 func TestRenewalKeepsConnectionsAndExpiryClosesThem(t *testing.T) {
 	testwait.Heavy(t)
 	short := identity.Leaf{Lifetime: 5 * time.Minute}
-	for _, path := range []string{"direct", "relay"} {
+	for _, path := range []string{"direct", "relay", "leaves"} {
 		t.Run(path, func(t *testing.T) {
 			withAuthority(t, func(t *testing.T, c *parleytest.Cluster, ca *authority) {
 				m := c.Start(ca.issue("m", short))
