@@ -2,10 +2,10 @@ package jobs
 
 import "time"
 
-// This file applies the overload rule on the member, to calls that have waited on their senders.
+// This file lets a member shed calls that have already waited too long on their senders.
 
-// IsTooLate reports whether a call with a reservation and the remaining time left should be shed, so that its slot
-// goes to a call that can finish. A nil s has no limit.
+// IsTooLate reports whether a call with a reserved slot should be shed in favor of one that can finish. left is the
+// time until the call's deadline. A nil s never sheds.
 func (s *Slots) IsTooLate(topic string, left time.Duration) bool {
 	if s == nil || !s.rule.IsTooLate(topic, left, time.Now()) {
 		return false

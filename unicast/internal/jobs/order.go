@@ -18,11 +18,11 @@ type waiter struct {
 	// These fields are set only for a job with a position.
 	from     string
 	rtt      time.Duration
-	defersTo time.Time // until this time, the job leaves free slots to earlier jobs that have not arrived
+	defersTo time.Time // until this time, the job lets earlier jobs that are still in transit go first
 }
 
 type arrivals struct {
-	before   uint64 // the rank of a job is before plus its position
+	before   uint64 // base rank: a job's rank is this value plus its position
 	complete int    // all positions up to this one have arrived
 	arrived  [math.MaxUint8 + 1]bool
 }
@@ -38,7 +38,6 @@ func (p *arrivals) note(position uint8) {
 func (p *arrivals) firstMissing() uint64 { return p.before + uint64(p.complete) + 1 }
 
 // newWaiterLocked returns a waiter with the rank for an arriving job. h is the reservation of its ticket, or nil.
-// s.mu is held.
 func (s *Slots) newWaiterLocked(from string, h *reservation, position uint8, rtt time.Duration) waiter {
 	switch {
 	case h == nil:
@@ -52,21 +51,20 @@ func (s *Slots) newWaiterLocked(from string, h *reservation, position uint8, rtt
 	return waiter{rank: h.before + uint64(position), from: from, rtt: BoundRTT(rtt), defersTo: time.Now().Add(reorderTime(rtt))}
 }
 
-// isNextLocked reports whether a job with a position may start as soon as it arrives. With an exclusive reservation,
-// it may overtake the jobs of other senders. h is the reservation of its ticket, or nil. s.mu is held.
+// isNextLocked reports whether a job with a position may start as soon as it arrives. With an exclusive reservation, it
+// may overtake the jobs of other senders. h is the reservation of its ticket, or nil.
 func (s *Slots) isNextLocked(w *waiter, h *reservation) bool {
 	passes := h != nil && h.stage == exclusive
 	goesFirst := func(other waiter) bool { return !passes || other.from == w.from }
 	return !slices.ContainsFunc(s.prefetched, goesFirst) && !s.defersLocked(w)
 }
 
-// addWaiterLocked inserts w into the list of admitted jobs. s.mu is held.
 func (s *Slots) addWaiterLocked(w waiter) {
 	at, _ := slices.BinarySearchFunc(s.prefetched, w.rank, func(other waiter, rank uint64) int { return cmp.Compare(other.rank, rank) })
 	s.prefetched = slices.Insert(s.prefetched, at, w)
 }
 
-// beginAdmittedLocked gives the free slots to the admitted jobs. s.mu is held.
+// beginAdmittedLocked gives the free slots to the admitted jobs.
 func (s *Slots) beginAdmittedLocked() {
 	for len(s.prefetched) > 0 && s.freeLocked() > 0 && !s.defersLocked(&s.prefetched[0]) {
 		if s.letPassLocked(&s.prefetched[0]) {
@@ -79,9 +77,9 @@ func (s *Slots) beginAdmittedLocked() {
 	}
 }
 
-// defersLocked reports whether w must leave the free slots to earlier jobs that it has overtaken in transit. If so,
-// it sets the alarm for the end of that wait. Once a ticket's jobs have missed one such wait, they cause no further
-// waits. s.mu is held.
+// defersLocked reports whether w must leave the free slots to earlier jobs that it has overtaken in transit. If so, it
+// sets the alarm for the end of that wait. If the wait times out, no other job waits for the missing jobs of that
+// ticket.
 func (s *Slots) defersLocked(w *waiter) bool {
 	free := s.freeLocked()
 	if w.defersTo.IsZero() || s.reserved < free {

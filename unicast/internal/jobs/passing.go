@@ -5,22 +5,22 @@ import (
 	"time"
 )
 
-// This file prevents prefetched stored jobs from starving the tickets that prefetch little or nothing. Such a ticket
-// would otherwise get a single slot only after all stored jobs waiting on the member had finished, so it alternates
-// with those jobs instead.
+// This file prevents prefetched stored jobs from starving the tickets that prefetch little or nothing. Free slots
+// alternate between such tickets and the stored jobs. Otherwise, a ticket would have to wait for all stored jobs on the
+// member.
 
-// passFactor is how many times shorter a ticket's round trip must be than that of a waiting job for the ticket to
-// overtake the job.
+// A ticket may overtake a waiting job if the job's round-trip time is more than passFactor times the ticket's.
 const passFactor = 4
 
 // passing holds the state for alternating between tickets and prefetched jobs.
 type passing struct {
-	wasLast   bool      // the last free slot went to an overtaking ticket
-	notBefore time.Time // no ticket overtakes before this time, which compensates the waiting jobs for an idle exclusive slot
+	wasLast bool // the last free slot went to an overtaking ticket
+	// No ticket overtakes before notBefore. This compensates the waiting jobs for the time that a slot was reserved but
+	// idle.
+	notBefore time.Time
 }
 
-// letPassLocked gives a free slot to a ticket instead of w if it is a ticket's turn, and reports whether it did. s.mu
-// is held.
+// letPassLocked gives a free slot to a ticket instead of w if it is a ticket's turn, and reports whether it did.
 func (s *Slots) letPassLocked(w *waiter) bool {
 	p := &s.passing
 	i := slices.IndexFunc(s.waitList, func(t *Ticket) bool { return t.RTT < w.rtt/passFactor })
@@ -31,7 +31,7 @@ func (s *Slots) letPassLocked(w *waiter) bool {
 	return p.wasLast
 }
 
-// noteIdle records how long h has withheld a slot from the waiting jobs.
+// noteIdle suspends overtaking for as long as h has kept a slot idle.
 func (p *passing) noteIdle(h *reservation) {
 	idle := min(time.Since(h.since), h.limit) // a longer time means that the process was frozen, which delayed all jobs equally
 	p.notBefore = time.Now().Add(idle)

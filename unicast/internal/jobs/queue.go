@@ -29,23 +29,25 @@ type Queue struct {
 	members  []*memberView
 	empty    error            // why members is empty
 	emptied  time.Time        // when members became empty
-	partial  bool             // the Directory is fetching services that may add members
-	overdue  map[string]error // see Membership
+	partial  bool             // the member list may be incomplete, because the Directory is still fetching
+	overdue  map[string]error // live nodes whose membership could not be fetched in time
 
 	attempts         uint64        // total number of attempts
 	typical          time.Duration // moving median of the latency of successful replies
 	answeredAt       time.Time     // time of the last successful reply
 	latest           *memberView   // the member that got the last job; nil after a membership change
 	run              uint64        // number of consecutive jobs sent to latest
-	timeoutsPerReply int           // moving average; see hangThresholdLocked
+	timeoutsPerReply int           // moving average of the timeouts between two replies, scaled by replyScale
 
 	waiting list.List     // *Job values, oldest first
-	rule    overload.Rule // overload rule for the jobs without an owner
+	rule    overload.Rule // decides when to shed the jobs without an owner
 	total   int           // number of waiting jobs, including all that a Feed's entry represents
 	shared  int           // number of waiting jobs without an owner
-	rank    uint64        // when the Queue started waiting or was last served; among queues that share a ticket, the lowest gets the next slot
-	alarm   *time.Timer   // wakes watch; nil if watch is not running
-	alarmAt time.Time     // zero if alarm is not set
+	// rank is the logical time at which the Queue started waiting or was last served. Among Queues that share a ticket,
+	// the lowest rank gets the next slot.
+	rank    uint64
+	alarm   *time.Timer // wakes watch; nil if watch is not running
+	alarmAt time.Time   // zero if alarm is not set
 }
 
 func (q *Queue) Release() { q.users.Add(-1) }
@@ -69,7 +71,6 @@ func (q *Queue) SetMembers(names []string, revision uint64) {
 	q.scheduleLocked(now)
 }
 
-// refreshLocked reloads the members if they may have changed.
 func (q *Queue) refreshLocked(now time.Time) {
 	select {
 	case <-q.changed:
@@ -143,7 +144,6 @@ func (q *Queue) eachLocked(yield func(*Job) bool) {
 	}
 }
 
-// oldestLocked returns the first waiting job. There must be one.
 func (q *Queue) oldestLocked() *Job { return q.waiting.Front().Value.(*Job) }
 
 // constrainLocked determines the owner of j, and whether j.Avoid can be honored. If there are members but none may
@@ -172,8 +172,8 @@ func (q *Queue) ownerOfLocked(key string) *memberView {
 	return q.members[Owner(q.members, key)]
 }
 
-// nextOwnerLocked returns the member that will own j's key once gossip has removed those that refuse connections. If all
-// refuse, it returns the current owner.
+// nextOwnerLocked returns the owner of j's key among the members that do not refuse connections. If all refuse, it
+// returns the current owner.
 func (q *Queue) nextOwnerLocked(j *Job, now time.Time) *memberView {
 	running := slices.DeleteFunc(slices.Clone(q.members), func(w *memberView) bool {
 		return w.refuses && !q.usableLocked(w, now) // usableLocked also starts a probe
@@ -191,8 +191,8 @@ func (q *Queue) reconsiderLocked(j *Job, now time.Time) {
 	q.countLocked(j, j.copies)
 }
 
-// reviewAvoidedLocked lets waiting jobs go to the members that they avoid, once all others are down or paused,
-// or have been busy for avoidTime.
+// reviewAvoidedLocked lets waiting jobs go to the members in Job.Avoid once all other members are down or paused. A
+// Feed also uses them after waiting for avoidTime.
 func (q *Queue) reviewAvoidedLocked(now time.Time) {
 	if !slices.ContainsFunc(q.members, func(w *memberView) bool { return w.barred > 0 }) {
 		// No waiting job avoids a member.
@@ -203,7 +203,7 @@ func (q *Queue) reviewAvoidedLocked(now time.Time) {
 		if !j.avoiding {
 			continue
 		}
-		// A call is limited by its context, but a Feed could wait forever.
+		// Only a Feed needs a time limit, because a call has its context.
 		if j.feed != nil {
 			until := j.since.Add(avoidTime)
 			j.avoidExpired = !now.Before(until)
@@ -296,7 +296,7 @@ func (q *Queue) beginLocked(w *memberView, t ticket, now time.Time) Attempt {
 }
 
 // assignWaitingLocked assigns up to n waiting jobs to w, and returns the number assigned. onCredit means that w has
-// reported capacity but reserved nothing, in which case it stops at the first job that needs a ticket.
+// reported capacity but reserved nothing. Assignment then stops at the first job that needs a ticket.
 func (q *Queue) assignWaitingLocked(w *memberView, n int, t ticket, onCredit bool, now time.Time) (assigned int) {
 	n = min(n, q.demandLocked(w, now))
 	for e := q.waiting.Front(); e != nil && assigned < n; {
@@ -307,8 +307,8 @@ func (q *Queue) assignWaitingLocked(w *memberView, n int, t ticket, onCredit boo
 			continue
 		}
 		if onCredit && (j.needsTicket() || j.tries > 0) {
-			// Reported capacity is void if another sender has joined the waiting list. A job that was already
-			// rejected therefore waits for a reservation, or it could be rejected repeatedly while later jobs take
+			// A job that was already rejected waits for a reservation. Reported capacity is lost as soon as another
+			// sender joins the waiting list, so the job could otherwise be rejected repeatedly while later jobs take
 			// the reserved slots.
 			break
 		}
@@ -430,8 +430,8 @@ func (q *Queue) finishLocked(a *Attempt, r *Result, now time.Time) {
 		return
 	}
 	if (r.Verdict == Answered || r.Verdict == Failed) && q.usableLocked(w, now) {
-		// Use the reported capacity for waiting jobs, which saves the round trip of a ticket. The report does not
-		// account for jobs that are still in transit, and those cannot be identified, so subtract all jobs in flight.
+		// Use the reported capacity for waiting jobs, which saves the round trip of a ticket. Subtract all jobs in
+		// flight, because any of them may have reached the member after its report.
 		credit := min(w.capacity-w.inFlight, q.shareLocked(w, now))
 		q.assignWaitingLocked(w, credit, ticket{}, true, now)
 	}

@@ -14,7 +14,7 @@ type ranked struct {
 	overdue error
 }
 
-// NewRanking returns the Ranking of members. See [SuspectOwnerError] for overdue.
+// NewRanking returns the Ranking of members. overdue holds the nodes whose membership is not known yet.
 func NewRanking(members []Member, overdue map[string]error) Ranking {
 	var r Ranking
 	for _, m := range members {

@@ -7,7 +7,7 @@ import (
 
 const (
 	waitListsPerJob = 3  // number of waiting lists that a sender initially joins for a rejected job
-	widenTrips      = 20 // round trips after which that number doubles
+	widenTrips      = 20 // round trips after which the number of waiting lists doubles
 	maxWidening     = time.Second
 )
 

@@ -53,9 +53,8 @@ type Config struct {
 	Go   func(func()) bool // starts a goroutine that the Messenger waits for; returns false after Close
 	Warn func(msg string, attrs ...any)
 
-	// Tickets limits the outstanding tickets per member, and TicketPeers limits the number of members with tickets,
-	// because each ticket is an outstanding call. Beyond these limits, the Sender polls by sending the jobs
-	// themselves.
+	// Tickets limits the outstanding tickets per member, and TicketPeers limits the number of members with tickets. The
+	// limits exist because each ticket is an outstanding call. Beyond them, the Sender sends jobs without a ticket.
 	Tickets, TicketPeers int
 }
 
@@ -120,7 +119,6 @@ func (s *Sender) Queue(key Key) *Queue {
 	return q
 }
 
-// sweepLocked drops the unused queues once there are many. s.mu is held.
 func (s *Sender) sweepLocked() {
 	if len(s.queues) >= s.sweepAt {
 		maps.DeleteFunc(s.queues, func(_ Key, q *Queue) bool { return q.users.Load() == 0 })
@@ -128,7 +126,6 @@ func (s *Sender) sweepLocked() {
 	}
 }
 
-// tickLocked advances the logical clock and returns its value. s.mu is held.
 func (s *Sender) tickLocked() uint64 {
 	s.clock++
 	return s.clock

@@ -14,20 +14,19 @@ const (
 )
 
 // Slots limits how many handlers a member runs concurrently, and decides which job runs next. Free slots go first to
-// prefetched jobs, which have already arrived, and then to the tickets in the waiting list, for which they are
-// reserved.
+// prefetched jobs, which have already arrived. Any others are reserved for the tickets in the waiting list.
 //
 // The zero value has no slots. All methods are safe for concurrent use.
 type Slots struct {
 	mu           sync.Mutex
 	size         int
 	running      int
-	reserved     int // total slots in reservations that have not lapsed
-	exclusive    int // the part of reserved that is exclusive
+	reserved     int // total slots in unexpired reservations
+	exclusive    int // the reserved slots that no other job may take
 	reservations map[TicketID]*reservation
 	prefetched   []waiter    // admitted jobs that are waiting for a slot, sorted by rank
 	ranks        uint64      // the highest rank assigned so far
-	alarm        *time.Timer // see defersLocked
+	alarm        *time.Timer // fires when a job stops waiting for earlier jobs that are in transit
 	waitList     []*Ticket
 	local        localQueue
 	rule         overload.Rule
@@ -53,14 +52,13 @@ func (s *Slots) Load() (size, waiting int) {
 	return s.size, len(s.waitList) + max(s.local.calls.Len()-1, 0)
 }
 
-// takenLocked returns the number of jobs that are running, reserved or prefetched. s.mu is held.
 func (s *Slots) takenLocked() int { return s.running + s.reserved + len(s.prefetched) }
 
-// freeLocked returns the number of slots that any job may take now. s.mu is held.
+// freeLocked returns the number of slots that any job may take now.
 func (s *Slots) freeLocked() int { return s.size - s.running - s.exclusive }
 
-// admitsLocked returns how many more jobs would start within the given time. For long jobs, that is the number of
-// free slots, and for short jobs it is more. s.mu is held.
+// admitsLocked returns how many more jobs could start within the given time. For long jobs, that is the number of free
+// slots, and for short jobs it is more.
 func (s *Slots) admitsLocked(within time.Duration) int {
 	most := min(s.size, s.takenLocked()+maxCapacity)
 	if s.quickerThanLocked(within) {
@@ -70,8 +68,7 @@ func (s *Slots) admitsLocked(within time.Duration) int {
 	return max(0, most-s.takenLocked())
 }
 
-// quickerThanLocked reports whether jobs take less than d on average, and the running jobs are not stuck. s.mu is
-// held.
+// quickerThanLocked reports whether jobs take less than d on average, and the running jobs are not stuck.
 func (s *Slots) quickerThanLocked(d time.Duration) bool {
 	return s.mean > 0 && s.mean < d && (s.running < s.size || time.Since(s.lastBegun) < d)
 }
@@ -84,7 +81,7 @@ func (s *Slots) Capacity(rtt time.Duration) int {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if len(s.waitList) > 0 {
-		return 0 // otherwise, a continuous sender would starve the waiting list
+		return 0 // otherwise, a sender that keeps sending would starve the waiting list
 	}
 	return s.admitsLocked(horizon(rtt))
 }
@@ -97,8 +94,8 @@ type Admission struct {
 	Late  bool // the job arrived after its reservation had lapsed
 }
 
-// Admit gives a job a slot or queues it for one. It returns false if the member is busy. See codec.Job.Place for
-// position. After a successful Admit, the caller must call Finish, unless GiveUp succeeds.
+// Admit gives a job a slot or queues it for one, and returns false if the member is busy. position is the job's
+// position within its ticket, or 0. After a successful Admit, the caller must call Finish, unless GiveUp succeeds.
 func (s *Slots) Admit(id TicketID, position uint8, rtt time.Duration) (a Admission, ok bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -117,7 +114,6 @@ func (s *Slots) AdmitNow(id TicketID, rtt time.Duration) (ok bool) {
 	return ok
 }
 
-// admitLocked implements Admit. s.mu is held.
 func (s *Slots) admitLocked(id TicketID, position uint8, rtt time.Duration) (a Admission, ok bool) {
 	h := s.reservations[id]
 	if h != nil {
@@ -167,7 +163,7 @@ func (s *Slots) Finish(took time.Duration) {
 	s.advanceLocked()
 }
 
-// advanceLocked gives free slots to prefetched jobs, and then to the waiting list. s.mu is held.
+// advanceLocked gives free slots to prefetched jobs, and then to the waiting list.
 func (s *Slots) advanceLocked() {
 	s.beginAdmittedLocked()
 	for len(s.waitList) > 0 {
@@ -185,7 +181,7 @@ func (s *Slots) advanceLocked() {
 	}
 }
 
-// grantLocked gives n slots to the ticket at index i of the waiting list. s.mu is held.
+// grantLocked gives n slots to the ticket at index i of the waiting list.
 func (s *Slots) grantLocked(i, n int, stage reservationStage) {
 	t := s.waitList[i]
 	s.waitList = slices.Delete(s.waitList, i, i+1)
@@ -199,15 +195,15 @@ func (s *Slots) grantLocked(i, n int, stage reservationStage) {
 	t.granted <- n
 }
 
-// offerLocked returns how many slots to grant now to t, the first ticket in the waiting list. s.mu is held.
+// offerLocked returns how many slots to grant now to t, the first ticket in the waiting list.
 func (s *Slots) offerLocked(t *Ticket) int {
 	n := s.admitsLocked(horizon(t.RTT))
 	if t.RTT == 0 {
 		n = min(n, s.size-s.takenLocked())
 	} else if n == 0 && s.contended && s.quickerThanLocked(PrefetchTimeout(t.RTT)) {
-		// Jobs that are slightly too long for normal prefetching are still prefetched one per slot, or each slot
-		// would be idle for a round trip between jobs. This applies only under sustained contention, because
-		// otherwise another member is probably free.
+		// The jobs are slightly too long for normal prefetching. Prefetch one per slot anyway, or each slot would be
+		// idle for a round trip between jobs. Do this only under contention, because otherwise another member is
+		// probably free.
 		n = s.size - (s.takenLocked() - s.size)
 	}
 	if waiting := s.takenLocked() - s.size; n <= 0 || n < min(t.Want, waiting/2) {

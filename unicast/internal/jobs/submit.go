@@ -9,8 +9,8 @@ import (
 	"github.com/parley-mesh/parley/unicast/internal/peer"
 )
 
-// Submit is a non-blocking version of the first Next, for a job without an owner. If the member list is empty or
-// incomplete, it has no effect and ok is false.
+// Submit is a non-blocking version of a job's first call to Next. The job must have no owner. If the member list is
+// empty or incomplete, Submit has no effect and ok is false.
 //
 // If the job has to wait, ready is called once, when j.Attempt or j.Err is set. It runs with the Sender's lock held
 // and must not block. j must not be reused until Finish or Refusal has returned.
@@ -33,8 +33,7 @@ func (q *Queue) Submit(j *Job, ready interface{ Ready() }) (waits, ok bool) {
 	return true, true
 }
 
-// Withdraw fails a submitted job if it is still waiting. cause is the cause of its context, or nil if the Messenger
-// was closed.
+// Withdraw fails a submitted job if it is still waiting. cause is the reason, or nil if the Messenger was closed.
 func (q *Queue) Withdraw(j *Job, cause error) {
 	q.s.mu.Lock()
 	defer q.s.mu.Unlock()
@@ -64,8 +63,8 @@ func (q *Queue) interruptLocked(j *Job, cause error, now time.Time) {
 	q.failLocked(j, wiring.Interrupted(why, cause))
 }
 
-// shed is called by the overload rule when a job has waited too long. If wait has already finished, j may have been
-// reused for another call.
+// shed is called when a job has waited too long. It checks wait first, because j may already have been reused for
+// another call.
 func (q *Queue) shed(j *Job, wait *overload.Wait) {
 	q.s.mu.Lock()
 	defer q.s.mu.Unlock()
