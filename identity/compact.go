@@ -13,10 +13,10 @@ import (
 	"github.com/parley-mesh/parley/internal/auth/charter"
 )
 
-// A certificate that is sent in gossip must be small. Any node that can verify it already has the CA's certificate,
-// which contains many of the same names and numbers in the same order. The compact form therefore uses DEFLATE (RFC
-// 1951) with the CA's certificate as the dictionary, which reduces 350 bytes to about 200. It starts with four bytes
-// of the CA certificate's hash, which identify the dictionary.
+// A certificate that is sent in gossip must be small, so it has a compact form: DEFLATE (RFC 1951) with the CA's
+// certificate as the dictionary. Every verifier already has that certificate, and it contains many of the same fields,
+// so 350 bytes shrink to about 200. The compact form starts with four bytes of the CA certificate's hash, which
+// identify the dictionary.
 const (
 	issuerBytes = 4
 	maxCompact  = maxLeaf + 64 // size limit of the compact form, even if it does not compress
@@ -64,9 +64,8 @@ func (s *state) pack() ([]byte, error) {
 	return b.Bytes(), nil
 }
 
-// unpack decompresses and verifies a certificate. Verification results are cached by the DER rather than the compact
-// form, because a forwarding node can compress a certificate in thousands of ways, and no signature covers that
-// choice.
+// unpack decompresses and verifies a certificate. Verification results are cached by the DER encoding. The compact form
+// would be a poor key, because it is unsigned and a forwarding node can vary it in thousands of ways.
 func (id *Identity) unpack(s *state, compact []byte) (checked, error) {
 	sum := sha256.Sum256(compact)
 	if f, ok := id.unpacked.Get(sum, cacheSize); ok {

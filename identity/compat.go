@@ -78,8 +78,8 @@ func ParsePeer(s string) (*Peer, error) {
 	return p, nil
 }
 
-// HasPublished reports whether lists, in the format that [Identity.Published] returns, includes every
-// revocation list in signed. It does not verify signatures.
+// HasPublished reports whether every revocation list in signed is also in lists. Both have the format that
+// [Identity.Published] returns. It does not verify signatures.
 //
 // Deprecated:
 // Internal to Parley. Use cluster.Node.PublishRevocations, which reports the members that do not have a list.
@@ -136,8 +136,8 @@ func (id *Identity) SealSize() int {
 	return sealHead + len(s.compact) + signature
 }
 
-// Sealer verifies the certificate in a seal and returns the node that it identifies. It does not verify the
-// signature. Use it to check cheaply that a seal that [Identity.Open] accepted earlier is still valid.
+// Sealer verifies the certificate in a seal and returns the node that it identifies. It does not verify the signature.
+// Use it to recheck a seal cheaply after [Identity.Open] has accepted it once.
 //
 // Errors: [*PeerError].
 //

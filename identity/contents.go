@@ -20,7 +20,7 @@ type contents struct {
 	chain        tls.Certificate
 	leaf         *x509.Certificate
 	authorities  []*x509.Certificate
-	compact      []byte  // leaf in the form that seals carry
+	compact      []byte  // the leaf certificate in compact form
 	listed       revoked // revocations from the revoked file
 	policy       *policy
 	policyDigest charter.Digest
@@ -35,7 +35,8 @@ type contentsReader struct {
 	sum hash.Hash
 }
 
-// readContents parses the files without verifying any certificate. before is zero on the first load.
+// readContents parses the files without verifying any certificate. before is the previous result, or zero on the first
+// load.
 func (id *Identity) readContents(before *contents) (*contentsReader, error) {
 	r := &contentsReader{id: id, sum: sha256.New()}
 	var err error

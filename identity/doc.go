@@ -45,9 +45,9 @@
 //	trust           written by the node in a cluster that uses invitations: the renewed certificate,
 //	                the gossip key and the data published by the CA; supersedes node.crt and gossip.key
 //
-// Replace files atomically by renaming, so that a node never reads a partial file. If revoked or policy is empty, or is
-// deleted while the node is running, the node reports an error and keeps using the previous contents. To revoke nothing,
-// leave a comment in the file.
+// Replace files atomically by renaming, so that a node never reads a partial file. If the revoked or policy file is
+// empty, or is deleted while the node is running, the node reports an error and keeps using the previous contents. To
+// revoke nothing, leave a comment in the file.
 //
 // [Identity.Warnings] reports mistakes that do not prevent the directory from loading, such as a policy line that can
 // never match. A cluster.Node logs these warnings.

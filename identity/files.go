@@ -35,7 +35,7 @@ func read(dir, name string, optional bool) ([]byte, error) {
 	if optional && errors.Is(err, fs.ErrNotExist) {
 		return nil, nil
 	}
-	return bytes.TrimPrefix(b, []byte("\ufeff")), err // strip a byte order mark
+	return bytes.TrimPrefix(b, []byte("\ufeff")), err
 }
 
 // readList reads the revoked or policy file, and returns nil if it does not exist. An empty file or one that has
@@ -76,7 +76,6 @@ func readSecret(dir, name string) ([]byte, error) {
 	return read(dir, name, false)
 }
 
-// create writes a new file. It fails if the file exists.
 func create(dir, name string, mode fs.FileMode, b []byte) error {
 	f, err := os.OpenFile(filepath.Join(dir, name), os.O_WRONLY|os.O_CREATE|os.O_EXCL, mode)
 	if err != nil {

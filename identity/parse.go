@@ -22,7 +22,6 @@ const (
 	pemECKey       = "EC PRIVATE KEY" // the format that openssl writes
 )
 
-// maxAuthorities limits the number of certificates in ca.crt.
 const maxAuthorities = 16
 
 func readAuthorities(dir string) ([]*x509.Certificate, error) {

@@ -11,8 +11,8 @@ import (
 	"github.com/parley-mesh/parley/internal/auth/policysyntax"
 )
 
-// kinds lists the kinds of message that a policy distinguishes. Pings are always allowed. For the kind "sp", the
-// topics are the names that package sp offers.
+// kinds lists the kinds of message that a policy distinguishes. Pings are always allowed. For the kind "sp", the topics
+// are the names of SP services.
 var kinds = []string{"push", "send", "request", "stream", "broadcast", "outbox", "sp", offer, enter, "publish", "subscribe", home, "dial", "write"}
 
 // offer is the kind of rule that restricts which nodes may offer a name; see MayOffer.
@@ -25,7 +25,7 @@ const enter = "enter"
 const home = "home"
 
 // A policy specifies which nodes may send what to this node, and which nodes may provide the names and groups that it
-// uses. Rules are unordered: anything that some rule allows is allowed, and everything else is denied.
+// uses. Rules are unordered. A message is denied unless some rule allows it, or the policy is open (see isOpen).
 type policy struct {
 	rules  []rule
 	offers []rule // see MayOffer
@@ -148,9 +148,9 @@ func validPattern(s string) bool {
 // Allows reports whether the policy permits p to send the given kind of message on topic. Without a policy,
 // everything is allowed.
 //
-// The kinds are push, send, request, stream, broadcast, outbox, publish, subscribe, sp, dial and write. For
-// dial, topic is the name of a listener. For write, it is the name of a shared state, and for sp, the offered
-// name that p connects to. The kind subscribe permits p to receive what this node publishes on topic.
+// The kinds are push, send, request, stream, broadcast, outbox, publish, subscribe, sp, dial and write. For dial, topic
+// is the name of a listener. For write, it is the name of a shared state. For sp, it is the name of the service that p
+// connects to. The kind subscribe permits p to receive what this node publishes on topic.
 func (id *Identity) Allows(p *Peer, kind, topic string) bool {
 	return id.allPolicies(func(policy *policy) bool { return policy.allows(p, kind, topic) })
 }
@@ -164,7 +164,7 @@ func (id *Identity) allPolicies(allows func(*policy) bool) bool {
 	return true
 }
 
-// AllowsSome reports whether there is any topic to which p may send a message of that kind.
+// AllowsSome reports whether there is any topic on which p may send the given kind of message.
 func (id *Identity) AllowsSome(p *Peer, kind string) bool {
 	return id.allPolicies(func(policy *policy) bool { return policy.allowsSome(p, kind) })
 }
@@ -212,8 +212,8 @@ func (p *policy) mayBeHome(peer *Peer) bool {
 	return mayClaim(peer, "", p.homes, p.guessedHomes) // home rules always have the name *, which matches ""
 }
 
-// mayClaim reports whether peer matches a rule for name, or no rule covers name. The first list that has a rule for
-// name decides.
+// mayClaim reports whether peer may use name, which it may if it matches a rule for name or if there is no such rule.
+// Only the first list with a rule for name is consulted.
 func mayClaim(peer *Peer, name string, lists ...[]rule) bool {
 	for _, rules := range lists {
 		reserved := false
