@@ -15,7 +15,7 @@ import (
 // redial is the backoff between connection attempts. Copy it before use.
 var redial = await.Backoff{Min: 100 * time.Millisecond, Max: 10 * time.Second}
 
-// dialing maintains the connection to one address, and reconnects with backoff until the socket no longer needs it.
+// A dialing maintains the connection to one address, and reconnects with backoff until the socket no longer needs it.
 type dialing struct {
 	s    *Socket
 	url  string
@@ -26,7 +26,7 @@ type dialing struct {
 	ctx  context.Context // canceled when the address is dropped
 	end  context.CancelCauseFunc
 
-	lane lane // used by roles that have an inbox
+	lane lane // receive queue, for roles with Recv; kept across reconnections
 
 	// Socket.mu guards these fields.
 	link  *link // nil while disconnected
@@ -52,8 +52,7 @@ func (s *Socket) Dial(url string) error {
 	return nil
 }
 
-// startDialing runs d in the background until ctx is done. The caller holds endpoints, or is the goroutine of a
-// following.
+// startDialing runs d in the background until ctx is done. The caller holds s.endpoints, or is following.run.
 func (s *Socket) startDialing(ctx context.Context, d *dialing) {
 	d.s, d.since = s, time.Now()
 	d.ctx, d.end = context.WithCancelCause(ctx)
@@ -101,7 +100,7 @@ func (d *dialing) run() {
 	}
 }
 
-// awaitSlot waits while the role is full. It returns false if the address is dropped first.
+// awaitSlot waits while the socket is at its connection limit. It returns false if the address is dropped first.
 func (d *dialing) awaitSlot() bool {
 	full := d.s.role.full
 	return full == nil || d.s.await(d.ctx, func() bool {
@@ -122,9 +121,8 @@ func (d *dialing) connect(ctx context.Context, set *settings) (*link, error) {
 	return d.s.add(p, d)
 }
 
-// keepRenewed replaces the connection next, and each of its successors, before its certificate expires. It returns
-// when a connection closes or is retired without a successor. The results are that connection and its close cause,
-// which is nil if it was retired.
+// keepRenewed renews a connection repeatedly, each time before its certificates expire. When a connection closes
+// without a replacement, keepRenewed returns it with its close cause. The cause is nil if it was closed for renewal.
 func (d *dialing) keepRenewed(next *link) (l *link, cause error) {
 	for next != nil {
 		if l, next = next, nil; d.awaitRenewal(l) {
@@ -168,7 +166,7 @@ func (d *dialing) takesLink() bool {
 	return cause == nil || d.s.role.finishesHandshakes && cause != errPeerDead
 }
 
-// drop stops the dialing. It closes the connection immediately if the peer is dead, and otherwise retires it.
+// drop stops dialing the address. It closes the connection immediately if the peer is dead, and otherwise gracefully.
 func (d *dialing) drop(dead bool) {
 	if dead {
 		d.end(errPeerDead)
@@ -183,7 +181,7 @@ func (d *dialing) drop(dead bool) {
 	switch {
 	case dead:
 		for _, l := range d.s.snapshot() {
-			if l.from == d { // including predecessors
+			if l.from == d { // includes older connections that are being replaced
 				l.pipe.abort(d.retireCause()) // abort with a cause, so that callers do not see ErrClosed
 			}
 		}
@@ -208,7 +206,7 @@ func (d *dialing) retireCause() error {
 	return errors.New("the provider has moved or restarted")
 }
 
-// current returns the current connection, or else the error of the last attempt or connection.
+// current returns the connection or, if there is none, the last error.
 func (d *dialing) current() (*link, error) {
 	d.s.mu.Lock()
 	defer d.s.mu.Unlock()

@@ -46,8 +46,8 @@ func (h *handlerSlots) acquire(l *link) bool {
 	}
 }
 
-// release frees a slot. It notifies the declined peers even if a waiting request takes the slot, because a Requester
-// queues its request here only after several declines.
+// release frees a slot and notifies the declined peers. It does so even if a queued request takes the slot, because
+// those peers must retry several times before their requests are queued too.
 func (h *handlerSlots) release() {
 	<-h.used
 	h.notifyDeclined()
@@ -115,20 +115,20 @@ func (set *settings) reportPanic(in string, peer net.Addr, value any) {
 // watchdog finds that the handler is slow, another goroutine takes over reading, and further handlers run in separate
 // goroutines. This is the leader/followers pattern, except that the leader changes only when that is worthwhile.
 type inlineHandler struct {
-	departs      atomic.Bool // the connection is being closed gracefully, as in Shutdown
+	departs      atomic.Bool // the connection is closing gracefully after Hangup or Unfollow
 	hadRequest   bool
-	takesNotices bool          // set by the first request; see announceID
+	takesNotices bool          // the peer supports notices; see announceID
 	turn         atomic.Uint64 // incremented before and after each inline handler, so odd while one is running
 	size         int           // size of the inline request, in bytes
 	taking       sync.Mutex    // held while another goroutine takes over reading
 	watching     atomic.Bool
-	several      atomic.Bool    // several requests arrived together since the last check
-	seen         uint64         // the value of turn at the last check
-	slow         atomic.Int32   // number of fast handlers still needed before handlers run inline again
+	several      atomic.Bool    // several requests arrived together since the last watchdog check
+	seen         uint64         // the value of turn at the last watchdog check
+	slow         atomic.Int32   // number of fast calls still needed before handlers run inline again
 	running      atomic.Int32   // handlers running in separate goroutines
 	owed         atomic.Int32   // asynchronous replies that are outstanding; see Later
-	handlers     sync.WaitGroup // counts both running and owed
-	slots        chan struct{}  // semaphore with one element for each of running
+	handlers     sync.WaitGroup // counts the handlers in running and the replies in owed
+	slots        chan struct{}  // semaphore that limits running to Config.InFlight
 
 	mu       sync.Mutex
 	watchdog *time.Timer   // created on first use
@@ -137,8 +137,8 @@ type inlineHandler struct {
 }
 
 // A handler counts as slow after one to two watchdog periods. Handlers run inline again after slowHandlers calls that
-// each take less than quickHandler. The short period applies only while several requests are outstanding, because a
-// timer that is due soon slows down every wait for the network.
+// each take less than quickHandler. The period is watchPeriod while several requests are outstanding, and otherwise
+// lonePeriod, because a short timer slows down every network wait.
 const (
 	watchPeriod  = time.Millisecond
 	lonePeriod   = 10 * time.Millisecond
@@ -159,7 +159,6 @@ func (l *link) endTurn(g *reading) bool {
 	return false
 }
 
-// startWatchdog starts the watchdog unless it is already running.
 func (l *link) startWatchdog() {
 	if l.watching.CompareAndSwap(false, true) {
 		l.scheduleCheck()
@@ -206,8 +205,8 @@ func (l *link) checkHandler() {
 	l.scheduleCheck()
 }
 
-// takeOver starts a new reading goroutine if the handler of the given turn is still running. It owns the reader from
-// the successful CompareAndSwap until it unlocks taking.
+// takeOver starts a new reading goroutine if the inline handler call with the given number is still running. takeOver
+// has exclusive use of l.in from the successful CompareAndSwap until it unlocks l.taking.
 func (l *link) takeOver(turn uint64) {
 	l.taking.Lock()
 	if !l.turn.CompareAndSwap(turn, turn+1) {
@@ -247,7 +246,7 @@ func (l *link) admit(size int) bool {
 	return true
 }
 
-// chargeSocket acquires cost from the memory that all links share. A link with no requests in progress never has to
+// chargeSocket acquires cost from the socket's memory budget. A connection with no requests in progress never has to
 // wait.
 func (l *link) chargeSocket(cost int) bool {
 	l.mu.Lock()

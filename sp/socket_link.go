@@ -23,8 +23,8 @@ const (
 // goroutine, the receive budget and the role's state.
 type link struct {
 	s      *Socket
-	from   *dialing  // nil for an accepted connection
-	since  time.Time // when the link was created
+	from   *dialing // nil for an accepted connection
+	since  time.Time
 	pipe   *pipe
 	in     *stream.Reader
 	out    *stream.Writer
@@ -41,9 +41,9 @@ type link struct {
 	session atomic.Value // see Inbound.Session
 	retired atomic.Bool  // no new messages are sent on the link
 
-	skipped       atomic.Uint64 // messages that were skipped because its queue was full
-	unsentCounted bool          // its unwritten messages have been counted or saved; guarded by Socket.mu
-	sender        *sender       // for roles with an inbox; owned by the reading goroutine
+	skipped       atomic.Uint64 // messages that were skipped because the send queue was full
+	unsentCounted bool          // the unwritten messages have been counted or saved; guarded by Socket.mu
+	sender        *sender       // for roles with Recv; owned by the reading goroutine
 	member        *member       // for a Requester or Pusher
 	bridgeID      uint32        // for a Bridge, the ID that routes replies back to this link
 
@@ -53,11 +53,11 @@ type link struct {
 
 	// These fields are used by a Puller.
 	busy     atomic.Bool // the reading goroutine is handling messages
-	lingers  atomic.Bool // the peer has been told to stop
-	lingered atomic.Bool // the peer's time to stop has expired
+	lingers  atomic.Bool // the graceful shutdown of this connection has started
+	lingered atomic.Bool // the peer's grace period for stopping has expired
 
 	inBacklog    atomic.Bool  // messages are handled by pullBacklog
-	backlogBytes atomic.Int64 // bytes read since lingers was set
+	backlogBytes atomic.Int64 // bytes read since the graceful shutdown started
 
 	credit *await.ByteSemaphore // limits the memory of received messages
 	inlineHandler
@@ -69,7 +69,7 @@ type link struct {
 type reading struct {
 	link    *link
 	own     bool      // the message has a separate buffer
-	turn    uint64    // the link's turn for the running inline handler; 0 if there is none, or for a Puller
+	turn    uint64    // link.turn when the running inline handler started; 0 if there is none, or for a Puller
 	size    int       // size of the current request, in bytes
 	readAt  time.Time // when the current request was read
 	header  []byte    // header of the request that is passed to Overlay.Intake
@@ -78,9 +78,9 @@ type reading struct {
 	tail    []byte    // set by Inbound.Attach
 }
 
-// runReader is the reading goroutine. The role's read function returns true when there is nothing more to read, and
-// this goroutine then closes the link. It returns false if another goroutine has taken over. If a handler calls
-// runtime.Goexit, runReader starts a replacement.
+// runReader is the reading goroutine. It calls role.read, which returns true when there is nothing more to read, or
+// false if another goroutine has taken over. After true, runReader closes the connection. If a handler calls
+// runtime.Goexit, runReader starts a replacement goroutine.
 func (l *link) runReader() {
 	g := &reading{link: l}
 	returned, last := false, false
@@ -103,7 +103,7 @@ func (l *link) runReader() {
 			l.handlers.Done()
 		}
 	}()
-	if l.predecessor != nil && l.s.role.serves { // the predecessor's messages must be handled first
+	if l.predecessor != nil && l.s.role.serves { // handle the messages of the replaced connection first
 		<-l.predecessor
 	}
 	last = l.s.role.read(l, g)
@@ -143,7 +143,8 @@ func (l *link) end() {
 	l.s.changed.Notify()
 }
 
-// retireTimeout limits the remaining work on a retired connection, except for a Requester's outstanding requests.
+// retireTimeout limits how long a connection that is being closed may take to finish its work. A Requester's
+// outstanding requests are exempt.
 const retireTimeout = 10 * time.Second
 
 // retire stops new messages on the connection, and closes it when its work is done.
@@ -174,9 +175,9 @@ func (l *link) retire() {
 // isReplaced reports whether a retired connection is being renewed, rather than its address being dropped.
 func (l *link) isReplaced() bool { return l.from.ctx.Err() == nil }
 
-// retireContext returns a context that is canceled limit after the link's address is dropped. The limit does not
-// apply to a renewed connection, whose peer may have a backlog and has until the certificates expire, or during
-// Shutdown, which has its own deadline.
+// retireContext returns a context that is canceled once the connection's address has been dropped for the given
+// duration. A connection that is merely being renewed therefore has no limit. Neither does one dropped by Shutdown,
+// which has its own deadline.
 func (l *link) retireContext(limit time.Duration) (context.Context, context.CancelFunc) {
 	ctx, cancel := context.WithCancel(l.ctx)
 	stop := context.AfterFunc(l.from.ctx, func() {

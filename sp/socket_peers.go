@@ -131,8 +131,8 @@ func (s *Socket) awaitDirectories(ctx context.Context) error {
 	return nil
 }
 
-// await calls ok with mu held, and again after each change, until it returns true. It fails with the cause of ctx or
-// with ErrClosed.
+// await waits until ok returns true, calling it with mu held after each change. It fails with the cause of ctx or with
+// ErrClosed.
 func (s *Socket) await(ctx context.Context, ok func() bool) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -14,18 +14,18 @@ import (
 // An inbox holds the messages that are waiting for Recv. Each peer has a separate queue, called a lane, and Recv
 // serves the lanes round-robin.
 //
-// A reader acquires memory from the connection's budget and the socket's budget before it adds to its lane, and does
-// not read while it waits for that. Recv releases the memory in batches.
+// Before a reader adds to its lane, it acquires memory from the connection's and the socket's budgets. It stops reading
+// while it waits for memory. Recv releases the memory in batches.
 type inbox struct {
 	s        *Socket
 	sendOnly atomic.Bool
 	ready    chan struct{} // wakes one waiting receiver
 
 	mu      sync.Mutex
-	active  []*lane                // ring of the lanes that have messages
+	active  []*lane                // the non-empty per-peer queues, served round-robin
 	next    int                    // index into active
 	waiting int                    // number of blocked receivers
-	spare   []received             // a large empty slice that the next lane can reuse
+	spare   []received             // a large empty slice, for reuse by any peer's queue
 	wanted  func(body []byte) bool // if not nil, rechecks messages that were accepted before a filter changed
 }
 
@@ -45,11 +45,11 @@ type sender struct {
 	Message // template without a body
 	lane    *lane
 	credit  *await.ByteSemaphore // the connection's budget
-	freed   int                  // bytes that have left the lane but have not been released yet
+	freed   int                  // bytes that Recv has returned but that are not yet released to the budgets
 }
 
-// keptSlots is the largest slice capacity that an empty lane keeps. The inbox keeps one larger slice for all lanes,
-// because a receiver that periodically catches up with a stream would otherwise cause a new allocation each time.
+// keptSlots is the largest slice capacity that a peer's empty queue keeps. A larger slice moves to inbox.spare, so that
+// a queue that repeatedly empties does not reallocate each time.
 const keptSlots = 1024
 
 func newInbox() *inbox { return &inbox{ready: make(chan struct{}, 1)} }
@@ -74,7 +74,6 @@ func (in *inbox) newSocket(r role, cfg Config) (_ *Socket, err error) {
 	return in.s, err
 }
 
-// costOf returns the number of bytes that a body counts toward the budgets.
 func costOf(body []byte) int { return cap(body) + messageCost }
 
 // Recv blocks until the next message arrives or ctx is done. Concurrent callers receive different messages. Each
@@ -115,7 +114,7 @@ func (in *inbox) unlock() {
 	}
 }
 
-// takeLocked removes and returns the first message of the next lane. The caller holds mu.
+// takeLocked removes and returns the oldest message of the next peer. The caller holds mu.
 func (in *inbox) takeLocked() Message {
 	if in.next >= len(in.active) {
 		in.next = 0
@@ -149,8 +148,8 @@ func (in *inbox) releaseLocked(from *sender, n int) {
 	from.freed = 0
 }
 
-// put adds a batch to the inbox, waiting until it fits. If the connection closes during the wait, the batch may
-// exceed the connection's budget, but is dropped if it exceeds the socket's.
+// put adds a batch to the inbox, waiting until it fits. If the connection closes during the wait, the batch is added
+// anyway, unless it exceeds the socket's budget.
 func (in *inbox) put(l *link, bodies [][]byte) {
 	n := 0
 	for _, b := range bodies {
@@ -173,7 +172,7 @@ func (in *inbox) put(l *link, bodies [][]byte) {
 	in.s.log.Warn("sp: messages dropped, Recv was not called in time", "peer", l.remote, "messages", len(bodies))
 }
 
-// add appends bodies to their lane, unless the socket is closing.
+// add appends bodies to the sender's queue, unless the socket is closing.
 func (in *inbox) add(from *sender, bodies [][]byte) bool {
 	in.mu.Lock()
 	defer in.unlock()
@@ -191,7 +190,7 @@ func (in *inbox) add(from *sender, bodies [][]byte) bool {
 			in.s.stats.filtered.Add(1)
 			in.releaseLocked(from, costOf(b))
 		} else if ln.messages = append(ln.messages, received{b, from}); len(ln.messages) == 1 {
-			in.active, in.next = slices.Insert(in.active, in.next, ln), in.next+1 // the lane is served last
+			in.active, in.next = slices.Insert(in.active, in.next, ln), in.next+1 // insert at the end of the round-robin order
 		}
 	}
 	return true
@@ -203,13 +202,12 @@ type accept func(l *link, frame []byte) (body []byte, err error)
 
 func acceptAll(_ *link, frame []byte) ([]byte, error) { return frame, nil }
 
-// open directs the messages of l to ln. Any earlier connection that used ln must have finished.
+// open directs the messages of l to the queue ln. Any earlier connection that used ln must have finished.
 func (in *inbox) open(l *link, ln *lane) {
 	peer := &l.pipe.peer
 	l.sender = &sender{Message{Source: Source{newOrigin(l)}, Remote: l.remote, Peer: peer.name, Node: peer.node}, ln, l.credit, 0}
 }
 
-// read reads messages into the inbox; see link.runReader.
 func (in *inbox) read(l *link, accept accept) bool {
 	limit := in.batchLimit()
 	var batch [][]byte
