@@ -90,7 +90,7 @@ func (s *Slots) Release(id TicketID, n int) {
 	s.advanceLocked()
 }
 
-// dismissLocked removes the chosen tickets from the waiting list, and grants them zero slots. s.mu is held.
+// dismissLocked removes the chosen tickets from the waiting list, and grants them zero slots.
 func (s *Slots) dismissLocked(chosen func(*Ticket) bool) {
 	s.waitList = slices.DeleteFunc(s.waitList, func(t *Ticket) bool {
 		if !chosen(t) {
@@ -102,7 +102,7 @@ func (s *Slots) dismissLocked(chosen func(*Ticket) bool) {
 }
 
 // moveBackLocked moves all of a sender's tickets to the end of the waiting list, so that having more tickets does not
-// increase its share. s.mu is held.
+// increase its share.
 func (s *Slots) moveBackLocked(from string) {
 	var own []*Ticket
 	others := slices.DeleteFunc(s.waitList, func(t *Ticket) bool {
@@ -114,7 +114,6 @@ func (s *Slots) moveBackLocked(from string) {
 	s.waitList = append(others, own...)
 }
 
-// reserveLocked reserves n slots for the jobs of t. s.mu is held.
 func (s *Slots) reserveLocked(t *Ticket, n int, stage reservationStage) {
 	s.unreserveLocked(t.TicketID, math.MaxInt) // in case the sender reuses a ticket number
 	if s.reservations == nil {
@@ -128,8 +127,8 @@ func (s *Slots) reserveLocked(t *Ticket, n int, stage reservationStage) {
 	s.countLocked(h, n)
 }
 
-// reservationTimeoutLocked returns how long the slots of t stay reserved. Once a slot has been idle for the duration
-// of a typical job, for example while a large job is in transit, it is cheaper to run another job and make the late
+// reservationTimeoutLocked returns how long the slots of t stay reserved. For a Prompt ticket, the timeout is at most
+// two round trips plus the duration of a typical job. After that, it is cheaper to run another job and make the late
 // one wait.
 func (s *Slots) reservationTimeoutLocked(t *Ticket) time.Duration {
 	if t.Prompt && s.mean > 0 {
@@ -138,7 +137,7 @@ func (s *Slots) reservationTimeoutLocked(t *Ticket) time.Duration {
 	return reservationTimeout(t.RTT)
 }
 
-// countLocked adds n slots of h to the totals. n may be negative. s.mu is held.
+// countLocked adds n slots of h to the totals. n may be negative.
 func (s *Slots) countLocked(h *reservation, n int) {
 	if h.stage != lapsed {
 		s.reserved += n
@@ -149,9 +148,8 @@ func (s *Slots) countLocked(h *reservation, n int) {
 	}
 }
 
-// lapse lets other jobs use the slots of a reservation, so that a slow link or a vanished sender does not leave them
-// idle. The reservation is remembered for TicketLifetime, so that a large job that arrives late need not be sent
-// again.
+// lapse lets other jobs use the slots of an expired reservation, so that a slow link or a vanished sender does not
+// leave them idle. The reservation is remembered for TicketLifetime, so that a job that arrives late is still admitted.
 func (s *Slots) lapse(id TicketID, h *reservation) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -159,7 +157,7 @@ func (s *Slots) lapse(id TicketID, h *reservation) {
 	case s.reservations[id] != h:
 		// The reservation was used up, released or replaced while the timer was firing.
 	case h.stage == lapsed || len(s.reservations) > maxCapacity:
-		// The jobs have not arrived within TicketLifetime either, or too many reservations are being remembered.
+		// The reservation has now been remembered for TicketLifetime, or there are too many to remember.
 		s.unreserveLocked(id, h.slots)
 	default:
 		s.countLocked(h, -h.slots)
@@ -169,7 +167,6 @@ func (s *Slots) lapse(id TicketID, h *reservation) {
 	s.advanceLocked()
 }
 
-// unreserveLocked removes up to n slots from a ticket's reservation. s.mu is held.
 func (s *Slots) unreserveLocked(id TicketID, n int) {
 	h := s.reservations[id]
 	if h == nil {

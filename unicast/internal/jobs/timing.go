@@ -26,11 +26,11 @@ func PrefetchTimeout(rtt time.Duration) time.Duration { return 4 * horizon(rtt) 
 // two disk commits, and loses its position in the order.
 const MinStoredPrefetchTimeout = 250 * time.Millisecond
 
-// reorderTime returns how long a slot is kept free for a job that a later one has overtaken.
+// reorderTime returns how long a slot is kept free for a job that was overtaken in transit.
 func reorderTime(rtt time.Duration) time.Duration { return BoundRTT(rtt) + 20*time.Millisecond }
 
-// maxLead limits the sender's commit time that is added to the round trip of a stored job. With a slower disk,
-// seconds of work would otherwise be prefetched by a single member.
+// maxLead limits how much of the sender's disk commit time is added to the round trip of a stored job. Without it, a
+// slow disk would make a single member prefetch seconds of work.
 const maxLead = 50 * time.Millisecond
 
 // movingMean adds a sample to an exponential moving average. Either value is 0 if it is unknown.

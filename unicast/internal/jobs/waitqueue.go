@@ -10,16 +10,16 @@ import (
 )
 
 const (
-	// ticketBytes limits the total size of the jobs for which one ticket requests slots, because jobs cannot move to
-	// another member while they cross a slow link.
+	// ticketBytes limits the total size of the jobs for which one ticket requests slots. Once jobs are queued on a slow
+	// link, they cannot move to another member.
 	ticketBytes = 4 << 20
 
 	// minSharing is the minimum time before a Queue rechecks whether it should still share a ticket.
 	minSharing = time.Second
 )
 
-// waitQueue is the sender's side of waiting for one Slots of a busy member. It has at most one outstanding request,
-// called a ticket, on behalf of all the job queues that use those Slots. s.mu guards it.
+// A waitQueue groups the Queues that wait for the same Slots on a busy member. It keeps at most one request for slots
+// (a ticket) outstanding on behalf of all of them. Sender.mu guards it.
 type waitQueue struct {
 	views    []*memberView // one for each Queue that shares the ticket
 	ticket   ticket
@@ -29,9 +29,9 @@ type waitQueue struct {
 
 type ticket struct {
 	number   uint32        // 0 if there is no ticket
-	key      *Key          // the key whose topic was sent; the member uses the topic to find the Slots
+	key      *Key          // the Key sent in the ticket; the member uses its topic to find the Slots
 	lead     time.Duration // the Route.Lead that was sent
-	small    bool          // see Terms
+	small    bool          // sent as Terms.Small
 	assigned uint8         // number of slots assigned to jobs so far; in an Attempt, the job's position
 }
 
@@ -39,17 +39,17 @@ type quota struct {
 	used    int
 	waiting []*memberView // views that are waiting to send a ticket, oldest first
 
-	// expectFreeUntil is the time until which an outstanding ticket is expected to return soon. Most tickets are
-	// answered immediately, because slots are free or the ticket is shared. If all of them stay in the member's
-	// waiting list, however, waiting for one would let busy topics block an idle one.
+	// Until expectFreeUntil, a Queue that is over the quota waits for an outstanding ticket to be answered, which
+	// usually happens immediately. After that time, the Queue sends jobs without a ticket, so that busy topics cannot
+	// block an idle one.
 	expectFreeUntil time.Time
 }
 
 // promptReplyTime returns the time within which a member answers a ticket that does not have to wait.
 func promptReplyTime(rtt time.Duration) time.Duration { return maxBackoff + 4*BoundRTT(rtt) }
 
-// joinWaitListLocked sends a ticket to w, or queues for the quota to do so. If neither is possible, it sends waiting
-// jobs without a reservation and returns false.
+// joinWaitListLocked sends a ticket to w, or waits in line if the ticket quota is used up. If neither is possible, it
+// sends waiting jobs without a reservation and returns false.
 func (q *Queue) joinWaitListLocked(w *memberView, now time.Time) bool {
 	s := q.s
 	if w.Legacy { // an older release has no waiting list, and queues the jobs that it receives
@@ -181,7 +181,7 @@ func (s *Sender) ticketFailedLocked(l *waitQueue, asker *memberView, r *Result, 
 		// An older release cannot parse tickets, which is no reason to back off.
 		if !r.Legacy {
 			w.backOff(r, now)
-			w.poll = r.Verdict != Unreachable // send a job next, which gets a more specific error that its caller can report
+			w.poll = r.Verdict != Unreachable // send a job next instead of a ticket, to get an error that its caller can report
 		}
 	}
 	if r.SlotUnused {
@@ -193,8 +193,8 @@ func (s *Sender) ticketFailedLocked(l *waitQueue, asker *memberView, r *Result, 
 
 func (s *Sender) mergeLocked(l, into *waitQueue, now time.Time) {
 	if into == nil || into == l || into.views[0].Name != l.views[0].Name || !into.ticket.key.hasTermsOf(l.ticket.key) {
-		// The other ticket has already finished, belongs to another Messenger with this node's name, or has different
-		// terms.
+		// The other ticket cannot be shared: it has already finished, belongs to another Messenger with this node's
+		// name, or has different prefetch or size settings.
 		for _, w := range l.views {
 			w.alone = true
 		}
@@ -217,9 +217,8 @@ func (s *Sender) mergeLocked(l, into *waitQueue, now time.Time) {
 	}
 }
 
-// assignGrantedLocked assigns jobs to the slots that the member has reserved, taking turns between the Queues, and
-// releases the unused slots. A released ticket is answered too, so slots that were granted concurrently with the
-// release are not lost.
+// assignGrantedLocked assigns jobs to the slots that the member has reserved, taking turns between the Queues. It
+// releases the unused slots, including any that were granted to a ticket that is no longer needed.
 func (s *Sender) assignGrantedLocked(l *waitQueue, asker *memberView, slots int, now time.Time) {
 	for granted := slots; slots > 0; {
 		l.ticket.assigned = uint8(granted - slots)
@@ -289,9 +288,9 @@ func (s *Sender) passQuotaOnLocked(member string, now time.Time) {
 	}
 }
 
-// reviewSharingLocked stops w from sharing a ticket if w is in backoff or the sharing is due for a recheck. Rechecks
-// are needed because a topic can get separate slots at any time, for example when a listener starts. They become less
-// frequent the longer the jobs wait.
+// reviewSharingLocked stops w from sharing a ticket if w is in backoff or w.sharesUntil has passed. Sharing must expire
+// because a topic can get its own slots at any time, for example when a listener starts. The longer the jobs have
+// waited, the later it expires.
 func (q *Queue) reviewSharingLocked(w *memberView, now time.Time) {
 	if w.waitQueue == nil || len(w.waitQueue.views) == 1 {
 		return
@@ -306,8 +305,8 @@ func (q *Queue) reviewSharingLocked(w *memberView, now time.Time) {
 	}
 }
 
-// leaveWaitListLocked removes w from its waitQueue, if it has one. The last view to leave releases the ticket, but
-// stays in the waitQueue until the reply arrives, so that it does not send another ticket before then.
+// leaveWaitListLocked removes w from its waitQueue, if it has one. If w is the last view, the ticket is released. w
+// then stays in the waitQueue until the reply arrives, so that it does not send another ticket before then.
 func (s *Sender) leaveWaitListLocked(w *memberView) {
 	switch l := w.waitQueue; {
 	case l == nil:

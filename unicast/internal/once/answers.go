@@ -60,8 +60,8 @@ func (b *block) size() int { return blockBytes + cap(b.records) + cap(b.body) }
 // there is a body (1), text length (2), copied body length (4), text, and body.
 const recordHeader = 16
 
-// add caches an answer. It retains a large body without copying it, unless lent indicates that its memory is
-// borrowed.
+// add caches an answer. It retains a large body without copying it, unless lent is set, which means that the caller
+// will reuse the body's memory.
 func (r *answers) add(seq uint64, a *Answer, lent bool) {
 	log, limit := &r.small, smallKept
 	if len(a.Text)+len(a.Body) > smallAnswer {
@@ -117,7 +117,7 @@ func (r *answers) extend(l *answerLog, limit, size int, body []byte) *block {
 		size = max(size, min(2*len(last.records), blockSize, limit/2)) // grow gradually, so that a sender with few calls uses little memory
 	}
 	b, need := block{body: body}, blockBytes+size+cap(body)
-	if need <= limit { // do not evict other answers for one that cannot fit
+	if need <= limit { // evict other answers to make space only if this one can fit
 		limit -= need
 	} else {
 		need = 0

@@ -24,7 +24,7 @@ type Keys struct {
 	bytes int // total size of the records in known
 
 	running map[senderKey]*Keyed // never evicted; Config.InFlight limits their number per connection
-	byBound map[senderKey]*Keyed // the records in known and running, by their bound key
+	byBound map[senderKey]*Keyed // the records in known and running, indexed by Keyed.bound
 }
 
 type senderKey struct{ from, key string }
@@ -46,17 +46,19 @@ func ContentOf(env *codec.Envelope) Content {
 // Keyed is the record of the first message with a given key, and of its result.
 type Keyed struct {
 	senderKey
-	bound   senderKey // the form of the key that a duplicate has if its caller has since been restricted by scopes; see protocol.BindKey
+	// bound is the key as protocol.BindKey rewrites it for a caller that is restricted by scopes. A duplicate has this
+	// key if its caller was restricted after the first attempt.
+	bound   senderKey
 	Content Content
 
 	Done   chan struct{} // closed when Answer is set
 	Answer Answer
-	bytes  int       // guarded by Keys.mu, as is used
-	used   time.Time // when the record was last looked up or answered
+	bytes  int       // guarded by Keys.mu
+	used   time.Time // when the record was last looked up or answered; guarded by Keys.mu
 }
 
-// Begin returns the record of the first message with the given key, which may still be running. If mine is true, the
-// caller's message, with content c, is the first, and the caller must call Finish.
+// Begin returns the record of the first message with the given key, which may still be running. If the key is new,
+// Begin records c as its content and returns true, and the caller must call Finish.
 func (x *Keys) Begin(from, key string, c Content) (one *Keyed, mine bool) {
 	return x.BeginIf(from, key, c, func() bool { return true })
 }
@@ -83,7 +85,7 @@ func (x *Keys) BeginIf(from, key string, c Content, admit func() bool) (one *Key
 	return one, true
 }
 
-// Finish records the answer for one. If the message was rejected, its key is forgotten.
+// Finish records the answer to a message. If the message was rejected, its key is forgotten.
 func (x *Keys) Finish(one *Keyed, a Answer) {
 	x.mu.Lock()
 	defer x.mu.Unlock()
@@ -100,8 +102,8 @@ func (x *Keys) Finish(one *Keyed, a Answer) {
 	}
 }
 
-// keepLocked stores the record of a finished message. When the limit is exceeded, it evicts down to seven eighths of
-// it in one batch, because selecting the records requires a sort.
+// keepLocked stores the record of a finished message. Eviction requires a sort, so it is done in batches, down to seven
+// eighths of the limit.
 func (x *Keys) keepLocked(one *Keyed) {
 	if x.known == nil {
 		x.known = make(map[senderKey]*Keyed)

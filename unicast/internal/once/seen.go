@@ -19,8 +19,9 @@ import (
 // bulk connections count as separate senders. The receiver also remembers the last 512 pushes that arrived too late
 // for their window.
 //
-// Excluding answers, a sender costs 1.3 KiB at first, and 10 KiB once its window is full. Eviction starts with the
-// oldest instances of the names that have the most, so a node that restarts often evicts only its own entries.
+// Excluding answers, a sender costs 1.3 KiB at first, and 10 KiB once its window is full. Eviction starts with the node
+// names that have the most instances, oldest instance first. A node that restarts often therefore evicts only its own
+// entries.
 const (
 	seenSenders = 1 << 15
 	seenWindow  = 1 << 15
@@ -31,9 +32,9 @@ const (
 // burst of them cannot move a call out of the receiver's window.
 const PushSeq = 1 << 63
 
-// BulkSeq returns the sequence number of call n on a bulk connection. Each of up to eight lanes has a separate number
-// space, so that faster connections cannot move a slow call out of the receiver's window. Receivers support these
-// numbers from protocol level 3.
+// BulkSeq returns the sequence number of call n on a bulk connection. lane, from 0 to 7, identifies the connection.
+// Each lane has a separate number space, so that faster connections cannot move a slow call out of the receiver's
+// window. Receivers support these numbers from protocol level 3.
 func BulkSeq(lane uint8, n uint64) uint64 { return 1<<63 | uint64(lane)<<60 | n&(1<<60-1) }
 
 // Seen records recent messages, so that none reaches the handler twice, and their answers, so that a duplicate gets
@@ -50,7 +51,7 @@ type Seen struct {
 	senders map[windowKey]*window
 	opened  time.Time            // messages before this time went to an earlier Messenger of this node
 	gone    map[string]time.Time // by sender name, the last use of any evicted window
-	others  time.Time            // the same, for all names that are not in gone
+	others  time.Time            // last use of any evicted window whose sender is not in the gone map
 	late    lru.Map[lateKey, struct{}]
 
 	Reopened bool                     // an earlier Messenger of this instance may have handled messages
@@ -118,8 +119,8 @@ const (
 	IsForgotten          // the original may have been handled, so the message must not be handled
 )
 
-// BeginNew records that e is handling the call with sequence number seq, and with the sender and kind of like. If it
-// returns true, the caller must call Finish. If the number is not new, it records nothing and returns false.
+// BeginNew records that e is handling the call with sequence number seq. The envelope argument supplies the sender and
+// kind. If the number is not new, BeginNew records nothing and returns false. Otherwise, the caller must call Finish.
 func (s *Seen) BeginNew(e *Run, like *codec.Envelope, seq uint64, size int) bool {
 	w := s.of(windowKey{like.From, like.ID.Instance(), callSpace(seq)})
 	w.mu.Lock()
@@ -243,7 +244,7 @@ type lateKey struct {
 }
 
 // A windowKey identifies one sequence number space of one sender instance. It includes the name, so that an
-// authenticated node cannot use up the numbers of another.
+// authenticated node cannot mark another's numbers as seen.
 type windowKey struct {
 	from     string
 	instance uint64
@@ -274,7 +275,7 @@ func keyOf(from string, id codec.ID) windowKey {
 // this much.
 const MaxTransit = 5 * time.Second
 
-// Start sets the time from which s has a record of all messages.
+// Start sets the time at which s began recording messages.
 func (s *Seen) Start(now time.Time) { s.opened = now }
 
 // First records the ID of a push, and reports whether it has not been seen recently.
@@ -322,7 +323,7 @@ func (s *Seen) of(key windowKey) *window {
 	return w
 }
 
-// evictLocked evicts an eighth of the windows. mu is held.
+// evictLocked evicts an eighth of the windows.
 func (s *Seen) evictLocked() {
 	for i := range s.shards {
 		if w := s.shards[i].latest.Swap(nil); w != nil {
@@ -345,8 +346,7 @@ func (s *Seen) evictLocked() {
 	}
 }
 
-// forgottenLocked returns an upper bound for the arrival time of a sender's evicted messages, or the zero time. mu is
-// held.
+// forgottenLocked returns an upper bound for the arrival time of a sender's evicted messages, or the zero time.
 func (s *Seen) forgottenLocked(from string) time.Time {
 	if used, ok := s.gone[from]; ok {
 		return used
@@ -373,15 +373,14 @@ func (s *Seen) covers(from string, age time.Duration) bool {
 		age+MaxTransit <= time.Since(s.forgottenLocked(from))
 }
 
-// first marks seq as seen, and reports whether it was new. late is true if seq is older than the window, so that this
-// cannot be determined.
+// first marks seq as seen, and reports whether it was new. If seq is older than the window, that is unknown, and late
+// is true.
 func (w *window) first(seq uint64) (first, late bool) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	return w.markLocked(seq)
 }
 
-// markLocked implements first. mu is held.
 func (w *window) markLocked(seq uint64) (first, late bool) {
 	word, bit := seq/64, uint64(1)<<(seq%64)
 	switch top := w.top / 64; {
@@ -400,13 +399,11 @@ func (w *window) markLocked(seq uint64) (first, late bool) {
 	return first, false
 }
 
-// beginLocked adds e to the running messages. mu is held.
 func (w *window) beginLocked(e *Run, seq uint64) {
 	slot := &w.running[seq%runningLists]
 	e.seq, e.w, e.next, *slot = seq, w, *slot, e
 }
 
-// findLocked returns the running message with the given number, or nil. mu is held.
 func (w *window) findLocked(seq uint64) *Run {
 	for e := w.running[seq%runningLists]; e != nil; e = e.next {
 		if e.seq == seq {
@@ -416,15 +413,14 @@ func (w *window) findLocked(seq uint64) *Run {
 	return nil
 }
 
-// forget releases the answers of an evicted window.
 func (w *window) forget() {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	w.answers.forget()
 }
 
-// laggingChecks is the number of calls to StopOrphans for which a sender may stay listed as failed even though its
-// messages arrive. After a partition or a certificate renewal, the member list takes a few seconds to catch up.
+// laggingChecks is how many calls to StopOrphans tolerate a sender that is listed as failed but still has running
+// handlers. After a partition or a certificate renewal, the member list takes a few seconds to catch up.
 const laggingChecks = 15
 
 // StopOrphans cancels the handlers of senders that have failed or restarted, and returns the names of those senders.
@@ -442,11 +438,11 @@ func (s *Seen) StopOrphans(lookup func(name string) (instance uint64, failed boo
 		}
 		busy = true
 		instance, failed := lookup(w.key.from)
-		w.confirmed = w.confirmed || instance == w.key.instance // until then, the Directory may be out of date
+		w.confirmed = w.confirmed || instance == w.key.instance // until it lists this instance, the Directory may be out of date
 		if failed {
 			w.failedChecks++
 		} else {
-			w.failedChecks = laggingChecks // any later failure is newer than the messages, so it takes effect immediately
+			w.failedChecks = laggingChecks // the Directory has caught up, so a later failure takes effect immediately
 		}
 		if w.confirmed && (w.failedChecks > laggingChecks || instance != 0 && instance != w.key.instance) {
 			w.failedChecks = 0
