@@ -8,10 +8,9 @@ import (
 	"github.com/parley-mesh/parley/internal/auth/policysyntax"
 )
 
-// This file finds rules that allow too much. Every word after a rule's kinds is a topic, and there are no deny rules,
-// so an attempted exception, a comment in another syntax or a missing line break allows more than the author
-// intended. "parley ca policy" rejects such a rule. A node still loads it, with a warning, because older releases
-// did.
+// This file finds rules that allow too much. Every word after a rule's kinds is a topic, and there are no deny rules.
+// An attempted exception, a comment in another syntax or a missing line break therefore adds topics. "parley ca policy"
+// rejects such a rule. A node still loads it, with a warning, because older releases did.
 
 // An excess describes a line that evidently allows more than its author intended.
 type excess struct {
@@ -27,7 +26,7 @@ func (p *policy) excessWarnings(source string) (warnings []Warning) {
 	return warnings
 }
 
-// noteExcess records the result of one of the checks in this file. detail is "" for a correct line.
+// noteExcess records that a line allows too much, unless detail is "".
 func (p *policy) noteExcess(line int, detail string) {
 	if detail != "" && len(p.excesses) < maxWarnings {
 		p.excesses = append(p.excesses, excess{line, detail})
@@ -57,8 +56,8 @@ func joinedRule(r rule) string {
 	return ""
 }
 
-// ruleAt detects a rule that starts within words. If the first word ends with a sender and is followed by kinds and a
-// name, it returns that sender. Otherwise it returns "".
+// ruleAt detects a second rule that a missing line break has joined to words[0], as in "orders.*node:a send x". It
+// returns that rule's sender, or "".
 func ruleAt(words []string) (sender string) {
 	if len(words) < 3 || words[1] != "*" && !isKindList(words[1]) {
 		return ""
@@ -95,7 +94,7 @@ var exceptionWords = []string{"not", "except", "excluding", "but", "without", "d
 // exception finds an attempt to deny a name, as in "* !deploy" or "orders.* except orders.delete".
 func exception(r rule) string {
 	const advice = "a policy has no deny rules; list only the names to allow"
-	var wildcard string // the most recent pattern with a wildcard
+	var wildcard string
 	for _, word := range r.topics {
 		isKeyword := slices.ContainsFunc(exceptionWords, func(keyword string) bool { return strings.EqualFold(keyword, word) })
 		switch {

@@ -13,12 +13,12 @@ import (
 // This file finds misspelled names, whereas policy_excess.go finds mistakes that allow too much. A policy with a
 // misspelled name still loads, because older releases loaded it.
 //
-// In a message rule, a misspelled name allows too little, so a warning is enough. In an enter or offer rule, it would
-// leave the intended name open to all nodes, so the policy also reserves the name that was probably meant. Such a
-// guess applies only to names that no correct rule mentions, so it never admits a node that the literal policy
-// rejects. A malformed home rule is an error, because no release has ever loaded one.
+// In a message rule, a misspelled name allows too little, so a warning is enough. In an enter or offer rule, a
+// misspelling would leave the intended name open to all nodes. The policy therefore guesses the intended name and
+// reserves it too. A guess applies only to names that no correct rule mentions, so it never admits a node that the
+// literal policy rejects. A malformed home rule is an error, because no release has ever loaded one.
 
-// review records the warnings and guesses for a line. comment reports whether a # follows its last word directly.
+// review records the warnings and guessed rules for a line. comment is true if a # directly follows the last word.
 func (p *policy) review(line int, r rule, comment bool) {
 	if strings.Contains(r.nodes, "/") {
 		p.warn(line, "matches no node", "%.80q contains a slash, which node names cannot contain", r.nodes)
@@ -27,7 +27,7 @@ func (p *policy) review(line int, r rule, comment bool) {
 	if last := r.topics[len(r.topics)-1]; comment && strings.ContainsAny(last[len(last)-1:], "./") {
 		r.topics = append(slices.Clip(r.topics[:len(r.topics)-1]), last+"#")
 	}
-	for i, kind := range r.kinds { // parseRule has already validated a home rule
+	for i, kind := range r.kinds { // home rules need no review, because parseRule has validated them
 		if (kind == enter || kind == offer) && slices.Index(r.kinds, kind) == i {
 			p.reviewNames(line, r, kind)
 		}
@@ -43,7 +43,7 @@ func (p *policy) review(line int, r rule, comment bool) {
 	p.reviewStrayHome(line, r)
 }
 
-// reviewNames reserves the names that the misspelled words of an enter or offer rule probably mean.
+// reviewNames guesses what the misspelled names in an enter or offer rule mean, and reserves those names.
 func (p *policy) reviewNames(line int, r rule, kind string) {
 	words := r.topics
 	r.topics = nil
@@ -122,8 +122,8 @@ func (p *policy) reviewStrayHome(line int, r rule) {
 	}
 }
 
-// withSenderBefore handles a missing line break before topic i. If the preceding word ends with a sender, it returns
-// r with that sender.
+// withSenderBefore handles a missing line break, as in "orders.*node:a enter x". If the topic before index i ends with
+// a sender, it returns r with that sender.
 func withSenderBefore(r rule, i int) rule {
 	if i == 0 {
 		return r
@@ -160,11 +160,11 @@ func isWellFormed(kind, word string) bool {
 	if strings.Contains(word, "*") && validPattern(shortest) && !strings.HasPrefix(shortest, "group/") {
 		return true // "app/*" matches the tag app/tier=web
 	}
-	// A tag's value may be any text.
+	// ValidGroup accepts any text as a tag's value, so also reject the characters that suggest a typo.
 	return codec.ValidGroup("@"+shortest) == nil && !strings.ContainsAny(word, policysyntax.Separators+policysyntax.Quotes+policysyntax.ForeignWildcards+"[]{}()") && !strings.HasSuffix(word, "=")
 }
 
-// roles are the suffixes that package sp appends to an offered name to form a service. Listings show them, as in
+// roles are the suffixes that package sp appends to a name when it advertises a service. Listings show them, as in
 // payments/rep, but a policy refers to the bare name.
 var roles = []string{"req", "rep", "push", "pull", "pub", "sub", "surveyor", "respondent", "pair", "pair1", "bus", "star"}
 

@@ -10,7 +10,7 @@ func checkPolicy(text []byte) ([]string, error) {
 		return nil, err
 	}
 	if p.isEmpty() {
-		// Nodes do not repeat this warning, because a policy without rules can be deliberate.
+		// Only the CA warns about this, and not the nodes, because a policy without rules can be deliberate.
 		warnings = append(warnings, Warning{"the policy contains only comments", `every node will reject all messages; "node:* * *" allows everything`})
 	}
 	return linesOf(warnings), nil

@@ -58,9 +58,9 @@ func keyHash(authority *x509.Certificate) [sha256.Size]byte {
 	return sha256.Sum256(authority.RawSubjectPublicKeyInfo)
 }
 
-// SignRevoked signs the contents of a "revoked" file and returns a list that can be published. The list
-// supersedes this CA's lists that were signed at an earlier time, and also the lists passed in earlier,
-// regardless of the clock.
+// SignRevoked signs the contents of a "revoked" file and returns a list that can be published. The list supersedes
+// those that this CA signed at an earlier time. It also supersedes this CA's lists in the earlier argument, even if the
+// clock has gone back.
 func (a *Authority) SignRevoked(text []byte, earlier ...[]byte) ([]byte, error) {
 	list, _, err := parseLines(FileRevoked, bytes.TrimPrefix(text, []byte("\ufeff")), parseRevoked)
 	if err != nil {
@@ -98,7 +98,7 @@ func signWith(key crypto.Signer, digest []byte) ([]byte, error) {
 	if algorithmOf(key.Public()) == x509.PureEd25519 {
 		options = crypto.Hash(0)
 	} else {
-		hashed := sha256.Sum256(digest) // match x509's CheckSignature, which also supports RSA
+		hashed := sha256.Sum256(digest) // hash again, as x509's CheckSignature does for ECDSA and RSA
 		digest = hashed[:]
 	}
 	return key.Sign(rand.Reader, digest, options)
@@ -181,8 +181,8 @@ func (s *state) setPublished(lists published) {
 	s.revokedDigest = s.revoked.digest()
 }
 
-// readPublished merges the lists of the previous state, which may be nil, with those in the directory. A list is
-// never rolled back, whatever happens to the file, but it is dropped once its CA is no longer trusted.
+// readPublished merges the revocation lists of the previous state, which may be nil, with those in the directory.
+// Replacing or deleting the file never rolls a list back. A list is dropped once its CA is no longer trusted.
 func (s *state) readPublished(dir string, before *state) {
 	var lists published
 	if before != nil {

@@ -42,7 +42,8 @@ func (s *state) sign(purpose string, message [][]byte) ([]byte, error) {
 	return key.Sign(rand.Reader, signedDigest(s.cluster, purpose, message), options)
 }
 
-// Open verifies a full or short seal of the message for that purpose, and returns the signer.
+// Open verifies a seal from [Identity.Seal] or [Identity.ShortSeal] against the purpose and message, and returns the
+// signer.
 //
 // Errors: [*PeerError].
 func (id *Identity) Open(seal []byte, purpose string, message ...[]byte) (*Peer, error) {
@@ -87,7 +88,6 @@ func (id *Identity) sealer(s *state, seal []byte) (c checked, signature []byte, 
 	return c, seal[size:], err
 }
 
-// signedDigest returns the hash that a seal signs, which covers the cluster, the purpose and the message.
 func signedDigest(cluster, purpose string, message [][]byte) []byte {
 	h := sha256.New()
 	part := func(b []byte) {

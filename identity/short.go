@@ -74,7 +74,6 @@ func (id *Identity) CertificateOf(seal []byte) []byte {
 
 func isShort(seal []byte) bool { return len(seal) >= shortHead && seal[0] == shortVersion }
 
-// verifyFingerprint verifies the cached certificate with the fingerprint f.
 func (id *Identity) verifyFingerprint(s *state, f Fingerprint) (checked, error) {
 	der, ok := id.certificates.Get(f, cacheSize)
 	if !ok {

@@ -11,11 +11,11 @@ import (
 	"github.com/parley-mesh/parley/internal/storage/fsutil"
 )
 
-// inputs captures everything that the result of a reload depends on, so that an unchanged reload can be skipped. A
-// node reloads every few seconds, and parsing its keys, certificates and policies each time would be a large part of
-// an idle leaf's work.
+// inputs captures everything that the result of a reload depends on, so that a reload can be skipped if nothing has
+// changed. A node reloads every few seconds, and parsing the files each time would be a large part of an idle leaf's
+// work.
 //
-// It covers the contents of the files, since their timestamps can miss a change.
+// It hashes the contents of the files, since their timestamps can miss a change.
 type inputs struct {
 	state  *state
 	period uint64

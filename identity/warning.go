@@ -35,8 +35,8 @@ func (id *Identity) Warnings() []Warning {
 	return all
 }
 
-// misnamed explains why the file name is missing, if it is a dangling link, differs only in case, or has a suffix
-// from an editor or an unfinished copy.
+// misnamed returns a warning if a missing file is a dangling link, or exists under a similar name: in another case, or
+// with the suffix .txt or .new.
 func misnamed(dir, name string) []Warning {
 	if target, err := os.Readlink(filepath.Join(dir, name)); err == nil {
 		return []Warning{{
@@ -57,9 +57,9 @@ func misnamed(dir, name string) []Warning {
 	return nil
 }
 
-// parseLines parses a file, accepting CR alone as a line ending, because a single comment would otherwise hide all
-// following lines. Older releases treated such a CR as a space. A file that is valid only under the old
-// interpretation loads with a warning.
+// parseLines parses a file, accepting a lone CR as a line ending. Otherwise a single comment would hide all following
+// lines. Older releases treated a lone CR as a space, so a file that is valid only when read that way loads with a
+// warning.
 func parseLines[T any](name string, text []byte, parse func([]byte) (T, error)) (T, []Warning, error) {
 	unix := bytes.ReplaceAll(text, []byte("\r\n"), []byte("\n"))
 	parsed, err := parse(bytes.ReplaceAll(unix, []byte("\r"), []byte("\n")))

@@ -19,7 +19,6 @@ import (
 // maxHandshakes limits the concurrent handshakes of incoming connections. Further connections are closed.
 const maxHandshakes = 1024
 
-// acceptLoop starts a handshake for each connection that arrives through the gossip port, until Close.
 func (n *Network) acceptLoop() {
 	for {
 		socket, err := n.port.Accept()
