@@ -14,7 +14,7 @@ import (
 	"github.com/parley-mesh/parley/sp/internal/wire"
 )
 
-// errAged is the close cause of a connection that was retired because one of its certificates is about to expire.
+// errAged is the close cause of a connection whose certificates are about to expire.
 var errAged = errors.New("retired to renew its certificates")
 
 // minRenewInterval is the minimum lifetime of a connection before it is renewed.
@@ -32,14 +32,14 @@ func renewal(own, peer *x509.Certificate) (from, until time.Time) {
 
 // awaitRenewal waits until l is due for renewal. It returns false if l closes or its address is dropped first.
 func (d *dialing) awaitRenewal(l *link) bool {
-	if l.predecessor != nil { // one renewal at a time
+	if l.predecessor != nil { // wait until the connection that l replaced has closed, so that renewals do not overlap
 		select {
 		case <-l.predecessor:
 		case <-l.ctx.Done():
 		}
 	}
 	var renew time.Time
-	if d.s.role.beforeRetire != nil { // other roles cannot finish their work on an old connection
+	if d.s.role.beforeRetire != nil { // renew only if the role can finish its work on the old connection
 		renew = l.pipe.peer.renew
 	}
 	select {
@@ -51,8 +51,8 @@ func (d *dialing) awaitRenewal(l *link) bool {
 
 // dialSuccessor dials the connection that replaces l, which stays in use until then.
 //
-// It returns nil if l has closed, or must be retired without a successor. That happens after errNoSuccession, and
-// shortly before the certificates expire, because l may hold the listener's last slot.
+// It returns nil if l has closed, or must be closed before a replacement is dialed. The latter applies after
+// errNoSuccession, and shortly before the certificates expire, because l may hold the listener's last slot.
 func (d *dialing) dialSuccessor(l *link) *link {
 	ctx, cancel := context.WithDeadline(d.ctx, l.pipe.peer.renewBy)
 	defer cancel()
@@ -128,12 +128,12 @@ func (s *Socket) predecessorOfLocked(l *link) *link {
 	return nil
 }
 
-// queueBehind makes a Pusher's new connection l accept messages immediately, but write them only once old has closed.
-// The peer has handled the messages on old by then, so the order is preserved.
+// queueBehind makes a Pusher's new connection l accept messages immediately, but write them only once the old
+// connection has closed. The peer has handled the earlier messages by then, so the order is preserved.
 func (p *Pusher) queueBehind(old, l *link) {
 	l.out.Suspend()
 	p.wg.Go(func() {
-		if l.from == nil { // an accepted connection has no dialing that would retire old
+		if l.from == nil { // for dialed connections, keepRenewed closes the old one
 			p.rotation.remove(old.member)
 			old.finishWriting(old.ctx)
 		}

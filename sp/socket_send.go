@@ -10,7 +10,7 @@ import (
 	"github.com/parley-mesh/parley/sp/internal/stream"
 )
 
-// This file implements sending for the roles that have no rotation: either to all connections, or to the next one
+// This file implements sending for roles other than Requester and Pusher: either to all connections, or to the next one
 // with queue space.
 
 // countUnsent counts the unwritten messages of a closed connection, at most once. It is called both when the
@@ -25,8 +25,8 @@ func (s *Socket) countUnsent(l *link) {
 	})
 }
 
-// countLost counts and logs the messages that take removes. It calls take and updates the counters with mu held, so
-// that Shutdown sees the total even if a closing connection has taken the messages first.
+// countLost counts and logs the messages that the callback removes. It holds mu until the counters are updated, so that
+// Shutdown sees the total even if a closing connection removed the messages.
 func (s *Socket) countLost(mu *sync.Mutex, take func() (messages, bytes int)) {
 	mu.Lock()
 	messages, bytes := take()
@@ -49,7 +49,7 @@ func (s *Socket) loseAll(mu *sync.Mutex, kept *[][]byte) {
 func (s *Socket) shutdownSender(ctx context.Context) error {
 	messages, bytes := s.stats.sendLost.Load(), s.stats.sendLostBytes.Load()
 	err := s.shutdownLinks(ctx)
-	for _, l := range s.snapshot() { // links remain only if ctx is done
+	for _, l := range s.snapshot() { // connections remain only if ctx is done
 		s.countUnsent(l)
 	}
 	if s.role.loseKept != nil {
@@ -74,7 +74,8 @@ func (s *Socket) publish(op string, head []byte, parts [][]byte) error {
 	return s.wrapCall(op, err)
 }
 
-// sendAll queues a message on every connection that has space, except but. The caller may reuse parts afterward.
+// sendAll queues a message on every connection that has space, except the given one. The caller may reuse parts
+// afterward.
 func (s *Socket) sendAll(but *link, head []byte, parts ...[]byte) {
 	links, hasPeer, u := s.snapshot(), false, stream.Streaming
 	if len(links) > 1 {
@@ -116,7 +117,6 @@ func (s *Socket) sendOne(gone, over <-chan struct{}, head []byte, parts ...[]byt
 	return true
 }
 
-// offerOne queues a message on the next connection that has space, and reports whether there was one.
 func (s *Socket) offerOne(head []byte, parts [][]byte) bool {
 	links := s.snapshot()
 	first := int(s.roundRobin.Add(1) % uint64(max(len(links), 1)))

@@ -85,7 +85,7 @@ func (s *Socket) beginShutdown() {
 
 func (s *Socket) beginDraining() {
 	s.drainOnce.Do(func() {
-		s.mu.Lock() // see goUnlessDraining
+		s.mu.Lock() // so that goUnlessDraining starts no goroutine after this
 		s.drains.Store(true)
 		close(s.draining)
 		s.mu.Unlock()
@@ -103,10 +103,10 @@ func (s *Socket) closeListeners() {
 	}
 }
 
-// abort closes the listeners and connections immediately, without waiting for the links' goroutines.
+// abort closes the listeners and connections immediately, without waiting for their goroutines.
 func (s *Socket) abort() {
 	s.closeOnce.Do(func() {
-		s.mu.Lock() // see register
+		s.mu.Lock() // so that register adds no connection after this
 		s.closes.Store(true)
 		s.mu.Unlock()
 		close(s.closing)
@@ -129,8 +129,7 @@ func (s *Socket) Close() error {
 	return nil
 }
 
-// The code below lets a socket that is shutting down finish the handshakes whose peers may already have its header,
-// and so may be sending.
+// The code below lets handshakes in progress finish during a shutdown, because their peers may already be sending.
 
 // connectLingering is like connect, but lets a handshake in progress continue for a while after ctx is done.
 func (d *dialing) connectLingering(ctx context.Context, set *settings) (*link, error) {
@@ -140,7 +139,7 @@ func (d *dialing) connectLingering(ctx context.Context, set *settings) (*link, e
 		return nil, await.Cause(ctx)
 	}
 	connecting := ctx
-	if d.addr.foreign { // a foreign transport exchanges the headers during the dial
+	if d.addr.foreign { // a mangos transport exchanges the headers during the dial
 		longer, cancel := d.s.lingerAfter(ctx, lingerTime)
 		defer cancel()
 		connecting = longer
@@ -156,7 +155,7 @@ func (d *dialing) connectLingering(ctx context.Context, set *settings) (*link, e
 		return nil, err
 	}
 	l, err := d.s.add(p, d)
-	if err == nil && d.ctx.Err() != nil && !d.s.isDraining() { // drop may have run before the link was added
+	if err == nil && d.ctx.Err() != nil && !d.s.isDraining() { // the address may have been dropped before the connection was added
 		l.retire()
 	}
 	return l, err
@@ -177,8 +176,8 @@ func (s *Socket) awaitHandshakes(ctx context.Context) bool {
 	return s.changed.Await(&s.mu, ctx.Done(), s.closing, func() bool { return s.finishing == 0 })
 }
 
-// lingerAfter returns a context that is canceled delay after ctx is done, or earlier if the socket is then closed. It
-// is used to finish setting up a connection whose peer may already be sending.
+// lingerAfter returns a context that outlives ctx by delay, or until the socket is closed. It is used to finish setting
+// up a connection whose peer may already be sending.
 func (s *Socket) lingerAfter(ctx context.Context, delay time.Duration) (context.Context, context.CancelFunc) {
 	longer, cancel := context.WithCancelCause(context.WithoutCancel(ctx))
 	stop := context.AfterFunc(ctx, func() {

@@ -28,7 +28,7 @@ const maxURL = 300
 // An address is a parsed URL.
 type address struct {
 	scheme  string // the name in mangos' registry
-	rest    string // host:port for package net; for a foreign address, everything after ://
+	rest    string // host:port for package net; for a mangos transport, everything after ://
 	family  string // "4" or "6" to use only that IP version
 	foreign bool   // the address belongs to another mangos transport
 }
@@ -36,7 +36,7 @@ type address struct {
 func (a address) inner() string { return a.scheme + "://" + a.rest }
 
 // parseURL parses and validates an address. A listener may use an empty host or *, and port 0. If tlsConfig is set,
-// plaintext schemes are rejected, because addresses can also arrive by gossip. Schemes other than TCP belong to
+// plaintext schemes are rejected, so that a gossiped address cannot disable TLS. Schemes other than TCP belong to
 // imported mangos transports.
 func parseURL(url string, listen bool, tlsConfig *tls.Config) (address, error) {
 	bad := func(reason string) (address, error) { return address{}, badURL(url, reason) }
@@ -107,7 +107,8 @@ func resolveAlias(alias string) (scheme, family string) {
 	return alias, ""
 }
 
-// knownSchemes lists those of the common schemes that are available, because mangos cannot enumerate its registry.
+// knownSchemes lists the available schemes. It checks only the common ones, because mangos cannot enumerate its
+// registry.
 func knownSchemes() string {
 	known := []string{schemeTCP, schemeTLSTCP}
 	for _, s := range []string{"inproc", "ipc", "ws", "wss"} {
@@ -166,9 +167,8 @@ func (cfg Config) scheme() string {
 	return schemeTCP
 }
 
-// parseOffered is like parseURL, for an endpoint that a cluster member advertises. It accepts only tcp and tls+tcp. A
-// member can advertise any URL, and one such as ws:// implies neither that it speaks SP nor that it can be
-// authenticated.
+// parseOffered is like parseURL, for an endpoint that a cluster member advertises. It accepts only tcp and tls+tcp,
+// because a URL such as ws:// may not speak SP or support authentication.
 func parseOffered(url string, tlsConfig *tls.Config) (address, error) {
 	addr, err := parseURL(url, false, tlsConfig)
 	if (err != nil || addr.foreign) && !(codec.Endpoint{URL: url}).IsSP() {
