@@ -14,9 +14,9 @@ type share struct {
 	size int
 }
 
-// excess selects the entries to evict so that at most limit remains. It takes the oldest entries of the senders that
-// use the most. A sender that uses less than 1/64 of limit is treated as using that much, because otherwise many old
-// one-time senders would displace the latest entries of the few busy ones.
+// excess selects the entries to evict so that their remaining total size is at most limit. It takes the oldest entries
+// of the senders that use the most. Every sender counts as using at least 1/64 of limit, so that many old one-time
+// senders cannot displace the latest entries of a few busy ones.
 func excess[V any](all iter.Seq[V], limit int, of func(V) share) (oldest []V) {
 	type entry struct {
 		share

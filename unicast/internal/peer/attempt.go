@@ -19,16 +19,15 @@ type stage uint8
 
 const (
 	racing     stage = iota // the dialer is trying the direct path, and possibly intermediaries
-	directOnly              // no intermediary is left to wait for
+	directOnly              // only the direct path is left to wait for
 	connected               // the dialer has chosen a path, and the handshake is running
 )
 
 // An attempt is one dial for a link, including the handshake. The dialer tries the direct path, and may also use
 // intermediaries: other nodes, such as relays and homes, that help to reach the peer.
 //
-// An overdue attempt counts as failed, so that the next attempt can send a new SYN. The peer may just have a higher
-// latency than expected or be behind a slow relay, however. One overdue attempt at a time therefore keeps running,
-// and is still used if it connects.
+// An attempt that times out is overdue. It counts as failed, so that the next attempt can send a new SYN. Because the
+// peer may merely be slow, one overdue attempt at a time keeps running, and is still used if it connects.
 type attempt struct {
 	*attempts
 	limit   time.Duration // timeout for the dial, and separately for the handshake
@@ -102,8 +101,9 @@ func (a *attempt) run() {
 	}
 }
 
-// isFutile reports whether an overdue attempt would only keep sending SYNs to an overloaded peer, bypassing the
-// backoff. That requires a relay to have failed to reach the peer too, because otherwise the peer may just be slow.
+// isFutile reports whether an overdue attempt should be canceled, because it would only keep sending SYNs to an
+// overloaded peer. That is assumed only if a relay has also failed to reach the peer. Otherwise, the peer may just be
+// slow.
 func (a *attempt) isFutile() bool {
 	a.mu.Lock()
 	isSilent := a.stage == directOnly && errors.Is(a.intermediaryErr, underlay.ErrNoRoute)
@@ -137,7 +137,8 @@ func (a *attempt) connect(ctx context.Context) dialed {
 		}
 	}
 	if d.err == nil && !early {
-		// The peer has admitted this connection, so the next one may again send its first call early.
+		// The peer accepted this connection, so the next one may again send its first call before the handshake
+		// completes.
 		p.mu.Lock()
 		n.cautious = false
 		p.mu.Unlock()
@@ -191,7 +192,7 @@ func (a *attempt) reportDial(isOverdue bool) (final bool) {
 	}
 	l := a.link
 	if err == nil && l.pool.leaves.IsLeaf(l.peer.name) {
-		// A leaf is not dialed but asked to call back, so that is what has timed out.
+		// A leaf cannot be dialed, so the timeout means that it did not connect back.
 		err = errNoCallBack
 	}
 	err = withIntermediaryErr(cmp.Or(err, errNoConnection), intermediaryErr)
@@ -200,7 +201,7 @@ func (a *attempt) reportDial(isOverdue bool) (final bool) {
 	return final
 }
 
-// reportStall records a failure if the overdue attempt is in its handshake, and reports whether it is.
+// reportStall records a failure and returns true if the overdue attempt is stuck in its handshake.
 func (a *attempt) reportStall() bool {
 	a.mu.Lock()
 	stalls := a.stage == connected
@@ -245,8 +246,8 @@ func (a *attempt) reportFailure(err error) {
 	l.noteFailure(err, final)
 }
 
-// withIntermediaryErr appends the error from the intermediaries to err, unless err already contains it. It adds only
-// the text, because the claims of other nodes must not affect retry decisions.
+// withIntermediaryErr appends the error from the intermediaries to err, unless err already contains it. It does not
+// wrap that error, because reports from other nodes must not affect retry decisions.
 func withIntermediaryErr(err, intermediaryErr error) error {
 	if intermediaryErr == nil || errors.Is(err, intermediaryErr) {
 		return err

@@ -11,13 +11,13 @@ import (
 )
 
 // TCP delivers bytes in order, so a small call has to wait for everything that was written before it. To prevent this
-// head-of-line blocking, large calls use a separate bulk connection, which each class opens on demand.
+// head-of-line blocking, large calls use a separate bulk connection, which each traffic Class opens on demand.
 const (
-	largeCall = 16 << 10 // a call or reply above this size is bulk
-	SmallCall = 2 << 10  // calls above this size are bulk if those in flight exceed manyBytes in total
+	largeCall = 16 << 10 // calls or replies above this size in bytes use a bulk connection
+	SmallCall = 2 << 10  // smaller calls down to this size use it too, if those in flight exceed manyBytes in total
 	manyBytes = 64 << 10
 
-	noBulkTime = 5 * time.Second // how long bulk calls share the connection for calls after a failed dial
+	noBulkTime = 5 * time.Second // after a failed dial, how long large calls use the main connection instead
 	bulkTrips  = 4               // round trips for a call that opens a bulk connection: protocol query (1), dial (2) and the call itself (1)
 )
 
@@ -49,7 +49,9 @@ func (l *Link) WantsBulk(class Class, topic string, size int) bool {
 // should not use one.
 func (l *Link) BulkFor(slot *slots.Slot, class Class, topic string, size int) (Class, bool) {
 	if slot.IsSpare() {
-		return Lines, true // spare slots borrow the bulk connection of Lines, which is otherwise unused; the wire format allows no more classes
+		// Calls with a spare slot need a separate connection. They use the otherwise unused bulk connection of Lines,
+		// because the wire format allows no more classes.
+		return Lines, true
 	}
 	return class, l.WantsBulk(class, topic, size)
 }
@@ -60,7 +62,7 @@ func (l *Link) NoteReply(topic string, size int) {
 	if size > largeCall {
 		l.peer.largeReplies.Or(topicBit(topic))
 	} else if l.IsBulk() {
-		// The replies have become small, so the topic may return to the connection for calls.
+		// The replies have become small, so the topic may return to the main connection.
 		l.peer.largeReplies.And(^topicBit(topic))
 	}
 }
@@ -68,8 +70,8 @@ func (l *Link) NoteReply(topic string, size int) {
 // topicBit hashes a topic to one bit. A collision only causes unnecessary use of the bulk connection.
 func topicBit(topic string) uint64 { return 1 << (quickHash(topic) % 64) }
 
-// Bulk returns the bulk link of a class to the same instance as l, dialing it if necessary. l must be the link for
-// calls, and the caller must release the result. Bulk returns nil if the peer's release does not support bulk
+// Bulk returns the bulk link of a class to the same instance as l, dialing it if necessary. l must be a link of kind
+// Calls, and the caller must release the result. Bulk returns nil if the peer's release does not support bulk
 // connections, this node is near Config.MaxConnections, the dial fails, or ctx leaves no time for a dial.
 func (l *Link) Bulk(ctx context.Context, class Class) *Link {
 	p, n, kind := l.pool, l.peer, bulkKind(class)
@@ -108,8 +110,8 @@ func (l *Link) OpenBulk(class Class) *Link {
 	return bulk
 }
 
-// AwaitBulk waits until the peer has acknowledged all but the last spare bytes that are currently queued on the bulk
-// connection of a class. It returns early if that connection closes or ctx is done.
+// AwaitBulk waits until the data that is now queued on the bulk connection of a class has drained. spare is the number
+// of bytes that may remain unacknowledged. AwaitBulk returns early if the connection closes or ctx is done.
 func (l *Link) AwaitBulk(ctx context.Context, class Class, spare int) {
 	bulk := l.pool.Enter(bulkKind(class), l.peer.name)
 	if bulk == nil {

@@ -12,27 +12,27 @@ import (
 	"github.com/parley-mesh/parley/unicast/internal/series"
 )
 
-// carried holds the pushes that are carried over from a closed link to the next one. These are the pushes that the
-// link had accepted but not written, preceded by any repeats: pushes that a spliced link had written but still held,
-// unconfirmed, in its resendBuffer. They are sent first on the next link to the same instance, and are lost if none
-// can be written for IdleTimeout.
+// carried holds the pushes that are carried over from a closed link to the next one. These are the pushes that the link
+// had accepted but not written. If the link went through a relay or home, they are preceded by repeats: pushes that
+// were written but not confirmed. All are sent first on the next link to the same instance, and are lost if none can be
+// written for IdleTimeout.
 //
-// Exactly one goroutine is responsible for them: that of the link that is dialing or sending for them, or else that
-// of the last link that closed.
+// Exactly one goroutine is responsible for the pushes: that of the next link if there is one, and otherwise that of the
+// closed link.
 type carried struct {
 	stall
 	numbering *numbering
-	spliced   bool // the link was spliced, so an apparent failure of the peer may be that of an intermediary
+	spliced   bool // the link went through a relay or home, whose failure can look like a failure of the peer
 	pushes    []carriedPush
 	bytes     int           // total size of the frames
-	url       string        // from the last attempt
-	err       error         // from the last attempt
+	url       string        // the endpoint of the last attempt
+	err       error         // the error of the last attempt
 	sending   bool          // a link is queuing the pushes
 	guarded   bool          // the goroutine of a closed link is in redialForCarried
 	over      chan struct{} // closed when the pushes are queued or lost
 }
 
-// A stall records since when, and over how many links, no carried push has been written.
+// A stall tracks a period in which no carried push was written: when it began, and how many links have been tried.
 type stall struct {
 	since time.Time
 	tries int
@@ -59,7 +59,7 @@ func (c *carried) dropRepeats() (count int) {
 	return count
 }
 
-// carryUnwritten closes a push connection that ended with err, and keeps its unsent pushes for the next link.
+// carryUnwritten closes a push connection that failed with err, and keeps its unsent pushes for the next link.
 func (l *Link) carryUnwritten(err error) {
 	l.out.Shut()
 	if queued, _ := l.out.Queued(); queued > 0 || isDone(l.out) {
@@ -83,8 +83,8 @@ func (l *Link) carryUnwritten(err error) {
 
 	l.pool.mu.Lock()
 	defer l.pool.mu.Unlock()
-	// Progress restarts the timeout. A spliced link that stayed open also counts as progress, because a slow handler
-	// may prevent confirmations.
+	// Progress restarts the timeout for resending these pushes. A relayed link that stayed open counts as progress even
+	// if the peer confirmed nothing, because a slow handler can delay confirmations.
 	progressed := next > s.next || spliced && l.isOpen() && time.Since(l.openedAt) > confirmAfter
 	s.next, s.written, s.broke = next, max(s.written, written), err != errMoved
 	c := l.peer.carried
@@ -119,7 +119,7 @@ func (l *Link) toCarried(frames [][]byte) (pushes []carriedPush, size int) {
 		} else if d, ok := codec.ParseDefinition(frame); ok {
 			push.frame = d.Envelope
 		} else if _, ok := series.ParseStart(frame); ok {
-			// The next link sends a new Start.
+			// Drop the Start frame, because the next link sends its own.
 			continue
 		}
 		pushes, size = append(pushes, push), size+len(push.frame)
@@ -127,8 +127,8 @@ func (l *Link) toCarried(frames [][]byte) (pushes []carriedPush, size int) {
 	return pushes, size
 }
 
-// sendCarried queues the carried pushes on a new connection before it accepts users. The pushes get new IDs, because
-// a receiver treats a connection that starts with a lower number as an older one.
+// sendCarried queues the carried pushes on a new connection before any other push. The pushes get new IDs, because a
+// receiver considers a connection outdated if its first sequence number is lower than that of another.
 func (l *Link) sendCarried() error {
 	p, n := l.pool, l.peer
 	l.greetings = l.out.Stats().MessagesOut
@@ -224,8 +224,8 @@ func IsGone(cause error) bool {
 func (p *Pool) loseCarriedLocked(n *peer, cause error) {
 	c := n.carried
 	unconfirmed := c.dropRepeats() // these may have arrived, so they do not count as lost
-	// A receiver that shuts down gracefully reads such pushes and counts any that it does not handle, so they should
-	// not make this node's Shutdown fail.
+	// A receiver that shuts down gracefully reads the unconfirmed pushes and counts any that it does not handle. They
+	// should therefore not make this node's Shutdown fail.
 	if hasStopped := errors.As(cause, new(goneError)) && !NodeFailed(cause); !hasStopped {
 		p.Counters.Unconfirmed.Add(uint64(unconfirmed))
 	}

@@ -27,7 +27,7 @@ const (
 func ClassOf(topic string, job bool) Class {
 	family, _, _ := strings.Cut(topic, ".")
 	switch {
-	// A slot reservation also names a group, so this case must come before job.
+	// A slot reservation is also addressed to a group, so this case must come first.
 	case family == protocol.TopicLine:
 		return Lines
 	case job:

@@ -37,7 +37,7 @@ type attempts struct {
 	next chan struct{} // signaled when the latest attempt fails or becomes overdue; buffered
 
 	lingering  atomic.Pointer[attempt] // the overdue attempt that is still running
-	hasRetried atomic.Bool             // see attempt.reportFailure
+	hasRetried atomic.Bool             // callers have already waited for one extra attempt after a failure
 }
 
 func (all *attempts) start() {
@@ -58,7 +58,7 @@ func (all *attempts) win(d dialed) {
 	}
 }
 
-// dial waits for the links in after to close, and then retries connecting until it succeeds or l is retired.
+// dial connects to the peer, retrying until it succeeds or l is retired. It first waits for the given links to close.
 func (l *Link) dial(after []*Link) (connection, error) {
 	for _, earlier := range after {
 		select {
@@ -123,7 +123,7 @@ func (l *Link) stalls() int {
 	return 0
 }
 
-// noteFailure records a failed attempt. A final failure, which leaves no other path to wait for, wakes the waiting
+// noteFailure records a failed attempt. final means that no other path is left to wait for, and wakes the waiting
 // callers.
 func (l *Link) noteFailure(err error, final bool) {
 	p, n := l.pool, l.peer
@@ -133,7 +133,7 @@ func (l *Link) noteFailure(err error, final bool) {
 		// The link's users are already looking for another link.
 		return
 	}
-	if final || !l.hasFailed { // keep a final error, which also includes the errors from the intermediaries
+	if final || !l.hasFailed { // do not overwrite a final error, which has more detail, with a provisional one
 		l.dialErr, l.scheduleLocked().err = err, err
 	}
 	if final {
@@ -151,9 +151,9 @@ func (l *Link) noteFailure(err error, final bool) {
 
 // abandonIfUnwantedLocked cancels a dial that nothing is waiting for. pool.mu is held.
 //
-// A dial to a high-latency peer, to a leaf or through a relay can take longer than any single call waits, and each
-// new call would start over. While there are spare connections, such a dial therefore continues until the direct path
-// and the relays have failed once.
+// A dial to a high-latency peer, to a leaf or through a relay can take longer than any single call waits. If it were
+// canceled, each new call would start over. Such a dial therefore continues until the direct path and the relays have
+// failed once, provided that there are spare connections.
 func (l *Link) abandonIfUnwantedLocked() {
 	wanted := l.users.Count() > 0 || l.kind == Pushes && l.peer.carried != nil
 	far, triesRelays := dialTrips*l.peer.lastTrip > DialTimeout, l.dialErr != nil
@@ -195,8 +195,8 @@ func (l *Link) awaitOpen(ctx context.Context, policy WaitPolicy, failed <-chan s
 	}
 }
 
-// DialError returns the dial error of the link for calls to node, if both the direct path and the relays have failed.
-// Otherwise, it returns nil.
+// DialError returns the error from dialing the main connection to node, if both the direct path and the relays have
+// failed. Otherwise, it returns nil.
 func (p *Pool) DialError(node string) error {
 	p.mu.RLock()
 	defer p.mu.RUnlock()

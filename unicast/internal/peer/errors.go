@@ -76,8 +76,8 @@ func Busy(ctx context.Context, limit int, what string) error {
 	return fmt.Errorf("%w: %d %s: %w", ErrBusy, limit, what, await.Cause(ctx))
 }
 
-// TooManyCalls returns the error for a call that was waiting at the limit of calls in flight, and stopped waiting
-// because of cause.
+// TooManyCalls returns the error for a call that gave up waiting at the limit of calls in flight. cause is why it gave
+// up.
 func TooManyCalls(calls int, cause error) error {
 	return fmt.Errorf("%w: %d requests in flight, which is the current limit per peer (Config.InFlight): %w", ErrBusy, calls, cause)
 }

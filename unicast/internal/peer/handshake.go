@@ -59,7 +59,7 @@ func (s *dialRouter) pathOf(conn net.Conn, node string) path {
 	if route.Kind == underlay.RouteRelayed || route.Kind == underlay.RouteUnknown { // a concurrent dial has changed the route
 		route = underlay.Route{Kind: underlay.RouteDirect}
 	}
-	if spliced == nil { // a spliced socket's remote address would be that of a proxy
+	if spliced == nil { // on a forwarded connection, the remote address is not the peer's
 		route.Addr, _ = netip.ParseAddrPort(conn.RemoteAddr().String())
 	}
 	return path{Route: route}
@@ -70,7 +70,7 @@ type handshake struct {
 	node    string
 	ep      codec.Endpoint
 	options underlay.DialOptions
-	early   bool // see sp.Overlay
+	early   bool // send the first call before the handshake completes; see sp.Overlay
 
 	connected func(_ path, roundTrip time.Duration) // if not nil, called before the TLS and SP handshakes
 }
@@ -131,7 +131,8 @@ func (p *Pool) ProbeDirectly(ctx context.Context, node string, ep codec.Endpoint
 	return err
 }
 
-// greet sends the name of the relay to the peer. Every release that can be reached through a relay supports this.
+// greet tells the peer which relay forwards the connection. Every release that can be reached through a relay supports
+// this.
 func (l *Link) greet(ctx context.Context, conn connection, relay string) error {
 	c := control{pool: l.pool, node: l.peer.name, instance: l.Endpoint.Instance}
 	out, pushes := conn.(*sp.PushConn)
