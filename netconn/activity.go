@@ -8,8 +8,8 @@ import (
 	"github.com/parley-mesh/parley/sp"
 )
 
-// activeRate is the rate in bytes per second above which TCP acknowledgments show that the peer is alive. The kernel
-// of a frozen process also sends acknowledgments, but at this rate its buffer soon fills.
+// activeRate is the rate in bytes per second above which TCP acknowledgments show that the peer is alive. The kernel of
+// a frozen process also acknowledges data, but at this rate it soon stops because its buffer is full.
 const activeRate = 4 << 10
 
 // activity tracks when the peer of a Conn was last active. It samples counters, so Read and Write do not have to read

@@ -1,6 +1,5 @@
 package netconn
 
-// network is the name of the network in addresses and errors.
 const network = "parley"
 
 // Addr is the address of one end of a connection. The RemoteAddr method of a [Conn] returns an *Addr.

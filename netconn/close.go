@@ -11,7 +11,7 @@ func (c *Conn) Close() error {
 	return nil
 }
 
-// closeFor closes c gracefully if reason is net.ErrClosed, and otherwise so that the peer reads an error. It returns
+// closeFor closes c. If reason is net.ErrClosed, the close is graceful. Otherwise, the peer reads an error. It returns
 // false if c was already closed.
 func (c *Conn) closeFor(reason error) bool {
 	c.mu.Lock()
@@ -31,7 +31,7 @@ func (c *Conn) closeFor(reason error) bool {
 	return first
 }
 
-// endLocked interrupts pending calls and makes future ones fail with e. c.mu is held.
+// endLocked interrupts pending calls and makes future ones fail with e.
 func (c *Conn) endLocked(e *closeReason) {
 	c.ended.Store(e)
 	_ = c.socket.SetDeadline(interrupt)

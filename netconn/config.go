@@ -10,12 +10,12 @@ import (
 
 // Config sets the timeouts and limits of a [Network]. The zero value selects the defaults.
 type Config struct {
-	// DialTimeout is the timeout for each step of a dial: connecting to one node, and then the handshake,
-	// which is limited at both ends. The default is 10 s.
+	// DialTimeout applies separately to each step of a dial: connecting to a node, and the handshake. It also limits
+	// the handshake of an incoming connection. The default is 10 s.
 	DialTimeout time.Duration
 
-	// LostAfter is how long a peer may be marked as failed or left, with no data transferred, before its
-	// connections are closed. Connections survive a shorter partition. The default is 10 s.
+	// LostAfter is how long connections stay open after their peer is marked as failed or left, if no data is
+	// transferred. They therefore survive a shorter partition. The default is 10 s.
 	LostAfter time.Duration
 
 	// Linger is how long a closed connection keeps trying to deliver its remaining data to a peer that reads
@@ -52,5 +52,4 @@ func orDefault[T int | time.Duration](name string, field *T, standard T) error {
 	return nil
 }
 
-// maxPerPeer returns the share of MaxAccepted that one node may use.
 func (c *Config) maxPerPeer() int { return max(1, c.MaxAccepted/4) }

@@ -18,16 +18,15 @@ import (
 // Dial connects to the named listener on target, which is a node or a group such as "@api". The returned
 // connection is a [*Conn]. ctx applies only to the dial; canceling it later does not affect the connection.
 //
-// When dialing a group, Dial picks a random member. It fails over to the next member immediately if the
-// connection is refused, or after 250 ms without a response. Such a member is then tried last for five
-// seconds.
+// When dialing a group, Dial picks a random member. It fails over to the next member immediately if the connection is
+// refused, or after 250 ms without a response. For the next five seconds, dials try the skipped member last.
 //
 // Errors have the type [*DialError], and wrap one of this package's errors, a [*cluster.LookupError], a
 // [*codec.NameError], an error from package identity, a network error, or the context's cause.
 func (n *Network) Dial(ctx context.Context, target, listener string) (net.Conn, error) {
 	c, err := n.dial(ctx, route{target: target}, listener)
 	if err != nil {
-		return nil, err // avoid returning a non-nil interface that holds a nil *Conn
+		return nil, err
 	}
 	return c, nil
 }
@@ -35,14 +34,13 @@ func (n *Network) Dial(ctx context.Context, target, listener string) (net.Conn, 
 type route struct {
 	target     string // the node or group
 	member     string // the group member to try first, or "" for any
-	memberOnly bool   // try only member, which has just accepted a connection
+	memberOnly bool   // try no other member, because this one has just accepted a connection
 
 	// unneeded, if not nil, is cancelled when the connection is no longer wanted. A dial that is still queued then
 	// gives up. One that has started continues, so that the next request can use its connection.
 	unneeded context.Context
 }
 
-// group returns the group that is dialed, or "".
 func (r route) group() string {
 	if codec.IsGroup(r.target) {
 		return r.target
@@ -155,7 +153,7 @@ func (n *Network) connectOnce(ctx context.Context, node, listener string, r rout
 	c.closeSocket()
 
 	isOtherNode := errors.Is(err, identity.ErrNotMeant)
-	isGivenUp := ctx.Err() != nil || err == errHungUp // the peer's timeout may expire first
+	isGivenUp := ctx.Err() != nil || err == errHungUp // errHungUp counts too, because the peer may time out first
 	hasStalled := isGivenUp && handshake >= min(n.cfg.DialTimeout, max(stallTime, n.peers.slowThreshold(node)))
 	if !isOtherNode && !hasStalled {
 		return nil, false, err
@@ -166,8 +164,8 @@ func (n *Network) connectOnce(ctx context.Context, node, listener string, r rout
 
 var errHungUp = errors.New("the peer closed the connection during the handshake: it is shutting down, is overloaded, or rejects this node's certificate (see its log)")
 
-// open runs the dialer's side of the handshake within ctx. It calls releaseSlot before it waits for the reply,
-// because a slow application behind one listener must not block other dials to the node.
+// open runs the dialer's side of the handshake. It calls releaseSlot before waiting for the reply, so that one slow
+// listener does not block other dials to the node.
 func (c *Conn) open(ctx context.Context, member cluster.Member, listener, group string, releaseSlot func()) error {
 	n := c.network
 	third, spliced := c.socket.(*underlay.Spliced)

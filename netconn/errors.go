@@ -13,8 +13,8 @@ import (
 	"github.com/parley-mesh/parley/unicast"
 )
 
-// Errors for use with errors.Is. The first six are returned inside a [*DialError]. An error that shares its
-// name with one in package unicast also matches that error, and therefore the one in package parley.
+// Errors for use with errors.Is. The first six are returned inside a [*DialError]. ErrNoListener, ErrForbidden, ErrBusy
+// and ErrClosing also match their namesakes in packages unicast and parley.
 var (
 	// ErrNoListener means that the node has no listener with that name, or that nothing is listening on the
 	// local port that an agent exposes.
@@ -61,7 +61,6 @@ type closedError struct{}
 func (closedError) Error() string        { return "node is closed" }
 func (closedError) Is(target error) bool { return target == net.ErrClosed }
 
-// timeoutError matches both os.ErrDeadlineExceeded and context.DeadlineExceeded.
 type timeoutError struct{}
 
 func (timeoutError) Error() string { return os.ErrDeadlineExceeded.Error() }
@@ -146,8 +145,8 @@ func (e reservedError) Unwrap() []error { return []error{e.ReservedListenerError
 
 func lost(reason error) error { return fmt.Errorf("%w: %w", ErrLost, reason) }
 
-// cause strips the operation and the addresses from an error of package net, because the caller's error identifies
-// the node.
+// cause strips the operation and the IP addresses from an error of package net, because callers report the node's name
+// instead.
 func cause(err error) error {
 	if op, ok := errors.AsType[*net.OpError](err); ok && op.Net == "tcp" && op.Error() == err.Error() {
 		return op.Err

@@ -7,9 +7,8 @@ import (
 	"time"
 )
 
-// A fifoLock gives goroutines exclusive use of one direction of a Conn, in order of arrival. Unlike with a mutex, the
-// wait can be cancelled. A channel would allow that too, but slows small writes by several percent. The zero value is
-// unlocked.
+// A fifoLock gives goroutines exclusive use of one direction of a Conn, in order of arrival. Unlike a mutex, it lets a
+// waiter give up. A channel would too, but slows small writes by several percent. The zero value is unlocked.
 type fifoLock struct {
 	state atomic.Int32 // changes to or from lockContended only under mu
 

@@ -15,9 +15,9 @@ type networkFriend = friend.Field[networkAPI]
 // Listen is like Network.Listen, but each dialer waits until its connection's Answer is called.
 func (a networkAPI) Listen(name string) (net.Listener, error) { return a.n.listen(name, byOwner) }
 
-// Restrict limits the listeners whose names begin with prefix to the nodes for which allows returns true, even in an
-// unsecured cluster. This node then stops applying the policy to those names, in either direction. A call replaces
-// any earlier restriction.
+// Restrict controls access to the listeners whose names begin with prefix. Only nodes for which allows returns true may
+// dial them, even in an unsecured cluster. This node then no longer applies the policy to those names, whether dialing
+// or accepting. A call replaces any earlier restriction.
 func (a networkAPI) Restrict(prefix string, allows func(node string) bool) {
 	a.n.restriction.Store(&restriction{prefix, allows})
 }

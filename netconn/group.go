@@ -12,7 +12,6 @@ import (
 	"github.com/parley-mesh/parley/internal/net/dialrace"
 )
 
-// dialGroup connects to the first member that accepts the connection.
 func (n *Network) dialGroup(ctx context.Context, r route, listener string) (*Conn, error) {
 	members, err := n.candidates(ctx, r.target, listener)
 	if err != nil {

@@ -8,13 +8,13 @@ import (
 
 // While this node may have missed a revocation, a Conn writes nothing and buffers what it receives; see package gate.
 
-// beginHolding sets up that check after the handshake, and waits until the peer is known to be trusted.
+// beginHolding makes c obey the revocation gate after the handshake. It waits until the peer is known to be trusted.
 func (c *Conn) beginHolding(ctx context.Context) error {
 	if c.tls == nil {
 		return nil
 	}
 	gate := c.network.gate.Between(c.network.identity.Certificate(), c.proof.latest.Load().certificate)
-	first := gate.Permit(func() error { return c.checkCertificate(make(map[string]error)) }) // admit checks the policy
+	first := gate.Permit(func() error { return c.checkCertificate(make(map[string]error)) }) // the first check omits the policy, which admit checks
 	c.records.permit = gate.Permit(func() error { return c.checkTrust(make(map[string]error)) })
 	c.records.awaitPermit = func() error { return c.awaitPermit(&c.readDeadline) }
 	return first.Await(ctx)

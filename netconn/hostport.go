@@ -22,7 +22,7 @@ func (n *Network) Dialer(listener string) func(ctx context.Context, network, add
 	return func(ctx context.Context, kind, address string) (net.Conn, error) {
 		host, port, err := net.SplitHostPort(address)
 		if err != nil {
-			host, port = address, noPort // dial rejects an invalid name
+			host, port = address, noPort // an invalid name is rejected by n.dial
 		}
 		target := targetOfHost(host)
 		if !slices.Contains([]string{"tcp", "tcp4", "tcp6", network}, kind) {
@@ -70,7 +70,7 @@ func (c *portConn) RemoteAddr() net.Addr { return &c.far }
 
 type portAddr struct {
 	text   string
-	remote *Addr // as in localAddr
+	remote *Addr // the peer's address, for Caller
 }
 
 func (*portAddr) Network() string  { return network }
