@@ -80,9 +80,9 @@ func (n *Node) ReloadIdentity() error {
 
 const adviceIdentity = "give the node an identity (parley.Config.Identity, cluster.Config.Security or --identity)"
 
-// Warnings returns security settings that probably do not work as intended: those from
-// [identity.Identity.Warnings], and the use of only a [Config.Key] on a node that offers services to other
-// hosts. The node also logs each warning when it first applies.
+// Warnings lists security settings that probably do not work as intended, including those from
+// [identity.Identity.Warnings]. It also warns if a node offers services to other hosts with only a [Config.Key]. The
+// node logs each warning when it first applies.
 func (n *Node) Warnings() []identity.Warning {
 	switch {
 	case n.identity != nil:
@@ -185,8 +185,8 @@ func (n *Node) PublishRevocations(ctx context.Context, signed []byte) (map[strin
 // use the network, and the invitation may then be empty. The node renews its certificate automatically, and
 // [Node.Bootstrap] needs no additional seeds.
 //
-// If dir is empty, the subdirectory "identity" of cfg.DataDir is used. If the invitation allows a pattern of
-// names, cfg.Name selects one. The invitation never appears in errors.
+// If dir is "", the subdirectory "identity" of cfg.DataDir is used. If the invitation allows a pattern of names,
+// cfg.Name selects one. The invitation never appears in errors.
 func OpenSecurity(ctx context.Context, dir, invitation string, cfg Config) (*Security, error) {
 	if dir == "" && cfg.DataDir == "" {
 		return nil, errors.New("a node needs a directory for its private key; set an identity directory or a data directory")

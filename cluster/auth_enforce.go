@@ -34,7 +34,7 @@ func (v *verifier) watchIdentity() {
 		before := versionOf(n.identity)
 		v.applyIdentity()
 		select {
-		case <-reloaded: // reloaded by another caller
+		case <-reloaded:
 		case <-time.After(n.ticker.Until(interval)):
 			if _, err := n.identity.Reload(); err != nil {
 				n.quiet.Warn("cannot reload the identity; keeping the current one", "identity", n.identity.Dir(), "err", err)
@@ -101,7 +101,6 @@ func certificateError(id *identity.Identity, r *roster.Record) (err error) {
 	return err
 }
 
-// fullCheck describes the most recent check of all records and connections.
 type fullCheck struct {
 	identity <-chan struct{} // the value of Identity.Changed at the start of the check
 	period   uint64
@@ -111,9 +110,9 @@ type fullCheck struct {
 // maxCheckGap is the longest time between two full checks. Regular checks keep the members' certificates cached.
 const maxCheckGap = 10 * time.Minute
 
-// isCheckDueLocked reports whether a full check is needed, and if so records its start. One is needed after
-// maxCheckGap, or if the identity or the clock may have changed a certificate's validity. New records and connections
-// do not count, because they are checked on arrival. v.checking is held.
+// isCheckDueLocked reports whether all records and connections must be rechecked, and if so records the start of the
+// check. A check is due after maxCheckGap, or if an identity change or the passage of time may have changed a
+// certificate's validity. v.checking is held.
 func (v *verifier) isCheckDueLocked() bool {
 	id := v.node.identity
 	last, now := v.lastCheck, fullCheck{id.Changed(), friend.Of(id).Period(), time.Now()}
@@ -128,7 +127,7 @@ func (v *verifier) isCheckDueLocked() bool {
 // members whose certificates are valid again. It also closes connections that are no longer authorized.
 func (v *verifier) checkCertificates() {
 	n := v.node
-	n.sharing.Invalidate() // the revocation lists or the register may have changed
+	n.sharing.Invalidate() // the revocation lists or the certificate register may have changed
 	v.checking.Lock()
 	defer v.checking.Unlock()
 	if !v.isCheckDueLocked() {
@@ -142,12 +141,11 @@ func (v *verifier) checkCertificates() {
 		case r.Key == n.key && err != nil:
 			n.quiet.Warn("this node's certificate is not valid, so peers reject it", "err", err)
 		case r.Key == n.key || (err == nil) == (r.CertificateErr == nil):
-			// The record already reflects the certificate's validity.
 		default:
 			n.mu.Lock()
 			now := n.table.Get(r.Key)
 			switch {
-			case now == nil || !bytes.Equal(now.Seal, r.Seal): // applyLocked has checked the newer record
+			case now == nil || !bytes.Equal(now.Seal, r.Seal): // the record was removed, or replaced by one that applyLocked has checked
 			case err != nil && now.Alive():
 				n.storeLocked(v.withInvalidCertificate(now, err))
 			case err == nil && now.CertificateErr != nil:
@@ -184,7 +182,7 @@ func (v *verifier) guard(conn closer, check func() error) (release func()) {
 	return func() { v.guards.Delete(conn) }
 }
 
-// guardControl calls guard for a control connection, and releases it when the stream closes.
+// guardControl guards a control connection until its stream closes.
 func (v *verifier) guardControl(conn *control.Conn, stream *mlnet.ControlStream, check func() error) {
 	context.AfterFunc(stream.Context, v.guard(conn, check))
 }

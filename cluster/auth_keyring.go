@@ -42,7 +42,7 @@ type Keyring struct {
 
 	keyringFriend
 
-	// These fields support storage in the data directory; see keyFallback.
+	// These fields support keyFallback.
 	origin   string       // the ID of the first key in the file at path
 	fallback *keyFallback // nil unless a node uses the ring
 	unstored atomic.Pointer[identity.Warning]
@@ -137,7 +137,7 @@ func encodeKeyring(keys mlnet.Ring, since time.Time) (b []byte) {
 	return b
 }
 
-// IDs returns the IDs of the keys, the primary key first.
+// IDs returns the IDs of the keys, starting with the primary key.
 func (k *Keyring) IDs() []string {
 	var ids []string
 	for _, key := range k.all() {
@@ -174,8 +174,9 @@ func (k *Keyring) Add(secret []byte) (id string, err error) {
 	return KeyID(secret), k.change(func(s *keyState) error { return s.add(secret) })
 }
 
-// Use makes the key with the given ID the primary key, and records since with millisecond precision. Pass the
-// same time on all nodes; it must be later than that of the previous key.
+// Use makes the key with the given ID the primary key. The since argument is when the cluster starts using the key, and
+// is stored with millisecond precision. Pass the same time on all nodes; it must be later than that of the previous
+// key.
 //
 // It returns [ErrUnknownKey], or an error if the file cannot be written.
 func (k *Keyring) Use(id string, since time.Time) error {
@@ -249,7 +250,7 @@ type keyFallback struct {
 	log  *slog.Logger
 }
 
-// originMark starts a comment in the fallback copy. The comment holds the ID of the original file's primary key.
+// originMark starts the comment in the fallback copy that holds the ID of the original file's primary key.
 const originMark = "# in place of "
 
 // useFallback enables fallback storage in dataDir, and loads the keys stored there if they are newer.
@@ -308,14 +309,14 @@ func (k *Keyring) storeLocked(s *keyState) error {
 	case err == nil:
 		_ = os.Remove(k.fallback.path) // usually no fallback copy exists
 	default:
-		// The ring's own file is read-only, or its disk is full.
+		// The key file may be read-only, or its disk full.
 		err = fsutil.WriteFile(k.fallback.path, 0o600, append([]byte(originMark+k.origin+"\n"), text...))
 	}
 	k.noteStoredLocked(err)
 	return nil
 }
 
-// noteStoredLocked sets the warning that the keys could not be stored, or clears it if err is nil. k.changing is held.
+// noteStoredLocked updates the warning about unsaved keys. k.changing is held.
 func (k *Keyring) noteStoredLocked(err error) {
 	if err == nil {
 		k.unstored.Store(nil)

@@ -99,16 +99,15 @@ func (cl *charterLinks) homeDroppedLocked(hc *homeConn) {
 	}
 }
 
-// followsHomesLocked reports whether this node receives charter updates from its homes, where they support it.
-// Node.mu is held.
+// followsHomesLocked reports whether this node expects charter updates from its homes. Node.mu is held.
 func (n *Node) followsHomesLocked() bool { return n.selfLocked().Leaf || n.settings.Observer }
 
-// charterSharers returns the live nodes with which this node replicates the charter and the register of certificates as
-// a shared state. These are normally the members and the issuers. The list is empty if this node receives the charter
-// from its homes. For a leaf that has lost its homes, it holds the other live leaves.
+// charterSharers returns the live nodes with which this node replicates the charter and the certificate register. These
+// are normally the members and the issuers. The list is empty if this node receives the charter from its homes. A leaf
+// that has lost its homes replicates with the other live leaves.
 //
-// A leaf that runs release 0.4, or has a home that does, still compares its digest with the members. The publisher of a
-// change contacts such a leaf directly.
+// A leaf still synchronizes with the members if it or one of its homes runs release 0.4. The publisher of a change
+// contacts such a leaf directly.
 func (n *Node) charterSharers() []*roster.Record {
 	if n.identity == nil {
 		return nil
@@ -117,7 +116,7 @@ func (n *Node) charterSharers() []*roster.Record {
 	n.mu.RLock()
 	defer n.mu.RUnlock()
 	if n.selfLocked().Leaf && len(n.presence.conns) == 0 && !slices.Contains(issuers, n.name) {
-		// The uplink may have failed after only some leaves of the site received a revocation.
+		// A revocation may have reached only some of a site's leaves before they lost their homes.
 		return slices.DeleteFunc(slices.Collect(n.table.Listed()), func(r *roster.Record) bool { return !r.Leaf || !r.Alive() })
 	}
 	hasOldHome := slices.ContainsFunc(n.presence.conns, func(hc *homeConn) bool { return hc.level < wire.LevelFleet })

@@ -44,8 +44,7 @@ type listedRejection struct {
 	identityChanged <-chan struct{} // closed when this node's identity changes; nil without an identity
 }
 
-// isOutdated reports whether this node's certificate, CA or revocation list has changed since the rejection. A peer
-// that still fails is listed again on its next attempt.
+// isOutdated reports whether this node's certificate, CA or revocation list has changed since the rejection.
 func (r listedRejection) isOutdated() bool {
 	select {
 	case <-r.identityChanged:
@@ -168,7 +167,8 @@ func (v *verifier) noteProven(peer net.Addr, cert *x509.Certificate) {
 		return
 	}
 	if r := v.lastRefusal.Load(); r != nil && time.Since(r.Time) > refusalRepeats && v.node.isLeaf() {
-		// Clear the old refusal. If this leaf now rejects its home, no dial can show that the home accepts it again.
+		// Clear the old refusal here. If this leaf now rejects its home's certificate, no outgoing connection will
+		// succeed and clear it.
 		v.lastRefusal.CompareAndSwap(r, nil)
 	}
 	source := sourceOf(peer)
@@ -204,7 +204,7 @@ func (v *verifier) latestRejections() (all []Rejection) {
 // them as failed.
 type Refusal struct {
 	Node   string    // name or address of the latest such peer; empty if there is none
-	Time   time.Time // when the peer rejected it
+	Time   time.Time // time of the refusal
 	Reason string    // such as `rejects this node's certificate with "it is revoked"`
 	Remedy string    // suggested fix, such as issuing a new certificate
 }
@@ -247,9 +247,9 @@ func (v *verifier) refusal() Refusal {
 	return r.Refusal
 }
 
-// MajorityRefusal returns a Refusal if a majority of members reject this node for the same reason. They must be at
-// least two, and at least as many as the live members, including this one. Unlike Stats.Refusal, the result remains set
-// when another peer accepts this node.
+// MajorityRefusal returns a Refusal if most members reject this node for the same reason. The rejecting members must
+// number at least two, and at least as many as the live members, counting this node. Unlike Stats.Refusal, the result
+// remains set when another peer accepts this node.
 func (a nodeAPI) MajorityRefusal() Refusal {
 	n := a.n
 	n.verifier.mu.Lock()
