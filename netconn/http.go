@@ -152,9 +152,8 @@ func targetOfHost(host string) string {
 	return host
 }
 
-// dial makes a connection for the route in ctx. It discards a connection to a different member, because the pool
-// would store it under the wrong route, where it would get the chosen member's requests even after that member
-// recovers.
+// dial makes a connection for the route in ctx. If a different member than the chosen one accepts, dial discards the
+// connection. The pool would store it under the chosen member's route, and keep using it after that member recovers.
 func (t *transport) dial(ctx context.Context, _, _ string) (net.Conn, error) {
 	r := ctx.Value(routeKey{}).(route)
 	c, err := t.network.dial(ctx, r, t.listener)
@@ -173,8 +172,8 @@ func (t *transport) CloseIdleConnections() {
 	t.http2.pool.CloseIdleConnections()
 }
 
-// closeIdle frees capacity on the relay or home via, by closing the idle connections of every transport that uses it.
-// Package http cannot close idle connections selectively.
+// closeIdle frees capacity on the relay or home named by via. It closes all idle connections of each transport that
+// uses that node, because package http cannot close them selectively.
 func (n *Network) closeIdle(via string) {
 	crowding := make(map[*transport]struct{})
 	n.mu.Lock()

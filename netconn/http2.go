@@ -33,8 +33,7 @@ type sharedDial struct {
 	err  error
 }
 
-// errAskAgain is returned by a dial that waited for a sharedDial. Its request must ask the pool for a connection
-// again.
+// errAskAgain tells a request that waited for a sharedDial to ask the pool for a connection again.
 var errAskAgain = errors.New("another request has dialed")
 
 func newHTTP2Transport(base *transport) *http2Transport {
@@ -53,8 +52,9 @@ func (t *http2Transport) RoundTrip(req *http.Request) (*http.Response, error) {
 
 func (t *http2Transport) CloseIdleConnections() { t.base.CloseIdleConnections() }
 
-// dial deduplicates concurrent dials for a route. Package http would dial for each request of a burst and keep only
-// one connection. With MaxConnsPerHost, the requests would instead wait for an unresponsive node one after another.
+// dial deduplicates concurrent dials for a route. Package http would dial for each request of a burst and keep only one
+// connection. MaxConnsPerHost is no substitute, because requests would then wait for an unresponsive node one after
+// another.
 func (t *http2Transport) dial(ctx context.Context, kind, host string) (net.Conn, error) {
 	t.mu.Lock()
 	d, inProgress := t.dialing[host]

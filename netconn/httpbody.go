@@ -34,7 +34,7 @@ func (h *heldBody) forAttempt() io.ReadCloser {
 
 func (h *heldBody) Read(b []byte) (int, error) {
 	h.mu.Lock()
-	if h.closeDue { // the deferred Close could not interrupt this Read
+	if h.closeDue { // the body counts as closed, although Close was deferred
 		h.mu.Unlock()
 		return 0, http.ErrBodyReadAfterClose
 	}

@@ -20,13 +20,13 @@ const (
 	lingerPollMin = 2 * time.Millisecond
 	lingerPollMax = 250 * time.Millisecond
 
-	// Closing adds to the unacknowledged bytes: a FIN and, with TLS, a close_notify alert.
+	// These are the bytes that closing adds to the unacknowledged count: a FIN and, with TLS, a close_notify alert.
 	finSize         = 1
 	closeNotifySize = 24
 
-	// A relay or home acknowledges data before the peer has it, so on a spliced connection only the peer's close
-	// proves delivery. The Conn stops waiting for that close once the peer has sent more than splicedDiscard bytes,
-	// so that the peer gets a reset. During a shutdown, it waits for splicedShutdownTime.
+	// A relay or home acknowledges data before the peer has it, so on a relayed connection only the peer's close proves
+	// delivery. A closed Conn stops waiting for that close once it has discarded more than splicedDiscard incoming
+	// bytes, so that a peer that keeps sending gets a reset. During a shutdown, it waits only for splicedShutdownTime.
 	splicedDiscard      = 1 << 20
 	splicedShutdownTime = time.Second
 )
@@ -79,7 +79,7 @@ func (c *Conn) writeLastBytes(graceful bool) {
 	c.mu.Unlock()
 }
 
-// noteAbandoned records that c was given up before the peer had received all data. It counts each Conn only once.
+// noteAbandoned records that c was closed before the peer had received all data. It counts each Conn only once.
 func (c *Conn) noteAbandoned() {
 	c.mu.Lock()
 	first := !c.delivery.abandoned
@@ -98,7 +98,8 @@ func (c *Conn) deliveryState() delivery {
 
 // hasUndelivered reports whether any application data of a closed Conn is known not to have reached the next hop.
 func (c *Conn) hasUndelivered() bool {
-	pending := sp.ProgressOf(c.socket).Pending // read this first, so that endSize is set if it includes the FIN
+	// Read this before the delivery state, so that endSize is set if pending includes the FIN.
+	pending := sp.ProgressOf(c.socket).Pending
 	d := c.deliveryState()
 	return d.abandoned || c.records.holding.Load() || pending > d.endSize
 }
@@ -109,9 +110,9 @@ func (c *Conn) awaitDelivery(graceful bool, written <-chan struct{}) bool {
 	var (
 		progress  = sp.ProgressOf(c.socket)
 		moved     = time.Now()
-		discarded int // counted once the next hop has all data
+		discarded int // incoming bytes dropped after the next hop acknowledged all outgoing data
 	)
-	// The peer's close is also the only proof of delivery if the kernel does not report acknowledgments.
+	// Wait for the peer's close if the connection is relayed, or if the kernel does not report acknowledgments.
 	needsProof := graceful && (c.spliced || progress == sp.Progress{})
 	for interval := lingerPollMin; ; interval = min(2*interval, lingerPollMax) {
 		n, peerEnded := c.discard(interval)
@@ -135,11 +136,10 @@ func (c *Conn) awaitDelivery(graceful bool, written <-chan struct{}) bool {
 	}
 }
 
-// awaitEndedPeer replaces discard as the way to wait once the peer has stopped sending. It returns true if the next
-// hop has all data or the socket is broken, and otherwise false after interval.
+// awaitEndedPeer waits for delivery once the peer has stopped sending, when reads no longer block. It returns true if
+// the next hop has all data or the socket is broken, and otherwise false after interval.
 //
-// The kernel could deliver the remaining data on its own, but not after its host or container has stopped. A shutdown
-// must therefore also wait for a peer that has called CloseWrite.
+// The kernel would deliver the remaining data without this wait, but not if its host or container stops first.
 func (c *Conn) awaitEndedPeer(written <-chan struct{}, interval time.Duration) (done bool) {
 	timeout := time.After(interval)
 	select {

@@ -51,7 +51,7 @@ type listener struct {
 	answerer answerer
 
 	// network.mu guards these fields.
-	backlog  []*Conn // while it is full, dials are refused
+	backlog  []*Conn // connections waiting for Accept
 	reserved int     // backlog slots for connections whose reply is still being written
 	closed   error
 	changed  await.Notifier
@@ -93,7 +93,7 @@ func (l *listener) closeFor(reason error) {
 	}
 }
 
-// settle consumes a reserved slot. It adds c to the backlog if its handshake succeeded, and otherwise resets it.
+// settle uses the backlog slot reserved for c. It queues c if its handshake succeeded, and otherwise resets c.
 func (l *listener) settle(c *Conn, isIntact bool) {
 	n := l.network
 	n.mu.Lock()

@@ -35,10 +35,10 @@ type peer struct {
 	used    time.Time
 
 	took    time.Duration        // duration of the latest successful dial
-	avoided map[string]time.Time // by listener; when the node stops being avoided
+	avoided map[string]time.Time // when the node stops being avoided, by listener
 }
 
-// useLocked returns the entry for node, creating it if necessary, and prunes unused entries. p.mu is held.
+// useLocked returns the entry for node, creating it if necessary, and prunes unused entries.
 func (p *peers) useLocked(node string) *peer {
 	now := time.Now()
 	if now.Sub(p.pruned) > rememberTime {
@@ -93,7 +93,7 @@ func (p *peers) noteConnected(node string, relayed bool, took, handshake time.Du
 	e := p.useLocked(node)
 	e.took = took
 	if relayed {
-		e.took = 3 * handshake // exclude the time spent waiting for the direct path
+		e.took = 3 * handshake // an estimate that excludes the wait for the direct path
 	}
 }
 

@@ -14,8 +14,8 @@ import (
 	"github.com/parley-mesh/parley/internal/net/underlay"
 )
 
-// reach opens a raw connection to member, and also returns when the dial started. The underlay may queue the dial
-// first, which does not count toward Config.DialTimeout.
+// reach opens a raw connection to member, and also returns when the dial started. Time that the dial spends in the
+// underlay's queue does not count toward Config.DialTimeout.
 func (n *Network) reach(ctx context.Context, member cluster.Member, r route) (_ net.Conn, begun time.Time, _ error) {
 	addr, err := netip.ParseAddrPort(member.Addr)
 	if err != nil {
@@ -58,7 +58,8 @@ func (n *Network) reach(ctx context.Context, member cluster.Member, r route) (_ 
 
 func interrupted(ctx context.Context, directErr, relayErr error) error {
 	err := context.Cause(ctx)
-	if !errors.Is(err, timeoutError{}) { // a timeout must not look like the caller's cancellation
+	// Keep a timeout as it is, so that it does not look like the caller's cancellation.
+	if !errors.Is(err, timeoutError{}) {
 		err = await.Cause(ctx)
 	}
 	if directErr != nil && !errors.Is(directErr, ctx.Err()) && !errors.Is(directErr, context.Cause(ctx)) {

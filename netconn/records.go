@@ -16,7 +16,7 @@ import (
 const (
 	maxRecord = 16 << 10
 
-	// maxHeld is enough for one record, plus any control records that TLS sends automatically.
+	// maxHeld limits records.held to one record, plus any control records that TLS sends automatically.
 	maxHeld = 2 * maxRecord
 )
 
@@ -32,7 +32,7 @@ type records struct {
 	mu      sync.Mutex
 	held    []byte
 
-	// These fields delay reads while revocations may be missing; see hold.go.
+	// These fields delay reads while this node may have missed a revocation; see hold.go.
 	permit      *gate.Permit
 	awaitPermit func() error
 	unread      []byte // received data that is waiting for the permit

@@ -28,10 +28,9 @@ func (n *Network) StopListening() {
 // In a secured cluster, the peer of a connection that was still open reads all data and then gets [ErrLost]
 // instead of io.EOF.
 //
-// Dials in progress fail with [ErrClosed]. The error from Shutdown reports the number of connections whose
-// data was not delivered because ctx was done first, the peer became unreachable, or the peer read nothing for
-// [Config.Linger]. As with TCP, it is not an error if a peer closes or resets the connection before reading
-// everything.
+// Dials in progress fail with [ErrClosed]. Shutdown returns an error with the number of connections whose data was not
+// delivered. That happens if ctx is done first, the peer becomes unreachable, or the peer reads nothing for
+// [Config.Linger]. As with TCP, it is not an error if a peer closes or resets the connection before reading everything.
 func (n *Network) Shutdown(ctx context.Context) error {
 	defer n.Close()
 	n.stop()
