@@ -15,7 +15,7 @@ import (
 )
 
 const (
-	drainTimeout   = 5 * time.Second // how long the pushes of a retired link may make no progress
+	drainTimeout   = 5 * time.Second // how long a retired link waits for pushes that make no progress
 	reconcileEvery = time.Second     // how often a retired link with users rechecks the Directory
 	idleChecks     = 4               // number of idle checks per IdleTimeout
 )
@@ -53,27 +53,26 @@ type Link struct {
 
 	open     atomic.Bool   // written under pool.mu
 	users    wait.Gate     // calls that use or wait for the link; closed when the link is retired
-	used     atomic.Uint64 // see touch
+	used     atomic.Uint64 // value of pool.epoch at the last use
 	probing  atomic.Bool   // a goroutine started by Suspect or protocolSoon is running
 	watched  atomic.Bool   // a goroutine started by watchStuckLinks is running
-	reported atomic.Bool   // the link has been reported as silent
-	protocol atomic.Int32  // see KnownProtocol
-	relaying atomic.Int64  // bytes; see EnterRelay
+	reported atomic.Bool   // the link's silence has been logged
+	protocol atomic.Int32  // cached protocol level of the peer; 0 if unknown
+	relaying atomic.Int64  // bytes of the unanswered calls on a spliced link
 
-	stalledAt atomic.Pointer[time.Time] // see IsStalled
+	stalledAt atomic.Pointer[time.Time] // start of the silence that IsStalled reports
 
 	// pool.mu guards these.
 	isRetired bool
-	evicted   bool           // another link has taken its place in the connection limit
+	evicted   bool           // the link no longer counts toward MaxConnections
 	toLeaf    bool           // the peer was a leaf at the last attempt
 	dialErr   error          // the error of the last attempt
 	hasFailed bool           // an attempt has failed on both the direct path and the relays
 	failed    await.Notifier // notified on each such failure
-	stall     stall          // the stall of the carried pushes that the link took over
+	stall     stall          // retry state of the carried pushes that the link took over
 	openedAt  time.Time
 }
 
-// newLinkLocked returns a link that is not yet dialed. p.mu is held.
 func newLinkLocked(p *Pool, n *peer, kind Kind, ep codec.Endpoint) *Link {
 	l := &Link{
 		Endpoint: ep, pool: p, peer: n, kind: kind,
@@ -82,8 +81,8 @@ func newLinkLocked(p *Pool, n *peer, kind Kind, ep codec.Endpoint) *Link {
 	l.target = Target{Node: n.name, Topic: anyTopic, kind: kind, Link: l}
 	if kind != Pushes {
 		if n.slots == nil || n.slotsAt != ep {
-			// Create slots for a new endpoint. Later links to it share them, because calls on a retired link still
-			// count.
+			// Create slots for a new endpoint. Later links to that endpoint share them, so that calls on a retired link
+			// still count toward the limit.
 			n.slots, n.slotsAt = p.newSlots(), ep
 		}
 		l.numbers, l.slots = p.CallNumbers(n.name), n.slots
@@ -115,7 +114,7 @@ func (l *Link) IsRetired() bool { return l.users.IsClosed() }
 
 func (l *Link) Err() error { return context.Cause(l.ctx) }
 
-// run manages a link from the dial until it is closed. It dials once the links in after are closed.
+// run manages a link from the dial until it is closed. It waits for the given links to close before dialing.
 func (l *Link) run(after []*Link) {
 	conn, err := l.dial(after)
 	l.Conn, _ = conn.(*sp.RequestConn)
@@ -219,7 +218,7 @@ func (l *Link) drain(conn connection) (broke bool) {
 		case <-l.users.Empty():
 		case <-conn.Done():
 		case <-l.ctx.Done():
-		case <-time.After(reconcileEvery): // Providers does not report the failure of an unlisted node
+		case <-time.After(reconcileEvery): // poll, because Providers does not report the failure of a node that has withdrawn its endpoint
 			l.reconcile()
 			waiting = true
 		}
@@ -287,8 +286,8 @@ func (l *Link) retireLocked(cause error) {
 	}
 }
 
-// replace retires l, whose path may have failed, and aborts it once no data has been transferred for grace. Calls
-// that are still waiting for a reply are then retried on the next link.
+// replace retires l because its path may have failed. It aborts l once no data has been transferred for the grace
+// period, and unanswered calls are then retried on the next link.
 func (l *Link) replace(grace time.Duration) {
 	l.Retire(nil)
 	moving, stop := l.whileTransferring(l.ctx, grace)

@@ -19,16 +19,16 @@ import (
 
 // A monitor checks the liveness of one peer while any link to it is open.
 //
-// After one Heartbeat without data, the monitor pings over the link for calls, which it opens if there is only a push
-// link. If that ping is unanswered for another Heartbeat, it pings over a new connection:
+// After one Heartbeat without data, the monitor pings over the link of kind Calls, opening it if necessary. If that
+// ping is unanswered for another Heartbeat, the monitor pings over a new connection:
 //
 //   - If there is no answer, the peer is unresponsive, and all its links are aborted.
 //   - If there is an answer, only the link is silent, perhaps because a firewall has dropped its state, and the link
 //     is replaced. This happens at most once a minute, because the peer may also just have paused reading under load.
 //
-// A slow peer must not be mistaken for a silent one. Each step therefore gets a few round trips if that is longer
-// than a Heartbeat. Any data from the peer ends the check, and so does a slow transfer in progress; see
-// watchTransfers.
+// A slow peer must not be mistaken for a silent one. Each step therefore waits a few round trips if that is longer than
+// a Heartbeat. The check is canceled when any data arrives from the peer, or when watchTransfers finds a slow transfer
+// in progress.
 //
 // A single link can also be stuck while the peer responds on others; see stuck.go.
 type monitor struct {
@@ -133,16 +133,15 @@ func (m *monitor) check() {
 	}
 }
 
-// watchTransfers calls found if a link to the peer has a slow transfer in progress: the peer's kernel acknowledges
-// data, but more slowly than it was queued. A ping is then delayed in the network's buffers, so a missing reply does
-// not indicate a failure.
+// watchTransfers calls found if a link to the peer has a slow transfer in progress, meaning that data is acknowledged,
+// but more slowly than it was queued. A ping is then delayed in the network's buffers, so a missing reply does not
+// indicate a failure.
 //
-// Acknowledgments alone would not prove liveness, because the kernel also sends them for a frozen process. In that
-// case, however, they come immediately.
+// Prompt acknowledgments do not count, because the kernel sends those even for a frozen process.
 func (m *monitor) watchTransfers(ctx context.Context, found func()) {
 	before := make(map[*Link]sp.Progress)
 	for await.Sleep(ctx, m.Heartbeat/4) { // most checks finish before the first sample
-		m.watchStuckLinks() // run cannot do this while it waits for the check
+		m.watchStuckLinks() // the run loop is blocked during a check, so do its work here
 		for _, l := range m.openLinks(m.peer.name) {
 			then, sampled := before[l]
 			now := l.Progress()
@@ -158,8 +157,8 @@ func (m *monitor) watchTransfers(ctx context.Context, found func()) {
 	}
 }
 
-// pingOverLink pings over the link for calls, and returns the link that it tried, if any. The ping resets that link's
-// idle timeout only while a push link exists.
+// pingOverLink pings over the link of kind Calls, and returns the link that it tried, if any. While a push link exists,
+// the ping also keeps the Calls link from being closed as idle.
 func (m *monitor) pingOverLink(ctx context.Context) (*Link, error) {
 	m.mu.RLock()
 	l, pushing := m.peer.current[Calls], m.peer.current[Pushes] != nil
@@ -203,12 +202,12 @@ type pingResult int
 const (
 	pingUnanswered pingResult = iota
 	pingRejected              // the connection failed, but the peer is not silent
-	pingOverloaded            // only in a large fleet: the peer reported that it has no capacity for a handshake
+	pingOverloaded            // the peer is too busy for a handshake; used only by a leaf in a cluster with many leaves
 	pingAnswered
 )
 
-// pingOnNewConnection pings over a new connection that takes the same path as silent or, if that is nil, as another
-// open link.
+// pingOnNewConnection pings over a new connection with the same path as the silent link. If silent is nil, it uses the
+// path of another open link.
 func (m *monitor) pingOnNewConnection(ctx context.Context, silent *Link) pingResult {
 	node := m.peer.name
 	ep, err := m.Directory.Lookup(node, ServiceCalls)
@@ -309,9 +308,9 @@ func (m *monitor) reportSilentLink(l *Link) {
 }
 
 // Suspect is called when nothing arrived on l for the whole duration of a call. The handler may be slow, or the peer
-// may be gone, which TCP takes minutes to detect. Suspect retires the link, but lets calls in flight finish. If the
-// call was short or the link is spliced, a new link would cost as much as the call, so Suspect retires it only if a
-// ping fails.
+// may be gone, which TCP takes minutes to detect. Suspect therefore retires the link, but lets calls in flight finish.
+// If the call was short or the link is forwarded by another node, reconnecting is relatively expensive, so Suspect
+// retires the link only if a ping fails.
 func (l *Link) Suspect(silence time.Duration) {
 	l.pool.mu.RLock()
 	crawled := l.peer.slowTransferAt
@@ -335,10 +334,10 @@ func (l *Link) Suspect(silence time.Duration) {
 	}
 }
 
-// timeForSlowPeer returns how much longer to wait on a silent link before trying a new connection. It is zero unless
-// this node is a leaf in a large fleet and the member's host is still acknowledging data. In that case the path
-// works, and new handshakes from all leaves would turn a brief stall of the member into a lasting one. If the member
-// is frozen, the homes report its failure.
+// timeForSlowPeer returns how much longer to wait on a silent link before trying a new connection. Waiting prevents a
+// storm of handshakes, which would turn a brief stall of the peer into a lasting one. The result is zero unless this
+// node is one of many leaves and the peer's host is still acknowledging data. If the peer is frozen, the homes report
+// its failure.
 func (l *Link) timeForSlowPeer() time.Duration {
 	window := l.pool.fleet.RedialWindow()
 	if window == 0 || l.Spliced || l.pool.leaves.IsLeaf(l.peer.name) {
@@ -350,7 +349,7 @@ func (l *Link) timeForSlowPeer() time.Duration {
 	return 2 * window
 }
 
-// IsStalled reports whether l is silent, and is being kept open only because of timeForSlowPeer.
+// IsStalled reports whether l has stopped responding, and is still open only because a slow peer gets extra time.
 func (l *Link) IsStalled() bool {
 	since := l.stalledAt.Load()
 	return since != nil && !l.Conn.LastRead().After(*since)
@@ -360,8 +359,8 @@ func (l *Link) Responds(ctx context.Context, timeout time.Duration) bool {
 	return l.ping(ctx, timeout) == nil
 }
 
-// maySkipCheck reports whether a liveness check can be skipped. In a large fleet, pings on idle links would cost a
-// central receiver more than the messages do, so a leaf sends them only once every two redial windows.
+// maySkipCheck reports whether a liveness check can be skipped. With many leaves, pings on idle links would cost a
+// central receiver more than the messages do. A leaf then pings only once per two RedialWindows.
 func (m *monitor) maySkipCheck() bool {
 	if time.Since(m.lastHeard()) >= 2*m.fleet.RedialWindow() || m.HasStreams(m.peer.name) {
 		return false

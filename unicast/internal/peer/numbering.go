@@ -7,8 +7,8 @@ import (
 	"github.com/parley-mesh/parley/unicast/internal/series"
 )
 
-// numberedPeers is the minimum number of nodes whose numbering is remembered. The numbering outlives the peer entry,
-// because a node that was listed as failed may return, and has then probably missed pushes.
+// numberedPeers is the minimum number of nodes whose push numbering is remembered. The numbering outlives the peer
+// entry, so that a node that returns after a failure can detect the pushes that it missed.
 const numberedPeers = 4096
 
 // numbering is the sender's state for a series of pushes; see package series. The push links to a node run one at a
@@ -16,7 +16,7 @@ const numberedPeers = 4096
 type numbering struct {
 	instance uint64 // the receiver's instance ID
 	id       uint64
-	next     uint64 // the number of the first carried push, or else of the next new one
+	next     uint64 // the number of the first carried push or, if there is none, of the next push
 	written  uint64 // no push with this number or higher has been completely written
 	broke    bool   // the latest link ended without a graceful close by the peer
 }
@@ -24,8 +24,8 @@ type numbering struct {
 // repeats returns how many of the carried pushes have already been written once.
 func (s *numbering) repeats() int { return int(max(s.written, s.next) - s.next) }
 
-// continueSeries sends the position at which l continues the series of earlier links, or starts a new series if that
-// is not possible. c holds the carried pushes that l is about to send, or is nil.
+// continueSeries tells the peer which push number l starts with, so that l continues the series of earlier links. If
+// that is not possible, it starts a new series. c holds the carried pushes that l is about to send, or is nil.
 func (l *Link) continueSeries(c *carried) error {
 	p, node := l.pool, l.peer.name
 	p.mu.Lock()
@@ -38,8 +38,8 @@ func (l *Link) continueSeries(c *carried) error {
 
 	continues := s != nil && s.instance == l.Endpoint.Instance && s.next+s.written > 0
 	if continues && s.broke && l.KnownProtocol() == protocol.LevelUnknown && p.hasSlotForCalls(l.peer) {
-		// Querying the protocol level needs a connection for calls, which is worthwhile only if pushes may be
-		// missing.
+		// Only peers at LevelPushSeries can continue a series. Querying the level needs another connection, so do it
+		// only if pushes may be missing.
 		ctx, cancel := context.WithTimeout(l.ctx, p.TimeFor(node, 3*dialTrips, DialTimeout))
 		defer cancel()
 		_, _ = p.Protocol(ctx, node) // on failure, a new series starts

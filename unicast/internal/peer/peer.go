@@ -2,7 +2,7 @@
 //
 // A [Pool] has one peer for each node that it communicates with. The peer holds all state for that node: its
 // connections, unwritten pushes, liveness, presence in the Directory and protocol level. The Pool's lock guards all
-// peers, except for their slots, and is the only lock in this package that a message on an open connection needs.
+// peers, except for their slots.
 //
 // A [Link] is one connection, over the path that the node's dialer has chosen. A single goroutine manages it from the
 // dial until it is closed.
@@ -56,11 +56,11 @@ type peer struct {
 
 	slots        *[Classes]slots.Pool // nil until the first link for calls
 	slotsAt      codec.Endpoint       // the endpoint that slots belongs to; a new endpoint gets new slots
-	largeReplies atomic.Uint64        // bit set of topics; see NoteReply
-	noBulkUntil  time.Time            // see Link.Bulk
+	largeReplies atomic.Uint64        // bit set of hashed topics whose replies are large
+	noBulkUntil  time.Time            // no bulk connection is dialed until this time, after a failed dial
 
 	lastTrip       time.Duration // round-trip time of the latest connection
-	cautious       bool          // the peer did not admit the latest connection, so the next dial must not send a call early
+	cautious       bool          // the peer rejected the latest connection, so the next dial must wait to be accepted before it sends a call
 	slowTransferAt time.Time     // when a liveness check last found a slow transfer in progress
 
 	schedules [firstBulk]schedule // dial schedules, indexed by Kind.endpoint
@@ -69,7 +69,7 @@ type peer struct {
 	silent      time.Time          // when the peer started failing liveness checks; reset by a direct connection
 	replaced    time.Time          // when a silent connection was last replaced
 	gone        time.Time          // when the node was first found missing from the Directory; reset when it is found again
-	called      bool               // the node has had an endpoint for calls, even if Follow missed that update
+	called      bool               // this node has tried to call the peer at a listed endpoint
 
 	protocol   int    // protocol level; see codec.Protocol
 	protocolOf uint64 // the instance to which protocol applies
@@ -78,7 +78,6 @@ type peer struct {
 	cancelling bool   // a goroutine is sending cancels
 }
 
-// peerLocked returns the state for node, creating it if necessary. p.mu is held.
 func (p *Pool) peerLocked(node string) *peer {
 	n := p.peers[node]
 	if n == nil {
@@ -140,7 +139,7 @@ func (p *Pool) updatePresence(set map[string]codec.Endpoint) {
 	p.changed.Notify()
 }
 
-// noteGoneLocked records the time at which a previously called node went missing from the Directory. p.mu is held.
+// noteGoneLocked records the time at which a previously called node went missing from the Directory.
 func (n *peer) noteGoneLocked() {
 	if n.called && n.gone.IsZero() {
 		n.gone = time.Now()

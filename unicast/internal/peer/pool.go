@@ -57,7 +57,7 @@ type Pool struct {
 	fleet      wiring.FleetSizer
 	seed       maphash.Seed
 	targets    [1024]atomic.Pointer[Target]
-	epoch      atomic.Uint64 // see Link.touch
+	epoch      atomic.Uint64 // logical clock for Link.used
 
 	draining atomic.Bool     // Shutdown has started, and its context limits how long links drain
 	ctx      context.Context // canceled by Close
@@ -97,8 +97,8 @@ func NewPool(cfg Config) *Pool {
 	return p
 }
 
-// Warn logs a warning from a separate goroutine. Its callers may hold a lock or have calls waiting for them, and a
-// log handler may block or use the Messenger.
+// Warn logs a warning from a separate goroutine, because a log handler may block or use the Messenger. It is therefore
+// safe to call with a lock held.
 func (p *Pool) Warn(msg string, args ...any) {
 	select {
 	case p.logSlots <- struct{}{}:
@@ -150,9 +150,9 @@ func (p *Pool) Connect(ctx context.Context, kind Kind, node string, policy WaitP
 	}
 }
 
-// join adds the caller as a user of the link to ep, creating the link if necessary. If the current link has a
-// different endpoint, that may be newer than the caller's lookup. join then returns nil, unless sure indicates that
-// the caller has repeated the lookup.
+// join adds the caller as a user of the link to ep, creating the link if necessary. If the current link has a different
+// endpoint, ep may be out of date, so join returns nil and the caller repeats the lookup. On that second try, sure is
+// true, and join replaces the link.
 func (p *Pool) join(kind Kind, node string, ep codec.Endpoint, sure bool) (_ *Link, failed <-chan struct{}, _ error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -216,7 +216,6 @@ func (p *Pool) startLinkLocked(n *peer, kind Kind, ep codec.Endpoint) error {
 	return nil
 }
 
-// linksLocked yields all links. p.mu is held.
 func (p *Pool) linksLocked(yield func(*Link) bool) {
 	for _, n := range p.peers {
 		for _, l := range n.links {

@@ -55,8 +55,8 @@ func (l *Link) EnterRelay(size int) time.Duration {
 // LeaveRelay records the end of a call of size bytes.
 func (l *Link) LeaveRelay(size int) { l.relaying.Add(-int64(size)) }
 
-// whileTransferring returns a context that is canceled once no data has been transferred on l for silence, or for
-// three round trips if that is longer. The caller must call stop.
+// whileTransferring returns a context that is canceled once no data has been transferred on l for the given duration,
+// or for three round trips if that is longer. The caller must call stop.
 func (l *Link) whileTransferring(ctx context.Context, silence time.Duration) (_ context.Context, stop func()) {
 	ctx, cancel := context.WithCancel(ctx)
 	var watch sync.WaitGroup
@@ -129,8 +129,8 @@ func (p *Pool) LastProgressOf(node string, class Class) time.Time {
 func (p *Pool) RoundTrip(node string) time.Duration {
 	var busy, idle time.Duration
 	for _, l := range p.openLinks(node) {
-		// The estimate of an idle link is stale, so use its minimum instead. Pings keep the estimate of the link for
-		// calls current.
+		// The estimate of an idle link is stale, so use its minimum instead. The Calls link is an exception, because
+		// pings keep its estimate current.
 		if progress := l.Progress(); progress.Pending > 0 || l.kind == Calls {
 			busy = max(busy, progress.RoundTrip)
 		} else {
