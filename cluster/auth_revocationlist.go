@@ -68,8 +68,8 @@ func (v *revocations) Merge(signed []byte) error {
 }
 
 // store writes the lists to the identity directory, or to the data directory if that fails. It writes nothing if the
-// stored files are already current. The result unusable is the error from loading the existing file in the identity
-// directory.
+// stored files are already current. The returned error describes a problem with the previous file in the identity
+// directory, not a failed write.
 func (v *revocations) store() (written bool, unusable error) {
 	v.storing.Lock()
 	defer v.storing.Unlock()
@@ -82,7 +82,7 @@ func (v *revocations) store() (written bool, unusable error) {
 	for i, path := range paths {
 		signed, _ := fsutil.ReadRegular(path, identity.MaxPublished) // an unreadable file counts as empty
 		stored = slices.Concat(stored, signed, []byte("\n"))
-		if i == 0 && !bytes.Equal(signed, v.Snapshot()) { // a newer list may just have been copied there
+		if i == 0 && !bytes.Equal(signed, v.Snapshot()) { // an operator may just have copied a newer list into the identity directory
 			_, unusable = n.identity.AcceptPublished(signed)
 		}
 	}
@@ -146,7 +146,7 @@ func (v *revocations) confirmAll(ctx context.Context, signed []byte) map[string]
 		if r.Key == n.key || r.Status == roster.Left || certificateError(n.identity, r) != nil {
 			continue
 		}
-		slots <- struct{}{} // ignoring ctx here is safe, because every query releases its slot soon after ctx is done
+		slots <- struct{}{}
 		wg.Go(func() {
 			defer func() { <-slots }()
 			err := v.confirm(ctx, r, signed)
@@ -159,7 +159,6 @@ func (v *revocations) confirmAll(ctx context.Context, signed []byte) map[string]
 	return results
 }
 
-// confirm polls a member until it has the list or the dial timeout expires.
 func (v *revocations) confirm(ctx context.Context, r *roster.Record, signed []byte) error {
 	switch {
 	case !wire.HasOnePort(r.Instance):

@@ -133,8 +133,8 @@ func (t *trustHost) Go(f func()) bool             { return t.n.spawn(f) }
 // The rest of this file contains the join steps in which a node with an identity learns about revocations.
 
 // greetAndJoin exchanges charters and revocations with the node at addr (the greeting), and then calls join. Most
-// greeting errors are not returned, because join reports the problem better. The argument of join is true if the peer's
-// release is known to support dial-back.
+// greeting errors are not returned, because join reports the problem better. dialsBack tells join that the peer is
+// known to support the dial-back reachability test.
 func (j *joiner) greetAndJoin(ctx context.Context, addr netip.AddrPort, join func(dialsBack bool) error) error {
 	n := j.node
 	if n.trust == nil {
@@ -163,7 +163,6 @@ func (j *joiner) greetAndJoin(ctx context.Context, addr netip.AddrPort, join fun
 	return err
 }
 
-// explainByGreeting uses the greeting's result to refine a certificate error from a join.
 func (j *joiner) explainByGreeting(err, greeting error) error {
 	n := j.node
 	refusal, refused := greeting.(*trust.Refusal)
@@ -181,8 +180,8 @@ func (j *joiner) explainByGreeting(err, greeting error) error {
 	return err
 }
 
-// catchUpAround runs the attempts of a join. If the node was alone, it also requests missed revocations and waits for
-// the responses. The result interrupted is true if that wait was cancelled.
+// catchUpAround calls attempts to join the cluster. If the node was alone, it also requests missed revocations and
+// waits for the responses. It reports whether that wait was interrupted.
 func (j *joiner) catchUpAround(ctx context.Context, attempts func() []error) (errs []error, interrupted bool) {
 	if j.node.trust == nil || !j.node.view.isAlone() {
 		return attempts(), false
@@ -193,9 +192,9 @@ func (j *joiner) catchUpAround(ctx context.Context, attempts func() []error) (er
 	return errs, slices.Contains(errs, nil) && j.awaitCatchUp(ctx) != nil
 }
 
-// awaitCatchUp completes the join of a node that was alone, by waiting until it has caught up on revocations. It then
-// joins the members that responded but are not yet listed. The seed may not know them, if it was revoked or started
-// separately.
+// awaitCatchUp waits until a newly joined node has received the revocations that it missed. It then joins any members
+// that answered the catch-up requests but are not listed yet. A seed that was revoked or started separately may not
+// know those members.
 func (j *joiner) awaitCatchUp(ctx context.Context) error {
 	n := j.node
 	ctx, cancel := context.WithCancel(ctx)
@@ -225,7 +224,7 @@ func (n *Node) startTrust() {
 		Ping:    wire.Labeled(n.settings.Cluster, wire.Message(wire.KindPing, "Node", "")),
 		Timeout: n.settings.profile.retryDial, Grace: n.settings.profile.joinGrace / 2,
 	})
-	// Add fails if the charter exceeds the size limit. Greetings still distribute the charter then.
+	// Add fails if the charter exceeds the size limit. Such a charter is still exchanged when nodes join.
 	t.shared, _ = n.sharing.Add(share.CharterState, trust.Shared{Manager: n.trust}, share.Traits{})
 	n.protocols = append(n.protocols, newCharterLinks(n))
 	if !n.settings.Hidden && len(t.Remembered()) > 0 {

@@ -41,9 +41,9 @@ type verifier struct {
 	lastCheck fullCheck
 
 	mu         sync.Mutex                             // guards this block
-	missing    map[identity.Fingerprint]time.Time     // certificates that a short seal referred to but this node lacks, with the time
+	missing    map[identity.Fingerprint]time.Time     // when each certificate that a short seal referred to was found missing
 	rejections []listedRejection                      // oldest first
-	refusals   map[netip.AddrPort]*certificateRefusal // most recent refusal from each member
+	refusals   map[netip.AddrPort]*certificateRefusal // most recent refusal of this node's certificate, by member
 }
 
 func newVerifier(n *Node) *verifier {
@@ -65,8 +65,8 @@ var (
 	errSigned   = errors.New("the record is signed, but this node has no certificate to verify it; start this node with a certificate")
 )
 
-// parseRecord decodes and verifies an instance's record, and counts any rejection. A signed record contains its own
-// address, so addr applies only to an unsigned one.
+// parseRecord decodes and verifies a node record, and counts any rejection. A signed record contains its own address,
+// so addr applies only to an unsigned one.
 func (v *verifier) parseRecord(raw []byte, addr netip.AddrPort) (_ *roster.Record, err error) {
 	n := v.node
 	rejected := &n.stats.Rejected
@@ -124,7 +124,7 @@ func (v *verifier) verifySeal(name string, seal []byte, purpose string, message 
 var replyRate = pace.Rate{Every: 40 * time.Millisecond, Burst: 1}
 
 // signRequest returns the payload of a signed request. Without the signature, anyone with the gossip key could forge
-// requests and exhaust this node's replyRate at the peer.
+// requests and use up this node's rate limit at the peer.
 func (v *verifier) signRequest(kind byte, body []byte) (_ []byte, err error) {
 	q := wire.Request{Kind: kind, Number: v.requestsSent.Add(1), Body: body}
 	q.Seal, err = v.node.publisher.newSeal(purposeRequest, q.Signed()...)
@@ -150,7 +150,6 @@ func (v *verifier) acceptRequest(q wire.Request, from *roster.Record) bool {
 	key := fmt.Sprintf("%02x%s", q.Kind, from.Key)
 	if n.identity != nil {
 		if q.Number <= v.requestsSeen[key] {
-			// The request was replayed or arrived out of order.
 			return false
 		}
 		if len(v.requestsSeen) > 4*n.table.Live+1024 {
@@ -161,8 +160,8 @@ func (v *verifier) acceptRequest(q wire.Request, from *roster.Record) bool {
 	if current := n.table.Current(from.Name); current != nil && current.Key == from.Key {
 		return n.limiter.Allow(key, replyRate)
 	}
-	// All other instances of a name share one limit. Otherwise, many instances could be used to flood a third party
-	// with replies. The burst allows for observers that share a certificate.
+	// Apart from the current instance, all instances of a name share one rate limit. Otherwise, many instances could be
+	// used to flood a third party with replies. The burst allows for observers that share a certificate.
 	return n.limiter.Allow(key[:2]+from.Name, pace.Rate{Every: replyRate.Every, Burst: 8})
 }
 
@@ -218,8 +217,8 @@ func peerAddr(peer *memberlist.Node) netip.AddrPort {
 //
 // A node never dials the address in a record that it cannot verify yet.
 
-// largeSeal is the size of a full seal, in bytes, above which a node may switch to short seals. Older releases reject
-// short seals, so a node with a smaller seal never switches just to fit its tags.
+// largeSeal is the size of a full seal, in bytes, above which a node may switch to short seals. A node with a smaller
+// seal never switches, even to make its tags fit, because older releases reject short seals.
 const largeSeal = 320
 
 func (v *verifier) noteMissing(f identity.Fingerprint) {
@@ -243,7 +242,7 @@ func (p *publisher) newSeal(purpose string, message ...[]byte) ([]byte, error) {
 	return p.node.identity.Seal(purpose, message...)
 }
 
-// certificatePacket caches the message that announces this node's certificate, which it carries as a full seal.
+// certificatePacket caches the message that announces this node's certificate.
 type certificatePacket struct{ certificate, msg []byte }
 
 // spreadCertificate sends the certificate to all members, if the node uses short seals and has not sent it yet.
@@ -281,8 +280,8 @@ func (v *verifier) handleCertificate(seal []byte) {
 	}
 }
 
-// fetchCertificates asks the node at addr for the certificates that were found missing since the time began. It reports
-// whether any of them is known afterward.
+// fetchCertificates asks the node at addr for the certificates that were found missing at or after the given time. It
+// reports whether any of them is known afterward.
 func (v *verifier) fetchCertificates(ctx context.Context, addr netip.AddrPort, began time.Time) bool {
 	n := v.node
 	v.mu.Lock()
@@ -294,7 +293,7 @@ func (v *verifier) fetchCertificates(ctx context.Context, addr netip.AddrPort, b
 	}
 	v.mu.Unlock()
 	known := func(f identity.Fingerprint) bool { return n.identity.Remembered(f) != nil }
-	// Some may have arrived in a handshake or packet in the meantime.
+	// Some certificates may have arrived in the meantime.
 	if unknown := slices.DeleteFunc(slices.Clone(wanted), known); len(unknown) > 0 {
 		if err := n.transport.FetchCertificates(ctx, addr, unknown); err != nil && ctx.Err() == nil {
 			n.quiet.Warn("cannot fetch the certificates of members", "addr", addr.String(), "err", err)

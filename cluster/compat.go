@@ -17,7 +17,7 @@ import (
 	"github.com/parley-mesh/parley/internal/net/underlay"
 )
 
-// This file contains the requests and answers that only peers of older releases need, and the deprecated API.
+// This file contains the deprecated API, and protocol support for older releases.
 
 // handleCheck answers the signed packet that nodes of the first release send as their liveness check.
 func (l *liveness) handleCheck(payload []byte) {
@@ -144,9 +144,9 @@ func (n *Node) Recipients(service string) map[string]bool {
 // means the whole cluster. The result includes live members, failed members, and members that left within
 // leftWithin and may be restarting.
 //
-// The value is nil for a live member, and the error from [Node.Lookup] otherwise. A node is also included if
-// it might be in the group but its services have not been fetched yet. If such a node is alive, its value
-// matches [ErrNotFetched].
+// The value is nil for a live member, and the error from [Node.Lookup] otherwise. The result also includes nodes whose
+// services have not been fetched yet and that might be in the group. For a live node of that kind, the value matches
+// [ErrNotFetched].
 //
 // Deprecated:
 // Internal to Parley. Use [Node.Members] or [Node.GroupMembers].
