@@ -120,8 +120,8 @@ func (s *settings) fitMTU(bufferSize int) int {
 	return min(bufferSize, s.MTU-headersIPv6-checksumSize)
 }
 
-// The methods below return values that are fixed when a node starts. Values that depend on cluster size or load are in
-// the type timing.
+// The methods below return values that are fixed when a node starts. The timing type holds those that depend on cluster
+// size or load.
 
 func (s *settings) gossipInterval() time.Duration { return s.untuned.GossipInterval }
 func (s *settings) probeInterval() time.Duration  { return s.untuned.ProbeInterval }

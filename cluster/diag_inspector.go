@@ -54,7 +54,7 @@ func (d *dialer) CheckRoute(ctx context.Context, node string, timeout time.Durat
 // authenticateOn verifies that the peer on conn is the instance r, and closes conn.
 func (d *dialer) authenticateOn(ctx context.Context, conn net.Conn, r *roster.Record, roundTrip time.Duration) error {
 	defer conn.Close()
-	// A connection through a home is accepted immediately, so roundTrip may be too low.
+	// Dialing through a home completes before the peer is reached, so roundTrip may be too low.
 	limit := authTimeout + authRoundTrips*max(roundTrip, d.node.homes.roundTrip())
 	proving, cancel := context.WithTimeout(ctx, limit)
 	defer cancel()

@@ -93,8 +93,8 @@ func (n *Node) ProbeTCP(ctx context.Context, name, service string) error {
 var usualMTUs = []int{1420, 1400, 1380, 1360, 1320, 1280, 1200, MinMTU}
 
 const (
-	// mtuRounds is how many times a full-size probe must be lost while a smaller one is answered, to rule out random
-	// loss.
+	// mtuRounds is how many times a full-size probe must be lost while a smaller one is answered. The repetition rules
+	// out random loss.
 	mtuRounds = 6
 
 	// mtuProbeSlack is how long a probe waits for an ack, in addition to 1.5 round trips.
@@ -126,7 +126,6 @@ func (n *Node) ProbeMTU(ctx context.Context, name string) (mtu int, err error) {
 		case largest == full:
 			return 0, nil
 		case round == 0:
-			// The full-size probe was lost, so also send smaller sizes in the remaining rounds.
 			sizes = append(sizes, slices.DeleteFunc(slices.Clone(usualMTUs), func(size int) bool { return size >= full })...)
 		case largest == 0:
 			return 0, nil // the member is slow, or the loss does not depend on the size

@@ -62,7 +62,6 @@ func (d *dialer) DialWith(ctx context.Context, node, service, address string, o 
 		isMailbox := service == underlay.ServiceCalls || service == underlay.ServicePushes
 		return d.Dialer.Dial(ctx, dial.Request{To: r, Port: to.Port(), Mailbox: isMailbox, DialOptions: o})
 	}
-	// The node is dialing itself.
 	if o.Started != nil {
 		o.Started()
 	}
@@ -97,7 +96,7 @@ func (d *dialer) recordFor(key, addr string) *roster.Record {
 	return r
 }
 
-// locate translates memberlist's address for an instance into the address to which packets are sent.
+// locate returns the address to which an instance's packets are sent, given the address that memberlist has for it.
 func (d *dialer) locate(key, addr string) string {
 	if r := d.recordFor(key, addr); r != nil {
 		return d.PacketAddr(r).String()
@@ -143,7 +142,7 @@ func (d *dialer) dialWithPreamble(ctx context.Context, addr netip.AddrPort, prea
 
 func (d *dialer) Substitute(conn, standIn net.Conn) { d.Conns.Substitute(conn, standIn) }
 
-// closeConns closes the mailbox and socket connections whose route matches chosen, so that their users redial.
+// closeConns closes the unicast and sp connections for whose route chosen returns true, so that their users redial.
 // Node.mu may be held.
 func (d *dialer) closeConns(chosen func(conns.Route) bool) {
 	if taken := d.Conns.Take(chosen); len(taken) > 0 {
@@ -172,21 +171,22 @@ func (d *dialer) noteRecordLocked(previous, r *roster.Record) {
 	}
 	switch {
 	case previous == nil:
-	// The peer has moved. A member ignores this for a leaf, because it tracks a leaf's moves through the HomeList.
+	// The next case handles a change of address. A member skips it for a leaf, because the HomeList reports a leaf's
+	// moves.
 	case !slices.Contains(r.Addrs(), previous.Addr) && (!r.Leaf || n.selfLocked().Leaf):
 		d.closeConns(func(route conns.Route) bool {
 			return route.Peer == r.Name && route.LeavesSite() && (!r.Leaf || route.Home == "") || route.Home == r.Name
 		})
 		n.presence.hangUpOnLocked(r.Name)
 	case r.Leaf && previous.Alive() && r.Status == roster.Failed && !n.homes.isHomelessLocked():
-		// The leaf r has failed. This case is skipped if this node has lost its homes, because it then lists all leaves
-		// as failed.
+		// A node that has lost its homes lists all leaves as failed, so it must not close their connections for that
+		// reason.
 		d.closeConns(func(route conns.Route) bool { return route.Peer == r.Name && !route.Watched })
 	}
 }
 
-// drain forwards the pushed messages that this node is still relaying, before the node leaves. It stops early by
-// reserve, which leaves time to announce the leave.
+// drain forwards the pushed messages that this node is still relaying, before the node leaves. It keeps the last part
+// of ctx's time, up to reserve, free for announcing the leave.
 func (d *dialer) drain(ctx context.Context, reserve time.Duration) {
 	n := d.node
 	ctx, cancel := await.Reserve(ctx, reserve, 1)
@@ -324,8 +324,8 @@ type funcCloser struct{ end func() }
 
 func (e *funcCloser) Close() { e.end() }
 
-// audience decides what the instance key at addr may read of a packet. Both arguments come from the sender of a probe,
-// and may be forged.
+// audience reports how far the peer with the given key and address is trusted, which determines the gossip that it may
+// receive. Both arguments come from the sender of a probe, and may be forged.
 func (d *dialer) audience(key string, addr netip.AddrPort) mlnet.Audience {
 	if d.node.identity == nil {
 		return mlnet.Trusted
@@ -333,7 +333,7 @@ func (d *dialer) audience(key string, addr netip.AddrPort) mlnet.Audience {
 	switch r := d.node.record(key); {
 	case r == nil:
 		return mlnet.Unknown
-	// Check the cached error first, because that is cheaper. It is set only on members that were alive.
+	// CertificateErr is cheaper to check, but is set only on members that were alive.
 	case r.CertificateErr != nil, certificateError(d.node.identity, r) != nil:
 		return mlnet.Rejected
 	case r.Leaf, d.PacketAddr(r) != addr: // a leaf's address may belong to another node

@@ -27,14 +27,14 @@ func (d *dialer) openControl(ctx context.Context, via mlnet.DialFunc, addr netip
 	return control.New(stream, stream.End, n.settings.heartbeatInterval(), stream.RoundTrip), stream, nil
 }
 
-// greet sends the first frame of a control connection, and returns the body of the response, which must be of the
-// expected kind.
+// greet sends the first frame of a control connection, and returns the body of the response. It fails unless the
+// response has the expected frame kind.
 func (d *dialer) greet(ctx context.Context, conn *control.Conn, addr netip.AddrPort, kind byte, body []byte, expected byte) ([]byte, error) {
 	n := d.node
 	certificate := n.certificate()
 	_ = conn.Write(kind, body) // on failure, the read below returns the reason
 	kind, body, err := conn.Read()
-	// Before a peer refuses a stale instance, it sends the record that supersedes it.
+	// A peer that refuses an outdated instance first sends the record of the newer instance.
 	if err == nil && kind == wire.FrameRecord {
 		n.mergeRecord(body)
 		kind, body, err = conn.Read()
@@ -48,7 +48,6 @@ func (d *dialer) greet(ctx context.Context, conn *control.Conn, addr netip.AddrP
 		// The connection was closed because ctx is done, so err is not the peer's fault.
 		return nil, contextErr(ctx)
 	case isRejected:
-		// The peer rejects this node's handshake, and has sent its reason.
 		err = explainRejection(n.identity, wire.ErrorText([]byte(rejected.Text)))
 		if why, ok := errors.AsType[*CertificateError](err); ok && certificate != nil {
 			n.verifier.noteRefusal(addr, certificate, why)
@@ -101,14 +100,15 @@ func (d *dialer) sendByHome(to *roster.Record, msg []byte) error {
 	if len(conns) == 0 {
 		return fmt.Errorf("no home of the leaf %s is connected", to.Name)
 	}
-	if msg[1] != wire.MsgDigests { // sending a message prompts a health check of the homes, but routine digests do not
+	if msg[1] != wire.MsgDigests { // routine digests should not trigger a health check of the homes
 		n.homes.checkLocked()
 	}
 	conns[0].Send(wire.FrameMsg, wire.Addressed(to.Key, msg))
 	return nil
 }
 
-// controlConnsToLocked returns the control connections that lead towards an instance, the best first. Node.mu is held.
+// controlConnsToLocked returns the control connections over which an instance can be reached, in order of preference.
+// Node.mu is held.
 func (d *dialer) controlConnsToLocked(to *roster.Record) []*control.Conn {
 	var conns []*control.Conn
 	if conn := d.node.homeServer.connOfLocked(to.Key); conn != nil {

@@ -11,7 +11,7 @@ import (
 	"github.com/parley-mesh/parley/internal/net/underlay"
 )
 
-// outbound holds the resolver and network that a node or an enrollment uses, either directly or through Config.Proxy.
+// outbound holds the resolver and network for outgoing connections, which may use Config.Proxy.
 type outbound struct {
 	network    underlay.Network
 	lookupSeed seeds.Lookup
@@ -40,7 +40,6 @@ func newOutbound(c *Config) (outbound, error) {
 	return outbound{network: p.Network(), lookupSeed: p.Lookup, proxied: true}, nil
 }
 
-// applyProxy sets s.outbound, and forces leaf mode if a proxy is configured.
 func (s *settings) applyProxy() (err error) {
 	s.outbound, err = newOutbound(&s.Config)
 	if err != nil || !s.proxied {
