@@ -14,7 +14,7 @@ import (
 )
 
 // Errors for use with errors.Is. The first six are returned inside a [*DialError]. ErrNoListener, ErrForbidden, ErrBusy
-// and ErrClosing also match their namesakes in packages unicast and parley.
+// and ErrClosing also match the errors of the same names in package unicast, and any aliases in package parley.
 var (
 	// ErrNoListener means that the node has no listener with that name, or that nothing is listening on the
 	// local port that an agent exposes.

@@ -18,12 +18,12 @@ const watchInterval = time.Second
 type liveness struct {
 	instance uint64
 
-	// wasListed is false for an observer, and for a member that dialed before gossip announced it. In that case,
+	// wasListed is false until the instance appears in the member list, which an observer never does. Until then,
 	// another instance with the same name does not imply that this one is gone.
 	wasListed bool
 
 	moved       time.Time // the result of lastActive at the last check
-	silentSince time.Time // since when the instance has been neither listed as alive nor active; otherwise zero
+	silentSince time.Time // when the instance became both inactive and not alive; otherwise zero
 }
 
 // watch closes the connections whose peers are gone or no longer trusted. It runs while there are connections, until
@@ -64,7 +64,9 @@ func (n *Network) checkAllLiveness() {
 			members[c.remote.Node] = member
 		}
 		if isLeaf || member.Leaf || c.spliced {
-			c.lastActive() // keep the samples fresh for lastActivity, which the cluster uses when the homes are gone or a direct probe has failed
+			// Keep the samples fresh. The cluster calls lastActivity when the homes are gone or a direct probe has
+			// failed.
+			c.lastActive()
 		}
 		if err := c.checkLiveness(member); err != nil {
 			c.lose(err)

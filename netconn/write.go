@@ -112,7 +112,7 @@ func (c *Conn) awaitWriting() error {
 // start.
 func (c *Conn) writeTimeLeft() (time.Duration, error) {
 	if c.ended.Load() == nil && !c.timed.Load() {
-		return 0, nil // the common case needs no lock
+		return 0, nil
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -128,9 +128,9 @@ func (c *Conn) writeTimeLeft() (time.Duration, error) {
 	return 0, os.ErrDeadlineExceeded
 }
 
-// releaseWriting releases c.writing. If the deadline interrupted a TLS record, a goroutine first writes the rest of
-// it, because those bytes were reported as written and the application may never write again. That goroutine exits
-// when the Conn closes, at the latest.
+// releaseWriting releases c.writing. If the deadline interrupted a TLS record, a goroutine first writes the rest of the
+// record. Those bytes were reported as written, and the application may never write again. The goroutine exits at the
+// latest when the Conn closes.
 func (c *Conn) releaseWriting() {
 	if c.records.holding.Load() && c.network.tasks.Start(c.flushAndRelease) {
 		return

@@ -76,7 +76,8 @@ func (d *Dialer) dialAt(ctx context.Context, q Request, addr netip.AddrPort) (f 
 	isSigned := slices.Contains(r.Addrs(), addr)
 	if !isSigned || r.Leaf { // another node may answer at addr
 		f.Conn, err = d.ask(ctx, q, addr, !isSigned && q.use != forRelay && !d.relayOff.Load())
-		if err != underlay.ErrDirect || q.Port != Gossip { // older releases return ErrDirect for the gossip port; fall through to dial them without a preamble
+		// Older releases return ErrDirect for the gossip port. Fall through to dial them without a preamble.
+		if err != underlay.ErrDirect || q.Port != Gossip {
 			return f, err
 		}
 	}

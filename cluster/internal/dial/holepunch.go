@@ -230,7 +230,8 @@ func (d *Dialer) punchAndAnswer(ctx context.Context, m punchSession) (net.Conn, 
 // introduce runs the home's side of hole punching, by sending each end both addresses.
 func (d *Dialer) introduce(request wire.ConnectRequest, caller, leaf net.Conn, willRelay bool) {
 	i := wire.Introduction{Caller: AddrOf(caller.RemoteAddr()), Leaf: AddrOf(leaf.RemoteAddr()), Copies: willRelay}
-	i.Seal, _ = d.Transport.Identity.Seal(PurposeMeeting, request.Token[:], i.Signed()) // on failure the seal is missing, and the leaves do not punch
+	// If sealing fails, the leaves do not attempt hole punching.
+	i.Seal, _ = d.Transport.Identity.Seal(PurposeMeeting, request.Token[:], i.Signed())
 	d.writeAnswerWithBody(caller, wire.Meets, i.Append(nil))
 	d.writeAnswerWithBody(leaf, wire.Meets, i.Append(nil))
 }

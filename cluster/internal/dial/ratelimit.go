@@ -65,7 +65,8 @@ func (d *Dialer) awaitIntermediaryQueue(ctx context.Context, q Request) error {
 		// Dial has already waited in this queue.
 		return nil
 	}
-	if err := d.awaitQueue(ctx, q, q.queue); err != nil { // the intermediary sends the leaf a second connect request, so wait in the leaf's queue again
+	// The intermediary sends the leaf a second connect request, so wait in the leaf's queue again.
+	if err := d.awaitQueue(ctx, q, q.queue); err != nil {
 		return err
 	}
 	return d.awaitQueue(ctx, q, intermediaryQueue)
