@@ -27,8 +27,8 @@ var (
 	// this error instead of ErrUnknownNode or ErrEmptyGroup; see LookupError.NoHome.
 	ErrNotFetched = await.ErrNotFetched
 
-	// ErrFailed means that the member stopped responding. So that other packages can detect it without
-	// importing this one, it has a method NodeFailed() bool that returns true.
+	// ErrFailed means that the member stopped responding. The error has a method NodeFailed() bool that returns true,
+	// so other packages can detect it without importing this one.
 	ErrFailed error = failedError("node has failed")
 
 	// ErrUnproven means that the member's certificate has expired or was revoked; the wrapping error reports
@@ -55,8 +55,8 @@ var (
 	// ErrSelf means that a seed is this node itself.
 	ErrSelf = seeds.ErrSelf
 
-	// ErrUnreachableFrom means that a seed cannot connect to this node, and the node did not become a leaf.
-	// Either it advertises a loopback address, or a DialBackError gives the reason.
+	// ErrUnreachableFrom means that a seed cannot connect to this node, and this node did not become a leaf. Either
+	// this node advertises a loopback address, or a DialBackError gives the reason.
 	ErrUnreachableFrom = errors.New("cannot reach this node")
 
 	// ErrGossipBusy means that the capacity for best-effort broadcasts is exhausted; see GossipBusyError.
@@ -164,8 +164,9 @@ type LookupError struct {
 	// For ErrUnknownNode, ErrFailed, ErrEmptyGroup and ErrNotFetched: set if peers reject this node's certificate,
 	// which is then the likely cause.
 	Refusal Refusal
-	// For ErrFailed and ErrNotFetched: this node cannot ask the cluster. It is either a leaf without a home, which
-	// lists unreachable nodes as failed, or an observer that cannot reach the members that would know.
+	// For ErrFailed and ErrNotFetched: set if this node cannot query the cluster. This node is then either a leaf
+	// without a home, which lists unreachable nodes as failed, or an observer that cannot reach the members that would
+	// know.
 	NoHome bool
 	// For ErrUnknownNode and ErrEmptyGroup: live nodes and groups with similar names, closest match first. It may be
 	// omitted while many lookups fail in a large cluster.
@@ -216,8 +217,8 @@ func (e *LookupError) Reason() string {
 	return e.Err.Error()
 }
 
-// GossipBusyError reports that the rate limit of best-effort broadcasts was exceeded. It wraps [ErrGossipBusy].
-// If the node sends its broadcasts directly, Rate applies to this node instead of the whole cluster.
+// GossipBusyError reports that the rate limit of best-effort broadcasts was exceeded. It wraps [ErrGossipBusy]. If the
+// node sends broadcasts directly to each member instead of by gossip, Rate is a limit for this node alone.
 type GossipBusyError struct {
 	Size       int           // size of the rejected payload, in bytes
 	Rate       float64       // messages of that size per second that the whole cluster can carry

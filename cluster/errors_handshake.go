@@ -16,8 +16,7 @@ import (
 	"github.com/parley-mesh/parley/internal/net/sockerr"
 )
 
-// contextErrAfter is like contextErr, for use after an operation that returned err. If err reports a stalled
-// handshake, so does the result.
+// contextErrAfter is like contextErr, but wraps the result in a StallError if err contains one.
 func contextErrAfter(ctx context.Context, err error) error {
 	cause := contextErr(ctx)
 	if cause != nil && errors.As(err, new(*middlebox.StallError)) {
@@ -104,7 +103,7 @@ func identityCommand(id *identity.Identity) string {
 	return issue
 }
 
-// remedy returns advice for fixing a rejected certificate. The identity id is this node's, and may be nil.
+// remedy returns advice for fixing a rejected certificate. id is this node's identity, or nil.
 func remedy(id *identity.Identity, err error) string {
 	switch {
 	case errors.Is(err, identity.ErrOtherCluster):

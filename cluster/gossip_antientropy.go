@@ -17,7 +17,8 @@ import (
 	"github.com/parley-mesh/parley/cluster/internal/wire"
 )
 
-// exchangeTrips bounds the round trips of a state exchange: three for each of up to three streams, plus a margin.
+// exchangeTrips is the number of round trips allowed for a state exchange: three for each of up to three streams, plus
+// a margin.
 const exchangeTrips = 12
 
 // exchange performs a full state exchange (a memberlist join or push/pull) with the node at addr. On success, this node
@@ -85,7 +86,7 @@ func (j *joiner) localState() []byte {
 	slices.SortFunc(left, func(a, b *roster.Record) int { return b.Since.Compare(a.Since) })
 	records = append(records, left...)
 	if s.Signed {
-		// With certificates, a goodbye is accepted only as a signed record from the departed node.
+		// With certificates, peers accept a node's departure only in a record signed by that node.
 		for _, r := range records[:min(len(records), wire.MaxRecords)] {
 			s.Records = append(s.Records, r.Raw)
 		}
@@ -127,10 +128,10 @@ func (j *joiner) mergeState(b []byte) {
 	n.inbox.mergeState(s.Consumer)
 }
 
-// Gossip reaches each node only with high probability. When many nodes join at once, a few pairs miss each other
-// until memberlist's next state exchange: every 5 s in a small cluster, every 30 s at 1,000 nodes. To repair sooner,
-// each ack of a probe carries a digest of the live members. A node whose digest keeps differing exchanges states
-// with a peer.
+// Gossip reaches each node only with high probability. When many nodes join at once, a few pairs miss each other until
+// memberlist's next state exchange: every 5 s in a small cluster, every 30 s at 1,000 nodes. To repair this sooner,
+// each probe ack carries a digest of the live members. A node whose digest keeps differing exchanges states with a
+// peer.
 //
 // An ack's payload starts with a type byte and the 8-byte digest. The rest depends on the type.
 const (
@@ -177,7 +178,7 @@ func (j *joiner) handleAck(other *memberlist.Node, took time.Duration, payload [
 	j.compareAck(payload)
 	isChanging := len(payload) >= digestSize && payload[0] == ackChanging && (len(payload) > digestSize) == (n.identity != nil)
 	if !isSettledAck(payload) && !isChanging {
-		return // not a Parley node, or an unknown form
+		return // not a Parley node, or an unknown payload type
 	}
 	if isChanging && n.identity != nil {
 		// The ack carries the peer's record, in case gossip has not delivered it.
@@ -196,7 +197,6 @@ func (j *joiner) handleAck(other *memberlist.Node, took time.Duration, payload [
 	}
 }
 
-// handleLateAck handles an ack that arrived after memberlist's timeout.
 func (j *joiner) handleLateAck(key string, took time.Duration, payload []byte) {
 	j.node.timing.noteLateAck(key, took)
 	j.compareAck(payload)
@@ -211,8 +211,8 @@ func (j *joiner) compareAck(payload []byte) {
 	}
 }
 
-// needsExchange reports whether to run a periodic state exchange. It must be called exactly once each time that one is
-// due. Exchanges continue while a peer rejects this node's certificate, because only a handshake shows that the
+// needsExchange reports whether to run a periodic state exchange. It must be called exactly once for each exchange that
+// is due. Exchanges continue while a peer rejects this node's certificate, because only a handshake shows that the
 // rejection has ended.
 func (j *joiner) needsExchange() bool {
 	return j.node.agreement.needsExchange() || j.node.verifier.refusal().Node != ""
@@ -228,8 +228,8 @@ func (j *joiner) repairDelay() time.Duration {
 }
 
 // repairDue records the result of a digest comparison, and reports whether to exchange states now. A repair needs two
-// consecutive mismatches, and the last match must be at least delay ago. While repairs have no effect, the backoff
-// between them doubles up to maxBackoff.
+// consecutive mismatches, and no match within the last delay. While repairs have no effect, the backoff between them
+// doubles up to maxBackoff.
 //
 // The delay counts from the last match rather than the last change, because tags and observers may change continuously.
 // The backoff is needed because a mismatch can be permanent, for example if one node rejects a member that the others
@@ -244,7 +244,6 @@ func (c *comparison) repairDue(same bool, now time.Time, delay, maxBackoff time.
 	}
 	c.misses++
 	if now.Sub(c.agreed) < delay || c.misses < digestMisses || now.Before(c.next) {
-		// Gossip may still be converging, or the last repair was too recent.
 		return false
 	}
 	if now.Sub(c.next) > maxBackoff { // no repair was needed for a long time, so the last one worked
@@ -281,8 +280,8 @@ func (c *comparison) noteHelped(next time.Time) {
 // settled.
 const settleExchanges = 3
 
-// agreement decides whether memberlist's periodic state exchanges run. Each exchange costs a TLS handshake, so they
-// are skipped while probe acks show that the nodes are in sync. They run in these cases:
+// agreement decides whether memberlist's periodic state exchanges run. Each exchange costs a TLS handshake, so
+// exchanges are skipped while probe acks show that the nodes are in sync. They run in these cases:
 //   - The digest of the member list, or of the consumer's recent messages, differs.
 //   - An ack is missing, for example because UDP is blocked.
 //   - This node's or a peer's member list changed recently. The digests do not cover suspicions, refutations and

@@ -167,22 +167,22 @@ func (n *Node) SendReliable(ctx context.Context, node string, payload []byte) (e
 	return nil
 }
 
-// maxHeld limits the bytes of gossip that heldGossip buffers. Each deferred step is charged an additional heldCost.
+// maxHeld limits the bytes that heldGossip buffers. Each deferred call is charged an additional heldCost.
 const (
 	maxHeld  = 4 << 20
 	heldCost = 256
 )
 
-// heldGossip defers sending and applying broadcasts while Node.gate is closed, which means that the node may have
-// missed a revocation. The callers also handle membership traffic, so they cannot simply block.
+// heldGossip defers sending and applying broadcasts while the node may have missed a revocation (Node.gate is closed).
+// The goroutines involved also handle membership traffic, so they cannot simply block.
 type heldGossip struct {
 	mu    sync.Mutex
 	steps []func()
 	bytes int
 }
 
-// whenOpen runs step immediately if Node.gate is open, and otherwise defers it until the gate opens. The step retains
-// size bytes of memory. Node.mu is not held.
+// whenOpen runs step immediately if Node.gate is open, and otherwise defers it until the gate opens. size is the number
+// of bytes that step retains. Node.mu is not held.
 func (n *Node) whenOpen(size int, step func()) {
 	if n.gate.IsOpen() {
 		step()
@@ -235,7 +235,7 @@ const (
 	// gossipQueue is the maximum number of queued messages, which take at most 1.4 MiB.
 	gossipQueue = 1024
 
-	// A node may send a burst of gossipBurst times its rate limit, but at least gossipBurstPackets.
+	// A node may send gossipBurst's worth of traffic in one burst, but at least gossipBurstPackets packets.
 	gossipBurst        = 4 * time.Second
 	gossipBurstPackets = 8
 )
