@@ -137,8 +137,8 @@ func (a *attempt) connect(ctx context.Context) dialed {
 		}
 	}
 	if d.err == nil && !early {
-		// The peer accepted this connection, so the next one may again send its first call before the handshake
-		// completes.
+		// The peer accepted this connection, so the next one may again send its first call without waiting to be
+		// accepted.
 		p.mu.Lock()
 		n.cautious = false
 		p.mu.Unlock()

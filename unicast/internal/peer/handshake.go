@@ -70,7 +70,7 @@ type handshake struct {
 	node    string
 	ep      codec.Endpoint
 	options underlay.DialOptions
-	early   bool // send the first call before the handshake completes; see sp.Overlay
+	early   bool // send the first call before the peer has accepted the connection; see sp.Overlay
 
 	connected func(_ path, roundTrip time.Duration) // if not nil, called before the TLS and SP handshakes
 }

@@ -23,7 +23,7 @@ type topics struct {
 	whole atomic.Uint64 // number of pushes sent while the peer's protocol level was unknown
 
 	mu      sync.Mutex
-	base    uint64 // see codec.Definition
+	base    uint64 // base for the sequence numbers of short frames; see codec.Definition
 	byTopic map[string]*Target
 	byIndex []*Target
 }
@@ -67,8 +67,8 @@ func (l *Link) Push(ctx context.Context, env *codec.Envelope, e *Encoder) error 
 		return Cause(err)
 	}
 	t.defined.Store(true)
-	// Enable TryPush only on an open, direct link: it must not overtake carried pushes, and does not count relayed
-	// ones.
+	// Enable TryPush only on an open, direct link. TryPush must not overtake carried pushes, and it does not update the
+	// counter of relayed pushes.
 	if p.generation != nil && l.isOpen() && l.Via == "" && p.cached(Pushes, t.Node, t.Topic) != t {
 		p.validate(t)
 	}
@@ -110,8 +110,9 @@ func (l *Link) shortTarget(env *codec.Envelope) *Target {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.base == 0 {
-		// The numbers must exceed those of all earlier links. Each short frame has either consumed a push ID
-		// (Link.Push) or been counted in Pushed (TryPush), so the sum of the two is high enough.
+		// The sequence numbers of short frames must exceed those on all earlier links. Each earlier short frame has
+		// either consumed a push ID (Link.Push) or been counted in Pushed (TryPush), so the sum of the two is high
+		// enough.
 		p.mu.RLock()
 		s.base = (p.NextPushID().Seq() + p.closed.Pushed) | shortNumbers
 		p.mu.RUnlock()

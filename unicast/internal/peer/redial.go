@@ -18,8 +18,9 @@ const (
 	redialMin = 100 * time.Millisecond
 	redialMax = 2 * time.Second
 
-	// For an overloaded member of a large fleet, the maximum delay is windowsPerDelay times the redial window that
-	// the homes announce, up to maxFleetDelay. fleetDelayRange is the ratio of the maximum delay to the first.
+	// A leaf in a cluster with many leaves backs off further from an overloaded member. Its maximum delay is
+	// windowsPerDelay times the RedialWindow that the homes announce, up to maxFleetDelay. Its first delay is
+	// 1/fleetDelayRange of the maximum.
 	windowsPerDelay = 6
 	maxFleetDelay   = time.Minute
 	fleetDelayRange = 32
@@ -33,9 +34,9 @@ var redialBackoff = await.Backoff{Min: redialMin, Max: redialMax}
 
 // A schedule determines when the links to one endpoint of a peer may redial.
 //
-// The leaves of a fleet tend to dial the same member simultaneously, for example a collector that has restarted. If
-// thousands of them redialed every redialMax, the member would spend all its time on connections that their dialers
-// have already abandoned. The delays therefore grow further once the member appears overloaded.
+// Leaves tend to dial the same member simultaneously, for example a collector that has restarted. If thousands of them
+// redialed every redialMax, the member would spend all its time on connections that their dialers have already
+// abandoned. The delays therefore grow further once the member appears overloaded.
 //
 // Silence counts as overload only while a home responds. Otherwise, this node's own uplink may be down, and it must
 // notice quickly when that outage is over.
@@ -57,8 +58,8 @@ func (l *Link) scheduleLocked() *schedule {
 	return s
 }
 
-// maxRedialDelay returns the longest delay between dials. It exceeds redialMax only when a leaf of a large fleet
-// dials a member. Connections to a leaf need no longer delay, because its homes limit them.
+// maxRedialDelay returns the longest delay between dials. It exceeds redialMax only when this node is one of many
+// leaves and dials a member. Dials to a leaf need no extra delay, because its homes limit them.
 func (l *Link) maxRedialDelay() time.Duration {
 	if l.pool.leaves.IsLeaf(l.peer.name) {
 		return redialMax
@@ -66,9 +67,9 @@ func (l *Link) maxRedialDelay() time.Duration {
 	return max(redialMax, min(windowsPerDelay*l.pool.fleet.RedialWindow(), maxFleetDelay))
 }
 
-// suggestsOverload reports whether a failed or overdue attempt points to an overloaded peer rather than to this
-// node's network. That is the case if a home responds, the peer has reported overload, its handshake has stalled, or
-// a relay cannot connect to it either. err is nil for an overdue attempt.
+// suggestsOverload reports whether a failed or overdue attempt points to an overloaded peer rather than to this node's
+// network. That is the case if the peer reported overload, its handshake stalled, a relay cannot reach it either, or
+// this node's home still responds. err is nil for an overdue attempt.
 func (a *attempt) suggestsOverload(err error) bool {
 	if errors.Is(err, sp.ErrIdentity) {
 		return false
@@ -80,8 +81,8 @@ func (a *attempt) suggestsOverload(err error) bool {
 	return isReported || isConnected || a.link.maxRedialDelay() > redialMax && a.link.pool.fleet.CheckUplink()
 }
 
-// postpone schedules the next dial after a failed or overdue attempt that started at begun. It uses the long delays
-// if the attempt suggests overload, the fleet is large, and the Messenger is not shutting down.
+// postpone schedules the next dial after a failed or overdue attempt. It uses the longer backoff for overloaded peers
+// if the attempt suggests overload, the cluster has many leaves, and the Messenger is not shutting down.
 func (l *Link) postpone(begun time.Time, suggestsOverload bool) {
 	longest := l.maxRedialDelay()
 	isOverloaded := suggestsOverload && longest > redialMax && !l.pool.draining.Load()
@@ -101,7 +102,7 @@ func (l *Link) postpone(begun time.Time, suggestsOverload bool) {
 	s.failures++
 }
 
-// schedule returns a copy of the link's schedule. During shutdown, it discards the long delays, because only a few
+// schedule returns a copy of the link's schedule. During shutdown, it discards any overload backoff, because only a few
 // seconds are left to send the remaining messages.
 func (l *Link) schedule() schedule {
 	l.pool.mu.Lock()

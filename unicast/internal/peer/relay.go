@@ -17,7 +17,9 @@ const (
 	leafDialTimeout   = 10 * time.Second // timeout for a direct connection to a leaf, which its home has to arrange
 	loadBalancerDelay = time.Minute      // delay before retrying an address that led to an intermediary
 
-	usesPerProbe = 2 // number of intervals in which a link must be used before it is probed; every link is used in at least one
+	// usesPerProbe is the number of probe intervals in which a link must be used before it is probed. It is 2 because
+	// opening a link is already one use.
+	usesPerProbe = 2
 )
 
 // awaitDirectPath repeatedly probes the direct path of a spliced link, and replaces the link once that works. The
@@ -25,8 +27,8 @@ const (
 func (l *Link) awaitDirectPath() {
 	p := l.pool
 	backoff, begun := await.Backoff{Min: redialMin, Max: l.maxRedialDelay()}, time.Now()
-	// If many leaves are relayed because a member is slow to accept connections, their probes would keep it slow.
-	// Between a leaf and a member, therefore, only links that are in use are probed.
+	// Between a leaf and a member, probe only links that are in use. If many leaves are relayed because a member is
+	// slow to accept connections, their probes would keep it slow.
 	needsUse := p.leaves.IsLeaf(l.peer.name) != p.leaves.IsLeaf(p.name)
 	uses, epoch := 0, p.epoch.Add(1)
 	for await.Sleep(l.ctx, backoff.Next()-time.Since(begun)) {
@@ -79,8 +81,8 @@ func (l *Link) switchToDirect() {
 	}
 }
 
-// watchRelay replaces a spliced push link when its relay can no longer reach the peer. The monitor detects that only
-// if the link for calls uses the same relay.
+// watchRelay replaces a relayed push link when its relay can no longer reach the peer. The liveness monitor covers that
+// case only if the Calls link uses the same relay.
 func (l *Link) watchRelay() {
 	p, n := l.pool, l.peer
 	for await.Sleep(l.ctx, p.Heartbeat) {
@@ -103,7 +105,7 @@ func (l *Link) watchRelay() {
 	}
 }
 
-// CloseIdle closes the idle links that pass through via, to free capacity on that node.
+// CloseIdle closes the idle links that use the given relay or home, to free capacity on that node.
 func (p *Pool) CloseIdle(via string) {
 	p.mu.Lock()
 	defer p.mu.Unlock()

@@ -19,11 +19,11 @@ import (
 // receiver has read them. A spliced link therefore keeps a copy of each push until the receiver confirms it, and the
 // next link resends the unconfirmed ones.
 //
-// The sender requests confirmations over the link for calls. On the push connection, they could arrive after the
-// sender has closed it, which would make its kernel discard the unsent data.
+// The sender requests confirmations over the Calls link, not the push connection. A confirmation that arrived on a
+// closed push connection would make the kernel reset it and discard the unsent data.
 
 const (
-	minResendBytes = 4 << 20 // lower bound for the buffer, which also acts as the link's window
+	minResendBytes = 4 << 20 // lower bound for the buffer's size, which limits the unconfirmed data
 	copyOverhead   = 32      // bytes counted for each copy
 	copyBlock      = 16 << 10
 
@@ -41,8 +41,8 @@ type resendBuffer struct {
 	block            []byte   // shared memory for the next small frames
 	memory           budget.Account
 	confirmThreshold int            // buffered bytes at which to request confirmation immediately
-	sending          bool           // a push is in send, and all others must wait behind it
-	starved          bool           // that push is waiting for a confirmation to free space
+	sending          bool           // a call to send is in progress, and other pushes must wait for it
+	starved          bool           // the call to send is waiting for a confirmation to free space
 	changed          await.Notifier // notified when sending is cleared or space is freed
 	due              chan struct{}
 }
@@ -192,7 +192,7 @@ func (b *resendBuffer) stop() {
 func (b *resendBuffer) take() (frames [][]byte, first uint64, ok bool) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	b.changed.Await(&b.mu, nil, nil, func() bool { return !b.sending }) // does not block for long, because closing the connection wakes that push
+	b.changed.Await(&b.mu, nil, nil, func() bool { return !b.sending }) // brief, because closing the connection unblocks send
 	frames, b.frames = b.frames, nil
 	b.memory.Release(b.memory.Held())
 	return frames, b.first, !b.off

@@ -48,10 +48,10 @@ func (l *Link) slotNeed(class Class, topic string, size int, deadline time.Time)
 	return slots.Need{Path: l, Topic: topic, Size: size, Deadline: deadline, Bulk: l.WantsBulk(class, topic, size)}
 }
 
-// NeedsSlot reports whether a job from a Feed, which its member already limits, must also acquire a local slot. Such
-// jobs may run for hours, and could block the jobs of other groups. They therefore use at most half of the slots, and
-// further ones need none. The exceptions are if the application has set Config.InFlight, or the peer's release stops
-// reading at that limit.
+// NeedsSlot reports whether a job from a Feed must acquire an in-flight slot. These jobs may run for hours, and the
+// receiver already limits them. Once half of the slots are taken, they are therefore sent without one, so that they do
+// not block other groups. They always need a slot if the application has set Config.InFlight or the peer is below
+// LevelLinks.
 func (l *Link) NeedsSlot(ctx context.Context) bool {
 	if !l.pool.FitWindow || 2*l.slots[Jobs].Taken() < l.pool.InFlight {
 		return true

@@ -39,7 +39,7 @@ func (p *Pool) TryCall(node, topic string, size int) (_ *Target, slot slots.Slot
 			return nil, slot
 		}
 	}
-	// The topic has not been validated yet, so make sure that it is not anyTopic.
+	// The caller's topic has not been validated yet, so it could equal anyTopic.
 	if topic == anyTopic || !t.Link.users.Enter() {
 		return nil, slot
 	}
@@ -114,8 +114,8 @@ func (l *Link) touch() {
 func (l *Link) Prepare(env *codec.Envelope) {
 	p, s := l.pool, &l.topics
 	if p.generation == nil || l.Via != "" || p.cached(l.kind, env.To, env.Topic) != nil {
-		// The Directory does not signal changes, the slow path must count relayed calls, or the target is already
-		// cached.
+		// Do not cache if the Directory does not signal changes, if the link is relayed (only the slow path counts
+		// relayed calls), or if the target is already cached.
 		return
 	}
 	s.mu.Lock()

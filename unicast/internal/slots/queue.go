@@ -10,7 +10,7 @@ import (
 	"github.com/parley-mesh/parley/internal/limit/overload"
 )
 
-// A Waiter is a call's request for a slot. Its Slot may be used only while it is not queued.
+// A Waiter is a call's request for a slot. Its Slot must not be used while the Waiter is queued.
 type Waiter struct {
 	Slot
 
@@ -54,8 +54,8 @@ func (w *Waiter) Withdraw(cause error) {
 	}
 }
 
-// shed is called by the overload rule when a call has waited too long. If wait has already finished, w may have been
-// reused for another call.
+// shed is called when a call has waited too long. It checks wait first, because w may already have been reused for
+// another call.
 func (p *Pool) shed(w *Waiter, wait *overload.Wait) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -107,7 +107,7 @@ type signal chan struct{}
 
 func (s signal) Ready() { close(s) }
 
-// grantLocked gives the capacity that freed has released to waiting calls, taking the topics round-robin.
+// grantLocked gives the capacity of a released slot to waiting calls, taking the topics round-robin.
 func (p *Pool) grantLocked(freed *Slot) {
 	for e := p.waiting.Front(); e != nil; {
 		t := e.Value.(*topic)
@@ -116,7 +116,7 @@ func (p *Pool) grantLocked(freed *Slot) {
 			// The freed slot has been taken again, or the window has shrunk.
 			break
 		}
-		// Stop after one call for a spare slot, or every release would scan all topics.
+		// A freed spare slot admits only one call, so that a release need not scan all topics.
 		if p.admitFirstLocked(t) && freed.kind == spare {
 			break
 		}
