@@ -68,7 +68,6 @@ func checkSecret(path string) error {
 	return fileerr.WithRemedy(fmt.Errorf("%s is readable or writable by all users (mode %#o); run: chmod 600 %s", path, info.Mode().Perm(), path))
 }
 
-// readSecret is like read, but fails if the file is accessible to all users.
 func readSecret(dir, name string) ([]byte, error) {
 	if err := checkSecret(filepath.Join(dir, name)); err != nil {
 		return nil, err

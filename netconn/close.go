@@ -31,7 +31,7 @@ func (c *Conn) closeFor(reason error) bool {
 	return first
 }
 
-// endLocked interrupts pending calls and makes future ones fail with e.
+// endLocked interrupts pending calls and makes future ones fail with e. c.mu is held.
 func (c *Conn) endLocked(e *closeReason) {
 	c.ended.Store(e)
 	_ = c.socket.SetDeadline(interrupt)

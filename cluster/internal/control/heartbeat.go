@@ -34,12 +34,11 @@ func (c *Conn) IsLate() bool {
 	return !c.asked.IsZero() && min(time.Since(c.asked), time.Since(c.heard)) >= c.echoTimeLocked()
 }
 
-// echoTimeLocked returns how long an echo may take before it is overdue.
+// echoTimeLocked returns how long an echo may take before it is overdue. c.mu is held.
 func (c *Conn) echoTimeLocked() time.Duration { return c.heartbeat/4 + 3*c.roundTrip }
 
 func (c *Conn) intervalLocked() time.Duration {
 	if c.asked.IsZero() {
-		// The last heartbeat was echoed, so the idle interval applies.
 		return max(c.heartbeat, c.schedule.IdleInterval)
 	}
 	return c.heartbeat
@@ -80,7 +79,6 @@ func (c *Conn) awaitNextHeartbeat(sent time.Time, ended <-chan struct{}) bool {
 		case <-time.After(time.Until(ticker.After(sent, interval))):
 			return true
 		case <-c.checks:
-			// Check was called, so switch to the normal interval.
 			interval = heartbeat
 		case <-ended:
 			return false

@@ -43,7 +43,7 @@ func (d *Dialer) NoteReached(name string, addr netip.AddrPort) {
 }
 
 // adoptMetLocked removes from d.met the addresses that r's record also lists. A removed address becomes r's verified
-// address, unless the record ranks an address on this host's own network higher.
+// address, unless the record ranks an address on this host's own network higher. d.mu is held.
 func (d *Dialer) adoptMetLocked(r *roster.Record) {
 	if len(d.met[r.Name]) == 0 {
 		return
@@ -86,7 +86,7 @@ func (d *Dialer) Candidates(r *roster.Record) []netip.AddrPort {
 	return d.candidatesLocked(r)
 }
 
-// candidatesLocked is like Candidates. A leaf has candidates only if it is at this node's site.
+// candidatesLocked is like Candidates. A leaf has candidates only if it is at this node's site. d.mu is held.
 func (d *Dialer) candidatesLocked(r *roster.Record) (addrs []netip.AddrPort) {
 	if r.Leaf {
 		p := d.paths[r.Key]

@@ -36,7 +36,6 @@ func (d *Dialer) readAnswer(ctx context.Context, conn net.Conn) (answer, error) 
 	stop := context.AfterFunc(ctx, func() { _ = conn.Close() })
 	a, err := parseAnswer(conn, d.Transport.Keys())
 	if !stop() {
-		// ctx is done, which closed conn.
 		err = context.Cause(ctx)
 	}
 	if err != nil {

@@ -69,7 +69,6 @@ func (d *Dialer) dialDirect(ctx context.Context, q Request) (found, error) {
 	return first(ctx, attempt{Run: atBest, FallbackDelay: searchGap + 3*d.roundTrip(r)}, attempt{Run: atOther})
 }
 
-// dialAt connects to one candidate address of q.To.
 func (d *Dialer) dialAt(ctx context.Context, q Request, addr netip.AddrPort) (f found, err error) {
 	r := q.To
 	f = found{kind: underlay.RouteDirect, addr: addr}

@@ -20,7 +20,6 @@ func (d *Dialer) dialLeaf(ctx context.Context, q Request) (f found, err error) {
 	atHomes := func(ctx context.Context) (found, error) { return d.dialAtHomes(ctx, q) }
 	switch {
 	case q.Via != "":
-		// The caller has chosen the home.
 		f, err = d.dialAtHome(ctx, q, q.Via, noPunch)
 	case !d.isCalledBack():
 		// This node is a leaf or an observer, so the leaf cannot dial it.

@@ -119,7 +119,6 @@ func (d *Dialer) Route(node string) underlay.Route {
 	}
 	addr, level := d.chooseLocked(r)
 	if level == unknown || level == presumed && !probed {
-		// The node has not been reached at any address yet.
 		return underlay.Route{}
 	}
 	return underlay.Route{Kind: underlay.RouteDirect, Addr: addr}

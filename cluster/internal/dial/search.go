@@ -56,7 +56,8 @@ func (d *Dialer) Search(r *roster.Record) {
 	}
 }
 
-// searchIfDueLocked returns the running search for r, starting one if it is due. It returns nil if there is none.
+// searchIfDueLocked returns the running search for r, starting one if it is due. It returns nil if there is none. d.mu
+// is held.
 func (d *Dialer) searchIfDueLocked(r *roster.Record) *search {
 	p := d.pathOfLocked(r)
 	if p.search != nil && p.search.isRunning() {
@@ -109,7 +110,7 @@ func (d *Dialer) searchFor(r *roster.Record) *search {
 	return s
 }
 
-// startSearchLocked starts a search, or returns nil if the node is stopping.
+// startSearchLocked starts a search, or returns nil if the node is stopping. d.mu is held.
 func (d *Dialer) startSearchLocked(r *roster.Record, p *path, candidates []netip.AddrPort) *search {
 	s := &search{begun: time.Now(), done: make(chan struct{})}
 	started := d.Transport.Go(func() {

@@ -93,7 +93,6 @@ func (c Config) stamp() uint64 { return uint64(max(defaultStamp+1, c.Now().UnixM
 
 func micros(d time.Duration) uint64 { return uint64(d.Microseconds()) }
 
-// excess returns a-b, or 0 if b is larger.
 func excess(a, b uint64) uint64 { return a - min(a, b) }
 
 func duration(micros uint64) time.Duration {

@@ -115,7 +115,6 @@ func (m *Owned) applyLocked(s *section, old, e, rival entry, limit int) error {
 	return nil
 }
 
-// putLocked is like replaceLocked, but also updates the hash sums.
 func (m *Owned) putLocked(s *section, old, e, rival entry) {
 	salt := 2*s.Instance + 1 // equal entries from different owners must hash differently in a summary
 	if old.Stamp != 0 {

@@ -2,7 +2,6 @@ package lww
 
 import "math"
 
-// whole returns a diff as a single slice.
 func whole(m Replica, summary []byte) []byte {
 	_, next := m.Slices(summary, math.MaxInt)
 	return next()

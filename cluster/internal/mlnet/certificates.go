@@ -69,7 +69,6 @@ func readCertificates(r io.Reader, id *identity.Identity, count int) (invalid er
 	return invalid
 }
 
-// serveCertificates answers one request from an authenticated peer.
 func serveCertificates(conn io.ReadWriter, id *identity.Identity) error {
 	const size = len(identity.Fingerprint{})
 	request, err := readCounted(conn, size, MaxFingerprints)

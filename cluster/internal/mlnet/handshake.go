@@ -244,7 +244,6 @@ func IsPeerClosed(err error) bool {
 	return ok && (op.Op == "read" || op.Op == "write") || errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF)
 }
 
-// limitedConn fails once a given number of bytes has been read.
 type limitedConn struct {
 	net.Conn
 	r    *bufio.Reader

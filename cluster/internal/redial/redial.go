@@ -176,7 +176,7 @@ func (s *Set) Next(c Cluster) (round Round) {
 }
 
 // byPriorityLocked returns the entries, least recently dialed first. Among those never dialed, the one that went
-// missing last comes first.
+// missing last comes first. s.mu is held.
 func (s *Set) byPriorityLocked() []*entry {
 	entries := make([]*entry, 0, len(s.entries))
 	for _, e := range s.entries {
@@ -207,7 +207,7 @@ func share(entries []*entry, dialers, nodes int) []*entry {
 
 func first(entries []*entry, most int) []*entry { return entries[:min(len(entries), most)] }
 
-// routineTurnLocked returns the entry to dial if a routine dial is due, and the time until the next one.
+// routineTurnLocked returns the entry to dial if a routine dial is due, and the time until the next one. s.mu is held.
 func (s *Set) routineTurnLocked(routine []*entry, c Cluster) (_ *entry, rest time.Duration) {
 	interval := c.Interval * time.Duration(max(c.Nodes, routineDialers)) / routineDialers
 	if time.Since(s.lastRoutine) > 2*interval {

@@ -183,7 +183,6 @@ func (t *Table) reindex(name string) {
 	}
 }
 
-// sum adds r to the totals, or subtracts it if sign is -1.
 func (t *Table) sum(r *Record, sign int) {
 	if r.Alive() {
 		t.Live += sign

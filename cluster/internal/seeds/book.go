@@ -97,7 +97,7 @@ func (b *Book) Add(seeds []Seed) error {
 	return nil
 }
 
-// countLocked returns the number of seeds that are not implicit.
+// countLocked returns the number of seeds that are not implicit. b.mu is held.
 func (b *Book) countLocked() (count int) {
 	for _, e := range b.seeds {
 		if !e.Implicit {
@@ -125,7 +125,7 @@ func (b *Book) Keep(s Seed) {
 	}
 }
 
-// keepLocked adds s unless the book has it as an explicit seed.
+// keepLocked adds s unless the book has it as an explicit seed. b.mu is held.
 func (b *Book) keepLocked(s Seed) {
 	b.seeds = slices.DeleteFunc(b.seeds, func(e *Entry) bool { return e.Implicit && e.Text == s.Text })
 	if b.findLocked(s) == nil {

@@ -77,7 +77,6 @@ func (sh *Shared) respond(ask wire.Ask, takesSlices bool) response {
 	tell := wire.Tell{Status: sh.statusFor(ask)}
 	m, ok := sh.measure()
 	if !ok || !sh.callers.Enter() {
-		// The state has been closed in the meantime.
 		return refusal(wire.TellNotShared)
 	}
 	defer sh.callers.Leave()

@@ -23,7 +23,6 @@ func (sh *Shared) Close() {
 	<-sh.ended
 }
 
-// closedState is a read-only State that ignores merges.
 type closedState func() []byte
 
 func (snapshot closedState) Snapshot() []byte { return snapshot() }

@@ -50,7 +50,7 @@ func (p *spreader) send(sh *Shared, b *batch) {
 	p.route(b, arc{self, wholeRing})
 }
 
-// takeGatheredLocked removes a state's gathered batch, assigns its sequence numbers, and returns it.
+// takeGatheredLocked removes a state's gathered batch, assigns its sequence numbers, and returns it. p.mu is held.
 func (p *spreader) takeGatheredLocked(sh *Shared) *batch {
 	g := &sh.gathering
 	b := g.batch
@@ -61,7 +61,7 @@ func (p *spreader) takeGatheredLocked(sh *Shared) *batch {
 }
 
 // nextNumbersLocked assigns sequence numbers to a local batch. All states share one sequence, so that a state that is
-// closed and shared again never repeats a number.
+// closed and shared again never repeats a number. p.mu is held.
 func (p *spreader) nextNumbersLocked(sh *Shared) wire.Numbers {
 	p.number++
 	numbers := wire.Numbers{From: sh.gathering.number, To: p.number}

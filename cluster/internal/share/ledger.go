@@ -59,7 +59,7 @@ func (l *ledger) add(origin uint64, numbers wire.Numbers) {
 	}
 }
 
-// ofLocked returns an origin's progress. If the ledger is full, a new origin's progress is not stored.
+// ofLocked returns an origin's progress. If the ledger is full, a new origin's progress is not stored. l.mu is held.
 func (l *ledger) ofLocked(origin uint64) *progress {
 	if p := l.origins[origin]; p != nil {
 		return p

@@ -62,7 +62,7 @@ func (l *link) backlog() (bytes int) {
 	return bytes
 }
 
-// deliverLocked queues a copy of a batch on the link to h's peer.
+// deliverLocked queues a copy of a batch on the link to h's peer. p.mu is held.
 func (p *spreader) deliverLocked(b *batch, h hop) {
 	l := p.links[h.to.Instance]
 	if l == nil && !p.hasFailedLocked(h.to, redialTime) {
@@ -114,7 +114,7 @@ func (l *link) sendNextLocked(n *lane) (size int, completed *batch) {
 	return len(part.Bytes), completed
 }
 
-// startLinkLocked returns a new link, or nil if the Sharer is closed.
+// startLinkLocked returns a new link, or nil if the Sharer is closed. p.mu is held.
 func (p *spreader) startLinkLocked(to Peer) *link {
 	ctx, cancel := context.WithCancel(p.sharer.ctx)
 	l := &link{peer: to, cancel: cancel, lanes: make(map[string]*lane)}
@@ -209,7 +209,8 @@ func (p *spreader) endIfIdle(l *link) {
 	}
 }
 
-// endLocked closes a link, and transfers ownership of its batches to the caller. It may be called more than once.
+// endLocked closes a link, and transfers ownership of its batches to the caller. It may be called more than once. p.mu
+// is held.
 func (p *spreader) endLocked(l *link) (unanswered []*batch) {
 	l.cancel()
 	l.idle.Stop()

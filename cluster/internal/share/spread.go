@@ -120,7 +120,7 @@ func (p *spreader) noteFailureLocked(peer Peer) {
 }
 
 // shedForLocked closes the links with the largest backlogs until there is memory for a batch of the given size. Their
-// peers will fetch what they missed.
+// peers will fetch what they missed. p.mu is held.
 func (p *spreader) shedForLocked(bytes int) {
 	const spare = 64 << 10 // more than an account reserves in advance, so that the shared budget is consulted
 	for !p.memory.Fits(bytes + spare) {
