@@ -21,8 +21,8 @@ import (
 // This file implements wiring.DirectGossip, which lets package broadcast send to each member instead of gossiping.
 
 const (
-	// oldMemberGrace is how long broadcasts stay on gossip after a member of an earlier release has failed. If the
-	// member returns within that time, a state exchange delivers the messages that it missed.
+	// oldMemberGrace is how long broadcasts keep using gossip after a member that lacks direct broadcasts has failed.
+	// If the member returns within that time, a state exchange delivers the messages that it missed.
 	oldMemberGrace = 2 * time.Minute
 
 	// A node sends at most maxDirectRate broadcasts per second, which an ordinary receiver can handle. With many
@@ -35,12 +35,12 @@ const (
 	maxDirectBurst = inboxMessages / 2
 )
 
-// directState caches the peers of direct broadcasts, and holds their rate limit. Its lock comes before Node.mu.
+// directState caches the recipients of direct broadcasts, and holds the rate limit. Its lock is taken before Node.mu.
 type directState struct {
 	mu      sync.Mutex
 	peers   *wiring.DirectPeers
 	version uint64    // the view version from which peers was built
-	built   time.Time // needed because oldMemberGrace can expire without a version change
+	built   time.Time // limits the cache's age, because oldMemberGrace can expire without a version change
 	budget  pace.Bucket
 }
 
@@ -51,8 +51,8 @@ func transportOf(peer *memberlist.Node) roster.BroadcastTransport {
 	return roster.GossipOnly
 }
 
-// noteTransportLocked sets the broadcast transport on a record that this node first learned from a source other than
-// memberlist. Node.mu is held.
+// noteTransportLocked updates the broadcast transport in an instance's record. A record that did not arrive through
+// memberlist lacks that information. Node.mu is held.
 func (n *Node) noteTransportLocked(key string, transport roster.BroadcastTransport) {
 	if r := n.table.Get(key); r != nil && r.Broadcasts != transport {
 		updated := *r
@@ -119,8 +119,8 @@ func (a nodeAPI) AdmitDirect(size int) error {
 	return nil
 }
 
-// directRetry is the minimum RetryAfter of a direct broadcast. It equals the precision with which the error prints
-// that value.
+// directRetry is the minimum RetryAfter of a direct broadcast. GossipBusyError rounds to this precision when it prints
+// the value.
 const directRetry = 10 * time.Millisecond
 
 func (a nodeAPI) RefuseDirect(size int, rate float64) error {

@@ -10,9 +10,8 @@ import (
 )
 
 // delegate implements all of memberlist's callbacks. It passes alive messages to member_table.go, which emits the
-// events. By then, mlnet's readPackets has decrypted the packet and dropped duplicates of gossip that this node
-// already forwarded. memberlist's Node.Name is the instance key, "name~instance". gossip_memberlist_test.go tests
-// each rule below.
+// events. Package mlnet has already decrypted each packet and dropped duplicates of gossip that this node forwarded.
+// memberlist's Node.Name is the instance key, "name~instance". gossip_memberlist_test.go tests each rule below.
 //
 // The lock order is memberlist's node lock, then Node.mu, then any other lock in this package. The exceptions, which
 // are taken first, are the locks of conflicts.resolveAll, publisher.flush, joiner.savePeers and the gossip consumer's
@@ -80,9 +79,9 @@ func (d *delegate) NotifyUpdate(peer *memberlist.Node) {
 	n.timing.tuneLocked()
 }
 
-// NotifyLeave is called when memberlist considers an instance gone, whether it left or crashed. A goodbye updates the
-// record separately, before or after this call. An instance that is still listed as alive is therefore marked as
-// failed unless it passes a liveness check.
+// NotifyLeave is called when memberlist considers an instance gone, whether it left or crashed. If the instance is
+// still listed as alive, it is marked as failed unless it passes a liveness check. A graceful leave is recorded
+// separately, when its goodbye message arrives.
 func (d *delegate) NotifyLeave(peer *memberlist.Node) {
 	n := d.n
 	n.mu.Lock()
@@ -100,7 +99,7 @@ func (d *delegate) NotifyMsg(msg []byte) { d.n.handleMsg(msg) }
 
 func (d *delegate) GetBroadcasts(overhead, limit int) [][]byte {
 	if !d.n.gate.IsOpen() || d.n.rounds.isDraining() {
-		// Either the gate is closed, or rounds.nextPacket will add the messages itself.
+		// The node may have missed a revocation, or rounds.nextPacket will add the messages itself.
 		return nil
 	}
 	return d.n.gossip.next(overhead, limit)

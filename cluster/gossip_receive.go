@@ -29,7 +29,7 @@ const (
 )
 
 // inbox queues the broadcasts and states that arrive by gossip for the attached consumer, which is normally package
-// broadcast. Its locks are in the consumer type.
+// broadcast.
 type inbox struct {
 	node     *Node
 	consumer atomic.Pointer[consumer] // nil while none is attached
@@ -85,7 +85,7 @@ type consumer struct {
 	detach   func()
 	hasState bool
 	digest   atomic.Pointer[func() uint64]         // returns the state's digest; nil if the consumer provides none
-	direct   atomic.Pointer[wiring.DirectConsumer] // nil unless the consumer sends directly
+	direct   atomic.Pointer[wiring.DirectConsumer] // nil unless the consumer uses direct broadcasts
 
 	calling sync.RWMutex // write-locked while merge runs, and read-locked while state runs
 	state   func() []byte
@@ -170,7 +170,7 @@ func (in *inbox) setDigest(digest func() uint64) {
 func (in *inbox) digest() (_ uint64, known bool) {
 	c := in.consumer.Load()
 	if c == nil || !c.hasState {
-		// There is nothing to exchange, so all such nodes agree.
+		// Nodes without consumer state have nothing to exchange, so they all report the same digest.
 		return 0, true
 	}
 	if digest := c.digest.Load(); digest != nil {
@@ -179,14 +179,14 @@ func (in *inbox) digest() (_ uint64, known bool) {
 	return 0, false
 }
 
-// sendState sends the consumer's state over a control connection. Such a connection exchanges state only once, so the
-// send is deferred while the gate is closed. Node.mu is not held.
+// sendState sends the consumer's state over a control connection. While Node.gate is closed, the send is deferred
+// rather than skipped, because the connection exchanges state only once. Node.mu is not held.
 func (in *inbox) sendState(conn *control.Conn) {
 	in.node.whenOpen(0, func() { conn.Send(wire.FrameState, in.state()) })
 }
 
-// mergeState passes a peer's state to the consumer. The first state is merged before any other. It only lists the
-// messages that were sent before this instance joined, so it need not wait for the gate.
+// mergeState passes a peer's state to the consumer. All states but the first wait for Node.gate to open. The first is
+// merged immediately, because it only lists the messages that were sent before this instance joined.
 func (in *inbox) mergeState(state []byte) {
 	state = bytes.Clone(state)
 	if !in.mergeFirst(state) && len(state) > 0 {
@@ -215,7 +215,6 @@ func (in *inbox) mergeLater(state []byte) {
 	}
 }
 
-// handleMsg dispatches a user message from a peer.
 func (n *Node) handleMsg(msg []byte) {
 	if len(msg) <= wire.MsgHeader || msg[0] != wire.MsgVersion {
 		n.count(&n.stats.Malformed)
@@ -276,9 +275,8 @@ var (
 	totalFallbackRate = pace.Rate{Every: 50 * time.Millisecond, Burst: 32}
 )
 
-// sendWithFallback is like sendPacket, for messages whose loss no other mechanism repairs. If packets cannot reach r,
-// for example behind a relay or between neighboring leaves without a home, it falls back to a rate-limited stream.
-// Node.mu is not held.
+// sendWithFallback is like sendPacket, for messages that nothing else retransmits. It falls back to a rate-limited
+// stream if packets cannot reach r, for example because r is behind a relay. Node.mu is not held.
 func (n *Node) sendWithFallback(r *roster.Record, msg []byte) error {
 	err := n.sendPacket(r, msg)
 	isLost := err != nil

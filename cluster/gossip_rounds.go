@@ -27,8 +27,8 @@ import (
 // An update with any other cause is sent with the next probe, which also wakes the rounds.
 type rounds struct {
 	node     *Node
-	wakeup   chan struct{} // buffered; wakes run
-	draining atomic.Bool   // set while nextPacket drains memberlist's queue
+	wakeup   chan struct{}
+	draining atomic.Bool // set while nextPacket drains memberlist's queue
 
 	mu      sync.Mutex
 	targets []*target // unordered
@@ -102,7 +102,7 @@ func (ro *rounds) pick(count int) (alive, dead []memberlist.Address) {
 // run sends gossip rounds until the transport closes. It outlives the node's context, because the goodbye is gossiped
 // too.
 func (ro *rounds) run() {
-	const lastEmpty = 2 // the first round may run after wake but before the update is queued
+	const lastEmpty = 2 // stop after two empty rounds, because one may run after wake but before the update is queued
 	n := ro.node
 	ctx := n.transport.Context()
 	for {
@@ -122,15 +122,16 @@ func (ro *rounds) run() {
 
 // send runs one gossip round, and reports whether there was anything to send.
 //
-// Each update can be taken from the queue only a few times, so dead targets get copies of the packets for live ones.
-// Otherwise, they could use up all transmissions just when the survivors need to confirm each other's suspicions.
+// Dead targets get copies of the packets for live ones, because each update can be taken from the queue only a few
+// times. Dead targets could otherwise use up all transmissions just when the survivors need to confirm each other's
+// suspicions.
 func (ro *rounds) send() (busy bool) {
 	n := ro.node
 	alive, dead := ro.pick(n.timing.fanout())
 	for i := range max(len(alive), len(dead)) {
 		packet := ro.nextPacket()
 		if packet == nil {
-			return busy || n.gossip.queued() > 0 // queued messages are waiting for the gate
+			return busy || n.gossip.queued() > 0 // user messages stay queued while Node.gate is closed
 		}
 		busy = true
 		if i < len(alive) {
@@ -150,9 +151,9 @@ func (ro *rounds) write(packet []byte, to memberlist.Address) {
 	}
 }
 
-// nextPacket returns a packet with memberlist's updates followed by the consumer's messages, or nil if there are
-// none. The consumer's messages are added separately, because the ping that drains memberlist's queue has no space
-// for the largest ones.
+// nextPacket returns a packet with memberlist's updates followed by the consumer's messages, or nil if there are none.
+// The updates are obtained by having memberlist fill a ping. The consumer's messages are added separately, because the
+// largest do not fit in that ping.
 func (ro *rounds) nextPacket() []byte {
 	n := ro.node
 	ro.draining.Store(true)

@@ -20,7 +20,7 @@ import (
 type timing struct {
 	node       *Node
 	config     *memberlist.Config // shared with memberlist; after startup, only tuneLocked modifies it
-	overloaded atomic.Bool        // see watchLoad
+	overloaded atomic.Bool
 
 	mu    sync.Mutex
 	trips map[string]tripSamples // by instance; guarded by mu
@@ -37,7 +37,7 @@ const (
 
 // forMemberlist returns the configuration for memberlist.Create. An interval of 0 disables the corresponding ticker.
 func (t *timing) forMemberlist() *memberlist.Config {
-	t.config.GossipInterval = 0             // see rounds
+	t.config.GossipInterval = 0             // the rounds type sends the gossip instead
 	if t.node.settings.Leaf == LeafAlways { // a leaf's memberlist never has peers
 		t.config.ProbeInterval = 0
 		t.config.PushPullInterval = 0
@@ -71,17 +71,18 @@ func (t *timing) scaled(d time.Duration) time.Duration {
 	return time.Duration(float64(d) * max(1, math.Sqrt(float64(t.node.view.gossiping())/largeCluster)))
 }
 
-// probeGrace returns the extra time that a probe allows a peer whose process exists but does not respond. False
-// suspicions cost more in larger clusters, so on a LAN it is zero up to 10 members, 4 s at 100 and 8 s at 1,000.
+// probeGrace returns the extra time that a probe allows a peer whose process exists but does not respond. It grows with
+// the cluster, as does the cost of a false suspicion. On a LAN it is zero up to 10 members, 4 s at 100 and 8 s at
+// 1,000.
 func (t *timing) probeGrace() time.Duration {
 	return time.Duration(float64(4*t.node.settings.probeInterval()) * max(0, math.Log10(float64(t.node.view.gossiping()))-1))
 }
 
-// watchLoad measures this process's scheduling delay until the node stops. In a larger cluster, an overloaded node
-// assumes that timeouts are its own fault: it gossips less, and allows more time for suspicions and liveness checks.
-// If the delay exceeds the probe timeout, it also skips most probes.
+// watchLoad measures this process's scheduling delay until the node stops. In a cluster above smallCluster, an
+// overloaded node assumes that timeouts are its own fault: it gossips less, and allows more time for suspicions and
+// liveness checks. If the delay exceeds the probe timeout, the node also skips most probes.
 //
-// It calls onResume after the process was paused.
+// watchLoad calls onResume when it detects that the process was paused.
 func (t *timing) watchLoad(onResume func()) {
 	n := t.node
 	p := n.settings.profile
@@ -117,8 +118,8 @@ func (t *timing) watchLoad(onResume func()) {
 // tuneLocked adjusts the suspicion timeouts and the gossip fan-out. Node.mu is held, and so is memberlist's node
 // lock, under which memberlist reads these settings.
 //
-// A suspicion lasts SuspicionMult × log10(members) probe intervals once SuspicionMult-2 members have confirmed it,
-// and SuspicionMaxTimeoutMult times as long without them.
+// A suspicion lasts SuspicionMult × log10(members) probe intervals once SuspicionMult-2 members have confirmed it.
+// Without confirmations, it lasts SuspicionMaxTimeoutMult times as long.
 func (t *timing) tuneLocked() {
 	untuned := &t.node.settings.untuned
 	suspicion := untuned.SuspicionMult
@@ -130,14 +131,15 @@ func (t *timing) tuneLocked() {
 		unconfirmed = 2 * unconfirmed
 		fanout = 1
 	case t.node.table.Gossiping() > smallCluster:
-		// The probe has already waited longer (see probeGrace), and every confirmation is gossiped to all members.
+		// Shorten the suspicion, because the probe has already waited longer (see probeGrace). This also requires fewer
+		// confirmations, each of which is gossiped to all members.
 		suspicion--
 		unconfirmed = 2
 		if t.node.table.Gossiping() > 2*largeCluster {
 			fanout++
 		}
 	case !t.hasProbersLocked(suspicion - 1):
-		unconfirmed = 1 // memberlist would wait for departed nodes and observers to confirm
+		unconfirmed = 1 // too few members can confirm, but memberlist also counts departed nodes and observers
 	}
 	t.config.SuspicionMult = suspicion
 	t.config.SuspicionMaxTimeoutMult = unconfirmed
@@ -173,7 +175,6 @@ func (t *timing) noteRoundTrip(key string, took time.Duration) {
 	t.trips[key] = tripSamples{slices.Delete(all, 0, max(0, len(all)-15)), time.Now()}
 }
 
-// noteLateAck records a probe whose ack came after memberlist had stopped waiting for it.
 func (t *timing) noteLateAck(key string, took time.Duration) {
 	t.node.adapter.lateAck.Store(new(time.Now()))
 	t.noteRoundTrip(key, took)

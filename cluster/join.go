@@ -86,7 +86,6 @@ func (n *Node) JoinWait(ctx context.Context, seeds ...string) (err error) {
 		failed, ok := errors.AsType[*JoinError](err)
 		switch {
 		case !ok || permanent(err):
-			// The join succeeded, or failed in a way that retrying cannot fix.
 			return err
 		case failed.Cause != nil:
 			// ctx is done, or there are no seeds.
@@ -95,7 +94,6 @@ func (n *Node) JoinWait(ctx context.Context, seeds ...string) (err error) {
 			}
 			return failed
 		case errors.Is(err, ErrSelf) && len(n.Recipients("")) > 0:
-			// This node is a seed, and another node has joined it.
 			return nil
 		case last == nil:
 			n.log.Info("waiting for a seed", "err", err)
@@ -129,7 +127,6 @@ func (n *Node) Bootstrap(ctx context.Context, seeds ...string) (joined int, err 
 	n.sharing.setUntried(false)
 	all := n.joiner.allSeeds()
 	if len(all) == 0 && (!n.view.isAlone() || len(n.joiner.fallbackSeeds(nil)) == 0) {
-		// There are no seeds to contact, so this node either creates the cluster or is already in one.
 		n.joiner.afterJoin()
 		return 0, nil
 	}
@@ -190,10 +187,10 @@ type joiner struct {
 	seeds             seeds.Book
 	targets           redial.Set
 	peerCache         *peercache.Cache
-	revocationSources atomic.Pointer[[]netip.AddrPort] // for trustHost.Remembered
+	revocationSources atomic.Pointer[[]netip.AddrPort] // addresses of unreachable seeds and failed members, to ask for revocations
 	firstJoin         atomic.Pointer[time.Time]        // time of the first attempt to reach a seed
-	seedJoins         atomic.Int32                     // see beginSeedJoin
-	caughtUp          atomic.Bool                      // see catchUpAt
+	seedJoins         atomic.Int32                     // number of joins through seeds in progress
+	caughtUp          atomic.Bool                      // the list of departed nodes has been fetched, or is being fetched
 	catchUpFailed     atomic.Bool                      // set if no member responded to catchUpOnDemand
 	responders        sync.Map                         // maps each name that the node serves over mDNS to a CancelFunc
 	rejoinNow         chan struct{}                    // buffered; wakes rejoin
@@ -207,9 +204,9 @@ type joiner struct {
 	formerPeers []peercache.Peer // peers from before the restart, kept until noticeMove has used them
 
 	// Only the rejoin goroutine uses this block.
-	checkedIdentity <-chan struct{} // see revokedAbsent
-	dialedIdentity  <-chan struct{} // see retry
-	queriedAt       time.Time       // see catchUpIfDue
+	checkedIdentity <-chan struct{} // the value of Identity.Changed when revokedAbsent last ran
+	dialedIdentity  <-chan struct{} // the value of Identity.Changed when retry last ran
+	queriedAt       time.Time       // when catchUpIfDue last refreshed the list of departed nodes
 
 	saving sync.Mutex // held while the peer cache is written; taken before Node.mu
 	saved  savedVersions
@@ -317,11 +314,9 @@ func (j *joiner) join(ctx context.Context, seeds []seed) (joined int, err error)
 		}
 		failed = append(failed, &SeedError{Seed: s.Text, Err: err})
 	}
-	// The saved members together count as one seed.
 	for i, err := range errs[len(seeds):] {
 		switch {
 		case joined > 0:
-			// A seed or another saved member has already admitted this node.
 		case (err == nil || err == errNotNeeded) && !n.view.isAlone():
 			joined = 1
 		case err != nil && len(seeds) == 0:
@@ -334,8 +329,7 @@ func (j *joiner) join(ctx context.Context, seeds []seed) (joined int, err error)
 	}
 	n.sharing.setUntried(false)
 	for i, s := range seeds {
-		// Keep retrying the seeds that are down. They may come back with an empty disk, and so know no member's
-		// address.
+		// Keep retrying the seeds that are down. A seed that comes back with an empty disk knows no member to contact.
 		if wasAlone && errs[i] != nil {
 			j.seeds.Keep(s)
 			j.seeds.Failed(s, errs[i])
@@ -358,8 +352,8 @@ func (j *joiner) afterJoin() {
 // errOutrun cancels the attempts that are still running when the grace period after the first success expires.
 var errOutrun = errors.New("other seeds responded first")
 
-// staggered runs count attempts concurrently and returns their results. It starts a few, and doubles their number
-// after each short delay. The first success starts all the rest, which are then cheap because the member list is
+// staggered runs count attempts concurrently and returns their results. It starts a few, and doubles their number after
+// each short delay. After the first success it starts all the rest, which are then cheap because the member list is
 // known. Attempts are cancelled when the node stops, or once grace has passed since the first success.
 func (j *joiner) staggered(ctx context.Context, count int, grace time.Duration, try func(context.Context, int) error) []error {
 	ctx, cancel := context.WithCancelCause(ctx)
@@ -421,7 +415,6 @@ func (j *joiner) trySeed(ctx context.Context, s seed, slots chan struct{}, join 
 	return errs[0]
 }
 
-// tryAddress waits for a free slot and then joins at addr, retrying if the peer closes the connection.
 func (j *joiner) tryAddress(ctx context.Context, addr netip.AddrPort, slots chan struct{}, join joinFunc) error {
 	select {
 	case slots <- struct{}{}:
@@ -449,8 +442,8 @@ func (j *joiner) joinAt(ctx context.Context, addr netip.AddrPort) error {
 	return j.tryWithOthers(ctx, addr, func(addr netip.AddrPort) error {
 		err := j.greetAndJoin(ctx, addr, func(dialsBack bool) error { return j.joinAtMember(ctx, addr, dialsBack) })
 		if err == ErrHungUp && n.identity != nil && !n.isLeaf() {
-			// A leaf closes the connection on a state exchange, but responds to a check with a refusal that lists
-			// members.
+			// The peer may be a leaf, which closes the connection on a state exchange. A leaf answers a reachability
+			// check with a refusal that lists members to try.
 			if _, why := n.reachability.askWhereSeen(ctx, addr); isRefusal(why) {
 				return why
 			}
