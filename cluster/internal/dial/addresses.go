@@ -117,6 +117,7 @@ const (
 	proven
 )
 
+// chooseLocked requires d.mu.
 func (d *Dialer) chooseLocked(r *roster.Record) (netip.AddrPort, confidence) {
 	candidates := d.candidatesLocked(r)
 	if p := d.paths[r.Key]; p != nil && slices.Contains(candidates, p.winner) {

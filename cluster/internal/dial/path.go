@@ -49,6 +49,7 @@ func (r *retries) postpone(backoff await.Backoff) {
 	r.failures++
 }
 
+// pathOfLocked requires d.mu.
 func (d *Dialer) pathOfLocked(r *roster.Record) *path {
 	p := d.paths[r.Key]
 	if p == nil {

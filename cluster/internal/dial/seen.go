@@ -79,6 +79,7 @@ func (c *requestsSeen) add(request wire.ConnectRequest) bool {
 	return true
 }
 
+// pruneLocked requires c.mu.
 func (c *requestsSeen) pruneLocked() {
 	if time.Since(c.pruned) < time.Minute {
 		return

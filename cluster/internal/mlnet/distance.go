@@ -152,6 +152,7 @@ func (d *distances) allowExchange(key string) bool {
 	return true
 }
 
+// noteExchangeLocked requires d.mu.
 func (d *distances) noteExchangeLocked(link *distance) {
 	link.exchanged = time.Now()
 	if link.isCongested() {

@@ -80,6 +80,7 @@ func (l *timeLimit) fitTrips(took time.Duration) {
 	l.raiseLocked((time.Duration(l.trips) * min(took, maxRoundTrip)).Round(100 * time.Millisecond))
 }
 
+// raiseLocked requires l.mu.
 func (l *timeLimit) raiseLocked(limit time.Duration) {
 	if limit > l.limit {
 		l.limit = limit

@@ -142,6 +142,7 @@ func (m *Cache) Forget(dir string, matches func(name string) bool) error {
 	return m.writeLocked(dir)
 }
 
+// writeLocked requires m.mu.
 func (m *Cache) writeLocked(dir string) error {
 	text := fmt.Appendf(nil, "# Parley joins these if no seed answers. Delete this file to move the node to another cluster.\ncluster %s\n", m.cluster)
 	for _, member := range m.members {

@@ -69,6 +69,7 @@ func (e *Entry) untilDue(s Schedule) time.Duration {
 	return max(0, interval-time.Since(e.resolved))
 }
 
+// findLocked requires b.mu.
 func (b *Book) findLocked(s Seed) *Entry {
 	for _, e := range b.seeds {
 		if e.Text == s.Text {

@@ -35,6 +35,7 @@ func newLane(state string) *lane {
 
 func (n *lane) isEmpty() bool { return n.sending == nil && len(n.waiting) == 0 }
 
+// enqueueLocked requires p.mu.
 func (p *spreader) enqueueLocked(n *lane, b *batch, span uint64) {
 	r := route{b.origin, span}
 	tail := n.latest[r]

@@ -105,15 +105,18 @@ func (p *spreader) route(b *batch, a arc) {
 	p.releaseLocked(b)
 }
 
+// forwardsLocked requires p.mu.
 func (p *spreader) forwardsLocked(peer Peer) bool {
 	return peer.canForward() && !p.hasFailedLocked(peer, suspectTime)
 }
 
+// hasFailedLocked requires p.mu.
 func (p *spreader) hasFailedLocked(peer Peer, within time.Duration) bool {
 	at, ok := p.failed[peer.Instance]
 	return ok && time.Since(at) < within
 }
 
+// noteFailureLocked requires p.mu.
 func (p *spreader) noteFailureLocked(peer Peer) {
 	maps.DeleteFunc(p.failed, func(_ uint64, at time.Time) bool { return time.Since(at) >= suspectTime })
 	p.failed[peer.Instance] = time.Now()
