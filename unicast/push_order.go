@@ -45,7 +45,7 @@ func (o *pushOrder) lane(key instanceKey) *lane {
 }
 
 // follow makes next the newest lane of its sender, and returns the previous lane, or nil. complete is the result of
-// isCompleteLocked. If ok is false, nothing changed, because previous is the same connection or a newer one.
+// isCompleteLocked. If previous is the same connection or a newer one, follow changes nothing and ok is false.
 func (o *pushOrder) follow(next *lane) (previous *lane, complete, ok bool) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
@@ -78,8 +78,8 @@ func (o *pushOrder) confirmation(env *codec.Envelope) []byte {
 	return nil
 }
 
-// beginPush waits until the push env may be handled. If it returns true, the caller must call conn.endPush.
-// Otherwise, the push is a duplicate or arrived too late, and the caller must drop it without counting it.
+// beginPush waits until the push env may be handled. If it returns true, the caller must call conn.endPush. Otherwise,
+// the push is a duplicate or arrived too late, and the caller must drop it. beginPush does any counting of such pushes.
 func (o *pushOrder) beginPush(ctx context.Context, conn *inboundConn, env *codec.Envelope, in *sp.Inbound) bool {
 	if !conn.lane.carries(env) {
 		// This is the sender's first push on the connection.
@@ -102,8 +102,8 @@ func (o *pushOrder) beginPush(ctx context.Context, conn *inboundConn, env *codec
 	return false
 }
 
-// admitLane returns the lane to use for the connection of next, after waiting for the sender's earlier lanes to
-// finish. It returns nil if the sender has restarted and its new instance has already pushed.
+// admitLane waits for the sender's earlier lanes to finish, and returns the lane that the connection must use, which is
+// normally next. It returns nil if the sender has restarted and its new instance has already pushed.
 func (o *pushOrder) admitLane(ctx context.Context, next *lane) *lane {
 	m := o.m
 	lineage := o.awaitLineage(ctx, next.instanceKey)
@@ -140,9 +140,9 @@ func (o *pushOrder) admitLane(ctx context.Context, next *lane) *lane {
 	return next
 }
 
-// awaitLineage returns the current and former instances of a sender. A restarted sender's pushes can arrive before
-// the gossip about its restart. If the instance is unknown and the listed one is still connected, awaitLineage
-// therefore waits up to overtakeWait for an update.
+// awaitLineage returns the current and former instances of a sender. A restarted sender's pushes can arrive before the
+// gossip about its restart. awaitLineage therefore waits up to overtakeWait for that gossip if the pushing instance is
+// unknown and the listed instance is still connected.
 func (o *pushOrder) awaitLineage(ctx context.Context, from instanceKey) underlay.Lineage {
 	backoff := await.Backoff{Min: 10 * time.Millisecond, Max: overtakeWait / 10}
 	for begun := time.Now(); ; {
@@ -171,7 +171,7 @@ type lane struct {
 	firstSeq uint64          // the sequence number of its first push
 	start    series.Start    // zero if the connection starts a new series
 
-	state   atomic.Uint64 // see laneBusy
+	state   atomic.Uint64 // a push count and flags; see laneBusy
 	floor   atomic.Uint64 // number of pushes in the series that precede this lane, including missing ones; 0 until open is called
 	covered atomic.Bool   // pushes that arrive after the lane is closed are resent on the next lane, or counted there as missing
 
@@ -206,7 +206,7 @@ func (l *lane) carries(env *codec.Envelope) bool {
 
 func (l *lane) continuesSeries() bool { return l.start.ID != 0 }
 
-// isOf reports whether l, which may be nil, belongs to the series id.
+// isOf reports whether l, which may be nil, belongs to the series with the given ID.
 func (l *lane) isOf(id uint64) bool {
 	return l != nil && (l.start.ID == id || !l.continuesSeries() && l.firstSeq > id)
 }
@@ -222,9 +222,9 @@ func (l *lane) passed() uint64 {
 	return max(l.floor.Load(), l.start.First+count)
 }
 
-// open allows l to start handling pushes, and returns the number of pushes lost between previous and l. previous must
-// be closed or nil. If complete is set, a nil previous means that the sender had no earlier lane, rather than that
-// the lane was forgotten.
+// open allows l to start handling pushes, and returns the number of pushes lost between the previous lane and l.
+// previous must be closed or nil. If it is nil, complete distinguishes a sender that had no earlier lane (true) from
+// one whose lane may have been evicted (false).
 func (l *lane) open(previous *lane, complete bool) (missing uint64) {
 	var passed uint64
 	switch {
@@ -276,8 +276,9 @@ func (l *lane) closeFor(next *lane) {
 	l.state.Or(laneClosed)
 }
 
-// handOver closes l in favor of next, and waits for its running handler. If l may still deliver pushes that next does
-// not resend, handOver first waits until the connection of l has closed or has been silent for overtakeWait.
+// handOver closes l in favor of its successor, and waits for its running handler. If l may still deliver pushes that
+// the successor does not resend, handOver first waits until the connection of l has closed or has been silent for
+// overtakeWait.
 func (l *lane) handOver(ctx context.Context, next *lane) {
 	backoff := await.Backoff{Min: time.Millisecond, Max: overtakeWait / 4}
 	last, since := l.state.Load(), time.Now()

@@ -19,7 +19,8 @@ import (
 type Config struct {
 	Calls, Bytes int
 
-	// Elastic allows more than Calls slots: a window that fills a high-latency link, extra slots and spare slots.
+	// Elastic allows more than Calls slots. It enables the window for high-latency links, extra slots (see ExtraFactor)
+	// and spare slots.
 	Elastic bool
 }
 
@@ -119,7 +120,6 @@ func (s *Slot) Release() {
 	s.kind = none
 }
 
-// Taken returns the number of common slots that are held.
 func (p *Pool) Taken() int { return int(p.taken.Load()) }
 
 // TryTake returns a common slot if one is available without waiting, and otherwise the zero Slot.
@@ -152,15 +152,16 @@ func (p *Pool) hasExtraLocked(need *Need) bool {
 	return !need.Deadline.IsZero() && p.common.admits(need.Size, p.backoff.slots(p.Calls), p.Bytes/2) && need.Path.HasExtra()
 }
 
-// isCloggedLocked reports whether calls on other topics may have filled the receiver's memory limit for the
-// connection, so that it would not read this call. The receiver's buffers can be twice the size of the calls.
+// isCloggedLocked reports whether calls on other topics may have used up the receiver's memory for the connection, so
+// that the receiver would not read this call. It compares with half the limit, because the receiver's buffers can be
+// twice the size of the calls.
 func (p *Pool) isCloggedLocked(t *topic, need *Need) bool {
 	others := p.common.bytes - t.common.bytes
 	return p.Elastic && need.Bulk && others > 0 && others+need.Size > p.Bytes/2 && need.Path.HasSpare()
 }
 
-// hasSpareLocked reports whether a call is within the spare-slot shares of its topic and its family. The topic's
-// common slots count too, so a topic that has exhausted the common slots gets no spare ones.
+// hasSpareLocked reports whether a call may take a spare slot. Each topic and each family of topics is limited to a
+// share. A topic's common slots count toward its share, so a topic that has exhausted them gets no spare ones.
 func (p *Pool) hasSpareLocked(t *topic, need *Need) bool {
 	return p.Elastic &&
 		t.all.admits(need.Size, p.Calls/8, p.Bytes/4) &&

@@ -15,7 +15,7 @@ const (
 // waiting on the sender.
 type window struct {
 	size     int
-	answered int       // replies since fitted, counted while at least half of Config.Calls slots were taken
+	answered int       // replies since size was computed, counted while at least half of Config.Calls slots were taken
 	fitted   time.Time // when size was last computed
 	nextFit  time.Time
 }
@@ -40,8 +40,8 @@ func (w *window) slots(need *Need, memory int) int {
 }
 
 // ExtraFactor is the multiple of Config.Calls that application calls may use, because slow handlers need many
-// concurrent calls even on a low-latency link. The factor is small because all senders share the receiver's memory
-// for about 16,000 handlers.
+// concurrent calls even on a low-latency link. The slots beyond Config.Calls are called extra slots. The factor is
+// small because a receiver has memory for only about 16,000 handlers across all senders.
 const ExtraFactor = 4
 
 // recoveryCalls is how many calls must finish in time to regain one extra slot.
@@ -50,8 +50,8 @@ const recoveryCalls = 16
 // recoveryTime is the time without timeouts after which a lightly loaded Pool regains all extra slots.
 const recoveryTime = 10 * time.Second
 
-// backoff withdraws the extra slots while calls are timing out. The receiver is then hung, or limited by its CPU or
-// by a resource inside its handler, so further calls should stay in a queue that can shed them.
+// backoff withdraws the extra slots while calls are timing out. The receiver is then hung or overloaded, so further
+// calls should wait on the sender, where they can be shed.
 type backoff struct {
 	debt       int // number of calls that must finish in time to regain all extra slots
 	timedOutAt time.Time
@@ -60,8 +60,8 @@ type backoff struct {
 // slots returns the number of common slots, including the extra ones.
 func (b *backoff) slots(calls int) int { return ExtraFactor*calls - b.debt/recoveryCalls }
 
-// record updates the debt from the results of overload.Wait.Finish. A timeout counts only if the call spent nearly
-// all of its time on the receiver, and a success only if it had time to spare.
+// record updates the debt after a call. share is the fraction of its allowed time that the call spent on the receiver.
+// A timeout counts only if that was nearly all of it, and a success only if the call had time to spare.
 func (b *backoff) record(share float64, timedOut bool, calls int) {
 	if timedOut && share > 0.85 {
 		b.debt = min(b.debt+2*recoveryCalls, (ExtraFactor-1)*calls*recoveryCalls)

@@ -60,8 +60,8 @@ func (g *Gate) IsClosed() bool { return g.state.Load()&gateClosed != 0 }
 // Count returns the number of operations in progress.
 func (g *Gate) Count() int { return int(g.state.Load() &^ gateClosed) }
 
-// Empty returns a channel that is closed once the gate is closed and empty. Leave and the Close methods call it to
-// close that channel.
+// Empty returns a channel that is closed once the gate is closed and empty. Calling Empty is what closes the channel,
+// so Leave and the Close methods call it too.
 func (g *Gate) Empty() <-chan struct{} {
 	g.mu.Lock()
 	defer g.mu.Unlock()

@@ -42,8 +42,8 @@ func (c *Lazy) Err() error {
 	return c.context().Err() // the underlying context keeps the result stable
 }
 
-// Value implements context.Context. Package context calls it, after Done, to find the underlying context, so that
-// child contexts need no goroutine.
+// Value implements context.Context. It delegates to the underlying context if there is one, which lets package context
+// attach child contexts without a goroutine.
 func (c *Lazy) Value(key any) any {
 	if r := c.real.Load(); r != nil && r != stopped {
 		return r.Value(key)
@@ -51,7 +51,6 @@ func (c *Lazy) Value(key any) any {
 	return c.Parent.Value(key)
 }
 
-// context returns the underlying context, creating it if necessary.
 func (c *Lazy) context() *realContext {
 	for {
 		old := c.real.Load()
