@@ -21,7 +21,7 @@ func (j *joiner) joinAtMember(ctx context.Context, addr netip.AddrPort, dialsBac
 	case n.isLeaf():
 		return n.homes.joinAtSeed(ctx, addr)
 	case !n.reachability.needsCheck():
-		// This node has been dialed back before, or is in a cluster already.
+		// This node's reachability is already known, or it is already in a cluster.
 		return j.exchangeAndAwaitLeaves(ctx, addr)
 	case addr.Addr() == n.reachability.localAddr().Addr():
 		return j.joinOnOwnHost(ctx, addr, dialsBack)
@@ -39,13 +39,14 @@ func (j *joiner) joinChecked(ctx context.Context, seed netip.AddrPort, dialsBack
 		return j.joinUnchecked(ctx, seed)
 	}
 	mlnet.Restart(ctx) // on a high-latency link, the checks may have used most of the timeout
-	// A node cannot test its own reachability. If the seed has this node's name, the exchange shows whether it is the
-	// same instance.
+	// A node cannot test its own reachability, so ignore a report from a seed with this node's name. The state exchange
+	// below shows whether that seed is this instance.
 	if err == nil && (report.Member != n.name || n.settings.Observer) {
 		err = n.reachability.applyFirstReport(ctx, report)
 	}
 	if context.Cause(ctx) == errOutrun && !permanent(err) {
-		// The seed that admitted this node may have skipped the check, for example because it runs on the same host.
+		// Another seed admitted this node first, and may have skipped the check, for example because it runs on the
+		// same host.
 		n.reachability.finishFirstCheck()
 	}
 	if err != nil || n.isLeaf() {
@@ -54,8 +55,8 @@ func (j *joiner) joinChecked(ctx context.Context, seed netip.AddrPort, dialsBack
 	return j.exchangeAndAwaitLeaves(ctx, seed)
 }
 
-// joinOnOwnHost joins at a seed on the local host. That needs no dial-back, unless the address is the local end of a
-// tunnel.
+// joinOnOwnHost joins at a seed on the local host. No dial-back is needed, unless the seed address is the local end of
+// a tunnel.
 func (j *joiner) joinOnOwnHost(ctx context.Context, seed netip.AddrPort, dialsBack bool) error {
 	n := j.node
 	isTunnel := func() bool {
@@ -88,7 +89,7 @@ func (j *joiner) exchangeAndAwaitLeaves(ctx context.Context, addr netip.AddrPort
 		return err
 	}
 	if n.identity == nil && !j.isAnnounced(addr) {
-		_, _ = n.reachability.askWhereSeen(ctx, addr) // without certificates, this is how the dialer learns which node is at addr
+		_, _ = n.reachability.askWhereSeen(ctx, addr) // without certificates, only this request tells the dialer which node is at addr
 	}
 	j.catchUpAt(ctx, addr)
 	n.presence.awaitWatches(ctx)
@@ -107,14 +108,15 @@ func (j *joiner) joinUnchecked(ctx context.Context, seed netip.AddrPort) error {
 		err = n.reachability.checkAtMember(ctx)
 	}
 	if !permanent(err) {
-		// The node is no longer alone, so other seeds admit it without a check, and their success cancels ctx.
+		// Complete the check in the background. Now that the node has peers, other seeds admit it without a check, and
+		// their success cancels ctx.
 		n.reachability.finishFirstCheck()
 	}
 	return err
 }
 
-// joinAsObserver skips the dial-back, because peers dial an observer only to answer its queries. In parallel with the
-// state exchange, it asks for its address as the seed sees it, and becomes a leaf if it is behind NAT.
+// joinAsObserver joins without a dial-back, because peers dial an observer only to answer its queries. In parallel with
+// the state exchange, the observer asks which address the seed sees, and becomes a leaf if it is behind NAT.
 func (j *joiner) joinAsObserver(ctx context.Context, addr netip.AddrPort) error {
 	n := j.node
 	if n.reachability.advertisesLoopbackTo(addr) {
@@ -133,7 +135,7 @@ func (j *joiner) joinAsObserver(ctx context.Context, addr netip.AddrPort) error 
 	if v := <-checked; err == nil && v != nil && v.SeenAs != n.address().Addr() {
 		v.Addr = n.address()
 		v.Cause = errNotTried
-		_ = n.reachability.applyFirstReport(ctx, &proberReport{checkResult: v, at: addr}) // an observer can send even without a home
+		_ = n.reachability.applyFirstReport(ctx, &proberReport{checkResult: v, at: addr}) // failing to find a home does not prevent an observer from sending
 	}
 	return err
 }

@@ -54,8 +54,8 @@ func (j *joiner) joinTarget(ctx context.Context, t redial.Target) error {
 	return j.joinAt(ctx, t.Addr)
 }
 
-// isForeign reports whether the node that answered at a target belongs to another cluster. Names alone prove little,
-// because separate clusters often use the same ones.
+// isForeign reports whether the node that answered at a target belongs to another cluster. Node names alone prove
+// little, because separate clusters often use the same ones.
 func (j *joiner) isForeign(t redial.Target, result *queryResult) bool {
 	ownSeeds, alive := j.seedAddresses(), j.census().alive
 	j.node.mu.RLock()
@@ -67,11 +67,12 @@ func (j *joiner) isForeign(t redial.Target, result *queryResult) bool {
 		return slices.Contains(ownSeeds, addr) || alive[addr] || j.knowsAddressLocked(addr) || slices.ContainsFunc(view.Members, isKnownMember)
 	}
 
-	// A former member has not moved to another cluster if it runs alone or has only been joined by others.
+	// A former member can have moved to another cluster only if it has joined through a seed and no longer knows this
+	// node.
 	mayHaveMoved := !view.KnowsAsker && view.HasJoined
 	hasOtherSeeds := mayHaveMoved && !slices.ContainsFunc(view.Seeds, isKnownSeed)
 	if t.Seed {
-		return hasOtherSeeds && result.member == t.Name // the operator configured this address, so a different node there is joined
+		return hasOtherSeeds && result.member == t.Name // a configured seed is joined even if a different node now has its address
 	}
 	return !j.knowsLocked(result.member) || hasOtherSeeds || mayHaveMoved && slices.ContainsFunc(view.Members, isUnknown) ||
 		slices.ContainsFunc(view.Members, j.conflictsLocked)
@@ -84,7 +85,8 @@ func (j *joiner) conflictsLocked(m wire.ViewMember) bool {
 	if !own.Alive() || own.Instance == m.ID {
 		return false
 	}
-	// If m has the node's current or former address, it is a previous instance whose crash has not been detected.
+	// If m has the live instance's address or a vacated one, m is a previous instance whose crash has not been
+	// detected.
 	_, isVacated := j.absent.vacated[m.Addr]
 	return own.Addr != m.Addr && !isVacated
 }
@@ -123,8 +125,8 @@ func (j *joiner) hasJoinedSeed() bool {
 	return slices.ContainsFunc(j.seeds.Explicit(), func(e seeds.Entry) bool { return e.HasAnswered() })
 }
 
-// isJoining reports whether a join through a seed may be in progress. During that time, the node's former cluster
-// must not mistake it for a node that runs alone.
+// isJoining reports whether a join through a seed may be in progress. Answers to queries include this fact, so that the
+// node's former cluster does not mistake it for a node that runs alone.
 func (j *joiner) isJoining() bool {
 	begun := j.firstJoin.Load()
 	return begun != nil && time.Since(*begun) < j.node.settings.profile.joinGrace || j.seedJoins.Load() > 0 && !j.node.view.isAlone()
@@ -248,7 +250,6 @@ func readFrame[T any](conn *control.Conn, kind byte, parse func([]byte) (T, erro
 	return parse(body)
 }
 
-// answerQuery writes the rest of the response to a query, after FrameChecked.
 func (j *joiner) answerQuery(conn *control.Conn, q wire.Query) error {
 	n := j.node
 	isJoining := j.isJoining()

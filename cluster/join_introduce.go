@@ -12,11 +12,11 @@ import (
 )
 
 // After a join, only the seeds list the new node, and gossip needs a few intervals to reach the other members. Their
-// broadcasts would omit the node in the meantime. So the node introduces itself: it sends each member its alive message
-// together with a ping, and retransmits that until the member's ack has the digest of this node's own member list.
+// broadcasts would omit the node in the meantime. The node therefore introduces itself by sending each member its alive
+// message together with a ping. It retransmits until the member's ack carries the same member list digest as its own.
 //
-// The digest proves that the member has applied the message, which the ack alone does not. It also proves that this
-// node knows every node that the member knows, so two nodes that join through different seeds wait for each other.
+// Unlike the ack alone, a matching digest proves that the member has applied the message. It also proves that this node
+// knows every node that the member knows, so two nodes that join through different seeds wait for each other.
 
 // maxIntroductionTime limits how long an unresponsive member delays a join.
 const maxIntroductionTime = 900 * time.Millisecond
@@ -98,8 +98,8 @@ func (n *Node) introduce(ctx context.Context) {
 	}
 }
 
-// receiptsUnlessStopping returns new Receipts, or nil if the node is stopping, because they would then intercept the
-// goodbye's acks.
+// receiptsUnlessStopping starts collecting acks in a new Receipts. It returns nil if the node is stopping, because the
+// Receipts would intercept the acks for the node's goodbye.
 func (n *Node) receiptsUnlessStopping() *mlnet.Receipts {
 	n.mu.RLock()
 	defer n.mu.RUnlock()
@@ -116,7 +116,7 @@ func (n *Node) findOwnAlive() []byte {
 	if alive := n.searchQueue(); alive != nil {
 		return alive
 	}
-	n.publisher.gossipAgain() // the message has used up its transmissions
+	n.publisher.gossipAgain() // requeue the message, which has used up its transmissions
 	return n.searchQueue()
 }
 
