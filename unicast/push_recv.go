@@ -44,7 +44,7 @@ func (m *Messenger) onPush(ctx context.Context, in sp.Inbound) {
 		err = fmt.Errorf("a %v is not accepted at this endpoint", env.Kind)
 	}
 	if err != nil {
-		// The sender numbered this push too, so advance past it or it would later count as missing.
+		// The sender gave this push a number too, so skip that number or it would later count as missing.
 		m.countMalformed(in.Remote, err)
 		conn.skipPush()
 		return
@@ -99,8 +99,8 @@ func (conn *inboundConn) pushRoute(frame []byte) *knownRoute {
 	return conn.pushes[index]
 }
 
-// readPush decodes a full envelope, a definition or, if r is not nil, a short frame for r. A short frame gets the ID
-// of its definition, which is used to order the sender's connections.
+// readPush decodes a push: a short frame if r is not nil, and otherwise a full envelope, possibly inside a definition.
+// A short frame gets the ID from its definition, because that ID is used to order the sender's connections.
 func (m *Messenger) readPush(conn *inboundConn, r *knownRoute, env *codec.Envelope, in *sp.Inbound) error {
 	if r != nil {
 		*env = r.env
@@ -115,7 +115,8 @@ func (m *Messenger) readPush(conn *inboundConn, r *knownRoute, env *codec.Envelo
 		return err
 	}
 	if protocol.IsReserved(env.Topic) || !env.Headers.IsZero() {
-		// Short frames would inherit the headers or the topic, and the fast path supports neither.
+		// Short frames inherit the topic and headers of their definition, and the fast path supports neither headers
+		// nor reserved topics.
 		return errors.New("a definition has headers or a reserved topic")
 	}
 	for len(conn.pushes) <= int(d.Index) {
@@ -159,7 +160,8 @@ func (m *Messenger) handleRun(ctx context.Context, conn *inboundConn, r *knownRo
 			body = conn.own(in, body)
 		}
 		msg.ID, msg.Body = id, body
-		binary.BigEndian.PutUint64(id[8:], conn.base+conn.shortFrames+1) // prepare the next ID early, because copying it right after this store would stall the CPU
+		// Prepare the next ID now. Writing it just before it is copied into msg would stall the CPU.
+		binary.BigEndian.PutUint64(id[8:], conn.base+conn.shortFrames+1)
 		span := timing.Start(conn.shortFrames)
 		_, err := r.handle(ctx, msg)
 		switch err {

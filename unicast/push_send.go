@@ -13,9 +13,9 @@ import (
 // Push sends a one-way, fire-and-forget message to node. It returns when the message is queued, not when it
 // arrives.
 //
-// If Config.QueueBytes are already queued for the node, Push blocks until there is space or ctx is done
-// (backpressure). It does not wait for a node that is gone, and gives up after one failed dial and one round
-// of relays. It returns the local errors of [Messenger.Send], all with the Outcome NotDelivered.
+// If Config.QueueBytes are already queued for the node, Push blocks until there is space or ctx is done (backpressure).
+// It does not wait for a node that is gone, and gives up once a direct dial and the relays have failed. It returns the
+// local errors of [Messenger.Send], all with the Outcome NotDelivered.
 //
 // Pushes from one goroutine to one node are handled in order. After a connection breaks, pushes that were not
 // completely written are sent first on the new connection. An idle or evicted connection is replaced once its
@@ -76,7 +76,7 @@ func (m *Messenger) push(c *callState, env *codec.Envelope) (failure *Error) {
 func (m *Messenger) pushOn(c *callState, l *peer.Link, env *codec.Envelope) (*Error, retryClass) {
 	if !env.Headers.IsZero() {
 		switch l.KnownProtocol() {
-		case 0: // the level was obtained from a different instance
+		case 0: // the node has restarted since its protocol level was queried
 			return notDelivered(l.Endpoint.URL, peer.ErrReplaced), notSent
 		case 1:
 			// Protocol level 1 does not support headers.

@@ -59,7 +59,7 @@ func (m *Messenger) beginCall(conn *inboundConn, r *knownRoute, seq uint64, size
 	}
 	ctx := &conn.contexts[0]
 	conn.run.Context, conn.contexts = &ctx.Lazy, conn.contexts[1:]
-	ctx.Parent, ctx.Until = m.ctx, deadline // outlives the connection, because a retry may collect the result
+	ctx.Parent, ctx.Until = m.ctx, deadline // the context outlives the connection, because a retry may collect the result
 	ctx.roundTrip = conn.roundTrip()
 	if !m.seen.BeginNew(&conn.run, &r.env, seq, size) {
 		m.handlers.Leave()
@@ -136,15 +136,15 @@ func (m *Messenger) rules() rulesVersion {
 // maxCallRoutes limits the linear search in onRequest. Calls to further topics take the slow path.
 const maxCallRoutes = 16
 
-// addCallRoute caches a route so that further calls like env take the fast path. The caller must already have checked
-// the certificate, the policy and the receiver of env, after reading the version checked.
+// addCallRoute caches a route so that further calls like env take the fast path. The caller must have verified the
+// certificate, the policy and the receiver of env. checked is the rules version that it read before doing so.
 func (m *Messenger) addCallRoute(conn *inboundConn, env *codec.Envelope, in *sp.Inbound, checked rulesVersion) {
 	if env.Kind == codec.KindPing || protocol.IsReserved(env.Topic) || env.Extras != (codec.Extras{}) || !env.Headers.IsZero() || conn.relayed.Load() != nil {
 		// The fast path supports only direct application calls without options or headers.
 		return
 	}
 	if m.hasStarter.Load() {
-		if h, _ := find(m.handler, env.Topic); isStarter(h) { // a Starter uses a startRoute, and its Handle must not run inline
+		if h, _ := find(m.handler, env.Topic); isStarter(h) { // Starters use a startRoute instead, because their Handle must not run inline
 			return
 		}
 	}
@@ -159,8 +159,8 @@ func (m *Messenger) addCallRoute(conn *inboundConn, env *codec.Envelope, in *sp.
 	}
 }
 
-// resolveRoute looks up the handler for r and marks r as valid for the version checked. The message of r must have
-// passed all checks after that version was read.
+// resolveRoute looks up the handler for r, and marks r as valid until the rules change. checked is the rules version
+// that was read before the route's message passed its checks.
 func (m *Messenger) resolveRoute(r *knownRoute, in *sp.Inbound, checked rulesVersion) {
 	r.env.Body = nil
 	r.msg.fill(&r.env, in)
@@ -289,8 +289,8 @@ func (m *Messenger) receive(ctx context.Context, env *codec.Envelope, in *sp.Inb
 	return m.admit(ctx, env, in)
 }
 
-// admit handles a push, ping or plain message. During shutdown, it rejects everything but pushes, whose senders
-// cannot be notified. in is nil for a message from this node.
+// admit handles a push, ping or plain message. During shutdown, it still handles pushes, because their senders cannot
+// be notified of a rejection, but rejects the rest. in is nil for a message from this node.
 func (m *Messenger) admit(ctx context.Context, env *codec.Envelope, in *sp.Inbound) (s codec.Status, text string, body []byte) {
 	if ctx.Err() != nil {
 		// The connection has closed, or a plain message has waited too long for a slot.
@@ -362,18 +362,18 @@ type inboundConn struct {
 	permits     jobs.Slots // concurrency permits for application handlers; see recv_permits.go
 	sizePermits sync.Once
 
-	// Only the goroutine that reads the connection uses these fields. If another goroutine takes over from a slow
-	// handler, it runs no call inline until that handler has returned.
+	// Only the goroutine that reads the connection uses these fields. If a slow handler causes another goroutine to
+	// take over reading, that goroutine runs no call inline until the handler has returned.
 	calls       []*knownRoute
 	run         once.Run      // the call that is being handled inline
 	contexts    []callContext // preallocated contexts for the next calls
-	pushes      []*knownRoute // indexed by the index in short frames
+	pushes      []*knownRoute // routes for short frames, by topic index
 	lane        *lane
 	start       series.Start
-	base        uint64 // see codec.Definition
+	base        uint64 // base for the sequence numbers of short frames; see codec.Definition
 	shortFrames uint64 // number of short frames received
 	fullFrames  uint64 // number of other pushes received
-	block       []byte // memory for small bodies; see own
+	block       []byte // shared memory for copies of small bodies
 
 	intake *intake // allocated on first use
 }

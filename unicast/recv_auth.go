@@ -95,8 +95,8 @@ func (m *Messenger) withCaller(ctx context.Context, in *sp.Inbound) context.Cont
 	return access.WithCaller(ctx, caller)
 }
 
-// isAuthFailure reports whether err means that node failed to authenticate or rejected this node's certificate, which
-// a retry cannot fix. Any other ErrIdentity means that a different node is at its address.
+// isAuthFailure reports whether err means that node failed to authenticate or rejected this node's certificate, which a
+// retry cannot fix. It returns false if a different node or program answered at the address.
 func isAuthFailure(err error, node string) bool {
 	if !errors.Is(err, ErrIdentity) {
 		return false

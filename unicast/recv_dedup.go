@@ -101,7 +101,8 @@ func (m *Messenger) perform(e *execution, env *codec.Envelope, in *sp.Inbound) (
 		e.roundTrip = inboundConnOf(in).roundTrip()
 	}
 	defer e.Stop()
-	if env.Extras.Key != "" && !protocol.IsReserved(env.Topic) { // keys are ignored on reserved topics, because the policy does not restrict who can send to them
+	// Ignore keys on reserved topics, because any node can send to those regardless of the policy.
+	if env.Extras.Key != "" && !protocol.IsReserved(env.Topic) {
 		return m.handleKeyed(e, env, in)
 	}
 	return m.handleOrAccept(e, env, in)
@@ -135,7 +136,7 @@ func (m *Messenger) handleKeyed(e *execution, env *codec.Envelope, in *sp.Inboun
 	case <-first.Done:
 		return first.Answer.Status, first.Answer.Text, first.Answer.Body
 	case <-e.Done():
-		return noReply, "", nil // the original may still succeed, and no status expresses that
+		return noReply, "", nil // do not reply, because the original's outcome is still open
 	}
 }
 
@@ -175,8 +176,8 @@ func (m *Messenger) watchSenders() {
 }
 
 // cancelOrphans cancels the handlers whose sender has failed or restarted, and runs until the Messenger is closed. It
-// checks once a second while handlers are running. The first check is immediate, so that it confirms the sender's
-// instance before the sender can restart.
+// checks once a second while handlers are running. The first check is immediate, so that the sender's instance is seen
+// in the Directory before a restart can replace it.
 func (m *Messenger) cancelOrphans() {
 	for {
 		select {

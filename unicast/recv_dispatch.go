@@ -71,8 +71,8 @@ func (m *Messenger) dispatch(ctx context.Context, env *codec.Envelope, in *sp.In
 	return reply, err
 }
 
-// find returns the handler to call for topic, and whether it borrows bodies.
-// It stops at a Mux that has middleware, or no route.
+// find returns the handler to call for topic, and whether it borrows bodies. If a Mux has middleware or no matching
+// route, find returns that Mux.
 func find(h Handler, topic string) (found Handler, borrows bool) {
 	for {
 		switch x := h.(type) {
@@ -102,8 +102,8 @@ func (m *Messenger) callHandler(ctx context.Context, h Handler, env *codec.Envel
 	return handleWithin(ctx, h, limit, msg)
 }
 
-// handleWithin calls h with the timeout limit, which may be timeout.None. If msg expires while it waits for a slot,
-// the wait fails.
+// handleWithin calls h with the given timeout, which may be timeout.None. If the TTL of msg expires while h waits for a
+// slot, the wait fails.
 func handleWithin(ctx context.Context, h Handler, limit time.Duration, msg Message) ([]byte, error) {
 	if limit == timeout.None && msg.Expires.IsZero() {
 		// The only limit is the caller's deadline, which ctx already has.
