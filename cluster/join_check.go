@@ -135,7 +135,8 @@ func (j *joiner) joinAsObserver(ctx context.Context, addr netip.AddrPort) error 
 	if v := <-checked; err == nil && v != nil && v.SeenAs != n.address().Addr() {
 		v.Addr = n.address()
 		v.Cause = errNotTried
-		_ = n.reachability.applyFirstReport(ctx, &proberReport{checkResult: v, at: addr}) // failing to find a home does not prevent an observer from sending
+		// Ignore the error, because an observer can send even without a home.
+		_ = n.reachability.applyFirstReport(ctx, &proberReport{checkResult: v, at: addr})
 	}
 	return err
 }

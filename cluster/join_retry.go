@@ -23,12 +23,12 @@ import (
 )
 
 // This file contains the retry loop. memberlist never dials a node that it considers dead, so without the loop a
-// restarted seed would never rejoin and a partition would never heal. updateTargets collects the addresses, and
-// package redial schedules them.
+// restarted seed would never rejoin and a partition would never heal. updateTargets collects the addresses to dial, and
+// package redial schedules the attempts.
 
 const (
-	// routineProbes is the interval between routine redials, in probe intervals. It keeps the cost of members that
-	// never return below a tenth of the idle traffic.
+	// routineProbes is the time between routine redials, in probe intervals. It keeps the cost of redialing members
+	// that never return below a tenth of the idle traffic.
 	routineProbes = 10
 
 	savingInterval = 10 * time.Minute
@@ -50,7 +50,7 @@ func (j *joiner) rejoin() {
 		case <-time.After(time.Until(wake)):
 		case <-changed:
 			changed = nil
-			wake = time.Now().Add(min(time.Until(wake), p.rejoinMin)) // changes come in bursts
+			wake = time.Now().Add(min(time.Until(wake), p.rejoinMin)) // wait briefly, because changes come in bursts
 			continue
 		case <-j.rejoinNow:
 			// A member has gone missing or a retry may now succeed, so restart the backoff.
@@ -67,7 +67,7 @@ func (j *joiner) rejoin() {
 		j.savePeers()
 		n.homes.seekSecondOpinion()
 		if n.transport.Hidden.Load() {
-			wake = time.Now().Add(p.recheck) // prepare signals rejoinNow
+			wake = time.Now().Add(p.recheck) // the first join wakes the loop through rejoinNow
 			continue
 		}
 		if time.Now().Before(next) {
@@ -77,7 +77,8 @@ func (j *joiner) rejoin() {
 		}
 		n.expire()
 		round := j.retry(n.ctx)
-		if !round.Busy && n.view.gossiping() <= smallCluster { // a census of a large cluster is expensive, and departures signal rejoinNow anyway
+		// A large cluster keeps its backoff, because each round is expensive and departures signal rejoinNow anyway.
+		if !round.Busy && n.view.gossiping() <= smallCluster {
 			backoff.Reset()
 		}
 		delay := backoff.Next()
@@ -161,7 +162,6 @@ func (j *joiner) wakeRejoin() { await.Signal(j.rejoinNow) }
 // requestExchange asks the rejoin loop to exchange states with addr. It does nothing if a request is already pending.
 func (j *joiner) requestExchange(addr netip.AddrPort) { trySend(j.exchangeNow, addr) }
 
-// trySend sends v unless c is full.
 func trySend[T any](c chan T, v T) {
 	select {
 	case c <- v:
@@ -184,7 +184,7 @@ func (j *joiner) dialTargets(ctx context.Context, targets []redial.Target) {
 			continue // an interrupted attempt is not the target's fault
 		}
 		outcome := outcomeOf(err)
-		if isOtherCA(err, t) && !slices.Contains(j.seedAddresses(), t.Addr) { // an operator may be fixing a configured seed
+		if isOtherCA(err, t) && !slices.Contains(j.seedAddresses(), t.Addr) { // keep retrying a configured seed, which an operator may be fixing
 			outcome = redial.Foreign
 		}
 		j.targets.Record(t.Addr, outcome, err)
@@ -200,7 +200,7 @@ func (j *joiner) dialTargets(ctx context.Context, targets []redial.Target) {
 		case outcome == redial.Foreign:
 			n.log.Info("a node of another CA has the address of a former member, so it is no longer retried", append(attrs, "err", err)...)
 			continue
-		case t.Seed || t.Failed || errors.As(err, new(*foreignError)): // a member that left is expected to be gone
+		case t.Seed || t.Failed || errors.As(err, new(*foreignError)): // do not log members that left, which are expected to be unreachable
 			n.rejoinLog.Line(t.Addr.String(), slog.LevelInfo, "cannot reach a node; retrying", append(attrs, "err", err)...)
 		}
 		if err != nil && t.Failed && member != nil {
@@ -220,11 +220,11 @@ func outcomeOf(err error) redial.Outcome {
 }
 
 // isOtherCA reports whether a join failed because the peer's certificate is not from a CA or issuer that this node
-// trusts. An outdated charter on just one side cannot be the cause, because the greeting has already updated it.
+// trusts. An outdated charter on just one side cannot be the cause, because the nodes have already exchanged charters.
 //
-// Two nodes of the same CA fail in the same way if both charters are outdated, for example after a restore. A node
-// with no other route to its cluster therefore keeps trying a peer that has the expected name, since a third node may
-// update that peer at any time.
+// Two nodes of the same CA get the same error if both charters are outdated, for example after a restore. A third node
+// may update the peer at any time. The result is therefore false if the peer has the expected name and this node has no
+// other route to its cluster (t.Urgent).
 func isOtherCA(err error, t redial.Target) bool {
 	peer, ok := errors.AsType[*identity.PeerError](err)
 	if !ok || t.Urgent && peer.Name == t.Name {
@@ -254,10 +254,10 @@ func (j *joiner) inBackground(ctx context.Context, count int, join func(context.
 	})
 }
 
-// The code below collects the targets, which are addresses at which the node expects a member but has none. They come
-// from seeds, failed members and saved members. It also derives the status of each seed from them.
+// The code below collects the redial targets: the addresses of seeds, failed members and saved members at which no live
+// member is listed. It also derives each seed's status from the targets.
 
-// census is a summary of the live members. Leaves do not count, because their addresses may be those of other nodes.
+// census is a summary of the live members. It omits other leaves, whose addresses may also belong to other nodes.
 type census struct {
 	alive map[netip.AddrPort]bool // every address of a live member, including this node
 	peers int
@@ -377,8 +377,8 @@ func (j *joiner) shouldDial(t redial.Target, c census) bool {
 	return true
 }
 
-// updateSeedStatus records whether a seed is reachable. In a large cluster, few nodes dial any given address, so the
-// departure of the member at that address counts as a failed attempt.
+// updateSeedStatus records whether a seed is reachable. The departure of the member at a seed's address counts as a
+// failed attempt, because in a large cluster this node may never dial that address itself.
 func (j *joiner) updateSeedStatus(e seeds.Entry, c census, departed map[netip.AddrPort]redial.Target) {
 	var failure error
 	for _, addr := range e.Addrs {
@@ -403,7 +403,7 @@ func (j *joiner) updateSeedStatus(e seeds.Entry, c census, departed map[netip.Ad
 	}
 }
 
-// chooseRevocationSources returns a few of the missing seeds and failed members, for trustHost.Remembered.
+// chooseRevocationSources picks a few missing seeds and failed members to ask for revocations.
 func chooseRevocationSources(entries []seeds.Entry, targets map[netip.AddrPort]redial.Target) []netip.AddrPort {
 	const mostSeeds, mostFailed = 4, 8
 	var missingSeeds, failed []netip.AddrPort

@@ -24,9 +24,9 @@ var everyLeaf = wire.Selector{Kind: wire.SelectAll}
 
 func leafNamed(name string) wire.Selector { return wire.Selector{Kind: wire.SelectName, Text: name} }
 
-// audience is a home's index of which clients receive updates about which leaves. Every leaf receives updates about
-// the members. A client with Config.LeavesOnDemand chooses leaves with selectors (leaf_demand.go), and all other
-// clients get everyLeaf.
+// audience is a home's index of which clients receive updates about which leaves. A client with Config.LeavesOnDemand
+// chooses leaves with selectors (leaf_demand.go), and other clients get everyLeaf. Leaves receive updates about all
+// members regardless of selectors.
 //
 // Selection is by name: if one instance matches, the client receives all instances of that name. Node.mu guards the
 // fields.
@@ -35,7 +35,7 @@ type audience struct {
 	node *Node
 
 	clients  map[wire.Selector]map[*client]struct{}
-	matching map[wire.Selector]map[string]struct{} // for each search selector, the names that may match it
+	matching map[wire.Selector]map[string]struct{} // for each group or service selector, the names that may match it
 }
 
 func newAudience(n *Node) *audience {
@@ -60,7 +60,7 @@ func (a *audience) clientFrame(c *client, kind byte, body []byte) error {
 			return err
 		}
 		if took := time.Since(begun); took > slowSelector && s.Kind != wire.SelectName {
-			await.Sleep(a.node.ctx, min(3*took, maxSelectorPause)) // one client must not monopolize the table
+			await.Sleep(a.node.ctx, min(3*took, maxSelectorPause)) // pause, so that one client cannot monopolize Node.mu
 		}
 	}
 	a.node.mu.Lock()
@@ -99,7 +99,7 @@ func (a *audience) clientDroppedLocked(c *client) {
 	}
 }
 
-// admitLocked gives everyLeaf to a client that asks for the member list without having sent selectors. Node.mu is held.
+// admitLocked selects all leaves for a client that has sent no selectors. Node.mu is held.
 func (a *audience) admitLocked(c *client) {
 	if c.selectors == nil {
 		a.addLocked(c, everyLeaf)
@@ -172,7 +172,7 @@ func anyIsMember(records []*roster.Record) bool {
 // feedMatchesLocked queues for c the records that match s but none of c's existing selectors. Node.mu is held.
 func (a *audience) feedMatchesLocked(c *client, s wire.Selector) {
 	if c.pending == nil {
-		return // the feed has not started, and startFeed will cover all selectors
+		return // c has not asked for the member list yet, and startFeed will cover all selectors
 	}
 	for r := range a.matchesLocked(s) {
 		if a.node.homeServer.feedsLocked(c, r) && !a.isSelectedLocked(c, r.Name) {
@@ -222,7 +222,7 @@ func (a *audience) selectionLocked(c *client) (selection []*roster.Record) {
 	return selection
 }
 
-// ofLocked yields the clients whose selectors match one of the records, which belong to one name. A client may be
+// ofLocked yields the clients whose selectors match one of the records, which are instances of name. A client may be
 // yielded more than once. Node.mu is held.
 func (a *audience) ofLocked(name string, records []*roster.Record) iter.Seq[*client] {
 	selectors := []wire.Selector{everyLeaf, leafNamed(name)}
@@ -243,8 +243,8 @@ func (a *audience) ofLocked(name string, records []*roster.Record) iter.Seq[*cli
 	}
 }
 
-// appendAnswerLocked appends the acknowledgment of c's latest Want, if one is due. c must have no pending entries.
-// Node.mu is held.
+// appendAnswerLocked appends the acknowledgment of c's latest FrameWant, if one is due. The caller must first have sent
+// all of c's pending entries. Node.mu is held.
 func (a *audience) appendAnswerLocked(b []byte, c *client) []byte {
 	if c.unanswered == 0 {
 		return b

@@ -38,8 +38,8 @@ func (h *homes) handleFrame(hc *homeConn, kind byte, body []byte) error {
 	return n.presence.handleFrame(hc, kind, body)
 }
 
-// rehome makes one attempt to replace the home from with member. It only opens the new connection. needsHomes then
-// sees a surplus home and closes from, so the leaf never has fewer homes than before.
+// rehome makes one attempt to replace one of this leaf's homes with the named member. It only opens the new connection.
+// needsHomes later closes the old one as surplus, so the leaf never has fewer homes than before.
 func (h *homes) rehome(from *homeConn, member string) {
 	n := h.node
 	candidates := h.node.homeCandidates()

@@ -29,11 +29,11 @@ type dialState struct {
 	member     *roster.Record // the member's most recently seen record
 	next       time.Time      // earliest time of the next attempt
 	failures   int
-	begun      time.Time // start of the latest attempt that has no TCP connection yet
+	begun      time.Time // start of the latest attempt; zero once that attempt connects or is refused
 	handshakes int       // number of attempts that have a TCP connection and are in the handshake
 
 	result attemptResult // result of the latest finished attempt that was not abandoned
-	err    error         // error of that attempt
+	err    error         // the error that belongs to result
 }
 
 func (t *dialState) inProgress() bool { return t.handshakes > 0 || time.Since(t.begun) < attemptGap }
@@ -50,8 +50,8 @@ func (h *homes) dialStateOfLocked(r *roster.Record) *dialState {
 	return t
 }
 
-// unansweredAtLocked returns the start time of the latest attempt to dial r if it got no response, and the zero time
-// otherwise. Node.mu is held.
+// unansweredAtLocked returns when the latest attempt to dial r started, or the zero time if r responded. Node.mu is
+// held.
 func (h *homes) unansweredAtLocked(r *roster.Record) time.Time {
 	if t := h.tried[r.Name]; t != nil {
 		return t.begun
@@ -127,8 +127,8 @@ func (h *homes) beginHandshake(a *homeAttempt) bool {
 		return false
 	}
 	if a.state.handshakes > 0 {
-		// Both ends keep only the newest connection. If concurrent ones finished in a different order at each end, both
-		// would be closed, and the leaf would lose this home.
+		// Allow only one handshake at a time. Each end keeps only its newest connection, so if two handshakes finished
+		// in a different order at each end, both connections would be closed.
 		return false
 	}
 	a.connected = true
@@ -180,14 +180,14 @@ func (h *homes) backOffLocked(t *dialState, isSpare bool) {
 	}
 	delay := backoff.After(t.failures)
 	if left := time.Until(h.eagerUntil) - attemptGap; left > 0 && h.phaseLocked() == phaseEager && h.node.settings.SavePower {
-		// Retry within this phase, or the attempt would be postponed by a whole power-saving sleep.
+		// Retry before the leaf starts saving power, or the attempt would be postponed by a whole sleep interval.
 		delay = min(delay, left)
 	}
 	t.next = time.Now().Add(delay)
 	t.failures++
 }
 
-// resetBackoffsLocked resets the backoff for all members, since it may be longer than eagerTime. Node.mu is held.
+// resetBackoffsLocked resets the backoff for all members, so that they are retried within eagerTime. Node.mu is held.
 func (h *homes) resetBackoffsLocked() {
 	for _, t := range h.tried {
 		t.next = time.Now().Add(min(time.Until(t.next), attemptGap))
@@ -219,12 +219,14 @@ type homeConn struct {
 	level byte             // the home's protocol level; see wire.LevelCurrent
 	now   func() time.Time // returns the current time on the home's clock
 
-	vouches map[string]bool           // keys of the instances that the home reports as alive
-	claimed map[string]*roster.Record // instances that the leaf reported as alive in its FrameFollow, and for which no entry has arrived since
-	listed  bool                      // the home's full member list has arrived
+	vouches map[string]bool // keys of the instances that the home reports as alive
+	// claimed holds the instances that this node listed as alive in its FrameFollow, until the home sends their
+	// entries.
+	claimed map[string]*roster.Record
+	listed  bool // the home's full member list has arrived
 
-	// listAgain is set if an entry was rejected because its invitation or issuer is not in this node's charter. The
-	// channel is closed when this node's identity changes.
+	// listAgain is set if an entry from the home was rejected because its invitation or issuer is not in this node's
+	// charter. The channel is closed when this node's identity changes, and the list must then be requested again.
 	listAgain <-chan struct{}
 
 	// referrals maps the key of each live leaf that this home does not serve to that leaf's homes. Only observers
@@ -234,10 +236,10 @@ type homeConn struct {
 	// Only a leaf uses this block.
 	source       connSource
 	record       []byte          // this node's record, as last sent to the home
-	unlisted     map[string]bool // see noteUnlistedLocked
-	temporary    bool            // see spreadFromSeed
+	unlisted     map[string]bool // keys of formerly live nodes that the home's list omitted
+	temporary    bool            // the home is a seed, and should be replaced to spread the load
 	yields       bool            // the home has asked to be replaced; see leaf_balance.go
-	redialWindow time.Duration   // see wire.FrameRedialWindow
+	redialWindow time.Duration   // period over which the home's leaves spread their redials if they lose it
 }
 
 // connSource is the source address of a leaf's connection, both locally and as a home sees it.
@@ -288,7 +290,7 @@ func (h *homes) connect(ctx context.Context, via mlnet.DialFunc, addr netip.Addr
 }
 
 // noteKey counts a foreign packet if the home uses a gossip key that this leaf lacks. Package rekey watches that
-// counter.
+// counter to detect a missed rotation.
 func (h *homes) noteKey(id string) {
 	n := h.node
 	if !slices.Contains(n.Keys().IDs(), id) {
@@ -300,8 +302,8 @@ func (h *homes) noteKey(id string) {
 // detectMoveLocked checks whether a new connection shows that the address of the leaf or its router has changed. If
 // so, it closes the connections from the old address. Node.mu is held.
 //
-// Different homes may always see a leaf at different addresses, so a new home's view is used only while no other home
-// is responsive.
+// Different homes may see a leaf at different addresses even if it has not moved. The address that a new home reports
+// is therefore compared only while no other home is responsive.
 func (h *homes) detectMoveLocked(hc *homeConn) {
 	before, known := h.sources[hc.name]
 	mayRemain := func(old connSource) bool { // the dialer may use either IP family for a home
@@ -310,7 +312,6 @@ func (h *homes) detectMoveLocked(hc *homeConn) {
 	var moved bool
 	switch {
 	case known:
-		// This home has seen the leaf before, so the two sources are comparable.
 		moved = !mayRemain(before)
 	case !h.isOnlineLocked() && len(h.sources) > 0:
 		moved = !slices.ContainsFunc(slices.Collect(maps.Values(h.sources)), mayRemain)
@@ -355,15 +356,17 @@ func (h *homes) runConn(hc *homeConn) {
 	if n.stopping() {
 		return
 	}
-	if errors.Is(err, control.ErrSilent) { // otherwise, relayed connections either still work or fail on their own
+	// Only a timeout requires closing the relayed connections. After other errors, they either still work or fail on
+	// their own.
+	if errors.Is(err, control.ErrSilent) {
 		n.dialer.NoteSilent(hc.name)
 		n.dialer.closeConns(func(route conns.Route) bool { return route.Home == hc.name })
 	}
 	if len(h.conns) == 0 {
 		if !hc.listed {
-			// A home that never sent its list does not start the eager phase, or one that keeps disconnecting would
-			// prevent all power saving. The backoffs are still reset, because they were chosen while a home was
-			// responsive.
+			// Losing a home that never sent its list does not start the phase of fast retries. Otherwise, a home that
+			// keeps disconnecting would prevent all power saving. Still reset the backoffs, because they were chosen
+			// while a home was responsive.
 			h.resetBackoffsLocked()
 		}
 		n.memberLog.Line("homes", slog.LevelWarn, "this leaf has lost its last home; retrying", "peer", hc.name, "err", err)
@@ -377,7 +380,7 @@ func (h *homes) runConn(hc *homeConn) {
 func (h *homes) dropConnLocked(hc *homeConn) {
 	h.conns = slices.DeleteFunc(h.conns, func(other *homeConn) bool { return other == hc })
 	if hc.listed {
-		// If no other home remains, the next home receives the instances that this one reported as alive.
+		// Remember which instances were alive, to tell the next home if no other home remains.
 		h.lastVouches = hc.vouches
 		h.beEagerLocked()
 	}
@@ -387,8 +390,8 @@ func (h *homes) dropConnLocked(hc *homeConn) {
 	h.wake()
 }
 
-// These constants select whether a HomeList keeps a lost home. It does while the leaf may still reconnect there, so
-// that reconnecting needs no cluster-wide update.
+// These constants select whether a lost home stays in the HomeList. The leaf keeps the home listed while it may still
+// reconnect, so that a reconnection needs no cluster-wide update.
 const (
 	keepLostHomes = true
 	dropLostHomes = false
