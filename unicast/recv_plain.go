@@ -29,7 +29,6 @@ const plainBytes = 32 << 20
 // resend an unanswered request.
 const plainWait = time.Minute
 
-// plainEndpoints receives the messages of SP programs that are not nodes.
 type plainEndpoints struct {
 	m                *Messenger
 	requests, pushes chan struct{} // semaphores that limit the concurrent handlers
@@ -46,7 +45,7 @@ func (p *plainEndpoints) listen() error {
 	cfg := m.cfg.sp()
 	cfg.StallTimeout = 0 // unauthenticated peers get the default minimum transfer rate
 	cfg.MaxMessage, cfg.InFlight, cfg.TotalBytes = m.cfg.MaxMessage, m.cfg.InFlight, plainBytes
-	cfg.Identity = nil // such programs have no certificates
+	cfg.Identity = nil // plain peers have no certificates
 	rep, _ := sp.NewReplier(p.onRequest, cfg)
 	pull, _ := sp.NewPuller(p.onPush, cfg)
 	return cmp.Or(m.listenAt(ServicePlainRep, "plain requests", rep.Socket, m.cfg.PlainRepPort),
@@ -69,8 +68,8 @@ func (p *plainEndpoints) onPush(ctx context.Context, in sp.Inbound) {
 	p.receive(ctx, ctx, codec.KindPush, p.pushes, &in)
 }
 
-// receive handles a plain message, for which it builds an envelope with an empty From. It waits for a slot until
-// waiting is done. During that time, the socket's limits apply backpressure to the connection.
+// receive handles a plain message. It waits for a slot until the waiting context is done, while the socket's limits
+// apply backpressure to the connection.
 func (p *plainEndpoints) receive(ctx, waiting context.Context, kind codec.Kind, slots chan struct{}, in *sp.Inbound) ([]byte, bool) {
 	m := p.m
 	env := codec.Envelope{Kind: kind, ID: m.nextID(), To: m.name, Timeout: math.MaxInt64} // SP messages have no deadline

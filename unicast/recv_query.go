@@ -11,10 +11,9 @@ import (
 	"github.com/parley-mesh/parley/internal/wiring"
 )
 
-// Limits of a queryTable.
 const (
 	maxQueryID         = 64   // bytes
-	maxFinishedQueries = 4096 // callers poll within a second after the handler returns
+	maxFinishedQueries = 4096 // results remembered; callers poll within a second after the handler returns
 )
 
 // queryTable records the state of the handlers that queries have started, so that a caller that has stopped waiting

@@ -30,13 +30,11 @@ type backlogs struct {
 	shrunk          await.Notifier
 }
 
-// A backlog is the queue of one sender.
 type backlog struct {
 	waiting []backlogItem
 	bytes   int
 }
 
-// backlogItem is a message whose caller does not wait for the handler.
 type backlogItem struct {
 	env     codec.Envelope
 	in      *sp.Inbound // without the body; nil for a message from this node
@@ -175,7 +173,7 @@ func (x *backlogs) accept(env *codec.Envelope, in *sp.Inbound) (s codec.Status, 
 func (x *backlogs) handle(item *backlogItem) {
 	m := x.m
 	env := &item.env
-	if env.Kind == codec.KindPush { // a push from this node has not been counted by a connection
+	if env.Kind == codec.KindPush { // a push to this node itself was not counted on arrival
 		m.counters.addArrival(env)
 	}
 	if env.Extras.TTL > 0 {
@@ -199,7 +197,7 @@ func (x *backlogs) handle(item *backlogItem) {
 type handoffs struct {
 	m                *Messenger
 	pushes, accepted wiring.HandoffCount
-	prolonged        wiring.HandoffCount             // handled messages whose handlers have sent further messages that have yet to reach the Messenger
+	prolonged        wiring.HandoffCount             // operations that delay the shutdown; see Messenger.prolong
 	byTopic          *wiring.KeyedQueue[senderTopic] // nil without parley.Config.OrderByTopic
 }
 
@@ -278,7 +276,7 @@ func (x *handoffs) countResult(env *codec.Envelope, err error) {
 	switch {
 	case err == nil:
 	case err == ErrExpired:
-		// The TTL expired in the taker's queue, for which there is no status.
+		// The TTL expired in the taker's queue. No reply status represents this, so count it separately.
 		m.counters.of(env).expired.Add(1)
 		m.quiet.Warn("accepted message was not handled in time", slog.String("peer", env.From), slog.String("topic", env.Topic))
 		return

@@ -203,7 +203,7 @@ func (m *Messenger) readReply(c *callState, env *codec.Envelope, reply *codec.Re
 		if isKeyReused(reply) {
 			c.retry.mayBeHandled = false
 		}
-	case codec.StatusUnproven, codec.StatusForbidden: // rejected before the duplicate check
+	case codec.StatusUnproven, codec.StatusForbidden: // rejected before the duplicate check, so an earlier attempt may have been handled
 	default: // the receiver gives the same answer to every attempt
 		c.retry.mayBeHandled = false
 	}
@@ -225,7 +225,7 @@ func (m *Messenger) notAnswered(ctx context.Context, l *peer.Link, begun time.Ti
 	}
 	f := final
 	switch {
-	case errors.Is(err, sp.ErrConnectionLost): // must be checked first, because the message was sent whatever the cause
+	case errors.Is(err, sp.ErrConnectionLost): // check this first, because the message was sent even if other errors match too
 		l.Retire(nil) // the pool may not have noticed the failure yet
 		f = lost
 	case errors.Is(err, sp.ErrTooLarge):
@@ -268,7 +268,7 @@ func outcome(env *codec.Envelope, reply *codec.Reply) ([]byte, *Error) {
 		return nil, &Error{Outcome: Unknown, Err: errKeyRunning}
 	case codec.StatusForgotten:
 		if reply.Text != "" {
-			// A text means that the handler ran but does not know its result. No text means that the receiver has
+			// A reply with text means that the handler ran but does not know its result. Without text, the receiver has
 			// evicted its record of the message.
 			return nil, &Error{Outcome: Unknown, Err: &refusal{reply.Text, ErrNoResult}}
 		}
