@@ -78,7 +78,7 @@ func (o *loopback) exchange(c *callState, m *Messenger, env codec.Envelope) ([]b
 		c.options.markExpired(failure)
 		return copied(body), failure
 	case <-ctx.Done():
-		if ctx.Err() == context.Canceled { // the handler's context already has the deadline
+		if ctx.Err() == context.Canceled { // a timeout needs no Stop, because the handler's context has the same deadline
 			e.Stop()
 		}
 		return nil, &Error{Outcome: Unknown, Err: await.Cause(ctx)}
@@ -87,7 +87,6 @@ func (o *loopback) exchange(c *callState, m *Messenger, env codec.Envelope) ([]b
 	}
 }
 
-// push queues a push to this node.
 func (o *loopback) push(ctx context.Context, m *Messenger, env *codec.Envelope) *Error {
 	if !o.pushing.Enter() {
 		return notDelivered("", ErrClosed)

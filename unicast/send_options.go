@@ -83,10 +83,9 @@ func Key(k string) CallOption {
 
 // TTL sets a time to live: the message expires if its handler has not started within d of the call.
 //
-// If the message expires at the sender, or while the call is waiting for a slot of a [Limit], the call fails
-// with [ErrExpired]. If it expires in a queue at the receiver, it is dropped and counted there. Because nodes
-// do not share a clock, the time between writing the message and the receiver reading it is not counted, even
-// if slow handlers delay the read.
+// If the message expires at the sender, or while the call is waiting for a slot of a [Limit], the call fails with
+// [ErrExpired]. If it expires in a queue at the receiver, it is dropped and counted there. Nodes do not share a clock,
+// so time in transit does not count toward the TTL. That includes any time before a busy receiver reads the message.
 func TTL(d time.Duration) CallOption {
 	return option(func(o *callOptions) { o.ttl, o.hasTTL = d, true })
 }

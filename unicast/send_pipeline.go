@@ -76,9 +76,9 @@ const (
 	unbounded = 40 * 24 * time.Hour
 )
 
-// Pipeline opens a [Pipeline] to a reserved topic on node. It connects and queries the node's protocol level,
-// with a timeout of Config.Timeout if ctx has no deadline. It gives up after one failed dial and one round of
-// relays, and does not wait for a node that is gone. Any error is an [*Error].
+// Pipeline opens a [Pipeline] to a reserved topic on node. It connects and queries the node's protocol level, with a
+// timeout of Config.Timeout if ctx has no deadline. It gives up once a direct dial and the relays have failed, and does
+// not wait for a node that is gone. Any error is an [*Error].
 //
 // Deprecated:
 // Internal to Parley. Use [Messenger.Stream], or concurrent calls to [Messenger.Request].
@@ -126,7 +126,7 @@ func (p *Pipeline) InFlight() int { return len(p.inFlight) }
 // Receive.
 func (p *Pipeline) HasRoom() bool {
 	if p.isLoopback() {
-		return len(p.inFlight) == 0 // only sending one at a time preserves the order
+		return len(p.inFlight) == 0 // loopback requests keep their order only if sent one at a time
 	}
 	return len(p.inFlight) < maxPipelined && p.window.HasCapacity()
 }

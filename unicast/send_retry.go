@@ -42,15 +42,15 @@ type retry struct {
 	addressed           bool      // the message has been assigned an ID
 	instance            uint64    // the receiving instance for which the ID is valid
 	first               time.Time // when the ID was assigned, just before the first write
-	mayBeHandled        bool      // that instance may have handled the message
+	mayBeHandled        bool      // the current receiving instance may have handled the message
 	mayBeHandledEarlier bool      // an earlier instance may have handled the message
 	lostBecause         *Error    // the failure that left the outcome unknown
 	rejectedSince       time.Time // when the current instance first rejected the call
 }
 
-// address sets the ID and timeout of env for the next attempt. Once the receiving instance may have handled the
-// message, the ID stays the same so that the instance can detect duplicates. Until then, each attempt gets a new
-// sequence number, because the old one may have dropped out of the receiver's window.
+// address sets the ID and timeout of env for the next attempt. If the receiver may have handled the message, the ID
+// stays the same so that the receiver can detect the duplicate. Otherwise, each attempt gets a new sequence number,
+// because the old one may have dropped out of the receiver's window.
 //
 // If address returns an error, env must not be sent: it has expired, or an earlier instance may have handled it.
 func (m *Messenger) address(c *callState, env *codec.Envelope, l *peer.Link, now time.Time) error {
@@ -198,7 +198,8 @@ func (m *Messenger) expectedUntil(node string, err error, delay time.Duration) (
 		// An instance that gossip has not announced yet has sent this node a message.
 		until = slices.MaxFunc([]time.Time{until, first.At.Add(delay)}, time.Time.Compare)
 	}
-	// A seed can learn of this node and call it before this node has merged the seed's member list.
+	// A seed can call this node before this node has the seed's member list, so early handlers also wait for unknown
+	// nodes.
 	if first := m.firstHandled.Load(); first != nil && listed == 0 && m.handlerRuns() {
 		until = slices.MaxFunc([]time.Time{until, first.Add(min(delay, joinWait))}, time.Time.Compare)
 	}
@@ -250,7 +251,7 @@ func (m *Messenger) delayRetry(c *callState, node string, f retryClass, until ti
 		case <-timer.C:
 			return nil
 		case <-changed:
-			// The change may concern another node.
+			// Check again, because the change may concern another node.
 		case <-c.ctx.Done():
 			return c.ctx.Err()
 		case <-m.pool.Closing():

@@ -97,7 +97,9 @@ func (m *Messenger) shutdown(ctx context.Context, plan wiring.ShutdownPlan) erro
 	}
 	m.lateHandlers.Close()
 	left.handlers += m.lateHandlers.Wait(ctx)
-	m.handedOff.prolonged.Wait(ctx) // wait again after the late handlers; unfinished work is counted with the calls
+	// Wait for the Prolong calls again, because the late handlers may have made more. Any unfinished work is counted
+	// with the calls below.
+	m.handedOff.prolonged.Wait(ctx)
 	left.received = pulled.Messages + m.handedOff.pushes.Wait(ctx)
 	left.unread = pulled.Unread
 	left.accepted, _ = m.accepted.queued()
@@ -125,8 +127,8 @@ func (m *Messenger) shutdown(ctx context.Context, plan wiring.ShutdownPlan) erro
 }
 
 // enterCall admits an outgoing call and returns the gate that the caller must leave, or nil if the call is rejected.
-// During Shutdown, it admits all calls as long as any handler is running. It cannot admit only the handlers' calls,
-// because a handler may make them with any context.
+// During Shutdown, handlers may still make calls. Their calls cannot be told apart from others, so all calls are
+// admitted as long as any handler is running.
 func (m *Messenger) enterCall() *wait.Gate {
 	switch {
 	case m.calls.Enter():
@@ -141,8 +143,8 @@ func (m *Messenger) handlerRuns() bool {
 	return m.handlers.Count() > 0 || m.handling.Load()+m.streams.handling.Load() > 0 || m.handedOff.open() > 0 || m.lingering.isRunning()
 }
 
-// isIdle implements wiring.MailboxIsIdle. It checks the stages in the order in which a message passes through them,
-// so that it cannot miss a message in transit.
+// isIdle implements wiring.MailboxIsIdle. It checks the counters in the order in which a message passes through them,
+// so that it cannot miss a message that moves between two.
 func (m *Messenger) isIdle() bool {
 	if l := m.lingering.lingerer.Load(); l != nil && (*l).Running() {
 		return false
@@ -255,8 +257,8 @@ func (m *Messenger) startClose() {
 	})
 }
 
-// lingering tracks what a Messenger still serves during its shutdown: the inbox, through Lingerer, and the calls of the
-// node's other components while they drain.
+// lingering tracks the work that a Messenger still serves during its shutdown: calls for the Lingerer (the outbox's
+// receiving side), and calls for the node's other components while they drain.
 type lingering struct {
 	lingerer   atomic.Pointer[Lingerer]
 	otherParts atomic.Pointer[wiring.ShutdownPlan] // set while the other components are draining
