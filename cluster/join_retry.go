@@ -184,7 +184,8 @@ func (j *joiner) dialTargets(ctx context.Context, targets []redial.Target) {
 			continue // an interrupted attempt is not the target's fault
 		}
 		outcome := outcomeOf(err)
-		if isOtherCA(err, t) && !slices.Contains(j.seedAddresses(), t.Addr) { // keep retrying a configured seed, which an operator may be fixing
+		// Keep retrying a configured seed, which an operator may be fixing.
+		if isOtherCA(err, t) && !slices.Contains(j.seedAddresses(), t.Addr) {
 			outcome = redial.Foreign
 		}
 		j.targets.Record(t.Addr, outcome, err)

@@ -21,11 +21,11 @@ import (
 // with the homes, which send the matching leaves and their later changes (leaf_audience.go). The read is reliable once
 // the homes have answered (leaf_demand_answers.go). Selectors expire when nothing reads them (leaf_demand_expiry.go).
 //
-// The table holds only the leaves that a selector matches, because no home would correct any other.
+// The table holds only the leaves that a selector matches, because the homes send no updates for the others.
 type demand struct {
 	idleProtocol
 	node *Node
-	wake chan struct{} // buffered; wakes the expiry loop
+	wake chan struct{}
 
 	mu         sync.Mutex // taken after Node.mu, so that a reader can register a selector
 	wants      map[wire.Selector]*want
@@ -40,7 +40,7 @@ type want struct {
 	number      uint64    // sequence number of the wire.Want that added the selector
 	firstAnswer time.Time // time of the first answer from any home
 	used        time.Time
-	holds       int       // see demand.hold
+	holds       int       // number of active holds, which prevent expiry
 	probed      time.Time // when readers were woken because the selector is about to expire; reset by a read
 }
 
@@ -64,8 +64,9 @@ func (d *demand) isActiveLocked() bool {
 	return n.settings.LeavesOnDemand && n.identity != nil && (n.settings.Observer || n.selfLocked().Leaf)
 }
 
-// selectorOf returns the selector for the arguments of Node.FetchServices. It returns false for the mailbox services,
-// which nearly every node offers. Watchers of those services see only the nodes that are tracked for other reasons.
+// selectorOf returns the selector for the arguments of Node.FetchServices. It returns false for an invalid node name,
+// and for the unicast services, which nearly every node offers. Watchers of those services see only the nodes that are
+// tracked for other reasons.
 func selectorOf(target, service string) (wire.Selector, bool) {
 	switch {
 	case codec.IsGroup(target) && groupService(target) == "":
@@ -94,8 +95,8 @@ func (d *demand) need(target, service string) (known bool) {
 	return d.needLocked(s)
 }
 
-// needNameLocked is like needLocked for a node name. It also returns true for a live node, whose record is current no
-// matter why it is tracked. Node.mu is held.
+// needNameLocked is like needLocked for a node name. It always returns true for a live node in the table, because the
+// homes keep its record current. Node.mu is held.
 func (d *demand) needNameLocked(name string) (known bool) {
 	if !d.isActiveLocked() {
 		return true
@@ -117,7 +118,7 @@ func (d *demand) needLocked(s wire.Selector) (known bool) {
 	defer d.mu.Unlock()
 	all := d.wants[everyLeaf]
 	if s != everyLeaf && d.wants[s] == nil && all != nil && all.probed.IsZero() && d.isKnownLocked(all) {
-		return true // a broadcast looks up every leaf, and should not leave a selector for each
+		return true // add no selector, or a broadcast would create one for every leaf
 	}
 	return d.isKnownLocked(d.useLocked(s)) || all != nil && d.isKnownLocked(all)
 }
@@ -213,7 +214,7 @@ func (d *demand) await(ctx context.Context, target, service string) error {
 		}
 		select {
 		case <-changed:
-		case <-time.After(n.presence.grace() / 4): // no event marks the end of the grace time
+		case <-time.After(n.presence.grace() / 4): // poll, because no event marks the end of the grace period
 		case <-ctx.Done():
 			return fmt.Errorf("%w: %w", missing, context.Cause(ctx))
 		case <-n.done:
@@ -250,7 +251,7 @@ func (d *demand) homeDroppedLocked(hc *homeConn) {
 	d.mu.Unlock()
 	d.node.homes.lostAt = time.Now()
 	if !wasSelective {
-		d.pruneLocked() // otherwise, leaves that only a home of an older release sent would appear to fail
+		d.pruneLocked() // drop unselected leaves from an older home, or they would appear to fail
 	}
 	await.Signal(d.wake)
 }

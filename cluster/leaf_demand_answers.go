@@ -15,12 +15,11 @@ import (
 // This file decides when the homes have answered a selector. Only then can a lookup reliably report an unknown node
 // or an empty group.
 
-// stragglerTime is how long a leaf waits for its second home after the first has answered, in addition to the round
-// trips. The wait is needed because a home that has just started may not know all leaves yet. It is short, so that a
-// frozen home does not stall every first lookup.
+// stragglerTime is how long a leaf waits for its second home after the first has answered, in addition to two round
+// trips. A home that has just started may not know all leaves yet. The wait is short, so that a frozen home does not
+// stall every first lookup.
 const stragglerTime = 500 * time.Millisecond
 
-// unansweredError wraps ErrNotFetched, and reports that no home has answered a selector.
 type unansweredError struct{ noHome bool }
 
 func (unansweredError) Error() string { return "no home has answered the lookup yet" }
@@ -31,8 +30,8 @@ func (e unansweredError) Is(target error) bool { return e.noHome && target == wi
 func (unansweredError) AwaitsHome() {}
 
 // gapLocked returns nil if the table has every node that matches target, so that an empty result can be trusted.
-// Otherwise, it returns an error, with NoHome set if no answer is expected soon. isAnswered is the result of need.
-// Node.mu is held.
+// Otherwise, it returns an error, with NoHome set if no answer is expected soon. isAnswered reports whether the homes
+// have answered target's selector. Node.mu is held.
 func (d *demand) gapLocked(target string, isAnswered bool) *LookupError {
 	n := d.node
 	isHomeless := n.homes.isHomelessLocked()
@@ -50,8 +49,8 @@ func (d *demand) gapLocked(target string, isAnswered bool) *LookupError {
 	return &LookupError{Node: target, Err: unansweredError{}}
 }
 
-// observerGapLocked implements demand.gapLocked for an observer that is not a leaf and is no longer waiting for
-// answers. n.mu is held.
+// observerGapLocked is the part of demand.gapLocked for an observer that is not a leaf, once the homes have answered.
+// n.mu is held.
 func (n *Node) observerGapLocked(target string) *LookupError {
 	name := target
 	if target == "*" || codec.IsGroup(target) {
@@ -95,9 +94,9 @@ func (d *demand) isAwaitedLocked(s wire.Selector) bool {
 	return w != nil && !d.isKnownLocked(w)
 }
 
-// isAnsweredLocked reports whether enough homes have answered w. One home can be enough for a leaf, because each
-// sends it the whole cluster. An observer that watches the homes needs answers from all of them. Node.mu and d.mu are
-// held.
+// isAnsweredLocked reports whether enough homes have answered w. For a leaf, one home can be enough, because each home
+// reports on the whole cluster. An observer learns from each home only about that home's leaves, so it waits for all
+// responsive homes. Node.mu and d.mu are held.
 func (d *demand) isAnsweredLocked(w *want) bool {
 	n := d.node
 	isLeaf := n.selfLocked().Leaf
@@ -105,7 +104,7 @@ func (d *demand) isAnsweredLocked(w *want) bool {
 	for _, hc := range n.presence.conns {
 		latest, selects := d.answers[hc]
 		switch {
-		case latest >= w.number, !selects && hc.listed: // an older home sends every leaf
+		case latest >= w.number, !selects && hc.listed: // a home of an older release sends all leaves instead of answering
 			answered = true
 		case hc.conn.IsLate():
 		case isLeaf && !w.firstAnswer.IsZero() && time.Since(w.firstAnswer) > stragglerTime+2*hc.conn.RoundTrip():
@@ -137,8 +136,8 @@ func (d *demand) settleLocked() (isWaiting bool) {
 	return len(d.unanswered) > 0
 }
 
-// noteListedLocked is called after a home has sent its full member list, which is the only answer from a home of an
-// older release. Node.mu is held.
+// noteListedLocked is called after a home has sent its full member list. For a home of an older release, the list
+// counts as the answer to every selector. Node.mu is held.
 func (d *demand) noteListedLocked() {
 	d.settleLocked()
 	d.node.view.noteChange() // for the readers that wait only for the list
@@ -163,8 +162,8 @@ func (d *demand) homeFrame(hc *homeConn, kind byte, body []byte) error {
 	return nil
 }
 
-// isInSyncLocked reports whether a home has acknowledged every selector change. Until then, its entries may refer to
-// records that this node has dropped. Node.mu is held.
+// isInSyncLocked reports whether a home has acknowledged every selector change. Until then, the home's entries may
+// refer to records that this node has dropped. Node.mu is held.
 func (d *demand) isInSyncLocked(hc *homeConn) bool {
 	d.mu.Lock()
 	defer d.mu.Unlock()

@@ -12,20 +12,19 @@ import (
 // This file expires unused selectors, and removes the leaves that no selector matches.
 
 const (
-	// These constants are how long a selector is kept after its last read. Tracking every leaf is expensive, so that
-	// selector expires as soon as a broadcast's connections have closed.
+	// These constants are how long a selector is kept after its last read. The selector for all leaves is expensive, so
+	// it lasts only about as long as a broadcast's idle connections.
 	wantLifetime    = 10 * time.Minute
 	wantAllLifetime = 2 * time.Minute
 
-	// probeTime is how long readers have to repeat their reads before a selector is dropped. It exceeds the longest
-	// interval between shared state rounds on a leaf that saves power.
+	// probeTime is how long readers have to repeat their reads before an idle selector is dropped. It exceeds the
+	// longest interval between shared state rounds on a leaf that saves power.
 	probeTime = time.Minute
 
 	// answerPoll is how often unanswered selectors are checked, because no event marks a home as late.
 	answerPoll = 100 * time.Millisecond
 )
 
-// run settles and expires selectors until the node stops.
 func (d *demand) run() {
 	for d.node.settings.LeavesOnDemand {
 		var due <-chan time.Time
@@ -41,14 +40,15 @@ func (d *demand) run() {
 	}
 }
 
-// review settles and expires selectors, and returns the delay until the next review. ok is false if none is needed.
+// review wakes the readers of answered selectors and expires idle selectors. It returns the delay until the next
+// review, or false if none is needed.
 func (d *demand) review() (delay time.Duration, ok bool) {
 	n := d.node
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	isWaiting := d.settleLocked()
 	if n.homes.isHomelessLocked() {
-		// Expire nothing, because it could not be fetched again. The next home's first answer wakes the loop.
+		// Without a home, expired leaves could not be fetched again. The next home's first answer wakes the loop.
 		return 0, false
 	}
 	next := d.expireLocked()
@@ -60,8 +60,8 @@ func (d *demand) review() (delay time.Duration, ok bool) {
 
 // expireLocked drops the idle selectors, and returns when the next one expires, or the zero time. Node.mu is held.
 //
-// Readers that wait for changes do not repeat their reads unprompted. They are therefore woken first, and a selector
-// is dropped only if no read follows.
+// A reader that waits for changes does not repeat its read until it is woken. Readers are therefore woken first, and a
+// selector is dropped only if no read follows.
 func (d *demand) expireLocked() (next time.Time) {
 	d.mu.Lock()
 	var idle []wire.Selector

@@ -23,7 +23,7 @@ func (pr *presence) sayHello(ctx context.Context, via mlnet.DialFunc, addr netip
 		return nil, wire.Welcome{}, err
 	}
 	if peer, err := n.identity.Peer(stream.TLS); err == nil && n.homes.isHome(peer.Name) {
-		// The home would replace the working connection with this one.
+		// Abort, because the home would replace the working connection with this one.
 		conn.Close()
 		return nil, wire.Welcome{}, errAlreadyHome
 	}

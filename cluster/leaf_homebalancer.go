@@ -11,8 +11,8 @@ import (
 	"github.com/parley-mesh/parley/internal/await"
 )
 
-// Leaves keep their current homes, so a restarted member would never get any leaves back. A home with many more
-// leaves than another member therefore asks some of them to move there. leaf_balance.go has the leaf's side.
+// Leaves keep their current homes, so a restarted member would never get any leaves back. A home with many more leaves
+// than another member therefore asks some of them to move to that member. leaf_balance.go has the leaf's side.
 //
 // The home asks one leaf first, and doubles the number after each round in which the target gains leaves. If the
 // target gains none, the home backs off, because the target may be full, overloaded, unreachable for leaves, or
@@ -25,8 +25,8 @@ const (
 	// maxMovesPerRound limits how many leaves all homes together send to one member per heartbeat interval.
 	maxMovesPerRound = 256
 
-	// A home stops moving leaves once its excess is at most minImbalance plus its leaf count divided by
-	// imbalanceDivisor.
+	// A home stops moving leaves to a member once it has at most minImbalance + count/imbalanceDivisor more leaves than
+	// that member, where count is its own number of leaves.
 	minImbalance     = 4
 	imbalanceDivisor = 10
 
@@ -43,9 +43,9 @@ var stalledTargetBackoff = await.Backoff{Min: 5 * time.Second, Max: time.Hour}
 type balancer struct {
 	idleProtocol
 	node    *Node
-	changed chan struct{} // buffered; wakes run
-	leaves  atomic.Int64  // number of this home's leaves
-	running bool          // guarded by Node.mu
+	changed chan struct{}
+	leaves  atomic.Int64 // number of this home's leaves
+	running bool         // guarded by Node.mu
 
 	targets map[string]*moveTarget // by instance key; used only by run
 }
@@ -67,8 +67,8 @@ func (b *balancer) redialWindow() time.Duration {
 	return min(time.Duration(b.leaves.Load())*redialTimePerLeaf, maxRedialWindow)
 }
 
-// isOutdatedWindow reports whether a leaf must be sent the current window. It tolerates a factor of two, so that
-// other leaves joining and leaving rarely cause traffic.
+// isOutdatedWindow reports whether a leaf must be sent the current redial window. It tolerates a factor of two, so that
+// changes in the number of leaves rarely cause traffic.
 func isOutdatedWindow(announced, current time.Duration) bool {
 	return current > max(2*announced, minRedialWindow) || current < announced/2
 }
@@ -99,7 +99,6 @@ func (b *balancer) noteChangeLocked() {
 	}
 }
 
-// run balances after each change, until the node stops.
 func (b *balancer) run() {
 	n := b.node
 	var retry <-chan time.Time

@@ -20,7 +20,7 @@ const (
 	// window takes 1.3 s to send at 200 kbit/s.
 	leafWindow = 32 << 10
 
-	// A full window is checked twice per round trip, within these limits.
+	// A full send buffer is polled twice per round trip, within these limits.
 	minWindowPoll = 2 * time.Millisecond
 	maxWindowPoll = 100 * time.Millisecond
 
@@ -49,7 +49,7 @@ func (q *broadcastQueue) add(msg []byte) bool {
 	return true
 }
 
-// appendBroadcasts appends the next queued broadcasts to b, as far as the window of stream has space for them.
+// appendBroadcasts appends queued broadcasts to b, until stream has about leafWindow bytes pending.
 func (c *client) appendBroadcasts(b []byte, stream *mlnet.ControlStream) []byte {
 	q := &c.broadcasts
 	q.mu.Lock()

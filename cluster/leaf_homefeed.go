@@ -14,23 +14,23 @@ import (
 	"github.com/parley-mesh/parley/internal/await"
 )
 
-// A home sends each client a feed of membership changes, filtered by the client's selectors (leaf_audience.go). A
-// leaf gets the member list, and a watching member gets the home's leaves. A watching observer also gets the nodes
-// that are down, which gossip omits, and referrals to the homes of other leaves, which show whether an unreachable
-// home hides any.
+// A home sends each client a feed of membership changes, filtered by the client's selectors (leaf_audience.go). A leaf
+// gets the member list, and a watching member gets the home's leaves. A watching observer also gets the nodes that are
+// down, which gossip omits. For leaves of other homes, the observer gets referrals that name those homes, so it can
+// tell whether an unreachable home has leaves.
 //
 // Entries are not queued. The home records which instances have changed, and writes their current state when the
-// connection can accept more data. A slow client therefore costs bounded memory, and never sees a failure that has
-// ended by then.
+// connection can accept more data. A slow client therefore costs bounded memory, and is not told about failures that
+// are already over.
 
 const (
 	// feedBatch is the number of bytes of entries per write. Connect requests and heartbeat replies are sent between
 	// batches.
 	feedBatch = 8 << 10
 
-	// If many leaves lose connectivity together, the first to return would be told that all others had failed, and
-	// then that they had returned. If more than massFailureSize leaves have failed, the home therefore withholds
-	// those updates from a returning leaf for holdHeartbeats intervals.
+	// If many leaves lose connectivity together, the first to return would be told that all others had failed, and then
+	// that they had returned. If more than massFailureSize leaves have failed, the home therefore withholds those
+	// failures from a returning leaf for holdHeartbeats heartbeat intervals.
 	massFailureSize = 16
 	holdHeartbeats  = 8
 )
@@ -53,7 +53,7 @@ type client struct {
 	held    map[string]knownState // withheld changes; see massFailureSize
 	listed  []byte                // the FrameListed to send once nothing is pending
 
-	selectors   map[wire.Selector]struct{} // see audience; nil before the first FrameWant or FrameFollow
+	selectors   map[wire.Selector]struct{} // nil before the first FrameWant or FrameFollow
 	isSelective bool                       // the client has sent a Want
 	unanswered  uint64                     // sequence number of the latest Want, or 0 once it is answered
 }
@@ -73,8 +73,8 @@ func knownStateOf(r *roster.Record) knownState {
 	return knownState{r.Stamp, r.Alive(), r.Forgotten, strings.Join(r.HomeList.Homes, " ")}
 }
 
-// bucketOf returns the digest bucket of r. Members and leaves use separate buckets, because a differing bucket is
-// sent in full, and every returning leaf has missed the same member changes.
+// bucketOf returns the digest bucket of r. A bucket that differs is sent in full. Members and leaves use separate
+// buckets, so that a member's change does not resend leaves to every returning client.
 func bucketOf(r *roster.Record) int {
 	bucket := int(r.Instance % (wire.Buckets / 2))
 	if r.Leaf {
@@ -83,18 +83,18 @@ func bucketOf(r *roster.Record) int {
 	return bucket
 }
 
-// twinOf returns the bucket that an instance used before it switched between member and leaf. Goodbyes are not part
-// of any digest, so if a client missed both the switch and the goodbye, only the twin bucket differs.
+// twinOf returns the bucket that an instance used before it switched between member and leaf. If a client missed both
+// the switch and the instance's goodbye, only that bucket differs, because the digests omit goodbyes.
 func twinOf(bucket int) int { return (bucket + wire.Buckets/2) % wire.Buckets }
 
-// isFed reports whether r is part of the member list that a home compares with the leaf identified by key.
+// isFed reports whether r counts toward the digests that a home compares with the leaf identified by key.
 func isFed(r *roster.Record, key string) bool {
 	return !r.Observer && !r.Forgotten && r.Key != key
 }
 
 // accepts reports whether r may be sent to c. A forgotten record is sent only if c supports forgetting. A presumed
-// failure is normally not sent, because it could not be withdrawn later. The exception is a leaf's record for a
-// client that tracks leaves on demand, which would otherwise report a leaf that is about to reconnect as unknown.
+// failure is normally not sent, because it could not be withdrawn later. However, a client that tracks leaves on demand
+// does get the presumed failures of leaves. It would otherwise report a leaf that is about to reconnect as unknown.
 func (c *client) accepts(r *roster.Record) bool {
 	if r.Forgotten {
 		return c.listsDown() && !isRevoked(r) // each node applies a revocation itself
@@ -102,8 +102,8 @@ func (c *client) accepts(r *roster.Record) bool {
 	return !r.Presumed || r.Leaf && c.isSelective
 }
 
-// listsDown reports whether c relies on this home for the nodes that are down, and for their ages. A member keeps its
-// own list.
+// listsDown reports whether c relies on this home to learn which nodes are down, and since when. A member keeps its own
+// list.
 func (c *client) listsDown() bool {
 	return c.level >= wire.LevelDown && (c.record.Leaf || c.record.Observer)
 }
@@ -116,8 +116,8 @@ func (hs *homeServer) feedsLocked(c *client, r *roster.Record) bool {
 	return hs.leaves[r.Key] != nil || c.listsDown() && (!r.Alive() || r.Leaf && !r.Observer) && c.accepts(r)
 }
 
-// bucketSums returns the digest of each bucket of the records that isFed accepts. It omits goodbyes, because nodes
-// expire them at different times.
+// bucketSums returns the digest of each bucket of records. It omits nodes that have left, because peers expire those
+// records at different times.
 func bucketSums(records []*roster.Record, key string) (sums [wire.Buckets]wire.Sum) {
 	for _, r := range records {
 		if isFed(r, key) && r.Status != roster.Left {
@@ -135,7 +135,6 @@ func (hs *homeServer) startFeed(c *client, follow *wire.Follow) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	if c.pending != nil {
-		// The feed is already running.
 		return
 	}
 	defer c.conn.Wake()
@@ -174,7 +173,7 @@ func (hs *homeServer) startFeed(c *client, follow *wire.Follow) {
 		}
 		switch {
 		case r.Forgotten && (isNew || r.Status == roster.Failed && equal&(1<<bucket) != 0):
-			// The client does not list it either.
+			// The client does not list this forgotten node either.
 		case r.Forgotten, r.Status == roster.Left && isNew && c.listsDown():
 			// The digests do not show whether the client has this goodbye.
 			c.pending[r.Key] = knownState{}
@@ -225,18 +224,18 @@ func (hs *homeServer) notifyClientsLocked(previous, replaced, r *roster.Record) 
 		// Only something local has changed, such as the fetched services.
 		return
 	}
-	if previous != nil && (previous.Forgotten || previous.Presumed) { // a leaf that connected since then lacks the record
+	if previous != nil && (previous.Forgotten || previous.Presumed) { // a client that connected in the meantime lacks the record
 		before.stamp = 0
 	}
 
-	// A client must also learn that a name no longer matches, so the earlier records count too.
+	// A client must also learn that a name no longer matches its selectors, so match the earlier records too.
 	records := append(hs.node.table.Instances(r.Name), previous, replaced, r)
 	records = slices.DeleteFunc(records, func(r *roster.Record) bool { return r == nil })
 	for c := range hs.node.audience.ofLocked(r.Name, records) {
 		if c.record.Leaf {
 			c.noteChangeLocked(before, r)
 		} else if hs.feedsLocked(c, r) && (!r.Alive() || hs.leaves[r.Key] == nil || !hs.node.audience.isSelectedLocked(c, r.Name)) {
-			c.noteChangeLocked(knownState{}, r) // notifyWatchersLocked covers this home's live leaves that still match
+			c.noteChangeLocked(knownState{}, r) // notifyWatchersLocked handles the cases excluded above
 		}
 	}
 	if anyIsMember(records) {
@@ -297,7 +296,7 @@ func (hs *homeServer) appendEntries(b []byte, c *client) []byte {
 		if r := hs.node.table.Get(key); r != nil && !r.Alive() && c.listsDown() && c.accepts(r) {
 			hs.describeDown(&entry, r, c)
 		} else if r.Alive() && !r.Observer && !entry.Alive && c.listsDown() && hs.node.audience.isSelectedLocked(c, r.Name) {
-			entry.Homes = r.HomeList.Homes // a referral
+			entry.Homes = r.HomeList.Homes // refer the observer to the leaf's homes
 		}
 		// A change may have been reverted while it was pending.
 		if isChanged {
@@ -305,7 +304,6 @@ func (hs *homeServer) appendEntries(b []byte, c *client) []byte {
 		}
 	}
 	if c.listed != nil {
-		// The last entry of the initial list has been written.
 		b = control.AppendFrame(b, wire.FrameListed, c.listed)
 		c.listed = nil
 	}
