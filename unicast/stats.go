@@ -14,10 +14,10 @@ import (
 // Stats holds a Messenger's counters since Listen, and its current state. Sizes are body bytes unless stated
 // otherwise.
 type Stats struct {
-	// Push, Send and Request count the user's messages. They include the calls that carry reliable broadcasts, stored
-	// messages and published messages. Ping counts pings and Parley's internal calls, such as status queries and
-	// polls. It also counts the result of a query or reliable broadcast at a node that has no listener for it.
-	// Cancellations are not counted.
+	// Push, Send and Request count the user's messages. They include the calls that carry reliable broadcasts, outbox
+	// messages and published messages. Ping counts pings and Parley's internal calls, such as status queries and polls.
+	// When a query or reliable broadcast finds no listener, that result is also counted under Ping. Cancellations are
+	// not counted.
 	Push, Send, Request, Ping KindStats
 
 	Streams StreamStats // stream frames are not counted as requests
@@ -33,8 +33,8 @@ type Stats struct {
 
 	HeadersDropped uint64 // attempts sent without their headers, because the receiver's version does not support them
 
-	// Shed counts the sends and requests that this node rejected because they waited too long for a busy receiver to
-	// finish in time. A call counts either on its sender or on its receiver.
+	// Shed counts the sends and requests that this node rejected under overload, because they could no longer finish in
+	// time. Each call is counted on either its sender or its receiver, but not both.
 	Shed uint64
 
 	InFlight int // outgoing calls in progress
@@ -77,12 +77,12 @@ type KindStats struct {
 	Retried       uint64 // attempts after the first; dials are in Stats.Dials
 	Resent        uint64 // retries of messages that may have arrived before
 
-	// Incoming messages. The fields after Received count the results. A query or reliable broadcast without a listener
-	// has its result in Stats.Ping, so the results add up to Received only over all kinds.
+	// Incoming messages. The fields after BytesReceived count the results. They add up to Received only when summed
+	// over all kinds, because a query or reliable broadcast without a listener has its result in Stats.Ping.
 	Received        uint64
 	BytesReceived   uint64
 	Handled         uint64 // the handler returned nil, or a ping was answered
-	HandlerErrors   uint64 // includes handlers that were canceled or had no result
+	HandlerErrors   uint64 // includes handlers that were canceled or returned ErrNoResult
 	HandlerPanics   uint64
 	Timeouts        uint64 // the handler failed because the deadline had passed
 	RepliesTooLarge uint64

@@ -19,7 +19,6 @@ import (
 // This file records the results of messages in counters, in the log and for the status report. stats.go reads the
 // counters.
 
-// counters holds the values from which Stats is built.
 type counters struct {
 	kinds [codec.KindPing + 1]kindCounters    // indexed by codec.Kind
 	plain [codec.KindRequest + 1]kindCounters // for plain messages, indexed by codec.Kind
@@ -211,7 +210,7 @@ func (l *losses) lost(node string, cause error, messages, bytes int) {
 	}
 }
 
-// dropped calls count, with l.mu held, to update the counters for dropped pushes from node.
+// dropped updates the counters for dropped pushes from node. It calls count with l.mu held.
 func (l *losses) dropped(node string, count func(*DroppedPushes)) {
 	l.mu.Lock()
 	defer l.mu.Unlock()

@@ -30,10 +30,10 @@ import (
 // connections. It fails with [ErrStreamTimeout] if it makes no progress for Config.StreamTimeout; a link that
 // is merely slow does not cause this. Every error except io.EOF is a [*StreamError].
 //
-// [Messenger.Shutdown] waits for active streams and aborts idle ones. A stream is idle if both directions are
-// open, all data has been read, no data has been transferred for a second, and its handler, if it runs on this
-// node, is blocked in a read. If the most recent data came from the side that opened the stream, a response
-// may be pending, so Config.Timeout applies instead of one second.
+// [Messenger.Shutdown] waits for active streams and aborts idle ones. A stream is idle if both directions are open, all
+// data has been read, and no data has been transferred for a second. On the accepting side, the handler must also be
+// blocked in a read. If the most recent data came from the side that opened the stream, a response may be pending, so
+// Config.Timeout applies instead of one second.
 //
 // All methods are safe for concurrent use. Messages are never interleaved, and each is delivered to exactly
 // one receiving goroutine.
@@ -43,18 +43,19 @@ type Stream struct {
 	instance uint64 // the peer's instance ID
 	topic    string
 	headers  codec.Headers
-	owner    netip.Prefix // the address of an unauthenticated opener; otherwise trusted
+	owner    netip.Prefix // the opener's address if it is unauthenticated, for per-address limits; otherwise the constant trusted
 	late     bool         // the stream was opened during Shutdown
 	poll     *pollCarrier // nil on the side that opened the stream
 	peer     *streamPeer  // nil once the stream no longer counts toward the peer's limit; guarded by set.mu
 
-	// predecessor is the opener's previous instance while the Directory still lists it, and 0 otherwise.
+	// predecessor is the instance ID that the opener had before it restarted, while the Directory still lists that ID.
+	// Otherwise, it is 0.
 	predecessor atomic.Uint64
 
 	ctx      context.Context // canceled when the stream ends; the cause is its error, or errStreamOver
 	cancel   context.CancelCauseFunc
 	sendLock chan struct{} // a semaphore that serializes Send
-	wake     chan struct{} // signals the pump that there is a frame to send
+	wake     chan struct{} // signals the send loop that there is a frame to send
 	removed  chan struct{} // closed when the stream is removed from set
 
 	mu       sync.Mutex
@@ -70,12 +71,12 @@ type Stream struct {
 	caller   string          // for an accepted stream, the sp.Inbound.Peer of the opener's latest connection
 	group    string          // the group through which the stream was opened, or ""
 
-	// These fields hold the state of the pump, the goroutine that sends the stream's frames. It sends them over a
+	// These fields hold the state of the send loop, the goroutine that sends the stream's frames. It sends them over a
 	// carrier, which is usually a Pipeline.
-	pumping       bool        // the pump has been started
+	pumping       bool        // the send loop has been started
 	update        *flow.Chunk // the frame without data that is in flight, or nil
 	checkDue      bool        // a frame must be sent, even without data, to obtain an acknowledgment
-	congested     bool        // the carrier's window is full, so new data need not wake the pump
+	congested     bool        // the carrier's window is full, so new data need not wake the send loop
 	awaitsAck     bool        // the carrier has frames in flight
 	carrierFailed bool        // a carrier has failed since lastHeard
 
@@ -113,7 +114,7 @@ func (s *Stream) Send(ctx context.Context, msg []byte) error {
 	}
 	select {
 	case s.sendLock <- struct{}{}:
-	default: // try without ctx first, because that select costs as much as sending a small message
+	default: // a select on ctx is as slow as sending a small message, so it is tried second
 		select {
 		case s.sendLock <- struct{}{}:
 		case <-ctx.Done():
@@ -196,8 +197,8 @@ func (s *Stream) Recv(ctx context.Context) (msg []byte, err error) {
 	return msg, err
 }
 
-// read calls from with s.mu held until from reports data or fails. whole specifies that from returns only complete
-// messages.
+// read calls the function from, with s.mu held, until it reports data or fails. whole means that the function returns
+// only complete messages.
 func (s *Stream) read(ctx context.Context, whole bool, from func() (bool, error)) error {
 	return s.await(ctx, "receive", &s.arrived, func() (bool, error) {
 		if s.failure() != nil || s.in.Stopped {
@@ -214,7 +215,7 @@ func (s *Stream) read(ctx context.Context, whole bool, from func() (bool, error)
 	})
 }
 
-// claimMemoryLocked claims or releases extra memory for the message being received. The caller holds mu.
+// claimMemoryLocked claims or releases extra memory for the message being received.
 func (s *Stream) claimMemoryLocked(whole bool) {
 	lacks := s.in.ExtraNeeded()
 	switch {
@@ -273,7 +274,7 @@ func (s *Stream) Reset(reason string) {
 	s.abortLocked(ErrStreamClosed, codec.StreamResetProgram, reason)
 }
 
-// finishLocked closes both directions gracefully. The caller holds mu.
+// finishLocked closes both directions gracefully.
 func (s *Stream) finishLocked() {
 	s.out.End()
 	if !s.in.AllRead() {
@@ -282,7 +283,6 @@ func (s *Stream) finishLocked() {
 	s.advanceLocked()
 }
 
-// stopReadingLocked drops the unread data. The caller holds mu.
 func (s *Stream) stopReadingLocked() {
 	s.in.Stop()
 	s.claimMemoryLocked(false)

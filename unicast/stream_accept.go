@@ -125,9 +125,8 @@ func (x *streams) noteRejection(node, topic string, status codec.Status) {
 // accept creates the Stream for an open frame and starts its handler, unless the frame is a duplicate. On error, it
 // also returns the status with which to reject the frame.
 //
-// If accept starts the handler, it returns the first acknowledgment. The caller must not build one later, because the
-// Stream may already have failed. The acknowledgment could then be StreamUnknown, which the opener would wrongly
-// report as NotDelivered.
+// If accept starts the handler, it also returns the first acknowledgment. One that was built later could be
+// StreamUnknown if the handler failed quickly, and the opener would wrongly report that as NotDelivered.
 func (x *streams) accept(key streamKey, f *codec.StreamFrame, headers codec.Headers, in *sp.Inbound) (*codec.StreamAck, codec.Status, error) {
 	h, err := findStream(x.m.handler, f.Text)
 	x.accepting.Lock()
@@ -238,9 +237,9 @@ func (s *Stream) checkPolicy() {
 	}
 }
 
-// mayEnter reports whether the policy allows node to be a member of group. If a wrapper of the Directory hides the
-// MayEnter method, it falls back to the member list. That list also applies the policy, and is stricter only in that
-// it omits a node that has left the group.
+// mayEnter reports whether the policy allows node to be a member of group. If the Directory has no MayEnter method, it
+// checks the member list instead. That is slightly stricter, because the list also omits a node that has left the
+// group.
 func (m *Messenger) mayEnter(node, group string) bool {
 	if m.deps.groupPolicy != nil {
 		return m.deps.groupPolicy.MayEnter(node, group)

@@ -12,8 +12,7 @@ import (
 	"github.com/parley-mesh/parley/internal/await"
 )
 
-// endLocked ends the Stream with cause, unless it has already ended. A failure discards all buffered data. The caller
-// holds mu.
+// endLocked ends the Stream with cause, unless it has already ended. A failure discards all buffered data.
 func (s *Stream) endLocked(cause error) {
 	if s.ctx.Err() != nil {
 		return
@@ -56,14 +55,14 @@ func (s *Stream) releaseLocked() {
 	}
 }
 
-// abortLocked is like endLocked, but also makes the pump send a reset to the peer. The caller holds mu.
+// abortLocked is like endLocked, but also sends a reset to the peer.
 func (s *Stream) abortLocked(cause error, reset codec.StreamReset, text string) {
 	if s.ctx.Err() != nil {
 		return
 	}
 	s.reset = codec.StreamAck{State: codec.StreamEnded, Reset: reset, Text: text}
-	// A stream that failed to open has no pump yet. An accepting side needs none, because its acknowledgment carries
-	// the reset.
+	// The send loop sends the reset, but is not running yet if the stream failed to open. The accepting side sends the
+	// reset in its acknowledgment instead.
 	if s.opener {
 		s.startPumpLocked()
 	}
@@ -92,12 +91,11 @@ const (
 	outward
 )
 
-// noteDataLocked records that data was just transferred in direction d. The caller holds mu.
 func (s *Stream) noteDataLocked(d direction) { s.dataAt, s.dataDirection = time.Now(), d }
 
-// drain waits for streams to finish until shortly before the deadline of ctx, aborting those that become idle. It
-// then aborts the rest and returns their number. late selects the streams opened during Shutdown instead of those
-// opened before it.
+// drain waits for streams to finish until shortly before the deadline of ctx, aborting those that become idle. It then
+// aborts the rest and returns their number. If late is set, it drains the streams opened during Shutdown, and otherwise
+// those opened earlier.
 func (x *streams) drain(ctx context.Context, late bool) (aborted int) {
 	open := slices.DeleteFunc(x.all(), func(s *Stream) bool { return s.late != late })
 	working, cancel := await.Reserve(ctx, abortTime, 0.25)
