@@ -10,8 +10,9 @@ import (
 // When a home is full, it makes space for a leaf that has no home by displacing a leaf that has another. The home
 // learns which leaves have other homes by watching those homes, so this works for leaves of every release.
 //
-// Two full homes must not displace the same leaf concurrently. A home therefore displaces a leaf only while a home
-// that ranks higher for that leaf vouches for it. If a home has no such leaf, the new leaf tries other homes.
+// Two full homes must not displace the same leaf concurrently. Each leaf's homes are therefore ranked by a hash, and a
+// home displaces the leaf only while a higher-ranked home reports it as connected. If no leaf can be displaced, the new
+// leaf tries other homes.
 
 // maxSparesChecked limits the search for a leaf to displace. The limit is reached only if most other homes are down.
 const maxSparesChecked = 64
@@ -57,7 +58,7 @@ func (hs *homeServer) isOutranked(leaf *client, home string) bool {
 	return hashOfName(home, leaf.record.Name) < hashOfName(hs.node.name, leaf.record.Name)
 }
 
-// noteHomesLocked updates the spares after a leaf has listed its homes. Node.mu is held.
+// noteHomesLocked records whether a leaf may be displaced, given the homes that it has listed. Node.mu is held.
 func (hs *homeServer) noteHomesLocked(leaf *client, homes []string) {
 	key := leaf.record.Key
 	if hs.leaves[key] != leaf {

@@ -20,20 +20,20 @@ import (
 	"github.com/parley-mesh/parley/internal/await"
 )
 
-// This file chooses a leaf's homes. A leaf prefers its previous homes, so that reconnecting after a sleep or an
-// outage changes nothing that other nodes know about it, even if a thousand leaves do so together.
+// This file chooses a leaf's homes. A leaf prefers its previous homes, so that reconnecting after a sleep or an outage
+// needs no cluster-wide update, even if a thousand leaves reconnect together.
 
 const (
-	// wantedHomes is how many homes a leaf keeps, unless it is an observer; see wanted and spreadFromSeed.
-	// The doctor's check leaf_homes and the manual assume this number.
+	// wantedHomes is how many homes a leaf keeps, unless it is an observer. The leaf_homes check of "parley doctor" and
+	// the manual assume this number.
 	wantedHomes = 2
 
-	// homePool is the number of members from which all leaves choose their homes while those have capacity. The pool
-	// is small because every member watches every home.
+	// homePool is the number of members from which all leaves choose their homes, unless those members are full. The
+	// pool is small because every member watches every home.
 	homePool = 16
 
-	// attemptGap is how long an unanswered attempt blocks further attempts. The kernel retransmits a SYN with
-	// exponential backoff, so a new attempt detects sooner that the network is back.
+	// attemptGap is how long the leaf waits for an unanswered attempt before it starts another. The kernel retransmits
+	// a SYN with exponential backoff, so a new attempt detects sooner that the network is back.
 	attemptGap    = time.Second
 	maxAttemptGap = 16 * time.Second
 	maxSpareGap   = 10 * time.Minute // maximum backoff for a member while the leaf has another home
@@ -48,9 +48,9 @@ var attemptRate = pace.Rate{Every: 250 * time.Millisecond, Burst: 8}
 // (leaf_join.go). Node.mu guards all fields after the first block.
 type homes struct {
 	node       *Node
-	wakeup     chan struct{}  // buffered; wakes maintain
-	sleepEnded await.Notifier // see leaf_powersave.go
-	seedLocks  sync.Map       // by seed address; see lockSeed
+	wakeup     chan struct{}
+	sleepEnded await.Notifier // interrupts a power-saving sleep
+	seedLocks  sync.Map       // serializes the joins at each seed address
 	latestTrip atomic.Int64   // round-trip time to the most recently connected home
 
 	conns       []*homeConn
@@ -61,9 +61,9 @@ type homes struct {
 	joining     int                   // number of joinAtSeed calls in progress
 	wasAlone    bool                  // whether the node was alone when the first of those calls started
 	redialAt    time.Time             // earliest time to replace a lost home while another is responsive; see leaf_balance.go
-	isMoving    bool                  // a rehome attempt is in progress
+	isMoving    bool                  // an attempt to replace a home at its request is in progress
 
-	// See phase and outage.
+	// These fields determine the phase and the state of the leaf's network.
 	admitted   bool      // a home has accepted this node since it became a leaf
 	lostAt     time.Time // when a connection to a home last closed, or this node started as a leaf
 	eagerUntil time.Time // the end of phaseEager
@@ -120,10 +120,10 @@ func (h *homes) noteListedLocked() {
 		h.admitted = true
 		h.node.reachability.noteAdmittedLocked()
 	}
-	if h.introduceLocked() { // before maintain closes a surplus connection
+	if h.introduceLocked() { // must run before maintain closes a surplus connection
 		h.node.joiner.wakeRejoin()
 	}
-	h.sleepEnded.Notify() // rejoin may have found this home at a seed
+	h.sleepEnded.Notify() // the leaf may be asleep, if rejoin found this home through a seed
 	h.wake()
 }
 
@@ -135,8 +135,8 @@ func (h *homes) resetLocked() {
 	h.lostAt = time.Now()
 }
 
-// ageOf returns the absolute difference between t and the current time. It uses whichever clock gives the smallest
-// result: this node's or, on a leaf, one of its homes'.
+// ageOf returns the absolute difference between t and the current time. A leaf also tries the clocks of its homes, and
+// returns the smallest difference.
 func (h *homes) ageOf(t time.Time) time.Duration {
 	age := time.Since(t).Abs()
 	h.node.mu.RLock()
@@ -188,7 +188,7 @@ func (h *homes) findHomes() {
 	var candidates []*roster.Record
 	var listed time.Time
 	var generation uint64
-	var policy <-chan struct{} // identifies the identity version for which candidates was computed
+	var policy <-chan struct{} // the value of Identity.Changed when candidates was computed
 	var woke time.Time         // when the latest power-saving sleep ended
 	for h.needsHomes() && !n.stopping() {
 		if time.Since(woke) >= wakeTime && h.sleep(n.ctx) {
@@ -233,9 +233,9 @@ func (h *homes) untilNextAttempt() time.Duration {
 	return pause
 }
 
-// needsHomes reports whether this node is a leaf with too few good homes, or with a late one. If it has enough good
-// homes, it closes the surplus connections. A late connection stays open until it responds or times out, because that
-// decides whether the connections relayed through that home are closed.
+// needsHomes reports whether this node is a leaf that has too few good homes, or a home whose heartbeat reply is late.
+// If the leaf has enough good homes, needsHomes closes the surplus connections. It leaves a late connection open,
+// because only a timeout there closes the connections relayed through that home.
 func (h *homes) needsHomes() bool {
 	n := h.node
 	n.mu.Lock()
@@ -258,9 +258,10 @@ func (h *homes) needsHomes() bool {
 		case hc.conn.IsLate():
 			late = true
 		case !hc.listed && !n.table.Current(hc.name).Alive():
-			// The other homes do not list this one. Wait for its list, which has the record that introduce needs.
+			// The other homes do not list this home as alive. Wait for its member list, so that introduce can send them
+			// its record.
 		case !hc.listed && kept[len(kept)-1].yields:
-			// This one replaces the yielding home when its list is complete.
+			// This new home will replace one that asked to be replaced, once its member list is complete.
 		case !slices.Contains(kept[:h.wanted()], hc):
 			// The home is temporary, has left, or is surplus.
 			hc.conn.Close()
@@ -294,8 +295,8 @@ func (h *homes) missingLocked() (missing int, inProgress bool) {
 	return missing, inProgress
 }
 
-// startAttempts dials one candidate for each missing home, and reports whether it should be called again soon. That
-// is unnecessary if a home is responsive and no member is due for an attempt.
+// startAttempts dials one candidate for each missing home, and reports whether it should be called again soon. It
+// returns false if a home is responsive and no member is due for an attempt.
 func (h *homes) startAttempts(ctx context.Context, candidates []*roster.Record) (urgent bool) {
 	n := h.node
 	n.mu.Lock()
@@ -324,12 +325,11 @@ func (h *homes) startAttempts(ctx context.Context, candidates []*roster.Record) 
 			continue
 		}
 		if !n.limiter.Allow("home attempt", attemptRate) {
-			// Attempts are failing immediately.
 			return true
 		}
 		h.tried[r.Name] = t
 		t.begun = time.Now()
-		if online { // so that another member is tried next
+		if online { // delay this member, so that another is tried next
 			t.next = time.Now().Add(2 * attemptGap)
 		}
 		n.spawn(func() { h.tryHome(ctx, r, t, online) })
@@ -347,7 +347,7 @@ func (h *homes) startAttempts(ctx context.Context, candidates []*roster.Record) 
 			hc.temporary = false
 		}
 	}
-	// No lost home is being retried, so remove them from the list.
+	// No lost home is being retried, so remove the lost homes from the HomeList.
 	h.updateHomeListLocked(dropLostHomes)
 	return false
 }
@@ -363,16 +363,15 @@ func compareBool(a, b bool) int {
 	return -1
 }
 
-// These rates limit how often a leaf with a single home greets another member. The first applies while the home lists
-// no other member as alive, which soon happens to a revoked home. The second applies otherwise, because the home may
-// be lying.
+// These rates limit seekSecondOpinion. isolatedHomeCheckRate applies while the home lists no other member as alive, as
+// a revoked home soon does. The slower singleHomeCheckRate applies otherwise, because the home's list may be false.
 var (
 	isolatedHomeCheckRate = pace.Rate{Every: 10 * time.Second, Burst: 1}
 	singleHomeCheckRate   = pace.Rate{Every: 5 * time.Minute, Burst: 1}
 )
 
-// seekSecondOpinion greets another member if this leaf has only one home, because that home could withhold its own
-// revocation.
+// seekSecondOpinion asks another member for revocations if this leaf has only one home, because that home could
+// withhold its own revocation.
 func (h *homes) seekSecondOpinion() {
 	n := h.node
 	var home string
@@ -392,9 +391,6 @@ func (h *homes) seekSecondOpinion() {
 		n.trust.Consult(n.dialer.Addr(others[rand.IntN(len(others))]))
 	}
 }
-
-// The code below defines the two state machines of a leaf's search for homes: phase for its connections, and outage
-// for its own network.
 
 // phase is the state of a leaf's connections to its homes. The transitions are:
 //   - unadmitted to online, when the first home has sent its member list;
@@ -444,9 +440,9 @@ func (h *homes) isHomelessLocked() bool {
 	return h.node.selfLocked().Leaf && len(h.conns) == 0
 }
 
-// isFormerLeafLocked reports whether this node was a leaf before its restart, and has not reached a member since.
-// With LeafAuto, it becomes a leaf again only after a member has checked it. A former leaf is recognized by having
-// saved contacts but no saved member list. Node.mu is held.
+// isFormerLeafLocked reports whether this node was a leaf before its restart, and has not reached a member since. With
+// LeafAuto, such a node becomes a leaf again only after a failed dial-back. A former leaf is recognized by having saved
+// addresses for rejoining but no saved member list. Node.mu is held.
 func (h *homes) isFormerLeafLocked() bool {
 	n := h.node
 	if n.identity == nil || n.settings.Leaf != LeafAuto || n.settings.Observer || n.joiner.absent.wasMember || n.view.hasMetPeer() {
@@ -473,7 +469,7 @@ type networkState int
 const (
 	networkUp networkState = iota
 	networkDown
-	networkBack // further timeouts are blamed on individual members, so the former homes get priority only once
+	networkBack // reachable again; further timeouts do not count as a new outage
 )
 
 // outage decides whether a leaf dials its former homes or other members. If no home responds, the likely cause is the

@@ -45,7 +45,6 @@ var (
 	otherRate = pace.Rate{Every: 100 * time.Millisecond, Burst: 32}
 )
 
-// frameLimits applies those rates to one connection.
 type frameLimits struct{ msgs, others pace.Bucket }
 
 // delay charges a frame to its rate limit, and returns how long it must wait.
@@ -57,8 +56,8 @@ func (l *frameLimits) delay(kind byte) time.Duration {
 }
 
 // homeServer implements this node's role as a home, which represents leaves that other nodes cannot dial. Its clients
-// are those leaves, and watchers: members that track which leaves are connected. It admits them, serves their control
-// connections, and sends them membership changes (leaf_homefeed.go).
+// are those leaves, and watchers: members that track which leaves are connected. The server admits clients, serves
+// their control connections, and sends them membership changes (leaf_homefeed.go).
 type homeServer struct {
 	node     *Node
 	balancer *balancer
@@ -152,7 +151,6 @@ func (hs *homeServer) serveControl(stream *mlnet.ControlStream, release func()) 
 	kind, body, err := conn.Read()
 	switch {
 	case err != nil:
-		// The peer sent nothing usable. The error is logged below, unless the peer simply disconnected.
 	case kind == wire.FrameShare:
 		n.sharing.serve(conn, stream, release)
 	case kind == wire.FrameCheck:
@@ -206,14 +204,14 @@ func (hs *homeServer) serveHello(conn *control.Conn, stream *mlnet.ControlStream
 		return err
 	}
 	if r.Leaf {
-		// A new leaf skips the broadcasts in this state, so it must not include those that are sent after the welcome.
+		// Send the state now. A new leaf skips the broadcasts that the state lists, so a later state would make it miss
+		// some.
 		n.inbox.sendState(conn)
 	}
 	var limits frameLimits
 	var announced time.Duration // the window in the latest FrameRedialWindow
 	err = conn.Run(control.Handler{
 		Frame: func(kind byte, body []byte) error {
-			// A client that sends too fast is not read for a while, which slows only that client.
 			if delay := limits.delay(kind); delay > 0 {
 				await.Sleep(stream.Context, delay)
 			}
@@ -265,7 +263,7 @@ func (hs *homeServer) admitClient(c *client, shortage error) *wire.Refusal {
 		return &wire.Refusal{Cause: wire.RefusedPermanently, Text: err.Error()}
 	}
 	r := c.record
-	if r.Leaf && !n.limiter.Allow("hello "+r.Name, instanceRate) { // each hello causes an update to all members
+	if r.Leaf && !n.limiter.Allow("hello "+r.Name, instanceRate) { // each leaf connection causes an update to all members
 		return forNow("too many connection attempts from this name")
 	}
 	if refusal := hs.checkReleases(r); refusal != nil {
@@ -287,7 +285,7 @@ func (hs *homeServer) admitClient(c *client, shortage error) *wire.Refusal {
 	case n.table.HasLeft(r.Key):
 		return forNow(errDeparted.Error())
 	case r.Leaf && n.table.Get(r.Key) == nil && n.isStaleLocked(r):
-		// The instance has been replaced, or is new but its clock went backward; see refuseHello.
+		// The instance has been replaced by a newer one, or its clock went backward; see refuseHello.
 		return staleRefusal
 	case earlier != nil:
 		// The client reconnected before this node noticed the loss. It keeps its slot regardless of the limits.
@@ -358,8 +356,8 @@ func (hs *homeServer) refuseHello(conn *control.Conn, r *roster.Record, refusal 
 		_ = conn.Write(wire.FrameRecord, current.Raw) // on error, writing the refusal fails too
 	}
 	if refusal.Cause == wire.RefusedForRelease {
-		// The text must remain just the member's name. No referrals are sent, because every home would refuse the
-		// leaf.
+		// Send the refusal unchanged, because its text must be just the member's name. It suggests no other homes,
+		// because all of them would refuse the leaf.
 		n.quiet.Warn("rejected a leaf because a member runs an older release; upgrade that member", "peer", r.Name, "member", refusal.Text)
 		return conn.Write(wire.FrameRefusal, refusal.Append(nil))
 	}
@@ -409,7 +407,7 @@ func (hs *homeServer) retireAsHome() {
 			return nil
 		}
 		if n.table.Leaves == 0 && n.table.HasDepartedLeaves() {
-			return nil // every leaf is down, and observers learn that only from a home
+			return nil // stay a home, because observers learn about departed leaves only from homes
 		}
 		return n.publisher.setLocked(func(md *codec.Metadata) { md.Home = false })
 	})
@@ -483,7 +481,8 @@ func (hs *homeServer) handleFrame(c *client, kind byte, body []byte) error {
 		// The leaf is checking whether it has become reachable.
 		check, err := wire.ParseCheck(body)
 		if err == nil && n.limiter.Allow("check "+c.record.Name, checkRate) {
-			n.spawn(func() { n.reachability.dialBack(check, dial.AddrOf(c.conn.RemoteAddr()).Addr()) }) // no reply is needed, because the leaf sees whether the connection arrives
+			// No reply is needed, because the leaf sees whether the connection arrives.
+			n.spawn(func() { n.reachability.dialBack(check, dial.AddrOf(c.conn.RemoteAddr()).Addr()) })
 		}
 		return err
 	}
@@ -513,7 +512,7 @@ func (hs *homeServer) handleRecord(c *client, raw []byte) error {
 	return nil
 }
 
-// handleHomeList applies a leaf's HomeList, which must include this node, and starts vouching for the leaf.
+// handleHomeList applies a leaf's HomeList, which must include this node, and starts reporting the leaf as alive.
 func (hs *homeServer) handleHomeList(c *client, body []byte) error {
 	n := hs.node
 	list, err := n.verifier.parseHomeList(c.record, body)
@@ -554,7 +553,6 @@ func (hs *homeServer) forwardMsg(from *client, body []byte) {
 	case len(msg) > wire.MaxPacket:
 		n.count(&n.stats.Malformed)
 	case next != nil:
-		// The receiver is a client of this home too.
 		next.conn.Send(wire.FrameMsg, body)
 	case from.record.Leaf && to.Alive():
 		// The receiver is a member or a leaf of another home.

@@ -15,7 +15,7 @@ import (
 
 // This file implements joining as a leaf. The first home is a seed, or a member that the seed refers the leaf to.
 
-// joinAtSeed is a leaf's equivalent of a state exchange. It returns once the leaf has the member list.
+// joinAtSeed joins the cluster as a leaf. It returns once the leaf has the member list.
 func (h *homes) joinAtSeed(ctx context.Context, seed netip.AddrPort) error {
 	n := h.node
 	release, err := h.lockSeed(ctx, seed)
@@ -28,7 +28,7 @@ func (h *homes) joinAtSeed(ctx context.Context, seed netip.AddrPort) error {
 	n.mu.RUnlock()
 	listed := h.candidatesAt(seed)
 	if admitted && (len(listed) > 0 && !online || slices.ContainsFunc(listed, (*roster.Record).Alive)) {
-		// maintain already dials the live members, and also the failed ones while no home responds.
+		// Only wait, because maintain already dials live members, and also failed ones while no home responds.
 		return h.awaitKnownSeed(ctx, seed)
 	}
 	n.mu.Lock()
@@ -85,8 +85,7 @@ func (h *homes) candidatesAt(addr netip.AddrPort) []*roster.Record {
 	return slices.DeleteFunc(h.node.homeCandidates(), func(r *roster.Record) bool { return !slices.Contains(h.node.dialer.Candidates(r), addr) })
 }
 
-// awaitKnownSeed completes a join at a seed that is already in the member list. It only waits, because maintain does
-// the dialing.
+// awaitKnownSeed completes a join at a seed that is already in the member list.
 func (h *homes) awaitKnownSeed(ctx context.Context, seed netip.AddrPort) error {
 	if err := h.awaitList(ctx, nil); err != nil {
 		return err
@@ -108,7 +107,8 @@ func (h *homes) endJoinAtSeed() {
 			return nil
 		}
 		if h.wasAlone {
-			// Part of a member list may have arrived. A member with live peers would skip the check at its next join.
+			// Mark any nodes from a partial member list as failed. With live peers, the next join would skip the
+			// dial-back check.
 			for _, r := range slices.Collect(n.table.All()) {
 				if r.Key != n.key {
 					n.markFailedLocked(r.Key)
@@ -139,7 +139,6 @@ func (h *homes) awaitList(ctx context.Context, hc *homeConn) error {
 		case listed:
 			return nil
 		case lost:
-			// The home closed the connection before the end of its list.
 			return ErrHungUp
 		case hc != nil: // the connection times out on its own if nothing arrives
 			mlnet.ExtendDeadline(ctx, 2*attemptGap)
@@ -153,8 +152,8 @@ func (h *homes) awaitList(ctx context.Context, hc *homeConn) error {
 	}
 }
 
-// spreadFromSeed marks the connection to a seed for replacement, unless the leaf would have chosen it anyway. Otherwise
-// the seed would be a home of all leaves.
+// spreadFromSeed marks a seed as a temporary home, unless the leaf would have chosen it anyway. Otherwise, the seed
+// would be a home of all leaves.
 func (h *homes) spreadFromSeed(hc *homeConn) {
 	n := h.node
 	candidates := slices.DeleteFunc(h.node.homeCandidates(), func(r *roster.Record) bool { return !r.Alive() })
@@ -165,11 +164,11 @@ func (h *homes) spreadFromSeed(hc *homeConn) {
 	h.wake()
 }
 
-// After servers restart with new addresses or empty disks, a leaf may be the only node that knows them all. It then
-// looks for them itself, and introduces the homes that do not list each other.
+// After servers restart with new addresses or empty disks, a leaf may be the only node that knows them all. The leaf
+// then dials them itself, and introduces homes that do not list each other.
 
-// mustDial reports whether this leaf must itself redial a member that departed at the given time. It need not if one
-// of its homes was running then, because that home already dials the member.
+// mustDial reports whether this leaf must itself redial a member that departed at the given time. It returns false if
+// one of the leaf's homes was running at that time, because that home already dials the member.
 func (h *homes) mustDial(name string, failed bool, since time.Time) bool {
 	// The margin covers the delay of failure detection, and small offsets of the clocks.
 	const margin = time.Minute
