@@ -36,8 +36,8 @@ func PeerOf(ctx context.Context) string {
 	return c.Peer
 }
 
-// OnBehalfOf replaces the caller in ctx with origin, for which that caller vouches. Revocations do not apply to origin:
-// its message was accepted earlier, and a machine is routinely revoked when it is retired.
+// OnBehalfOf replaces the caller in ctx with origin, the original sender of a forwarded message. Revocations do not
+// apply to origin, because its message was accepted earlier and machines are routinely revoked when they are retired.
 func OnBehalfOf(ctx context.Context, origin string) context.Context {
 	c, found := ctx.Value(callerKey{}).(Caller)
 	if !found {
@@ -54,14 +54,14 @@ type Receiver struct {
 	// decorator replaced the context, only what the policy grants to every node is allowed.
 	Identity *identity.Identity
 
-	hasHiddenIdentity bool // the policy is unknown, so a context without a caller is denied everything
+	hasHiddenIdentity bool // the node has an identity, but its policy is unknown, so a context without a caller is denied everything
 }
 
-// LostCaller is the log message for a rejection for which [Receiver.HasLostCaller] is true.
+// LostCaller is the message to log for a rejection if [Receiver.HasLostCaller] is true.
 const LostCaller = "message rejected because its sender is not authenticated; " +
 	"a custom Mailbox or Sender must pass on the context that unicast.Messenger provides"
 
-// HasLostCaller reports whether ctx lacks the caller that it should have on a node with an identity.
+// HasLostCaller reports whether the node has an identity but ctx carries no caller.
 func (r Receiver) HasLostCaller(ctx context.Context) bool {
 	return (r.Identity != nil || r.hasHiddenIdentity) && ctx.Value(callerKey{}) == nil
 }

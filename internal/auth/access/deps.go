@@ -5,8 +5,6 @@ import "github.com/parley-mesh/parley/identity"
 // Identified is a node, or a decorator that forwards the node's identity.
 type Identified interface{ Identity() *identity.Identity }
 
-// forwardedIdentity returns the identity of node if it implements Identified. Otherwise ok is false, and the caller
-// must probe.
 func forwardedIdentity(node any) (id *identity.Identity, ok bool) {
 	if n, ok := node.(Identified); ok {
 		return n.Identity(), true

@@ -19,15 +19,15 @@ type Directory interface {
 
 // These service names select the type of probe.
 const (
-	askIdentity = "identity" // fails with a *probeAnswer
-	askSecured  = "secured"  // succeeds if the node has an identity, for a decorator that replaces errors
+	askIdentity = "identity" // Lookup fails with a *probeAnswer
+	askSecured  = "secured"  // Lookup succeeds if the node has an identity; this works even if a decorator replaces errors
 )
 
-// securedMark is the instance number in the answer to askSecured. It distinguishes that answer from one by a custom
+// securedMark is the instance number in the answer to askSecured. It distinguishes a real answer from that of a custom
 // Directory that returns an endpoint for any name.
 const securedMark = 0x5ec0_4ed0_5ec0_4ed0
 
-// AnswerLookup returns the result that a node with identity id, which may be nil, gives for a Lookup of [ProbeName].
+// AnswerLookup returns a node's answer to a Lookup of [ProbeName]. id is the node's identity, or nil.
 func AnswerLookup(service string, id *identity.Identity) (codec.Endpoint, error) {
 	if service == askSecured && id != nil {
 		return codec.Endpoint{URL: "tls+tcp://127.0.0.1:1", Instance: securedMark}, nil

@@ -6,7 +6,7 @@ import (
 	"github.com/parley-mesh/parley/internal/friend"
 )
 
-// GateOf returns the gate of the node that uses id. It returns nil, which is always open, if id is nil or has no gate.
+// GateOf returns the gate of the node that uses id, or nil if id is nil or has no gate. A nil gate is always open.
 func GateOf(id *identity.Identity) *gate.Gate {
 	if id == nil {
 		return nil

@@ -19,8 +19,7 @@ func IsProbeTopic(topic string) bool {
 	return topic == protocol.TopicProbeIdentity || topic == protocol.TopicProbeControl
 }
 
-// AnswerReserve returns the result that a node with identity id, which may be nil, gives for a Reserve of a probe
-// topic.
+// AnswerReserve returns a node's answer to a Reserve of a probe topic. id is the node's identity, or nil.
 func AnswerReserve(topic string, id *identity.Identity) error {
 	if topic == protocol.TopicProbeIdentity && id != nil {
 		return &probeAnswer{id}

@@ -38,8 +38,8 @@ func (s *State) Check(p *NodeCert) (until time.Time, err error) {
 	return s.expiryOf(p, by), s.checkStanding(p)
 }
 
-// verify checks that an issuer signed p and that the CA admitted its name, key and tags. It returns the issuer's
-// grant. It ignores revocations, so that the register does not depend on the order in which a node receives updates.
+// verify checks that an issuer signed p and that the CA admitted p's name, key and tags. It returns the issuer's grant.
+// It ignores revocations, so that the register does not depend on the order in which a node receives updates.
 func (s *State) verify(p *NodeCert, from provenance) (issuer ID, err error) {
 	g, known := s.charter.Grants[p.Grant]
 	if !known {
@@ -125,7 +125,7 @@ func (s *State) Revokes(name, serial string) bool {
 	return g.Stamp <= max(s.charter.Revoked[name], s.charter.Revoked[g.Name]) || s.revokesSerial(g.Serial)
 }
 
-// RevokesOnlyName reports whether p's name is revoked although the pattern that admitted it still admits other names.
+// RevokesOnlyName reports whether p was admitted by a pattern that is still valid, but p's own name is revoked.
 func (s *State) RevokesOnlyName(p *NodeCert) bool {
 	g := s.charter.Grants[p.Grant]
 	return IsPattern(g.Name) && !s.charter.isRevoked(p.Grant) && !g.isWithdrawn() && g.Stamp <= s.charter.Revoked[p.Name]
@@ -136,8 +136,8 @@ func (s *State) revokesSerial(serial string) bool {
 	return found
 }
 
-// Adopted returns the unsigned NodeCert with which a node requests a renewal if the charter has adopted its
-// certificate. Otherwise it returns nil.
+// Adopted returns the unsigned NodeCert with which the holder of cert requests a renewal. It returns nil if the charter
+// has not adopted cert.
 func (s *State) Adopted(name string, cert *x509.Certificate) *NodeCert {
 	grant, named := s.ownerOf(name)
 	if !named || s.charter.Grants[grant].Certificate != sha256.Sum256(cert.Raw) {
@@ -198,7 +198,7 @@ func (s *State) Issue(presented *NodeCert, issuer crypto.Signer, now time.Time) 
 	p := *presented
 	p.Tags = g.Tags
 	if !Key(g.Invitation).verifies(p.admissionDigest(), p.admission) {
-		p.admission = nil // the charter lists the key, so these bytes were never verified
+		p.admission = nil // drop the unverified signature; p was admitted because the charter lists its key
 	}
 	p.until = uint32(min(max(now.Add(s.charter.Lifetime).Unix(), 0), math.MaxUint32))
 	p.issuer = key.id()

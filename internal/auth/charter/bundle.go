@@ -47,8 +47,8 @@ func ParseBundle(text []byte) (b Bundle, err error) {
 	return b, err
 }
 
-// These limits bound the number of JSON values in a bundle, because an empty list element takes far more memory than
-// input. A genuine bundle consists mostly of editions and certificates, each of which is much longer than
+// These limits bound the number of JSON values in a bundle, because even an empty list element takes a lot of memory
+// once parsed. A genuine bundle consists mostly of editions and certificates, each of which is much longer than
 // minValueSize.
 const (
 	maxValues    = 16 * MaxGrants

@@ -58,7 +58,7 @@ type Charter struct {
 	Revoked   map[string]Stamp `json:"revoked"`           // by name or pattern; grants up to and including the stamp are revoked
 	Serials   []string         `json:"serials,omitempty"` // serial numbers of revoked certificates, sorted
 	Policy    Policy           `json:"policy,omitzero"`
-	Copies    []Digest         `json:"copies,omitempty"`  // digests of the local policies that nodes ignore, sorted
+	Copies    []Digest         `json:"copies,omitempty"`  // digests of the local policies that a published policy replaces, sorted; see Editor.IgnoreCopies
 	Trusted   [][]byte         `json:"trusted,omitempty"` // CA certificates of an external PKI, sorted
 	GossipKey GossipKey        `json:"gossip_key"`
 }
@@ -93,21 +93,21 @@ type Grant struct {
 	// Keys holds the node's public key once the CA knows it. More than one key means that the name is contested.
 	Keys []Key `json:"keys,omitempty"`
 
-	// The node is an issuer if it was appointed after its last dismissal. Dismissed also records a withdrawal.
+	// The node is an issuer if Appointed is later than Dismissed. Dismissed is also set when the invitation is
+	// withdrawn.
 	Appointed Stamp `json:"appointed,omitempty"`
 	Dismissed Stamp `json:"dismissed,omitempty"`
 }
 
-// isOpenTo reports whether key may use the grant: either the grant lists key, or it lists no key and is not closed.
 func (g Grant) isOpenTo(key Key) bool {
 	return slices.ContainsFunc(g.Keys, key.Equal) || len(g.Keys) == 0 && !g.Closed
 }
 
 // isWithdrawn reports whether the invitation was withdrawn with [Editor.Withdraw].
 //
-// A withdrawal has no dedicated field, because release 0.4 drops unknown fields when it signs. That release preserves
-// Dismissed, and ignores it on a pattern. Closed cannot be used for a pattern, because release 0.4 would then reject
-// all of the pattern's nodes.
+// A withdrawal is recorded in Dismissed, because release 0.4 would drop a new field when it signs. That release ignores
+// Dismissed on a pattern. Closed cannot be used for a pattern, because release 0.4 would then reject all of the
+// pattern's nodes.
 func (g Grant) isWithdrawn() bool { return g.Dismissed != 0 && (g.Closed || IsPattern(g.Name)) }
 
 func IsPattern(name string) bool { return strings.Contains(name, "*") }

@@ -15,12 +15,12 @@ var ErrDelta = errors.New("the change does not apply to this node's charter")
 // Delta is an edition without the entries that the receiver already has. It is not signed separately: the receiver
 // reconstructs the edition's exact bytes, and verifies the CA's signature on them. Release 0.4 ignores a Delta.
 type Delta struct {
-	To        Digest `json:"to"`        // the State.Digest of a state that has only this edition
+	To        Digest `json:"to"`        // the State.Digest that results from applying the delta
 	Entries   []byte `json:"entries"`   // a Charter in JSON, with the new values of the changed entries
 	Signature []byte `json:"signature"` // the CA's signature on the whole edition
 }
 
-// DeltaFrom returns the delta for a state with the given digest. It returns nil if that state is not a recent
+// DeltaFrom returns the delta from the state with digest base to s. It returns nil if that state is not a recent
 // predecessor of s, or if s is forked.
 func (s *State) DeltaFrom(base Digest) *Delta {
 	steps := s.history.since(base)
@@ -86,8 +86,8 @@ func (s *State) rebuild(d *Delta) ([]SignedCharter, error) {
 	return []SignedCharter{e}, nil
 }
 
-// hasPlausibleSize bounds the memory used to parse entries before their signature can be checked. An empty JSON value
-// takes far more memory than input, whereas genuine values average at least minEntrySize bytes.
+// hasPlausibleSize bounds the memory used to parse entries before their signature can be checked. Even an empty JSON
+// value takes a lot of memory once parsed. Genuine values average at least minEntrySize bytes.
 func hasPlausibleSize(entries []byte) bool {
 	const minEntrySize = 12
 	values := bytes.Count(entries, []byte(","))

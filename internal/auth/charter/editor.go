@@ -31,7 +31,7 @@ type Editor struct {
 	newKey    bool // the next edition gets a new gossip key
 	allKeys   bool // the next edition lists the keys of all enrolled nodes
 
-	// byName indexes the grants of the draft that indexed points to; see grantsNamed.
+	// byName indexes the draft's grants. It is rebuilt when draft differs from indexed.
 	byName  map[string][]ID
 	indexed *Charter
 }

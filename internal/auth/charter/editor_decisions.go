@@ -97,7 +97,7 @@ func (d *Editor) add(id ID, g Grant) error {
 		if len(d.keysOf(owner)) == 1 {
 			return ErrAdmitted
 		}
-		d.newKey = true // a machine may have used the earlier invitation, and is about to lose its name
+		d.newKey = true // another machine may have used the replaced invitation and learned the gossip key
 	}
 	d.dismiss(g.Name)
 	g.Stamp = d.nextStamp()
@@ -142,19 +142,18 @@ func (d *Editor) Withdraw(grant ID) error {
 		return nil
 	}
 	g.Closed = !IsPattern(g.Name)
-	d.newKey = d.newKey || g.Closed // a machine may be using the invitation right now
+	d.newKey = d.newKey || g.Closed // a machine may be using the invitation to obtain the gossip key right now
 	g.Dismissed = d.nextStamp()
 	d.draft.Grants[grant] = g
 	return nil
 }
 
-// dismiss removes the issuer role from all grants of name. A grant that is already dismissed keeps its stamp, however
-// often the name is revoked later.
+// dismiss removes the issuer role from all grants of name. A grant that is already dismissed keeps its stamp.
 func (d *Editor) dismiss(name string) {
 	for _, id := range d.grantsNamed(name) {
 		g := d.draft.Grants[id]
-		// Even a former issuer's key can sign a second certificate for an invitation, until the charter lists the
-		// first node's key.
+		// List all enrolled keys in the next edition. Otherwise the dismissed issuer could still sign a second
+		// certificate for a used invitation.
 		d.allKeys = d.allKeys || g.Appointed != 0
 		if g.Appointed > g.Dismissed {
 			g.Dismissed = d.nextStamp()
@@ -163,8 +162,8 @@ func (d *Editor) dismiss(name string) {
 	}
 }
 
-// SetIssuer appoints or dismisses as an issuer a node that was invited by name or adopted. It returns ErrUnknownName
-// if there is no such node.
+// SetIssuer gives a node the issuer role or removes it. It returns ErrUnknownName unless the node was invited by name
+// or adopted.
 func (d *Editor) SetIssuer(name string, issues bool) error {
 	id, found := d.grantOf(name)
 	if !found {
@@ -257,9 +256,9 @@ const closeAfter = 24 * time.Hour
 
 // CloseUnused closes the invitations that have expired unused, so that not even a compromised issuer can accept them.
 //
-// The Editor must just have merged the registers of all issuers, and all issuers must have been running since the
-// given time. Older invitations are left open: an issuer that restarted may have been restored from a backup, and
-// closing an invitation whose use it has forgotten would evict a node.
+// The caller must have just merged the registers of all issuers. Invitations created before issuersRunningSince are
+// left open, because an issuer that restarted from a backup may have forgotten that they were used. Closing a used
+// invitation would evict its node.
 func (d *Editor) CloseUnused(issuersRunningSince time.Time) {
 	for id, g := range d.draft.Grants {
 		unused := !IsPattern(g.Name) && len(d.keysOf(id)) == 0
