@@ -58,7 +58,7 @@ type Charter struct {
 	Revoked   map[string]Stamp `json:"revoked"`           // by name or pattern; grants up to and including the stamp are revoked
 	Serials   []string         `json:"serials,omitempty"` // serial numbers of revoked certificates, sorted
 	Policy    Policy           `json:"policy,omitzero"`
-	Copies    []Digest         `json:"copies,omitempty"`  // digests of the local policies that a published policy replaces, sorted; see Editor.IgnoreCopies
+	Copies    []Digest         `json:"copies,omitempty"`  // digests of local policies to ignore, sorted; see IgnoreCopies
 	Trusted   [][]byte         `json:"trusted,omitempty"` // CA certificates of an external PKI, sorted
 	GossipKey GossipKey        `json:"gossip_key"`
 }

@@ -53,8 +53,8 @@ func (d *Editor) listKeys() {
 	for _, id := range d.unlisted() {
 		g := d.draft.Grants[id]
 		g.Keys = d.state.keysOf(id)
-		// A machine that has lost its name, to a second user of the invitation or to another grant, must also lose
-		// the gossip key.
+		// If this entry evicts a machine, because the invitation was used twice or the name has another grant in use,
+		// the gossip key must be replaced.
 		evicts := len(g.Keys) > 1 || d.state.sharesName(id)
 		// An essential entry cannot wait, because leaves need a copy of it until its key is listed.
 		canWait := d.draft.isLarge() && !d.allKeys && !evicts && !next.isEssential(id)

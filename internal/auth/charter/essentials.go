@@ -9,8 +9,8 @@ import (
 // that affect certificate checks: the entries of issuers, of contested names, and of names that another grant also
 // covers. An entry stops being essential once an edition lists the node's key.
 
-// essentials caches the essential entries of a State, because every greeting asks for them. Successive states share
-// the cache until the charter or an essential entry changes.
+// essentials caches the essential entries of a State, because every exchange with a peer needs them. Successive states
+// share the cache until the charter or an essential entry changes.
 type essentials struct {
 	once   sync.Once
 	grants []ID // sorted

@@ -1,7 +1,7 @@
 package charter
 
-// maxField is the maximum length of a field. To keep node certificates and invitations short, they are encoded as
-// fields with a one-byte length prefix.
+// maxField is the maximum length of a field in an encoded node certificate or invitation. Each field has a one-byte
+// length prefix.
 
 const maxField = 255
 

@@ -3,10 +3,10 @@ package charter
 // Introduce returns an introduction: an edition that contains only one node's grant. The grant must already be in a
 // signed edition, which supersedes the introduction when the two are merged.
 //
-// A server that was rebuilt from a backup of the CA does not know the nodes that were invited later, and they do not
-// know the server. Neither side may reveal its charter to an unknown peer. The server can safely show its
-// introduction to any peer, because it reveals no more than the server's certificate. The peer then accepts the
-// server and sends its charter.
+// Introductions let a server that was rebuilt from a backup of the CA rejoin its cluster. That server and the nodes
+// invited after the backup do not know each other, and neither side may reveal its charter to an unknown peer. The
+// server can safely show its introduction, which reveals no more than its certificate. The peer then accepts the server
+// and sends the charter.
 func (d *Editor) Introduce(grant ID) (SignedCharter, error) {
 	c := d.state.charter
 	g := c.Grants[grant]

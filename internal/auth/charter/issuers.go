@@ -41,8 +41,7 @@ func (s *State) issuerOf(p *NodeCert) (issuer ID, key Key) {
 	return issuer, key
 }
 
-// expiryOf returns when p expires. That is earlier than p.Until if its issuer retired more than a lifetime before
-// then.
+// expiryOf returns when p expires: at p.Until, or one lifetime after its issuer retired if that is earlier.
 func (s *State) expiryOf(p *NodeCert, issuer ID) time.Time {
 	left := s.retiredAt(issuer)
 	if last := left.Time().Add(s.charter.Lifetime); left != 0 && last.Before(p.Until()) {
@@ -72,9 +71,9 @@ func (s *State) activeIssuerKey(issuerGrant ID) Key {
 	return nil
 }
 
-// RenewAt returns when p should be renewed. That is after a tenth of its lifetime, so that the issuers can be down
-// for most of it. An offset derived from the key spreads nodes that joined together over half of that interval. If
-// p's issuer is not active, RenewAt returns the zero time, meaning immediately.
+// RenewAt returns when p should be renewed: after a tenth of its lifetime, so that p survives a long outage of the
+// issuers. An offset derived from the key makes the time earlier by up to a twentieth of the lifetime, so that nodes do
+// not all renew together. If p's issuer is not active, RenewAt returns the zero time, meaning immediately.
 func (s *State) RenewAt(p *NodeCert) time.Time {
 	if issuer, key := s.issuerOf(p); key == nil || s.retiredAt(issuer) != 0 {
 		return time.Time{}

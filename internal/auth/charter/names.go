@@ -6,9 +6,8 @@ import (
 )
 
 // A name can have several grants, because it was invited again or because copies of the CA invited it independently.
-// This file determines which grant owns the name. An unused invitation never takes a name from an admitted node,
-// because the copy of the CA that created it may not have known about that node. Only a later grant that has been
-// used does.
+// This file determines which grant owns the name. A later grant takes a name from an admitted node only once that grant
+// has been used, because the copy of the CA that created it may not have known about the node.
 
 // grantsByName returns the single-name grants, sorted by name and then newest first, and the unrevoked patterns. It
 // uses a sorted slice because every leaf holds this index, and a map would take ten times the memory.
@@ -30,7 +29,7 @@ func grantsByName(c *Charter) (named []ID, patterns []string) {
 	return named, slices.Compact(patterns)
 }
 
-// grantsNamed returns the grants of a single name, the latest first. The result must not be modified.
+// grantsNamed returns the grants of a single name, newest first. The result must not be modified.
 func (s *State) grantsNamed(name string) []ID {
 	compareName := func(id ID, name string) int { return cmp.Compare(s.charter.Grants[id].Name, name) }
 	start, _ := slices.BinarySearchFunc(s.named, name, compareName)
@@ -45,7 +44,6 @@ func (c *Charter) latestFirst(a, b ID) int {
 	return cmp.Or(cmp.Compare(c.Grants[b].Stamp, c.Grants[a].Stamp), a.compare(b))
 }
 
-// isRevoked reports whether the name or pattern of a grant was revoked after the grant was made.
 func (c *Charter) isRevoked(grant ID) bool {
 	g := c.Grants[grant]
 	return g.Stamp <= c.Revoked[g.Name]

@@ -85,9 +85,9 @@ func (p *NodeCert) isWellFormed() bool {
 		len(p.signature) <= maxSignature
 }
 
-// The serial number of a node certificate consists of serialMark, the grant ID, and a prefix of the key ID. It does
-// not change on renewal, so revoking it also revokes renewals. An open connection knows only its peer's name and
-// serial number, and finds the grant through the latter.
+// The serial number of a node certificate consists of serialMark, the grant ID, and a prefix of the key ID. It does not
+// change on renewal, so revoking it also revokes renewals. It includes the grant ID because an open connection knows
+// only its peer's name and serial number.
 const (
 	serialMark = 0x50
 	serialSize = 13

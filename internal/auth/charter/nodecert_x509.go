@@ -59,7 +59,6 @@ func (p *NodeCert) DER() []byte {
 	return marshal(certificate{asn1.RawValue{FullBytes: p.tbsCertificate()}, p.algorithm(), bits(p.signature)})
 }
 
-// tbsCertificate returns the part of the X.509 certificate that the issuer signs.
 func (p *NodeCert) tbsCertificate() []byte {
 	const version3 = 2
 	names := []asn1.RawValue{

@@ -15,9 +15,8 @@ type Owner interface {
 	// Apply makes the identity use the Store's current state and certificate, if it does not already.
 	Apply()
 
-	// Recognize is like State.Recognize, but also accepts CA-signed certificates and applies the identity's
-	// revocation lists. The NodeCert, which may be nil, is the one that the peer can renew. Any error is an
-	// *identity.PeerError.
+	// Recognize is like State.Recognize, but also accepts CA-signed certificates and applies the identity's revocation
+	// lists. It also returns the NodeCert that the peer can renew, or nil. Any error is an *identity.PeerError.
 	Recognize(*State, *x509.Certificate) (Role, *NodeCert, error)
 
 	// SealedBy returns the certificate in a seal if it is valid, and otherwise nil.

@@ -89,7 +89,7 @@ func (d *Editor) changesMissingFrom(own *Charter, cluster *State) (changes []Cha
 	if len(d.handovers) > 1 && !slices.ContainsFunc(cluster.editions, hasHandover) {
 		changes = append(changes, Change{Kind: ChangeAuthority})
 	}
-	if len(changes) == 0 && both.GossipKey != theirs.GossipKey { // otherwise the key is a side effect
+	if len(changes) == 0 && both.GossipKey != theirs.GossipKey { // report a new key only if no other change explains it
 		changes = append(changes, Change{Kind: ChangeGossipKey})
 	}
 	slices.SortFunc(changes, func(a, b Change) int {
@@ -124,7 +124,8 @@ func (g Grant) changesMissingFrom(other Grant, known bool) (kinds []ChangeKind) 
 // replica, and must have no unsigned decisions.
 //
 // members lists the nodes that have a valid certificate, since the charter does not list nodes admitted by a pattern.
-// DropConflicts also discards the editions that the cluster lacks, and signs their remaining decisions again.
+// If there is a conflict, DropConflicts discards the editions that the cluster lacks, and signs their remaining
+// decisions again.
 func (d *Editor) DropConflicts(cluster *State, members []string) (names []string, err error) {
 	draft := mergeCharters(d.draft)
 	members = slices.Sorted(slices.Values(members))
@@ -142,7 +143,7 @@ func (d *Editor) DropConflicts(cluster *State, members []string) (names []string
 	return slices.Compact(names), d.restartFrom(cluster, draft)
 }
 
-// hasHolder reports whether the cluster has admitted a node by that name, and no replica has revoked it.
+// hasHolder reports whether the cluster has admitted a node with that name, and no replica has revoked the name.
 func (d *Editor) hasHolder(cluster *State, name string) bool {
 	id, named := cluster.ownerOf(name)
 	claims := max(len(cluster.keysOf(id)), len(d.state.keysOf(id)))
