@@ -24,8 +24,8 @@ const (
 // Nodes admitted by a pattern are not registered. The register therefore grows only with the charter, and entries
 // need not expire.
 type register struct {
-	parts [buckets]map[ID][]*NodeCert // by grant; the slices are sorted and immutable
-	owned [buckets]bool               // which parts are not shared with an earlier register
+	parts [buckets]map[ID][]*NodeCert // certificates by grant, sorted and immutable
+	owned [buckets]bool               // true for each part that is not shared with an earlier register
 	sums  [buckets]ID
 	size  int // number of grants
 }
@@ -58,8 +58,8 @@ func (r *register) keys(grant ID) (keys []Key) {
 	return slices.CompactFunc(keys, Key.Equal)
 }
 
-// wants reports whether p would add to the register: it is newer than the entry for its key and issuer, or it has no
-// such entry and is within maxClaims.
+// wants reports whether p should be added to the register. If there is an entry for p's key and issuer, p must be
+// newer. Otherwise p must not take the grant beyond maxClaims keys.
 func (r *register) wants(p *NodeCert) bool {
 	known := r.certsOf(p.Grant)
 	if i, found := slices.BinarySearchFunc(known, p, compareSlots); found {
@@ -69,7 +69,7 @@ func (r *register) wants(p *NodeCert) bool {
 	return len(keys) < maxClaims || slices.ContainsFunc(keys, p.Key.Equal)
 }
 
-// put adds a certificate for which wants returned true.
+// put adds p. The caller must have checked it with wants.
 func (r *register) put(p *NodeCert) {
 	certs := slices.Clone(r.certsOf(p.Grant))
 	if len(certs) == 0 {

@@ -22,7 +22,8 @@ var (
 )
 
 // SignedCharter is one signed edition of the charter. It includes the chain of CA handovers that leads to its signer,
-// so a node that trusts any CA in the chain can verify it, and no node learns of a new CA without that CA's charter.
+// so a node that trusts any CA in the chain can verify it. A node thus always learns of a new CA together with that
+// CA's charter.
 type SignedCharter struct {
 	Handovers []Handover `json:"line"`
 	Charter   []byte     `json:"charter"` // JSON encoding of a Charter
@@ -105,7 +106,8 @@ func (e *edition) retires(authority *x509.Certificate) bool {
 	return indexOfKey(e.chain[:len(e.chain)-1], authority) >= 0
 }
 
-// voids reports whether other depends on a CA that e has retired, without continuing to the same successor.
+// voids reports whether other's chain includes a CA that e has retired, but does not hand over to the same successor as
+// in e.
 func (e *edition) voids(other *edition) bool {
 	for i, authority := range other.chain {
 		if e.retires(authority) && indexOfKey(other.chain, e.chain[indexOfKey(e.chain, authority)+1]) != i+1 {

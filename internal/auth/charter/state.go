@@ -67,8 +67,8 @@ func (s *State) Summary() (summary Summary) {
 	return summary
 }
 
-// SummaryForUnknown returns a summary for an unauthenticated caller. It lists only editions that other also lists, so
-// the caller learns which of its own editions are missing here, and nothing else.
+// SummaryForUnknown returns a summary for an unauthenticated peer whose own summary is other. It lists only the
+// editions that both sides have, so the peer learns only which of its editions s lacks.
 func (s *State) SummaryForUnknown(other Summary) Summary {
 	summary := make(Summary, sumsSize)
 	for _, e := range s.editions {
@@ -103,7 +103,7 @@ type provenance int
 
 const (
 	fromUntrusted provenance = iota
-	fromOwnFile              // not verified: checking a thousand certificates would add 0.1 s to each command
+	fromOwnFile              // trusted, because verifying a thousand certificates would add 0.1 s to each command
 )
 
 // Merge returns a state that includes everything valid in b, and the part of b that was new. An error describes
@@ -224,9 +224,8 @@ type candidate struct {
 	raw  []byte // nil if the certificate was already registered
 }
 
-// candidatesOf parses the offered certificates, and returns those that may be new, latest expiry first. Each slot of
-// the register then costs one signature check and is forwarded once, however many certificates an attacker has signed
-// for it.
+// candidatesOf parses the offered certificates and returns those that may be new, latest expiry first. In that order,
+// only the newest certificate for each key and issuer is verified and forwarded, however many an attacker has signed.
 func (s *State) candidatesOf(offered [][]byte, from provenance) (candidates []candidate, malformed error) {
 	for _, raw := range offered {
 		if p, err := ParseNodeCert(s.cluster, raw); err != nil {
@@ -239,9 +238,8 @@ func (s *State) candidatesOf(offered [][]byte, from provenance) (candidates []ca
 	return candidates, malformed
 }
 
-// addNodeCerts registers the valid candidates. One certificate may establish the issuer of others, so it loops while
-// it makes progress. Certificates that the charter cannot verify yet are dropped; the next comparison with a peer
-// offers them again.
+// addNodeCerts registers the valid candidates. It makes several passes, because one certificate may establish the
+// issuer of others. Certificates that cannot be verified yet are dropped; a peer will offer them again.
 func (s *State) addNodeCerts(candidates []candidate) (added [][]byte, forged error) {
 	if len(candidates) > 0 {
 		s.register = s.register.clone()

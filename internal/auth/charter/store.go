@@ -128,8 +128,8 @@ func (h *Store) Issue(presented *NodeCert) (p *NodeCert, added Bundle, err error
 	return p, added, err
 }
 
-// Use makes p, which this node requested, its certificate. Certificates in the register are never adopted
-// automatically, because any issuer could then impose a bad one.
+// Use makes p, which this node requested, the node's certificate. The Store never takes its certificate from the
+// register, because any issuer could then impose a bad one.
 func (h *Store) Use(p *NodeCert) (err error) {
 	h.change(func() {
 		if !h.isOwn(p) {

@@ -54,12 +54,12 @@ func ReadStored(dir string) (Stored, error) {
 	return f, nil
 }
 
-// storeFiles persists a Store, whose lock guards it. Several processes may share the files, so each merges their
-// contents before it writes.
+// storeFiles persists a Store and is guarded by Store.mu. Several processes may share the files, so each process merges
+// the current contents before it writes.
 type storeFiles struct {
 	signed   string
 	paths    []string // candidate paths of FileTrust, in order of preference
-	imported bool     // see Import
+	imported bool     // another process writes the files; see Import
 	seen     map[string]fs.FileInfo
 	unusable map[string]error
 	stored   checkpoint
@@ -99,7 +99,7 @@ func (h *Store) UseDataDir(dir string) {
 	})
 }
 
-// TakeCopied returns and clears the updates that came from a copy of FileSigned. No other node may have them yet.
+// TakeCopied returns and clears the updates that came from a copy of FileSigned. Other nodes may not have them yet.
 func (h *Store) TakeCopied() (added Bundle) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -107,8 +107,7 @@ func (h *Store) TakeCopied() (added Bundle) {
 	return added
 }
 
-// Problems returns an error for each file that cannot be read, and the reason why the state could not be saved, if
-// any.
+// Problems returns an error for each unreadable file, and the error, if any, from saving the state.
 func (h *Store) Problems() (unusable []error, unstored error) {
 	h.mu.Lock()
 	defer h.mu.Unlock()

@@ -9,14 +9,13 @@ import (
 	"github.com/parley-mesh/parley/internal/storage/fsutil"
 )
 
-// Each use of a named invitation is persisted before the node receives its certificate. With a large charter,
-// FileTrust is several megabytes, so new register entries are written to a small file alongside it, which contains a
-// Bundle of certificates. They move to FileTrust with its next write. Release 0.4 ignores the small file, and fetches
-// those entries from its peers.
+// Each use of a named invitation is persisted before the node receives its certificate. With a large charter, FileTrust
+// is several megabytes, so new register entries go to a small file alongside it, as a Bundle of certificates. The next
+// write of FileTrust takes them over. Release 0.4 ignores the small file and fetches those entries from its peers.
 const (
 	recentSuffix = ".recent"
 
-	// maxRecent is the maximum number of certificates in the small file.
+	// maxRecent is the maximum number of certificates in the ".recent" file.
 	maxRecent = 256
 
 	// settleTime is how long after the last enrollment the certificates move to FileTrust, so that FileTrust is
@@ -26,7 +25,7 @@ const (
 
 // recentCerts holds the register entries that are missing from a FileTrust.
 type recentCerts struct {
-	base  string // path of that FileTrust; empty if it lacks more than certs
+	base  string // path of that FileTrust; empty if it is also missing entries that are not in certs
 	certs [][]byte
 	added time.Time
 }
@@ -43,16 +42,15 @@ func (r *recentCerts) hasSettled() bool {
 	return len(r.certs) > 0 && time.Since(r.added) >= settleTime
 }
 
-// readRecent returns the certificates in the small file of the FileTrust at path. A missing or damaged file counts as
-// empty.
+// readRecent returns the certificates in path+recentSuffix. A missing or damaged file counts as empty.
 func readRecent(path string) [][]byte {
 	text, _ := fsutil.ReadRegular(path+recentSuffix, 2*maxRecent*maxNodeCert)
 	b, _ := ParseBundle(text)
 	return b.NodeCerts
 }
 
-// readRecentLocked merges the small file of the FileTrust at path. If another process has overwritten entries that
-// this process added, a write becomes due.
+// readRecentLocked merges the certificates in path+recentSuffix. If another process has overwritten entries that this
+// process added, a write becomes due.
 func (h *Store) readRecentLocked(path string) {
 	certs := readRecent(path)
 	_, _ = h.mergeLocked(Bundle{NodeCerts: certs}, fromOwnFile) // damaged entries can be fetched from peers
@@ -69,7 +67,7 @@ func (h *Store) readRecentLocked(path string) {
 	}
 }
 
-// writeRecentLocked tries to persist the state by writing only the small file, and reports whether it did.
+// writeRecentLocked tries to persist the state by writing only the recent certificates, and reports whether it did.
 func (h *Store) writeRecentLocked() bool {
 	recent, current := &h.files.recent, h.checkpointLocked()
 	reached := h.files.stored
@@ -86,7 +84,7 @@ func (h *Store) writeRecentLocked() bool {
 	return true
 }
 
-// removeRecent deletes the small file after the FileTrust at path has been written.
+// removeRecent deletes path+recentSuffix after the FileTrust at path has been written.
 func (s *storeFiles) removeRecent(path string) {
 	path += recentSuffix
 	if !s.hasChanged(path) { // otherwise another process has just added a certificate

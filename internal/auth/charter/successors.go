@@ -52,8 +52,8 @@ func (h *Store) Latest(cert *x509.Certificate) *x509.Certificate {
 	return latest
 }
 
-// laterRegistered returns a later certificate for the same key from the register, or cert. It serves processes that
-// do not receive member records, and so never call NoteValid for a renewal.
+// laterRegistered returns a later certificate for the same key from the register, or cert. Processes that receive no
+// member records learn of renewals only in this way.
 func (s *State) laterRegistered(name string, cert *x509.Certificate) *x509.Certificate {
 	owner, _ := s.ownerOf(name)
 	for _, p := range s.register.certsOf(owner) {
