@@ -151,9 +151,9 @@ func (v *verifier) checkCertificates() {
 			case err == nil && now.CertificateErr != nil:
 				n.storeLocked(now.With(roster.Failed))
 				n.liveness.startLocked(now) // the certificate is valid again, so probe whether the node is still running
-				if n.presence.hasVoucherLocked(now.Key) {
+				if n.presence.isReportedAliveLocked(now.Key) {
 					// A home still reports the node as alive and will not repeat that report, so apply it again.
-					n.presence.vouchLocked(n.table.Get(now.Key))
+					n.presence.applyReportLocked(n.table.Get(now.Key))
 				}
 			}
 			n.mu.Unlock()

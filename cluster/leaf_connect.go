@@ -219,7 +219,7 @@ type homeConn struct {
 	level byte             // the home's protocol level; see wire.LevelCurrent
 	now   func() time.Time // returns the current time on the home's clock
 
-	vouches map[string]bool // keys of the instances that the home reports as alive
+	reportsAlive map[string]bool // keys of the instances that the home reports as alive
 	// claimed holds the instances that this node listed as alive in its FrameFollow, until the home sends their
 	// entries.
 	claimed map[string]*roster.Record
@@ -381,7 +381,7 @@ func (h *homes) dropConnLocked(hc *homeConn) {
 	h.conns = slices.DeleteFunc(h.conns, func(other *homeConn) bool { return other == hc })
 	if hc.listed {
 		// Remember which instances were alive, to tell the next home if no other home remains.
-		h.lastVouches = hc.vouches
+		h.lastAlive = hc.reportsAlive
 		h.beEagerLocked()
 	}
 	h.node.presence.dropConnLocked(hc)

@@ -57,5 +57,5 @@ func (pr *presence) sayHello(ctx context.Context, via mlnet.DialFunc, addr netip
 	}
 	welcomed := time.Now()
 	now := func() time.Time { return welcome.Time.Add(time.Since(welcomed)) } // monotonic, so changes to this host's clock have no effect
-	return &homeConn{name: home.Name, addr: addr, conn: conn, level: welcome.Level, now: now, vouches: make(map[string]bool)}, welcome, nil
+	return &homeConn{name: home.Name, addr: addr, conn: conn, level: welcome.Level, now: now, reportsAlive: make(map[string]bool)}, welcome, nil
 }

@@ -195,7 +195,7 @@ func (t *moveTarget) nextBatch(load int) int {
 func (b *balancer) loadOfLocked(member *roster.Record) (load int, isKnown bool) {
 	for _, hc := range b.node.presence.conns {
 		if hc.name == member.Name {
-			return len(hc.vouches), hc.listed
+			return len(hc.reportsAlive), hc.listed
 		}
 	}
 	return 0, !member.Home

@@ -25,7 +25,7 @@ func (hs *homeServer) findSlotLocked(leaf *roster.Record, shortage error) error 
 	if len(hs.leaves) >= n.settings.MaxLeaves {
 		full = fmt.Errorf("the node has reached its limit of %d leaves; raise --max-leaves or add members", n.settings.MaxLeaves)
 	}
-	if full == nil || n.presence.hasVoucherLocked(leaf.Key) {
+	if full == nil || n.presence.isReportedAliveLocked(leaf.Key) {
 		return full
 	}
 	spare := hs.findSpareLocked()
@@ -41,7 +41,9 @@ func (hs *homeServer) findSlotLocked(leaf *roster.Record, shortage error) error 
 func (hs *homeServer) findSpareLocked() *client {
 	checked := 0
 	for key, c := range hs.spares {
-		isKeptBy := func(hc *homeConn) bool { return hc.vouches[key] && !hc.conn.IsLate() && hs.isOutranked(c, hc.name) }
+		isKeptBy := func(hc *homeConn) bool {
+			return hc.reportsAlive[key] && !hc.conn.IsLate() && hs.isOutranked(c, hc.name)
+		}
 		if slices.ContainsFunc(hs.node.presence.conns, isKeptBy) {
 			return c
 		}

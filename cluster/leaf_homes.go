@@ -53,15 +53,15 @@ type homes struct {
 	seedLocks  sync.Map       // serializes the joins at each seed address
 	latestTrip atomic.Int64   // round-trip time to the most recently connected home
 
-	conns       []*homeConn
-	tried       map[string]*dialState // by the member's name
-	sources     map[string]connSource // this leaf's source address, as each home last saw it
-	lastVouches map[string]bool       // the instances that were alive when the last home was lost
-	signer      []byte                // the certificate that the HomeList is signed with
-	joining     int                   // number of joinAtSeed calls in progress
-	wasAlone    bool                  // whether the node was alone when the first of those calls started
-	redialAt    time.Time             // earliest time to replace a lost home while another is responsive; see leaf_balance.go
-	isMoving    bool                  // an attempt to replace a home at its request is in progress
+	conns     []*homeConn
+	tried     map[string]*dialState // by the member's name
+	sources   map[string]connSource // this leaf's source address, as each home last saw it
+	lastAlive map[string]bool       // the instances that were alive when the last home was lost
+	signer    []byte                // the certificate that the HomeList is signed with
+	joining   int                   // number of joinAtSeed calls in progress
+	wasAlone  bool                  // whether the node was alone when the first of those calls started
+	redialAt  time.Time             // earliest time to replace a lost home while another is responsive; see leaf_balance.go
+	isMoving  bool                  // an attempt to replace a home at its request is in progress
 
 	// These fields determine the phase and the state of the leaf's network.
 	admitted   bool      // a home has accepted this node since it became a leaf
@@ -111,11 +111,11 @@ func (h *homes) isHomeLocked(name string) bool {
 }
 
 // wasLastAliveLocked reports whether an instance was alive when the last home was lost. Node.mu is held.
-func (h *homes) wasLastAliveLocked(key string) bool { return h.lastVouches[key] }
+func (h *homes) wasLastAliveLocked(key string) bool { return h.lastAlive[key] }
 
 // noteListedLocked is called after a home has sent its full member list. Node.mu is held.
 func (h *homes) noteListedLocked() {
-	h.lastVouches = nil
+	h.lastAlive = nil
 	if h.node.selfLocked().Leaf && !h.admitted {
 		h.admitted = true
 		h.node.reachability.noteAdmittedLocked()

@@ -438,7 +438,7 @@ func (hs *homeServer) removeClientLocked(c *client) {
 		delete(hs.spares, key)
 		hs.lastLeft = time.Now()
 		hs.notifyWatchersLocked(key)
-		hs.node.presence.failUnlessVouchedLocked(key)
+		hs.node.presence.failUnlessReportedLocked(key)
 	}
 }
 
@@ -503,7 +503,7 @@ func (hs *homeServer) handleRecord(c *client, raw []byte) error {
 	c.latest = r
 	// If the leaf has not listed this node as a home yet, handleHomeList applies the record later.
 	if c.vouched {
-		n.presence.vouchLocked(r)
+		n.presence.applyReportLocked(r)
 		hs.notifyWatchersLocked(r.Key)
 	}
 	if r.Leaving { // closing the connection acknowledges the goodbye
@@ -526,7 +526,7 @@ func (hs *homeServer) handleHomeList(c *client, body []byte) error {
 	defer n.mu.Unlock()
 	r := cmp.Or(c.latest, c.record)
 	c.vouched = true
-	n.presence.vouchLocked(r.WithHomeList(list))
+	n.presence.applyReportLocked(r.WithHomeList(list))
 	n.presence.applyHomeListLocked(r.Key, list)
 	hs.noteHomesLocked(c, list.Homes)
 	hs.notifyWatchersLocked(r.Key)

@@ -203,7 +203,7 @@ func (h *homes) introduceLocked() (apart bool) {
 	n := h.node
 	// A home's instance is known only after it has sent its list.
 	instanceOf := func(hc *homeConn) *roster.Record {
-		if r := n.table.Current(hc.name); hc.listed && !hc.conn.IsLate() && r.Alive() && hc.vouches[r.Key] {
+		if r := n.table.Current(hc.name); hc.listed && !hc.conn.IsLate() && r.Alive() && hc.reportsAlive[r.Key] {
 			return r
 		}
 		return nil
@@ -211,7 +211,7 @@ func (h *homes) introduceLocked() (apart bool) {
 	for _, hc := range h.conns {
 		for _, otherConn := range h.conns {
 			home, other := instanceOf(hc), instanceOf(otherConn)
-			if home == nil || other == nil || hc.vouches[other.Key] {
+			if home == nil || other == nil || hc.reportsAlive[other.Key] {
 				continue
 			}
 			apart = true

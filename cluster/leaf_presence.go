@@ -26,21 +26,21 @@ import (
 // a home in the leaf's newest HomeList. A leaf accepts them about all nodes and from either of its homes, so one home
 // can neither hide a member nor declare it failed.
 type presence struct {
-	node      *Node
-	conns     []*homeConn
-	watches   map[string]*homeWatch         // by the home's key
-	unvouched map[string]int                // instances in their grace period, with the number of steps elapsed
-	listening map[string]context.CancelFunc // instances whose liveness is determined from direct traffic; see listenFor
-	failing   bool                          // failUnvouched is running
-	changed   await.Notifier                // notified when a home has sent its list or its connection has closed
+	node       *Node
+	conns      []*homeConn
+	watches    map[string]*homeWatch         // by the home's key
+	unreported map[string]int                // instances in their grace period, with the number of steps elapsed
+	listening  map[string]context.CancelFunc // instances whose liveness is determined from direct traffic; see listenFor
+	failing    bool                          // failUnvouched is running
+	changed    await.Notifier                // notified when a home has sent its list or its connection has closed
 }
 
 func newPresence(n *Node) *presence {
 	return &presence{
-		node:      n,
-		watches:   make(map[string]*homeWatch),
-		unvouched: make(map[string]int),
-		listening: make(map[string]context.CancelFunc),
+		node:       n,
+		watches:    make(map[string]*homeWatch),
+		unreported: make(map[string]int),
+		listening:  make(map[string]context.CancelFunc),
 	}
 }
 
@@ -138,7 +138,7 @@ func (pr *presence) handleEntry(hc *homeConn, entry wire.Entry) {
 	}
 	delete(hc.claimed, entry.Key)
 	delete(hc.unlisted, entry.Key)
-	delete(hc.vouches, entry.Key)
+	delete(hc.reportsAlive, entry.Key)
 	hc.noteReferralLocked(entry)
 	r = cmp.Or(r, n.table.Get(entry.Key))
 	if r == nil && entry.Alive && n.demand.isInSyncLocked(hc) && n.limiter.Allow("list again "+hc.name, listAgainRate) {
@@ -157,7 +157,7 @@ func (pr *presence) handleEntry(hc *homeConn, entry wire.Entry) {
 		if !n.isStaleLocked(r) && n.table.HasCapacityFor(r) {
 			n.storeLocked(r.WithHomeList(wire.HomeList{Homes: entry.Homes}))
 		}
-	case !pr.isVouchedForLocked(r):
+	case !pr.reliesOnHomesLocked(r):
 		return // the instance is a member, whose liveness memberlist determines
 	case n.selfLocked().Leaf:
 		n.conflicts.noteOwnNameLocked(r)
@@ -170,7 +170,7 @@ func (pr *presence) handleEntry(hc *homeConn, entry wire.Entry) {
 		pr.applyAgeLocked(hc, entry, known)
 	}
 	if !n.table.Get(r.Key).Alive() { // includes rejected records, so that a home cannot grow the map without bound
-		delete(hc.vouches, r.Key)
+		delete(hc.reportsAlive, r.Key)
 	}
 	n.demand.pruneNamesLocked(r.Name) // the leaf may have left the group for which it was tracked
 }
@@ -201,11 +201,11 @@ func (pr *presence) applyAgeLocked(hc *homeConn, entry wire.Entry, known *roster
 // forgetLocked drops all reports about an instance that is no longer tracked. Node.mu is held.
 func (pr *presence) forgetLocked(key string) {
 	for _, hc := range pr.conns {
-		delete(hc.vouches, key)
+		delete(hc.reportsAlive, key)
 		delete(hc.claimed, key)
 		delete(hc.referrals, key)
 	}
-	delete(pr.unvouched, key)
+	delete(pr.unreported, key)
 	pr.stopListeningLocked(key)
 }
 
@@ -240,14 +240,14 @@ func (pr *presence) applyEntryAsMemberLocked(hc *homeConn, r *roster.Record, ali
 	switch {
 	case r.Leaving:
 		// The goodbye is signed by the leaf, so it is accepted from any home.
-		pr.vouchLocked(r)
+		pr.applyReportLocked(r)
 	case alive && slices.Contains(list.Homes, hc.name):
-		hc.vouches[r.Key] = true
-		pr.vouchLocked(r.WithHomeList(list))
+		hc.reportsAlive[r.Key] = true
+		pr.applyReportLocked(r.WithHomeList(list))
 		pr.applyHomeListLocked(r.Key, list)
 	default:
 		// The home has lost the leaf, or the leaf has chosen other homes.
-		pr.failUnlessVouchedLocked(r.Key)
+		pr.failUnlessReportedLocked(r.Key)
 	}
 }
 
@@ -259,9 +259,9 @@ func (pr *presence) applyEntryAsLeafLocked(hc *homeConn, r *roster.Record, entry
 	known := n.table.Get(r.Key)
 	switch {
 	case entry.Alive || r.Leaving:
-		hc.vouches[r.Key] = true
-		pr.vouchLocked(r.WithHomeList(list))
-	case pr.hasVoucherLocked(r.Key):
+		hc.reportsAlive[r.Key] = true
+		pr.applyReportLocked(r.WithHomeList(list))
+	case pr.isReportedAliveLocked(r.Key):
 		// Another home still vouches for the node, which keeps it alive.
 		if r.Home { // the remaining voucher may be the failed home itself
 			n.homes.checkLocked()
@@ -294,8 +294,8 @@ func (pr *presence) handleListed(hc *homeConn, equal uint64) {
 	}
 	for key, r := range hc.claimed {
 		if now := n.table.Get(key); now != nil && equal&(1<<bucketOf(r)) != 0 {
-			hc.vouches[key] = true
-			pr.vouchLocked(now)
+			hc.reportsAlive[key] = true
+			pr.applyReportLocked(now)
 		}
 	}
 	n.homes.noteUnlistedLocked(hc)
@@ -306,9 +306,9 @@ func (pr *presence) handleListed(hc *homeConn, equal uint64) {
 	pr.changed.Notify()
 }
 
-// vouchLocked applies the record of an instance that a home vouches for, or whose goodbye a home has forwarded.
+// applyReportLocked applies the record of an instance that a home vouches for, or whose goodbye a home has forwarded.
 // Node.mu is held.
-func (pr *presence) vouchLocked(r *roster.Record) {
+func (pr *presence) applyReportLocked(r *roster.Record) {
 	n := pr.node
 	known := n.table.Get(r.Key)
 	switch {
@@ -320,11 +320,11 @@ func (pr *presence) vouchLocked(r *roster.Record) {
 	case known == nil && !n.table.HasCapacityFor(r):
 		// The member limit or the leaf limit has been reached.
 		n.count(&n.stats.Rejected.Members)
-	case known != nil && !pr.isVouchedForLocked(known) && r.Stamp <= known.Stamp: // the instance has since become a member
+	case known != nil && !pr.reliesOnHomesLocked(known) && r.Stamp <= known.Stamp: // the instance has since become a member
 	case r.Leaving:
 		n.applyLocked(r)
 	default:
-		delete(pr.unvouched, r.Key)
+		delete(pr.unreported, r.Key)
 		pr.stopListeningLocked(r.Key)
 		n.applyLocked(r.With(roster.Alive))
 	}
@@ -343,7 +343,7 @@ func (pr *presence) applyHomeListLocked(key string, list wire.HomeList) {
 	for _, hc := range pr.conns {
 		if !slices.Contains(list.Homes, hc.name) {
 			// A former home cannot keep the leaf alive.
-			delete(hc.vouches, key)
+			delete(hc.reportsAlive, key)
 		}
 	}
 	if list.Moves != known.HomeList.Moves && known.HomeList.Number != 0 && !known.Observer {
@@ -357,39 +357,39 @@ func (pr *presence) hasListLocked() bool {
 	return slices.ContainsFunc(pr.conns, func(hc *homeConn) bool { return hc.listed })
 }
 
-// hasVoucherLocked reports whether some home vouches for an instance now. Node.mu is held.
-func (pr *presence) hasVoucherLocked(key string) bool {
-	return pr.node.homeServer.vouchesForLocked(key) || slices.ContainsFunc(pr.conns, func(hc *homeConn) bool { return hc.vouches[key] })
+// isReportedAliveLocked reports whether some home vouches for an instance now. Node.mu is held.
+func (pr *presence) isReportedAliveLocked(key string) bool {
+	return pr.node.homeServer.vouchesForLocked(key) || slices.ContainsFunc(pr.conns, func(hc *homeConn) bool { return hc.reportsAlive[key] })
 }
 
-// failUnlessVouchedLocked marks a live instance as failed after the grace period, unless a home vouches for it by
+// failUnlessReportedLocked marks a live instance as failed after the grace period, unless a home vouches for it by
 // then. Node.mu is held.
-func (pr *presence) failUnlessVouchedLocked(key string) {
-	if _, waits := pr.unvouched[key]; waits || !pr.node.table.Get(key).Alive() || pr.hasVoucherLocked(key) {
+func (pr *presence) failUnlessReportedLocked(key string) {
+	if _, waits := pr.unreported[key]; waits || !pr.node.table.Get(key).Alive() || pr.isReportedAliveLocked(key) {
 		return
 	}
-	pr.unvouched[key] = 0
+	pr.unreported[key] = 0
 	if !pr.failing {
-		pr.failing = pr.node.spawn(pr.failUnvouched)
+		pr.failing = pr.node.spawn(pr.failUnreported)
 	}
 }
 
-// failUnvouched counts down the grace periods, and returns when none remain.
-func (pr *presence) failUnvouched() {
+// failUnreported counts down the grace periods, and returns when none remain.
+func (pr *presence) failUnreported() {
 	n := pr.node
 	const steps = 12 // counting steps means that a stall of this process uses up only one
 	for await.Sleep(n.ctx, pr.grace()/steps) {
 		n.mu.Lock()
-		for key := range pr.unvouched {
-			pr.unvouched[key]++
-			if pr.hasVoucherLocked(key) {
-				delete(pr.unvouched, key)
-			} else if pr.unvouched[key] > steps {
-				delete(pr.unvouched, key)
+		for key := range pr.unreported {
+			pr.unreported[key]++
+			if pr.isReportedAliveLocked(key) {
+				delete(pr.unreported, key)
+			} else if pr.unreported[key] > steps {
+				delete(pr.unreported, key)
 				pr.failUnheardLocked(key)
 			}
 		}
-		pr.failing = len(pr.unvouched) > 0
+		pr.failing = len(pr.unreported) > 0
 		done := !pr.failing
 		n.mu.Unlock()
 		if done {
@@ -410,7 +410,7 @@ func (pr *presence) controlConnsToLocked(key string) []*control.Conn {
 	var prompt, late []*control.Conn
 	for _, hc := range pr.conns {
 		switch {
-		case !pr.node.selfLocked().Leaf && !hc.vouches[key]:
+		case !pr.node.selfLocked().Leaf && !hc.reportsAlive[key]:
 			// A home passes a member's messages only to its own leaves.
 		case hc.conn.IsLate():
 			late = append(late, hc.conn)
@@ -442,8 +442,8 @@ func (pr *presence) dropConnLocked(hc *homeConn) {
 	hc.conn.Close()
 	pr.conns = slices.DeleteFunc(pr.conns, func(other *homeConn) bool { return other == hc })
 	pr.node.protocols.homeDroppedLocked(hc)
-	for key := range hc.vouches {
-		pr.failUnlessVouchedLocked(key)
+	for key := range hc.reportsAlive {
+		pr.failUnlessReportedLocked(key)
 	}
 }
 
@@ -461,7 +461,7 @@ func (pr *presence) homesOf(leaf *roster.Record) (homes []dial.Home) {
 	defer n.mu.RUnlock()
 	n.homes.checkLocked()
 	for _, hc := range pr.conns {
-		if n.selfLocked().Leaf || hc.vouches[leaf.Key] {
+		if n.selfLocked().Leaf || hc.reportsAlive[leaf.Key] {
 			homes = append(homes, dial.Home{Name: hc.name, RoundTrip: hc.conn.RoundTrip(), Late: hc.conn.IsLate()})
 		}
 	}
@@ -491,9 +491,9 @@ func (pr *presence) handleMsg(body []byte) {
 	}
 }
 
-// isVouchedForLocked reports whether this node relies on homes for r's liveness, rather than on memberlist and
+// reliesOnHomesLocked reports whether this node relies on homes for r's liveness, rather than on memberlist and
 // liveness checks. Node.mu is held.
-func (pr *presence) isVouchedForLocked(r *roster.Record) bool {
+func (pr *presence) reliesOnHomesLocked(r *roster.Record) bool {
 	return (r.Leaf || pr.node.selfLocked().Leaf) && r.Key != pr.node.key
 }
 
@@ -520,7 +520,7 @@ func (pr *presence) failUnheardLocked(key string) {
 	r := n.table.Get(key)
 	cutOff := n.selfLocked().Leaf && !n.homes.isOnlineLocked()
 	switch {
-	case !r.Alive() || !pr.isVouchedForLocked(r) || pr.listening[key] != nil:
+	case !r.Alive() || !pr.reliesOnHomesLocked(r) || pr.listening[key] != nil:
 		// The instance is already down, or memberlist or listenFor now determines its liveness.
 	case r.Observer || !r.Leaf && !cutOff: // the home has already checked that member itself
 		n.storeLocked(r.With(roster.Failed))
@@ -572,7 +572,7 @@ func (pr *presence) applyLiveness(ctx context.Context, key string, alive, heardL
 	switch r := n.table.Get(key); {
 	case ctx.Err() != nil:
 		// stopListeningLocked was called during the check.
-	case r == nil || r.Status == roster.Left || r.CertificateErr != nil || !pr.isVouchedForLocked(r) || pr.hasVoucherLocked(key):
+	case r == nil || r.Status == roster.Left || r.CertificateErr != nil || !pr.reliesOnHomesLocked(r) || pr.isReportedAliveLocked(key):
 		// The instance is permanently gone, or memberlist or a home determines its liveness again.
 		pr.stopListeningLocked(key)
 	case alive && !n.isReplacedLocked(r):

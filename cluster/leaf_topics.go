@@ -50,7 +50,7 @@ func (d *topicDirectory) View() wiring.TopicView {
 		if view.IsLeaf {
 			window = max(window, hc.redialWindow)
 		} else { // homes announce their windows only to leaves
-			window = max(window, time.Duration(len(hc.vouches))*redialTimePerLeaf)
+			window = max(window, time.Duration(len(hc.reportsAlive))*redialTimePerLeaf)
 		}
 	}
 	view.IsLargeFleet = window > minRedialWindow
@@ -148,7 +148,7 @@ func (h topicHome) Send(kind byte, body []byte) {
 func (h topicHome) HasListedLocked() bool { return h.listed }
 
 // VouchesForLocked implements topicdir.Home. Node.mu is held.
-func (h topicHome) VouchesForLocked(key string) bool { return h.vouches[key] }
+func (h topicHome) VouchesForLocked(key string) bool { return h.reportsAlive[key] }
 
 type topicClient struct{ *client }
 

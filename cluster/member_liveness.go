@@ -72,7 +72,7 @@ type checkKey struct {
 // is checked, so a restart causes no checks. Node.mu is held.
 func (l *liveness) startLocked(r *roster.Record) bool {
 	n := l.node
-	if r.Observer || n.isReplacedLocked(r) || n.presence.isVouchedForLocked(r) {
+	if r.Observer || n.isReplacedLocked(r) || n.presence.reliesOnHomesLocked(r) {
 		return false
 	}
 	key := checkKey{r.Name, n.table.Get(r.Key).Alive()}
@@ -100,7 +100,7 @@ func (l *liveness) startLocked(r *roster.Record) bool {
 func (l *liveness) checkOrFailLocked(key string) {
 	n := l.node
 	r := n.table.Get(key)
-	if !r.Alive() || key == n.key || n.presence.isVouchedForLocked(r) || n.table.MemberlistHolds(key) {
+	if !r.Alive() || key == n.key || n.presence.reliesOnHomesLocked(r) || n.table.MemberlistHolds(key) {
 		return
 	}
 	if !l.startLocked(r) {

@@ -30,7 +30,7 @@ func (n *Node) admit(r *roster.Record) error {
 	n.timing.tuneLocked() // a load change can be applied only under memberlist's node lock
 	known := n.table.Get(r.Key)
 	rejected := &n.stats.Rejected
-	if n.presence.isVouchedForLocked(r) || known != nil && known.Leaf && known.Stamp >= r.Stamp {
+	if n.presence.reliesOnHomesLocked(r) || known != nil && known.Leaf && known.Stamp >= r.Stamp {
 		// One of the two nodes is a leaf, or this is delayed gossip from before the peer became one.
 		return errLeafRecord
 	}
@@ -153,10 +153,10 @@ func (n *Node) applyLocked(r *roster.Record) {
 		r = n.verifier.withInvalidCertificate(r, err)
 	}
 	n.storeLocked(r)
-	if n.presence.isVouchedForLocked(r) {
+	if n.presence.reliesOnHomesLocked(r) {
 		// The record alone does not keep the node alive. A home must vouch for it within the grace period.
 		n.liveness.stopLocked(r)
-		n.presence.failUnlessVouchedLocked(r.Key)
+		n.presence.failUnlessReportedLocked(r.Key)
 	} else if known != nil && known.Leaf {
 		// A leaf has become a member. Liveness checks keep it listed until memberlist learns of it.
 		n.liveness.checkOrFailLocked(r.Key)
@@ -215,7 +215,7 @@ func (n *Node) storeLocked(r *roster.Record) {
 
 // markFailedLocked marks a live instance as failed, unless memberlist considers it alive. n.mu is held.
 func (n *Node) markFailedLocked(key string) {
-	if r := n.table.Get(key); r.Alive() && (n.presence.isVouchedForLocked(r) || !n.table.MemberlistHolds(key)) {
+	if r := n.table.Get(key); r.Alive() && (n.presence.reliesOnHomesLocked(r) || !n.table.MemberlistHolds(key)) {
 		n.storeLocked(r.With(roster.Failed))
 		n.joiner.wakeRejoin()
 	}

@@ -335,9 +335,9 @@ func (re *reachability) setLeafLocked(leaf bool) error {
 	n.presence.dropConnsLocked()
 	for _, r := range slices.Collect(n.table.All()) {
 		n.presence.updateWatchLocked(r)
-		if n.presence.isVouchedForLocked(r) {
+		if n.presence.reliesOnHomesLocked(r) {
 			n.liveness.stopLocked(r)
-			n.presence.failUnlessVouchedLocked(r.Key)
+			n.presence.failUnlessReportedLocked(r.Key)
 		} else {
 			n.liveness.checkOrFailLocked(r.Key)
 		}
