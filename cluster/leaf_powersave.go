@@ -19,13 +19,13 @@ const (
 	wakeTime  = 2 * attemptGap   // minimum time spent dialing between two sleeps
 )
 
-// sleep waits for the next powerSaveInterval tick if this leaf is in sleep mode, and reports whether it was.
+// sleep waits for the next powerSaveInterval tick if this leaf is in sleep mode. It reports whether it waited.
 func (h *homes) sleep(ctx context.Context) bool {
 	return h.sleepFor(ctx, h.node.ticker.Until(powerSaveInterval))
 }
 
 // sleepUnless is like sleep, but returns early once isOver returns true. It polls isOver every heartbeat interval,
-// when watchLoad wakes the process anyway.
+// because watchLoad wakes the process that often anyway.
 func (h *homes) sleepUnless(ctx context.Context, isOver func() bool) {
 	n := h.node
 	end := n.ticker.After(time.Now(), powerSaveInterval)
@@ -67,8 +67,7 @@ func (h *homes) beEagerLocked() {
 	}
 }
 
-// isSleeping reports whether this leaf is in sleep mode: it is no longer eager, and either saves power or has no
-// route.
+// isSleeping reports whether this leaf is in sleep mode: it is in phaseLazy, and either saves power or has no route.
 func (h *homes) isSleeping() bool {
 	n := h.node
 	n.mu.RLock()
@@ -82,11 +81,12 @@ func (h *homes) isSleeping() bool {
 		return false
 	}
 
-	// A router without an uplink causes the same error, but the host is not notified when that uplink returns.
+	// Also require that the host has no default route. A router without an uplink causes the same error, but the host
+	// is not notified when that uplink returns.
 	return n.savesPower() || noRoute && n.host.isWatched() && !seeds.HasDefaultRoute()
 }
 
-// noteNetworkChange is called when the host's network changes, and after a suspend, during which it may have changed.
+// noteNetworkChange is called when the host's network changes, and after a suspend.
 func (h *homes) noteNetworkChange() {
 	h.node.mu.Lock()
 	defer h.node.mu.Unlock()
@@ -98,8 +98,8 @@ func (h *homes) noteNetworkChange() {
 // its homes or suspects a problem, it sends a heartbeat immediately, and then detects a failure as quickly as any
 // other leaf.
 
-// powerSaveInterval is the heartbeat interval of such a leaf. It is below the maxHeartbeatInterval of every release,
-// and below the 30 s after which strict routers and proxies drop an idle connection.
+// powerSaveInterval is the heartbeat interval with Config.SavePower. It is below the maxHeartbeatInterval of every
+// release, and below the 30 s after which strict routers and proxies drop an idle connection.
 const powerSaveInterval = 24 * time.Second
 
 // checkSavePower rejects Config.SavePower on a node that can never be a leaf.

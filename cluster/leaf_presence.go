@@ -22,17 +22,17 @@ import (
 // homeConn, whether this node dialed it as a leaf (leaf_connect.go) or as a member (leaf_watcher.go). Node.mu guards its
 // fields.
 //
-// Such a node is alive while some home vouches for it. A member accepts these reports only about leaves, and only from
-// a home in the leaf's newest HomeList. A leaf accepts them about all nodes and from either of its homes, so one home
-// can neither hide a member nor declare it failed.
+// Such a node is alive while some home reports it as alive. A member accepts these reports only about leaves, and only
+// from a home in the leaf's newest HomeList. A leaf accepts them about all nodes and from either of its homes, so one
+// home can neither hide a member nor declare it failed.
 type presence struct {
 	node       *Node
 	conns      []*homeConn
 	watches    map[string]*homeWatch         // by the home's key
-	unreported map[string]int                // instances in their grace period, with the number of steps elapsed
+	unreported map[string]int                // instances that no home reports as alive, with the steps of the grace period elapsed
 	listening  map[string]context.CancelFunc // instances whose liveness is determined from direct traffic; see listenFor
-	failing    bool                          // failUnvouched is running
-	changed    await.Notifier                // notified when a home has sent its list or its connection has closed
+	failing    bool                          // failUnreported is running
+	changed    await.Notifier
 }
 
 func newPresence(n *Node) *presence {
@@ -49,8 +49,8 @@ func (pr *presence) nextChange() <-chan struct{} { return pr.changed.Next() }
 
 func (pr *presence) noteChange() { pr.changed.Notify() }
 
-// grace returns how long an instance stays alive after no home vouches for it. That gives a leaf time to find another
-// home.
+// grace returns how long an instance stays alive after the last home has stopped reporting it. That gives a leaf time
+// to find another home.
 func (pr *presence) grace() time.Duration { return 3 * pr.node.settings.heartbeatInterval() / 2 }
 
 // followLocked builds the FrameFollow in which a leaf summarizes its member list for a home. Node.mu is held.
@@ -96,8 +96,8 @@ func (pr *presence) handleFrame(hc *homeConn, kind byte, body []byte) error {
 	return nil
 }
 
-// listAgainRate limits how often a node reconnects to recover a missing record, since it may have rejected that
-// record.
+// listAgainRate limits how often a node reconnects to a home to recover a missing record. Reconnecting does not help if
+// the node keeps rejecting that record.
 var listAgainRate = pace.Rate{Every: 10 * time.Minute, Burst: 1}
 
 // listAgainAfterNewCharter closes the connections on which entries were rejected under an earlier charter. A home
@@ -169,14 +169,14 @@ func (pr *presence) handleEntry(hc *homeConn, entry wire.Entry) {
 	if n.followsHomesLocked() {
 		pr.applyAgeLocked(hc, entry, known)
 	}
-	if !n.table.Get(r.Key).Alive() { // includes rejected records, so that a home cannot grow the map without bound
+	if !n.table.Get(r.Key).Alive() { // also covers rejected records, which would otherwise accumulate in the map
 		delete(hc.reportsAlive, r.Key)
 	}
 	n.demand.pruneNamesLocked(r.Name) // the leaf may have left the group for which it was tracked
 }
 
-// applyAgeLocked copies from entry when a node went down, and whether it has been forgotten. known is the record from
-// before the entry was applied, or nil. Node.mu is held.
+// applyAgeLocked updates a departed node's record with the time at which it went down, and whether it has been
+// forgotten. known is the record from before the entry was applied, or nil. Node.mu is held.
 func (pr *presence) applyAgeLocked(hc *homeConn, entry wire.Entry, known *roster.Record) {
 	r := pr.node.table.Get(entry.Key)
 	if r == nil || r.Alive() || r.CertificateErr != nil {
@@ -216,7 +216,7 @@ func (pr *presence) verifyEntry(entry wire.Entry) (r *roster.Record, list wire.H
 		return nil, list, nil
 	}
 	if len(entry.Certificate) > 0 {
-		_ = n.identity.Remember(entry.Certificate) // on error, parseRecord fails for the same reason
+		_ = n.identity.Remember(entry.Certificate) // if the certificate is invalid, parseRecord fails too
 	}
 	r, err = n.verifier.parseRecord(entry.Record, netip.AddrPort{})
 	if err == nil && r.Key != entry.Key {
@@ -262,8 +262,8 @@ func (pr *presence) applyEntryAsLeafLocked(hc *homeConn, r *roster.Record, entry
 		hc.reportsAlive[r.Key] = true
 		pr.applyReportLocked(r.WithHomeList(list))
 	case pr.isReportedAliveLocked(r.Key):
-		// Another home still vouches for the node, which keeps it alive.
-		if r.Home { // the remaining voucher may be the failed home itself
+		// Another home still reports the node as alive.
+		if r.Home { // that report may come from r itself, so check that the homes respond
 			n.homes.checkLocked()
 		}
 		return
@@ -274,7 +274,7 @@ func (pr *presence) applyEntryAsLeafLocked(hc *homeConn, r *roster.Record, entry
 		// The node changed its record and then failed, and this leaf missed both.
 		n.storeLocked(r.With(roster.Failed).Inherit(known))
 	default:
-		// This is the usual failure: the last home has stopped vouching for the node.
+		// This is the usual failure: no home reports the node as alive any more.
 		pr.failUnheardLocked(r.Key)
 	}
 	if now := n.table.Get(r.Key); now != nil && now.Leaf && !slices.Equal(now.HomeList.Homes, list.Homes) {
@@ -282,14 +282,13 @@ func (pr *presence) applyEntryAsLeafLocked(hc *homeConn, r *roster.Record, entry
 	}
 }
 
-// handleListed handles the end of a home's initial list. equal is a bit mask of the buckets in which the home's
-// digests match the leaf's, which confirms the leaf's claims in those buckets.
+// handleListed handles the end of a home's initial list. equal is a bit mask of the buckets in which the home's digests
+// match the leaf's. In those buckets, the nodes that the leaf listed as alive are confirmed as alive.
 func (pr *presence) handleListed(hc *homeConn, equal uint64) {
 	n := pr.node
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	if hc.listed || !slices.Contains(pr.conns, hc) {
-		// The frame is a duplicate, or the connection has been dropped.
 		return
 	}
 	for key, r := range hc.claimed {
@@ -306,8 +305,8 @@ func (pr *presence) handleListed(hc *homeConn, equal uint64) {
 	pr.changed.Notify()
 }
 
-// applyReportLocked applies the record of an instance that a home vouches for, or whose goodbye a home has forwarded.
-// Node.mu is held.
+// applyReportLocked applies the record of an instance that a home reports as alive, or whose goodbye a home has
+// forwarded. Node.mu is held.
 func (pr *presence) applyReportLocked(r *roster.Record) {
 	n := pr.node
 	known := n.table.Get(r.Key)
@@ -315,10 +314,8 @@ func (pr *presence) applyReportLocked(r *roster.Record) {
 	case n.table.HasLeft(r.Key), r.CertificateErr != nil:
 		// No home can undo a goodbye, or make a certificate valid.
 	case known == nil && n.isStaleLocked(r):
-		// A newer instance of the name is known.
 		n.count(&n.stats.Rejected.Stale)
 	case known == nil && !n.table.HasCapacityFor(r):
-		// The member limit or the leaf limit has been reached.
 		n.count(&n.stats.Rejected.Members)
 	case known != nil && !pr.reliesOnHomesLocked(known) && r.Stamp <= known.Stamp: // the instance has since become a member
 	case r.Leaving:
@@ -336,7 +333,7 @@ func (pr *presence) applyHomeListLocked(key string, list wire.HomeList) {
 	n := pr.node
 	known := n.table.Get(key)
 	if known == nil || !known.Leaf || list.Number <= known.HomeList.Number {
-		// Every home forwards a copy, so this one may be outdated.
+		// Every home forwards a copy of the list, so duplicates and outdated copies are normal.
 		return
 	}
 	n.storeLocked(known.WithHomeList(list))
@@ -357,12 +354,12 @@ func (pr *presence) hasListLocked() bool {
 	return slices.ContainsFunc(pr.conns, func(hc *homeConn) bool { return hc.listed })
 }
 
-// isReportedAliveLocked reports whether some home vouches for an instance now. Node.mu is held.
+// isReportedAliveLocked reports whether some home currently reports an instance as alive. Node.mu is held.
 func (pr *presence) isReportedAliveLocked(key string) bool {
 	return pr.node.homeServer.vouchesForLocked(key) || slices.ContainsFunc(pr.conns, func(hc *homeConn) bool { return hc.reportsAlive[key] })
 }
 
-// failUnlessReportedLocked marks a live instance as failed after the grace period, unless a home vouches for it by
+// failUnlessReportedLocked marks a live instance as failed after the grace period, unless a home reports it as alive by
 // then. Node.mu is held.
 func (pr *presence) failUnlessReportedLocked(key string) {
 	if _, waits := pr.unreported[key]; waits || !pr.node.table.Get(key).Alive() || pr.isReportedAliveLocked(key) {
@@ -374,10 +371,12 @@ func (pr *presence) failUnlessReportedLocked(key string) {
 	}
 }
 
-// failUnreported counts down the grace periods, and returns when none remain.
+// failUnreported marks an instance as failed once no home has reported it as alive for the grace period. It returns
+// when no such instances remain.
 func (pr *presence) failUnreported() {
 	n := pr.node
-	const steps = 12 // counting steps means that a stall of this process uses up only one
+	// Count the grace period in steps, so that a stall of this process uses up only one step.
+	const steps = 12
 	for await.Sleep(n.ctx, pr.grace()/steps) {
 		n.mu.Lock()
 		for key := range pr.unreported {
@@ -468,8 +467,8 @@ func (pr *presence) homesOf(leaf *roster.Record) (homes []dial.Home) {
 	return homes
 }
 
-// timeAt estimates the current time on a member's clock. For an unconnected member, a leaf trusts the clock of any
-// home more than its own.
+// timeAt estimates the current time on a member's clock. A leaf that is not connected to that member uses the clock of
+// one of its homes, which it trusts more than its own.
 func (pr *presence) timeAt(member string) time.Time {
 	n := pr.node
 	n.mu.RLock()
@@ -497,24 +496,24 @@ func (pr *presence) reliesOnHomesLocked(r *roster.Record) bool {
 	return (r.Leaf || pr.node.selfLocked().Leaf) && r.Key != pr.node.key
 }
 
-// A leaf normally counts as alive while a home reports it. Direct traffic counts too, as do answers from a leaf on the
-// same site, so that losing a home or an uplink does not fail a working peer.
+// A leaf normally counts as alive while a home reports it. Direct traffic from the leaf counts too, as do its answers
+// to probes from the same site. Losing a home or an uplink therefore does not mark a working peer as failed.
 
 const (
-	// silentHeartbeats is the number of heartbeat intervals without traffic after which such an instance is marked as
-	// failed.
+	// silentHeartbeats is the number of heartbeat intervals without direct traffic after which an instance that no home
+	// reports is marked as failed.
 	silentHeartbeats = 4
 
-	// returnTime is how long after an instance's last traffic new traffic can still mark it as alive again.
+	// returnTime is how long after an instance's last direct traffic the node still expects it to return soon.
 	returnTime = time.Minute
 
-	// neighborCheckSpacing is added to the check interval for each such instance, to spread out the handshakes in a
-	// large site.
+	// neighborCheckSpacing is the minimum check interval per instance that listenFor monitors. It spreads out the
+	// handshakes in a large site.
 	neighborCheckSpacing = 100 * time.Millisecond
 )
 
-// failUnheardLocked marks an instance that no home vouches for as failed, unless direct traffic shows that it is
-// alive. Node.mu is held.
+// failUnheardLocked is called when no home reports an instance as alive. It marks the instance as failed, unless direct
+// traffic shows that it is alive. Node.mu is held.
 func (pr *presence) failUnheardLocked(key string) {
 	n := pr.node
 	r := n.table.Get(key)
@@ -525,8 +524,7 @@ func (pr *presence) failUnheardLocked(key string) {
 	case r.Observer || !r.Leaf && !cutOff: // the home has already checked that member itself
 		n.storeLocked(r.With(roster.Failed))
 	default:
-		// A leaf may still have direct connections. So may a member, if the problem is that this node has lost its
-		// homes.
+		// The instance may still be reachable directly, if it is a leaf or if this node has lost its own homes.
 		ctx, stop := context.WithCancel(n.ctx)
 		pr.listening[key] = stop
 		n.spawn(func() { pr.listenFor(ctx, r, cutOff) })
@@ -541,9 +539,9 @@ func (pr *presence) stopListeningLocked(key string) {
 	}
 }
 
-// listenFor determines r's liveness from direct traffic until stopListeningLocked is called. While homes are
-// responsive, the first decision involves no dial and ignores traffic from before the grace period, so that crash
-// detection is not delayed.
+// listenFor determines r's liveness from direct traffic until stopListeningLocked is called. cutOff means that this
+// node has no responsive home. Otherwise, to keep crash detection fast, the first check does not dial r and counts only
+// traffic from the grace period.
 func (pr *presence) listenFor(ctx context.Context, r *roster.Record, cutOff bool) {
 	n := pr.node
 	isNeighbour := func() bool { return r.Leaf && n.isLeaf() && n.dialer.IsNeighbor(ctx, r) }
@@ -556,7 +554,7 @@ func (pr *presence) listenFor(ctx context.Context, r *roster.Record, cutOff bool
 			return
 		}
 		if !alive && !heardLately {
-			// A quick return is unlikely, so a leaf in sleep mode does not dial it every heartbeat interval.
+			// The instance is unlikely to return soon, so a leaf in sleep mode checks it less often.
 			n.homes.sleepUnless(ctx, isHeard)
 		}
 		alive = isHeard() || isNeighbour()

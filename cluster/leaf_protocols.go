@@ -11,11 +11,11 @@ type controlProtocol interface {
 	// These methods run on a home. A client that reconnects may be admitted before its earlier connection is dropped.
 	clientAdmittedLocked(c *client)
 	clientFrame(c *client, kind byte, body []byte) error
-	appendForClient(b []byte, c *client) []byte // see control.Handler.More
+	appendForClient(b []byte, c *client) []byte // appends pending frames to b; see control.Handler.More
 	clientDroppedLocked(c *client)
 
 	// These methods run on a leaf or a watching member. A connection may be reported as dropped twice.
-	homeConnectedLocked(hc *homeConn) // before the node asks for the member list
+	homeConnectedLocked(hc *homeConn) // called before the node asks for the member list
 	homeFrame(hc *homeConn, kind byte, body []byte) error
 	homeDroppedLocked(hc *homeConn)
 

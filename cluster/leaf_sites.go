@@ -12,10 +12,10 @@ import (
 	"github.com/parley-mesh/parley/internal/net/underlay"
 )
 
-// sites lets the leaves on one local network track each other, so that they can still connect while their uplink is
-// down and no home is reachable. Each leaf sends its site ID to its homes, the homes forward it to the members that
-// watch them, and each home sends its leaves the names at their site. A site with more than wire.MaxNeighbors leaves
-// gets an empty list, because its cost would grow with the fleet.
+// sites lets the leaves on one local network (a site) track each other, so that they can still connect while no home is
+// reachable. Each leaf sends its site ID to its homes, which forward it to the members that watch them. Each home sends
+// its leaves the names of the leaves at their site. A site with more than wire.MaxNeighbors leaves gets an empty list,
+// to bound the cost.
 //
 // A site is only a hint about which records to fetch, so it is not signed. Node.mu guards the fields.
 type sites struct {
@@ -75,7 +75,7 @@ func (s *sites) homeConnectedLocked(hc *homeConn) {
 	}
 	receivers := []*homeConn{hc}
 	id, behindNAT := siteID(hc.source, underlay.NetworksOf(n.settings.network))
-	// A home inside the site cannot see the router's address, so a home that can takes precedence.
+	// Prefer an ID that includes the router's public address, which a home inside the site cannot see.
 	if isOnly := len(n.presence.conns) == 1; id != s.own && (isOnly || behindNAT && !s.behindNAT) {
 		s.own, s.behindNAT = id, behindNAT
 		s.trackLocked(nil)
@@ -111,8 +111,8 @@ func (s *sites) homeFrame(hc *homeConn, kind byte, body []byte) error {
 	return nil
 }
 
-// trackLocked holds a selector for each neighbor. A released selector stays active for a while, so an incomplete list
-// from a home that has just started does no harm. Node.mu is held.
+// trackLocked makes this leaf track the named neighbors, and releases the others. A released selector stays active for
+// a while, so an incomplete list from a home that has just started does no harm. Node.mu is held.
 func (s *sites) trackLocked(names []string) {
 	for name, release := range s.neighbors {
 		if !slices.Contains(names, name) {
@@ -164,7 +164,7 @@ func (s *sites) clientFrame(c *client, kind byte, body []byte) error {
 // recordStoredLocked implements controlProtocol. Node.mu is held.
 func (s *sites) recordStoredLocked(previous, r *roster.Record) {
 	if previous == nil && r.Leaf && s.siteOf[r.Name] != 0 && s.node.homeServer.connOfLocked(r.Key) != nil {
-		s.notifyWatchersLocked(r.Name) // a watcher ignores the site of a leaf that it does not list yet
+		s.notifyWatchersLocked(r.Name) // resend, because a watcher ignores the site of a leaf that it does not list yet
 	}
 }
 
@@ -221,7 +221,7 @@ func (s *sites) sweepLocked() {
 // noteChangeLocked schedules a new list for a site's leaves after one has arrived or departed. Node.mu is held.
 func (s *sites) noteChangeLocked(site uint64) {
 	if len(s.leavesAt[site]) > wire.MaxNeighbors+1 {
-		return // the list was already empty
+		return // the site is too large, so its list stays empty
 	}
 	for c := range s.readers[site] {
 		s.stale[c] = struct{}{}
