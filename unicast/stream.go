@@ -73,12 +73,12 @@ type Stream struct {
 
 	// These fields hold the state of the send loop, the goroutine that sends the stream's frames. It sends them over a
 	// carrier, which is usually a Pipeline.
-	pumping       bool        // the send loop has been started
-	update        *flow.Chunk // the frame without data that is in flight, or nil
-	checkDue      bool        // a frame must be sent, even without data, to obtain an acknowledgment
-	congested     bool        // the carrier's window is full, so new data need not wake the send loop
-	awaitsAck     bool        // the carrier has frames in flight
-	carrierFailed bool        // a carrier has failed since lastHeard
+	sendLoopStarted bool        // the send loop has been started
+	update          *flow.Chunk // the frame without data that is in flight, or nil
+	checkDue        bool        // a frame must be sent, even without data, to obtain an acknowledgment
+	congested       bool        // the carrier's window is full, so new data need not wake the send loop
+	awaitsAck       bool        // the carrier has frames in flight
+	carrierFailed   bool        // a carrier has failed since lastHeard
 
 	lastHeard     time.Time // when the last frame or acknowledgment arrived
 	dataAt        time.Time // when data was last transferred, or else when the stream was opened

@@ -64,7 +64,7 @@ func (s *Stream) abortLocked(cause error, reset codec.StreamReset, text string) 
 	// The send loop sends the reset, but is not running yet if the stream failed to open. The accepting side sends the
 	// reset in its acknowledgment instead.
 	if s.opener {
-		s.startPumpLocked()
+		s.startSendLoopLocked()
 	}
 	s.endLocked(cause)
 }
@@ -147,7 +147,7 @@ func (s *Stream) endIfIdle() bool {
 		quietFor = max(quietFor, m.cfg.Timeout)
 	}
 	switch {
-	case !s.pumping || s.ctx.Err() != nil || time.Since(s.dataAt) < quietFor:
+	case !s.sendLoopStarted || s.ctx.Err() != nil || time.Since(s.dataAt) < quietFor:
 		// The stream is still opening, has ended, or was used recently.
 		return false
 	case !s.opener && s.readers == 0:

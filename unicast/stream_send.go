@@ -17,7 +17,7 @@ var streamBackoff = await.Backoff{Min: 10 * time.Millisecond, Max: time.Second}
 // A pump sends the frames of one Stream and applies their acknowledgments. Only the pump's goroutine uses its fields.
 //
 // It has no retransmission timer: a frame is resent only if its carrier fails or the peer rejects it.
-type pump struct {
+type sendLoop struct {
 	s       *Stream
 	route   route
 	backoff await.Backoff
@@ -33,11 +33,11 @@ type sentFrame struct {
 
 var errFrameRejected = errors.New("the peer has no buffer space for a frame")
 
-// startPumpLocked starts the pump unless it is already running. The caller holds mu.
-func (s *Stream) startPumpLocked() {
-	if !s.pumping {
-		p := &pump{s: s, route: route{s: s}, backoff: streamBackoff}
-		s.pumping = s.holdLocked(p.run)
+// startSendLoopLocked starts the pump unless it is already running. The caller holds mu.
+func (s *Stream) startSendLoopLocked() {
+	if !s.sendLoopStarted {
+		p := &sendLoop{s: s, route: route{s: s}, backoff: streamBackoff}
+		s.sendLoopStarted = s.holdLocked(p.run)
 	}
 }
 
@@ -61,7 +61,7 @@ func (s *Stream) updateIsDueLocked() bool {
 	return s.update == nil && (s.checkDue || s.in.NeedsWindowUpdate())
 }
 
-func (p *pump) run() {
+func (p *sendLoop) run() {
 	defer p.route.close()
 	for p.s.ctx.Err() == nil {
 		if err := p.step(); err != nil {
@@ -72,7 +72,7 @@ func (p *pump) run() {
 }
 
 // step sends all frames that are ready, and then waits for one event.
-func (p *pump) step() error {
+func (p *sendLoop) step() error {
 	s := p.s
 	if p.route.carrier == nil {
 		// This is the first step, or the last carrier has failed.
@@ -110,7 +110,7 @@ func (p *pump) step() error {
 	return nil
 }
 
-func (p *pump) next(c carrier) []byte {
+func (p *sendLoop) next(c carrier) []byte {
 	s := p.s
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -143,7 +143,7 @@ func (p *pump) next(c carrier) []byte {
 }
 
 // addFrameLocked appends a new frame to p.frames, and reports whether there was one to send. The caller holds s.mu.
-func (p *pump) addFrameLocked(c carrier) bool {
+func (p *sendLoop) addFrameLocked(c carrier) bool {
 	s := p.s
 	s.out.Batch = c.BatchSize()
 	s.out.MaxInFlight = flow.MaxInFlightBefore3
@@ -173,7 +173,7 @@ func (p *pump) addFrameLocked(c carrier) bool {
 }
 
 // receive applies the acknowledgement of the oldest frame.
-func (p *pump) receive(c carrier) error {
+func (p *sendLoop) receive(c carrier) error {
 	reply, err := c.Receive()
 	if err != nil {
 		return err
@@ -209,7 +209,7 @@ func (p *pump) receive(c carrier) error {
 
 // recover closes the carrier after the error err, and backs off. All unacknowledged frames are resent on the next
 // carrier.
-func (p *pump) recover(err error) {
+func (p *sendLoop) recover(err error) {
 	s := p.s
 	p.route.dropCarrier()
 	p.carried = 0
@@ -227,7 +227,7 @@ func (p *pump) recover(err error) {
 }
 
 // sendReset notifies the peer if this side has aborted the Stream. It retries for up to Config.StreamTimeout.
-func (p *pump) sendReset() {
+func (p *sendLoop) sendReset() {
 	s, m := p.s, p.s.set.m
 	s.mu.Lock()
 	reset := s.reset

@@ -56,7 +56,7 @@ func (s *Stream) check() {
 	timeout := s.set.m.cfg.StreamTimeout
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if !s.pumping || s.ctx.Err() != nil {
+	if !s.sendLoopStarted || s.ctx.Err() != nil {
 		return // opening has a separate timeout
 	}
 	s.returnMemoryLocked()
@@ -116,7 +116,7 @@ func (x *streams) loseAll(node string, match func(*Stream) bool) {
 		}
 		s.mu.Lock()
 		// A stream that is still opening detects the failure itself.
-		if s.pumping {
+		if s.sendLoopStarted {
 			s.loseLocked()
 		}
 		s.mu.Unlock()
