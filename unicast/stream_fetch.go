@@ -16,15 +16,15 @@ import (
 // dialed, such as a node behind a NAT, or one that is shutting down and has withdrawn its endpoints. They poll for
 // the peer's frames instead, fetching one per round trip. See codec.Version for the format.
 //
-// An opener cannot tell whether it is behind a NAT, so it always starts by fetching. The peer stops the fetching as
-// soon as it has its own connection to the opener. As a side benefit, the peer's first frames need not wait for its
+// An opener cannot tell whether it is behind a NAT, so it always starts by fetching. The peer tells it to stop as soon
+// as the peer has its own connection to the opener. As a side benefit, the peer's first frames need not wait for its
 // dial.
 
 // fetchWait is how long the peer holds a fetch while it has no frame to send.
 const fetchWait = time.Second
 
-// fetchFrames polls the peer for frames. It runs on the opener until the peer stops the fetching, or the Stream has
-// ended and its last frame is acknowledged. required specifies that the open frame announced the fetches; a peer of
+// fetchFrames polls the peer for frames. It runs on the opener until the peer tells it to stop, or the Stream has ended
+// and its last frame is acknowledged. required means that the open frame asked the peer to serve fetches. A peer of
 // protocol level 2 serves them only in that case.
 func (s *Stream) fetchFrames(required bool) {
 	m := s.set.m
@@ -55,7 +55,7 @@ func (s *Stream) fetchFrames(required bool) {
 		fetch := s.encode(nil, codec.StreamFrame{Fetch: true, Offset: number, Data: ack})
 		reply, err := exchangeFrame(ctx, pipeline, fetch)
 		if s.fatalError(err) != nil {
-			return // the peer has stopped the fetching, or the next liveness check will report the error
+			return // the peer refuses further fetches, or the next liveness check will report the error
 		}
 		if err != nil { // repeat the same fetch number, so that the peer resends its frame
 			pipeline.Close()
@@ -77,7 +77,7 @@ func (s *Stream) fetchFrames(required bool) {
 
 // A pollCarrier is a carrier that holds each frame until the opener fetches it. Every accepted stream has one.
 type pollCarrier struct {
-	oneAtATime      // written by the pump with mu held
+	oneAtATime      // written by the send loop with mu held
 	required   bool // the opener has announced that it cannot be dialed
 
 	mu      sync.Mutex
@@ -120,7 +120,6 @@ func (p *pollCarrier) inUse() bool {
 	return p.required || p.fetches > 0 && !p.ended
 }
 
-// end stops the fetching.
 func (p *pollCarrier) end() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -144,7 +143,7 @@ func (p *pollCarrier) endIfUnfetched() bool {
 func (p *pollCarrier) Send(_ context.Context, frame []byte) error {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.frame, p.fetchedBy = copied(frame), 0 // the reply to a fetch may outlive the pump's buffer
+	p.frame, p.fetchedBy = copied(frame), 0 // copy, because the reply to a fetch may outlive the send loop's buffer
 	p.answered = make(chan struct{})
 	p.changed.Notify()
 	return nil
@@ -172,13 +171,13 @@ func (p *pollCarrier) noteFetch(f *codec.StreamFrame, connected bool) {
 	case f.Offset <= p.fetches:
 		return // a fetch that was repeated after its connection broke
 	case p.fetches > 0:
-		// After the first fetch, only the pump may stop the fetching.
+		// After the first fetch, only the send loop may stop the fetching.
 	case connected && !p.required:
 		// This node can send over its own connection, so no fetching is needed.
 		p.ended = true
 		return
 	default:
-		// Signal the pump that this carrier is usable.
+		// Signal the send loop that this carrier is usable.
 		close(p.first)
 	}
 	p.fetches = f.Offset

@@ -37,8 +37,8 @@ func exchangeFrame(ctx context.Context, c carrier, frame []byte) ([]byte, error)
 	}
 }
 
-// route selects the carrier for a pump. It uses a Pipeline if the peer can be dialed. Until a dial succeeds, an
-// accepted stream uses its pollCarrier if the opener is fetching frames.
+// route selects the carrier for a stream's frames. It uses a Pipeline if the peer can be dialed. Until a dial succeeds,
+// an accepted stream uses its pollCarrier if the opener is fetching frames.
 type route struct {
 	s       *Stream
 	carrier carrier // nil if none is open

@@ -14,7 +14,7 @@ import (
 // streamBackoff is the backoff for attempts to reach a stream's peer. Copy it before use.
 var streamBackoff = await.Backoff{Min: 10 * time.Millisecond, Max: time.Second}
 
-// A pump sends the frames of one Stream and applies their acknowledgments. Only the pump's goroutine uses its fields.
+// A sendLoop sends the frames of one Stream and applies their acknowledgments. Only its own goroutine uses its fields.
 //
 // It has no retransmission timer: a frame is resent only if its carrier fails or the peer rejects it.
 type sendLoop struct {
@@ -33,7 +33,6 @@ type sentFrame struct {
 
 var errFrameRejected = errors.New("the peer has no buffer space for a frame")
 
-// startSendLoopLocked starts the pump unless it is already running. The caller holds mu.
 func (s *Stream) startSendLoopLocked() {
 	if !s.sendLoopStarted {
 		p := &sendLoop{s: s, route: route{s: s}, backoff: streamBackoff}
@@ -41,8 +40,8 @@ func (s *Stream) startSendLoopLocked() {
 	}
 }
 
-// advanceLocked must be called after each change of the Stream's state. It wakes the pump if there is a frame to
-// send, and ends the Stream once both directions have finished. The caller holds mu.
+// advanceLocked must be called after each change of the Stream's state. It wakes the send loop if there is a frame to
+// send, and ends the Stream once both directions have finished.
 func (s *Stream) advanceLocked() {
 	switch {
 	case s.updateIsDueLocked() || !s.congested && s.out.Due():
@@ -56,7 +55,7 @@ func (s *Stream) advanceLocked() {
 	}
 }
 
-// updateIsDueLocked reports whether a frame without data should be sent. The caller holds mu.
+// updateIsDueLocked reports whether a frame without data should be sent.
 func (s *Stream) updateIsDueLocked() bool {
 	return s.update == nil && (s.checkDue || s.in.NeedsWindowUpdate())
 }
@@ -202,7 +201,7 @@ func (p *sendLoop) receive(c carrier) error {
 	} else {
 		s.out.Arrived(frame.chunk)
 	}
-	s.congested = true // avoids a needless wakeup; next recomputes it
+	s.congested = true // avoids a needless wakeup; the next method recomputes the field
 	s.advanceLocked()
 	return nil
 }
@@ -221,7 +220,7 @@ func (p *sendLoop) recover(err error) {
 		s.endLocked(fatal)
 	}
 	s.congested = false
-	s.advanceLocked() // signal again, because the frame that woke the pump may still be unsent
+	s.advanceLocked() // signal again, because the frame that caused the last wakeup may still be unsent
 	s.mu.Unlock()
 	p.backoff.Sleep(s.ctx)
 }

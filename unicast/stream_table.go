@@ -29,18 +29,20 @@ const (
 // streams is the table of all Streams of a Messenger.
 //
 // Each direction of a stream consists of a flow.Out on the sender and a flow.In on the receiver, which hold state but
-// do no I/O. On each end, a pump sends the frames as requests to protocol.TopicStream. Duplicates are detected by
-// offset, so frames bypass Messenger.seen. The reply to a frame carries the receiver's credit, and credit that
-// becomes available later is sent in a frame without data.
+// do no I/O. On each end, a sendLoop sends the frames as requests to protocol.TopicStream. Duplicates are detected by
+// offset, so frames bypass Messenger.seen. The reply to a frame carries the receiver's credit, and credit that becomes
+// available later is sent in a frame without data.
 //
 // A Stream's lock is acquired before mu.
 type streams struct {
-	m             *Messenger
-	handling      atomic.Int64         // number of running handlers
-	accepting     sync.Mutex           // ensures that duplicate open frames create only one Stream
-	messageMemory *await.ByteSemaphore // memory for messages larger than their window; each claims its full size, so claims cannot deadlock
+	m         *Messenger
+	handling  atomic.Int64 // number of running handlers
+	accepting sync.Mutex   // ensures that duplicate open frames create only one Stream
+	// messageMemory is the memory for messages that are too large for their window. Each message claims its full size
+	// at once, so claims cannot deadlock.
+	messageMemory *await.ByteSemaphore
 
-	// These counters change too often to be kept in counts, which needs the lock.
+	// These counters are atomic, because they change too often to be updated under mu.
 	messagesSent, bytesSent, messagesReceived, bytesReceived atomic.Uint64
 	framesSent, framesResent, framesReceived                 atomic.Uint64
 
@@ -55,7 +57,7 @@ type streams struct {
 	ended    lru.Map[streamKey, *codec.StreamAck]
 }
 
-// trusted is the owner of the streams that this node or an authenticated peer has opened.
+// trusted is the placeholder Stream.owner for streams that this node or an authenticated peer has opened.
 var trusted = netip.MustParsePrefix("::/0")
 
 type streamPeer struct {
@@ -82,8 +84,8 @@ func (x *streams) instanceOf(node string) (uint64, error) {
 
 func (x *streams) maxPerPeer() int { return max(1, x.m.cfg.MaxStreams/peerShareDivisor) }
 
-// add registers s and allocates its windows. During Shutdown, it admits only streams that this node opens, as
-// indicated by own.
+// add registers s and allocates its windows. own means that this node is the opener. During Shutdown, only such streams
+// are admitted.
 func (x *streams) add(s *Stream, own bool) error {
 	m, cfg := x.m, &x.m.cfg
 	endpoint, _ := m.dir.Lookup(s.node, ServiceRep) // zero if the node is not listed

@@ -57,7 +57,7 @@ func (s *Stream) check() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if !s.sendLoopStarted || s.ctx.Err() != nil {
-		return // opening has a separate timeout
+		return // the stream has ended, or is still opening, which has a separate timeout
 	}
 	s.returnMemoryLocked()
 	switch quiet := time.Since(s.lastHeard); {
@@ -74,9 +74,9 @@ func (s *Stream) check() {
 	}
 }
 
-// isTransferringLocked reports whether the Stream has frames on a connection that has transferred data within the
-// given time. On a slow link, the data queued ahead of those frames can take longer than StreamTimeout. The caller
-// holds mu.
+// isTransferringLocked reports whether the Stream has frames on a connection that has transferred data within the given
+// time. That prevents a timeout on a slow link, where the data queued ahead of those frames can take longer than
+// StreamTimeout.
 //
 // A connection counts only if it has stayed open since the peer last responded, because the kernel also accepts data
 // on new connections to a frozen process.
@@ -123,9 +123,9 @@ func (x *streams) loseAll(node string, match func(*Stream) bool) {
 	}
 }
 
-// evictStaleStreams ends the streams with other instances of node if they prevent the given instance from opening a
-// stream. The instance must be listed in the Directory or authenticated, or else anyone could end another node's
-// streams.
+// evictStaleStreams makes space for a restarted node to open streams. If the node is at its limit, it ends the streams
+// with the node's other instances. The given instance must be listed in the Directory or authenticated, or else anyone
+// could end another node's streams.
 func (x *streams) evictStaleStreams(node string, instance uint64, authenticated bool) {
 	x.mu.Lock()
 	p := x.peers[node]
