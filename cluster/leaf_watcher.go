@@ -39,7 +39,7 @@ func (pr *presence) updateWatchLocked(r *roster.Record) {
 	}
 }
 
-// watchHome maintains a control connection to the instance key until ctx is done.
+// watchHome maintains a control connection to the home identified by key, until ctx is done.
 func (pr *presence) watchHome(ctx context.Context, key string, w *homeWatch) {
 	n := pr.node
 	backoff := await.Backoff{Min: 100 * time.Millisecond, Max: n.settings.heartbeatInterval()}
@@ -61,12 +61,12 @@ func (pr *presence) watchHome(ctx context.Context, key string, w *homeWatch) {
 	}
 }
 
-// connectAsWatcher serves one control connection to a home.
+// connectAsWatcher connects to a home, and serves the connection until it closes.
 func (pr *presence) connectAsWatcher(ctx context.Context, key string, w *homeWatch) error {
 	n := pr.node
 	home := n.record(key)
 	if home == nil || !mayBeHome(n.identity, home) {
-		await.Sleep(ctx, reloadInterval) // the policy may change
+		await.Sleep(ctx, reloadInterval) // wait for a policy change
 		return ErrRefused
 	}
 	dialing, cancel := mlnet.WithRoundTripTimeout(ctx, n.timing.scaled(attemptTime), exchangeTrips)

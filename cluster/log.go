@@ -29,7 +29,7 @@ type logs struct {
 	memberLog *ratelog.Log // rate-limited per member
 	rejoinLog *ratelog.Log // rate-limited per address or seed
 	adapter   *logAdapter
-	logQueue  *ratelog.Queue // feeds Config.Logger for all the others; its To field is that logger, which may block
+	logQueue  *ratelog.Queue // the queue behind all the loggers above; its To field is Config.Logger, which may block
 }
 
 func newLogs(queue *ratelog.Queue) logs {
@@ -68,19 +68,19 @@ var levelMarks = map[string]slog.Level{
 	"[DEBUG]": slog.LevelDebug, "[INFO]": slog.LevelInfo, "[WARN]": slog.LevelWarn, "[ERR]": slog.LevelWarn, "[ERROR]": slog.LevelError,
 }
 
-// memberlistLevels overrides the level of lines that duplicate this package's own, or that restarts and health checks
-// routinely cause. The first matching prefix applies.
+// memberlistLevels overrides the level of memberlist's lines that duplicate this package's logging, or that are routine
+// during restarts and health checks. The first matching prefix applies.
 var memberlistLevels = []struct {
 	prefix string
 	level  slog.Level
 }{
 	{"ignoring alive message for", slog.LevelDebug},   // NotifyAlive logs and counts it
 	{"Suspect", slog.LevelDebug},                      // followed by "member failed", unless it concerns an earlier instance of a live node
-	{"Marking", slog.LevelDebug},                      // likewise
+	{"Marking", slog.LevelDebug},                      // also followed by "member failed"
 	{"Push/Pull with", slog.LevelInfo},                // the peer is about to be suspected
-	{"Failed fallback TCP ping", slog.LevelDebug},     // likewise
-	{"Failed to send UDP ping", slog.LevelDebug},      // likewise, or an overloaded node skipped the probe
-	{"Failed to send", slog.LevelInfo},                // likewise
+	{"Failed fallback TCP ping", slog.LevelDebug},     // precedes a suspicion
+	{"Failed to send UDP ping", slog.LevelDebug},      // precedes a suspicion, or an overloaded node skipped the probe
+	{"Failed to send", slog.LevelInfo},                // precedes a suspicion
 	{"Got ping for unexpected node", slog.LevelDebug}, // addressed to an earlier instance at this address
 	{"Refuting an alive message", slog.LevelDebug},    // prints both metadata values as long lists of numbers
 	{"Refuting", slog.LevelInfo},                      // a peer missed this node's ack

@@ -50,14 +50,16 @@ type Member struct {
 	Instance uint64              // random ID of this run of the node
 	Epoch    uint64              // increases with each restart
 	Observer bool
-	Leaf     bool      // the node cannot accept inbound connections; Addr and its service hosts are local to its own network
-	Homes    []string  // for a leaf, the members that it keeps connections to, sorted
-	OnePort  bool      // the node's version accepts all traffic on the gossip port, and supports leaves
-	Since    time.Time // when Status or Leaf last changed, by the local clock; zero if an older home has reported a failure without its time
+	Leaf     bool     // the node cannot accept inbound connections; Addr and its service hosts are local to its own network
+	Homes    []string // for a leaf, the members that it keeps connections to, sorted
+	OnePort  bool     // the node's version accepts all traffic on the gossip port, and supports leaves
+	// Since is when Status or Leaf last changed, by the local clock. It is zero if a home of an older release reported
+	// a failure without its time.
+	Since time.Time
 }
 
-// newMember converts a record to its public form. When adding a field, put data that peers exchange in
-// codec.Metadata, which the record embeds and Config.check initializes. Put locally derived data in roster.Record.
+// newMember converts a record to its public form. The data for a new field belongs in codec.Metadata if peers exchange
+// it (Config.check initializes it), and in roster.Record if it is derived locally.
 func newMember(r *roster.Record) Member {
 	m := Member{
 		Name:     r.Name,
@@ -105,9 +107,9 @@ func (n *Node) Member(name string) (Member, bool) {
 	return newMember(r), true
 }
 
-// Forget removes left or failed members, including those saved from an earlier run, from this node's list, and
-// stops trying to reconnect to them. With no names, it removes all of them. It returns the removed names,
-// sorted. The leaves of which this node is a home forget them too, but other members are not affected. A member that
+// Forget removes left or failed members from this node's list, and stops trying to reconnect to them. This includes
+// members saved from an earlier run. With no names, it removes all left and failed members. It returns the removed
+// names, sorted. Leaves that use this node as a home forget them too, but other members are not affected. A member that
 // comes back is listed again.
 //
 // On error, nothing is removed. Errors: [ErrUnknownNode], [ErrAlive], [ErrClosed].
@@ -119,7 +121,7 @@ func (n *Node) Forget(names ...string) (forgotten []string, err error) {
 	return forgotten, err
 }
 
-// forgetLocked implements Forget, except for updating the saved contacts. n.mu is held.
+// forgetLocked implements Forget, except for updating the peer cache. n.mu is held.
 func (n *Node) forgetLocked(names []string) (forgotten []string, err error) {
 	if n.stopping() {
 		return nil, n.closedError("forget")

@@ -21,9 +21,10 @@ import (
 // may also be an earlier instance of this node whose crash has not been detected yet. Gossip cannot distinguish the
 // two, so a liveness check decides.
 type conflicts struct {
-	node    *Node
-	seen    await.Notifier // notified when such an instance appears
-	highest *roster.Record // highest signed record that outranked this node, including goodbyes; guarded by Node.mu
+	node *Node
+	seen await.Notifier // notified when such an instance appears
+	// highest is the highest-ranked signed record that has outranked this node, even a goodbye. Node.mu guards it.
+	highest *roster.Record
 
 	resolving chan struct{}     // a lock for the fields below, held during checks
 	resolved  map[string]uint64 // the epoch that each instance had when it was checked
@@ -52,7 +53,7 @@ func (c *conflicts) watch() {
 
 func (c *conflicts) wake() { c.seen.Notify() }
 
-// resolveAll checks each new instance of this node's name. It returns the cause if the node has stopped.
+// resolveAll checks each new instance of this node's name. If this node has stopped, it returns the reason.
 func (c *conflicts) resolveAll(ctx context.Context) error {
 	n := c.node
 	select {
@@ -64,7 +65,6 @@ func (c *conflicts) resolveAll(ctx context.Context) error {
 	maps.DeleteFunc(c.resolved, func(key string, _ uint64) bool { return !n.record(key).Alive() })
 	for _, other := range c.otherInstances() {
 		if epoch, ok := c.resolved[other.Key]; ok && epoch == other.Epoch || n.stopping() {
-			// The instance was already checked, and has not raised its epoch since.
 			continue
 		}
 		timeout := n.settings.profile.retryDial
@@ -73,7 +73,7 @@ func (c *conflicts) resolveAll(ctx context.Context) error {
 		}
 		running := other.Alive() && (other.Leaf || !n.isSelf(other.Addr)) && n.liveness.isRunning(ctx, other, timeout)
 		if ctx.Err() != nil {
-			return context.Cause(ctx) // watch will decide
+			return context.Cause(ctx) // the watch goroutine will repeat the check
 		}
 		c.resolved[other.Key] = other.Epoch
 		if reason := c.resolve(other, running); reason != nil {
@@ -84,8 +84,8 @@ func (c *conflicts) resolveAll(ctx context.Context) error {
 	return context.Cause(n.ctx)
 }
 
-// advice explains how to resolve a conflict with a running node. Both nodes log it, because neither can tell which
-// of them is the original: the one that started later keeps the name.
+// advice explains how to resolve a conflict with a running node. Both nodes log the advice, because neither can tell
+// which of them is the original.
 func (c *conflicts) advice() string {
 	n := c.node
 	if n.identity == nil {
@@ -150,7 +150,7 @@ func (c *conflicts) raiseEpoch(over uint64) error {
 	n := c.node
 	epoch, err := nextEpoch(n.settings.DataDir, over+1, n.log)
 	if err != nil {
-		// The file matters only to the next instance, so failing to write it must not cost this one its name.
+		// Continue anyway, because the stored epoch matters only to the next instance.
 		n.log.Warn("cannot store the raised epoch", "epoch", over+1, "err", err)
 		epoch = over + 1
 	}
@@ -159,8 +159,8 @@ func (c *conflicts) raiseEpoch(over uint64) error {
 	})
 }
 
-// otherInstances returns the other live instances with this node's name, plus any instance that makes peers reject
-// this node as stale. It returns none for an observer.
+// otherInstances returns the other live instances with this node's name. It adds any departed instance that outranks
+// this node, and so makes peers reject it as stale. It returns none for an observer.
 func (c *conflicts) otherInstances() []*roster.Record {
 	n := c.node
 	n.mu.RLock()
@@ -191,8 +191,8 @@ func (c *conflicts) noteOwnNameLocked(r *roster.Record) bool {
 	return ownName
 }
 
-// retireEarlierInstances declares this node's earlier instances as left, before the goodbye. Otherwise, one that is
-// still listed as alive would own the name again until its failure is detected.
+// retireEarlierInstances declares this node's earlier instances as left, before this node leaves. Otherwise, an earlier
+// instance that is still listed as alive would own the name again until its failure is detected.
 func (c *conflicts) retireEarlierInstances(ctx context.Context) {
 	// An instance that outranks this one is its successor, and must stay.
 	if earlier := c.otherInstances(); len(earlier) > 0 && !c.outranked() {

@@ -48,7 +48,7 @@ type subscription struct {
 	lost   int
 }
 
-// change is a queued event. Its Member is copied only when it is read.
+// change is a queued event. The record is converted to a Member only when the event is read.
 type change struct {
 	kind   EventType
 	record *roster.Record
@@ -80,7 +80,6 @@ func (v *view) emitLocked(kind EventType, r *roster.Record) {
 		s.mu.Lock()
 		s.queue = append(s.queue, change{kind, r, time.Now()})
 		if len(s.queue) > eventQueue {
-			// The reader is too slow. It loses the oldest event, and gets an EventLagged.
 			s.queue = s.queue[1:]
 			s.lost++
 			n.count(&n.stats.EventsDropped)
@@ -111,7 +110,7 @@ func (s *subscription) next(ctx context.Context, done <-chan struct{}) (Event, b
 func (v *view) logEvent(kind EventType, r *roster.Record) {
 	n := v.node
 	attrs := []any{"peer", r.Name, "addr", r.Addr.String()}
-	if r.Leaf { // explains an address such as 127.0.0.1
+	if r.Leaf { // the attribute explains an odd address such as 127.0.0.1
 		attrs = append(attrs, "leaf", true)
 	}
 	line := func(level slog.Level, msg string) { n.memberLog.Line(r.Name, level, msg, attrs...) }
@@ -119,7 +118,7 @@ func (v *view) logEvent(kind EventType, r *roster.Record) {
 	case r.Key == n.key:
 		// Events about this node are not logged.
 	case kind == EventJoined && r.Leaf && n.settings.LeavesOnDemand && (n.isLeaf() || n.settings.Observer):
-		n.log.Debug("tracking a leaf", attrs...) // it may have joined long ago
+		n.log.Debug("tracking a leaf", attrs...) // not logged as a join, because the leaf may have joined long ago
 	case kind == EventJoined:
 		line(slog.LevelInfo, "member joined")
 		if r.Addr.Addr().IsLoopback() && !r.Leaf && !n.transport.Advertise.Addr().IsLoopback() {
@@ -134,16 +133,16 @@ func (v *view) logEvent(kind EventType, r *roster.Record) {
 	}
 }
 
-// view publishes information about the member table that readers can use without its lock: node counts, change
-// notifications and membership events. Node.storeLocked keeps it up to date.
+// view provides node counts, change notifications and membership events, which readers can use without holding Node.mu.
+// Node.storeLocked keeps it up to date.
 type view struct {
 	node       *Node
 	members    atomic.Int64   // live instances that gossip
 	alive      atomic.Int64   // live instances, including leaves
 	metPeer    atomic.Bool    // another node was alive at some time
-	generation atomic.Uint64  // see Node.Generation
+	generation atomic.Uint64  // the table's version
 	advanced   await.Notifier // notified when generation increases
-	changed    await.Notifier // see Node.GroupsChanged
+	changed    await.Notifier // notified by noteChange
 
 	subscribers map[*subscription]struct{} // guarded by Node.mu
 }
@@ -184,7 +183,6 @@ func (v *view) version() uint64 { return v.generation.Load() }
 
 func (v *view) counter() *atomic.Uint64 { return &v.generation }
 
-// advance increments the version.
 func (v *view) advance() {
 	v.generation.Add(1)
 	v.advanced.Notify()

@@ -13,9 +13,9 @@ import (
 )
 
 // memberlist's report that an instance is dead can be wrong. It may come from a partitioned or stalled peer, a
-// refutation may have been lost, or someone with the gossip key may have forged it. Such a report therefore only
-// starts liveness checks, which are probes over a stream whose handshake authenticates the peer if there are
-// certificates. An instance that memberlist considers dead remains a member for as long as it passes them.
+// refutation may have been lost, or someone with the gossip key may have forged it. Such a report therefore only starts
+// liveness checks. A check is a probe over a stream, whose handshake authenticates the peer if the cluster uses
+// certificates. The instance remains a member for as long as it passes the checks.
 //
 // The checks work as follows:
 //   - They start when memberlist declares a live instance dead (NotifyLeave). No event is emitted unless one fails.
@@ -35,7 +35,8 @@ const (
 	// exchangesPerCheck is how many members, on average, exchange states with an instance that has passed a check.
 	exchangesPerCheck = 3
 
-	// maxExtendedProbes limits how long a member that can send but not receive stays listed.
+	// maxExtendedProbes limits the extra probes in one check, so that a member that can send but not receive eventually
+	// fails.
 	maxExtendedProbes = 3
 
 	// All members check an instance at about the same time. These delays are multiplied by the cluster size to spread
@@ -61,8 +62,8 @@ type activeCheck struct {
 	stop context.CancelFunc
 }
 
-// checkKey allows two concurrent checks per name: one for its live instance, and one for a candidate. A candidate is
-// a failed or unknown instance whose signed record has arrived, possibly as a replay.
+// checkKey identifies a liveness check. A name can have two concurrent checks: one for its live instance, and one for a
+// candidate. A candidate is a failed or unknown instance whose signed record has arrived, possibly as a replay.
 type checkKey struct {
 	name        string
 	listedAlive bool
@@ -79,12 +80,10 @@ func (l *liveness) startLocked(r *roster.Record) bool {
 	other, busy := l.checks[key]
 	switch {
 	case !busy:
-		// No other instance of the name is being checked under this key.
 	case !r.Supersedes(other.Record):
 		// This instance is being checked already, or a newer one is.
 		return other.Key == r.Key
 	default:
-		// This instance replaces the older one that is being checked.
 		other.stop()
 		if other.Key != r.Key {
 			n.markFailedLocked(other.Key)
@@ -147,11 +146,10 @@ func (l *liveness) run(ctx context.Context, r *roster.Record) {
 // check performs one liveness check. The first probe has a short timeout and uses no relay, so that crashes are
 // detected quickly.
 //
-// If messages or gossip from the member arrived during the suspicion, its uplink may just be too congested for most
-// packets. It then gets a second probe with a longer timeout, over the route that messages use, and more while its
-// gossip keeps arriving. A refused connection does not end the check, because a firewall may have caused it. Received
-// data alone does not prove liveness, since a slow reader finds it in the kernel's buffers long after the sender has
-// died.
+// If data from the member arrived during the suspicion, its uplink may just be congested. The member then gets a second
+// probe with a longer timeout, which may use a relay, and further probes while its gossip keeps arriving. A refused
+// connection does not end the check, because a firewall may have caused it. Received data alone does not prove
+// liveness, because it can stay in the kernel's buffers long after the sender has died.
 func (l *liveness) check(ctx context.Context, r *roster.Record) bool {
 	n := l.node
 	suspected := time.Now().Add(-n.settings.shortestSuspicion())
@@ -199,7 +197,7 @@ func (l *liveness) isRunning(ctx context.Context, r *roster.Record, timeout time
 		if n.record(r.Key).Alive() || n.limiter.Allow("check "+r.Name, rate) {
 			n.count(&n.stats.Asked)
 			if known := n.record(r.Key); known != nil && known.Stamp >= r.Stamp {
-				r = known // it may have moved
+				r = known // use the latest record, whose address may have changed
 			}
 			err := n.transport.Ping(ctx, n.dialer.directPath(r), r.Addr, r.Name, r.Key, time.Until(deadline))
 			if err == nil || err == mlnet.ErrOtherInstance || sockerr.Refused(err) {
@@ -213,8 +211,8 @@ func (l *liveness) isRunning(ctx context.Context, r *roster.Record, timeout time
 	}
 }
 
-// applyCheck applies the result of a check. It stops the checks unless they are what keeps the instance listed as
-// alive.
+// applyCheck applies the result of a check. Checks continue only for an instance that is listed as alive although
+// memberlist considers it dead.
 func (l *liveness) applyCheck(ctx context.Context, r *roster.Record, running bool) {
 	n := l.node
 	n.mu.Lock()
