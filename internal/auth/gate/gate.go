@@ -47,8 +47,8 @@ func (g *Gate) IsOpen() bool {
 	return g.opening.Load() == nil
 }
 
-// Opening returns a nil channel if the gate is open. Otherwise it returns a channel to wait on before calling again,
-// or ErrStopped.
+// Opening returns a nil channel if the gate is open. If the gate is paused, it returns a channel to wait on before
+// calling Opening again, or ErrStopped after Stop.
 func (g *Gate) Opening() (retry <-chan struct{}, err error) {
 	if g == nil {
 		return nil, nil
@@ -93,7 +93,8 @@ func (g *Gate) pauseLocked() {
 		return
 	}
 	g.opening.CompareAndSwap(nil, new(make(chan struct{})))
-	g.mark.Add(1) // only after closing the gate, or a Permit could be renewed for the new mark
+	// Increment only after pausing. Otherwise a Permit could be renewed for the new mark before the catch-up.
+	g.mark.Add(1)
 	select {
 	case g.paused <- struct{}{}:
 	default:

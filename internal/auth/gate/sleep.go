@@ -68,7 +68,8 @@ func (g *Gate) resample() {
 	}
 	now := last.clock()
 	if last.isStale(now) {
-		g.pauseLocked() // before storing the sample, so that a goroutine that sees the new sample finds the gate paused
+		// Pause first, so that a goroutine that sees the new sample also finds the gate paused.
+		g.pauseLocked()
 	}
 	g.sample.Store(&clockSample{now, last.clock})
 }

@@ -16,7 +16,7 @@ const (
 	ForeignWildcards = ">+%?#"
 )
 
-// Spelling is the advice for a word that contains one of those characters.
+// Spelling is the advice for a word that contains Separators, Quotes or ForeignWildcards.
 const Spelling = "separate names by spaces, without quotes, and use * as the only wildcard"
 
 // AllowsTooMuch is the end of the warning about a line that allows more than its author probably intended. "parley

@@ -10,14 +10,14 @@ import (
 	"github.com/parley-mesh/parley/internal/auth/charter"
 )
 
-// A caller may be unknown only because this node is out of date: it was restored from a backup, was switched off, or
-// has lost its trust file. The caller may be a leaf, which this node cannot dial. A rejection therefore invites the
-// caller to send the editions that this node lacks. The CA's signature makes them valid regardless of the sender; see
+// A calling node may be unknown only because this node is out of date, for example after a restore, downtime or the
+// loss of its trust file. This node cannot fetch the missing editions if the calling node is a leaf, which cannot be
+// dialed. A rejection therefore asks for them. The CA's signature makes them valid regardless of the sender; see
 // offer.go.
 
-// Admit decides whether the caller of a greeting may proceed to [Manager.Serve]. It sends an unknown caller the
-// reason for the rejection, and accepts a newer charter from it. Admit is part of the handshake, so the transport's
-// handshake limits apply.
+// Admit decides whether the peer on an incoming greeting may proceed to [Manager.Serve]. It sends an unknown peer the
+// reason for the rejection, and accepts a newer charter from that peer. Admit is part of the handshake, so the
+// transport's handshake limits apply.
 func (k *Manager) Admit(conn *tls.Conn) error {
 	caller := conn.ConnectionState().PeerCertificates[0]
 	_, rejection := k.recognize(caller)
@@ -46,15 +46,16 @@ func (k *Manager) recognize(caller *x509.Certificate) (charter.Role, error) {
 	return role, err
 }
 
-// register records the use of an invitation that a peer's certificate proves. After a restore the register may lack that
-// use, and would otherwise let a second machine take the name unnoticed.
+// register records that cert's invitation has been used, if the register does not show it yet. After a restore from a
+// backup, a second machine could otherwise take the name unnoticed.
 func (k *Manager) register(cert *x509.Certificate) {
 	if nodeCert, err := charter.NodeCertOf(cert); err == nil && k.store.State().IsUnregistered(nodeCert) {
 		k.mergeOffer(charter.Bundle{NodeCerts: [][]byte{nodeCert.Bytes()}})
 	}
 }
 
-// refuse returns the answer for a caller that is not a member. If the caller has a charter, the answer requests it.
+// refuse returns the answer for a caller that is not a member. If the caller has a charter and is not revoked, the
+// answer requests that charter.
 func (k *Manager) refuse(caller *x509.Certificate, h hello, why error) answer {
 	a := answer{Refusal: k.explain(caller, why)}
 	if len(h.Knows.Charter) == 0 || isRevocation(why) { // no later edition can undo a revocation
@@ -66,7 +67,7 @@ func (k *Manager) refuse(caller *x509.Certificate, h hello, why error) answer {
 }
 
 // isRevocation reports whether err means that the CA has revoked the caller. It avoids errors.Is, because the errors
-// for a lost name also match identity.ErrRevoked.
+// for a contested or superseded name also match identity.ErrRevoked.
 func isRevocation(err error) bool {
 	if peer, ok := errors.AsType[*identity.PeerError](err); ok {
 		return peer.Err == identity.ErrRevoked
@@ -74,7 +75,7 @@ func isRevocation(err error) bool {
 	return false
 }
 
-// explain is like refusalOf, but also reports when only the caller's name is revoked, and not its pattern invitation.
+// explain is like refusalOf, but also sets Refusal.OnlyName.
 func (k *Manager) explain(caller *x509.Certificate, why error) *Refusal {
 	refusal := refusalOf(why)
 	if nodeCert, err := charter.NodeCertOf(caller); err == nil && isRevocation(why) {

@@ -21,8 +21,8 @@ const (
 	// maxPerSource limits how many remembered members a catch-up asks, and separately how many listed members.
 	maxPerSource = 8
 
-	// maxCatchUp limits how long a node waits if it receives gossip from members but none answers its greeting. A
-	// node without a network instead restarts the catch-up, for as long as it lists members as alive.
+	// maxCatchUp limits how long the gate stays paused if the node receives gossip but no member answers its greetings.
+	// If the node has no network, the catch-up restarts instead, as long as any member is listed as alive.
 	maxCatchUp = time.Minute
 )
 
@@ -30,11 +30,11 @@ type catchUps struct {
 	manager *Manager
 	changed await.Notifier
 
-	mu       sync.Mutex // never call the node while holding mu, because the node may call in with its own lock held
+	mu       sync.Mutex // never held while calling the node, which may call in with its own lock held
 	current  *catchUp   // nil while the gate is open
 	version  int        // incremented by every change
 	answered []netip.AddrPort
-	visit    visit // the latest visit
+	visit    visit
 }
 
 // visit records an incoming greeting from a member that knows the same revocations as this node. If that member then
@@ -54,7 +54,7 @@ type catchUp struct {
 	started  time.Time
 	offline  time.Time // when the node last seemed to have no network; used only by advance
 	attempts []*attempt
-	visitor  string // see visit; empty after a suspend
+	visitor  string // name of a member that need not be greeted (see visit); empty after a suspend
 }
 
 // attempt is one greeting, or a placeholder for a join that has not greeted its seeds yet. catchUps.mu guards it
@@ -69,8 +69,8 @@ type attempt struct {
 	done     chan struct{}
 }
 
-// record stores the attempt's progress. It keeps an identified peer's certificate during a redial, because the
-// catch-up must keep waiting for a member.
+// record stores the attempt's progress. If the peer has already presented a certificate, a redial does not erase it,
+// because the catch-up must keep waiting for a known member.
 func (a *attempt) record(p progress) {
 	if a.connected == nil || p.connected != nil {
 		a.progress = p
@@ -122,8 +122,8 @@ func (q *catchUps) finish(a *attempt, o outcome, err error) {
 	close(a.done)
 }
 
-// ask greets a node in a new goroutine, unless the catch-up has just done so. The greeting may outlive the catch-up,
-// because a late answer is still useful.
+// ask greets the node at addr in a new goroutine, or returns the catch-up's recent attempt for addr. The greeting may
+// outlive the catch-up, because a late answer is still useful.
 func (q *catchUps) ask(addr netip.AddrPort) (a *attempt) {
 	k, isNew := q.manager, false
 	q.change(func() {
@@ -170,8 +170,8 @@ func (q *catchUps) run() {
 	}
 }
 
-// advance greets the nodes that the current catch-up still has to ask, or finishes it. It reports whether a catch-up
-// was in progress.
+// advance greets the nodes that the current catch-up still has to ask, or opens the gate if there are enough answers.
+// It reports whether a catch-up was in progress.
 func (q *catchUps) advance(members *memberCache) bool {
 	k := q.manager
 	q.mu.Lock()
@@ -243,8 +243,8 @@ func (r *memberCache) of(k *Manager) func(*x509.Certificate) string {
 // node.
 func (k *Manager) MarkStale() { k.catchUps.change(k.catchUps.startLocked) }
 
-// BeginJoin is like MarkStale, for a node that is about to Greet its seeds. The catch-up waits for the call to end as
-// if it were an answer.
+// BeginJoin is like MarkStale, for a node that is about to Greet its seeds. The catch-up treats the join as a pending
+// answer until end is called.
 func (k *Manager) BeginJoin() (end func()) {
 	q := &k.catchUps
 	var a *attempt
@@ -266,7 +266,7 @@ func (k *Manager) Greet(ctx context.Context, addr netip.AddrPort, extend func())
 		select {
 		case <-a.done:
 			return a.err
-		case <-ctx.Done(): // the error depends on the progress
+		case <-ctx.Done(): // handled below, where the progress is known
 		case <-time.After(k.cfg.Grace / 4):
 		}
 		q.mu.Lock()
@@ -283,8 +283,8 @@ func (k *Manager) Greet(ctx context.Context, addr netip.AddrPort, extend func())
 	}
 }
 
-// isAnswering reports whether a join should keep waiting for its greeting. Only a known member may take long. A
-// greeting to any other node continues in the background, and benefits the next attempt.
+// isAnswering reports whether a join should keep waiting for its greeting. Only a known member may take longer than
+// chunkTimeout. If the join gives up, the greeting continues in the background and benefits the next attempt.
 func (k *Manager) isAnswering(p progress, taken time.Duration) bool {
 	switch {
 	case p.connected == nil:

@@ -34,7 +34,6 @@ func (t *catchUpStatus) count() {
 // remembered members are always asked.
 const enoughAnswers = 3
 
-// toAsk returns the nodes to greet now.
 func (t *catchUpStatus) toAsk() (addrs []netip.AddrPort) {
 	latest := make(map[netip.AddrPort]attempt)
 	for _, a := range t.attempts {
@@ -112,8 +111,8 @@ func (t *catchUpStatus) isEnough() bool {
 	return !slices.ContainsFunc(t.attempts, t.isAwaited)
 }
 
-// isAwaited reports whether an attempt may still produce an answer. Once the peer is identified as a member, the
-// attempt has no time limit here.
+// isAwaited reports whether an attempt may still produce an answer. An attempt whose peer is known to be a member is
+// awaited until it finishes.
 func (t *catchUpStatus) isAwaited(a attempt) bool {
 	return a.finished.IsZero() && (t.now.Sub(a.started) < a.handshakeTime(t.timeout) || t.nameOf(a.connected) != "")
 }

@@ -54,8 +54,8 @@ func (n newIdentity) write(dir string) error {
 	return nil
 }
 
-// authoritiesWith returns the contents for ca.crt. If the existing file in dir contains authority, it is kept, along
-// with any other CAs in it.
+// authoritiesWith returns the contents for ca.crt. If the existing file in dir already contains authority, the result
+// is that file, including any other CAs.
 func authoritiesWith(dir string, authority *x509.Certificate) []byte {
 	text, _ := fsutil.ReadRegular(filepath.Join(dir, identity.FileAuthority), fsutil.MiB) // a new identity has no such file
 	for block, rest := pem.Decode(bytes.TrimPrefix(text, []byte("\ufeff"))); block != nil; block, rest = pem.Decode(rest) {

@@ -33,8 +33,8 @@ type Network interface {
 // ErrNoSeed means that no seed issued a certificate, for reasons that may be temporary.
 var ErrNoSeed = errors.New("no seed has admitted this node")
 
-// ErrSeedsBusy accompanies ErrNoSeed if a seed accepted the connection but did not serve it, as happens when many
-// nodes start together, and no seed gave another reason.
+// ErrSeedsBusy accompanies ErrNoSeed if a seed accepted the connection but did not serve it, and no seed refused for
+// another reason. This happens when many nodes start together.
 var ErrSeedsBusy = errors.New("the seeds are busy")
 
 // busyError marks an error that may be caused by overload, without changing its text.

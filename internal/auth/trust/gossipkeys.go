@@ -48,7 +48,8 @@ func (r *ring) update() {
 	if key := known.GossipKey(); key != nil && !bytes.Equal(key, r.next) {
 		r.addLocked(r.next) // other nodes may already be sending with it
 		r.next, r.useAt = key, time.Now()
-		if k.cfg.Gate.IsOpen() && !k.node.IsAlone() { // otherwise this node is the late one, and must switch immediately
+		// A node that is catching up or alone switches immediately, because the others may have switched already.
+		if k.cfg.Gate.IsOpen() && !k.node.IsAlone() {
 			r.useAt = r.useAt.Add(k.settleTime())
 		}
 	}
@@ -68,7 +69,7 @@ func (r *ring) isChanging() bool {
 	return r.manager.store.State().Exists() && (!r.useAt.IsZero() || len(r.accepted) > 0)
 }
 
-// addLocked accepts a key for a while. r.mu is held.
+// addLocked temporarily accepts packets that are encrypted with secret. r.mu is held.
 func (r *ring) addLocked(secret []byte) {
 	if isKey(secret) {
 		r.accepted = slices.DeleteFunc(r.accepted, func(a acceptedKey) bool { return bytes.Equal(a.secret, secret) })
@@ -102,8 +103,8 @@ func (r *ring) accept(secret []byte) {
 	}
 }
 
-// adoptMajority switches to the key that most answering members use, if this node has no better source. That is the
-// case for a command whose key file missed a rotation, and for a node that cannot obtain the charter's key.
+// adoptMajority switches to the gossip key that most answering members use, if the charter cannot supply one. This
+// helps a CLI command whose key file missed a rotation, and a node that cannot obtain the charter's key.
 func (r *ring) adoptMajority(answers []attempt) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -161,8 +162,8 @@ func (k *Manager) runKeyUpdates() {
 	}
 }
 
-// awaitKeys waits for changed or next, and returns false when the node stops. If next is nil, updates also ends the
-// wait, but only after a delay, because any host can trigger it.
+// awaitKeys waits for changed or next, and returns false when the node stops. If next is nil, a signal on updates also
+// ends the wait. That signal takes effect after a delay, because any host can trigger it.
 func (k *Manager) awaitKeys(changed, updates <-chan struct{}, next <-chan time.Time) bool {
 	for {
 		if next != nil {
@@ -181,8 +182,8 @@ func (k *Manager) awaitKeys(changed, updates <-chan struct{}, next <-chan time.T
 	}
 }
 
-// runKeyRecovery greets a member while the node lacks the charter's key, and when packets arrive that it cannot
-// decrypt. Every revocation replaces the key, so such packets suggest that the node has missed one.
+// runKeyRecovery greets a member while the node lacks the charter's key, or when packets arrive that the node cannot
+// decrypt. Every revocation replaces the key, so such packets suggest a missed revocation.
 func (k *Manager) runKeyRecovery() {
 	fetches := await.Backoff{Min: k.cfg.Grace / 4, Max: 5 * k.cfg.Timeout}
 	foreignBackoff := await.Backoff{Min: k.cfg.Timeout, Max: 30 * k.cfg.Timeout} // a revoked node may keep sending indefinitely
@@ -222,8 +223,8 @@ func (k *Manager) runKeyRecovery() {
 	}
 }
 
-// greetAnyMember greets a random live member. The caller includes leaves on every other call, because the CA's file
-// may have been copied to a leaf.
+// greetAnyMember greets a random live member. withLeaves includes leaves, because the CA's file may have been copied to
+// a leaf.
 func (k *Manager) greetAnyMember(withLeaves bool) {
 	ctx, cancel := context.WithTimeout(k.ctx, briefGreeting)
 	defer cancel()
