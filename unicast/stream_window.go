@@ -42,9 +42,9 @@ type streamWindows struct {
 	peerFirst int            // initial size of the peer's receive window
 	extra     budget.Account // memory beyond the initial windows
 
-	asked      bool          // the send window, or the peer's receive window, may have grown
+	asked      bool          // the windows may have grown beyond their initial size
 	fastest    time.Duration // the shortest time that an acknowledgment has taken
-	busyAt     time.Time     // when the sender last completed another initial window's worth of data
+	busyAt     time.Time     // when the sender last finished sending a full initial window of data
 	busyOffset uint64        // the send offset at busyAt
 }
 
@@ -55,15 +55,16 @@ func (w *streamWindows) noteAnswer(took time.Duration) {
 }
 
 // windowMemoryLocked returns the number of bytes that are free for windows. spare is what would remain after giving
-// minimum windows to all streams that may still open. x.mu is held.
+// minimum windows to all streams that may still open.
 func (x *streams) windowMemoryLocked() (free, spare int) {
 	cfg := &x.m.cfg
 	free = cfg.StreamBytes - x.messageMemory.Limit() - x.granted
 	return free, free - 2*minStreamWindow*(cfg.MaxStreams-len(x.live))
 }
 
-// firstWindowLocked returns the initial window size for a new stream, and whether there is enough memory for it. A
-// window takes at most a sixteenth of the spare memory, so windows get smaller as memory runs out. x.mu is held.
+// firstWindowLocked returns the initial window size for a new stream, and whether there is enough memory for it. The
+// window is limited to a sixteenth of the spare memory, but not below minStreamWindow, so windows get smaller as memory
+// runs out.
 func (x *streams) firstWindowLocked() (window int, fits bool) {
 	free, spare := x.windowMemoryLocked()
 	window = min(x.m.cfg.StreamWindow, max(spare/16, minStreamWindow))
@@ -160,9 +161,9 @@ func (s *Stream) growLocked(window, want int) int {
 	_, spare := x.windowMemoryLocked()
 	node := x.m.Budget()
 	for more := want - window; more >= minStreamWindow; more /= 2 {
-		// Total growth may use at most half of the spare memory, so that new streams get full windows. The node's
-		// budget is checked here too, because Take always admits an account's first request, and a stream can make
-		// progress without growing.
+		// Total growth may use at most half of the spare memory, so that new streams get full windows. Check the node's
+		// budget explicitly, because Take would allow an account's first request even over budget, and growth is
+		// optional.
 		if x.grown+more <= spare-more && 2*more <= node.Limit()-node.Used() && s.windows.extra.Take(more) {
 			x.granted += more
 			x.grown += more
