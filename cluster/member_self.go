@@ -33,9 +33,9 @@ type publisher struct {
 	publishing        chan struct{}          // a lock, held by flush
 	published         atomic.Pointer[[]byte] // memberlist's copy of the record
 	flushPending      atomic.Bool
-	shortSeals        atomic.Bool // see auth_verifier.go
+	shortSeals        atomic.Bool // signatures carry only the certificate's fingerprint
 	certificatePacket atomic.Pointer[certificatePacket]
-	offeredOpenly     atomic.Bool // see warnOfKeyAlone
+	offeredOpenly     atomic.Bool // a service was offered to other hosts without certificates
 }
 
 func newPublisher(n *Node) *publisher {
@@ -79,13 +79,12 @@ func (p *publisher) update(op string, change func() error) (err error) {
 	return err
 }
 
-// fitLocked is like setLocked, but makes space if the signed metadata is too large. It first moves the services out
-// of the metadata, and then a large certificate. Node.mu is held.
+// fitLocked is like setLocked, but makes space if the signed metadata is too large. It first moves the services out of
+// the metadata. If that is not enough, it replaces a large certificate with its fingerprint. Node.mu is held.
 func (p *publisher) fitLocked(change func(*codec.Metadata)) error {
 	n := p.node
 	err := p.setLocked(change)
 	if n.identity == nil || !overLimit(err) {
-		// The change succeeded, or making space would not help.
 		return err
 	}
 	var moved []codec.Service
@@ -133,7 +132,8 @@ func (p *publisher) setWithLocked(own servicesync.Own, change func(*codec.Metada
 		return err
 	}
 	if bytes.Equal(encoded, p.encoded) && bytes.Equal(signer, p.signer) {
-		// Peers would see no difference, so skip signing. Only addresses that did not fit can have changed.
+		// Peers would see no difference, so skip signing. Still save the addresses, which may differ in those that did
+		// not fit.
 		p.metadata.Also = also
 		return nil
 	}
@@ -143,7 +143,7 @@ func (p *publisher) setWithLocked(own servicesync.Own, change func(*codec.Metada
 		return err
 	}
 	p.metadata = md
-	p.metadata.Also = also // a later record may have space for all of them
+	p.metadata.Also = also // keep all addresses, because a later record may have space for them
 	p.own = own
 	p.encoded = encoded
 	p.signer = signer
@@ -155,7 +155,7 @@ func (p *publisher) setWithLocked(own servicesync.Own, change func(*codec.Metada
 
 // fittingAddresses returns as many of md.Also as fit in the record. Tags and services take priority.
 func (p *publisher) fittingAddresses(md codec.Metadata) []netip.Addr {
-	md.Revision = 0 // this also omits the filter
+	md.Revision = 0 // clearing the revision also omits the service filter
 	space := codec.MaxMetadata - p.signingOverhead() - revisionSize
 	for ; len(md.Also) > 0; md.Also = md.Also[:len(md.Also)-1] {
 		if encoded, err := md.Append(nil); err == nil && len(encoded) <= space {
@@ -165,7 +165,8 @@ func (p *publisher) fittingAddresses(md codec.Metadata) []netip.Addr {
 	return nil
 }
 
-// revisionSize is the size of Metadata.Revision in bytes. sign reserves it, so that a service can always be added.
+// revisionSize is the size of Metadata.Revision in bytes. sign reserves this space, so that a service can always be
+// added.
 const revisionSize = 36
 
 // signingOverhead returns the maximum number of bytes that sign adds.
@@ -224,15 +225,14 @@ func (p *publisher) flush() {
 	}
 }
 
-// gossipAgain makes memberlist gossip this node's record again. memberlist transmits each update only a few times,
-// even if the link is down.
+// gossipAgain makes memberlist gossip this node's record again. This is needed after an outage, because memberlist
+// transmits each update only a few times, even if the link is down.
 func (p *publisher) gossipAgain() {
 	p.publishing <- struct{}{}
 	defer func() { <-p.publishing }()
-	_ = p.node.ml.UpdateNode(time.Nanosecond) // as in flush
+	_ = p.node.ml.UpdateNode(time.Nanosecond) // the tiny timeout skips the wait for transmission
 }
 
-// notePublished records memberlist's copy of this node's record.
 func (p *publisher) notePublished(raw []byte) { p.published.Store(&raw) }
 
 func (p *publisher) isPublished() bool {

@@ -27,7 +27,7 @@ import (
 func (n *Node) admit(r *roster.Record) error {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	n.timing.tuneLocked() // a load change can be applied only under memberlist's node lock
+	n.timing.tuneLocked() // tune here, where memberlist's node lock is held
 	known := n.table.Get(r.Key)
 	rejected := &n.stats.Rejected
 	if n.presence.reliesOnHomesLocked(r) || known != nil && known.Leaf && known.Stamp >= r.Stamp {
@@ -48,7 +48,6 @@ func (n *Node) admit(r *roster.Record) error {
 	case !n.table.MayHold(r.Key):
 		return n.counted(&rejected.Members, errFull)
 	case known == nil && !n.table.MemberlistHolds(r.Key) && !n.limiter.Allow(fmt.Sprint("instance ", r.Observer, " ", r.Name), instanceRate):
-		// The name restarts too often; see instanceRate.
 		return n.counted(&rejected.Members, errInstances)
 	}
 	return nil
@@ -62,13 +61,13 @@ var (
 	errInstances  = errors.New("the name has too many live or recent instances")
 )
 
-// instanceRate limits the new instances of one name, and separately its new observers. The limit is needed because
-// memberlist includes a dead instance in every state exchange for 30 s, and then until its probe round completes.
+// instanceRate limits how fast new instances of one name are admitted. Observers have a separate limit at the same
+// rate. Even a dead instance is costly, because memberlist includes it in every state exchange for at least 30 s.
 var instanceRate = pace.Rate{Every: 500 * time.Millisecond, Burst: 64}
 
 // isStaleLocked reports whether a signed record is older than the current instance of its name, as a replayed record
-// would be. A current instance with a revoked certificate is ignored, because a thief could have given it the highest
-// epoch. member_conflict.go handles instances with this node's own name. n.mu is held.
+// would be. A current instance with a revoked certificate is ignored, because an attacker with the stolen key could
+// have given it the highest epoch. member_conflict.go handles instances with this node's own name. n.mu is held.
 func (n *Node) isStaleLocked(r *roster.Record) bool {
 	current := n.table.Current(r.Name)
 	return r.Signed() && !r.Observer && r.Name != n.name && current != nil && current.Epoch > r.Epoch && certificateError(n.identity, current) == nil
@@ -80,9 +79,9 @@ func (n *Node) sendRejection(r *roster.Record, err error) {
 	}
 	current := n.current(r.Name)
 	switch {
-	case err == errStale && current != nil: // lets it raise its epoch if its clock went backward
+	case err == errStale && current != nil: // lets the peer raise its epoch if its clock went backward
 		_ = n.sendPacket(r, wire.UserMsg(wire.MsgRecord, current.Raw))
-	case err == errFull: // so that it can log the reason
+	case err == errFull: // lets the peer log the reason
 		_ = n.sendPacket(r, wire.UserMsg(wire.MsgFull, []byte{wire.FullCluster}))
 	case err == errInstances:
 		_ = n.sendPacket(r, wire.UserMsg(wire.MsgFull, []byte{wire.FullName}))
@@ -120,7 +119,7 @@ func (n *Node) mergeRecord(raw []byte) *roster.Record {
 	case n.isStaleLocked(r):
 		n.count(&n.stats.Rejected.Stale)
 	case n.table.HasCapacityFor(r) && n.liveness.hasCapacityLocked():
-		n.liveness.startLocked(r) // the record alone could be a replay
+		n.liveness.startLocked(r) // check liveness first, because the record could be a replay
 	}
 	return r
 }
@@ -129,9 +128,9 @@ func (n *Node) mergeRecord(raw []byte) *roster.Record {
 func (n *Node) applyLocked(r *roster.Record) {
 	known := n.table.Get(r.Key)
 	switch {
-	case known == nil: // its first record
+	case known == nil:
 	case known.Status == roster.Left, r.Contradicts(known):
-		return // only a new instance can come back or move
+		return // an instance cannot return after leaving, or contradict its signed record
 	case known.Alive() && known.Addr == r.Addr && bytes.Equal(known.Raw, r.Raw):
 		return // no change, as after a refutation
 	case !r.Signed() || r.Stamp > known.Stamp || r.Leaving: // the record is newer; memberlist has already ordered unsigned ones
@@ -154,7 +153,7 @@ func (n *Node) applyLocked(r *roster.Record) {
 	}
 	n.storeLocked(r)
 	if n.presence.reliesOnHomesLocked(r) {
-		// The record alone does not keep the node alive. A home must vouch for it within the grace period.
+		// The record alone does not keep the node alive. A home must report it as alive within the grace period.
 		n.liveness.stopLocked(r)
 		n.presence.failUnlessReportedLocked(r.Key)
 	} else if known != nil && known.Leaf {
@@ -162,7 +161,6 @@ func (n *Node) applyLocked(r *roster.Record) {
 		n.liveness.checkOrFailLocked(r.Key)
 	}
 	if r.Alive() && r.Name == n.name {
-		// Another instance has this node's name.
 		n.conflicts.wake()
 	}
 }
@@ -252,8 +250,9 @@ func (n *Node) noteGoodbyeLocked(key string) {
 		n.quiet.Line("conflict "+r.Name, slog.LevelWarn, "two nodes ran under the same name, and the older one has stopped; give each node a unique name",
 			"peer", r.Name, "addr", winner.Addr.String(), "stopped", r.Addr.String())
 	}
-	// memberlist's own leave messages get lost when many nodes leave at once. It would then probe the departed nodes,
-	// blame their silence on this node's health, and probe up to eight times more slowly.
+	// Inject a leave message into memberlist, because its own get lost when many nodes leave at once. memberlist would
+	// then keep probing the departed nodes, blame their silence on this node's health, and probe up to eight times more
+	// slowly.
 	if r.Observer {
 		// An observer does not gossip its own leave, so there is nothing to wait for.
 		n.declareLeftAfter(key, 0)
@@ -262,7 +261,6 @@ func (n *Node) noteGoodbyeLocked(key string) {
 	}
 }
 
-// declareLeftAfter calls declareLeft after the given number of gossip intervals.
 func (n *Node) declareLeftAfter(key string, intervals time.Duration) {
 	n.spawn(func() {
 		if await.Sleep(n.ctx, intervals*n.settings.gossipInterval()) {
@@ -347,7 +345,6 @@ func (n *Node) livePeers() []*roster.Record {
 	return slices.DeleteFunc(n.collect(n.table.All), func(r *roster.Record) bool { return !r.Alive() || r.Key == n.key })
 }
 
-// record returns the record of an instance, or nil.
 func (n *Node) record(key string) *roster.Record {
 	n.mu.RLock()
 	defer n.mu.RUnlock()

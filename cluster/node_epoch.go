@@ -43,7 +43,7 @@ func nextEpoch(dir string, now uint64, log *slog.Logger) (uint64, error) {
 	if !fsutil.IsFull(err) {
 		return epoch, err
 	}
-	// The disk has no space for a new file, but the old file's block can be reused.
+	// The disk has no space for a new file, so overwrite the old one in place.
 	if overwrite(path, content) != nil {
 		log.Warn("cannot store the epoch because the disk is full; the next start relies on the clock", "epoch", epoch, "err", err)
 	}

@@ -27,11 +27,11 @@ import (
 //   - It hands each shared state over to a remaining node that may write it. If such nodes exist but none
 //     confirms, the node still leaves, and the returned error identifies the state.
 //
-// Leave returns as soon as every live member has acknowledged the announcement, typically after one or two
-// round trips. It waits up to five gossip intervals (1 s with LAN, 2.5 s with WAN, 0.5 s with Local) if a
-// member does not respond, best-effort broadcasts are still queued, or leaves need to move to another home.
-// Reaching that limit is not an error. In the first seconds after restarting from a crash, Leave takes five
-// more gossip intervals. An observer does not wait for acknowledgments.
+// Leave returns as soon as every live member has acknowledged the announcement, typically after one or two round trips.
+// It keeps waiting while a member does not respond, best-effort broadcasts are still queued, or leaves need to move to
+// another home. That wait is limited to five gossip intervals (1 s with LAN, 2.5 s with WAN, 0.5 s with Local), and
+// reaching the limit is not an error. In the first seconds after restarting from a crash, Leave takes five more gossip
+// intervals. An observer does not wait for acknowledgments.
 //
 // If ctx is done or Close is called, the announcement is interrupted, and some members may list the node as
 // [Failed] until their next full state exchange. The node is closed in either case. If ctx was done, Leave
@@ -93,7 +93,7 @@ func (n *Node) surrender(cause error) {
 	}
 	n.log.Error("stopping", "err", cause)
 	go func() { // Close and Leave wait for this goroutine through n.done
-		// Let members learn of the winner first, so that they see a conflict rather than a node that left.
+		// Let members learn of the newer instance first, so that they see a conflict rather than a node that left.
 		const headStart = 3 // gossip intervals
 		await.Sleep(n.goodbye, headStart*n.settings.gossipInterval())
 		n.sayGoodbye(n.goodbye, n.goodbyeTime(n.goodbye))
@@ -106,7 +106,7 @@ func (n *Node) stop(cause error) bool {
 	n.mu.Lock() // prevents any later publisher.update
 	defer n.mu.Unlock()
 	first := !n.stopping()
-	n.gate.Stop() // must come first, so that an interrupted greeting does not open the gate
+	n.gate.Stop() // must precede cancel, or an interrupted revocation check would open the gate
 	n.cancel(cause)
 	n.tasks.Close()
 	return first
@@ -126,9 +126,9 @@ func (n *Node) tearDown() {
 	close(n.done)
 }
 
-// goodbyeTime returns the timeout for sayGoodbye. A leaf waits for a home's acknowledgment, which depends on the
-// round-trip time. A single stall can inflate that measurement to seconds, so the wait is capped at half of ctx's
-// remaining time. The other half is needed to hand over data.
+// goodbyeTime returns the timeout for sayGoodbye. A leaf allows at least two round trips for a home's acknowledgment. A
+// single stall can inflate the measured round trip to seconds, so this allowance is capped at half of ctx's remaining
+// time. The other half is needed to hand over data.
 func (n *Node) goodbyeTime(ctx context.Context) time.Duration {
 	var answerTime time.Duration
 	n.mu.RLock()
@@ -153,8 +153,8 @@ const spreadIntervals = 5
 // others.
 const minGoodbyes = 64
 
-// sayGoodbye announces that this node is leaving. limit comes from goodbyeTime. It returns false if ctx interrupted
-// the announcement.
+// sayGoodbye announces that this node is leaving, and returns false if ctx interrupted the announcement. A leaf waits
+// up to limit for an acknowledgment.
 func (n *Node) sayGoodbye(ctx context.Context, limit time.Duration) bool {
 	n.mu.Lock()
 	if err := n.publisher.setLocked(func(md *codec.Metadata) { md.Leaving = true }); err != nil {
@@ -220,7 +220,7 @@ func (n *Node) deliverGoodbye(ctx context.Context, msg []byte) bool {
 	interval := n.settings.gossipInterval()
 	timeout, backoff := interval, await.Backoff{Min: time.Millisecond, Max: interval / 4}
 	if len(n.liveMembers()) <= smallCluster {
-		timeout /= 4 // retransmissions are cheap
+		timeout /= 4 // retransmit sooner, which is cheap in a small cluster
 	}
 	for pending := n.unconfirmed(receipts); ; {
 		for _, r := range pending {
@@ -290,9 +290,9 @@ func (n *Node) awaitAcks(ctx context.Context, receipts *mlnet.Receipts, members 
 	}
 }
 
-// isNeeded reports whether this node still has work that acks do not cover: queued best-effort broadcasts, or current
-// or recent leaves. Leaves need time to move to another home, and the members must learn of a leaf that has just
-// left.
+// isNeeded reports whether this node should stay even though all members have acknowledged its goodbye. That is the
+// case while best-effort broadcasts are queued, or if it has or recently had leaves. Leaves need time to move to
+// another home, and the members must learn of a leaf that has just left.
 func (n *Node) isNeeded() bool {
 	if n.gossip.queued() > 0 && len(n.liveMembers()) > 0 {
 		return true
