@@ -23,7 +23,7 @@ import (
 //     Config.RestartWait for this node to restart. It withdraws the endpoint for pushes, but keeps handling pushes
 //     that peers have already written during all the following steps.
 //  2. It waits for open streams until shortly before the deadline of ctx, and aborts idle ones (see [Stream]).
-//     It also waits for the handlers of stored messages, whose senders still need the results. It then withdraws
+//     It also waits for the handlers of outbox messages, whose senders still need the results. It then withdraws
 //     [ServiceRep].
 //  3. It waits for calls in flight and for running handlers.
 //  4. It waits for peers to disconnect, for up to two seconds or half of the remaining time. This lets their

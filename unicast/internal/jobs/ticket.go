@@ -127,7 +127,7 @@ func (s *Slots) reserveLocked(t *Ticket, n int, stage reservationStage) {
 	s.countLocked(h, n)
 }
 
-// reservationTimeoutLocked returns how long the slots of t stay reserved. For a Prompt ticket, the timeout is at most
+// reservationTimeoutLocked returns how long the slots of t stay reserved. For a Prompt ticket, the limit is about
 // two round trips plus the duration of a typical job. After that, it is cheaper to run another job and make the late
 // one wait.
 func (s *Slots) reservationTimeoutLocked(t *Ticket) time.Duration {

@@ -14,7 +14,7 @@ import (
 // head-of-line blocking, large calls use a separate bulk connection, which each traffic Class opens on demand.
 const (
 	largeCall = 16 << 10 // calls or replies above this size in bytes use a bulk connection
-	SmallCall = 2 << 10  // smaller calls down to this size use it too, if those in flight exceed manyBytes in total
+	SmallCall = 2 << 10  // calls above this size also use a bulk connection if those in flight exceed manyBytes
 	manyBytes = 64 << 10
 
 	noBulkTime = 5 * time.Second // after a failed dial, how long large calls use the main connection instead

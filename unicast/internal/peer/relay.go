@@ -18,7 +18,7 @@ const (
 	loadBalancerDelay = time.Minute      // delay before retrying an address that led to an intermediary
 
 	// usesPerProbe is the number of probe intervals in which a link must be used before it is probed. It is 2 because
-	// opening a link is already one use.
+	// the call that opened the link is already one use.
 	usesPerProbe = 2
 )
 
