@@ -26,7 +26,6 @@ type DialError struct{ Err error }
 func (e *DialError) Error() string { return e.Err.Error() }
 func (e *DialError) Unwrap() error { return e.Err }
 
-// greetingClient is the caller's side of a greeting.
 type greetingClient struct {
 	channel
 	peer  *x509.Certificate // the peer has proven that it holds this certificate's key; nothing else is verified
@@ -46,7 +45,7 @@ func open(ctx context.Context, dial dialer, to Contact, own *tls.Config) (*greet
 	}
 	own.MinVersion = tls.VersionTLS13
 	own.NextProtos = []string{Protocol, legacyProtocol}
-	own.InsecureSkipVerify = true // verified later, because the answer may contain the charter that is needed to do so
+	own.InsecureSkipVerify = true // verified later, using any charter that the answer contains
 	own.VerifyConnection = nil
 	conn, err := middlebox.Handshake(opening, raw, own, true)
 	if err != nil {
@@ -76,8 +75,7 @@ func (c *greetingClient) ask(message any) (a answer, err error) {
 	return a, nil
 }
 
-// sendLegacyPing sends a request that an older release understands, and waits for the first byte of the answer; see
-// Config.Ping.
+// sendLegacyPing sends Config.Ping to a peer of an older release, and waits for the first byte of the answer.
 func (c *greetingClient) sendLegacyPing(request []byte, timeout time.Duration) {
 	_ = c.conn.SetDeadline(time.Now().Add(timeout))
 	if _, err := c.conn.Write(request); err == nil {
@@ -85,7 +83,6 @@ func (c *greetingClient) sendLegacyPing(request []byte, timeout time.Duration) {
 	}
 }
 
-// outcome is the result of a greeting.
 type outcome struct {
 	answer
 	peer *x509.Certificate // nil unless the peer answered or turned out to run an older release
@@ -94,7 +91,7 @@ type outcome struct {
 	updated     bool // the peer accepted an update from this node
 	deltaFailed bool // a delta did not apply, in either direction
 
-	leaderDone <-chan struct{} // non-nil if the peer withheld a change; see lead.go
+	leaderDone <-chan struct{} // set if the peer withheld a change; closed when the leading greeting finishes (lead.go)
 }
 
 // progress records how far a greeting has advanced, which distinguishes a high-latency peer from an unresponsive one.
@@ -108,12 +105,12 @@ func (p progress) isInHandshake() bool { return p.dialed && p.connected == nil }
 
 // handshakeTime returns how long the dial and the handshake may take together.
 func (p progress) handshakeTime(timeout time.Duration) time.Duration {
-	const trips = 5 // two are needed; the rest is a margin
+	const trips = 5 // two round trips are needed; the rest is a margin
 	return max(timeout, trips*p.trip)
 }
 
-// greet exchanges with another node whatever either side lacks, repeating the greeting where necessary. It reports
-// progress to note.
+// greet exchanges updates with another node, and repeats the greeting if one exchange is not enough. It calls note as
+// the connection progresses.
 func (k *Manager) greet(ctx context.Context, to Contact, h hello, note func(progress)) (outcome, error) {
 	o, err := k.greetOnce(ctx, to, h, note)
 	h.isRepeated = true
@@ -149,8 +146,8 @@ func (k *Manager) greetOnce(ctx context.Context, to Contact, h hello, note func(
 	leaderDone, release := k.lead.take()
 	defer release()
 	if leaderDone != nil && !h.isRepeated && h.Renew == nil {
-		// Let only a known member withhold a change. A catch-up does not wait long for an unknown peer, so its first
-		// answer must be complete.
+		// Only a known member may withhold a change. A catch-up does not wait long for an unknown peer, so that peer's
+		// first answer must be complete.
 		_, unknown := k.member(k.store.State(), c.peer)
 		h.Follower = unknown == nil
 	}
@@ -201,8 +198,9 @@ func (k *Manager) greetOnce(ctx context.Context, to Contact, h hello, note func(
 	return o, nil
 }
 
-// bringUpToDate sends a member what it lacks. Register entries alone do not justify an update, unless the member has
-// rejected this node: it may not know the issuer of this node's certificate.
+// bringUpToDate sends a member the updates that it lacks. If it lacks only register entries, they are sent only if
+// h.offersRegister is set or the member has rejected this node. A member that rejects this node may not know the issuer
+// of its certificate.
 func (k *Manager) bringUpToDate(c *greetingClient, known *charter.State, h hello, o *outcome) error {
 	theirs := *o.Knows
 	theirs.Deltas = theirs.Deltas && !h.avoidsDeltas
@@ -290,8 +288,8 @@ func (k *Manager) greetWithTimeout(ctx context.Context, to Contact, h hello, tim
 // largeAnswer is the size above which reading an answer requires a reservation; see reserveLargeAnswer.
 const largeAnswer = 256 << 10
 
-// reserveLargeAnswer bounds the memory for answers: the node reads one large answer per member at a time, and one for
-// all unrecognized nodes together, whose name is "". The reservation lasts until ctx is done.
+// reserveLargeAnswer bounds the memory for answers by letting the node read only one large answer per member at a time.
+// All unrecognized nodes share the name "". The reservation lasts until ctx is done.
 func (k *Manager) reserveLargeAnswer(ctx context.Context, name string) bool {
 	release, err := k.largeAnswers.Acquire(ctx, name, 1)
 	if err != nil {
@@ -301,7 +299,6 @@ func (k *Manager) reserveLargeAnswer(ctx context.Context, name string) bool {
 	return true
 }
 
-// limitAnswers makes c call reserveLargeAnswer before it reads a large answer.
 func (k *Manager) limitAnswers(c *greetingClient) {
 	reserveOnce := sync.OnceValue(func() bool {
 		name, _ := k.member(k.store.State(), c.peer)

@@ -51,8 +51,8 @@ func (k *Manager) serveRenewal(ctx context.Context, caller *x509.Certificate, r 
 	return k.issue(ctx, presented, r.Clock)
 }
 
-// obtain requests a certificate from each issuer until one succeeds. The order depends only on the node's name, so
-// that the same issuer sees all uses of an invitation, and renewals are spread across the issuers.
+// obtain requests a certificate from each issuer until one succeeds. The issuers are ranked by a hash of the requesting
+// node's name, so that one issuer sees all uses of a named invitation and renewals are spread evenly.
 func (k *Manager) obtain(ctx context.Context, presented *x509.Certificate, clock int64) (*charter.NodeCert, error) {
 	role, request, err := k.requestOf(presented)
 	if err != nil {
@@ -62,13 +62,13 @@ func (k *Manager) obtain(ctx context.Context, presented *x509.Certificate, clock
 	isBusy := false
 	issuers := k.issuersFor(request.Name)
 	if grant, _ := k.store.State().GrantOf(request.Serial()); charter.IsPattern(grant.Name) {
-		// No issuer records the uses of a pattern, so this node saves a handshake by trying itself first.
+		// The uses of a pattern are not recorded, so any issuer will do. Try this node first to save a handshake.
 		if i := slices.Index(issuers, Contact{Name: k.id.Name()}); i > 0 {
 			issuers[0], issuers[i] = issuers[i], issuers[0]
 		}
 	}
 	for i, issuer := range issuers {
-		share := 0.5 // so that an unresponsive issuer leaves time for the next
+		share := 0.5 // fraction of the remaining time, so that an unresponsive issuer does not use it all
 		if i == len(issuers)-1 {
 			share = 1
 		}
@@ -80,8 +80,8 @@ func (k *Manager) obtain(ctx context.Context, presented *x509.Certificate, clock
 			nodeCert, err = k.askFor(ctx, issuer, request, renewal{Clock: clock, For: presented.Raw})
 		}
 		cancel()
-		// Accept a final rejection only for an applicant. For a member, the charter decides, so a compromised issuer
-		// cannot stop it from asking the others.
+		// Accept a final rejection only for an applicant. For a member, try the other issuers too, so that one
+		// compromised issuer cannot block its renewal.
 		if err == nil || role == charter.Applicant && refusalOf(err).Final {
 			return nodeCert, err
 		}
@@ -156,8 +156,8 @@ func checkIssued(known *charter.State, request *charter.NodeCert, issued []byte,
 }
 
 // clockTolerance returns how far the clocks of an issuer and a node may differ. With the default lifetime, that is a
-// day, which covers a wrong time zone. An issuer that is further off would issue expired certificates, and is
-// skipped.
+// day, which covers a wrong time zone. An issuer whose clock differs by more is skipped, because its certificates could
+// expire too early.
 func clockTolerance(life time.Duration) time.Duration { return max(life/30, obtainTime) }
 
 func (k *Manager) issue(ctx context.Context, presented *x509.Certificate, clock int64) (*charter.NodeCert, error) {
@@ -189,8 +189,8 @@ func (k *Manager) issue(ctx context.Context, presented *x509.Certificate, clock 
 	return nodeCert, nil
 }
 
-// checkNoEviction fails if the invitation for a single name would take that name from a running node. The charter
-// does not list the nodes of a pattern, so only the member list shows them.
+// checkNoEviction fails if the invitation for a single name would take that name from a running node. It checks the
+// member list, because the charter does not list the nodes that a pattern admitted.
 func (k *Manager) checkNoEviction(ctx context.Context, request *charter.NodeCert) error {
 	if grant, _ := k.store.State().GrantOf(request.Serial()); charter.IsPattern(grant.Name) {
 		return nil

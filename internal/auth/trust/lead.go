@@ -6,11 +6,11 @@ import (
 	"time"
 )
 
-// A node that starts or resumes greets several members concurrently, and each would send it the same changes. One
-// greeting is therefore the leader, and the others ask their peers to withhold a large change. Those greetings are
-// repeated once the leader has finished.
+// A node that starts or resumes greets several members concurrently, and each would send it the same changes. To avoid
+// that, only one greeting, the leader, accepts a large change. The other greetings ask their peers to withhold it, and
+// are repeated once the leader has finished.
 
-// maxDuplicate is the size of a change, in bytes, beyond which repeating a greeting costs less than receiving it twice.
+// maxDuplicate is the size in bytes above which a change is withheld from all greetings but the leader.
 const maxDuplicate = 8 << 10
 
 // lead elects the one greeting that accepts large changes.

@@ -24,12 +24,12 @@ type LeafLink struct {
 	leaf    Leaf
 
 	// leafLinks.mu guards these fields.
-	theirs    *position // nil before the leaf's first message
+	theirs    *position // the leaf's position; nil before its first message
 	announced position
 }
 
 type leafLinks struct {
-	mu       sync.Mutex // never call the node while holding mu, because the node may call in with its own lock held
+	mu       sync.Mutex // never held while calling the node, which may call in with its own lock held
 	links    map[*LeafLink]bool
 	position position // the position last announced on all links
 }
@@ -77,8 +77,8 @@ func (l *LeafLink) notePosition(theirs position) {
 	if !isFirst {
 		return
 	}
-	// Leaves do not store each other's register entries, so a restored home must learn each entry from the leaf
-	// itself.
+	// Register the leaf's certificate. A home that was restored from a backup may lack the entry, and other leaves do
+	// not store it.
 	if cert := k.store.SealedBy(l.leaf.Seal); cert != nil {
 		k.register(cert)
 	}
@@ -93,8 +93,8 @@ func (l *LeafLink) announceLocked(own position) {
 }
 
 func (l *LeafLink) sendUpdate(theirs position) error {
-	// Read the state before checking the leaf, so that the update cannot contain a gossip key that is newer than the
-	// check.
+	// Read the state before checking the leaf, so that a revoked leaf cannot receive the gossip key that was created by
+	// its revocation.
 	known := l.manager.store.State()
 	l.manager.store.Apply()
 	if err := l.leaf.Check(); err != nil {
@@ -161,8 +161,8 @@ type leafQuery struct {
 // maxLeafWait leaves time for the answer within chunkTimeout.
 const maxLeafWait = chunkTimeout / 2
 
-// leafReport answers a leafQuery. It lists the keys of the leaves that have a link, separated by spaces, because
-// charter.Decode limits the elements of arrays.
+// leafReport answers a leafQuery. Each field lists instance keys of connected leaves. The lists are space-separated
+// strings, because charter.Decode limits the number of array elements.
 type leafReport struct {
 	Confirmed string `json:"confirmed,omitempty"` // leaves that have the charter and its gossip key
 	Lagging   string `json:"lagging,omitempty"`

@@ -17,7 +17,7 @@ type HomeLink struct {
 	send    func([]byte)
 
 	// homeLinks.mu guards the remaining fields.
-	theirs    *position // nil before the home's first message
+	theirs    *position // the home's position; nil before its first message
 	announced position
 
 	asked     [2]position // this node's and the home's positions at the latest request
@@ -33,7 +33,7 @@ type HomeLink struct {
 type homeLinks struct {
 	changed await.Notifier
 
-	mu    sync.Mutex // never call the node while holding mu, because the node may call in with its own lock held
+	mu    sync.Mutex // never held while calling the node, which may call in with its own lock held
 	links []*HomeLink
 }
 
@@ -55,8 +55,8 @@ func (all *homeLinks) isEmpty() bool {
 // link. send must queue a message or close the connection, without blocking. Neither AddHome nor Close calls the
 // node.
 func (k *Manager) AddHome(home Contact, send func([]byte)) *HomeLink {
-	// Wait at least settleTime before greeting: a home that is merely late catches up by then, and would otherwise be
-	// greeted by all its leaves together.
+	// Wait at least settleTime before greeting a home whose position differs. A home that is merely late catches up in
+	// that time, which saves it a greeting from each of its leaves.
 	l := &HomeLink{manager: k, home: home, send: send, greetings: await.Backoff{Min: k.settleTime(), Max: 50 * k.settleTime()}}
 	k.homes.change(func() { k.homes.links = append(k.homes.links, l) })
 	return l
@@ -152,8 +152,8 @@ func (k *Manager) mergeUpdates() {
 	}
 }
 
-// maxQueueTime limits the extra response time that is allowed to a home with thousands of leaves, which all ask at
-// the same time. It is short enough for a leaf to learn of a revocation from its other home within 30 s.
+// maxQueueTime limits the extra time that a leaf waits for a home that is answering thousands of leaves at once. The
+// limit lets the leaf still learn of a revocation from its other home within 30 s.
 const maxQueueTime = 10 * time.Second
 
 func (k *Manager) queueTime() time.Duration { return min(k.node.RedialWindow(), maxQueueTime) }
@@ -197,9 +197,9 @@ func (k *Manager) advanceLinks(own position) (due time.Time) {
 	return due
 }
 
-// requestLocked asks only one home for what this node lacks, so that the change arrives once. After timeout it asks
-// another, so that a home cannot hide its own revocation by not responding. It returns when the pending request times
-// out, or the zero time if there is none. homeLinks.mu is held.
+// requestLocked requests missing updates from one home at a time, so that they arrive only once. After timeout it asks
+// another home, so that a home cannot hide its own revocation by not responding. The result is the deadline of the
+// pending request, or zero if there is none. homeLinks.mu is held.
 func (k *Manager) requestLocked(own position, timeout time.Duration) (due time.Time) {
 	var chosen *HomeLink
 	for _, l := range k.homes.links {

@@ -90,7 +90,7 @@ type Node interface {
 	// ForeignPackets returns the number of packets that no gossip key could decrypt.
 	ForeignPackets() uint64
 
-	// KeysChanged returns a channel that is closed when another such packet arrives or the gossip keys change.
+	// KeysChanged returns a channel that is closed when ForeignPackets increases or the gossip keys change.
 	KeysChanged() <-chan struct{}
 
 	// LastHeard returns when the node last received traffic from a member, which shows that it has a network.
@@ -111,8 +111,8 @@ type Config struct {
 	Observer bool
 	Log      *ratelog.Log
 
-	// Ping is sent to a node of an older release, which would otherwise treat an empty stream as coming from another
-	// cluster.
+	// Ping is the request that is sent to a node of an older release instead of a greeting. If the stream stayed empty,
+	// that node would conclude that it came from another cluster.
 	Ping []byte
 
 	Timeout time.Duration // how long to wait for an unresponsive node
@@ -181,10 +181,10 @@ func (k *Manager) mergeUpdate(u update) error {
 	return err
 }
 
-// broadcast sends updates to the other members, as a delta from before if possible. Members of release 0.4 ignore a
-// delta, and fetch the edition when they next compare digests. If before is nil, editions are sent whole.
+// broadcast sends updates to the other members, if possible as a delta against the state before. If before is nil,
+// editions are sent whole. Members of release 0.4 ignore a delta, and fetch the edition when they next compare digests.
 //
-// It never sends a secret, because a broadcast may reach the node that it revokes.
+// broadcast omits the secrets, because a revoked node may receive the message.
 func (k *Manager) broadcast(before *charter.State, updates charter.Bundle) {
 	if before != nil && len(updates.Editions) > 0 {
 		updates.Delta = k.store.State().DeltaFrom(before.Digest())
