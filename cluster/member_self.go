@@ -35,7 +35,7 @@ type publisher struct {
 	flushPending      atomic.Bool
 	shortSeals        atomic.Bool // signatures carry only the certificate's fingerprint
 	certificatePacket atomic.Pointer[certificatePacket]
-	offeredOpenly     atomic.Bool // a service was offered to other hosts without certificates
+	offeredOpenly     atomic.Bool // warnOfKeyAlone has logged its warning
 }
 
 func newPublisher(n *Node) *publisher {

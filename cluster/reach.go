@@ -77,9 +77,9 @@ const (
 
 func (s reachState) isLeaf() bool { return s == undialable || s == demoted }
 
-// reachability detects NAT and firewalls. It asks other members to dial this node back (reach_dialback.go), and uses the
-// results to choose the addresses that the publisher signs, and to run the node as a member or as a leaf. It repeats
-// that when the host's address changes (reach_hostchange.go).
+// reachability detects NAT and firewalls by asking other members to dial this node back (reach_dialback.go). The
+// results determine which addresses the node announces, and whether it runs as a member or as a leaf. The checks are
+// repeated when the host's address changes (reach_hostchange.go).
 type reachability struct {
 	node   *Node
 	sought chan netip.Addr // buffered; addresses of nodes that tried to join through this leaf
@@ -88,7 +88,7 @@ type reachability struct {
 
 	// Node.mu guards this block.
 	state        reachState
-	proven       scope // widest scope from which a dial-back has arrived
+	proven       scope // greatest network distance from which a dial-back has arrived
 	own          addresses
 	reason       string // why the node is a leaf
 	failedProber string // the member that could not dial back
@@ -144,8 +144,8 @@ func (re *reachability) whyNoLeaf() error {
 	return nil
 }
 
-// needsCheck reports whether a join must start with a dial-back. A node that others have already joined needs none,
-// because reach_demotion.go covers it.
+// needsCheck reports whether a join must start with a dial-back. A node that others have already joined skips it, and
+// relies on the checks in reach_demotion.go.
 func (re *reachability) needsCheck() bool {
 	re.node.mu.RLock()
 	defer re.node.mu.RUnlock()
@@ -171,8 +171,8 @@ func (re *reachability) checkAtMember(ctx context.Context) error {
 		return nil
 	}
 	if rest := probers[1:]; len(rest) > 0 {
-		// If the first prober does not respond, this node may have left its site, so try one of the most distant
-		// next.
+		// If the first prober does not respond, this node may have moved to another network, so try one of the most
+		// distant probers next.
 		i := slices.Index(rest, farthest(rest)[0])
 		rest[0], rest[i] = rest[i], rest[0]
 	}
@@ -193,9 +193,9 @@ func (re *reachability) checkAtMember(ctx context.Context) error {
 	return re.applyFirstReport(ctx, report)
 }
 
-// finishFirstCheck retries, in the background, a dial-back check that a join left incomplete. It stops on a permanent
-// refusal and leaves further checks to watchInbound, because each attempt to become a leaf disrupts the node's
-// connections.
+// finishFirstCheck retries, in the background, a dial-back check that a join left incomplete. It gives up after a
+// permanent refusal, because each attempt to become a leaf disrupts the node's connections. watchInbound still checks
+// the node later.
 func (re *reachability) finishFirstCheck() {
 	n := re.node
 	if n.settings.Observer || re.isFinishing.Swap(true) {
@@ -228,7 +228,7 @@ func (re *reachability) accept(report *proberReport) error {
 	return re.node.publisher.update("sign the mapped address", func() error { return re.acceptLocked(report) })
 }
 
-// acceptLocked is like accept. Node.mu is held.
+// acceptLocked applies a successful dial-back report. Node.mu is held.
 func (re *reachability) acceptLocked(report *proberReport) error {
 	if re.state.isLeaf() || report.Addr.Addr() != re.own.local {
 		return nil // another report or a move has made this one obsolete
@@ -256,7 +256,7 @@ func (re *reachability) mappingOfLocked(report *proberReport) mapping {
 // errOverruled aborts a check, or a switch to leaf mode, that a dial-back or a move has made obsolete.
 var errOverruled = errors.New("the check is out of date")
 
-// becomeLeaf makes this node a leaf, with the prober that could not dial it as its first home. It returns a
+// becomeLeaf makes this node a leaf, and uses the prober that failed to dial it as the first home. It returns a
 // [*DialBackError] if the node cannot be a leaf.
 func (re *reachability) becomeLeaf(ctx context.Context, f *failure, as reachState) error {
 	n := re.node

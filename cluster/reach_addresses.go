@@ -13,7 +13,7 @@ import (
 	"github.com/parley-mesh/parley/internal/net/underlay"
 )
 
-// addresses holds the addresses that this node signs. With Config.Advertise, only local is set.
+// addresses holds the addresses in this node's signed record. With Config.Advertise, only local is set.
 type addresses struct {
 	local  netip.Addr // configured, or one of the host's
 	mapped mapping
@@ -25,10 +25,10 @@ type addresses struct {
 type mapping struct {
 	ip    netip.Addr // zero if there is no mapping
 	scope scope      // scope of the probers that can verify the mapping
-	sole  string     // the only prober that has confirmed it; "" once a second one has
+	sole  string     // the only prober that has confirmed the mapping; "" once a second has
 
-	// main makes the mapping the record's first address, which is the only one that earlier releases dial. It is not
-	// set on an established member, which they may already be dialing at its local address.
+	// main makes the mapping the record's first address, which is the only one that earlier releases dial. An
+	// established member does not set it, because such peers may already be dialing its local address.
 	main bool
 }
 
@@ -52,7 +52,7 @@ func (re *reachability) signLocked(own addresses, leaf bool) error {
 	all := []netip.Addr{own.local, own.mapped.ip, own.other}
 	switch {
 	case leaf:
-		// Only neighbors dial a leaf, so it signs only its local address.
+		// Only nodes on the local network dial a leaf, so it announces only its local address.
 		own.mapped = mapping{}
 		all = all[:1]
 	case own.mapped.main:
@@ -82,7 +82,6 @@ func (re *reachability) setMappingLocked(m mapping) error {
 	before := own.mapped
 	own.mapped = m
 	if err := re.signLocked(own, n.selfLocked().Leaf); err != nil || re.own.mapped.ip == before.ip {
-		// Peers need no update if only the mapping's probers changed.
 		return err
 	}
 	n.spawn(n.publisher.announceRecord)
@@ -129,18 +128,18 @@ func (re *reachability) updateOtherFamily() {
 	if other == before.other {
 		return
 	}
-	_ = n.publisher.update("sign an address", func() error { // the next poll tries again
+	_ = n.publisher.update("sign an address", func() error { // on error, the next poll tries again
 		own := re.own
 		own.other = other
 		return re.signLocked(own, n.selfLocked().Leaf)
 	})
 }
 
-// A node behind NAT may be reachable at the source address of its own connections. The code below decides whether to
-// sign that address. It uses ordinary dial-backs, so a member of an earlier release can be the prober.
+// A node behind NAT may be reachable at the public source address of its own connections. The code below decides
+// whether to announce that address. It uses ordinary dial-backs, which members of earlier releases also support.
 
-// repeatedProofs is how many more dial-backs must arrive after the first. This rules out a load balancer, which would
-// send some of them to other nodes.
+// repeatedProofs is how many more dial-backs must arrive at a mapped address after the first. This rules out a load
+// balancer, which would send some of them to other nodes.
 const repeatedProofs = 8
 
 // secondOpinions is the maximum number of other probers that are asked to confirm a mapping.
@@ -152,8 +151,8 @@ func (re *reachability) mayMap() bool {
 	return s.advertise.Host == "" && !s.Observer && !re.addresses().local.IsLoopback()
 }
 
-// isPlausible reports whether seen is a plausible mapped address for the prober at addr to report. This prevents a
-// prober on the internet from directing the cluster to a private network, and a neighbor from directing it to the
+// isPlausible reports whether to believe the prober at addr when it reports seen as this node's address. A prober on
+// the internet must not direct the cluster to a private network, nor a prober on the local network direct it to the
 // internet.
 func (re *reachability) isPlausible(addr netip.AddrPort, seen netip.Addr) bool {
 	local := re.addresses().local
@@ -164,8 +163,8 @@ func (re *reachability) isPlausible(addr netip.AddrPort, seen netip.Addr) bool {
 	return alike || re.isOfHost(seen)
 }
 
-// searchMapping returns a mapping for seen if the prober at addr reaches this node there, and the zero mapping
-// otherwise. If seen is zero, it first asks the prober for it.
+// searchMapping returns a mapping if the prober at addr can reach this node at the address seen, and the zero mapping
+// otherwise. If seen is zero, it first asks the prober which address it sees.
 func (re *reachability) searchMapping(ctx context.Context, addr netip.AddrPort, seen netip.Addr) mapping {
 	if !seen.IsValid() {
 		v, err := re.askWhereSeen(ctx, addr)
@@ -222,12 +221,12 @@ func (re *reachability) alwaysArrives(ctx context.Context, addr netip.AddrPort, 
 	return arrived.Load() == repeatedProofs
 }
 
-// needs reports whether m still needs a confirmation that w can provide.
+// needs reports whether m lacks a second confirmation, and prober w can provide it.
 func (m mapping) needs(w prober) bool { return m.sole != "" && w.Name != m.sole && w.scope == m.scope }
 
-// corroborate asks other probers to confirm m, because a single prober could claim any address and deliver the proof
-// itself. It returns m with sole cleared if one confirms it, the zero mapping if they contradict it, and m unchanged
-// if none can tell.
+// corroborate asks other probers to confirm m, because a single prober could claim any address and deliver the
+// dial-back itself. If one confirms the mapping, the result is m with sole cleared. The result is the zero mapping if
+// the probers contradict m, and m unchanged if none can tell.
 func (re *reachability) corroborate(ctx context.Context, m mapping) mapping {
 	n := re.node
 	others := slices.DeleteFunc(re.probers(), func(w prober) bool { return !m.needs(w) })
@@ -242,7 +241,8 @@ func (re *reachability) corroborate(ctx context.Context, m mapping) mapping {
 			continue
 		}
 		if v.Cause == nil || v.SeenAs == m.ip && v.Cause != errOtherAnswer {
-			// The prober reached this node at the address, or sees it there and found no other node there.
+			// The prober reached this node at the mapped address, or at least sees the same address and found no other
+			// node behind it.
 			m.sole = ""
 			return m
 		}

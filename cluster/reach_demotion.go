@@ -10,16 +10,18 @@ import (
 	"github.com/parley-mesh/parley/internal/await"
 )
 
-// A member can become unreachable without noticing, for example because a firewall was added, its router's address
-// changed, or it has only met neighbors so far. Its outbound exchanges refute every suspicion, so it would stay
-// listed as alive while receiving nothing. This file detects that with dial-backs, which are triggered by a lack of
-// inbound streams (watchInbound) or by distant members that have not reached the node (watchOutside).
+// A member can become unreachable without noticing, for example because a firewall was added or its router's address
+// changed. It may also have been checked only from its local network. Its outbound exchanges refute every suspicion, so
+// it would stay listed as alive while receiving nothing. This file detects that with dial-backs. They are triggered by
+// a lack of inbound streams (watchInbound), or by distant members that have not reached the node (watchOutside).
 
 // A member that has received no inbound stream for a while requests a dial-back. UDP packets prove nothing, because
 // firewalls admit those that look like replies. These durations are in state exchange intervals.
 const (
-	quietExchanges   = 10 // time without an inbound stream before the request
-	confirmExchanges = 4  // delay between a failed dial-back and askProbers, so that a transient fault does not demote the node
+	quietExchanges = 10 // time without an inbound stream before the request
+	// confirmExchanges is the delay before a failed dial-back is rechecked, so that a transient fault does not demote
+	// the node.
+	confirmExchanges = 4
 )
 
 // demotionChecks is how many dial-backs must fail before a member becomes a leaf, which disconnects its own leaves.
@@ -70,8 +72,8 @@ func (re *reachability) missesDialBack() bool {
 	return err != nil || !report.reached()
 }
 
-// checkInbound demotes this member to a leaf if no dial-back arrives and the count of inbound streams still equals
-// admitted.
+// checkInbound demotes this member to a leaf if no dial-back or other inbound stream arrives. admitted is the count of
+// inbound streams before the checks.
 func (re *reachability) checkInbound(admitted uint64) error {
 	n := re.node
 	failed, err := re.askProbers(re.probers())
@@ -82,15 +84,15 @@ func (re *reachability) checkInbound(admitted uint64) error {
 	return re.demote(failed)
 }
 
-// watchOutside requests dial-backs from the most distant members. It does so promptly while reachability from their
-// scope is unverified, and periodically afterward.
+// watchOutside requests dial-backs from the most distant members. It does so promptly until one of them has reached
+// this node, and periodically afterward.
 func (re *reachability) watchOutside() {
 	n := re.node
 	backoff := await.Backoff{Min: recheckMin, Max: recheckMax}
 	var retry time.Time // earliest time to retry an unverified check
 	var asked []prober
 	checked := time.Now()
-	var changed <-chan struct{} // nil while something is unverified, which makes awaitPoll poll
+	var changed <-chan struct{} // nil while a check is outstanding, so that awaitPoll polls
 	for re.awaitPoll(changed, checked) {
 		changed = n.view.nextVersion()
 		n.mu.RLock()
@@ -104,13 +106,11 @@ func (re *reachability) watchOutside() {
 		all := re.probers()
 		far := farthest(all)
 		if len(far) == 0 {
-			// No member on another host can dial back.
 			continue
 		}
 		isUnconfirmed := slices.ContainsFunc(all, mapped.needs)
 		isUnverified := isUnconfirmed || far[0].scope > proven
 		if !isUnverified || probersChanged(asked, far) {
-			// Reset the backoff, because verification is complete or the probers have changed.
 			backoff.Reset()
 			retry = time.Time{}
 		}
@@ -131,7 +131,6 @@ func (re *reachability) watchOutside() {
 			err = re.checkOutside(far, hasNearer)
 			checked = time.Now()
 		default:
-			// No check is due.
 			continue
 		}
 		changed = nil // the result may require further checks
@@ -151,11 +150,10 @@ func probersChanged(before, now []prober) bool {
 	return len(before) == 1 && (len(now) > 1 || before[0].Key != now[0].Key)
 }
 
-// awaitPoll waits until watchOutside should run again, and returns false if the node stops. It returns immediately
-// when the first other member appears, because that member's packets are lost until this node has signed its mapped
-// address.
+// awaitPoll waits until watchOutside should run again, and returns false if the node stops. It returns as soon as the
+// first other member appears, because that member cannot reach this node until it has announced its mapped address.
 //
-// If changed is not nil, awaitPoll first waits for it or for the next routine check.
+// If changed is not nil, awaitPoll first waits until it is closed or the next routine check is due.
 func (re *reachability) awaitPoll(changed <-chan struct{}, checked time.Time) bool {
 	n := re.node
 	if members := n.view.gossiping(); members > 1 {
@@ -172,7 +170,6 @@ func (re *reachability) awaitPoll(changed <-chan struct{}, checked time.Time) bo
 		}
 		return await.Sleep(n.ctx, n.ticker.Until(proberPoll*time.Duration(1+members/smallCluster)))
 	}
-	// No other member is alive, so there is no prober.
 	for {
 		changed := n.view.nextChange()
 		if n.view.gossiping() > 1 {
@@ -186,8 +183,8 @@ func (re *reachability) awaitPoll(changed <-chan struct{}, checked time.Time) bo
 	}
 }
 
-// checkOutside demotes this member to a leaf if the distant probers have no route to it. In a single flat network,
-// such a failure is more likely a transient link fault, and is left to watchInbound.
+// checkOutside demotes this member to a leaf if the distant probers have no route to it. It does not do so in a single
+// flat network, where a transient link fault is more likely. watchInbound handles that case.
 func (re *reachability) checkOutside(far []prober, hasNearer bool) error {
 	failed, err := re.askProbers(far)
 	if failed == nil || !failed.noDetour || !hasNearer && failed.SeenAs == failed.Addr.Addr() {
@@ -201,11 +198,11 @@ func (re *reachability) checkOutside(far []prober, hasNearer bool) error {
 type failure struct {
 	*proberReport      // the last report
 	probers       int  // number of distinct probers
-	noDetour      bool // a prober also failed to connect through other members
+	noDetour      bool // a prober also failed to connect through a relay
 }
 
-// askProbers asks probers until one reaches this node, and accepts that report. It returns a failure only if two
-// different probers failed, provided that there are two.
+// askProbers requests dial-backs until one arrives, and applies that report. It returns a failure only after
+// demotionChecks dial-backs have failed. These must come from at least two different probers, unless there is only one.
 func (re *reachability) askProbers(probers []prober) (*failure, error) {
 	n := re.node
 	mapped := re.addresses().mapped
@@ -238,7 +235,7 @@ func (re *reachability) askProbers(probers []prober) (*failure, error) {
 	// No direct dial arrived. Check whether a relayed one does, using the first conclusive result.
 	for _, report := range byName {
 		switch re.askForDetour(n.ctx, report.at) {
-		case wire.Connected: // for example, behind a load balancer or a bastion
+		case wire.Connected: // a relay works, as behind a load balancer or a bastion
 			return nil, nil
 		case wire.NoIndirectRoute:
 			f.noDetour = true
@@ -248,8 +245,8 @@ func (re *reachability) askProbers(probers []prober) (*failure, error) {
 	return f, nil
 }
 
-// isOutweighed reports whether a failure rests on a single prober, while leaves at least as distant have connected to
-// this node.
+// isOutweighed reports whether to disregard a failed dial-back. That is the case if only one prober failed, and a leaf
+// that is at least as distant has connected to this node.
 func (re *reachability) isOutweighed(f *failure) bool {
 	local := f.Addr.Addr()
 	return f.probers < 2 && re.node.homeServer.anyComesFrom(func(source, own netip.Addr) bool {
@@ -258,5 +255,4 @@ func (re *reachability) isOutweighed(f *failure) bool {
 	})
 }
 
-// demote turns an established member into a leaf.
 func (re *reachability) demote(f *failure) error { return re.becomeLeaf(re.node.ctx, f, demoted) }

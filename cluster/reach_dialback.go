@@ -24,11 +24,11 @@ import (
 	"github.com/parley-mesh/parley/internal/net/underlay"
 )
 
-// To learn whether it is reachable, a node asks a member to connect to its address and present the proof of a token.
-// The node trusts only the arrival of that connection, not the member's report.
+// To learn whether it is reachable, a node sends a member a random token, and asks it to connect back and prove that it
+// knows the token. The node trusts only the arrival of that connection, not the member's report.
 
-// These are the dial-back timeouts, in addition to three round trips. TCP retransmits a lost SYN after one second and
-// after three.
+// These are the dial-back timeouts, in addition to three round trips. They are chosen around TCP's retransmissions of a
+// lost SYN, after one second and after three.
 const (
 	shortDialBack = 250 * time.Millisecond  // for a router's address, which is usually unreachable
 	quickDialBack = 1500 * time.Millisecond // when a false negative only makes the node a leaf briefly
@@ -43,7 +43,6 @@ var dialBackRate = pace.Rate{Every: 100 * time.Millisecond, Burst: 64}
 // are open.
 var checkRate = pace.Rate{Every: recheckMin / 2, Burst: 16}
 
-// These errors describe why a dial-back failed.
 var (
 	errPortRefused = errors.New("connection refused")
 	errOtherAnswer = errors.New("another program is listening there")
@@ -112,7 +111,8 @@ func (re *reachability) checkDialBack(ctx context.Context, member, own netip.Add
 	return re.sendCheck(ctx, member, wire.Check{Addr: own, Timeout: timeout})
 }
 
-// sendCheck adds a token to check, extends its timeout by the round trips, and asks the node at member to execute it.
+// sendCheck asks the node at member to execute check, after adding a token and extending the timeout by three round
+// trips.
 func (re *reachability) sendCheck(ctx context.Context, member netip.AddrPort, check wire.Check) (*checkResult, error) {
 	n := re.node
 	conn, stream, err := n.dialer.openControl(ctx, nil, member, func() {})
@@ -132,7 +132,8 @@ func (re *reachability) sendCheck(ctx context.Context, member netip.AddrPort, ch
 	arrived, done := n.dialer.expect(check.Token)
 	defer done()
 	mlnet.ExtendDeadline(ctx, check.Timeout+n.settings.profile.dial)
-	conn.SetHeartbeatInterval(check.Timeout + n.settings.heartbeatInterval()) // this connection has no heartbeats, so the interval acts as the response timeout
+	// This connection has no heartbeats, so the interval acts as the response timeout.
+	conn.SetHeartbeatInterval(check.Timeout + n.settings.heartbeatInterval())
 	body, err := n.dialer.greet(ctx, conn, member, wire.FrameCheck, check.Append(nil), wire.FrameChecked)
 	if err != nil {
 		return nil, err
@@ -144,7 +145,7 @@ func (re *reachability) sendCheck(ctx context.Context, member netip.AddrPort, ch
 	if n.identity == nil {
 		// Without certificates, only the response identifies the member to the dialer.
 		n.dialer.NoteReached(checked.Member, member)
-	} else if peer, err := n.identity.Peer(stream.TLS); err != nil || peer.Name != checked.Member { // otherwise one node could pose as several probers
+	} else if peer, err := n.identity.Peer(stream.TLS); err != nil || peer.Name != checked.Member { // prevents one node from posing as several probers
 		return nil, cmp.Or(err, fmt.Errorf("responded as %s with the certificate of another node", checked.Member))
 	}
 	v.Member = checked.Member
@@ -153,7 +154,6 @@ func (re *reachability) sendCheck(ctx context.Context, member netip.AddrPort, ch
 	v.translated = checked.SeenAs != dial.AddrOf(conn.LocalAddr())
 	switch {
 	case !check.Addr.IsValid():
-		// No dial-back was requested.
 	case checked.Outcome == wire.PortRefused:
 		v.Cause = errPortRefused
 	case checked.Outcome != wire.Connected:
@@ -248,12 +248,12 @@ func (re *reachability) findDetour(check wire.Check) (outcome byte, allowed bool
 	return wire.Connected, true
 }
 
-// dialBack executes a dial-back that was requested from the host from.
+// dialBack executes a dial-back. from is the address of the host that requested it.
 func (re *reachability) dialBack(check wire.Check, from netip.Addr) (outcome byte, allowed bool) {
 	n := re.node
 	host := check.Addr.Addr()
 	if seeds.CheckHost(host) != nil || host.IsLoopback() && !from.IsLoopback() || host.IsLinkLocalUnicast() && !from.IsLinkLocalUnicast() {
-		// The address is not a single host's, or would direct this node at its own host or link.
+		// Refuse invalid host addresses, and those that would direct this node at its own host or link.
 		return wire.NoAnswer, true
 	}
 	if !n.limiter.Allow("dial back "+host.String(), dialBackRate) {
@@ -342,8 +342,8 @@ func (*proberReport) Close() error { return nil }
 
 func (report *proberReport) reached() bool { return report.Cause == nil || report.mapped.ip.IsValid() }
 
-// proves returns the scope from which the report shows this node to be reachable. A prober that reaches a private
-// address must be in the same private network, whatever its own address.
+// proves returns the scope from which the report shows this node to be reachable. Reaching a private address proves at
+// most scopePrivate, even if the prober has a public address.
 func (report *proberReport) proves() scope {
 	if report.mapped.ip.IsValid() || seeds.IsPublic(report.Addr.Addr()) {
 		return report.scope
@@ -354,7 +354,7 @@ func (report *proberReport) proves() scope {
 // ask is like examine, for a listed member.
 func (re *reachability) ask(ctx context.Context, r *roster.Record) (*proberReport, error) {
 	report, err := re.examine(ctx, re.node.dialer.AwaitAddr(ctx, r))
-	if err == nil && report.Member == re.node.name { // caused by a load balancer, or by the same private address at two sites
+	if err == nil && report.Member == re.node.name { // a load balancer or a duplicate private address led back to this node
 		return nil, ErrSelf
 	}
 	return report, err
@@ -412,7 +412,8 @@ func (re *reachability) examineAddresses(ctx context.Context, addr netip.AddrPor
 }
 
 // checkAndSearch runs checkDialBack and searchMapping concurrently, because a dial to a private address from the
-// internet just times out. A laptop then waits for only one timeout, and a cloud machine for none.
+// internet just times out. An unreachable node then waits for only one timeout, and a node with a working mapping for
+// none.
 func (re *reachability) checkAndSearch(ctx context.Context, addr, local netip.AddrPort, timeout time.Duration) (*checkResult, mapping, error) {
 	checking, stop := context.WithCancel(ctx)
 	defer stop()
