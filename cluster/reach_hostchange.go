@@ -13,8 +13,8 @@ import (
 	"github.com/parley-mesh/parley/internal/net/underlay"
 )
 
-// When the address of a node's host or advertised name changes, the node switches to the new address but remains the
-// same instance, so calls in flight are retried and handled once. memberlist cannot change a live node's address. It
+// When the address of a node's host or advertised name changes, the node switches to the new address. It remains the
+// same instance, so retried calls are still handled only once. memberlist cannot change a live node's address. It
 // therefore keeps the initial address as an identifier, and the transport sends to the address in the record.
 
 // These are the intervals at which addresses are polled.
@@ -33,8 +33,8 @@ const (
 	moveRepeats   = 30
 )
 
-// watchAddress polls next for the node's address and moves the node whenever it changes, until awaitPoll returns
-// false.
+// watchAddress calls next after each awaitPoll, and switches the node to the returned address if it has changed. It
+// stops when awaitPoll returns false.
 func (re *reachability) watchAddress(awaitPoll func() bool, next func(present netip.Addr) netip.Addr) {
 	stopCheck := func() {}
 	for awaitPoll() {
@@ -74,7 +74,7 @@ func (re *reachability) guessAgain(present netip.Addr, firstGuess string) netip.
 		return ip
 	}
 
-	// A stopgap is an address such as docker0's, chosen during boot or while the network was down.
+	// The present address may be a stopgap, such as docker0's, chosen during boot or while the network was down.
 	n.mu.RLock()
 	isStopgap := present != n.transport.Advertise.Addr() || firstGuess != seeds.DefaultRoute && re.state != dialable
 	n.mu.RUnlock()
@@ -183,8 +183,8 @@ func (re *reachability) isReachable() bool {
 	return re.state == dialable || n.homes.isAdmittedLocked()
 }
 
-// noteMoveLocked records a move, and closes the connections to other sites, which use this node's old address.
-// Connections within the site survive a change of the router's address. Node.mu is held.
+// noteMoveLocked records an address change, and closes the connections to other sites, which use the old address.
+// Connections within the site stay open, because they survive a change of the router's address. Node.mu is held.
 func (re *reachability) noteMoveLocked() {
 	re.moves++
 	re.node.dialer.ForgetAll()
@@ -227,8 +227,9 @@ func (h *hostNetwork) run() {
 	}
 }
 
-// describe summarizes the parts of the host's network that a leaf depends on. It returns nil, so that every OS
-// notification counts, after the watch has ended and on a member, for which notifications cause no traffic.
+// describe summarizes the parts of the host's network that a leaf depends on, so that irrelevant OS notifications can
+// be ignored. It returns nil, which disables this filter, after the watch has ended. It also returns nil on a member,
+// where a notification causes no traffic.
 func (h *hostNetwork) describe() []string {
 	if !h.node.isLeaf() || !h.isWatched() {
 		return nil
@@ -266,7 +267,7 @@ func (h *hostNetwork) polls() func() bool {
 			case <-n.ctx.Done():
 			}
 		}
-		// Every change replaces the channel, so this also detects one that happened while not waiting.
+		// Every change replaces the channel, so this also detects changes between calls.
 		if next := h.changed.Next(); next != changed {
 			changed = next
 			latest = time.Now()

@@ -27,8 +27,8 @@ func (re *reachability) awaitDialable() {
 	n := re.node
 	backoff := await.Backoff{Min: recheckMin, Max: recheckMax}
 	recheck := time.After(backoff.Next())
-	var homeless time.Time // since when joining nodes have found this leaf without a home
-	var lists uint64       // the version of the member list at that time
+	var homeless time.Time // when a joining node first found this leaf without a home
+	var lists uint64       // the member list's version when homeless was set
 	for {
 		select {
 		case <-recheck:
@@ -37,7 +37,6 @@ func (re *reachability) awaitDialable() {
 			}
 			recheck = time.After(backoff.Next())
 		case <-re.moved.Next():
-			// The new address may be reachable.
 			backoff.Reset()
 			recheck = time.After(backoff.Next())
 		case from := <-re.sought:
@@ -62,16 +61,16 @@ func (re *reachability) awaitDialable() {
 func (re *reachability) noteSought(from netip.Addr) { trySend(re.sought, from) }
 
 // isStranded reports whether all members that could be homes have left, and there is no seed that could return. No
-// member can then dial this leaf back, and it cannot refer a joining node to one. That node's connection must
-// therefore suffice as proof of reachability, even though it may come from behind the same router.
+// member can then dial this leaf back. A joining node's connection must therefore suffice as proof of reachability,
+// even though it may come from behind the same router.
 func (re *reachability) isStranded() bool {
 	n := re.node
 	hasSeed := slices.ContainsFunc(n.Seeds(), func(s SeedStatus) bool { return !errors.Is(s.Err, ErrSelf) })
 	return !hasSeed && len(n.homeCandidates()) == 0
 }
 
-// mayTakeOver reports whether a connection from the given address justifies replacing homes that have failed. It does
-// if this leaf used to be a member, or if the connection came from the internet.
+// mayTakeOver reports whether this leaf, whose homes have failed, may become a member after a connection from the given
+// address. It may if it used to be a member, or if the connection came from the internet.
 func (re *reachability) mayTakeOver(from netip.Addr) bool {
 	re.node.mu.RLock()
 	state, local := re.state, re.own.local
@@ -79,8 +78,8 @@ func (re *reachability) mayTakeOver(from netip.Addr) bool {
 	return state == demoted || seeds.IsPublic(from) && re.scopeOf(from, local) > scopeLink
 }
 
-// findDialable returns a report if all homes can dial this leaf, and so can the member whose dial-back originally
-// failed. The homes alone are not enough, because they may be on the leaf's own network.
+// findDialable returns a report if this leaf can be dialed by all its homes, and by the member whose dial-back
+// originally failed. The homes alone are not enough, because they may be on the leaf's own network.
 func (re *reachability) findDialable() *proberReport {
 	n := re.node
 	n.mu.RLock()
@@ -95,7 +94,6 @@ func (re *reachability) findDialable() *proberReport {
 		asked = append(asked, hc.addr)
 	}
 	if len(asked) > 0 && failedProber.Alive() && !failedProber.Leaf && !slices.ContainsFunc(homes, func(hc *homeConn) bool { return hc.name == failedProber.Name }) {
-		// The member whose dial-back failed is not a home, so ask it too.
 		asked = append(asked, n.dialer.AwaitAddr(n.ctx, failedProber))
 	}
 	var best *proberReport

@@ -96,13 +96,14 @@ func (n *Node) SharePort(port uint16) (stop func()) { return n.dialer.shareForei
 // The code below stores this node's own services: in the metadata while they fit, and otherwise in the set that peers
 // fetch.
 
-// anyHost lets this node see all of its own services.
+// anyHost allows all hosts, so that this node never filters out its own services.
 var anyHost = &roster.Hosts{Any: true}
 
-// atOwnAddress replaces the host 0.0.0.0 or [::] with this node's address.
+// atOwnAddress replaces the host 0.0.0.0 or [::] in endpoint with this node's address.
 func (p *publisher) atOwnAddress(endpoint string) string {
 	n := p.node
-	first := n.transport.Advertise.Addr() // services are stored with the initial address, which readers replace with the current one
+	// Services are stored with the initial address, which readers replace with the current one.
+	first := n.transport.Advertise.Addr()
 	host, err := netip.ParseAddr(Endpoint{URL: endpoint}.Host())
 	if err != nil || !host.IsUnspecified() {
 		return roster.Rehost(endpoint, n.address().Addr(), first)
@@ -117,7 +118,6 @@ func (p *publisher) atOwnAddress(endpoint string) string {
 // offerLocked adds a service to the metadata if it fits, and to p.own otherwise. Node.mu is held.
 func (p *publisher) offerLocked(service, endpoint string) error {
 	if err := cmp.Or(codec.ValidService(service), codec.ValidEndpoint(endpoint)); err != nil || p.own.Get(service) == endpoint {
-		// If err is nil, the service is already offered at that endpoint.
 		return err
 	}
 	fits := p.metadata.Services[service] != "" || p.own.Get(service) == "" && p.fitsMetadataLocked(service, endpoint)
@@ -157,8 +157,8 @@ func (p *publisher) changeOwnLocked(changes ...codec.Service) error {
 }
 
 // fitsMetadataLocked reports whether a new service fits in the metadata's budget, which is small because every alive
-// message carries it. Names with a slash, which package sp gives to user services, get only part of the budget. The
-// rest is reserved for the node's mailbox. Node.mu is held.
+// message carries the metadata. Names with a slash, which package sp gives to user services, get only part of the
+// budget. The rest is reserved for the node's Messenger. Node.mu is held.
 func (p *publisher) fitsMetadataLocked(service, endpoint string) bool {
 	all, withSlash := 192, 96 // bytes
 	if p.node.identity != nil {
@@ -195,7 +195,8 @@ func (p *publisher) warnOfKeyAlone() {
 		return
 	}
 	if p.offeredOpenly.CompareAndSwap(false, true) {
-		n.logQueue.To.Warn(keyAlone.String(), "bind", n.transport.Bound.String()) // bypass the queue, so that the line is written before Advertise returns
+		// Bypass the queue, so that the line is written before Advertise returns.
+		n.logQueue.To.Warn(keyAlone.String(), "bind", n.transport.Bound.String())
 	}
 }
 

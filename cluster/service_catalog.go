@@ -14,8 +14,8 @@ import (
 	"github.com/parley-mesh/parley/internal/await"
 )
 
-// catalog holds the services that do not fit into gossip metadata. It uses package servicesync to fetch them from peers
-// and to answer their queries, decides when a fetch is needed, and notifies the watchers of a service's providers.
+// catalog manages the services that do not fit into gossip metadata. It decides when to fetch them from peers, answers
+// the peers' queries, and notifies the watchers of a service's providers. Package servicesync implements the protocol.
 type catalog struct {
 	node     *Node
 	fetcher  *servicesync.Fetcher
@@ -28,15 +28,18 @@ func newCatalog(n *Node) *catalog {
 	return c
 }
 
-// updateFetchLocked starts or stops fetching the services of name, whose current record is now r or nil. Node.mu is
-// held.
+// updateFetchLocked starts or stops fetching the named node's services. r is the node's current record, or nil. Node.mu
+// is held.
 func (c *catalog) updateFetchLocked(name string, r *roster.Record) {
 	n := c.node
 	c.fetcher.Update(n.ctx, name, r, n.table.Live, !n.settings.FetchOnDemand)
 }
 
-var streamAnswerRate = pace.Rate{Every: 150 * time.Millisecond, Burst: 1} // limits answers over streams, per instance
-var nameAnswerRate = pace.Rate{Every: 150 * time.Millisecond, Burst: 8}   // limits them per name, whose instances may be on many hosts
+// streamAnswerRate limits the answers sent over streams to one instance.
+var streamAnswerRate = pace.Rate{Every: 150 * time.Millisecond, Burst: 1}
+
+// nameAnswerRate limits the answers sent over streams to all instances of one name.
+var nameAnswerRate = pace.Rate{Every: 150 * time.Millisecond, Burst: 8}
 
 func (c *catalog) sendQuery(ctx context.Context, owner *roster.Record, q codec.ServiceQuery) {
 	n := c.node
@@ -55,7 +58,7 @@ func (c *catalog) sendQuery(ctx context.Context, owner *roster.Record, q codec.S
 		err = n.sendPacket(owner, wire.UserMsg(wire.MsgQuery, payload))
 	case n.identity == nil:
 		err = n.sendStream(ctx, owner, wire.UserMsg(wire.MsgQuery, payload))
-	default: // the owner may not list this node
+	default: // include the record, because the owner may not list this node
 		err = n.sendStream(ctx, owner, wire.UserMsg(wire.MsgQueryWithRecord, wire.Sized(n.record(n.key).Raw), payload))
 	}
 	if err != nil {
@@ -69,7 +72,9 @@ func (c *catalog) handleQuery(record, payload []byte) {
 	n := c.node
 	request := n.verifier.parseRequest(wire.MsgQuery, payload)
 	q, err := codec.ParseServiceQuery(request.Body)
-	if err != nil || record != nil && !q.Stream && !n.isLeaf() { // a UDP reply would go to any address that the record claims; a leaf's reply is routed by its home
+	// Reject a record in a UDP query, because the reply would go to any address that the record claims. A leaf is
+	// exempt, because its home routes the reply.
+	if err != nil || record != nil && !q.Stream && !n.isLeaf() {
 		n.count(&n.stats.Malformed)
 		return
 	}
@@ -107,7 +112,7 @@ func (c *catalog) answer(to *roster.Record, q codec.ServiceQuery) bool {
 // exhausted. The budget is divided among hosts, so a slow reader delays only itself, however many names it uses.
 func (c *catalog) startStreamAnswer(to *roster.Record, q codec.ServiceQuery) bool {
 	n := c.node
-	const connection = 64 << 10 // bytes
+	const connection = 64 << 10 // estimated memory per connection, in bytes
 	ctx, release := context.WithCancel(n.ctx)
 	if !n.transport.Answers.Acquire(ctx, net.TCPAddrFromAddrPort(to.Addr), connection+n.record(n.key).Fetched.Bytes) {
 		release()
@@ -158,7 +163,6 @@ func (c *catalog) sendAnswer(to *roster.Record, q codec.ServiceQuery, stream boo
 		defer cancel()
 		err = n.sendStream(ctx, to, msg)
 	case len(msg) > n.gossip.limit()+wire.MsgHeader:
-		// Too large for a packet.
 		return false
 	default:
 		err = n.sendPacket(to, msg)
@@ -215,7 +219,7 @@ func (c *catalog) storeServices(owner *roster.Record, a *servicesync.Answer) err
 	defer n.mu.Unlock()
 	r := n.table.Get(owner.Key)
 	if !r.Alive() || r.Revision == 0 {
-		return nil // no longer needed
+		return nil // the node is gone, or has no more services to fetch
 	}
 	if err := n.table.Reserve(set.Weight() - r.Fetched.Weight()); err != nil {
 		return err
@@ -237,14 +241,13 @@ func (c *catalog) noteIfDisallowed(r *roster.Record, service, endpoint string) {
 	}
 }
 
-// The code below implements Config.FetchOnDemand. Readers do not register. A read that depends on an outdated copy
-// starts the fetch, and watchers read again after each change, so fetching stops once nothing reads.
+// The code below implements Config.FetchOnDemand. A read that depends on an outdated copy starts a fetch. Watchers read
+// again after each change, so no registration is needed, and fetching stops once nothing reads.
 
-// isPast reports whether a fetch deadline is set and has passed.
 func isPast(due time.Time) bool { return !due.IsZero() && !time.Now().Before(due) }
 
-// demandAll calls demandLocked for each node that matches a FetchServices target. It returns the latest deadline, and
-// the error for that fetch.
+// demandAll starts the necessary fetches for the nodes that match a FetchServices target. It returns the latest of
+// their deadlines, and an ErrNotFetched for that node.
 func (c *catalog) demandAll(target, service string) (last time.Time, missing error) {
 	n := c.node
 	if codec.IsGroup(target) {
@@ -271,7 +274,7 @@ func (c *catalog) demandAll(target, service string) (last time.Time, missing err
 	return last, missing
 }
 
-// demandLocked starts fetching r's services if that is needed to look up service, or any service if it is empty. It
+// demandLocked starts fetching r's services if a lookup of service needs them. An empty service means any service. It
 // returns the fetch's deadline, or the zero time if no fetch is needed. r must be the current record for its name.
 // Node.mu is held.
 func (c *catalog) demandLocked(r *roster.Record, service string) (due time.Time) {
@@ -281,8 +284,8 @@ func (c *catalog) demandLocked(r *roster.Record, service string) (due time.Time)
 	return due
 }
 
-// unfetched reports whether looking up service in r requires a fetch. Without FetchOnDemand, lookups use the previous
-// copy instead.
+// unfetched reports whether looking up service in r requires a fetch. It is always false without FetchOnDemand, because
+// lookups then use the previous copy.
 func (c *catalog) unfetched(r *roster.Record, service string) bool {
 	return c.node.settings.FetchOnDemand && r.Behind() && (service == "" || r.Services[service] == "" && r.Filter.MayHave(service))
 }

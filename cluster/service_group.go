@@ -131,7 +131,8 @@ func (n *Node) GroupMembers(group string) ([]string, error) {
 	case n.ended.Load():
 		return nil, n.closedError("lookup " + group)
 	case gap != nil && (!gap.NoHome || !time.Now().Before(due)):
-		// A leaf without a home first waits for the services of its neighbors, like any other node.
+		// Report a missing home only once pending service fetches are overdue, because the leaf may still reach its
+		// neighbors.
 		return names, gap
 	case missing != nil && (len(names) == 0 || time.Now().Before(due)):
 		// A fetch may still find more group members. Once it is overdue, the known ones are returned without an
@@ -156,7 +157,7 @@ func (n *Node) emptyGroupError(group string) error {
 // similarTargets returns the groups, tags and nodes of which group may be a misspelling.
 func (n *Node) similarTargets(group string) []string {
 	targets := slices.Collect(maps.Keys(n.Groups()))
-	var exact []string // "@role=web" or the node "web" for "@web"
+	var exact []string // exact matches, such as "@role=web" or the node "web" for "@web"
 	for _, r := range n.live() {
 		if r.Name == group[1:] {
 			exact = append(exact, r.Name)
