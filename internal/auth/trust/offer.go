@@ -48,8 +48,8 @@ func (b *offerBudget) release(from net.Addr, size int) {
 	b.bytes.Release(fairlimit.Owner(from), size)
 }
 
-// receiveOffer reads and merges the update that an answer from [Manager.refuse] has requested. It reports whether the
-// caller is then recognized as a member. The caller then disconnects and greets again.
+// receiveOffer reads and merges the update that [Manager.refuse] requested from a rejected peer. It reports whether the
+// peer is now recognized as a member. The peer then disconnects and greets again.
 func (k *Manager) receiveOffer(conn *tls.Conn) (isMember bool) {
 	defer time.AfterFunc(offerTime, func() { _ = conn.NetConn().Close() }).Stop()
 	from, reserved := conn.RemoteAddr(), 0
@@ -86,8 +86,8 @@ func (k *Manager) receiveOffer(conn *tls.Conn) (isMember bool) {
 // mergeOffer merges the valid, new parts of b, and reports whether they include an edition. It verifies the offer
 // before taking any lock, so that an unknown peer can neither delay other work nor cause a write.
 //
-// From the register, it accepts only first uses of invitations. A revoked issuer can sign unlimited renewals, and
-// each would be broadcast to all members.
+// Of the certificates in b, it accepts only first uses of invitations. A revoked issuer could otherwise sign unlimited
+// renewals, and each would be broadcast to all members.
 func (k *Manager) mergeOffer(b charter.Bundle) (hasEdition bool) {
 	known, updates, _ := k.store.State().Merge(charter.Bundle{Editions: b.Editions, Secrets: b.Secrets})
 	firstUses := slices.DeleteFunc(b.NodeCerts, func(raw []byte) bool {

@@ -69,7 +69,7 @@ func (s Source) load(ctx context.Context) (*identity.Identity, error) {
 	return id, nil
 }
 
-// LoadExported loads an agent's identity for a command on the same machine. exported is the result of the agent's
+// LoadExported loads an agent's identity for a CLI command on the same machine. exported is the result of the agent's
 // charter.Store.Export.
 func LoadExported(dir string, exported []byte) (*identity.Identity, error) {
 	id, expired, err := LoadUnchecked(dir)
@@ -95,8 +95,8 @@ func renewsItself(id *identity.Identity) bool {
 	return charter.IsNodeCert(id.Certificate()) || friend.Of(id).Charter.State().Adopted(id.Name(), id.Certificate()) != nil
 }
 
-// renewAdopted tries to renew an expired certificate that no stored charter has adopted. The cluster may have adopted
-// it while the node was away, or the node may be unable to store a charter.
+// renewAdopted asks the seeds to renew an expired certificate that the local charter has not adopted. The cluster may
+// have adopted it while the node was away, or the node may be unable to store a charter.
 func (s Source) renewAdopted(ctx context.Context, id *identity.Identity) error {
 	ctx, cancel := context.WithTimeout(ctx, attemptTime)
 	defer cancel()
@@ -136,8 +136,9 @@ func comesFrom(cert *x509.Certificate, i charter.Invitation) bool {
 	return err == nil && nodeCert.Grant == i.Grant()
 }
 
-// replace enrolls with a later invitation for the same name, as is needed after a revocation. If that fails, it keeps
-// the current identity: an outdated invitation in a configuration file must not prevent the node from starting.
+// replace enrolls with a later invitation for the same name, as is needed after a revocation. If the enrollment fails,
+// a usable identity is kept, because an outdated invitation in a configuration file must not prevent the node from
+// starting.
 func (s Source) replace(ctx context.Context, i charter.Invitation, current *x509.Certificate) error {
 	cluster, self, err := identity.PeerOf(current)
 	if err != nil {
@@ -205,9 +206,9 @@ func (s Source) enroll(ctx context.Context, i charter.Invitation) error {
 	}
 }
 
-// NameFor returns the name that a node takes with an invitation, which is wanted if that is set. Otherwise, for a
-// pattern, it is the host name if that matches, or else the pattern with random letters for each wildcard, because
-// machines made from one image often share a host name.
+// NameFor returns the name under which a node uses an invitation. It prefers wanted, and then the host name if that
+// matches the invitation. Otherwise it replaces each wildcard with random characters, so that machines made from one
+// image get different names.
 func NameFor(i charter.Invitation, wanted string) (string, error) {
 	host, _ := os.Hostname() // on error, the name is random
 	name := wanted

@@ -14,7 +14,7 @@ import (
 // Survey is a node's report to the CA on the charter and on which nodes have it. It contains no secrets.
 type Survey struct {
 	Bundle []byte   `json:"bundle,omitempty"` // for charter.Editor.Merge
-	Self   Report   `json:"self"`             // the node that made the survey; Status is empty if it is a command's temporary node
+	Self   Report   `json:"self"`             // the surveying node; Status is empty for a CLI command's temporary node
 	Nodes  []Report `json:"nodes"`            // the other nodes, sorted by name
 
 	// Incomplete explains why Nodes may be missing leaves: this node is itself a leaf, and its homes did not list
@@ -39,9 +39,9 @@ type Report struct {
 // witnesses is how many members Read asks in addition to the issuers.
 const witnesses = 2
 
-// Read surveys the live issuers, which know who has joined. It also asks a few other members, because the CA would
-// otherwise close an invitation whose use a compromised issuer conceals. It skips leaves, which store little of the
-// register.
+// Read surveys the live issuers, which know who has joined. It also asks a few other members, so that a compromised
+// issuer cannot conceal the use of an invitation and make the CA close it. It skips other leaves, which store little of
+// the register.
 func (k *Manager) Read(ctx context.Context) Survey {
 	_ = k.cfg.Gate.Await(ctx) // any error shows up in the reports
 	nodes, missing := k.fleet(ctx)
@@ -70,7 +70,7 @@ func (k *Manager) fleet(ctx context.Context) ([]Member, error) {
 	return k.node.Nodes(), err
 }
 
-// ErrRevokesPublisher means that the charter revokes the node that was asked to publish it, which would give that
+// ErrRevokesPublisher means that the charter revokes the node that was asked to publish it. Publishing would give that
 // node the new gossip key.
 var ErrRevokesPublisher = errors.New("the charter revokes the node that would publish it; use another agent or identity")
 
@@ -104,8 +104,8 @@ func (k *Manager) Publish(ctx context.Context, signed []byte) (Survey, error) {
 	return k.confirmAll(ctx, sync.OnceFunc(func() { k.broadcast(before, charter.Bundle{Editions: updates.Editions}) })), nil
 }
 
-// confirmAll delivers the charter to each live node, and collects the confirmations. It calls spread if a member
-// fails or is slow, because other members may still be able to reach it.
+// confirmAll delivers the charter to each live node, and collects the confirmations. If a member fails or is slow,
+// confirmAll calls spread to broadcast the charter, because other members may still reach that member.
 func (k *Manager) confirmAll(ctx context.Context, spread func()) Survey {
 	q := k.newSurveyor(3 * k.cfg.Timeout)
 	q.hello.publishes = true

@@ -33,8 +33,8 @@ func (k *Manager) due() (at time.Time, renews bool) {
 		k.renewals.noticed.Store(nil)
 		return at, true
 	}
-	// A new charter requires a renewal. Wait for settleTime, so that all nodes have that charter and can verify the
-	// new certificate. A command exits too soon for that, so it measures from the charter's stamp instead.
+	// A new charter requires a renewal. Wait for settleTime, so that all nodes have that charter and can verify the new
+	// certificate. A short-lived CLI command counts that time from the charter's stamp instead.
 	if k.cfg.Observer && time.Since(known.Charter().Stamp.Time()).Abs() > k.settleTime() {
 		return at, true
 	}
@@ -143,13 +143,13 @@ func (e *RenewalError) Error() string {
 	return "responded, but this node's certificate has expired and was not renewed: " + e.Err.Error()
 }
 
-// catchUpAt greets a node before a join or after a suspend. It also renews through that node if the renewal cannot
-// wait: when the certificate is invalid, or in a command, which may exit soon.
+// catchUpAt greets a node before a join or after a suspend. It also asks that node for a due renewal if the certificate
+// is invalid, or if this process is a CLI command that may exit soon.
 func (k *Manager) catchUpAt(ctx context.Context, to Contact, note func(progress)) (outcome, error) {
 	o, err := k.greet(ctx, to, hello{}, note)
 	if o.name != "" && o.Refusal.isUnknownIssuer() {
-		// The issuer of this node's certificate may have been revoked. The member then treats this node as an
-		// applicant, and sends its charter only together with a new certificate, so request one.
+		// The issuer of this node's certificate may have been revoked. The member then sends its charter only together
+		// with a new certificate, so request one.
 		o, err = k.greet(ctx, to, hello{Renew: &renewal{Clock: time.Now().Unix()}}, note)
 	}
 	switch {

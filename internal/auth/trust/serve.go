@@ -83,7 +83,8 @@ func (k *Manager) answer(ctx context.Context, caller *x509.Certificate, h hello)
 		}
 	}
 
-	// Read the keys before checking the caller, so that the answer cannot contain a key that is newer than the check.
+	// Read the keys before checking the caller, so that a revoked caller cannot receive the key that its revocation
+	// created.
 	gossip := k.node.GossipKey()
 	known := k.store.State()
 	mayBeBehind := !known.Exists() && !k.cfg.Gate.IsOpen()

@@ -15,8 +15,8 @@ import (
 )
 
 // A surveyor collects the confirmations for one Survey. Members confirm in a greeting. Leaves confirm to their homes,
-// which report them in bulk. A leaf is greeted only if no home reports it, as with release 0.4, or if its homes
-// disagree.
+// which report them in bulk. A leaf is greeted only if it is an issuer, if no home reports it (as with release 0.4), or
+// if its homes disagree.
 type surveyor struct {
 	manager *Manager
 	timeout time.Duration // how long to wait for an unresponsive node
@@ -72,8 +72,8 @@ func (q *surveyor) confirm(ctx context.Context, m Contact, h hello) (o outcome, 
 	return o, c.err == nil
 }
 
-// followHome polls a home and records its reports until all its leaves have confirmed, or no further leaf has
-// confirmed for q.timeout. ask returns nil if the home does not report.
+// followHome polls a home and records its reports. It stops when all of the home's leaves have confirmed, or when
+// q.timeout passes without progress. ask returns nil if the home does not report.
 func (q *surveyor) followHome(ctx context.Context, home string, report *leafReport, ask func(wait time.Duration) *leafReport) {
 	waiting, cancel := await.Share(ctx, 0.8) // the rest is for the last report and for leaves that need a greeting
 	defer cancel()
@@ -111,7 +111,7 @@ func (q *surveyor) noteReport(home string, report *leafReport) (confirmed int) {
 	return confirmed
 }
 
-// askMember confirms a member, and returns a function that waits for the member's leaves to confirm.
+// askMember asks a member to confirm the charter, and returns a function that waits for the member's leaves to confirm.
 func (q *surveyor) askMember(ctx context.Context, m Contact, h hello, digest charter.Digest) (awaitLeaves func()) {
 	h.Leaves = &leafQuery{Charter: digest}
 	o, confirmed := q.confirm(ctx, m, h)
@@ -144,10 +144,10 @@ func (q *surveyor) countReportsLocked(leaf Member) (confirming, denying int) {
 	return confirming, denying
 }
 
-// greetLeaves greets each live leaf that has not been greeted yet and is an issuer or has reports that satisfy
-// needsGreeting.
+// greetLeaves greets the live leaves that are issuers or whose homes' reports satisfy needsGreeting. It skips leaves
+// that were already greeted.
 func (q *surveyor) greetLeaves(ctx context.Context, nodes []Member, needsGreeting func(confirming, denying int) bool) {
-	issuers := q.manager.store.State().Issuers() // the CA needs their uptime and their register
+	issuers := q.manager.store.State().Issuers() // always greeted, because the CA needs their uptime and register
 	isDue := func(m Member) bool {
 		q.mu.Lock()
 		defer q.mu.Unlock()
@@ -178,7 +178,6 @@ func (q *surveyor) resultFor(m Member) (c confirmation, asked bool) {
 	return c, confirming+denying > 0
 }
 
-// survey builds the result. If missing is not nil, it explains why nodes may be incomplete.
 func (q *surveyor) survey(nodes []Member, missing error) Survey {
 	k := q.manager
 	slices.SortFunc(nodes, func(a, b Member) int { return cmp.Compare(a.Name, b.Name) })

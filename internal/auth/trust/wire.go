@@ -61,8 +61,8 @@ type knowledge struct {
 	Former []charter.ID `json:"former,omitempty"` // digest prefixes of the node's most recent earlier charters
 }
 
-// maxFormer is the maximum length of knowledge.Former. A peer that is further behind needlessly sends its outdated
-// edition.
+// maxFormer is the maximum length of knowledge.Former. A peer that is more editions behind cannot tell that its edition
+// is outdated, and sends it needlessly.
 const maxFormer = 4
 
 // agrees reports whether both nodes have the same revocations.
@@ -75,8 +75,8 @@ func hashOf(lists []byte) []byte {
 	return sum[:]
 }
 
-// update contains what the receiver lacks. Everything in it is signed, or is identified by a digest in something
-// signed.
+// update contains the charter data and revocation lists that the receiver lacks. Each part is signed, or its digest is
+// in a signed edition.
 type update struct {
 	charter.Bundle
 	Lists []byte `json:"lists,omitempty"`
@@ -97,13 +97,12 @@ type answer struct {
 	// Withheld means that the rest of the answer was omitted because of hello.Follower.
 	Withheld bool `json:"withheld,omitempty"`
 
-	// Uptime is sent only to members. It is zero from release 0.4, which does not enforce the withdrawal of a
-	// pattern.
+	// Uptime is sent only to members. Zero identifies release 0.4, which does not enforce the withdrawal of a pattern.
 	Uptime time.Duration `json:"uptime,omitempty"`
 }
 
-// asksForOffer reports whether a rejects a non-member but invites it to send an update. It is valid only for answers
-// that this node built, because it relies on Uptime being set for every member.
+// asksForOffer reports whether the answer rejects a non-member but invites it to send an update. Use it only on this
+// node's own answers, because it relies on Uptime being set for every member.
 func (a answer) asksForOffer() bool { return a.Knows != nil && a.Uptime == 0 }
 
 type Refusal struct {
@@ -129,8 +128,8 @@ const (
 	chunkSize    = 16 << 10
 	chunkTimeout = 15 * time.Second
 
-	// A malicious peer could stretch a greeting for hours at that rate, so a caller gives up after maxGreeting, or
-	// after briefGreeting if it can ask another node instead.
+	// A malicious peer could stretch a greeting for hours by sending each chunk just in time. A caller therefore gives
+	// up after maxGreeting, or after briefGreeting if it can ask another node.
 	maxGreeting   = 5 * time.Minute
 	briefGreeting = 2 * chunkTimeout
 )
