@@ -26,8 +26,8 @@ import (
 // The service must be a full name: one that the node passed to [Node.Advertise], or a built-in name such as
 // "unicast-rep", "rep/rep" or "prices/pub". The package overview lists them under "Service discovery".
 //
-// Errors: [*LookupError], [ErrClosed]. For [ErrNotFetched], see [Config.FetchOnDemand] and
-// [Config.LeavesOnDemand]. A leaf without a home also returns it for a name that it does not list.
+// Errors: [*LookupError], [ErrClosed]. For [ErrNotFetched], see [Config.FetchOnDemand] and [Config.LeavesOnDemand]. A
+// leaf without a home also returns ErrNotFetched for a node that is not in its member list.
 func (n *Node) Lookup(node, service string) (Endpoint, error) {
 	if node == access.ProbeName {
 		return access.AnswerLookup(service, n.identity)
@@ -53,8 +53,8 @@ func (n *Node) liveMember(name string, services ...string) (r *roster.Record, er
 	return r, n.withSuggestions(err)
 }
 
-// cheapSuggestions is the table size above which searches for similar names are rate-limited. Each search visits
-// every node, and a member that joins a large fleet is called by thousands of leaves before it has their records.
+// cheapSuggestions is the table size above which searches for similar names are rate-limited. Each search visits every
+// node, and a newly joined member may look up thousands of leaves before it has their records.
 const cheapSuggestions = 256
 
 var suggestionRate = pace.Rate{Every: 500 * time.Millisecond, Burst: 20}
@@ -115,7 +115,6 @@ func (n *Node) listedErrorLocked(node string, services ...string) error {
 	}
 	for _, service := range services {
 		if !n.catalog.demandLocked(r, service).IsZero() && !n.catalog.followsLocked(r, service) {
-			// The services are being fetched, and the previous copy may be wrong.
 			return notFetchedError(r)
 		}
 		if r.Offer(service) == "" {
@@ -191,8 +190,8 @@ func (n *Node) WaitForNode(ctx context.Context, node string, services ...string)
 	}
 }
 
-// maxProvidersGap caps the delay between updates, so that a returning leaf does not wait long for a member's outbox
-// in a large fleet.
+// maxProvidersGap caps the delay between updates of Providers, so that an outbox notices a returning leaf soon even in
+// a large fleet.
 const maxProvidersGap = 2 * time.Second
 
 // Providers watches the live nodes that offer a service, including this node, for example for client-side load
@@ -225,7 +224,8 @@ func (n *Node) Providers(ctx context.Context, service string) iter.Seq[map[strin
 			changed := w.Next()
 			ended := n.ended.Load()
 			n.mu.RUnlock()
-			gap := n.timing.scaled(time.Duration(len(set)/largeCluster) * 30 * time.Millisecond) // otherwise a mass start would copy the set for each join
+			// Rate-limit large sets, or a mass start would copy the set for each join.
+			gap := n.timing.scaled(time.Duration(len(set)/largeCluster) * 30 * time.Millisecond)
 			gap = min(gap, maxProvidersGap)
 			if ended || !yield(set) {
 				return
@@ -242,10 +242,10 @@ func (n *Node) Providers(ctx context.Context, service string) iter.Seq[map[strin
 	}
 }
 
-// FetchServices refreshes the services of target, which is a node name, a group such as "@workers" (meaning
-// every node that may be in it), or empty for all members. If service is not empty, it skips nodes whose
-// gossip metadata already shows whether they offer that service. With [Config.LeavesOnDemand], it first asks
-// the homes for the leaves of target. Without either that option or [Config.FetchOnDemand], it fetches nothing.
+// FetchServices refreshes the services of target. The target is a node name, a group such as "@workers" (meaning every
+// node that may be in it), or empty for all members. If service is not empty, FetchServices skips nodes whose gossip
+// metadata already shows whether they offer that service. With [Config.LeavesOnDemand], it first asks the homes for the
+// leaves of target. If neither that option nor [Config.FetchOnDemand] is set, it fetches nothing.
 //
 // With the LAN profile, it waits for each member until about two seconds after the fetch from that member
 // started. Fetches continue in the background after it returns.
@@ -277,10 +277,10 @@ func (n *Node) FetchServices(ctx context.Context, target, service string) error 
 	return partial
 }
 
-// Overdue returns the live members that did not send their services in time, and that might offer service or,
-// if service is a group such as "@workers", be in that group. [Node.Providers] and [Node.GroupMembers] omit
-// these members. Each value is a [*LookupError] with [ErrNotFetched]. The result is empty unless
-// [Config.FetchOnDemand] is set.
+// Overdue returns the live members that might offer service but did not send their services in time. If service is a
+// group such as "@workers", it returns those that might be in the group. [Node.Providers] and [Node.GroupMembers] omit
+// these members. Each value is a [*LookupError] with [ErrNotFetched]. The result is empty unless [Config.FetchOnDemand]
+// is set.
 func (n *Node) Overdue(service string) map[string]error {
 	group := ""
 	if codec.IsGroup(service) {

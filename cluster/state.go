@@ -111,8 +111,7 @@ func (n *Node) openMap(name string, options MapOptions) (*openMap, error) {
 	if err := options.check(); err != nil {
 		return nil, fmt.Errorf("cluster: share %s: %w", name, err)
 	}
-	// Reserve the name from before the file is read until after its last write, which can be later than the end of
-	// sharing.
+	// Reserve the name for as long as the map's file is in use. The last write can happen after sharing has stopped.
 	if _, taken := n.mapNames.LoadOrStore(name, true); taken {
 		return nil, fmt.Errorf("cluster: share %s: %w", name, ErrShared)
 	}
@@ -161,13 +160,12 @@ func (s *Shared) Send(change []byte) error {
 	return s.explain("change", s.state.Send(change))
 }
 
-// Synced blocks until the node has joined the cluster and merged the state of a node that is itself up to
-// date. If no node is up to date yet, as in a new cluster, the nodes merge each other's states. If the node
-// finds no other node that shares the state, Synced returns without waiting, unless this node may not write
-// the state; it then waits for a node that may.
+// Synced blocks until the node has joined the cluster and merged the state of a node that is itself up to date. If no
+// node is up to date yet, as in a new cluster, the nodes merge each other's states. If no other node shares the state,
+// a node that may write it returns immediately, and a read-only node waits for a writer.
 //
-// Each seed in [Config.RetryJoin] is tried once first. On a node that has no such seeds and is not
-// [Config.Hidden], call Synced after [Node.Join]: before that, it does not wait for a join.
+// Synced first waits until each seed in [Config.RetryJoin] has been tried once. If the node has no such seeds and is
+// not [Config.Hidden], Synced does not wait for a future join, so call it after [Node.Join].
 //
 // Errors: [ErrClosed], [ErrOtherOptions], or the cause of ctx together with a description of what was missing.
 func (s *Shared) Synced(ctx context.Context) error {
@@ -189,7 +187,6 @@ func (s *Shared) Close() error {
 	return nil
 }
 
-// explain adds context to an error from package share. It returns nil if err is nil.
 func (s *Shared) explain(verb string, err error) error {
 	switch {
 	case err == nil:
@@ -202,7 +199,6 @@ func (s *Shared) explain(verb string, err error) error {
 	return fmt.Errorf("cluster: %s %s: %w", verb, s.name, err)
 }
 
-// stateClosedError is the error after Shared.Close. It wraps ErrClosed.
 type stateClosedError struct{}
 
 func (stateClosedError) Error() string { return "this node no longer shares the state" }
@@ -214,7 +210,7 @@ type sharing struct {
 	*share.Sharer
 	node *Node
 
-	falseMatches sync.Map // maps stateAt to codec.ServiceFilter; see NoteNotShared
+	falseMatches sync.Map // maps a stateAt to the member's filter that wrongly matched the state
 
 	mu      sync.Mutex
 	joins   int  // number of joins in progress
@@ -268,7 +264,7 @@ func (s *sharing) endJoin() {
 	s.node.view.noteChange()
 }
 
-// setUntried sets whether states must wait for the next background retry round. It is called during a join.
+// setUntried sets whether states must wait for the next background retry round before they count as synced.
 func (s *sharing) setUntried(untried bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -299,7 +295,7 @@ func (s *sharing) drainShare(ctx context.Context, goodbyeTime time.Duration) flo
 	const least = 0.1
 	end, _ := ctx.Deadline()
 	left := time.Until(end)
-	if left <= 0 { // the fraction is irrelevant if there is no deadline or it has passed
+	if left <= 0 { // no deadline, or it has passed
 		return least
 	}
 	spare := left - goodbyeTime - s.node.settings.gossipInterval()
@@ -377,7 +373,7 @@ const writeKind = "write"
 
 func (s *sharing) SendPacket(to wire.Instance, msg []byte) {
 	if r := s.node.record(roster.Key(to.Name, to.ID)); r.Alive() && wire.HasOnePort(r.Instance) && !s.node.stopping() {
-		_ = s.node.sendWithFallback(r, msg) // best effort, like a packet
+		_ = s.node.sendWithFallback(r, msg)
 	}
 }
 

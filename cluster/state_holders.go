@@ -19,8 +19,8 @@ const writerRestartTime = time.Minute
 
 func holdersOf(state string) wire.Selector { return wire.Selector{Kind: wire.SelectState, Text: state} }
 
-// needHolders tracks the leaves that share a state, unless a member that may write it is alive or has been down for
-// less than timeout. It reports whether this node knows all the holders that it needs.
+// needHolders starts tracking the leaves that share a state. It skips that if a member that may write the state is
+// alive, or has been down for less than timeout. It reports whether all the nodes that this node needs are known.
 func (s *sharing) needHolders(state string, timeout time.Duration) (known bool) {
 	n := s.node
 	holders := holdersOf(state)

@@ -217,7 +217,7 @@ func (m *Map[V]) WatchPrefix(ctx context.Context, prefix string) iter.Seq[Change
 	}
 }
 
-// lockKey serializes local writes to a key. The holder may block, even under simulated time.
+// lockKey serializes local writes to a key. Unlike with a mutex, the holder may block even under simulated time.
 func (m *Map[V]) lockKey(key string) (unlock func()) {
 	release, _ := m.writing.Acquire(context.Background(), key, 1) // cannot fail, because there is no deadline and no holder reports an error
 	return func() { release(nil) }

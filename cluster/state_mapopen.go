@@ -59,7 +59,7 @@ type openMap struct {
 	shared  *Shared
 }
 
-// mapOpenings is a counter that orders successive openings of owned maps.
+// mapOpenings numbers each call that opens an owned map, so that peers can tell a reopened map from its predecessor.
 var mapOpenings atomic.Uint64
 
 // Each kind of map has its own file extension, so that changing a map's options does not destroy its file.
@@ -145,8 +145,8 @@ func (m *openMap) run(ctx context.Context, sh *share.Shared) {
 // maintenanceDelay batches expirations and member changes that occur in quick succession.
 const maintenanceDelay = 20 * time.Millisecond
 
-// maintain runs a replica's maintenance, which expires entries, and performs the writes and fetches that it requests,
-// until ctx is done.
+// maintain calls step to expire a replica's entries, and performs the writes and fetches that step requests, until ctx
+// is done.
 func (m *openMap) maintain(ctx context.Context, sh *share.Shared, step func() lww.Needs) {
 	fetches := await.Backoff{Min: time.Second, Max: 30 * time.Second}
 	var nextFetch time.Time
@@ -179,7 +179,6 @@ func (m *openMap) maintain(ctx context.Context, sh *share.Shared, step func() lw
 
 var errObserverOwns = errors.New("an observer cannot own keys because it is not a member; write through a member")
 
-// write applies a change and replicates it. verb describes the operation in errors.
 func (m *openMap) write(verb string, apply func() ([]byte, error)) error {
 	if _, owned := m.replica.(*lww.Owned); owned && m.node.settings.Observer {
 		return m.shared.explain(verb, errObserverOwns)
@@ -193,7 +192,8 @@ func (m *openMap) write(verb string, apply func() ([]byte, error)) error {
 
 func (m *openMap) close() error {
 	if owned, ok := m.replica.(*lww.Owned); ok {
-		// Announce the release directly. Gossip is slower, and shows no change if the map is reopened immediately.
+		// Tell peers directly that this node's keys are gone. Gossip is slower, and shows no change if the map is
+		// reopened immediately.
 		_ = m.shared.state.Write(func() ([]byte, error) { return owned.Release(), nil })
 	}
 	again := m.shared.closed.Load()
