@@ -14,7 +14,7 @@ type Stats struct {
 	Failed    int // members listed as failed
 	Observers int // live observers
 	Missing   int // members that this node expects and cannot reach; see Node.Missing
-	DeadSeeds int // see SeedStatus.Dead
+	DeadSeeds int // seeds that are unusable for joining; see SeedStatus.Dead
 
 	HealthScore   int // memberlist's health score; 0 is healthy, and higher means that this node or its network is slow
 	MetadataBytes int // size of this node's metadata, at most codec.MaxMetadata
@@ -149,7 +149,7 @@ type Rejected struct {
 	Certificate uint64 // the node's large certificate had not arrived yet; normal during joins
 }
 
-// counters holds a node's cumulative statistics. They may be updated under any other lock.
+// counters holds a node's cumulative statistics. Its methods may be called under any other lock.
 type counters struct {
 	statsMu    sync.Mutex
 	stats      Stats // guarded by statsMu; callers only take a field's address, as in count(&n.stats.Malformed)
