@@ -26,8 +26,8 @@ func resolveDeps(s Sender, dir Directory) deps {
 	return d
 }
 
-// messengerOf returns s if it is a Messenger, and otherwise nil. A type that merely embeds a Messenger may override
-// RequestReserved, which a pipeline would bypass.
+// messengerOf returns s if it is a Messenger, and otherwise nil. A type that embeds a Messenger does not qualify,
+// because pipelined batches would bypass its RequestReserved method.
 func messengerOf(s Sender) *unicast.Messenger {
 	m, _ := s.(*unicast.Messenger)
 	return m

@@ -59,8 +59,8 @@
 // receiver's policy (see package identity) counts as a handler error.
 //
 // [ErrNotNow] does not count as a failed attempt. The message blocks all later messages in its queue, regardless of
-// their topics, until it is handled, is removed or expires. [Outbox.List] identifies the blocking message in the entries
-// behind it, and a warning is logged after 30 seconds.
+// their topics, until it is handled, is removed or expires. [Outbox.List] shows which message blocks the others, and a
+// warning is logged after 30 seconds.
 //
 // While the process runs, TTLs are unaffected by changes to the system clock. Downtime is measured with the system
 // clock, but never extends a TTL.
@@ -78,9 +78,10 @@
 //   - stopped or restarted without committing the message, or
 //   - does not respond for Config.FailOver.
 //
-// A message therefore takes effect at most once on each member and at least once in the group. After an attempt is lost
-// in this way, the message is retried while no other group message runs on its member, and only the loss of such an
-// isolated attempt counts as a failure. A graceful shutdown has neither effect. [Options.Once] disables second attempts.
+// A message therefore takes effect at most once on each member and at least once in the group. After a failover, the
+// message is retried in isolation: no other group message runs on its new member. A lost attempt counts as a failure
+// only if it was isolated. A graceful shutdown causes neither isolation nor a failure. [Options.Once] disables second
+// attempts.
 //
 // To keep handler slots from waiting for the disk, messages are prefetched, and the next one starts while the previous
 // one is being committed. A crash of the member therefore also affects the messages that were prefetched, and repeats

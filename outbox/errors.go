@@ -69,7 +69,6 @@ type notNowFor time.Duration
 func (notNowFor) Error() string { return ErrNotNow.Error() }
 func (notNowFor) Unwrap() error { return ErrNotNow }
 
-// requestedDelay returns the duration of the NotNowFor error in err, or 0 if there is none.
 func requestedDelay(err error) time.Duration {
 	delay, _ := errors.AsType[notNowFor](err)
 	return time.Duration(delay)
@@ -79,8 +78,8 @@ func clampDelay(asked time.Duration) time.Duration {
 	return min(max(asked, notNowBackoff.Min), maxDelay)
 }
 
-// FullError reports the limit that a Put would exceed. Nothing was stored. If Used and Size add up to no more than
-// Limit, the rest is reserved for other receivers; see Config.MaxBytes.
+// FullError reports the limit that a Put would exceed. Nothing was stored. If Used plus Size does not exceed Limit, the
+// remaining space is reserved for other receivers; see Config.MaxBytes.
 type FullError struct {
 	What              string // "messages" or "keys" (both measured in bytes), or "receivers"
 	Used, Size, Limit int64  // the amount in use, the amount that the message needs, and the maximum

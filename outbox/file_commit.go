@@ -19,9 +19,11 @@ const maxCommitDelay = 3 * time.Millisecond
 // (Outbox.commitLoop) applies all waiting ops in one transaction, so that they share a disk sync.
 type op struct {
 	store.Completion
-	size      int64                 // bytes of quota reserved for the op
-	node      string                // the receiver whose quota is reserved
-	extraSize int64                 // other bytes that the op adds, or 1 if unknown; if nonzero, a full disk fails the op but not the others
+	size int64  // bytes of quota reserved for the op
+	node string // the receiver whose quota is reserved
+	// extraSize is the number of bytes that the op adds outside the quota, or 1 if that is unknown. If it is nonzero
+	// and the disk is full, the op fails and the other ops are committed without it.
+	extraSize int64
 	apply     func(c *change) error // must not change anything if it returns an error
 
 	canWait     bool // the op may be delayed to share a commit; see store.CommitDelay
@@ -29,15 +31,16 @@ type op struct {
 }
 
 // A change is a write transaction in progress, and its methods implement all modifications of the file. It works on
-// copies of the receivers' states and of the totals, which replace those in the Outbox only if the commit succeeds.
+// copies of the receivers' states and of the totals. The copies replace the Outbox's values only if the commit
+// succeeds.
 type change struct {
 	o  *Outbox
 	tx kv.Tx
 	totals
-	inPlace bool              // cover records with tombstones instead of deleting or moving them
+	inPlace bool              // write tombstones instead of deleting or moving records
 	states  map[string]*state // a nil value deletes the receiver
-	after   []func()          // see then
-	logs    []func()          // see log
+	after   []func()          // run after the commit, with o.mu held
+	logs    []func()          // run after the commit, with no lock held
 
 	ended       []ID // IDs of the jobs that this change finishes
 	foundDamage bool
@@ -66,7 +69,7 @@ type totals struct {
 	resultsSize  int64
 	oldestResult instant // 0 if there are no results
 
-	tombstones int   // see tombstone
+	tombstones int   // number of tombstones in the file
 	fileSize   int64 // file size up to the highest page ever used
 }
 
@@ -248,7 +251,8 @@ func (o *Outbox) commitLoop() {
 			if canWait {
 				delay.Committed(begun)
 			}
-			if waited && o.pending == 0 && backoff.Delay() > 2*reclaimBackoff.Min { // the queues are now empty, so a reclaim that failed may succeed
+			// The queues are now empty, so a reclaim that failed earlier may succeed.
+			if waited && o.pending == 0 && backoff.Delay() > 2*reclaimBackoff.Min {
 				reclaimAt, backoff = time.Time{}, reclaimBackoff
 			}
 		case closed:
@@ -268,7 +272,6 @@ func (o *Outbox) commitLoop() {
 	}
 }
 
-// allOpsCanWait reports whether there are queued ops and all of them may be delayed.
 func (o *Outbox) allOpsCanWait() bool {
 	o.mu.Lock()
 	defer o.mu.Unlock()
@@ -355,7 +358,6 @@ func (o *Outbox) commitOnce(ops []*op, inPlace bool) error {
 	})
 }
 
-// commit runs fn in a transaction, and commits it unless fn returns an error.
 func (o *Outbox) commit(fn func(*change) error) error {
 	var c *change
 	committed, err := o.update(func(tx kv.Tx) error {
