@@ -52,7 +52,7 @@ func (s *Socket) Dial(url string) error {
 	return nil
 }
 
-// startDialing runs d in the background until ctx is done. The caller holds s.endpoints, or is following.run.
+// startDialing runs d in the background until ctx is done. It is called from following.run, or under s.endpoints.
 func (s *Socket) startDialing(ctx context.Context, d *dialing) {
 	d.s, d.since = s, time.Now()
 	d.ctx, d.end = context.WithCancelCause(ctx)

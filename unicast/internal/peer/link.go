@@ -73,6 +73,7 @@ type Link struct {
 	openedAt  time.Time
 }
 
+// newLinkLocked returns a new link to n. Pool.mu is held.
 func newLinkLocked(p *Pool, n *peer, kind Kind, ep codec.Endpoint) *Link {
 	l := &Link{
 		Endpoint: ep, pool: p, peer: n, kind: kind,

@@ -139,7 +139,7 @@ func (p *Pool) updatePresence(set map[string]codec.Endpoint) {
 	p.changed.Notify()
 }
 
-// noteGoneLocked records the time at which a previously called node went missing from the Directory.
+// noteGoneLocked records the time at which a previously called node went missing from the Directory. Pool.mu is held.
 func (n *peer) noteGoneLocked() {
 	if n.called && n.gone.IsZero() {
 		n.gone = time.Now()
