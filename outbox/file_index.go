@@ -41,8 +41,7 @@ func parseTimeKey(k []byte) (at instant, id ID, ok bool) {
 	return instant(binary.BigEndian.Uint64(k)), id, ok
 }
 
-// An index is a bucket of keys without values, and can be rebuilt from the records in other buckets. The buckets for
-// jobs and their indexes are created on first use.
+// growingBucket returns a bucket that is tuned for appends, and creates it if necessary.
 
 func growingBucket(tx kv.Tx, name []byte) kv.Bucket {
 	b := tx.EnsureBucket(name)
@@ -50,7 +49,6 @@ func growingBucket(tx kv.Tx, name []byte) kv.Bucket {
 	return b
 }
 
-// firstKey returns the first key of b that is at or after from, or nil.
 func firstKey(b kv.Bucket, from []byte) []byte {
 	for k := range b.Pairs(from) {
 		return k
@@ -75,8 +73,8 @@ func keysUntil(tx kv.Tx, name []byte, last instant, limit int) (keys [][]byte) {
 	return keys
 }
 
-// verifyIndex rebuilds an index unless it contains exactly the keys that wanted passes to add, in any order. It
-// returns the number of keys that the index had.
+// verifyIndex rebuilds an index, a bucket of keys without values, if its keys differ from the expected ones. wanted
+// must call add for each expected key, in any order. The result is the number of keys that the index had.
 func (c *change) verifyIndex(name []byte, wanted func(add func(key []byte))) (had uint64) {
 	var sum uint64
 	for k := range c.tx.Bucket(name).Pairs(nil) {

@@ -58,7 +58,8 @@ func (o *Outbox) loadOnce(inPlace bool) error {
 		c.write()
 		return nil
 	})
-	// A full disk is harmless if the commit only saves the clock. Any repair would have logged a message.
+	// A full disk is harmless if the commit only saves the clock. That is the case if c.logs is empty, because every
+	// repair logs a message.
 	if errors.Is(err, ErrDiskFull) && !isNew && len(c.logs) == 0 {
 		err = nil
 	}
@@ -91,7 +92,7 @@ func (c *change) loadJobs() {
 }
 
 // loadQueue reads the state and every record of a receiver, and dead-letters the damaged records. covered is the
-// receiver's highest sequence number under a tombstone, or 0.
+// receiver's highest sequence number that has a tombstone, or 0.
 func (c *change) loadQueue(node string, covered uint64) {
 	st, err := decodeState(node, c.tx.Bucket(bucketReceivers).Get([]byte(node)))
 	err = cmp.Or(err, codec.ValidTarget(node))
@@ -151,7 +152,7 @@ func (c *change) rebuildState(node string, covered uint64) (st state) {
 			st.stream, st.next, st.offered = r.stream, s.Seq+1, s.Seq+1
 		}
 	}
-	// A new message must not get a number that a tombstone covers.
+	// A new message must not reuse a sequence number that has a tombstone.
 	if covered > 0 && covered >= st.next {
 		if st.next == 0 {
 			st.stream, st.acked = newStream(), covered
@@ -164,8 +165,8 @@ func (c *change) rebuildState(node string, covered uint64) (st state) {
 	return st
 }
 
-// restartExpiry resets the TTL of every message. It is used when the saved clock is damaged, so that no message is
-// known to have expired.
+// restartExpiry restarts the TTL of every message. It is used when the saved clock is damaged, because the elapsed time
+// is then unknown.
 func (c *change) restartExpiry() {
 	c.tx.DeleteBucket(bucketExpiry)
 	c.tx.EnsureBucket(bucketExpiry)

@@ -26,10 +26,12 @@ import (
 //
 // In a shared outbox, flagOrigin adds origin-length:2 origin after those fields.
 type record struct {
-	stream  codec.OutboxStream // the stream at the time of Put, for rebuilding a damaged state; for a group, the message's unique ID
-	put     time.Time          // system time, for display only
-	ttl     time.Duration      // 0 means no limit
-	expires instant            // 0 means never
+	// stream is the receiver's stream at the time of Put, from which a damaged state can be rebuilt. In a message for a
+	// group, it is the message's unique ID instead.
+	stream  codec.OutboxStream
+	put     time.Time     // system time, for display only
+	ttl     time.Duration // 0 means no limit
+	expires instant       // 0 means never
 	topic   string
 	key     string
 	body    []byte
@@ -81,8 +83,8 @@ func recordFormat(value []byte) int {
 	return jobFormat
 }
 
-// checksumScope returns the version in a record's header, and the key that its checksum covers in addition to the
-// content. The key differs for each format, so that an older release dead-letters a newer record instead of
+// checksumScope returns the version for a record's header, and the key that the record's checksum covers in addition to
+// the content. The key differs for each format, so that an older release sees a newer record as damaged instead of
 // misreading it.
 func (id ID) checksumScope(value []byte) (version byte, key string) {
 	switch recordFormat(value) {
@@ -176,8 +178,8 @@ func (r *record) cutExtension(format int) (err error) {
 	return err
 }
 
-// jobIDOf returns the user-visible ID of the record stored at seqID. It skips the checksum, so it is fast and also
-// works for a record with a damaged body.
+// jobIDOf returns the user-visible ID of the record stored at seqID. It does not verify the checksum, so it is fast and
+// also works for a record with a damaged body.
 func jobIDOf(seqID ID, value []byte) ID {
 	if recordFormat(value) != jobFormat {
 		return seqID
@@ -212,7 +214,7 @@ func queued(tx kv.Tx, id ID) stored {
 	return recordInFile(tx, id)
 }
 
-// recordInFile is like queued, but also finds a record that a tombstone covers.
+// recordInFile is like queued, but ignores tombstones.
 func recordInFile(tx kv.Tx, id ID) stored {
 	return stored{id, store.SeqKey(id.Seq), queueOf(tx, id.Node).Get(store.SeqKey(id.Seq))}
 }
@@ -230,7 +232,7 @@ func records(tx kv.Tx, node string, first []byte) iter.Seq[stored] {
 	}
 }
 
-// recordsInFile is like records, but includes the records that tombstones cover.
+// recordsInFile is like records, but ignores tombstones.
 func recordsInFile(tx kv.Tx, node string, first []byte) iter.Seq[stored] {
 	return func(yield func(stored) bool) {
 		for k, v := range queueOf(tx, node).Pairs(first) {

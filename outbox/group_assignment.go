@@ -12,9 +12,9 @@ import (
 	"github.com/parley-mesh/parley/outbox/internal/store"
 )
 
-// bucketAssignments maps an idKey to an assignment. It is created with the first message for a group. A job keeps its
-// failure count there while it is delayed or a dead letter. A message for a node has an entry only if it may have
-// been handled or has free starts.
+// bucketAssignments maps an idKey to an assignment. The bucket is created with the first message for a group. A job
+// keeps its entry, with the failure count, while it is delayed or a dead letter. A message for a node has an entry only
+// if it may have been handled or has a nonzero freeStarts.
 var bucketAssignments = []byte("assignments")
 
 // An assignment is the persistent delivery state of a group message. The member is recorded before the message is
@@ -25,7 +25,7 @@ type assignment struct {
 	attempt              uint64
 	failures             uint32
 	uncertainty          uncertainty
-	uncertainBeforeRetry bool   // may have been handled before Retry requeued it; does not affect delivery
+	uncertainBeforeRetry bool   // an attempt before Retry may have taken effect; does not affect delivery
 	text                 string // the outcome of the last attempt
 
 	crashes crashState
@@ -34,8 +34,8 @@ type assignment struct {
 	// such as those that a crash or a shutdown interrupted.
 	freeStarts uint32
 
-	// retryAt is when the backoff after the last attempt expires, or 0. Only a replicated outbox stores it, because
-	// older releases cannot read it. Without it, frequent failovers would use up a job's attempts.
+	// retryAt is when the backoff after the last attempt expires, or 0. Storing it keeps frequent leader changes from
+	// using up a job's attempts. Only a replicated outbox stores it, because older releases cannot read the field.
 	retryAt instant
 }
 
@@ -47,13 +47,14 @@ type uncertainty uint8
 const (
 	notHandled      uncertainty = iota
 	possiblyHandled             // an attempt may have taken effect, although its handler did not report success
-	outcomeLost                 // in addition, the member never reported the outcome of that attempt
+	outcomeLost                 // like possiblyHandled, but the member never reported the outcome
 )
 
 // raise increases d to at least level. A later attempt cannot resolve the uncertainty about an earlier one.
 func (d *uncertainty) raise(level uncertainty) { *d = max(*d, level) }
 
-// These are the assignment flags. Releases up to 0.4 read any flag as flagLost, and 0.5 ignores the last two.
+// These are the assignment flags. Releases up to 0.4 read any flag as flagLost. Release 0.5 ignores flagCrashedOnce and
+// flagFreeStarts.
 const (
 	flagLost = 1 << iota
 	flagPossiblyHandled
@@ -65,7 +66,8 @@ const (
 	flagFreeStarts // the text ends with freeStartsLabel and a decimal number
 )
 
-// freeStartsLabel is human-readable because older releases display the field as part of the text.
+// freeStartsLabel introduces the stored freeStarts count. It is human-readable because older releases display it as
+// part of the text.
 const freeStartsLabel = "; free starts: "
 
 const assignmentSize = 8 + 8 + 4 + 1 + 1
@@ -171,8 +173,8 @@ func (c *change) takeAssignment(id ID) assignment {
 	return a
 }
 
-// deliverable returns a copy of an unassigned message if it is eligible for another attempt. Otherwise it
-// dead-letters the message, if it is still queued, and returns nil.
+// deliverable returns a copy of an unassigned message if it may have another attempt. Otherwise it returns nil, and
+// dead-letters the message if it is still queued.
 func (c *change) deliverable(id ID, a assignment) *record {
 	s := queued(c.tx, id)
 	if s.value == nil {
@@ -200,9 +202,10 @@ func (c *change) deliverable(id ID, a assignment) *record {
 	return nil
 }
 
-// isCrashSensitive reports whether a message must not be prefetched, and must keep its slot until its receipt is on
-// disk. This prevents a member's crash from dead-lettering a job that was only waiting there, unless a long TTL was
-// about to expire. It also means that a job that crashes its members affects the jobs behind it only once.
+// isCrashSensitive reports whether a message needs extra protection against a member's crash. Such a message is not
+// prefetched, and keeps its slot until its receipt is on disk. A crash therefore cannot dead-letter a job that was only
+// waiting on the member, unless a long TTL was about to expire. Also, a job that crashes its members affects the jobs
+// behind it only once.
 func (o *Outbox) isCrashSensitive(r *record, a assignment) bool {
 	isLastAttempt := int64(a.failures)+1 >= r.attemptLimit(o.cfg.groupAttempts)
 	mayMissFailOver := r.expires > 0 && r.expires.sub(o.clock.now())/2 <= o.cfg.FailOver

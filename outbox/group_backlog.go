@@ -12,8 +12,10 @@ import (
 )
 
 const (
-	maxFeeds  = 1024 // backlogs per group that can wait for a member concurrently; others are queued
-	maxProbes = 16   // consecutive deferrals after which a whole topic backs off; also its concurrency limit while it does
+	maxFeeds = 1024 // backlogs per group that can wait for a member concurrently; others are queued
+	// maxProbes is the number of consecutive deferrals after which a whole topic backs off. It also limits the topic's
+	// concurrent attempts while the deferrals continue.
+	maxProbes = 16
 )
 
 // A topicState holds the backlogs and the backoff of one topic in a pool. Each topic has one topicState for new
@@ -42,11 +44,11 @@ type topicKey struct {
 type backlogKey struct {
 	avoid          string // sorted names of the members to avoid
 	crashSensitive bool   // see isCrashSensitive
-	suspect        bool   // see crashState.needsIsolation
+	suspect        bool   // the messages must run in isolation; see crashState
 }
 
-// A backlog lists the messages of a topicState that are ready to send and have the same routing constraints. It
-// offers them to the Messenger through a unicast.Feed. Outbox.mu guards it.
+// A backlog lists a topic's messages that are ready to send and have the same routing constraints. It offers them to
+// the Messenger through a unicast.Feed. Outbox.mu guards it.
 type backlog struct {
 	key        backlogKey
 	topicState *topicState
@@ -54,7 +56,7 @@ type backlog struct {
 	messages   []dueMessage // in sending order; some may no longer be queued
 	bytes      int
 	supply     *openFeed // nil if no message is on offer
-	blocked    bool      // the backlog is in pool.blocked
+	blocked    bool      // the backlog is in pool.blocked, waiting for task or feed capacity
 }
 
 type dueMessage struct {
@@ -65,7 +67,6 @@ type dueMessage struct {
 	result         bool // a caller may be waiting for the result
 }
 
-// An openFeed is the unicast.Feed of a backlog.
 type openFeed struct {
 	feed    *unicast.Feed
 	offered int // messages offered to the feed and not yet pulled
@@ -90,7 +91,7 @@ func (ts *topicState) backlogOf(m dueMessage, avoid []string) *backlog {
 // pushLocked adds a message to the end of b. o.mu is held.
 func (p *pool) pushLocked(b *backlog, m dueMessage) { p.insertLocked(b, len(b.messages), m) }
 
-// putBackLocked reinserts a message that a busy member has rejected at its original position. o.mu is held.
+// putBackLocked returns a message to its original position in b, after a busy member has rejected it. o.mu is held.
 func (p *pool) putBackLocked(b *backlog, m dueMessage) {
 	at := 0
 	for at < len(b.messages) && b.messages[at].seq < m.seq {
@@ -193,12 +194,13 @@ func (p *pool) pull(b *backlog, s *openFeed, claim *unicast.Claim) {
 	}
 	member := claim.Member() // call this under the lock, so that the member receives the messages in backlog order
 	endIsolation := t.beginIsolationLocked(member)
-	o.tasks.Add(1) // safe, because Close is still waiting for the pool's goroutine
+	o.tasks.Add(1) // cannot race with Wait, because Close is still waiting for the pool's goroutine
 	o.mu.Unlock()
 	defer o.tasks.Done()
 
 	finish := t.send(claim)
-	o.tasks.Go(func() { // not on the Messenger's goroutine, since the Messenger may close first
+	// Finish in a separate goroutine, because the Messenger, which called pull, may close first.
+	o.tasks.Go(func() {
 		await.GrowStack()
 		finish()
 		t.end()
@@ -230,15 +232,15 @@ func (p *pool) bindOldestLocked(b *backlog) *task {
 	return nil
 }
 
-// noteGoneLocked records that a message has left its group's queue, so that no slot or commit is wasted on it. This
-// is only an optimization, because its task would detect that too. o.mu is held.
+// noteGoneLocked records that a message has left its group's queue, so that no slot or commit is wasted on it. This is
+// only an optimization, because the message's task also checks. o.mu is held.
 func (o *Outbox) noteGoneLocked(id ID) {
 	q := o.queues[id.Node]
 	if q == nil || q.pool == nil || q.pool.bound[id.Seq] != nil {
 		return
 	}
 	p := q.pool
-	if p.gone == nil || len(p.gone) > 2*p.due { // most entries are for messages that were in no backlog
+	if p.gone == nil || len(p.gone) > 2*p.due { // discard stale entries, for messages that were in no backlog
 		p.gone = make(map[uint64]bool)
 	}
 	p.gone[id.Seq] = true
