@@ -10,7 +10,7 @@ import (
 	"github.com/parley-mesh/parley/internal/control/api"
 )
 
-// An attempt makes one try of a call over the client's current session.
+// An attempt tries a call once, over the client's current session.
 type attempt func(context.Context, *agentconn.SharedSession) error
 
 // call is like await, but applies the default timeout, and makes Shutdown wait for the attempts.
@@ -29,9 +29,8 @@ func (c *Client) call(ctx context.Context, unsent string, try attempt) error {
 	})
 }
 
-// await runs try, and retries it while the agent is unavailable and the attempt cannot have had any effect. It
-// returns nil or an *Error. unsent is the outcome to report if no attempt is made, and is empty for a call without a
-// message.
+// await runs try, and retries while the agent is unavailable, provided that the attempt cannot have had any effect. It
+// returns nil or an *Error. unsent is the outcome to report if no attempt is made. Calls that send no message pass "".
 //
 // A shutdown of the client interrupts the wait for the agent, but not an attempt that is in progress.
 func (c *Client) await(ctx context.Context, unsent string, try attempt) error {
@@ -95,7 +94,7 @@ type activeCalls struct {
 	changed  await.Notifier
 }
 
-// enter registers a call, which must then call leave. It returns false after close.
+// enter registers a call. If it returns true, the caller must call leave. It returns false after close.
 func (a *activeCalls) enter() bool {
 	a.mu.Lock()
 	defer a.mu.Unlock()

@@ -20,9 +20,9 @@ import (
 const (
 	defaultTimeout = 5 * time.Second
 
-	// The agent often knows that a message was not delivered, whereas the client alone would have to report an
-	// unknown outcome. To receive that report even on a busy machine, a call tells the agent to give up early, by at
-	// most reserve, and itself waits until grace after the deadline.
+	// After a timeout, only the agent can tell that a message was not delivered. So that its report arrives in time, a
+	// call tells the agent to give up as much as reserve before the deadline. The call itself waits until grace after
+	// the deadline.
 	reserve = 250 * time.Millisecond
 	grace   = 50 * time.Millisecond
 )
@@ -58,10 +58,10 @@ type Client struct {
 	link    *agentconn.Link
 	timeout time.Duration
 	log     *slog.Logger
-	quiet   *ratelog.Log // for warnings that every call may repeat
+	quiet   *ratelog.Log // rate-limits warnings that every call could repeat
 
-	// These contexts are the two stages of closing. accepting is canceled when streams and waits must fail with
-	// ErrClosed, and open is canceled later, when the calls in flight must fail too.
+	// The client closes in two stages. accepting is canceled first, which makes streams and waits fail with ErrClosed.
+	// open is canceled later, which also fails the calls in flight.
 	accepting, open      context.Context
 	stopAccepting, close context.CancelFunc
 

@@ -35,8 +35,8 @@
 //
 // # Agent restarts
 //
-// The agent may start after the program, and may restart at any time. A call waits for the agent until its deadline,
-// and the client resends a message that may have been delivered only if it is a [Client.Put] with a [Key], or is
-// [Idempotent]. Running jobs continue. Listeners, subscriptions, event streams and map watches resume automatically,
-// and report the gap through [OnLagged], [EventResync] and [Change.Ready].
+// The agent may start after the program, and may restart at any time. A call waits for the agent until its deadline. A
+// message that may have been delivered is resent only if it is [Idempotent], or is a [Client.Put] with a [Key]. Running
+// jobs continue. Listeners, subscriptions, event streams and map watches resume automatically, and report the gap
+// through [OnLagged], [EventResync] and [Change.Ready].
 package client

@@ -94,8 +94,8 @@ type Error struct {
 	// Message describes what failed and how to fix it. It can contain text from a remote handler.
 	Message string
 
-	// ExitCode and Output are the exit code and the standard output of a request's handler, if that is a command
-	// and has failed. They are zero for other errors, and if the agent or the receiver is too old to report them.
+	// ExitCode and Output are the exit code and standard output of a command that failed while handling a request. They
+	// are zero for other errors, and if the agent or the receiver is too old to report them.
 	ExitCode int
 	Output   []byte
 

@@ -37,7 +37,7 @@ type Job struct {
 	At       time.Time // when a delayed job starts
 	Ended    time.Time // when it reached a final state
 
-	// MaybeHandled reports whether a handler of a job that is not done may have run without reporting its outcome.
+	// MaybeHandled reports, for a job that is not done, whether a handler may have run without reporting its outcome.
 	MaybeHandled bool
 }
 
@@ -45,8 +45,9 @@ type Job struct {
 // delivers it at least once, even if the receiver is down now or either node crashes. The agent must have a data
 // directory or, for a group, a shared outbox. Warnings, such as a topic without a listener, go to Config.Logger.
 //
-// to is a node or a group, as for [Client.Send]. The ID is valid at this agent, and at all that share its outbox.
-// With a [Key], Put is retried automatically if the agent crashes, and is safe to repeat after [ErrUnknownOutcome].
+// to is a node or a group, as for [Client.Send]. The ID is valid at this agent, and at all agents that share its
+// outbox. With a [Key], Put is retried automatically if the agent crashes, and is safe to repeat after
+// [ErrUnknownOutcome].
 func (c *Client) Put(ctx context.Context, to, topic string, body []byte, opts ...CallOption) (id string, err error) {
 	r, err := c.deliver(ctx, newOutgoing(api.KindOutbox, to, topic, body), opts)
 	if r.Stored.Warning != "" {
@@ -103,7 +104,6 @@ func (c *Client) JobResult(ctx context.Context, id string) ([]byte, error) {
 	return job.Result, publicError(ctx, withGoAdvice(job.CheckResult()))
 }
 
-// waitJob polls the agent until the job has finished.
 func (c *Client) waitJob(ctx context.Context, id string, withResult bool) (job api.Job, err error) {
 	if id == "" {
 		return job, errNoID()
@@ -128,7 +128,7 @@ func (c *Client) waitJob(ctx context.Context, id string, withResult bool) (job a
 				}
 			case ctx.Err() == context.DeadlineExceeded && job.ID != "":
 				return withGoAdvice(job.CheckResult()) // a timeout that describes the job's latest known state
-			case hasCode(err, api.CodeTimeout) && ctx.Err() == nil: // too many other calls were waiting for jobs
+			case hasCode(err, api.CodeTimeout) && ctx.Err() == nil: // this poll timed out behind other calls that wait for jobs
 			case err != nil:
 				return err
 			}

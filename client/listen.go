@@ -25,11 +25,11 @@ type Message struct {
 	Headers map[string]string
 	Body    []byte
 
-	// Attempt numbers the starts of a stored message, from 1. It includes those that a crash or a shutdown may have
-	// interrupted, but not those that returned [ErrNotNow]. It is 0 for other messages.
+	// Attempt is the number of this attempt at a stored message, from 1. Attempts that a crash or shutdown may have
+	// interrupted are counted, but those that returned [ErrNotNow] are not. It is 0 for other messages.
 	Attempt int
 
-	// JobID is the ID that the producer of a stored message received, as from [Client.Put]. It is empty for other
+	// JobID is the ID that [Client.Put] or its equivalent returned for a stored message. It is empty for other
 	// messages, and if the sender or the agent is too old to report it.
 	JobID string
 }
@@ -89,9 +89,9 @@ func HandlerTimeout(d time.Duration) ListenOption {
 	}}
 }
 
-// OnLagged sets a function that is called when messages were missed, before the next message is handled. missed is
-// their number if the handler was too slow. It is 0 after a reconnect, when any number of pushes, broadcasts or
-// published messages may have been missed. Reload any state that you derive from those messages.
+// OnLagged sets a function that is called when messages were missed, before the next message is handled. If the handler
+// was too slow, missed is the number of lost messages. After a reconnect, missed is 0, and any number of pushes,
+// broadcasts or published messages may have been lost. Reload any state that you derive from those messages.
 //
 // f occupies a slot while it runs. Without this option, missed messages are logged.
 func OnLagged(f func(missed int)) ListenOption {
@@ -101,9 +101,9 @@ func OnLagged(f func(missed int)) ListenOption {
 	}}
 }
 
-// Listen starts to handle the messages that are sent, requested, pushed, broadcast or stored for this node with a
-// topic that matches pattern. The pattern is a topic such as "price", or has wildcards as in "orders.*" and "*".
-// If several listeners on a node match a message, one of them receives it.
+// Listen registers h for this node's incoming messages whose topic matches pattern. That covers sends, requests,
+// pushes, broadcasts and stored messages. The pattern is a topic such as "price", or has wildcards as in "orders.*" and
+// "*". If several listeners on a node match a message, one of them receives it.
 //
 // Listen returns when the agent has registered the listener, and waits for the agent if necessary. ctx limits only
 // that wait. The listener then runs until it or the client is shut down or closed. Other nodes learn about its groups

@@ -17,7 +17,7 @@ import (
 	"github.com/parley-mesh/parley/internal/text/display"
 )
 
-// declineTime is how long a stopping listener waits for a response that the agent normally sends immediately.
+// declineTime is how long a stopping listener waits for the agent to confirm a registration or an abort.
 const declineTime = time.Second
 
 // Listener is an active listener or subscription. It registers with the agent again after each reconnect. Its methods
@@ -41,7 +41,7 @@ type Listener struct {
 	isWatched atomic.Bool           // Done has been called
 	stuckErr  atomic.Pointer[Error] // set if the listener was stopped because all of its handlers were stuck
 
-	// These contexts are the two stages of stopping. Each is canceled when its stage begins.
+	// The listener stops in two stages. Each context is canceled when its stage begins.
 	draining, aborting  context.Context
 	drain, requestAbort context.CancelFunc
 
@@ -121,7 +121,7 @@ func (l *Listener) run() {
 	}
 	close(l.detached)
 
-	if l.aborting.Err() == nil { // otherwise abort cancels the orphans, after counting them
+	if l.aborting.Err() == nil { // otherwise abort counts and cancels the remaining jobs
 		l.cancelOrphans(reasonDisconnected)
 	}
 	l.mu.Lock()
@@ -166,11 +166,12 @@ func (l *Listener) Close() error {
 	return err
 }
 
-// abort returns the unfinished messages to the agent and cancels the handlers. It waits up to wait for the agent to
-// confirm, so that the count of messages is complete. ctx is the context of the Shutdown that timed out, if any.
+// abort returns the unfinished messages to the agent and cancels the handlers. wait limits how long it waits for the
+// agent's confirmation, without which its count of unhandled messages may be too low. ctx is the context of the
+// Shutdown that timed out, if any.
 func (l *Listener) abort(ctx context.Context, wait time.Duration) error {
 	running, isFirst := l.beginAbort()
-	// The agent must learn of the abort first. Otherwise it would report the canceled handlers' errors as their results.
+	// Let the agent learn of the abort before the handlers are canceled, or it would record their errors as results.
 	var unconfirmed string
 	select {
 	case <-l.detached:

@@ -60,9 +60,8 @@ func (l *Listener) connect(started func()) error {
 	}
 }
 
-// nextRequest returns the frame that registers the listener. It first waits until the previous connection's messages
-// have started, so that the queue never holds more than one connection's window. It returns false if the listener
-// stops.
+// nextRequest returns the frame that registers the listener, or false if the listener stops. To keep the queue bounded
+// across reconnects, it first waits until the previous connection's queued messages have started.
 func (l *Listener) nextRequest() (*frame.FromClient, bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -106,7 +105,7 @@ func (c *connection) close() {
 
 const reasonDisconnected = "the connection to the agent was closed"
 
-// relayStop tells the agent about each stage of stopping. It returns when the connection is closed.
+// relayStop notifies the agent when the listener drains and when it aborts. It returns when the connection is closed.
 func (c *connection) relayStop() {
 	defer c.hangUp()
 	if !c.reached(c.draining) {
@@ -129,7 +128,7 @@ func (c *connection) relayStop() {
 	}
 }
 
-// reached waits for a stage of stopping. It returns false if the connection is closed first.
+// reached waits until stage is done. It returns false if the connection is closed first.
 func (c *connection) reached(stage context.Context) bool {
 	select {
 	case <-stage.Done():
@@ -177,7 +176,7 @@ func (c *connection) newTask(f *frame.FromAgent) *task {
 		ID: in.ID, Kind: in.Kind, From: in.From, Proven: in.Proven, Topic: in.Topic, Group: in.Group,
 		Headers: in.Headers.Map(), Body: in.Body, JobID: in.JobID, Attempt: in.Attempt,
 	}
-	if in.ID == "" { // the agent leaves the IDs of a streaming subscription to the client
+	if in.ID == "" { // the agent assigns no IDs for a streaming subscription
 		t.message.ID = c.nextMessageID()
 	}
 	if c.isSubscription {
