@@ -51,7 +51,7 @@ type Agent struct {
 	reloading sync.Mutex                 // serializes reloads, and blocks them until startup has finished
 	reloaded  atomic.Pointer[api.Reload] // result of the latest reload
 
-	tagsMu   sync.Mutex     // serializes changes to the tags
+	tagsMu   sync.Mutex
 	watchers sync.WaitGroup // goroutines that exit when ctx is cancelled
 
 	localOutbox  sharedoutbox.Store   // nil without a data directory
@@ -136,7 +136,9 @@ func (a *Agent) tags() map[string]string {
 func (a *Agent) Events(ctx context.Context) iter.Seq2[api.Event, error] {
 	both, cancel := context.WithCancel(ctx)
 	stop := context.AfterFunc(a.ctx, cancel)
-	release, _ := a.trackAll(both) // before subscribing, or each fetched leaf would appear to join; on error the events stop too
+	// Track the leaves before subscribing to events, or each fetched leaf would appear to join. If trackAll fails, the
+	// event stream closes too.
+	release, _ := a.trackAll(both)
 	context.AfterFunc(both, release)
 	events := a.Cluster.Events(both)
 	noWait, expire := context.WithCancel(ctx)

@@ -18,7 +18,9 @@ type CharterStep string
 const (
 	StepIdentify CharterStep = "identify" // the node proves its name and returns its local charter, without contacting others
 	StepRead     CharterStep = "read"     // the node queries the issuers
-	StepPublish  CharterStep = "publish"  // the node distributes the charter to all members, or only surveys them if the call has none
+	// In StepPublish the node distributes the signed charter to all members. If the call has no charter, the node only
+	// queries them.
+	StepPublish CharterStep = "publish"
 )
 
 // CharterCall is one step of a "parley ca" command.
@@ -40,5 +42,5 @@ type CharterAnswer struct {
 	Proof   []byte `json:"proof,omitempty"`   // the signature of the challenge
 	Revoked []byte `json:"revoked,omitempty"` // the published revocation lists
 
-	OutboxAt string `json:"outbox_at,omitempty"` // for StepRead: the host or the servers of the cluster's shared outbox
+	OutboxAt string `json:"outbox_at,omitempty"` // for StepRead: the nodes that store the cluster's shared outbox
 }

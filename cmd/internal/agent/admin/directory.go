@@ -45,11 +45,10 @@ type Directory struct {
 
 	mu      sync.Mutex
 	offers  map[string]*offering
-	overdue map[string][]string // by service, from the latest set of providers
+	overdue map[string][]string // the results of Overdue, by service
 	outage  bool                // an outage has been reported, and the recovery has not
 }
 
-// An offering is a handle to the goroutine that keeps a service advertised.
 type offering struct {
 	cancel context.CancelFunc
 	done   chan struct{}
@@ -87,7 +86,7 @@ func (d *Directory) Identity() *identity.Identity { return d.identity }
 // Close withdraws all services and stops all Providers iterations. It always returns nil, and may be called more than
 // once.
 func (d *Directory) Close() error {
-	d.mu.Lock() // no goroutine may be added to running after the cancellation
+	d.mu.Lock() // keeps goroutines from being added to d.running after the cancellation
 	d.cancel()
 	d.mu.Unlock()
 	d.running.Wait()
@@ -264,7 +263,7 @@ func (d *Directory) Lookup(node, service string) (codec.Endpoint, error) {
 	return endpointOf(at)
 }
 
-// view is an agent's set of providers. first marks the first set of a connection.
+// view is a set of providers received from the agent. first marks the first set after connecting.
 type view struct {
 	set   map[string]codec.Endpoint
 	first bool
@@ -329,7 +328,6 @@ func (d *Directory) keepConnected(ctx context.Context, try func(connected func()
 	})
 }
 
-// reportOutage reports that the agent is unreachable, unless that was reported already.
 func (d *Directory) reportOutage(f *api.Fault) {
 	d.mu.Lock()
 	reported := d.outage

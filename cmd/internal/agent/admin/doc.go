@@ -1,9 +1,9 @@
-// Package admin has the control socket's calls that need the node's own types: diagnostics, the charter, port
+// Package admin implements the control socket calls that depend on the node's own types: diagnostics, the charter, port
 // forwarding and SP sockets. They are separate from packages api and agentconn so that the public client does not
 // depend on those types.
 //
 // [Client] adds these calls to an agentconn.Client. A [Directory] lets a process that is not a node look up and
 // advertise services through the agent.
 //
-// The tests of agentconn that need a real server are also here, because only packages under cmd can import it.
+// The tests of agentconn that need a real server are also here, because only packages under cmd can import the server.
 package admin

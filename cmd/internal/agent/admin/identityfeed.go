@@ -25,8 +25,8 @@ func (c *Client) identityFeed(ctx context.Context) iter.Seq2[api.IdentityFeed, e
 	return agentconn.StreamOf[api.IdentityFeed](ctx, c.Client, http.MethodGet, api.PathIdentityFeed, nil)
 }
 
-// firstFeed returns the current feed. It returns an empty feed if the agent is of an older release that lacks the
-// endpoint.
+// firstFeed returns the agent's current revocations and charter. The result is empty if the agent is too old to report
+// them.
 func (c *Client) firstFeed(ctx context.Context) (api.IdentityFeed, error) {
 	for feed, err := range c.identityFeed(ctx) {
 		if lacksFeed(err) {
@@ -83,7 +83,7 @@ func (d *Directory) keepIdentity() {
 // reloadIdentity ignores errors, because the agent reads the same files and logs them.
 func (d *Directory) reloadIdentity() { _, _ = d.identity.Reload() }
 
-// followFeed applies the updates from one feed stream, until the stream closes or the gate pauses.
+// followFeed applies the agent's identity updates until the stream closes or g pauses traffic after a suspend.
 func (d *Directory) followFeed(g *gate.Gate, connected func()) {
 	ctx, cancel := context.WithCancel(d.ctx)
 	watched := make(chan struct{})

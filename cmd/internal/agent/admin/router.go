@@ -21,8 +21,8 @@ func (d *Directory) Router() underlay.Router { return router{d} }
 
 type router struct{ d *Directory }
 
-// Dial also returns underlay.ErrDirect if the agent is unreachable, or is of an older release that does not dial for
-// other processes.
+// Dial connects through the agent. It returns underlay.ErrDirect if the caller should dial directly, including when the
+// agent is unreachable or too old to dial for other processes.
 func (r router) Dial(ctx context.Context, node, service, address string) (net.Conn, error) {
 	q := url.Values{api.ParamNode: {node}, api.ParamService: {service}, api.ParamEndpoint: {address}}
 	if deadline, ok := ctx.Deadline(); ok {
@@ -68,8 +68,8 @@ func (d *Directory) dialService(ctx context.Context, q url.Values, protocol stri
 	return conn, nil
 }
 
-// closedPollInterval is how often a connection passed by the agent is checked for having been closed. The connection
-// is not wrapped, so its Close cannot be intercepted.
+// closedPollInterval is how often closeWhenLost checks whether its connection has been closed. The connection is not
+// wrapped, so Close cannot be intercepted.
 const closedPollInterval = 2 * time.Second
 
 // closeWhenLost closes conn if the agent signals on control that the route is lost. It also returns when conn,

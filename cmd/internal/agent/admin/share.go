@@ -79,7 +79,6 @@ func (l *sharedListener) acceptPassed(answered func()) {
 	})
 }
 
-// stop is called by Close.
 func (l *sharedListener) stop() {
 	l.d.shared.CompareAndDelete(l.port, l)
 	l.cancel()

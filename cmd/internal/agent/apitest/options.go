@@ -28,7 +28,7 @@ type OptionCase struct {
 	Node    string
 	Options map[string]any
 	Want    string
-	Except  map[string]string // overrides Want for "command", "gateway", "frame", "go", "python" or "javascript"
+	Except  map[string]string // overrides Want by entry point: "command", "gateway", "frame", "go", "python" or "javascript"
 }
 
 func OptionCases(t testing.TB) []OptionCase {
