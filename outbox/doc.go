@@ -78,10 +78,10 @@
 //   - stopped or restarted without committing the message, or
 //   - does not respond for Config.FailOver.
 //
-// A message therefore takes effect at most once on each member and at least once in the group. After a failover, the
-// message is retried in isolation: no other group message runs on its new member. A lost attempt counts as a failure
-// only if it was isolated. A graceful shutdown causes neither isolation nor a failure. [Options.Once] disables second
-// attempts.
+// A message therefore takes effect at most once on each member and at least once in the group. After two consecutive
+// attempts are lost in this way, the message is retried in isolation from other group messages. A lost attempt counts
+// as a failure only if it was isolated. A graceful shutdown normally causes neither isolation nor a failure.
+// [Options.Once] disables second attempts.
 //
 // To keep handler slots from waiting for the disk, messages are prefetched, and the next one starts while the previous
 // one is being committed. A crash of the member therefore also affects the messages that were prefetched, and repeats

@@ -24,8 +24,8 @@ func attemptAt(tx kv.Tx, s stored) *attempt {
 	return newAttempt(s.Seq, &r, a)
 }
 
-// watchReceipt returns a function that reports whether the message's current member may have been told since then to
-// discard its receipt. A member without the receipt responds as if the job had never started.
+// watchReceipt returns a function that reports whether the member may have discarded its receipt for the message since
+// watchReceipt was called. A member without the receipt responds as if the job had never started.
 func (o *Outbox) watchReceipt(id ID) (mayBeForgotten func() bool) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
@@ -40,7 +40,7 @@ func (o *Outbox) watchReceipt(id ID) (mayBeForgotten func() bool) {
 type cancelOutcome uint8
 
 const (
-	notCancelled cancelOutcome = iota // or the outcome is unknown
+	notCancelled cancelOutcome = iota // the cancellation failed, or its outcome is unknown
 	handlerStopped
 	neverStarts
 )

@@ -9,13 +9,14 @@ type crashState uint8
 const (
 	noCrash crashState = iota
 
-	// crashedOnce runs as an ordinary job, because most crashes are not caused by any job.
+	// crashedOnce means that the job still runs normally, because most crashes are not caused by any job.
 	crashedOnce
 
-	// isolated runs alone in its worker for up to delivery.IsolationLimit, so that a crash can be attributed to it.
+	// isolated means that the job runs alone in its worker for up to delivery.IsolationLimit, so that a crash can be
+	// attributed to it.
 	isolated
 
-	// isolatedToEnd runs alone without a time limit, because its worker crashed after the limit.
+	// isolatedToEnd means that the job runs alone until it finishes, because its worker crashed after that limit.
 	isolatedToEnd
 )
 
@@ -32,8 +33,9 @@ func (a *assignment) noteCrash(at *attempt) {
 	a.freeStarts++
 }
 
-// maxFreeStarts is the number of free starts after which a graceful shutdown is treated like a crash. Otherwise a job
-// that makes its workers shut down, for example by failing their health checks, would be retried forever.
+// maxFreeStarts is the value of assignment.freeStarts at which a graceful shutdown starts to count as a crash.
+// Otherwise a job that makes its workers shut down, for example by failing their health checks, would be retried
+// forever.
 const maxFreeStarts = 20
 
 func (a *assignment) noteShutdown(at *attempt) {

@@ -18,7 +18,8 @@ import (
 // A first isolation expires after delivery.IsolationLimit, so that a hung suspect does not block the worker.
 
 const (
-	// isolationBurst is how long a member runs suspects back to back, which avoids draining its worker for each one.
+	// isolationBurst is how long a member may run suspects back to back, without draining its worker again for each
+	// one.
 	isolationBurst = 10 * time.Second
 
 	// isolationGap is the time between two bursts on a member, during which ordinary jobs get its slots. It exceeds
@@ -29,7 +30,6 @@ const (
 	suspectPause = time.Second
 )
 
-// isolation is a pool's state for scheduling suspects.
 type isolation struct {
 	suspects map[uint64]struct{}      // by sequence number; only for monitoring
 	members  []string                 // members that are running a suspect
@@ -83,8 +83,8 @@ func (p *pool) avoidedByLocked(b *backlog) []string {
 	return slices.Clone(p.isolation.members)
 }
 
-// admitSuspectLocked reports whether member may receive a suspect. A feed falls back to the members that it should
-// avoid, and would immediately choose the same one again, so a refusal pauses all suspects. o.mu is held.
+// admitSuspectLocked reports whether member may receive a suspect. If member is already running one, all suspects wait
+// for suspectPause, because the feed would otherwise pick that member again immediately. o.mu is held.
 func (p *pool) admitSuspectLocked(member string) bool {
 	if !p.isolation.isAt(member) {
 		return p.maySpreadIsolationLocked() // several backlogs may have offered a suspect concurrently
@@ -112,14 +112,15 @@ func (p *pool) reofferSuspectsLocked() {
 	}
 }
 
-// beginIsolationLocked keeps other suspects away from member if the job of t is a suspect, until its isolation
-// expires. The caller must call end after the attempt. o.mu is held.
+// beginIsolationLocked marks member as running a suspect if t's job is one. The member then gets no other suspect until
+// the attempt finishes or its isolation expires. The caller must call end after the attempt. o.mu is held.
 func (t *task) beginIsolationLocked(member string) (end func()) {
 	if !t.crashes.needsIsolation() {
 		return func() {}
 	}
 	x := &t.isolation
-	// An expired suspect may hang, so only an isolatedToEnd job waits for it. Other suspects run alongside it.
+	// A suspect whose isolation has expired may be hung. Only an isolatedToEnd job waits for it; other suspects run
+	// alongside it.
 	t.runsAlone = t.crashes == isolatedToEnd || !slices.Contains(x.expired, member)
 	x.members = append(x.members, member)
 	t.reofferSuspectsLocked()

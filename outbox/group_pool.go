@@ -57,7 +57,7 @@ type pool struct {
 	tasks     int
 	bound     map[uint64]*task  // by sequence number
 	retries   map[uint64]*retry // by sequence number
-	gone      map[uint64]bool   // see noteGoneLocked
+	gone      map[uint64]bool   // messages that have left the queue but may still be in a backlog
 	isolation isolation
 
 	serverRejectedAt time.Time // see countsAsFailure
@@ -105,8 +105,8 @@ func (p *pool) end() {
 	}
 }
 
-// updateMembers refreshes and returns the group's members. If any of them is not in known, it retries the deferred
-// messages.
+// updateMembers refreshes and returns the group's members. If there is a member that is not in known, the deferred
+// messages are retried immediately.
 func (p *pool) updateMembers(known []string) []string {
 	members := p.o.groups.members(p.q.node)
 	p.o.mu.Lock()
@@ -179,7 +179,7 @@ func (p *pool) add(m dueMessage, r *record, a assignment) {
 	}
 	p.isolation.track(m)
 	switch {
-	case a.member != "": // only that member knows the outcome
+	case a.member != "": // resume an attempt that was in flight; only its member knows the outcome
 		t := p.newTaskLocked(m, p.topicStateLocked(topicKey{r.topic, false}))
 		t.at, t.since, t.resumed = newAttempt(m.seq, r, a), time.Now(), true
 		endIsolation := t.beginIsolationLocked(a.member)

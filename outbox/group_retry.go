@@ -12,8 +12,8 @@ import (
 // This file schedules retries. task.record computes the backoff after a failure, and change.deliverable enforces the
 // attempt limit.
 
-// A retry holds a pool's state for a message between attempts. Such a message has no task, so any number of them can
-// wait without blocking other messages. Outbox.mu guards it, unless a task has the message.
+// A retry holds a pool's state for a message between attempts. Such a message has no task, so any number of messages
+// can wait without blocking others. Outbox.mu guards a retry, except while a task has its message.
 type retry struct {
 	message    dueMessage
 	topicState *topicState // the topic's topicState for retries
@@ -23,7 +23,7 @@ type retry struct {
 	avoid      []string // members on which the message has not succeeded
 
 	// backoffEnd is when the backoff after the latest failed or lost attempt expires. It is zero if members have only
-	// rejected the message, which then counts as having waited for a worker the whole time.
+	// rejected the message. Such a message counts as waiting for a worker since it was queued.
 	backoffEnd time.Time
 }
 
@@ -67,8 +67,8 @@ func (p *pool) postponeLocked(t *task) {
 		delay = 0
 	case r.deferred && t.topicState == r.topicState:
 		delay = r.notNow.Next()
-		// Many consecutive deferrals indicate a problem with the whole topic. A few probes are then enough to detect
-		// recovery.
+		// Many consecutive deferrals indicate a problem with the whole topic. Pause the topic, and send only a few
+		// messages to detect its recovery.
 		r.topicState.rejections++
 		r.topicState.deferredAt = time.Now()
 		if r.topicState.rejections == 1 {

@@ -34,8 +34,8 @@ type task struct {
 
 	at      *attempt // nil if the message is unassigned
 	avoid   []string // members on which the message has not succeeded
-	resumed bool     // the attempt predates Open, and its start time is still unknown
-	canWait bool     // commits may be delayed, because no slot or caller waits for them
+	resumed bool     // the attempt began before Open, and its start time is still unknown
+	canWait bool     // commits may be delayed, because no handler slot or caller waits for them
 
 	runsAlone bool // the member is asked to isolate the message
 
@@ -63,9 +63,11 @@ type attempt struct {
 	once    bool
 	expires instant
 
-	aloneUntil  time.Time // the earliest time at which a limited isolation expires; zero if unknown or not isolated
-	rejected    bool      // the member rejected the job before any handler ran
-	unavailable bool      // the member was busy or unreachable
+	// aloneUntil is the earliest time at which the job may stop running alone on its member (see
+	// delivery.IsolationLimit). It is zero if that time is unknown or the job is not isolated.
+	aloneUntil  time.Time
+	rejected    bool // the member rejected the job before any handler ran
+	unavailable bool // the member was busy or unreachable
 }
 
 func newAttempt(seq uint64, r *record, a assignment) *attempt {
@@ -147,7 +149,7 @@ func (t *task) handleReply(reply []byte, failure *unicast.Error, final bool) {
 		t.rejected(failure.Err)
 	case errors.Is(failure, unicast.ErrClosed):
 		t.notSent(failure.Err)
-	default: // the Messenger avoids this member for a while
+	default: // the member is busy or unreachable, and the Messenger avoids it for a while
 		t.at.unavailable = true
 		t.record(codec.OutboxResult{State: codec.AttemptNotBegun, Text: failure.Err.Error()}, keepPosition)
 	}
@@ -168,13 +170,13 @@ func (t *task) notSent(cause error) {
 	t.pauseTopicLocked(t.topicState)
 }
 
-// rejected finishes an attempt at a member that would reject the message again. The message is then offered to each
-// of the other members.
+// rejected finishes an attempt that the member rejected and would reject again. The message is then offered to each of
+// the other members.
 func (t *task) rejected(cause error) {
 	t.at.rejected = true
 	isFailure := t.countsAsFailure(cause)
 	result := codec.OutboxResult{State: codec.AttemptNotBegun, Text: delivery.RejectionText(cause)}
-	repeated := slices.Contains(t.avoid, t.at.member) // the other members were busy or unreachable
+	repeated := slices.Contains(t.avoid, t.at.member) // chosen again because the other members were busy or unreachable
 	if !repeated {
 		t.avoid = append(slices.Clip(t.avoid), t.at.member)
 	}
@@ -194,8 +196,8 @@ func (t *task) rejected(cause error) {
 	}
 }
 
-// conclude records the result of an attempt that the member may have started. If the result is pending, it waits for
-// it first.
+// conclude records the result of an attempt that the member may have started. If result is pending, conclude first
+// waits for the final one.
 func (t *task) conclude(result codec.OutboxResult) {
 	if result.State == codec.AttemptPending {
 		result = t.awaitResult()
@@ -221,7 +223,8 @@ func (t *task) prepare(member string, level int) ([]byte, error) {
 	o := t.o
 	a := assignment{member: member, instance: o.instanceOf(member), attempt: o.nextAttempt()}
 	if a.instance == 0 && o.isReplicated() {
-		// Any instance would accept the job, so the next leader could not prevent it from starting late.
+		// Without an instance ID, any instance would accept the job, and the next leader could not stop it from
+		// starting late.
 		return nil, fmt.Errorf("%s is no longer available", member)
 	}
 	var r *record
@@ -253,8 +256,8 @@ func (t *task) prepare(member string, level int) ([]byte, error) {
 	return body, err
 }
 
-// nextAttempt returns the ID of a new attempt. A shared outbox counts up from a random number, so that a worker can
-// summarize each leader's closed attempts in a watermark that is below that leader's later attempts.
+// nextAttempt returns the ID of a new attempt. In a shared outbox, each leader counts up from a random number. A worker
+// can then record all of a leader's closed attempts as one watermark, which is below that leader's later attempts.
 func (o *Outbox) nextAttempt() uint64 {
 	if !o.isShared() {
 		return rand.Uint64()
@@ -289,7 +292,8 @@ func (t *task) isRunningLocked() bool { return !t.since.IsZero() && t.problem ==
 const deferTime = 2 * time.Second
 
 // mayBeDeferredAgainLocked reports whether the previous attempt was deferred and the current one started less than
-// deferTime ago. Without this check, a queue that no member serves would look busy during each attempt. o.mu is held.
+// deferTime ago. Such a job is not counted as running, or a queue that no member serves would look busy during each
+// attempt. o.mu is held.
 func (t *task) mayBeDeferredAgainLocked() bool {
 	r := t.retries[t.seq]
 	return r != nil && r.deferred && time.Since(t.since) < deferTime
@@ -305,7 +309,7 @@ func (t *task) setProblem(text string) {
 	t.problem = text
 }
 
-// record commits the result of the attempt. next applies if the message needs another attempt.
+// record commits the result of the attempt. If the message needs another attempt, next determines when.
 func (t *task) record(result codec.OutboxResult, next nextStep) {
 	o, at := t.o, t.at
 	var again bool
@@ -410,7 +414,7 @@ func (t *task) sleep(d time.Duration) {
 func (t *task) awaitResult() codec.OutboxResult {
 	defer t.setProblem("")
 	backoff := noReplyBackoff
-	var since time.Time // time of the first unanswered query, so that a suspend of this process does not count
+	var since time.Time // time of the first unanswered query; an earlier suspend of this process does not count
 	for t.ctx.Err() == nil && !t.o.removed(t.id()) {
 		if t.resumed {
 			t.fetchStartTime()
@@ -492,8 +496,8 @@ func (o *Outbox) queryResult(ctx context.Context, limit time.Duration, at *attem
 	return codec.ParseOutboxResult(body)
 }
 
-// canGiveUp reports whether there is any benefit in giving up on an unresponsive member. If no other member is
-// visible, this node may be the one that is partitioned.
+// canGiveUp reports whether to abandon the attempt at an unresponsive member. If no other member is visible, the task
+// normally keeps waiting, because this node may be the one that is partitioned.
 func (t *task) canGiveUp() bool {
 	return t.at.once || t.hasExpired() || t.hasMemberExcept(t.at.member)
 }
