@@ -54,9 +54,8 @@ func (j *storedJobs) begin(t *task) {
 	}
 }
 
-// finish remembers an answer that may be needed for a redelivery. That includes every success, because the agent does
-// not confirm answers. A failure is kept only if it could not be sent, because the next delivery is otherwise a new
-// attempt.
+// finish remembers the answer to a job, in case the job is redelivered. Successes are kept because the agent does not
+// confirm answers. A failure is kept only if it could not be sent; otherwise the next delivery is a new attempt.
 func (j *storedJobs) finish(t *task, a api.Answer) {
 	id := t.message.ID
 	if j.running[id] != t {
@@ -82,8 +81,8 @@ func (j *storedJobs) forget(id string) {
 	}
 }
 
-// held returns the IDs of the orphans, followed by those of the most recently finished jobs, up to recent of them.
-// The result is never nil.
+// held returns the IDs of the orphans, followed by those of the last finished jobs. recent limits the number of
+// finished jobs. The result is never nil.
 func (j *storedJobs) held(recent int) []string {
 	ids := []string{}
 	for id, t := range j.running {
@@ -120,7 +119,7 @@ func (j *storedJobs) resume(repeat *task) bool {
 	return true
 }
 
-// orphans counts the slots that are occupied by jobs that the agent does not know about.
+// orphans counts the running jobs that the agent does not know about.
 func (j *storedJobs) orphans() (n int) {
 	for _, t := range j.running {
 		if t.conn == nil {
@@ -146,8 +145,8 @@ func (l *Listener) cancelOrphans(reason string) {
 	}
 }
 
-// awaitOrphans runs while the connection is open and the listener has orphans. The agent considers the orphans' slots
-// free, so awaitOrphans hands back the jobs that are queued for those slots, which would otherwise block the
+// awaitOrphans waits for the orphans to be redelivered, and cancels them after orphanTime. The agent considers their
+// slots free and may send other jobs for them. awaitOrphans hands such jobs back, because they would block the
 // redelivery.
 func (c *connection) awaitOrphans() {
 	for start := time.Now(); c.hasOrphans() && await.Sleep(c.ctx, time.Second); {
@@ -160,7 +159,8 @@ func (c *connection) awaitOrphans() {
 			return isBlocked
 		})
 		if c.jobs.orphans() == c.opts.Slots && slices.ContainsFunc(c.queue, (*task).isMessage) {
-			start = time.Now() // restart the timeout, because the redelivery is stuck behind a queued message that waits for an orphan
+			// Restart the timeout, because a queued message that is waiting for an orphan's slot blocks the redelivery.
+			start = time.Now()
 		}
 		c.mu.Unlock()
 		if time.Since(start) > orphanTime {

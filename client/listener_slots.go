@@ -14,10 +14,9 @@ import (
 	"github.com/parley-mesh/parley/internal/control/api"
 )
 
-// This file runs the handlers of a Listener. The connection adds tasks to a queue, and up to Slots worker goroutines take
-// them in order. The connection therefore never waits for a handler, and always sees cancellations and redelivered jobs.
-// The agent bounds the queue: it sends an answering listener no more messages than it has slots, and a streaming
-// subscription a limited window.
+// This file runs the handlers of a Listener. The connection adds tasks to a queue, and up to Slots worker goroutines
+// take them in order. The connection therefore never waits for a handler, and always sees cancellations and redelivered
+// jobs. The agent bounds the queue, by the number of slots or, for a streaming subscription, by a flow-control window.
 //
 // A worker that takes a task starts the next worker if more tasks are waiting, and exits when the queue is empty. Slow
 // handlers thus get a goroutine each, while a batch of fast ones shares a few.
@@ -86,7 +85,6 @@ func (t *task) stop(cause error) {
 	}
 }
 
-// answer sends a to the agent, if the agent expects an answer.
 func (t *task) answer(a api.Answer) {
 	if t.conn != nil && t.seq != 0 {
 		t.conn.answer(t.seq, a)
@@ -130,11 +128,10 @@ func (l *Listener) startWorkerLocked() {
 	if len(l.queue) > 0 && l.workers < l.opts.Slots && !l.isWorkerStarting && !l.isReportingGap {
 		l.workers++
 		l.isWorkerStarting = true
-		go l.work() // run waits for it
+		go l.work() // Listener.run waits for the workers
 	}
 }
 
-// work runs tasks until the queue is empty.
 func (l *Listener) work() {
 	defer func() { // also runs if a handler calls runtime.Goexit
 		l.mu.Lock()
@@ -244,7 +241,7 @@ func (l *Listener) finish(t *task, a api.Answer) (isOverdue bool) {
 		l.mu.Unlock()
 		defer conn.stream.AwaitCapacity(conn.ctx)()
 		l.mu.Lock()
-		if t.conn == conn && conn.ctx.Err() != nil { // the connection closed and woke all waiting replies, so avoid copying them
+		if t.conn == conn && conn.ctx.Err() != nil { // the connection has closed; avoid copying a reply that cannot be sent
 			t.conn = nil
 		}
 	}
@@ -255,7 +252,7 @@ func (l *Listener) finish(t *task, a api.Answer) (isOverdue bool) {
 		l.stuck--
 	}
 	l.jobs.finish(t, a)
-	// The agent must not count an error that the abort has caused as the handler's failure.
+	// Do not report an error caused by the abort, which the agent would count as the handler's failure.
 	if a.Err == "" || !l.opts.Answer || !l.isInterrupted {
 		t.answer(a)
 	}
@@ -273,7 +270,8 @@ func (l *Listener) panicError(recovered any) error {
 
 func answerFor(reply []byte, err error) api.Answer {
 	if err == nil {
-		// The agent decides what an oversized reply means for each kind of message. One extra byte is enough for that.
+		// Truncate an oversized reply to one byte over the limit, so that the agent can still tell that it is too
+		// large.
 		return api.Answer{Reply: reply[:min(len(reply), api.MaxMessage+1)]}
 	}
 	text := cmp.Or(fmt.Sprint(err), "the handler failed") // unlike err.Error, Sprint survives a nil pointer in err

@@ -12,11 +12,11 @@ import (
 // limit.
 const stopTime = 6 * time.Second
 
-// watchdog finds the handlers that have exceeded their timeout, with one timer for all of them. Listener.mu guards it.
+// watchdog uses a single timer to find the handlers that have exceeded their timeout. Listener.mu guards it.
 type watchdog struct {
 	timer *time.Timer
 	due   time.Time // zero while the timer is not running
-	stuck int       // number of stuck handlers
+	stuck int
 }
 
 // watchLocked schedules a check of the handlers no later than due. It does nothing if due is zero.
@@ -84,7 +84,7 @@ func (l *Listener) checkHandlers() {
 	l.changed.Notify()
 }
 
-// failStuck stops a listener that has no usable slot. If the program does not watch Done, nothing would restart the
+// failStuck stops a listener whose slots are all stuck. If the program has never called Done, nothing would restart the
 // listener, so it stays registered in case a handler returns.
 func (l *Listener) failStuck() {
 	err := newError(api.CodeTimeout, "", fmt.Sprintf("the listener for %q is stuck: every slot is occupied by a handler that has not "+

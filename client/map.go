@@ -100,8 +100,7 @@ type Change[V any] struct {
 	Deleted bool
 	Err     error // why the key's value cannot be decoded into V; the watch continues
 
-	// Ready marks the point at which the changes so far add up to the agent's copy of the map. The other fields are
-	// then zero.
+	// Ready reports that the changes so far reflect the agent's whole copy of the map. The other fields are then zero.
 	Ready bool
 }
 
@@ -185,13 +184,13 @@ func (m *Map[V]) call(ctx context.Context, key string, try func(context.Context,
 		return err
 	}
 	return m.client.call(ctx, "", func(ctx context.Context, _ *agentconn.SharedSession) error {
-		// Cap the timeout, because an agent that has just started spends most of it waiting for its peers.
+		// Cap the timeout, because a newly started agent spends most of a call's timeout waiting for its peers.
 		deadline, _ := ctx.Deadline()
 		return try(ctx, m.remote(max(min(time.Until(deadline), defaultTimeout), time.Millisecond)))
 	})
 }
 
-// checkKey rejects a key that JSON would silently change into another key.
+// checkKey rejects invalid UTF-8, which JSON encoding would silently alter.
 func checkKey(key string) error {
 	if !utf8.ValidString(key) {
 		return usage("the key or prefix %.40q is not valid UTF-8", key)

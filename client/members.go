@@ -77,7 +77,7 @@ type Event struct {
 // Events returns an iterator over the changes of the cluster's membership.
 //
 // The first event is an [EventResync]. Another follows whenever the agent has restarted or the loop has fallen too far
-// behind. A loop that calls [Client.Members] at each of them therefore misses no change.
+// behind. A loop that calls [Client.Members] on each EventResync therefore misses no change.
 //
 // The iterator waits until the agent is running and has tried its seeds. It finishes without an error when ctx is done.
 // It yields an error, as its last item, if the client is closed or the agent rejects the call.

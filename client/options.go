@@ -14,7 +14,6 @@ type CallOption struct {
 	apply func(*outgoing) error
 }
 
-// outgoing is a message that is being prepared.
 type outgoing struct {
 	api.Delivery
 	headers    []string // alternating names and values
@@ -31,7 +30,8 @@ func option(set func(*outgoing)) CallOption {
 	}}
 }
 
-// checkedOption returns a CallOption whose empty and zero values are validated by o, as in the other clients.
+// checkedOption returns a CallOption that calls set and then validates the value by the rules of o, which all clients
+// share.
 func checkedOption(o api.Option, set func(*outgoing)) CallOption {
 	return CallOption{func(m *outgoing) error {
 		set(m)
@@ -49,10 +49,10 @@ func Header(name, value string) CallOption {
 // listener. Without Wait, they fail immediately if there is no receiver.
 func Wait() CallOption { return option(func(m *outgoing) { m.Wait = true }) }
 
-// Key sets an idempotency key for Send, Request or Put, which makes the call safe to retry after
-// [ErrUnknownOutcome]. A retry with the same key returns the first result instead of repeating the work. A receiver
-// forgets the keys of Send and Request when it restarts, and these two also need [Owner] to use a key with a group.
-// An empty key has no effect.
+// Key sets an idempotency key for Send, Request or Put, which makes the call safe to retry after [ErrUnknownOutcome]. A
+// retry with the same key returns the first result instead of repeating the work. An empty key has no effect.
+//
+// For Send and Request, the receiver forgets its keys when it restarts, and a call to a group also needs [Owner].
 func Key(key string) CallOption { return option(func(m *outgoing) { m.Key = api.FitKey(key) }) }
 
 // Owner makes Send, Request or Push select the member of the group that owns key, instead of any free member.
@@ -70,8 +70,8 @@ func TTL(d time.Duration) CallOption {
 // outcome is unknown, for example with another member of the group, and the client retries it if the agent crashes.
 func Idempotent() CallOption { return option(func(m *outgoing) { m.Idempotent = true }) }
 
-// ReportNode makes Send or Request store the name of the receiver in *name. For a group, that is the member that has
-// or may have handled the message, or an empty string if there is none.
+// ReportNode makes Send or Request store the name of the receiver in *name. For a group, that is the member that
+// handled the message or may have handled it. The name is empty if there is no such member.
 func ReportNode(name *string) CallOption {
 	return CallOption{func(m *outgoing) error {
 		if m.Kind != api.KindSend && m.Kind != api.KindRequest || m.query != nil {

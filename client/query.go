@@ -28,9 +28,9 @@ type Reply struct {
 // iterator that yields the replies as they arrive.
 //
 // Every addressed node appears exactly once, with its reply or an [*Error], even if the agent exits or ctx is done
-// during the query. That includes nodes that are listed as failed, or that left in the last 30 seconds. If there is no
-// such node, a name is unknown, or the query is invalid, the iterator yields a single error with an empty Reply.Node. If
-// the agent cannot find out who else is addressed, there is an additional error whose Reply.Node is the target.
+// during the query. That includes nodes that are listed as failed, or that left in the last 30 seconds. If no node is
+// addressed, a name is unknown, or the query is invalid, the iterator yields a single error with an empty Reply.Node.
+// If the agent cannot determine all addressed nodes, there is an additional error whose Reply.Node is the target.
 //
 // The nodes are determined when the loop starts, and each loop over the iterator sends the requests again. Leaving
 // the loop cancels the running requests, but a command that has started runs to completion. A deadline on ctx limits
@@ -106,7 +106,7 @@ func (c *Client) requestNode(queryCtx, ctx context.Context, d api.Delivery) (r a
 		return err
 	})
 	if errors.Is(err, context.DeadlineExceeded) && isNearDeadline(queryCtx) {
-		<-queryCtx.Done() // the agent gives up early, and no other request may start in the remaining time
+		<-queryCtx.Done() // the agent times out early; wait, so that no new request starts just before the deadline
 	}
 	return r, err
 }
