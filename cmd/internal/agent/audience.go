@@ -64,8 +64,8 @@ func (n *Node) audienceFault(ctx context.Context, to api.SendOptions, err error)
 	return fault(ctx, senderOf(n.Cluster), api.KindRequest, to, err)
 }
 
-// queryState forwards a client's request on protocol.TopicQuery. The client wraps the error in its own message, so
-// the error contains only the cause.
+// queryState sends a client's protocol.TopicQuery request to d.Node. Its error contains only the cause, because the
+// client adds its own context.
 func (n *Node) queryState(ctx context.Context, d api.Delivery) ([]byte, error) {
 	state, err := friend.Of(n.parts).QueryState(ctx, d.Node, d.Body)
 	switch {
@@ -78,14 +78,14 @@ func (n *Node) queryState(ctx context.Context, d api.Delivery) ([]byte, error) {
 	return nil, api.NewFault(f.Code, outcomeOf(err), f.Cause, err)
 }
 
-// Audience waits for the target as Deliver does.
+// Audience is like Node.Audience, but first waits for the target nodes to be discovered.
 func (c *Temporary) Audience(ctx context.Context, to api.SendOptions) (api.Audience, error) {
 	target, _ := queries.ParseTarget(to.Node) // Node.Audience reports an invalid target
 	if target.Group != "" {
 		c.awaitNewTarget(ctx, to)
 	}
 	for _, name := range target.Names {
-		defer c.tracker().Track(name)() // asks the homes for all names in one round trip
+		defer c.tracker().Track(name)() // track all names before waiting, so that a leaf looks them up in one round trip
 	}
 	for _, name := range target.Names {
 		c.awaitTarget(ctx, name)

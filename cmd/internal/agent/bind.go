@@ -45,8 +45,8 @@ func (cfg Config) persistsPort() bool {
 	return cfg.Cluster.DataDir != "" && (cfg.Invited || len(cfg.Join)+len(cfg.Cluster.RetryJoin) > 0)
 }
 
-// isOnlySeed reports whether every seed of --join is the given port on this machine. A node that took that port would
-// be its own seed, and would keep the real one from starting there.
+// isOnlySeed reports whether every --join seed is the given port on this machine. A node that bound that port would be
+// its own seed, and would keep the real seed from starting.
 func (cfg Config) isOnlySeed(port int) bool {
 	isElsewhere := func(seed string) bool {
 		host, seedPort := splitAddr(seed, strconv.Itoa(cluster.DefaultPort))

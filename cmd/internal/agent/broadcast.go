@@ -20,7 +20,7 @@ func (n *Node) broadcast(ctx context.Context, d api.Delivery) (api.Receipt, erro
 			return api.Receipt{}, fault(ctx, senderOf(n.Cluster), "broadcast", d.SendOptions, err)
 		}
 		if n.tracker().IsCutOff() {
-			return api.Receipt{}, nil // only homes forward gossip, even to this leaf's neighbors
+			return api.Receipt{}, nil // a leaf without a home reaches no nodes, because only homes forward gossip
 		}
 		return api.Receipt{Members: n.countOthers(ctx)}, nil
 	case d.Node == "":

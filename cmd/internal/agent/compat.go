@@ -6,8 +6,8 @@ import (
 	"github.com/parley-mesh/parley/internal/control/api"
 )
 
-// queryWholeNode asks an agent of an older release, which cannot answer for a single group, whether it would accept a
-// send on the topic at all. A rejection also applies to the group, but an acceptance may not.
+// queryWholeNode asks a node whether any of its listeners would accept a send on topic. It is the fallback for older
+// agents, which cannot answer for a single group. A rejection also applies to the group, but an acceptance may not.
 func (n *Node) queryWholeNode(ctx context.Context, node, topic string) (reply []byte, isRejected bool) {
 	reply, err := n.Mail.RequestReserved(ctx, node, queryTopic, queryBody(api.KindSend, topic, ""))
 	return reply, err == nil && string(reply) != "yes"

@@ -27,7 +27,7 @@ type Config struct {
 	Mail      unicast.Config // ports for direct messages
 	Outbox    outbox.Config  // retries of stored messages
 	OutboxAt  string         // the host or servers of the shared outbox; empty: group jobs use the local outbox
-	Join      []string       // seeds, of which one must answer
+	Join      []string       // seed addresses; at least one must respond
 	HostNamed bool           // Cluster.Name defaulted to the host name
 	Invited   bool           // the identity comes from an invitation, so an empty Bind means all interfaces
 	Insecure  bool           // allow connections from other machines even without an identity
@@ -39,7 +39,7 @@ type Config struct {
 	HTTP         server.HTTPConfig // HTTP gateway; disabled if Addr is empty
 	Monitor      string            // address of the monitor; disabled if empty
 	MonitorHosts []string          // host names that the monitor accepts
-	ReadyFile    string            // optional
+	ReadyFile    string            // file that exists while the agent is ready; optional
 	Files        string            // directory for received files; empty: files are rejected
 
 	EventHandlers []eventhandler.Spec
@@ -72,7 +72,7 @@ type Settings struct {
 	Ports    []tunnel.Spec
 	Maps     []mapset.Spec
 	LogLevel slog.Level
-	Tags     map[string]string // nil if the file does not control the tags
+	Tags     map[string]string // nil if the configuration file does not control the tags
 
 	EventHandlers []eventhandler.Spec
 

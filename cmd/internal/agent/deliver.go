@@ -84,8 +84,8 @@ func (n *Node) deliverToOne(ctx context.Context, d api.Delivery) (r api.Result, 
 	return r, nil
 }
 
-// awaitReceiver calls await unless the fast path has already made an attempt. It returns the time of the first
-// attempt.
+// awaitReceiver waits for the receiver to become available, unless the fast path has already tried to send d. It
+// returns the start time of the first attempt.
 func (n *Node) awaitReceiver(ctx context.Context, op string, d *api.Delivery, service string) (time.Time, error) {
 	if d.First != nil {
 		return d.First.Started(), nil
@@ -94,7 +94,7 @@ func (n *Node) awaitReceiver(ctx context.Context, op string, d *api.Delivery, se
 	return time.Now(), err
 }
 
-// callOptions returns the library's options for to. A call to a group stores the chosen member in member.
+// callOptions converts to into unicast options. For a group, they store the chosen node's name in member.
 func callOptions(to api.SendOptions, member *string) (all []unicast.CallOption) {
 	if to.TTL > 0 {
 		all = append(all, unicast.TTL(to.TTL))

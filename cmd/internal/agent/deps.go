@@ -6,7 +6,6 @@ import (
 	"github.com/parley-mesh/parley/internal/net/underlay"
 )
 
-// backend is an Agent with the additional dependencies of its control socket and gateway.
 type backend struct {
 	*Agent
 	underlay.Substituter

@@ -66,7 +66,7 @@ func (n *Node) reportOf(ctx context.Context, node string) (doctor.View, error) {
 	return view, nil
 }
 
-// checkAlive returns a fault unless the node is a live member. action completes "cannot ... NODE".
+// checkAlive returns a fault unless the node is a live member. action is the verb in the message "cannot ACTION NODE".
 func (n *Node) checkAlive(action, node string) error {
 	_, err := n.Cluster.Lookup(node, unicast.ServiceRep)
 	lookup, ok := errors.AsType[*cluster.LookupError](err)

@@ -35,7 +35,7 @@ type lease struct {
 // Offer advertises o on this node until ctx is done.
 func (a *Agent) Offer(ctx context.Context, o api.Offer) iter.Seq2[api.Provider, error] {
 	return func(yield func(api.Provider, error) bool) {
-		if o.Shared { // before advertising, so that the service is reachable as soon as a peer sees it
+		if o.Shared { // share the port before advertising it, so that peers can connect immediately
 			defer a.share(o.Endpoint)()
 		}
 		l, err := a.lease(o)

@@ -34,8 +34,8 @@ func (a *Agent) OutboxContents() api.OutboxContents {
 
 // Drain refuses new jobs, waits until the stored ones are delivered, and then stops the agent as Leave does.
 //
-// The drain fails if ctx is done or timeout expires before that, if dead letters remain, or if an outbox is disabled.
-// The agent then keeps running and accepts jobs again. The timeout does not apply to the shutdown.
+// The drain fails if ctx is done or timeout expires before all jobs are delivered, if dead letters remain, or if an
+// outbox is disabled. The agent then keeps running and accepts jobs again. The timeout does not apply to the shutdown.
 func (a *Agent) Drain(ctx context.Context, timeout time.Duration) iter.Seq2[api.DrainProgress, error] {
 	return func(yield func(api.DrainProgress, error) bool) {
 		ctx, cancel := context.WithTimeout(ctx, timeout)
@@ -55,7 +55,7 @@ func (a *Agent) Drain(ctx context.Context, timeout time.Duration) iter.Seq2[api.
 			report(api.DrainDelivering, a.OutboxContents(), err)
 			return
 		}
-		go a.stop() // Run waits for it
+		go a.stop() // Run waits for the shutdown to finish
 		for isWanted {
 			report(api.DrainLeaving, a.OutboxContents(), nil)
 			select {

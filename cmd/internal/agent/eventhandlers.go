@@ -31,7 +31,7 @@ type eventHandler struct {
 	*eventhandler.Handler
 	spec   eventhandler.Spec
 	retire context.CancelCauseFunc
-	done   chan struct{} // closed when its last run has finished
+	done   chan struct{} // closed when the handler has exited
 }
 
 func (h *eventHandler) isDone() bool {
@@ -128,8 +128,8 @@ func (s *eventHandlerSet) describe() (all []api.EventHandler) {
 	return all
 }
 
-// failing describes the failing event handlers for status reports. It omits the errors, because a shell's error
-// quotes the command line and no topic policy restricts who may read this part of a report.
+// failing describes the failing event handlers for status reports. It omits their errors, which may quote the command
+// line, because the policy does not restrict who may read this part of a report.
 func (s *eventHandlerSet) failing() (all []status.Handler) {
 	for i, h := range s.list() {
 		state := h.State()
@@ -174,7 +174,7 @@ func (m membership) Members(ctx context.Context) ([]api.Member, error) {
 }
 
 func (m membership) Events(ctx context.Context) iter.Seq2[api.Event, error] {
-	release, _ := m.agent.trackAll(ctx) // as in Agent.Events
+	release, _ := m.agent.trackAll(ctx) // track the leaves before subscribing; see Agent.Events
 	context.AfterFunc(ctx, release)
 	events := m.agent.Cluster.Events(ctx)
 	return func(yield func(api.Event, error) bool) {
