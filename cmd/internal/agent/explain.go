@@ -49,9 +49,8 @@ func outcomeOf(err error) string {
 	return api.NotDelivered
 }
 
-// A failedCall holds the context needed to explain a call's error. An error can match several causes, so the order in
-// which explain calls the methods matters, as does the order of the cases in each. A method returns nil if none of
-// its cases applies.
+// A failedCall holds the context needed to explain a call's error. Each of its explain methods returns nil if none of
+// its cases applies. An error can match several cases, so the order of the methods and of their cases matters.
 type failedCall struct {
 	own sender
 	op  string
@@ -132,7 +131,6 @@ func reason(err error) string {
 	return err.Error()
 }
 
-// atHost returns the prefix "at HOST: " if err identifies the remote host, and "" otherwise.
 func atHost(err error) string {
 	if call, ok := errors.AsType[*unicast.Error](err); ok && hostOf(call.URL) != "" {
 		return "at " + hostOf(call.URL) + ": "

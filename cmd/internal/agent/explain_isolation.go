@@ -30,7 +30,8 @@ const whyCutOff = "this node is a leaf that cannot reach any home"
 
 func adviseCutOff() api.Advice { return api.Advise("check this machine's network and the members") }
 
-// refusal returns the details if a peer has rejected this node. In that case, nodes listed as failed may be alive.
+// refusal returns the details of a peer's rejection of this node, if any. While this node is rejected, nodes that it
+// lists as failed may be alive.
 func refusal(err error) cluster.Refusal {
 	if lookup, ok := errors.AsType[*cluster.LookupError](err); ok {
 		return lookup.Refusal
@@ -38,7 +39,6 @@ func refusal(err error) cluster.Refusal {
 	return cluster.Refusal{}
 }
 
-// lacksHome reports whether a lookup failed because this node is a leaf without a home.
 func lacksHome(err error) bool {
 	lookup, ok := errors.AsType[*cluster.LookupError](err)
 	return ok && lookup.NoHome

@@ -20,7 +20,7 @@ func (c failedCall) explainGroup() *api.Fault {
 	case errors.Is(err, cluster.ErrEmptyGroup) && outcomeOf(err) == api.NotDelivered:
 		return c.explainEmptyGroup()
 	case outcomeOf(err) == api.Unknown && errors.Is(err, cluster.ErrNoService):
-		// The node accepted messages when this one was sent, so it is not a program that only gossips.
+		// The node withdrew its service after the message was sent, so it must be shutting down.
 		return c.because(api.CodeNoService, "it is shutting down or restarting, and did not reply", adviseUnknown(to))
 	case to.Group() != "" && errors.Is(err, cluster.ErrNoService):
 		return c.because(api.CodeNoService, "all of its members are starting or shutting down", api.Advise("use %s to wait for one", api.OptionWait))
@@ -105,12 +105,10 @@ func (c failedCall) explainEmptyGroup() *api.Fault {
 	return c.because(api.CodeEmptyGroup, why, next).Suggesting(similar(c.err))
 }
 
-// adviseUnknown returns the advice for a message whose receiver left or failed without replying.
 func adviseUnknown(to api.SendOptions) api.Advice {
 	return api.Advise("the handler may have run, so check %s before you retry", api.HandlerLog(display.Word(to.Node)))
 }
 
-// unprovenReason returns why a node's certificate is no longer accepted.
 func unprovenReason(err error) string {
 	var lookup *cluster.LookupError
 	if errors.As(err, &lookup) {

@@ -12,7 +12,6 @@ import (
 	"github.com/parley-mesh/parley/unicast"
 )
 
-// explainRejection explains a message that the receiver has rejected, or whose handler has failed.
 func (c failedCall) explainRejection() *api.Fault {
 	var remote *unicast.RemoteError
 	op, to, err := c.op, c.to, c.err
@@ -60,8 +59,8 @@ func (c failedCall) explainNoListener() *api.Fault {
 	return c.because(api.CodeNoListener, why, api.Advise("%s, or choose another %s%s", listen, api.OptionTopic, api.MixUp{}))
 }
 
-// noListenerReason prefers the receiver's text if that mentions the topic, because the text may also suggest similar
-// topics.
+// noListenerReason describes a missing listener. It uses the receiver's error text if that mentions the topic, because
+// the text may also suggest similar topics.
 func noListenerReason(topic string, err error) string {
 	if text := causeOf(err).Error(); peerNamesTopic(text) {
 		return text

@@ -45,7 +45,6 @@ func adviseUnreachable() api.Advice {
 	return api.Advise("the node may have just crashed or be unreachable, for example behind a firewall. Run %s to find out", api.Command("doctor"))
 }
 
-// causeIsExactly reports whether the cause of err is target itself, rather than an error that wraps target.
 func causeIsExactly(err, target error) bool {
 	var ue *unicast.Error
 	return errors.As(err, &ue) && ue.Err == target

@@ -22,9 +22,9 @@ const maxGroupQueries = 64
 
 // Groups lists the members of one group, or of all joined groups if group is empty.
 //
-// A row has an Error if the member did not report its load, or if the node has not sent its services and so may or
-// may not be a member. When all groups are listed, the Group of such a node is "?". If this node has only a partial
-// view of the cluster, an extra row with the Node "*" represents the members that it cannot look up.
+// A row has an Error if the member did not report its load. A node that has not sent its services yet, and so may be a
+// member, also gets a row with an Error; its Group is "?" if group is empty. If this node has only a partial view of
+// the cluster, an extra row with the Node "*" represents the members that it cannot look up.
 func (n *Node) Groups(ctx context.Context, group string) ([]api.GroupMember, error) {
 	if group == "" {
 		release, err := n.trackAll(ctx)

@@ -29,7 +29,7 @@ type handlerSet struct {
 
 	mu      sync.Mutex
 	current []*handler // in configuration file order; copy-on-write
-	running int        // includes handlers that a reload removed but that are still draining
+	running int        // number of handlers, including removed ones that are still draining
 }
 
 type handler struct {
@@ -38,7 +38,7 @@ type handler struct {
 	tried  chan struct{} // closed after the first attempt to attach
 }
 
-// init prepares the set. Parley commands within handlers use this agent, and do not inherit its secrets.
+// init sets up the handlers' environment, in which parley commands use this agent and its secrets are cleared.
 func (s *handlerSet) init(a *Agent, log *slog.Logger, socket string) {
 	s.agent, s.log = a, log
 	s.env = []string{"PARLEY_SOCKET=" + socket, "PARLEY_AGENT=", "PARLEY_KEY=", EnvToken + "="}
