@@ -52,8 +52,8 @@ type Receipt struct {
 	Nodes  int // nodes with a subscriber outside of groups
 	Groups int // groups of subscribers
 
-	// Complete reports whether Failed and Lacking are empty. With [Acked], it also requires that a subscriber has
-	// handled the message if any are down.
+	// Complete reports whether Failed and Lacking are empty. With [Acked], it is also false if Down is not empty and no
+	// subscriber has handled the message.
 	Complete bool
 
 	Lacking []string // nodes that did not report their subscribers in time

@@ -10,8 +10,8 @@ import (
 	"github.com/parley-mesh/parley/internal/control/api"
 )
 
-// keepStreaming runs stream, and reruns it whenever the agent restarts. stream calls started once the agent has
-// accepted it, and returns nil if it is no longer wanted. keepStreaming returns the latest error if ctx is done or
+// keepStreaming runs stream, and reruns it whenever the agent restarts. stream must call started once the agent has
+// accepted its request, and return nil when it is finished. keepStreaming returns the latest error if ctx is done or
 // the failure is permanent.
 func keepStreaming(ctx context.Context, log *slog.Logger, stream func(started func()) error) error {
 	var hasStarted, isDown bool
@@ -32,7 +32,7 @@ func keepStreaming(ctx context.Context, log *slog.Logger, stream func(started fu
 	})
 }
 
-// isPermanent reports whether the agent would reject a stream again.
+// isPermanent reports whether reopening a stream would fail with err again.
 func isPermanent(err error) bool {
 	f, ok := errors.AsType[*api.Fault](err)
 	return ok && slices.Contains([]api.Code{api.CodeUsage, api.CodeForbidden, api.CodeRefused, api.CodeNoMap}, f.Code)

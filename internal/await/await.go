@@ -32,8 +32,8 @@ func (n *Notifier) Notify() {
 	}
 }
 
-// Await waits until ok returns true. It returns false if a stop channel is closed first.
-// The caller holds mu, which guards the condition and is unlocked during the wait.
+// Await waits until ok returns true. It returns false if a stop channel is closed first. The caller must hold mu, which
+// guards the condition. Await unlocks mu while it waits.
 func (n *Notifier) Await(mu *sync.Mutex, stop1, stop2 <-chan struct{}, ok func() bool) bool {
 	for notified := true; !ok(); {
 		if !notified {
@@ -107,8 +107,8 @@ func Reserve(ctx context.Context, reserve time.Duration, share float64) (context
 	return context.WithCancel(ctx)
 }
 
-// Cause returns the error for an interrupted wait, which matches both ctx.Err and the cause of ctx. If ctx is not
-// done, it assumes that a separate deadline has passed.
+// Cause returns the error for an interrupted wait, which matches both ctx.Err and the cause of ctx. If ctx is not done,
+// it returns context.DeadlineExceeded.
 func Cause(ctx context.Context) error {
 	err, cause := ctx.Err(), context.Cause(ctx)
 	switch {

@@ -13,9 +13,8 @@ type ServiceFetcher interface {
 	FetchServices(ctx context.Context, target, service string) error
 }
 
-// Fetched returns the result of read, which looks up target, a node or a group, in directory. If read returns
-// [ErrNotFetched], Fetched waits for the directory to fetch the services and reads again. It gives up after a few
-// rounds, since services may keep changing.
+// Fetched calls read, which must look up target (a node or a group) in directory. If read returns [ErrNotFetched],
+// Fetched fetches the services and calls read again. It gives up after three retries, since services may keep changing.
 func Fetched[T any](ctx context.Context, directory ServiceFetcher, target string, read func() (T, error)) (T, error) {
 	result, err := read()
 	for round := 0; round < 3 && errors.Is(err, ErrNotFetched); round++ {

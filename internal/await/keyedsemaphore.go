@@ -20,9 +20,9 @@ type keyQueue struct {
 	err    error
 }
 
-// Acquire waits for one of the limit slots of key. It fails with the cause of ctx if that is done first.
+// Acquire waits for a slot of key; limit is the number of slots. If ctx is done first, it returns the cause of ctx.
 //
-// The caller must call release once. If it passes an error, all current waiters for the key fail with that error,
+// The caller must call release once. Passing an error to release fails all current waiters for the key with that error,
 // and later calls start with a new set of slots.
 func (s *KeyedSemaphore[K]) Acquire(ctx context.Context, key K, limit int) (release func(failure error), err error) {
 	q := s.enter(key, limit)

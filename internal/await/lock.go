@@ -4,9 +4,9 @@ import "sync/atomic"
 
 // Mutex is a lock whose holder may wait for a timer, the network or a handler. The zero value is unlocked.
 //
-// The clock of a testing/synctest bubble does not advance while a goroutine waits for a sync.Mutex, so such a holder
-// would deadlock. Goroutines wait for this Mutex on a channel instead, which lets the clock advance. It is not fair,
-// and is not meant for hot paths.
+// A sync.Mutex would deadlock such a holder under testing/synctest, whose clock stops while a goroutine waits for the
+// lock. This Mutex waits on a channel instead, which lets the clock advance. It is not fair, and is not meant for hot
+// paths.
 type Mutex struct {
 	held     atomic.Bool
 	released Notifier

@@ -9,7 +9,7 @@ type AlignedTicker struct{ origin time.Time }
 
 func NewAlignedTicker() AlignedTicker { return AlignedTicker{time.Now()} }
 
-// After returns the first multiple of period that is later than t.
+// After returns the first tick later than t. Ticks are multiples of period from the origin.
 func (r AlignedTicker) After(t time.Time, period time.Duration) time.Time {
 	return t.Add(period - t.Sub(r.origin)%period)
 }

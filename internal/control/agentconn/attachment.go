@@ -15,7 +15,7 @@ import (
 
 type attachment struct {
 	session *session
-	answers bool   // the consumer may answer later, so messages must outlive the next frame
+	answers bool   // the consumer answers asynchronously, so each message must be copied
 	name    string // prefix of locally generated message IDs
 
 	isAttached bool
@@ -34,7 +34,7 @@ func attach(s *session, kind string, opts api.ListenOptions) *attachment {
 	return &attachment{session: s, answers: opts.Answer, name: rand.Text()[:8]}
 }
 
-// answer sends the answer for a message. It may be called concurrently with run.
+// answer may be called concurrently with run.
 func (a *attachment) answer(seq uint64, answer api.Answer) {
 	kind := frame.TypeAnswer
 	if seq == api.SeqDrain {

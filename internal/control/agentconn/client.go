@@ -21,8 +21,9 @@ type Client struct {
 	// after the first call.
 	Grace time.Duration
 
-	// Reserve shortens the timeout that a call passes to the agent, by at most a twentieth. It lets the agent's
-	// report arrive in time if Grace is short. It must not change after the first call.
+	// Reserve is subtracted from the timeout that a call passes to the agent, so that the agent's report arrives in
+	// time if Grace is short. At most a twentieth of the timeout is subtracted. Reserve must not change after the first
+	// call.
 	Reserve time.Duration
 
 	path     func() string
@@ -61,7 +62,7 @@ func (c *Client) Close() { c.http.CloseIdleConnections() }
 // WaitGone waits until the agent has released its socket, so that another agent can use it. It returns a *Fault if
 // ctx is done first.
 func (c *Client) WaitGone(ctx context.Context) error {
-	c.Close() // the agent waits for idle connections
+	c.Close() // the agent's shutdown waits for idle connections to close
 	tick := time.NewTicker(10 * time.Millisecond)
 	defer tick.Stop()
 	for {

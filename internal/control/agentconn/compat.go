@@ -24,8 +24,8 @@ var ErrOldAgent = errors.New("the agent runs an older release")
 // ErrNoSessions means that the agent's release does not support the client protocol.
 var ErrNoSessions = errors.New("the agent runs an older release, which does not support sessions")
 
-// explainOldAgent replaces an "unknown route" fault with one that names the missing feature. It returns any other
-// error unchanged.
+// explainOldAgent replaces an "unknown route" fault with one that names the missing feature, given by lacks. It returns
+// any other error unchanged.
 func (c *Client) explainOldAgent(err error, outcome, lacks string) error {
 	if !isUnknownRoute(err) {
 		return err
@@ -44,7 +44,7 @@ func (c *Client) dropCommandAdvice(f *api.Fault) *api.Fault {
 	return f
 }
 
-// jobOptions lists the options that an agent without job support lacks, as the caller spells them.
+// jobOptions lists the job options for an error message, in command-line or Go syntax.
 func (c *Client) jobOptions() string {
 	words := api.CommandLine
 	if c.language == api.LanguageGo {
@@ -68,9 +68,9 @@ func tracePath(d api.Delivery) string {
 func listenPath(opts api.ListenOptions) string {
 	path := api.PathListen
 	if opts.Watch {
-		path = api.PathWatch // an older agent must reject the call, not count the copies as handled
+		path = api.PathWatch // an older agent would ignore Watch and count the watched messages as handled
 	} else if len(opts.Groups) > 0 || slices.ContainsFunc(opts.Topics, needsWildcardSupport) {
-		path = api.PathEnter // an older agent must reject the call, not ignore the groups or take a * literally
+		path = api.PathEnter // an older agent would ignore the groups or match * literally
 	}
 	return path
 }
@@ -147,7 +147,7 @@ func (c *Client) allMembers(ctx context.Context) (api.Audience, error) {
 	return a, err
 }
 
-// groupMembers uses the call of "parley cp", which applies the agent's policy on who may enter the group.
+// groupMembers lists a group through Recipients, which applies the agent's policy on who may join the group.
 func (c *Client) groupMembers(ctx context.Context, to api.SendOptions) (api.Audience, error) {
 	r, err := c.Recipients(ctx, to)
 	if f, ok := errors.AsType[*api.Fault](err); ok && f.Code == api.CodeEmptyGroup { // replace the agent's message, which mentions cp
