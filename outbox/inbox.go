@@ -33,9 +33,11 @@ type Named interface{ Name() string }
 
 // Message is a delivered message.
 type Message struct {
-	ID    string    // unique across all nodes, and unchanged on redelivery
-	From  string    // the node that stored the message; authenticated in a secured cluster, see also InboxConfig.OutboxAt
-	Seq   uint64    // ID.Seq in the sender's outbox; for a job with a 19-digit ID that is sent to a node, its queue position instead
+	ID   string // unique across all nodes, and unchanged on redelivery
+	From string // the node that stored the message; authenticated in a secured cluster, see also InboxConfig.OutboxAt
+	// Seq is ID.Seq in the sender's outbox. For a job that has a 19-digit ID and is addressed to a node, it is the
+	// job's position in the queue instead.
+	Seq   uint64
 	Topic string    // as given to Put
 	Key   string    // the idempotency key, if any
 	Put   time.Time // when the message was stored, by the sender's clock, with millisecond precision
@@ -56,7 +58,6 @@ type Message struct {
 	JobID ID
 }
 
-// messageOf converts an internal message to the public type. node is the receiver's name.
 func messageOf(m *inbox.Message, node string) Message {
 	public := Message{
 		ID: m.ID, From: m.From, Seq: m.Seq, Topic: m.Topic, Key: m.Key, Put: m.Put, Body: m.Body,

@@ -36,8 +36,8 @@ const (
 	MinJump = 1 << 24
 )
 
-// MessagesIn returns the number of messages in a range of sequence numbers of the given length. If the range contains
-// a jump, the number is unknown, and the result is ifUnknown.
+// MessagesIn returns how many messages a range of sequence numbers contains, given its length. A range of at least
+// MinJump includes a jump, so the result is then ifUnknown.
 func MessagesIn(numbers, ifUnknown uint64) uint64 {
 	if numbers >= MinJump {
 		return ifUnknown

@@ -21,8 +21,8 @@ func IsServerRejection(cause error) bool {
 	return strings.Contains(text, wiretext.ServerForbidden) || strings.Contains(text, wiretext.ServerNotListed)
 }
 
-// RejectionText describes why a member rejected a job. A member uses the "no listener" status for "not now" and for a
-// rejected server even if it has a listener, so the status text is omitted in those cases.
+// RejectionText describes why a member rejected a job. It omits the "no listener" prefix for "not now" and for a
+// rejected server, because a member uses that status in those cases even if it has a listener.
 func RejectionText(cause error) string {
 	text := strings.TrimPrefix(cause.Error(), wiretext.NoListener+": ")
 	if strings.HasPrefix(text, "not now") || IsServerRejection(cause) {

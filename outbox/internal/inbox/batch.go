@@ -16,8 +16,8 @@ import (
 	"github.com/parley-mesh/parley/unicast"
 )
 
-// Accept processes a batch from the mailbox and returns the encoded reply. If ctx is done before the worker starts on
-// the batch, the batch has no effect.
+// Accept processes a batch from the mailbox and returns the encoded reply. If ctx is done before processing starts, the
+// batch has no effect.
 func (b *Inbox) Accept(ctx context.Context, from string, body []byte) ([]byte, error) {
 	batch, err := codec.ParseOutboxBatch(body)
 	if err != nil {
@@ -30,7 +30,7 @@ func (b *Inbox) Accept(ctx context.Context, from string, body []byte) ([]byte, e
 		return nil, &refusal{codec.StatusClosing, store.ErrClosed}
 	}
 	if batch.Streamed {
-		active = nil // the handler is running for an earlier batch, and is likely to finish soon
+		active = nil // do not wait here for an earlier batch's handler, which is likely to finish soon
 	}
 	for {
 		if active != nil {
@@ -58,9 +58,9 @@ func (b *Inbox) Accept(ctx context.Context, from string, body []byte) ([]byte, e
 	}
 }
 
-// runBatch queues j for the worker and waits for the reply. If a handler for the same stream is blocking the worker,
-// it returns that handler's run instead. If other senders block the worker for queryHold, it rejects j, because the
-// batch would be out of date.
+// runBatch queues j for the worker goroutine and waits for the reply. If a handler for the same stream is blocking that
+// goroutine, runBatch returns the handler's run instead. If other senders block it for queryHold, runBatch rejects j as
+// out of date.
 func (b *Inbox) runBatch(ctx context.Context, key string, j *op) (*run, error) {
 	waiting, cancel := context.WithCancel(ctx)
 	defer cancel()
@@ -101,7 +101,6 @@ func (b *Inbox) runBatch(ctx context.Context, key string, j *op) (*run, error) {
 	}
 }
 
-// batch processes the items of a batch until one fails or the commit is due.
 func (g *sharedCommit) batch(j *op) {
 	in, batch := g.inbox, &j.batch
 	key := watermarkKey(j.from, batch.Stream)
@@ -155,7 +154,9 @@ func (g *sharedCommit) batch(j *op) {
 	saved := m.last
 	m.trim(batch.Acked)
 	g.items(j, &m)
-	if j.isDenied || m.last == saved && (found || j.running == nil) { // a detached handler needs an existing watermark for its commit
+	// Skip the write if nothing changed. A new stream with a detached handler is the exception, because the handler's
+	// commit needs a watermark.
+	if j.isDenied || m.last == saved && (found || j.running == nil) {
 		return
 	}
 	m.used = time.Now()
@@ -232,8 +233,8 @@ func (g *sharedCommit) item(j *op, m *watermark, seq uint64, it *codec.OutboxIte
 	return true
 }
 
-// handle runs the handler for a message that is addressed to this node, and reports whether it succeeded. If not,
-// either j.reply has the verdict, or j.running is the run that continues detached from the worker.
+// handle runs the handler for a message to this node, and reports whether it succeeded. If it returns false, j.reply
+// has any verdict, or j.running is set because the handler continues in the background.
 func (g *sharedCommit) handle(j *op, seq uint64, it *codec.OutboxItem) (handled bool) {
 	b := g.inbox
 	r := &run{key: watermarkKey(j.from, j.batch.Stream), from: j.from, topic: it.Topic, seq: seq, expires: expiryOf(it, j.arrived), maxOutput: it.MaxOutput}
@@ -249,8 +250,8 @@ func (g *sharedCommit) handle(j *op, seq uint64, it *codec.OutboxItem) (handled 
 		return false
 	}
 
-	// In a concurrent Inbox, a slow handler that has not used its Tx is detached from the worker. That unblocks other
-	// senders, and the commits of jobs whose slot the handler may be waiting for.
+	// In a concurrent Inbox, detach a slow handler from the worker goroutine if it has not used its Tx. That unblocks
+	// other senders. It also lets group jobs commit and release slots that the handler may be waiting for.
 	tx, claimed, left := b.deferredTx(), make(chan struct{}), make(chan struct{})
 	tx.base, tx.layers = g.base, []*layer{g.layer, newLayer()}
 	tx.begin = func() error {

@@ -18,9 +18,9 @@ import (
 // in the same transaction as the handler's writes.
 type watermark struct {
 	last    uint64              // all items up to this one are settled
-	at      uint64              // the last item that was handled, or 0
-	check   uint32              // checksum of that item; see codec.OutboxCheck
-	skipped []codec.OutboxRange // ranges that the sender may not know of yet, plus up to KeptSkips earlier ones
+	at      uint64              // sequence number of the last item that was handled, or 0
+	check   uint32              // checksum of the item numbered at; see codec.OutboxCheck
+	skipped []codec.OutboxRange // skipped ranges that the sender has not acknowledged, plus up to KeptSkips that it has
 	used    time.Time           // system time of the last write; zero in older files
 	trimmed bool                // trim has dropped ranges from skipped
 }
@@ -28,10 +28,11 @@ type watermark struct {
 const watermarkSize = 8 + 8 + 4
 
 // isConsistentWith reports whether b agrees with the watermark. If b contains the sequence number of the last handled
-// message, the checksums must match. Otherwise the sender was restored from a backup and has reused the number.
+// message, the checksums must match. A mismatch means that the sender was restored from a backup and has reused the
+// number.
 //
-// A sender was also restored if b asks about skipped ranges that it acknowledged long ago. Those ranges have been
-// trimmed, so a reply would wrongly report their messages as handled.
+// A restore is also detected if b.Acked precedes skipped ranges that have been trimmed. A reply would wrongly report
+// the messages in those ranges as handled.
 func (m *watermark) isConsistentWith(b *codec.OutboxBatch) bool {
 	if m.trimmed && m.skipsUpTo(b.Acked) == 0 {
 		return false
@@ -50,7 +51,7 @@ func (m *watermark) isConsistentWith(b *codec.OutboxBatch) bool {
 	return true
 }
 
-// fillReply records the settled items in r, for a sender that already knows the outcomes up to acked.
+// fillReply records the settled items in r. It omits the skipped ranges up to acked, which the sender already knows.
 func (m *watermark) fillReply(r *codec.OutboxReply, acked uint64) {
 	r.Last, r.Skipped = m.last, nil
 	for _, s := range m.skipped[m.skipsUpTo(acked):] {
@@ -98,8 +99,8 @@ func decodeWatermark(key string, value []byte) (m watermark, err error) {
 }
 
 // KeptSkips is how many skipped ranges a watermark keeps after their sender has acknowledged them. A sender that is
-// restored from a backup asks about them again, and dead-letters their messages. After a restore from an even older
-// backup, it starts a new stream instead; see isConsistentWith.
+// restored from a backup asks about them again, and dead-letters their messages. If the backup predates the kept
+// ranges, the sender starts a new stream instead; see isConsistentWith.
 const KeptSkips = 32
 
 func (m *watermark) skipsUpTo(acked uint64) (n int) {
@@ -146,7 +147,7 @@ func (g *sharedCommit) claimSlot(from string) (oldest []stream, err error) {
 	if err != nil {
 		return nil, err
 	}
-	damaged := 0 // always evict damaged watermarks, since the new stream is the sender's response to them
+	damaged := 0 // always evict damaged watermarks, because the new stream replaces them
 	for damaged < len(own) && own[damaged].damaged {
 		damaged++
 	}
@@ -192,7 +193,6 @@ func (g *sharedCommit) sweep() error {
 	return nil
 }
 
-// A stream describes a stored watermark for the purpose of eviction.
 type stream struct {
 	key     string
 	used    time.Time

@@ -20,7 +20,7 @@ import (
 const (
 	defaultSlots = 64   // slots of a concurrent handler that sets no limit
 	maxResults   = 4096 // results of unsuccessful attempts that a member remembers
-	maxEvicted   = 4096 // size limit of groupMember.evicted; at the limit, every sender counts as listed
+	maxEvicted   = 4096 // size limit of groupMember.evicted; once it is reached, all senders count as evicted
 )
 
 var (
@@ -33,8 +33,8 @@ var resultNotAccepted = codec.OutboxResult{State: codec.AttemptNotBegun, Text: "
 
 // groupMember is the part of an Inbox that handles messages for groups.
 //
-// A handled message leaves a receipt on disk. All other results are kept only in memory, which is safe because a job
-// is addressed to one instance, so a late copy cannot reach the next instance.
+// A handled message leaves a receipt on disk. All other results are kept only in memory. That is safe because a job is
+// addressed to one instance, so a late copy cannot run after a restart.
 type groupMember struct {
 	*Inbox
 	limits   groupMailbox
@@ -52,7 +52,7 @@ type groupMember struct {
 	running  map[string]*activeJob // by receiptKey
 	results  map[attemptKey]codec.OutboxResult
 	order    map[resultClass][]attemptKey // keys of results, oldest first
-	evicted  map[string]bool              // senders whose results or receipts were evicted, so a missing one proves nothing
+	evicted  map[string]bool              // senders that have had a result or receipt evicted; see mayHaveForgotten
 }
 
 type activeJob struct {
@@ -65,8 +65,8 @@ type attemptKey struct {
 	attempt uint64
 }
 
-// resultClass groups results for eviction. Attempts that a query has closed form a separate class, because their jobs
-// could still start if a burst of failures evicted them.
+// resultClass groups results for eviction. Attempts that a query has closed form a separate class, so that a burst of
+// failures cannot evict them. The job of an evicted attempt could still start.
 type resultClass struct {
 	from          string
 	closedByQuery bool
@@ -136,8 +136,8 @@ func (m *groupMember) acceptJob(ctx context.Context, peer string, body []byte) (
 		return nil, err
 	}
 	if src.isShared() && j.Instance != 0 && j.Instance != m.instance {
-		// A deposed leader can send a job that its successor has already delivered, and only the instance that the
-		// job was assigned to can detect that. A current leader will reassign the job.
+		// A deposed leader can send a job that its successor has already delivered. Only the instance that the job was
+		// assigned to can detect that, so reject the job here. A current leader will reassign it.
 		return nil, &refusal{codec.StatusBusy, errOtherInstance}
 	}
 	if !m.beginCall() {
@@ -177,7 +177,7 @@ func (m *groupMember) acceptJob(ctx context.Context, peer string, body []byte) (
 }
 
 // begin registers a job, after which the caller must call end. It returns false if the message is already being
-// handled, or if a query arrived first and the sender was told that this attempt will never start.
+// handled, or if this attempt has already finished or been closed by a query.
 func (m *groupMember) begin(from string, j *codec.OutboxJob) bool {
 	key := receiptKey(from, j.ID)
 	m.attempts.Lock()
@@ -192,7 +192,7 @@ func (m *groupMember) begin(from string, j *codec.OutboxJob) bool {
 	return true
 }
 
-// end unregisters a job, and stores a result that has no receipt for later queries. It reports whether a query
+// end unregisters a job. It remembers a failed, lost or delayed result for later queries. It reports whether a query
 // arrived while the job was running.
 func (m *groupMember) end(from string, j *codec.OutboxJob, result codec.OutboxResult) (queried bool) {
 	key := receiptKey(from, j.ID)
@@ -253,7 +253,7 @@ func (m *groupMember) handle(call context.Context, src source, j *codec.OutboxJo
 	switch found, err := m.hasReceipt(from, j.ID); {
 	case err != nil:
 		return codec.OutboxResult{State: codec.AttemptNotBegun, Text: err.Error()}, false
-	case found: // the sender's query waits until the receipt is synced
+	case found: // reply "pending", so that the sender queries, which waits for the receipt's sync
 		m.count(&m.stats.Duplicates, 1)
 		return codec.OutboxResult{State: codec.AttemptPending}, false
 	}
@@ -276,7 +276,7 @@ func (m *groupMember) handle(call context.Context, src source, j *codec.OutboxJo
 	msg := newMessage(delivery.OriginName(src.origin), j.ID, j.Seq, it)
 	msg.Group, msg.JobNumber = unicast.GroupOf(call), j.Seq
 	var handlerErr error
-	var out *codec.OutboxOutput // not stored in r, which may be kept for a long time
+	var out *codec.OutboxOutput // not stored in r, because r may be kept for a long time
 	handle := func(tx *Tx) error { return m.runJob(r, tx, msg, j) }
 	goWithTx(&tx.Tx, handle, func(err error) { // tracked by runs.handlers; a shutdown may abandon the run before the handler returns
 		handlerErr = err
@@ -335,7 +335,7 @@ func (m *groupMember) answerQuery(ctx context.Context, peer string, body []byte)
 	key := receiptKey(from, j.ID)
 	var found, stopped bool
 	var output []byte
-	if result.Note != codec.NoteStopped { // an interrupted handler may still be blocking the worker
+	if result.Note != codec.NoteStopped { // skip the lookup after a shutdown, because the handler may still be blocking writes
 		err = m.Update(ctx, func(tx *Tx) error { // use Update, so that the values read are known to be synced
 			found = tx.Get(receiptBucket, []byte(key)) != nil
 			output = tx.Get(outputBucket, []byte(outputKey(key, 0)))
