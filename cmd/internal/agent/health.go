@@ -12,9 +12,9 @@ import (
 
 const livenessTimeout = 4 * time.Second
 
-// CheckLive returns nil if the agent's own mailbox answers a call, and the locks of members,
-// connections and listeners can be taken. Neither peers nor busy handlers affect it. An agent
-// that is stopping is live, so that a supervisor lets it finish.
+// CheckLive returns nil if the agent is not deadlocked: it can ping itself and acquire the locks that guard members,
+// connections and listeners. Neither peers nor busy handlers affect the result. An agent that is shutting down counts
+// as live, so that a supervisor lets it finish.
 func (a *Agent) CheckLive(ctx context.Context) error {
 	err := a.selfCheck.run(ctx, func() error {
 		a.parts.Limits() // takes those locks
@@ -30,8 +30,9 @@ func (a *Agent) CheckLive(ctx context.Context) error {
 // checkReady is the readiness test of /readyz and "parley info --ready". It returns an error if the agent should not
 // be given work. If handlers is set, every configured handler must also have started once.
 //
-// The test is local to the node. Once the agent has joined, unreachable peers do not make it unready, and neither
-// does a failing store, because the agent still serves everything else. The exception is replica.Server.CheckReady.
+// The test is local to the node. Once the agent has joined, neither unreachable peers nor a failing store make it
+// unready, because it still serves everything else. A server of a replicated outbox must also pass
+// replica.Server.CheckReady.
 func (a *Agent) checkReady(ctx context.Context, handlers bool) error {
 	if a.stopped.Load() {
 		return errors.New("the agent is shutting down")

@@ -5,9 +5,9 @@ import (
 	"time"
 )
 
-// After a search, no other search starts for searchPauseFactor times its duration, or minSearchPause if that is
-// longer. A script that runs commands in a loop therefore loses at most 5% of its time, even if an unresponsive node
-// delays each search.
+// The pause between hint searches is searchPauseFactor times the duration of the last search, and at least
+// minSearchPause. A script that runs commands in a loop therefore loses at most 5% of its time, even if an unresponsive
+// node delays each search.
 const (
 	searchPauseFactor = 20
 	minSearchPause    = time.Second

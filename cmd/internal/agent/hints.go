@@ -19,8 +19,8 @@ import (
 	"github.com/parley-mesh/parley/unicast"
 )
 
-// topicsQueryTopic asks an agent which topics it listens to. The request has the format of a listener query. The
-// reply is a list of patterns, each terminated by a zero byte.
+// topicsQueryTopic is the topic for asking an agent which topics it listens to. queryBody builds the request. The reply
+// is a list of patterns, each terminated by a zero byte.
 const topicsQueryTopic = protocol.TopicListenerTopics
 
 const (
@@ -73,8 +73,8 @@ func (n *Node) findNearby(ctx context.Context, miss api.Miss) (near api.Nearby) 
 	return near
 }
 
-// sample returns up to maxNearbyNodes live members, in this order: preferred, this node, nodes that offer service,
-// and the rest.
+// sample picks up to maxNearbyNodes nodes to query. It lists the preferred nodes first, then this node, then live
+// members that offer service, and then the other live members.
 func (n *Node) sample(service string, preferred ...string) []string {
 	nodes := slices.Clone(preferred)
 	add := func(node string) {
@@ -136,8 +136,8 @@ func (n *Node) findSubscriber(ctx context.Context, topic string, preferred []str
 	return found
 }
 
-// findSubscriptionGroup returns a subscription whose group has the name of miss.Node, or any name if that is empty.
-// It prefers one that matches the topic.
+// findSubscriptionGroup returns a subscription in the subscription group named by miss.Node, or in any group if
+// miss.Node is empty. It prefers a subscription that matches the topic.
 func (n *Node) findSubscriptionGroup(ctx context.Context, miss api.Miss) (found api.Subscription) {
 	for _, s := range n.subscriptionsAt(ctx, "", n.sample(pubsub.Service)...) {
 		switch {
@@ -155,7 +155,8 @@ func isReachable(s api.Subscription) bool {
 	return s.Error == "" && s.Policy != api.PolicyDenied && s.Policy != api.PolicyRejected
 }
 
-// listenedAt returns the sorted patterns that the nodes listen to, for the group of miss if it has one.
+// listenedAt returns the sorted patterns that the nodes listen to. If miss targets a group, only that group's listeners
+// count.
 func (n *Node) listenedAt(ctx context.Context, nodes []string, miss api.Miss) []string {
 	ctx, cancel := await.Share(ctx, 0.5)
 	defer cancel()

@@ -39,11 +39,11 @@ func (l *listener) forgetAbandoned(d *delivery) {
 	}
 }
 
-// retryOfAbandoned is called when m has found no free listener. If a listener is still running an earlier attempt of
-// m, it returns the result to reject m with.
+// retryOfAbandoned reports whether m, which has found no free listener, must be rejected because a listener is still
+// running an earlier attempt. If so, r is the rejection.
 //
-// The job goes back to its sender, which records the reason and tries other members. If every listener here is
-// running the job, the job also uses up one attempt per timeout period, as if it had run again, so that it does not
+// The job goes back to its sender, which records the reason and tries other members. If all of this node's listeners
+// for the job are still running it, one rejection per timeout period counts as an attempt, so that the job does not
 // wait forever.
 func retryOfAbandoned(a *audience, m *message) (r result, hangs bool) {
 	if m.Kind != api.KindOutbox {

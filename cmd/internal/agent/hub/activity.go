@@ -19,8 +19,8 @@ type activity struct {
 	timeout  time.Duration    // answer timeout, for a client that sends no reports
 	counts   api.HandlerCounts
 
-	outageBegan time.Time    // when the command went down; zero once it works again
-	failedJobs  failing.Jobs // the jobs among the consecutive failures
+	outageBegan time.Time    // when the command went down; zero while it works
+	failedJobs  failing.Jobs // the distinct jobs that have failed since the last success
 }
 
 func newActivity(opts api.ListenOptions) activity {
@@ -82,11 +82,11 @@ func (a *activity) timeoutError() error {
 
 func (a *activity) count(m *api.Message, answer api.Answer) {
 	c := &a.counts
-	never := answer.Verdict == api.Never && m.Kind == api.KindOutbox // visible as a dead letter instead
+	never := answer.Verdict == api.Never && m.Kind == api.KindOutbox // such a job becomes a dead letter, so the handler is not reported as failing
 	switch {
 	case answer.Verdict >= api.Returned:
 		return
-	case answer.Delay > 0 && jobID(m) != "": // the handler rescheduled the job, which blocks nothing
+	case answer.Delay > 0 && jobID(m) != "": // the handler rescheduled the job, which is not a failure
 		return
 	case answer.Err == "":
 		c.Handled++

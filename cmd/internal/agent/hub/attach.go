@@ -122,7 +122,7 @@ func (h *Hub) isClosed() bool {
 // NotStartedText is the prefix of the detail in a NoListenerError for a command that could not start.
 const NotStartedText = wiretext.CommandNotStarted
 
-// verdictError is a listener's failure that tells an outbox what to do next.
+// verdictError is a listener's failure that tells the outbox whether and when to retry.
 type verdictError struct {
 	text    string
 	verdict error // outbox.ErrNotNow or outbox.ErrNever
@@ -187,7 +187,7 @@ func (h *Hub) AnswerNow(listenerID string, seq uint64, a api.Answer, b *flush.Ba
 	if d == nil {
 		return
 	}
-	if a.Oversize && d.msg.WantsResult { // the work is done, and another attempt would only repeat it
+	if a.Oversize && d.msg.WantsResult { // drop an oversized result instead of failing, because a retry would repeat the work
 		a = api.Answer{NoResult: true}
 	}
 	r := result{reply: a.Reply, isResult: !a.NoResult, err: errorOf(a, d.msg.Topic), attempted: a.Verdict.HasRun()}
@@ -195,7 +195,8 @@ func (h *Hub) AnswerNow(listenerID string, seq uint64, a api.Answer, b *flush.Ba
 		r.reply = nil
 		h.noteOverdueLocked(d, a)
 	}
-	// A supervisor such as systemd signals the commands along with their listener, or with the agent that runs them.
+	// The command was probably killed by the shutdown, because supervisors such as systemd signal all processes of a
+	// service.
 	if (l.drain != nil || h.isShuttingDown) && isUnreported(a) {
 		r.cutoff = byShutdown
 	}
@@ -210,7 +211,8 @@ func (h *Hub) AnswerNow(listenerID string, seq uint64, a api.Answer, b *flush.Ba
 	h.finishLocked(d, r)
 }
 
-// beginDrainLocked stops giving l messages, except for acknowledged ones whose number is at most last.
+// beginDrainLocked stops giving l messages, except for queued ones that were acknowledged to their senders and have a
+// number up to last.
 func (h *Hub) beginDrainLocked(l *listener, last uint64) {
 	if l.drain == nil || last < l.drain.last {
 		l.drain = &drain{last}

@@ -64,8 +64,8 @@ func (h *Hub) forgetShown(m *message) {
 	delete(h.shown, retryKey(m))
 }
 
-// offerToPrintersLocked sends m to the printing listeners in a that do not have it yet. Their confirmations count
-// only for this attempt.
+// offerToPrintersLocked sends m to the printing listeners in the audience that do not have it yet. For a stored
+// message, their confirmations apply only to the current attempt.
 func (h *Hub) offerToPrintersLocked(m *message, a *audience) {
 	wasQueued := m.stage == queued
 	for _, l := range a.listeners {
@@ -73,7 +73,7 @@ func (h *Hub) offerToPrintersLocked(m *message, a *audience) {
 			continue
 		}
 		m.printers = append(m.printers, l)
-		if wasQueued { // its memory is already accounted for, and having waited must not cause it to be dropped
+		if wasQueued { // a queued message skips the limit check, because its memory is already accounted for
 			h.addCopyLocked(l, m, true)
 		} else if !h.copyToLocked(l, m, true) {
 			m.failure = errLagging
@@ -93,8 +93,8 @@ func (h *Hub) offerToPrintersLocked(m *message, a *audience) {
 	}
 }
 
-// copyToLocked queues a copy of m for l, and returns false if l is too far behind. Once the memory for all copies is
-// exhausted, a listener with any unconfirmed copy is too far behind.
+// copyToLocked queues a copy of m for l, and returns false if l is too far behind. Once the memory shared by all copies
+// is exhausted, only listeners with no unconfirmed copies receive more.
 func (h *Hub) copyToLocked(l *listener, m *message, decides bool) bool {
 	needed := messageBytes
 	if m.copies == 0 {

@@ -18,8 +18,8 @@ const (
 	byAgent                      // the agent prints the message itself
 )
 
-// decideLocked returns the decider for a message of the given kind with audience a. All other listeners that print or
-// watch get copies that do not affect the result. For a new message, c is unclaimed.
+// decideLocked determines whose answer becomes the result of a message with the given audience and kind. All other
+// listeners that print or watch get copies that do not affect the result. For a new message, c is unclaimed.
 //
 // A handler owns its topics even while it is down, draining, or configured but not attached. Otherwise an operator
 // who attaches a listener to debug the handler would consume its jobs.
@@ -48,7 +48,6 @@ func (h *Hub) decideLocked(a *audience, kind string, c claim) decider {
 	return byNobody
 }
 
-// delivers reports whether a message with this decider can be delivered now.
 func (d decider) delivers() bool { return d != byNobody && d != byAwayHandler }
 
 // Scope is what a configured handler listens to.

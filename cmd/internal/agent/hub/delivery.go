@@ -20,18 +20,18 @@ type delivery struct {
 	to      *listener
 	seq     uint64
 	msg     *message
-	decides bool  // a copy whose confirmation settles the message
+	decides bool  // the listener's confirmation of this copy settles the message
 	pool    *pool // for a group message, the pool in which it holds a slot
 
-	begun     time.Time  // when it took a slot
+	begun     time.Time  // when the delivery took its slot
 	due       time.Time  // deadline for the answer; zero if none
 	stopped   *stopOrder // nil unless the listener was told to stop the work
 	stuckAt   time.Time  // when stopTimeout expired without an answer, or zero
 	chargedAt time.Time  // when a stored job that was told to stop last used up an attempt
 }
 
-// A stopOrder holds the errors to report for a message whose listener was told to stop the work. They do not apply if
-// the work still succeeds.
+// A stopOrder holds the errors to report for a message whose listener was told to stop the work. If the work succeeds
+// anyway, neither is reported.
 type stopOrder struct {
 	answered error // if the listener answers
 	silent   error // if it does not answer within stopTimeout
@@ -52,8 +52,8 @@ func (d *delivery) event() api.ListenerEvent {
 // maxOffered is the largest body, in bytes, that a Sink is allowed to encode while Hub.mu is locked.
 const maxOffered = 4 << 10
 
-// sendLocked passes d to its listener's client. It writes directly to the connection if no event is ahead of d, and
-// otherwise queues d for the goroutine of Listen.
+// sendLocked passes d to its listener's client. It writes a small message directly to the connection if no event is
+// ahead of it. Otherwise it queues d for Listen to yield.
 func (h *Hub) sendLocked(d *delivery) {
 	l, m := d.to, &d.msg.Message
 	l.enter(d)
@@ -103,7 +103,7 @@ func (h *Hub) finishLocked(d *delivery, r result) {
 	}
 }
 
-// reportServiceTime reports how long a call held its slot to the overload rule.
+// reportServiceTime tells the queue's overload detector how long d held its slot.
 func (d *delivery) reportServiceTime() {
 	m := d.msg
 	if m.wait != nil {
@@ -136,9 +136,9 @@ func (h *Hub) cancelLocked(d *delivery, cause error) {
 	case m.Kind == api.KindOutbox:
 		h.stopWorkLocked(d, stopOrder{answered: cause, silent: cause})
 	case m.isQuery:
-		// Interrupting a command may leave a service down, so only its own timeout stops it. A client's handler is
-		// notified and decides whether to stop. In both cases, the message is settled only when the work has
-		// finished.
+		// A query's command runs until it finishes or times out, because interrupting it could leave a service down. A
+		// handler in a client is notified and decides whether to stop. In both cases, the message is settled only when
+		// the work has finished.
 		if l.command.Command == "" {
 			l.sendCancel(d, "")
 		}
@@ -148,8 +148,8 @@ func (h *Hub) cancelLocked(d *delivery, cause error) {
 	}
 }
 
-// noteOverdueLocked attributes the failure of d to a deadline that has passed. A client that enforces the deadlines itself
-// can answer before the hub's timers have fired, and the sender's error must not depend on that race.
+// noteOverdueLocked reports the failure of d as a timeout if one of its deadlines has passed. A client that enforces
+// the deadlines itself can answer before the hub's timers fire, and the sender's error must not depend on that race.
 func (h *Hub) noteOverdueLocked(d *delivery, a api.Answer) {
 	m, now := d.msg, time.Now()
 	switch {
@@ -173,8 +173,8 @@ func (l *listener) sendCancel(d *delivery, reason string) {
 	l.signal()
 }
 
-// endLocked detaches l. Messages that it has been sent fail with err, unless they are held for a resume. Unsent
-// messages are routed again.
+// endLocked detaches l. Messages already sent to l fail with err, except for jobs that its client may resume after
+// reconnecting. Unsent messages are routed again.
 func (h *Hub) endLocked(l *listener, err error) {
 	if !l.endedAt.IsZero() {
 		return
@@ -194,7 +194,7 @@ func (h *Hub) endLocked(l *listener, err error) {
 	l.signal()
 }
 
-// failGivenLocked fails the messages that l has been sent, except those that are held for its successor.
+// failGivenLocked fails the messages already sent to l, except for jobs that its client may resume after reconnecting.
 func (h *Hub) failGivenLocked(l *listener, err error) {
 	r := result{err: err, attempted: true}
 	if err == errListenerGone && l.hasCrashed {
