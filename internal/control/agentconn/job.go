@@ -23,8 +23,8 @@ func (c *Client) Job(ctx context.Context, id string, wait bool) (job api.Job, er
 	return job, err
 }
 
-// JobState queries, cancels or retries a stored message, and returns its state without the result. If a retry may
-// have reached an agent that then exited, the fault has the outcome UNKNOWN.
+// JobState queries, cancels or retries a stored message, and returns its state without the result. If the agent may
+// have received a JobRetry before it exited, the fault has the outcome UNKNOWN.
 func (c *Client) JobState(ctx context.Context, call api.JobCall) (job api.Job, err error) {
 	method, path, q := http.MethodGet, jobPath(call.ID), url.Values{}
 	switch {

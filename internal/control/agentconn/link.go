@@ -16,13 +16,13 @@ import (
 type Link struct {
 	client  *Client
 	current atomic.Pointer[SharedSession]
-	opening chan struct{} // a lock that is held while current is replaced
+	opening chan struct{} // semaphore that serializes connection attempts
 
 	open  context.Context // canceled by Close
 	close context.CancelFunc
 
 	mu       sync.Mutex
-	overflow *Link // carries the streams beyond the limit of one session; nil until it is needed
+	overflow *Link // takes further streams once the session is at its limit; created on demand
 }
 
 // NewLink returns a Link that has not connected yet. The caller must call Close.
@@ -95,7 +95,7 @@ func (l *Link) OpenStream(ctx context.Context, request *frame.FromClient) (*Stre
 	if l.overflow == nil {
 		l.overflow = l.client.NewLink()
 		if l.open.Err() != nil {
-			l.overflow.close() // Close may have missed it
+			l.overflow.close() // Close may have run before overflow was set
 		}
 	}
 	overflow := l.overflow
@@ -106,7 +106,7 @@ func (l *Link) OpenStream(ctx context.Context, request *frame.FromClient) (*Stre
 // Close writes the queued frames, closes the session, and makes all current and future calls fail.
 func (l *Link) Close() {
 	l.close()
-	l.opening <- struct{}{} // waits for a connection attempt, which has just been canceled
+	l.opening <- struct{}{} // wait for any connection attempt, which l.close has just canceled
 	<-l.opening
 	if s := l.current.Load(); s != nil {
 		s.close()

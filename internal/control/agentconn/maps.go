@@ -18,7 +18,7 @@ type Map struct {
 	Link    *Link // a Link to Agent; if nil, each call opens a separate session
 	Name    string
 	Timeout time.Duration // limits each response from the agent, except for the changes in a watch
-	Wait    bool          // fail unless the agent's copy catches up
+	Wait    bool          // fail unless the agent's copy of the map synchronizes in time
 
 	OnState func(api.MapState) // receives the sync state of the agent's copy; required
 	Idle    func() error       // called before each wait for the agent; may be nil
@@ -86,7 +86,6 @@ func (m Map) entries(ctx context.Context, request frame.FromClient) iter.Seq2[ap
 	}
 }
 
-// stream yields the entries of a list or watch until yield returns false.
 func (m Map) stream(ctx context.Context, request frame.FromClient, yield func(api.MapEntry) bool) error {
 	link, release := m.link()
 	defer release()
@@ -112,7 +111,7 @@ func (m Map) stream(ctx context.Context, request frame.FromClient, yield func(ap
 			return err
 		}
 		if f.Type == frame.TypeReady || request.Map.Again {
-			timeout = 0 // the next change, or a delayed Ready entry, may take any time
+			timeout = 0 // the next change or a delayed Ready entry can take arbitrarily long
 		}
 		if f.Type == frame.TypeReady && !yield(api.MapEntry{Ready: true}) {
 			return nil

@@ -8,8 +8,7 @@ import (
 	"github.com/parley-mesh/parley/internal/protocol/wiretext"
 )
 
-// This file parses text from older agents, whose responses have no code or field for these cases.
-// Package wiretext pins the phrases.
+// This file recognizes conditions that older agents report only as text. Package wiretext defines the phrases.
 
 // isUnknownRoute reports whether the agent rejected a call because it does not have the route.
 func isUnknownRoute(err error) bool {

@@ -20,7 +20,7 @@ func (c *Client) Pipe(ctx context.Context, to api.SendOptions, within time.Durat
 	q.Set(api.ParamTimeout, max(within, 0).String())
 	u := url.URL{Scheme: "http", Host: "parley", Path: api.PathPipe, RawQuery: q.Encode()}
 	ctx, cancel := context.WithCancel(ctx)
-	defer cancel() // also stops the direction that is still reading from in
+	defer cancel() // also stops the upload from in
 	// Copy through a pipe, because the transport waits for a pending Read of the body, and a Read from a terminal may
 	// never return.
 	body, feed := io.Pipe()
@@ -69,7 +69,7 @@ func (c *Client) Pipe(ctx context.Context, to api.SendOptions, within time.Durat
 	return f
 }
 
-// pipeOut marks write errors, to tell them from read errors after io.Copy.
+// pipeOut wraps write errors, to distinguish them from read errors after io.Copy.
 type pipeOut struct{ w io.Writer }
 
 type outError struct{ err error }

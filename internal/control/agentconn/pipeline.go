@@ -104,7 +104,7 @@ func (p *Pipeline) Cancel(ref uint64) {
 // Transmit sends what is queued.
 func (p *Pipeline) Transmit() { p.session.transmit() }
 
-// Results returns the channel of results, which is closed when the session is.
+// Results returns the channel of results, which is closed when the session closes.
 func (p *Pipeline) Results() <-chan Result { return p.results }
 
 // Lost returns the fault that applies to every message that has no Result when Results is closed.
@@ -150,9 +150,9 @@ func (p *Pipeline) read() {
 	}
 }
 
-// readUnlessFrozen reads from the agent. Silence alone does not mean that the agent is frozen, because a quiet
-// message's timeout starts only when the agent processes it. After a silence, it therefore sends a hello, and fails
-// only if that is not answered.
+// readUnlessFrozen reads from the agent, and fails if the agent is frozen. After a long silence it sends a hello, and
+// fails only if the agent does not answer. Silence alone proves nothing, because a quiet message's timeout starts only
+// when the agent processes it.
 func (p *Pipeline) readUnlessFrozen(b []byte) (int, error) {
 	s := p.session
 	_ = s.conn.SetReadDeadline(time.Now().Add(max(p.timeout, grace)))

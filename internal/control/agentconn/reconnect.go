@@ -17,8 +17,8 @@ const (
 	maxRetryDelay = 250 * time.Millisecond
 )
 
-// Reconnect calls try, with exponential backoff, until it returns false or ctx is done. It returns try's last error.
-// try calls connected once the agent has accepted it, which resets the backoff.
+// Reconnect calls try, with exponential backoff, until try returns false or ctx is done. It returns try's last error.
+// try should call connected after a successful connection, to reset the backoff.
 func Reconnect(ctx context.Context, try func(connected func()) (again bool, err error)) error {
 	retry := await.Backoff{Min: minRetryDelay, Max: maxRetryDelay}
 	for {

@@ -21,15 +21,15 @@ const closeTimeout = 50 * time.Millisecond
 // SharedSession carries the concurrent calls and streams of a client over one connection. It is safe for concurrent use.
 //
 // One goroutine reads the agent's frames, and passes each to the call or [Stream] with the same ref. That goroutine
-// never waits for a caller, so a slow caller delays no others. The windows bound the calls and the unwritten frames,
-// and the protocol bounds the frames that a stream has not consumed.
+// never waits for a caller, so a slow caller delays no others. Flow control limits the calls in flight, the unwritten
+// frames, and each stream's unread frames.
 type SharedSession struct {
 	client *Client
 	open   context.Context // canceled when the Link is closed
 	conn   *session
 
 	window, waits *window
-	answerLock    chan struct{} // a lock; see Stream.AwaitCapacity
+	answerLock    chan struct{} // serializes large answers; see Stream.AwaitCapacity
 
 	ended chan struct{} // closed after the last frame has been dispatched
 
