@@ -14,9 +14,9 @@ const (
 	keptInstances = 1024
 )
 
-// A fence records the attempts of a shared outbox that a query has closed, because a deposed leader can send their
-// jobs arbitrarily late. Each leader numbers its attempts consecutively, so older records are reduced to watermarks.
-// Recent records are exact, so that cancelling one job does not reject the prefetched jobs before it.
+// A fence stops late jobs from a deposed leader of a shared outbox, by recording the attempts that a query has closed.
+// Each leader numbers its attempts consecutively, so older records are reduced to watermarks. Recent records are exact,
+// so that cancelling one job does not reject the prefetched jobs before it.
 type fence struct {
 	mu         sync.Mutex
 	closed     map[uint64]bool

@@ -29,7 +29,7 @@ const (
 
 var errWorkerNotIdle = errors.New("no worker has finished its other jobs yet")
 
-// clearedError is an ErrNotNow for a job that turned out not to crash its worker.
+// clearedError postpones an isolated job, as ErrNotNow does, and reports that the job did not crash its worker.
 type clearedError struct{ error }
 
 func (e clearedError) Unwrap() error { return e.error }
@@ -37,15 +37,15 @@ func (e clearedError) Unwrap() error { return e.error }
 type isolation struct {
 	local   *localJobs
 	workers wiring.Isolator
-	noSlots *unicast.Slots // always empty, so that stored jobs wait on their senders while the workers are reserved
+	noSlots *unicast.Slots // always empty, so that jobs stay on their senders while the workers are reserved
 
 	mu     sync.Mutex
 	drains map[string]drainBackoff // by group; only for groups with long-running jobs
 }
 
-// A drainBackoff balances isolation against ordinary work when jobs run for a long time. A reservation leaves free
-// slots idle, so after it times out, reservations are suspended for an equally long time. The timeout then doubles,
-// so that it is eventually long enough.
+// A drainBackoff keeps isolation from starving long-running ordinary jobs. Waiting for a worker to drain leaves its
+// free slots idle. If the wait times out, no worker is reserved for an equally long time. The timeout then doubles, so
+// that it is eventually long enough.
 type drainBackoff struct {
 	timeout   time.Duration
 	notBefore time.Time
@@ -105,8 +105,8 @@ func (m *groupMember) logTimeout(r *run) {
 
 // awaitWorker reserves a worker for msg. The wait does not count toward the handler's timeout.
 //
-// Another job can crash this node during the wait. The attempt is therefore recorded as interrupted until it starts,
-// so that the next instance tells the sender not to count it.
+// Another job can crash this node during the wait. The attempt is therefore recorded in stoppedBucket until it starts,
+// so that after a restart this node tells the sender not to count it.
 func (m *groupMember) awaitWorker(r *run, msg *Message) (release func(), err error) {
 	defer timeout.Pause(r.ctx)()
 	if !m.cfg.Concurrent || m.isolation.local.isIdle() {

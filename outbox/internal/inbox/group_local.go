@@ -62,7 +62,7 @@ func (l *localJobs) Isolate(ctx context.Context, id, _, _ string) (release func(
 	}
 	for _, r := range others {
 		select {
-		case <-r.ctx.Done(): // also fires on timeout, because that handler may never return
+		case <-r.ctx.Done(): // the handler has returned or timed out; in the latter case it may never return
 		case <-ctx.Done():
 			l.release()
 			return nil, context.Cause(ctx)

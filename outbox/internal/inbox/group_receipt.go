@@ -12,8 +12,8 @@ import (
 )
 
 // A receipt records that this member has handled a group message, and is kept until the sender acknowledges it. A
-// sender that restarts loses its pending acknowledgments, so receipts are also evicted, starting with the oldest of
-// the sender that has the most.
+// sender that restarts loses its pending acknowledgments, so the number of receipts is limited. At the limit, the
+// sender with the most receipts loses its oldest ones.
 const (
 	receiptBucket = "\x00receipts" // receiptKey → time; no application bucket can have this name
 	receiptCount  = "\x00"         // key of the number of receipts

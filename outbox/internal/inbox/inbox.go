@@ -91,9 +91,9 @@ type Inbox struct {
 	ended      bool // the Inbox is closed and all handlers have returned
 	ops        []*op
 	waiting    int            // size of the batches that are queued or being processed
-	shares     map[string]int // waiting, broken down by sender
+	shares     map[string]int // the waiting bytes of each sender
 	streams    int
-	served     map[string]uint64 // the value of serveCount when each sender was last served; used only by the worker
+	served     map[string]uint64 // by sender, serveCount when it was last served; used only by the worker
 	serveCount uint64
 	swept      time.Time      // time of the last search for idle streams; used only by the worker
 	calls      sync.WaitGroup // running calls of Accept, acceptJob, Update and View

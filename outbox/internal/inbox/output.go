@@ -39,7 +39,8 @@ const (
 // receiptKey and 0.
 func outputKey(key string, seq uint64) string { return key + string(store.SeqKey(seq)) }
 
-// outputCost charges at least 1 KiB per output, which also limits the number of outputs.
+// outputCost returns the bytes that an output counts toward maxOutputBytes. The 1 KiB minimum also limits the number of
+// outputs.
 func outputCost(value []byte) int64 { return max(store.Cost(len(value)), 1<<10) }
 
 func (b *Inbox) decodeOutput(key string, seq uint64, value []byte) *codec.OutboxOutput {
@@ -78,7 +79,6 @@ func limitOutput(out *codec.OutboxOutput, limit int64) *codec.OutboxOutput {
 
 func (b *Inbox) maxAnswer() int64 { return int64(cmp.Or(b.maxBatchSize(), codec.MaxBody)) }
 
-// writeOutput stores out, unless it is nil.
 func (b *Inbox) writeOutput(tx *Tx, key string, out *codec.OutboxOutput) {
 	if out == nil {
 		return
@@ -147,8 +147,8 @@ func (b *Inbox) layerWithUnstored() *layer {
 	return l
 }
 
-// commitOrHold commits l. On a full disk, it holds the outputs in memory and commits the rest. Watermarks and
-// receipts need almost no space, and without them the handlers would run repeatedly.
+// commitOrHold commits l. On a full disk, it holds the outputs in memory and commits the rest, because watermarks and
+// receipts need almost no space and keep handlers from running again.
 func (b *Inbox) commitOrHold(l *layer) error {
 	var held map[string][]byte
 	err := b.commit(l)
@@ -212,7 +212,6 @@ func (g *sharedCommit) gatherOutputs(j *op, key string, last uint64) error {
 	return tx.err
 }
 
-// addOutput adds out to the reply, unless it is nil.
 func (j *op) addOutput(out *codec.OutboxOutput) {
 	if out != nil && j.maxReply > 0 {
 		out = limitOutput(out, j.maxReply-delivery.AnswerOverhead) // a node may have restarted with a lower limit
@@ -224,8 +223,8 @@ func (j *op) addOutput(out *codec.OutboxOutput) {
 // hasFullReply reports whether the sender must fetch the outputs before more messages are handled.
 func (j *op) hasFullReply() bool { return j.outputBytes > j.maxReply/2 }
 
-// encodeReply encodes the reply of j. If the outputs make it too large, it acknowledges fewer messages. The sender
-// then resends the rest as duplicates, and receives their outputs in the next reply.
+// encodeReply encodes the reply of j. If the outputs make the reply too large, fewer messages are acknowledged. The
+// sender then resends the rest as duplicates, and receives their outputs in the next reply.
 func (j *op) encodeReply() ([]byte, error) {
 	r := &j.reply
 	for {

@@ -36,7 +36,6 @@ func (b *Inbox) allows(ctx context.Context, kind, topic string) bool {
 	return b.policy.Allows(ctx, kind, topic)
 }
 
-// allowsSome reports whether there is any topic that the sender may use.
 func (b *Inbox) allowsSome(ctx context.Context) bool {
 	if p := b.deps.senderAuthorizer; p != nil && !p.AllowsSome(ctx, "outbox") {
 		return false

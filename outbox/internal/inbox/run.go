@@ -36,7 +36,7 @@ type run struct {
 
 	expires    time.Time     // TTL expiry; zero if there is none
 	maxOutput  uint32        // see codec.OutboxItem
-	isDetached atomic.Bool   // the handler continues without blocking the worker
+	isDetached atomic.Bool   // the handler continues without blocking the worker goroutine
 	roundTrip  time.Duration // round-trip time to the sender; 0 if unknown
 
 	ctx    *timeout.Context
@@ -150,8 +150,8 @@ func (x *runs) markReported(call context.Context, key string) {
 	}
 }
 
-// markReportedBy is like markReported, but only if reply contains the result. A reply that stops before the run's
-// message does not, which happens if its batch was empty or preceded the run's batch.
+// markReportedBy is like markReported, but does nothing if reply ends before the run's message. That happens if the
+// batch was empty or preceded the run's batch.
 func (x *runs) markReportedBy(call context.Context, key string, reply *codec.OutboxReply) {
 	x.mu.Lock()
 	defer x.mu.Unlock()
@@ -166,7 +166,7 @@ func (x *runs) markReportedBy(call context.Context, key string, reply *codec.Out
 	}
 }
 
-// claimCommit reports whether r may still commit, and if so, protects it from being abandoned.
+// claimCommit reports whether r may still commit. If so, a shutdown can no longer abandon r.
 func (x *runs) claimCommit(r *run) bool {
 	x.mu.Lock()
 	defer x.mu.Unlock()
@@ -276,14 +276,14 @@ func (b *Inbox) failing() *failing.Table {
 	return nil
 }
 
-// awaitRun makes a batch wait until the handler for its stream has finished, or rejects it as busy. The first
-// rejection comes quickly, and makes the sender poll protocol.TopicOutboxRun. A sender of an older release resends
-// its batch instead, and waits longer each time.
+// awaitRun makes a batch wait until the handler for its stream has finished, or rejects the batch as busy. The first
+// rejection comes quickly, so that the sender starts to poll protocol.TopicOutboxRun. A sender of an older release
+// resends its batch instead, so each further wait is longer.
 func (b *Inbox) awaitRun(ctx context.Context, r *run, streamed bool) error {
 	b.runs.mu.Lock()
 	hold := min(delivery.FirstHold<<min(r.refusals, 8), queryHold)
 	if r.refusals == 0 && !streamed {
-		// Reject early. A complete reply would make the sender stream its batches, which would go stale behind such a
+		// Reject early. A successful reply would make the sender stream its batches, which would go stale behind such a
 		// slow handler.
 		elapsed, _ := r.ctx.Elapsed()
 		hold -= elapsed
@@ -300,8 +300,8 @@ func (b *Inbox) awaitRun(ctx context.Context, r *run, streamed bool) error {
 	return &refusal{codec.StatusBusy, fmt.Errorf("%w: the handler has been running for %v", unicast.ErrBusy, elapsed.Round(time.Second))}
 }
 
-// cancel cancels the context of r after its message was removed, and reports whether the cancellation has reached the
-// work. For work in a remote client, that is only known once the handler returns.
+// cancel cancels the context of r after its message was removed, and reports whether the work has received the
+// cancellation. If the work runs in a remote client, cancel waits briefly for the handler to return.
 func (r *run) cancel(call context.Context) bool {
 	r.ctx.Cancel(ErrRemoved)
 	if r.ctx.IsRemote() {
@@ -314,8 +314,8 @@ func (r *run) cancel(call context.Context) bool {
 	return !r.ctx.IsRemote()
 }
 
-// answerRun reports which message of the calling outbox is being handled, and cancels it on request. If the sender
-// already knows which one, the reply is delayed until the handler finishes, for up to queryHold.
+// answerRun reports which of the calling outbox's messages is being handled, and cancels it on request. If the request
+// already names that message, the reply waits up to queryHold for the handler to finish.
 func (b *Inbox) answerRun(ctx context.Context, peer string, body []byte) ([]byte, error) {
 	src, body, err := b.cutSource(ctx, peer, body)
 	if err != nil {
