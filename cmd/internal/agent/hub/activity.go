@@ -82,7 +82,8 @@ func (a *activity) timeoutError() error {
 
 func (a *activity) count(m *api.Message, answer api.Answer) {
 	c := &a.counts
-	never := answer.Verdict == api.Never && m.Kind == api.KindOutbox // such a job becomes a dead letter, so the handler is not reported as failing
+	// Such a job becomes a dead letter, so the handler is not reported as failing.
+	never := answer.Verdict == api.Never && m.Kind == api.KindOutbox
 	switch {
 	case answer.Verdict >= api.Returned:
 		return

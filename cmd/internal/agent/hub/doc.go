@@ -22,5 +22,5 @@
 //   - A push has no reply, so the sending node queries the receiver first.
 //
 // Rejecting a message that has already been acknowledged would lose it. A draining listener therefore still receives
-// such messages, and they wait up to a minute for a failed command to recover or for a replacement listener.
+// such messages. They also wait up to a minute for a failed command to recover, or for a replacement listener.
 package hub

@@ -16,8 +16,6 @@ import (
 	"github.com/parley-mesh/parley/unicast"
 )
 
-// This file contains the entry points through which the node passes messages to the hub.
-
 // Handle delivers a send, a request or a push to a group, and waits for the result.
 func (h *Hub) Handle(ctx context.Context, m unicast.Message) ([]byte, error) {
 	msg := newMessage(ctx, fromMailbox(&m))
@@ -74,8 +72,9 @@ func (h *Hub) TakeBroadcast(ctx context.Context, b broadcast.Message, done wirin
 // HandleOutbox delivers a message from an outbox. Listeners work outside the transaction, so they may see a message
 // twice; the duplicate has the same ID.
 //
-// Only the failure of an answering listener counts as an attempt, unless it says "not now" or is shutting down.
-// If no listener has had the message, the error matches outbox.ErrNotNow, and the message waits in the sender's outbox.
+// A failure counts as an attempt only if an answering listener ran the message, and neither said "not now" nor was
+// shutting down. If no listener has had the message, the error matches outbox.ErrNotNow, and the message waits in the
+// sender's outbox.
 func (h *Hub) HandleOutbox(ctx context.Context, tx *outbox.Tx, om outbox.Message) error {
 	m := newMessage(ctx, api.Message{
 		Time: time.Now(), Kind: api.KindOutbox, ID: om.ID, From: om.From, Proven: h.proven, Topic: om.Topic, Body: om.Body, Headers: om.Headers, Group: om.Group,
@@ -99,7 +98,8 @@ func (h *Hub) HandleOutbox(ctx context.Context, tx *outbox.Tx, om outbox.Message
 			tx.SetResult(r.reply)
 		}
 	case errors.Is(r.err, outbox.ErrNotNow):
-	case !r.attempted || errors.Is(r.err, ErrStopping) && m.Group == "": // a sender to a group must learn that the job was started
+	// A group job that was interrupted by shutdown is excluded, because its sender must learn that it started.
+	case !r.attempted || errors.Is(r.err, ErrStopping) && m.Group == "":
 		return fmt.Errorf("%w: %w", outbox.ErrNotNow, r.err)
 	case r.cutoff == byCrash:
 		return wiring.CrashError{Err: r.err}

@@ -57,7 +57,7 @@ func (h *Hub) Start(p *unicast.Pending, um *unicast.Message, b *flush.Batch) boo
 }
 
 // takesFastPath reports whether l may be given a message whose body the hub does not keep. A listener that runs
-// commands may not, because it can return a message, and the next listener would need the body.
+// commands is excluded, because it can return a message unhandled, and the next listener would need the body.
 func (l *listener) takesFastPath() bool {
 	return l.opts.Sink != nil && !l.opts.Paused && len(l.unsent) == 0
 }
@@ -73,7 +73,8 @@ func (h *Hub) scheduleSweepLocked(l *listener) {
 	}
 }
 
-// sweep cancels the messages on the fast path whose senders have given up. It repeats while any are left.
+// sweep cancels the fast-path messages whose senders have given up. It reschedules itself while any fast-path messages
+// are unanswered.
 func (h *Hub) sweep() {
 	var b flush.Batch
 	defer b.Flush()

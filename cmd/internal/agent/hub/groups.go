@@ -18,25 +18,26 @@ type Membership interface {
 	Exit(group string) error
 }
 
-// A pool is the capacity of one set of answering listeners, which the mailbox offers to senders of group messages. A
-// listener can be in several pools, and also gets messages addressed to the node. The size of a pool is therefore the
-// total slots of its listeners, minus the slots that other messages occupy.
+// A pool tells the mailbox how many group messages a set of answering listeners can take. A listener can be in several
+// pools, and also gets messages addressed to the node. The size of a pool is therefore the total slots of its
+// listeners, minus the slots that other messages occupy.
 type pool struct {
 	listeners []*listener
 	slots     *unicast.Slots
-	jobs      int // deliveries that hold one of slots
+	jobs      int // number of deliveries that hold a slot in this pool
 }
 
 func (p *pool) resize() {
 	size := p.jobs
-	// If all listeners are reserved, the inbox holds back the stored jobs, and the slots remain open to other messages.
+	// Listeners that are reserved for an isolated job add no free slots, unless all are reserved. In that case the
+	// inbox holds back stored jobs, and the slots remain open to other messages.
 	hasUnreserved := slices.ContainsFunc(p.listeners, (*listener).isUnreserved)
 	for _, l := range p.listeners {
 		switch {
 		case l.isUnreserved() || !hasUnreserved:
 			size += max(l.capacity()-l.load(), 0)
 		case l.process.reservedBy == l && l.process.isDraining:
-			size++ // the waiting job holds a slot of the mailbox, but is not in p.jobs yet
+			size++ // the isolated job already holds a slot, but is not counted in p.jobs yet
 		}
 	}
 	p.slots.Resize(size)
@@ -75,7 +76,6 @@ func (h *Hub) poolForLocked(group, topic string) *pool {
 	return p
 }
 
-// takePoolSlotLocked records that d holds a slot in the mailbox, if its message is for a group.
 func (h *Hub) takePoolSlotLocked(d *delivery) {
 	if d.msg.Group == "" {
 		return
@@ -171,8 +171,8 @@ func (h *Hub) exitUnservedLocked(groups []string) {
 	}
 }
 
-// isServedLocked reports whether some listener keeps the node in group. A listener that has reached its limit counts
-// until it detaches, because it may return a message and accept another.
+// isServedLocked reports whether some listener keeps the node in group. A listener that has reached its message limit
+// still counts until it detaches, because it may return a message unhandled and accept another.
 func (h *Hub) isServedLocked(group string) bool {
 	for l := range h.index.all() {
 		if (l.presence == serving || l.presence == spent && l.drain == nil) && slices.Contains(l.opts.Groups, group) {

@@ -15,9 +15,9 @@ import (
 
 // Hub delivers an agent's messages to its listeners. All methods may be called concurrently.
 //
-// Each listener gets a sender's pushes in order and one at a time, and likewise all broadcasts. Different listeners
-// do not wait for each other. When a listener detaches, the messages that it has not been sent go to another
-// listener. Messages that it has been sent fail without a result, because it may have acted on them.
+// Each listener gets a sender's pushes in order and one at a time. It gets broadcasts in the same way, in one order for
+// all senders. Different listeners do not wait for each other. When a listener detaches, its unsent messages go to
+// another listener. Messages already sent to it fail without a result, because it may have acted on them.
 //
 // The node is a member of its listeners' groups. A message to such a group goes only to the listeners that joined it.
 // If none is free, the message is rejected instead of queued, because another member may be free.
@@ -33,7 +33,7 @@ type Hub struct {
 	// Code that changes a listener or a message must release mu by calling h.unlock.
 	mu             sync.Mutex
 	state          state
-	isShuttingDown bool // see ExpectShutdown
+	isShuttingDown bool // set by ExpectShutdown
 	memory         *budget.Budget
 	index          listenerIndex
 	bySecret       map[string]*listener // listeners that can be resumed; see resume.go
@@ -47,16 +47,16 @@ type Hub struct {
 	assignments uint64         // counter for listener.lastAssigned
 	waiting     list.List      // *message values that a change of listeners may reroute, oldest first
 	touched     []*listener    // listeners changed since mu was locked
-	settled     *message       // messages whose senders unlock must notify, linked by nextSettled
+	settled     *message       // list of settled messages whose senders Hub.unlock will notify
 	queueSpace  await.Notifier // notified when a blocked push may have queue space
 	lost        int            // acknowledged messages that were dropped since Drain
 
 	copyMemory budget.Account    // memory held by unconfirmed copies
-	shown      map[string]*shown // by retryKey
+	shown      map[string]*shown // listeners that have seen a stored message, by retryKey
 
 	// State of the fast path.
 	offered api.Message  // reused to avoid an allocation per message
-	batch   *flush.Batch // the argument of unlock, while unlock runs
+	batch   *flush.Batch // the batch passed to Hub.unlock, while that method runs
 	remote  addrText
 	swept   []*listener // listeners that may have fast-path messages; a sweep is scheduled while this is not empty
 
@@ -107,8 +107,8 @@ func (h *Hub) Bind(member Membership, topics *pubsub.Topics, memory *budget.Budg
 	return h.enterLocked(h.groups)
 }
 
-// touchLocked records that l has changed. It updates l's presence immediately, and defers the rest of the work to
-// unlock.
+// touchLocked records that l has changed. It updates l.presence immediately, and leaves the dispatching of messages to
+// Hub.unlock.
 func (h *Hub) touchLocked(l *listener) {
 	if now := l.computePresence(h.state); now != l.presence {
 		l.presence, l.presenceChanged = now, true
@@ -139,7 +139,6 @@ func (h *Hub) unlock(b *flush.Batch) {
 	}
 }
 
-// applyChangeLocked wakes waiters and dispatches messages after l was touched.
 func (h *Hub) applyChangeLocked(l *listener) {
 	l.isTouched = false
 	if l.process.reservedBy != nil {
@@ -181,7 +180,7 @@ func (h *Hub) ExpectShutdown() {
 	h.isShuttingDown = true
 }
 
-// Drain rejects further messages from outboxes. Their senders keep them, so they need not delay the shutdown. From
+// Drain rejects further messages from outboxes, which will retry them, so that they do not delay the shutdown. From
 // then on, no message waits for an absent listener.
 func (h *Hub) Drain() {
 	h.drain()

@@ -33,7 +33,7 @@ type address struct{ group, topic string }
 // An audience is the set of listeners that match an address.
 type audience struct {
 	address
-	listeners    []*listener // in any role and presence, oldest first
+	listeners    []*listener // oldest first; includes all roles and detached listeners
 	isConfigured bool        // the address is in the scope of a configured handler
 }
 

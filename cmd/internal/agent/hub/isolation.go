@@ -8,13 +8,14 @@ import (
 	"github.com/parley-mesh/parley/internal/wiring"
 )
 
-// This file reserves a worker process for a stored job that may have crashed one. A reserved process gets no other
-// stored jobs. It still gets all other messages, because their senders cannot wait for a long job.
+// This file isolates a stored job that may have crashed a worker, by reserving a worker process for that job. A
+// reserved process gets no other stored jobs. It still gets all other messages, because their senders cannot wait for a
+// long job.
 
 // process is the state that the listeners of one client share. The Hub's mutex guards it.
 type process struct {
 	reservedBy *listener      // the listener that gets the isolated job, or nil
-	isDraining bool           // that job is waiting for the other jobs to finish
+	isDraining bool           // the isolated job is waiting for the process's other jobs to finish
 	changed    await.Notifier // notified when a listener changes during a reservation
 }
 
@@ -70,8 +71,8 @@ func (h *Hub) Isolate(ctx context.Context, id, group, topic string) (release fun
 	return release, nil
 }
 
-// reserve reserves the listener for m whose process has the fewest jobs. It returns nil if no listener can run m,
-// even after a wait.
+// reserve picks a listener for the isolated job m and reserves its process, preferring the process with the fewest
+// jobs. It returns an error if the suitable listeners are all busy, and nil, nil if there are none.
 func (h *Hub) reserve(m *message) (best *listener, err error) {
 	h.mu.Lock()
 	defer h.unlock(nil)

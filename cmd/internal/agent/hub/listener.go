@@ -44,7 +44,7 @@ type listener struct {
 	process    *process
 	hasCrashed bool // its client disconnected without draining or canceling it
 
-	// computePresence derives presence from the activity and from taken, drain and endedAt.
+	// presence is cached from computePresence, which depends on activity, taken, drain and endedAt.
 	presence presence
 	taken    int       // messages that count toward opts.Limit
 	drain    *drain    // nil until the client asks to drain
@@ -59,18 +59,18 @@ type listener struct {
 	seq        uint64
 	unsent     []*delivery          // not yet sent to the client
 	given      map[uint64]*delivery // sent, not answered
-	abandoned  map[string]*delivery // by lineage, the stored jobs in given that were told to stop
+	abandoned  map[string]*delivery // stored jobs in given that were told to stop, by message.lineage
 	bytes      int                  // size of unsent and given
 	answered   uint64               // total number of finished deliveries
-	isStalled  bool                 // a push timed out waiting for it, and it has confirmed nothing since
+	isStalled  bool                 // a push timed out waiting for queue space, and no copy has been confirmed since
 	isYielding bool                 // Listen has popped an event that may not have reached the Sink yet
 	overdue    overdueTimer
-	notes      []api.ListenerEvent // pending events about given messages: cancellations and resumed jobs
+	notes      []api.ListenerEvent // unsent cancellation and resume events
 	lost       int                 // messages missed since the last ListenerLagged
 	wake       chan struct{}       // signalled when there may be a new event
 
-	isTouched, presenceChanged bool // see Hub.touchLocked
-	isSwept                    bool // it is in Hub.swept
+	isTouched, presenceChanged bool // pending work for Hub.unlock; set by Hub.touchLocked
+	isSwept                    bool // listed in Hub.swept
 }
 
 // A drain is a listener's request to receive no new messages.
@@ -93,7 +93,6 @@ func (l *listener) matches(m *message) bool { return matchAny(l.opts.Topics, m.T
 
 func (l *listener) getsCopies() bool { return l.role != answers && l.presence == serving }
 
-// load returns the number of unanswered messages.
 func (l *listener) load() int { return len(l.unsent) + len(l.given) }
 
 func (l *listener) hasSlot() bool { return l.load() < l.capacity() }
@@ -115,7 +114,6 @@ func (l *listener) stuckSince() (since time.Time) {
 	return since
 }
 
-// isFull reports whether a copy of m would exceed the listener's memory limit.
 func (l *listener) isFull(m *message) bool {
 	return l.bytes > 0 && l.bytes+len(m.Body)+messageBytes > queueBytes
 }

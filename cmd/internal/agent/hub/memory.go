@@ -7,8 +7,8 @@ import (
 	"time"
 )
 
-// This file limits the memory of queued messages in ordered lanes. Other queued messages are charged to their
-// connections, and copies.go limits the copies.
+// This file limits the memory of queued messages that are delivered in order, such as pushes and broadcasts. Other
+// queued messages are charged to their connections, and copies.go limits the copies.
 
 // stallTimeout is how long a push waits for a printing listener that is full and confirms nothing.
 const stallTimeout = time.Second
@@ -45,8 +45,8 @@ func (q *queue) canAccept(m *message, queues int) bool {
 	return q.memory.Fits(m.cost(queues)) || q.lanes[m.lane] == nil && q.memory.Held() < 2*queueBytes
 }
 
-// fullQueuesLocked returns the listeners for which the new message m would be queued, if all of their queues are
-// full.
+// fullQueuesLocked returns the listeners whose full queues keep the new message m from being accepted. It returns nil
+// if any listener can take or queue m.
 func (h *Hub) fullQueuesLocked(m *message) (full []*listener) {
 	m.number = h.arrivals + 1 // order m after all queued messages
 	a := h.audienceOfLocked(m.Group, m.Topic)
@@ -72,8 +72,8 @@ func (h *Hub) fullQueuesLocked(m *message) (full []*listener) {
 	return full
 }
 
-// fullPrinterLocked returns a printing listener that could settle the new message m and is full but not stalled, or
-// nil.
+// fullPrinterLocked returns a full printing listener that the new message m must wait for, or nil. Stalled listeners
+// are not waited for.
 func (h *Hub) fullPrinterLocked(m *message) *listener {
 	a := h.audienceOfLocked(m.Group, m.Topic)
 	if h.decideLocked(a, m.Kind, m.claim) != byPrinters {
@@ -109,8 +109,9 @@ func (h *Hub) awaitCapacityLocked(ctx context.Context, m *message) error {
 // interactive and will not be replaced, so it must not block pushes that are meant for other listeners.
 func (l *listener) blocksSenders() bool { return l.role == answers || l.presence.isAttached() }
 
-// awaitProgressLocked releases h.mu until the printing listener l confirms a copy or stops serving. If it does
-// neither within stallTimeout, it is skipped until its next confirmation, because it may be a suspended terminal.
+// awaitProgressLocked waits, releasing h.mu, until the printing listener l confirms a copy or stops serving. After
+// stallTimeout it marks l as stalled, because l may be a suspended terminal. Senders then stop waiting for l until its
+// next confirmation.
 func (h *Hub) awaitProgressLocked(ctx context.Context, l *listener) {
 	ctx, cancel := context.WithTimeoutCause(ctx, stallTimeout, errLagging)
 	defer cancel()
@@ -123,8 +124,8 @@ func (h *Hub) awaitProgressLocked(ctx context.Context, l *listener) {
 	}
 }
 
-// awaitChangeOfLocked releases h.mu until one of the listeners changes, any listener attaches or detaches, or ctx is
-// done.
+// awaitChangeOfLocked waits, releasing h.mu, until one of the listeners changes, any listener attaches or detaches, or
+// ctx is done.
 func (h *Hub) awaitChangeOfLocked(ctx context.Context, listeners ...*listener) {
 	for _, l := range listeners {
 		l.blocked++

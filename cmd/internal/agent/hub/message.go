@@ -22,11 +22,11 @@ type message struct {
 	api.Message
 	ctx          context.Context // cancelled when the sender gives up
 	expires      time.Time       // latest time at which handling may start; zero if unlimited
-	acknowledged bool            // its sender has stopped waiting, so a rejection would lose it
+	acknowledged bool            // the sender is no longer waiting, so a rejection would lose the message
 	isQuery      bool            // see wiring.IsQuery
 	lane         laneKey
 
-	// Exactly one of these receives the result. pending is set on the fast path, where the message has no body.
+	// Either done or pending receives the result. pending is used on the fast path, where the body is not kept.
 	done    func(result)
 	pending *unicast.Pending
 
@@ -36,22 +36,22 @@ type message struct {
 
 	entry        *list.Element   // in Hub.waiting, or nil
 	queueEntries []queueEntry    // its entries in listeners' queues
-	payer        *budget.Account // account charged while it is queued in an ordered lane
+	payer        *budget.Account // account charged while the message is queued in an ordered lane
 	charged      int             // bytes charged to payer
-	resume       func()          // resumes the handler's timeout; nil unless it is queued
-	wait         *overload.Wait  // nil unless it is a call that has been queued
+	resume       func()          // resumes the handler's timeout, which is paused while the message is queued
+	wait         *overload.Wait  // overload detector's record of a call that has been queued, or nil
 
-	at         *delivery // set while it is assigned
-	isolatedAt *listener // the only listener that may get it, or nil
+	at         *delivery // the current delivery to an answering listener, or nil
+	isolatedAt *listener // the only listener that may run this isolated job, or nil
 
 	copies      int         // number of unanswered copies, which share its body
-	printers    []*listener // listeners whose confirmation can settle it
+	printers    []*listener // listeners whose confirmation can settle the message
 	unconfirmed int         // number of printers that have not answered
 	failure     error       // why a printer did not confirm
 
 	result      result
 	nextSettled *message
-	isReusable  bool // answered on the fast path, so nothing refers to it once its sender is notified
+	isReusable  bool // may return to fastMessages once the sender is notified
 }
 
 type stage uint8
@@ -70,7 +70,7 @@ type claim uint8
 const (
 	unclaimed    claim = iota
 	forHandlers        // meant for a handler, so printers cannot consume it
-	pastPrinters       // its printers have failed
+	pastPrinters       // printing listeners have already failed to confirm the message
 )
 
 type result struct {
@@ -122,7 +122,6 @@ func (m *message) notStartedError(cause error) error {
 	return fmt.Errorf("%w: %w", errCancelled, cause)
 }
 
-// awaitedSlots returns the number of slots of the listeners for which m is queued.
 func (m *message) awaitedSlots() (n int) {
 	for _, p := range m.queueEntries {
 		n += p.at.command.Parallel
