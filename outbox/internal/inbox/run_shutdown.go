@@ -14,8 +14,8 @@ import (
 )
 
 const (
-	// reportWait is how long an Inbox that is shutting down keeps a result for its sender, which polls at least every
-	// 2 s. reportTrips round trips are added, because the sender may need a new connection.
+	// reportWait is how long an Inbox that is shutting down waits for a sender to collect a result. Senders poll at
+	// least every 2 s. reportTrips round trips are added, because the sender may need a new connection.
 	reportWait  = 3 * time.Second
 	reportTrips = 4
 
@@ -121,8 +121,8 @@ func (x *runs) abandon(cancelled []*run) (stopped []*run) {
 	return stopped
 }
 
-// awaitReports waits until every recent result has been collected. It skips this node's own outbox, which has stopped
-// and will query the next instance.
+// awaitReports waits until every recent result has been collected. It does not wait for this node's own outbox, which
+// has stopped and will query after the restart.
 func (b lingerer) awaitReports(ctx context.Context) {
 	x := &b.runs
 	for ctx.Err() == nil {
@@ -156,8 +156,8 @@ func stoppedKey(a attemptKey) string {
 	return string(binary.BigEndian.AppendUint64([]byte(a.from+"\x00"), a.attempt))
 }
 
-// recordStopped stores which jobs were interrupted, so that the next instance can tell their senders. Without the
-// record, such a job merely loses an attempt.
+// recordStopped stores which jobs were interrupted, so that this node can tell their senders after it restarts. Without
+// the record, the shutdown looks like a crash to them.
 func (b *Inbox) recordStopped(ctx context.Context, stopped []*run) {
 	var keys []string
 	for _, r := range stopped {

@@ -24,8 +24,8 @@ func (s source) isShared() bool { return s.sender != s.peer }
 
 // cutSource returns the source of a request from peer, and the request without its shared outbox header.
 //
-// The host of a shared outbox vouches for the origins of its jobs, so a secured node accepts the header only from
-// that outbox's servers.
+// Only the host of a shared outbox is trusted to report the origins of its jobs, so a secured node accepts the header
+// only from that outbox's servers.
 func (b *Inbox) cutSource(ctx context.Context, peer string, request []byte) (source, []byte, error) {
 	header, rest, err := delivery.CutSharedHeader(request)
 	switch {
@@ -56,8 +56,8 @@ func (b *Inbox) isServer(ctx context.Context, peer string) bool {
 	return check != nil && (*check)(ctx, peer)
 }
 
-// checkJobPolicy applies the policy to both the host and the origin of a shared job, so that neither gains the
-// rights of the other. Its error is a *refusal.
+// checkJobPolicy applies the policy to a job. For a shared job, both the outbox's host and the job's origin must be
+// allowed, so that neither gains the rights of the other. Any error is a *refusal.
 func (b *Inbox) checkJobPolicy(ctx context.Context, src source, it *codec.OutboxItem) error {
 	err := b.checkPolicy(ctx, src.peer, it)
 	switch {

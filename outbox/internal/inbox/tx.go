@@ -17,7 +17,7 @@ import (
 )
 
 // Tx is a transaction of a handler, an Update or a View. It is not a bbolt transaction: it buffers its writes in a
-// layer, which the worker later commits together with others. outbox.Tx documents the methods.
+// layer, which the worker goroutine later commits together with other layers. outbox.Tx documents the methods.
 type Tx struct {
 	base     *view
 	layers   []*layer // uncommitted writes; the last layer belongs to this transaction
@@ -163,7 +163,6 @@ func (tx *Tx) SetResult(body []byte) {
 	}
 }
 
-// callWithTx is like goWithTx, but delivers the result on a channel.
 func callWithTx(tx *Tx, fn func(*Tx) error) <-chan error {
 	done := make(chan error, 1)
 	goWithTx(tx, fn, func(err error) { done <- err })
@@ -196,8 +195,8 @@ func (e *panicError) Error() string { return "the handler panicked: " + e.text }
 
 var errRollback = errors.New("rolled back")
 
-// A deferredTx is a transaction that begins on first use. From then until it finishes, it occupies the Inbox's
-// worker, so transactions stay serialized while handlers run concurrently.
+// A deferredTx is a transaction that begins on first use. From then until it finishes, it occupies the worker
+// goroutine, so transactions stay serialized while handlers run concurrently.
 type deferredTx struct {
 	Tx
 	inbox *Inbox
@@ -222,7 +221,7 @@ func (d *deferredTx) borrowWorker() error {
 	if d.inbox.enqueue(j) != nil {
 		return store.ErrClosed
 	}
-	defer d.inbox.calls.Done() // Close already waits for the owner of d
+	defer d.inbox.calls.Done() // Close already waits for the handler that uses d
 	select {
 	case d.lent = <-lent:
 		d.op, d.base, d.layers = j, d.lent.base, d.lent.layers
@@ -232,7 +231,7 @@ func (d *deferredTx) borrowWorker() error {
 	}
 }
 
-// submit runs last as the final step of the transaction, and returns the op that completes when it is committed. If
+// submit calls the function last as the final step of the transaction, and returns an op that completes on commit. If
 // canWait is set and the transaction had not begun, the commit may be delayed to combine it with others.
 func (d *deferredTx) submit(canWait bool, last func(*Tx) error) (*op, error) {
 	if j := d.op; j != nil {
@@ -244,7 +243,7 @@ func (d *deferredTx) submit(canWait bool, last func(*Tx) error) (*op, error) {
 	if d.inbox.enqueue(j) != nil {
 		return nil, store.ErrClosed
 	}
-	d.inbox.calls.Done() // Close already waits for the owner of d
+	d.inbox.calls.Done() // Close already waits for the handler that uses d
 	return j, nil
 }
 

@@ -100,8 +100,7 @@ func readCommitted(s *store.Store, bucket string, key []byte) (value []byte, err
 	return value, err
 }
 
-// A chunk holds the pairs that have a given prefix, from the key first up to but excluding next. A nil value is a
-// deletion.
+// A chunk holds the pairs with a given prefix whose keys are in the range [first, next). A nil value is a deletion.
 type chunk struct {
 	bucket, prefix string
 	first, next    string // next is "" in the last chunk

@@ -38,7 +38,7 @@ type op struct {
 
 	// The worker sets these fields for a streamed batch that stays in the queue.
 	unfinished bool // stopped early for a commit or a detached handler; batch holds the remaining items
-	parked     bool // waiting for the preceding batch, or for running
+	parked     bool // waiting for the preceding batch or a detached handler
 
 	ofHandler  bool // the update is the transaction of a running handler
 	noUserCode bool // the update runs no application code, so it is quick
@@ -151,8 +151,8 @@ func (j *op) isDue() bool {
 	return j.running != nil && await.IsClosed(j.running.done)
 }
 
-// isFresh reports whether j is a streamed batch that is recent enough to keep waiting, or to resume after a commit.
-// Replying before its last item would make the sender resend everything that it has in flight.
+// isFresh reports whether j is a streamed batch that is recent enough to stay in the queue. Keeping it there avoids a
+// partial reply, which would make the sender resend everything that it has in flight.
 func (j *op) isFresh() bool {
 	return j.batch.Streamed && time.Since(j.arrived) < delivery.FreshTime
 }
@@ -175,7 +175,6 @@ func (b *Inbox) rejectNew(ops []*op) (rest []*op) {
 	return rest
 }
 
-// finish completes ops with the error of their commit, which may be nil.
 func (b *Inbox) finish(ops []*op, err error) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -195,8 +194,8 @@ func (b *Inbox) sortOps(ops []*op) {
 	}
 	slices.SortStableFunc(ops, func(x, y *op) int { return cmp.Compare(b.served[x.from], b.served[y.from]) })
 
-	// The ops of senders that have never been served are interleaved, so reorder each sender's batches only among
-	// their own positions.
+	// Senders that have never been served compare as equal, so their ops are interleaved. Reorder each sender's batches
+	// only among their own positions.
 	var positions map[string][]int
 	for i, j := range ops {
 		if j.batch.Streamed {
@@ -229,7 +228,7 @@ func (b *Inbox) commitSome(ops []*op) {
 	for len(ops) > 0 && (len(ran) == 0 || !g.isDue()) {
 		j := ops[0]
 		if j.update == nil && awaited || j.ofHandler && !j.noUserCode && hasReceipt {
-			break // a finished job is waiting for the commit, and this handler may be slow
+			break // commit now, so that a finished job need not wait for a slow handler
 		}
 		ops = ops[1:]
 		awaited = awaited || j.ofHandler
@@ -245,7 +244,7 @@ func (b *Inbox) commitSome(ops []*op) {
 	}
 	if len(ran) > 0 {
 		for _, j := range ops {
-			j.parked = false // the batch that it waits for may have been processed
+			j.parked = false // its preceding batch may have been processed by now
 		}
 	}
 	b.putBack(slices.Concat(parked, ops))
@@ -320,7 +319,6 @@ func (g *sharedCommit) isDue() bool {
 	return g.layer.bytes > shareBytes || !time.Now().Before(g.end)
 }
 
-// run executes one op. If it succeeds, its writes go into g.layer.
 func (g *sharedCommit) run(j *op) {
 	j.parked, j.unfinished = false, false
 	switch {
@@ -336,7 +334,6 @@ func (g *sharedCommit) run(j *op) {
 	}
 }
 
-// update runs the function of j in a Tx, and merges its writes into g.layer if it succeeds.
 func (g *sharedCommit) update(j *op) (err error) {
 	tx := &Tx{base: g.base, layers: []*layer{g.layer, newLayer()}}
 	if j.noUserCode {

@@ -17,7 +17,7 @@ func Export(tx *bbolt.Tx) *memkv.Map {
 func copyBucket(to *memoryBucket, from *bbolt.Bucket) {
 	for key, value := range store.Pairs(from, nil) {
 		if value != nil || from.Bucket(key) == nil {
-			to.tx.contents.Put(to.flatKey(key), value) // a write set would double the memory
+			to.tx.contents.Put(to.flatKey(key), value) // bypass the write set, which would double the memory
 			continue
 		}
 		child := to.ensureChild(key)

@@ -22,12 +22,12 @@ type memoryTx struct {
 	changes    memkv.WriteSet
 	isWritable bool
 	iterations int    // number of iterations in progress on contents
-	scratch    []byte // see flatKey
+	scratch    []byte // buffer that flatKey reuses
 }
 
 func (tx *memoryTx) begin() Tx { return Tx{memory: &memoryBucket{tx: tx}} }
 
-// writable returns the map to modify. Iterations in progress keep the previous one.
+// writable returns the map to modify. It clones the map if an iteration is in progress.
 func (tx *memoryTx) writable() *memkv.Map {
 	if !tx.isWritable {
 		panic("write in a read-only transaction")
