@@ -15,7 +15,7 @@ import (
 // Deliver sends a message. The caller must check the receipt of a broadcast or publish with [api.Delivery.Check].
 func (s *SharedSession) Deliver(ctx context.Context, d *api.Delivery) (api.Result, error) {
 	request := frame.Message(frame.Ref{}, *d, 0)
-	if s.isOld() || !utf8.ValidString(d.Owner) { // JSON would alter a binary key, and with it the member that owns it
+	if s.isOld() || !utf8.ValidString(d.Owner) { // JSON would alter a binary owner key, which could select another member
 		return s.deliverOverHTTP(ctx, &request)
 	}
 	var response frame.FromAgent
@@ -33,12 +33,12 @@ func (s *SharedSession) Deliver(ctx context.Context, d *api.Delivery) (api.Resul
 	return r, nil
 }
 
-// isOld reports whether the agent's sessions are unsuitable for concurrent messages. Such an agent sends no goodbye
+// isOld reports whether the agent is too old to take concurrent messages over a session. Such an agent sends no goodbye
 // frame, so a graceful shutdown would leave outcomes unknown. It also processes a session's pushes and outbox writes
 // serially.
 func (s *SharedSession) isOld() bool { return s.conn.welcome.Version < frame.VersionGoodbye }
 
-// deliverOverHTTP sends a message over a separate connection, but within the session's window.
+// deliverOverHTTP sends a message over a separate connection. The message still counts against the session's window.
 func (s *SharedSession) deliverOverHTTP(ctx context.Context, request *frame.FromClient) (api.Result, error) {
 	ticket, err := s.admit(ctx, request)
 	if err != nil {
@@ -51,8 +51,8 @@ func (s *SharedSession) deliverOverHTTP(ctx context.Context, request *frame.From
 	return s.client.deliver(ctx, request.Delivery())
 }
 
-// KeyScope identifies the outbox that remembers the idempotency key of a stored message for a node or group. Sessions
-// with the same scope know the same keys.
+// KeyScope identifies the outbox that would store a message for the receiver in to. Sessions with the same scope know
+// the same idempotency keys.
 func (s *SharedSession) KeyScope(to *api.SendOptions) string {
 	if shared := s.conn.welcome.SharedOutbox; shared != "" && to.Group() != "" {
 		return "shared outbox " + shared

@@ -20,8 +20,8 @@ type call struct {
 	done     chan bool // receives true with a response, or false when the session closes; buffered
 	response frame.FromAgent
 
-	// abandoned is set once the caller has given up. The agent still counts the call, so its response releases the ticket.
-	// SharedSession.mu guards it.
+	// abandoned holds the ticket of a call whose caller has given up. The agent still counts the call, so the ticket is
+	// released only when the response arrives. SharedSession.mu guards it.
 	abandoned ticket
 }
 
@@ -47,8 +47,8 @@ func (s *SharedSession) call(ctx context.Context, request *frame.FromClient, res
 			return err
 		}
 
-		// The agent's window shrinks while other clients use its memory. The call keeps its ticket, because otherwise
-		// every waiting call would be sent and rejected too.
+		// The agent's window can shrink while other clients use its memory, so retry after a delay. Keep the ticket
+		// meanwhile, or every waiting call would be sent and rejected too.
 		delay := backoff.Next()
 		if time.Until(deadline) < delay+2*reserve {
 			return nil
@@ -100,8 +100,8 @@ func (s *SharedSession) exchange(ctx context.Context, ticket *ticket, request *f
 	return s.endFault(unanswered)
 }
 
-// cancelsAtDeadline reports whether the client cancels request when its deadline passes. The agent's timeout starts when
-// it reads the frame, which can be late in a burst, so a cancel obtains the message's outcome sooner.
+// cancelsAtDeadline reports whether the client cancels request when its deadline passes. Canceling obtains the outcome
+// sooner, because the agent's timeout starts only when it reads the frame, which can be late under load.
 //
 // Broadcasts, publishes and messages that wait for a receiver are left to the agent's timeout. If they were canceled, the
 // agent would report errors such as an empty group, which the client cannot recognize as timeouts.
@@ -109,7 +109,7 @@ func cancelsAtDeadline(request *frame.FromClient) bool {
 	return request.IsMessage() && !request.Wait && request.Type != api.KindBroadcast && request.Type != api.KindPublish
 }
 
-// abandon moves t to the call with that ref, unless its response has just arrived.
+// abandon transfers t to the pending call with the given ref, unless that call has already been answered.
 func (s *SharedSession) abandon(ref frame.Ref, t *ticket) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -170,7 +170,8 @@ func (s *SharedSession) timedOut(request *frame.FromClient, outcome, why string)
 func routeOf(request *frame.FromClient) route {
 	to := route{destinationKey{request.Type, request.Node + request.Map.Name}, laneKey{request.Type, request.Topic}}
 	if request.IsMessage() && request.Node != "" && request.Type != api.KindOutbox {
-		to.destination.kind = "" // a slow receiver delays every kind of message that is not stored, so they count together
+		// Sends, requests and pushes count as one destination, because a slow receiver delays all of them.
+		to.destination.kind = ""
 	}
 	return to
 }

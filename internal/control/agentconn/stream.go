@@ -14,7 +14,7 @@ import (
 type Stream struct {
 	session *SharedSession
 	ref     frame.Ref
-	wake    chan struct{} // has an element after a frame has arrived
+	wake    chan struct{} // signals that a frame has arrived
 
 	// Guarded by SharedSession.mu.
 	arrived    []frame.FromAgent
@@ -76,7 +76,7 @@ func (s *Stream) IsReady() bool {
 	if s.next < len(s.batch) {
 		return true
 	}
-	const keptFrames = 256 // release the large buffer of a burst
+	const keptFrames = 256 // larger buffers are not reused
 	clear(s.batch)
 	spare := s.batch[:0]
 	if cap(spare) > keptFrames {

@@ -176,8 +176,7 @@ func (c *Client) frozen(err error, outcome string) *api.Fault {
 	return noResponse(api.CodeUnreachable, outcome, what, ": it may be stopped or overloaded", api.Advise("see its log for details"), err)
 }
 
-// noResponse returns a fault whose message is what, the outcome in parentheses, and detail. Its Cause omits the
-// outcome.
+// noResponse returns a fault with the message what + " (" + outcome + ")" + detail. Its Cause omits the outcome.
 func noResponse(code api.Code, outcome, what, detail string, advice api.Advice, err error) *api.Fault {
 	f := api.Explain(code, outcome, what+inParens(outcome)+detail, advice, err)
 	f.Cause = what + detail
@@ -215,7 +214,8 @@ func (c *Client) fault(resp *http.Response, outcome string) *api.Fault {
 	return withExitCode(c.dropCommandAdvice(f))
 }
 
-// withExitCode sets the exit code of the agent's fault. An agent of another version may know codes that this program does not.
+// withExitCode sets f.Exit from f.Code. If the code is unknown to this version, it keeps the agent's exit code if that
+// is valid.
 func withExitCode(f *api.Fault) *api.Fault {
 	if slices.Contains(api.Codes(), f.Code) {
 		f.Exit = api.ExitCode(f.Code)

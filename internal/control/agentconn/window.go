@@ -9,18 +9,18 @@ import (
 	"github.com/parley-mesh/parley/internal/control/frame"
 )
 
-// window limits the calls that a session has in flight, by count and by bytes. Further calls wait in order of arrival
-// within their lane.
+// window limits the calls that a session has in flight, by count and by bytes. Further calls wait in a FIFO lane for
+// their destination and topic.
 //
-// A slow receiver must not fill the window, so a call is admitted only while its receiver's share is small compared
-// with the free capacity. That share is the average of the capacity used by the call's lane and by its whole
-// destination. One lane can thus use three quarters of the calls and half of the bytes.
+// To keep a slow receiver from filling the window, a call is admitted only while its share is small compared with the
+// free capacity. The share is the average of the capacity used by the call's lane and by its whole destination. One
+// lane can thus use three quarters of the calls and half of the bytes.
 //
-// A first call is one whose lane has nothing else in flight when it is admitted. Its share counts only the destination's
-// other first calls, so a topic makes progress while others are slow. Otherwise a handler that calls another topic of its
-// node could wait behind its own callers.
+// A call whose lane has nothing else in flight is a "first call". Its share counts only the destination's other first
+// calls, so a topic makes progress while others are slow. Otherwise a handler that calls another topic of its node
+// could wait behind its own callers.
 //
-// Whether a call fits depends only on the calls in flight, so only a release can admit a call that waits in another lane.
+// Admission depends only on the calls in flight, so other lanes need to be woken only on a release.
 type window struct {
 	maxCalls int
 
@@ -41,12 +41,12 @@ func (l *load) add(calls, bytes int) {
 const (
 	largestCall = api.MaxMessage + frame.Overhead
 
-	// headroom keeps medium calls from taking every freed byte ahead of a large one. Where possible, a call leaves this
-	// multiple of its size free, or enough for the largest call.
+	// headroom keeps medium calls from starving a large one. Where possible, a call is admitted only if headroom times
+	// its size is free, or enough for the largest call.
 	headroom = 64
 
-	// usedPerFree is the maximum ratio of a share to the free calls, so a share can reach three quarters of them. For
-	// first calls, it also applies to bytes.
+	// usedPerFree is the maximum ratio of a share to the free call slots, so a share can reach three quarters of all
+	// slots. For first calls, the ratio also applies to bytes.
 	usedPerFree = 3
 
 	// These constants bound the work that a release does. A lane has at most one first call, so maxLanes also limits
@@ -60,7 +60,7 @@ type route struct {
 	lane        laneKey
 }
 
-// destinationKey identifies a node, group or map. The kind separates calls that do not depend on the same receiver.
+// destinationKey identifies a node, group or map. kind is the frame type, or empty for direct messages; see routeOf.
 type destinationKey struct{ kind, name string }
 
 // laneKey identifies a type of frame and its topic. The zero value is the shared lane.
@@ -106,7 +106,6 @@ type ticket struct {
 	first  bool
 }
 
-// tryAcquire admits a call of size bytes if it does not have to wait.
 func (w *window) tryAcquire(to route, size int) (ticket, bool) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -160,7 +159,7 @@ func (t *ticket) release() {
 	t.chargeLocked(-1)
 	w.pruneLocked(t.lane)
 	own, probes := t.lane.destination, 0
-	for d := range w.blocked { // the random order of maps serves the destinations and lanes evenly
+	for d := range w.blocked { // random map order keeps this fair among destinations and lanes
 		if w.free.calls == 0 || probes >= maxProbes {
 			break
 		}
@@ -195,12 +194,12 @@ func (w *window) fitsLocked(l *lane, size int) bool {
 		return false
 	}
 	if size <= w.free.bytes/w.maxCalls {
-		return true // calls this small reach the limit on their number before they can use up the free bytes
+		return true // calls this small hit the call limit before the byte limit
 	}
 	return share.bytes+min(headroom*size, largestCall) <= w.free.bytes
 }
 
-// admitLocked admits a new call if it fits and would not overtake another.
+// admitLocked admits a new call if it fits and its lane has no waiters.
 func (w *window) admitLocked(l *lane, size int) (ticket, bool) {
 	if l.waiters.Len() > 0 || !w.fitsLocked(l, size) {
 		return ticket{}, false

@@ -26,9 +26,8 @@ type SeeReceipt struct{}
 // HandlerLog refers the caller to the handler's log on the named node.
 type HandlerLog string
 
-// MixUp is a hint for a message without a receiver, whose sender may have confused a subscriber with a listener. A
-// command checks whether that happened, so it needs no hint. A program's call does not wait for such a check, and
-// gets a statement of the rule instead.
+// MixUp is a hint that the sender of a message without a receiver may have confused subscribers with listeners. The
+// command line omits the hint, because it checks for that mistake itself. Programs get a statement of the rule instead.
 type MixUp struct{}
 
 // CommandsOnly is advice that applies only to the command line. Other entry points omit it.
@@ -39,7 +38,7 @@ type Wording struct {
 	Option     func(Option) string
 	Command    func(Command) string
 	SeeReceipt string
-	HandlerLog string // prefix of the node's name
+	HandlerLog string // text that precedes the node's name
 	MixUp      string
 	IsCommand  bool // include CommandsOnly advice
 }

@@ -5,8 +5,8 @@ import "strings"
 // LanguageGo selects the wording of [GoClient], in a session's hello or in HeaderLanguage.
 const LanguageGo = "go"
 
-// HeaderLanguage requests a client library's wording for the fault of a call at the control socket. Agents up to
-// release 0.4 ignore it.
+// HeaderLanguage is the HTTP header that asks the agent to word faults for a client library. Agents up to release 0.4
+// ignore it.
 const HeaderLanguage = "Parley-Language"
 
 // Options that select the local agent.

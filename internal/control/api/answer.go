@@ -13,7 +13,7 @@ type Answer struct {
 
 	ExitCode int           // with Err: exit code of a command that failed a request; Reply is then its output
 	Delay    time.Duration // with NotNow: delay before the next attempt; 0 lets the sender choose
-	NoResult bool          // Reply is not the job's result, because it was unusable or the client sends none
+	NoResult bool          // Reply is not the job's result: the output was unusable, or the client sends no results
 	Oversize bool          // Err only reports that the reply was too large; never sent over the socket
 }
 
@@ -32,8 +32,8 @@ const (
 	// NotStarted means that the command for this message could not be started. The message is rejected.
 	NotStarted
 
-	// Returned means that no command has seen the message. It goes to another listener or member, or waits until this
-	// listener reports a free slot.
+	// Returned means that no handler command has seen the message. The message goes to another listener or member, or
+	// waits until this listener reports a free slot.
 	Returned
 
 	// Declined is like Returned, but the listener also wants no further messages; see SeqDrain.
@@ -65,6 +65,6 @@ func FlaggedVerdicts() iter.Seq[Verdict] {
 	}
 }
 
-// HasRun reports whether a handler received the message. Any client may send such a verdict, but only parley's
-// commands may send the others.
+// HasRun reports whether v means that a handler received the message. Any client may send these verdicts; the rest are
+// reserved for the parley command.
 func (v Verdict) HasRun() bool { return v <= NotNow }

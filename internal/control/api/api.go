@@ -29,9 +29,9 @@ type Sender interface {
 	// Deliver sends a message of any kind. An error's Outcome reports whether the message may have been handled. Use
 	// [Delivery.Check] on the receipt of a broadcast or publish.
 	Deliver(ctx context.Context, d Delivery) (Result, error)
-	// Audience lists the nodes that a [Query] addresses: those that the target to.Node matches, or all members if it
-	// is empty. It uses only the options that [SendOptions.ForAudience] keeps. It fails with CodeEmptyGroup if there
-	// is no such node, and with CodeUnknownNode if the target has an unknown name.
+	// Audience lists the nodes that a [Query] addresses: those that match to.Node, or all members if to.Node is empty.
+	// It uses only the options that [SendOptions.ForAudience] keeps. It fails with CodeEmptyGroup if no node matches,
+	// and with CodeUnknownNode if to.Node contains an unknown name.
 	Audience(ctx context.Context, to SendOptions) (Audience, error)
 	// Ping measures a round trip to a node.
 	Ping(ctx context.Context, to SendOptions) (Pong, error)
@@ -79,13 +79,13 @@ type Agent interface {
 	Providers(ctx context.Context, service string) iter.Seq2[Providers, error]
 	// Lookup returns where node offers service.
 	Lookup(ctx context.Context, node, service string) (Provider, error)
-	// Offer advertises a local process's service until ctx is done or the loop stops, and yields once when the
-	// service is advertised. It fails with CodeTaken if another session offers the service. It replaces an earlier
-	// offer of the same session, which then fails with CodeCanceled.
+	// Offer advertises a local process's service until ctx is done or the loop stops, and yields once when the service
+	// is advertised. It fails with CodeTaken if another session offers the service. An earlier offer of the same
+	// session is replaced, and fails with CodeCanceled.
 	Offer(ctx context.Context, o Offer) iter.Seq2[Provider, error]
 
-	// Pipe connects in and out to a stream, which it opens to to.Node within the given time. If to.Node is empty, it
-	// accepts the next stream on to.Topic. It calls started once, with the peer's name.
+	// Pipe opens a stream to to.Node within the given time, and connects in and out to it. If to.Node is empty, Pipe
+	// instead accepts the next stream on to.Topic. It calls started once, with the peer's name.
 	//
 	// Pipe returns when ctx is done, or when both directions have finished and the peer has received everything that
 	// was read from in. It closes in when the peer stops accepting data.
